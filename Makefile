@@ -186,6 +186,7 @@ soak-groups: prepare
 	$(call soak_sim,./tests/sim/groups,TestSim) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestDisks) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestDisasters) -failures=100
+	$(call soak_sim,./tests/sim/groups,TestMissedMoves) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestFormation) -failures=100
 
 soak-objects: prepare

@@ -256,7 +256,7 @@ func (n *instance) openHost() {
 		Self: n.cfg.ID, Store: replicas.OnDisk(n.disks, verifyBytes), Abandoned: rebalance.Abandoned,
 		Mux: n.mux, Registry: n.registry, Logger: n.log, Engine: n.engineConfig(),
 		Removed: func(node ids.NodeID) bool { return !slices.Contains(n.engine.Members(), node) },
-		Mark:    n.placement.Mark, Revive: n.placement.Revive,
+		Mark:    n.placement.Mark, Revive: n.placement.Revive, AwaitLayout: n.placement.AwaitLayout,
 		Application: fsmachine.Machine{}, Address: n.roster.Address, Attach: n.router.Attach, Detach: n.router.Detach,
 		Alone: n.alone, OnFailure: n.onReplicaFailure, Stored: n.stored.Set,
 		OnRolledBack: func(err error) { n.engine.Abandon(&groupError{err}) },

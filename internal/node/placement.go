@@ -13,13 +13,14 @@ import (
 
 // openPlacement creates the controller that feeds the router and moves shards.
 func (n *instance) openPlacement() {
+	_, recovered := n.data.Recovered()
 	n.placement = rebalance.New(rebalance.Config{
 		Settings: rebalance.Settings{
 			Self: n.cfg.ID, Zone: n.cfg.Zone, Machine: machineID(), Shards: n.data.Shards, Replicas: n.data.Replicas,
 			RebuildAfter: time.Duration(n.cfg.RebuildAfter),
 		},
 		Root: n.engine, Registry: n.registry, Router: n.router, Locals: n.locals, Disks: n.diskRecords,
-		Clock: n.clock.Time, Monotonic: sched.SinceBoot, Logger: n.log, Report: n.api.report,
+		Clock: n.clock.Time, Monotonic: sched.SinceBoot, Logger: n.log, Report: n.api.report, Recovered: recovered,
 	})
 	n.api.placement = n.placement
 }

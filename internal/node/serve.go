@@ -239,6 +239,9 @@ func (n *instance) initialize(ctx context.Context) error {
 	case <-ctx.Done():
 		return tasks.Interrupted(ctx)
 	}
+	if err := n.placement.Reconcile(ctx); err != nil {
+		return err
+	}
 	if err := n.awaitReplicas(ctx); err != nil {
 		return err
 	}

@@ -2,7 +2,9 @@ package group
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
+	"math"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
@@ -116,6 +118,29 @@ type Holdings struct {
 type Holding struct {
 	State ShardState `json:"state"`
 	Move  uint64     `json:"move,omitempty"`
+	// Discarded says that Move has ended with a Discard here, so that no further attempt of it can begin.
+	Discarded bool `json:"discarded,omitempty"`
+}
+
+// ranks orders the complete copies that one move can leave of a subgroup. The destination is Owned only once the
+// source has been sealed for good. While it is only Received, the source may still take the subgroup back.
+var ranks = map[ShardState]int{Owned: 3, Sealed: 2, Received: 1}
+
+// Complete reports whether the replica has a copy from which the subgroup can continue.
+func (h Holding) Complete() bool { return ranks[h.State] > 0 }
+
+// Compare orders two complete copies of a subgroup. The result is positive if h is the later one.
+func (h Holding) Compare(other Holding) int {
+	return cmp.Or(cmp.Compare(h.Move, other.Move), cmp.Compare(ranks[h.State], ranks[other.State]))
+}
+
+func (s shard) holding() Holding {
+	return Holding{State: s.state, Move: s.move, Discarded: s.attempt == math.MaxUint64}
+}
+
+// Holding returns what the replica has of a subgroup.
+func (r *Replica) Holding(sub ids.Subgroup) Holding {
+	return getShard(r.Index.At(system, hlc.Latest), r.ID, sub).holding()
 }
 
 // HoldingsOf reads the index of a replica of g, in a cluster with a number of data shards.
@@ -124,7 +149,7 @@ func HoldingsOf(x *index.Index, g ids.Group, dataShards int) Holdings {
 	h := Holdings{Shards: map[ids.Subgroup]Holding{}, Skipped: fenceOf(own, SkipCounter)}
 	for sub := range ids.Subgroup(dataShards + 1) {
 		if s := getShard(own, g, sub); s.state != Absent {
-			h.Shards[sub] = Holding{s.state, s.move}
+			h.Shards[sub] = s.holding()
 		}
 	}
 	own.Scan([]byte{tableLane}, []byte{tableLane + 1}, func(key, _ []byte) bool {

@@ -129,10 +129,6 @@ func (p *planner) addCopy(id ids.Group, node ids.NodeID, c datadir.Copy) {
 	}
 }
 
-// claims ranks the complete copies that one move can leave of a subgroup. The destination is Owned only once the
-// source has been sealed for good. While it is only Received, the source may still take the subgroup back.
-var claims = map[group.ShardState]int{group.Owned: 3, group.Sealed: 2, group.Received: 1}
-
 // assignOwners gives each subgroup to the group with the latest complete copy, or to group 0 if there is none (RA3).
 func (p *planner) assignOwners() {
 	p.Layout.Owner = make([]ids.Group, p.manifest.Shards+1)
@@ -140,9 +136,9 @@ func (p *planner) assignOwners() {
 		var best group.Holding
 		for _, id := range slices.Sorted(maps.Keys(p.groups)) {
 			h := p.groups[id].best.Shards[sub]
-			order := cmp.Or(cmp.Compare(h.Move, best.Move), cmp.Compare(claims[h.State], claims[best.State]))
+			order := h.Compare(best)
 			preferred := order == 0 && p.manifest.Layout.OwnerOf(sub) == id
-			if claims[h.State] > 0 && (order > 0 || preferred) {
+			if h.Complete() && (order > 0 || preferred) {
 				best = h
 				p.Layout.Owner[sub] = id
 			}

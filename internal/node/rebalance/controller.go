@@ -41,7 +41,7 @@ type Local struct {
 // used returns the size of the log without the space that it has allocated ahead.
 func (l Local) used() int64 { return min(l.LogBytes, l.Logged) }
 
-// Config configures a Controller. All fields but the last three are required.
+// Config configures a Controller. All fields but the last four are required.
 type Config struct {
 	Settings
 	Root      *shards.Node
@@ -55,6 +55,9 @@ type Config struct {
 
 	// Report returns what the node publishes about its health. It must not block.
 	Report func() Report
+
+	// Recovered says that the node starts after a forced recovery. The owner must then call Reconcile.
+	Recovered bool
 
 	// A simulator sets these.
 	Scheduler *tasks.Scheduler
@@ -70,6 +73,9 @@ type Controller struct {
 	spare     atomic.Pointer[[][]ids.Subgroup]
 	mover     mover
 	measuring sync.Map // has each *group.Replica that measureSoon is reading
+
+	reconciled chan struct{} // closed once the node may act on the layout; see Reconcile
+	awaited    atomic.Uint32 // see AwaitedGroup
 
 	routing sync.Mutex    // keeps older routes from replacing newer ones
 	routes  router.Routes // the last that the router got; guarded by routing
@@ -95,13 +101,17 @@ func New(cfg Config) *Controller {
 	}
 	c := &Controller{
 		cfg: cfg, viewed: make(chan struct{}, 1), replan: make(chan struct{}, 1),
-		state: State{Settings: cfg.Settings}, changed: make(chan struct{}),
+		state: State{Settings: cfg.Settings}, changed: make(chan struct{}), reconciled: make(chan struct{}),
+	}
+	if !cfg.Recovered {
+		close(c.reconciled)
 	}
 	c.mover = mover{
 		c: c, running: tasks.Group{Scheduler: cfg.Scheduler},
 		jobs: map[uint64]*job{}, failed: map[uint64]string{}, weighed: map[ids.Subgroup]weight{},
 	}
 	statusMethod.Handle(cfg.Router, c.serveStatus)
+	inventoryMethod.Handle(cfg.Router, c.serveInventory)
 	return c
 }
 
@@ -137,6 +147,7 @@ func (c *Controller) current() (s *State, ok bool) {
 		}
 	}
 	state.Born = c.cfg.Root.Born()
+	state.Unreconciled = !tasks.Closed(c.reconciled)
 	return &state, snapshot != nil && state.view.ID != 0
 }
 

@@ -7,6 +7,10 @@
 // The decisions are methods of State, which does no I/O. A Controller runs them on a
 // tasks.Scheduler, also in tests/sim/groups.
 //
+// A forced recovery (dfs node recover) may turn the registry back further than the other groups, because a node
+// can drop out of the root group and stay in those. The layout may then name an owner that has dropped a subgroup,
+// and the planner would delete the group with the last copy as empty. Controller.Reconcile prevents that.
+//
 // Invariants
 //
 //	RB2  A node counts as lost only after it has been outside the root group's view for the
@@ -16,4 +20,6 @@
 //	RB4  Each step of a move follows the phase in the registry that allows it. So the source seals only
 //	     when someone will finish or revert the move, the destination serves only once the registry
 //	     names it, and the source drops its copy only once the destination serves.
+//	RB5  After a forced recovery, the groups' own record of a move outranks the layout. A survivor plans,
+//	     moves and rewinds nothing until each subgroup belongs to the group with its latest complete copy.
 package rebalance

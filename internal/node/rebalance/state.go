@@ -35,6 +35,9 @@ type State struct {
 	Now       hlc.Timestamp
 	Monotonic time.Duration
 
+	// Unreconciled says that the layout may have been turned back; see Controller.Reconcile.
+	Unreconciled bool
+
 	view      views.View
 	viewSince time.Duration
 	downSince map[ids.NodeID]time.Duration
@@ -171,5 +174,8 @@ func (s *State) hasGarbage(id ids.Group) bool {
 
 // Tasks returns the moves whose next step is up to this node.
 func (s *State) Tasks() []placement.Move {
+	if s.Unreconciled {
+		return nil
+	}
 	return slices.DeleteFunc(slices.Clone(s.Layout.Moves), func(m placement.Move) bool { return !s.Leads(m.Actor()) })
 }

@@ -39,6 +39,9 @@ func (s *State) planWaits() (waits []wait) {
 	if s.Layout.Restore.Move != 0 {
 		return []wait{restoreWait}
 	}
+	if s.Unreconciled {
+		return []wait{{subject: "all groups to say which shards they have", essential: true}}
+	}
 	if s.Born == 0 { // this node's record would be that operation
 		waits = append(waits, wait{subject: "the first operation of the cluster", node: s.Self, essential: true})
 	}

@@ -53,6 +53,8 @@ type Config struct {
 	// Mark and Revive are the methods of rebalance.Controller. Only a rewind needs them.
 	Mark   func(context.Context, *group.Replica) (uint64, error)
 	Revive func(ctx context.Context, others []ids.Subgroup, mark uint64) error
+	// AwaitLayout, if set, is that of rebalance.Controller. A rewind begins when it returns.
+	AwaitLayout func(context.Context, *group.Replica) error
 	// Attach is called before a replica's engine starts, and Detach after it has stopped.
 	Attach, Detach func(*group.Replica)
 
@@ -99,6 +101,9 @@ func New(cfg Config) *Host {
 	}
 	if cfg.OnRolledBack == nil {
 		cfg.OnRolledBack = func(error) {}
+	}
+	if cfg.AwaitLayout == nil {
+		cfg.AwaitLayout = func(context.Context, *group.Replica) error { return nil }
 	}
 	if cfg.RunEngine == nil {
 		cfg.RunEngine = func(ctx context.Context, r *Replica) error { return r.Engine.Run(ctx) }

@@ -67,6 +67,9 @@ func (h *Host) rewind(ctx context.Context, r *Replica) {
 	r.Logger.Warn("continuing from a replica that was out of date; later changes in this group are lost",
 		"after", r.since)
 	err := registry.NoteGivenUp(ctx, h.cfg.Registry)
+	if err == nil {
+		err = h.cfg.AwaitLayout(ctx, r.Replica)
+	}
 	for again := err == nil; again; again = errors.Is(err, errReassigned) {
 		err = h.tryRewind(ctx, r)
 	}

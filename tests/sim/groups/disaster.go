@@ -16,6 +16,7 @@ type disaster struct {
 	*scenario
 	keys        rotations
 	losesQuorum bool // the disaster takes a majority of the nodes; see recovery.go
+	afterMoves  bool // see strikeAfterMoves
 	pending     int  // steps of the disaster and of the operator that are still to come
 
 	deadDisks int
@@ -23,8 +24,13 @@ type disaster struct {
 }
 
 // newDisasterScenario returns a run with the faults of TestDisks and one disaster.
-func newDisasterScenario(seed uint64) *scenario {
-	losesQuorum := seed%3 == 1
+func newDisasterScenario(seed uint64) *scenario { return newDisaster(seed, false) }
+
+// newMissedMoveScenario returns a run whose disaster is strikeAfterMoves.
+func newMissedMoveScenario(seed uint64) *scenario { return newDisaster(seed, true) }
+
+func newDisaster(seed uint64, afterMoves bool) *scenario {
+	losesQuorum := seed%3 == 1 || afterMoves
 	s := newScenarioWith(seed, func(s *scenario, p *parameters, nodes *int) {
 		p.reportsDisks = true
 		p.replicas = 7 // no more than the nodes, so the planner does not wait for a view that lasts
@@ -33,17 +39,19 @@ func newDisasterScenario(seed uint64) *scenario {
 			*nodes = 5
 		}
 	})
-	d := &disaster{scenario: s, losesQuorum: losesQuorum, keys: rotations{generation: 1}}
+	d := &disaster{scenario: s, losesQuorum: losesQuorum, afterMoves: afterMoves, keys: rotations{generation: 1}}
 	s.disaster = d
 	s.useDisks()
 	s.loses = true
 	s.loss.ruined = map[holding]bool{}
-	s.loss.happened = seed%3 > 0 // otherwise the side of a move may be lost as well
+	s.loss.happened = seed%3 > 0 || afterMoves // otherwise the side of a move may be lost as well
 	if seed%2 == 0 || losesQuorum {
 		d.useKeys()
 	}
 	strike := d.strikeGroup
-	if losesQuorum {
+	if afterMoves {
+		strike = d.strikeAfterMoves
+	} else if losesQuorum {
 		strike = d.strikeMajority
 	}
 	d.then(s.duration/4+s.delay(s.duration/4), func() { d.whenFormed(strike) })

@@ -13,6 +13,16 @@ func TestDisasters(t *testing.T) {
 	}
 }
 
+// RB5 GS21: in TestMissedMoves a forced recovery turns the registry back to before moves that the survivors'
+// other groups have made.
+func TestMissedMoves(t *testing.T) {
+	total := runSeeds(t, newMissedMoveScenario)
+	t.Logf("%v; %d forced recoveries (%d missed a move)", total, total.recoveries, total.missedMoves)
+	if total.seeds >= 30 && total.missedMoves == 0 {
+		t.Error("no survivor has missed a move")
+	}
+}
+
 // GS10: a run with keys can be repeated, although the keys are random.
 func TestSameSeedSameDisaster(t *testing.T) {
 	for _, seed := range []uint64{2, 4} {

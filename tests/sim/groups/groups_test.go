@@ -39,6 +39,8 @@ func report(s *scenario, failed failure) string {
 		test = "TestRights"
 	} else if s.tenancy != nil {
 		test = "TestLeases"
+	} else if s.disaster != nil && s.disaster.afterMoves {
+		test = "TestMissedMoves"
 	} else if s.disaster != nil {
 		test = "TestDisasters"
 	} else if s.formation != nil {
@@ -64,6 +66,7 @@ type totals struct {
 	leasedReads, refusals, recalls, revocations             int
 	replaced, restored, relocated                           int
 	deadDisks, recoveries, turnedBack, rotations, handovers int
+	missedMoves                                             int
 	outlived, refusedScripts, cleanEnds                     int
 	queued, lostQueues                                      int
 	buffered, writtenThrough, cachedReads                   int
@@ -92,6 +95,7 @@ func (t *totals) add(s *scenario) {
 		t.deadDisks += d.deadDisks
 		t.recoveries += count(d.recovered)
 		t.turnedBack += count(d.turnedBack)
+		t.missedMoves += count(d.recovered && d.missedMove)
 		t.rotations += d.keys.generation - 1
 		t.handovers += d.keys.handovers
 	}

@@ -121,7 +121,12 @@ func (s *scenario) removeGone() {
 // noteEmptied is called when the destination of a move without a source has its copy. Only a loss for
 // good justifies such a move (GS21).
 func (s *scenario) noteEmptied(m placement.Move) {
-	if nodes := s.registry.records[m.From].Holders(); !s.loss.hasTaken(m.From, nodes) {
+	nodes := s.registry.records[m.From].Holders()
+	if len(nodes) == 0 && s.disaster.hasTurnedBack() { // the source stands for a group that the registry has missed
+		for _, sub := range m.Shards {
+			s.checkNoCopy(sub)
+		}
+	} else if !s.loss.hasTaken(m.From, nodes) {
 		fail("GS21: move %d gives up group %d, which is on %v", m.ID, m.From, nodes)
 	}
 	for _, sub := range m.Shards {

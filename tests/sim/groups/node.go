@@ -40,7 +40,7 @@ func (p *process) startNode() {
 			Self: p.id, Shards: c.engine.Shards, Replicas: c.replicas, RebuildAfter: c.rebuildAfter,
 		},
 		Root: p.root.Engine, Registry: p.registry, Router: r, Locals: p.locals, Disks: p.diskRecords, Logger: logger,
-		Clock: p.clock.Time, Monotonic: c.now, Scheduler: scheduler,
+		Clock: p.clock.Time, Monotonic: c.now, Scheduler: scheduler, Recovered: p.recovering,
 		Planner: func(l placement.Layout, facts placement.Cluster) placement.Layout { return c.planner(l, facts) },
 	})
 	host := replicas.New(replicas.Config{
@@ -48,7 +48,7 @@ func (p *process) startNode() {
 		Engine: p.engineConfig(), Address: func(ids.NodeID) string { return "" }, Attach: r.Attach, Detach: r.Detach,
 		Removed:   func(id ids.NodeID) bool { return p.view.ID > 0 && !p.view.Configured(id) },
 		Abandoned: rebalance.Abandoned,
-		Mark:      p.placement.Mark, Revive: p.placement.Revive,
+		Mark:      p.placement.Mark, Revive: p.placement.Revive, AwaitLayout: p.placement.AwaitLayout,
 		Stored: p.stored, OnRolledBack: func(err error) { p.fenced = err; p.wake() },
 		Scheduler: scheduler, RunEngine: p.runEngine,
 	})

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/node/rebalance"
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
+	"dfs/shards/placement"
 	"dfs/shards/registry"
 )
 
@@ -18,6 +19,7 @@ type recovery struct {
 	refused    bool // the survivors lack all copies of some files, and the run ends
 	recovered  bool
 	turnedBack bool // the lost nodes had changed the registry without the survivors
+	missedMove bool // and so the owner of a subgroup
 }
 
 // hasTurnedBack reports whether the registry has lost changes. d may be nil.
@@ -34,13 +36,74 @@ func (d *disaster) strikeMajority() {
 			d.crash(d.node(id), d.rng.IntN(2) == 0, ahead)
 		}
 	}
-	d.then(ahead, func() {
-		lost := without(d.nodes, survivors)
-		d.note(0, "the majority %v is lost for good", lost)
-		d.loseForGood(lost)
-		d.usePlanner(2)
-		d.then(d.delay(pick(d.rng, 10*time.Millisecond, 500*time.Millisecond)), d.stopSurvivors)
-	})
+	d.then(ahead, func() { d.loseMajority(survivors) })
+}
+
+// strikeAfterMoves is strikeMajority for survivors that drop out of the root group alone. They stay in their other
+// groups, and so take part in moves of which their registries never hear. In a third of the runs, the moves go to a
+// group that has no survivor.
+func (d *disaster) strikeAfterMoves() {
+	survivors := d.chooseSurvivors()
+	for _, id := range survivors {
+		if p := d.node(id).process; p != nil {
+			p.root.stalled = true
+		}
+	}
+	d.faults = []func(){func() {}} // most faults would restart a survivor, or hold the moves up
+	move := d.addMove
+	linger := d.delay(pick(d.rng, time.Millisecond, 50*time.Millisecond))
+	if d.seed%3 == 0 {
+		move = func(l *placement.Layout) { d.addMoveTo(l, without(d.nodes, survivors)) }
+		linger = 200 * time.Millisecond // until the source has dropped its copy
+	}
+	owners := d.registry.layout.Owner
+	deadline := d.now() + 3*time.Second
+	var step func()
+	step = func() {
+		if slices.Equal(owners, d.registry.layout.Owner) && d.now() < deadline {
+			d.change(func(l *placement.Layout) {
+				if len(l.Groups) > 1 {
+					move(l)
+				}
+			})
+			d.then(d.delay(10*time.Millisecond), step)
+			return
+		}
+		d.then(linger, func() {
+			d.loseMajority(survivors)
+			for _, id := range survivors {
+				d.crash(d.node(id), false, d.delay(50*time.Millisecond))
+			}
+		})
+	}
+	step()
+}
+
+// addMoveTo moves the last data shard to a group on the given nodes, which it creates first if necessary.
+func (d *disaster) addMoveTo(l *placement.Layout, nodes []ids.NodeID) {
+	i := slices.IndexFunc(l.Groups, func(g placement.Group) bool { return within(g.Nodes, nodes) })
+	if i < 0 {
+		l.LastGroup++
+		l.Groups = append(l.Groups, placement.Group{ID: l.LastGroup, Nodes: nodes, Founders: nodes})
+		return
+	}
+	m := placement.Move{
+		ID: l.LastMove + 1, From: l.Owner[dataShards], To: l.Groups[i].ID, Shards: []ids.Subgroup{dataShards},
+		Bytes: 1, Phase: placement.Copying,
+	}
+	if len(l.Moves) == 0 && m.From != m.To && d.registry.records[m.To].View > 0 {
+		l.LastMove = m.ID
+		l.Moves = append(l.Moves, m)
+	}
+}
+
+// loseMajority takes all nodes but the survivors.
+func (d *disaster) loseMajority(survivors []ids.NodeID) {
+	lost := without(d.nodes, survivors)
+	d.note(0, "the majority %v is lost for good", lost)
+	d.loseForGood(lost)
+	d.usePlanner(2)
+	d.then(d.delay(pick(d.rng, 10*time.Millisecond, 500*time.Millisecond)), d.stopSurvivors)
 }
 
 // chooseSurvivors returns at most half of the nodes. It prefers those that have a replica of every subgroup.
@@ -86,6 +149,7 @@ func (d *disaster) recover(registries map[ids.NodeID]registry.Snapshot) {
 			d.refused = true
 			return
 		}
+		d.missedMove = d.missedMove || !slices.Equal(records.Layout.Owner, d.registry.layout.Owner)
 		last, _ := root.opened.log.Last()
 		root.state = datadir.RecoveredView(root.state, d.loss.gone, last)
 		d.node(id).seen = nil
@@ -108,8 +172,26 @@ func (d *disaster) recover(registries map[ids.NodeID]registry.Snapshot) {
 	d.then(d.delay(500*time.Millisecond), func() {}) // the faults and the workload go on for a while
 }
 
+// checkNoCopy checks that the survivors give a subgroup up only if no running replica serves it (GS21).
+func (c *cluster) checkNoCopy(sub ids.Subgroup) {
+	for _, p := range c.processes() {
+		for _, r := range p.replicas {
+			member := slices.Contains(c.registry.records[r.ID].Members, p.id)
+			if member && r.State(sub) == group.Owned {
+				fail("GS21: subgroup %d is given up, although group %d has it on %s", sub, r.ID, name(p.id))
+			}
+		}
+	}
+}
+
 // finishRecovery is the part of a node's first start after a recovery that its clients wait for.
 func (p *process) finishRecovery() {
+	if err := p.placement.Reconcile(context.Background()); err != nil {
+		p.c.note(p.id, "cannot start: %v", err)
+		p.c.namespaceLost = true
+		p.c.checkNoCopy(ids.Namespace)
+		return
+	}
 	for registry.NoteGivenUp(context.Background(), p.registry) != nil {
 		p.sleep(100 * time.Millisecond)
 	}

@@ -55,6 +55,7 @@ type replica struct {
 	stepping bool // the loop is within a step
 	stepAt   time.Duration
 	stopped  bool
+	stalled  bool // the engine takes no further step
 	sweeping bool
 	synced   versionlog.LSN
 
@@ -102,7 +103,7 @@ func (r *replica) after(d time.Duration, fn func()) {
 
 // due returns when the engine needs its next step.
 func (r *replica) due() time.Duration {
-	if r.stepping || r.drive.hangs {
+	if r.stepping || r.drive.hangs || r.stalled {
 		return forever // the end of its sleep wakes the process
 	}
 	if r.Engine.Woken() {

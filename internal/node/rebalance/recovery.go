@@ -1,0 +1,218 @@
+package rebalance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+	"dfs/internal/rpc"
+	"dfs/shards/group"
+	"dfs/shards/placement"
+	"dfs/shards/registry"
+	"dfs/shards/remote"
+	"dfs/shards/router"
+)
+
+const inventoryMethod remote.Method[rpc.None, inventory] = "inventory"
+
+const (
+	inventoryTimeout = time.Second      // after this, Reconcile looks at the group's record again
+	claimTimeout     = 10 * time.Second // after this, Reconcile asks all groups again
+)
+
+// A postedInventory is the inventory of a replica that waits for its rewind. The replica cannot answer a call, so
+// it uses the registry. The entry is valid while the group is in the same view.
+type postedInventory struct {
+	Inventory inventory  `json:"inventory"`
+	Epoch     uint32     `json:"epoch"`
+	View      ids.ViewID `json:"view"`
+}
+
+func inventoryKey(g ids.Group) string { return fmt.Sprint("inventory/", g) }
+
+// Reconcile brings the layout up to date with the groups after a forced recovery (RB5). Until it has succeeded,
+// the node neither plans, nor moves a shard, nor rewinds a replica. It returns at once unless Config.Recovered is
+// set, and must not be called concurrently.
+//
+// Reconcile waits for every group that has a replica in the cluster, because any of them may have the last copy
+// of a subgroup. It fails with ErrNamespaceLeft, or when ctx ends.
+func (c *Controller) Reconcile(ctx context.Context) error {
+	for !tasks.Closed(c.reconciled) {
+		err := c.tryReconcile(ctx)
+		if err == nil {
+			close(c.reconciled)
+			break
+		}
+		if errors.Is(err, ErrNamespaceLeft) {
+			return err
+		}
+		c.warn(ctx, "compare the layout with the groups", err)
+		if err := c.cfg.Scheduler.Sleep(ctx, retryDelay); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// AwaitedGroup returns the group for whose answer Reconcile is waiting, if any. It does not block.
+func (c *Controller) AwaitedGroup() (g ids.Group, waits bool) {
+	g = ids.Group(c.awaited.Load())
+	return g, g != group.Root
+}
+
+// tryReconcile is one attempt of Reconcile.
+//
+// Another survivor may have finished already, and may be moving shards. The layout is therefore read after the
+// inventories, so that it allows every step of which they tell.
+func (c *Controller) tryReconcile(ctx context.Context) error {
+	found, err := c.takeInventories(ctx)
+	if err != nil {
+		return err
+	}
+	snapshot, err := c.cfg.Registry.Refresh(ctx)
+	if err != nil {
+		return err
+	}
+	layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
+	claims := findClaims(layout, found)
+	if _, err := reconciled(layout, found); err != nil || len(claims) == 0 {
+		return err
+	}
+	// The owners serve before the layout names them. A repetition then finds the same claims.
+	for _, sub := range slices.Sorted(maps.Keys(claims)) {
+		claim := claims[sub]
+		if claim.owner == 0 {
+			c.cfg.Logger.Warn("a shard had moved to nodes that are lost; its files are lost; see dfs lost", "shard", sub)
+			continue
+		}
+		c.cfg.Logger.Warn("the registry has missed a move; continuing with the latest copy",
+			"subgroup", sub, "group", claim.owner)
+		if found[claim.owner].Rewinds { // the rewind makes it serve
+			continue
+		}
+		if err := c.serveClaim(ctx, sub, claim); err != nil {
+			return err
+		}
+	}
+	return c.updateLayout(ctx, func(l *placement.Layout) (err error) {
+		*l, err = reconciled(*l, found)
+		return err
+	})
+}
+
+// serveClaim makes a group serve its copy of a subgroup, and waits until that is durable.
+func (c *Controller) serveClaim(ctx context.Context, sub ids.Subgroup, claim claim) error {
+	ctx, cancel := c.cfg.Scheduler.WithTimeout(ctx, claimTimeout)
+	defer cancel()
+	move := router.Move{ID: claim.Move, From: claim.owner, To: claim.owner, Shards: []ids.Subgroup{sub}}
+	switch {
+	case claim.Move == 0: // the subgroup has never left the first group
+		return nil
+	case claim.State == group.Sealed:
+		return c.cfg.Router.Unseal(ctx, move)
+	}
+	return c.cfg.Router.Activate(ctx, move) // an owner may still have the table of imported pieces
+}
+
+// takeInventories returns the inventory of each group that can have a copy of a subgroup.
+func (c *Controller) takeInventories(ctx context.Context) (map[ids.Group]inventory, error) {
+	defer c.awaited.Store(uint32(group.Root))
+	found := map[ids.Group]inventory{}
+	for {
+		if err := c.RefreshRoutes(ctx); err != nil {
+			return nil, err
+		}
+		s, ok := c.current()
+		i := slices.IndexFunc(s.Layout.Groups, func(g placement.Group) bool {
+			_, answered := found[g.ID]
+			r := s.Groups[g.ID]
+			return !answered && g.EmptySince == 0 && r.View > 0 && len(s.staying(g.ID, r.Holders(), 0)) > 0
+		})
+		if ok && i < 0 {
+			return found, nil
+		}
+		if ok {
+			g := s.Layout.Groups[i].ID
+			c.awaited.Store(uint32(g))
+			if inv, answered := c.askGroup(ctx, s, g); answered {
+				found[g] = inv
+				continue
+			}
+		}
+		if err := c.cfg.Scheduler.Sleep(ctx, retryDelay); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// askGroup returns the inventory of a group, unless the group does not answer soon.
+func (c *Controller) askGroup(ctx context.Context, s *State, g ids.Group) (_ inventory, answered bool) {
+	snapshot, _ := c.cfg.Registry.Snapshot()
+	posted, ok := registry.Get[postedInventory](snapshot, inventoryKey(g))
+	if ok && posted.Epoch == s.Groups[g].Epoch && posted.View == s.Groups[g].View {
+		return posted.Inventory, len(posted.Inventory.Shards) == s.Shards+1
+	}
+	ctx, cancel := c.cfg.Scheduler.WithTimeout(ctx, inventoryTimeout)
+	defer cancel()
+	inv, err := inventoryMethod.Call(ctx, c.cfg.Router, g, rpc.None{})
+	return inv, err == nil && len(inv.Shards) == s.Shards+1
+}
+
+// serveInventory handles inventoryMethod. What it reports is current, and durable.
+func (c *Controller) serveInventory(ctx context.Context, r *group.Replica, _ rpc.None) (inv inventory, _ error) {
+	if err := c.sync(ctx, r); err != nil {
+		return inv, err
+	}
+	for sub := range ids.Subgroup(c.cfg.Shards + 1) {
+		inv.Shards = append(inv.Shards, r.Holding(sub))
+	}
+	if err := r.Index.Err(); err != nil {
+		return inv, err
+	}
+	return inv, c.sync(ctx, r)
+}
+
+// sync waits until a replica has applied all completed operations, and they are durable.
+func (c *Controller) sync(ctx context.Context, r *group.Replica) error {
+	synced, err := r.Engine.SyncAsync()
+	if err == nil {
+		c.cfg.Scheduler.Expect(ctx, synced.Ready)
+		_, err = synced.Wait(ctx)
+	}
+	return err
+}
+
+// AwaitLayout waits until a replica that was out of date may follow the layout with its rewind, which drops the
+// subgroups that the layout gives to other groups. That is at once, except after a forced recovery. AwaitLayout then
+// tells Reconcile what the replica has. It fails only when ctx ends.
+func (c *Controller) AwaitLayout(ctx context.Context, r *group.Replica) error {
+	for !tasks.Closed(c.reconciled) {
+		if r.Engine.Serving() {
+			c.warn(ctx, "publish what a replica has", c.postInventory(ctx, r))
+		}
+		c.cfg.Scheduler.Select(ctx, retryDelay, c.reconciled, nil, nil)
+		if ctx.Err() != nil {
+			return errs.Wrap(errs.Interrupted, ctx.Err(), "wait for the layout")
+		}
+	}
+	return nil
+}
+
+// postInventory stores the postedInventory of a replica that has an open view.
+func (c *Controller) postInventory(ctx context.Context, r *group.Replica) error {
+	inv, err := c.serveInventory(ctx, r, rpc.None{})
+	if err != nil {
+		return err
+	}
+	inv.Rewinds = true
+	return registry.Update(ctx, c.cfg.Registry, inventoryKey(r.ID), func(*postedInventory) (*postedInventory, error) {
+		s, _ := c.current()
+		return &postedInventory{inv, s.Groups[r.ID].Epoch, s.Groups[r.ID].View}, nil
+	})
+}
