@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"dfs/tests/program"
+	"dfs/tests/reboot"
 )
 
 var binary string
@@ -69,7 +70,7 @@ func (c *cluster) dfs(args ...string) string {
 		c.t.Fatalf("dfs %v: %v\n%s%s", args, err, out, stderr.Bytes())
 	}
 	if args[0] == "dev" && (args[1] == "kill" || args[1] == "stop") {
-		program.RebootCluster(c.dir)
+		reboot.Cluster(c.dir)
 	}
 	return string(out)
 }

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/cli/devcluster"
 	"dfs/tests/program"
+	"dfs/tests/reboot"
 
 	"golang.org/x/sys/unix"
 )
@@ -126,7 +127,7 @@ func (c *cluster) kill(which ...int) {
 func (c *cluster) restart(which ...int) {
 	c.t.Helper()
 	for _, n := range c.selected(which) {
-		program.Reboot(n.Config.Data)
+		reboot.Machine(n.Config.Data)
 	}
 	c.restartProcess(which...)
 }

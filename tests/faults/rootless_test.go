@@ -23,11 +23,13 @@ $user mkdir c/mnt1/d
 $user sh -c 'until test -e stop; do test -e c/mnt1/d || true > c/mnt1/stray; done 2> /dev/null || true' &
 $user sh -c 'cd c/mnt1/d; i=0; while mkfifo $(seq -f $i-%g 5000); do i=$((i + 1)); done 2> /dev/null' &
 
-# Stop the mount and recall its lease, until that has cost it a queue. The second word of the file is not 0 if it has one.
+# Stop the mount and recall its lease, until that has cost it a queue.
 until grep -q 'fusermount3 -u -z' c/node1/log; do
-	kill -STOP $pid || true
-	if od -An -j8 -N8 -tu8 c/node1/data/queue | grep '[1-9]'; then $user ls c/mnt2/d > /dev/null; fi
-	kill -CONT $pid || true
+	if $user ./dfs status --json --data c/node1/data | grep '"exclusive": [1-9]'; then
+		kill -STOP $pid || true
+		$user ls c/mnt2/d > /dev/null
+		kill -CONT $pid || true
+	fi
 	sleep 0.5
 done
 

@@ -19,6 +19,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/ids"
 	"dfs/tests/program"
+	"dfs/tests/reboot"
 	"dfs/tests/testenv"
 
 	"golang.org/x/sys/unix"
@@ -199,7 +200,7 @@ func (c *testCluster) dfs(args ...string) error {
 		return fmt.Errorf("dfs %v: %w\n%s", args, err, out)
 	}
 	if args[0] == "dev" && args[1] == "kill" {
-		program.RebootCluster(args[2])
+		reboot.Cluster(args[2])
 	}
 	return nil
 }
