@@ -21,13 +21,16 @@ pid=$(cat c/node1/data/lock)
 
 $user mkdir c/mnt1/d
 $user sh -c 'until test -e stop; do test -e c/mnt1/d || true > c/mnt1/stray; done 2> /dev/null || true' &
-$user sh -c 'cd c/mnt1/d; i=0; while mkfifo $(seq -f $i-%g 5000); do i=$((i + 1)); done 2> /dev/null' &
+$user perl -MPOSIX -e 'open LAST, ">last"; chdir "c/mnt1/d";
+	for ($i = 1; mkfifo($i, 0600); $i++) { sysseek LAST, 0, 0; syswrite LAST, $i }' &
+until test -s last; do sleep 0.1; done
 
-# Stop the mount and recall its lease, until that has cost it a queue.
+# Stop the mount and recall its lease, until that has cost it a queue. It has one if history lacks the last file. A recall
+# without a queue would only get the mount banned for a minute.
 until grep -q 'fusermount3 -u -z' c/node1/log; do
 	if $user ./dfs status --json --data c/node1/data | grep '"exclusive": [1-9]'; then
 		kill -STOP $pid || true
-		$user ls c/mnt2/d > /dev/null
+		$user test -e "c/mnt2/@t=$(date +%s.%N)/d/$(cat last)" || $user ls c/mnt2/d > /dev/null
 		kill -CONT $pid || true
 	fi
 	sleep 0.5
