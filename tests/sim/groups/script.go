@@ -88,7 +88,9 @@ func (all *scripts) start(t *tenant) {
 	if sc.synced && reported != sc.losses {
 		fail("GS41: %s reports a loss, although its last call was a sync", name(m.id))
 	}
-	all.cleanEnds += count(sc.synced)
+	if sc.synced {
+		all.cleanEnds++
+	}
 	sc.losses = reported
 	sc.resumed = true
 	if sc.inCall {
@@ -157,7 +159,9 @@ func (r *scriptRun) runCommand(calls func(job *losses.Job)) {
 		r.chain = nil
 		return
 	}
-	r.all.outlived += count(r.resumed && r.chain != nil)
+	if r.resumed && r.chain != nil {
+		r.all.outlived++
+	}
 	r.resumed = false
 	r.inCall = true
 	calls(r.ledger.JobOf(c))
