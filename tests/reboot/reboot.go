@@ -17,6 +17,6 @@ func Machine(pattern string) {
 
 // Cluster is Machine for all nodes and clients of a cluster of dfs dev.
 func Cluster(dir string) {
-	Machine(filepath.Join(dir, "*", "data"))
+	Machine(filepath.Join(dir, "node*", "data")) // a wider pattern would wait for a mount whose process is stopped
 	Machine(filepath.Join(dir, "clients", "*", "data"))
 }
