@@ -444,9 +444,10 @@ func (s *Disks) finishRemoval(e DiskEntry) {
 		return // the next call tries again
 	}
 	s.log.Info("removed a disk", "disk", e.Path)
-	err = d.do(func(root string) error { // only the label is left, unless the disk has just been unmounted
-		return errors.Join(os.Remove(filepath.Join(root, labelName)), os.RemoveAll(root))
-	})
+	err = d.do(d.wipe)
+	if err != nil {
+		s.log.Warn("cannot delete the node's files from the removed disk", "disk", e.Path, "err", err)
+	}
 	s.unwatch(e.Number)
 	s.mu.Lock()
 	defer s.mu.Unlock()

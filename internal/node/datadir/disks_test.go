@@ -10,6 +10,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
 
@@ -17,7 +18,9 @@ import (
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/config"
 	"dfs/nvm"
 	"dfs/shards/arbiter"
@@ -432,6 +435,32 @@ func TestMoveSkipsBadBlocks(t *testing.T) {
 	for name, disk := range map[string]badDisk{"index/MANIFEST-1": {1, 1}, "index/1.sst": {1, maxBadBlocks + 1}} {
 		if _, err := new(mirror).read(disk, name, buf, 0); !errors.Is(err, errUnreadable) {
 			t.Errorf("%s with the bad blocks %v: %v", name, disk, err)
+		}
+	}
+}
+
+// The removal of a disk changes the manifest, and each new manifest starts a probe. No probe may get in the way of the
+// removal, or leave a file behind.
+func TestRemovalDuringProbes(t *testing.T) {
+	s := openShelf(t)
+	var changes sync.WaitGroup
+	ctx, stop := context.WithCancel(t.Context())
+	defer changes.Wait()
+	defer stop()
+	changes.Go(func() {
+		for at := hlc.Timestamp(1); tasks.Sleep(ctx, 100*time.Microsecond); at++ {
+			s.SetManifest(Manifest{Time: at})
+		}
+	})
+	for range 30 {
+		disk, err := s.Add(ctx, NewDiskRequest{Path: t.TempDir(), Force: true})
+		must(t, err)
+		must(t, s.Remove(disk.Number, false))
+		s.FinishRemovals()
+		left, err := os.ReadDir(disk.Path)
+		must(t, err)
+		if !s.Wiped(disk.Number) || len(left) > 0 {
+			t.Fatalf("wiped: %v; left on the disk: %v", s.Wiped(disk.Number), left)
 		}
 	}
 }

@@ -59,6 +59,9 @@ type Disk struct {
 	set   *Disks    // nil for the result of NewDisk
 	condition
 
+	writing sync.Mutex // held during a probe, and while the disk is wiped
+	isWiped bool       // guarded by writing
+
 	mu       sync.Mutex                     // held during a measurement
 	monitors atomic.Pointer[[]*DiskMonitor] // replaced under mu
 

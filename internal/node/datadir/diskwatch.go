@@ -159,6 +159,11 @@ func (d *Disk) keepMeasuring(ctx context.Context) {
 // probe writes a block and syncs it, and brings the manifest up to date. It keeps no file open, so that a failed
 // disk can be unmounted.
 func (d *Disk) probe() error {
+	d.writing.Lock()
+	defer d.writing.Unlock()
+	if d.isWiped {
+		return nil
+	}
 	f, err := os.OpenFile(filepath.Join(d.dir, probeName), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err == nil {
 		if _, err = f.WriteAt(make([]byte, 512), 0); err == nil {
@@ -173,6 +178,16 @@ func (d *Disk) probe() error {
 		return nil // these say nothing against the disk
 	}
 	return err
+}
+
+// wipe deletes the node's own files from a disk that has no replica any more. It ends the probes first: a probe
+// would write the label and the manifest again, and the directory could not be removed.
+func (d *Disk) wipe(root string) error {
+	d.writing.Lock()
+	defer d.writing.Unlock()
+	d.isWiped = true
+	// RemoveAll alone would succeed on a disk that has just been unmounted.
+	return errors.Join(os.Remove(filepath.Join(root, labelName)), os.RemoveAll(root))
 }
 
 // await returns the result of fn. Meanwhile it declares the disk hung if it shows no sign of life for
