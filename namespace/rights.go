@@ -244,6 +244,17 @@ func OthersHave(r index.Reader, f FileRef, rights Rights, self ids.NodeID) bool 
 	return others&rights != 0
 }
 
+// HasOpen reports whether a mount has the right CachesSize to a single file, as it has while the file is open there for
+// reading, and briefly afterwards. The mount's rights to the whole directory do not count. r must show the newest state.
+func HasOpen(r index.Reader, f FileRef, mount ids.NodeID) bool {
+	if rightsOfOthers(loadSharers(r, f.Dir()), 0)&usesSome == 0 { // a client has this record cached
+		return false
+	}
+	return slices.ContainsFunc(loadSharers(r, f), func(s sharer) bool {
+		return s.node == mount && s.rights&CachesSize != 0
+	})
+}
+
 // OthersWriteIn reports whether a mount other than self has a privilege to any file with a home. r must
 // show the newest state.
 func OthersWriteIn(r index.Reader, home ids.Ino, self ids.NodeID) bool {

@@ -4,11 +4,13 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	"dfs/internal/fs/command"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -21,7 +23,8 @@ import (
 //     job would stop all restores in a home directory;
 //   - the binary files beside it that are open on any mount.
 //
-// A binary file is also in use while a program on the mount of the restore has written to it and keeps it open.
+// Some databases, such as Berkeley DB, take no lock. So a binary file is also in use while it stays open on the mount
+// that has written to it.
 
 // isLockFile reports whether a file may exist only to be locked, on behalf of its whole directory.
 func isLockFile(e *entry) bool { return e.Type() == namespace.Regular && e.contents.Size < sectorSize }
@@ -157,11 +160,41 @@ func (j *job) openDirs(p *plan) (map[string]bool, error) {
 	return dirs, nil
 }
 
-// checkWriters fails with errs.Busy if a program on this mount has written to one of p.binaries, and keeps it open.
+// checkWriters fails with errs.Busy if one of p.binaries is open on the mount that has written to it.
 func (j *job) checkWriters(p *plan) error {
 	for _, e := range p.binaries {
 		if j.fs.IsBeingWritten(e.ino) {
 			return hint.Add(errs.New(errs.Busy, "%q is open for writing on this machine", e.path), stopHint)
+		}
+	}
+	return j.awaitRemoteWriters(slices.Clone(p.binaries))
+}
+
+// closePatience is how long a restore waits for another mount to give up the rights to a file. A mount keeps them
+// for up to two seconds after the file is closed.
+const closePatience = 5 * time.Second
+
+// awaitRemoteWriters is checkWriters for the other mounts. Their rights show that a file is open, but not whether it
+// is open for writing. So awaitRemoteWriters refuses a file that is open on the mount of its last change, and only if
+// the file consists of pages, which a video or a running program seldom does.
+func (j *job) awaitRemoteWriters(files []*entry) error {
+	files = slices.DeleteFunc(files, func(e *entry) bool {
+		writer := e.contents.Author.Node
+		isPaged := e.contents.Size%sectorSize == 0
+		return !isPaged || writer == 0 || writer == j.store.Self() || j.store.Silent(writer)
+	})
+	for waited := time.Duration(0); len(files) > 0; waited += lockPoll {
+		newest, err := j.reads.Newest(j.c.Ctx)
+		if err != nil {
+			return err
+		}
+		files = slices.DeleteFunc(files, func(e *entry) bool {
+			return !namespace.HasOpen(newest, namespace.FileRef{Home: e.Home, Ino: e.ino}, e.contents.Author.Node)
+		})
+		if len(files) > 0 && (waited >= closePatience || !tasks.Sleep(j.c.Ctx, lockPoll)) {
+			e := files[0]
+			err := errs.New(errs.Busy, "%q is open on %s, which has written to it", e.path, e.contents.Author.Node.Name())
+			return hint.Add(err, stopHint)
 		}
 	}
 	return nil
