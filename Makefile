@@ -42,7 +42,7 @@ gotest := go test -count=1 -vet=off
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-.PHONY: help build package demo test long check race faults posix suites systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race
+.PHONY: help build package demo test long check race faults posix suites systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race precompile
 .PHONY: image kubernetes kubernetes-cluster kubernetes-programs
 .PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-s3 soak-fuzz
 
@@ -280,3 +280,11 @@ prepare:
 
 prepare-race:
 	@scripts/prepare go git cc
+
+# Fills the build cache for race, ui, csi and lab, and links nothing. .ci/run does that while other steps wait for timers.
+compile_only = list -export -deps -f '{{""}}'
+precompile: prepare-race
+	CGO_ENABLED=1 go $(compile_only) -test -race $(CONCURRENT)
+	go -C tests/browser $(compile_only) -test .
+	go -C kubernetes $(compile_only) -test ./...
+	CGO_ENABLED=1 go $(compile_only) -tags "netgo osusergo" ./cmd/dfs ./tests/bench/dfs-bench
