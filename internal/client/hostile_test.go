@@ -111,7 +111,7 @@ func connectWithToken(ctx context.Context, t *testing.T, token string) *remote {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := newRemote(newSession(d, g, discard), new(config.Config{}.WithDefaults()))
+	r := newRemote(newSession(d, g, discard), new(config.Config{}.WithDefaults()), nil)
 	t.Cleanup(r.close)
 	if err := r.awaitRoutes(ctx); err != nil {
 		t.Fatal(err)

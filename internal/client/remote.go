@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,7 +41,7 @@ type layout struct {
 }
 
 // newRemote creates the router and the store, and starts s. The caller must call close.
-func newRemote(s *session, c *config.Config) *remote {
+func newRemote(s *session, c *config.Config, journal *os.File) *remote {
 	w := &s.first.Welcome
 	r := &remote{session: s, routed: make(chan struct{})}
 	r.setRouted = sync.OnceFunc(func() { close(r.routed) })
@@ -54,7 +55,7 @@ func newRemote(s *session, c *config.Config) *remote {
 	r.store = fsstore.New(fsstore.Config{
 		Router: r.router, Cluster: r, Self: w.Client, Incarnation: w.Mount, Shards: w.Shards,
 		Clock: s.dialer.Clock, NoLeases: c.Leases == config.NoLeases, WriteBack: c.Leases == config.WriteBack,
-		Logger: s.log, Dir: c.Data,
+		Logger: s.log, Journal: journal,
 	})
 	s.running.Go(func() { r.router.Run(s.ctx) })
 	s.start(r.router, r.setPlacement)

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"log/slog"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -69,6 +70,7 @@ type process struct {
 	started time.Time
 	stop    context.CancelFunc
 	data    *dial.Dir // its state changes only on the goroutine of Run, under mu
+	journal *os.File  // see fsstore.OpenJournal
 
 	restarts  chan restartRequest
 	held      *heldMount // the mount while no incarnation serves it, or nil; only for the goroutine of Run
@@ -101,13 +103,18 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		return err
 	}
 	defer data.Close()
+	journal, err := fsstore.OpenJournal(c.Data)
+	if err != nil {
+		return err
+	}
+	defer journal.Close()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	wall := clock.New(clock.Machine(time.Now), clock.State{})
 	p := &process{
 		cfg: c, opts: o, log: lograte.Limit(o.Logger).With("client", data.State.Client.ClientNumber()),
 		clock: wall, started: wall.Time(),
-		stop: stop, data: data, phase: control.Starting, restarts: make(chan restartRequest),
+		stop: stop, data: data, journal: journal, phase: control.Starting, restarts: make(chan restartRequest),
 	}
 	p.ready = sync.OnceFunc(o.Ready)
 	inherited, err := p.inherit()
@@ -278,7 +285,7 @@ func (p *process) connect(ctx context.Context, timeout time.Duration) (*remote, 
 	if err != nil {
 		return nil, err
 	}
-	r := newRemote(newSession(d, g, p.log), &p.cfg.Config)
+	r := newRemote(newSession(d, g, p.log), &p.cfg.Config, p.journal)
 	p.setSession(r.session, r.store, g.Grant)
 	if err = g.Skew; err == nil {
 		err = r.awaitRoutes(ctx)

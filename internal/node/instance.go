@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -49,6 +50,7 @@ type instance struct {
 	repairs   repair.Counters // of all replicas
 
 	data     *datadir.Dir
+	journal  *os.File              // see fsstore.OpenJournal
 	seen     *datadir.LandmarkFile // of the router
 	stored   *datadir.LandmarkFile // of the replicas
 	disks    *datadir.Disks
@@ -100,6 +102,10 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		return err
 	}
 	n.cleanup.push("data directory", n.data.Close)
+	if n.journal, err = fsstore.OpenJournal(n.data.Path); err != nil {
+		return err
+	}
+	n.cleanup.push("journal", n.journal.Close)
 	n.log = n.log.With("node", n.cfg.ID)
 	stored, lost := n.data.LoadClock()
 	if lost != nil {
@@ -294,7 +300,7 @@ func (n *instance) openStore() {
 	n.store = fsstore.New(fsstore.Config{
 		Router: n.router, Self: n.cfg.ID, Incarnation: incarnation, Shards: n.data.Shards,
 		Clock: n.clock, Cluster: c, NoLeases: n.cfg.Leases == config.NoLeases, Logger: n.log,
-		WriteBack: n.cfg.Leases == config.WriteBack, Dir: n.data.Path,
+		WriteBack: n.cfg.Leases == config.WriteBack, Journal: n.journal,
 	})
 	n.locks.store, n.api.store = n.store, n.store
 	n.mount.services = mount.Services{

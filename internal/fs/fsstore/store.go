@@ -48,7 +48,7 @@ type Config struct {
 	Clock       *clock.Clock
 	NoLeases    bool         // see lease.Config.Disabled
 	WriteBack   bool         // see lease.Config
-	Dir         string       // the data directory, for the journal of package losses; may be empty
+	Journal     *os.File     // from OpenJournal; one Store at a time uses it; nil in tests
 	Logger      *slog.Logger // may be nil
 }
 
@@ -56,10 +56,9 @@ type Config struct {
 type Store struct {
 	*router.Router
 	Cluster
-	cfg     Config
-	leases  *lease.Holder
-	losses  *losses.Ledger
-	journal *os.File // of losses; may be nil
+	cfg    Config
+	leases *lease.Holder
+	losses *losses.Ledger
 
 	incarnation atomic.Uint32
 	applied     atomic.Pointer[func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)]
@@ -90,11 +89,10 @@ func New(cfg Config) *Store {
 	return s
 }
 
-// Close stops the router, and leaves the data directory to the next Store. It is idempotent.
+// Close stops the router, and leaves Config.Journal to the next Store. It is idempotent.
 func (s *Store) Close() {
 	s.losses.Close(errors.Is(s.Err(), router.ErrRewound) || errors.Is(s.Err(), errs.RolledBack))
 	s.Router.Close()
-	_ = s.journal.Close() // nothing is buffered
 }
 
 func (s *Store) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {

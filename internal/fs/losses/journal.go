@@ -95,6 +95,11 @@ func appendNote(b []byte, n note) []byte {
 	return appendRecord(b, &n)
 }
 
+// EmptyJournal returns the contents of a journal that no Ledger has used.
+func EmptyJournal() []byte {
+	return binary.LittleEndian.AppendUint32(appendRecord(nil, new(state)), 0)
+}
+
 // write replaces the whole journal.
 func (j *journal) write(s *state, n note) {
 	if j.file == nil {

@@ -3,6 +3,8 @@ package losses
 import (
 	"cmp"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -12,12 +14,12 @@ import (
 	"dfs/internal/leaf/tasks"
 )
 
-// Config configures a Ledger. Checkpoint, SinceBoot and Time are required.
+// Config configures a Ledger. Checkpoint, SinceBoot, LastProcess and Time are required.
 type Config struct {
 	// File passes the Ledger's state to the next Ledger of the mount point. If File is nil, nothing is passed on.
 	File File
-	// Saved is what File contains now, or nil if File is new. Contents that are empty or damaged count as a loss
-	// that affects everybody.
+	// Saved is what File contains now, or nil if there is no File. A new File must contain EmptyJournal. Contents
+	// that are empty or damaged count as a loss that affects everybody.
 	Saved []byte
 	// Boot identifies one run of the kernel. What was saved with another Boot is ignored.
 	Boot string
@@ -29,6 +31,9 @@ type Config struct {
 	Checkpoint func() (isDurable func() bool)
 	// SinceBoot is the clock of Process.Started.
 	SinceBoot func() time.Duration
+	// LastProcess returns the ID of the process that has started last. It orders the processes within one tick of
+	// StartedPrecision.
+	LastProcess func() uint32
 	// Time is the clock of Summary.Latest.
 	Time func() time.Time
 
@@ -151,22 +156,46 @@ func (l *Ledger) WriteFailed(job *Job, file ids.Ino, kind errs.Kind) (reported f
 	if l.closed {
 		return func() {}
 	}
-	failed := note{Inodes: []ids.Ino{file}, Everybody: true}
-	if job != nil && len(job.sessions) > 0 {
-		// The sessions of the ancestors are left out. Otherwise any user could make the next call of
-		// every new login fail, by exceeding a quota.
-		failed = note{Inodes: failed.Inodes, Sessions: job.sessions[:1]}
-	}
-	lost := l.state.addFailedWrite(failed, l.cfg.SinceBoot())
-	l.state.Places.add(failed, kind)
-	l.reportLocked("a write failed after it had returned: "+kind.Error(), failed)
-	l.saveLocked()
+	lost := l.addFailedWriteLocked(noteOfWrite(job, file), kind)
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.state.retractFailedWrite(lost)
 		l.saveLocked()
 	}
+}
+
+// WritebackFailed is WriteFailed for a page that a job has changed through a mapping. The failures of further pages
+// count as the same loss, until any call has got an error for that loss.
+func (l *Ledger) WritebackFailed(job *Job, file ids.Ino, kind errs.Kind) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	failed := noteOfWrite(job, file)
+	isSame := func(lost *loss) bool {
+		return lost.mapped == file && len(lost.Told) == 0 && maps.Equal(lost.Sessions, setOf(failed.Sessions...))
+	}
+	_, noSyncYet := l.state.Places.Changed[file]
+	if l.closed || noSyncYet && slices.ContainsFunc(l.state.Losses, isSame) {
+		return
+	}
+	l.addFailedWriteLocked(failed, kind).mapped = file
+}
+
+// noteOfWrite returns the note for a failed write. It leaves out the sessions of the job's ancestors. Otherwise any user
+// could make the next call of every new login fail, by exceeding a quota.
+func noteOfWrite(job *Job, file ids.Ino) note {
+	if job == nil || len(job.sessions) == 0 {
+		return note{Inodes: []ids.Ino{file}, Everybody: true}
+	}
+	return note{Inodes: []ids.Ino{file}, Sessions: job.sessions[:1]}
+}
+
+func (l *Ledger) addFailedWriteLocked(failed note, kind errs.Kind) *loss {
+	lost := l.state.addFailedWrite(failed, l.cfg.SinceBoot())
+	l.state.Places.add(failed, kind)
+	l.reportLocked("a write failed after it had returned: "+kind.Error(), failed)
+	l.saveLocked()
+	return lost
 }
 
 // Summary describes the losses so far.

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"dfs/internal/leaf/ids"
 )
 
 // A loss says which jobs must get an error, and which have got it.
@@ -19,7 +21,9 @@ type loss struct {
 	// have not returned the error yet.
 	FailedWrites int
 
-	Told map[jobKey]commandKey // the jobs that have got the error, and through which command
+	Told map[jobKey]telling // the jobs that have got the error
+
+	mapped ids.Ino // the file of Ledger.WritebackFailed, or 0; it is not saved
 }
 
 // A jobKey names the callers that share one error for a loss.
@@ -67,10 +71,18 @@ func (c commandKey) isBefore(other commandKey) bool {
 	return cmp.Or(cmp.Compare(c.Started, other.Started), cmp.Compare(c.Process, other.Process)) < 0
 }
 
+// A telling says how a job has got its error.
+type telling struct {
+	_ struct{} `cbor:",toarray"`
+
+	Command commandKey // that has got the error
+	Next    commandKey // comes after the commands that had started by then, and before all later ones
+}
+
 // jobOf returns the key under which a caller gets its error, and the command of that job to which the caller belongs.
 //
-// A command that still runs after a later command has got the error counts as a job of its own. In
-// "rm -rv a | tee log", the error for tee must not stand for that of rm.
+// A command counts as a job of its own if it had started already when another command got the error, because the
+// script can no longer hold it back. In "find a | tee log | xargs rm", the error for tee must not stand for that of rm.
 func (lost *loss) jobOf(lineage []Process, user uint32) (jobKey, commandKey) {
 	var command commandKey
 	for _, p := range lineage {
@@ -79,7 +91,8 @@ func (lost *loss) jobOf(lineage []Process, user uint32) (jobKey, commandKey) {
 			continue
 		}
 		job := jobKey{Process: p.ID, Started: p.Started, Detached: p.Session != lineage[0].Session, User: user}
-		if command.Process != 0 && command.isBefore(lost.Told[job]) {
+		told := lost.Told[job]
+		if command.Process != 0 && command != told.Command && command.isBefore(told.Next) {
 			return jobKey{Process: command.Process, Started: command.Started, User: user}, commandKey{}
 		}
 		return job, command

@@ -28,6 +28,7 @@ func newMachine(t *testing.T) *machine {
 	m := &machine{t: t, boot: "first"}
 	m.init = &process{m: m, Process: Process{ID: 1, Session: 1}}
 	m.lastID = 1
+	m.file.bytes = EmptyJournal()
 	m.restart()
 	return m
 }
@@ -41,9 +42,10 @@ func (m *machine) restart() {
 			upTo := m.submitted
 			return func() bool { return m.durable >= upTo }
 		},
-		SinceBoot: func() time.Duration { return m.now },
-		Time:      func() time.Time { return time.Unix(0, int64(m.now)) },
-		Scheduler: &tasks.Scheduler{Spawn: func(func()) {}}, // the tests sweep themselves
+		SinceBoot:   func() time.Duration { return m.now },
+		LastProcess: func() uint32 { return m.lastID },
+		Time:        func() time.Time { return time.Unix(0, int64(m.now)) },
+		Scheduler:   &tasks.Scheduler{Spawn: func(func()) {}}, // the tests sweep themselves
 	})
 }
 
@@ -246,23 +248,36 @@ func TestRemovalsKeepFailing(t *testing.T) {
 	}
 }
 
-// In "rm -rv a | tee log", rm removes nothing, whichever command calls first.
+// In "rm -rv a | tee log" and "find a | tee log | xargs rm", rm removes nothing, whichever command calls first.
 func TestPipeline(t *testing.T) {
-	for _, teeIsFirst := range []bool{false, true} {
+	for _, c := range []struct{ teeStartsFirst, teeCallsFirst bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
 		m := newMachine(t)
 		script := m.init.login(alice)
 		script.fork().change(1)
 		m.restart()
-		rm := script.fork()
-		tee := script.fork()
-		if teeIsFirst {
+		m.now += time.Second
+		startNow := func() *process { // within one tick of the clock
+			now := m.now
+			p := script.fork()
+			p.Started = now
+			m.now = now
+			return p
+		}
+		rm := startNow()
+		tee := startNow()
+		if c.teeStartsFirst {
+			rm, tee = tee, rm
+		}
+		if c.teeCallsFirst {
 			m.expect("tee", tee.isRefused(), true)
+			m.expect("a command that starts in the tick of the error", startNow().isRefused(), false)
 		}
 		for i := range 10 {
 			m.expect("rm", rm.cannotRemove(fmt.Sprint(i)), true)
 			tee.isRefused()
 			m.now += RefusalTime / 2
 		}
+		m.now += RefusalTime
 		m.expect("the next command", script.fork().cannotRemove("next"), false)
 	}
 }
@@ -398,6 +413,29 @@ func TestWriteFailed(t *testing.T) {
 		if err := m.CheckDir(script.fork(), 2, tree); errs.KindOf(err) != errs.NoSpace {
 			t.Errorf("the sync of the directory returns %v", err)
 		}
+	}
+}
+
+// A program may keep a file mapped for months. Its job and the directory report each series of failed pages.
+func TestWritebackFailed(t *testing.T) {
+	m := newMachine(t)
+	script := m.init.login(alice)
+	failPages := func() {
+		for range 3 {
+			m.WritebackFailed(m.JobOf(script), 12, errs.NoSpace)
+		}
+	}
+	for range 2 {
+		failPages()
+		m.expect("the next command", script.fork().isRefused(), true)
+		m.expect("the one after it", script.fork().isRefused(), false)
+	}
+	for range 2 {
+		failPages()
+		m.expect("another user's sync", m.CheckDir(m.init.login(bob), 2, tree) != nil, true)
+	}
+	if count := m.Summary().Count; count != 4 {
+		t.Errorf("%d losses, want 4", count)
 	}
 }
 

@@ -117,8 +117,10 @@ func (l *Ledger) refusesLocked(lineage []Process, user uint32, removes Removal) 
 		job, command := lost.jobOf(lineage, user)
 		key := runKey{lost, job}
 		run := r.removals[key]
+		_, isTold := lost.Told[job]
 		switch {
-		case tell(&lost.Told, job, command):
+		case !isTold:
+			tell(&lost.Told, job, telling{Command: command, Next: l.nextCommand(now)})
 			first = true
 			r.beginRun(key, process, removes, now)
 		case run == nil, run.alone && process != run.process:
@@ -143,6 +145,11 @@ func (l *Ledger) refusesLocked(lineage []Process, user uint32, removes Removal) 
 		l.saveLocked()
 	}
 	return refused
+}
+
+// nextCommand returns the lowest key that a process can have which starts after now.
+func (l *Ledger) nextCommand(now time.Duration) commandKey {
+	return commandKey{Started: now.Truncate(StartedPrecision), Process: l.cfg.LastProcess() + 1}
 }
 
 // beginRun starts a removalRun if the first call that a job is refused is a removal.

@@ -55,8 +55,10 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 	}
 	if w.Writeback { // the store into the mapping has long returned
 		defer func() {
-			if err != nil && err != errAppendOnly { // such a store was not allowed in the first place
-				h.noteLoss(w.job, KindOf(err))
+			// The next mount reports all that a fenced one had pending. A store into an append-only file was not
+			// allowed in the first place.
+			if err != nil && KindOf(err) != errs.Fenced && err != errAppendOnly {
+				fs.losses.WritebackFailed(w.job, f.Ino, KindOf(err))
 			}
 		}()
 	}

@@ -211,6 +211,21 @@ func TestPageAfterLostWrite(t *testing.T) {
 	}
 }
 
+// U38: a page that cannot be written back is a loss, also if an earlier page of the handle was one.
+func TestEachFailedWritebackIsReported(t *testing.T) {
+	fs := newFS(t)
+	h := fs.create("f", unix.O_RDWR)
+	fs.store.DiskFull.Store(true)
+	for round := range 2 {
+		if fs.Write(fs.caller(), vfs.Write{Handle: h, Data: []byte(large), Writeback: true}, nil) == nil {
+			t.Fatal("the page is written to a full disk")
+		}
+		if err := fs.CheckDir(fs.caller(), ids.RootIno); errs.KindOf(err) != errs.NoSpace {
+			t.Errorf("round %d: the sync of the directory returns %v", round, err)
+		}
+	}
+}
+
 // HI1: a run of writes starts with the first write that is submitted successfully.
 func TestRunStartsAtFirstSubmittedWrite(t *testing.T) {
 	for _, text := range []string{"x", large} {

@@ -83,6 +83,7 @@ func (all *scripts) start(t *tenant) {
 	ledger := losses.New(losses.Config{
 		File: &sc.journal, Saved: sc.journal.bytes, Boot: fmt.Sprint(m.boots), Checkpoint: t.holder.Checkpoint,
 		SinceBoot: all.s.now, Time: func() time.Time { return time.Time{} }, Scheduler: m.scheduler(),
+		LastProcess: func() uint32 { return sc.lastID },
 	})
 	reported := ledger.Summary().Count
 	if sc.synced && reported != sc.losses {

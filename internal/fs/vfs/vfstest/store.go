@@ -121,6 +121,7 @@ func NewStore() *Store {
 	s.Holder.store = s
 	s.Ledger = losses.New(losses.Config{
 		Checkpoint: func() func() bool { return func() bool { return true } }, SinceBoot: sched.SinceBoot, Time: time.Now,
+		LastProcess: func() uint32 { return 0 },
 	})
 	go s.deliver()
 	s.Must(ids.Namespace, namespace.Init{}.Encode())
