@@ -295,19 +295,49 @@ func TestRecoverWithoutFiles(t *testing.T) {
 	must(t, exec.Command("sh", "-ec", command).Run())
 	must(t, try())
 
-	// A recovery that fails halfway leaves the landmarks, which protect the node from a rollback of the others.
-	obstacle := filepath.Join(data, "recovered")
-	must(t, os.MkdirAll(filepath.Join(obstacle, "full"), 0o700))
-	_, err = datadir.Recover(data, []ids.NodeID{2}, func(datadir.Recovered) (bool, error) { return true, nil })
-	if _, gone := os.Stat(filepath.Join(data, datadir.StoredName)); err == nil || gone != nil {
-		t.Errorf("the recovery returned %v, and the landmarks: %v", err, gone)
-	}
-	must(t, os.RemoveAll(obstacle))
-
 	for _, name := range []string{"view", ""} { // as in the middle of a rebuild, and then without anything
 		must(t, os.RemoveAll(filepath.Join(filesOf(*c.config[1]), name)))
 		if err := try(); !errors.Is(err, errs.Corrupt) {
 			t.Errorf("without groups/1/%s: %v", name, err)
 		}
 	}
+}
+
+// A recovery that is interrupted can be repeated, and nothing else uses the data directory until then.
+func TestInterruptedRecover(t *testing.T) {
+	c := newMovingCluster(t, 2)
+	c.stop(1, 2)
+	data := c.config[1].Data
+	recoverWithout := func(lost ids.NodeID) error {
+		_, err := datadir.Recover(data, []ids.NodeID{lost}, func(datadir.Recovered) (bool, error) { return true, nil })
+		return err
+	}
+
+	// Before the view state is saved, the landmarks still protect the node from a rollback of the others.
+	obstacle := filepath.Join(data, "recovered")
+	must(t, os.MkdirAll(filepath.Join(obstacle, "full"), 0o700))
+	err := recoverWithout(2)
+	if _, gone := os.Stat(filepath.Join(data, datadir.StoredName)); err == nil || gone != nil {
+		t.Errorf("the recovery returned %v, and the landmarks: %v", err, gone)
+	}
+	must(t, os.RemoveAll(obstacle))
+	marker := filepath.Join(data, "recovering")
+	begun, err := os.ReadFile(marker)
+	must(t, err)
+	must(t, recoverWithout(2))
+
+	// This is what a crash after the view state is saved leaves of a node that had halted.
+	must(t, os.WriteFile(marker, begun, 0o600))
+	must(t, datadir.Halt(data, errs.New(errs.RolledBack, "the cluster was rolled back")))
+	for name, err := range map[string]error{
+		"a start":          refusal(t, *c.config[1]),
+		"a truncation":     datadir.Truncate(data, func() (bool, error) { return true, nil }),
+		"another recovery": recoverWithout(7),
+	} {
+		if !strings.HasSuffix(hint.Of(err), " --lost 2") {
+			t.Errorf("%s: %v, hint %q", name, err, hint.Of(err))
+		}
+	}
+	must(t, recoverWithout(2))
+	startNode(t, *c.config[1]).shutdown()
 }

@@ -104,6 +104,9 @@ func (d *Dir) open(c config.Config) error {
 		return NewNotMemberError("data directory %s belongs to node %d, which left cluster %q at %s",
 			d.Path, id.Node, id.Cluster, strings.TrimSpace(string(when)))
 	}
+	if err := d.checkNotRecovering(); err != nil {
+		return err
+	}
 	if err := control.Halted(d.Path); err != nil {
 		return err
 	}

@@ -39,6 +39,7 @@
 //	keys/         certificates and keys of the node and the CA
 //	roster        each node's admission time, the last configuration, and pending moves
 //	forced        the nodes that dfs node recover has declared lost, until they are removed
+//	recovering    present while Recover is unfinished; prevents starts
 //	reassembly    present while the node waits for the disks of the other nodes (package reassembly)
 //	left          the time at which the node left the cluster; prevents further starts
 //	node.toml     the configuration that dfs init or dfs join wrote

@@ -3,6 +3,7 @@ package datadir
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"path/filepath"
 	"slices"
 	"time"
@@ -23,6 +24,10 @@ const (
 	forcedName    = "forced"
 	recoveredName = "recovered"
 )
+
+// recoveringName is a file with the lost nodes. It exists while Recover changes the view state by force, which
+// takes several writes. Until a repetition has finished those, the node neither starts nor gives up its log.
+const recoveringName = "recovering"
 
 // Recovered is the result of Recover.
 type Recovered struct {
@@ -53,7 +58,8 @@ type RecoveredReplica struct {
 // there is nothing to do, or if the cluster would continue without any replica of a shard. It fails with
 // errs.Corrupt if this node has the last replica of a shard, and has lost its log.
 //
-// Recover first passes its result to approve, and changes nothing unless that returns true.
+// Recover first passes its result to approve, and changes nothing unless that returns true. If it is
+// interrupted after that, it must be repeated with at least the same lost nodes.
 func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, error)) (r Recovered, err error) {
 	i, err := Inspect(data, false)
 	if err != nil {
@@ -70,7 +76,14 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
 	v := state.View
-	if err := i.id.checkRecoverable(v, lost); err != nil {
+	begun, err := readNodes(filepath.Join(data, recoveringName))
+	if err != nil {
+		return r, err
+	}
+	if len(without(begun, lost)) > 0 {
+		return r, d.checkNotRecovering()
+	}
+	if err := i.id.checkRecoverable(v, without(lost, begun)); err != nil { // the view may lack begun already
 		return r, err
 	}
 	var layout placement.Layout
@@ -79,8 +92,8 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 		return r, err
 	}
 	r = Recovered{Node: i.id.Node, Lost: lost, Static: i.id.Authority == ""}
-	r.Remaining = slices.DeleteFunc(v.NodeIDs(), func(n ids.NodeID) bool { return slices.Contains(lost, n) })
-	r.Quorum = len(r.Remaining) >= v.Quorum() && !r.Static // a static cluster removes no nodes
+	r.Remaining = without(v.NodeIDs(), lost)
+	r.Quorum = len(r.Remaining) >= v.Quorum() && !r.Static && len(begun) == 0 // a static cluster removes no nodes
 	if r.Replicas, err = i.affectedReplicas(r, layout, records); err != nil {
 		return r, err
 	}
@@ -100,6 +113,9 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	}
 	if r.Quorum {
 		return r, writeNumbers(filepath.Join(data, forcedName), lost...)
+	}
+	if err := writeNumbers(filepath.Join(data, recoveringName), lost...); err != nil {
+		return r, err
 	}
 	// The lost nodes have made no change after now. An earlier recovery may not have reached the namespace.
 	stored, _ := i.dir.LoadClock()
@@ -123,7 +139,29 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 		return r, err
 	}
 	// Until now, the landmarks had to keep the node from following the others into an older state.
-	return r, d.forgetLandmarks()
+	if err := d.forgetLandmarks(); err != nil {
+		return r, err
+	}
+	return r, d.remove(recoveringName)
+}
+
+// checkNotRecovering fails with errs.Invalid if Recover has been interrupted.
+func (d *Dir) checkNotRecovering() error {
+	lost, err := readNodes(filepath.Join(d.Path, recoveringName))
+	if len(lost) == 0 {
+		return err
+	}
+	command := "dfs node recover --data " + hint.Quote(d.Path)
+	for _, n := range lost {
+		command += fmt.Sprintf(" --lost %d", n)
+	}
+	err = errs.New(errs.Invalid, "the recovery from the loss of %s was interrupted", ids.Names(lost))
+	return hint.Add(err, "this node's data is intact; finish the recovery: %s", command)
+}
+
+// without returns a copy of nodes that lacks those in gone.
+func without(nodes, gone []ids.NodeID) []ids.NodeID {
+	return slices.DeleteFunc(slices.Clone(nodes), func(n ids.NodeID) bool { return slices.Contains(gone, n) })
 }
 
 // RecoveredView returns the view state with which a survivor continues without the lost nodes. last is the last
@@ -141,7 +179,11 @@ func RecoveredView(state views.PersistentState, lost []ids.NodeID, last ids.Vers
 // Forced returns the nodes that Recover has declared lost, and that the node must remove from its
 // cluster as soon as it has a quorum.
 func (d *Dir) Forced() (lost []ids.NodeID, err error) {
-	path := filepath.Join(d.Path, forcedName)
+	return readNodes(filepath.Join(d.Path, forcedName))
+}
+
+// readNodes returns the lost nodes in a file of Recover, or none if there is no such file.
+func readNodes(path string) (lost []ids.NodeID, err error) {
 	numbers, err := readNumbers(path)
 	if err == nil && len(numbers) == 0 && exists(path) {
 		return nil, hint.Add(damaged(path), "remove that file, and repeat dfs node recover")

@@ -27,7 +27,7 @@ func (d *Dir) MarkForked() error {
 
 // Truncate lets a node that has halted give up what its cluster has forgotten. The node drops those changes when it
 // starts again. Truncate changes nothing unless approve returns true. It fails with errs.Invalid if the node has
-// not halted, and with errs.Busy if it runs.
+// not halted or is in the middle of Recover, and with errs.Busy if it runs.
 func Truncate(data string, approve func() (bool, error)) (err error) {
 	id, err := ReadIdentity(data)
 	if err != nil {
@@ -38,6 +38,10 @@ func Truncate(data string, approve func() (bool, error)) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, lock.Release()) }()
+	d := &Dir{Path: data}
+	if err := d.checkNotRecovering(); err != nil { // this node's log may be the last one
+		return err
+	}
 	if control.Halted(data) == nil {
 		err := errs.New(errs.Invalid, "node %d has not stopped for a rollback, so it has nothing to give up", id.Node)
 		return hint.Add(err, "start it; it stops by itself if its cluster lacks changes that it has")
@@ -50,7 +54,7 @@ func Truncate(data string, approve func() (bool, error)) (err error) {
 			return err
 		}
 	}
-	return (&Dir{Path: data}).forgetLandmarks()
+	return d.forgetLandmarks()
 }
 
 // leaveFork makes all replicas of a node join their groups like new ones. Their views and epochs belong to a history
