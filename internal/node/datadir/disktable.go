@@ -47,6 +47,9 @@ type DiskEntry struct {
 
 	Removing  bool `json:"removing,omitempty"`  // it takes no replicas; disk 0 can stay in this state
 	Abandoned bool `json:"abandoned,omitempty"` // Removing, and its replicas count as lost
+
+	// Unsorted says that the disk did not work at the end of a reassembly; see Disks.sortCopies.
+	Unsorted bool `json:"unsorted,omitempty"`
 }
 
 // root returns the directory that has the directory groupsName.

@@ -258,6 +258,9 @@ func (d *Disk) mayReturn(passed time.Duration) bool {
 func (d *Disk) enable(ctx context.Context) {
 	var copies map[ids.Group]bool
 	_, err := d.await(ctx, func() (err error) {
+		if err := d.set.sortCopies(d.entry.Number); err != nil {
+			return err
+		}
 		copies, err = surveyGroups(d.dir)
 		return errors.Join(err, d.Measure())
 	})

@@ -153,6 +153,10 @@ func (s *Disks) FinishReassembly(planned []ids.Group) error {
 	t := s.table.Load()
 	for _, e := range t.Disks[1:] {
 		if !s.works(e.Number) && len(t.groupsOn(e.Number)) == 0 {
+			if err := s.setUnsorted(e.Number, true); err != nil {
+				return err
+			}
+			s.watch(e) // the former watcher may be putting the disk into use, and has not seen the mark
 			continue
 		}
 		used := slices.DeleteFunc(t.groupsOn(e.Number), func(g ids.Group) bool { return !slices.Contains(planned, g) })
@@ -168,6 +172,30 @@ func (s *Disks) FinishReassembly(planned []ids.Group) error {
 		return err
 	}
 	return s.dir.remove(reassemblyName)
+}
+
+// sortCopies does what FinishReassembly had to leave out on a disk that did not work. It precedes the use of the
+// disk. Otherwise the copies of the former cluster, which may be the latest, would count as leftovers.
+func (s *Disks) sortCopies(number ids.Disk) error {
+	t := s.table.Load()
+	e := t.entry(number)
+	if e == nil || !e.Unsorted {
+		return nil
+	}
+	// The table has groups on the disk only if the node has restarted, and has repeated its survey.
+	if err := s.prepareReplicas(*e, t.groupsOn(number)); err != nil {
+		return err
+	}
+	return s.setUnsorted(number, false)
+}
+
+func (s *Disks) setUnsorted(number ids.Disk, unsorted bool) error {
+	return s.update(func(t *diskTable) error {
+		if e := t.entry(number); e != nil {
+			e.Unsorted = unsorted
+		}
+		return nil
+	})
 }
 
 // prepareReplicas does the work of FinishReassembly on one disk, whose copies of the groups in used will run.

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/arbiter"
 )
 
 // The copies that a reassembly does not use outlast every clean-up, and even the removal of their disk.
@@ -32,6 +33,32 @@ func TestUnusedReplicasAreKept(t *testing.T) {
 	kept, _ := filepath.Glob(filepath.Join(disk, "kept-group-[12]-*", segmentsName, "segment"))
 	if len(kept) != 2 || !s.Wiped(1) {
 		t.Errorf("kept %v; the disk was wiped: %v", kept, s.Wiped(1))
+	}
+}
+
+// A disk that is away at the end of a reassembly keeps its copies too, even if it returns after a restart.
+func TestReplicasOfLateDiskAreKept(t *testing.T) {
+	s := openShelf(t)
+	must(t, s.Assign(1, 2)) // the survey has not seen the copy on disk 1
+	formGroup(t, s.GroupDir(1))
+	must(t, s.Replaced(1))
+	mount := unmount(t, s, 1)
+	awaitPlace(t, s, arbiter.Place{Disk: 2, Exists: true, Works: true})
+	must(t, s.FinishReassembly([]ids.Group{1}))
+	s.unwatch(1)
+	s.unwatch(2)
+
+	mount()
+	s, err := s.dir.OpenDisks(t.Context(), s.log)
+	must(t, err)
+	for changed := s.Changed(); !s.works(1); changed = s.Changed() {
+		<-changed
+	}
+	must(t, s.DropLeftovers(1))
+	disk := s.List()[1]
+	kept, _ := filepath.Glob(filepath.Join(disk.Path, "kept-group-1-*", segmentsName, "segment"))
+	if len(kept) != 1 || disk.Unsorted {
+		t.Errorf("kept %v on %+v", kept, disk)
 	}
 }
 
