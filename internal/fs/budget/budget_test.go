@@ -354,6 +354,34 @@ func TestOuterBudgetThins(t *testing.T) {
 	}
 }
 
+// BU1: the budget of a quota covers the history of inner quotas that have been deleted.
+func TestOuterBudgetCoversDeletedQuotas(t *testing.T) {
+	w := newWorld(t)
+	outer := w.create(ids.RootIno, "outer", namespace.Directory, 0)
+	w.must(namespace.SetQuota{Dir: outer, Limits: namespace.Limits{History: 4 * mib}})
+	outside := w.create(ids.RootIno, "outside", namespace.Directory, 0)
+	for round := range 10 {
+		inner := w.create([]ids.Ino{outer, outside}[round%2], "inner", namespace.Directory, 0)
+		w.must(namespace.SetQuota{Dir: inner, Limits: namespace.Limits{Files: 100}})
+		if round%2 == 1 {
+			w.must(namespace.Rename{
+				OldParent: outside, OldName: "inner", NewParent: outer, NewName: "inner", Flags: namespace.RenameAdmitted,
+			})
+		}
+		sub := w.create(inner, "sub", namespace.Directory, 0)
+		w.overwrite(w.create(sub, "f", namespace.Regular, 0), mib, 2)
+		w.must(namespace.Unlink{Parent: sub, Name: "f"})
+		w.must(namespace.Rmdir{Parent: inner, Name: "sub"})
+		w.must(namespace.Rmdir{Parent: outer, Name: "inner"})
+		w.reap()
+		w.enforce(unlimited, w.now)
+		w.sweep(1000)
+		if total := w.census(w.now).Total(); total > 4*mib {
+			t.Fatalf("%d bytes of history after round %d", total, round)
+		}
+	}
+}
+
 // BU3: snapshots that exceed the budget of a quota refuse all that is inside it.
 func TestOuterBudgetRefuses(t *testing.T) {
 	w, dirs, files := nestedWorld(t)

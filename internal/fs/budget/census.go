@@ -69,6 +69,7 @@ type inodeHistory struct {
 	linked   bool // the inode currently has a link
 	producer namespace.Producer
 	parent   ids.Ino       // a directory that the inode was removed from
+	lastDir  ids.Ino       // the directory that its last version names; known like quota
 	changed  hlc.Timestamp // when a version of the inode was last superseded
 	steps    []step        // history that can be discarded, up to the cutoff
 
@@ -111,16 +112,40 @@ func newScanner(x *index.Index, names index.Reader, cutoff hlc.Timestamp) scanne
 // the index fails.
 func (c *Census) Finish(ctx context.Context) error {
 	c.scanNamespace(ctx)
+	around := map[ids.Ino]ids.Quota{}
 	for _, n := range c.inodes {
 		if now, err := namespace.Stat(c.names, n.ino); err == nil {
 			n.quota, n.uid, n.linked = now.Quota, now.UID, now.Nlink > 0
 		}
-		if n.Total() > 0 {
-			n.producer = namespace.ProducerOf(c.names, n.quota, n.uid)
-			c.charge(n)
+		if n.Total() == 0 {
+			continue
 		}
+		n.producer = namespace.ProducerOf(c.names, n.quota, n.uid)
+		if !n.linked && n.quota != 0 && n.producer.Quota == 0 {
+			n.producer = namespace.ProducerOf(c.names, c.quotaAround(n, around), n.uid)
+		}
+		c.charge(n)
 	}
 	return cmp.Or(ctx.Err(), c.x.Err())
+}
+
+// quotaAround returns the quota of the nearest ancestor of a deleted inode that still exists, or 0. known has the
+// results for directories.
+//
+// The record of a quota goes with its directory, but the history of its files stays. That history must count for
+// the quotas around, or a user could exceed their budgets by creating and deleting inner ones.
+func (c *Census) quotaAround(n *inodeHistory, known map[ids.Ino]ids.Quota) ids.Quota {
+	dir := cmp.Or(n.lastDir, n.parent)
+	if quota, ok := known[dir]; ok {
+		return quota
+	}
+	known[dir] = 0 // former parents can form a cycle
+	if now, err := namespace.Stat(c.names, dir); err == nil && now.Nlink > 0 {
+		known[dir] = now.Quota
+	} else if deleted := c.inodes[dir]; deleted != nil {
+		known[dir] = c.quotaAround(deleted, known)
+	}
+	return known[dir]
 }
 
 func (c *Census) charge(n *inodeHistory) {
@@ -178,6 +203,7 @@ func (c *Census) scanNamespace(ctx context.Context) {
 		} else if namespace.IsInodeKey(v.Key) && !n.owned {
 			last, err := namespace.DecodeInode(v.Value)
 			n.quota, n.uid, n.owned = last.Quota, last.UID, err == nil
+			n.lastDir = cmp.Or(last.Parent, last.Home)
 		}
 	}, func(*inodeHistory) bool { return true })
 }
