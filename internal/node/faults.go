@@ -55,6 +55,10 @@ func (c *controlAPI) findFaults() (faults []control.Fault) {
 	if problem := c.clock.Status().Problem; problem != "" {
 		faults = append(faults, control.Fault{Kind: health.ClockWrong, Detail: problem})
 	}
+	if client, ok := c.clients.server.RollbackWitness(); ok {
+		detail := fmt.Sprint("client ", client.ClientNumber())
+		faults = append(faults, control.Fault{Kind: health.RollbackSeen, Detail: detail})
+	}
 	return faults
 }
 

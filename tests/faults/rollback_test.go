@@ -125,6 +125,10 @@ func (c *cluster) checkRollbackUnderClients() {
 			c.t.Errorf("after mounting %s again, the file has %q", mount, text)
 		}
 	}
+	waitFor(c.t, "a node to report what the clients have seen", func() bool {
+		status := c.shell(`"$0" status --json --data "$1" || true`, binary, c.Nodes[0].Config.Data)
+		return strings.Contains(status, `"rollback-seen"`)
+	})
 }
 
 // Node 5 is not rolled back, and returns when the others have gone on without it.

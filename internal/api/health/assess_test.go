@@ -182,6 +182,9 @@ func TestAssess(t *testing.T) {
 		}, "degraded 1h0m0s corrupt rebuild-stuck replica-failed replica-damaged move-failed " +
 			"mount-failed mount-hides clock-wrong from-the-future",
 			"node 4 (h4) has corrupt data in group 2 that is not repaired", "dfs scrub"},
+		"a client has seen a rollback": {func(st *control.Status) {
+			st.Nodes[1].Faults = []control.Fault{{Kind: RollbackSeen, Node: 2, Detail: "client 3"}}
+		}, "degraded rollback-seen", "client 3 has told node 2 (h2) that the cluster was rolled back", "snapshots"},
 		"the faults of a dead node are not current": {func(st *control.Status) {
 			report(st, 5, DiskFull)
 			leave(st, 5, 1, false)

@@ -20,6 +20,7 @@ const (
 	Restoring  control.Kind = "restoring"   // dfs backup restore has begun and not finished
 	GroupDown  control.Kind = "group-down"  // no replica of a group with files serves
 
+	RollbackSeen   control.Kind = "rollback-seen"   // a client has told a node that the cluster was rolled back
 	Corrupt        control.Kind = "corrupt"         // a replica has records of which no peer has sent a good copy
 	RebuildStuck   control.Kind = "rebuild-stuck"   // a damaged replica cannot be rebuilt
 	NodeDown       control.Kind = "node-down"       // a node is not connected
@@ -64,6 +65,7 @@ var kinds = []kind{
 		next:    "Calls on all files wait until it has. If it was interrupted, run dfs backup restore again.",
 	},
 	{name: GroupDown, verdict: control.Unavailable, explain: cluster.explainGroupDown},
+	{name: RollbackSeen, verdict: control.Degraded, explain: cluster.explainRollbackSeen},
 	{
 		name: Corrupt, verdict: control.Degraded,
 		summary: "{node} has corrupt data in {group} that is not repaired",
@@ -194,6 +196,13 @@ func (c cluster) explainGroupDown(f control.Fault) (summary, next string) {
 	default:
 		return summary, "It returns with a replica that has its last changes. Start " + c.names(down) + "."
 	}
+}
+
+// explainRollbackSeen takes the client from the detail of the fault, such as "client 3".
+func (c cluster) explainRollbackSeen(f control.Fault) (summary, next string) {
+	return fmt.Sprintf("%s has told %s that the cluster was rolled back", cmp.Or(f.Detail, "a client"), c.name(f.Node)),
+		"If machines were restored from snapshots, later changes are gone: repeat any revocations, and check the work " +
+			"of the clients. If none were, revoke that client. This report ends after an hour."
 }
 
 func (c cluster) explainNodeDown(f control.Fault) (summary, next string) {

@@ -23,7 +23,10 @@ import (
 const (
 	requestTimeout = 4 * time.Second // for a Hello or a request; the client retries
 	maxGreetings   = 64              // concurrent handshakes
+	maxStrangers   = 4               // of those, the ones that check the landmark of an unknown client
 )
+
+var errTooManyStrangers = errs.New(errs.Unavailable, "too many unknown clients are connecting")
 
 // A conn is an authenticated connection of a mount or a program.
 type conn struct {
@@ -174,6 +177,17 @@ func (s *Server) admitClient(ctx context.Context, c *conn) (*record, error) {
 // If the operator has given that state up, only a mount with open files must end, and gets errs.Fenced.
 func (s *Server) checkLandmark(ctx context.Context, c *conn) error {
 	h, root := c.hello, s.cfg.Root
+	if h.Landmark.IsZero() {
+		return nil
+	}
+	if !s.knows(h) { // it may have to wait, and must leave the other handshakes to clients
+		select {
+		case s.strangers <- struct{}{}:
+			defer func() { <-s.strangers }()
+		default:
+			return errTooManyStrangers
+		}
+	}
 	if lacks, err := s.lacksLandmark(ctx, h); !lacks {
 		return err
 	}
@@ -189,8 +203,9 @@ func (s *Server) checkLandmark(ctx context.Context, c *conn) error {
 		return nil
 	case h.Landmark.Time >= registry.GivenUp(snapshot):
 		if s.knows(h) {
-			s.cfg.Logger.Warn("a client says that this cluster was rolled back", "name", h.Name, "from", c.address,
-				"seen", h.Landmark)
+			s.cfg.Logger.Warn("a client says that this cluster was rolled back", "client", h.Client.ClientNumber(),
+				"name", h.Name, "from", c.address, "seen", h.Landmark)
+			s.rollback.Store(&rollbackReport{h.Client, s.cfg.Clock()})
 		}
 		return errs.New(errs.RolledBack, "group 0 lacks %v, which this client has seen on all nodes", h.Landmark)
 	case h.Action == clientlink.Link || h.Keep != 0:
@@ -210,10 +225,10 @@ func (s *Server) knows(h *clientlink.Hello) bool {
 func (s *Server) lacksLandmark(ctx context.Context, h *clientlink.Hello) (bool, error) {
 	if !s.knows(h) {
 		select {
-		case s.strangers <- struct{}{}:
-			defer func() { <-s.strangers }()
+		case s.turn <- struct{}{}:
+			defer func() { <-s.turn }()
 		case <-ctx.Done():
-			return false, errs.New(errs.Unavailable, "too many unknown clients are connecting")
+			return false, errTooManyStrangers
 		}
 	}
 	return s.cfg.Root.Lacks(h.Landmark), nil

@@ -2,8 +2,7 @@ package clients
 
 import (
 	"context"
-	"log/slog"
-	"strings"
+	"sync"
 	"testing"
 
 	"dfs/internal/api/clientlink"
@@ -50,30 +49,62 @@ func TestMissingLandmark(t *testing.T) {
 	}
 }
 
-// A stranger cannot make a node report a rollback, and waits for other strangers. A client does not wait for them.
-func TestLandmarkOfStranger(t *testing.T) {
-	s := newCluster(t).node(1)
-	var log strings.Builder
-	s.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
-	client := clientlink.Hello{Client: ids.ClientID(1), Key: []byte("key"), Landmark: landmark.Landmark{Version: 1, Time: 1}}
-	err := registry.Update(t.Context(), s.cfg.Registry, recordKey(client.Client), func(*record) (*record, error) {
-		return &record{ID: client.Client, Key: keyHash(client.Key)}, nil
-	})
-	if err != nil {
-		t.Fatal(err)
+// returningClient returns the Hello of a mounted client that has seen a landmark, and the same with another key.
+func returningClient() (client, stranger clientlink.Hello) {
+	client = clientlink.Hello{
+		Action: clientlink.Link, Cluster: "test", Client: ids.ClientID(1), Key: key(1),
+		Landmark: landmark.Landmark{Version: 1, Time: 1},
 	}
-	stranger := client
-	stranger.Key = []byte("another")
-	check := func(ctx context.Context, h clientlink.Hello, want errs.Kind, warns bool) {
+	stranger = client
+	stranger.Key = key(2)
+	return client, stranger
+}
+
+// A client can make a node report a rollback for a while, and a stranger cannot.
+func TestRollbackWitness(t *testing.T) {
+	c := newCluster(t)
+	_, s := c.mounted()
+	client, stranger := returningClient()
+	expect := func(want ids.NodeID) {
 		t.Helper()
-		if err := s.checkLandmark(ctx, &conn{hello: &h}); errs.KindOf(err) != want || (log.Len() > 0) != warns {
-			t.Errorf("got %v, want %v; the log has %q", err, want, log.String())
+		if got, ok := s.RollbackWitness(); got != want || ok != (want != 0) {
+			t.Errorf("the witness is %d, %t; want %d", got, ok, want)
 		}
 	}
-	check(t.Context(), stranger, errs.RolledBack, false)
-	s.strangers <- struct{}{}
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
-	check(ended, stranger, errs.Unavailable, false)
-	check(t.Context(), client, errs.RolledBack, true)
+	c.want(errs.RolledBack, s, stranger)
+	expect(0)
+	c.want(errs.RolledBack, s, client)
+	expect(client.Client)
+	c.now = c.now.Add(rollbackReportLifetime)
+	expect(0)
+}
+
+// Strangers wait for each other. However many there are, a client is answered.
+func TestStrangersLeaveRoom(t *testing.T) {
+	_, s := newCluster(t).mounted()
+	client, stranger := returningClient()
+	s.turn <- struct{}{} // a scan of the log that does not end
+	var waiting sync.WaitGroup
+	ctx, cancel := context.WithCancel(t.Context())
+	defer waiting.Wait()
+	defer cancel()
+	refusals := make(chan error, maxGreetings)
+	for range maxGreetings {
+		waiting.Go(func() {
+			_, err := s.admit(ctx, &conn{hello: &stranger})
+			refusals <- err
+		})
+	}
+	for range maxGreetings - maxStrangers {
+		if err := <-refusals; errs.KindOf(err) != errs.Unavailable {
+			t.Errorf("a stranger got %v", err)
+		}
+	}
+	// Had the strangers all waited until their time was up, none would hold a place now.
+	if len(s.strangers) != maxStrangers {
+		t.Errorf("%d strangers are waiting, want %d", len(s.strangers), maxStrangers)
+	}
+	if _, err := s.admit(ctx, &conn{hello: &client}); errs.KindOf(err) != errs.RolledBack {
+		t.Errorf("the client got %v", err)
+	}
 }

@@ -94,9 +94,11 @@ type Config struct {
 type Server struct {
 	cfg       Config
 	cached    atomic.Pointer[roll]
-	greetings chan struct{} // semaphore of size maxGreetings
-	strangers chan struct{} // semaphore of size 1; see lacksLandmark
-	wake      chan struct{} // makes Run update the connections; capacity 1
+	rollback  atomic.Pointer[rollbackReport] // the latest, or nil
+	greetings chan struct{}                  // semaphore of size maxGreetings
+	strangers chan struct{}                  // semaphore of size maxStrangers
+	turn      chan struct{}                  // semaphore of size 1; see lacksLandmark
+	wake      chan struct{}                  // makes Run update the connections; capacity 1
 	serving   sync.WaitGroup
 	requests  ration.Pool[payer] // see charge
 
@@ -113,7 +115,8 @@ func New(cfg Config) *Server {
 	return &Server{
 		cfg: cfg, greetings: make(chan struct{}, maxGreetings), wake: make(chan struct{}, 1),
 		conns: map[ids.NodeID]*conn{}, programs: map[*conn]bool{}, busy: map[ids.NodeID]bool{},
-		requests: ration.Pool[payer]{Lifetime: requestLifetime}, strangers: make(chan struct{}, 1),
+		requests:  ration.Pool[payer]{Lifetime: requestLifetime},
+		strangers: make(chan struct{}, maxStrangers), turn: make(chan struct{}, 1),
 	}
 }
 
@@ -183,4 +186,23 @@ func (s *Server) Status() []control.Client {
 		}
 	}
 	return all
+}
+
+// rollbackReportLifetime is for how long a node shows that a client has noticed a rollback.
+const rollbackReportLifetime = time.Hour
+
+// A rollbackReport says that a valid client has presented a landmark which the root group lacks.
+type rollbackReport struct {
+	client ids.NodeID
+	at     time.Time
+}
+
+// RollbackWitness returns the client that has last told this node of a rollback of the cluster, if one has within
+// the past hour. That is no proof, because a modified client can make up a landmark.
+func (s *Server) RollbackWitness() (client ids.NodeID, ok bool) {
+	r := s.rollback.Load()
+	if r == nil || s.cfg.Clock().Sub(r.at) >= rollbackReportLifetime {
+		return 0, false
+	}
+	return r.client, true
 }
