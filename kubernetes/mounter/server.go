@@ -187,10 +187,16 @@ func (s *server) run(ctx context.Context, c *served, token string, u *mount.Upgr
 	if err != nil {
 		return err
 	}
-	if why := control.Halted(s.state.Data(c.Name)); why != nil {
-		s.log.Warn("accepting the older state of a cluster that was rolled back; check the work of the volume's pods",
-			"volume", c.Name, "reason", why)
-	}
+	// A client that has halted accepts the older state with new credentials or a new mount, but not with a mount that
+	// it inherits. Only the removal of its note shows that it has.
+	halted := control.Halted(s.state.Data(c.Name))
+	warnIfAccepted := sync.OnceFunc(func() {
+		if halted != nil && control.Halted(s.state.Data(c.Name)) == nil {
+			s.log.Warn("accepting the older state of a cluster that was rolled back; check the work of the volume's pods",
+				"volume", c.Name, "reason", halted)
+		}
+	})
+	defer warnIfAccepted()
 	if token != "" {
 		if err := s.state.reset(c.Mount); err != nil {
 			return err
@@ -201,7 +207,10 @@ func (s *server) run(ctx context.Context, c *served, token string, u *mount.Upgr
 	}
 	return client.Run(ctx, cfg, client.Options{
 		Program: s.version, Logger: newLogger(cfg.Level()).With("volume", c.Name),
-		Ready:    sync.OnceFunc(func() { close(c.ready) }),
+		Ready: sync.OnceFunc(func() {
+			warnIfAccepted()
+			close(c.ready)
+		}),
 		Watchdog: true, Keeper: s.keeper.For(c.Name), Upgrade: u, Reload: s.reload(c.Name),
 	})
 }
