@@ -48,7 +48,7 @@ var rollbacks = []mutant{
 		"if !s.replica.Engine.Lacks(q.landmark) {", "if q.verb != verbClose {"),
 	one("a landmark is only a version", images, "shards/internal/logmeta/landmarks.go",
 		"return at != l.Time", "return at == 0"),
-	one("a replica drops its landmark to follow a peer", "./shards TestLandmarkIsNotCut", "shards/divergence.go",
+	one("a replica drops its landmark to follow a peer", images, "shards/divergence.go",
 		"if own.Version <= common {", "if own.Version <= common || l.cfg.arbitrated() {"),
 	one("a group opens without its registered landmark", images, "shards/arbiter/core.go",
 		"case s.Intact && in.LacksLandmark", "case s.Intact && s.Last == 0 && in.LacksLandmark"),

@@ -88,6 +88,10 @@ type rollback struct {
 	synced map[ids.NodeID]*[dataShards + 1]int64 // the size that each client has synced in each shard
 	spared []ids.NodeID                          // the nodes that are not rolled back
 	halted int                                   // clients and nodes, in the end
+
+	// subtle says that only the replicas on the spared nodes can tell the nodes of the rollback, when their groups have
+	// gone on without them. Chance hardly ever brings that about, so without such runs GS34 would check nothing.
+	subtle bool
 }
 
 func newRollback(seed uint64) *rollback {
@@ -106,6 +110,7 @@ func newRollback(seed uint64) *rollback {
 		Seed: rng.Uint64(), MinDelay: int64(p.link / 2), MaxDelay: int64(p.link), MinRetry: int64(ms), MaxRetry: int64(50 * ms),
 	}
 	r := &rollback{cluster: newCluster(p, rng, network, pick(rng, 3, 5), 2), synced: map[ids.NodeID]*[dataShards + 1]int64{}}
+	r.subtle = seed%5 == 0
 	r.planner = r.planTwoGroups
 	r.onStart = func(p *process) { p.spawn(func() { r.work(p) }) }
 	return r
@@ -164,30 +169,41 @@ func (r *rollback) work(p *process) {
 	}
 }
 
-// run returns the failure, or "" on success. In a quarter of the runs the power only fails.
+// run returns the failure, or "" on success. In a fifth of the runs the power only fails.
 func (r *rollback) run() failure {
 	return r.try(func() {
 		shuffled := slices.Clone(r.nodes)
 		r.rng.Shuffle(len(shuffled), func(i, j int) { shuffled[i], shuffled[j] = shuffled[j], shuffled[i] })
 		r.spared = shuffled[:r.rng.IntN(len(r.nodes)/2+1)]
+		if r.subtle {
+			r.spared = r.nodes[2:3] // it is in both groups
+		}
 		for _, m := range r.machines {
 			m.start()
 		}
 		r.runFor(2*time.Second, nil)
-		if r.rng.IntN(2) == 0 { // the images are of stopped machines
+		if r.subtle { // the rollback ends before the next landmark is due
+			r.awaitLandmark(group.First)
+		} else if r.rng.IntN(2) == 0 { // the images are of stopped machines
 			r.stopNodes()
 		}
 		images := map[ids.NodeID]image{}
-		for _, id := range shuffled[len(r.spared):] {
-			images[id] = r.node(id).takeImage()
+		for _, id := range shuffled {
+			if !slices.Contains(r.spared, id) {
+				images[id] = r.node(id).takeImage()
+			}
 		}
 		r.startNodes(0)
-		r.runFor(pick(r.rng, 300*time.Millisecond, time.Second, 4*time.Second), nil)
+		forgotten := pick(r.rng, 300*time.Millisecond, time.Second, 4*time.Second)
+		if r.subtle {
+			forgotten = min(forgotten, time.Second)
+		}
+		r.runFor(forgotten, nil)
 		r.stopNodes()
 
 		witnessed, registered := r.witnessed(), r.registry
-		r.rolledBack = r.rng.IntN(4) > 0
-		keepsRoot := r.rng.IntN(2) == 0 // or the root group would nearly always notice first
+		r.rolledBack = r.rng.IntN(4) > 0 || r.subtle
+		keepsRoot := r.rng.IntN(2) == 0 || r.subtle // or the root group would nearly always notice first
 		for id, im := range images {
 			if keepsRoot {
 				im.stores[group.Root] = r.node(id).stores[group.Root]
@@ -197,7 +213,11 @@ func (r *rollback) run() failure {
 			}
 		}
 		r.note(0, "rolled back: %v, except for %v, and for the root group: %v", r.rolledBack, r.spared, keepsRoot)
-		r.startNodes(pick(r.rng, 0, 4*time.Second))
+		late := pick(r.rng, 0, 4*time.Second)
+		if r.subtle {
+			late = 4 * time.Second
+		}
+		r.startNodes(late)
 		for _, m := range r.machines[len(r.nodes):] { // a client returns at once or late, and may have restarted
 			r.cutOff(m, pick(r.rng, 0, 5*time.Second), r.rng.IntN(2) == 0)
 		}
@@ -205,6 +225,12 @@ func (r *rollback) run() failure {
 		r.checkGroups(registered)
 		r.checkWitnesses(witnessed)
 	})
+}
+
+// awaitLandmark runs until a group has registered its next landmark.
+func (r *rollback) awaitLandmark(g ids.Group) {
+	last := r.registry.records[g].Landmark
+	r.runFor(5*time.Second, func() bool { return r.registry.records[g].Landmark != last })
 }
 
 func (r *rollback) stopNodes() {
