@@ -28,9 +28,12 @@ func TestStopAndRestart(t *testing.T) {
 		counter, err := replicated.Open(ctx, c.Node(i), counters, "hits", replicated.Options{})
 		must(err)
 		defer counter.Close()
-		if got, err := add.Call(ctx, counter.Shard(0), 1); got != want || err != nil || c.Node(i).ID() != i+1 {
+		update, err := add.Send(ctx, counter.Shard(0), 1)
+		must(err)
+		if got, err := update.Reply(ctx); got != want || err != nil || c.Node(i).ID() != i+1 {
 			t.Fatalf("node %d has the sum %d, %v; want %d at node %d", c.Node(i).ID(), got, err, want, i+1)
 		}
+		must(update.Durable(ctx)) // only then does the update outlast the end of a majority
 	}
 	must(c.Stop(0))
 	increment(2, 1)
