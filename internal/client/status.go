@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"os"
 	"slices"
 	"time"
@@ -121,6 +122,7 @@ func (p *process) status() *control.Status {
 	}
 	if why != nil {
 		st.Reason = why.Error()
+		st.OtherCluster = errors.Is(why, identity.ErrOtherAuthority)
 	}
 	return st
 }

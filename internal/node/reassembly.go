@@ -70,7 +70,9 @@ func (n *instance) surveyDisks() (*reassembly.Config, error) {
 	}
 	n.log.Info("examining the replicas on the disks")
 	survey, err := n.data.Survey()
-	return &reassembly.Config{Self: n.cfg.ID, Reassembly: *r, Survey: survey, Logger: n.log, Now: n.clock.Now}, err
+	return &reassembly.Config{
+		Self: n.cfg.ID, Data: n.data.Path, Reassembly: *r, Survey: survey, Logger: n.log, Now: n.clock.Now,
+	}, err
 }
 
 // openReassembly completes the result of surveyDisks, which may be nil.

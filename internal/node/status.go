@@ -69,6 +69,7 @@ func (c *controlAPI) observe(ctx context.Context) *control.Status {
 	if phase == control.Waiting {
 		st.Reason = c.waitReason(ctx)
 	}
+	st.Reassembling = !tasks.Closed(c.assembled) && c.reassembly.IsOpen()
 	c.members.AddLinks(st)
 	st.Clients = c.clients.server.Status()
 	c.members.AddClientsBehind(st.Keys)

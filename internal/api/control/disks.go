@@ -54,6 +54,12 @@ type DiskProgress struct {
 	Obstacle string `json:"obstacle,omitempty"` // why the last attempt to move some replica has failed
 }
 
+// StartOver tells the operator how to go on with a recovery from disks that has lost its quorum. The node that says so
+// may have missed the end of the recovery, hence the condition.
+const StartOver = "If the new data directory of a node is gone, and no node has served yet, start over, which loses " +
+	"nothing: stop all nodes, move their new data directories away, run dfs node recover --disk on one machine, and " +
+	"dfs join --disk on the others."
+
 // A ReassembleRequest is the argument of Reassemble.
 type ReassembleRequest struct {
 	Lost   []ids.NodeID // the nodes whose disks will not return

@@ -49,6 +49,11 @@ type Status struct {
 	// SyncIgnored says that the kernel does not pass sync(2) and syncfs(2) on to the mount.
 	SyncIgnored bool `json:"sync_ignored,omitempty"`
 
+	// Reassembling says that, as far as the node knows, a recovery from disks is still collecting the disks.
+	Reassembling bool `json:"reassembling,omitempty"`
+	// OtherCluster says that a mounted client has no home, and that the node it tried last has another authority.
+	OtherCluster bool `json:"other_cluster,omitempty"`
+
 	Damaged []ids.Group  `json:"damaged,omitempty"` // groups whose replica on this node awaits a rebuild
 	Scrub   *ScrubStatus `json:"scrub,omitempty"`   // nil while the node is starting
 

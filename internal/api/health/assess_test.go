@@ -237,6 +237,13 @@ func TestAssess(t *testing.T) {
 			"unavailable restoring", restoring, ""},
 		"a node is down during a restore": {func(st *control.Status) { restore(st); leave(st, 5, 1, false) },
 			"unavailable restoring node-down", restoring, ""},
+		"no quorum during a recovery from disks": {func(st *control.Status) {
+			st.Nodes, st.Groups = st.Nodes[:2], []control.Group{{Unavailable: true}}
+			st.Nodes[1].Connected = false
+			st.Phase, st.Reassembling = control.Waiting, true
+		}, "unavailable no-quorum node-down",
+			"no quorum: node 1 (h1) reaches 1 of 2 nodes, and needs 2; the recovery from disks is unfinished",
+			"start over"},
 		"no quorum during a restore": {func(st *control.Status) {
 			restore(st)
 			for _, id := range []ids.NodeID{3, 4, 5} {
@@ -306,6 +313,10 @@ func TestAssessClient(t *testing.T) {
 	check(AssessClient(client, home.Overview(), map[ids.Group]time.Time{2: now}), "unavailable restoring")
 	client.Phase, client.PhaseSince, client.Clock.Problem = control.Waiting, now.Add(-time.Minute), "jumped"
 	check(AssessClient(client, nil, nil), "unavailable 1m0s not-serving clock-wrong")
+	client.OtherCluster = true
+	if next := AssessClient(client, nil, nil).Problems[0].Next; !strings.Contains(next, "new token") {
+		t.Errorf("a client that meets another cluster advises: %s", next)
+	}
 }
 
 // Any user may learn where the backup is and what ails it, but not the errors and settings that name accounts.

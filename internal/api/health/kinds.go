@@ -157,8 +157,12 @@ func Kinds() (all []control.Kind) {
 
 func (c cluster) explainNoQuorum(control.Fault) (summary, next string) {
 	up, all := c.count(isConnected), c.count(isAny)
-	return fmt.Sprintf("no quorum: %s reaches %d of %d nodes, and needs %d", c.name(c.Node), up, all, all/2+1),
-		"Calls wait, and continue when enough nodes are back. Start them, or repair the network."
+	summary = fmt.Sprintf("no quorum: %s reaches %d of %d nodes, and needs %d", c.name(c.Node), up, all, all/2+1)
+	if c.Reassembling {
+		return summary + "; the recovery from disks is unfinished",
+			"The disks keep their data. Start the nodes that have joined. " + control.StartOver
+	}
+	return summary, "Calls wait, and continue when enough nodes are back. Start them, or repair the network."
 }
 
 func (c cluster) explainNotServing(control.Fault) (summary, next string) {
@@ -168,6 +172,13 @@ func (c cluster) explainNotServing(control.Fault) (summary, next string) {
 	}
 	if c.Reason != "" {
 		summary += ": " + c.Reason
+	}
+	if c.Reassembling {
+		return summary, "The disks keep their data, and calls on the mount wait until the recovery has finished."
+	}
+	if c.OtherCluster {
+		return summary, "Calls wait, and it keeps trying. If the cluster was rebuilt from its disks, it has new keys: " +
+			"unmount, and mount with a new token from dfs token create --client. Otherwise check the nodes' addresses."
 	}
 	if c.Node == 0 && c.Phase == control.Waiting {
 		return summary, "Calls wait, and it keeps trying. Start the nodes, or repair the network."

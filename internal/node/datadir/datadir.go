@@ -175,6 +175,12 @@ func LockEmpty(dir string) (*control.Lock, error) {
 		if _, left := os.Stat(filepath.Join(dir, leftName)); left == nil {
 			return nil, hint.Add(err, "that node has left the cluster: choose another directory, or move that one away")
 		}
+		if exists(dir, reassemblyName) {
+			return nil, hint.Add(err, "that node is part of an unfinished recovery from disks, which keep their data. "+
+				"If you ran dfs node recover --disk both here and on another machine, move that directory away "+
+				"and join the other machine. Otherwise keep it, add any forgotten disk with dfs disk add, "+
+				"and start the node: %s", systemd.Local.Start(dir))
+		}
 		return nil, hint.Add(err, "start that node: %s   (or choose another directory)", systemd.Local.Start(dir))
 	} else if !errors.Is(err, errs.NotFound) {
 		lock.Release()

@@ -98,7 +98,7 @@ func (t *diskTable) examine(id Identity, req NewDiskRequest) (c candidate, err e
 			return candidate{c.path, e.Name(), t.Disks[i].Path != c.path}, nil
 		case !strings.HasPrefix(e.Name(), rootPrefix) || err != nil || json.Unmarshal(text, &label) != nil:
 		case !t.owns(id, label, filepath.Join(c.path, e.Name())) || c.root != "":
-			return c, recoverHint(errs.New(errs.Exists, "%s has data of another node: %v", c.path, label), label, c.path)
+			return c, t.foreignDisk(c.path, label)
 		default:
 			c.root = e.Name()
 		}
@@ -113,6 +113,16 @@ func (t *diskTable) examine(id Identity, req NewDiskRequest) (c candidate, err e
 		err = checkDiskSpace(c.path, newNodeSpace)
 	}
 	return c, err
+}
+
+// foreignDisk returns the error for the disk at path, which belongs to the node owner.
+func (t *diskTable) foreignDisk(path string, owner Label) error {
+	err := errs.New(errs.Exists, "%s has data of another node: %v", path, owner)
+	if t.former != nil && owner.Authority == t.former.Authority && owner.Node != t.former.Node {
+		return hint.Add(err, "the disk is unchanged, and the recovery from disks needs it on node %d: name it in the "+
+			"dfs join of that node, or stop that node and run dfs disk add there", owner.Node)
+	}
+	return recoverHint(err, owner, path)
 }
 
 // owns reports whether the root of a disk, which has a label, belongs to the node id or to the one that it continues.
@@ -191,6 +201,13 @@ func (s *Disks) Add(ctx context.Context, req NewDiskRequest) (entry DiskEntry, e
 	s.adding.Lock()
 	defer s.adding.Unlock()
 	id, t := s.dir.Identity, s.table.Load().clone()
+	r, err := ReadReassembly(s.dir.Path)
+	if err != nil {
+		return entry, err
+	}
+	if r != nil {
+		t.former = &r.Former
+	}
 	for i, e := range t.Disks { // only in this copy: examine leaves abandoned disks alone, and these may hang
 		t.Disks[i].Abandoned = !s.works(e.Number)
 	}

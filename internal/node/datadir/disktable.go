@@ -33,7 +33,7 @@ type diskTable struct {
 	// GivenUp has the roots of the disks that have been abandoned.
 	GivenUp []string `json:"given_up,omitempty"`
 
-	former *Label // Reassembly.Former, while AddDisks uses the table
+	former *Label // Reassembly.Former, while disks are being added
 }
 
 // A DiskEntry is one of the disks of a node.

@@ -1,14 +1,17 @@
 package datadir
 
 import (
+	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/arbiter"
 )
@@ -59,6 +62,27 @@ func TestReplicasOfLateDiskAreKept(t *testing.T) {
 	kept, _ := filepath.Glob(filepath.Join(disk.Path, "kept-group-1-*", segmentsName, "segment"))
 	if len(kept) != 1 || disk.Unsorted {
 		t.Errorf("kept %v on %+v", kept, disk)
+	}
+}
+
+// During a reassembly, no refusal sends the operator to dfs node replace, which can cost the new cluster its quorum.
+func TestHintsDuringReassembly(t *testing.T) {
+	old, s := openShelf(t), openShelf(t)
+	disk := old.List()[1]
+	own := Label{Cluster: "test", Authority: "former", Node: 1}
+	other := Label{Cluster: "test", Authority: "former", Node: 2}
+	must(t, SetReassembly(s.dir.Path, &Manifest{Owner: own}, nil))
+	for owner, want := range map[Label]string{own: "stop the node and repeat", other: "needs it on node 2"} {
+		text, err := json.Marshal(owner)
+		must(t, errors.Join(err, os.WriteFile(filepath.Join(disk.root(), labelName), text, 0o600)))
+		_, err = s.Add(t.Context(), NewDiskRequest{Path: disk.Path})
+		if !strings.Contains(hint.Of(err), want) {
+			t.Errorf("a disk of %v: %v; %s", owner, err, hint.Of(err))
+		}
+	}
+	must(t, s.dir.Close())
+	if _, err := LockEmpty(s.dir.Path); !strings.Contains(hint.Of(err), "unfinished recovery") {
+		t.Errorf("a second join: %v; %s", err, hint.Of(err))
 	}
 }
 

@@ -237,6 +237,9 @@ func requestJoin(
 	if errs.KindOf(err) == errs.AccessDenied {
 		return identity.JoinReply{}, withTokenHint(err)
 	}
+	if former.Node != 0 && hint.Of(err) != "" { // a node has answered, and knows how its recovery can go on
+		return identity.JoinReply{}, err
+	}
 	return identity.JoinReply{}, hint.Add(err,
 		"check that a node of the cluster is reachable at these addresses, then try again with the same token")
 }

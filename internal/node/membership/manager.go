@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/api/control"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -179,6 +180,10 @@ func (m *Manager) reconfigure(ctx context.Context, change func([]identity.Peer) 
 func (m *Manager) WrapTimeout(ctx context.Context, err error) error {
 	if ctx.Err() != nil && errors.Is(err, errs.Interrupted) {
 		err := errs.New(errs.Unavailable, "timed out waiting for a quorum: %s", m.WaitReason())
+		if m.admission != nil && m.admission.formerCluster() != nil {
+			return hint.Add(err, "the recovery from disks is unfinished, and the disks keep their data. "+
+				"Start the nodes that have joined, and try again. %s", control.StartOver)
+		}
 		return hint.Add(err, "a majority of the nodes must run; see: dfs status")
 	}
 	return err

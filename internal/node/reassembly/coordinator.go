@@ -43,6 +43,7 @@ type state struct {
 // Config configures a Coordinator. All fields are required.
 type Config struct {
 	Self       ids.NodeID
+	Data       string // the node's data directory, for the commands that Reason suggests
 	Reassembly datadir.Reassembly
 	Survey     datadir.Survey
 	Registry   *registry.Client
@@ -216,18 +217,20 @@ func (c *Coordinator) Reason() string {
 	s, surveys := c.state(), c.surveys()
 	plan, err := NewPlan(surveys)
 	awaited := c.awaited(plan, s.Lost)
+	command := "dfs node recover --data " + hint.Quote(c.cfg.Data)
 	switch {
 	case s.Plan != nil || len(surveys) == 0:
 		return prefix
 	case len(awaited) > 0:
 		return fmt.Sprintf("%s, and waits for those of %s: run dfs join with --disk there, with a token from "+
-			"dfs token create, and start the node; only for nodes whose disks are lost for good: dfs node recover --lost ID",
-			prefix, ids.Names(awaited))
+			"dfs token create, and start the node (if you ran dfs node recover there too, first stop that node "+
+			"and move its new data directory away); only for nodes whose disks are lost for good: %s --lost ID",
+			prefix, ids.Names(awaited), command)
 	case err != nil:
 		return fmt.Sprintf("%s, but %s", prefix, strings.Join(append([]string{err.Error()}, notes(surveys)...), "; "))
 	}
-	return fmt.Sprintf("%s, but %s. To add a disk, stop its node and run dfs disk add; to go on without: "+
-		"dfs node recover --force", prefix, strings.Join(slices.Concat(plan.Losses, notes(surveys)), "; "))
+	return fmt.Sprintf("%s, but %s. To add a disk, stop its node and run dfs disk add; to go on without: %s --force",
+		prefix, strings.Join(slices.Concat(plan.Losses, notes(surveys)), "; "), command)
 }
 
 func notes(surveys map[ids.NodeID]datadir.Survey) (all []string) {

@@ -23,7 +23,7 @@ func TestOperatorDecides(t *testing.T) {
 	delete(s[2].Copies, 2)
 	node := func(id ids.NodeID) *Coordinator {
 		return New(Config{
-			Self: id, Survey: s[id], Registry: store.NewClient(), Logger: slog.New(slog.DiscardHandler),
+			Self: id, Data: "/d", Survey: s[id], Registry: store.NewClient(), Logger: slog.New(slog.DiscardHandler),
 			Now:        func() hlc.Timestamp { return 200 },
 			Configured: func() []ids.NodeID { return slices.Sorted(maps.Keys(s)) },
 			Reserve:    func(context.Context, ids.NodeID, ids.NodeID) error { return nil },
@@ -52,6 +52,7 @@ func TestOperatorDecides(t *testing.T) {
 		t.Fatal(err)
 	}
 	expect(false, "waits for those of node 3")
+	expect(false, "dfs node recover --data /d --lost ID")
 	refuse(control.ReassembleRequest{Commit: true})
 	refuse(control.ReassembleRequest{Lost: lost, Commit: true}) // the operator has not seen the loss
 
@@ -62,6 +63,7 @@ func TestOperatorDecides(t *testing.T) {
 	expect(false, "waits for those of node 3")
 	first.cfg.Reassembly.Lost = lost // naming the node beforehand accepts no loss
 	expect(false, "their files are lost")
+	expect(false, "dfs node recover --data /d --force")
 	if _, err := first.GiveUp(ctx, control.ReassembleRequest{Commit: true, Losses: effect.Losses}); err != nil {
 		t.Fatal(err)
 	}
