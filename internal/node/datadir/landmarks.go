@@ -21,8 +21,12 @@ const (
 	StoredName = "stored" // those of the replicas of a node
 )
 
-// landmarkPause is the least time between two writes of a LandmarkFile.
-const landmarkPause = 50 * time.Millisecond
+// The pause after a write of a LandmarkFile doubles for as long as the set keeps changing. A short burst of syncs is
+// thus saved promptly, and a steady stream of syncs does not pay for twenty writes a second on every node.
+const (
+	minLandmarkPause = 50 * time.Millisecond
+	maxLandmarkPause = 800 * time.Millisecond
+)
 
 // A LandmarkFile is a landmark.Set that outlasts its process.
 //
@@ -73,11 +77,16 @@ func decodeLandmarks(file []byte) (all map[ids.Group]landmark.Landmark) {
 
 func (f *LandmarkFile) keepSaving(ctx context.Context) {
 	defer close(f.saved)
+	pause := minLandmarkPause
 	for ctx.Err() == nil {
 		select {
 		case <-f.Changed():
 			f.Save()
-			tasks.Sleep(ctx, landmarkPause)
+			tasks.Sleep(ctx, pause)
+			pause = min(2*pause, maxLandmarkPause)
+			if len(f.Changed()) == 0 {
+				pause = minLandmarkPause
+			}
 		case <-ctx.Done():
 		}
 	}
