@@ -1,6 +1,9 @@
 package proc
 
 import (
+	"os"
+	"runtime"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -43,6 +46,7 @@ func readLineage(process uint32) (lineage []losses.Process) {
 			ID:      process,
 			Session: uint32(statField(stat, sessionField)),
 			Started: time.Duration(statField(stat, startTimeField)) * losses.StartedPrecision,
+			Program: programOf(stat),
 		}
 		reused := len(lineage) > 0 && p.Started > lineage[len(lineage)-1].Started // no parent is younger than its child
 		if stat == "" || reused {
@@ -52,4 +56,30 @@ func readLineage(process uint32) (lineage []losses.Process) {
 		process = uint32(statField(stat, parentField))
 	}
 	return lineage
+}
+
+// programOf returns the second field of proc_pid_stat(5), which is in parentheses and may contain any character.
+func programOf(stat string) string {
+	_, rest, _ := strings.Cut(stat, "(")
+	return strings.Clone(rest[:max(strings.LastIndexByte(rest, ')'), 0)])
+}
+
+// Watch implements losses.Caller.Watch. The kernel keeps the exit status for a pidfd since Linux 6.15; see
+// PIDFD_INFO_EXIT. Linux 6.13 and 6.14 only show that the process is gone, which then counts as a failure.
+func (Threads) Watch(process uint32) (failed func() bool) {
+	fd, err := unix.PidfdOpen(int(process), 0)
+	if err != nil {
+		return nil
+	}
+	pidfd := os.NewFile(uintptr(fd), "pidfd") // the garbage collector closes it
+	if unix.IoctlPidfdInfo(fd, &unix.PidfdInfo{}) != nil {
+		_ = pidfd.Close() // nothing was written
+		return nil
+	}
+	return func() bool {
+		defer runtime.KeepAlive(pidfd)
+		info := unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}
+		err := unix.IoctlPidfdInfo(fd, &info)
+		return err != nil || info.Mask&unix.PIDFD_INFO_EXIT != 0 && info.Exit_code != 0
+	}
 }

@@ -38,7 +38,8 @@
 // caller uses up only the error for its own user ID.
 //
 // One error would not stop a program that reports a failed call and goes on with the next, as rm -r does. So the
-// errors continue briefly (refusal.go).
+// errors continue briefly (refusal.go). Nor would it stop a script whose command ignores the error, as git status
+// does. So only a command that fails uses the error up (doubt.go).
 //
 // # Syncs
 //
@@ -53,6 +54,7 @@
 //
 //	LO1  If a call that has returned is lost, the next change or sync of its job fails, on this mount or a later one.
 //	LO2  A call of another user, or of another process that was running at the time, does not use up that error.
+//	     Nor does a command that exits with status 0, if Caller.Watch can tell.
 //	LO3  The first sync of each directory above the lost change fails, for each user.
 //	LO4  A job that keeps repeating a failed call succeeds in the end, without help from an operator.
 //	LO5  No loss is reported if all calls were known to be durable, for example after a sync.

@@ -51,6 +51,9 @@ type Caller interface {
 	Session() (id uint32, ok bool)
 	// Lineage returns the caller's process and then its ancestors, or nil if they cannot all be seen.
 	Lineage() []Process
+	// Watch returns a function that reports whether a running process has since been killed, or has exited with a
+	// status other than 0. That function must not block. Watch returns nil if the kernel cannot tell.
+	Watch(process uint32) (failed func() bool)
 }
 
 // A Process describes one process; see proc_pid_stat(5).
@@ -58,7 +61,10 @@ type Process struct {
 	ID      uint32
 	Session uint32
 	Started time.Duration // since boot; it may be rounded down by up to StartedPrecision
+	Program string        // the name of its executable, which may be cut short
 }
+
+func (p Process) is(other Process) bool { return p.ID == other.ID && p.Started == other.Started }
 
 // StartedPrecision is the clock tick in which the kernel reports when a process has started.
 const StartedPrecision = 10 * time.Millisecond

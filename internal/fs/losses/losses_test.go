@@ -56,10 +56,14 @@ type process struct {
 	parent *process
 	user   uint32
 	hidden bool
+	// ignores says that it keeps running after an error, or exits with status 0.
+	ignores bool
 }
 
 func (p *process) User() uint32            { return p.user }
 func (p *process) Session() (uint32, bool) { return p.Process.Session, !p.hidden }
+
+func (p *process) Watch(uint32) func() bool { return func() bool { return !p.ignores } }
 
 func (p *process) ThreadID() uint32 {
 	if p.hidden {
@@ -280,6 +284,37 @@ func TestPipeline(t *testing.T) {
 		m.now += RefusalTime
 		m.expect("the next command", script.fork().cannotRemove("next"), false)
 	}
+}
+
+// LO2 LO4: in "cp -a a b && git status && rm -r a", git does not use up the error of the script.
+func TestIgnoredError(t *testing.T) {
+	m := newMachine(t)
+	script := m.init.login(alice)
+	run := func(parent *process, program string, ignores bool) *process {
+		p := parent.fork()
+		p.Program = program
+		p.ignores = ignores
+		return p
+	}
+	script.fork().change(1)
+	m.restart()
+	m.expect("git status", run(script, "git", true).isRefused(), true)
+	m.expect("the same again", run(script, "git", true).isRefused(), false)
+	shell := run(script, "sh", true)
+	m.expect("a shell", shell.isRefused(), true)
+	m.expect("a command of that shell", run(shell, "touch", false).isRefused(), false)
+	rm := run(script, "rm", false)
+	for i := range 3 {
+		m.expect("rm", rm.cannotRemove(fmt.Sprint(i)), true)
+		m.now += RefusalTime / 2
+	}
+	m.expect("the next command", run(script, "cp", false).isRefused(), false)
+
+	script.fork().change(1)
+	m.restart()
+	m.expect("git status after another loss", run(script, "git", true).isRefused(), true)
+	m.expect("the script itself", script.isRefused(), true)
+	m.expect("the command after it", run(script, "cp", false).isRefused(), false)
 }
 
 // tree has the directories 1 to 9, each below its half. The other inodes are files in their last digit.

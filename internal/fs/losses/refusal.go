@@ -27,12 +27,14 @@ type Removal struct {
 type refusals struct {
 	processes map[processKey]time.Duration // until when each is refused
 	removals  map[runKey]*removalRun
+	doubts    map[runKey]*doubt
 	admitted  map[uint32]time.Duration // when each thread last passed the whole check
 }
 
 type processKey struct {
-	Process
-	user uint32
+	id      uint32
+	started time.Duration
+	user    uint32
 }
 
 type runKey struct {
@@ -80,7 +82,7 @@ func (l *Ledger) Admit(c Caller, removes Removal) error {
 	user := c.User()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.refusesLocked(lineage, user, removes) {
+	if l.refusesLocked(c, lineage, user, removes) {
 		err := errs.New(errs.IO, "earlier calls of this job may be lost, because %s", l.state.Summary.Cause)
 		return hint.Add(err, advice)
 	}
@@ -98,13 +100,14 @@ func (l *Ledger) wasAdmittedLocked(thread uint32) bool {
 }
 
 // refusesLocked decides on a call, and records that its job has got the error.
-func (l *Ledger) refusesLocked(lineage []Process, user uint32, removes Removal) bool {
+func (l *Ledger) refusesLocked(c Caller, lineage []Process, user uint32, removes Removal) bool {
 	r := &l.refusals
 	now := l.cfg.SinceBoot()
 	r.expire(now)
 	process := processKey{user: user}
 	if lineage != nil {
-		process.Process = lineage[0]
+		process.id = lineage[0].ID
+		process.started = lineage[0].Started
 	}
 	_, repeats := r.processes[process]
 
@@ -119,8 +122,10 @@ func (l *Ledger) refusesLocked(lineage []Process, user uint32, removes Removal) 
 		run := r.removals[key]
 		_, isTold := lost.Told[job]
 		switch {
-		case !isTold:
+		case !isTold, r.isInDoubt(key, lineage):
+			delete(lost.Told, job)
 			tell(&lost.Told, job, telling{Command: command, Next: l.nextCommand(now)})
+			r.noteRefusal(key, c, lineage)
 			first = true
 			r.beginRun(key, process, removes, now)
 		case run == nil, run.alone && process != run.process:

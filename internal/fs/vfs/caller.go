@@ -73,6 +73,8 @@ type Threads interface {
 	Session(thread uint32) (id uint32, ok bool)
 	// Lineage returns a thread's process and then its ancestors, or nil if they cannot all be seen.
 	Lineage(thread uint32) []losses.Process
+	// Watch is losses.Caller.Watch.
+	Watch(process uint32) (failed func() bool)
 	// Credentials returns a thread's credentials, which are zero if it cannot be identified.
 	Credentials(thread uint32) Credentials
 }

@@ -16,10 +16,11 @@ import (
 type lossCaller struct{ *Caller }
 
 // ThreadID implements losses.Caller. A command has only a process, whose ID is also that of its first thread.
-func (c lossCaller) ThreadID() uint32          { return cmp.Or(c.Thread, c.Process) }
-func (c lossCaller) User() uint32              { return c.Author().UID }
-func (c lossCaller) Session() (uint32, bool)   { return c.from.Threads.Session(c.ThreadID()) }
-func (c lossCaller) Lineage() []losses.Process { return c.from.Threads.Lineage(c.ThreadID()) }
+func (c lossCaller) ThreadID() uint32                 { return cmp.Or(c.Thread, c.Process) }
+func (c lossCaller) User() uint32                     { return c.Author().UID }
+func (c lossCaller) Session() (uint32, bool)          { return c.from.Threads.Session(c.ThreadID()) }
+func (c lossCaller) Lineage() []losses.Process        { return c.from.Threads.Lineage(c.ThreadID()) }
+func (c lossCaller) Watch(process uint32) func() bool { return c.from.Threads.Watch(process) }
 
 // BeginChange must be called before a request changes a file, or the entries of a directory. It fails with errs.IO
 // if the caller's job has to learn that earlier calls were lost. Otherwise it records the change until ctx.End, so

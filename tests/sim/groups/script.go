@@ -42,12 +42,14 @@ type script struct {
 type command struct {
 	user    uint32
 	lineage []losses.Process
+	ignores bool // it exits with status 0 after an error
 }
 
 func (c command) ThreadID() uint32          { return c.lineage[0].ID }
 func (c command) User() uint32              { return c.user }
 func (c command) Session() (uint32, bool)   { return c.lineage[0].Session, true }
 func (c command) Lineage() []losses.Process { return c.lineage }
+func (c command) Watch(uint32) func() bool  { return func() bool { return !c.ignores } }
 
 // A memoryFile is a losses.File.
 type memoryFile struct{ bytes []byte }
@@ -136,7 +138,10 @@ func (r *scriptRun) disturb() {
 	otherUser := r.spawn()
 	otherUser.user = 1000
 	background := command{lineage: []losses.Process{{ID: 2, Session: r.shell.Session}, r.shell}}
-	for _, c := range []command{otherUser, background} {
+	r.lastID++
+	status := losses.Process{ID: r.lastID, Session: r.shell.Session, Started: r.all.s.now(), Program: "status"}
+	careless := command{lineage: []losses.Process{status, r.shell}, ignores: true}
+	for _, c := range []command{otherUser, background, careless} {
 		_ = r.ledger.Admit(c, losses.Removal{})
 	}
 }

@@ -109,6 +109,9 @@ func (Users) Session(uint32) (uint32, bool) { return 0, false }
 // Lineage hides all processes.
 func (Users) Lineage(uint32) []losses.Process { return nil }
 
+// Watch hides how processes end.
+func (Users) Watch(uint32) func() bool { return nil }
+
 // Process implements vfs.Threads.
 func (Users) Process(uint32) uint32 { return 0 }
 
