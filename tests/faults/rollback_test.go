@@ -109,6 +109,7 @@ func (c *cluster) checkRollbackUnderClients() {
 		c.shell(`echo later >"$0"; sync "$0"`, name)
 		readers = append(readers, c.holdForReading(name))
 	}
+	time.Sleep(4 * time.Second) // until the root group has a later landmark, which the reloaded client will tell the nodes
 	c.shell(`"$0" node reload --data "$1.data" 2>&1`, binary, clients[1])
 	c.kill(all...)
 	c.shell(`kill -9 $(cat "$0.data/lock")`, clients[2])

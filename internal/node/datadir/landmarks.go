@@ -21,12 +21,22 @@ const (
 	StoredName = "stored" // those of the replicas of a node
 )
 
-// The pause after a write of a LandmarkFile doubles for as long as the set keeps changing. A short burst of syncs is
-// thus saved promptly, and a steady stream of syncs does not pay for twenty writes a second on every node.
+// The limits of the pause after a write of a LandmarkFile. A process that is killed forgets the landmarks of that
+// pause, and cannot notice a rollback to a moment within it.
 const (
 	minLandmarkPause = 50 * time.Millisecond
-	maxLandmarkPause = 800 * time.Millisecond
+	maxLandmarkPause = 400 * time.Millisecond
 )
+
+// nextLandmarkPause lengthens the pause only while the groups persist more than 250 operations a second. Twenty writes
+// a second, for each file on each node, would slow such a load by a twentieth.
+func nextLandmarkPause(pause time.Duration, operations ids.Version) time.Duration {
+	const period = time.Second / 250
+	if operations <= ids.Version(pause/period) {
+		return minLandmarkPause
+	}
+	return min(2*pause, maxLandmarkPause)
+}
 
 // A LandmarkFile is a landmark.Set that outlasts its process.
 //
@@ -78,19 +88,27 @@ func decodeLandmarks(file []byte) (all map[ids.Group]landmark.Landmark) {
 func (f *LandmarkFile) keepSaving(ctx context.Context) {
 	defer close(f.saved)
 	pause := minLandmarkPause
+	progress := f.progress()
 	for ctx.Err() == nil {
 		select {
 		case <-f.Changed():
 			f.Save()
 			tasks.Sleep(ctx, pause)
-			pause = min(2*pause, maxLandmarkPause)
-			if len(f.Changed()) == 0 {
-				pause = minLandmarkPause
-			}
+			before := progress
+			progress = f.progress()
+			pause = nextLandmarkPause(pause, progress-min(before, progress))
 		case <-ctx.Done():
 		}
 	}
 	f.Save()
+}
+
+// progress returns the sum of the versions in the set.
+func (f *LandmarkFile) progress() (sum ids.Version) {
+	for _, l := range f.All() {
+		sum += l.Version
+	}
+	return sum
 }
 
 // Save writes the file at once.

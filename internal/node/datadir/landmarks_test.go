@@ -3,6 +3,7 @@ package datadir
 import (
 	"maps"
 	"testing"
+	"time"
 
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/landmark"
@@ -41,4 +42,18 @@ func FuzzDecodeLandmarks(f *testing.F) {
 			t.Errorf("%v became %v", all, again)
 		}
 	})
+}
+
+// Only a steady, heavy load delays the saving of landmarks.
+func TestLandmarkPause(t *testing.T) {
+	for perSecond, want := range map[float64]time.Duration{0: minLandmarkPause, 200: minLandmarkPause, 500: maxLandmarkPause} {
+		for _, pause := range []time.Duration{minLandmarkPause, maxLandmarkPause} {
+			for range 4 {
+				pause = nextLandmarkPause(pause, ids.Version(perSecond*pause.Seconds()))
+			}
+			if pause != want {
+				t.Errorf("at %v operations a second, the pause is %v, want %v", perSecond, pause, want)
+			}
+		}
+	}
 }
