@@ -165,7 +165,13 @@ func (j *job) attempt() error {
 		return err
 	}
 	p := &planner.plan
-	if err := cmp.Or(j.excludePrograms(p), j.checkWriters(p), planner.checkCompanions()); err != nil {
+	if err := j.excludePrograms(p); err != nil {
+		return err
+	}
+	if err := j.checkWriters(p); err != nil {
+		return err
+	}
+	if err := planner.checkCompanions(); err != nil {
 		return err
 	}
 	if err := j.announce(p); err != nil || j.reply.Before == 0 {
