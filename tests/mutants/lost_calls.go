@@ -24,7 +24,7 @@ var lostCalls = []mutant{
 	one("a background process uses up the error of a script", scripts,
 		"internal/fs/losses/loss.go", "jobKey{Process: p.ID, Started: p.Started, ", "jobKey{"),
 	one("a command that ignores an error uses it up", scripts,
-		"internal/fs/losses/doubt.go", "	if d.failed() {\n", "	if true {\n"),
+		"internal/fs/losses/doubt.go", "d == nil || !d.failed()", "d == nil"),
 	one("a command in a new session escapes the error of its script", scripts,
 		"internal/fs/losses/loss.go", "if p.Started+StartedPrecision < lost.Since {", "if true {"),
 	one("a script escapes the error of its command in another session", "./internal/fs/losses TestWhoIsAffected",

@@ -1,9 +1,6 @@
 package losses
 
-import (
-	"maps"
-	"slices"
-)
+import "slices"
 
 // A doubt is an error that a command has got in place of its job, and may not pass on.
 //
@@ -21,50 +18,72 @@ type doubt struct {
 	failed   func() bool // see Caller.Watch
 }
 
-// maxDoubts limits the processes that a Ledger watches. Each takes a file descriptor.
+// maxDoubts limits the processes that a Ledger watches, each of which takes a file descriptor. It also limits the
+// programs of one doubt.
 const maxDoubts = 256
 
-// isInDoubt reports whether a caller must get an error that an earlier command of its job has not passed on.
-func (r *refusals) isInDoubt(key runKey, lineage []Process) bool {
-	d := r.doubts[key]
-	if d == nil {
-		return false
+// owesErrorLocked reports whether a caller must get the error of its job. lineage may be nil.
+func (l *Ledger) owesErrorLocked(key runKey, lineage []Process) bool {
+	if l.settleLocked(key) {
+		l.saveLocked()
 	}
-	if d.failed() {
-		delete(r.doubts, key)
-		return false
+	told, isTold := key.loss.Told[key.job]
+	if !isTold || !told.InDoubt {
+		return !isTold
 	}
-	caller := lineage[0]
-	if caller.ID == key.job.Process {
+	d := l.refusals.doubts[key]
+	if d == nil || lineage == nil || lineage[0].ID == key.job.Process { // d is gone after a restart
 		return true
 	}
 	// A shell that has got the error itself decides on its own whether to start further commands.
-	return !d.programs[caller.Program] && !slices.ContainsFunc(lineage, d.process.is)
+	return !d.programs[lineage[0].Program] && !slices.ContainsFunc(lineage, d.process.is)
 }
 
-// noteRefusal records that a caller gets the error of its job. lineage may be nil.
-func (r *refusals) noteRefusal(key runKey, c Caller, lineage []Process) {
+// settleLocked ends a doubt if its process has failed, and reports whether it has.
+func (l *Ledger) settleLocked(key runKey) bool {
+	d := l.refusals.doubts[key]
+	if d == nil || !d.failed() {
+		return false
+	}
+	delete(l.refusals.doubts, key)
+	if told, ok := key.loss.Told[key.job]; ok {
+		told.InDoubt = false
+		key.loss.Told[key.job] = told
+	}
+	return true
+}
+
+// settleAllLocked is settleLocked for all doubts.
+func (l *Ledger) settleAllLocked() (changed bool) {
+	for key := range l.refusals.doubts {
+		changed = l.settleLocked(key) || changed
+	}
+	return changed
+}
+
+// watchLocked starts or continues a doubt, for a caller that gets the error of its job. It returns false if the error
+// counts as passed on: the caller is the job's own process, or the kernel will not tell how the caller ends.
+func (l *Ledger) watchLocked(key runKey, c Caller, lineage []Process) bool {
+	r := &l.refusals
 	programs := set[string]{}
 	if d := r.doubts[key]; d != nil {
 		programs = d.programs
 		delete(r.doubts, key)
 	}
-	if lineage == nil || lineage[0].ID == key.job.Process {
-		return
-	}
-	if len(r.doubts) >= maxDoubts {
-		maps.DeleteFunc(r.doubts, func(_ runKey, d *doubt) bool { return d.failed() })
-	}
-	if len(r.doubts) >= maxDoubts || len(programs) >= maxDoubts {
-		return
+	if lineage == nil || lineage[0].ID == key.job.Process || len(programs) >= maxDoubts {
+		return false
 	}
 	failed := c.Watch(lineage[0].ID)
 	if failed == nil {
-		return
+		return false
+	}
+	if len(r.doubts) >= maxDoubts && !l.settleAllLocked() {
+		r.doubts = nil // their jobs get another error
 	}
 	if r.doubts == nil {
 		r.doubts = map[runKey]*doubt{}
 	}
 	programs[lineage[0].Program] = true
 	r.doubts[key] = &doubt{programs: programs, process: lineage[0], failed: failed}
+	return true
 }

@@ -217,6 +217,9 @@ func (l *Ledger) Close(rewound bool) {
 	l.Sweep()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.settleAllLocked() {
+		l.saveLocked()
+	}
 	if rewound {
 		l.appendLocked(note{Everybody: true, Everywhere: true})
 	}

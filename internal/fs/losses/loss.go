@@ -77,6 +77,17 @@ type telling struct {
 
 	Command commandKey // that has got the error
 	Next    commandKey // comes after the commands that had started by then, and before all later ones
+	InDoubt bool       // the job may not have noticed the error; see doubt
+}
+
+// tell records that a job has got its error, perhaps again. The command that got the error earlier may still run, and
+// now counts as a job of its own, but needs no second error.
+func (lost *loss) tell(job jobKey, now telling) {
+	if earlier := lost.Told[job].Command; earlier.Process != 0 {
+		tell(&lost.Told, jobKey{Process: earlier.Process, Started: earlier.Started, User: job.User}, telling{})
+	}
+	delete(lost.Told, job)
+	tell(&lost.Told, job, now)
 }
 
 // jobOf returns the key under which a caller gets its error, and the command of that job to which the caller belongs.

@@ -191,7 +191,8 @@ func TestErrorIsForOneJob(t *testing.T) {
 	for _, p := range []*process{otherUser, background, script.login(alice), m.init.login(alice)} {
 		m.expect("another caller", p.isRefused(), true)
 	}
-	m.restart() // as for an upgrade
+	m.Close(false) // as for an upgrade
+	m.restart()
 	m.now += 100 * time.Hour
 	first := script.fork()
 	m.expect("the script's next command", first.isRefused(), true)
@@ -315,6 +316,49 @@ func TestIgnoredError(t *testing.T) {
 	m.expect("git status after another loss", run(script, "git", true).isRefused(), true)
 	m.expect("the script itself", script.isRefused(), true)
 	m.expect("the command after it", run(script, "cp", false).isRefused(), false)
+
+	script.fork().change(1)
+	m.restart()
+	server := run(script, "server", true)
+	m.expect("a server in the background", server.isRefused(), true)
+	m.now += RefusalTime
+	m.expect("the command after it", run(script, "cp", false).isRefused(), true)
+	m.expect("the server again", server.isRefused(), false)
+}
+
+// An ignored error stays with its job, whatever other jobs do, and across an upgrade of the mount.
+func TestIgnoredErrorIsNotForgotten(t *testing.T) {
+	for name, event := range map[string]func(*machine){
+		"an upgrade": func(m *machine) {
+			m.Close(false)
+			m.restart()
+		},
+		"many other doubts": func(m *machine) {
+			for user := range uint32(2 * maxDoubts) {
+				p := m.init.login(2000 + user)
+				p.ignores = true
+				p.isRefused()
+			}
+		},
+	} {
+		m := newMachine(t)
+		script := m.init.login(alice)
+		told := m.init.login(alice)
+		script.fork().change(1)
+		told.fork().change(1)
+		m.restart()
+		told.fork().isRefused()
+		git := script.fork()
+		git.Program = "git"
+		git.ignores = true
+		git.isRefused()
+		event(m)
+		m.expect("the script after "+name, script.fork().isRefused(), true)
+		m.expect("a job that had failed before "+name, told.fork().isRefused(), false)
+		if len(m.refusals.doubts) > maxDoubts {
+			t.Errorf("%d doubts after %s", len(m.refusals.doubts), name)
+		}
+	}
 }
 
 // tree has the directories 1 to 9, each below its half. The other inodes are files in their last digit.

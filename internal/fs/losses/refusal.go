@@ -120,12 +120,10 @@ func (l *Ledger) refusesLocked(c Caller, lineage []Process, user uint32, removes
 		job, command := lost.jobOf(lineage, user)
 		key := runKey{lost, job}
 		run := r.removals[key]
-		_, isTold := lost.Told[job]
 		switch {
-		case !isTold, r.isInDoubt(key, lineage):
-			delete(lost.Told, job)
-			tell(&lost.Told, job, telling{Command: command, Next: l.nextCommand(now)})
-			r.noteRefusal(key, c, lineage)
+		case l.owesErrorLocked(key, lineage):
+			inDoubt := l.watchLocked(key, c, lineage)
+			lost.tell(job, telling{Command: command, Next: l.nextCommand(now), InDoubt: inDoubt})
 			first = true
 			r.beginRun(key, process, removes, now)
 		case run == nil, run.alone && process != run.process:
