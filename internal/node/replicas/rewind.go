@@ -88,7 +88,7 @@ var errReassigned = errors.New("the layout has changed during the rewind")
 // tryRewind rewinds r for the present layout. It fails with errReassigned if that changes for r's group.
 // The rewind might otherwise wait for a subgroup that a reverted move has given to r itself.
 func (h *Host) tryRewind(ctx context.Context, r *Replica) error {
-	layout, err := h.revertIncomplete(ctx, r)
+	layout, err := h.settleArrivals(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -154,22 +154,34 @@ func planRewind(layout placement.Layout, r *Replica) (p rewindPlan) {
 	return p
 }
 
-// revertIncomplete reverts the moves that have made the group the owner of subgroups of which r has
-// no complete copy, or have sealed them for r, and returns the layout. Their sources still have one.
-func (h *Host) revertIncomplete(ctx context.Context, r *Replica) (layout placement.Layout, err error) {
+// settleArrivals applies settleMoves to the layout in the registry, and returns the result.
+func (h *Host) settleArrivals(ctx context.Context, r *Replica) (layout placement.Layout, err error) {
 	err = registry.Update(ctx, h.cfg.Registry, placement.LayoutKey, func(l *placement.Layout) (*placement.Layout, error) {
 		if l == nil {
 			return nil, nil
 		}
-		for _, m := range l.Moves {
-			lacks := func(sub ids.Subgroup) bool { return !r.HasReceived(sub, m.ID) }
-			sealed := m.Phase == placement.Activating || m.Phase == placement.Sealing && !m.Lost
-			if m.To == r.ID && sealed && slices.ContainsFunc(m.Shards, lacks) {
-				l.Advance(m.ID, placement.Reverting, 0)
-			}
-		}
+		settleMoves(l, r.ID, r.HasReceived)
 		layout = *l
 		return l, nil
 	})
 	return layout, err
+}
+
+// settleMoves decides the moves to a group that must rewind, if their sources may have stopped serving. It reverts a
+// move of which the group has no complete copy, because the source still has one. Otherwise it makes the group the owner.
+//
+// No such move may stay undecided. The mover cannot reach a hidden replica, and the rewind may wait for the sealed
+// subgroups: a namespace has to revive them, and a data shard has to read the namespace.
+func settleMoves(l *placement.Layout, g ids.Group, hasReceived func(sub ids.Subgroup, move uint64) bool) {
+	for _, m := range l.Moves {
+		lacks := func(sub ids.Subgroup) bool { return !hasReceived(sub, m.ID) }
+		sealed := m.Phase == placement.Activating || m.Phase == placement.Sealing && !m.Lost
+		switch {
+		case m.To != g || !sealed:
+		case slices.ContainsFunc(m.Shards, lacks):
+			l.Advance(m.ID, placement.Reverting, 0)
+		default:
+			l.Advance(m.ID, placement.Activating, 0)
+		}
+	}
 }
