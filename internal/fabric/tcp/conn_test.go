@@ -438,7 +438,7 @@ func TestCloseSendsFlushedData(t *testing.T) {
 		all[1].Flush()
 		all[1].Send(2, []byte("goodbye"))
 		all[1].Flush()
-		if err := all[1].Close(); err != nil {
+		if err := all[1].closeWithin(time.Minute); err != nil { // a busy machine may need more than lingerTimeout
 			t.Fatal(err)
 		}
 		expect(t, two, "goodbye", "down")

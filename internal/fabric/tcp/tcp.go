@@ -409,8 +409,11 @@ func (f *Fabric) Stats() fabric.Stats {
 const lingerTimeout = 50 * time.Millisecond
 
 // Close implements fabric.Fabric.
-func (f *Fabric) Close() error {
-	linger, cancel := context.WithTimeout(context.Background(), lingerTimeout)
+func (f *Fabric) Close() error { return f.closeWithin(lingerTimeout) }
+
+// closeWithin is Close with another limit for sending the flushed data.
+func (f *Fabric) closeWithin(timeout time.Duration) error {
+	linger, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	for _, p := range *f.peers.Load() {
 		p.mu.Lock()
