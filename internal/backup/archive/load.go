@@ -1,0 +1,132 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"dfs/internal/backup/format"
+	"dfs/internal/leaf/dataformat"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+)
+
+// Load reads the rows that a moment needs, or the latest moment if at is 0. The caller must close the result. Load
+// fails with errs.Future or errs.BeforeBeginning if the backup does not reach at, with errs.Corrupt if both
+// copies of an object are damaged, and with format.ErrWrongKey.
+func (a *Archive) Load(ctx context.Context, at hlc.Timestamp) (*Image, error) {
+	chains, err := a.candidates(ctx, at)
+	if err != nil {
+		return nil, err
+	}
+	var failure error
+	for i, c := range chains {
+		im, err := c.load(ctx, at)
+		if err == nil && i+1 < len(chains) {
+			im.Alternative = chains[i+1].id
+		}
+		if !isUnreadable(err) {
+			if err == nil && failure != nil {
+				a.warn(errs.Wrap(errs.KindOf(failure), failure, "using a later chain"))
+			}
+			return im, err
+		}
+		failure = cmp.Or(failure, err)
+	}
+	return nil, failure
+}
+
+// candidates returns the chains that may have a moment, the best first. That is the oldest, because a later one
+// has only what the cluster still retained at its beginning.
+func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*chain, _ error) {
+	chains, err := a.findChains(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var latest hlc.Timestamp
+	for i, c := range chains {
+		end, err := c.end(ctx)
+		if isBeingDeleted(chains, i, err) {
+			continue
+		}
+		if isUnreadable(err) { // it may end as late as its successor has caught up; loading it reports the error
+			if end, err = hlc.Latest, nil; i+1 < len(chains) && at == 0 {
+				end = hlc.Timestamp(chains[i+1].id)
+			}
+		}
+		switch {
+		case err != nil:
+			return nil, err
+		case at == 0 && end >= latest:
+			found = []*chain{c}
+		case at != 0 && end >= at:
+			found = append(found, c)
+		}
+		latest = max(latest, end)
+	}
+	target := a.Store.Location().Target
+	switch {
+	case latest == 0 && !a.UploadedBefore.IsZero():
+		err := errs.New(errs.NotFound, "%s had no complete backup at %v", target, hlc.FromTime(a.UploadedBefore))
+		return nil, hint.Add(err, "pass a later time to --uploaded-before")
+	case latest == 0 && a.Chain != 0:
+		return nil, hint.Add(errs.New(errs.NotFound, "the full backup of the chain %v is not complete", a.Chain),
+			"leave out --chain")
+	case latest == 0:
+		return nil, hint.Add(errs.New(errs.NotFound, "the first full backup at %s is not complete", target),
+			"wait for it with: dfs backup sync")
+	case len(found) == 0:
+		return nil, hint.Add(errs.New(errs.Future, "%v is not in the backup at %s, which ends at %v", at, target, latest),
+			"leave out --at for the latest moment")
+	}
+	return found, nil
+}
+
+func (c *chain) load(ctx context.Context, at hlc.Timestamp) (_ *Image, err error) {
+	rounds, err := c.rounds(ctx, cmp.Or(at, hlc.Latest))
+	if err != nil {
+		return nil, c.withIntactHint(err, cutBefore(rounds, len(rounds)))
+	}
+	if cutBefore(rounds, len(rounds)) < max(at, 1) {
+		return nil, errs.New(errs.NotFound, "the chain %s is being deleted", c.Store.Location().URL(c.id.String()))
+	}
+	last := rounds[len(rounds)-1]
+	im := &Image{At: cmp.Or(at, last.Cut), Born: last.Born, Shards: last.Shards, chain: c, cut: last.Cut, clock: last.Cut}
+	for _, r := range rounds {
+		if r.DataFormat < dataformat.OldestRows || r.DataFormat > dataformat.Current {
+			return nil, hint.Add(errs.New(errs.NotSupported, "%s has data format %d, but this dfs reads formats %d to %d",
+				c.Store.Location().URL(c.id.String()), r.DataFormat, dataformat.OldestRows, dataformat.Current),
+				"use the version that made the backup")
+		}
+		if r.Cut < im.cut {
+			im.previous = r.Cut
+		}
+	}
+	if im.At < im.Born {
+		return nil, errs.New(errs.BeforeBeginning, "%v is not in the backup at %s: the filesystem was created at %v",
+			at, c.Store.Location().Target, im.Born)
+	}
+	if err = c.listAll(ctx); err == nil {
+		err = im.open()
+	}
+	if err == nil {
+		err = im.replay(ctx, rounds)
+	}
+	if err != nil {
+		return nil, errors.Join(err, im.Close())
+	}
+	return im, nil
+}
+
+// withIntactHint says what is left of a chain if err is damage. intact is the last cut before that, or 0.
+func (c *chain) withIntactHint(err error, intact hlc.Timestamp) error {
+	switch {
+	case !isDamage(err):
+		return err
+	case intact == 0:
+		return hint.Add(err, "this chain is lost; to list the others: dfs backup status %s",
+			hint.Quote(c.Store.Location().Target))
+	}
+	return hint.Add(err, "the moments before that object are intact: pass --at %v or earlier", intact)
+}
