@@ -30,6 +30,9 @@ func DiscardedBefore(r index.Reader) hlc.Timestamp {
 // MissedKey returns the key of the row that Missed changes.
 func MissedKey() []byte { return []byte{tableMissed} }
 
+// IsRetentionKey reports whether a key is that of the row which Retained reads.
+func IsRetentionKey(key []byte) bool { return key[0] == tableRetention }
+
 // A Revert takes a copy of the filesystem back from the state Later to the state Then, at the timestamp At.
 //
 // The copy has received the history after the timestamp Copied by the rules of Later. Those may have discarded

@@ -17,6 +17,7 @@
 //	BS3  A chain does not continue across a rewind, in which the cluster loses changes that the chain has.
 //	BS4  No operation of the cluster waits for the store.
 //	BS5  A chain is deleted only if a later one has a cut, and the store lists all that this one needs.
+//	BS6  A reader that has only the store finds every moment up to the latest one that the status has shown.
 //	BA1  A file is extracted or restored with the bytes that it had at that moment, or is reported as lost.
 //	BA2  A damaged pack costs only the versions of files, and the streams, that have data in it.
 //	BA3  While a chain is being deleted, it is either complete up to some round or has no round.

@@ -64,7 +64,7 @@ func TestRoundUploadsOnlyChanges(t *testing.T) {
 			t.Errorf("one write took %d objects and %d bytes", creates, bytes)
 		}
 		creates = m.store.creates
-		if m.pass(settings.Interval); m.store.creates != creates+2 {
+		if m.pass(settings.Interval); m.store.creates != creates+1 {
 			t.Errorf("a round without changes took %d objects", m.store.creates-creates)
 		}
 

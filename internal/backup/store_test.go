@@ -28,6 +28,7 @@ type memStore struct {
 	changed chan struct{}
 	creates int
 	lists   int
+	reads   int
 
 	beforeRead func(name string) error // may be nil
 }
@@ -131,6 +132,7 @@ func (s *memStore) Read(_ context.Context, o store.Object) ([]byte, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.reads++
 	if data, ok := s.objects[o.Name]; ok {
 		return bytes.Clone(data), nil
 	}

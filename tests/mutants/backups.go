@@ -35,6 +35,10 @@ var backups = []mutant{
 		"return target.Require(marker), nil", "_ = marker; return target, nil"),
 	one("a backup takes any of its descriptors for the target", "./internal/backup TestShareIsNotMounted",
 		shipper+"target.go", "d.ID = rand.Text()", "_ = rand.Text"),
+	one("an idle backup omits a thinning that has left a gap", "./internal/backup TestRetentionAfterIdleness",
+		shipper+"idle.go", "r.report.Attempt)) > r.chain.Cut {", "r.report.Attempt)) < 0 {"),
+	one("an idle backup claims a moment that it has not noted", "./internal/backup TestIdleUnderObjectLock",
+		shipper+"idle.go", "if n.Stored {", "if true {"),
 
 	// A reader gives the right bytes or none (BA1, BI1).
 	one("a restore promises moments that were thinned before the upload", "./internal/backup TestHistoryThatWasThinnedLater",

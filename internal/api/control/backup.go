@@ -27,7 +27,10 @@ type Backup struct {
 
 	// Latest is the newest moment that can be restored, or 0 until the first full backup is complete.
 	Latest hlc.Timestamp `json:"latest"`
-	// Age is the time since Latest or, while that is 0, since Created.
+	// Unchanged, unless it is 0, is a later moment up to which nothing has changed. The target does not say so yet,
+	// because it is under object lock, where an idle cluster writes rarely.
+	Unchanged hlc.Timestamp `json:"unchanged,omitempty"`
+	// Age is the time since the latest of Unchanged, Latest and Created.
 	Age time.Duration `json:"age"`
 
 	Chain  hlc.Timestamp `json:"chain,omitempty"` // when the chain with Latest began, which is also its name

@@ -57,6 +57,8 @@ type chain struct {
 	id      format.Chain
 	count   int                     // of rounds, including any that are missing before the last
 	objects map[string]store.Object // the rounds and, after listAll, all others
+	listed  bool                    // listAll has succeeded
+	note    note
 }
 
 // chainIDs returns the chains, the oldest first.
@@ -73,6 +75,9 @@ func (a *Archive) chainIDs(ctx context.Context) (found []format.Chain, _ error) 
 // listChain lists the rounds of a chain.
 func (a *Archive) listChain(ctx context.Context, id format.Chain) (*chain, error) {
 	c := &chain{Archive: a, id: id, objects: map[string]store.Object{}}
+	if err := c.fetchNote(ctx); err != nil { // first, so that the listing has all rounds before the note
+		return nil, err
+	}
 	if err := c.list(ctx, id.RoundPrefix()); err != nil {
 		return nil, err
 	}
@@ -111,7 +116,18 @@ func (a *Archive) shows(o store.Object) bool {
 }
 
 // listAll lists the parts and packs. It finds all that the listed rounds need, because those were written first.
-func (c *chain) listAll(ctx context.Context) error { return c.list(ctx, c.id.Prefix()) }
+func (c *chain) listAll(ctx context.Context) error {
+	if c.listed {
+		return nil
+	}
+	for _, prefix := range []string{c.id.PartPrefix(), c.id.PackPrefix()} {
+		if err := c.list(ctx, prefix); err != nil {
+			return err
+		}
+	}
+	c.listed = true
+	return nil
+}
 
 // errVanished is the error of an object that was listed and is gone. That is no damage, for which a restore would
 // give up files.
@@ -128,7 +144,6 @@ type decoder[T any] = func(name string, object []byte) (T, error)
 
 // read returns what decode makes of an object. It fails with errs.Corrupt if that is missing or damaged.
 func read[T any](ctx context.Context, c *chain, name string, decode decoder[T]) (none T, _ error) {
-	url := c.Store.Location().URL(name)
 	o, listed := c.objects[name]
 	if !listed { // a restore would give up files for that, so a long listing is not proof enough
 		found, err := c.Store.List(ctx, name)
@@ -136,10 +151,17 @@ func read[T any](ctx context.Context, c *chain, name string, decode decoder[T]) 
 			return none, err
 		}
 		if len(found) == 0 || found[0].Name != name || !c.shows(found[0]) {
-			return none, errs.New(errs.Corrupt, "%s is missing", url)
+			return none, errs.New(errs.Corrupt, "%s is missing", c.Store.Location().URL(name))
 		}
 		o = found[0]
 	}
+	return readListed(ctx, c, o, decode)
+}
+
+// readListed is read for an entry of a listing.
+func readListed[T any](ctx context.Context, c *chain, o store.Object, decode decoder[T]) (none T, _ error) {
+	name := o.Name
+	url := c.Store.Location().URL(name)
 	object, err := c.Store.Read(ctx, o)
 	for i := 1; i < readAttempts && errs.KindOf(err) == errs.Unavailable && tasks.Sleep(ctx, readPause); i++ {
 		object, err = c.Store.Read(ctx, o)
@@ -223,21 +245,43 @@ func (c *chain) end(ctx context.Context) (hlc.Timestamp, error) {
 	r, err := readEither(ctx, c, c.id.RoundName(c.count-1), func(name string, object []byte) (format.Round, error) {
 		return format.DecodeRound(name, object, nil)
 	})
-	return r.Cut, err
+	return max(r.Cut, c.idleUntil()), err
 }
 
 // errEnough ends an inOrder early.
 var errEnough = errors.New("enough")
 
 // rounds returns the rounds up to the first whose cut is not before t. If it fails, it returns those before the
-// one that it could not read.
+// one that it could not read. Each period of idleness appears as one more round without runs, so an index of the
+// result is not the number of a round.
 func (c *chain) rounds(ctx context.Context, t hlc.Timestamp) (rounds []format.Round, _ error) {
-	err := inOrder(ctx, c.count, parallelRounds, c.round, func(_ int, r format.Round) error {
-		if rounds = append(rounds, r); r.Cut >= t {
+	add := func(r format.Round) error {
+		rounds = append(rounds, r)
+		if r.Cut >= t {
 			return errEnough
 		}
 		return nil
+	}
+	addIdle := func(until hlc.Timestamp) error {
+		if len(rounds) == 0 || until <= cutBefore(rounds, len(rounds)) {
+			return nil
+		}
+		idle := rounds[len(rounds)-1]
+		idle.After = idle.Cut
+		idle.Cut = until
+		idle.Runs = nil
+		idle.Thinned = 0
+		return add(idle)
+	}
+	err := inOrder(ctx, c.count, parallelRounds, c.round, func(_ int, r format.Round) error {
+		if err := addIdle(r.After); err != nil {
+			return err
+		}
+		return add(r)
 	})
+	if err == nil {
+		err = addIdle(c.idleUntil())
+	}
 	if err == errEnough {
 		err = nil
 	}
@@ -312,7 +356,7 @@ func (a *Archive) Chains(ctx context.Context) (infos []ChainInfo, _ error) {
 		if isBeingDeleted(chains, i, err) {
 			continue
 		}
-		info := ChainInfo{Name: c.id.String(), Rounds: len(rounds), Last: cutBefore(rounds, len(rounds))}
+		info := ChainInfo{Name: c.id.String(), Rounds: c.count, Last: cutBefore(rounds, len(rounds))}
 		if isProblem(err) {
 			info.Damage, err = err.Error(), nil
 		}

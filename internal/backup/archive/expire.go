@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
@@ -117,21 +118,24 @@ func (a *Archive) checkComplete(ctx context.Context, id format.Chain) error {
 func (c *chain) intactEnd(ctx context.Context) (hlc.Timestamp, error) {
 	for number := c.count - 1; number >= 0; number-- {
 		if r, err := c.round(ctx, number); !isDamage(err) {
-			return r.Cut, err
+			return max(r.Cut, c.idleUntil()), err
 		}
 	}
 	return 0, nil
 }
 
-// delete removes the rounds from the last to the first, and then the rest (BA3). Under object lock the last round
-// is locked the longest, so a chain stays whole until all of it can go.
+// delete removes the notes and the rounds from the last to the first, and then the rest (BA3). Under object lock the
+// last of them is locked the longest, so a chain stays whole until all of it can go.
 func (c *chain) delete(ctx context.Context) error {
 	rounds := slices.Sorted(maps.Keys(c.objects))
-	if err := c.listAll(ctx); err != nil {
+	if err := c.list(ctx, c.id.Prefix()); err != nil {
 		return err
 	}
+	notes := slices.DeleteFunc(slices.Sorted(maps.Keys(c.objects)), func(name string) bool {
+		return !strings.HasPrefix(name, c.id.NotePrefix())
+	})
 	rest, done, total := maps.Clone(c.objects), int64(0), c.bytes()
-	for _, name := range slices.Backward(rounds) {
+	for _, name := range slices.Backward(slices.Concat(rounds, notes)) {
 		if err := c.Store.Delete(ctx, name); err != nil {
 			return err
 		}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 
-	"dfs/internal/backup/format"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"

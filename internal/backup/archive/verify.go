@@ -94,6 +94,9 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 		if c.id == current && len(v.Problems) > len(before.Problems) {
 			v.Current = v.Problems[len(before.Problems)]
 		}
+		if c.note.damage != nil { // not v.Current, because the cluster replaces a note without a full backup
+			v.Problems = append(v.Problems, c.note.damage.Error())
+		}
 	}
 	return &v.Verification, err
 }
@@ -158,7 +161,7 @@ func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) erro
 		return err
 	}
 	var parts, packs []check
-	var end hlc.Timestamp
+	end := c.idleUntil()
 	for _, pair := range copies {
 		r := pair[0]
 		if r.Shards == 0 {

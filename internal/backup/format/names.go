@@ -50,12 +50,34 @@ func (c Chain) ParseRoundName(name string) (number int, ok bool) {
 	return number, err == nil && number >= 0 && c.RoundName(number) == name
 }
 
+// NotePrefix returns what the names of the chain's idle notes begin with.
+func (c Chain) NotePrefix() string { return c.Prefix() + "idle/" }
+
+// NoteName returns the name of the idle note which says that a chain with some number of rounds reaches a cut. The
+// name of a later note sorts later.
+func (c Chain) NoteName(rounds int, cut hlc.Timestamp) string {
+	return fmt.Sprintf("%s%010d-%019d", c.NotePrefix(), rounds, int64(cut))
+}
+
+// ParseNoteName returns the number of rounds in the name of an idle note.
+func (c Chain) ParseNoteName(name string) (rounds int, ok bool) {
+	var cut int64
+	_, err := fmt.Sscanf(strings.TrimPrefix(name, c.NotePrefix()), "%d-%d", &rounds, &cut)
+	return rounds, err == nil && rounds > 0 && cut > 0 && c.NoteName(rounds, hlc.Timestamp(cut)) == name
+}
+
+// PartPrefix returns what the names of the chain's parts begin with.
+func (c Chain) PartPrefix() string { return c.Prefix() + "rows/" }
+
+// PackPrefix returns what the names of the chain's packs begin with.
+func (c Chain) PackPrefix() string { return c.Prefix() + "data/" }
+
 // PartName returns the name of a part of a run.
 func (c Chain) PartName(run RunID, number int) string {
-	return fmt.Sprintf("%srows/%s-%06d", c.Prefix(), run, number)
+	return fmt.Sprintf("%s%s-%06d", c.PartPrefix(), run, number)
 }
 
 // PackName returns the name of a pack of a run.
 func (c Chain) PackName(run RunID, number int) string {
-	return fmt.Sprintf("%sdata/%s-%06d", c.Prefix(), run, number)
+	return fmt.Sprintf("%s%s-%06d", c.PackPrefix(), run, number)
 }

@@ -45,8 +45,11 @@ type Run struct {
 
 // A Round adds runs to a chain. It is written last, so an upload that is cut off leaves the chain as it was.
 type Round struct {
-	// Cut is the moment up to which the chain has all subgroups with this round. It is that of the round before,
-	// or 0, if an attempt that is still incomplete has piled up so many runs that they had to be written down.
+	// After is the cut that the chain had reached before this round. If After is later than the cut of the round
+	// before, then nothing changed between the two.
+	After hlc.Timestamp `json:"after,omitempty"`
+	// Cut is the moment up to which the chain has all subgroups with this round. Cut equals After
+	// if an attempt that is still incomplete has piled up so many runs that they had to be written down.
 	// The first round is written when the chain begins, and has neither a cut nor runs.
 	Cut  hlc.Timestamp `json:"cut"`
 	Runs []Run         `json:"runs,omitempty"` // in the order in which they apply
@@ -95,7 +98,7 @@ func DecodeRound(name string, object []byte, keys Identities) (Round, error) {
 			return Round{}, errs.New(errs.Corrupt, "it was altered")
 		}
 	}
-	valid := r.Cut >= 0 && r.Shards > 0 && r.Shards <= MaxShards
+	valid := 0 <= r.After && r.After <= r.Cut && r.Shards > 0 && r.Shards <= MaxShards
 	for _, run := range r.Runs {
 		valid = valid && min(run.Parts, run.Packs) >= 0 && max(run.Parts, run.Packs) <= maxObjects
 	}

@@ -72,9 +72,18 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 	if failure == nil && complete {
 		failure = s.checkChain(ctx, v.state, seen)
 	}
-	if failure == nil && complete {
-		round.Born, round.Shards, round.DataFormat = v.layout.Born, s.cfg.Shards, dataformat.Current
-		failure = s.writeRound(ctx, v.state, seen.ID.RoundName(seen.Rounds), round)
+	round.Born = v.layout.Born
+	round.Shards = s.cfg.Shards
+	round.DataFormat = dataformat.Current
+	idle := complete && seen.IsIdle(round)
+	var note Note
+	if failure == nil && idle {
+		note, failure = s.noteIdle(ctx, v.state, seen, round)
+	} else if failure == nil && complete {
+		failure = s.writeRound(ctx, v.state, round, format.Copies(seen.ID.RoundName(seen.Rounds))...)
+		if failure == nil && seen.Noted {
+			_ = s.deleteNotes(ctx, v.state, seen, hlc.Latest) // readers ignore the notes that stay
+		}
 	}
 	if failure != nil && ctx.Err() == nil {
 		s.cfg.Logger.Warn("the backup failed", "err", failure)
@@ -83,7 +92,7 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 	}
 	return s.updateChain(ctx, seen.ID, func(state *State, c *Chain) error {
 		switch _, isComplete := c.Round(s.cfg.Shards); {
-		case c.Rounds != seen.Rounds || c.Attempt != seen.Attempt || isComplete != complete:
+		case c.Rounds != seen.Rounds || c.Cut != seen.Cut || c.Attempt != seen.Attempt || isComplete != complete:
 			return errSuperseded
 		case failure != nil && state.last() != v.state.last(): // the failure may come from a chain that v lacks
 			return errSuperseded
@@ -93,6 +102,8 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 			state.Replace(c.ID, failure.Error(), s.now())
 		case failure != nil:
 			c.Fail(errs.Wrap(errs.IO, failure, "node %d", s.cfg.Self), s.now(), state.Interval)
+		case idle:
+			state.CommitIdle(c, note)
 		case complete:
 			state.Commit(c, round)
 		default:
@@ -141,9 +152,10 @@ func (s *Shipper) checkChain(ctx context.Context, state *State, c *Chain) error 
 	return nil
 }
 
-// writeRound stores both copies of a round. An earlier coordinator may have stored the same already. Another
+// writeRound stores a round under some names. An earlier coordinator may have stored the same already. Another
 // round in its place comes from a cluster that was copied from this one, disks and all.
-func (s *Shipper) writeRound(ctx context.Context, state *State, name string, round format.Round) error {
+func (s *Shipper) writeRound(ctx context.Context, state *State, round format.Round, names ...string) error {
+	name := names[0]
 	target, err := s.target(state)
 	if err != nil {
 		return err
@@ -162,7 +174,7 @@ func (s *Shipper) writeRound(ctx context.Context, state *State, name string, rou
 			return err
 		}
 	}
-	for _, stored := range format.Copies(name) {
+	for _, stored := range names {
 		err := target.Create(ctx, stored, object, nil)
 		if errs.KindOf(err) == errs.Exists {
 			err = checkSameRound(ctx, target, stored, round)
@@ -186,10 +198,13 @@ func checkSameRound(ctx context.Context, target store.Store, name string, round 
 	}
 	// If it is damaged, the other copy serves, and dfs backup verify reports it.
 	if found, err := format.DecodeRound(name, object, nil); err == nil && !reflect.DeepEqual(found, round) {
-		url := target.Location().URL(name)
-		return errs.Wrap(errs.Exists, errOtherCluster, "%s was written by a copy of this cluster", url)
+		return errWrittenByCopy(target, name)
 	}
 	return nil
+}
+
+func errWrittenByCopy(target store.Store, name string) error {
+	return errs.Wrap(errs.Exists, errOtherCluster, "%s was written by a copy of this cluster", target.Location().URL(name))
 }
 
 // expire deletes the chains that are older than the backup's retention while this node leads the root group,

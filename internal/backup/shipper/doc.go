@@ -9,7 +9,8 @@
 //  3. It uploads the versions that the chain lacks, and their data (run.go). It learns which keys have changed
 //     as a shard move does, from a group.DirtySet, and otherwise finds them in the index.
 //  4. After each part, it records in the registry how far it has come.
-//  5. When all subgroups have reached the cut, the coordinator writes the round.
+//  5. When all subgroups have reached the cut, the coordinator writes the round. If nothing has changed, the
+//     coordinator writes only a note that replaces an earlier one (idle.go).
 //
 // If a worker fails, or its replica loses a subgroup, the attempt ends for all and the coordinator announces
 // a later cut. What the workers have recorded stays: the next attempt uploads only the newer versions of those

@@ -147,12 +147,17 @@ func (r *run) addKey(ctx context.Context, sub ids.Subgroup, key []byte) error {
 	if sub != ids.Namespace && streams.IsKey(key) {
 		versions = last(versions) // nobody can read the history of a stream's rows
 	}
+	isRetention := sub == ids.Namespace && namespace.IsRetentionKey(key)
+	if isRetention && r.isIdleThinning(key) {
+		versions = slices.Values([]group.Row{})
+	}
 	unchanged := true
 	for row := range versions {
 		if err := r.addRow(ctx, sub, row); err != nil {
 			return err
 		}
 		unchanged = false
+		r.report.Changed = r.report.Changed || !isRetention
 		// The counters of a shard have a version for each write. Such a key takes several parts, which count only
 		// together, since the next attempt would begin at its first version.
 		if r.partSize >= 2*r.partBytes {

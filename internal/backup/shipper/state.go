@@ -42,7 +42,7 @@ type State struct {
 	// nodes have found that they can use the target.
 	Chains []*Chain              `json:"chains,omitempty"`
 	Access map[ids.NodeID]string `json:"access,omitempty"` // why a node cannot use the target; "" if it can
-	Latest hlc.Timestamp         `json:"latest,omitempty"` // the latest cut of any chain
+	Latest hlc.Timestamp         `json:"latest,omitempty"` // the latest Chain.Stored
 	Wanted hlc.Timestamp         `json:"wanted,omitempty"` // dfs backup sync waits for a cut after this
 
 	Halted      string              `json:"halted,omitempty"` // why the cluster has stopped writing for good
@@ -55,12 +55,22 @@ type State struct {
 type Chain struct {
 	ID     format.Chain  `json:"id"`
 	Rounds int           `json:"rounds,omitempty"` // written so far
-	Cut    hlc.Timestamp `json:"cut,omitempty"`    // of the last round, or 0
+	Cut    hlc.Timestamp `json:"cut,omitempty"`    // of the last complete attempt, or 0
 	Size   int64         `json:"size,omitempty"`   // the sums over the runs of those rounds
 	Bytes  int64         `json:"bytes,omitempty"`
 	Damage string        `json:"damage,omitempty"` // names an object that was found missing or altered
 
-	// The next round.
+	// See idle.go.
+	Stored  hlc.Timestamp `json:"stored,omitempty"`  // the last cut that a round or a note has
+	Changed hlc.Timestamp `json:"changed,omitempty"` // the last attempt with a Report.Changed
+	Locked  hlc.Timestamp `json:"locked,omitempty"`  // the last cut at which the store refused to delete a note
+	Noted   bool          `json:"noted,omitempty"`   // a note follows the last round
+
+	Upload
+}
+
+// An Upload is the state of the next round of a chain.
+type Upload struct {
 	Attempt hlc.Timestamp `json:"attempt,omitempty"` // the cut of the attempt that is under way, or 0
 	Runs    []format.Run  `json:"runs,omitempty"`
 	Marks   []Mark        `json:"marks,omitempty"` // the latest first
@@ -129,6 +139,7 @@ type Report struct {
 	Subs    []ids.Subgroup // all of the run, in the order of their upload
 	Done    int            // how many of those are complete
 	End     []byte         // the keys before this one of the next are complete too, unless it is nil
+	Changed bool           // the run has a row other than that of the retention
 
 	// These are 0 unless the run has the namespace.
 	Thinned hlc.Timestamp // retention.Retained.From at the cut
@@ -154,6 +165,9 @@ func (c *Chain) Record(r Report) error {
 	c.mark(Mark{UpTo: r.Attempt, Subs: slices.Clone(r.Subs[:r.Done])})
 	if r.End != nil {
 		c.mark(Mark{UpTo: r.Attempt, Subs: []ids.Subgroup{r.Subs[r.Done]}, End: r.End})
+	}
+	if r.Changed {
+		c.Changed = r.Attempt
 	}
 	c.Thinned, c.Window = max(c.Thinned, r.Thinned), cmp.Or(r.Window, c.Window)
 	return nil
@@ -190,7 +204,7 @@ func (c *Chain) Begin(now hlc.Timestamp) {
 // coordinator writes the same.
 func (c *Chain) Round(shards int) (r format.Round, ok bool) {
 	if c.Attempt == 0 { // the first round is empty; see Shipper.checkChain
-		return format.Round{Cut: c.Cut, Runs: c.Runs}, c.Rounds == 0 || len(c.Runs) >= maxRuns
+		return format.Round{After: c.Cut, Cut: c.Cut, Runs: c.Runs}, c.Rounds == 0 || len(c.Runs) >= maxRuns
 	}
 	done := 0
 	for _, m := range c.Marks {
@@ -198,7 +212,7 @@ func (c *Chain) Round(shards int) (r format.Round, ok bool) {
 			done += len(m.Subs)
 		}
 	}
-	r = format.Round{Cut: c.Attempt, Runs: c.Runs}
+	r = format.Round{After: c.Cut, Cut: c.Attempt, Runs: c.Runs}
 	if c.Cut != 0 && c.Thinned > c.Cut {
 		r.Thinned = c.Thinned
 	}
@@ -217,11 +231,17 @@ func (s *State) Commit(c *Chain, r format.Round) {
 	if r.Thinned != 0 {
 		s.addGap(control.BackupGap{After: c.Cut, Before: r.Thinned})
 	}
-	*c = Chain{
-		ID: c.ID, Rounds: c.Rounds, Cut: r.Cut, Size: c.Size, Bytes: c.Bytes, Damage: c.Damage,
-		Window: c.Window, Lead: c.Lead * 7 / 8,
-	}
-	s.Latest, s.Lost = max(s.Latest, r.Cut), ""
+	c.Stored = r.Cut
+	c.Noted = false
+	s.reach(c, r.Cut)
+}
+
+// reach ends the attempt that has taken a chain to a cut. A successor that has caught up becomes the current chain.
+func (s *State) reach(c *Chain, cut hlc.Timestamp) {
+	c.Cut = cut
+	c.Upload = Upload{Window: c.Window, Lead: c.Lead * 7 / 8}
+	s.Latest = max(s.Latest, c.Stored)
+	s.Lost = ""
 	if len(s.Chains) > 1 && s.Chains[1].Cut != 0 && s.Chains[1].Cut >= s.Chains[0].Cut {
 		s.Chains = s.Chains[1:]
 	}
@@ -296,7 +316,8 @@ func (s *State) Replace(id format.Chain, problem string, now hlc.Timestamp) {
 		s.StartChain(now)
 	}
 	s.Chains = slices.DeleteFunc(s.Chains, func(c *Chain) bool { return c.ID == id })
-	if s.Latest = s.Chains[0].Cut; s.Latest == 0 {
+	s.Latest = s.Chains[0].Stored
+	if s.Latest == 0 {
 		s.Lost = problem
 	}
 }
@@ -337,6 +358,10 @@ func (s *State) Status(now hlc.Timestamp, nodes []ids.NodeID, stored int64) *con
 		} else if b.Chain == 0 {
 			b.Chain, b.Rounds, b.Bytes, b.Pending = hlc.Timestamp(c.ID), c.Rounds, c.Bytes, pending
 			b.Damaged, b.Damage = c.Damage != "", c.Damage
+			if c.Cut > s.Latest {
+				b.Unchanged = c.Cut
+				b.Age = max(0, time.Duration(now-c.Cut))
+			}
 		}
 		if b.Error == "" {
 			b.Error, b.FailingSince = c.Error, c.FailingSince

@@ -23,6 +23,9 @@ func Backup(b *control.Backup) string {
 		line("latest\tnone until the first full backup is complete; set up %s ago", Seconds(b.Age))
 	} else {
 		line("latest\t%s, %s", Timestamp(b.Latest), backupAgeText(b))
+		if b.Unchanged != 0 {
+			line("idle\tnothing has changed from then until %s", Timestamp(b.Unchanged))
+		}
 		line("chain\t%s in %s since %s", Bytes(b.Bytes), Count(b.Rounds, "round"), Timestamp(b.Chain))
 	}
 	if b.Full != nil {

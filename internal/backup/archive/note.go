@@ -1,0 +1,61 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"dfs/internal/backup/format"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+)
+
+// A note is what the latest intact idle note of a chain says: that some number of rounds reach a cut.
+type note struct {
+	rounds int
+	cut    hlc.Timestamp
+	damage error // of a later note, or nil
+}
+
+// fetchNote sets c.note. The cluster replaces the notes all the time, so fetchNote starts over if one disappears.
+func (c *chain) fetchNote(ctx context.Context) error {
+	err := errVanished
+	for i := 0; i < readAttempts && errors.Is(err, errVanished); i++ {
+		c.note, err = c.readNote(ctx)
+	}
+	return err
+}
+
+func (c *chain) readNote(ctx context.Context) (n note, _ error) {
+	listed, err := c.Store.List(ctx, c.id.NotePrefix())
+	if err != nil {
+		return n, err
+	}
+	for _, o := range slices.Backward(listed) {
+		rounds, ok := c.id.ParseNoteName(o.Name)
+		if !ok || !c.shows(o) {
+			continue
+		}
+		r, err := readListed(ctx, c, o, c.decodeRound)
+		if errors.Is(err, format.ErrWrongKey) { // anybody could have made the note; the rounds may still be readable
+			return n, nil
+		}
+		if isProblem(err) || errs.KindOf(err) == errs.NotSupported {
+			n.damage = err
+			continue
+		}
+		n.rounds = rounds
+		n.cut = r.Cut
+		return n, err
+	}
+	return n, nil
+}
+
+// idleUntil returns the cut up to which nothing has changed since the last round, or 0. A note that follows another
+// round says nothing about that time: in a copy of a target, the rounds between the two may be missing.
+func (c *chain) idleUntil() hlc.Timestamp {
+	if c.note.rounds != c.count {
+		return 0
+	}
+	return c.note.cut
+}
