@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -115,7 +116,7 @@ func (a *applier) applyTx(
 		}
 		a.subgroups[h.Subgroup].Applied++
 		a.subgroups[h.Subgroup].Version = h.Version
-		data := statemachine.DataRef{LSN: uint64(lsns[i]), Len: int(h.DataLen)}
+		data := statemachine.DataRef{LSN: uint64(lsns[i]), Len: int(h.DataLen), Sum: checksum.Sum{CRC: r.DataCRC()}}
 		results[i].Kind, results[i].Body = a.run(tx, &h, r.Op(), data)
 	}
 	a.setNext(tx, next)

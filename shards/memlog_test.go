@@ -230,6 +230,14 @@ func (l *memLog) Active() uint64 { return 0 }
 
 func (l *memLog) Seal(uint64) error { return nil }
 
+func (l *memLog) DataInfo(lsn versionlog.LSN) (record.DataInfo, error) {
+	meta, err := l.Metadata(lsn)
+	if err != nil {
+		return record.DataInfo{}, err
+	}
+	return meta.DataInfo(), nil
+}
+
 // ReadMany leaves all ranges to ReadData.
 func (l *memLog) ReadMany(ranges []versionlog.DataRange) []versionlog.DataRange { return ranges }
 

@@ -3,7 +3,7 @@ package versionlog
 import "dfs/versionlog/record"
 
 // A Range is a part of a record's data, in bytes.
-type Range struct{ From, To int }
+type Range = record.Range
 
 // deadRanges returns the parts of a live record's data that are not needed, in ascending order. Each
 // is within one block. Those that are too short to be erased are left out.
@@ -14,16 +14,16 @@ func (opts CompactOptions) deadRanges(r record.Record) (dead []Range) {
 	}
 	if !exact {
 		for _, at := range opts.deadBlocks(r, 0, r.DataLen()) {
-			dead = append(dead, Range{at, at + record.BlockSize})
+			dead = append(dead, Range{From: at, To: at + record.BlockSize})
 		}
 		return dead
 	}
 	at := 0
-	for _, next := range append(live, Range{r.DataLen(), r.DataLen()}) {
+	for _, next := range append(live, Range{From: r.DataLen(), To: r.DataLen()}) {
 		for at < next.From {
 			end := min(next.From, at-at%record.BlockSize+record.BlockSize)
 			if end-at >= record.MinErase {
-				dead = append(dead, Range{at, end})
+				dead = append(dead, Range{From: at, To: end})
 			}
 			at = end
 		}

@@ -19,9 +19,12 @@ func TestCompactErasesRanges(t *testing.T) {
 	}
 	l.mustSync(t)
 	for _, step := range []struct{ live, dead []Range }{
-		{[]Range{{0, 50}, {70, size}}, []Range{{50, 70}}},
-		{[]Range{{0, 40}, {90, size - 100}}, []Range{{40, 90}, {size - 100, size}}},
-		{[]Range{{20, 40}, {9000, 9001}}, []Range{{0, 20}, {40, 9000}, {9001, size}}},
+		{[]Range{{From: 0, To: 50}, {From: 70, To: size}}, []Range{{From: 50, To: 70}}},
+		{[]Range{{From: 0, To: 40}, {From: 90, To: size - 100}}, []Range{{From: 40, To: 90}, {From: size - 100, To: size}}},
+		{
+			[]Range{{From: 20, To: 40}, {From: 9000, To: 9001}},
+			[]Range{{From: 0, To: 20}, {From: 40, To: 9000}, {From: 9001, To: size}},
+		},
 	} {
 		opts := allBut()
 		opts.Force, opts.LiveRanges = true, func(LSN) ([]Range, bool) { return step.live, true }

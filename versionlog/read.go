@@ -47,15 +47,13 @@ type openFile struct {
 type recordInfo struct {
 	lsn          LSN
 	dataAt       int64 // offset in the segment
-	dataLen      int
-	sums         []uint32
-	erased       record.Tombstone
+	data         record.DataInfo
 	metadataOnly bool
 	reclaimed    bool
 	used         bool
 }
 
-func (h *recordInfo) size() int { return 200 + 4*len(h.sums) }
+func (h *recordInfo) size() int { return 200 + 4*len(h.data.Sums) }
 
 func (r *reader) init(dir nvm.Dir, size int64, dec *zstd.Decoder, cfg Config) {
 	r.dir, r.size, r.zstd = dir, size, dec
@@ -152,16 +150,10 @@ func (r *reader) close() error {
 }
 
 func newRecordInfo(lsn LSN, offset int64, rec record.Record) *recordInfo {
-	h := &recordInfo{
-		lsn: lsn, dataAt: offset + int64(rec.DataOffset()), dataLen: rec.DataLen(),
+	return &recordInfo{
+		lsn: lsn, dataAt: offset + int64(rec.DataOffset()), data: rec.DataInfo(),
 		metadataOnly: rec.MetadataOnly(), reclaimed: rec.Reclaimed(),
 	}
-	h.erased = rec.Tombstone()
-	h.sums = make([]uint32, (h.dataLen+record.BlockSize-1)/record.BlockSize)
-	for i := range h.sums {
-		h.sums[i] = rec.Checksum(i)
-	}
-	return h
 }
 
 // cache caches the metadata of a record that was just verified or appended.
@@ -215,7 +207,7 @@ var blockBufs = sync.Pool{New: func() any { return new([]byte) }}
 // them. intact means that no part of the record can be erased.
 func (r *reader) data(f *openFile, h *recordInfo, off int, p []byte, intact bool) error {
 	first, last := off/record.BlockSize, (off+len(p)-1)/record.BlockSize
-	from, to := first*record.BlockSize, min((last+1)*record.BlockSize, h.dataLen)
+	from, to := first*record.BlockSize, min((last+1)*record.BlockSize, h.data.Len)
 	buf := p
 	if from != off || to != off+len(p) {
 		pooled := blockBufs.Get().(*[]byte)
@@ -233,16 +225,16 @@ func (r *reader) data(f *openFile, h *recordInfo, off int, p []byte, intact bool
 		return asCorruption(err)
 	}
 	for i := first; i <= last; i++ {
-		block := buf[i*record.BlockSize-from : min((i+1)*record.BlockSize, h.dataLen)-from]
-		if got := crc32.Checksum(block, castagnoli); got != h.sums[i] {
+		block := buf[i*record.BlockSize-from : min((i+1)*record.BlockSize, h.data.Len)-from]
+		if got := crc32.Checksum(block, castagnoli); got != h.data.Sums[i] {
 			return errs.New(errs.Corrupt, "%v at offset %d: data has checksum %08x, want %08x",
-				f, at+int64(i*record.BlockSize-from), got, h.sums[i])
+				f, at+int64(i*record.BlockSize-from), got, h.data.Sums[i])
 		}
 	}
 	if &buf[0] != &p[0] {
 		copy(p, buf[off-from:])
 	}
-	if !intact && h.erased.In(buf, off-from, off-from+len(p)) {
+	if !intact && h.data.Tombstone.In(buf, off-from, off-from+len(p)) {
 		return ErrErased
 	}
 	return nil
@@ -270,21 +262,14 @@ func asCorruption(err error) error {
 //   - errs.Corrupt, naming the file and offset, if the record is corrupt or unreadable.
 //   - errs.Corrupt if the LSN or range never existed, which implies a corrupt index.
 func (l *Log) ReadData(lsn LSN, off int, p []byte) error {
-	if start, end := l.Start(), l.End(); lsn < start || lsn >= end || lsn%unit != 0 {
-		return errs.New(errs.Corrupt, "no record at LSN %d: the log spans %d to %d", lsn, start, end)
-	}
-	f, err := l.reader.acquire(l.number(lsn))
+	f, h, err := l.acquireRecord(lsn)
 	if err != nil {
-		return asCorruption(err)
+		return err
 	}
 	defer l.reader.release(f)
-	h, err := l.reader.info(f, lsn)
-	if err != nil {
-		return asCorruption(err)
-	}
-	if off < 0 || off > h.dataLen || len(p) > h.dataLen-off {
+	if off < 0 || off > h.data.Len || len(p) > h.data.Len-off {
 		return errs.New(errs.Corrupt, "range %d to %d is outside the %d data bytes of the record at LSN %d",
-			off, off+len(p), h.dataLen, lsn)
+			off, off+len(p), h.data.Len, lsn)
 	}
 	if len(p) == 0 {
 		return nil
@@ -297,4 +282,35 @@ func (l *Log) ReadData(lsn LSN, off int, p []byte) error {
 	}
 	_, compacted := f.File.(*compactedFile)
 	return l.reader.data(f, h, off, p, !compacted && uint64(lsn) >= l.intactFrom.Load())
+}
+
+// DataInfo describes the data of the record at lsn, even if the record is stored without it. The caller must not
+// modify the result. DataInfo fails with errs.Stale and errs.Corrupt as ReadData does.
+func (l *Log) DataInfo(lsn LSN) (record.DataInfo, error) {
+	f, h, err := l.acquireRecord(lsn)
+	if err != nil {
+		return record.DataInfo{}, err
+	}
+	l.reader.release(f)
+	return h.data, nil
+}
+
+// acquireRecord returns the metadata of the record at lsn and its file, which the caller must release.
+func (l *Log) acquireRecord(lsn LSN) (*openFile, *recordInfo, error) {
+	if lsn == record.Nowhere {
+		return nil, nil, errs.New(errs.Stale, "the data was erased before its shard moved")
+	}
+	if start, end := l.Start(), l.End(); lsn < start || lsn >= end || lsn%unit != 0 {
+		return nil, nil, errs.New(errs.Corrupt, "no record at LSN %d: the log spans %d to %d", lsn, start, end)
+	}
+	f, err := l.reader.acquire(l.number(lsn))
+	if err != nil {
+		return nil, nil, asCorruption(err)
+	}
+	h, err := l.reader.info(f, lsn)
+	if err != nil {
+		l.reader.release(f)
+		return nil, nil, asCorruption(err)
+	}
+	return f, h, nil
 }

@@ -18,6 +18,7 @@
 //	BS4  No operation of the cluster waits for the store.
 //	BS5  A chain is deleted only if a later one has a cut, and the store lists all that this one needs.
 //	BS6  A reader that has only the store finds every moment up to the latest one that the status has shown.
+//	BS7  A run uploads only data that has the checksum with which it was written, and reports any other.
 //	BA1  A file is extracted or restored with the bytes that it had at that moment, or is reported as lost.
 //	BA2  A damaged pack costs only the versions of files, and the streams, that have data in it.
 //	BA3  While a chain is being deleted, it is either complete up to some round or has no round.

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -31,10 +32,11 @@ type DataRef struct {
 	LSN uint64
 	Off int
 	Len int
+	Sum checksum.Sum // exact, because a row has all data of its operation
 }
 
 // refSize is the length of an encoded DataRef, with which the values of chunks and entries begin.
-const refSize = 16
+const refSize = 20
 
 // appendRef stores no position for empty data. Nothing reads it, and a move does not copy the record.
 func appendRef(b []byte, ref DataRef) []byte {
@@ -42,7 +44,9 @@ func appendRef(b []byte, ref DataRef) []byte {
 		ref = DataRef{}
 	}
 	b = binary.LittleEndian.AppendUint64(b, ref.LSN)
-	return binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint32(b, uint32(ref.Off)), uint32(ref.Len))
+	b = binary.LittleEndian.AppendUint32(b, uint32(ref.Off))
+	b = binary.LittleEndian.AppendUint32(b, uint32(ref.Len))
+	return binary.LittleEndian.AppendUint32(b, ref.Sum.CRC)
 }
 
 func decodeRef(value []byte) DataRef {
@@ -50,7 +54,10 @@ func decodeRef(value []byte) DataRef {
 		return DataRef{}
 	}
 	le := binary.LittleEndian
-	return DataRef{LSN: le.Uint64(value), Off: int(le.Uint32(value[8:])), Len: int(le.Uint32(value[12:]))}
+	return DataRef{
+		LSN: le.Uint64(value), Off: int(le.Uint32(value[8:])), Len: int(le.Uint32(value[12:])),
+		Sum: checksum.Sum{CRC: le.Uint32(value[16:])},
+	}
 }
 
 // key returns the key of a table, followed by a number if one is given.

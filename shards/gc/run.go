@@ -212,13 +212,25 @@ func (g *Run) endMarking() {
 	}
 }
 
+// keep marks a range of data.
+func (g *Run) keep(ref statemachine.DataRef) {
+	g.live.add(ref)
+	if g.exact != nil {
+		g.exact.add(ref)
+	}
+}
+
 // mark marks the data to which a subgroup refers.
 func (g *Run) mark(sub ids.Subgroup) error {
 	count := 0
 	err := g.cfg.Machine.References(g.cfg.Index, g.root, sub, func(ref statemachine.DataRef) error {
-		g.live.add(ref)
-		if g.exact != nil {
-			g.exact.add(ref)
+		g.keep(ref)
+		if !ref.Sum.Exact() {
+			// Erased bytes keep their CRC only as a whole. An empty reference at each end of the checksum's
+			// range prevents an erasure across that end, and still lets the margins be erased.
+			from, to := ref.Summed()
+			g.keep(statemachine.DataRef{LSN: ref.LSN, Off: from})
+			g.keep(statemachine.DataRef{LSN: ref.LSN, Off: to})
 		}
 		count++
 		if count%rowsPerMiB == 0 {

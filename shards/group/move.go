@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/statemachine"
+	"dfs/versionlog/record"
 )
 
 // dropRows is the number of rows that one Drop deletes. It must not delay other operations much.
@@ -160,7 +161,7 @@ func (m *Machine) importRow(w index.Writer, pieces index.Reader, sub ids.Subgrou
 		w.Delete(row.Key)
 		return
 	}
-	if ref, ok := m.Reference(sub, row.Key, row.Value); ok && ref.Len > 0 {
+	if ref, ok := m.Reference(sub, row.Key, row.Value); ok && ref.Len > 0 && ref.LSN != record.Nowhere {
 		value, _ := pieces.Get(pieceKey(sub, ref.LSN))
 		piece := decodePiece(value)
 		ref.LSN, ref.Off = piece.LSN, piece.Off+ref.Off

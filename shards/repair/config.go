@@ -18,6 +18,7 @@ type Log interface {
 	Metadata(lsn versionlog.LSN) (record.Record, error)
 	Record(lsn versionlog.LSN) (record.Record, error)
 	ReadData(lsn versionlog.LSN, off int, p []byte) error
+	DataInfo(lsn versionlog.LSN) (record.DataInfo, error)
 	ReadMany(ranges []versionlog.DataRange) (rest []versionlog.DataRange)
 	Repair(lsn versionlog.LSN, rec record.Record) error
 	Gap(lsn versionlog.LSN) (versionlog.Gap, error)

@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/versionlog"
+	"dfs/versionlog/record"
 )
 
 // ReadData fills p with verified data of the record at lsn, starting at off. It repairs local
@@ -53,6 +54,11 @@ func (r *Repairer) DataLen(lsn uint64) int64 {
 		return 0
 	}
 	return int64(meta.DataLen())
+}
+
+// DataInfo is versionlog.Log.DataInfo. It repairs nothing.
+func (r *Repairer) DataInfo(lsn uint64) (record.DataInfo, error) {
+	return r.cfg.Log.DataInfo(versionlog.LSN(lsn))
 }
 
 // A DataRead is the future of ReadDataAsync.
@@ -124,10 +130,10 @@ func (d *DataRead) copyFromPeer(err error) error {
 	if err != nil {
 		return err
 	}
+	copy(d.p, w.data[d.off:]) // also for ErrErased: a move needs the bytes beside the erased ones
 	if erased := w.missing.Tombstone(); erased.In(w.data, d.off, d.off+len(d.p)) {
 		return versionlog.ErrErased
 	}
-	copy(d.p, w.data[d.off:])
 	return nil
 }
 

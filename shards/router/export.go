@@ -2,8 +2,10 @@ package router
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
+	"sort"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -11,6 +13,7 @@ import (
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/statemachine"
+	"dfs/versionlog"
 	"dfs/versionlog/record"
 )
 
@@ -86,13 +89,17 @@ func (e *export) copyUnversioned(ctx context.Context) error {
 // addRow adds a row to the next Import, after the data that it refers to.
 func (e *export) addRow(ctx context.Context, row group.Row) error {
 	app := e.source.Application()
-	if borrowed, ok := e.loans.find(e.sub, row); ok {
-		row.Value = app.Relocate(e.sub, row.Key, row.Value, borrowed)
-	}
-	ref, ok := app.Reference(e.sub, row.Key, row.Value)
-	if ok && ref.Len > 0 && !row.Deleted && !e.records[ref.LSN] {
-		if exists, err := e.addRecord(ctx, ref); !exists {
+	if ref, ok := app.Reference(e.sub, row.Key, row.Value); ok && ref.Len > 0 && !row.Deleted {
+		moved, err := e.addData(ctx, row, ref)
+		if errors.Is(err, errErased) {
+			// The row is garbage, or belongs to a file that was purged while it was open. Without the row,
+			// that file would have a hole, which reads as zeros.
+			moved = statemachine.DataRef{LSN: record.Nowhere, Len: ref.Len}
+		} else if err != nil {
 			return err
+		}
+		if moved != ref {
+			row.Value = app.Relocate(e.sub, row.Key, row.Value, moved)
 		}
 	}
 	e.rows, e.rowBytes = append(e.rows, row), e.rowBytes+16+len(row.Key)+len(row.Value)
@@ -102,57 +109,91 @@ func (e *export) addRow(ctx context.Context, row group.Row) error {
 	return nil
 }
 
-// addRecord adds all data of a record, so that the rows which share it do so in the destination
-// too, in whichever subgroups of the move they are. It returns false if it fails, or if the record is
-// gone because only garbage refers to it.
-func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef) (exists bool, err error) {
-	if first, ok := e.importers[ref.LSN]; ok { // its Import was flushed at the end of its turn
-		e.addPiece(group.Piece{LSN: ref.LSN, With: first})
-		return true, nil
+// errErased means that the source no longer has the data of a row. An Import may fail with errs.Stale too, so the
+// kind of an error does not tell.
+var errErased = errors.New("the data is erased")
+
+// asErased returns errErased if the error of a read means that, and otherwise err.
+func asErased(err error) error {
+	if errs.KindOf(err) == errs.Stale {
+		return errErased
 	}
+	return err
+}
+
+// addData adds the piece that has the data of a row, and returns the reference that the destination gets in place of
+// ref. It fails with errErased if the source has erased any of that data.
+func (e *export) addData(ctx context.Context, row group.Row, ref statemachine.DataRef) (statemachine.DataRef, error) {
 	read := func(lsn uint64, off int, p []byte) error {
 		return e.router.dataReader(ctx, e.source)([]shards.DataRange{{LSN: lsn, Off: off, P: p}})
 	}
-	size := int(e.source.Engine.Data().DataLen(ref.LSN))
-	if size == 0 { // reading repairs corrupt metadata
-		if err := read(ref.LSN, ref.Off, make([]byte, 1)); err != nil {
-			return false, unlessCollected(err)
-		}
-		size = int(e.source.Engine.Data().DataLen(ref.LSN))
+	moved, isBorrowed := e.loans.find(e.sub, row)
+	if !isBorrowed {
+		moved = ref
 	}
-	if len(e.data)+size > e.router.cfg.ImportBytes {
-		if err := e.flush(ctx); err != nil {
-			return false, err
-		}
+	if ref.LSN == record.Nowhere {
+		return moved, errErased
 	}
-	buf := make([]byte, size)
-	if err = read(ref.LSN, 0, buf); errs.KindOf(err) == errs.Stale { // some blocks were collected
-		clear(buf)
-		err = nil
-		for off := 0; off < size && err == nil; off += record.BlockSize {
-			err = unlessCollected(read(ref.LSN, off, buf[off:min(off+record.BlockSize, size)]))
-		}
-	}
+	err := e.addRecord(ctx, moved, read)
 	if err != nil {
-		return false, err
+		return moved, err
+	}
+	erased := e.erased[moved.LSN]
+	if overlaps(erased, moved.Off, moved.Off+moved.Len) {
+		return moved, errErased
+	}
+	if from, to := moved.Summed(); isBorrowed || overlaps(erased, from, to) { // the piece lacks the margins
+		moved.Sum, err = e.source.ExactSum(ref, read)
+	}
+	return moved, asErased(err)
+}
+
+// overlaps reports whether any of some ascending ranges has a byte of [from, to).
+func overlaps(ranges []record.Range, from, to int) bool {
+	i := sort.Search(len(ranges), func(i int) bool { return ranges[i].To > from })
+	return i < len(ranges) && ranges[i].From < to
+}
+
+// addRecord adds all data of a record, so that the rows which share it do so in the destination
+// too, in whichever subgroups of the move they are. It fails with errErased if the record is gone.
+func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef, read group.ReadFunc) error {
+	if e.records[ref.LSN] {
+		return nil
+	}
+	if first, ok := e.importers[ref.LSN]; ok { // its Import was flushed at the end of its turn
+		e.addPiece(group.Piece{LSN: ref.LSN, With: first})
+		return nil
+	}
+	info, err := e.source.DataInfo(ref, read)
+	if err != nil {
+		return asErased(err)
+	}
+	if len(e.data)+info.Len > e.router.cfg.ImportBytes {
+		if err := e.flush(ctx); err != nil {
+			return err
+		}
+	}
+	buf := make([]byte, info.Len)
+	err = read(ref.LSN, 0, buf)
+	if errors.Is(err, versionlog.ErrErased) {
+		// The destination would take the tombstones for data, and they even have the checksum of that data.
+		e.erased[ref.LSN] = info.Tombstone.Ranges(buf)
+		for _, r := range e.erased[ref.LSN] {
+			clear(buf[r.From:r.To])
+		}
+	} else if err != nil {
+		return asErased(err)
 	}
 	// With this padding, a piece can be erased completely while its neighbours are in use.
-	buf = append(buf, make([]byte, (record.MinErase-size%record.MinErase)%record.MinErase)...)
+	buf = append(buf, make([]byte, (record.MinErase-info.Len%record.MinErase)%record.MinErase)...)
 	e.addPiece(group.Piece{LSN: ref.LSN, Len: len(buf)})
-	e.data, e.importers[ref.LSN] = append(e.data, buf...), e.sub
-	return true, nil
+	e.data = append(e.data, buf...)
+	e.importers[ref.LSN] = e.sub
+	return nil
 }
 
 func (e *export) addPiece(p group.Piece) {
 	e.pieces, e.records[p.LSN], e.rowBytes = append(e.pieces, p), true, e.rowBytes+16
-}
-
-// unlessCollected returns nil if err means that the data was garbage-collected.
-func unlessCollected(err error) error {
-	if errs.KindOf(err) == errs.Stale {
-		return nil
-	}
-	return err
 }
 
 // flush submits the next Import, unless it is empty.

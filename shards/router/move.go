@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
+	"dfs/versionlog/record"
 )
 
 // A Move takes subgroups from one group to another.
@@ -87,7 +88,8 @@ type mover struct {
 	copied  int64
 	sealed  bool // the destination must take the rest even if it is full
 
-	importers map[uint64]ids.Subgroup // for each record that has been copied, the subgroup that did so
+	importers map[uint64]ids.Subgroup   // for each record that has been copied, the subgroup that did so
+	erased    map[uint64][]record.Range // the parts of those records that the source had erased
 	loans     loans
 }
 
@@ -121,6 +123,7 @@ func (m *mover) begin(ctx context.Context) (err error) {
 		return err
 	}
 	m.importers = map[uint64]ids.Subgroup{}
+	m.erased = map[uint64][]record.Range{}
 	for _, sub := range m.Shards {
 		complete, err := m.router.begin(ctx, m.Move, sub, m.attempt)
 		if err == nil && complete {

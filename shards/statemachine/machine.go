@@ -2,6 +2,7 @@ package statemachine
 
 import (
 	"dfs/internal/index"
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -64,9 +65,15 @@ const Private ids.Subgroup = 0xffff
 
 // DataRef locates a byte range of an operation's data in the local log.
 type DataRef struct {
-	LSN uint64 // position of the record
+	LSN uint64 // position of the record, or record.Nowhere
 	Off int    // offset within the record's data
 	Len int
+	Sum checksum.Sum // made when the data was first written; a machine need not store it
+}
+
+// Summed returns the range of the record's data that Sum covers.
+func (r DataRef) Summed() (from, to int) {
+	return r.Off - int(r.Sum.Before), r.Off + r.Len + int(r.Sum.After)
 }
 
 // Admission tells the engine which operations it may send.

@@ -89,6 +89,32 @@ func (t *Tombstone) Covers(data []byte, from, to int) bool {
 	return ok && start <= from && end >= to
 }
 
+// A Range is a part of a record's data, in bytes.
+type Range struct{ From, To int }
+
+// Ranges returns the erased parts of all of a record's data, in ascending order. It joins those that touch.
+func (t *Tombstone) Ranges(data []byte) (erased []Range) {
+	for at := 0; at < len(data); {
+		blockEnd := min(at-at%BlockSize+BlockSize, len(data))
+		next := Range{at, blockEnd}
+		if !bytes.HasPrefix(data[at:], t[:]) {
+			start, end, ok := t.firstRange(data, at, blockEnd)
+			if !ok {
+				at = blockEnd
+				continue
+			}
+			next = Range{start, min(end, blockEnd)}
+		}
+		if last := len(erased) - 1; last >= 0 && erased[last].To >= next.From {
+			erased[last].To = next.To
+		} else {
+			erased = append(erased, next)
+		}
+		at = next.To
+	}
+	return erased
+}
+
 // firstRange returns the first range erased by EraseRange that overlaps data[from:to].
 func (t *Tombstone) firstRange(data []byte, from, to int) (start, end int, ok bool) {
 	mark := t.rangeMark()

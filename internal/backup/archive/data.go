@@ -1,66 +1,170 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 
-	"dfs/internal/leaf/codec"
+	"dfs/internal/backup/format"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/shards/group"
 	"dfs/shards/statemachine"
+	"dfs/versionlog/record"
 )
+
+// rowData names the data of a row, with the checksum that the data got when it was written.
+type rowData struct {
+	statemachine.DataID
+	crc    uint32
+	erased bool // by the cluster, before the upload
+}
+
+// dataOfRow returns the data of a row, if it has any.
+func dataOfRow(sub ids.Subgroup, row group.Row) (_ rowData, ok bool) {
+	ref, id, ok := format.DataOf(sub, row.Key, row.Value, row.Since)
+	return rowData{DataID: id, crc: ref.Sum.CRC, erased: ref.LSN == record.Nowhere}, ok && !row.Deleted
+}
+
+// dataOfPiece returns the data of the whole extent that a piece of a file is a part of.
+func dataOfPiece(p contents.Piece) rowData {
+	id := statemachine.DataID{
+		Write: statemachine.WriteID{uint64(p.Origin.Ino), uint64(p.Origin.At)},
+		Off:   int(p.Origin.Off) - int(p.Sum.Before),
+		Len:   int(p.Sum.Before) + int(p.Len) + int(p.Sum.After),
+	}
+	return rowData{DataID: id, crc: p.Sum.CRC, erased: p.LSN == record.Nowhere}
+}
+
+// appendUint32s appends numbers to a key.
+func appendUint32s(key []byte, numbers ...int) []byte {
+	for _, n := range numbers {
+		key = binary.BigEndian.AppendUint32(key, uint32(n))
+	}
+	return key
+}
+
+// uint32At returns number i of those that appendUint32s has encoded.
+func uint32At(b []byte, i int) int { return int(binary.BigEndian.Uint32(b[4*i:])) }
+
+// writeKeyLen is the length of the write with which the keys of the blobTable begin.
+const writeKeyLen = 16
 
 func blobKey(write statemachine.WriteID, off int) []byte {
 	be := binary.BigEndian
-	return be.AppendUint32(be.AppendUint64(be.AppendUint64(make([]byte, 0, 24), write[0]), write[1]), uint32(off))
+	return appendUint32s(be.AppendUint64(be.AppendUint64(make([]byte, 0, 32), write[0]), write[1]), off)
+}
+
+// blobRow returns the row of the blobTable for a blob of the run whose packs begin with the number firstPack. Each
+// blob has its own row, because another blob with the same data may be damaged. The longest blob sorts first.
+func blobRow(b format.Blob, firstPack int) (key, value []byte) {
+	return appendUint32s(blobKey(b.Write, b.Off), format.PackBytes-b.Len, firstPack+b.Pack, b.PackOff), nil
 }
 
 // A blob is a range of the contents of a pack.
 type blob struct{ pack, off, len int }
 
-// locate returns a blob that contains some data, and the offset of the data in it.
-func (im *Image) locate(id statemachine.DataID) (b blob, off int, ok bool) {
-	im.x.At(blobTable, hlc.Latest).Scan(blobKey(id.Write, 0), blobKey(id.Write, id.Off+1), func(key, value []byte) bool {
-		d := codec.NewDecoder(value)
-		b = blob{pack: int(d.Uvarint()), off: int(d.Uvarint()), len: int(^binary.BigEndian.Uint32(key[20:]))}
-		off = id.Off - int(binary.BigEndian.Uint32(key[16:]))
-		ok = off+id.Len <= b.len
-		return !ok
-	})
-	return b, off, ok
+// A span is the range of a blob that should have the data of a row.
+type span struct {
+	blob     blob
+	off, len int
+	crc      uint32 // from the row
 }
 
-// A pack is the contents of a pack, or why it is damaged.
+// key encodes a span. Keys sort by pack, and then by blob.
+func (s span) key() []byte {
+	return appendUint32s(make([]byte, 0, 28), s.blob.pack, s.blob.off, s.blob.len, s.off, s.len, int(s.crc))
+}
+
+// spanKeyLen is the length of span.key.
+const spanKeyLen = 24
+
+// scanNeeds calls fn for the rows of the needTable that belong to a pack, until fn returns false. rest is what follows
+// the span in the key.
+func (im *Image) scanNeeds(pack int, fn func(s span, rest, value []byte) bool) {
+	im.x.At(needTable, hlc.Latest).Scan(appendUint32s(nil, pack), appendUint32s(nil, pack+1), func(k, value []byte) bool {
+		b := blob{pack: pack, off: uint32At(k, 1), len: uint32At(k, 2)}
+		return fn(span{blob: b, off: uint32At(k, 3), len: uint32At(k, 4), crc: uint32(uint32At(k, 5))}, k[spanKeyLen:], value)
+	})
+}
+
+// locate returns all spans that should have some data, in the order in which to try them.
+func (im *Image) locate(d rowData) (spans []span) {
+	if d.erased || d.Off < 0 {
+		return nil
+	}
+	im.x.At(blobTable, hlc.Latest).Scan(blobKey(d.Write, 0), blobKey(d.Write, d.Off+1), func(key, _ []byte) bool {
+		key = key[writeKeyLen:]
+		off := d.Off - uint32At(key, 0)
+		b := blob{len: format.PackBytes - uint32At(key, 1), pack: uint32At(key, 2), off: uint32At(key, 3)}
+		if off+d.Len <= b.len {
+			spans = append(spans, span{blob: b, off: off, len: d.Len, crc: d.crc})
+		}
+		return true
+	})
+	return spans
+}
+
+// readPiece returns the bytes of a piece of a file that is not a hole, from the first blob that has them intact. They
+// share the memory of a pack. If no blob has them, damage says why. err is an error of get, which returns a pack by
+// its number.
+func (im *Image) readPiece(piece contents.Piece, get func(number int) (*pack, error)) (data []byte, damage, err error) {
+	for _, s := range im.locate(dataOfPiece(piece)) {
+		p, err := get(s.blob.pack)
+		if err != nil {
+			return nil, nil, err
+		}
+		whole, err := p.blobWith(s)
+		if err == nil {
+			return whole[s.off+int(piece.Sum.Before):][:piece.Len], nil, nil
+		}
+		damage = cmp.Or(damage, err)
+	}
+	return nil, cmp.Or[error](damage, errNoData), nil
+}
+
+// A pack is the contents of a pack, or why it is damaged. It never changes.
 type pack struct {
 	url      string
 	contents []byte
 	damage   error
 }
 
-// bytes returns a part of the contents.
-func (p *pack) bytes(off, length int) ([]byte, error) {
-	if p.damage == nil && off+length > len(p.contents) {
-		p.damage = errs.New(errs.Corrupt, "%s is damaged: it is too short", p.url)
-	}
+// blobWith returns the bytes of a span's blob, provided that the span has the bytes that were written (BA1). No
+// reader takes bytes out of a pack in any other way.
+func (p *pack) blobWith(s span) ([]byte, error) {
 	if p.damage != nil {
 		return nil, p.damage
 	}
-	return p.contents[off:][:length], nil
+	if s.blob.off+s.blob.len > len(p.contents) {
+		return nil, errs.New(errs.Corrupt, "%s is damaged: it is too short", p.url)
+	}
+	data := p.contents[s.blob.off:][:s.blob.len]
+	if checksum.Of(data[s.off:][:s.len]) != s.crc {
+		return nil, errs.New(errs.Corrupt, "%s is damaged: data in it fails the checksum with which it was written", p.url)
+	}
+	return data, nil
+}
+
+// readPack reads the pack with a number. Damage is a part of the result, and no error.
+func (im *Image) readPack(ctx context.Context, number int) (*pack, error) {
+	c := im.chain
+	name := im.packs[number]
+	contents, err := read(ctx, c, name, c.decrypt)
+	if err != nil && !isDamage(err) {
+		return nil, err
+	}
+	return &pack{url: c.Store.Location().URL(name), contents: contents, damage: err}, nil
 }
 
 // eachPack reads the packs with some numbers, and passes them to use in that order.
 func (im *Image) eachPack(ctx context.Context, numbers []int, use func(number int, p *pack) error) error {
-	c := im.chain
-	get := func(ctx context.Context, i int) (*pack, error) {
-		name := im.packs[numbers[i]]
-		contents, err := read(ctx, c, name, c.decrypt)
-		if p := (&pack{url: c.Store.Location().URL(name), contents: contents, damage: err}); err == nil || isDamage(err) {
-			return p, nil
-		}
-		return nil, err
-	}
+	get := func(ctx context.Context, i int) (*pack, error) { return im.readPack(ctx, numbers[i]) }
 	return inOrder(ctx, len(numbers), parallelPacks, get, func(i int, p *pack) error { return use(numbers[i], p) })
 }
 
-// errNoData is the damage of a row whose data is in no blob, which only a bug or a forgery can cause.
+// errNoData is the damage of a row whose data is in no blob, as when that data failed its checksum in the cluster.
 var errNoData = errs.New(errs.Corrupt, "the backup refers to data that it does not have")

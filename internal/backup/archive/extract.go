@@ -20,7 +20,6 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
-	"dfs/shards/statemachine"
 )
 
 // DamagedSuffix ends the name of an extracted file of which some data was in a damaged pack. It has zeros there.
@@ -87,9 +86,8 @@ func (n *node) isTop() bool { return !strings.Contains(n.path, "/") }
 
 // A want is a range of a file and its place in a pack.
 type want struct {
-	file     *node
-	fileOff  int64
-	off, len int
+	file  *node
+	piece contents.Piece
 }
 
 func (e *extraction) resolve(name string) (ino ids.Ino, err error) {
@@ -171,9 +169,9 @@ func (e *extraction) addContents(n *node) bool {
 		if p.Hole {
 			return true
 		}
-		write := statemachine.WriteID{uint64(p.Origin.Ino), uint64(p.Origin.At)}
-		if b, off, ok := e.locate(statemachine.DataID{Write: write, Off: int(p.Origin.Off), Len: int(p.Len)}); ok {
-			e.wants[b.pack] = append(e.wants[b.pack], want{n, p.FileOff, b.off + off, int(p.Len)})
+		if spans := e.locate(dataOfPiece(p)); len(spans) > 0 {
+			number := spans[0].blob.pack
+			e.wants[number] = append(e.wants[number], want{n, p})
 			e.result.Bytes += p.Len
 		} else {
 			n.damaged = true
@@ -289,12 +287,20 @@ func (e *extraction) writeData(ctx context.Context, dir string) error {
 				return err
 			}
 			for ; err == nil && len(wants) > 0 && wants[0].file == n; wants = wants[1:] {
-				done += int64(wants[0].len)
-				if data, damage := p.bytes(wants[0].off, wants[0].len); damage != nil {
+				done += wants[0].piece.Len
+				data, damage, failure := e.readPiece(wants[0].piece, func(wanted int) (*pack, error) {
+					if wanted == number {
+						return p, nil
+					}
+					return e.readPack(ctx, wanted)
+				})
+				if failure != nil {
+					err = failure
+				} else if damage != nil {
 					n.damaged = true
 					e.result.addDamage(damage)
 				} else {
-					_, err = f.WriteAt(data, wants[0].fileOff)
+					_, err = f.WriteAt(data, wants[0].piece.FileOff)
 				}
 			}
 			if err = errors.Join(err, f.Close()); err != nil {

@@ -3,14 +3,12 @@ package archive
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"fmt"
 	"os"
 	"strings"
 
 	"dfs/internal/backup/format"
 	"dfs/internal/index"
-	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -22,9 +20,9 @@ import (
 
 // The index of an image has these subgroups besides those of the backup. Their rows are unversioned.
 const (
-	// blobTable says where data is: write(16) offset(4) inverted length(4) -> pack, offset in the pack
+	// blobTable says where data is: write(16) offset(4) inverted length(4) pack(4) offset in the pack(4)
 	blobTable ids.Subgroup = 0xfffe
-	// needTable has the blobs that a restore imports: piece(8) group(4) -> length
+	// needTable has the spans that Verify checks, or that a restore imports: span(24) group(4) -> pass
 	needTable ids.Subgroup = 0xfffd
 )
 
@@ -165,10 +163,7 @@ func (im *Image) apply(p *format.Part, firstPack int) error {
 			}
 		}
 		for _, b := range p.Blobs {
-			key := binary.BigEndian.AppendUint32(blobKey(b.Write, b.Off), ^uint32(b.Len)) // the longest first
-			if w := tx.Writer(blobTable, im.cut); !has(w, key) {
-				w.PutUnversioned(key, codec.AppendUvarints(nil, uint64(firstPack+b.Pack), uint64(b.PackOff)))
-			}
+			tx.Writer(blobTable, im.cut).PutUnversioned(blobRow(b, firstPack))
 		}
 	})
 }

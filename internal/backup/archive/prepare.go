@@ -7,7 +7,6 @@ import (
 	"math"
 	"slices"
 
-	"dfs/internal/backup/format"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
@@ -16,7 +15,6 @@ import (
 	"dfs/internal/streams"
 	"dfs/namespace"
 	"dfs/shards/group"
-	"dfs/shards/statemachine"
 )
 
 // Before an image goes into a cluster, its newest state must become the one at Image.At, and be fit to continue
@@ -139,14 +137,6 @@ func (im *Image) markLost(sub ids.Subgroup, files []ids.Ino) error {
 type version struct {
 	group.Row
 	until hlc.Timestamp
-}
-
-// data is format.DataOf for the row.
-func (v version) data(sub ids.Subgroup) (id statemachine.DataID, ok bool) {
-	if !v.Deleted {
-		_, id, ok = format.DataOf(sub, v.Key, v.Value, v.Since)
-	}
-	return id, ok
 }
 
 // versions yields the rows of a subgroup that the restored cluster retains, by key and oldest first. A chain has

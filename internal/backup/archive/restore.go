@@ -3,7 +3,6 @@ package archive
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"maps"
 	"slices"
 
@@ -13,6 +12,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -88,7 +88,8 @@ func (im *Image) Restore(ctx context.Context, to Cluster) (*Result, error) {
 	}
 	r := &restore{
 		Image: im, to: to, imports: make([]uint64, im.Shards+1), result: &Result{At: im.At},
-		damaged: map[int]bool{}, lost: map[ids.Subgroup]map[ids.Ino][]lostExtent{},
+		damaged: map[int]bool{}, rejected: map[span]bool{},
+		lost: map[ids.Subgroup]map[ids.Ino][]lostExtent{},
 	}
 	if r.plan, err = to.Begin(ctx, im.Shards); err == nil {
 		err = r.run(ctx)
@@ -107,8 +108,9 @@ type restore struct {
 	imports []uint64 // so far, by subgroup
 	result  *Result
 
-	damaged   map[int]bool // packs
-	unlocated bool         // some data is in no blob
+	damaged   map[int]bool  // packs
+	rejected  map[span]bool // spans of other packs that fail their checksums
+	unlocated bool          // some data is in no intact blob
 	// lost has, for each file, its extents that have no data.
 	lost map[ids.Subgroup]map[ids.Ino][]lostExtent
 }
@@ -119,12 +121,9 @@ type lostExtent struct {
 }
 
 func (r *restore) run(ctx context.Context) error {
-	packs, err := r.findNeeds(ctx)
-	if err == nil {
-		err = r.importData(ctx, packs)
-	}
+	err := r.importData(ctx)
 	for sub := range r.shards() {
-		if err == nil && (len(r.damaged) > 0 || r.unlocated) {
+		if err == nil && r.unlocated {
 			err = r.giveUpMissing(sub)
 		}
 	}
@@ -141,38 +140,110 @@ func (r *restore) run(ctx context.Context) error {
 // piece returns the group.Piece.LSN of a blob. Ascending pieces are in the order of the packs.
 func (b blob) piece() uint64 { return uint64(b.pack+1)<<32 | uint64(b.off) }
 
-// findNeeds fills the needTable, and returns the packs that it mentions in ascending order.
-func (r *restore) findNeeds(ctx context.Context) ([]int, error) {
-	packs, needs := map[int]bool{}, map[string]int{}
+// importData gives each group the blobs that its rows refer to. If it finds damage, a further pass takes the affected
+// data from other blobs, where there are any.
+func (r *restore) importData(ctx context.Context) error {
+	for pass := 0; ; pass++ {
+		faults := len(r.damaged) + len(r.rejected)
+		packs, err := r.findNeeds(ctx, pass)
+		if err == nil {
+			err = r.importPacks(ctx, packs, pass)
+		}
+		if err != nil || len(r.damaged)+len(r.rejected) == faults {
+			return err
+		}
+	}
+}
+
+// choose returns the first span with some data that is not known to be damaged.
+func (r *restore) choose(d rowData) (_ span, ok bool) {
+	for _, s := range r.locate(d) {
+		if !r.damaged[s.blob.pack] && !r.rejected[s] {
+			return s, true
+		}
+	}
+	return span{}, false
+}
+
+// findNeeds adds the spans that no earlier pass has needed to the needTable, and returns their packs in ascending
+// order.
+func (r *restore) findNeeds(ctx context.Context, pass int) ([]int, error) {
+	packs := map[int]bool{}
+	needs := map[string]int{} // the pack of each key
 	store := func(tx *index.Tx) {
-		for key, length := range needs {
-			if w := tx.Writer(needTable, r.cut); !has(w, []byte(key)) {
-				w.PutUnversioned([]byte(key), binary.AppendUvarint(nil, uint64(length)))
-				r.result.Bytes += int64(length)
+		for key, number := range needs {
+			if w := tx.Writer(needTable, r.cut); pass == 0 || !has(w, []byte(key)) {
+				w.PutUnversioned([]byte(key), appendUint32s(nil, pass))
+				packs[number] = true
 			}
 		}
 		clear(needs)
 	}
 	for sub := range r.shards() {
 		for v := range r.versions(sub) {
-			id, hasData := v.data(sub)
+			d, hasData := dataOfRow(sub, v.Row)
 			if !hasData {
 				continue
 			}
-			b, _, ok := r.locate(id)
+			s, ok := r.choose(d)
 			if !ok {
 				r.unlocated = true
 				continue
 			}
-			key := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, b.piece()), uint32(r.plan.Owner[sub]))
-			if packs[b.pack], needs[string(key)] = true, b.len; len(needs) == txRows {
+			needs[string(appendUint32s(s.key(), int(r.plan.Owner[sub])))] = s.blob.pack
+			if len(needs) == txRows {
 				if err := cmp.Or(r.commit(store), ctx.Err()); err != nil {
 					return nil, err
 				}
 			}
 		}
 	}
-	return slices.Sorted(maps.Keys(packs)), r.commit(store)
+	err := r.commit(store)
+	return slices.Sorted(maps.Keys(packs)), err
+}
+
+// A need is a blob that a restore imports.
+type need struct {
+	blob   blob
+	spans  []span      // that rows refer to
+	groups []ids.Group // that have such rows
+}
+
+// needsOf returns what a pass needs of a pack.
+func (r *restore) needsOf(pack, pass int) (needs []need) {
+	r.scanNeeds(pack, func(s span, rest, value []byte) bool {
+		if uint32At(value, 0) != pass {
+			return true
+		}
+		if len(needs) == 0 || needs[len(needs)-1].blob != s.blob {
+			needs = append(needs, need{blob: s.blob})
+		}
+		n := &needs[len(needs)-1]
+		n.spans = append(n.spans, s)
+		if g := ids.Group(uint32At(rest, 0)); !slices.Contains(n.groups, g) {
+			n.groups = append(n.groups, g)
+		}
+		return true
+	})
+	return needs
+}
+
+// take notes the damaged spans of a blob, and returns its bytes unless all spans are damaged.
+func (r *restore) take(p *pack, n need) (data []byte) {
+	for _, s := range n.spans {
+		whole, damage := p.blobWith(s)
+		if damage == nil {
+			data = whole
+			continue
+		}
+		r.result.addDamage(damage)
+		if p.damage != nil {
+			r.damaged[s.blob.pack] = true
+		} else {
+			r.rejected[s] = true
+		}
+	}
+	return data
 }
 
 // carrier returns the shard that imports the data of a group. The rows of its other shards share that.
@@ -180,32 +251,34 @@ func (r *restore) carrier(g ids.Group) ids.Subgroup {
 	return ids.Subgroup(1 + slices.Index(r.plan.Owner[1:], g))
 }
 
-// importData gives each group the blobs that its rows refer to.
-func (r *restore) importData(ctx context.Context, packs []int) error {
+// importPacks imports what a pass needs of some packs.
+func (r *restore) importPacks(ctx context.Context, packs []int, pass int) error {
+	done := r.result.Bytes
+	for _, number := range packs {
+		for _, n := range r.needsOf(number, pass) {
+			r.result.Bytes += int64(n.blob.len * len(n.groups))
+		}
+	}
 	s := r.newSender(ctx)
 	batches := map[ids.Group]*batch{}
-	var done int64
-	err := r.eachPack(s.ctx, packs, func(number int, p *pack) (err error) {
-		from, to := blob{pack: number}.piece(), blob{pack: number + 1}.piece()
-		be := binary.BigEndian
-		r.x.At(needTable, hlc.Latest).Scan(be.AppendUint64(nil, from), be.AppendUint64(nil, to), func(key, value []byte) bool {
-			length, _ := binary.Uvarint(value)
-			piece, g := be.Uint64(key), ids.Group(be.Uint32(key[8:]))
-			done += int64(length)
-			data, damage := p.bytes(int(piece-from), int(length))
-			if damage != nil {
-				r.damaged[number] = true
-				r.result.addDamage(damage)
-				return true
+	err := r.eachPack(s.ctx, packs, func(number int, p *pack) error {
+		for _, n := range r.needsOf(number, pass) {
+			done += int64(n.blob.len * len(n.groups))
+			data := r.take(p, n)
+			if data == nil {
+				continue
 			}
-			if batches[g] == nil {
-				batches[g] = &batch{sub: r.carrier(g)}
+			for _, g := range n.groups {
+				if batches[g] == nil {
+					batches[g] = &batch{sub: r.carrier(g)}
+				}
+				if err := s.addPiece(batches[g], n.blob.piece(), data); err != nil {
+					return err
+				}
 			}
-			err = s.addPiece(batches[g], piece, data)
-			return err == nil
-		})
+		}
 		r.chain.progress("restoring the data", done, r.result.Bytes)
-		return err
+		return nil
 	})
 	for _, b := range batches {
 		if err == nil {
@@ -216,16 +289,16 @@ func (r *restore) importData(ctx context.Context, packs []int) error {
 }
 
 // place returns where the data of a row is among the imported pieces. ok is false if it is missing.
-func (r *restore) place(id statemachine.DataID) (ref statemachine.DataRef, ok bool) {
-	b, off, ok := r.locate(id)
-	return statemachine.DataRef{LSN: b.piece(), Off: off, Len: id.Len}, ok && !r.damaged[b.pack]
+func (r *restore) place(d rowData) (ref statemachine.DataRef, ok bool) {
+	s, ok := r.choose(d)
+	return statemachine.DataRef{LSN: s.blob.piece(), Off: s.off, Len: s.len, Sum: checksum.Sum{CRC: d.crc}}, ok
 }
 
 // giveUpMissing makes the files and streams of a shard lost where their data is missing (BA1).
 func (r *restore) giveUpMissing(sub ids.Subgroup) error {
 	files, lostStreams := map[ids.Ino][]lostExtent{}, map[streams.ID]bool{}
 	for v := range r.versions(sub) {
-		id, hasData := v.data(sub)
+		id, hasData := dataOfRow(sub, v.Row)
 		if _, ok := r.place(id); ok || !hasData {
 			continue
 		}
@@ -316,7 +389,7 @@ func (r *restore) importRows(ctx context.Context) (err error) {
 
 // importable returns a version as the cluster gets it, and adds the piece that it needs to its batch.
 func (r *restore) importable(b *batch, v version) group.Row {
-	if id, hasData := v.data(b.sub); hasData {
+	if id, hasData := dataOfRow(b.sub, v.Row); hasData {
 		ref, ok := r.place(id)
 		if !ok {
 			return group.Row{Key: v.Key, Since: v.Since, Deleted: true}

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,11 +10,13 @@ import (
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
 	"dfs/namespace"
+	"dfs/shards/group"
 )
 
 // A Verification is the result of Verify.
@@ -28,7 +31,8 @@ type Verification struct {
 }
 
 // Verify reads every object that a round lists, and checks it. With a.Keys it also decrypts them, and checks that
-// the last moment of each chain is a consistent filesystem that has all of its data.
+// the last moment of each chain is a consistent filesystem that has all of its data, and that the data of all
+// moments has the checksums with which it was written.
 //
 // Nothing in the store shows that the last rounds of a chain are missing. So a caller that knows from the cluster
 // that a chain has some number of rounds passes those, and otherwise 0.
@@ -131,13 +135,19 @@ func (v *verifier) check(ctx context.Context, c *chain, checks []check, parallel
 		return nil, err
 	}
 	return inOrder(ctx, len(checks), parallel, get, func(i int, damage error) error {
-		if damage != nil {
-			v.Problems = append(v.Problems, damage.Error())
-		}
-		v.Objects, v.Bytes = v.Objects+1, v.Bytes+c.objects[checks[i].name].Size
-		c.progress("verifying", v.Bytes, v.total)
+		v.count(c, checks[i].name, damage)
 		return nil
 	})
+}
+
+// count notes that an object has been checked. damage is nil if the object is intact.
+func (v *verifier) count(c *chain, name string, damage error) {
+	if damage != nil {
+		v.Problems = append(v.Problems, damage.Error())
+	}
+	v.Objects++
+	v.Bytes += c.objects[name].Size
+	c.progress("verifying", v.Bytes, v.total)
 }
 
 // verifyChain checks a chain of which some number of rounds is known to be complete.
@@ -180,14 +190,13 @@ func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) erro
 		}
 	}
 	v.Latest = max(v.Latest, end)
-	err := v.check(ctx, c, parts, parallelParts)
-	if err == nil {
-		err = v.check(ctx, c, packs, parallelPacks)
-	}
-	if err != nil || c.Keys == nil || end == 0 {
+	if err := v.check(ctx, c, parts, parallelParts); err != nil {
 		return err
 	}
-	return v.verifyImage(ctx, c, end)
+	if c.Keys == nil || end == 0 {
+		return v.check(ctx, c, packs, parallelPacks)
+	}
+	return v.verifyImage(ctx, c, end, packs)
 }
 
 func (c *chain) checkEncrypted(name string, object []byte) (err error) {
@@ -199,20 +208,23 @@ func (c *chain) checkEncrypted(name string, object []byte) (err error) {
 	return err
 }
 
-// verifyImage checks the state that a restore of the chain's last moment would import.
-func (v *verifier) verifyImage(ctx context.Context, c *chain, end hlc.Timestamp) (err error) {
+// verifyImage checks the packs of a chain, and the state that a restore of its last moment would import.
+func (v *verifier) verifyImage(ctx context.Context, c *chain, end hlc.Timestamp, packs []check) (err error) {
 	url := c.Store.Location().URL(c.id.String())
 	quiet := *c.Archive // the damaged copies are known
 	quiet.Warn, c.Archive = nil, &quiet
 	im, err := c.load(ctx, end)
 	if isProblem(err) {
 		v.Problems = append(v.Problems, fmt.Sprintf("%s cannot be restored to its end: %v", url, err))
-		return nil
+		return v.check(ctx, c, packs, parallelPacks)
 	} else if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, im.Close()) }()
 	if err := im.prepare(ctx); err != nil {
+		return err
+	}
+	if err := v.verifyPacks(ctx, im, packs); err != nil {
 		return err
 	}
 	report := func(problem string) { v.Problems = append(v.Problems, url+" is inconsistent: "+problem) }
@@ -230,11 +242,73 @@ func (v *verifier) verifyImage(ctx context.Context, c *chain, end hlc.Timestamp)
 	return im.x.Err()
 }
 
+// verifyPacks checks packs, and compares their data with the checksums in the rows of an image.
+func (v *verifier) verifyPacks(ctx context.Context, im *Image, packs []check) error {
+	if err := im.needAllSpans(ctx); err != nil {
+		return err
+	}
+	c := im.chain
+	get := func(ctx context.Context, number int) (*pack, error) {
+		p, err := im.readPack(ctx, number)
+		if isProblem(err) {
+			return &pack{damage: err}, nil
+		}
+		return p, err
+	}
+	checked := map[string]bool{}
+	err := inOrder(ctx, len(im.packs), parallelPacks, get, func(number int, p *pack) error {
+		damage := p.damage
+		im.scanNeeds(number, func(s span, _, _ []byte) bool {
+			_, damage = p.blobWith(s)
+			return damage == nil
+		})
+		checked[im.packs[number]] = true
+		v.count(c, im.packs[number], damage)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	// The image lacks the packs of an attempt that has not reached its cut.
+	return v.check(ctx, c, slices.DeleteFunc(packs, func(p check) bool { return checked[p.name] }), parallelPacks)
+}
+
+// needAllSpans fills the needTable with the spans of all versions. An earlier moment may need a version that the last
+// moment no longer retains.
+func (im *Image) needAllSpans(ctx context.Context) error {
+	var spans []span
+	store := func(tx *index.Tx) {
+		for _, s := range spans {
+			tx.Writer(needTable, im.cut).PutUnversioned(s.key(), nil)
+		}
+		spans = spans[:0]
+	}
+	for sub := range im.shards() {
+		for key := range group.AllKeys(im.x, sub, nil, nil) {
+			if !contents.IsExtentKey(key) && !streams.IsKey(key) {
+				continue
+			}
+			for row := range group.Versions(im.x, sub, key, 0, im.cut) {
+				if d, hasData := dataOfRow(sub, row); hasData {
+					spans = append(spans, im.locate(d)...)
+				}
+				if len(spans) < txRows {
+					continue
+				}
+				if err := cmp.Or(im.commit(store), ctx.Err()); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return im.commit(store)
+}
+
 // countUnlocated returns how many rows of a shard refer to data that is in no blob, and not purged.
 func (im *Image) countUnlocated(sub ids.Subgroup) (count int) {
 	for v := range im.versions(sub) {
-		if id, hasData := v.data(sub); hasData {
-			if _, _, ok := im.locate(id); !ok && !namespace.Purged(im.names(), contents.Owner(v.Key), hlc.Latest) {
+		if d, hasData := dataOfRow(sub, v.Row); hasData {
+			if len(im.locate(d)) == 0 && !namespace.Purged(im.names(), contents.Owner(v.Key), hlc.Latest) {
 				count++
 			}
 		}

@@ -36,7 +36,8 @@ type Section struct {
 	Descriptions []Row
 }
 
-// A Row is a version of a key. A position in the log that its value may have is 0; see DataOf.
+// A Row is a version of a key. A position in the log that its value may have is 0, or record.Nowhere if the
+// cluster had erased the data; see DataOf. The checksum of the data is exact.
 type Row struct {
 	_          struct{} `cbor:",toarray"`
 	Key, Value []byte

@@ -44,6 +44,8 @@ type run struct {
 	partBytes int // see Config
 	// discardedBefore returns namespace.DiscardedBefore of a state after the cut.
 	discardedBefore func() (hlc.Timestamp, error)
+	// purgedAt returns when all contents of a file were purged, or 0.
+	purgedAt func(ids.Ino) (hlc.Timestamp, error)
 	// record stores a report in the registry.
 	record func(context.Context, Report) error
 
@@ -193,18 +195,14 @@ func last[T any](all iter.Seq[T]) iter.Seq[T] {
 }
 
 // addRow adds a version, and its data unless the chain has that.
-//
-// The chain has all data that was written by its last cut, as far as a later row can refer to it. Such a row is a
-// piece or a copy of one that was current or retained at that cut, and BS1 covers those.
 func (r *run) addRow(ctx context.Context, sub ids.Subgroup, row group.Row) error {
 	r.throttle.yield(ctx)
 	if ref, id, ok := format.DataOf(sub, row.Key, row.Value, row.Since); ok {
-		if format.Written(id) > r.chain.Cut && r.shipped.add(id) {
-			if err := r.addData(ctx, ref, id); err != nil {
-				return err
-			}
+		stored, err := r.addData(ctx, row.Key, ref, id)
+		if err != nil {
+			return err
 		}
-		row.Value = r.replica.Application().Relocate(sub, row.Key, row.Value, statemachine.DataRef{Len: ref.Len})
+		row.Value = r.replica.Application().Relocate(sub, row.Key, row.Value, stored)
 	}
 	r.section.Rows = append(r.section.Rows,
 		format.Row{Key: row.Key, Value: row.Value, Since: row.Since, Deleted: row.Deleted})
@@ -212,15 +210,9 @@ func (r *run) addRow(ctx context.Context, sub ids.Subgroup, row group.Row) error
 	return nil
 }
 
-func (r *run) addData(ctx context.Context, ref statemachine.DataRef, id statemachine.DataID) (err error) {
-	r.buf = slices.Grow(r.buf[:0], ref.Len)[:ref.Len]
-	if err := r.replica.Engine.Data().ReadData(ctx, ref.LSN, ref.Off, r.buf); errs.KindOf(err) == errs.Stale {
-		r.shipped.remove(id) // the file was purged while it was open, but a copy of a part may have kept that
-		return nil
-	} else if err != nil {
-		return errs.Wrap(errs.KindOf(err), err, "read the data of group %d", r.replica.ID)
-	}
-	if r.pack != nil && r.pack.Len()+ref.Len > r.upload.packBytes() {
+// addBlob adds r.buf to the pack.
+func (r *run) addBlob(ctx context.Context, id statemachine.DataID) (err error) {
+	if r.pack != nil && r.pack.Len()+id.Len > r.upload.packBytes() {
 		r.endPack(ctx)
 	}
 	run := &r.report.Run
@@ -233,7 +225,7 @@ func (r *run) addData(ctx context.Context, ref statemachine.DataRef, id statemac
 	r.part.Blobs = append(r.part.Blobs,
 		format.Blob{Write: id.Write, Off: id.Off, Len: id.Len, Pack: run.Packs, PackOff: r.pack.Append(r.buf)})
 	r.partSize += rowOverhead
-	run.Size += int64(ref.Len)
+	run.Size += int64(id.Len)
 	return nil
 }
 

@@ -63,6 +63,7 @@ func New(cfg Config) *Shipper {
 	}
 	cfg.PartBytes = cmp.Or(cfg.PartBytes, 2<<20)
 	discardedMethod.Handle(cfg.Router, serveDiscarded)
+	purgedMethod.Handle(cfg.Router, servePurged)
 	erasedMethod.Handle(cfg.Router, serveErased)
 	return &Shipper{cfg: cfg, writers: newWriters()}
 }

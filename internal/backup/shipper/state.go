@@ -59,6 +59,9 @@ type Chain struct {
 	Size   int64         `json:"size,omitempty"`   // the sums over the runs of those rounds
 	Bytes  int64         `json:"bytes,omitempty"`
 	Damage string        `json:"damage,omitempty"` // names an object that was found missing or altered
+	// Corrupt names data that the chain lacks because it failed its checksum in the cluster. A check of the objects
+	// cannot find that, and so does not reset it.
+	Corrupt string `json:"corrupt,omitempty"`
 
 	// See idle.go.
 	Stored  hlc.Timestamp `json:"stored,omitempty"`  // the last cut that a round or a note has
@@ -140,6 +143,7 @@ type Report struct {
 	Done    int            // how many of those are complete
 	End     []byte         // the keys before this one of the next are complete too, unless it is nil
 	Changed bool           // the run has a row other than that of the retention
+	Corrupt string         // see Chain
 
 	// These are 0 unless the run has the namespace.
 	Thinned hlc.Timestamp // retention.Retained.From at the cut
@@ -169,6 +173,7 @@ func (c *Chain) Record(r Report) error {
 	if r.Changed {
 		c.Changed = r.Attempt
 	}
+	c.Corrupt = cmp.Or(c.Corrupt, r.Corrupt)
 	c.Thinned, c.Window = max(c.Thinned, r.Thinned), cmp.Or(r.Window, c.Window)
 	return nil
 }
@@ -327,7 +332,7 @@ func (s *State) last() format.Chain { return s.Chains[len(s.Chains)-1].ID }
 
 // mayExpire reports whether the current chain can take the place of the earlier ones (BS5).
 func (s *State) mayExpire() bool {
-	return s.Chains[0].Cut != 0 && s.Chains[0].Damage == "" && s.Halted == ""
+	return s.Chains[0].Cut != 0 && s.Chains[0].Damage == "" && s.Chains[0].Corrupt == "" && s.Halted == ""
 }
 
 // Chain returns a chain that is being written, or nil. s may be nil.
@@ -357,11 +362,12 @@ func (s *State) Status(now hlc.Timestamp, nodes []ids.NodeID, stored int64) *con
 			b.Full.Total = max(stored, b.Full.Copied)
 		} else if b.Chain == 0 {
 			b.Chain, b.Rounds, b.Bytes, b.Pending = hlc.Timestamp(c.ID), c.Rounds, c.Bytes, pending
-			b.Damaged, b.Damage = c.Damage != "", c.Damage
 			if c.Cut > s.Latest {
 				b.Unchanged = c.Cut
 				b.Age = max(0, time.Duration(now-c.Cut))
 			}
+			b.Damage = cmp.Or(c.Damage, c.Corrupt)
+			b.Damaged = b.Damage != ""
 		}
 		if b.Error == "" {
 			b.Error, b.FailingSince = c.Error, c.FailingSince

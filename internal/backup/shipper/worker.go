@@ -175,6 +175,7 @@ func (w *worker) run(ctx context.Context, s *State, c *Chain, subs []ids.Subgrou
 		report:    Report{Attempt: c.Attempt, Run: format.Run{ID: format.NewRunID()}, Subs: subs},
 		partBytes: w.cfg.PartBytes,
 		record:    w.record,
+		purgedAt:  purgeFinder(ctx, w.cfg.Router),
 		discardedBefore: sync.OnceValues(func() (hlc.Timestamp, error) {
 			return discardedMethod.CallNamespace(ctx, w.cfg.Router, c.Attempt)
 		}),

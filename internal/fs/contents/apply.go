@@ -304,9 +304,9 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 	for _, p := range pieces {
 		if left := o.SrcOff + copied - p.FileOff; !p.Hole && left > 0 {
 			f.put(Extent{
-				Ino: f.ino, Generation: f.Generation, FileOff: o.DstOff + p.FileOff - o.SrcOff, Len: min(p.Len, left),
-				LSN: p.LSN, Off: p.Off, Origin: p.Origin,
-			})
+				Ino: f.ino, Generation: f.Generation, FileOff: o.DstOff + p.FileOff - o.SrcOff, Len: p.Len,
+				LSN: p.LSN, Off: p.Off, Origin: p.Origin, Sum: p.Sum,
+			}.first(left))
 		}
 	}
 	f.Size = max(f.Size, o.DstOff+copied)

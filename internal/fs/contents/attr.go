@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"math"
 
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -179,6 +180,7 @@ type Extent struct {
 	LSN        uint64 // log record that holds the data
 	Off        int64  // offset within the record's data
 	Origin     Origin // of the first byte
+	Sum        checksum.Sum
 }
 
 // An Origin identifies a byte in all its copies, whichever logs they are in. Bytes with the same origin
@@ -203,15 +205,21 @@ func (o Origin) append(b []byte) []byte {
 
 func (e *Extent) end() int64 { return e.FileOff + e.Len }
 
+// Data returns the log data that the extent refers to.
+func (e *Extent) Data() DataRef {
+	return DataRef{LSN: e.LSN, Off: int(e.Off), Len: int(e.Len), Sum: e.Sum}
+}
+
 // Key returns the extent's key.
 func (e *Extent) Key() []byte { return ExtentKey(e.Ino, e.Generation, e.FileOff) }
 
 // Encode returns the extent's value.
 func (e *Extent) Encode() []byte {
-	b := make([]byte, 0, 32)
+	b := make([]byte, 0, 48)
 	b = binary.AppendUvarint(b, uint64(e.Len))
 	b = binary.AppendUvarint(b, e.LSN)
-	return e.Origin.append(binary.AppendUvarint(b, uint64(e.Off)))
+	b = e.Origin.append(binary.AppendUvarint(b, uint64(e.Off)))
+	return codec.AppendUvarints(b, uint64(e.Sum.CRC), uint64(e.Sum.Before), uint64(e.Sum.After))
 }
 
 // DecodeExtent parses an extent from its key and value. It fails with errs.Corrupt.
@@ -235,5 +243,6 @@ func (e *Extent) decodeValue(value []byte) bool {
 	d := decoder{Decoder: codec.NewDecoder(value)}
 	e.Len, e.LSN, e.Off = d.size(), d.Uvarint(), d.size()
 	e.Origin = Origin{Ino: ids.Ino(d.Uvarint()), At: int64(d.Uvarint()), Off: d.size()}
+	e.Sum = checksum.Sum{CRC: d.Uint32(), Before: d.Uint32(), After: d.Uint32()}
 	return d.Done()
 }

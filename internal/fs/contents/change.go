@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -28,6 +29,7 @@ type DataRef struct {
 	LSN uint64
 	Off int
 	Len int
+	Sum checksum.Sum
 }
 
 func newChange(w index.Writer, now hlc.Timestamp, data DataRef) *change {
@@ -159,9 +161,7 @@ func (f *file) replace(old, e Extent) {
 
 // shorten reduces an extent's length in place.
 func (f *file) shorten(e Extent, length int64) {
-	old := e
-	e.Len = length
-	f.replace(old, e)
+	f.replace(e, e.first(length))
 }
 
 // remove deletes an extent.
@@ -175,6 +175,16 @@ func (f *file) remove(e Extent) {
 func (e Extent) from(off int64) Extent {
 	skip := off - e.FileOff
 	e.FileOff, e.Off, e.Origin, e.Len = off, e.Off+skip, e.Origin.Add(skip), e.Len-skip
+	e.Sum = e.Sum.Trim(skip, 0)
+	return e
+}
+
+// first returns the beginning of the extent, with at most length bytes.
+func (e Extent) first(length int64) Extent {
+	if length < e.Len {
+		e.Sum = e.Sum.Trim(0, e.Len-length)
+		e.Len = length
+	}
 	return e
 }
 
@@ -228,7 +238,9 @@ func (f *file) truncateStep(from int64, limit int) int64 {
 // write maps [off, off+length) to the given log data. The caller must have validated the range.
 func (f *file) write(off, length int64, lsn uint64, dataOff int64) {
 	e := Extent{Ino: f.ino, Generation: f.Generation, FileOff: off, Len: length, LSN: lsn, Off: dataOff}
-	e.Origin = f.c.origin(f.ino).Add(dataOff - int64(f.c.data.Off))
+	skip := dataOff - int64(f.c.data.Off)
+	e.Origin = f.c.origin(f.ino).Add(skip)
+	e.Sum = f.c.data.Sum.Trim(skip, int64(f.c.data.Len)-skip-length)
 	if old, ok := f.covering(off, e.end()); ok {
 		if old.end() > e.end() {
 			f.put(old.from(e.end()))
@@ -239,9 +251,7 @@ func (f *file) write(off, length int64, lsn uint64, dataOff int64) {
 	f.unmap(off, e.end(), math.MaxInt)
 	f.Size = max(f.Size, e.end())
 	for ; e.Len > MaxExtent; e = e.from(e.FileOff + MaxExtent) {
-		first := e
-		first.Len = MaxExtent
-		f.put(first)
+		f.put(e.first(MaxExtent))
 	}
 	f.put(e)
 }

@@ -66,9 +66,9 @@ func (o Defragment) apply(c *change) (errs.Kind, []byte) {
 		Ino: o.Ino, Generation: old[0].Generation, FileOff: o.Off, Len: length, LSN: c.data.LSN, Off: int64(c.data.Off),
 	}
 	rest.Origin = c.origin(o.Ino)
+	rest.Sum = c.data.Sum
 	for rest.Len > 0 {
-		e := rest
-		e.Len = min(e.Len, stride-e.FileOff%stride)
+		e := rest.first(stride - rest.FileOff%stride)
 		c.w.Add(e.Key(), e.Encode())
 		rest = rest.from(e.end())
 	}

@@ -22,7 +22,8 @@
 //	                        are added to the format
 //	'e' inode generation offset
 //	                        extent: length, LSN, offset within the log record's data;
-//	                        origin: inode number, timestamp, offset
+//	                        origin: inode number, timestamp, offset; checksum.Sum: CRC, the margins
+//	                        before and after
 //	'g' inode generation    marks the generation's extents as garbage; the offset that Prune has
 //	                        reached, or empty
 //	'q' quota               bytes charged to the quota

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/ids"
 )
@@ -32,6 +33,7 @@ type Piece struct {
 	LSN     uint64 // log record that holds the data
 	Off     int64  // offset within the record's data
 	Origin  Origin
+	Sum     checksum.Sum
 }
 
 // Map calls fn for consecutive pieces of [off, off+length) until fn returns false or the file ends.
@@ -120,8 +122,8 @@ func (m *mapping) emitExtent(e Extent) bool {
 	if m.stopped {
 		return false
 	}
-	e = e.from(m.at)
-	m.emit(Piece{FileOff: e.FileOff, Len: min(e.Len, m.to-e.FileOff), LSN: e.LSN, Off: e.Off, Origin: e.Origin})
+	e = e.from(m.at).first(m.to - m.at)
+	m.emit(Piece{FileOff: e.FileOff, Len: e.Len, LSN: e.LSN, Off: e.Off, Origin: e.Origin, Sum: e.Sum})
 	return !m.stopped
 }
 
@@ -266,7 +268,8 @@ func freshGeneration(r index.Reader, ino ids.Ino) Generation {
 }
 
 // Digest hashes all records, for comparing replicas. It ignores log positions, which differ between
-// replicas, and is independent of the storage layout and of older versions.
+// replicas, and checksums, which a move may narrow. It is independent of the storage layout
+// and of older versions.
 func Digest(r index.Reader) uint64 {
 	h := sha256.New()
 	var buf []byte

@@ -35,7 +35,7 @@ func Reference(key, value []byte) (ref DataRef, ok bool) {
 	if !IsExtentKey(key) || !e.decodeValue(value) {
 		return DataRef{}, false
 	}
-	return DataRef{LSN: e.LSN, Off: int(e.Off), Len: int(e.Len)}, true
+	return e.Data(), true
 }
 
 // Relocate returns the value of an extent for which Reference succeeds, changed to refer to ref.
@@ -43,6 +43,7 @@ func Relocate(value []byte, ref DataRef) []byte {
 	var e Extent
 	e.decodeValue(value)
 	e.Len, e.LSN, e.Off = int64(ref.Len), ref.LSN, int64(ref.Off)
+	e.Sum = ref.Sum
 	return e.Encode()
 }
 

@@ -45,7 +45,7 @@ func (Machine) References(
 		if purgedBefore(e.Ino) == hlc.Latest {
 			return nil
 		}
-		return fn(statemachine.DataRef{LSN: e.LSN, Off: int(e.Off), Len: int(e.Len)})
+		return fn(statemachine.DataRef(e.Data()))
 	})
 }
 

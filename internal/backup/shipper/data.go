@@ -1,0 +1,107 @@
+package shipper
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"dfs/internal/backup/format"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/streams"
+	"dfs/namespace"
+	"dfs/shards/group"
+	"dfs/shards/remote"
+	"dfs/shards/router"
+	"dfs/shards/statemachine"
+	"dfs/versionlog/record"
+)
+
+// addData adds the data of the row with a key, unless the chain has that data. It returns the reference that the row
+// has in the backup.
+//
+// The chain has all data that was written by its last cut, as far as a later row can refer to it. Such a row is a
+// piece or a copy of one that was current or retained at that cut, and BS1 covers those.
+func (r *run) addData(
+	ctx context.Context, key []byte, ref statemachine.DataRef, id statemachine.DataID,
+) (stored statemachine.DataRef, err error) {
+	read := func(lsn uint64, off int, p []byte) error { return r.replica.Engine.Data().ReadData(ctx, lsn, off, p) }
+	stored.Len = ref.Len
+	stored.Sum, err = r.replica.ExactSum(ref, read)
+	if err == nil && format.Written(id) > r.chain.Cut && r.shipped.add(id) {
+		r.buf = slices.Grow(r.buf[:0], ref.Len)[:ref.Len]
+		err = read(ref.LSN, ref.Off, r.buf)
+		if err == nil && stored.Sum.Matches(r.buf) {
+			return stored, r.addBlob(ctx, id)
+		}
+		r.shipped.remove(id) // a copy may still have the right bytes
+		if err == nil {
+			return r.leaveOut(key, stored)
+		}
+	}
+	if errs.KindOf(err) == errs.Stale || ref.LSN == record.Nowhere {
+		return r.leaveOut(key, erased(ref))
+	} else if err != nil {
+		return stored, errs.Wrap(errs.KindOf(err), err, "read the data of group %d", r.replica.ID)
+	}
+	return stored, nil
+}
+
+// erased returns the reference of a row whose data is gone. It has no checksum, by which one could guess the data.
+func erased(ref statemachine.DataRef) statemachine.DataRef {
+	return statemachine.DataRef{LSN: record.Nowhere, Len: ref.Len}
+}
+
+// leaveOut completes addData for data that is erased or fails its checksum. One corrupt file must not stop the backup
+// of all others, so the run reports that file and goes on (BS7).
+//
+// A capture does not keep the data of a purged file. Suppose that somebody copies a part of a file after the cut, and
+// then purges the file. This round cannot upload the data, and the next round would assume that the chain has it. So
+// the attempt fails, and the round continues with a cut that has both the copy and the purge.
+func (r *run) leaveOut(key []byte, stored statemachine.DataRef) (statemachine.DataRef, error) {
+	var owner string
+	if streams.IsKey(key) {
+		owner = fmt.Sprintf("the object or server %q", streams.IDOf(key).Name)
+	} else {
+		owner = fmt.Sprintf("the file with inode %d", contents.Owner(key))
+		purged, err := r.purgedAt(contents.Owner(key))
+		if purged > r.report.Attempt {
+			err = errs.New(errs.Stale, "%s was purged after the cut", owner)
+		}
+		if purged != 0 || err != nil {
+			return erased(stored), err
+		}
+	}
+	if stored.LSN != record.Nowhere && r.report.Corrupt == "" {
+		r.report.Corrupt = fmt.Sprintf("data of %s fails its checksum in group %d, and was not uploaded", owner, r.replica.ID)
+	}
+	return stored, nil
+}
+
+// purgedMethod returns when all contents of a file were purged, or 0.
+const purgedMethod remote.Method[ids.Ino, hlc.Timestamp] = "backup.purged"
+
+func servePurged(ctx context.Context, r *group.Replica, ino ids.Ino) (at hlc.Timestamp, _ error) {
+	if _, err := r.Engine.ReadLatest(ctx, ids.Namespace); err != nil {
+		return 0, err
+	}
+	if namespace.Purged(r.Index.At(ids.Namespace, hlc.Latest), ino, hlc.Latest) {
+		at, _ = r.Index.Since(ids.Namespace, namespace.PurgedKey(ino), hlc.Latest)
+	}
+	return at, r.Index.Err()
+}
+
+// purgeFinder returns a function that calls purgedMethod, but only once for all extents of a purged file.
+func purgeFinder(ctx context.Context, r *router.Router) func(ids.Ino) (hlc.Timestamp, error) {
+	var last ids.Ino
+	var at hlc.Timestamp
+	return func(ino ids.Ino) (_ hlc.Timestamp, err error) {
+		if ino != last || at == 0 {
+			last = ino
+			at, err = purgedMethod.CallNamespace(ctx, r, ino)
+		}
+		return at, err
+	}
+}

@@ -1,0 +1,52 @@
+package group
+
+import (
+	"errors"
+
+	"dfs/internal/leaf/checksum"
+	"dfs/shards/statemachine"
+	"dfs/versionlog"
+	"dfs/versionlog/record"
+)
+
+// A ReadFunc reads the data of a record in a replica's log, as repair.Repairer.ReadData does.
+type ReadFunc func(lsn uint64, off int, p []byte) error
+
+// DataInfo describes the record that ref points into. It fails as read does.
+func (r *Replica) DataInfo(ref statemachine.DataRef, read ReadFunc) (record.DataInfo, error) {
+	info, err := r.Engine.Data().DataInfo(ref.LSN)
+	if err == nil {
+		return info, nil
+	}
+	// Reading repairs corrupt metadata.
+	if err := read(ref.LSN, ref.Off, make([]byte, 1)); err != nil {
+		return record.DataInfo{}, err
+	}
+	return r.Engine.Data().DataInfo(ref.LSN)
+}
+
+// ExactSum returns the checksum of a row's data without margins, for a caller that copies only that data. If the
+// log has other bytes than were written, they do not match the result. ExactSum reads at most four blocks, and fails
+// as read does: with errs.Stale if it finds the data erased.
+func (r *Replica) ExactSum(ref statemachine.DataRef, read ReadFunc) (checksum.Sum, error) {
+	if ref.Sum.Exact() {
+		return ref.Sum, nil
+	}
+	info, err := r.DataInfo(ref, read)
+	if err != nil {
+		return checksum.Sum{}, err
+	}
+	from, to := ref.Summed()
+	whole, err := info.CRC(max(from, 0), min(to, info.Len), func(off int, p []byte) error {
+		err := read(ref.LSN, off, p)
+		if errors.Is(err, versionlog.ErrErased) { // p has the tombstones, which have the CRC of the margin
+			return nil
+		}
+		return err
+	})
+	if err != nil {
+		return checksum.Sum{}, err
+	}
+	part, err := info.CRC(ref.Off, ref.Off+ref.Len, func(off int, p []byte) error { return read(ref.LSN, off, p) })
+	return ref.Sum.Narrow(whole, part), err
+}
