@@ -293,14 +293,14 @@ func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hl
 // unchanged until then. Callers of Scan and Last must check that the inode is Intact, except that Scan
 // respects horizons for links. A link is visible if its directory is Intact, or if it lasted until that
 // directory's horizon. A directory that is only on the path to a snapshot shows just that entry and its link.
-func HistoricalReader(x *index.Index, at hlc.Timestamp) index.Reader {
+func HistoricalReader(x index.Source, at hlc.Timestamp) index.Reader {
 	return &historicalReader{Reader: x.At(ids.Namespace, at), newest: x.At(ids.Namespace, hlc.Latest), x: x, at: at}
 }
 
 type historicalReader struct {
 	index.Reader
 	newest index.Reader
-	x      *index.Index
+	x      index.Source
 	at     hlc.Timestamp
 }
 

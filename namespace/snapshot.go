@@ -198,10 +198,14 @@ func (o Snapshot) apply(c *change) (errs.Kind, []byte) {
 	if kind := o.admit(c); kind != errs.OK {
 		return kind, nil
 	}
-	c.put(snapshotKey(o.Dir, o.Name), o.Attr.append(codec.AppendUvarints(nil, uint64(c.now))))
-	c.putHold(Hold{At: hlc.Timestamp(c.now), Dir: o.Dir})
-	c.touchSnapshots(o.Dir, 1)
+	c.putSnapshot(SnapshotInfo{Dir: o.Dir, Name: o.Name, At: hlc.Timestamp(c.now), Attr: o.Attr})
 	return errs.OK, nil
+}
+
+func (c *change) putSnapshot(s SnapshotInfo) {
+	c.put(snapshotKey(s.Dir, s.Name), s.Attr.append(codec.AppendUvarints(nil, uint64(s.At))))
+	c.putHold(Hold{At: s.At, Dir: s.Dir})
+	c.touchSnapshots(s.Dir, 1)
 }
 
 // admit checks the directory of a new snapshot, and the limits.

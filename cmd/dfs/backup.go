@@ -23,7 +23,7 @@ func newBackup(e *env) *cobra.Command {
 		Use:   "backup",
 		Short: "Keep every moment off site, in S3 or a directory",
 		Long: `Upload the history of the cluster as it happens, compressed and encrypted, and bring it back: a whole
-cluster with dfs backup restore, or some files with dfs backup get.`,
+cluster with dfs backup restore, or some files with dfs backup get. To find them, use dfs backup mount.`,
 		Example: `  dfs backup init s3://bucket/prefix --recipient age1...
   dfs backup status
   dfs backup get s3://bucket/prefix /home/ann --at -3d --identity key.txt --to rescued`,
@@ -31,6 +31,7 @@ cluster with dfs backup restore, or some files with dfs backup get.`,
 	}
 	cmd.AddCommand(newBackupInit(e), newBackupSet(e), newBackupStatus(e), newBackupSync(e), newBackupStop(e),
 		newBackupVerify(e), newBackupExpire(e), newBackupRestore(e), newBackupGet(e))
+	cmd.AddCommand(newBackupSnapshots(e), newBackupMount(e))
 	return cmd
 }
 

@@ -23,6 +23,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/timefmt"
+	"dfs/internal/node/memlimit"
 )
 
 // archiveFlags are the flags of the commands that read a backup themselves.
@@ -284,8 +285,8 @@ const backupAtUsage = "a time as in @t=, or the name of a snapshot (default: the
 
 // loadBackup reads the metadata of the moment that the text of --at names.
 func (e *env) loadBackup(cmd *cobra.Command, r *backupReader, at string) (*archive.Image, error) {
-	if r.Keys == nil {
-		return nil, usageError("pass the file that age-keygen has written", "%s needs --identity", cmd.CommandPath())
+	if err := r.checkIdentity(cmd); err != nil {
+		return nil, err
 	}
 	spec, notTime := history.ParseSpec(at, timefmt.Local())
 	switch {
@@ -298,16 +299,21 @@ func (e *env) loadBackup(cmd *cobra.Command, r *backupReader, at string) (*archi
 	case notTime == nil:
 		return r.Load(cmd.Context(), max(1, spec.At))
 	}
-	latest, err := r.Load(cmd.Context(), 0)
+	moment, err := r.FindSnapshot(cmd.Context(), at)
+	if errors.Is(err, archive.ErrNoSnapshot) {
+		return nil, usageError("dfs backup snapshots lists them; as a time, "+notTime.Error(), "the backup has no snapshot %q", at)
+	}
 	if err != nil {
 		return nil, err
 	}
-	if err = latest.SelectSnapshot(at); err == nil {
-		return latest, nil
-	} else if errs.KindOf(err) == errs.NotFound {
-		err = usageError(notTime.Error(), "%v", err)
+	return r.Load(cmd.Context(), moment)
+}
+
+func (r *backupReader) checkIdentity(cmd *cobra.Command) error {
+	if r.Keys == nil {
+		return usageError("pass the file that age-keygen has written", "%s needs --identity", cmd.CommandPath())
 	}
-	return nil, errors.Join(err, latest.Close())
+	return nil
 }
 
 func newBackupGet(e *env) *cobra.Command {
@@ -324,7 +330,8 @@ Permissions, times, extended attributes, hard links and holes come back, and own
 command. It needs space in $TMPDIR for the backup's metadata, about 1 KiB for each file.
 
 If an object is damaged, the command writes all the rest, names the object, and exits with 5. A file that
-had data in it gets the suffix ` + archive.DamagedSuffix + `, and has zeros there.`,
+had data in it gets the suffix ` + archive.DamagedSuffix + `, and has zeros there. If DIR cannot take a file or one of its
+attributes, the command also writes all the rest, names the file, and exits with 1.`,
 		Example: "  dfs backup get s3://bucket/prefix /home/ann --at -3d --identity key.txt --to rescued",
 		Args:    needArgs("a target", "a path"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
@@ -336,6 +343,7 @@ had data in it gets the suffix ` + archive.DamagedSuffix + `, and has zeros ther
 				return err
 			}
 			defer r.bar.clear()
+			memlimit.Set(backupMemory, 0)
 			im, err := e.loadBackup(cmd, r, at)
 			if err != nil {
 				return err
@@ -377,6 +385,9 @@ func (e *env) reportBackupResult(im *archive.Image, r *archive.Result, verb stri
 		err := errs.New(errs.Stale, "the backup lacks %s at that moment, which the cluster had discarded, purged or lost",
 			describe.Count(len(r.LostFiles), "file"))
 		return hint.Add(err, "%s", help)
+	case len(r.Failed) > 0:
+		err := errs.New(errs.IO, "the destination has refused %s, wholly or in part", describe.Count(len(r.Failed), "file"))
+		return hint.Add(err, "get the listed paths into another directory, or read them with dfs backup mount")
 	}
 	return nil
 }

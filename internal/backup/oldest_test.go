@@ -11,6 +11,7 @@ import (
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
 	"dfs/internal/leaf/dataformat"
+	"dfs/internal/leaf/hlc"
 )
 
 // testdata/oldest is a backup in the format dataformat.OldestRows, of a cluster in which somebody has run:
@@ -41,11 +42,14 @@ func TestOldestFormatIsReadable(t *testing.T) {
 		"early": {"symlink": file, "clone": file, "link": "first\n", "gone": "gone\n"},
 		"":      {"symlink": file, "clone": "abcdef", "link": "first\nsecond\n", "gone": ""},
 	} {
-		im, err := a.Load(t.Context(), 0)
-		must(err)
+		var at hlc.Timestamp
 		if snapshot != "" {
-			must(im.SelectSnapshot(snapshot))
+			var err error
+			at, err = a.FindSnapshot(t.Context(), snapshot)
+			must(err)
 		}
+		im, err := a.Load(t.Context(), at)
+		must(err)
 		to := t.TempDir()
 		_, err = im.Extract(t.Context(), "/", to)
 		must(cmp.Or(err, im.Close()))

@@ -261,13 +261,11 @@ func TestExtractRestoresMetadata(t *testing.T) {
 		m.sync(false)
 
 		a := open(m.store)
-		var warnings []error
-		a.Warn = func(err error) { warnings = append(warnings, err) }
 		im, err := a.Load(t.Context(), 0)
 		m.must(err)
 		defer im.Close()
 		to := t.TempDir()
-		_, err = im.Extract(t.Context(), "a/b/", to)
+		result, err := im.Extract(t.Context(), "a/b/", to)
 		m.must(err)
 		t.Cleanup(func() { os.Chmod(filepath.Join(to, "b"), 0o700) })
 		stat := func(name string) (st syscall.Stat_t) {
@@ -284,8 +282,8 @@ func TestExtractRestoresMetadata(t *testing.T) {
 			t.Errorf("the link leads to %q, and the directory and the pipe have modes %o and %o", target, stat("b").Mode, stat("b/fifo").Mode)
 		}
 		value := make([]byte, 3)
-		if _, err := unix.Getxattr(filepath.Join(to, "b/file"), "user.colour", value); (string(value) == "red") == (len(warnings) > 0) {
-			t.Errorf("the attribute is %q (%v), and the warnings are %v", value, err, warnings)
+		if _, err := unix.Getxattr(filepath.Join(to, "b/file"), "user.colour", value); (string(value) == "red") == (len(result.Failed) > 0) {
+			t.Errorf("the attribute is %q (%v), and the failures are %v", value, err, result.Failed)
 		}
 		for name, want := range map[string]errs.Kind{"/a/b": errs.Exists, "/a/c": errs.NotFound, "/a/b/symlink/x": errs.NotDirectory} {
 			if _, err := im.Extract(t.Context(), name, to); errs.KindOf(err) != want {
@@ -420,7 +418,7 @@ func TestHistoryThatWasThinnedLater(t *testing.T) {
 	})
 }
 
-// BA1: a version that was purged before the upload is lost, and not a file of zeros. A snapshot can be named.
+// BA1: a version that was purged before the upload is lost, and not a file of zeros.
 func TestPurgedVersionIsLost(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		name := m.fill(2, 100)[0]
@@ -432,12 +430,6 @@ func TestPurgedVersionIsLost(t *testing.T) {
 		m.sync(false)
 		if result, err := m.checkExtracted(open(m.store), at); err != nil || !slices.Equal(result.LostFiles, []string{"/" + name}) {
 			t.Errorf("got %+v, %v", result, err)
-		}
-		im, err := open(m.store).Load(t.Context(), 0)
-		m.must(err)
-		defer im.Close()
-		if missing, err := im.SelectSnapshot("t"), im.SelectSnapshot("s"); missing == nil || err != nil || im.At != at {
-			t.Errorf("SelectSnapshot: %v and %v", missing, err)
 		}
 	})
 }
@@ -537,7 +529,8 @@ func TestOldChainIsBeingDeleted(t *testing.T) {
 	})
 }
 
-// An object with a bad sector is named, and its copy serves. But the fault may pass, so no file is given up for it.
+// An object with a bad sector is named, and its copy serves. But the fault may pass, so a restore gives up no file
+// for it. An extraction, which can be repeated, brings back the other files.
 func TestObjectCannotBeRead(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		m.fill(4, 100)
@@ -554,9 +547,12 @@ func TestObjectCannotBeRead(t *testing.T) {
 			if v, err := open(s).Verify(t.Context(), 0, 0); err != nil || len(v.Problems) != 1 || !strings.Contains(v.Problems[0], bad) {
 				t.Errorf("Verify with %s: %+v, %v", bad, v, err)
 			}
-			_, err := m.checkExtracted(open(s), 0)
-			if isPack := strings.Contains(bad, "/data/"); isPack != (err != nil) || isPack && !strings.Contains(hint.Of(err), "move") {
-				t.Errorf("an extraction with %s: %v", bad, err)
+			isPack := strings.Contains(bad, "/data/")
+			if result, err := m.checkExtracted(open(s), 0); err != nil || isPack != (len(result.LostFiles) > 0) {
+				t.Errorf("an extraction with %s: %+v, %v", bad, result, err)
+			}
+			if _, _, err := restore(t, open(s), 0); isPack != (err != nil) || isPack && !strings.Contains(hint.Of(err), "move") {
+				t.Errorf("a restore with %s: %v", bad, err)
 			}
 		}
 	})

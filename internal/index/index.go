@@ -29,6 +29,12 @@ type Reader interface {
 	Err() error
 }
 
+// A Source gives Readers at any timestamp. *Index implements it, and documents the methods.
+type Source interface {
+	At(sub ids.Subgroup, at hlc.Timestamp) Reader
+	Since(sub ids.Subgroup, key []byte, at hlc.Timestamp) (since hlc.Timestamp, ok bool)
+}
+
 // Writer reads and modifies the newest state of one subgroup, including its Tx's uncommitted
 // changes. Only the Tx's goroutine may use it. A Scan callback may write; the scan sees changes to
 // keys after the current one.

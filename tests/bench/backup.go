@@ -25,7 +25,12 @@ type Backup struct {
 	Only   []string // cases to run; empty means all
 	Rounds int      // repetitions
 
-	Files, Changes int // of the case "changes"; Changes must be between 1 and Files
+	Against   string // another dfs binary; the cases "versions" and "lookup" run only with one
+	Directory bool   // the target of dfs is a directory, and not the server
+
+	Files   int // of the cases "changes", "lookup" and "memory"
+	Changes int // of the case "changes"; between 1 and Files
+	Uploads int // intervals for which the backup runs in the case "lookup"
 
 	// The other cases back up a copy of the directory Tree, and DataMiB of data of which half compresses.
 	Tree    string
@@ -39,7 +44,7 @@ type Backup struct {
 }
 
 // BackupCases lists the values for Backup.Only.
-var BackupCases = []string{"changes", "full", "small", "stream"}
+var BackupCases = []string{"changes", "full", "small", "stream", "memory", "versions", "lookup"}
 
 // The units of a BackupResult.
 const (
@@ -104,16 +109,29 @@ func (b Backup) Run(ctx context.Context) ([]BackupResult, error) {
 		if len(b.Only) > 0 && !slices.Contains(b.Only, name) {
 			continue
 		}
-		for round := range max(b.Rounds, 1) {
-			if name == "changes" && round > 0 { // its files take long to write, so all its rounds share a site
-				break
+		if b.Against == "" && (name == "versions" || name == "lookup") {
+			if len(b.Only) > 0 {
+				return nil, fmt.Errorf("the case %q needs another binary to run against", name)
 			}
+			continue
+		}
+		sites := max(b.Rounds, 1)
+		if name == "changes" || name == "memory" || name == "lookup" { // their files take long to write
+			sites = 1
+		}
+		for round := range sites {
 			err := b.onSite(ctx, &all, func(s *backupSite) error {
 				switch name {
 				case "changes":
 					return s.changes(ctx)
 				case "full":
 					return s.full(ctx, round)
+				case "memory":
+					return s.memory(ctx)
+				case "versions":
+					return s.withRival(ctx, func(rival *backupSite) error { return s.versions(ctx, round, rival) })
+				case "lookup":
+					return s.withRival(ctx, func(rival *backupSite) error { return s.lookup(ctx, rival) })
 				case "small":
 					return s.writers(ctx, round, smallWriter(b.Interval))
 				}
@@ -130,12 +148,12 @@ func (b Backup) Run(ctx context.Context) ([]BackupResult, error) {
 // A contender is a program's way to do a job. It returns how long that took.
 type contender func() (time.Duration, error)
 
-// race runs dfs and restic, which take turns in going first from round to round.
+// race runs dfs and its baseline, which take turns in going first from round to round.
 func (s *backupSite) race(round int, name, baseline string, ours, theirs contender) error {
 	var took [2]time.Duration
 	for k := range took {
 		k = (k + round) % 2
-		s.Progress(fmt.Sprintf("round %d: %s: %s", round+1, name, []string{"dfs", "restic"}[k]))
+		s.Progress(fmt.Sprintf("round %d: %s: %s", round+1, name, []string{"dfs", baseline}[k]))
 		awaitIdle(s.pids)
 		var err error
 		if took[k], err = []contender{ours, theirs}[k](); err != nil {
@@ -221,19 +239,33 @@ func (s *backupSite) full(ctx context.Context, round int) error {
 	if err := errors.Join(err1, err2); err != nil {
 		return err
 	}
-	s.results.add(BackupResult{Name: "space", Unit: UnitMiB, Value: ours, Baseline: "restic", BaseValue: theirs})
+	if !s.Directory {
+		s.results.add(BackupResult{Name: "space", Unit: UnitMiB, Value: ours, Baseline: "restic", BaseValue: theirs})
+	}
 
-	err = s.race(round, "restore into a cluster", "restic restore", s.intoCluster(ctx, func(c *devcluster.Cluster) error {
-		_, err := s.control(ctx, c, "restore", s.target, "--identity", s.identity)
-		return err
-	}), s.intoCluster(ctx, func(c *devcluster.Cluster) error { return s.resticRestore(ctx, inMount(c)) }))
+	err = s.race(round, "restore into a cluster", "restic restore", s.restoreAll(ctx),
+		s.intoCluster(ctx, func(c *devcluster.Cluster) error { return s.resticRestore(ctx, inMount(c)) }))
 	if err != nil {
 		return err
 	}
-	return s.race(round, "get into a directory", "restic restore", s.intoDirectory(ctx, func(dir string) error {
+	return s.race(round, "get into a directory", "restic restore", s.getAll(ctx),
+		s.intoDirectory(ctx, func(dir string) error { return s.resticRestore(ctx, dir) }))
+}
+
+// restoreAll returns a contender that runs dfs backup restore.
+func (s *backupSite) restoreAll(ctx context.Context) contender {
+	return s.intoCluster(ctx, func(c *devcluster.Cluster) error {
+		_, err := s.control(ctx, c, "restore", s.target, "--identity", s.identity)
+		return err
+	})
+}
+
+// getAll returns a contender that runs dfs backup get.
+func (s *backupSite) getAll(ctx context.Context) contender {
+	return s.intoDirectory(ctx, func(dir string) error {
 		_, err := s.get(ctx, "/tree", dir)
 		return err
-	}), s.intoDirectory(ctx, func(dir string) error { return s.resticRestore(ctx, dir) }))
+	})
 }
 
 // intoCluster returns a contender that restores into a new cluster.

@@ -81,6 +81,9 @@ func (s *backupSite) prepareTargets(ctx context.Context) error {
 		return err
 	}
 	s.target, s.recipient, s.identity = location.Target, key.Recipient().String(), filepath.Join(s.dir, "key.txt")
+	if s.Directory {
+		s.target = filepath.Join(s.dir, "target")
+	}
 	for _, variable := range append(s.server.Env(), "RESTIC_PASSWORD=bench", "RESTIC_CACHE_DIR="+s.dir+"/cache",
 		"RESTIC_REPOSITORY=s3:"+s.server.Endpoint+"/"+backupBucket+"/restic") {
 		name, value, _ := strings.Cut(variable, "=")

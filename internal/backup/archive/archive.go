@@ -54,6 +54,9 @@ func (a *Archive) warn(err error) {
 // A chain is a chain as far as it has been listed.
 type chain struct {
 	*Archive
+	// impatient means that a read does not wait for a store that is unavailable, because a program waits for that read.
+	impatient bool
+
 	id      format.Chain
 	count   int                     // of rounds, including any that are missing before the last
 	objects map[string]store.Object // the rounds and, after listAll, all others
@@ -163,6 +166,9 @@ func readListed[T any](ctx context.Context, c *chain, o store.Object, decode dec
 	name := o.Name
 	url := c.Store.Location().URL(name)
 	object, err := c.Store.Read(ctx, o)
+	if c.impatient && errs.KindOf(err) == errs.Unavailable {
+		return none, err
+	}
 	for i := 1; i < readAttempts && errs.KindOf(err) == errs.Unavailable && tasks.Sleep(ctx, readPause); i++ {
 		object, err = c.Store.Read(ctx, o)
 	}

@@ -1,7 +1,6 @@
 package archive
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 
@@ -82,12 +81,17 @@ func (s span) key() []byte {
 // spanKeyLen is the length of span.key.
 const spanKeyLen = 24
 
+// decodeSpan is the inverse of span.key.
+func decodeSpan(k []byte) span {
+	b := blob{pack: uint32At(k, 0), off: uint32At(k, 1), len: uint32At(k, 2)}
+	return span{blob: b, off: uint32At(k, 3), len: uint32At(k, 4), crc: uint32(uint32At(k, 5))}
+}
+
 // scanNeeds calls fn for the rows of the needTable that belong to a pack, until fn returns false. rest is what follows
 // the span in the key.
 func (im *Image) scanNeeds(pack int, fn func(s span, rest, value []byte) bool) {
 	im.x.At(needTable, hlc.Latest).Scan(appendUint32s(nil, pack), appendUint32s(nil, pack+1), func(k, value []byte) bool {
-		b := blob{pack: pack, off: uint32At(k, 1), len: uint32At(k, 2)}
-		return fn(span{blob: b, off: uint32At(k, 3), len: uint32At(k, 4), crc: uint32(uint32At(k, 5))}, k[spanKeyLen:], value)
+		return fn(decodeSpan(k), k[spanKeyLen:], value)
 	})
 }
 
@@ -96,7 +100,7 @@ func (im *Image) locate(d rowData) (spans []span) {
 	if d.erased || d.Off < 0 {
 		return nil
 	}
-	im.x.At(blobTable, hlc.Latest).Scan(blobKey(d.Write, 0), blobKey(d.Write, d.Off+1), func(key, _ []byte) bool {
+	im.rows(blobTable, hlc.Latest).Scan(blobKey(d.Write, 0), blobKey(d.Write, d.Off+1), func(key, _ []byte) bool {
 		key = key[writeKeyLen:]
 		off := d.Off - uint32At(key, 0)
 		b := blob{len: format.PackBytes - uint32At(key, 1), pack: uint32At(key, 2), off: uint32At(key, 3)}
@@ -106,24 +110,6 @@ func (im *Image) locate(d rowData) (spans []span) {
 		return true
 	})
 	return spans
-}
-
-// readPiece returns the bytes of a piece of a file that is not a hole, from the first blob that has them intact. They
-// share the memory of a pack. If no blob has them, damage says why. err is an error of get, which returns a pack by
-// its number.
-func (im *Image) readPiece(piece contents.Piece, get func(number int) (*pack, error)) (data []byte, damage, err error) {
-	for _, s := range im.locate(dataOfPiece(piece)) {
-		p, err := get(s.blob.pack)
-		if err != nil {
-			return nil, nil, err
-		}
-		whole, err := p.blobWith(s)
-		if err == nil {
-			return whole[s.off+int(piece.Sum.Before):][:piece.Len], nil, nil
-		}
-		damage = cmp.Or(damage, err)
-	}
-	return nil, cmp.Or[error](damage, errNoData), nil
 }
 
 // A pack is the contents of a pack, or why it is damaged. It never changes.

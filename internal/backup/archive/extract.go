@@ -3,6 +3,7 @@ package archive
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"io/fs"
 	"maps"
@@ -12,10 +13,8 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
-	"dfs/internal/fs/contents"
 	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -25,371 +24,356 @@ import (
 // DamagedSuffix ends the name of an extracted file of which some data was in a damaged pack. It has zeros there.
 const DamagedSuffix = ".damaged"
 
+// listPage is how many entries of a directory an extraction reads at a time.
+const listPage = 256
+
+// A Failure names a file that the destination of Extract has refused, wholly or in part.
+type Failure struct {
+	Path    string `json:"path"` // from the root of the filesystem
+	Error   string `json:"error"`
+	Written bool   `json:"written"` // the file is there with its contents, but lacks some of its attributes
+}
+
 // Extract writes a file or a tree, as it was at im.At, into the directory dir. name is a path from the root of the
-// filesystem, in which no symbolic link is followed. It gets its last element as its name, but the entries of the
+// filesystem, in which no symbolic link is followed. The copy gets the last element as its name, but the entries of the
 // root go directly into dir. Extract restores types, hard links, holes, permissions, times and extended
 // attributes, and owners if the caller is root.
 //
-// Extract overwrites nothing, and a file gets its name only once it is complete. It leaves out the files that the
-// backup does not have at that moment, and lists them in the result. It fails with errs.NotFound, with errs.Exists,
-// and with errs.Stale if the backup does not have the moment at all.
+// Extract overwrites nothing, and a file gets its name only once it is complete. A file that the backup lacks, or that
+// the destination refuses, costs no other file: the result lists it. Extract fails with errs.NotFound, with
+// errs.Exists, and with errs.Stale if the backup does not have the moment at all.
 func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error) {
-	e := &extraction{
-		Image: im, then: namespace.HistoricalReader(im.x, im.At), result: &Result{At: im.At},
-		first: map[ids.Ino]*node{}, wants: map[int][]want{}, setsOwners: os.Geteuid() == 0,
-	}
 	name = path.Clean("/" + name)
+	e := &extraction{
+		Image: im, then: im.readAt(ids.Namespace, im.At), rules: im.rulesAt(im.At), result: &Result{At: im.At},
+		wanted: spool{dir: im.chain.TempDir}, failed: map[ids.Ino]error{}, damaged: map[ids.Ino]bool{},
+	}
+	defer e.wanted.clear()
 	top, err := e.resolve(name)
-	if err != nil {
+	if err := cmp.Or(im.x.Err(), err); err != nil {
 		return nil, err
 	}
-	if e.base = path.Dir(name); name == "/" {
-		err = e.addEntries(ctx, top, "")
-	} else {
-		err = e.add(ctx, top, path.Base(name))
-	}
-	if err = cmp.Or(err, im.x.Err()); err != nil {
-		return nil, err
-	}
-	if err := e.write(ctx, dir); err != nil {
+	if err := e.run(ctx, top, dir); err != nil {
 		return nil, errs.Wrap(errs.KindOf(err), err, "extract %s", name)
 	}
 	return e.result, nil
 }
 
-// An extraction is the state of Image.Extract.
+// An extraction is the state of Image.Extract. It has three passes:
+//
+//  1. create walks the tree. It makes each inode in the stage, under its number, and sorts its fragments by pack.
+//  2. writeData reads each pack once. A copy in the order of the tree would read it again for every file in it.
+//  3. assemble walks the tree again. From the leaves up, it moves each file into its directory.
+//
+// A directory stays at the top of the stage until it has all of its entries. So no path is long, however deep the tree.
+// And since the stage has the state of each file, the memory does not grow with their number.
 type extraction struct {
 	*Image
 	then   index.Reader // the namespace at At
-	base   string       // the directory in the filesystem that the paths of nodes are relative to
+	rules  index.Reader // see Image.rulesAt
 	result *Result
+	stage  *stage
 
-	setsOwners bool
-
-	nodes []*node           // each directory before its entries
-	first map[ids.Ino]*node // of the directories, and of the files with several names
-	wants map[int][]want    // by pack
+	total   int64             // bytes of all fragments
+	wanted  spool             // the fragments that are not written yet, in buckets by pack
+	failed  map[ids.Ino]error // why the destination has refused an inode
+	damaged map[ids.Ino]bool  // the files that lack some data
 }
 
-// A node is a name that is extracted.
-type node struct {
-	path    string
-	ino     ids.Ino
-	inode   namespace.Inode
-	attr    contents.Attr // of a regular file
-	link    *node         // an earlier name of the same file, or nil
-	damaged bool
-	skipped bool // the caller may not make such a file
+// An entry is a name in the tree.
+type entry struct {
+	parent *entry // nil for the root
+	name   string
+	ino    ids.Ino
 }
 
-func (n *node) isTop() bool { return !strings.Contains(n.path, "/") }
-
-// A want is a range of a file and its place in a pack.
-type want struct {
-	file  *node
-	piece contents.Piece
-}
-
-func (e *extraction) resolve(name string) (ino ids.Ino, err error) {
-	if _, missed := namespace.GapAt(e.names(), e.At); missed {
-		return 0, e.refuse(errs.New(errs.Stale, "the cluster had lost its state at that time"))
+// path returns the path from the root of the filesystem.
+func (n *entry) path() string {
+	var names []string
+	for ; n.parent != nil; n = n.parent {
+		names = append(names, n.name)
 	}
-	if !namespace.Preserved(e.names(), e.At) {
-		return 0, e.refuse(errs.New(errs.Stale, "the cluster had discarded that moment before it was uploaded"))
+	slices.Reverse(names)
+	return "/" + strings.Join(names, "/")
+}
+
+func (e *extraction) resolve(name string) (*entry, error) {
+	if _, missed := namespace.GapAt(e.rules, e.At); missed {
+		return nil, e.refuse(errs.New(errs.Stale, "the cluster had lost its state at that time"))
 	}
-	ino = ids.RootIno
+	if !namespace.Preserved(e.rules, e.At) {
+		return nil, e.refuse(errs.New(errs.Stale, "the cluster had discarded that moment before it was uploaded"))
+	}
+	n := &entry{ino: ids.RootIno}
 	for element := range strings.FieldsFuncSeq(name, func(c rune) bool { return c == '/' }) {
-		dir := ino
-		if ino, _, err = namespace.Lookup(e.then, dir, element); err == nil {
-			continue
+		ino, _, err := namespace.Lookup(e.then, n.ino, element)
+		switch {
+		case err != nil && !e.isIntact(n.ino):
+			err := errs.New(errs.Stale, "the cluster had discarded that version of a directory above %s", name)
+			return nil, e.refuseAround(err)
+		case err != nil:
+			return nil, hint.Add(errs.Wrap(errs.KindOf(err), err, "%s did not exist at %v", name, e.At),
+				"give the path from the root of the filesystem, without the mount point and without symbolic links")
 		}
-		if namespace.VisibilityAt(e.names(), dir, e.At) != namespace.Intact {
-			return 0, e.refuseAround(errs.New(errs.Stale, "the cluster had discarded that version of a directory above %s", name))
-		}
-		return 0, hint.Add(errs.Wrap(errs.KindOf(err), err, "%s did not exist at %v", name, e.At),
-			"give the path from the root of the filesystem, without the mount point and without symbolic links")
+		n = &entry{n, element, ino}
 	}
-	if namespace.VisibilityAt(e.names(), ino, e.At) != namespace.Intact {
-		return 0, e.refuseAround(errs.New(errs.Stale, "the cluster had discarded that version of %s", name))
+	if !e.isIntact(n.ino) {
+		return nil, e.refuseAround(errs.New(errs.Stale, "the cluster had discarded that version of %s", name))
 	}
-	return ino, nil
+	return n, nil
 }
 
-func (e *extraction) lose(name string) {
-	e.result.LostFiles = append(e.result.LostFiles, path.Join(e.base, name))
+func (e *extraction) isIntact(ino ids.Ino) bool {
+	return namespace.VisibilityAt(e.rules, ino, e.At) == namespace.Intact
 }
 
-// add plans the extraction of a file or a tree.
-func (e *extraction) add(ctx context.Context, ino ids.Ino, name string) error {
-	inode, err := namespace.Stat(e.then, ino)
-	if err != nil || namespace.VisibilityAt(e.names(), ino, e.At) != namespace.Intact {
-		e.lose(name)
+// eachEntry calls fn for the entries of a directory until fn fails. No iterator of the index is open meanwhile.
+func (e *extraction) eachEntry(ctx context.Context, dir *entry, fn func(*entry) error) error {
+	for after := ""; ; {
+		var page []*entry
+		namespace.List(e.then, dir.ino, after, func(name string, ino ids.Ino, _ namespace.Type) bool {
+			page = append(page, &entry{dir, name, ino})
+			return len(page) < listPage
+		})
+		for _, n := range page {
+			if n.name == "" || n.name == "." || n.name == ".." || strings.Contains(n.name, "/") {
+				return errs.New(errs.Corrupt, "the backup has the invalid name %q", n.name) // it leads out of the tree
+			}
+			if err := cmp.Or(fn(n), ctx.Err()); err != nil {
+				return err
+			}
+		}
+		if len(page) < listPage {
+			return e.x.Err()
+		}
+		after = page[listPage-1].name
+	}
+}
+
+// A node is an inode at the moment of the extraction.
+type node struct {
+	namespace.Inode
+	file file // zero unless the inode is a regular file
+}
+
+// stat reports whether the backup has an inode, and returns it.
+func (e *extraction) stat(ino ids.Ino) (n node, ok bool) {
+	var err error
+	n.Inode, err = namespace.Stat(e.then, ino)
+	if err == nil && n.Type() == namespace.Regular {
+		n.file, err = e.openFile(ino, e.At)
+	}
+	return n, err == nil && e.isIntact(ino)
+}
+
+func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error) {
+	eachTop := func(ctx context.Context, fn func(*entry) error) error {
+		if top.parent == nil {
+			return e.eachEntry(ctx, top, fn)
+		}
+		return cmp.Or(fn(top), e.x.Err())
+	}
+	if err := eachTop(ctx, func(n *entry) error { return checkFree(filepath.Join(dir, n.name)) }); err != nil {
+		return err
+	}
+	e.stage, err = newStage(dir)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, e.stage.remove()) }()
+	if err := eachTop(ctx, func(n *entry) error { return e.create(ctx, n) }); err != nil {
+		return err
+	}
+	if err := e.writeData(ctx); err != nil {
+		return err
+	}
+	if err := eachTop(ctx, func(n *entry) error { return e.assemble(ctx, n) }); err != nil {
+		return err
+	}
+	if err := e.stage.sync(); err != nil {
+		return err
+	}
+	err = eachTop(context.WithoutCancel(ctx), func(n *entry) error {
+		e.place(n, dir)
 		return nil
+	})
+	return cmp.Or(err, e.stage.sync())
+}
+
+func checkFree(name string) error {
+	if _, err := os.Lstat(name); err == nil {
+		return hint.Add(errs.New(errs.Exists, "%s exists", name), "choose another directory with --to")
 	}
-	n := &node{path: name, ino: ino, inode: inode, link: e.first[ino]}
+	return nil
+}
+
+// create makes the inodes of a tree in the stage, without their data.
+func (e *extraction) create(ctx context.Context, n *entry) error {
+	inode, ok := e.stat(n.ino)
+	if !ok || e.failed[n.ino] != nil {
+		return nil // place reports it
+	}
+	err := e.stage.create(n.ino, inode)
 	switch {
-	case inode.IsDir() && n.link != nil:
-		return errs.New(errs.Corrupt, "the directory %s is in the backup twice", name)
-	case inode.Type() == namespace.Regular && n.link == nil && !e.addContents(n):
-		e.lose(name)
-		return nil
-	case n.link == nil && (inode.IsDir() || inode.Nlink > 1):
-		e.first[ino] = n
+	case errors.Is(err, fs.ErrExist) && inode.IsDir():
+		return errs.New(errs.Corrupt, "the directory %s is in the backup twice", n.path())
+	case errors.Is(err, fs.ErrExist): // a further name of the same file
+	case err != nil:
+		e.giveUp(n.ino, err)
+	case inode.IsDir():
+		return e.eachEntry(ctx, n, func(child *entry) error { return e.create(ctx, child) })
+	case inode.Type() == namespace.Regular:
+		e.addFragments(inode.file)
 	}
-	if e.nodes = append(e.nodes, n); inode.IsDir() {
-		return e.addEntries(ctx, ino, name)
-	}
-	return nil
+	return e.wanted.err
 }
 
-func (e *extraction) addEntries(ctx context.Context, dir ids.Ino, parent string) error {
-	entries := map[string]ids.Ino{}
-	namespace.List(e.then, dir, "", func(name string, ino ids.Ino, _ namespace.Type) bool {
-		entries[name] = ino
-		return true
+// giveUp deletes an inode from the stage at once, because it may be what has filled the disk.
+func (e *extraction) giveUp(ino ids.Ino, err error) {
+	e.failed[ino] = err
+	_ = os.Remove(e.stage.pathOf(ino)) // it may not exist
+}
+
+func (e *extraction) noteDamage(ino ids.Ino, err error) {
+	e.damaged[ino] = true
+	e.result.addDamage(err)
+}
+
+func packBucket(number int) []byte { return appendUint32s(nil, number) }
+
+func (e *extraction) addFragments(f file) {
+	err := e.eachFragment(f, 0, f.Size, func(fr fragment) {
+		e.want(f.ino, fr)
+		e.total += int64(fr.len)
 	})
-	for _, name := range slices.Sorted(maps.Keys(entries)) {
-		if name == "" || name == "." || name == ".." || strings.Contains(name, "/") { // it would lead out of the tree
-			return errs.New(errs.Corrupt, "the backup has the invalid name %q", name)
-		}
-		if err := e.add(ctx, entries[name], path.Join(parent, name)); err != nil {
-			return err
-		}
-	}
-	return ctx.Err()
-}
-
-// addContents finds the data of a regular file, and reports whether the backup has that version.
-func (e *extraction) addContents(n *node) bool {
-	shard := contents.HistoricalReader(e.x, ids.ShardOf(n.ino, e.Shards), e.At)
-	if n.attr, _ = contents.Stat(shard, n.ino); n.attr.Lost || namespace.Purged(e.names(), n.ino, e.At) {
-		return false
-	}
-	contents.Map(shard, n.ino, 0, n.attr.Size, func(p contents.Piece) bool {
-		if p.Hole {
-			return true
-		}
-		if spans := e.locate(dataOfPiece(p)); len(spans) > 0 {
-			number := spans[0].blob.pack
-			e.wants[number] = append(e.wants[number], want{n, p})
-			e.result.Bytes += p.Len
-		} else {
-			n.damaged = true
-			e.result.addDamage(errNoData)
-		}
-		return true
-	})
-	return true
-}
-
-// write makes the files in a hidden directory within dir, and then moves them out of it.
-func (e *extraction) write(ctx context.Context, dir string) (err error) {
-	if err := os.MkdirAll(dir, 0o777); err != nil {
-		return err
-	}
-	tops := slices.DeleteFunc(slices.Clone(e.nodes), func(n *node) bool { return !n.isTop() })
-	for _, n := range tops {
-		if _, err := os.Lstat(filepath.Join(dir, n.path)); err == nil {
-			return hint.Add(errs.New(errs.Exists, "%s exists", filepath.Join(dir, n.path)), "choose another directory with --to")
-		}
-	}
-	s, err := newStage(dir)
 	if err != nil {
-		return err
+		e.noteDamage(f.ino, err)
 	}
-	defer func() { err = errors.Join(s.explain(err), s.remove(tops)) }()
-	stage := s.path()
-	for _, n := range e.nodes {
-		if err := cmp.Or(e.create(stage, n), ctx.Err()); err != nil {
+}
+
+// want adds a fragment to the bucket of its first span.
+func (e *extraction) want(ino ids.Ino, f fragment) {
+	e.wanted.add(packBucket(f.spans[0].blob.pack), f.append(binary.AppendUvarint(nil, uint64(ino))))
+}
+
+// writeData reads the packs that have wanted fragments. If one is damaged, further packs may then be wanted.
+func (e *extraction) writeData(ctx context.Context) error {
+	for e.wanted.buckets.Len() > 0 {
+		var numbers []int
+		e.wanted.buckets.Each(func(bucket []byte, _ *segment) { numbers = append(numbers, uint32At(bucket, 0)) })
+		get := func(ctx context.Context, i int) (*pack, error) { return e.tryPack(ctx, numbers[i]) }
+		err := inOrder(ctx, len(numbers), parallelPacks, get, func(i int, p *pack) error {
+			return e.wanted.take(packBucket(numbers[i]), func(records []byte) error {
+				e.writeRecords(records, p)
+				return ctx.Err()
+			})
+		})
+		if err != nil {
 			return err
-		}
-	}
-	isSkipped := func(n *node) bool { return n.skipped }
-	e.nodes, tops = slices.DeleteFunc(e.nodes, isSkipped), slices.DeleteFunc(tops, isSkipped)
-	if err := e.writeData(ctx, stage); err != nil {
-		return err
-	}
-	if err := e.markDamaged(stage); err != nil {
-		return err
-	}
-	// A directory comes after its entries, because it may deny access to them.
-	for _, n := range slices.Backward(e.nodes) {
-		if n.link == nil && !(n.inode.IsDir() && n.isTop()) {
-			if err := e.setMetadata(filepath.Join(stage, n.path), n); err != nil {
-				return err
-			}
-		}
-	}
-	if err := syncFilesystem(stage); err != nil {
-		return err
-	}
-	for _, n := range tops {
-		if err := e.publish(filepath.Join(stage, n.path), filepath.Join(dir, n.path), n); err != nil {
-			return err
-		}
-	}
-	e.result.Files = int64(len(e.nodes))
-	return syncFilesystem(stage)
-}
-
-// publish moves a file or a tree out of the stage. A read-only directory cannot move, so it gets its metadata
-// afterwards.
-func (e *extraction) publish(from, to string, n *node) error {
-	if !n.inode.IsDir() {
-		return renameNew(from, to)
-	}
-	f, err := os.Open(from)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	if err := renameNew(from, to); err != nil {
-		return err
-	}
-	return e.setMetadata(procPath(f)+"/.", n)
-}
-
-// create makes a file without its data, for the owner only.
-func (e *extraction) create(dir string, n *node) error {
-	name := filepath.Join(dir, n.path)
-	switch t := n.inode.Type(); {
-	case n.link != nil && n.link.skipped:
-		n.skipped = true
-		return nil
-	case n.link != nil:
-		return os.Link(filepath.Join(dir, n.link.path), name)
-	case t == namespace.Directory:
-		return os.Mkdir(name, 0o700)
-	case t == namespace.Symlink:
-		return os.Symlink(n.inode.Target, name)
-	case t != namespace.Regular:
-		err := unix.Mknod(name, t.Mode()|0o600, int(n.inode.Rdev))
-		if n.skipped = err == unix.EPERM; n.skipped {
-			e.chain.warn(errs.Wrap(errs.NotPermitted, err, "leaving out the special file %s", path.Join(e.base, n.path)))
-			return nil
-		}
-		return pathError("mknod", name, err)
-	}
-	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Truncate(n.attr.Size), f.Close())
-}
-
-func (e *extraction) writeData(ctx context.Context, dir string) error {
-	var done int64
-	return e.eachPack(ctx, slices.Sorted(maps.Keys(e.wants)), func(number int, p *pack) error {
-		for wants := e.wants[number]; len(wants) > 0; {
-			n := wants[0].file
-			f, err := os.OpenFile(filepath.Join(dir, n.path), os.O_WRONLY, 0)
-			if err != nil {
-				return err
-			}
-			for ; err == nil && len(wants) > 0 && wants[0].file == n; wants = wants[1:] {
-				done += wants[0].piece.Len
-				data, damage, failure := e.readPiece(wants[0].piece, func(wanted int) (*pack, error) {
-					if wanted == number {
-						return p, nil
-					}
-					return e.readPack(ctx, wanted)
-				})
-				if failure != nil {
-					err = failure
-				} else if damage != nil {
-					n.damaged = true
-					e.result.addDamage(damage)
-				} else {
-					_, err = f.WriteAt(data, wants[0].piece.FileOff)
-				}
-			}
-			if err = errors.Join(err, f.Close()); err != nil {
-				return err
-			}
-		}
-		e.chain.progress("extracting", done, e.result.Bytes)
-		return nil
-	})
-}
-
-// markDamaged renames the files that lack data, so that nobody takes one for the original (BA1).
-func (e *extraction) markDamaged(dir string) error {
-	for _, n := range e.nodes {
-		if !n.damaged && (n.link == nil || !n.link.damaged) {
-			continue
-		}
-		e.lose(n.path)
-		// The new name may be too long, or that of another file.
-		parent, name := path.Split(n.path)
-		name = name[:min(len(name), namespace.MaxName-32)]
-		for suffix := DamagedSuffix; ; suffix = "~" + suffix {
-			err := renameNew(filepath.Join(dir, n.path), filepath.Join(dir, parent, name+suffix))
-			if err == nil {
-				n.path = parent + name + suffix
-				break
-			}
-			if !errors.Is(err, fs.ErrExist) {
-				return err
-			}
 		}
 	}
 	return nil
 }
 
-func (e *extraction) setMetadata(name string, n *node) error {
-	if e.setsOwners { // first, because it clears the set-user-ID bit and capabilities
-		if err := unix.Lchown(name, int(n.inode.UID), int(n.inode.GID)); err != nil { // as on NFS with root_squash
-			e.chain.warn(errs.Wrap(errs.NotPermitted, err, "not restoring the owners"))
-			e.setsOwners = false
+// writeRecords writes the fragments that want has encoded. It opens each file once.
+func (e *extraction) writeRecords(records []byte, p *pack) {
+	byFile := map[ids.Ino][]fragment{}
+	for d := codec.NewDecoder(records); d.Len() > 0; {
+		ino := ids.Ino(d.Uvarint())
+		byFile[ino] = append(byFile[ino], decodeFragment(&d))
+	}
+	for _, ino := range slices.Sorted(maps.Keys(byFile)) {
+		if err := e.writeFragments(ino, byFile[ino], p); err != nil {
+			e.giveUp(ino, err)
 		}
 	}
-	atime, mtime, _ := n.attr.Times(n.inode.Atime, n.inode.Mtime, n.inode.Ctime)
-	times := []unix.Timespec{unix.NsecToTimespec(atime), unix.NsecToTimespec(mtime)}
-	if err := unix.UtimesNanoAt(unix.AT_FDCWD, name, times, unix.AT_SYMLINK_NOFOLLOW); err != nil {
-		return pathError("set the times of", name, err)
-	}
-	xattrs, _ := namespace.ListXattr(e.then, n.ino) // the inode exists
-	slices.Reverse(xattrs)                          // user.* needs the permission that system.posix_acl_access may take away
-	for _, xattr := range xattrs {
-		value, _ := namespace.GetXattr(e.then, n.ino, xattr)
-		if err := unix.Lsetxattr(name, xattr, value, 0); err != nil { // the contents matter more
-			e.chain.warn(pathError("set "+xattr+" of", path.Join(e.base, n.path), err))
-		}
-	}
-	mode := n.inode.Mode & namespace.ModePerm
-	if !e.setsOwners && !n.inode.IsDir() { // the file would run as the caller
-		mode &^= unix.S_ISUID | unix.S_ISGID
-	}
-	if n.inode.Type() == namespace.Symlink {
+	e.chain.progress("extracting", e.result.Bytes, e.total)
+}
+
+func (e *extraction) writeFragments(ino ids.Ino, fragments []fragment, p *pack) error {
+	if e.failed[ino] != nil {
 		return nil
 	}
-	return pathError("chmod", name, unix.Chmod(filepath.Clean(name), mode)) // an ACL may have denied the search for "."
-}
-
-// renameNew renames a file, and fails with fs.ErrExist if the new name is taken.
-func renameNew(from, to string) error {
-	err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE)
-	if err == unix.EINVAL { // NFS, for one, does not support the flag
-		if _, err = os.Lstat(to); err == nil {
-			err = unix.EEXIST
-		} else {
-			err = unix.Rename(from, to)
-		}
-	}
-	return pathError("rename to", to, err)
-}
-
-func syncFilesystem(dir string) error {
-	f, err := os.Open(dir)
+	out, err := os.OpenFile(e.stage.pathOf(ino), os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
-	return errors.Join(pathError("sync", dir, unix.Syncfs(int(f.Fd()))), f.Close())
+	for _, f := range fragments {
+		data, damage := f.in(p, f.spans[0])
+		switch {
+		case damage != nil && len(f.spans) > 1:
+			f.spans = f.spans[1:]
+			e.want(ino, f)
+		case damage != nil:
+			e.noteDamage(ino, damage)
+		default:
+			if _, err := out.WriteAt(data, f.fileOff); err != nil {
+				return cmp.Or(err, out.Close())
+			}
+			e.result.Bytes += int64(len(data))
+		}
+	}
+	return out.Close()
 }
 
-func pathError(op, name string, err error) error {
+// assemble moves all that is below a directory into it. It does nothing for another type of file.
+func (e *extraction) assemble(ctx context.Context, n *entry) error {
+	inode, err := namespace.Stat(e.then, n.ino)
+	if err != nil || !inode.IsDir() || !e.isIntact(n.ino) || e.failed[n.ino] != nil {
+		return nil
+	}
+	return e.eachEntry(ctx, n, func(child *entry) error {
+		if err := e.assemble(ctx, child); err != nil {
+			return err
+		}
+		e.place(child, e.stage.pathOf(n.ino))
+		return nil
+	})
+}
+
+// place gives a file or a complete tree its metadata and its name in a directory, or else adds it to the result.
+func (e *extraction) place(n *entry, dir string) {
+	inode, ok := e.stat(n.ino)
+	if !ok {
+		e.result.LostFiles = append(e.result.LostFiles, n.path())
+		return
+	}
+	name := n.name
+	if e.damaged[n.ino] { // nobody must take the file for the original (BA1)
+		e.result.LostFiles = append(e.result.LostFiles, n.path())
+		name = e.damagedName(n, dir)
+	}
+	err := e.failed[n.ino]
+	var incomplete error
 	if err == nil {
-		return nil
+		err = e.stage.move(n.ino, inode, filepath.Join(dir, name), func(path string) {
+			incomplete = e.setMetadata(path, n, inode)
+		})
 	}
-	return &fs.PathError{Op: op, Path: name, Err: err}
+	if err == nil {
+		e.result.Files++
+	}
+	if problem := cmp.Or(err, incomplete); problem != nil {
+		failure := Failure{Path: n.path(), Error: withoutPath(problem), Written: err == nil}
+		e.result.Failed = append(e.result.Failed, failure)
+	}
+}
+
+// damagedName returns a name with the DamagedSuffix that is not too long, and that no other file has or will get.
+func (e *extraction) damagedName(n *entry, dir string) string {
+	stem := n.name[:min(len(n.name), namespace.MaxName-32)]
+	for ; ; stem += "~" {
+		name := stem + DamagedSuffix
+		if _, _, err := namespace.Lookup(e.then, n.parent.ino, name); err != nil && checkFree(filepath.Join(dir, name)) == nil {
+			return name
+		}
+	}
+}
+
+// withoutPath returns the text of an error without the path in the stage, which means nothing to the user.
+func withoutPath(err error) string {
+	if e, ok := errors.AsType[*fs.PathError](err); ok {
+		return e.Op + ": " + e.Err.Error()
+	}
+	return err.Error()
 }

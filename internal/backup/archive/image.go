@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"strings"
 
 	"dfs/internal/backup/format"
 	"dfs/internal/index"
@@ -38,9 +37,13 @@ type Image struct {
 	Alternative format.Chain
 
 	chain    *chain
-	cut      hlc.Timestamp // of the last round that it has, which is not before At
-	previous hlc.Timestamp // the cut before that, or 0
-	packs    []string      // their names, by number
+	cut      hlc.Timestamp   // of the last round that it has, which is not before At
+	previous hlc.Timestamp   // the cut before that, or 0
+	cuts     []hlc.Timestamp // of all its rounds, ascending
+	packs    []string        // their names, by number
+
+	spool   spool // the rows that are not in x yet; see replay.go
+	spooled int64 // their bytes
 
 	dir   string
 	x     *index.Index
@@ -50,22 +53,24 @@ type Image struct {
 }
 
 func (im *Image) open() (err error) {
+	im.spool.dir = im.chain.TempDir
 	if im.chain.InMemory {
 		im.x = index.New(index.NewMem(), index.Config{})
 		return nil
 	}
 	if im.dir, err = os.MkdirTemp(im.chain.TempDir, "dfs-backup-"); err != nil {
-		return hint.Add(errs.Wrap(errs.IO, err, "make a temporary directory"), "set TMPDIR to a directory with space")
+		return tempError(err)
 	}
-	kv, err := index.OpenPebble(im.dir, index.PebbleConfig{})
+	kv, err := index.OpenPebble(im.dir, index.PebbleConfig{BlockCacheBytes: 16 << 20, MemtableBytes: 8 << 20})
 	if err == nil {
-		im.x = index.New(kv, index.Config{})
+		im.x = index.New(kv, index.Config{CacheBytes: 8 << 20})
 	}
 	return err
 }
 
 // Close deletes the temporary index.
 func (im *Image) Close() error {
+	im.spool.clear()
 	if im.x != nil {
 		_ = im.x.Close() // nothing needs to be saved
 	}
@@ -88,6 +93,9 @@ func (im *Image) replay(ctx context.Context, rounds []format.Round) error {
 	var parts []partRef
 	var done, total int64
 	for i, r := range rounds {
+		if r.Cut > cutBefore(rounds, i) {
+			im.cuts = append(im.cuts, r.Cut)
+		}
 		for _, run := range r.Runs {
 			for n := range run.Parts {
 				parts = append(parts, partRef{c.id.PartName(run.ID, n), i, run, len(im.packs)})
@@ -138,10 +146,7 @@ func (c *chain) partDecoder(round format.Round, run format.Run) func(string, []b
 func (im *Image) commit(fn func(tx *index.Tx)) error {
 	tx := im.x.Begin()
 	fn(tx)
-	if err := tx.Commit(); err != nil {
-		return hint.Add(errs.Wrap(errs.KindOf(err), err, "write to %s", im.dir), "set TMPDIR to a directory with space")
-	}
-	return nil
+	return tempError(tx.Commit())
 }
 
 func (im *Image) apply(p *format.Part, firstPack int) error {
@@ -152,20 +157,15 @@ func (im *Image) apply(p *format.Part, firstPack int) error {
 			}
 		}
 	}
-	return im.commit(func(tx *index.Tx) {
-		for _, s := range p.Sections {
-			for _, row := range s.Rows {
-				if w := tx.Backdated(s.Sub, im.cut, row.Since); row.Deleted {
-					w.Delete(row.Key)
-				} else {
-					w.Put(row.Key, row.Value)
-				}
-			}
-		}
-		for _, b := range p.Blobs {
-			tx.Writer(blobTable, im.cut).PutUnversioned(blobRow(b, firstPack))
-		}
-	})
+	for _, s := range p.Sections {
+		im.addRows(s.Sub, s.Rows)
+	}
+	blobs := make([]format.Row, len(p.Blobs))
+	for i, b := range p.Blobs {
+		blobs[i].Key, blobs[i].Value = blobRow(b, firstPack)
+	}
+	im.addRows(blobTable, blobs)
+	return im.spool.err
 }
 
 func has(r index.Reader, key []byte) bool {
@@ -187,7 +187,7 @@ func (im *Image) deleteUnlisted(s format.Section) error {
 	}
 	for from := s.From; ; {
 		var gone [][]byte
-		im.x.At(s.Sub, hlc.Latest).Scan(from, s.To, func(key, _ []byte) bool {
+		im.rows(s.Sub, hlc.Latest).Scan(from, s.To, func(key, _ []byte) bool {
 			if !listed[string(key)] {
 				gone = append(gone, bytes.Clone(key))
 			}
@@ -205,26 +205,7 @@ func (im *Image) deleteUnlisted(s format.Section) error {
 	}
 }
 
-func (im *Image) names() index.Reader { return im.x.At(ids.Namespace, hlc.Latest) }
-
-// SelectSnapshot sets im.At to the moment of the snapshot with a name, among those that existed at the image's
-// cut. It fails with errs.NotFound, and with errs.Invalid if several directories have such a snapshot.
-func (im *Image) SelectSnapshot(name string) error {
-	var times []string
-	for _, s := range namespace.AllSnapshots(im.names()) {
-		if s.Name == name {
-			im.At, times = s.At, append(times, s.At.String())
-		}
-	}
-	switch {
-	case len(times) == 0:
-		return errs.New(errs.NotFound, "there was no snapshot %q at the end of the backup", name)
-	case len(times) > 1:
-		return hint.Add(errs.New(errs.Invalid, "%d directories have a snapshot %q", len(times), name),
-			"pass one of their times to --at: %s", strings.Join(times, ", "))
-	}
-	return nil
-}
+func (im *Image) names() index.Reader { return im.rows(ids.Namespace, hlc.Latest) }
 
 // refuse returns the error for a moment that the image cannot show, with the nearest ones that the backup has.
 func (im *Image) refuse(cause error) error {

@@ -127,5 +127,13 @@ func (c *chain) withIntactHint(err error, intact hlc.Timestamp) error {
 		return hint.Add(err, "this chain is lost; to list the others: dfs backup status %s",
 			hint.Quote(c.Store.Location().Target))
 	}
-	return hint.Add(err, "the moments before that object are intact: pass --at %v or earlier", intact)
+	return hint.Add(partlyIntact{err, intact}, "the moments before that object are intact: pass --at %v or earlier", intact)
 }
+
+// partlyIntact is the error of a damaged chain that can be loaded up to an earlier cut.
+type partlyIntact struct {
+	error
+	until hlc.Timestamp
+}
+
+func (e partlyIntact) Unwrap() error { return e.error }

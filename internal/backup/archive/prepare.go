@@ -47,6 +47,9 @@ func (im *Image) repairContents(sub ids.Subgroup, op contents.Op) error {
 
 // prepare makes At the newest state. It fails with errs.Stale if the image does not have all of that state.
 func (im *Image) prepare(ctx context.Context) error {
+	if err := im.replayAll(ctx); err != nil {
+		return err
+	}
 	im.clock = im.cut + 1
 	if im.At < im.cut {
 		if err := im.revert(ctx); err != nil {

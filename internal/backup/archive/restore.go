@@ -52,6 +52,8 @@ type Result struct {
 	LostFiles    []string `json:"lost_files,omitempty"`    // paths from the root of the filesystem
 	LostHistory  int      `json:"lost_history,omitempty"`  // other files of which some earlier version is lost
 	LostPrograms []string `json:"lost_programs,omitempty"` // replicated objects and servers
+
+	Failed []Failure `json:"failed,omitempty"` // only of Extract
 }
 
 func (r *Result) addDamage(err error) {
@@ -67,14 +69,6 @@ func (r *Result) addDamage(err error) {
 // Restore fails with errs.Stale, and leaves the cluster as it is, if the image lacks a part of that moment. After
 // a later failure, the cluster waits for another Restore.
 func (im *Image) Restore(ctx context.Context, to Cluster) (*Result, error) {
-	if im.At <= im.previous { // a snapshot was selected, and the round that has it is a better start
-		earlier, err := im.chain.Load(ctx, im.At)
-		if err != nil {
-			return nil, err
-		}
-		defer earlier.Close()
-		im = earlier
-	}
 	if err := im.prepare(ctx); err != nil {
 		return nil, err
 	}

@@ -1,45 +1,76 @@
 package archive
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
 )
 
 // A stage is a hidden directory in which only the caller can change anything.
 //
 // Root may extract into the home of a user, who can rename all that is in there. If the user could put symbolic links
 // in the place of the stage, root would write to any file. So the stage is used through a descriptor, not by its name.
-type stage struct{ dir *os.File }
+type stage struct {
+	dir     *os.File
+	root    string // the path through that descriptor
+	parent  string
+	shelves [stageShelves]bool // which of them exist
+}
 
-func newStage(parent string) (stage, error) {
+// stageShelves is the number of subdirectories over which a stage spreads its inodes.
+const stageShelves = 256
+
+// newStage makes a stage in a directory, and that directory if necessary.
+func newStage(parent string) (*stage, error) {
+	if err := os.MkdirAll(parent, 0o777); err != nil {
+		return nil, err
+	}
 	name, err := os.MkdirTemp(parent, ".dfs-backup-")
 	if err != nil {
-		return stage{}, err
+		return nil, err
 	}
 	dir, err := os.OpenFile(name, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
 	if err != nil {
-		return stage{}, err
+		return nil, err
 	}
-	s := stage{dir}
-	if err := s.checkPrivate(); err != nil {
-		return stage{}, errors.Join(s.explain(err), s.remove(nil))
+	s := &stage{dir: dir, root: procPath(dir), parent: parent}
+	err = s.checkPrivate()
+	if err == nil {
+		err = s.dropDefaultACL()
+	}
+	if err != nil {
+		return nil, errors.Join(s.explain(err), s.remove())
 	}
 	return s, nil
 }
 
+// dropDefaultACL removes the default ACL that the stage has inherited. Every file in the stage would inherit it in turn,
+// and so be open to the users that it names (BA4). A file that is renamed into a directory inherits nothing.
+func (s *stage) dropDefaultACL() error {
+	_, err := unix.Fgetxattr(int(s.dir.Fd()), vfs.ACLDefault, nil)
+	if err == unix.ENODATA || err == unix.EOPNOTSUPP {
+		return nil
+	}
+	return pathError("remove the default ACL of", s.dir.Name(), unix.Fremovexattr(int(s.dir.Fd()), vfs.ACLDefault))
+}
+
 // checkPrivate fails if the directory was replaced before it was opened. It compares its owner and mode with those of
 // a new file, because a share may map the caller to another user, and FAT gives the same ones to all files.
-func (s stage) checkPrivate() error {
-	name := filepath.Join(s.path(), ".dfs-backup-owner")
+func (s *stage) checkPrivate() error {
+	name := filepath.Join(s.root, ".dfs-backup-owner")
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
@@ -53,25 +84,129 @@ func (s stage) checkPrivate() error {
 	return err
 }
 
-func (s stage) path() string { return procPath(s.dir) }
-
 // procPath returns a path that leads to an open file, wherever that moves.
 func procPath(f *os.File) string { return fmt.Sprint("/proc/self/fd/", f.Fd()) }
 
 // explain makes an error name the stage as the user knows it.
-func (s stage) explain(err error) error {
+func (s *stage) explain(err error) error {
 	if e, ok := errors.AsType[*fs.PathError](err); ok {
-		if rest, ok := strings.CutPrefix(e.Path, s.path()+"/"); ok {
+		if rest, ok := strings.CutPrefix(e.Path, s.root+"/"); ok {
 			e.Path = filepath.Join(s.dir.Name(), rest)
 		}
 	}
 	return err
 }
 
-// remove removes the stage, with those of its entries that are still there.
-func (s stage) remove(entries []*node) (err error) {
-	for _, n := range entries {
-		err = errors.Join(err, s.explain(os.RemoveAll(filepath.Join(s.path(), n.path))))
+func (s *stage) shelf(number int) string { return s.root + "/" + strconv.Itoa(number) }
+
+// shelfOf keeps the inodes together that were created together.
+func shelfOf(ino ids.Ino) int { return int(ino >> 12 % stageShelves) }
+
+// pathOf returns the path of an inode until it has moved.
+func (s *stage) pathOf(ino ids.Ino) string {
+	return s.shelf(shelfOf(ino)) + "/" + strconv.FormatUint(uint64(ino), 10)
+}
+
+// create makes an inode without its data, for the owner only. It fails with fs.ErrExist if the stage has it already.
+func (s *stage) create(ino ids.Ino, inode node) error {
+	if shelf := shelfOf(ino); !s.shelves[shelf] {
+		if err := os.Mkdir(s.shelf(shelf), 0o700); err != nil {
+			return err
+		}
+		s.shelves[shelf] = true
 	}
-	return errors.Join(err, s.dir.Close(), pathError("remove", s.dir.Name(), unix.Rmdir(s.dir.Name())))
+	name := s.pathOf(ino)
+	switch t := inode.Type(); {
+	case t == namespace.Directory:
+		return os.Mkdir(name, 0o700)
+	case t == namespace.Symlink:
+		return pathError("symlink", name, unix.Symlink(inode.Target, name))
+	case t != namespace.Regular:
+		return pathError("mknod", name, unix.Mknod(name, t.Mode()|0o600, int(inode.Rdev)))
+	}
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(f.Truncate(inode.file.Size), f.Close())
+}
+
+// move gives an inode a name, and calls setMetadata with a path of the inode unless an earlier move has.
+func (s *stage) move(ino ids.Ino, inode node, to string, setMetadata func(path string)) error {
+	from := s.pathOf(ino)
+	if inode.IsDir() { // a read-only directory cannot move, so it gets its metadata afterwards
+		f, err := os.Open(from)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		if err := renameNew(from, to); err != nil {
+			return err
+		}
+		setMetadata(procPath(f) + "/.")
+		return nil
+	}
+	if inode.Nlink == 1 {
+		setMetadata(from)
+		return renameNew(from, to)
+	}
+	var st unix.Stat_t
+	if err := unix.Lstat(from, &st); err != nil {
+		return pathError("link to another name of the file", from, err)
+	}
+	isFirst := st.Nlink == 1
+	if isFirst {
+		setMetadata(from)
+	}
+	err := unix.Link(from, to)
+	if err != nil && isFirst { // a filesystem without hard links can have at least one of the names
+		return renameNew(from, to)
+	}
+	return pathError("link", to, err)
+}
+
+// sync makes the files durable, and those that have left the stage.
+func (s *stage) sync() error { return pathError("sync", s.parent, unix.Syncfs(int(s.dir.Fd()))) }
+
+// remove removes the stage, with the inodes that are still there.
+func (s *stage) remove() (err error) {
+	for shelf, exists := range s.shelves {
+		if exists {
+			err = cmp.Or(err, s.explain(removeTree(s.shelf(shelf))))
+		}
+	}
+	return cmp.Or(err, s.dir.Close(), pathError("remove", s.dir.Name(), unix.Rmdir(s.dir.Name())))
+}
+
+// removeTree is os.RemoveAll for a tree that may have read-only directories.
+func removeTree(top string) error {
+	if err := os.RemoveAll(top); !errors.Is(err, fs.ErrPermission) {
+		return err
+	}
+	_ = filepath.WalkDir(top, func(name string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.IsDir() {
+			_ = os.Chmod(name, 0o700) // RemoveAll reports what remains
+		}
+		return nil
+	})
+	return os.RemoveAll(top)
+}
+
+// renameNew renames a file, and fails with fs.ErrExist if the new name is taken.
+func renameNew(from, to string) error {
+	err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE)
+	if err == unix.EINVAL { // NFS, for one, does not support the flag
+		err = unix.EEXIST
+		if checkFree(to) == nil {
+			err = unix.Rename(from, to)
+		}
+	}
+	return pathError("rename", to, err)
+}
+
+func pathError(op, name string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return &fs.PathError{Op: op, Path: name, Err: err}
 }

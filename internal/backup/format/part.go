@@ -2,8 +2,10 @@ package format
 
 import (
 	"bytes"
+	"encoding/binary"
 
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -43,6 +45,24 @@ type Row struct {
 	Key, Value []byte
 	Since      hlc.Timestamp
 	Deleted    bool
+}
+
+// Append appends the encoding of a row.
+func (r Row) Append(b []byte) []byte {
+	b = codec.AppendBytes(b, r.Key)
+	b = codec.AppendBytes(b, r.Value)
+	b = binary.BigEndian.AppendUint64(b, uint64(r.Since))
+	return codec.AppendBool(b, r.Deleted)
+}
+
+// DecodeRow is the inverse of Row.Append. The result shares the memory of the decoder.
+func DecodeRow(d *codec.Decoder) Row {
+	r := Row{Key: d.Bytes(d.Len()), Value: d.Bytes(d.Len())}
+	if since := d.Take(8); len(since) == 8 {
+		r.Since = hlc.Timestamp(binary.BigEndian.Uint64(since))
+	}
+	r.Deleted = d.Bool()
+	return r
 }
 
 // A Blob says where some data is.

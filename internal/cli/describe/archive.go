@@ -6,6 +6,7 @@ import (
 	"text/tabwriter"
 
 	"dfs/internal/backup/archive"
+	"dfs/internal/leaf/hint"
 )
 
 // Chains returns the table of dfs backup status TARGET.
@@ -29,6 +30,26 @@ func Chains(chains []archive.ChainInfo) string {
 	}
 	_ = table.Flush() // a strings.Builder cannot fail
 	return text.String() + notes.String()
+}
+
+// BackupSnapshots returns the table of dfs backup snapshots. A time has all of its digits, because the backup may have
+// nothing of the nanosecond before.
+func BackupSnapshots(snapshots []archive.Snapshot) string {
+	var text strings.Builder
+	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "NAME\tDIRECTORY\tTIME\tIN THE CLUSTER")
+	for _, s := range snapshots {
+		state := "exists"
+		if s.Deleted != 0 {
+			state = "deleted by " + Timestamp(s.Deleted)
+		}
+		if n := len(s.Former); n > 0 {
+			state += ", formerly " + hint.Quote(s.Former[n-1])
+		}
+		fmt.Fprintf(table, "%s\t%s\t%v\t%s\n", hint.Quote(s.Name), hint.Quote(s.Path), s.At, state)
+	}
+	_ = table.Flush() // a strings.Builder cannot fail
+	return text.String()
 }
 
 // Verification returns the output of dfs backup verify.
@@ -61,6 +82,13 @@ func BackupResult(r *archive.Result, verb string) string {
 	}
 	for _, name := range r.LostPrograms {
 		fmt.Fprintf(&text, "lost: the object or server %q\n", name)
+	}
+	for _, f := range r.Failed {
+		what := "not written"
+		if f.Written {
+			what = "lacks attributes"
+		}
+		fmt.Fprintf(&text, "%s: %q: %s\n", what, f.Path, f.Error)
 	}
 	if r.LostHistory > 0 {
 		fmt.Fprintf(&text, "lost: earlier versions of %s\n", Count(r.LostHistory, "file"))

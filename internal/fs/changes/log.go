@@ -276,9 +276,9 @@ func (q *logQuery) state(e entryAt) (*fileAt, *mountcall.State, error) {
 	if err == nil {
 		file, err = readFileAt(q.c, then, e.Ino, e.at)
 	}
-	names := q.c.Store.Applied(q.c.Ctx, ids.Namespace)
+	rules := vfs.RulesAt(q.c.Ctx, q.c.Store, e.at)
 	switch k := vfs.KindOf(err); {
-	case k == errs.Stale || k == errs.BeforeBeginning || k == errs.OK && !namespace.Preserved(names, e.at):
+	case k == errs.Stale || k == errs.BeforeBeginning || k == errs.OK && !namespace.Preserved(rules, e.at):
 		return nil, nil, nil
 	case err != nil:
 		return nil, nil, err

@@ -132,5 +132,8 @@ func (h *History) entries(ctx index.Scope, retained retention.Retained, dir ids.
 // Readable narrows the retained timestamps to those at which history budgets have left a binding
 // readable.
 func (t Binding) Readable(ctx index.Scope, store vfs.Replica, retained retention.Retained) retention.Retained {
+	if backup, ok := store.(vfs.Backup); ok {
+		return backup.RetainedForEntry(retained, t.Dir, t.Ino, t.Until)
+	}
 	return namespace.RetainedForEntry(store.Applied(ctx, ids.Namespace), retained, t.Dir, t.Ino, t.Until)
 }

@@ -72,7 +72,7 @@ func (h *History) CheckMoment(ctx index.Scope, at hlc.Timestamp) error {
 		}
 	}
 	retained := h.store.Retained(ctx)
-	if namespace.Preserved(h.store.Applied(ctx, ids.Namespace), at) {
+	if namespace.Preserved(vfs.RulesAt(ctx, h.store, at), at) {
 		retained = retained.With(at)
 	}
 	earliest := h.Earliest(ctx, retained)

@@ -157,7 +157,7 @@ func (u *timestampUse) progress(now hlc.Timestamp) {
 // has reports whether an inode is retained or pinned at a timestamp. If not, the caller must
 // discard what it has read.
 func (m *Pins) has(ctx index.Scope, at hlc.Timestamp, ino ids.Ino) bool {
-	names := m.store.Applied(ctx, ids.Namespace)
+	names := vfs.RulesAt(ctx, m.store, at)
 	return namespace.Preserved(names, at) || namespace.Pinned(names, m.store.Self(), at, ino)
 }
 
@@ -167,7 +167,7 @@ func (m *Pins) Opened(ctx index.Scope, n Node, visits *Visits, dir bool) error {
 	if n.Kind != Historical {
 		return ctx.ReadErr()
 	}
-	expired := !namespace.Preserved(m.store.Applied(ctx, ids.Namespace), n.At)
+	expired := !namespace.Preserved(vfs.RulesAt(ctx, m.store, n.At), n.At)
 	if expired && !m.has(ctx, n.At, n.Ino) || ctx.ReadErr() != nil {
 		return index.Outcome(ctx, ErrNotRetained(n.At))
 	}
@@ -278,8 +278,9 @@ func (m *Pins) preserved(ctx index.Scope) retention.Retained {
 	m.mu.Lock()
 	used := slices.Collect(maps.Keys(m.uses))
 	m.mu.Unlock()
-	names := m.store.Applied(ctx, ids.Namespace)
-	used = slices.DeleteFunc(used, func(at hlc.Timestamp) bool { return !namespace.Preserved(names, at) })
+	used = slices.DeleteFunc(used, func(at hlc.Timestamp) bool {
+		return !namespace.Preserved(vfs.RulesAt(ctx, m.store, at), at)
+	})
 	return m.store.Retained(ctx).With(used...)
 }
 

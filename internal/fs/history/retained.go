@@ -59,7 +59,7 @@ func (h *History) CheckEntriesRetained(ctx index.Scope, n Node, err error) error
 func (h *History) ErrDiscarded(ctx index.Scope, path string, ino ids.Ino, at hlc.Timestamp) error {
 	err := errs.New(errs.Stale, "%q is no longer retained at %v: a retention rule or a budget has discarded it",
 		path, at)
-	retained := namespace.RetainedFor(h.store.Applied(ctx, ids.Namespace), h.store.Retained(ctx), ino)
+	retained := namespace.RetainedFor(vfs.RulesAt(ctx, h.store, at), h.store.Retained(ctx), ino)
 	nearest := retained.First(at)
 	if before, ok := retained.Resolve(at); ok && at-before < nearest-at {
 		nearest = before

@@ -61,7 +61,7 @@ func (h *History) snapshotsOver(ctx index.Scope, dir ids.Ino, entry string) (tim
 				last--
 			}
 			// A directory that has moved into the tree since is not part of the snapshot.
-			if s.At < from && namespace.VisibilityAt(r, path[last].Ino, s.At) == namespace.Intact {
+			if s.At < from && namespace.VisibilityAt(vfs.RulesAt(ctx, h.store, s.At), path[last].Ino, s.At) == namespace.Intact {
 				times = append(times, s.At)
 			}
 		}

@@ -61,7 +61,7 @@ func (v *Viewer) LinkTarget(n Node, then index.Reader, target string) (string, e
 // history at the nearest live ancestor that contained the destination.
 func (v *Viewer) reenter(n Node, w *linkWalk) (string, error) {
 	t := n.Tree.Value()
-	if !namespace.Preserved(v.history.store.Applied(v.ctx, ids.Namespace), n.At) {
+	if !namespace.Preserved(vfs.RulesAt(v.ctx, v.history.store, n.At), n.At) {
 		return "", ErrNotRetained(n.At)
 	}
 	live, err := v.livePath(t.LiveDir)

@@ -246,7 +246,7 @@ func (sr *StateReader) ReadFile(
 // timestamp. Callers check after reading. Pins do not protect against thinning, because a user
 // could otherwise exceed any budget by keeping old versions open.
 func (sr *StateReader) CheckThinned(ctx index.Scope, ino ids.Ino, at hlc.Timestamp, need namespace.Visibility) error {
-	if namespace.VisibilityAt(sr.store.Applied(ctx, ids.Namespace), ino, at) <= need {
+	if namespace.VisibilityAt(RulesAt(ctx, sr.store, at), ino, at) <= need {
 		return ctx.ReadErr()
 	}
 	return errs.New(errs.Stale,
@@ -264,7 +264,7 @@ var ErrPurged = errs.New(errs.Stale, "its contents were erased by dfs purge")
 // IsPurged reports whether the contents of a file at a timestamp are purged. Callers check after
 // reading, and after history.CheckRetained, which brings the namespace up to date.
 func (sr *StateReader) IsPurged(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) bool {
-	return namespace.Purged(sr.store.Applied(ctx, ids.Namespace), ino, at)
+	return namespace.Purged(RulesAt(ctx, sr.store, at), ino, at)
 }
 
 // CatchUp returns once OnApply and Applied reflect every operation on subs that was acknowledged

@@ -190,6 +190,26 @@ type Archive interface {
 	TimeOf(ctx index.Scope, v ids.Version) (hlc.Timestamp, error)
 }
 
+// A Backup is a Store that has received its history in rounds, and keeps what the cluster has discarded since.
+//
+// In a cluster, the newest state of the namespace says what is left of every timestamp. A backup has the minutes of
+// last month, although its newest state says that they were thinned to one a day. So there, each timestamp is judged by
+// the state at the end of the round that uploaded it.
+type Backup interface {
+	// RulesAt returns the state of the namespace that judges a timestamp.
+	RulesAt(at hlc.Timestamp) index.Reader
+	// RetainedForEntry is namespace.RetainedForEntry by the rules of all rounds.
+	RetainedForEntry(retained retention.Retained, dir, ino ids.Ino, until hlc.Timestamp) retention.Retained
+}
+
+// RulesAt returns the state to pass to namespace.Preserved, VisibilityAt and Purged for a timestamp; see Backup.
+func RulesAt(ctx index.Scope, store Replica, at hlc.Timestamp) index.Reader {
+	if backup, ok := store.(Backup); ok {
+		return backup.RulesAt(at)
+	}
+	return store.Applied(ctx, ids.Namespace)
+}
+
 // Events lets the mount observe the engine.
 type Events interface {
 	// OnApply registers fn to be called with each operation in delivery order, after it is applied

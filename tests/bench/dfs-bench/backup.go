@@ -23,6 +23,10 @@ machine, and so does restic, which reads a snapshot. Both programs must be on PA
   small    a client that writes and syncs files of 4 KiB during that first backup and during the
            continuous one after it, and the memory of a node, against no backup
   stream   the same for files of 16 MiB
+  memory   the memory of dfs backup get and of dfs backup mount, each of which reads all of --files
+  versions the first backup, restore and get of the case full, against the binary of --against
+  lookup   dfs backup get of one of --files, after --uploads intervals of which nine tenths are idle,
+           against the binary of --against
 
 For times, RATIO is how many times as fast dfs is. For memory it is the difference of the peaks, on the
 node and in the round where that is largest. The default sizes need about 30 GiB in --dir.`
@@ -75,9 +79,12 @@ func newBackup(e *env) *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringVar(&c.Dir, "dir", os.TempDir(), "directory for the temporary data")
-	f.StringSliceVar(&c.Only, "only", nil, "run only these cases: changes, full, small, stream")
+	f.StringSliceVar(&c.Only, "only", nil, "run only these cases: "+strings.Join(bench.BackupCases, ", "))
+	f.StringVar(&c.Against, "against", "", "another dfs `binary`, for the cases versions and lookup")
+	f.BoolVar(&c.Directory, "directory", false, "let dfs back up to a directory, and not to MinIO")
+	f.IntVar(&c.Uploads, "uploads", 10_000, "number of intervals in the case lookup, of 100 ms each")
 	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
-	f.IntVar(&c.Files, "files", 100_000, "number of files in the case changes")
+	f.IntVar(&c.Files, "files", 100_000, "number of files in the cases changes, memory and lookup")
 	f.IntVar(&c.Changes, "changes", 100, "how many of those change in a round")
 	f.StringVar(&c.Tree, "tree", "", "`directory` with a source tree to back up (default: that of Go)")
 	f.IntVar(&c.DataMiB, "data", 2048, "`MiB` of large files to back up, of which half compress")

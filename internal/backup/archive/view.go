@@ -1,0 +1,164 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"dfs/internal/backup/format"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/namespace"
+)
+
+// A View reads all moments of one chain up to At, in any order, as a mount does. It is safe for concurrent use. The
+// caller must not modify its fields.
+type View struct {
+	At, Born hlc.Timestamp // as in Image
+	Shards   int
+	// Index has the rows up to the end of the round of At.
+	Index *index.Index
+	// Retained is the moments that a search of history visits. Before the chain's last gap, those are the cuts, the
+	// snapshots of the root, and what the cluster's policy had kept. RulesAt may allow further moments.
+	Retained retention.Retained
+	// Snapshots has the oldest first, and includes the deleted ones.
+	Snapshots []Snapshot
+	// Earlier is the chains before this one that have a cut, the oldest first.
+	Earlier []format.Chain
+
+	im    *Image
+	packs *packCache
+}
+
+// View indexes all rows of the image. The caller must close the result before the image, and must not use the image in
+// between. View fails with errs.Stale if the image lacks a part of im.At.
+func (im *Image) View(ctx context.Context) (*View, error) {
+	if im.At < im.cut {
+		r := namespace.Revert{Then: im.rows(ids.Namespace, im.At), Later: im.names(), Copied: im.previous, At: im.At}
+		if err := r.Check(); err != nil {
+			return nil, im.refuse(err)
+		}
+	}
+	earlier, err := im.chain.predecessors(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := im.replayAll(ctx); err != nil {
+		return nil, err
+	}
+	snapshots, err := im.snapshots()
+	if err != nil {
+		return nil, err
+	}
+	return &View{
+		At: im.At, Born: im.Born, Shards: im.Shards, Index: im.x, Retained: im.retained(snapshots),
+		Snapshots: snapshots, Earlier: earlier, im: im, packs: newPackCache(im),
+	}, nil
+}
+
+// predecessors returns the earlier chains that have a cut, or may have one.
+func (c *chain) predecessors(ctx context.Context) (earlier []format.Chain, _ error) {
+	chains, err := c.candidates(ctx, 1)
+	for _, other := range chains {
+		if other.id < c.id {
+			earlier = append(earlier, other.id)
+		}
+	}
+	return earlier, err
+}
+
+// Close ends the downloads, and frees the cache.
+func (v *View) Close() { v.packs.close() }
+
+// retained returns View.Retained.
+func (im *Image) retained(snapshots []Snapshot) retention.Retained {
+	var from, previous hlc.Timestamp
+	points := slices.Clone(im.cuts)
+	for _, cut := range im.cuts {
+		if _, k := namespace.Retained(im.rulesAt(cut)); k.From > previous {
+			inRound, _ := slices.BinarySearch(k.Points, previous)
+			points = append(points, k.Points[inRound:]...)
+			points = append(points, k.From)
+			from = k.From
+		}
+		previous = cut
+	}
+	for _, s := range snapshots {
+		if s.Dir == ids.RootIno {
+			points = append(points, s.At)
+		}
+	}
+	return retention.Retained{From: min(from, im.At)}.With(points...)
+}
+
+// RulesAt returns the state of the namespace at the end of the round that has uploaded a moment. Its retention says
+// what the backup has of that moment.
+func (v *View) RulesAt(at hlc.Timestamp) index.Reader { return v.im.rulesAt(at) }
+
+// ReadAt returns a subgroup at a moment. The caller must check with RulesAt that the backup has what it reads.
+func (v *View) ReadAt(sub ids.Subgroup, at hlc.Timestamp) index.Reader { return v.im.readAt(sub, at) }
+
+// RetainedForEntry is namespace.RetainedForEntry for a backup.
+//
+// A horizon costs the backup something only if it has overtaken the uploads. For example, a directory that keeps an hour
+// of history loses nothing in a backup that is a minute behind. So the search goes back from horizon to horizon until
+// one lies within the round that has uploaded it. Before that round, the cuts are certain to have the file.
+func (v *View) RetainedForEntry(k retention.Retained, dir, ino ids.Ino, until hlc.Timestamp) retention.Retained {
+	cuts := v.im.cuts
+	for round := v.im.roundOf(until - 1); ; {
+		rules := v.RulesAt(cuts[round])
+		horizon := namespace.RetainedForEntry(rules, retention.Retained{}, dir, ino, until).From
+		if horizon == 0 {
+			return k
+		}
+		if round == 0 || horizon > cuts[round-1] {
+			return namespace.RetainedForEntry(rules, k, dir, ino, until).With(cuts[:round]...)
+		}
+		round = v.im.roundOf(horizon)
+	}
+}
+
+// CheckChain fails with errs.BeforeBeginning for a moment that the cluster had thinned before this chain's full backup,
+// if an earlier chain may have it. A mount would otherwise show the hour or the day before in its place.
+func (v *View) CheckChain(at hlc.Timestamp) error {
+	if len(v.Earlier) == 0 || at < v.Born || at > v.im.cuts[0] || namespace.Preserved(v.RulesAt(at), at) {
+		return nil
+	}
+	err := errs.New(errs.BeforeBeginning, "%v is not in the mounted chain, but may be in an earlier one", at)
+	return hint.Add(err, "mount the backup with --at %v", at)
+}
+
+// ReadFile fills p with the contents that a regular file had at a moment, from offset off. It returns the number of
+// bytes, which is less than len(p) only at the end of the file.
+//
+// ReadFile fails with errs.Lost if the target does not return the right data, and has then told Archive.Warn why. It
+// fails with errs.Stale if the backup never had that version, and with errs.Interrupted as soon as ctx ends.
+func (v *View) ReadFile(ctx context.Context, ino ids.Ino, at hlc.Timestamp, off int64, p []byte) (int, error) {
+	f, err := v.im.openFile(ino, at)
+	if err != nil {
+		return 0, err
+	}
+	p = p[:max(0, min(int64(len(p)), f.Size-off))]
+	clear(p)
+	var fragments []fragment
+	err = v.im.eachFragment(f, off, int64(len(p)), func(fr fragment) { fragments = append(fragments, fr) })
+	for i := 0; i < len(fragments) && err == nil; i++ {
+		err = v.packs.read(ctx, fragments[i], p[fragments[i].fileOff-off:])
+	}
+	switch err := cmp.Or(v.Index.Err(), err); errs.KindOf(err) {
+	case errs.OK:
+		return len(p), nil
+	case errs.Interrupted:
+		return 0, err
+	default:
+		if v.packs.isNews(err) {
+			path, _ := pathOf(v.ReadAt(ids.Namespace, at), ino)
+			v.im.chain.warn(errs.Wrap(errs.IO, err, "cannot read %q", path))
+		}
+		return 0, errs.Wrap(errs.Lost, err, "read the backup")
+	}
+}

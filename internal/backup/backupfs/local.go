@@ -1,0 +1,130 @@
+package backupfs
+
+import (
+	"cmp"
+	"context"
+	"sync"
+
+	"dfs/internal/backup/archive"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// local runs the state machine of the namespace for the operations of a read-only mount. SQLite, for one, locks a
+// database that it only reads. The rows of those operations (namespace.IsMountKey) are in memory, and hide the backup's.
+type local struct {
+	names overlay
+	at    hlc.Timestamp // of all operations, so that the rows gather no history
+
+	mu      sync.Mutex // serializes operations
+	x       *index.Index
+	applied func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
+}
+
+// newLocal returns the local state over a namespace at a timestamp. snapshots must have the oldest first.
+func newLocal(backup index.Reader, at hlc.Timestamp, snapshots []archive.Snapshot) (*local, error) {
+	x := index.New(index.NewMem(), index.Config{CacheBytes: -1})
+	tx := x.Begin()
+	for _, s := range uniquelyNamed(snapshots) {
+		namespace.PutSnapshot(tx.Writer(ids.Namespace, at), s)
+	}
+	return &local{names: overlay{backup, x.At(ids.Namespace, hlc.Latest)}, at: at, x: x}, tx.Commit()
+}
+
+// uniquelyNamed returns the entries of the directories @snapshots. A rotation gives the name "daily" to one snapshot
+// after another. The last to have had the name keeps it, and the others get their time as a suffix.
+func uniquelyNamed(snapshots []archive.Snapshot) (entries []namespace.SnapshotInfo) {
+	type entry struct {
+		dir  ids.Ino
+		name string
+	}
+	until := func(s archive.Snapshot) hlc.Timestamp { return cmp.Or(s.Deleted, hlc.Latest) }
+	owners := map[entry]archive.Snapshot{}
+	for _, s := range snapshots {
+		owner, taken := owners[entry{s.Dir, s.Name}]
+		if !taken || until(owner) <= until(s) {
+			owners[entry{s.Dir, s.Name}] = s
+		}
+	}
+	for _, s := range snapshots {
+		name := s.Name
+		if owners[entry{s.Dir, name}].At != s.At {
+			suffix := "~" + s.At.String()
+			name = name[:min(len(name), namespace.MaxName-len(suffix))] + suffix
+		}
+		entries = append(entries, namespace.SnapshotInfo{Dir: s.Dir, Name: name, At: s.At, Attr: s.Attr})
+	}
+	return entries
+}
+
+func (l *local) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.applied = fn
+}
+
+// Submit applies an operation at once.
+func (l *local) Submit(_ context.Context, sub ids.Subgroup, op []byte, _ ...[]byte) (vfs.Call, error) {
+	if sub != ids.Namespace || namespace.TakesAuthor(op) {
+		return nil, errs.New(errs.ReadOnly, "a backup is read-only")
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	tx := l.x.Begin()
+	w := tx.Writer(sub, l.at)
+	kind, body := namespace.Apply(overlayWriter{overlay{l.names.backup, w}, writer{w}}, l.at, op)
+	if err := tx.Commit(); err != nil {
+		return nil, err
+	}
+	if kind == errs.OK && l.applied != nil {
+		l.applied(sub, self, l.at, op)
+	}
+	return done{Kind: kind, Body: body, Timestamp: l.at}, nil
+}
+
+func (l *local) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
+	return l.Submit(ctx, sub, op, data...)
+}
+
+func (l *local) TrySubmit(ids.Subgroup, []byte, ...[]byte) (vfs.Call, bool) { return nil, false }
+
+// done is a vfs.Call that has its result.
+type done vfs.Result
+
+func (done) Ready() bool                                { return true }
+func (done) Then(fn func())                             { fn() }
+func (d done) Wait(context.Context) (vfs.Result, error) { return vfs.Result(d), nil }
+
+// An overlay is an index.Reader of the namespace. A range that it reads must lie within one table.
+type overlay struct{ backup, local index.Reader }
+
+func (o overlay) holder(key []byte) index.Reader {
+	if namespace.IsMountKey(key) {
+		return o.local
+	}
+	return o.backup
+}
+
+func (o overlay) Timestamp() hlc.Timestamp      { return index.TimestampOf(o.backup) }
+func (o overlay) Err() error                    { return o.backup.Err() }
+func (o overlay) Get(key []byte) ([]byte, bool) { return o.holder(key).Get(key) }
+
+func (o overlay) Scan(from, to []byte, fn func(key, value []byte) bool) {
+	o.holder(from).Scan(from, to, fn)
+}
+
+func (o overlay) Last(from, to []byte) (key, value []byte, ok bool) {
+	return o.holder(from).Last(from, to)
+}
+
+// An overlayWriter reads through the overlay, whose methods are less deeply embedded, and writes the local rows.
+type overlayWriter struct {
+	overlay
+	writer
+}
+
+type writer struct{ index.Writer }

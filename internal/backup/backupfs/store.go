@@ -1,0 +1,153 @@
+package backupfs
+
+import (
+	"context"
+	"time"
+
+	"dfs/internal/backup/archive"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/losses"
+	"dfs/internal/fs/usage"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
+	"dfs/internal/linux/sched"
+	"dfs/namespace"
+)
+
+// A Store is a vfs.Store whose present is one moment of a backup. Its mount must be read-only and standalone. The
+// interfaces of package vfs document the methods.
+type Store struct {
+	alone
+	*local
+	view   *archive.View
+	ledger *losses.Ledger
+	space  vfs.Space
+}
+
+var (
+	_ vfs.Store  = (*Store)(nil)
+	_ vfs.Backup = (*Store)(nil)
+)
+
+// New returns the Store of a view. The caller must close the Store, and then the view.
+func New(view *archive.View) (*Store, error) {
+	names := view.Index.At(ids.Namespace, view.At)
+	local, err := newLocal(names, view.At, view.Snapshots)
+	if err != nil {
+		return nil, err
+	}
+	s := &Store{local: local, view: view, space: vfs.Space{Files: namespace.Count(names)}}
+	for _, sub := range vfs.DataShards(s) {
+		s.space.TotalBytes += uint64(contents.Usage(view.Index.At(sub, view.At)))
+	}
+	s.ledger = losses.New(losses.Config{
+		Checkpoint:  func() func() bool { return func() bool { return true } },
+		LastProcess: func() uint32 { return 0 },
+		SinceBoot:   sched.SinceBoot,
+		Time:        time.Now,
+	})
+	return s, nil
+}
+
+// Close frees the Store.
+func (s *Store) Close() { s.ledger.Close(false) }
+
+// Losses returns a ledger that stays empty.
+func (s *Store) Losses() *losses.Ledger { return s.ledger }
+
+// Space returns the size of the files, and no free space.
+func (s *Store) Space() vfs.Space { return s.space }
+
+// Usage fails, because a backup has no disks and enforces no quotas.
+func (s *Store) Usage(context.Context, usage.Query) (usage.Report, error) {
+	return usage.Report{}, errs.New(errs.NotSupported, "the mount of a backup does not know the space of directories")
+}
+
+// DataShard implements vfs.Replica.
+func (s *Store) DataShard(ino ids.Ino) ids.Subgroup { return ids.ShardOf(ino, s.view.Shards) }
+
+// DataShards implements vfs.Replica.
+func (s *Store) DataShards() int { return s.view.Shards }
+
+// Applied returns the state at the moment of the view.
+func (s *Store) Applied(_ index.Scope, sub ids.Subgroup) index.Reader {
+	if sub == ids.Namespace {
+		return s.local.names
+	}
+	return s.view.ReadAt(sub, s.view.At)
+}
+
+// ReadLatest is the same as Applied.
+func (s *Store) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
+	return s.Applied(ctx, sub), nil
+}
+
+// ReadAt implements vfs.Reader.
+func (s *Store) ReadAt(_ index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
+	switch {
+	case t > s.view.At:
+		return nil, errs.New(errs.Future, "the mount of the backup ends at %v", s.view.At)
+	case t < s.view.Born:
+		return nil, errs.New(errs.BeforeBeginning, "the filesystem was created at %v", s.view.Born)
+	}
+	return s.view.ReadAt(sub, t), nil
+}
+
+// ReadFile implements vfs.Reader.
+func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
+	vfs.WillWait(ctx) // a target that hangs must not delay the requests for names
+	return s.view.ReadFile(ctx, ino, index.TimestampOf(r), off, p)
+}
+
+// Before implements vfs.Archive.
+func (s *Store) Before(_ index.Scope, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
+	return s.view.Index.At(sub, min(t-1, s.view.At))
+}
+
+// History leaves out the versions that follow the moment of the view in its round.
+func (s *Store) History(_ index.Scope, sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool) {
+	s.view.Index.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
+		return since > s.view.At || fn(since, value, deleted)
+	})
+}
+
+// HistoryKeys implements vfs.Archive.
+func (s *Store) HistoryKeys(_ index.Scope, sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
+	s.view.Index.HistoryKeys(sub, from, to, fn)
+}
+
+// ChangedKeys implements vfs.Archive.
+func (s *Store) ChangedKeys(
+	_ index.Scope, sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func(key []byte) bool,
+) {
+	s.view.Index.ChangedKeys(sub, from, to, after, min(until, s.view.At), fn)
+}
+
+// Retained implements vfs.Archive.
+func (s *Store) Retained(index.Scope) retention.Retained { return s.view.Retained }
+
+// RulesAt implements vfs.Backup.
+func (s *Store) RulesAt(at hlc.Timestamp) index.Reader { return s.view.RulesAt(at) }
+
+// RetainedForEntry implements vfs.Backup.
+func (s *Store) RetainedForEntry(k retention.Retained, dir, ino ids.Ino, until hlc.Timestamp) retention.Retained {
+	return s.view.RetainedForEntry(k, dir, ino, until)
+}
+
+// TimeOf fails, because versions are positions in the logs of a cluster.
+func (s *Store) TimeOf(_ index.Scope, v ids.Version) (hlc.Timestamp, error) {
+	return 0, errs.New(errs.NotFound, "a backup does not know versions such as %v", v)
+}
+
+// Physical returns the moment of the view, which commands such as dfs diff take for the present.
+func (s *Store) Physical() hlc.Timestamp { return s.view.At }
+
+// Time returns the system clock, so that @t=-3d means the same as --at -3d.
+func (s *Store) Time() time.Time { return time.Now() }
+
+// CheckTime implements vfs.Clock with archive.View.CheckChain.
+func (s *Store) CheckTime(t hlc.Timestamp, _ bool) error { return s.view.CheckChain(t) }

@@ -1,0 +1,132 @@
+package backup
+
+import (
+	"encoding/binary"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/backup/archive"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/tests/testenv"
+)
+
+// makeInode creates an inode that the model does not know.
+func (m *model) makeInode(dir ids.Ino, name string, mode uint32) ids.Ino {
+	r, err := namespace.DecodeCreateResult(m.do(namespace.Create{Parent: dir, Name: name, Mode: mode}).Body)
+	m.must(err)
+	return r.Ino
+}
+
+// extractAll backs the cluster up, and extracts its root.
+func (m *model) extractAll(to string) *archive.Result {
+	m.Helper()
+	m.startBackup(settings)
+	m.sync(false)
+	im, err := open(m.store).Load(m.Context(), 0)
+	m.must(err)
+	defer im.Close()
+	result, err := im.Extract(m.Context(), "/", to)
+	m.must(err)
+	return result
+}
+
+// mountTemp returns a directory on a new filesystem in memory.
+func mountTemp(t *testing.T, fsType, options string) string {
+	dir := t.TempDir()
+	if err := unix.Mount("test", dir, fsType, 0, options); err != nil {
+		testenv.Unavailable(t, "cannot mount %s: %v", fsType, err)
+	}
+	t.Cleanup(func() { unix.Unmount(dir, unix.MNT_DETACH) })
+	return dir
+}
+
+// aclFor returns an ACL, encoded as in linux/posix_acl_xattr.h, that lets the owner and one other user read and write.
+func aclFor(uid uint32) []byte {
+	const owner, user, group, mask, other = 0x01, 0x02, 0x04, 0x10, 0x20
+	const readWrite, noID = 6 << 16, 1<<32 - 1
+	acl, _ := binary.Append(nil, binary.LittleEndian, []uint32{
+		2, owner | readWrite | 1<<16, noID, user | readWrite, uid, group, noID, mask | readWrite, noID, other, noID,
+	})
+	return acl
+}
+
+// BA4: nothing inherits the default ACL of the destination.
+func TestExtractIgnoresDefaultACL(t *testing.T) {
+	to := mountTemp(t, "tmpfs", "")
+	simulate(t, func(t *testing.T, m *model) {
+		m.must(unix.Setxattr(to, vfs.ACLDefault, aclFor(1002), 0))
+		m.makeInode(m.makeInode(ids.RootIno, "dir", unix.S_IFDIR|0o750), "file", unix.S_IFREG|0o640)
+		m.makeInode(ids.RootIno, "fifo", unix.S_IFIFO|0o660)
+		m.extractAll(to)
+		for _, name := range []string{"dir", "dir/file", "fifo"} {
+			for _, acl := range []string{vfs.ACLAccess, vfs.ACLDefault} {
+				if _, err := unix.Getxattr(filepath.Join(to, name), acl, nil); err != unix.ENODATA {
+					t.Errorf("%s has %s: %v", name, acl, err)
+				}
+			}
+		}
+	})
+}
+
+// BA4: where a file cannot have its ACL, the mask must not become the permission of its group.
+func TestExtractWithoutACLs(t *testing.T) {
+	to := mountTemp(t, "ramfs", "")
+	simulate(t, func(t *testing.T, m *model) {
+		ino := m.makeInode(ids.RootIno, "file", unix.S_IFREG|0o760)
+		m.do(namespace.SetXattr{Ino: ino, Name: vfs.ACLAccess, Value: aclFor(1002)})
+		result := m.extractAll(to)
+		info, err := os.Stat(filepath.Join(to, "file"))
+		m.must(err)
+		if info.Mode() != 0o700 || len(result.Failed) != 1 || !result.Failed[0].Written {
+			t.Errorf("the mode is %v, and the result %+v", info.Mode(), result)
+		}
+	})
+}
+
+// BA2: a file that the destination has no room for costs no other file. A path may be longer than PATH_MAX, and a
+// directory longer than a page of its listing.
+func TestExtractOddFiles(t *testing.T) {
+	const depth, links = 30, 300
+	to := mountTemp(t, "tmpfs", "size=128k")
+	simulate(t, func(t *testing.T, m *model) {
+		small := m.fill(3, 100)
+		large := m.create()
+		for i := range 4 {
+			m.write(large, i*50_000, m.random(50_000))
+		}
+		small = append(small, m.fill(3, 100)...)
+		m.do(namespace.Link{Ino: m.files()[large].ino, Parent: ids.RootIno, Name: "link"})
+		dir := ids.RootIno
+		for range depth {
+			dir = m.makeInode(dir, strings.Repeat("d", 200), unix.S_IFDIR|0o555)
+		}
+		for i := range links {
+			m.do(namespace.Link{Ino: m.files()[small[0]].ino, Parent: dir, Name: fmt.Sprint(i)})
+		}
+
+		result := m.extractAll(to)
+		full := "write: " + unix.ENOSPC.Error()
+		if want := []archive.Failure{{Path: "/" + large, Error: full}, {Path: "/link", Error: full}}; !slices.Equal(result.Failed, want) {
+			t.Errorf("the failures are %v, want %v", result.Failed, want)
+		}
+		for _, name := range small {
+			if got, err := os.ReadFile(filepath.Join(to, name)); !slices.Equal(got, m.files()[name].data) {
+				t.Errorf("%s has %d bytes: %v", name, len(got), err)
+			}
+		}
+		var st unix.Stat_t
+		m.must(unix.Stat(filepath.Join(to, small[0]), &st))
+		entries, _ := os.ReadDir(to)
+		if st.Nlink != 1+links || len(entries) != len(small)+1 || int(result.Files) != len(small)+depth+links {
+			t.Errorf("a file has %d names, the directory has %v, and the result is %+v", st.Nlink, entries, result)
+		}
+	})
+}
