@@ -19,13 +19,13 @@ import (
 	"dfs/internal/backup/intake"
 	"dfs/internal/backup/shipper"
 	"dfs/internal/backup/store"
-	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards"
+	"dfs/shards/gc"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
@@ -63,6 +63,7 @@ func TestMain(m *testing.M) {
 type cluster struct {
 	*testing.T
 	*routertest.Cluster
+	machine  faultyMachine
 	registry registry.Memory
 	client   *registry.Client
 	born     hlc.Timestamp
@@ -83,7 +84,7 @@ func now() hlc.Timestamp { return hlc.FromTime(time.Now()) }
 // newCluster starts an empty cluster, in which group 2 owns some shards. It must run in virtual time.
 func newCluster(t *testing.T, second ...ids.Subgroup) *cluster {
 	c := &cluster{T: t, born: now(), shippers: map[ids.Group]*shipper.Shipper{}, stops: map[ids.Group]func(){}}
-	c.Cluster = routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: dataShards, Groups: len(groups)})
+	c.Cluster = routertest.New(t, routertest.Config{App: &c.machine, Shards: dataShards, Groups: len(groups)})
 	c.client = c.registry.NewClient()
 	go c.client.Run(t.Context())
 	c.stored.Store(1 << 40)
@@ -158,13 +159,33 @@ func (c *cluster) do(op namespace.Op) shards.Result {
 // collect runs the garbage collectors of both groups.
 func (c *cluster) collect() {
 	for _, g := range groups {
-		run := c.Replica(g).Engine.GC().Begin(c.latest(ids.Namespace), func(int) error { return nil })
-		for more := run != nil; more; {
-			run.Thorough = true
-			var err error
-			more, err = run.Next(c.Context())
-			c.must(err)
+		c.collectIn(g, nil)
+	}
+}
+
+// erase removes every dead byte from the logs of both groups, as the nodes do after a purge.
+func (c *cluster) erase() {
+	for _, g := range groups {
+		e := c.Replica(g).Engine.GC().NewErasure(nil)
+		for runs := 0; !e.Done; runs++ {
+			if runs == 10 {
+				c.Fatalf("the erasure in group %d is stuck", g)
+			}
+			c.must(c.Replica(g).Engine.Sync(c.Context()))
+			c.collectIn(g, e)
+			c.pass(time.Second)
 		}
+	}
+}
+
+func (c *cluster) collectIn(g ids.Group, e *gc.Erasure) {
+	run := c.Replica(g).Engine.GC().Begin(c.latest(ids.Namespace), func(int) error { return nil })
+	for more := run != nil; more; {
+		run.Thorough = true
+		run.Erasure = e
+		var err error
+		more, err = run.Next(c.Context())
+		c.must(err)
 	}
 }
 

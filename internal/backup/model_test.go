@@ -27,6 +27,7 @@ type model struct {
 	rng     *rand.Rand
 	moments []moment // ascending
 	names   int      // used so far
+	purged  []file   // entirely, but still open
 
 	batches []batch // of the stream
 	head    streams.Position
@@ -108,6 +109,21 @@ func (m *model) write(name string, off int, data []byte) {
 	m.set(r.Timestamp, name, file{f.ino, overwritten(f.data, off, data)})
 }
 
+// writeMany writes two ranges with one operation.
+func (m *model) writeMany(name string) {
+	f := m.files()[name]
+	op := contents.WriteMany{Ino: f.ino}
+	var all []byte
+	for range 2 {
+		off := m.rng.IntN(4000)
+		data := m.random(1 + m.rng.IntN(9000))
+		op.Parts = append(op.Parts, contents.Part{Off: int64(off), Len: int64(len(data))})
+		f.data = overwritten(f.data, off, data)
+		all = append(all, data...)
+	}
+	m.set(m.submit(shardOf(f.ino), op.Encode(), all).Timestamp, name, f)
+}
+
 func (m *model) truncate(name string, size int) {
 	f := m.files()[name]
 	r := m.submit(shardOf(f.ino), contents.Truncate{Ino: f.ino, Size: int64(size)}.Encode(), nil)
@@ -117,13 +133,19 @@ func (m *model) truncate(name string, size int) {
 // clone copies a file as it was at a moment, or is now if that is 0, over the beginning of another, by sharing its
 // data. It does nothing unless the cluster can.
 func (m *model) clone(source file, at hlc.Timestamp, name string) {
+	m.cloneRange(source, at, 0, len(source.data), name)
+}
+
+// cloneRange is clone for a range of the source.
+func (m *model) cloneRange(source file, at hlc.Timestamp, off, length int, name string) {
+	source.data = source.data[off:][:length]
 	time.Sleep(time.Millisecond) // the check of retention must be later than the last move
 	f := m.files()[name]
 	if f.ino == source.ino || len(source.data) == 0 || m.owner(shardOf(f.ino)) != m.owner(shardOf(source.ino)) ||
 		at != 0 && !namespace.ContentsRetained(m.latest(ids.Namespace), source.ino, at) {
 		return
 	}
-	op := contents.Clone{Src: source.ino, Dst: f.ino, Len: int64(len(source.data))}
+	op := contents.Clone{Src: source.ino, SrcOff: int64(off), Dst: f.ino, Len: int64(len(source.data))}
 	op.From = contents.Source{Shard: shardOf(source.ino), At: at, Checked: now()}
 	r := m.submit(shardOf(f.ino), op.Encode(), nil)
 	m.set(r.Timestamp, name, file{f.ino, overwritten(f.data, 0, source.data)})
@@ -160,8 +182,28 @@ func (m *model) expireNames(deleted ids.Ino) {
 }
 
 // purge erases the earlier versions of a file.
-func (m *model) purge(name string) {
-	files := []namespace.PurgedFile{{Ino: m.files()[name].ino, Before: now()}}
+func (m *model) purge(name string) { m.purgeInode(m.files()[name].ino) }
+
+// purgeOpen deletes and purges a file that a program keeps open, so that its extents stay.
+func (m *model) purgeOpen(name string) {
+	f := m.files()[name]
+	m.set(m.do(namespace.Unlink{Parent: ids.RootIno, Name: name}).Timestamp, name, file{})
+	m.purgeInode(f.ino)
+	m.purged = append(m.purged, f)
+}
+
+// checkPurged checks that the shards have either the right bytes of the purged files, or none.
+func (m *model) checkPurged() {
+	m.Helper()
+	for _, f := range m.purged {
+		if data, err := m.read(f.ino, hlc.Latest); errs.KindOf(err) != errs.Stale && !bytes.Equal(data, f.data) {
+			m.Fatalf("the purged inode %d has other bytes than were written (%v)", f.ino, err)
+		}
+	}
+}
+
+func (m *model) purgeInode(ino ids.Ino) {
+	files := []namespace.PurgedFile{{Ino: ino, Before: now()}}
 	m.do(namespace.Purge{PurgeRequest: namespace.PurgeRequest{ID: m.rng.Uint64()}, Files: files})
 	for _, node := range nodes {
 		m.do(namespace.ReportErasure{Node: node, Purges: namespace.Purges(m.latest(ids.Namespace))})

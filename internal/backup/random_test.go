@@ -41,7 +41,11 @@ func testRandomHistory(t *testing.T, seed uint64) {
 		for range m.rng.IntN(8) {
 			m.change(discardOneIn)
 		}
+		if m.rng.IntN(8) == 0 {
+			m.scatter(discardOneIn != 1<<30)
+		}
 		m.disturb()
+		m.checkPurged()
 		if b := m.status(); b.Latest != 0 && (len(cuts) == 0 || b.Latest != cuts[len(cuts)-1]) {
 			cuts = append(cuts, b.Latest)
 		}
@@ -51,6 +55,9 @@ func testRandomHistory(t *testing.T, seed uint64) {
 	m.store.setDown(false)
 	m.store.allow(-1)
 	final := m.sync(false).Latest
+	if b := m.status(); b.Damaged {
+		t.Fatal(b.Damage)
+	}
 	if v, err := open(m.store).Verify(t.Context(), 0, 0); err != nil || len(v.Problems) > 0 {
 		t.Fatalf("Verify: %+v, %v", v, err)
 	}
@@ -106,6 +113,28 @@ func testRandomHistory(t *testing.T, seed uint64) {
 	}
 }
 
+// scatter copies a file and a part of it. In random order, it then moves the shards of the three files, and may purge
+// the original while that is open.
+func (m *model) scatter(purge bool) {
+	name := m.pick(m.files())
+	m.writeMany(name)
+	f := m.files()[name]
+	whole := m.create()
+	m.clone(f, 0, whole)
+	part := m.create()
+	off := m.rng.IntN(len(f.data))
+	m.cloneRange(f, 0, off, 1+m.rng.IntN(len(f.data)-off), part)
+	inos := []ids.Ino{f.ino, m.files()[whole].ino, m.files()[part].ino}
+	for _, step := range m.rng.Perm(len(inos) + 1) {
+		if step < len(inos) {
+			m.moveAway(shardOf(inos[step]))
+		} else if purge {
+			m.purgeOpen(name)
+			m.erase()
+		}
+	}
+}
+
 // disturb lets the backup go on a little, or gets in its way.
 func (m *model) disturb() {
 	switch n := m.rng.IntN(20); {
@@ -125,7 +154,6 @@ func (m *model) disturb() {
 	case n < 18:
 		m.restart(groups[m.rng.IntN(len(groups))])
 	default:
-		sub := ids.Subgroup(m.rng.IntN(dataShards + 1))
-		m.move(3-m.owner(sub).ID, sub)
+		m.moveAway(ids.Subgroup(m.rng.IntN(dataShards + 1)))
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"dfs/internal/leaf/checksum"
+	"dfs/internal/leaf/errs"
 	"dfs/shards/statemachine"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -49,4 +50,15 @@ func (r *Replica) ExactSum(ref statemachine.DataRef, read ReadFunc) (checksum.Su
 	}
 	part, err := info.CRC(ref.Off, ref.Off+ref.Len, func(off int, p []byte) error { return read(ref.LSN, off, p) })
 	return ref.Sum.Narrow(whole, part), err
+}
+
+// CheckData fails with errs.Corrupt unless data, which the caller has read at ref, is what was written. It also fails
+// as ExactSum does.
+func (r *Replica) CheckData(ref statemachine.DataRef, data []byte, read ReadFunc) error {
+	sum, err := r.ExactSum(ref, read)
+	if err == nil && !sum.Matches(data) {
+		return errs.New(errs.Corrupt, "the data at LSN %d of group %d fails the checksum with which it was written",
+			ref.LSN, r.ID)
+	}
+	return err
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -146,6 +147,10 @@ func (e *export) take(ctx context.Context, batch []*loan) error {
 		return err
 	}
 	pieces := codec.AppendUvarints(nil, uint64(e.sub), step.Pieces[0].LSN, uint64(len(batch)))
+	for _, l := range batch {
+		ref, _ := e.source.Application().Reference(l.sub, l.row.Key, l.row.Value)
+		pieces = ref.Sum.Append(pieces)
+	}
 	readable, err := e.router.Call(ctx, e.To, checkLoansMethod, pieces)
 	for i, l := range batch {
 		if i < len(readable) && readable[i] == 1 {
@@ -159,22 +164,27 @@ func (e *export) take(ctx context.Context, batch []*loan) error {
 const checkLoansMethod = "router.checkLoans"
 
 // checkLoans is the Handler that reads borrowed pieces in the destination. Otherwise a move could give up a
-// good copy for one that has decayed unnoticed. The request has a subgroup, its first piece and a count. The
-// reply has a byte for each piece, which is 1 if the piece exists and is intact.
+// good copy for one that has decayed unnoticed. The request has a subgroup, its first piece and a list of the
+// pieces' checksums. The reply has a byte for each piece, which is 1 if the piece exists and is intact.
 func checkLoans(ctx context.Context, replica *group.Replica, request []byte) (reply []byte, _ error) {
 	d := codec.NewDecoder(request)
-	sub, first, count := ids.Subgroup(d.Uint32()), d.Uvarint(), d.Uvarint()
-	if !d.Done() || count > maxLoans {
+	sub := ids.Subgroup(d.Uint32())
+	first := d.Uvarint()
+	sums := codec.List(d.Count(maxLoans), func() checksum.Sum { return checksum.Read(&d) })
+	if !d.Done() {
 		return nil, errs.New(errs.Invalid, "malformed list of borrowed pieces")
 	}
 	// A repair may wait for an absent replica without limit, and the move has a copy of its own.
 	noWait, cancel := context.WithCancel(ctx)
 	cancel()
 	var buf []byte
-	for i := uint64(0); i < count && ctx.Err() == nil; i++ {
-		ref, exists := replica.Piece(sub, first+i)
+	read := func(lsn uint64, off int, p []byte) error { return replica.Engine.Data().ReadData(noWait, lsn, off, p) }
+	for i := 0; i < len(sums) && ctx.Err() == nil; i++ {
+		ref, exists := replica.Piece(sub, first+uint64(i))
+		ref.Sum = sums[i]
 		buf = slices.Grow(buf[:0], ref.Len)[:ref.Len]
-		reply = codec.AppendBool(reply, exists && replica.Engine.Data().ReadData(noWait, ref.LSN, ref.Off, buf) == nil)
+		intact := exists && read(ref.LSN, ref.Off, buf) == nil && replica.CheckData(ref, buf, read) == nil
+		reply = codec.AppendBool(reply, intact)
 	}
 	return reply, nil
 }

@@ -40,6 +40,28 @@ var backups = []mutant{
 	one("an idle backup claims a moment that it has not noted", "./internal/backup TestIdleUnderObjectLock",
 		shipper+"idle.go", "if n.Stored {", "if true {"),
 
+	// Erased or wrong bytes never pass for data (BS7, BA1).
+	one("a move turns erased data into zeros", "./internal/backup TestRandomHistories", "shards/router/export.go",
+		"if overlaps(erased, moved.Off, moved.Off+moved.Len) {", "if false {"),
+	one("a move turns erased data into a hole", "./internal/backup TestErasedDataStaysErased", "shards/router/export.go",
+		"moved = statemachine.DataRef{LSN: record.Nowhere, Len: ref.Len}", "return nil"),
+	one("a move keeps a checksum without its margins", "./internal/backup TestErasedDataStaysErased",
+		"shards/router/export.go", "overlaps(erased, from, to) {", "from > to {"),
+	one("a move borrows data that fails its checksum", "./internal/backup TestWrongCopyIsNotShared",
+		"shards/router/borrow.go", " && replica.CheckData(ref, buf, read) == nil", ""),
+	one("an erasure crosses the end of a checksum", "./internal/backup TestChecksumOutlastsErasure", "shards/gc/run.go",
+		"if !ref.Sum.Exact() {", "if false {"),
+	one("a checksum is made anew from a copy", "./internal/backup TestFaultyMoveIsDetected", "shards/group/data.go",
+		"ref.Sum.Narrow(whole, part)", "checksum.Sum{CRC: whole}.Narrow(whole, part)"),
+	one("a backup uploads data that fails its checksum", "./internal/backup TestFaultyMoveIsDetected", shipper+"data.go",
+		" && stored.Sum.Matches(r.buf)", ""),
+	one("a backup keeps a cut whose data was purged", "./internal/backup TestPurgeDuringUpload", shipper+"data.go",
+		"if purged > r.report.Attempt {", "if false {"),
+	one("a reader ignores the checksum of data", "./internal/backup TestWrongBlobLoses", archive+"data.go",
+		"!= s.crc {", "!= s.crc && false {"),
+	one("a reader knows only the first blob with some data", "./internal/backup TestWrongBlobLoses", archive+"data.go",
+		"if off+d.Len <= b.len {", "if off+d.Len <= b.len && spans == nil {"),
+
 	// A reader gives the right bytes or none (BA1, BI1).
 	one("a restore promises moments that were thinned before the upload", "./internal/backup TestHistoryThatWasThinnedLater",
 		archive+"revert.go",

@@ -31,7 +31,7 @@ var sweeping = []mutant{
 	one("the last block of an extent is erased", simulation, "shards/gc/marks.go",
 		"at < ref.Off+ref.Len;", "at+record.BlockSize <= ref.Off+ref.Len;"),
 	one("an erased block is served", "./versionlog TestCompactErasesBlocks", "versionlog/read.go",
-		"h.erased.In(buf, off-from, off-from+len(p))", "h.erased.In(buf, 0, 0)"),
+		"h.data.Tombstone.In(buf, off-from, off-from+len(p))", "h.data.Tombstone.In(buf, 0, 0)"),
 	one("an erased block from another node is served", "./shards/repair TestReadOfMissingData", "shards/repair/read.go",
 		"d.off, d.off+len(d.p))", "0, 0)"),
 	one("the log takes the space reserved for compaction", "./versionlog TestCompactOnFullDisk", "versionlog/space.go",

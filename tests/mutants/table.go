@@ -202,7 +202,7 @@ var engine = []mutant{
 	one("recovery skips data checksums", simulation, "versionlog/segment.go",
 		"err = r.VerifyData()", "err = nil"),
 	one("reads skip data checksums", "./versionlog TestFlippedBitsWhileOpen", "versionlog/read.go",
-		"got != h.sums[i] {", "got != h.sums[i] && got == 0 {"),
+		"got != h.data.Sums[i] {", "got != h.data.Sums[i] && got == 0 {"),
 	one("a failed append is not erased", "./versionlog TestDiscardFailedAppend", "versionlog/log.go",
 		"err != nil || dirtyEnd <= end {", "err != nil || dirtyEnd >= 0 {"),
 	one("a view starts without discarding a failed append", "./shards TestFullLogAfterFailedAppend", "shards/view.go",

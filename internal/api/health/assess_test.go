@@ -223,7 +223,8 @@ func TestAssess(t *testing.T) {
 			"degraded backup-halted", "the backup has halted, because another cluster writes to its target",
 			"dfs backup stop"},
 		"a backup is damaged": {func(st *control.Status) { backUp(st, time.Second).Damaged = true },
-			"degraded backup-damaged", "an object of the backup is missing or altered", "dfs backup sync --full"},
+			"degraded backup-damaged", "an object of the backup is missing or altered, or data has failed its checksum",
+			"dfs backup sync --full"},
 		"a node cannot use the target": {func(st *control.Status) {
 			backUp(st, time.Hour).Blocked = []control.BackupAccess{{Node: 2}, {Node: 9}} // the latter has been removed
 		}, "degraded 55m0s backup-blocked backup-late", "node 2 (h2) cannot use the target of the backup",

@@ -136,7 +136,7 @@ var kinds = []kind{
 	},
 	{
 		name: BackupDamaged, verdict: control.Degraded,
-		summary: "an object of the backup is missing or altered",
+		summary: "an object of the backup is missing or altered, or data has failed its checksum",
 		next:    "A restore may lose files until a full backup is complete. To begin one: dfs backup sync --full.",
 	},
 	{

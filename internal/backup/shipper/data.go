@@ -75,7 +75,8 @@ func (r *run) leaveOut(key []byte, stored statemachine.DataRef) (statemachine.Da
 		}
 	}
 	if stored.LSN != record.Nowhere && r.report.Corrupt == "" {
-		r.report.Corrupt = fmt.Sprintf("data of %s fails its checksum in group %d, and was not uploaded", owner, r.replica.ID)
+		r.report.Corrupt = fmt.Sprintf("data of %s fails its checksum in group %d, and was not uploaded; "+
+			"a full backup helps only once the cluster has discarded that data", owner, r.replica.ID)
 	}
 	return stored, nil
 }

@@ -219,7 +219,7 @@ func (e *Extent) Encode() []byte {
 	b = binary.AppendUvarint(b, uint64(e.Len))
 	b = binary.AppendUvarint(b, e.LSN)
 	b = e.Origin.append(binary.AppendUvarint(b, uint64(e.Off)))
-	return codec.AppendUvarints(b, uint64(e.Sum.CRC), uint64(e.Sum.Before), uint64(e.Sum.After))
+	return e.Sum.Append(b)
 }
 
 // DecodeExtent parses an extent from its key and value. It fails with errs.Corrupt.
@@ -243,6 +243,6 @@ func (e *Extent) decodeValue(value []byte) bool {
 	d := decoder{Decoder: codec.NewDecoder(value)}
 	e.Len, e.LSN, e.Off = d.size(), d.Uvarint(), d.size()
 	e.Origin = Origin{Ino: ids.Ino(d.Uvarint()), At: int64(d.Uvarint()), Off: d.size()}
-	e.Sum = checksum.Sum{CRC: d.Uint32(), Before: d.Uint32(), After: d.Uint32()}
+	e.Sum = checksum.Read(&d.Decoder)
 	return d.Done()
 }

@@ -86,6 +86,7 @@
 //	O7  Defragment changes neither the bytes nor the holes of any file, whatever was applied since
 //	    its data was read, and no record other than the extents of its range.
 //	O8  A write with AloneUntil undoes no change that another mount has made after that time.
+//	O9  The checksum of an extent is that of its data with the margins, however the extent was cut or copied.
 //
 // Check verifies O2, O3 and O6 over an entire state.
 package contents

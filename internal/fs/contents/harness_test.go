@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -34,7 +35,7 @@ func (h *harness) appendToLog(data []byte) DataRef {
 	lsn := h.next
 	h.log[lsn] = append(bytes.Repeat([]byte{'#'}, before), data...)
 	h.next += h.step
-	return DataRef{LSN: lsn, Off: before, Len: len(data)}
+	return DataRef{LSN: lsn, Off: before, Len: len(data), Sum: checksum.Sum{CRC: checksum.Of(data)}}
 }
 
 func (h *harness) apply(op, data []byte) (errs.Kind, []byte) {
@@ -81,6 +82,9 @@ func (h *harness) read(r index.Reader, ino ids.Ino, off, length int64) []byte {
 			out = append(out, make([]byte, p.Len)...)
 		} else {
 			out = append(out, h.log[p.LSN][p.Off:p.Off+p.Len]...)
+			if checksum.Of(h.log[p.LSN][p.Off-int64(p.Sum.Before):p.Off+p.Len+int64(p.Sum.After)]) != p.Sum.CRC {
+				h.t.Fatalf("O9: the piece %+v fails its checksum", p)
+			}
 		}
 		return true
 	})

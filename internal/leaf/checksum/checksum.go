@@ -1,12 +1,24 @@
 package checksum
 
-import "hash/crc32"
+import (
+	"hash/crc32"
+
+	"dfs/internal/leaf/codec"
+)
 
 // A Sum is the checksum of a range of data together with its margins.
 type Sum struct {
 	CRC           uint32 // CRC-32C
 	Before, After uint32 // the lengths of the margins, in bytes
 }
+
+// Append appends the encoding of s to b.
+func (s Sum) Append(b []byte) []byte {
+	return codec.AppendUvarints(b, uint64(s.CRC), uint64(s.Before), uint64(s.After))
+}
+
+// Read reads what Append wrote.
+func Read(d *codec.Decoder) Sum { return Sum{CRC: d.Uint32(), Before: d.Uint32(), After: d.Uint32()} }
 
 // Exact reports whether the checksum has no margins.
 func (s Sum) Exact() bool { return s.Before == 0 && s.After == 0 }

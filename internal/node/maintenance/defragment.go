@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/tasks"
 	"dfs/shards/group"
 	"dfs/shards/remote"
+	"dfs/shards/statemachine"
 )
 
 const (
@@ -180,9 +181,7 @@ func (d *defragmenter) rewriteRuns(
 			return false, nil
 		}
 		began = time.Now()
-		data, err := run.Read(func(ranges []contents.DataRange) error {
-			return d.Engine.Data().ReadRanges(ctx, ranges)
-		})
+		data, err := readRun(ctx, d.Replica.Replica, run)
 		if err != nil || !d.owns(s) { // the rows of a shard that is moving may be incomplete
 			return false, nil
 		}
@@ -202,6 +201,17 @@ func (d *defragmenter) rewriteRuns(
 		tasks.Sleep(ctx, min(rewriteIdleFactor*time.Since(began), defragmentPeriod))
 	}
 	return false, ctx.Err()
+}
+
+// readRun returns the data of a run. The copy gets a new checksum, so readRun first checks the old ones.
+func readRun(ctx context.Context, r *group.Replica, run contents.Run) ([]byte, error) {
+	data, err := run.Read(func(ranges []contents.DataRange) error { return r.Engine.Data().ReadRanges(ctx, ranges) })
+	read := func(lsn uint64, off int, p []byte) error { return r.Engine.Data().ReadData(ctx, lsn, off, p) }
+	for i := 0; i < len(run) && err == nil; i++ {
+		e := run[i]
+		err = r.CheckData(statemachine.DataRef(e.Data()), data[e.FileOff-run[0].FileOff:][:e.Len], read)
+	}
+	return data, err
 }
 
 // prepare must precede each operation. It makes the settled operations durable: otherwise a crash

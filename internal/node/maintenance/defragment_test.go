@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -46,6 +47,27 @@ func TestDefragment(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Wrong bytes must not get a new checksum.
+func TestDefragmentChecksData(t *testing.T) {
+	simulate(t, func(w *world) {
+		f := w.file(ids.RootIno, near)
+		f.writeAt(0, []byte("abcdef"))
+		f.writeAt(3, []byte("ghi"))
+		var run contents.Run
+		contents.Extents(f.at(hlc.Latest), f.ino, f.ino+1, func(e contents.Extent, _ bool) bool {
+			run = append(run, e)
+			return true
+		})
+		if data, err := readRun(w.Context(), w.Replica(near), run); err != nil || string(data) != "abcghi" {
+			w.Fatalf("the run has %q, %v", data, err)
+		}
+		run[0].Off++
+		if data, err := readRun(w.Context(), w.Replica(near), run); errs.KindOf(err) != errs.Corrupt {
+			w.Errorf("at a wrong offset, the run has %q, %v", data, err)
+		}
+	})
 }
 
 // A clone stays as it is, also after a move.
