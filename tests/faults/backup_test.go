@@ -206,7 +206,7 @@ func loseAccess(t *testing.T, target string, key backupKey) (finish func()) {
 const sharedBytes = 1 << 20 // of a file that has many copies
 
 // testHistories writes a random history on five nodes and a client, destroys them during an upload, and compares
-// what three new nodes get from the backup.
+// what a mount and three new nodes get from the backup.
 func testHistories(t *testing.T, server *storetest.Server, target string, key backupKey, rng *rand.Rand) {
 	old := newSecure(t, noSettings)
 	w := &scribblers{c: old.cluster, rng: rng}
@@ -223,6 +223,12 @@ func testHistories(t *testing.T, server *storetest.Server, target string, key ba
 		t.Fatalf("the moments have only %d different states", states)
 	}
 	old.destroyDuringUpload(w)
+
+	t.Run("Mount", func(t *testing.T) {
+		m := mountBackup(t, target, key)
+		m.checkOutages(server)
+		m.expectHistory(views[:50], want, wantMetadata[logOfTree])
+	})
 
 	c := start(t, devcluster.Options{})
 	t.Logf("restored %+v", c.restore(target, key))
@@ -314,11 +320,13 @@ func (c *cluster) destroyDuringUpload(w *scribblers) {
 	c.destroy()
 }
 
+const logOfTree = `dfs log --json tree`
+
 // describeMetadata returns the output of commands that show authors, snapshots, quotas and retention, by command.
 func (c *cluster) describeMetadata() map[string]string {
 	all := map[string]string{}
 	for _, query := range []struct{ script, has string }{
-		{`dfs log --json tree`, `"uid": 1001`},
+		{logOfTree, `"uid": 1001`},
 		{`dfs snapshot list --recursive --json .`, `"own"`},
 		{`dfs quota --json . | grep -e path -e limit -e '"files"' -e '"bytes"'`, `"files_limit": 100`},
 		{`dfs retention --json . | sed -n '/"policy"/,/}/p; /"directories"/,/]/p'`, `"keep"`},

@@ -192,15 +192,20 @@ func describeContents(path string) (string, error) {
 
 // describe returns a description of each directory, as mount n shows it.
 func (c *cluster) describe(n int, read string, dirs ...string) []string {
+	return describeIn(c.t, c.path(n), read, dirs...)
+}
+
+// describeIn is cluster.describe for any mount.
+func describeIn(t testing.TB, mount, read string, dirs ...string) []string {
 	texts := make([]string, len(dirs))
-	out, err := tryShell(agentEnv+`=describe exec "$0" "$@"`, append([]string{os.Args[0], read, c.path(n)}, dirs...)...)
+	out, err := tryShell(agentEnv+`=describe exec "$0" "$@"`, append([]string{os.Args[0], read, mount}, dirs...)...)
 	in := json.NewDecoder(strings.NewReader(out))
 	for i := 0; i < len(dirs) && err == nil; i++ {
 		err = in.Decode(&texts[i])
 	}
 	if err != nil {
 		text := err.Error()
-		c.t.Errorf("mount %d: %s", n, text[max(0, len(text)-500):])
+		t.Errorf("%s: %s", mount, text[max(0, len(text)-500):])
 	}
 	return texts
 }
