@@ -3,6 +3,7 @@
 //	cluster --> shipper --> store --> archive --> intake --> new cluster
 //	                                     |
 //	                                     +--> directory
+//	                                     +--> backupfs --> read-only mount
 //
 // Package format has the objects that shipper writes and archive reads. The tests here run all of them together,
 // on groups in one process and in virtual time.
@@ -19,9 +20,11 @@
 //	BS5  A chain is deleted only if a later one has a cut, and the store lists all that this one needs.
 //	BS6  A reader that has only the store finds every moment up to the latest one that the status has shown.
 //	BS7  A run uploads only data that has the checksum with which it was written, and reports any other.
-//	BA1  A file is extracted or restored with the bytes that it had at that moment, or is reported as lost.
-//	BA2  A damaged pack costs only the versions of files, and the streams, that have data in it.
+//	BA1  A file is extracted, read or restored with the bytes that it had at that moment, or is reported as lost.
+//	BA2  A damaged pack costs only the versions of files, and the streams, that have data in it. A file that
+//	     the destination of an extraction refuses costs no other file.
 //	BA3  While a chain is being deleted, it is either complete up to some round or has no round.
+//	BA4  The mode and the ACL of an extracted file admit nobody whom the original's did not, except the caller.
 //	BI1  A restore deletes rows only after it has sealed all subgroups and found them unused.
 //	BI2  No subgroup serves restored rows until all have a complete and durable copy from one attempt.
 package backup
