@@ -3,16 +3,25 @@ package main
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"dfs/internal/api/control"
+	"dfs/internal/backup/archive"
+	"dfs/internal/cli/describe"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
+	"dfs/shards/placement"
 )
 
 func newBackupRestore(e *env) *cobra.Command {
 	var f archiveFlags
 	var at string
+	var cancel bool
 	cmd := &cobra.Command{
 		Use:   "restore TARGET",
 		Short: "Bring a backup into a new, empty cluster",
@@ -20,39 +29,28 @@ func newBackupRestore(e *env) *cobra.Command {
 quotas and retention, and the replicated objects and servers. Run it on one of the nodes. The cluster must
 never have had a file, and must have as many shards as the old one.
 
-The mounts wait until the restore has finished. If it is interrupted, run it again. The command needs
-space in $TMPDIR for the backup's metadata, about 1 KiB for each file.
+The command spreads the shards over the disks by their sizes. If they do not fit, it changes nothing. It
+needs space in $TMPDIR for the backup's metadata, about 1 KiB for each file.
+
+The mounts wait until the restore has finished. If it is interrupted, run it again, or call it off with
+--cancel. The cluster then serves an empty filesystem, and can take another restore.
 
 If an object is damaged, the command restores all the rest, names the object and the files that it has
 cost, and exits with 5. Reading those files fails; dfs lost lists them.`,
 		Example: `  dfs backup restore s3://bucket/prefix --identity key.txt
-  dfs backup restore s3://bucket/prefix --identity key.txt --at 2026-11-22T10:42`,
-		Args: needArgs("a target"),
-		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			r, err := e.openBackup(cmd, args, f)
-			if err != nil {
-				return err
+  dfs backup restore s3://bucket/prefix --identity key.txt --at 2026-11-22T10:42
+  dfs backup restore --cancel`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if cancel { // it may have been appended to the command that failed
+				return optionalArgs("a target")(cmd, args)
 			}
-			defer r.bar.clear()
-			st, err := e.askStatus(cmd.Context(), f.data)
-			if err != nil {
-				return err
+			return needArgs("a target")(cmd, args)
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if cancel {
+				return e.cancelRestore(cmd.Context(), f.data)
 			}
-			// Reading the metadata takes a while, so the usual reasons for a refusal come first.
-			to := restoreNode(st.Data)
-			if _, err := to.Check(cmd.Context(), 0); err != nil {
-				return err
-			}
-			im, err := e.loadBackup(cmd, r, at)
-			if err != nil {
-				return err
-			}
-			defer func() { err = errors.Join(err, im.Close()) }()
-			result, err := im.Restore(cmd.Context(), to)
-			if r.bar.clear(); err != nil {
-				return err
-			}
-			return e.reportBackupResult(im, result, "restored", f.asJSON, "reading them fails; see: dfs lost")
+			return e.restoreBackup(cmd, args, f, at)
 		},
 	}
 	f.addTo(cmd)
@@ -60,7 +58,104 @@ cost, and exits with 5. Reading those files fails; dfs lost lists them.`,
 	f.addIdentity(cmd)
 	f.addFilters(cmd)
 	cmd.Flags().StringVar(&at, "at", "", backupAtUsage)
+	cmd.Flags().BoolVar(&cancel, "cancel", false, "call off a restore that has not finished, and delete what it has copied")
 	return cmd
+}
+
+func (e *env) restoreBackup(cmd *cobra.Command, args []string, f archiveFlags, at string) (err error) {
+	ctx := cmd.Context()
+	r, err := e.openBackup(cmd, args, f)
+	if err != nil {
+		return err
+	}
+	defer r.bar.clear()
+	st, err := e.askStatus(ctx, f.data)
+	if err != nil {
+		return err
+	}
+	// Reading the metadata takes a while, so the usual reasons for a refusal come first.
+	to := restoreNode(st.Data)
+	if _, err := to.Check(ctx, 0); err != nil {
+		return to.withState(ctx, err)
+	}
+	im, err := e.loadBackup(cmd, r, at)
+	if err != nil {
+		return to.withState(ctx, err)
+	}
+	defer func() { err = errors.Join(err, im.Close()) }()
+	result, err := im.Restore(ctx, to)
+	r.bar.clear()
+	if err != nil {
+		return to.withState(ctx, explainNoRoom(err, st.Restoring))
+	}
+	return e.reportBackupResult(im, result, "restored", f.asJSON,
+		"the cluster serves all other files, and reading these fails; see: dfs lost")
+}
+
+func (e *env) cancelRestore(ctx context.Context, data string) error {
+	st, err := e.askStatus(ctx, data)
+	if err != nil {
+		return err
+	}
+	if _, err := control.CancelRestore.Call(ctx, st.Data, rpc.None{}); err != nil {
+		return restoreNode(st.Data).withState(ctx, err)
+	}
+	e.say("called off the restore; the cluster serves a new, empty filesystem with the default retention")
+	return nil
+}
+
+// explainNoRoom adds the sizes and a hint to an archive.NoRoomError, and returns any other error as it is.
+func explainNoRoom(err error, restoring bool) error {
+	var e *archive.NoRoomError
+	if !errors.As(err, &e) {
+		return err
+	}
+	disk := e.Best.Fullest
+	err = errs.New(errs.NoSpace, "the backup does not fit: each copy takes %s, of which disk %d of node %d would get %s, "+
+		"but that disk has room for %s", describe.Bytes(e.Total), disk.ID.Number, disk.ID.Node,
+		describe.Bytes(e.Best.Needs), describe.Bytes(disk.Room))
+	advice := "free some space, or add disks (dfs disk add) or nodes"
+	if restoring { // the planner waits for the end of the restore
+		advice += " after calling off the restore"
+	}
+	if e.LargestShard > disk.Room {
+		advice += "; the largest shard needs " + describe.Bytes(e.LargestShard) + " on one disk"
+	}
+	return hint.Add(err, "%s", advice)
+}
+
+// phaseTimeout is how long a failed restore waits to learn whether the cluster serves.
+const phaseTimeout = 5 * time.Second
+
+// withState adds to the hint of an error whether the cluster serves. It asks the node, even if ctx has ended. The step
+// that has failed does not tell: its request may have taken effect, or an earlier restore may be unfinished.
+func (n restoreNode) withState(ctx context.Context, err error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), phaseTimeout)
+	defer cancel()
+	const choice = "run the restore again, or call it off with: dfs backup restore --cancel"
+	var state string
+	phase, unknown := control.RestorePhase.Call(ctx, string(n), rpc.None{})
+	switch {
+	case unknown != nil:
+		state = "the node cannot tell whether the cluster serves; if dfs status shows an unfinished restore, " + choice
+	case phase == "" && n.serves(ctx):
+		state = "no restore is under way, and the cluster serves"
+	case phase == "":
+		state = "no restore is under way, but the cluster is unavailable; see: dfs status"
+	case phase == placement.Sealing, phase == placement.Copying:
+		state = "the cluster serves no files until you " + choice
+	default:
+		state = "the cluster serves no files yet, and will by itself once all its groups run; see: dfs status"
+	}
+	if first := hint.Of(err); first != "" {
+		state = first + "; " + state
+	}
+	return hint.Add(err, "%s", state)
+}
+
+func (n restoreNode) serves(ctx context.Context) bool {
+	st, err := control.GetStatus(ctx, string(n))
+	return err == nil && st.Health.Verdict != control.Unavailable
 }
 
 // restoreNode is the archive.Cluster behind the node of a data directory.
@@ -70,8 +165,12 @@ func (n restoreNode) Check(ctx context.Context, shards int) (hlc.Timestamp, erro
 	return control.CheckRestore.Call(ctx, string(n), shards)
 }
 
-func (n restoreNode) Begin(ctx context.Context, shards int) (control.RestorePlan, error) {
-	return control.BeginRestore.Call(ctx, string(n), shards)
+func (n restoreNode) Survey(ctx context.Context) (placement.Site, error) {
+	return control.SurveyRestore.Call(ctx, string(n), rpc.None{})
+}
+
+func (n restoreNode) Begin(ctx context.Context, owner []ids.Group) (uint64, error) {
+	return control.BeginRestore.Call(ctx, string(n), owner)
 }
 
 func (n restoreNode) Import(ctx context.Context, req control.ImportRequest) error {

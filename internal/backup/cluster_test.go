@@ -68,6 +68,8 @@ type cluster struct {
 	client   *registry.Client
 	born     hlc.Timestamp
 	stored   atomic.Int64 // what each group claims to store
+	room     atomic.Int64 // what each node claims to have for a restore
+	full     atomic.Bool  // the disks take no data
 
 	store     *memStore
 	partBytes int
@@ -84,7 +86,8 @@ func now() hlc.Timestamp { return hlc.FromTime(time.Now()) }
 // newCluster starts an empty cluster, in which group 2 owns some shards. It must run in virtual time.
 func newCluster(t *testing.T, second ...ids.Subgroup) *cluster {
 	c := &cluster{T: t, born: now(), shippers: map[ids.Group]*shipper.Shipper{}, stops: map[ids.Group]func(){}}
-	c.Cluster = routertest.New(t, routertest.Config{App: &c.machine, Shards: dataShards, Groups: len(groups)})
+	c.Cluster = routertest.New(t, routertest.Config{App: &c.machine, Shards: dataShards, Groups: len(groups), Disk: c.disk})
+	c.room.Store(1 << 40)
 	c.client = c.registry.NewClient()
 	go c.client.Run(t.Context())
 	c.stored.Store(1 << 40)
@@ -275,6 +278,7 @@ func (c *cluster) receive() (first *intake.Intake) {
 		first = &intake.Intake{
 			Shards: dataShards, Registry: client, Router: c.Router(ids.NodeID(g)), Logger: slog.New(slog.DiscardHandler),
 			IsLeader: func() bool { return g == 1 }, HasBackup: func() bool { return false },
+			Self: ids.NodeID(g), Cluster: machines, Room: func() map[ids.Disk]int64 { return map[ids.Disk]int64{0: c.room.Load()} },
 		}
 		first.Register()
 		go client.Run(c.Context())

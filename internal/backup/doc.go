@@ -27,4 +27,6 @@
 //	BA4  The mode and the ACL of an extracted file admit nobody whom the original's did not, except the caller.
 //	BI1  A restore deletes rows only after it has sealed all subgroups and found them unused.
 //	BI2  No subgroup serves restored rows until all have a complete and durable copy from one attempt.
+//	BI3  A restore changes nothing unless each disk has room for the subgroups that its groups will own.
+//	BI4  During a restore, only the owner of a subgroup has rows of it.
 package backup

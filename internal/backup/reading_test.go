@@ -309,7 +309,7 @@ func TestRestoreNeedsEmptyCluster(t *testing.T) {
 				c := newCluster(t, 1, 2)
 				in := c.receive()
 				use(c)
-				if _, err := in.Begin(t.Context(), dataShards); errs.KindOf(err) != errs.NotEmpty {
+				if _, err := in.Begin(t.Context(), c.Router(1).Routes().Owner); errs.KindOf(err) != errs.NotEmpty {
 					t.Errorf("Begin: %v", err)
 				}
 				// The same, as if the use had come between the check and the seal.

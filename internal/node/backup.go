@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/replicas"
 	"dfs/internal/rpc"
+	"dfs/shards/placement"
 )
 
 // openBackup creates the components that write a backup and receive one, and attaches every replica to the first.
@@ -35,6 +36,7 @@ func (n *instance) openBackup() {
 	n.api.shipper, n.api.intake = s, &intake.Intake{
 		Shards: n.data.Shards, Registry: n.registry, Router: n.router, Logger: n.log,
 		IsLeader: n.members.IsLeader, HasBackup: func() bool { return s.Status() != nil },
+		Self: n.cfg.ID, Root: newRoot(), Cluster: n.placement.Cluster, Room: n.disks.Room,
 	}
 	n.api.intake.Register()
 }
@@ -64,9 +66,20 @@ func (c *controlAPI) addBackupCommands(mux rpc.Mux) {
 		now, err := c.intake.Check(ctx, shards)
 		return now, c.explain(ctx, err)
 	})
-	control.BeginRestore.Handle(mux, func(ctx context.Context, shards int) (control.RestorePlan, error) {
-		plan, err := c.intake.Begin(ctx, shards)
-		return plan, c.explain(ctx, err)
+	control.SurveyRestore.Handle(mux, func(ctx context.Context, _ rpc.None) (placement.Site, error) {
+		site, err := c.intake.Survey(ctx)
+		return site, c.explain(ctx, err)
+	})
+	control.BeginRestore.Handle(mux, func(ctx context.Context, owner []ids.Group) (uint64, error) {
+		move, err := c.intake.Begin(ctx, owner)
+		return move, c.explain(ctx, err)
+	})
+	control.CancelRestore.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
+		return none, c.explain(ctx, c.intake.Cancel(ctx))
+	})
+	control.RestorePhase.Handle(mux, func(ctx context.Context, _ rpc.None) (placement.Phase, error) {
+		phase, err := c.intake.Phase(ctx)
+		return phase, c.explain(ctx, err)
 	})
 	control.Import.Handle(mux, func(ctx context.Context, req control.ImportRequest) (none rpc.None, _ error) {
 		return none, c.explain(ctx, c.intake.Import(ctx, req))

@@ -231,6 +231,11 @@ func (n *instance) awaitFirstView(ctx context.Context, ended <-chan error) error
 	return err
 }
 
+// newRoot returns the operation that creates the root directory, for the user of this process.
+func newRoot() namespace.Init {
+	return namespace.Init{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}
+}
+
 // initialize creates the root directory if necessary, and releases the locks of earlier mounts.
 // Operations are delivered only in an open view, so it also waits for one.
 func (n *instance) initialize(ctx context.Context) error {
@@ -245,8 +250,7 @@ func (n *instance) initialize(ctx context.Context) error {
 	if err := n.awaitReplicas(ctx); err != nil {
 		return err
 	}
-	root := namespace.Init{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}
-	err := n.apply(ctx, "create the root directory", ids.Namespace, root.Encode())
+	err := n.apply(ctx, "create the root directory", ids.Namespace, newRoot().Encode())
 	if missed, recovered := n.data.Recovered(); err == nil && recovered {
 		err = n.finishRecovery(ctx, hlc.Gap{After: missed.From, Before: cmp.Or(missed.Until, hlc.Latest)})
 	}

@@ -4,6 +4,7 @@
 // Plan is a pure function from a Layout and the state of the cluster to the next Layout. It uses
 // few replica sets (Cidon et al., Copysets, ATC 2013), so that a disk is in a handful of groups
 // however large the cluster is. A Map is the result as a mount needs it: routes and free space.
+// Site.Fit assigns all shards at once, for the restore of a backup.
 //
 // Invariants
 //

@@ -48,11 +48,12 @@ type Layout struct {
 	Basis uint64 `json:"basis,omitempty"`
 }
 
-// A Restore replaces all subgroups of an empty cluster, in the groups that own them. Its phases are those of
-// a move, in another order: the groups stop serving first, so that the cluster stays empty.
+// A Restore replaces all subgroups of an empty cluster. Its phases are those of a move, in another order: the
+// groups stop serving first, so that the cluster stays empty.
 //
-//	Sealing --> Copying --> Activating
-//	   |
+//	Sealing --> Copying -----------------> Activating
+//	   |           +--> Canceled, which copies --^
+//	   |                an empty filesystem
 //	   +--> Reverting, if the cluster was not empty after all
 type Restore struct {
 	Move  uint64 `json:"move"` // the ID in its steps; 0 if there is no restore

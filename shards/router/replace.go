@@ -10,7 +10,7 @@ import (
 )
 
 // The restore of a backup replaces subgroups in the groups that own them. To a group, that is a move which
-// takes them away (Seal), and then one that brings them from outside the cluster (BeginImports, Import,
+// takes them away (Seal, DiscardAll), and then one that brings them from outside the cluster (BeginImports, Import,
 // CompleteImports and Activate). In each Move, From and To are the same.
 
 // ImportAttempt is the group.Step.Attempt of such imports. A repetition is a new move.
@@ -19,6 +19,17 @@ const ImportAttempt = 1
 // Seal makes m.From stop serving the subgroups, and waits until that is durable. It may be repeated.
 func (r *Router) Seal(ctx context.Context, m Move) error {
 	return r.stepDurably(ctx, m.From, m.Shards, m.stepFor(group.Seal))
+}
+
+// DiscardAll deletes what m.From has of subgroups that it does not serve, and waits until that is durable. The group
+// then refuses the imports of this move and of all earlier ones.
+func (r *Router) DiscardAll(ctx context.Context, m Move) error {
+	return r.durably(ctx, m.From, func() (last *response, err error) {
+		for i := 0; i < len(m.Shards) && err == nil; i++ {
+			last, err = r.drop(ctx, m.From, m.Shards[i], group.Step{Action: group.Discard, Move: m.ID})
+		}
+		return last, err
+	})
 }
 
 // BeginImports deletes what m.To has of subgroups that it does not serve, and prepares it for Import.
@@ -38,6 +49,13 @@ func (r *Router) Import(ctx context.Context, g ids.Group, sub ids.Subgroup, step
 		return errs.New(errs.Invalid, "the operation is not an import")
 	}
 	_, err := r.control(ctx, g, sub, step, data, false)
+	return err
+}
+
+// ImportSeed submits a few rows as the first import of a subgroup. Unlike Import, it works on a full disk.
+func (r *Router) ImportSeed(ctx context.Context, m Move, sub ids.Subgroup, rows []group.Row) error {
+	step := group.Step{Action: group.Import, Move: m.ID, Attempt: ImportAttempt, Rows: rows}
+	_, err := r.control(ctx, m.To, sub, step.Encode(), nil, true)
 	return err
 }
 

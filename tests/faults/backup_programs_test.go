@@ -20,8 +20,10 @@ import (
 	"dfs/internal/backup/store"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/rpc"
 	"dfs/internal/streams"
 	"dfs/replicated"
+	"dfs/shards/placement"
 )
 
 // A tally is a replicated object that counts its updates. Their argument only fills the log.
@@ -147,6 +149,9 @@ func TestBackupOfPrograms(t *testing.T) {
 		c.awaitLayout("all nodes to hold data", 3, func(holders []ids.NodeID) bool { return len(holders) == 5 })
 		c.inMount(client, `for i in $(seq 100); do ls; test ! -e count; done`) // so that it caches the empty root
 		c.interruptRestore(target, key)
+		c.command(2, 0, "backup", "restore", "--cancel")
+		c.inMount(client, `names=$(ls) && test -z "$names"`)
+		c.interruptRestore(target, key)
 		waiting := spawn(t, "calls").doAsync(call{Op: "list", Path: c.path(client)})
 		c.kill(3)
 		c.stop(3)   // removes the stale mount
@@ -206,8 +211,12 @@ func (r *doomedRestore) Check(ctx context.Context, shards int) (hlc.Timestamp, e
 	return control.CheckRestore.Call(ctx, r.data, shards)
 }
 
-func (r *doomedRestore) Begin(ctx context.Context, shards int) (control.RestorePlan, error) {
-	return control.BeginRestore.Call(ctx, r.data, shards)
+func (r *doomedRestore) Survey(ctx context.Context) (placement.Site, error) {
+	return control.SurveyRestore.Call(ctx, r.data, rpc.None{})
+}
+
+func (r *doomedRestore) Begin(ctx context.Context, owner []ids.Group) (uint64, error) {
+	return control.BeginRestore.Call(ctx, r.data, owner)
 }
 
 func (r *doomedRestore) Import(ctx context.Context, req control.ImportRequest) error {

@@ -7,6 +7,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/rpc"
+	"dfs/shards/placement"
 )
 
 // BackupSettings configures the backup of a cluster. Durations are in nanoseconds in JSON.
@@ -113,24 +114,24 @@ type BackupSync struct {
 // Reached reports whether a backup has done that.
 func (s BackupSync) Reached(b *Backup) bool { return b.Latest >= s.Latest && b.Chain >= s.Chain }
 
-// The commands that restore a backup, in the order of their use. The argument of the first two is the number of
-// data shards in the backup.
+// The commands that restore a backup, in the order of their use.
 var (
-	// CheckRestore fails unless the cluster is empty, and otherwise returns its time.
+	// CheckRestore fails unless the cluster is empty and has a number of data shards, and otherwise returns its time.
 	CheckRestore = Command[int, hlc.Timestamp]{"restore-check", LongTimeout, false}
-	// BeginRestore makes the cluster stop serving until FinishRestore.
-	BeginRestore = Command[int, RestorePlan]{"restore-begin", LongTimeout, true}
+	// SurveyRestore returns the groups, and the room on their disks.
+	SurveyRestore = Command[rpc.None, placement.Site]{"restore-survey", LongTimeout, false}
+	// BeginRestore makes the cluster stop serving until FinishRestore, and gives each subgroup an owner. It returns
+	// the move for group.Step.
+	BeginRestore = Command[[]ids.Group, uint64]{"restore-begin", LongTimeout, true}
 	// Import adds rows and data. It may be repeated.
 	Import = Command[ImportRequest, rpc.None]{"restore-import", LongTimeout, false}
 	// FinishRestore returns when the cluster serves what was imported.
 	FinishRestore = Command[FinishRestoreRequest, rpc.None]{"restore-finish", LongTimeout, true}
+	// CancelRestore calls off a restore, and returns when the cluster serves an empty filesystem.
+	CancelRestore = Command[rpc.None, rpc.None]{"restore-cancel", LongTimeout, true}
+	// RestorePhase returns the phase of the restore, or "" if there is none.
+	RestorePhase = Command[rpc.None, placement.Phase]{"restore-phase", Timeout, false}
 )
-
-// A RestorePlan says where the subgroups of a backup go.
-type RestorePlan struct {
-	Move  uint64      // for group.Step
-	Owner []ids.Group // by subgroup
-}
 
 // An ImportRequest has an encoded group.Import and its data.
 type ImportRequest struct {

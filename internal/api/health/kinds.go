@@ -62,7 +62,8 @@ var kinds = []kind{
 	{
 		name: Restoring, verdict: control.Unavailable,
 		summary: "a restore from a backup has not finished",
-		next:    "Calls on all files wait until it has. If it was interrupted, run dfs backup restore again.",
+		next: "Calls on all files wait until it has. If it was interrupted, run dfs backup restore again, " +
+			"or call it off with dfs backup restore --cancel.",
 	},
 	{name: GroupDown, verdict: control.Unavailable, explain: cluster.explainGroupDown},
 	{name: RollbackSeen, verdict: control.Degraded, explain: cluster.explainRollbackSeen},

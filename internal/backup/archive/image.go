@@ -21,7 +21,7 @@ import (
 const (
 	// blobTable says where data is: write(16) offset(4) inverted length(4) pack(4) offset in the pack(4)
 	blobTable ids.Subgroup = 0xfffe
-	// needTable has the spans that Verify checks, or that a restore imports: span(24) group(4) -> pass
+	// needTable has the spans that Verify checks, or that a restore imports: span(24) shard(4) -> pass
 	needTable ids.Subgroup = 0xfffd
 )
 

@@ -20,6 +20,7 @@ import (
 	"dfs/internal/streams"
 	"dfs/namespace"
 	"dfs/shards/group"
+	"dfs/shards/placement"
 	"dfs/shards/router"
 	"dfs/shards/statemachine"
 	"dfs/versionlog/record"
@@ -36,7 +37,8 @@ const (
 // A Cluster receives a restore. Its methods are those of package intake. Import is called concurrently.
 type Cluster interface {
 	Check(ctx context.Context, shards int) (now hlc.Timestamp, _ error)
-	Begin(ctx context.Context, shards int) (control.RestorePlan, error)
+	Survey(context.Context) (placement.Site, error)
+	Begin(ctx context.Context, owner []ids.Group) (move uint64, _ error)
 	Import(context.Context, control.ImportRequest) error
 	Finish(context.Context, control.FinishRestoreRequest) error
 }
@@ -66,8 +68,8 @@ func (r *Result) addDamage(err error) {
 // image is of no further use. Damaged packs do not make Restore fail: the result lists them, and the files that
 // need them are lost in the cluster (BA2).
 //
-// Restore fails with errs.Stale, and leaves the cluster as it is, if the image lacks a part of that moment. After
-// a later failure, the cluster waits for another Restore.
+// Restore leaves the cluster as it is if the image lacks a part of that moment (errs.Stale), or does not fit
+// (NoRoomError). After a later failure, the cluster waits for another Restore, or until the restore is called off.
 func (im *Image) Restore(ctx context.Context, to Cluster) (*Result, error) {
 	if err := im.prepare(ctx); err != nil {
 		return nil, err
@@ -85,22 +87,19 @@ func (im *Image) Restore(ctx context.Context, to Cluster) (*Result, error) {
 		damaged: map[int]bool{}, rejected: map[span]bool{},
 		lost: map[ids.Subgroup]map[ids.Ino][]lostExtent{},
 	}
-	if r.plan, err = to.Begin(ctx, im.Shards); err == nil {
-		err = r.run(ctx)
-	}
-	if err != nil && r.plan.Move != 0 && hint.Of(err) == "" {
-		err = hint.Add(err, "the cluster serves no files until a restore has finished: run this command again")
-	}
-	return r.result, err
+	return r.result, r.run(ctx)
 }
 
 // A restore is the state of Image.Restore.
 type restore struct {
 	*Image
 	to      Cluster
-	plan    control.RestorePlan
-	imports []uint64 // so far, by subgroup
+	owner   []ids.Group // by subgroup
+	move    uint64      // for group.Step
+	imports []uint64    // so far, by subgroup
 	result  *Result
+
+	rowCosts []int64 // the sum of rowCost, by subgroup
 
 	damaged   map[int]bool  // packs
 	rejected  map[span]bool // spans of other packs that fail their checksums
@@ -115,7 +114,16 @@ type lostExtent struct {
 }
 
 func (r *restore) run(ctx context.Context) error {
-	err := r.importData(ctx)
+	packs, err := r.findNeeds(ctx, 0)
+	if err == nil {
+		r.owner, err = r.chooseOwners(ctx, packs)
+	}
+	if err == nil {
+		r.move, err = r.to.Begin(ctx, r.owner)
+	}
+	if err == nil {
+		err = r.importData(ctx, packs)
+	}
 	for sub := range r.shards() {
 		if err == nil && r.unlocated {
 			err = r.giveUpMissing(sub)
@@ -128,7 +136,7 @@ func (r *restore) run(ctx context.Context) error {
 		return err
 	}
 	r.result.Files, r.result.LostFiles = int64(namespace.Count(r.names())), append(r.result.LostFiles, r.purged...)
-	return r.to.Finish(ctx, control.FinishRestoreRequest{Move: r.plan.Move, Imports: r.imports, Born: r.Born})
+	return r.to.Finish(ctx, control.FinishRestoreRequest{Move: r.move, Imports: r.imports, Born: r.Born})
 }
 
 // piece returns the group.Piece.LSN of a blob. Ascending pieces are in the order of the packs.
@@ -136,14 +144,15 @@ func (b blob) piece() uint64 { return uint64(b.pack+1)<<32 | uint64(b.off) }
 
 // importData gives each group the blobs that its rows refer to. If it finds damage, a further pass takes the affected
 // data from other blobs, where there are any.
-func (r *restore) importData(ctx context.Context) error {
+func (r *restore) importData(ctx context.Context, packs []int) error {
 	for pass := 0; ; pass++ {
 		faults := len(r.damaged) + len(r.rejected)
-		packs, err := r.findNeeds(ctx, pass)
-		if err == nil {
-			err = r.importPacks(ctx, packs, pass)
-		}
+		err := r.importPacks(ctx, packs, pass)
 		if err != nil || len(r.damaged)+len(r.rejected) == faults {
+			return err
+		}
+		packs, err = r.findNeeds(ctx, pass+1)
+		if err != nil {
 			return err
 		}
 	}
@@ -160,8 +169,9 @@ func (r *restore) choose(d rowData) (_ span, ok bool) {
 }
 
 // findNeeds adds the spans that no earlier pass has needed to the needTable, and returns their packs in ascending
-// order.
+// order. It also sets the rowCosts of the shards.
 func (r *restore) findNeeds(ctx context.Context, pass int) ([]int, error) {
+	r.rowCosts = make([]int64, r.Shards+1)
 	packs := map[int]bool{}
 	needs := map[string]int{} // the pack of each key
 	store := func(tx *index.Tx) {
@@ -175,6 +185,7 @@ func (r *restore) findNeeds(ctx context.Context, pass int) ([]int, error) {
 	}
 	for sub := range r.shards() {
 		for v := range r.versions(sub) {
+			r.rowCosts[sub] += rowCost(v.Key, v.Value)
 			d, hasData := dataOfRow(sub, v.Row)
 			if !hasData {
 				continue
@@ -184,7 +195,7 @@ func (r *restore) findNeeds(ctx context.Context, pass int) ([]int, error) {
 				r.unlocated = true
 				continue
 			}
-			needs[string(appendUint32s(s.key(), int(r.plan.Owner[sub])))] = s.blob.pack
+			needs[string(appendUint32s(s.key(), int(sub)))] = s.blob.pack
 			if len(needs) == txRows {
 				if err := cmp.Or(r.commit(store), ctx.Err()); err != nil {
 					return nil, err
@@ -198,9 +209,9 @@ func (r *restore) findNeeds(ctx context.Context, pass int) ([]int, error) {
 
 // A need is a blob that a restore imports.
 type need struct {
-	blob   blob
-	spans  []span      // that rows refer to
-	groups []ids.Group // that have such rows
+	blob  blob
+	spans []span         // that rows refer to
+	subs  []ids.Subgroup // that have such rows
 }
 
 // needsOf returns what a pass needs of a pack.
@@ -213,9 +224,11 @@ func (r *restore) needsOf(pack, pass int) (needs []need) {
 			needs = append(needs, need{blob: s.blob})
 		}
 		n := &needs[len(needs)-1]
-		n.spans = append(n.spans, s)
-		if g := ids.Group(uint32At(rest, 0)); !slices.Contains(n.groups, g) {
-			n.groups = append(n.groups, g)
+		if len(n.spans) == 0 || n.spans[len(n.spans)-1] != s {
+			n.spans = append(n.spans, s)
+		}
+		if sub := ids.Subgroup(uint32At(rest, 0)); !slices.Contains(n.subs, sub) {
+			n.subs = append(n.subs, sub)
 		}
 		return true
 	})
@@ -242,7 +255,7 @@ func (r *restore) take(p *pack, n need) (data []byte) {
 
 // carrier returns the shard that imports the data of a group. The rows of its other shards share that.
 func (r *restore) carrier(g ids.Group) ids.Subgroup {
-	return ids.Subgroup(1 + slices.Index(r.plan.Owner[1:], g))
+	return ids.Subgroup(1 + slices.Index(r.owner[1:], g))
 }
 
 // importPacks imports what a pass needs of some packs.
@@ -250,19 +263,19 @@ func (r *restore) importPacks(ctx context.Context, packs []int, pass int) error 
 	done := r.result.Bytes
 	for _, number := range packs {
 		for _, n := range r.needsOf(number, pass) {
-			r.result.Bytes += int64(n.blob.len * len(n.groups))
+			r.result.Bytes += int64(n.blob.len)
 		}
 	}
 	s := r.newSender(ctx)
 	batches := map[ids.Group]*batch{}
 	err := r.eachPack(s.ctx, packs, func(number int, p *pack) error {
 		for _, n := range r.needsOf(number, pass) {
-			done += int64(n.blob.len * len(n.groups))
+			done += int64(n.blob.len)
 			data := r.take(p, n)
 			if data == nil {
 				continue
 			}
-			for _, g := range n.groups {
+			for _, g := range r.owners(n) {
 				if batches[g] == nil {
 					batches[g] = &batch{sub: r.carrier(g)}
 				}
@@ -389,7 +402,7 @@ func (r *restore) importable(b *batch, v version) group.Row {
 			return group.Row{Key: v.Key, Since: v.Since, Deleted: true}
 		}
 		v.Value = fsmachine.Machine{}.Relocate(b.sub, v.Key, v.Value, ref)
-		shared := group.Piece{LSN: ref.LSN, With: r.carrier(r.plan.Owner[b.sub])}
+		shared := group.Piece{LSN: ref.LSN, With: r.carrier(r.owner[b.sub])}
 		if n := len(b.pieces); shared.With != b.sub && (n == 0 || b.pieces[n-1] != shared) {
 			b.pieces = append(b.pieces, shared)
 		}
@@ -459,10 +472,10 @@ func (s *sender) send(b *batch) error {
 		return nil
 	}
 	step := group.Step{
-		Action: group.Import, Move: s.plan.Move, Attempt: router.ImportAttempt, Seq: s.imports[b.sub],
+		Action: group.Import, Move: s.move, Attempt: router.ImportAttempt, Seq: s.imports[b.sub],
 		Pieces: b.pieces, Rows: b.rows,
 	}
-	req := control.ImportRequest{Group: s.plan.Owner[b.sub], Sub: b.sub, Step: step.Encode(), Data: b.data}
+	req := control.ImportRequest{Group: s.owner[b.sub], Sub: b.sub, Step: step.Encode(), Data: b.data}
 	s.imports[b.sub]++
 	*b = batch{sub: b.sub}
 	select {

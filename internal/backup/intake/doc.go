@@ -3,7 +3,8 @@
 //
 // The phase of a restore is in the layout (placement.Restore). The command drives only Copying, and can always
 // start that over. The leader of the root group drives the other phases, so a command that is cut off leaves the
-// cluster empty, waiting for the next attempt, or completely restored.
+// cluster empty, waiting for the next attempt, or completely restored. To call a restore off, the leader restores an
+// empty filesystem (cancel.go).
 //
 // The invariants are in package backup.
 package intake

@@ -24,20 +24,31 @@ import (
 // pollPeriod is how often a node checks during a restore whether it has become the leader, or tries a step again.
 const pollPeriod = 500 * time.Millisecond
 
+// spacePatience is how long an import waits for a full disk. Garbage collection may still be freeing the space of an
+// earlier attempt. On a full disk it runs without pauses, and each segment that it frees lets some imports pass.
+const spacePatience = 20 * time.Second
+
 // An Intake is a node's part in a restore. All fields are required. It is safe for concurrent use.
 type Intake struct {
-	Shards    int // number of data shards
+	Self      ids.NodeID
+	Root      namespace.Init // creates the root directory after a restore is called off
+	Shards    int            // number of data shards
 	Registry  *registry.Client
 	Router    *router.Router
 	IsLeader  func() bool // reports whether this node leads the root group
 	HasBackup func() bool // reports whether the cluster writes a backup of its own
 	Logger    *slog.Logger
+
+	Cluster func() placement.Cluster
+	// Room returns how many bytes each working disk of this node could take if its replicas were empty; not nil.
+	Room func() map[ids.Disk]int64
 }
 
 var (
 	errNotEmpty = hint.Add(errs.New(errs.NotEmpty, "the cluster is not empty: it has or had files, snapshots or objects"),
 		"restore into a new cluster, or take files out of the backup with: dfs backup get")
-	errSuperseded = errs.New(errs.Stale, "another restore has begun")
+	errSuperseded = errs.New(errs.Stale, "the restore was called off, or another one has begun")
+	errMoving     = hint.Add(errs.New(errs.Busy, "shards are moving"), "try again when dfs status shows no rebalancing")
 )
 
 // Register adds the method of the package to the router.
@@ -47,6 +58,13 @@ func (in *Intake) Register() { unusedMethod.Handle(in.Router, serveUnused) }
 func (in *Intake) Restoring() bool {
 	l, _ := in.layout()
 	return l.Restore.Move != 0
+}
+
+// Phase returns the present phase of the restore, or "" if there is no restore (control.RestorePhase).
+func (in *Intake) Phase(ctx context.Context) (placement.Phase, error) {
+	_, err := in.Registry.Refresh(ctx)
+	l, _ := in.layout()
+	return l.Restore.Phase, err
 }
 
 func (in *Intake) layout() (placement.Layout, <-chan struct{}) {
@@ -76,6 +94,7 @@ func (in *Intake) await(ctx context.Context, what string, ok func(placement.Layo
 		}
 		select {
 		case <-changed:
+		case <-time.After(pollPeriod): // the condition may depend on more than the registry
 		case <-ctx.Done():
 			return l, hint.Add(errs.New(errs.Unavailable, "timed out waiting until %s", what), "see: dfs status")
 		}
@@ -98,7 +117,10 @@ func eachGroup(l placement.Layout, fn func(router.Move) error) error {
 // returns the time of the cluster, and changes nothing (control.CheckRestore).
 func (in *Intake) Check(ctx context.Context, shards int) (hlc.Timestamp, error) {
 	l, err := in.await(ctx, "the shards have stopped moving", func(l placement.Layout) bool {
-		return l.Planned() && len(l.Moves) == 0 && (l.Restore.Move == 0 || l.Restore.Phase == placement.Copying)
+		if l.Restore.Move != 0 {
+			return l.Restore.Phase == placement.Copying
+		}
+		return l.Planned() && len(l.Moves) == 0 && !in.Cluster().Forming(l)
 	})
 	switch {
 	case err != nil:
@@ -118,58 +140,118 @@ func (in *Intake) Check(ctx context.Context, shards int) (hlc.Timestamp, error) 
 	return in.Router.Stamp(ctx, l.OwnerOf(ids.Namespace))
 }
 
-// Begin makes the cluster stop serving, and prepares it for imports (control.BeginRestore). It supersedes an
-// earlier restore that has not finished.
-func (in *Intake) Begin(ctx context.Context, shards int) (plan control.RestorePlan, err error) {
-	if _, err := in.Check(ctx, shards); err != nil {
-		return plan, err
+// supersede gives the restore a new move, so that the groups refuse the remaining steps of the earlier one, and
+// no subgroup keeps a complete copy from it (BI2).
+func supersede(l *placement.Layout, phase placement.Phase) {
+	l.LastMove++
+	l.Restore = placement.Restore{Move: l.LastMove, Phase: phase}
+}
+
+// Begin makes the cluster stop serving, gives each subgroup an owner, and prepares the owners for the imports of the
+// move that it returns (control.BeginRestore). It supersedes an earlier restore that has not finished.
+func (in *Intake) Begin(ctx context.Context, owner []ids.Group) (move uint64, _ error) {
+	if _, err := in.Check(ctx, len(owner)-1); err != nil {
+		return 0, err
+	}
+	if err := in.stopServing(ctx, owner); err != nil {
+		return 0, err
+	}
+	cleared, err := in.clear(ctx)
+	if err != nil {
+		return 0, err
 	}
 	var l placement.Layout
-	err = in.update(ctx, func(l *placement.Layout) error {
-		if len(l.Moves) > 0 {
-			return hint.Add(errs.New(errs.Busy, "shards are moving"), "try again when dfs status shows no rebalancing")
+	err = in.update(ctx, func(latest *placement.Layout) error {
+		if latest.Restore != cleared {
+			return errSuperseded
 		}
-		if l.Restore.Move == 0 {
-			l.LastMove++
-			l.Restore = placement.Restore{Move: l.LastMove, Phase: placement.Sealing}
-		}
+		supersede(latest, placement.Copying)
+		latest.Owner = owner
+		l = *latest
 		return nil
 	})
-	if err == nil {
-		_, err = in.await(ctx, "all groups have stopped serving", func(l placement.Layout) bool {
-			return l.Restore.Move == 0 || l.Restore.Phase == placement.Copying
-		})
+	if err != nil {
+		return 0, err
 	}
-	if err == nil {
-		err = in.update(ctx, func(latest *placement.Layout) error {
-			if latest.Restore.Phase != placement.Copying {
-				return errNotEmpty
-			}
-			latest.LastMove++ // so that no subgroup keeps a complete copy from an earlier attempt (BI2)
-			latest.Restore.Move = latest.LastMove
-			l = *latest
-			return nil
-		})
-	}
-	if err == nil {
-		err = eachGroup(l, func(m router.Move) error { return in.Router.BeginImports(ctx, m) })
-	}
+	err = eachGroup(l, func(m router.Move) error { return in.Router.BeginImports(ctx, m) })
 	if errs.KindOf(err) == errs.Stale {
 		err = hint.Add(err, "unless another restore is running, a group has lost its replicas: create the cluster again")
 	}
-	return control.RestorePlan{Move: l.Restore.Move, Owner: l.Owner}, err
+	return l.Restore.Move, err
+}
+
+// stopServing begins a restore unless one is under way, and waits for the outcome of its seal.
+func (in *Intake) stopServing(ctx context.Context, owner []ids.Group) error {
+	err := in.update(ctx, func(l *placement.Layout) error {
+		if len(l.Moves) > 0 || !mayOwn(*l, owner) {
+			return errMoving
+		}
+		if l.Restore.Move == 0 {
+			supersede(l, placement.Sealing)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	l, err := in.await(ctx, "all groups have stopped serving", func(l placement.Layout) bool {
+		return l.Restore.Phase != placement.Sealing && l.Restore.Phase != placement.Reverting
+	})
+	if err == nil && l.Restore.Move == 0 {
+		return errNotEmpty
+	}
+	return err
+}
+
+// mayOwn reports whether owners that were chosen for an earlier layout suit l.
+func mayOwn(l placement.Layout, owner []ids.Group) bool {
+	if len(owner) != len(l.Owner) {
+		return false
+	}
+	for sub, id := range owner {
+		g, listed := l.Group(id)
+		takesIt := listed && !g.Retired && !g.Dedicated && ids.Subgroup(sub) != ids.Namespace
+		if id != l.Owner[sub] && !takesIt {
+			return false
+		}
+	}
+	return true
+}
+
+// clear deletes all subgroups in their owners, and returns the state of the restore that has done so. The owners may
+// change only afterwards, because nothing would remember the copy in a former owner, or free its space (BI4).
+func (in *Intake) clear(ctx context.Context) (placement.Restore, error) {
+	var l placement.Layout
+	err := in.update(ctx, func(latest *placement.Layout) error {
+		if latest.Restore.Phase != placement.Copying {
+			return errSuperseded
+		}
+		supersede(latest, placement.Copying)
+		l = *latest
+		return nil
+	})
+	if err != nil {
+		return l.Restore, err
+	}
+	return l.Restore, eachGroup(l, func(m router.Move) error { return in.Router.DiscardAll(ctx, m) })
 }
 
 // Import adds rows and data to a subgroup (control.Import).
 func (in *Intake) Import(ctx context.Context, req control.ImportRequest) error {
-	switch err := in.Router.Import(ctx, req.Group, req.Sub, req.Step, req.Data); errs.KindOf(err) {
-	case errs.Stale:
-		return errs.New(errs.Stale, "group %d has lost a part of the restore in a crash, or another restore has begun",
-			req.Group)
-	case errs.NoSpace:
-		return errs.New(errs.NoSpace, "the disks of group %d are too small for the backup", req.Group)
-	default:
-		return err
+	deadline := time.Now().Add(spacePatience)
+	for {
+		err := in.Router.Import(ctx, req.Group, req.Sub, req.Step, req.Data)
+		switch {
+		case errs.KindOf(err) == errs.Stale:
+			return errs.New(errs.Stale, "%v, or group %d has lost a part of it in a crash", errSuperseded, req.Group)
+		case errs.KindOf(err) != errs.NoSpace:
+			return err
+		case time.Now().After(deadline):
+			return hint.Add(errs.New(errs.NoSpace, "a disk of group %d has filled up", req.Group),
+				"first make room on it; dfs disk list shows which it is")
+		case !tasks.Sleep(ctx, pollPeriod):
+			return tasks.Interrupted(ctx)
+		}
 	}
 }
 
@@ -201,11 +283,15 @@ func (in *Intake) Finish(ctx context.Context, req control.FinishRestoreRequest) 
 	return err
 }
 
-// Run takes the steps of a restore that need no command while this node leads the root group, until ctx ends.
+// Run answers surveys until ctx ends. While this node leads the root group, Run also takes the steps of a restore
+// that need no command.
 func (in *Intake) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		l, changed := in.layout()
 		var poll <-chan time.Time
+		if err := in.answerSurvey(ctx); err != nil {
+			poll = time.After(pollPeriod) // Survey names a node that keeps failing
+		}
 		if l.Restore.Move != 0 && l.Restore.Phase != placement.Copying {
 			if in.IsLeader() {
 				if err := in.step(ctx, l); err != nil && ctx.Err() == nil {
@@ -229,6 +315,9 @@ func (in *Intake) step(ctx context.Context, l placement.Layout) (err error) {
 	case placement.Sealing:
 		next.Move = l.Restore.Move
 		next.Phase, err = in.seal(ctx, l)
+	case placement.Canceled:
+		next = placement.Restore{Move: l.Restore.Move, Phase: placement.Activating}
+		err = in.empty(ctx, l)
 	case placement.Reverting:
 		err = eachGroup(l, func(m router.Move) error { return in.Router.Unseal(ctx, m) })
 	case placement.Activating:

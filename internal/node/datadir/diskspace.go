@@ -14,6 +14,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/shards"
 	"dfs/shards/group"
@@ -41,6 +42,9 @@ const (
 	smallDisk        = 16 << 30
 	smallDiskSegment = 8 << 20
 	largeDiskSegment = 32 << 20
+
+	// segmentPadding is about what large records leave unused at the end of a segment.
+	segmentPadding = 1 << 20
 )
 
 // indexGrowth returns the part of the reserve that depends on the size of the indexes. Compacting
@@ -147,6 +151,38 @@ func (d *Disk) Measure() error {
 		m.shared.Store(withData > 1 || withData == 1 && !m.takesData())
 	}
 	return err
+}
+
+// room measures how much data the disk could take if its replicas were empty.
+func (d *Disk) room() int64 {
+	// The logs come first. Space that garbage collection frees meanwhile then counts twice, rather than not at all.
+	var used int64
+	segment := d.segmentSize()
+	d.mu.Lock()
+	for _, m := range d.replicas() {
+		if m.takesData() {
+			log := m.storage.Log
+			from, to := log.SegmentBounds(0)
+			bytes, segments := log.Size()
+			unwritten := int64(segments)*int64(to-from) - int64(log.End())
+			used += bytes - unwritten + m.storage.KV.Size()
+		}
+	}
+	d.mu.Unlock()
+	_ = d.Measure() // the watcher of the disk reports its faults
+	room := d.available.Load() + used
+	return room - int64(float64(room)*segmentPadding/float64(segment))
+}
+
+// Room measures, for each disk that works, how many bytes of data it could take if its replicas were empty.
+func (s *Disks) Room() map[ids.Disk]int64 {
+	room := map[ids.Disk]int64{}
+	for _, info := range s.List() {
+		if d := s.disk(info.Number); d != nil && info.State == DiskWorks {
+			room[info.Number] = d.room()
+		}
+	}
+	return room
 }
 
 // overfull reports whether so much of the reserve is gone that the logs are about to stop, or have stopped.

@@ -178,3 +178,9 @@ func (c *Controller) Stored() map[ids.Group]int64 {
 	s, _ := c.current()
 	return s.Cluster().Stored
 }
+
+// Cluster returns what the planner would know now.
+func (c *Controller) Cluster() placement.Cluster {
+	s, _ := c.current()
+	return s.Cluster()
+}

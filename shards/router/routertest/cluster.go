@@ -192,16 +192,11 @@ func (c *Cluster) Move(to ids.Group, subs ...ids.Subgroup) {
 	if err := r.Move(ctx, source, m, func(int64) {}, func(context.Context) error { return nil }); err != nil {
 		c.t.Fatal(err)
 	}
-	c.mu.Lock()
-	c.routes.Owner = slices.Clone(c.routes.Owner)
+	owner := slices.Clone(c.routes.Owner)
 	for _, sub := range subs {
-		c.routes.Owner[sub] = to
+		owner[sub] = to
 	}
-	routers := slices.Collect(maps.Values(c.routers))
-	c.mu.Unlock()
-	for _, r := range routers {
-		r.SetRoutes(c.routes)
-	}
+	c.SetOwners(owner)
 	if err := r.Activate(ctx, m); err != nil {
 		c.t.Fatal(err)
 	}
@@ -209,6 +204,17 @@ func (c *Cluster) Move(to ids.Group, subs ...ids.Subgroup) {
 		if err := r.Discard(ctx, source, sub, m.ID); err != nil {
 			c.t.Fatal(err)
 		}
+	}
+}
+
+// SetOwners tells all routers which group owns each subgroup.
+func (c *Cluster) SetOwners(owner []ids.Group) {
+	c.mu.Lock()
+	c.routes.Owner = owner
+	routers := slices.Collect(maps.Values(c.routers))
+	c.mu.Unlock()
+	for _, r := range routers {
+		r.SetRoutes(c.routes)
 	}
 }
 
