@@ -24,6 +24,7 @@ func (cs *callServer) handlers(c *command.Call) rpc.Mux {
 	handleCall(mux, c, mountcall.Restore, cs.callRestore)
 	handleCall(mux, c, mountcall.Watch, cs.callWatch)
 	handleCall(mux, c, mountcall.SetKeep, cs.callSetKeep)
+	handleCall(mux, c, mountcall.SetExcluded, cs.callSetExcluded)
 	handleCall(mux, c, mountcall.SetQuota, cs.callSetQuota)
 	handleCall(mux, c, mountcall.Purge, cs.callPurge)
 	handleCall(mux, c, mountcall.Purges, cs.callPurges)
@@ -64,6 +65,13 @@ func (cs *callServer) callSetKeep(c *command.Call, req mountcall.SetKeepRequest)
 		return struct{}{}, err
 	}
 	return command.SetKeep(c, cs.fs, req)
+}
+
+func (cs *callServer) callSetExcluded(c *command.Call, req mountcall.SetExcludedRequest) (struct{}, error) {
+	if err := cs.beginChange(c, false); err != nil {
+		return struct{}{}, err
+	}
+	return command.SetExcluded(c, cs.fs, req)
 }
 
 func (cs *callServer) callSetQuota(c *command.Call, req mountcall.SetQuotaRequest) (struct{}, error) {

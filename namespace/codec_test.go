@@ -65,6 +65,7 @@ var ops = []Op{
 	SetQuota{Dir: 1, Limits: Limits{History: Unlimited}},
 	Purge{PurgeRequest{ID: 9, Origin: 2, UID: 1, Path: "a/key", Total: 2}, []PurgedFile{{2, 30}, {3, hlc.Latest}}},
 	ReportErasure{Node: 2, Purges: 7, Nodes: []ids.NodeID{1, 2}},
+	SetExcluded{Dir: 2, Excluded: true},
 	SetKeep{Dir: 1, UID: 1000, Keep: retention.Forever, Remove: true},
 	Expire{Cutoff: 30, Inodes: []InodeHorizon{{1, Horizon{20, 10}}, {2, Erased}}},
 	SetBudget{Bytes: 1 << 30},

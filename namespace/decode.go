@@ -74,6 +74,8 @@ func (d *decoder) op() Op {
 		return d.purgeOp(c)
 	case codeSetKeep, codeExpire:
 		return d.keepOp(c)
+	case codeSetExcluded:
+		return SetExcluded{Dir: d.ino(), Excluded: d.Bool()}
 	case codeMissed:
 		return Missed{hlc.Timestamp(d.Varint()), hlc.Timestamp(d.Varint())}
 	case codeRefuse:

@@ -56,6 +56,7 @@
 //	't'              time of the last change of a hold
 //	't' at           hold: directory, Removed (0 or 1)
 //	'u' quota uid    producer (key in varints): bytes thinned, time of last Trim, Refused
+//	'v' dir          exclusion from the backup: Since, Ended
 //	'x' inode name   xattr value
 //	'y' inode        locks: list of held locks, each with flags (1 exclusive, 2 flock,
 //	                 4 deadlock detection), owner (node, incarnation, ID), start, length-1

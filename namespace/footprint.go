@@ -76,6 +76,9 @@ func (o Inherit) Footprint() footprint.Set {
 func (o SetKeep) Footprint() footprint.Set { return footprint.Set{Read: []ids.Ino{o.Dir}} }
 
 // Footprint implements Op.
+func (o SetExcluded) Footprint() footprint.Set { return footprint.Set{Read: []ids.Ino{o.Dir}} }
+
+// Footprint implements Op.
 func (o Trim) Footprint() footprint.Set {
 	return footprint.Set{Read: footprint.InodesOf(o.Inodes, func(h InodeHorizon) ids.Ino { return h.Ino })}
 }

@@ -35,6 +35,7 @@ const (
 	tableCounter    = 's'
 	tableQuota      = 'q'
 	tableKeep       = 'e'
+	tableExclusion  = 'v'
 	tableXattr      = 'x'
 	tableLock       = 'y'
 	tableWait       = 'z'

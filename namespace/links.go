@@ -31,6 +31,12 @@ func LinkKey(ino, dir ids.Ino, name string) []byte {
 // LinkRange returns the bounds of the keys of an inode's links.
 func LinkRange(ino ids.Ino) (from, to []byte) { return inoRange(tableLink, ino) }
 
+// AllLinksRange returns the bounds of the keys of all links.
+func AllLinksRange() (from, to []byte) { return tableRange(tableLink) }
+
+// Linked returns the inode to which the link with a key belongs.
+func Linked(key []byte) ids.Ino { return keyIno(key) }
+
 // IsLinkKey reports whether a key is long enough to have been made by LinkKey, and is in its table.
 func IsLinkKey(key []byte) bool { return len(key) >= linkPrefix && key[0] == tableLink }
 

@@ -81,6 +81,8 @@ const (
 	codeAcquire    code = 60
 	codeBatch      code = 61
 	codeShare      code = 62
+
+	codeSetExcluded code = 63
 )
 
 // Op is a namespace operation. Encode returns the input for Apply and Decode. Each operation's

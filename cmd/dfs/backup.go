@@ -29,6 +29,7 @@ cluster with dfs backup restore, or some files with dfs backup get. To find them
   dfs backup get s3://bucket/prefix /home/ann --at -3d --identity key.txt --to rescued`,
 		RunE: runGroup,
 	}
+	cmd.AddCommand(newBackupExclude(e), newBackupInclude(e))
 	cmd.AddCommand(newBackupInit(e), newBackupSet(e), newBackupStatus(e), newBackupSync(e), newBackupStop(e),
 		newBackupVerify(e), newBackupExpire(e), newBackupRestore(e), newBackupGet(e))
 	cmd.AddCommand(newBackupSnapshots(e), newBackupMount(e))

@@ -141,6 +141,7 @@ With TARGET, list the chains there, and the moments that each has. That needs no
 				if err != nil {
 					return err
 				}
+				b.LeftOut = e.listExcluded(cmd.Context(), f.data)
 				return e.printAs(f.asJSON, b, describe.Backup(b))
 			}
 			r, err := e.openBackup(cmd, args, f)

@@ -13,7 +13,7 @@
 // BS is for shipper, BA for archive and BI for intake.
 //
 //	BS1  At the cut of a round, the chain has every version that the retention state at that cut retains,
-//	     with its data.
+//	     with its data, except for the files that have no name outside of the excluded directories.
 //	BS2  Each version is in the runs of a chain at most once, after the earlier versions of its key.
 //	BS3  A chain does not continue across a rewind, in which the cluster loses changes that the chain has.
 //	BS4  No operation of the cluster waits for the store.

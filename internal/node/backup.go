@@ -59,6 +59,10 @@ func (c *controlAPI) addBackupCommands(mux rpc.Mux) {
 	control.ReportBackupDamage.Handle(mux, func(ctx context.Context, d control.BackupDamage) (none rpc.None, _ error) {
 		return none, c.explain(ctx, c.shipper.ReportDamage(ctx, d))
 	})
+	control.ListExcluded.Handle(mux, func(ctx context.Context, _ rpc.None) ([]string, error) {
+		paths, err := c.shipper.Excluded(ctx)
+		return paths, c.explain(ctx, err)
+	})
 	control.StopBackup.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
 		return none, c.explain(ctx, c.shipper.Stop(ctx))
 	})

@@ -62,6 +62,16 @@ var backups = []mutant{
 	one("a reader knows only the first blob with some data", "./internal/backup TestWrongBlobLoses", archive+"data.go",
 		"if off+d.Len <= b.len {", "if off+d.Len <= b.len && spans == nil {"),
 
+	// Only the files in excluded directories lack their data (BS1).
+	one("a backup uploads excluded files", "./internal/backup TestExcludedDirectory", shipper+"selection.go",
+		"if row.Since >= s.standings[ino].Until {", "if false {"),
+	one("a backup misses a tree that leaves an excluded directory", "./internal/backup TestExcludedDirectory",
+		shipper+"scope.go", "pending = append(pending, e.Ino)", ""),
+	one("a backup takes a copy of an excluded file for uploaded", "./internal/backup TestExcludedDirectory",
+		shipper+"selection.go", "return s.standings[ino].Settled, err", "return true, err"),
+	one("a backup looks for names in a cut that was collected", "./internal/backup TestSlowRoundKeepsItsNames",
+		shipper+"selection.go", "err == nil && reply.Late {", "false {"),
+
 	// A reader gives the right bytes or none (BA1, BI1).
 	one("a restore promises moments that were thinned before the upload", "./internal/backup TestHistoryThatWasThinnedLater",
 		archive+"revert.go",

@@ -53,6 +53,8 @@ type Backup struct {
 
 	Blocked []BackupAccess `json:"blocked,omitempty"` // nodes that cannot use the target, by ID
 	Gaps    []BackupGap    `json:"gaps,omitempty"`    // the latest few that are within Keep, oldest first
+
+	LeftOut []string `json:"left_out,omitempty"` // the result of ListExcluded; only dfs backup status sets it
 }
 
 // BackupProgress describes a full backup. Sizes are in bytes before compression.
@@ -95,6 +97,8 @@ var (
 	AwaitBackup = Command[BackupSync, *Backup]{"backup-await", Timeout, false}
 	// ReportBackupDamage records the result of a check.
 	ReportBackupDamage = Command[BackupDamage, rpc.None]{"backup-damage", LongTimeout, true}
+	// ListExcluded returns the directories that the backup leaves out, as paths from the root of the filesystem.
+	ListExcluded = Command[rpc.None, []string]{"backup-excluded", Timeout, false}
 	// StopBackup ends the backup.
 	StopBackup = Command[rpc.None, rpc.None]{"backup-stop", LongTimeout, true}
 )

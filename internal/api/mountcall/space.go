@@ -15,6 +15,15 @@ type UsageRequest struct {
 	Query usage.Query
 }
 
+// SetExcluded leaves a directory out of the backup or includes it again, and returns once that is durable.
+var SetExcluded = Call[SetExcludedRequest, struct{}]{Method: "set-excluded"}
+
+// SetExcludedRequest is the request of SetExcluded.
+type SetExcludedRequest struct {
+	Path     string
+	Excluded bool
+}
+
 // SetKeep sets or removes the keep rule of a directory, and returns once that is durable.
 var SetKeep = Call[SetKeepRequest, struct{}]{Method: "set-keep"}
 

@@ -48,6 +48,7 @@ func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error)
 		Image: im, then: im.readAt(ids.Namespace, im.At), rules: im.rulesAt(im.At), result: &Result{At: im.At},
 		wanted: spool{dir: im.chain.TempDir}, failed: map[ids.Ino]error{}, damaged: map[ids.Ino]bool{},
 	}
+	e.excluded = im.exclusions(im.At)
 	defer e.wanted.clear()
 	top, err := e.resolve(name)
 	if err := cmp.Or(im.x.Err(), err); err != nil {
@@ -73,6 +74,8 @@ type extraction struct {
 	rules  index.Reader // see Image.rulesAt
 	result *Result
 	stage  *stage
+
+	excluded namespace.Exclusions // the directories that come out empty
 
 	total   int64             // bytes of all fragments
 	wanted  spool             // the fragments that are not written yet, in buckets by pack
@@ -106,6 +109,10 @@ func (e *extraction) resolve(name string) (*entry, error) {
 	}
 	n := &entry{ino: ids.RootIno}
 	for element := range strings.FieldsFuncSeq(name, func(c rune) bool { return c == '/' }) {
+		if e.excluded.Has(n.ino) {
+			return nil, hint.Add(errs.New(errs.NotFound, "the contents of %s were left out of the backup at %v", n.path(), e.At),
+				"a moment before dfs backup exclude may have them; choose it with --at")
+		}
 		ino, _, err := namespace.Lookup(e.then, n.ino, element)
 		switch {
 		case err != nil && !e.isIntact(n.ino):
@@ -129,6 +136,9 @@ func (e *extraction) isIntact(ino ids.Ino) bool {
 
 // eachEntry calls fn for the entries of a directory until fn fails. No iterator of the index is open meanwhile.
 func (e *extraction) eachEntry(ctx context.Context, dir *entry, fn func(*entry) error) error {
+	if e.excluded.Has(dir.ino) {
+		return nil
+	}
 	for after := ""; ; {
 		var page []*entry
 		namespace.List(e.then, dir.ino, after, func(name string, ino ids.Ino, _ namespace.Type) bool {
@@ -220,6 +230,8 @@ func (e *extraction) create(ctx context.Context, n *entry) error {
 	case errors.Is(err, fs.ErrExist): // a further name of the same file
 	case err != nil:
 		e.giveUp(n.ino, err)
+	case e.excluded.Has(n.ino):
+		e.result.LeftOut = append(e.result.LeftOut, n.path())
 	case inode.IsDir():
 		return e.eachEntry(ctx, n, func(child *entry) error { return e.create(ctx, child) })
 	case inode.Type() == namespace.Regular:

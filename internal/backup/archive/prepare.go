@@ -56,6 +56,9 @@ func (im *Image) prepare(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := im.emptyExcluded(ctx); err != nil {
+		return err
+	}
 	for sub := range im.shards() {
 		var refusal error
 		err := im.repair(sub, func(w index.Writer, at hlc.Timestamp) { refusal = streams.Restore(w, im.At, at) })

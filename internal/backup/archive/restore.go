@@ -49,6 +49,8 @@ type Result struct {
 	Files int64         `json:"files"` // of all types, including directories
 	Bytes int64         `json:"bytes"` // of data; for Restore, with history
 
+	LeftOut []string `json:"left_out,omitempty"` // the excluded directories, which come back empty
+
 	// Damage names the objects that could not be used. The other fields say what that has cost.
 	Damage       []string `json:"damage,omitempty"`
 	LostFiles    []string `json:"lost_files,omitempty"`    // paths from the root of the filesystem
@@ -87,6 +89,7 @@ func (im *Image) Restore(ctx context.Context, to Cluster) (*Result, error) {
 		damaged: map[int]bool{}, rejected: map[span]bool{},
 		lost: map[ids.Subgroup]map[ids.Ino][]lostExtent{},
 	}
+	r.result.LeftOut = im.exclusions(im.At).Paths(im.names())
 	return r.result, r.run(ctx)
 }
 
@@ -304,6 +307,8 @@ func (r *restore) place(d rowData) (ref statemachine.DataRef, ok bool) {
 // giveUpMissing makes the files and streams of a shard lost where their data is missing (BA1).
 func (r *restore) giveUpMissing(sub ids.Subgroup) error {
 	files, lostStreams := map[ids.Ino][]lostExtent{}, map[streams.ID]bool{}
+	isLeftOut := r.leftOut()
+	missed := map[ids.Ino]bool{} // the files that lack more than was left out
 	for v := range r.versions(sub) {
 		id, hasData := dataOfRow(sub, v.Row)
 		if _, ok := r.place(id); ok || !hasData {
@@ -313,6 +318,7 @@ func (r *restore) giveUpMissing(sub ids.Subgroup) error {
 			lostStreams[streams.IDOf(v.Key)] = true
 		} else if e, err := contents.DecodeExtent(v.Key, v.Value); err == nil {
 			files[e.Ino] = append(files[e.Ino], lostExtent{e.Generation, v.Since, v.until})
+			missed[e.Ino] = missed[e.Ino] || len(r.locate(id)) > 0 || !isLeftOut(v)
 		}
 	}
 	for id := range lostStreams {
@@ -327,7 +333,9 @@ func (r *restore) giveUpMissing(sub ids.Subgroup) error {
 	for _, ino := range slices.Sorted(maps.Keys(files)) {
 		attr, exists := contents.Stat(r.x.At(sub, hlc.Latest), ino)
 		isCurrent := exists && overlapsLost(files[ino], attr.Generation, r.clock, hlc.Latest)
-		r.noteLoss(ino, isCurrent)
+		if missed[ino] {
+			r.noteLoss(ino, isCurrent)
+		}
 		if isCurrent {
 			current = append(current, ino)
 		} else if exists { // a defragmented file has one version of its attributes for its old and its new extents

@@ -304,11 +304,12 @@ func (im *Image) needAllSpans(ctx context.Context) error {
 	return im.commit(store)
 }
 
-// countUnlocated returns how many rows of a shard refer to data that is in no blob, and not purged.
+// countUnlocated returns how many rows of a shard refer to data that is in no blob, and neither purged nor left out.
 func (im *Image) countUnlocated(sub ids.Subgroup) (count int) {
+	isLeftOut := im.leftOut()
 	for v := range im.versions(sub) {
 		if d, hasData := dataOfRow(sub, v.Row); hasData {
-			if len(im.locate(d)) == 0 && !namespace.Purged(im.names(), contents.Owner(v.Key), hlc.Latest) {
+			if len(im.locate(d)) == 0 && !namespace.Purged(im.names(), contents.Owner(v.Key), hlc.Latest) && !isLeftOut(v) {
 				count++
 			}
 		}

@@ -146,6 +146,9 @@ func (v *View) ReadFile(ctx context.Context, ino ids.Ino, at hlc.Timestamp, off 
 	clear(p)
 	var fragments []fragment
 	err = v.im.eachFragment(f, off, int64(len(p)), func(fr fragment) { fragments = append(fragments, fr) })
+	if err == errNoData && v.im.isExcluded(ino, at) {
+		err = errExcluded
+	}
 	for i := 0; i < len(fragments) && err == nil; i++ {
 		err = v.packs.read(ctx, fragments[i], p[fragments[i].fileOff-off:])
 	}

@@ -19,18 +19,32 @@ import (
 	"dfs/versionlog/record"
 )
 
-// addData adds the data of the row with a key, unless the chain has that data. It returns the reference that the row
-// has in the backup.
-//
-// The chain has all data that was written by its last cut, as far as a later row can refer to it. Such a row is a
-// piece or a copy of one that was current or retained at that cut, and BS1 covers those.
+// addEarlierData adds the data of the versions of a key that the chain already has.
+func (r *run) addEarlierData(ctx context.Context, sub ids.Subgroup, key []byte) error {
+	for row := range group.Versions(r.replica.Index, sub, key, 0, r.section.After) {
+		if ref, id, ok := format.DataOf(sub, row.Key, row.Value, row.Since); ok {
+			if _, err := r.addData(ctx, sub, row, ref, id); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// addData adds the data of a row if the selection wants that data. It returns the reference that the row has in the
+// backup.
 func (r *run) addData(
-	ctx context.Context, key []byte, ref statemachine.DataRef, id statemachine.DataID,
-) (stored statemachine.DataRef, err error) {
+	ctx context.Context, sub ids.Subgroup, row group.Row, ref statemachine.DataRef, id statemachine.DataID,
+) (stored statemachine.DataRef, _ error) {
+	key := row.Key
+	wanted, err := r.selection.wants(ctx, sub, row, id)
+	if err != nil {
+		return stored, err
+	}
 	read := func(lsn uint64, off int, p []byte) error { return r.replica.Engine.Data().ReadData(ctx, lsn, off, p) }
 	stored.Len = ref.Len
 	stored.Sum, err = r.replica.ExactSum(ref, read)
-	if err == nil && format.Written(id) > r.chain.Cut && r.shipped.add(id) {
+	if err == nil && wanted && r.shipped.add(id) {
 		r.buf = slices.Grow(r.buf[:0], ref.Len)[:ref.Len]
 		err = read(ref.LSN, ref.Off, r.buf)
 		if err == nil && stored.Sum.Matches(r.buf) {

@@ -20,5 +20,7 @@
 // object, so it reclaims space by beginning another chain and deleting the old one when that has expired.
 // The old chain goes on until the new one has caught up.
 //
+// A run skips the data of the files in excluded directories, and adds that data when a file leaves (selection.go).
+//
 // The invariants are in package backup.
 package shipper

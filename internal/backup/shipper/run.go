@@ -49,7 +49,8 @@ type run struct {
 	// record stores a report in the registry.
 	record func(context.Context, Report) error
 
-	throttle throttle
+	throttle  throttle
+	selection selection
 
 	report  Report
 	shipped shipped
@@ -99,10 +100,9 @@ func (r *run) addSubgroup(ctx context.Context, sub ids.Subgroup) error {
 			return err
 		}
 		changed = changed || mayHaveChanged
-		for key := range keys {
-			if err := r.addKey(ctx, sub, key); err != nil {
-				return err
-			}
+		err = r.selection.eachKey(ctx, sub, span, keys, func(key []byte) error { return r.addKey(ctx, sub, key) })
+		if err != nil {
+			return err
 		}
 	}
 	if changed && sub != ids.Namespace { // its unversioned rows are locks and leases, which end with the cluster
@@ -144,6 +144,11 @@ func (r *run) keys(sub ids.Subgroup, s Span) (keys iter.Seq[[]byte], mayHaveChan
 func (r *run) addKey(ctx context.Context, sub ids.Subgroup, key []byte) error {
 	if r.replica.Application().Unversioned(sub, key) {
 		return nil
+	}
+	if r.selection.arrives(sub, key) {
+		if err := r.addEarlierData(ctx, sub, key); err != nil {
+			return err
+		}
 	}
 	versions := group.Versions(r.replica.Index, sub, key, r.section.After, r.report.Attempt)
 	if sub != ids.Namespace && streams.IsKey(key) {
@@ -198,7 +203,7 @@ func last[T any](all iter.Seq[T]) iter.Seq[T] {
 func (r *run) addRow(ctx context.Context, sub ids.Subgroup, row group.Row) error {
 	r.throttle.yield(ctx)
 	if ref, id, ok := format.DataOf(sub, row.Key, row.Value, row.Since); ok {
-		stored, err := r.addData(ctx, row.Key, ref, id)
+		stored, err := r.addData(ctx, sub, row, ref, id)
 		if err != nil {
 			return err
 		}
@@ -257,7 +262,7 @@ func (r *run) endPart(ctx context.Context, next []byte) error {
 	if r.pack != nil {
 		r.endPack(ctx)
 	}
-	if len(r.part.Sections) > 0 {
+	if len(r.part.Sections)+len(r.part.Blobs) > 0 {
 		w, err := r.upload.writers.take(ctx)
 		if err != nil {
 			return err

@@ -50,6 +50,8 @@ type Shipper struct {
 	cfg     Config
 	writers writers
 
+	witnesses sync.Map // a witness for each witnessKey
+
 	mu     sync.Mutex
 	latest *view
 	store  store.Store // the last one that was opened
@@ -65,7 +67,10 @@ func New(cfg Config) *Shipper {
 	discardedMethod.Handle(cfg.Router, serveDiscarded)
 	purgedMethod.Handle(cfg.Router, servePurged)
 	erasedMethod.Handle(cfg.Router, serveErased)
-	return &Shipper{cfg: cfg, writers: newWriters()}
+	excludedMethod.Handle(cfg.Router, serveExcluded)
+	s := &Shipper{cfg: cfg, writers: newWriters()}
+	scopeMethod.Handle(cfg.Router, s.serveScope)
+	return s
 }
 
 // Run does the work that belongs to no replica, until ctx ends.

@@ -40,6 +40,7 @@ type worker struct {
 	dirty   map[ids.Subgroup]*group.DirtySet // of the subgroups of the last run
 	moves   map[ids.Subgroup]uint64          // group.Replica.LastMove when each of them began
 	limiter *rate.Limiter
+	witness witness
 
 	attempt hlc.Timestamp // of the run in progress, or 0
 	cancel  context.CancelFunc
@@ -78,6 +79,7 @@ func (s *Shipper) Serve(ctx context.Context, replica *group.Replica, isLeader fu
 
 // step starts and stops runs according to the state of the chain.
 func (w *worker) step(ctx context.Context, v *view, c *Chain, leads bool) {
+	w.updateWitness(c)
 	if w.attempt != c.Attempt {
 		w.stop()
 	} else if w.attempt != 0 && tasks.Closed(w.ended) {
@@ -116,6 +118,7 @@ func (w *worker) stop() {
 func (w *worker) close() {
 	w.stop()
 	w.track(nil)
+	w.updateWitness(nil)
 }
 
 // track keeps dirty sets for exactly the given subgroups. A set misses the changes that a subgroup has had in
@@ -146,17 +149,13 @@ func (w *worker) run(ctx context.Context, s *State, c *Chain, subs []ids.Subgrou
 	if i := slices.IndexFunc(subs, func(sub ids.Subgroup) bool { return w.dirty[sub] == nil }); i >= 0 {
 		return errs.New(errs.Stale, "subgroup %d is moving to or from group %d", subs[i], w.replica.ID)
 	}
-	capture, err := w.replica.Capture(c.Cut, c.Attempt, func(sub ids.Subgroup, key []byte) bool {
+	capture, err := w.capture(c, func(sub ids.Subgroup, key []byte) bool {
 		return sub != ids.Namespace && streams.IsDescription(key)
 	})
 	if err != nil {
 		return err
 	}
 	defer capture.Close()
-	// A garbage collection that has begun ignores the capture. It must have got its rules before the cut (BS1).
-	if w.now() >= c.Attempt {
-		return group.ErrTooLate
-	}
 	to, err := format.ParseRecipients(s.Recipients)
 	if err != nil {
 		return err
@@ -165,7 +164,7 @@ func (w *worker) run(ctx context.Context, s *State, c *Chain, subs []ids.Subgrou
 	if err != nil {
 		return err
 	}
-	if err := w.awaitCut(ctx, subs[0], c.Attempt); err != nil {
+	if err := w.awaitCut(ctx, w.replica, subs[0], c.Attempt); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -176,6 +175,10 @@ func (w *worker) run(ctx context.Context, s *State, c *Chain, subs []ids.Subgrou
 		partBytes: w.cfg.PartBytes,
 		record:    w.record,
 		purgedAt:  purgeFinder(ctx, w.cfg.Router),
+		selection: selection{
+			router: w.cfg.Router, replica: w.replica, chain: c, subs: subs, shards: w.cfg.Shards,
+			scopes: map[hlc.Timestamp]scopeReply{},
+		},
 		discardedBefore: sync.OnceValues(func() (hlc.Timestamp, error) {
 			return discardedMethod.CallNamespace(ctx, w.cfg.Router, c.Attempt)
 		}),
@@ -191,14 +194,25 @@ func (w *worker) run(ctx context.Context, s *State, c *Chain, subs []ids.Subgrou
 	return nil
 }
 
-// awaitCut returns when the replica has applied all operations up to a timestamp, and no crash can undo them.
-func (w *worker) awaitCut(ctx context.Context, sub ids.Subgroup, cut hlc.Timestamp) error {
+// capture is group.Replica.Capture for the attempt of a chain.
+func (w *worker) capture(c *Chain, wanted func(ids.Subgroup, []byte) bool) (*group.Capture, error) {
+	capture, err := w.replica.Capture(c.Cut, c.Attempt, wanted)
+	// A garbage collection that has begun ignores the capture. It must have got its rules before the cut (BS1).
+	if err == nil && w.now() >= c.Attempt {
+		capture.Close()
+		return nil, group.ErrTooLate
+	}
+	return capture, err
+}
+
+// awaitCut returns when a replica has applied all operations up to a timestamp, and no crash can undo them.
+func (s *Shipper) awaitCut(ctx context.Context, r *group.Replica, sub ids.Subgroup, cut hlc.Timestamp) error {
 	for {
-		_, err := w.replica.Engine.ReadAt(ctx, sub, cut)
+		_, err := r.Engine.ReadAt(ctx, sub, cut)
 		if errs.KindOf(err) != errs.Future {
 			return err
 		}
-		if !tasks.Sleep(ctx, max(time.Duration(cut-w.now()), time.Millisecond)) {
+		if !tasks.Sleep(ctx, max(time.Duration(cut-s.now()), time.Millisecond)) {
 			return tasks.Interrupted(ctx)
 		}
 	}

@@ -74,6 +74,9 @@ func BackupResult(r *archive.Result, verb string) string {
 	var text strings.Builder
 	fmt.Fprintf(&text, "%s %s and %s of data, as of %s\n",
 		verb, Count(int(r.Files), "file"), Bytes(r.Bytes), Timestamp(r.At))
+	for _, path := range r.LeftOut {
+		fmt.Fprintf(&text, "left out of the backup: the contents of %q\n", path)
+	}
 	for _, damage := range r.Damage {
 		fmt.Fprintln(&text, damage)
 	}

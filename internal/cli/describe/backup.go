@@ -38,6 +38,9 @@ func Backup(b *control.Backup) string {
 	for _, r := range b.Recipients {
 		line("recipient\t%s", r)
 	}
+	for _, path := range b.LeftOut {
+		line("left out\t%s", Path(path))
+	}
 	switch {
 	case b.Halted:
 		line("halted\t%s", oneLine(b.Error))

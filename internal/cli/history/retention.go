@@ -32,6 +32,13 @@ func SetKeep(ctx context.Context, t mountcall.Target, c KeepChange) error {
 	return err
 }
 
+// SetExcluded leaves a directory out of the backup, or includes it again. It fails with errs.NotPermitted unless the
+// caller is root, on a mount of the whole filesystem.
+func SetExcluded(ctx context.Context, t mountcall.Target, excluded bool) error {
+	_, err := callAtPresent(ctx, mountcall.SetExcluded, t, mountcall.SetExcludedRequest{Path: t.Path, Excluded: excluded})
+	return err
+}
+
 // KeepPreview is what a KeepChange would discard at once. Sizes are bytes of one replica.
 type KeepPreview struct {
 	Files  int    `json:"files"`        // that lose versions

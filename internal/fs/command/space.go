@@ -173,6 +173,34 @@ func explainKeep(op namespace.SetKeep, err error) error {
 	return err
 }
 
+// SetExcluded serves mountcall.SetExcluded. An exclusion covers everybody's files, so owning the directory is not enough.
+func SetExcluded(c *Call, w Writer, req mountcall.SetExcludedRequest) (none struct{}, _ error) {
+	r, dir, err := c.requireLiveDir(req.Path)
+	if err := cmp.Or(c.ReadOnly, err); err != nil {
+		return none, err
+	}
+	if c.Tenant || c.Root != ids.RootIno {
+		return none, hint.Add(errs.New(errs.NotPermitted, "a mount of a subdirectory cannot change what is backed up"),
+			"use a mount of the whole filesystem")
+	}
+	if !c.isAdministrator() {
+		return none, hint.Add(errs.New(errs.NotPermitted, "only root may change what is backed up"), "%s", administratorHint)
+	}
+	const listHint = "see which directories are: dfs backup status"
+	exclusions := namespace.GetExclusions(r)
+	isAbove := func(other ids.Ino) bool { return other != dir && exclusions.Has(other) }
+	switch {
+	case req.Excluded && dir == ids.RootIno:
+		return none, hint.Add(errs.New(errs.Invalid, "the root cannot be left out"), "end the backup with: dfs backup stop")
+	case req.Excluded:
+	case !namespace.Included(r, isAbove)(dir):
+		return none, hint.Add(errs.New(errs.Invalid, "a directory above this one is left out"), listHint)
+	case !exclusions.Has(dir):
+		return none, hint.Add(errs.New(errs.NotFound, "the directory is not left out"), listHint)
+	}
+	return none, configure(c, w, namespace.SetExcluded{Dir: dir, Excluded: req.Excluded})
+}
+
 // SetQuota serves mountcall.SetQuota.
 func SetQuota(c *Call, w Writer, req mountcall.SetQuotaRequest) (none struct{}, _ error) {
 	r, dir, err := c.requireLiveDir(req.Path)

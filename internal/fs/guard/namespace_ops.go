@@ -125,6 +125,8 @@ func (c *check) maySubmit(op namespace.Op) bool {
 		return true
 	case namespace.SetKeep:
 		return !c.cfg.Tenant
+	case namespace.SetExcluded:
+		return !c.confined && !c.cfg.Tenant
 	case namespace.SetQuota:
 		return c.manages(op.Dir)
 	}

@@ -375,6 +375,8 @@ func TestManager(t *testing.T) {
 		{manager, namespace.Snapshot{Dir: sub, Name: "s", Attr: takenBy(0)}, ok},
 		{tenant, namespace.RemoveSnapshot{Dir: sub, Name: "s"}, errs.NotPermitted},
 		{tenant, namespace.SetKeep{Dir: sub}, errs.AccessDenied},
+		{tenant, namespace.SetExcluded{Dir: sub, Excluded: true}, errs.AccessDenied},
+		{manager, namespace.SetExcluded{Dir: sub, Excluded: true}, errs.AccessDenied},
 		{manager, namespace.SetKeep{Dir: sub}, ok},
 		{manager, namespace.RenameSnapshot{Dir: sub, OldName: "s", NewName: "t"}, ok},
 		{manager, namespace.RemoveSnapshot{Dir: sub, Name: "t"}, ok},

@@ -1,0 +1,211 @@
+package shipper
+
+import (
+	"bytes"
+	"context"
+	"iter"
+	"slices"
+
+	"dfs/internal/backup/format"
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/shards/group"
+	"dfs/shards/router"
+	"dfs/shards/statemachine"
+)
+
+// standingKeys is for how many keys a run asks the namespace at once.
+const standingKeys = 1024
+
+// A selection decides which data a run uploads (BS1). The run uploads all rows, also those below excluded
+// directories, so the backup is always a whole namespace, and a file that leaves such a directory lacks only its data.
+type selection struct {
+	router  *router.Router
+	replica *group.Replica
+	chain   *Chain
+	subs    []ids.Subgroup // of the run
+	shards  int
+
+	period    period                       // of the present span
+	scopes    map[hlc.Timestamp]scopeReply // by period.After
+	standings map[ids.Ino]standing         // for the present keys
+}
+
+func (s *selection) ask(ctx context.Context, q scopeRequest) (scopeReply, error) {
+	q.Period = s.period
+	reply, err := scopeMethod.CallNamespace(ctx, s.router, q)
+	if err == nil && reply.Late {
+		err = group.ErrTooLate
+	}
+	return reply, err
+}
+
+// learn adds to s.standings.
+func (s *selection) learn(ctx context.Context, files ...ids.Ino) error {
+	if len(files) == 0 {
+		return nil
+	}
+	reply, err := s.ask(ctx, scopeRequest{Files: files})
+	for i, standing := range reply.Standings {
+		s.standings[files[i]] = standing
+	}
+	return err
+}
+
+// eachKey calls add, in ascending order, for the changed keys of a span and for the extents of the files that arrive.
+// So an attempt that fails in the middle of a large tree resumes there. Only add may call the other methods.
+func (s *selection) eachKey(
+	ctx context.Context, sub ids.Subgroup, span Span, changed iter.Seq[[]byte], add func(key []byte) error,
+) (err error) {
+	s.period = period{Chain: s.chain.ID, After: span.UpTo, Cut: s.chain.Attempt}
+	scope, known := s.scopes[span.UpTo]
+	if !known && sub != ids.Namespace {
+		scope, err = s.ask(ctx, scopeRequest{ArrivalsIn: s.subs})
+		if err != nil {
+			return err
+		}
+		s.scopes[span.UpTo] = scope
+	}
+	if arrivals := scope.Arrivals[sub]; len(arrivals) > 0 {
+		changed = union(changed, s.extentKeys(sub, span, arrivals))
+	}
+	for keys := range batches(changed, standingKeys) {
+		var files []ids.Ino
+		for _, key := range keys {
+			if s.selects(sub, key) {
+				files = append(files, contents.Owner(key))
+			}
+		}
+		s.standings = map[ids.Ino]standing{}
+		err = s.learn(ctx, slices.Compact(files)...)
+		for i := 0; i < len(keys) && err == nil; i++ {
+			err = add(keys[i])
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// selects reports whether the data of a key depends on the standing of a file.
+func (s *selection) selects(sub ids.Subgroup, key []byte) bool {
+	return sub != ids.Namespace && contents.IsExtentKey(key) && s.scopes[s.period.After].Selective
+}
+
+// extentKeys yields the keys of the present and past extents of files, as far as those keys are in a span.
+func (s *selection) extentKeys(sub ids.Subgroup, span Span, files []ids.Ino) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		for _, ino := range files {
+			from := slices.MaxFunc([][]byte{contents.ExtentKey(ino, 0, 0), span.From}, bytes.Compare)
+			for key := range group.ChangedKeys(s.replica.Index, sub, from, contents.ExtentKey(ino+1, 0, 0), 0, span.UpTo) {
+				if span.To != nil && bytes.Compare(key, span.To) >= 0 || !yield(key) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// arrives reports whether the chain may lack data for the versions of a key that it already has.
+func (s *selection) arrives(sub ids.Subgroup, key []byte) bool {
+	return s.selects(sub, key) && s.standings[contents.Owner(key)].arrives(s.period)
+}
+
+// wants reports whether the chain needs the data of a row, and may lack that data.
+//
+// Without exclusions, the chain has all data that was written by its last cut, as far as a later row can refer to it.
+// Such a row is a piece or a copy of one that was current or retained at that cut, and BS1 covers those. With
+// exclusions that still holds for the pieces in a settled file. But a copy may come from an excluded file, even if
+// its origin is another: that origin may be long deleted.
+func (s *selection) wants(ctx context.Context, sub ids.Subgroup, row group.Row, id statemachine.DataID) (bool, error) {
+	isNew := format.Written(id) > s.chain.Cut
+	if !s.selects(sub, row.Key) {
+		return isNew, nil
+	}
+	ino := contents.Owner(row.Key)
+	if row.Since >= s.standings[ino].Until {
+		return false, nil
+	}
+	if isNew {
+		return true, nil
+	}
+	attr, exists := contents.Stat(s.replica.Index.At(sub, s.period.Cut), ino)
+	hasNoNewCopy := exists && hlc.Timestamp(attr.Remapped) <= s.period.After
+	if s.standings[ino].Settled && hasNoNewCopy {
+		return false, nil
+	}
+	has, err := s.hasOriginal(ctx, row)
+	return !has, err
+}
+
+// hasOriginal reports whether the chain certainly has the data of an extent, because at the last cut an included file
+// had that data. It looks only where cp --reflink takes the data from: at the same offset of the origin.
+func (s *selection) hasOriginal(ctx context.Context, row group.Row) (bool, error) {
+	e, err := contents.DecodeExtent(row.Key, row.Value)
+	if err != nil {
+		return false, err
+	}
+	ino := e.Origin.Ino
+	sub := ids.ShardOf(ino, s.shards)
+	if s.period.After != s.chain.Cut || !slices.Contains(s.subs, sub) {
+		return false, nil
+	}
+	then := s.replica.Index.At(sub, s.chain.Cut)
+	attr, _ := contents.Stat(then, ino)
+	key, value, found := then.Last(
+		contents.ExtentKey(ino, attr.Generation, 0), contents.ExtentKey(ino, attr.Generation, e.FileOff+1))
+	if !found {
+		return false, nil
+	}
+	old, err := contents.DecodeExtent(key, value)
+	sameWrite := old.Origin.Ino == ino && old.Origin.At == e.Origin.At
+	if err != nil || !sameWrite || old.Origin.Off > e.Origin.Off || old.Origin.Off+old.Len < e.Origin.Off+e.Len {
+		return false, err
+	}
+	if _, known := s.standings[ino]; !known {
+		err = s.learn(ctx, ino)
+	}
+	return s.standings[ino].Settled, err
+}
+
+// union merges two ascending sequences of keys.
+func union(a, b iter.Seq[[]byte]) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		next, stop := iter.Pull(b)
+		defer stop()
+		other, more := next()
+		for key := range a {
+			for more && bytes.Compare(other, key) <= 0 {
+				if !bytes.Equal(other, key) && !yield(other) {
+					return
+				}
+				other, more = next()
+			}
+			if !yield(key) {
+				return
+			}
+		}
+		for more && yield(other) {
+			other, more = next()
+		}
+	}
+}
+
+// batches yields the keys in slices of at most some size. Each slice is valid until the next.
+func batches(keys iter.Seq[[]byte], size int) iter.Seq[[][]byte] {
+	return func(yield func([][]byte) bool) {
+		var batch [][]byte
+		for key := range keys {
+			if len(batch) == size {
+				if !yield(batch) {
+					return
+				}
+				batch = batch[:0]
+			}
+			batch = append(batch, key)
+		}
+		yield(batch)
+	}
+}
