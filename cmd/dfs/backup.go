@@ -31,7 +31,7 @@ cluster with dfs backup restore, or some files with dfs backup get. To find them
 	}
 	cmd.AddCommand(newBackupExclude(e), newBackupInclude(e))
 	cmd.AddCommand(newBackupInit(e), newBackupSet(e), newBackupStatus(e), newBackupSync(e), newBackupStop(e),
-		newBackupVerify(e), newBackupExpire(e), newBackupRestore(e), newBackupGet(e))
+		newBackupCancel(e), newBackupVerify(e), newBackupExpire(e), newBackupRestore(e), newBackupGet(e))
 	cmd.AddCommand(newBackupSnapshots(e), newBackupMount(e))
 	return cmd
 }
@@ -47,6 +47,7 @@ func addBackupSettings(cmd *cobra.Command, s *control.BackupSettings) {
 	flags.Var((*durationFlag)(&s.Keep), "keep", "how long the backup keeps a moment at least, or forever")
 	flags.Var((*durationFlag)(&s.Interval), "interval", "how often to upload the changes")
 	flags.Var((*durationFlag)(&s.Renew), "renew", "make a full backup at least this often; 0 for only when it saves space")
+	flags.Var((*durationFlag)(&s.Check), "check", "read each object back within this time; 0 to look only for missing ones")
 	flags.Var((*sizeFlag)(&s.Limit), "limit", "bytes per second that the whole cluster may upload; 0 for no limit")
 }
 
@@ -67,7 +68,7 @@ func asUsageError(cmd *cobra.Command, err error) error {
 
 func newBackupInit(e *env) *cobra.Command {
 	var data string
-	s := control.BackupSettings{Keep: 90 * 24 * time.Hour, Interval: time.Minute}
+	s := control.BackupSettings{Keep: 90 * 24 * time.Hour, Interval: time.Minute, Check: 30 * 24 * time.Hour}
 	cmd := &cobra.Command{
 		Use:   "init TARGET",
 		Short: "Start a continuous backup",
@@ -164,6 +165,7 @@ chains have.`,
 				"keep":      func() { s.Keep = given.Keep },
 				"interval":  func() { s.Interval = given.Interval },
 				"renew":     func() { s.Renew = given.Renew },
+				"check":     func() { s.Check = given.Check },
 				"limit":     func() { s.Limit = given.Limit },
 			} {
 				if cmd.Flags().Changed(name) {
@@ -173,7 +175,7 @@ chains have.`,
 			}
 			if !changed {
 				return usageError("for example: "+firstExample(cmd),
-					"dfs backup set needs --keep, --interval, --renew, --limit or --recipient")
+					"dfs backup set needs --keep, --interval, --renew, --check, --limit or --recipient")
 			}
 			if err := checkBackupSettings(cmd, s); err != nil {
 				return err
@@ -214,7 +216,8 @@ func newBackupSync(e *env) *cobra.Command {
 an upload does; the cluster keeps trying all the same.
 
 --full uploads all files and their retained history anew, as a chain that needs none of the earlier
-objects. The earlier chains stay until they expire.`,
+objects. The earlier chains stay until they expire. If the target has no room for both, the cluster
+gives up the full backup and goes on with the current chain, as it does for dfs backup cancel.`,
 		Example: "  dfs backup sync\n  dfs backup sync --full",
 		Args:    needArgs(),
 		RunE:    func(cmd *cobra.Command, _ []string) error { return e.syncBackup(cmd.Context(), data, full) },
@@ -243,6 +246,8 @@ func (e *env) syncBackup(ctx context.Context, data string, full bool) error {
 			bar.clear()
 			e.say("the backup has every moment up to %s", describe.Timestamp(b.Latest))
 			return nil
+		case full && b.GivenUp != nil && b.GivenUp.Began >= want.Chain:
+			return errGivenUp(b.GivenUp)
 		case b.Halted:
 			return hint.Add(errs.New(errs.Exists, "%s", b.Error), "dfs backup stop, and then dfs backup init with another target")
 		case b.Error != "":
@@ -253,6 +258,42 @@ func (e *env) syncBackup(ctx context.Context, data string, full bool) error {
 			bar.set("uploading", b.Pending, 0)
 		}
 	}
+}
+
+func errGivenUp(g *control.BackupGivenUp) error {
+	if !g.NoRoom {
+		return errs.New(errs.Stale, "the full backup was cancelled; the current chain goes on")
+	}
+	return hint.Add(errs.New(errs.NoSpace, "the full backup does not fit, and was given up: %s", g.Error),
+		"the current chain goes on; make room and try again, or do without: dfs backup cancel")
+}
+
+func newBackupCancel(e *env) *cobra.Command {
+	var data string
+	cmd := &cobra.Command{
+		Use:   "cancel",
+		Short: "Call off a full backup",
+		Long: `Give up the full backup that is under way. The cluster deletes what that has uploaded, and goes on with
+the current chain. The time for --renew counts anew.
+
+If the cluster has given up a full backup by itself, because the target had no room, this command accepts
+that, and dfs status no longer says degraded.`,
+		Example: "  dfs backup cancel",
+		Args:    needArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if _, err := askNode(cmd.Context(), e, data, control.CancelBackup, rpc.None{}); err != nil {
+				return err
+			}
+			e.say("cancelled the full backup; the current chain goes on")
+			b, err := e.getBackup(cmd.Context(), data)
+			if err == nil && b.NeedsOldKey {
+				e.say("warning: keep the old key; the new one can read nothing until: dfs backup sync --full")
+			}
+			return err
+		},
+	}
+	cmd.Flags().StringVar(&data, "data", "", backupDataUsage)
+	return cmd
 }
 
 func newBackupStop(e *env) *cobra.Command {

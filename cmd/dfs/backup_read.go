@@ -132,7 +132,8 @@ func newBackupStatus(e *env) *cobra.Command {
 		Short: "Show how far the backup is",
 		Long: `Show the latest moment in the cluster's backup, its settings, and what keeps it from going on.
 
-With TARGET, list the chains there, and the moments that each has. That needs no cluster and no key.`,
+With TARGET, list the chains there, and the moments that each has. That needs no cluster and no key.
+If objects are missing, as in a copy of a target that was in use, also name the last whole moment.`,
 		Example: "  dfs backup status\n  dfs backup status s3://bucket/prefix",
 		Args:    optionalArgs("a target"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -379,6 +380,9 @@ func (e *env) reportBackupResult(im *archive.Image, r *archive.Result, verb stri
 		}
 		if im.Alternative != 0 {
 			help = fmt.Sprintf("a later chain may have them: start over with --chain %v", im.Alternative)
+		}
+		if whole := im.LastWhole(); whole != 0 {
+			help += "; " + archive.WholeHint(whole)
 		}
 		damage := strings.Join(r.Damage[:min(len(r.Damage), 3)], "; ")
 		return hint.Add(errs.New(errs.Corrupt, "some files are lost, because %s", damage), "%s", help)

@@ -83,6 +83,9 @@ func (e *env) restoreBackup(cmd *cobra.Command, args []string, f archiveFlags, a
 		return to.withState(ctx, err)
 	}
 	defer func() { err = errors.Join(err, im.Close()) }()
+	if err := im.CheckNotTorn(); err != nil && at == "" {
+		return to.withState(ctx, err)
+	}
 	result, err := im.Restore(ctx, to)
 	r.bar.clear()
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"dfs/internal/backup/store"
 	"dfs/internal/linux/watchdog"
 )
 
@@ -18,6 +19,13 @@ func main() {
 	if os.Args[0] == watchdog.Name {
 		if err := watchdog.Main(os.Args[1:]); err != nil {
 			fmt.Fprintf(os.Stderr, "%s: %v\n", watchdog.Name, err)
+			os.Exit(1)
+		}
+		return
+	}
+	if os.Args[0] == store.HelperName {
+		if err := store.HelperMain(os.Args[1:], watchdog.LeaveService); err != nil {
+			fmt.Fprintf(os.Stderr, "%s: %v\n", store.HelperName, err)
 			os.Exit(1)
 		}
 		return

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/systemd"
@@ -213,7 +214,7 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 	ready := false
 	options := node.Options{
 		Mounter: mounter,
-		Program: binaryVersion(), Watchdog: true,
+		Program: binaryVersion(), Watchdog: true, OpenTarget: store.OpenIsolated,
 		Reload: e.reload(ctx, fingerprint,
 			systemd.Local.Choose(c.Data, "run systemctl restart dfs", "restart the node")),
 		Logger: func(level slog.Level) *slog.Logger {

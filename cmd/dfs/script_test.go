@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/backup/store"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
 	"dfs/tests/testenv"
@@ -28,7 +29,7 @@ var update = flag.Bool("rewrite", false, "rewrite the golden parts of the script
 
 // TestMain makes the test binary available to scripts as the dfs command.
 func TestMain(m *testing.M) {
-	testscript.Main(m, map[string]func(){"dfs": main, watchdog.Name: main, "mount.dfs": main})
+	testscript.Main(m, map[string]func(){"dfs": main, watchdog.Name: main, store.HelperName: main, "mount.dfs": main})
 }
 
 // TestScripts runs the scripts in testdata, which check the command line's messages.

@@ -17,7 +17,8 @@
 //	BS2  Each version is in the runs of a chain at most once, after the earlier versions of its key.
 //	BS3  A chain does not continue across a rewind, in which the cluster loses changes that the chain has.
 //	BS4  No operation of the cluster waits for the store.
-//	BS5  A chain is deleted only if a later one has a cut, and the store lists all that this one needs.
+//	BS5  A chain is deleted only if a later one has a cut, and the store lists all that this one needs. The
+//	     exception is a full backup that the cluster has given up while the chain before it goes on.
 //	BS6  A reader that has only the store finds every moment up to the latest one that the status has shown.
 //	BS7  A run uploads only data that has the checksum with which it was written, and reports any other.
 //	BA1  A file is extracted, read or restored with the bytes that it had at that moment, or is reported as lost.
@@ -25,6 +26,7 @@
 //	     the destination of an extraction refuses costs no other file.
 //	BA3  While a chain is being deleted, it is either complete up to some round or has no round.
 //	BA4  The mode and the ACL of an extracted file admit nobody whom the original's did not, except the caller.
+//	BA5  If the listing of a chain lacks an object, a reader names the last moment that has all of its objects.
 //	BI1  A restore deletes rows only after it has sealed all subgroups and found them unused.
 //	BI2  No subgroup serves restored rows until all have a complete and durable copy from one attempt.
 //	BI3  A restore changes nothing unless each disk has room for the subgroups that its groups will own.

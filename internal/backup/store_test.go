@@ -24,6 +24,7 @@ type memStore struct {
 	written map[string]time.Time
 	down    bool
 	locked  bool
+	room    int // for all objects, in bytes; 0 for no limit
 	allowed int // how many more uploads succeed before the next ones wait; negative for no limit
 	changed chan struct{}
 	creates int
@@ -72,6 +73,13 @@ func (s *memStore) size(containing string) (sum int) {
 	return sum
 }
 
+func (s *memStore) usedLocked() (sum int) {
+	for _, object := range s.objects {
+		sum += len(object)
+	}
+	return sum
+}
+
 func (s *memStore) Location() store.Location {
 	return store.Location{Target: cmp.Or(s.target, "/target")}
 }
@@ -102,6 +110,8 @@ func (s *memStore) Create(ctx context.Context, name string, data []byte, pace st
 		return errDown
 	case exists:
 		return errs.Exists
+	case s.room != 0 && s.usedLocked()+len(data) > s.room:
+		return errs.NoSpace
 	}
 	s.objects[name], s.written[name] = bytes.Clone(data), time.Now()
 	s.allowed, s.creates = max(s.allowed-1, -1), s.creates+1
@@ -137,6 +147,17 @@ func (s *memStore) Read(_ context.Context, o store.Object) ([]byte, error) {
 		return bytes.Clone(data), nil
 	}
 	return nil, errs.NotFound
+}
+
+func (s *memStore) Prepare(context.Context) error { return nil }
+
+func (s *memStore) Size(_ context.Context, name string) (int64, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if data, ok := s.objects[name]; ok {
+		return int64(len(data)), nil
+	}
+	return 0, errs.NotFound
 }
 
 func (s *memStore) List(_ context.Context, prefix string) (listed []store.Object, _ error) {

@@ -139,6 +139,9 @@ var failures = map[string]func(*observation){
 	"DfsNotServing":        func(o *observation) { o.Restoring = true },
 	"DfsBackupLate":        func(o *observation) { o.Backup.Age = time.Hour },
 	"DfsBackupHalted":      func(o *observation) { o.Backup.Halted, o.Backup.Age = true, time.Hour },
+	"DfsBackupDamaged":     func(o *observation) { o.Backup.Damaged = true },
+	"DfsBackupUnchecked":   func(o *observation) { o.Backup.Checked.Error = "access denied" },
+	"DfsBackupNoRoom":      func(o *observation) { o.Backup.GivenUp = &control.BackupGivenUp{NoRoom: true} },
 	"DfsBackupStuck":       func(o *observation) { o.Backup.Latest, o.Backup.Full.Copied = 0, 10 },
 	"DfsBackupNotExpiring": func(o *observation) { o.Backup.ExpireError = "access denied" },
 }

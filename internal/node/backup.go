@@ -22,7 +22,7 @@ func (n *instance) openBackup() {
 		// After dfs node recover, a round must not complete before the namespace has recorded the loss.
 		IsLeader: func() bool { return n.members.IsLeader() && !n.api.recovering.Load() },
 		Nodes:    func() (all, running []ids.NodeID) { return n.engine.Members(), n.placement.Running() },
-		Stored:   n.placement.Stored, Now: n.clock.Now, Expiry: n.clock.Expiry,
+		Stored:   n.placement.Stored, Now: n.clock.Now, Expiry: n.clock.Expiry, Open: n.opts.OpenTarget,
 		Activity: func() (sum uint64) { // without the root group, in which the backup records its own progress
 			for _, r := range n.host.Replicas() {
 				sum += uint64(r.Engine.Progress().Version)
@@ -62,6 +62,9 @@ func (c *controlAPI) addBackupCommands(mux rpc.Mux) {
 	control.ListExcluded.Handle(mux, func(ctx context.Context, _ rpc.None) ([]string, error) {
 		paths, err := c.shipper.Excluded(ctx)
 		return paths, c.explain(ctx, err)
+	})
+	control.CancelBackup.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
+		return none, c.explain(ctx, c.shipper.Cancel(ctx))
 	})
 	control.StopBackup.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
 		return none, c.explain(ctx, c.shipper.Stop(ctx))

@@ -10,7 +10,7 @@ import (
 
 var (
 	metricBackupAge = metric("backup_age_seconds",
-		"Time since the newest moment in the backup or, until there is one, since dfs backup init.")
+		"Time since the backup last had every change or, until then, since dfs backup init.")
 	metricBackupLatest = metric("backup_timestamp_seconds",
 		"The newest moment in the backup; 0 until the first full backup is complete.")
 	metricBackupLate    = metric("backup_late_after_seconds", "The age beyond which the backup counts as late.")
@@ -21,9 +21,17 @@ var (
 	metricBackupCopied  = metric("backup_full_copied_bytes", "What a running full backup has copied, uncompressed.")
 	metricBackupTotal   = metric("backup_full_estimated_bytes", "What a running full backup copies in all.")
 
+	metricBackupDamaged = metric("backup_damaged", "1 while an object of the current chain is missing or altered.")
+	metricBackupPresent = metric("backup_check_present_timestamp_seconds",
+		"When the last complete search for missing objects of the current chain began, or 0.")
+	metricBackupIntact = metric("backup_check_intact_timestamp_seconds",
+		"When the last complete check of the current chain's checksums began, or 0.")
+	metricBackupCheck = metric("backup_check_failing", "1 while the scheduled check cannot read the target.")
+
 	backupMetrics = []*prometheus.Desc{
 		metricBackupAge, metricBackupLatest, metricBackupLate, metricBackupBytes, metricBackupFailing,
 		metricBackupExpire, metricBackupGaps, metricBackupCopied, metricBackupTotal,
+		metricBackupDamaged, metricBackupPresent, metricBackupIntact, metricBackupCheck,
 	}
 )
 
@@ -40,6 +48,10 @@ func collectBackup(st *control.Status, gauge func(*prometheus.Desc, float64, ...
 	gauge(metricBackupFailing, boolValue(b.FailingSince != 0 || b.Halted))
 	gauge(metricBackupExpire, boolValue(b.ExpireError != ""))
 	gauge(metricBackupGaps, float64(len(b.Gaps)))
+	gauge(metricBackupDamaged, boolValue(b.Damaged))
+	gauge(metricBackupPresent, time.Duration(b.Checked.Present).Seconds())
+	gauge(metricBackupIntact, time.Duration(b.Checked.Intact).Seconds())
+	gauge(metricBackupCheck, boolValue(b.Checked.Error != ""))
 	if b.Full != nil {
 		gauge(metricBackupCopied, float64(b.Full.Copied))
 		gauge(metricBackupTotal, float64(b.Full.Total))

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/lograte"
@@ -49,6 +50,9 @@ type Options struct {
 	UpgradeState *UpgradeState
 	// Watchdog makes a helper process guard a live upgrade. The program must call watchdog.Main.
 	Watchdog bool
+	// OpenTarget opens the target of the backup; nil: store.Open. With store.OpenIsolated, a directory that hangs keeps
+	// the program neither from exiting nor from a live upgrade.
+	OpenTarget func(store.Location) (store.Store, error)
 	// Embedded leaves the memory limit and GOMAXPROCS to the program that calls Run.
 	Embedded bool
 	// List, if set, names the programs that the node admits without a token. The node must have a CA.

@@ -173,6 +173,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the backup has halted, because another cluster writes to its target"
+      - alert: DfsBackupDamaged
+        expr: max without (instance) (dfs_problem{kind="backup-damaged"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "an object of the backup is missing or altered; see dfs backup status"
+      - alert: DfsBackupUnchecked
+        expr: max without (instance) (dfs_backup_check_failing) == 1
+        for: 25m
+        labels: {severity: warning}
+        annotations:
+          summary: "the scheduled check cannot read the backup; see dfs backup status"
+      - alert: DfsBackupNoRoom
+        expr: max without (instance) (dfs_problem{kind="backup-no-room"})
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "a full backup was given up, because the target has no room for it"
       - alert: DfsBackupStuck
         expr: max without (instance) (changes(dfs_backup_full_copied_bytes[15m])) == 0
         for: 45m

@@ -39,6 +39,18 @@ var backups = []mutant{
 		shipper+"idle.go", "r.report.Attempt)) > r.chain.Cut {", "r.report.Attempt)) < 0 {"),
 	one("an idle backup claims a moment that it has not noted", "./internal/backup TestIdleUnderObjectLock",
 		shipper+"idle.go", "if n.Stored {", "if true {"),
+	one("a backup renews itself into a full target again and again", "./internal/backup TestFullBackupDoesNotFit",
+		shipper+"state.go", "if s.GivenUp.NoRoom {", "if false {"),
+	one("a backup takes the chain that it gave up for that of a copy", "./internal/backup TestCancelFullBackup",
+		shipper+"coordinator.go", "id > state.Newest", "id > state.last()"),
+	one("a cancelled full backup is deleted with moments of its own", "./internal/backup TestDiscardKeepsLaterMoments",
+		archive+"expire.go", "end > reached || ", ""),
+	one("a check of the backup starts over in each step", "./internal/backup TestCheckContinues",
+		shipper+"check.go", "share.From = p.Next", ""),
+	one("a reader trusts a note whose rounds are missing", "./internal/backup TestTornCopy",
+		archive+"note.go", "c.note.rounds != c.count", "c.note.rounds < c.count"),
+	one("a reader takes a truncated pack for a whole one", "./internal/backup TestTornCopy",
+		archive+"whole.go", "bytes < run.Bytes", "bytes < 0"),
 
 	// Erased or wrong bytes never pass for data (BS7, BA1).
 	one("a move turns erased data into zeros", "./internal/backup TestRandomHistories", "shards/router/export.go",

@@ -19,6 +19,7 @@ type BackupSettings struct {
 	Keep       time.Duration `json:"keep"`               // how long a moment stays at least; may be retention.Forever
 	Renew      time.Duration `json:"renew,omitempty"`    // the age at which a chain is replaced; 0 for no limit
 	Limit      int64         `json:"limit,omitempty"`    // bytes per second for the whole cluster; 0 for no limit
+	Check      time.Duration `json:"check,omitempty"`    // the time in which each object is read back; 0 for never
 }
 
 // Backup is the state of a cluster's backup. Timestamps are in Unix nanoseconds.
@@ -41,6 +42,11 @@ type Backup struct {
 	Full    *BackupProgress `json:"full,omitempty"` // a full backup that is under way
 	Pending int64           `json:"pending_bytes"`  // uploaded so far by the next round, before compression
 
+	GivenUp *BackupGivenUp `json:"given_up,omitempty"` // the last full backup, if it was given up
+	// NeedsOldKey is set if a recipient was added after the current chain began, and so can read none of its moments.
+	NeedsOldKey bool          `json:"needs_old_key,omitempty"`
+	Checked     BackupChecked `json:"checked"`
+
 	Error        string        `json:"error,omitempty"`         // why the last attempt has failed, until one succeeds
 	FailingSince hlc.Timestamp `json:"failing_since,omitempty"` // when attempts began to fail, or 0
 	Halted       bool          `json:"halted,omitempty"`        // another cluster writes to the target; see Error
@@ -62,6 +68,22 @@ type BackupProgress struct {
 	Began  hlc.Timestamp `json:"began"`
 	Copied int64         `json:"copied_bytes"`
 	Total  int64         `json:"total_bytes"` // an estimate
+}
+
+// BackupGivenUp describes a full backup that has ended before it was complete. The chain before it goes on.
+type BackupGivenUp struct {
+	Began  hlc.Timestamp `json:"began"`
+	Ended  hlc.Timestamp `json:"ended"`
+	NoRoom bool          `json:"no_room,omitempty"` // the target was full; otherwise a user has cancelled it
+	Error  string        `json:"error,omitempty"`   // of the target
+}
+
+// BackupChecked says how far the scheduled check of the current chain is. Backup.Damage has what it finds. The
+// timestamps are 0 until the check has been through the chain once.
+type BackupChecked struct {
+	Present hlc.Timestamp `json:"present"`         // each object from before this time was since found to exist
+	Intact  hlc.Timestamp `json:"intact"`          // the same for its checksum
+	Error   string        `json:"error,omitempty"` // why the check does not get on
 }
 
 // BackupAccess says why a node cannot use the target. The backup stalls if that node comes to lead a group.
@@ -99,6 +121,8 @@ var (
 	ReportBackupDamage = Command[BackupDamage, rpc.None]{"backup-damage", LongTimeout, true}
 	// ListExcluded returns the directories that the backup leaves out, as paths from the root of the filesystem.
 	ListExcluded = Command[rpc.None, []string]{"backup-excluded", Timeout, false}
+	// CancelBackup gives up the full backup that is under way, or accepts that the last one did not fit.
+	CancelBackup = Command[rpc.None, rpc.None]{"backup-cancel", LongTimeout, true}
 	// StopBackup ends the backup.
 	StopBackup = Command[rpc.None, rpc.None]{"backup-stop", LongTimeout, true}
 )

@@ -57,6 +57,10 @@ func publicBackup(b *Backup) *Backup {
 	public := *b
 	public.Endpoint, public.Recipients, public.Error, public.ExpireError = "", nil, "", ""
 	public.Blocked, public.Damage = nil, ""
+	public.Checked.Error = ""
+	if g := b.GivenUp; g != nil {
+		public.GivenUp = &BackupGivenUp{Began: g.Began, Ended: g.Ended, NoRoom: g.NoRoom}
+	}
 	for _, a := range b.Blocked {
 		public.Blocked = append(public.Blocked, BackupAccess{Node: a.Node})
 	}

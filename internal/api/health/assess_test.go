@@ -225,6 +225,12 @@ func TestAssess(t *testing.T) {
 		"a backup is damaged": {func(st *control.Status) { backUp(st, time.Second).Damaged = true },
 			"degraded backup-damaged", "an object of the backup is missing or altered, or data has failed its checksum",
 			"dfs backup sync --full"},
+		"a full backup did not fit": {func(st *control.Status) {
+			backUp(st, time.Second).GivenUp = &control.BackupGivenUp{NoRoom: true, Ended: before(time.Minute)}
+		}, "degraded 1m0s backup-no-room", "a full backup was given up, because the target has no room for it", "dfs backup cancel"},
+		"a full backup was cancelled": {func(st *control.Status) {
+			backUp(st, time.Second).GivenUp = &control.BackupGivenUp{}
+		}, "ok", fine, ""},
 		"a node cannot use the target": {func(st *control.Status) {
 			backUp(st, time.Hour).Blocked = []control.BackupAccess{{Node: 2}, {Node: 9}} // the latter has been removed
 		}, "degraded 55m0s backup-blocked backup-late", "node 2 (h2) cannot use the target of the backup",
@@ -327,6 +333,8 @@ func TestOverviewOfBackup(t *testing.T) {
 		b := backUp(st, time.Hour)
 		b.Endpoint, b.Recipients, b.Error, b.ExpireError = "secret", []string{"secret"}, "secret", "secret"
 		b.Damage = "secret"
+		b.Checked.Error = "secret"
+		b.GivenUp = &control.BackupGivenUp{NoRoom: true, Error: "secret"}
 		b.Halted, b.Blocked = halted, []control.BackupAccess{{Node: 2, Error: "secret"}}
 		st.Health = Assess(st)
 		public, err := json.Marshal(st.Overview().Status())

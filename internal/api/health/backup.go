@@ -27,6 +27,9 @@ func (c cluster) backupFaults() (faults []control.Fault) {
 	if b.Damaged {
 		faults = append(faults, control.Fault{Kind: BackupDamaged, Detail: b.Damage})
 	}
+	if g := b.GivenUp; g != nil && g.NoRoom {
+		faults = append(faults, control.Fault{Kind: BackupNoRoom, Since: g.Ended.Time(), Detail: g.Error})
+	}
 	for _, a := range b.Blocked {
 		if c.node(a.Node).Connected {
 			faults = append(faults, control.Fault{Kind: BackupBlocked, Node: a.Node, Detail: a.Error})

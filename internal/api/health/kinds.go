@@ -43,6 +43,7 @@ const (
 	BackupHalted  control.Kind = "backup-halted"  // another cluster writes to the target of the backup
 	BackupDamaged control.Kind = "backup-damaged" // an object of the backup is missing or altered
 	BackupBlocked control.Kind = "backup-blocked" // a node cannot use the target of the backup
+	BackupNoRoom  control.Kind = "backup-no-room" // a full backup was given up, because the target was full
 	BackupLate    control.Kind = "backup-late"    // the backup is too old, or the first one does not advance
 )
 
@@ -146,6 +147,11 @@ var kinds = []kind{
 		next:    "The backup stalls while that node leads a group. Give it access; dfs backup status has the error.",
 	},
 	{name: BackupLate, verdict: control.Degraded, explain: cluster.explainBackupLate},
+	{
+		name: BackupNoRoom, verdict: control.Degraded,
+		summary: "a full backup was given up, because the target has no room for it",
+		next:    "The current chain goes on. Make room and run dfs backup sync --full, or do without: dfs backup cancel.",
+	},
 }
 
 // Kinds returns the kinds of problems that Assess can find, the gravest first.

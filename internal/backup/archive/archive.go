@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -62,6 +63,9 @@ type chain struct {
 	objects map[string]store.Object // the rounds and, after listAll, all others
 	listed  bool                    // listAll has succeeded
 	note    note
+	damaged map[string]bool // the objects that Verify has found so
+	loaded  survey          // of the rounds that load has read
+	earlier hlc.Timestamp   // if none of those is whole: see wholeInEarlierChain
 }
 
 // chainIDs returns the chains, the oldest first.
@@ -77,7 +81,7 @@ func (a *Archive) chainIDs(ctx context.Context) (found []format.Chain, _ error) 
 
 // listChain lists the rounds of a chain.
 func (a *Archive) listChain(ctx context.Context, id format.Chain) (*chain, error) {
-	c := &chain{Archive: a, id: id, objects: map[string]store.Object{}}
+	c := &chain{Archive: a, id: id, objects: map[string]store.Object{}, damaged: map[string]bool{}}
 	if err := c.fetchNote(ctx); err != nil { // first, so that the listing has all rounds before the note
 		return nil, err
 	}
@@ -226,9 +230,17 @@ func isUnreadable(err error) bool {
 }
 
 // isBeingDeleted reports whether an error in reading the rounds of chains[i] comes from its expiry, which may take
-// hours. The last chain never expires, so a target that has gone away as a whole still causes an error.
-func isBeingDeleted(chains []*chain, i int, err error) bool {
-	return i < len(chains)-1 && errors.Is(err, errVanished)
+// hours. The last chain is deleted only if the cluster gives it up, and then an earlier chain stays. So a target that has
+// gone away as a whole still causes an error.
+func isBeingDeleted(ctx context.Context, chains []*chain, i int, err error) bool {
+	if !errors.Is(err, errVanished) {
+		return false
+	}
+	if i < len(chains)-1 {
+		return true
+	}
+	left, _ := chains[i].chainIDs(ctx)
+	return slices.ContainsFunc(left, func(id format.Chain) bool { return id < chains[i].id })
 }
 
 func (c *chain) decodeRound(name string, object []byte) (format.Round, error) {
@@ -348,7 +360,8 @@ type ChainInfo struct {
 	Last   hlc.Timestamp `json:"last"`  // both are 0 if the full backup is incomplete
 	Bytes  int64         `json:"bytes"` // in the store
 	Gaps   []hlc.Gap     `json:"gaps,omitempty"`
-	Damage string        `json:"damage,omitempty"` // why the rounds after Last cannot be read
+	Damage string        `json:"damage,omitempty"` // why the moments after Whole lack something
+	Whole  hlc.Timestamp `json:"whole"`            // the last cut up to which the store lists all objects, or 0
 }
 
 // Chains describes the chains, the oldest first. It fails with errs.NotFound if the store has no backup.
@@ -358,23 +371,19 @@ func (a *Archive) Chains(ctx context.Context) (infos []ChainInfo, _ error) {
 		return nil, err
 	}
 	for i, c := range chains {
-		rounds, err := c.rounds(ctx, hlc.Latest)
-		if isBeingDeleted(chains, i, err) {
+		rounds, s, err := c.inspect(ctx, hlc.Latest)
+		if isBeingDeleted(ctx, chains, i, err) {
 			continue
 		}
 		info := ChainInfo{Name: c.id.String(), Rounds: c.count, Last: cutBefore(rounds, len(rounds))}
-		if isProblem(err) {
-			info.Damage, err = err.Error(), nil
-		}
-		if err == nil {
-			err = c.listAll(ctx)
-		}
-		if err != nil {
+		if err != nil && !isProblem(err) {
 			return nil, err
 		}
-		if i := slices.IndexFunc(rounds, func(r format.Round) bool { return r.Cut != 0 }); i >= 0 {
-			info.First = rounds[i].Cut
+		if damage := cmp.Or(err, s.flaw, c.missingEnd()); damage != nil {
+			info.Damage = damage.Error()
 		}
+		info.First = firstCut(rounds)
+		info.Whole = s.whole
 		for i, r := range rounds {
 			if r.Thinned != 0 {
 				info.Gaps = append(info.Gaps, hlc.Gap{After: cutBefore(rounds, i), Before: r.Thinned})

@@ -89,30 +89,39 @@ func (a *Archive) checkComplete(ctx context.Context, id format.Chain) error {
 	if err != nil {
 		return err
 	}
-	rounds, err := c.rounds(ctx, hlc.Latest)
+	rounds, s, err := c.inspect(ctx, hlc.Latest)
 	if err == nil && len(rounds) == 0 {
 		err = errs.New(errs.Corrupt, "%s is missing", a.Store.Location().URL(id.RoundName(c.count)))
 	}
-	if err == nil {
-		err = c.listAll(ctx)
-	}
-	need := func(copies ...string) {
-		if err == nil && !slices.ContainsFunc(copies, func(name string) bool { return c.objects[name].Size > 0 }) {
-			err = errs.New(errs.Corrupt, "%s is missing", a.Store.Location().URL(copies[0]))
-		}
-	}
-	for _, r := range rounds {
-		for _, run := range r.Runs {
-			for n := range run.Parts {
-				need(format.Copies(id.PartName(run.ID, n))...)
-			}
-			for n := range run.Packs {
-				need(id.PackName(run.ID, n))
-			}
-		}
-	}
-	return err
+	return cmp.Or(err, s.flaw, c.missingEnd())
 }
+
+// Discard deletes a full backup that the cluster has given up in favour of the chain current. reached is the last cut
+// that the cluster has announced for the full backup.
+//
+// Discard fails with ErrNeeded if the full backup has become complete and may have a moment that current lacks. For
+// example, a cluster that was started from old disks believes that a chain of many months has only just begun.
+func Discard(ctx context.Context, s store.Store, id, current format.Chain, reached hlc.Timestamp) error {
+	a := &Archive{Store: s}
+	c, err := a.listChain(ctx, id)
+	if err != nil {
+		return err
+	}
+	end, err := c.intactEnd(ctx)
+	if err == nil && end != 0 {
+		err = a.checkComplete(ctx, current)
+	}
+	if end > reached || isDamage(err) {
+		return ErrNeeded
+	}
+	if err != nil {
+		return err
+	}
+	return c.delete(ctx)
+}
+
+// ErrNeeded is an error of Discard.
+var ErrNeeded = errs.New(errs.NotEmpty, "the chain may have moments that no other has")
 
 // intactEnd returns the cut of the last round that can be read. No later moment can be restored anyway.
 func (c *chain) intactEnd(ctx context.Context) (hlc.Timestamp, error) {

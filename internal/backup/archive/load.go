@@ -19,6 +19,7 @@ func (a *Archive) Load(ctx context.Context, at hlc.Timestamp) (*Image, error) {
 	if err != nil {
 		return nil, err
 	}
+	chains = preferWhole(ctx, chains, at)
 	var failure error
 	for i, c := range chains {
 		im, err := c.load(ctx, at)
@@ -46,7 +47,7 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 	var latest hlc.Timestamp
 	for i, c := range chains {
 		end, err := c.end(ctx)
-		if isBeingDeleted(chains, i, err) {
+		if isBeingDeleted(ctx, chains, i, err) {
 			continue
 		}
 		if isUnreadable(err) { // it may end as late as its successor has caught up; loading it reports the error
@@ -83,7 +84,11 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 }
 
 func (c *chain) load(ctx context.Context, at hlc.Timestamp) (_ *Image, err error) {
-	rounds, err := c.rounds(ctx, cmp.Or(at, hlc.Latest))
+	rounds, s, err := c.inspect(ctx, cmp.Or(at, hlc.Latest))
+	if s.whole == 0 && isDamage(cmp.Or(err, s.flaw)) {
+		c.earlier = c.wholeInEarlierChain(ctx, cmp.Or(at, hlc.Latest))
+	}
+	c.loaded = s
 	if err != nil {
 		return nil, c.withIntactHint(err, cutBefore(rounds, len(rounds)))
 	}
@@ -106,28 +111,42 @@ func (c *chain) load(ctx context.Context, at hlc.Timestamp) (_ *Image, err error
 		return nil, errs.New(errs.BeforeBeginning, "%v is not in the backup at %s: the filesystem was created at %v",
 			at, c.Store.Location().Target, im.Born)
 	}
-	if err = c.listAll(ctx); err == nil {
-		err = im.open()
-	}
+	err = im.open()
 	if err == nil {
 		err = im.replay(ctx, rounds)
 	}
 	if err != nil {
 		return nil, errors.Join(err, im.Close())
 	}
+	flaw := s.flaw
+	if at == 0 {
+		flaw = cmp.Or(flaw, c.missingEnd(), c.note.damage)
+	}
+	if whole := cmp.Or(s.whole, c.earlier); flaw != nil && whole != 0 {
+		c.warn(errs.New(errs.Corrupt, "%v; %s", flaw, WholeHint(whole)))
+	}
 	return im, nil
 }
 
 // withIntactHint says what is left of a chain if err is damage. intact is the last cut before that, or 0.
 func (c *chain) withIntactHint(err error, intact hlc.Timestamp) error {
-	switch {
-	case !isDamage(err):
+	whole := cmp.Or(min(c.loaded.whole, intact), c.earlier) // the listing does not show that an object was altered
+	if !isDamage(err) {
 		return err
-	case intact == 0:
+	}
+	if intact != 0 {
+		err = partlyIntact{err, intact}
+	}
+	switch {
+	case whole == 0 && intact == 0:
 		return hint.Add(err, "this chain is lost; to list the others: dfs backup status %s",
 			hint.Quote(c.Store.Location().Target))
+	case whole == 0:
+		return hint.Add(err, "no moment is whole, but those before that object lack only some files: pass --at %v", intact)
+	case whole < intact:
+		return hint.Add(err, "%s; the moments up to %v lack only some files", WholeHint(whole), intact)
 	}
-	return hint.Add(partlyIntact{err, intact}, "the moments before that object are intact: pass --at %v or earlier", intact)
+	return hint.Add(err, "%s", WholeHint(whole))
 }
 
 // partlyIntact is the error of a damaged chain that can be loaded up to an earlier cut.

@@ -82,7 +82,7 @@ func (a *Archive) Snapshots(ctx context.Context) (_ []Snapshot, unreadable error
 		switch {
 		case isUnreadable(err):
 			unreadable = cmp.Or(unreadable, err)
-		case err != nil && !isBeingDeleted(chains, i, err):
+		case err != nil && !isBeingDeleted(ctx, chains, i, err):
 			return nil, err
 		}
 		for at, s := range byTime { // unless this chain has them too

@@ -26,6 +26,8 @@ type Verification struct {
 	Latest    hlc.Timestamp `json:"latest"`    // the last cut of any chain, in Unix nanoseconds; 0 if there is none
 	Decrypted bool          `json:"decrypted"` // the contents were checked too, and not only the checksums
 	Problems  []string      `json:"problems,omitempty"`
+	// Whole is the last cut up to which a chain has an intact copy of every object, or 0.
+	Whole hlc.Timestamp `json:"whole"`
 	// Current is one of the problems of the descriptor or the cluster's current chain, or "" if those have none.
 	Current string `json:"-"`
 }
@@ -56,7 +58,7 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 			c.count = max(c.count, rounds)
 		}
 	}
-	root := &chain{Archive: a, objects: map[string]store.Object{}}
+	root := &chain{Archive: a, objects: map[string]store.Object{}, damaged: map[string]bool{}}
 	if err := root.list(ctx, format.DescriptorName); err != nil {
 		return nil, err
 	}
@@ -92,7 +94,8 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 			keyless.Keys, c.Archive, v.Verification = nil, &keyless, before
 			err = v.verifyChain(ctx, c, complete)
 		}
-		if isOld && (errors.Is(err, errVanished) || len(v.Problems) > len(before.Problems)) && c.hasExpired(ctx) {
+		mayGo := i != newest && c.id != current
+		if mayGo && (errors.Is(err, errVanished) || len(v.Problems) > len(before.Problems)) && c.hasExpired(ctx) {
 			v.Verification, err = before, nil
 		}
 		if c.id == current && len(v.Problems) > len(before.Problems) {
@@ -144,6 +147,7 @@ func (v *verifier) check(ctx context.Context, c *chain, checks []check, parallel
 func (v *verifier) count(c *chain, name string, damage error) {
 	if damage != nil {
 		v.Problems = append(v.Problems, damage.Error())
+		c.damaged[name] = true
 	}
 	v.Objects++
 	v.Bytes += c.objects[name].Size
@@ -172,12 +176,16 @@ func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) erro
 	}
 	var parts, packs []check
 	end := c.idleUntil()
-	for _, pair := range copies {
+	var readable []format.Round // up to the first that is not
+	for number, pair := range copies {
 		r := pair[0]
 		if r.Shards == 0 {
 			r = pair[1]
 		}
 		end = max(end, r.Cut)
+		if r.Shards != 0 && len(readable) == number {
+			readable = append(readable, r)
+		}
 		for _, run := range r.Runs {
 			for n := range run.Parts {
 				for _, name := range format.Copies(c.id.PartName(run.ID, n)) {
@@ -190,6 +198,7 @@ func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) erro
 		}
 	}
 	v.Latest = max(v.Latest, end)
+	defer v.noteWhole(c, readable) // once the damaged objects are known
 	if err := v.check(ctx, c, parts, parallelParts); err != nil {
 		return err
 	}
@@ -197,6 +206,18 @@ func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) erro
 		return v.check(ctx, c, packs, parallelPacks)
 	}
 	return v.verifyImage(ctx, c, end, packs)
+}
+
+// noteWhole records how far a chain is whole, given its rounds up to the first that cannot be read.
+func (v *verifier) noteWhole(c *chain, readable []format.Round) {
+	s := c.survey(readable)
+	v.Whole = max(v.Whole, s.whole)
+	if s.flaw == nil && len(readable) == c.count {
+		v.Whole = max(v.Whole, c.idleUntil())
+	}
+	if missing := c.missingEnd(); missing != nil {
+		v.Problems = append(v.Problems, missing.Error())
+	}
 }
 
 func (c *chain) checkEncrypted(name string, object []byte) (err error) {

@@ -2,6 +2,8 @@ package format
 
 import (
 	"fmt"
+	"iter"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -80,4 +82,37 @@ func (c Chain) PartName(run RunID, number int) string {
 // PackName returns the name of a pack of a run.
 func (c Chain) PackName(run RunID, number int) string {
 	return fmt.Sprintf("%s%s-%06d", c.PackPrefix(), run, number)
+}
+
+// Objects yields the parts and the packs of a run, each as the names of its copies.
+func (c Chain) Objects(run Run) iter.Seq[[]string] {
+	return func(yield func([]string) bool) {
+		for n := range run.Parts {
+			if !yield(Copies(c.PartName(run.ID, n))) {
+				return
+			}
+		}
+		for n := range run.Packs {
+			if !yield([]string{c.PackName(run.ID, n)}) {
+				return
+			}
+		}
+	}
+}
+
+// RoundObjects yields the names of all copies of a round with a number, and of the objects of its runs.
+func (c Chain) RoundObjects(number int, r Round) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		stops := func(name string) bool { return !yield(name) }
+		if slices.ContainsFunc(Copies(c.RoundName(number)), stops) {
+			return
+		}
+		for _, run := range r.Runs {
+			for copies := range c.Objects(run) {
+				if slices.ContainsFunc(copies, stops) {
+					return
+				}
+			}
+		}
+	}
 }

@@ -60,6 +60,8 @@ func CheckSettings(s control.BackupSettings) error {
 			hlc.FormatSpan(s.Interval))
 	case s.Renew != 0 && s.Renew < s.Interval:
 		return errs.New(errs.Invalid, "a chain cannot be renewed sooner than its interval, %s", hlc.FormatSpan(s.Interval))
+	case s.Check < 0:
+		return errs.New(errs.Invalid, "the time for a check must not be negative")
 	case s.Limit != 0 && s.Limit < minLimit:
 		return errs.New(errs.Invalid, "the limit must be at least %d KiB per second", minLimit>>10)
 	}
@@ -161,7 +163,7 @@ func (s *Shipper) Set(ctx context.Context, settings control.BackupSettings) erro
 				"to change it: dfs backup stop, and then dfs backup init")
 		}
 		if settings.AddsRecipient(state.BackupSettings) {
-			state.StartChain(s.now())
+			state.Rekeyed = state.StartChain(s.now())
 		}
 		state.BackupSettings = settings
 		return nil
@@ -225,6 +227,7 @@ func (s *Shipper) ReportDamage(ctx context.Context, d control.BackupDamage) erro
 	return s.command(ctx, func(state *State) error {
 		if c := state.Chain(format.Chain(d.Chain)); c != nil {
 			c.Damage = d.Problem
+			c.Check.Damage = ""
 		}
 		return nil
 	})

@@ -20,8 +20,9 @@ import (
 // coordinatorPollPeriod is how often a node with a backup checks whether it has become the coordinator.
 const coordinatorPollPeriod = 2 * time.Second
 
-// coordinate begins and completes rounds and chains while this node leads the root group, until ctx ends.
-func (s *Shipper) coordinate(ctx context.Context) {
+// coordinate does one duty of the coordinator while this node leads the root group, until ctx ends. The duty takes the
+// steps that are due, and returns when the next one is. Each duty has its own loop, so that none delays the rounds.
+func (s *Shipper) coordinate(ctx context.Context, duty func(context.Context, *view) (hlc.Timestamp, error)) {
 	for ctx.Err() == nil {
 		v := s.view()
 		var pause time.Duration
@@ -29,7 +30,7 @@ func (s *Shipper) coordinate(ctx context.Context) {
 			pause = coordinatorPollPeriod
 		}
 		if v.state != nil && s.cfg.IsLeader() {
-			next, err := s.schedule(ctx, v)
+			next, err := duty(ctx, v)
 			if err != nil && ctx.Err() == nil && !errors.Is(err, errSuperseded) {
 				s.cfg.Logger.Warn("failed to schedule the backup; retrying", "err", err)
 			}
@@ -39,7 +40,7 @@ func (s *Shipper) coordinate(ctx context.Context) {
 	}
 }
 
-// schedule takes the steps that are due, and returns when the next one is.
+// schedule is the duty that begins and completes rounds and chains.
 func (s *Shipper) schedule(ctx context.Context, v *view) (next hlc.Timestamp, err error) {
 	if stored, known := v.stored(); known && v.state.ShouldRenew(s.now(), stored) {
 		s.cfg.Logger.Info("beginning a full backup, so that the older objects can expire")
@@ -94,14 +95,14 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 		switch _, isComplete := c.Round(s.cfg.Shards); {
 		case c.Rounds != seen.Rounds || c.Cut != seen.Cut || c.Attempt != seen.Attempt || isComplete != complete:
 			return errSuperseded
-		case failure != nil && state.last() != v.state.last(): // the failure may come from a chain that v lacks
+		case failure != nil && state.Newest != v.state.Newest: // the failure may come from a chain that v lacks
 			return errSuperseded
 		case errors.Is(failure, errOtherCluster):
 			state.Halted = failure.Error()
 		case errors.Is(failure, errChainLost):
 			state.Replace(c.ID, failure.Error(), s.now())
 		case failure != nil:
-			c.Fail(errs.Wrap(errs.IO, failure, "node %d", s.cfg.Self), s.now(), state.Interval)
+			state.Fail(c, errs.Wrap(errs.KindOf(failure), failure, "node %d", s.cfg.Self), s.now())
 		case idle:
 			state.CommitIdle(c, note)
 		case complete:
@@ -131,7 +132,7 @@ func (s *Shipper) checkChain(ctx context.Context, state *State, c *Chain) error 
 		return err
 	}
 	for _, dir := range dirs {
-		if id, ok := format.ParseChain(dir); ok && id > state.last() {
+		if id, ok := format.ParseChain(dir); ok && id > state.Newest {
 			return errs.Wrap(errs.Exists, errOtherCluster, "%s was begun by a copy of this cluster", target.Location().URL(dir))
 		}
 	}

@@ -18,7 +18,8 @@
 //
 // The first cut of a chain is a full backup. The cluster cannot read its backup, and may not change an
 // object, so it reclaims space by beginning another chain and deleting the old one when that has expired.
-// The old chain goes on until the new one has caught up.
+// The old chain goes on until the new one has caught up, or is given up (giveup.go). The coordinator also checks
+// the objects of the current chain, a share at a time (check.go).
 //
 // A run skips the data of the files in excluded directories, and adds that data when a file leaves (selection.go).
 //

@@ -76,7 +76,9 @@ func New(cfg Config) *Shipper {
 // Run does the work that belongs to no replica, until ctx ends.
 func (s *Shipper) Run(ctx context.Context) {
 	var loops sync.WaitGroup
-	loops.Go(func() { s.coordinate(ctx) })
+	loops.Go(func() { s.coordinate(ctx, s.schedule) })
+	loops.Go(func() { s.coordinate(ctx, s.deleteLeftovers) })
+	loops.Go(func() { s.coordinate(ctx, s.check) })
 	loops.Go(func() { s.expire(ctx) })
 	s.watchAccess(ctx)
 	loops.Wait()

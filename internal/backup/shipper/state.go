@@ -45,6 +45,11 @@ type State struct {
 	Latest hlc.Timestamp         `json:"latest,omitempty"` // the latest Chain.Stored
 	Wanted hlc.Timestamp         `json:"wanted,omitempty"` // dfs backup sync waits for a cut after this
 
+	Newest    format.Chain           `json:"newest,omitempty"`   // the last chain that was begun, even if it was given up
+	Rekeyed   format.Chain           `json:"rekeyed,omitempty"`  // the last chain that was begun for a new recipient
+	GivenUp   *control.BackupGivenUp `json:"given_up,omitempty"` // the fate of Newest, or nil
+	Leftovers []Leftover             `json:"leftovers,omitempty"`
+
 	Halted      string              `json:"halted,omitempty"` // why the cluster has stopped writing for good
 	Lost        string              `json:"lost,omitempty"`   // why no chain has a cut any more
 	ExpireError string              `json:"expire_error,omitempty"`
@@ -68,6 +73,9 @@ type Chain struct {
 	Changed hlc.Timestamp `json:"changed,omitempty"` // the last attempt with a Report.Changed
 	Locked  hlc.Timestamp `json:"locked,omitempty"`  // the last cut at which the store refused to delete a note
 	Noted   bool          `json:"noted,omitempty"`   // a note follows the last round
+
+	Objects int64 `json:"objects,omitempty"` // of the rounds so far, counting each copy
+	Check   Check `json:"check,omitzero"`
 
 	Upload
 }
@@ -228,7 +236,9 @@ func (c *Chain) Round(shards int) (r format.Round, ok bool) {
 func (s *State) Commit(c *Chain, r format.Round) {
 	for _, run := range r.Runs {
 		c.Size, c.Bytes = c.Size+run.Size, c.Bytes+run.Bytes
+		c.Objects += int64(2*run.Parts + run.Packs)
 	}
+	c.Objects += 2
 	c.Rounds, c.Runs = c.Rounds+1, nil
 	if r.Cut == c.Cut {
 		return
@@ -288,20 +298,32 @@ func (c *Chain) Abort(attempt hlc.Timestamp, shards int, late bool) error {
 //
 // Most of the current chain must be garbage, so that on average a byte is uploaded at most twice. And the chain
 // must be half as old as Keep, because it cannot be deleted sooner than Keep after its end anyway.
+//
+// A full backup that did not fit would fill the target again, so the user has to ask for the next one. After the user
+// has cancelled one, the age counts anew.
 func (s *State) ShouldRenew(now hlc.Timestamp, stored int64) bool {
 	if len(s.Chains) != 1 || s.Chains[0].Cut == 0 || s.Halted != "" {
 		return false
 	}
 	c := s.Chains[0]
 	age := time.Duration(now - hlc.Timestamp(c.ID))
+	if s.GivenUp != nil {
+		if s.GivenUp.NoRoom {
+			return false
+		}
+		age = time.Duration(now - s.GivenUp.Ended)
+	}
 	return s.Renew > 0 && age >= s.Renew || s.Keep != retention.Forever && age >= s.Keep/2 && c.Size > 2*stored+minGarbage
 }
 
 // StartChain begins a full backup, in place of any that is under way.
 func (s *State) StartChain(now hlc.Timestamp) format.Chain {
-	for _, c := range s.Chains {
-		now = max(now, hlc.Timestamp(c.ID)+1)
+	if s.hasSuccessor() && s.Chains[1].Cut == 0 {
+		s.dropSuccessor(now)
 	}
+	now = max(now, hlc.Timestamp(s.Newest)+1)
+	s.Newest = format.Chain(now)
+	s.GivenUp = nil
 	s.Chains = slices.DeleteFunc(s.Chains, func(c *Chain) bool { return c.Cut == 0 || c != s.Chains[0] })
 	s.Chains = append(s.Chains, &Chain{ID: format.Chain(now)})
 	return format.Chain(now)
@@ -327,12 +349,15 @@ func (s *State) Replace(id format.Chain, problem string, now hlc.Timestamp) {
 	}
 }
 
-// last returns the latest chain that the cluster has begun.
+// last returns the latest chain that is being written.
 func (s *State) last() format.Chain { return s.Chains[len(s.Chains)-1].ID }
+
+// damage returns what is known to be wrong with a chain, or "".
+func (c *Chain) damage() string { return cmp.Or(c.Damage, c.Check.Damage, c.Corrupt) }
 
 // mayExpire reports whether the current chain can take the place of the earlier ones (BS5).
 func (s *State) mayExpire() bool {
-	return s.Chains[0].Cut != 0 && s.Chains[0].Damage == "" && s.Chains[0].Corrupt == "" && s.Halted == ""
+	return s.Chains[0].Cut != 0 && s.Chains[0].damage() == "" && s.Halted == ""
 }
 
 // Chain returns a chain that is being written, or nil. s may be nil.
@@ -350,7 +375,10 @@ func (s *State) Status(now hlc.Timestamp, nodes []ids.NodeID, stored int64) *con
 	b := &control.Backup{
 		BackupSettings: s.BackupSettings, Created: s.Created, Latest: s.Latest,
 		Age: max(0, time.Duration(now-max(s.Latest, s.Created))), ExpireError: s.ExpireError,
-		Damaged: s.Lost != "", Damage: s.Lost,
+		Damaged: s.Lost != "", Damage: s.Lost, GivenUp: s.GivenUp,
+	}
+	for _, l := range s.Leftovers {
+		b.ExpireError = cmp.Or(b.ExpireError, l.Error)
 	}
 	for _, c := range s.Chains {
 		var pending int64
@@ -366,7 +394,9 @@ func (s *State) Status(now hlc.Timestamp, nodes []ids.NodeID, stored int64) *con
 				b.Unchanged = c.Cut
 				b.Age = max(0, time.Duration(now-c.Cut))
 			}
-			b.Damage = cmp.Or(c.Damage, c.Corrupt)
+			b.NeedsOldKey = c.ID < s.Rekeyed
+			b.Checked = c.Check.status()
+			b.Damage = c.damage()
 			b.Damaged = b.Damage != ""
 		}
 		if b.Error == "" {

@@ -29,7 +29,7 @@ var errOtherCluster = errs.New(errs.Exists, "two clusters cannot share a target"
 func (s *Shipper) claimTarget(ctx context.Context, settings control.BackupSettings) (d format.Descriptor, _ error) {
 	target, err := s.open(settings)
 	if err == nil {
-		err = store.Prepare(target.Location())
+		err = target.Prepare(ctx)
 	}
 	if err != nil {
 		return d, err

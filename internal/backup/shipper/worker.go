@@ -247,7 +247,7 @@ func (w *worker) abort(ctx context.Context, attempt hlc.Timestamp, cause error) 
 			return nil
 		}
 		err := c.Abort(attempt, w.cfg.Shards, errors.Is(cause, group.ErrTooLate))
-		c.Fail(errs.Wrap(errs.KindOf(cause), cause, "node %d", w.cfg.Self), w.now(), s.Interval)
+		s.Fail(c, errs.Wrap(errs.KindOf(cause), cause, "node %d", w.cfg.Self), w.now())
 		return err
 	})
 	switch {

@@ -60,6 +60,8 @@ func openBucket(l Location) (*bucket, error) {
 
 func (b *bucket) Location() Location { return b.location }
 
+func (b *bucket) Prepare(context.Context) error { return nil }
+
 func (b *bucket) Require(Marker) Store { return b }
 
 func (b *bucket) Create(ctx context.Context, name string, data []byte, pace Pace) error {
@@ -157,6 +159,18 @@ func (b *bucket) Read(ctx context.Context, o Object) (data []byte, err error) {
 		return nil, err
 	}
 	return data, nil
+}
+
+func (b *bucket) Size(ctx context.Context, name string) (size int64, err error) {
+	if err := checkName(b.location, name); err != nil {
+		return 0, err
+	}
+	err = b.do(ctx, "look for "+b.location.URL(name), func(c *call, s *session) error {
+		info, err := s.StatObject(c, b.name, b.prefix+name, minio.StatObjectOptions{})
+		size = info.Size
+		return err
+	})
+	return size, err
 }
 
 // readBody reads a response of size bytes, or of any size up to MaxSize if that is negative.

@@ -134,6 +134,11 @@ func conform(t *testing.T, empty func(*testing.T) store.Store) {
 				t.Fatalf("%d bytes: paced %d, read %d, %v", size, paid.Load(), len(got), err)
 			}
 			wantKind(t, s.Create(ctx, name, data, nil), errs.Exists)
+			if found, err := s.Size(ctx, name); err != nil || found != int64(size) {
+				t.Fatalf("Size(%s) = %d, %v", name, found, err)
+			}
+			_, err = s.Size(ctx, name+"-absent")
+			wantKind(t, err, errs.NotFound)
 		}
 	})
 	run("List", func(t *testing.T, ctx context.Context, s store.Store) {

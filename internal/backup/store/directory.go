@@ -34,8 +34,8 @@ const (
 	// sweepAfter is the same for a temporary file. It is short because the file may have purged data, and because
 	// a Create that loses its file only fails.
 	sweepAfter = time.Minute
-	// readSize is the most bytes that are read without a sign of progress.
-	readSize = 1 << 20
+	// stepSize is the most bytes that are read or written without a sign of progress.
+	stepSize = 1 << 20
 )
 
 // A directory is a Store in which each object is a file. It opens its root anew in each call, so that it
@@ -50,17 +50,16 @@ type directory struct {
 	sweptSince time.Time
 }
 
-// Prepare durably creates the directory of a Location, with its parents, if that is missing. No method of a
-// Store does so: the directory may be on a share that is not mounted, and the backup would fill the local disk.
-// For a bucket, Prepare does nothing.
-func Prepare(l Location) error {
-	if !l.IsDir() {
-		return nil
-	}
-	if err := classifyFile(makeRoot(l.Target)); err != nil {
-		return errs.Wrap(errs.KindOf(err), err, "create %s", l.Target)
-	}
-	return nil
+func openDirectory(l Location) *directory {
+	// One fsync can take long on a busy share, and shows no progress meanwhile.
+	return &directory{location: l, patience: 2 * time.Minute, threads: newThreads()}
+}
+
+func (d *directory) Prepare(ctx context.Context) error {
+	return run(ctx, d.patience, "create "+d.location.Target, func(c *call) error {
+		_, err := detach(c, d.threads, func() (any, error) { return nil, makeRoot(d.location.Target) })
+		return classifyFile(err)
+	})
 }
 
 func makeRoot(dir string) error {
@@ -161,7 +160,11 @@ func createFile(c *call, root *os.Root, name string, data []byte, pace Pace) err
 	}
 	defer root.Remove(temp)
 	defer f.Close()
-	for chunk := range slices.Chunk(data, chunkSize) {
+	step := chunkSize
+	if pace == nil {
+		step = stepSize
+	}
+	for chunk := range slices.Chunk(data, step) {
 		if err := c.pay(pace, len(chunk)); err != nil {
 			return err
 		}
@@ -290,12 +293,27 @@ func readFile(c *call, root *os.Root, name string) ([]byte, error) {
 		return nil, errTooLarge
 	}
 	data := make([]byte, info.Size())
-	for chunk := range slices.Chunk(data, readSize) {
+	for chunk := range slices.Chunk(data, stepSize) {
 		if _, err := io.ReadFull(watchedReader{f, c}, chunk); err != nil {
 			return nil, err
 		}
 	}
 	return data, nil
+}
+
+func (d *directory) Size(ctx context.Context, name string) (int64, error) {
+	if err := checkName(d.location, name); err != nil {
+		return 0, err
+	}
+	return inRoot(ctx, d, "look for "+d.location.URL(name), func(_ *call, root *os.Root) (int64, error) {
+		info, err := root.Lstat(name)
+		if absent(err) || err == nil && !info.Mode().IsRegular() {
+			return 0, errNoObject
+		} else if err != nil {
+			return 0, err
+		}
+		return info.Size(), nil
+	})
 }
 
 func absent(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) }

@@ -65,11 +65,11 @@ func TestOnlyPrepareMakesTheRoot(t *testing.T) {
 	l := store.Location{Target: filepath.Join(t.TempDir(), "share", "backup")}
 	s := open(t, l)
 	wantNoStore(t, s)
-	check(t, store.Prepare(l))
+	check(t, s.Prepare(t.Context()))
 	create(t, s, "x")
-	check(t, store.Prepare(l))
+	check(t, s.Prepare(t.Context()))
 	wantObjects(t, s, "", "x")
-	if store.Prepare(store.Location{Target: l.URL("x")}) == nil {
+	if open(t, store.Location{Target: l.URL("x")}).Prepare(t.Context()) == nil {
 		t.Fatal("Prepare has accepted a file")
 	}
 }

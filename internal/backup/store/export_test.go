@@ -17,3 +17,10 @@ func AgeSettings(s Store) { s.(*bucket).reloadAt = time.Time{} }
 
 // Publishers are the ways in which a directory names a file.
 var Publishers = &publishers
+
+// LoseHelper ends the helper, as if it had been killed.
+func LoseHelper() error {
+	link.mu.Lock()
+	defer link.mu.Unlock()
+	return link.calls.CloseWrite()
+}

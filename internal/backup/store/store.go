@@ -58,6 +58,9 @@ var ErrNoMarker = errs.New(errs.NotFound,
 type Store interface {
 	// Location returns where the store is.
 	Location() Location
+	// Prepare durably creates a missing directory, with its parents. No other method does so: the directory may be on
+	// a share that is not mounted, and the backup would fill the local disk. For a bucket, Prepare does nothing.
+	Prepare(ctx context.Context) error
 	// Create writes an object completely and durably, or not at all. It fails with errs.Exists if the name is
 	// taken, which may also be by an earlier attempt of the same call. pace may be nil. If Create fails, it
 	// may still be reading data, so the caller must not reuse that.
@@ -69,6 +72,8 @@ type Store interface {
 	// Read returns the contents of a listed object, or of the current version if o has only a Name. It fails
 	// with errs.NotFound, and with errs.TooLarge for more than MaxSize bytes.
 	Read(ctx context.Context, o Object) ([]byte, error)
+	// Size returns the bytes of the current version of an object, without reading it. It fails with errs.NotFound.
+	Size(ctx context.Context, name string) (int64, error)
 	// List returns the objects whose names begin with prefix, at any depth, in ascending order.
 	List(ctx context.Context, prefix string) ([]Object, error)
 	// Dirs returns the distinct first elements of the names that have a slash, in ascending order.
@@ -87,8 +92,7 @@ const chunkSize = 32 << 10
 // to find out about a missing bucket or missing credentials. A Store needs no closing.
 func Open(l Location) (Store, error) {
 	if l.IsDir() {
-		// One fsync can take long on a busy share, and shows no progress meanwhile.
-		return &directory{location: l, patience: 2 * time.Minute, threads: newThreads()}, nil
+		return openDirectory(l), nil
 	}
 	b, err := openBucket(l)
 	if err != nil {

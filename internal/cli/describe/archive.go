@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/backup/archive"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
 )
 
 // Chains returns the table of dfs backup status TARGET.
@@ -14,7 +15,10 @@ func Chains(chains []archive.ChainInfo) string {
 	var text, notes strings.Builder
 	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "CHAIN\tFULL BACKUP\tLAST MOMENT\tROUNDS\tSIZE")
+	var whole hlc.Timestamp
+	damaged := false
 	for _, c := range chains {
+		whole = max(whole, c.Whole)
 		first := Timestamp(c.First)
 		if c.First == 0 {
 			first = "incomplete"
@@ -26,7 +30,11 @@ func Chains(chains []archive.ChainInfo) string {
 		}
 		if c.Damage != "" {
 			fmt.Fprintf(&notes, "damaged: %s\n", c.Damage)
+			damaged = true
 		}
+	}
+	if damaged && whole != 0 {
+		fmt.Fprintln(&notes, archive.WholeHint(whole))
 	}
 	_ = table.Flush() // a strings.Builder cannot fail
 	return text.String() + notes.String()
@@ -65,6 +73,8 @@ func Verification(v *archive.Verification) string {
 	fmt.Fprintf(&text, "checked %s %s, %s", what, Count(v.Objects, "object"), Bytes(v.Bytes))
 	if len(v.Problems) == 0 && v.Latest != 0 {
 		fmt.Fprintf(&text, ": the backup is intact up to %s", Timestamp(v.Latest))
+	} else if v.Whole != 0 {
+		fmt.Fprintf(&text, "\n%s", archive.WholeHint(v.Whole))
 	}
 	return text.String() + "\n"
 }

@@ -31,15 +31,29 @@ func Backup(b *control.Backup) string {
 	if b.Full != nil {
 		line("full backup\t%s since %s", backupProgressText(b.Full), Timestamp(b.Full.Began))
 	}
+	if g := b.GivenUp; g != nil && g.NoRoom {
+		line("full backup\tgiven up at %s, because it did not fit: %s", Timestamp(g.Ended), oneLine(g.Error))
+	} else if g != nil {
+		line("full backup\tcancelled at %s", Timestamp(g.Ended))
+	}
+	if b.Checked != (control.BackupChecked{}) {
+		line("checked\t%s", backupCheckedText(b.Checked))
+	}
 	if b.Pending > 0 {
 		line("next round\t%s so far", Bytes(b.Pending))
 	}
 	line("settings\t%s", backupSettingsText(b.BackupSettings))
+	if b.Check > 0 {
+		line("check\treads each object back within %s", Age(b.Check))
+	}
 	for _, r := range b.Recipients {
 		line("recipient\t%s", r)
 	}
 	for _, path := range b.LeftOut {
 		line("left out\t%s", Path(path))
+	}
+	if b.NeedsOldKey {
+		line("old key\tstill needed: a new recipient can read nothing until a full backup is complete")
 	}
 	switch {
 	case b.Halted:
@@ -83,6 +97,9 @@ func backupText(b *control.Backup) string {
 	if b.Damaged {
 		parts = append(parts, "damaged")
 	}
+	if b.Checked.Error != "" {
+		parts = append(parts, "not being checked")
+	}
 	if b.ExpireError != "" {
 		parts = append(parts, "not expiring")
 	}
@@ -101,6 +118,20 @@ func backupAgeText(b *control.Backup) string {
 		return Seconds(b.Age) + " behind, which is late"
 	}
 	return Seconds(b.Age) + " behind"
+}
+
+func backupCheckedText(c control.BackupChecked) string {
+	var parts []string
+	if c.Present != 0 {
+		parts = append(parts, "all objects present at "+Timestamp(c.Present))
+	}
+	if c.Intact != 0 {
+		parts = append(parts, "all checksums right at "+Timestamp(c.Intact))
+	}
+	if c.Error != "" {
+		parts = append(parts, "cannot go on: "+oneLine(c.Error))
+	}
+	return strings.Join(parts, ", ")
 }
 
 func backupProgressText(p *control.BackupProgress) string {

@@ -111,6 +111,10 @@ func awaitReadable(fd int32) {
 	}
 }
 
+// LeaveService moves this process out of the cgroup of its server, as far as its privileges allow, so that a service
+// manager does not wait for its exit.
+func LeaveService() { isolate() }
+
 // isolate keeps this process from being killed along with the server, as far as its privileges
 // allow. It opts out of the OOM killer and moves to the outermost cgroup v2 ancestor that accepts
 // it, out of reach of the server's cgroup.kill and memory.oom.group. undo puts a child back.

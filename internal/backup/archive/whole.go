@@ -1,0 +1,163 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"dfs/internal/backup/format"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+)
+
+// The cluster writes a round after the round's objects, but a program that copies the target keeps no such order. If
+// tar reads data/ at noon and rounds/ at two, the copy has two hours of rounds without their packs: the copy is torn.
+// A moment is whole if the store has all objects up to that moment. Readers name the last whole moment, and never
+// choose it for the user (BA5).
+
+// A survey is what the listing of a chain shows about some of its rounds.
+type survey struct {
+	whole hlc.Timestamp // the last cut before the first flaw, or 0
+	flaw  error         // names an object that is missing or truncated, or is nil
+	// torn is set if the last two rounds with packs both have a flaw, which the loss of one object cannot explain.
+	torn bool
+}
+
+// survey compares rounds with the listing. It reads nothing, and requires listAll.
+func (c *chain) survey(rounds []format.Round) (s survey) {
+	inARow := 0
+	for _, r := range rounds {
+		var flaw error
+		for i := 0; i < len(r.Runs) && flaw == nil; i++ {
+			flaw = c.findFlaw(r.Runs[i])
+		}
+		if flaw != nil {
+			inARow++
+		} else if slices.ContainsFunc(r.Runs, func(run format.Run) bool { return run.Packs > 0 }) {
+			inARow = 0
+		}
+		if s.flaw == nil {
+			s.flaw = flaw
+			s.whole = max(s.whole, r.After)
+		}
+		if s.flaw == nil {
+			s.whole = r.Cut
+		}
+	}
+	s.torn = inARow >= 2
+	return s
+}
+
+// findFlaw fails with errs.Corrupt unless the listing has all packs of a run and a copy of each part, at full length.
+func (c *chain) findFlaw(run format.Run) error {
+	var bytes int64
+	for copies := range c.id.Objects(run) {
+		var size int64
+		for _, name := range copies {
+			if !c.damaged[name] {
+				size = max(size, c.objects[name].Size)
+			}
+		}
+		if size == 0 {
+			return errs.New(errs.Corrupt, "%s is missing", c.Store.Location().URL(copies[0]))
+		}
+		bytes += size * int64(len(copies))
+	}
+	if bytes < run.Bytes {
+		return errs.New(errs.Corrupt, "one of %s*/%s-* is truncated", c.Store.Location().URL(c.id.Prefix()), run.ID)
+	}
+	return nil
+}
+
+// inspect is rounds and survey. A round that cannot be read is its error, and ends both results.
+func (c *chain) inspect(ctx context.Context, t hlc.Timestamp) ([]format.Round, survey, error) {
+	rounds, failure := c.rounds(ctx, t)
+	if failure != nil && !isProblem(failure) {
+		return nil, survey{}, failure
+	}
+	if err := c.listAll(ctx); err != nil {
+		return nil, survey{}, err
+	}
+	return rounds, c.survey(rounds), failure
+}
+
+// missingEnd fails with errs.Corrupt if an idle note shows that the chain had more rounds than the store has.
+func (c *chain) missingEnd() error {
+	if c.note.rounds <= c.count {
+		return nil
+	}
+	return errs.New(errs.Corrupt, "%s is missing, with the moments up to %v",
+		c.Store.Location().URL(c.id.RoundName(c.count)), c.note.cut)
+}
+
+// wholeInEarlierChain returns the last whole moment up to t of the nearest earlier chain that has one, or 0. The result
+// serves only for a hint, so a chain that cannot be read does not count.
+func (c *chain) wholeInEarlierChain(ctx context.Context, t hlc.Timestamp) hlc.Timestamp {
+	all, _ := c.chainIDs(ctx)
+	for _, id := range slices.Backward(all) {
+		if id >= c.id {
+			continue
+		}
+		earlier, err := c.listChain(ctx, id)
+		if err != nil {
+			continue
+		}
+		_, s, _ := earlier.inspect(ctx, t)
+		if s.whole != 0 {
+			return min(s.whole, t)
+		}
+	}
+	return 0
+}
+
+// preferWhole drops the first of the candidates for a moment if that chain has a flaw, and its successor was already
+// running beside it and has none.
+func preferWhole(ctx context.Context, chains []*chain, at hlc.Timestamp) []*chain {
+	if len(chains) < 2 || at < hlc.Timestamp(chains[1].id) {
+		return chains
+	}
+	rounds, successor, _ := chains[1].inspect(ctx, at)
+	if successor.whole < at || firstCut(rounds) > at {
+		return chains
+	}
+	_, first, _ := chains[0].inspect(ctx, at)
+	if first.flaw != nil {
+		return chains[1:]
+	}
+	return chains
+}
+
+// firstCut returns the cut of the full backup, or 0.
+func firstCut(rounds []format.Round) hlc.Timestamp {
+	for _, r := range rounds {
+		if r.Cut != 0 {
+			return r.Cut
+		}
+	}
+	return 0
+}
+
+// LastWhole returns the last whole moment if the listing shows that im.At is not whole. It returns 0 otherwise, or if
+// no moment is whole.
+func (im *Image) LastWhole() hlc.Timestamp {
+	whole := cmp.Or(im.chain.loaded.whole, im.chain.earlier)
+	if whole >= im.At {
+		return 0
+	}
+	return whole
+}
+
+// CheckNotTorn fails with errs.Corrupt if the image comes from the torn end of a copy. A cluster can be restored only
+// once, so the user should choose between the last whole moment and the loss of files.
+func (im *Image) CheckNotTorn() error {
+	s := im.chain.loaded
+	if !s.torn || im.LastWhole() == 0 {
+		return nil
+	}
+	err := errs.Wrap(errs.Corrupt, s.flaw, "the last rounds lack objects, as in a copy of a target that was in use")
+	return hint.Add(err, "%s; to accept the loss of some files, pass %v instead", WholeHint(im.LastWhole()), im.At)
+}
+
+// WholeHint tells the user how to ask for the last whole moment.
+func WholeHint(whole hlc.Timestamp) string { return "the last whole moment is: --at " + whole.String() }

@@ -1,0 +1,135 @@
+package shipper
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"dfs/internal/api/control"
+	"dfs/internal/backup/archive"
+	"dfs/internal/backup/store"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+)
+
+// The coordinator goes through the objects of the current chain in two passes, each of which starts over at its end.
+// One pass asks whether the objects exist, which is cheap and therefore fast. The other downloads them, at the rate that
+// BackupSettings.Check demands. Both keep their positions in the State, so the next coordinator continues there.
+
+const (
+	// Each pass takes a step after this many intervals, but within these limits.
+	checkIntervals = 5
+	minCheckPeriod = time.Second
+	maxCheckPeriod = 10 * time.Minute
+	// presenceObjects is how many objects one step asks for.
+	presenceObjects = 1000
+	// minDownload is the least budget of a step that downloads.
+	minDownload = 4 << 20
+)
+
+// A Check is the state of the scheduled check of a chain.
+type Check struct {
+	Last     hlc.Timestamp `json:"last,omitempty"` // when the last step began
+	Presence Pass          `json:"presence,omitzero"`
+	Contents Pass          `json:"contents,omitzero"`
+	// Damage names the object at which a pass has stopped. The pass tries that object again in each step, so the
+	// damage ends if somebody puts the object back.
+	Damage string `json:"damage,omitempty"`
+	Error  string `json:"error,omitempty"` // why the last step could not tell
+}
+
+// A Pass goes through the rounds that the chain had when the pass began. So it ends even if the chain grows faster.
+type Pass struct {
+	Next     archive.Position `json:"next,omitzero"`
+	Rounds   int              `json:"rounds,omitempty"` // 0 between two passes
+	Began    hlc.Timestamp    `json:"began,omitempty"`
+	Complete hlc.Timestamp    `json:"complete,omitempty"` // when the last complete pass began
+}
+
+func (c Check) status() control.BackupChecked {
+	return control.BackupChecked{Present: c.Presence.Complete, Intact: c.Contents.Complete, Error: c.Error}
+}
+
+func (s *State) checkPeriod() time.Duration {
+	return min(max(checkIntervals*s.Interval, minCheckPeriod), maxCheckPeriod)
+}
+
+// downloadBudget returns the budget with which the steps get through a chain within s.Check.
+func (s *State) downloadBudget(c *Chain) int64 {
+	if s.Check == 0 && c.Check.Damage != "" && c.Check.Contents.Rounds != 0 {
+		return 1 // to turn off the downloads does not mend the object at which they have stopped
+	}
+	if s.Check == 0 {
+		return 0
+	}
+	steps := max(int64(s.Check/s.checkPeriod()), 1)
+	return max((c.Bytes+c.Objects*archive.ObjectCost)/steps+1, minDownload)
+}
+
+// check is the duty that takes the steps of the scheduled check.
+func (s *Shipper) check(ctx context.Context, v *view) (next hlc.Timestamp, _ error) {
+	if len(v.chains()) == 0 || v.chains()[0].Cut == 0 || v.state.Halted != "" {
+		return hlc.Latest, nil
+	}
+	seen := v.chains()[0]
+	due := max(seen.Check.Last, hlc.Timestamp(seen.ID)) + hlc.Timestamp(v.state.checkPeriod())
+	if due > s.now() {
+		return due, nil
+	}
+	result := seen.Check
+	result.Last = s.now()
+	result.Error = ""
+	err := s.checkShares(ctx, v.state, seen, &result)
+	switch errs.KindOf(err) {
+	case errs.OK:
+		result.Damage = ""
+	case errs.Corrupt:
+		result.Damage = err.Error()
+	default:
+		result.Error = err.Error()
+	}
+	if result.Damage != "" && result.Damage != seen.Check.Damage {
+		s.cfg.Logger.Warn("the backup is damaged", "err", err)
+	}
+	return hlc.Latest, s.updateChain(ctx, seen.ID, func(_ *State, c *Chain) error {
+		if c.Check != seen.Check {
+			return errSuperseded
+		}
+		c.Check = result
+		return nil
+	})
+}
+
+// checkShares advances both passes of a check.
+func (s *Shipper) checkShares(ctx context.Context, state *State, c *Chain, check *Check) error {
+	target, err := s.open(state.BackupSettings)
+	if err != nil {
+		return err
+	}
+	share := archive.Share{Chain: c.ID, Rounds: c.Rounds, Budget: presenceObjects * archive.ObjectCost}
+	err = check.Presence.step(ctx, target, share, check.Last)
+	share.Budget = state.downloadBudget(c)
+	share.Download = true
+	if err == nil && share.Budget > 0 {
+		err = check.Contents.step(ctx, target, share, check.Last)
+	}
+	if errs.KindOf(err) == errs.Corrupt { // every object is missing while the target is not mounted
+		return cmp.Or(s.checkTarget(ctx, state), err)
+	}
+	return err
+}
+
+// step checks the next share of a pass. share.Rounds is how many rounds the chain has now.
+func (p *Pass) step(ctx context.Context, target store.Store, share archive.Share, now hlc.Timestamp) (err error) {
+	if p.Rounds == 0 {
+		p.Rounds = share.Rounds
+		p.Began = now
+	}
+	share.From = p.Next
+	share.Rounds = p.Rounds
+	p.Next, err = archive.Check(ctx, target, share)
+	if p.Next.Round == p.Rounds {
+		*p = Pass{Complete: p.Began}
+	}
+	return err
+}
