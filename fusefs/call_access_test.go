@@ -82,5 +82,9 @@ func TestCallsOfContainers(t *testing.T) {
 		if errs.KindOf(errQuota) != errs.NotPermitted || errPurge == nil || errPurge.Error() != "only root may purge" {
 			t.Errorf("without CAP_SYS_ADMIN: quota: %v; purge: %v", errQuota, errPurge)
 		}
+		_, err := mountcall.SetExcluded.Do(ctx, top, mountcall.SetExcludedRequest{Path: ".", Excluded: true})
+		if errs.KindOf(err) != errs.NotPermitted {
+			t.Errorf("without CAP_SYS_ADMIN: exclusion from the backup: %v", err)
+		}
 	})
 }
