@@ -2,6 +2,7 @@ package store
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net"
 	"os"
@@ -10,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"sync"
-	"syscall"
 
 	"golang.org/x/sys/unix"
 
@@ -50,7 +50,13 @@ type reply struct {
 	Dirs    []string
 	Size    int64
 	Bytes   int // that follow
+
+	Failure  []byte // for rpc.ParseError, or nil
+	Sentinel int    // the index in sentinels of a cause of the failure, or -1
 }
+
+// sentinels are the errors of a directory that callers test for with errors.Is.
+var sentinels = []error{ErrNoStore, ErrNoMarker}
 
 // A listed is an Object, whose time CBOR would round to seconds.
 type listed struct {
@@ -76,7 +82,7 @@ const (
 func startHelper(socket *os.File, args ...string) (*exec.Cmd, error) {
 	cmd := &exec.Cmd{
 		Path: "/proc/self/exe", Args: append([]string{HelperName}, args...), Dir: "/",
-		ExtraFiles: []*os.File{socket}, SysProcAttr: &syscall.SysProcAttr{Setsid: true},
+		ExtraFiles: []*os.File{socket}, SysProcAttr: &unix.SysProcAttr{Setsid: true},
 	}
 	return cmd, cmd.Start()
 }
@@ -181,9 +187,12 @@ func (h *helper) serve(conn net.Conn) {
 	result, object, err := h.do(ctx, method(r.Method), req, *buffer)
 	if err == nil { // see Store.Create
 		h.buffers.Put(buffer)
+	} else {
+		result.Failure = rpc.Reply(nil, err)
+		result.Sentinel = slices.IndexFunc(sentinels, func(sentinel error) bool { return errors.Is(err, sentinel) })
 	}
 	result.Bytes = len(object)
-	_, _ = (&net.Buffers{rpc.Frame(rpc.Reply(result, err)), object}).WriteTo(conn)
+	_, _ = (&net.Buffers{rpc.Frame(rpc.Reply(result, nil)), object}).WriteTo(conn)
 }
 
 func (h *helper) do(ctx context.Context, m method, req request, data []byte) (r reply, object []byte, err error) {

@@ -6,14 +6,12 @@ import (
 	"net"
 	"os"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
 )
@@ -88,12 +86,12 @@ func (s isolated) call(ctx context.Context, m method, name string, data []byte) 
 	req := request{Target: s.location.Target, Marker: s.marker, Name: name, Bytes: len(data)}
 	r, object, err := exchange(ctx, m, req, data)
 	switch {
-	case err == nil:
-		return r, object, nil
-	case rpc.Answered(err):
-		return reply{}, nil, withSentinel(err)
+	case err != nil:
+		return reply{}, nil, s.fail(ctx, m, name, errs.Wrap(errs.Unavailable, err, "ask the process %s", HelperName))
+	case len(r.Failure) > 0:
+		return reply{}, nil, helperError{rpc.ParseError(r.Failure), r.Sentinel}
 	}
-	return reply{}, nil, s.fail(ctx, m, name, errs.Wrap(errs.Unavailable, err, "ask the process %s", HelperName))
+	return r, object, nil
 }
 
 // fail describes an error that does not come from the helper.
@@ -104,15 +102,15 @@ func (s isolated) fail(ctx context.Context, m method, name string, err error) er
 	return errs.Wrap(errs.KindOf(err), err, "%s %s", m, s.location.URL(name))
 }
 
-// withSentinel makes errors.Is work for an error of the helper, which arrives as its kind, its text and its hint.
-func withSentinel(err error) error {
-	for _, sentinel := range []error{ErrNoStore, ErrNoMarker} {
-		if what, ok := strings.CutSuffix(err.Error(), ": "+sentinel.Error()); ok {
-			return hint.Add(errs.Wrap(errs.KindOf(err), sentinel, "%s", what), "%s", hint.Of(err))
-		}
-	}
-	return err
+// A helperError is the error of a method in the helper.
+type helperError struct {
+	error
+	sentinel int // see reply
 }
+
+func (e helperError) Unwrap() error { return e.error }
+
+func (e helperError) Is(target error) bool { return e.sentinel >= 0 && target == sentinels[e.sentinel] }
 
 func exchange(ctx context.Context, m method, req request, data []byte) (r reply, object []byte, _ error) {
 	conn, theirs, err := socketPair(unix.SOCK_STREAM)

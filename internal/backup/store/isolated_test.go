@@ -2,7 +2,6 @@ package store_test
 
 import (
 	"errors"
-	"log"
 	"os"
 	"path/filepath"
 	"testing"
@@ -15,7 +14,7 @@ func TestMain(m *testing.M) {
 		os.Exit(m.Run())
 	}
 	if err := store.HelperMain(os.Args[1:], func() {}); err != nil {
-		log.Fatal(err)
+		os.Exit(1)
 	}
 }
 
