@@ -53,7 +53,7 @@ var backups = []mutant{
 		archive+"whole.go", "bytes < run.Bytes", "bytes < 0"),
 
 	// Erased or wrong bytes never pass for data (BS7, BA1).
-	one("a move turns erased data into zeros", "./internal/backup TestRandomHistories", "shards/router/export.go",
+	one("a move turns erased data into zeros", "./internal/backup TestErasedDataStaysErased", "shards/router/export.go",
 		"if overlaps(erased, moved.Off, moved.Off+moved.Len) {", "if false {"),
 	one("a move turns erased data into a hole", "./internal/backup TestErasedDataStaysErased", "shards/router/export.go",
 		"moved = statemachine.DataRef{LSN: record.Nowhere, Len: ref.Len}", "return nil"),
