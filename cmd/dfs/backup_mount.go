@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -29,6 +30,13 @@ const (
 	// backupInodes is how many inodes the kernel may cache within that limit.
 	backupInodes = 64 << 10
 )
+
+// limitBackupMemory applies backupMemory. Within that limit the collector may be lazy: decoding thousands of objects
+// makes much garbage, and keeps little.
+func limitBackupMemory() {
+	memlimit.Set(backupMemory, 0)
+	debug.SetGCPercent(400)
+}
 
 func newBackupSnapshots(e *env) *cobra.Command {
 	var f archiveFlags
@@ -92,7 +100,7 @@ target does not answer, reading the affected files fails with EIO, and the comma
 				return err
 			}
 			cfg.AllowOther = allowOther
-			memlimit.Set(backupMemory, 0)
+			limitBackupMemory()
 			im, err := e.loadBackup(cmd, r, at)
 			if err != nil {
 				return err

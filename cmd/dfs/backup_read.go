@@ -23,7 +23,6 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/timefmt"
-	"dfs/internal/node/memlimit"
 )
 
 // archiveFlags are the flags of the commands that read a backup themselves.
@@ -345,7 +344,7 @@ attributes, the command also writes all the rest, names the file, and exits with
 				return err
 			}
 			defer r.bar.clear()
-			memlimit.Set(backupMemory, 0)
+			limitBackupMemory()
 			im, err := e.loadBackup(cmd, r, at)
 			if err != nil {
 				return err

@@ -331,22 +331,31 @@ func inOrder[T any](
 	defer running.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var pending []chan result
+	ended := make(chan struct{})
+	defer close(ended)
+	// Worker k gets every number that is k modulo parallel. A goroutine for each object would spend a tenth of its time
+	// growing its stack.
+	results := make([]chan result, min(count, parallel))
+	for k := range results {
+		results[k] = make(chan result)
+		running.Go(func() {
+			for i := k; i < count; i += parallel {
+				v, err := get(ctx, i)
+				select {
+				case results[k] <- result{v, err}:
+				case <-ended:
+					return
+				}
+			}
+		})
+	}
 	for i := range count {
-		for next := i + len(pending); next < count && len(pending) < parallel; next++ {
-			done := make(chan result, 1)
-			pending = append(pending, done)
-			running.Go(func() {
-				v, err := get(ctx, next)
-				done <- result{v, err}
-			})
-		}
-		r := <-pending[0]
-		if pending = pending[1:]; r.err == nil {
-			r.err = use(i, r.value)
-		}
+		r := <-results[i%parallel]
 		if r.err != nil {
 			return r.err
+		}
+		if err := use(i, r.value); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -13,7 +13,7 @@ import (
 	"dfs/shards/statemachine"
 )
 
-// A Part has some of the rows of a run. It is encoded in CBOR, and each of its types as an array of its fields.
+// A Part has some of the rows of a run. It is encoded in CBOR, and each of its structs as an array of its fields.
 type Part struct {
 	_        struct{} `cbor:",toarray"`
 	Sections []Section
@@ -26,7 +26,7 @@ type Section struct {
 	Sub      ids.Subgroup
 	From, To []byte        // an empty To means no bound
 	After    hlc.Timestamp // 0 if the chain has nothing of these keys yet
-	Rows     []Row         // by key, and oldest first within a key; a key may continue in the next part
+	Rows     Rows          // by key, and oldest first within a key; a key may continue in the next part
 
 	// If Listed is set, Rows and Unchanged name all keys of the range. Any other has been deleted at some time
 	// after After, and the cluster has already discarded that part of its history.
@@ -35,13 +35,12 @@ type Section struct {
 
 	// If Described is set, Descriptions replaces the subgroup's streams.Descriptions.
 	Described    bool
-	Descriptions []Row
+	Descriptions Rows
 }
 
 // A Row is a version of a key. A position in the log that its value may have is 0, or record.Nowhere if the
 // cluster had erased the data; see DataOf. The checksum of the data is exact.
 type Row struct {
-	_          struct{} `cbor:",toarray"`
 	Key, Value []byte
 	Since      hlc.Timestamp
 	Deleted    bool
@@ -63,6 +62,30 @@ func DecodeRow(d *codec.Decoder) Row {
 	}
 	r.Deleted = d.Bool()
 	return r
+}
+
+// Rows is encoded as one byte string. A reader decodes all rows of a chain to find those of one file, and an array
+// for each row would take a quarter of its time.
+type Rows []Row
+
+// MarshalBinary implements encoding.BinaryMarshaler.
+func (rows Rows) MarshalBinary() ([]byte, error) {
+	b := binary.AppendUvarint(nil, uint64(len(rows)))
+	for _, r := range rows {
+		b = r.Append(b)
+	}
+	return b, nil
+}
+
+// UnmarshalBinary implements encoding.BinaryUnmarshaler.
+func (rows *Rows) UnmarshalBinary(b []byte) error {
+	const leastBytes = 11 // of a row
+	d := codec.NewDecoder(bytes.Clone(b))
+	*rows = codec.List(d.Count(len(b)/leastBytes), func() Row { return DecodeRow(&d) })
+	if !d.Done() {
+		return errs.New(errs.Corrupt, "malformed rows")
+	}
+	return nil
 }
 
 // A Blob says where some data is.
