@@ -16,7 +16,7 @@ import (
 //   - errs.Corrupt, with the file and offset, if the local data cannot be repaired in place, or is
 //     corrupt in a replica that is being rebuilt;
 //   - errs.IO if the data is lost on all of its replicas;
-//   - errs.Stale if it was garbage-collected;
+//   - errs.Stale if it was garbage-collected; with versionlog.ErrErased, p has the tombstones and all other bytes;
 //   - errs.Interrupted if ctx ends first.
 func (r *Repairer) ReadData(ctx context.Context, lsn uint64, off int, p []byte) error {
 	if read := r.read(versionlog.LSN(lsn), off, p); read != nil {

@@ -93,6 +93,10 @@ func TestReadOfMissingData(t *testing.T) {
 		if err := read.Wait(t.Context()); errs.KindOf(err) != c.want || err == nil && string(p) != "ab" {
 			t.Errorf("read at %d: %q, %v; want %v", c.off, p, err, c.want)
 		}
+		// A move takes the bytes beside the erased ones, and would take an unfilled buffer for data.
+		if want := full.Data()[c.off:][:2]; !c.sent.Reclaimed() && !bytes.Equal(p, want) {
+			t.Errorf("read at %d has left %q in the buffer, want %q", c.off, p, want)
+		}
 	}
 }
 
