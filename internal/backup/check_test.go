@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/backup/archive"
 	"dfs/internal/backup/format"
+	"dfs/internal/leaf/errs"
 )
 
 // The cluster names any object that is missing or altered within one step, and notices when it is back.
@@ -44,9 +45,41 @@ func TestScheduledCheck(t *testing.T) {
 			}
 		}
 		m.store.change(func() { clear(m.store.objects) })
-		m.pass(time.Second)
-		if b := m.status(); b.Damaged || b.Checked.Error == "" {
+		m.pass(5 * time.Second)
+		if b := m.status(); b.Damaged || b.Checked.Error == "" || b.Checked.Stuck {
 			t.Errorf("while the target is not mounted, the status is %+v", b)
+		}
+	})
+}
+
+// A target that takes uploads but keeps refusing to return them does not pass for checked.
+func TestCheckIsStuck(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		quick := settings
+		quick.Interval = 200 * time.Millisecond
+		quick.Check = time.Hour
+		m.fill(3, 100)
+		m.startBackup(quick)
+		m.sync(false)
+		refuse := func(name string) error {
+			if strings.Contains(name, "/data/") {
+				return errs.AccessDenied
+			}
+			return nil
+		}
+		m.store.change(func() { m.store.beforeRead = refuse })
+		m.pass(time.Second)
+		if c := m.status().Checked; c.Stuck {
+			t.Errorf("after one step, the check is %+v", c)
+		}
+		m.pass(5 * time.Second)
+		if c := m.status().Checked; !c.Stuck {
+			t.Errorf("after several steps, the check is %+v", c)
+		}
+		m.store.change(func() { m.store.beforeRead = nil })
+		m.pass(time.Second)
+		if c := m.status().Checked; c.Stuck {
+			t.Errorf("with readable objects, the check is %+v", c)
 		}
 	})
 }

@@ -135,8 +135,11 @@ func (s markedStore) Create(ctx context.Context, name string, data []byte, pace 
 }
 
 func (s *memStore) Read(_ context.Context, o store.Object) ([]byte, error) {
-	if s.beforeRead != nil {
-		if err := s.beforeRead(o.Name); err != nil {
+	s.mu.Lock()
+	beforeRead := s.beforeRead
+	s.mu.Unlock()
+	if beforeRead != nil {
+		if err := beforeRead(o.Name); err != nil {
 			return nil, err
 		}
 	}

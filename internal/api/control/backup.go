@@ -84,6 +84,7 @@ type BackupChecked struct {
 	Present hlc.Timestamp `json:"present"`         // each object from before this time was since found to exist
 	Intact  hlc.Timestamp `json:"intact"`          // the same for its checksum
 	Error   string        `json:"error,omitempty"` // why the check does not get on
+	Stuck   bool          `json:"stuck,omitempty"` // the check keeps failing, although the uploads work
 }
 
 // BackupAccess says why a node cannot use the target. The backup stalls if that node comes to lead a group.

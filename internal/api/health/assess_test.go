@@ -228,6 +228,8 @@ func TestAssess(t *testing.T) {
 		"a full backup did not fit": {func(st *control.Status) {
 			backUp(st, time.Second).GivenUp = &control.BackupGivenUp{NoRoom: true, Ended: before(time.Minute)}
 		}, "degraded 1m0s backup-no-room", "a full backup was given up, because the target has no room for it", "dfs backup cancel"},
+		"the check of a backup is stuck": {func(st *control.Status) { backUp(st, time.Second).Checked.Stuck = true },
+			"degraded backup-unchecked", "the scheduled check cannot read the backup", "dfs backup status"},
 		"a full backup was cancelled": {func(st *control.Status) {
 			backUp(st, time.Second).GivenUp = &control.BackupGivenUp{}
 		}, "ok", fine, ""},

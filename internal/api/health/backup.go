@@ -30,6 +30,9 @@ func (c cluster) backupFaults() (faults []control.Fault) {
 	if g := b.GivenUp; g != nil && g.NoRoom {
 		faults = append(faults, control.Fault{Kind: BackupNoRoom, Since: g.Ended.Time(), Detail: g.Error})
 	}
+	if b.Checked.Stuck {
+		faults = append(faults, control.Fault{Kind: BackupUnchecked, Detail: b.Checked.Error})
+	}
 	for _, a := range b.Blocked {
 		if c.node(a.Node).Connected {
 			faults = append(faults, control.Fault{Kind: BackupBlocked, Node: a.Node, Detail: a.Error})

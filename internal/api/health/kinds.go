@@ -45,6 +45,8 @@ const (
 	BackupBlocked control.Kind = "backup-blocked" // a node cannot use the target of the backup
 	BackupNoRoom  control.Kind = "backup-no-room" // a full backup was given up, because the target was full
 	BackupLate    control.Kind = "backup-late"    // the backup is too old, or the first one does not advance
+
+	BackupUnchecked control.Kind = "backup-unchecked" // the scheduled check cannot read the objects of the backup
 )
 
 // A kind gives the meaning of a control.Kind. In the texts, {node} and {group} stand for the subject
@@ -151,6 +153,11 @@ var kinds = []kind{
 		name: BackupNoRoom, verdict: control.Degraded,
 		summary: "a full backup was given up, because the target has no room for it",
 		next:    "The current chain goes on. Make room and run dfs backup sync --full, or do without: dfs backup cancel.",
+	},
+	{
+		name: BackupUnchecked, verdict: control.Degraded,
+		summary: "the scheduled check cannot read the backup",
+		next:    "dfs backup status has the error. If the store archives its objects, run dfs backup set --check 0.",
 	},
 }
 

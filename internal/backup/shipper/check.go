@@ -25,6 +25,8 @@ const (
 	presenceObjects = 1000
 	// minDownload is the least budget of a step that downloads.
 	minDownload = 4 << 20
+	// stuckSteps is the Check.Failures at which the check counts as stuck.
+	stuckSteps = 3
 )
 
 // A Check is the state of the scheduled check of a chain.
@@ -36,6 +38,9 @@ type Check struct {
 	// damage ends if somebody puts the object back.
 	Damage string `json:"damage,omitempty"`
 	Error  string `json:"error,omitempty"` // why the last step could not tell
+	// Failures counts the steps in a row that had an Error although the uploads worked. An outage of the whole target
+	// does not count, because the age of the backup reports that.
+	Failures int `json:"failures,omitempty"`
 }
 
 // A Pass goes through the rounds that the chain had when the pass began. So it ends even if the chain grows faster.
@@ -47,7 +52,9 @@ type Pass struct {
 }
 
 func (c Check) status() control.BackupChecked {
-	return control.BackupChecked{Present: c.Presence.Complete, Intact: c.Contents.Complete, Error: c.Error}
+	return control.BackupChecked{
+		Present: c.Presence.Complete, Intact: c.Contents.Complete, Error: c.Error, Stuck: c.Failures >= stuckSteps,
+	}
 }
 
 func (s *State) checkPeriod() time.Duration {
@@ -79,6 +86,7 @@ func (s *Shipper) check(ctx context.Context, v *view) (next hlc.Timestamp, _ err
 	result := seen.Check
 	result.Last = s.now()
 	result.Error = ""
+	result.Failures = 0
 	err := s.checkShares(ctx, v.state, seen, &result)
 	switch errs.KindOf(err) {
 	case errs.OK:
@@ -87,6 +95,9 @@ func (s *Shipper) check(ctx context.Context, v *view) (next hlc.Timestamp, _ err
 		result.Damage = err.Error()
 	default:
 		result.Error = err.Error()
+		if seen.FailingSince == 0 {
+			result.Failures = seen.Check.Failures + 1
+		}
 	}
 	if result.Damage != "" && result.Damage != seen.Check.Damage {
 		s.cfg.Logger.Warn("the backup is damaged", "err", err)
