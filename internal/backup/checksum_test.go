@@ -166,6 +166,31 @@ func TestPurgeDuringUpload(t *testing.T) {
 		m.pass(time.Second)
 		m.cloneRange(m.files()[original], 0, 100, 200, m.createInShard(1))
 		m.purgeOpen(original)
+		purged := now()
+		m.erase()
+		m.store.allow(-1)
+		m.pass(5 * time.Second)
+		if latest := m.status().Latest; latest < purged {
+			t.Errorf("the backup ends at %v, before the purge at %v", latest, purged)
+		}
+		m.syncAndCheck()
+	})
+}
+
+// BS1: a copy that was under way takes effect after the purge of its original, and after the cut.
+func TestCopyOutlastsPurge(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.fill(12, 1000)
+		name := m.createInShard(3)
+		m.write(name, 0, m.random(originalSize))
+		original := m.files()[name]
+		m.purgeOpen(name)
+		m.partBytes = 200
+		m.startShippers(newMemStore())
+		m.store.allow(4) // the descriptor and the empty first round
+		m.must(m.shippers[1].Init(t.Context(), settings))
+		m.pass(time.Second)
+		m.cloneRange(original, 0, 100, 200, m.createInShard(1))
 		m.erase()
 		m.store.allow(-1)
 		m.syncAndCheck()

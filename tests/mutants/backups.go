@@ -69,6 +69,8 @@ var backups = []mutant{
 		" && stored.Sum.Matches(r.buf)", ""),
 	one("a backup keeps a cut whose data was purged", "./internal/backup TestPurgeDuringUpload", shipper+"data.go",
 		"if purged > r.report.Attempt {", "if false {"),
+	one("a backup takes a copy of purged data for uploaded", "./internal/backup TestCopyOutlastsPurge", shipper+"data.go",
+		"r.report.Purged = true", ""),
 	one("a reader ignores the checksum of data", "./internal/backup TestWrongBlobLoses", archive+"data.go",
 		"!= s.crc {", "!= s.crc && false {"),
 	one("a reader knows only the first blob with some data", "./internal/backup TestWrongBlobLoses", archive+"data.go",

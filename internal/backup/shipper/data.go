@@ -71,9 +71,11 @@ func erased(ref statemachine.DataRef) statemachine.DataRef {
 // leaveOut completes addData for data that is erased or fails its checksum. One corrupt file must not stop the backup
 // of all others, so the run reports that file and goes on (BS7).
 //
-// A capture does not keep the data of a purged file. Suppose that somebody copies a part of a file after the cut, and
-// then purges the file. This round cannot upload the data, and the next round would assume that the chain has it. So
-// the attempt fails, and the round continues with a cut that has both the copy and the purge.
+// A capture does not keep the data of a purged file. If the purge came after the cut, the cut would have a file without
+// its data. So the attempt fails, and the round continues with a cut that has the purge.
+//
+// A copy that was under way may take effect after both the purge and the cut, and keep its part from being erased. The
+// next round would assume that the chain has that part. Report.Purged makes the next round upload such copies.
 func (r *run) leaveOut(key []byte, stored statemachine.DataRef) (statemachine.DataRef, error) {
 	var owner string
 	if streams.IsKey(key) {
@@ -85,6 +87,7 @@ func (r *run) leaveOut(key []byte, stored statemachine.DataRef) (statemachine.Da
 			err = errs.New(errs.Stale, "%s was purged after the cut", owner)
 		}
 		if purged != 0 || err != nil {
+			r.report.Purged = true
 			return erased(stored), err
 		}
 	}

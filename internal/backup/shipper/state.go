@@ -67,6 +67,9 @@ type Chain struct {
 	// Corrupt names data that the chain lacks because it failed its checksum in the cluster. A check of the objects
 	// cannot find that, and so does not reset it.
 	Corrupt string `json:"corrupt,omitempty"`
+	// Originals is the time up to which the chain has the writes that a new copy can share. It equals Cut, or the cut
+	// before that if the last round has found data purged; see run.leaveOut.
+	Originals hlc.Timestamp `json:"originals,omitempty"`
 
 	// See idle.go.
 	Stored  hlc.Timestamp `json:"stored,omitempty"`  // the last cut that a round or a note has
@@ -87,6 +90,7 @@ type Upload struct {
 	Marks   []Mark        `json:"marks,omitempty"` // the latest first
 	Thinned hlc.Timestamp `json:"thinned,omitempty"`
 	Window  time.Duration `json:"window,omitempty"` // see Report
+	Purged  bool          `json:"purged,omitempty"` // see Report
 
 	Lead         time.Duration `json:"lead,omitempty"`
 	Failures     int           `json:"failures,omitempty"` // since the last progress
@@ -152,6 +156,7 @@ type Report struct {
 	End     []byte         // the keys before this one of the next are complete too, unless it is nil
 	Changed bool           // the run has a row other than that of the retention
 	Corrupt string         // see Chain
+	Purged  bool           // the run has left out the data of a purged file
 
 	// These are 0 unless the run has the namespace.
 	Thinned hlc.Timestamp // retention.Retained.From at the cut
@@ -182,6 +187,7 @@ func (c *Chain) Record(r Report) error {
 		c.Changed = r.Attempt
 	}
 	c.Corrupt = cmp.Or(c.Corrupt, r.Corrupt)
+	c.Purged = c.Purged || r.Purged
 	c.Thinned, c.Window = max(c.Thinned, r.Thinned), cmp.Or(r.Window, c.Window)
 	return nil
 }
@@ -253,6 +259,10 @@ func (s *State) Commit(c *Chain, r format.Round) {
 
 // reach ends the attempt that has taken a chain to a cut. A successor that has caught up becomes the current chain.
 func (s *State) reach(c *Chain, cut hlc.Timestamp) {
+	c.Originals = cut
+	if c.Purged {
+		c.Originals = c.Cut
+	}
 	c.Cut = cut
 	c.Upload = Upload{Window: c.Window, Lead: c.Lead * 7 / 8}
 	s.Latest = max(s.Latest, c.Stored)
