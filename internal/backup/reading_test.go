@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -579,6 +580,44 @@ func TestStageIsReplaced(t *testing.T) {
 		}
 		if got, err := os.ReadFile(filepath.Join(to, name)); len(got) != 100 {
 			t.Errorf("the extracted file has %q, %v", got, err)
+		}
+	})
+}
+
+// A countingKey counts the objects that it decrypts.
+type countingKey struct{ count atomic.Int64 }
+
+func (k *countingKey) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
+	k.count.Add(1)
+	return quickKey{}.Unwrap(stanzas)
+}
+
+// BF1: a reader decrypts only the last round, and still notices any round that was made without a recipient.
+func TestLastRoundVouchesForOthers(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.startBackup(settings)
+		for range 5 {
+			m.fill(1, 100)
+			m.sync(false)
+		}
+		b := m.status()
+		var counting countingKey
+		_, err := (&archive.Archive{Store: m.store, Keys: format.Identities{&counting}}).Chains(t.Context())
+		if want := 1 + min(1, len(m.store.names("/idle/"))); err != nil || int(counting.count.Load()) != want {
+			t.Errorf("%d objects were decrypted (%v), want %d", counting.count.Load(), err, want)
+		}
+		other, _ := age.GenerateX25519Identity()
+		for number := range b.Rounds {
+			s := m.store.clone()
+			name := format.Chain(b.Chain).RoundName(number)
+			round, err := format.DecodeRound(name, s.objects[name], nil)
+			m.must(err)
+			round.Born++
+			s.objects[name], err = round.Encode(name, format.Recipients{other.Recipient()})
+			m.must(err)
+			if _, err := open(s).Load(t.Context(), 0); !errors.Is(err, format.ErrWrongKey) {
+				t.Errorf("with round %d replaced: %v", number, err)
+			}
 		}
 	})
 }

@@ -255,53 +255,89 @@ func (c *chain) round(ctx context.Context, number int) (format.Round, error) {
 	return readEither(ctx, c, c.id.RoundName(number), c.decodeRound)
 }
 
+// plainRound is round without a key, so anybody who can write to the store may have altered the result.
+func (c *chain) plainRound(ctx context.Context, number int) (format.Round, error) {
+	return readEither(ctx, c, c.id.RoundName(number), func(name string, object []byte) (format.Round, error) {
+		return format.DecodeRound(name, object, nil)
+	})
+}
+
 // end returns the last cut of the chain, or 0 if it has none. It uses no key, because the chain may have another.
 func (c *chain) end(ctx context.Context) (hlc.Timestamp, error) {
 	if c.count == 0 {
 		return 0, nil
 	}
-	r, err := readEither(ctx, c, c.id.RoundName(c.count-1), func(name string, object []byte) (format.Round, error) {
-		return format.DecodeRound(name, object, nil)
-	})
+	r, err := c.plainRound(ctx, c.count-1)
 	return max(r.Cut, c.idleUntil()), err
 }
 
 // errEnough ends an inOrder early.
 var errEnough = errors.New("enough")
 
+// storedRounds returns the rounds by their numbers, up to the first whose cut is not before t. If it fails, it returns
+// those before the one that it could not read.
+//
+// A decryption costs more than all else that a round does. So storedRounds decrypts only the last round, whose digest of
+// its predecessor vouches for the others. If anything does not match, it decrypts each round to find the wrong one.
+func (c *chain) storedRounds(ctx context.Context, t hlc.Timestamp) ([]format.Round, error) {
+	collect := func(get func(context.Context, int) (format.Round, error)) (rounds []format.Round, _ error) {
+		err := inOrder(ctx, c.count, parallelRounds, get, func(_ int, r format.Round) error {
+			rounds = append(rounds, r)
+			if r.Cut >= t {
+				return errEnough
+			}
+			return nil
+		})
+		if err == errEnough {
+			err = nil
+		}
+		return rounds, err
+	}
+	rounds, err := collect(c.plainRound)
+	if c.Keys == nil || len(rounds) == 0 || c.areAuthentic(ctx, rounds) {
+		return rounds, err
+	}
+	return collect(c.round)
+}
+
+// areAuthentic reports whether the first rounds of a chain are those that the cluster has written.
+func (c *chain) areAuthentic(ctx context.Context, rounds []format.Round) bool {
+	last, err := c.round(ctx, len(rounds)-1)
+	want := last.Digest()
+	for _, r := range slices.Backward(rounds) {
+		if r.Digest() != want {
+			return false
+		}
+		want = r.Previous
+	}
+	return err == nil
+}
+
 // rounds returns the rounds up to the first whose cut is not before t. If it fails, it returns those before the
 // one that it could not read. Each period of idleness appears as one more round without runs, so an index of the
 // result is not the number of a round.
 func (c *chain) rounds(ctx context.Context, t hlc.Timestamp) (rounds []format.Round, _ error) {
-	add := func(r format.Round) error {
-		rounds = append(rounds, r)
-		if r.Cut >= t {
-			return errEnough
-		}
-		return nil
-	}
-	addIdle := func(until hlc.Timestamp) error {
-		if len(rounds) == 0 || until <= cutBefore(rounds, len(rounds)) {
-			return nil
+	reached := func() bool { return len(rounds) > 0 && cutBefore(rounds, len(rounds)) >= t }
+	addIdle := func(until hlc.Timestamp) {
+		if len(rounds) == 0 || until <= cutBefore(rounds, len(rounds)) || reached() {
+			return
 		}
 		idle := rounds[len(rounds)-1]
 		idle.After = idle.Cut
 		idle.Cut = until
 		idle.Runs = nil
 		idle.Thinned = 0
-		return add(idle)
+		rounds = append(rounds, idle)
 	}
-	err := inOrder(ctx, c.count, parallelRounds, c.round, func(_ int, r format.Round) error {
-		if err := addIdle(r.After); err != nil {
-			return err
+	stored, err := c.storedRounds(ctx, t)
+	for _, r := range stored {
+		addIdle(r.After)
+		if !reached() {
+			rounds = append(rounds, r)
 		}
-		return add(r)
-	})
-	if err == nil {
-		err = addIdle(c.idleUntil())
 	}
-	if err == errEnough {
-		err = nil
+	if err == nil {
+		addIdle(c.idleUntil())
 	}
 	// The runs after the last cut belong to an attempt that never completed.
 	for n := len(rounds); n > 0 && rounds[n-1].Cut == cutBefore(rounds, n-1); n-- {

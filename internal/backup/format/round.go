@@ -1,6 +1,7 @@
 package format
 
 import (
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
@@ -56,10 +57,18 @@ type Round struct {
 	// Thinned, unless it is 0, says that the cluster had thinned its history before this timestamp when the round
 	// began, although that is after the previous cut.
 	Thinned hlc.Timestamp `json:"thinned,omitempty"`
+	// Previous is the Digest of the round before, or "" in the first. So a round vouches for all that precede it.
+	Previous string `json:"previous,omitempty"`
 
 	Born       hlc.Timestamp `json:"born"`        // the beginning of the filesystem's history
 	Shards     int           `json:"shards"`      // the number of data shards
 	DataFormat int           `json:"data_format"` // dataformat.Current of the rows
+}
+
+// Digest returns the SHA-256 of the round's JSON, in hexadecimal.
+func (r Round) Digest() string {
+	plain, _ := json.Marshal(r) // the type has an encoding
+	return fmt.Sprintf("%x", sha256.Sum256(plain))
 }
 
 // A storedRound has the round twice. The cluster and dfs backup verify have no key, and read the plain one. All

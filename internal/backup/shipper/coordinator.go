@@ -73,6 +73,7 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 	if failure == nil && complete {
 		failure = s.checkChain(ctx, v.state, seen)
 	}
+	round.Previous = seen.Digest
 	round.Born = v.layout.Born
 	round.Shards = s.cfg.Shards
 	round.DataFormat = dataformat.Current

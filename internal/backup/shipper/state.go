@@ -60,6 +60,7 @@ type State struct {
 type Chain struct {
 	ID     format.Chain  `json:"id"`
 	Rounds int           `json:"rounds,omitempty"` // written so far
+	Digest string        `json:"digest,omitempty"` // of the last of them
 	Cut    hlc.Timestamp `json:"cut,omitempty"`    // of the last complete attempt, or 0
 	Size   int64         `json:"size,omitempty"`   // the sums over the runs of those rounds
 	Bytes  int64         `json:"bytes,omitempty"`
@@ -245,6 +246,7 @@ func (s *State) Commit(c *Chain, r format.Round) {
 		c.Objects += int64(2*run.Parts + run.Packs)
 	}
 	c.Objects += 2
+	c.Digest = r.Digest()
 	c.Rounds, c.Runs = c.Rounds+1, nil
 	if r.Cut == c.Cut {
 		return
