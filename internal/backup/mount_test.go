@@ -309,3 +309,29 @@ func TestViewOfTargetThatHangs(t *testing.T) {
 		}
 	})
 }
+
+// BA1: the present of a mount has a version that was purged later in its round. cp must not take that for a hole.
+func TestMountBeforePurge(t *testing.T) {
+	var m *model
+	var name string
+	var at hlc.Timestamp
+	simulate(t, func(t *testing.T, simulated *model) {
+		m = simulated
+		name = m.create()
+		m.write(name, 1<<20, m.random(100))
+		at = m.moments[len(m.moments)-1].at
+		m.write(name, 1<<20, m.random(100))
+		m.purge(name)
+		m.collect()
+		m.startBackup(settings)
+		m.sync(false)
+	})
+	fd, err := unix.Open(filepath.Join(mountBackup(t, m.store, at), name), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err == nil {
+		defer unix.Close(fd)
+		_, err = unix.Seek(fd, 0, unix.SEEK_DATA)
+	}
+	if err != unix.ESTALE {
+		t.Errorf("looking for the data of the purged version: %v", err)
+	}
+}

@@ -100,10 +100,11 @@ func (fs *FS) Seek(ctx index.Scope, f *File, off int64, hole bool) (int64, error
 	if a, _ := contents.Stat(r, f.Ino); a.Lost {
 		return 0, contents.ErrLost
 	}
-	if at, ok := seek(r, f.Ino, off); ok {
-		return at, r.Err()
+	at, ok := seek(r, f.Ino, off)
+	if !ok {
+		at = -1
 	}
-	return -1, r.Err()
+	return at, cmp.Or(r.Err(), fs.Reads.CheckPurged(ctx, f)) // a purged version has no extents, but is no hole
 }
 
 // seekBlock is the granularity of SEEK_DATA and SEEK_HOLE. Extents are byte-granular, but

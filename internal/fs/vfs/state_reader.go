@@ -264,6 +264,9 @@ var ErrPurged = errs.New(errs.Stale, "its contents were erased by dfs purge")
 // IsPurged reports whether the contents of a file at a timestamp are purged. Callers check after
 // reading, and after history.CheckRetained, which brings the namespace up to date.
 func (sr *StateReader) IsPurged(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) bool {
+	if _, isBackup := sr.store.(Backup); isBackup { // its present may precede a purge in the same round
+		at = min(at, sr.store.Physical())
+	}
 	return namespace.Purged(RulesAt(ctx, sr.store, at), ino, at)
 }
 
