@@ -254,6 +254,31 @@ func TestSlowRoundKeepsItsNames(t *testing.T) {
 	}
 }
 
+// An excluded directory is no excuse for the missing data of another file, even if only a snapshot has that file.
+func TestExclusionHidesNoLoss(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		f := newForest(m)
+		f.toggle(f.add(ids.RootIno, namespace.Directory).Ino)
+		name := m.createInShard(3)
+		m.write(name, 0, m.random(originalSize))
+		m.misplace(3) // so the backup does not get the data
+		m.do(namespace.Snapshot{Name: "kept"})
+		m.remove(name)
+		m.pass(time.Second)
+		m.thin()
+		m.collect()
+		m.startBackup(settings)
+		m.sync(false)
+		v, err := open(m.store).Verify(t.Context(), 0, 0)
+		m.must(err)
+		_, result, err := restore(t, open(m.store), 0)
+		m.must(err)
+		if len(v.Problems) != 1 || result.LostHistory != 1 {
+			t.Errorf("Verify has found %q, and the restore %+v", v.Problems, result)
+		}
+	})
+}
+
 // grow makes one random change.
 func (f *forest) grow(discards bool) {
 	dirs := []namespace.Entry{{Ino: ids.RootIno}}

@@ -3,6 +3,7 @@ package archive
 import (
 	"cmp"
 	"context"
+	"iter"
 	"maps"
 	"slices"
 
@@ -29,28 +30,44 @@ func (im *Image) isExcluded(ino ids.Ino, at hlc.Timestamp) bool {
 	return len(exclusions) > 0 && !namespace.Included(im.rows(ids.Namespace, at), exclusions.Has)(ino)
 }
 
-// leftOut returns a function that reports whether an exclusion explains why a row of a shard has no data.
+// leftOut returns a function that reports whether an exclusion explains why a row of a shard has no data. It does
+// unless the file was included at the first or the last moment at which a reader can see the row.
+//
+// The row may be older than that first moment. If only a snapshot has kept a version until the full backup, the image
+// does not know where the file was when the version was written.
 func (im *Image) leftOut() func(version) bool {
 	if len(im.exclusions(im.cut)) == 0 {
 		return func(version) bool { return false }
 	}
-	includedAt := func(at hlc.Timestamp) func(ids.Ino) bool {
-		return namespace.Included(im.x.At(ids.Namespace, at), im.exclusions(at).Has)
+	includedAtEnd := namespace.Included(im.rows(ids.Namespace, im.At), im.exclusions(im.At).Has)
+	_, retained := namespace.Retained(im.names())
+	points := append(slices.Clone(retained.Points), retained.From)
+	for _, s := range namespace.AllSnapshots(im.names()) {
+		points = append(points, s.At)
 	}
-	included := includedAt(im.At)
-	discarded := namespace.DiscardedBefore(im.x.At(ids.Namespace, im.cut))
+	slices.Sort(points)
 	return func(v version) bool {
-		switch ino := contents.Owner(v.Key); {
-		case ino == 0:
+		ino := contents.Owner(v.Key)
+		if ino == 0 || v.until > im.At && includedAtEnd(ino) {
 			return false
-		case v.until > im.At && included(ino):
-			return false
-		case v.Since < discarded: // the image may not know where the file was
-			return true
-		default:
-			return !includedAt(v.Since)(ino)
+		}
+		last := max(v.Since, min(v.until-1, im.At))
+		from, _ := slices.BinarySearch(points, v.Since)
+		to, _ := slices.BinarySearch(points, last)
+		moments := slices.Concat([]hlc.Timestamp{v.Since}, points[from:to], []hlc.Timestamp{last})
+		return !im.includedAtFirst(ino, slices.All(moments)) && !im.includedAtFirst(ino, slices.Backward(moments))
+	}
+}
+
+// includedAtFirst reports whether a file has a name outside of the excluded directories, at the first of some moments
+// for which the backup has the file.
+func (im *Image) includedAtFirst(ino ids.Ino, moments iter.Seq2[int, hlc.Timestamp]) bool {
+	for _, at := range moments {
+		if namespace.ContentsRetained(im.rulesAt(at), ino, at) {
+			return namespace.Included(im.readAt(ids.Namespace, at), im.exclusions(at).Has)(ino)
 		}
 	}
+	return false
 }
 
 // emptyExcluded deletes what is below the directories that are left out at im.At, as rm -r would. Otherwise the

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"path/filepath"
 	"slices"
 
 	"golang.org/x/sync/errgroup"
@@ -374,12 +375,9 @@ func (r *restore) noteLoss(ino ids.Ino, isCurrent bool) {
 // pathOf returns one path of a file that is not a directory.
 func pathOf(names index.Reader, ino ids.Ino) (path string, ok bool) {
 	namespace.Links(names, ino, func(dir ids.Ino, name string) bool {
-		steps, err := namespace.Path(names, ids.RootIno, dir)
-		if ok = err == nil; ok {
-			for _, step := range steps[1:] {
-				path += "/" + step.Name
-			}
-			path += "/" + name
+		path, ok = pathOfDir(names, dir)
+		if ok {
+			path = filepath.Join(path, name)
 		}
 		return !ok
 	})
