@@ -158,11 +158,27 @@ func read[T any](ctx context.Context, c *chain, name string, decode decoder[T]) 
 			return none, err
 		}
 		if len(found) == 0 || found[0].Name != name || !c.shows(found[0]) {
-			return none, errs.New(errs.Corrupt, "%s is missing", c.Store.Location().URL(name))
+			return none, c.explainAbsence(ctx, name)
 		}
 		o = found[0]
 	}
 	return readListed(ctx, c, o, decode)
+}
+
+// explainAbsence returns the error for an object that the store does not list. If a share is unmounted after the rounds
+// were listed, its mount point lists nothing and reports no error. The object is not lost then.
+func (c *chain) explainAbsence(ctx context.Context, name string) error {
+	url := c.Store.Location().URL(name)
+	if c.id != 0 && len(c.objects) > 0 {
+		left, err := c.chainIDs(ctx)
+		if err != nil {
+			return err
+		}
+		if !slices.Contains(left, c.id) {
+			return errs.Wrap(errs.Unavailable, errVanished, "%s", url)
+		}
+	}
+	return errs.New(errs.Corrupt, "%s is missing", url)
 }
 
 // readListed is read for an entry of a listing.
