@@ -159,9 +159,13 @@ func (c *Config) kernelFlags() mountpoint.Flags {
 }
 
 func (c *Config) mountOptions() *conn.MountOptions {
+	loopControl := c.loopControl
+	if c.ReadOnly && c.Standalone { // nobody can write, so there is nothing to sync
+		loopControl = ""
+	}
 	return &conn.MountOptions{
 		MountPoint: c.MountPoint, Source: c.Source, Device: c.Device, AllowOther: c.AllowOther, Flags: c.kernelFlags(),
-		LoopControl: c.loopControl, Logger: c.Logger,
+		LoopControl: loopControl, Logger: c.Logger,
 	}
 }
 

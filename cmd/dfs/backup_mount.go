@@ -131,7 +131,7 @@ func backupMountConfig(r *backupReader, dir string) (fusefs.Config, error) {
 	}
 	cfg := fusefs.Config{
 		MountPoint: dir, Source: "dfs-backup:" + dir, ReadOnly: true, NoAtime: true, Standalone: true,
-		Cache: time.Hour, MaxInodes: backupInodes, ReadAhead: 2 * format.PackBytes,
+		Cache: time.Hour, MaxInodes: backupInodes, ReadAhead: 2 * format.PackBytes, Watchdog: true,
 	}
 	if err := errors.Join(mountpoint.CheckFUSE("/dev/fuse"), mountpoint.Check(dir, cfg.Source)); err != nil {
 		return cfg, err

@@ -187,7 +187,7 @@ func (w *watch) ask(ctx context.Context, req mountcall.WatchRequest) (mountcall.
 			return reply, cmp.Or(ctx.Err(), err)
 		case errs.KindOf(err) == errs.Unavailable:
 			tell(err)
-		case guessNode(w.mount.Dir) != w.mount.Source:
+		case guessMount(w.mount.Dir).Source != w.mount.Source:
 			tell(w.mount.Dir + " is not mounted")
 		case errs.KindOf(err) == errs.NotSupported && !again: // the request may have preceded the mount
 			again = true

@@ -122,6 +122,9 @@ func TestExtractOddFiles(t *testing.T) {
 				t.Errorf("%s has %d bytes: %v", name, len(got), err)
 			}
 		}
+		if result.Bytes != 600 {
+			t.Errorf("the result counts %d bytes", result.Bytes)
+		}
 		var st unix.Stat_t
 		m.must(unix.Stat(filepath.Join(to, small[0]), &st))
 		entries, _ := os.ReadDir(to)

@@ -219,6 +219,7 @@ func TestSnapshotsOfAllChains(t *testing.T) {
 		if got := strings.Join(listed, ", "); got != wantListed || err != nil {
 			t.Errorf("the snapshots are %s: %v", got, err)
 		}
+		want[all[3].UniqueName()] = all[3].At
 		for name, at := range want {
 			if got, err := a.FindSnapshot(t.Context(), name); got != at {
 				t.Errorf("%s is at %v (%v), want %v", name, got, err, at)

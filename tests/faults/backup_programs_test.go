@@ -105,6 +105,7 @@ func TestBackupOfPrograms(t *testing.T) {
 	old, key, target := startWithClients(t, 3, 1), newBackupKey(t), filepath.Join(t.TempDir(), "backup")
 	old.inMount(1, `: >count; mkdir tmp; dfs quota set tmp --size 1GiB; head -c 4M /dev/urandom >tmp/orphan`)
 	old.command(1, 0, "backup", "init", target, "--recipient", key.recipient, "--interval", "100ms")
+	old.inMount(4, `dfs backup exclude tmp && dfs backup include tmp`) // on the client
 	s := old.openCounters(1, 2)
 	s.calls.must(t, call{Op: "hold", Path: old.path(4, "tmp", "orphan")})
 	s.calls.must(t, call{Op: "unlink", Path: old.path(4, "tmp", "orphan")})

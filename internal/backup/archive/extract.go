@@ -77,7 +77,8 @@ type extraction struct {
 
 	excluded namespace.Exclusions // the directories that come out empty
 
-	total   int64             // bytes of all fragments
+	total   int64 // bytes of all fragments
+	written int64
 	wanted  spool             // the fragments that are not written yet, in buckets by pack
 	failed  map[ids.Ino]error // why the destination has refused an inode
 	damaged map[ids.Ino]bool  // the files that lack some data
@@ -299,7 +300,7 @@ func (e *extraction) writeRecords(records []byte, p *pack) {
 			e.giveUp(ino, err)
 		}
 	}
-	e.chain.progress("extracting", e.result.Bytes, e.total)
+	e.chain.progress("extracting", e.written, e.total)
 }
 
 func (e *extraction) writeFragments(ino ids.Ino, fragments []fragment, p *pack) error {
@@ -322,7 +323,7 @@ func (e *extraction) writeFragments(ino ids.Ino, fragments []fragment, p *pack) 
 			if _, err := out.WriteAt(data, f.fileOff); err != nil {
 				return cmp.Or(err, out.Close())
 			}
-			e.result.Bytes += int64(len(data))
+			e.written += int64(len(data))
 		}
 	}
 	return out.Close()
@@ -357,13 +358,16 @@ func (e *extraction) place(n *entry, dir string) {
 	}
 	err := e.failed[n.ino]
 	var incomplete error
+	var bytes int64 // 0 for a further name of a file
 	if err == nil {
 		err = e.stage.move(n.ino, inode, filepath.Join(dir, name), func(path string) {
+			bytes = inode.file.Bytes
 			incomplete = e.setMetadata(path, n, inode)
 		})
 	}
-	if err == nil {
+	if err == nil && !e.damaged[n.ino] {
 		e.result.Files++
+		e.result.Bytes += bytes
 	}
 	if problem := cmp.Or(err, incomplete); problem != nil {
 		failure := Failure{Path: n.path(), Error: withoutPath(problem), Written: err == nil}

@@ -30,6 +30,12 @@ type Snapshot struct {
 	Attr namespace.SnapshotAttr `json:"-"`
 }
 
+// UniqueName returns NAME~TIME, which tells a snapshot from the others that have had its name.
+func (s Snapshot) UniqueName() string {
+	suffix := "~" + s.At.String()
+	return s.Name[:min(len(s.Name), namespace.MaxName-len(suffix))] + suffix
+}
+
 // follow makes s the continuation of what was known of the same snapshot before. earlier may be zero.
 func (s *Snapshot) follow(earlier Snapshot) {
 	names := slices.Concat(earlier.Former, []string{earlier.Name}, s.Former)
@@ -123,7 +129,7 @@ func (a *Archive) FindSnapshot(ctx context.Context, name string) (hlc.Timestamp,
 	var existing, deleted, renamed []hlc.Timestamp
 	for _, s := range all {
 		switch {
-		case s.Name == name && s.Deleted == 0:
+		case s.Name == name && s.Deleted == 0, s.UniqueName() == name:
 			existing = append(existing, s.At)
 		case s.Name == name:
 			deleted = append(deleted, s.At)

@@ -53,8 +53,7 @@ func uniquelyNamed(snapshots []archive.Snapshot) (entries []namespace.SnapshotIn
 	for _, s := range snapshots {
 		name := s.Name
 		if owners[entry{s.Dir, name}].At != s.At {
-			suffix := "~" + s.At.String()
-			name = name[:min(len(name), namespace.MaxName-len(suffix))] + suffix
+			name = s.UniqueName()
 		}
 		entries = append(entries, namespace.SnapshotInfo{Dir: s.Dir, Name: name, At: s.At, Attr: s.Attr})
 	}

@@ -62,9 +62,16 @@ func (s *Store) Losses() *losses.Ledger { return s.ledger }
 // Space returns the size of the files, and no free space.
 func (s *Store) Space() vfs.Space { return s.space }
 
-// Usage fails, because a backup has no disks and enforces no quotas.
-func (s *Store) Usage(context.Context, usage.Query) (usage.Report, error) {
-	return usage.Report{}, errs.New(errs.NotSupported, "the mount of a backup does not know the space of directories")
+// Usage lists snapshots. It refuses the other topics, because a backup has no disks and enforces no limits.
+func (s *Store) Usage(_ context.Context, q usage.Query) (usage.Report, error) {
+	if q.Topic != usage.TopicSnapshots || q.Sizes {
+		return usage.Report{}, errs.New(errs.NotSupported, "the mount of a backup does not show space, quotas or retention")
+	}
+	finder, err := usage.NewFinder(s.local.names, q)
+	if err != nil {
+		return usage.Report{}, err
+	}
+	return usage.Report{Snapshots: finder.Snapshots()}, s.local.names.Err()
 }
 
 // DataShard implements vfs.Replica.

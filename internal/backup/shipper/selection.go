@@ -120,7 +120,7 @@ func (s *selection) arrives(sub ids.Subgroup, key []byte) bool {
 // exclusions that still holds for the pieces in a settled file. But a copy may come from an excluded file, even if
 // its origin is another: that origin may be long deleted.
 func (s *selection) wants(ctx context.Context, sub ids.Subgroup, row group.Row, id statemachine.DataID) (bool, error) {
-	isNew := format.Written(id) > s.chain.Cut || id.Copied && format.Written(id) > s.chain.Originals
+	isNew := format.Written(id) > s.chain.Originals
 	if !s.selects(sub, row.Key) {
 		return isNew, nil
 	}

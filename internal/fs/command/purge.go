@@ -54,7 +54,9 @@ func (c *Call) admitPurger(p Purger) (dir string, _ error) {
 	switch {
 	case c.Root == ids.RootIno && !c.isAdministrator(): // on a confined mount, sudo would not help
 		return "", hint.Add(errs.New(errs.AccessDenied, "only root may purge"), "%s", administratorHint)
-	case c.Root != ids.RootIno || p == nil:
+	case c.Root == ids.RootIno && p == nil:
+		return "", hint.Add(errs.New(errs.AccessDenied, "this mount cannot purge"), "run dfs purge on a node")
+	case c.Root != ids.RootIno:
 		return "", hint.Add(errs.New(errs.AccessDenied, "a mount that is confined to a directory may not purge"),
 			"run dfs purge on a node")
 	}

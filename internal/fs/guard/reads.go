@@ -33,7 +33,7 @@ const (
 // The tables by the first byte of their keys; see packages namespace and contents.
 var (
 	namespaceTables = [256]class{
-		'i': perInode, 'd': perInode, 'x': perInode, 'l': perLink, 'y': perLock, 'q': perQuota,
+		'i': perInode, 'd': perInode, 'x': perInode, 'v': perInode, 'l': perLink, 'y': perLock, 'q': perQuota,
 		'n': perHolder, 'M': perHolder, 'I': perHolder, 'J': pointwise, 'H': pointwise,
 		'u': pointwise, 'e': pointwise, 'f': pointwise, 'p': perSnapshot,
 		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'm': shared, 'o': shared, 's': shared, 't': shared,
