@@ -77,7 +77,7 @@ func TestAlteredObjectIsRefused(t *testing.T) {
 	if _, err := Decrypt(name, object, Identities{stranger}); !errors.Is(err, ErrWrongKey) {
 		t.Errorf("with another key: %v", err)
 	}
-	later := reframe(name, bytes.Replace(object, []byte(header), []byte(magic+"2\n"), 1))
+	later := reframe(name, bytes.Replace(object, []byte(header), []byte(magic+"3\n"), 1))
 	if _, err := Verify(name, later); errs.KindOf(err) != errs.NotSupported {
 		t.Errorf("another version: %v", err)
 	}
@@ -99,11 +99,12 @@ func TestObjectIsAsDocumented(t *testing.T) {
 
 // These bytes are in existing backups. A change of them needs a new version of the format.
 func TestEncodingIsStable(t *testing.T) {
-	const descriptor = "dfs-backup 1\n{\"cluster\":\"c\",\"created\":1}\n\x9b\xf0\\\x00RI\x9f\xf9"
+	const descriptor = "dfs-backup 2\n{\"cluster\":\"c\",\"created\":1}\nfh\xfc\x84\x8f\xf1\xd7\xac"
 	if got := (Descriptor{Cluster: "c", Created: 1}).Encode(); string(got) != descriptor {
 		t.Errorf("the descriptor is %q", got)
 	}
-	const part = "\x82\x81\x89\x01Aa\xf6\x03\x81\x84AkAv\x04\xf4\xf5\x81Au\xf4\xf6\x81\x85\x82\x05\x06\a\b\x00\t"
+	const part = "\x82\x81\x89\x01Aa\xf6\x03N\x01\x01k\x01v\x00\x00\x00\x00\x00\x00\x00\x04\x00" +
+		"\xf5\x81Au\xf4A\x00\x81\x85\x82\x05\x06\a\b\x00\t"
 	if got := samplePart.Encode(); string(got) != part {
 		t.Errorf("the part is %q", got)
 	}

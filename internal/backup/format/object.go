@@ -19,7 +19,7 @@ import (
 const (
 	magic = "dfs-backup "
 	// header begins every object. Its number is the version of the format.
-	header       = magic + "1\n"
+	header       = magic + "2\n"
 	checksumSize = 8
 
 	// PackBytes is the most data in a pack, before compression.
@@ -163,6 +163,9 @@ var decoder = sync.OnceValue(func() *zstd.Decoder {
 	return d
 })
 
+// scratch has the buffers for what Decrypt has decrypted, but not yet decompressed.
+var scratch = sync.Pool{New: func() any { return new(bytes.Buffer) }}
+
 // Decrypt returns the contents of an object that a Writer has made. It fails like Verify, and with ErrWrongKey.
 func Decrypt(name string, object []byte, keys Identities) ([]byte, error) {
 	body, err := Verify(name, object)
@@ -173,7 +176,10 @@ func Decrypt(name string, object []byte, keys Identities) ([]byte, error) {
 	if errors.As(err, new(*age.NoIdentityMatchError)) {
 		return nil, ErrWrongKey
 	}
-	compressed := bytes.NewBuffer(make([]byte, 0, len(body)+bytes.MinRead))
+	compressed := scratch.Get().(*bytes.Buffer)
+	defer scratch.Put(compressed)
+	compressed.Reset()
+	compressed.Grow(len(body) + bytes.MinRead)
 	if err == nil {
 		_, err = compressed.ReadFrom(r)
 	}
