@@ -28,7 +28,7 @@ const (
 	// then stays under 256 MiB.
 	backupMemory = 160 << 20
 	// backupInodes is how many inodes the kernel may cache within that limit.
-	backupInodes = 64 << 10
+	backupInodes = 24 << 10
 )
 
 // limitBackupMemory applies backupMemory. Within that limit the collector may be lazy: decoding thousands of objects

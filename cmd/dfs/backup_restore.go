@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"runtime/debug"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -78,6 +79,7 @@ func (e *env) restoreBackup(cmd *cobra.Command, args []string, f archiveFlags, a
 	if _, err := to.Check(ctx, 0); err != nil {
 		return to.withState(ctx, err)
 	}
+	debug.SetGCPercent(300) // each pack passes through several buffers, and little else is in memory
 	im, err := e.loadBackup(cmd, r, at)
 	if err != nil {
 		return to.withState(ctx, err)

@@ -20,7 +20,7 @@ import (
 // The permissions depend on the rest. If the file has another group, or lacks its ACL, the same bits would open it to
 // users who could not read the original. So setMetadata takes those bits away (BA4).
 func (e *extraction) setMetadata(path string, n *entry, inode node) error {
-	mode, failure := setOwner(path, inode) // first, because it clears the set-user-ID bit and capabilities
+	mode, hasGroup, failure := setOwner(path, inode) // first, because it clears the set-user-ID bit and capabilities
 
 	atime, mtime, _ := inode.file.Times(inode.Atime, inode.Mtime, inode.Ctime)
 	times := []unix.Timespec{unix.NsecToTimespec(atime), unix.NsecToTimespec(mtime)}
@@ -31,7 +31,7 @@ func (e *extraction) setMetadata(path string, n *entry, inode node) error {
 	for _, xattr := range slices.Backward(xattrs) { // user.* needs the permission that the ACL may take away
 		value, _ := namespace.GetXattr(e.then, n.ino, xattr)
 		err := os.NewSyscallError("set "+xattr, unix.Lsetxattr(path, xattr, value, 0))
-		if err != nil && xattr == vfs.ACLAccess {
+		if xattr == vfs.ACLAccess && (err != nil || !hasGroup) {
 			mode &^= unix.S_IRWXG | unix.S_IRWXO
 		}
 		if errors.Is(err, unix.EPERM) && os.Geteuid() != 0 {
@@ -48,21 +48,22 @@ func (e *extraction) setMetadata(path string, n *entry, inode node) error {
 }
 
 // setOwner sets the owner and the group as far as the caller may. It returns the permissions that are safe then.
-func setOwner(path string, inode node) (mode uint32, _ error) {
+func setOwner(path string, inode node) (mode uint32, hasGroup bool, _ error) {
 	mode = inode.Mode & namespace.ModePerm
 	err := unix.Lchown(path, int(inode.UID), int(inode.GID))
 	if err == nil {
-		return mode, nil
+		return mode, true, nil
 	}
 	if !inode.IsDir() { // the file would run as the caller
 		mode &^= unix.S_ISUID | unix.S_ISGID
 	}
-	if unix.Lchown(path, -1, int(inode.GID)) != nil {
+	hasGroup = unix.Lchown(path, -1, int(inode.GID)) == nil
+	if !hasGroup {
 		common := mode >> 3 & mode & unix.S_IRWXO // what both the group and all others had
 		mode = mode&^(unix.S_IRWXG|unix.S_IRWXO) | common<<3 | common
 	}
 	if os.Geteuid() != 0 {
-		return mode, nil
+		return mode, hasGroup, nil
 	}
-	return mode, os.NewSyscallError("set the owner", err) // as on NFS with root_squash
+	return mode, hasGroup, os.NewSyscallError("set the owner", err) // as on NFS with root_squash
 }
