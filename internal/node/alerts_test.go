@@ -140,7 +140,7 @@ var failures = map[string]func(*observation){
 	"DfsBackupLate":        func(o *observation) { o.Backup.Age = time.Hour },
 	"DfsBackupHalted":      func(o *observation) { o.Backup.Halted, o.Backup.Age = true, time.Hour },
 	"DfsBackupDamaged":     func(o *observation) { o.Backup.Damaged = true },
-	"DfsBackupUnchecked":   func(o *observation) { o.Backup.Checked.Error = "access denied" },
+	"DfsBackupUnchecked":   func(o *observation) { o.Backup.Checked = control.BackupChecked{Error: "denied", Stuck: true} },
 	"DfsBackupNoRoom":      func(o *observation) { o.Backup.GivenUp = &control.BackupGivenUp{NoRoom: true} },
 	"DfsBackupStuck":       func(o *observation) { o.Backup.Latest, o.Backup.Full.Copied = 0, 10 },
 	"DfsBackupNotExpiring": func(o *observation) { o.Backup.ExpireError = "access denied" },
@@ -184,7 +184,7 @@ func TestAlerts(t *testing.T) {
 		switch alerts {
 		case "DfsScrubOverdue", "DfsRebalancingStuck": // they wait for up to a day
 			step, last = 5, 25*60
-		case "DfsBackupStuck", "DfsBackupNotExpiring": // they wait for an hour
+		case "DfsBackupStuck", "DfsBackupNotExpiring", "DfsBackupUnchecked": // they wait for up to an hour
 			step, last = 5, 90
 		}
 		var input, want []object

@@ -50,7 +50,7 @@ groups:
           max without (instance) (dfs_problem{
             kind!~"no-quorum|not-serving|group-down|corrupt|rebuild-stuck|node-down|node-behind|node-slow",
             kind!~"disk-down|disk-full|replica-differs|replica-damaged|copies-missing|clock-wrong",
-            kind!~"restoring|backup-late|backup-halted"})
+            kind!~"restoring|backup-late|backup-halted|backup-damaged|backup-no-room|backup-unchecked"})
         for: 5m
         labels: {severity: warning}
         annotations:

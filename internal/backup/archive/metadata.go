@@ -30,8 +30,11 @@ func (e *extraction) setMetadata(path string, n *entry, inode node) error {
 	xattrs, _ := namespace.ListXattr(e.then, n.ino) // the inode exists
 	for _, xattr := range slices.Backward(xattrs) { // user.* needs the permission that the ACL may take away
 		value, _ := namespace.GetXattr(e.then, n.ino, xattr)
-		err := os.NewSyscallError("set "+xattr, unix.Lsetxattr(path, xattr, value, 0))
-		if xattr == vfs.ACLAccess && (err != nil || !hasGroup) {
+		err := errs.Wrap(errs.NotPermitted, unix.EPERM, "set the group that the ACL is for")
+		if xattr != vfs.ACLAccess || hasGroup {
+			err = os.NewSyscallError("set "+xattr, unix.Lsetxattr(path, xattr, value, 0))
+		}
+		if err != nil && xattr == vfs.ACLAccess {
 			mode &^= unix.S_IRWXG | unix.S_IRWXO
 		}
 		if errors.Is(err, unix.EPERM) && os.Geteuid() != 0 {
