@@ -13,6 +13,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -161,7 +162,8 @@ func TestLoanAwaitsNoRepair(t *testing.T) {
 			OnStart: func(_ *router.Router, r *group.Replica, log *versionlog.Log) { logs[r.ID] = log },
 		})
 		r, m := c.Router(1), router.Move{ID: 2, From: 1, To: 2, Shards: []ids.Subgroup{2}}
-		add(t, r, 1, randomImage())
+		image := randomImage()
+		add(t, r, 1, image)
 		clone(t, r, 2, 1, 0, imageBytes)
 		c.Move(2, 1)
 		must(0, r.Move(t.Context(), c.Replica(1), m, func(int64) {}, context.Context.Err))
@@ -176,17 +178,20 @@ func TestLoanAwaitsNoRepair(t *testing.T) {
 		}))
 		defer engine.Close()
 		replica := group.NewReplica(machine, engine, c.Replica(2).Index)
-		check := func(want byte) {
+		crc := checksum.Of([]byte(image))
+		check := func(crc uint32, want byte) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			got := must(router.CheckLoans(ctx, replica, codec.AppendUvarints(nil, 2, router.FirstLoan, 1)))
+			request := checksum.Sum{CRC: crc}.Append(codec.AppendUvarints(nil, 2, router.FirstLoan, 1))
+			got := must(router.CheckLoans(ctx, replica, request))
 			if !slices.Equal(got, []byte{want}) || ctx.Err() != nil {
 				t.Errorf("got %v, want %d; context: %v", got, want, ctx.Err())
 			}
 		}
-		check(1)
+		check(crc, 1)
+		check(crc+1, 0)
 		corruptImage(c, 2)
-		check(0)
+		check(crc, 0)
 	})
 }
 
