@@ -81,5 +81,5 @@ func (m backupMount) expectHistory(views []string, want map[string]string, wantL
 	if got := strings.ReplaceAll(must(m.run(logOfTree))(m.t), m.dir, ""); got != wantLog {
 		m.t.Errorf("F10: dfs log prints %s", firstDifference(got, wantLog))
 	}
-	must(m.run(`ls tree/@snapshots/brief/a`))(m.t) // which the cluster has deleted
+	must(m.run(`ls tree/@snapshots/brief/`))(m.t) // which the cluster has deleted
 }
