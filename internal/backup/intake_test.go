@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/backup/archive"
+	"dfs/internal/backup/intake"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -131,5 +132,37 @@ func TestRestoreIsCalledOff(t *testing.T) {
 			t.Errorf("calling off a finished restore: %v", err)
 		}
 		m.checkRestored(c, at, false)
+	})
+}
+
+// A timedRestore notes when a restore has begun, and lets the copy take some time.
+type timedRestore struct {
+	*intake.Intake
+	copyTime time.Duration
+	began    time.Time
+}
+
+func (r *timedRestore) Begin(ctx context.Context, owner []ids.Group) (uint64, error) {
+	move, err := r.Intake.Begin(ctx, owner)
+	r.began = time.Now()
+	time.Sleep(r.copyTime)
+	return move, err
+}
+
+// BI5: a quick restore waits until the leases on the empty root have ended. A slow restore does not wait at all.
+func TestRestoreOutlastsLeases(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.fill(3, 100)
+		m.startBackup(settings)
+		m.sync(false)
+		for _, copyTime := range []time.Duration{0, time.Minute} {
+			c := newCluster(t)
+			r := &timedRestore{Intake: c.receive(), copyTime: copyTime}
+			called := time.Now()
+			m.must(m.restoreInto(c, r))
+			if time.Since(r.began) < namespace.LeaseTerm || time.Since(called) > max(copyTime, namespace.LeaseTerm)+time.Second/2 {
+				t.Errorf("with a copy of %v, the seal took %v and the rest %v", copyTime, r.began.Sub(called), time.Since(r.began))
+			}
+		}
 	})
 }

@@ -286,15 +286,17 @@ func (in *Intake) Finish(ctx context.Context, req control.FinishRestoreRequest) 
 // Run answers surveys until ctx ends. While this node leads the root group, Run also takes the steps of a restore
 // that need no command.
 func (in *Intake) Run(ctx context.Context) {
+	var leases leaseWait
 	for ctx.Err() == nil {
 		l, changed := in.layout()
+		leases.observe(l.Restore)
 		var poll <-chan time.Time
 		if err := in.answerSurvey(ctx); err != nil {
 			poll = time.After(pollPeriod) // Survey names a node that keeps failing
 		}
 		if l.Restore.Move != 0 && l.Restore.Phase != placement.Copying {
 			if in.IsLeader() {
-				if err := in.step(ctx, l); err != nil && ctx.Err() == nil {
+				if err := in.step(ctx, l, leases.end); err != nil && ctx.Err() == nil {
 					in.Logger.Warn("a step of the restore failed; retrying", "phase", l.Restore.Phase, "err", err)
 				}
 			}
@@ -308,8 +310,26 @@ func (in *Intake) Run(ctx context.Context) {
 	}
 }
 
-// step completes the present phase.
-func (in *Intake) step(ctx context.Context, l placement.Layout) (err error) {
+// A leaseWait knows when the leases of the empty filesystem have ended.
+//
+// A mount may have a lease on the empty root directory, and the restored namespace does not know that lease. If the
+// cluster served at once, that mount would go on listing an empty root. No mount can renew a lease after the seal, so
+// the leases run out while the data is copied. Every node keeps the time, because any node may become the leader.
+type leaseWait struct {
+	move uint64
+	end  time.Time
+}
+
+// observe starts the wait if the layout shows for the first time that a move's subgroups are sealed.
+func (w *leaseWait) observe(r placement.Restore) {
+	if r.Move != w.move && r.Phase != placement.Sealing {
+		w.move = r.Move
+		w.end = time.Now().Add(namespace.RevokeAfter)
+	}
+}
+
+// step completes the present phase. It lets no subgroup serve before leasesEnd (BI5).
+func (in *Intake) step(ctx context.Context, l placement.Layout, leasesEnd time.Time) (err error) {
 	var next placement.Restore
 	switch l.Restore.Phase {
 	case placement.Sealing:
@@ -321,6 +341,9 @@ func (in *Intake) step(ctx context.Context, l placement.Layout) (err error) {
 	case placement.Reverting:
 		err = eachGroup(l, func(m router.Move) error { return in.Router.Unseal(ctx, m) })
 	case placement.Activating:
+		if !tasks.Sleep(ctx, time.Until(leasesEnd)) {
+			return tasks.Interrupted(ctx)
+		}
 		// The namespace comes last. Until then no file can be reached, and its rules cannot reach a garbage collector.
 		err = eachGroup(l, func(m router.Move) error {
 			m.Shards = slices.DeleteFunc(m.Shards, func(sub ids.Subgroup) bool { return sub == ids.Namespace })
@@ -351,10 +374,6 @@ func (in *Intake) seal(ctx context.Context, l placement.Layout) (placement.Phase
 	}
 	if errors.Is(err, errNotEmpty) {
 		return placement.Reverting, nil
-	}
-	// A mount may have a lease on the empty root directory, and the restored namespace will not know to recall it.
-	if err == nil && !tasks.Sleep(ctx, namespace.LeaseTerm) {
-		err = tasks.Interrupted(ctx)
 	}
 	return placement.Copying, err
 }
