@@ -30,7 +30,7 @@ type Backup struct {
 
 	Files   int // of the cases "changes", "lookup" and "memory"
 	Changes int // of the case "changes"; between 1 and Files
-	Uploads int // intervals for which the backup runs in the case "lookup"
+	Uploads int // uploads after the first in the case "lookup"
 
 	// The other cases back up a copy of the directory Tree, and DataMiB of data of which half compresses.
 	Tree    string

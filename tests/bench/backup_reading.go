@@ -15,13 +15,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/cli/devcluster"
-	"dfs/internal/leaf/tasks"
 )
 
 const (
-	// The case "lookup" ages a backup with the shortest interval, and changes a file in one of so many uploads.
-	agingInterval = 100 * time.Millisecond
-	busyOneIn     = 10
+	// The case "lookup" changes a file before one of so many uploads.
+	busyOneIn = 10
 	// readerMiB is the most memory that dfs backup get and mount should take.
 	readerMiB = 256
 )
@@ -61,7 +59,7 @@ func (s *backupSite) versions(ctx context.Context, round int, rival *backupSite)
 // lookup compares with another binary how long it takes to get one small file from a long chain.
 func (s *backupSite) lookup(ctx context.Context, rival *backupSite) error {
 	set := fileSet{s.Files, 256}
-	s.Progress(fmt.Sprintf("writing %v twice, and backing them up for %d intervals", set, s.Uploads))
+	s.Progress(fmt.Sprintf("writing %v twice, and backing them up %d times", set, s.Uploads))
 	sites := []*backupSite{s, rival}
 	if err := inParallel(len(sites), func(k int) error { return sites[k].age(ctx, set) }); err != nil {
 		return err
@@ -79,7 +77,7 @@ func (s *backupSite) lookup(ctx context.Context, rival *backupSite) error {
 				return t.elapsed, errors.Join(err, os.RemoveAll(to))
 			}
 		}
-		name := fmt.Sprintf("get 1 of %d files after %d intervals", s.Files, s.Uploads)
+		name := fmt.Sprintf("get 1 of %d files after %d uploads", s.Files, s.Uploads)
 		if err := s.race(round, name, filepath.Base(rival.Binary), get(s), get(rival)); err != nil {
 			return err
 		}
@@ -87,21 +85,24 @@ func (s *backupSite) lookup(ctx context.Context, rival *backupSite) error {
 	return nil
 }
 
-// age writes files, and lets their backup run for Backup.Uploads intervals.
+// age writes files, and backs them up Backup.Uploads times. It asks for each upload, because a timer would give a slower
+// binary fewer of them.
 func (s *backupSite) age(ctx context.Context, set fileSet) error {
 	if err := set.write(ctx, s.cluster); err != nil {
 		return err
 	}
-	if _, err := s.startBackup(ctx, agingInterval); err != nil {
+	if _, err := s.startBackup(ctx, onlyOnDemand); err != nil {
 		return err
 	}
-	for i := 0; i < s.Uploads && tasks.Sleep(ctx, busyOneIn*agingInterval); i += busyOneIn {
-		if err := writeFile(set.path(s.cluster, i*set.count/s.Uploads), randomBytes(set.size)); err != nil {
+	for i := range s.Uploads {
+		if i%busyOneIn == 0 {
+			if err := writeFile(set.path(s.cluster, i*set.count/s.Uploads), randomBytes(set.size)); err != nil {
+				return err
+			}
+		}
+		if _, err := s.control(ctx, s.cluster, "sync"); err != nil {
 			return err
 		}
-	}
-	if _, err := s.control(ctx, s.cluster, "sync"); err != nil {
-		return err
 	}
 	_, err := s.control(ctx, s.cluster, "stop")
 	return err

@@ -25,7 +25,7 @@ machine, and so does restic, which reads a snapshot. Both programs must be on PA
   stream   the same for files of 16 MiB
   memory   the memory of dfs backup get and of dfs backup mount, each of which reads all of --files
   versions the first backup, restore and get of the case full, against the binary of --against
-  lookup   dfs backup get of one of --files, after --uploads intervals of which nine tenths are idle,
+  lookup   dfs backup get of one of --files, after --uploads of which nine tenths find no change,
            against the binary of --against
 
 For times, RATIO is how many times as fast dfs is. For memory it is the difference of the peaks, on the
@@ -82,7 +82,7 @@ func newBackup(e *env) *cobra.Command {
 	f.StringSliceVar(&c.Only, "only", nil, "run only these cases: "+strings.Join(bench.BackupCases, ", "))
 	f.StringVar(&c.Against, "against", "", "another dfs `binary`, for the cases versions and lookup")
 	f.BoolVar(&c.Directory, "directory", false, "let dfs back up to a directory, and not to MinIO")
-	f.IntVar(&c.Uploads, "uploads", 10_000, "number of intervals in the case lookup, of 100 ms each")
+	f.IntVar(&c.Uploads, "uploads", 10_000, "number of uploads in the case lookup")
 	f.IntVar(&c.Rounds, "rounds", 3, "number of rounds; medians are reported")
 	f.IntVar(&c.Files, "files", 100_000, "number of files in the cases changes, memory and lookup")
 	f.IntVar(&c.Changes, "changes", 100, "how many of those change in a round")
