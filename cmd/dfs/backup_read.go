@@ -332,7 +332,8 @@ command. It needs space in $TMPDIR for the backup's metadata, about 1 KiB for ea
 
 If an object is damaged, the command writes all the rest, names the object, and exits with 5. A file that
 had data in it gets the suffix ` + archive.DamagedSuffix + `, and has zeros there. If DIR cannot take a file or one of its
-attributes, the command also writes all the rest, names the file, and exits with 1.`,
+attributes, the command also writes all the rest, names the file, and exits with 1. If the target goes away,
+the command keeps the files that are complete, names the others, and fails.`,
 		Example: "  dfs backup get s3://bucket/prefix /home/ann --at -3d --identity key.txt --to rescued",
 		Args:    needArgs("a target", "a path"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
@@ -373,6 +374,9 @@ func (e *env) reportBackupResult(im *archive.Image, r *archive.Result, verb stri
 		return err
 	}
 	switch {
+	case r.Outage != "":
+		err := errs.New(errs.Unavailable, "only some of the files were written, because the target has gone away: %s", r.Outage)
+		return hint.Add(err, "when the target is back, get the listed paths into another directory")
 	case len(r.Damage) > 0:
 		if len(r.LostPrograms) > 0 {
 			help += "; lost objects and servers: " + strings.Join(r.LostPrograms, ", ")

@@ -278,3 +278,35 @@ func TestWrongBlobLoses(t *testing.T) {
 		m.checkLosses(both, "/"+original, "/"+copied)
 	})
 }
+
+// The cluster has left out wrong data, and discarded that data since. Verify still reports the moments that lack it.
+func TestVerifyCoversDiscardedMoments(t *testing.T) {
+	for name, damage := range map[string]func(*model) (discard func()){
+		"file": func(m *model) func() {
+			name := m.createInShard(3)
+			m.write(name, 0, m.random(originalSize))
+			m.misplace(3)
+			return func() { m.remove(name) }
+		},
+		"stream": func(m *model) func() {
+			m.appendBatch()
+			m.misplace(stream.Subgroup(dataShards))
+			return m.trimStream
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, m *model) {
+				discard := damage(m)
+				m.startBackup(settings)
+				m.sync(false)
+				discard()
+				m.thin()
+				m.collect()
+				m.sync(false)
+				if problems := m.checkLosses(m.store); !strings.Contains(problems, "lacks the data of 1 rows") {
+					t.Errorf("Verify has found %q", problems)
+				}
+			})
+		})
+	}
+}

@@ -23,7 +23,7 @@
 //	BS7  A run uploads only data that has the checksum with which it was written, and reports any other.
 //	BA1  A file is extracted, read or restored with the bytes that it had at that moment, or is reported as lost.
 //	BA2  A damaged pack costs only the versions of files, and the streams, that have data in it. A file that
-//	     the destination of an extraction refuses costs no other file.
+//	     the destination of an extraction refuses costs no other file, and neither does a target that goes away.
 //	BA3  While a chain is being deleted, it is either complete up to some round or has no round.
 //	BA4  The mode and the ACL of an extracted file admit nobody whom the original's did not, except the caller.
 //	BA5  If the listing of a chain lacks an object, a reader names the last moment that has all of its objects.
@@ -31,4 +31,5 @@
 //	BI2  No subgroup serves restored rows until all have a complete and durable copy from one attempt.
 //	BI3  A restore changes nothing unless each disk has room for the subgroups that its groups will own.
 //	BI4  During a restore, only the owner of a subgroup has rows of it.
+//	BI5  No subgroup serves restored rows while a mount can use a lease from before the restore.
 package backup

@@ -389,7 +389,10 @@ func (m *model) checkExtracted(a *archive.Archive, at hlc.Timestamp) (*archive.R
 	}
 	entries, _ := os.ReadDir(dir)
 	whole := slices.DeleteFunc(entries, func(e os.DirEntry) bool { return filepath.Ext(e.Name()) == archive.DamagedSuffix })
-	if want := m.filesAt(im.At); len(whole)+len(result.LostFiles) != len(want) {
+	if len(result.Failed) > 0 && result.Outage == "" {
+		m.Fatalf("at %d, the extraction has failed to write %v", im.At, result.Failed)
+	}
+	if want := m.filesAt(im.At); len(whole)+len(result.LostFiles)+len(result.Failed) != len(want) {
 		m.Fatalf("at %d, %d files were extracted and %q are lost, want %d in all", im.At, len(whole), result.LostFiles, len(want))
 	}
 	for _, e := range whole {

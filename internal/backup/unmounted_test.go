@@ -2,6 +2,8 @@ package backup
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -50,6 +52,38 @@ func TestUnmountedTargetIsNoDamage(t *testing.T) {
 				m.must(err)
 				return
 			}
+		}
+	})
+}
+
+// BA2: a target that dies during an extraction costs only the files that were not complete yet.
+func TestExtractKeepsCompleteFiles(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		names := m.fill(4, 100)
+		m.startBackup(settings)
+		m.sync(false)
+		early := m.store.names("/data/")
+		m.write(names[0], 100, m.random(100))
+		added := m.fill(1, 100)[0]
+		m.sync(false)
+
+		s := m.store.clone()
+		s.beforeRead = func(name string) error {
+			if !strings.Contains(name, "/data/") || slices.Contains(early, name) {
+				return nil
+			}
+			s.setDown(true)
+			return errs.Unavailable
+		}
+		result, err := m.checkExtracted(open(s), 0)
+		m.must(err)
+		var failed []string
+		for _, f := range result.Failed {
+			failed = append(failed, f.Path)
+		}
+		slices.Sort(failed)
+		if !slices.Equal(failed, []string{"/" + names[0], "/" + added}) || result.Files != 3 || len(result.Damage) > 0 {
+			t.Errorf("the result is %+v", result)
 		}
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -30,33 +31,46 @@ func (im *Image) isExcluded(ino ids.Ino, at hlc.Timestamp) bool {
 	return len(exclusions) > 0 && !namespace.Included(im.rows(ids.Namespace, at), exclusions.Has)(ino)
 }
 
-// leftOut returns a function that reports whether an exclusion explains why a row of a shard has no data. It does
-// unless the file was included at the first or the last moment at which a reader can see the row.
-//
-// The row may be older than that first moment. If only a snapshot has kept a version until the full backup, the image
-// does not know where the file was when the version was written.
+// leftOut returns a function that reports whether an exclusion explains why a restore finds no data for a row of a shard.
 func (im *Image) leftOut() func(version) bool {
 	if len(im.exclusions(im.cut)) == 0 {
 		return func(version) bool { return false }
 	}
 	includedAtEnd := namespace.Included(im.rows(ids.Namespace, im.At), im.exclusions(im.At).Has)
-	_, retained := namespace.Retained(im.names())
-	points := append(slices.Clone(retained.Points), retained.From)
-	for _, s := range namespace.AllSnapshots(im.names()) {
-		points = append(points, s.At)
-	}
-	slices.Sort(points)
+	points := retainedPoints(im.names())
 	return func(v version) bool {
 		ino := contents.Owner(v.Key)
 		if ino == 0 || v.until > im.At && includedAtEnd(ino) {
 			return false
 		}
-		last := max(v.Since, min(v.until-1, im.At))
-		from, _ := slices.BinarySearch(points, v.Since)
-		to, _ := slices.BinarySearch(points, last)
-		moments := slices.Concat([]hlc.Timestamp{v.Since}, points[from:to], []hlc.Timestamp{last})
-		return !im.includedAtFirst(ino, slices.All(moments)) && !im.includedAtFirst(ino, slices.Backward(moments))
+		return !im.isIncluded(v, points)
 	}
+}
+
+// retainedPoints returns, in ascending order, the single moments that a state of the namespace retains, and the moment
+// from which it retains all.
+func retainedPoints(names index.Reader) []hlc.Timestamp {
+	_, retained := namespace.Retained(names)
+	points := append(slices.Clone(retained.Points), retained.From)
+	for _, s := range namespace.AllSnapshots(names) {
+		points = append(points, s.At)
+	}
+	slices.Sort(points)
+	return points
+}
+
+// isIncluded reports whether the file of an extent was included at the first or the last moment at which a reader can
+// see that version of the extent. It tries both ends of the version's life, and the ascending points between them.
+//
+// The extent may be older than that first moment. If only a snapshot has kept a version until the full backup, the image
+// does not know where the file was when the version was written.
+func (im *Image) isIncluded(v version, points []hlc.Timestamp) bool {
+	ino := contents.Owner(v.Key)
+	last := max(v.Since, min(v.until-1, im.At))
+	from, _ := slices.BinarySearch(points, v.Since)
+	to, _ := slices.BinarySearch(points, last)
+	moments := slices.Concat([]hlc.Timestamp{v.Since}, points[from:to], []hlc.Timestamp{last})
+	return im.includedAtFirst(ino, slices.All(moments)) || im.includedAtFirst(ino, slices.Backward(moments))
 }
 
 // includedAtFirst reports whether a file has a name outside of the excluded directories, at the first of some moments

@@ -27,7 +27,7 @@ const DamagedSuffix = ".damaged"
 // listPage is how many entries of a directory an extraction reads at a time.
 const listPage = 256
 
-// A Failure names a file that the destination of Extract has refused, wholly or in part.
+// A Failure names a file that Extract could not write, wholly or in part, although the backup has the file.
 type Failure struct {
 	Path    string `json:"path"` // from the root of the filesystem
 	Error   string `json:"error"`
@@ -40,8 +40,9 @@ type Failure struct {
 // attributes, and owners if the caller is root.
 //
 // Extract overwrites nothing, and a file gets its name only once it is complete. A file that the backup lacks, or that
-// the destination refuses, costs no other file: the result lists it. Extract fails with errs.NotFound, with
-// errs.Exists, and with errs.Stale if the backup does not have the moment at all.
+// the destination refuses, costs no other file: the result lists it. If the target goes away after some data has arrived,
+// Extract keeps the complete files and lists the others too. Extract fails with errs.NotFound, with errs.Exists, and
+// with errs.Stale if the backup does not have the moment at all.
 func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error) {
 	name = path.Clean("/" + name)
 	e := &extraction{
@@ -80,7 +81,7 @@ type extraction struct {
 	total   int64 // bytes of all fragments
 	written int64
 	wanted  spool             // the fragments that are not written yet, in buckets by pack
-	failed  map[ids.Ino]error // why the destination has refused an inode
+	failed  map[ids.Ino]error // why an inode cannot be written
 	damaged map[ids.Ino]bool  // the files that lack some data
 }
 
@@ -274,12 +275,49 @@ func (e *extraction) writeData(ctx context.Context) error {
 	for e.wanted.buckets.Len() > 0 {
 		var numbers []int
 		e.wanted.buckets.Each(func(bucket []byte, _ *segment) { numbers = append(numbers, uint32At(bucket, 0)) })
-		get := func(ctx context.Context, i int) (*pack, error) { return e.tryPack(ctx, numbers[i]) }
+		get := func(ctx context.Context, i int) (*pack, error) {
+			p, err := e.tryPack(ctx, numbers[i])
+			if err != nil {
+				return nil, outage{err}
+			}
+			return p, nil
+		}
 		err := inOrder(ctx, len(numbers), parallelPacks, get, func(i int, p *pack) error {
 			return e.wanted.take(packBucket(numbers[i]), func(records []byte) error {
 				e.writeRecords(records, p)
 				return ctx.Err()
 			})
+		})
+		if _, ok := errors.AsType[outage](err); ok && ctx.Err() == nil && e.written > 0 {
+			e.result.Outage = err.Error()
+			return e.giveUpWanted()
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// An outage is an error of the target as a whole.
+type outage struct{ error }
+
+func (o outage) Unwrap() error { return o.error }
+
+var errNotDownloaded = errs.New(errs.Unavailable, "the target has gone away")
+
+// giveUpWanted gives up the files that still lack a fragment. The target may be a dying disk that never answers again,
+// so the files that are complete must not be thrown away with them.
+func (e *extraction) giveUpWanted() error {
+	for e.wanted.buckets.Len() > 0 {
+		bucket, _ := e.wanted.first(nil)
+		err := e.wanted.take(bucket, func(records []byte) error {
+			for ino := range decodeWanted(records) {
+				if e.failed[ino] == nil {
+					e.giveUp(ino, errNotDownloaded)
+				}
+			}
+			return nil
 		})
 		if err != nil {
 			return err
@@ -288,13 +326,19 @@ func (e *extraction) writeData(ctx context.Context) error {
 	return nil
 }
 
-// writeRecords writes the fragments that want has encoded. It opens each file once.
-func (e *extraction) writeRecords(records []byte, p *pack) {
+// decodeWanted returns the fragments that want has encoded, by file.
+func decodeWanted(records []byte) map[ids.Ino][]fragment {
 	byFile := map[ids.Ino][]fragment{}
 	for d := codec.NewDecoder(records); d.Len() > 0; {
 		ino := ids.Ino(d.Uvarint())
 		byFile[ino] = append(byFile[ino], decodeFragment(&d))
 	}
+	return byFile
+}
+
+// writeRecords writes the fragments that want has encoded. It opens each file once.
+func (e *extraction) writeRecords(records []byte, p *pack) {
+	byFile := decodeWanted(records)
 	for _, ino := range slices.Sorted(maps.Keys(byFile)) {
 		if err := e.writeFragments(ino, byFile[ino], p); err != nil {
 			e.giveUp(ino, err)

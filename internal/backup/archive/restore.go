@@ -58,7 +58,9 @@ type Result struct {
 	LostHistory  int      `json:"lost_history,omitempty"`  // other files of which some earlier version is lost
 	LostPrograms []string `json:"lost_programs,omitempty"` // replicated objects and servers
 
-	Failed []Failure `json:"failed,omitempty"` // only of Extract
+	// Only Extract sets these fields.
+	Failed []Failure `json:"failed,omitempty"`
+	Outage string    `json:"outage,omitempty"` // the error of a target that has gone away; Failed has what that has cost
 }
 
 func (r *Result) addDamage(err error) {

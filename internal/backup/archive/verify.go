@@ -5,11 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -33,8 +35,8 @@ type Verification struct {
 }
 
 // Verify reads every object that a round lists, and checks it. With a.Keys it also decrypts them, and checks that
-// the last moment of each chain is a consistent filesystem that has all of its data, and that the data of all
-// moments has the checksums with which it was written.
+// the last moment of each chain is a consistent filesystem, and that every moment has its data, with the checksums with
+// which that data was written.
 //
 // Nothing in the store shows that the last rounds of a chain are missing. So a caller that knows from the cluster
 // that a chain has some number of rounds passes those, and otherwise 0.
@@ -253,7 +255,7 @@ func (v *verifier) verifyImage(ctx context.Context, c *chain, end hlc.Timestamp,
 	for sub := range im.shards() {
 		contents.Check(im.x.At(sub, hlc.Latest), report)
 		streams.Check(im.x.At(sub, hlc.Latest), report)
-		if missing := im.countUnlocated(sub); missing > 0 {
+		if missing := im.countUnlocated(sub) + im.countUnlocatedDiscarded(sub); missing > 0 {
 			report(fmt.Sprintf("it lacks the data of %d rows of shard %d", missing, sub))
 		}
 		if ctx.Err() != nil {
@@ -305,27 +307,67 @@ func (im *Image) needAllSpans(ctx context.Context) error {
 		spans = spans[:0]
 	}
 	for sub := range im.shards() {
-		for key := range group.AllKeys(im.x, sub, nil, nil) {
-			if !contents.IsExtentKey(key) && !streams.IsKey(key) {
+		for _, d := range im.allData(sub) {
+			spans = append(spans, im.locate(d)...)
+			if len(spans) < txRows {
 				continue
 			}
-			for row := range group.Versions(im.x, sub, key, 0, im.cut) {
-				if d, hasData := dataOfRow(sub, row); hasData {
-					spans = append(spans, im.locate(d)...)
-				}
-				if len(spans) < txRows {
-					continue
-				}
-				if err := cmp.Or(im.commit(store), ctx.Err()); err != nil {
-					return err
-				}
+			if err := cmp.Or(im.commit(store), ctx.Err()); err != nil {
+				return err
 			}
 		}
 	}
 	return im.commit(store)
 }
 
-// countUnlocated returns how many rows of a shard refer to data that is in no blob, and neither purged nor left out.
+// allData yields the versions in a shard that have data, including those that the cluster has discarded.
+func (im *Image) allData(sub ids.Subgroup) iter.Seq2[version, rowData] {
+	return func(yield func(version, rowData) bool) {
+		offer := func(row group.Row, until hlc.Timestamp) bool {
+			if row.Key == nil {
+				return true
+			}
+			d, hasData := dataOfRow(sub, row)
+			return !hasData || yield(version{row, until}, d)
+		}
+		for key := range group.AllKeys(im.x, sub, nil, nil) {
+			if !contents.IsExtentKey(key) && !streams.IsKey(key) {
+				continue
+			}
+			var previous group.Row
+			for row := range group.Versions(im.x, sub, key, 0, im.cut) {
+				if !offer(previous, row.Since) {
+					return
+				}
+				previous = row
+			}
+			if !offer(previous, hlc.Latest) {
+				return
+			}
+		}
+	}
+}
+
+// countUnlocatedDiscarded is countUnlocated for the versions that only an earlier moment needs. For example, the cluster
+// may have left out data that failed its checksum, and have discarded that version since.
+func (im *Image) countUnlocatedDiscarded(sub ids.Subgroup) (count int) {
+	retained := fsmachine.Machine{}.Visible(im.x, im.names())
+	for v, d := range im.allData(sub) {
+		isStream := streams.IsKey(v.Key)
+		if v.until == hlc.Latest || !isStream && retained(sub, v.Key, v.Since, v.until) || len(im.locate(d)) > 0 {
+			continue
+		}
+		// The round that has uploaded a version knows best which moments of the version's life were left.
+		cut := im.cuts[im.roundOf(v.Since)]
+		if isStream && cut < v.until || !isStream && im.isIncluded(v, append(retainedPoints(im.rulesAt(cut)), cut)) {
+			count++
+		}
+	}
+	return count
+}
+
+// countUnlocated returns how many of the rows that a restore imports into a shard refer to data that is in no blob, and
+// neither purged nor left out.
 func (im *Image) countUnlocated(sub ids.Subgroup) (count int) {
 	isLeftOut := im.leftOut()
 	for v := range im.versions(sub) {
