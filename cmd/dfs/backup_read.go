@@ -182,7 +182,8 @@ all of its data. Do that now and then, since only this shows that you still have
 
 The command lists the damaged objects and exits with 5. To make a chain that does not need them:
 dfs backup sync --full. Without TARGET it also tells the cluster, which is then degraded and lets no
-older chain expire, until that full backup is complete or this command finds the chain intact.`,
+older chain expire, until that full backup is complete or this command finds the chain intact. What was
+found with --identity can be ruled out only with --identity.`,
 		Example: "  dfs backup verify\n  dfs backup verify s3://bucket/prefix --identity key.txt",
 		Args:    optionalArgs("a target"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -195,14 +196,11 @@ older chain expire, until that full backup is complete or this command finds the
 			if r.bar.clear(); err != nil {
 				return err
 			}
+			if known.Chain != 0 && v.Latest != 0 { // without a cut, the share may not be mounted
+				e.reportVerification(cmd.Context(), r, v, f.data)
+			}
 			if err := e.printAs(f.asJSON, v, describe.Verification(v)); err != nil {
 				return err
-			}
-			if known.Chain != 0 && v.Latest != 0 && v.Current != known.Damage { // no cut: the share may not be mounted
-				damage := control.BackupDamage{Chain: known.Chain, Problem: v.Current}
-				if _, err := askNode(cmd.Context(), e, f.data, control.ReportBackupDamage, damage); err != nil {
-					r.Warn(errs.Wrap(errs.KindOf(err), err, "cannot record the result in the cluster"))
-				}
 			}
 			switch target := r.Store.Location().Target; {
 			case len(v.Problems) > 0:
@@ -220,6 +218,24 @@ older chain expire, until that full backup is complete or this command finds the
 	f.addData(cmd)
 	f.addIdentity(cmd)
 	return cmd
+}
+
+// reportVerification gives the cluster the result for its current chain. In return, it adds to that result any damage
+// that the cluster knows of, and that this check could not have found.
+func (e *env) reportVerification(ctx context.Context, r *backupReader, v *archive.Verification, data string) {
+	if v.Current == "" && r.cluster.Damage == "" {
+		return
+	}
+	report := control.BackupDamage{Chain: r.cluster.Chain, Problem: v.Current, Decrypted: v.Decrypted}
+	known, err := askNode(ctx, e, data, control.ReportBackupDamage, report)
+	if err != nil {
+		r.Warn(errs.Wrap(errs.KindOf(err), err, "cannot record the result in the cluster"))
+		known = r.cluster.Damage
+	}
+	if known != "" && v.Current == "" {
+		v.Problems = append(v.Problems, "the cluster knows of damage that this check cannot rule out: "+known)
+		v.Whole = 0
+	}
 }
 
 func newBackupExpire(e *env) *cobra.Command {

@@ -11,7 +11,9 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/backup/format"
+	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -209,7 +211,8 @@ func TestFaultyMoveIsDetected(t *testing.T) {
 				m.collect()
 				m.misplace(3)
 				m.startBackup(settings)
-				m.must(m.shippers[1].ReportDamage(t.Context(), control.BackupDamage{Chain: m.sync(false).Chain}))
+				_, err := m.shippers[1].ReportDamage(t.Context(), control.BackupDamage{Chain: m.sync(false).Chain})
+				m.must(err)
 				if b := m.status(); !b.Damaged || !strings.Contains(b.Damage, fmt.Sprint("inode ", m.files()[copied].ino)) {
 					t.Errorf("the status is %+v", b)
 				}
@@ -309,4 +312,57 @@ func TestVerifyCoversDiscardedMoments(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A purged row does not protect the ends of its margins. If its own data is intact, that data does not count as wrong.
+func TestErasureAcrossMarginIsNoDamage(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		const off, length, margin = 5000, 100, 300
+		original, copied := m.originalAndCopy(off, length)
+		written := m.files()[original].data
+		m.purgeOpen(original)
+		m.erase()
+		var ref statemachine.DataRef
+		ino := m.files()[copied].ino
+		contents.Extents(m.latest(3), ino, ino+1, func(e contents.Extent, _ bool) bool {
+			ref = statemachine.DataRef(e.Data())
+			return false
+		})
+		r := m.owner(3)
+		read := func(lsn uint64, off int, p []byte) error { return r.Engine.Data().ReadData(t.Context(), lsn, off, p) }
+		for _, sum := range []checksum.Sum{
+			{CRC: checksum.Of(written[off-margin : off+length]), Before: margin},
+			{CRC: checksum.Of(written[off : off+length+margin]), After: margin},
+		} {
+			ref.Sum = sum
+			if err := r.CheckData(ref, written[off:][:length], read); err != nil {
+				t.Errorf("with %+v: %v", sum, err)
+			}
+		}
+	})
+}
+
+// A check without the key cannot find wrong bytes in a valid object, so it must not clear that damage.
+func TestOnlyTheKeyClearsItsDamage(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.startBackup(settings)
+		chain := m.sync(false).Chain
+		for _, step := range []struct {
+			decrypted     bool
+			problem, want string
+		}{
+			{true, "wrong bytes", "wrong bytes"},
+			{false, "", "wrong bytes"},
+			{false, "missing", "missing"},
+			{false, "", "wrong bytes"},
+			{false, "missing", "missing"},
+			{true, "", ""},
+		} {
+			report := control.BackupDamage{Chain: chain, Problem: step.problem, Decrypted: step.decrypted}
+			known, err := m.shippers[1].ReportDamage(t.Context(), report)
+			if err != nil || known != step.want || m.status().Damage != step.want {
+				t.Fatalf("after %+v, the cluster knows of %q (%v), want %q", report, known, err, step.want)
+			}
+		}
+	})
 }

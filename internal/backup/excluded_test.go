@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -360,4 +361,37 @@ func testRandomExclusions(t *testing.T, seed uint64) {
 		f.checkGet(at)
 	}
 	f.checkRestore(moments[f.rng.IntN(len(moments))])
+}
+
+// No reader pretends to have the files of an excluded directory: not the list of snapshots, a mount, or an extraction.
+func TestExcludedFilesAreNotOffered(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		f := newForest(m)
+		scratch := f.add(ids.RootIno, namespace.Directory)
+		file := f.addFile(scratch.Ino, 100)
+		f.do(namespace.Snapshot{Dir: scratch.Ino, Name: "inside"})
+		f.do(namespace.Snapshot{Name: "all"})
+		f.toggle(scratch.Ino)
+		f.pass(time.Second)
+		f.startBackup(settings)
+		f.sync(false)
+
+		snapshots, err := open(f.store).Snapshots(t.Context())
+		if err != nil || len(snapshots) != 2 || !snapshots[0].LeftOut || snapshots[1].LeftOut {
+			t.Errorf("the snapshots are %+v, %v", snapshots, err)
+		}
+		im, err := open(f.store).Load(t.Context(), 0)
+		f.must(err)
+		defer im.Close()
+		if _, err := im.Extract(t.Context(), scratch.Name, t.TempDir()); errs.KindOf(err) != errs.NotFound {
+			t.Errorf("extracting the directory: %v", err)
+		}
+		view, err := im.View(t.Context())
+		f.must(err)
+		defer view.Close()
+		_, err = view.ReadFile(t.Context(), file.Ino, view.At, 0, make([]byte, 100))
+		if errs.KindOf(err) != errs.Lost || !strings.Contains(err.Error(), "dfs backup exclude") {
+			t.Errorf("reading the file: %v", err)
+		}
+	})
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -29,6 +30,12 @@ func (m *model) makeInode(dir ids.Ino, name string, mode uint32) ids.Ino {
 func (m *model) extractAll(to string) *archive.Result {
 	m.Helper()
 	m.startBackup(settings)
+	return m.extractLatest(to)
+}
+
+// extractLatest is extractAll for a cluster that has a backup.
+func (m *model) extractLatest(to string) *archive.Result {
+	m.Helper()
 	m.sync(false)
 	im, err := open(m.store).Load(m.Context(), 0)
 	m.must(err)
@@ -130,6 +137,72 @@ func TestExtractOddFiles(t *testing.T) {
 		entries, _ := os.ReadDir(to)
 		if st.Nlink != 1+links || len(entries) != len(small)+1 || int(result.Files) != len(small)+depth+links {
 			t.Errorf("a file has %d names, the directory has %v, and the result is %+v", st.Nlink, entries, result)
+		}
+	})
+}
+
+// BA2: a large file takes the last byte of the destination, and the next pack has small files.
+func TestExtractGivesUpTheLargestFile(t *testing.T) {
+	const room = 128 << 10
+	to := mountTemp(t, "tmpfs", fmt.Sprint("size=", room))
+	simulate(t, func(t *testing.T, m *model) {
+		large := m.fill(1, room)[0]
+		m.startBackup(settings)
+		m.sync(false)
+		small := m.fill(5, 100)
+		m.sync(false)
+		m.write(large, room, m.random(room))
+		result := m.extractLatest(to)
+		if len(result.Failed) != 1 || result.Failed[0].Path != "/"+large {
+			t.Errorf("the failures are %v", result.Failed)
+		}
+		for _, name := range small {
+			if got, err := os.ReadFile(filepath.Join(to, name)); !slices.Equal(got, m.files()[name].data) {
+				t.Errorf("%s has %d bytes: %v", name, len(got), err)
+			}
+		}
+	})
+}
+
+// forbidChown takes CAP_CHOWN from the calling goroutine for the rest of its life.
+func forbidChown() error {
+	runtime.LockOSThread() // so the thread ends with the goroutine
+	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
+	var sets [2]unix.CapUserData
+	if err := unix.Capget(&header, &sets[0]); err != nil {
+		return err
+	}
+	sets[0].Effective &^= 1 << unix.CAP_CHOWN
+	return unix.Capset(&header, &sets[0])
+}
+
+// BA4: a file that cannot keep its owner and its group does not pass their rights on to those of the caller.
+func TestExtractWithoutOwners(t *testing.T) {
+	to := mountTemp(t, "tmpfs", "")
+	simulate(t, func(t *testing.T, m *model) {
+		create := func(name string, mode uint32) ids.Ino {
+			op := namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | mode, UID: 1001, GID: 1001}
+			r, err := namespace.DecodeCreateResult(m.do(op).Body)
+			m.must(err)
+			return r.Ino
+		}
+		create("program", 0o6755)
+		create("for-group", 0o664)
+		create("not-for-group", 0o604)
+		m.do(namespace.SetXattr{Ino: create("with-acl", 0o760), Name: vfs.ACLAccess, Value: aclFor(1002)})
+		m.must(forbidChown())
+		result := m.extractAll(to)
+		want := map[string]os.FileMode{"program": 0o755, "for-group": 0o644, "not-for-group": 0o600, "with-acl": 0o700}
+		for name, mode := range want {
+			info, err := os.Stat(filepath.Join(to, name))
+			m.must(err)
+			_, err = unix.Getxattr(filepath.Join(to, name), vfs.ACLAccess, nil)
+			if info.Mode() != mode || err != unix.ENODATA {
+				t.Errorf("%s has the mode %v, want %v and no ACL (%v)", name, info.Mode(), mode, err)
+			}
+		}
+		if len(result.Failed) != len(want) {
+			t.Errorf("the failures are %v", result.Failed)
 		}
 	})
 }

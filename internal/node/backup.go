@@ -56,8 +56,9 @@ func (c *controlAPI) addBackupCommands(mux rpc.Mux) {
 	control.AwaitBackup.Handle(mux, func(ctx context.Context, want control.BackupSync) (*control.Backup, error) {
 		return c.shipper.Await(ctx, want)
 	})
-	control.ReportBackupDamage.Handle(mux, func(ctx context.Context, d control.BackupDamage) (none rpc.None, _ error) {
-		return none, c.explain(ctx, c.shipper.ReportDamage(ctx, d))
+	control.ReportBackupDamage.Handle(mux, func(ctx context.Context, d control.BackupDamage) (string, error) {
+		known, err := c.shipper.ReportDamage(ctx, d)
+		return known, c.explain(ctx, err)
 	})
 	control.ListExcluded.Handle(mux, func(ctx context.Context, _ rpc.None) ([]string, error) {
 		paths, err := c.shipper.Excluded(ctx)

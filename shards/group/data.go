@@ -27,8 +27,12 @@ func (r *Replica) DataInfo(ref statemachine.DataRef, read ReadFunc) (record.Data
 }
 
 // ExactSum returns the checksum of a row's data without margins, for a caller that copies only that data. If the
-// log has other bytes than were written, they do not match the result. ExactSum reads at most four blocks, and fails
+// log has other bytes than were written, they do not match the result. ExactSum reads at most six blocks, and fails
 // as read does: with errs.Stale if it finds the data erased.
+//
+// Garbage collection protects the ends of the margins only for the rows whose data it keeps. A file that was purged while
+// it was open has other rows, and a copy may keep their data intact. If an erasure has crossed the end of such a row's
+// margin, the checksum of the write can no longer be compared with anything. The result is then that of the stored data.
 func (r *Replica) ExactSum(ref statemachine.DataRef, read ReadFunc) (checksum.Sum, error) {
 	if ref.Sum.Exact() {
 		return ref.Sum, nil
@@ -49,7 +53,29 @@ func (r *Replica) ExactSum(ref statemachine.DataRef, read ReadFunc) (checksum.Su
 		return checksum.Sum{}, err
 	}
 	part, err := info.CRC(ref.Off, ref.Off+ref.Len, func(off int, p []byte) error { return read(ref.LSN, off, p) })
-	return ref.Sum.Narrow(whole, part), err
+	if err != nil || whole == ref.Sum.CRC {
+		return checksum.Sum{CRC: part}, err
+	}
+	for _, end := range []int{from, to} {
+		if crossed, err := isErasedAcross(info, ref.LSN, end, read); crossed || err != nil {
+			return checksum.Sum{CRC: part}, err
+		}
+	}
+	return ref.Sum.Narrow(whole, part), nil
+}
+
+// isErasedAcross reports whether the bytes on both sides of an offset in a record's data were erased in one piece.
+func isErasedAcross(info record.DataInfo, lsn uint64, off int, read ReadFunc) (bool, error) {
+	inBlock := off % record.BlockSize
+	if inBlock <= 0 || off >= info.Len { // no piece is larger than a block
+		return false, nil
+	}
+	block := make([]byte, min(record.BlockSize, info.Len-(off-inBlock)))
+	err := read(lsn, off-inBlock, block)
+	if errors.Is(err, versionlog.ErrErased) {
+		return info.Tombstone.Covers(block, inBlock-1, inBlock+1), nil
+	}
+	return false, err
 }
 
 // CheckData fails with errs.Corrupt unless data, which the caller has read at ref, is what was written. It also fails

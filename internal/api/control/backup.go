@@ -118,8 +118,8 @@ var (
 	SyncBackup = Command[bool, BackupSync]{"backup-sync", LongTimeout, true}
 	// AwaitBackup returns the state of the backup when it has changed, has reached its argument, or after a second.
 	AwaitBackup = Command[BackupSync, *Backup]{"backup-await", Timeout, false}
-	// ReportBackupDamage records the result of a check.
-	ReportBackupDamage = Command[BackupDamage, rpc.None]{"backup-damage", LongTimeout, true}
+	// ReportBackupDamage records the result of a check, and returns the chain's Backup.Damage after that.
+	ReportBackupDamage = Command[BackupDamage, string]{"backup-damage", LongTimeout, true}
 	// ListExcluded returns the directories that the backup leaves out, as paths from the root of the filesystem.
 	ListExcluded = Command[rpc.None, []string]{"backup-excluded", Timeout, false}
 	// CancelBackup gives up the full backup that is under way, or accepts that the last one did not fit.
@@ -130,8 +130,9 @@ var (
 
 // A BackupDamage is the result of a check of a chain.
 type BackupDamage struct {
-	Chain   hlc.Timestamp
-	Problem string // "" if the chain is intact
+	Chain     hlc.Timestamp
+	Problem   string // "" if the check has found none
+	Decrypted bool   // the check had the key
 }
 
 // A BackupSync is what SyncBackup has asked for.

@@ -83,6 +83,9 @@ type extraction struct {
 	wanted  spool             // the fragments that are not written yet, in buckets by pack
 	failed  map[ids.Ino]error // why an inode cannot be written
 	damaged map[ids.Ino]bool  // the files that lack some data
+	largest largestFiles      // those to give up first if the destination is full
+
+	writeFailed bool // the destination has refused some data
 }
 
 // An entry is a name in the tree.
@@ -111,10 +114,6 @@ func (e *extraction) resolve(name string) (*entry, error) {
 	}
 	n := &entry{ino: ids.RootIno}
 	for element := range strings.FieldsFuncSeq(name, func(c rune) bool { return c == '/' }) {
-		if e.excluded.Has(n.ino) {
-			return nil, hint.Add(errs.New(errs.NotFound, "the contents of %s were left out of the backup at %v", n.path(), e.At),
-				"a moment before dfs backup exclude may have them; choose it with --at")
-		}
 		ino, _, err := namespace.Lookup(e.then, n.ino, element)
 		switch {
 		case err != nil && !e.isIntact(n.ino):
@@ -125,6 +124,10 @@ func (e *extraction) resolve(name string) (*entry, error) {
 				"give the path from the root of the filesystem, without the mount point and without symbolic links")
 		}
 		n = &entry{n, element, ino}
+		if e.excluded.Has(n.ino) {
+			return nil, hint.Add(errs.New(errs.NotFound, "the contents of %s were left out of the backup at %v", n.path(), e.At),
+				"a moment before dfs backup exclude may have them; choose it with --at")
+		}
 	}
 	if !e.isIntact(n.ino) {
 		return nil, e.refuseAround(errs.New(errs.Stale, "the cluster had discarded that version of %s", name))
@@ -202,7 +205,7 @@ func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error
 	if err := eachTop(ctx, func(n *entry) error { return e.assemble(ctx, n) }); err != nil {
 		return err
 	}
-	if err := e.stage.sync(); err != nil {
+	if err := e.syncData(); err != nil {
 		return err
 	}
 	err = eachTop(context.WithoutCancel(ctx), func(n *entry) error {
@@ -210,6 +213,20 @@ func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error
 		return nil
 	})
 	return cmp.Or(err, e.stage.sync())
+}
+
+// syncData makes the files in the stage durable.
+//
+// The error of a sync names no file. NFS reports a full disk when a file is closed, and then once more to the next sync.
+// So if a write has failed before, the error most likely repeats that failure, and must not cost all other files. The
+// caller learns of the failed write in any case, and gets a warning that there may be more.
+func (e *extraction) syncData() error {
+	err := e.stage.sync()
+	if err != nil && e.writeFailed {
+		e.chain.warn(errs.Wrap(errs.IO, err, "the destination may have lost data of files that are not listed"))
+		return nil
+	}
+	return err
 }
 
 func checkFree(name string) error {
@@ -238,6 +255,7 @@ func (e *extraction) create(ctx context.Context, n *entry) error {
 		return e.eachEntry(ctx, n, func(child *entry) error { return e.create(ctx, child) })
 	case inode.Type() == namespace.Regular:
 		e.addFragments(inode.file)
+		e.largest.add(n.ino, inode.file.Bytes)
 	}
 	return e.wanted.err
 }
@@ -340,7 +358,12 @@ func decodeWanted(records []byte) map[ids.Ino][]fragment {
 func (e *extraction) writeRecords(records []byte, p *pack) {
 	byFile := decodeWanted(records)
 	for _, ino := range slices.Sorted(maps.Keys(byFile)) {
-		if err := e.writeFragments(ino, byFile[ino], p); err != nil {
+		err := e.withRoom(ino, func() error {
+			err := e.writeFragments(ino, byFile[ino], p)
+			e.writeFailed = e.writeFailed || err != nil
+			return err
+		})
+		if err != nil {
 			e.giveUp(ino, err)
 		}
 	}
@@ -404,10 +427,15 @@ func (e *extraction) place(n *entry, dir string) {
 	var incomplete error
 	var bytes int64 // 0 for a further name of a file
 	if err == nil {
-		err = e.stage.move(n.ino, inode, filepath.Join(dir, name), func(path string) {
-			bytes = inode.file.Bytes
-			incomplete = e.setMetadata(path, n, inode)
-		})
+		hasMetadata := false
+		setMetadata := func(path string) {
+			if !hasMetadata {
+				bytes = inode.file.Bytes
+				incomplete = e.setMetadata(path, n, inode)
+				hasMetadata = true
+			}
+		}
+		err = e.withRoom(n.ino, func() error { return e.stage.move(n.ino, inode, filepath.Join(dir, name), setMetadata) })
 	}
 	if err == nil && !e.damaged[n.ino] {
 		e.result.Files++

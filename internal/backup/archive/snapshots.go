@@ -16,7 +16,7 @@ import (
 	"dfs/namespace"
 )
 
-// A Snapshot is a snapshot whose files are in a backup. Timestamps are in Unix nanoseconds.
+// A Snapshot is a snapshot in a backup. Timestamps are in Unix nanoseconds.
 type Snapshot struct {
 	Name   string        `json:"name"`                   // the last one that the snapshot had
 	Former []string      `json:"former_names,omitempty"` // the names before that, in order
@@ -25,6 +25,8 @@ type Snapshot struct {
 	// Deleted is a time by which the cluster had deleted the snapshot, or 0 if it existed at the end of the backup.
 	Deleted hlc.Timestamp `json:"deleted,omitempty"`
 	Chain   string        `json:"chain"` // the latest one that has the snapshot
+	// LeftOut says that the snapshot's directory was excluded, so that the backup has only the names of its files.
+	LeftOut bool `json:"left_out,omitempty"`
 
 	Dir  ids.Ino                `json:"-"`
 	Attr namespace.SnapshotAttr `json:"-"`
@@ -38,6 +40,7 @@ func (s Snapshot) UniqueName() string {
 
 // follow makes s the continuation of what was known of the same snapshot before. earlier may be zero.
 func (s *Snapshot) follow(earlier Snapshot) {
+	s.LeftOut = s.LeftOut && (earlier.At == 0 || earlier.LeftOut)
 	names := slices.Concat(earlier.Former, []string{earlier.Name}, s.Former)
 	s.Former = nil
 	for _, name := range names {
@@ -64,6 +67,7 @@ func (im *Image) snapshots() ([]Snapshot, error) {
 		}
 		s := Snapshot{Name: n.Name, At: n.At, Chain: im.chain.id.String(), Dir: n.Dir, Attr: n.Attr}
 		s.Path, _ = pathOfDir(im.readAt(ids.Namespace, n.At), n.Dir)
+		s.LeftOut = im.isExcluded(n.Dir, n.At)
 		if n.Until != hlc.Latest {
 			s.Deleted = n.Until
 		}

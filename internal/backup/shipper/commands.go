@@ -223,14 +223,17 @@ func serveErased(ctx context.Context, r *group.Replica, nodes []ids.NodeID) (boo
 }
 
 // ReportDamage records the result of a check of a chain, unless that has been replaced (control.ReportBackupDamage).
-func (s *Shipper) ReportDamage(ctx context.Context, d control.BackupDamage) error {
-	return s.command(ctx, func(state *State) error {
+// It returns the damage that the cluster then knows of, which includes what the check could not have found.
+func (s *Shipper) ReportDamage(ctx context.Context, d control.BackupDamage) (known string, _ error) {
+	err := s.command(ctx, func(state *State) error {
+		known = ""
 		if c := state.Chain(format.Chain(d.Chain)); c != nil {
-			c.Damage = d.Problem
-			c.Check.Damage = ""
+			c.recordDamage(d)
+			known = c.damage()
 		}
 		return nil
 	})
+	return known, err
 }
 
 // Stop ends the backup, and leaves its objects in the target (control.StopBackup).

@@ -253,7 +253,7 @@ func (s *Shipper) expireOnce(ctx context.Context, state *State, known expiry) ex
 	case errors.Is(err, store.ErrLocked): // a lock is meant to outlast the retention, and each try reads all rounds
 		result.Next, err = before+hlc.Timestamp(state.Keep/100), nil
 	case errors.Is(err, archive.ErrIncomplete) && s.checkTarget(ctx, state) == nil:
-		_ = s.ReportDamage(ctx, control.BackupDamage{Chain: hlc.Timestamp(current), Problem: err.Error()})
+		_, _ = s.ReportDamage(ctx, control.BackupDamage{Chain: hlc.Timestamp(current), Problem: err.Error()})
 	case err != nil:
 		problem = err.Error()
 	}

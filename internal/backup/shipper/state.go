@@ -65,6 +65,8 @@ type Chain struct {
 	Size   int64         `json:"size,omitempty"`   // the sums over the runs of those rounds
 	Bytes  int64         `json:"bytes,omitempty"`
 	Damage string        `json:"damage,omitempty"` // names an object that was found missing or altered
+	// DecryptedDamage is what the last check with the key has found. A check without the key does not reset it.
+	DecryptedDamage string `json:"decrypted_damage,omitempty"`
 	// Corrupt names data that the chain lacks because it failed its checksum in the cluster. A check of the objects
 	// cannot find that, and so does not reset it.
 	Corrupt string `json:"corrupt,omitempty"`
@@ -365,7 +367,18 @@ func (s *State) Replace(id format.Chain, problem string, now hlc.Timestamp) {
 func (s *State) last() format.Chain { return s.Chains[len(s.Chains)-1].ID }
 
 // damage returns what is known to be wrong with a chain, or "".
-func (c *Chain) damage() string { return cmp.Or(c.Damage, c.Check.Damage, c.Corrupt) }
+func (c *Chain) damage() string {
+	return cmp.Or(c.Damage, c.Check.Damage, c.DecryptedDamage, c.Corrupt)
+}
+
+// recordDamage replaces the results of all checks that have seen no more than the one which is reported.
+func (c *Chain) recordDamage(d control.BackupDamage) {
+	c.Check.Damage = ""
+	c.Damage = d.Problem
+	if d.Decrypted {
+		c.DecryptedDamage = d.Problem
+	}
+}
 
 // mayExpire reports whether the current chain can take the place of the earlier ones (BS5).
 func (s *State) mayExpire() bool {

@@ -54,6 +54,9 @@ func BackupSnapshots(snapshots []archive.Snapshot) string {
 		if n := len(s.Former); n > 0 {
 			state += ", formerly " + hint.Quote(s.Former[n-1])
 		}
+		if s.LeftOut {
+			state += "; its files were left out of the backup"
+		}
 		fmt.Fprintf(table, "%s\t%s\t%v\t%s\n", hint.Quote(s.Name), hint.Quote(s.Path), s.At, state)
 	}
 	_ = table.Flush() // a strings.Builder cannot fail
