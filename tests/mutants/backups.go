@@ -117,7 +117,7 @@ var backups = []mutant{
 	one("a restore serves while a mount has a lease on the empty root", "./internal/backup TestRestoreOutlastsLeases",
 		"internal/backup/intake/intake.go", "time.Until(leasesEnd)", "0"),
 	one("an extraction lets a large file crowd out small ones", "./internal/backup TestExtractGivesUpTheLargestFile",
-		archive+"room.go", "if f.bytes <= above {", "if true {"),
+		archive+"room.go", "e.giveUp(larger.ino, errCrowdedOut)", ""),
 	one("a file passes the rights of its group to another group", "./internal/backup TestExtractWithoutOwners",
 		archive+"metadata.go", "if !hasGroup {", "if false {"),
 	one("a restore begins although it does not fit", "./internal/backup TestRestoreFitsOrRefuses",

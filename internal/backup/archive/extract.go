@@ -3,7 +3,6 @@ package archive
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"io/fs"
 	"maps"
@@ -83,7 +82,7 @@ type extraction struct {
 	wanted  spool             // the fragments that are not written yet, in buckets by pack
 	failed  map[ids.Ino]error // why an inode cannot be written
 	damaged map[ids.Ino]bool  // the files that lack some data
-	largest largestFiles      // those to give up first if the destination is full
+	largest largestFiles      // of those that have data in the stage; see room.go
 
 	writeFailed bool // the destination has refused some data
 }
@@ -255,7 +254,6 @@ func (e *extraction) create(ctx context.Context, n *entry) error {
 		return e.eachEntry(ctx, n, func(child *entry) error { return e.create(ctx, child) })
 	case inode.Type() == namespace.Regular:
 		e.addFragments(inode.file)
-		e.largest.add(n.ino, inode.file.Bytes)
 	}
 	return e.wanted.err
 }
@@ -275,7 +273,7 @@ func packBucket(number int) []byte { return appendUint32s(nil, number) }
 
 func (e *extraction) addFragments(f file) {
 	err := e.eachFragment(f, 0, f.Size, func(fr fragment) {
-		e.want(f.ino, fr)
+		e.want(sizedFile{f.ino, f.Bytes}, fr)
 		e.total += int64(fr.len)
 	})
 	if err != nil {
@@ -284,8 +282,8 @@ func (e *extraction) addFragments(f file) {
 }
 
 // want adds a fragment to the bucket of its first span.
-func (e *extraction) want(ino ids.Ino, f fragment) {
-	e.wanted.add(packBucket(f.spans[0].blob.pack), f.append(binary.AppendUvarint(nil, uint64(ino))))
+func (e *extraction) want(file sizedFile, f fragment) {
+	e.wanted.add(packBucket(f.spans[0].blob.pack), f.append(codec.AppendUvarints(nil, uint64(file.ino), uint64(file.bytes))))
 }
 
 // writeData reads the packs that have wanted fragments. If one is damaged, further packs may then be wanted.
@@ -330,9 +328,9 @@ func (e *extraction) giveUpWanted() error {
 	for e.wanted.buckets.Len() > 0 {
 		bucket, _ := e.wanted.first(nil)
 		err := e.wanted.take(bucket, func(records []byte) error {
-			for ino := range decodeWanted(records) {
-				if e.failed[ino] == nil {
-					e.giveUp(ino, errNotDownloaded)
+			for file := range decodeWanted(records) {
+				if e.failed[file.ino] == nil {
+					e.giveUp(file.ino, errNotDownloaded)
 				}
 			}
 			return nil
@@ -345,11 +343,11 @@ func (e *extraction) giveUpWanted() error {
 }
 
 // decodeWanted returns the fragments that want has encoded, by file.
-func decodeWanted(records []byte) map[ids.Ino][]fragment {
-	byFile := map[ids.Ino][]fragment{}
+func decodeWanted(records []byte) map[sizedFile][]fragment {
+	byFile := map[sizedFile][]fragment{}
 	for d := codec.NewDecoder(records); d.Len() > 0; {
-		ino := ids.Ino(d.Uvarint())
-		byFile[ino] = append(byFile[ino], decodeFragment(&d))
+		file := sizedFile{ino: ids.Ino(d.Uvarint()), bytes: int64(d.Uvarint())}
+		byFile[file] = append(byFile[file], decodeFragment(&d))
 	}
 	return byFile
 }
@@ -357,24 +355,26 @@ func decodeWanted(records []byte) map[ids.Ino][]fragment {
 // writeRecords writes the fragments that want has encoded. It opens each file once.
 func (e *extraction) writeRecords(records []byte, p *pack) {
 	byFile := decodeWanted(records)
-	for _, ino := range slices.Sorted(maps.Keys(byFile)) {
-		err := e.withRoom(ino, func() error {
-			err := e.writeFragments(ino, byFile[ino], p)
+	for _, file := range slices.SortedFunc(maps.Keys(byFile), compareInodes) {
+		if e.failed[file.ino] != nil {
+			continue
+		}
+		err := e.withRoom(file.bytes, func() error {
+			err := e.writeFragments(file, byFile[file], p)
 			e.writeFailed = e.writeFailed || err != nil
 			return err
 		})
 		if err != nil {
-			e.giveUp(ino, err)
+			e.giveUp(file.ino, err)
+		} else {
+			e.largest.add(file)
 		}
 	}
 	e.chain.progress("extracting", e.written, e.total)
 }
 
-func (e *extraction) writeFragments(ino ids.Ino, fragments []fragment, p *pack) error {
-	if e.failed[ino] != nil {
-		return nil
-	}
-	out, err := os.OpenFile(e.stage.pathOf(ino), os.O_WRONLY, 0)
+func (e *extraction) writeFragments(file sizedFile, fragments []fragment, p *pack) error {
+	out, err := os.OpenFile(e.stage.pathOf(file.ino), os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
@@ -383,9 +383,9 @@ func (e *extraction) writeFragments(ino ids.Ino, fragments []fragment, p *pack) 
 		switch {
 		case damage != nil && len(f.spans) > 1:
 			f.spans = f.spans[1:]
-			e.want(ino, f)
+			e.want(file, f)
 		case damage != nil:
-			e.noteDamage(ino, damage)
+			e.noteDamage(file.ino, damage)
 		default:
 			if _, err := out.WriteAt(data, f.fileOff); err != nil {
 				return cmp.Or(err, out.Close())
@@ -435,7 +435,9 @@ func (e *extraction) place(n *entry, dir string) {
 				hasMetadata = true
 			}
 		}
-		err = e.withRoom(n.ino, func() error { return e.stage.move(n.ino, inode, filepath.Join(dir, name), setMetadata) })
+		err = e.withRoom(inode.file.Bytes, func() error {
+			return e.stage.move(n.ino, inode, filepath.Join(dir, name), setMetadata)
+		})
 	}
 	if err == nil && !e.damaged[n.ino] {
 		e.result.Files++

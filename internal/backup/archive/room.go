@@ -14,65 +14,59 @@ import (
 // file that has filled it. One user's disk image may have taken the last byte just before a pack with the mail of all
 // others. So the extraction gives up the largest files first, and repeats the write (BA2).
 
-// maxLargest is how many files largestFiles remembers at least.
-const maxLargest = 4096
-
-// largestFiles remembers the largest files of an extraction. The zero value is empty.
-type largestFiles struct {
-	files  []sizedFile
-	sorted bool // with the largest first
-}
-
+// A sizedFile is a regular file with the bytes of data that it has when it is complete.
 type sizedFile struct {
 	ino   ids.Ino
 	bytes int64
 }
 
-func (l *largestFiles) add(ino ids.Ino, bytes int64) {
-	if len(l.files) == 2*maxLargest {
-		l.files = l.descending()[:maxLargest]
-	}
-	l.files = append(l.files, sizedFile{ino, bytes})
-	l.sorted = false
+func compareInodes(a, b sizedFile) int { return cmp.Compare(a.ino, b.ino) }
+func compareSizes(a, b sizedFile) int {
+	return cmp.Or(cmp.Compare(a.bytes, b.bytes), compareInodes(a, b))
 }
 
-func (l *largestFiles) descending() []sizedFile {
-	if !l.sorted {
-		slices.SortFunc(l.files, func(a, b sizedFile) int { return cmp.Compare(b.bytes, a.bytes) })
-		l.sorted = true
+// maxLargest bounds a largestFiles.
+const maxLargest = 4096
+
+// largestFiles has the largest of the files that were added to it, in the order of compareSizes.
+type largestFiles []sizedFile
+
+func (l *largestFiles) add(f sizedFile) {
+	i, found := slices.BinarySearchFunc(*l, f, compareSizes)
+	if !found {
+		*l = slices.Insert(*l, i, f)
 	}
-	return l.files
+	if len(*l) > maxLargest {
+		*l = (*l)[1:]
+	}
 }
 
-// withRoom calls write, which changes an inode. While write fails for lack of space and a larger file has some,
-// withRoom gives that file up and calls write again.
-func (e *extraction) withRoom(ino ids.Ino, write func() error) error {
-	for {
-		err := write()
-		if !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.EDQUOT) {
-			return err
-		}
-		inode, _ := e.stat(ino)
-		victim, ok := e.findVictim(inode.file.Bytes)
-		if !ok {
-			return err
-		}
-		e.giveUp(victim, errCrowdedOut)
+// takeAbove removes and returns the largest file, if that has more than some bytes.
+func (l *largestFiles) takeAbove(bytes int64) (_ sizedFile, ok bool) {
+	last := len(*l) - 1
+	if last < 0 || (*l)[last].bytes <= bytes {
+		return sizedFile{}, false
 	}
+	f := (*l)[last]
+	*l = (*l)[:last]
+	return f, true
 }
 
 var errCrowdedOut = errors.New("the destination is full, and smaller files come first")
 
-// findVictim returns the largest file above a size that takes space in the stage, and has no name yet.
-func (e *extraction) findVictim(above int64) (_ ids.Ino, ok bool) {
-	for _, f := range e.largest.descending() {
-		if f.bytes <= above {
+// withRoom calls write for a file with some bytes. While write fails for lack of space, and a larger file takes space in
+// the stage, withRoom gives up the largest file and calls write again.
+func (e *extraction) withRoom(bytes int64, write func() error) error {
+	err := write()
+	for errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
+		larger, ok := e.largest.takeAbove(bytes)
+		if !ok {
 			break
 		}
-		var st unix.Stat_t
-		if e.failed[f.ino] == nil && unix.Lstat(e.stage.pathOf(f.ino), &st) == nil && st.Blocks > 0 && st.Nlink == 1 {
-			return f.ino, true
+		if e.stage.hasUnnamed(larger.ino) {
+			e.giveUp(larger.ino, errCrowdedOut)
+			err = write()
 		}
 	}
-	return 0, false
+	return err
 }
