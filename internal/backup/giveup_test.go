@@ -75,6 +75,9 @@ func TestCancelFullBackup(t *testing.T) {
 		full := format.Chain(m.status().Full.Began)
 		m.store.change(func() { m.store.locked = true })
 		m.must(m.shippers[2].Cancel(t.Context()))
+		if err := m.shippers[2].Cancel(t.Context()); errs.KindOf(err) != errs.NotFound {
+			t.Errorf("a second cancellation: %v", err)
+		}
 		m.fill(1, 100)
 		b := m.sync(false)
 		if b.Chain != first || b.Full != nil || b.GivenUp.NoRoom || !b.NeedsOldKey || b.ExpireError == "" {

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
@@ -56,7 +57,7 @@ func TestUnmountedTargetIsNoDamage(t *testing.T) {
 	})
 }
 
-// BA2: a target that dies during an extraction costs only the files that were not complete yet.
+// BA2: a target that hangs during an extraction costs only the files that were not complete yet, and two minutes.
 func TestExtractKeepsCompleteFiles(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		names := m.fill(4, 100)
@@ -72,11 +73,16 @@ func TestExtractKeepsCompleteFiles(t *testing.T) {
 			if !strings.Contains(name, "/data/") || slices.Contains(early, name) {
 				return nil
 			}
+			time.Sleep(30 * time.Second)
 			s.setDown(true)
 			return errs.Unavailable
 		}
+		began := time.Now()
 		result, err := m.checkExtracted(open(s), 0)
 		m.must(err)
+		if took := time.Since(began); took < time.Minute || took > 2*time.Minute {
+			t.Errorf("the extraction has waited for %v", took)
+		}
 		var failed []string
 		for _, f := range result.Failed {
 			failed = append(failed, f.Path)

@@ -19,8 +19,9 @@ import (
 const (
 	// How many objects are read at a time. Rounds and most parts are small, so their cost is the latency.
 	parallelRounds, parallelParts, parallelPacks = 32, 8, 4
-	// A read is repeated for about a minute, so that a restore of hours outlasts a restart of the server.
-	readAttempts, readPause = 12, 5 * time.Second
+	// A read that has failed is repeated for readPatience, so that a restore of hours outlasts a restart of the server.
+	// A number of attempts would not do, because each attempt at a server that hangs takes half a minute.
+	readPatience, readPause = time.Minute, 5 * time.Second
 )
 
 // An Archive is a backup that is open for reading. Only Store is required.
@@ -189,7 +190,8 @@ func readListed[T any](ctx context.Context, c *chain, o store.Object, decode dec
 	if c.impatient && errs.KindOf(err) == errs.Unavailable {
 		return none, err
 	}
-	for i := 1; i < readAttempts && errs.KindOf(err) == errs.Unavailable && tasks.Sleep(ctx, readPause); i++ {
+	deadline := time.Now().Add(readPatience)
+	for errs.KindOf(err) == errs.Unavailable && time.Now().Before(deadline) && tasks.Sleep(ctx, readPause) {
 		object, err = c.Store.Read(ctx, o)
 	}
 	switch errs.KindOf(err) {

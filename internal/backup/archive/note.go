@@ -19,8 +19,9 @@ type note struct {
 
 // fetchNote sets c.note. The cluster replaces the notes all the time, so fetchNote starts over if one disappears.
 func (c *chain) fetchNote(ctx context.Context) error {
+	const attempts = 12
 	err := errVanished
-	for i := 0; i < readAttempts && errors.Is(err, errVanished); i++ {
+	for i := 0; i < attempts && errors.Is(err, errVanished); i++ {
 		c.note, err = c.readNote(ctx)
 	}
 	return err

@@ -68,7 +68,7 @@ func (s *State) Cancel(now hlc.Timestamp) error {
 	case s.Chains[0].Cut == 0:
 		return hint.Add(errs.New(errs.Invalid, "no chain could go on without this full backup"),
 			"to end the backup altogether: dfs backup stop")
-	case s.GivenUp != nil:
+	case s.GivenUp != nil && s.GivenUp.NoRoom:
 		s.GivenUp = &control.BackupGivenUp{Began: s.GivenUp.Began, Ended: now}
 	default:
 		return hint.Add(errs.New(errs.NotFound, "no full backup is under way"), "see: dfs backup status")

@@ -13,10 +13,13 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
@@ -91,6 +94,32 @@ func TestErrorsOfServers(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// MinIO has three errors for a full disk, and the size of the object has a part in which it returns.
+func TestS3ServerIsFull(t *testing.T) {
+	disk := t.TempDir()
+	if err := unix.Mount("test", disk, "tmpfs", 0, "size=16m"); err != nil {
+		testenv.Unavailable(t, "cannot mount tmpfs: %v", err)
+	}
+	defer unix.Unmount(disk, unix.MNT_DETACH)
+	testenv.NeedPrograms(t, string(storetest.MinIO))
+	server, err := storetest.Start(t.Context(), storetest.MinIO, disk)
+	check(t, err)
+	defer server.Close()
+	for _, variable := range server.Env() {
+		name, value, _ := strings.Cut(variable, "=")
+		t.Setenv(name, value)
+	}
+	l, err := server.MakeBucket(t.Context(), "full", storetest.BucketOptions{})
+	check(t, err)
+	var st unix.Statfs_t
+	check(t, unix.Statfs(disk, &st))
+	check(t, os.WriteFile(filepath.Join(disk, "filler"), make([]byte, int64(st.Bavail)*st.Bsize-64<<10), 0o600))
+	s := open(t, l)
+	for _, size := range []int{100 << 10, 1 << 20, 4 << 20} {
+		wantKind(t, s.Create(t.Context(), fmt.Sprint("d/", size), make([]byte, size), nil), errs.NoSpace)
 	}
 }
 

@@ -172,6 +172,14 @@ func locked(err error) bool {
 		(strings.Contains(message, "worm protected") || strings.Contains(message, "object lock"))
 }
 
+// isFull reports whether the server has no room for an object. MinIO has a code for that, but uses two other codes if its
+// disk fills up during the request: see findings/minio-full-disk-is-internal-error.sh.
+func isFull(r minio.ErrorResponse) bool {
+	return r.StatusCode == http.StatusInsufficientStorage || strings.Contains(r.Code, "QuotaExceeded") ||
+		r.Code == "InternalError" && strings.Contains(r.Message, "no space left on device") ||
+		r.Code == "IncompleteBody" && r.Server == "MinIO"
+}
+
 // refused reports whether the server or its policy does not offer a request, so that a simpler one may work.
 func refused(err error) bool {
 	r := responseOf(err)
@@ -219,7 +227,7 @@ func (b *bucket) classify(s *session, err error) error {
 		return fail(errs.AccessDenied, "correct the clock of this machine or of the server")
 	case r.Code == "InvalidObjectState":
 		return fail(errs.IO, "restore the object from the archive storage class")
-	case r.StatusCode == http.StatusInsufficientStorage || strings.Contains(r.Code, "QuotaExceeded"):
+	case isFull(r):
 		return fail(errs.NoSpace, noSpaceHint)
 	case r.StatusCode == http.StatusForbidden || r.StatusCode == http.StatusUnauthorized ||
 		r.Code == "ExpiredToken" || r.Code == "InvalidToken" || r.Code == "InvalidTokenId":
