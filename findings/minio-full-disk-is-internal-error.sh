@@ -3,7 +3,7 @@
 # object gets the error for a full disk, but a large one gets an error that clients retry.
 # Seen: "64K 507 XMinioStorageFull, 4M 500 InternalError". For 1 MiB the answer varies, and has also been
 # "400 IncompleteBody", which blames the client. The script does not check that size.
-# internal/backup/store takes all three for a full target, so that the cluster gives up a full backup that does not fit.
+# internal/backup/store takes the first two for a full target, and repeats the request after the third.
 #
 # It needs root, micromamba, curl, ip and unshare.
 set -eu

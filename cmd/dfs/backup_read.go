@@ -196,14 +196,18 @@ found with --identity can be ruled out only with --identity.`,
 			if r.bar.clear(); err != nil {
 				return err
 			}
+			var unreported error
 			if known.Chain != 0 && v.Latest != 0 { // without a cut, the share may not be mounted
-				e.reportVerification(cmd.Context(), r, v, f.data)
+				unreported = e.reportVerification(cmd.Context(), known, v, f.data)
 			}
 			if err := e.printAs(f.asJSON, v, describe.Verification(v)); err != nil {
 				return err
 			}
 			switch target := r.Store.Location().Target; {
 			case len(v.Problems) > 0:
+				if unreported != nil {
+					r.Warn(unreported)
+				}
 				return hint.Add(errs.New(errs.Corrupt, "the backup at %s has %s", target, describe.Count(len(v.Problems), "problem")),
 					"while the cluster exists, upload everything anew with dfs backup sync --full; "+
 						"the damaged chain stays until it expires, or until dfs backup expire")
@@ -211,7 +215,7 @@ found with --identity can be ruled out only with --identity.`,
 				return hint.Add(errs.New(errs.NotFound, "the first full backup at %s is not complete", target),
 					"wait for it with: dfs backup sync")
 			}
-			return nil
+			return unreported
 		},
 	}
 	f.addTo(cmd)
@@ -222,20 +226,20 @@ found with --identity can be ruled out only with --identity.`,
 
 // reportVerification gives the cluster the result for its current chain. In return, it adds to that result any damage
 // that the cluster knows of, and that this check could not have found.
-func (e *env) reportVerification(ctx context.Context, r *backupReader, v *archive.Verification, data string) {
-	if v.Current == "" && r.cluster.Damage == "" {
-		return
+func (e *env) reportVerification(ctx context.Context, b *control.Backup, v *archive.Verification, data string) error {
+	if v.Current == "" && b.Damage == "" {
+		return nil
 	}
-	report := control.BackupDamage{Chain: r.cluster.Chain, Problem: v.Current, Decrypted: v.Decrypted}
+	report := control.BackupDamage{Chain: b.Chain, Problem: v.Current, Decrypted: v.Decrypted}
 	known, err := askNode(ctx, e, data, control.ReportBackupDamage, report)
 	if err != nil {
-		r.Warn(errs.Wrap(errs.KindOf(err), err, "cannot record the result in the cluster"))
-		known = r.cluster.Damage
+		return errs.Wrap(errs.KindOf(err), err, "cannot record the result in the cluster")
 	}
 	if known != "" && v.Current == "" {
 		v.Problems = append(v.Problems, "the cluster knows of damage that this check cannot rule out: "+known)
 		v.Whole = 0
 	}
+	return nil
 }
 
 func newBackupExpire(e *env) *cobra.Command {
@@ -391,7 +395,7 @@ func (e *env) reportBackupResult(im *archive.Image, r *archive.Result, verb stri
 	}
 	switch {
 	case r.Outage != "":
-		err := errs.New(errs.Unavailable, "only some of the files were written, because the target has gone away: %s", r.Outage)
+		err := errs.New(errs.Unavailable, "some files were not written, because the target has gone away: %s", r.Outage)
 		return hint.Add(err, "when the target is back, get the listed paths into another directory")
 	case len(r.Damage) > 0:
 		if len(r.LostPrograms) > 0 {

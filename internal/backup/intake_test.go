@@ -135,34 +135,40 @@ func TestRestoreIsCalledOff(t *testing.T) {
 	})
 }
 
-// A timedRestore notes when a restore has begun, and lets the copy take some time.
-type timedRestore struct {
+// A slowRestore calls copying after Begin.
+type slowRestore struct {
 	*intake.Intake
-	copyTime time.Duration
-	began    time.Time
+	copying func()
 }
 
-func (r *timedRestore) Begin(ctx context.Context, owner []ids.Group) (uint64, error) {
-	move, err := r.Intake.Begin(ctx, owner)
-	r.began = time.Now()
-	time.Sleep(r.copyTime)
-	return move, err
+func (r slowRestore) Begin(ctx context.Context, owner []ids.Group) (uint64, error) {
+	defer r.copying()
+	return r.Intake.Begin(ctx, owner)
 }
 
-// BI5: a quick restore waits until the leases on the empty root have ended. A slow restore does not wait at all.
+// BI5: a quick restore serves only when the leases on the empty root have ended. A slow restore does not wait at all.
 func TestRestoreOutlastsLeases(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		m.fill(3, 100)
 		m.startBackup(settings)
 		m.sync(false)
-		for _, copyTime := range []time.Duration{0, time.Minute} {
-			c := newCluster(t)
-			r := &timedRestore{Intake: c.receive(), copyTime: copyTime}
-			called := time.Now()
-			m.must(m.restoreInto(c, r))
-			if time.Since(r.began) < namespace.LeaseTerm || time.Since(called) > max(copyTime, namespace.LeaseTerm)+time.Second/2 {
-				t.Errorf("with a copy of %v, the seal took %v and the rest %v", copyTime, r.began.Sub(called), time.Since(r.began))
-			}
+
+		c := newCluster(t)
+		servesEarly := make(chan bool, 1)
+		m.must(m.restoreInto(c, slowRestore{c.receive(), func() {
+			time.AfterFunc(namespace.LeaseTerm, func() {
+				servesEarly <- c.Replica(1).State(ids.Namespace) == group.Owned
+			})
+		}}))
+		if <-servesEarly {
+			t.Error("the namespace serves while a mount may have a lease")
+		}
+
+		other := newCluster(t)
+		began := time.Now()
+		m.must(m.restoreInto(other, slowRestore{other.receive(), func() { time.Sleep(time.Minute) }}))
+		if extra := time.Since(began) - time.Minute; extra >= namespace.LeaseTerm {
+			t.Errorf("the restore has taken %v more than its copy", extra)
 		}
 	})
 }

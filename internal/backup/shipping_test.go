@@ -624,7 +624,8 @@ func TestDamagedChainKeepsItsPredecessor(t *testing.T) {
 					m.must(m.store.Create(t.Context(), pack, []byte("altered"), nil))
 					v, err := open(m.store).Verify(t.Context(), format.Chain(b.Chain), b.Rounds)
 					m.must(err)
-					_, err = m.shippers[2].ReportDamage(t.Context(), control.BackupDamage{Chain: b.Chain, Problem: v.Current})
+					report := control.BackupDamage{Chain: b.Chain, Problem: v.Current}
+					_, err = m.shippers[2].ReportDamage(t.Context(), report)
 					m.must(err)
 				}
 				m.pass(2 * short.Keep)

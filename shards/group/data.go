@@ -30,9 +30,10 @@ func (r *Replica) DataInfo(ref statemachine.DataRef, read ReadFunc) (record.Data
 // log has other bytes than were written, they do not match the result. ExactSum reads at most six blocks, and fails
 // as read does: with errs.Stale if it finds the data erased.
 //
-// Garbage collection protects the ends of the margins only for the rows whose data it keeps. A file that was purged while
-// it was open has other rows, and a copy may keep their data intact. If an erasure has crossed the end of such a row's
-// margin, the checksum of the write can no longer be compared with anything. The result is then that of the stored data.
+// There is one exception. Garbage collection ignores the rows of a file that was purged while it was open, so an erasure
+// may cross the end of such a row's margin while a copy keeps the row's own data alive. The checksum of the write can
+// then no longer be compared with anything, and ExactSum returns the checksum of the stored data. An error would not
+// do: a move would drop that data, and a copy that was under way during the purge may still need it.
 func (r *Replica) ExactSum(ref statemachine.DataRef, read ReadFunc) (checksum.Sum, error) {
 	if ref.Sum.Exact() {
 		return ref.Sum, nil

@@ -85,8 +85,8 @@ func (s *backupSite) lookup(ctx context.Context, rival *backupSite) error {
 	return nil
 }
 
-// age writes files, and backs them up Backup.Uploads times. It asks for each upload, because a timer would give a slower
-// binary fewer of them.
+// age writes files, and backs them up Backup.Uploads times. It asks for each upload, because a timer would give a
+// slower binary fewer of them.
 func (s *backupSite) age(ctx context.Context, set fileSet) error {
 	if err := set.write(ctx, s.cluster); err != nil {
 		return err

@@ -31,7 +31,7 @@ func (im *Image) isExcluded(ino ids.Ino, at hlc.Timestamp) bool {
 	return len(exclusions) > 0 && !namespace.Included(im.rows(ids.Namespace, at), exclusions.Has)(ino)
 }
 
-// leftOut returns a function that reports whether an exclusion explains why a restore finds no data for a row of a shard.
+// leftOut returns a function that reports whether an exclusion explains why a restore finds no data for a row.
 func (im *Image) leftOut() func(version) bool {
 	if len(im.exclusions(im.cut)) == 0 {
 		return func(version) bool { return false }
@@ -62,8 +62,8 @@ func retainedPoints(names index.Reader) []hlc.Timestamp {
 // isIncluded reports whether the file of an extent was included at the first or the last moment at which a reader can
 // see that version of the extent. It tries both ends of the version's life, and the ascending points between them.
 //
-// The extent may be older than that first moment. If only a snapshot has kept a version until the full backup, the image
-// does not know where the file was when the version was written.
+// The extent may be older than that first moment. If only a snapshot has kept a version until the full backup, the
+// image does not know where the file was when the version was written.
 func (im *Image) isIncluded(v version, points []hlc.Timestamp) bool {
 	ino := contents.Owner(v.Key)
 	last := max(v.Since, min(v.until-1, im.At))

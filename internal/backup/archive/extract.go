@@ -38,10 +38,10 @@ type Failure struct {
 // root go directly into dir. Extract restores types, hard links, holes, permissions, times and extended
 // attributes, and owners if the caller is root.
 //
-// Extract overwrites nothing, and a file gets its name only once it is complete. A file that the backup lacks, or that
-// the destination refuses, costs no other file: the result lists it. If the target goes away after some data has arrived,
-// Extract keeps the complete files and lists the others too. Extract fails with errs.NotFound, with errs.Exists, and
-// with errs.Stale if the backup does not have the moment at all.
+// Extract overwrites nothing, and a file gets its name only once it is complete. It writes all files that it can, and
+// the result lists the others: those that the backup lacks, those that the destination refuses, the largest ones if the
+// destination fills up, and the incomplete ones if the target goes away after some data has arrived. Extract fails with
+// errs.NotFound, with errs.Exists, and with errs.Stale if the backup does not have the moment at all.
 func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error) {
 	name = path.Clean("/" + name)
 	e := &extraction{
@@ -67,7 +67,7 @@ func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error)
 //  3. assemble walks the tree again. From the leaves up, it moves each file into its directory.
 //
 // A directory stays at the top of the stage until it has all of its entries. So no path is long, however deep the tree.
-// And since the stage has the state of each file, the memory does not grow with their number.
+// And since the stage has the state of each file, the memory grows only with the number of files that fail.
 type extraction struct {
 	*Image
 	then   index.Reader // the namespace at At
@@ -82,9 +82,10 @@ type extraction struct {
 	wanted  spool             // the fragments that are not written yet, in buckets by pack
 	failed  map[ids.Ino]error // why an inode cannot be written
 	damaged map[ids.Ino]bool  // the files that lack some data
-	largest largestFiles      // of those that have data in the stage; see room.go
 
-	writeFailed bool // the destination has refused some data
+	largest     largestFiles // of those that have data in the stage; see room.go
+	noEviction  bool         // to give up files has not made room
+	closeFailed bool         // see syncData
 }
 
 // An entry is a name in the tree.
@@ -124,8 +125,8 @@ func (e *extraction) resolve(name string) (*entry, error) {
 		}
 		n = &entry{n, element, ino}
 		if e.excluded.Has(n.ino) {
-			return nil, hint.Add(errs.New(errs.NotFound, "the contents of %s were left out of the backup at %v", n.path(), e.At),
-				"a moment before dfs backup exclude may have them; choose it with --at")
+			err := errs.New(errs.NotFound, "the contents of %s were left out of the backup at %v", n.path(), e.At)
+			return nil, hint.Add(err, "a moment before dfs backup exclude may have them; choose it with --at")
 		}
 	}
 	if !e.isIntact(n.ino) {
@@ -216,13 +217,12 @@ func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error
 
 // syncData makes the files in the stage durable.
 //
-// The error of a sync names no file. NFS reports a full disk when a file is closed, and then once more to the next sync.
-// So if a write has failed before, the error most likely repeats that failure, and must not cost all other files. The
-// caller learns of the failed write in any case, and gets a warning that there may be more.
+// The error of a sync names no file, so it normally costs all of them. NFS is different: it writes a file back when that
+// file is closed, reports a full disk to close, and repeats the error to the next sync. A filesystem on which a close
+// has failed has thus named the files already.
 func (e *extraction) syncData() error {
 	err := e.stage.sync()
-	if err != nil && e.writeFailed {
-		e.chain.warn(errs.Wrap(errs.IO, err, "the destination may have lost data of files that are not listed"))
+	if e.closeFailed {
 		return nil
 	}
 	return err
@@ -283,7 +283,8 @@ func (e *extraction) addFragments(f file) {
 
 // want adds a fragment to the bucket of its first span.
 func (e *extraction) want(file sizedFile, f fragment) {
-	e.wanted.add(packBucket(f.spans[0].blob.pack), f.append(codec.AppendUvarints(nil, uint64(file.ino), uint64(file.bytes))))
+	record := codec.AppendUvarints(nil, uint64(file.ino), uint64(file.bytes))
+	e.wanted.add(packBucket(f.spans[0].blob.pack), f.append(record))
 }
 
 // writeData reads the packs that have wanted fragments. If one is damaged, further packs may then be wanted.
@@ -359,11 +360,7 @@ func (e *extraction) writeRecords(records []byte, p *pack) {
 		if e.failed[file.ino] != nil {
 			continue
 		}
-		err := e.withRoom(file.bytes, func() error {
-			err := e.writeFragments(file, byFile[file], p)
-			e.writeFailed = e.writeFailed || err != nil
-			return err
-		})
+		err := e.withRoom(file.bytes, func() error { return e.writeFragments(file, byFile[file], p) })
 		if err != nil {
 			e.giveUp(file.ino, err)
 		} else {
@@ -373,11 +370,17 @@ func (e *extraction) writeRecords(records []byte, p *pack) {
 	e.chain.progress("extracting", e.written, e.total)
 }
 
-func (e *extraction) writeFragments(file sizedFile, fragments []fragment, p *pack) error {
+func (e *extraction) writeFragments(file sizedFile, fragments []fragment, p *pack) (err error) {
 	out, err := os.OpenFile(e.stage.pathOf(file.ino), os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
+	defer func() {
+		if closeErr := out.Close(); closeErr != nil {
+			e.closeFailed = true
+			err = cmp.Or(err, closeErr)
+		}
+	}()
 	for _, f := range fragments {
 		data, damage := f.in(p, f.spans[0])
 		switch {
@@ -388,12 +391,12 @@ func (e *extraction) writeFragments(file sizedFile, fragments []fragment, p *pac
 			e.noteDamage(file.ino, damage)
 		default:
 			if _, err := out.WriteAt(data, f.fileOff); err != nil {
-				return cmp.Or(err, out.Close())
+				return err
 			}
 			e.written += int64(len(data))
 		}
 	}
-	return out.Close()
+	return nil
 }
 
 // assemble moves all that is below a directory into it. It does nothing for another type of file.

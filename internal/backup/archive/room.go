@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/backup/format"
 	"dfs/internal/leaf/ids"
 )
 
@@ -41,7 +42,7 @@ func (l *largestFiles) add(f sizedFile) {
 	}
 }
 
-// takeAbove removes and returns the largest file, if that has more than some bytes.
+// takeAbove removes and returns the largest file, if its size is more than the given bytes.
 func (l *largestFiles) takeAbove(bytes int64) (_ sizedFile, ok bool) {
 	last := len(*l) - 1
 	if last < 0 || (*l)[last].bytes <= bytes {
@@ -54,17 +55,29 @@ func (l *largestFiles) takeAbove(bytes int64) (_ sizedFile, ok bool) {
 
 var errCrowdedOut = errors.New("the destination is full, and smaller files come first")
 
-// withRoom calls write for a file with some bytes. While write fails for lack of space, and a larger file takes space in
-// the stage, withRoom gives up the largest file and calls write again.
-func (e *extraction) withRoom(bytes int64, write func() error) error {
+// enoughRoom is more than any one write of an extraction needs.
+const enoughRoom = 2 * format.PackBytes
+
+// withRoom calls write for a file of the given size in bytes. While write fails for lack of space, and a larger file
+// takes space in the stage, withRoom gives up the largest file and calls write again.
+//
+// That does not always help. The limit may be another user's quota, or the filesystem may free space only later. So once
+// a write has failed in spite of enoughRoom, the extraction gives up no further file for another.
+func (e *extraction) withRoom(size int64, write func() error) error {
 	err := write()
-	for errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
-		larger, ok := e.largest.takeAbove(bytes)
+	var freed int64
+	for (errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)) && !e.noEviction {
+		if freed >= enoughRoom {
+			e.noEviction = true
+			break
+		}
+		larger, ok := e.largest.takeAbove(size)
 		if !ok {
 			break
 		}
-		if e.stage.hasUnnamed(larger.ino) {
+		if used, ok := e.stage.spaceOfUnnamed(larger.ino); ok {
 			e.giveUp(larger.ino, errCrowdedOut)
+			freed += used
 			err = write()
 		}
 	}

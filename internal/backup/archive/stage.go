@@ -131,10 +131,12 @@ func (s *stage) create(ino ids.Ino, inode node) error {
 	return cmp.Or(f.Truncate(inode.file.Size), f.Close())
 }
 
-// hasUnnamed reports whether a file that is not a directory is in the stage, and has not got any of its names yet.
-func (s *stage) hasUnnamed(ino ids.Ino) bool {
+// spaceOfUnnamed returns the bytes that a regular file takes. ok is false unless the file is in the stage, and has not
+// got any of its names yet.
+func (s *stage) spaceOfUnnamed(ino ids.Ino) (bytes int64, ok bool) {
 	var st unix.Stat_t
-	return unix.Lstat(s.pathOf(ino), &st) == nil && st.Nlink == 1
+	err := unix.Lstat(s.pathOf(ino), &st)
+	return st.Blocks * 512, err == nil && st.Nlink == 1
 }
 
 // move gives an inode a name, and calls setMetadata with a path of the inode unless an earlier move has.

@@ -255,7 +255,7 @@ func (v *verifier) verifyImage(ctx context.Context, c *chain, end hlc.Timestamp,
 	for sub := range im.shards() {
 		contents.Check(im.x.At(sub, hlc.Latest), report)
 		streams.Check(im.x.At(sub, hlc.Latest), report)
-		if missing := im.countUnlocated(sub) + im.countUnlocatedDiscarded(sub); missing > 0 {
+		if missing := im.countUnlocated(sub) + im.countUnlocatedDiscarded(ctx, sub); missing > 0 {
 			report(fmt.Sprintf("it lacks the data of %d rows of shard %d", missing, sub))
 		}
 		if ctx.Err() != nil {
@@ -348,18 +348,30 @@ func (im *Image) allData(sub ids.Subgroup) iter.Seq2[version, rowData] {
 	}
 }
 
-// countUnlocatedDiscarded is countUnlocated for the versions that only an earlier moment needs. For example, the cluster
-// may have left out data that failed its checksum, and have discarded that version since.
-func (im *Image) countUnlocatedDiscarded(sub ids.Subgroup) (count int) {
+// countUnlocatedDiscarded is countUnlocated for the versions that only an earlier moment needs. For example, the
+// cluster may have left out data that failed its checksum, and have discarded that version since.
+func (im *Image) countUnlocatedDiscarded(ctx context.Context, sub ids.Subgroup) (count int) {
 	retained := fsmachine.Machine{}.Visible(im.x, im.names())
+	points := map[hlc.Timestamp][]hlc.Timestamp{} // by cut
 	for v, d := range im.allData(sub) {
-		isStream := streams.IsKey(v.Key)
-		if v.until == hlc.Latest || !isStream && retained(sub, v.Key, v.Since, v.until) || len(im.locate(d)) > 0 {
+		if ctx.Err() != nil {
+			break
+		}
+		if v.until == hlc.Latest || retained(sub, v.Key, v.Since, v.until) || len(im.locate(d)) > 0 {
 			continue
 		}
-		// The round that has uploaded a version knows best which moments of the version's life were left.
+		// The round that has uploaded a version says which moments of the version's life were still retained.
 		cut := im.cuts[im.roundOf(v.Since)]
-		if isStream && cut < v.until || !isStream && im.isIncluded(v, append(retainedPoints(im.rulesAt(cut)), cut)) {
+		if streams.IsKey(v.Key) { // a stream has no history, so only a cut can need the version
+			if cut < v.until {
+				count++
+			}
+			continue
+		}
+		if points[cut] == nil {
+			points[cut] = append(retainedPoints(im.rulesAt(cut)), cut)
+		}
+		if im.isIncluded(v, points[cut]) {
 			count++
 		}
 	}

@@ -371,7 +371,8 @@ func (c *Chain) damage() string {
 	return cmp.Or(c.Damage, c.Check.Damage, c.DecryptedDamage, c.Corrupt)
 }
 
-// recordDamage replaces the results of all checks that have seen no more than the one which is reported.
+// recordDamage stores the result of a check. A check with the key replaces the results of all earlier checks. A check
+// without the key leaves DecryptedDamage as it is.
 func (c *Chain) recordDamage(d control.BackupDamage) {
 	c.Check.Damage = ""
 	c.Damage = d.Problem

@@ -172,12 +172,11 @@ func locked(err error) bool {
 		(strings.Contains(message, "worm protected") || strings.Contains(message, "object lock"))
 }
 
-// isFull reports whether the server has no room for an object. MinIO has a code for that, but uses two other codes if its
-// disk fills up during the request: see findings/minio-full-disk-is-internal-error.sh.
+// isFull reports whether the server has no room for an object. MinIO has a code for that, but does not use the code for
+// large objects: see findings/minio-full-disk-is-internal-error.sh.
 func isFull(r minio.ErrorResponse) bool {
 	return r.StatusCode == http.StatusInsufficientStorage || strings.Contains(r.Code, "QuotaExceeded") ||
-		r.Code == "InternalError" && strings.Contains(r.Message, "no space left on device") ||
-		r.Code == "IncompleteBody" && r.Server == "MinIO"
+		r.Code == "InternalError" && strings.Contains(r.Message, "no space left on device")
 }
 
 // refused reports whether the server or its policy does not offer a request, so that a simpler one may work.
@@ -236,7 +235,7 @@ func (b *bucket) classify(s *session, err error) error {
 		return fail(errs.NotSupported, "use a server that has conditional writes (If-None-Match)")
 	case r.StatusCode == 0 || r.StatusCode >= 500 || r.StatusCode == http.StatusTooManyRequests ||
 		r.StatusCode == http.StatusRequestTimeout || r.Code == "RequestTimeout" || r.Code == "BadDigest" ||
-		r.Code == "ConditionalRequestConflict" || r.Code == "OperationAborted":
+		r.Code == "ConditionalRequestConflict" || r.Code == "OperationAborted" || r.Code == "IncompleteBody":
 		return fail(errs.Unavailable, "check the server %s, and the network to it", b.server)
 	}
 	return errs.New(errs.IO, "%s", text)
