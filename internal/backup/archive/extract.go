@@ -199,6 +199,9 @@ func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error
 	if err := eachTop(ctx, func(n *entry) error { return e.create(ctx, n) }); err != nil {
 		return err
 	}
+	if inode, _ := e.stat(top.ino); inode.Type() == namespace.Regular {
+		e.stage.syncOnly(top.ino)
+	}
 	if err := e.writeData(ctx); err != nil {
 		return err
 	}

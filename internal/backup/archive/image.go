@@ -108,7 +108,9 @@ func (im *Image) replay(ctx context.Context, rounds []format.Round) error {
 	}
 	described := map[ids.Subgroup][]format.Row{}
 	get := func(ctx context.Context, i int) (*format.Part, error) {
-		p, err := readEither(ctx, c, parts[i].name, c.partDecoder(rounds[parts[i].round], parts[i].run))
+		p, err := readEither(ctx, c, parts[i].name, func(name string, object []byte) (*format.Part, error) {
+			return format.DecryptPart(name, object, c.Keys, rounds[parts[i].round], parts[i].run)
+		})
 		return p, c.withIntactHint(err, cutBefore(rounds, parts[i].round))
 	}
 	err := inOrder(ctx, len(parts), parallelParts, get, func(i int, p *format.Part) error {
@@ -131,16 +133,6 @@ func (im *Image) replay(ctx context.Context, rounds []format.Round) error {
 			}
 		}
 	})
-}
-
-func (c *chain) partDecoder(round format.Round, run format.Run) func(string, []byte) (*format.Part, error) {
-	return func(name string, object []byte) (*format.Part, error) {
-		contents, err := c.decrypt(name, object)
-		if err != nil {
-			return nil, err
-		}
-		return format.DecodePart(contents, round, run)
-	}
 }
 
 func (im *Image) commit(fn func(tx *index.Tx)) error {

@@ -28,6 +28,7 @@ type stage struct {
 	root    string // the path through that descriptor
 	parent  string
 	shelves [stageShelves]bool // which of them exist
+	only    []*os.File         // see syncOnly
 }
 
 // stageShelves is the number of subdirectories over which a stage spreads its inodes.
@@ -174,10 +175,36 @@ func (s *stage) move(ino ids.Ino, inode node, to string, setMetadata func(path s
 }
 
 // sync makes the files durable, and those that have left the stage.
-func (s *stage) sync() error { return pathError("sync", s.parent, unix.Syncfs(int(s.dir.Fd()))) }
+func (s *stage) sync() (err error) {
+	if s.only == nil {
+		return pathError("sync", s.parent, unix.Syncfs(int(s.dir.Fd())))
+	}
+	for _, f := range s.only {
+		err = cmp.Or(err, pathError("sync", s.parent, unix.Fsync(int(f.Fd()))))
+	}
+	return err
+}
+
+// syncOnly limits sync to one regular file and the parent of the stage, if it can open both. A sync of the whole
+// filesystem is best for a tree. But one file should not wait for the writes of other programs, or for the spool.
+func (s *stage) syncOnly(ino ids.Ino) {
+	file, err := os.Open(s.pathOf(ino))
+	if err != nil {
+		return
+	}
+	parent, err := os.Open(s.root + "/..")
+	if err != nil {
+		_ = file.Close() // it was not written
+		return
+	}
+	s.only = []*os.File{file, parent}
+}
 
 // remove removes the stage, with the inodes that are still there.
 func (s *stage) remove() (err error) {
+	for _, f := range s.only {
+		_ = f.Close() // it was not written
+	}
 	for shelf, exists := range s.shelves {
 		if exists {
 			err = cmp.Or(err, s.explain(removeTree(s.shelf(shelf))))

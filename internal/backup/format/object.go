@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+	"slices"
 	"strings"
 	"sync"
 
@@ -168,6 +169,11 @@ var scratch = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
 // Decrypt returns the contents of an object that a Writer has made. It fails like Verify, and with ErrWrongKey.
 func Decrypt(name string, object []byte, keys Identities) ([]byte, error) {
+	return decrypt(name, object, keys, new([]byte))
+}
+
+// decrypt is Decrypt into *buf, which it replaces if that is too small.
+func decrypt(name string, object []byte, keys Identities, buf *[]byte) ([]byte, error) {
 	body, err := Verify(name, object)
 	if err != nil {
 		return nil, err
@@ -183,18 +189,17 @@ func Decrypt(name string, object []byte, keys Identities) ([]byte, error) {
 	if err == nil {
 		_, err = compressed.ReadFrom(r)
 	}
-	var contents []byte
 	if err == nil {
 		room := compressed.Len()
 		if room > smallObject { // probably a full pack, for which the decoder would grow its buffer many times
 			room = PackBytes + smallObject
 		}
-		contents, err = decoder().DecodeAll(compressed.Bytes(), make([]byte, 0, room))
+		*buf, err = decoder().DecodeAll(compressed.Bytes(), slices.Grow((*buf)[:0], room))
 	}
 	if err != nil {
 		return nil, errs.Wrap(errs.Corrupt, err, "it was altered")
 	}
-	contents, ok := bytes.CutPrefix(contents, []byte(strings.TrimSuffix(name, copySuffix)+"\n"))
+	contents, ok := bytes.CutPrefix(*buf, []byte(strings.TrimSuffix(name, copySuffix)+"\n"))
 	if !ok {
 		return nil, errs.New(errs.Corrupt, "it was renamed")
 	}

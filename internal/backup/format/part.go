@@ -3,6 +3,7 @@ package format
 import (
 	"bytes"
 	"encoding/binary"
+	"sync"
 
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/leaf/codec"
@@ -117,8 +118,23 @@ func Written(id statemachine.DataID) hlc.Timestamp { return hlc.Timestamp(id.Wri
 // Encode returns the contents of the part's object.
 func (p *Part) Encode() []byte { return rpc.Marshal(p) }
 
-// DecodePart parses the contents of a part of a run. round is the round that lists the run. It fails with
-// errs.Corrupt.
+// partBuffers has the buffers for the contents of parts. A new buffer for each part would cost a tenth of the time for
+// which dfs backup get reads the metadata.
+var partBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// DecryptPart is Decrypt followed by DecodePart.
+func DecryptPart(name string, object []byte, keys Identities, round Round, run Run) (*Part, error) {
+	buf := partBuffers.Get().(*[]byte)
+	defer partBuffers.Put(buf)
+	contents, err := decrypt(name, object, keys, buf)
+	if err != nil {
+		return nil, err
+	}
+	return DecodePart(contents, round, run)
+}
+
+// DecodePart parses the contents of a part of a run. round is the round that lists the run. The result shares no
+// memory with contents. DecodePart fails with errs.Corrupt.
 func DecodePart(contents []byte, round Round, run Run) (*Part, error) {
 	p, err := rpc.UnmarshalStrict[*Part](contents)
 	valid := err == nil && p != nil
