@@ -84,7 +84,7 @@ type extraction struct {
 	damaged map[ids.Ino]bool  // the files that lack some data
 
 	largest     largestFiles // of those that have data in the stage; see room.go
-	noEviction  bool         // to give up files has not made room
+	noEviction  bool         // giving up files has not made room; see withRoom
 	closeFailed bool         // see syncData
 }
 

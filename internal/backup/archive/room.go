@@ -61,8 +61,8 @@ const enoughRoom = 2 * format.PackBytes
 // withRoom calls write for a file of the given size in bytes. While write fails for lack of space, and a larger file
 // takes space in the stage, withRoom gives up the largest file and calls write again.
 //
-// That does not always help. The limit may be another user's quota, or the filesystem may free space only later. So once
-// a write has failed in spite of enoughRoom, the extraction gives up no further file for another.
+// That does not always help. The limit may be another user's quota, or the filesystem may free space only later. So
+// once a write has failed in spite of enoughRoom, the extraction gives up no further file for another.
 func (e *extraction) withRoom(size int64, write func() error) error {
 	err := write()
 	var freed int64

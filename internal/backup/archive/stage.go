@@ -180,7 +180,9 @@ func (s *stage) sync() (err error) {
 		return pathError("sync", s.parent, unix.Syncfs(int(s.dir.Fd())))
 	}
 	for _, f := range s.only {
-		err = cmp.Or(err, pathError("sync", s.parent, unix.Fsync(int(f.Fd()))))
+		if failure := unix.Fsync(int(f.Fd())); failure != unix.EINVAL { // some filesystems cannot sync a directory
+			err = cmp.Or(err, pathError("sync", s.parent, failure))
+		}
 	}
 	return err
 }
