@@ -232,6 +232,9 @@ func (e *env) reportVerification(ctx context.Context, b *control.Backup, v *arch
 	}
 	report := control.BackupDamage{Chain: b.Chain, Problem: v.Current, Decrypted: v.Decrypted}
 	known, err := askNode(ctx, e, data, control.ReportBackupDamage, report)
+	if err != nil && v.Current == "" {
+		return errs.Wrap(errs.KindOf(err), err, "cannot ask the cluster whether this rules out its damage (%s)", b.Damage)
+	}
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "cannot record the result in the cluster")
 	}

@@ -367,21 +367,24 @@ func TestOnlyTheKeyClearsItsDamage(t *testing.T) {
 	})
 }
 
-// The earlier versions of a file are purged after the cut, but before the upload has reached them. That is no damage.
+// BS1: a file is overwritten after the cut, and its history is purged before the upload has reached the file.
 func TestPurgeOfHistoryDuringUpload(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		m.fill(12, 1000)
 		name := m.createInShard(3)
-		m.write(name, 0, m.random(originalSize))
 		m.write(name, 0, m.random(originalSize))
 		m.partBytes = 200
 		m.startShippers(newMemStore())
 		m.store.allow(4) // the descriptor and the empty first round
 		m.must(m.shippers[1].Init(t.Context(), settings))
 		m.pass(time.Second)
+		m.write(name, 0, m.random(originalSize))
 		m.purge(name)
 		m.erase()
 		m.store.allow(-1)
-		m.syncAndCheck()
+		m.pass(5 * time.Second)
+		if problems := m.checkLosses(m.store); problems != "" {
+			t.Error(problems)
+		}
 	})
 }

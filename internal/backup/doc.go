@@ -24,7 +24,7 @@
 //	BA1  A file is extracted, read or restored with the bytes that it had at that moment, or is reported as lost.
 //	BA2  A damaged pack costs only the versions of files, and the streams, that have data in it. A file that
 //	     the destination of an extraction refuses costs no other file. A full destination costs the largest
-//	     files first, and a target that goes away costs only the files that are not complete.
+//	     files first, as long as that makes room. A target that goes away costs only the incomplete files.
 //	BA3  While a chain is being deleted, it is either complete up to some round or has no round.
 //	BA4  The mode and the ACL of an extracted file admit nobody whom the original's did not, except the caller.
 //	BA5  If the listing of a chain lacks an object, a reader names the last moment that has all of its objects.

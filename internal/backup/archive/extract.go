@@ -83,9 +83,9 @@ type extraction struct {
 	failed  map[ids.Ino]error // why an inode cannot be written
 	damaged map[ids.Ino]bool  // the files that lack some data
 
-	largest     largestFiles // of those that have data in the stage; see room.go
-	noEviction  bool         // giving up files has not made room; see withRoom
-	closeFailed bool         // see syncData
+	largest    largestFiles // of those that have data in the stage; see room.go
+	noEviction bool         // giving up files has not made room; see withRoom
+	wasFull    bool         // a write has failed for lack of space
 }
 
 // An entry is a name in the tree.
@@ -205,10 +205,13 @@ func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error
 	if err := e.writeData(ctx); err != nil {
 		return err
 	}
+	if err := e.settleAfterFull(); err != nil {
+		return err
+	}
 	if err := eachTop(ctx, func(n *entry) error { return e.assemble(ctx, n) }); err != nil {
 		return err
 	}
-	if err := e.syncData(); err != nil {
+	if err := e.stage.sync(); err != nil {
 		return err
 	}
 	err = eachTop(context.WithoutCancel(ctx), func(n *entry) error {
@@ -216,19 +219,6 @@ func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error
 		return nil
 	})
 	return cmp.Or(err, e.stage.sync())
-}
-
-// syncData makes the files in the stage durable.
-//
-// The error of a sync names no file, so it normally costs all of them. NFS is different: it writes a file back when that
-// file is closed, reports a full disk to close, and repeats the error to the next sync. A filesystem on which a close
-// has failed has thus named the files already.
-func (e *extraction) syncData() error {
-	err := e.stage.sync()
-	if e.closeFailed {
-		return nil
-	}
-	return err
 }
 
 func checkFree(name string) error {
@@ -264,6 +254,7 @@ func (e *extraction) create(ctx context.Context, n *entry) error {
 // giveUp deletes an inode from the stage at once, because it may be what has filled the disk.
 func (e *extraction) giveUp(ino ids.Ino, err error) {
 	e.failed[ino] = err
+	e.stage.endSyncOnly()              // that can only be this inode
 	_ = os.Remove(e.stage.pathOf(ino)) // it may not exist
 }
 
@@ -363,7 +354,8 @@ func (e *extraction) writeRecords(records []byte, p *pack) {
 		if e.failed[file.ino] != nil {
 			continue
 		}
-		err := e.withRoom(file.bytes, func() error { return e.writeFragments(file, byFile[file], p) })
+		fragments := byFile[file]
+		err := e.withRoom(file.bytes, roomFor(fragments), func() error { return e.writeFragments(file, fragments, p) })
 		if err != nil {
 			e.giveUp(file.ino, err)
 		} else {
@@ -378,12 +370,7 @@ func (e *extraction) writeFragments(file sizedFile, fragments []fragment, p *pac
 	if err != nil {
 		return err
 	}
-	defer func() {
-		if closeErr := out.Close(); closeErr != nil {
-			e.closeFailed = true
-			err = cmp.Or(err, closeErr)
-		}
-	}()
+	defer func() { err = cmp.Or(err, out.Close()) }()
 	for _, f := range fragments {
 		data, damage := f.in(p, f.spans[0])
 		switch {
@@ -441,7 +428,7 @@ func (e *extraction) place(n *entry, dir string) {
 				hasMetadata = true
 			}
 		}
-		err = e.withRoom(inode.file.Bytes, func() error {
+		err = e.withRoom(inode.file.Bytes, roomFor(nil), func() error {
 			return e.stage.move(n.ino, inode, filepath.Join(dir, name), setMetadata)
 		})
 	}

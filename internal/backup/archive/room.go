@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/backup/format"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
 
@@ -55,19 +55,29 @@ func (l *largestFiles) takeAbove(bytes int64) (_ sizedFile, ok bool) {
 
 var errCrowdedOut = errors.New("the destination is full, and smaller files come first")
 
-// enoughRoom is more than any one write of an extraction needs.
-const enoughRoom = 2 * format.PackBytes
+func isFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
+
+// roomFor returns a number of bytes that is ample for writing some fragments, or for a name.
+func roomFor(fragments []fragment) int64 {
+	const slack, largeBlock = 4 << 20, 128 << 10
+	room := int64(slack)
+	for _, f := range fragments {
+		room += int64(f.len) + 2*largeBlock
+	}
+	return room
+}
 
 // withRoom calls write for a file of the given size in bytes. While write fails for lack of space, and a larger file
 // takes space in the stage, withRoom gives up the largest file and calls write again.
 //
 // That does not always help. The limit may be another user's quota, or the filesystem may free space only later. So
-// once a write has failed in spite of enoughRoom, the extraction gives up no further file for another.
-func (e *extraction) withRoom(size int64, write func() error) error {
+// once a write has failed although ample bytes were freed for it, the extraction gives up no further file for another.
+func (e *extraction) withRoom(size, ample int64, write func() error) error {
 	err := write()
+	e.wasFull = e.wasFull || isFull(err)
 	var freed int64
-	for (errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)) && !e.noEviction {
-		if freed >= enoughRoom {
+	for isFull(err) && !e.noEviction {
+		if freed >= ample {
 			e.noEviction = true
 			break
 		}
@@ -82,4 +92,20 @@ func (e *extraction) withRoom(size int64, write func() error) error {
 		}
 	}
 	return err
+}
+
+// settleAfterFull finds the files that a full destination has accepted, but could not store.
+//
+// The error of a sync names no file, so it normally ends the extraction. But NFS reports a full disk twice: to a write or
+// a close, and again to the next sync. That repetition must not cost all files, so the extraction asks for each.
+func (e *extraction) settleAfterFull() error {
+	if !e.wasFull {
+		return nil
+	}
+	err := e.stage.sync()
+	if err == nil {
+		return nil
+	}
+	e.chain.warn(errs.Wrap(errs.IO, err, "the destination has been full, and may have lost data; syncing each file"))
+	return e.stage.syncEach(e.giveUp)
 }

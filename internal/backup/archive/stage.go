@@ -27,6 +27,7 @@ type stage struct {
 	dir     *os.File
 	root    string // the path through that descriptor
 	parent  string
+	created int                // how many directories newStage has made, from parent upwards
 	shelves [stageShelves]bool // which of them exist
 	only    []*os.File         // see syncOnly
 }
@@ -36,6 +37,10 @@ const stageShelves = 256
 
 // newStage makes a stage in a directory, and that directory if necessary.
 func newStage(parent string) (*stage, error) {
+	created := 0
+	for dir := parent; checkFree(dir) == nil && dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		created++
+	}
 	if err := os.MkdirAll(parent, 0o777); err != nil {
 		return nil, err
 	}
@@ -47,7 +52,7 @@ func newStage(parent string) (*stage, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &stage{dir: dir, root: procPath(dir), parent: parent}
+	s := &stage{dir: dir, root: procPath(dir), parent: parent, created: created}
 	err = s.checkPrivate()
 	if err == nil {
 		err = s.dropDefaultACL()
@@ -175,38 +180,78 @@ func (s *stage) move(ino ids.Ino, inode node, to string, setMetadata func(path s
 }
 
 // sync makes the files durable, and those that have left the stage.
-func (s *stage) sync() (err error) {
-	if s.only == nil {
-		return pathError("sync", s.parent, unix.Syncfs(int(s.dir.Fd())))
-	}
+func (s *stage) sync() error {
 	for _, f := range s.only {
-		if failure := unix.Fsync(int(f.Fd())); failure != unix.EINVAL { // some filesystems cannot sync a directory
-			err = cmp.Or(err, pathError("sync", s.parent, failure))
+		err := unix.Fsync(int(f.Fd()))
+		if err == unix.EINVAL { // some filesystems cannot sync a directory
+			s.endSyncOnly()
+			break
+		}
+		if err != nil {
+			return pathError("sync", s.parent, err)
 		}
 	}
-	return err
+	if s.only != nil {
+		return nil
+	}
+	return pathError("sync", s.parent, unix.Syncfs(int(s.dir.Fd())))
 }
 
-// syncOnly limits sync to one regular file and the parent of the stage, if it can open both. A sync of the whole
-// filesystem is best for a tree. But one file should not wait for the writes of other programs, or for the spool.
+// syncOnly limits sync to one regular file and the directories that get new entries, if it can open them. A sync of the
+// whole filesystem is best for a tree. But one file should not wait for the writes of other programs, or for the spool.
 func (s *stage) syncOnly(ino ids.Ino) {
-	file, err := os.Open(s.pathOf(ino))
-	if err != nil {
-		return
+	names := []string{s.pathOf(ino)}
+	for up := range 1 + s.created {
+		names = append(names, s.root+strings.Repeat("/..", 1+up))
 	}
-	parent, err := os.Open(s.root + "/..")
-	if err != nil {
-		_ = file.Close() // it was not written
-		return
+	for _, name := range names {
+		f, err := os.Open(name)
+		if err != nil {
+			s.endSyncOnly()
+			return
+		}
+		s.only = append(s.only, f)
 	}
-	s.only = []*os.File{file, parent}
+}
+
+// endSyncOnly undoes syncOnly.
+func (s *stage) endSyncOnly() {
+	for _, f := range s.only {
+		_ = f.Close() // it was not written
+	}
+	s.only = nil
+}
+
+// syncEach syncs the regular files that have not moved yet, and calls failed for each that cannot be synced.
+func (s *stage) syncEach(failed func(ids.Ino, error)) error {
+	for shelf, exists := range s.shelves {
+		if !exists {
+			continue
+		}
+		entries, err := os.ReadDir(s.shelf(shelf))
+		if err != nil {
+			return s.explain(err)
+		}
+		for _, entry := range entries {
+			ino, err := strconv.ParseUint(entry.Name(), 10, 64)
+			if err != nil || !entry.Type().IsRegular() {
+				continue
+			}
+			f, err := os.OpenFile(s.pathOf(ids.Ino(ino)), os.O_WRONLY, 0)
+			if err == nil {
+				err = cmp.Or(f.Sync(), f.Close())
+			}
+			if err != nil {
+				failed(ids.Ino(ino), err)
+			}
+		}
+	}
+	return nil
 }
 
 // remove removes the stage, with the inodes that are still there.
 func (s *stage) remove() (err error) {
-	for _, f := range s.only {
-		_ = f.Close() // it was not written
-	}
+	s.endSyncOnly()
 	for shelf, exists := range s.shelves {
 		if exists {
 			err = cmp.Or(err, s.explain(removeTree(s.shelf(shelf))))

@@ -368,9 +368,6 @@ func (im *Image) countUnlocatedDiscarded(ctx context.Context, sub ids.Subgroup) 
 			}
 			continue
 		}
-		if namespace.Purged(im.names(), contents.Owner(v.Key), v.until-1) { // the purge may have overtaken the upload
-			continue
-		}
 		if points[cut] == nil {
 			points[cut] = append(retainedPoints(im.rulesAt(cut)), cut)
 		}

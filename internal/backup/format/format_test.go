@@ -165,7 +165,13 @@ func FuzzDecode(f *testing.F) {
 		if r, err := DecodeRound("name", frame("name", append([]byte(header), input...)), nil); err == nil && r.Shards <= 0 {
 			t.Errorf("accepted %+v", r)
 		}
-		if p, err := DecodePart(input, sampleRound, sampleRound.Runs[0]); err == nil {
+		buffer := bytes.Clone(input)
+		if p, err := DecodePart(buffer, sampleRound, sampleRound.Runs[0]); err == nil {
+			encoded := p.Encode()
+			clear(buffer)
+			if !bytes.Equal(p.Encode(), encoded) {
+				t.Error("the part shares memory with its encoding")
+			}
 			if again, err := DecodePart(p.Encode(), sampleRound, sampleRound.Runs[0]); err != nil || !reflect.DeepEqual(again, p) {
 				t.Errorf("%+v comes back as %+v, %v", p, again, err)
 			}
