@@ -91,6 +91,25 @@ func (m *model) syncAndCheck() {
 	}
 }
 
+// firstRef returns where the first extent of a file has its data.
+func (m *model) firstRef(name string) (ref statemachine.DataRef) {
+	ino := m.files()[name].ino
+	contents.Extents(m.latest(shardOf(ino)), ino, ino+1, func(e contents.Extent, _ bool) bool {
+		ref = statemachine.DataRef(e.Data())
+		return false
+	})
+	return ref
+}
+
+// checkData compares the contents of a file with the checksum in a reference to them.
+func (m *model) checkData(name string, ref statemachine.DataRef) error {
+	f := m.files()[name]
+	r := m.owner(shardOf(f.ino))
+	return r.CheckData(ref, f.data, func(lsn uint64, off int, p []byte) error {
+		return r.Engine.Data().ReadData(m.Context(), lsn, off, p)
+	})
+}
+
 // zeroPack replaces the contents of a pack with zeros, as a faulty shipper would: the object itself is valid.
 func (m *model) zeroPack(s *memStore, name string) {
 	data, err := format.Decrypt(name, s.objects[name], format.Identities{key})
@@ -143,6 +162,11 @@ func TestChecksumOutlastsErasure(t *testing.T) {
 			m.purgeOpen(name)
 		}
 		m.erase()
+		wrong := m.firstRef(copied)
+		wrong.Sum.CRC++
+		if err := m.checkData(copied, wrong); errs.KindOf(err) != errs.Corrupt {
+			t.Errorf("after the erasure, a wrong checksum gives %v", err)
+		}
 		m.startBackup(settings)
 		m.syncAndCheck()
 
@@ -322,20 +346,13 @@ func TestErasureAcrossMarginIsNoDamage(t *testing.T) {
 		written := m.files()[original].data
 		m.purgeOpen(original)
 		m.erase()
-		var ref statemachine.DataRef
-		ino := m.files()[copied].ino
-		contents.Extents(m.latest(3), ino, ino+1, func(e contents.Extent, _ bool) bool {
-			ref = statemachine.DataRef(e.Data())
-			return false
-		})
-		r := m.owner(3)
-		read := func(lsn uint64, off int, p []byte) error { return r.Engine.Data().ReadData(t.Context(), lsn, off, p) }
+		ref := m.firstRef(copied)
 		for _, sum := range []checksum.Sum{
 			{CRC: checksum.Of(written[off-margin : off+length]), Before: margin},
 			{CRC: checksum.Of(written[off : off+length+margin]), After: margin},
 		} {
 			ref.Sum = sum
-			if err := r.CheckData(ref, written[off:][:length], read); err != nil {
+			if err := m.checkData(copied, ref); err != nil {
 				t.Errorf("with %+v: %v", sum, err)
 			}
 		}
