@@ -135,40 +135,53 @@ func TestRestoreIsCalledOff(t *testing.T) {
 	})
 }
 
-// A slowRestore calls copying after Begin.
-type slowRestore struct {
+// A timedRestore notes when the cluster is ready for the first import.
+type timedRestore struct {
 	*intake.Intake
-	copying func()
+	ready time.Time
 }
 
-func (r slowRestore) Begin(ctx context.Context, owner []ids.Group) (uint64, error) {
-	defer r.copying()
-	return r.Intake.Begin(ctx, owner)
+func (r *timedRestore) Begin(ctx context.Context, owner []ids.Group) (uint64, error) {
+	move, err := r.Intake.Begin(ctx, owner)
+	r.ready = time.Now()
+	return move, err
 }
 
-// BI5: a quick restore serves only when the leases on the empty root have ended. A slow restore does not wait at all.
+// BI5: a restore waits before its first import if a mount has a lease on the empty root, and only then.
 func TestRestoreOutlastsLeases(t *testing.T) {
+	holder := namespace.Holder{Node: 9, Incarnation: 1}
+	listing := []namespace.Claim{{Dir: ids.RootIno, Parts: namespace.Listing}}
+	lease := namespace.Lease{Holder: holder, Claims: listing}
+	tests := []struct {
+		name  string
+		ops   []namespace.Op
+		waits bool
+	}{
+		{"no lease", nil, false},
+		{"a lease", []namespace.Op{lease}, true},
+		{"a returned lease", []namespace.Op{lease, namespace.Return{Holder: holder, Leases: listing}}, false},
+		{"an exclusive lease", []namespace.Op{
+			namespace.Acquire{Holder: holder, Begin: true, Needed: []ids.Ino{ids.RootIno}},
+		}, true},
+	}
 	simulate(t, func(t *testing.T, m *model) {
 		m.fill(3, 100)
 		m.startBackup(settings)
 		m.sync(false)
-
-		c := newCluster(t)
-		servesEarly := make(chan bool, 1)
-		m.must(m.restoreInto(c, slowRestore{c.receive(), func() {
-			time.AfterFunc(namespace.LeaseTerm, func() {
-				servesEarly <- c.Replica(1).State(ids.Namespace) == group.Owned
-			})
-		}}))
-		if <-servesEarly {
-			t.Error("the namespace serves while a mount may have a lease")
-		}
-
-		other := newCluster(t)
-		began := time.Now()
-		m.must(m.restoreInto(other, slowRestore{other.receive(), func() { time.Sleep(time.Minute) }}))
-		if extra := time.Since(began) - time.Minute; extra >= namespace.LeaseTerm {
-			t.Errorf("the restore has taken %v more than its copy", extra)
+		for _, test := range tests {
+			c := newCluster(t)
+			for _, op := range test.ops {
+				c.do(op)
+			}
+			r := &timedRestore{Intake: c.receive()}
+			began := time.Now()
+			m.must(m.restoreInto(c, r))
+			if test.waits && r.ready.Sub(began) < namespace.RevokeAfter {
+				t.Errorf("with %s, the imports began after only %v", test.name, r.ready.Sub(began))
+			}
+			if !test.waits && time.Since(began) >= namespace.LeaseTerm {
+				t.Errorf("with %s, the restore took %v", test.name, time.Since(began))
+			}
 		}
 	})
 }

@@ -151,9 +151,15 @@ func TestBackupOfPrograms(t *testing.T) {
 		c.inMount(client, `for i in $(seq 100); do ls; test ! -e count; done`) // so that it caches the empty root
 		c.interruptRestore(target, key)
 		c.command(2, 0, "backup", "restore", "--cancel")
-		c.inMount(client, `names=$(ls) && test -z "$names"`)
+		lister := spawn(t, "calls")
+		list := call{Op: "list", Path: c.path(client)}
+		for range 100 { // so that the client has a lease on the empty root when the restore begins
+			if got := lister.must(t, list).Data; got != "" {
+				t.Fatalf("after the restore was called off, the client lists %q", got)
+			}
+		}
 		c.interruptRestore(target, key)
-		waiting := spawn(t, "calls").doAsync(call{Op: "list", Path: c.path(client)})
+		waiting := lister.doAsync(list)
 		c.kill(3)
 		c.stop(3)   // removes the stale mount
 		c.launch(3) // it will not serve before the restore ends

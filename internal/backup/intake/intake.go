@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
+	"dfs/internal/rpc"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/placement"
@@ -51,8 +52,11 @@ var (
 	errMoving     = hint.Add(errs.New(errs.Busy, "shards are moving"), "try again when dfs status shows no rebalancing")
 )
 
-// Register adds the method of the package to the router.
-func (in *Intake) Register() { unusedMethod.Handle(in.Router, serveUnused) }
+// Register adds the methods of the package to the router.
+func (in *Intake) Register() {
+	unusedMethod.Handle(in.Router, serveUnused)
+	leasedMethod.Handle(in.Router, serveLeased)
+}
 
 // Restoring reports whether a restore has begun and not finished. It does not block.
 func (in *Intake) Restoring() bool {
@@ -286,17 +290,15 @@ func (in *Intake) Finish(ctx context.Context, req control.FinishRestoreRequest) 
 // Run answers surveys until ctx ends. While this node leads the root group, Run also takes the steps of a restore
 // that need no command.
 func (in *Intake) Run(ctx context.Context) {
-	var leases leaseWait
 	for ctx.Err() == nil {
 		l, changed := in.layout()
-		leases.observe(l.Restore)
 		var poll <-chan time.Time
 		if err := in.answerSurvey(ctx); err != nil {
 			poll = time.After(pollPeriod) // Survey names a node that keeps failing
 		}
 		if l.Restore.Move != 0 && l.Restore.Phase != placement.Copying {
 			if in.IsLeader() {
-				if err := in.step(ctx, l, leases.end); err != nil && ctx.Err() == nil {
+				if err := in.step(ctx, l); err != nil && ctx.Err() == nil {
 					in.Logger.Warn("a step of the restore failed; retrying", "phase", l.Restore.Phase, "err", err)
 				}
 			}
@@ -310,26 +312,8 @@ func (in *Intake) Run(ctx context.Context) {
 	}
 }
 
-// A leaseWait knows when the leases of the empty filesystem have ended.
-//
-// A mount may have a lease on the empty root directory, and the restored namespace does not know that lease. If the
-// cluster served at once, that mount would go on listing an empty root. No mount can renew a lease after the seal, so
-// the leases run out while the data is copied. Every node keeps the time, because any node may become the leader.
-type leaseWait struct {
-	move uint64
-	end  time.Time
-}
-
-// observe starts the wait if the layout shows for the first time that a move's subgroups are sealed.
-func (w *leaseWait) observe(r placement.Restore) {
-	if r.Move != w.move && r.Phase != placement.Sealing {
-		w.move = r.Move
-		w.end = time.Now().Add(namespace.RevokeAfter)
-	}
-}
-
-// step completes the present phase. It lets no subgroup serve before leasesEnd (BI5).
-func (in *Intake) step(ctx context.Context, l placement.Layout, leasesEnd time.Time) (err error) {
+// step completes the present phase.
+func (in *Intake) step(ctx context.Context, l placement.Layout) (err error) {
 	var next placement.Restore
 	switch l.Restore.Phase {
 	case placement.Sealing:
@@ -341,9 +325,6 @@ func (in *Intake) step(ctx context.Context, l placement.Layout, leasesEnd time.T
 	case placement.Reverting:
 		err = eachGroup(l, func(m router.Move) error { return in.Router.Unseal(ctx, m) })
 	case placement.Activating:
-		if !tasks.Sleep(ctx, time.Until(leasesEnd)) {
-			return tasks.Interrupted(ctx)
-		}
 		// The namespace comes last. Until then no file can be reached, and its rules cannot reach a garbage collector.
 		err = eachGroup(l, func(m router.Move) error {
 			m.Shards = slices.DeleteFunc(m.Shards, func(sub ids.Subgroup) bool { return sub == ids.Namespace })
@@ -375,7 +356,40 @@ func (in *Intake) seal(ctx context.Context, l placement.Layout) (placement.Phase
 	if errors.Is(err, errNotEmpty) {
 		return placement.Reverting, nil
 	}
+	if err == nil {
+		err = in.outlastLeases(ctx, l)
+	}
 	return placement.Copying, err
+}
+
+// outlastLeases returns when no mount can use a lease on the root of the sealed namespace (BI5).
+//
+// A mount with that lease answers from its caches, so a seal does not make the mount wait. A program that starts during
+// the restore would find the filesystem empty, and might conclude that it has no data. A sealed namespace can neither
+// recall a lease nor renew one, so the leases have to run out. Most new clusters have granted none, and do not wait.
+func (in *Intake) outlastLeases(ctx context.Context, l placement.Layout) error {
+	leased, err := leasedMethod.Call(ctx, in.Router, l.OwnerOf(ids.Namespace), rpc.None{})
+	if err != nil {
+		return err
+	}
+	if leased && !tasks.Sleep(ctx, namespace.RevokeAfter) {
+		return tasks.Interrupted(ctx)
+	}
+	return nil
+}
+
+const leasedMethod remote.Method[rpc.None, bool] = "backup.leased"
+
+// serveLeased reports whether any mount has a lease on the root, which is the only directory of an unused namespace.
+// A mount uses a lease only after the grant is durable, so no crash makes the namespace forget a lease that is in use.
+func serveLeased(ctx context.Context, r *group.Replica, _ rpc.None) (bool, error) {
+	if err := r.Engine.Sync(ctx); err != nil { // so that the replica has applied all grants from before the seal
+		return false, err
+	}
+	latest := r.Index.At(ids.Namespace, hlc.Latest)
+	shared := namespace.IsLeased(latest, namespace.Claim{Dir: ids.RootIno, Parts: namespace.AllParts}, 0)
+	exclusive := namespace.ExclusiveHolder(latest, ids.RootIno) != 0
+	return shared || exclusive, r.Index.Err()
 }
 
 // checkUnused fails with errNotEmpty if a subgroup has been used. All must be in the given state.
