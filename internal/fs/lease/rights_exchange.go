@@ -295,10 +295,22 @@ func (s *Sharer) adoptLocked(sharing *namespace.Sharing) {
 	}
 }
 
+// hasRightsLocked reports whether the namespace had recorded any right of the mount.
+func (s *Sharer) hasRightsLocked() bool {
+	for _, dir := range s.dirs {
+		if dir.recorded != 0 { // it has a mark for each right to a file
+			return true
+		}
+	}
+	return false
+}
+
 // startOverLocked gives up all rights, because the namespace has revoked or forgotten them, or has
 // banned the mount. The next Share is a Reset, and asks again for what the open files need.
 func (s *Sharer) startOverLocked() {
-	s.h.cfg.Logger.Warn("this mount has lost its rights to cache and buffer files, probably because it was slow to answer")
+	if s.hasRightsLocked() { // a client that unmounts has returned its rights before the namespace forgets it
+		s.h.cfg.Logger.Warn("this mount has lost its rights to cache and buffer files, probably because it was slow to answer")
+	}
 	s.joined = false
 	s.losses.Add(1)
 	s.speak = true
