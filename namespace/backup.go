@@ -17,6 +17,19 @@ func IsUnused(r index.Reader) bool {
 	return LastInode(r) <= ids.RootIno && HoldsChanged(r) == 0 && windowStart(r) == 0 && GetBudget(r).Trims == 0
 }
 
+// RootClaims describes what mounts hold on the root directory. r must show the newest state.
+//
+// reading is true if a mount has a lease, and so may answer from its caches. writing is true if a mount has an
+// intent or the exclusive lease, and so may change the directory or its files without asking again.
+func RootClaims(r index.Reader) (reading, writing bool) {
+	writing = ExclusiveHolder(r, ids.RootIno) != 0
+	for _, t := range loadTenures(r, ids.RootIno) {
+		reading = reading || t.lease != 0
+		writing = writing || t.intent&AllParts != 0
+	}
+	return reading, writing
+}
+
 // DiscardedBefore returns a timestamp from which garbage collection keeps every version of every file, other
 // than the extents of a file that is deleted and has no history left.
 func DiscardedBefore(r index.Reader) hlc.Timestamp {

@@ -160,9 +160,6 @@ func TestRestoreOutlastsLeases(t *testing.T) {
 		{"no lease", nil, false},
 		{"a lease", []namespace.Op{lease}, true},
 		{"a returned lease", []namespace.Op{lease, namespace.Return{Holder: holder, Leases: listing}}, false},
-		{"an exclusive lease", []namespace.Op{
-			namespace.Acquire{Holder: holder, Begin: true, Needed: []ids.Ino{ids.RootIno}},
-		}, true},
 	}
 	simulate(t, func(t *testing.T, m *model) {
 		m.fill(3, 100)
@@ -184,4 +181,49 @@ func TestRestoreOutlastsLeases(t *testing.T) {
 			}
 		}
 	})
+}
+
+// BI5: a restore does not begin while a mount may change the root without asking the namespace again.
+func TestRestoreAwaitsWriters(t *testing.T) {
+	holder := namespace.Holder{Node: 9, Incarnation: 1}
+	contents := []namespace.Claim{{Dir: ids.RootIno, Parts: namespace.Contents}}
+	writers := map[string]namespace.Op{
+		"intent":          namespace.Intend{Holder: holder, Claims: contents},
+		"exclusive lease": namespace.Acquire{Holder: holder, Begin: true, Needed: []ids.Ino{ids.RootIno}},
+	}
+	for name, op := range writers {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, _ *model) {
+				c := newCluster(t)
+				in := c.receive()
+				c.do(op)
+				if _, err := in.Check(t.Context(), 0); errs.KindOf(err) != errs.Busy {
+					t.Errorf("with a writer that stays: %v", err)
+				}
+
+				c.sealUnchecked()
+				c.checkServes()
+				if in.Restoring() {
+					t.Fatal("the restore goes on although the writer came between the check and the seal")
+				}
+
+				time.AfterFunc(5*time.Second, func() {
+					c.do(namespace.Return{Holder: holder, Intents: contents, Delegation: true})
+				})
+				if _, err := in.Begin(t.Context(), c.Router(1).Routes().Owner); err != nil {
+					t.Errorf("with a writer that has finished: %v", err)
+				}
+			})
+		})
+	}
+}
+
+// sealUnchecked starts a restore without Check, and gives the leader the time to seal the subgroups.
+func (c *cluster) sealUnchecked() {
+	c.must(registry.Update(c.Context(), c.client, placement.LayoutKey, func(l *placement.Layout) (*placement.Layout, error) {
+		l.LastMove++
+		l.Restore = placement.Restore{Move: l.LastMove, Phase: placement.Sealing}
+		return l, nil
+	}))
+	c.pass(5 * time.Second)
 }

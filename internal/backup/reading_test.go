@@ -30,8 +30,6 @@ import (
 	"dfs/internal/streams"
 	"dfs/namespace"
 	"dfs/shards/group"
-	"dfs/shards/placement"
-	"dfs/shards/registry"
 )
 
 // BF1, BA1, BA2: whichever object is damaged in whichever way, Verify names it, and a restore loses at most the
@@ -313,13 +311,7 @@ func TestRestoreNeedsEmptyCluster(t *testing.T) {
 				if _, err := in.Begin(t.Context(), c.Router(1).Routes().Owner); errs.KindOf(err) != errs.NotEmpty {
 					t.Errorf("Begin: %v", err)
 				}
-				// The same, as if the use had come between the check and the seal.
-				c.must(registry.Update(t.Context(), c.client, placement.LayoutKey, func(l *placement.Layout) (*placement.Layout, error) {
-					l.LastMove++
-					l.Restore = placement.Restore{Move: l.LastMove, Phase: placement.Sealing}
-					return l, nil
-				}))
-				c.pass(5 * time.Second)
+				c.sealUnchecked() // as if the use had come between the check and the seal
 				for sub := range ids.Subgroup(dataShards + 1) {
 					if state := c.owner(sub).State(sub); state != group.Owned || in.Restoring() {
 						t.Errorf("subgroup %d is in state %d", sub, state)

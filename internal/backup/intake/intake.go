@@ -2,7 +2,6 @@ package intake
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"slices"
 	"time"
@@ -13,12 +12,9 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
-	"dfs/internal/rpc"
 	"dfs/namespace"
-	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
-	"dfs/shards/remote"
 	"dfs/shards/router"
 )
 
@@ -52,11 +48,8 @@ var (
 	errMoving     = hint.Add(errs.New(errs.Busy, "shards are moving"), "try again when dfs status shows no rebalancing")
 )
 
-// Register adds the methods of the package to the router.
-func (in *Intake) Register() {
-	unusedMethod.Handle(in.Router, serveUnused)
-	leasedMethod.Handle(in.Router, serveLeased)
-}
+// Register adds the method of the package to the router.
+func (in *Intake) Register() { useMethod.Handle(in.Router, serveUse) }
 
 // Restoring reports whether a restore has begun and not finished. It does not block.
 func (in *Intake) Restoring() bool {
@@ -133,7 +126,7 @@ func (in *Intake) Check(ctx context.Context, shards int) (hlc.Timestamp, error) 
 		return 0, hint.Add(errs.New(errs.Invalid, "the backup has %d shards, and the cluster has %d", shards, in.Shards),
 			"create the cluster with --shards %d", shards)
 	case l.Restore.Move == 0:
-		if err := in.checkUnused(ctx, l, group.Owned); err != nil {
+		if err := in.awaitUnused(ctx, l); err != nil {
 			return 0, err
 		}
 	}
@@ -345,85 +338,4 @@ func (in *Intake) step(ctx context.Context, l placement.Layout) (err error) {
 		}
 		return nil
 	})
-}
-
-// seal stops all subgroups, and returns the next phase (BI1).
-func (in *Intake) seal(ctx context.Context, l placement.Layout) (placement.Phase, error) {
-	err := eachGroup(l, func(m router.Move) error { return in.Router.Seal(ctx, m) })
-	if err == nil {
-		err = in.checkUnused(ctx, l, group.Sealed)
-	}
-	if errors.Is(err, errNotEmpty) {
-		return placement.Reverting, nil
-	}
-	if err == nil {
-		err = in.outlastLeases(ctx, l)
-	}
-	return placement.Copying, err
-}
-
-// outlastLeases returns when no mount can use a lease on the root of the sealed namespace (BI5).
-//
-// A mount with that lease answers from its caches, so a seal does not make the mount wait. A program that starts during
-// the restore would find the filesystem empty, and might conclude that it has no data. A sealed namespace can neither
-// recall a lease nor renew one, so the leases have to run out. Most new clusters have granted none, and do not wait.
-func (in *Intake) outlastLeases(ctx context.Context, l placement.Layout) error {
-	leased, err := leasedMethod.Call(ctx, in.Router, l.OwnerOf(ids.Namespace), rpc.None{})
-	if err != nil {
-		return err
-	}
-	if leased && !tasks.Sleep(ctx, namespace.RevokeAfter) {
-		return tasks.Interrupted(ctx)
-	}
-	return nil
-}
-
-const leasedMethod remote.Method[rpc.None, bool] = "backup.leased"
-
-// serveLeased reports whether any mount has a lease on the root, which is the only directory of an unused namespace.
-// A mount uses a lease only after the grant is durable, so no crash makes the namespace forget a lease that is in use.
-func serveLeased(ctx context.Context, r *group.Replica, _ rpc.None) (bool, error) {
-	if err := r.Engine.Sync(ctx); err != nil { // so that the replica has applied all grants from before the seal
-		return false, err
-	}
-	latest := r.Index.At(ids.Namespace, hlc.Latest)
-	shared := namespace.IsLeased(latest, namespace.Claim{Dir: ids.RootIno, Parts: namespace.AllParts}, 0)
-	exclusive := namespace.ExclusiveHolder(latest, ids.RootIno) != 0
-	return shared || exclusive, r.Index.Err()
-}
-
-// checkUnused fails with errNotEmpty if a subgroup has been used. All must be in the given state.
-func (in *Intake) checkUnused(ctx context.Context, l placement.Layout, state group.ShardState) error {
-	return eachGroup(l, func(m router.Move) error {
-		unused, err := unusedMethod.Call(ctx, in.Router, m.From, unusedRequest{m.Shards, state})
-		if err == nil && !unused {
-			return errNotEmpty
-		}
-		return err
-	})
-}
-
-const unusedMethod remote.Method[unusedRequest, bool] = "backup.unused"
-
-type unusedRequest struct {
-	Subs  []ids.Subgroup
-	State group.ShardState
-}
-
-func serveUnused(ctx context.Context, r *group.Replica, q unusedRequest) (unused bool, _ error) {
-	if err := r.Engine.Sync(ctx); err != nil { // so that the replica has applied the seals
-		return false, err
-	}
-	unused = true
-	for _, sub := range q.Subs {
-		if sub == ids.Namespace {
-			unused = unused && namespace.IsUnused(r.Index.At(sub, hlc.Latest))
-		} else {
-			unused = unused && len(r.Index.Keys(sub, nil, 1)) == 0
-		}
-		if r.State(sub) != q.State {
-			return false, errs.New(errs.Busy, "subgroup %d is moving to or from group %d", sub, r.ID)
-		}
-	}
-	return unused, r.Index.Err()
 }
