@@ -397,6 +397,9 @@ func (e *env) reportBackupResult(im *archive.Image, r *archive.Result, verb stri
 		return err
 	}
 	switch {
+	case r.Unfinished != "":
+		err := errs.New(errs.IO, "the files are written, but the last step has failed: %s", r.Unfinished)
+		return hint.Add(err, "a crash may lose some of them; check the destination, or get them into another one")
 	case r.Outage != "":
 		err := errs.New(errs.Unavailable, "some files were not written, because the target has gone away: %s", r.Outage)
 		return hint.Add(err, "when the target is back, get the listed paths into another directory")

@@ -8,14 +8,19 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 
+	gofs "github.com/hanwen/go-fuse/v2/fs"
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/backup/archive"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/tests/loopdisk"
 	"dfs/tests/testenv"
 )
 
@@ -162,6 +167,110 @@ func TestExtractGivesUpTheLargestFile(t *testing.T) {
 			}
 		}
 	})
+}
+
+// thinVolume returns a disk of 12 MiB that accepts writes to its last 3 MiB, and then fails to store them.
+func thinVolume(t *testing.T) *loopdisk.Disk {
+	const size, stored = 12 << 20, 9 << 20
+	pool := mountTemp(t, "tmpfs", fmt.Sprint("size=", stored))
+	disk, err := loopdisk.New(filepath.Join(pool, "volume"), size)
+	if err != nil {
+		testenv.Unavailable(t, "cannot make a disk: %v", err)
+	}
+	t.Cleanup(func() { disk.Detach() })
+	image, err := os.OpenFile(disk.Path+".img", os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer image.Close()
+	if err := unix.Fallocate(int(image.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, stored, size); err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Fallocate(int(image.Fd()), 0, 0, stored); err != nil {
+		t.Fatal(err)
+	}
+	return disk
+}
+
+// BA1, BA2: the destination loses some writes after it has accepted them. That costs only the files that they belong to.
+func TestExtractToThinVolume(t *testing.T) {
+	disk := thinVolume(t)
+	simulate(t, func(t *testing.T, m *model) {
+		names := m.fill(44, 128<<10)
+		result := m.extractAll(disk.Path)
+		m.must(disk.Unmount()) // so that nothing comes from the cache
+		m.must(disk.Mount())
+		if len(result.Failed) == 0 || len(result.Failed) == len(names) || result.Unfinished != "" {
+			t.Fatalf("%d of %d files have failed; the last error is %q", len(result.Failed), len(names), result.Unfinished)
+		}
+		files := m.files()
+		for _, name := range names {
+			listed := slices.ContainsFunc(result.Failed, func(f archive.Failure) bool { return f.Path == "/"+name })
+			got, err := os.ReadFile(filepath.Join(disk.Path, name))
+			if listed && !os.IsNotExist(err) || !listed && !slices.Equal(got, files[name].data) {
+				t.Errorf("%s has %d bytes (%v), and is listed as failed: %v", name, len(got), err, listed)
+			}
+		}
+	})
+}
+
+// A syncRecorder is a FUSE filesystem that records which inodes get an fsync(2). Linux passes it no syncfs(2).
+type syncRecorder struct {
+	fuse.RawFileSystem
+	synced sync.Map // of inode numbers
+}
+
+func (r *syncRecorder) record(cancel <-chan struct{}, header fuse.InHeader) fuse.Status {
+	var out fuse.AttrOut
+	status := r.GetAttr(cancel, &fuse.GetAttrIn{InHeader: header}, &out)
+	r.synced.Store(out.Ino, true)
+	return status
+}
+
+func (r *syncRecorder) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	return r.record(cancel, in.InHeader)
+}
+
+func (r *syncRecorder) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	return r.record(cancel, in.InHeader)
+}
+
+// An extraction syncs each file and each directory on a destination for which syncfs(2) does nothing.
+func TestExtractToFUSE(t *testing.T) {
+	root, err := gofs.NewLoopbackRoot(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	recorder := &syncRecorder{RawFileSystem: gofs.NewNodeFS(root, &gofs.Options{})}
+	top := t.TempDir()
+	server, err := fuse.NewServer(recorder, top, &fuse.MountOptions{DirectMount: true})
+	if err != nil {
+		testenv.Unavailable(t, "cannot mount: %v", err)
+	}
+	go server.Serve()
+	defer server.Unmount()
+	if err := server.WaitMount(); err != nil {
+		t.Fatal(err)
+	}
+	simulate(t, func(t *testing.T, m *model) {
+		m.fill(3, 100)
+		m.makeInode(m.makeInode(ids.RootIno, "dir", unix.S_IFDIR|0o755), "subdir", unix.S_IFDIR|0o500)
+		if result := m.extractAll(filepath.Join(top, "new/new")); result.Files != 5 || result.Unfinished != "" {
+			t.Fatalf("the result is %+v", result)
+		}
+	})
+	err = filepath.Walk(top, func(path string, info os.FileInfo, err error) error {
+		if err != nil {
+			return err
+		}
+		if _, ok := recorder.synced.Load(info.Sys().(*syscall.Stat_t).Ino); !ok {
+			t.Errorf("%s was not synced", path)
+		}
+		return nil
+	})
+	if err != nil {
+		t.Error(err)
+	}
 }
 
 // forbidChown takes CAP_CHOWN from the calling goroutine for the rest of its life.

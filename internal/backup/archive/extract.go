@@ -40,8 +40,9 @@ type Failure struct {
 //
 // Extract overwrites nothing, and a file gets its name only once it is complete. It writes all files that it can, and
 // the result lists the others: those that the backup lacks, those that the destination refuses, the largest ones if the
-// destination fills up, and the incomplete ones if the target goes away after some data has arrived. Extract fails with
-// errs.NotFound, with errs.Exists, and with errs.Stale if the backup does not have the moment at all.
+// destination fills up, and the incomplete ones if the target goes away after some data has arrived. The files are
+// durable when Extract returns, unless Result.Unfinished is set. Extract fails with errs.NotFound, with errs.Exists, and
+// with errs.Stale if the backup does not have the moment at all. No file has got a name then.
 func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error) {
 	name = path.Clean("/" + name)
 	e := &extraction{
@@ -49,7 +50,9 @@ func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error)
 		wanted: spool{dir: im.chain.TempDir}, failed: map[ids.Ino]error{}, damaged: map[ids.Ino]bool{},
 	}
 	e.excluded = im.exclusions(im.At)
+	e.receipts.dir = im.chain.TempDir
 	defer e.wanted.clear()
+	defer e.receipts.clear()
 	top, err := e.resolve(name)
 	if err := cmp.Or(im.x.Err(), err); err != nil {
 		return nil, err
@@ -85,7 +88,8 @@ type extraction struct {
 
 	largest    largestFiles // of those that have data in the stage; see room.go
 	noEviction bool         // giving up files has not made room; see withRoom
-	wasFull    bool         // a write has failed for lack of space
+
+	receipts spool // of all writes, in one bucket; see receipts.go
 }
 
 // An entry is a name in the tree.
@@ -195,7 +199,14 @@ func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, e.stage.remove()) }()
+	named := false // whether files may have appeared in dir
+	defer func() {
+		err = errors.Join(err, e.stage.remove())
+		if named && err != nil { // the caller still needs the lists of the result
+			e.result.Unfinished = err.Error()
+			err = nil
+		}
+	}()
 	if err := eachTop(ctx, func(n *entry) error { return e.create(ctx, n) }); err != nil {
 		return err
 	}
@@ -205,7 +216,7 @@ func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error
 	if err := e.writeData(ctx); err != nil {
 		return err
 	}
-	if err := e.settleAfterFull(); err != nil {
+	if err := e.syncData(ctx); err != nil {
 		return err
 	}
 	if err := eachTop(ctx, func(n *entry) error { return e.assemble(ctx, n) }); err != nil {
@@ -214,6 +225,7 @@ func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error
 	if err := e.stage.sync(); err != nil {
 		return err
 	}
+	named = true
 	err = eachTop(context.WithoutCancel(ctx), func(n *entry) error {
 		e.place(n, dir)
 		return nil
@@ -383,6 +395,7 @@ func (e *extraction) writeFragments(file sizedFile, fragments []fragment, p *pac
 			if _, err := out.WriteAt(data, f.fileOff); err != nil {
 				return err
 			}
+			e.addReceipt(file.ino, f.fileOff, data)
 			e.written += int64(len(data))
 		}
 	}

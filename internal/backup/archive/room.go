@@ -7,7 +7,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
 
@@ -74,7 +73,6 @@ func roomFor(fragments []fragment) int64 {
 // once a write has failed although ample bytes were freed for it, the extraction gives up no further file for another.
 func (e *extraction) withRoom(size, ample int64, write func() error) error {
 	err := write()
-	e.wasFull = e.wasFull || isFull(err)
 	var freed int64
 	for isFull(err) && !e.noEviction {
 		if freed >= ample {
@@ -92,20 +90,4 @@ func (e *extraction) withRoom(size, ample int64, write func() error) error {
 		}
 	}
 	return err
-}
-
-// settleAfterFull finds the files that a full destination has accepted, but could not store.
-//
-// The error of a sync names no file, so it normally ends the extraction. But NFS reports a full disk twice: to a write or
-// a close, and again to the next sync. That repetition must not cost all files, so the extraction asks for each.
-func (e *extraction) settleAfterFull() error {
-	if !e.wasFull {
-		return nil
-	}
-	err := e.stage.sync()
-	if err == nil {
-		return nil
-	}
-	e.chain.warn(errs.Wrap(errs.IO, err, "the destination has been full, and may have lost data; syncing each file"))
-	return e.stage.syncEach(e.giveUp)
 }

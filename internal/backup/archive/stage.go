@@ -30,6 +30,10 @@ type stage struct {
 	created int                // how many directories newStage has made, from parent upwards
 	shelves [stageShelves]bool // which of them exist
 	only    []*os.File         // see syncOnly
+
+	// isFUSE says that syncfs(2) cannot be trusted. Linux does not pass that call on to most FUSE filesystems, and
+	// reports success. Each file and each directory then needs an fsync(2).
+	isFUSE bool
 }
 
 // stageShelves is the number of subdirectories over which a stage spreads its inodes.
@@ -53,7 +57,12 @@ func newStage(parent string) (*stage, error) {
 		return nil, err
 	}
 	s := &stage{dir: dir, root: procPath(dir), parent: parent, created: created}
-	err = s.checkPrivate()
+	var destination unix.Statfs_t
+	err = pathError("examine", parent, unix.Fstatfs(int(dir.Fd()), &destination))
+	s.isFUSE = destination.Type == unix.FUSE_SUPER_MAGIC
+	if err == nil {
+		err = s.checkPrivate()
+	}
 	if err == nil {
 		err = s.dropDefaultACL()
 	}
@@ -154,6 +163,11 @@ func (s *stage) move(ino ids.Ino, inode node, to string, setMetadata func(path s
 			return err
 		}
 		defer f.Close()
+		if s.isFUSE {
+			if err := syncDir(f); err != nil {
+				return err
+			}
+		}
 		if err := renameNew(from, to); err != nil {
 			return err
 		}
@@ -179,32 +193,64 @@ func (s *stage) move(ino ids.Ino, inode node, to string, setMetadata func(path s
 	return pathError("link", to, err)
 }
 
-// sync makes the files durable, and those that have left the stage.
+// sync makes the files durable, and those that have left the stage. If isFUSE is set, the caller must have synced the
+// data of each file.
 func (s *stage) sync() error {
+	if s.only == nil {
+		if err := unix.Syncfs(int(s.dir.Fd())); err != nil || !s.isFUSE {
+			return pathError("sync", s.parent, err)
+		}
+		return s.syncParents()
+	}
 	for _, f := range s.only {
 		err := unix.Fsync(int(f.Fd()))
 		if err == unix.EINVAL { // some filesystems cannot sync a directory
 			s.endSyncOnly()
-			break
+			return s.sync()
 		}
 		if err != nil {
 			return pathError("sync", s.parent, err)
 		}
 	}
-	if s.only != nil {
-		return nil
+	return nil
+}
+
+// parents returns the paths of the directories outside the stage that get new entries.
+func (s *stage) parents() (names []string) {
+	for up := range 1 + s.created {
+		names = append(names, s.root+strings.Repeat("/..", 1+up))
 	}
-	return pathError("sync", s.parent, unix.Syncfs(int(s.dir.Fd())))
+	return names
+}
+
+func (s *stage) syncParents() error {
+	for _, name := range s.parents() {
+		dir, err := os.Open(name)
+		if errors.Is(err, fs.ErrPermission) { // the caller may write to a directory that it cannot read
+			continue
+		}
+		if err == nil {
+			err = cmp.Or(syncDir(dir), dir.Close())
+		}
+		if err != nil {
+			return s.explain(err)
+		}
+	}
+	return nil
+}
+
+// syncDir syncs the entries of a directory, if its filesystem can.
+func syncDir(dir *os.File) error {
+	if err := dir.Sync(); !errors.Is(err, unix.EINVAL) {
+		return err
+	}
+	return nil
 }
 
 // syncOnly limits sync to one regular file and the directories that get new entries, if it can open them. A sync of the
 // whole filesystem is best for a tree. But one file should not wait for the writes of other programs, or for the spool.
 func (s *stage) syncOnly(ino ids.Ino) {
-	names := []string{s.pathOf(ino)}
-	for up := range 1 + s.created {
-		names = append(names, s.root+strings.Repeat("/..", 1+up))
-	}
-	for _, name := range names {
+	for _, name := range append(s.parents(), s.pathOf(ino)) {
 		f, err := os.Open(name)
 		if err != nil {
 			s.endSyncOnly()
@@ -220,33 +266,6 @@ func (s *stage) endSyncOnly() {
 		_ = f.Close() // it was not written
 	}
 	s.only = nil
-}
-
-// syncEach syncs the regular files that have not moved yet, and calls failed for each that cannot be synced.
-func (s *stage) syncEach(failed func(ids.Ino, error)) error {
-	for shelf, exists := range s.shelves {
-		if !exists {
-			continue
-		}
-		entries, err := os.ReadDir(s.shelf(shelf))
-		if err != nil {
-			return s.explain(err)
-		}
-		for _, entry := range entries {
-			ino, err := strconv.ParseUint(entry.Name(), 10, 64)
-			if err != nil || !entry.Type().IsRegular() {
-				continue
-			}
-			f, err := os.OpenFile(s.pathOf(ids.Ino(ino)), os.O_WRONLY, 0)
-			if err == nil {
-				err = cmp.Or(f.Sync(), f.Close())
-			}
-			if err != nil {
-				failed(ids.Ino(ino), err)
-			}
-		}
-	}
-	return nil
 }
 
 // remove removes the stage, with the inodes that are still there.
