@@ -19,15 +19,18 @@ func IsUnused(r index.Reader) bool {
 
 // RootClaims describes what mounts hold on the root directory. r must show the newest state.
 //
-// reading is true if a mount has a lease, and so may answer from its caches. writing is true if a mount has an
-// intent or the exclusive lease, and so may change the directory or its files without asking again.
-func RootClaims(r index.Reader) (reading, writing bool) {
-	writing = ExclusiveHolder(r, ids.RootIno) != 0
+// leased is true if a mount has a lease, and so may answer from its caches. writer is 0, or a mount
+// that can make changes which the namespace cannot refuse in time: one with the exclusive lease, or
+// with an intent on the contents of the files.
+func RootClaims(r index.Reader) (leased bool, writer ids.NodeID) {
+	writer = ExclusiveHolder(r, ids.RootIno)
 	for _, t := range loadTenures(r, ids.RootIno) {
-		reading = reading || t.lease != 0
-		writing = writing || t.intent&AllParts != 0
+		leased = leased || t.lease != 0
+		if t.intent&Contents != 0 {
+			writer = t.node
+		}
 	}
-	return reading, writing
+	return leased, writer
 }
 
 // DiscardedBefore returns a timestamp from which garbage collection keeps every version of every file, other

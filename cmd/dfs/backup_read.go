@@ -375,11 +375,12 @@ the command keeps the files that are complete, names the others, and fails.`,
 			}
 			defer func() { err = errors.Join(err, im.Close()) }()
 			result, err := im.Extract(cmd.Context(), args[1], to)
-			if r.bar.clear(); err != nil {
+			r.bar.clear()
+			if result == nil {
 				return err
 			}
-			return e.reportBackupResult(im, result, "extracted", f.asJSON,
-				"another moment may have them; see: dfs backup get --help")
+			const help = "another moment may have them; see: dfs backup get --help"
+			return errors.Join(e.reportBackupResult(im, result, "extracted", f.asJSON, help), err)
 		},
 	}
 	f.addTo(cmd)
@@ -397,9 +398,6 @@ func (e *env) reportBackupResult(im *archive.Image, r *archive.Result, verb stri
 		return err
 	}
 	switch {
-	case r.Unfinished != "":
-		err := errs.New(errs.IO, "the files are written, but the last step has failed: %s", r.Unfinished)
-		return hint.Add(err, "a crash may lose some of them; check the destination, or get them into another one")
 	case r.Outage != "":
 		err := errs.New(errs.Unavailable, "some files were not written, because the target has gone away: %s", r.Outage)
 		return hint.Add(err, "when the target is back, get the listed paths into another directory")

@@ -32,5 +32,5 @@
 //	BI2  No subgroup serves restored rows until all have a complete and durable copy from one attempt.
 //	BI3  A restore changes nothing unless each disk has room for the subgroups that its groups will own.
 //	BI4  During a restore, only the owner of a subgroup has rows of it.
-//	BI5  A restore deletes or imports no row while a mount can use a lease or an intent from before the restore.
+//	BI5  A restore deletes or imports no row while a mount can use a lease, or an intent on contents, from before.
 package backup

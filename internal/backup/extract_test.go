@@ -18,6 +18,7 @@ import (
 
 	"dfs/internal/backup/archive"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/tests/loopdisk"
@@ -169,7 +170,8 @@ func TestExtractGivesUpTheLargestFile(t *testing.T) {
 	})
 }
 
-// thinVolume returns a disk of 12 MiB that accepts writes to its last 3 MiB, and then fails to store them.
+// thinVolume returns a disk of 12 MiB that accepts writes to its last 3 MiB, and then fails to
+// store them.
 func thinVolume(t *testing.T) *loopdisk.Disk {
 	const size, stored = 12 << 20, 9 << 20
 	pool := mountTemp(t, "tmpfs", fmt.Sprint("size=", stored))
@@ -183,7 +185,8 @@ func thinVolume(t *testing.T) *loopdisk.Disk {
 		t.Fatal(err)
 	}
 	defer image.Close()
-	if err := unix.Fallocate(int(image.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, stored, size); err != nil {
+	const punchHole = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
+	if err := unix.Fallocate(int(image.Fd()), punchHole, stored, size); err != nil {
 		t.Fatal(err)
 	}
 	if err := unix.Fallocate(int(image.Fd()), 0, 0, stored); err != nil {
@@ -192,7 +195,8 @@ func thinVolume(t *testing.T) *loopdisk.Disk {
 	return disk
 }
 
-// BA1, BA2: the destination loses some writes after it has accepted them. That costs only the files that they belong to.
+// BA1, BA2: the destination loses some writes after it has accepted them. That costs only the files
+// that they belong to.
 func TestExtractToThinVolume(t *testing.T) {
 	disk := thinVolume(t)
 	simulate(t, func(t *testing.T, m *model) {
@@ -200,8 +204,8 @@ func TestExtractToThinVolume(t *testing.T) {
 		result := m.extractAll(disk.Path)
 		m.must(disk.Unmount()) // so that nothing comes from the cache
 		m.must(disk.Mount())
-		if len(result.Failed) == 0 || len(result.Failed) == len(names) || result.Unfinished != "" {
-			t.Fatalf("%d of %d files have failed; the last error is %q", len(result.Failed), len(names), result.Unfinished)
+		if len(result.Failed) == 0 || len(result.Failed) == len(names) {
+			t.Fatalf("%d of %d files have failed", len(result.Failed), len(names))
 		}
 		files := m.files()
 		for _, name := range names {
@@ -214,63 +218,120 @@ func TestExtractToThinVolume(t *testing.T) {
 	})
 }
 
-// A syncRecorder is a FUSE filesystem that records which inodes get an fsync(2). Linux passes it no syncfs(2).
+// A syncRecorder is a FUSE filesystem that passes all requests on to a directory, and records the
+// calls of fsync(2). Linux passes it no syncfs(2).
 type syncRecorder struct {
 	fuse.RawFileSystem
-	synced sync.Map // of inode numbers
+	failsFirst bool // the first fsync of each inode fails
+
+	mu     sync.Mutex
+	synced map[uint64]bool // by inode number; false if the inode has got an entry since its last fsync
 }
 
-func (r *syncRecorder) record(cancel <-chan struct{}, header fuse.InHeader) fuse.Status {
+func (r *syncRecorder) inode(cancel <-chan struct{}, node uint64) uint64 {
 	var out fuse.AttrOut
-	status := r.GetAttr(cancel, &fuse.GetAttrIn{InHeader: header}, &out)
-	r.synced.Store(out.Ino, true)
-	return status
+	r.GetAttr(cancel, &fuse.GetAttrIn{InHeader: fuse.InHeader{NodeId: node}}, &out)
+	return out.Ino
 }
 
 func (r *syncRecorder) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	return r.record(cancel, in.InHeader)
+	ino := r.inode(cancel, in.NodeId)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	_, repeated := r.synced[ino]
+	r.synced[ino] = true
+	if r.failsFirst && !repeated {
+		return fuse.EIO
+	}
+	return fuse.OK
 }
 
 func (r *syncRecorder) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	return r.record(cancel, in.InHeader)
+	return r.Fsync(cancel, in)
 }
 
-// An extraction syncs each file and each directory on a destination for which syncfs(2) does nothing.
-func TestExtractToFUSE(t *testing.T) {
+func (r *syncRecorder) Rename(cancel <-chan struct{}, in *fuse.RenameIn, from, to string) fuse.Status {
+	ino := r.inode(cancel, in.Newdir)
+	r.mu.Lock()
+	if r.synced[ino] {
+		r.synced[ino] = false
+	}
+	r.mu.Unlock()
+	return r.RawFileSystem.Rename(cancel, in, from, to)
+}
+
+func (r *syncRecorder) isSynced(info os.FileInfo) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.synced[info.Sys().(*syscall.Stat_t).Ino]
+}
+
+// mount returns the mount point.
+func (r *syncRecorder) mount(t *testing.T) string {
 	root, err := gofs.NewLoopbackRoot(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
-	recorder := &syncRecorder{RawFileSystem: gofs.NewNodeFS(root, &gofs.Options{})}
+	r.RawFileSystem = gofs.NewNodeFS(root, &gofs.Options{})
+	r.synced = map[uint64]bool{}
 	top := t.TempDir()
-	server, err := fuse.NewServer(recorder, top, &fuse.MountOptions{DirectMount: true})
+	server, err := fuse.NewServer(r, top, &fuse.MountOptions{DirectMount: true})
 	if err != nil {
 		testenv.Unavailable(t, "cannot mount: %v", err)
 	}
 	go server.Serve()
-	defer server.Unmount()
+	t.Cleanup(func() { server.Unmount() })
 	if err := server.WaitMount(); err != nil {
 		t.Fatal(err)
 	}
+	return top
+}
+
+// fillSmallTree makes six files: three with data, an empty one and two directories.
+func (m *model) fillSmallTree() {
+	m.fill(3, 100)
+	dir := m.makeInode(ids.RootIno, "dir", unix.S_IFDIR|0o755)
+	m.makeInode(m.makeInode(dir, "subdir", unix.S_IFDIR|0o500), "empty", unix.S_IFREG|0o600)
+}
+
+// An extraction syncs each file and each directory on a destination for which syncfs(2) does
+// nothing.
+func TestExtractToFUSE(t *testing.T) {
+	recorder := new(syncRecorder)
+	top := recorder.mount(t)
 	simulate(t, func(t *testing.T, m *model) {
-		m.fill(3, 100)
-		m.makeInode(m.makeInode(ids.RootIno, "dir", unix.S_IFDIR|0o755), "subdir", unix.S_IFDIR|0o500)
-		if result := m.extractAll(filepath.Join(top, "new/new")); result.Files != 5 || result.Unfinished != "" {
+		m.fillSmallTree()
+		if result := m.extractAll(filepath.Join(top, "new/new")); result.Files != 6 {
 			t.Fatalf("the result is %+v", result)
 		}
-	})
-	err = filepath.Walk(top, func(path string, info os.FileInfo, err error) error {
-		if err != nil {
+		m.must(filepath.Walk(top, func(path string, info os.FileInfo, err error) error {
+			if err == nil && !recorder.isSynced(info) {
+				t.Errorf("%s was not synced", path)
+			}
 			return err
-		}
-		if _, ok := recorder.synced.Load(info.Sys().(*syscall.Stat_t).Ino); !ok {
-			t.Errorf("%s was not synced", path)
-		}
-		return nil
+		}))
 	})
-	if err != nil {
-		t.Error(err)
-	}
+}
+
+// BA2: a destination that fails its syncs but keeps the data costs no file. A mount of dfs does so
+// after a loss whose extent it does not know.
+func TestExtractSurvivesFailedSyncs(t *testing.T) {
+	to := (&syncRecorder{failsFirst: true}).mount(t)
+	simulate(t, func(t *testing.T, m *model) {
+		m.fillSmallTree()
+		m.startBackup(settings)
+		m.sync(false)
+		im, err := open(m.store).Load(m.Context(), 0)
+		m.must(err)
+		defer im.Close()
+		result, err := im.Extract(m.Context(), "/", to)
+		if errs.KindOf(err) != errs.IO || result == nil || result.Files != 6 || len(result.Failed) > 0 {
+			t.Fatalf("the result is %+v: %v", result, err)
+		}
+		if _, err := os.Stat(filepath.Join(to, "dir/subdir/empty")); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // forbidChown takes CAP_CHOWN from the calling goroutine for the rest of its life.

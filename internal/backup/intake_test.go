@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -147,7 +148,8 @@ func (r *timedRestore) Begin(ctx context.Context, owner []ids.Group) (uint64, er
 	return move, err
 }
 
-// BI5: a restore waits before its first import if a mount has a lease on the empty root, and only then.
+// BI5: a restore waits before its first import if a mount has a lease on the empty root, and only
+// then.
 func TestRestoreOutlastsLeases(t *testing.T) {
 	holder := namespace.Holder{Node: 9, Incarnation: 1}
 	listing := []namespace.Claim{{Dir: ids.RootIno, Parts: namespace.Listing}}
@@ -183,7 +185,8 @@ func TestRestoreOutlastsLeases(t *testing.T) {
 	})
 }
 
-// BI5: a restore does not begin while a mount may change the root without asking the namespace again.
+// BI5: a restore does not begin while a mount may change the root without asking the namespace
+// again.
 func TestRestoreAwaitsWriters(t *testing.T) {
 	holder := namespace.Holder{Node: 9, Incarnation: 1}
 	contents := []namespace.Claim{{Dir: ids.RootIno, Parts: namespace.Contents}}
@@ -196,15 +199,13 @@ func TestRestoreAwaitsWriters(t *testing.T) {
 			simulate(t, func(t *testing.T, _ *model) {
 				c := newCluster(t)
 				in := c.receive()
-				c.do(op)
+				err := c.beginWithRace(in, func() { c.do(op) })
+				if errs.KindOf(err) != errs.Busy || !strings.Contains(err.Error(), "node 9") || in.Restoring() {
+					t.Fatalf("with a writer that came between the check and the seal: %v", err)
+				}
+				c.checkServes()
 				if _, err := in.Check(t.Context(), 0); errs.KindOf(err) != errs.Busy {
 					t.Errorf("with a writer that stays: %v", err)
-				}
-
-				c.sealUnchecked()
-				c.checkServes()
-				if in.Restoring() {
-					t.Fatal("the restore goes on although the writer came between the check and the seal")
 				}
 
 				time.AfterFunc(5*time.Second, func() {
@@ -218,12 +219,14 @@ func TestRestoreAwaitsWriters(t *testing.T) {
 	}
 }
 
-// sealUnchecked starts a restore without Check, and gives the leader the time to seal the subgroups.
-func (c *cluster) sealUnchecked() {
-	c.must(registry.Update(c.Context(), c.client, placement.LayoutKey, func(l *placement.Layout) (*placement.Layout, error) {
-		l.LastMove++
-		l.Restore = placement.Restore{Move: l.LastMove, Phase: placement.Sealing}
-		return l, nil
-	}))
-	c.pass(5 * time.Second)
+// beginWithRace begins a restore, and calls race between the check of the cluster and the seal.
+func (c *cluster) beginWithRace(in *intake.Intake, race func()) error {
+	hasBackup := in.HasBackup
+	defer func() { in.HasBackup = hasBackup }()
+	in.HasBackup = func() bool { // Check asks this last
+		race()
+		return false
+	}
+	_, err := in.Begin(c.Context(), c.Router(1).Routes().Owner)
+	return err
 }

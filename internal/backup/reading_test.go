@@ -307,11 +307,12 @@ func TestRestoreNeedsEmptyCluster(t *testing.T) {
 			simulate(t, func(t *testing.T, _ *model) {
 				c := newCluster(t, 1, 2)
 				in := c.receive()
-				use(c)
-				if _, err := in.Begin(t.Context(), c.Router(1).Routes().Owner); errs.KindOf(err) != errs.NotEmpty {
-					t.Errorf("Begin: %v", err)
+				if err := c.beginWithRace(in, func() { use(c) }); errs.KindOf(err) != errs.NotEmpty {
+					t.Errorf("with a use between the check and the seal: %v", err)
 				}
-				c.sealUnchecked() // as if the use had come between the check and the seal
+				if _, err := in.Check(t.Context(), 0); errs.KindOf(err) != errs.NotEmpty {
+					t.Errorf("Check: %v", err)
+				}
 				for sub := range ids.Subgroup(dataShards + 1) {
 					if state := c.owner(sub).State(sub); state != group.Owned || in.Restoring() {
 						t.Errorf("subgroup %d is in state %d", sub, state)

@@ -38,11 +38,15 @@ type Failure struct {
 // root go directly into dir. Extract restores types, hard links, holes, permissions, times and extended
 // attributes, and owners if the caller is root.
 //
-// Extract overwrites nothing, and a file gets its name only once it is complete. It writes all files that it can, and
-// the result lists the others: those that the backup lacks, those that the destination refuses, the largest ones if the
-// destination fills up, and the incomplete ones if the target goes away after some data has arrived. The files are
-// durable when Extract returns, unless Result.Unfinished is set. Extract fails with errs.NotFound, with errs.Exists, and
-// with errs.Stale if the backup does not have the moment at all. No file has got a name then.
+// Extract overwrites nothing, and a file gets its name only once it is complete. It writes all
+// files that it can, and the result lists the others: those that the backup lacks, those that the
+// destination refuses, the largest ones if the destination fills up, and the incomplete ones if the
+// target goes away after some data has arrived.
+//
+// Extract syncs the contents and the names of the files. It fails with errs.NotFound, with
+// errs.Exists, and with errs.Stale if the backup does not have the moment at all. If it fails after
+// the first file has got its name, as when the last sync does, it returns the result together with
+// the error. Otherwise a failure leaves no file behind.
 func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error) {
 	name = path.Clean("/" + name)
 	e := &extraction{
@@ -57,10 +61,14 @@ func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error)
 	if err := cmp.Or(im.x.Err(), err); err != nil {
 		return nil, err
 	}
-	if err := e.run(ctx, top, dir); err != nil {
-		return nil, errs.Wrap(errs.KindOf(err), err, "extract %s", name)
+	err = e.run(ctx, top, dir)
+	if err != nil {
+		err = errs.Wrap(errs.KindOf(err), err, "extract %s", name)
 	}
-	return e.result, nil
+	if !e.named {
+		return nil, err
+	}
+	return e.result, err
 }
 
 // An extraction is the state of Image.Extract. It has three passes:
@@ -90,6 +98,8 @@ type extraction struct {
 	noEviction bool         // giving up files has not made room; see withRoom
 
 	receipts spool // of all writes, in one bucket; see receipts.go
+	unsynced error // see noteSync
+	named    bool  // files may have appeared in the destination
 }
 
 // An entry is a name in the tree.
@@ -199,14 +209,7 @@ func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error
 	if err != nil {
 		return err
 	}
-	named := false // whether files may have appeared in dir
-	defer func() {
-		err = errors.Join(err, e.stage.remove())
-		if named && err != nil { // the caller still needs the lists of the result
-			e.result.Unfinished = err.Error()
-			err = nil
-		}
-	}()
+	defer func() { err = errors.Join(err, e.stage.remove()) }()
 	if err := eachTop(ctx, func(n *entry) error { return e.create(ctx, n) }); err != nil {
 		return err
 	}
@@ -222,15 +225,23 @@ func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error
 	if err := eachTop(ctx, func(n *entry) error { return e.assemble(ctx, n) }); err != nil {
 		return err
 	}
-	if err := e.stage.sync(); err != nil {
-		return err
-	}
-	named = true
+	// The data is durable now, so a further sync that fails is no reason to throw the files away.
+	e.noteSync(e.stage.sync())
+	e.named = true
 	err = eachTop(context.WithoutCancel(ctx), func(n *entry) error {
 		e.place(n, dir)
 		return nil
 	})
-	return cmp.Or(err, e.stage.sync())
+	e.noteSync(e.stage.sync())
+	return cmp.Or(err, e.unsynced)
+}
+
+// noteSync records the outcome of a sync of names and attributes.
+func (e *extraction) noteSync(err error) {
+	if err != nil && e.unsynced == nil {
+		err = errs.New(errs.IO, "the files are written, but a crash may lose some of them: %s", withoutPath(err))
+		e.unsynced = hint.Add(err, "check the filesystem of the destination, or get the files into another one")
+	}
 }
 
 func checkFree(name string) error {
@@ -408,13 +419,17 @@ func (e *extraction) assemble(ctx context.Context, n *entry) error {
 	if err != nil || !inode.IsDir() || !e.isIntact(n.ino) || e.failed[n.ino] != nil {
 		return nil
 	}
-	return e.eachEntry(ctx, n, func(child *entry) error {
+	err = e.eachEntry(ctx, n, func(child *entry) error {
 		if err := e.assemble(ctx, child); err != nil {
 			return err
 		}
 		e.place(child, e.stage.pathOf(n.ino))
 		return nil
 	})
+	if err == nil && e.stage.isFUSE {
+		e.noteSync(syncPath(e.stage.pathOf(n.ino)))
+	}
+	return err
 }
 
 // place gives a file or a complete tree its metadata and its name in a directory, or else adds it to the result.

@@ -1,7 +1,6 @@
 package archive
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -16,12 +15,13 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// A destination may accept a write and lose it later, as a thin volume does when its pool is full. The next syncfs(2)
-// then fails, and names no file. NFS fails that call too if it only repeats an error of a file that was given up long
-// ago. Neither case must cost all files (BA2).
+// A destination may accept a write and lose it later, as a thin volume does when its pool is full.
+// The next syncfs(2) then fails, and names no file. NFS fails that call too if it only repeats an
+// error of a file that was given up long ago. Neither case must cost all files (BA2).
 //
-// An fsync(2) of each file does not settle the question, because Linux forgets the error of a closed file together with
-// its cached inode. So an extraction keeps a checksum of each write, and after a failed sync reads all files back.
+// An fsync(2) of each file does not settle the question. Linux forgets the error of a closed file
+// together with its cached inode, and some filesystems fail the call for a loss elsewhere. So an
+// extraction keeps a checksum of each write, and after a failed sync reads all files back.
 
 // A receipt describes one write to a file.
 type receipt struct {
@@ -32,7 +32,8 @@ type receipt struct {
 var errLostWrite = errors.New("the destination has lost a part of the data")
 
 func (e *extraction) addReceipt(ino ids.Ino, off int64, data []byte) {
-	e.receipts.add(nil, codec.AppendUvarints(nil, uint64(ino), uint64(off), uint64(len(data)), uint64(checksum.Of(data))))
+	record := codec.AppendUvarints(nil, uint64(ino), uint64(off), uint64(len(data)), uint64(checksum.Of(data)))
+	e.receipts.add(nil, record)
 }
 
 // decodeReceipts returns the receipts that addReceipt has encoded, by file.
@@ -48,51 +49,45 @@ func decodeReceipts(records []byte) map[ids.Ino][]receipt {
 
 // syncData makes the data of all files durable, and gives up the files for which that fails.
 func (e *extraction) syncData(ctx context.Context) error {
-	if err := e.stage.sync(); err != nil {
-		e.chain.warn(errs.Wrap(errs.IO, err, "the destination may have lost data; reading each file back"))
-		return e.eachWritten(ctx, syncAndReadBack)
+	err := e.stage.sync()
+	if err == nil && e.stage.isFUSE {
+		err = e.stage.syncEach(ctx)
 	}
-	if e.stage.isFUSE {
-		return e.eachWritten(ctx, func(f *os.File, _ []receipt) error { return f.Sync() })
+	if err == nil || ctx.Err() != nil {
+		return ctx.Err()
 	}
-	return nil
-}
-
-// eachWritten calls check for each file that has data, and gives the file up if check fails. A large file may get
-// several calls, each with some of its receipts. eachWritten consumes the receipts.
-func (e *extraction) eachWritten(ctx context.Context, check func(*os.File, []receipt) error) error {
 	if e.receipts.buckets.Len() == 0 {
-		return nil
+		return nil // no file has data
 	}
+	e.chain.warn(errs.Wrap(errs.IO, err, "the destination may have lost data; reading each file back"))
 	return e.receipts.take(nil, func(records []byte) error {
 		byFile := decodeReceipts(records)
 		for _, ino := range slices.Sorted(maps.Keys(byFile)) {
-			if err := ctx.Err(); err != nil {
-				return err
-			}
-			if e.failed[ino] != nil {
+			if e.failed[ino] != nil || ctx.Err() != nil {
 				continue
 			}
-			f, err := os.OpenFile(e.stage.pathOf(ino), os.O_RDWR, 0)
-			if err == nil {
-				err = cmp.Or(check(f, byFile[ino]), f.Close())
-			}
-			if err != nil {
+			if err := readBack(e.stage.pathOf(ino), byFile[ino]); err != nil {
 				e.giveUp(ino, err)
 			}
 		}
-		return nil
+		return ctx.Err()
 	})
 }
 
-// syncAndReadBack fails unless the storage below a file has the data of some writes.
-func syncAndReadBack(f *os.File, receipts []receipt) error {
-	if err := f.Sync(); err != nil {
+// readBack fails unless the storage below a file has the data of some writes.
+func readBack(name string, receipts []receipt) error {
+	f, err := os.Open(name)
+	if err != nil {
 		return err
+	}
+	defer f.Close()
+	_ = f.Sync() // it may report an earlier error, and the comparison below decides about that
+	if err := f.Sync(); err != nil && !errors.Is(err, unix.EINVAL) {
+		return err // the cache may still have data that the storage refuses
 	}
 	// A page that could not be written stays in the cache, and looks as if it had been.
 	if err := unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED); err != nil {
-		return pathError("drop the cached pages of", f.Name(), err)
+		return pathError("drop the cached pages of", name, err)
 	}
 	var data []byte
 	for _, r := range receipts {

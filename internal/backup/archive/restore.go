@@ -61,9 +61,6 @@ type Result struct {
 	// Only Extract sets these fields.
 	Failed []Failure `json:"failed,omitempty"`
 	Outage string    `json:"outage,omitempty"` // the error of a target that has gone away; Failed has what that has cost
-
-	// Unfinished is an error that came after the first file had got its name. The names may not be durable.
-	Unfinished string `json:"unfinished,omitempty"`
 }
 
 func (r *Result) addDamage(err error) {

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"dfs/internal/index/btree"
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 )
@@ -15,14 +16,16 @@ import (
 const (
 	spoolMemory  = 4 << 20  // bytes that a spool buffers
 	segmentBytes = 64 << 10 // the size at which a segment ends
-	linkBytes    = 16       // of an encoded segment
+	linkBytes    = 20       // of an encoded segment
 )
 
 // A spool sorts records into buckets, in a temporary file. It returns the records of a bucket in the order in which
 // they were added. Its memory grows with the number of buckets, but not with the number of records.
 //
-// Consecutive records of one bucket form a segment. Each segment begins with the position of the previous segment of
-// its bucket.
+// Consecutive records of one bucket form a segment. Each segment begins with the position of the
+// previous segment of its bucket, and with the checksum of that segment. A temporary directory on a
+// thin volume may return zeros for pages that it has accepted. Without the checksums, those zeros
+// would look like the first segment of a bucket.
 type spool struct {
 	dir     string               // for the file, as in Archive.TempDir
 	buckets btree.Tree[*segment] // the last segment of each bucket
@@ -36,7 +39,26 @@ type spool struct {
 }
 
 // A segment is a range of a spool. The zero value stands for none.
-type segment struct{ off, len int64 }
+type segment struct {
+	off, len int64
+	crc      uint32 // valid once the segment cannot grow
+}
+
+func (g segment) append(b []byte) []byte {
+	b = binary.BigEndian.AppendUint64(b, uint64(g.off))
+	b = binary.BigEndian.AppendUint64(b, uint64(g.len))
+	return binary.BigEndian.AppendUint32(b, g.crc)
+}
+
+func decodeSegment(link []byte) segment {
+	return segment{
+		off: int64(binary.BigEndian.Uint64(link)),
+		len: int64(binary.BigEndian.Uint64(link[8:])),
+		crc: binary.BigEndian.Uint32(link[16:]),
+	}
+}
+
+var errSpoolDamaged = errors.New("the file has lost data")
 
 // add appends a record to a bucket. It copies both. If add fails, it sets s.err.
 func (s *spool) add(bucket, record []byte) {
@@ -47,7 +69,16 @@ func (s *spool) add(bucket, record []byte) {
 	s.open.len += int64(len(record))
 }
 
+// endSegment makes the open segment final, if there is one.
+func (s *spool) endSegment() {
+	if s.open != nil {
+		s.open.crc = checksum.Of(s.buffer[s.open.off-s.flushed:])
+	}
+	s.open = nil
+}
+
 func (s *spool) beginSegment(bucket []byte) {
+	s.endSegment()
 	if len(s.buffer) >= spoolMemory {
 		s.flush()
 	}
@@ -57,8 +88,7 @@ func (s *spool) beginSegment(bucket []byte) {
 		s.buckets.Set(bytes.Clone(bucket), last)
 	}
 	next := segment{off: s.flushed + int64(len(s.buffer)), len: linkBytes}
-	s.buffer = binary.BigEndian.AppendUint64(s.buffer, uint64(last.off))
-	s.buffer = binary.BigEndian.AppendUint64(s.buffer, uint64(last.len))
+	s.buffer = last.append(s.buffer)
 	*last = next
 	s.open = last
 	s.openBucket = append(s.openBucket[:0], bucket...)
@@ -86,7 +116,7 @@ func (s *spool) first(from []byte) (bucket []byte, ok bool) {
 func (s *spool) take(bucket []byte, use func(records []byte) error) error {
 	last, _ := s.buckets.Get(bucket)
 	s.buckets.Delete(bucket)
-	s.open = nil
+	s.endSegment()
 	var segments []segment
 	for next := *last; next.len != 0; {
 		segments = append(segments, next)
@@ -94,14 +124,21 @@ func (s *spool) take(bucket []byte, use func(records []byte) error) error {
 		if err != nil {
 			return err
 		}
-		next = segment{int64(binary.BigEndian.Uint64(link)), int64(binary.BigEndian.Uint64(link[8:]))}
+		previous := decodeSegment(link)
+		if previous.off < 0 || previous.len < 0 || previous.len > next.off-previous.off {
+			return tempError(errSpoolDamaged)
+		}
+		next = previous
 	}
 	for _, next := range slices.Backward(segments) {
-		records, err := s.read(next.off+linkBytes, next.len-linkBytes)
+		whole, err := s.read(next.off, next.len)
 		if err != nil {
 			return err
 		}
-		if err := use(records); err != nil {
+		if checksum.Of(whole) != next.crc {
+			return tempError(errSpoolDamaged)
+		}
+		if err := use(whole[linkBytes:]); err != nil {
 			return err
 		}
 	}

@@ -2,6 +2,7 @@ package archive
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -31,8 +32,9 @@ type stage struct {
 	shelves [stageShelves]bool // which of them exist
 	only    []*os.File         // see syncOnly
 
-	// isFUSE says that syncfs(2) cannot be trusted. Linux does not pass that call on to most FUSE filesystems, and
-	// reports success. Each file and each directory then needs an fsync(2).
+	// isFUSE says that syncfs(2) cannot be trusted. Linux does not pass that call on to most FUSE
+	// filesystems, and reports success. Each file and each directory then needs an fsync(2). It is
+	// also set if the type is unknown.
 	isFUSE bool
 }
 
@@ -58,11 +60,8 @@ func newStage(parent string) (*stage, error) {
 	}
 	s := &stage{dir: dir, root: procPath(dir), parent: parent, created: created}
 	var destination unix.Statfs_t
-	err = pathError("examine", parent, unix.Fstatfs(int(dir.Fd()), &destination))
-	s.isFUSE = destination.Type == unix.FUSE_SUPER_MAGIC
-	if err == nil {
-		err = s.checkPrivate()
-	}
+	s.isFUSE = unix.Fstatfs(int(dir.Fd()), &destination) != nil || destination.Type == unix.FUSE_SUPER_MAGIC
+	err = s.checkPrivate()
 	if err == nil {
 		err = s.dropDefaultACL()
 	}
@@ -163,11 +162,6 @@ func (s *stage) move(ino ids.Ino, inode node, to string, setMetadata func(path s
 			return err
 		}
 		defer f.Close()
-		if s.isFUSE {
-			if err := syncDir(f); err != nil {
-				return err
-			}
-		}
 		if err := renameNew(from, to); err != nil {
 			return err
 		}
@@ -193,26 +187,29 @@ func (s *stage) move(ino ids.Ino, inode node, to string, setMetadata func(path s
 	return pathError("link", to, err)
 }
 
-// sync makes the files durable, and those that have left the stage. If isFUSE is set, the caller must have synced the
-// data of each file.
+// sync makes the files durable, and those that have left the stage. If isFUSE is set, the caller
+// needs syncEach too.
 func (s *stage) sync() error {
-	if s.only == nil {
-		if err := unix.Syncfs(int(s.dir.Fd())); err != nil || !s.isFUSE {
-			return pathError("sync", s.parent, err)
-		}
-		return s.syncParents()
-	}
 	for _, f := range s.only {
 		err := unix.Fsync(int(f.Fd()))
 		if err == unix.EINVAL { // some filesystems cannot sync a directory
 			s.endSyncOnly()
-			return s.sync()
+			break
 		}
 		if err != nil {
 			return pathError("sync", s.parent, err)
 		}
 	}
-	return nil
+	if s.only != nil {
+		return nil
+	}
+	err := pathError("sync", s.parent, unix.Syncfs(int(s.dir.Fd())))
+	if s.isFUSE {
+		for _, name := range append(s.parents(), s.root) {
+			err = cmp.Or(err, syncPath(name))
+		}
+	}
+	return s.explain(err)
 }
 
 // parents returns the paths of the directories outside the stage that get new entries.
@@ -223,34 +220,49 @@ func (s *stage) parents() (names []string) {
 	return names
 }
 
-func (s *stage) syncParents() error {
-	for _, name := range s.parents() {
-		dir, err := os.Open(name)
-		if errors.Is(err, fs.ErrPermission) { // the caller may write to a directory that it cannot read
-			continue
-		}
-		if err == nil {
-			err = cmp.Or(syncDir(dir), dir.Close())
-		}
-		if err != nil {
-			return s.explain(err)
-		}
+// syncPath syncs a file or a directory. It does nothing if the filesystem cannot do that, or if the
+// caller may write to a directory but not open it.
+func syncPath(name string) error {
+	f, err := os.Open(name)
+	if errors.Is(err, fs.ErrPermission) {
+		return nil
 	}
-	return nil
-}
-
-// syncDir syncs the entries of a directory, if its filesystem can.
-func syncDir(dir *os.File) error {
-	if err := dir.Sync(); !errors.Is(err, unix.EINVAL) {
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(f.Sync(), f.Close()); !errors.Is(err, unix.EINVAL) {
 		return err
 	}
 	return nil
 }
 
-// syncOnly limits sync to one regular file and the directories that get new entries, if it can open them. A sync of the
-// whole filesystem is best for a tree. But one file should not wait for the writes of other programs, or for the spool.
+// syncEach syncs the regular files that have not moved yet. It stops at the first error.
+func (s *stage) syncEach(ctx context.Context) error {
+	for shelf, exists := range s.shelves {
+		if !exists {
+			continue
+		}
+		entries, err := os.ReadDir(s.shelf(shelf))
+		if err != nil {
+			return s.explain(err)
+		}
+		for _, entry := range entries {
+			if !entry.Type().IsRegular() {
+				continue
+			}
+			if err := cmp.Or(ctx.Err(), syncPath(filepath.Join(s.shelf(shelf), entry.Name()))); err != nil {
+				return s.explain(err)
+			}
+		}
+	}
+	return nil
+}
+
+// syncOnly limits sync to one regular file and the directories that get new entries, if it can open
+// them. A sync of the whole filesystem is best for a tree. But one file should not wait for the
+// writes of other programs, or for the spool.
 func (s *stage) syncOnly(ino ids.Ino) {
-	for _, name := range append(s.parents(), s.pathOf(ino)) {
+	for _, name := range append([]string{s.pathOf(ino)}, s.parents()...) {
 		f, err := os.Open(name)
 		if err != nil {
 			s.endSyncOnly()

@@ -1,6 +1,7 @@
 package intake
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -194,8 +195,8 @@ func (in *Intake) stopServing(ctx context.Context, owner []ids.Group) error {
 	l, err := in.await(ctx, "all groups have stopped serving", func(l placement.Layout) bool {
 		return l.Restore.Phase != placement.Sealing && l.Restore.Phase != placement.Reverting
 	})
-	if err == nil && l.Restore.Move == 0 {
-		return errNotEmpty
+	if err == nil && l.Restore.Move == 0 { // the leader has found a use after the seal, and has undone the seal
+		return cmp.Or(in.awaitUnused(ctx, l), errWriterCame)
 	}
 	return err
 }

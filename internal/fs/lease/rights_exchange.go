@@ -309,7 +309,8 @@ func (s *Sharer) hasRightsLocked() bool {
 // banned the mount. The next Share is a Reset, and asks again for what the open files need.
 func (s *Sharer) startOverLocked() {
 	if s.hasRightsLocked() { // a client that unmounts has returned its rights before the namespace forgets it
-		s.h.cfg.Logger.Warn("this mount has lost its rights to cache and buffer files, probably because it was slow to answer")
+		s.h.cfg.Logger.Warn("this mount has lost its rights to cache and buffer files, " +
+			"probably because it was slow to answer")
 	}
 	s.joined = false
 	s.losses.Add(1)
