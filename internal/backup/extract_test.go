@@ -2,13 +2,16 @@ package backup
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -180,6 +183,11 @@ func thinVolume(t *testing.T) *loopdisk.Disk {
 		testenv.Unavailable(t, "cannot make a disk: %v", err)
 	}
 	t.Cleanup(func() { disk.Detach() })
+	const inodes = "-N128" // loopdisk makes too few
+	format := exec.Command("mkfs.ext4", "-qF", "-m0", "-Jsize=4", "-b4096", inodes, disk.Path+".img")
+	if err := errors.Join(disk.Unmount(), format.Run(), disk.Mount()); err != nil {
+		t.Fatal(err)
+	}
 	image, err := os.OpenFile(disk.Path+".img", os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -207,6 +215,11 @@ func TestExtractToThinVolume(t *testing.T) {
 		if len(result.Failed) == 0 || len(result.Failed) == len(names) {
 			t.Fatalf("%d of %d files have failed", len(result.Failed), len(names))
 		}
+		for _, f := range result.Failed {
+			if strings.HasPrefix(f.Error, "open:") || strings.HasPrefix(f.Error, "write:") {
+				t.Errorf("%s has failed before the sync: %s", f.Path, f.Error)
+			}
+		}
 		files := m.files()
 		for _, name := range names {
 			listed := slices.ContainsFunc(result.Failed, func(f archive.Failure) bool { return f.Path == "/"+name })
@@ -222,7 +235,13 @@ func TestExtractToThinVolume(t *testing.T) {
 // calls of fsync(2). Linux passes it no syncfs(2).
 type syncRecorder struct {
 	fuse.RawFileSystem
-	failsFirst bool // the first fsync of each inode fails
+	failsDirs bool // each fsync of a directory fails
+
+	// With failsFiles, the first write stores nothing, and nobody is told. The third write is
+	// stored, but the next fsync of its file fails.
+	failsFiles bool
+	writes     atomic.Int32
+	failing    atomic.Uint64 // the node ID of that file
 
 	mu     sync.Mutex
 	synced map[uint64]bool // by inode number; false if the inode has got an entry since its last fsync
@@ -235,19 +254,33 @@ func (r *syncRecorder) inode(cancel <-chan struct{}, node uint64) uint64 {
 }
 
 func (r *syncRecorder) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	if r.failing.CompareAndSwap(in.NodeId, 0) {
+		return fuse.EIO
+	}
 	ino := r.inode(cancel, in.NodeId)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	_, repeated := r.synced[ino]
 	r.synced[ino] = true
-	if r.failsFirst && !repeated {
-		return fuse.EIO
-	}
 	return fuse.OK
 }
 
 func (r *syncRecorder) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	if r.failsDirs {
+		return fuse.EIO
+	}
 	return r.Fsync(cancel, in)
+}
+
+func (r *syncRecorder) Writev(cancel <-chan struct{}, in *fuse.WriteIn, data [][]byte) (uint32, fuse.Status) {
+	if r.failsFiles {
+		switch r.writes.Add(1) {
+		case 1:
+			return in.Size, fuse.OK
+		case 3:
+			r.failing.Store(in.NodeId)
+		}
+	}
+	return r.RawFileSystem.Writev(cancel, in, data)
 }
 
 func (r *syncRecorder) Rename(cancel <-chan struct{}, in *fuse.RenameIn, from, to string) fuse.Status {
@@ -275,7 +308,8 @@ func (r *syncRecorder) mount(t *testing.T) string {
 	r.RawFileSystem = gofs.NewNodeFS(root, &gofs.Options{})
 	r.synced = map[uint64]bool{}
 	top := t.TempDir()
-	server, err := fuse.NewServer(r, top, &fuse.MountOptions{DirectMount: true})
+	options := &fuse.MountOptions{DirectMount: true, DisabledCapabilities: fuse.CAP_PASSTHROUGH}
+	server, err := fuse.NewServer(r, top, options)
 	if err != nil {
 		testenv.Unavailable(t, "cannot mount: %v", err)
 	}
@@ -291,7 +325,7 @@ func (r *syncRecorder) mount(t *testing.T) string {
 func (m *model) fillSmallTree() {
 	m.fill(3, 100)
 	dir := m.makeInode(ids.RootIno, "dir", unix.S_IFDIR|0o755)
-	m.makeInode(m.makeInode(dir, "subdir", unix.S_IFDIR|0o500), "empty", unix.S_IFREG|0o600)
+	m.makeInode(m.makeInode(dir, "subdir", unix.S_IFDIR|0o700), "empty", unix.S_IFREG|0o600)
 }
 
 // An extraction syncs each file and each directory on a destination for which syncfs(2) does
@@ -313,10 +347,22 @@ func TestExtractToFUSE(t *testing.T) {
 	})
 }
 
-// BA2: a destination that fails its syncs but keeps the data costs no file. A mount of dfs does so
-// after a loss whose extent it does not know.
-func TestExtractSurvivesFailedSyncs(t *testing.T) {
-	to := (&syncRecorder{failsFirst: true}).mount(t)
+// BA1: after a failed fsync, an extraction gives up that file although it reads back intact. It
+// also finds a file that has lost data without an error.
+func TestExtractDistrustsFailingFiles(t *testing.T) {
+	to := (&syncRecorder{failsFiles: true}).mount(t)
+	simulate(t, func(t *testing.T, m *model) {
+		m.fillSmallTree()
+		result := m.extractAll(to)
+		if result.Files != 4 || len(result.Failed) != 2 {
+			t.Errorf("the result is %+v", result)
+		}
+	})
+}
+
+// BA2: directories that cannot be synced cost no file, but the extraction reports them.
+func TestExtractSurvivesFailingDirectories(t *testing.T) {
+	to := (&syncRecorder{failsDirs: true}).mount(t)
 	simulate(t, func(t *testing.T, m *model) {
 		m.fillSmallTree()
 		m.startBackup(settings)

@@ -236,10 +236,10 @@ func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error
 	return cmp.Or(err, e.unsynced)
 }
 
-// noteSync records the outcome of a sync of names and attributes.
+// noteSync records the outcome of a sync whose failure costs no file.
 func (e *extraction) noteSync(err error) {
 	if err != nil && e.unsynced == nil {
-		err = errs.New(errs.IO, "the files are written, but a crash may lose some of them: %s", withoutPath(err))
+		err = errs.New(errs.IO, "the destination is failing, and may lose the written files: %s", withoutPath(err))
 		e.unsynced = hint.Add(err, "check the filesystem of the destination, or get the files into another one")
 	}
 }

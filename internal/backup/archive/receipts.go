@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -19,9 +20,13 @@ import (
 // The next syncfs(2) then fails, and names no file. NFS fails that call too if it only repeats an
 // error of a file that was given up long ago. Neither case must cost all files (BA2).
 //
-// An fsync(2) of each file does not settle the question. Linux forgets the error of a closed file
-// together with its cached inode, and some filesystems fail the call for a loss elsewhere. So an
-// extraction keeps a checksum of each write, and after a failed sync reads all files back.
+// So after a failed sync, an extraction keeps a file only if the file passes two checks. Neither
+// would do alone:
+//
+//   - Its fsync(2) succeeds. But Linux forgets the error of a closed file when it drops the inode
+//     from its cache.
+//   - It reads back with the checksums of its writes. But a filesystem on top of another, such as
+//     bindfs, may read from the cache of the lower one for as long as that has the inode.
 
 // A receipt describes one write to a file.
 type receipt struct {
@@ -49,17 +54,36 @@ func decodeReceipts(records []byte) map[ids.Ino][]receipt {
 
 // syncData makes the data of all files durable, and gives up the files for which that fails.
 func (e *extraction) syncData(ctx context.Context) error {
-	err := e.stage.sync()
-	if err == nil && e.stage.isFUSE {
-		err = e.stage.syncEach(ctx)
+	var failure error
+	if e.stage.usesSyncfs() {
+		failure = e.stage.sync()
+		if failure == nil {
+			return nil
+		}
 	}
-	if err == nil || ctx.Err() != nil {
-		return ctx.Err()
+	err := e.stage.syncEach(ctx, func(ino ids.Ino, err error) {
+		e.giveUp(ino, err)
+		failure = cmp.Or(failure, err)
+	})
+	if err != nil || failure == nil {
+		return err
 	}
+	cause := withoutPath(failure)
+	e.chain.warn(errs.New(errs.IO, "the destination may have lost data (%s); reading each file back", cause))
+	if err := e.readAllBack(ctx); err != nil {
+		return err
+	}
+	if len(e.failed) == 0 { // no file explains the failure, so the destination may have lost something else
+		e.noteSync(failure)
+	}
+	return nil
+}
+
+// readAllBack gives up each file that lacks one of its writes.
+func (e *extraction) readAllBack(ctx context.Context) error {
 	if e.receipts.buckets.Len() == 0 {
-		return nil // no file has data
+		return nil
 	}
-	e.chain.warn(errs.Wrap(errs.IO, err, "the destination may have lost data; reading each file back"))
 	return e.receipts.take(nil, func(records []byte) error {
 		byFile := decodeReceipts(records)
 		for _, ino := range slices.Sorted(maps.Keys(byFile)) {
@@ -74,17 +98,13 @@ func (e *extraction) syncData(ctx context.Context) error {
 	})
 }
 
-// readBack fails unless the storage below a file has the data of some writes.
+// readBack fails unless a file that has been synced has the data of some writes.
 func readBack(name string, receipts []receipt) error {
 	f, err := os.Open(name)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	_ = f.Sync() // it may report an earlier error, and the comparison below decides about that
-	if err := f.Sync(); err != nil && !errors.Is(err, unix.EINVAL) {
-		return err // the cache may still have data that the storage refuses
-	}
 	// A page that could not be written stays in the cache, and looks as if it had been.
 	if err := unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED); err != nil {
 		return pathError("drop the cached pages of", name, err)

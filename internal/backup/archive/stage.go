@@ -236,8 +236,11 @@ func syncPath(name string) error {
 	return nil
 }
 
-// syncEach syncs the regular files that have not moved yet. It stops at the first error.
-func (s *stage) syncEach(ctx context.Context) error {
+// usesSyncfs reports whether sync covers all files with one call of syncfs(2).
+func (s *stage) usesSyncfs() bool { return !s.isFUSE && s.only == nil }
+
+// syncEach syncs the regular files that have not moved yet, and calls failed for each that cannot be synced.
+func (s *stage) syncEach(ctx context.Context, failed func(ids.Ino, error)) error {
 	for shelf, exists := range s.shelves {
 		if !exists {
 			continue
@@ -247,11 +250,15 @@ func (s *stage) syncEach(ctx context.Context) error {
 			return s.explain(err)
 		}
 		for _, entry := range entries {
-			if !entry.Type().IsRegular() {
+			if err := ctx.Err(); err != nil {
+				return err
+			}
+			ino, err := strconv.ParseUint(entry.Name(), 10, 64)
+			if err != nil || !entry.Type().IsRegular() {
 				continue
 			}
-			if err := cmp.Or(ctx.Err(), syncPath(filepath.Join(s.shelf(shelf), entry.Name()))); err != nil {
-				return s.explain(err)
+			if err := syncPath(s.pathOf(ids.Ino(ino))); err != nil {
+				failed(ids.Ino(ino), err)
 			}
 		}
 	}
