@@ -235,13 +235,14 @@ func TestExtractToThinVolume(t *testing.T) {
 // calls of fsync(2). Linux passes it no syncfs(2).
 type syncRecorder struct {
 	fuse.RawFileSystem
-	failsDirs bool // each fsync of a directory fails
+	dirStatus  fuse.Status // if it is not OK, the result of each fsync of a directory
+	fileStatus fuse.Status // the same for files
 
-	// With failsFiles, the first write stores nothing, and nobody is told. The third write is
-	// stored, but the next fsync of its file fails.
-	failsFiles bool
-	writes     atomic.Int32
-	failing    atomic.Uint64 // the node ID of that file
+	// The writes are numbered from 1. The write lost stores nothing, and nobody is told. The write
+	// doubted is stored, but the next fsync of its file fails.
+	lost, doubted int32
+	writes        atomic.Int32
+	failing       atomic.Uint64 // the inode number of that file
 
 	mu     sync.Mutex
 	synced map[uint64]bool // by inode number; false if the inode has got an entry since its last fsync
@@ -253,32 +254,30 @@ func (r *syncRecorder) inode(cancel <-chan struct{}, node uint64) uint64 {
 	return out.Ino
 }
 
-func (r *syncRecorder) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	if r.failing.CompareAndSwap(in.NodeId, 0) {
+func (r *syncRecorder) sync(ino uint64, status fuse.Status) fuse.Status {
+	if ino != 0 && r.failing.CompareAndSwap(ino, 0) { // go-fuse gives its root the number 0
 		return fuse.EIO
 	}
-	ino := r.inode(cancel, in.NodeId)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.synced[ino] = true
-	return fuse.OK
+	r.synced[ino] = status.Ok()
+	return status
+}
+
+func (r *syncRecorder) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	return r.sync(r.inode(cancel, in.NodeId), r.fileStatus)
 }
 
 func (r *syncRecorder) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	if r.failsDirs {
-		return fuse.EIO
-	}
-	return r.Fsync(cancel, in)
+	return r.sync(r.inode(cancel, in.NodeId), r.dirStatus)
 }
 
 func (r *syncRecorder) Writev(cancel <-chan struct{}, in *fuse.WriteIn, data [][]byte) (uint32, fuse.Status) {
-	if r.failsFiles {
-		switch r.writes.Add(1) {
-		case 1:
-			return in.Size, fuse.OK
-		case 3:
-			r.failing.Store(in.NodeId)
-		}
+	switch r.writes.Add(1) {
+	case r.lost:
+		return in.Size, fuse.OK
+	case r.doubted:
+		r.failing.Store(r.inode(cancel, in.NodeId))
 	}
 	return r.RawFileSystem.Writev(cancel, in, data)
 }
@@ -347,22 +346,24 @@ func TestExtractToFUSE(t *testing.T) {
 	})
 }
 
-// BA1: after a failed fsync, an extraction gives up that file although it reads back intact. It
-// also finds a file that has lost data without an error.
-func TestExtractDistrustsFailingFiles(t *testing.T) {
-	to := (&syncRecorder{failsFiles: true}).mount(t)
-	simulate(t, func(t *testing.T, m *model) {
-		m.fillSmallTree()
-		result := m.extractAll(to)
-		if result.Files != 4 || len(result.Failed) != 2 {
-			t.Errorf("the result is %+v", result)
-		}
-	})
-}
-
-// BA2: directories that cannot be synced cost no file, but the extraction reports them.
-func TestExtractSurvivesFailingDirectories(t *testing.T) {
-	to := (&syncRecorder{failsDirs: true}).mount(t)
+// BA1, BA2: failed syncs cost the files that may have lost data, and no others.
+func TestExtractToFailingDestination(t *testing.T) {
+	tests := []struct {
+		name        string
+		destination *syncRecorder
+		wantFailed  int
+		wantErr     errs.Kind
+	}{
+		{"no fsync", &syncRecorder{dirStatus: fuse.ENOTSUP, fileStatus: fuse.ENOTSUP}, 0, errs.OK},
+		{"directories fail", &syncRecorder{dirStatus: fuse.EIO}, 0, errs.IO},
+		{"directories fail and a write is lost", &syncRecorder{dirStatus: fuse.EIO, lost: 1}, 1, errs.IO},
+		{"a file fails and reads back intact", &syncRecorder{doubted: 3}, 1, errs.OK},
+		{"a file fails and another has lost a write", &syncRecorder{lost: 1, doubted: 3}, 2, errs.OK},
+	}
+	var mounts []string // their servers must run in real time
+	for _, test := range tests {
+		mounts = append(mounts, test.destination.mount(t))
+	}
 	simulate(t, func(t *testing.T, m *model) {
 		m.fillSmallTree()
 		m.startBackup(settings)
@@ -370,12 +371,17 @@ func TestExtractSurvivesFailingDirectories(t *testing.T) {
 		im, err := open(m.store).Load(m.Context(), 0)
 		m.must(err)
 		defer im.Close()
-		result, err := im.Extract(m.Context(), "/", to)
-		if errs.KindOf(err) != errs.IO || result == nil || result.Files != 6 || len(result.Failed) > 0 {
-			t.Fatalf("the result is %+v: %v", result, err)
-		}
-		if _, err := os.Stat(filepath.Join(to, "dir/subdir/empty")); err != nil {
-			t.Error(err)
+		for i, test := range tests {
+			result, err := im.Extract(m.Context(), "/", mounts[i])
+			if result == nil || errs.KindOf(err) != test.wantErr {
+				t.Fatalf("%s: %v", test.name, err)
+			}
+			if len(result.Failed) != test.wantFailed || int(result.Files) != 6-test.wantFailed {
+				t.Errorf("%s: the result is %+v", test.name, result)
+			}
+			if _, err := os.Stat(filepath.Join(mounts[i], "dir/subdir/empty")); err != nil {
+				t.Errorf("%s: %v", test.name, err)
+			}
 		}
 	})
 }

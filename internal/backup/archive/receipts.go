@@ -55,12 +55,13 @@ func decodeReceipts(records []byte) map[ids.Ino][]receipt {
 // syncData makes the data of all files durable, and gives up the files for which that fails.
 func (e *extraction) syncData(ctx context.Context) error {
 	var failure error
-	if e.stage.usesSyncfs() {
+	if e.stage.only == nil { // otherwise sync would consume the error of the one file
 		failure = e.stage.sync()
-		if failure == nil {
+		if failure == nil && !e.stage.isFUSE {
 			return nil
 		}
 	}
+	failedBefore := len(e.failed)
 	err := e.stage.syncEach(ctx, func(ino ids.Ino, err error) {
 		e.giveUp(ino, err)
 		failure = cmp.Or(failure, err)
@@ -73,7 +74,7 @@ func (e *extraction) syncData(ctx context.Context) error {
 	if err := e.readAllBack(ctx); err != nil {
 		return err
 	}
-	if len(e.failed) == 0 { // no file explains the failure, so the destination may have lost something else
+	if len(e.failed) == failedBefore { // no file explains the failure, so something else may be lost
 		e.noteSync(failure)
 	}
 	return nil

@@ -192,7 +192,7 @@ func (s *stage) move(ino ids.Ino, inode node, to string, setMetadata func(path s
 func (s *stage) sync() error {
 	for _, f := range s.only {
 		err := unix.Fsync(int(f.Fd()))
-		if err == unix.EINVAL { // some filesystems cannot sync a directory
+		if cannotSync(err) {
 			s.endSyncOnly()
 			break
 		}
@@ -220,6 +220,12 @@ func (s *stage) parents() (names []string) {
 	return names
 }
 
+// cannotSync reports whether an error of fsync(2) says that the filesystem lacks that call. Some
+// lack it only for directories.
+func cannotSync(err error) bool {
+	return errors.Is(err, unix.EINVAL) || errors.Is(err, errors.ErrUnsupported)
+}
+
 // syncPath syncs a file or a directory. It does nothing if the filesystem cannot do that, or if the
 // caller may write to a directory but not open it.
 func syncPath(name string) error {
@@ -230,14 +236,11 @@ func syncPath(name string) error {
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(f.Sync(), f.Close()); !errors.Is(err, unix.EINVAL) {
+	if err := cmp.Or(f.Sync(), f.Close()); !cannotSync(err) {
 		return err
 	}
 	return nil
 }
-
-// usesSyncfs reports whether sync covers all files with one call of syncfs(2).
-func (s *stage) usesSyncfs() bool { return !s.isFUSE && s.only == nil }
 
 // syncEach syncs the regular files that have not moved yet, and calls failed for each that cannot be synced.
 func (s *stage) syncEach(ctx context.Context, failed func(ids.Ino, error)) error {
