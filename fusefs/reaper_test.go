@@ -52,14 +52,16 @@ type slowReleaseStore struct {
 	free chan struct{}
 }
 
-func (s *slowReleaseStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
+func (s *slowReleaseStore) Submit(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
+) (vfs.Call, error) {
 	if o, err := namespace.Decode(op); sub == ids.Namespace && err == nil {
 		switch o.(type) {
 		case namespace.Release:
 			<-s.free
 		}
 	}
-	return s.Store.Submit(ctx, sub, op, data...)
+	return s.Store.Submit(ctx, sub, op, data, opts)
 }
 
 // U9: reaping the orphans of an earlier mount spares a file that is opened and unlinked meanwhile.

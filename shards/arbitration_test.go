@@ -74,7 +74,7 @@ func TestArbitratedSalvage(t *testing.T) {
 		n.activate(viewOf(n, 2, 3), false)
 		n.open()
 		trim := &views.Trim{View: n.view.ID, Upto: n.order.mc.ReceivedVector(nil)}
-		if call, _, err := n.TrySubmit(ids.Namespace, namespace.Init{}.Encode()); call == nil {
+		if call, _, err := n.trySubmit(ids.Namespace, namespace.Init{}.Encode(), nil, SubmitOptions{}); call == nil {
 			t.Fatal("submit failed:", err)
 		}
 		n.Step()

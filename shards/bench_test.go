@@ -42,7 +42,7 @@ func BenchmarkPipelined(b *testing.B) {
 	bySize(b, op, func(b *testing.B, n *Node, op []byte) {
 		var last *Call
 		for range b.N {
-			call, err := n.Submit(context.Background(), ids.Namespace, op)
+			call, err := n.Submit(context.Background(), ids.Namespace, op, nil, SubmitOptions{})
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -58,7 +58,7 @@ func BenchmarkPipelined(b *testing.B) {
 func BenchmarkClosedLoop(b *testing.B) {
 	bySize(b, namespace.SetAttr{}.Encode(), func(b *testing.B, n *Node, op []byte) {
 		for range b.N {
-			call, err := n.Submit(context.Background(), ids.Namespace, op)
+			call, err := n.Submit(context.Background(), ids.Namespace, op, nil, SubmitOptions{})
 			if err != nil {
 				b.Fatal(err)
 			}

@@ -19,7 +19,7 @@ func TestBulkThrottle(t *testing.T) {
 	data := make([]byte, n.cfg.RingBytes/bulkRingDivisor)
 	write := func() (waits bool) {
 		t.Helper()
-		_, retry, err := n.TrySubmit(1, contents.Write{Ino: 2}.Encode(), data)
+		_, retry, err := n.trySubmit(1, contents.Write{Ino: 2}.Encode(), data, SubmitOptions{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -28,7 +28,8 @@ func TestBulkThrottle(t *testing.T) {
 	}
 	mkdir := func() {
 		t.Helper()
-		_, retry, err := n.TrySubmit(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "d"}.Encode())
+		encoded := namespace.Create{Parent: ids.RootIno, Name: "d"}.Encode()
+		_, retry, err := n.trySubmit(ids.Namespace, encoded, nil, SubmitOptions{})
 		if retry != nil || err != nil {
 			t.Fatalf("operation without data: blocked = %v, err = %v", retry != nil, err)
 		}

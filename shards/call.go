@@ -23,7 +23,7 @@ type Call struct {
 	result  Result
 	err     error
 
-	corkedBy *Node // set by TrySubmitCorked
+	corkedBy *Node // set for SubmitOptions.Corked
 }
 
 // Done returns a channel that is closed when the call fails or the operation is applied here, which

@@ -52,7 +52,7 @@ func TestCatchUpThrottleCredit(t *testing.T) {
 	var retry <-chan struct{}
 	waits := func(bytes int) bool {
 		t.Helper()
-		_, r, err := n.TrySubmit(1, contents.Write{Ino: 2}.Encode(), make([]byte, bytes))
+		_, r, err := n.trySubmit(1, contents.Write{Ino: 2}.Encode(), make([]byte, bytes), SubmitOptions{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -117,7 +117,7 @@ func TestCatchUpThrottleOnSlowLink(t *testing.T) {
 	waits := func() bool {
 		t.Helper()
 		n.stepView(n.view)
-		_, retry, err := n.TrySubmit(1, contents.Write{Ino: 2}.Encode(), make([]byte, bulkBytes))
+		_, retry, err := n.trySubmit(1, contents.Write{Ino: 2}.Encode(), make([]byte, bulkBytes), SubmitOptions{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -17,7 +17,7 @@ func (c *simCluster) submit(id ids.NodeID, name string) {
 	c.t.Helper()
 	r := c.replicas[id]
 	before := r.order.last
-	if _, retry, err := r.TrySubmit(ids.Namespace, create(name)); retry != nil || err != nil {
+	if _, retry, err := r.trySubmit(ids.Namespace, create(name), nil, SubmitOptions{}); retry != nil || err != nil {
 		c.t.Fatal("submit failed:", err)
 	}
 	c.runUntil("an operation", func() bool { return r.order.last > before })
@@ -90,7 +90,9 @@ func TestCompareUnderLoad(t *testing.T) {
 	c.runUntil("the comparisons", func() bool {
 		for range 5 {
 			files++
-			if _, _, err := c.replicas[ids.NodeID(1+files%2)].TrySubmit(ids.Namespace, create(fmt.Sprint(files))); err != nil {
+			_, _, err := c.replicas[ids.NodeID(1+files%2)].trySubmit(ids.Namespace, create(fmt.Sprint(files)), nil,
+				SubmitOptions{})
+			if err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -3,8 +3,6 @@ package shards
 import (
 	"sync/atomic"
 	"time"
-
-	"dfs/internal/leaf/ids"
 )
 
 // A round costs each member a wakeup, a system call and a TLS record, however many operations it
@@ -12,20 +10,12 @@ import (
 // next step publishes it together with any that follow (G18).
 
 const (
-	// MaxCorkDelay is the longest that TrySubmitCorked delays an operation.
+	// MaxCorkDelay is the longest that SubmitOptions.Corked delays an operation.
 	MaxCorkDelay = 2 * time.Millisecond
 	// busyInFlight is the number of operations in flight from which a small one waits for the step
 	// that completes one of them, as in Nagle's algorithm (RFC 896).
 	busyInFlight = 4
 )
-
-// TrySubmitCorked is like TrySubmitAdmitted, for a caller that expects further operations. The operation is
-// sent with the next one that is not corked, or by Publish, Call.Wait or Sync, and at the latest
-// after MaxCorkDelay. Reads do not wait for it until then. Its timestamp is the time of this call,
-// unless an earlier operation in the order has a later one.
-func (n *Node) TrySubmitCorked(sub ids.Subgroup, op []byte, data ...[]byte) (*Call, <-chan struct{}, error) {
-	return n.trySubmit(sub, op, data, true)
-}
 
 // Publish sends the corked operations, if there are any.
 func (n *Node) Publish() {
@@ -63,7 +53,7 @@ func (c *cork) holdLocked(o *order, call *Call, size int) bool {
 	return true
 }
 
-// startCorkTimer enables TrySubmitCorked to delay operations, until stop is called.
+// startCorkTimer enables SubmitOptions.Corked to delay operations, until stop is called.
 func (c *callers) startCorkTimer() (stop func() bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

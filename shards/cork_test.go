@@ -17,14 +17,14 @@ func TestCork(t *testing.T) {
 	n.callers.cork.timer = time.AfterFunc(time.Hour, func() {})
 	defer n.callers.cork.timer.Stop()
 	for name, uncork := range map[string]func(){
-		"Publish":   n.Publish,
-		"TrySubmit": func() { _, _, _ = n.TrySubmit(ids.Namespace, create("plain")) },
-		"Sync":      func() { _, _ = n.SyncAsync() },
+		"Publish": n.Publish,
+		"Submit":  func() { _, _, _ = n.trySubmit(ids.Namespace, create("plain"), nil, SubmitOptions{}) },
+		"Sync":    func() { _, _ = n.SyncAsync() },
 	} {
 		n.Woken()
 		var calls []*Call
 		for i := range 2 * busyInFlight {
-			call, _, err := n.TrySubmitCorked(ids.Namespace, create(fmt.Sprint(name, i)))
+			call, _, err := n.trySubmit(ids.Namespace, create(fmt.Sprint(name, i)), nil, SubmitOptions{Corked: true})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -56,7 +56,7 @@ func TestCorkKeepsTime(t *testing.T) {
 	submitted := map[*Call]hlc.Timestamp{}
 	for i := range 2 {
 		*now += MaxCorkDelay / 2
-		call, _, err := n.TrySubmitCorked(ids.Namespace, create(fmt.Sprint(i)))
+		call, _, err := n.trySubmit(ids.Namespace, create(fmt.Sprint(i)), nil, SubmitOptions{Corked: true})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -91,7 +91,8 @@ func TestCorkExpires(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.do(0, 1, contents.Append{Ino: 7}.Encode(), []byte("first")) // waits for a view
 	for i := range 3 {
-		call, _, err := c.members[0].node.TrySubmitCorked(ids.Namespace, create(fmt.Sprint(i)))
+		opts := SubmitOptions{Corked: true}
+		call, _, err := c.members[0].node.trySubmit(ids.Namespace, create(fmt.Sprint(i)), nil, opts)
 		if err != nil {
 			t.Fatal(err)
 		}

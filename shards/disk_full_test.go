@@ -37,7 +37,7 @@ func TestFullIndex(t *testing.T) {
 	n.cfg.Index = index.New(store, index.Config{})
 	stepUntilServing(t, n, now)
 	store.full = true
-	if _, _, err := n.TrySubmit(ids.Namespace, create("file")); err != nil {
+	if _, _, err := n.trySubmit(ids.Namespace, create("file"), nil, SubmitOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	for range 5 {
@@ -86,7 +86,7 @@ func TestFullLogDuringTrim(t *testing.T) {
 	n, now := newManualNode(t, &silentFabric{}, 1)
 	stepUntilServing(t, n, now)
 	log := fillLog(n)
-	call, _, err := n.TrySubmit(ids.Namespace, create("file"))
+	call, _, err := n.trySubmit(ids.Namespace, create("file"), nil, SubmitOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -199,16 +199,17 @@ func TestFullDiskRefuses(t *testing.T) {
 		{namespace.Rename{}, false},
 		{namespace.SetAttr{}, false},
 	} {
-		if _, _, err := n.TrySubmit(ids.Namespace, c.op.Encode()); (errs.KindOf(err) == errs.NoSpace) != c.new {
+		_, _, err := n.trySubmit(ids.Namespace, c.op.Encode(), nil, SubmitOptions{})
+		if (errs.KindOf(err) == errs.NoSpace) != c.new {
 			t.Errorf("%#v on a full disk: %v", c.op, err)
 		}
 	}
 	write := contents.Write{Ino: 2}.Encode()
-	_, err := n.Submit(t.Context(), 1, write, []byte("new"))
+	_, err := n.Submit(t.Context(), 1, write, []byte("new"), SubmitOptions{})
 	if errs.KindOf(err) != errs.NoSpace || n.Disks().HasSpace() {
 		t.Errorf("new data on a full disk: %v", err)
 	}
-	if call, _, err := n.TrySubmitAdmitted(1, write, []byte("owed")); call == nil {
+	if call, _, err := n.trySubmit(1, write, []byte("owed"), SubmitOptions{Admitted: true}); call == nil {
 		t.Errorf("data admitted before the disk was full: %v", err)
 	}
 }
@@ -222,7 +223,7 @@ func TestWritesInFlightFit(t *testing.T) {
 	n.disks.Poll(true)
 	op, data := contents.Append{Ino: 7}.Encode(), make([]byte, 1<<20)
 	for sent := 0; sent <= room; sent += len(data) {
-		if _, wait, err := n.TrySubmit(1, op, data); err != nil {
+		if _, wait, err := n.trySubmit(1, op, data, SubmitOptions{}); err != nil {
 			t.Fatal(err)
 		} else if wait != nil {
 			return

@@ -24,7 +24,7 @@ func TestFetchDetectsDivergence(t *testing.T) {
 	f := &silentFabric{}
 	n, now := newManualNode(t, f, 1)
 	stepUntilServing(t, n, now)
-	_, retry, err := n.TrySubmit(1, contents.Append{Ino: 7}.Encode(), []byte("precious"))
+	_, retry, err := n.trySubmit(1, contents.Append{Ino: 7}.Encode(), []byte("precious"), SubmitOptions{})
 	if retry != nil || err != nil {
 		t.Fatal("submit failed:", err)
 	}

@@ -45,7 +45,7 @@ func TestHeartbeatsDuringTrim(t *testing.T) {
 	n.Step()
 	for i := range 4*maxApplyBatch - 1 {
 		op := namespace.Create{Parent: ids.RootIno, Name: strconv.Itoa(i), Mode: 0o100644}.Encode()
-		call, _, err := n.TrySubmit(ids.Namespace, op)
+		call, _, err := n.trySubmit(ids.Namespace, op, nil, SubmitOptions{})
 		if err != nil || call == nil {
 			t.Fatal("submit failed:", err)
 		}

@@ -38,7 +38,7 @@ func newFloorFixture(t *testing.T) *floorFixture {
 }
 
 func (f *floorFixture) write() {
-	if _, _, err := f.n.TrySubmit(ids.Namespace, create("file")); err != nil {
+	if _, _, err := f.n.trySubmit(ids.Namespace, create("file"), nil, SubmitOptions{}); err != nil {
 		f.Fatal(err)
 	}
 	f.pass(time.Second)

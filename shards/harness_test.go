@@ -1,6 +1,7 @@
 package shards
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -69,7 +70,7 @@ func receive(n *Node, from ids.NodeID, m wire.Message) error {
 }
 
 func buildRecord(h record.Header, op []byte, data ...[]byte) record.Record {
-	buf := make([]byte, record.Size(len(op), dataSize(data)))
+	buf := make([]byte, record.Size(len(op), len(slices.Concat(data...))))
 	return record.Build(buf, h, op, data...)
 }
 

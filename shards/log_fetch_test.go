@@ -49,7 +49,7 @@ func TestCorruptSource(t *testing.T) {
 	stepUntilServing(t, n, now)
 	log := n.cfg.Log.(*memLog)
 	for range 3 {
-		_, retry, err := n.TrySubmit(1, contents.Append{Ino: 7}.Encode(), []byte("precious"))
+		_, retry, err := n.trySubmit(1, contents.Append{Ino: 7}.Encode(), []byte("precious"), SubmitOptions{})
 		if retry != nil || err != nil {
 			t.Fatal("submit failed:", err)
 		}

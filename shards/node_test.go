@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -193,7 +194,7 @@ func (c *testCluster) do(i int, sub ids.Subgroup, op []byte, data ...[]byte) Res
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	call, err := c.members[i].node.Submit(ctx, sub, op, data...)
+	call, err := c.members[i].node.Submit(ctx, sub, op, slices.Concat(data...), SubmitOptions{})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -287,7 +288,8 @@ func TestRestarts(t *testing.T) {
 	wg.Go(func() { // node 1 is never killed
 		var calls []*Call
 		for k := range count {
-			call, err := c.members[0].node.Submit(ctx, ids.Namespace, createExclusive(fmt.Sprint("g", k)))
+			call, err := c.members[0].node.Submit(ctx, ids.Namespace, createExclusive(fmt.Sprint("g", k)), nil,
+				SubmitOptions{})
 			if err != nil {
 				t.Error(err)
 				return
@@ -341,7 +343,7 @@ func TestSoft(t *testing.T) {
 	// QuorumTimeout.
 	retry := func(op []byte) {
 		for {
-			call, err := c.members[0].node.Submit(ctx, ids.Namespace, op)
+			call, err := c.members[0].node.Submit(ctx, ids.Namespace, op, nil, SubmitOptions{})
 			if err == nil {
 				_, err = call.Wait(ctx)
 			}
@@ -360,7 +362,7 @@ func TestSoft(t *testing.T) {
 	var err error
 	for err == nil {
 		var call *Call
-		if call, err = c.members[0].node.Submit(ctx, ids.Namespace, create); err == nil {
+		if call, err = c.members[0].node.Submit(ctx, ids.Namespace, create, nil, SubmitOptions{}); err == nil {
 			_, err = call.Wait(ctx)
 		}
 	}

@@ -21,7 +21,8 @@ func TestRepair(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.do(0, ids.Namespace, namespace.Init{}.Encode())
 	write := contents.Write{Ino: 77, Off: 0}.Encode()
-	call, err := c.members[0].node.Submit(context.Background(), ids.ShardOf(77, 2), write, []byte("precious"))
+	call, err := c.members[0].node.Submit(context.Background(), ids.ShardOf(77, 2), write, []byte("precious"),
+		SubmitOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

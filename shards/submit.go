@@ -2,11 +2,13 @@ package shards
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/multicast"
 	"dfs/versionlog/record"
 )
@@ -15,42 +17,58 @@ import (
 // control message when a node that missed it fetches it.
 const MaxData = 2 << 20
 
+// SubmitOptions modify Node.Submit. The zero value checks for disk space, waits for room in the
+// ring, and sends the operation at once.
+type SubmitOptions struct {
+	// Admitted skips the check for disk space. It is for an operation that Disks has admitted
+	// already, or for buffered data that the caller accepted while there was space.
+	Admitted bool
+	// Corked lets the operation share a round with later operations. The node sends a corked
+	// operation with the next uncorked operation, on Publish, Call.Wait or Sync, and at the latest
+	// after MaxCorkDelay. Until then, reads do not wait for the operation. Its timestamp is the time
+	// of the submission, unless an earlier operation in the order has a later timestamp.
+	Corked bool
+	// NoWait makes Submit fail instead of blocking. RetryAfter recognizes that failure.
+	NoWait bool
+	// Scheduler is told when Submit blocks, so that a simulator can run the caller. It may be nil.
+	Scheduler *tasks.Scheduler
+}
+
 // Submit copies an operation and its data into this node's ring, from which it is multicast. A
 // node's operations are delivered in submission order across all subgroups of a group. Submit
 // blocks only for ring space, a throttle or an open view. On error nothing was submitted; the kind
-// is errs.Interrupted, errs.NoSpace, errs.TooLarge, errs.Unavailable, errs.Invalid or errs.IO.
-func (n *Node) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
+// is errs.Interrupted, errs.NoSpace, errs.TooLarge, errs.Unavailable, errs.Invalid or errs.IO, or
+// with NoWait errs.Busy.
+func (n *Node) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions) (*Call, error) {
 	for {
-		// Check on every attempt: a disk may fill up during the wait.
-		if err := n.disks.Admit(sub, op, data...); err != nil {
-			return nil, err
-		}
-		call, retry, err := n.trySubmit(sub, op, data, false)
+		call, retry, err := n.trySubmit(sub, op, data, opts)
 		if retry == nil {
 			return call, err
 		}
-		select {
-		case <-retry:
-		case <-ctx.Done():
-			return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "waiting to submit an operation")
+		if opts.NoWait {
+			return nil, mustWaitError(retry)
+		}
+		if err := opts.Scheduler.Wait(ctx, retry); err != nil {
+			return nil, err
 		}
 	}
 }
 
-// TrySubmit is the non-blocking form of Submit. If retry is not nil, nothing was submitted, and the
-// caller should try again when it is closed.
-func (n *Node) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (call *Call, retry <-chan struct{}, err error) {
-	if err := n.disks.Admit(sub, op, data...); err != nil {
-		return nil, nil, err
-	}
-	return n.trySubmit(sub, op, data, false)
-}
+// mustWaitError is the error of a Submit that NoWait has kept from waiting for this channel.
+type mustWaitError <-chan struct{}
 
-// TrySubmitAdmitted is like TrySubmit but never fails with errs.NoSpace. It is for an operation
-// that Disks has admitted already, or for buffered data that the caller accepted while there was
-// space.
-func (n *Node) TrySubmitAdmitted(sub ids.Subgroup, op []byte, data ...[]byte) (*Call, <-chan struct{}, error) {
-	return n.trySubmit(sub, op, data, false)
+func (mustWaitError) Error() string { return "the operation cannot be submitted without waiting" }
+func (mustWaitError) Unwrap() error { return errs.Busy }
+
+// RetryAfter takes the error of Node.Submit. If Submit has failed only because of NoWait, RetryAfter
+// returns a channel that is closed when the caller should try again. Otherwise it returns nil.
+func RetryAfter(err error) <-chan struct{} {
+	if err == nil {
+		return nil
+	}
+	var retry mustWaitError
+	errors.As(err, &retry)
+	return retry
 }
 
 // Observe makes the timestamps of operations that are submitted here afterwards exceed t, a
@@ -70,17 +88,17 @@ func (n *Node) Observe(t hlc.Timestamp) error {
 	}
 }
 
-func dataSize(data [][]byte) (size int) {
-	for _, d := range data {
-		size += len(d)
-	}
-	return size
-}
-
+// trySubmit makes one attempt. If retry is not nil, nothing was submitted, and the caller should try
+// again when retry is closed.
 func (n *Node) trySubmit(
-	sub ids.Subgroup, op []byte, data [][]byte, corked bool,
+	sub ids.Subgroup, op, data []byte, opts SubmitOptions,
 ) (call *Call, retry <-chan struct{}, err error) {
-	size := dataSize(data)
+	if !opts.Admitted { // on every attempt, because a disk may fill up while Submit waits
+		if err := n.disks.Admit(sub, op, data); err != nil {
+			return nil, nil, err
+		}
+	}
+	size := len(data)
 	if size > MaxData || len(op) > record.MaxOp || !n.cfg.fitsRing(len(op), size) {
 		return nil, nil, errs.New(errs.TooLarge, "operation of %d bytes with %d bytes of data", len(op), size)
 	}
@@ -110,7 +128,7 @@ func (n *Node) trySubmit(
 	}
 	o.counter++
 	call = &Call{counter: o.counter, latch: newLatch()}
-	if corked {
+	if opts.Corked {
 		call.corkedBy = n
 	}
 	o.calls.push(call)
@@ -121,11 +139,11 @@ func (n *Node) trySubmit(
 	record.Build(slot.Buf, record.Header{
 		Origin: n.cfg.Self.Node, Incarnation: n.cfg.Self.Incarnation, Counter: call.counter,
 		Subgroup: sub, Kind: record.Op,
-	}, op, data...)
+	}, op, data)
 
 	c.mu.Lock()
 	held := c.cork.holdLocked(o, call, size)
-	if held && corked {
+	if held && opts.Corked {
 		slot.At = n.cfg.Physical() // the caller returns to its application before the next step
 	}
 	out.Commit(slot)

@@ -50,7 +50,8 @@ func TestFailedSync(t *testing.T) {
 	if err := <-m.ended; errs.KindOf(err) != errs.IO {
 		t.Errorf("G6: Run ended with %v", err)
 	}
-	if _, err := m.node.Submit(context.Background(), ids.Namespace, namespace.Init{}.Encode()); err == nil {
+	_, err := m.node.Submit(context.Background(), ids.Namespace, namespace.Init{}.Encode(), nil, SubmitOptions{})
+	if err == nil {
 		t.Error("G6: the failed replica accepted an operation")
 	}
 	m.ended <- nil
@@ -88,7 +89,7 @@ func TestPersistsWhenClockIsSetBack(t *testing.T) {
 	n.Synced(n.cfg.Log.End(), nil)
 	n.Step()
 	synced = 0
-	if _, _, err := n.TrySubmit(ids.Namespace, create("file")); err != nil {
+	if _, _, err := n.trySubmit(ids.Namespace, create("file"), nil, SubmitOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	n.Step()

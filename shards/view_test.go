@@ -42,7 +42,7 @@ func TestTrimSkipsFetchedRecords(t *testing.T) {
 	stepUntilServing(t, n, now)
 	log := fillLog(n)
 	for range 2 {
-		call, _, err := n.TrySubmit(1, contents.Append{Ino: 7}.Encode(), []byte("precious"))
+		call, _, err := n.trySubmit(1, contents.Append{Ino: 7}.Encode(), []byte("precious"), SubmitOptions{})
 		if err != nil || call == nil {
 			t.Fatal("submit failed:", err)
 		}
@@ -84,7 +84,7 @@ func TestStalledOperationIsResent(t *testing.T) {
 	var calls []*Call
 	submit := func(name string) {
 		t.Helper()
-		call, _, err := n.TrySubmit(ids.Namespace, create(name))
+		call, _, err := n.trySubmit(ids.Namespace, create(name), nil, SubmitOptions{})
 		if err != nil || call == nil {
 			t.Fatal("submit failed:", err)
 		}

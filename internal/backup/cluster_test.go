@@ -29,6 +29,7 @@ import (
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
+	"dfs/shards/router"
 	"dfs/shards/router/routertest"
 )
 
@@ -136,7 +137,7 @@ func (c *cluster) try(sub ids.Subgroup, op, data []byte) shards.Result {
 	c.Helper()
 	time.Sleep(time.Millisecond)
 	r := c.Router(ids.NodeID(c.owner(sub).ID))
-	call, err := r.Foreground().Submit(c.Context(), sub, op, data)
+	call, err := r.Foreground().Submit(c.Context(), sub, op, data, router.SubmitOptions{})
 	c.must(err)
 	result, err := call.Wait(c.Context())
 	c.must(err)

@@ -19,6 +19,7 @@ import (
 	"dfs/internal/linux/clock"
 	"dfs/internal/node/config"
 	"dfs/namespace"
+	"dfs/shards/router"
 	"dfs/tests/program"
 	"dfs/tests/testenv"
 )
@@ -73,7 +74,7 @@ func TestHostileClientCannotFillDisk(t *testing.T) {
 	}
 	before, most := used(), 0
 	for i := range sent / len(op) {
-		call, err := r.router.Foreground().Submit(ctx, ids.Namespace, op)
+		call, err := r.router.Foreground().Submit(ctx, ids.Namespace, op, nil, router.SubmitOptions{})
 		check(err)
 		if i%32 == 0 {
 			result, err := call.Wait(ctx)

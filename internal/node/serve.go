@@ -19,6 +19,7 @@ import (
 	"dfs/internal/node/memlimit"
 	"dfs/namespace"
 	"dfs/shards/group"
+	"dfs/shards/router"
 )
 
 const (
@@ -306,7 +307,7 @@ func (n *instance) awaitReplicas(ctx context.Context) error {
 
 // apply submits an operation, and waits for it to succeed.
 func (n *instance) apply(ctx context.Context, what string, sub ids.Subgroup, op []byte) error {
-	call, err := n.router.Foreground().Submit(ctx, sub, op)
+	call, err := n.router.Foreground().Submit(ctx, sub, op, nil, router.SubmitOptions{})
 	if err != nil {
 		return err
 	}

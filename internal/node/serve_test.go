@@ -64,7 +64,8 @@ func TestDeletionWhileNewNodeCopies(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), 2*nodeTimeout)
 	defer cancel()
-	call, err := r.Foreground().Submit(ctx, ids.Namespace, namespace.Tmpfile{Parent: ids.RootIno, Mode: 0o100644}.Encode())
+	encoded := namespace.Tmpfile{Parent: ids.RootIno, Mode: 0o100644}.Encode()
+	call, err := r.Foreground().Submit(ctx, ids.Namespace, encoded, nil, router.SubmitOptions{})
 	must(t, err)
 	if result, err := call.Wait(ctx); err != nil || result.Kind != errs.OK {
 		t.Fatalf("create a file without a name: %v, %v", result.Kind, err)

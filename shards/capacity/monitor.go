@@ -179,8 +179,8 @@ func isSimilar(a, b wire.OtherDisk) bool {
 func (m *Monitor) HasSpace() bool { return !m.peerFull.Load() && !m.cfg.Disk().Full() }
 
 // Admit fails with errs.NoSpace if some member's disk is too full for an operation.
-func (m *Monitor) Admit(sub ids.Subgroup, op []byte, data ...[]byte) error {
-	grows := slices.ContainsFunc(data, func(d []byte) bool { return len(d) > 0 }) || m.cfg.Machine.Grows(sub, op)
+func (m *Monitor) Admit(sub ids.Subgroup, op, data []byte) error {
+	grows := len(data) > 0 || m.cfg.Machine.Grows(sub, op)
 	if grows && !m.HasSpace() || m.summary.Load().exhausted && m.cfg.Machine.Optional(sub, op) {
 		return errs.New(errs.NoSpace, "the disk of a node is nearly full: dfs status says which")
 	}

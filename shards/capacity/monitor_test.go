@@ -55,7 +55,7 @@ func TestExhaustedDiskRefuses(t *testing.T) {
 		{1, contents.Truncate{Ino: 2}, false},
 		{1, contents.Drop{Inos: []ids.Ino{2}}, false},
 	} {
-		if err := m.Admit(c.sub, c.op.Encode()); (errs.KindOf(err) == errs.NoSpace) != c.refused {
+		if err := m.Admit(c.sub, c.op.Encode(), nil); (errs.KindOf(err) == errs.NoSpace) != c.refused {
 			t.Errorf("%#v: %v", c.op, err)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
+	"dfs/shards"
 	"dfs/shards/statemachine"
 )
 
@@ -179,12 +180,8 @@ func rewindSteps(s shard, a Assignment, mark uint64) (steps []Step) {
 // run submits a step at this replica, as often as it takes.
 func (r *Replica) run(ctx context.Context, sched *tasks.Scheduler, sub ids.Subgroup, step Step) error {
 	for {
-		call, retry, err := r.Engine.TrySubmitAdmitted(sub, step.Encode())
-		if retry != nil {
-			if err = sched.Wait(ctx, retry); err == nil {
-				continue
-			}
-		}
+		opts := shards.SubmitOptions{Admitted: true, Scheduler: sched}
+		call, err := r.Engine.Submit(ctx, sub, step.Encode(), nil, opts)
 		if err != nil {
 			return err
 		}

@@ -22,7 +22,8 @@ func TestRewind(t *testing.T) {
 	const file, outsider = 7, 9
 	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 3, Groups: 2})
 	c.Move(2, 1, 3)
-	call, err := c.Router(outsider).Foreground().Submit(t.Context(), 1, contents.Append{Ino: file}.Encode(), []byte("kept"))
+	encoded := contents.Append{Ino: file}.Encode()
+	call, err := c.Router(outsider).Foreground().Submit(t.Context(), 1, encoded, []byte("kept"), router.SubmitOptions{})
 	if err == nil {
 		_, err = call.Wait(t.Context())
 	}
@@ -77,7 +78,8 @@ func TestRewindAfterAMissedEnd(t *testing.T) {
 	} {
 		ctx, cluster := t.Context(), routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 3})
 		cluster.Move(2, 1)
-		call, err := cluster.Router(2).Foreground().Submit(ctx, 1, contents.Append{Ino: 7}.Encode(), []byte("data"))
+		encoded := contents.Append{Ino: 7}.Encode()
+		call, err := cluster.Router(2).Foreground().Submit(ctx, 1, encoded, []byte("data"), router.SubmitOptions{})
 		if err == nil {
 			_, err = call.Wait(ctx)
 		}

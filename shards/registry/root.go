@@ -82,13 +82,5 @@ func (s rootStore) Put(ctx context.Context, key string, revision uint64, value [
 }
 
 func (s rootStore) submit(ctx context.Context, op []byte) (*shards.Call, error) {
-	for {
-		call, retry, err := s.root.Engine.TrySubmit(ids.Namespace, op)
-		if retry == nil {
-			return call, err
-		}
-		if err := s.scheduler.Wait(ctx, retry); err != nil {
-			return nil, err
-		}
-	}
+	return s.root.Engine.Submit(ctx, ids.Namespace, op, nil, shards.SubmitOptions{Scheduler: s.scheduler})
 }

@@ -12,7 +12,7 @@ import (
 type Call struct {
 	router *Router
 	done   chan struct{}
-	corked bool // it came from TrySubmit or SubmitDeferred
+	corked bool // see SubmitOptions
 
 	// These are guarded by Router.mu until done is closed, and constant afterwards.
 	result    shards.Result
@@ -23,8 +23,8 @@ type Call struct {
 	sub      ids.Subgroup
 	op, data []byte
 	admitted bool
-	optional bool // see SubmitOptional
-	deferred bool // see SubmitDeferred
+	optional bool // see SubmitOptions
+	deferred bool // see SubmitOptions
 	state    callState
 	counter  uint64
 	cleared  bool // the lane has collected the dependencies since the call was submitted
@@ -103,7 +103,7 @@ func (r *Router) runCallback(fn func()) {
 	fn()
 }
 
-// Publish sends the operations that Lane.TrySubmit has corked.
+// Publish sends the operations that SubmitOptions.Corked has delayed.
 func (r *Router) Publish() {
 	for _, c := range r.table.Load().owners {
 		if local := c.local.Load(); local != nil {

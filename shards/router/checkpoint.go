@@ -6,7 +6,7 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// Checkpoint returns a function that reports whether the operations that the foreground lane and SubmitParallel have
+// Checkpoint returns a function that reports whether the operations that the foreground and parallel lanes have
 // been given so far are durable, or have failed. Optional operations do not count.
 // Unlike Sync, it sends no request: a group confirms an operation by
 // itself within about a quarter of a second. The function returns false once the router has stopped.

@@ -21,10 +21,10 @@
 //
 // The price is that a lane stalls if a group goes down before it has confirmed those. Two rules make
 // that rare: a read of a data shard whose changes are all durable does not count, nor does an operation
-// from SubmitOptional.
+// with SubmitOptions.Optional.
 //
-// A lane also keeps only one group busy. Callers that write to several at once use SubmitParallel, which
-// keeps the same order by returning only when the operation is durable.
+// A lane also keeps only one group busy. Callers that write to several at once use
+// SubmitOptions.Parallel, which keeps the same order by returning only when the operation is durable.
 //
 // A router that finds that a group has lost something that it wrote or read is fenced: it stops,
 // as if its process had crashed with the group.

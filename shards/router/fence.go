@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
+	"dfs/shards"
 	"dfs/shards/group"
 )
 
@@ -118,14 +119,9 @@ func (s *session) applyFences(current bool) error {
 	}
 	fences = slices.DeleteFunc(fences, s.replica.HasFence)
 	s.replica.Release()
-	for len(fences) > 0 { // sync waits until they are applied
-		_, retry, err := s.replica.Engine.TrySubmitAdmitted(0, fences[0].Encode())
-		if retry != nil {
-			err = s.router.wait(ctx, retry)
-		} else {
-			fences = fences[1:]
-		}
-		if err != nil {
+	opts := shards.SubmitOptions{Admitted: true, Scheduler: s.router.cfg.Scheduler}
+	for _, fence := range fences { // sync waits until they are applied
+		if _, err := s.replica.Engine.Submit(ctx, 0, fence.Encode(), nil, opts); err != nil {
 			return err
 		}
 	}

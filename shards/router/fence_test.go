@@ -46,7 +46,7 @@ func TestFenceSkipsGroup(t *testing.T) {
 	}
 	do(t, next, ids.Namespace, namespace.NoOp()) // in place of a lock
 	do(t, next, 1, appendOp, []byte("next"))
-	_, err := must(old.Foreground().Submit(t.Context(), 1, appendOp, []byte("late"))).Wait(t.Context())
+	_, err := must(old.Foreground().Submit(t.Context(), 1, appendOp, []byte("late"), plain)).Wait(t.Context())
 	if got := readAll(t, next, 1); !errors.Is(err, errs.Fenced) || got != "old before next" {
 		t.Errorf("append after the fence: %v, and the file has %q", err, got)
 	}

@@ -82,7 +82,8 @@ func TestGuardedOperations(t *testing.T) {
 		return router.Permit{Op: contents.Append{Ino: file + 1}.Encode()}, nil
 	}))
 	do(t, r, 1, appendOp, []byte("data"))
-	if res := must(must(r.Foreground().Submit(t.Context(), 2, appendOp)).Wait(t.Context())); res.Kind != errs.ReadOnly {
+	res := must(must(r.Foreground().Submit(t.Context(), 2, appendOp, nil, plain)).Wait(t.Context()))
+	if res.Kind != errs.ReadOnly {
 		t.Errorf("a refused operation: %v", res.Kind)
 	}
 	node := c.Router(1)
@@ -96,7 +97,7 @@ func TestGuardedOperations(t *testing.T) {
 	must(r.Call(t.Context(), group.First, "method", []byte("allowed")))
 	r.SetMount(2)
 	answered := make(chan struct{})
-	must(r.Foreground().Submit(t.Context(), 1, appendOp)).Then(func() { close(answered) })
+	must(r.Foreground().Submit(t.Context(), 1, appendOp, nil, plain)).Then(func() { close(answered) })
 	select {
 	case <-failed:
 	case <-answered:
@@ -109,7 +110,7 @@ func TestGuardedHistory(t *testing.T) {
 	c := newCluster(t, nil)
 	var calls []*router.Call
 	for range 300 {
-		calls = append(calls, must(c.Router(1).Foreground().Submit(t.Context(), 1, appendOp, []byte("x"))))
+		calls = append(calls, must(c.Router(1).Foreground().Submit(t.Context(), 1, appendOp, []byte("x"), plain)))
 	}
 	must(calls[len(calls)-1].Wait(t.Context()))
 	r, _ := connectClient(t, c, funcGuard(func(router.Request) (router.Permit, error) {

@@ -18,7 +18,7 @@ const (
 	background
 	programs
 	leases
-	parallel // the first lane of SubmitParallel
+	parallel // the first lane for SubmitOptions.Parallel
 	numLanes = parallel + parallelLanes
 )
 
@@ -82,56 +82,63 @@ func (s *Lane) dependLocked(c *conn, v ids.Version) {
 	g.depends, c.seen = max(g.depends, v), max(c.seen, v)
 }
 
+// SubmitOptions modify Lane.Submit.
+type SubmitOptions struct {
+	// Admitted skips the check for disk space. It is for data that the caller accepted while
+	// HasDiskSpace was true.
+	Admitted bool
+	// Corked lets a local replica delay the operation, so that it shares a round with later
+	// operations. See shards.SubmitOptions.Corked and Router.Publish.
+	Corked bool
+	// NoWait makes Submit fail with errs.Busy instead of blocking.
+	NoWait bool
+	// Optional marks an operation that later operations need not follow, such as a report or a
+	// cleanup. They do not wait until the optional operation is durable, and its loss does not fence
+	// the router. If its group goes down, the Call fails with errs.Unavailable after a second, and
+	// the lane goes on. The operation may still take effect.
+	Optional bool
+	// Deferred marks an operation whose effect the caller has been showing to programs already, such
+	// as a queued create. The operation does not count for IsSettled. Its Call ignores
+	// Config.Timeout, because the system call has returned and nobody could be told of a timeout.
+	Deferred bool
+	// Parallel is for callers that write much data to different groups at the same time. The lane
+	// would serve one group at a time, and sync that group at every switch.
+	//
+	// With Parallel, Submit instead waits until all earlier operations are durable, sends the
+	// operation past the lane, and returns when the operation is durable too. The operation is thus
+	// ordered with every Submit that does not overlap this Submit, and callers can observe no other
+	// order. For a single caller, Parallel is slower.
+	//
+	// If ctx ends or Config.Timeout passes once the operation is on its way, Submit returns the
+	// unfinished Call, and the lane waits for that Call before it sends anything else.
+	//
+	// Parallel is valid only on the foreground lane, and without other options.
+	Parallel bool
+}
+
 // Submit copies an operation and its data, and sends them to the group that owns sub. It blocks
 // while that group is unavailable or too much is in flight. It fails like shards.Node.Submit, and
 // with errs.Fenced. A remote group may also report errs.NoSpace as the operation's result.
-func (s *Lane) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
-	return s.submit(ctx, sub, op, data, submitPlain)
-}
-
-// SubmitOptional is like Submit, for an operation that later ones need not follow, such as a report or
-// a cleanup. They do not wait until it is durable, and its loss does not fence the router. If its group goes
-// down, the call fails with errs.Unavailable after a second and lets them pass; it may still take effect.
-func (s *Lane) SubmitOptional(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
-	return s.submit(ctx, sub, op, data, submitOptional)
-}
-
-// SubmitAdmitted is like Submit, for data that was accepted while HasDiskSpace was true.
-func (s *Lane) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
-	return s.submit(ctx, sub, op, data, submitAdmitted)
-}
-
-// SubmitDeferred is like SubmitAdmitted, for an operation whose effect the caller has been showing already. It does not
-// count for IsSettled, and its Call outwaits Config.Timeout, because nobody is left to report that to. It is
-// corked as by TrySubmit.
-func (s *Lane) SubmitDeferred(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
-	return s.submit(ctx, sub, op, data, submitDeferred)
-}
-
-// TrySubmit is the non-blocking form of Submit. If it returns nil, nothing was submitted. A local
-// replica corks the operation: see shards.Node.TrySubmitCorked and Router.Publish.
-func (s *Lane) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) *Call {
-	call, _, _ := s.try(sub, op, data, submitCorked)
-	return call
-}
-
-// submitMode tells the variants of Submit apart.
-type submitMode byte
-
-const (
-	submitPlain submitMode = iota
-	submitAdmitted
-	submitOptional
-	submitCorked
-	submitDeferred
-)
-
-func (s *Lane) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][]byte, mode submitMode) (*Call, error) {
+func (s *Lane) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions) (*Call, error) {
+	if int(sub) > s.router.cfg.Shards || len(op) == 0 || len(data) > 0 && sub == ids.Namespace {
+		return nil, errs.New(errs.Invalid, "invalid operation for subgroup %d", sub)
+	}
+	if len(data) > shards.MaxData || len(op) > maxOp {
+		return nil, errs.New(errs.TooLarge, "operation of %d bytes with %d bytes of data", len(op), len(data))
+	}
+	if opts.Parallel {
+		if s.id != foreground || opts != (SubmitOptions{Parallel: true}) {
+			return nil, errs.New(errs.Invalid, "a parallel operation needs the foreground lane and no other option")
+		}
+		return s.router.submitParallel(ctx, sub, op, data)
+	}
 	for {
-		call, retry, err := s.try(sub, op, data, mode)
+		call, retry, err := s.try(sub, op, data, opts)
 		switch {
 		case call != nil || err != nil:
 			return call, err
+		case opts.NoWait:
+			return nil, errs.Busy
 		case retry != nil:
 			err = s.router.wait(ctx, retry)
 		default:
@@ -145,33 +152,22 @@ func (s *Lane) submit(ctx context.Context, sub ids.Subgroup, op []byte, data [][
 
 // try submits without blocking. If it returns neither a call nor an error, the caller should try
 // again: when retry is closed or, if that is nil, after a pause.
-func (s *Lane) try(
-	sub ids.Subgroup, op []byte, data [][]byte, mode submitMode,
-) (_ *Call, retry <-chan struct{}, err error) {
-	r, admitted := s.router, mode == submitAdmitted || mode == submitDeferred
-	size := 0
-	for _, part := range data {
-		size += len(part)
-	}
-	if int(sub) > r.cfg.Shards || len(op) == 0 || size > 0 && sub == ids.Namespace {
-		return nil, nil, errs.New(errs.Invalid, "invalid operation for subgroup %d", sub)
-	}
-	if size > shards.MaxData || len(op) > maxOp {
-		return nil, nil, errs.New(errs.TooLarge, "operation of %d bytes with %d bytes of data", len(op), size)
-	}
+func (s *Lane) try(sub ids.Subgroup, op, data []byte, opts SubmitOptions) (_ *Call, retry <-chan struct{}, err error) {
+	r := s.router
+	admitted := opts.Admitted
 	c := r.table.Load().conns[sub]
 	if local := c.local.Load(); local != nil && !admitted {
-		err, admitted = local.Engine.Disks().Admit(sub, op, data...), true
-	} else if size > 0 && !admitted && !r.HasDiskSpace(sub) {
+		err = local.Engine.Disks().Admit(sub, op, data)
+		admitted = true
+	} else if len(data) > 0 && !admitted && !r.HasDiskSpace(sub) {
 		err = errs.New(errs.NoSpace, "a disk of group %d is nearly full: dfs status says which", c.group)
 	}
 	if err != nil {
 		return nil, nil, err
 	}
 	call := &Call{
-		router: r, done: make(chan struct{}), sub: sub, op: bytes.Clone(op), data: bytes.Join(data, nil),
-		admitted: admitted, optional: mode == submitOptional, corked: mode == submitCorked || mode == submitDeferred,
-		deferred: mode == submitDeferred,
+		router: r, done: make(chan struct{}), sub: sub, op: bytes.Clone(op), data: bytes.Clone(data),
+		admitted: admitted, optional: opts.Optional, corked: opts.Corked, deferred: opts.Deferred,
 	}
 	s.countWriting(call, 1) // first, or the observer could fill its caches again
 	if c.local.Load() == nil && (s.id <= background || s.id >= parallel) && !call.deferred {

@@ -72,7 +72,7 @@ func (v *victim) flood(t *testing.T, r *router.Router, most int, op func(i int) 
 		}
 	}()
 	for i := 0; ctx.Err() == nil && int(v.log.End()) < most; i++ {
-		call, err := r.Foreground().Submit(ctx, ids.Namespace, op(i).Encode())
+		call, err := r.Foreground().Submit(ctx, ids.Namespace, op(i).Encode(), nil, plain)
 		if err == nil && i%32 == 0 {
 			_, err = call.Wait(ctx)
 		}
@@ -159,7 +159,7 @@ func TestHostileClientLeavesGarbage(t *testing.T) {
 	v := newVictim(t)
 	r, _ := connectAs(t, v.Cluster, ids.ClientID(1), admitAll)
 	beyondEnd := contents.Write{Ino: file, Off: contents.MaxSize}.Encode()
-	call := must(r.Foreground().Submit(t.Context(), 1, beyondEnd, make([]byte, 100<<10)))
+	call := must(r.Foreground().Submit(t.Context(), 1, beyondEnd, make([]byte, 100<<10), plain))
 	if result := must(call.Wait(t.Context())); result.Kind == errs.OK || v.Replica(1).Overhead() < 100<<10 {
 		t.Errorf("after a write with the result %v, the overhead is %d", result.Kind, v.Replica(1).Overhead())
 	}

@@ -8,25 +8,18 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// parallelLanes is the number of groups to which SubmitParallel can write at the same time.
+// parallelLanes is the number of groups to which submitParallel can write at the same time.
 const parallelLanes = 12
 
-// SubmitParallel is Submit on the foreground lane for callers that write much data to different groups at the same
-// time. The lane would serve one group at a time, and sync it at every change.
-//
-// SubmitParallel instead waits until all that came before is durable, sends the operation past the lane, and returns
-// when that is durable too. So the operation is ordered with every call that does not overlap this one, which is
-// all that the callers can tell. For a single caller it is slower than Submit.
-//
-// If ctx ends or Config.Timeout passes once the operation is on its way, SubmitParallel returns it as it is. The
-// foreground lane then waits for it.
-func (r *Router) SubmitParallel(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*Call, error) {
+// submitParallel implements SubmitOptions.Parallel. A call that submitParallel returns before the
+// call is durable is a straggler.
+func (r *Router) submitParallel(ctx context.Context, sub ids.Subgroup, op, data []byte) (*Call, error) {
 	if err := r.Sync(ctx); err != nil {
 		return nil, err
 	}
 	groups, _ := r.Owners()
 	s := &r.lanes[parallel+max(slices.Index(groups, r.table.Load().conns[sub].group), 0)%parallelLanes]
-	call, err := s.Submit(ctx, sub, op, data...)
+	call, err := s.Submit(ctx, sub, op, data, SubmitOptions{})
 	if err != nil {
 		return nil, err
 	}

@@ -50,7 +50,7 @@ func TestSyncCoversCallsInFlight(t *testing.T) {
 		do(t, r, 1, appendOp, []byte("a"))
 		began, synced := time.Now(), make(chan error, 1)
 		for _, text := range []string{"b", "c"} {
-			if r.Foreground().TrySubmit(1, appendOp, []byte(text)) == nil {
+			if _, err := r.Foreground().Submit(t.Context(), 1, appendOp, []byte(text), corked); err != nil {
 				t.Fatal("an idle lane refuses an operation")
 			}
 		}
@@ -74,7 +74,7 @@ func TestCorking(t *testing.T) {
 		_, local := r.Locate(1)
 		for _, release := range []func(){r.Publish, func() { time.Sleep(shards.MaxCorkDelay) }} {
 			synctest.Wait()
-			call := r.Foreground().TrySubmit(1, appendOp, []byte("b"))
+			call := must(r.Foreground().Submit(t.Context(), 1, appendOp, []byte("b"), corked))
 			time.Sleep(shards.MaxCorkDelay * 3 / 4) // the second time, beyond the deadline of the first
 			if synctest.Wait(); call.Ready() == local {
 				t.Fatalf("local: %v, done: %v", local, call.Ready())
@@ -158,7 +158,7 @@ func TestTimeout(t *testing.T) {
 		do(t, r, 1, appendOp, []byte("a"))
 		must(0, r.Sync(t.Context()))
 		r.OnDown(2)
-		_, err := r.Foreground().Submit(t.Context(), 1, appendOp, []byte("b"))
+		_, err := r.Foreground().Submit(t.Context(), 1, appendOp, []byte("b"), plain)
 		if waited, overdue := r.Outage(1); errs.KindOf(err) != errs.IO || waited < timeout || overdue == nil {
 			t.Fatalf("after an outage of %v (%v): %v", waited, overdue, err)
 		}

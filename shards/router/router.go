@@ -46,7 +46,7 @@ type Router struct {
 	up         map[ids.NodeID]bool
 	lanes      [numLanes]Lane
 	window     window
-	stragglers []*Call // from SubmitParallel, which has returned before they were durable
+	stragglers []*Call // from submitParallel, which has returned before they were durable
 	nodeCalls  nodeCalls
 	skipped    uint32 // highest value of group.SkipCounter seen
 	lastID     uint64 // of sessions and requests

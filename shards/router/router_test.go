@@ -24,6 +24,12 @@ import (
 	"dfs/shards/router/routertest"
 )
 
+var (
+	plain    = router.SubmitOptions{}
+	optional = router.SubmitOptions{Optional: true}
+	corked   = router.SubmitOptions{NoWait: true, Corked: true}
+)
+
 // Every test uses this inode, in whichever shard, and this node as a non-member.
 const (
 	file     ids.Ino    = 7
@@ -58,7 +64,7 @@ func must[T any](v T, err error) T {
 
 func do(t *testing.T, r *router.Router, sub ids.Subgroup, op []byte, data ...[]byte) shards.Result {
 	t.Helper()
-	res := must(must(r.Foreground().Submit(t.Context(), sub, op, data...)).Wait(t.Context()))
+	res := must(must(r.Foreground().Submit(t.Context(), sub, op, slices.Concat(data...), plain)).Wait(t.Context()))
 	if res.Kind != errs.OK {
 		t.Fatalf("operation on subgroup %d: %v", sub, res.Kind)
 	}
@@ -82,7 +88,7 @@ func TestLostResponse(t *testing.T) {
 	r := c.Router(outsider)
 	do(t, r, 1, appendOp, []byte("a"))
 	c.Hold(2, outsider)
-	call := must(r.Foreground().Submit(t.Context(), 1, appendOp, []byte("b")))
+	call := must(r.Foreground().Submit(t.Context(), 1, appendOp, []byte("b"), plain))
 	for readAll(t, c.Router(2), 1) != "ab" {
 		time.Sleep(time.Millisecond)
 	}
@@ -107,7 +113,7 @@ func TestOrderAcrossMoves(t *testing.T) {
 		writer.Go(func() {
 			for i := 0; !stop.Load(); i++ {
 				sub, line := ids.Subgroup(1+i/5%2), fmt.Appendln(nil, i)
-				calls = append(calls, must(r.Foreground().Submit(t.Context(), sub, appendOp, line)))
+				calls = append(calls, must(r.Foreground().Submit(t.Context(), sub, appendOp, line, plain)))
 				want[sub].Write(line)
 				if i%20 == 19 {
 					time.Sleep(time.Millisecond) // keeps the files small
@@ -235,7 +241,7 @@ func TestFence(t *testing.T) {
 	if err := c.Fence(t.Context(), 1, outsider, 2); err != nil {
 		t.Fatal(err)
 	}
-	_, err := must(r.Foreground().Submit(t.Context(), 2, appendOp, []byte("fenced"))).Wait(t.Context())
+	_, err := must(r.Foreground().Submit(t.Context(), 2, appendOp, []byte("fenced"), plain)).Wait(t.Context())
 	if got := readAll(t, c.Router(1), 2); !errors.Is(err, errs.Fenced) || got != "incarnation 2" {
 		t.Errorf("append after the fence: %v, and the file has %q", err, got)
 	}
@@ -422,17 +428,17 @@ func TestOutageSparesLane(t *testing.T) {
 		t.Fatal(err)
 	}
 	time.Sleep(100 * time.Millisecond) // after a sync, the engine syncs eagerly for a while
-	must(must(r.Foreground().SubmitOptional(ctx, 3, appendOp, []byte("a"))).Wait(ctx))
+	must(must(r.Foreground().Submit(ctx, 3, appendOp, []byte("a"), optional)).Wait(ctx))
 	readAll(t, r, 1)
 	readAll(t, exposed, 3)
 	held := c.Hold(outsider, 2)
-	unanswered := must(r.Foreground().SubmitOptional(ctx, 3, appendOp, []byte("b")))
+	unanswered := must(r.Foreground().Submit(ctx, 3, appendOp, []byte("b"), optional))
 	<-held
 	r.OnDown(2)
 	exposed.OnDown(2)
 
-	blocked := must(exposed.Foreground().Submit(ctx, 2, appendOp, []byte("effect")))
-	if _, err := must(r.Foreground().Submit(ctx, 2, appendOp, []byte("c"))).Wait(ctx); err != nil {
+	blocked := must(exposed.Foreground().Submit(ctx, 2, appendOp, []byte("effect"), plain))
+	if _, err := must(r.Foreground().Submit(ctx, 2, appendOp, []byte("c"), plain)).Wait(ctx); err != nil {
 		t.Errorf("a write to another group: %v", err)
 	}
 	if _, err := unanswered.Wait(ctx); !errors.Is(err, errs.Unavailable) {
@@ -449,7 +455,7 @@ func TestOptionalOperationIsLost(t *testing.T) {
 	c.Move(2, 1)
 	r, ctx := c.Router(outsider), t.Context()
 	submit := func() ids.Version {
-		return must(must(r.Background().SubmitOptional(ctx, 1, appendOp, []byte("a"))).Wait(ctx)).Version
+		return must(must(r.Background().Submit(ctx, 1, appendOp, []byte("a"), optional)).Wait(ctx)).Version
 	}
 	if err := r.SyncOwner(ctx, 1, submit()); err != nil {
 		t.Fatal(err)

@@ -282,12 +282,9 @@ func (s *session) drain(b *backlog) {
 			return
 		}
 		q := next.request
-		submit := s.replica.Engine.TrySubmitAdmitted
-		if q.corked {
-			submit = s.replica.Engine.TrySubmitCorked
-		}
-		call, retry, err := submit(q.sub, next.op, q.data)
-		if retry != nil {
+		opts := shards.SubmitOptions{Admitted: true, Corked: q.corked, NoWait: true}
+		call, err := s.replica.Engine.Submit(context.Background(), q.sub, next.op, q.data, opts)
+		if retry := shards.RetryAfter(err); retry != nil {
 			s.router.cfg.Scheduler.Go(func() {
 				if s.router.wait(s.context(), retry) == nil {
 					s.drain(b)

@@ -69,7 +69,7 @@ func (a *aged) shardOf(ino ids.Ino) ids.Subgroup { return ids.ShardOf(ino, a.Nod
 
 // call submits an operation and waits for its success.
 func (a *aged) call(ctx context.Context, sub ids.Subgroup, op []byte) (shards.Result, error) {
-	call, err := a.lane.Submit(ctx, sub, op)
+	call, err := a.lane.Submit(ctx, sub, op, nil, router.SubmitOptions{})
 	if err != nil {
 		return shards.Result{}, err
 	}
@@ -100,7 +100,7 @@ func (a *aged) pipeline(ctx context.Context, sub ids.Subgroup, n int, next func(
 		if i < n {
 			op, data := next(i)
 			var err error
-			if *slot, err = a.lane.Submit(ctx, sub, op, data); err != nil {
+			if *slot, err = a.lane.Submit(ctx, sub, op, data, router.SubmitOptions{}); err != nil {
 				return nil, err
 			}
 		}

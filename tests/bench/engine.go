@@ -184,7 +184,7 @@ func (s *session) submit(rng *rand.Rand, client int, payload []byte) (*shards.Ca
 	ino := ids.Ino(1000 + 100*int(s.e.rank) + client)
 	slots := max(clientFileSize/len(payload), 1)
 	op := contents.Write{Ino: ino, Off: int64(rng.IntN(slots) * len(payload))}
-	return s.e.node.Submit(s.ctx, s.e.node.DataShard(ino), op.Encode(), payload)
+	return s.e.node.Submit(s.ctx, s.e.node.DataShard(ino), op.Encode(), payload, shards.SubmitOptions{})
 }
 
 // wait blocks until all members have received the write or, with Load.Sync, have persisted it.

@@ -54,7 +54,7 @@ var directoryLeases = []mutant{
 		"mark: h.router.Mark(), ", ""),
 	one("an intent in use is returned for a lease", holderTest+"TestRecall", intentsGo, "count > 0 {", "count < 0 {"),
 	one("a lease overtakes a write in flight", holderTest+"TestIntentCoversWriteInFlight", intentsGo,
-		"h.router.Foreground().SubmitOptional", "h.router.Leases().SubmitOptional"),
+		"h.router.Foreground(), op, optional", "h.router.Leases(), op, optional"),
 
 	// The router's cache.
 	one("a leased directory keeps its old entries", tenants, "shards/router/family_cache.go",

@@ -116,16 +116,13 @@ func (c *client) submit(sub ids.Subgroup, op, data []byte, wait bool) {
 // the operation, and done when the call completes. Either may be nil.
 func (c *client) send(sub ids.Subgroup, op, data []byte, done, sent func()) {
 	m := c.m
-	var parts [][]byte
-	if data != nil {
-		parts = [][]byte{data[:len(data)/2], data[len(data)/2:]}
-	}
-	call, room, err := m.node.TrySubmit(sub, op, parts...)
+	call, err := m.node.Submit(context.Background(), sub, op, data, shards.SubmitOptions{NoWait: true})
+	room := shards.RetryAfter(err)
 	switch {
 	case errs.KindOf(err) == errs.NoSpace && m.space().Full():
 		m.await("space", m.node.Disks().HasSpace, func() { c.send(sub, op, data, done, sent) })
 		return
-	case err != nil:
+	case err != nil && room == nil:
 		m.w.fail("node %d rejected an operation: %v", m.id, err)
 	case room != nil:
 		closed := func() bool {

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"context"
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
@@ -147,8 +148,10 @@ func (c *kvCluster) putWithFault(p *kvPut) {
 	var call *shards.Call
 	c.runUntil(func() bool {
 		var err error
-		call, _, err = writer.TrySubmit(kvShard, p.key, p.value())
-		c.check(err)
+		call, err = writer.Submit(context.Background(), kvShard, p.key, p.value(), shards.SubmitOptions{NoWait: true})
+		if shards.RetryAfter(err) == nil {
+			c.check(err)
+		}
 		return call != nil
 	})
 	faultAt := c.net.Now() + c.rng.Int64N(int64(3*time.Millisecond))

@@ -67,7 +67,10 @@ func (l *local) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Time
 }
 
 // Submit applies an operation at once.
-func (l *local) Submit(_ context.Context, sub ids.Subgroup, op []byte, _ ...[]byte) (vfs.Call, error) {
+func (l *local) Submit(_ context.Context, sub ids.Subgroup, op, _ []byte, opts vfs.SubmitOptions) (vfs.Call, error) {
+	if opts.NoWait { // the operation may have to read rows from the backup
+		return nil, errs.Busy
+	}
 	if sub != ids.Namespace || namespace.TakesAuthor(op) {
 		return nil, errs.New(errs.ReadOnly, "a backup is read-only")
 	}
@@ -84,12 +87,6 @@ func (l *local) Submit(_ context.Context, sub ids.Subgroup, op []byte, _ ...[]by
 	}
 	return done{Kind: kind, Body: body, Timestamp: l.at}, nil
 }
-
-func (l *local) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
-	return l.Submit(ctx, sub, op, data...)
-}
-
-func (l *local) TrySubmit(ids.Subgroup, []byte, ...[]byte) (vfs.Call, bool) { return nil, false }
 
 // done is a vfs.Call that has its result.
 type done vfs.Result

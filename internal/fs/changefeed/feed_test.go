@@ -56,7 +56,7 @@ func newWorld(t *testing.T) *world {
 
 func (w *world) do(sub ids.Subgroup, op []byte) shards.Result {
 	w.Helper()
-	call, err := w.Router(writer).Foreground().Submit(w.Context(), sub, op)
+	call, err := w.Router(writer).Foreground().Submit(w.Context(), sub, op, nil, router.SubmitOptions{})
 	if err != nil {
 		w.Fatal(err)
 	}
@@ -108,7 +108,8 @@ func TestChangesAcrossMoves(t *testing.T) {
 	op := contents.Truncate{Ino: 2, Size: 5}.Encode()
 	repeated := group.Envelope{Origin: writer, Incarnation: 2, Mount: 2, Counter: 1, Op: op}
 	for g := range ids.Group(3) {
-		if _, err := w.Replica(g+1).Engine.Submit(t.Context(), 1, repeated.Encode()); err != nil {
+		_, err := w.Replica(g+1).Engine.Submit(t.Context(), 1, repeated.Encode(), nil, shards.SubmitOptions{})
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -177,7 +178,8 @@ func TestPageIsFinal(t *testing.T) {
 	if _, err := w.feed.scanAll(t.Context(), ahead-1, ahead); err != nil {
 		t.Fatal(err)
 	}
-	call, err := w.Replica(3).Engine.Submit(context.Background(), 1, group.Fence{}.Encode())
+	call, err := w.Replica(3).Engine.Submit(context.Background(), 1, group.Fence{}.Encode(), nil,
+		shards.SubmitOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

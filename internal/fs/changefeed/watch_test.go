@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/shards"
 	"dfs/shards/group"
 )
 
@@ -166,7 +167,7 @@ func TestWatchStopsAtGap(t *testing.T) {
 		w.touch("during")
 		inside := now()
 		step := group.Step{Action: group.Rewind, Move: 1, Since: since}
-		call, err := w.Replica(2).Engine.Submit(t.Context(), sub, step.Encode())
+		call, err := w.Replica(2).Engine.Submit(t.Context(), sub, step.Encode(), nil, shards.SubmitOptions{})
 		if err != nil {
 			t.Fatal(err)
 		}

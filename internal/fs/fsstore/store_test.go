@@ -3,6 +3,7 @@ package fsstore
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -54,7 +55,7 @@ func newStore(c *routertest.Cluster, node ids.NodeID) *Store {
 }
 
 func try(t *testing.T, s *Store, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Result, error) {
-	call, err := s.Submit(t.Context(), sub, op, data...)
+	call, err := s.Submit(t.Context(), sub, op, slices.Concat(data...), vfs.SubmitOptions{})
 	if err != nil {
 		return vfs.Result{}, err
 	}
@@ -83,7 +84,7 @@ func TestRevocationFences(t *testing.T) {
 		do(t, taker, 0, revoke.Encode())
 		do(t, holder, 0, namespace.SetLock{Ino: file, Lock: namespace.Lock{Owner: owner, End: 9}}.Encode())
 		do(t, holder, 1, write, []byte("under the lock"))
-		if _, ok := taker.TrySubmit(0, revoke.Encode()); ok {
+		if _, err := taker.Submit(t.Context(), 0, revoke.Encode(), nil, vfs.SubmitOptions{NoWait: true}); err == nil {
 			t.Errorf("%T was submitted without a fence", revoke)
 		}
 		do(t, taker, 0, revoke.Encode())

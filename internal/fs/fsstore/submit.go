@@ -41,9 +41,19 @@ func wrap(c *router.Call, err error) (vfs.Call, error) {
 	return call{c}, nil
 }
 
-// Submit submits an operation, subject to admission control and the history throttle.
-func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
-	if !vfs.IsBackground(ctx) && (sub == ids.Namespace || !contents.IsClosed(op)) {
+// Submit implements vfs.Writer. The operation is subject to admission control and the history
+// throttle.
+func (s *Store) Submit(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
+) (vfs.Call, error) {
+	if opts.NoWait {
+		return s.submitNow(ctx, sub, op, data, opts)
+	}
+	// Admitted data comes from writes that have returned. It keeps its place in the order of the
+	// mount even if housekeeping happens to flush it.
+	background := !opts.Admitted && vfs.IsBackground(ctx)
+	reportsClose := sub != ids.Namespace && contents.IsClosed(op)
+	if !background && !reportsClose {
 		if err := s.leases.BeginDirect(ctx); err != nil {
 			return nil, err
 		}
@@ -56,47 +66,42 @@ func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ..
 	}
 	s.throttle(sub, op, data)
 	lane := s.Foreground()
-	if vfs.IsBackground(ctx) {
+	if background {
 		lane = s.Background()
 	}
-	submit := lane.Submit
-	if sub != ids.Namespace && (vfs.IsBackground(ctx) || contents.IsClosed(op)) {
-		submit = lane.SubmitOptional
-	} else if sub == ids.Namespace && namespace.IsLockNote(op) {
-		submit = s.Router.Leases().SubmitOptional
-	} else if len(data) > 0 && vfs.IsParallel(ctx) {
-		submit = s.SubmitParallel
+	routing := router.SubmitOptions{Admitted: opts.Admitted}
+	switch {
+	case reportsClose || background && sub != ids.Namespace:
+		routing.Optional = true
+	case sub == ids.Namespace && namespace.IsLockNote(op):
+		lane = s.Router.Leases()
+		routing.Optional = true
+	case len(data) > 0:
+		routing.Parallel = opts.Parallel
 	}
-	c, err := submit(ctx, sub, op, data...)
+	c, err := lane.Submit(ctx, sub, op, data, routing)
 	if err == nil && sub == ids.Namespace && s.spansGroups(op) {
 		s.settleSnapshot(ctx, c)
 	}
 	return wrap(c, err)
 }
 
-// SubmitAdmitted is like Submit for data that has already passed the disk space check.
-func (s *Store) SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
-	if err := s.leases.BeginDirect(ctx); err != nil {
-		return nil, err
-	}
-	defer s.leases.EndDirect()
-	s.throttle(sub, op, data)
-	return wrap(s.Foreground().SubmitAdmitted(ctx, sub, op, data...))
-}
-
-// TrySubmit is like Submit, but returns false instead of blocking.
-func (s *Store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, bool) {
+// submitNow implements vfs.SubmitOptions.NoWait. It refuses each operation for which Submit would
+// have to do more than pass it to the router.
+func (s *Store) submitNow(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
+) (vfs.Call, error) {
 	if sub == ids.Namespace {
 		if _, _, fences := s.mustFence(op); fences || namespace.Bulky(op) || s.spansGroups(op) {
-			return nil, false
+			return nil, errs.Busy
 		}
 	}
 	if d, _ := s.delay(sub, op, data); d > 0 || !s.leases.TryBeginDirect() {
-		return nil, false
+		return nil, errs.Busy
 	}
 	defer s.leases.EndDirect()
-	c := s.Foreground().TrySubmit(sub, op, data...)
-	return call{c}, c != nil
+	routing := router.SubmitOptions{NoWait: true, Corked: true, Admitted: opts.Admitted, Parallel: opts.Parallel}
+	return wrap(s.Foreground().Submit(ctx, sub, op, data, routing))
 }
 
 // Sync implements vfs.Writer.
@@ -115,22 +120,18 @@ func (s *Store) SyncThen(fn func(error), subs ...ids.Subgroup) bool {
 }
 
 // delay returns how long the history throttle delays an operation, unless released is closed first.
-func (s *Store) delay(sub ids.Subgroup, op []byte, data [][]byte) (d time.Duration, released <-chan struct{}) {
+func (s *Store) delay(sub ids.Subgroup, op, data []byte) (d time.Duration, released <-chan struct{}) {
 	engaged, released := s.Throttled(sub)
 	if !engaged {
 		return 0, nil
 	}
-	size := budget.MetadataWeight * len(op)
-	for _, part := range data {
-		size += len(part)
-	}
-	return budget.Delay(size), released
+	return budget.Delay(budget.MetadataWeight*len(op) + len(data)), released
 }
 
 // throttle delays an operation while the throttle is engaged. The wait is short and cannot be
 // interrupted: an application that receives many signals would otherwise escape it, or never finish
 // it.
-func (s *Store) throttle(sub ids.Subgroup, op []byte, data [][]byte) {
+func (s *Store) throttle(sub ids.Subgroup, op, data []byte) {
 	if d, released := s.delay(sub, op, data); d > 0 {
 		select {
 		case <-released:

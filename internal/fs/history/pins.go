@@ -330,7 +330,7 @@ func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 		if len(op.Pins) == 0 && (!held || time.Duration(now-m.renewed) < namespace.PinLease/5) {
 			return nil
 		}
-		call, err := m.store.Submit(vfs.AsBackground(ctx), ids.Namespace, op.Encode())
+		call, err := m.store.Submit(vfs.AsBackground(ctx), ids.Namespace, op.Encode(), nil, vfs.SubmitOptions{})
 		if err == nil {
 			_, err = call.Wait(ctx)
 		}

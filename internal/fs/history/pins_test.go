@@ -203,12 +203,14 @@ type interceptedStore struct {
 	beforeNext func() error
 }
 
-func (s *interceptedStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
+func (s *interceptedStore) Submit(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
+) (vfs.Call, error) {
 	if before := s.beforeNext; before != nil {
 		s.beforeNext = nil
 		if err := before(); err != nil {
 			return nil, err
 		}
 	}
-	return s.Store.Submit(ctx, sub, op, data...)
+	return s.Store.Submit(ctx, sub, op, data, opts)
 }

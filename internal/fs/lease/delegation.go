@@ -151,7 +151,7 @@ func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, num
 	h.mu.Unlock()
 
 	began, before := h.cfg.Monotonic(), h.cfg.Physical()
-	res, err := do(ctx, h.router.Leases().SubmitOptional, op)
+	res, err := do(ctx, h.router.Leases(), op, optional)
 	if err == nil {
 		g.AcquireResult, err = namespace.DecodeAcquireResult(res.Body)
 	}
@@ -263,7 +263,7 @@ func (h *Holder) endDelegation(ctx context.Context) error {
 			tasks.Unlocked(&h.mu, func() {
 				reroute()
 				h.stopUsing(h.idleLeases(0)) // it answers no further recall meanwhile
-				_, err = do(ctx, h.router.Leases().SubmitOptional, op)
+				_, err = do(ctx, h.router.Leases(), op, optional)
 			})
 		}
 		if err != nil {

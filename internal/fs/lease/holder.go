@@ -253,15 +253,16 @@ func (h *Holder) startLocked(j *job) {
 	})
 }
 
-// submitFunc is a method of a router.Lane.
-type submitFunc func(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (*router.Call, error)
+// optional submits an operation that later operations of its lane need not follow.
+var optional = router.SubmitOptions{Optional: true}
 
 // do submits an operation and waits for its result. It fails if the namespace refuses it.
-func do(ctx context.Context, submit submitFunc, op namespace.Op) (res shards.Result, _ error) {
-	call, err := submit(ctx, ids.Namespace, op.Encode())
-	if err == nil {
-		res, err = call.Wait(ctx)
+func do(ctx context.Context, lane *router.Lane, op namespace.Op, opts router.SubmitOptions) (shards.Result, error) {
+	call, err := lane.Submit(ctx, ids.Namespace, op.Encode(), nil, opts)
+	if err != nil {
+		return shards.Result{}, err
 	}
+	res, err := call.Wait(ctx)
 	if err == nil && res.Kind != errs.OK {
 		err = res.Kind
 	}

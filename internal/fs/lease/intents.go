@@ -111,7 +111,7 @@ func (h *Holder) recallToRead(ctx context.Context, c namespace.Claim) error {
 	waited, err := h.announce(ctx, h.router.Leases(), []namespace.Claim{c})
 	if err != nil {
 		h.tasks.Go(func() { // an Intend may be in flight, and would stay recorded if its Return overtook it
-			_, _ = do(context.Background(), h.router.Leases().SubmitOptional, namespace.Return{Holder: h.cfg.Self})
+			_, _ = do(context.Background(), h.router.Leases(), namespace.Return{Holder: h.cfg.Self}, optional)
 			h.Release(c)
 		})
 		return err
@@ -167,7 +167,7 @@ func (h *Holder) announce(ctx context.Context, lane *router.Lane, claims []names
 	w := wait{first: h.cfg.Monotonic()}
 	for pause := firstPoll; ; pause = min(2*pause, longestPoll) {
 		w.latest = h.cfg.Monotonic()
-		res, err := do(ctx, lane.Submit, op)
+		res, err := do(ctx, lane, op, router.SubmitOptions{})
 		last := op.Waited
 		if err == nil {
 			op.Waited, err = namespace.DecodeBlockers(res.Body)
@@ -281,7 +281,7 @@ func (h *Holder) returnIntents(ctx context.Context, answers bool, match func(*in
 			return nil
 		}
 		op := namespace.Return{Holder: h.cfg.Self, Intents: claims, Answers: answers && last}
-		_, err := do(ctx, h.router.Foreground().SubmitOptional, op)
+		_, err := do(ctx, h.router.Foreground(), op, optional)
 		if h.endReturn(claims, err); err != nil || last {
 			return err
 		}

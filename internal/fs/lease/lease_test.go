@@ -2,6 +2,7 @@ package lease_test
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -81,7 +82,7 @@ func (m *mount) submit(sub ids.Subgroup, op []byte, data ...[]byte) *router.Call
 	if sub == ids.Namespace {
 		op = namespace.WithAuthor(op, ids.Author{Node: m.id})
 	}
-	return must(m.router.Foreground().Submit(m.t.Context(), sub, op, data...))
+	return must(m.router.Foreground().Submit(m.t.Context(), sub, op, slices.Concat(data...), router.SubmitOptions{}))
 }
 
 func (m *mount) do(sub ids.Subgroup, op []byte, data ...[]byte) []byte {

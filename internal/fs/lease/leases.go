@@ -81,7 +81,7 @@ func (h *Holder) takeOnce(ctx context.Context, op namespace.Lease) (retry bool, 
 // request submits a Lease, and records what it grants.
 func (h *Holder) request(ctx context.Context, op namespace.Lease) (answer namespace.LeaseResult, _ ids.Version, _ error) {
 	began := h.cfg.Monotonic()
-	res, err := do(ctx, h.router.Leases().SubmitOptional, op)
+	res, err := do(ctx, h.router.Leases(), op, optional)
 	if err == nil {
 		answer, err = namespace.DecodeLeaseResult(res.Body)
 	}
@@ -258,7 +258,7 @@ func (h *Holder) giveBack(ctx context.Context, op namespace.Return) error {
 	if h.stopUsing(op.Leases); op.AllLeases {
 		h.stopUsing(h.idleLeases(0))
 	}
-	_, err := do(ctx, h.router.Leases().SubmitOptional, op)
+	_, err := do(ctx, h.router.Leases(), op, optional)
 	if errs.KindOf(err) == errs.Busy && !op.AllLeases { // the answer is late
 		h.cfg.Logger.Warn("this mount has answered recalls slowly, and gets no leases for a while", "for", namespace.LeaseBan)
 		return h.giveBack(ctx, namespace.Return{AllLeases: true, Delegation: true})

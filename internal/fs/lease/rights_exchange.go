@@ -176,7 +176,7 @@ const refusalTime = 5 * time.Second
 
 func (s *Sharer) submit(ctx context.Context, op namespace.Share) (namespace.ShareResult, hlc.Timestamp, error) {
 	s.expireAttrs(op.Keep)
-	res, err := do(ctx, s.h.router.Leases().SubmitOptional, op)
+	res, err := do(ctx, s.h.router.Leases(), op, optional)
 	if err != nil {
 		return namespace.ShareResult{}, 0, err
 	}

@@ -147,7 +147,8 @@ func (h *Holder) submitAll(ctx context.Context, all []submission) (res shards.Re
 		h.mu.Lock()
 		h.queue.waitsFor = s.sub
 		h.mu.Unlock()
-		call, err := h.router.Foreground().SubmitDeferred(ctx, s.sub, s.op, s.data)
+		opts := router.SubmitOptions{Deferred: true, Admitted: true, Corked: true}
+		call, err := h.router.Foreground().Submit(ctx, s.sub, s.op, s.data, opts)
 		if err == nil {
 			calls = append(calls, call)
 		} else if errs.KindOf(err) != errs.IO || h.router.Err() != nil {

@@ -123,7 +123,7 @@ func (s Service) commit(ctx context.Context, q namespace.PurgeRequest, files []n
 	q.Total = uint64(len(files))
 	for from := 0; from == 0 || from < len(files); from += namespace.MaxPurge {
 		op := namespace.Purge{PurgeRequest: q, Files: files[from:min(from+namespace.MaxPurge, len(files))]}
-		call, err := s.Router.Background().Submit(ctx, ids.Namespace, op.Encode())
+		call, err := s.Router.Background().Submit(ctx, ids.Namespace, op.Encode(), nil, router.SubmitOptions{})
 		if err != nil {
 			return err
 		}

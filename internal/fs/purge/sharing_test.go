@@ -10,6 +10,7 @@ import (
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/router"
 	"dfs/shards/router/routertest"
 )
 
@@ -23,7 +24,8 @@ func TestCopiesAfterMoves(t *testing.T) {
 		}
 		r := c.Router(1)
 		do := func(ino ids.Ino, op []byte, data ...[]byte) {
-			call, err := r.Foreground().Submit(t.Context(), ids.ShardOf(ino, shards), op, data...)
+			call, err := r.Foreground().Submit(t.Context(), ids.ShardOf(ino, shards), op, slices.Concat(data...),
+				router.SubmitOptions{})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -137,7 +137,7 @@ func (r *runner) restoreContents(items []*item) error {
 
 func (r *runner) truncate(c *contentCopy, size int64) {
 	sub := r.store.DataShard(c.ino)
-	r.ops.submit(sub, c.tag(contents.Truncate{Ino: c.ino, Size: size}), func(res vfs.Result, err error) error {
+	r.ops.submit(sub, c.tag(contents.Truncate{Ino: c.ino, Size: size}), nil, func(res vfs.Result, err error) error {
 		if err == nil {
 			c.size, err = contents.DecodeOffset(res.Body)
 		}
@@ -172,7 +172,7 @@ func (r *runner) share(c *contentCopy, check *vfs.RetentionCheck) {
 		Src: c.old.ino, SrcOff: c.off, Dst: c.ino, DstOff: c.off, Len: c.old.contents.Size - c.off,
 		Quota: c.want.quota, From: from,
 	}
-	r.ops.submit(r.store.DataShard(c.ino), c.tag(op), finish)
+	r.ops.submit(r.store.DataShard(c.ino), c.tag(op), nil, finish)
 }
 
 // copyBytes copies a file whose data cannot be shared. It writes nothing that it has not found to
@@ -202,7 +202,7 @@ func (r *runner) copyBytes(c *contentCopy) error {
 			return err
 		}
 		op := contents.Write{Ino: c.ino, Off: part.Off, Quota: c.want.quota}
-		r.ops.submit(r.store.DataShard(c.ino), c.tag(op), failure(c.path), buf[:n])
+		r.ops.submit(r.store.DataShard(c.ino), c.tag(op), buf[:n], failure(c.path))
 		if r.reply.Copied += int64(n); i%window == window-1 {
 			_ = r.ops.wait()
 		}

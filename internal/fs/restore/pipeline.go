@@ -31,11 +31,11 @@ type pendingOp struct {
 }
 
 // submit submits an operation. wait passes its outcome to then, which returns any failure.
-func (p *pipeline) submit(sub ids.Subgroup, op []byte, then func(vfs.Result, error) error, data ...[]byte) {
+func (p *pipeline) submit(sub ids.Subgroup, op, data []byte, then func(vfs.Result, error) error) {
 	if p.err != nil {
 		return
 	}
-	call, err := p.rs.fs.Submit(p.ctx, sub, op, data...)
+	call, err := p.rs.fs.Submit(p.ctx, sub, op, data)
 	if err != nil {
 		p.err = cmp.Or(then(vfs.Result{}, err), err)
 		return
@@ -82,7 +82,7 @@ func (p *pipeline) remove(path string, dir ids.Ino, name string, isDir bool) {
 	if isDir {
 		op = namespace.Rmdir{Parent: dir, Name: name}.Encode()
 	}
-	p.submit(ids.Namespace, op, func(_ vfs.Result, err error) error {
+	p.submit(ids.Namespace, op, nil, func(_ vfs.Result, err error) error {
 		if vfs.KindOf(err) == errs.NotFound {
 			return nil
 		}

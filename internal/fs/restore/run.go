@@ -92,7 +92,7 @@ func (r *runner) run() error {
 
 // submit submits an operation on the namespace whose result does not matter.
 func (r *runner) submit(path string, op namespace.Op) {
-	r.ops.submit(ids.Namespace, op.Encode(), failure(path))
+	r.ops.submit(ids.Namespace, op.Encode(), nil, failure(path))
 }
 
 // failure returns the callback for an operation whose result does not matter.
@@ -270,7 +270,7 @@ func (r *runner) publish(items []*item) error {
 	for i, it := range items {
 		dir := it.parent.ino
 		op := namespace.Rename{OldParent: dir, OldName: it.staging, NewParent: dir, NewName: it.name, Flags: flags[i]}
-		r.ops.submit(ids.Namespace, op.Encode(), func(_ vfs.Result, err error) error {
+		r.ops.submit(ids.Namespace, op.Encode(), nil, func(_ vfs.Result, err error) error {
 			if err == nil || vfs.KindOf(err) == errs.Interrupted { // which may yet take effect
 				it.staging = ""
 			}
@@ -334,7 +334,7 @@ func (r *runner) create(it *item, has *attrs) {
 	if it.early || otherGroup || it.want.xattrs[vfs.ACLAccess] != "" || parent.xattrs[vfs.ACLDefault] != "" {
 		op.Mode &^= 0o077 // until setAttributes, these bits would apply to other users
 	}
-	r.ops.submit(ids.Namespace, op.Encode(), func(res vfs.Result, err error) error {
+	r.ops.submit(ids.Namespace, op.Encode(), nil, func(res vfs.Result, err error) error {
 		if err != nil {
 			return stepError(it.path, err)
 		}
@@ -356,7 +356,7 @@ func (r *runner) setAttributes(it *item, has *attrs, want attrs) {
 	for _, name := range slices.Sorted(maps.Keys(has.xattrs)) {
 		if _, ok := want.xattrs[name]; !ok {
 			op := namespace.RemoveXattr{Ino: it.ino, Name: name}
-			r.ops.submit(ids.Namespace, op.Encode(), func(_ vfs.Result, err error) error {
+			r.ops.submit(ids.Namespace, op.Encode(), nil, func(_ vfs.Result, err error) error {
 				if vfs.KindOf(err) == errs.NoAttribute {
 					return nil
 				}
@@ -405,7 +405,7 @@ func (r *runner) setTimes(it *item) {
 		if it.cur != nil && !it.write { // or dfs log would take it for a part of the file's last version
 			encoded = contents.Begin(encoded)
 		}
-		r.ops.submit(r.store.DataShard(it.ino), encoded, failure(it.path))
+		r.ops.submit(r.store.DataShard(it.ino), encoded, nil, failure(it.path))
 	default:
 		op := namespace.SetAttr{
 			Ino: it.ino, Valid: namespace.AttrAtime | namespace.AttrMtime, Atime: a.atime, Mtime: a.mtime,

@@ -186,7 +186,7 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 	}
 	updates, _ := index.ReadValue(ctx, func(ctx index.Scope) atimeUpdates { return a.partition(ctx, batch) })
 	submit := func(sub ids.Subgroup, op []byte) {
-		if call, err := a.store.Submit(ctx, sub, op); err == nil {
+		if call, err := a.store.Submit(ctx, sub, op, nil, SubmitOptions{}); err == nil {
 			calls = append(calls, call)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 // A mount keeps its new files in one group, because its writes are ordered, and each change of groups
 // therefore costs a sync. But a group has only one disk on each node. So where nodes have several, the
 // mount looks for bulk files: those that get large writes. It puts simultaneous ones into groups on
-// different disks, and sends their writes with router.SubmitParallel.
+// different disks, and sends their writes with SubmitOptions.Parallel.
 const (
 	bulkWrite = 128 << 10 // the least bytes in one write to a bulk file
 	// largeFile is the size from which a closed or preallocated file counts as a bulk file too. Programs
@@ -178,8 +178,3 @@ func (s *bulkFiles) noteClose(h *Handle) {
 		f.closed = f.closed || f.h == h
 	}
 }
-
-type parallelKey struct{}
-
-// IsParallel reports whether Writer.Submit should use router.SubmitParallel for a call with this context.
-func IsParallel(ctx context.Context) bool { return ctx.Value(parallelKey{}) != nil }

@@ -90,7 +90,7 @@ func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 		sub := c.store.DataShard(batch[0])
 		var call Call
 		err := UnlessDown(ctx, c.store, sub, func(ctx index.Scope) (err error) {
-			call, err = c.ops.submit(ctx, sub, contents.Closed{Inos: batch}.Encode())
+			call, err = c.ops.submit(ctx, sub, contents.Closed{Inos: batch}.Encode(), nil, SubmitOptions{})
 			return err
 		})
 		repeat := func() {

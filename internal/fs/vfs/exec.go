@@ -26,7 +26,7 @@ func (fs *FS) beginExec(ctx context.Context, h *Handle) {
 	h.execOwner = fs.locks.tickets.Add(1)
 	lock := namespace.Lock{Owner: fs.locks.lockOwner(h.execOwner), Flock: true, End: namespace.MaxLockEnd}
 	op := namespace.SetLock{Ino: h.File.Ino | namespace.ExecLock, Lock: lock}
-	_, _ = fs.ops.submit(ctx, ids.Namespace, op.Encode())
+	_, _ = fs.ops.submit(ctx, ids.Namespace, op.Encode(), nil, SubmitOptions{})
 }
 
 // endExec releases what beginExec took.

@@ -90,9 +90,7 @@ func (s *submitter) contentsClaims(ctx context.Context, encoded []byte) ([]names
 }
 
 // requiredClaims returns the intents that submit takes for an operation. Writes come through a handle, which has one.
-func (s *submitter) requiredClaims(
-	ctx context.Context, sub ids.Subgroup, op []byte, data [][]byte,
-) ([]namespace.Claim, error) {
+func (s *submitter) requiredClaims(ctx context.Context, sub ids.Subgroup, op, data []byte) ([]namespace.Claim, error) {
 	if sub == ids.Namespace || len(data) > 0 {
 		return nil, nil
 	}
@@ -184,7 +182,7 @@ func (r *repeatable) repeat(res Result) (Result, error) {
 		if s.threads.Killed(r.thread) {
 			return Result{}, errs.New(errs.Interrupted, "the caller was killed during the recall of a lease")
 		}
-		call, err := s.send(s.ctx, false, ids.Namespace, r.op)
+		call, err := s.send(s.ctx, ids.Namespace, r.op, nil, SubmitOptions{})
 		if err == nil {
 			res, err = call.Wait(s.ctx)
 		}

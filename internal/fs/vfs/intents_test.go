@@ -22,16 +22,13 @@ type intentChecker struct {
 	t *testing.T
 }
 
-func (s intentChecker) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
+func (s intentChecker) Submit(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
+) (vfs.Call, error) {
 	if s.Holder.Users(ids.RootIno) == 0 {
 		s.t.Errorf("operation %x on subgroup %d has no intent", op, sub)
 	}
-	return s.Store.Submit(ctx, sub, op, data...)
-}
-
-func (s intentChecker) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, bool) {
-	call, err := s.Submit(s.t.Context(), sub, op, data...)
-	return call, err == nil
+	return s.Store.Submit(ctx, sub, op, data, opts)
 }
 
 // Whatever changes contents or is not waited for has an intent, and no intent is kept afterwards.
@@ -55,7 +52,7 @@ func TestChangesHaveIntents(t *testing.T) {
 	wait(fs, fs.SetAttr(fs.caller(), f, vfs.AttrChange{Mtime: contents.Time{Kind: contents.TimeNow}}))
 	_, err := fs.Submit(fs.caller(), fs.store.DataShard(f.Ino), contents.Write{Ino: f.Ino}.Encode(), []byte("x"))
 	must(t, err)
-	_, err = fs.Submit(fs.caller(), ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
+	_, err = fs.Submit(fs.caller(), ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode(), nil)
 	if must(t, err); fs.store.Holder.Users(ids.RootIno) != 0 {
 		t.Error("an intent was not released")
 	}
@@ -105,7 +102,8 @@ func TestPipelinedChangeIsNotRepeated(t *testing.T) {
 		Holder: namespace.Holder{Node: vfstest.Other, Incarnation: 1},
 		Claims: []namespace.Claim{{Dir: ids.RootIno, Parts: namespace.Listing}},
 	}.Encode())
-	call, err := fs.Submit(fs.caller(), ids.Namespace, namespace.SetAttr{Ino: ids.RootIno, Valid: namespace.AttrMode}.Encode())
+	encoded := namespace.SetAttr{Ino: ids.RootIno, Valid: namespace.AttrMode}.Encode()
+	call, err := fs.Submit(fs.caller(), ids.Namespace, encoded, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -147,7 +147,7 @@ func (t *lockTable) ask(ctx context.Context, ino ids.Ino, holder namespace.LockO
 
 // sendNote submits a note and waits for its delivery. The note does not wait for the mount's writes.
 func (t *lockTable) sendNote(ctx context.Context, note namespace.LockNote) error {
-	call, err := t.store.Submit(AsBackground(ctx), ids.Namespace, note.Encode())
+	call, err := t.store.Submit(AsBackground(ctx), ids.Namespace, note.Encode(), nil, SubmitOptions{})
 	if err != nil {
 		return err
 	}

@@ -64,7 +64,7 @@ func retry(ctx context.Context, do func() error) {
 func (t *lockTable) run(ctx context.Context) {
 	op := namespace.ReleaseNode{Node: t.store.Self(), Incarnation: t.store.Incarnation()}
 	retry(ctx, func() error {
-		_, err := t.store.Submit(ctx, ids.Namespace, op.Encode())
+		_, err := t.store.Submit(ctx, ids.Namespace, op.Encode(), nil, SubmitOptions{})
 		if err == nil {
 			close(t.ready)
 		}
@@ -248,7 +248,7 @@ func (t *lockTable) abandonWait(req *LockRequest, op *namespace.SetLock, cause e
 		}
 		defer l.releaseMu.Unlock()
 		cancel := namespace.CancelLock{Ino: op.Ino, Owner: owner, Ticket: op.Ticket}
-		_, err := t.ops.submit(t.ctx, ids.Namespace, cancel.Encode())
+		_, err := t.ops.submit(t.ctx, ids.Namespace, cancel.Encode(), nil, SubmitOptions{})
 		if err == nil && !l.has(owner.ID) {
 			_, err = t.unlockAll(t.ctx, h, owner.ID)
 		}
@@ -280,7 +280,7 @@ func (t *lockTable) unlockAll(ctx context.Context, h *Handle, owner uint64) (las
 func (t *lockTable) submitUnlock(ctx context.Context, ino ids.Ino, owner namespace.LockOwner) (last Call, _ error) {
 	for _, whole := range []bool{false, true} {
 		op := namespace.Unlock{Ino: ino, Owner: owner, Flock: whole, End: namespace.MaxLockEnd}
-		call, err := t.ops.submit(ctx, ids.Namespace, op.Encode())
+		call, err := t.ops.submit(ctx, ids.Namespace, op.Encode(), nil, SubmitOptions{})
 		if err != nil {
 			return nil, err
 		}

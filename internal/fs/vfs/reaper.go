@@ -392,7 +392,7 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 func (r *reaper) submit(ctx context.Context, sub ids.Subgroup, op []byte) (Call, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.groupTimeout)
 	defer cancel()
-	call, err := r.ops.submit(ctx, sub, op)
+	call, err := r.ops.submit(ctx, sub, op, nil, SubmitOptions{})
 	r.postponed = r.postponed || err != nil
 	return call, err
 }

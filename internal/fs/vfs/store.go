@@ -99,18 +99,11 @@ type Writer interface {
 	// space or while the subgroup's group is unavailable. Operations submitted in sequence are
 	// delivered in that order; see IsBackground for the exception. On error, nothing was submitted.
 	// Later operations do not wait for a contents.Closed whose group is down: its Call fails.
-	Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
-	// TrySubmit is the non-blocking form of Submit. If it returns false, nothing was submitted.
-	// The operation may be corked for a few milliseconds, so that it shares a round with later
-	// ones. Publish, Submit, Sync and Call.Wait send it at once; Call.Then does not.
-	TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (Call, bool)
+	Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions) (Call, error)
 	// Publish sends the corked operations, without blocking.
 	Publish()
 	// HasDiskSpace reports whether there is disk space for new data in a subgroup.
 	HasDiskSpace(sub ids.Subgroup) bool
-	// SubmitAdmitted is Submit without the disk space check, for data that was accepted while
-	// HasDiskSpace was true.
-	SubmitAdmitted(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error)
 	// PreferredShards returns, without blocking, the data shards in which new regular files should
 	// be created, or nil for any shard. The caller must not modify the result.
 	PreferredShards() []ids.Subgroup
@@ -126,6 +119,21 @@ type Writer interface {
 	// SyncThen is the non-blocking form of Sync: it calls fn with the result, as Call.Then does. It
 	// returns false if the caller must use Sync instead.
 	SyncThen(fn func(error), subs ...ids.Subgroup) bool
+}
+
+// SubmitOptions modify Writer.Submit.
+type SubmitOptions struct {
+	// NoWait makes Submit fail with errs.Busy instead of blocking, and ignore its context. The Store
+	// may cork the operation for a few milliseconds, so that it shares a round with later
+	// operations. Publish, Sync, Call.Wait and a Submit without NoWait send a corked operation at
+	// once; Call.Then does not.
+	NoWait bool
+	// Admitted skips the check for disk space. It is for data that the mount accepted while
+	// HasDiskSpace was true.
+	Admitted bool
+	// Parallel is for the write of a bulk file, and excludes the other options. See
+	// router.SubmitOptions.Parallel.
+	Parallel bool
 }
 
 // Reader provides consistent reads, which may wait for other nodes.

@@ -28,13 +28,8 @@ type submitter struct {
 }
 
 // submit submits an operation without waiting for its delivery.
-func (s *submitter) submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
-	return s.submitAs(ctx, false, sub, op, data...)
-}
-
-// submitAs is submit, or with parallel its form for the write of a bulk file.
-func (s *submitter) submitAs(
-	ctx context.Context, parallel bool, sub ids.Subgroup, op []byte, data ...[]byte,
+func (s *submitter) submit(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions,
 ) (call Call, err error) {
 	if err := readErr(ctx); err != nil { // op may rest on rows that seemed absent
 		return nil, err
@@ -56,7 +51,7 @@ func (s *submitter) submitAs(
 		}
 	}
 	op = s.withAuthor(ctx, sub, op)
-	if call, err = s.send(ctx, parallel, sub, op, data...); err != nil {
+	if call, err = s.send(ctx, sub, op, data, opts); err != nil {
 		return nil, err
 	}
 	submitted(ctx)
@@ -75,22 +70,19 @@ func (s *submitter) beforeRemoval(ctx context.Context, sub ids.Subgroup, op []by
 
 // send passes an operation to the Store.
 func (s *submitter) send(
-	ctx context.Context, parallel bool, sub ids.Subgroup, op []byte, data ...[]byte,
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions,
 ) (call Call, err error) {
 	defer s.beforeRemoval(ctx, sub, op)()
 	err = WaitKillable(ctx, func(ctx context.Context) error {
-		if parallel {
-			ctx = context.WithValue(ctx, parallelKey{}, true)
-		}
-		call, err = s.store.Submit(ctx, sub, op, data...)
+		call, err = s.store.Submit(ctx, sub, op, data, opts)
 		return err
 	})
 	return call, err
 }
 
 // trySubmit is like submit, but returns false instead of waiting for an intent or for the Store to take the
-// operation. That may be corked; see Writer.TrySubmit.
-func (s *submitter) trySubmit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (call Call, ok bool) {
+// operation. The Store may cork the operation; see SubmitOptions.NoWait.
+func (s *submitter) trySubmit(ctx context.Context, sub ids.Subgroup, op, data []byte) (call Call, ok bool) {
 	if readErr(ctx) != nil || !s.coalescer.tryFlush() {
 		return nil, false
 	}
@@ -101,7 +93,8 @@ func (s *submitter) trySubmit(ctx context.Context, sub ids.Subgroup, op []byte, 
 	defer s.release(claims...)
 	op = s.withAuthor(ctx, sub, op)
 	defer s.beforeRemoval(ctx, sub, op)()
-	if call, ok = s.store.TrySubmit(sub, op, data...); !ok {
+	call, err = s.store.Submit(ctx, sub, op, data, SubmitOptions{NoWait: true})
+	if err != nil {
 		return nil, false
 	}
 	submitted(ctx)
@@ -109,11 +102,11 @@ func (s *submitter) trySubmit(ctx context.Context, sub ids.Subgroup, op []byte, 
 }
 
 // submitCorked is like submit, but blocks only if it must, and may leave the operation corked.
-func (s *submitter) submitCorked(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
-	if call, ok := s.trySubmit(ctx, sub, op, data...); ok {
+func (s *submitter) submitCorked(ctx context.Context, sub ids.Subgroup, op, data []byte) (Call, error) {
+	if call, ok := s.trySubmit(ctx, sub, op, data); ok {
 		return call, nil
 	}
-	return s.submit(ctx, sub, op, data...)
+	return s.submit(ctx, sub, op, data, SubmitOptions{})
 }
 
 // submitted records that a request has changed something, so that EINTR is no longer a true answer (U34).
@@ -140,7 +133,7 @@ func (s *submitter) withAuthor(ctx context.Context, sub ids.Subgroup, op []byte)
 
 // do submits an operation and waits for its result, and for the kernels of other mounts.
 func (s *submitter) do(ctx context.Context, sub ids.Subgroup, op []byte) (Result, error) {
-	call, err := s.submit(ctx, sub, op)
+	call, err := s.submit(ctx, sub, op, nil, SubmitOptions{})
 	if err != nil {
 		return Result{}, err
 	}
@@ -179,7 +172,7 @@ func failureOf(res Result, err error) error {
 // Submit submits an operation, after all that this mount has answered, without waiting for its delivery.
 // If ctx is a Caller, that is its author. Call Bypassed and Announce once it has taken effect, unless it changes
 // nothing that the kernel caches.
-func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (Call, error) {
+func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte) (Call, error) {
 	claims, err := fs.ops.allClaims(ctx, sub, op)
 	if err == nil {
 		err = fs.ops.intend(ctx, claims...)
@@ -191,7 +184,7 @@ func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[
 	if err := fs.ops.beforeChange(ctx, claims); err != nil {
 		return nil, err
 	}
-	call, err := fs.ops.submit(ctx, sub, op, data...)
+	call, err := fs.ops.submit(ctx, sub, op, data, SubmitOptions{})
 	return inOrder(call), err
 }
 

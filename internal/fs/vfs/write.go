@@ -240,7 +240,7 @@ func (fs *FS) submitInRun(ctx context.Context, w Write, op, data []byte) (err er
 	if len(data) <= maxCoalescedWrite {
 		call, err = fs.ops.submitCorked(ctx, sub, op, data)
 	} else {
-		call, err = fs.ops.submitAs(ctx, w.parallel, sub, op, data)
+		call, err = fs.ops.submit(ctx, sub, op, data, SubmitOptions{Parallel: w.parallel})
 	}
 	if err != nil {
 		w.Handle.withdraw(op)

@@ -176,11 +176,13 @@ func (c *writeCoalescer) trySubmitLocked() bool {
 	if b == nil {
 		return true
 	}
-	call, ok := c.store.TrySubmit(c.store.DataShard(b.h.File.Ino), b.encode(), c.data)
-	if ok {
-		c.finishLocked(call, nil)
+	sub := c.store.DataShard(b.h.File.Ino)
+	call, err := c.store.Submit(context.Background(), sub, b.encode(), c.data, SubmitOptions{NoWait: true})
+	if err != nil {
+		return false
 	}
-	return ok
+	c.finishLocked(call, nil)
+	return true
 }
 
 func (c *writeCoalescer) submitLocked(ctx context.Context) error {
@@ -190,7 +192,8 @@ func (c *writeCoalescer) submitLocked(ctx context.Context) error {
 	}
 	var call Call
 	err := WaitKillable(ctx, func(ctx context.Context) (err error) {
-		call, err = c.store.SubmitAdmitted(ctx, c.store.DataShard(b.h.File.Ino), b.encode(), c.data)
+		opts := SubmitOptions{Admitted: true}
+		call, err = c.store.Submit(ctx, c.store.DataShard(b.h.File.Ino), b.encode(), c.data, opts)
 		return err
 	})
 	if KindOf(err) == errs.Interrupted {

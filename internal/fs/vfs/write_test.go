@@ -141,8 +141,10 @@ type reorderingStore struct {
 	late atomic.Pointer[func()] // called before the next Submit returns
 }
 
-func (s *reorderingStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
-	c, err := s.Store.Submit(ctx, sub, op, data...)
+func (s *reorderingStore) Submit(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
+) (vfs.Call, error) {
+	c, err := s.Store.Submit(ctx, sub, op, data, opts)
 	if late := s.late.Swap(nil); late != nil {
 		(*late)()
 	}

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/tasks"
 	"dfs/shards/group"
 	"dfs/shards/remote"
+	"dfs/shards/router"
 	"dfs/shards/statemachine"
 )
 
@@ -185,7 +186,8 @@ func (d *defragmenter) rewriteRuns(
 		if err != nil || !d.owns(s) { // the rows of a shard that is moving may be incomplete
 			return false, nil
 		}
-		call, err := d.cfg.Router.Background().SubmitOptional(ctx, s.sub, op.Encode(), data)
+		opts := router.SubmitOptions{Optional: true}
+		call, err := d.cfg.Router.Background().Submit(ctx, s.sub, op.Encode(), data, opts)
 		if err != nil {
 			return false, err
 		}

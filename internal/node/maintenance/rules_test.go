@@ -17,6 +17,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards"
+	"dfs/shards/router"
 	"dfs/shards/router/routertest"
 	"dfs/shards/statemachine"
 )
@@ -102,7 +103,8 @@ func TestCopyOfRules(t *testing.T) {
 func TestRulesAreDurable(t *testing.T) {
 	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 1})
 	r := c.Replica(1)
-	call, err := c.Router(1).Foreground().Submit(t.Context(), ids.Namespace, namespace.SetBudget{Bytes: 1}.Encode())
+	encoded := namespace.SetBudget{Bytes: 1}.Encode()
+	call, err := c.Router(1).Foreground().Submit(t.Context(), ids.Namespace, encoded, nil, router.SubmitOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

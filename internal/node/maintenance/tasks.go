@@ -140,7 +140,7 @@ func (t *Tasks) now() hlc.Timestamp { return t.cfg.Clock.Now() }
 
 // submit replicates an operation and waits until it is applied.
 func (t *Tasks) submit(ctx context.Context, sub ids.Subgroup, op []byte) (shards.Result, error) {
-	call, err := t.cfg.Router.Background().Submit(ctx, sub, op)
+	call, err := t.cfg.Router.Background().Submit(ctx, sub, op, nil, router.SubmitOptions{})
 	if err != nil {
 		return shards.Result{}, err
 	}

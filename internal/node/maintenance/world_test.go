@@ -120,7 +120,7 @@ func (w *world) cutOff() (heal func()) {
 func (w *world) submit(sub ids.Subgroup, op, data []byte) shards.Result {
 	w.Helper()
 	g, _ := w.Router(1).Locate(sub)
-	call, err := w.Router(ids.NodeID(g)).Foreground().Submit(w.Context(), sub, op, data)
+	call, err := w.Router(ids.NodeID(g)).Foreground().Submit(w.Context(), sub, op, data, router.SubmitOptions{})
 	w.must(err)
 	result, err := call.Wait(w.Context())
 	if w.must(err); result.Kind != errs.OK {

@@ -22,6 +22,7 @@ import (
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
+	"dfs/shards/router"
 	"dfs/shards/router/routertest"
 	"dfs/views"
 )
@@ -109,7 +110,9 @@ func put[T any](t *testing.T, c *registry.Client, key string, value T) {
 // overwrite writes the same MiB of a file in shard 1 several times.
 func (p *pair) overwrite(times int) {
 	for range times {
-		call, err := p.Router(1).Foreground().Submit(p.Context(), 1, contents.Write{Ino: 7}.Encode(), make([]byte, 1<<20))
+		encoded := contents.Write{Ino: 7}.Encode()
+		call, err := p.Router(1).Foreground().Submit(p.Context(), 1, encoded, make([]byte, 1<<20),
+			router.SubmitOptions{})
 		if err == nil {
 			_, err = call.Wait(p.Context())
 		}

@@ -40,7 +40,7 @@ func TestRevertRewindsTheSource(t *testing.T) {
 		}
 		ctx, cluster := t.Context(), routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 2, Groups: 2})
 		r, source, client := cluster.Router(1), cluster.Replica(group.First), new(registry.Memory).NewClient()
-		call, err := r.Foreground().Submit(ctx, ids.Namespace, namespace.Init{}.Encode(), nil)
+		call, err := r.Foreground().Submit(ctx, ids.Namespace, namespace.Init{}.Encode(), nil, router.SubmitOptions{})
 		check(err)
 		_, err = call.Wait(ctx)
 		check(err)

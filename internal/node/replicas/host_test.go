@@ -197,7 +197,7 @@ func (c *cluster) write(id ids.NodeID) {
 	c.await("a write", func() bool {
 		return c.with(id, func(r *Replica) bool {
 			var result shards.Result
-			call, err := r.Engine.Submit(c.t.Context(), 0, op)
+			call, err := r.Engine.Submit(c.t.Context(), 0, op, nil, shards.SubmitOptions{})
 			if err == nil {
 				result, err = call.Wait(c.t.Context())
 			}

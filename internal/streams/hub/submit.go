@@ -45,7 +45,7 @@ func (h *Hub) submit(ctx context.Context, op *streams.Op, data []byte) (call *ro
 		return nil, err
 	}
 	err = h.patiently(ctx, func() error {
-		call, err = h.router.Programs().Submit(ctx, h.subgroup(op.Stream), encoded, data)
+		call, err = h.router.Programs().Submit(ctx, h.subgroup(op.Stream), encoded, data, router.SubmitOptions{})
 		return err
 	})
 	if err != nil {

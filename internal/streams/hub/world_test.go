@@ -246,7 +246,8 @@ func (u *user) startRead(id streams.ID, after streams.Position, on ids.NodeID) f
 // writeFile writes to a file of a data shard, as the mount of a node would.
 func (w *world) writeFile(node ids.NodeID, sub ids.Subgroup) {
 	w.t.Helper()
-	call, err := w.Router(node).Foreground().Submit(w.ctx, sub, contents.Write{Ino: 9}.Encode(), []byte("data"))
+	encoded := contents.Write{Ino: 9}.Encode()
+	call, err := w.Router(node).Foreground().Submit(w.ctx, sub, encoded, []byte("data"), router.SubmitOptions{})
 	w.check(err)
 	result, err := call.Wait(w.ctx)
 	if w.check(err); result.Kind != errs.OK {

@@ -59,7 +59,7 @@
 // TestDisks puts the replicas on three disks of each node, and changes those (disks.go). The disk of one
 // replica or of all hangs, may lose what it has not synced, and returns before or after its replicas have been
 // replaced. In the end each replica must be on its wanted disk, without leftovers. The mounts also use
-// SubmitParallel.
+// router.SubmitOptions.Parallel.
 //
 // # Formation
 //
@@ -87,7 +87,7 @@
 // The simulator has its own code for what package node does to start a node, for the data directory,
 // and for the handshakes and the links of clients. Only the namespace's group discards history. Of a forced
 // recovery it runs the check and the change of the view state, but does not record the gap in history. Clients have
-// no keys. Full disks, corruption, timeouts of calls, optional operations (SubmitOptional), and
+// no keys. Full disks, corruption, timeouts of calls, optional operations, and
 // races between goroutines are not covered. Neither are the deletion of objects, snapshots of several
 // chunks, and the limits of the hub's memory. Runs with objects have no losses, and their clocks stay
 // within the allowed skew.

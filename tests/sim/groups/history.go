@@ -49,7 +49,7 @@ type operation struct {
 	op, data   []byte
 
 	submitted, finished moment
-	// accepted is when the submitting call has returned. It is later than submitted for SubmitParallel, whose
+	// accepted is when the submitting call has returned. It is later than submitted for a parallel write, whose
 	// operation has no order with those in between.
 	accepted moment
 	effects  []*effect // more than one only if a crash has lost some

@@ -154,7 +154,8 @@ func (b *testbed) write(p *process, l load, first ids.Ino) {
 	for i := 0; !b.stopping; i++ {
 		sub := subs[i%len(subs)]
 		p.spend(p.requestCost)
-		call, err := p.router.Foreground().Submit(ctx, sub, contents.Write{Ino: first + ids.Ino(sub)}.Encode(), data)
+		encoded := contents.Write{Ino: first + ids.Ino(sub)}.Encode()
+		call, err := p.router.Foreground().Submit(ctx, sub, encoded, data, router.SubmitOptions{})
 		check(err)
 		if calls = append(calls, call); l.fsync {
 			check(p.router.Sync(ctx, sub))

@@ -222,7 +222,7 @@ func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pend
 	if h.operations = append(h.operations, o); background {
 		lane = w.router.Background()
 	}
-	call, err := lane.Submit(context.Background(), sub, slices.Concat(op, tag(o.id)), data)
+	call, err := lane.Submit(context.Background(), sub, slices.Concat(op, tag(o.id)), data, router.SubmitOptions{})
 	w.check(err, "Submit")
 	w.c.note(w.id, "submits operation %d to subgroup %d (background: %v)", o.id, sub, background)
 	o.submitted, w.operations = h.tick(), append(w.operations, o)
@@ -230,7 +230,7 @@ func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pend
 	return pendingCall{o, call}
 }
 
-// writeInParallel writes to a file with SubmitParallel. At times it does not wait for the end of that.
+// writeInParallel writes to a file with the option Parallel. At times it does not wait for the end of that.
 func (w *worker) writeInParallel() {
 	h, sub := w.s.history, ids.Subgroup(1+w.rng.IntN(dataShards))
 	op, data := w.randomOperation(sub)
@@ -240,11 +240,12 @@ func (w *worker) writeInParallel() {
 	ctx, cancel := w.scheduler().WithTimeout(context.Background(), patience)
 	defer cancel()
 	w.c.note(w.id, "submits operation %d to subgroup %d in parallel", o.id, sub)
-	call, err := w.router.SubmitParallel(ctx, sub, slices.Concat(op, tag(o.id)), data)
+	opts := router.SubmitOptions{Parallel: true}
+	call, err := w.router.Foreground().Submit(ctx, sub, slices.Concat(op, tag(o.id)), data, opts)
 	if err != nil && ctx.Err() != nil {
 		return
 	}
-	w.check(err, "SubmitParallel")
+	w.check(err, "parallel Submit")
 	o.accepted, w.operations = h.tick(), append(w.operations, o)
 	if w.rng.IntN(2) == 0 {
 		w.write()

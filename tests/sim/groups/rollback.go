@@ -20,6 +20,7 @@ import (
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
 	"dfs/shards/placement"
+	"dfs/shards/router"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 	"dfs/views"
@@ -161,7 +162,8 @@ func (r *rollback) work(p *process) {
 		if size < synced[sub] {
 			fail("GS33: %s has synced %d bytes in shard %d, and reads %d", name(p.id), synced[sub], sub, size)
 		}
-		_, err = p.router.Foreground().Submit(ctx, sub, contents.Truncate{Ino: ino, Size: size + 1}.Encode(), nil)
+		encoded := contents.Truncate{Ino: ino, Size: size + 1}.Encode()
+		_, err = p.router.Foreground().Submit(ctx, sub, encoded, nil, router.SubmitOptions{})
 		if err != nil || p.router.Sync(ctx) != nil {
 			return
 		}

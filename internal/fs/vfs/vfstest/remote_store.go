@@ -143,20 +143,17 @@ func (s *RemoteStore) Outage(sub ids.Subgroup) (time.Duration, error) {
 }
 
 // Submit waits while the subgroup is Down.
-func (s *RemoteStore) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
+func (s *RemoteStore) Submit(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
+) (vfs.Call, error) {
+	if opts.NoWait && s.Down.Load() == int32(sub)+1 {
+		return nil, errs.Busy
+	}
 	s.Submits[sub].Add(1)
 	if err := s.Reach(ctx, sub); err != nil {
 		return nil, err
 	}
-	return s.Store.Submit(ctx, sub, op, data...)
-}
-
-// TrySubmit fails while the subgroup is Down.
-func (s *RemoteStore) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, bool) {
-	if s.Down.Load() == int32(sub)+1 {
-		return nil, false
-	}
-	return s.Store.TrySubmit(sub, op, data...)
+	return s.Store.Submit(ctx, sub, op, data, opts)
 }
 
 // ReadLatest waits while the subgroup is Down, and then reports its queued operations.

@@ -171,14 +171,20 @@ func (s *Store) SubmitFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data 
 }
 
 // Submit implements vfs.Writer.
-func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
-	if ctx.Err() != nil {
+func (s *Store) Submit(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
+) (vfs.Call, error) {
+	if !opts.NoWait && !opts.Admitted && ctx.Err() != nil {
 		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "submit")
 	}
-	if s.DiskFull.Load() && len(data) > 0 {
+	if s.DiskFull.Load() && len(data) > 0 && !opts.Admitted {
 		return nil, errs.New(errs.NoSpace, "the disk is full")
 	}
-	return s.SubmitAdmitted(ctx, sub, op, data...)
+	if s.NoQuorum.Load() {
+		s.Refused.Add(1)
+		return nil, errs.New(errs.IO, "no quorum")
+	}
+	return s.SubmitFrom(Self, sub, op, data), nil
 }
 
 // Usage implements vfs.Store for usage.TopicCharged alone.
@@ -198,21 +204,6 @@ func (s *Store) Usage(_ context.Context, q usage.Query) (usage.Report, error) {
 
 // HasDiskSpace implements vfs.Writer.
 func (s *Store) HasDiskSpace(ids.Subgroup) bool { return !s.DiskFull.Load() }
-
-// SubmitAdmitted implements vfs.Writer.
-func (s *Store) SubmitAdmitted(_ context.Context, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, error) {
-	if s.NoQuorum.Load() {
-		s.Refused.Add(1)
-		return nil, errs.New(errs.IO, "no quorum")
-	}
-	return s.SubmitFrom(Self, sub, op, data...), nil
-}
-
-// TrySubmit implements vfs.Writer.
-func (s *Store) TrySubmit(sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Call, bool) {
-	c, err := s.Submit(context.Background(), sub, op, data...)
-	return c, err == nil
-}
 
 // Publish does nothing, because the Store corks no operation.
 func (s *Store) Publish() {}
