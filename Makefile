@@ -14,6 +14,12 @@ VERBS ?= $(if $(and $(wildcard /usr/include/rdma/rdma_cma.h),$(shell command -v 
 verbs_build := $(if $(VERBS),CGO_ENABLED=1)
 verbs_tags := $(if $(VERBS),-tags "verbs netgo osusergo")
 
+# The checks compile the tree in several variants. Leaving out the tables for debuggers and giving the
+# compiler and the linker more memory saves a quarter of that time; stack traces and profiles are not
+# affected. With -trimpath, all clones share one build cache. For a debugger, use go build.
+build_flags := -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=400'
+export GOFLAGS := $(subst $(build_flags),,$(GOFLAGS)) $(build_flags)
+
 REVISION := $(shell git describe --always --dirty 2>/dev/null)
 IMAGE ?= localhost/dfs:$(or $(REVISION),unknown)
 PACKAGES ?= ./tests/faults ./tests/cluster ./tests/posix ./cmd/... ./fusefs ./...
@@ -23,7 +29,7 @@ SOAK_SEEDS ?= 100000
 SEED ?= $(DFS_SEED)
 BENCHTIME ?= 1s
 CUTS ?= 3
-JOBS ?= $(if $(LONG),,fabric groups nvm power)
+JOBS ?= $(if $(LONG),,fabric cluster groups nvm power)
 CYCLES ?= 50
 HISTORIES ?= 50
 ROUNDS ?= 6
@@ -35,14 +41,20 @@ PEERS ?= $(notdir $(patsubst %/main.go,%,$(wildcard tests/peers/*/main.go)))
 
 # Results are never taken from the test cache: it knows nothing of bin/dfs, the kernel or timing.
 # Vet is left to the target lint.
-gotest := go test -count=1 -vet=off
+gotest := go test -count=1 -vet=off -ldflags='-s -w'
+
+# The runner links each test binary once, and runs tests side by side; see tests/runner/main.go. Many
+# tests wait for timers, so it runs more processes at a time than two cores could keep busy.
+runner := DFS_BINARY=$(CURDIR)/bin/dfs $(CURDIR)/bin/runner
+SIDE_BY_SIDE ?= 3
 
 # Tests read the seed from the environment (tests/testenv). For fault injection make draws it, so
 # that it is printed with the command even if the tests pass.
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-.PHONY: help build package demo test long check race faults posix suites systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race precompile
+.PHONY: help build package demo test long check race faults posix suites systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race precompile runner
+.PHONY: posix-three posix-five posix-clients
 .PHONY: image kubernetes kubernetes-cluster kubernetes-programs
 .PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-s3 soak-fuzz
 
@@ -81,14 +93,14 @@ long_tests = $(shell sed -n 's|/|$$/^|; s/^Test.*/^&$$/p' tests/long.txt | paste
 long_packages = $(sort $(dir $(shell grep -rlE --include='*_test.go' \
 	"^func ($$(grep -o '^Test[^/]*' tests/long.txt | paste -sd '|'))\b" .)))
 
-# Many tests wait for timers, so more packages run at once than there are cores. The slowest go first.
-test: build ## the tests of all PACKAGES but the long ones, in 5 minutes on 2 cores
+# PACKAGES begins with the slowest packages, so that none of them is left to run alone at the end.
+test: build runner ## the tests of all PACKAGES but the long ones, in 5 minutes on 2 cores
 	@scripts/prepare fuse git net programs
-	@DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -p 4 -timeout 15m -skip '$(long_tests)' $(PACKAGES)
+	@$(runner) -only=quick -p=4 $(PACKAGES)
 
-long: build ## the long tests that no other target runs
+long: build runner ## the long tests that no other target runs, SIDE_BY_SIDE=3 at a time
 	@scripts/prepare fuse git net programs minio
-	@DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 20m -run '$(long_tests)' \
+	@$(runner) -only=long -isolate -p=$(SIDE_BY_SIDE) \
 		$(filter-out ./tests/faults/ ./tests/model/ ./tests/posix/,$(long_packages))
 
 check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, systemd, model, faults, fuzz, ui, csi and lab
@@ -109,10 +121,10 @@ race: prepare-race build ## tests of the packages with goroutines under the race
 	DFS_BINARY=$(CURDIR)/bin/dfs GORACE="atexit_sleep_ms=0 $$GORACE" CGO_ENABLED=1 \
 		$(gotest) -race -short -timeout 15m -skip '$(sequential_tests)$(if $(LONG),,|$(long_tests))' $(CONCURRENT)
 
-faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
+faults: build runner ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
 	@scripts/prepare fuse git net programs minio
-	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 120m ./tests/faults -run '$(long_tests)' \
-		-args -cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -partitions=$(PARTITIONS) -backups=$(BACKUPS) \
+	$(seeded) $(runner) -only=long -isolate -p=$(SIDE_BY_SIDE) -timeout=120m ./tests/faults -- \
+		-cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -partitions=$(PARTITIONS) -backups=$(BACKUPS) \
 		-rebalance=7 -takeovers=$(if $(LONG),4,2) -moments=$(if $(LONG),1000,400)
 	@scripts/prepare mariadb
 	$(seeded) DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -tags mariadb -run MariaDB ./internal/service/interpose ./tests/faults
@@ -121,11 +133,19 @@ faults: build ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 chec
 # on the mounts of five nodes. On three nodes, it omits what the target test runs, and repeats less too.
 FEWER ?= -steps=5000 -fsx=500 -crowd=100 -seeds=6 -coherence=500
 
-posix: build ## POSIX semantics on three nodes, on five and on clients
+posix: build runner ## POSIX semantics on three nodes, on five and on clients
 	@scripts/prepare fuse git programs servers
-	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 25m ./tests/posix $(if $(LONG),,-run '$(long_tests)' -args $(FEWER))
-	$(if $(LONG),DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 25m ./tests/posix -args -nodes=5 $(FEWER))
-	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -timeout 25m ./tests/posix -args -nodes=5 -clients $(FEWER)
+	@$(MAKE) --no-print-directory -k -j$(SIDE_BY_SIDE) posix-clients posix-three $(if $(LONG),posix-five)
+
+# The tests of each run share one cluster.
+posix-three:
+	$(runner) -timeout=25m $(if $(LONG),./tests/posix,-only=long -together ./tests/posix -- $(FEWER))
+
+posix-five:
+	$(runner) -timeout=25m ./tests/posix -- -nodes=5 $(FEWER)
+
+posix-clients:
+	$(runner) -timeout=25m ./tests/posix -- -nodes=5 -clients $(FEWER)
 
 # The third-party suites whose directories are given, and how to run them; see docs/posix.md.
 suite_dirs = $(strip $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) \
@@ -160,22 +180,27 @@ kubernetes-programs: image
 bin/kubernetes/idle.tar: tests/kubernetes/images tests/kubernetes/go.mod kubernetes/chart/values.yaml
 	tests/kubernetes/images
 
-ui: build ## the page of dfs ui, in Chromium; SCREENSHOTS=dir saves its views
+ui: build runner ## the page of dfs ui, in Chromium; SCREENSHOTS=dir saves its views
 	@scripts/prepare fuse browser
-	DFS_BINARY=$(CURDIR)/bin/dfs go -C tests/browser test -count=1 -timeout 10m . -args -screenshots=$(abspath $(SCREENSHOTS))
+	cd tests/browser && $(runner) -binaries=$(CURDIR)/bin/tests/browser . -- -screenshots=$(abspath $(SCREENSHOTS))
 
-csi: build ## the Kubernetes driver without Kubernetes: csi-sanity, and CRASHES=2 crashes in each call
+csi: build runner ## the Kubernetes driver without Kubernetes: csi-sanity, and CRASHES=2 crashes in each call
 	@scripts/prepare fuse programs
-	DFS_BINARY=$(CURDIR)/bin/dfs go -C kubernetes test -count=1 -vet=off -timeout 30m \
-		$(if $(CRASHES),./cmd/dfs-csi -args -crashes=$(CRASHES),./...)
+	cd kubernetes && $(runner) -binaries=$(CURDIR)/bin/tests/kubernetes -p=2 -timeout=30m \
+		$(if $(CRASHES),./cmd/dfs-csi -- -crashes=$(CRASHES),./...)
 
-# The targets test and long run the simulators' other tests, which do not depend on SEEDS. LONG= omits the
-# scenarios for leases and rights, of which the target mutants runs 50 seeds each.
-sim: prepare ## simulate whole clusters: SEEDS=500 from the first, or one with SEED=7
-	$(gotest) -v -timeout 60m ./tests/sim -run '^TestSim$$' $(if $(SEED),,-args -seeds=$(SEEDS))
-	$(gotest) -v -timeout 60m ./tests/sim/groups \
-		$(if $(SEED),-run '^Test(Sim|Objects|Leases|WriteBack|Jobs|Rights)$$',-run '^Test(Sim|Objects|LostViews|Copies|Disks)$$' -args -seeds=$$(($(SEEDS) / 2)))
-	$(if $(SEED),,$(if $(LONG),$(gotest) -v -timeout 60m ./tests/sim/groups -run '^Test(Leases|WriteBack|Jobs|Rights)$$' -args -seeds=$$(($(SEEDS) / 5))))
+# The targets test and long run the first 20 seeds of tests/sim, and the first 30 of each scenario of
+# tests/sim/groups. The target sim goes on from there, and costly scenarios get fewer seeds.
+# Arguments: package, tests, number of seeds to leave out, last seed.
+simulate = $(runner) -v -timeout=60m $(1) -- -test.run='^Test($(2))$$' -first=$$(($(3) + 1)) -seeds=$$(($(4) - $(3)))
+
+sim: runner ## simulate whole clusters: the seeds after those of test and long up to SEEDS=500, or one with SEED=7
+	@test $(SEEDS) -ge 250 || { echo 'dfs: error: SEEDS must be at least 250'; echo 'dfs: hint: make test runs fewer'; exit 1; } >&2
+	$(call simulate,./tests/sim,Sim,20,$(SEEDS))
+	$(if $(SEED),,$(call simulate,./tests/sim,Sim,$(SEEDS),$(SEEDS) * 2) -with=copies)
+	$(call simulate,./tests/sim/groups,Sim,30,$(SEEDS) * 2)
+	$(call simulate,./tests/sim/groups,Objects$(if $(SEED),,|LostViews|Copies|Disks),30,$(SEEDS) / 2)
+	$(call simulate,./tests/sim/groups,Leases|WriteBack|Jobs|Rights$(if $(SEED),,|Formation|Disasters|Images),30,$(SEEDS) / 5)
 
 SOAK ?= groups objects leases engine clusters s3 fuzz
 soak_sim = $(gotest) -v -timeout 0 $(1) -run '^$(2)$$' -args -first=$(FIRST) -seeds=$(SOAK_SEEDS)
@@ -218,9 +243,9 @@ soak-s3: prepare
 soak-fuzz:
 	$(MAKE) --no-print-directory fuzz FUZZTIME=30s
 
-model: prepare ## check the Promela models of view change, takeover and hand-over, and their mutants
+model: runner ## check the Promela models of view change, takeover and hand-over, and their mutants
 	@scripts/prepare cc spin
-	@set -o pipefail; $(gotest) -v -timeout 15m ./tests/model | grep -a -v -e '^=== '
+	@set -o pipefail; $(runner) -v ./tests/model | grep -a -v -e '^=== '
 
 mutants: prepare ## every seeded bug must be caught by a test
 	@set -o pipefail; $(gotest) -timeout 60m -v ./tests/mutants -args -all | grep -a -v -e '^=== ' -e '--- PASS'
@@ -241,7 +266,7 @@ peers: build ## benchmarks against other systems: PEERS="etcd filesystems zookee
 	@scripts/prepare $(if $(filter-out filesystems,$(PEERS)),peers) $(if $(filter filesystems,$(PEERS)),fuse filesystems)
 	set -e; for peer in $(PEERS); do go -C tests/peers run ./$$peer $(FLAGS); done
 
-lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster groups nvm power" CUTS=3; LONG= omits siw and cluster
+lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster groups nvm power" CUTS=3; LONG= omits siw
 	@scripts/prepare go git cc lab
 	$(MAKE) --no-print-directory lab-programs
 	CUTS=$(CUTS) tests/lab/run $(JOBS)
@@ -274,6 +299,9 @@ clean: ## remove build output
 shim: prepare # the library that dfs embeds and preloads into replicated servers
 	@scripts/prepare cc
 	@internal/service/interpose/shim/build $$(go env GOHOSTARCH)
+
+runner: prepare
+	@go build -buildvcs=false -o bin/runner ./tests/runner
 
 prepare:
 	@scripts/prepare go git

@@ -36,5 +36,5 @@
 //
 //   - Every old text occurs exactly once in its file, and the mutant compiles.
 //   - Every mutant causes a test failure. Timeouts, build failures and killed processes do not count.
-//   - The same tests pass with no mutant active.
+//   - The test or the seed that has failed passes with no mutant active.
 package mutants

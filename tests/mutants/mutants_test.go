@@ -70,6 +70,8 @@ type binaries struct {
 
 	mu        sync.Mutex // concurrent builds would each compile the packages that they share
 	compiling time.Duration
+
+	controls sync.Map // from control to a func() error that runs it once
 }
 
 // newBinaries writes the instrumented sources.
@@ -295,8 +297,10 @@ type line struct {
 func (b *binaries) catch(t *testing.T, number int, recorded string) (l line, problem string) {
 	m := table[number-1]
 	l = line{name: m.name, by: m.by}
+	var failure control
 	try := func(replay string) {
 		text, took, err := b.run(t, m.by, number, *seedsFlag, replay)
+		failure = controlFor(m, text)
 		l.took += took
 		l.caught, problem = verdict(text, err)
 		if f := seedThatFailed.FindStringSubmatch(text); f != nil {
@@ -309,11 +313,68 @@ func (b *binaries) catch(t *testing.T, number int, recorded string) (l line, pro
 	if l.caught == "" {
 		try("")
 	}
-	return l, problem
+	if problem != "" {
+		return l, problem
+	}
+	if err := b.runControl(t, failure); err != nil {
+		return l, "the tests also fail without a mutant: " + err.Error()
+	}
+	return l, ""
 }
 
-// Each mutant is caught by its designated tests. Those tests pass without a mutant;
-// otherwise every mutant would count as caught.
+// A control is the test or the seed that has failed with a mutant. The control must pass without
+// the mutant. Otherwise a test that always fails would count as catching all of its mutants.
+type control struct {
+	by   string // as in mutant
+	seed string // "" unless one seed of a simulator has failed
+}
+
+// controlFor returns the smallest run that repeats the failure in the output of m's tests.
+func controlFor(m mutant, output string) control {
+	if m.simulated() {
+		if f := seedThatFailed.FindStringSubmatch(output); f != nil {
+			return control{by: m.by, seed: f[1]}
+		}
+		return control{by: m.by}
+	}
+	pkg, pattern := tests(m.by)
+	f := testThatFailed.FindStringSubmatch(output)
+	if f == nil || strings.Contains(pattern, "/") { // a panic names no test, and a subtest is small already
+		return control{by: m.by}
+	}
+	return control{by: pkg + " ^" + f[1] + "$"}
+}
+
+// runControl runs a control without a mutant. Mutants that have the same control share one run.
+func (b *binaries) runControl(t *testing.T, c control) error {
+	once, _ := b.controls.LoadOrStore(c, sync.OnceValue(func() error {
+		out, _, err := b.run(t, c.by, 0, "50", c.seed)
+		if err != nil {
+			return fmt.Errorf("%w\n%s", err, out)
+		}
+		return nil
+	}))
+	return once.(func() error)()
+}
+
+func TestControlFor(t *testing.T) {
+	for _, c := range []struct {
+		by, output string
+		want       control
+	}{
+		{groups, "--- FAIL: TestSim\nseed 907, after 1s of virtual time:\nGS1: no", control{groups, "907"}},
+		{groups, "panic: index out of range", control{by: groups}},
+		{"./p TestA|TestB", "--- FAIL: TestB (0s)\n    --- FAIL: TestB/x (0s)", control{by: "./p ^TestB$"}},
+		{"./p TestA|TestB", "panic: index out of range", control{by: "./p TestA|TestB"}},
+		{"./p TestA/x", "--- FAIL: TestA (0s)", control{by: "./p TestA/x"}},
+	} {
+		if got := controlFor(mutant{by: c.by}, c.output); got != c.want {
+			t.Errorf("the control of %q after %q is %+v, want %+v", c.by, c.output, got, c.want)
+		}
+	}
+}
+
+// Each mutant is caught by its designated tests.
 func TestMutantsAreCaught(t *testing.T) {
 	if !*allFlag {
 		t.Skip("this takes minutes: make mutants")
@@ -335,17 +396,7 @@ func TestMutantsAreCaught(t *testing.T) {
 			len(lines), len(table), time.Since(began).Round(time.Second), bins.compiling.Round(time.Second))
 		fmt.Print(strings.Join(escaped, "")) // last, where a reader of a long log looks
 	})
-	done := map[string]bool{}
 	for i, m := range table {
-		if !done[m.by] {
-			done[m.by] = true
-			t.Run("baseline "+m.by, func(t *testing.T) {
-				t.Parallel()
-				if out, _, err := bins.run(t, m.by, 0, "50", ""); err != nil {
-					t.Errorf("tests fail without a mutant: %v\n%s", err, out)
-				}
-			})
-		}
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
 			l, problem := bins.catch(t, i+1, recorded[m.name])
