@@ -60,9 +60,9 @@ func (cs *callServer) callWatch(c *command.Call, req mountcall.WatchRequest) (mo
 	return changes.Watch(c, cs.cfg.Watch, req)
 }
 
-func (cs *callServer) callSetKeep(c *command.Call, req mountcall.SetKeepRequest) (struct{}, error) {
-	if err := cs.beginChange(c, false); err != nil {
-		return struct{}{}, err
+func (cs *callServer) callSetKeep(c *command.Call, req mountcall.SetKeepRequest) (mountcall.SetKeepReply, error) {
+	if err := cs.beginChange(c, req.Consent.DryRun); err != nil {
+		return mountcall.SetKeepReply{}, err
 	}
 	return command.SetKeep(c, cs.fs, req)
 }
@@ -74,9 +74,9 @@ func (cs *callServer) callSetExcluded(c *command.Call, req mountcall.SetExcluded
 	return command.SetExcluded(c, cs.fs, req)
 }
 
-func (cs *callServer) callSetQuota(c *command.Call, req mountcall.SetQuotaRequest) (struct{}, error) {
-	if err := cs.beginChange(c, false); err != nil {
-		return struct{}{}, err
+func (cs *callServer) callSetQuota(c *command.Call, req mountcall.SetQuotaRequest) (mountcall.SetQuotaReply, error) {
+	if err := cs.beginChange(c, req.Consent.DryRun); err != nil {
+		return mountcall.SetQuotaReply{}, err
 	}
 	return command.SetQuota(c, cs.fs, req)
 }

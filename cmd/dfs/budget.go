@@ -33,23 +33,15 @@ func (b *budgetFlag) String() string { return "" }
 // Type implements pflag.Value.
 func (b *budgetFlag) Type() string { return "size" }
 
-// budgetEffect describes what a budget would discard of the history of a place, or returns "".
-func budgetEffect(place string, history, budget int64) string {
-	if history <= budget {
+// budgetLossText describes what a budget would discard of the history of a place. It returns "" for nil.
+func budgetLossText(place string, loss *control.BudgetLoss) string {
+	switch {
+	case loss == nil:
 		return ""
+	case loss.Budget == 0:
+		return fmt.Sprintf("would discard the oldest versions if the %s of history exceed half of the space "+
+			"that current data leaves\n", describe.Bytes(loss.History))
 	}
 	return fmt.Sprintf("would discard the oldest versions in %s, whose %s of history exceed a budget of %s\n",
-		place, describe.Bytes(history), describe.Bytes(budget))
-}
-
-// clusterBudgetEffect is budgetEffect for the cluster. The budget 0 is the default.
-func clusterBudgetEffect(h *control.History, budget int64) string {
-	switch {
-	case budget != 0:
-		return budgetEffect("the cluster", h.Bytes, budget)
-	case h.Automatic || h.Bytes == 0:
-		return ""
-	}
-	return fmt.Sprintf("would discard the oldest versions if the %s of history exceed half of the space "+
-		"that current data leaves\n", describe.Bytes(h.Bytes))
+		place, describe.Bytes(loss.History), describe.Bytes(loss.Budget))
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 
+	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 
@@ -47,8 +48,41 @@ func (e *env) confirm(ctx context.Context, yes bool, effect string) error {
 	return hint.Add(errs.Wrap(errs.Interrupted, ctx.Err(), "nothing was changed"), "answer y, or pass --yes")
 }
 
-// approve reports whether a command should go on. effect describes what it would discard, and returns ""
-// if that is nothing. A dry run prints that. Otherwise approve asks, if there is something to lose.
+// A proposal sends a change that may discard history. It returns the server's decision, and describes the
+// loss for a person; the description is "" if nothing is lost.
+type proposal func(control.Consent) (d control.Decision, effect string, err error)
+
+// propose sends a change until the server applies it, and asks the user about each loss that the server
+// reports. For a dry run it sends the change once, and returns the description of the loss.
+func (e *env) propose(ctx context.Context, flags discardFlags, send proposal) (effect string, err error) {
+	consent := control.Consent{DryRun: flags.dryRun, Ask: !flags.yes}
+	for {
+		decision, effect, err := send(consent)
+		if err != nil || decision.Applied || flags.dryRun {
+			return effect, err
+		}
+		if consent.Approved != "" {
+			e.say("the directory or the settings have changed meanwhile")
+		}
+		if err := e.confirm(ctx, false, effect); err != nil {
+			return "", err
+		}
+		consent.Approved = decision.Loss
+	}
+}
+
+// printDryRun prints the description of a loss, which is "" if nothing would be lost.
+func (e *env) printDryRun(effect string, asJSON bool) error {
+	if asJSON {
+		return e.printJSON(map[string]any{"dry_run": true, "discards": effect != "", "effect": strings.TrimSpace(effect)})
+	}
+	e.print("%s", cmp.Or(effect, "would discard nothing\n"))
+	return nil
+}
+
+// approve reports whether a command should go on. effect describes what the command would discard, and
+// returns "" if that is nothing. A dry run prints the description. Otherwise approve asks, if there is
+// something to lose.
 func (e *env) approve(ctx context.Context, d discardFlags, asJSON bool, effect func() (string, error)) (bool, error) {
 	if d.yes && !d.dryRun {
 		return true, nil
@@ -57,11 +91,8 @@ func (e *env) approve(ctx context.Context, d discardFlags, asJSON bool, effect f
 	switch {
 	case err != nil:
 		return false, err
-	case d.dryRun && asJSON:
-		return false, e.printJSON(map[string]any{"dry_run": true, "discards": text != "", "effect": strings.TrimSpace(text)})
 	case d.dryRun:
-		e.print("%s", cmp.Or(text, "would discard nothing\n"))
-		return false, nil
+		return false, e.printDryRun(text, asJSON)
 	case text != "":
 		err = e.confirm(ctx, false, text)
 	}

@@ -169,39 +169,21 @@ func mountedPath(m mountcall.Mount, dir, path string) string {
 	return "dfs:/" + path
 }
 
-// planPurge describes the purge of a path and, if siblings is set, of its siblings.
-func planPurge(ctx context.Context, t mountcall.Target, siblings bool) (purgeReport, error) {
-	r, err := history.PlanPurge(ctx, t, false)
-	if err != nil {
-		return purgeReport{}, err
-	}
+// newPurgeReport presents the plan of a purge, with absolute paths.
+func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply) purgeReport {
 	report := purgeReport{
 		Path: t.Abs(), Files: r.Files, Deleted: r.Current, Omitted: r.Omitted, Unlisted: r.OmittedSiblings,
 		Shared: []sharedReport{}, Siblings: []siblingReport{},
 	}
-	included := map[string]bool{}
 	for _, s := range r.Siblings {
 		path := mountedPath(t.Mount, r.Dir, s.Path)
-		included[s.Path] = siblings && filepath.IsAbs(path) && !strings.HasPrefix(s.Path, "?/") // the mount shows it
-		report.Siblings = append(report.Siblings, siblingReport{path, s.Kind, s.Exists, included[s.Path]})
+		report.Siblings = append(report.Siblings, siblingReport{path, s.Kind, s.Exists, s.Included})
 	}
-	for _, sibling := range report.includedSiblings(t.Mount) {
-		more, err := history.PlanPurge(ctx, sibling, true)
-		if err != nil {
-			return report, err
-		}
-		r.Shared, report.Omitted = append(r.Shared, more.Shared...), report.Omitted+more.Omitted
-	}
-	listed := map[mountcall.SharedPath]bool{}
 	for _, s := range r.Shared {
 		path := mountedPath(t.Mount, r.Dir, s.Path)
-		if included[s.Path] || listed[s] || strings.HasPrefix(path+"/", report.Path+"/") {
-			continue
-		}
-		listed[s] = true
 		report.Shared = append(report.Shared, sharedReport{path, s.Relation, s.Exists, s.Keeps})
 	}
-	return report, nil
+	return report
 }
 
 func (r purgeReport) includedSiblings(m mountcall.Mount) (all []mountcall.Target) {
@@ -222,10 +204,11 @@ func newAuditReport(m mountcall.Mount, dir string, r mountcall.PurgeRecord) audi
 }
 
 func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) error {
-	report, err := planPurge(ctx, t, flags.siblings)
+	plan, err := history.PlanPurge(ctx, t, flags.siblings)
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "purge %s", describe.Path(t.Abs()))
 	}
+	report := newPurgeReport(t, plan)
 	report.DryRun, report.Backup = flags.dryRun, findBackupRemains(askMount(ctx, t.Mount))
 	if !flags.asJSON {
 		e.print("%s", report.planText())

@@ -1,22 +1,20 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
 
+	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/cli/describe"
 	"dfs/internal/cli/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/node/config"
-	"dfs/namespace"
 
 	"github.com/spf13/cobra"
 )
@@ -74,47 +72,6 @@ func (e *env) quotas(ctx context.Context, t mountcall.Target) ([]history.Quota, 
 	return all, err
 }
 
-// quotaEffect describes the history that a change of a quota would discard, or returns "".
-func (e *env) quotaEffect(ctx context.Context, t mountcall.Target, change mountcall.SetQuotaRequest) (string, error) {
-	if change.Remove || change.Bytes == nil && change.History == nil { // the outer budgets apply already
-		return "", nil
-	}
-	quotaOf := func(t mountcall.Target) (q history.Quota, err error) { // the nearest at or above t
-		all, err := e.quotas(ctx, t)
-		for _, above := range all {
-			if rest, err := filepath.Rel(above.Path, t.Abs()); err == nil && filepath.IsLocal(rest) {
-				q = above
-			}
-		}
-		return q, err
-	}
-	old, err := quotaOf(t)
-	if err != nil {
-		return "", err
-	}
-	var limits namespace.Limits
-	if old.Path == t.Abs() {
-		if limits.Bytes = old.BytesLimit; old.HistoryBudget != limits.HistoryBudget() {
-			limits.History = old.HistoryBudget
-		}
-	}
-	limits.Bytes, limits.History = *cmp.Or(change.Bytes, &limits.Bytes), *cmp.Or(change.History, &limits.History)
-	budget := limits.HistoryBudget()
-	if old.Path == t.Abs() && budget >= old.HistoryBudget {
-		return "", nil
-	}
-	if budget >= namespace.Unlimited {
-		return "", nil
-	}
-	return await(ctx, e, t.Mount.Source, func() (string, error) {
-		all, _, err := history.Du(ctx, t, history.DuOptions{})
-		if err != nil {
-			return "", err
-		}
-		return budgetEffect(describe.Path(t.Abs()), all[len(all)-1].History, int64(budget)), nil
-	})
-}
-
 // setQuota changes the quota of a directory, which it returns. done is false after a dry run or an error.
 func (e *env) setQuota(
 	ctx context.Context, dir string, change mountcall.SetQuotaRequest, flags discardFlags, asJSON bool,
@@ -122,14 +79,20 @@ func (e *env) setQuota(
 	if t, err = e.dirOrMount(ctx, []string{dir}); err != nil {
 		return t, false, err
 	}
-	if ok, err := e.approve(ctx, flags, asJSON, func() (string, error) { return e.quotaEffect(ctx, t, change) }); !ok {
-		return t, false, err
-	}
-	t, err = await(ctx, e, t.Mount.Source, func() (mountcall.Target, error) { return t, history.SetQuota(ctx, t, change) })
-	if ctx.Err() != nil {
-		err = hint.Add(ctx.Err(), "the request was already sent, and may still take effect once there is a quorum")
-	} else if errs.KindOf(err) == errs.Invalid {
-		err = usageError("dfs quota remove "+hint.Quote(dir), "that is no limit")
+	effect, err := e.propose(ctx, flags, func(consent control.Consent) (control.Decision, string, error) {
+		change.Consent = consent
+		reply, err := await(ctx, e, t.Mount.Source, func() (mountcall.SetQuotaReply, error) {
+			return history.SetQuota(ctx, t, change)
+		})
+		if ctx.Err() != nil && !consent.DryRun {
+			err = hint.Add(ctx.Err(), "the request was already sent, and may still take effect once there is a quorum")
+		} else if errs.KindOf(err) == errs.Invalid {
+			err = usageError("dfs quota remove "+hint.Quote(dir), "that is no limit")
+		}
+		return reply.Decision, budgetLossText(describe.Path(t.Abs()), reply.BudgetLoss), err
+	})
+	if err == nil && flags.dryRun {
+		return t, false, e.printDryRun(effect, asJSON)
 	}
 	return t, err == nil, err
 }
@@ -152,15 +115,10 @@ new budget.`,
 		Args:              needArgs("a directory"),
 		ValidArgsFunction: completeOneDir,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ifGiven := func(flag string, value uint64) *uint64 {
-				if cmd.Flags().Changed(flag) {
-					return &value
-				}
-				return nil
-			}
 			change := mountcall.SetQuotaRequest{
-				Bytes: ifGiven("size", uint64(size)), Files: ifGiven("files", files),
-				History: ifGiven("history", uint64(budget)),
+				Bytes:   ifGiven(cmd, "size", uint64(size)),
+				Files:   ifGiven(cmd, "files", files),
+				History: ifGiven(cmd, "history", uint64(budget)),
 			}
 			if change == (mountcall.SetQuotaRequest{}) {
 				return usageError("for example: "+firstExample(cmd), "dfs quota set needs --size, --files or --history")
@@ -177,6 +135,14 @@ new budget.`,
 	cmd.Flags().Var(&budget, "history", "budget for old versions: a size, unlimited, or default (4 times --size)")
 	discard.addTo(cmd)
 	return cmd
+}
+
+// ifGiven returns a pointer to the value of a flag, or nil if the command line does not have the flag.
+func ifGiven[T any](cmd *cobra.Command, flag string, value T) *T {
+	if cmd.Flags().Changed(flag) {
+		return &value
+	}
+	return nil
 }
 
 func newQuotaRemove(e *env, asJSON *bool) *cobra.Command {

@@ -17,7 +17,7 @@ import (
 
 // restoreFlags are the flags of dfs restore.
 type restoreFlags struct {
-	at, since, until, to                          string
+	at, since, until, to, undo, discard           string
 	remove, partial, force, touch, dryRun, asJSON bool
 }
 
@@ -37,7 +37,9 @@ A rollback undoes a rename by a rename, and changes no file outside PATH through
 refuses to change a file that a program has locked. Files get their old times back, so make(1) would
 keep what it built from the discarded versions: give --touch for sources.
 
-A restore is new history, and prints the command that undoes it. If it is interrupted, run it again.
+A restore is new history, and prints the command that undoes it. That command spares later work in
+other paths, and refuses to discard later work in the restored paths unless you repeat it with --discard.
+If a restore is interrupted, run it again.
 Users other than root need permission to read the old files and to write the new ones, which they own.`,
 		Example: `  dfs restore /mnt/dfs/src/main.go                    # undelete
   dfs restore --since -1h /mnt/dfs/src                # undelete all of the last hour
@@ -46,8 +48,11 @@ Users other than root need permission to read the old files and to write the new
   dfs restore --at nightly /mnt/dfs/db --to /mnt/dfs/db.old`,
 		Args: needArgs("a path"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := rejectEmptyFlags(cmd, "at", "since", "until", "to"); err != nil {
+			if err := rejectEmptyFlags(cmd, "at", "since", "until", "to", "undo", "discard"); err != nil {
 				return err
+			}
+			if flags.undo != "" || flags.discard != "" {
+				return e.undoRestore(cmd.Context(), args[0], flags)
 			}
 			return e.restore(cmd.Context(), args[0], flags)
 		},
@@ -56,6 +61,8 @@ Users other than root need permission to read the old files and to write the new
 	cmd.Flags().StringVar(&flags.since, "since", "", "undelete all that was removed since this `time` or snapshot")
 	cmd.Flags().StringVar(&flags.until, "until", "", "undelete nothing that was removed after this `time` or snapshot")
 	cmd.Flags().StringVar(&flags.to, "to", "", "restore to this new `path` instead of PATH")
+	cmd.Flags().StringVar(&flags.undo, "undo", "", "undo the restore that has printed this `span` of time")
+	cmd.Flags().StringVar(&flags.discard, "discard", "", "with --undo, also discard the later work that has this `id`")
 	cmd.Flags().BoolVar(&flags.remove, "remove", false, "remove PATH if it did not exist at that time")
 	cmd.Flags().BoolVar(&flags.partial, "partial", false, "leave alone what is lost, unreadable or no longer retained")
 	cmd.Flags().BoolVar(&flags.force, "force", false, "change files even if a program has locked them")
@@ -147,8 +154,8 @@ func explainRestore(err error, t mountcall.Target, o history.RestoreOptions, res
 		o.Since = d.First // what is left of the deletion may no longer be the last one
 	}
 	advice := "to finish the restore: " + o.Command(t)
-	if result.Undo != "" {
-		advice += "; to undo it: " + result.Undo
+	if result.Undo != nil {
+		advice += "; to undo it: " + result.Undo.Command()
 	}
 	if first := hint.Of(err); first != "" {
 		advice = first + "; " + advice
@@ -172,16 +179,16 @@ type restoreReport struct {
 	Closed   int             `json:"unreadable,omitempty"`
 	Expired  []pathJSON      `json:"expired,omitempty"`
 	Undo     string          `json:"undo,omitempty"`
-
-	isNew bool // the path did not exist
+	Discard  string          `json:"discard,omitempty"` // the argument of --discard for the changes that are Later
 }
 
 type restoreChange struct {
 	Action mountcall.Action `json:"action"`
 	pathJSON
-	Dir  bool      `json:"directory,omitempty"`
-	From *pathJSON `json:"from,omitempty"` // the path before a rename
-	At   string    `json:"at,omitempty"`   // the moment from which an undelete takes the path
+	Dir   bool      `json:"directory,omitempty"`
+	From  *pathJSON `json:"from,omitempty"`  // the path before a rename
+	At    string    `json:"at,omitempty"`    // the moment from which an undelete takes the path
+	Later bool      `json:"later,omitempty"` // an undo discards later work here
 }
 
 // deletionReport is a mountcall.Deletion.
@@ -202,7 +209,7 @@ func newRestoreReport(m mountcall.Mount, r history.Restored, dryRun bool) restor
 	report := restoreReport{
 		pathJSON: abs(r.Top), At: r.At.String(), DryRun: dryRun, Changes: []restoreChange{},
 		Bytes: r.Bytes, Copied: r.Copied, Reduced: r.Reduced, Split: r.Split, Purged: r.Purged, Lost: r.Lost,
-		Closed: r.Closed, Undo: r.Undo, isNew: r.New,
+		Closed: r.Closed, Undo: r.Undo.Command(),
 	}
 	for _, c := range r.Changes {
 		change := restoreChange{Action: c.Action, pathJSON: abs(c.Path), Dir: c.Dir}
@@ -332,8 +339,5 @@ func (e *env) printRestore(r restoreReport) {
 	}
 	if r.Undo != "" {
 		e.print("to undo: %s\n", r.Undo)
-	}
-	if r.Undo != "" && r.Deletion != nil && !r.isNew {
-		e.say("that command rolls back all of %s, with any later work in it", describe.Path(r.Path))
 	}
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -11,7 +12,6 @@ import (
 	"dfs/internal/cli/history"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/retention"
 	"dfs/internal/rpc"
 
@@ -155,46 +155,16 @@ because it could mean those.`,
 				return usageError("for example: "+firstExample(cmd),
 					"dfs retention set needs a directory and --keep, or --all, --hourly, --daily or --budget")
 			}
-			before, err := e.getRetention(cmd.Context(), data)
+			err := cmp.Or(checkTier("hourly", policy.Hourly, time.Hour), checkTier("daily", policy.Daily, 24*time.Hour))
 			if err != nil {
 				return err
 			}
-			wanted, err := changedPolicy(before.Retention.Policy, policy, given)
-			if err != nil {
-				return err
-			}
-			ok, err := e.approve(cmd.Context(), discard, *asJSON, func() (string, error) {
-				text := policyEffect(before, wanted)
-				if !given("budget") {
-					return text, nil
-				}
-				used, err := askNode(cmd.Context(), e, data, control.MeasureHistory, rpc.None{})
-				if err != nil {
-					return "", err
-				}
-				return text + clusterBudgetEffect(used, int64(budget)), nil
-			})
-			if !ok {
-				return err
-			}
-			if slices.ContainsFunc([]string{"all", "hourly", "daily"}, given) {
-				if _, err = askNode(cmd.Context(), e, data, control.SetPolicy, wanted); err == nil {
-					e.say("the cluster keeps %s", describe.Policy(wanted))
-				}
-			}
-			if err == nil && given("budget") {
-				if _, err = askNode(cmd.Context(), e, data, control.SetBudget, uint64(budget)); err == nil {
-					e.say("the history budget of the cluster is %s", describe.Budget(int64(budget)))
-				}
-			}
-			if err != nil || !*asJSON {
-				return err
-			}
-			r, err := e.retentionOfNode(cmd.Context(), data)
-			if err != nil {
-				return err
-			}
-			return e.printJSON(r)
+			return e.setRetention(cmd.Context(), data, control.RetentionRequest{
+				All:    ifGiven(cmd, "all", policy.All),
+				Hourly: ifGiven(cmd, "hourly", policy.Hourly),
+				Daily:  ifGiven(cmd, "daily", policy.Daily),
+				Budget: ifGiven(cmd, "budget", uint64(budget)),
+			}, discard, *asJSON)
 		},
 	}
 	flags := cmd.Flags()
@@ -210,52 +180,61 @@ because it could mean those.`,
 	return cmd
 }
 
-// changedPolicy returns p with the parts whose flags are given. It fails if the result is not valid, or
-// if a tier is too short to keep anything, which suggests a wrong unit.
-func changedPolicy(p, flags control.Policy, given func(string) bool) (control.Policy, error) {
-	for _, part := range []struct {
-		flag         string
-		to           *time.Duration
-		value, least time.Duration
-	}{
-		{"all", &p.All, flags.All, 0}, {"hourly", &p.Hourly, flags.Hourly, time.Hour},
-		{"daily", &p.Daily, flags.Daily, 24 * time.Hour},
-	} {
-		if !given(part.flag) {
-			continue
-		}
-		if *part.to = part.value; 0 < part.value && part.value < part.least {
-			return p, usageError("give at least "+describe.Age(part.least)+", or 0 to keep none",
-				"--%s %s is too short to keep one moment", part.flag, describe.Age(part.value))
-		}
+// checkTier fails if the flag of a tier is too short to keep one moment, which suggests a wrong unit.
+func checkTier(flag string, value, least time.Duration) error {
+	if 0 < value && value < least {
+		return usageError("give at least "+describe.Age(least)+", or 0 to keep none",
+			"--%s %s is too short to keep one moment", flag, describe.Age(value))
 	}
-	if err := retention.Calendar(p.All, p.Hourly, p.Daily).Validate(); err != nil {
-		return p, hint.Add(err, "for example: dfs retention set --all 24h --hourly 7d --daily 30d")
-	}
-	return p, nil
+	return nil
 }
 
-// policyEffect describes what a policy would discard by the node's time. It returns "" unless the policy is shorter
-// than the present one.
-func policyEffect(st *control.Status, p control.Policy) string {
-	r, now := st.Retention, hlc.FromTime(st.Now)
-	if old := r.Policy; p.All >= old.All && max(p.All, p.Hourly) >= old.Hourly &&
-		max(p.All, p.Hourly, p.Daily) >= old.Daily {
+// setRetention changes the policy or the budget of the cluster, or shows what the change would discard.
+func (e *env) setRetention(
+	ctx context.Context, data string, req control.RetentionRequest, flags discardFlags, asJSON bool,
+) error {
+	var policy control.Policy
+	effect, err := e.propose(ctx, flags, func(consent control.Consent) (control.Decision, string, error) {
+		req.Consent = consent
+		reply, err := askNode(ctx, e, data, control.SetRetention, req)
+		policy = reply.Policy
+		text := policyLossText(policy, reply.PolicyLoss) + budgetLossText("the cluster", reply.BudgetLoss)
+		return reply.Decision, text, err
+	})
+	if err != nil {
+		return err
+	}
+	if flags.dryRun {
+		return e.printDryRun(effect, asJSON)
+	}
+	if req.ChangesPolicy() {
+		e.say("the cluster keeps %s", describe.Policy(policy))
+	}
+	if req.Budget != nil {
+		e.say("the history budget of the cluster is %s", describe.Budget(int64(*req.Budget)))
+	}
+	if !asJSON {
+		return nil
+	}
+	r, err := e.retentionOfNode(ctx, data)
+	if err != nil {
+		return err
+	}
+	return e.printJSON(r)
+}
+
+// policyLossText describes what the policy p would discard. It returns "" for a nil loss.
+func policyLossText(p control.Policy, loss *control.PolicyLoss) string {
+	if loss == nil {
 		return ""
 	}
-	var snapshots []hlc.Timestamp
-	for _, s := range r.Snapshots {
-		snapshots = append(snapshots, s.At)
+	text := fmt.Sprintf("would keep %s\nin place of %s\n", describe.Policy(p), describe.Policy(loss.Old))
+	if loss.From != 0 {
+		text += fmt.Sprintf("would no longer keep every moment before %s\n", describe.Timestamp(loss.From))
 	}
-	next := retention.Calendar(p.All, p.Hourly, p.Daily).Next(
-		retention.Retained{From: r.From, Points: r.Cuts}, snapshots, now)
-	text := fmt.Sprintf("would keep %s\nin place of %s\n", describe.Policy(p), describe.Policy(r.Policy))
-	if p.All < r.Policy.All && next.From > r.From {
-		text += fmt.Sprintf("would no longer keep every moment before %s\n", describe.Timestamp(next.From))
-	}
-	if lost := slices.DeleteFunc(slices.Clone(r.Cuts), next.Has); len(lost) > 0 {
-		text += fmt.Sprintf("would discard %s from %s to %s\n", describe.Count(len(lost), "hourly or daily moment"),
-			describe.Timestamp(lost[0]), describe.Timestamp(lost[len(lost)-1]))
+	if loss.Moments > 0 {
+		text += fmt.Sprintf("would discard %s from %s to %s\n", describe.Count(loss.Moments, "hourly or daily moment"),
+			describe.Timestamp(loss.First), describe.Timestamp(loss.Last))
 	}
 	return text
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"dfs/internal/api/control"
 	"dfs/internal/cli/describe"
 	"dfs/internal/cli/history"
 	"dfs/internal/leaf/retention"
@@ -59,23 +60,20 @@ func (e *env) changeKeep(
 	}
 	var p *history.KeepPreview
 	dryRun := flags.dryRun
-	if dryRun || !flags.yes && change.Keep != retention.Forever {
-		p, err = await(ctx, e, t.Mount.Source, func() (*history.KeepPreview, error) {
-			p, err := history.PreviewKeep(ctx, t, change)
-			for i := range p.Losses {
-				p.Losses[i].Path = placeIn(t.Mount, p.Losses[i].Path)
-			}
-			return &p, err
+	effect, err := e.propose(ctx, flags, func(consent control.Consent) (control.Decision, string, error) {
+		change.Consent = consent
+		outcome, err := await(ctx, e, t.Mount.Source, func() (history.KeepOutcome, error) {
+			return history.SetKeep(ctx, t, change)
 		})
-	}
-	if err == nil && !dryRun && p != nil && p.Files+p.Dirs > 0 {
-		err = e.confirm(ctx, false, previewText(p))
-	}
-	if err == nil && !dryRun {
-		p, err = await(ctx, e, t.Mount.Source, func() (*history.KeepPreview, error) {
-			return nil, history.SetKeep(ctx, t, change)
-		})
-	}
+		p = outcome.Preview
+		if p == nil {
+			return outcome.Decision, "", err
+		}
+		for i := range p.Losses {
+			p.Losses[i].Path = placeIn(t.Mount, p.Losses[i].Path)
+		}
+		return outcome.Decision, previewText(p), err
+	})
 	switch {
 	case err != nil:
 		return err
@@ -91,7 +89,7 @@ func (e *env) changeKeep(
 		}
 		return e.printJSON(out)
 	case dryRun:
-		e.print("%s", previewText(p))
+		e.print("%s", effect)
 	case change.Remove:
 		e.say("removed the retention of %s", describe.Path(dir))
 	case change.Keep == 0:
@@ -109,8 +107,9 @@ const maxLosses = 20
 
 func previewText(p *history.KeepPreview) string {
 	var b strings.Builder
-	slices.SortStableFunc(p.Losses, func(a, b history.Loss) int { return cmp.Compare(b.Frees, a.Frees) })
-	for i, l := range p.Losses[:min(len(p.Losses), maxLosses)] {
+	largest := slices.Clone(p.Losses)
+	slices.SortStableFunc(largest, func(a, b history.Loss) int { return cmp.Compare(b.Frees, a.Frees) })
+	for i, l := range largest[:min(len(largest), maxLosses)] {
 		if i == 0 {
 			fmt.Fprintf(&b, "%10s  PATH\n", "FREES")
 		}

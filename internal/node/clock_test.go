@@ -28,8 +28,8 @@ func TestClocksJump(t *testing.T) {
 				return st.Phase == control.Serving && strings.Contains(st.Clock.Problem, problem) &&
 					(problem != "" || st.Clock.Problem == "")
 			})
-			change := control.Policy{All: day}
-			if _, err := control.SetPolicy.Call(t.Context(), c.config[id].Data, change); err != nil {
+			change := control.RetentionRequest{All: new(day), Hourly: new(time.Duration), Daily: new(time.Duration)}
+			if _, err := control.SetRetention.Call(t.Context(), c.config[id].Data, change); err != nil {
 				t.Fatalf("node %d: %v", id, err)
 			}
 			c.await(id, func(st *control.Status) bool {

@@ -129,11 +129,9 @@ func (c *controlAPI) commands() rpc.Mux {
 	control.RemoveDisk.Handle(mux, c.removeDisk)
 	control.DiskLeft.Handle(mux, c.diskLeft)
 
-	control.SetPolicy.Handle(mux, func(ctx context.Context, p control.Policy) (none rpc.None, _ error) {
-		return none, c.explain(ctx, c.tasks.SetPolicy(ctx, p))
-	})
-	control.SetBudget.Handle(mux, func(ctx context.Context, bytes uint64) (none rpc.None, _ error) {
-		return none, c.explain(ctx, c.tasks.SetBudget(ctx, bytes))
+	control.SetRetention.Handle(mux, func(ctx context.Context, req control.RetentionRequest) (control.RetentionReply, error) {
+		reply, err := c.tasks.SetRetention(ctx, req)
+		return reply, c.explain(ctx, err)
 	})
 	control.MeasureHistory.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.History, error) {
 		h, err := c.tasks.History(ctx)

@@ -63,11 +63,11 @@ func (s *Store) build(ctx context.Context, id string, spec Spec) error {
 		return err
 	}
 	limits := mountcall.SetQuotaRequest{Bytes: new(uint64(spec.Size)), History: new(uint64(spec.Budget))}
-	if err := history.SetQuota(ctx, t, limits); err != nil {
+	if _, err := history.SetQuota(ctx, t, limits); err != nil {
 		return err
 	}
 	if spec.Keep != retention.Forever {
-		if err := history.SetKeep(ctx, t, history.KeepChange{Keep: spec.Keep}); err != nil {
+		if _, err := history.SetKeep(ctx, t, history.KeepChange{Keep: spec.Keep}); err != nil {
 			return err
 		}
 	}
@@ -150,7 +150,8 @@ func (s *Store) clone(ctx context.Context, src Source, id, data string) error {
 // A volume of that size must still get them all.
 func (s *Store) cloneOverfull(ctx context.Context, spec Spec, id, data string) error {
 	resize := func(size uint64) error {
-		return history.SetQuota(ctx, s.target(creatingDir, id), mountcall.SetQuotaRequest{Bytes: &size})
+		_, err := history.SetQuota(ctx, s.target(creatingDir, id), mountcall.SetQuotaRequest{Bytes: &size})
+		return err
 	}
 	if err := errors.Join(s.dropCloneSnapshots(ctx, id), resize(2*uint64(spec.Size)+1<<30)); err != nil {
 		return err

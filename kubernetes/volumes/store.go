@@ -215,7 +215,8 @@ func (s *Store) List(ctx context.Context) (all []Volume, _ error) {
 
 // Resize sets the limit of a volume, in bytes.
 func (s *Store) Resize(ctx context.Context, id string, size int64) error {
-	return history.SetQuota(ctx, s.target(liveDir, id), mountcall.SetQuotaRequest{Bytes: new(uint64(size))})
+	_, err := history.SetQuota(ctx, s.target(liveDir, id), mountcall.SetQuotaRequest{Bytes: new(uint64(size))})
+	return err
 }
 
 // Attach records that a machine may mount a volume. machine must be a file name. With exclusive, it fails with

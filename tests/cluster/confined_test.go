@@ -55,7 +55,7 @@ const restoreWorkload = `
 "$0" restore gone --json | grep -q '"copied_bytes": 0'; test "$(cat gone/f)" = lost; rm -r gone
 undo=$("$0" restore --at early . | sed -n 's/^to undo: dfs //p'); diff -r . @t=early
 cp old copy; cp @t=early/gone/f lost; test "$(cat copy lost)" = "$(printf 'first\nlost')"
-"$0" $undo; test "$(ls -A)" = old
+"$0" $undo; rm copy lost; test "$(ls -A)" = old
 `
 
 // GD6: in a cluster whose data groups lack the namespace, confined and read-only mounts work, and

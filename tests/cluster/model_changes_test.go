@@ -207,7 +207,8 @@ func (c *change) quota() error {
 		return errSkipped
 	}
 	files := uint64(len(c.tree.below(c.a)) + c.s.rng.IntN(3))
-	return history.SetQuota(c.s.t.Context(), c.s.target(0, c.a), mountcall.SetQuotaRequest{Files: &files})
+	_, err := history.SetQuota(c.s.t.Context(), c.s.target(0, c.a), mountcall.SetQuotaRequest{Files: &files})
+	return err
 }
 
 func (c *change) openFile() (err error) {

@@ -58,7 +58,8 @@ func (s *scenario) raiseQuotas() {
 	quotas, err := history.Quotas(s.t.Context(), s.target(0, "."))
 	s.must(err)
 	for _, q := range quotas {
-		s.must(history.SetQuota(s.t.Context(), s.target(0, q.Path), mountcall.SetQuotaRequest{Files: new(uint64(1000))}))
+		_, err := history.SetQuota(s.t.Context(), s.target(0, q.Path), mountcall.SetQuotaRequest{Files: new(uint64(1000))})
+		s.must(err)
 	}
 }
 

@@ -269,7 +269,7 @@ func (c *cluster) fillReplica() (replica string) {
 	c.shell(`mkdir $0/d; for i in $(seq 60); do seq $i 3000 >$0/d/$i; done
 		for i in $(seq 20) $(seq 20); do head -c 99k /dev/urandom >$0/d/twice$i; done; sync $0/d/1`, c.path(1))
 	time.Sleep(3 * time.Second) // the new policy must find the overwritten data expired
-	ask(c, control.SetPolicy, control.Policy{All: time.Second})
+	ask(c, control.SetRetention, keepAll(time.Second))
 	data := c.Nodes[0].Config.Data
 	waitFor(c.t, "a compacted segment", func() bool {
 		all := findFiles(data, "groups/*")
@@ -279,7 +279,7 @@ func (c *cluster) fillReplica() (replica string) {
 		}
 		return i >= 0
 	})
-	ask(c, control.SetPolicy, control.Policy{All: time.Hour})
+	ask(c, control.SetRetention, keepAll(time.Hour))
 	for i := 0; len(findFiles(replica, sealedSegment)) == 0; i++ {
 		c.shell(`dd if=/dev/urandom of=$0 bs=1M count=8 conv=fsync status=none`, c.path(1, "d", fmt.Sprint("large", i)))
 	}

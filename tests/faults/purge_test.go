@@ -74,7 +74,7 @@ func TestHistoryPurgeByStateTransfer(t *testing.T) {
 	c.awaitMembers(1, 2)
 	// These records are large enough to be worth dropping.
 	c.shell(`cd $0; mkdir missed-name $(od -vAn -tx1 -w64 -N32768 /dev/urandom | tr -d ' ')`, c.path(1))
-	ask(c.cluster, control.SetPolicy, control.Policy{All: time.Second})
+	ask(c.cluster, control.SetRetention, keepAll(time.Second))
 	c.shell(`$0 purge --yes $1`, binary, c.path(1, "key"))
 	for n := 1; n <= 2; n++ {
 		c.awaitDropped(n, "missed-name")
@@ -84,4 +84,9 @@ func TestHistoryPurgeByStateTransfer(t *testing.T) {
 	c.awaitErasure()
 	c.checkErased(secret, 1, 2, 3)
 	c.shell(`[ -e $0 ]; ! cat $0`, c.path(3, "@t=s", "key"))
+}
+
+// keepAll returns the request for a policy that keeps every moment for a time, and nothing older.
+func keepAll(d time.Duration) control.RetentionRequest {
+	return control.RetentionRequest{All: &d, Hourly: new(time.Duration), Daily: new(time.Duration)}
 }

@@ -20,8 +20,8 @@ import (
 // tree.
 func TestStateTransfer(t *testing.T) {
 	c, rng := newSecure(t, func(c *node.Config) { c.CatchUp = config.Duration(time.Second) }), testenv.Rand(t)
-	keep := control.Policy{All: time.Second}
-	if _, err := control.SetPolicy.Call(t.Context(), c.Nodes[0].Config.Data, keep); err != nil {
+	keep := keepAll(time.Second)
+	if _, err := control.SetRetention.Call(t.Context(), c.Nodes[0].Config.Data, keep); err != nil {
 		t.Fatal(err)
 	}
 	c.kill(3)

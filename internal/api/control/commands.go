@@ -92,10 +92,8 @@ var (
 
 // The commands for history.
 var (
-	// SetPolicy sets the retention policy.
-	SetPolicy = Command[Policy, rpc.None]{"retain", LongTimeout, true}
-	// SetBudget sets the history budget of the cluster in bytes, or the default for 0.
-	SetBudget = Command[uint64, rpc.None]{"budget", LongTimeout, true}
+	// SetRetention changes the retention policy and the history budget of the cluster.
+	SetRetention = Command[RetentionRequest, RetentionReply]{"retain", LongTimeout, true}
 	// MeasureHistory returns the space that history takes.
 	MeasureHistory = Command[rpc.None, *History]{"history", LongTimeout, false}
 )

@@ -60,3 +60,37 @@ func (p Producer) Name() string {
 	}
 	return p.Path
 }
+
+// RetentionRequest is the argument of SetRetention. A nil field leaves its setting unchanged.
+type RetentionRequest struct {
+	All, Hourly, Daily *time.Duration // as in Policy
+	Budget             *uint64        // in bytes; 0 for the automatic budget
+	Consent            Consent
+}
+
+// ChangesPolicy reports whether the request sets a part of the policy.
+func (r RetentionRequest) ChangesPolicy() bool {
+	return r.All != nil || r.Hourly != nil || r.Daily != nil
+}
+
+// RetentionReply is the result of SetRetention.
+type RetentionReply struct {
+	Decision
+	Policy     Policy      // with the changes of the request
+	PolicyLoss *PolicyLoss // nil unless Policy is shorter than the present policy
+	BudgetLoss *BudgetLoss // nil unless the history may exceed the new budget
+}
+
+// PolicyLoss is what a shorter policy discards at once.
+type PolicyLoss struct {
+	Old         Policy
+	From        hlc.Timestamp // from when on every moment is still kept; 0 if that does not change
+	Moments     int           // hourly and daily moments that are discarded
+	First, Last hlc.Timestamp // the oldest and the newest of those moments
+}
+
+// BudgetLoss describes history that exceeds a new budget. Sizes are bytes of one replica.
+type BudgetLoss struct {
+	History int64
+	Budget  int64 // 0 for the automatic budget, which follows the free space
+}

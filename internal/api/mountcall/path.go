@@ -241,3 +241,16 @@ func isLive(path string) bool {
 	var st unix.Stat_t
 	return unix.Lstat(path, &st) == nil && st.Ino < 1<<63
 }
+
+// Within reports whether name is dir or lies below dir. Both paths must be clean and relative.
+func Within(name, dir string) bool {
+	return dir == "." || name == dir || strings.HasPrefix(name, dir+"/")
+}
+
+// CommonAncestor returns the longest path that both a and b are Within.
+func CommonAncestor(a, b string) string {
+	for !Within(b, a) {
+		a = filepath.Dir(a)
+	}
+	return a
+}

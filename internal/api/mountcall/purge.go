@@ -15,6 +15,9 @@ var Purge = Call[PurgeRequest, PurgeReply]{Method: "purge", Repeatable: true}
 type PurgeRequest struct {
 	Path string
 	ID   uint64 // random; calls with the same ID leave one audit record
+	// WithSiblings makes a dry run plan the purge of the likely siblings too. The caller then purges each
+	// sibling that is Included with a call of its own.
+	WithSiblings bool
 	PurgeMode
 }
 
@@ -42,9 +45,10 @@ type PurgeReply struct {
 // A Sibling is a path outside a purged one whose name suggests that a program has put a copy of a purged
 // file there. The purge leaves some of its contents readable, now or in history.
 type Sibling struct {
-	Path   string
-	Kind   string // for people, such as "vim swap file"
-	Exists bool
+	Path     string
+	Kind     string // for people, such as "vim swap file"
+	Exists   bool
+	Included bool // in the plan; see PurgeRequest.WithSiblings
 }
 
 // A SharedPath is a path outside a purged one that has or had some of the same data.

@@ -3,6 +3,7 @@ package mountcall
 import (
 	"time"
 
+	"dfs/internal/api/control"
 	"dfs/internal/fs/usage"
 )
 
@@ -25,18 +26,25 @@ type SetExcludedRequest struct {
 }
 
 // SetKeep sets or removes the keep rule of a directory, and returns once that is durable.
-var SetKeep = Call[SetKeepRequest, struct{}]{Method: "set-keep"}
+var SetKeep = Call[SetKeepRequest, SetKeepReply]{Method: "set-keep"}
 
 // SetKeepRequest is the request of SetKeep. See namespace.SetKeep for the fields and the rights.
 type SetKeepRequest struct {
-	Path   string
-	Keep   time.Duration
-	Remove bool
+	Path    string
+	Keep    time.Duration
+	Remove  bool
+	Consent control.Consent
+}
+
+// SetKeepReply is the reply of SetKeep.
+type SetKeepReply struct {
+	control.Decision
+	Estimate usage.Report // the answer to usage.TopicPreview, unless the rule was applied
 }
 
 // SetQuota changes or removes the quota of a directory, and returns once that is durable. Only root
 // and the user that runs the mount may call it.
-var SetQuota = Call[SetQuotaRequest, struct{}]{Method: "set-quota"}
+var SetQuota = Call[SetQuotaRequest, SetQuotaReply]{Method: "set-quota"}
 
 // SetQuotaRequest is the request of SetQuota. See namespace.Limits for the limits; nil leaves one as
 // it is.
@@ -44,4 +52,11 @@ type SetQuotaRequest struct {
 	Path                  string
 	Bytes, Files, History *uint64
 	Remove                bool
+	Consent               control.Consent
+}
+
+// SetQuotaReply is the reply of SetQuota.
+type SetQuotaReply struct {
+	control.Decision
+	BudgetLoss *control.BudgetLoss // nil unless the directory's history exceeds its new budget
 }

@@ -16,14 +16,15 @@ import (
 	"dfs/internal/leaf/hint"
 )
 
-// PlanPurge returns what Purge would do, and fails if it would. It changes nothing.
-func PlanPurge(ctx context.Context, t mountcall.Target, sibling bool) (mountcall.PurgeReply, error) {
+// PlanPurge returns what Purge would do to a path and, if withSiblings is set, to its likely siblings.
+// It changes nothing, and fails if Purge would fail.
+func PlanPurge(ctx context.Context, t mountcall.Target, withSiblings bool) (mountcall.PurgeReply, error) {
 	if t.Time != "" {
 		return mountcall.PurgeReply{}, hint.Add(errs.New(errs.Invalid, "a purge covers all versions, not one moment"),
 			"name the path in the present: dfs purge %s", hint.Quote(t.Abs()))
 	}
-	mode := mountcall.PurgeMode{DryRun: true, Sibling: sibling}
-	return mountcall.Purge.Do(ctx, t.Mount, mountcall.PurgeRequest{Path: t.Path, PurgeMode: mode})
+	req := mountcall.PurgeRequest{Path: t.Path, WithSiblings: withSiblings, PurgeMode: mountcall.PurgeMode{DryRun: true}}
+	return mountcall.Purge.Do(ctx, t.Mount, req)
 }
 
 // Purge deletes the regular files at or below a path for which PlanPurge has succeeded, and purges all

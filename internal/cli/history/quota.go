@@ -37,8 +37,9 @@ func Quotas(ctx context.Context, t mountcall.Target) ([]Quota, error) {
 
 // SetQuota changes or removes the quota of a directory; change.Path is ignored. It fails with
 // errs.NotPermitted for an ordinary user, and with errs.Invalid if no limit would be left.
-func SetQuota(ctx context.Context, t mountcall.Target, change mountcall.SetQuotaRequest) error {
+func SetQuota(
+	ctx context.Context, t mountcall.Target, change mountcall.SetQuotaRequest,
+) (mountcall.SetQuotaReply, error) {
 	change.Path = t.Path
-	_, err := callAtPresent(ctx, mountcall.SetQuota, t, change)
-	return err
+	return callAtPresent(ctx, mountcall.SetQuota, t, change)
 }

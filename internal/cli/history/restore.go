@@ -42,11 +42,8 @@ type RestoreOptions struct {
 // Restored is the outcome of Restore.
 type Restored struct {
 	mountcall.RestoreReply // with all changes
-	// Undo is the shell command that undoes the changes, or "" if there were none.
-	Undo string
-	// UndoTarget and UndoOptions are the arguments with which Restore does the same as Undo.
-	UndoTarget  mountcall.Target
-	UndoOptions RestoreOptions
+	// Undo reverses the changes. It is nil if there were none.
+	Undo *Undo
 }
 
 // Restore makes a file or tree what it was at a retained moment, sharing the stored data. When it
@@ -57,6 +54,15 @@ type Restored struct {
 // other failure the call can be repeated, and the result has an Undo if the target may have
 // changed.
 func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restored, error) {
+	result, err := restore(ctx, t, o)
+	if err == nil || !result.New { // a new tree gets its name last, so a failure leaves nothing to undo
+		result.Undo = newUndo(ctx, t.Mount, result, o.Touch)
+	}
+	return result, err
+}
+
+// restore is Restore without the Undo.
+func restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restored, error) {
 	var result Restored
 	var fs unix.Statfs_t
 	if !o.DryRun && unix.Statfs(t.Mount.Dir, &fs) == nil && fs.Flags&unix.ST_RDONLY != 0 {
@@ -83,14 +89,6 @@ func Restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 	}
 	if err == nil {
 		err = add(last)
-	}
-	if result.Before != 0 && (err == nil || !result.New) { // a new tree gets its name last
-		result.UndoTarget = mountcall.Target{Mount: t.Mount, Path: result.Top}
-		result.UndoOptions = RestoreOptions{
-			At: result.Before, Remove: result.New, Touch: o.Touch,
-			Partial: (result.LostNow || result.Closed > 0) && !result.New,
-		}
-		result.Undo = result.UndoOptions.Command(result.UndoTarget)
 	}
 	return result, err
 }

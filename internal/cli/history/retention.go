@@ -20,16 +20,27 @@ func Retention(ctx context.Context, t mountcall.Target) (*control.Retention, *co
 
 // A KeepChange sets how long a directory keeps replaced versions, or removes that rule.
 type KeepChange struct {
-	Keep   time.Duration // 0 for none; retention.Forever for the cluster's policy
-	Remove bool
+	Keep    time.Duration // 0 for none; retention.Forever for the cluster's policy
+	Remove  bool
+	Consent control.Consent
+}
+
+// A KeepOutcome is the result of SetKeep.
+type KeepOutcome struct {
+	control.Decision
+	Preview *KeepPreview // nil if the change was applied
 }
 
 // SetKeep changes the rule of a directory. It fails with errs.NotPermitted unless the caller is root,
 // or owns the directory and the present rule is not root's.
-func SetKeep(ctx context.Context, t mountcall.Target, c KeepChange) error {
-	req := mountcall.SetKeepRequest{Path: t.Path, Keep: c.Keep, Remove: c.Remove}
-	_, err := callAtPresent(ctx, mountcall.SetKeep, t, req)
-	return err
+func SetKeep(ctx context.Context, t mountcall.Target, c KeepChange) (KeepOutcome, error) {
+	req := mountcall.SetKeepRequest{Path: t.Path, Keep: c.Keep, Remove: c.Remove, Consent: c.Consent}
+	reply, err := callAtPresent(ctx, mountcall.SetKeep, t, req)
+	outcome := KeepOutcome{Decision: reply.Decision}
+	if err == nil && !reply.Applied {
+		outcome.Preview = newKeepPreview(t, reply.Estimate)
+	}
+	return outcome, err
 }
 
 // SetExcluded leaves a directory out of the backup, or includes it again. It fails with errs.NotPermitted unless the
@@ -56,16 +67,11 @@ type Loss struct {
 	Frees   int64  `json:"freed_bytes"`
 }
 
-// PreviewKeep changes nothing, and fails like SetKeep.
-func PreviewKeep(ctx context.Context, t mountcall.Target, c KeepChange) (KeepPreview, error) {
-	report, err := askUsage(ctx, t, usage.Query{Topic: usage.TopicPreview, Keep: c.Keep, Remove: c.Remove})
-	if err != nil {
-		return KeepPreview{}, err
-	}
+func newKeepPreview(t mountcall.Target, report usage.Report) *KeepPreview {
 	p := report.Preview
 	out := KeepPreview{p.Files, p.Dirs, p.Frees, p.Held, p.Spared, []Loss{}}
 	for _, s := range slices.DeleteFunc(flattenTree(t.Path, report.Tree), func(s Space) bool { return !s.File }) {
 		out.Losses = append(out.Losses, Loss{s.Path, s.Deleted, s.History})
 	}
-	return out, nil
+	return &out
 }

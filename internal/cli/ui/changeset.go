@@ -2,10 +2,8 @@ package ui
 
 import (
 	"cmp"
-	"path"
 	"slices"
 	"sort"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -60,7 +58,7 @@ func (c changeset) bursts() (bursts []changeset) {
 func (c changeset) root() string {
 	root := pathOf(c[0])
 	for _, e := range c {
-		root = commonAncestor(root, pathOf(e))
+		root = mountcall.CommonAncestor(root, pathOf(e))
 	}
 	return root
 }
@@ -119,16 +117,3 @@ func isAnonymousWrite(e mountcall.Event) bool {
 
 // isLongWrite reports whether an overwrite took busySpan. In thinned history that is not known.
 func isLongWrite(e mountcall.Event) bool { return e.New.At == e.Time && e.Time-e.Old.At >= busySpan }
-
-// commonAncestor returns the deepest path that a and b are at or below.
-func commonAncestor(a, b string) string {
-	for !within(b, a) {
-		a = path.Dir(a)
-	}
-	return a
-}
-
-// within reports whether name is dir or lies below it.
-func within(name, dir string) bool {
-	return dir == "." || name == dir || strings.HasPrefix(name, dir+"/")
-}

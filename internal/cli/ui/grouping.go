@@ -97,7 +97,7 @@ func adoptWrites(commands []changeset, events changeset) (rest changeset) {
 		}
 		root := command.root()
 		for _, e := range events.between(command.first(), command.last()+pause/10) {
-			if isAnonymousWrite(e) && !adopted[e] && within(pathOf(e), root) {
+			if isAnonymousWrite(e) && !adopted[e] && mountcall.Within(pathOf(e), root) {
 				commands[i], adopted[e] = append(commands[i], e), true
 			}
 		}
@@ -183,7 +183,7 @@ func continuesDeletion(a, b changeset) bool {
 	switch gap, process := b.first()-a.last(), processOf(b[0]); {
 	case process != 0 && process == processOf(a[len(a)-1]):
 		return gap < mountcall.ProcessPause
-	case isTree(a) || isTree(b) && !within(a.root(), b.root()):
+	case isTree(a) || isTree(b) && !mountcall.Within(a.root(), b.root()):
 		return false
 	case isLoop(a) && isLoop(b):
 		return gap < mountcall.LoopPause

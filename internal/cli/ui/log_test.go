@@ -136,3 +136,10 @@ func TestLogPages(t *testing.T) {
 		}
 	}
 }
+
+func TestPageHint(t *testing.T) {
+	const command = "undo that: dfs restore --at 5 --touch /mnt/--to"
+	if got := pageHint("give --to a new name, or " + command); got != "give “Restore as” a new name, or "+command {
+		t.Error(got)
+	}
+}

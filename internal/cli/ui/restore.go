@@ -2,6 +2,7 @@ package ui
 
 import (
 	"context"
+	"crypto/rand"
 	"net/url"
 
 	"dfs/internal/api/mountcall"
@@ -76,37 +77,64 @@ func (s *Server) restore(ctx context.Context, q url.Values) (any, error) {
 		ctx = context.WithoutCancel(ctx) // closing the tab must not leave a tree half restored
 	}
 	done, err := history.Restore(ctx, t, o)
-	if err != nil && done.Undo != "" {
-		return nil, hint.Add(err, "some paths may have changed; try again, or undo that: %s", done.Undo)
+	if err != nil && done.Undo != nil {
+		return nil, hint.Add(err, "some paths may have changed; try again, or undo that: %s", done.Undo.Command())
 	} else if err != nil {
 		return nil, err
 	}
 	r := restorationOf(done)
-	if done.Undo != "" {
-		r.UndoID = s.remember(ctx, done)
+	if done.Undo != nil {
+		r.UndoID = rand.Text()
+		s.undos.Store(r.UndoID, *done.Undo)
 	}
 	return r, nil
 }
 
-// restorationOf sums up the results of restores.
-func restorationOf(results ...history.Restored) *restoration {
-	r := &restoration{Counts: map[mountcall.Action]int{}, Changes: []change{}}
-	for _, done := range results {
-		r.Reduced += done.Reduced
-		r.Split += done.Split
-		r.Skipped += done.Purged + done.Lost + done.Closed + len(done.Expired)
-		if d := done.Deletion; d != nil {
-			r.Missing += d.Reused + d.Earlier + d.Others
-			r.DeletedBy, r.DeletedAt = authorText(d.Author, userNames{}), mountcall.FormatTime(d.Last)
-		}
-		for _, c := range done.Changes {
-			if r.Counts[c.Action]++; len(r.Changes) < pageSize {
-				r.Changes = append(r.Changes, changeOf(c))
-			}
-		}
+// undo reverses the restore whose reply had the given id. It takes dry_run, force and partial. If the undo
+// would discard later work, it fails with errs.Exists unless discard is the LaterID of that work.
+func (s *Server) undo(ctx context.Context, q url.Values) (any, error) {
+	stored, ok := s.undos.Load(q.Get("id"))
+	if !ok {
+		return nil, errs.New(errs.NotFound, "this run of dfs ui has made no such restore")
 	}
-	if len(results) == 1 {
-		r.Undo = results[0].Undo
+	u := stored.(history.Undo)
+	u.Partial = u.Partial || q.Has("partial")
+	o := history.UndoOptions{DryRun: q.Has("dry_run"), Force: q.Has("force"), Discard: q.Get("discard")}
+	if !o.DryRun {
+		ctx = context.WithoutCancel(ctx) // as in restore
+	}
+	done, err := u.Run(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	r := restorationOf(done.Restored)
+	r.Later = done.Later
+	r.LaterID = done.LaterID
+	for i := range min(done.Later, len(r.Changes)) {
+		r.Changes[i].Later = true
+	}
+	return r, nil
+}
+
+func restorationOf(done history.Restored) *restoration {
+	r := &restoration{
+		Counts:  map[mountcall.Action]int{},
+		Changes: []change{},
+		Reduced: done.Reduced,
+		Split:   done.Split,
+		Skipped: done.Purged + done.Lost + done.Closed + len(done.Expired),
+		Undo:    done.Undo.Command(),
+	}
+	if d := done.Deletion; d != nil {
+		r.Missing = d.Reused + d.Earlier + d.Others
+		r.DeletedBy = authorText(d.Author, userNames{})
+		r.DeletedAt = mountcall.FormatTime(d.Last)
+	}
+	for _, c := range done.Changes {
+		r.Counts[c.Action]++
+		if len(r.Changes) < pageSize {
+			r.Changes = append(r.Changes, changeOf(c))
+		}
 	}
 	return r
 }

@@ -41,7 +41,7 @@ type Server struct {
 	token    string
 	routes   http.Handler
 
-	reversals sync.Map // the reversal of each restore, by its UndoID
+	undos sync.Map // the history.Undo of each restore, by its UndoID
 }
 
 // New returns a server with a new token. It fails with errs.Invalid unless top is a directory of

@@ -3,6 +3,8 @@ package command
 import (
 	"context"
 	"path"
+	"slices"
+	"strings"
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/leaf/errs"
@@ -35,7 +37,43 @@ func Purge(c *Call, p Purger, req mountcall.PurgeRequest) (reply mountcall.Purge
 	q := namespace.PurgeRequest{ID: req.ID, Origin: c.Store.Self(), UID: c.UID, Path: path.Join(dir, req.Path)}
 	reply, err = p.Purge(c.Ctx, q, req.PurgeMode)
 	reply.Dir = dir
+	if err == nil && req.DryRun {
+		err = completePlan(c.Ctx, p, q, req.WithSiblings, &reply)
+	}
 	return reply, err
+}
+
+// completePlan adds the siblings to the plan of the purge q, if withSiblings is set. It then leaves in
+// plan.Shared only the paths that the purge does not cover, each once.
+//
+// The caller deletes a sibling through its own mount, so the plan includes only the siblings below
+// plan.Dir. A path that begins with "?/" is in a directory whose name has expired.
+func completePlan(
+	ctx context.Context, p Purger, q namespace.PurgeRequest, withSiblings bool, plan *mountcall.PurgeReply,
+) error {
+	included := map[string]bool{}
+	for i, sibling := range plan.Siblings {
+		if !withSiblings || !mountcall.Within(sibling.Path, plan.Dir) || strings.HasPrefix(sibling.Path, "?/") {
+			continue
+		}
+		ofSibling := q
+		ofSibling.Path = sibling.Path
+		more, err := p.Purge(ctx, ofSibling, mountcall.PurgeMode{DryRun: true, Sibling: true})
+		if err != nil {
+			return err
+		}
+		included[sibling.Path] = true
+		plan.Siblings[i].Included = true
+		plan.Shared = append(plan.Shared, more.Shared...)
+		plan.Omitted += more.Omitted
+	}
+	listed := map[mountcall.SharedPath]bool{}
+	plan.Shared = slices.DeleteFunc(plan.Shared, func(s mountcall.SharedPath) bool {
+		repeated := listed[s]
+		listed[s] = true
+		return repeated || included[s.Path] || mountcall.Within(s.Path, q.Path)
+	})
+	return nil
 }
 
 // Purges serves mountcall.Purges.

@@ -3,9 +3,11 @@ package command
 import (
 	"cmp"
 	"context"
+	"fmt"
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/usage"
 	"dfs/internal/fs/vfs"
@@ -13,6 +15,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 )
 
@@ -72,7 +75,14 @@ func Usage(c *Call, req mountcall.UsageRequest) (report usage.Report, err error)
 	if err != nil {
 		return report, err
 	}
-	q.Root, q.Base, q.Name = c.Root, c.Dir, []byte(name)
+	q.Name = []byte(name)
+	return c.measure(q)
+}
+
+// measure answers a query about the directory q.Dir, with the rights of the caller.
+func (c *Call) measure(q usage.Query) (report usage.Report, err error) {
+	q.Root = c.Root
+	q.Base = c.Dir
 	q.Caller = usage.Caller{
 		Identified: c.Creds.Identified, UID: c.UID, Groups: c.Creds.Groups,
 		Override: c.Creds.ReadsAll(),
@@ -128,17 +138,35 @@ func configure(c *Call, w Writer, op namespace.Op) error {
 }
 
 // SetKeep serves mountcall.SetKeep.
-func SetKeep(c *Call, w Writer, req mountcall.SetKeepRequest) (none struct{}, _ error) {
+func SetKeep(c *Call, w Writer, req mountcall.SetKeepRequest) (reply mountcall.SetKeepReply, _ error) {
 	_, dir, err := c.requireLiveDir(req.Path)
 	if err := cmp.Or(c.Admit(), c.ReadOnly, err); err != nil {
-		return none, err
+		return reply, err
 	}
 	uid, err := c.ruleMaker(dir)
 	if err != nil {
-		return none, err
+		return reply, err
 	}
 	op := namespace.SetKeep{Dir: dir, UID: uid, Keep: req.Keep, Remove: req.Remove}
-	return none, explainKeep(op, configure(c, w, op))
+
+	// The cluster's policy is the longest that a directory can have, so a change to it loses nothing.
+	loss := ""
+	var estimate usage.Report
+	if req.Consent.DryRun || req.Consent.Ask && req.Keep != retention.Forever {
+		q := usage.Query{Topic: usage.TopicPreview, Dir: dir, Keep: req.Keep, Remove: req.Remove}
+		if estimate, err = c.measure(q); err != nil {
+			return reply, err
+		}
+		if estimate.Preview.Files+estimate.Preview.Dirs > 0 {
+			loss = fmt.Sprintf("directory %d", dir)
+		}
+	}
+	reply.Decision = req.Consent.Decide(loss)
+	if !reply.Applied {
+		reply.Estimate = estimate
+		return reply, nil
+	}
+	return reply, explainKeep(op, configure(c, w, op))
 }
 
 // ruleMaker returns the user in whose name the caller sets the retention of a directory. A rule of user 0
@@ -202,20 +230,20 @@ func SetExcluded(c *Call, w Writer, req mountcall.SetExcludedRequest) (none stru
 }
 
 // SetQuota serves mountcall.SetQuota.
-func SetQuota(c *Call, w Writer, req mountcall.SetQuotaRequest) (none struct{}, _ error) {
+func SetQuota(c *Call, w Writer, req mountcall.SetQuotaRequest) (reply mountcall.SetQuotaReply, _ error) {
 	r, dir, err := c.requireLiveDir(req.Path)
 	if err := cmp.Or(c.ReadOnly, err); err != nil {
-		return none, err
+		return reply, err
 	}
 	if c.Tenant {
-		return none, hint.Add(errs.New(errs.NotPermitted, "a pod cannot change quotas"),
+		return reply, hint.Add(errs.New(errs.NotPermitted, "a pod cannot change quotas"),
 			"raise the storage of its claim; an administrator can change the history budget from outside")
 	}
 	if !c.isAdministrator() {
-		return none, hint.Add(errs.New(errs.NotPermitted, "only root may change quotas"), "%s", administratorHint)
+		return reply, hint.Add(errs.New(errs.NotPermitted, "only root may change quotas"), "%s", administratorHint)
 	}
 	if c.Root != ids.RootIno && (!c.Manager || dir == c.Root) {
-		return none, hint.Add(errs.New(errs.NotPermitted, "a mount of a subdirectory cannot change quotas"),
+		return reply, hint.Add(errs.New(errs.NotPermitted, "a mount of a subdirectory cannot change quotas"),
 			"use a mount of the whole filesystem")
 	}
 	op := namespace.SetQuota{Dir: dir}
@@ -223,15 +251,31 @@ func SetQuota(c *Call, w Writer, req mountcall.SetQuotaRequest) (none struct{}, 
 	old, _ := namespace.GetQuota(r, inode.Quota)
 	if old.Dir != dir {
 		if req.Remove {
-			return none, hint.Add(errs.New(errs.NotFound, "the directory has no quota"), "see which have: dfs quota")
+			return reply, hint.Add(errs.New(errs.NotFound, "the directory has no quota"), "see which have: dfs quota")
 		}
 		old = namespace.Quota{}
 	}
 	if !req.Remove {
 		op.Bytes, op.Files = *cmp.Or(req.Bytes, &old.Bytes), *cmp.Or(req.Files, &old.Files)
 		if op.History = *cmp.Or(req.History, &old.History); op.Limits == (namespace.Limits{}) {
-			return none, errs.New(errs.Invalid, "that is no limit")
+			return reply, errs.New(errs.Invalid, "that is no limit")
 		}
 	}
-	return none, configure(c, w, op)
+
+	loss := ""
+	if budget := op.HistoryBudget(); req.Consent.NeedsEstimate() && budget < old.HistoryBudget() {
+		report, err := c.measure(usage.Query{Topic: usage.TopicTree, Dir: dir})
+		if err != nil {
+			return reply, err
+		}
+		if history := report.Tree.Entries[0].History; history > int64(budget) {
+			reply.BudgetLoss = &control.BudgetLoss{History: history, Budget: int64(budget)}
+			loss = fmt.Sprintf("directory %d, from %d to %d", dir, old.HistoryBudget(), budget)
+		}
+	}
+	reply.Decision = req.Consent.Decide(loss)
+	if !reply.Applied {
+		return reply, nil
+	}
+	return reply, configure(c, w, op)
 }

@@ -236,8 +236,3 @@ func (w *worker) logEnforcement(op namespace.Op) {
 		}
 	}
 }
-
-// SetBudget sets the cluster's history budget; 0 selects the automatic one (control.SetBudget).
-func (t *Tasks) SetBudget(ctx context.Context, bytes uint64) error {
-	return t.configure(ctx, "budget", namespace.SetBudget{Bytes: bytes})
-}

@@ -33,7 +33,7 @@ func (f file) churn(n int) {
 func TestBudgetThins(t *testing.T) {
 	for _, g := range bothGroups {
 		simulate(t, func(w *world) {
-			w.must(w.nodes[far].SetBudget(w.Context(), testBudget))
+			w.setBudget(testBudget)
 			busy, quiet := w.file(ids.RootIno, g), w.file(ids.RootIno, g)
 			quiet.churn(2)
 			busy.churn(30)
@@ -57,14 +57,14 @@ func TestBudgetIsLowered(t *testing.T) {
 		w.file(ids.RootIno, far).churn(30)
 		w.pass(2 * recheckPeriod)
 		w.nodes[near].follower.Store(true)
-		w.must(w.nodes[far].SetBudget(w.Context(), 2*testBudget))
+		w.setBudget(2 * testBudget)
 		w.pass(2 * recheckPeriod)
 		if h := w.history(); h.Bytes < 29*versionSize {
 			w.Errorf("a follower has thinned the history: %+v", h)
 		}
 		w.nodes[near].follower.Store(false)
 		for _, budget := range []int64{2 * testBudget, testBudget} {
-			w.must(w.nodes[far].SetBudget(w.Context(), uint64(budget)))
+			w.setBudget(uint64(budget))
 			if w.pass(time.Second); w.history().Bytes > budget {
 				w.Errorf("the history is %+v", w.history())
 			}
@@ -76,7 +76,7 @@ func TestBudgetIsLowered(t *testing.T) {
 // group is down is no sign that they have been.
 func TestBudgetRefuses(t *testing.T) {
 	simulate(t, func(w *world) {
-		w.must(w.nodes[far].SetBudget(w.Context(), testBudget))
+		w.setBudget(testBudget)
 		f, times := w.file(ids.RootIno, far), map[string]hlc.Timestamp{}
 		for i := range 2 * testBudget / versionSize {
 			name := fmt.Sprint("s", i)
@@ -104,7 +104,7 @@ func TestBudgetRefuses(t *testing.T) {
 // One group that is down does not suspend the budget in the others.
 func TestBudgetWhileGroupIsDown(t *testing.T) {
 	simulate(t, func(w *world) {
-		w.must(w.nodes[far].SetBudget(w.Context(), testBudget))
+		w.setBudget(testBudget)
 		f := w.file(ids.RootIno, near)
 		w.pass(time.Second)
 		w.cutOff()

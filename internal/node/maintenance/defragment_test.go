@@ -99,7 +99,7 @@ func TestDefragmentWaits(t *testing.T) {
 		"not the leader": func(w *world, _ ids.Ino, on bool) { w.nodes[far].follower.Store(on) },
 		"a low disk":     func(w *world, _ ids.Ino, on bool) { w.nodes[far].lowOnSpace.Store(on) },
 		"the cluster's budget": func(w *world, _ ids.Ino, on bool) {
-			w.must(w.nodes[far].SetBudget(w.Context(), map[bool]uint64{true: tight}[on]))
+			w.setBudget(map[bool]uint64{true: tight}[on])
 		},
 		"a directory's budget": func(w *world, dir ids.Ino, on bool) {
 			history := map[bool]uint64{true: tight, false: 1 << 30}[on]

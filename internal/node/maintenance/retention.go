@@ -6,7 +6,6 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/index"
-	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
@@ -56,15 +55,6 @@ func (w *worker) thin(ctx context.Context) error {
 	}
 	_, err := w.submit(ctx, ids.Namespace, namespace.Thin{Now: now}.Encode())
 	return err
-}
-
-// SetPolicy validates and replicates a retention policy (control.SetPolicy).
-func (t *Tasks) SetPolicy(ctx context.Context, p control.Policy) error {
-	policy := retention.Calendar(p.All, p.Hourly, p.Daily)
-	if err := policy.Validate(); err != nil {
-		return hint.Add(err, "for example: dfs retention set --all 24h --hourly 7d --daily 30d")
-	}
-	return t.configure(ctx, "policy", namespace.SetPolicy{Policy: policy})
 }
 
 // retentionTimeout is how long Retention waits for the namespace's group.

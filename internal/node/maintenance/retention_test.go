@@ -72,11 +72,11 @@ func TestRetentionWithoutNamespace(t *testing.T) {
 // A setting that was acknowledged survives a power failure.
 func TestSettingsAreDurable(t *testing.T) {
 	simulate(t, func(w *world) {
-		if err := w.nodes[far].SetPolicy(w.Context(), control.Policy{All: -1}); hint.Of(err) == "" {
+		if err := w.setPolicy(w.nodes[far].Tasks, -1); hint.Of(err) == "" {
 			w.Errorf("an invalid policy: %v", err)
 		}
 		w.pass(gcPollPeriod * 5 / 4) // no task syncs at this moment
-		w.must(w.nodes[near].SetPolicy(w.Context(), control.Policy{All: time.Hour}))
+		w.must(w.setPolicy(w.nodes[near].Tasks, time.Hour))
 		if log := w.nodes[near].log; log.Durable() != log.End() {
 			w.Errorf("the log is durable up to %v, of %v", log.Durable(), log.End())
 		}

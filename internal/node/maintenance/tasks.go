@@ -60,6 +60,7 @@ func New(cfg Config) *Tasks {
 	}
 	rulesMethod.Handle(cfg.Router, serveRules)
 	retentionMethod.Handle(cfg.Router, serveRetention)
+	currentRetentionMethod.Handle(cfg.Router, serveCurrentRetention)
 	fsstore.UsageMethod.Handle(cfg.Router, t.serveUsage)
 	usageSurveyMethod.Handle(cfg.Router, t.serveUsageSurvey)
 	chargedMethod.Handle(cfg.Router, serveCharged)

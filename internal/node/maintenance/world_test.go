@@ -11,7 +11,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"dfs/internal/api/control"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
@@ -138,7 +137,7 @@ func (w *world) names() index.Reader { return w.Replica(near).Index.At(ids.Names
 
 func (w *world) keepAll(d time.Duration) {
 	w.Helper()
-	w.must(w.nodes[far].SetPolicy(w.Context(), control.Policy{All: d}))
+	w.must(w.setPolicy(w.nodes[far].Tasks, d))
 }
 
 func (w *world) create(dir ids.Ino, t namespace.Type) ids.Ino {

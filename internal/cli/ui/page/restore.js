@@ -116,7 +116,7 @@ function showDone(done) {
   const changed = summary(done, true);
   const text = changed ? `${job.source ? 'Restored' : 'Undone'}. This ${changed}.` : 'Nothing was changed.';
   result.replaceChildren(el('div', {}, el('p', {id: 'restored'}, text), details(done),
-    done.undo && el('div', {class: 'dim'}, 'To roll the whole path back from a shell:', el('pre', {}, done.undo))));
+    done.undo && el('div', {class: 'dim'}, 'To undo this from a shell:', el('pre', {}, done.undo))));
   $('restore-options').hidden = $('restore-locked').hidden = $('restore-incomplete').hidden = confirm.hidden = true;
   $('restore-close').textContent = 'Close';
   if (!job.source) {

@@ -1,20 +1,36 @@
-package ui
+package history
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/api/mountcall"
 )
 
-// diffOf takes the steps of a program.
+// diffOf takes steps such as +added, -removed, =modified and >old>new. The name of a directory ends in a slash.
 func diffOf(steps string) (diff mountcall.DiffReply) {
+	state := func(name string) *mountcall.State {
+		if dir, ok := strings.CutSuffix(name, "/"); ok {
+			return &mountcall.State{Path: dir, Mode: unix.S_IFDIR}
+		}
+		return &mountcall.State{Path: name, Mode: unix.S_IFREG}
+	}
 	for step := range strings.FieldsSeq(steps) {
-		e := eventOf(step, 1, mountcall.Author{})
-		diff.Changes = append(diff.Changes, mountcall.Change{Action: e.Action, Old: e.Old, New: e.New})
+		from, to, _ := strings.Cut(step[1:], ">")
+		var c mountcall.Change
+		if step[0] != '+' {
+			c.Old = state(from)
+		}
+		if step[0] != '-' {
+			c.New = state(cmp.Or(to, from))
+		}
+		diff.Changes = append(diff.Changes, c)
 	}
 	return diff
 }
@@ -34,11 +50,11 @@ func TestUndoSparesLaterWork(t *testing.T) {
 		{"a b #", ">a>b +# +new", "+new", "[.] [new]"},
 		{"a b", ">a/>b/ =a/f>b/f", "=b/f", "[.] [a/f b/f]"},
 	} {
-		r := reversal{top: mountcall.Target{Path: "."}, restored: map[string]bool{}}
+		r := Undo{Top: mountcall.Target{Path: "."}, changed: map[string]bool{}}
 		for name := range strings.FieldsSeq(c.restored) {
-			r.restored[name] = true
+			r.changed[name] = true
 		}
-		u := r.apply(diffOf(c.sinceBefore), diffOf(c.sinceAfter))
+		u := r.scopeOf(diffOf(c.sinceBefore), diffOf(c.sinceAfter))
 		if got := fmt.Sprint(u.subtrees, slices.Sorted(maps.Keys(u.later))); got != c.want {
 			t.Errorf("%+v: got %s", c, got)
 		}
@@ -46,18 +62,10 @@ func TestUndoSparesLaterWork(t *testing.T) {
 }
 
 func TestUndoNoticesWriteDuringRestore(t *testing.T) {
-	r := reversal{top: mountcall.Target{Path: "."}, after: 30, restored: map[string]bool{"a": true, "b": true}}
-	r.options.At = 10
+	r := Undo{Top: mountcall.Target{Path: "."}, Before: 10, After: 30, changed: map[string]bool{"a": true, "b": true}}
 	diff := diffOf("=a =b")
 	diff.Changes[0].New.Mtime, diff.Changes[1].New.Mtime = 5, 20
-	if later := r.apply(diff, diffOf("")).later; later["a"] || !later["b"] {
+	if later := r.scopeOf(diff, diffOf("")).later; later["a"] || !later["b"] {
 		t.Errorf("later work: %v, want only b", later)
-	}
-}
-
-func TestPageHint(t *testing.T) {
-	const command = "undo that: dfs restore --at 5 --touch /mnt/--to"
-	if got := pageHint("give --to a new name, or " + command); got != "give “Restore as” a new name, or "+command {
-		t.Error(got)
 	}
 }

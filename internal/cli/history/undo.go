@@ -1,0 +1,300 @@
+package history
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+)
+
+const parallelRollbacks = 8 // well below the commands that a mount runs for one user
+
+// An Undo reverses a restore.
+//
+// A rollback of the whole path would also discard what people have done there since. Suppose that a
+// user undeletes src/a, edits src/b, and then undoes the restore of src. The Undo rolls back only the
+// subtrees that the restore changed, so src/b stays. If the user has edited src/a too, that edit is
+// later work, which the Undo discards only if the caller names it.
+type Undo struct {
+	Top    mountcall.Target // the highest path that the restore changed
+	Before hlc.Timestamp    // just before the first change of the restore
+	// After is the end of the restore. It is 0 if the restore was interrupted or its mount has gone.
+	// Nothing then tells the restore's changes from later work, so all changes count as both.
+	After   hlc.Timestamp
+	Touch   bool // as in RestoreOptions
+	Partial bool // as in RestoreOptions
+
+	// changed has the paths that the restore changed. An Undo from a command line lacks them, and
+	// takes the paths that differ between Before and After.
+	changed map[string]bool
+}
+
+// newUndo returns the Undo of a restore that has just ended, or nil if the restore changed nothing.
+func newUndo(ctx context.Context, m mountcall.Mount, done Restored, touch bool) *Undo {
+	if done.Before == 0 {
+		return nil
+	}
+	u := &Undo{
+		Top:     mountcall.Target{Mount: m, Path: done.Top},
+		Before:  done.Before,
+		Touch:   touch,
+		Partial: (done.LostNow || done.Closed > 0) && !done.New,
+		changed: map[string]bool{done.Top: done.New},
+	}
+	for _, c := range done.Changes {
+		u.changed[c.Path] = true
+		u.changed[cmp.Or(c.From, c.Path)] = true
+	}
+	if ctx.Err() == nil {
+		u.After, _ = mountcall.ResolveTime(ctx, u.Top, "") // 0 after an error
+	}
+	return u
+}
+
+// Command returns the shell command that runs the Undo, or "" if u is nil.
+func (u *Undo) Command() string {
+	if u == nil {
+		return ""
+	}
+	command := "dfs restore --undo " + mountcall.FormatTime(u.Before) + ".."
+	if u.After != 0 {
+		command += mountcall.FormatTime(u.After)
+	}
+	if u.Partial {
+		command += " --partial"
+	}
+	if u.Touch {
+		command += " --touch"
+	}
+	return command + " " + hint.Quote(u.Top.Abs())
+}
+
+// UndoOptions says what Undo.Run does.
+type UndoOptions struct {
+	DryRun  bool
+	Force   bool   // as in RestoreOptions
+	Discard string // the Undone.LaterID of the later work that may be discarded
+}
+
+// Undone is the outcome of Undo.Run.
+type Undone struct {
+	Restored        // the sum over all subtrees
+	Later    int    // how many of the Changes discard later work; those changes come first
+	LaterID  string // names the set of their paths
+}
+
+// ErrLaterWork is the error of an Undo that would discard other later work than the caller has named.
+var ErrLaterWork = errs.New(errs.Exists, "nothing was undone, because that would discard work that was done since")
+
+// Run reverses the restore. It fails as Restore does, or returns the plan and ErrLaterWork.
+func (u Undo) Run(ctx context.Context, o UndoOptions) (Undone, error) {
+	rollback := RestoreOptions{
+		At: u.Before, Remove: true, DryRun: true, Force: o.Force, Partial: u.Partial, Touch: u.Touch,
+	}
+	scope, err := u.findScope(ctx, rollback)
+	if err != nil {
+		return Undone{}, err
+	}
+	plan, err := scope.rollBack(ctx, u.Top, rollback)
+	if err != nil || o.DryRun {
+		return plan, err
+	}
+	if plan.Later > 0 && plan.LaterID != o.Discard {
+		return plan, ErrLaterWork
+	}
+	rollback.DryRun = false
+	done, err := scope.rollBack(ctx, u.Top, rollback)
+	if err != nil {
+		return done, hint.Add(err, "%s", cmp.Or(hint.Of(err), "some paths may have changed; try again"))
+	}
+	done.Undo = newUndo(ctx, u.Top.Mount, done.Restored, u.Touch)
+	return done, nil
+}
+
+// An undoScope is the part of the present tree that an Undo rolls back.
+type undoScope struct {
+	subtrees []string        // to roll back; none is below another
+	restored map[string]bool // the paths of the files that the restore changed: before, after and now
+	later    map[string]bool // the paths of later work, before and now
+	expired  []string        // the paths that cannot be compared, because their history is gone
+}
+
+// findScope finds out what has happened since the restore. dryRun has the options of the rollback.
+func (u Undo) findScope(ctx context.Context, dryRun RestoreOptions) (*undoScope, error) {
+	now, err := mountcall.ResolveTime(ctx, u.Top, "")
+	if err != nil {
+		return nil, err
+	}
+	if u.changed == nil {
+		during, err := Diff(ctx, u.Top, u.Before, cmp.Or(u.After, now))
+		if err != nil {
+			return nil, err
+		}
+		u.changed = changedPaths(during)
+	}
+	sinceBefore, err := Diff(ctx, u.Top, u.Before, now)
+	if err != nil && !errors.Is(err, errs.NotFound) { // NotFound: the path exists at neither moment
+		return nil, err
+	}
+	sinceAfter, err := Diff(ctx, u.Top, cmp.Or(u.After, u.Before), now)
+	if err != nil && !errors.Is(err, errs.NotFound) {
+		return nil, err
+	}
+
+	// A diff shows no change where history is gone, so an Undo in a directory that keeps no history
+	// would succeed and do nothing. A rollback of the whole path knows whether that is an error.
+	if len(sinceBefore.Expired) > 0 {
+		dryRun.Force = true
+		if _, err := restore(ctx, u.Top, dryRun); err != nil {
+			return nil, err
+		}
+	}
+	return u.scopeOf(sinceBefore, sinceAfter), nil
+}
+
+// changedPaths returns the old and the new paths in a diff.
+func changedPaths(diff mountcall.DiffReply) map[string]bool {
+	paths := map[string]bool{}
+	for _, c := range diff.Changes {
+		was, is := pathsOf(c)
+		paths[was] = true
+		paths[is] = true
+	}
+	return paths
+}
+
+// scopeOf takes the differences of the present from the moments before and after the restore.
+func (u Undo) scopeOf(sinceBefore, sinceAfter mountcall.DiffReply) *undoScope {
+	s := &undoScope{restored: maps.Clone(u.changed), later: changedPaths(sinceAfter), expired: sinceBefore.Expired}
+	var wanted []string
+	spared := slices.Concat(sinceBefore.Skipped, sinceBefore.Expired)
+	for _, c := range sinceBefore.Changes {
+		was, is := pathsOf(c)
+		restored := u.changed[was] || u.changed[is]
+		switch {
+		case restored:
+			s.restored[was] = true
+			s.restored[is] = true
+			wanted = append(wanted, mountcall.CommonAncestor(was, is)) // a rollback renames only within its path
+		case slices.Equal(c.Fields, []string{"links"}) && was == is: // only another name has changed
+			continue
+		default:
+			spared = append(spared, was, is)
+		}
+		if !restored || s.later[is] || u.writtenMeanwhile(c.New) {
+			s.later[was] = true
+			s.later[is] = true
+		}
+	}
+	s.subtrees = cover(u.Top.Path, wanted, spared)
+	return s
+}
+
+// writtenMeanwhile reports whether a program wrote to a file while the restore was still running. The restore
+// itself gives files their old times.
+func (u Undo) writtenMeanwhile(f *mountcall.State) bool {
+	return f != nil && f.Mode&unix.S_IFMT == unix.S_IFREG && !u.Touch &&
+		int64(u.Before) < f.Mtime && f.Mtime <= int64(u.After)
+}
+
+// pathsOf returns the old and the new path of a file. They are equal if it has only one.
+func pathsOf(c mountcall.Change) (was, is string) {
+	return cmp.Or(c.Old, c.New).Path, cmp.Or(c.New, c.Old).Path
+}
+
+// cover returns the fewest subtrees of top that hold all wanted paths, and of the spared paths only those
+// that are at or below a wanted one. Large subtrees take fewer calls, and keep the hard links within them.
+func cover(top string, wanted, spared []string) (subtrees []string) {
+	mixed := map[string]bool{} // a spared path is at or below it
+	for _, name := range spared {
+		for ; !mixed[name]; name = path.Dir(name) {
+			mixed[name] = true
+		}
+	}
+	slices.Sort(wanted)
+	chosen := map[string]bool{}
+	for _, name := range wanted { // a directory comes before its entries
+		if !mountcall.Within(name, top) { // a directory above has been renamed
+			name = top
+		}
+		for dir := name; dir != top; {
+			if dir = path.Dir(dir); chosen[dir] || !mixed[dir] {
+				name = dir
+			}
+		}
+		chosen[name] = true
+	}
+	if chosen[top] {
+		return []string{top}
+	}
+	return slices.Sorted(maps.Keys(chosen))
+}
+
+// rollBack restores each subtree, and sums up the results.
+func (s *undoScope) rollBack(ctx context.Context, top mountcall.Target, o RestoreOptions) (Undone, error) {
+	results := make([]Restored, len(s.subtrees))
+	var calls errgroup.Group
+	calls.SetLimit(parallelRollbacks)
+	for i, name := range s.subtrees {
+		calls.Go(func() (err error) {
+			results[i], err = restore(ctx, mountcall.Target{Mount: top.Mount, Path: name}, o)
+			return err
+		})
+	}
+	if err := calls.Wait(); err != nil {
+		return Undone{}, err
+	}
+
+	sum := mountcall.RestoreReply{At: o.At, Top: top.Path, Expired: slices.Clone(s.expired)}
+	var later, others []mountcall.RestoreChange
+	digest := sha256.New()
+	for _, done := range results {
+		addCounts(&sum, done.RestoreReply)
+		for _, c := range done.Changes {
+			if s.discardsWork(c) {
+				later = append(later, c)
+				fmt.Fprintf(digest, "%q", c.Path)
+			} else {
+				others = append(others, c)
+			}
+		}
+	}
+	sum.Changes = slices.Concat(later, others)
+	slices.Sort(sum.Expired)
+	sum.Expired = slices.Compact(sum.Expired)
+	return Undone{Restored{RestoreReply: sum}, len(later), fmt.Sprintf("%x", digest.Sum(nil)[:6])}, nil
+}
+
+// addCounts adds the result of one subtree to sum, apart from its Changes.
+func addCounts(sum *mountcall.RestoreReply, part mountcall.RestoreReply) {
+	if part.Before != 0 && (sum.Before == 0 || part.Before < sum.Before) {
+		sum.Before = part.Before
+	}
+	sum.Bytes += part.Bytes
+	sum.Copied += part.Copied
+	sum.Reduced += part.Reduced
+	sum.Split += part.Split
+	sum.Purged += part.Purged
+	sum.Lost += part.Lost
+	sum.Closed += part.Closed
+	sum.LostNow = sum.LostNow || part.LostNow
+	sum.Expired = append(sum.Expired, part.Expired...)
+}
+
+// discardsWork reports whether a step of the undo takes back more than the restore has done. A path that
+// findScope did not see has changed since, unless the step only sets times.
+func (s *undoScope) discardsWork(c mountcall.RestoreChange) bool {
+	return s.later[c.Path] || s.later[c.From] || !s.restored[c.Path] && c.Action != mountcall.Changed
+}
