@@ -196,9 +196,9 @@ func TestBadRequests(t *testing.T) {
 	dir := t.TempDir()
 	serve(t, dir)
 	for input, want := range map[string]errs.Kind{
-		string(rpc.Frame(make([]byte, MaxRequest+1))[:4]):    errs.TooLarge,
-		string(rpc.Frame(make([]byte, MaxRequest))):          errs.Invalid,
-		string(rpc.Frame(SetBudget.method.Request(1 << 30))): errs.NotSupported,
+		string(rpc.Frame(make([]byte, MaxRequest+1))[:4]):                  errs.TooLarge,
+		string(rpc.Frame(make([]byte, MaxRequest))):                        errs.Invalid,
+		string(rpc.Frame(SetRetention.method.Request(RetentionRequest{}))): errs.NotSupported,
 	} {
 		conn, err := Dial(t.Context(), dir, SocketName)
 		if err != nil {

@@ -17,25 +17,29 @@ import (
 	"dfs/shards/router"
 )
 
-// A delegation is the mount's side of a namespace.Delegation.
+// A delegation is the set of a mount's exclusive leases; see namespace.Delegation. The leases end
+// together, because one queue orders the changes of all their directories.
 type delegation struct {
 	granted hlc.Timestamp
 	quota   ids.Quota
-	dirs    map[ids.Ino]router.Mark // whose grant is durable; see lease.mark
-	numbers namespace.Ranges        // whose reservation is durable
+	dirs    map[ids.Ino]router.Mark // the directories whose grant is durable; see lease.mark
+	numbers namespace.Ranges        // the unused inode numbers whose reservation is durable
 	reserve uint32                  // the size of the next reservation
-	batches uint64                  // that have been started
-	skew    hlc.Timestamp           // what Config.Physical lacks of the namespace's clock
+	batches uint64                  // how many batches have been started
+	skew    hlc.Timestamp           // added to Config.Physical, it gives the namespace's time
 	used    time.Duration
 	ending  bool // nothing more is queued
 }
 
 const (
-	// Unused numbers are lost, and some programs need inode numbers of 32 bits. So reservations start small.
+	// firstReservation is the size of a delegation's first range of inode numbers. Numbers that the
+	// delegation does not use are lost for good, and some programs fail on inode numbers above 32
+	// bits. So reservations start small, and grow while the burst lasts.
 	firstReservation = 256
 	// delegationIdleTime is short, because every reader must recall an exclusive lease.
 	delegationIdleTime = 500 * time.Millisecond
-	// acquirePatience bounds the wait of a call for an exclusive lease, which it does not need.
+	// acquirePatience bounds the wait of a call for an exclusive lease. The call can be direct
+	// instead.
 	acquirePatience = 200 * time.Millisecond
 )
 
@@ -67,7 +71,7 @@ func (h *Holder) mayHaveLocked(dirs []ids.Ino) bool {
 type wish struct {
 	dirs    []ids.Ino
 	numbers bool
-	walks   bool // the call changes what exists, as those of rm -r and chmod -R do
+	walks   bool // the call changes existing files, as rm -r and chmod -R do
 }
 
 // startAcquireLocked asks for what a call needs, unless such a request is under way.
@@ -95,8 +99,10 @@ func (h *Holder) startAcquireLocked(w wish) {
 	})
 }
 
-// acquire submits an Acquire, and begins to use its result once that is durable; see takeOnce. A group that had forgotten
-// a reservation would give the same numbers to other files.
+// acquire submits an Acquire, and begins to use the result once the operation is durable. The
+// reason for leases is in takeOnce. For inode numbers the danger is greater: a namespace that had
+// forgotten a reservation in a crash would give the same numbers to other files, whose shards
+// already have this mount's contents.
 func (h *Holder) acquire(ctx index.Scope, w wish) error {
 	op := namespace.Acquire{Holder: h.cfg.Self, Needed: w.dirs}
 	if len(w.dirs) > 0 {
@@ -163,7 +169,10 @@ func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, num
 	defer h.mu.Unlock()
 	if op.Begin && len(g.Granted) > 0 {
 		d.granted, d.quota, d.used, h.delegation = res.Timestamp, g.Quota, h.cfg.Monotonic(), d
-		d.skew = res.Timestamp - min(max(res.Timestamp, before), h.cfg.Physical()) // 0 unless this clock is wrong
+		// The namespace has stamped the Acquire between two readings of the local clock. If the
+		// timestamp lies outside that interval, the local clock is wrong by at least the
+		// difference.
+		d.skew = res.Timestamp - min(max(res.Timestamp, before), h.cfg.Physical())
 		h.startLocked(&h.sweeper)
 	}
 	if g.Holding.Asked != 0 { // an intent of the mount itself may be in the way
@@ -174,8 +183,9 @@ func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, num
 	return g, nil
 }
 
-// likelyNext returns the directories that a burst is about to change: the tree around the first needed directory, once
-// the burst has also been in a directory beside that one.
+// likelyNext guesses the directories that a burst is about to change, so that rm -r does not pay
+// for an Acquire and a sync in each directory. Once the burst has needed two subdirectories of one
+// parent, the guess is the tree below that parent.
 func (h *Holder) likelyNext(ctx index.Scope, needed []ids.Ino) []ids.Ino {
 	dir := needed[0]
 	parent, err := namespace.Parent(h.router.Applied(ctx, ids.Namespace), dir)
@@ -197,7 +207,8 @@ func (h *Holder) likelyNext(ctx index.Scope, needed []ids.Ino) []ids.Ino {
 	if fits {
 		return likely
 	}
-	// requestExclusive returns a delegation that has no room, so the guess must include what the mount has now.
+	// The guess does not fit, so requestExclusive will give the present delegation back and begin a
+	// new delegation. The guess must therefore include the directories that the mount has now.
 	return h.walk(ctx, top, from, func(ino ids.Ino) bool {
 		return h.delegation.has(ino) || h.wantedLocked(exclusive(ino)) != 0
 	})
@@ -215,7 +226,8 @@ func (h *Holder) fetchForRemoval(ctx index.Scope, dirs []ids.Ino, mark router.Ma
 	h.fetchFiles(ctx, dirs, func(ids.Ino) lease { return lease{parts: namespace.AllParts, mark: mark} }, spans...)
 }
 
-// returnDelegationIf returns the delegation if there is one and it matches. It is a step for exclusively.
+// returnDelegationIf gives the delegation back if the mount has a delegation that matches. The
+// caller must be inside exclusively.
 func (h *Holder) returnDelegationIf(ctx context.Context, match func(*delegation) bool) error {
 	h.mu.Lock()
 	matches := h.delegation != nil && match(h.delegation)
@@ -238,7 +250,13 @@ func (h *Holder) returnIdleDelegation(ctx context.Context, idle time.Duration) e
 	return h.exclusively(ctx, func() error { return h.returnDelegationIf(ctx, isIdle) })
 }
 
-// endDelegation returns once the queue is empty, and neither the mount nor its Observer relies on an exclusive lease.
+// endDelegation returns once the queue is empty, and neither the mount nor its Observer relies on
+// an exclusive lease.
+//
+// If the queue takes longer than namespace.StallTime, the mount tells the namespace that it is
+// draining, so that waiters do not take it for dead (see heldUp). The mount then keeps only the
+// directories that its queue needs. Other mounts wait for a stalled group in those directories
+// alone.
 func (h *Holder) endDelegation(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -248,8 +266,10 @@ func (h *Holder) endDelegation(ctx context.Context) error {
 	}
 	d.ending = true
 	h.hurryLocked()
-	// If only the link to a gateway has failed, no group stalls, and others do not wait until the router has noticed.
-	// Doing this more often could keep a slow link from ever carrying the queue.
+	// The queue may be stuck because only the link to the mount's gateway has failed. No group
+	// stalls then, so the waiter revokes before the router's own timeout. The mount therefore tries
+	// another gateway early. It does so only once: each attempt sends the queue anew, and a slow
+	// link might never finish.
 	reroute := sync.OnceFunc(h.router.Foreground().Reroute)
 	for !h.queue.isEmpty() {
 		if err := h.router.Err(); err != nil {
@@ -257,12 +277,14 @@ func (h *Holder) endDelegation(ctx context.Context) error {
 		}
 		limited, cancel := h.tasks.WithTimeout(ctx, namespace.StallTime)
 		err := h.tasks.Until(limited, &h.mu, &h.changed, h.queue.isEmpty)
-		if cancel(); err != nil { // others wait for the group only in the directories that need it; see heldUp
+		if cancel(); err != nil { // the queue is late
 			op := namespace.Return{Holder: h.cfg.Self, Draining: h.queue.dirs()}
 			h.keepOnlyLocked(d, op.Draining)
 			tasks.Unlocked(&h.mu, func() {
 				reroute()
-				h.stopUsing(h.idleLeases(0)) // it answers no further recall meanwhile
+				// The mount answers no further recall until the queue is empty, so it stops using
+				// its other leases.
+				h.stopUsing(h.idleLeases(0))
 				_, err = do(ctx, h.router.Leases(), op, optional)
 			})
 		}
@@ -292,11 +314,16 @@ func (h *Holder) keepOnlyLocked(d *delegation, keep []ids.Ino) {
 	}
 }
 
-// Settle must follow a linearizable read of the namespace, for a claim on which the mount has no lease. It returns once
-// the namespace has the changes under the claim that any mount had queued when that read began (LE5). If the state that
-// was read is older than since, the caller must read again. With namespace.ExclusiveBelow, the claim is on a tree.
+// Settle returns once the namespace has the changes under a claim that any mount had queued (LE5).
+// With namespace.ExclusiveBelow, the claim is on a whole tree.
 //
-// Settle blocks only if there is such an exclusive lease, and then like Intend.
+// A mount without a lease calls Settle after a linearizable read of the namespace. That read alone
+// is not enough: tar may have exited on another machine while its last files are still in that
+// mount's queue. Settle covers the changes that were queued when the read began. If the state that
+// the caller has read is older than since, the caller must read again.
+//
+// Settle blocks only if some mount has an exclusive lease under the claim, and then blocks like
+// Intend.
 func (h *Holder) Settle(ctx index.Scope, c namespace.Claim) (since hlc.Timestamp, err error) {
 	tree := c.Parts == namespace.ExclusiveBelow
 	h.mu.Lock()
@@ -315,7 +342,9 @@ func (h *Holder) Settle(ctx index.Scope, c namespace.Claim) (since hlc.Timestamp
 		if holder := namespace.ExclusiveHolder(newest, c.Dir); tree || holder != 0 && holder != self {
 			err = ctx.Wait(func(ctx context.Context) error { return h.recallToRead(ctx, c) })
 		}
-		// The lease may also have ended just before it was looked up. The old reader would not follow a move of the namespace.
+		// Read the delegates again even if no holder was found. The holder may have applied its
+		// queue and returned its lease between the two reads above. The reader is new, because the
+		// namespace may have moved to another group during the recall.
 		delegates = namespace.GetDelegates(h.router.Applied(ctx, ids.Namespace))
 	}
 	return max(since, delegates.Ended), index.Outcome(ctx, err)

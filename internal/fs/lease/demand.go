@@ -10,15 +10,17 @@ import (
 	"dfs/namespace"
 )
 
-// A demand records how much the mount has missed the lease on one directory.
+// A demand counts the misses in one directory. A miss is a read that went to a replica because the
+// mount had no lease.
 type demand struct {
 	since   time.Duration // the start of the window
 	misses  int
 	files   bool      // one of the misses was for a file
-	subdirs []ids.Ino // those that were missed too, up to walkSubdirs
+	subdirs []ids.Ino // the subdirectories that had misses too, up to walkSubdirs
 	walked  ids.Ino   // the latest subdirectory that a burst has needed
 
-	// These parts were denied or recalled, and are not asked for again before retryAt.
+	// The contended parts were denied or recalled. The mount does not ask for them again before
+	// retryAt.
 	contended namespace.Parts
 	retryAt   time.Duration
 	backoff   time.Duration
@@ -26,7 +28,9 @@ type demand struct {
 
 const (
 	demandWindow = time.Second
-	// hotMisses is the number of misses in a window that earns a lease. Taking one costs about as many round trips.
+	// hotMisses is the number of misses in a window that earns a lease. Taking a lease costs about
+	// as many round trips, so a directory that is read only once or twice is cheaper without a
+	// lease.
 	hotMisses = 4
 	// walkSubdirs is the number of a directory's subdirectories with misses in one window, from which the mount
 	// assumes that a program such as git status or du walks the whole tree.
@@ -36,19 +40,23 @@ const (
 	minBackoff, maxBackoff = 125 * time.Millisecond, 16 * time.Second
 	maxDemands             = 1 << 14
 
-	// surveyPatience bounds the wait of a call for a survey. The call may hold a lock in the kernel, and the survey
-	// may wait for a group that the call does not need.
+	// surveyPatience bounds the wait of a call for a survey. For example, a lookup needs only the
+	// namespace, but its survey also fetches sizes from a data group that may be down. Meanwhile
+	// the lookup holds the kernel's lock on the directory.
 	surveyPatience = 500 * time.Millisecond
-	// pathsDelay is how long Want collects directories, so that they share an operation and its sync.
+	// pathsDelay is how long Want collects directories, so that the directories share one Lease and
+	// one sync.
 	pathsDelay = 10 * time.Millisecond
-	// pathsInterval is the time between two such operations. A program such as tar is in a new directory every few
-	// milliseconds, and a sync for each would cost more than the lookups that it saves.
+	// pathsInterval is the least time between two Lease operations for Want. A program such as tar
+	// is in a new directory every few milliseconds, and a sync for each directory would cost more
+	// than the lease saves in lookups.
 	pathsInterval = 250 * time.Millisecond
 )
 
-// Missed reports that the mount has had to ask a replica for want of a lease. parent is the directory that has c.Dir
-// as an entry, or 0 if that is not known. If the directory is worth a lease, Missed takes it and fetches its rows,
-// and waits briefly for that. Failures only mean that there is no lease.
+// Missed reports that a read has no lease for the claim c. parent is the directory that has c.Dir
+// as an entry, or 0 if the caller does not know it. If c.Dir is worth a lease, Missed starts a
+// survey and waits for it for up to 500 ms. Missed reports no error: the caller asks Remaining
+// again, and otherwise reads from a replica.
 func (h *Holder) Missed(ctx index.Scope, c namespace.Claim, parent ids.Ino) {
 	if s := h.countMiss(c, parent); s != nil {
 		_ = ctx.Wait(func(ctx context.Context) error {
@@ -108,7 +116,8 @@ func (h *Holder) demandLocked(dir ids.Ino) *demand {
 	return d
 }
 
-// backOffLocked keeps the mount from asking for a claim again soon.
+// backOffLocked keeps the mount from asking for a claim again soon. Without the pause, a reader of
+// a directory that another mount keeps changing would make each change pay for a recall.
 func (h *Holder) backOffLocked(c namespace.Claim) {
 	d, now := h.demandLocked(c.Dir), h.cfg.Monotonic()
 	if now-d.retryAt > maxBackoff {
@@ -147,13 +156,18 @@ func (h *Holder) wanted(claims []namespace.Claim) (left []namespace.Claim) {
 	return left
 }
 
-// Want asks for a lease without fetching its rows. It does not block, and may ignore the call. A lease that the mount
-// has already counts as used for the time keep, since the Holder does not see the hits in its Observer's cache.
+// Want asks for a lease in the background, without fetching the directory's rows. It does not
+// block, and may ignore the call.
+//
+// keep is how long the kernel may cache the name that the caller is looking up. A lease that the
+// mount already has counts as used for that long. The Holder does not see the hits in the kernel's
+// cache, and would otherwise return its busiest leases as idle.
 func (h *Holder) Want(c namespace.Claim, keep time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := h.cfg.Monotonic()
-	if l := h.leases[c.Dir]; l != nil && len(h.leases) < namespace.MaxLeases/2 { // the rest stays free for other uses
+	// Half of the limit stays free for the leases that surveys take.
+	if l := h.leases[c.Dir]; l != nil && len(h.leases) < namespace.MaxLeases/2 {
 		l.used = max(l.used, now+keep)
 	}
 	if now+keep < h.pathsAfter { // the lease would come too late

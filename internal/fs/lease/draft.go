@@ -13,7 +13,7 @@ import (
 // A draftRow is a row as the queued steps have left it.
 type draftRow struct {
 	namespace.Row
-	batch *batch // the latest that writes it
+	batch *batch // the latest batch that writes the row
 }
 
 func (q *queue) putRows(b *batch, rows []namespace.Row) {
@@ -26,17 +26,20 @@ func (q *queue) putRows(b *batch, rows []namespace.Row) {
 	}
 }
 
-// Draft returns the applied state of the namespace with the queued changes on top. It is linearizable for a claim while
-// Remaining is positive (LE1).
+// Draft returns the applied state of the namespace with the queued changes on top. The reader is
+// linearizable for a claim while Remaining is positive (LE1).
 func (h *Holder) Draft(ctx index.Scope) index.Reader { return &draft{ctx, h} }
 
-// A draft looks at the queue before the applied state, and a row leaves the queue only when that has it.
+// A draft looks at the queue first, and then at the applied state. A row leaves the queue only
+// after the applied state has the row. In the other order, a round could finish between the two
+// reads, and the draft would find a new file in neither place.
 type draft struct {
 	scope  index.Scope
 	holder *Holder
 }
 
-// applied returns a new reader each time, because one stays with its replica if the namespace moves.
+// applied returns a new reader each time. A reader stays with its replica, and would miss all later
+// changes if the namespace moved to another group.
 func (d *draft) applied() index.Reader { return d.holder.router.Applied(d.scope, ids.Namespace) }
 
 // Err implements index.Reader.

@@ -21,12 +21,15 @@ type Config struct {
 	Router *router.Router
 	Self   namespace.Holder // with the incarnation of Router
 	Shards int              // number of data shards
-	// Disabled keeps the mount from taking leases and rights. It still respects those of others.
+	// Disabled keeps the mount from taking leases and rights. The mount still recalls those of
+	// other mounts.
 	Disabled bool
-	// WriteBack lets the mount queue changes. Physical is then required; it is the clock for their times.
+	// WriteBack lets the mount queue changes. It requires Physical, the clock that gives queued
+	// calls their times.
 	WriteBack bool
 	Physical  func() hlc.Timestamp
-	// Monotonic must go on while the machine is suspended, because the clocks of the other mounts do.
+	// Monotonic must go on while the machine is suspended. Otherwise a laptop would wake up with
+	// the rest of its term, long after another mount has revoked its leases.
 	Monotonic func() time.Duration
 	Logger    *slog.Logger     // may be nil
 	Scheduler *tasks.Scheduler // nil for the Go runtime
@@ -34,7 +37,9 @@ type Config struct {
 
 // An Observer keeps a cache above the router, such as the kernel's, within the leases.
 type Observer struct {
-	// Granted is called before new leases take effect. They do not cover what was read earlier. It must not block.
+	// Granted is called before new leases take effect. A lease does not cover a row that was read
+	// before the grant, so the Observer must not cache the replies that are under way. Granted must
+	// not block.
 	Granted func()
 	// Recalled returns once the cache no longer relies on the claims. It may block briefly.
 	Recalled func([]namespace.Claim)
@@ -42,7 +47,7 @@ type Observer struct {
 
 // Stats describes the leases of one mount.
 type Stats struct {
-	Leases, Intents int    // directories that have one now
+	Leases, Intents int    // directories with a lease, and with an intent, at present
 	Recalls         uint64 // recalls that this mount has answered
 	Revocations     uint64 // waits of this mount for a holder that did not answer
 	Exclusive       int    // directories with an exclusive lease now
@@ -69,8 +74,8 @@ type Holder struct {
 	refusedUntil time.Duration // the mount asks for no lease before this time
 	demands      map[ids.Ino]*demand
 	surveys      []*survey         // that are under way
-	paths        []namespace.Claim // collected by Want
-	pathsAfter   time.Duration     // they are not asked for before this time
+	paths        []namespace.Claim // the claims that Want has collected
+	pathsAfter   time.Duration     // takePaths asks for no lease before this time
 
 	intents map[ids.Ino]*intent
 	sharer  *Sharer
@@ -78,7 +83,7 @@ type Holder struct {
 	delegation   *delegation // may be nil, but not while anything is queued
 	acquiring    bool
 	acquireAfter time.Duration // the mount submits no Acquire before this time
-	guessAfter   time.Duration // nor one with Likely directories, which other mounts may want
+	guessAfter   time.Duration // no Acquire has Likely directories before this time, since others want them
 	queue        queue
 	sender       job
 
@@ -89,13 +94,16 @@ type Holder struct {
 // A lease is what the mount may use of one directory.
 type lease struct {
 	parts    namespace.Parts
-	unsynced namespace.Parts // whose grant is not durable yet
+	unsynced namespace.Parts // the parts whose grant is not durable yet; see takeOnce
 	granted  hlc.Timestamp
-	mark     router.Mark // after the grant of Contents, and so after the last write of another mount
-	used     time.Duration
+	// mark is the router's position just after the grant of Contents. All writes of other mounts
+	// were ordered before the grant, but the router's cache may not have heard of them. So the
+	// cached rows of a data shard count only once the router has read that shard after mark.
+	mark router.Mark
+	used time.Duration
 }
 
-// New returns a Holder. Its user must pass the router's events to OnApply.
+// New returns a Holder. The caller must pass the router's events to OnApply.
 func New(cfg Config) *Holder {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	h := &Holder{
@@ -133,7 +141,8 @@ func (h *Holder) Stats() Stats {
 	return h.stats
 }
 
-// OnApply must be called from group.Observer.Applied. It does not block.
+// OnApply must be called from group.Observer.Applied. It is how the mount hears of recalls. A nil
+// op means that anything in the subgroup may have changed. OnApply does not block.
 func (h *Holder) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 	if sub != ids.Namespace && op != nil && origin != h.cfg.Self.Node {
 		h.sharer.onRemoteChange(at)
@@ -150,8 +159,12 @@ func (h *Holder) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, 
 // renewBelow is the rest of the term at which the use of a lease starts a renewal.
 const renewBelow = namespace.LeaseTerm / 2
 
-// Remaining returns for how much longer a lease covers one part of a directory, or 0 (LE1, LE2). For Contents,
-// c.For must be the file, and its shard must be remote. Remaining does not block.
+// Remaining returns for how much longer a lease covers one part of a directory, or 0 (LE1, LE2).
+// For Contents, c.For must be the file, and the file's shard must be remote. Remaining does not
+// block.
+//
+// A lease only keeps other mounts out. While an operation of this mount is in flight, the cached
+// rows may lack that operation, so Remaining returns 0 then too.
 func (h *Holder) Remaining(c namespace.Claim) time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -189,8 +202,9 @@ func (h *Holder) termLocked() time.Duration {
 	return left
 }
 
-// ReturnAll gives up all leases, and the intents and rights that are not in use, so that nobody waits for a mount
-// that is about to stop. Call Drain first. The Holder stays usable.
+// ReturnAll gives up all leases, and the intents and rights that are not in use. A mount calls it
+// before it stops, or else the next writer would wait 1.2 s for an answer. The caller must call
+// Drain first. The Holder stays usable.
 func (h *Holder) ReturnAll(ctx context.Context) error {
 	if err := cmp.Or(h.returnIdleDelegation(ctx, 0), h.returnIdleLeases(ctx, 0), h.sharer.returnAll(ctx)); err != nil {
 		return err
@@ -199,8 +213,9 @@ func (h *Holder) ReturnAll(ctx context.Context) error {
 }
 
 const (
-	// An unused lease costs a writer a recall, and an unused intent costs a reader a few round trips or, if its mount
-	// dies, the lease. They are returned after these times.
+	// The mount returns what it has not used for these times. An unused lease costs the next writer
+	// a recall. An unused intent costs the next reader a few round trips, and if the intent's mount
+	// dies, the reader cannot get its lease. So intents go much sooner.
 	leaseIdleTime  = time.Minute
 	intentIdleTime = 5 * time.Second
 
@@ -208,7 +223,9 @@ const (
 	retryInterval = 100 * time.Millisecond
 )
 
-// sweep returns what has not been used for a while. It starts itself again for as long as anything is left.
+// sweep returns the leases and intents that have not been used for a while. Near
+// namespace.MaxLeases it keeps only the leases of the last term, to make room for new leases. The
+// job starts itself again for as long as the mount holds anything.
 func (h *Holder) sweep(ctx context.Context) error {
 	_ = h.tasks.Sleep(ctx, sweepInterval)
 	idle, now := leaseIdleTime, h.cfg.Monotonic()
@@ -253,10 +270,13 @@ func (h *Holder) startLocked(j *job) {
 	})
 }
 
-// optional submits an operation that later operations of its lane need not follow.
+// optional marks an operation that a crash may lose without harm. The router fences a mount that
+// loses any other operation, which would be out of proportion for a mount that has only read. A
+// lost Return leaves a lease in the namespace, and the mount returns that lease again at the next
+// recall.
 var optional = router.SubmitOptions{Optional: true}
 
-// do submits an operation and waits for its result. It fails if the namespace refuses it.
+// do submits an operation to the namespace and waits for the result. A refusal is an error.
 func do(ctx context.Context, lane *router.Lane, op namespace.Op, opts router.SubmitOptions) (shards.Result, error) {
 	call, err := lane.Submit(ctx, ids.Namespace, op.Encode(), nil, opts)
 	if err != nil {

@@ -14,16 +14,19 @@ import (
 	"dfs/shards/router"
 )
 
-// Intents are recorded and returned in the foreground lane, among the writes that they cover. The lane's order does
-// the rest: no write is sent before its intent is durable, and no intent ends before its writes have been delivered.
+// The mount records and returns intents in the router's foreground lane, which also carries the
+// writes that the intents cover. A lane keeps its operations in order, even across groups. So no
+// write is sent before its intent is durable, and no intent ends before its writes have been
+// delivered. In another lane a Return could overtake a write, and a reader could get a lease and
+// cache the size from before that write.
 
-// An intent is the mount's right to change parts of one directory.
+// An intent keeps other mounts from holding leases on parts of one directory.
 type intent struct {
 	parts     namespace.Parts                 // on which no other mount has a lease
-	recorded  namespace.Parts                 // that the namespace may have; they include parts
-	users     [namespace.AllIntents + 1]int32 // by the parts of their claims
+	recorded  namespace.Parts                 // the parts that the namespace may have recorded; a superset of parts
+	users     [namespace.AllIntents + 1]int32 // calls between Intend and Release, indexed by Claim.Parts
 	used      time.Duration
-	keepUntil time.Duration // it is not returned earlier, even if a reader asks
+	keepUntil time.Duration // the intent stays until this time, even if a reader asks
 	returning bool
 }
 
@@ -39,8 +42,10 @@ func (i *intent) unused() namespace.Parts {
 }
 
 const (
-	// keepFactor is how much longer an intent is kept than the recall for it has taken. A holder that answers slowly
-	// and asks again at once can then take only a small share of a writer's time.
+	// The mount keeps an intent keepFactor times as long as the recall for the intent has taken.
+	// Suppose that a reader takes 100 ms to answer each recall, and asks for its lease again at
+	// once. The writer would pay 100 ms for every change. With this rule, the writer then works
+	// undisturbed for a second.
 	keepFactor = 10
 	// A writer asks whether its recalls have been answered after these pauses.
 	firstPoll, longestPoll = 250 * time.Microsecond, 50 * time.Millisecond
@@ -61,9 +66,10 @@ func (h *Holder) TryIntend(claims ...namespace.Claim) bool {
 	return true
 }
 
-// Intend returns once no other mount has a lease on the claims of one operation, and keeps it so until Release
-// (LE3). It blocks while the namespace is unavailable, and for up to namespace.RevokeAfter for a holder (LE4). It
-// fails like router.Lane.Submit.
+// Intend returns once no other mount has a lease on the claims of one operation. No other mount
+// gets such a lease until the caller calls Release (LE3). Intend blocks while the namespace is
+// unavailable, and for about namespace.RevokeAfter if a holder does not answer (LE4). It fails like
+// router.Lane.Submit.
 func (h *Holder) Intend(ctx context.Context, claims ...namespace.Claim) error {
 	if h.TryIntend(claims...) {
 		return nil
@@ -71,10 +77,14 @@ func (h *Holder) Intend(ctx context.Context, claims ...namespace.Claim) error {
 	return h.Recall(ctx, claims...)
 }
 
-// Recall is Intend for the claims of an operation that a lease has refused. It asks the namespace even if the mount
-// believes that it has the intents, because one that stalls for many seconds loses those on names.
+// Recall is Intend for the claims of an operation that the namespace has refused with errs.Leased.
+// Recall asks the namespace even if the mount believes that it has the intents. A mount that stalls
+// for ten seconds loses its intents on names without being told, and would otherwise repeat the
+// refused operation for ever.
 func (h *Holder) Recall(ctx context.Context, claims ...namespace.Claim) error {
-	for _, c := range claims { // the guard must be able to find them
+	// A client's gateway checks that the client may reach each inode (package guard). The gateway
+	// cannot find an inode that exists only in the queue.
+	for _, c := range claims {
 		if err := cmp.Or(h.AwaitCreated(ctx, c.For), h.AwaitCreated(ctx, c.Dir)); err != nil {
 			return err
 		}
@@ -101,16 +111,22 @@ func (h *Holder) keepLocked(c namespace.Claim, waited time.Duration) {
 	i.keepUntil = max(i.keepUntil, h.cfg.Monotonic()+keepFactor*min(waited, namespace.LeaseTerm))
 }
 
-// recallToRead returns once the exclusive leases that conflict with a claim have ended. It avoids the foreground lane,
-// where a write may be waiting for a group that the reader does not need. A Return in that lane may therefore undo the
-// intent, so no operation relies on it.
+// recallToRead returns once the exclusive leases that conflict with a claim have ended.
+//
+// It records its intent in the lane for leases. In the foreground lane, a write may be waiting for
+// a data group that is down, and ls must not wait behind that write. The price is that a Return in
+// the foreground lane may undo the intent at any time. So recallToRead does not add to
+// intent.parts, and no write relies on the intent.
 func (h *Holder) recallToRead(ctx context.Context, c namespace.Claim) error {
 	h.mu.Lock()
 	h.addUserLocked(c)
 	h.mu.Unlock()
 	waited, err := h.announce(ctx, h.router.Leases(), []namespace.Claim{c})
 	if err != nil {
-		h.tasks.Go(func() { // an Intend may be in flight, and would stay recorded if its Return overtook it
+		// The Intend may still be in flight. If the intent's Return overtook it in the other lane,
+		// the intent would stay recorded. So an empty operation flushes this lane before the
+		// release.
+		h.tasks.Go(func() {
 			_, _ = do(context.Background(), h.router.Leases(), namespace.Return{Holder: h.cfg.Self}, optional)
 			h.Release(c)
 		})
@@ -135,7 +151,9 @@ func (h *Holder) Release(claims ...namespace.Claim) {
 	}
 }
 
-// addUser keeps the intents for claims from being returned, after it has waited for a Return that is under way.
+// addUser keeps the intents for the claims from being returned. It first waits for any Return of
+// those intents that is under way, which might otherwise be ordered after the caller's Intend and
+// cancel it.
 func (h *Holder) addUser(ctx context.Context, claims []namespace.Claim) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -159,8 +177,13 @@ func (h *Holder) addUserLocked(claims ...namespace.Claim) {
 	h.startLocked(&h.sweeper)
 }
 
-// announce records intents, and waits until the conflicting leases are returned or revoked. It returns how long it has
-// waited for their holders.
+// announce records intents, and waits until the conflicting leases are returned or revoked. It
+// returns how long it has waited for their holders.
+//
+// announce repeats the Intend until the result names no blocker. Once this mount has known of a
+// blocker for namespace.RevokeAfter, the next Intend marks the blocker as overdue, and the
+// namespace revokes the blocker's leases. The time counts from the arrival of the result, which is
+// surely after the recall, and so after the start of the holder's last term.
 func (h *Holder) announce(ctx context.Context, lane *router.Lane, claims []namespace.Claim) (waited time.Duration, _ error) {
 	op := namespace.Intend{Holder: h.cfg.Self, Claims: claims}
 	learned := map[namespace.Blocker]time.Duration{}
@@ -177,7 +200,9 @@ func (h *Holder) announce(ctx context.Context, lane *router.Lane, claims []names
 			return waited, err
 		}
 		if slices.ContainsFunc(op.Waited, func(b namespace.Blocker) bool { return b.Node == h.cfg.Self.Node }) {
-			h.OnApply(ids.Namespace, 0, 0, nil) // it has recalled the mount's own delegation
+			// The Intend has recalled the mount's own delegation, and OnApply ignores the mount's
+			// own operations.
+			h.OnApply(ids.Namespace, 0, 0, nil)
 		}
 		answered := h.cfg.Monotonic()
 		if err := h.tasks.Sleep(ctx, pause); err != nil {
@@ -201,14 +226,25 @@ func (h *Holder) announce(ctx context.Context, lane *router.Lane, claims []names
 
 // A wait is the progress of one call of announce, in the times of Config.Monotonic.
 type wait struct {
-	first, latest time.Duration // when it began its first and its latest Intend
-	excusedUntil  time.Duration // FailoverPatience after it has last seen a group stall
+	first, latest time.Duration // when announce began its first and its latest Intend
+	excusedUntil  time.Duration // FailoverPatience after the waiter last saw a group stall
 	spent         time.Duration // the part of the wait that counts towards MaxStall
 }
 
-// heldUp reports whether a waiter must start to count again. A holder cannot empty its queue while a group stalls, and
-// a revocation would lose that queue. The waiter looks at the groups itself, because a hostile holder could always say
-// that it is draining. now is the timestamp of the latest Intend.
+// heldUp reports whether a waiter must start its 1.2 s (RevokeAfter) again. now is the timestamp of
+// the latest Intend. The durations below are constants of package namespace.
+//
+// Suppose that the holder has queued changes, and cannot send them because a group is stalled. A
+// revocation would lose those changes. So the holder says that it is draining, and the waiter
+// starts again for as long as the waiter sees the stall itself. The holder's word alone is not
+// enough, because a hostile holder could always say that it is draining. The holder gets 2 s more
+// after the stall (FailoverPatience), since it may have sent its queue to the node that has failed.
+//
+// A hostile holder could also hide behind a disk that is always slow. So the waiter gives up after
+// 25 s of stalls (MaxStall). Time during which a group is down does not count towards that limit.
+//
+// If the namespace itself stalls, the holder cannot even say that it is draining. Such a stall
+// excuses a silent holder during the first 5 s of the wait (SilencePatience).
 func (h *Holder) heldUp(ctx context.Context, w *wait, blockers []namespace.Blocker, now hlc.Timestamp) (bool, error) {
 	if h.cfg.Monotonic()-w.first < namespace.StallTime {
 		return false, nil
@@ -224,7 +260,7 @@ func (h *Holder) heldUp(ctx context.Context, w *wait, blockers []namespace.Block
 	if !queues || !draining && w.latest-w.first > namespace.SilencePatience {
 		return false, err
 	}
-	// After a stall of the namespace, the holder may not have been able to say anything yet.
+	// A slow Intend means that the namespace has stalled.
 	stalled, down := h.cfg.Monotonic()-w.latest > namespace.StallTime, false
 	if draining {
 		ctx, cancel := h.tasks.WithTimeout(ctx, namespace.StallTime)
@@ -234,7 +270,9 @@ func (h *Holder) heldUp(ctx context.Context, w *wait, blockers []namespace.Block
 			stalled, down, err = true, down || outage > 0, cmp.Or(err, timedOut)
 		}
 	}
-	if !down { // an Intend that took longer than a term has probably waited out an outage of the namespace
+	// An Intend that took longer than a term has probably waited out an outage of the namespace, so
+	// at most a term of it counts.
+	if !down {
 		w.spent += min(h.cfg.Monotonic()-w.latest, namespace.LeaseTerm)
 	}
 	if stalled = stalled && (down || w.spent < namespace.MaxStall); stalled {
@@ -272,7 +310,8 @@ func (h *Holder) answerAsk(ctx context.Context) error {
 	return h.returnIntents(ctx, true, func(i *intent) bool { return now >= i.keepUntil })
 }
 
-// returnIntents returns the intents that have no user and match. answers is namespace.Return.Answers.
+// returnIntents returns the intents that have no user and match. If answers is set, the last Return
+// tells the namespace that the mount has heard the reader, even if the mount has nothing to return.
 func (h *Holder) returnIntents(ctx context.Context, answers bool, match func(*intent) bool) error {
 	for {
 		claims := h.beginReturn(match)
@@ -306,7 +345,8 @@ func (h *Holder) beginReturn(match func(*intent) bool) (claims []namespace.Claim
 	return claims
 }
 
-// endReturn forgets the intents. After an error they count as recorded, so that they are returned again.
+// endReturn forgets the returned intents. After an error the namespace may still have the intents,
+// so they count as recorded, and the next sweep returns them again.
 func (h *Holder) endReturn(claims []namespace.Claim, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -14,16 +14,15 @@ import (
 	"dfs/namespace"
 )
 
-// Lease and Return are optional operations, so that a crash that loses one does not fence a mount which has only
-// read. A lost Return leaves a lease that the mount returns again when it is recalled.
-
-// exclusively runs one step that takes, renews or returns leases. Steps do not overlap, so the mount never begins to
-// use a lease that it has already returned.
+// exclusively runs a function that takes, renews or returns leases. Such functions never overlap.
+// Otherwise the answer to a recall could return a lease while its grant is still on the way, and
+// the mount would then begin to use a lease that it no longer has.
 func (h *Holder) exclusively(ctx context.Context, step func() error) error {
 	return h.alone(ctx, &h.busy, step)
 }
 
-// alone runs step with a flag set, once that is clear. It stands for a mutex, which a simulator could not wait for.
+// alone waits until *flag is clear, and runs step with *flag set. The flag takes the place of a
+// mutex, because the simulator cannot schedule a goroutine that blocks on a mutex.
 func (h *Holder) alone(ctx context.Context, flag *bool, step func() error) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -37,7 +36,9 @@ func (h *Holder) alone(ctx context.Context, flag *bool, step func() error) error
 	return err
 }
 
-// take asks for leases. If a writer is about to return its intents, it waits up to a quarter of a second.
+// take asks for leases. If a writer's intent is in the way, the first request asks the writer to
+// return the intent, and take tries again for up to a quarter of a second. The mount backs off from
+// the claims that it has not got by then.
 func (h *Holder) take(ctx context.Context, claims []namespace.Claim) {
 	op, retry := namespace.Lease{Holder: h.cfg.Self, Claims: h.wanted(claims), Ask: true}, true
 	for pause := 2 * time.Millisecond; len(op.Claims) > 0 && retry && pause < surveyPatience/2; pause *= 3 {
@@ -54,8 +55,12 @@ func (h *Holder) take(ctx context.Context, claims []namespace.Claim) {
 	}
 }
 
-// takeOnce submits a Lease, and begins to use what it grants once that is durable: a group that has forgotten a lease in
-// a crash would let others write during its term. Recalls are answered during the sync.
+// takeOnce submits a Lease, and begins to use the granted leases once the grant is durable.
+//
+// Suppose that the mount used a lease at once, and all replicas of the namespace then lost power
+// and came back within the term. They would have forgotten the lease, and would let another mount
+// write without a recall. The sync runs outside exclusively, so that a slow disk does not keep the
+// mount from answering recalls.
 func (h *Holder) takeOnce(ctx context.Context, op namespace.Lease) (retry bool, err error) {
 	var answer namespace.LeaseResult
 	var version ids.Version
@@ -78,14 +83,15 @@ func (h *Holder) takeOnce(ctx context.Context, op namespace.Lease) (retry bool, 
 	return answer.Retry, nil
 }
 
-// request submits a Lease, and records what it grants.
+// request submits a Lease, and records the granted leases as unsynced.
 func (h *Holder) request(ctx context.Context, op namespace.Lease) (answer namespace.LeaseResult, _ ids.Version, _ error) {
 	began := h.cfg.Monotonic()
 	res, err := do(ctx, h.router.Leases(), op, optional)
 	if err == nil {
 		answer, err = namespace.DecodeLeaseResult(res.Body)
 	}
-	if err != nil { // such as a ban or a full disk, which other directories would meet too
+	// The cause, such as a ban or a full disk, would apply to other directories too.
+	if err != nil {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.refusedUntil = h.cfg.Monotonic() + namespace.LeaseTerm
@@ -117,7 +123,8 @@ func (h *Holder) addLocked(granted []namespace.Claim, fresh lease) {
 	h.startLocked(&h.sweeper)
 }
 
-// readHolding returns the mount's Holding, and when it began to read that. The read also subscribes to its changes.
+// readHolding returns the mount's Holding, and the time at which the read began. The read also
+// subscribes the router to changes of that row, so OnApply hears of the next recall.
 func (h *Holder) readHolding(
 	ctx context.Context, linearizable bool,
 ) (holding namespace.Holding, began time.Duration, err error) {
@@ -133,7 +140,9 @@ func (h *Holder) readHolding(
 	return holding, began, err
 }
 
-// renewLocked starts a term after a linearizable read. Any recall prevents that, since its writer may revoke all leases.
+// renewLocked starts a term after a linearizable read of the Holding. The term counts from the
+// start of the read, because a recall may have been made while the response was on its way. A
+// single recall prevents the renewal of all leases, because its waiter may revoke all of them.
 func (h *Holder) renewLocked(holding *namespace.Holding, began time.Duration) {
 	if len(holding.Recalls) == 0 {
 		h.until = began + namespace.LeaseTerm
@@ -143,11 +152,13 @@ func (h *Holder) renewLocked(holding *namespace.Holding, began time.Duration) {
 	h.renewalDue = false
 }
 
-// isCurrent reports whether a lease has not been revoked.
+// isCurrent reports whether a lease with the given time of grant has not been revoked since.
 func (h *Holder) isCurrent(holding *namespace.Holding, granted hlc.Timestamp) bool {
 	return holding.Incarnation == h.cfg.Self.Incarnation && holding.Since <= granted
 }
 
+// dropRevoked stops the use of the leases that a waiter has revoked. It must precede a renewal:
+// after a revocation the Holding shows no recall, so the new term would bring those leases back.
 func (h *Holder) dropRevoked(holding *namespace.Holding) {
 	h.stopUsing(h.leasesWhere(func(l *lease) bool { return !h.isCurrent(holding, l.granted) }))
 	h.mu.Lock()
@@ -158,7 +169,8 @@ func (h *Holder) dropRevoked(holding *namespace.Holding) {
 	}
 }
 
-// review reads the mount's Holding, renews the leases if that is due, and does what other mounts have asked for.
+// review reads the mount's Holding, renews the leases if a renewal is due, and answers the other
+// mounts.
 func (h *Holder) review(ctx context.Context) error {
 	return h.exclusively(ctx, func() error {
 		h.mu.Lock()
@@ -173,7 +185,9 @@ func (h *Holder) review(ctx context.Context) error {
 		if renews {
 			h.renewLocked(&holding, began)
 		}
-		inherited := holding.Incarnation < h.cfg.Self.Incarnation && holding.Dirs > 0 // any operation ends those
+		// The Holding may be left from before a restart. Any operation of the new incarnation
+		// clears it.
+		inherited := holding.Incarnation < h.cfg.Self.Incarnation && holding.Dirs > 0
 		if holding.Asked != 0 || inherited {
 			h.startLocked(&h.answerer)
 		}
@@ -185,7 +199,8 @@ func (h *Holder) review(ctx context.Context) error {
 	})
 }
 
-// answerRecalls returns the recalled leases, whether the mount knows them or not. It adds those that are not in use,
+// answerRecalls returns the recalled leases. The mount may not know a recalled lease, if a crash
+// has lost an earlier Return. The answer also returns all leases that were not used for a term,
 // because a writer such as rm -r would go on to recall them one by one.
 func (h *Holder) answerRecalls(ctx context.Context, recalls []namespace.Recall) error {
 	if len(recalls) == 0 {
@@ -214,7 +229,8 @@ func (h *Holder) answerRecalls(ctx context.Context, recalls []namespace.Recall) 
 
 func (h *Holder) returnIdleLeases(ctx context.Context, idle time.Duration) error {
 	if len(h.idleLeases(idle)) == 0 {
-		return nil // a step that waits for the namespace must not delay the caller
+		// Stay out of exclusively, which a renewal may hold for the whole of an outage.
+		return nil
 	}
 	return h.exclusively(ctx, func() error { return h.returnLeases(ctx, h.idleLeases(idle)) })
 }
@@ -248,7 +264,8 @@ func (h *Holder) returnLeases(ctx context.Context, claims []namespace.Claim) err
 	return nil
 }
 
-// giveBack stops the use of the leases that a Return names, and submits it.
+// giveBack stops the use of the leases that a Return names, and only then submits the Return: the
+// waiter goes on as soon as the namespace has applied it (LE2).
 func (h *Holder) giveBack(ctx context.Context, op namespace.Return) error {
 	if op.Holder = h.cfg.Self; op.Delegation {
 		if err := h.endDelegation(ctx); err != nil {
@@ -259,7 +276,8 @@ func (h *Holder) giveBack(ctx context.Context, op namespace.Return) error {
 		h.stopUsing(h.idleLeases(0))
 	}
 	_, err := do(ctx, h.router.Leases(), op, optional)
-	if errs.KindOf(err) == errs.Busy && !op.AllLeases { // the answer is late
+	// The namespace accepts a late answer only if the mount gives up all of its leases.
+	if errs.KindOf(err) == errs.Busy && !op.AllLeases {
 		h.cfg.Logger.Warn("this mount has answered recalls slowly, and gets no leases for a while", "for", namespace.LeaseBan)
 		return h.giveBack(ctx, namespace.Return{AllLeases: true, Delegation: true})
 	}

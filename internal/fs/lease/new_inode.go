@@ -9,8 +9,9 @@ import (
 	"dfs/namespace"
 )
 
-// A newInode is an inode whose creation is queued. A regular file also has its first contents here. They are stored
-// before the batch gives the file a name, so they may grow only for as long as that batch is open.
+// A newInode is an inode whose creation is queued. For a regular file it also has the first
+// contents. The sender stores the contents before the batch gives the file a name, so the contents
+// may grow only while the batch is open.
 type newInode struct {
 	batch   *batch
 	step    int
@@ -21,7 +22,8 @@ type newInode struct {
 	data    []byte
 }
 
-// maxFill limits the queued contents of one file. Larger files spend their time on the bytes, not on the rounds.
+// maxFill limits the queued contents of one file. A larger file spends its time on sending bytes,
+// so queueing would gain little.
 const maxFill = 512 << 10
 
 func (h *Holder) addInodeLocked(b *batch, a *attempt) {
@@ -37,8 +39,9 @@ func (h *Holder) addInodeLocked(b *batch, a *attempt) {
 	}
 }
 
-// fill changes the queued contents of a new file with edit, and reports whether that was possible. If not, a direct
-// operation follows, so the batch does not wait for the file any longer.
+// fill changes the queued contents of a new file with edit, and reports whether it could. If not,
+// the caller goes on with a direct operation, which drains the queue. So the batch stops waiting
+// for the file to be closed.
 func (h *Holder) fill(ino ids.Ino, edit func(n *newInode, now int64) bool) bool {
 	accepted := h.cfg.WriteBack && h.accepts(ids.ShardOf(ino, h.cfg.Shards))
 	h.mu.Lock()
@@ -63,8 +66,8 @@ func (h *Holder) stopWaitingLocked(n *newInode) {
 	}
 }
 
-// Write queues a write at the end of a file whose creation is queued, and reports whether it could. It copies data, and
-// does not block.
+// Write queues a write at the end of a file whose creation is queued. If Write returns false, the
+// caller must submit a direct write. Write copies data, and does not block.
 func (h *Holder) Write(ino ids.Ino, off int64, data []byte) bool {
 	return h.fill(ino, func(n *newInode, now int64) bool {
 		q, step := &h.queue, &n.batch.Steps[n.step]
@@ -85,8 +88,9 @@ func (h *Holder) SetTimes(ino ids.Ino, atime, mtime contents.Time) bool {
 	})
 }
 
-// Close ends the first version of a file whose creation is queued. It reports whether the batch tells watchers so, in
-// place of a contents.Closed. It does not block.
+// Close ends the first version of a file whose creation is queued. If Close returns true, the batch
+// tells watchers that the file was closed. Otherwise the caller must submit a contents.Closed.
+// Close does not block.
 func (h *Holder) Close(ino ids.Ino) (reported bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -99,7 +103,8 @@ func (h *Holder) Close(ino ids.Ino) (reported bool) {
 	return true
 }
 
-// QueuedAttr returns what its data shard will say about a file whose creation is queued. It does not block.
+// QueuedAttr returns the attributes that the data shard will have for a file whose creation is
+// queued. It does not block.
 func (h *Holder) QueuedAttr(ino ids.Ino) (a contents.Attr, queued bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -107,7 +112,9 @@ func (h *Holder) QueuedAttr(ino ids.Ino) (a contents.Attr, queued bool) {
 	if n != nil && n.fill.Called != 0 {
 		a = n.fill.Attr(int64(len(n.data)))
 	}
-	// Once the batch has been applied, only the lease keeps other mounts from writing.
+	// The namespace may have applied the batch, while the result has not reached this mount. Only
+	// the lease then keeps other mounts from writing to the file, so the attributes count only
+	// within the term.
 	return a, n != nil && !h.delegation.ending && h.termLocked() > 0
 }
 

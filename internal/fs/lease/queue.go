@@ -22,14 +22,16 @@ type queue struct {
 	created  map[ids.Ino]*newInode
 	steps    int
 	bytes    int // of the contents of new files
-	window   int // the number of steps from which the writer must wait
-	maxBytes int // the limit of bytes; the writer must wait from half of it
+	window   int // the writer waits while this many steps are queued
+	maxBytes int // the limit of bytes; new steps wait from half of the limit
 
-	version uint64 // changes with all that the preview of a step depends on
+	version uint64 // changes whenever an earlier preview of a step may have become wrong
 	direct  int    // calls between BeginDirect and EndDirect
 	called  int64  // the time of the latest call
 
-	started, urgent, applied uint64 // counts of batches; the sender does not delay the first urgent ones
+	// These fields count batches since the Holder was made. While applied is below urgent, a caller
+	// is waiting, and the sender starts its rounds without delay.
+	started, urgent, applied uint64
 	appliedAt                hlc.Timestamp
 	waitsFor                 ids.Subgroup // of the operation that the sender is waiting for
 
@@ -61,36 +63,39 @@ func (q *queue) dirs() (all []ids.Ino) {
 type batch struct {
 	namespace.Batch
 	began   time.Duration
-	keys    []string  // of its rows in the draft
+	keys    []string  // the keys of the batch's rows in the draft
 	dirs    []ids.Ino // see queue.dirs; with repetitions
 	created []*newInode
-	names   map[footprint.Name]bool // that its steps change
-	inodes  map[ids.Ino]bool        // likewise
+	names   map[footprint.Name]bool // the names that the steps add or remove
+	inodes  map[ids.Ino]bool        // the inodes that the steps change
 	writers []*newInode             // the new files that are still open
 
-	author     ids.Author // of all its changes of names; zero if they have several
-	removes    bool       // one of those removes a name
+	author     ids.Author // of all changes of names in the batch; zero if there are several authors
+	removes    bool       // a step removes a name
 	renamesDir bool
 
-	closing bool // it takes only the calls on writers
+	closing bool // the batch takes only further calls on the files in writers
 	sealed  bool
 }
 
 const (
-	// batchSteps is the usual size of a batch. The rest of namespace.MaxSteps is for the files that are still open.
+	// batchSteps is the usual size of a batch. The rest of namespace.MaxSteps is for calls such as
+	// fchmod on the new files that are still open, which join the batch of their creation.
 	batchSteps = namespace.MaxSteps / 2
-	// maxWindow leaves room for those files too.
+	// maxWindow stays below namespace.MaxQueued, because such calls also pass a full window.
 	minWindow, maxWindow = 16, namespace.MaxQueued - namespace.MaxSteps
-	// maxQueuedBytes is less than what a gateway accepts from a client after its disk has filled.
+	// maxQueuedBytes is less than what a gateway still accepts from a client after the gateway's
+	// disk has filled. So a disk that fills up does not refuse writes that have already returned.
 	minQueuedBytes, maxQueuedBytes = 64 << 10, 4 << 20
-	// firstQueuedBytes is the limit until rounds have shown what the link can take. A queue that cannot be drained within
-	// a term may be lost to a recall.
+	// firstQueuedBytes is the limit until rounds have shown what the link can carry. If a slow link
+	// cannot drain the queue within a term, a waiter may revoke the leases, and the queue is lost.
 	firstQueuedBytes = 256 << 10
 
-	// closeGrace is how long a batch waits for its new files to be closed. A later write to one of them must wait
-	// until the batch has been applied.
+	// closeGrace is how long a batch waits for its new files to be closed. Once the batch is
+	// sealed, a write to such a file is direct, and has to wait for a drain.
 	closeGrace = 5 * time.Millisecond
-	// A call waits this long for the mount's direct operations, and then becomes one itself.
+	// A call waits for directPatience for the mount's direct operations to end. Then the call is
+	// direct too.
 	directPatience, directPoll = 20 * time.Millisecond, 250 * time.Microsecond
 )
 
@@ -115,18 +120,25 @@ type attempt struct {
 	step    namespace.Step
 	creates bool
 	shards  namespace.ShardSet
-	asked   int // how often it has waited for an Acquire
+	asked   int // how often the call has waited for an Acquire
 }
 
-// Queue makes a change in the mount's Draft, and submits it within MaxLag (LE6, LE7). It acquires the exclusive leases
-// that it needs. If ok is false, it has changed nothing, and the caller must submit the operation after BeginDirect.
+// Queue makes a change in the mount's Draft, and has the change submitted within MaxLag (LE6, LE7).
+// Queue acquires the exclusive leases that the change needs. The package documentation lists the
+// conditions.
 //
-// Queue blocks for a lease, and while the queue is full or late. It fails if such a wait or a read does.
+// If ok is false, Queue has changed nothing, and the caller must submit the operation after
+// BeginDirect. If ok is true, the Outcome is final. It may be a refusal such as errs.Exists, for
+// which nothing is queued.
+//
+// Queue blocks for a lease, and while the queue is full or late. It fails if such a wait fails, or
+// a read.
 func (h *Holder) Queue(ctx index.Scope, c Change) (_ Outcome, ok bool, _ error) {
 	if !h.cfg.WriteBack || !h.accepts(ids.Namespace) {
 		return Outcome{}, false, nil
 	}
-	if h.IsDrained() && h.router.Foreground().Backlog() > firstQueuedBytes { // a round would have to wait for that
+	// A round would wait behind the direct writes in the lane, and could miss MaxLag.
+	if h.IsDrained() && h.router.Foreground().Backlog() > firstQueuedBytes {
 		return Outcome{}, false, nil
 	}
 	a := &attempt{Change: c, Set: c.Op.Footprint()}
@@ -138,6 +150,9 @@ func (h *Holder) Queue(ctx index.Scope, c Change) (_ Outcome, ok bool, _ error) 
 	return h.enqueue(ctx, a)
 }
 
+// enqueue previews the change, and adds it to the queue if nothing has interfered. The preview and
+// the waits release the mutex. If two threads create the same name meanwhile, both previews
+// succeed. So enqueue starts again whenever queue.version has changed.
 func (h *Holder) enqueue(ctx index.Scope, a *attempt) (_ Outcome, ok bool, _ error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -179,15 +194,17 @@ func (h *Holder) enqueue(ctx index.Scope, a *attempt) (_ Outcome, ok bool, _ err
 // WritesBack returns Config.WriteBack.
 func (h *Holder) WritesBack() bool { return h.cfg.WriteBack }
 
-// accepts reports whether a subgroup is likely to take an operation at once. If not, the application must get the error
-// or the delay.
+// accepts reports whether a subgroup is likely to take an operation at once. If not, the call must
+// be direct, so that the program gets the error or the delay. A queued call has already returned,
+// and its failure would fence the whole mount.
 func (h *Holder) accepts(sub ids.Subgroup) bool {
 	outage, _ := h.router.Outage(sub)
 	throttled, _ := h.router.Throttled(sub)
 	return outage == 0 && !throttled && h.router.HasDiskSpace(sub) && h.router.Err() == nil
 }
 
-// previewLocked completes the step of an attempt, and previews it. It releases the mutex, since reads may block.
+// previewLocked gives an attempt's step its time and its inode number, and runs the step against
+// the draft without changing the draft. previewLocked releases the mutex, since reads may block.
 func (h *Holder) previewLocked(ctx index.Scope, a *attempt) (p namespace.Preview) {
 	d, quota := h.delegation, ids.Quota(0)
 	if a.step.Called = h.callTimeLocked(); d != nil {
@@ -199,8 +216,9 @@ func (h *Holder) previewLocked(ctx index.Scope, a *attempt) (p namespace.Preview
 	return p
 }
 
-// callTimeLocked returns the time for a queued call. It follows all timestamps that the mount has seen, so that make(1)
-// finds a target newer than its sources.
+// callTimeLocked returns the time of a queued call, in Unix nanoseconds. The time follows all
+// timestamps that the mount has seen. If this machine's clock is behind, make(1) would otherwise
+// find a new target older than the source that another machine has just written.
 func (h *Holder) callTimeLocked() int64 {
 	now := h.cfg.Physical()
 	if h.delegation != nil {
@@ -210,8 +228,9 @@ func (h *Holder) callTimeLocked() int64 {
 	return h.queue.called
 }
 
-// awaitGrantLocked asks for what an attempt lacks, and reports whether it should be made again. It may have to ask twice,
-// if the request of another call was under way.
+// awaitGrantLocked asks for the leases and the inode number that an attempt lacks, and reports
+// whether the caller should try again. An attempt may ask twice, because its first wait may have
+// been for the Acquire of another call.
 func (h *Holder) awaitGrantLocked(ctx index.Scope, a *attempt, dirs []ids.Ino) (again bool, _ error) {
 	if a.asked++; a.asked > 2 || !h.mayHaveLocked(dirs) {
 		return false, nil
@@ -233,7 +252,8 @@ func (h *Holder) isTurnLocked(a *attempt) bool {
 	return h.joinsLocked(a) || h.hasRoomLocked() && h.queue.direct == 0 && h.isDraftCurrentLocked()
 }
 
-// hasRoomLocked reports whether the writer may go on. Making it wait keeps the queue within MaxLag.
+// hasRoomLocked reports whether the queue takes another step. A program can make changes faster
+// than the cluster applies them. Making the program wait keeps the queue within MaxLag (LE7).
 func (h *Holder) hasRoomLocked() bool {
 	q := &h.queue
 	if b := q.open(); b != nil && b.closing {
@@ -243,8 +263,9 @@ func (h *Holder) hasRoomLocked() bool {
 		q.steps < q.window && q.bytes < q.maxBytes/2 && h.cfg.Monotonic()-q.batches[0].began < MaxLag/2
 }
 
-// isDraftCurrentLocked reports whether no direct operation on the namespace is in flight. None starts while anything is
-// queued.
+// isDraftCurrentLocked reports whether no direct operation on the namespace is in flight. The draft
+// would lack such an operation. A direct operation drains the queue before it starts, so none is in
+// flight while anything is queued.
 func (h *Holder) isDraftCurrentLocked() bool {
 	return !h.queue.isEmpty() || h.router.IsSettled(ids.Namespace)
 }
@@ -269,21 +290,33 @@ func (h *Holder) awaitTurnLocked(ctx index.Scope, a *attempt) error {
 	return nil
 }
 
-// fits reports whether a step may be part of a batch. History shows a batch as one moment, so a step that would hide a
-// name or a version starts the next one. So does one that changes the paths of earlier steps, and the one after the
-// rename of a directory, which may remove a file whose new path no moment would show.
+// fits reports whether a step may join the batch b. Otherwise the step starts the next batch.
+//
+// History shows a whole batch as one moment, but must still have every name and every version of
+// each file. So a step does not fit in these cases:
+//
+//   - The step adds or removes a name that b has changed. If one batch created and removed the
+//     file f, no moment would show f.
+//   - The step changes an inode that b has changed. Of two calls of chmod, the first would leave
+//     no version. The first attributes of a new file are the exception, because tar sets them for
+//     each file.
+//   - The step moves a directory. After "touch d/f; mv d e" in one batch, no moment would show
+//     d/f.
+//   - The last step of b has renamed a directory. After "mv d e; rm e/f" in one batch, no moment
+//     would show e/f.
 func (q *queue) fits(b *batch, a *attempt, p *namespace.Preview) bool {
 	changed := func(at footprint.Name) bool { return b.names[at] }
 	if p.MovesDir || b.renamesDir || slices.ContainsFunc(a.Added, changed) || slices.ContainsFunc(a.Removed, changed) {
 		return false
 	}
-	// A directory records who has changed it last, by which an undelete tells one deletion from another.
+	// A directory records one author for each moment, and an undelete uses the authors to tell one
+	// deletion from another. So a removal shares no batch with another author's changes of names.
 	if b.author != a.Author && len(b.names) > 0 && (len(a.Removed) > 0 || b.removes) {
 		return false
 	}
 	for _, ino := range p.Targets {
 		if n := q.created[ino]; n != nil && n.batch == b {
-			return len(a.Added) == 0 && len(b.Steps) < namespace.MaxSteps // its first attributes
+			return len(a.Added) == 0 && len(b.Steps) < namespace.MaxSteps // the first attributes of a new file
 		} else if b.inodes[ino] {
 			return false
 		}
@@ -323,7 +356,9 @@ func (h *Holder) addStepLocked(a *attempt, p *namespace.Preview) {
 	}
 }
 
-// sealLocked ends the open batch, if there is one. It waits briefly for the files that others than caller are writing.
+// sealLocked ends the open batch, if there is one. It first waits up to closeGrace for the new
+// files that are still open. It does not wait for the files of caller, which is blocked in this
+// very call.
 func (h *Holder) sealLocked(ctx context.Context, caller ids.Author) {
 	b := h.queue.open()
 	if b == nil {
@@ -337,16 +372,17 @@ func (h *Holder) sealLocked(ctx context.Context, caller ids.Author) {
 	h.changed.Broadcast()
 }
 
-// Drain returns once the changes that are queued now have been applied. It fails if ctx ends, and like
-// router.Lane.Submit. If ctx is an index.Scope, it waits through that.
+// Drain returns once the changes that are queued now have been applied. It fails if ctx ends, and
+// like router.Lane.Submit. If ctx is an index.Scope, Drain blocks only inside the scope's Wait.
 func (h *Holder) Drain(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.drainLocked(ctx)
 }
 
-// Checkpoint is like router.Router.Checkpoint, and also covers the changes that are queued now. Unlike Drain, it does
-// not hurry them.
+// Checkpoint returns a function that reports whether all changes of the mount so far are durable,
+// including the changes that are queued now; see router.Router.Checkpoint. Unlike Drain, Checkpoint
+// does not hurry the next round.
 func (h *Holder) Checkpoint() (isDurable func() bool) {
 	h.mu.Lock()
 	last := h.queue.started
@@ -374,8 +410,9 @@ func (h *Holder) IsDrained() bool {
 }
 
 const (
-	// Draining takes more rounds than a few direct operations would. So write-back pauses after maxShortRuns drains in
-	// a row that each came within shortRun steps, as for a program that syncs every file.
+	// A drain takes more round trips than a few direct operations. So write-back would slow down a
+	// program that syncs every file. Write-back pauses after maxShortRuns drains in a row that each
+	// followed fewer than shortRun steps. The pause doubles each time, up to maxPause.
 	shortRun, maxShortRuns = 8, 8
 	maxPause               = 2 * time.Second
 )
@@ -414,9 +451,12 @@ func (h *Holder) hurryLocked() {
 	h.changed.Broadcast()
 }
 
-// BeginDirect must precede the submission of any operation in the foreground lane that an application may depend on, and
-// EndDirect must follow it. The operation then comes after all queued changes, and is never applied without them (LE6).
-// BeginDirect waits and fails like Drain.
+// BeginDirect must precede the submission of any operation in the foreground lane that a program
+// may depend on, and EndDirect must follow the submission. BeginDirect waits and fails like Drain.
+//
+// The operation then comes after all queued changes, and is never applied without them (LE6).
+// Suppose that a program creates many files and then appends "done" to an old log. If the append
+// overtook the queue and the mount died, the log would vouch for files that do not exist.
 func (h *Holder) BeginDirect(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -448,7 +488,9 @@ func (h *Holder) EndDirect() {
 	h.changed.Broadcast()
 }
 
-// awaitLocked waits until cond holds or, unless it is 0, timeout has passed. It fails like Drain.
+// awaitLocked waits until cond holds or timeout has passed; a timeout of 0 is none. It fails like
+// Drain. It wakes up regularly, so that a call on a soft mount fails when the group that the sender
+// is waiting for stays down.
 func (h *Holder) awaitLocked(ctx context.Context, timeout time.Duration, cond func() bool) (err error) {
 	for began := h.cfg.Monotonic(); err == nil && !cond(); {
 		changed, sub, slice := h.changed.Next(), h.queue.waitsFor, retryInterval

@@ -13,25 +13,30 @@ import (
 	"dfs/namespace"
 )
 
-// A FileObserver keeps the buffers and the kernel of a mount within its rights. Calls may block, and
-// may overlap. A call that fails is repeated.
+// A FileObserver keeps the buffers and the kernel of a mount within the mount's rights. Calls may
+// block, and may overlap. The Sharer repeats a call that fails.
 type FileObserver struct {
-	// Drain returns once the writes to a file that have returned are ordered.
+	// Drain returns once the shard has ordered all writes to a file that have returned to programs.
 	Drain func(ids.Ino) error
 	// Refresh returns once the kernel has the current size of a file, and no older page. truncated says
 	// that the recall comes from AfterTruncate.
 	Refresh func(ino ids.Ino, truncated bool) error
-	// DropPages drops the kernel's pages of a file. It must work while all groups are down.
+	// DropPages drops the kernel's pages of a file. It must work while all groups are down, because
+	// the Sharer calls it when the mount is cut off and cannot renew its term.
 	DropPages func(ids.Ino)
-	// ExpireAttrs drops the cached attributes of the files in some directories, before the mount gives
-	// up namespace.UsesFile there. It must not block.
+	// ExpireAttrs drops the cached attributes of the files in some directories, before the mount
+	// gives up namespace.UsesFile there. Another mount may then buffer writes, and no replica would
+	// report the new sizes. ExpireAttrs must not block.
 	ExpireAttrs func(homes []ids.Ino)
 }
 
 // A Sharer has the rights of one mount to the contents of files. It is safe for concurrent use.
 //
-// Calls only read its state and queue requests. The job exchange changes the rights, one
-// namespace.Share at a time, so a grant and a return never overtake each other.
+// The calls of programs only read the Sharer's state and queue requests. One background job,
+// exchange, talks to the namespace. The job has one namespace.Share in flight at a time, which
+// carries the mount's requests, answers and returns. So a grant and a return never overtake each
+// other. The namespace's side is the row namespace.Sharing, which lists the recalls of and by this
+// mount.
 type Sharer struct {
 	reported atomic.Int64  // an hlc.Timestamp; see onRemoteChange
 	losses   atomic.Uint64 // see Losses
@@ -49,20 +54,20 @@ type Sharer struct {
 	yields   []*yield
 	waits    []*pendingRecall
 
-	grants   uint64 // counts them; see Tenure
+	grants   uint64 // counts the grants; see Tenure
 	seq      uint64
 	joined   bool             // the namespace has the mount's Sharing; otherwise a Reset is due
-	inFlight *namespace.Share // it is repeated until its outcome is known
+	inFlight *namespace.Share // repeated until its outcome is known
 	look     bool             // another mount may have changed the Sharing
-	renew    bool             // the next round must be linearizable
-	speak    bool             // the next round must be a Share, even an empty one
+	renew    bool             // the next exchange must be linearizable
+	speak    bool             // the next exchange must be a Share, even if that is empty
 	pausing  bool             // for the next Share
 
-	confirmedAt  time.Duration // when the latest successful linearizable round began
-	promptAt     time.Duration // the same, among the rounds that took less than renewAfter
-	rounds       uint64        // rounds that have begun
-	confirmed    uint64        // the number of that successful round
-	failed       uint64        // the number of the latest round that has failed with err
+	confirmedAt  time.Duration // when the latest successful linearizable exchange began
+	promptAt     time.Duration // the same, among the exchanges that took less than renewAfter
+	rounds       uint64        // how many exchanges have begun
+	confirmed    uint64        // the number of the exchange that has set confirmedAt
+	failed       uint64        // the number of the latest exchange that has failed, with err
 	err          error
 	spokeAt      time.Duration // when the latest Share began
 	resetAt      time.Duration // a Reset waits for the buffered writes until this time
@@ -91,7 +96,7 @@ type fileRights struct {
 	grantState
 	inherited namespace.Rights // from the directory, and not recorded yet; see splitLocked
 	opens     int
-	readers   int           // those of the opens that can read
+	readers   int           // how many of the open handles can read
 	cached    bool          // the kernel may have pages
 	fetchedAt time.Duration // of the latest valid read; see Fetched
 	fetchTook time.Duration
@@ -103,7 +108,7 @@ type request struct {
 	namespace.FileRequest
 	state   requestState
 	granted namespace.Rights       // the uses that become usable with the last answer
-	waits   []namespace.FileRecall // the recalls that it has made
+	waits   []namespace.FileRecall // the recalls that the request has caused
 	err     error                  // why the callers should stop waiting
 }
 
@@ -143,8 +148,9 @@ func (s *Sharer) Observe(o FileObserver) {
 	s.coverReadersLocked() // after a live upgrade
 }
 
-// Open records that a file has a handle, until the returned function is called. The handle's writes
-// must be ordered by then. reads says whether the handle can read. Open does not block.
+// Open records that a file has a handle, until the caller calls closed. The shard must have ordered
+// the handle's writes by then, because a recall drains only the files that are open. reads says
+// whether the handle can read. Open does not block.
 func (s *Sharer) Open(f namespace.FileRef, reads bool) (closed func()) {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
@@ -194,16 +200,23 @@ func (s *Sharer) Remaining(f namespace.FileRef, rights namespace.Rights) time.Du
 	return s.termLocked()
 }
 
-// AloneUntil returns the contents.Write.AloneUntil for a write that begins now, or 0 if the mount may not
-// buffer the file. It does not block.
+// AloneUntil returns the contents.Write.AloneUntil for a write that begins now, or 0 if the mount
+// may not buffer the file. It does not block.
 //
-// The write may return before it is ordered if, once it is submitted, Remaining is still positive for
-// namespace.MayBuffer. FileObserver.Drain must wait for the write from before the call of AloneUntil.
+// Suppose that this mount buffers a write and then hangs. Another mount revokes the rights, and
+// overwrites the same bytes. When this mount wakes up, its old write must not replace the newer
+// bytes (LE11). So the write carries a timestamp, and the shard refuses the write if another mount
+// may have changed the bytes after that timestamp. The timestamp is later than every change that
+// this mount has seen, and earlier than any change that follows a revocation. Half of the term is
+// left as a margin for the clocks of the groups.
 //
-// The result is later than every change that the mount has seen, and earlier than any change that follows a
-// revocation (LE11). Half of the term is left as a margin for the clocks of the groups.
+// The caller must keep this order, or a recall could slip in and miss the write. It makes the write
+// known to FileObserver.Drain, calls AloneUntil, and submits the write. The write may then return
+// early if Remaining is still positive for namespace.MayBuffer.
 func (s *Sharer) AloneUntil(f namespace.FileRef) hlc.Timestamp {
-	seen := max(s.h.router.Clock(), hlc.Timestamp(s.reported.Load())) // first, so that it is within the term
+	// Read the clock first. If the goroutine were paused after Remaining, a later reading could
+	// include changes that follow a revocation.
+	seen := max(s.h.router.Clock(), hlc.Timestamp(s.reported.Load()))
 	left := s.Remaining(f, namespace.MayBuffer)
 	if left == 0 {
 		return 0
@@ -211,21 +224,25 @@ func (s *Sharer) AloneUntil(f namespace.FileRef) hlc.Timestamp {
 	return seen + hlc.Timestamp(max(left-namespace.LeaseTerm/2, 0))
 }
 
-// Congested reports whether too much data is in flight for a write to return early. It does not block.
+// Congested reports whether too much data is in flight for a write to return early. It does not
+// block.
 //
-// A mount that needs long to drain says so, but that message may queue behind the very writes. The waiter then
-// takes the mount for dead, and goes on without them. So a mount buffers only what it can send in half a term.
+// A mount that needs long to drain tells the namespace so. But on a slow link that message waits
+// behind the buffered writes themselves. The waiter then takes the mount for dead, and goes on
+// without those writes. So a mount buffers only what it can send in half a term.
 func (s *Sharer) Congested() bool { return s.h.router.Congested() }
 
-// onRemoteChange notes the time of another mount's change to a data shard. The router's clock may lack it.
+// onRemoteChange notes the timestamp of another mount's change to a data shard. The router's clock
+// may be behind that timestamp, and the shard would then take this mount's next write for a late
+// write; see AloneUntil.
 func (s *Sharer) onRemoteChange(at hlc.Timestamp) {
 	for old := s.reported.Load(); int64(at) > old && !s.reported.CompareAndSwap(old, int64(at)); {
 		old = s.reported.Load()
 	}
 }
 
-// Tenure returns 0 unless the mount may buffer an open file. For as long as Tenure returns the same other
-// number, no other mount has changed the file. It does not block.
+// Tenure returns 0 unless the mount may buffer an open file. If two calls return the same nonzero
+// number, no other mount has changed the file in between. Tenure does not block.
 func (s *Sharer) Tenure(f namespace.FileRef) uint64 {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
@@ -236,9 +253,10 @@ func (s *Sharer) Tenure(f namespace.FileRef) uint64 {
 }
 
 // Settle returns once a file's data shard has every write that had returned on another mount before
-// the call (LE8). current says that the caller has just made a linearizable read of the namespace.
+// the call (LE8). Without Settle, stat(2) would miss an append that the other mount is still
+// buffering. current says that the caller has just made a linearizable read of the namespace.
 //
-// Settle waits for an operation only if another mount may be buffering. It then waits like Cache.
+// Settle submits an operation only if another mount may be buffering, and then waits like Cache.
 func (s *Sharer) Settle(ctx index.Scope, f namespace.FileRef, current bool) error {
 	if s.Remaining(f, namespace.UsesFile) > 0 {
 		return nil
@@ -282,8 +300,9 @@ func (s *Sharer) Cache(ctx index.Scope, f namespace.FileRef) error {
 	return s.need(ctx, namespace.Uses, namespace.FileRequest{File: f, Uses: namespace.Uses})
 }
 
-// BeforeChange is Settle before a change, which must not be overtaken by a write that has returned.
-// It also asks for privileges, but does not wait for those.
+// BeforeChange is Settle before a change of the file. A write that has returned on another mount
+// must be ordered before this change, or the older bytes would replace the newer bytes.
+// BeforeChange also asks for privileges, but does not wait for them.
 func (s *Sharer) BeforeChange(ctx index.Scope, f namespace.FileRef) error {
 	q := namespace.FileRequest{File: f, Uses: namespace.UsesFile, Writes: true}
 	s.h.mu.Lock()
@@ -311,8 +330,9 @@ func (s *Sharer) AfterTruncate(ctx index.Scope, f namespace.FileRef) error {
 	return s.need(ctx, namespace.MayResize, namespace.FileRequest{File: f, Outdated: truncation, Writes: true})
 }
 
-// truncation is what AfterTruncate recalls, and nothing else does. The holder drops its pages as for any
-// recall of a cache, but may fetch them again without asking.
+// truncation is the set of rights that AfterTruncate recalls. No other recall names the size alone,
+// so the holder can tell a truncation by this set. The holder drops its pages as for any recall of
+// a cache, but may fetch the pages again without asking.
 const truncation = namespace.CachesSize
 
 // PrivilegeFor returns the privilege with which AfterChange has nothing to do.
@@ -323,7 +343,9 @@ func PrivilegeFor(resized bool) namespace.Rights {
 	return namespace.MayOverwrite
 }
 
-// need makes a request, unless the mount has the rights that make the request unnecessary.
+// need makes the request q, unless the mount has rights that make the request unnecessary. A mount
+// that is refused all rights must still respect those of other mounts, so it looks for conflicts on
+// each call.
 func (s *Sharer) need(ctx index.Scope, rights namespace.Rights, q namespace.FileRequest) error {
 	s.h.mu.Lock()
 	has := s.useLocked(q.File, rights)
@@ -347,7 +369,7 @@ func (s *Sharer) need(ctx index.Scope, rights namespace.Rights, q namespace.File
 	})
 }
 
-// confirm reports whether the mount still has rights whose term has ended.
+// confirm renews a term that has ended, and reports whether the mount still has the rights.
 func (s *Sharer) confirm(ctx context.Context, f namespace.FileRef, rights namespace.Rights) (bool, error) {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
@@ -357,7 +379,8 @@ func (s *Sharer) confirm(ctx context.Context, f namespace.FileRef, rights namesp
 	return s.useLocked(f, rights), err
 }
 
-// recallIfHeld makes a request only if it would recall something. current is as for Settle.
+// recallIfHeld makes a request only if another mount has a conflicting right. Finding that out
+// takes a read, which is cheaper than an operation. current is as for Settle.
 func (s *Sharer) recallIfHeld(ctx index.Scope, q namespace.FileRequest, current bool) error {
 	if !current {
 		if err := s.h.router.PeekLatest(ctx, ids.Namespace); err != nil {
@@ -371,9 +394,10 @@ func (s *Sharer) recallIfHeld(ctx index.Scope, q namespace.FileRequest, current 
 	return ctx.Wait(func(ctx context.Context) error { return s.request(ctx, q) })
 }
 
-// request makes a request, and waits for the answers to its recalls. After an error, it goes on.
+// request queues a request, and waits for the answers to its recalls. If the wait fails, the
+// request still goes on in the background.
 func (s *Sharer) request(ctx context.Context, q namespace.FileRequest) error {
-	if err := s.h.AwaitCreated(ctx, q.File.Ino); err != nil { // the guard must be able to find the file
+	if err := s.h.AwaitCreated(ctx, q.File.Ino); err != nil { // as in Holder.Recall
 		return err
 	}
 	s.h.mu.Lock()
@@ -399,7 +423,8 @@ func (s *Sharer) queueLocked(q namespace.FileRequest) *request {
 	return r
 }
 
-// awaitLocked waits until the exchanges with the namespace have made done true, or one has failed.
+// awaitLocked waits until the exchanges with the namespace have made done true, or until an
+// exchange fails.
 func (s *Sharer) awaitLocked(ctx context.Context, done func() bool) (err error) {
 	failed := s.failed
 	for err == nil && !done() {
@@ -419,8 +444,8 @@ func (s *Sharer) isRefusedLocked() bool {
 	return s.h.cfg.Disabled || s.h.cfg.Monotonic() < s.refusedUntil
 }
 
-// useLocked reports whether all of some rights to a file are usable, whatever is left of the term. If
-// so, they count as used.
+// useLocked reports whether all of the given rights to a file are usable, whether or not the term
+// has ended. If so, it marks the rights as used, so that sweep keeps them.
 func (s *Sharer) useLocked(f namespace.FileRef, rights namespace.Rights) bool {
 	dir := s.dirs[f.Home]
 	if dir == nil {
@@ -431,7 +456,8 @@ func (s *Sharer) useLocked(f namespace.FileRef, rights namespace.Rights) bool {
 		file = new(fileRights)
 	}
 	usable := dir.usable | file.usable
-	if file.opens == 0 { // a recall of the directory would not drain the file
+	// A recall drains only the open files, so the mount must not buffer a change of a closed file.
+	if file.opens == 0 {
 		usable &^= namespace.MayBuffer
 	}
 	if rights&^usable != 0 {
@@ -445,8 +471,10 @@ func (s *Sharer) useLocked(f namespace.FileRef, rights namespace.Rights) bool {
 
 // termEndLocked returns the time before which no other mount can have revoked the rights.
 //
-// A waiter revokes RevokeAfter after it has made its recall. The recalls that the mount does not know
-// yet were made after confirmedAt. Each of the others has its own bound until it is answered.
+// A waiter revokes no earlier than RevokeAfter after its recall. A recall that this mount does not
+// know yet was made after confirmedAt. A recall that the mount is still answering may be older, and
+// its waiter's time is running. So renewals do not extend the term beyond that recall's madeAfter
+// plus a term.
 func (s *Sharer) termEndLocked() time.Duration {
 	start := s.confirmedAt
 	for _, y := range s.yields {

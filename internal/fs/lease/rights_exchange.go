@@ -14,8 +14,8 @@ import (
 	"dfs/namespace"
 )
 
-// exchange is one round with the namespace: a Share if the mount has anything to say, and otherwise a
-// read of its Sharing.
+// exchange makes one round trip to the namespace. It submits a Share if the mount has anything to
+// say, and otherwise reads the mount's Sharing.
 func (s *Sharer) exchange(ctx context.Context) (err error) {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
@@ -32,18 +32,21 @@ func (s *Sharer) exchange(ctx context.Context) (err error) {
 	} else {
 		err = s.readLocked(ctx)
 	}
-	if err != nil && errs.KindOf(err) != errs.Unavailable { // calls wait for a group that is down
+	// A group that is down fails no call. The calls wait until the group is back.
+	if err != nil && errs.KindOf(err) != errs.Unavailable {
 		s.failed = s.rounds
 		s.err = err
 	}
-	s.h.startLocked(&s.exchanger) // the round may have left something to say
+	s.h.startLocked(&s.exchanger) // the exchange may have left something to say
 	return err
 }
 
 // nextShareLocked returns all that the mount has to say, or nil.
 func (s *Sharer) nextShareLocked() *namespace.Share {
 	if !s.joined && s.isDrainingLocked() && s.h.cfg.Monotonic() < s.resetAt {
-		return nil // a Reset would let others go on without the buffered writes
+		// The next Share is a Reset, which gives up all rights and lets the waiters go on. The
+		// buffered writes get up to a term to arrive first.
+		return nil
 	}
 	op := &namespace.Share{
 		Holder:   s.h.cfg.Self,
@@ -56,8 +59,9 @@ func (s *Sharer) nextShareLocked() *namespace.Share {
 	}
 	for _, y := range s.yields {
 		op.Draining = op.Draining || !y.done
-		// The answer does not wait for the rest of a full Keep, which takes many rounds with thousands of open files.
-		// That is safe because the directory's record stays until its last file is recorded. Until then, other mounts
+		// The answer does not wait until all returns have been sent, which takes many exchanges if
+		// thousands of files are open. That is safe, because the namespace keeps the rights to the
+		// whole directory until the last open file has its own record. Until then, other mounts
 		// find more rights than this mount uses, and repeat their recalls.
 		if y.done && len(op.Answers) < namespace.MaxClaims {
 			op.Answers = append(op.Answers, y.FileRecall)
@@ -84,6 +88,11 @@ func (s *Sharer) nextShareLocked() *namespace.Share {
 }
 
 // returnsLocked returns the Share.Keep that gives up the rights on which nothing relies any more.
+// Each element says which rights the mount keeps.
+//
+// A recalled right stays recorded until the FileObserver has done its part. Otherwise a third mount
+// would find no conflict, and would read the file while the buffered writes are still on their way.
+// The files of a directory come before the directory, so an open file is never without a record.
 func (s *Sharer) returnsLocked() (keep []namespace.Grant) {
 	busy := map[namespace.FileRef]namespace.Rights{}
 	for _, y := range s.yields {
@@ -103,7 +112,8 @@ func (s *Sharer) returnsLocked() (keep []namespace.Grant) {
 	for _, home := range slices.Sorted(maps.Keys(s.dirty)) {
 		dir := s.dirLocked(home)
 		var marks namespace.Rights
-		var changing []ids.Ino // usually one of many, and only these need a fixed order
+		// Usually few of many files change. Only those files are sorted.
+		var changing []ids.Ino
 		for ino, file := range dir.files {
 			if file.inherited != 0 || file.recorded&^file.usable != 0 || file.opens == 0 {
 				changing = append(changing, ino)
@@ -132,9 +142,8 @@ func (s *Sharer) returnsLocked() (keep []namespace.Grant) {
 	return keep
 }
 
-// shareLocked submits s.inFlight, and adopts its result.
-//
-// The operation is optional, so that a crash which loses it does not fence a mount that has only read.
+// shareLocked submits s.inFlight, and adopts the result. errs.Busy means that the namespace no
+// longer has the rights that the mount believes it has.
 func (s *Sharer) shareLocked(ctx context.Context) (err error) {
 	op := *s.inFlight
 	began := s.h.cfg.Monotonic()
@@ -187,7 +196,8 @@ func (s *Sharer) submit(ctx context.Context, op namespace.Share) (namespace.Shar
 	return result, res.Timestamp, err
 }
 
-// expireAttrs makes the Observer drop the attributes that it caches because nobody else can buffer.
+// expireAttrs makes the FileObserver drop the attributes that were valid only because no other
+// mount could buffer.
 func (s *Sharer) expireAttrs(keep []namespace.Grant) {
 	var homes []ids.Ino
 	for _, g := range keep {
@@ -203,8 +213,9 @@ func (s *Sharer) expireAttrs(keep []namespace.Grant) {
 	}
 }
 
-// onGrantLocked records what a request has got. Only uses of a single file can conflict with the
-// rights of others, so everything else is usable at once.
+// onGrantLocked records what a request has got. The namespace grants privileges, and rights to a
+// whole directory, only if no other mount is in the way, so those rights are usable at once. A use
+// of a single file becomes usable only when the writer has answered the recall (adoptLocked).
 func (s *Sharer) onGrantLocked(r *request, g namespace.Grant) {
 	r.state = requestWaiting
 	if g.Rights == 0 {
@@ -228,7 +239,7 @@ func (s *Sharer) onGrantLocked(r *request, g namespace.Grant) {
 	r.granted = g.Rights & namespace.Uses
 }
 
-// readLocked reads the mount's Sharing, which also subscribes to its changes.
+// readLocked reads the mount's Sharing. The read also subscribes the router to changes of that row.
 func (s *Sharer) readLocked(ctx context.Context) (err error) {
 	began := s.h.cfg.Monotonic()
 	renews := s.renew
@@ -252,11 +263,15 @@ func (s *Sharer) readLocked(ctx context.Context) (err error) {
 		s.renew = s.renew || renews
 		return err
 	case !s.joined:
-		// Others may be waiting for an earlier incarnation. If that has paused, the answers need its open files, so
-		// the first Share is left to Observe.
+		// Other mounts may be waiting for this mount's previous process, and a Reset lets them go
+		// on. But after a live upgrade, the kernel still caches the files that were open. The mount
+		// can refresh those files only once it has a FileObserver, so in that case Observe causes
+		// the first Share.
 		s.speak = s.speak || len(sharing.Recalls) > 0 && !slices.ContainsFunc(sharing.Recalls, sharing.PausedFor)
 	case sharing.Incarnation != s.h.cfg.Self.Incarnation || sharing.Seq != s.seq || sharing.Revoked:
-		s.speak = true // the state that was read may be old, so the namespace decides
+		// The rights seem to be lost, but the row may be an old copy. The result of a Share will
+		// tell.
+		s.speak = true
 		return nil
 	default:
 		s.adoptLocked(&sharing)
@@ -267,7 +282,8 @@ func (s *Sharer) readLocked(ctx context.Context) (err error) {
 	return nil
 }
 
-// confirmLocked starts a term, after a linearizable round whose recalls have been adopted.
+// confirmLocked starts a term after a linearizable exchange. The caller must first adopt the
+// recalls that the exchange has shown, because they limit the term; see termEndLocked.
 func (s *Sharer) confirmLocked(began time.Duration) {
 	s.confirmedAt = began
 	s.confirmed = s.rounds
@@ -298,7 +314,7 @@ func (s *Sharer) adoptLocked(sharing *namespace.Sharing) {
 // hasRightsLocked reports whether the namespace had recorded any right of the mount.
 func (s *Sharer) hasRightsLocked() bool {
 	for _, dir := range s.dirs {
-		if dir.recorded != 0 { // it has a mark for each right to a file
+		if dir.recorded != 0 { // the directory has a mark for each right to one of its files
 			return true
 		}
 	}
@@ -308,7 +324,9 @@ func (s *Sharer) hasRightsLocked() bool {
 // startOverLocked gives up all rights, because the namespace has revoked or forgotten them, or has
 // banned the mount. The next Share is a Reset, and asks again for what the open files need.
 func (s *Sharer) startOverLocked() {
-	if s.hasRightsLocked() { // a client that unmounts has returned its rights before the namespace forgets it
+	// A client that unmounts returns its rights before the namespace forgets the client. That
+	// deserves no warning.
+	if s.hasRightsLocked() {
 		s.h.cfg.Logger.Warn("this mount has lost its rights to cache and buffer files, " +
 			"probably because it was slow to answer")
 	}

@@ -11,8 +11,8 @@ import (
 	"dfs/namespace"
 )
 
-// A yield is a recall that this mount is answering. If it has no Waiter, the mount gives up the rights
-// by itself.
+// A yield is a recall that this mount is answering. A yield without a Waiter stands for rights that
+// the mount gives up of its own accord.
 type yield struct {
 	namespace.FileRecall
 	madeAfter time.Duration // the recall did not exist at this time
@@ -25,10 +25,12 @@ type yield struct {
 type pendingRecall struct {
 	namespace.FileRecall
 	learned  time.Duration
-	since    time.Duration // when the holder's time began
-	restarts int           // of that time
-	timed    bool          // a Share has followed, from which the guard of a client counts the holder's time
-	overdue  bool
+	since    time.Duration // when the holder's RevokeAfter began
+	restarts int           // how often since was moved; see maxRestarts
+	// timed says that another Share has followed the recall. A gateway does not trust a client's
+	// clock, and counts the holder's time from that Share.
+	timed   bool
+	overdue bool
 }
 
 // adoptRecallsLocked starts to answer the recalls that are new, and forgets those that are over.
@@ -51,8 +53,9 @@ func (s *Sharer) adoptRecallsLocked(recalls []namespace.FileRecall) {
 	}
 }
 
-// splitLocked replaces the rights to a whole directory by rights to the files that are open. It also
-// gives up those of the closed files, which a program such as ls -l would go on to recall one by one.
+// splitLocked replaces the rights to a whole directory by rights to the files that are open. It
+// also gives up the rights to all closed files, which a program such as ls -l on another mount
+// would go on to recall one by one.
 func (s *Sharer) splitLocked(home ids.Ino) {
 	dir := s.dirLocked(home)
 	for _, file := range dir.files {
@@ -81,11 +84,12 @@ func (s *Sharer) returnLocked(home ids.Ino) {
 	s.h.startLocked(&s.exchanger)
 }
 
-// yieldLocked stops the use of the rights that a recall names, and tells the FileObserver. The rights
-// to the directory must have been split.
+// yieldLocked stops the use of the rights that a recall names, and has the FileObserver drain or
+// refresh the file. The caller must have split the rights to the directory.
 //
-// Each recall has its own goroutine. Dropping pages waits for the reads in progress, and such a read
-// may be waiting for another mount, which in turn waits for this mount to answer a different recall.
+// Each recall has its own goroutine, because answering in order could deadlock. To drop the pages
+// of file A, the kernel waits for a read of A. That read may be waiting for another mount, which in
+// turn is waiting for this mount to answer a recall of file B.
 func (s *Sharer) yieldLocked(r namespace.FileRecall) {
 	y := s.addYieldLocked(r)
 	lost := r.Rights &^ namespace.CachesSize
@@ -113,8 +117,10 @@ func (s *Sharer) yieldLocked(r namespace.FileRecall) {
 	})
 }
 
-// drainAll answers the recalls of namespace.AllFiles that the mount knows of. Those that arrive meanwhile share the
-// next run, so that a flood of them does not multiply the work.
+// drainAll answers the recalls of namespace.AllFiles, which snapshots make. The mount drains its
+// open files, and keeps its rights. A recall that arrives meanwhile needs the next run, because
+// more writes may have returned since this run began. All such recalls share that run, so a flood
+// of snapshots does not multiply the work.
 func (s *Sharer) drainAll(ctx context.Context) error {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
@@ -210,7 +216,9 @@ func (s *Sharer) adoptWaitsLocked(waits []namespace.FileRecall) {
 // could otherwise hide behind a namespace that is always slow.
 const maxRestarts = 3
 
-// watchRecalls looks after the recalls that take long, on both sides. It starts itself again for as
+// watchRecalls looks after the recalls that take long, as a holder and as a waiter. As a waiter,
+// the mount marks a recall as overdue after RevokeAfter, and tells the namespace whether it sees a
+// group stall. The namespace then decides whether to revoke. The job starts itself again for as
 // long as any recall is unanswered.
 func (s *Sharer) watchRecalls(ctx context.Context) error {
 	_ = s.h.tasks.Sleep(ctx, retryInterval)
@@ -244,8 +252,9 @@ func (s *Sharer) watchRecalls(ctx context.Context) error {
 	return nil
 }
 
-// reviewRecalls makes the mount say that it is alive while it is slow to answer. It returns the age of
-// the mount's own oldest recall, and whether the mount's writes should try another gateway.
+// reviewRecalls makes a mount that is slow to answer say that it is draining, so that its waiter
+// does not take it for dead. reviewRecalls returns the age of the oldest recall for which this
+// mount is waiting, and whether the mount's writes should try another gateway.
 func (s *Sharer) reviewRecalls() (longest time.Duration, reroute bool) {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
@@ -282,7 +291,7 @@ func (s *Sharer) seesStall(ctx context.Context, waited time.Duration) bool {
 	defer cancel()
 	return slices.ContainsFunc(s.h.router.Stalled(ctx), func(sub ids.Subgroup) bool {
 		outage, timedOut := s.h.router.Outage(sub)
-		if timedOut != nil { // the mount is soft
+		if timedOut != nil { // the mount is soft, so its calls fail instead of waiting for the group
 			s.h.mu.Lock()
 			defer s.h.mu.Unlock()
 			s.failOverdueLocked(timedOut)
@@ -291,7 +300,8 @@ func (s *Sharer) seesStall(ctx context.Context, waited time.Duration) bool {
 	})
 }
 
-// failOverdueLocked ends the wait of the calls for holders whose time is up. SettleAll has its own limit.
+// failOverdueLocked fails the calls that are waiting for an overdue holder. It spares SettleAll,
+// which goes on without the holder after a limit of its own.
 func (s *Sharer) failOverdueLocked(err error) {
 	for _, w := range s.waits {
 		for _, r := range s.requests {

@@ -12,14 +12,17 @@ import (
 )
 
 const (
-	// renewAfter is the age of a term from which the mount renews it.
+	// renewAfter is the age of a term from which the mount renews the term.
 	renewAfter = namespace.LeaseTerm * 2 / 5
-	// fileIdleTime is short, because a use of a file keeps its writer from buffering.
+	// fileIdleTime is how long the mount keeps unused rights to a single file. The time is short,
+	// because one stat(2) here keeps the file's writer from buffering for that long.
 	fileIdleTime = time.Second
 )
 
-// keepRenewed renews the term for as long as a file is open for reading, because the kernel serves
-// sendfile(2) from its pages without a request. If the term ends, keepRenewed drops those pages.
+// keepRenewed renews the term for as long as a file is open for reading. The kernel serves
+// sendfile(2) from its pages without a request, so the mount cannot tell whether the rights are in
+// use. If the term ends, a writer may revoke the rights and change the file, so keepRenewed drops
+// the pages (LE9).
 func (s *Sharer) keepRenewed(ctx context.Context) error {
 	s.h.mu.Lock()
 	pause := s.h.tasks.Aligned(namespace.LeaseTerm / 4)
@@ -48,16 +51,19 @@ func (s *Sharer) keepRenewed(ctx context.Context) error {
 // Losses returns how often the mount has learned that it had lost all its rights. It does not block.
 func (s *Sharer) Losses() uint64 { return s.losses.Load() }
 
-// Fetched must be called before the kernel gets the pages of a read. The caller passes the result of Losses from
-// before its call of Cache, and the time since then. Fetched does not block.
+// Fetched must be called before the kernel gets the pages of a read. The caller passes the result
+// of Losses from before its call of Cache, and the time that has passed since. Fetched does not
+// block.
 //
-// Fetched returns false if the mount has learned of a loss meanwhile. The read may then lack a write that has
-// returned, and the drop that followed the loss has left out the read's pages.
+// Fetched returns false if the mount has learned meanwhile that it had lost its rights. The caller
+// must then not let the kernel keep the pages. Another mount may have written after the shard has
+// answered the read. This mount has dropped its pages for the loss, but the pages of this read were
+// not in the kernel yet.
 func (s *Sharer) Fetched(f namespace.FileRef, losses uint64, took time.Duration) (valid bool) {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
 	file := s.fileLocked(f)
-	file.cached = true // a drop during the read has left out these pages
+	file.cached = true // even if dropPagesLocked has run during the read
 	if losses != s.Losses() {
 		return false
 	}
@@ -129,8 +135,9 @@ func (s *Sharer) sweepDirLocked(home ids.Ino, dir *dirRights) {
 	}
 }
 
-// coverReadersLocked asks for the rights to the files that are open for reading without them. Such a
-// file was created in the queue, is from before a live upgrade, or has lost its rights.
+// coverReadersLocked asks for the uses of each file that is open for reading and lacks them, and
+// returns the requests. Such a file was created in the queue, was opened before a live upgrade, or
+// has lost its rights. Without the uses, a writer would not wait for this mount's kernel.
 func (s *Sharer) coverReadersLocked() (made []*request) {
 	if s.readers == 0 || s.isRefusedLocked() {
 		return nil
@@ -151,7 +158,9 @@ func (s *Sharer) coverReadersLocked() (made []*request) {
 }
 
 // recordReadersLocked returns once the namespace knows of all files that are open for reading. No
-// other mount can see a queued file, so its creator needs rights only when its exclusive lease ends.
+// other mount can reach a queued file, so the creator opens the file without rights. The creator
+// must have the rights before its exclusive lease ends, or the next writer would not refresh the
+// creator's kernel.
 func (s *Sharer) recordReadersLocked(ctx context.Context) error {
 	made := s.coverReadersLocked()
 	return s.awaitLocked(ctx, func() bool {
@@ -159,8 +168,10 @@ func (s *Sharer) recordReadersLocked(ctx context.Context) error {
 	})
 }
 
-// AnnouncePause makes writers wait for a mount that is about to be upgraded; see namespace.Share.Pausing. It
-// does not block. Holder.ReturnAll waits until the namespace knows.
+// AnnouncePause tells the namespace that the mount is about to be upgraded; see
+// namespace.Share.Pausing. The kernel keeps its pages while no process answers recalls, so writers
+// must wait for the new process instead of revoking. AnnouncePause does not block. Holder.ReturnAll
+// waits until the namespace knows.
 func (s *Sharer) AnnouncePause() {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()

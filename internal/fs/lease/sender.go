@@ -17,17 +17,23 @@ import (
 )
 
 const (
-	// MaxLag is the time within which a queued change gets its timestamp, as long as the cluster takes less than half of
-	// that for a round of minWindow steps. The writer waits if a change has been queued for half of it.
+	// MaxLag is the time within which a queued change gets its timestamp, and so appears in
+	// history. Half of MaxLag is for waiting in the queue (LE7), and the other half is for the
+	// change's own round. The bound holds as long as the cluster finishes a round of minWindow
+	// steps in that half.
 	MaxLag = 250 * time.Millisecond
 
-	// roundInterval is how long a round collects changes. With several groups, a round costs each of them a sync.
+	// roundInterval is how long a round collects changes. With several groups, each round costs
+	// each group a sync.
 	roundInterval = 40 * time.Millisecond
-	// idleDelay is the pause after which a burst seems to be over, and its round starts.
+	// idleDelay is the pause after which a burst seems to be over, so that the sender starts a
+	// round early.
 	idleDelay = 4 * time.Millisecond
 )
 
-// sendRounds empties the queue. If that fails, it fences the mount, whose programs must not go on without those changes.
+// sendRounds empties the queue. If a round fails, sendRounds fences the mount. The programs have
+// been told that those changes succeeded, and must not go on without them: mv would delete the
+// originals of files that never arrived.
 func (h *Holder) sendRounds(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -64,7 +70,9 @@ func (h *Holder) untilRoundLocked() time.Duration {
 	}
 	idle := h.delegation.used + idleDelay - now
 	if b := q.open(); b != nil && len(b.writers) > 0 {
-		idle = idleDelay // the writer of an open file has more likely been preempted
+		// A new file is still open, so its writer has probably been preempted, and the burst goes
+		// on.
+		idle = idleDelay
 	}
 	if IsForced() {
 		idle = roundInterval
@@ -78,8 +86,13 @@ type submission struct {
 	op, data []byte
 }
 
-// sendRound applies some sealed batches, and returns the result of the last. The contents go first, which no name reaches
-// yet. The lane syncs a group when it turns to the next, so whichever groups crash, a file that has a name is complete.
+// sendRound submits sealed batches, waits until they are applied, and returns the result of the
+// last batch.
+//
+// The contents of the new files go first, while no name leads to them. Before the lane turns from
+// one group to the next, it waits until its operations in the first group are durable. So whichever
+// groups crash, a file that has a name has its contents. The contents are sorted by group to keep
+// those turns few.
 func (h *Holder) sendRound(ctx context.Context, round []*batch) (shards.Result, error) {
 	var fills, batches []submission
 	var empty []*newInode
@@ -95,7 +108,9 @@ func (h *Holder) sendRound(ctx context.Context, round []*batch) (shards.Result, 
 	}
 	owner := func(s submission) ids.Group { g, _ := h.router.Locate(s.sub); return g }
 	slices.SortStableFunc(fills, func(a, b submission) int {
-		names := owner(batches[0]) // its group comes last
+		// The XOR is 0 for the namespace's own group, which therefore comes last, next to the
+		// batches.
+		names := owner(batches[0])
 		return cmp.Compare(owner(b)^names, owner(a)^names)
 	})
 	res, err := h.submitAll(ctx, fills)
@@ -111,9 +126,13 @@ func (h *Holder) sendRound(ctx context.Context, round []*batch) (shards.Result, 
 	return res, err
 }
 
-// readEmpty reads the attributes of new files that have no record in their shards, because a remote shard reports the
-// changes only of files that the mount has written or read. It may give up: after an outage, the shard reports that anything
-// may have changed.
+// readEmpty reads the attributes of the new files that are empty, and so have no record in their
+// shards.
+//
+// A remote shard tells a mount about changes only of the files that the mount has written or read.
+// Without this read, the mount would not hear of another mount's first write, and its kernel would
+// keep the size 0. readEmpty may give up if a group is down: after an outage, the shard reports
+// that anything may have changed.
 func (h *Holder) readEmpty(ctx context.Context, files []*newInode) {
 	ctx, cancel := h.tasks.WithTimeout(ctx, namespace.StallTime)
 	defer cancel()
@@ -126,7 +145,9 @@ func (h *Holder) readEmpty(ctx context.Context, files []*newInode) {
 	if h.router.Prefetch(ctx, spans, h.router.Mark()) != nil {
 		return
 	}
-	// A shard that has lost changes since the reservation takes a file without a record for lost.
+	// If a shard has lost data since the inode numbers were reserved, the shard takes a file
+	// without a record for one of the lost files. Such a file needs a record that says that it is
+	// empty.
 	var fills []submission
 	for _, n := range files {
 		if sub := ids.ShardOf(n.fill.Ino, h.cfg.Shards); h.accepts(sub) {
@@ -139,7 +160,9 @@ func (h *Holder) readEmpty(ctx context.Context, files []*newInode) {
 	_, _ = h.submitAll(ctx, fills) // on failure, the file reports its loss
 }
 
-// submitAll submits operations and waits for their results, through any outage. It returns that of the last.
+// submitAll submits operations, waits for all results, and returns the last result. It waits
+// through any outage, even on a soft mount, because the calls have returned and nobody is left to
+// get an error.
 func (h *Holder) submitAll(ctx context.Context, all []submission) (res shards.Result, err error) {
 	var calls []*router.Call
 	for len(calls) < len(all) {
@@ -165,7 +188,9 @@ func (h *Holder) submitAll(ctx context.Context, all []submission) (res shards.Re
 	return res, nil
 }
 
-// finishRoundLocked removes the batches that have been applied from the queue, and prepares for the next round.
+// finishRoundLocked removes the applied batches from the queue, and prepares for the next round. A
+// row that a later batch has written again stays in the draft. The result of the last batch may
+// tell the mount to stop queueing.
 func (h *Holder) finishRoundLocked(round []*batch, last shards.Result, took time.Duration) {
 	q, d, before := &h.queue, h.delegation, h.queue.bytes
 	var parents []ids.Ino
@@ -202,7 +227,8 @@ func (h *Holder) finishRoundLocked(round []*batch, last shards.Result, took time
 	})
 }
 
-// adapt sizes the queue so that a round takes under half of MaxLag, given how long one with some bytes has taken.
+// adapt sizes the queue so that a round takes under half of MaxLag. took is the duration of the
+// last round, and bytes is the size of its contents.
 func (q *queue) adapt(took time.Duration, bytes int) {
 	if took > MaxLag/2 {
 		q.window, q.maxBytes = max(q.window/2, minWindow), max(q.maxBytes/2, minQueuedBytes)

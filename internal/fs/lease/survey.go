@@ -81,14 +81,15 @@ func (h *Holder) survey(ctx index.Scope, s *survey) {
 	}
 }
 
-// isWorkTree reports whether a directory is the top of a git repository. Before git walks that, it reads a few files
-// in each of many directories, none of which would earn a lease by itself.
+// isWorkTree reports whether a directory is the top of a git repository. Before git walks a
+// repository, it reads a few files in each of many directories. None of those directories would
+// earn a lease by itself, so the survey takes the whole tree.
 func (h *Holder) isWorkTree(ctx index.Scope, dir ids.Ino) bool {
 	_, _, err := namespace.Lookup(h.router.Applied(ctx, ids.Namespace), dir, ".git")
 	return err == nil
 }
 
-// held returns the lease on a directory, which is zero if there is none.
+// held returns the lease on a directory, or the zero lease.
 func (h *Holder) held(dir ids.Ino) lease {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -149,12 +150,12 @@ func listSubdirs(names index.Reader, dir ids.Ino) (subdirs []subdir) {
 	return subdirs
 }
 
-// ahead returns subdirs in the order in which the program is likely to visit them, starting with t.current. It may
-// reorder its argument.
+// ahead returns subdirs in the order in which the program is likely to visit them, starting with
+// t.current. It may reorder its argument.
 //
-// A mount cannot lease thousands of directories at once, and each wrong guess makes it list them all again. So ahead
-// takes the order in which t.current follows t.previous most closely. If that order is wrong, the program soon misses
-// again, and a later trail shows the right order.
+// A mount cannot lease thousands of directories at once, and after each wrong guess the mount lists
+// them all again. So ahead takes the order in which t.current follows t.previous most closely. If
+// that order is wrong, the program soon misses again, and a later trail shows the right order.
 func (t trail) ahead(subdirs []subdir) []subdir {
 	find := func(ino ids.Ino) int { return slices.IndexFunc(subdirs, func(s subdir) bool { return s.ino == ino }) }
 	if find(t.current) < 0 {
@@ -165,7 +166,8 @@ func (t trail) ahead(subdirs []subdir) []subdir {
 	for _, order := range visitOrders {
 		slices.SortFunc(subdirs, order)
 		current := find(t.current)
-		step := current - find(t.previous) // under rm -r, a removed directory came before all that are left
+		// Under rm -r, t.previous is gone. Its index is then -1, just before all that are left.
+		step := current - find(t.previous)
 		if step < 0 {
 			step += len(subdirs)
 		}
@@ -177,8 +179,9 @@ func (t trail) ahead(subdirs []subdir) []subdir {
 	return best
 }
 
-// fetchListings fetches the inodes of directories, and the entries of those that fit into a budget of entries. It
-// returns the latter.
+// fetchListings fetches the inodes of directories. It also fetches the entries of as many
+// directories as fit into *budget, subtracts those entries from *budget, and returns those
+// directories.
 func (h *Holder) fetchListings(ctx index.Scope, dirs []ids.Ino, budget *int) (listed []ids.Ino) {
 	var inodes, listings []router.Span
 	for _, dir := range dirs {
@@ -196,7 +199,8 @@ func (h *Holder) fetchListings(ctx index.Scope, dirs []ids.Ino, budget *int) (li
 	return listed
 }
 
-// fetchFiles fetches what stat(2) needs for the entries of directories, as far as the leases cover it, and spans.
+// fetchFiles fetches the given spans, and the rows that stat(2) needs for the entries of dirs. It
+// leaves out the rows that no lease covers.
 func (h *Holder) fetchFiles(ctx index.Scope, dirs []ids.Ino, held func(ids.Ino) lease, spans ...router.Span) {
 	var since router.Mark
 	for _, dir := range dirs {
@@ -213,7 +217,9 @@ func (h *Holder) fetchFiles(ctx index.Scope, dirs []ids.Ino, held func(ids.Ino) 
 		})
 	}
 	seen := make([]bool, h.cfg.Shards+1)
-	for _, s := range spans { // a file without attributes is empty unless its shard has lost them
+	// A file without attributes is empty, unless its shard has lost data. So stat(2) also reads the
+	// row in which each shard records a loss.
+	for _, s := range spans {
 		if s.Sub != ids.Namespace && !seen[s.Sub] {
 			seen[s.Sub], spans = true, append(spans, router.Span{Sub: s.Sub, Key: contents.LossKey()})
 		}
