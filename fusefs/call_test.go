@@ -18,7 +18,8 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/rpc"
-	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 )
 
 var (
@@ -161,9 +162,9 @@ func TestCallPathsAndTimes(t *testing.T) {
 func TestMissedMoment(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir d; echo old >d/f")
-	now := func() hlc.Timestamp { return m.store.Must(ids.Namespace, namespace.NoOp()).Timestamp }
+	now := func() hlc.Timestamp { return m.store.Must(ids.Namespace, locks.NoOp()).Timestamp }
 	before, missed := now(), now()
-	after := m.store.Must(ids.Namespace, namespace.Missed{Since: before}.Encode()).Timestamp
+	after := m.store.Must(ids.Namespace, retain.Missed{Since: before}.Encode()).Timestamp
 	if _, err := m.events(t, mountcall.LogRequest{Path: "d", Since: before + 1}); err != nil {
 		t.Errorf("the log after the last known moment: %v", err)
 	}

@@ -14,7 +14,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // U29: a mount of a subdirectory shows neither the present nor the past of anything else.
@@ -70,7 +70,7 @@ func TestReadOnlyMount(t *testing.T) {
 	whole.unmount(t)
 	must(t, whole.store.Drain(t.Context())) // the unmount has reported that f was closed
 	whole.store.FailWith(func(sub ids.Subgroup, op []byte) errs.Kind {
-		if sub != ids.Namespace || !namespace.ChangesLocks(op) {
+		if sub != ids.Namespace || !locks.ChangesLocks(op) {
 			t.Errorf("submitted %x to subgroup %d", op, sub)
 		}
 		return errs.OK

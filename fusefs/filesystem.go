@@ -20,7 +20,8 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/lograte"
 	"dfs/internal/leaf/tasks"
-	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 )
 
 // filesystem implements the FUSE request handlers, which the connection calls concurrently. They
@@ -123,7 +124,7 @@ func (k *kernel) Evict(inos []ids.Ino) {
 // AwaitReleases implements vfs.Kernel. The number of a historical file is a hash, so it stands for all of them.
 func (k *kernel) AwaitReleases(ctx context.Context, number ids.Ino) error {
 	return k.conn.AwaitReleases(ctx, k.handles.fileIDs, func(node uint64) bool {
-		if number&namespace.HistoricalLock != 0 {
+		if number&locks.HistoricalLock != 0 {
 			return node&historicalBit != 0
 		}
 		return nodeID(node).liveIno() == number
@@ -155,7 +156,7 @@ func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timesta
 // onNamespace is vfs.Config.OnNamespace.
 func (f *filesystem) onNamespace(op []byte) {
 	f.history.NamespaceChanged()
-	if op == nil || namespace.IsPurge(op) {
+	if op == nil || retain.IsPurge(op) {
 		tasks.Poke(f.purges.wake)
 	}
 }

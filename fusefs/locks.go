@@ -7,7 +7,7 @@ import (
 
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/vfs"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // lockRequest checks a request to lock or unlock, and converts it.
@@ -16,14 +16,14 @@ func (f *filesystem) lockRequest(in *fuse.LkIn) (vfs.LockRequest, fuse.Status) {
 	if h == nil {
 		return vfs.LockRequest{}, f.handles.refuse(in.Fh)
 	}
-	l := namespace.Lock{
-		Owner: namespace.LockOwner{ID: in.Owner}, Exclusive: in.Lk.Typ == syscall.F_WRLCK,
+	l := locks.Lock{
+		Owner: locks.Owner{ID: in.Owner}, Exclusive: in.Lk.Typ == syscall.F_WRLCK,
 		Start: in.Lk.Start, End: in.Lk.End, PID: in.Lk.Pid,
 	}
 	if in.LkFlags&fuse.FUSE_LK_FLOCK != 0 {
-		l.Flock, l.Start, l.End = true, 0, namespace.MaxLockEnd
+		l.Flock, l.Start, l.End = true, 0, locks.MaxEnd
 	}
-	if l.Start > l.End || l.End > namespace.MaxLockEnd || in.Lk.Typ > syscall.F_UNLCK {
+	if l.Start > l.End || l.End > locks.MaxEnd || in.Lk.Typ > syscall.F_UNLCK {
 		return vfs.LockRequest{}, fuse.EINVAL
 	}
 	return vfs.LockRequest{Handle: h.file, Lock: l}, fuse.OK

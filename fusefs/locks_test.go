@@ -13,7 +13,7 @@ import (
 	"dfs/fusefs/internal/conn"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // lockIn encodes a struct fuse_lk_in that covers the whole file.
@@ -21,7 +21,7 @@ func lockIn(fh, owner uint64, typ uint32, flags uint32) []byte {
 	b := binary.NativeEndian.AppendUint64(nil, fh)
 	b = binary.NativeEndian.AppendUint64(b, owner)
 	b = binary.NativeEndian.AppendUint64(b, 0)
-	b = binary.NativeEndian.AppendUint64(b, namespace.MaxLockEnd)
+	b = binary.NativeEndian.AppendUint64(b, locks.MaxEnd)
 	for _, v := range []uint32{typ, 77, flags, 0} {
 		b = binary.NativeEndian.AppendUint32(b, v)
 	}
@@ -29,7 +29,7 @@ func lockIn(fh, owner uint64, typ uint32, flags uint32) []byte {
 }
 
 // newLockedFile returns a wire with an open file on which another node holds an exclusive lock.
-func newLockedFile(t *testing.T) (w *wire, node, fh uint64, theirs namespace.LockOwner) {
+func newLockedFile(t *testing.T) (w *wire, node, fh uint64, theirs locks.Owner) {
 	w = newWire(t)
 	create := binary.NativeEndian.AppendUint32(nil, unix.O_RDWR)
 	create = append(binary.NativeEndian.AppendUint32(create, 0o100644), make([]byte, 8)...)
@@ -38,18 +38,18 @@ func newLockedFile(t *testing.T) (w *wire, node, fh uint64, theirs namespace.Loc
 		t.Fatal(status)
 	}
 	node, fh = binary.NativeEndian.Uint64(reply), binary.NativeEndian.Uint64(reply[128:])
-	theirs = namespace.LockOwner{Node: vfstest.Other, Incarnation: 3, ID: 1}
-	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetLock{
-		Ino: ids.Ino(node), Lock: namespace.Lock{Owner: theirs, Exclusive: true, End: namespace.MaxLockEnd, PID: 9},
+	theirs = locks.Owner{Node: vfstest.Other, Incarnation: 3, ID: 1}
+	w.store.MustFrom(vfstest.Other, ids.Namespace, locks.SetLock{
+		Ino: ids.Ino(node), Lock: locks.Lock{Owner: theirs, Exclusive: true, End: locks.MaxEnd, PID: 9},
 	}.Encode())
 	return w, node, fh, theirs
 }
 
-func (w *wire) lockHolders(ino uint64) (holders []namespace.LockOwner) {
-	res := w.store.Must(ids.Namespace, namespace.TestLock{
-		Ino: ids.Ino(ino), Lock: namespace.Lock{Exclusive: true, End: namespace.MaxLockEnd},
+func (w *wire) lockHolders(ino uint64) (holders []locks.Owner) {
+	res := w.store.Must(ids.Namespace, locks.TestLock{
+		Ino: ids.Ino(ino), Lock: locks.Lock{Exclusive: true, End: locks.MaxEnd},
 	}.Encode())
-	if lock, err := namespace.DecodeLockResult(res.Body); err == nil && !lock.Granted {
+	if lock, err := locks.DecodeResult(res.Body); err == nil && !lock.Granted {
 		holders = append(holders, lock.Holder.Owner)
 	}
 	return holders
@@ -69,18 +69,18 @@ func TestLocksOfOtherNodes(t *testing.T) {
 	w.f.subscribe()
 	wait := func(signal bool) fuse.Status {
 		cancel, done := make(chan struct{}), make(chan fuse.Status)
-		in := fuse.LkIn{Fh: fh, Owner: 5, Lk: fuse.FileLock{Typ: syscall.F_RDLCK, End: namespace.MaxLockEnd}}
+		in := fuse.LkIn{Fh: fh, Owner: 5, Lk: fuse.FileLock{Typ: syscall.F_RDLCK, End: locks.MaxEnd}}
 		ticket := w.f.fs.Save().Tickets + 1
 		go func() { done <- w.f.SetLkw(cancel, &in) }()
 		eventually(t, "the request is queued", func() bool {
-			owner := namespace.LockOwner{Node: vfstest.Self, Incarnation: 1, ID: 5}
-			return namespace.IsWaiting(w.store.Rows(ids.Namespace), ids.Ino(node), owner, ticket)
+			owner := locks.Owner{Node: vfstest.Self, Incarnation: 1, ID: 5}
+			return locks.IsWaiting(w.store.Rows(ids.Namespace), ids.Ino(node), owner, ticket)
 		})
 		if signal {
 			close(cancel)
 		} else {
 			w.store.MustFrom(vfstest.Other, ids.Namespace,
-				namespace.ReleaseNode{Node: vfstest.Other, Incarnation: 3}.Encode())
+				locks.ReleaseNode{Node: vfstest.Other, Incarnation: 3}.Encode())
 		}
 		return <-done
 	}
@@ -110,8 +110,8 @@ func TestLocksOfOtherNodes(t *testing.T) {
 // U10: only the conflicting locks of a long-unreachable node are revoked.
 func TestLocksOfUnreachableNode(t *testing.T) {
 	w, node, fh, theirs := newLockedFile(t)
-	other := namespace.Lock{Owner: theirs, Flock: true, Exclusive: true, End: namespace.MaxLockEnd}
-	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetLock{Ino: ids.Ino(node), Lock: other}.Encode())
+	other := locks.Lock{Owner: theirs, Flock: true, Exclusive: true, End: locks.MaxEnd}
+	w.store.MustFrom(vfstest.Other, ids.Namespace, locks.SetLock{Ino: ids.Ino(node), Lock: other}.Encode())
 	w.store.OtherSilent.Store(true)
 	if status, _ := w.call(conn.OpSetlk, node, lockIn(fh, 5, syscall.F_WRLCK, 0)); status != 0 {
 		t.Fatalf("U10: SETLK: %d", status)
@@ -132,8 +132,8 @@ func TestLocksOfUnreachableNode(t *testing.T) {
 // U10: closing a handle releases its locks, and a new mount releases those of the previous one.
 func TestCloseAndRemountReleaseLocks(t *testing.T) {
 	w, node, fh, theirs := newLockedFile(t)
-	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlock{
-		Ino: ids.Ino(node), Owner: theirs, End: namespace.MaxLockEnd,
+	w.store.MustFrom(vfstest.Other, ids.Namespace, locks.Unlock{
+		Ino: ids.Ino(node), Owner: theirs, End: locks.MaxEnd,
 	}.Encode())
 	if status, _ := w.call(conn.OpSetlk, node, lockIn(fh, 5, syscall.F_WRLCK, 0)); status != 0 {
 		t.Fatal(status)
@@ -148,9 +148,9 @@ func TestCloseAndRemountReleaseLocks(t *testing.T) {
 	if holders := w.lockHolders(node); len(holders) != 0 {
 		t.Fatalf("U10: held by %v", holders)
 	}
-	old := namespace.LockOwner{Node: vfstest.Self, Incarnation: 1, ID: 8}
-	w.store.Must(ids.Namespace, namespace.SetLock{
-		Ino: ids.Ino(node), Lock: namespace.Lock{Owner: old, Exclusive: true, End: 9},
+	old := locks.Owner{Node: vfstest.Self, Incarnation: 1, ID: 8}
+	w.store.Must(ids.Namespace, locks.SetLock{
+		Ino: ids.Ino(node), Lock: locks.Lock{Owner: old, Exclusive: true, End: 9},
 	}.Encode())
 	newUnmounted(context.Background(), w.f.cfg).fs.Start(context.Background())
 	if holders := w.lockHolders(node); len(holders) != 0 {
@@ -161,8 +161,8 @@ func TestCloseAndRemountReleaseLocks(t *testing.T) {
 // U10: a late RELEASE does not drop a lock that the process has since taken through a new handle.
 func TestReleaseFreesNoNewLock(t *testing.T) {
 	w, node, first, theirs := newLockedFile(t)
-	w.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlock{
-		Ino: ids.Ino(node), Owner: theirs, End: namespace.MaxLockEnd,
+	w.store.MustFrom(vfstest.Other, ids.Namespace, locks.Unlock{
+		Ino: ids.Ino(node), Owner: theirs, End: locks.MaxEnd,
 	}.Encode())
 	lock := func(fh uint64) {
 		t.Helper()

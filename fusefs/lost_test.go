@@ -19,7 +19,8 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 )
 
 // A write to a lost file fails at once, until the file is truncated. Any backup counts as newer.
@@ -83,11 +84,11 @@ func TestDiffListsLostFiles(t *testing.T) {
 func TestLogAcrossGap(t *testing.T) {
 	for _, names := range []bool{true, false} {
 		m := mount(t)
-		now := func() hlc.Timestamp { return m.store.Must(ids.Namespace, namespace.NoOp()).Timestamp }
+		now := func() hlc.Timestamp { return m.store.Must(ids.Namespace, locks.NoOp()).Timestamp }
 		m.sh(t, "mkdir d; echo old >d/f")
 		good, gap := now(), hlc.Gap{After: now()}
 		if now(); names {
-			gap.Before = m.store.Must(ids.Namespace, namespace.Missed{Since: gap.After}.Encode()).Timestamp
+			gap.Before = m.store.Must(ids.Namespace, retain.Missed{Since: gap.After}.Encode()).Timestamp
 		} else {
 			gap.Before = m.store.Declare(t, func(w index.Writer, at hlc.Timestamp) {
 				contents.DeclareLoss(w, gap.After, at, 0)
@@ -166,7 +167,7 @@ func TestPageAcrossGap(t *testing.T) {
 				t.Errorf("%s: %s, %v, gaps %v; want %v", view, response.Status, err, reply.Gaps, want)
 			}
 		}
-		since := m.store.Must(ids.Namespace, namespace.NoOp()).Timestamp
-		m.store.Must(ids.Namespace, namespace.Missed{Since: since}.Encode())
+		since := m.store.Must(ids.Namespace, locks.NoOp()).Timestamp
+		m.store.Must(ids.Namespace, retain.Missed{Since: since}.Encode())
 	}
 }

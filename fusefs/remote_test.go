@@ -22,6 +22,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 func TestPosixRemote(t *testing.T) {
@@ -148,9 +149,9 @@ func TestRemoteLockWaiter(t *testing.T) {
 	for _, failover := range []bool{false, true} {
 		m, s := mountRemote(t)
 		f := m.openFile(t, "f", os.O_RDWR)
-		ino, other := ids.Ino(cachedIno(t, f)), namespace.LockOwner{Node: vfstest.Other, Incarnation: 1}
-		held := namespace.Lock{Owner: other, Flock: true, Exclusive: true, End: namespace.MaxLockEnd}
-		m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetLock{Ino: ino, Lock: held}.Encode())
+		ino, other := ids.Ino(cachedIno(t, f)), locks.Owner{Node: vfstest.Other, Incarnation: 1}
+		held := locks.Lock{Owner: other, Flock: true, Exclusive: true, End: locks.MaxEnd}
+		m.store.MustFrom(vfstest.Other, ids.Namespace, locks.SetLock{Ino: ino, Lock: held}.Encode())
 		fd := int(f.Fd())
 		granted := inBackground(func() {
 			for unix.Flock(fd, unix.LOCK_EX) == unix.EINTR {
@@ -167,7 +168,7 @@ func TestRemoteLockWaiter(t *testing.T) {
 			return false
 		})
 		unlock := func() {
-			op := namespace.Unlock{Ino: ino, Owner: other, Flock: true, End: namespace.MaxLockEnd}
+			op := locks.Unlock{Ino: ino, Owner: other, Flock: true, End: locks.MaxEnd}
 			m.store.MustFrom(vfstest.Other, ids.Namespace, op.Encode())
 		}
 		if failover {

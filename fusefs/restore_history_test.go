@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A restore leaves alone what a subdirectory's rule has discarded. Any other gap is an error.
@@ -24,11 +25,11 @@ func TestRestoreOfDiscardedHistory(t *testing.T) {
 	ino := func(path string) ids.Ino { return ids.Ino(stat(t, m.dir+"/d/"+path).Ino) }
 	horizon := m.store.Mark()
 	discard := func(path string) {
-		h := namespace.InodeHorizon{Ino: ino(path), Horizon: namespace.NextHorizon(m.store.Index, ino(path), horizon)}
-		m.store.Must(ids.Namespace, namespace.Expire{Cutoff: horizon, Inodes: []namespace.InodeHorizon{h}}.Encode())
+		h := retain.InodeHorizon{Ino: ino(path), Horizon: namespace.NextHorizon(m.store.Index, ino(path), horizon)}
+		m.store.Must(ids.Namespace, retain.Expire{Cutoff: horizon, Inodes: []retain.InodeHorizon{h}}.Encode())
 	}
 	for dir, path := range map[string]string{"scratch": "scratch", "db": "db/table"} {
-		m.store.Must(ids.Namespace, namespace.SetKeep{Dir: ino(dir)}.Encode())
+		m.store.Must(ids.Namespace, retain.SetKeep{Dir: ino(dir)}.Encode())
 		discard(path)
 	}
 	if got := m.restore(t, restoreRequest{Path: "d", At: at, To: "copy"}).Expired; len(got) != 2 {

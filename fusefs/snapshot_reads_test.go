@@ -12,7 +12,7 @@ import (
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // An archive of a snapshot takes few requests for each file.
@@ -50,7 +50,7 @@ func TestLookupsInSnapshotAreCheap(t *testing.T) {
 	store := vfstest.NewStore()
 	defer store.Close()
 	store.Run(t, "mkdir home; chmod home 700; mkdir home/src; mkdir home/src/d; write home/src/d/f 1")
-	store.MustFrom(vfstest.Other, ids.Namespace, namespace.Snapshot{Name: "s"}.Encode())
+	store.MustFrom(vfstest.Other, ids.Namespace, retain.Snapshot{Name: "s"}.Encode())
 	f := newUnmounted(t.Context(), Config{Store: store}.withDefaults())
 	defer f.cache.Close()
 	var reads, detached atomic.Int64

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // snapshotEditor serves the requests that change the entries of @snapshots.
@@ -45,7 +46,7 @@ func (e *snapshotEditor) create(ctx *vfs.Caller, dir ids.Ino, in *fuse.MkdirIn, 
 		return err
 	}
 	mode := namespace.Directory.Mode() | in.Mode&^in.Umask&namespace.ModePerm
-	op := namespace.Snapshot{Dir: dir, Name: name, Attr: namespace.SnapshotAttr{Mode: mode, UID: in.Uid, GID: in.Gid}}
+	op := retain.Snapshot{Dir: dir, Name: name, Attr: retain.SnapshotAttr{Mode: mode, UID: in.Uid, GID: in.Gid}}
 	_, err := e.fs.Do(ctx, ids.Namespace, op.Encode())
 	return err
 }
@@ -61,7 +62,7 @@ func (e *snapshotEditor) rename(ctx *vfs.Caller, dir ids.Ino, in *fuse.RenameIn,
 	if err := e.checkOwner(ctx, dir, oldName); err != nil {
 		return err
 	}
-	op := namespace.RenameSnapshot{Dir: dir, OldName: oldName, NewName: newName}
+	op := retain.RenameSnapshot{Dir: dir, OldName: oldName, NewName: newName}
 	_, err := e.fs.Do(ctx, ids.Namespace, op.Encode())
 	return err
 }
@@ -74,7 +75,7 @@ func (e *snapshotEditor) remove(ctx *vfs.Caller, dir ids.Ino, name string) error
 	if err := e.checkOwner(ctx, dir, name); err != nil {
 		return err
 	}
-	_, err := e.fs.Do(ctx, ids.Namespace, namespace.RemoveSnapshot{Dir: dir, Name: name}.Encode())
+	_, err := e.fs.Do(ctx, ids.Namespace, retain.RemoveSnapshot{Dir: dir, Name: name}.Encode())
 	return err
 }
 

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // U3: a listing that outlasts the retention period still returns every name that existed
@@ -143,7 +144,7 @@ func TestExpiredTimestamp(t *testing.T) {
 	must(t, d.Close())
 	eventually(t, "the timestamp is unpinned", func() bool {
 		must(t, m.f.history.Pins.Update(t.Context(), hlc.Latest, false))
-		return len(namespace.ExpiredPins(m.store.Rows(ids.Namespace))) == 0
+		return len(retain.ExpiredPins(m.store.Rows(ids.Namespace))) == 0
 	})
 	m.store.GC()
 	if got := read(t, p("@t="+then+"/f")); got != "one" {
@@ -184,7 +185,7 @@ func TestSnapshotNamedLikeTime(t *testing.T) {
 	const name = "Sun Nov 22 10:42:07 UTC 2020"
 	file := filepath.Join(m.dir, "file")
 	must(t, os.WriteFile(file, []byte("old"), 0o600))
-	m.store.Must(ids.Namespace, namespace.Snapshot{Name: name}.Encode())
+	m.store.Must(ids.Namespace, retain.Snapshot{Name: name}.Encode())
 	must(t, os.WriteFile(file, []byte("new"), 0o600))
 	for _, path := range []string{"file@t=" + name, "@t=" + name + "/file", "@snapshots/" + name + "/file"} {
 		if got, err := os.ReadFile(filepath.Join(m.dir, path)); string(got) != "old" {

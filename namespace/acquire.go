@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
 )
 
 // Acquire asks for exclusive leases, and reserves inode numbers. It grants the directories on which no other mount has
@@ -245,7 +246,7 @@ func (c *change) orphanRanges(ranges Ranges, below ids.Ino) {
 
 // Encode implements Op.
 func (o Acquire) Encode() []byte {
-	b := codec.AppendUvarints(codec.AppendBool(o.Holder.begin(codeAcquire), o.Begin), uint64(o.Root))
+	b := codec.AppendUvarints(codec.AppendBool(o.Holder.begin(opcode.Acquire), o.Begin), uint64(o.Root))
 	return codec.AppendUvarints(codec.AppendList(codec.AppendList(b, o.Needed), o.Likely), uint64(o.Numbers))
 }
 

@@ -8,6 +8,8 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
+	"dfs/namespace/retain"
 )
 
 // Apply executes an encoded operation at timestamp now and returns the encoded result, which the
@@ -43,22 +45,11 @@ func (c *change) run(op []byte) (errs.Kind, []byte) {
 }
 
 func (c *change) runDecoded(o Op, op []byte) (errs.Kind, []byte) {
-	kind, result := o.apply(c)
+	kind, result := c.dispatch(o)
 	if kind == errs.OK {
 		kind = c.meter(op)
 	}
 	return kind, result
-}
-
-// checkName validates the name of a directory entry.
-func checkName(name string) errs.Kind {
-	switch {
-	case name == "" || name == "." || name == ".." || strings.ContainsAny(name, "/\x00"):
-		return errs.Invalid
-	case len(name) > MaxName:
-		return errs.NameTooLong
-	}
-	return errs.OK
 }
 
 func (c *change) inodeResult(n *loadedInode) (errs.Kind, []byte) {
@@ -90,7 +81,7 @@ func (o Create) check() errs.Kind {
 	case strings.IndexByte(o.Target, 0) >= 0:
 		return errs.Invalid
 	}
-	return checkName(o.Name)
+	return table.CheckName(o.Name)
 }
 
 func (o Create) apply(c *change) (errs.Kind, []byte) {
@@ -210,7 +201,7 @@ func (c *change) dropLink(dir, n *loadedInode) (orphan bool) {
 	if n.IsDir() {
 		n.Nlink = 0
 		dir.Nlink--
-		c.forgetSnapshots(n.ino)
+		retain.ForgetSnapshots(tx{c}, n.ino)
 	} else {
 		n.Nlink--
 	}
@@ -226,7 +217,7 @@ func (c *change) dropLink(dir, n *loadedInode) (orphan bool) {
 }
 
 func (o Link) apply(c *change) (errs.Kind, []byte) {
-	if kind := checkName(o.Name); kind != errs.OK {
+	if kind := table.CheckName(o.Name); kind != errs.OK {
 		return kind, nil
 	}
 	dir, kind := c.dir(o.Parent)
@@ -267,7 +258,7 @@ func (o Link) apply(c *change) (errs.Kind, []byte) {
 // loadForRemoval loads a directory and the inode of one of its entries, and checks that the entry
 // may be removed.
 func (c *change) loadForRemoval(parent ids.Ino, name string) (dir, n *loadedInode, kind errs.Kind) {
-	if kind := checkName(name); kind != errs.OK {
+	if kind := table.CheckName(name); kind != errs.OK {
 		return nil, nil, kind
 	}
 	dir, kind = c.dir(parent)
@@ -304,7 +295,7 @@ func (o Rmdir) apply(c *change) (errs.Kind, []byte) {
 		return kind, nil
 	case !n.IsDir():
 		return errs.NotDirectory, nil
-	case n.Entries > 0 || HasSnapshots(c.r, n.ino):
+	case n.Entries > 0 || retain.HasSnapshots(c.r, n.ino):
 		return errs.NotEmpty, nil
 	}
 	orphan := c.unlink(dir, o.Name, n)

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
 )
 
 // authorMark precedes the author at the end of an operation.
@@ -25,12 +26,9 @@ func appendAuthor(b []byte, a ids.Author) []byte {
 
 // TakesAuthor reports whether an encoded operation is of a type that may have an author.
 func TakesAuthor(op []byte) bool {
-	if len(op) == 0 {
-		return false
-	}
-	switch code(op[0]) {
-	case codeCreate, codeTmpfile, codeLink, codeUnlink, codeRmdir, codeRename,
-		codeSetAttr, codeSetXattr, codeRemoveXattr, codeSetFlags:
+	switch opcode.Of(op) {
+	case opcode.Create, opcode.Tmpfile, opcode.Link, opcode.Unlink, opcode.Rmdir, opcode.Rename,
+		opcode.SetAttr, opcode.SetXattr, opcode.RemoveXattr, opcode.SetFlags:
 		return true
 	}
 	return false

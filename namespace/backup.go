@@ -1,20 +1,20 @@
 package namespace
 
 import (
-	"slices"
+	"bytes"
 
 	"dfs/internal/index"
-	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/retention"
+	"dfs/namespace/internal/table"
+	"dfs/namespace/retain"
 )
 
 // IsUnused reports whether a namespace has never had a file or a snapshot, and has discarded no history. A backup
 // may be restored in place of such a namespace: nothing is lost, no mount knows an inode other than the root,
 // and no garbage collector has rules by which it could delete what is restored.
 func IsUnused(r index.Reader) bool {
-	return LastInode(r) <= ids.RootIno && HoldsChanged(r) == 0 && windowStart(r) == 0 && GetBudget(r).Trims == 0
+	return LastInode(r) <= ids.RootIno && retain.IsUntouched(r)
 }
 
 // RootClaims describes what mounts hold on the root directory. r must show the newest state.
@@ -33,126 +33,22 @@ func RootClaims(r index.Reader) (leased bool, writer ids.NodeID) {
 	return leased, writer
 }
 
-// DiscardedBefore returns a timestamp from which garbage collection keeps every version of every file, other
-// than the extents of a file that is deleted and has no history left.
-func DiscardedBefore(r index.Reader) hlc.Timestamp {
-	t := max(windowStart(r), GetBudget(r).Cutoff)
-	for _, p := range PurgeRecords(r) {
-		t = max(t, p.At)
-	}
-	return t
+// PutSnapshot stores the rows by which a mount finds a snapshot, without the checks of the operation Snapshot. The
+// mount of a backup thus lists the snapshots that the cluster has removed. The caller must put older snapshots first.
+func PutSnapshot(w index.Writer, s retain.SnapshotInfo) {
+	c := newChange(w, int64(s.At))
+	s.Put(tx{c})
+	c.commit(w)
 }
 
-// MissedKey returns the key of the row that Missed changes.
-func MissedKey() []byte { return []byte{tableMissed} }
-
-// IsRetentionKey reports whether a key is that of the row which Retained reads.
-func IsRetentionKey(key []byte) bool { return key[0] == tableRetention }
-
-// A Revert takes a copy of the filesystem back from the state Later to the state Then, at the timestamp At.
-//
-// The copy has received the history after the timestamp Copied by the rules of Later. Those may have discarded
-// versions which the rules of Then still promise, and reading one of them would give wrong bytes.
-type Revert struct {
-	Then, Later index.Reader
-	Copied, At  hlc.Timestamp
+// IsMountKey reports whether the mount of a backup keeps a row for itself, and ignores the cluster's. Those are the rows
+// of PutSnapshot, and all that a read-only mount changes: locks, leases, pins and orphans.
+func IsMountKey(key []byte) bool {
+	tables := []byte{table.Snapshot, table.Hold, table.Pin, table.Orphan}
+	return len(key) > 0 && (table.Unversioned(key) || bytes.Contains(tables, key[:1]))
 }
 
-// Check fails with errs.Stale unless the copy has the whole state at At, apart from the contents of purged files.
-func (r Revert) Check() error {
-	if _, missed := GapAt(r.Later, r.At); missed {
-		return errs.New(errs.Stale, "the cluster had lost its state at that time")
-	}
-	if r.At < windowStart(r.Later) && !isRetained(r.Later, r.At) {
-		return errs.New(errs.Stale, "the cluster had discarded that moment before it was uploaded")
-	}
-	// Before the cutoff, only a snapshot of the root keeps the rows that belong to no inode, such as counters and quotas.
-	if r.At < GetBudget(r.Later).Cutoff && SnapshotAt(r.Later, r.At) != ids.RootIno {
-		return errs.New(errs.Stale, "a retention rule or a budget discarded a part of it before the upload")
-	}
-	for _, h := range Holds(r.Then) {
-		if h.At < r.At && r.isExposed(h.At) && h.NeedsScope(r.Then) && !h.NeedsScope(r.Later) {
-			return errs.New(errs.Stale, "the cluster was still listing the files of a snapshot")
-		}
-	}
-	return nil
-}
-
-// isExposed reports whether the copy has all of a timestamp only if a snapshot has kept it.
-func (r Revert) isExposed(t hlc.Timestamp) bool {
-	return t > r.Copied && t < max(windowStart(r.Later), GetBudget(r.Later).Cutoff)
-}
-
-// Discards returns the operations that make Then promise nothing before At that Later has discarded. They must be
-// applied before NarrowRetained. The contents of the files in lost are purged up to the time of the operations.
-func (r Revert) Discards(lost map[ids.Ino]bool) (ops []Op) {
-	for _, s := range AllSnapshots(r.Then) {
-		if r.isExposed(s.At) && SnapshotAt(r.Later, s.At) == 0 {
-			ops = append(ops, RemoveSnapshot{Dir: s.Dir, Name: s.Name})
-		}
-	}
-	if b := GetBudget(r.Later); b.Trims != GetBudget(r.Then).Trims && b.Cutoff > r.Copied {
-		ops = append(ops, Expire{Cutoff: r.At})
-		for inodes := range slices.Chunk(r.horizons(), MaxTrim) {
-			ops = append(ops, Expire{Cutoff: r.At, Inodes: inodes})
-		}
-	}
-	var request PurgeRequest
-	for _, p := range PurgeRecords(r.Later) {
-		if p.At > r.At {
-			request = p.PurgeRequest
-			ops = append(ops, Purge{PurgeRequest: request})
-		}
-	}
-	files := r.Purged()
-	for i, f := range files {
-		if files[i].Before = min(f.Before, r.At); lost[f.Ino] {
-			files[i].Before = hlc.Latest
-		}
-	}
-	for files := range slices.Chunk(files, MaxPurge) {
-		ops = append(ops, Purge{request, files})
-	}
-	return ops
-}
-
-// horizons returns the horizons that have advanced beyond Copied since Then, but no further than to At.
-func (r Revert) horizons() (advanced []InodeHorizon) {
-	last := LastInode(r.Then)
-	r.Later.Scan([]byte{tableHorizon}, inoKey(tableHorizon, last+1, 0), func(k, v []byte) bool {
-		s := mustSpan(k, v)
-		for ino := s.first; ino <= min(s.last, last); ino++ {
-			h, old := s.Horizon, spanOf(r.Then, ino)
-			if h != Erased || !Deleted(r.Then, ino) {
-				h = Horizon{Before: min(h.Before, r.At), Stable: min(h.Stable, r.At)}
-			}
-			if h.Before > max(old.Before, r.Copied) {
-				advanced = append(advanced, InodeHorizon{ino, h})
-			}
-			ino = max(ino, old.last)
-		}
-		return true
-	})
-	return advanced
-}
-
-// Purged returns the files of Then of which Later has purged more, in ascending order.
-func (r Revert) Purged() (files []PurgedFile) {
-	r.Later.Scan(PurgedKey(0), PurgedKey(LastInode(r.Then)+1), func(k, _ []byte) bool {
-		if before := PurgedBefore(r.Later, keyIno(k)); before > PurgedBefore(r.Then, keyIno(k)) {
-			files = append(files, PurgedFile{keyIno(k), before})
-		}
-		return true
-	})
-	return files
-}
-
-// NarrowRetained makes a namespace that has gone back to t retain only the timestamps that k retains, which are
-// those of a later state, and those of its own snapshots.
-func NarrowRetained(w index.Writer, k retention.Retained, t hlc.Timestamp) {
-	policy, _ := Retained(w)
-	k.From = min(k.From, t)
-	points := slices.Compact(slices.Sorted(slices.Values(slices.Concat(k.Points, SnapshotTimes(w)))))
-	k.Points = slices.DeleteFunc(points, func(point hlc.Timestamp) bool { return point >= k.From })
-	w.Put(retentionKey, encodeRetention(policy, k))
+// NewRevert returns the Revert with the given fields, and with the Tree of then.
+func NewRevert(then, later index.Reader, copied, at hlc.Timestamp) retain.Revert {
+	return retain.Revert{Then: then, Later: later, Tree: TreeOf(then), Copied: copied, At: at}
 }

@@ -13,6 +13,9 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
+	"dfs/namespace/retain"
 )
 
 const (
@@ -94,7 +97,7 @@ func PreviewStep(r index.Reader, s Step, quota ids.Quota) (p Preview) {
 }
 
 // RemovalKey returns the key that PreviewStep reads to remove a directory, apart from inodes and entries.
-func RemovalKey(dir ids.Ino) []byte { return snapshotKey(dir, "") }
+func RemovalKey(dir ids.Ino) []byte { return retain.SummaryKey(dir) }
 
 // A steadyReader gives the same answer whenever it is asked for a directory entry. An operation relies on finding the
 // inode of an entry, and loadStep has checked that only for the first answer.
@@ -110,7 +113,7 @@ func (r *steadyReader) Get(key []byte) ([]byte, bool) {
 		}
 	}
 	value, ok := r.Reader.Get(key)
-	if key[0] == tableDirent {
+	if key[0] == table.Dirent {
 		r.entries = append(r.entries, Row{key, value, !ok})
 	}
 	return value, ok
@@ -273,7 +276,7 @@ func (b *batchRun) applyStep(s Step, now int64) errs.Kind {
 
 // Encode implements Op.
 func (o Batch) Encode() []byte {
-	b, last := codec.AppendUvarints(o.Holder.begin(codeBatch), o.Number, uint64(len(o.Steps))), int64(0)
+	b, last := codec.AppendUvarints(o.Holder.begin(opcode.Batch), o.Number, uint64(len(o.Steps))), int64(0)
 	for _, s := range o.Steps {
 		b = binary.AppendUvarint(binary.AppendVarint(codec.AppendBytes(b, s.Op), s.Called-last), uint64(s.Ino))
 		b, last = codec.AppendBool(codec.AppendBool(b, s.Written), s.Closed), s.Called
@@ -305,7 +308,7 @@ func (o Batch) Footprint() (all footprint.Set) {
 
 // StepsOf returns the steps of an encoded Batch, and nil for any other operation.
 func StepsOf(encoded []byte) []Step {
-	if len(encoded) == 0 || code(encoded[0]) != codeBatch {
+	if opcode.Of(encoded) != opcode.Batch {
 		return nil
 	}
 	op, _ := Decode(encoded)

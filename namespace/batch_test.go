@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/retain"
 	"dfs/tests/testenv"
 )
 
@@ -77,10 +78,10 @@ func TestExclusiveConflicts(t *testing.T) {
 	}{
 		{newFile(heldDir, "new"), true}, {newFile(heldDir, "f"), true}, {Unlink{heldDir, "absent"}, true},
 		{Tmpfile{Parent: heldDir}, true}, {Rmdir{topDir, "held"}, true}, {SetAttr{Ino: movedOut, Valid: AttrMode}, true},
-		{Snapshot{Dir: topDir, Name: "s"}, true}, {SetQuota{topDir, Limits{Files: 9}}, true},
+		{retain.Snapshot{Dir: topDir, Name: "s"}, true}, {SetQuota{topDir, Limits{Files: 9}}, true},
 		{Rename{OldParent: ids.RootIno, OldName: "top", NewParent: otherDir, NewName: "top"}, true},
 		{Rename{OldParent: ids.RootIno, OldName: "top", NewParent: ids.RootIno, NewName: "new"}, false},
-		{Snapshot{Dir: otherDir, Name: "s"}, false}, {newFile(topDir, "new"), false},
+		{retain.Snapshot{Dir: otherDir, Name: "s"}, false}, {newFile(topDir, "new"), false},
 	} {
 		h, op := newDelegationTree(t), WithAuthor(c.op.Encode(), ids.Author{Node: writer.Node})
 		h.acquireHeld()

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
 )
 
 // A change is the transaction of one operation. It buffers writes, which reach the index only if
@@ -198,13 +199,13 @@ func (c *change) eachWrite(fn func(write)) {
 func (c *change) commit(w index.Writer) {
 	c.eachWrite(func(wr write) {
 		switch {
-		case wr.remove && unversioned(wr.key):
+		case wr.remove && table.Unversioned(wr.key):
 			w.DeleteUnversioned(wr.key)
 		case wr.remove:
 			w.Delete(wr.key)
 		case wr.isNew:
 			w.Add(wr.key, wr.value)
-		case unversioned(wr.key):
+		case table.Unversioned(wr.key):
 			w.PutUnversioned(wr.key, wr.value)
 		default:
 			w.Put(wr.key, wr.value)

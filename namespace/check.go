@@ -8,6 +8,9 @@ import (
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 )
 
 // Check scans all records and calls report for each violation of T2, T3, T6, T7, T9, T11, T13,
@@ -34,11 +37,11 @@ func Check(r index.Reader, report func(problem string)) {
 		}
 	}
 	c.checkTree()
-	c.checkLocks()
+	locks.Check(r, c.report)
 	c.checkLeases()
 	c.checkRights()
 	c.checkDelegations()
-	c.checkRetention()
+	retain.Check(r, TreeOf(r), c.report)
 	c.checkQuotas()
 }
 
@@ -56,36 +59,36 @@ type checker struct {
 }
 
 func (c *checker) load() {
-	scan := func(table byte, fn func(k, v []byte)) {
-		from, to := tableRange(table)
+	scan := func(id byte, fn func(k, v []byte)) {
+		from, to := table.Range(id)
 		c.r.Scan(from, to, func(k, v []byte) bool { fn(k, v); return true })
 	}
-	scan(tableInode, func(k, v []byte) {
+	scan(table.Inode, func(k, v []byte) {
 		n, err := DecodeInode(v)
 		if err != nil {
-			c.report("T6: inode %d: %v", keyIno(k), err)
+			c.report("T6: inode %d: %v", table.KeyIno(k), err)
 			return
 		}
-		c.inodes[keyIno(k)] = n
+		c.inodes[table.KeyIno(k)] = n
 	})
-	scan(tableDirent, func(k, v []byte) { c.checkDirent(keyIno(k), keyName(k), v) })
-	scan(tableLink, func(k, v []byte) {
+	scan(table.Dirent, func(k, v []byte) { c.checkDirent(table.KeyIno(k), table.KeyName(k), v) })
+	scan(table.Link, func(k, v []byte) {
 		if !IsLinkKey(k) {
 			c.report("T6: link with key %x", k)
-		} else if ino, _, _ := DecodeDirent(get(c.r, DirentKey(linkDir(k), linkName(k, v)))); ino != keyIno(k) {
+		} else if ino, _, _ := DecodeDirent(get(c.r, DirentKey(table.LinkDir(k), linkName(k, v)))); ino != table.KeyIno(k) {
 			c.report("T2: inode %d has the link %q in directory %d, which has no such entry",
-				keyIno(k), linkName(k, v), linkDir(k))
+				table.KeyIno(k), linkName(k, v), table.LinkDir(k))
 		}
 	})
-	scan(tableXattr, func(k, v []byte) { c.xattrs[keyIno(k)] += uint32(len(keyName(k)) + 1) })
-	scan(tableOrphan, func(k, v []byte) {
+	scan(table.Xattr, func(k, v []byte) { c.xattrs[table.KeyIno(k)] += uint32(len(table.KeyName(k)) + 1) })
+	scan(table.Orphan, func(k, v []byte) {
 		o, err := decodeOrphan(v)
 		if err != nil {
-			c.report("T6: orphan %d: %v", keyIno(k), err)
-		} else if _, exists := c.inodes[keyIno(k)]; o.Gone && exists {
-			c.report("T2: inode %d is gone but exists", keyIno(k))
+			c.report("T6: orphan %d: %v", table.KeyIno(k), err)
+		} else if _, exists := c.inodes[table.KeyIno(k)]; o.Gone && exists {
+			c.report("T2: inode %d is gone but exists", table.KeyIno(k))
 		} else if !o.Gone {
-			c.orphans[keyIno(k)] = true
+			c.orphans[table.KeyIno(k)] = true
 		}
 	})
 }
@@ -176,74 +179,5 @@ func (c *checker) checkTree() {
 	if count.inodes != uint64(len(c.inodes)) || count.next <= last {
 		c.report("T6: counters say %d inodes, next is %d; counted %d, last is %d",
 			count.inodes, count.next, len(c.inodes), last)
-	}
-}
-
-// checkLocks verifies the lock records and the wait records that index them.
-func (c *checker) checkLocks() {
-	waits := map[string]bool{}
-	from, to := tableRange(tableLock)
-	c.r.Scan(from, to, func(k, v []byte) bool {
-		ino := keyIno(k)
-		f, err := decodeLocks(v)
-		if err != nil {
-			c.report("T6: locks of inode %d: %v", ino, err)
-			return true
-		}
-		if len(f.held)+len(f.waiting) == 0 {
-			c.report("T6: inode %d has an empty lock record", ino)
-		}
-		for i := range f.held {
-			if h := f.firstConflict(&f.held[i]); h != nil {
-				c.report("T7: inode %d: %+v and %+v are both held", ino, *h, f.held[i])
-			}
-		}
-		for i := range f.waiting {
-			w := &f.waiting[i]
-			if f.firstConflict(&w.Lock) == nil {
-				c.report("T7: inode %d: waiter %+v conflicts with no held lock", ino, *w)
-			}
-			if w.detect {
-				waits[string(waitKey(w.Owner, ino))] = true
-			}
-		}
-		return true
-	})
-	from, to = tableRange(tableWait)
-	c.r.Scan(from, to, func(k, _ []byte) bool {
-		if !waits[string(k)] {
-			c.report("T6: stale wait record for owner %x and inode %d", k[1:17], waitIno(k))
-		}
-		delete(waits, string(k))
-		return true
-	})
-	for _, k := range slices.Sorted(maps.Keys(waits)) {
-		c.report("T6: missing wait record for owner %x and inode %d", k[1:17], waitIno([]byte(k)))
-	}
-}
-
-// checkRetention verifies that the retention record decodes and covers every snapshot.
-func (c *checker) checkRetention() {
-	if v, ok := c.r.Get(retentionKey); ok {
-		if _, _, err := decodeRetention(v); err != nil {
-			c.report("T6: %v", err)
-			return
-		}
-	}
-	_, retained := Retained(c.r)
-	counts := map[ids.Ino]int{}
-	for _, s := range AllSnapshots(c.r) {
-		counts[s.Dir]++
-		if SnapshotAt(c.r, s.At) != s.Dir || s.Dir == ids.RootIno && !retained.Has(s.At) {
-			c.report("T9: timestamp %d of snapshot %q is not retained", s.At, s.Name)
-		}
-		if dir, _ := Stat(c.r, s.Dir); dir.Nlink == 0 && s.Dir != ids.RootIno {
-			c.report("T9: directory %d of snapshot %q does not exist", s.Dir, s.Name)
-		}
-	}
-	for _, h := range Holds(c.r) {
-		if count, _ := SnapshotSummary(c.r, h.Dir); !h.Removed && (count == 0 || count != counts[h.Dir]) {
-			c.report("T6: directory %d has a hold and %d snapshots, but counts %d", h.Dir, counts[h.Dir], count)
-		}
 	}
 }

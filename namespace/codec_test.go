@@ -1,16 +1,21 @@
 package namespace
 
 import (
+	"errors"
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
-	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/internal/leaf/tagged"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 )
 
 // ops has one operation of each kind with every field set.
@@ -43,44 +48,44 @@ var ops = []Op{
 	Touch{Inodes: []Access{{Ino: 1, OldAtime: math.MinInt64, At: math.MaxInt64}, {Ino: 2, OldAtime: 5, At: 4}}},
 	Release{Node: 1, Members: []ids.NodeID{1, 2}, Inos: []ids.Ino{3, 4, 5}},
 	Dropped{Inos: []ids.Ino{3, 4}},
-	SetLock{
+	locks.SetLock{
 		Ino: 5, Wait: true, Ticket: 8, Detect: true,
-		Lock: Lock{Owner: LockOwner{1, 2, math.MaxUint64}, Exclusive: true, Start: 3, End: MaxLockEnd, PID: 6},
+		Lock: locks.Lock{Owner: locks.Owner{Node: 1, Incarnation: 2, ID: math.MaxUint64}, Exclusive: true, Start: 3, End: locks.MaxEnd, PID: 6},
 	},
-	Unlock{Ino: 5, Owner: LockOwner{1, math.MaxUint32, 3}, Flock: true, End: MaxLockEnd},
-	TestLock{Ino: 5, Lock: Lock{Owner: LockOwner{1, 2, 3}, Start: 4, End: 5, PID: 6}},
-	LockNote{Kind: NoteSettled, Ino: 5, From: 1, To: 2, Ticket: 9},
-	CancelLock{Ino: 5, Owner: LockOwner{1, 2, 3}, Ticket: 9},
-	ReleaseNode{Node: 1, Incarnation: 2},
-	SetPolicy{retention.Policy{All: retention.Forever,
+	locks.Unlock{Ino: 5, Owner: locks.Owner{Node: 1, Incarnation: math.MaxUint32, ID: 3}, Flock: true, End: locks.MaxEnd},
+	locks.TestLock{Ino: 5, Lock: locks.Lock{Owner: locks.Owner{Node: 1, Incarnation: 2, ID: 3}, Start: 4, End: 5, PID: 6}},
+	locks.LockNote{Kind: locks.NoteSettled, Ino: 5, From: 1, To: 2, Ticket: 9},
+	locks.CancelLock{Ino: 5, Owner: locks.Owner{Node: 1, Incarnation: 2, ID: 3}, Ticket: 9},
+	locks.ReleaseNode{Node: 1, Incarnation: 2},
+	retain.SetPolicy{Policy: retention.Policy{All: retention.Forever,
 		Thin: []retention.Tier{{Every: 1, For: 2}, {Every: 1 << 40, For: 1 << 50}}}},
-	Thin{Now: 1 << 60},
-	SetPins{Node: 3, Pins: retention.Pins{{At: 5, All: true}, {At: 6, Inos: []ids.Ino{2, 1 << 40}}, {At: 7}}, Only: true},
-	Missed{Since: 1 << 60, Until: 1 << 61},
-	SetScope{At: 20, Path: []ScopeStep{{1, 2, "d"}}, Blocks: []ScopeBlock{{1 << 40, []byte{0, 2, 15, 255}}}, Total: 2},
-	DropScope{At: 20},
-	Snapshot{Dir: 2, Name: "before"},
-	RemoveSnapshot{Dir: 1, Name: "before"},
-	RenameSnapshot{Dir: 1, OldName: "before", NewName: "after"},
-	SetQuota{Dir: 1, Limits: Limits{History: Unlimited}},
-	Purge{PurgeRequest{ID: 9, Origin: 2, UID: 1, Path: "a/key", Total: 2}, []PurgedFile{{2, 30}, {3, hlc.Latest}}},
-	ReportErasure{Node: 2, Purges: 7, Nodes: []ids.NodeID{1, 2}},
+	retain.Thin{Now: 1 << 60},
+	retain.SetPins{Node: 3, Pins: retention.Pins{{At: 5, All: true}, {At: 6, Inos: []ids.Ino{2, 1 << 40}}, {At: 7}}, Only: true},
+	retain.Missed{Since: 1 << 60, Until: 1 << 61},
+	retain.SetScope{At: 20, Path: []retain.ScopeStep{{Dir: 1, Child: 2, Name: "d"}}, Blocks: []retain.ScopeBlock{{Number: 1 << 40, Members: []byte{0, 2, 15, 255}}}, Total: 2},
+	retain.DropScope{At: 20},
+	retain.Snapshot{Dir: 2, Name: "before"},
+	retain.RemoveSnapshot{Dir: 1, Name: "before"},
+	retain.RenameSnapshot{Dir: 1, OldName: "before", NewName: "after"},
+	SetQuota{Dir: 1, Limits: Limits{History: retain.Unlimited}},
+	retain.Purge{PurgeRequest: retain.PurgeRequest{ID: 9, Origin: 2, UID: 1, Path: "a/key", Total: 2}, Files: []retain.PurgedFile{{Ino: 2, Before: 30}, {Ino: 3, Before: hlc.Latest}}},
+	retain.ReportErasure{Node: 2, Purges: 7, Nodes: []ids.NodeID{1, 2}},
 	SetExcluded{Dir: 2, Excluded: true},
-	SetKeep{Dir: 1, UID: 1000, Keep: retention.Forever, Remove: true},
-	Expire{Cutoff: 30, Inodes: []InodeHorizon{{1, Horizon{20, 10}}, {2, Erased}}},
-	SetBudget{Bytes: 1 << 30},
-	Refuse{Producer: Producer{UID: 1000}, Refused: true},
-	Trim{Producer: Producer{Quota: 7}, Bytes: 9, Cutoff: 30, Inodes: []InodeHorizon{{1, Horizon{20, 10}}, {2, Erased}}},
+	retain.SetKeep{Dir: 1, UID: 1000, Keep: retention.Forever, Remove: true},
+	retain.Expire{Cutoff: 30, Inodes: []retain.InodeHorizon{{Ino: 1, Horizon: retain.Horizon{Before: 20, Stable: 10}}, {Ino: 2, Horizon: retain.Erased}}},
+	retain.SetBudget{Bytes: 1 << 30},
+	retain.Refuse{Producer: retain.Producer{UID: 1000}, Refused: true},
+	retain.Trim{Producer: retain.Producer{Quota: 7}, Bytes: 9, Cutoff: 30, Inodes: []retain.InodeHorizon{{Ino: 1, Horizon: retain.Horizon{Before: 20, Stable: 10}}, {Ino: 2, Horizon: retain.Erased}}},
 	SetQuota{Dir: 1, Limits: Limits{Bytes: math.MaxUint64, Files: 5}},
 	Inherit{Dir: 1, After: "a"},
 	Inherited{Quota: math.MaxUint64},
 }
 
 func TestOpsRoundTrip(t *testing.T) {
-	seen := map[code]bool{}
+	seen := map[opcode.Code]bool{}
 	for _, op := range ops {
 		b := op.Encode()
-		seen[code(b[0])] = true
+		seen[opcode.Of(b)] = true
 		got, err := Decode(b)
 		if err != nil || !reflect.DeepEqual(got, op) {
 			t.Errorf("%T: got %+v, %v; want %+v", op, got, err, op)
@@ -94,9 +99,54 @@ func TestOpsRoundTrip(t *testing.T) {
 			t.Errorf("%T with a trailing byte: %v", op, err)
 		}
 	}
-	for c := codeInit; c < math.MaxUint8; c++ {
-		if d := (decoder{codec.NewDecoder([]byte{byte(c)})}); d.op() != nil && !seen[c] {
+	for c := opcode.Init; c < math.MaxUint8; c++ {
+		if _, err := Decode([]byte{byte(c)}); !errors.Is(err, tagged.ErrUnknown) && !seen[c] {
 			t.Errorf("opcode %d has no test case", c)
+		}
+	}
+}
+
+// A client can send any values in a tagged operation.
+func TestFieldsOutOfRange(t *testing.T) {
+	block := retain.ScopeBlock{Members: []byte{0, 1}}
+	for i, op := range []Op{
+		retain.SetPolicy{Policy: retention.Policy{Thin: make([]retention.Tier, retention.MaxTiers+1)}},
+		retain.Snapshot{Attr: retain.SnapshotAttr{UID: 1}},
+		retain.Snapshot{Attr: retain.SnapshotAttr{Mode: Regular.Mode()}},
+		retain.Trim{Cutoff: -1},
+		retain.Trim{Inodes: []retain.InodeHorizon{{Horizon: retain.Horizon{Before: -1}}}},
+		retain.Trim{Inodes: []retain.InodeHorizon{{Horizon: retain.Horizon{Stable: -1}}}},
+		retain.Expire{Inodes: make([]retain.InodeHorizon, retain.MaxTrim+1)},
+		retain.SetKeep{Keep: -1},
+		retain.Purge{PurgeRequest: retain.PurgeRequest{Path: strings.Repeat("p", retain.MaxPurgePath+1)}},
+		retain.Purge{Files: make([]retain.PurgedFile, retain.MaxPurge+1)},
+		retain.Purge{Files: []retain.PurgedFile{{Before: -1}}},
+		retain.ReportErasure{Nodes: make([]ids.NodeID, MaxMembers+1)},
+		retain.SetScope{At: -1},
+		retain.SetScope{Path: make([]retain.ScopeStep, retain.MaxSnapshotPath+1)},
+		retain.SetScope{Path: []retain.ScopeStep{{Name: strings.Repeat("n", MaxName+1)}}},
+		retain.SetScope{Blocks: slices.Repeat([]retain.ScopeBlock{block}, 65)},
+		retain.SetScope{Blocks: []retain.ScopeBlock{{}}},
+		retain.SetScope{Blocks: []retain.ScopeBlock{{Members: make([]byte, 513)}}},
+		retain.DropScope{At: -1},
+	} {
+		if _, err := Decode(op.Encode()); !errors.Is(err, opcode.ErrMalformed) {
+			t.Errorf("case %d, %T: %v", i, op, err)
+		}
+	}
+	for _, c := range []opcode.Code{opcode.Snapshot, opcode.RenameSnapshot, opcode.RemoveSnapshot} {
+		if _, err := Decode(opcode.Encode(c, struct{}{})); !errors.Is(err, opcode.ErrMalformed) {
+			t.Errorf("opcode %d without a directory: %v", c, err)
+		}
+	}
+}
+
+// A replica can tell an operation of a later version from a malformed one.
+func TestUnknownOperations(t *testing.T) {
+	for _, b := range [][]byte{{200}, opcode.Encode(opcode.Thin, map[int]int{1: 5, 20: 1})} {
+		_, err := Decode(b)
+		if !errors.Is(err, tagged.ErrUnknown) || errs.KindOf(err) != errs.Invalid {
+			t.Errorf("%x: %v", b, err)
 		}
 	}
 }
@@ -105,10 +155,10 @@ func TestOpsRoundTrip(t *testing.T) {
 func TestLengthsDoNotAllocate(t *testing.T) {
 	huge := []byte{0xff, 0xff, 0xff, 0xff, 0x0f}
 	for _, b := range [][]byte{
-		append([]byte{byte(codeDropped)}, huge...),
-		append([]byte{byte(codeDropped)}, 0x80, 0x20), // a count of 4096 with no elements
-		append([]byte{byte(codeRelease), 1}, huge...),
-		append([]byte{byte(codeUnlink), 1}, huge...),
+		append([]byte{byte(opcode.Dropped)}, huge...),
+		append([]byte{byte(opcode.Dropped)}, 0x80, 0x20), // a count of 4096 with no elements
+		append([]byte{byte(opcode.Release), 1}, huge...),
+		append([]byte{byte(opcode.Unlink), 1}, huge...),
 	} {
 		if allocs := testing.AllocsPerRun(10, func() { Decode(b) }); allocs > 5 {
 			t.Errorf("%x: %v allocations", b, allocs)
@@ -190,7 +240,6 @@ func FuzzRecords(f *testing.F) {
 	f.Add(encodeDirent(5, Regular))
 	f.Add(acl{{tagUserObj, 7, 0}, {tagGroupObj, 5, 0}, {tagOther, 0, 0}}.encode())
 	f.Add(ReleaseResult{Gone: []Gone{{1, Regular}}}.encode())
-	f.Add(encodeRetention(retention.Default(), retention.Retained{From: 9, Points: []hlc.Timestamp{3, 7}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if n, err := DecodeInode(b); err == nil {
 			if again, err := DecodeInode(n.Encode()); err != nil || again != n {
@@ -201,12 +250,6 @@ func FuzzRecords(f *testing.F) {
 			a.chmod(0o751)
 			if perm, _ := a.bits(); perm != 0o751 {
 				t.Fatalf("ACL %v has bits %o, want 751", a, perm)
-			}
-		}
-		if p, k, err := decodeRetention(b); err == nil {
-			p2, k2, err := decodeRetention(encodeRetention(p, k))
-			if err != nil || !reflect.DeepEqual(p, p2) || !reflect.DeepEqual(k, k2) {
-				t.Fatalf("%+v %+v became %+v %+v, %v", p, k, p2, k2, err)
 			}
 		}
 		DecodeDirent(b)
@@ -245,7 +288,7 @@ func FuzzApply(f *testing.F) {
 		h.must(SetXattr{Ino: 3, Name: aclDefault, Value: xattrValue("acl:u7,g5,o0")})
 		h.must(Unlink{Parent: 3, Name: "d"})               // orphans inode 5
 		h.must(SetQuota{Dir: 3, Limits: Limits{Files: 3}}) // quota 7
-		h.must(Snapshot{Name: "s"})
+		h.must(retain.Snapshot{Name: "s"})
 		before := dump(h.r())
 		kind, _ := h.apply(b)
 		h.check()

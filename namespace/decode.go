@@ -5,92 +5,101 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 )
 
 // decoder parses the fields of operations, results and records.
 type decoder struct{ codec.Decoder }
 
-// Decode parses an encoded operation. It fails with errs.Invalid. It accepts overlong names, so
+// Decode parses an encoded operation. It fails with errs.Invalid. The error wraps tagged.ErrUnknown
+// if the opcode or a field may be from a later version of dfs. Decode accepts overlong names, so
 // that Apply can reject them with a more specific error.
 func Decode(b []byte) (Op, error) {
 	op, _, err := decode(b)
 	return op, err
 }
 
-func decode(b []byte) (_ Op, author ids.Author, _ error) {
+func decode(b []byte) (_ Op, author ids.Author, err error) {
 	d := decoder{codec.NewDecoder(b)}
 	op := d.op()
 	if d.atAuthor() && TakesAuthor(b) {
 		d.Byte()
 		author = d.author()
 	}
-	if op == nil || !d.Done() {
-		return nil, ids.Author{}, errs.New(errs.Invalid, "malformed namespace operation of %d bytes", len(b))
+	if op == nil {
+		op, err = decodeOther(b)
+	} else if !d.Done() {
+		err = opcode.ErrMalformed
+	}
+	if err != nil {
+		return nil, ids.Author{}, errs.Wrap(errs.Invalid, err, "malformed namespace operation of %d bytes", len(b))
 	}
 	return op, author, nil
 }
 
-// op decodes an operation. It relies on the calls in a composite literal running left to right.
+// decodeOther parses a rare operation of this package, or an operation of another package.
+func decodeOther(encoded []byte) (Op, error) {
+	switch opcode.Of(encoded) {
+	case 0:
+		return nil, opcode.ErrMalformed
+	case opcode.Init:
+		return opcode.Decode[Init](encoded, nil)
+	case opcode.SetQuota:
+		return opcode.Decode[SetQuota](encoded, nil)
+	case opcode.Inherit:
+		return opcode.Decode[Inherit](encoded, nil)
+	case opcode.Inherited:
+		return opcode.Decode[Inherited](encoded, nil)
+	case opcode.SetExcluded:
+		return opcode.Decode[SetExcluded](encoded, nil)
+	case opcode.SetLock, opcode.Unlock, opcode.TestLock, opcode.CancelLock, opcode.ReleaseNode, opcode.LockNote:
+		return locks.Decode(encoded)
+	}
+	return retain.Decode(encoded)
+}
+
+// op decodes an operation on files or leases, and returns nil for any other opcode. It relies on
+// the calls in a composite literal running left to right.
 func (d *decoder) op() Op {
-	switch c := code(d.Byte()); c {
-	case codeInit:
-		return Init{UID: d.Uint32(), GID: d.Uint32()}
-	case codeCreate:
+	switch c := opcode.Code(d.Byte()); c {
+	case opcode.Create:
 		return Create{Shards: d.shardSet(), Parent: d.ino(), Name: d.name(), Mode: d.Uint32(),
 			Umask: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Rdev: d.Uint32(), Target: d.name(),
 			Exclusive: d.Bool()}
-	case codeTmpfile:
+	case opcode.Tmpfile:
 		return Tmpfile{Shards: d.shardSet(), Parent: d.ino(), Mode: d.Uint32(),
 			Umask: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Linkable: d.Bool()}
-	case codeLink:
+	case opcode.Link:
 		return Link{Ino: d.ino(), Parent: d.ino(), Name: d.name()}
-	case codeUnlink:
+	case opcode.Unlink:
 		return Unlink{Parent: d.ino(), Name: d.name()}
-	case codeRmdir:
+	case opcode.Rmdir:
 		return Rmdir{Parent: d.ino(), Name: d.name()}
-	case codeRename:
+	case opcode.Rename:
 		return Rename{OldParent: d.ino(), OldName: d.name(), NewParent: d.ino(), NewName: d.name(),
 			Flags: RenameFlags(d.Uint32()), UID: d.Uint32(), GID: d.Uint32()}
-	case codeSetAttr:
+	case opcode.SetAttr:
 		return SetAttr{Ino: d.ino(), Valid: AttrMask(d.Uint32()), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(),
 			Atime: d.Varint(), Mtime: d.Varint(), Ctime: d.Varint()}
-	case codeSetXattr:
+	case opcode.SetXattr:
 		return SetXattr{Ino: d.ino(), Name: d.name(), Value: d.Bytes(d.Len()), Flags: XattrFlags(d.Uint32())}
-	case codeRemoveXattr:
+	case opcode.RemoveXattr:
 		return RemoveXattr{Ino: d.ino(), Name: d.name()}
-	case codeTouch:
+	case opcode.Touch:
 		return Touch{Inodes: codec.List(d.Count(MaxBatch), d.access)}
-	case codeRelease:
+	case opcode.Release:
 		return Release{Node: d.node(), Members: d.nodes(), Inos: d.inos()}
-	case codeDropped:
+	case opcode.Dropped:
 		return Dropped{Inos: d.inos()}
-	case codeSetFlags:
+	case opcode.SetFlags:
 		return SetFlags{Ino: d.ino(), Flags: FileFlags(d.Byte())}
-	case codeSetBudget:
-		return SetBudget{Bytes: d.Uvarint()}
-	case codeTrim:
-		return d.trim()
-	case codePurge, codeReportErasure:
-		return d.purgeOp(c)
-	case codeSetKeep, codeExpire:
-		return d.keepOp(c)
-	case codeSetExcluded:
-		return SetExcluded{Dir: d.ino(), Excluded: d.Bool()}
-	case codeMissed:
-		return Missed{hlc.Timestamp(d.Varint()), hlc.Timestamp(d.Varint())}
-	case codeRefuse:
-		return Refuse{Producer: d.producer(), Refused: d.Bool()}
-	case codeSetQuota, codeInherit, codeInherited:
-		return d.quotaOp(c)
-	case codeLease, codeIntend, codeReturn, codeEndHolding, codeAcquire, codeBatch, codeShare:
+	case opcode.Lease, opcode.Intend, opcode.Return, opcode.EndHolding,
+		opcode.Acquire, opcode.Batch, opcode.Share:
 		return d.leaseOp(c)
-	case codeSetPins:
-		return d.setPins()
-	case codeSetPolicy, codeThin, codeSnapshot, codeRenameSnapshot, codeRemoveSnapshot, codeSetScope, codeDropScope:
-		return d.retentionOp(c)
-	default:
-		return d.lockOp(c)
 	}
+	return nil
 }
 
 func (d *decoder) name() string { return d.String(d.Len()) }
@@ -107,4 +116,10 @@ func (d *decoder) access() Access {
 	a := Access{Ino: d.ino(), OldAtime: d.Varint()}
 	a.At = a.OldAtime + d.Varint()
 	return a
+}
+
+func (d *decoder) timestamp() hlc.Timestamp {
+	t := hlc.Timestamp(d.Uvarint())
+	d.Require(t >= 0)
+	return t
 }

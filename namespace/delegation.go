@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
 )
 
 const (
@@ -83,7 +84,7 @@ type Delegation struct {
 // IsActive reports whether the holder has exclusive leases.
 func (d Delegation) IsActive() bool { return len(d.dirs) > 0 }
 
-func delegationKey(node ids.NodeID) []byte { return inoKey(tableDelegation, ids.Ino(node), 0) }
+func delegationKey(node ids.NodeID) []byte { return table.InoKey(table.Delegation, ids.Ino(node), 0) }
 
 // GetDelegation returns the Delegation of a node or a client, which is zero if it has none. r must show the newest state.
 func GetDelegation(r index.Reader, node ids.NodeID) Delegation {
@@ -126,7 +127,7 @@ type delegate struct {
 
 var delegatesKey = exclusiveKey(0)
 
-func exclusiveKey(dir ids.Ino) []byte { return inoKey(tableExclusive, dir, 0) }
+func exclusiveKey(dir ids.Ino) []byte { return table.InoKey(table.Exclusive, dir, 0) }
 
 // GetDelegates returns the mounts that have exclusive leases. r must show the newest state.
 func GetDelegates(r index.Reader) Delegates {
@@ -280,8 +281,8 @@ func (c *checker) checkDelegations() {
 			}
 		}
 	}
-	c.r.Scan(exclusiveKey(1), []byte{tableExclusive + 1}, func(k, _ []byte) bool {
-		dir := keyIno(k)
+	c.r.Scan(exclusiveKey(1), []byte{table.Exclusive + 1}, func(k, _ []byte) bool {
+		dir := table.KeyIno(k)
 		if listed[dir] == 0 {
 			c.report("T6: the exclusive lease on directory %d is in no delegation", dir)
 		}

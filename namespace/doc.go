@@ -1,7 +1,12 @@
 // Package namespace is the replicated state machine for filesystem metadata: directory entries,
-// inodes, extended attributes (xattrs), ACLs, file locks, quotas and orphans. All state lives in
+// inodes, extended attributes (xattrs), ACLs, leases, quotas and orphans. All state lives in
 // versioned records of the index. Apply writes new versions, and the query functions read through
 // an index.Reader, so current and historical reads share one code path.
+//
+// Two packages below this one have operations and tables of their own in the same state machine.
+// Package locks has the file locks. Package retain has the snapshots, and all else that decides which
+// history exists. Decode and Apply accept their operations too, and pass them on by opcode. Neither
+// package changes an inode. The invariants below cover all three packages.
 //
 // # Encoding
 //
@@ -21,17 +26,7 @@
 //	'M' node(4)      Holding: Incarnation, Since, Asked, number of directories, end of a ban,
 //	                 end of the effect of slow answers, list of Recalls
 //	'M' node(4) dir  marks a directory that has the node in its 'L' record; the value is empty
-//	'a' ID(8)        audit record of a purge: ID, origin, uid, files, path, timestamp, number
-//	'b'              cluster history budget, number of Trims, latest Trim cutoff
-//	'c'              number of purges that all nodes have erased
-//	'c' node(4)      number of purges that the node has erased
 //	'd' parent name  directory entry: inode number, type
-//	'e' inode        keep rule: duration, user ID, timestamp
-//	'f' at part n(8) scope of a snapshot: part 0 marks it complete, 1 is a ScopeBlock of the tree,
-//	                 2 marks n as a directory above it, and 3 is the ScopeStep in n (Child, Name)
-//	'g'              number of purges
-//	'g' inode        timestamp before which the file's contents are purged
-//	'h' inode        horizon: last inode covered, Before, Stable
 //	'i' inode        inode: format (1, plus 32 Relinked, 64 has CtimeCalled, 128 has BtimeCalled);
 //	                 flags (1 linkable, 2 has quota, 4 moved, 8 has author,
 //	                 FileFlags); quota, if any; mode, uid, gid, nlink, length of xattr names;
@@ -40,33 +35,19 @@
 //	                 parent, if moved;
 //	                 node, user ID and process ID of the author, if any; CtimeCalled and
 //	                 BtimeCalled relative to ctime and btime, if any
-//	'k'              retention: Policy.All, list of tiers (period, duration), From,
-//	                 list of delta-encoded retention points
 //	'l' inode parent link, the reverse of an entry: the name ends the key or, for a directory,
 //	                 is the value
-//	'm'              gaps in history (see Missed): the two bounds of each
-//	'n' node(4)      lease on pins: when it was renewed, number of pins
-//	'n' node(4) at   pin: all (0 or 1), then inodes of 8 bytes each, ascending
 //	'o' inode        orphan: Gone (0 or 1), list of nodes that released it, Dir, Reserved
-//	'p' dir          number of the directory's snapshots, time of their last change
-//	'p' dir name     snapshot: timestamp, then optionally mode, uid, gid and ClientRoot
 //	'q' quota        quota: Pending (0 or 1), directory, byte limit, file limit, history budget,
 //	                 files used, metadata bytes, bytes logged and when, Outer, Inner, Remnant (0 or 1)
 //	's'              next inode number (also used for quota IDs), number of inodes
-//	't'              time of the last change of a hold
-//	't' at           hold: directory, Removed (0 or 1)
-//	'u' quota uid    producer (key in varints): bytes thinned, time of last Trim, Refused
 //	'v' dir          exclusion from the backup: Since, Ended
 //	'x' inode name   xattr value
-//	'y' inode        locks: list of held locks, each with flags (1 exclusive, 2 flock,
-//	                 4 deadlock detection), owner (node, incarnation, ID), start, length-1
-//	                 and PID; then list of waiters, each with the same fields and a ticket
-//	'z' node(4) incarnation(4) owner(8) inode
-//	                 wait record for deadlock detection; the value is empty
 //
 // Flags, formats and types are single bytes, times are signed varints, and other numbers are
 // unsigned varints. Strings and lists are length-prefixed. An operation is an opcode byte followed
-// by its struct fields in declaration order, and optionally by its author; see WithAuthor.
+// by its fields. Those of an operation on files or leases have a fixed order, and the author may
+// follow them; see WithAuthor. The other operations are rare, and use package tagged.
 //
 // # Validation
 //
@@ -80,13 +61,6 @@
 // Each directory entry has a second record, its link, which is keyed by the inode that the entry
 // refers to. Links and Path therefore find the names of an inode, now or in history, without
 // searching. An operation changes both records together, and both follow the horizon of the directory.
-//
-// # Locks
-//
-// The lock table replicates fcntl(2), flock(2) and open file description (OFD) locks, so all nodes
-// see the same locks and can release those of a failed node. Waiters are in the table too. The
-// operation that releases a lock grants it to waiters in FIFO order, and deadlock detection finds
-// cycles that span nodes. Lock records are unversioned: they have no history.
 //
 // # Leases
 //
@@ -118,27 +92,6 @@
 // Quotas nest. An inode stores only the innermost one, and each quota stores the one around it. The counts
 // of a quota include those of the quotas inside it, and a change must fit into all of them.
 //
-// # Retention
-//
-// Package retention computes which timestamps are retained. The result is stored here, so that all
-// nodes expose the same history. SetPolicy, Snapshot and RemoveSnapshot define what to retain, and
-// Thin, which the leader proposes periodically, expires the rest. Thin deletes nothing; each node's
-// garbage collector does that later.
-//
-// Trim discards further history of individual inodes by giving them a Horizon. Package budget
-// chooses the inodes. Expire does the same for the KeepRules of directories; see package usage.
-//
-// # Snapshots
-//
-// A snapshot belongs to a directory. Taking one only records its timestamp, as a Hold, which at first
-// retains every inode. The leader then lists the tree at that timestamp and stores its inode numbers, the
-// scope (SetScope). From then on the snapshot retains only those inodes and the path to them, whose
-// permissions guard the tree. A scope has inode numbers because they stay valid when files are renamed,
-// and because the groups that store only contents know no paths.
-//
-// A snapshot of the root needs no scope, and Thin makes it a retention point. Other snapshots are not
-// among the Retained timestamps, so that no time outside of their trees is rounded to them.
-//
 // # Orphans
 //
 // An inode that loses its last link becomes an orphan, because it may still be open. Each node
@@ -169,7 +122,7 @@
 //	T11  A quota's file count is the number of linked inodes charged to it or to a quota inside it,
 //	     which include its own directory. Any other inode is charged to its directory's quota, unless it
 //	     predates that quota or has a link elsewhere.
-//	T12  Horizons only advance and never affect a snapshot. A read that VisibilityAt allows returns
+//	T12  Horizons only advance and never affect a snapshot. A read that retain.Rules allows returns
 //	     the same result as before any Trim, except for the times and counts of a Traversable
 //	     directory.
 //	T13  A quota's Metadata is that of the inodes charged to it or to a quota inside it. Only SetQuota,

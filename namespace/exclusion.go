@@ -8,6 +8,8 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
 )
 
 // An Exclusion says that a backup leaves out, or once left out, what is below a directory. The record is never deleted,
@@ -25,17 +27,15 @@ func (e Exclusion) MayCover(at hlc.Timestamp) bool {
 // SetExcluded leaves a directory out of the backup, or includes it again. Result: none. Errors: NotDirectory, Invalid
 // for the root, NotFound if the directory or the exclusion to end does not exist.
 type SetExcluded struct {
-	Dir      ids.Ino
-	Excluded bool
+	Dir      ids.Ino `cbor:"1,keyasint,omitempty"`
+	Excluded bool    `cbor:"2,keyasint,omitempty"`
 }
 
 // Encode implements Op.
-func (o SetExcluded) Encode() []byte {
-	return codec.AppendBool(codec.AppendUvarints([]byte{byte(codeSetExcluded)}, uint64(o.Dir)), o.Excluded)
-}
+func (o SetExcluded) Encode() []byte { return opcode.Encode(opcode.SetExcluded, o) }
 
 func (o SetExcluded) apply(c *change) (errs.Kind, []byte) {
-	key := inoKey(tableExclusion, o.Dir, 0)
+	key := table.InoKey(table.Exclusion, o.Dir, 0)
 	var e Exclusion
 	if value, ok := c.r.Get(key); ok {
 		e = mustExclusion(value)
@@ -72,9 +72,9 @@ type Exclusions map[ids.Ino]Exclusion
 // GetExclusions returns all records.
 func GetExclusions(r index.Reader) Exclusions {
 	all := Exclusions{}
-	from, to := tableRange(tableExclusion)
+	from, to := table.Range(table.Exclusion)
 	r.Scan(from, to, func(key, value []byte) bool {
-		all[keyIno(key)] = mustExclusion(value)
+		all[table.KeyIno(key)] = mustExclusion(value)
 		return true
 	})
 	return all

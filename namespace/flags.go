@@ -4,6 +4,7 @@ import (
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
 )
 
 // FileFlags are the inode flags that chattr(1) sets. The values match ioctl_iflags(2).
@@ -26,11 +27,11 @@ type SetFlags struct {
 
 // Encode implements Op.
 func (o SetFlags) Encode() []byte {
-	return append(codec.AppendUvarints([]byte{byte(codeSetFlags)}, uint64(o.Ino)), byte(o.Flags))
+	return append(codec.AppendUvarints([]byte{byte(opcode.SetFlags)}, uint64(o.Ino)), byte(o.Flags))
 }
 
 // ChangesFlags reports whether an encoded operation may change a file's flags.
-func ChangesFlags(op []byte) bool { return len(op) > 0 && code(op[0]) == codeSetFlags }
+func ChangesFlags(op []byte) bool { return opcode.Of(op) == opcode.SetFlags }
 
 func (o SetFlags) apply(c *change) (errs.Kind, []byte) {
 	n := c.inode(o.Ino)

@@ -7,6 +7,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
 	"dfs/tests/rowspy"
 )
 
@@ -45,11 +46,11 @@ func (h *harness) withinFootprint(w index.Writer, encoded []byte) index.Writer {
 		}
 	}
 	mayWrite := func(key, value []byte) bool {
-		use := uses[keyIno(key)]
+		use := uses[table.KeyIno(key)]
 		if use == changed {
 			return true
 		}
-		old, _ := Stat(before, keyIno(key))
+		old, _ := Stat(before, table.KeyIno(key))
 		now, _ := DecodeInode(value)
 		switch use {
 		case hidden:
@@ -67,17 +68,17 @@ func (h *harness) withinFootprint(w index.Writer, encoded []byte) index.Writer {
 		reserved = append(reserved, Range{Next: r.Next, End: r.End + 1})
 	}
 	check := func(key, value []byte, writes bool) {
-		if len(key) > 8 && reserved.Contains(keyIno(key)) || delegated && !writes {
+		if len(key) > 8 && reserved.Contains(table.KeyIno(key)) || delegated && !writes {
 			return
 		}
 		ok := true
 		switch key[0] {
-		case tableDirent:
-			at := footprint.Name{Dir: keyIno(key), Name: keyName(key)}
+		case table.Dirent:
+			at := footprint.Name{Dir: table.KeyIno(key), Name: table.KeyName(key)}
 			ok = slices.Contains(f.Removed, at) || !writes && at.Dir == f.Entries ||
 				slices.Contains(f.Added, at) && (!writes || get(before, key) == nil)
-		case tableInode, tableXattr, tableLink, tableOrphan:
-			ok = keyIno(key) > last || uses[keyIno(key)] != 0 && (!writes || mayWrite(key, value))
+		case table.Inode, table.Xattr, table.Link, table.Orphan:
+			ok = table.KeyIno(key) > last || uses[table.KeyIno(key)] != 0 && (!writes || mayWrite(key, value))
 		}
 		if !ok {
 			h.t.Fatalf("%T%+v uses the row %q (writes: %v) outside of its footprint %+v", op, op, key, writes, f)

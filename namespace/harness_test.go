@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/namespace/retain"
 )
 
 // harness is a namespace on an in-memory index. Its clock advances by 10 per operation.
@@ -122,9 +123,9 @@ func dump(r index.Reader) string {
 		fmt.Fprintf(&b, "quota %d %+v\n", id, q)
 		return true
 	})
-	policy, retained := Retained(r)
+	policy, retained := retain.Retained(r)
 	snapshots := map[string]hlc.Timestamp{}
-	for _, s := range Snapshots(r, ids.RootIno) {
+	for _, s := range retain.Snapshots(r, ids.RootIno) {
 		snapshots[s.Name] = s.At
 	}
 	return b.String() + describeRetention(policy, retained, snapshots)

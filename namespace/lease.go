@@ -9,6 +9,8 @@ import (
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
 )
 
 const (
@@ -111,7 +113,7 @@ func (h *Holding) RecalledAt(at hlc.Timestamp) bool {
 
 // HoldingKey returns the key of a node's or a client's Holding.
 func HoldingKey(node ids.NodeID) []byte {
-	return binary.BigEndian.AppendUint32(append(make([]byte, 0, 13), tableHolding), uint32(node))
+	return binary.BigEndian.AppendUint32(append(make([]byte, 0, 13), table.Holding), uint32(node))
 }
 
 // heldKey returns the key that lists dir among the directories of a holder.
@@ -119,7 +121,7 @@ func heldKey(node ids.NodeID, dir ids.Ino) []byte {
 	return binary.BigEndian.AppendUint64(HoldingKey(node), uint64(dir))
 }
 
-func tenureKey(dir ids.Ino) []byte { return inoKey(tableTenure, dir, 0) }
+func tenureKey(dir ids.Ino) []byte { return table.InoKey(table.Tenure, dir, 0) }
 
 // GetHolding returns the Holding of a node or a client, which is zero if it has none. The record is
 // unversioned, so r must show the newest state.
@@ -187,7 +189,7 @@ func IsLeased(r index.Reader, c Claim, self ids.NodeID) bool {
 
 // MayBeLeased reports whether an encoded operation can fail with errs.Leased.
 func MayBeLeased(op []byte) bool {
-	return TakesAuthor(op) || len(op) > 0 && (code(op[0]) == codeSnapshot || code(op[0]) == codeSetQuota)
+	return TakesAuthor(op) || (opcode.Of(op) == opcode.Snapshot || opcode.Of(op) == opcode.SetQuota)
 }
 
 // leased returns the claims for those of the operation's changes that conflict with the lease of a mount
@@ -244,9 +246,9 @@ func ClaimsOf(r index.Reader, op Op) (claims []Claim) {
 // conflicts with an intent is recalled.
 func (c *checker) checkLeases() {
 	dirs := map[ids.NodeID]uint64{}
-	from, to := tableRange(tableTenure)
+	from, to := table.Range(table.Tenure)
 	c.r.Scan(from, to, func(k, _ []byte) bool {
-		dir := keyIno(k)
+		dir := table.KeyIno(k)
 		all := loadTenures(c.r, dir)
 		for _, t := range all {
 			dirs[t.node]++
@@ -265,7 +267,7 @@ func (c *checker) checkLeases() {
 		}
 		return true
 	})
-	from, to = tableRange(tableHolding)
+	from, to = table.Range(table.Holding)
 	c.r.Scan(from, to, func(k, v []byte) bool {
 		node := ids.NodeID(binary.BigEndian.Uint32(k[1:]))
 		if len(v) > 0 && GetHolding(c.r, node).Dirs != dirs[node] {

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
 )
 
 // Lease asks for leases. It grants the parts on which no other mount has an intent. Result: LeaseResult.
@@ -66,7 +67,7 @@ type EndHolding struct{ Holder Holder }
 // IsLeaseOp reports whether an encoded operation is a Lease, Intend, Return, EndHolding, Acquire or Share.
 // These change no file.
 func IsLeaseOp(op []byte) bool {
-	return len(op) > 0 && (code(op[0]) >= codeLease && code(op[0]) <= codeAcquire || code(op[0]) == codeShare)
+	return (opcode.Of(op) >= opcode.Lease && opcode.Of(op) <= opcode.Acquire || opcode.Of(op) == opcode.Share)
 }
 
 func (o Lease) apply(c *change) (errs.Kind, []byte) {
@@ -190,17 +191,17 @@ func (o EndHolding) apply(c *change) (errs.Kind, []byte) {
 
 // Encode implements Op.
 func (o Lease) Encode() []byte {
-	return codec.AppendBool(appendClaims(o.Holder.begin(codeLease), o.Claims), o.Ask)
+	return codec.AppendBool(appendClaims(o.Holder.begin(opcode.Lease), o.Claims), o.Ask)
 }
 
 // Encode implements Op.
 func (o Intend) Encode() []byte {
-	return appendBlockers(appendClaims(o.Holder.begin(codeIntend), o.Claims), o.Waited)
+	return appendBlockers(appendClaims(o.Holder.begin(opcode.Intend), o.Claims), o.Waited)
 }
 
 // Encode implements Op.
 func (o Return) Encode() []byte {
-	b := appendClaims(appendClaims(o.Holder.begin(codeReturn), o.Leases), o.Intents)
+	b := appendClaims(appendClaims(o.Holder.begin(opcode.Return), o.Leases), o.Intents)
 	for _, flag := range [...]bool{o.AllLeases, o.Delegation, o.Answers} {
 		b = codec.AppendBool(b, flag)
 	}
@@ -208,7 +209,7 @@ func (o Return) Encode() []byte {
 }
 
 // Encode implements Op.
-func (o EndHolding) Encode() []byte { return o.Holder.begin(codeEndHolding) }
+func (o EndHolding) Encode() []byte { return o.Holder.begin(opcode.EndHolding) }
 
 // Footprint implements Op.
 func (Lease) Footprint() footprint.Set { return footprint.Set{} }
@@ -223,7 +224,7 @@ func (Return) Footprint() footprint.Set { return footprint.Set{} }
 func (EndHolding) Footprint() footprint.Set { return footprint.Set{} }
 
 // begin starts the encoding of an operation of the holder.
-func (h Holder) begin(c code) []byte {
+func (h Holder) begin(c opcode.Code) []byte {
 	return codec.AppendUvarints([]byte{byte(c)}, uint64(h.Node), uint64(h.Incarnation))
 }
 
@@ -243,21 +244,21 @@ func appendBlockers(b []byte, blockers []Blocker) []byte {
 	return b
 }
 
-func (d *decoder) leaseOp(c code) Op {
+func (d *decoder) leaseOp(c opcode.Code) Op {
 	h := Holder{d.node(), d.Uint32()}
 	d.Require(h.Node != 0 && h.Incarnation != 0)
 	switch c {
-	case codeLease:
+	case opcode.Lease:
 		return Lease{h, d.claims(MaxClaims), d.Bool()}
-	case codeIntend:
+	case opcode.Intend:
 		return Intend{h, d.claims(maxIntendClaims), d.blockers()}
-	case codeReturn:
+	case opcode.Return:
 		return Return{h, d.claims(MaxClaims), d.claims(MaxClaims), d.Bool(), d.Bool(), d.Bool(), d.inos()}
-	case codeAcquire:
+	case opcode.Acquire:
 		return d.acquire(h)
-	case codeBatch:
+	case opcode.Batch:
 		return d.batch(h)
-	case codeShare:
+	case opcode.Share:
 		return d.share(h)
 	}
 	return EndHolding{h}

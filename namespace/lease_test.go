@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/retain"
 )
 
 var reader, writer = Holder{Node: 1, Incarnation: 5}, Holder{Node: 2, Incarnation: 5}
@@ -62,7 +63,7 @@ func TestLeaseConflicts(t *testing.T) {
 		{SetFlags{Ino: file, Flags: Immutable}, conflicts{a: Listing}},
 		{Touch{[]Access{{Ino: file, At: 1 << 40}}}, nil},
 		{SetQuota{Dir: a, Limits: Limits{Files: 9}}, nil},
-		{Snapshot{Dir: a, Name: "s"}, nil},
+		{retain.Snapshot{Dir: a, Name: "s"}, nil},
 	} {
 		for _, dir := range []ids.Ino{ids.RootIno, a, b, sub} {
 			for _, part := range []Parts{Paths, Listing, Contents} {

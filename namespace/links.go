@@ -8,10 +8,8 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
 )
-
-// linkPrefix is the length of a link's key without the name: table, inode and directory.
-const linkPrefix = 17
 
 // linkRow returns the record that tells ino of its entry in dir. A file may have several names in
 // one directory, so the name is part of the key. A directory has only one, which is the value: Get
@@ -25,30 +23,28 @@ func linkRow(ino ids.Ino, t Type, dir ids.Ino, name string) (key, value []byte) 
 
 // LinkKey returns the key of a link. name is "" if ino is a directory.
 func LinkKey(ino, dir ids.Ino, name string) []byte {
-	return append(binary.BigEndian.AppendUint64(inoKey(tableLink, ino, 8+len(name)), uint64(dir)), name...)
+	return append(binary.BigEndian.AppendUint64(table.InoKey(table.Link, ino, 8+len(name)), uint64(dir)), name...)
 }
 
 // LinkRange returns the bounds of the keys of an inode's links.
-func LinkRange(ino ids.Ino) (from, to []byte) { return inoRange(tableLink, ino) }
+func LinkRange(ino ids.Ino) (from, to []byte) { return table.InoRange(table.Link, ino) }
 
 // AllLinksRange returns the bounds of the keys of all links.
-func AllLinksRange() (from, to []byte) { return tableRange(tableLink) }
+func AllLinksRange() (from, to []byte) { return table.Range(table.Link) }
 
 // Linked returns the inode to which the link with a key belongs.
-func Linked(key []byte) ids.Ino { return keyIno(key) }
+func Linked(key []byte) ids.Ino { return table.KeyIno(key) }
 
 // IsLinkKey reports whether a key is long enough to have been made by LinkKey, and is in its table.
-func IsLinkKey(key []byte) bool { return len(key) >= linkPrefix && key[0] == tableLink }
+func IsLinkKey(key []byte) bool { return table.IsLinkKey(key) }
 
-func linkDir(key []byte) ids.Ino { return ids.Ino(binary.BigEndian.Uint64(key[9:])) }
-
-func linkName(key, value []byte) string { return string(key[linkPrefix:]) + string(value) }
+func linkName(key, value []byte) string { return string(key[table.LinkPrefix:]) + string(value) }
 
 // Links calls fn for the entries that refer to an inode, ordered by directory number and name, until
 // fn returns false. There may be MaxLinks of them. The root and orphans have none.
 func Links(r index.Reader, ino ids.Ino, fn func(dir ids.Ino, name string) bool) {
 	from, to := LinkRange(ino)
-	r.Scan(from, to, func(k, v []byte) bool { return fn(linkDir(k), linkName(k, v)) })
+	r.Scan(from, to, func(k, v []byte) bool { return fn(table.LinkDir(k), linkName(k, v)) })
 }
 
 // DirName returns the name of the directory dir in parent, or "" if it has none there.
@@ -103,12 +99,12 @@ type Entry struct {
 // Entries calls fn for the current and the stored past entries of a directory. Unless name is empty,
 // it selects one name. An entry that changes meanwhile may be reported twice.
 func Entries(x *index.Index, dir ids.Ino, name string, fn func(Entry, Type)) {
-	from, to := inoRange(tableDirent, dir)
+	from, to := table.InoRange(table.Dirent, dir)
 	if name != "" {
 		from, to = DirentKey(dir, name), DirentKey(dir, name+"\x00")
 	}
 	allVersions(x, from, to, func(v index.Version) {
-		name := keyName(v.Key)
+		name := table.KeyName(v.Key)
 		ino, t := mustDirent(dir, name, v.Value)
 		fn(Entry{dir, name, ino, v.Since, v.Until}, t)
 	})
@@ -117,8 +113,8 @@ func Entries(x *index.Index, dir ids.Ino, name string, fn func(Entry, Type)) {
 // EntriesNamed is like Entries for all directories, and the names that match accepts. It reads every entry
 // of the filesystem.
 func EntriesNamed(x *index.Index, match func(name string) bool, fn func(Entry, Type)) {
-	allVersions(x, []byte{tableDirent}, []byte{tableDirent + 1}, func(v index.Version) {
-		if dir, name := keyIno(v.Key), keyName(v.Key); match(name) {
+	allVersions(x, []byte{table.Dirent}, []byte{table.Dirent + 1}, func(v index.Version) {
+		if dir, name := table.KeyIno(v.Key), table.KeyName(v.Key); match(name) {
 			ino, t := mustDirent(dir, name, v.Value)
 			fn(Entry{dir, name, ino, v.Since, v.Until}, t)
 		}
@@ -129,7 +125,7 @@ func EntriesNamed(x *index.Index, match func(name string) bool, fn func(Entry, T
 func EntriesOf(x *index.Index, ino ids.Ino, fn func(Entry)) {
 	from, to := LinkRange(ino)
 	allVersions(x, from, to, func(v index.Version) {
-		fn(Entry{linkDir(v.Key), linkName(v.Key, v.Value), ino, v.Since, v.Until})
+		fn(Entry{table.LinkDir(v.Key), linkName(v.Key, v.Value), ino, v.Since, v.Until})
 	})
 }
 

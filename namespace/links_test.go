@@ -9,6 +9,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/retain"
 )
 
 func linksOf(r index.Reader, ino ids.Ino) (all []string) {
@@ -45,7 +46,7 @@ func TestLinks(t *testing.T) {
 		h.check()
 	}
 	for _, s := range steps {
-		r := HistoricalReader(h.x, s.at)
+		r := retain.HistoricalReader(h.x, s.at)
 		if got, dir := fmt.Sprint(linksOf(r, file)), fmt.Sprint(linksOf(r, b)); got != s.file || dir != s.dir {
 			t.Errorf("after %+v: links %s and %s, want %s and %s", s.op, got, dir, s.file, s.dir)
 		}
@@ -72,9 +73,9 @@ func TestLinksFollowHorizons(t *testing.T) {
 	h.must(Unlink{Parent: dir, Name: "removed"})
 	h.must(Unlink{Parent: 1, Name: "elsewhere"})
 	h.must(Rename{OldParent: dir, OldName: "old", NewParent: dir, NewName: "new"})
-	h.must(Trim{Cutoff: h.now, Inodes: []InodeHorizon{{dir, Horizon{h.now, h.now}}}})
+	h.must(retain.Trim{Cutoff: h.now, Inodes: []retain.InodeHorizon{{Ino: dir, Horizon: retain.Horizon{Before: h.now, Stable: h.now}}}})
 
-	r := HistoricalReader(h.x, then)
+	r := retain.HistoricalReader(h.x, then)
 	if got := fmt.Sprint(linksOf(r, file)); got != "[1/elsewhere 2/kept]" {
 		t.Errorf("links of the file: %s", got)
 	}

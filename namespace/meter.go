@@ -8,6 +8,9 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
+	"dfs/namespace/retain"
 )
 
 // Apply depends on these numbers, so they are part of the data format.
@@ -29,7 +32,7 @@ const (
 // MetadataLimit returns the limit, in bytes, on names, symlink targets and extended attributes.
 func (l Limits) MetadataLimit() uint64 {
 	if l.Bytes == 0 {
-		return Unlimited
+		return retain.Unlimited
 	}
 	return max(l.Bytes, minMetadata)
 }
@@ -38,9 +41,9 @@ func (l Limits) MetadataLimit() uint64 {
 func (l Limits) HistoryBudget() uint64 {
 	switch {
 	case l.History > 0:
-		return min(l.History, Unlimited)
-	case l.Bytes == 0 || l.Bytes > Unlimited/historyFactor:
-		return Unlimited
+		return min(l.History, retain.Unlimited)
+	case l.Bytes == 0 || l.Bytes > retain.Unlimited/historyFactor:
+		return retain.Unlimited
 	}
 	return max(historyFactor*l.Bytes, minHistory)
 }
@@ -75,11 +78,13 @@ func (n *Inode) charge() charge {
 	return charge{n.Quota, names*nameCost + int64(len(n.Target))}
 }
 
-func xattrSize(key, value []byte) int64 { return int64(xattrCost + len(keyName(key)) + len(value)) }
+func xattrSize(key, value []byte) int64 {
+	return int64(xattrCost + len(table.KeyName(key)) + len(value))
+}
 
 // xattrsSize returns the size of the extended attributes that an inode has in r.
 func xattrsSize(r index.Reader, ino ids.Ino) (bytes int64) {
-	from, to := inoRange(tableXattr, ino)
+	from, to := table.InoRange(table.Xattr, ino)
 	r.Scan(from, to, func(k, v []byte) bool {
 		bytes += xattrSize(k, v)
 		return true
@@ -90,7 +95,7 @@ func xattrsSize(r index.Reader, ino ids.Ino) (bytes int64) {
 // xattrGrowth returns by how much the operation's writes grow an inode's extended attributes.
 func (c *change) xattrGrowth(ino ids.Ino) (bytes int64) {
 	for _, w := range c.writes {
-		if w.key[0] != tableXattr || keyIno(w.key) != ino {
+		if w.key[0] != table.Xattr || table.KeyIno(w.key) != ino {
 			continue
 		}
 		if old, ok := c.r.Get(w.key); ok {
@@ -134,7 +139,7 @@ func (c *change) meter(op []byte) errs.Kind {
 			return errs.OverQuota
 		}
 	}
-	limited := Grows(op) || code(op[0]) == codeRename
+	limited := Grows(op) || opcode.Of(op) == opcode.Rename
 	for _, a := range c.accounts {
 		if a.removed {
 			continue
@@ -197,8 +202,8 @@ func (q *Quota) Admit(d Demand, now hlc.Timestamp) error {
 // Bulky reports whether an encoded operation carries a long extended attribute or symlink target.
 // The log stores failed operations too, so callers submit a bulky one only if Try accepts it.
 func Bulky(op []byte) bool {
-	return len(op) > freeOpBytes && code(op[0]) == codeSetXattr ||
-		len(op) > 2*MaxName && code(op[0]) == codeCreate
+	return len(op) > freeOpBytes && opcode.Of(op) == opcode.SetXattr ||
+		len(op) > 2*MaxName && opcode.Of(op) == opcode.Create
 }
 
 // Try returns the kind that Apply would return in state r, and changes nothing.

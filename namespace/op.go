@@ -4,98 +4,37 @@ import (
 	"encoding/binary"
 
 	"dfs/internal/leaf/codec"
-	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
 )
 
 // Size limits of operations.
 const (
-	MaxName      = 255      // bytes in a name
-	MaxTarget    = 4095     // bytes in the target of a symbolic link
-	MaxLinks     = 65000    // hard links to a non-directory
-	MaxXattrName = 255      // bytes in the name of an extended attribute
-	MaxXattr     = 64 << 10 // bytes in an xattr value, and in an inode's list of xattr names
-	MaxBatch     = 4096     // inodes in one Release, Dropped or Touch
-	MaxMembers   = 4096     // nodes in the member list of a Release
+	MaxName      = table.MaxName // bytes in a name
+	MaxTarget    = 4095          // bytes in the target of a symbolic link
+	MaxLinks     = 65000         // hard links to a non-directory
+	MaxXattrName = 255           // bytes in the name of an extended attribute
+	MaxXattr     = 64 << 10      // bytes in an xattr value, and in an inode's list of xattr names
+	MaxBatch     = 4096          // inodes in one Release, Dropped or Touch
+	MaxMembers   = 4096          // nodes in the member list of a Release
 )
 
-// code is the opcode, the first byte of an encoded operation. The values are stored in logs.
-type code byte
-
-const (
-	codeInit        code = 1
-	codeCreate      code = 2
-	codeTmpfile     code = 3
-	codeLink        code = 4
-	codeUnlink      code = 5
-	codeRmdir       code = 6
-	codeRename      code = 7
-	codeSetAttr     code = 8
-	codeSetXattr    code = 9
-	codeRemoveXattr code = 10
-	codeTouch       code = 11
-	codeRelease     code = 12
-	codeDropped     code = 14
-	codeSetLock     code = 15
-	codeUnlock      code = 16
-	codeTestLock    code = 17
-	codeCancelLock  code = 18
-	codeReleaseNode code = 19
-	codeLockNote    code = 20
-
-	codeSetPolicy      code = 22
-	codeThin           code = 23
-	codeSnapshot       code = 24
-	codeRemoveSnapshot code = 25
-
-	codeSetFlags code = 26
-
-	codeSetQuota  code = 27
-	codeInherit   code = 28
-	codeInherited code = 29
-
-	codeRenameSnapshot code = 31
-
-	codeSetBudget code = 34
-	codeTrim      code = 35
-	codeRefuse    code = 36
-
-	codeSetKeep code = 44
-	codeExpire  code = 45
-
-	codePurge         code = 50
-	codeReportErasure code = 51
-
-	codeMissed code = 52
-
-	codeSetPins code = 53
-
-	codeSetScope  code = 54
-	codeDropScope code = 55
-
-	codeLease      code = 56
-	codeIntend     code = 57
-	codeReturn     code = 58
-	codeEndHolding code = 59
-	codeAcquire    code = 60
-	codeBatch      code = 61
-	codeShare      code = 62
-
-	codeSetExcluded code = 63
-)
-
-// Op is a namespace operation. Encode returns the input for Apply and Decode. Each operation's
-// comment names its result type and any notable error kinds from package errs.
+// Op is an operation of this package, of package locks or of package retain. Encode returns the
+// input for Apply and Decode. Each operation's comment names its result type and any notable error
+// kinds from package errs.
 type Op interface {
 	Encode() []byte
 	// Footprint returns what the operation may read and change.
 	Footprint() footprint.Set
-	apply(c *change) (errs.Kind, []byte)
 }
 
 // Init creates the root directory with mode 0755, unless it exists. Result: the root's InodeResult.
-type Init struct{ UID, GID uint32 }
+type Init struct {
+	UID uint32 `cbor:"1,keyasint,omitempty"`
+	GID uint32 `cbor:"2,keyasint,omitempty"`
+}
 
 // Create creates an inode of any type and links it into Parent. Result: CreateResult.
 type Create struct {
@@ -260,12 +199,9 @@ type Dropped struct{ Inos []ids.Ino }
 // Optional reports whether an encoded operation that creates nothing can be rejected on a full disk
 // without blocking file deletion, lock release or cluster administration.
 func Optional(op []byte) bool {
-	if len(op) == 0 {
-		return false
-	}
-	switch code(op[0]) {
-	case codeRename, codeSetAttr, codeSetFlags, codeRemoveXattr, codeTouch, codeSetLock, codeTestLock, codeSnapshot,
-		codeLease, codeAcquire, codeLockNote:
+	switch opcode.Of(op) {
+	case opcode.Rename, opcode.SetAttr, opcode.SetFlags, opcode.RemoveXattr, opcode.Touch, opcode.SetLock, opcode.TestLock, opcode.Snapshot,
+		opcode.Lease, opcode.Acquire, opcode.LockNote:
 		return true
 	}
 	return false
@@ -274,25 +210,20 @@ func Optional(op []byte) bool {
 // Grows reports whether an encoded operation creates an inode, link or xattr. These operations are
 // rejected first when space runs out, so that users can still delete, rename and repair files.
 func Grows(op []byte) bool {
-	if len(op) == 0 {
-		return false
-	}
-	switch code(op[0]) {
-	case codeCreate, codeTmpfile, codeLink, codeSetXattr, codeBatch:
+	switch opcode.Of(op) {
+	case opcode.Create, opcode.Tmpfile, opcode.Link, opcode.SetXattr, opcode.Batch:
 		return true
 	}
 	return false
 }
 
 // Encode implements Op.
-func (o Init) Encode() []byte {
-	return codec.AppendUvarints([]byte{byte(codeInit)}, uint64(o.UID), uint64(o.GID))
-}
+func (o Init) Encode() []byte { return opcode.Encode(opcode.Init, o) }
 
 // Encode implements Op.
 func (o Create) Encode() []byte {
 	b := make([]byte, 0, 48+len(o.Name)+len(o.Target)+len(o.Shards.bits))
-	b = o.Shards.append(append(b, byte(codeCreate)))
+	b = o.Shards.append(append(b, byte(opcode.Create)))
 	b = codec.AppendBytes(binary.AppendUvarint(b, uint64(o.Parent)), o.Name)
 	b = codec.AppendUvarints(b, uint64(o.Mode), uint64(o.Umask), uint64(o.UID), uint64(o.GID), uint64(o.Rdev))
 	return codec.AppendBool(codec.AppendBytes(b, o.Target), o.Exclusive)
@@ -300,36 +231,36 @@ func (o Create) Encode() []byte {
 
 // Encode implements Op.
 func (o Tmpfile) Encode() []byte {
-	b := codec.AppendUvarints(o.Shards.append([]byte{byte(codeTmpfile)}), uint64(o.Parent),
+	b := codec.AppendUvarints(o.Shards.append([]byte{byte(opcode.Tmpfile)}), uint64(o.Parent),
 		uint64(o.Mode), uint64(o.Umask), uint64(o.UID), uint64(o.GID))
 	return codec.AppendBool(b, o.Linkable)
 }
 
 // Encode implements Op.
 func (o Link) Encode() []byte {
-	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeLink)}, uint64(o.Ino), uint64(o.Parent)), o.Name)
+	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(opcode.Link)}, uint64(o.Ino), uint64(o.Parent)), o.Name)
 }
 
 // Encode implements Op.
 func (o Unlink) Encode() []byte {
-	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeUnlink)}, uint64(o.Parent)), o.Name)
+	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(opcode.Unlink)}, uint64(o.Parent)), o.Name)
 }
 
 // Encode implements Op.
 func (o Rmdir) Encode() []byte {
-	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeRmdir)}, uint64(o.Parent)), o.Name)
+	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(opcode.Rmdir)}, uint64(o.Parent)), o.Name)
 }
 
 // Encode implements Op.
 func (o Rename) Encode() []byte {
-	b := codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeRename)}, uint64(o.OldParent)), o.OldName)
+	b := codec.AppendBytes(codec.AppendUvarints([]byte{byte(opcode.Rename)}, uint64(o.OldParent)), o.OldName)
 	b = codec.AppendBytes(codec.AppendUvarints(b, uint64(o.NewParent)), o.NewName)
 	return codec.AppendUvarints(b, uint64(o.Flags), uint64(o.UID), uint64(o.GID))
 }
 
 // Encode implements Op.
 func (o SetAttr) Encode() []byte {
-	b := codec.AppendUvarints([]byte{byte(codeSetAttr)}, uint64(o.Ino), uint64(o.Valid),
+	b := codec.AppendUvarints([]byte{byte(opcode.SetAttr)}, uint64(o.Ino), uint64(o.Valid),
 		uint64(o.Mode), uint64(o.UID), uint64(o.GID))
 	for _, t := range [...]int64{o.Atime, o.Mtime, o.Ctime} {
 		b = binary.AppendVarint(b, t)
@@ -339,19 +270,19 @@ func (o SetAttr) Encode() []byte {
 
 // Encode implements Op.
 func (o SetXattr) Encode() []byte {
-	b := append(make([]byte, 0, 32+len(o.Name)+len(o.Value)), byte(codeSetXattr))
+	b := append(make([]byte, 0, 32+len(o.Name)+len(o.Value)), byte(opcode.SetXattr))
 	b = codec.AppendBytes(codec.AppendUvarints(b, uint64(o.Ino)), o.Name)
 	return codec.AppendUvarints(codec.AppendBytes(b, o.Value), uint64(o.Flags))
 }
 
 // Encode implements Op.
 func (o RemoveXattr) Encode() []byte {
-	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeRemoveXattr)}, uint64(o.Ino)), o.Name)
+	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(opcode.RemoveXattr)}, uint64(o.Ino)), o.Name)
 }
 
 // Encode implements Op.
 func (o Touch) Encode() []byte {
-	b := binary.AppendUvarint([]byte{byte(codeTouch)}, uint64(len(o.Inodes)))
+	b := binary.AppendUvarint([]byte{byte(opcode.Touch)}, uint64(len(o.Inodes)))
 	for _, a := range o.Inodes {
 		b = binary.AppendVarint(binary.AppendUvarint(b, uint64(a.Ino)), a.OldAtime)
 		b = binary.AppendVarint(b, a.At-a.OldAtime)
@@ -361,19 +292,19 @@ func (o Touch) Encode() []byte {
 
 // Encode implements Op.
 func (o Release) Encode() []byte {
-	b := codec.AppendUvarints([]byte{byte(codeRelease)}, uint64(o.Node))
+	b := codec.AppendUvarints([]byte{byte(opcode.Release)}, uint64(o.Node))
 	return codec.AppendList(codec.AppendList(b, o.Members), o.Inos)
 }
 
 // Encode implements Op.
-func (o Dropped) Encode() []byte { return codec.AppendList([]byte{byte(codeDropped)}, o.Inos) }
+func (o Dropped) Encode() []byte { return codec.AppendList([]byte{byte(opcode.Dropped)}, o.Inos) }
 
 // IsRename reports whether an encoded operation is a Rename, without decoding it.
-func IsRename(op []byte) bool { return len(op) > 0 && op[0] == byte(codeRename) }
+func IsRename(op []byte) bool { return len(op) > 0 && op[0] == byte(opcode.Rename) }
 
 // DirNamesRemoved returns the names that an encoded operation may take from directories.
 func DirNamesRemoved(encoded []byte) []footprint.Name {
-	if IsRename(encoded) || len(encoded) > 0 && code(encoded[0]) == codeRmdir {
+	if IsRename(encoded) || opcode.Of(encoded) == opcode.Rmdir {
 		if op, err := Decode(encoded); err == nil {
 			return op.Footprint().Removed
 		}

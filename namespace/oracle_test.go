@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/namespace/retain"
 )
 
 // oracle is a naive reference model of the namespace: an in-memory tree that recomputes all counts
@@ -350,7 +351,7 @@ func (w *oracle) apply(op Op, now int64) errs.Kind {
 		}
 	case SetQuota, Inherit, Inherited:
 		return w.quotaOp(op)
-	case SetPolicy, Thin, Snapshot, RenameSnapshot, RemoveSnapshot:
+	case retain.SetPolicy, retain.Thin, retain.Snapshot, retain.RenameSnapshot, retain.RemoveSnapshot:
 		return w.retentionOp(op, hlc.Timestamp(now))
 	}
 	return errs.OK
@@ -358,33 +359,33 @@ func (w *oracle) apply(op Op, now int64) errs.Kind {
 
 func (w *oracle) retentionOp(op Op, now hlc.Timestamp) errs.Kind {
 	switch op := op.(type) {
-	case SetPolicy:
+	case retain.SetPolicy:
 		if op.Policy.All <= 0 {
 			return errs.Invalid
 		}
 		w.policy = op.Policy
-	case Thin:
+	case retain.Thin:
 		if root := w.inodes[ids.RootIno]; root != nil {
 			w.retained.From = max(w.retained.From, hlc.Timestamp(root.b))
 		}
 		w.retained = w.policy.Next(w.retained, slices.Collect(maps.Values(w.snapshots)), min(now, op.Now))
-	case Snapshot:
+	case retain.Snapshot:
 		if badName(op.Name) {
 			return errs.Invalid
 		} else if _, taken := w.snapshots[op.Name]; taken {
 			return errs.Exists
 		}
 		w.snapshots[op.Name] = now
-	case RenameSnapshot:
+	case retain.RenameSnapshot:
 		at, ok := w.snapshots[op.OldName]
 		if !ok {
 			return errs.NotFound
 		}
-		if kind := w.retentionOp(Snapshot{Name: op.NewName}, at); kind != errs.OK {
+		if kind := w.retentionOp(retain.Snapshot{Name: op.NewName}, at); kind != errs.OK {
 			return kind
 		}
 		delete(w.snapshots, op.OldName)
-	case RemoveSnapshot:
+	case retain.RemoveSnapshot:
 		if _, ok := w.snapshots[op.Name]; !ok {
 			return errs.NotFound
 		}

@@ -7,6 +7,7 @@ import (
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
 )
 
 func (o Orphan) encode() []byte {
@@ -91,7 +92,7 @@ func (c *change) reap(ino ids.Ino, inode *Inode, dir ids.Ino) {
 	quota := c.account(inode.Quota)
 	quota.grow(-inode.charge().bytes)
 	if inode.XattrBytes > 0 {
-		from, to := inoRange(tableXattr, ino)
+		from, to := table.InoRange(table.Xattr, ino)
 		c.r.Scan(from, to, func(k, v []byte) bool {
 			quota.grow(-xattrSize(k, v))
 			c.delete(slices.Clone(k))

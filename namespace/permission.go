@@ -6,6 +6,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
 )
 
 // Right is one permission bit of a class in a mode.
@@ -83,14 +84,14 @@ func (p Permission) Allows(uid uint32, groups []uint32, want Right) bool {
 // IsLastPermission reports whether the row of key that ended at until was part of an inode's
 // Permission when that inode was deleted. If so, it also returns the inode's creation time.
 func IsLastPermission(x *index.Index, key []byte, until hlc.Timestamp) (created hlc.Timestamp, ok bool) {
-	if key[0] != tableInode && (key[0] != tableXattr || keyName(key) != aclAccess) {
+	if key[0] != table.Inode && (key[0] != table.Xattr || table.KeyName(key) != aclAccess) {
 		return 0, false
 	}
 	for _, at := range []hlc.Timestamp{hlc.Latest, until} { // the first lookup is the cheap one
-		if _, err := Stat(x.At(ids.Namespace, at), keyIno(key)); err == nil {
+		if _, err := Stat(x.At(ids.Namespace, at), table.KeyIno(key)); err == nil {
 			return 0, false
 		}
 	}
-	last, err := Stat(x.At(ids.Namespace, until-1), keyIno(key))
+	last, err := Stat(x.At(ids.Namespace, until-1), table.KeyIno(key))
 	return hlc.Timestamp(last.Btime), err == nil
 }

@@ -7,6 +7,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/namespace/retain"
 )
 
 // A pin on an expired timestamp can only shrink, belongs to one mount, and lasts as long as its lease.
@@ -16,38 +17,38 @@ func TestPins(t *testing.T) {
 	early, late := hlc.Timestamp(h.now), hlc.Timestamp(h.now+1)
 	expect := func(when string, want ...retention.Pin) {
 		t.Helper()
-		if got := ExpiredPins(h.r()); fmt.Sprint(got) != fmt.Sprint(want) {
+		if got := retain.ExpiredPins(h.r()); fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Errorf("%s: the pins are %v, want %v", when, got, want)
 		}
 	}
 	all, some := retention.Pin{At: early, All: true}, retention.Pin{At: early, Inos: []ids.Ino{3, 5}}
-	h.must(SetPins{Node: 1, Pins: retention.Pins{all}})
+	h.must(retain.SetPins{Node: 1, Pins: retention.Pins{all}})
 	expect("while the timestamp is retained")
 	h.now += 1000
-	h.must(SetPolicy{Policy: retention.Policy{All: 1}})
-	h.must(Thin{Now: hlc.Latest})
-	h.must(SetPins{Node: 1, Pins: retention.Pins{{At: late, All: true}}})
-	h.must(SetPins{Node: 2, Pins: retention.Pins{all}})
+	h.must(retain.SetPolicy{Policy: retention.Policy{All: 1}})
+	h.must(retain.Thin{Now: hlc.Latest})
+	h.must(retain.SetPins{Node: 1, Pins: retention.Pins{{At: late, All: true}}})
+	h.must(retain.SetPins{Node: 2, Pins: retention.Pins{all}})
 	expect("after late attempts to pin", all)
 
-	h.must(SetPins{Node: 1, Pins: retention.Pins{some}})
-	h.must(SetPins{Node: 1, Pins: retention.Pins{all}})
+	h.must(retain.SetPins{Node: 1, Pins: retention.Pins{some}})
+	h.must(retain.SetPins{Node: 1, Pins: retention.Pins{all}})
 	expect("after an attempt to grow", some)
-	h.must(SetPins{Node: 1, Pins: retention.Pins{{At: early, Inos: []ids.Ino{4, 5}}}})
-	if !Pinned(h.r(), 1, early, 5) || Pinned(h.r(), 1, early, 4) || Pinned(h.r(), 1, early, 3) || Pinned(h.r(), 2, early, 5) {
-		t.Errorf("the pins are %v", ExpiredPins(h.r()))
+	h.must(retain.SetPins{Node: 1, Pins: retention.Pins{{At: early, Inos: []ids.Ino{4, 5}}}})
+	if !retain.Pinned(h.r(), 1, early, 5) || retain.Pinned(h.r(), 1, early, 4) || retain.Pinned(h.r(), 1, early, 3) || retain.Pinned(h.r(), 2, early, 5) {
+		t.Errorf("the pins are %v", retain.ExpiredPins(h.r()))
 	}
 
 	for range 3 {
-		h.now += hlc.Timestamp(PinLease / 2)
-		h.must(SetPins{Node: 1})
-		h.must(Thin{Now: hlc.Latest})
+		h.now += hlc.Timestamp(retain.PinLease / 2)
+		h.must(retain.SetPins{Node: 1})
+		h.must(retain.Thin{Now: hlc.Latest})
 	}
 	expect("with a lease that is renewed", retention.Pin{At: early, Inos: []ids.Ino{5}})
-	h.now += hlc.Timestamp(PinLease)
-	h.must(Thin{Now: hlc.Latest})
+	h.now += hlc.Timestamp(retain.PinLease)
+	h.must(retain.Thin{Now: hlc.Latest})
 	expect("after the lease")
-	if _, count := pinLease(h.r(), 1); count != 0 {
+	if count := retain.PinCount(h.r(), 1); count != 0 {
 		t.Errorf("the lease still counts %d pins", count)
 	}
 }
@@ -55,10 +56,10 @@ func TestPins(t *testing.T) {
 // A mount cannot fill the namespace with pins.
 func TestPinLimit(t *testing.T) {
 	h := newHarness(t)
-	for at := range hlc.Timestamp(MaxPins + 1) {
-		h.must(SetPins{Node: 1, Pins: retention.Pins{{At: at + 1, All: true}}})
+	for at := range hlc.Timestamp(retain.MaxPins + 1) {
+		h.must(retain.SetPins{Node: 1, Pins: retention.Pins{{At: at + 1, All: true}}})
 	}
-	if !Pinned(h.r(), 1, MaxPins, 0) || Pinned(h.r(), 1, MaxPins+1, 0) {
+	if !retain.Pinned(h.r(), 1, retain.MaxPins, 0) || retain.Pinned(h.r(), 1, retain.MaxPins+1, 0) {
 		t.Error("the limit is not MaxPins")
 	}
 }
@@ -70,14 +71,14 @@ func TestRepeatedPin(t *testing.T) {
 	for _, before := range []retention.Pin{hold, release} {
 		for _, pins := range []retention.Pins{{hold, hold}, {hold, release}, {release, hold}, {release, release}} {
 			h := newHarness(t)
-			h.must(SetPins{Node: 1, Pins: retention.Pins{other, before}})
-			h.must(SetPins{Node: 1, Pins: pins})
+			h.must(retain.SetPins{Node: 1, Pins: retention.Pins{other, before}})
+			h.must(retain.SetPins{Node: 1, Pins: pins})
 			want := uint64(1)
 			if pins[1].All {
 				want++
 			}
-			_, count := pinLease(h.r(), 1)
-			if pinned := Pinned(h.r(), 1, hold.At, 0); pinned != pins[1].All || count != want {
+			count := retain.PinCount(h.r(), 1)
+			if pinned := retain.Pinned(h.r(), 1, hold.At, 0); pinned != pins[1].All || count != want {
 				t.Errorf("%v after %v: pinned is %v with a count of %d, want %v and %d",
 					pins, before, pinned, count, pins[1].All, want)
 			}

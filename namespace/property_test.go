@@ -16,6 +16,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/namespace/retain"
 	"dfs/tests/testenv"
 )
 
@@ -125,17 +126,17 @@ func (p *generator) op() Op {
 func (p *generator) retentionOp(coin bool) Op {
 	switch p.rng.IntN(6) {
 	case 0:
-		return SetPolicy{retention.Policy{All: time.Duration(p.pick(0, 30, 100)),
+		return retain.SetPolicy{Policy: retention.Policy{All: time.Duration(p.pick(0, 30, 100)),
 			Thin: []retention.Tier{{Every: 20, For: 200}, {Every: 100, For: 900}}}}
 	case 1, 2:
 		if coin {
-			return RemoveSnapshot{Dir: ids.RootIno, Name: p.name()}
+			return retain.RemoveSnapshot{Dir: ids.RootIno, Name: p.name()}
 		}
-		return Snapshot{Dir: ids.RootIno, Name: p.name()}
+		return retain.Snapshot{Dir: ids.RootIno, Name: p.name()}
 	case 3:
-		return RenameSnapshot{Dir: ids.RootIno, OldName: p.name(), NewName: p.name()}
+		return retain.RenameSnapshot{Dir: ids.RootIno, OldName: p.name(), NewName: p.name()}
 	}
-	return Thin{hlc.Timestamp(p.rng.IntN(3000))}
+	return retain.Thin{Now: hlc.Timestamp(p.rng.IntN(3000))}
 }
 
 // TestRandomPrograms runs random operations against the oracle. After each one it compares the

@@ -6,6 +6,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/retain"
 	"dfs/tests/testenv"
 )
 
@@ -23,8 +24,8 @@ func TestPurge(t *testing.T) {
 			h.must(Unlink{Parent: ids.RootIno, Name: name})
 			delete(linked, name)
 		}
-		f := PurgedFile{all[max(0, len(all)-1-rng.IntN(6))], hlc.Timestamp(rng.Int64N(2 * int64(h.now)))}
-		h.must(Purge{PurgeRequest{ID: (id + 1) / 2, Path: "p"}, []PurgedFile{f}})
+		f := retain.PurgedFile{Ino: all[max(0, len(all)-1-rng.IntN(6))], Before: hlc.Timestamp(rng.Int64N(2 * int64(h.now)))}
+		h.must(retain.Purge{PurgeRequest: retain.PurgeRequest{ID: (id + 1) / 2, Path: "p"}, Files: []retain.PurgedFile{f}})
 		before := hlc.Latest
 		for _, ino := range linked {
 			if ino == f.Ino {
@@ -33,19 +34,19 @@ func TestPurge(t *testing.T) {
 		}
 		want[f.Ino] = max(want[f.Ino], before)
 		for _, ino := range all {
-			got := PurgedBefore(h.r(), ino)
-			if got != want[ino] || Purged(h.r(), ino, hlc.Latest) != (got == hlc.Latest) {
+			got := retain.PurgedBefore(h.r(), ino)
+			if got != want[ino] || retain.RulesOf(h.r()).Purged(ino, hlc.Latest) != (got == hlc.Latest) {
 				t.Fatalf("file %d is purged before %d, want %d", ino, got, want[ino])
 			}
 		}
 	}
-	if kind, _ := h.do(Purge{Files: []PurgedFile{{Ino: all[0]}, {Ino: 1 << 40}}}); kind != errs.Invalid {
+	if kind, _ := h.do(retain.Purge{Files: []retain.PurgedFile{{Ino: all[0]}, {Ino: 1 << 40}}}); kind != errs.Invalid {
 		t.Errorf("purging a file that is yet to be created: %v", kind)
 	}
-	if kind, _ := h.do(Purge{PurgeRequest: PurgeRequest{ID: 1, Path: "other"}}); kind != errs.Invalid {
+	if kind, _ := h.do(retain.Purge{PurgeRequest: retain.PurgeRequest{ID: 1, Path: "other"}}); kind != errs.Invalid {
 		t.Errorf("replacing an audit record: %v", kind)
 	}
-	if records := PurgeRecords(h.r()); len(records) != 100 || records[99].Number != 200 || Purges(h.r()) != 200 {
+	if records := retain.PurgeRecords(h.r()); len(records) != 100 || records[99].Number != 200 || retain.Purges(h.r()) != 200 {
 		t.Errorf("200 operations with 100 IDs left %d audit records", len(records))
 	}
 }
@@ -61,8 +62,8 @@ func TestReportErasure(t *testing.T) {
 		{1, 2, [3]uint64{2, 0, 0}}, {1, 0, [3]uint64{0, 0, 0}}, {2, 1, [3]uint64{0, 1, 0}},
 		{1, 2, [3]uint64{2, 1, 1}}, {1, 0, [3]uint64{1, 1, 1}},
 	} {
-		h.must(ReportErasure{Node: step.node, Purges: step.purges, Nodes: []ids.NodeID{1, 2}})
-		if got := [3]uint64{ErasedOn(h.r(), 1), ErasedOn(h.r(), 2), ErasedOn(h.r(), 3)}; got != step.want {
+		h.must(retain.ReportErasure{Node: step.node, Purges: step.purges, Nodes: []ids.NodeID{1, 2}})
+		if got := [3]uint64{retain.ErasedOn(h.r(), 1), retain.ErasedOn(h.r(), 2), retain.ErasedOn(h.r(), 3)}; got != step.want {
 			t.Errorf("%+v: got %v", step, got)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
 )
 
 // absent returns the error for a row that r has not found: kind, unless a read has failed.
@@ -42,7 +43,7 @@ func Lookup(r index.Reader, parent ids.Ino, name string) (ids.Ino, Type, error) 
 	case name == "..":
 		return dir.Parent, Directory, nil
 	}
-	if kind := checkName(name); kind != errs.OK {
+	if kind := table.CheckName(name); kind != errs.OK {
 		return 0, 0, kind
 	}
 	return 0, 0, absent(r, errs.NotFound)
@@ -64,12 +65,12 @@ func Parent(r index.Reader, dir ids.Ino) (ids.Ino, error) {
 // List calls fn for the entries of a directory whose names are greater than after, in byte order,
 // until fn returns false. It omits "." and "..", and treats a missing directory as empty.
 func List(r index.Reader, dir ids.Ino, after string, fn func(name string, ino ids.Ino, t Type) bool) {
-	from, to := inoRange(tableDirent, dir)
+	from, to := table.InoRange(table.Dirent, dir)
 	if after != "" {
 		from = append(append(from, after...), 0)
 	}
 	r.Scan(from, to, func(k, v []byte) bool {
-		name := keyName(k)
+		name := table.KeyName(k)
 		ino, t := mustDirent(dir, name, v)
 		return fn(name, ino, t)
 	})
@@ -118,9 +119,9 @@ func ListXattr(r index.Reader, ino ids.Ino) ([]string, error) {
 		return nil, err
 	}
 	var names []string
-	from, to := inoRange(tableXattr, ino)
+	from, to := table.InoRange(table.Xattr, ino)
 	r.Scan(from, to, func(k, _ []byte) bool {
-		names = append(names, keyName(k))
+		names = append(names, table.KeyName(k))
 		return true
 	})
 	return names, r.Err()
@@ -150,8 +151,8 @@ func (o Orphan) Unused(r index.Reader, ino ids.Ino) (unused []ids.Ino) {
 		return true
 	}
 	r.Scan(InodeKey(next), InodeKey(ino), func(k, v []byte) bool {
-		n := mustInode(keyIno(k), v)
-		return n.Type() != Regular || skipTo(keyIno(k)) // a hostile holder may have stored contents for a directory
+		n := mustInode(table.KeyIno(k), v)
+		return n.Type() != Regular || skipTo(table.KeyIno(k)) // a hostile holder may have stored contents for a directory
 	})
 	skipTo(ino)
 	return unused
@@ -169,19 +170,19 @@ func GetOrphan(r index.Reader, ino ids.Ino) (Orphan, bool) {
 // Orphans calls fn for the orphans numbered above after, in ascending order, until fn returns
 // false.
 func Orphans(r index.Reader, after ids.Ino, fn func(ino ids.Ino, o Orphan) bool) {
-	from, to := orphanKey(after+1), []byte{tableOrphan + 1}
+	from, to := orphanKey(after+1), []byte{table.Orphan + 1}
 	r.Scan(from, to, func(k, v []byte) bool {
-		ino := keyIno(k)
+		ino := table.KeyIno(k)
 		return fn(ino, mustOrphan(ino, v))
 	})
 }
 
 // FilesCreatedIn returns the regular files that were created in an interval and still exist, ascending.
 func FilesCreatedIn(r index.Reader, interval hlc.Gap) (files []ids.Ino) {
-	from, to := tableRange(tableInode) // a reserved number may be used long after higher ones
+	from, to := table.Range(table.Inode) // a reserved number may be used long after higher ones
 	r.Scan(from, to, func(k, v []byte) bool {
-		if inode := mustInode(keyIno(k), v); inode.Type() == Regular && interval.Contains(hlc.Timestamp(inode.Btime)) {
-			files = append(files, keyIno(k))
+		if inode := mustInode(table.KeyIno(k), v); inode.Type() == Regular && interval.Contains(hlc.Timestamp(inode.Btime)) {
+			files = append(files, table.KeyIno(k))
 		}
 		return true
 	})
@@ -193,12 +194,12 @@ func Count(r index.Reader) uint64 { return loadCounters(r).inodes }
 
 // Digest hashes all records except locks and leases, for comparing replicas. It is independent of the storage
 // layout and of older versions.
-func Digest(r index.Reader) uint64 { return digest(r, []byte{tableHolding + 1}, []byte{tableLock}) }
+func Digest(r index.Reader) uint64 { return digest(r, []byte{table.Holding + 1}, []byte{table.Lock}) }
 
 // LockDigest hashes the records of locks and leases. They are unversioned, so only digests of the newest
 // state are comparable.
 func LockDigest(r index.Reader) uint64 {
-	return digest(r, []byte{tableLock}, []byte{tableWait + 1}) + digest(r, []byte{0}, []byte{tableHolding + 1})
+	return digest(r, []byte{table.Lock}, []byte{table.Wait + 1}) + digest(r, []byte{0}, []byte{table.Holding + 1})
 }
 
 func digest(r index.Reader, from, to []byte) uint64 {

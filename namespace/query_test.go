@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/retain"
 )
 
 func TestFilesCreatedIn(t *testing.T) {
@@ -18,7 +19,7 @@ func TestFilesCreatedIn(t *testing.T) {
 		files = append(files, h.create(Create{Parent: ids.RootIno, Name: fmt.Sprint("f", i), Mode: 0o100644}))
 		times = append(times, h.now)
 		if i == 2 {
-			h.must(Missed{Since: h.now, Until: hlc.Latest}) // skips inode numbers
+			h.must(retain.Missed{Since: h.now, Until: hlc.Latest}) // skips inode numbers
 		}
 	}
 	for from := range times {

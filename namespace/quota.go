@@ -8,14 +8,17 @@ import (
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
 )
 
 // Limits are the limits of a quota. Zero Bytes or Files means unlimited.
 type Limits struct {
-	Bytes uint64 // file data; counted by package contents and enforced by the writing node
-	Files uint64 // inodes of all types, including the quota's directory
+	// File data; counted by package contents and enforced by the writing node.
+	Bytes uint64 `cbor:"1,keyasint,omitempty"`
+	Files uint64 `cbor:"2,keyasint,omitempty"` // inodes of all types, including the quota's directory
 
-	History uint64 // bytes of history; 0 is the default, see HistoryBudget
+	History uint64 `cbor:"3,keyasint,omitempty"` // bytes of history; 0 is the default, see HistoryBudget
 }
 
 // Quota limits a directory tree, including the subtrees that have quotas of their own.
@@ -38,20 +41,22 @@ type Quota struct {
 // new limits. Result: none. Errors: NotDirectory, NotFound if the directory or the quota to remove
 // does not exist.
 type SetQuota struct {
-	Dir ids.Ino
-	Limits
+	Dir    ids.Ino `cbor:"1,keyasint,omitempty"`
+	Limits `cbor:"2,keyasint,omitzero"`
 }
 
 // Inherit charges a batch of Dir's entries, starting after the name After, to Dir's quota. An entry
 // with a quota of its own gets Dir's as its Outer instead. Only entries that predate the quota need it. Result: see DecodeNext.
 type Inherit struct {
-	Dir   ids.Ino
-	After string
+	Dir   ids.Ino `cbor:"1,keyasint,omitempty"`
+	After string  `cbor:"2,keyasint,omitempty"`
 }
 
 // Inherited clears Quota.Pending once the quota has been propagated to its whole tree. Result:
 // none.
-type Inherited struct{ Quota ids.Quota }
+type Inherited struct {
+	Quota ids.Quota `cbor:"1,keyasint,omitempty"`
+}
 
 // inheritBatch is the maximum number of inodes that one Inherit changes.
 const inheritBatch = 512
@@ -59,33 +64,17 @@ const inheritBatch = 512
 // ChangesQuotas reports whether an encoded operation may change a quota's limits or the quota that
 // a file is charged to.
 func ChangesQuotas(op []byte) bool {
-	return len(op) > 0 && slices.Contains([]code{codeSetQuota, codeInherit, codeRefuse}, code(op[0]))
+	return slices.Contains([]opcode.Code{opcode.SetQuota, opcode.Inherit, opcode.Refuse}, opcode.Of(op))
 }
 
 // Encode implements Op.
-func (o SetQuota) Encode() []byte {
-	return codec.AppendUvarints([]byte{byte(codeSetQuota)}, uint64(o.Dir), o.Bytes, o.Files, o.History)
-}
+func (o SetQuota) Encode() []byte { return opcode.Encode(opcode.SetQuota, o) }
 
 // Encode implements Op.
-func (o Inherit) Encode() []byte {
-	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(codeInherit)}, uint64(o.Dir)), o.After)
-}
+func (o Inherit) Encode() []byte { return opcode.Encode(opcode.Inherit, o) }
 
 // Encode implements Op.
-func (o Inherited) Encode() []byte {
-	return codec.AppendUvarints([]byte{byte(codeInherited)}, uint64(o.Quota))
-}
-
-func (d *decoder) quotaOp(c code) Op {
-	switch c {
-	case codeSetQuota:
-		return SetQuota{Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint(), History: d.Uvarint()}}
-	case codeInherit:
-		return Inherit{Dir: d.ino(), After: d.name()}
-	}
-	return Inherited{Quota: ids.Quota(d.Uvarint())}
-}
+func (o Inherited) Encode() []byte { return opcode.Encode(opcode.Inherited, o) }
 
 // DecodeNext parses the result of Inherit: the After of the next batch, or "" if the directory is
 // finished. It fails with errs.Corrupt.
@@ -110,9 +99,9 @@ func GetQuota(r index.Reader, id ids.Quota) (Quota, bool) {
 
 // Quotas calls fn for all quotas and remnants, until fn returns false.
 func Quotas(r index.Reader, fn func(id ids.Quota, q Quota) bool) {
-	from, to := tableRange(tableQuota)
+	from, to := table.Range(table.Quota)
 	r.Scan(from, to, func(k, v []byte) bool {
-		id := ids.Quota(keyIno(k))
+		id := ids.Quota(table.KeyIno(k))
 		return fn(id, mustQuota(id, v))
 	})
 }
@@ -342,7 +331,7 @@ func (o Inherited) apply(c *change) (errs.Kind, []byte) {
 }
 
 func quotaKey(id ids.Quota) []byte {
-	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), tableQuota), uint64(id))
+	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), table.Quota), uint64(id))
 }
 
 // checkQuotas verifies each quota against the inodes charged to it.

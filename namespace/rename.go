@@ -5,6 +5,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/retain"
 )
 
 // A move is a Rename with its names resolved to inodes.
@@ -164,7 +165,7 @@ func (m *move) replace() (errs.Kind, []byte) {
 		return errs.NotDirectory, nil
 	case !from.IsDir() && to.IsDir():
 		return errs.IsDirectory, nil
-	case to.Entries > 0 || to.IsDir() && HasSnapshots(c.r, to.ino):
+	case to.Entries > 0 || to.IsDir() && retain.HasSnapshots(c.r, to.ino):
 		return errs.NotEmpty, nil
 	}
 	res := RenameResult{Ino: from.ino}

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
 )
 
 // Rights says what a mount may do with the contents of a file without telling other mounts. They
@@ -130,13 +131,13 @@ func (s *Sharing) PausedFor(r FileRecall) bool {
 
 // SharingKey returns the key of a node's or a client's Sharing.
 func SharingKey(node ids.NodeID) []byte {
-	return binary.BigEndian.AppendUint32([]byte{tableSharing}, uint32(node))
+	return binary.BigEndian.AppendUint32([]byte{table.Sharing}, uint32(node))
 }
 
 // grantKey returns the key that lists f among the files to which a mount has rights.
 func grantKey(node ids.NodeID, f FileRef) []byte { return f.appendKey(SharingKey(node)) }
 
-func sharersKey(f FileRef) []byte { return f.appendKey([]byte{tableSharers}) }
+func sharersKey(f FileRef) []byte { return f.appendKey([]byte{table.Sharers}) }
 
 func (f FileRef) appendKey(key []byte) []byte {
 	key = binary.BigEndian.AppendUint64(key, uint64(f.Home))
@@ -265,7 +266,7 @@ func OthersWriteIn(r index.Reader, home ids.Ino, self ids.NodeID) bool {
 func (c *checker) checkRights() {
 	grants := map[ids.NodeID]uint64{}
 	buffered := map[ids.NodeID]uint64{}
-	from, to := tableRange(tableSharers)
+	from, to := table.Range(table.Sharers)
 	c.r.Scan(from, to, func(k, _ []byte) bool {
 		f := keyFile(k)
 		for _, s := range loadSharers(c.r, f) {
@@ -279,7 +280,7 @@ func (c *checker) checkRights() {
 		}
 		return true
 	})
-	from, to = tableRange(tableSharing)
+	from, to = table.Range(table.Sharing)
 	c.r.Scan(from, to, func(k, v []byte) bool {
 		if len(v) == 0 { // a grantKey
 			return true

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
 )
 
 // These limit the time for which one Share occupies the replicas.
@@ -202,7 +203,7 @@ func (Share) Footprint() footprint.Set { return footprint.Set{} }
 
 // Encode implements Op.
 func (o Share) Encode() []byte {
-	b := codec.AppendUvarints(o.Holder.begin(codeShare), o.Seq)
+	b := codec.AppendUvarints(o.Holder.begin(opcode.Share), o.Seq)
 	for _, flag := range [...]bool{o.Reset, o.NoRights, o.Draining, o.Pausing, o.Stalled} {
 		b = codec.AppendBool(b, flag)
 	}

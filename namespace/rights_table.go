@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
 )
 
 // A mount that keeps answering slowly is banned, as for leases. But a ban only slows the holder of a
@@ -55,7 +56,7 @@ func (t *rightsTable) covering(f FileRef) []sharer {
 
 // buffering returns the mounts that may buffer any file. It skips over their grants, which can be many.
 func (t *rightsTable) buffering() (all []sharer) {
-	from, to := tableRange(tableSharing)
+	from, to := table.Range(table.Sharing)
 	for {
 		key, _, ok := t.c.r.Last(from, to)
 		if !ok {

@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
 	"dfs/tests/testenv"
 )
 
@@ -42,7 +43,7 @@ func TestRandomShares(t *testing.T) {
 		h.must(EndHolding{Holder{node + 1, 1}})
 	}
 	h.check()
-	if key, _, left := h.r().Last(tableRange(tableSharers)); left {
+	if key, _, left := h.r().Last(table.Range(table.Sharers)); left {
 		t.Errorf("rights to %+v are left", keyFile(key))
 	}
 }

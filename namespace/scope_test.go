@@ -2,7 +2,6 @@ package namespace
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"testing"
 
@@ -10,6 +9,8 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/namespace/internal/table"
+	"dfs/namespace/retain"
 )
 
 func (h *harness) subdir(parent ids.Ino, name string) ids.Ino {
@@ -28,19 +29,19 @@ func TestSnapshotKeepsItsDirectory(t *testing.T) {
 	h := newWithRoot(t)
 	dir := h.subdir(ids.RootIno, "d")
 	h.subdir(ids.RootIno, "e")
-	h.must(Snapshot{Dir: dir, Name: "s"})
+	h.must(retain.Snapshot{Dir: dir, Name: "s"})
 	wantKind(t, h, Rmdir{ids.RootIno, "d"}, errs.NotEmpty)
 	wantKind(t, h, Rename{OldParent: ids.RootIno, OldName: "e", NewParent: ids.RootIno, NewName: "d"}, errs.NotEmpty)
-	wantKind(t, h, RemoveSnapshot{Name: "s"}, errs.NotFound)
-	wantKind(t, h, RemoveSnapshot{Dir: dir}, errs.NotFound)
+	wantKind(t, h, retain.RemoveSnapshot{Name: "s"}, errs.NotFound)
+	wantKind(t, h, retain.RemoveSnapshot{Dir: dir}, errs.NotFound)
 	h.check()
-	h.must(RemoveSnapshot{Dir: dir, Name: "s"})
+	h.must(retain.RemoveSnapshot{Dir: dir, Name: "s"})
 	h.must(Rmdir{ids.RootIno, "d"})
-	wantKind(t, h, Snapshot{Dir: dir, Name: "s"}, errs.NotFound)
-	if key, _, ok := h.r().Last(tableRange(tableSnapshot)); ok {
+	wantKind(t, h, retain.Snapshot{Dir: dir, Name: "s"}, errs.NotFound)
+	if key, _, ok := h.r().Last(table.Range(table.Snapshot)); ok {
 		t.Errorf("record %q is left", key)
 	}
-	if holds := Holds(h.r()); len(holds) > 0 {
+	if holds := retain.Holds(h.r()); len(holds) > 0 {
 		t.Errorf("holds without a scope are left: %v", holds)
 	}
 }
@@ -48,80 +49,63 @@ func TestSnapshotKeepsItsDirectory(t *testing.T) {
 func TestSnapshotLimits(t *testing.T) {
 	h := newWithRoot(t)
 	a, b := h.subdir(ids.RootIno, "a"), h.subdir(ids.RootIno, "b")
-	by := func(uid uint32) SnapshotAttr { return SnapshotAttr{Mode: Directory.Mode(), UID: uid} }
-	for i := range MaxUserSnapshots {
-		h.must(Snapshot{a, fmt.Sprint("n", i), by(1)})
+	by := func(uid uint32) retain.SnapshotAttr { return retain.SnapshotAttr{Mode: Directory.Mode(), UID: uid} }
+	for i := range retain.MaxUserSnapshots {
+		h.must(retain.Snapshot{Dir: a, Name: fmt.Sprint("n", i), Attr: by(1)})
 	}
-	wantKind(t, h, Snapshot{b, "s", by(1)}, errs.TooManyLinks)
-	wantKind(t, h, Snapshot{b, "s", by(2)}, errs.OK)
+	wantKind(t, h, retain.Snapshot{Dir: b, Name: "s", Attr: by(1)}, errs.TooManyLinks)
+	wantKind(t, h, retain.Snapshot{Dir: b, Name: "s", Attr: by(2)}, errs.OK)
 	deep := ids.RootIno
-	for range MaxSnapshotPath / (1 + MaxName) {
+	for range retain.MaxSnapshotPath / (1 + MaxName) {
 		deep = h.subdir(deep, strings.Repeat("n", MaxName))
 	}
-	wantKind(t, h, Snapshot{deep, "s", by(2)}, errs.OK)
-	wantKind(t, h, Snapshot{h.subdir(deep, "n"), "s", by(2)}, errs.NameTooLong)
-	h.must(Refuse{Refused: true})
-	wantKind(t, h, Snapshot{b, "t", by(2)}, errs.OverQuota)
-	wantKind(t, h, Snapshot{Name: "t"}, errs.OK)
+	wantKind(t, h, retain.Snapshot{Dir: deep, Name: "s", Attr: by(2)}, errs.OK)
+	wantKind(t, h, retain.Snapshot{Dir: h.subdir(deep, "n"), Name: "s", Attr: by(2)}, errs.NameTooLong)
+	h.must(retain.Refuse{Refused: true})
+	wantKind(t, h, retain.Snapshot{Dir: b, Name: "t", Attr: by(2)}, errs.OverQuota)
+	wantKind(t, h, retain.Snapshot{Name: "t"}, errs.OK)
 }
 
 // A scope takes effect only when it is complete, and lasts until nobody reads at its timestamp.
 func TestScopeLifetime(t *testing.T) {
 	h := newWithRoot(t)
 	dir, other := h.subdir(ids.RootIno, "d"), h.subdir(ids.RootIno, "e")
-	h.must(Snapshot{Dir: dir, Name: "s"})
+	h.must(retain.Snapshot{Dir: dir, Name: "s"})
 	at := h.now
-	h.must(SetPolicy{retention.Policy{All: 1}})
-	h.must(Thin{hlc.Latest})
-	want := func(ino ids.Ino, want Visibility) {
+	h.must(retain.SetPolicy{Policy: retention.Policy{All: 1}})
+	h.must(retain.Thin{Now: hlc.Latest})
+	want := func(ino ids.Ino, want retain.Visibility) {
 		t.Helper()
-		if got := VisibilityAt(h.r(), ino, at); got != want {
+		if got := retain.RulesOf(h.r()).Visibility(ino, at); got != want {
 			t.Errorf("inode %d has visibility %d, want %d", ino, got, want)
 		}
 	}
-	ops, err := PlanScope(h.at(at), Hold{At: at, Dir: dir}, t.Context().Err)
+	ops, err := PlanScope(h.at(at), retain.Hold{At: at, Dir: dir}, t.Context().Err)
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantKind(t, h, SetScope{At: at, Blocks: ops[0].Blocks, Total: ops[0].Total}, errs.Stale)
-	h.must(SetScope{At: at, Path: ops[0].Path})
-	want(other, Intact)
+	wantKind(t, h, retain.SetScope{At: at, Blocks: ops[0].Blocks, Total: ops[0].Total}, errs.Stale)
+	h.must(retain.SetScope{At: at, Path: ops[0].Path})
+	want(other, retain.Intact)
 	h.must(ops[0]) // a new leader starts again
-	want(dir, Intact)
-	want(ids.RootIno, Traversable)
-	want(other, Invisible)
-	wantKind(t, h, DropScope{at}, errs.NotFound)
+	want(dir, retain.Intact)
+	want(ids.RootIno, retain.Traversable)
+	want(other, retain.Invisible)
+	wantKind(t, h, retain.DropScope{At: at}, errs.NotFound)
 
-	h.must(SetPins{Node: 1, Pins: retention.Pins{{At: at, All: true}}})
-	if pins := ExpiredPins(h.r()); len(pins) > 0 {
+	h.must(retain.SetPins{Node: 1, Pins: retention.Pins{{At: at, All: true}}})
+	if pins := retain.ExpiredPins(h.r()); len(pins) > 0 {
 		t.Errorf("a reader of the snapshot holds more than its tree: %v", pins)
 	}
-	h.must(RemoveSnapshot{Dir: dir, Name: "s"})
-	wantKind(t, h, DropScope{at}, errs.Busy)
-	want(dir, Intact)
-	want(ids.RootIno, Traversable)
-	want(other, Invisible)
-	h.must(SetPins{Node: 1, Only: true})
-	h.must(DropScope{at})
+	h.must(retain.RemoveSnapshot{Dir: dir, Name: "s"})
+	wantKind(t, h, retain.DropScope{At: at}, errs.Busy)
+	want(dir, retain.Intact)
+	want(ids.RootIno, retain.Traversable)
+	want(other, retain.Invisible)
+	h.must(retain.SetPins{Node: 1, Only: true})
+	h.must(retain.DropScope{At: at})
 	wantKind(t, h, ops[0], errs.NotFound)
-	if _, _, ok := h.r().Last(tableRange(tableScope)); ok || len(Holds(h.r())) > 0 {
+	if _, _, ok := h.r().Last(table.Range(table.Scope)); ok || len(retain.Holds(h.r())) > 0 {
 		t.Error("the scope or its hold is left")
-	}
-}
-
-// Both encodings of a block have exactly the inodes that were added.
-func TestScopeBlocks(t *testing.T) {
-	for _, count := range []int{1, bitmapBytes/2 - 1, bitmapBytes / 2, blockInodes} {
-		const first = 7 * blockInodes
-		set, order := inodeSet{}, rand.New(rand.NewPCG(1, 1)).Perm(blockInodes)
-		for _, n := range order[:count] {
-			set.add(ids.Ino(first + n))
-		}
-		block := set.blocks()[0]
-		for i, n := range order {
-			if isMember(block.Members, ids.Ino(first+n)) != (i < count) || block.Number != 7 {
-				t.Fatalf("block %d of %d inodes is wrong about %d", block.Number, count, n)
-			}
-		}
 	}
 }

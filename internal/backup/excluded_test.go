@@ -16,6 +16,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A forest changes a tree with excluded directories, and remembers what a backup must have of each moment.
@@ -263,7 +264,7 @@ func TestExclusionHidesNoLoss(t *testing.T) {
 		name := m.createInShard(3)
 		m.write(name, 0, m.random(originalSize))
 		m.misplace(3) // so the backup does not get the data
-		m.do(namespace.Snapshot{Name: "kept"})
+		m.do(retain.Snapshot{Name: "kept"})
 		m.remove(name)
 		m.pass(time.Second)
 		m.thin()
@@ -316,8 +317,8 @@ func (f *forest) grow(discards bool) {
 		f.thin()
 		f.collect()
 	case discards:
-		horizon := namespace.InodeHorizon{Ino: pick(append(dirs, files...)).Ino, Horizon: namespace.Horizon{Before: now(), Stable: now()}}
-		f.do(namespace.Expire{Cutoff: now(), Inodes: []namespace.InodeHorizon{horizon}})
+		horizon := retain.InodeHorizon{Ino: pick(append(dirs, files...)).Ino, Horizon: retain.Horizon{Before: now(), Stable: now()}}
+		f.do(retain.Expire{Cutoff: now(), Inodes: []retain.InodeHorizon{horizon}})
 		f.collect()
 	}
 }
@@ -369,8 +370,8 @@ func TestExcludedFilesAreNotOffered(t *testing.T) {
 		f := newForest(m)
 		scratch := f.add(ids.RootIno, namespace.Directory)
 		file := f.addFile(scratch.Ino, 100)
-		f.do(namespace.Snapshot{Dir: scratch.Ino, Name: "inside"})
-		f.do(namespace.Snapshot{Name: "all"})
+		f.do(retain.Snapshot{Dir: scratch.Ino, Name: "inside"})
+		f.do(retain.Snapshot{Name: "all"})
 		f.toggle(scratch.Ino)
 		f.pass(time.Second)
 		f.startBackup(settings)

@@ -9,7 +9,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // checkWhole extracts a moment from a copy of a store, and returns how many objects that has read.
@@ -27,12 +27,12 @@ func (m *model) checkWhole(s *memStore, at hlc.Timestamp) (reads int) {
 func TestIdleCluster(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		name := m.fill(3, 100)[0]
-		m.do(namespace.SetPolicy{Policy: retention.Policy{All: 3 * time.Second}})
+		m.do(retain.SetPolicy{Policy: retention.Policy{All: 3 * time.Second}})
 		m.startBackup(settings)
 		idle := func(rounds int) (latest hlc.Timestamp) {
 			for range rounds {
 				m.pass(time.Second / 2)
-				m.do(namespace.Thin{Now: now()})
+				m.do(retain.Thin{Now: now()})
 				m.collect()
 				latest = m.sync(false).Latest
 			}
@@ -65,7 +65,7 @@ func TestIdleCluster(t *testing.T) {
 // BS1: after idleness, the retention row is uploaded again as soon as it matters.
 func TestRetentionAfterIdleness(t *testing.T) {
 	for name, change := range map[string]func(m *model){
-		"policy": func(m *model) { m.do(namespace.SetPolicy{Policy: retention.Policy{All: time.Hour}}) },
+		"policy": func(m *model) { m.do(retain.SetPolicy{Policy: retention.Policy{All: time.Hour}}) },
 		"write": func(m *model) {
 			m.write("file1", 0, m.random(100))
 			m.sync(false)
@@ -79,21 +79,21 @@ func TestRetentionAfterIdleness(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, m *model) {
 				m.fill(1, 100)
-				m.do(namespace.SetPolicy{Policy: retention.Policy{All: 3 * time.Second}})
+				m.do(retain.SetPolicy{Policy: retention.Policy{All: 3 * time.Second}})
 				m.startBackup(settings)
 				for range 5 {
 					m.pass(time.Second)
-					m.do(namespace.Thin{Now: now()})
+					m.do(retain.Thin{Now: now()})
 					m.sync(false)
 				}
 				change(m)
-				m.do(namespace.Thin{Now: now()})
+				m.do(retain.Thin{Now: now()})
 				m.store.setDown(false)
 				m.sync(false)
 				restored, _, err := restore(t, open(m.store), 0)
 				m.must(err)
-				gotPolicy, got := namespace.Retained(restored.latest(ids.Namespace))
-				wantPolicy, want := namespace.Retained(m.latest(ids.Namespace))
+				gotPolicy, got := retain.Retained(restored.latest(ids.Namespace))
+				wantPolicy, want := retain.Retained(m.latest(ids.Namespace))
 				if gotPolicy.All != wantPolicy.All || got.From != want.From {
 					t.Errorf("restored %v and %v, want %v and %v", gotPolicy, got, wantPolicy, want)
 				}

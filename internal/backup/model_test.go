@@ -19,6 +19,7 @@ import (
 	"dfs/internal/leaf/retention"
 	"dfs/internal/streams"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A model changes the files in the root directory of a cluster and one stream, and remembers every moment.
@@ -142,7 +143,7 @@ func (m *model) cloneRange(source file, at hlc.Timestamp, off, length int, name 
 	time.Sleep(time.Millisecond) // the check of retention must be later than the last move
 	f := m.files()[name]
 	if f.ino == source.ino || len(source.data) == 0 || m.owner(shardOf(f.ino)) != m.owner(shardOf(source.ino)) ||
-		at != 0 && !namespace.ContentsRetained(m.latest(ids.Namespace), source.ino, at) {
+		at != 0 && !retain.RulesOf(m.latest(ids.Namespace)).Readable(source.ino, at, retain.Contents) {
 		return
 	}
 	op := contents.Clone{Src: source.ino, SrcOff: int64(off), Dst: f.ino, Len: int64(len(source.data))}
@@ -161,24 +162,24 @@ func (m *model) remove(name string) {
 
 // thin discards all moments before now, except for snapshots.
 func (m *model) thin() {
-	m.do(namespace.SetPolicy{Policy: retention.Policy{All: time.Microsecond}})
-	m.do(namespace.Thin{Now: now()})
-	m.do(namespace.SetPolicy{Policy: retention.Default()}) // otherwise a round would follow each second
+	m.do(retain.SetPolicy{Policy: retention.Policy{All: time.Microsecond}})
+	m.do(retain.Thin{Now: now()})
+	m.do(retain.SetPolicy{Policy: retention.Default()}) // otherwise a round would follow each second
 }
 
 // expire discards the history of one file, as a retention rule does.
 func (m *model) expire(name string) {
-	horizon := namespace.Horizon{Before: now(), Stable: now()}
-	m.do(namespace.Expire{Cutoff: now(), Inodes: []namespace.InodeHorizon{{Ino: m.files()[name].ino, Horizon: horizon}}})
+	horizon := retain.Horizon{Before: now(), Stable: now()}
+	m.do(retain.Expire{Cutoff: now(), Inodes: []retain.InodeHorizon{{Ino: m.files()[name].ino, Horizon: horizon}}})
 }
 
 // expireNames discards the history of the root directory, and all of a file if that has been deleted.
 func (m *model) expireNames(deleted ids.Ino) {
-	inodes := []namespace.InodeHorizon{{Ino: ids.RootIno, Horizon: namespace.Horizon{Before: now(), Stable: now()}}}
+	inodes := []retain.InodeHorizon{{Ino: ids.RootIno, Horizon: retain.Horizon{Before: now(), Stable: now()}}}
 	if deleted > ids.RootIno {
-		inodes = append(inodes, namespace.InodeHorizon{Ino: deleted, Horizon: namespace.Erased})
+		inodes = append(inodes, retain.InodeHorizon{Ino: deleted, Horizon: retain.Erased})
 	}
-	m.do(namespace.Expire{Cutoff: now(), Inodes: inodes})
+	m.do(retain.Expire{Cutoff: now(), Inodes: inodes})
 }
 
 // purge erases the earlier versions of a file.
@@ -203,10 +204,10 @@ func (m *model) checkPurged() {
 }
 
 func (m *model) purgeInode(ino ids.Ino) {
-	files := []namespace.PurgedFile{{Ino: ino, Before: now()}}
-	m.do(namespace.Purge{PurgeRequest: namespace.PurgeRequest{ID: m.rng.Uint64()}, Files: files})
+	files := []retain.PurgedFile{{Ino: ino, Before: now()}}
+	m.do(retain.Purge{PurgeRequest: retain.PurgeRequest{ID: m.rng.Uint64()}, Files: files})
 	for _, node := range nodes {
-		m.do(namespace.ReportErasure{Node: node, Purges: namespace.Purges(m.latest(ids.Namespace))})
+		m.do(retain.ReportErasure{Node: node, Purges: retain.Purges(m.latest(ids.Namespace))})
 	}
 }
 
@@ -268,9 +269,9 @@ func (m *model) change(discardOneIn int) {
 	case n < 15:
 		m.appendBatch()
 	case n < 16:
-		m.moments = append(m.moments, moment{m.do(namespace.Snapshot{Name: fmt.Sprint("s", now())}).Timestamp, m.files()})
+		m.moments = append(m.moments, moment{m.do(retain.Snapshot{Name: fmt.Sprint("s", now())}).Timestamp, m.files()})
 	case m.rng.IntN(discardOneIn) == 0:
-		snapshots := namespace.AllSnapshots(m.latest(ids.Namespace))
+		snapshots := retain.AllSnapshots(m.latest(ids.Namespace))
 		switch n := m.rng.IntN(9); {
 		case n == 8:
 			m.expireNames(past.files[m.pick(past.files)].ino)
@@ -281,7 +282,7 @@ func (m *model) change(discardOneIn int) {
 		case n < 5:
 			m.purge(name)
 		case n < 6 && len(snapshots) > 0:
-			m.do(namespace.RemoveSnapshot{Name: snapshots[0].Name})
+			m.do(retain.RemoveSnapshot{Name: snapshots[0].Name})
 		default:
 			m.trimStream()
 		}
@@ -314,7 +315,7 @@ func (m *model) checkRestored(c *cluster, upTo hlc.Timestamp, mayBeLost bool) (c
 	}
 	last := moment{now(), m.filesAt(upTo)}
 	for _, want := range append(slices.Clone(m.moments), last) {
-		if want.at > upTo && want.at != last.at || !namespace.Preserved(names, want.at) {
+		if want.at > upTo && want.at != last.at || !retain.RulesOf(names).Preserves(want.at) {
 			continue
 		}
 		listed := 0
@@ -322,12 +323,12 @@ func (m *model) checkRestored(c *cluster, upTo hlc.Timestamp, mayBeLost bool) (c
 			listed++
 			return true
 		})
-		hasNames := namespace.VisibilityAt(names, ids.RootIno, want.at) == namespace.Intact
+		hasNames := retain.RulesOf(names).Visibility(ids.RootIno, want.at) == retain.Intact
 		if listed != len(want.files) && hasNames {
 			m.Fatalf("restored to %d: at %d there are %d files, want %d", upTo, want.at, listed, len(want.files))
 		}
 		for name, f := range want.files {
-			if !namespace.ContentsRetained(names, f.ino, want.at) {
+			if !retain.RulesOf(names).Readable(f.ino, want.at, retain.Contents) {
 				if want.at == last.at {
 					m.Fatalf("restored to %d: the present contents of %s are not retained", upTo, name)
 				}

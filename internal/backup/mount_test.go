@@ -23,7 +23,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/linux/mountpoint"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/tests/testenv"
 )
 
@@ -113,7 +113,7 @@ func TestMountRandomHistories(t *testing.T) {
 			}
 			view := openView(t, open(m.store), 0)
 			for _, want := range m.moments {
-				if namespace.Preserved(view.RulesAt(want.at), want.at) { // otherwise the name means an earlier moment
+				if retain.RulesOf(view.RulesAt(want.at)).Preserves(want.at) { // otherwise the name means an earlier moment
 					checkTree(t, fmt.Sprint(dir, "/@t=", want.at), want.files, false)
 				}
 			}
@@ -156,15 +156,15 @@ func TestMountHasWhatClusterDiscarded(t *testing.T) {
 		m = simulated
 		name := m.fill(2, 100)[0]
 		m.startBackup(settings)
-		first = m.do(namespace.Snapshot{Name: "daily"}).Timestamp
+		first = m.do(retain.Snapshot{Name: "daily"}).Timestamp
 		m.write(name, 0, m.random(100))
 		m.sync(false)
-		m.do(namespace.RemoveSnapshot{Name: "daily"})
-		second = m.do(namespace.Snapshot{Name: "daily"}).Timestamp
+		m.do(retain.RemoveSnapshot{Name: "daily"})
+		second = m.do(retain.Snapshot{Name: "daily"}).Timestamp
 		ino := m.files()[name].ino
 		m.remove(name)
 		m.sync(false)
-		m.do(namespace.RemoveSnapshot{Name: "daily"})
+		m.do(retain.RemoveSnapshot{Name: "daily"})
 		m.expireNames(ino)
 		m.thin()
 		m.collect()
@@ -190,22 +190,22 @@ func TestMountHasWhatClusterDiscarded(t *testing.T) {
 func TestSnapshotsOfAllChains(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		dir := m.makeInode(1, "dir", unix.S_IFDIR|0o755)
-		take := func(name string) hlc.Timestamp { return m.do(namespace.Snapshot{Dir: dir, Name: name}).Timestamp }
+		take := func(name string) hlc.Timestamp { return m.do(retain.Snapshot{Dir: dir, Name: name}).Timestamp }
 		want := map[string]hlc.Timestamp{"deleted": take("deleted"), "renamed": take("renamed")}
 		take("replaced")
 		take("twice")
 		m.startBackup(settings)
 		m.sync(false)
 		for _, name := range []string{"deleted", "replaced", "twice"} {
-			m.do(namespace.RemoveSnapshot{Dir: dir, Name: name})
+			m.do(retain.RemoveSnapshot{Dir: dir, Name: name})
 		}
-		m.do(namespace.RenameSnapshot{Dir: dir, OldName: "renamed", NewName: "new"})
+		m.do(retain.RenameSnapshot{Dir: dir, OldName: "renamed", NewName: "new"})
 		want["replaced"] = take("replaced")
 		take("twice")
 		m.thin()
 		m.collect()
 		m.sync(true)
-		m.do(namespace.RemoveSnapshot{Dir: dir, Name: "twice"})
+		m.do(retain.RemoveSnapshot{Dir: dir, Name: "twice"})
 		m.sync(false)
 
 		a := open(m.store)

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 var seeds = flag.Int("seeds", 4, "how many random histories to back up")
@@ -86,7 +87,7 @@ func testRandomHistory(t *testing.T, seed uint64) {
 			t.Fatalf("the cut %d is not whole: %+v, %v", cut, result, err)
 		}
 	}
-	snapshots := namespace.SnapshotTimes(m.latest(ids.Namespace))
+	snapshots := retain.SnapshotTimes(m.latest(ids.Namespace))
 	for i := range 6 {
 		at := m.moments[m.rng.IntN(len(m.moments))].at
 		if i < min(2, len(snapshots)) {
@@ -99,7 +100,7 @@ func testRandomHistory(t *testing.T, seed uint64) {
 			for name, f := range m.filesAt(at) {
 				_, err := restored.read(f.ino, hlc.Latest)
 				if lost := slices.Contains(result.LostFiles, "/"+name); lost != (err != nil) ||
-					lost && !namespace.Purged(m.latest(ids.Namespace), f.ino, at) {
+					lost && !retain.RulesOf(m.latest(ids.Namespace)).Purged(f.ino, at) {
 					t.Fatalf("restored to %d: reading %s: %v; the lost files are %q", at, name, err, result.LostFiles)
 				}
 			}

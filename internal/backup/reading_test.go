@@ -29,6 +29,7 @@ import (
 	"dfs/internal/leaf/retention"
 	"dfs/internal/streams"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 )
 
@@ -166,7 +167,7 @@ func TestIncompleteMomentIsRefused(t *testing.T) {
 					name != "thinned" && !strings.Contains(help, after.String()) {
 					t.Errorf("%v (%s)", err, help)
 				}
-				c.do(namespace.Snapshot{Name: "the-cluster-still-serves"})
+				c.do(retain.Snapshot{Name: "the-cluster-still-serves"})
 			})
 		})
 	}
@@ -184,7 +185,7 @@ func TestDiscardsAreRepeated(t *testing.T) {
 func testDiscards(t *testing.T, m *model, isSnapshot bool) {
 	files := m.fill(4, 100)
 	purged, purgedEarlier, deleted, busy := files[0], files[1], files[2], files[3]
-	m.moments = append(m.moments, moment{m.do(namespace.Snapshot{Name: "old"}).Timestamp, m.files()})
+	m.moments = append(m.moments, moment{m.do(retain.Snapshot{Name: "old"}).Timestamp, m.files()})
 	for _, name := range files {
 		m.write(name, 0, m.random(100))
 	}
@@ -193,18 +194,18 @@ func testDiscards(t *testing.T, m *model, isSnapshot bool) {
 	at := now()
 	cutoff := at // as for a rule that keeps some time
 	if isSnapshot {
-		at = m.do(namespace.Snapshot{Name: "s"}).Timestamp
+		at = m.do(retain.Snapshot{Name: "s"}).Timestamp
 	}
 	m.write(busy, 0, m.random(100))
 	m.write(purged, 0, m.random(100))
 	m.create()
-	m.do(namespace.RemoveSnapshot{Name: "old"})
+	m.do(retain.RemoveSnapshot{Name: "old"})
 	if isSnapshot {
 		cutoff = now()
 	}
-	horizon := namespace.Horizon{Before: cutoff, Stable: cutoff}
-	m.do(namespace.Expire{Cutoff: cutoff, Inodes: []namespace.InodeHorizon{
-		{Ino: ids.RootIno, Horizon: horizon}, {Ino: gone, Horizon: namespace.Erased}, {Ino: m.files()[busy].ino, Horizon: horizon},
+	horizon := retain.Horizon{Before: cutoff, Stable: cutoff}
+	m.do(retain.Expire{Cutoff: cutoff, Inodes: []retain.InodeHorizon{
+		{Ino: ids.RootIno, Horizon: horizon}, {Ino: gone, Horizon: retain.Erased}, {Ino: m.files()[busy].ino, Horizon: horizon},
 	}})
 	m.purge(purged)
 	m.purge(purgedEarlier)
@@ -220,12 +221,12 @@ func testDiscards(t *testing.T, m *model, isSnapshot bool) {
 	names := restored.latest(ids.Namespace)
 	for name, f := range m.filesAt(at) {
 		if _, err := restored.read(f.ino, hlc.Latest); (err != nil) != (name == purged) ||
-			namespace.ContentsRetained(names, f.ino, at) == (name == purged) {
+			retain.RulesOf(names).Readable(f.ino, at, retain.Contents) == (name == purged) {
 			t.Errorf("reading %s: %v", name, err)
 		}
 	}
-	if _, err := namespace.FindSnapshot(names, ids.RootIno, "old"); err == nil || len(namespace.PurgeRecords(names)) != 2 {
-		t.Errorf("there are the snapshots %v and the purges %v", namespace.AllSnapshots(names), namespace.PurgeRecords(names))
+	if _, err := retain.FindSnapshot(names, ids.RootIno, "old"); err == nil || len(retain.PurgeRecords(names)) != 2 {
+		t.Errorf("there are the snapshots %v and the purges %v", retain.AllSnapshots(names), retain.PurgeRecords(names))
 	}
 }
 
@@ -299,7 +300,7 @@ func TestExtractRestoresMetadata(t *testing.T) {
 func TestRestoreNeedsEmptyCluster(t *testing.T) {
 	uses := map[string]func(c *cluster){
 		"file":     func(c *cluster) { c.do(namespace.Create{Parent: ids.RootIno, Name: "d", Mode: unix.S_IFDIR}) },
-		"snapshot": func(c *cluster) { c.do(namespace.Snapshot{Name: "s"}) },
+		"snapshot": func(c *cluster) { c.do(retain.Snapshot{Name: "s"}) },
 		"stream":   func(c *cluster) { newModel(c, 0) },
 	}
 	for name, use := range uses {
@@ -393,7 +394,7 @@ func TestRestoreStartsOver(t *testing.T) {
 func TestHistoryThatWasThinnedLater(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		name := m.fill(1, 100)[0]
-		m.moments = append(m.moments, moment{m.do(namespace.Snapshot{Name: "s"}).Timestamp, m.files()})
+		m.moments = append(m.moments, moment{m.do(retain.Snapshot{Name: "s"}).Timestamp, m.files()})
 		m.startBackup(settings)
 		m.sync(false)
 		for range 3 {
@@ -401,9 +402,9 @@ func TestHistoryThatWasThinnedLater(t *testing.T) {
 			m.pass(time.Second)
 		}
 		at := now()
-		m.do(namespace.RemoveSnapshot{Name: "s"})
-		m.do(namespace.SetPolicy{Policy: retention.Policy{All: time.Second / 2}})
-		m.do(namespace.Thin{Now: now()})
+		m.do(retain.RemoveSnapshot{Name: "s"})
+		m.do(retain.SetPolicy{Policy: retention.Policy{All: time.Second / 2}})
+		m.do(retain.Thin{Now: now()})
 		m.collect()
 		m.sync(false)
 		restored, _, err := restore(t, open(m.store), at)
@@ -416,7 +417,7 @@ func TestHistoryThatWasThinnedLater(t *testing.T) {
 func TestPurgedVersionIsLost(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		name := m.fill(2, 100)[0]
-		at := m.do(namespace.Snapshot{Name: "s"}).Timestamp
+		at := m.do(retain.Snapshot{Name: "s"}).Timestamp
 		m.write(name, 0, m.random(100))
 		m.purge(name)
 		m.collect()

@@ -19,6 +19,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/registry"
 )
 
@@ -293,7 +294,7 @@ func TestLossBeginsChain(t *testing.T) {
 		m.fill(3, 100)
 		m.startBackup(settings)
 		first := m.sync(false)
-		m.do(namespace.Missed{Since: now()})
+		m.do(retain.Missed{Since: now()})
 		second := m.sync(false)
 		if third := m.sync(false); second.Chain == first.Chain || third.Chain != second.Chain {
 			t.Errorf("the chains are %d, %d and %d", first.Chain, second.Chain, third.Chain)
@@ -307,9 +308,9 @@ func TestFullBackupAwaitsErasure(t *testing.T) {
 		name := m.fill(1, 100)[0]
 		m.startBackup(settings)
 		m.sync(false)
-		files := []namespace.PurgedFile{{Ino: m.files()[name].ino, Before: now()}}
-		m.do(namespace.Purge{Files: files})
-		m.do(namespace.ReportErasure{Node: 1, Purges: 1, Nodes: nodes})
+		files := []retain.PurgedFile{{Ino: m.files()[name].ino, Before: now()}}
+		m.do(retain.Purge{Files: files})
+		m.do(retain.ReportErasure{Node: 1, Purges: 1, Nodes: nodes})
 		done := make(chan error, 1)
 		go func() {
 			_, err := m.shippers[1].Sync(t.Context(), true)
@@ -318,7 +319,7 @@ func TestFullBackupAwaitsErasure(t *testing.T) {
 		if m.pass(10 * time.Second); len(done) > 0 {
 			t.Fatal("it has not waited for node 2")
 		}
-		m.do(namespace.ReportErasure{Node: 2, Purges: 1, Nodes: nodes})
+		m.do(retain.ReportErasure{Node: 2, Purges: 1, Nodes: nodes})
 		m.must(<-done)
 	})
 }
@@ -434,7 +435,7 @@ func TestPurgedFileIsClosed(t *testing.T) {
 		inos := []ids.Ino{m.files()[name].ino}
 		m.startBackup(settings)
 		m.set(m.do(namespace.Unlink{Parent: ids.RootIno, Name: name}).Timestamp, name, file{})
-		m.do(namespace.Purge{Files: []namespace.PurgedFile{{Ino: inos[0]}}})
+		m.do(retain.Purge{Files: []retain.PurgedFile{{Ino: inos[0]}}})
 		m.sync(false)
 		m.submit(shardOf(inos[0]), contents.Drop{Inos: inos}.Encode(), nil)
 		m.pass(time.Second)
@@ -474,7 +475,7 @@ func TestFullDiskAndSlowStore(t *testing.T) {
 func TestShortRetentionHasNoGap(t *testing.T) {
 	simulate(t, func(t *testing.T, m *model) {
 		name := m.fill(1, 100)[0]
-		m.do(namespace.SetPolicy{Policy: retention.Policy{All: 10 * time.Second}})
+		m.do(retain.SetPolicy{Policy: retention.Policy{All: 10 * time.Second}})
 		m.startBackup(settings)
 		m.sync(false)
 		m.write(name, 0, m.random(100))
@@ -482,7 +483,7 @@ func TestShortRetentionHasNoGap(t *testing.T) {
 		for range 30 {
 			m.pass(time.Second)
 			m.write(name, 0, m.random(100))
-			m.do(namespace.Thin{Now: now()})
+			m.do(retain.Thin{Now: now()})
 			m.collect()
 		}
 		if b := m.sync(false); len(b.Gaps) > 0 {

@@ -23,6 +23,7 @@ import (
 	"dfs/internal/rpc"
 	"dfs/internal/streams/object"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 	"dfs/shards/registry"
 	"dfs/shards/router"
 	"dfs/views"
@@ -106,7 +107,7 @@ func (b *clientBackend) Accept(
 // client.
 func (b *clientBackend) ReleaseLocks(ctx context.Context, client ids.NodeID, incarnation uint32) error {
 	holder := namespace.Holder{Node: client, Incarnation: incarnation}
-	for _, op := range []namespace.Op{namespace.ReleaseNode(holder), namespace.EndHolding{Holder: holder}} {
+	for _, op := range []namespace.Op{locks.ReleaseNode(holder), namespace.EndHolding{Holder: holder}} {
 		call, err := b.router.Background().Submit(ctx, ids.Namespace, op.Encode(), nil, router.SubmitOptions{})
 		if err == nil {
 			_, err = call.Wait(ctx)

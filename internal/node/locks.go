@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 	"dfs/shards"
 	"dfs/views"
 )
@@ -141,7 +142,7 @@ func (r *lockReaper) onView(v views.View) {
 }
 
 func (r *lockReaper) releaseLocksOf(ctx context.Context, m views.Member) {
-	op := namespace.ReleaseNode{Node: m.Node, Incarnation: m.Incarnation}
+	op := locks.ReleaseNode{Node: m.Node, Incarnation: m.Incarnation}
 	_, err := r.store.Submit(ctx, ids.Namespace, op.Encode(), nil, vfs.SubmitOptions{})
 	if err != nil && ctx.Err() == nil {
 		r.log.Warn("failed to release the locks of a dead node", "gone", m.Node, "reason", err)
@@ -168,7 +169,7 @@ func (e *fencedError) Error() string {
 
 // releaseOwnLocks releases the locks left by this node's earlier incarnations.
 func (r *lockReaper) releaseOwnLocks(ctx context.Context) error {
-	op := namespace.ReleaseNode{Node: r.self.Node, Incarnation: r.self.Incarnation}
+	op := locks.ReleaseNode{Node: r.self.Node, Incarnation: r.self.Incarnation}
 	_, err := r.store.Submit(ctx, ids.Namespace, op.Encode(), nil, vfs.SubmitOptions{})
 	return err
 }
@@ -179,7 +180,7 @@ func (r *lockReaper) fenceIfRevoked(sub ids.Subgroup, origin ids.NodeID, _ hlc.T
 	if sub != ids.Namespace {
 		return
 	}
-	from, incarnation, ok := namespace.RevokesLocks(op, origin)
+	from, incarnation, ok := locks.RevokesLocks(op, origin)
 	if ok && from == r.self.Node && incarnation >= r.store.Incarnation() {
 		r.engine.Abandon(&fencedError{fmt.Errorf("node %d revoked a lock while this node was unresponsive", origin)})
 	}

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/registry"
 	"dfs/views"
 )
@@ -32,7 +33,7 @@ func (n *instance) finishRecovery(ctx context.Context, gap hlc.Gap) error {
 	if err := registry.NoteGivenUp(ctx, n.registry); err != nil {
 		return err
 	}
-	missed := namespace.Missed{Since: gap.After, Until: gap.Before}
+	missed := retain.Missed{Since: gap.After, Until: gap.Before}
 	if err := n.apply(ctx, "note the gap in history", ids.Namespace, missed.Encode()); err != nil {
 		return err
 	}

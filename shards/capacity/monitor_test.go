@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/internal/loop/looptest"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
@@ -46,10 +47,10 @@ func TestExhaustedDiskRefuses(t *testing.T) {
 	}{
 		{ids.Namespace, namespace.Rename{}, true},
 		{ids.Namespace, namespace.SetAttr{}, true},
-		{ids.Namespace, namespace.Snapshot{Name: "s"}, true},
+		{ids.Namespace, retain.Snapshot{Name: "s"}, true},
 		{ids.Namespace, namespace.Unlink{}, false},
-		{ids.Namespace, namespace.RemoveSnapshot{Name: "s"}, false},
-		{ids.Namespace, namespace.Thin{}, false},
+		{ids.Namespace, retain.RemoveSnapshot{Name: "s"}, false},
+		{ids.Namespace, retain.Thin{}, false},
 		{1, contents.Touch{}, true},
 		{1, contents.Truncate{Ino: 2, Size: 1}, true},
 		{1, contents.Truncate{Ino: 2}, false},

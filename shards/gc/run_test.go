@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/capacity"
 	"dfs/shards/internal/logmeta"
 	"dfs/shards/internal/loop/looptest"
@@ -223,7 +224,7 @@ func TestEarlyTruncation(t *testing.T) {
 	} {
 		tx := index.New(index.NewMem(), index.Config{}).Begin()
 		names := tx.Writer(ids.Namespace, 9)
-		namespace.Apply(names, 9, namespace.Trim{Cutoff: c.cutoff}.Encode())
+		namespace.Apply(names, 9, retain.Trim{Cutoff: c.cutoff}.Encode())
 		gc := newCompactingRun(&churnLog{}, 0, 1, 2)
 		gc.loop.SetNodes([]views.Peer{{Node: 1}, {Node: 2}})
 		_, gc.cutoff = gc.cfg.Machine.Trims(names)

@@ -8,7 +8,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/statemachine"
 )
 
@@ -42,8 +42,8 @@ func TestSharing(t *testing.T) {
 	copyFrom(expired, 0, errs.OK, 10)
 	copyFrom(h.at+100, 0, errs.Stale, 0)
 	h.at += 1000
-	apply(0, namespace.SetPolicy{Policy: retention.Policy{All: 1}}.Encode(), errs.OK)
-	retained := apply(0, namespace.Thin{Now: hlc.Latest}.Encode(), errs.OK)
+	apply(0, retain.SetPolicy{Policy: retention.Policy{All: 1}}.Encode(), errs.OK)
+	retained := apply(0, retain.Thin{Now: hlc.Latest}.Encode(), errs.OK)
 	copyFrom(expired, h.at, errs.Stale, 0)
 
 	sealed := apply(0, step(Seal, 1, 0, 0), errs.OK)

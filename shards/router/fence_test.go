@@ -9,7 +9,7 @@ import (
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
@@ -44,7 +44,7 @@ func TestFenceSkipsGroup(t *testing.T) {
 	if err := c.Router(1).Fence(t.Context(), outsider, 2); err != nil {
 		t.Fatal(err)
 	}
-	do(t, next, ids.Namespace, namespace.NoOp()) // in place of a lock
+	do(t, next, ids.Namespace, locks.NoOp()) // in place of a lock
 	do(t, next, 1, appendOp, []byte("next"))
 	_, err := must(old.Foreground().Submit(t.Context(), 1, appendOp, []byte("late"), plain)).Wait(t.Context())
 	if got := readAll(t, next, 1); !errors.Is(err, errs.Fenced) || got != "old before next" {

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
@@ -76,7 +77,7 @@ func FuzzGuardedGateway(f *testing.F) {
 		for running.Load() > 0 {
 			time.Sleep(100 * time.Microsecond)
 		}
-		do(t, r, 0, namespace.NoOp())
+		do(t, r, 0, locks.NoOp())
 		namespace.Check(r.Applied(index.NewScope(t.Context()), 0), func(problem string) { t.Error(problem) })
 		for sub := range ids.Subgroup(3) {
 			contents.Check(r.Applied(index.NewScope(t.Context()), sub+1), func(problem string) { t.Error(problem) })

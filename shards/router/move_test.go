@@ -18,6 +18,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -94,7 +95,7 @@ func TestMoveBorrows(t *testing.T) {
 		"purged while open": {func(t *testing.T, r *router.Router) {
 			do(t, r, ids.Namespace, namespace.Init{}.Encode())
 			do(t, r, ids.Namespace, namespace.Tmpfile{Parent: ids.RootIno, Mode: 0o100644}.Encode())
-			do(t, r, ids.Namespace, namespace.Purge{Files: []namespace.PurgedFile{{Ino: lender}}}.Encode())
+			do(t, r, ids.Namespace, retain.Purge{Files: []retain.PurgedFile{{Ino: lender}}}.Encode())
 		}, imageBytes},
 	} {
 		t.Run(name, func(t *testing.T) {

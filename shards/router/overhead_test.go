@@ -17,6 +17,8 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -90,7 +92,7 @@ func TestHostileClient(t *testing.T) {
 	largeReturn := func(int) namespace.Op { return namespace.Return{Holder: holder, Leases: claims, Intents: claims} }
 	step := namespace.Step{Called: 1, Op: namespace.Unlink{Parent: 9, Name: strings.Repeat("x", 255)}.Encode()}
 	var inos []ids.Ino
-	for i := range ids.Ino(namespace.MaxPinned) {
+	for i := range ids.Ino(retain.MaxPinned) {
 		inos = append(inos, i+1)
 	}
 	for name, c := range map[string]struct {
@@ -104,7 +106,7 @@ func TestHostileClient(t *testing.T) {
 			return namespace.Batch{Holder: holder, Steps: slices.Repeat([]namespace.Step{step}, namespace.MaxSteps)}
 		}},
 		"pins, whose rows are eight times as large": {false, 2 << 20, func(int) namespace.Op {
-			return namespace.SetPins{Node: hostile, Pins: retention.Pins{{At: hlc.Latest, Inos: inos}}}
+			return retain.SetPins{Node: hostile, Pins: retention.Pins{{At: hlc.Latest, Inos: inos}}}
 		}},
 		"operations without effect": {false, 16 << 20, func(int) namespace.Op {
 			return namespace.Release{Node: hostile, Members: []ids.NodeID{1}, Inos: inos[:namespace.MaxBatch]}
@@ -119,7 +121,7 @@ func TestHostileClient(t *testing.T) {
 
 			other, _ := connectAs(t, v.Cluster, ids.ClientID(2), admitAll)
 			for range 100 {
-				do(t, other, ids.Namespace, namespace.NoOp(), nil)
+				do(t, other, ids.Namespace, locks.NoOp(), nil)
 			}
 			if stored := int(v.log.End()); stored < c.limit/2 || stored >= c.limit+inFlight {
 				t.Errorf("the log has %d bytes, and the limit is %d", stored, c.limit)

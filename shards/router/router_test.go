@@ -18,6 +18,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -300,8 +301,8 @@ func TestMoveNamespace(t *testing.T) {
 		want = append(want, fmt.Sprintf("%04d", i))
 		do(t, r, 0, namespace.Create{Parent: ids.RootIno, Name: want[i], Mode: 0o100644}.Encode())
 	}
-	lock := namespace.Lock{Owner: namespace.LockOwner{Node: 1, Incarnation: 2, ID: 3}, End: 9}
-	do(t, r, 0, namespace.SetLock{Ino: 2, Lock: lock}.Encode())
+	lock := locks.Lock{Owner: locks.Owner{Node: 1, Incarnation: 2, ID: 3}, End: 9}
+	do(t, r, 0, locks.SetLock{Ino: 2, Lock: lock}.Encode())
 	c.Move(2, 0)
 
 	names := must(c.Router(outsider).ReadLatest(index.NewScope(t.Context()), 0))
@@ -310,8 +311,8 @@ func TestMoveNamespace(t *testing.T) {
 		got = append(got, name)
 		return true
 	})
-	if !slices.Equal(got, want) || !slices.Equal(namespace.Locks(names, 2), []namespace.Lock{lock}) {
-		t.Errorf("after the move: %d names, want %d; locks %v", len(got), len(want), namespace.Locks(names, 2))
+	if !slices.Equal(got, want) || !slices.Equal(locks.Held(names, 2), []locks.Lock{lock}) {
+		t.Errorf("after the move: %d names, want %d; locks %v", len(got), len(want), locks.Held(names, 2))
 	}
 }
 

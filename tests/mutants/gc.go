@@ -2,8 +2,8 @@ package mutants
 
 // sweeping holds the garbage collection bugs that would delete live data or leak dead data.
 var sweeping = []mutant{
-	one("garbage collection ignores retained points in time", simulation, "internal/fs/fsmachine/machine.go",
-		"retained.Any(since, until)", "max(since, retained.From) < until"),
+	one("garbage collection ignores retained points in time", simulation, "namespace/retain/filter.go",
+		"f.retained.Any(row.Since, row.Until)", "max(row.Since, f.retained.From) < row.Until"),
 	one("garbage collection marks only current extents", simulation, "internal/index/sweep.go",
 		"if !going {", "if !going || x != nil {"),
 	one("the liveness of a copy is looked up by its own LSN", "./versionlog TestCompact", "versionlog/compact.go",

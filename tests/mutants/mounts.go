@@ -34,10 +34,10 @@ var mounts = []mutant{
 		"fusefs/internal/kcache/events.go", "slices.Compact(subs)", "subs[:0]"),
 	one("a quota ignores late reports", "./fusefs TestRemoteQuota", "internal/fs/vfs/quota.go",
 		"q.reads.CatchUp(ctx, remote)", "q.reads.CatchUp(ctx, nil)"),
-	one("an expired timestamp can be pinned", "./namespace TestPins", "namespace/pins.go",
+	one("an expired timestamp can be pinned", "./namespace TestPins", "namespace/retain/pins.go",
 		"p = shrinkPin(p, old)", "_ = old"),
-	one("garbage collection ignores pins", "./fusefs TestRemoteHistoryIsPinned", "internal/fs/fsmachine/machine.go",
-		"pins.Any(ino, since, until))", "len(pins) < 0)"),
+	one("garbage collection ignores pins", "./fusefs TestRemoteHistoryIsPinned", "namespace/retain/filter.go",
+		"f.pins.Any(row.Ino, row.Since, row.Until)", "false"),
 	one("history shows a directory from before it entered the root", "./fusefs TestSubdirectoryMount",
 		"internal/fs/history/rules.go", "return s, namespace.ErrOutsideRoot", "return s, nil"),
 }

@@ -2,10 +2,10 @@ package mutants
 
 // purging holds the bugs that would leave purged data readable or on disk, or erase other data.
 var purging = []mutant{
-	one("a purge takes the current contents of a file with links", "./namespace TestPurge", "namespace/purge.go",
-		"err == nil && n.Nlink > 0 {", "err == nil && n.Nlink > 1 {"),
-	one("a later purge makes contents readable again", "./namespace TestPurge", "namespace/purge.go",
-		"before > PurgedBefore(c.r, f.Ino)", "before > 0"),
+	one("a purge takes the current contents of a file with links", "./namespace TestPurge", "namespace/retain/purge.go",
+		"tx.Tree().Inode(f.Ino).Linked", "false"),
+	one("a later purge makes contents readable again", "./namespace TestPurge", "namespace/retain/purge.go",
+		"before > PurgedBefore(tx.Before(), f.Ino)", "before > 0"),
 	one("a purge follows a directory that has left its path", "./internal/fs/purge TestPlan",
 		"internal/fs/purge/plan.go", "until := min(e.Until, left);", "until := min(e.Until, left|hlc.Latest);"),
 	one("a purge misses the copy of a part", "./internal/fs/purge TestCopiesAfterMoves", "internal/fs/contents/change.go",

@@ -8,7 +8,7 @@ var writeBack = []mutant{
 	one("an operation fails on a state that a queue has changed", "./namespace TestExclusiveConflicts",
 		"namespace/apply.go", "if MayBeLeased(op) {", "if kind == errs.OK && MayBeLeased(op) {"),
 	one("a snapshot leaves out a queue", chains,
-		"namespace/snapshot.go", "c.trees = append(c.trees, o.Dir)", ""),
+		"namespace/retain/snapshot.go", "tx.AwaitQueues(o.Dir)", ""),
 	one("a tree moves with a queue in it", "./namespace TestExclusiveConflicts",
 		"namespace/rename.go", "m.c.trees = append(m.c.trees, n.ino)", ""),
 	one("a directory with a queue is leased to a reader", chains,

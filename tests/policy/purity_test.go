@@ -13,7 +13,7 @@ var pure = []string{
 	"internal/leaf/ids", "internal/leaf/errs", "internal/leaf/hlc", "internal/leaf/codec", "versionlog/record", "internal/leaf/retention",
 	"internal/leaf/footprint",
 	"sst", "multicast", "views", "shards/arbiter", "namespace", "internal/fs/contents", "internal/streams",
-	"internal/service/order",
+	"internal/service/order", "namespace/locks", "namespace/retain", "namespace/internal/opcode", "namespace/internal/table",
 }
 
 // impure maps each import that is forbidden in a core to the reason.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // G14: peers keep revoking a node's lock while it leaves and rejoins the view. No revocation is
@@ -24,10 +24,10 @@ func TestNoLockIsTakenFromAMember(t *testing.T) {
 	}
 	in(3)
 	holder := w.machines[2]
-	owner := namespace.LockOwner{Node: holder.id, Incarnation: holder.incarnation}
+	owner := locks.Owner{Node: holder.id, Incarnation: holder.incarnation}
 	var take func(c *client)
 	take = func(c *client) {
-		op := namespace.Unlock{Ino: 7, Owner: owner, End: namespace.MaxLockEnd}
+		op := locks.Unlock{Ino: 7, Owner: owner, End: locks.MaxEnd}
 		c.send(ids.Namespace, op.Encode(), nil, nil, func() { w.after(500*time.Microsecond, func() { take(c) }) })
 	}
 	for _, m := range w.machines[:2] {
@@ -41,7 +41,7 @@ func TestNoLockIsTakenFromAMember(t *testing.T) {
 	}
 	taken, spared := 0, 0
 	for _, e := range w.order.entries {
-		from, _, ok := namespace.RevokesLocks(e.op, e.id.node)
+		from, _, ok := locks.RevokesLocks(e.op, e.id.node)
 		view := w.views[e.version.View()]
 		switch {
 		case !ok:

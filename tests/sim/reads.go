@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/nvm/nvmtest"
 	"dfs/shards/repair"
 )
@@ -120,7 +121,7 @@ const pinHolder = 1
 // retains reports whether t is retained or pinned.
 func (m *machine) retains(t hlc.Timestamp) bool {
 	names := m.node.Applied(ids.Namespace)
-	return namespace.Preserved(names, t) || namespace.Pinned(names, pinHolder, t, 0)
+	return retain.RulesOf(names).WithPinsOf(pinHolder).Preserves(t)
 }
 
 // checkRejected checks that a historical read was rejected for a valid reason.
@@ -207,7 +208,7 @@ func (r *reads) compareFile(invariant string, m *machine, got, want index.Reader
 					return
 				}
 				if errs.KindOf(err) == errs.Stale && slices.ContainsFunc(r.w.machines, func(o *machine) bool {
-					return o.up() && !(namespace.Preserved(o.node.Applied(ids.Namespace), at) && o.intact(ino, at))
+					return o.up() && !(retain.RulesOf(o.node.Applied(ids.Namespace)).Preserves(at) && o.intact(ino, at))
 				}) {
 					r.w.count.stale++ // another node has already discarded the timestamp
 					return

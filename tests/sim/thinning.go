@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // operation draws the client's next operation.
@@ -38,28 +39,28 @@ func (c *client) operation() (sub ids.Subgroup, op, data []byte) {
 func (m *machine) trim(rng *rand.Rand) namespace.Op {
 	at := m.w.order.entries[rng.IntN(m.pos)].time
 	ino := pick(rng, m.w.workload.file(rng), m.w.workload.dir(rng))
-	horizon := namespace.InodeHorizon{Ino: ino, Horizon: namespace.Horizon{Before: at, Stable: at}}
+	horizon := retain.InodeHorizon{Ino: ino, Horizon: retain.Horizon{Before: at, Stable: at}}
 	switch m.counter % 5 {
 	case 0:
-		return namespace.SetKeep{Dir: ino, Keep: time.Duration(m.counter), Remove: m.counter%3 == 0}
+		return retain.SetKeep{Dir: ino, Keep: time.Duration(m.counter), Remove: m.counter%3 == 0}
 	case 1, 2:
-		return namespace.Expire{Cutoff: at, Inodes: []namespace.InodeHorizon{horizon}}
+		return retain.Expire{Cutoff: at, Inodes: []retain.InodeHorizon{horizon}}
 	}
-	return namespace.Trim{Cutoff: at, Inodes: []namespace.InodeHorizon{horizon}}
+	return retain.Trim{Cutoff: at, Inodes: []retain.InodeHorizon{horizon}}
 }
 
 // intact reports whether ino at the given timestamp is unaffected by the Trims that m has applied.
 func (m *machine) intact(ino ids.Ino, at hlc.Timestamp) bool {
-	return namespace.VisibilityAt(m.node.Applied(ids.Namespace), ino, at) == namespace.Intact
+	return retain.RulesOf(m.node.Applied(ids.Namespace)).Visibility(ino, at) == retain.Intact
 }
 
 // untrimmed is like intact, but for the whole state.
 func (m *machine) untrimmed(at hlc.Timestamp) bool {
 	names := m.node.Applied(ids.Namespace)
-	if h, _ := namespace.HoldAt(names, at); h.Dir > ids.RootIno && !m.node.Retained().Has(at) {
+	if h, _ := retain.HoldAt(names, at); h.Dir > ids.RootIno && !m.node.Retained().Has(at) {
 		return false
 	}
-	return at >= namespace.GetBudget(names).Cutoff || slices.Contains(namespace.SnapshotTimes(names), at)
+	return at >= retain.GetBudget(names).Cutoff || slices.Contains(retain.SnapshotTimes(names), at)
 }
 
 // retainedFor returns the timestamps at which m must be able to read key.
@@ -68,17 +69,17 @@ func (m *machine) retainedFor(sub ids.Subgroup, key []byte) retention.Retained {
 	if sub == ids.Namespace {
 		owner = namespace.Owner
 	}
-	if cutoff := namespace.GetBudget(names).Cutoff; cutoff > 0 && owner(key) == 0 {
+	if cutoff := retain.GetBudget(names).Cutoff; cutoff > 0 && owner(key) == 0 {
 		return retention.Retained{From: max(retained.From, cutoff)}
 	}
-	return namespace.RetainedFor(names, retained, owner(key))
+	return retain.RulesOf(names).RetainedFor(retained, owner(key))
 }
 
 // compareHorizons checks that each thinned inode still has the oldest version that can be read.
 func (w *world) compareHorizons(m *machine) {
 	names := m.node.Applied(ids.Namespace)
-	namespace.Trimmed(names, func(ino ids.Ino) {
-		at := m.node.Retained().First(namespace.HorizonOf(names, ino).Before)
+	retain.Trimmed(names, func(ino ids.Ino) {
+		at := m.node.Retained().First(retain.HorizonOf(names, ino).Before)
 		compare := func(sub ids.Subgroup, key []byte) {
 			got, _ := m.index.At(sub, at).Get(key)
 			if want, _ := w.order.model.at(sub, at).Get(key); !slices.Equal(got, want) {

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // workload generates random operations. So that enough of them succeed, it uses few names, and
@@ -155,8 +156,8 @@ func (p *workload) namespaceOp(rng *rand.Rand) namespace.Op {
 // during a run.
 func (p *workload) retentionOp(rng *rand.Rand) namespace.Op {
 	if p.forgets {
-		return pick[namespace.Op](rng, namespace.SetPolicy{Policy: retention.Policy{All: 20 * time.Millisecond}},
-			namespace.Thin{Now: hlc.Latest})
+		return pick[namespace.Op](rng, retain.SetPolicy{Policy: retention.Policy{All: 20 * time.Millisecond}},
+			retain.Thin{Now: hlc.Latest})
 	}
 	switch rng.IntN(9) {
 	case 8:
@@ -166,23 +167,23 @@ func (p *workload) retentionOp(rng *rand.Rand) namespace.Op {
 		}
 		if pin.At > 0 {
 			p.pinned = pin.At
-			return namespace.SetPins{Node: pinHolder, Pins: retention.Pins{pin}}
+			return retain.SetPins{Node: pinHolder, Pins: retention.Pins{pin}}
 		}
 	case 0:
-		return namespace.SetPolicy{Policy: retention.Policy{
+		return retain.SetPolicy{Policy: retention.Policy{
 			All: pick(rng, 20*time.Millisecond, 300*time.Millisecond, 2*time.Second, retention.Forever),
 			Thin: []retention.Tier{
 				{Every: 50 * time.Millisecond, For: time.Second}, {Every: time.Second, For: 10 * time.Second},
 			},
 		}}
 	case 1, 2:
-		return namespace.Snapshot{Name: p.name(rng)}
+		return retain.Snapshot{Name: p.name(rng)}
 	case 3:
 		name := p.name(rng)
 		return pick[namespace.Op](rng,
-			namespace.RemoveSnapshot{Name: name}, namespace.RenameSnapshot{OldName: name, NewName: p.name(rng)})
+			retain.RemoveSnapshot{Name: name}, retain.RenameSnapshot{OldName: name, NewName: p.name(rng)})
 	}
-	return namespace.Thin{Now: hlc.Latest}
+	return retain.Thin{Now: hlc.Latest}
 }
 
 func (p *workload) dataOp(rng *rand.Rand, ino ids.Ino) contents.Op {

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // newTestAttrLeases returns a lease table whose fake kernel knows only inode 5. It records the
@@ -209,8 +210,8 @@ func TestChangedAttrs(t *testing.T) {
 		{0, namespace.RemoveXattr{Ino: f, Name: "user.x"}}, {0, namespace.SetFlags{Ino: f, Flags: namespace.NoAtime}},
 		{0, namespace.Touch{Inodes: []namespace.Access{{Ino: a, At: 1 << 60}, {Ino: f, At: 1 << 60}}}},
 		{0, namespace.Rmdir{Parent: a, Name: "f"}},
-		{0, namespace.SetLock{}}, {0, namespace.Unlock{}}, {0, namespace.TestLock{}}, {0, namespace.CancelLock{}},
-		{0, namespace.ReleaseNode{Node: vfstest.Other}},
+		{0, locks.SetLock{}}, {0, locks.Unlock{}}, {0, locks.TestLock{}}, {0, locks.CancelLock{}},
+		{0, locks.ReleaseNode{Node: vfstest.Other}},
 		{0, namespace.Release{
 			Node: vfstest.Self, Members: []ids.NodeID{vfstest.Self}, Inos: []ids.Ino{sub, empty, over},
 		}},

@@ -6,7 +6,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // Written-back pages of a file that other nodes also write are compared with their twins, so that
@@ -24,7 +24,7 @@ func (c *Cache) submitPages(ctx index.Scope, n *Inode, w *vfs.Write, whole func(
 	if err != nil {
 		return err
 	}
-	locks := namespace.Locks(r, n.Ino)
+	locks := locks.Held(r, n.Ino)
 	if err := r.Err(); err != nil {
 		return err
 	}

@@ -28,7 +28,7 @@ type SetExcludedRequest struct {
 // SetKeep sets or removes the keep rule of a directory, and returns once that is durable.
 var SetKeep = Call[SetKeepRequest, SetKeepReply]{Method: "set-keep"}
 
-// SetKeepRequest is the request of SetKeep. See namespace.SetKeep for the fields and the rights.
+// SetKeepRequest is the request of SetKeep. See retain.SetKeep for the fields and the rights.
 type SetKeepRequest struct {
 	Path    string
 	Keep    time.Duration

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A chain has the rows of the files below an excluded directory, but need not have their data (BS1).
@@ -50,9 +51,9 @@ func (im *Image) leftOut() func(version) bool {
 // retainedPoints returns, in ascending order, the single moments that a state of the namespace retains, and the moment
 // from which it retains all.
 func retainedPoints(names index.Reader) []hlc.Timestamp {
-	_, retained := namespace.Retained(names)
+	_, retained := retain.Retained(names)
 	points := append(slices.Clone(retained.Points), retained.From)
-	for _, s := range namespace.AllSnapshots(names) {
+	for _, s := range retain.AllSnapshots(names) {
 		points = append(points, s.At)
 	}
 	slices.Sort(points)
@@ -77,7 +78,7 @@ func (im *Image) isIncluded(v version, points []hlc.Timestamp) bool {
 // for which the backup has the file.
 func (im *Image) includedAtFirst(ino ids.Ino, moments iter.Seq2[int, hlc.Timestamp]) bool {
 	for _, at := range moments {
-		if namespace.ContentsRetained(im.rulesAt(at), ino, at) {
+		if retain.RulesOf(im.rulesAt(at)).Readable(ino, at, retain.Contents) {
 			return namespace.Included(im.readAt(ids.Namespace, at), im.exclusions(at).Has)(ino)
 		}
 	}
@@ -141,7 +142,7 @@ func (im *Image) removeEntry(ctx context.Context, e namespace.Entry) error {
 		return err
 	}
 	inode, err = namespace.Stat(im.names(), e.Ino)
-	if err != nil || inode.Entries > 0 || namespace.HasSnapshots(im.names(), e.Ino) {
+	if err != nil || inode.Entries > 0 || retain.HasSnapshots(im.names(), e.Ino) {
 		return err
 	}
 	return im.repairNames(namespace.Rmdir{Parent: e.Dir, Name: e.Name})

@@ -18,6 +18,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // DamagedSuffix ends the name of an extracted file of which some data was in a damaged pack. It has zeros there.
@@ -50,7 +51,8 @@ type Failure struct {
 func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error) {
 	name = path.Clean("/" + name)
 	e := &extraction{
-		Image: im, then: im.readAt(ids.Namespace, im.At), rules: im.rulesAt(im.At), result: &Result{At: im.At},
+		Image: im, then: im.readAt(ids.Namespace, im.At), rules: retain.RulesOf(im.rulesAt(im.At)),
+		result: &Result{At: im.At},
 		wanted: spool{dir: im.chain.TempDir}, failed: map[ids.Ino]error{}, damaged: map[ids.Ino]bool{},
 	}
 	e.excluded = im.exclusions(im.At)
@@ -82,7 +84,7 @@ func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error)
 type extraction struct {
 	*Image
 	then   index.Reader // the namespace at At
-	rules  index.Reader // see Image.rulesAt
+	rules  retain.Rules // see Image.rulesAt
 	result *Result
 	stage  *stage
 
@@ -120,10 +122,10 @@ func (n *entry) path() string {
 }
 
 func (e *extraction) resolve(name string) (*entry, error) {
-	if _, missed := namespace.GapAt(e.rules, e.At); missed {
+	if _, missed := retain.GapAt(e.rulesAt(e.At), e.At); missed {
 		return nil, e.refuse(errs.New(errs.Stale, "the cluster had lost its state at that time"))
 	}
-	if !namespace.Preserved(e.rules, e.At) {
+	if !e.rules.Preserves(e.At) {
 		return nil, e.refuse(errs.New(errs.Stale, "the cluster had discarded that moment before it was uploaded"))
 	}
 	n := &entry{ino: ids.RootIno}
@@ -150,7 +152,7 @@ func (e *extraction) resolve(name string) (*entry, error) {
 }
 
 func (e *extraction) isIntact(ino ids.Ino) bool {
-	return namespace.VisibilityAt(e.rules, ino, e.At) == namespace.Intact
+	return e.rules.Readable(ino, e.At, retain.Metadata)
 }
 
 // eachEntry calls fn for the entries of a directory until fn fails. No iterator of the index is open meanwhile.

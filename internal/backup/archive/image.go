@@ -13,7 +13,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 )
 
@@ -201,7 +201,7 @@ func (im *Image) names() index.Reader { return im.rows(ids.Namespace, hlc.Latest
 
 // refuse returns the error for a moment that the image cannot show, with the nearest ones that the backup has.
 func (im *Image) refuse(cause error) error {
-	_, retained := namespace.Retained(im.names())
+	_, retained := retain.Retained(im.names())
 	if retained.Has(im.At) {
 		return im.refuseAround(cause)
 	}

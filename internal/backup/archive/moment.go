@@ -11,7 +11,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // Extract and View read a moment through the functions here.
@@ -33,7 +33,7 @@ func (im *Image) rulesAt(at hlc.Timestamp) index.Reader {
 // readAt returns a subgroup at a moment. The caller must check with rulesAt that the backup has what it reads.
 func (im *Image) readAt(sub ids.Subgroup, at hlc.Timestamp) index.Reader {
 	if sub == ids.Namespace {
-		return namespace.HistoricalReader(im.stateFor(at), at)
+		return retain.HistoricalReader(im.stateFor(at), at)
 	}
 	return contents.HistoricalReader(im.stateFor(at), sub, at)
 }
@@ -51,7 +51,7 @@ var errDiscarded = errs.New(errs.Stale, "the cluster had discarded or purged tha
 // extents would otherwise read as holes (BA1).
 func (im *Image) openFile(ino ids.Ino, at hlc.Timestamp) (file, error) {
 	f := file{ino: ino, shard: im.readAt(ids.ShardOf(ino, im.Shards), at)}
-	if !namespace.ContentsRetained(im.rulesAt(at), ino, at) {
+	if !retain.RulesOf(im.rulesAt(at)).Readable(ino, at, retain.Contents) {
 		return f, errDiscarded
 	}
 	f.Attr, _ = contents.Stat(f.shard, ino)

@@ -20,6 +20,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/router"
@@ -364,7 +365,7 @@ func overlapsLost(extents []lostExtent, generation contents.Generation, since, u
 
 // noteLoss adds a file to the result, unless it was purged while it was open: then no data was ever uploaded.
 func (r *restore) noteLoss(ino ids.Ino, isCurrent bool) {
-	if namespace.Purged(r.names(), ino, hlc.Latest) {
+	if retain.RulesOf(r.names()).Purged(ino, hlc.Latest) {
 		return
 	}
 	if path, ok := pathOf(r.names(), ino); ok && isCurrent {

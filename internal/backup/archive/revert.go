@@ -12,15 +12,14 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 )
 
 // revert takes the files back from the cut to At. What the cluster has discarded in between stays discarded, because
 // the backup may never have had it.
 func (im *Image) revert(ctx context.Context) error {
-	r := namespace.Revert{
-		Then: im.x.At(ids.Namespace, im.At), Later: im.x.At(ids.Namespace, im.cut), Copied: im.previous, At: im.At,
-	}
+	r := namespace.NewRevert(im.x.At(ids.Namespace, im.At), im.x.At(ids.Namespace, im.cut), im.previous, im.At)
 	if err := r.Check(); err != nil {
 		return im.refuse(err)
 	}
@@ -40,16 +39,16 @@ func (im *Image) revert(ctx context.Context) error {
 		if err != nil {
 			break
 		}
-		if s, ok := op.(namespace.RemoveSnapshot); ok {
+		if s, ok := op.(retain.RemoveSnapshot); ok {
 			im.chain.warn(errs.New(errs.Stale, "leaving out the snapshot %q, which was deleted before it was uploaded", s.Name))
 		}
 		err = im.repairNames(op)
 	}
-	_, retained := namespace.Retained(r.Later)
+	_, retained := retain.Retained(r.Later)
 	if err != nil || retained.From <= im.previous {
 		return err
 	}
-	return im.repair(ids.Namespace, func(w index.Writer, _ hlc.Timestamp) { namespace.NarrowRetained(w, retained, im.At) })
+	return im.repair(ids.Namespace, func(w index.Writer, _ hlc.Timestamp) { retain.NarrowRetained(w, retained, im.At) })
 }
 
 // contentsChanged reports whether a file has been written or defragmented between At and the cut.
@@ -98,7 +97,7 @@ func (im *Image) undo(ctx context.Context) error {
 
 // dropPurged makes the files lost whose contents at At were purged before the upload, and returns them. It refuses At
 // instead if the previous cut has such a file, because a cluster cannot be restored twice.
-func (im *Image) dropPurged(r namespace.Revert) (lost map[ids.Ino]bool, _ error) {
+func (im *Image) dropPurged(r retain.Revert) (lost map[ids.Ino]bool, _ error) {
 	lost = map[ids.Ino]bool{}
 	byShard := map[ids.Subgroup][]ids.Ino{}
 	for _, f := range r.Purged() {

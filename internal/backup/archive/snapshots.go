@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A Snapshot is a snapshot in a backup. Timestamps are in Unix nanoseconds.
@@ -28,8 +29,8 @@ type Snapshot struct {
 	// LeftOut says that the snapshot's directory was excluded, so that the backup has only the names of its files.
 	LeftOut bool `json:"left_out,omitempty"`
 
-	Dir  ids.Ino                `json:"-"`
-	Attr namespace.SnapshotAttr `json:"-"`
+	Dir  ids.Ino             `json:"-"`
+	Attr retain.SnapshotAttr `json:"-"`
 }
 
 // UniqueName returns NAME~TIME, which tells a snapshot from the others that have had its name.
@@ -56,13 +57,13 @@ func oldestFirst(byTime map[hlc.Timestamp]Snapshot) []Snapshot {
 
 // snapshots returns the snapshots up to im.At whose files the image has, the oldest first.
 func (im *Image) snapshots() ([]Snapshot, error) {
-	from, to := namespace.SnapshotKeys()
+	from, to := retain.SnapshotKeys()
 	im.replayRange(ids.Namespace, from, to)
-	names := namespace.SnapshotNames(im.x)
-	slices.SortFunc(names, func(a, b namespace.SnapshotName) int { return cmp.Compare(a.Until, b.Until) })
+	names := retain.SnapshotNames(im.x)
+	slices.SortFunc(names, func(a, b retain.SnapshotName) int { return cmp.Compare(a.Until, b.Until) })
 	byTime := map[hlc.Timestamp]Snapshot{}
 	for _, n := range names {
-		if n.At > im.At || !namespace.ContentsRetained(im.rulesAt(n.At), n.Dir, n.At) {
+		if n.At > im.At || !retain.RulesOf(im.rulesAt(n.At)).Readable(n.Dir, n.At, retain.Contents) {
 			continue
 		}
 		s := Snapshot{Name: n.Name, At: n.At, Chain: im.chain.id.String(), Dir: n.Dir, Attr: n.Attr}

@@ -18,6 +18,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 )
 
@@ -384,7 +385,7 @@ func (im *Image) countUnlocated(sub ids.Subgroup) (count int) {
 	isLeftOut := im.leftOut()
 	for v := range im.versions(sub) {
 		if d, hasData := dataOfRow(sub, v.Row); hasData {
-			if len(im.locate(d)) == 0 && !namespace.Purged(im.names(), contents.Owner(v.Key), hlc.Latest) && !isLeftOut(v) {
+			if len(im.locate(d)) == 0 && !retain.RulesOf(im.names()).Purged(contents.Owner(v.Key), hlc.Latest) && !isLeftOut(v) {
 				count++
 			}
 		}

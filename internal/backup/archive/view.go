@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A View reads all moments of one chain up to At, in any order, as a mount does. It is safe for concurrent use. The
@@ -38,7 +39,7 @@ type View struct {
 // between. View fails with errs.Stale if the image lacks a part of im.At.
 func (im *Image) View(ctx context.Context) (*View, error) {
 	if im.At < im.cut {
-		r := namespace.Revert{Then: im.rows(ids.Namespace, im.At), Later: im.names(), Copied: im.previous, At: im.At}
+		r := namespace.NewRevert(im.rows(ids.Namespace, im.At), im.names(), im.previous, im.At)
 		if err := r.Check(); err != nil {
 			return nil, im.refuse(err)
 		}
@@ -79,7 +80,7 @@ func (im *Image) retained(snapshots []Snapshot) retention.Retained {
 	var from, previous hlc.Timestamp
 	points := slices.Clone(im.cuts)
 	for _, cut := range im.cuts {
-		if _, k := namespace.Retained(im.rulesAt(cut)); k.From > previous {
+		if _, k := retain.Retained(im.rulesAt(cut)); k.From > previous {
 			inRound, _ := slices.BinarySearch(k.Points, previous)
 			points = append(points, k.Points[inRound:]...)
 			points = append(points, k.From)
@@ -102,7 +103,7 @@ func (v *View) RulesAt(at hlc.Timestamp) index.Reader { return v.im.rulesAt(at) 
 // ReadAt returns a subgroup at a moment. The caller must check with RulesAt that the backup has what it reads.
 func (v *View) ReadAt(sub ids.Subgroup, at hlc.Timestamp) index.Reader { return v.im.readAt(sub, at) }
 
-// RetainedForEntry is namespace.RetainedForEntry for a backup.
+// RetainedForEntry is retain.RetainedForEntry for a backup.
 //
 // A horizon costs the backup something only if it has overtaken the uploads. For example, a directory that keeps an hour
 // of history loses nothing in a backup that is a minute behind. So the search goes back from horizon to horizon until
@@ -111,12 +112,12 @@ func (v *View) RetainedForEntry(k retention.Retained, dir, ino ids.Ino, until hl
 	cuts := v.im.cuts
 	for round := v.im.roundOf(until - 1); ; {
 		rules := v.RulesAt(cuts[round])
-		horizon := namespace.RetainedForEntry(rules, retention.Retained{}, dir, ino, until).From
+		horizon := retain.RetainedForEntry(rules, retention.Retained{}, dir, ino, until).From
 		if horizon == 0 {
 			return k
 		}
 		if round == 0 || horizon > cuts[round-1] {
-			return namespace.RetainedForEntry(rules, k, dir, ino, until).With(cuts[:round]...)
+			return retain.RetainedForEntry(rules, k, dir, ino, until).With(cuts[:round]...)
 		}
 		round = v.im.roundOf(horizon)
 	}
@@ -125,7 +126,7 @@ func (v *View) RetainedForEntry(k retention.Retained, dir, ino ids.Ino, until hl
 // CheckChain fails with errs.BeforeBeginning for a moment that the cluster had thinned before this chain's full backup,
 // if an earlier chain may have it. A mount would otherwise show the hour or the day before in its place.
 func (v *View) CheckChain(at hlc.Timestamp) error {
-	if len(v.Earlier) == 0 || at < v.Born || at > v.im.cuts[0] || namespace.Preserved(v.RulesAt(at), at) {
+	if len(v.Earlier) == 0 || at < v.Born || at > v.im.cuts[0] || retain.RulesOf(v.RulesAt(at)).Preserves(at) {
 		return nil
 	}
 	err := errs.New(errs.BeforeBeginning, "%v is not in the mounted chain, but may be in an earlier one", at)

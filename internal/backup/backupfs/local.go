@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // local runs the state machine of the namespace for the operations of a read-only mount. SQLite, for one, locks a
@@ -37,7 +38,7 @@ func newLocal(backup index.Reader, at hlc.Timestamp, snapshots []archive.Snapsho
 
 // uniquelyNamed returns the entries of the directories @snapshots. A rotation gives the name "daily" to one snapshot
 // after another. The last to have had the name keeps it, and the others get their time as a suffix.
-func uniquelyNamed(snapshots []archive.Snapshot) (entries []namespace.SnapshotInfo) {
+func uniquelyNamed(snapshots []archive.Snapshot) (entries []retain.SnapshotInfo) {
 	type entry struct {
 		dir  ids.Ino
 		name string
@@ -55,7 +56,7 @@ func uniquelyNamed(snapshots []archive.Snapshot) (entries []namespace.SnapshotIn
 		if owners[entry{s.Dir, name}].At != s.At {
 			name = s.UniqueName()
 		}
-		entries = append(entries, namespace.SnapshotInfo{Dir: s.Dir, Name: name, At: s.At, Attr: s.Attr})
+		entries = append(entries, retain.SnapshotInfo{Dir: s.Dir, Name: name, At: s.At, Attr: s.Attr})
 	}
 	return entries
 }

@@ -14,7 +14,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
@@ -218,7 +218,7 @@ func serveErased(ctx context.Context, r *group.Replica, nodes []ids.NodeID) (boo
 	if err != nil {
 		return false, err
 	}
-	behind := func(node ids.NodeID) bool { return namespace.ErasedOn(names, node) < namespace.Purges(names) }
+	behind := func(node ids.NodeID) bool { return retain.ErasedOn(names, node) < retain.Purges(names) }
 	return !slices.ContainsFunc(nodes, behind), r.Index.Err()
 }
 

@@ -11,7 +11,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 	"dfs/shards/router"
@@ -105,8 +105,8 @@ func servePurged(ctx context.Context, r *group.Replica, ino ids.Ino) (at hlc.Tim
 	if _, err := r.Engine.ReadLatest(ctx, ids.Namespace); err != nil {
 		return 0, err
 	}
-	if namespace.Purged(r.Index.At(ids.Namespace, hlc.Latest), ino, hlc.Latest) {
-		at, _ = r.Index.Since(ids.Namespace, namespace.PurgedKey(ino), hlc.Latest)
+	if retain.RulesOf(r.Index.At(ids.Namespace, hlc.Latest)).Purged(ino, hlc.Latest) {
+		at, _ = r.Index.Since(ids.Namespace, retain.PurgedKey(ino), hlc.Latest)
 	}
 	return at, r.Index.Err()
 }

@@ -10,7 +10,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 )
 
@@ -102,12 +102,12 @@ func (r *run) isIdleThinning(key []byte) bool {
 	if !exists || previous <= r.chain.Changed || r.section.After != r.chain.Cut {
 		return false
 	}
-	if namespace.DiscardedBefore(x.At(ids.Namespace, r.report.Attempt)) > r.chain.Cut {
+	if retain.DiscardedBefore(x.At(ids.Namespace, r.report.Attempt)) > r.chain.Cut {
 		return false
 	}
-	before, _ := namespace.Retained(x.At(ids.Namespace, r.chain.Cut))
+	before, _ := retain.Retained(x.At(ids.Namespace, r.chain.Cut))
 	for row := range group.Versions(x, ids.Namespace, key, r.chain.Cut, r.report.Attempt) {
-		policy, _ := namespace.Retained(x.At(ids.Namespace, row.Since))
+		policy, _ := retain.Retained(x.At(ids.Namespace, row.Since))
 		if !reflect.DeepEqual(policy, before) {
 			return false
 		}

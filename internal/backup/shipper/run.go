@@ -15,7 +15,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/statemachine"
 )
@@ -42,7 +42,7 @@ type run struct {
 	upload  *uploader
 
 	partBytes int // see Config
-	// discardedBefore returns namespace.DiscardedBefore of a state after the cut.
+	// discardedBefore returns retain.DiscardedBefore of a state after the cut.
 	discardedBefore func() (hlc.Timestamp, error)
 	// purgedAt returns when all contents of a file were purged, or 0.
 	purgedAt func(ids.Ino) (hlc.Timestamp, error)
@@ -84,8 +84,8 @@ func (r *run) addSubgroup(ctx context.Context, sub ids.Subgroup) error {
 	x, cut := r.replica.Index, r.report.Attempt
 	lossKey := contents.LossKey()
 	if sub == ids.Namespace {
-		lossKey = namespace.MissedKey()
-		policy, retained := namespace.Retained(x.At(sub, cut))
+		lossKey = retain.MissedKey()
+		policy, retained := retain.Retained(x.At(sub, cut))
 		r.report.Thinned, r.report.Window = retained.From, policy.All
 	}
 	if since, lost := x.Since(sub, lossKey, hlc.Latest); lost && since > hlc.Timestamp(r.chain.ID) {
@@ -154,7 +154,7 @@ func (r *run) addKey(ctx context.Context, sub ids.Subgroup, key []byte) error {
 	if sub != ids.Namespace && streams.IsKey(key) {
 		versions = last(versions) // nobody can read the history of a stream's rows
 	}
-	isRetention := sub == ids.Namespace && namespace.IsRetentionKey(key)
+	isRetention := sub == ids.Namespace && retain.IsRetentionKey(key)
 	if isRetention && r.isIdleThinning(key) {
 		versions = slices.Values([]group.Row{})
 	}

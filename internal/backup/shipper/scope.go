@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/rpc"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 )
@@ -176,7 +177,7 @@ func (s *Shipper) serveScope(ctx context.Context, r *group.Replica, q scopeReque
 		}
 	}
 	captured := w.capture != nil && w.capture.Err() == nil
-	reply.Late = w != s.witnessOf(r, q.Period) || !captured && namespace.DiscardedBefore(latest) > q.Period.Cut
+	reply.Late = w != s.witnessOf(r, q.Period) || !captured && retain.DiscardedBefore(latest) > q.Period.Cut
 	return reply, cmp.Or(ctx.Err(), r.Index.Err())
 }
 

@@ -17,7 +17,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 )
@@ -218,14 +218,14 @@ func (s *Shipper) awaitCut(ctx context.Context, r *group.Replica, sub ids.Subgro
 	}
 }
 
-// discardedMethod returns namespace.DiscardedBefore of a state that is no older than its argument.
+// discardedMethod returns retain.DiscardedBefore of a state that is no older than its argument.
 const discardedMethod remote.Method[hlc.Timestamp, hlc.Timestamp] = "backup.discarded"
 
 func serveDiscarded(ctx context.Context, r *group.Replica, at hlc.Timestamp) (hlc.Timestamp, error) {
 	if _, err := r.Engine.ReadAt(ctx, ids.Namespace, at); err != nil {
 		return 0, err
 	}
-	discarded := namespace.DiscardedBefore(r.Index.At(ids.Namespace, hlc.Latest))
+	discarded := retain.DiscardedBefore(r.Index.At(ids.Namespace, hlc.Latest))
 	return discarded, r.Index.Err()
 }
 

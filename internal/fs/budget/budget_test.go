@@ -14,10 +14,11 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/tests/testenv"
 )
 
-var unlimited = Limit{Bytes: namespace.Unlimited}
+var unlimited = Limit{Bytes: retain.Unlimited}
 
 // churns are ways to produce history in a directory that has the file f.
 var churns = map[string]func(w *world, dir, f ids.Ino, i int){
@@ -71,7 +72,7 @@ func TestChurnIsBounded(t *testing.T) {
 				if rows[4] > rows[0]+150 { // the directory's newest generation in the index varies by that much
 					t.Errorf("the index keeps growing: %v rows", rows)
 				}
-				ino, _, err := namespace.Lookup(namespace.HistoricalReader(w.x, then), dir, "quiet")
+				ino, _, err := namespace.Lookup(retain.HistoricalReader(w.x, then), dir, "quiet")
 				if ino != quiet || !w.intact(quiet, then) {
 					t.Errorf("the quiet file lost its history: inode %d, %v", ino, err)
 				}
@@ -114,7 +115,7 @@ func TestSnapshotsRefuseTheirProducer(t *testing.T) {
 	for i := range 5 {
 		w.overwrite(heavy, mib, 1)
 		w.overwrite(quiet, 100, 1)
-		w.must(namespace.Snapshot{Name: fmt.Sprint(i)})
+		w.must(retain.Snapshot{Name: fmt.Sprint(i)})
 	}
 	create := func(hard bool, uid uint32, want errs.Kind) {
 		t.Helper()
@@ -128,7 +129,7 @@ func TestSnapshotsRefuseTheirProducer(t *testing.T) {
 	create(true, 1, errs.OverQuota)
 	create(true, 2, errs.OK)
 	w.must(namespace.Unlink{Parent: ids.RootIno, Name: "a"})
-	w.must(namespace.RemoveSnapshot{Name: "0"})
+	w.must(retain.RemoveSnapshot{Name: "0"})
 	create(true, 1, errs.OK)
 }
 
@@ -158,20 +159,20 @@ func TestFragments(t *testing.T) {
 // BU2, BU4, T12: after any mix of thinning, expiry and partial garbage collection, a read is either
 // correct or refused.
 func TestThinnedIsNeverWrong(t *testing.T) {
-	seen := map[namespace.Visibility]int{}
+	seen := map[retain.Visibility]int{}
 	for seed := range testenv.Seeds(t, 0, 20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w, rng := newWorld(t), rand.New(rand.NewPCG(seed, 0))
 			policy := retention.Policy{All: 150, Thin: []retention.Tier{{Every: 20, For: 400}}}
-			w.must(namespace.SetPolicy{Policy: policy})
+			w.must(retain.SetPolicy{Policy: policy})
 			for range 10 {
 				for range 50 {
 					w.randomOp(rng)
 				}
 				w.enforce(Limit{Bytes: 3000 + rng.Int64N(45000)}, w.now-10)
 				w.sweep(rng.IntN(400))
-				_, retained := namespace.Retained(w.names())
-				timestamps := append(namespace.SnapshotTimes(w.names()), namespace.GetBudget(w.names()).Cutoff)
+				_, retained := retain.Retained(w.names())
+				timestamps := append(retain.SnapshotTimes(w.names()), retain.GetBudget(w.names()).Cutoff)
 				protected := len(timestamps)
 				for range 20 {
 					timestamps = append(timestamps, hlc.Timestamp(rng.Int64N(int64(w.now))))
@@ -180,7 +181,7 @@ func TestThinnedIsNeverWrong(t *testing.T) {
 					for ino := ids.RootIno; ino < 30; ino++ {
 						v := w.compare(ino, retained.First(at))
 						seen[v]++
-						if i < protected && v != namespace.Intact {
+						if i < protected && v != retain.Intact {
 							t.Fatalf("inode %d was thinned at %d", ino, int64(at))
 						}
 					}
@@ -220,9 +221,9 @@ func (w *world) randomOp(rng *rand.Rand) {
 		namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: 0o754 + rng.Uint32N(2)},
 		namespace.SetXattr{Ino: ino, Name: "user.a", Value: []byte(name())},
 		namespace.RemoveXattr{Ino: ino, Name: "user.a"},
-		namespace.Snapshot{Name: name()},
-		namespace.RemoveSnapshot{Name: someNames[rng.IntN(2)]},
-		namespace.Thin{Now: hlc.Latest},
+		retain.Snapshot{Name: name()},
+		retain.RemoveSnapshot{Name: someNames[rng.IntN(2)]},
+		retain.Thin{Now: hlc.Latest},
 	}
 	w.do(ops[rng.IntN(len(ops))])
 	if rng.IntN(20) == 0 {
@@ -231,11 +232,11 @@ func (w *world) randomOp(rng *rand.Rand) {
 }
 
 // compare checks what is visible of an inode against the model.
-func (w *world) compare(ino ids.Ino, at hlc.Timestamp) namespace.Visibility {
-	v := namespace.VisibilityAt(w.names(), ino, at)
-	past, model := namespace.HistoricalReader(w.x, at), w.model.At(ids.Namespace, at)
+func (w *world) compare(ino ids.Ino, at hlc.Timestamp) retain.Visibility {
+	v := retain.RulesOf(w.names()).Visibility(ino, at)
+	past, model := retain.HistoricalReader(w.x, at), w.model.At(ids.Namespace, at)
 	w.compareLinks(ino, at, past, model)
-	if v == namespace.Invisible {
+	if v == retain.Invisible {
 		if _, err := namespace.Stat(past, ino); err == nil {
 			w.Fatalf("inode %d is invisible at %d, but can be read", ino, int64(at))
 		}
@@ -245,7 +246,7 @@ func (w *world) compare(ino ids.Ino, at hlc.Timestamp) namespace.Visibility {
 		n, err := namespace.Stat(names, ino)
 		xattr, _ := namespace.GetXattr(names, ino, "user.a")
 		text := fmt.Sprint(err, n.Mode, n.UID, n.Parent, xattr)
-		if v == namespace.Intact {
+		if v == retain.Intact {
 			text += fmt.Sprint(n)
 			contents.Map(data, ino, 0, mib, func(p contents.Piece) bool { text += fmt.Sprint(p); return true })
 		}
@@ -256,7 +257,7 @@ func (w *world) compare(ino ids.Ino, at hlc.Timestamp) namespace.Visibility {
 	}
 	for _, name := range someNames {
 		got, _, err := namespace.Lookup(past, ino, name)
-		if want, _, _ := namespace.Lookup(model, ino, name); got != want && (err == nil || v == namespace.Intact) {
+		if want, _, _ := namespace.Lookup(model, ino, name); got != want && (err == nil || v == retain.Intact) {
 			w.Fatalf("%q in %d at %d is inode %d, want %d", name, ino, int64(at), got, want)
 		}
 	}
@@ -298,8 +299,8 @@ func TestLinksAreCollected(t *testing.T) {
 		return links
 	}
 	before := stored()
-	horizon := namespace.InodeHorizon{Ino: dir, Horizon: namespace.NextHorizon(w.x, dir, w.now)}
-	w.must(namespace.Trim{Cutoff: w.now, Inodes: []namespace.InodeHorizon{horizon}})
+	horizon := retain.InodeHorizon{Ino: dir, Horizon: namespace.NextHorizon(w.x, dir, w.now)}
+	w.must(retain.Trim{Cutoff: w.now, Inodes: []retain.InodeHorizon{horizon}})
 	if after := stored(); before != renames+1 || after != 1 {
 		t.Errorf("%d links are stored before the trim and %d after it, want %d and 1", before, after, renames+1)
 	}
@@ -387,7 +388,7 @@ func TestOuterBudgetRefuses(t *testing.T) {
 	w, dirs, files := nestedWorld(t)
 	for i := range 6 {
 		w.overwrite(files[0], mib, 1)
-		w.must(namespace.Snapshot{Name: fmt.Sprint(i)})
+		w.must(retain.Snapshot{Name: fmt.Sprint(i)})
 	}
 	create := func(want errs.Kind) {
 		t.Helper()
@@ -399,7 +400,7 @@ func TestOuterBudgetRefuses(t *testing.T) {
 		}
 	}
 	create(errs.OverQuota)
-	w.must(namespace.RemoveSnapshot{Name: "0"})
-	w.must(namespace.RemoveSnapshot{Name: "1"})
+	w.must(retain.RemoveSnapshot{Name: "0"})
+	w.must(retain.RemoveSnapshot{Name: "1"})
 	create(errs.OK)
 }

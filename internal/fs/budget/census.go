@@ -10,7 +10,9 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 const (
@@ -43,7 +45,7 @@ func (u Usage) plus(v Usage) Usage {
 // A Census is a measurement of retained history.
 type Census struct {
 	Usage
-	Producers map[namespace.Producer]Usage
+	Producers map[retain.Producer]Usage
 
 	scanner
 	names   index.Reader    // the newest state
@@ -52,10 +54,12 @@ type Census struct {
 
 // scanner measures the history in one index.
 type scanner struct {
-	x      *index.Index
-	filter *Filter
-	cutoff hlc.Timestamp
-	inodes map[ids.Ino]*inodeHistory
+	x        *index.Index
+	rules    index.Reader // a fixed state of the namespace
+	filter   *retain.Filter
+	retained retention.Retained
+	cutoff   hlc.Timestamp
+	inodes   map[ids.Ino]*inodeHistory
 }
 
 // inodeHistory is the measured history of one inode.
@@ -67,7 +71,7 @@ type inodeHistory struct {
 	uid      uint32
 	owned    bool // quota and uid are known
 	linked   bool // the inode currently has a link
-	producer namespace.Producer
+	producer retain.Producer
 	parent   ids.Ino       // a directory that the inode was removed from
 	lastDir  ids.Ino       // the directory that its last version names; known like quota
 	changed  hlc.Timestamp // when a version of the inode was last superseded
@@ -97,14 +101,17 @@ type Store interface {
 // and may run while operations are applied.
 func NewCensus(x *index.Index, cutoff hlc.Timestamp) *Census {
 	return &Census{
-		Producers: map[namespace.Producer]Usage{}, names: x.At(ids.Namespace, hlc.Latest),
+		Producers: map[retain.Producer]Usage{}, names: x.At(ids.Namespace, hlc.Latest),
 		scanner: newScanner(x, x.At(ids.Namespace, x.Newest(ids.Namespace)), cutoff),
 	}
 }
 
 func newScanner(x *index.Index, names index.Reader, cutoff hlc.Timestamp) scanner {
-	filter := newFilter(names, namespace.ChargedCoverage(names))
-	return scanner{x: x, filter: filter, cutoff: cutoff, inodes: map[ids.Ino]*inodeHistory{}}
+	_, retained := retain.Retained(names)
+	return scanner{
+		x: x, rules: names, filter: retain.RulesOf(names).ChargedFilter(), retained: retained,
+		cutoff: cutoff, inodes: map[ids.Ino]*inodeHistory{},
+	}
 }
 
 // Finish measures the namespace and charges all history to its producers. The namespace comes last,
@@ -163,7 +170,7 @@ func (c *Census) ByGroup(owners []ids.Group) map[ids.Group]*Census {
 			g = owners[ids.ShardOf(n.ino, len(owners)-1)]
 		}
 		if parts[g] == nil {
-			parts[g] = &Census{Producers: map[namespace.Producer]Usage{}, scanner: c.scanner, names: c.names}
+			parts[g] = &Census{Producers: map[retain.Producer]Usage{}, scanner: c.scanner, names: c.names}
 		}
 		parts[g].charge(n)
 	}
@@ -307,11 +314,12 @@ func RowCost(v index.Version) int64 {
 func (c *scanner) count(n *inodeHistory, v index.Version) (retained, inSnapshot bool) {
 	n.changed = max(n.changed, v.Until)
 	bytes := RowCost(v)
+	row := retain.Row{Ino: n.ino, Key: v.Key, Since: v.Since, Until: v.Until}
 	switch {
-	case c.filter.snapshots.Any(n.ino, v.Key, v.Since, v.Until):
+	case c.filter.InSnapshot(row):
 		n.Snapshots += bytes
 		return true, true
-	case c.filter.withinHorizon(n.ino, v.Since, v.Until, c.filter.retained.Any(v.Since, v.Until)):
+	case c.filter.KeepsFor(c.retained, row):
 		c.addThinnable(n, step{v.Until, bytes})
 		return true, false
 	}
@@ -323,7 +331,7 @@ func (c *scanner) addThinnable(n *inodeHistory, s step) {
 		return
 	}
 	n.Thinnable += s.bytes
-	s.until = c.filter.retained.First(s.until)
+	s.until = c.retained.First(s.until)
 	if s.until <= c.cutoff { // a horizon must be a retained timestamp
 		n.steps = append(n.steps, s)
 	}

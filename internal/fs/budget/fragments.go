@@ -6,7 +6,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/versionlog/record"
 )
 
@@ -18,7 +18,7 @@ const sampledRecords = 16
 // their quota.
 func (c *scanner) countFragments(store Store, subs []ids.Subgroup) map[ids.Quota]int64 {
 	fragments := map[ids.Quota]int64{}
-	namespace.Trimmed(c.filter.names, func(ino ids.Ino) {
+	retain.Trimmed(c.rules, func(ino ids.Ino) {
 		sub := store.DataShard(ino)
 		if !slices.Contains(subs, sub) {
 			return

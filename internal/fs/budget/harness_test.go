@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 const (
@@ -123,10 +124,10 @@ func (w *world) enforce(limit Limit, cutoff hlc.Timestamp) {
 
 // sweep garbage-collects up to the given number of rows in each subgroup.
 func (w *world) sweep(rows int) {
-	f := NewFilter(w.names())
+	f := retain.RulesOf(w.names()).Filter()
 	for sub, owner := range []func([]byte) ids.Ino{namespace.Owner, contents.Owner} {
 		s := w.x.Sweep(ids.Subgroup(sub), func(key []byte, since, until hlc.Timestamp) bool {
-			return f.Keeps(owner(key), key, since, until, f.retained.Any(since, until))
+			return f.Keeps(retain.Row{Ino: owner(key), Key: key, Since: since, Until: until})
 		})
 		for range 2 { // history, then generations
 			found, more := s.Next(rows)
@@ -141,5 +142,5 @@ func (w *world) sweep(rows int) {
 }
 
 func (w *world) intact(ino ids.Ino, at hlc.Timestamp) bool {
-	return namespace.VisibilityAt(w.names(), ino, at) == namespace.Intact
+	return retain.RulesOf(w.names()).Visibility(ino, at) == retain.Intact
 }

@@ -37,7 +37,7 @@ type InodePart struct {
 }
 
 // Measure returns the part that s asks for. x is the index of the replica. names is a fixed state
-// of the namespace, of which only namespace.RetentionRows and namespace.HorizonRows are used. It
+// of the namespace, of which only retain.RetentionRows and retain.HorizonRows are used. It
 // must be no older than the census, which would otherwise count history that is already thinned.
 // Measure fails if ctx ends or the index fails.
 func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader, store Store) (Part, error) {

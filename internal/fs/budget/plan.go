@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // ScarceBytes is the low-space threshold for a cluster of any size: two log segments.
@@ -18,7 +19,7 @@ type Limit struct {
 	Hard  bool // producers are refused if snapshots alone exceed Bytes
 }
 
-// ClusterLimit returns the cluster's budget, given namespace.Budget.Bytes and the bytes of history,
+// ClusterLimit returns the cluster's budget, given retain.Budget.Bytes and the bytes of history,
 // of capacity and of free space.
 //
 // By default history may take half of the space that current data leaves. A floor of 5% of the
@@ -44,28 +45,28 @@ func (c *Census) Plan(limit Limit) Plan {
 	plan := Plan{Headroom: max(0, limit.Bytes-c.Total())}
 	quotas := c.divideQuotas()
 	plan.Headroom = min(plan.Headroom, quotas.headroom)
-	budget := func(p namespace.Producer) int64 {
+	budget := func(p retain.Producer) int64 {
 		if bytes, ok := quotas.shares[p.Quota]; ok {
 			return bytes
 		}
-		return namespace.Unlimited
+		return retain.Unlimited
 	}
 
 	var demands, held []int64
 	for p, u := range c.Producers {
 		demands, held = append(demands, min(u.Total(), budget(p))), append(held, u.Snapshots)
 	}
-	share, snapshotShare := fairShare(demands, limit.Bytes), int64(namespace.Unlimited)
+	share, snapshotShare := fairShare(demands, limit.Bytes), int64(retain.Unlimited)
 	if limit.Hard {
 		snapshotShare = fairShare(held, limit.Bytes)
 	}
 
-	groups := groupBy(c.counted, func(n *inodeHistory) namespace.Producer { return n.producer })
+	groups := groupBy(c.counted, func(n *inodeHistory) retain.Producer { return n.producer })
 	for _, p := range c.producersWith(quotas.refused) {
 		u := c.Producers[p]
 		refuse := u.Snapshots > snapshotShare || quotas.refused[p.Quota]
-		if refuse != namespace.GetProducer(c.names, p).Refused {
-			plan.Ops = append(plan.Ops, namespace.Refuse{Producer: p, Refused: refuse})
+		if refuse != retain.GetProducer(c.names, p).Refused {
+			plan.Ops = append(plan.Ops, retain.Refuse{Producer: p, Refused: refuse})
 		}
 		// Snapshots count against the share, but leave some of it for recent history. Thinning goes
 		// below the share, so that the next write does not call for it again.
@@ -80,16 +81,16 @@ func (c *Census) Plan(limit Limit) Plan {
 
 // AllProducers returns the producers that have history or were ever thinned or refused, heaviest
 // first.
-func (c *Census) AllProducers() []namespace.Producer { return c.producersWith(nil) }
+func (c *Census) AllProducers() []retain.Producer { return c.producersWith(nil) }
 
 // producersWith is like AllProducers, but includes some quotas in any case.
-func (c *Census) producersWith(quotas map[ids.Quota]bool) []namespace.Producer {
+func (c *Census) producersWith(quotas map[ids.Quota]bool) []retain.Producer {
 	all := slices.Collect(maps.Keys(c.Producers))
 	for id := range quotas {
-		all = append(all, namespace.Producer{Quota: id})
+		all = append(all, retain.Producer{Quota: id})
 	}
-	namespace.Producers(c.names, func(p namespace.Producer, _ namespace.ProducerState) { all = append(all, p) })
-	slices.SortFunc(all, func(a, b namespace.Producer) int {
+	retain.Producers(c.names, func(p retain.Producer, _ retain.ProducerState) { all = append(all, p) })
+	slices.SortFunc(all, func(a, b retain.Producer) int {
 		return cmp.Or(cmp.Compare(c.Producers[b].Total(), c.Producers[a].Total()),
 			cmp.Compare(a.Quota, b.Quota), cmp.Compare(a.UID, b.UID))
 	})
@@ -98,12 +99,12 @@ func (c *Census) producersWith(quotas map[ids.Quota]bool) []namespace.Producer {
 
 // An inodeTrim is a new horizon and the bytes that it discards.
 type inodeTrim struct {
-	namespace.InodeHorizon
+	retain.InodeHorizon
 	bytes int64
 }
 
 // thin returns the operations that reduce the thinnable history of a producer to target bytes.
-func (c *Census) thin(p namespace.Producer, inodes []*inodeHistory, target int64) (ops []namespace.Op) {
+func (c *Census) thin(p retain.Producer, inodes []*inodeHistory, target int64) (ops []namespace.Op) {
 	var trims []inodeTrim
 	divide(inodes, target, func(n *inodeHistory) uint32 { return n.uid }, func(owner []*inodeHistory, target int64) {
 		divide(owner, target, c.source, func(source []*inodeHistory, target int64) {
@@ -111,8 +112,8 @@ func (c *Census) thin(p namespace.Producer, inodes []*inodeHistory, target int64
 		})
 	})
 	slices.SortFunc(trims, func(a, b inodeTrim) int { return cmp.Compare(a.Ino, b.Ino) })
-	for batch := range slices.Chunk(trims, namespace.MaxTrim) {
-		op := namespace.Trim{Producer: p, Cutoff: c.cutoff}
+	for batch := range slices.Chunk(trims, retain.MaxTrim) {
+		op := retain.Trim{Producer: p, Cutoff: c.cutoff}
 		for _, trim := range batch {
 			op.Inodes, op.Bytes = append(op.Inodes, trim.InodeHorizon), op.Bytes+uint64(trim.bytes)
 		}
@@ -145,7 +146,7 @@ func divide[K comparable](inodes []*inodeHistory, total int64, key func(*inodeHi
 }
 
 // fairShare returns the largest cap on single demands under which their sum is at most total, or
-// namespace.Unlimited if they fit as they are. It sorts demands.
+// retain.Unlimited if they fit as they are. It sorts demands.
 func fairShare(demands []int64, total int64) int64 {
 	slices.Sort(demands)
 	for i, d := range demands {
@@ -154,7 +155,7 @@ func fairShare(demands []int64, total int64) int64 {
 		}
 		total -= d
 	}
-	return namespace.Unlimited
+	return retain.Unlimited
 }
 
 func groupBy[K comparable](inodes []*inodeHistory, key func(*inodeHistory) K) map[K][]*inodeHistory {

@@ -3,12 +3,13 @@ package budget
 import (
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // Sum returns the history that is charged to some quotas.
 func (c *Census) Sum(quotas []ids.Quota) (sum Usage) {
 	for _, id := range quotas {
-		sum = sum.plus(c.Producers[namespace.Producer{Quota: id}])
+		sum = sum.plus(c.Producers[retain.Producer{Quota: id}])
 	}
 	return sum
 }
@@ -39,10 +40,10 @@ func (c *Census) divideQuotas() quotaBudgets {
 		}
 		return true
 	})
-	b := quotaBudgets{shares: map[ids.Quota]int64{}, refused: map[ids.Quota]bool{}, headroom: namespace.Unlimited}
+	b := quotaBudgets{shares: map[ids.Quota]int64{}, refused: map[ids.Quota]bool{}, headroom: retain.Unlimited}
 	for _, top := range inner[0] {
 		c.measure(top, inner)
-		c.assign(&b, top, namespace.Unlimited, false)
+		c.assign(&b, top, retain.Unlimited, false)
 	}
 	return b
 }
@@ -50,7 +51,7 @@ func (c *Census) divideQuotas() quotaBudgets {
 // measure fills in the tree of n. inner has the quotas directly inside each.
 func (c *Census) measure(n *quotaNode, inner map[ids.Quota][]*quotaNode) {
 	n.inner = inner[n.id]
-	n.usage = c.Producers[namespace.Producer{Quota: n.id}]
+	n.usage = c.Producers[retain.Producer{Quota: n.id}]
 	n.demand = n.usage.Total()
 	for _, child := range n.inner {
 		c.measure(child, inner)
@@ -69,7 +70,7 @@ func (c *Census) assign(b *quotaBudgets, n *quotaNode, share int64, refused bool
 	if refused || max(n.usage.Snapshots, n.usage.Fragments) > n.budget {
 		b.refused[n.id] = true
 	}
-	demands := []int64{c.Producers[namespace.Producer{Quota: n.id}].Total()}
+	demands := []int64{c.Producers[retain.Producer{Quota: n.id}].Total()}
 	for _, child := range n.inner {
 		demands = append(demands, child.demand)
 	}

@@ -9,29 +9,30 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/tests/testenv"
 )
 
 // T9, T12: whatever is renamed, linked, thinned or collected later, the snapshot of a directory shows its
 // tree as it was, and anything else at that moment is either correct or refused.
 func TestSnapshotsOfDirectories(t *testing.T) {
-	seen := map[namespace.Visibility]int{}
+	seen := map[retain.Visibility]int{}
 	for seed := range testenv.Seeds(t, 0, 20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w, rng := newWorld(t), rand.New(rand.NewPCG(seed, 0))
-			w.must(namespace.SetPolicy{Policy: retention.Policy{All: 100}})
+			w.must(retain.SetPolicy{Policy: retention.Policy{All: 100}})
 			for round := range 12 {
 				for range 50 {
 					w.randomOp(rng)
 					if rng.IntN(5) == 0 {
-						w.do(namespace.Snapshot{Dir: ids.Ino(2 + rng.IntN(30)), Name: fmt.Sprint("s", round)})
+						w.do(retain.Snapshot{Dir: ids.Ino(2 + rng.IntN(30)), Name: fmt.Sprint("s", round)})
 					}
 				}
 				if seed%2 == 0 {
 					w.enforce(Limit{Bytes: 3000 + rng.Int64N(45000)}, w.now-10)
 				}
 				w.sweep(rng.IntN(800))
-				for _, h := range namespace.Holds(w.names()) {
+				for _, h := range retain.Holds(w.names()) {
 					w.compareSnapshot(h, seen)
 					w.comparePath(h)
 					if h.NeedsScope(w.names()) && rng.IntN(2) == 0 {
@@ -54,8 +55,8 @@ func TestSnapshotHoldsNothingBeside(t *testing.T) {
 	for i := range 100 {
 		w.must(namespace.Link{Ino: beside, Parent: ids.RootIno, Name: fmt.Sprint(i)})
 	}
-	w.must(namespace.Snapshot{Dir: dir, Name: "s"})
-	hold := namespace.Hold{At: w.now, Dir: dir}
+	w.must(retain.Snapshot{Dir: dir, Name: "s"})
+	hold := retain.Hold{At: w.now, Dir: dir}
 	w.overwrite(beside, mib, 1)
 	for i := range 100 {
 		w.must(namespace.Unlink{Parent: ids.RootIno, Name: fmt.Sprint(i)})
@@ -67,8 +68,8 @@ func TestSnapshotHoldsNothingBeside(t *testing.T) {
 	if held := w.census(w.now).Snapshots; held > 300 {
 		t.Errorf("%d bytes are charged, which is more than the attributes of the root", held)
 	}
-	w.must(namespace.SetPolicy{Policy: retention.Policy{All: 1}})
-	w.must(namespace.Thin{Now: w.now})
+	w.must(retain.SetPolicy{Policy: retention.Policy{All: 1}})
+	w.must(retain.Thin{Now: w.now})
 	w.sweep(1 << 20)
 	var names []string
 	namespace.Entries(w.x, ids.RootIno, "", func(e namespace.Entry, _ namespace.Type) { names = append(names, e.Name) })
@@ -78,7 +79,7 @@ func TestSnapshotHoldsNothingBeside(t *testing.T) {
 	}
 }
 
-func (w *world) setScope(h namespace.Hold) {
+func (w *world) setScope(h retain.Hold) {
 	ops, err := namespace.PlanScope(w.x.At(ids.Namespace, h.At), h, w.Context().Err)
 	if err != nil {
 		w.Fatal(err)
@@ -89,8 +90,8 @@ func (w *world) setScope(h namespace.Hold) {
 }
 
 // comparePath checks that the path to the directory of a snapshot can be followed in both directions.
-func (w *world) comparePath(h namespace.Hold) {
-	past := namespace.HistoricalReader(w.x, h.At)
+func (w *world) comparePath(h retain.Hold) {
+	past := retain.HistoricalReader(w.x, h.At)
 	want, _ := namespace.Path(w.model.At(ids.Namespace, h.At), ids.RootIno, h.Dir)
 	if got, err := namespace.Path(past, ids.RootIno, h.Dir); !slices.Equal(got, want) {
 		w.Fatalf("the path of %+v is %v, want %v; error %v", h, got, want, err)
@@ -102,9 +103,9 @@ func (w *world) comparePath(h namespace.Hold) {
 	}
 }
 
-func (w *world) compareSnapshot(h namespace.Hold, seen map[namespace.Visibility]int) {
+func (w *world) compareSnapshot(h retain.Hold, seen map[retain.Visibility]int) {
 	model := w.model.At(ids.Namespace, h.At)
-	_, retained := namespace.Retained(w.names())
+	_, retained := retain.Retained(w.names())
 	onlyTree := !retained.Has(h.At) && !h.NeedsScope(w.names())
 	for ino := ids.RootIno; ino <= namespace.LastInode(model); ino++ {
 		inside := ino == h.Dir
@@ -115,7 +116,7 @@ func (w *world) compareSnapshot(h namespace.Hold, seen map[namespace.Visibility]
 		})
 		v := w.compare(ino, h.At)
 		seen[v]++
-		if (v == namespace.Intact) != inside && (inside || onlyTree) {
+		if (v == retain.Intact) != inside && (inside || onlyTree) {
 			w.Fatalf("inode %d has visibility %d in %+v; inside: %v", ino, v, h, inside)
 		}
 	}

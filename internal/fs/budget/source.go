@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A source is the unit that gets a fair share of an owner's budget: an existing inode, or a class
@@ -63,11 +64,11 @@ func (c *Census) trimOldest(inodes []*inodeHistory, excess int64) (trims []inode
 		if bytes == 0 {
 			continue
 		}
-		h := namespace.Erased
+		h := retain.Erased
 		if n.changed > upTo || !c.deletedByCutoff(n.ino) {
 			h = namespace.NextHorizon(c.x, n.ino, upTo)
 		}
-		trims, excess = append(trims, inodeTrim{namespace.InodeHorizon{Ino: n.ino, Horizon: h}, bytes}), excess-bytes
+		trims, excess = append(trims, inodeTrim{retain.InodeHorizon{Ino: n.ino, Horizon: h}, bytes}), excess-bytes
 	}
 	return trims
 }

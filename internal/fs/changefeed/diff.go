@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // mayChange reports whether changesOf can find a change in an encoded operation.
@@ -67,7 +68,7 @@ func withFirstWrites(found []change, step namespace.Step) []change {
 }
 
 func thinned(x *index.Index, ino ids.Ino, at hlc.Timestamp) bool {
-	return namespace.VisibilityAt(x.At(ids.Namespace, hlc.Latest), ino, at) != namespace.Intact
+	return retain.RulesOf(x.At(ids.Namespace, hlc.Latest)).Visibility(ino, at) != retain.Intact
 }
 
 // unlessThinned returns the changes found for an operation if the records that they were derived

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/placement"
@@ -95,7 +96,7 @@ func (w *world) resolve(req mountcall.WatchRequest) hlc.Timestamp {
 // CF2.
 func TestChangesAcrossMoves(t *testing.T) {
 	w := newWorld(t)
-	version := w.do(ids.Namespace, namespace.SetBudget{}.Encode()).Version
+	version := w.do(ids.Namespace, retain.SetBudget{}.Encode()).Version
 	begin, want := w.resolve(mountcall.WatchRequest{}), w.touch("in the root")
 	for i, m := range []struct {
 		to  ids.Group

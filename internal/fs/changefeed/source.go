@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 	"dfs/versionlog"
@@ -167,7 +168,7 @@ func (s *source) holds(sub ids.Subgroup) bool {
 func (s *source) gaps(sub ids.Subgroup) []hlc.Gap {
 	rows := s.Index.At(sub, hlc.Latest)
 	if sub == ids.Namespace {
-		return namespace.Gaps(rows)
+		return retain.Gaps(rows)
 	}
 	gaps, _ := contents.Gaps(rows)
 	return gaps

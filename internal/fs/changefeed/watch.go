@@ -9,7 +9,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 )
@@ -80,7 +80,7 @@ func serveDescribe(ctx context.Context, r *group.Replica, q describeRequest) (re
 			reply.Through = q.Ops[i-1].At
 			break
 		}
-		names := namespace.HistoricalReader(r.Index, o.At)
+		names := retain.HistoricalReader(r.Index, o.At)
 		for _, c := range changesOf(r.Index, o) {
 			if e := paths.event(names, &c); len(e.Names) > 0 {
 				reply.Events, total = append(reply.Events, e), total+weight(e)

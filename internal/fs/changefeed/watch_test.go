@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/group"
 )
@@ -148,8 +149,8 @@ func TestWatchThinned(t *testing.T) {
 	w.do(1, contents.Truncate{Ino: removed, Size: 1}.Encode())
 	w.do(1, contents.Truncate{Ino: kept, Size: 1}.Encode())
 	at := w.do(ids.Namespace, namespace.Unlink{Parent: dir, Name: "removed"}.Encode()).Timestamp
-	horizon := namespace.InodeHorizon{Ino: dir, Horizon: namespace.Horizon{Before: at, Stable: at}}
-	w.do(ids.Namespace, namespace.Trim{Cutoff: at, Inodes: []namespace.InodeHorizon{horizon}}.Encode())
+	horizon := retain.InodeHorizon{Ino: dir, Horizon: retain.Horizon{Before: at, Stable: at}}
+	w.do(ids.Namespace, retain.Trim{Cutoff: at, Inodes: []retain.InodeHorizon{horizon}}.Encode())
 	if got, _ := w.watch(ids.RootIno, 0, begin); !slices.Equal(got, []string{"truncate d/kept", "thinned d"}) {
 		t.Errorf("got %q", got)
 	}

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // treeDiff compares a tree at two timestamps, in three steps:
@@ -144,7 +145,7 @@ func (d *treeDiff) top(s *diffSide, path string) (_ *diffEntry, err error) {
 	if !ok {
 		return nil, command.ErrDenied(path)
 	}
-	if !d.c.Reads.Intact(d.c.Ctx, e.Ino, s.at) {
+	if !d.c.Reads.Readable(d.c.Ctx, e.Ino, s.at, retain.Metadata) {
 		return nil, d.c.History.ErrDiscarded(d.c.Ctx, path, e.Ino, s.at)
 	}
 	s.top, s.topIno, s.links = then, e.Ino, map[ids.Ino]int{}
@@ -154,7 +155,7 @@ func (d *treeDiff) top(s *diffSide, path string) (_ *diffEntry, err error) {
 // readable reports whether the entries of a directory can be compared, and records why not.
 func (d *treeDiff) readable(s *diffSide, dir *diffEntry) bool {
 	switch {
-	case !d.c.Reads.Intact(d.c.Ctx, dir.Ino, s.at):
+	case !d.c.Reads.Readable(d.c.Ctx, dir.Ino, s.at, retain.Metadata):
 		d.result.Expired = append(d.result.Expired, dir.path)
 	case !d.c.MayUse(s.names, s.at, dir.Entry, namespace.MayRead),
 		!d.c.MayUse(s.names, s.at, dir.Entry, namespace.MayExecute):
@@ -182,8 +183,9 @@ func (d *treeDiff) walk(a, b *diffEntry) error {
 	if a.Ino != b.Ino || a.parent == nil || d.changed.has(a.Ino) {
 		after = command.ListEntries(d.to.names, b.Ino)
 	}
-	if !d.c.Reads.Intact(d.c.Ctx, a.Ino, d.from.at) || !d.c.Reads.Intact(d.c.Ctx, b.Ino, d.to.at) {
-		return history.ErrNotRetained(min(d.from.at, d.to.at))
+	if !d.c.Reads.Readable(d.c.Ctx, a.Ino, d.from.at, retain.Metadata) ||
+		!d.c.Reads.Readable(d.c.Ctx, b.Ino, d.to.at, retain.Metadata) {
+		return retain.ErrNotRetained(min(d.from.at, d.to.at))
 	}
 	same, gone, come := splitEntries(before, after)
 	err := cmp.Or(d.checkSize(), d.changed.load(same))
@@ -241,7 +243,7 @@ func (d *treeDiff) expand(s *diffSide, e *diffEntry) error {
 			return err
 		}
 	}
-	return d.c.Reads.CheckThinned(d.c.Ctx, e.Ino, s.at, namespace.Intact)
+	return d.c.Reads.CheckReadable(d.c.Ctx, e.Ino, s.at, retain.Metadata)
 }
 
 // diffSlot is a name in a directory of the first side.

@@ -8,11 +8,11 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/history"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // fileAt is a file of any type at one timestamp, as dfs log and dfs diff compare it.
@@ -30,7 +30,7 @@ type fileAt struct {
 func readFileAt(c *command.Call, then index.Reader, ino ids.Ino, at hlc.Timestamp) (*fileAt, error) {
 	inode, err := namespace.Stat(then, ino)
 	if err != nil {
-		return nil, history.ErrNotRetained(at)
+		return nil, retain.ErrNotRetained(at)
 	}
 	file := &fileAt{ino: ino, at: at, inode: inode}
 	if inode.XattrBytes > 0 {
@@ -49,7 +49,7 @@ func readFileAt(c *command.Call, then index.Reader, ino ids.Ino, at hlc.Timestam
 		file.attr, _ = contents.Stat(r, ino)
 		file.purged = c.Reads.IsPurged(c.Ctx, ino, at)
 	}
-	return file, c.Reads.CheckThinned(c.Ctx, ino, at, namespace.Traversable)
+	return file, c.Reads.CheckReadable(c.Ctx, ino, at, retain.Path)
 }
 
 func (s *fileAt) mtime() int64 {

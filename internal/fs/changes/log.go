@@ -16,6 +16,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // logQuery is the search for the changes at and below one path.
@@ -100,7 +101,7 @@ func (q *logQuery) resolve(names []string) error {
 // find sets q.changes, newest first, and q.gaps.
 func (q *logQuery) find(follow bool) error {
 	q.changes, q.gaps, q.changed = nil, nil, newInodeFilter(q.c, q.after, q.until)
-	gaps := namespace.Gaps(q.c.Store.Applied(q.c.Ctx, ids.Namespace))
+	gaps := retain.Gaps(q.c.Store.Applied(q.c.Ctx, ids.Namespace))
 	q.addGaps(gaps, max(q.after, q.c.History.Earliest(q.c.Ctx, q.retained)), q.until)
 	var files []namedFile
 	for _, n := range q.bindings {
@@ -276,9 +277,8 @@ func (q *logQuery) state(e entryAt) (*fileAt, *mountcall.State, error) {
 	if err == nil {
 		file, err = readFileAt(q.c, then, e.Ino, e.at)
 	}
-	rules := vfs.RulesAt(q.c.Ctx, q.c.Store, e.at)
 	switch k := vfs.KindOf(err); {
-	case k == errs.Stale || k == errs.BeforeBeginning || k == errs.OK && !namespace.Preserved(rules, e.at):
+	case k == errs.Stale || k == errs.BeforeBeginning:
 		return nil, nil, nil
 	case err != nil:
 		return nil, nil, err

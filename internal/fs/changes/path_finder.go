@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // pathFinder finds the paths that entries had at many timestamps, and whether the caller of a call
@@ -99,7 +100,8 @@ func (p *pathFinder) view(dir ids.Ino, at hlc.Timestamp, depth int) *dirView {
 	} else if key.parent != nil && key.parent.path != "" {
 		v.path = p.join(key.parent, namespace.DirName(then, e.Dir, dir))
 	}
-	if v.search && v.path != "" || p.c.Reads.Intact(p.c.Ctx, dir, at) && p.c.Reads.Intact(p.c.Ctx, e.Dir, at) {
+	if v.search && v.path != "" ||
+		p.c.Reads.Readable(p.c.Ctx, dir, at, retain.Metadata) && p.c.Reads.Readable(p.c.Ctx, e.Dir, at, retain.Metadata) {
 		p.views[key] = v // otherwise a later timestamp of the period may show more
 	}
 	return v

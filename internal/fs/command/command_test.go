@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 const ann = 1000
@@ -44,7 +45,7 @@ func TestLookupAt(t *testing.T) {
 func TestTime(t *testing.T) {
 	s := commandtest.NewStore(t)
 	expired := s.Run(t, "write f x")
-	snapshot := s.Must(ids.Namespace, namespace.Snapshot{Name: "monday"}.Encode()).Timestamp
+	snapshot := s.Must(ids.Namespace, retain.Snapshot{Name: "monday"}.Encode()).Timestamp
 	s.ExpireHistory()
 	for _, c := range []struct {
 		req  mountcall.TimeRequest

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // Entry is what a path refers to at one timestamp.
@@ -93,7 +94,7 @@ func (c *Call) LookupAt(path string, depth int, at hlc.Timestamp) (Entry, error)
 		return Entry{}, err
 	}
 	// A snapshot follows its directory, whatever had that path at the time.
-	snapshotOf := namespace.SnapshotAt(now, at)
+	snapshotOf := retain.SnapshotAt(now, at)
 	if depth >= len(live) || depth > 0 && live[depth].Type != namespace.Directory {
 		depth = 0 // that directory is gone
 	}
@@ -101,7 +102,7 @@ func (c *Call) LookupAt(path string, depth int, at hlc.Timestamp) (Entry, error)
 	partial := snapshotOf != 0 && !c.Store.Retained(c.Ctx).Has(at)
 	for i := first; i < len(live) && live[i].Type == namespace.Directory; i++ {
 		e, err := c.walkHistory(then, at, live[i].Ino, names[i:])
-		if partial && (vfs.KindOf(err) == errs.Stale || err == nil && !c.Reads.Intact(c.Ctx, e.Ino, at)) {
+		if partial && (vfs.KindOf(err) == errs.Stale || err == nil && !c.Reads.Readable(c.Ctx, e.Ino, at, retain.Metadata)) {
 			return e, hint.Add(errs.New(errs.Stale, "%s is not retained at %v", path, at),
 				"a snapshot retains that moment for one directory only: see dfs snapshot list --recursive")
 		}
@@ -135,7 +136,7 @@ func (c *Call) walkHistory(
 		}
 		e.Dir, e.Name = e.Ino, name
 		if e.Ino, e.Type, err = namespace.Lookup(then, e.Dir, name); err != nil {
-			if thinned := c.Reads.CheckThinned(c.Ctx, e.Dir, at, namespace.Intact); thinned != nil {
+			if thinned := c.Reads.CheckReadable(c.Ctx, e.Dir, at, retain.Metadata); thinned != nil {
 				err = thinned
 			}
 			return e, err

@@ -10,13 +10,13 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A Purger carries out the calls mountcall.Purge and mountcall.Purges for an authorized caller. Its
 // paths are relative to the root of the filesystem, and it leaves Dir in its replies empty.
 type Purger interface {
-	Purge(ctx context.Context, q namespace.PurgeRequest, mode mountcall.PurgeMode) (mountcall.PurgeReply, error)
+	Purge(ctx context.Context, q retain.PurgeRequest, mode mountcall.PurgeMode) (mountcall.PurgeReply, error)
 	Purges(ctx context.Context, q mountcall.PurgesRequest) (mountcall.PurgesReply, error)
 }
 
@@ -34,7 +34,7 @@ func Purge(c *Call, p Purger, req mountcall.PurgeRequest) (reply mountcall.Purge
 	if _, err := SplitPath(req.Path); err != nil {
 		return reply, err
 	}
-	q := namespace.PurgeRequest{ID: req.ID, Origin: c.Store.Self(), UID: c.UID, Path: path.Join(dir, req.Path)}
+	q := retain.PurgeRequest{ID: req.ID, Origin: c.Store.Self(), UID: c.UID, Path: path.Join(dir, req.Path)}
 	reply, err = p.Purge(c.Ctx, q, req.PurgeMode)
 	reply.Dir = dir
 	if err == nil && req.DryRun {
@@ -49,7 +49,7 @@ func Purge(c *Call, p Purger, req mountcall.PurgeRequest) (reply mountcall.Purge
 // The caller deletes a sibling through its own mount, so the plan includes only the siblings below
 // plan.Dir. A path that begins with "?/" is in a directory whose name has expired.
 func completePlan(
-	ctx context.Context, p Purger, q namespace.PurgeRequest, withSiblings bool, plan *mountcall.PurgeReply,
+	ctx context.Context, p Purger, q retain.PurgeRequest, withSiblings bool, plan *mountcall.PurgeReply,
 ) error {
 	included := map[string]bool{}
 	for i, sibling := range plan.Siblings {

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // findLiveDir returns the current namespace and the directory at a request's path. If the last
@@ -147,7 +148,7 @@ func SetKeep(c *Call, w Writer, req mountcall.SetKeepRequest) (reply mountcall.S
 	if err != nil {
 		return reply, err
 	}
-	op := namespace.SetKeep{Dir: dir, UID: uid, Keep: req.Keep, Remove: req.Remove}
+	op := retain.SetKeep{Dir: dir, UID: uid, Keep: req.Keep, Remove: req.Remove}
 
 	// The cluster's policy is the longest that a directory can have, so a change to it loses nothing.
 	loss := ""
@@ -190,7 +191,7 @@ func (c *Call) ruleMaker(dir ids.Ino) (uint32, error) {
 }
 
 // explainKeep describes the refusal of an operation.
-func explainKeep(op namespace.SetKeep, err error) error {
+func explainKeep(op retain.SetKeep, err error) error {
 	switch kind := errs.KindOf(err); {
 	case kind == errs.NotPermitted:
 		return hint.Add(errs.New(kind, "only root or the owner may change the retention of a directory, "+

@@ -12,6 +12,8 @@ import (
 	"dfs/internal/leaf/retention"
 	"dfs/internal/streams"
 	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 	"dfs/shards/statemachine"
 )
 
@@ -49,12 +51,12 @@ func (Machine) References(
 	})
 }
 
-// purgeFinder returns a namespace.PurgedBefore that is fast for runs of calls with the same inode.
+// purgeFinder returns a retain.PurgedBefore that is fast for runs of calls with the same inode.
 func purgeFinder(names index.Reader) func(ids.Ino) hlc.Timestamp {
-	purges, last := namespace.Purges(names), namespace.PurgedFile{}
+	purges, last := retain.Purges(names), retain.PurgedFile{}
 	return func(ino ids.Ino) hlc.Timestamp {
 		if purges > 0 && ino != last.Ino {
-			last = namespace.PurgedFile{Ino: ino, Before: namespace.PurgedBefore(names, ino)}
+			last = retain.PurgedFile{Ino: ino, Before: retain.PurgedBefore(names, ino)}
 		}
 		return last.Before
 	}
@@ -80,7 +82,7 @@ func (Machine) Echoes(sub ids.Subgroup, key []byte) bool {
 
 // IsUrgent selects the operations on leases and the notes on locks, since another mount waits for the answer.
 func (Machine) IsUrgent(sub ids.Subgroup, op []byte) bool {
-	return sub == ids.Namespace && (namespace.IsLeaseOp(op) || namespace.IsLockNote(op))
+	return sub == ids.Namespace && (namespace.IsLeaseOp(op) || locks.IsLockNote(op))
 }
 
 // IsVolatile reports whether op appends to a volatile stream.
@@ -124,8 +126,8 @@ func (Machine) Fence(sub ids.Subgroup, op []byte, origin ids.NodeID, members []i
 	if sub != ids.Namespace {
 		return nil
 	}
-	if holder, _, ok := namespace.RevokesLocks(op, origin); ok && slices.Contains(members, holder) {
-		return namespace.NoOp()
+	if holder, _, ok := locks.RevokesLocks(op, origin); ok && slices.Contains(members, holder) {
+		return locks.NoOp()
 	}
 	return nil
 }
@@ -134,54 +136,50 @@ func (Machine) Fence(sub ids.Subgroup, op []byte, origin ids.NodeID, members []i
 // whose history may be incomplete is lost in it.
 func (Machine) ReadAt(x *index.Index, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
 	if sub == ids.Namespace {
-		return namespace.HistoricalReader(x, t)
+		return retain.HistoricalReader(x, t)
 	}
 	return contents.HistoricalReader(x, sub, t)
 }
 
 // Retained returns the timestamps that the retention policy and the snapshots preserve.
 func (Machine) Retained(names index.Reader) retention.Retained {
-	_, retained := namespace.Retained(names)
+	_, retained := retain.Retained(names)
 	return retained
 }
 
-// Trims returns the number of namespace.Trim operations and their latest cutoff.
+// Trims returns the number of retain.Trim operations and their latest cutoff.
 func (Machine) Trims(names index.Reader) (count uint64, cutoff hlc.Timestamp) {
-	b := namespace.GetBudget(names)
+	b := retain.GetBudget(names)
 	return b.Trims, b.Cutoff
 }
 
-// Visible accepts the rows that are retained or pinned, subject to the horizon of their inode. The
-// last permissions of a deleted inode guard all of its history, so they stay as long as any does.
-// A purged version keeps its attributes, and loses its extents.
-func (m Machine) Visible(x *index.Index, names index.Reader) statemachine.RowFilter {
-	retained, pins, horizons := m.Retained(names), namespace.ExpiredPins(names), budget.NewFilter(names)
-	purgedBefore := purgeFinder(names)
+// Visible accepts the rows that retain.Filter keeps. Two kinds of rows also serve readers at
+// timestamps before their own, and stay as long as those timestamps do. The last permissions of a
+// deleted inode guard all of its history. For the rows of a revived shard, see contents.ServesEarlier.
+func (Machine) Visible(x *index.Index, names index.Reader) statemachine.RowFilter {
+	filter := retain.RulesOf(names).Filter()
 	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
-		owner, from := contents.Owner, hlc.Timestamp(0) // nothing before from is needed
+		row := retain.Row{Key: key, Since: since, Until: until}
 		if sub == ids.Namespace {
-			owner = namespace.Owner
+			row.Ino = namespace.Owner(key)
 		} else if streams.IsKey(key) {
 			return false
 		} else if contents.IsLossKey(key) {
 			return true
-		} else if contents.IsExtentKey(key) {
-			if from = purgedBefore(owner(key)); max(since, from) >= until {
-				return false
-			}
+		} else {
+			row.Ino = contents.Owner(key)
+			row.IsExtent = contents.IsExtentKey(key)
 		}
-		ino := owner(key)
-		needed := func(since hlc.Timestamp) bool {
-			return horizons.Keeps(ino, key, since, until, retained.Any(since, until) || pins.Any(ino, since, until))
-		}
-		if needed(max(since, from)) {
+		if filter.Keeps(row) {
 			return true
 		}
 		if sub != ids.Namespace {
-			return ino != 0 && contents.ServesEarlier(x, sub, since, until) && needed(from)
+			row.Since = 0
+			return row.Ino != 0 && contents.ServesEarlier(x, sub, since, until) && filter.Keeps(row)
 		}
 		created, last := namespace.IsLastPermission(x, key, until)
-		return last && needed(created)
+		row.Since = created
+		return last && filter.Keeps(row)
 	}
 }
 
@@ -232,7 +230,7 @@ func (Machine) Mark(names index.Reader) uint64 { return uint64(namespace.LastIno
 func (Machine) Rewind(tx *index.Tx, sub ids.Subgroup, since, at hlc.Timestamp, mark uint64) {
 	if sub == ids.Namespace {
 		namespace.SkipForgottenInodes(tx.Writer(sub, at), ids.Ino(mark))
-		namespace.Apply(tx.Writer(sub, at), at, namespace.Missed{Since: since}.Encode()) // cannot fail
+		namespace.Apply(tx.Writer(sub, at), at, retain.Missed{Since: since}.Encode()) // cannot fail
 		return
 	}
 	// A shard that goes back together with the namespace has no mark, but has missed history all the same.

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/statemachine"
 )
 
@@ -98,13 +99,13 @@ func TestRevivedSnapshot(t *testing.T) {
 	const overwritten, unchanged, defragmented, deleted = 1, 2, 3, 4
 	w := newWorld(t)
 	w.apply(ids.Namespace, namespace.Init{}, "")
-	w.apply(ids.Namespace, namespace.SetPolicy{Policy: retention.Policy{All: time.Hour}}, "")
+	w.apply(ids.Namespace, retain.SetPolicy{Policy: retention.Policy{All: time.Hour}}, "")
 	w.write(overwritten, "first")
 	w.write(unchanged, "same")
 	w.write(defragmented, "a")
 	w.apply(shard, contents.Append{Ino: defragmented}, "b")
 	w.write(deleted, "gone")
-	snapshot := w.apply(ids.Namespace, namespace.Snapshot{Name: "s"}, "")
+	snapshot := w.apply(ids.Namespace, retain.Snapshot{Name: "s"}, "")
 	w.write(overwritten, "later")
 	w.apply(shard, contents.Defragment{Ino: defragmented, Extents: 2, AsOf: w.now}, "ab")
 	w.apply(shard, contents.Drop{Inos: []ids.Ino{deleted}}, "")
@@ -112,7 +113,7 @@ func TestRevivedSnapshot(t *testing.T) {
 	forgotten := newWorld(t) // the namespace that had deleted the snapshot
 	forgotten.now = w.now
 	forgotten.apply(ids.Namespace, namespace.Init{}, "")
-	forgotten.apply(ids.Namespace, namespace.Thin{Now: hlc.Latest}, "")
+	forgotten.apply(ids.Namespace, retain.Thin{Now: hlc.Latest}, "")
 	w.now = forgotten.now
 	w.collect(forgotten.x.At(ids.Namespace, hlc.Latest))
 
@@ -123,7 +124,7 @@ func TestRevivedSnapshot(t *testing.T) {
 	w.write(unchanged, "else")
 	w.write(defragmented, "cd")
 	w.revive(mark) // a repetition
-	w.apply(ids.Namespace, namespace.Thin{Now: hlc.Latest}, "")
+	w.apply(ids.Namespace, retain.Thin{Now: hlc.Latest}, "")
 	w.collect(w.x.At(ids.Namespace, hlc.Latest))
 	w.expect("after the next collection", snapshot, lost, "same", "ab", lost)
 
@@ -137,8 +138,8 @@ func TestRevivedSnapshot(t *testing.T) {
 		}
 	})
 
-	w.apply(ids.Namespace, namespace.RemoveSnapshot{Name: "s"}, "")
-	w.apply(ids.Namespace, namespace.Thin{Now: hlc.Latest}, "")
+	w.apply(ids.Namespace, retain.RemoveSnapshot{Name: "s"}, "")
+	w.apply(ids.Namespace, retain.Thin{Now: hlc.Latest}, "")
 	w.collect(w.x.At(ids.Namespace, hlc.Latest))
 	w.x.Superseded(shard, contents.AttrKey(0), nil, func(v index.Version) bool {
 		t.Errorf("row %x outlives the snapshot", v.Key)
@@ -188,7 +189,7 @@ func TestRewoundNamespace(t *testing.T) {
 	last := w.apply(ids.Namespace, namespace.Init{}, "")
 	w.do(func(tx *index.Tx) { w.Rewind(tx, ids.Namespace, last, w.now, 0) })
 	names := w.x.At(ids.Namespace, hlc.Latest)
-	if gap, _ := namespace.GapAt(names, last+1); gap != (hlc.Gap{After: last, Before: w.now}) {
+	if gap, _ := retain.GapAt(names, last+1); gap != (hlc.Gap{After: last, Before: w.now}) {
 		t.Errorf("the gap is %+v, want from %d to %d", gap, last, w.now)
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/statemachine"
 )
 
@@ -24,7 +24,7 @@ func (Machine) Source(sub ids.Subgroup, op []byte) (statemachine.Source, bool) {
 func (Machine) Share(w index.Writer, at hlc.Timestamp, op []byte, source, names index.Reader) (errs.Kind, []byte) {
 	clone, _ := contents.DecodeCloneFrom(op)
 	then := clone.From.At
-	if then >= at || then != 0 && names != nil && !namespace.ContentsRetained(names, clone.Src, then) {
+	if then >= at || then != 0 && names != nil && !retain.RulesOf(names).Readable(clone.Src, then, retain.Contents) {
 		return errs.Stale, nil
 	}
 	return contents.ApplyFrom(w, at, op, source)
@@ -44,5 +44,5 @@ func (Machine) Identify(sub ids.Subgroup, key, value []byte) (statemachine.DataI
 
 // ErasureKey returns the key that marks the file of an extent as purged.
 func (Machine) ErasureKey(_ ids.Subgroup, key []byte) []byte {
-	return namespace.PurgedKey(contents.Owner(key))
+	return retain.PurgedKey(contents.Owner(key))
 }

@@ -20,6 +20,7 @@ import (
 	"dfs/internal/linux/clock"
 	"dfs/internal/linux/sched"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -180,7 +181,7 @@ func (s *Store) Before(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) index
 
 // Retained returns the retained timestamps in the applied state.
 func (s *Store) Retained(ctx index.Scope) retention.Retained {
-	_, retained := namespace.Retained(s.Applied(ctx, ids.Namespace))
+	_, retained := retain.Retained(s.Applied(ctx, ids.Namespace))
 	return retained
 }
 

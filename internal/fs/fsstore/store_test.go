@@ -15,6 +15,8 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
 	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
 )
@@ -74,15 +76,15 @@ func do(t *testing.T, s *Store, sub ids.Subgroup, op []byte, data ...[]byte) vfs
 // Both ways of taking a lock fence its holder in a group that knows nothing of locks. A mount
 // without locks is left alone.
 func TestRevocationFences(t *testing.T) {
-	owner := namespace.LockOwner{Node: 8, Incarnation: 2, ID: 1}
+	owner := locks.Owner{Node: 8, Incarnation: 2, ID: 1}
 	write := contents.Append{Ino: file}.Encode()
 	for _, revoke := range []namespace.Op{
-		namespace.Unlock{Ino: file, Owner: owner, End: 9}, namespace.ReleaseNode{Node: 8, Incarnation: 2},
+		locks.Unlock{Ino: file, Owner: owner, End: 9}, locks.ReleaseNode{Node: 8, Incarnation: 2},
 	} {
 		c := newCluster(t, 0)
 		holder, taker := newStore(c, 8), newStore(c, 9)
 		do(t, taker, 0, revoke.Encode())
-		do(t, holder, 0, namespace.SetLock{Ino: file, Lock: namespace.Lock{Owner: owner, End: 9}}.Encode())
+		do(t, holder, 0, locks.SetLock{Ino: file, Lock: locks.Lock{Owner: owner, End: 9}}.Encode())
 		do(t, holder, 1, write, []byte("under the lock"))
 		if _, err := taker.Submit(t.Context(), 0, revoke.Encode(), nil, vfs.SubmitOptions{NoWait: true}); err == nil {
 			t.Errorf("%T was submitted without a fence", revoke)
@@ -102,7 +104,7 @@ func TestSnapshotSpansGroups(t *testing.T) {
 		writer, taker := newStore(c, 8), newStore(c, 9)
 		write := contents.Append{Ino: file}.Encode()
 		do(t, writer, 1, write, []byte("before"))
-		at := do(t, taker, 0, namespace.Snapshot{Name: "s"}.Encode()).Timestamp
+		at := do(t, taker, 0, retain.Snapshot{Name: "s"}.Encode()).Timestamp
 		do(t, writer, 1, write, []byte(" and after"))
 		r, err := taker.ReadAt(index.NewScope(t.Context()), 1, at)
 		if err != nil {

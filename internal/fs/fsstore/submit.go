@@ -12,6 +12,8 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 	"dfs/shards/router"
 )
 
@@ -73,7 +75,7 @@ func (s *Store) Submit(
 	switch {
 	case reportsClose || background && sub != ids.Namespace:
 		routing.Optional = true
-	case sub == ids.Namespace && namespace.IsLockNote(op):
+	case sub == ids.Namespace && locks.IsLockNote(op):
 		lane = s.Router.Leases()
 		routing.Optional = true
 	case len(data) > 0:
@@ -160,13 +162,13 @@ func (s *Store) prepare(ctx context.Context, op []byte) error {
 
 // mustFence reports whether op takes the locks of other mounts that may still write.
 func (s *Store) mustFence(op []byte) (holder ids.NodeID, incarnation uint32, ok bool) {
-	holder, incarnation, ok = namespace.RevokesLocks(op, 0)
+	holder, incarnation, ok = locks.RevokesLocks(op, 0)
 	if !ok {
 		return 0, 0, false
 	}
 	if holder == s.cfg.Self {
 		incarnation = min(incarnation, s.Incarnation()-1)
-		return holder, incarnation, namespace.ReleasesNode(op)
+		return holder, incarnation, locks.ReleasesNode(op)
 	}
 	return holder, incarnation, true
 }
@@ -177,7 +179,7 @@ func (s *Store) fenceHolder(ctx context.Context, holder ids.NodeID, incarnation 
 		return err
 	}
 	holds, err := index.ReadValue(ctx, func(ctx index.Scope) bool {
-		return namespace.HoldsLocks(s.Applied(ctx, ids.Namespace), holder, incarnation)
+		return locks.HoldsLocks(s.Applied(ctx, ids.Namespace), holder, incarnation)
 	})
 	if !holds {
 		return err
@@ -188,7 +190,7 @@ func (s *Store) fenceHolder(ctx context.Context, holder ids.NodeID, incarnation 
 // spansGroups reports whether op is a snapshot whose timestamp other groups must agree with.
 // Their clocks may differ from that of the namespace.
 func (s *Store) spansGroups(op []byte) bool {
-	if !namespace.IsSnapshot(op) {
+	if !retain.IsSnapshot(op) {
 		return false
 	}
 	groups, _ := s.Owners()

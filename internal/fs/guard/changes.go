@@ -7,6 +7,8 @@ import (
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 	"dfs/shards/router"
 )
 
@@ -29,14 +31,14 @@ func (g *Guard) redactNamespace(c router.Change) []byte {
 		return nil
 	case namespace.Batch:
 		return g.redactBatch(c, op)
-	case namespace.LockNote:
+	case locks.LockNote:
 		if op.To == g.cfg.Client {
 			return c.Op
 		}
-		return namespace.NoOp()
-	case namespace.SetLock, namespace.Unlock, namespace.CancelLock, namespace.ReleaseNode, namespace.Release,
-		namespace.SetPins, namespace.Tmpfile:
-		return namespace.NoOp() // it makes the waiters for locks look again
+		return locks.NoOp()
+	case locks.SetLock, locks.Unlock, locks.CancelLock, locks.ReleaseNode, namespace.Release,
+		retain.SetPins, namespace.Tmpfile:
+		return locks.NoOp() // it makes the waiters for locks look again
 	case namespace.Lease, namespace.Intend, namespace.Return, namespace.EndHolding, namespace.Acquire, namespace.Share:
 		return namespace.Return{Holder: g.holder()}.Encode() // it makes the client look for recalls
 	}

@@ -7,6 +7,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/router"
 )
 
@@ -70,7 +71,7 @@ func (c *check) cloneSource(sub ids.Subgroup, op contents.Clone) error {
 		if err := c.refresh(); err != nil {
 			return err
 		}
-		if !namespace.ContentsRetained(c.now.names, op.Src, from.At) {
+		if !retain.RulesOf(c.now.names).Readable(op.Src, from.At, retain.Contents) {
 			return errs.Stale
 		}
 	}
@@ -172,7 +173,7 @@ func (c *check) checkBytes(q router.Request, op contents.Op, id ids.Quota) error
 
 // checkLimit is checkBytes for one quota.
 func (c *check) checkLimit(q router.Request, op contents.Op, id ids.Quota, quota *namespace.Quota) error {
-	if quota.Bytes == 0 || quota.Bytes > namespace.Unlimited/2 {
+	if quota.Bytes == 0 || quota.Bytes > retain.Unlimited/2 {
 		return nil
 	}
 	size := int64(q.Size)

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 	"dfs/shards/group"
 	"dfs/shards/router"
 )
@@ -28,7 +29,7 @@ func (w *world) isOutside(sub ids.Subgroup, key []byte) bool {
 		return false
 	}
 	for p, known := range w.inos {
-		if known == ino&^namespace.ExecLock {
+		if known == ino&^locks.ExecLock {
 			return !strings.HasPrefix(p, "/home")
 		}
 	}
@@ -63,7 +64,7 @@ func (w *world) watch(g *Guard) (check func()) {
 			if w.stat(w.inos[dir+"/orphan"]).Mode == 0 {
 				w.t.Errorf("%s/orphan was deleted before node %d released it", dir, liveNode)
 			}
-			locks := namespace.Locks(w.x.At(0, w.now), w.inos[dir+"/sub/f"])
+			locks := locks.Held(w.x.At(0, w.now), w.inos[dir+"/sub/f"])
 			if !slices.Contains(locks, w.lock("/", liveNode).Lock) {
 				w.t.Errorf("node %d lost its lock in %s", liveNode, dir)
 			}

@@ -6,6 +6,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 const (
@@ -26,24 +27,24 @@ func (c *check) requireOwner(node ids.NodeID, incarnation uint32) error {
 
 // requireLockable fails unless the client may use the locks under a number (GD4).
 func (c *check) requireLockable(number ids.Ino) error {
-	if number&namespace.HistoricalLock != 0 {
-		if c.confined && namespace.ConfinedLock(c.cfg.Root, number) != number {
+	if number&locks.HistoricalLock != 0 {
+		if c.confined && locks.ConfinedLock(c.cfg.Root, number) != number {
 			return errForbidden
 		}
 		return nil
 	}
-	ino := number &^ namespace.ExecLock
+	ino := number &^ locks.ExecLock
 	if _, err := namespace.Stat(c.now.names, ino); err != nil {
 		return errUnreachable
 	}
 	return c.require(ino)
 }
 
-func (c *check) setLock(op namespace.SetLock) error {
+func (c *check) setLock(op locks.SetLock) error {
 	switch l := op.Lock; {
 	case l.Owner.Node != c.cfg.Client || l.Owner.Incarnation != c.Mount():
 		return errForbidden
-	case l.Exclusive && op.Ino&(namespace.HistoricalLock|namespace.ExecLock) == namespace.ExecLock:
+	case l.Exclusive && op.Ino&(locks.HistoricalLock|locks.ExecLock) == locks.ExecLock:
 		return errForbidden
 	case l.Exclusive && !l.Flock && c.cfg.ReadOnly: // fcntl(2) requires a writable descriptor
 		return errReadOnly
@@ -58,7 +59,7 @@ func (c *check) setLock(op namespace.SetLock) error {
 }
 
 // lockNote keeps a client from speaking for another mount, and from asking about files that it may not lock.
-func (c *check) lockNote(op namespace.LockNote) error {
+func (c *check) lockNote(op locks.LockNote) error {
 	if op.From != c.cfg.Client {
 		return errForbidden
 	}
@@ -70,7 +71,7 @@ func (c *check) takeLockCredit() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.lockCredit == 0 {
-		if namespace.LockedFiles(c.now.names, c.cfg.Client) >= maxLockedFiles || c.ctx.ReadErr() != nil {
+		if locks.LockedFiles(c.now.names, c.cfg.Client) >= maxLockedFiles || c.ctx.ReadErr() != nil {
 			return false
 		}
 		c.lockCredit = lockCountInterval
@@ -81,19 +82,19 @@ func (c *check) takeLockCredit() bool {
 
 // unlock checks an Unlock, and returns its replacement or nil. The guard fences another holder
 // itself, because a hostile client would not (GD1).
-func (c *check) unlock(op namespace.Unlock) ([]byte, error) {
+func (c *check) unlock(op locks.Unlock) ([]byte, error) {
 	if op.Owner.Node == c.cfg.Client {
 		return nil, c.requireOwner(op.Owner.Node, op.Owner.Incarnation)
 	}
 	if err := c.requireLockable(op.Ino); err != nil {
 		return nil, err
 	}
-	owns := func(l namespace.Lock) bool { return l.Owner == op.Owner }
-	if !slices.ContainsFunc(namespace.Locks(c.now.names, op.Ino), owns) {
+	owns := func(l locks.Lock) bool { return l.Owner == op.Owner }
+	if !slices.ContainsFunc(locks.Held(c.now.names, op.Ino), owns) {
 		if !c.fresh {
 			return nil, errs.Stale
 		}
-		return namespace.NoOp(), nil // another mount was faster
+		return locks.NoOp(), nil // another mount was faster
 	}
 	err := c.cfg.Fence(c.ctx, op.Owner.Node, op.Owner.Incarnation)
 	if err != nil && errs.KindOf(err) != errs.NotPermitted {

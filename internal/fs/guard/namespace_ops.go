@@ -7,6 +7,8 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 )
 
 // namespaceOp checks an operation on the namespace, and returns its replacement or nil.
@@ -16,24 +18,24 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 		return nil, err
 	}
 	switch op := op.(type) {
-	case namespace.SetLock:
+	case locks.SetLock:
 		return nil, c.setLock(op)
-	case namespace.TestLock:
+	case locks.TestLock:
 		return nil, c.requireLockable(op.Ino)
-	case namespace.LockNote:
+	case locks.LockNote:
 		return nil, c.lockNote(op)
-	case namespace.Unlock:
+	case locks.Unlock:
 		return c.unlock(op)
-	case namespace.CancelLock:
+	case locks.CancelLock:
 		return nil, c.requireOwner(op.Owner.Node, op.Owner.Incarnation)
-	case namespace.ReleaseNode:
-		if op == (namespace.ReleaseNode{}) { // namespace.NoOp
+	case locks.ReleaseNode:
+		if op == (locks.ReleaseNode{}) { // locks.NoOp
 			return nil, nil
 		}
 		return nil, c.requireOwner(op.Node, op.Incarnation)
 	case namespace.Release:
 		return c.release(op)
-	case namespace.SetPins:
+	case retain.SetPins:
 		return c.setPins(op)
 	case namespace.Lease:
 		return c.lease(op)
@@ -63,17 +65,17 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 // namespace then limits the number of the client's snapshots, and refuses changes to protected ones (GD4).
 func (c *check) markConfined(op namespace.Op) []byte {
 	switch op := op.(type) {
-	case namespace.Snapshot:
+	case retain.Snapshot:
 		if !c.manages(op.Dir) {
 			op.Attr.Mode |= namespace.Directory.Mode() // the client may have sent no attributes
 			op.Attr.ClientRoot = c.cfg.Root
 			return op.Encode()
 		}
-	case namespace.RenameSnapshot:
+	case retain.RenameSnapshot:
 		if op.Confined = !c.manages(op.Dir); op.Confined {
 			return op.Encode()
 		}
-	case namespace.RemoveSnapshot:
+	case retain.RemoveSnapshot:
 		if op.Confined = !c.manages(op.Dir); op.Confined {
 			return op.Encode()
 		}
@@ -121,9 +123,9 @@ func (c *check) maySubmit(op namespace.Op) bool {
 	switch op := op.(type) {
 	case namespace.Create, namespace.Tmpfile, namespace.Link, namespace.Unlink, namespace.Rmdir, namespace.Rename,
 		namespace.SetAttr, namespace.SetXattr, namespace.RemoveXattr, namespace.SetFlags,
-		namespace.Snapshot, namespace.RenameSnapshot, namespace.RemoveSnapshot:
+		retain.Snapshot, retain.RenameSnapshot, retain.RemoveSnapshot:
 		return true
-	case namespace.SetKeep:
+	case retain.SetKeep:
 		return !c.cfg.Tenant
 	case namespace.SetExcluded:
 		return !c.confined && !c.cfg.Tenant

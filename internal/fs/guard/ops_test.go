@@ -15,6 +15,8 @@ import (
 	"dfs/internal/leaf/retention"
 	"dfs/internal/streams"
 	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 	"dfs/shards/router"
 )
 
@@ -65,10 +67,10 @@ func (w *world) namespaceCases() (all []opCase) {
 		add("touch of "+dir, namespace.Touch{Inodes: []namespace.Access{{Ino: parent, At: 1 << 60}}}, inside)
 		want[1] = ok
 		add("lock in "+dir, lockOf(file, client), want)
-		add("execution in "+dir, lockOf(file|namespace.ExecLock, client), want)
-		add("lock note in "+dir, namespace.LockNote{Kind: namespace.NoteBusy, Ino: file, From: client}, want)
-		add("lock note of another in "+dir, namespace.LockNote{Ino: file, From: liveNode}, never)
-		add("lock test in "+dir, namespace.TestLock{Ino: file}, want)
+		add("execution in "+dir, lockOf(file|locks.ExecLock, client), want)
+		add("lock note in "+dir, locks.LockNote{Kind: locks.NoteBusy, Ino: file, From: client}, want)
+		add("lock note of another in "+dir, locks.LockNote{Ino: file, From: liveNode}, never)
+		add("lock test in "+dir, locks.TestLock{Ino: file}, want)
 		add("revocation in "+dir, unlockOf(lockOf(file, silentNode)), want)
 	}
 	add("rmdir of the root", namespace.Rmdir{Parent: ids.RootIno, Name: "home"},
@@ -77,21 +79,21 @@ func (w *world) namespaceCases() (all []opCase) {
 	add("long name", namespace.Unlink{Parent: w.inos["/home"], Name: strings.Repeat("n", 5000)},
 		outcomes{errs.NameTooLong, readOnly, errs.NameTooLong})
 	for dir, want := range map[string]outcomes{"/": outside, "/home": inside, "/secret": outside} {
-		add("snapshot of "+dir, namespace.Snapshot{Dir: w.inos[dir], Name: "n"}, want)
-		add("removal of a snapshot of "+dir, namespace.RemoveSnapshot{Dir: w.inos[dir], Name: "first"}, want)
+		add("snapshot of "+dir, retain.Snapshot{Dir: w.inos[dir], Name: "n"}, want)
+		add("removal of a snapshot of "+dir, retain.RemoveSnapshot{Dir: w.inos[dir], Name: "first"}, want)
 		add("rename of a snapshot of "+dir,
-			namespace.RenameSnapshot{Dir: w.inos[dir], OldName: "first", NewName: "n"}, want)
+			retain.RenameSnapshot{Dir: w.inos[dir], OldName: "first", NewName: "n"}, want)
 	}
 	add("quota", namespace.SetQuota{Dir: w.inos["/home/sub"], Limits: namespace.Limits{Files: 9}},
 		outcomes{ok, readOnly, denied})
-	add("retention", namespace.SetKeep{Dir: w.inos["/home"]}, inside)
-	add("retention above", namespace.SetKeep{Dir: ids.RootIno}, outcomes{ok, readOnly, stale})
+	add("retention", retain.SetKeep{Dir: w.inos["/home"]}, inside)
+	add("retention above", retain.SetKeep{Dir: ids.RootIno}, outcomes{ok, readOnly, stale})
 	for _, op := range []encoder{
-		namespace.Init{}, namespace.Thin{}, namespace.Trim{},
-		namespace.Missed{},
-		namespace.SetBudget{}, namespace.Refuse{}, namespace.Expire{}, namespace.SetPolicy{},
+		namespace.Init{}, retain.Thin{}, retain.Trim{},
+		retain.Missed{},
+		retain.SetBudget{}, retain.Refuse{}, retain.Expire{}, retain.SetPolicy{},
 		namespace.Inherit{Dir: w.inos["/home"]}, namespace.Inherited{Quota: 1},
-		namespace.Dropped{}, namespace.SetScope{}, namespace.DropScope{},
+		namespace.Dropped{}, retain.SetScope{}, retain.DropScope{},
 	} {
 		add("administration", op, nodesOnly)
 	}
@@ -102,15 +104,15 @@ func (w *world) namespaceCases() (all []opCase) {
 	add("lock of a later mount", future, never)
 	add("lock for another", w.lock("/home/f", liveNode), never)
 	add("lock on a future inode", lockOf(1000, client), outcomes{stale, stale, stale})
-	add("lock in history", lockOf(namespace.HistoricalLock|7<<40, client), outcomes{ok, ok, denied})
-	add("lock in the own history", lockOf(namespace.ConfinedLock(w.inos["/home"], 7), client), always)
+	add("lock in history", lockOf(locks.HistoricalLock|7<<40, client), outcomes{ok, ok, denied})
+	add("lock in the own history", lockOf(locks.ConfinedLock(w.inos["/home"], 7), client), always)
 	add("own unlock anywhere", unlockOf(w.lock("/secret/f", client)), always)
 	add("revocation of a live lock", unlockOf(w.lock("/home/sub/f", liveNode)),
 		outcomes{errs.NotPermitted, errs.NotPermitted, errs.NotPermitted})
-	add("cancel for another", namespace.CancelLock{Owner: namespace.LockOwner{Node: liveNode}}, never)
-	add("release of own locks", namespace.ReleaseNode{Node: client, Incarnation: incarnation}, always)
-	add("release of a node's locks", namespace.ReleaseNode{Node: silentNode, Incarnation: incarnation}, never)
-	add("no-op", namespace.ReleaseNode{}, always)
+	add("cancel for another", locks.CancelLock{Owner: locks.Owner{Node: liveNode}}, never)
+	add("release of own locks", locks.ReleaseNode{Node: client, Incarnation: incarnation}, always)
+	add("release of a node's locks", locks.ReleaseNode{Node: silentNode, Incarnation: incarnation}, never)
+	add("no-op", locks.ReleaseNode{}, always)
 	orphans := []ids.Ino{w.inos["/home/orphan"], w.inos["/secret/orphan"]}
 	add("release", namespace.Release{Node: client, Members: []ids.NodeID{client}, Inos: orphans}, always)
 	add("release for another", namespace.Release{Node: liveNode, Members: []ids.NodeID{liveNode}, Inos: orphans}, never)
@@ -191,8 +193,8 @@ func TestOperations(t *testing.T) {
 func TestCloneFromExpiredHistory(t *testing.T) {
 	w := newWorld(t)
 	ino, expired := w.inos["/home/f"], w.now+1
-	w.do(0, namespace.SetPolicy{Policy: retention.Policy{All: 1}}, 0)
-	w.do(0, namespace.Thin{Now: hlc.Latest}, 0)
+	w.do(0, retain.SetPolicy{Policy: retention.Policy{All: 1}}, 0)
+	w.do(0, retain.Thin{Now: hlc.Latest}, 0)
 	clone := contents.Clone{Src: ino, Dst: ino, Len: 5}
 	clone.From = contents.Source{Shard: shardOf(ino), At: expired, Checked: w.now}
 	if kind := w.submit(w.grant(0), router.Request{Sub: shardOf(ino), Op: clone.Encode()}); kind != stale {
@@ -235,7 +237,7 @@ func TestQuota(t *testing.T) {
 	if kind := w.submit(g, router.Request{Sub: shardOf(ino), Op: clone.Encode()}); kind != errs.OverQuota {
 		t.Errorf("cloning: %v", kind)
 	}
-	w.do(0, namespace.Refuse{Producer: namespace.Producer{Quota: a.Quota}, Refused: true}, 0)
+	w.do(0, retain.Refuse{Producer: retain.Producer{Quota: a.Quota}, Refused: true}, 0)
 	if kind := write(contents.Write{Ino: ino}.Encode()); kind != errs.OverQuota {
 		t.Errorf("overwriting beyond the history budget: %v", kind)
 	}
@@ -268,7 +270,7 @@ func TestLockLimit(t *testing.T) {
 	tx := w.x.Begin()
 	w.now++
 	for i := range ids.Ino(maxLockedFiles) {
-		namespace.Apply(tx.Writer(0, w.now), w.now, lockOf(namespace.HistoricalLock|i, client).Encode())
+		namespace.Apply(tx.Writer(0, w.now), w.now, lockOf(locks.HistoricalLock|i, client).Encode())
 	}
 	if err := tx.Commit(); err != nil {
 		t.Fatal(err)
@@ -316,11 +318,11 @@ func TestSnapshotLimit(t *testing.T) {
 	g := w.guard(false, "/home")
 	w.lagsAt = w.now
 	take := func(dir string, i int) errs.Kind {
-		attr := takenBy(uint32(i / namespace.MaxUserSnapshots))
-		op := namespace.Snapshot{Dir: w.inos[dir], Name: fmt.Sprint("n", i), Attr: attr}
+		attr := takenBy(uint32(i / retain.MaxUserSnapshots))
+		op := retain.Snapshot{Dir: w.inos[dir], Name: fmt.Sprint("n", i), Attr: attr}
 		return w.submit(g, router.Request{Op: op.Encode()})
 	}
-	for i := range namespace.MaxClientSnapshots {
+	for i := range retain.MaxClientSnapshots {
 		if got := take("/home/sub", i); got != ok {
 			t.Fatalf("snapshot %d: %v", i, got)
 		}
@@ -328,26 +330,26 @@ func TestSnapshotLimit(t *testing.T) {
 	if got := take("/home", 0); got != errs.TooManyLinks {
 		t.Errorf("a snapshot beyond the limit: %v", got)
 	}
-	w.do(0, namespace.Snapshot{Dir: w.inos["/secret"], Name: "user", Attr: takenBy(1)}, 0)
-	w.do(0, namespace.Snapshot{Dir: w.inos["/home/sub"], Name: "root", Attr: takenBy(0)}, 0)
+	w.do(0, retain.Snapshot{Dir: w.inos["/secret"], Name: "user", Attr: takenBy(1)}, 0)
+	w.do(0, retain.Snapshot{Dir: w.inos["/home/sub"], Name: "root", Attr: takenBy(0)}, 0)
 }
 
 // GD4: a confined client changes the snapshots that its own root user takes, but not an administrator's.
 func TestProtectedSnapshot(t *testing.T) {
 	w := newWorld(t)
 	home := w.inos["/home"]
-	w.do(0, namespace.Snapshot{Dir: home, Name: "nightly", Attr: takenBy(0)}, 0)
+	w.do(0, retain.Snapshot{Dir: home, Name: "nightly", Attr: takenBy(0)}, 0)
 	for _, step := range []struct {
 		root string
 		op   namespace.Op
 		want errs.Kind
 	}{
-		{"/home", namespace.RemoveSnapshot{Dir: home, Name: "nightly"}, errs.NotPermitted},
-		{"/home", namespace.RenameSnapshot{Dir: home, OldName: "nightly", NewName: "n"}, errs.NotPermitted},
-		{"/home", namespace.Snapshot{Dir: home, Name: "own"}, ok},
-		{"/home", namespace.RenameSnapshot{Dir: home, OldName: "own", NewName: "n"}, ok},
-		{"/home", namespace.RemoveSnapshot{Dir: home, Name: "n"}, ok},
-		{"/", namespace.RemoveSnapshot{Dir: home, Name: "nightly"}, ok},
+		{"/home", retain.RemoveSnapshot{Dir: home, Name: "nightly"}, errs.NotPermitted},
+		{"/home", retain.RenameSnapshot{Dir: home, OldName: "nightly", NewName: "n"}, errs.NotPermitted},
+		{"/home", retain.Snapshot{Dir: home, Name: "own"}, ok},
+		{"/home", retain.RenameSnapshot{Dir: home, OldName: "own", NewName: "n"}, ok},
+		{"/home", retain.RemoveSnapshot{Dir: home, Name: "n"}, ok},
+		{"/", retain.RemoveSnapshot{Dir: home, Name: "nightly"}, ok},
 	} {
 		if got := w.submit(w.guard(false, step.root), router.Request{Op: step.op.Encode()}); got != step.want {
 			t.Errorf("%#v by a client of %s: %v, want %v", step.op, step.root, got, step.want)
@@ -361,7 +363,7 @@ func TestManager(t *testing.T) {
 	manager, tenant := w.guard(false, "/home"), w.guard(false, "/home/sub")
 	manager.cfg.Manager, tenant.cfg.Tenant = true, true
 	home, sub, outside := w.inos["/home"], w.inos["/home/sub"], w.inos["/secret/sub"]
-	w.do(0, namespace.Snapshot{Dir: home, Name: "nightly", Attr: takenBy(0)}, 0)
+	w.do(0, retain.Snapshot{Dir: home, Name: "nightly", Attr: takenBy(0)}, 0)
 	limits := namespace.Limits{Files: 9}
 	for i, step := range []struct {
 		by   *Guard
@@ -372,17 +374,17 @@ func TestManager(t *testing.T) {
 		{manager, namespace.SetQuota{Dir: home, Limits: limits}, errs.AccessDenied},
 		{manager, namespace.SetQuota{Dir: outside, Limits: limits}, errs.Stale},
 		{manager, namespace.SetQuota{Limits: limits}, errs.Stale},
-		{manager, namespace.Snapshot{Dir: sub, Name: "s", Attr: takenBy(0)}, ok},
-		{tenant, namespace.RemoveSnapshot{Dir: sub, Name: "s"}, errs.NotPermitted},
-		{tenant, namespace.SetKeep{Dir: sub}, errs.AccessDenied},
+		{manager, retain.Snapshot{Dir: sub, Name: "s", Attr: takenBy(0)}, ok},
+		{tenant, retain.RemoveSnapshot{Dir: sub, Name: "s"}, errs.NotPermitted},
+		{tenant, retain.SetKeep{Dir: sub}, errs.AccessDenied},
 		{tenant, namespace.SetExcluded{Dir: sub, Excluded: true}, errs.AccessDenied},
 		{manager, namespace.SetExcluded{Dir: sub, Excluded: true}, errs.AccessDenied},
-		{manager, namespace.SetKeep{Dir: sub}, ok},
-		{manager, namespace.RenameSnapshot{Dir: sub, OldName: "s", NewName: "t"}, ok},
-		{manager, namespace.RemoveSnapshot{Dir: sub, Name: "t"}, ok},
-		{manager, namespace.RemoveSnapshot{Dir: home, Name: "nightly"}, errs.NotPermitted},
-		{manager, namespace.RemoveSnapshot{Name: "first"}, errs.Stale},
-		{manager, namespace.Snapshot{Dir: outside, Name: "s"}, errs.Stale},
+		{manager, retain.SetKeep{Dir: sub}, ok},
+		{manager, retain.RenameSnapshot{Dir: sub, OldName: "s", NewName: "t"}, ok},
+		{manager, retain.RemoveSnapshot{Dir: sub, Name: "t"}, ok},
+		{manager, retain.RemoveSnapshot{Dir: home, Name: "nightly"}, errs.NotPermitted},
+		{manager, retain.RemoveSnapshot{Name: "first"}, errs.Stale},
+		{manager, retain.Snapshot{Dir: outside, Name: "s"}, errs.Stale},
 	} {
 		if got := w.submit(step.by, router.Request{Op: step.op.Encode()}); got != step.want {
 			t.Errorf("step %d, %#v: %v, want %v", i, step.op, got, step.want)

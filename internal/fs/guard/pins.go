@@ -7,7 +7,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A file that is open in the past stays readable after its moment has expired. By then the directories that
@@ -15,7 +15,7 @@ import (
 // the client sets it, and from then on the pin itself shows any gateway that the client may read them.
 
 // setPins returns the operation without the inodes that the client may not read at the pinned moments.
-func (c *check) setPins(op namespace.SetPins) ([]byte, error) {
+func (c *check) setPins(op retain.SetPins) ([]byte, error) {
 	if err := c.requireOwner(op.Node, c.cfg.Incarnation); err != nil || !c.confined {
 		return nil, err
 	}
@@ -45,13 +45,12 @@ func (c *check) setPins(op namespace.SetPins) ([]byte, error) {
 
 // pinLists reports whether the client's pin on t names an inode. A pin on all inodes names none.
 func (c *check) pinLists(ino ids.Ino, t hlc.Timestamp) bool {
-	return namespace.PinLists(c.now.names, c.cfg.Client, t, ino)
+	return retain.PinLists(c.now.names, c.cfg.Client, t, ino)
 }
 
 // intact reports whether what the check has read at t is valid. A read at a discarded timestamp mixes rows of
 // different times.
 func (c *check) intact(t hlc.Timestamp) bool {
 	names := c.cfg.State.Applied(c.ctx, ids.Namespace)
-	pinsAll := namespace.Pinned(names, c.cfg.Client, t, 0)
-	return (namespace.Preserved(names, t) || pinsAll) && c.ctx.ReadErr() == nil
+	return retain.RulesOf(names).WithPinsOf(c.cfg.Client).Preserves(t) && c.ctx.ReadErr() == nil
 }

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/router"
 )
 
@@ -21,7 +22,7 @@ func TestPins(t *testing.T) {
 		then, both := w.now, []ids.Ino{inside, outside}
 		slices.Sort(both)
 		pin := func(p retention.Pin) {
-			op := namespace.SetPins{Node: client, Pins: retention.Pins{p}}
+			op := retain.SetPins{Node: client, Pins: retention.Pins{p}}
 			if kind := w.submit(w.grant(2), router.Request{Op: op.Encode()}); kind != ok {
 				t.Fatalf("%+v: %v", p, kind)
 			}
@@ -38,9 +39,9 @@ func TestPins(t *testing.T) {
 		}
 		w.unlink("/home/open")
 		w.reap(inside)
-		w.do(0, namespace.SetPolicy{Policy: retention.Policy{All: time.Second}}, 0)
+		w.do(0, retain.SetPolicy{Policy: retention.Policy{All: time.Second}}, 0)
 		w.now += hlc.Timestamp(time.Minute)
-		w.do(0, namespace.Thin{Now: w.now}, 0)
+		w.do(0, retain.Thin{Now: w.now}, 0)
 		expect("expired", true)
 		pin(retention.Pin{At: then, Inos: both})
 		expect("pinned again", true)
@@ -55,8 +56,8 @@ func TestPinBeyondSteps(t *testing.T) {
 	c := &check{Guard: w.grant(2), ctx: index.NewScope(t.Context()), fresh: true}
 	c.now = c.newView(w.Applied(c.ctx, ids.Namespace), true)
 	pins := retention.Pins{{At: w.now, Inos: []ids.Ino{w.inos["/home/sub"]}}}
-	encoded, err := c.setPins(namespace.SetPins{Node: client, Pins: pins})
-	if op, _ := namespace.Decode(encoded); err != nil || !op.(namespace.SetPins).Pins[0].All {
+	encoded, err := c.setPins(retain.SetPins{Node: client, Pins: pins})
+	if op, _ := namespace.Decode(encoded); err != nil || !op.(retain.SetPins).Pins[0].All {
 		t.Errorf("got %+v, %v", op, err)
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"dfs/internal/fs/purge"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/router"
 )
 
@@ -14,7 +14,7 @@ import (
 func TestPurgeCalls(t *testing.T) {
 	const purgeMethod, purgeListMethod = string(purge.RunMethod), string(purge.ListMethod)
 	from := func(origin ids.NodeID) []byte {
-		return purge.RunMethod.Encode(purge.RunRequest{PurgeRequest: namespace.PurgeRequest{Origin: origin}})
+		return purge.RunMethod.Encode(purge.RunRequest{PurgeRequest: retain.PurgeRequest{Origin: origin}})
 	}
 	w := newWorld(t)
 	cases := map[string]outcomes{purgeMethod: {ok, readOnly, denied}, purgeListMethod: {ok, ok, denied}}

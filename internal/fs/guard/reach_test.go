@@ -15,6 +15,8 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/router"
 )
@@ -128,10 +130,10 @@ func TestHistory(t *testing.T) {
 
 	ino, then := w.inos["/home/f"], w.now
 	w.rename("/home/f", "/secret/g")
-	w.do(0, namespace.SetPolicy{Policy: retention.Policy{All: time.Minute}}, 0)
+	w.do(0, retain.SetPolicy{Policy: retention.Policy{All: time.Minute}}, 0)
 	w.now += hlc.Timestamp(time.Hour)
-	w.do(0, namespace.Thin{Now: w.now}, 0)
-	snapshot := namespace.SnapshotTimes(w.Applied(index.NewScope(t.Context()), 0))[0]
+	w.do(0, retain.Thin{Now: w.now}, 0)
+	snapshot := retain.SnapshotTimes(w.Applied(index.NewScope(t.Context()), 0))[0]
 	if g = w.grant(2); w.mayRead(g, ino, then) || !w.mayRead(g, ino, snapshot) {
 		t.Error("access does not follow retention")
 	}
@@ -231,7 +233,7 @@ func TestReads(t *testing.T) {
 func TestScopeHidesNames(t *testing.T) {
 	w := newWorld(t)
 	names := w.x.At(0, hlc.Latest)
-	ops, _ := namespace.PlanScope(names, namespace.Hold{At: w.now, Dir: w.inos["/secret"]}, t.Context().Err)
+	ops, _ := namespace.PlanScope(names, retain.Hold{At: w.now, Dir: w.inos["/secret"]}, t.Context().Err)
 	w.do(0, ops[0], 0)
 	hidden := 0
 	names.Scan([]byte("f"), []byte("g"), func(key, value []byte) bool {
@@ -253,7 +255,7 @@ func TestScopeHidesNames(t *testing.T) {
 func TestScanOfSnapshots(t *testing.T) {
 	w := newWorld(t)
 	for _, dir := range []string{"/home", "/secret"} {
-		w.do(0, namespace.Snapshot{Dir: w.inos[dir], Name: "scanned"}, 0)
+		w.do(0, retain.Snapshot{Dir: w.inos[dir], Name: "scanned"}, 0)
 	}
 	seen := map[ids.Ino]bool{}
 	q := router.Request{Access: router.AccessScan, Key: []byte("p"), End: []byte("q"), At: w.now}
@@ -308,7 +310,7 @@ func TestRedact(t *testing.T) {
 		{0, w.renameOp("/secret/f", "/home/n"), nil},
 		{0, namespace.Create{Parent: secret, Name: "n"}, nil},
 		{0, namespace.SetXattr{Ino: secret, Name: "user.a", Value: []byte("v")}, namespace.SetAttr{Ino: secret}},
-		{0, w.lock("/secret/f", liveNode), namespace.ReleaseNode{}},
+		{0, w.lock("/secret/f", liveNode), locks.ReleaseNode{}},
 		{0, namespace.SetQuota{Dir: secret}, nil},
 		{1, contents.Write{Ino: 9, Off: 99, Quota: 5}, contents.Write{Ino: 9}},
 		{1, contents.Truncate{Ino: 9, Size: 99}, contents.Truncate{Ino: 9}},

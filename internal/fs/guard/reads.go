@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/router"
 )
@@ -43,7 +44,7 @@ var (
 
 func classOf(sub ids.Subgroup, key []byte) class {
 	switch {
-	case len(key) == 0, sub == ids.Namespace && namespace.IsScopeStepKey(key):
+	case len(key) == 0, sub == ids.Namespace && retain.IsScopeStepKey(key):
 		return private
 	case sub == ids.Namespace:
 		return namespaceTables[key[0]]
@@ -99,7 +100,7 @@ func (c *check) read(q router.Request) (rowFilter, error) {
 	case class == pointwise:
 		return nil, nil
 	case class == perHolder:
-		holder, _ := namespace.PinHolder(q.Key)
+		holder, _ := retain.PinHolder(q.Key)
 		if holder == c.cfg.Client || bytes.Equal(q.Key, namespace.HoldingKey(c.cfg.Client)) ||
 			bytes.Equal(q.Key, namespace.SharingKey(c.cfg.Client)) {
 			return nil, nil
@@ -139,11 +140,11 @@ func (c *check) readInode(q router.Request, ino ids.Ino) (rowFilter, error) {
 // retainedFor returns the timestamps at which a confined client may have reached an inode: those that are
 // retained everywhere, and those of the snapshots of its directories that contain the inode.
 func (c *check) retainedFor(ino ids.Ino) retention.Retained {
-	_, retained := namespace.Retained(c.now.names)
+	_, retained := retain.Retained(c.now.names)
 	var snapshots []hlc.Timestamp
-	for _, h := range namespace.Holds(c.now.names) {
+	for _, h := range retain.Holds(c.now.names) {
 		// The walk to the root comes last, or the deep directories of others could use up maxSteps.
-		if h.At < retained.From && !h.Removed && h.Visibility(c.now.names, ino) == namespace.Intact &&
+		if h.At < retained.From && !h.Removed && h.Visibility(c.now.names, ino) == retain.Intact &&
 			c.now.contains(h.Dir) {
 			snapshots = append(snapshots, h.At)
 		}

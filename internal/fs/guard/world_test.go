@@ -16,6 +16,8 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 	"dfs/shards/router"
 	"dfs/shards/statemachine"
 )
@@ -65,15 +67,15 @@ func newWorld(t testing.TB) *world {
 	}
 	w.inos["/home/shared"] = w.create("/secret/shared", namespace.Regular)
 	w.do(0, namespace.Link{Ino: w.inos["/home/shared"], Parent: w.inos["/home"], Name: "shared"}, 0)
-	w.do(0, namespace.Snapshot{Name: "first"}, 0)
+	w.do(0, retain.Snapshot{Name: "first"}, 0)
 	for _, dir := range []string{"/home", "/secret"} {
-		w.do(0, namespace.Snapshot{Dir: w.inos[dir], Name: "first", Attr: takenBy(1000)}, 0)
+		w.do(0, retain.Snapshot{Dir: w.inos[dir], Name: "first", Attr: takenBy(1000)}, 0)
 	}
 	return w
 }
 
-func takenBy(uid uint32) namespace.SnapshotAttr {
-	return namespace.SnapshotAttr{Mode: namespace.Directory.Mode(), UID: uid}
+func takenBy(uid uint32) retain.SnapshotAttr {
+	return retain.SnapshotAttr{Mode: namespace.Directory.Mode(), UID: uid}
 }
 
 func (w *world) Outage(ids.Subgroup) (time.Duration, error) { return 0, nil }
@@ -214,18 +216,18 @@ func (w *world) reap(inos ...ids.Ino) {
 }
 
 // lock returns a request for a shared lock.
-func (w *world) lock(p string, holder ids.NodeID) namespace.SetLock {
+func (w *world) lock(p string, holder ids.NodeID) locks.SetLock {
 	return lockOf(w.inos[p], holder)
 }
 
-func lockOf(ino ids.Ino, holder ids.NodeID) namespace.SetLock {
-	return namespace.SetLock{Ino: ino, Lock: namespace.Lock{
-		Owner: namespace.LockOwner{Node: holder, Incarnation: incarnation}, End: namespace.MaxLockEnd,
+func lockOf(ino ids.Ino, holder ids.NodeID) locks.SetLock {
+	return locks.SetLock{Ino: ino, Lock: locks.Lock{
+		Owner: locks.Owner{Node: holder, Incarnation: incarnation}, End: locks.MaxEnd,
 	}}
 }
 
-func unlockOf(op namespace.SetLock) namespace.Unlock {
-	return namespace.Unlock{Ino: op.Ino, Owner: op.Lock.Owner, End: namespace.MaxLockEnd}
+func unlockOf(op locks.SetLock) locks.Unlock {
+	return locks.Unlock{Ino: op.Ino, Owner: op.Lock.Owner, End: locks.MaxEnd}
 }
 
 // rows returns the current rows that keep selects.

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // historicalDir returns the counterpart, in the historical state r, of the live directory at the
@@ -135,5 +136,5 @@ func (t Binding) Readable(ctx index.Scope, store vfs.Replica, retained retention
 	if backup, ok := store.(vfs.Backup); ok {
 		return backup.RetainedForEntry(retained, t.Dir, t.Ino, t.Until)
 	}
-	return namespace.RetainedForEntry(store.Applied(ctx, ids.Namespace), retained, t.Dir, t.Ino, t.Until)
+	return retain.RetainedForEntry(store.Applied(ctx, ids.Namespace), retained, t.Dir, t.Ino, t.Until)
 }

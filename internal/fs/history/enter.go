@@ -119,7 +119,7 @@ func (h *History) resolveTime(v *Viewer, tree Tree, p timeTravelName) (at hlc.Ti
 	}
 	key := resolutionKey{process: h.kernel.Process(v.ctx.Thread), dir: tree.LiveDir, name: tree.Route}
 	retained := h.store.Retained(v.ctx)
-	if tree.SnapshotOf != 0 || namespace.Preserved(vfs.RulesAt(v.ctx, h.store, requested), requested) {
+	if tree.SnapshotOf != 0 || vfs.RulesAt(v.ctx, h.store, requested).Preserves(requested) {
 		retained = retained.With(requested) // outside of a snapshot's tree, reads fail rather than show another moment
 	} else {
 		retained = retained.With(h.snapshotsOver(v.ctx, tree.LiveDir, p.base)...)

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 const ann, bob = 1000, 1001
@@ -113,7 +114,7 @@ var notFound, denied = errs.NotFound.Error(), errs.AccessDenied.Error()
 func TestNames(t *testing.T) {
 	s := newStore(t)
 	then := s.Run(t, "mkdir d; write d/f old")
-	s.Must(ids.Namespace, namespace.Snapshot{Name: "monday"}.Encode())
+	s.Must(ids.Namespace, retain.Snapshot{Name: "monday"}.Encode())
 	s.Run(t, "rm d/f; rm d; mkdir d; write d/f new; write d/late x")
 	v := newHistory(s).Viewer(s.Caller(t, ann))
 	for path, want := range map[string]string{
@@ -139,7 +140,7 @@ func TestNames(t *testing.T) {
 func TestListings(t *testing.T) {
 	s := newStore(t)
 	s.Run(t, "write f one; write f two; write tmp three; mv tmp f; write gone x; rm gone")
-	s.Must(ids.Namespace, namespace.Snapshot{Name: "monday"}.Encode())
+	s.Must(ids.Namespace, retain.Snapshot{Name: "monday"}.Encode())
 	v := newHistory(s).Viewer(s.Caller(t, ann))
 	if got := fmt.Sprint(list(t, v, "@history"), list(t, v, "@snapshots")); got != "[f gone tmp] [monday]" {
 		t.Errorf("names: %s", got)
@@ -259,7 +260,7 @@ func TestPinnedFile(t *testing.T) {
 	}
 	h.Pins.Closed(open, visits)
 	must(t, h.Pins.Update(t.Context(), hlc.Latest, false))
-	if pins := namespace.ExpiredPins(s.Rows(ids.Namespace)); len(pins) > 0 || retained(open) {
+	if pins := retain.ExpiredPins(s.Rows(ids.Namespace)); len(pins) > 0 || retained(open) {
 		t.Errorf("after the close, the pins are %v", pins)
 	}
 }
@@ -275,7 +276,7 @@ func TestInodeHash(t *testing.T) {
 func TestEveryReadMayFail(t *testing.T) {
 	s := newStore(t)
 	then := s.Run(t, "mkdir d; write d/f old; mkdir closed; write closed/f secret")
-	s.Must(ids.Namespace, namespace.Snapshot{Name: "monday"}.Encode())
+	s.Must(ids.Namespace, retain.Snapshot{Name: "monday"}.Encode())
 	s.Run(t, "rm d/f; rm d; mkdir d; write d/f new; rm closed/f; rm closed; mkdir closed; chmod closed 700")
 	for path, want := range map[string]string{
 		"d/f" + at(then):                    "old",

@@ -72,7 +72,7 @@ func (h *History) CheckMoment(ctx index.Scope, at hlc.Timestamp) error {
 		}
 	}
 	retained := h.store.Retained(ctx)
-	if namespace.Preserved(vfs.RulesAt(ctx, h.store, at), at) {
+	if vfs.RulesAt(ctx, h.store, at).Preserves(at) {
 		retained = retained.With(at)
 	}
 	earliest := h.Earliest(ctx, retained)

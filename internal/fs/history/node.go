@@ -7,7 +7,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // Kind distinguishes live, historical and virtual nodes.
@@ -87,7 +87,7 @@ func (h *History) LockNumber(ctx index.Scope, n Node) uint64 {
 	if n.Kind == Live || h.root == ids.RootIno {
 		return h.InoOf(ctx, n)
 	}
-	return uint64(namespace.ConfinedLock(h.root, ids.Ino(h.InoOf(ctx, n))))
+	return uint64(locks.ConfinedLock(h.root, ids.Ino(h.InoOf(ctx, n))))
 }
 
 // virtualIno returns the st_ino of a virtual node.

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/retention"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // Pins tracks the historical timestamps that applications on this node use. It has two jobs.
@@ -28,7 +29,7 @@ import (
 //   - the trees below open directories, unless the disk is nearly full;
 //   - the whole state while a reader makes progress in it, unless the disk is nearly full.
 //
-// The pins are stored in the namespace (namespace.SetPins), so that every replica of every group obeys
+// The pins are stored in the namespace (retain.SetPins), so that every replica of every group obeys
 // them. The first use of a timestamp pins all of it, and Run shrinks the pin once it has expired.
 type Pins struct {
 	store   vfs.Store
@@ -87,7 +88,7 @@ const (
 
 	// maxPinnedTree bounds the inodes listed for the open directories of one timestamp. With larger
 	// trees the pin stays as it is until the disk is nearly full.
-	maxPinnedTree = namespace.MaxPinned
+	maxPinnedTree = retain.MaxPinned
 
 	// pinPatience is how long after the first use of a timestamp readers wait for its pin. Then the
 	// pin follows in the background, so that history stays readable without a quorum.
@@ -118,7 +119,7 @@ func (m *Pins) resolve(
 		clear(m.resolved) // best effort: evict everything
 	}
 	m.resolved[key] = resolvedTime{requested: requested, at: at, since: now}.extended(now)
-	if len(m.uses) < namespace.MaxPins/2 {
+	if len(m.uses) < retain.MaxPins/2 {
 		m.useLocked(at).progress(now)
 	}
 	return at, true
@@ -154,11 +155,14 @@ func (u *timestampUse) progress(now hlc.Timestamp) {
 	u.idleAt = now + min(max((now-u.pin.At)/10, hlc.Timestamp(minPinIdle)), hlc.Timestamp(maxPinIdle))
 }
 
-// has reports whether an inode is retained or pinned at a timestamp. If not, the caller must
-// discard what it has read.
+// rules returns the rules by which this mount reads a timestamp.
+func (m *Pins) rules(ctx index.Scope, at hlc.Timestamp) retain.Rules {
+	return vfs.RulesAt(ctx, m.store, at).WithPinsOf(m.store.Self())
+}
+
+// has reports whether a timestamp is retained, or pinned for an inode.
 func (m *Pins) has(ctx index.Scope, at hlc.Timestamp, ino ids.Ino) bool {
-	names := vfs.RulesAt(ctx, m.store, at)
-	return namespace.Preserved(names, at) || namespace.Pinned(names, m.store.Self(), at, ino)
+	return !m.rules(ctx, at).Expired(ino, at)
 }
 
 // Opened counts a new handle. It fails with errs.Stale if n is historical and no longer intact, and
@@ -167,15 +171,15 @@ func (m *Pins) Opened(ctx index.Scope, n Node, visits *Visits, dir bool) error {
 	if n.Kind != Historical {
 		return ctx.ReadErr()
 	}
-	expired := !namespace.Preserved(vfs.RulesAt(ctx, m.store, n.At), n.At)
+	expired := !vfs.RulesAt(ctx, m.store, n.At).Preserves(n.At)
 	if expired && !m.has(ctx, n.At, n.Ino) || ctx.ReadErr() != nil {
-		return index.Outcome(ctx, ErrNotRetained(n.At))
+		return index.Outcome(ctx, retain.ErrNotRetained(n.At))
 	}
 	m.mu.Lock()
 	// The stored pin is not enough: its release or reduction may be on its way, and cannot be undone.
 	if u := m.uses[n.At]; expired && (u == nil || !u.pin.Covers(n.Ino)) {
 		m.mu.Unlock()
-		return ErrNotRetained(n.At)
+		return retain.ErrNotRetained(n.At)
 	}
 	m.countLocked(n, visits, dir)
 	m.recordProgressLocked(n, visits)
@@ -279,7 +283,7 @@ func (m *Pins) preserved(ctx index.Scope) retention.Retained {
 	used := slices.Collect(maps.Keys(m.uses))
 	m.mu.Unlock()
 	used = slices.DeleteFunc(used, func(at hlc.Timestamp) bool {
-		return !namespace.Preserved(vfs.RulesAt(ctx, m.store, at), at)
+		return !vfs.RulesAt(ctx, m.store, at).Preserves(at)
 	})
 	return m.store.Retained(ctx).With(used...)
 }
@@ -318,7 +322,7 @@ func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 		return err
 	}
 	defer m.storing.Unlock()
-	if time.Duration(now-m.renewed) > namespace.PinLease/2 { // the lease may end before its renewal arrives
+	if time.Duration(now-m.renewed) > retain.PinLease/2 { // the lease may end before its renewal arrives
 		m.mu.Lock()
 		for _, u := range m.uses {
 			u.stored = false
@@ -327,7 +331,7 @@ func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 	}
 	for {
 		op, released, held := m.changes()
-		if len(op.Pins) == 0 && (!held || time.Duration(now-m.renewed) < namespace.PinLease/5) {
+		if len(op.Pins) == 0 && (!held || time.Duration(now-m.renewed) < retain.PinLease/5) {
 			return nil
 		}
 		call, err := m.store.Submit(vfs.AsBackground(ctx), ids.Namespace, op.Encode(), nil, vfs.SubmitOptions{})
@@ -351,19 +355,19 @@ func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 
 // changes returns the next operation, which begins with the removal of so many released pins. held
 // reports whether there is any pin.
-func (m *Pins) changes() (op namespace.SetPins, released int, held bool) {
+func (m *Pins) changes() (op retain.SetPins, released int, held bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	// A timestamp that is in use again keeps its pin. If it has expired meanwhile, it could not get another.
 	m.released = slices.DeleteFunc(m.released, func(at hlc.Timestamp) bool { return m.uses[at] != nil })
-	op.Node, op.Only, released = m.store.Self(), !m.known, min(len(m.released), namespace.MaxPins)
+	op.Node, op.Only, released = m.store.Self(), !m.known, min(len(m.released), retain.MaxPins)
 	for _, at := range m.released[:released] {
 		op.Pins = append(op.Pins, retention.Pin{At: at})
 	}
 	inos := 0
 	for _, u := range m.uses {
-		if !u.stored && released == len(m.released) && len(op.Pins) < namespace.MaxPins &&
-			inos+len(u.pin.Inos) <= namespace.MaxPinned {
+		if !u.stored && released == len(m.released) && len(op.Pins) < retain.MaxPins &&
+			inos+len(u.pin.Inos) <= retain.MaxPinned {
 			op.Pins, inos = append(op.Pins, u.pin), inos+len(u.pin.Inos)
 		}
 	}

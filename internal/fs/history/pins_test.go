@@ -12,7 +12,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A relative time resolves to the same timestamp for one process, for a limited period.
@@ -113,7 +113,7 @@ func pin(t *testing.T, m *Pins, at hlc.Timestamp) {
 }
 
 func isPinned(s vfs.Store, at hlc.Timestamp) bool {
-	return namespace.Pinned(s.Applied(index.NewScope(context.Background()), ids.Namespace), s.Self(), at, 0)
+	return retain.Pinned(s.Applied(index.NewScope(context.Background()), ids.Namespace), s.Self(), at, 0)
 }
 
 // A mount keeps its pins across a live upgrade, but does not renew those of the node's previous mount.
@@ -136,7 +136,7 @@ func TestPinsAfterLease(t *testing.T) {
 	at, m := s.Physical(), newPins(s)
 	pin(t, m, at)
 	pin(t, newPins(s), at+1) // removes the pin, like the end of its lease
-	if must(t, m.flush(t.Context(), s.Physical()+hlc.Timestamp(namespace.PinLease))); !isPinned(s, at) {
+	if must(t, m.flush(t.Context(), s.Physical()+hlc.Timestamp(retain.PinLease))); !isPinned(s, at) {
 		t.Error("the pin is missing")
 	}
 }

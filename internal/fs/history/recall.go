@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A file handle has no room for a Node, or even for a timestamp beside an inode number. But an inode is in few
@@ -52,7 +53,7 @@ func (v *Viewer) Recall(ino ids.Ino, last byte, matches func(Node) bool) (Node, 
 			return n, nil
 		}
 	}
-	for _, s := range namespace.AllSnapshots(now) {
+	for _, s := range retain.AllSnapshots(now) {
 		if byte(mix(uint64(s.At))) != last {
 			continue
 		}
@@ -85,7 +86,7 @@ func (h *History) pathsOf(r index.Reader, ino ids.Ino) iter.Seq[[]namespace.Path
 }
 
 // nodesAt returns the nodes for the end of a path in a snapshot: one for each way to enter the snapshot along it.
-func nodesAt(now index.Reader, s namespace.SnapshotInfo, path []namespace.PathStep) (all []Node) {
+func nodesAt(now index.Reader, s retain.SnapshotInfo, path []namespace.PathStep) (all []Node) {
 	var parent ids.Ino
 	var above []ids.Ino // the live directories whose counterpart may be parent (HI4)
 	for _, step := range path {

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // rule is one permission check that a caller must pass to read history.
@@ -85,7 +86,7 @@ func (t *ruleTable) search(ctx index.Scope, then index.Reader, key searchKey, de
 	}
 	inode, err := namespace.Stat(then, key.dir)
 	if err != nil || depth > MaxDepth {
-		return s, ErrNotRetained(key.at)
+		return s, retain.ErrNotRetained(key.at)
 	}
 	var parent searchRules
 	if key.dir != t.root {

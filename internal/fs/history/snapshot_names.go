@@ -6,7 +6,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // snapshotNames remembers the last known name of each snapshot, because nodes have only its timestamp and
@@ -22,10 +22,10 @@ func (c *snapshotNames) get(at hlc.Timestamp) string {
 	return c.byTime[at]
 }
 
-func (c *snapshotNames) add(all []namespace.SnapshotInfo) {
+func (c *snapshotNames) add(all []retain.SnapshotInfo) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.byTime == nil || len(c.byTime) > 2*namespace.MaxAllSnapshots {
+	if c.byTime == nil || len(c.byTime) > 2*retain.MaxAllSnapshots {
 		c.byTime = map[hlc.Timestamp]string{}
 	}
 	for _, s := range all {
@@ -35,18 +35,18 @@ func (c *snapshotNames) add(all []namespace.SnapshotInfo) {
 
 // snapshotOf returns the snapshot through which a historical node was reached, with its current name. A
 // removed snapshot keeps its last name while no other has it. Otherwise the result is zero.
-func (h *History) snapshotOf(ctx index.Scope, n Node) (none namespace.SnapshotInfo) {
+func (h *History) snapshotOf(ctx index.Scope, n Node) (none retain.SnapshotInfo) {
 	dir := n.Tree.Value().SnapshotOf
 	if dir == 0 {
 		return none
 	}
 	r, name := h.store.Applied(ctx, ids.Namespace), h.names.get(n.At)
-	named, err := namespace.FindSnapshot(r, dir, name)
+	named, err := retain.FindSnapshot(r, dir, name)
 	switch {
 	case named.At == n.At:
 		return named
-	case namespace.SnapshotAt(r, n.At) != 0:
-		all := namespace.Snapshots(r, dir)
+	case retain.SnapshotAt(r, n.At) != 0:
+		all := retain.Snapshots(r, dir)
 		h.names.add(all)
 		for _, s := range all {
 			if s.At == n.At {
@@ -54,7 +54,7 @@ func (h *History) snapshotOf(ctx index.Scope, n Node) (none namespace.SnapshotIn
 			}
 		}
 	case err != nil:
-		return namespace.SnapshotInfo{Dir: dir, Name: name, At: n.At}
+		return retain.SnapshotInfo{Dir: dir, Name: name, At: n.At}
 	}
 	return none
 }

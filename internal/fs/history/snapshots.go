@@ -12,24 +12,25 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // findSnapshot returns the snapshot that a name means in a live directory: that of the nearest directory at
 // or above it that has one with the name. entry, unless empty, is a subdirectory to try first.
-func (h *History) findSnapshot(ctx index.Scope, dir ids.Ino, entry, name string) (namespace.SnapshotInfo, error) {
+func (h *History) findSnapshot(ctx index.Scope, dir ids.Ino, entry, name string) (retain.SnapshotInfo, error) {
 	r, err := h.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
-		return namespace.SnapshotInfo{}, err
+		return retain.SnapshotInfo{}, err
 	}
 	if name != "" && h.CheckSnapshotName(name) == nil { // a hostile client may have named one like a time
 		path, _ := namespace.Path(r, h.root, subdirOr(r, dir, entry))
 		for _, step := range slices.Backward(path) {
-			if s, err := namespace.FindSnapshot(r, step.Ino, name); vfs.KindOf(err) != errs.NotFound {
+			if s, err := retain.FindSnapshot(r, step.Ino, name); vfs.KindOf(err) != errs.NotFound {
 				return s, err
 			}
 		}
 	}
-	return namespace.FindSnapshot(r, ids.RootIno, name)
+	return retain.FindSnapshot(r, ids.RootIno, name)
 }
 
 // subdirOr returns the subdirectory of dir with a name, or dir if there is none.
@@ -47,7 +48,7 @@ func subdirOr(r index.Reader, dir ids.Ino, name string) ids.Ino {
 // older ancestor decides, because that may contain a predecessor. entry is as for findSnapshot.
 func (h *History) snapshotsOver(ctx index.Scope, dir ids.Ino, entry string) (times []hlc.Timestamp) {
 	r, from := h.store.Applied(ctx, ids.Namespace), h.store.Retained(ctx).From
-	if from == 0 || namespace.HoldsChanged(r) == 0 {
+	if from == 0 || retain.HoldsChanged(r) == 0 {
 		return nil
 	}
 	path, _ := namespace.Path(r, h.root, subdirOr(r, dir, entry))
@@ -55,13 +56,13 @@ func (h *History) snapshotsOver(ctx index.Scope, dir ids.Ino, entry string) (tim
 		if step.Ino == ids.RootIno {
 			continue
 		}
-		for _, s := range namespace.Snapshots(r, step.Ino) {
+		for _, s := range retain.Snapshots(r, step.Ino) {
 			last := len(path) - 1
 			for path[last].Born > s.At {
 				last--
 			}
 			// A directory that has moved into the tree since is not part of the snapshot.
-			if s.At < from && namespace.VisibilityAt(vfs.RulesAt(ctx, h.store, s.At), path[last].Ino, s.At) == namespace.Intact {
+			if s.At < from && vfs.RulesAt(ctx, h.store, s.At).Readable(path[last].Ino, s.At, retain.Metadata) {
 				times = append(times, s.At)
 			}
 		}
@@ -84,16 +85,16 @@ func (v *Viewer) Retained() retention.Retained {
 
 // SnapshotsChanged returns when the entries of dir/@snapshots last changed, or 0.
 func (h *History) SnapshotsChanged(r index.Reader, dir ids.Ino) hlc.Timestamp {
-	_, changed := namespace.SnapshotSummary(r, dir)
+	_, changed := retain.SnapshotSummary(r, dir)
 	if dir == h.root {
-		_, whole := namespace.SnapshotSummary(r, ids.RootIno)
+		_, whole := retain.SnapshotSummary(r, ids.RootIno)
 		changed = max(changed, whole)
 	}
 	return changed
 }
 
 // snapshotNode returns the entry of dir/@snapshots for a snapshot.
-func (h *History) snapshotNode(ctx index.Scope, dir ids.Ino, s namespace.SnapshotInfo) (Node, error) {
+func (h *History) snapshotNode(ctx index.Scope, dir ids.Ino, s retain.SnapshotInfo) (Node, error) {
 	tree := Tree{LiveDir: dir, Route: snapshotsRoute, Top: dir, SnapshotOf: s.Dir}
 	if dir == h.root {
 		return tree.node(s.At, 0, ""), nil
@@ -129,16 +130,16 @@ func (h *History) CheckSnapshotName(name string) error {
 }
 
 // listedSnapshot returns the snapshot of an entry of dir/@snapshots; see namespace.ListedSnapshots.
-func (h *History) listedSnapshot(ctx index.Scope, dir ids.Ino, name string) (namespace.SnapshotInfo, error) {
+func (h *History) listedSnapshot(ctx index.Scope, dir ids.Ino, name string) (retain.SnapshotInfo, error) {
 	r, err := h.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
-		return namespace.SnapshotInfo{}, err
+		return retain.SnapshotInfo{}, err
 	}
-	s, err := namespace.FindSnapshot(r, dir, name)
+	s, err := retain.FindSnapshot(r, dir, name)
 	if err == nil || dir != h.root {
 		return s, err
 	}
-	s, err = namespace.FindSnapshot(r, ids.RootIno, name)
+	s, err = retain.FindSnapshot(r, ids.RootIno, name)
 	if root, _ := namespace.Stat(r, dir); err == nil && root.Btime > int64(s.At) {
 		err = errs.NotFound
 	}

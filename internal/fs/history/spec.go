@@ -13,7 +13,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/timefmt"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // Spec is a parsed SPEC, the text after "@t=" in a name. Exactly one of At, Back and Version
@@ -94,6 +94,6 @@ func (h *History) isSpec(name string) bool {
 // precedence over a time: a later dfs may read its name as one. hasSnapshot does not
 // wait, so times still resolve without a quorum.
 func (h *History) hasSnapshot(ctx index.Scope, name string) bool {
-	_, err := namespace.FindSnapshot(h.store.Applied(ctx, ids.Namespace), ids.RootIno, name)
+	_, err := retain.FindSnapshot(h.store.Applied(ctx, ids.Namespace), ids.RootIno, name)
 	return err == nil
 }

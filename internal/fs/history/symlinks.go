@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // maxSymlinks is the kernel's limit on the links in one path; see path_resolution(7).
@@ -61,8 +62,8 @@ func (v *Viewer) LinkTarget(n Node, then index.Reader, target string) (string, e
 // history at the nearest live ancestor that contained the destination.
 func (v *Viewer) reenter(n Node, w *linkWalk) (string, error) {
 	t := n.Tree.Value()
-	if !namespace.Preserved(vfs.RulesAt(v.ctx, v.history.store, n.At), n.At) {
-		return "", ErrNotRetained(n.At)
+	if !vfs.RulesAt(v.ctx, v.history.store, n.At).Preserves(n.At) {
+		return "", retain.ErrNotRetained(n.At)
 	}
 	live, err := v.livePath(t.LiveDir)
 	if err != nil {
@@ -75,7 +76,7 @@ func (v *Viewer) reenter(n Node, w *linkWalk) (string, error) {
 			words = append(words, v.nameOfMoment(n, live[len(live)-1].Ino))
 			for _, s := range w.path[i+1:] {
 				if s.Name == "" {
-					return "", ErrNotRetained(n.At)
+					return "", retain.ErrNotRetained(n.At)
 				}
 				words = append(words, s.Name)
 			}
@@ -83,7 +84,7 @@ func (v *Viewer) reenter(n Node, w *linkWalk) (string, error) {
 		}
 		words = append(words, "..")
 	}
-	return "", ErrNotRetained(n.At)
+	return "", retain.ErrNotRetained(n.At)
 }
 
 // nameOfMoment returns a name that leads from a live directory to exactly the timestamp of n.

@@ -2,11 +2,10 @@ package history
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
-
-	"math/rand/v2"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
@@ -15,6 +14,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/tests/testenv"
 )
 
@@ -104,11 +104,11 @@ func TestVersionsAfterGC(t *testing.T) {
 			case n == 1 && name != other:
 				op = namespace.Rename{OldParent: ids.RootIno, OldName: name, NewParent: ids.RootIno, NewName: other}
 			case n == 2:
-				op = namespace.Snapshot{Name: fmt.Sprint(s.Physical())}
+				op = retain.Snapshot{Name: fmt.Sprint(s.Physical())}
 			case n == 3:
-				op = namespace.SetPolicy{Policy: retention.Policy{All: time.Duration(1 + rng.IntN(1e6))}}
+				op = retain.SetPolicy{Policy: retention.Policy{All: time.Duration(1 + rng.IntN(1e6))}}
 			case n == 4:
-				op = namespace.Thin{Now: hlc.Latest}
+				op = retain.Thin{Now: hlc.Latest}
 			case n == 5:
 				s.Must(s.DataShard(ino), contents.Begin(contents.SetTimes{
 					Ino: ino, Mtime: contents.Time{Kind: contents.TimeNow},

@@ -1,6 +1,6 @@
 // Package purge carries out dfs purge for the mounts of nodes and clients. A replica of the namespace
 // finds the files that have been at a path (plan.go), asks a replica of each group which other files
-// have copies of their data (sharing.go), and submits namespace.Purge. Each replica then erases the
+// have copies of their data (sharing.go), and submits retain.Purge. Each replica then erases the
 // data on its own; see package maintenance.
 //
 // # Invariants

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A plan is what the namespace says about a path.
@@ -77,9 +78,9 @@ func (p *plan) descend(dirs map[ids.Ino]hlc.Timestamp, name string, addFiles boo
 }
 
 // purged returns the files in ascending order.
-func (p *plan) purged() (files []namespace.PurgedFile) {
+func (p *plan) purged() (files []retain.PurgedFile) {
 	for _, ino := range slices.Sorted(maps.Keys(p.files)) {
-		files = append(files, namespace.PurgedFile{Ino: ino, Before: p.files[ino].until})
+		files = append(files, retain.PurgedFile{Ino: ino, Before: p.files[ino].until})
 	}
 	return files
 }

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // PG1, PG2: a plan follows directories into their past, and stops where they left the path.
@@ -48,7 +49,7 @@ func TestPlan(t *testing.T) {
 	do(namespace.Link{Ino: current, Parent: root, Name: "link"})
 	copied := create(second, "keys", namespace.Regular)
 
-	want := []namespace.PurgedFile{
+	want := []retain.PurgedFile{
 		{Ino: deleted, Before: deletedAt}, {Ino: carried, Before: carriedAt}, {Ino: current, Before: hlc.Latest},
 	}
 	p := newPlan(x, "dir/key")

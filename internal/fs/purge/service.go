@@ -15,7 +15,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/lograte"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/remote"
@@ -30,7 +30,7 @@ const (
 
 // RunRequest is the argument of RunMethod.
 type RunRequest struct {
-	namespace.PurgeRequest
+	retain.PurgeRequest
 	mountcall.PurgeMode
 }
 
@@ -42,7 +42,7 @@ type Client struct{ Router *router.Router }
 
 // Purge implements command.Purger.
 func (c Client) Purge(
-	ctx context.Context, q namespace.PurgeRequest, mode mountcall.PurgeMode,
+	ctx context.Context, q retain.PurgeRequest, mode mountcall.PurgeMode,
 ) (mountcall.PurgeReply, error) {
 	return RunMethod.CallNamespace(ctx, c.Router, RunRequest{q, mode})
 }
@@ -68,7 +68,7 @@ func (s Service) Register() {
 }
 
 func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply mountcall.PurgeReply, err error) {
-	if !fs.ValidPath(strings.ToValidUTF8(q.Path, "_")) || len(q.Path) > namespace.MaxPurgePath {
+	if !fs.ValidPath(strings.ToValidUTF8(q.Path, "_")) || len(q.Path) > retain.MaxPurgePath {
 		return reply, errs.New(errs.Invalid, "the path is not clean, or is too long")
 	}
 	if _, err := r.Engine.ReadLatest(ctx, ids.Namespace); err != nil {
@@ -89,7 +89,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	names := r.Index.At(ids.Namespace, hlc.Latest)
 	maps.DeleteFunc(copies, func(ino ids.Ino, _ bool) bool {
 		_, planned := p.files[ino]
-		return planned || namespace.Purged(names, ino, hlc.Latest)
+		return planned || retain.RulesOf(names).Purged(ino, hlc.Latest)
 	})
 	reply.Files, reply.Current = len(p.files), p.current()
 	size := 0
@@ -119,10 +119,10 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 }
 
 // commit replicates a purge, and waits until it is durable.
-func (s Service) commit(ctx context.Context, q namespace.PurgeRequest, files []namespace.PurgedFile) error {
+func (s Service) commit(ctx context.Context, q retain.PurgeRequest, files []retain.PurgedFile) error {
 	q.Total = uint64(len(files))
-	for from := 0; from == 0 || from < len(files); from += namespace.MaxPurge {
-		op := namespace.Purge{PurgeRequest: q, Files: files[from:min(from+namespace.MaxPurge, len(files))]}
+	for from := 0; from == 0 || from < len(files); from += retain.MaxPurge {
+		op := retain.Purge{PurgeRequest: q, Files: files[from:min(from+retain.MaxPurge, len(files))]}
 		call, err := s.Router.Background().Submit(ctx, ids.Namespace, op.Encode(), nil, router.SubmitOptions{})
 		if err != nil {
 			return err
@@ -151,8 +151,8 @@ func (s Service) list(
 		return reply, err
 	}
 	names, nodes, size := r.Index.At(ids.Namespace, hlc.Latest), s.Root.Members(), 0
-	records := namespace.PurgeRecords(names)
-	slices.SortFunc(records, func(a, b namespace.PurgeRecord) int { return cmp.Compare(a.Number, b.Number) })
+	records := retain.PurgeRecords(names)
+	slices.SortFunc(records, func(a, b retain.PurgeRecord) int { return cmp.Compare(a.Number, b.Number) })
 	for _, p := range records {
 		if p.Number <= q.After || q.ID != 0 && p.ID != q.ID {
 			continue
@@ -165,7 +165,7 @@ func (s Service) list(
 			break
 		}
 		for _, node := range nodes {
-			if namespace.ErasedOn(names, node) >= p.Number {
+			if retain.ErasedOn(names, node) >= p.Number {
 				out.Erased = append(out.Erased, node)
 				continue
 			}

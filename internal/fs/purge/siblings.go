@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // conventions lists how programs name their copies of a file, which NAME stands for. The first match counts.
@@ -124,7 +125,7 @@ func (p *plan) siblings(purged string) []mountcall.Sibling {
 	now, dirs := p.x.At(ids.Namespace, hlc.Latest), map[ids.Ino]namespace.Entry{}
 	found := map[string]mountcall.Sibling{}
 	for _, s := range p.suspects(purged) {
-		if s.typ == namespace.Regular && !namespace.Purged(now, s.Ino, s.Until-1) && !p.erases(s.Entry) {
+		if s.typ == namespace.Regular && !retain.RulesOf(now).Purged(s.Ino, s.Until-1) && !p.erases(s.Entry) {
 			name := p.pathOf(s.Entry, dirs)
 			found[name] = mountcall.Sibling{Path: name, Kind: s.kind}
 		}

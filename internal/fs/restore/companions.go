@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A database keeps its latest commits in a log beside its main file. If a restore brought back only the main file, the
@@ -184,7 +185,7 @@ func (p *planner) loadFile(dir ids.Ino, name string, at hlc.Timestamp) (*inodeSt
 func (p *planner) readHead(s *inodeState) ([]byte, error) {
 	past := s.at != hlc.Latest
 	if s.contents.Size == 0 || s.contents.Lost ||
-		past && (p.c.Reads.IsPurged(p.c.Ctx, s.ino, s.at) || !p.c.Reads.Intact(p.c.Ctx, s.ino, s.at)) {
+		past && !p.c.Reads.Readable(p.c.Ctx, s.ino, s.at, retain.Contents) {
 		return nil, nil
 	}
 	head := make([]byte, sectorSize)

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 const (
@@ -153,7 +154,7 @@ func (r *runner) share(c *contentCopy, check *vfs.RetentionCheck) {
 		switch vfs.KindOf(err) {
 		case errs.OK:
 			if length, err = contents.DecodeLength(res.Body); err == nil && length == 0 {
-				err = history.ErrNotRetained(c.old.at)
+				err = retain.ErrNotRetained(c.old.at)
 			}
 			c.off, c.size, c.attempts = c.off+length, max(c.size, c.off+length), 0
 		case errs.CrossDevice:
@@ -181,11 +182,7 @@ func (r *runner) copyBytes(c *contentCopy) error {
 	const window = 32 // writes in flight
 	source := history.Node{Kind: history.Historical, Ino: c.old.ino, At: c.old.at}
 	retained := func(err error) error {
-		err = r.history.CheckRetained(r.c.Ctx, source, err)
-		if err == nil && r.reads.IsPurged(r.c.Ctx, source.Ino, source.At) {
-			return vfs.ErrPurged
-		}
-		return err
+		return r.history.CheckContentsRetained(r.c.Ctx, source, err)
 	}
 	ranges, buf := dataRanges(c.old), make([]byte, chunkSize)
 	if err := retained(nil); err != nil {

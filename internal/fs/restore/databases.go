@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // A database consists of several files, and locks one of them at most. This file has the rules by which a restore
@@ -134,8 +135,8 @@ func (p *planner) addLockedFiles(dir *entry) error {
 	return err
 }
 
-func (l *loader) locksOf(ino ids.Ino) []namespace.Lock {
-	return namespace.Locks(l.c.Store.Applied(l.c.Ctx, ids.Namespace), ino)
+func (l *loader) locksOf(ino ids.Ino) []locks.Lock {
+	return locks.Held(l.c.Store.Applied(l.c.Ctx, ids.Namespace), ino)
 }
 
 // openDirs returns the paths of the directories in which another mount, or this one, has one of p.binaries open.

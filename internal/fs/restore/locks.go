@@ -13,7 +13,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // A program that holds a lock on a file relies on what it has read of it. So a restore does not start while a
@@ -82,8 +82,8 @@ func (j *job) excludePrograms(p *plan) error {
 			return err
 		}
 	}
-	return j.awaitUnlocked(sensitive, func(e *entry) (*namespace.Lock, error) {
-		for _, l := range namespace.Locks(j.store.Applied(j.c.Ctx, ids.Namespace), e.ino) {
+	return j.awaitUnlocked(sensitive, func(e *entry) (*locks.Lock, error) {
+		for _, l := range locks.Held(j.store.Applied(j.c.Ctx, ids.Namespace), e.ino) {
 			if !j.locks.Owns(l) && !j.store.Silent(l.Owner.Node) {
 				return &l, nil
 			}
@@ -108,7 +108,7 @@ func (j *job) lock(files []*entry) (added []ids.Ino, _ error) {
 	for _, e := range files {
 		added = append(added, e.ino)
 	}
-	return added, j.awaitUnlocked(files, func(e *entry) (*namespace.Lock, error) {
+	return added, j.awaitUnlocked(files, func(e *entry) (*locks.Lock, error) {
 		return j.locks.TryLock(j.c.Ctx, e.ino)
 	})
 }
@@ -124,12 +124,12 @@ func (j *job) lockStagedDirs(batch []*item) error {
 }
 
 // awaitUnlocked calls probe for each file until that finds no program's lock, for up to lockPatience.
-func (j *job) awaitUnlocked(files []*entry, probe func(*entry) (*namespace.Lock, error)) error {
+func (j *job) awaitUnlocked(files []*entry, probe func(*entry) (*locks.Lock, error)) error {
 	for waited := time.Duration(0); len(files) > 0; waited += lockPoll {
 		if _, err := j.reads.Newest(j.c.Ctx); err != nil {
 			return err
 		}
-		holders := make([]*namespace.Lock, len(files))
+		holders := make([]*locks.Lock, len(files))
 		err := vfs.InParallel(len(files), func(i int) (err error) {
 			holders[i], err = probe(files[i])
 			return err
@@ -157,7 +157,7 @@ func describeProcess(pid uint32, node ids.NodeID) string {
 	return fmt.Sprintf("process %d on %s", pid, node.Name())
 }
 
-func errLocked(e *entry, l *namespace.Lock) error {
+func errLocked(e *entry, l *locks.Lock) error {
 	holder := describeProcess(l.PID, l.Owner.Node)
 	if command.IsStaging(e.name) {
 		return hint.Add(errs.New(errs.Busy, "%s is restoring files into %q", holder, path.Dir(e.path)),

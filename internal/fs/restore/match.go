@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // Much belongs to an inode and not to its name: open descriptors, mappings, locks, working directories, NFS
@@ -209,7 +210,7 @@ func (p *planner) candidatesFor(names []*item) (found []candidate, _ error) {
 // or scripts are open on other machines. So their format decides, unless the caller could not replace them.
 func (p *planner) mayBeLoaded(e *entry) bool {
 	open := p.fs.IsOpen(e.ino)
-	if e.Mode&0o111 != 0 && (open || len(namespace.Locks(p.now, e.ino|namespace.ExecLock)) > 0) {
+	if e.Mode&0o111 != 0 && (open || len(locks.Held(p.now, e.ino|locks.ExecLock)) > 0) {
 		return true
 	}
 	head := make([]byte, 4)

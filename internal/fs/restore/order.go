@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // asidePrefix begins the name of a live entry that waits for its rename or removal.
@@ -183,7 +184,7 @@ func (p *planner) orderRemovals() error {
 		if err := cmp.Or(p.user.mayRemove(e.dir.inodeState, e.inodeState), e.unlisted); err != nil {
 			return pathError(e.path, err)
 		}
-		if e.IsDir() && namespace.HasSnapshots(p.now, e.ino) {
+		if e.IsDir() && retain.HasSnapshots(p.now, e.ino) {
 			return hint.Add(errs.New(errs.NotEmpty, "%q has snapshots, and the restore would remove it", e.path),
 				"move it out of the tree; see dfs snapshot list")
 		}

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // An item is one name of the restored tree.
@@ -99,7 +100,7 @@ type planner struct {
 // newPlanner returns a planner for the current state of the live tree.
 func (j *job) newPlanner() (*planner, error) {
 	if !j.req.DryRun { // the plan must see the writes that have returned
-		if _, err := j.fs.Do(j.c.Ctx, ids.Namespace, namespace.NoOp()); err != nil {
+		if _, err := j.fs.Do(j.c.Ctx, ids.Namespace, locks.NoOp()); err != nil {
 			return nil, err
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 const (
@@ -198,7 +199,7 @@ func (j *job) announce(p *plan) error {
 		}
 	}
 	if !j.req.DryRun && len(changes) > 0 && j.reply.Before == 0 {
-		res, err := j.fs.Do(j.c.Ctx, ids.Namespace, namespace.NoOp()) // later than all that the plan has read
+		res, err := j.fs.Do(j.c.Ctx, ids.Namespace, locks.NoOp()) // later than all that the plan has read
 		if err != nil {
 			return err
 		}

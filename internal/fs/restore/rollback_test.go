@@ -18,6 +18,8 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 )
 
 // entries returns all that is at or below a directory, by path.
@@ -252,10 +254,10 @@ func TestOtherLimitsAreCheckedFirst(t *testing.T) {
 	for name, limit := range map[string]func(*world){
 		"metadata":        quota(namespace.Limits{Bytes: 1}),
 		"long operations": quota(namespace.Limits{History: 1 << 16}),
-		"refused":         func(w *world) { w.Must(ids.Namespace, namespace.Refuse{Refused: true}.Encode()) },
+		"refused":         func(w *world) { w.Must(ids.Namespace, retain.Refuse{Refused: true}.Encode()) },
 		"snapshot": func(w *world) {
 			w.run("mkdir d/z")
-			w.Must(ids.Namespace, namespace.Snapshot{Dir: w.InoAt(t, "d/extra"), Name: "s"}.Encode())
+			w.Must(ids.Namespace, retain.Snapshot{Dir: w.InoAt(t, "d/extra"), Name: "s"}.Encode())
 		},
 		"full disk": func(w *world) { w.DiskFull.Store(true) },
 	} {
@@ -276,8 +278,8 @@ func TestOtherLimitsAreCheckedFirst(t *testing.T) {
 
 // lock takes a shared lock as process 77 on client 1, and reports whether it was granted.
 func (w *world) lock(name string, flock bool) bool {
-	l := namespace.Lock{Owner: namespace.LockOwner{Node: ids.ClientID(1)}, Flock: flock, End: namespace.MaxLockEnd, PID: 77}
-	res, _ := namespace.DecodeLockResult(w.Must(ids.Namespace, namespace.SetLock{Ino: w.InoAt(w.t, name), Lock: l}.Encode()).Body)
+	l := locks.Lock{Owner: locks.Owner{Node: ids.ClientID(1)}, Flock: flock, End: locks.MaxEnd, PID: 77}
+	res, _ := locks.DecodeResult(w.Must(ids.Namespace, locks.SetLock{Ino: w.InoAt(w.t, name), Lock: l}.Encode()).Body)
 	return res.Granted
 }
 
@@ -334,7 +336,7 @@ func TestRestoreHoldsLocks(t *testing.T) {
 			return outcome
 		})
 		if err != outcome || !w.lock("db", false) || !w.lock("db", true) {
-			t.Errorf("%v; the locks are %v", err, namespace.Locks(w.Rows(ids.Namespace), w.InoAt(t, "db")))
+			t.Errorf("%v; the locks are %v", err, locks.Held(w.Rows(ids.Namespace), w.InoAt(t, "db")))
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A source is a file or tree in history that a restore brings back.
@@ -98,7 +99,7 @@ func (p *planner) readItem(it *item) error {
 	case src.above:
 	case p.c.Reads.IsPurged(p.c.Ctx, src.Ino, src.at):
 		if it.omitted = purged; named {
-			return p.sourceError(it, vfs.ErrPurged)
+			return p.sourceError(it, retain.ErrPurged)
 		}
 		return nil
 	case !p.c.Reads.Intact(p.c.Ctx, src.Ino, src.at):
@@ -108,7 +109,7 @@ func (p *planner) readItem(it *item) error {
 	old, err := p.load(src.Ino, src.at)
 	switch {
 	case vfs.KindOf(err) == errs.NotFound:
-		return p.sourceError(it, history.ErrNotRetained(src.at))
+		return p.sourceError(it, retain.ErrNotRetained(src.at))
 	case err != nil:
 		return p.sourceError(it, err)
 	case old.contents.Lost && p.req.Partial && (!named || it == p.top && !p.isNew):
@@ -134,7 +135,7 @@ func (p *planner) readItem(it *item) error {
 // retention rule on a directory below the path that the request names.
 func (p *planner) mayOmitExpired(it *item) error {
 	for up := it; !up.named(); up = up.parent {
-		if rule, ok := namespace.GetKeepRule(p.now, up.src.Ino); p.req.Partial || ok && rule.Shortens() {
+		if rule, ok := retain.GetKeepRule(p.now, up.src.Ino); p.req.Partial || ok && rule.Shortens() {
 			return nil
 		}
 	}
@@ -160,7 +161,7 @@ func (p *planner) childrenOf(it *item) (children []*source, _ error) {
 		children = append(children, &source{Entry: e, at: it.src.at})
 	}
 	if uint64(len(children)) != it.old.Entries { // the restore would remove a name that is missing here
-		return nil, p.sourceError(it, history.ErrNotRetained(it.src.at))
+		return nil, p.sourceError(it, retain.ErrNotRetained(it.src.at))
 	}
 	return children, nil
 }
@@ -199,17 +200,12 @@ func (p *planner) checkRetained() error {
 	if err := p.c.History.CheckMoment(p.c.Ctx, p.at); err != nil {
 		return err
 	}
-	return p.each(len(p.items), func(i int) (err error) {
-		switch src := p.items[i].src; {
-		case p.items[i].omitted != 0 || p.items[i].passive || src.above:
-		case !namespace.Preserved(p.now, src.at):
-			err = history.ErrNotRetained(src.at)
-		case p.c.Reads.IsPurged(p.c.Ctx, src.Ino, src.at):
-			err = vfs.ErrPurged
-		default:
-			err = p.c.Reads.CheckThinned(p.c.Ctx, src.Ino, src.at, namespace.Intact)
+	return p.each(len(p.items), func(i int) error {
+		it := p.items[i]
+		if it.omitted != 0 || it.passive || it.src.above {
+			return nil
 		}
-		return p.sourceError(p.items[i], err)
+		return p.sourceError(it, p.c.Reads.CheckReadable(p.c.Ctx, it.src.Ino, it.src.at, retain.Contents))
 	})
 }
 

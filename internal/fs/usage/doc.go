@@ -6,9 +6,21 @@
 // replica of the namespace adds these to a Graph of the current and the former names, and answers
 // questions from that. A question about one directory reads only the rows of its Subtree.
 //
+// # Relation to package budget
+//
+// Package budget also scans history, with the same retain.Filter and the same cost of a row, but it
+// answers another question. This package tells where the stored bytes are, so each byte counts once.
+// That takes all extents of a group, the current ones too, sorted by log record. A census tells what
+// to thin, and must keep up with writers. It therefore works on one inode at a time, in parts of bounded
+// size, and divides the history of each inode by age.
+//
+// The results differ where files share data. If a user copies a file with a reflink and overwrites the
+// copy, a survey finds no history, because the original still has the bytes. A census charges the
+// copy in full.
+//
 // # Keep rules
 //
-// An inode follows the nearest namespace.KeepRule at or above it that root or its owner has set. A
+// An inode follows the nearest retain.KeepRule at or above it that root or its owner has set. A
 // deleted inode counts as being where it last had a name. Two exceptions keep a user from
 // discarding the history of others by moving their files or by owning their directory:
 //

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A Graph holds the inodes that have history, their retained names, and the bytes that they hold.
@@ -62,7 +63,7 @@ const unknownUID = math.MaxUint32
 // the index fails.
 func NewGraph(ctx context.Context, x *index.Index, caller Caller, s Survey, parts []Part) (*Graph, error) {
 	g := &Graph{x: x, names: x.At(ids.Namespace, x.Newest(ids.Namespace)), caller: caller, nodes: map[ids.Ino]*node{}}
-	_, g.retained = namespace.Retained(g.names)
+	_, g.retained = retain.Retained(g.names)
 	m := newMeter(s, g.names)
 	g.meter = m
 	for _, table := range []func(ids.Ino) []byte{

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 const (
@@ -193,6 +194,6 @@ func (w *world) expire(after time.Duration) Plan {
 
 // readable reports whether a path leads to an intact file at a timestamp.
 func (w *world) readable(p string, at hlc.Timestamp) bool {
-	ino := lookup(namespace.HistoricalReader(w.x, at), p)
-	return ino != 0 && namespace.VisibilityAt(w.names(), ino, at) == namespace.Intact
+	ino := lookup(retain.HistoricalReader(w.x, at), p)
+	return ino != 0 && retain.RulesOf(w.names()).Visibility(ino, at) == retain.Intact
 }

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // Grace is the least time for which a replaced version stays, whatever its rule. Current reads in
@@ -18,7 +19,7 @@ import (
 const Grace = 2 * time.Second
 
 // unlimited is the rule of the inodes that only the cluster's policy governs.
-var unlimited = namespace.KeepRule{Keep: retention.Forever}
+var unlimited = retain.KeepRule{Keep: retention.Forever}
 
 // Cutoff returns the latest timestamp at which a version may have ended that a rule discards at now.
 func Cutoff(now hlc.Timestamp, keep time.Duration) hlc.Timestamp {
@@ -28,8 +29,8 @@ func Cutoff(now hlc.Timestamp, keep time.Duration) hlc.Timestamp {
 // A ruling finds the rules that inodes follow.
 type ruling struct {
 	*Graph
-	rules map[ids.Ino]namespace.KeepRule
-	found map[ownedBy]namespace.KeepRule
+	rules map[ids.Ino]retain.KeepRule
+	found map[ownedBy]retain.KeepRule
 }
 
 // ownedBy stands for the files of one user at and below an inode.
@@ -38,7 +39,7 @@ type ownedBy struct {
 	owner uint32
 }
 
-func (r *ruling) rule(n *node, owner uint32) namespace.KeepRule {
+func (r *ruling) rule(n *node, owner uint32) retain.KeepRule {
 	if rule, ok := r.rules[n.ino]; ok && (rule.UID == 0 || rule.UID == owner) {
 		return rule
 	}
@@ -62,13 +63,13 @@ func (r *ruling) rule(n *node, owner uint32) namespace.KeepRule {
 }
 
 // keeps returns how long each node keeps its versions under a set of rules.
-func (g *Graph) keeps(ctx context.Context, rules map[ids.Ino]namespace.KeepRule) map[*node]time.Duration {
+func (g *Graph) keeps(ctx context.Context, rules map[ids.Ino]retain.KeepRule) map[*node]time.Duration {
 	for _, dir := range slices.Sorted(maps.Keys(rules)) {
 		if rules[dir].Shortens() {
 			g.walk(ctx, g.load(dir), nil)
 		}
 	}
-	r := ruling{g, rules, map[ownedBy]namespace.KeepRule{}}
+	r := ruling{g, rules, map[ownedBy]retain.KeepRule{}}
 	parents := map[*node]bool{}
 	all := slices.SortedFunc(maps.Values(g.nodes), func(a, b *node) int { return cmp.Compare(a.ino, b.ino) })
 	for _, n := range all {
@@ -80,7 +81,7 @@ func (g *Graph) keeps(ctx context.Context, rules map[ids.Ino]namespace.KeepRule)
 	for _, n := range all {
 		g.load(n.ino)
 		named := n.nlink > 0 || slices.ContainsFunc(n.former, func(l link) bool { return !l.onlySnapshot })
-		if (named || parents[n]) && (n.exists || namespace.HorizonOf(g.names, n.ino) != namespace.Erased) {
+		if (named || parents[n]) && (n.exists || retain.HorizonOf(g.names, n.ino) != retain.Erased) {
 			keeps[n] = r.rule(n, n.uid).Keep
 		}
 	}
@@ -101,12 +102,12 @@ func (g *Graph) keeps(ctx context.Context, rules map[ids.Ino]namespace.KeepRule)
 
 // horizon returns the horizon that discards the versions of n that ended by cutoff, if there
 // are any.
-func (g *Graph) horizon(n *node, cutoff hlc.Timestamp) (h namespace.Horizon, ok bool) {
+func (g *Graph) horizon(n *node, cutoff hlc.Timestamp) (h retain.Horizon, ok bool) {
 	if n.Oldest == 0 || n.Oldest > cutoff {
 		return h, false
 	}
 	if !n.exists && n.Newest <= cutoff { // only Erased horizons merge, so wait for the last step of the deletion
-		return namespace.Erased, namespace.Deleted(g.names, n.ino)
+		return retain.Erased, namespace.Deleted(g.names, n.ino)
 	}
 	before := g.retained.First(min(n.Newest, cutoff))
 	if before > cutoff {
@@ -127,9 +128,9 @@ type Plan struct {
 // Expire plans to enforce the rules at now. The graph must be that of Root, and must have all
 // operations of the namespace up to Cutoff(now, 0). Expire fails if ctx ends or the index fails.
 func (g *Graph) Expire(ctx context.Context, now hlc.Timestamp) (Plan, error) {
-	plan, rules := Plan{Due: hlc.Latest}, namespace.KeepRules(g.names)
+	plan, rules := Plan{Due: hlc.Latest}, retain.KeepRules(g.names)
 	keeps, limits := g.keeps(ctx, rules), g.orphanLimits()
-	var files, dirs []namespace.InodeHorizon
+	var files, dirs []retain.InodeHorizon
 	for _, ino := range slices.Sorted(maps.Keys(g.nodes)) {
 		n := g.nodes[ino]
 		if n.Oldest == 0 || keeps[n] == retention.Forever {
@@ -138,22 +139,22 @@ func (g *Graph) Expire(ctx context.Context, now hlc.Timestamp) (Plan, error) {
 		cutoff := min(Cutoff(now, keeps[n]), cmp.Or(limits[n], hlc.Latest))
 		h, ok := g.horizon(n, cutoff)
 		if ok && n.dir {
-			dirs = append(dirs, namespace.InodeHorizon{Ino: ino, Horizon: h})
+			dirs = append(dirs, retain.InodeHorizon{Ino: ino, Horizon: h})
 		} else if ok {
-			files = append(files, namespace.InodeHorizon{Ino: ino, Horizon: h})
+			files = append(files, retain.InodeHorizon{Ino: ino, Horizon: h})
 		}
 		if cutoff != limits[n] && (h.Before < n.Newest || !ok) { // only an operation lifts a limit
 			plan.Due = min(plan.Due, now+min(max(n.Oldest-cutoff, 0), hlc.Latest-now))
 		}
 	}
-	for _, horizons := range [][]namespace.InodeHorizon{g.fillGaps(files), dirs} { // the rules are found by the names
-		for batch := range slices.Chunk(horizons, namespace.MaxTrim) {
-			plan.Ops = append(plan.Ops, namespace.Expire{Cutoff: Cutoff(now, 0), Inodes: batch})
+	for _, horizons := range [][]retain.InodeHorizon{g.fillGaps(files), dirs} { // the rules are found by the names
+		for batch := range slices.Chunk(horizons, retain.MaxTrim) {
+			plan.Ops = append(plan.Ops, retain.Expire{Cutoff: Cutoff(now, 0), Inodes: batch})
 		}
 	}
 	for _, dir := range slices.Sorted(maps.Keys(rules)) {
 		if n := g.load(dir); !n.exists && n.Oldest == 0 {
-			plan.Ops = append(plan.Ops, namespace.SetKeep{Dir: dir, Remove: true})
+			plan.Ops = append(plan.Ops, retain.SetKeep{Dir: dir, Remove: true})
 		}
 	}
 	return plan, cmp.Or(ctx.Err(), g.x.Err())
@@ -181,19 +182,19 @@ const maxGap = 64
 
 // fillGaps also erases the unused numbers between erased inodes, so that their horizons merge into
 // one record. Placing a file in a group skips numbers.
-func (g *Graph) fillGaps(horizons []namespace.InodeHorizon) (filled []namespace.InodeHorizon) {
+func (g *Graph) fillGaps(horizons []retain.InodeHorizon) (filled []retain.InodeHorizon) {
 	var previous ids.Ino // the last inode that horizons has erased
 	for _, h := range horizons {
-		if h.Horizon == namespace.Erased {
+		if h.Horizon == retain.Erased {
 			erased := func(ino ids.Ino) bool {
-				return ino == previous || namespace.HorizonOf(g.names, ino) == namespace.Erased
+				return ino == previous || retain.HorizonOf(g.names, ino) == retain.Erased
 			}
 			low := h.Ino - 1
 			for h.Ino-low <= maxGap && g.nodes[low] == nil && !erased(low) && namespace.Deleted(g.names, low) {
 				low--
 			}
 			for ino := low + 1; ino < h.Ino && erased(low); ino++ {
-				filled = append(filled, namespace.InodeHorizon{Ino: ino, Horizon: namespace.Erased})
+				filled = append(filled, retain.InodeHorizon{Ino: ino, Horizon: retain.Erased})
 			}
 			previous = h.Ino
 		}
@@ -203,18 +204,18 @@ func (g *Graph) fillGaps(horizons []namespace.InodeHorizon) (filled []namespace.
 }
 
 // Op returns the operation that a query of TopicPreview is about.
-func (q *Query) Op() namespace.SetKeep {
-	return namespace.SetKeep{Dir: q.Dir, UID: q.Caller.UID, Keep: q.Keep, Remove: q.Remove}
+func (q *Query) Op() retain.SetKeep {
+	return retain.SetKeep{Dir: q.Dir, UID: q.Caller.UID, Keep: q.Keep, Remove: q.Remove}
 }
 
 // Preview answers TopicPreview at now. The graph must be that of Root, and Survey.Before the Cutoff
 // of the rule that q.Dir would follow. visible is a graph of the same parts for the caller.
 func (g *Graph) Preview(ctx context.Context, q Query, now hlc.Timestamp, visible *Graph) (*Preview, *Tree, error) {
-	rules := namespace.KeepRules(g.names)
+	rules := retain.KeepRules(g.names)
 	all := g.newTree(ctx, Query{Root: q.Root, Dir: q.Dir}, false)
 	before := g.keeps(ctx, rules)
 	if delete(rules, q.Dir); !q.Remove {
-		rules[q.Dir] = namespace.KeepRule{Keep: q.Keep, UID: q.Caller.UID, Since: hlc.Latest - 1}
+		rules[q.Dir] = retain.KeepRule{Keep: q.Keep, UID: q.Caller.UID, Since: hlc.Latest - 1}
 	}
 	after := g.keeps(ctx, rules)
 

@@ -15,12 +15,13 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/tests/testenv"
 )
 
 func (w *world) keep(uid uint32, dir string, keep time.Duration) {
 	w.Helper()
-	w.must(namespace.SetKeep{Dir: w.ino(dir), UID: uid, Keep: keep})
+	w.must(retain.SetKeep{Dir: w.ino(dir), UID: uid, Keep: keep})
 }
 
 func TestExpiry(t *testing.T) {
@@ -32,7 +33,7 @@ func TestExpiry(t *testing.T) {
 	for _, p := range files {
 		w.write(ann, p, mib)
 	}
-	w.must(namespace.Snapshot{Name: "s"})
+	w.must(retain.Snapshot{Name: "s"})
 	snapshot := w.now
 	for _, p := range files {
 		w.write(ann, p, 2*mib)
@@ -58,7 +59,7 @@ func TestExpiry(t *testing.T) {
 	if due := time.Duration(plan.Due - w.now); len(plan.Ops) > 0 || due < 58*time.Minute || due > time.Hour {
 		t.Errorf("a second pass has %d operations, and the next is due in %v", len(plan.Ops), due)
 	}
-	w.must(namespace.RemoveSnapshot{Name: "s"})
+	w.must(retain.RemoveSnapshot{Name: "s"})
 	w.expire(time.Hour)
 	if got := w.du(w.query(Root, "/s"))["."]; got != (size{4, 2}) {
 		t.Errorf("with an open file that is deleted: %v", got)
@@ -76,7 +77,7 @@ func TestExpiry(t *testing.T) {
 	w.remove("/s/f", "/s/hour/f", "/s/hour", "/s")
 	w.expire(2 * time.Hour)
 	w.expire(0)
-	if rules := namespace.KeepRules(w.names()); len(rules) > 0 {
+	if rules := retain.KeepRules(w.names()); len(rules) > 0 {
 		t.Errorf("deleted directories leave the rules %v", rules)
 	}
 	w.wantDu("deleted", w.query(Root, "/"), map[string]size{".": {2, 3}, "other": {2, 3}})
@@ -103,18 +104,18 @@ func TestWhoSetsRules(t *testing.T) {
 	w := newWorld(t)
 	w.mkdir(ann, "/a")
 	for i, step := range []struct {
-		op   namespace.SetKeep
+		op   retain.SetKeep
 		want errs.Kind
 	}{
-		{namespace.SetKeep{UID: bob}, errs.NotPermitted},
-		{namespace.SetKeep{UID: ann, Remove: true}, errs.NotFound},
-		{namespace.SetKeep{UID: ann}, errs.OK},
-		{namespace.SetKeep{UID: bob, Remove: true}, errs.NotPermitted},
-		{namespace.SetKeep{Keep: -1}, errs.Invalid},
-		{namespace.SetKeep{Keep: time.Hour}, errs.OK},
-		{namespace.SetKeep{UID: ann}, errs.NotPermitted},
-		{namespace.SetKeep{UID: ann, Remove: true}, errs.NotPermitted},
-		{namespace.SetKeep{Remove: true}, errs.OK},
+		{retain.SetKeep{UID: bob}, errs.NotPermitted},
+		{retain.SetKeep{UID: ann, Remove: true}, errs.NotFound},
+		{retain.SetKeep{UID: ann}, errs.OK},
+		{retain.SetKeep{UID: bob, Remove: true}, errs.NotPermitted},
+		{retain.SetKeep{Keep: -1}, errs.Invalid},
+		{retain.SetKeep{Keep: time.Hour}, errs.OK},
+		{retain.SetKeep{UID: ann}, errs.NotPermitted},
+		{retain.SetKeep{UID: ann, Remove: true}, errs.NotPermitted},
+		{retain.SetKeep{Remove: true}, errs.OK},
 	} {
 		step.op.Dir = w.ino("/a")
 		if kind, _ := w.do(step.op); kind != step.want {
@@ -128,7 +129,7 @@ func TestPreview(t *testing.T) {
 	w := newWorld(t)
 	w.mkdir(ann, "/a", "/a/sub")
 	w.write(ann, "/a/held", 8*mib)
-	w.must(namespace.Snapshot{Name: "s"})
+	w.must(retain.Snapshot{Name: "s"})
 	for range 2 {
 		w.write(ann, "/a/sub/f", mib)
 		w.write(bob, "/a/foreign", 4*mib)
@@ -182,7 +183,7 @@ func TestHorizonsMerge(t *testing.T) {
 		}
 	}
 	rows := 0
-	namespace.HorizonRows(w.names(), nil, func(_, _ []byte) bool { rows++; return true })
+	retain.HorizonRows(w.names(), nil, func(_, _ []byte) bool { rows++; return true })
 	if rows != 2 {
 		t.Errorf("%d horizon records, want those of the directory and of all files", rows)
 	}

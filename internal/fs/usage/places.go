@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A Finder finds the paths of current directories for the caller of a query.
@@ -108,7 +109,7 @@ func (f *Finder) Quotas() (all []Quota) {
 // Rules returns the keep rules at, below and above Query.Dir, by path. prefix is that of the paths.
 func (f *Finder) Rules(prefix string) []control.KeepRule {
 	all := []control.KeepRule{}
-	for dir, rule := range namespace.KeepRules(f.names) {
+	for dir, rule := range retain.KeepRules(f.names) {
 		if place, ok := f.Find(dir); ok {
 			all = append(all, control.KeepRule{
 				Path: path.Join(prefix, place.String()), Keep: rule.Keep, UID: rule.UID, Since: rule.Since,
@@ -126,7 +127,7 @@ func (f *Finder) Keep() time.Duration {
 	}
 	inode, _ := namespace.Stat(f.names, f.q.Dir)
 	for _, dir := range f.above[1:] {
-		if rule, ok := namespace.GetKeepRule(f.names, dir); ok && (rule.UID == 0 || rule.UID == inode.UID) {
+		if rule, ok := retain.GetKeepRule(f.names, dir); ok && (rule.UID == 0 || rule.UID == inode.UID) {
 			return rule.Keep
 		}
 	}

@@ -38,7 +38,7 @@ type Query struct {
 	// For TopicSnapshots, which lists those of Dir.
 	Above, Below bool // also those of the directories above it, or below it
 	Sizes        bool // measure what they hold at and below Dir
-	Protected    bool // only those that are protected; see namespace.SnapshotAttr
+	Protected    bool // only those that are protected; see retain.SnapshotAttr
 
 	// For TopicPreview: the rule to set on Dir, or its removal.
 	Keep   time.Duration

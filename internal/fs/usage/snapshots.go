@@ -8,13 +8,14 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // Snapshots answers TopicSnapshots without sizes. It reads nothing of the files.
 func (f *Finder) Snapshots() (all []Snapshot) {
-	var found []namespace.SnapshotInfo
+	var found []retain.SnapshotInfo
 	if f.q.Below {
-		found = slices.DeleteFunc(namespace.AllSnapshots(f.names), func(s namespace.SnapshotInfo) bool {
+		found = slices.DeleteFunc(retain.AllSnapshots(f.names), func(s retain.SnapshotInfo) bool {
 			return slices.Contains(f.above, s.Dir)
 		})
 	}
@@ -49,7 +50,7 @@ func (g *Graph) MeasureSnapshots(ctx context.Context, q Query, all []Snapshot) e
 	if q.Root != ids.RootIno { // of a snapshot of the whole filesystem, the mount learns only its own part
 		b := g.newTree(ctx, Query{Root: q.Root, Dir: q.Dir}, false)
 		counts = func(s Share) bool {
-			return namespace.SnapshotAt(g.names, s.Snapshot) != ids.RootIno || b.placeShare(s) != nowhere
+			return retain.SnapshotAt(g.names, s.Snapshot) != ids.RootIno || b.placeShare(s) != nowhere
 		}
 	}
 	for _, s := range g.shares {

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/tests/testenv"
 )
 
@@ -51,7 +52,7 @@ func TestCostFollowsSubtree(t *testing.T) {
 				w.write(ann, fmt.Sprint("/left/f", k), mib)
 			}
 		}
-		w.must(namespace.Snapshot{Name: "s"})
+		w.must(retain.Snapshot{Name: "s"})
 		w.remove("/d/f0")
 		dir, file := w.query(user(ann), "/d"), w.query(user(ann), "/")
 		file.Name = []byte("f0-0")
@@ -81,11 +82,11 @@ func TestSubtreeAgreesWithScan(t *testing.T) {
 			}
 			return p
 		}
-		w.must(namespace.SetPolicy{Policy: retention.Policy{All: 100}})
+		w.must(retain.SetPolicy{Policy: retention.Policy{All: 100}})
 		for i := range 400 {
 			if seed%2 == 0 && i%10 == 0 {
 				w.snapshotOf(somePath(), fmt.Sprint("s", i))
-				w.must(namespace.Thin{Now: hlc.Latest})
+				w.must(retain.Thin{Now: hlc.Latest})
 			}
 			p, rename := somePath(), w.renameOp(somePath(), somePath())
 			ops := []namespace.Op{
@@ -121,8 +122,8 @@ func TestSubtreeAgreesWithScan(t *testing.T) {
 // snapshotOf takes a snapshot of a path, if that is a directory, and sets its scope.
 func (w *world) snapshotOf(path, name string) {
 	if dir, _ := namespace.Stat(w.names(), w.ino(path)); dir.IsDir() {
-		w.must(namespace.Snapshot{Dir: w.ino(path), Name: name})
-		holds := namespace.Holds(w.names())
+		w.must(retain.Snapshot{Dir: w.ino(path), Name: name})
+		holds := retain.Holds(w.names())
 		w.must(check(namespace.PlanScope(w.names(), holds[len(holds)-1], w.Context().Err))[0])
 	}
 }
@@ -149,8 +150,8 @@ func TestSizeOfDirectorySnapshot(t *testing.T) {
 	w.snapshotOf("/d", "s")
 	w.must(w.renameOp("/d/sub", "/sub"))
 	w.remove("/d/f", "/sub/f", "/e/f")
-	w.must(namespace.SetPolicy{Policy: retention.Policy{All: 1}})
-	w.must(namespace.Thin{Now: hlc.Latest})
+	w.must(retain.SetPolicy{Policy: retention.Policy{All: 1}})
+	w.must(retain.Thin{Now: hlc.Latest})
 	w.wantDu("after expiry", w.query(user(ann), "/"), map[string]size{".": {0, 3}, "d": {0, 1}, "sub": {0, 2}, "e": {}})
 	below := w.query(user(bob), "/")
 	below.Below = true

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A Survey asks a replica for the contents of its data shards.
@@ -101,12 +102,8 @@ func newClaim(ino ids.Ino, why reason, snapshot hlc.Timestamp) claim {
 // A meter classifies the versions in one index, and adds up their bytes.
 type meter struct {
 	Survey
-	names     index.Reader
-	policy    retention.Retained // without the snapshots
-	snapshots *namespace.Coverage
-
-	ino     ids.Ino // inode whose horizon is cached; the rows of an inode are adjacent
-	horizon namespace.Horizon
+	filter *retain.Filter
+	policy retention.Retained // without the snapshots
 
 	spans  map[ids.Ino]Span
 	shares map[string]*Share // by holders and snapshot
@@ -115,11 +112,11 @@ type meter struct {
 
 func newMeter(s Survey, names index.Reader) *meter {
 	m := &meter{
-		Survey: s, names: names, snapshots: namespace.NewCoverage(names),
+		Survey: s, filter: retain.RulesOf(names).Filter(),
 		spans: map[ids.Ino]Span{}, shares: map[string]*Share{},
 	}
-	_, m.policy = namespace.Retained(names)
-	points := namespace.SnapshotTimes(names)
+	_, m.policy = retain.Retained(names)
+	points := retain.SnapshotTimes(names)
 	m.policy.Points = slices.DeleteFunc(m.policy.Points, func(t hlc.Timestamp) bool {
 		_, found := slices.BinarySearch(points, t)
 		return found
@@ -128,23 +125,18 @@ func newMeter(s Survey, names index.Reader) *meter {
 }
 
 // classify returns the claim of a superseded version, or false if it only awaits garbage collection.
-// It agrees with budget.Filter.
 func (m *meter) classify(ino ids.Ino, v index.Version) (claim, bool) {
-	if ino != m.ino {
-		m.ino, m.horizon = ino, namespace.HorizonOf(m.names, ino)
-	}
+	row := retain.Row{Ino: ino, Key: v.Key, Since: v.Since, Until: v.Until}
 	var snapshot hlc.Timestamp
-	for at := range m.snapshots.Times(ino, v.Key, v.Since, v.Until) {
+	for at := range m.filter.Snapshots(row) {
 		if snapshot != 0 {
 			snapshot = several
 			break
 		}
 		snapshot = at
 	}
-	h := m.horizon
-	traversed := v.Since <= h.Before && m.policy.Any(h.Stable, h.Before)
 	switch {
-	case v.Until <= h.Before || !traversed && !m.policy.Any(v.Since, v.Until):
+	case !m.filter.KeepsFor(m.policy, row):
 		return newClaim(ino, inSnapshot, snapshot), snapshot != 0
 	case v.Until <= m.Before:
 		return newClaim(ino, old, snapshot), true
@@ -191,7 +183,7 @@ func (m *meter) part() Part {
 const maxReferences = 2 << 20
 
 // Measure returns the part that s asks for. x is the index of the replica. names is a fixed state
-// of the namespace, of which only namespace.RetentionRows and namespace.HorizonRows are used.
+// of the namespace, of which only retain.RetentionRows and retain.HorizonRows are used.
 // Measure may run while operations are applied. It fails if ctx ends or the index fails.
 func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader) (Part, error) {
 	return s.measure(ctx, x, names, maxReferences)

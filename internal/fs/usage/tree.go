@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // nowhere is the entry of an inode that a tree does not count.
@@ -110,7 +111,8 @@ func (b *treeBuilder) couldList(l link) bool {
 		return true
 	}
 	at, _ := b.retained.Resolve(l.until - 1)
-	for t := range b.meter.snapshots.Times(l.dir.ino, namespace.DirentKey(l.dir.ino, l.name), at+1, l.until) {
+	entry := retain.Row{Ino: l.dir.ino, Key: namespace.DirentKey(l.dir.ino, l.name), Since: at + 1, Until: l.until}
+	for t := range b.meter.filter.Snapshots(entry) {
 		at = max(at, t)
 	}
 	want := mayList

@@ -6,12 +6,14 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/fs/budget"
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/tests/testenv"
 )
 
@@ -142,9 +144,9 @@ func TestSnapshots(t *testing.T) {
 	w := newWorld(t)
 	w.write(ann, "/both", 1*mib)
 	w.write(ann, "/first", 2*mib)
-	w.must(namespace.Snapshot{Name: "z", Attr: namespace.SnapshotAttr{Mode: namespace.Directory.Mode(), UID: bob}})
+	w.must(retain.Snapshot{Name: "z", Attr: retain.SnapshotAttr{Mode: namespace.Directory.Mode(), UID: bob}})
 	w.write(ann, "/first", 4*mib)
-	w.must(namespace.Snapshot{Name: "a"})
+	w.must(retain.Snapshot{Name: "a"})
 	w.must(namespace.Unlink{Parent: ids.RootIno, Name: "both"}) // it may still be open
 	want := func(what string, want ...size) {
 		t.Helper()
@@ -159,11 +161,36 @@ func TestSnapshots(t *testing.T) {
 		}
 	}
 	want("while the policy retains everything", size{2, 0}, size{})
-	w.must(namespace.SetPolicy{Policy: retention.Policy{All: time.Second}})
+	w.must(retain.SetPolicy{Policy: retention.Policy{All: time.Second}})
 	w.now += hlc.Timestamp(time.Minute)
-	w.must(namespace.Thin{Now: w.now})
+	w.must(retain.Thin{Now: w.now})
 	want("after expiry", size{2, 2}, size{})
-	w.must(namespace.RemoveSnapshot{Name: "a"})
-	w.must(namespace.Thin{Now: w.now})
+	w.must(retain.RemoveSnapshot{Name: "a"})
+	w.must(retain.Thin{Now: w.now})
 	want("alone", size{3, 3})
+}
+
+// A survey and a census agree until files share data; see the package documentation.
+func TestSurveyAndCensus(t *testing.T) {
+	w := newWorld(t)
+	wantCensus := func(mibs int64) {
+		t.Helper()
+		survey := budget.Survey{Shards: []ids.Subgroup{shard}, Cutoff: w.now, Limit: 1000}
+		census := budget.NewCensus(w.x, w.now)
+		census.Add(check(survey.Measure(t.Context(), w.x, w.names(), nil)))
+		check(0, census.Finish(t.Context()))
+		if got := census.Total() / mib; got != mibs {
+			t.Errorf("the census has %d MiB of history, want %d", got, mibs)
+		}
+	}
+	w.write(ann, "/original", 4*mib)
+	w.write(ann, "/original", 4*mib)
+	w.wantDu("an overwritten file", w.query(Root, "/"), map[string]size{".": {4, 4}})
+	wantCensus(4)
+
+	w.write(bob, "/copy", 0)
+	w.data(contents.Clone{Src: w.ino("/original"), Dst: w.ino("/copy"), Len: 4 * mib}, 0)
+	w.write(bob, "/copy", 4*mib)
+	w.wantDu("an overwritten copy", w.query(Root, "/"), map[string]size{".": {8, 4}})
+	wantCensus(8)
 }

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // checkReuse is how long one check of retention serves further copies. It is a small part of the
@@ -60,7 +61,7 @@ func (fs *FS) CloneSource(
 			return from, err
 		}
 	}
-	if !namespace.ContentsRetained(check.names, src, at) {
+	if !retain.RulesOf(check.names).Readable(src, at, retain.Contents) {
 		return from, errs.CrossDevice
 	}
 	return contents.Source{Shard: shard, At: at, Checked: check.at}, check.names.Err()

@@ -7,6 +7,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // A ChangeCounter counts the operations that may have changed the state. A result must not be cached
@@ -41,7 +42,7 @@ func (fs *FS) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op 
 	if sub == ids.Namespace && namespace.IsLeaseOp(op) {
 		return
 	}
-	if sub == ids.Namespace && namespace.IsLockNote(op) {
+	if sub == ids.Namespace && locks.IsLockNote(op) {
 		fs.locks.onNote(op)
 		return
 	}

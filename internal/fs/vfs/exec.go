@@ -6,7 +6,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // The kernel refuses to write to a running program (ETXTBSY), but knows only those of its own
@@ -24,8 +24,8 @@ func (fs *FS) beginExec(ctx context.Context, h *Handle) {
 	}
 	fs.locks.listen()
 	h.execOwner = fs.locks.tickets.Add(1)
-	lock := namespace.Lock{Owner: fs.locks.lockOwner(h.execOwner), Flock: true, End: namespace.MaxLockEnd}
-	op := namespace.SetLock{Ino: h.File.Ino | namespace.ExecLock, Lock: lock}
+	lock := locks.Lock{Owner: fs.locks.lockOwner(h.execOwner), Flock: true, End: locks.MaxEnd}
+	op := locks.SetLock{Ino: h.File.Ino | locks.ExecLock, Lock: lock}
 	_, _ = fs.ops.submit(ctx, ids.Namespace, op.Encode(), nil, SubmitOptions{})
 }
 
@@ -34,9 +34,9 @@ func (fs *FS) endExec(h *Handle) {
 	if h.execOwner == 0 {
 		return
 	}
-	op := namespace.Unlock{
-		Ino: h.File.Ino | namespace.ExecLock, Owner: fs.locks.lockOwner(h.execOwner), Flock: true,
-		End: namespace.MaxLockEnd,
+	op := locks.Unlock{
+		Ino: h.File.Ino | locks.ExecLock, Owner: fs.locks.lockOwner(h.execOwner), Flock: true,
+		End: locks.MaxEnd,
 	}
 	fs.locks.retryInBackground(h, func() error {
 		_, err := fs.ops.do(fs.ctx, ids.Namespace, op.Encode())
@@ -47,22 +47,22 @@ func (fs *FS) endExec(h *Handle) {
 // checkNotRunning returns errs.TextBusy if another node executes the file. The caller has just read
 // the current namespace.
 func (fs *FS) checkNotRunning(ctx index.Scope, f *File) error {
-	number := f.Ino | namespace.ExecLock
+	number := f.Ino | locks.ExecLock
 	current := true
-	res, err := fs.locks.confirm(ctx, number, func() (namespace.LockResult, error) {
+	res, err := fs.locks.confirm(ctx, number, func() (locks.Result, error) {
 		if !current {
 			if _, err := fs.Reads.Newest(ctx); err != nil {
-				return namespace.LockResult{}, err
+				return locks.Result{}, err
 			}
 		}
 		current = false
 		r := fs.store.Applied(ctx, ids.Namespace)
-		for _, l := range namespace.Locks(r, number) {
+		for _, l := range locks.Held(r, number) {
 			if l.Owner.Node != fs.store.Self() && !fs.store.Silent(l.Owner.Node) {
-				return namespace.LockResult{Holder: l}, nil
+				return locks.Result{Holder: l}, nil
 			}
 		}
-		return namespace.LockResult{Granted: true}, r.Err()
+		return locks.Result{Granted: true}, r.Err()
 	})
 	if err == nil && !res.Granted {
 		return errs.New(errs.TextBusy, "inode %d is being executed on another node", f.Ino)

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A File is an inode of any type, in the current state or at a timestamp, that the kernel knows. The
@@ -219,10 +220,10 @@ func (sr *StateReader) checkNotLost(ctx context.Context, f *File) error {
 	return err
 }
 
-// CheckPurged fails with ErrPurged if IsPurged holds for a file.
+// CheckPurged fails with retain.ErrPurged if IsPurged holds for a file.
 func (sr *StateReader) CheckPurged(ctx index.Scope, f *File) error {
 	if sr.IsPurged(ctx, f.Ino, cmp.Or(f.At, hlc.Latest)) {
-		return ErrPurged
+		return retain.ErrPurged
 	}
 	return ctx.ReadErr()
 }

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // close(2) does not wait for the RELEASE that ends a flock(2) or OFD lock. So a program can close a file and tell
@@ -31,7 +32,7 @@ import (
 const (
 	// askInterval is how often a question is repeated, because a note can be lost.
 	askInterval = 250 * time.Millisecond
-	// answerWithin is the time after which a holder answers with namespace.NoteBusy.
+	// answerWithin is the time after which a holder answers with locks.NoteBusy.
 	answerWithin = 2 * askInterval
 	// An asker gives up after maxUnanswered questions in a row without any answer, or after maxQuestions in all. It
 	// counts questions rather than time, so that a stall of the namespace does not count against the holder.
@@ -63,13 +64,13 @@ type muteHolder struct {
 type question struct {
 	to         ids.NodeID
 	unanswered atomic.Int32  // repetitions since the last answer
-	settled    chan struct{} // closed by namespace.NoteSettled
+	settled    chan struct{} // closed by locks.NoteSettled
 }
 
 // confirm calls try until that finds no conflict, or the lock of a mount that has settled the file since confirm began.
 func (t *lockTable) confirm(
-	ctx context.Context, ino ids.Ino, try func() (namespace.LockResult, error),
-) (namespace.LockResult, error) {
+	ctx context.Context, ino ids.Ino, try func() (locks.Result, error),
+) (locks.Result, error) {
 	settled := map[ids.NodeID]bool{}
 	for {
 		res, err := try()
@@ -86,7 +87,7 @@ func (t *lockTable) confirm(
 
 // settle waits until the mount of a holder has released the locks under a number whose descriptors are closed, or
 // has failed to do so in time. It returns ErrPostponed if this mount pauses.
-func (t *lockTable) settle(ctx context.Context, ino ids.Ino, holder namespace.LockOwner) error {
+func (t *lockTable) settle(ctx context.Context, ino ids.Ino, holder locks.Owner) error {
 	paused := t.pause.started()
 	return WaitKillable(ctx, func(ctx context.Context) (err error) {
 		limited, cancel := context.WithCancelCause(ctx)
@@ -111,8 +112,8 @@ func (t *lockTable) settle(ctx context.Context, ino ids.Ino, holder namespace.Lo
 }
 
 // ask is settle for another mount.
-func (t *lockTable) ask(ctx context.Context, ino ids.Ino, holder namespace.LockOwner) error {
-	note := namespace.LockNote{Ino: ino, From: t.store.Self(), To: holder.Node, Ticket: rand.Uint64()}
+func (t *lockTable) ask(ctx context.Context, ino ids.Ino, holder locks.Owner) error {
+	note := locks.LockNote{Ino: ino, From: t.store.Self(), To: holder.Node, Ticket: rand.Uint64()}
 	q := t.questions.add(note)
 	defer t.questions.remove(note)
 	for range maxQuestions {
@@ -146,7 +147,7 @@ func (t *lockTable) ask(ctx context.Context, ino ids.Ino, holder namespace.LockO
 }
 
 // sendNote submits a note and waits for its delivery. The note does not wait for the mount's writes.
-func (t *lockTable) sendNote(ctx context.Context, note namespace.LockNote) error {
+func (t *lockTable) sendNote(ctx context.Context, note locks.LockNote) error {
 	call, err := t.store.Submit(AsBackground(ctx), ids.Namespace, note.Encode(), nil, SubmitOptions{})
 	if err != nil {
 		return err
@@ -176,25 +177,25 @@ func (t *lockTable) resubscribe() {
 	}
 }
 
-// onNote handles an encoded namespace.LockNote. It does not block.
+// onNote handles an encoded locks.LockNote. It does not block.
 func (t *lockTable) onNote(encoded []byte) {
 	op, _ := namespace.Decode(encoded)
-	note, ok := op.(namespace.LockNote)
+	note, ok := op.(locks.LockNote)
 	if !ok || note.To != t.store.Self() {
 		return
 	}
 	t.questions.heard(note)
-	if note.Kind == namespace.NoteQuestion && t.questions.answering.Load() < maxAnswering {
+	if note.Kind == locks.NoteQuestion && t.questions.answering.Load() < maxAnswering {
 		t.questions.answering.Add(1)
 		go t.answer(note)
 	}
 }
 
-func (t *lockTable) answer(q namespace.LockNote) {
+func (t *lockTable) answer(q locks.LockNote) {
 	defer t.questions.answering.Add(-1)
-	note := namespace.LockNote{Kind: namespace.NoteBusy, Ino: q.Ino, From: q.To, To: q.From, Ticket: q.Ticket}
+	note := locks.LockNote{Kind: locks.NoteBusy, Ino: q.Ino, From: q.To, To: q.From, Ticket: q.Ticket}
 	if t.awaitCloses(t.ctx, q.Ino, answerWithin) {
-		note.Kind = namespace.NoteSettled
+		note.Kind = locks.NoteSettled
 	}
 	_ = t.sendNote(t.ctx, note) // the asker repeats its question
 }
@@ -204,8 +205,8 @@ func (t *lockTable) answer(q namespace.LockNote) {
 func (t *lockTable) awaitCloses(ctx context.Context, ino ids.Ino, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if ino&namespace.HistoricalLock == 0 {
-		ino &^= namespace.ExecLock
+	if ino&locks.HistoricalLock == 0 {
+		ino &^= locks.ExecLock
 	}
 	if t.kernel.AwaitReleases(ctx, ino) != nil {
 		return false
@@ -226,7 +227,7 @@ func newLockQuestions() *lockQuestions {
 	}
 }
 
-func (s *lockQuestions) add(note namespace.LockNote) *question {
+func (s *lockQuestions) add(note locks.LockNote) *question {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	q := &question{to: note.To, settled: make(chan struct{})}
@@ -234,17 +235,17 @@ func (s *lockQuestions) add(note namespace.LockNote) *question {
 	return q
 }
 
-func (s *lockQuestions) remove(note namespace.LockNote) {
+func (s *lockQuestions) remove(note locks.LockNote) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.open, note.Ticket)
 }
 
 // heard records a note for this mount.
-func (s *lockQuestions) heard(note namespace.LockNote) {
+func (s *lockQuestions) heard(note locks.LockNote) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if note.Kind != namespace.NoteBusy && !s.mute[note.From].stalls {
+	if note.Kind != locks.NoteBusy && !s.mute[note.From].stalls {
 		delete(s.mute, note.From)
 	}
 	q := s.open[note.Ticket]
@@ -252,20 +253,20 @@ func (s *lockQuestions) heard(note namespace.LockNote) {
 		return
 	}
 	q.unanswered.Store(0)
-	if note.Kind == namespace.NoteSettled {
+	if note.Kind == locks.NoteSettled {
 		close(q.settled)
 		delete(s.open, note.Ticket)
 	}
 }
 
-func (s *lockQuestions) isMute(holder namespace.LockOwner) bool {
+func (s *lockQuestions) isMute(holder locks.Owner) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.mute[holder.Node]
 	return m.incarnation == holder.Incarnation && time.Now().Before(m.until)
 }
 
-func (s *lockQuestions) markMute(holder namespace.LockOwner, stalls bool) {
+func (s *lockQuestions) markMute(holder locks.Owner, stalls bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()

@@ -12,23 +12,24 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // sentNotes returns the notes that the filesystem sends from now on.
-func (fs *testFS) sentNotes() <-chan namespace.LockNote {
-	notes := make(chan namespace.LockNote, 1000)
+func (fs *testFS) sentNotes() <-chan locks.LockNote {
+	notes := make(chan locks.LockNote, 1000)
 	fs.store.OnApply(func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, encoded []byte) {
 		fs.OnApply(sub, origin, at, encoded)
-		if sub == ids.Namespace && origin == vfstest.Self && namespace.IsLockNote(encoded) {
+		if sub == ids.Namespace && origin == vfstest.Self && locks.IsLockNote(encoded) {
 			op, _ := namespace.Decode(encoded)
-			notes <- op.(namespace.LockNote)
+			notes <- op.(locks.LockNote)
 		}
 	})
 	return notes
 }
 
-func (fs *testFS) receiveNote(kind namespace.NoteKind, from ids.NodeID, h *vfs.Handle, ticket uint64) {
-	note := namespace.LockNote{Kind: kind, Ino: h.File.Ino, From: from, To: vfstest.Self, Ticket: ticket}
+func (fs *testFS) receiveNote(kind locks.NoteKind, from ids.NodeID, h *vfs.Handle, ticket uint64) {
+	note := locks.LockNote{Kind: kind, Ino: h.File.Ino, From: from, To: vfstest.Self, Ticket: ticket}
 	fs.store.MustFrom(from, ids.Namespace, note.Encode())
 }
 
@@ -48,8 +49,8 @@ func TestHolderSettlesBeforeAnswer(t *testing.T) {
 	}
 	outcome <- context.DeadlineExceeded
 	outcome <- nil
-	for released, want := range []namespace.NoteKind{namespace.NoteBusy, namespace.NoteSettled} {
-		fs.receiveNote(namespace.NoteQuestion, vfstest.Other, h, 7)
+	for released, want := range []locks.NoteKind{locks.NoteBusy, locks.NoteSettled} {
+		fs.receiveNote(locks.NoteQuestion, vfstest.Other, h, 7)
 		if got := <-notes; got.Kind != want || got.Ticket != 7 || len(fs.holders(h)) != 1-released {
 			t.Fatalf("the answer is %+v, and the holders are %v", got, fs.holders(h))
 		}
@@ -65,16 +66,16 @@ func TestAskerWaitsForHolder(t *testing.T) {
 	result := make(chan error, 1)
 	go func() { result <- fs.TryLock(fs.caller(), lockOf(h, 5)) }()
 	ticket := (<-notes).Ticket
-	fs.receiveNote(namespace.NoteSettled, vfstest.Other+1, h, ticket)
-	fs.receiveNote(namespace.NoteSettled, vfstest.Other, h, ticket+1)
-	fs.receiveNote(namespace.NoteBusy, vfstest.Other, h, ticket)
+	fs.receiveNote(locks.NoteSettled, vfstest.Other+1, h, ticket)
+	fs.receiveNote(locks.NoteSettled, vfstest.Other, h, ticket+1)
+	fs.receiveNote(locks.NoteBusy, vfstest.Other, h, ticket)
 	select {
 	case err := <-result:
 		t.Fatalf("the request has ended without the holder's answer: %v", err)
 	case <-notes:
 	}
 	unlock()
-	fs.receiveNote(namespace.NoteSettled, vfstest.Other, h, ticket)
+	fs.receiveNote(locks.NoteSettled, vfstest.Other, h, ticket)
 	must(t, <-result)
 }
 
@@ -111,7 +112,7 @@ func TestReusedOwnerInheritsNoLock(t *testing.T) {
 	req := lockOf(fs.open(closed.File, unix.O_RDWR), 5)
 	req.End = 9
 	must(t, fs.TryLock(fs.caller(), req))
-	if locks := namespace.Locks(fs.store.Rows(ids.Namespace), closed.File.Ino); len(locks) != 1 || locks[0].End != 9 {
+	if locks := locks.Held(fs.store.Rows(ids.Namespace), closed.File.Ino); len(locks) != 1 || locks[0].End != 9 {
 		t.Errorf("the locks are %+v", locks)
 	}
 }

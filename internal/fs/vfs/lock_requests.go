@@ -6,13 +6,13 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // A LockRequest is a request to lock or unlock a file. Only the ID of its Owner is set.
 type LockRequest struct {
 	Handle *Handle
-	namespace.Lock
+	locks.Lock
 }
 
 // mayRelease reports whether the request can give up a lock that its owner holds: by a downgrade,
@@ -28,10 +28,10 @@ func (req *LockRequest) registerOwner(ctx context.Context) {
 }
 
 // TestLock returns a lock that conflicts with a request, if there is one.
-func (fs *FS) TestLock(ctx context.Context, req LockRequest) (holder namespace.Lock, found bool, err error) {
+func (fs *FS) TestLock(ctx context.Context, req LockRequest) (holder locks.Lock, found bool, err error) {
 	req.Owner = fs.locks.lockOwner(req.Owner.ID)
-	test := namespace.TestLock{Ino: req.Handle.lockIno, Lock: req.Lock}.Encode()
-	res, err := fs.locks.confirm(ctx, req.Handle.lockIno, func() (namespace.LockResult, error) {
+	test := locks.TestLock{Ino: req.Handle.lockIno, Lock: req.Lock}.Encode()
+	res, err := fs.locks.confirm(ctx, req.Handle.lockIno, func() (locks.Result, error) {
 		return fs.locks.lockResult(ctx, test)
 	})
 	return res.Holder, err == nil && !res.Granted, err
@@ -40,7 +40,7 @@ func (fs *FS) TestLock(ctx context.Context, req LockRequest) (holder namespace.L
 // TryLock acquires a lock, or fails with errs.WouldBlock.
 func (fs *FS) TryLock(ctx context.Context, req LockRequest) error {
 	req.Owner = fs.locks.lockOwner(req.Owner.ID)
-	res, err := fs.locks.confirm(ctx, req.Handle.lockIno, func() (namespace.LockResult, error) {
+	res, err := fs.locks.confirm(ctx, req.Handle.lockIno, func() (locks.Result, error) {
 		return fs.locks.tryLock(ctx, &req)
 	})
 	if err == nil && !res.Granted {
@@ -72,7 +72,7 @@ func (fs *FS) Unlock(ctx context.Context, req LockRequest) error {
 	if err := fs.locks.beforeRelease(ctx); err != nil {
 		return err
 	}
-	op := namespace.Unlock{
+	op := locks.Unlock{
 		Ino: req.Handle.lockIno, Owner: fs.locks.lockOwner(req.Owner.ID), Flock: req.Flock, Start: req.Start,
 		End: req.End,
 	}

@@ -8,14 +8,14 @@ import (
 	"sync"
 
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // A LockSet holds write locks on whole files for a command that changes them without opening them. They
 // conflict with the locks of both fcntl(2) and flock(2). A LockSet is safe for concurrent use.
 type LockSet struct {
 	table *lockTable
-	owner namespace.LockOwner
+	owner locks.Owner
 	pid   uint32
 
 	mu    sync.Mutex
@@ -28,14 +28,14 @@ func (fs *FS) NewLockSet(pid uint32) *LockSet {
 }
 
 // TryLock locks a file, or returns a lock that conflicts. It does not wait for the holder.
-func (s *LockSet) TryLock(ctx context.Context, ino ids.Ino) (holder *namespace.Lock, _ error) {
+func (s *LockSet) TryLock(ctx context.Context, ino ids.Ino) (holder *locks.Lock, _ error) {
 	if err := s.table.awaitReady(ctx); err != nil {
 		return nil, err
 	}
 	s.set(ino, false) // a request that fails may still take effect
 	for _, flock := range []bool{false, true} {
-		lock := namespace.Lock{Owner: s.owner, Flock: flock, Exclusive: true, End: namespace.MaxLockEnd, PID: s.pid}
-		if res, err := s.table.requestLock(ctx, namespace.SetLock{Ino: ino, Lock: lock}); err != nil {
+		lock := locks.Lock{Owner: s.owner, Flock: flock, Exclusive: true, End: locks.MaxEnd, PID: s.pid}
+		if res, err := s.table.requestLock(ctx, locks.SetLock{Ino: ino, Lock: lock}); err != nil {
 			return nil, err
 		} else if !res.Granted {
 			return &res.Holder, nil
@@ -59,7 +59,7 @@ func (s *LockSet) Has(ino ids.Ino) bool {
 }
 
 // Owns reports whether a lock belongs to the set.
-func (s *LockSet) Owns(l namespace.Lock) bool { return l.Owner == s.owner }
+func (s *LockSet) Owns(l locks.Lock) bool { return l.Owner == s.owner }
 
 // Unlock releases the locks on some files, and waits for that. After an error they remain for Close.
 func (s *LockSet) Unlock(ctx context.Context, inos []ids.Ino) (err error) {

@@ -11,7 +11,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // lockTable is this mount's client for cluster-wide file locks (U10). The locks themselves are in
@@ -62,7 +62,7 @@ func retry(ctx context.Context, do func() error) {
 // run releases the locks of this node's earlier incarnations and mounts. New lock requests wait
 // until that is submitted.
 func (t *lockTable) run(ctx context.Context) {
-	op := namespace.ReleaseNode{Node: t.store.Self(), Incarnation: t.store.Incarnation()}
+	op := locks.ReleaseNode{Node: t.store.Self(), Incarnation: t.store.Incarnation()}
 	retry(ctx, func() error {
 		_, err := t.store.Submit(ctx, ids.Namespace, op.Encode(), nil, SubmitOptions{})
 		if err == nil {
@@ -74,7 +74,7 @@ func (t *lockTable) run(ctx context.Context) {
 
 // onApply wakes the waiters if a namespace operation changed locks.
 func (t *lockTable) onApply(op []byte) {
-	if t.waiting.Load() > 0 && namespace.ChangesLocks(op) {
+	if t.waiting.Load() > 0 && locks.ChangesLocks(op) {
 		t.wakeWaiters()
 	}
 }
@@ -94,8 +94,8 @@ func (t *lockTable) changed() <-chan struct{} {
 	return t.wake
 }
 
-func (t *lockTable) lockOwner(id uint64) namespace.LockOwner {
-	return namespace.LockOwner{Node: t.store.Self(), Incarnation: t.store.Incarnation(), ID: id}
+func (t *lockTable) lockOwner(id uint64) locks.Owner {
+	return locks.Owner{Node: t.store.Self(), Incarnation: t.store.Incarnation(), ID: id}
 }
 
 // beforeRelease submits what was written through mappings, of any file, before a lock can pass to
@@ -107,12 +107,12 @@ func (t *lockTable) beforeRelease(ctx context.Context) error {
 	return t.kernel.WriteBack(ctx)
 }
 
-func (t *lockTable) lockResult(ctx context.Context, op []byte) (namespace.LockResult, error) {
+func (t *lockTable) lockResult(ctx context.Context, op []byte) (locks.Result, error) {
 	res, err := t.ops.do(ctx, ids.Namespace, op)
 	if err != nil {
-		return namespace.LockResult{}, err
+		return locks.Result{}, err
 	}
-	return namespace.DecodeLockResult(res.Body)
+	return locks.DecodeResult(res.Body)
 }
 
 // awaitReady waits until run lets new lock requests go ahead.
@@ -128,7 +128,7 @@ func (t *lockTable) awaitReady(ctx context.Context) error {
 }
 
 // tryLock acquires a lock unless it conflicts with another.
-func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (namespace.LockResult, error) {
+func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (locks.Result, error) {
 	err := t.awaitReady(ctx)
 	if err == nil && req.Handle.File.state().lockOwners.usedOther(req.Owner.ID, req.Handle) {
 		// The kernel may have given the ID of a closed file to a new one, which must not inherit the old locks.
@@ -138,10 +138,10 @@ func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (namespace.Lo
 		err = t.beforeRelease(ctx)
 	}
 	if err != nil {
-		return namespace.LockResult{}, err
+		return locks.Result{}, err
 	}
 	req.registerOwner(ctx) // first, so that a concurrent close releases the lock
-	res, err := t.requestLock(ctx, namespace.SetLock{Ino: req.Handle.lockIno, Lock: req.Lock})
+	res, err := t.requestLock(ctx, locks.SetLock{Ino: req.Handle.lockIno, Lock: req.Lock})
 	if res.Granted {
 		t.finishAcquire(ctx, req)
 	}
@@ -151,7 +151,7 @@ func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (namespace.Lo
 // requestLock submits a lock request and returns its result. It revokes conflicting locks of nodes
 // that have long been unreachable. Their other locks stay, so their applications keep the
 // uncontended ones if the node returns.
-func (t *lockTable) requestLock(ctx context.Context, op namespace.SetLock) (namespace.LockResult, error) {
+func (t *lockTable) requestLock(ctx context.Context, op locks.SetLock) (locks.Result, error) {
 	t.listen()
 	for {
 		res, err := t.lockResult(ctx, op.Encode())
@@ -160,7 +160,7 @@ func (t *lockTable) requestLock(ctx context.Context, op namespace.SetLock) (name
 			return res, err
 		}
 		t.log.Warn("lock holder is unreachable; revoking its lock", "holder", l.Owner.Node, "inode", op.Ino)
-		free := namespace.Unlock{Ino: op.Ino, Owner: l.Owner, Flock: l.Flock, Start: l.Start, End: l.End}
+		free := locks.Unlock{Ino: op.Ino, Owner: l.Owner, Flock: l.Flock, Start: l.Start, End: l.End}
 		if _, err := t.ops.do(ctx, ids.Namespace, free.Encode()); err != nil {
 			return res, err
 		}
@@ -177,7 +177,7 @@ func (t *lockTable) finishAcquire(ctx context.Context, req *LockRequest) {
 // waitLock queues for a lock until it is granted or the caller gets any signal. detect enables deadlock
 // detection. It returns ErrPostponed if the mount pauses.
 func (t *lockTable) waitLock(ctx index.Scope, req *LockRequest, detect bool) error {
-	op := namespace.SetLock{
+	op := locks.SetLock{
 		Ino: req.Handle.lockIno, Lock: req.Lock, Wait: true, Ticket: t.tickets.Add(1), Detect: detect,
 	}
 	recheck := time.NewTicker(holderCheckInterval)
@@ -199,7 +199,7 @@ func (t *lockTable) waitLock(ctx index.Scope, req *LockRequest, detect bool) err
 				return t.abandonWait(req, &op, err)
 			}
 			// Read before waiting: a remote namespace reports changes only to records that were read.
-			queued := namespace.IsWaiting(r, req.Handle.lockIno, req.Lock.Owner, op.Ticket)
+			queued := locks.IsWaiting(r, req.Handle.lockIno, req.Lock.Owner, op.Ticket)
 			if err := r.Err(); err != nil {
 				return t.abandonWait(req, &op, err)
 			}
@@ -224,8 +224,8 @@ func (t *lockTable) waitLock(ctx index.Scope, req *LockRequest, detect bool) err
 }
 
 // cancelWait leaves the queue. It returns nil if the lock was granted first.
-func (t *lockTable) cancelWait(ctx context.Context, req *LockRequest, op *namespace.SetLock) error {
-	res, err := t.lockResult(ctx, namespace.CancelLock{Ino: op.Ino, Owner: op.Lock.Owner, Ticket: op.Ticket}.Encode())
+func (t *lockTable) cancelWait(ctx context.Context, req *LockRequest, op *locks.SetLock) error {
+	res, err := t.lockResult(ctx, locks.CancelLock{Ino: op.Ino, Owner: op.Lock.Owner, Ticket: op.Ticket}.Encode())
 	switch {
 	case err != nil:
 		return t.abandonWait(req, op, err)
@@ -239,7 +239,7 @@ func (t *lockTable) cancelWait(ctx context.Context, req *LockRequest, op *namesp
 // abandonWait returns cause, and cancels in the background a request that may still be queued
 // because the caller was killed or the quorum was lost. Otherwise the lock could be granted without
 // a holder. If the file has been closed by then, it also releases any lock granted meanwhile.
-func (t *lockTable) abandonWait(req *LockRequest, op *namespace.SetLock, cause error) error {
+func (t *lockTable) abandonWait(req *LockRequest, op *locks.SetLock, cause error) error {
 	h, owner := req.Handle, op.Lock.Owner
 	t.retryInBackground(h, func() error {
 		l := &h.File.mutableState().lockOwners
@@ -247,7 +247,7 @@ func (t *lockTable) abandonWait(req *LockRequest, op *namespace.SetLock, cause e
 			return err
 		}
 		defer l.releaseMu.Unlock()
-		cancel := namespace.CancelLock{Ino: op.Ino, Owner: owner, Ticket: op.Ticket}
+		cancel := locks.CancelLock{Ino: op.Ino, Owner: owner, Ticket: op.Ticket}
 		_, err := t.ops.submit(t.ctx, ids.Namespace, cancel.Encode(), nil, SubmitOptions{})
 		if err == nil && !l.has(owner.ID) {
 			_, err = t.unlockAll(t.ctx, h, owner.ID)
@@ -277,9 +277,9 @@ func (t *lockTable) unlockAll(ctx context.Context, h *Handle, owner uint64) (las
 }
 
 // submitUnlock is unlockAll for an owner that has written nothing through a mapping.
-func (t *lockTable) submitUnlock(ctx context.Context, ino ids.Ino, owner namespace.LockOwner) (last Call, _ error) {
+func (t *lockTable) submitUnlock(ctx context.Context, ino ids.Ino, owner locks.Owner) (last Call, _ error) {
 	for _, whole := range []bool{false, true} {
-		op := namespace.Unlock{Ino: ino, Owner: owner, Flock: whole, End: namespace.MaxLockEnd}
+		op := locks.Unlock{Ino: ino, Owner: owner, Flock: whole, End: locks.MaxEnd}
 		call, err := t.ops.submit(ctx, ids.Namespace, op.Encode(), nil, SubmitOptions{})
 		if err != nil {
 			return nil, err

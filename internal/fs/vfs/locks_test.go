@@ -11,21 +11,21 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // lockOf returns the request of an owner for an exclusive lock on a whole file.
 func lockOf(h *vfs.Handle, owner uint64) vfs.LockRequest {
 	return vfs.LockRequest{
 		Handle: h,
-		Lock:   namespace.Lock{Owner: namespace.LockOwner{ID: owner}, Exclusive: true, End: namespace.MaxLockEnd},
+		Lock:   locks.Lock{Owner: locks.Owner{ID: owner}, Exclusive: true, End: locks.MaxEnd},
 	}
 }
 
 // holders returns the owners of the locks on a file.
-func (fs *testFS) holders(h *vfs.Handle) (all []namespace.LockOwner) {
+func (fs *testFS) holders(h *vfs.Handle) (all []locks.Owner) {
 	must(fs.t, fs.store.Drain(fs.t.Context()))
-	for _, l := range namespace.Locks(fs.store.Rows(ids.Namespace), h.File.Ino) {
+	for _, l := range locks.Held(fs.store.Rows(ids.Namespace), h.File.Ino) {
 		all = append(all, l.Owner)
 	}
 	return all
@@ -35,10 +35,10 @@ func (fs *testFS) holders(h *vfs.Handle) (all []namespace.LockOwner) {
 func (fs *testFS) lockRemotely(h *vfs.Handle) (unlock func()) {
 	l := lockOf(h, 1).Lock
 	l.Owner.Node, l.Owner.Incarnation = vfstest.Other, 3
-	fs.store.MustFrom(vfstest.Other, ids.Namespace, namespace.SetLock{Ino: h.File.Ino, Lock: l}.Encode())
+	fs.store.MustFrom(vfstest.Other, ids.Namespace, locks.SetLock{Ino: h.File.Ino, Lock: l}.Encode())
 	return func() {
 		fs.store.MustFrom(vfstest.Other, ids.Namespace,
-			namespace.Unlock{Ino: h.File.Ino, Owner: l.Owner, End: l.End}.Encode())
+			locks.Unlock{Ino: h.File.Ino, Owner: l.Owner, End: l.End}.Encode())
 	}
 }
 
@@ -46,8 +46,8 @@ func (fs *testFS) lockRemotely(h *vfs.Handle) (unlock func()) {
 func (fs *testFS) queue(ctx context.Context, h *vfs.Handle) (result <-chan error, isQueued func() bool) {
 	done, ticket := make(chan error, 1), fs.LastTicket()+1
 	go func() { done <- fs.Lock(index.NewScope(ctx), lockOf(h, 5), func() bool { return true }) }()
-	owner := namespace.LockOwner{Node: vfstest.Self, Incarnation: 1, ID: 5}
-	isQueued = func() bool { return namespace.IsWaiting(fs.store.Rows(ids.Namespace), h.File.Ino, owner, ticket) }
+	owner := locks.Owner{Node: vfstest.Self, Incarnation: 1, ID: 5}
+	isQueued = func() bool { return locks.IsWaiting(fs.store.Rows(ids.Namespace), h.File.Ino, owner, ticket) }
 	eventually(fs.t, "the request is queued", isQueued)
 	return done, isQueued
 }

@@ -16,6 +16,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // The namespace enforces the file count of a quota. The mount enforces its byte limit, because
@@ -355,7 +356,7 @@ func (q *quotaEnforcer) admit(ctx index.Scope, f *File, id ids.Quota, bytes, off
 // drain waits until the shards count all writes that this node has submitted for a quota.
 func (q *quotaEnforcer) drain(ctx context.Context, id ids.Quota) error {
 	submitted := q.flow(id).submitted
-	if _, err := q.ops.do(ctx, ids.Namespace, namespace.NoOp()); err != nil {
+	if _, err := q.ops.do(ctx, ids.Namespace, locks.NoOp()); err != nil {
 		return err
 	}
 	if err := q.catchUp(ctx); err != nil {

@@ -69,7 +69,7 @@ func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier 
 		}
 	}
 	at := index.TimestampOf(r)
-	thinned := fs.Reads.CheckThinned(ctx, f.Ino, at, namespace.Intact)
+	thinned := fs.Reads.CheckThinned(ctx, f.Ino, at)
 	if KindOf(thinned) == errs.Stale && f.Live() && fs.Reads.IsCurrent(ctx, sub, at) {
 		thinned = nil // the newest state of an idle group can be older than the file's horizon
 	}

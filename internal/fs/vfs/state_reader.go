@@ -2,6 +2,7 @@ package vfs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -13,6 +14,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // StateReader reads the replicated state on behalf of requests.
@@ -242,24 +244,31 @@ func (sr *StateReader) ReadFile(
 	return length, nil
 }
 
-// CheckThinned fails with errs.Stale if a history budget has left less than need of an inode at a
-// timestamp. Callers check after reading. Pins do not protect against thinning, because a user
-// could otherwise exceed any budget by keeping old versions open.
-func (sr *StateReader) CheckThinned(ctx index.Scope, ino ids.Ino, at hlc.Timestamp, need namespace.Visibility) error {
-	if namespace.VisibilityAt(RulesAt(ctx, sr.store, at), ino, at) <= need {
-		return ctx.ReadErr()
+// CheckReadable is retain.Rules.Check for commands, for which pins do not count. It also fails if a
+// read of ctx has. Callers check after reading.
+func (sr *StateReader) CheckReadable(ctx index.Scope, ino ids.Ino, at hlc.Timestamp, need retain.Need) error {
+	return cmp.Or(RulesAt(ctx, sr.store, at).Check(ino, at, need), ctx.ReadErr())
+}
+
+// Readable reports whether CheckReadable succeeds.
+func (sr *StateReader) Readable(ctx index.Scope, ino ids.Ino, at hlc.Timestamp, need retain.Need) bool {
+	return sr.CheckReadable(ctx, ino, at, need) == nil
+}
+
+// CheckThinned fails with errs.Stale unless an inode is retain.Intact at a timestamp. Unlike
+// CheckReadable it accepts an expired timestamp, as a reader of the current state must: the newest
+// state of an idle group can be older than anything that the policy retains.
+func (sr *StateReader) CheckThinned(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) error {
+	if RulesAt(ctx, sr.store, at).Visibility(ino, at) != retain.Intact {
+		return retain.ErrDiscarded(ino, at)
 	}
-	return errs.New(errs.Stale,
-		"inode %d at %v was discarded by a budget or a rule, or is outside of a snapshot: see dfs retention", ino, at)
+	return ctx.ReadErr()
 }
 
-// Intact reports whether no history budget has affected an inode at a timestamp.
+// Intact reports whether CheckThinned succeeds.
 func (sr *StateReader) Intact(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) bool {
-	return sr.CheckThinned(ctx, ino, at, namespace.Intact) == nil
+	return sr.CheckThinned(ctx, ino, at) == nil
 }
-
-// ErrPurged is the error for contents that IsPurged reports.
-var ErrPurged = errs.New(errs.Stale, "its contents were erased by dfs purge")
 
 // IsPurged reports whether the contents of a file at a timestamp are purged. Callers check after
 // reading, and after history.CheckRetained, which brings the namespace up to date.
@@ -267,7 +276,7 @@ func (sr *StateReader) IsPurged(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) 
 	if _, isBackup := sr.store.(Backup); isBackup { // its present may precede a purge in the same round
 		at = min(at, sr.store.Physical())
 	}
-	return namespace.Purged(RulesAt(ctx, sr.store, at), ino, at)
+	return RulesAt(ctx, sr.store, at).Purged(ino, at)
 }
 
 // CatchUp returns once OnApply and Applied reflect every operation on subs that was acknowledged

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // Store is the mount's interface to the storage engine of its node, in production package fsstore.
@@ -206,16 +207,16 @@ type Archive interface {
 type Backup interface {
 	// RulesAt returns the state of the namespace that judges a timestamp.
 	RulesAt(at hlc.Timestamp) index.Reader
-	// RetainedForEntry is namespace.RetainedForEntry by the rules of all rounds.
+	// RetainedForEntry is retain.RetainedForEntry by the rules of all rounds.
 	RetainedForEntry(retained retention.Retained, dir, ino ids.Ino, until hlc.Timestamp) retention.Retained
 }
 
-// RulesAt returns the state to pass to namespace.Preserved, VisibilityAt and Purged for a timestamp; see Backup.
-func RulesAt(ctx index.Scope, store Replica, at hlc.Timestamp) index.Reader {
+// RulesAt returns the rules that judge a timestamp; see Backup.
+func RulesAt(ctx index.Scope, store Replica, at hlc.Timestamp) retain.Rules {
 	if backup, ok := store.(Backup); ok {
-		return backup.RulesAt(at)
+		return retain.RulesOf(backup.RulesAt(at))
 	}
-	return store.Applied(ctx, ids.Namespace)
+	return retain.RulesOf(store.Applied(ctx, ids.Namespace))
 }
 
 // Events lets the mount observe the engine.

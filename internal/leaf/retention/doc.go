@@ -1,5 +1,5 @@
 // Package retention computes which timestamps remain available for historical reads. It is pure
-// arithmetic. Package namespace replicates the result, so that all nodes agree on it, and each node
+// arithmetic. Package retain replicates the result, so that all nodes agree on it, and each node
 // independently garbage-collects data that is invisible at every retained timestamp.
 //
 // All timestamps from Retained.From onwards are retained. Before that, only individual retention

@@ -20,13 +20,16 @@ const (
 
 // Policy specifies how much history to retain.
 type Policy struct {
-	All  time.Duration // every timestamp up to this age is retained
-	Thin []Tier        // periodic retention points for older history
+	All  time.Duration `cbor:"1,keyasint,omitempty"` // every timestamp up to this age is retained
+	Thin []Tier        `cbor:"2,keyasint,omitempty"` // periodic retention points for older history
 }
 
 // A Tier retains one timestamp per period Every, up to the age For. Periods are aligned to the Unix
 // epoch, so days begin at midnight UTC.
-type Tier struct{ Every, For time.Duration }
+type Tier struct {
+	Every time.Duration `cbor:"1,keyasint,omitempty"`
+	For   time.Duration `cbor:"2,keyasint,omitempty"`
+}
 
 const day = 24 * time.Hour
 

@@ -6,7 +6,7 @@ import (
 	"dfs/internal/fs/usage"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // Accounts is the use of the quotas, and what the history budgets have done.
@@ -32,7 +32,7 @@ func (t *Tasks) Accounts(ctx context.Context) *Accounts {
 		return nil
 	}
 	a, names := &Accounts{Quotas: report.Quotas}, r.Index.At(ids.Namespace, hlc.Latest)
-	namespace.Producers(names, func(_ namespace.Producer, s namespace.ProducerState) {
+	retain.Producers(names, func(_ retain.Producer, s retain.ProducerState) {
 		if a.Thinned, a.ThinnedAt = a.Thinned+s.Thinned, max(a.ThinnedAt, s.ThinnedAt); s.Refused {
 			a.Refused++
 		}

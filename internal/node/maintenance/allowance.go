@@ -8,6 +8,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/remote"
@@ -42,7 +43,7 @@ func (t *Tasks) serveAllowance(ctx context.Context, r *group.Replica, q allowanc
 	a := allowance{
 		Total: share(t.clusterLimit(names, census.Total()).Bytes, census.Total()), Quotas: map[ids.Quota]int64{},
 	}
-	if owners := t.cfg.Router.Routes().Owner; owners != nil && namespace.GetBudget(names).Bytes == 0 {
+	if owners := t.cfg.Router.Routes().Owner; owners != nil && retain.GetBudget(names).Bytes == 0 {
 		var used int64
 		if part := census.ByGroup(owners)[q.Group]; part != nil {
 			used = part.Total()

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/group"
 )
@@ -124,11 +125,11 @@ func (w *worker) enforce(ctx context.Context, gauges map[ids.Group]reading, last
 	if groups, _ := w.cfg.Router.Owners(); len(groups) > 1 && owners != nil {
 		if len(gauges) < len(groups) { // the history that caused a refusal may be in a missing group
 			plan.Ops = slices.DeleteFunc(plan.Ops, func(op namespace.Op) bool {
-				refuse, ok := op.(namespace.Refuse)
+				refuse, ok := op.(retain.Refuse)
 				return ok && !refuse.Refused
 			})
 		}
-		if namespace.GetBudget(names).Bytes == 0 {
+		if retain.GetBudget(names).Bytes == 0 {
 			last.limitGroups(census.ByGroup(owners), &plan)
 		}
 	}
@@ -162,7 +163,7 @@ func (t *tally) limitGroups(parts map[ids.Group]*budget.Census, plan *budget.Pla
 		own := part.Plan(limit)
 		plan.Headroom = min(plan.Headroom, own.Headroom)
 		for _, op := range own.Ops {
-			if _, ok := op.(namespace.Trim); ok {
+			if _, ok := op.(retain.Trim); ok {
 				plan.Ops = append(plan.Ops, op)
 			}
 		}
@@ -172,7 +173,7 @@ func (t *tally) limitGroups(parts map[ids.Group]*budget.Census, plan *budget.Pla
 // applyHook returns an engine callback that detects budget changes and dropped shards, and reports
 // the enforcements that are worth logging.
 func (w *worker) applyHook(enforcements chan<- namespace.Op) func(ids.Subgroup, ids.NodeID, hlc.Timestamp, []byte) {
-	logged := map[namespace.Producer]hlc.Timestamp{}
+	logged := map[retain.Producer]hlc.Timestamp{}
 	return func(sub ids.Subgroup, _ ids.NodeID, at hlc.Timestamp, encoded []byte) {
 		if group.IsDrop(encoded) && w.State(sub) == group.Absent {
 			w.drops.Add(1)
@@ -187,8 +188,8 @@ func (w *worker) applyHook(enforcements chan<- namespace.Op) func(ids.Subgroup, 
 		if namespace.ChangesBudgets(encoded) {
 			w.reconfigured.Store(true)
 		}
-		if op := namespace.DecodeEnforcement(encoded); op != nil {
-			if trim, ok := op.(namespace.Trim); ok {
+		if op := retain.DecodeEnforcement(encoded); op != nil {
+			if trim, ok := op.(retain.Trim); ok {
 				if at-logged[trim.Producer] < hlc.Timestamp(thinningLogPeriod) {
 					return
 				}
@@ -221,11 +222,11 @@ func (w *worker) logEnforcement(op namespace.Op) {
 		return
 	}
 	switch op := op.(type) {
-	case namespace.Trim:
+	case retain.Trim:
 		p, _ := describeProducer(names, finder, w.cfg.MountPoint, op.Producer)
 		w.Logger.Warn("thinned history that exceeded its budget; see dfs retention",
 			"producer", p.Name(), "total_thinned", config.Size(p.Thinned>>10<<10))
-	case namespace.Refuse:
+	case retain.Refuse:
 		p, _ := describeProducer(names, finder, w.cfg.MountPoint, op.Producer)
 		name := p.Name()
 		if op.Refused {

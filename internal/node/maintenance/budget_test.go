@@ -8,7 +8,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 const testBudget = 8 * versionSize
@@ -19,7 +19,7 @@ func (w *world) history() *control.History {
 	return h
 }
 
-func (w *world) refused() bool { return namespace.GetProducer(w.names(), namespace.Producer{}).Refused }
+func (w *world) refused() bool { return retain.GetProducer(w.names(), retain.Producer{}).Refused }
 
 // churn writes n versions.
 func (f file) churn(n int) {
@@ -43,7 +43,7 @@ func TestBudgetThins(t *testing.T) {
 				h.Producers[0].Thinned < 20*versionSize || h.Producers[0].Refused {
 				w.Errorf("group %d: the history is %+v", g, h)
 			}
-			if horizon := namespace.HorizonOf(w.names(), quiet.ino); horizon.Before != 0 {
+			if horizon := retain.HorizonOf(w.names(), quiet.ino); horizon.Before != 0 {
 				w.Errorf("the quiet file was thinned: %+v", horizon)
 			}
 			busy.expectVersion(hlc.Latest, "29")
@@ -93,7 +93,7 @@ func TestBudgetRefuses(t *testing.T) {
 		heal()
 		for name, at := range times {
 			f.expectVersion(at, name)
-			w.do(namespace.RemoveSnapshot{Name: name})
+			w.do(retain.RemoveSnapshot{Name: name})
 		}
 		if w.pass(3 * recheckPeriod); w.refused() {
 			w.Errorf("writes are refused with the history %+v", w.history())
@@ -109,7 +109,7 @@ func TestBudgetWhileGroupIsDown(t *testing.T) {
 		w.pass(time.Second)
 		w.cutOff()
 		f.churn(30) // calls for a census before the group is known to be down
-		if w.pass(2 * gaugeTimeout); namespace.HorizonOf(w.names(), f.ino).Before == 0 {
+		if w.pass(2 * gaugeTimeout); retain.HorizonOf(w.names(), f.ino).Before == 0 {
 			w.Error("the file was not thinned")
 		}
 	})

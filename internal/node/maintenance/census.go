@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/remote"
@@ -99,7 +100,7 @@ func (t *Tasks) survey(ctx context.Context, r *group.Replica, g ids.Group, q sur
 // clusterLimit returns the cluster's budget, given the size of its history in bytes.
 func (t *Tasks) clusterLimit(names index.Reader, history int64) budget.Limit {
 	space := t.cfg.Capacity()
-	return budget.ClusterLimit(namespace.GetBudget(names).Bytes, history, space.Total, space.Free)
+	return budget.ClusterLimit(retain.GetBudget(names).Bytes, history, space.Total, space.Free)
 }
 
 // The request of reportMethod is the caller's mount point.
@@ -134,7 +135,7 @@ func (t *Tasks) describeHistory(
 	out := &control.History{
 		Bytes: census.Total(), Snapshots: census.Snapshots, Producers: []control.Producer{},
 		Budget:    t.clusterLimit(names, census.Total()).Bytes,
-		Automatic: namespace.GetBudget(names).Bytes == 0, Directories: finder.Rules(prefix),
+		Automatic: retain.GetBudget(names).Bytes == 0, Directories: finder.Rules(prefix),
 	}
 	for _, p := range census.AllProducers() {
 		d, shown := describeProducer(names, finder, prefix, p)
@@ -157,9 +158,9 @@ func (t *Tasks) describeHistory(
 
 // describeProducer returns the replicated state of a producer, and whether finder shows it.
 func describeProducer(
-	names index.Reader, finder *usage.Finder, prefix string, p namespace.Producer,
+	names index.Reader, finder *usage.Finder, prefix string, p retain.Producer,
 ) (_ control.Producer, shown bool) {
-	s := namespace.GetProducer(names, p)
+	s := retain.GetProducer(names, p)
 	out := control.Producer{Quota: p.Quota, Thinned: int64(s.Thinned), ThinnedAt: s.ThinnedAt, Refused: s.Refused}
 	if p.Quota == 0 {
 		out.UID = &p.UID

@@ -14,7 +14,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/internal/leaf/tasks"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/gc"
 	"dfs/shards/group"
 )
@@ -33,7 +33,7 @@ const (
 
 // An erasureScope says what an erasure covers. It is the label of a gc.Erasure.
 type erasureScope struct {
-	purges uint64        // namespace.Purges
+	purges uint64        // retain.Purges
 	moves  uint64        // changes with each move of a shard, which may bring purged data along
 	at     hlc.Timestamp // when the erasure began
 	reach  time.Duration // see reachOf
@@ -97,8 +97,8 @@ func (w *worker) scheduleErasure(ctx context.Context, copied index.Reader, reste
 	if names == nil {
 		names = w.Engine.Applied(ids.Namespace)
 	}
-	policy, retained := namespace.Retained(names)
-	last, next := w.lastErasure(), erasureScope{purges: namespace.Purges(names), at: w.now(), reach: reachOf(policy)}
+	policy, retained := retain.Retained(names)
+	last, next := w.lastErasure(), erasureScope{purges: retain.Purges(names), at: w.now(), reach: reachOf(policy)}
 	if last.at == 0 && w.Engine.Serving() { // the log is empty
 		e.erased.Store(&next.purges)
 	}
@@ -110,7 +110,7 @@ func (w *worker) scheduleErasure(ctx context.Context, copied index.Reader, reste
 	}
 	for ino := range e.defragmented.Range {
 		e.defragmented.Delete(ino)
-		if namespace.Purged(names, ino.(ids.Ino), hlc.Latest) {
+		if retain.RulesOf(names).Purged(ino.(ids.Ino), hlc.Latest) {
 			e.copied, e.active = true, nil
 		}
 	}
@@ -178,7 +178,7 @@ func (w *worker) reportErasures(ctx context.Context) {
 		if !isNews(least, most, ok) {
 			return
 		}
-		op := namespace.ReportErasure{Node: w.Engine.Self(), Purges: least, Nodes: w.Engine.Members()}
+		op := retain.ReportErasure{Node: w.Engine.Self(), Purges: least, Nodes: w.Engine.Members()}
 		_, err := w.submit(ctx, ids.Namespace, op.Encode())
 		reported, known = least, err == nil
 	})

@@ -7,7 +7,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // erased returns how many purges a replica claims to have erased.
@@ -22,8 +22,8 @@ func (w *world) erased(g ids.Group) uint64 {
 // purge purges the history of a file.
 func (f file) purge() {
 	f.pass(time.Millisecond)
-	files := []namespace.PurgedFile{{Ino: f.ino, Before: hlc.FromTime(time.Now())}}
-	f.do(namespace.Purge{PurgeRequest: namespace.PurgeRequest{ID: uint64(f.ino), Path: "f", Total: 1}, Files: files})
+	files := []retain.PurgedFile{{Ino: f.ino, Before: hlc.FromTime(time.Now())}}
+	f.do(retain.Purge{PurgeRequest: retain.PurgeRequest{ID: uint64(f.ino), Path: "f", Total: 1}, Files: files})
 }
 
 // awaitErased waits until the file's group claims to have erased a purge.

@@ -15,7 +15,7 @@ import (
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/streams"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/gc"
 	"dfs/shards/group"
@@ -34,7 +34,7 @@ type gcRoots struct {
 	retained retention.Retained
 	pins     retention.Pins
 	trims    uint64
-	holds    hlc.Timestamp // see namespace.HoldsChanged
+	holds    hlc.Timestamp // see retain.HoldsChanged
 	stamp    uint64        // of the node's copy of the rules, if the run uses it
 	drops    uint64        // see worker.drops
 
@@ -91,9 +91,9 @@ func (w *worker) roots(ctx context.Context) (current gcRoots, copied index.Reade
 		rules := w.settledRules(ctx)
 		names, copied, current.stamp = rules, rules, rules.stamp
 	}
-	_, current.retained = namespace.Retained(names)
-	current.pins, current.trims = namespace.ExpiredPins(names), namespace.GetBudget(names).Trims
-	current.holds = namespace.HoldsChanged(names)
+	_, current.retained = retain.Retained(names)
+	current.pins, current.trims = retain.ExpiredPins(names), retain.GetBudget(names).Trims
+	current.holds = retain.HoldsChanged(names)
 	return current, copied
 }
 
@@ -166,7 +166,7 @@ func (w *worker) runGC(ctx context.Context) {
 		current.retained, current.trims = s.Retained, s.Trims
 		if copied == nil { // the run has used the durable state, which may be older
 			durable := w.Index.At(ids.Namespace, s.Durable)
-			current.pins, current.holds = namespace.ExpiredPins(durable), namespace.HoldsChanged(durable)
+			current.pins, current.holds = retain.ExpiredPins(durable), retain.HoldsChanged(durable)
 		}
 		last = lastRun{
 			gcRoots: current, began: began, idleUntil: time.Now().Add(idle),

@@ -8,7 +8,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards"
 )
 
@@ -35,7 +35,7 @@ func TestExpiredDataIsFreed(t *testing.T) {
 				w.Errorf("group %d reports the collection %+v", g, gc)
 			}
 
-			w.do(namespace.RemoveSnapshot{Name: "s"})
+			w.do(retain.RemoveSnapshot{Name: "s"})
 			w.pass(2 * minErasurePeriod)
 			f.expectStored(false, "snapshot")
 			f.expectVersion(hlc.Latest, "current")

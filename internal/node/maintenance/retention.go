@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/retention"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 )
@@ -49,11 +50,11 @@ func (w *worker) thin(ctx context.Context) error {
 	if namespace.IsUnused(names) { // it has nothing to expire, and stays fit to receive a backup
 		return nil
 	}
-	policy, kept, next := namespace.PreviewThin(names, now)
+	policy, kept, next := retain.PreviewThin(names, namespace.TreeOf(names), now)
 	if !thinDue(policy, kept, next, time.Since(w.started)) || !w.leads() {
 		return nil
 	}
-	_, err := w.submit(ctx, ids.Namespace, namespace.Thin{Now: now}.Encode())
+	_, err := w.submit(ctx, ids.Namespace, retain.Thin{Now: now}.Encode())
 	return err
 }
 
@@ -97,12 +98,12 @@ func serveRetention(_ context.Context, r *group.Replica, _ struct{}) (*control.R
 }
 
 func describeRetention(names index.Reader) *control.Retention {
-	policy, kept := namespace.Retained(names)
+	policy, kept := retain.Retained(names)
 	all, hourly, daily := policy.Durations()
 	out := &control.Retention{
 		Policy: control.Policy{All: all, Hourly: hourly, Daily: daily}, From: kept.From, Cuts: kept.Points,
 	}
-	for _, s := range namespace.AllSnapshots(names) {
+	for _, s := range retain.AllSnapshots(names) {
 		if s.Dir == ids.RootIno {
 			out.Snapshots = append(out.Snapshots, control.Snapshot{Name: s.Name, At: s.At})
 		} else {

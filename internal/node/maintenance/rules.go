@@ -15,7 +15,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 	"dfs/shards/statemachine"
@@ -120,24 +120,24 @@ func serveRules(ctx context.Context, r *group.Replica, q rulesRequest) (rulesPag
 // intact reports whether garbage collection cannot have removed any of the namespace's rows at t.
 func intact(r *group.Replica, t hlc.Timestamp) bool {
 	names := r.Index.At(ids.Namespace, hlc.Latest)
-	_, retained := namespace.Retained(names)
-	return t >= retained.From && t >= namespace.GetBudget(names).Cutoff
+	_, retained := retain.Retained(names)
+	return t >= retained.From && t >= retain.GetBudget(names).Cutoff
 }
 
-// readRules returns a page with at most limit of the namespace.HorizonRows.
+// readRules returns a page with at most limit of the retain.HorizonRows.
 func readRules(names index.Reader, q rulesRequest, limit int) (page rulesPage) {
 	var others []row
 	hash := fnv.New64a()
-	namespace.RetentionRows(names, func(key, value []byte) {
+	retain.RetentionRows(names, func(key, value []byte) {
 		others = append(others, row{bytes.Clone(key), bytes.Clone(value)})
 		hash.Write(key)
 		hash.Write(value)
 	})
-	hash.Write(binary.AppendUvarint(nil, namespace.Purges(names)))
+	hash.Write(binary.AppendUvarint(nil, retain.Purges(names)))
 	if page.Stamp = hash.Sum64(); page.Stamp == q.Stamp {
 		return page
 	}
-	namespace.HorizonRows(names, q.After, func(key, value []byte) bool {
+	retain.HorizonRows(names, q.After, func(key, value []byte) bool {
 		if page.More = limit <= 0; !page.More {
 			limit -= 1 + len(value)/rulesRowBytes
 			page.Rows = append(page.Rows, row{bytes.Clone(key), bytes.Clone(value)})

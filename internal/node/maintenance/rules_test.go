@@ -16,6 +16,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
@@ -54,8 +55,8 @@ func (s *state) create() ids.Ino {
 }
 
 func (s *state) trim(ino ids.Ino) {
-	h := namespace.InodeHorizon{Ino: ino, Horizon: namespace.Horizon{Before: s.now, Stable: s.now}}
-	s.apply(ids.Namespace, namespace.Trim{Cutoff: s.now, Inodes: []namespace.InodeHorizon{h}}.Encode(), 0)
+	h := retain.InodeHorizon{Ino: ino, Horizon: retain.Horizon{Before: s.now, Stable: s.now}}
+	s.apply(ids.Namespace, retain.Trim{Cutoff: s.now, Inodes: []retain.InodeHorizon{h}}.Encode(), 0)
 }
 
 // MT2: the namespace changes between the pages of a copy, and some pages fail.
@@ -69,7 +70,7 @@ func TestCopyOfRules(t *testing.T) {
 	busy := true
 	cache := ruleCache{fetch: func(_ context.Context, q rulesRequest) (rulesPage, error) {
 		if busy {
-			s.apply(ids.Namespace, namespace.Snapshot{Name: fmt.Sprint("s", s.now)}.Encode(), 0)
+			s.apply(ids.Namespace, retain.Snapshot{Name: fmt.Sprint("s", s.now)}.Encode(), 0)
 			if s.trim(inos[rng.IntN(len(inos))]); rng.IntN(5) == 0 {
 				return rulesPage{}, errs.Unavailable
 			}
@@ -82,8 +83,8 @@ func TestCopyOfRules(t *testing.T) {
 	for range 20 {
 		copied, _ := cache.since(t.Context(), s.now+1)
 		for _, ino := range inos {
-			before, known := namespace.HorizonOf(copied, ino).Before, namespace.SnapshotTimes(copied)
-			for _, at := range namespace.SnapshotTimes(names) {
+			before, known := retain.HorizonOf(copied, ino).Before, retain.SnapshotTimes(copied)
+			for _, at := range retain.SnapshotTimes(names) {
 				if at <= before && !slices.Contains(known, at) {
 					t.Fatalf("inode %d has horizon %d, but snapshot %d is unknown", ino, before, at)
 				}
@@ -93,7 +94,7 @@ func TestCopyOfRules(t *testing.T) {
 	busy = false
 	copied, err := cache.since(t.Context(), s.now)
 	for _, ino := range inos {
-		if got, want := namespace.HorizonOf(copied, ino), namespace.HorizonOf(names, ino); err != nil || got != want {
+		if got, want := retain.HorizonOf(copied, ino), retain.HorizonOf(names, ino); err != nil || got != want {
 			t.Errorf("inode %d has horizon %v, want %v; error %v", ino, got, want, err)
 		}
 	}
@@ -103,7 +104,7 @@ func TestCopyOfRules(t *testing.T) {
 func TestRulesAreDurable(t *testing.T) {
 	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 1, Groups: 1})
 	r := c.Replica(1)
-	encoded := namespace.SetBudget{Bytes: 1}.Encode()
+	encoded := retain.SetBudget{Bytes: 1}.Encode()
 	call, err := c.Router(1).Foreground().Submit(t.Context(), ids.Namespace, encoded, nil, router.SubmitOptions{})
 	if err != nil {
 		t.Fatal(err)
@@ -140,7 +141,7 @@ func TestGroupLimit(t *testing.T) {
 	gauges := map[ids.Group]reading{1: {Gauge: 1, Space: roomy}, 2: {Gauge: 2, Space: tight}}
 	last, plan := tally{gauges: gauges, headroom: 1 << 40}, budget.Plan{}
 	last.limitGroups(census.ByGroup([]ids.Group{1, 1, 2}), &plan)
-	if len(plan.Ops) != 1 || plan.Ops[0].(namespace.Trim).Inodes[0].Ino != files[2] {
+	if len(plan.Ops) != 1 || plan.Ops[0].(retain.Trim).Inodes[0].Ino != files[2] {
 		t.Errorf("plan %+v, want a trim of inode %d", plan.Ops, files[2])
 	}
 

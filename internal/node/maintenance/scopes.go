@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 const (
@@ -28,7 +29,7 @@ func (w *worker) runScopes(ctx context.Context) {
 			seen = 0
 			return false
 		}
-		changed := namespace.HoldsChanged(w.Engine.Applied(ids.Namespace))
+		changed := retain.HoldsChanged(w.Engine.Applied(ids.Namespace))
 		if changed != seen || !finished && time.Since(began) >= scopeRetry {
 			seen, began = changed, time.Now()
 			finished = w.updateScopes(ctx)
@@ -40,8 +41,8 @@ func (w *worker) runScopes(ctx context.Context) {
 // updateScopes makes one pass over the holds, and reports whether it found nothing to do.
 func (w *worker) updateScopes(ctx context.Context) (finished bool) {
 	names := w.Engine.Applied(ids.Namespace)
-	pinned, finished := namespace.PinnedTimes(names), true
-	for _, h := range namespace.Holds(names) {
+	pinned, finished := retain.PinnedTimes(names), true
+	for _, h := range retain.Holds(names) {
 		var err error
 		switch {
 		case h.NeedsScope(names):
@@ -49,7 +50,7 @@ func (w *worker) updateScopes(ctx context.Context) (finished bool) {
 		case !h.Removed:
 			continue
 		case !pinned[h.At]:
-			_, err = w.submit(ctx, ids.Namespace, namespace.DropScope{At: h.At}.Encode())
+			_, err = w.submit(ctx, ids.Namespace, retain.DropScope{At: h.At}.Encode())
 		}
 		finished = false
 		if err != nil {
@@ -60,13 +61,13 @@ func (w *worker) updateScopes(ctx context.Context) (finished bool) {
 }
 
 // setScope lists the tree of a snapshot and stores the result.
-func (w *worker) setScope(ctx context.Context, h namespace.Hold) error {
+func (w *worker) setScope(ctx context.Context, h retain.Hold) error {
 	moved := w.LastMove(ids.Namespace)
 	ops, err := namespace.PlanScope(w.Index.At(ids.Namespace, h.At), h, func() error {
 		if !w.leads() || w.LastMove(ids.Namespace) != moved { // the replica may be dropping its rows
 			return errs.Moved
 		}
-		if namespace.SnapshotAt(w.Engine.Applied(ids.Namespace), h.At) == 0 {
+		if retain.SnapshotAt(w.Engine.Applied(ids.Namespace), h.At) == 0 {
 			return errs.NotFound
 		}
 		return ctx.Err()

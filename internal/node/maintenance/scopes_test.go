@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // Every group keeps the tree of a snapshot and frees the rest, also if the leader is late or a shard moves.
@@ -31,7 +32,7 @@ func TestSnapshotRetainsOnlyItsTree(t *testing.T) {
 			inside.write("now")
 			outside.write("now")
 			w.pass(20 * time.Second)
-			w.do(namespace.Thin{Now: hlc.Latest})
+			w.do(retain.Thin{Now: hlc.Latest})
 			w.pass(10 * time.Second)
 			w.nodes[near].follower.Store(false)
 			w.pass(2 * minErasurePeriod)
@@ -42,10 +43,10 @@ func TestSnapshotRetainsOnlyItsTree(t *testing.T) {
 			w.Move(inside.group, inside.shard())
 			w.pass(10 * time.Second)
 			inside.expectVersion(at, "then")
-			w.do(namespace.RemoveSnapshot{Dir: dir, Name: "s"})
+			w.do(retain.RemoveSnapshot{Dir: dir, Name: "s"})
 			w.pass(2 * minErasurePeriod)
 			inside.expectStored(false, "then")
-			if holds := namespace.Holds(w.names()); len(holds) > 0 {
+			if holds := retain.Holds(w.names()); len(holds) > 0 {
 				w.Errorf("holds are left: %+v", holds)
 			}
 		})
@@ -110,10 +111,10 @@ func TestCopyOfScope(t *testing.T) {
 		dir, _ := namespace.DecodeCreateResult(s.apply(ids.Namespace, mkdir.Encode(), 0))
 		s.trim(s.create())
 		s.trim(s.create())
-		s.apply(ids.Namespace, namespace.Snapshot{Dir: dir.Ino, Name: "s"}.Encode(), 0)
+		s.apply(ids.Namespace, retain.Snapshot{Dir: dir.Ino, Name: "s"}.Encode(), 0)
 		at, pages := s.now, 0
-		ops, _ := namespace.PlanScope(s.x.At(ids.Namespace, at), namespace.Hold{At: at, Dir: dir.Ino}, t.Context().Err)
-		s.apply(ids.Namespace, namespace.SetScope{At: at, Path: ops[0].Path}.Encode(), 0)
+		ops, _ := namespace.PlanScope(s.x.At(ids.Namespace, at), retain.Hold{At: at, Dir: dir.Ino}, t.Context().Err)
+		s.apply(ids.Namespace, retain.SetScope{At: at, Path: ops[0].Path}.Encode(), 0)
 		cache := ruleCache{fetch: func(_ context.Context, q rulesRequest) (rulesPage, error) {
 			if pages == completeAt {
 				s.apply(ids.Namespace, ops[0].Encode(), 0)
@@ -121,7 +122,8 @@ func TestCopyOfScope(t *testing.T) {
 			pages++
 			return readRules(s.x.At(ids.Namespace, s.now), q, 1), nil
 		}}
-		if copied, err := cache.since(t.Context(), s.now); !namespace.NewCoverage(copied).Any(dir.Ino, nil, at, at+1) {
+		copied, err := cache.since(t.Context(), s.now)
+		if !retain.RulesOf(copied).Filter().InSnapshot(retain.Row{Ino: dir.Ino, Since: at, Until: at + 1}) {
 			t.Errorf("completed before page %d, the scope lacks its directory; error %v", completeAt, err)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 )
@@ -62,10 +62,10 @@ func (t *Tasks) SetRetention(ctx context.Context, req control.RetentionRequest) 
 	}
 	reply.Decision = req.Consent.Decide(loss)
 	if reply.Applied && req.ChangesPolicy() {
-		err = t.configure(ctx, "policy", namespace.SetPolicy{Policy: policy})
+		err = t.configure(ctx, "policy", retain.SetPolicy{Policy: policy})
 	}
 	if reply.Applied && req.Budget != nil && err == nil {
-		err = t.configure(ctx, "budget", namespace.SetBudget{Bytes: *req.Budget})
+		err = t.configure(ctx, "budget", retain.SetBudget{Bytes: *req.Budget})
 	}
 	return reply, err
 }

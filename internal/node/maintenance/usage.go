@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 )
@@ -172,7 +173,7 @@ const (
 
 // An expiry describes the last pass over the keep rules, to schedule the next.
 type expiry struct {
-	rules    map[ids.Ino]namespace.KeepRule
+	rules    map[ids.Ino]retain.KeepRule
 	produced map[ids.Group]reading // only Gauge and Produced
 	next     hlc.Timestamp         // see usage.Plan.Due
 	ended    time.Time
@@ -204,7 +205,7 @@ func (w *worker) runExpiry(ctx context.Context) {
 			last = expiry{}
 			return false
 		}
-		current := expiry{rules: namespace.KeepRules(w.Engine.Applied(ids.Namespace))}
+		current := expiry{rules: retain.KeepRules(w.Engine.Applied(ids.Namespace))}
 		if busy = len(current.rules) > 0; busy {
 			current.produced = w.readGauges(ctx, &known)
 		}
@@ -247,13 +248,13 @@ func (w *worker) expire(ctx context.Context, e *expiry) error {
 	// After a long wait for another group, the pause need not be long.
 	e.next, e.ended, e.took = plan.Due, w.cfg.Clock.Time(), min(time.Since(began), maxExpiryPause/censusIdleFactor)
 	for _, op := range plan.Ops {
-		if !w.leads() || !maps.Equal(e.rules, namespace.KeepRules(w.Engine.Applied(ids.Namespace))) {
+		if !w.leads() || !maps.Equal(e.rules, retain.KeepRules(w.Engine.Applied(ids.Namespace))) {
 			return errs.New(errs.Moved, "the leader or the rules have changed")
 		}
 		if _, err := w.submit(ctx, ids.Namespace, op.Encode()); err != nil {
 			return err
 		}
-		if remove, ok := op.(namespace.SetKeep); ok {
+		if remove, ok := op.(retain.SetKeep); ok {
 			delete(e.rules, remove.Dir)
 		}
 	}

@@ -12,13 +12,14 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 func TestExpiryIsDue(t *testing.T) {
 	ended := time.Unix(1e9, 0)
 	state := func(keep time.Duration, produced int64) expiry {
 		return expiry{
-			rules:    map[ids.Ino]namespace.KeepRule{2: {Keep: keep}},
+			rules:    map[ids.Ino]retain.KeepRule{2: {Keep: keep}},
 			produced: map[ids.Group]reading{0: {Gauge: 1, Produced: produced}},
 		}
 	}
@@ -50,11 +51,11 @@ func TestKeepRule(t *testing.T) {
 		simulate(t, func(w *world) {
 			dir := w.create(ids.RootIno, namespace.Directory)
 			inside, outside := w.file(dir, g), w.file(ids.RootIno, g)
-			w.do(namespace.SetKeep{Dir: dir, Keep: 20 * time.Second})
+			w.do(retain.SetKeep{Dir: dir, Keep: 20 * time.Second})
 			inside.write("old")
 			replaced := inside.write("current")
 			outside.churn(2)
-			discarded := func(f file) bool { return namespace.HorizonOf(w.names(), f.ino).Before >= replaced }
+			discarded := func(f file) bool { return retain.HorizonOf(w.names(), f.ino).Before >= replaced }
 			if w.pass(15 * time.Second); discarded(inside) {
 				w.Errorf("group %d: a version was discarded early", g)
 			}
@@ -70,12 +71,12 @@ func TestKeepRule(t *testing.T) {
 func TestKeepRuleWhileGroupIsDown(t *testing.T) {
 	simulate(t, func(w *world) {
 		dir := w.create(ids.RootIno, namespace.Directory)
-		w.do(namespace.SetKeep{Dir: dir, Keep: time.Second})
+		w.do(retain.SetKeep{Dir: dir, Keep: time.Second})
 		w.pass(5 * time.Second)
 		w.cutOff()
 		f := w.file(dir, near)
 		f.churn(2)
-		if w.pass(3 * gaugeTimeout); namespace.HorizonOf(w.names(), f.ino).Before == 0 {
+		if w.pass(3 * gaugeTimeout); retain.HorizonOf(w.names(), f.ino).Before == 0 {
 			w.Error("nothing was discarded")
 		}
 	})

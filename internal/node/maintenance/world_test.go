@@ -19,6 +19,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -226,5 +227,5 @@ func (w *world) snapshot(name string) hlc.Timestamp { return w.snapshotOf(ids.Ro
 func (w *world) snapshotOf(dir ids.Ino, name string) hlc.Timestamp {
 	w.pass(time.Millisecond)
 	defer w.pass(time.Millisecond)
-	return w.do(namespace.Snapshot{Dir: dir, Name: name}).Timestamp
+	return w.do(retain.Snapshot{Dir: dir, Name: name}).Timestamp
 }

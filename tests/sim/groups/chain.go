@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards"
 	"dfs/shards/statemachine"
 )
@@ -209,7 +210,7 @@ func (t *tenant) observe(w *worker, c *fileChain) {
 	l, how := c.links[at], pick(w.rng, "lookup", "lookup", "lookup", "snapshot")
 	var r index.Reader
 	if how == "snapshot" {
-		op := namespace.Snapshot{Dir: ids.RootIno, Name: fmt.Sprint("s", t.s.tick())}
+		op := retain.Snapshot{Dir: ids.RootIno, Name: fmt.Sprint("s", t.s.tick())}
 		res := t.direct(w, ids.Namespace, op.Encode(), nil)
 		r = w.router.At(index.NewScope(context.Background()), ids.Namespace, res.Timestamp)
 	} else {

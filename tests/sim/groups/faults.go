@@ -6,7 +6,7 @@ import (
 
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/views"
@@ -172,7 +172,7 @@ func (s *scenario) collectBetweenRounds(executor *process, m placement.Move) {
 	}
 	thinned := false
 	executor.spawn(func() { // this may have to wait for the move
-		w.finish(w.submit(ids.Namespace, namespace.Thin{Now: hlc.Latest}.Encode(), nil, false))
+		w.finish(w.submit(ids.Namespace, retain.Thin{Now: hlc.Latest}.Encode(), nil, false))
 		w.sync()
 		thinned = true
 	})

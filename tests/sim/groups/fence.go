@@ -7,7 +7,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
+	"dfs/namespace/locks"
 	"dfs/shards/group"
 	"dfs/shards/registry"
 )
@@ -92,7 +92,7 @@ func (s *scenario) hideGroup(p *process, victim *mount) (ids.Subgroup, time.Dura
 // take a lock, and then uses a data shard. The fenced mount writes there next.
 func (s *scenario) succeed(victim *mount, sub ids.Subgroup) {
 	s.running[pick(s.rng, s.machines...).id].addWorker(func(w *worker) {
-		w.finish(w.submit(ids.Namespace, namespace.NoOp(), nil, false))
+		w.finish(w.submit(ids.Namespace, locks.NoOp(), nil, false))
 		if w.rng.IntN(2) == 0 {
 			w.readLatest(sub, true)
 		} else {

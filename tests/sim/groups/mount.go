@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/router"
 )
@@ -92,7 +93,7 @@ func (w *worker) run() {
 	if w.await(w.connected); !w.s.initialized {
 		w.s.initialized = true
 		w.finish(w.submit(ids.Namespace, namespace.Init{}.Encode(), nil, false))
-		if policy := (namespace.SetPolicy{Policy: retention.Policy{All: retainedFor}}); w.s.thins {
+		if policy := (retain.SetPolicy{Policy: retention.Policy{All: retainedFor}}); w.s.thins {
 			w.finish(w.submit(ids.Namespace, policy.Encode(), nil, false))
 		}
 	}

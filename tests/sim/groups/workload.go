@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/locks"
 )
 
 // The workload uses few names and inodes, so that operations conflict and rows get a history.
@@ -84,7 +85,7 @@ func randomData(rng *rand.Rand) []byte {
 
 func namespaceOperation(rng *rand.Rand) namespace.Op {
 	parent, name := pick(rng, ids.RootIno, ids.RootIno, ids.RootIno, anyInode(rng)), anyName(rng)
-	owner := namespace.LockOwner{Node: 1, Incarnation: 1, ID: rng.Uint64N(2)}
+	owner := locks.Owner{Node: 1, Incarnation: 1, ID: rng.Uint64N(2)}
 	switch rng.IntN(12) {
 	case 0, 1, 2:
 		return namespace.Create{Parent: parent, Name: name, Mode: 0o100644, Exclusive: true}
@@ -95,9 +96,9 @@ func namespaceOperation(rng *rand.Rand) namespace.Op {
 	case 6, 7:
 		return namespace.Unlink{Parent: parent, Name: name}
 	case 8:
-		return namespace.SetLock{Ino: anyInode(rng), Lock: namespace.Lock{Owner: owner, Exclusive: true, End: 9}}
+		return locks.SetLock{Ino: anyInode(rng), Lock: locks.Lock{Owner: owner, Exclusive: true, End: 9}}
 	case 9:
-		return namespace.Unlock{Ino: anyInode(rng), Owner: owner, End: 9}
+		return locks.Unlock{Ino: anyInode(rng), Owner: owner, End: 9}
 	}
 	return namespace.SetAttr{Ino: anyInode(rng), Valid: namespace.AttrUID, UID: rng.Uint32N(1000)}
 }

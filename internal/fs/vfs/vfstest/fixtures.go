@@ -16,6 +16,8 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 )
 
 // LoseEmptyFiles makes the files lost that have never been written, up to the one with the path last.
@@ -79,13 +81,13 @@ func (s *Store) TruncateRemotely(ino ids.Ino, size int64) {
 
 // ExpireHistory stops retaining all history except snapshots.
 func (s *Store) ExpireHistory() {
-	s.Must(ids.Namespace, namespace.SetPolicy{Policy: retention.Policy{All: 1}}.Encode())
-	s.Must(ids.Namespace, namespace.Thin{Now: hlc.Latest}.Encode())
+	s.Must(ids.Namespace, retain.SetPolicy{Policy: retention.Policy{All: 1}}.Encode())
+	s.Must(ids.Namespace, retain.Thin{Now: hlc.Latest}.Encode())
 }
 
 // SetScopes narrows the snapshots of directories to their trees, as the leader would.
 func (s *Store) SetScopes(t testing.TB) {
-	for _, h := range namespace.Holds(s.Rows(ids.Namespace)) {
+	for _, h := range retain.Holds(s.Rows(ids.Namespace)) {
 		if !h.NeedsScope(s.Rows(ids.Namespace)) {
 			continue
 		}
@@ -117,13 +119,13 @@ func (s *Store) GC() {
 }
 
 // Mark returns a timestamp later than all operations so far.
-func (s *Store) Mark() hlc.Timestamp { return s.Must(ids.Namespace, namespace.NoOp()).Timestamp }
+func (s *Store) Mark() hlc.Timestamp { return s.Must(ids.Namespace, locks.NoOp()).Timestamp }
 
 // Trim discards the history before a timestamp, for one name in the root.
 func (s *Store) Trim(name string, before hlc.Timestamp) {
 	ino, _, _ := namespace.Lookup(s.Rows(ids.Namespace), ids.RootIno, name)
-	h := namespace.InodeHorizon{Ino: ino, Horizon: namespace.NextHorizon(s.Index, ino, before)}
-	s.Must(ids.Namespace, namespace.Trim{Cutoff: before, Inodes: []namespace.InodeHorizon{h}}.Encode())
+	h := retain.InodeHorizon{Ino: ino, Horizon: namespace.NextHorizon(s.Index, ino, before)}
+	s.Must(ids.Namespace, retain.Trim{Cutoff: before, Inodes: []retain.InodeHorizon{h}}.Encode())
 }
 
 // QueuedWrites formats the undelivered writes with their lengths, as in "Write(5) Append(7)".

@@ -23,6 +23,8 @@ import (
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/sched"
 	"dfs/namespace"
+	"dfs/namespace/locks"
+	"dfs/namespace/retain"
 )
 
 // Store is an in-memory, single-node Store. It runs the real state machines on the real index,
@@ -162,7 +164,7 @@ func (s *Store) SubmitFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data 
 		s.acked(sub, c.Op)
 	}
 	if o, err := namespace.Decode(op); sub == ids.Namespace && err == nil {
-		if _, first := o.(namespace.ReleaseNode); first {
+		if _, first := o.(locks.ReleaseNode); first {
 			s.LocksReset.Store(true)
 		}
 	}
@@ -428,7 +430,7 @@ func (s *Store) ReadAt(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) (inde
 	}
 	s.Clock.Observe(t)
 	if sub == ids.Namespace {
-		return s.Faults.Reader(ctx, namespace.HistoricalReader(s.Index, t)), nil
+		return s.Faults.Reader(ctx, retain.HistoricalReader(s.Index, t)), nil
 	}
 	return s.Faults.Reader(ctx, contents.HistoricalReader(s.Index, sub, t)), nil
 }
@@ -504,7 +506,7 @@ func (s *Store) HistoryKeys(ctx index.Scope, sub ids.Subgroup, from, to []byte, 
 
 // Retained implements vfs.Archive.
 func (s *Store) Retained(ctx index.Scope) retention.Retained {
-	_, kept := namespace.Retained(s.Applied(ctx, ids.Namespace))
+	_, kept := retain.Retained(s.Applied(ctx, ids.Namespace))
 	return kept
 }
 

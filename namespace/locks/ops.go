@@ -1,4 +1,4 @@
-package namespace
+package locks
 
 import (
 	"encoding/binary"
@@ -7,7 +7,10 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
 )
 
 // SetLock acquires a lock, replacing the owner's locks in the range. If another owner holds a
@@ -15,7 +18,7 @@ import (
 // Resubmitting the operation tells whether it has been granted. As in flock(2), converting a Flock
 // lock to the other mode releases it first.
 //
-// Result: LockResult. Errors: Deadlock, NoLocks.
+// Result: Result. Errors: Deadlock, NoLocks.
 type SetLock struct {
 	Ino    ids.Ino // the inode need not exist
 	Lock   Lock
@@ -29,64 +32,71 @@ type SetLock struct {
 // splitting a lock would leave too many.
 type Unlock struct {
 	Ino        ids.Ino
-	Owner      LockOwner
+	Owner      Owner
 	Flock      bool
 	Start, End uint64
 }
 
-// TestLock finds a conflicting lock, like F_GETLK. Result: LockResult.
+// TestLock finds a conflicting lock, like F_GETLK. Result: Result.
 type TestLock struct {
 	Ino  ids.Ino
 	Lock Lock
 }
 
-// CancelLock removes a queued request. Result: LockResult, with Granted set if the request was no
+// CancelLock removes a queued request. Result: Result, with Granted set if the request was no
 // longer queued.
 type CancelLock struct {
-	Ino    ids.Ino
-	Owner  LockOwner
-	Ticket uint64
+	Ino    ids.Ino `cbor:"1,keyasint,omitempty"`
+	Owner  Owner   `cbor:"2,keyasint,omitzero"`
+	Ticket uint64  `cbor:"3,keyasint,omitempty"`
 }
 
 // ReleaseNode removes the locks and queued requests of a node that has left or restarted, for all
 // incarnations up to and including Incarnation. Result: none.
 type ReleaseNode struct {
-	Node        ids.NodeID
-	Incarnation uint32
+	Node        ids.NodeID `cbor:"1,keyasint,omitempty"`
+	Incarnation uint32     `cbor:"2,keyasint,omitempty"`
 }
 
-// LockResult is the result of SetLock, TestLock and CancelLock.
-type LockResult struct {
+// Result is the result of SetLock, TestLock and CancelLock.
+type Result struct {
 	Granted bool
 	Waiting bool // the SetLock request is queued
 	Holder  Lock // the conflicting lock, unless Granted
 }
 
-func (r LockResult) encode() []byte {
+func (r Result) encode() []byte {
 	b := codec.AppendBool(codec.AppendBool(make([]byte, 0, 32), r.Granted), r.Waiting)
 	return r.Holder.append(b, false)
 }
 
-// DecodeLockResult parses the result of SetLock, TestLock and CancelLock.
-func DecodeLockResult(b []byte) (LockResult, error) {
+// DecodeResult parses the result of SetLock, TestLock and CancelLock.
+func DecodeResult(b []byte) (Result, error) {
 	d := decoder{codec.NewDecoder(b)}
-	r := LockResult{Granted: d.Bool(), Waiting: d.Bool()}
+	r := Result{Granted: d.Bool(), Waiting: d.Bool()}
 	r.Holder, _ = d.lock()
-	return r, d.resultErr("lock", b)
+	if !d.Done() {
+		return Result{}, errs.New(errs.Corrupt, "malformed lock result of %d bytes", len(b))
+	}
+	return r, nil
 }
 
 // ChangesLocks reports whether an encoded operation may end a wait for a lock.
 func ChangesLocks(op []byte) bool {
-	return len(op) > 0 && code(op[0]) >= codeSetLock && code(op[0]) <= codeReleaseNode
+	return opcode.Of(op) >= opcode.SetLock && opcode.Of(op) <= opcode.ReleaseNode
 }
 
 // RevokesLocks reports whether an encoded operation submitted by one node releases locks of
 // another. If so, it returns that node and the highest incarnation affected.
 func RevokesLocks(op []byte, by ids.NodeID) (from ids.NodeID, incarnation uint32, ok bool) {
-	if len(op) == 0 || code(op[0]) != codeUnlock && code(op[0]) != codeReleaseNode {
+	if opcode.Of(op) != opcode.Unlock && opcode.Of(op) != opcode.ReleaseNode {
 		return 0, 0, false
 	}
-	switch o, _ := Decode(op); o := o.(type) {
+	decoded, err := Decode(op)
+	if err != nil {
+		return 0, 0, false
+	}
+	switch o := decoded.(type) {
 	case Unlock:
 		from, incarnation = o.Owner.Node, o.Owner.Incarnation
 	case ReleaseNode:
@@ -96,11 +106,11 @@ func RevokesLocks(op []byte, by ids.NodeID) (from ids.NodeID, incarnation uint32
 }
 
 // ReleasesNode reports whether an encoded operation is a ReleaseNode.
-func ReleasesNode(op []byte) bool { return len(op) > 0 && code(op[0]) == codeReleaseNode }
+func ReleasesNode(op []byte) bool { return opcode.Of(op) == opcode.ReleaseNode }
 
 // HoldsLocks reports whether a node holds any lock under an incarnation up to the given one.
 func HoldsLocks(r index.Reader, node ids.NodeID, incarnation uint32) (holds bool) {
-	from, to := tableRange(tableLock)
+	from, to := table.Range(table.Lock)
 	r.Scan(from, to, func(_, v []byte) bool {
 		f, _ := decodeLocks(v)
 		holds = slices.ContainsFunc(f.held, func(l Lock) bool {
@@ -116,68 +126,37 @@ func NoOp() []byte { return ReleaseNode{}.Encode() }
 
 // Encode implements Op.
 func (o SetLock) Encode() []byte {
-	b := binary.AppendUvarint(append(make([]byte, 0, 64), byte(codeSetLock)), uint64(o.Ino))
+	b := binary.AppendUvarint(append(make([]byte, 0, 64), byte(opcode.SetLock)), uint64(o.Ino))
 	b = codec.AppendBool(o.Lock.append(b, o.Detect), o.Wait)
 	return binary.AppendUvarint(b, o.Ticket)
 }
 
 // Encode implements Op.
 func (o Unlock) Encode() []byte {
-	b := binary.AppendUvarint(append(make([]byte, 0, 64), byte(codeUnlock)), uint64(o.Ino))
+	b := binary.AppendUvarint(append(make([]byte, 0, 64), byte(opcode.Unlock)), uint64(o.Ino))
 	l := Lock{Owner: o.Owner, Flock: o.Flock, Start: o.Start, End: o.End}
 	return l.append(b, false)
 }
 
 // Encode implements Op.
 func (o TestLock) Encode() []byte {
-	return o.Lock.append(binary.AppendUvarint([]byte{byte(codeTestLock)}, uint64(o.Ino)), false)
+	return o.Lock.append(binary.AppendUvarint([]byte{byte(opcode.TestLock)}, uint64(o.Ino)), false)
 }
 
 // Encode implements Op.
-func (o CancelLock) Encode() []byte {
-	return codec.AppendUvarints([]byte{byte(codeCancelLock)}, uint64(o.Ino),
-		uint64(o.Owner.Node), uint64(o.Owner.Incarnation), o.Owner.ID, o.Ticket)
-}
+func (o CancelLock) Encode() []byte { return opcode.Encode(opcode.CancelLock, o) }
 
 // Encode implements Op.
-func (o ReleaseNode) Encode() []byte {
-	return codec.AppendUvarints([]byte{byte(codeReleaseNode)}, uint64(o.Node), uint64(o.Incarnation))
-}
+func (o ReleaseNode) Encode() []byte { return opcode.Encode(opcode.ReleaseNode, o) }
 
-// lockOp decodes a lock operation.
-func (d *decoder) lockOp(c code) Op {
-	switch c {
-	case codeSetLock:
-		o := SetLock{Ino: d.ino()}
-		o.Lock, o.Detect = d.lock()
-		o.Wait, o.Ticket = d.Bool(), d.Uvarint()
-		return o
-	case codeUnlock:
-		ino := d.ino()
-		l, _ := d.lock()
-		return Unlock{Ino: ino, Owner: l.Owner, Flock: l.Flock, Start: l.Start, End: l.End}
-	case codeTestLock:
-		o := TestLock{Ino: d.ino()}
-		o.Lock, _ = d.lock()
-		return o
-	case codeCancelLock:
-		return CancelLock{Ino: d.ino(), Owner: d.owner(), Ticket: d.Uvarint()}
-	case codeLockNote:
-		return d.lockNote()
-	case codeReleaseNode:
-		return ReleaseNode{Node: d.node(), Incarnation: d.Uint32()}
-	}
-	return nil
-}
-
-func (o SetLock) apply(c *change) (errs.Kind, []byte) {
-	f := loadLocks(c.r, o.Ino)
+func (o SetLock) apply(tx Tx) (errs.Kind, []byte) {
+	f := loadLocks(tx.Before(), o.Ino)
 	if o.Wait && f.waiterIndex(o.Lock.Owner, o.Ticket) >= 0 {
 		return o.result(f.firstConflict(&o.Lock), true)
 	}
 	changed := o.Lock.Flock && f.releaseForConversion(&o.Lock)
 	if changed {
-		c.grant(o.Ino, &f)
+		grant(tx, o.Ino, &f)
 	}
 	holder := f.firstConflict(&o.Lock)
 	switch {
@@ -186,25 +165,25 @@ func (o SetLock) apply(c *change) (errs.Kind, []byte) {
 		return errs.NoLocks, nil
 	case holder == nil:
 		f.set(o.Lock)
-		c.grant(o.Ino, &f) // a downgrade may unblock waiters
+		grant(tx, o.Ino, &f) // a downgrade may unblock waiters
 		changed = true
-	case o.Detect && c.wouldDeadlock(&f, &o.Lock):
+	case o.Detect && wouldDeadlock(tx, &f, &o.Lock):
 		return errs.Deadlock, nil
 	default:
 		f.waiting = append(f.waiting, waiter{Lock: o.Lock, ticket: o.Ticket, detect: o.Detect})
 		if o.Detect {
-			c.put(waitKey(o.Lock.Owner, o.Ino), nil)
+			tx.Put(waitKey(o.Lock.Owner, o.Ino), nil)
 		}
 		changed = true
 	}
 	if changed {
-		c.saveLocks(o.Ino, &f)
+		saveLocks(tx, o.Ino, &f)
 	}
 	return o.result(holder, holder != nil && o.Wait)
 }
 
 func (o SetLock) result(holder *Lock, waiting bool) (errs.Kind, []byte) {
-	res := LockResult{Granted: holder == nil && !waiting, Waiting: waiting}
+	res := Result{Granted: holder == nil && !waiting, Waiting: waiting}
 	if holder != nil {
 		res.Holder = *holder
 	}
@@ -224,35 +203,35 @@ func (f *fileLocks) releaseForConversion(l *Lock) bool {
 }
 
 // grant grants, in FIFO order, every queued request that no longer conflicts.
-func (c *change) grant(ino ids.Ino, f *fileLocks) {
+func grant(tx Tx, ino ids.Ino, f *fileLocks) {
 	for i := 0; i < len(f.waiting); i++ {
 		w := f.waiting[i]
 		if f.firstConflict(&w.Lock) != nil {
 			continue
 		}
-		c.endWait(ino, f, i)
+		endWait(tx, ino, f, i)
 		f.set(w.Lock)
 		i = -1 // start over: a downgrade may unblock earlier waiters
 	}
 }
 
 // endWait removes a waiter.
-func (c *change) endWait(ino ids.Ino, f *fileLocks, i int) {
+func endWait(tx Tx, ino ids.Ino, f *fileLocks, i int) {
 	w := f.waiting[i]
 	f.waiting = slices.Delete(f.waiting, i, i+1)
 	others := slices.ContainsFunc(f.waiting, func(v waiter) bool { return v.detect && v.Owner == w.Owner })
 	if w.detect && !others {
-		c.delete(waitKey(w.Owner, ino))
+		tx.Delete(waitKey(w.Owner, ino))
 	}
 }
 
 // saveLocks writes the locks of a file back.
-func (c *change) saveLocks(ino ids.Ino, f *fileLocks) {
+func saveLocks(tx Tx, ino ids.Ino, f *fileLocks) {
 	if len(f.held)+len(f.waiting) == 0 {
-		c.delete(lockKey(ino))
+		tx.Delete(lockKey(ino))
 		return
 	}
-	c.put(lockKey(ino), f.encode())
+	tx.Put(lockKey(ino), f.encode())
 }
 
 // maxDeadlockSearch bounds the owners that deadlock detection visits. Longer cycles go undetected.
@@ -260,9 +239,9 @@ const maxDeadlockSearch = 4096
 
 // wouldDeadlock reports whether waiting for l would close a cycle in the wait-for graph. f holds
 // the locks of l's file.
-func (c *change) wouldDeadlock(f *fileLocks, l *Lock) bool {
-	seen := map[LockOwner]bool{}
-	var next []LockOwner
+func wouldDeadlock(tx Tx, f *fileLocks, l *Lock) bool {
+	seen := map[Owner]bool{}
+	var next []Owner
 	addBlockers := func(f *fileLocks, l *Lock) {
 		for i := range f.held {
 			if h := &f.held[i]; h.conflicts(l) && !seen[h.Owner] {
@@ -278,8 +257,8 @@ func (c *change) wouldDeadlock(f *fileLocks, l *Lock) bool {
 		}
 		from := waitPrefix(next[i])
 		to := append(slices.Clone(from), 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff)
-		c.r.Scan(from, to, func(k, _ []byte) bool {
-			locks := loadLocks(c.r, waitIno(k))
+		tx.Before().Scan(from, to, func(k, _ []byte) bool {
+			locks := loadLocks(tx.Before(), waitIno(k))
 			for j := range locks.waiting {
 				if w := &locks.waiting[j]; w.detect && w.Owner == next[i] {
 					addBlockers(&locks, &w.Lock)
@@ -291,54 +270,69 @@ func (c *change) wouldDeadlock(f *fileLocks, l *Lock) bool {
 	return false
 }
 
-func (o Unlock) apply(c *change) (errs.Kind, []byte) {
-	f := loadLocks(c.r, o.Ino)
+func (o Unlock) apply(tx Tx) (errs.Kind, []byte) {
+	f := loadLocks(tx.Before(), o.Ino)
 	before := len(f.held)
 	if f.clear(o.Owner, o.Flock, o.Start, o.End) {
 		if len(f.held) > before && f.worstCaseHeld() > maxHeld {
 			return errs.NoLocks, nil
 		}
-		c.grant(o.Ino, &f)
-		c.saveLocks(o.Ino, &f)
+		grant(tx, o.Ino, &f)
+		saveLocks(tx, o.Ino, &f)
 	}
 	return errs.OK, nil
 }
 
-func (o TestLock) apply(c *change) (errs.Kind, []byte) {
-	f := loadLocks(c.r, o.Ino)
+func (o TestLock) apply(tx Tx) (errs.Kind, []byte) {
+	f := loadLocks(tx.Before(), o.Ino)
 	return SetLock{}.result(f.firstConflict(&o.Lock), false)
 }
 
-func (o CancelLock) apply(c *change) (errs.Kind, []byte) {
-	f := loadLocks(c.r, o.Ino)
+func (o CancelLock) apply(tx Tx) (errs.Kind, []byte) {
+	f := loadLocks(tx.Before(), o.Ino)
 	i := f.waiterIndex(o.Owner, o.Ticket)
 	if i >= 0 {
-		c.endWait(o.Ino, &f, i)
-		c.saveLocks(o.Ino, &f)
+		endWait(tx, o.Ino, &f, i)
+		saveLocks(tx, o.Ino, &f)
 	}
-	return errs.OK, LockResult{Granted: i < 0}.encode()
+	return errs.OK, Result{Granted: i < 0}.encode()
 }
 
-func (o ReleaseNode) apply(c *change) (errs.Kind, []byte) {
-	gone := func(owner LockOwner) bool { return owner.Node == o.Node && owner.Incarnation <= o.Incarnation }
-	from, to := tableRange(tableLock)
-	c.r.Scan(from, to, func(k, v []byte) bool {
+func (o ReleaseNode) apply(tx Tx) (errs.Kind, []byte) {
+	gone := func(owner Owner) bool { return owner.Node == o.Node && owner.Incarnation <= o.Incarnation }
+	from, to := table.Range(table.Lock)
+	tx.Before().Scan(from, to, func(k, v []byte) bool {
 		f, err := decodeLocks(v)
 		if err != nil {
-			panicf("T6: locks of inode %d: %v", keyIno(k), err)
+			panicf("T6: locks of inode %d: %v", table.KeyIno(k), err)
 		}
 		all := len(f.held) + len(f.waiting)
 		f.held = slices.DeleteFunc(f.held, func(h Lock) bool { return gone(h.Owner) })
 		for i := len(f.waiting) - 1; i >= 0; i-- {
 			if gone(f.waiting[i].Owner) {
-				c.endWait(keyIno(k), &f, i)
+				endWait(tx, table.KeyIno(k), &f, i)
 			}
 		}
 		if len(f.held)+len(f.waiting) != all {
-			c.grant(keyIno(k), &f)
-			c.saveLocks(keyIno(k), &f)
+			grant(tx, table.KeyIno(k), &f)
+			saveLocks(tx, table.KeyIno(k), &f)
 		}
 		return true
 	})
 	return errs.OK, nil
 }
+
+// Footprint implements Op.
+func (SetLock) Footprint() footprint.Set { return footprint.Set{} }
+
+// Footprint implements Op.
+func (Unlock) Footprint() footprint.Set { return footprint.Set{} }
+
+// Footprint implements Op.
+func (TestLock) Footprint() footprint.Set { return footprint.Set{} }
+
+// Footprint implements Op.
+func (CancelLock) Footprint() footprint.Set { return footprint.Set{} }
+
+// Footprint implements Op.
+func (ReleaseNode) Footprint() footprint.Set { return footprint.Set{} }

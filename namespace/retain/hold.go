@@ -1,4 +1,4 @@
-package namespace
+package retain
 
 import (
 	"encoding/binary"
@@ -7,6 +7,7 @@ import (
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
 )
 
 // A Hold is a snapshot as garbage collection sees it: found by its timestamp, and without a name.
@@ -20,7 +21,7 @@ type Hold struct {
 
 // HoldAt returns the hold on a timestamp, if there is one.
 func HoldAt(r index.Reader, at hlc.Timestamp) (Hold, bool) {
-	key := timeKey(tableHold, at)
+	key := timeKey(table.Hold, at)
 	if v, ok := r.Get(key); ok {
 		return mustHold(key, v), true
 	}
@@ -37,7 +38,7 @@ func SnapshotAt(r index.Reader, at hlc.Timestamp) ids.Ino {
 
 // Holds returns all holds, oldest first.
 func Holds(r index.Reader) (all []Hold) {
-	r.Scan(timeKey(tableHold, 0), []byte{tableHold + 1}, func(k, v []byte) bool {
+	r.Scan(timeKey(table.Hold, 0), []byte{table.Hold + 1}, func(k, v []byte) bool {
 		all = append(all, mustHold(k, v))
 		return true
 	})
@@ -61,30 +62,30 @@ func SnapshotTimes(r index.Reader) (times []hlc.Timestamp) {
 	return times
 }
 
-var holdsChangedKey = []byte{tableHold}
+var holdsChangedKey = []byte{table.Hold}
 
-func (c *change) touchHolds() { c.put(holdsChangedKey, binary.AppendUvarint(nil, uint64(c.now))) }
+func touchHolds(tx Tx) { tx.Put(holdsChangedKey, binary.AppendUvarint(nil, uint64(tx.Now()))) }
 
-func (c *change) putHold(h Hold) {
-	c.put(timeKey(tableHold, h.At), codec.AppendBool(binary.AppendUvarint(nil, uint64(h.Dir)), h.Removed))
-	c.touchHolds()
+func putHold(tx Tx, h Hold) {
+	tx.Put(timeKey(table.Hold, h.At), codec.AppendBool(binary.AppendUvarint(nil, uint64(h.Dir)), h.Removed))
+	touchHolds(tx)
 }
 
 // removeHold marks a hold as Removed, or deletes it if it has no scope to drop. So a user who takes and
 // removes snapshots in a loop cannot pile up holds faster than the leader drops them.
-func (c *change) removeHold(h Hold) {
+func removeHold(tx Tx, h Hold) {
 	hasScope := false
-	scanScope(c.r, h.At, func(scopeRow, []byte) bool {
+	scanScope(tx.Before(), h.At, func(scopeRow, []byte) bool {
 		hasScope = true
 		return false
 	})
 	if hasScope {
 		h.Removed = true
-		c.putHold(h)
+		putHold(tx, h)
 		return
 	}
-	c.delete(timeKey(tableHold, h.At))
-	c.touchHolds()
+	tx.Delete(timeKey(table.Hold, h.At))
+	touchHolds(tx)
 }
 
 func mustHold(k, v []byte) Hold {

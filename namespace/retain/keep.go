@@ -1,4 +1,4 @@
-package namespace
+package retain
 
 import (
 	"time"
@@ -9,6 +9,8 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
 )
 
 // A KeepRule shortens the history below a directory. Package usage determines which inodes it
@@ -25,70 +27,58 @@ type KeepRule struct {
 // must own the directory, and cannot change a rule of root. Result: none. Errors: NotDirectory,
 // NotPermitted, NotFound if the directory or the rule to remove does not exist.
 type SetKeep struct {
-	Dir    ids.Ino
-	UID    uint32
-	Keep   time.Duration // not negative
-	Remove bool
+	Dir    ids.Ino       `cbor:"1,keyasint,omitempty"`
+	UID    uint32        `cbor:"2,keyasint,omitempty"`
+	Keep   time.Duration `cbor:"3,keyasint,omitempty"` // not negative
+	Remove bool          `cbor:"4,keyasint,omitempty"`
 }
 
 // Expire advances horizons to enforce KeepRules. It is a Trim that no producer is charged for.
 // Result: none. Errors: Invalid.
 type Expire struct {
-	Cutoff hlc.Timestamp
-	Inodes []InodeHorizon
+	Cutoff hlc.Timestamp  `cbor:"1,keyasint,omitempty"`
+	Inodes []InodeHorizon `cbor:"2,keyasint,omitempty"`
 }
 
 // Encode implements Op.
-func (o SetKeep) Encode() []byte {
-	b := codec.AppendUvarints([]byte{byte(codeSetKeep)}, uint64(o.Dir), uint64(o.UID), uint64(o.Keep))
-	return codec.AppendBool(b, o.Remove)
-}
+func (o SetKeep) Encode() []byte { return opcode.Encode(opcode.SetKeep, o) }
+
+func (o SetKeep) inRange() bool { return o.Keep >= 0 }
 
 // Encode implements Op.
-func (o Expire) Encode() []byte {
-	b := codec.AppendUvarints([]byte{byte(codeExpire)}, uint64(o.Cutoff), uint64(len(o.Inodes)))
-	for _, h := range o.Inodes {
-		b = h.append(b)
-	}
-	return b
-}
+func (o Expire) Encode() []byte { return opcode.Encode(opcode.Expire, o) }
 
-func (d *decoder) keepOp(c code) Op {
-	if c == codeSetKeep {
-		return SetKeep{Dir: d.ino(), UID: d.Uint32(), Keep: time.Duration(d.timestamp()), Remove: d.Bool()}
-	}
-	return Expire{Cutoff: d.timestamp(), Inodes: codec.List(d.Count(MaxTrim), d.inodeHorizon)}
-}
+func (o Expire) inRange() bool { return Trim{Cutoff: o.Cutoff, Inodes: o.Inodes}.inRange() }
 
-func (o SetKeep) apply(c *change) (errs.Kind, []byte) {
-	old, exists := GetKeepRule(c.r, o.Dir)
-	dir := c.inode(o.Dir)
+func (o SetKeep) apply(tx Tx) (errs.Kind, []byte) {
+	old, exists := GetKeepRule(tx.Before(), o.Dir)
+	dir := tx.Tree().Inode(o.Dir)
 	switch {
-	case dir == nil && o.Remove && exists && o.UID == 0: // the leader cleans up
-	case dir == nil || dir.Nlink == 0:
+	case !dir.Exists && o.Remove && exists && o.UID == 0: // the leader cleans up
+	case !dir.Linked:
 		return errs.NotFound, nil
-	case !dir.IsDir():
+	case !dir.IsDir:
 		return errs.NotDirectory, nil
 	case o.UID != 0 && (o.UID != dir.UID || exists && old.UID == 0):
 		return errs.NotPermitted, nil
 	case o.Remove && !exists:
 		return errs.NotFound, nil
 	}
-	if key := inoKey(tableKeep, o.Dir, 0); o.Remove {
-		c.delete(key)
+	if key := table.InoKey(table.Keep, o.Dir, 0); o.Remove {
+		tx.Delete(key)
 	} else {
-		c.put(key, codec.AppendUvarints(nil, uint64(o.Keep), uint64(o.UID), uint64(c.now)))
+		tx.Put(key, codec.AppendUvarints(nil, uint64(o.Keep), uint64(o.UID), uint64(tx.Now())))
 	}
 	return errs.OK, nil
 }
 
-func (o Expire) apply(c *change) (errs.Kind, []byte) {
-	return Trim{Cutoff: o.Cutoff, Inodes: o.Inodes}.advance(c), nil
+func (o Expire) apply(tx Tx) (errs.Kind, []byte) {
+	return Trim{Cutoff: o.Cutoff, Inodes: o.Inodes}.advance(tx), nil
 }
 
 // GetKeepRule returns the rule of a directory, and whether it has one.
 func GetKeepRule(r index.Reader, dir ids.Ino) (KeepRule, bool) {
-	v, ok := r.Get(inoKey(tableKeep, dir, 0))
+	v, ok := r.Get(table.InoKey(table.Keep, dir, 0))
 	if !ok {
 		return KeepRule{}, false
 	}
@@ -98,9 +88,9 @@ func GetKeepRule(r index.Reader, dir ids.Ino) (KeepRule, bool) {
 // KeepRules returns all rules by directory.
 func KeepRules(r index.Reader) map[ids.Ino]KeepRule {
 	rules := map[ids.Ino]KeepRule{}
-	from, to := tableRange(tableKeep)
+	from, to := table.Range(table.Keep)
 	r.Scan(from, to, func(k, v []byte) bool {
-		rules[keyIno(k)] = mustKeepRule(v)
+		rules[table.KeyIno(k)] = mustKeepRule(v)
 		return true
 	})
 	return rules

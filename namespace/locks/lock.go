@@ -1,4 +1,4 @@
-package namespace
+package locks
 
 import (
 	"cmp"
@@ -9,10 +9,11 @@ import (
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
 )
 
-// MaxLockEnd is the End of a lock that extends to the largest file offset.
-const MaxLockEnd = 1<<63 - 1
+// MaxEnd is the End of a lock that extends to the largest file offset.
+const MaxEnd = 1<<63 - 1
 
 // MaxLocks is the number of locks and waiters on a file at which SetLock fails with NoLocks.
 const MaxLocks = 4096
@@ -29,21 +30,21 @@ const (
 // directory root use. It is idempotent.
 func ConfinedLock(root, number ids.Ino) ids.Ino { return HistoricalLock | root<<32 | number&(1<<32-1) }
 
-// LockOwner identifies a lock holder across the cluster. ID is the kernel's lock owner within one
+// Owner identifies a lock holder across the cluster. ID is the kernel's lock owner within one
 // incarnation of a node: a process for fcntl(2) locks, an open file for flock(2) and OFD locks.
-type LockOwner struct {
-	Node        ids.NodeID
-	Incarnation uint32
-	ID          uint64
+type Owner struct {
+	Node        ids.NodeID `cbor:"1,keyasint,omitempty"`
+	Incarnation uint32     `cbor:"2,keyasint,omitempty"`
+	ID          uint64     `cbor:"3,keyasint,omitempty"`
 }
 
-func (a LockOwner) compare(b LockOwner) int {
+func (a Owner) compare(b Owner) int {
 	return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.Incarnation, b.Incarnation), cmp.Compare(a.ID, b.ID))
 }
 
 // Lock is a held or requested lock on a byte range of a file.
 type Lock struct {
-	Owner      LockOwner
+	Owner      Owner
 	Flock      bool   // a flock(2) lock: covers the whole file and ignores fcntl locks
 	Exclusive  bool   // a write lock rather than a shared lock
 	Start, End uint64 // byte range, inclusive
@@ -70,15 +71,15 @@ type fileLocks struct {
 	waiting []waiter // in arrival order
 }
 
-func lockKey(ino ids.Ino) []byte { return inoKey(tableLock, ino, 0) }
+func lockKey(ino ids.Ino) []byte { return table.InoKey(table.Lock, ino, 0) }
 
 // waitKey returns the key that records that an owner is waiting for a lock on a file.
-func waitKey(o LockOwner, ino ids.Ino) []byte {
+func waitKey(o Owner, ino ids.Ino) []byte {
 	return binary.BigEndian.AppendUint64(waitPrefix(o), uint64(ino))
 }
 
-func waitPrefix(o LockOwner) []byte {
-	k := append(make([]byte, 0, 25), tableWait)
+func waitPrefix(o Owner) []byte {
+	k := append(make([]byte, 0, 25), table.Wait)
 	k = binary.BigEndian.AppendUint32(k, uint32(o.Node))
 	k = binary.BigEndian.AppendUint32(k, o.Incarnation)
 	return binary.BigEndian.AppendUint64(k, o.ID)
@@ -98,7 +99,7 @@ func (f *fileLocks) firstConflict(l *Lock) *Lock {
 }
 
 // clear removes a range from an owner's flock or fcntl locks, and reports whether any changed.
-func (f *fileLocks) clear(o LockOwner, flock bool, start, end uint64) (changed bool) {
+func (f *fileLocks) clear(o Owner, flock bool, start, end uint64) (changed bool) {
 	var rest []Lock
 	f.held = slices.DeleteFunc(f.held, func(h Lock) bool {
 		if h.Owner != o || h.Flock != flock || !h.overlaps(start, end) {
@@ -175,13 +176,13 @@ func (d *decoder) lock() (l Lock, detect bool) {
 	l = Lock{Exclusive: flags&lockExclusive != 0, Flock: flags&lockFlock != 0, Owner: d.owner(), Start: d.Uvarint()}
 	length := d.Uvarint()
 	l.End, l.PID = l.Start+length, d.Uint32()
-	d.Require(flags&^lockFlags == 0 && l.Start <= MaxLockEnd && length <= MaxLockEnd-l.Start)
-	d.Require(!l.Flock || l.Start == 0 && l.End == MaxLockEnd)
+	d.Require(flags&^lockFlags == 0 && l.Start <= MaxEnd && length <= MaxEnd-l.Start)
+	d.Require(!l.Flock || l.Start == 0 && l.End == MaxEnd)
 	return l, flags&lockDetect != 0
 }
 
-func (d *decoder) owner() LockOwner {
-	return LockOwner{Node: d.node(), Incarnation: d.Uint32(), ID: d.Uvarint()}
+func (d *decoder) owner() Owner {
+	return Owner{Node: d.node(), Incarnation: d.Uint32(), ID: d.Uvarint()}
 }
 
 func (f *fileLocks) encode() []byte {
@@ -234,12 +235,20 @@ func loadLocks(r index.Reader, ino ids.Ino) fileLocks {
 	return f
 }
 
-// Locks returns the locks that are held on a file, ordered by their first byte.
-func Locks(r index.Reader, ino ids.Ino) []Lock { return loadLocks(r, ino).held }
+// Held returns the locks that are held on a file, ordered by their first byte.
+func Held(r index.Reader, ino ids.Ino) []Lock { return loadLocks(r, ino).held }
+
+// Queued returns the requests that wait for a lock on a file, in the order of their arrival.
+func Queued(r index.Reader, ino ids.Ino) (requests []SetLock) {
+	for _, w := range loadLocks(r, ino).waiting {
+		requests = append(requests, SetLock{Ino: ino, Lock: w.Lock, Wait: true, Ticket: w.ticket, Detect: w.detect})
+	}
+	return requests
+}
 
 // LockedFiles returns the number of files on which a node holds or awaits a lock.
 func LockedFiles(r index.Reader, node ids.NodeID) (count int) {
-	from, to := tableRange(tableLock)
+	from, to := table.Range(table.Lock)
 	r.Scan(from, to, func(_, v []byte) bool {
 		f, _ := decodeLocks(v)
 		count += b2i(slices.ContainsFunc(f.held, func(l Lock) bool { return l.Owner.Node == node }) ||
@@ -251,12 +260,12 @@ func LockedFiles(r index.Reader, node ids.NodeID) (count int) {
 
 // IsWaiting reports whether an owner's request with the given ticket is queued. It may return a
 // false negative if the file's locks have changed since r's timestamp.
-func IsWaiting(r index.Reader, ino ids.Ino, o LockOwner, ticket uint64) bool {
+func IsWaiting(r index.Reader, ino ids.Ino, o Owner, ticket uint64) bool {
 	f := loadLocks(r, ino)
 	return f.waiterIndex(o, ticket) >= 0
 }
 
 // waiterIndex returns the position of a request in f.waiting, or -1.
-func (f *fileLocks) waiterIndex(o LockOwner, ticket uint64) int {
+func (f *fileLocks) waiterIndex(o Owner, ticket uint64) int {
 	return slices.IndexFunc(f.waiting, func(w waiter) bool { return w.Owner == o && w.ticket == ticket })
 }

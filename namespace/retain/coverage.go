@@ -1,4 +1,4 @@
-package namespace
+package retain
 
 import (
 	"iter"
@@ -10,9 +10,9 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// Coverage tells which snapshots retain a row, for callers that scan the index. It holds all scopes in
+// coverage tells which snapshots retain a row, for callers that scan the index. It holds all scopes in
 // memory, arranged by inode number, so that the snapshots of other trees add little to the cost of a row.
-type Coverage struct {
+type coverage struct {
 	// Each list is in the order of the timestamps.
 	whole  []cover             // the snapshots that retain every row
 	blocks map[uint64][]cover  // by ScopeBlock.Number
@@ -25,18 +25,10 @@ type cover struct {
 	record []byte
 }
 
-// NewCoverage returns the coverage in a state that does not change. It needs only RetentionRows and
-// HorizonRows. A snapshot retains everything while it waits for its scope, or if that cannot be read.
-func NewCoverage(r index.Reader) *Coverage { return newCoverage(r, Holds(r)) }
-
-// ChargedCoverage is like NewCoverage, but omits the snapshots that wait for their scope. If budgets counted
-// those, the snapshot of one directory could make the writes in any other fail for a while.
-func ChargedCoverage(r index.Reader) *Coverage {
-	return newCoverage(r, slices.DeleteFunc(Holds(r), func(h Hold) bool { return h.NeedsScope(r) }))
-}
-
-func newCoverage(r index.Reader, holds []Hold) *Coverage {
-	c := &Coverage{blocks: map[uint64][]cover{}, steps: map[ids.Ino][]cover{}}
+// newCoverage loads the scopes of holds. A snapshot retains everything while it waits for its scope,
+// or if the scope cannot be read.
+func newCoverage(r index.Reader, holds []Hold) *coverage {
+	c := &coverage{blocks: map[uint64][]cover{}, steps: map[ids.Ino][]cover{}}
 	for _, h := range holds {
 		if h.Removed {
 			continue
@@ -48,7 +40,7 @@ func newCoverage(r index.Reader, holds []Hold) *Coverage {
 	return c
 }
 
-func (c *Coverage) addScope(r index.Reader, at hlc.Timestamp) error {
+func (c *coverage) addScope(r index.Reader, at hlc.Timestamp) error {
 	scanScope(r, at, func(row scopeRow, value []byte) bool {
 		switch row.part {
 		case partTree:
@@ -62,9 +54,9 @@ func (c *Coverage) addScope(r index.Reader, at hlc.Timestamp) error {
 	return r.Err()
 }
 
-// Times yields the timestamps in [since, until) at which a snapshot retains the row with a key, in no
+// times yields the timestamps in [since, until) at which a snapshot retains the row with a key, in no
 // particular order. ino is the inode that the row belongs to, or 0.
-func (c *Coverage) Times(ino ids.Ino, key []byte, since, until hlc.Timestamp) iter.Seq[hlc.Timestamp] {
+func (c *coverage) times(ino ids.Ino, key []byte, since, until hlc.Timestamp) iter.Seq[hlc.Timestamp] {
 	return func(yield func(hlc.Timestamp) bool) {
 		for _, s := range coversIn(c.whole, since, until) {
 			if !yield(s.at) {
@@ -82,14 +74,6 @@ func (c *Coverage) Times(ino ids.Ino, key []byte, since, until hlc.Timestamp) it
 			}
 		}
 	}
-}
-
-// Any reports whether Times yields anything.
-func (c *Coverage) Any(ino ids.Ino, key []byte, since, until hlc.Timestamp) bool {
-	for range c.Times(ino, key, since, until) {
-		return true
-	}
-	return false
 }
 
 // coversIn returns the part of a sorted list whose timestamps are in [since, until).

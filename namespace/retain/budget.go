@@ -1,15 +1,15 @@
-package namespace
+package retain
 
 import (
-	"encoding/binary"
 	"math"
-	"slices"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
 )
 
 // Unlimited is a history budget that is never exceeded.
@@ -25,8 +25,8 @@ type Budget struct {
 // A Producer is the account that history is charged to: a quota directory or, outside of quota
 // directories, the owner of the files.
 type Producer struct {
-	Quota ids.Quota
-	UID   uint32 // 0 unless Quota is 0
+	Quota ids.Quota `cbor:"1,keyasint,omitempty"`
+	UID   uint32    `cbor:"2,keyasint,omitempty"` // 0 unless Quota is 0
 }
 
 // ProducerState records what the budgets have done to a producer.
@@ -37,53 +37,49 @@ type ProducerState struct {
 }
 
 // SetBudget sets Budget.Bytes, at most Unlimited. Result: none. Errors: Invalid.
-type SetBudget struct{ Bytes uint64 }
+type SetBudget struct {
+	Bytes uint64 `cbor:"1,keyasint,omitempty"`
+}
 
 // Refuse starts or stops refusing a producer's new files, extended attributes and data with
 // errs.OverQuota. Apply enforces the first two; writers check Refused. Result: none.
 type Refuse struct {
-	Producer Producer
-	Refused  bool
+	Producer Producer `cbor:"1,keyasint,omitzero"`
+	Refused  bool     `cbor:"2,keyasint,omitempty"`
 }
 
 // Encode implements Op.
-func (o SetBudget) Encode() []byte { return binary.AppendUvarint([]byte{byte(codeSetBudget)}, o.Bytes) }
+func (o SetBudget) Encode() []byte { return opcode.Encode(opcode.SetBudget, o) }
 
 // Encode implements Op.
-func (o Refuse) Encode() []byte {
-	return codec.AppendBool(o.Producer.append([]byte{byte(codeRefuse)}), o.Refused)
-}
-
-// ChangesBudgets reports whether an encoded operation may change a history budget, or what counts
-// against one, other than by changing files.
-func ChangesBudgets(op []byte) bool {
-	return ChangesQuotas(op) ||
-		len(op) > 0 && slices.Contains([]code{codeSetBudget, codeRemoveSnapshot, codeSetScope}, code(op[0]))
-}
+func (o Refuse) Encode() []byte { return opcode.Encode(opcode.Refuse, o) }
 
 // DecodeEnforcement returns the Trim or Refuse that op encodes, or nil for any other operation.
 func DecodeEnforcement(op []byte) Op {
-	if len(op) == 0 || code(op[0]) != codeTrim && code(op[0]) != codeRefuse {
+	if opcode.Of(op) != opcode.Trim && opcode.Of(op) != opcode.Refuse {
 		return nil
 	}
-	o, _ := Decode(op)
+	o, err := Decode(op)
+	if err != nil {
+		return nil
+	}
 	return o
 }
 
-func (o SetBudget) apply(c *change) (errs.Kind, []byte) {
+func (o SetBudget) apply(tx Tx) (errs.Kind, []byte) {
 	if o.Bytes > Unlimited {
 		return errs.Invalid, nil
 	}
-	b := GetBudget(c.r)
+	b := GetBudget(tx.Before())
 	b.Bytes = o.Bytes
-	c.put(budgetKey, b.encode())
+	tx.Put(budgetKey, b.encode())
 	return errs.OK, nil
 }
 
-func (o Refuse) apply(c *change) (errs.Kind, []byte) {
-	s := GetProducer(c.r, o.Producer)
+func (o Refuse) apply(tx Tx) (errs.Kind, []byte) {
+	s := GetProducer(tx.Before(), o.Producer)
 	s.Refused = o.Refused
-	c.put(o.Producer.key(), s.encode())
+	tx.Put(o.Producer.key(), s.encode())
 	return errs.OK, nil
 }
 
@@ -101,19 +97,6 @@ func GetBudget(r index.Reader) Budget {
 	return b
 }
 
-// ProducerOf returns the producer that an inode's history is charged to.
-func ProducerOf(r index.Reader, quota ids.Quota, uid uint32) Producer {
-	if innermost := Innermost(r, quota); innermost != 0 {
-		return Producer{Quota: innermost}
-	}
-	return Producer{UID: uid}
-}
-
-// Refused reports whether the producer of an inode is refused.
-func Refused(r index.Reader, n *Inode) bool {
-	return GetProducer(r, ProducerOf(r, n.Quota, n.UID)).Refused
-}
-
 // GetProducer returns the state of a producer, which is zero if it was never thinned or refused.
 func GetProducer(r index.Reader, p Producer) ProducerState {
 	if v, ok := r.Get(p.key()); ok {
@@ -124,7 +107,7 @@ func GetProducer(r index.Reader, p Producer) ProducerState {
 
 // Producers calls fn for every producer that was ever thinned or refused.
 func Producers(r index.Reader, fn func(Producer, ProducerState)) {
-	from, to := tableRange(tableProducer)
+	from, to := table.Range(table.Producer)
 	r.Scan(from, to, func(k, v []byte) bool {
 		d := decoder{codec.NewDecoder(k[1:])}
 		fn(d.producer(), mustProducerState(v))
@@ -132,13 +115,13 @@ func Producers(r index.Reader, fn func(Producer, ProducerState)) {
 	})
 }
 
-var budgetKey = []byte{tableBudget}
+var budgetKey = []byte{table.Budget}
 
 func (b Budget) encode() []byte {
 	return codec.AppendUvarints(nil, b.Bytes, b.Trims, uint64(b.Cutoff))
 }
 
-func (p Producer) key() []byte { return p.append(append(make([]byte, 0, 16), tableProducer)) }
+func (p Producer) key() []byte { return p.append(append(make([]byte, 0, 16), table.Producer)) }
 
 func (p Producer) append(b []byte) []byte {
 	return codec.AppendUvarints(b, uint64(p.Quota), uint64(p.UID))
@@ -146,12 +129,6 @@ func (p Producer) append(b []byte) []byte {
 
 func (d *decoder) producer() Producer {
 	return Producer{Quota: ids.Quota(d.Uvarint()), UID: d.Uint32()}
-}
-
-func (d *decoder) timestamp() hlc.Timestamp {
-	t := hlc.Timestamp(d.Uvarint())
-	d.Require(t >= 0)
-	return t
 }
 
 func (s ProducerState) encode() []byte {

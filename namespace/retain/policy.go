@@ -1,4 +1,4 @@
-package namespace
+package retain
 
 import (
 	"encoding/binary"
@@ -10,11 +10,15 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
 )
 
 // SetPolicy sets the retention policy, which takes effect at the next Thin. Result: none. Errors:
 // Invalid.
-type SetPolicy struct{ Policy retention.Policy }
+type SetPolicy struct {
+	Policy retention.Policy `cbor:"1,keyasint,omitzero"`
+}
 
 // Thin expires the timestamps that the policy no longer retains, and the pins whose lease has
 // ended. Result: none.
@@ -22,16 +26,20 @@ type SetPolicy struct{ Policy retention.Policy }
 // Now is the proposer's wall clock. Age is measured from the earlier of Now and the operation's
 // timestamp. Otherwise a faulty clock that once pushed timestamps years ahead would expire all
 // history.
-type Thin struct{ Now hlc.Timestamp }
+type Thin struct {
+	Now hlc.Timestamp `cbor:"1,keyasint,omitempty"`
+}
 
 // Encode implements Op.
-func (o SetPolicy) Encode() []byte { return appendPolicy([]byte{byte(codeSetPolicy)}, o.Policy) }
+func (o SetPolicy) Encode() []byte { return opcode.Encode(opcode.SetPolicy, o) }
+
+func (o SetPolicy) inRange() bool { return len(o.Policy.Thin) <= retention.MaxTiers }
 
 // Encode implements Op.
-func (o Thin) Encode() []byte { return binary.AppendVarint([]byte{byte(codeThin)}, int64(o.Now)) }
+func (o Thin) Encode() []byte { return opcode.Encode(opcode.Thin, o) }
 
 // Retained returns the retention policy and the retained timestamps. All timestamps are retained
-// until the first Thin. They omit those that only the snapshot of a subdirectory retains; see Preserved.
+// until the first Thin. They omit those that only the snapshot of a subdirectory retains; see Rules.
 func Retained(r index.Reader) (retention.Policy, retention.Retained) {
 	v, ok := r.Get(retentionKey)
 	if !ok {
@@ -44,51 +52,30 @@ func Retained(r index.Reader) (retention.Policy, retention.Retained) {
 	return p, k
 }
 
-func (o SetPolicy) apply(c *change) (errs.Kind, []byte) {
+func (o SetPolicy) apply(tx Tx) (errs.Kind, []byte) {
 	if o.Policy.Validate() != nil {
 		return errs.Invalid, nil
 	}
-	_, retained := Retained(c.r)
-	c.put(retentionKey, encodeRetention(o.Policy, retained))
+	_, retained := Retained(tx.Before())
+	tx.Put(retentionKey, encodeRetention(o.Policy, retained))
 	return errs.OK, nil
 }
 
-func (o Thin) apply(c *change) (errs.Kind, []byte) {
-	now := min(o.Now, hlc.Timestamp(c.now))
-	policy, _, next := PreviewThin(c.r, now)
-	expirePins(c, now)
-	c.put(retentionKey, encodeRetention(policy, next))
+func (o Thin) apply(tx Tx) (errs.Kind, []byte) {
+	now := min(o.Now, tx.Now())
+	policy, _, next := PreviewThin(tx.Before(), tx.Tree(), now)
+	expirePins(tx, now)
+	tx.Put(retentionKey, encodeRetention(policy, next))
 	return errs.OK, nil
 }
 
 // PreviewThin returns the policy and the retained timestamps before and after a Thin at now.
-func PreviewThin(r index.Reader, now hlc.Timestamp) (policy retention.Policy, retained, next retention.Retained) {
+func PreviewThin(
+	r index.Reader, tree Tree, now hlc.Timestamp,
+) (policy retention.Policy, retained, next retention.Retained) {
 	policy, retained = Retained(r)
-	if root, err := Stat(r, ids.RootIno); err == nil {
-		retained.From = max(retained.From, hlc.Timestamp(root.Btime)) // history starts with the root
-	}
+	retained.From = max(retained.From, tree.Inode(ids.RootIno).Born) // history starts with the root
 	return policy, retained, policy.Next(retained, SnapshotTimes(r), now)
-}
-
-// retentionOp decodes a retention or snapshot operation.
-func (d *decoder) retentionOp(c code) Op {
-	switch c {
-	case codeSetPolicy:
-		return SetPolicy{d.policy()}
-	case codeThin:
-		return Thin{hlc.Timestamp(d.Varint())}
-	case codeSnapshot:
-		return Snapshot{d.snapshotDir(), d.name(), d.snapshotAttr()}
-	case codeRenameSnapshot:
-		return RenameSnapshot{d.snapshotDir(), d.name(), d.name(), d.confined()}
-	case codeRemoveSnapshot:
-		return RemoveSnapshot{d.snapshotDir(), d.name(), d.confined()}
-	case codeSetScope:
-		return d.setScope()
-	case codeDropScope:
-		return DropScope{d.timestamp()}
-	}
-	return nil
 }
 
 func appendPolicy(b []byte, p retention.Policy) []byte {
@@ -133,7 +120,7 @@ func decodeRetention(v []byte) (p retention.Policy, k retention.Retained, err er
 	return p, k, err
 }
 
-var retentionKey = []byte{tableRetention}
+var retentionKey = []byte{table.Retention}
 
 // windowStart returns Retained.From. It follows every historical read, so it decodes nothing else.
 func windowStart(r index.Reader) hlc.Timestamp {
@@ -146,19 +133,7 @@ func windowStart(r index.Reader) hlc.Timestamp {
 	return hlc.Timestamp(d.Uvarint())
 }
 
-// Preserved reports whether a timestamp is retained for the whole filesystem, or by a snapshot for one
-// directory. VisibilityAt tells which inodes can be read there.
-func Preserved(r index.Reader, at hlc.Timestamp) bool {
-	return at >= windowStart(r) || SnapshotAt(r, at) != 0 || isRetained(r, at)
-}
-
 func isRetained(r index.Reader, at hlc.Timestamp) bool {
 	_, retained := Retained(r)
 	return retained.Has(at)
-}
-
-// ContentsRetained reports whether garbage collection preserves a file's contents at a timestamp on
-// every replica. Once it is false, it stays so. Replicated operations rely on it to read history.
-func ContentsRetained(r index.Reader, ino ids.Ino, at hlc.Timestamp) bool {
-	return Preserved(r, at) && VisibilityAt(r, ino, at) == Intact && !Purged(r, ino, at)
 }

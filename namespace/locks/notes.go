@@ -1,4 +1,4 @@
-package namespace
+package locks
 
 import (
 	"slices"
@@ -7,13 +7,13 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
 )
 
 // A LockNote is a message between two mounts about the locks on a file. A mount learns only after close(2) has
 // returned that a lock has ended, so other mounts ask it before they rely on the lock record.
 //
-// A note changes no state. It writes the Holding of its recipient back unchanged, so the note is reported to a
-// recipient without a replica if that has read its Holding. Such a report can be lost.
+// A note changes no state. A recipient without a replica hears of it through Tx.Notify, and may miss it.
 //
 // Result: none. Errors: NotFound for a question to a node that holds no lock on the file.
 type LockNote struct {
@@ -34,11 +34,11 @@ const (
 )
 
 // IsLockNote reports whether an encoded operation is a LockNote.
-func IsLockNote(op []byte) bool { return len(op) > 0 && code(op[0]) == codeLockNote }
+func IsLockNote(op []byte) bool { return opcode.Of(op) == opcode.LockNote }
 
 // Encode implements Op.
 func (o LockNote) Encode() []byte {
-	return codec.AppendUvarints([]byte{byte(codeLockNote), byte(o.Kind)},
+	return codec.AppendUvarints([]byte{byte(opcode.LockNote), byte(o.Kind)},
 		uint64(o.Ino), uint64(o.From), uint64(o.To), o.Ticket)
 }
 
@@ -51,16 +51,11 @@ func (d *decoder) lockNote() LockNote {
 	return o
 }
 
-func (o LockNote) apply(c *change) (errs.Kind, []byte) {
+func (o LockNote) apply(tx Tx) (errs.Kind, []byte) {
 	ofRecipient := func(l Lock) bool { return l.Owner.Node == o.To }
-	if o.Kind == NoteQuestion && !slices.ContainsFunc(Locks(c.r, o.Ino), ofRecipient) {
+	if o.Kind == NoteQuestion && !slices.ContainsFunc(Held(tx.Before(), o.Ino), ofRecipient) {
 		return errs.NotFound, nil
 	}
-	key := HoldingKey(o.To)
-	if value, ok := c.r.Get(key); ok {
-		c.put(key, slices.Clone(value))
-	} else {
-		c.delete(key)
-	}
+	tx.Notify(o.To)
 	return errs.OK, nil
 }

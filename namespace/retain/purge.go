@@ -1,40 +1,46 @@
-package namespace
+package retain
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
 )
 
 // MaxPurge is the maximum number of files in a Purge, and MaxPurgePath that of bytes in its path.
 const MaxPurge, MaxPurgePath = 1024, 4096
+
+// maxNodes is the maximum length of ReportErasure.Nodes.
+const maxNodes = 4096
 
 // Purge makes the contents of files unreadable, snapshots included (T14). A file without links loses
 // all of its contents, even if it is open. Any other loses those before its PurgedFile.Before, but
 // not the current ones. Operations with the same ID share one audit record, and are safe to repeat.
 // Result: none. Errors: Invalid.
 type Purge struct {
-	PurgeRequest
-	Files []PurgedFile // in strictly ascending order
+	PurgeRequest `cbor:"1,keyasint,omitzero"`
+	Files        []PurgedFile `cbor:"2,keyasint,omitempty"` // in strictly ascending order
 }
 
 // A PurgeRequest is what the audit record of a purge says about its origin.
 type PurgeRequest struct {
-	ID     uint64     // chosen at random by the caller
-	Origin ids.NodeID // the node or client of the caller's mount
-	UID    uint32
-	Path   string // relative to the root
-	Total  uint64 // number of files, in all operations with this ID
+	ID     uint64     `cbor:"1,keyasint,omitempty"` // chosen at random by the caller
+	Origin ids.NodeID `cbor:"2,keyasint,omitempty"` // the node or client of the caller's mount
+	UID    uint32     `cbor:"3,keyasint,omitempty"`
+	Path   string     `cbor:"4,keyasint,omitempty"` // relative to the root
+	Total  uint64     `cbor:"5,keyasint,omitempty"` // number of files, in all operations with this ID
 }
 
 // A PurgedFile is a regular file, and the timestamp from which it keeps its contents if it has links.
 type PurgedFile struct {
-	Ino    ids.Ino
-	Before hlc.Timestamp
+	Ino    ids.Ino       `cbor:"1,keyasint,omitempty"`
+	Before hlc.Timestamp `cbor:"2,keyasint,omitempty"`
 }
 
 // A PurgeRecord is the audit record of a purge. It is never deleted.
@@ -49,24 +55,23 @@ type PurgeRecord struct {
 // below one that all of Nodes have reached at the same time: then no node has such data to send.
 // Result: none.
 type ReportErasure struct {
-	Node   ids.NodeID
-	Purges uint64
-	Nodes  []ids.NodeID // all nodes of the cluster
+	Node   ids.NodeID   `cbor:"1,keyasint,omitempty"`
+	Purges uint64       `cbor:"2,keyasint,omitempty"`
+	Nodes  []ids.NodeID `cbor:"3,keyasint,omitempty"` // all nodes of the cluster
 }
 
 // Encode implements Op.
-func (o Purge) Encode() []byte {
-	b := binary.AppendUvarint(o.PurgeRequest.append([]byte{byte(codePurge)}), uint64(len(o.Files)))
-	for _, f := range o.Files {
-		b = codec.AppendUvarints(b, uint64(f.Ino), uint64(f.Before))
-	}
-	return b
+func (o Purge) Encode() []byte { return opcode.Encode(opcode.Purge, o) }
+
+func (o Purge) inRange() bool {
+	isNegative := func(f PurgedFile) bool { return f.Before < 0 }
+	return len(o.Path) <= MaxPurgePath && len(o.Files) <= MaxPurge && !slices.ContainsFunc(o.Files, isNegative)
 }
 
 // Encode implements Op.
-func (o ReportErasure) Encode() []byte {
-	return codec.AppendList(codec.AppendUvarints([]byte{byte(codeReportErasure)}, uint64(o.Node), o.Purges), o.Nodes)
-}
+func (o ReportErasure) Encode() []byte { return opcode.Encode(opcode.ReportErasure, o) }
+
+func (o ReportErasure) inRange() bool { return len(o.Nodes) <= maxNodes }
 
 func (q PurgeRequest) append(b []byte) []byte {
 	return codec.AppendBytes(codec.AppendUvarints(b, q.ID, uint64(q.Origin), uint64(q.UID), q.Total), q.Path)
@@ -78,56 +83,49 @@ func (d *decoder) purgeRequest() PurgeRequest {
 	}
 }
 
-func (d *decoder) purgeOp(c code) Op {
-	if c == codeReportErasure {
-		return ReportErasure{Node: d.node(), Purges: d.Uvarint(), Nodes: d.nodes()}
-	}
-	file := func() PurgedFile { return PurgedFile{d.ino(), d.timestamp()} }
-	return Purge{d.purgeRequest(), codec.List(d.Count(MaxPurge), file)}
-}
-
-func (o Purge) apply(c *change) (errs.Kind, []byte) {
-	auditKey := binary.BigEndian.AppendUint64([]byte{tableAudit}, o.ID)
-	if v, ok := c.r.Get(auditKey); ok {
+func (o Purge) apply(tx Tx) (errs.Kind, []byte) {
+	auditKey := binary.BigEndian.AppendUint64([]byte{table.Audit}, o.ID)
+	if v, ok := tx.Before().Get(auditKey); ok {
 		d := decoder{codec.NewDecoder(v)}
 		if first := d.purgeRequest(); first.Origin != o.Origin || first.UID != o.UID || first.Path != o.Path {
 			return errs.Invalid, nil // it would replace the record of another purge
 		}
 	}
-	previous, next := ids.Ino(0), loadCounters(c.r).next
+	previous := ids.Ino(0)
+	last := tx.Tree().LastInode()
 	for _, f := range o.Files {
-		if f.Ino <= previous || f.Ino >= next {
+		if f.Ino <= previous || f.Ino > last {
 			return errs.Invalid, nil
 		}
 		previous = f.Ino
 		before := hlc.Latest
-		if n, err := Stat(c.r, f.Ino); err == nil && n.Nlink > 0 {
-			before = min(f.Before, hlc.Timestamp(c.now))
+		if tx.Tree().Inode(f.Ino).Linked {
+			before = min(f.Before, tx.Now())
 		}
-		if before > PurgedBefore(c.r, f.Ino) {
-			c.put(PurgedKey(f.Ino), binary.AppendUvarint(nil, uint64(before)))
+		if before > PurgedBefore(tx.Before(), f.Ino) {
+			tx.Put(PurgedKey(f.Ino), binary.AppendUvarint(nil, uint64(before)))
 		}
 	}
-	number := Purges(c.r) + 1
-	c.put([]byte{tablePurged}, binary.AppendUvarint(nil, number))
-	c.put(auditKey, codec.AppendUvarints(o.PurgeRequest.append(nil), uint64(c.now), number))
+	number := Purges(tx.Before()) + 1
+	tx.Put([]byte{table.Purged}, binary.AppendUvarint(nil, number))
+	tx.Put(auditKey, codec.AppendUvarints(o.PurgeRequest.append(nil), uint64(tx.Now()), number))
 	return errs.OK, nil
 }
 
-func (o ReportErasure) apply(c *change) (errs.Kind, []byte) {
-	everywhere := max(o.Purges, ErasedOn(c.r, o.Node))
+func (o ReportErasure) apply(tx Tx) (errs.Kind, []byte) {
+	everywhere := max(o.Purges, ErasedOn(tx.Before(), o.Node))
 	for _, node := range o.Nodes {
 		if node != o.Node {
-			everywhere = min(everywhere, ErasedOn(c.r, node))
+			everywhere = min(everywhere, ErasedOn(tx.Before(), node))
 		}
 	}
-	c.put([]byte{tableErasure}, binary.AppendUvarint(nil, everywhere))
-	c.put(erasureKey(o.Node), binary.AppendUvarint(nil, o.Purges))
+	tx.Put([]byte{table.Erasure}, binary.AppendUvarint(nil, everywhere))
+	tx.Put(erasureKey(o.Node), binary.AppendUvarint(nil, o.Purges))
 	return errs.OK, nil
 }
 
 func erasureKey(node ids.NodeID) []byte {
-	return binary.BigEndian.AppendUint32([]byte{tableErasure}, uint32(node))
+	return binary.BigEndian.AppendUint32([]byte{table.Erasure}, uint32(node))
 }
 
 // numberAt returns the number that is stored under key, or 0.
@@ -141,7 +139,7 @@ func numberAt(r index.Reader, key []byte) uint64 {
 }
 
 // Purges returns the number of Purge operations so far.
-func Purges(r index.Reader) uint64 { return numberAt(r, []byte{tablePurged}) }
+func Purges(r index.Reader) uint64 { return numberAt(r, []byte{table.Purged}) }
 
 // PurgedBefore returns the timestamp before which a file's contents are purged. It is 0 if none are,
 // and hlc.Latest if the current ones are too.
@@ -153,22 +151,16 @@ func PurgedBefore(r index.Reader, ino ids.Ino) hlc.Timestamp {
 }
 
 // PurgedKey returns the key of the row that exists if any version of a file has been purged.
-func PurgedKey(ino ids.Ino) []byte { return inoKey(tablePurged, ino, 0) }
-
-// Purged reports whether a file's contents at a timestamp, or the current ones for hlc.Latest, are
-// purged according to the newest state r. A read is valid only if this is false afterwards (T14).
-func Purged(r index.Reader, ino ids.Ino, at hlc.Timestamp) bool {
-	return min(at, hlc.Latest-1) < PurgedBefore(r, ino)
-}
+func PurgedKey(ino ids.Ino) []byte { return table.InoKey(table.Purged, ino, 0) }
 
 // ErasedOn returns the number of Purge operations whose data is not on a node; see ReportErasure.
 func ErasedOn(r index.Reader, node ids.NodeID) uint64 {
-	return max(numberAt(r, erasureKey(node)), numberAt(r, []byte{tableErasure}))
+	return max(numberAt(r, erasureKey(node)), numberAt(r, []byte{table.Erasure}))
 }
 
 // PurgeRecords returns all audit records, in the order of their IDs.
 func PurgeRecords(r index.Reader) (records []PurgeRecord) {
-	from, to := tableRange(tableAudit)
+	from, to := table.Range(table.Audit)
 	r.Scan(from, to, func(_, v []byte) bool {
 		d := decoder{codec.NewDecoder(v)}
 		records = append(records, PurgeRecord{d.purgeRequest(), d.timestamp(), d.Uvarint()})
@@ -181,4 +173,4 @@ func PurgeRecords(r index.Reader) (records []PurgeRecord) {
 }
 
 // IsPurge reports whether an encoded operation is a Purge.
-func IsPurge(op []byte) bool { return len(op) > 0 && code(op[0]) == codePurge }
+func IsPurge(op []byte) bool { return opcode.Of(op) == opcode.Purge }

@@ -1,4 +1,4 @@
-package namespace
+package retain
 
 import (
 	"cmp"
@@ -8,99 +8,89 @@ import (
 	"sort"
 
 	"dfs/internal/index"
-	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
 )
 
-// SetScope stores a part of a snapshot's scope; see PlanScope. Result: none. Errors: NotFound unless
+// SetScope stores a part of a snapshot's scope; see namespace.PlanScope. Result: none. Errors: NotFound unless
 // a snapshot with that timestamp is waiting for its scope; Stale if an earlier operation was lost.
 type SetScope struct {
-	At     hlc.Timestamp
-	Path   []ScopeStep  // only in the first operation
-	Blocks []ScopeBlock // at most maxScopeBlocks
+	At     hlc.Timestamp `cbor:"1,keyasint,omitempty"`
+	Path   []ScopeStep   `cbor:"2,keyasint,omitempty"` // only in the first operation
+	Blocks []ScopeBlock  `cbor:"3,keyasint,omitempty"` // at most maxScopeBlocks
 	// Total is 0 except in the last operation, where it is the number of steps and blocks in all of them.
 	// The scope is then complete, and the snapshot stops retaining anything else.
-	Total uint64
+	Total uint64 `cbor:"4,keyasint,omitempty"`
 }
 
-// DropScope deletes up to MaxBatch records of the scope of a Removed hold, and the hold with the last.
+// DropScope deletes up to dropBatch records of the scope of a Removed hold, and the hold with the last.
 // Result: none. Errors: NotFound; Busy while a mount has pinned the timestamp.
-type DropScope struct{ At hlc.Timestamp }
+type DropScope struct {
+	At hlc.Timestamp `cbor:"1,keyasint,omitempty"`
+}
 
 // A ScopeStep is a directory entry on the path from the root to a snapshot's directory.
 type ScopeStep struct {
-	Dir, Child ids.Ino
-	Name       string
+	Dir   ids.Ino `cbor:"1,keyasint,omitempty"`
+	Child ids.Ino `cbor:"2,keyasint,omitempty"`
+	Name  string  `cbor:"3,keyasint,omitempty"`
 }
 
 // A ScopeBlock has those inodes of a snapshot's tree whose numbers, divided by blockInodes, are Number.
 type ScopeBlock struct {
-	Number uint64
+	Number uint64 `cbor:"1,keyasint,omitempty"`
 	// Members has the remainders: as a bitmap if its length is bitmapBytes, and otherwise as ascending
 	// big-endian numbers of two bytes. So an inode takes one bit in a dense tree, and two bytes at most.
-	Members []byte
+	Members []byte `cbor:"2,keyasint,omitempty"`
 }
 
 const (
 	blockInodes    = 4096
 	bitmapBytes    = blockInodes / 8
 	maxScopeBlocks = 64
+	dropBatch      = 4096
 )
 
 // Encode implements Op.
-func (o SetScope) Encode() []byte {
-	b := codec.AppendUvarints([]byte{byte(codeSetScope)}, uint64(o.At), uint64(len(o.Path)))
+func (o SetScope) Encode() []byte { return opcode.Encode(opcode.SetScope, o) }
+
+func (o SetScope) inRange() bool {
 	for _, step := range o.Path {
-		b = codec.AppendBytes(codec.AppendUvarints(b, uint64(step.Dir), uint64(step.Child)), step.Name)
+		if len(step.Name) > table.MaxName {
+			return false
+		}
 	}
-	b = binary.AppendUvarint(b, uint64(len(o.Blocks)))
 	for _, block := range o.Blocks {
-		b = codec.AppendBytes(binary.AppendUvarint(b, block.Number), block.Members)
+		if len(block.Members) == 0 || len(block.Members) > bitmapBytes {
+			return false
+		}
 	}
-	return binary.AppendUvarint(b, o.Total)
+	return o.At >= 0 && len(o.Path) <= MaxSnapshotPath && len(o.Blocks) <= maxScopeBlocks
 }
 
 // Encode implements Op.
-func (o DropScope) Encode() []byte {
-	return binary.AppendUvarint([]byte{byte(codeDropScope)}, uint64(o.At))
-}
+func (o DropScope) Encode() []byte { return opcode.Encode(opcode.DropScope, o) }
 
-func (d *decoder) setScope() SetScope {
-	return SetScope{
-		At:     d.timestamp(),
-		Path:   codec.List(d.Count(MaxSnapshotPath), d.scopeStep),
-		Blocks: codec.List(d.Count(maxScopeBlocks), d.scopeBlock),
-		Total:  d.Uvarint(),
-	}
-}
+func (o DropScope) inRange() bool { return o.At >= 0 }
 
-func (d *decoder) scopeStep() ScopeStep {
-	return ScopeStep{Dir: d.ino(), Child: d.ino(), Name: d.String(MaxName)}
-}
-
-func (d *decoder) scopeBlock() ScopeBlock {
-	b := ScopeBlock{Number: d.Uvarint(), Members: d.Bytes(bitmapBytes)}
-	d.Require(len(b.Members) > 0)
-	return b
-}
-
-func (o SetScope) apply(c *change) (errs.Kind, []byte) {
-	if h, ok := HoldAt(c.r, o.At); !ok || !h.NeedsScope(c.r) {
+func (o SetScope) apply(tx Tx) (errs.Kind, []byte) {
+	if h, ok := HoldAt(tx.Before(), o.At); !ok || !h.NeedsScope(tx.Before()) {
 		return errs.NotFound, nil
 	}
 	var stored uint64
 	add := func(row scopeRow, value []byte) {
-		if row.get(c.r) == nil { // an earlier leader may have stored it
-			c.put(row.key(), value)
+		if row.get(tx.Before()) == nil { // an earlier leader may have stored it
+			tx.Put(row.key(), value)
 			stored++
 		}
 	}
 	for _, step := range o.Path {
 		value := append(binary.AppendUvarint(nil, uint64(step.Child)), step.Name...)
 		add(scopeRow{o.At, partPath, uint64(step.Dir)}, value)
-		c.put(scopeRow{o.At, partAbove, uint64(step.Dir)}.key(), []byte{1})
+		tx.Put(scopeRow{o.At, partAbove, uint64(step.Dir)}.key(), []byte{1})
 	}
 	for _, block := range o.Blocks {
 		add(scopeRow{o.At, partTree, block.Number}, slices.Clone(block.Members))
@@ -108,7 +98,7 @@ func (o SetScope) apply(c *change) (errs.Kind, []byte) {
 	if o.Total == 0 {
 		return errs.OK, nil
 	}
-	scanScope(c.r, o.At, func(row scopeRow, _ []byte) bool {
+	scanScope(tx.Before(), o.At, func(row scopeRow, _ []byte) bool {
 		if row.part != partAbove {
 			stored++
 		}
@@ -117,24 +107,26 @@ func (o SetScope) apply(c *change) (errs.Kind, []byte) {
 	if stored != o.Total {
 		return errs.Stale, nil
 	}
-	c.put(scopeRow{at: o.At, part: partComplete}.key(), []byte{1})
-	c.touchHolds()
+	tx.Put(scopeRow{at: o.At, part: partComplete}.key(), []byte{1})
+	touchHolds(tx)
 	return errs.OK, nil
 }
 
-func (o DropScope) apply(c *change) (errs.Kind, []byte) {
-	if h, _ := HoldAt(c.r, o.At); !h.Removed {
+func (o DropScope) apply(tx Tx) (errs.Kind, []byte) {
+	if h, _ := HoldAt(tx.Before(), o.At); !h.Removed {
 		return errs.NotFound, nil
 	}
-	if PinnedTimes(c.r)[o.At] {
+	if PinnedTimes(tx.Before())[o.At] {
 		return errs.Busy, nil
 	}
-	scanScope(c.r, o.At, func(row scopeRow, _ []byte) bool {
-		c.delete(row.key())
-		return len(c.writes) < MaxBatch
+	deleted := 0
+	scanScope(tx.Before(), o.At, func(row scopeRow, _ []byte) bool {
+		tx.Delete(row.key())
+		deleted++
+		return deleted < dropBatch
 	})
-	if len(c.writes) < MaxBatch {
-		c.delete(timeKey(tableHold, o.At))
+	if deleted < dropBatch {
+		tx.Delete(timeKey(table.Hold, o.At))
 	}
 	return errs.OK, nil
 }
@@ -144,50 +136,24 @@ func (h Hold) NeedsScope(r index.Reader) bool {
 	return h.Dir != ids.RootIno && !h.Removed && scopeRow{at: h.At, part: partComplete}.get(r) == nil
 }
 
-// PlanScope returns the operations that narrow a snapshot to its tree, to be applied in order. then is the
-// namespace at h.At. Every replica computes the same blocks, so a new leader can simply start again.
-//
-// PlanScope lists each directory of the tree, and stops with any error of check. It fails with
-// errs.Stale if the tree is incomplete, as when the snapshot was removed meanwhile.
-func PlanScope(then index.Reader, h Hold, check func() error) ([]SetScope, error) {
-	path, err := Path(then, ids.RootIno, h.Dir)
-	if err != nil {
-		return nil, err
-	}
-	tree := inodeSet{}
-	tree.add(h.Dir)
-	for dirs := []ids.Ino{h.Dir}; len(dirs) > 0; dirs = dirs[1:] {
-		var entries uint64
-		List(then, dirs[0], "", func(_ string, ino ids.Ino, t Type) bool {
-			entries++
-			if tree.add(ino) && t == Directory {
-				dirs = append(dirs, ino)
-			}
-			return true
-		})
-		if err := cmp.Or(check(), then.Err()); err != nil {
-			return nil, err
-		}
-		if dir, err := Stat(then, dirs[0]); err != nil || dir.Entries != entries {
-			return nil, errs.New(errs.Stale, "directory %d is incomplete at %v", dirs[0], h.At)
-		}
-	}
+// An InodeSet collects the inodes of a scope. It has a bitmap for each ScopeBlock.Number.
+type InodeSet map[uint64][]byte
+
+// Ops returns the operations, to be applied in order, that make s the scope of the snapshot at a
+// timestamp. path leads from the root to the snapshot's directory, which must be in s.
+func (s InodeSet) Ops(at hlc.Timestamp, path []ScopeStep) []SetScope {
 	var ops []SetScope
-	all := tree.blocks()
+	all := s.blocks()
 	for blocks := range slices.Chunk(all, maxScopeBlocks) {
-		ops = append(ops, SetScope{At: h.At, Blocks: blocks})
+		ops = append(ops, SetScope{At: at, Blocks: blocks})
 	}
-	for i, step := range path[1:] {
-		ops[0].Path = append(ops[0].Path, ScopeStep{Dir: path[i].Ino, Child: step.Ino, Name: step.Name})
-	}
-	ops[len(ops)-1].Total = uint64(len(ops[0].Path) + len(all))
-	return ops, nil
+	ops[0].Path = path
+	ops[len(ops)-1].Total = uint64(len(path) + len(all))
+	return ops
 }
 
-// An inodeSet has a bitmap for each ScopeBlock.Number.
-type inodeSet map[uint64][]byte
-
-func (s inodeSet) add(ino ids.Ino) (isNew bool) {
+// Add adds an inode, and reports whether s did not have it.
+func (s InodeSet) Add(ino ids.Ino) (isNew bool) {
 	number, bit := uint64(ino/blockInodes), ino%blockInodes
 	if s[number] == nil {
 		s[number] = make([]byte, bitmapBytes)
@@ -197,7 +163,7 @@ func (s inodeSet) add(ino ids.Ino) (isNew bool) {
 	return isNew
 }
 
-func (s inodeSet) blocks() (all []ScopeBlock) {
+func (s InodeSet) blocks() (all []ScopeBlock) {
 	for _, number := range slices.Sorted(maps.Keys(s)) {
 		var members []byte
 		bitmap := s[number]
@@ -245,12 +211,12 @@ func (h Hold) Visibility(r index.Reader, ino ids.Ino) Visibility {
 // the directory's record in the scope.
 func leadsToTree(step, key []byte) bool {
 	switch {
-	case IsDirentKey(key):
+	case key[0] == table.Dirent:
 		_, length := binary.Uvarint(step)
-		return string(step[length:]) == keyName(key)
-	case IsLinkKey(key):
+		return string(step[length:]) == table.KeyName(key)
+	case table.IsLinkKey(key):
 		child, _ := binary.Uvarint(step)
-		return keyIno(key) == ids.Ino(child)
+		return table.KeyIno(key) == ids.Ino(child)
 	}
 	return true
 }
@@ -273,14 +239,14 @@ const (
 
 // IsScopeStepKey reports whether a key is that of a ScopeStep. No other record of a scope contains a name.
 func IsScopeStepKey(key []byte) bool {
-	return len(key) > scopePrefix && key[0] == tableScope && key[scopePrefix] == partPath
+	return len(key) > scopePrefix && key[0] == table.Scope && key[scopePrefix] == partPath
 }
 
 // scopePrefix is the length of a scope's key before the part: table and timestamp.
 const scopePrefix = 9
 
 func (s scopeRow) key() []byte {
-	return binary.BigEndian.AppendUint64(append(timeKey(tableScope, s.at), s.part), s.number)
+	return binary.BigEndian.AppendUint64(append(timeKey(table.Scope, s.at), s.part), s.number)
 }
 
 // get returns the value of the record, or nil if there is none.
@@ -293,7 +259,7 @@ func (s scopeRow) get(r index.Reader) []byte {
 
 // scanScope calls fn for the records of the scope with a timestamp, until fn returns false.
 func scanScope(r index.Reader, at hlc.Timestamp, fn func(row scopeRow, value []byte) bool) {
-	r.Scan(timeKey(tableScope, at), timeKey(tableScope, at+1), func(key, value []byte) bool {
+	r.Scan(timeKey(table.Scope, at), timeKey(table.Scope, at+1), func(key, value []byte) bool {
 		rest := key[scopePrefix:]
 		return fn(scopeRow{at, rest[0], binary.BigEndian.Uint64(rest[1:])}, value)
 	})

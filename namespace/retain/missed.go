@@ -1,13 +1,13 @@
-package namespace
+package retain
 
 import (
 	"cmp"
-	"encoding/binary"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/namespace/internal/opcode"
 )
 
 // Missed records that the namespace continues from a replica which may lack the changes between Since and
@@ -16,28 +16,29 @@ import (
 //
 // The survivors of a lost quorum set Until, to hlc.Latest if they do not know it. They cannot tell whether
 // the lost nodes gave out inode numbers of which a shard has kept contents, so their first report also skips
-// those, like SkipForgottenInodes.
-type Missed struct{ Since, Until hlc.Timestamp }
-
-// Encode implements Op.
-func (o Missed) Encode() []byte {
-	return binary.AppendVarint(binary.AppendVarint([]byte{byte(codeMissed)}, int64(o.Since)), int64(o.Until))
+// those, like namespace.SkipForgottenInodes.
+type Missed struct {
+	Since hlc.Timestamp `cbor:"1,keyasint,omitempty"`
+	Until hlc.Timestamp `cbor:"2,keyasint,omitempty"`
 }
 
-func (o Missed) apply(c *change) (errs.Kind, []byte) {
-	now := hlc.Timestamp(c.now)
+// Encode implements Op.
+func (o Missed) Encode() []byte { return opcode.Encode(opcode.Missed, o) }
+
+func (o Missed) apply(tx Tx) (errs.Kind, []byte) {
+	now := tx.Now()
 	added := hlc.Gap{After: max(o.Since, 0), Before: min(cmp.Or(o.Until, now), now)}
 	if added.After >= added.Before {
 		return errs.OK, nil
 	}
-	if _, known := GapAt(c.r, added.After+1); o.Until != 0 && !known {
-		c.counters().skipForgotten()
+	if _, known := GapAt(tx.Before(), added.After+1); o.Until != 0 && !known {
+		tx.SkipForgottenInodes()
 	}
 	var row []byte
-	for _, g := range hlc.MergeGaps(append(Gaps(c.r), added)) {
+	for _, g := range hlc.MergeGaps(append(Gaps(tx.Before()), added)) {
 		row = codec.AppendUvarints(row, uint64(g.After), uint64(g.Before))
 	}
-	c.put(MissedKey(), row)
+	tx.Put(MissedKey(), row)
 	return errs.OK, nil
 }
 

@@ -1,8 +1,7 @@
-package namespace
+package retain
 
 import (
 	"cmp"
-	"slices"
 	"strings"
 
 	"dfs/internal/index"
@@ -10,6 +9,8 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
 )
 
 // Limits on the number of snapshots. Those of the root directory count only for the first. For the other
@@ -30,38 +31,45 @@ const MaxSnapshotPath = 4096
 // RemoveSnapshot. In this and the next two operations, a Dir of 0 is encoded as the root. Result: none.
 // Errors: Exists, Invalid, NameTooLong, NotDirectory, NotFound, OverQuota, TooManyLinks.
 type Snapshot struct {
-	Dir  ids.Ino
-	Name string
-	Attr SnapshotAttr
+	Dir  ids.Ino      `cbor:"1,keyasint,omitempty"`
+	Name string       `cbor:"2,keyasint,omitempty"`
+	Attr SnapshotAttr `cbor:"3,keyasint,omitzero"`
 }
 
 // RenameSnapshot gives a snapshot a name that is unused in its directory. Result: none. Errors: Exists,
 // Invalid, NameTooLong, NotFound, NotPermitted.
 type RenameSnapshot struct {
-	Dir              ids.Ino
-	OldName, NewName string
-	Confined         bool // as in RemoveSnapshot
+	Dir      ids.Ino `cbor:"1,keyasint,omitempty"`
+	OldName  string  `cbor:"2,keyasint,omitempty"`
+	NewName  string  `cbor:"3,keyasint,omitempty"`
+	Confined bool    `cbor:"4,keyasint,omitempty"` // as in RemoveSnapshot
 }
 
 // RemoveSnapshot deletes a snapshot. Result: none. Errors: NotFound, NotPermitted.
 type RemoveSnapshot struct {
-	Dir  ids.Ino
-	Name string
+	Dir  ids.Ino `cbor:"1,keyasint,omitempty"`
+	Name string  `cbor:"2,keyasint,omitempty"`
 	// Confined makes the operation fail for a protected snapshot. The gateway of a confined client sets it.
 	// The gateway cannot check by itself, because the name may change hands while the operation is in flight.
-	Confined bool
+	Confined bool `cbor:"3,keyasint,omitempty"`
 }
 
 // SnapshotAttr is the st_mode, including the type bits, and the owner of @snapshots/NAME. If it is zero,
 // they are those of the snapshot's directory.
 type SnapshotAttr struct {
-	Mode, UID, GID uint32
-	ClientRoot     ids.Ino // if a confined client took the snapshot, its root; set by the gateway
+	Mode uint32 `cbor:"1,keyasint,omitempty"`
+	UID  uint32 `cbor:"2,keyasint,omitempty"`
+	GID  uint32 `cbor:"3,keyasint,omitempty"`
+	// If a confined client took the snapshot, its root; set by the gateway.
+	ClientRoot ids.Ino `cbor:"4,keyasint,omitempty"`
 }
 
 // Protected reports whether root took the snapshot, other than through a confined client. Neither the owner of
 // a subdirectory nor a confined client can then remove or rename it, so it outlasts ransomware with their rights.
 func (a SnapshotAttr) Protected() bool { return a.UID == 0 && a.ClientRoot == 0 }
+
+// isDirectory reports whether Mode is S_IFDIR with any permission bits.
+func (a SnapshotAttr) isDirectory() bool { return a.Mode&^0o7777 == 0o040000 }
 
 // SnapshotInfo describes a snapshot.
 type SnapshotInfo struct {
@@ -72,79 +80,49 @@ type SnapshotInfo struct {
 }
 
 // Encode implements Op.
-func (o Snapshot) Encode() []byte { return o.Attr.append(snapshotOp(codeSnapshot, o.Dir, o.Name)) }
+func (o Snapshot) Encode() []byte {
+	o.Dir = cmp.Or(o.Dir, ids.RootIno)
+	return opcode.Encode(opcode.Snapshot, o)
+}
+
+func (o Snapshot) inRange() bool {
+	return o.Dir != 0 && (o.Attr == SnapshotAttr{} || o.Attr.isDirectory())
+}
 
 // Encode implements Op.
 func (o RenameSnapshot) Encode() []byte {
-	return appendConfined(codec.AppendBytes(snapshotOp(codeRenameSnapshot, o.Dir, o.OldName), o.NewName), o.Confined)
+	o.Dir = cmp.Or(o.Dir, ids.RootIno)
+	return opcode.Encode(opcode.RenameSnapshot, o)
 }
+
+func (o RenameSnapshot) inRange() bool { return o.Dir != 0 }
 
 // Encode implements Op.
 func (o RemoveSnapshot) Encode() []byte {
-	return appendConfined(snapshotOp(codeRemoveSnapshot, o.Dir, o.Name), o.Confined)
+	o.Dir = cmp.Or(o.Dir, ids.RootIno)
+	return opcode.Encode(opcode.RemoveSnapshot, o)
 }
 
-// appendConfined encodes the optional last field of RenameSnapshot and RemoveSnapshot.
-func appendConfined(b []byte, confined bool) []byte {
-	if !confined {
-		return b
-	}
-	return codec.AppendBool(b, true)
-}
-
-func (d *decoder) confined() bool {
-	if d.Len() == 0 {
-		return false
-	}
-	d.Require(d.Bool())
-	return true
-}
-
-func snapshotOp(c code, dir ids.Ino, name string) []byte {
-	return codec.AppendBytes(codec.AppendUvarints([]byte{byte(c)}, uint64(cmp.Or(dir, ids.RootIno))), name)
-}
-
-func (d *decoder) snapshotDir() ids.Ino {
-	dir := d.ino()
-	d.Require(dir != 0)
-	return dir
-}
+func (o RemoveSnapshot) inRange() bool { return o.Dir != 0 }
 
 // Snapshots returns the snapshots of a directory, in the byte order of their names.
 func Snapshots(r index.Reader, dir ids.Ino) []SnapshotInfo {
 	if !HasSnapshots(r, dir) { // unlike the scan, this is cached on clients
 		return nil
 	}
-	from, to := inoRange(tableSnapshot, dir)
+	from, to := table.InoRange(table.Snapshot, dir)
 	return scanSnapshots(r, from, to)
-}
-
-// ListedSnapshots returns the entries of dir/@snapshots in a mount of the directory root, by name. The root
-// of a mount also lists the snapshots of the whole filesystem that contain it, unless its own hide them.
-func ListedSnapshots(r index.Reader, root, dir ids.Ino) []SnapshotInfo {
-	all := Snapshots(r, dir)
-	if dir != root || root == ids.RootIno {
-		return all
-	}
-	inode, err := Stat(r, root)
-	for _, s := range Snapshots(r, ids.RootIno) {
-		if err == nil && inode.Btime <= int64(s.At) {
-			all = append(all, s)
-		}
-	}
-	slices.SortStableFunc(all, func(a, b SnapshotInfo) int { return strings.Compare(a.Name, b.Name) })
-	return slices.CompactFunc(all, func(a, b SnapshotInfo) bool { return a.Name == b.Name })
 }
 
 // AllSnapshots returns the snapshots of all directories, by directory and name.
 func AllSnapshots(r index.Reader) []SnapshotInfo {
-	from, to := tableRange(tableSnapshot)
+	from, to := table.Range(table.Snapshot)
 	return scanSnapshots(r, from, to)
 }
 
 func scanSnapshots(r index.Reader, from, to []byte) (all []SnapshotInfo) {
 	r.Scan(from, to, func(k, v []byte) bool {
-		if keyName(k) != "" {
+		if table.KeyName(k) != "" {
 			all = append(all, mustSnapshot(k, v))
 		}
 		return true
@@ -160,7 +138,7 @@ func FindSnapshot(r index.Reader, dir ids.Ino, name string) (SnapshotInfo, error
 			return mustSnapshot(k, v), nil
 		}
 	}
-	return SnapshotInfo{}, absent(r, errs.New(errs.NotFound, "there is no snapshot %q", name))
+	return SnapshotInfo{}, cmp.Or(r.Err(), errs.New(errs.NotFound, "there is no snapshot %q", name))
 }
 
 // HasSnapshots reports whether a directory has snapshots. It can then be neither removed nor replaced.
@@ -172,80 +150,74 @@ func HasSnapshots(r index.Reader, dir ids.Ino) bool {
 // SnapshotSummary returns the number of a directory's snapshots, and when one was last made, renamed or
 // removed, or 0.
 func SnapshotSummary(r index.Reader, dir ids.Ino) (count int, changed hlc.Timestamp) {
-	v, _ := r.Get(snapshotKey(dir, ""))
+	v, _ := r.Get(SummaryKey(dir))
 	d := codec.NewDecoder(v)
 	return int(d.Uvarint()), hlc.Timestamp(d.Uvarint())
 }
 
+// SummaryKey returns the key of the row that SnapshotSummary reads.
+func SummaryKey(dir ids.Ino) []byte { return snapshotKey(dir, "") }
+
 // touchSnapshots updates the SnapshotSummary of a directory.
-func (c *change) touchSnapshots(dir ids.Ino, added int) {
-	count, _ := SnapshotSummary(c.r, dir)
-	c.put(snapshotKey(dir, ""), codec.AppendUvarints(nil, uint64(count+added), uint64(c.now)))
+func touchSnapshots(tx Tx, dir ids.Ino, added int) {
+	count, _ := SnapshotSummary(tx.Before(), dir)
+	tx.Put(SummaryKey(dir), codec.AppendUvarints(nil, uint64(count+added), uint64(tx.Now())))
 }
 
-// forgetSnapshots deletes the SnapshotSummary of a directory that is being removed.
-func (c *change) forgetSnapshots(dir ids.Ino) {
-	if _, changed := SnapshotSummary(c.r, dir); changed != 0 {
-		c.delete(snapshotKey(dir, ""))
+// ForgetSnapshots deletes the SnapshotSummary of a directory that is being removed.
+func ForgetSnapshots(tx Tx, dir ids.Ino) {
+	if _, changed := SnapshotSummary(tx.Before(), dir); changed != 0 {
+		tx.Delete(SummaryKey(dir))
 	}
 }
 
-func (o Snapshot) apply(c *change) (errs.Kind, []byte) {
-	c.trees = append(c.trees, o.Dir) // it must have every call that has returned
-	if kind := c.checkNewSnapshotName(o.Dir, o.Name); kind != errs.OK {
+func (o Snapshot) apply(tx Tx) (errs.Kind, []byte) {
+	tx.AwaitQueues(o.Dir) // the snapshot must have every call that has returned
+	if kind := checkNewSnapshotName(tx, o.Dir, o.Name); kind != errs.OK {
 		return kind, nil
 	}
-	if kind := o.admit(c); kind != errs.OK {
+	if kind := o.admit(tx); kind != errs.OK {
 		return kind, nil
 	}
-	c.putSnapshot(SnapshotInfo{Dir: o.Dir, Name: o.Name, At: hlc.Timestamp(c.now), Attr: o.Attr})
+	SnapshotInfo{Dir: o.Dir, Name: o.Name, At: tx.Now(), Attr: o.Attr}.Put(tx)
 	return errs.OK, nil
 }
 
-func (c *change) putSnapshot(s SnapshotInfo) {
-	c.put(snapshotKey(s.Dir, s.Name), s.Attr.append(codec.AppendUvarints(nil, uint64(s.At))))
-	c.putHold(Hold{At: s.At, Dir: s.Dir})
-	c.touchSnapshots(s.Dir, 1)
+// Put stores the rows of a snapshot, without the checks of the operation Snapshot.
+func (s SnapshotInfo) Put(tx Tx) {
+	tx.Put(snapshotKey(s.Dir, s.Name), s.Attr.append(codec.AppendUvarints(nil, uint64(s.At))))
+	putHold(tx, Hold{At: s.At, Dir: s.Dir})
+	touchSnapshots(tx, s.Dir, 1)
 }
 
 // admit checks the directory of a new snapshot, and the limits.
-func (o Snapshot) admit(c *change) errs.Kind {
+func (o Snapshot) admit(tx Tx) errs.Kind {
 	if o.Dir == ids.RootIno {
-		if count, _ := SnapshotSummary(c.r, o.Dir); count >= MaxSnapshots {
+		if count, _ := SnapshotSummary(tx.Before(), o.Dir); count >= MaxSnapshots {
 			return errs.TooManyLinks
 		}
 		return errs.OK
 	}
-	switch dir := c.inode(o.Dir); {
-	case dir == nil || dir.Nlink == 0:
+	dir := tx.Tree().Inode(o.Dir)
+	switch {
+	case !dir.Linked:
 		return errs.NotFound
-	case !dir.IsDir():
+	case !dir.IsDir:
 		return errs.NotDirectory
-	case !pathFits(c.r, o.Dir):
+	case !tx.Tree().PathFits(o.Dir, MaxSnapshotPath):
 		return errs.NameTooLong
-	case Refused(c.r, &dir.Inode):
+	case GetProducer(tx.Before(), tx.Tree().Producer(o.Dir)).Refused:
 		return errs.OverQuota
-	case !o.withinLimits(c.r):
+	case !o.withinLimits(tx.Before()):
 		return errs.TooManyLinks
 	}
 	return errs.OK
 }
 
-// pathFits reports whether the path of a linked directory has at most MaxSnapshotPath bytes.
-func pathFits(r index.Reader, dir ids.Ino) bool {
-	length := 0
-	for dir != ids.RootIno && length <= MaxSnapshotPath {
-		parent, _ := Parent(r, dir)
-		length += len("/") + len(DirName(r, parent, dir))
-		dir = parent
-	}
-	return length <= MaxSnapshotPath
-}
-
 // withinLimits reports whether there is room for a snapshot of a directory other than the root.
 func (o Snapshot) withinLimits(r index.Reader) bool {
 	var all, ofDir, ofClient, ofUser int
-	for _, s := range scanSnapshots(r, snapshotKey(ids.RootIno+1, ""), []byte{tableSnapshot + 1}) {
+	for _, s := range scanSnapshots(r, snapshotKey(ids.RootIno+1, ""), []byte{table.Snapshot + 1}) {
 		if s.Attr.Protected() != o.Attr.Protected() {
 			continue
 		}
@@ -267,8 +239,8 @@ func (o Snapshot) withinLimits(r index.Reader) bool {
 }
 
 // snapshotToChange returns the snapshot that a RenameSnapshot or RemoveSnapshot names.
-func (c *change) snapshotToChange(dir ids.Ino, name string, confined bool) (SnapshotInfo, errs.Kind) {
-	s, err := FindSnapshot(c.r, dir, name)
+func snapshotToChange(tx Tx, dir ids.Ino, name string, confined bool) (SnapshotInfo, errs.Kind) {
+	s, err := FindSnapshot(tx.Before(), dir, name)
 	switch {
 	case err != nil:
 		return s, errs.NotFound
@@ -278,45 +250,45 @@ func (c *change) snapshotToChange(dir ids.Ino, name string, confined bool) (Snap
 	return s, errs.OK
 }
 
-func (o RenameSnapshot) apply(c *change) (errs.Kind, []byte) {
-	s, kind := c.snapshotToChange(o.Dir, o.OldName, o.Confined)
+func (o RenameSnapshot) apply(tx Tx) (errs.Kind, []byte) {
+	s, kind := snapshotToChange(tx, o.Dir, o.OldName, o.Confined)
 	if kind != errs.OK {
 		return kind, nil
 	}
-	if kind := c.checkNewSnapshotName(o.Dir, o.NewName); kind != errs.OK {
+	if kind := checkNewSnapshotName(tx, o.Dir, o.NewName); kind != errs.OK {
 		return kind, nil
 	}
-	c.delete(snapshotKey(o.Dir, o.OldName))
-	c.put(snapshotKey(o.Dir, o.NewName), s.Attr.append(codec.AppendUvarints(nil, uint64(s.At))))
-	c.touchSnapshots(o.Dir, 0)
+	tx.Delete(snapshotKey(o.Dir, o.OldName))
+	tx.Put(snapshotKey(o.Dir, o.NewName), s.Attr.append(codec.AppendUvarints(nil, uint64(s.At))))
+	touchSnapshots(tx, o.Dir, 0)
 	return errs.OK, nil
 }
 
-func (o RemoveSnapshot) apply(c *change) (errs.Kind, []byte) {
-	s, kind := c.snapshotToChange(o.Dir, o.Name, o.Confined)
+func (o RemoveSnapshot) apply(tx Tx) (errs.Kind, []byte) {
+	s, kind := snapshotToChange(tx, o.Dir, o.Name, o.Confined)
 	if kind != errs.OK {
 		return kind, nil
 	}
-	c.delete(snapshotKey(o.Dir, o.Name))
-	c.removeHold(Hold{At: s.At, Dir: o.Dir})
-	c.touchSnapshots(o.Dir, -1)
+	tx.Delete(snapshotKey(o.Dir, o.Name))
+	removeHold(tx, Hold{At: s.At, Dir: o.Dir})
+	touchSnapshots(tx, o.Dir, -1)
 	return errs.OK, nil
 }
 
-func (c *change) checkNewSnapshotName(dir ids.Ino, name string) errs.Kind {
-	if kind := checkName(name); kind != errs.OK {
+func checkNewSnapshotName(tx Tx, dir ids.Ino, name string) errs.Kind {
+	if kind := table.CheckName(name); kind != errs.OK {
 		return kind
 	}
 	if strings.Contains(name, "@") { // FILE@t=NAME must be unambiguous
 		return errs.Invalid
 	}
-	if _, taken := c.r.Get(snapshotKey(dir, name)); taken {
+	if _, taken := tx.Before().Get(snapshotKey(dir, name)); taken {
 		return errs.Exists
 	}
 	return errs.OK
 }
 
-// append encodes the attributes as the optional last field of an operation or record.
+// append encodes the attributes as the optional last field of a record.
 func (a SnapshotAttr) append(b []byte) []byte {
 	if a == (SnapshotAttr{}) {
 		return b
@@ -329,13 +301,13 @@ func (d *decoder) snapshotAttr() SnapshotAttr {
 		return SnapshotAttr{}
 	}
 	a := SnapshotAttr{Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), ClientRoot: d.ino()}
-	d.Require(a.Mode&^ModePerm == Directory.Mode())
+	d.Require(a.isDirectory())
 	return a
 }
 
 func mustSnapshot(k, v []byte) SnapshotInfo {
 	d := decoder{codec.NewDecoder(v)}
-	s := SnapshotInfo{Dir: keyIno(k), Name: keyName(k), At: hlc.Timestamp(d.Uvarint()), Attr: d.snapshotAttr()}
+	s := SnapshotInfo{Dir: table.KeyIno(k), Name: table.KeyName(k), At: hlc.Timestamp(d.Uvarint()), Attr: d.snapshotAttr()}
 	if !d.Done() {
 		panicf("T6: snapshot %q has malformed record %x", s.Name, v)
 	}
@@ -343,8 +315,8 @@ func mustSnapshot(k, v []byte) SnapshotInfo {
 }
 
 func snapshotKey(dir ids.Ino, name string) []byte {
-	return append(inoKey(tableSnapshot, dir, len(name)), name...)
+	return append(table.InoKey(table.Snapshot, dir, len(name)), name...)
 }
 
 // IsSnapshot reports whether an encoded operation is a Snapshot.
-func IsSnapshot(op []byte) bool { return len(op) > 0 && code(op[0]) == codeSnapshot }
+func IsSnapshot(op []byte) bool { return opcode.Of(op) == opcode.Snapshot }

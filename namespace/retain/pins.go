@@ -1,4 +1,4 @@
-package namespace
+package retain
 
 import (
 	"cmp"
@@ -13,6 +13,8 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/namespace/internal/opcode"
+	"dfs/namespace/internal/table"
 )
 
 // SetPins changes the pins of one node or client, and renews its lease on all of them. Every replica
@@ -40,9 +42,10 @@ const (
 	MaxPinned = 1 << 15
 )
 
-// Encode implements Op.
+// Encode implements Op. The encoding is by hand because a mount repeats long lists of inodes, whose
+// differences mostly take one byte each.
 func (o SetPins) Encode() []byte {
-	b := codec.AppendUvarints([]byte{byte(codeSetPins)}, uint64(o.Node), uint64(len(o.Pins)))
+	b := codec.AppendUvarints([]byte{byte(opcode.SetPins)}, uint64(o.Node), uint64(len(o.Pins)))
 	for _, p := range o.Pins {
 		b = binary.AppendUvarint(codec.AppendBool(binary.AppendUvarint(b, uint64(p.At)), p.All), uint64(len(p.Inos)))
 		last := ids.Ino(0)
@@ -53,7 +56,8 @@ func (o SetPins) Encode() []byte {
 	return codec.AppendBool(b, o.Only)
 }
 
-func (d *decoder) setPins() Op {
+func decodeSetPins(encoded []byte) (Op, error) {
+	d := decoder{codec.NewDecoder(encoded[1:])}
 	o, left := SetPins{Node: d.node()}, MaxPinned
 	o.Pins = codec.List(d.Count(MaxPins), func() retention.Pin {
 		p, last := retention.Pin{At: hlc.Timestamp(d.Uvarint()), All: d.Bool()}, ids.Ino(0)
@@ -68,54 +72,57 @@ func (d *decoder) setPins() Op {
 		return p
 	})
 	o.Only = d.Bool()
-	return o
+	if !d.Done() {
+		return nil, opcode.ErrMalformed
+	}
+	return o, nil
 }
 
-func (o SetPins) apply(c *change) (errs.Kind, []byte) {
-	_, retained := Retained(c.r)
-	_, count := pinLease(c.r, o.Node)
+func (o SetPins) apply(tx Tx) (errs.Kind, []byte) {
+	_, retained := Retained(tx.Before())
+	count := PinCount(tx.Before(), o.Node)
 	last := map[hlc.Timestamp]int{}
 	for i, p := range o.Pins {
 		last[p.At] = i
 	}
 	if o.Only && count > 0 {
-		for _, key := range o.unlisted(c.r, last) {
-			c.delete(key)
+		for _, key := range o.unlisted(tx.Before(), last) {
+			tx.Delete(key)
 			count--
 		}
 	}
 	for i, p := range o.Pins {
-		if i != last[p.At] { // c.r does not show this operation's writes, so count would be wrong
+		if i != last[p.At] { // tx.Before() does not show this operation's writes, so count would be wrong
 			continue
 		}
 		key := pinKey(o.Node, p.At)
-		old, exists := c.r.Get(key)
-		if !retained.Has(p.At) && SnapshotAt(c.r, p.At) == 0 {
+		old, exists := tx.Before().Get(key)
+		if !retained.Has(p.At) && SnapshotAt(tx.Before(), p.At) == 0 {
 			p = shrinkPin(p, old)
 		}
 		switch empty := !p.All && len(p.Inos) == 0; {
 		case empty && exists:
-			c.delete(key)
+			tx.Delete(key)
 			count--
 		case empty:
 		case exists:
-			c.put(key, encodePin(p))
+			tx.Put(key, encodePin(p))
 		case count < MaxPins:
-			c.put(key, encodePin(p))
+			tx.Put(key, encodePin(p))
 			count++
 		}
 	}
 	if key := pinLeaseKey(o.Node); count > 0 {
-		c.put(key, codec.AppendUvarints(nil, uint64(c.now), count))
-	} else if _, exists := c.r.Get(key); exists {
-		c.delete(key)
+		tx.Put(key, codec.AppendUvarints(nil, uint64(tx.Now()), count))
+	} else if _, exists := tx.Before().Get(key); exists {
+		tx.Delete(key)
 	}
 	return errs.OK, nil
 }
 
 // unlisted returns the keys of the node's pins on timestamps that are not in listed.
 func (o SetPins) unlisted(r index.Reader, listed map[hlc.Timestamp]int) (keys [][]byte) {
-	_, end := tableRange(tablePin)
+	_, end := table.Range(table.Pin)
 	r.Scan(pinKey(o.Node, 0), end, func(key, _ []byte) bool {
 		if node, _ := PinHolder(key); node != o.Node {
 			return false
@@ -138,11 +145,11 @@ func shrinkPin(p retention.Pin, stored []byte) retention.Pin {
 }
 
 // expirePins removes the pins whose lease has ended at now.
-func expirePins(c *change, now hlc.Timestamp) {
+func expirePins(tx Tx, now hlc.Timestamp) {
 	var keys [][]byte
 	expired := false
-	from, to := tableRange(tablePin)
-	c.r.Scan(from, to, func(key, value []byte) bool {
+	from, to := table.Range(table.Pin)
+	tx.Before().Scan(from, to, func(key, value []byte) bool {
 		if len(key) == pinLeaseKeyLen { // it precedes the pins of its node
 			renewed, _ := binary.Uvarint(value)
 			expired = time.Duration(now-hlc.Timestamp(renewed)) > PinLease
@@ -153,7 +160,7 @@ func expirePins(c *change, now hlc.Timestamp) {
 		return true
 	})
 	for _, key := range keys {
-		c.delete(key)
+		tx.Delete(key)
 	}
 }
 
@@ -170,7 +177,7 @@ func PinLists(r index.Reader, node ids.NodeID, at hlc.Timestamp, ino ids.Ino) bo
 	return pinCovers(stored, ino) && !pinCovers(stored, 0)
 }
 
-// ExpiredPins returns the pins of all nodes and clients on the timestamps that are not Preserved. So a
+// ExpiredPins returns the pins of all nodes and clients on the timestamps that have expired. So a
 // mount that reads the snapshot of a directory holds nothing outside of it.
 func ExpiredPins(r index.Reader) (pins retention.Pins) {
 	expiredPinRows(r, func(key, value []byte) { pins = append(pins, decodePin(pinTime(key), value)) })
@@ -180,7 +187,7 @@ func ExpiredPins(r index.Reader) (pins retention.Pins) {
 
 func expiredPinRows(r index.Reader, fn func(key, value []byte)) {
 	_, retained := Retained(r)
-	from, to := tableRange(tablePin)
+	from, to := table.Range(table.Pin)
 	r.Scan(from, to, func(key, value []byte) bool {
 		if len(key) > pinLeaseKeyLen && !retained.Has(pinTime(key)) && SnapshotAt(r, pinTime(key)) == 0 {
 			fn(key, value)
@@ -192,7 +199,7 @@ func expiredPinRows(r index.Reader, fn func(key, value []byte)) {
 // PinnedTimes returns the timestamps on which any node or client has a pin.
 func PinnedTimes(r index.Reader) map[hlc.Timestamp]bool {
 	times := map[hlc.Timestamp]bool{}
-	from, to := tableRange(tablePin)
+	from, to := table.Range(table.Pin)
 	r.Scan(from, to, func(key, _ []byte) bool {
 		if len(key) > pinLeaseKeyLen {
 			times[pinTime(key)] = true
@@ -204,7 +211,7 @@ func PinnedTimes(r index.Reader) map[hlc.Timestamp]bool {
 
 // PinHolder returns the node or client whose pins or lease a key stores. ok is false for other keys.
 func PinHolder(key []byte) (node ids.NodeID, ok bool) {
-	if len(key) < pinLeaseKeyLen || key[0] != tablePin {
+	if len(key) < pinLeaseKeyLen || key[0] != table.Pin {
 		return 0, false
 	}
 	return ids.NodeID(binary.BigEndian.Uint32(key[1:])), true
@@ -213,7 +220,7 @@ func PinHolder(key []byte) (node ids.NodeID, ok bool) {
 const pinLeaseKeyLen = 5
 
 func pinLeaseKey(node ids.NodeID) []byte {
-	return binary.BigEndian.AppendUint32([]byte{tablePin}, uint32(node))
+	return binary.BigEndian.AppendUint32([]byte{table.Pin}, uint32(node))
 }
 
 func pinKey(node ids.NodeID, at hlc.Timestamp) []byte {
@@ -224,11 +231,12 @@ func pinTime(key []byte) hlc.Timestamp {
 	return hlc.Timestamp(binary.BigEndian.Uint64(key[pinLeaseKeyLen:]))
 }
 
-// pinLease returns when a node's lease was last renewed, and how many pins the node has.
-func pinLease(r index.Reader, node ids.NodeID) (renewed hlc.Timestamp, count uint64) {
+// PinCount returns the number of pins that a node or client has.
+func PinCount(r index.Reader, node ids.NodeID) uint64 {
 	value, _ := r.Get(pinLeaseKey(node))
 	d := codec.NewDecoder(value)
-	return hlc.Timestamp(d.Uvarint()), d.Uvarint()
+	d.Uvarint() // when the lease was renewed
+	return d.Uvarint()
 }
 
 // encodePin returns the record of a pin. Its inodes have a fixed size, so that pinCovers, which follows

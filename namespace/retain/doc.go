@@ -1,0 +1,73 @@
+// Package retain is the part of the namespace's state machine that decides which history exists. Its
+// operations read inodes only through a Tree, and change none. Invariants whose names begin with T
+// are those of package namespace.
+//
+// # Does a version still exist?
+//
+// Rules gives the answer, to readers and to garbage collection alike. An inode can be read at a
+// timestamp if all of the following hold:
+//
+//  1. The timestamp has not expired. The policy retains it, a snapshot has it, or the reading mount
+//     pinned it in time (SetPins).
+//  2. If the timestamp has survived only as the snapshot of a directory, the inode is in the scope
+//     of that snapshot.
+//  3. The timestamp is not before the inode's Horizon, or else a snapshot has the inode.
+//  4. For the bytes of a file, no Purge has erased them. A purge overrides snapshots too.
+//
+// For example, the policy keeps one day, and /a has a snapshot from last week. At the snapshot's
+// timestamp /a/f is readable, and /b/g is not (rule 2). The root is readable only as a Path to /a.
+//
+// A gap (Missed) is a different matter. The versions in a gap exist, but may not be what applications
+// saw at the time. Whoever lets a user choose a timestamp checks GapAt once, before any read.
+//
+// # Retention
+//
+// Package retention computes which timestamps are retained. The result is stored here, so that all
+// nodes expose the same history. SetPolicy, Snapshot and RemoveSnapshot define what to retain, and
+// Thin, which the leader proposes periodically, expires the rest. Thin deletes nothing; each node's
+// garbage collector does that later.
+//
+// Trim discards further history of individual inodes by giving them a Horizon. Package budget
+// chooses the inodes. Expire does the same for the KeepRules of directories; see package usage.
+//
+// # Snapshots
+//
+// A snapshot belongs to a directory. Taking one only records its timestamp, as a Hold, which at first
+// retains every inode. The leader then lists the tree at that timestamp and stores its inode numbers, the
+// scope (SetScope). From then on the snapshot retains only those inodes and the path to them, whose
+// permissions guard the tree. A scope has inode numbers because they stay valid when files are renamed,
+// and because the groups that store only contents know no paths.
+//
+// A snapshot of the root needs no scope, and Thin makes it a retention point. Other snapshots are not
+// among the Retained timestamps, so that no time outside of their trees is rounded to them.
+//
+// # Rows
+//
+// The notation is that of package namespace.
+//
+//	'a' ID(8)        audit record of a purge: ID, origin, uid, files, path, timestamp, number
+//	'b'              cluster history budget, number of Trims, latest Trim cutoff
+//	'c'              number of purges that all nodes have erased
+//	'c' node(4)      number of purges that the node has erased
+//	'e' inode        keep rule: duration, user ID, timestamp
+//	'f' at part n(8) scope of a snapshot: part 0 marks it complete, 1 is a ScopeBlock of the tree,
+//	                 2 marks n as a directory above it, and 3 is the ScopeStep in n (Child, Name)
+//	'g'              number of purges
+//	'g' inode        timestamp before which the file's contents are purged
+//	'h' inode        horizon: last inode covered, Before, Stable
+//	'k'              retention: Policy.All, list of tiers (period, duration), From,
+//	                 list of delta-encoded retention points
+//	'm'              gaps in history (see Missed): the two bounds of each
+//	'n' node(4)      lease on pins: when it was renewed, number of pins
+//	'n' node(4) at   pin: all (0 or 1), then inodes of 8 bytes each, ascending
+//	'p' dir          number of the directory's snapshots, time of their last change
+//	'p' dir name     snapshot: timestamp, then optionally mode, uid, gid and ClientRoot
+//	't'              time of the last change of a hold
+//	't' at           hold: directory, Removed (0 or 1)
+//	'u' quota uid    producer (key in varints): bytes thinned, time of last Trim, Refused
+//
+// # Invariants
+//
+//	RK1  Whatever is readable is kept. A read that Rules.Readable allows uses no row that Filter.Keeps
+//	     rejects in the same state or has rejected in an earlier one.
+package retain

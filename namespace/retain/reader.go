@@ -1,0 +1,92 @@
+package retain
+
+import (
+	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace/internal/table"
+)
+
+// HistoricalReader returns a reader of the namespace at a timestamp. Its Get respects horizons,
+// whether or not this node has collected the garbage yet. It finds no record of an Invisible inode.
+// For a Traversable directory it finds the inode as of the horizon, and the other records that were
+// unchanged until then. Callers of Scan and Last must check that the inode is Intact, except that Scan
+// respects horizons for links. A link is visible if its directory is Intact, or if it lasted until that
+// directory's horizon. A directory that is only on the path to a snapshot shows just that entry and its link.
+func HistoricalReader(x index.Source, at hlc.Timestamp) index.Reader {
+	return &historicalReader{Reader: x.At(ids.Namespace, at), newest: x.At(ids.Namespace, hlc.Latest), x: x, at: at}
+}
+
+type historicalReader struct {
+	index.Reader
+	newest index.Reader
+	x      index.Source
+	at     hlc.Timestamp
+}
+
+// Timestamp returns the timestamp that the reader shows; see index.TimestampOf.
+func (p *historicalReader) Timestamp() hlc.Timestamp { return p.at }
+
+// Get implements index.Reader.
+func (p *historicalReader) Get(key []byte) ([]byte, bool) {
+	value, ok := p.Reader.Get(key)
+	if table.IsLinkKey(key) {
+		if !ok || !p.keepsLink(key) {
+			return nil, false
+		}
+		return value, true
+	}
+	ino := table.Owner(key)
+	for readAt := p.at; ino != 0; {
+		v, at := visibilityAt(p.newest, ino, p.at)
+		if v == Invisible || at == p.at && !p.shows(v, ino, key) {
+			return nil, false
+		}
+		if at == readAt {
+			break
+		}
+		readAt = at
+		value, ok = p.x.At(ids.Namespace, at).Get(key)
+		if ok && key[0] == table.Dirent {
+			if since, _ := p.x.Since(ids.Namespace, key, at); since > p.at {
+				value, ok = nil, false
+			}
+		}
+	}
+	return value, ok
+}
+
+// Scan implements index.Reader.
+func (p *historicalReader) Scan(from, to []byte, fn func(key, value []byte) bool) {
+	if len(from) == 0 || from[0] != table.Link {
+		p.Reader.Scan(from, to, fn)
+		return
+	}
+	p.Reader.Scan(from, to, func(key, value []byte) bool {
+		return table.IsLinkKey(key) && !p.keepsLink(key) || fn(key, value)
+	})
+}
+
+// shows reports whether a row can be read at p.at itself, given the visibility of its inode. If that is
+// Traversable, the inode is a directory above the tree of a snapshot.
+func (p *historicalReader) shows(v Visibility, ino ids.Ino, key []byte) bool {
+	if v == Traversable {
+		return leadsToTree(scopeRow{p.at, partPath, uint64(ino)}.get(p.newest), key)
+	}
+	return v == Intact
+}
+
+// keepsLink reports whether a link that was just read is safe from garbage collection.
+func (p *historicalReader) keepsLink(key []byte) bool {
+	dir := table.LinkDir(key)
+	if v, at := visibilityAt(p.newest, dir, p.at); at == p.at && p.shows(v, dir, key) {
+		return true
+	}
+	for {
+		h := HorizonOf(p.newest, dir)
+		since, ok := p.x.Since(ids.Namespace, key, h.Before)
+		if h == HorizonOf(p.newest, dir) { // otherwise the row at the old horizon may be gone
+			return ok && since <= p.at && p.at < h.Before
+		}
+	}
+}
