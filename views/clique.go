@@ -39,7 +39,7 @@ func mutualLinks(nodes []ids.NodeID, states map[ids.NodeID]state) []big.Int {
 	reported := make([]bool, n*n)
 	for i, node := range nodes {
 		j := 0
-		for _, peer := range states[node].links { // ascending, like nodes
+		for _, peer := range states[node].Links { // ascending, like nodes
 			for j < n && nodes[j] < peer {
 				j++
 			}

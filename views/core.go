@@ -202,7 +202,7 @@ func (c *Core) NodesWithLostState() []ids.NodeID {
 	for _, p := range nodes {
 		switch s, ok := c.states[p.Node]; {
 		case !ok || !c.up[p.Node]:
-		case s.installed > 0:
+		case s.Installed > 0:
 			withState++
 		default:
 			stateless = append(stateless, p.Node)
@@ -229,7 +229,7 @@ func (c *Core) Connected() []ids.NodeID {
 
 // Incarnation returns the incarnation in the last state received from a connected node, or 0 if
 // there is none.
-func (c *Core) Incarnation(node ids.NodeID) uint32 { return c.states[node].member.Incarnation }
+func (c *Core) Incarnation(node ids.NodeID) uint32 { return c.states[node].Member.Incarnation }
 
 // Number returns the number of the ballot that this node follows, and whether its log is complete
 // for that ballot. Only a complete log may serve a peer's Fetch.
@@ -337,15 +337,15 @@ func (c *Core) newAttempt() {
 // broadcastState sends this node's state to all connected nodes.
 func (c *Core) broadcastState() {
 	s := state{
-		member: c.cfg.Self, attempt: c.attempt, installed: c.durable.View.ID, active: c.phase == active,
-		survivor: c.survivor, caughtUpView: c.caughtUpView, round: c.durable.Promised.Round, links: c.Connected(),
-		nodes: c.durable.View.Nodes,
+		Member: c.cfg.Self, Attempt: c.attempt, Installed: c.durable.View.ID, Active: c.phase == active,
+		Survivor: c.survivor, CaughtUpView: c.caughtUpView, Round: c.durable.Promised.Round, Links: c.Connected(),
+		Nodes: c.durable.View.Nodes,
 	}
 	if c.evicted {
-		s.links = nil
+		s.Links = nil
 	}
 	c.states[c.cfg.Self.Node] = s
-	c.broadcast(message{kind: stateMsg, state: s})
+	c.broadcast(message{Kind: stateMsg, State: s})
 }
 
 func (c *Core) broadcast(m message) {
@@ -374,7 +374,7 @@ func (c *Core) Message(from ids.NodeID, b []byte) ([]Effect, error) {
 	if err != nil {
 		return nil, err
 	}
-	if m.kind == stateMsg && m.state.member.Node != from || m.kind == promiseMsg && m.report.member.Node != from {
+	if m.Kind == stateMsg && m.State.Member.Node != from || m.Kind == promiseMsg && m.Report.Member.Node != from {
 		return nil, errs.New(errs.Corrupt, "view message from node %d names a different sender", from)
 	}
 	if !c.up[from] {
@@ -385,19 +385,19 @@ func (c *Core) Message(from ids.NodeID, b []byte) ([]Effect, error) {
 }
 
 func (c *Core) handle(from ids.NodeID, m message) {
-	switch m.kind {
+	switch m.Kind {
 	case stateMsg:
 		if from != c.cfg.Self.Node {
-			c.onState(from, m.state)
+			c.onState(from, m.State)
 		}
 	case prepareMsg:
-		c.onPrepare(from, m.ballot)
+		c.onPrepare(from, m.Ballot)
 	case proposeMsg:
-		c.onPropose(m.proposal)
+		c.onPropose(m.Proposal)
 	case decidedMsg:
 		c.onDecided(m)
 	case commitMsg:
-		if c.phase == ready && m.ballot == c.ballot && len(m.attempts) == len(c.durable.Accepted.View.Members) &&
+		if c.phase == ready && m.Ballot == c.ballot && len(m.Attempts) == len(c.durable.Accepted.View.Members) &&
 			c.durable.Accepted.View.Rank(c.cfg.Self.Node) >= 0 { // if as an old incarnation, the view soon ends
 			c.install(&m)
 		}
@@ -412,9 +412,9 @@ func (c *Core) handle(from ids.NodeID, m message) {
 // onState records a peer's state and reacts to it.
 func (c *Core) onState(from ids.NodeID, s state) {
 	c.states[from] = s
-	if s.installed > max(c.configView, c.durable.View.ID) {
-		c.configView = s.installed
-		c.emit(Effect{Kind: ConfigChanged, View: View{ID: s.installed, Nodes: s.nodes}})
+	if s.Installed > max(c.configView, c.durable.View.ID) {
+		c.configView = s.Installed
+		c.emit(Effect{Kind: ConfigChanged, View: View{ID: s.Installed, Nodes: s.Nodes}})
 	}
 	if c.phase != active {
 		c.proceed()
@@ -430,7 +430,7 @@ func (c *Core) onState(from ids.NodeID, s state) {
 // hasLeft reports whether s shows that the member at rank has left the installed view, or gave up
 // before installing it.
 func (c *Core) hasLeft(rank ids.Rank, s *state) bool {
-	return s.member != c.durable.View.Members[rank] || !s.active && s.attempt > c.joinAttempts[rank]
+	return s.Member != c.durable.View.Members[rank] || !s.Active && s.Attempt > c.joinAttempts[rank]
 }
 
 // maybeAdmit ends the view if this node has rank 0 and a configured non-member is ready to join. It
@@ -453,7 +453,7 @@ func (c *Core) maybeAdmit() {
 func (c *Core) ReadyToJoin(node ids.NodeID) bool {
 	view := &c.durable.View
 	s, known := c.states[node]
-	if !c.Active() || !known || s.active || s.caughtUpView != view.ID {
+	if !c.Active() || !known || s.Active || s.CaughtUpView != view.ID {
 		return false
 	}
 	return !slices.ContainsFunc(view.Members, func(m Member) bool {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
 
@@ -24,21 +25,43 @@ func TestPersistentStateRoundTrip(t *testing.T) {
 	}
 }
 
+func TestMalformedMessages(t *testing.T) {
+	promise := func(v View) message { return message{Kind: promiseMsg, Report: report{View: v}} }
+	for name, m := range map[string]message{
+		"no kind":         {},
+		"unknown kind":    {Kind: installedMsg + 1},
+		"high round":      {Kind: prepareMsg, Ballot: Ballot{Round: maxRound + 1}},
+		"too many links":  {Kind: stateMsg, State: state{Links: make([]ids.NodeID, maxMembers+1)}},
+		"no proposal":     {Kind: proposeMsg},
+		"skipped view":    {Kind: proposeMsg, Proposal: &Proposal{View: View{ID: 2}}},
+		"foreign trim":    {Kind: proposeMsg, Proposal: &Proposal{View: View{ID: 1}, Trim: &Trim{View: 1}}},
+		"high view":       promise(View{ID: ids.MaxView}),
+		"repeated member": promise(View{Members: []Member{{1, 1}, {1, 2}}}),
+		"unsorted nodes":  promise(View{Nodes: []Peer{{Node: 2}, {Node: 1}}}),
+		"surplus ring":    promise(View{MinRings: []uint64{1}}),
+		"own end":         promise(View{ID: 1, Ended: &Trim{View: 1}}),
+	} {
+		if _, err := decodeMessage(m.encode()); errs.KindOf(err) != errs.Corrupt {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
 func FuzzMessage(f *testing.F) {
 	view := View{ID: 1, Members: []Member{{1, 1}}, Nodes: []Peer{{1, "a", true}, {2, "b", false}}}
 	for _, m := range []message{
-		{kind: stateMsg, state: state{member: Member{2, 1}, attempt: 3, links: []ids.NodeID{1, 2}}},
-		{kind: prepareMsg, ballot: Ballot{7, 2}},
+		{Kind: stateMsg, State: state{Member: Member{2, 1}, Attempt: 3, Links: []ids.NodeID{1, 2}}},
+		{Kind: prepareMsg, Ballot: Ballot{7, 2}},
 		{
-			kind: promiseMsg, ballot: Ballot{1, 1},
-			report: report{member: Member{2, 1}, view: view, received: []uint64{1, 2}},
+			Kind: promiseMsg, Ballot: Ballot{1, 1},
+			Report: report{Member: Member{2, 1}, View: view, Received: []uint64{1, 2}},
 		},
 		{
-			kind:     proposeMsg,
-			proposal: &Proposal{Ballot: Ballot{7, 2}, View: View{ID: 2, Members: []Member{{1, 1}, {2, 1}}}, Base: view},
+			Kind:     proposeMsg,
+			Proposal: &Proposal{Ballot: Ballot{7, 2}, View: View{ID: 2, Members: []Member{{1, 1}, {2, 1}}}, Base: view},
 		},
-		{kind: decidedMsg, ballot: Ballot{7, 2}, sources: []ids.NodeID{2}, end: 4},
-		{kind: installedMsg, view: 2, incarnation: 1},
+		{Kind: decidedMsg, Ballot: Ballot{7, 2}, Sources: []ids.NodeID{2}, End: 4},
+		{Kind: installedMsg, View: 2, Incarnation: 1},
 	} {
 		f.Add(m.encode())
 	}
@@ -59,7 +82,7 @@ func FuzzMessage(f *testing.F) {
 					if _, err := core.Message(3-self, m.encode()); err != nil {
 						t.Fatal(err)
 					}
-					core.Finished(m.ballot.Number()) // no-op unless work was requested
+					core.Finished(m.Ballot.Number()) // no-op unless work was requested
 				}
 				_, _ = core.Message(3-self, b)
 			}
@@ -71,26 +94,26 @@ func FuzzMessage(f *testing.F) {
 // view. Node 1 leads.
 func bootstrapMessages(from ids.NodeID) []message {
 	ballot := Ballot{Round: 1, Node: 1}
-	all := []message{{kind: stateMsg, state: state{member: Member{from, 1}, attempt: 1, links: []ids.NodeID{1, 2}}}}
+	all := []message{{Kind: stateMsg, State: state{Member: Member{from, 1}, Attempt: 1, Links: []ids.NodeID{1, 2}}}}
 	if from == 2 {
 		return append(all,
 			message{
-				kind: promiseMsg, ballot: ballot,
-				report: report{member: Member{2, 1}, attempt: 1, log: LogStatus{}},
+				Kind: promiseMsg, Ballot: ballot,
+				Report: report{Member: Member{2, 1}, Attempt: 1, Log: LogStatus{}},
 			},
-			message{kind: acceptedMsg, ballot: ballot},
-			message{kind: readyMsg, ballot: ballot})
+			message{Kind: acceptedMsg, Ballot: ballot},
+			message{Kind: readyMsg, Ballot: ballot})
 	}
 	nodes := []Peer{{Node: 1}, {Node: 2}}
-	return append(all, message{kind: prepareMsg, ballot: ballot},
+	return append(all, message{Kind: prepareMsg, Ballot: ballot},
 		message{
-			kind: proposeMsg,
-			proposal: &Proposal{
+			Kind: proposeMsg,
+			Proposal: &Proposal{
 				Ballot: ballot, View: View{ID: 1, Members: []Member{{1, 1}, {2, 1}}, Nodes: nodes},
 				Base: View{Nodes: nodes},
 			},
 		},
-		message{kind: decidedMsg, ballot: ballot}, message{kind: commitMsg, ballot: ballot, attempts: []uint64{2, 2}})
+		message{Kind: decidedMsg, Ballot: ballot}, message{Kind: commitMsg, Ballot: ballot, Attempts: []uint64{2, 2}})
 }
 
 // A node never installs a view that excludes it, even if the leader commits one.
@@ -104,14 +127,14 @@ func TestInstallsOwnViews(t *testing.T) {
 		core.PeerUp(1)
 		installs := false
 		for _, m := range bootstrapMessages(1) {
-			if m.proposal != nil {
-				m.proposal.View.Members = members
+			if m.Proposal != nil {
+				m.Proposal.View.Members = members
 			}
 			effects, err := core.Message(1, m.encode())
 			if err != nil {
 				t.Fatal(err)
 			}
-			core.Finished(m.ballot.Number())
+			core.Finished(m.Ballot.Number())
 			installs = installs || slices.ContainsFunc(effects, func(e Effect) bool { return e.Kind == Activate })
 		}
 		if in := slices.Contains(members, Member{2, 1}); installs != in {
@@ -184,7 +207,7 @@ func TestOldBallot(t *testing.T) {
 		Ballot: n.core.durable.Promised, Base: view,
 		View: View{ID: view.ID + 1, Members: view.Members, Nodes: view.Nodes},
 	}
-	m := message{kind: proposeMsg, proposal: p}
+	m := message{Kind: proposeMsg, Proposal: p}
 	if got, err := n.core.Message(1, m.encode()); err != nil || len(got) != 0 {
 		t.Errorf("V4: proposal for an abandoned ballot caused %d effects, %v", len(got), err)
 	}
@@ -213,17 +236,17 @@ func TestLateSurvivorDeliversTrim(t *testing.T) {
 	c.survivor = true
 	p := &Proposal{Ballot: Ballot{9, 2}, Base: theirs}
 	for _, s := range []Member{{1, 1}, {2, 3}, {3, 2}} {
-		c.lead.participants = append(c.lead.participants, state{member: s})
+		c.lead.participants = append(c.lead.participants, state{Member: s})
 		c.lead.reports = map[ids.NodeID]*report{
-			1: {member: Member{1, 1}, view: mine, survivor: true}, 2: {member: Member{2, 3}, view: theirs},
-			3: {member: Member{3, 2}, view: theirs},
+			1: {Member: Member{1, 1}, View: mine, Survivor: true}, 2: {Member: Member{2, 3}, View: theirs},
+			3: {Member: Member{3, 2}, View: theirs},
 		}
 	}
 	if !c.nextView(p) || p.View.Ended != end {
 		t.Fatalf("V3: view %+v lacks the trim of view 7", p.View)
 	}
 	c.phase, c.ballot, c.durable.Accepted = accepted, p.Ballot, p
-	c.onDecided(message{kind: decidedMsg, ballot: p.Ballot})
+	c.onDecided(message{Kind: decidedMsg, Ballot: p.Ballot})
 	if e := c.effects[len(c.effects)-1]; e.Kind != DeliverTrim || e.Trim != end {
 		t.Errorf("V3: survivor of view 7 told to deliver %+v, want %+v", e.Trim, end)
 	}
@@ -327,8 +350,8 @@ func TestForcedRemoval(t *testing.T) {
 func TestLeaderHasLatestView(t *testing.T) {
 	for self, nodes := range map[ids.NodeID][]Peer{1: {{Node: 1}, {Node: 2}, {Node: 3}}, 3: {{Node: 1}, {Node: 3}}} {
 		c := New(Config{Self: Member{self, 2}, Nodes: nodes})
-		c.states[1] = state{member: Member{1, 2}, caughtUpView: 8, links: []ids.NodeID{1, 3}}
-		c.states[3] = state{member: Member{3, 2}, installed: 9, links: []ids.NodeID{1, 3}}
+		c.states[1] = state{Member: Member{1, 2}, CaughtUpView: 8, Links: []ids.NodeID{1, 3}}
+		c.states[3] = state{Member: Member{3, 2}, Installed: 9, Links: []ids.NodeID{1, 3}}
 		c.up[1], c.up[3] = true, true
 		if leader := c.leaderOf(c.clique()); leader != 3 {
 			t.Errorf("V1: node %d expects leader %d, want 3, which installed the latest view", self, leader)
@@ -347,9 +370,9 @@ func TestCliqueIncludesNewNodes(t *testing.T) {
 	})
 	all := []ids.NodeID{1, 2, 3}
 	for _, n := range all {
-		c.up[n], c.states[n] = true, state{member: Member{n, 1}, installed: 21, links: all}
+		c.up[n], c.states[n] = true, state{Member: Member{n, 1}, Installed: 21, Links: all}
 	}
-	c.states[3] = state{member: Member{3, 1}, installed: 19, caughtUpView: 21, links: all}
+	c.states[3] = state{Member: Member{3, 1}, Installed: 19, CaughtUpView: 21, Links: all}
 	if got := c.clique(); !slices.Equal(got, all) || c.leaderOf(got) != 1 {
 		t.Errorf("V1: node 3 has clique %v and leader %d, want all nodes and leader 1", got, c.leaderOf(got))
 	}
@@ -365,7 +388,7 @@ func TestSources(t *testing.T) {
 		ready: map[ids.NodeID]logEnd{
 			1: {end, end, 0}, 2: {end, end, 0}, 3: {end: 3},
 		},
-		participants: []state{{member: Member{1, 1}}, {member: Member{2, 1}}, {member: Member{3, 1}}},
+		participants: []state{{Member: Member{1, 1}}, {Member: Member{2, 1}}, {Member: Member{3, 1}}},
 	}
 	nodes := []Peer{{Node: 1}, {Node: 2}, {Node: 3}}
 	p := &Proposal{Base: View{Nodes: nodes}, View: View{ID: 1, Nodes: nodes}}
@@ -374,7 +397,7 @@ func TestSources(t *testing.T) {
 		t.Errorf("sources = %v, want [1 2]", sources)
 	}
 	c.phase, c.durable.Accepted = ready, p
-	c.onDecided(message{sources: sources})
+	c.onDecided(message{Sources: sources})
 	if e := c.takeEffects()[0]; e.Kind != Fetch || e.To != 2 || len(e.Others) > 0 {
 		t.Errorf("node 2 fetches records that it already has from %d and %v", e.To, e.Others)
 	}
@@ -387,12 +410,12 @@ func TestCatchesUpForward(t *testing.T) {
 	})
 	c.up[1], c.up[3], c.caughtUpView = true, true, 4
 	late := memberState(3, []ids.NodeID{1, 2, 3})
-	late.installed = 3
+	late.Installed = 3
 	c.onState(3, late)
 	if c.source != 0 {
 		t.Error("node 2 catches up with view 3 after view 4")
 	}
-	c.onState(1, memberState(1, late.links))
+	c.onState(1, memberState(1, late.Links))
 	if c.source != 1 || c.sourceView != 5 {
 		t.Errorf("node 2 catches up with node %d in view %d, want node 1 in view 5", c.source, c.sourceView)
 	}
@@ -406,11 +429,11 @@ func TestAcceptedViewHasEnded(t *testing.T) {
 	c := New(Config{Self: Member{2, 1}, State: PersistentState{View: View{ID: 3, Nodes: nodes}, Accepted: accepted}})
 	c.up[1], c.phase = true, ready
 	peer := memberState(1, []ids.NodeID{1, 2, 3})
-	peer.installed = 4
+	peer.Installed = 4
 	if c.onState(1, peer); c.phase != ready {
 		t.Errorf("node 2 gives up view 4, whose commit may be on its way")
 	}
-	peer.installed = 5
+	peer.Installed = 5
 	if c.onState(1, peer); c.phase != seeking || c.source != 1 {
 		t.Errorf("node 2 is in phase %d with source %d, and does not catch up with view 5", c.phase, c.source)
 	}
@@ -426,7 +449,7 @@ func TestPromise(t *testing.T) {
 		c.receive(a, n)
 	}
 	answers := func(b Ballot) []Effect {
-		m := message{kind: prepareMsg, ballot: b}
+		m := message{Kind: prepareMsg, Ballot: b}
 		effects, err := n.core.Message(1, m.encode())
 		if err != nil {
 			t.Fatal(err)
@@ -438,7 +461,7 @@ func TestPromise(t *testing.T) {
 	persisted := slices.IndexFunc(got, func(e Effect) bool { return e.Kind == Persist && e.State.Promised == high })
 	promised := slices.IndexFunc(got, func(e Effect) bool {
 		m, err := decodeMessage(e.Message)
-		return e.Kind == Send && err == nil && m.kind == promiseMsg
+		return e.Kind == Send && err == nil && m.Kind == promiseMsg
 	})
 	if persisted < 0 || promised < persisted {
 		t.Errorf("V4: ballot %v: Persist is effect %d and Promise is effect %d, want Persist first",
@@ -467,7 +490,7 @@ func TestAcceptIsPersisted(t *testing.T) {
 	persisted := slices.IndexFunc(got, func(e Effect) bool { return e.Kind == Persist && e.State.Accepted != nil })
 	reported := slices.IndexFunc(got, func(e Effect) bool {
 		m, err := decodeMessage(e.Message)
-		return e.Kind == Send && err == nil && m.kind == acceptedMsg
+		return e.Kind == Send && err == nil && m.Kind == acceptedMsg
 	})
 	if persisted < 0 || reported < persisted {
 		t.Errorf("V1: Persist is effect %d and Accepted is effect %d, want Persist first", persisted, reported)
@@ -478,7 +501,7 @@ func TestAcceptIsPersisted(t *testing.T) {
 // whichever order these events are reported.
 func TestAdmitWhenFullyConnected(t *testing.T) {
 	all := []ids.NodeID{1, 2, 3}
-	outsider := state{member: Member{Node: 3, Incarnation: 1}, attempt: 1, caughtUpView: 5, links: all}
+	outsider := state{Member: Member{Node: 3, Incarnation: 1}, Attempt: 1, CaughtUpView: 5, Links: all}
 	for what, run := range map[string]func(c *Core){
 		"member reports last": func(c *Core) { c.onState(3, outsider); c.onState(2, memberState(2, all)) },
 		"joiner reports last": func(c *Core) { c.onState(2, memberState(2, all)); c.onState(3, outsider) },
@@ -487,7 +510,7 @@ func TestAdmitWhenFullyConnected(t *testing.T) {
 			c.onState(2, memberState(2, all))
 			c.onState(3, outsider)
 			for _, m := range c.durable.View.Members {
-				c.installed[m.Node] = message{kind: installedMsg, view: 5, incarnation: 1}
+				c.installed[m.Node] = message{Kind: installedMsg, View: 5, Incarnation: 1}
 			}
 			c.maybeOpen()
 		},
@@ -513,7 +536,7 @@ func TestAdmitWhenFullyConnected(t *testing.T) {
 
 // memberState returns the state of an active member of view 5.
 func memberState(node ids.NodeID, links []ids.NodeID) state {
-	return state{member: Member{Node: node, Incarnation: 1}, attempt: 1, installed: 5, active: true, links: links}
+	return state{Member: Member{Node: node, Incarnation: 1}, Attempt: 1, Installed: 5, Active: true, Links: links}
 }
 
 // A view may open without waiting for read leases only if every node that could hold one took part
@@ -536,18 +559,18 @@ func TestMustAwaitLeases(t *testing.T) {
 		"first view":           {next: all, first: true},
 	} {
 		l := leader{
-			participants: []state{{member: Member{1, 1}}, {member: Member{2, 1}}},
+			participants: []state{{Member: Member{1, 1}}, {Member: Member{2, 1}}},
 			reports: map[ids.NodeID]*report{
-				1: {survivor: c.survives, view: View{ID: 4}, log: LogStatus{OldLeasesExpired: c.expired}},
-				2: {view: View{ID: 4}},
+				1: {Survivor: c.survives, View: View{ID: 4}, Log: LogStatus{OldLeasesExpired: c.expired}},
+				2: {View: View{ID: 4}},
 			},
 			proposal: &Proposal{
 				Base: View{ID: 4, Members: c.base, Nodes: nodes}, View: View{ID: 5, Members: c.next, Nodes: nodes},
 			},
 		}
 		if c.ended {
-			l.participants = append(l.participants, state{member: Member{3, 1}})
-			l.reports[3], l.ready = &report{view: View{ID: 4}}, map[ids.NodeID]logEnd{3: {}}
+			l.participants = append(l.participants, state{Member: Member{3, 1}})
+			l.reports[3], l.ready = &report{View: View{ID: 4}}, map[ids.NodeID]logEnd{3: {}}
 		}
 		if c.first {
 			l.proposal.Base.ID = 0
@@ -570,7 +593,7 @@ func TestLastOpened(t *testing.T) {
 		other ids.ViewID // view reported by node 3; node 1 reports view 5
 		want  ids.ViewID
 	}{{5, 5}, {4, 4}, {0, 5}} {
-		l := &leader{reports: map[ids.NodeID]*report{1: {view: base}, 3: {view: View{ID: c.other}}}}
+		l := &leader{reports: map[ids.NodeID]*report{1: {View: base}, 3: {View: View{ID: c.other}}}}
 		if got := l.lastOpened(&base); got != c.want {
 			t.Errorf("V7: with a member in view %d, lastOpened() = %d, want %d", c.other, got, c.want)
 		}
@@ -585,8 +608,8 @@ func TestConfigChanged(t *testing.T) {
 	reported := func(installed ids.ViewID, nodes []Peer) (out []Peer) {
 		t.Helper()
 		s := memberState(2, []ids.NodeID{1, 2})
-		s.installed, s.nodes = installed, nodes
-		m := message{kind: stateMsg, state: s}
+		s.Installed, s.Nodes = installed, nodes
+		m := message{Kind: stateMsg, State: s}
 		effects, err := c.Message(2, m.encode())
 		if err != nil {
 			t.Fatal(err)
@@ -657,10 +680,10 @@ func TestChooseEnd(t *testing.T) {
 		l := leader{
 			opened: 9,
 			reports: map[ids.NodeID]*report{
-				1: {view: base}, 2: {view: base}, 3: {view: View{ID: 8, Members: base.Members}},
+				1: {View: base}, 2: {View: base}, 3: {View: View{ID: 8, Members: base.Members}},
 			},
 		}
-		l.participants = []state{{member: Member{Node: 2}}, {member: Member{Node: 3}}}
+		l.participants = []state{{Member: Member{Node: 2}}, {Member: Member{Node: 3}}}
 		l.ready = map[ids.NodeID]logEnd{2: {end: ids.MakeVersion(9, 5)}, 3: {end: c.catching, complete: c.catching}}
 		end, sources := (&Core{lead: l}).chooseEnd(&Proposal{Base: base, View: base})
 		if c.source == 0 && len(sources) == 0 {
@@ -683,8 +706,8 @@ func TestProceedsWhenDataIsLost(t *testing.T) {
 	for present := 2; present <= 3; present++ {
 		l := leader{opened: 9, reports: map[ids.NodeID]*report{}, ready: map[ids.NodeID]logEnd{}}
 		for _, m := range base.Members[:present] {
-			l.participants = append(l.participants, state{member: m})
-			l.reports[m.Node], l.ready[m.Node] = &report{view: base}, logEnd{end: end}
+			l.participants = append(l.participants, state{Member: m})
+			l.reports[m.Node], l.ready[m.Node] = &report{View: base}, logEnd{end: end}
 		}
 		core := &Core{lead: l}
 		if _, sources := core.chooseEnd(&Proposal{Base: base, View: base}); len(sources) > 0 != (present == 3) {
@@ -703,8 +726,8 @@ func TestWaitsForData(t *testing.T) {
 	long, short := ids.MakeVersion(9, 5), ids.MakeVersion(9, 4)
 	l := leader{
 		opened: 9, since: time.Second, proposal: &Proposal{Base: base, View: base},
-		reports:      map[ids.NodeID]*report{1: {view: base}, 2: {view: base}},
-		participants: []state{{member: base.Members[0]}, {member: base.Members[1]}},
+		reports:      map[ids.NodeID]*report{1: {View: base}, 2: {View: base}},
+		participants: []state{{Member: base.Members[0]}, {Member: base.Members[1]}},
 		ready:        map[ids.NodeID]logEnd{1: {long, short, 0}, 2: {short, short, 0}},
 	}
 	core := &Core{cfg: Config{Self: base.Members[0], Grace: time.Second}, up: map[ids.NodeID]bool{2: true}, lead: l}

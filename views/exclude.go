@@ -25,7 +25,7 @@ func (c *Core) Exclude(node ids.NodeID) []Effect {
 // excludes reports whether a participant asks that the successor of base leave out node.
 func (l *leader) excludes(node ids.NodeID, base ids.ViewID) bool {
 	return slices.ContainsFunc(l.participants, func(s state) bool {
-		r := l.reports[s.member.Node]
-		return r.exclude == node && r.view.ID == base
+		r := l.reports[s.Member.Node]
+		return r.Exclude == node && r.View.ID == base
 	})
 }

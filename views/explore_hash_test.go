@@ -1,10 +1,12 @@
 package views
 
 import (
+	"encoding/binary"
 	"hash/maphash"
 	"slices"
 	"time"
 
+	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/ids"
 )
 
@@ -54,11 +56,39 @@ func (x *search) decoded(b []byte) *message {
 // stateEncoder serializes a state in canonical form. It runs twice; the first pass collects the
 // attempts and rounds to normalize.
 type stateEncoder struct {
-	encoder
+	b          []byte
 	now        time.Duration
 	collecting bool
 	attempts   [3][]uint64 // attempts seen, by node
 	first      uint64      // lowest round seen
+}
+
+func (p *stateEncoder) u64(v uint64)             { p.b = binary.AppendUvarint(p.b, v) }
+func (p *stateEncoder) flag(v bool)              { p.b = codec.AppendBool(p.b, v) }
+func (p *stateEncoder) nodes(nodes []ids.NodeID) { p.b = codec.AppendList(p.b, nodes) }
+func (p *stateEncoder) vector(byRank []uint64)   { p.b = codec.AppendList(p.b, byRank) }
+func (p *stateEncoder) member(m Member)          { p.numbers(uint64(m.Node), uint64(m.Incarnation)) }
+
+func (p *stateEncoder) trim(t *Trim) {
+	p.flag(t != nil)
+	if t != nil {
+		p.u64(uint64(t.View))
+		p.vector(t.Upto)
+	}
+}
+
+func (p *stateEncoder) view(v *View) {
+	p.numbers(uint64(v.ID), uint64(v.Floor), uint64(len(v.Members)), uint64(len(v.Nodes)))
+	for _, m := range v.Members {
+		p.member(m)
+	}
+	for _, peer := range v.Nodes {
+		p.u64(uint64(peer.Node))
+		p.flag(peer.Leaving)
+		p.b = codec.AppendBytes(p.b, peer.Addr)
+	}
+	p.vector(v.MinRings)
+	p.trim(v.Ended)
 }
 
 func (p *stateEncoder) numbers(all ...uint64) {
@@ -112,48 +142,48 @@ func (p *stateEncoder) proposal(a *Proposal) {
 }
 
 func (p *stateEncoder) state(s *state) {
-	p.member(s.member)
-	if s.member.Node > 0 {
-		p.attempt(s.member.Node, s.attempt)
-		p.numbers(uint64(s.installed), uint64(s.caughtUpView))
-		p.flags(s.active, s.survivor)
-		p.round(s.round)
-		p.nodes(s.links)
+	p.member(s.Member)
+	if s.Member.Node > 0 {
+		p.attempt(s.Member.Node, s.Attempt)
+		p.numbers(uint64(s.Installed), uint64(s.CaughtUpView))
+		p.flags(s.Active, s.Survivor)
+		p.round(s.Round)
+		p.nodes(s.Links)
 	}
 }
 
 func (p *stateEncoder) report(r *report) {
 	p.flag(r != nil)
 	if r != nil {
-		p.member(r.member)
-		p.attempt(r.member.Node, r.attempt)
-		p.view(&r.view)
-		p.flags(r.survivor, r.log.OldLeasesExpired)
-		p.vector(r.received)
-		p.proposal(r.accepted)
-		p.u64(uint64(r.caughtUpView))
-		p.u64(uint64(r.log.End))
+		p.member(r.Member)
+		p.attempt(r.Member.Node, r.Attempt)
+		p.view(&r.View)
+		p.flags(r.Survivor, r.Log.OldLeasesExpired)
+		p.vector(r.Received)
+		p.proposal(r.Accepted)
+		p.u64(uint64(r.CaughtUpView))
+		p.u64(uint64(r.Log.End))
 	}
 }
 
 func (p *stateEncoder) message(m *message, to *Core) {
-	p.u64(uint64(m.kind))
-	switch m.kind {
+	p.u64(uint64(m.Kind))
+	switch m.Kind {
 	case stateMsg:
-		p.state(&m.state)
+		p.state(&m.State)
 	case promiseMsg:
-		p.ballot(m.ballot)
-		p.report(&m.report)
+		p.ballot(m.Ballot)
+		p.report(&m.Report)
 	case proposeMsg:
-		p.proposal(m.proposal)
+		p.proposal(m.Proposal)
 	case installedMsg:
-		p.numbers(uint64(m.view), uint64(m.incarnation))
+		p.numbers(uint64(m.View), uint64(m.Incarnation))
 	default:
-		p.ballot(m.ballot)
-		p.nodes(m.sources)
-		p.u64(uint64(m.end))
-		if a := to.durable.Accepted; a != nil && a.Ballot == m.ballot { // otherwise it is ignored
-			p.joinAttempts(m.attempts, &a.View)
+		p.ballot(m.Ballot)
+		p.nodes(m.Sources)
+		p.u64(uint64(m.End))
+		if a := to.durable.Accepted; a != nil && a.Ballot == m.Ballot { // otherwise it is ignored
+			p.joinAttempts(m.Attempts, &a.View)
 		}
 	}
 }
@@ -182,7 +212,7 @@ func (p *stateEncoder) node(n *node) {
 		s, i := c.states[id], c.installed[id]
 		p.flag(c.up[id])
 		p.state(&s)
-		p.numbers(uint64(i.view), uint64(i.incarnation))
+		p.numbers(uint64(i.View), uint64(i.Incarnation))
 	}
 	p.leader(&c.lead)
 }

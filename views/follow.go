@@ -11,7 +11,7 @@ import (
 func (c *Core) awaitingPeers() bool {
 	return slices.ContainsFunc(c.Connected(), func(n ids.NodeID) bool {
 		s, known := c.states[n]
-		return !known || s.active && s.installed >= c.durable.View.ID
+		return !known || s.Active && s.Installed >= c.durable.View.ID
 	})
 }
 
@@ -25,7 +25,7 @@ func (c *Core) clique() []ids.NodeID {
 	for _, n := range c.Connected() {
 		configured := c.durable.View.Configured(n) || next != nil && next.View.Configured(n)
 		s, known := c.states[n]
-		if known && !s.active && (configured || s.installed > c.durable.View.ID || s.caughtUpView > 0) {
+		if known && !s.Active && (configured || s.Installed > c.durable.View.ID || s.CaughtUpView > 0) {
 			nodes = append(nodes, n)
 		}
 	}
@@ -38,10 +38,10 @@ func (c *Core) clique() []ids.NodeID {
 func (c *Core) leaderOf(clique []ids.NodeID) ids.NodeID {
 	latest := ids.ViewID(0)
 	for _, n := range clique {
-		latest = max(latest, c.states[n].installed)
+		latest = max(latest, c.states[n].Installed)
 	}
 	for _, n := range clique {
-		if c.states[n].installed == latest && (latest > 0 || c.durable.View.Configured(n)) {
+		if c.states[n].Installed == latest && (latest > 0 || c.durable.View.Configured(n)) {
 			return n
 		}
 	}
@@ -74,7 +74,7 @@ func (c *Core) excluded() bool {
 	}
 	// In any order: one match is enough.
 	for n, s := range c.states {
-		if n != c.cfg.Self.Node && s.active && s.installed > own {
+		if n != c.cfg.Self.Node && s.Active && s.Installed > own {
 			return true
 		}
 	}
@@ -85,21 +85,21 @@ func (c *Core) excluded() bool {
 // finished.
 func (c *Core) catchUp() {
 	if c.source != 0 && (c.caughtUpView != c.sourceView || c.now-c.caughtUpAt < retryAfter) {
-		if s, ok := c.states[c.source]; ok && s.active && s.installed == c.sourceView {
+		if s, ok := c.states[c.source]; ok && s.Active && s.Installed == c.sourceView {
 			return
 		}
 	}
 	source, newest := ids.NodeID(0), max(c.durable.View.ID+1, c.caughtUpView)-1 // never regress
 	for _, n := range c.Connected() {
-		if s, ok := c.states[n]; ok && s.active && s.installed > newest {
-			source, newest = n, s.installed
+		if s, ok := c.states[n]; ok && s.Active && s.Installed > newest {
+			source, newest = n, s.Installed
 		}
 	}
 	c.source, c.sourceView = source, newest
 	if source != 0 {
 		var others []ids.NodeID
 		for _, n := range c.Connected() {
-			if s := c.states[n]; n != source && s.active && s.installed == newest {
+			if s := c.states[n]; n != source && s.Active && s.Installed == newest {
 				others = append(others, n)
 			}
 		}
@@ -121,14 +121,14 @@ func (c *Core) onPrepare(from ids.NodeID, b Ballot) {
 	c.persist()
 	c.phase, c.ballot = promised, b
 	r := report{
-		member: c.cfg.Self, attempt: c.attempt, view: c.durable.View,
-		survivor: c.survivor, accepted: c.durable.Accepted,
-		caughtUpView: c.caughtUpView, change: c.change, exclude: c.exclude, log: c.cfg.LogStatus(),
+		Member: c.cfg.Self, Attempt: c.attempt, View: c.durable.View,
+		Survivor: c.survivor, Accepted: c.durable.Accepted,
+		CaughtUpView: c.caughtUpView, Change: c.change, Exclude: c.exclude, Log: c.cfg.LogStatus(),
 	}
 	if c.survivor {
-		r.received = c.received
+		r.Received = c.received
 	}
-	c.send(from, message{kind: promiseMsg, ballot: b, report: r})
+	c.send(from, message{Kind: promiseMsg, Ballot: b, Report: r})
 }
 
 // onPropose accepts a proposal of the ballot that this node follows (V1).
@@ -139,20 +139,20 @@ func (c *Core) onPropose(p *Proposal) {
 	c.durable.Accepted = p
 	c.persist()
 	c.phase = accepted
-	c.send(p.Ballot.Node, message{kind: acceptedMsg, ballot: p.Ballot})
+	c.send(p.Ballot.Node, message{Kind: acceptedMsg, Ballot: p.Ballot})
 }
 
 // onDecided brings the log to the end of the base view. The first Decided message makes the node
 // deliver from its own rings. If the leader then finds that the log differs from the chosen one or
 // lacks data, it sends another with the sources to fetch from.
 func (c *Core) onDecided(m message) {
-	if m.ballot != c.ballot || c.phase != accepted && c.phase != ready {
+	if m.Ballot != c.ballot || c.phase != accepted && c.phase != ready {
 		return // this ballot has no accepted proposal to act on
 	}
 	p := c.durable.Accepted
 	number := p.Ballot.Number()
 	switch {
-	case c.phase == accepted && len(m.sources) == 0:
+	case c.phase == accepted && len(m.Sources) == 0:
 		e := Effect{Kind: DeliverTrim, Number: number}
 		// If the base view was installed without this node, its Ended trim applies to these rings.
 		for _, t := range []*Trim{p.Trim, p.Base.Ended} {
@@ -162,12 +162,12 @@ func (c *Core) onDecided(m message) {
 		}
 		c.phase = finishing
 		c.emit(e)
-	case c.phase == ready && len(m.sources) > 0:
+	case c.phase == ready && len(m.Sources) > 0:
 		c.phase, c.source = finishing, 0 // a Fetch supersedes a CatchUp
-		if slices.Contains(m.sources, c.cfg.Self.Node) {
-			m.sources = []ids.NodeID{c.cfg.Self.Node}
+		if slices.Contains(m.Sources, c.cfg.Self.Node) {
+			m.Sources = []ids.NodeID{c.cfg.Self.Node}
 		}
-		c.emit(Effect{Kind: Fetch, To: m.sources[0], Others: m.sources[1:], Number: number})
+		c.emit(Effect{Kind: Fetch, To: m.Sources[0], Others: m.Sources[1:], Number: number})
 	}
 }
 
@@ -188,7 +188,7 @@ func (c *Core) Finishing(number uint64) bool {
 func (c *Core) sendReady() {
 	c.phase = ready
 	log := c.cfg.LogStatus()
-	m := message{kind: readyMsg, ballot: c.ballot, end: log.End, complete: log.Complete, hash: log.Hash}
+	m := message{Kind: readyMsg, Ballot: c.ballot, End: log.End, Complete: log.Complete, Hash: log.Hash}
 	c.send(c.ballot.Node, m)
 }
 
@@ -199,12 +199,12 @@ func (c *Core) install(commit *message) {
 	c.durable = PersistentState{View: p.View, Promised: c.durable.Promised}
 	c.survivor, c.received, c.caughtUpView, c.change, c.source = false, nil, 0, nil, 0
 	c.phase, c.opened, c.exclude = active, false, 0
-	c.joinAttempts = commit.attempts
+	c.joinAttempts = commit.Attempts
 	c.lead.reset()
 	c.persist()
-	c.emit(Effect{Kind: Activate, View: p.View, MustAwaitLeases: commit.awaitLeases})
+	c.emit(Effect{Kind: Activate, View: p.View, MustAwaitLeases: commit.AwaitLeases})
 	c.broadcastState()
-	c.broadcast(message{kind: installedMsg, view: p.View.ID, incarnation: c.cfg.Self.Incarnation})
+	c.broadcast(message{Kind: installedMsg, View: p.View.ID, Incarnation: c.cfg.Self.Incarnation})
 	for r, m := range p.View.Members {
 		// A new link may not have carried a state yet. onState checks it when it arrives.
 		if s, known := c.states[m.Node]; m != c.cfg.Self && (!c.up[m.Node] || known && c.hasLeft(ids.Rank(r), &s)) {
@@ -220,7 +220,7 @@ func (c *Core) maybeOpen() {
 		return
 	}
 	for _, m := range c.durable.View.Members {
-		if j, ok := c.installed[m.Node]; !ok || j.view != c.durable.View.ID || j.incarnation != m.Incarnation {
+		if j, ok := c.installed[m.Node]; !ok || j.View != c.durable.View.ID || j.Incarnation != m.Incarnation {
 			return
 		}
 	}

@@ -31,7 +31,7 @@ func (l *leader) reset() { *l = leader{} }
 
 // isParticipant reports whether node was asked for a promise.
 func (l *leader) isParticipant(node ids.NodeID) bool {
-	return slices.ContainsFunc(l.participants, func(s state) bool { return s.member.Node == node })
+	return slices.ContainsFunc(l.participants, func(s state) bool { return s.Member.Node == node })
 }
 
 // tryLead starts a ballot if this node is the leader and has no ballot that may still succeed.
@@ -48,13 +48,13 @@ func (c *Core) tryLead() {
 	round := c.durable.Promised.Round
 	for _, n := range clique {
 		s := c.states[n]
-		round = max(round, s.round)
+		round = max(round, s.Round)
 		participants = append(participants, s)
 	}
 	l := &c.lead
 	same := slices.EqualFunc(l.participants, participants, func(a, b state) bool {
-		return a.member == b.member && a.attempt == b.attempt &&
-			a.caughtUpView == b.caughtUpView && a.installed == b.installed
+		return a.Member == b.Member && a.Attempt == b.Attempt &&
+			a.CaughtUpView == b.CaughtUpView && a.Installed == b.Installed
 	})
 	if l.ballot != (Ballot{}) && same && (l.decided || c.now-l.since < retryAfter) {
 		if l.awaitingData {
@@ -66,7 +66,7 @@ func (c *Core) tryLead() {
 	l.ballot, l.since, l.participants = Ballot{Round: round + 1, Node: c.cfg.Self.Node}, c.now, participants
 	l.reports, l.accepted, l.ready = map[ids.NodeID]*report{}, map[ids.NodeID]bool{}, map[ids.NodeID]logEnd{}
 	for _, n := range clique {
-		c.send(n, message{kind: prepareMsg, ballot: l.ballot})
+		c.send(n, message{Kind: prepareMsg, Ballot: l.ballot})
 	}
 }
 
@@ -79,9 +79,9 @@ func (c *Core) tooFewToLead(clique []ids.NodeID) bool {
 	if !c.durable.View.isQuorum(in) {
 		return true
 	}
-	survivors := slices.ContainsFunc(clique, func(n ids.NodeID) bool { return c.states[n].survivor })
+	survivors := slices.ContainsFunc(clique, func(n ids.NodeID) bool { return c.states[n].Survivor })
 	missing := slices.ContainsFunc(c.durable.View.Nodes, func(p Peer) bool { return !in(p.Node) })
-	first := !slices.ContainsFunc(clique, func(n ids.NodeID) bool { return c.states[n].installed > 0 })
+	first := !slices.ContainsFunc(clique, func(n ids.NodeID) bool { return c.states[n].Installed > 0 })
 	if first && c.cfg.Join {
 		return true
 	}
@@ -91,12 +91,12 @@ func (c *Core) tooFewToLead(clique []ids.NodeID) bool {
 // onReply handles a participant's reply to this leader's ballot.
 func (c *Core) onReply(from ids.NodeID, m message) {
 	l := &c.lead
-	if m.ballot != l.ballot || !l.isParticipant(from) {
+	if m.Ballot != l.ballot || !l.isParticipant(from) {
 		return
 	}
-	switch m.kind {
+	switch m.Kind {
 	case promiseMsg:
-		l.reports[from] = &m.report
+		l.reports[from] = &m.Report
 		if len(l.reports) == len(l.participants) && l.proposal == nil {
 			c.propose()
 		}
@@ -105,12 +105,12 @@ func (c *Core) onReply(from ids.NodeID, m message) {
 		if len(l.accepted) == len(l.participants) && !l.decided {
 			l.decided = true
 			for _, s := range l.participants {
-				c.send(s.member.Node, message{kind: decidedMsg, ballot: l.ballot})
+				c.send(s.Member.Node, message{Kind: decidedMsg, Ballot: l.ballot})
 			}
 		}
 	case readyMsg:
 		if l.decided {
-			l.ready[from] = logEnd{m.end, m.complete, m.hash}
+			l.ready[from] = logEnd{m.End, m.Complete, m.Hash}
 			c.compareEnds()
 		}
 	}
@@ -125,7 +125,7 @@ func (c *Core) propose() {
 	if !base.isQuorum(l.isParticipant) || !c.intersectsAllQuorums(&base) {
 		return // the base view requires more participants than this node assumed
 	}
-	if !slices.ContainsFunc(l.participants, func(s state) bool { return l.upToDate(s.member.Node) }) {
+	if !slices.ContainsFunc(l.participants, func(s state) bool { return l.upToDate(s.Member.Node) }) {
 		return // no participant knows how the base view ended
 	}
 	p := &Proposal{Base: base}
@@ -140,7 +140,7 @@ func (c *Core) propose() {
 	p.Ballot = l.ballot
 	l.proposal = p
 	for _, s := range l.participants {
-		c.send(s.member.Node, message{kind: proposeMsg, proposal: p})
+		c.send(s.Member.Node, message{Kind: proposeMsg, Proposal: p})
 	}
 }
 
@@ -161,16 +161,16 @@ func (c *Core) intersectsAllQuorums(base *View) bool {
 // that proposal because it may have been decided.
 func (c *Core) base() (base View, chosen *Proposal) {
 	for _, s := range c.lead.participants {
-		r := c.lead.reports[s.member.Node]
-		if r.view.ID > base.ID || base.Nodes == nil {
-			base = r.view
+		r := c.lead.reports[s.Member.Node]
+		if r.View.ID > base.ID || base.Nodes == nil {
+			base = r.View
 		}
-		if r.accepted != nil && r.accepted.Base.ID > base.ID {
-			base = r.accepted.Base
+		if r.Accepted != nil && r.Accepted.Base.ID > base.ID {
+			base = r.Accepted.Base
 		}
 	}
 	for _, s := range c.lead.participants {
-		a := c.lead.reports[s.member.Node].accepted
+		a := c.lead.reports[s.Member.Node].Accepted
 		if a != nil && a.View.ID == base.ID+1 && (chosen == nil || a.Ballot.Compare(chosen.Ballot) > 0) {
 			chosen = a
 		}
@@ -188,14 +188,14 @@ func (l *leader) lastOpened(base *View) ids.ViewID {
 	views := []ids.ViewID{base.ID, base.ID - 1} // candidates, along with the reported views
 	// In any order: the candidates are sorted below.
 	for _, r := range l.reports {
-		views = append(views, min(r.view.ID, base.ID))
+		views = append(views, min(r.View.ID, base.ID))
 	}
 	slices.Sort(views)
 	for _, v := range slices.Backward(views) {
 		have := len(base.Nodes)
 		for _, p := range base.Nodes {
 			r := l.reports[p.Node]
-			if r == nil || r.view.ID >= v || r.view.ID == 0 {
+			if r == nil || r.View.ID >= v || r.View.ID == 0 {
 				continue
 			}
 			have--
@@ -214,7 +214,7 @@ func (l *leader) lastOpened(base *View) ids.ViewID {
 // node was a member of the last opened view or a later one, and has not lost its log.
 func (l *leader) upToDate(node ids.NodeID) bool {
 	r := l.reports[node]
-	return r.view.ID >= l.opened && (r.view.ID == 0 || r.view.Rank(node) >= 0) && !r.log.Lost
+	return r.View.ID >= l.opened && (r.View.ID == 0 || r.View.Rank(node) >= 0) && !r.Log.Lost
 }
 
 // leastReceived computes a new trim for base: the minimum that any survivor received. Every
@@ -222,8 +222,8 @@ func (l *leader) upToDate(node ids.NodeID) bool {
 // participant is a survivor.
 func (l *leader) leastReceived(base *View) (least *Trim) {
 	for _, s := range l.participants {
-		if r := l.reports[s.member.Node]; r.survivor && r.view.ID == base.ID {
-			least = minTrim(least, base.ID, r.received)
+		if r := l.reports[s.Member.Node]; r.Survivor && r.View.ID == base.ID {
+			least = minTrim(least, base.ID, r.Received)
 		}
 	}
 	return least
@@ -250,11 +250,11 @@ func (c *Core) nextView(p *Proposal) bool {
 		v.Ended = p.Trim
 	}
 	for _, s := range l.participants {
-		r := l.reports[s.member.Node]
-		if r.change != nil && r.view.ID == p.Base.ID && p.Base.ID > 0 {
-			v.Nodes = r.change
+		r := l.reports[s.Member.Node]
+		if r.Change != nil && r.View.ID == p.Base.ID && p.Base.ID > 0 {
+			v.Nodes = r.Change
 		}
-		v.Floor = max(v.Floor, r.log.Floor)
+		v.Floor = max(v.Floor, r.Log.Floor)
 	}
 	ok := c.chooseMembers(v, p.Base.ID)
 	if !ok && !slices.Equal(v.Nodes, p.Base.Nodes) {
@@ -272,12 +272,12 @@ func (c *Core) chooseMembers(v *View, base ids.ViewID) bool {
 	for _, all := range []bool{false, true} {
 		v.Members = nil
 		for _, s := range c.lead.participants {
-			r := c.lead.reports[s.member.Node]
-			if !all && c.lead.excludes(s.member.Node, base) {
+			r := c.lead.reports[s.Member.Node]
+			if !all && c.lead.excludes(s.Member.Node, base) {
 				continue
 			}
-			if v.Configured(s.member.Node) && (all || r.view.ID == base || base > 0 && r.caughtUpView == base) {
-				v.Members = append(v.Members, r.member)
+			if v.Configured(s.Member.Node) && (all || r.View.ID == base || base > 0 && r.CaughtUpView == base) {
+				v.Members = append(v.Members, r.Member)
 			}
 		}
 		if v.isQuorum(isMember) {
@@ -292,7 +292,7 @@ func (c *Core) chooseMembers(v *View, base ids.ViewID) bool {
 func (c *Core) compareEnds() {
 	l := &c.lead
 	for _, s := range l.participants {
-		n := s.member.Node
+		n := s.Member.Node
 		if _, ok := l.ready[n]; !ok && (l.upToDate(n) || l.proposal.View.Rank(n) >= 0) {
 			return
 		}
@@ -309,7 +309,7 @@ func (c *Core) compareEnds() {
 		if ok && (r.end != end || r.hash != hash || r.complete < end) {
 			same = false
 			delete(l.ready, m.Node)
-			c.send(m.Node, message{kind: decidedMsg, ballot: l.ballot, sources: sources})
+			c.send(m.Node, message{Kind: decidedMsg, Ballot: l.ballot, Sources: sources})
 		}
 	}
 	if same {
@@ -338,16 +338,16 @@ func (l *leader) largestAgreeing(nodes []ids.NodeID) (largest []ids.NodeID) {
 // log.
 func (l *leader) caughtUpToMember(end ids.Version) bool {
 	return end.View() == l.opened && slices.ContainsFunc(l.participants, func(s state) bool {
-		r, ok := l.ready[s.member.Node]
-		return ok && l.upToDate(s.member.Node) && end >= r.end
+		r, ok := l.ready[s.Member.Node]
+		return ok && l.upToDate(s.Member.Node) && end >= r.end
 	})
 }
 
 // wouldDiscard reports whether an up-to-date participant has records past end.
 func (l *leader) wouldDiscard(end ids.Version) bool {
 	return slices.ContainsFunc(l.participants, func(s state) bool {
-		r, ok := l.ready[s.member.Node]
-		return ok && l.upToDate(s.member.Node) && r.end > end
+		r, ok := l.ready[s.Member.Node]
+		return ok && l.upToDate(s.Member.Node) && r.end > end
 	})
 }
 
@@ -378,7 +378,7 @@ func (c *Core) allReady(p *Proposal) bool {
 func (c *Core) longestLog(good func(end ids.Version) bool) (end ids.Version, sources []ids.NodeID) {
 	l := &c.lead
 	for _, s := range l.participants {
-		n := s.member.Node
+		n := s.Member.Node
 		r, ok := l.ready[n]
 		if !ok || !l.upToDate(n) && !l.caughtUpToMember(r.end) || !good(r.end) {
 			continue
@@ -395,7 +395,7 @@ func (c *Core) longestLog(good func(end ids.Version) bool) (end ids.Version, sou
 // dataAvailable reports whether some participant has the data of all records up to end (V8).
 func (l *leader) dataAvailable(end ids.Version) bool {
 	return slices.ContainsFunc(l.participants, func(s state) bool {
-		r, ok := l.ready[s.member.Node]
+		r, ok := l.ready[s.Member.Node]
 		return ok && r.complete >= end
 	})
 }
@@ -405,14 +405,14 @@ func (c *Core) commit() {
 	l := &c.lead
 	attempts := make([]uint64, len(l.proposal.View.Members))
 	for _, s := range l.participants {
-		if r := l.proposal.View.Rank(s.member.Node); r >= 0 {
-			attempts[r] = l.reports[s.member.Node].attempt // may be newer than s.attempt
+		if r := l.proposal.View.Rank(s.Member.Node); r >= 0 {
+			attempts[r] = l.reports[s.Member.Node].Attempt // may be newer than s.attempt
 		}
 	}
 	for r, m := range l.proposal.View.Members {
 		if attempts[r] > 0 {
 			c.send(m.Node, message{
-				kind: commitMsg, ballot: l.ballot, attempts: attempts, awaitLeases: l.mustAwaitLeases(),
+				Kind: commitMsg, Ballot: l.ballot, Attempts: attempts, AwaitLeases: l.mustAwaitLeases(),
 			})
 		}
 	}
@@ -428,8 +428,8 @@ func (l *leader) mustAwaitLeases() bool {
 	}
 	survivors, expired := false, false
 	for _, s := range l.participants {
-		if r := l.reports[s.member.Node]; r.view.ID == base.ID && r.survivor {
-			survivors, expired = true, expired || r.log.OldLeasesExpired
+		if r := l.reports[s.Member.Node]; r.View.ID == base.ID && r.Survivor {
+			survivors, expired = true, expired || r.Log.OldLeasesExpired
 		}
 	}
 	if expired {

@@ -1,13 +1,12 @@
 package views
 
 import (
-	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tagged"
 )
 
-// messageKind is the first field of an encoded message.
+// messageKind selects the fields of a message.
 type messageKind uint64
 
 const (
@@ -24,110 +23,48 @@ const (
 
 // message is the union of all protocol messages. Field comments name the kinds that use the field.
 type message struct {
-	kind        messageKind
-	state       state
-	ballot      Ballot // all kinds except state, propose and installed
-	report      report // promise
-	proposal    *Proposal
-	sources     []ids.NodeID // decided: nodes to fetch from; empty in the first round
-	end         ids.Version  // ready: last version in the log
-	hash        uint64       // ready: running hash of the log up to end
-	complete    ids.Version  // ready: see LogStatus.Complete
-	attempts    []uint64     // commit: attempt of each member's promise, by rank, or 0
-	awaitLeases bool         // commit: see Effect.MustAwaitLeases
-	view        ids.ViewID   // installed
-	incarnation uint32       // installed: the sender's incarnation
+	Kind        messageKind  `cbor:"1,keyasint,omitempty"`
+	State       state        `cbor:"2,keyasint,omitzero"`
+	Ballot      Ballot       `cbor:"3,keyasint,omitzero"` // all kinds except state, propose and installed
+	Report      report       `cbor:"4,keyasint,omitzero"` // promise
+	Proposal    *Proposal    `cbor:"5,keyasint,omitempty"`
+	Sources     []ids.NodeID `cbor:"6,keyasint,omitempty"`  // decided: nodes to fetch from; empty in the first round
+	End         ids.Version  `cbor:"7,keyasint,omitempty"`  // ready: last version in the log
+	Hash        uint64       `cbor:"8,keyasint,omitempty"`  // ready: running hash of the log up to end
+	Complete    ids.Version  `cbor:"9,keyasint,omitempty"`  // ready: see LogStatus.Complete
+	Attempts    []uint64     `cbor:"10,keyasint,omitempty"` // commit: attempt of each member's promise, by rank, or 0
+	AwaitLeases bool         `cbor:"11,keyasint,omitempty"` // commit: see Effect.MustAwaitLeases
+	View        ids.ViewID   `cbor:"12,keyasint,omitempty"` // installed
+	Incarnation uint32       `cbor:"13,keyasint,omitempty"` // installed: the sender's incarnation
 }
 
-func (m *message) encode() []byte {
-	var e encoder
-	e.u64(uint64(m.kind))
-	switch m.kind {
-	case stateMsg:
-		s := &m.state
-		e.member(s.member)
-		e.u64(s.attempt)
-		e.u64(uint64(s.installed))
-		e.flag(s.active)
-		e.flag(s.survivor)
-		e.u64(uint64(s.caughtUpView))
-		e.u64(s.round)
-		e.nodes(s.links)
-		e.peers(s.nodes)
-	case promiseMsg:
-		e.ballot(m.ballot)
-		e.report(&m.report)
-	case proposeMsg:
-		e.proposal(m.proposal)
-	case installedMsg:
-		e.u64(uint64(m.view))
-		e.u64(uint64(m.incarnation))
-	default:
-		e.ballot(m.ballot)
-		e.nodes(m.sources)
-		e.u64(uint64(m.end))
-		e.u64(uint64(m.complete))
-		e.u64(m.hash)
-		e.vector(m.attempts)
-		e.flag(m.awaitLeases)
-	}
-	return e.b
-}
-
-func (e *encoder) report(r *report) {
-	e.member(r.member)
-	e.u64(r.attempt)
-	e.view(&r.view)
-	e.flag(r.survivor)
-	e.vector(r.received)
-	e.proposal(r.accepted)
-	e.u64(uint64(r.caughtUpView))
-	e.peers(r.change)
-	e.u64(uint64(r.exclude))
-	e.u64(uint64(r.log.End))
-	e.u64(uint64(r.log.Floor))
-	e.flag(r.log.OldLeasesExpired)
-	e.flag(r.log.Lost)
-	e.u64(r.log.MinRing)
-}
+func (m *message) encode() []byte { return tagged.Marshal(m) }
 
 func decodeMessage(b []byte) (message, error) {
-	d := decoder{codec.NewDecoder(b)}
-	m := message{kind: messageKind(d.Uvarint())}
-	switch m.kind {
-	case stateMsg:
-		m.state = state{
-			member: d.member(), attempt: d.Uvarint(), installed: ids.ViewID(d.Uint32()),
-			active: d.Bool(), survivor: d.Bool(), caughtUpView: ids.ViewID(d.Uint32()),
-			round: d.round(), links: d.nodes(), nodes: d.peers(),
-		}
-	case promiseMsg:
-		m.ballot = d.ballot()
-		m.report = d.report()
-	case proposeMsg:
-		m.proposal = d.proposal()
-		d.Require(m.proposal != nil)
-	case installedMsg:
-		m.view = ids.ViewID(d.Uint32())
-		m.incarnation = d.Uint32()
-	case prepareMsg, acceptedMsg, decidedMsg, readyMsg, commitMsg:
-		m.ballot = d.ballot()
-		m.sources = d.nodes()
-		m.end, m.complete, m.hash, m.attempts = d.version(), d.version(), d.Uvarint(), d.vector()
-		m.awaitLeases = d.Bool()
-	default:
-		return m, errs.New(errs.Corrupt, "view message has unknown kind %d", m.kind)
+	m, err := tagged.Unmarshal[message](b)
+	switch {
+	case err != nil:
+		return message{}, errs.Wrap(errs.Corrupt, err, "view message is malformed")
+	case m.Kind < stateMsg || m.Kind > installedMsg:
+		return message{}, errs.Wrap(errs.Corrupt, tagged.ErrUnknown, "view message has kind %d", m.Kind)
+	case !m.wellFormed():
+		return message{}, errs.New(errs.Corrupt, "view message is malformed")
 	}
-	return m, d.done("view message")
+	return m, nil
 }
 
-func (d *decoder) report() report {
-	return report{
-		member: d.member(), attempt: d.Uvarint(), view: d.view(), survivor: d.Bool(), received: d.vector(),
-		accepted: d.proposal(), caughtUpView: ids.ViewID(d.Uint32()), change: d.peers(), exclude: d.node(),
-		log: LogStatus{
-			End: d.version(), Floor: hlc.Timestamp(d.Uvarint()),
-			OldLeasesExpired: d.Bool(), Lost: d.Bool(), MinRing: d.Uvarint(),
-		},
+func (m *message) wellFormed() bool {
+	if m.Kind == proposeMsg && m.Proposal == nil {
+		return false
 	}
+	return m.State.wellFormed() && m.Report.wellFormed() && m.Proposal.wellFormed() &&
+		m.Ballot.Round <= maxRound && len(m.Sources) <= maxMembers && len(m.Attempts) <= maxMembers
+}
+
+func (s *state) wellFormed() bool {
+	return s.Round <= maxRound && len(s.Links) <= maxMembers && wellFormedPeers(s.Nodes)
+}
+
+func (r *report) wellFormed() bool {
+	return r.View.wellFormed() && r.Accepted.wellFormed() && len(r.Received) <= maxMembers && wellFormedPeers(r.Change)
 }

@@ -10,34 +10,34 @@ import (
 
 // Peer is a configured node of the cluster. Addr is its listen address, as host:port.
 type Peer struct {
-	Node ids.NodeID
-	Addr string
+	Node ids.NodeID `cbor:"1,keyasint,omitempty"`
+	Addr string     `cbor:"2,keyasint,omitempty"`
 	// Leaving marks a node that is being decommissioned. This package only carries the flag:
 	// the node votes like any other.
-	Leaving bool
+	Leaving bool `cbor:"3,keyasint,omitempty"`
 }
 
 // Member is one incarnation of a node. Each restart begins a new incarnation.
 type Member struct {
-	Node        ids.NodeID
-	Incarnation uint32
+	Node        ids.NodeID `cbor:"1,keyasint,omitempty"`
+	Incarnation uint32     `cbor:"2,keyasint,omitempty"`
 }
 
 // View is a numbered list of members. A member's rank is its index in the list.
 type View struct {
-	ID      ids.ViewID
-	Members []Member // sorted by node ID
+	ID      ids.ViewID `cbor:"1,keyasint,omitempty"`
+	Members []Member   `cbor:"2,keyasint,omitempty"` // sorted by node ID
 	// Nodes is the cluster configuration as of this view, sorted by node ID. A quorum of these
 	// nodes decides the next view, and the members include at least a quorum of them.
-	Nodes []Peer
+	Nodes []Peer `cbor:"3,keyasint,omitempty"`
 	// Floor is a lower bound for the timestamps of the view's messages. It keeps the results of
 	// historical reads served in earlier views valid.
-	Floor hlc.Timestamp
+	Floor hlc.Timestamp `cbor:"4,keyasint,omitempty"`
 	// Ended is the trim of the most recent earlier view that had a survivor, or nil. A survivor of
 	// that view that missed the view change delivers up to this trim when it returns.
-	Ended *Trim
+	Ended *Trim `cbor:"5,keyasint,omitempty"`
 	// MinRings holds each member's LogStatus.MinRing, by rank. It is nil if all are 0.
-	MinRings []uint64
+	MinRings []uint64 `cbor:"6,keyasint,omitempty"`
 }
 
 // Rank returns the rank of node, or -1 if it is not a member.
@@ -76,18 +76,18 @@ func (v *View) isQuorum(in func(ids.NodeID) bool) bool {
 // Trim defines the end of a view: the first Upto[r] slots of rank r are delivered and the rest are
 // discarded.
 type Trim struct {
-	View ids.ViewID
-	Upto []uint64
+	View ids.ViewID `cbor:"1,keyasint,omitempty"`
+	Upto []uint64   `cbor:"2,keyasint,omitempty"`
 
 	// Pending is set only in the registry, for a member that takes the group over and has missed
 	// slots. It is the result of multicast.Group.PendingSlots. This package ignores it.
-	Pending [][][2]uint64 `json:",omitempty"`
+	Pending [][][2]uint64 `json:",omitempty" cbor:"3,keyasint,omitempty"`
 }
 
 // Ballot is a Paxos ballot. It orders all leaders' attempts to get the next view accepted.
 type Ballot struct {
-	Round uint64
-	Node  ids.NodeID // leader of the ballot
+	Round uint64     `cbor:"1,keyasint,omitempty"`
+	Node  ids.NodeID `cbor:"2,keyasint,omitempty"` // leader of the ballot
 }
 
 // Compare orders ballots by round, then by node. It returns -1, 0 or +1.
@@ -100,18 +100,18 @@ func (b Ballot) Number() uint64 { return b.Round<<32 | uint64(b.Node) }
 
 // Proposal is the value that Paxos decides: the next view and the end of its predecessor.
 type Proposal struct {
-	Ballot Ballot
-	View   View
-	Base   View  // predecessor of View; installed on at least one node
-	Trim   *Trim // end of Base; nil if it has no survivor
+	Ballot Ballot `cbor:"1,keyasint,omitzero"`
+	View   View   `cbor:"2,keyasint,omitzero"`
+	Base   View   `cbor:"3,keyasint,omitzero"`  // predecessor of View; installed on at least one node
+	Trim   *Trim  `cbor:"4,keyasint,omitempty"` // end of Base; nil if it has no survivor
 }
 
 // PersistentState is the state that must survive a restart: the last installed view, the highest
 // promised ballot and the last accepted proposal.
 type PersistentState struct {
-	View     View
-	Promised Ballot
-	Accepted *Proposal
+	View     View      `cbor:"1,keyasint,omitzero"`
+	Promised Ballot    `cbor:"2,keyasint,omitzero"`
+	Accepted *Proposal `cbor:"3,keyasint,omitempty"`
 }
 
 // Without returns the state with the lost nodes forcibly removed, for recovery from permanent
@@ -128,55 +128,62 @@ func (d PersistentState) Without(lost []ids.NodeID) PersistentState {
 
 // LogStatus describes a node's log and clock in its report to the leader.
 type LogStatus struct {
-	End              ids.Version   // last version in the log
-	Complete         ids.Version   // the log has the data of its records up to here; sent only with Ready
-	Hash             uint64        // running hash of the log up to End; sent only with Ready
-	Floor            hlc.Timestamp // the hybrid clock, which is past all that the node has promised
-	OldLeasesExpired bool          // no node can still be active in a view before the installed one
-	Lost             bool          // the log of the installed view was lost
-	MinRing          uint64        // bytes that the node needs for its ring in the next view
+	End ids.Version `cbor:"1,keyasint,omitempty"` // last version in the log
+	// The log has the data of its records up to here; counts only with Ready.
+	Complete ids.Version `cbor:"2,keyasint,omitempty"`
+	// Running hash of the log up to End; counts only with Ready.
+	Hash uint64 `cbor:"3,keyasint,omitempty"`
+	// The hybrid clock, which is past all that the node has promised.
+	Floor hlc.Timestamp `cbor:"4,keyasint,omitempty"`
+	// No node can still be active in a view before the installed one.
+	OldLeasesExpired bool `cbor:"5,keyasint,omitempty"`
+	Lost             bool `cbor:"6,keyasint,omitempty"` // the log of the installed view was lost
+	// Bytes that the node needs for its ring in the next view.
+	MinRing uint64 `cbor:"7,keyasint,omitempty"`
 }
 
 // state describes a node to its peers. The node broadcasts it on every change.
 type state struct {
-	member       Member
-	attempt      uint64       // incremented whenever the node restarts its view change
-	installed    ids.ViewID   // last installed view, or 0
-	active       bool         // the node has not left the installed view
-	survivor     bool         // the node left the installed view but still holds its rings
-	caughtUpView ids.ViewID   // view that the node has caught up with as a non-member, or 0
-	round        uint64       // round of the highest promised ballot
-	links        []ids.NodeID // connected nodes, including the node itself
-	nodes        []Peer       // configuration of the installed view
+	Member    Member     `cbor:"1,keyasint,omitzero"`
+	Attempt   uint64     `cbor:"2,keyasint,omitempty"` // incremented whenever the node restarts its view change
+	Installed ids.ViewID `cbor:"3,keyasint,omitempty"` // last installed view, or 0
+	Active    bool       `cbor:"4,keyasint,omitempty"` // the node has not left the installed view
+	// The node left the installed view but still holds its rings.
+	Survivor bool `cbor:"5,keyasint,omitempty"`
+	// View that the node has caught up with as a non-member, or 0.
+	CaughtUpView ids.ViewID   `cbor:"6,keyasint,omitempty"`
+	Round        uint64       `cbor:"7,keyasint,omitempty"` // round of the highest promised ballot
+	Links        []ids.NodeID `cbor:"8,keyasint,omitempty"` // connected nodes, including the node itself
+	Nodes        []Peer       `cbor:"9,keyasint,omitempty"` // configuration of the installed view
 }
 
-func (s *state) linked(node ids.NodeID) bool { return slices.Contains(s.links, node) }
+func (s *state) linked(node ids.NodeID) bool { return slices.Contains(s.Links, node) }
 
 // report is the state that a participant sends to the leader with its promise.
 type report struct {
-	member       Member
-	attempt      uint64
-	view         View     // last installed view
-	survivor     bool     // the node still holds the rings of view
-	received     []uint64 // slots received in view, by rank
-	accepted     *Proposal
-	caughtUpView ids.ViewID
-	change       []Peer     // requested configuration, or nil
-	exclude      ids.NodeID // see Core.Exclude; 0 for none
-	log          LogStatus
+	Member       Member     `cbor:"1,keyasint,omitzero"`
+	Attempt      uint64     `cbor:"2,keyasint,omitempty"`
+	View         View       `cbor:"3,keyasint,omitzero"`  // last installed view
+	Survivor     bool       `cbor:"4,keyasint,omitempty"` // the node still holds the rings of view
+	Received     []uint64   `cbor:"5,keyasint,omitempty"` // slots received in view, by rank
+	Accepted     *Proposal  `cbor:"6,keyasint,omitempty"`
+	CaughtUpView ids.ViewID `cbor:"7,keyasint,omitempty"`
+	Change       []Peer     `cbor:"8,keyasint,omitempty"` // requested configuration, or nil
+	Exclude      ids.NodeID `cbor:"9,keyasint,omitempty"` // see Core.Exclude; 0 for none
+	Log          LogStatus  `cbor:"10,keyasint,omitzero"`
 }
 
 // stateless reports whether the node has no view state although views exist. It is either new, or
 // has lost its disk and with it its promises.
 func (r *report) stateless(base ids.ViewID) bool {
-	return base > 0 && r.view.ID == 0 && r.accepted == nil
+	return base > 0 && r.View.ID == 0 && r.Accepted == nil
 }
 
 // minRings returns View.MinRings for the given participants.
 func (l *leader) minRings(members []Member) []uint64 {
 	sizes := make([]uint64, len(members))
 	for r, m := range members {
-		sizes[r] = l.reports[m.Node].log.MinRing
+		sizes[r] = l.reports[m.Node].Log.MinRing
 	}
 	if !slices.ContainsFunc(sizes, func(size uint64) bool { return size > 0 }) {
 		return nil

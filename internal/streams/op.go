@@ -4,11 +4,13 @@ import (
 	"encoding/binary"
 	"fmt"
 	"iter"
+	"reflect"
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tagged"
 )
 
 // opPrefix is the first byte of every operation.
@@ -77,30 +79,31 @@ func (c Code) String() string {
 
 // An Op is an operation on a stream. Submit it to the stream's subgroup.
 type Op struct {
-	Code   Code
-	Stream ID
+	// These fields begin every encoding.
+	Code     Code `cbor:"-"`
+	Stream   ID   `cbor:"-"`
+	Volatile bool `cbor:"-"`
 
-	Spec     []byte
-	Volatile bool
-	Replace  bool
-	Old      []byte
-	Since    hlc.Timestamp
+	// Append and Confirm are frequent, so their fields are encoded by hand.
+	Sender    uint64        `cbor:"-"` // random, and not 0
+	Counter   uint64        `cbor:"-"` // counts a sender's batches from 1
+	Count     int           `cbor:"-"` // messages in the batch, at least 1
+	CreatedBy hlc.Timestamp `cbor:"-"`
 
-	Sender  uint64 // random, and not 0
-	Counter uint64 // counts a sender's batches from 1
-	Count   int    // messages in the batch, at least 1
+	Spec    []byte        `cbor:"1,keyasint,omitempty"`
+	Replace bool          `cbor:"2,keyasint,omitempty"`
+	Old     []byte        `cbor:"3,keyasint,omitempty"`
+	Since   hlc.Timestamp `cbor:"4,keyasint,omitempty"`
 
-	CreatedBy hlc.Timestamp
+	Member MemberID `cbor:"5,keyasint,omitzero"`
+	Ready  bool     `cbor:"6,keyasint,omitempty"`
+	Info   []byte   `cbor:"7,keyasint,omitempty"`
+	Epoch  uint64   `cbor:"8,keyasint,omitempty"`
 
-	Member MemberID
-	Ready  bool
-	Info   []byte
-	Epoch  uint64
-
-	At    Position
-	Index uint32
-	Last  bool
-	Keep  uint64
+	At    Position `cbor:"9,keyasint,omitzero"`
+	Index uint32   `cbor:"10,keyasint,omitempty"`
+	Last  bool     `cbor:"11,keyasint,omitempty"`
+	Keep  uint64   `cbor:"12,keyasint,omitempty"`
 }
 
 // IsOp reports whether an encoded operation belongs to this package.
@@ -126,69 +129,79 @@ func (o *Op) Encode() []byte {
 	b := append(make([]byte, 0, 48+len(o.Stream.Name)+len(o.Spec)+len(o.Info)), opPrefix, byte(o.Code))
 	b = AppendID(codec.AppendBool(b, o.Volatile), o.Stream)
 	switch o.Code {
-	case Create:
-		b = codec.AppendBool(codec.AppendBytes(b, o.Spec), o.Replace)
-		if o.Replace {
-			b = codec.AppendBytes(b, o.Old)
-		}
-		if o.Since != 0 {
-			b = binary.AppendUvarint(b, uint64(o.Since))
-		}
 	case Append:
-		b = codec.AppendUvarints(b, o.Sender, o.Counter, uint64(o.Count), uint64(o.CreatedBy))
-	case Join, Update, Leave:
-		b = binary.AppendUvarint(appendMember(b, Member{ID: o.Member, Ready: o.Ready, Info: o.Info}), o.Epoch)
-	case Chunk:
-		b = AppendPosition(AppendMemberID(b, o.Member), o.At)
-		b = codec.AppendBool(binary.AppendUvarint(b, uint64(o.Index)), o.Last)
-	case Trim:
-		b = binary.AppendUvarint(AppendPosition(b, o.At), o.Keep)
+		return codec.AppendUvarints(b, o.Sender, o.Counter, uint64(o.Count), uint64(o.CreatedBy))
 	case Confirm:
-		b = codec.AppendUvarints(b, o.Sender, o.Counter)
-	case Delete:
-		b = codec.AppendBytes(b, o.Old)
+		return codec.AppendUvarints(b, o.Sender, o.Counter)
+	case Now:
+		return b
 	}
-	return b
+	return tagged.Append(b, o.taggedFields(o.Code))
 }
 
-// DecodeOp parses an operation, whose slices then alias op. It fails with errs.Invalid.
+// taggedFields returns an Op with only the fields that a rare operation uses. No other field may have
+// an effect, whatever a program sends.
+func (o *Op) taggedFields(code Code) Op {
+	switch code {
+	case Create:
+		if !o.Replace {
+			return Op{Spec: o.Spec, Since: o.Since}
+		}
+		return Op{Spec: o.Spec, Since: o.Since, Replace: true, Old: o.Old}
+	case Join, Update, Leave:
+		return Op{Member: o.Member, Ready: o.Ready, Info: o.Info, Epoch: o.Epoch}
+	case Chunk:
+		return Op{Member: o.Member, At: o.At, Index: o.Index, Last: o.Last}
+	case Trim:
+		return Op{At: o.At, Keep: o.Keep}
+	}
+	return Op{Old: o.Old}
+}
+
+// DecodeOp parses an operation. It fails with errs.Invalid. The error wraps tagged.ErrUnknown if the
+// code or a field may be from a later version of dfs.
 func DecodeOp(op []byte) (o Op, err error) {
 	d := codec.NewDecoder(op)
 	d.Require(d.Byte() == opPrefix)
-	o.Code, o.Volatile, o.Stream = Code(d.Byte()), d.Bool(), ReadID(&d)
-	switch o.Code {
-	case Create:
-		if o.Spec, o.Replace = d.Bytes(MaxSpec), d.Bool(); o.Replace {
-			o.Old = d.Bytes(MaxSpec)
-		}
-		if d.Len() > 0 {
-			o.Since = hlc.Timestamp(d.Uvarint())
-			d.Require(o.Since > 0)
-		}
+	code := Code(d.Byte())
+	volatile := d.Bool()
+	stream := ReadID(&d)
+	switch code {
 	case Append:
-		o.Sender, o.Counter, o.Count = d.Uvarint(), d.Uvarint(), int(d.Uint32())
-		o.CreatedBy = hlc.Timestamp(d.Uvarint())
+		o = Op{Sender: d.Uvarint(), Counter: d.Uvarint(), Count: int(d.Uint32()), CreatedBy: hlc.Timestamp(d.Uvarint())}
 		d.Require(o.Sender != 0 && o.Counter != 0 && o.Count > 0)
-	case Join, Update, Leave:
-		m := readMember(&d)
-		o.Member, o.Ready, o.Info, o.Epoch = m.ID, m.Ready, m.Info, d.Uvarint()
-		d.Require(o.Member != MemberID{})
-	case Chunk:
-		o.Member, o.At, o.Index, o.Last = ReadMemberID(&d), ReadPosition(&d), d.Uint32(), d.Bool()
-		d.Require(o.Member != MemberID{})
-	case Trim:
-		o.At, o.Keep = ReadPosition(&d), d.Uvarint()
 	case Confirm:
-		o.Sender, o.Counter = d.Uvarint(), d.Uvarint()
+		o = Op{Sender: d.Uvarint(), Counter: d.Uvarint()}
 	case Now:
 	default:
-		d.Require(o.Code == Delete)
-		o.Old = d.Bytes(MaxSpec)
+		o, err = readTaggedFields(&d, code)
+	}
+	if err != nil {
+		return Op{}, errs.Wrap(errs.Invalid, err, "malformed operation on a stream")
 	}
 	if !d.Done() {
 		return Op{}, errs.New(errs.Invalid, "malformed operation on a stream")
 	}
+	o.Code = code
+	o.Volatile = volatile
+	o.Stream = stream
 	return o, nil
+}
+
+// readTaggedFields reads the rest of a rare operation, and fails d if a field is out of range.
+func readTaggedFields(d *codec.Decoder, code Code) (Op, error) {
+	if code > Now {
+		return Op{}, tagged.ErrUnknown
+	}
+	o, err := tagged.Unmarshal[Op](d.Take(d.Len()))
+	d.Require(code >= Create && reflect.DeepEqual(o, o.taggedFields(code)))
+	d.Require(len(o.Spec) <= MaxSpec && len(o.Old) <= MaxSpec && len(o.Info) <= MaxInfo)
+	d.Require(o.Since >= 0 && o.At.Time >= 0)
+	switch code {
+	case Join, Update, Leave, Chunk:
+		d.Require(o.Member != MemberID{})
+	}
+	return o, err
 }
 
 // Describe formats an operation with dataLen bytes of data on one line.

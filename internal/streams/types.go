@@ -61,15 +61,15 @@ func CheckName(name string) error {
 // A Position is the end of an entry, or the creation of the stream. Versions are reused after a
 // crash has lost the tail of a stream, but times are not.
 type Position struct {
-	Version uint64 // the number of messages and views so far
-	Time    hlc.Timestamp
+	Version uint64        `cbor:"1,keyasint,omitempty"` // the number of messages and views so far
+	Time    hlc.Timestamp `cbor:"2,keyasint,omitempty"`
 }
 
 // A MemberID identifies a session on a node.
 type MemberID struct {
-	Node        ids.NodeID
-	Incarnation uint32 // of the node
-	Session     uint32 // counts from 1 within the incarnation
+	Node        ids.NodeID `cbor:"1,keyasint,omitempty"`
+	Incarnation uint32     `cbor:"2,keyasint,omitempty"` // of the node
+	Session     uint32     `cbor:"3,keyasint,omitempty"` // counts from 1 within the incarnation
 }
 
 // String formats m as NODE.INCARNATION.SESSION.

@@ -3,7 +3,6 @@ package group
 import (
 	"fmt"
 
-	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 )
 
@@ -15,7 +14,6 @@ var actionNames = map[Action]string{
 // Describe formats a logged operation with dataLen bytes of data on one line. application formats
 // the operations of the application.
 func Describe(op []byte, dataLen int, application func(op []byte) string) string {
-	d := codec.NewDecoder(op[min(2, len(op)):])
 	switch {
 	case isEnvelope(op):
 		if e, ok := decodeEnvelope(op); ok {
@@ -27,13 +25,12 @@ func Describe(op []byte, dataLen int, application func(op []byte) string) string
 				text, e.Origin, e.Incarnation, e.Counter, e.Lane, e.Seals)
 		}
 	case isCode(op, codePut):
-		key, revision := d.Bytes(maxRegistryKey), d.Uvarint()
-		if value := d.Take(d.Len()); d.Done() {
-			return fmt.Sprintf("registry key=%q revision=%d (%d bytes)", key, revision, len(value))
+		if p, ok := decodePut(op); ok {
+			return fmt.Sprintf("registry key=%q revision=%d (%d bytes)", p.Key, p.Revision, len(p.Value))
 		}
 	case isCode(op, codeFence):
-		if origin, mount := d.Uint32(), d.Uint32(); d.Done() {
-			return fmt.Sprintf("fence origin=%d mount=%d", origin, mount)
+		if f, ok := decodeFence(op); ok {
+			return fmt.Sprintf("fence origin=%d mount=%d", f.Origin, f.Mount)
 		}
 	case isCode(op, codeStep):
 		if s, ok := decodeStep(op, dataLen); ok && actionNames[s.Action] != "" {

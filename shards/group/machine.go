@@ -157,28 +157,28 @@ func (m *Machine) ownership(r index.Reader) []byte {
 const maxRegistryKey = 256
 
 func applyPut(w index.Writer, at hlc.Timestamp, op []byte) errs.Kind {
-	d := codec.NewDecoder(op[2:])
-	key, revision := append([]byte{tableRegistry}, d.Bytes(maxRegistryKey)...), d.Uvarint()
-	switch value := d.Take(d.Len()); {
-	case !d.Done():
+	p, ok := decodePut(op)
+	key := append([]byte{tableRegistry}, p.Key...)
+	switch {
+	case !ok:
 		return errs.Invalid
-	case revision != getNumber(w, key):
+	case p.Revision != getNumber(w, key):
 		return errs.Stale
-	case len(value) == 0:
+	case len(p.Value) == 0:
 		w.DeleteUnversioned(key)
 	default:
-		w.PutUnversioned(key, append(binary.AppendUvarint(nil, uint64(at)), value...))
+		w.PutUnversioned(key, append(binary.AppendUvarint(nil, uint64(at)), p.Value...))
 	}
 	return errs.OK
 }
 
 func applyFence(w index.Writer, op []byte) errs.Kind {
-	d := codec.NewDecoder(op[2:])
-	key, mount := nodeKey(tableFence, ids.NodeID(d.Uint32())), uint64(d.Uint32())
-	if !d.Done() {
+	f, ok := decodeFence(op)
+	if !ok {
 		return errs.Invalid
 	}
-	putNumbers(w, key, max(mount, getNumber(w, key)))
+	key := nodeKey(tableFence, f.Origin)
+	putNumbers(w, key, max(uint64(f.Mount), getNumber(w, key)))
 	return errs.OK
 }
 

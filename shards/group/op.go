@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tagged"
 	"dfs/versionlog/record"
 )
 
@@ -128,15 +129,17 @@ func DecodeOwnership(b []byte) (Ownership, error) {
 // Put sets a registry entry if it has the given revision, and otherwise fails with errs.Stale.
 // Submit it to subgroup 0 of the root group. The new revision is the operation's timestamp.
 type Put struct {
-	Key      string
-	Revision uint64 // 0 if the entry must not exist
-	Value    []byte // empty to delete the entry
+	Key      string `cbor:"1,keyasint,omitempty"`
+	Revision uint64 `cbor:"2,keyasint,omitempty"` // 0 if the entry must not exist
+	Value    []byte `cbor:"3,keyasint,omitempty"` // empty to delete the entry
 }
 
 // Encode returns the operation to submit.
-func (p Put) Encode() []byte {
-	b := binary.AppendUvarint(codec.AppendBytes([]byte{marker, codePut}, p.Key), p.Revision)
-	return append(b, p.Value...)
+func (p Put) Encode() []byte { return tagged.Append([]byte{marker, codePut}, p) }
+
+func decodePut(op []byte) (Put, bool) {
+	p, err := tagged.Unmarshal[Put](op[2:])
+	return p, err == nil && len(p.Key) <= maxRegistryKey
 }
 
 // PutKey returns the key of an encoded operation, if that is a Put.
@@ -144,14 +147,14 @@ func PutKey(op []byte) (key string, ok bool) {
 	if !isCode(op, codePut) {
 		return "", false
 	}
-	d := codec.NewDecoder(op[2:])
-	return d.String(maxRegistryKey), true
+	p, ok := decodePut(op)
+	return p.Key, ok
 }
 
 // Fence makes all later operations of a node's mounts, up to an incarnation, fail with errs.Fenced.
 type Fence struct {
-	Origin ids.NodeID
-	Mount  uint32
+	Origin ids.NodeID `cbor:"1,keyasint,omitempty"`
+	Mount  uint32     `cbor:"2,keyasint,omitempty"`
 }
 
 // SkipCounter is the Origin of a Fence that stops no mount. Its Mount counts how often a fence has
@@ -159,8 +162,11 @@ type Fence struct {
 const SkipCounter ids.NodeID = 0
 
 // Encode returns the operation to submit, to any subgroup.
-func (f Fence) Encode() []byte {
-	return codec.AppendUvarints([]byte{marker, codeFence}, uint64(f.Origin), uint64(f.Mount))
+func (f Fence) Encode() []byte { return tagged.Append([]byte{marker, codeFence}, f) }
+
+func decodeFence(op []byte) (Fence, bool) {
+	f, err := tagged.Unmarshal[Fence](op[2:])
+	return f, err == nil
 }
 
 // An Action is one kind of Step. The values are stored in logs.

@@ -36,31 +36,35 @@ type Member struct {
 
 // A Verdict is the finding that a member is slow.
 type Verdict struct {
-	Node  ids.NodeID
-	Cause Cause
-	Rate  Rate // for Link: the rate between the other members
+	Node  ids.NodeID `cbor:"1,keyasint,omitempty"`
+	Cause Cause      `cbor:"2,keyasint,omitempty"`
+	Rate  Rate       `cbor:"3,keyasint,omitempty"` // for Link: the rate between the other members
 }
 
 // Load describes a node's disk and CPU in its last measurement window.
 type Load struct {
-	Sync   time.Duration // mean duration of a sync, or the age of the current one if that is greater
-	Busy   time.Duration // time per second spent applying operations or waiting to be scheduled
-	Logged Rate
+	// Mean duration of a sync, or the age of the current one if that is greater.
+	Sync time.Duration `cbor:"1,keyasint,omitempty"`
+	// Time per second spent applying operations or waiting to be scheduled.
+	Busy   time.Duration `cbor:"2,keyasint,omitempty"`
+	Logged Rate          `cbor:"3,keyasint,omitempty"`
 }
 
 // A Report is what one node tells another about its own state and its links.
 type Report struct {
-	View  ids.ViewID // the sender's open view, or 0
-	Alert bool       // the sender sees a symptom and asks for the receiver's reports
-	Load  Load
+	View ids.ViewID `cbor:"1,keyasint,omitempty"` // the sender's open view, or 0
+	// The sender sees a symptom and asks for the receiver's reports.
+	Alert bool `cbor:"2,keyasint,omitempty"`
+	Load  Load `cbor:"3,keyasint,omitzero"`
 
-	Cause   Cause         // why the sender is slow, if it knows that it is
-	Demoted bool          // the sender is on probation
-	Lag     time.Duration // if Demoted: how far the sender trails the log
+	Cause   Cause         `cbor:"4,keyasint,omitempty"` // why the sender is slow, if it knows that it is
+	Demoted bool          `cbor:"5,keyasint,omitempty"` // the sender is on probation
+	Lag     time.Duration `cbor:"6,keyasint,omitempty"` // if Demoted: how far the sender trails the log
 
-	Backlog  uint64       // see Input.Backlog
-	Received uint64       // see Peer.Received; it counts the bytes from the receiver of the report
-	Rate     Rate         // what the sender's other links reach, if there are Accused
-	Accused  []ids.NodeID // members to which the sender's link is slow
-	Lagging  []ids.NodeID // members that are late to echo the sender's heartbeats
+	Backlog uint64 `cbor:"7,keyasint,omitempty"` // see Input.Backlog
+	// See Peer.Received; it counts the bytes from the receiver of the report.
+	Received uint64       `cbor:"8,keyasint,omitempty"`
+	Rate     Rate         `cbor:"9,keyasint,omitempty"`  // what the sender's other links reach, if there are Accused
+	Accused  []ids.NodeID `cbor:"10,keyasint,omitempty"` // members to which the sender's link is slow
+	Lagging  []ids.NodeID `cbor:"11,keyasint,omitempty"` // members that are late to echo the sender's heartbeats
 }

@@ -22,30 +22,30 @@ var golden = []struct {
 }{
 	{Views{payload}, "01 aa"},
 	{FetchReq{1, Position{3, 4}, 5, Position{6, 7}},
-		"02 0100000000000000 0300000000000000 0400000000000000 0500000000000000 0600000000000000 0700000000000000"},
+		"02 a4 0101 02a201030204 0305 04a201060207"},
 	{FetchResp{1, 3, FetchDone, 0, 0, payload}, "03 0100000000000000 0300000000000000 01 aa"},
 	{FetchResp{1, 3, FetchTruncate, 5, 6, nil},
 		"03 0100000000000000 0300000000000000 02 0500000000000000 0600000000000000"},
-	{Ping{}, "04"},
-	{Ping{&DiskReport{128, Position{2, 3}, -5, true, false, nil}}, "04 8001 02 03 09 01 00"},
-	{Ping{&DiskReport{Others: []OtherDisk{{1, 2, -1}, {3, 4, 1}}}}, "04 00 00 00 00 00 00 01 02 01 03 04 02"},
-	{Shutdown{}, "05"},
-	{RepairReq{1}, "06 0100000000000000"},
+	{Ping{}, "04 a0"},
+	{Ping{&DiskReport{128, Position{2, 3}, -5, true, false, nil}}, "04 a1 01a4 011880 02a201020203 0324 04f5"},
+	{Ping{&DiskReport{Others: []OtherDisk{{1, 2, -1}, {3, 4, 1}}}}, "04 a1 01a1 0682 a3010102020320 a3010302040301"},
+	{Shutdown{}, "05 a0"},
+	{RepairReq{1}, "06 a1 0101"},
 	{RepairResp{1, payload}, "07 0100000000000000 aa"},
-	{BackfillReq{1, []ids.Version{2, 3}}, "08 0100000000000000 0200000000000000 0300000000000000"},
+	{BackfillReq{1, []ids.Version{2, 3}}, "08 a2 0101 02820203"},
 	{BackfillResp{1, payload}, "09 0100000000000000 aa"},
-	{StateReq{1, 2, true}, "0c 0100000000000000 0200000000000000 01"},
+	{StateReq{1, 2, true}, "0c a3 0101 0202 03f5"},
 	{StateResp{1, 2, payload}, "0d 0100000000000000 0200000000000000 aa"},
 	{SlowReport{slow.Report{
 		View: 1, Alert: true, Load: slow.Load{Sync: 2, Busy: 3, Logged: 4}, Cause: slow.Disk, Lag: 5, Backlog: 6,
 		Received: 7, Rate: 10, Accused: []ids.NodeID{8}, Lagging: []ids.NodeID{9},
-	}}, "0e 01 01 020304 02 00 05 06 07 0a 0108 0109"},
+	}}, "0e a1 01aa 0101 02f5 03a3010202030304 0402 0605 0706 0807 090a 0a8108 0b8109"},
 	{Probe{1, true, payload}, "0f 0100000000000000 01 aa"},
-	{Demote{1, slow.Verdict{Node: 2, Cause: slow.Link, Rate: 3}}, "10 01 02 01 03"},
-	{TrimConfirmed{1}, "11 01000000"},
-	{Floor{1, 2}, "14 0100000000000000 0200000000000000"},
-	{Compare{1, 2, []ids.NodeID{3}}, "12 01 02 0103"},
-	{Digest{Compare{1, 2, []ids.NodeID{3}}, 4, 5, 6}, "13 01 02 0103 0400000000000000 0500000000000000 0600000000000000"},
+	{Demote{1, slow.Verdict{Node: 2, Cause: slow.Link, Rate: 3}}, "10 a2 0101 02a3010202010303"},
+	{TrimConfirmed{1}, "11 a1 0101"},
+	{Floor{1, 2}, "14 a2 0101 0202"},
+	{Compare{1, 2, []ids.NodeID{3}}, "12 a3 0101 0202 038103"},
+	{Digest{Compare{1, 2, []ids.NodeID{3}}, 4, 5, 6}, "13 a4 01a301010202038103 0204 0305 0406"},
 }
 
 var goldenPieces = map[string]Piece{
@@ -63,6 +63,25 @@ func TestFormat(t *testing.T) {
 	}
 	for hex, p := range goldenPieces {
 		checkFormat(t, p, hex, EncodePiece, DecodePiece)
+	}
+}
+
+func TestFieldsOutOfRange(t *testing.T) {
+	tooMany := make([]ids.NodeID, maxNodes+1)
+	for i, m := range []Message{
+		Ping{&DiskReport{Total: -1}},
+		Ping{&DiskReport{Others: []OtherDisk{{Total: -1}}}},
+		Compare{Suspects: tooMany},
+		Digest{Compare: Compare{Suspects: tooMany}},
+		BackfillReq{},
+		SlowReport{slow.Report{Lag: -1}},
+		SlowReport{slow.Report{Cause: slow.CPU + 1}},
+		SlowReport{slow.Report{Accused: tooMany}},
+		Demote{},
+	} {
+		if _, err := Decode(m.Encode()); errs.KindOf(err) != errs.Corrupt {
+			t.Errorf("case %d, %T: %v", i, m, err)
+		}
 	}
 }
 

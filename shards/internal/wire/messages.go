@@ -20,65 +20,73 @@ type Views struct{ Body []byte }
 
 // Ping is the heartbeat between nodes that share no open view. It also spreads disk reports.
 type Ping struct {
-	Disk *DiskReport // optional
+	Disk *DiskReport `cbor:"1,keyasint,omitempty"` // optional
 }
 
-// DiskReport describes the sender's disk. Its integers are varints.
+// DiskReport describes the sender's disk.
 type DiskReport struct {
-	Total     int64    // bytes
-	Durable   Position // last operation that the sender knows all members have persisted
-	Available int64    // bytes for new data; negative while the reserve is in use
-	Exhausted bool     // optional operations must be refused
-	Stranded  bool     // the sender is full, is in no view and has no open files
+	Total int64 `cbor:"1,keyasint,omitempty"` // bytes
+	// Last operation that the sender knows all members have persisted.
+	Durable   Position `cbor:"2,keyasint,omitzero"`
+	Available int64    `cbor:"3,keyasint,omitempty"` // bytes for new data; negative while the reserve is in use
+	Exhausted bool     `cbor:"4,keyasint,omitempty"` // optional operations must be refused
+	Stranded  bool     `cbor:"5,keyasint,omitempty"` // the sender is full, is in no view and has no open files
 
-	Others []OtherDisk // the further disks of the sender, by ascending number
+	Others []OtherDisk `cbor:"6,keyasint,omitempty"` // the further disks of the sender, by ascending number
 }
 
 // OtherDisk is the space on a disk that does not hold the sender's replica of the group.
 type OtherDisk struct {
-	Number           ids.Disk
-	Total, Available int64
+	Number    ids.Disk `cbor:"1,keyasint,omitempty"`
+	Total     int64    `cbor:"2,keyasint,omitempty"`
+	Available int64    `cbor:"3,keyasint,omitempty"`
 }
 
 // Position identifies an operation in the total order.
 type Position struct {
-	Version ids.Version
-	Time    hlc.Timestamp
+	Version ids.Version   `cbor:"1,keyasint,omitempty"`
+	Time    hlc.Timestamp `cbor:"2,keyasint,omitempty"`
 }
 
 // Shutdown announces that the sender is stopping and has given up its read lease.
 type Shutdown struct{}
 
 // TrimConfirmed announces that the registry has accepted the trim of a view (package arbiter).
-type TrimConfirmed struct{ View ids.ViewID }
+type TrimConfirmed struct {
+	View ids.ViewID `cbor:"1,keyasint,omitempty"`
+}
 
 // Floor tells the peers where the sender's hybrid clock would continue after a crash, and how far the
 // sender wants theirs to be saved.
-type Floor struct{ Saved, Wanted hlc.Timestamp }
+type Floor struct {
+	Saved  hlc.Timestamp `cbor:"1,keyasint,omitempty"`
+	Wanted hlc.Timestamp `cbor:"2,keyasint,omitempty"`
+}
 
-// Compare asks the members of a view for a Digest of their state at a timestamp. Its integers are
-// varints.
+// Compare asks the members of a view for a Digest of their state at a timestamp.
 type Compare struct {
-	View     ids.ViewID
-	At       hlc.Timestamp
-	Suspects []ids.NodeID // nodes that differed when they were last compared
+	View     ids.ViewID    `cbor:"1,keyasint,omitempty"`
+	At       hlc.Timestamp `cbor:"2,keyasint,omitempty"`
+	Suspects []ids.NodeID  `cbor:"3,keyasint,omitempty"` // nodes that differed when they were last compared
 }
 
 // Digest is a member's answer to Compare, which it sends to all members.
 type Digest struct {
-	Compare             // it may overtake the request, so it repeats it
-	Version ids.Version // last operation in the state
-	Log     uint64      // running hash of the log up to Version
-	State   uint64      // hash of the rows
+	Compare `cbor:"1,keyasint,omitzero"` // it may overtake the request, so it repeats it
+	Version ids.Version                  `cbor:"2,keyasint,omitempty"` // last operation in the state
+	Log     uint64                       `cbor:"3,keyasint,omitempty"` // running hash of the log up to Version
+	State   uint64                       `cbor:"4,keyasint,omitempty"` // hash of the rows
 }
 
 // FetchReq asks for the log records that follow an operation.
 type FetchReq struct {
-	Ballot uint64 // number of the view change's ballot, or ForCatchUp, or ForGapRepair
-	After  Position
-	Hash   uint64 // running hash of the sender's log up to After; unused with ForGapRepair
+	// Number of the view change's ballot, or ForCatchUp, or ForGapRepair.
+	Ballot uint64   `cbor:"1,keyasint,omitempty"`
+	After  Position `cbor:"2,keyasint,omitzero"`
+	// Running hash of the sender's log up to After; unused with ForGapRepair.
+	Hash uint64 `cbor:"3,keyasint,omitempty"`
 	// Landmark is the sender's latest one, or zero. See FetchForgotten.
-	Landmark Position
+	Landmark Position `cbor:"4,keyasint,omitzero"`
 }
 
 // Values of FetchReq.Ballot outside of a view change.
@@ -116,7 +124,9 @@ const (
 func (s FetchStatus) Truncates() bool { return s == FetchTruncate || s == FetchSourceEnds }
 
 // RepairReq asks for a record whose data is corrupt or missing at the sender.
-type RepairReq struct{ Version ids.Version }
+type RepairReq struct {
+	Version ids.Version `cbor:"1,keyasint,omitempty"`
+}
 
 // RepairResp answers a RepairReq.
 type RepairResp struct {
@@ -126,8 +136,8 @@ type RepairResp struct {
 
 // BackfillReq asks for records that the sender has without their data.
 type BackfillReq struct {
-	ID       uint64
-	Versions []ids.Version // at least one
+	ID       uint64        `cbor:"1,keyasint,omitempty"`
+	Versions []ids.Version `cbor:"2,keyasint,omitempty"` // at least one
 }
 
 // BackfillResp answers a BackfillReq with the records that the source has and that fit.
@@ -138,10 +148,11 @@ type BackfillResp struct {
 
 // StateReq asks for piece number Seq, counted from 0, of state transfer ID.
 type StateReq struct {
-	ID, Seq uint64
+	ID  uint64 `cbor:"1,keyasint,omitempty"`
+	Seq uint64 `cbor:"2,keyasint,omitempty"`
 	// Intact asks the source to verify its state first, and to send it only if nothing is damaged or
 	// missing.
-	Intact bool
+	Intact bool `cbor:"3,keyasint,omitempty"`
 }
 
 // AbortTransfer is the StateReq.Seq that cancels a transfer. It gets no response.
@@ -153,8 +164,10 @@ type StateResp struct {
 	Piece   []byte // not empty; see DecodePiece
 }
 
-// SlowReport carries a report of the detector of slow members. Its integers are varints.
-type SlowReport struct{ slow.Report }
+// SlowReport carries a report of the detector of slow members.
+type SlowReport struct {
+	slow.Report `cbor:"1,keyasint,omitzero"`
+}
 
 // Probe measures a link. The receiver returns it with Reply set.
 type Probe struct {
@@ -163,8 +176,8 @@ type Probe struct {
 	Padding []byte
 }
 
-// Demote announces that a view ends to exclude a slow member. Its integers are varints.
+// Demote announces that a view ends to exclude a slow member.
 type Demote struct {
-	View    ids.ViewID
-	Verdict slow.Verdict
+	View    ids.ViewID   `cbor:"1,keyasint,omitempty"`
+	Verdict slow.Verdict `cbor:"2,keyasint,omitzero"`
 }
