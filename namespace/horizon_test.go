@@ -23,7 +23,8 @@ func TestOutdatedTrim(t *testing.T) {
 			t.Errorf("after a Trim to %v the horizon is %v", to, retain.HorizonOf(h.r(), file))
 		}
 	}
-	for _, op := range []retain.Trim{trim(retain.Horizon{Before: 40, Stable: 40}, 30), trim(retain.Horizon{Before: 30, Stable: 40}, 40), trim(want, h.now+1000)} {
+	for _, op := range []retain.Trim{trim(retain.Horizon{Before: 40, Stable: 40}, 30),
+		trim(retain.Horizon{Before: 30, Stable: 40}, 40), trim(want, h.now+1000)} {
 		if kind, _ := h.do(op); kind != errs.Invalid {
 			t.Errorf("%+v: %v", op, kind)
 		}

@@ -73,7 +73,8 @@ func TestLinksFollowHorizons(t *testing.T) {
 	h.must(Unlink{Parent: dir, Name: "removed"})
 	h.must(Unlink{Parent: 1, Name: "elsewhere"})
 	h.must(Rename{OldParent: dir, OldName: "old", NewParent: dir, NewName: "new"})
-	h.must(retain.Trim{Cutoff: h.now, Inodes: []retain.InodeHorizon{{Ino: dir, Horizon: retain.Horizon{Before: h.now, Stable: h.now}}}})
+	h.must(retain.Trim{Cutoff: h.now,
+		Inodes: []retain.InodeHorizon{{Ino: dir, Horizon: retain.Horizon{Before: h.now, Stable: h.now}}}})
 
 	r := retain.HistoricalReader(h.x, then)
 	if got := fmt.Sprint(linksOf(r, file)); got != "[1/elsewhere 2/kept]" {

@@ -236,7 +236,8 @@ func (h *harness) lock(op locks.SetLock) (locks.Result, errs.Kind) {
 // wait submits a blocking request for an exclusive lock. Owners are spread over three nodes by id.
 func (h *harness) wait(id uint64, ino ids.Ino, detect bool) (locks.Result, errs.Kind) {
 	h.t.Helper()
-	l := locks.Lock{Owner: locks.Owner{Node: 1 + ids.NodeID(id%3), Incarnation: 1, ID: id}, Exclusive: true, End: locks.MaxEnd}
+	l := locks.Lock{Owner: locks.Owner{Node: 1 + ids.NodeID(id%3), Incarnation: 1, ID: id}, Exclusive: true,
+		End: locks.MaxEnd}
 	return h.lock(locks.SetLock{Ino: ino, Lock: l, Wait: true, Ticket: uint64(ino), Detect: detect})
 }
 

@@ -200,8 +200,8 @@ type Dropped struct{ Inos []ids.Ino }
 // without blocking file deletion, lock release or cluster administration.
 func Optional(op []byte) bool {
 	switch opcode.Of(op) {
-	case opcode.Rename, opcode.SetAttr, opcode.SetFlags, opcode.RemoveXattr, opcode.Touch, opcode.SetLock, opcode.TestLock, opcode.Snapshot,
-		opcode.Lease, opcode.Acquire, opcode.LockNote:
+	case opcode.Rename, opcode.SetAttr, opcode.SetFlags, opcode.RemoveXattr, opcode.Touch, opcode.SetLock,
+		opcode.TestLock, opcode.Snapshot, opcode.Lease, opcode.Acquire, opcode.LockNote:
 		return true
 	}
 	return false

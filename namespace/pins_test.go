@@ -35,7 +35,8 @@ func TestPins(t *testing.T) {
 	h.must(retain.SetPins{Node: 1, Pins: retention.Pins{all}})
 	expect("after an attempt to grow", some)
 	h.must(retain.SetPins{Node: 1, Pins: retention.Pins{{At: early, Inos: []ids.Ino{4, 5}}}})
-	if !retain.Pinned(h.r(), 1, early, 5) || retain.Pinned(h.r(), 1, early, 4) || retain.Pinned(h.r(), 1, early, 3) || retain.Pinned(h.r(), 2, early, 5) {
+	if !retain.Pinned(h.r(), 1, early, 5) || retain.Pinned(h.r(), 1, early, 4) ||
+		retain.Pinned(h.r(), 1, early, 3) || retain.Pinned(h.r(), 2, early, 5) {
 		t.Errorf("the pins are %v", retain.ExpiredPins(h.r()))
 	}
 

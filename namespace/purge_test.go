@@ -24,7 +24,8 @@ func TestPurge(t *testing.T) {
 			h.must(Unlink{Parent: ids.RootIno, Name: name})
 			delete(linked, name)
 		}
-		f := retain.PurgedFile{Ino: all[max(0, len(all)-1-rng.IntN(6))], Before: hlc.Timestamp(rng.Int64N(2 * int64(h.now)))}
+		f := retain.PurgedFile{Ino: all[max(0, len(all)-1-rng.IntN(6))],
+			Before: hlc.Timestamp(rng.Int64N(2 * int64(h.now)))}
 		h.must(retain.Purge{PurgeRequest: retain.PurgeRequest{ID: (id + 1) / 2, Path: "p"}, Files: []retain.PurgedFile{f}})
 		before := hlc.Latest
 		for _, ino := range linked {
@@ -46,7 +47,8 @@ func TestPurge(t *testing.T) {
 	if kind, _ := h.do(retain.Purge{PurgeRequest: retain.PurgeRequest{ID: 1, Path: "other"}}); kind != errs.Invalid {
 		t.Errorf("replacing an audit record: %v", kind)
 	}
-	if records := retain.PurgeRecords(h.r()); len(records) != 100 || records[99].Number != 200 || retain.Purges(h.r()) != 200 {
+	records := retain.PurgeRecords(h.r())
+	if len(records) != 100 || records[99].Number != 200 || retain.Purges(h.r()) != 200 {
 		t.Errorf("200 operations with 100 IDs left %d audit records", len(records))
 	}
 }
@@ -63,7 +65,8 @@ func TestReportErasure(t *testing.T) {
 		{1, 2, [3]uint64{2, 1, 1}}, {1, 0, [3]uint64{1, 1, 1}},
 	} {
 		h.must(retain.ReportErasure{Node: step.node, Purges: step.purges, Nodes: []ids.NodeID{1, 2}})
-		if got := [3]uint64{retain.ErasedOn(h.r(), 1), retain.ErasedOn(h.r(), 2), retain.ErasedOn(h.r(), 3)}; got != step.want {
+		got := [3]uint64{retain.ErasedOn(h.r(), 1), retain.ErasedOn(h.r(), 2), retain.ErasedOn(h.r(), 3)}
+		if got != step.want {
 			t.Errorf("%+v: got %v", step, got)
 		}
 	}

@@ -317,7 +317,8 @@ func (f *forest) grow(discards bool) {
 		f.thin()
 		f.collect()
 	case discards:
-		horizon := retain.InodeHorizon{Ino: pick(append(dirs, files...)).Ino, Horizon: retain.Horizon{Before: now(), Stable: now()}}
+		horizon := retain.InodeHorizon{Ino: pick(append(dirs, files...)).Ino,
+			Horizon: retain.Horizon{Before: now(), Stable: now()}}
 		f.do(retain.Expire{Cutoff: now(), Inodes: []retain.InodeHorizon{horizon}})
 		f.collect()
 	}

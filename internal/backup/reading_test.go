@@ -205,7 +205,8 @@ func testDiscards(t *testing.T, m *model, isSnapshot bool) {
 	}
 	horizon := retain.Horizon{Before: cutoff, Stable: cutoff}
 	m.do(retain.Expire{Cutoff: cutoff, Inodes: []retain.InodeHorizon{
-		{Ino: ids.RootIno, Horizon: horizon}, {Ino: gone, Horizon: retain.Erased}, {Ino: m.files()[busy].ino, Horizon: horizon},
+		{Ino: ids.RootIno, Horizon: horizon}, {Ino: gone, Horizon: retain.Erased},
+		{Ino: m.files()[busy].ino, Horizon: horizon},
 	}})
 	m.purge(purged)
 	m.purge(purgedEarlier)

@@ -385,7 +385,8 @@ func (im *Image) countUnlocated(sub ids.Subgroup) (count int) {
 	isLeftOut := im.leftOut()
 	for v := range im.versions(sub) {
 		if d, hasData := dataOfRow(sub, v.Row); hasData {
-			if len(im.locate(d)) == 0 && !retain.RulesOf(im.names()).Purged(contents.Owner(v.Key), hlc.Latest) && !isLeftOut(v) {
+			if len(im.locate(d)) == 0 && !retain.RulesOf(im.names()).Purged(contents.Owner(v.Key), hlc.Latest) &&
+				!isLeftOut(v) {
 				count++
 			}
 		}
