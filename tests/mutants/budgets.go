@@ -2,11 +2,11 @@ package mutants
 
 // budgets holds the bugs that would thin the wrong history, or serve what was thinned.
 var budgets = []mutant{
-	one("a purged version is readable", "./internal/fs/fsmachine TestReadableIsKept", "namespace/retain/rules.go",
+	one("a purged version is readable", "./namespace/retain TestReadableIsKept", "namespace/retain/rules.go",
 		"need == Contents && r.Purged(ino, at)", "false"),
-	one("a pin makes all inodes readable", "./internal/fs/fsmachine TestReadableIsKept", "namespace/retain/rules.go",
+	one("a pin makes all inodes readable", "./namespace/retain TestReadableIsKept", "namespace/retain/rules.go",
 		"!Pinned(r.names, r.holder, at, ino)", "!PinnedTimes(r.names)[at]"),
-	one("a thinned directory can be listed", "./internal/fs/fsmachine TestReadableIsKept", "namespace/retain/rules.go",
+	one("a thinned directory can be listed", "./namespace/retain TestReadableIsKept", "namespace/retain/rules.go",
 		"need > Path", "need > Metadata"),
 	one("snapshots are thinned", "./internal/fs/budget TestThinnedIsNeverWrong", "namespace/retain/filter.go",
 		" || f.InSnapshot(row)", ""),

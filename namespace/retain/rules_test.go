@@ -1,4 +1,4 @@
-package fsmachine
+package retain_test
 
 import (
 	"fmt"
@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -52,7 +53,7 @@ type tally struct {
 
 // twins are two replicas that apply the same operations.
 type twins struct {
-	Machine
+	fsmachine.Machine
 	t                   *testing.T
 	seed                uint64
 	rng                 *rand.Rand
@@ -61,7 +62,10 @@ type twins struct {
 	held                []hlc.Timestamp // the timestamps that have had a snapshot or a pin
 }
 
-const pinHolder = 1
+const (
+	shard     = 1
+	pinHolder = 1
+)
 
 var fewNames = []string{"a", "b", "c"}
 
