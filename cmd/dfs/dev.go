@@ -4,7 +4,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const devHelp = `Run a whole cluster on this machine, to try dfs or to develop it.
+const devHelp = `Run a whole cluster on this machine, to try dfs or to develop it. The cluster is founded like any
+other, with dfs init and dfs join.
 
 DIR/mnt1, DIR/mnt2 … are the mounts. DIR/node1, DIR/node2 … hold each node's configuration
 (node.toml), data directory (data) and log output (log). The nodes are background processes that

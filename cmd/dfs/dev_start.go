@@ -42,6 +42,7 @@ alone. --clients adds client mounts, also to an existing cluster.`,
 	cmd.Flags().IntVar(&o.Replicas, "replicas", 0, "replicas per data shard, for a new cluster (default 3)")
 	cmd.Flags().DurationVar(&o.Cache, "cache", 0,
 		"kernel cache timeout for names and attributes, for a new cluster (default 0s: coherent)")
+	cmd.Flags().BoolVar(&o.Insecure, "insecure", false, "do not encrypt the links of a new cluster, so that they may use RDMA")
 	cmd.Flags().DurationVar(&timeout, "wait", time.Minute, "how long to wait for the nodes to serve")
 	return cmd
 }
@@ -106,6 +107,7 @@ func openOrCreate(cmd *cobra.Command, dir string, o devcluster.Options) (c *devc
 		{"nodes", o.Nodes != len(c.Nodes)},
 		{"shards", o.Shards != c.Nodes[0].Config.Shards},
 		{"replicas", o.Replicas != c.Nodes[0].Config.Replicas},
+		{"insecure", o.Insecure != c.Nodes[0].Config.Insecure},
 		{"cache", o.Cache != time.Duration(c.Nodes[0].Config.Cache)},
 	} {
 		if cmd.Flags().Changed(flag.name) && flag.different {

@@ -7,16 +7,13 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"dfs/internal/backup/store"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/systemd"
 	"dfs/internal/linux/watchdog"
 	"dfs/internal/node"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/mount/fusemount"
 
@@ -26,8 +23,8 @@ import (
 
 const nodeHelp = `Run one node of a cluster in the foreground, until SIGINT, SIGTERM or SIGHUP.
 
-A data directory created by dfs init or dfs join contains its configuration, so --data is enough.
-Otherwise use --config, flags, or both; flags override the file. All settings:
+Create the node first, with dfs init or dfs join. Its data directory contains its configuration, so
+--data is enough. --config names another file, and flags override the file. All settings:
 
   cluster = "photos"           # the same on all nodes
   id = 1                       # node ID, never reused
@@ -57,27 +54,17 @@ Otherwise use --config, flags, or both; flags override the file. All settings:
   fabric = "auto"              # RDMA where possible; "verbs": RDMA only; "tcp": TCP only
   rdma_device = "mlx5_0"       # RDMA adapter; omit to choose automatically
   keep_slow = false            # true only names slow nodes, and does not demote them
-  relay = "auto"               # receivers relay large writes when that is faster; or "on", "off"
-
-  [peers]                      # the other nodes, only without dfs init and dfs join
-  2 = "10.0.0.2:7940"
-  3 = "10.0.0.3:7940"
-
-Nodes with peers never start a new cluster by themselves, because their disks may just be missing. To
-found one, run this command once with --create for the node with the lowest ID. Then start all nodes.`
+  relay = "auto"               # receivers relay large writes when that is faster; or "on", "off"`
 
 func newNode(e *env) *cobra.Command {
 	var file string
 	var flags nodeFlags
-	var create bool
 	cmd := &cobra.Command{
 		Use:   "node",
 		Short: "Run one node of a cluster",
 		Long:  nodeHelp,
 		Example: `  dfs node --data /var/lib/dfs
-  dfs node --config /etc/dfs.toml
-  dfs node --config /etc/dfs.toml --create
-  dfs node --id 1 --listen 127.0.0.1:7941 --peer 2=127.0.0.1:7942 --peer 3=127.0.0.1:7943 --data /var/lib/dfs --mount /mnt/dfs`,
+  dfs node --config /etc/dfs.toml`,
 		Args: needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			becomeFlusher()
@@ -87,29 +74,25 @@ func newNode(e *env) *cobra.Command {
 			}
 			data := flags.config.Data
 			_, err = os.Stat(filepath.Join(data, datadir.ConfigName))
-			if file == "" && errors.Is(err, fs.ErrNotExist) && !cmd.Flags().Changed("id") && !datadir.IsDataDir(data) {
-				next := "create one with dfs init or dfs join, or pass --id to configure one by hand"
+			if file == "" && errors.Is(err, fs.ErrNotExist) && !datadir.IsDataDir(data) {
+				next := "create one with dfs init or dfs join"
 				if os.Getenv("DFS_DATA") == data { // as in dfs.service
 					next = "mount its disk, set DFS_DATA in /etc/default/dfs, or create a node with dfs init or dfs join"
 				}
 				return usageError(next, "there is no node in data directory %s", data)
 			}
-			c, err := datadir.LoadConfig(file, data, func(c *node.Config) error { return flags.apply(cmd.Flags(), c) })
+			c, err := datadir.LoadConfig(file, data, func(c *node.Config) { flags.apply(cmd.Flags(), c) })
 			if err != nil {
 				return usage{err}
 			}
-			if c.Listen != "" && len(c.Peers) == 0 && !cmd.Flags().Changed("id") && !datadir.IsDataDir(c.Data) {
+			if c.Validate() == nil && !datadir.IsDataDir(c.Data) {
 				// The configuration has outlived the data. An empty filesystem must not take its place.
 				return usageError("mount its disk, or create a node there with dfs init or dfs join",
 					"there is no node in data directory %s", c.Data)
 			}
-			if create {
-				return e.found(c)
-			}
 			return e.serve(cmd.Context(), c, "")
 		},
 	}
-	cmd.Flags().BoolVar(&create, "create", false, "allow this node to found a cluster with its peers, and exit")
 	cmd.Flags().StringVar(&file, "config", "", "configuration `file` (TOML; "+
 		"default: node.toml in the data directory, if there is one)")
 	flags.register(cmd.Flags())
@@ -119,36 +102,16 @@ func newNode(e *env) *cobra.Command {
 	return cmd
 }
 
-// found executes dfs node --create. It starts nothing, so that the flag cannot stay in a service file.
-func (e *env) found(c node.Config) error {
-	c = c.WithDefaults()
-	if err := c.Validate(); err != nil {
-		return usage{config.WithHint(err)}
-	}
-	if err := datadir.Found(c); err != nil {
-		return refused{err}
-	}
-	e.say("node %d will found cluster %q; start all nodes, without --create", c.ID, c.Cluster)
-	return nil
-}
-
 // nodeFlags are the settings that can be given as flags.
 type nodeFlags struct {
 	config node.Config
-	id     uint32
-	peers  []string
 }
 
 func (f *nodeFlags) register(set *pflag.FlagSet) {
-	set.StringVar(&f.config.Cluster, "cluster", "", "name of the cluster")
-	set.Uint32Var(&f.id, "id", 0, "node ID, starting at 1")
 	set.StringVar(&f.config.Listen, "listen", "", "`host:port` for the other nodes")
 	set.StringVar(&f.config.Advertise, "advertise", "", advertiseUsage)
-	set.StringArrayVar(&f.peers, "peer", nil, "another node, as `id=host:port`; repeatable")
 	set.StringVar(&f.config.Data, "data", "", "data directory")
 	set.StringVar(&f.config.Mount, "mount", "", "mount point")
-	set.IntVar(&f.config.Shards, "shards", 0, "number of data shards, for a new data directory")
-	set.IntVar(&f.config.Replicas, "replicas", 0, "replicas per data shard, for a new data directory")
 	set.StringVar(&f.config.Zone, "zone", "", zoneUsage)
 	set.DurationVar((*time.Duration)(&f.config.Cache), "cache", 0, "kernel cache timeout for names and attributes")
 	set.BoolVar(&f.config.Insecure, "insecure", false, "do not encrypt links to other machines")
@@ -157,10 +120,10 @@ func (f *nodeFlags) register(set *pflag.FlagSet) {
 }
 
 // apply overrides c with the flags that were given.
-func (f *nodeFlags) apply(set *pflag.FlagSet, c *node.Config) error {
+func (f *nodeFlags) apply(set *pflag.FlagSet, c *node.Config) {
 	for name, field := range map[string]struct{ from, to *string }{
-		"cluster": {&f.config.Cluster, &c.Cluster}, "listen": {&f.config.Listen, &c.Listen},
-		"data": {&f.config.Data, &c.Data}, "mount": {&f.config.Mount, &c.Mount},
+		"listen": {&f.config.Listen, &c.Listen},
+		"data":   {&f.config.Data, &c.Data}, "mount": {&f.config.Mount, &c.Mount},
 		"log-level": {&f.config.LogLevel, &c.LogLevel},
 		"metrics":   {&f.config.Metrics, &c.Metrics}, "advertise": {&f.config.Advertise, &c.Advertise},
 		"zone": {&f.config.Zone, &c.Zone},
@@ -169,32 +132,12 @@ func (f *nodeFlags) apply(set *pflag.FlagSet, c *node.Config) error {
 			*field.to = *field.from
 		}
 	}
-	if set.Changed("id") {
-		c.ID = ids.NodeID(f.id)
-	}
-	if set.Changed("shards") {
-		c.Shards = f.config.Shards
-	}
-	if set.Changed("replicas") {
-		c.Replicas = f.config.Replicas
-	}
 	if set.Changed("cache") {
 		c.Cache = f.config.Cache
 	}
 	if set.Changed("insecure") {
 		c.Insecure = f.config.Insecure
 	}
-	if set.Changed("peer") {
-		c.Peers = map[string]string{}
-	}
-	for _, p := range f.peers {
-		id, address, ok := strings.Cut(p, "=")
-		if !ok {
-			return usageError("for example: --peer 2=10.0.0.2:7940", "--peer %q is not id=host:port", p)
-		}
-		c.Peers[id] = address
-	}
-	return nil
 }
 
 // serve runs a node until ctx is cancelled, which is a normal exit.

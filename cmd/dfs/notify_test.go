@@ -24,15 +24,17 @@ func TestNotifyReady(t *testing.T) {
 	}
 	defer manager.Close()
 	t.Setenv("NOTIFY_SOCKET", socket)
-	address := testenv.FreeAddress(t)
+	data := filepath.Join(dir, "data")
+	create := []string{"init", "--listen", testenv.FreeAddress(t), "--data", data}
+	if code := run(t.Context(), create, nil, io.Discard, t.Output()); code != exitOK {
+		t.Fatalf("dfs init exited with code %d", code)
+	}
 
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	ended := make(chan int, 1)
 	go func() {
-		ended <- run(ctx, []string{
-			"node", "--id", "1", "--listen", address, "--data", filepath.Join(dir, "data"),
-		}, nil, io.Discard, t.Output())
+		ended <- run(ctx, []string{"node", "--data", data}, nil, io.Discard, t.Output())
 	}()
 	if err := manager.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)

@@ -28,8 +28,7 @@ it on every surviving node with the same list, then start them.
 If a majority remains, but a group has only a replica that was out of date, run it on the node of that
 replica alone. Once started, that node removes the lost ones from the cluster, like dfs node remove
 --force, and the group continues from the freshest replica that is running. It removes none if one of
-them has returned by then. Nodes that list their peers in their configuration cannot remove any; run
-it on all of them.
+them has returned by then.
 
 It prints the time of the last change that the node has. If the node was down before the others were
 lost, later changes are gone. Lost nodes are refused if they return, so never use this during a
@@ -263,9 +262,6 @@ func (e *env) reportRecovery(r datadir.Recovered, data string) {
 	}
 	for _, line := range recoveredGroups(r) {
 		e.say("%s", line)
-	}
-	if r.Static {
-		e.say("remove the lost nodes from peers in its configuration")
 	}
 	if !r.Quorum && len(r.Remaining) > 1 {
 		e.say("run this on all of %s before you start any", ids.Names(r.Remaining))

@@ -135,15 +135,19 @@ func TestNodeOfAnotherFormat(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+	w := newWorld(t, nil)
+	creds := w.credentials(1)
 	go func() {
 		if nc, err := listener.Accept(); err == nil {
 			defer nc.Close()
+			nc, _ = creds.Secure(t.Context(), nc, 0)
 			_, _ = clientlink.ReadHello(nc)
 			_ = clientlink.Write(nc, clientlink.KindWelcome, []byte(`{"failure": {}}`))
 		}
 	}()
 	key, _ := identity.NewKey()
-	d := dial.NewDialer(dial.State{Cluster: "old"}, key, "/mnt", clock.New(clock.Machine(time.Now), clock.State{}))
+	state := dial.State{Cluster: testCluster, Authority: w.authority.Fingerprint()}
+	d := dial.NewDialer(state, key, "/mnt", clock.New(clock.Machine(time.Now), clock.State{}))
 	_, err = d.Dial(t.Context(), listener.Addr().String(), clientlink.Enroll)
 	if !errors.As(err, new(dial.Refusal)) || errs.KindOf(err) != errs.NotSupported ||
 		!strings.Contains(hint.Of(err), "version") {

@@ -102,9 +102,6 @@ func (p *process) status() *control.Status {
 			ReadOnly: p.cfg.Flags.Has(unix.MS_RDONLY) || state.ReadOnly, Path: p.grant.Path,
 		},
 	}
-	if state.Authority == (identity.Fingerprint{}) {
-		st.Links = control.LinksPlain
-	}
 	why := p.waiting
 	if s := p.session; s != nil {
 		st.Leases = p.store.LeaseStats()

@@ -39,13 +39,14 @@ const (
 
 var discard = slog.New(slog.DiscardHandler)
 
-// A world is the nodes of a static cluster as a client sees them. They run the real package clients
+// A world is the nodes of a cluster as a client sees them. They run the real package clients
 // on one registry in memory, but have no groups: a node echoes the router's messages.
 type world struct {
 	*testing.T
-	store   registry.Memory
-	nodes   []*node // node i+1
-	running sync.WaitGroup
+	authority *identity.Authority
+	store     registry.Memory
+	nodes     []*node // node i+1
+	running   sync.WaitGroup
 }
 
 // A node is the clients.Backend of one server, and the network in front of it.
@@ -55,6 +56,7 @@ type node struct {
 	id      ids.NodeID
 	address string
 	server  *clients.Server
+	creds   *identity.Credentials
 
 	noQuorum atomic.Bool
 	noRoutes atomic.Bool
@@ -75,7 +77,7 @@ const (
 	up       network = iota
 	down             // connections are closed and refused
 	silent           // all bytes are lost
-	deafened         // the node's bytes are lost
+	deafened         // the node's bytes are lost after the TLS handshake
 )
 
 // simulate runs test on a world whose time is virtual.
@@ -106,17 +108,20 @@ func listen(t *testing.T) (*world, *node) {
 }
 
 func newWorld(t *testing.T, addresses []string) *world {
-	w := &world{T: t}
+	authority, err := identity.NewAuthority(testCluster)
+	w := &world{T: t, authority: authority}
+	w.must(err)
 	for i, address := range addresses {
 		w.nodes = append(w.nodes, &node{world: w, id: ids.NodeID(i + 1), address: address})
 	}
 	for _, n := range w.nodes {
+		n.creds = w.credentials(n.id)
 		store := w.store.NewClient()
 		n.server = clients.New(clients.Config{
 			Self: n.id, Cluster: testCluster, Shards: testShards, MaxSkew: testSkew, Registry: store, Backend: n,
 			Root:        noHistory{},
 			Clock:       func() time.Time { return time.Now().Add(time.Duration(n.skew.Load())) },
-			Trust:       func() identity.Trust { return identity.Trust{} },
+			Trust:       func() identity.Trust { return identity.Trust{Authority: authority.Fingerprint()} },
 			ClockReport: func(bool) clock.Report { return clock.Report{} }, Logger: discard,
 		})
 		w.running.Go(func() { store.Run(t.Context()) })
@@ -129,6 +134,17 @@ func newWorld(t *testing.T, addresses []string) *world {
 		w.running.Wait()
 	})
 	return w
+}
+
+func (w *world) credentials(id ids.NodeID) *identity.Credentials {
+	public, key, err := ed25519.GenerateKey(nil)
+	w.must(err)
+	now := time.Now()
+	cert, err := w.authority.Issue(identity.Name{Cluster: testCluster, Node: id, AdmittedAt: now.Unix()}, public, now)
+	w.must(err)
+	creds, err := identity.NewCredentials(w.authority, cert.Raw, key, time.Now)
+	w.must(err)
+	return creds
 }
 
 func (w *world) must(err error) {
@@ -146,7 +162,7 @@ func (w *world) addresses() (all []string) {
 }
 
 func (w *world) token(grant clientlink.Grant) identity.Token {
-	t, err := identity.NewClientToken(identity.Fingerprint{}, testCluster, w.addresses(), time.Hour, time.Now())
+	t, err := identity.NewClientToken(w.authority.Fingerprint(), testCluster, w.addresses(), time.Hour, time.Now())
 	w.must(errors.Join(err, w.nodes[0].server.RecordToken(w.Context(), t, grant)))
 	return t
 }
@@ -194,7 +210,14 @@ func (n *node) accept(nc net.Conn) error {
 	n.conns = append(n.conns, nc)
 	n.world.running.Go(func() {
 		defer nc.Close()
-		n.server.Greet(lossy{nc, func() bool { return n.is(silent, deafened) }})(n.world.Context())
+		ctx := n.world.Context()
+		established := false
+		cut := func() bool { return n.is(silent) || established && n.is(deafened) }
+		secured, err := n.creds.Secure(ctx, lossy{nc, cut}, 0)
+		established = true
+		if err == nil && identity.IsClientConn(secured) {
+			n.server.Greet(secured, identity.ClientKey(secured))(ctx)
+		}
 	})
 	return nil
 }
@@ -283,7 +306,7 @@ func (w *world) enroll(grant clientlink.Grant) dial.Dialer {
 	booted := time.Now()
 	wall := clock.New(clock.Config{System: time.Now, SinceBoot: func() time.Duration { return time.Since(booted) }},
 		clock.State{})
-	d := dial.NewDialer(dial.State{Cluster: testCluster}, key, "/mnt", wall)
+	d := dial.NewDialer(dial.State{Cluster: testCluster, Authority: w.authority.Fingerprint()}, key, "/mnt", wall)
 	d.Open, d.Hello.Token = w.open, w.token(grant).Encode()
 	g, err := d.Dial(w.Context(), w.nodes[0].address, clientlink.Enroll)
 	w.must(err)

@@ -71,7 +71,7 @@ func TestDamagedConfig(t *testing.T) {
 	want := Config{Cluster: joined.Cluster, ID: joined.ID, Listen: joined.Listen, Data: joined.Data}
 	data := joined.Data
 	eachTruncation(t, filepath.Join(data, datadir.ConfigName), joined.Listen+"'", func(content []byte) {
-		_, err := datadir.LoadConfig("", data, func(c *Config) error { c.Data = data; return nil })
+		_, err := datadir.LoadConfig("", data, func(c *Config) { c.Data = data })
 		_, settings, _ := strings.Cut(hint.Of(err), "\n")
 		suggested, _ := config.Parse([]byte(settings))
 		if err == nil || !strings.Contains(err.Error(), datadir.ConfigName) || !reflect.DeepEqual(suggested, want) {
@@ -125,7 +125,7 @@ func TestLostViewState(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := datadir.LoadRoster(made.Config.Data, 1, made.Nodes, nil)
+	r, err := datadir.LoadRoster(made.Config.Data, 1, made.Nodes)
 	if err == nil {
 		err = r.Accept(identity.Name{Cluster: "photos", Node: 2, AdmittedAt: 5})
 	}

@@ -98,6 +98,11 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 			return nil
 		})
 	}
+	if n.cfg.Listen == "" && !datadir.IsDataDir(n.cfg.Data) {
+		if err := membership.InitStandalone(n.cfg); err != nil {
+			return err
+		}
+	}
 	if n.data, err = datadir.Open(n.cfg); err != nil {
 		return err
 	}
@@ -171,7 +176,7 @@ func (n *instance) openMembership() (err error) {
 	if err := n.data.DropDamagedRoster(n.log); err != nil {
 		return err
 	}
-	n.roster, err = n.data.LoadRoster(n.cfg.PeerAddresses())
+	n.roster, err = n.data.LoadRoster()
 	if err != nil {
 		return err
 	}
@@ -209,7 +214,8 @@ func (n *instance) openRoot() (_ views.View, err error) {
 	if c.LogLost && n.alone() {
 		return last, n.data.LogLostError(n.cfg.ID) // there is no peer to fetch it from
 	}
-	c.Machine, c.Nodes, c.Join = machine, n.roster.Configured(), n.data.Identity.Joins()
+	c.Machine = machine
+	c.Nodes = n.roster.Configured()
 	c.QuorumTimeout, c.NoOpenFiles = time.Duration(n.cfg.Soft), !n.opts.UpgradeState.hasMount()
 	c.OnView, c.OnNodes = n.onView, n.members.OnConfigChanged
 	c.Landmark = n.stored.Get(group.Root)

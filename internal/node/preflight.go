@@ -1,13 +1,9 @@
 package node
 
 import (
-	"errors"
 	"net"
-	"slices"
 
 	"dfs/internal/api/control"
-	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
 	"dfs/internal/node/config"
@@ -44,9 +40,6 @@ func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err e
 		}
 	}
 	if c.Listen != "" {
-		if err := checkSecure(c); err != nil {
-			return nil, nil, err
-		}
 		if nodes, err = from.listen(c.Listen); err != nil {
 			return nil, nil, config.WithListenHint(err, c.Listen)
 		}
@@ -60,27 +53,4 @@ func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err e
 		}
 	}
 	return nodes, metrics, nil
-}
-
-// checkSecure rejects unencrypted links to other machines, unless c.Insecure is set (ND5).
-func checkSecure(c Config) error {
-	id, err := datadir.ReadIdentity(c.Data)
-	// datadir.Open reports a damaged identity
-	if c.Insecure || id.Authority != "" || err != nil && !errors.Is(err, errs.NotFound) {
-		return nil
-	}
-	addresses := []string{c.Listen}
-	for _, address := range c.PeerAddresses() {
-		addresses = append(addresses, address)
-	}
-	slices.Sort(addresses)
-	for _, address := range addresses {
-		if !config.IsLoopback(address) {
-			err := errs.New(errs.NotPermitted,
-				"%s is not on this machine, and links without certificates would be unencrypted", address)
-			return hint.Add(err,
-				"create a cluster with certificates: dfs init --help   (or --insecure, if the network is trusted)")
-		}
-	}
-	return nil
 }

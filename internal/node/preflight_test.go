@@ -11,7 +11,7 @@ import (
 	"dfs/internal/leaf/hint"
 )
 
-// ND2, ND5: a failed preflight check has a hint and no side effects.
+// ND2: a failed preflight check has a hint and no side effects.
 func TestPreflight(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -30,18 +30,13 @@ func TestPreflight(t *testing.T) {
 		},
 		"not our address": {
 			func(c *Config) {
-				c.Listen, c.Insecure = "192.0.2.1:7940", true
+				c.Listen = "192.0.2.1:7940"
 			}, errs.Invalid, "is not an address of this machine", "ip -brief address",
 		},
 		"unknown host": {
 			func(c *Config) {
-				c.Listen, c.Insecure = "no-such-host.invalid:7940", true
+				c.Listen = "no-such-host.invalid:7940"
 			}, errs.NotFound, "listen on", "/etc/hosts",
-		},
-		"unencrypted": {
-			func(c *Config) {
-				c.Peers["3"] = "192.0.2.1:7940"
-			}, errs.NotPermitted, "192.0.2.1:7940 is not on this machine", "dfs init",
 		},
 		"mistakes": {func(c *Config) { c.Shards = -1 }, errs.Invalid, "shards: -1", "dfs node --help"},
 		"no mount point": {
@@ -60,7 +55,7 @@ func TestPreflight(t *testing.T) {
 				continue // the FUSE check would fail first
 			}
 		}
-		cfg := staticConfig(t)
+		cfg := Config{Data: filepath.Join(t.TempDir(), "data")}.WithDefaults()
 		c.change(&cfg)
 		nodes, metrics, err := preflight(cfg, nil)
 		for _, l := range []net.Listener{nodes, metrics} {

@@ -72,6 +72,9 @@ const (
 // graceful shutdown. It starts a new incarnation after errors that it can repair, such as a corrupt index.
 // Unless it is embedded, it sets the memory limit of the whole process.
 //
+// Run creates the data directory of a standalone node, which is a node without c.Listen. Any other node
+// needs a directory from membership.Init or membership.Join.
+//
 // A node that fails expects to be restarted, and leaves a dead mount in place; see mount.Mounter.Cover.
 func Run(ctx context.Context, c Config, o Options) (err error) {
 	c = c.WithDefaults()

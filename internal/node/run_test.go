@@ -18,6 +18,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
@@ -117,19 +118,6 @@ func (l *testNode) release() {
 		abort.Close()
 	}
 	l.awaitEnd()
-}
-
-// staticConfig returns the configuration of node 2 in a static cluster whose other nodes are down.
-func staticConfig(t *testing.T) Config {
-	t.Helper()
-	c := Config{
-		Cluster: "test", ID: 2, Listen: "127.0.0.1:1", Data: filepath.Join(t.TempDir(), "data"),
-		Peers: map[string]string{"1": "127.0.0.1:2", "3": "127.0.0.1:3"},
-	}.WithDefaults()
-	if err := c.Validate(); err != nil {
-		t.Fatal(err)
-	}
-	return c
 }
 
 func mountConfig(t *testing.T) Config {
@@ -240,18 +228,17 @@ func TestStatusAndStop(t *testing.T) {
 
 // A waiting node names the missing peers, and can be stopped.
 func TestWaitingForPeers(t *testing.T) {
-	c := staticConfig(t)
-	c.Listen = testenv.FreeAddress(t)
-	startWaitingNode(t, c, Options{})("not connected to the nodes 1, 3")
+	c := newSerialCluster(t, 3)
+	c.stop(1, 2, 3)
+	startWaitingNode(t, *c.config[2], Options{})("not connected to the nodes 1, 3")
 }
 
 // Nodes whose clocks differ too much refuse each other, and both say why.
 func TestClockSkewIsRejected(t *testing.T) {
-	one, two := testenv.FreeAddress(t), testenv.FreeAddress(t)
-	c1 := Config{ID: 1, Listen: one, Peers: map[string]string{"2": two}, Data: filepath.Join(t.TempDir(), "data")}
-	c2 := Config{ID: 2, Listen: two, Peers: map[string]string{"1": one}, Data: filepath.Join(t.TempDir(), "data")}
-	first := startWaitingNode(t, c1, Options{})
-	second := startWaitingNode(t, c2, Options{Clock: func() time.Time { return time.Now().Add(2 * time.Second) }})
+	c := newSerialCluster(t, 2)
+	c.stop(1, 2)
+	first := startWaitingNode(t, *c.config[1], Options{})
+	second := startWaitingNode(t, *c.config[2], Options{Clock: func() time.Time { return time.Now().Add(2 * time.Second) }})
 	either := []string{
 		"the clock of node 2 is 2s ahead, the limit is 500ms", "the clock of node 1 is 2s behind, the limit is 500ms",
 	}
@@ -319,4 +306,19 @@ func TestMemoryLimitGrowsWithInodes(t *testing.T) {
 		}
 	}
 	l.shutdown()
+}
+
+// ND5: a node listens only with a certificate. It founds no cluster in place of a missing directory.
+func TestListeningNeedsInit(t *testing.T) {
+	standalone := Config{Data: filepath.Join(t.TempDir(), "data"), Shards: 1}
+	listening := standalone
+	listening.Listen = testenv.FreeAddress(t)
+	o := Options{Ready: func(Config) { t.Fatal("the node serves") }}
+	if err := Run(t.Context(), listening, o); !errors.Is(err, errs.NotFound) || datadir.IsDataDir(listening.Data) {
+		t.Errorf("without a data directory: %v", err)
+	}
+	startNode(t, standalone).shutdown()
+	if err := Run(t.Context(), listening, o); !strings.Contains(hint.Of(err), "dfs init") {
+		t.Errorf("on the directory of a standalone node: %v, hint %q", err, hint.Of(err))
+	}
 }

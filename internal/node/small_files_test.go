@@ -30,7 +30,7 @@ func TestFlipsInSmallFiles(t *testing.T) {
 	defer d.Close()
 	floor, _, err := d.OpenFloor()
 	must(t, err)
-	roster, err := datadir.LoadRoster(d.Path, 1, made.Nodes, nil)
+	roster, err := datadir.LoadRoster(d.Path, 1, made.Nodes)
 	must(t, err)
 	disks, err := d.OpenDisks(t.Context(), slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -61,7 +61,7 @@ func TestFlipsInSmallFiles(t *testing.T) {
 			return at, errors.Join(err, f.Close())
 		},
 		"roster": func() (any, error) {
-			r, err := datadir.LoadRoster(d.Path, 1, nil, nil)
+			r, err := datadir.LoadRoster(d.Path, 1, nil)
 			if err != nil {
 				return nil, err
 			}

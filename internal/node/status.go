@@ -237,10 +237,6 @@ func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 		st.Phase, st.Reason = control.Waiting, c.members.WaitReason() // mounted, but calls wait
 		st.PhaseSince = st.Now.Add(-engine.ClosedFor)
 	}
-	if id := c.data.Identity; st.Phase == control.Waiting && id.Joins() && engine.View.ID == 0 {
-		st.Reason += fmt.Sprintf("; if no node has cluster state, mount their disks, "+
-			"or found a new cluster on node %d: dfs node --create", id.Members[0])
-	}
 	if st.Phase == control.Waiting && len(engine.LostState) > 0 {
 		st.Reason = fmt.Sprintf("no cluster state on %s: are the disks there mounted? "+
 			"If they are lost permanently: dfs node recover", ids.Names(engine.LostState))

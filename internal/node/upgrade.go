@@ -54,11 +54,6 @@ func UpgradeFingerprint(c Config, mounter mount.Mounter) (string, error) {
 	if err != nil && !errors.Is(err, errs.NotFound) {
 		return "", err
 	}
-	if c.Listen != "" {
-		if err := checkSecure(c); err != nil {
-			return "", err
-		}
-	}
 	mounted := fmt.Sprintf("mount=%q allow_other=%v suid=%v dev=%v atime=%q cache=%v",
 		c.Mount, *c.AllowOther, c.Suid, c.Dev, c.Atime, c.Cache > 0)
 	return fmt.Sprintf("estate=%d format=%d cluster=%q id=%d data=%q "+

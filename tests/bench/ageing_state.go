@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	dfsnode "dfs/internal/node"
+	"dfs/internal/node/membership"
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/shards/router"
@@ -42,6 +43,9 @@ type aged struct {
 func (a *aged) build(ctx context.Context, progress func(string)) error {
 	cfg := a.Nodes[0].Config
 	cfg.Mount = ""
+	if _, err := membership.Init(cfg); err != nil {
+		return err
+	}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	serving, ended := make(chan *router.Router, 1), make(chan error, 1)

@@ -2,7 +2,6 @@ package faults
 
 import (
 	"flag"
-	"fmt"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -13,45 +12,15 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
-	"dfs/internal/cli/devcluster"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/datadir"
 	"dfs/tests/testenv"
 )
 
 var partitionCount = flag.Int("partitions", 4, "number of partitions in TestBuildDuringPartitions")
 
-// deployIn creates a cluster as users do, with dfs init, dfs join and dfs mount, so that its links use
-// TLS. The last namespace of w gets a client, and each of the others a node.
+// deployIn starts a client in the last namespace of w, and a node in each of the others.
 func deployIn(t *testing.T, w *network) *cluster {
-	dir, program := filepath.Join(t.TempDir(), "cluster"), w.wrapper()
-	var c *cluster
-	for n := 1; n < w.nodes; n++ {
-		m := &devcluster.Node{N: n, Dir: filepath.Join(dir, fmt.Sprint("node", n))}
-		data, args := filepath.Join(m.Dir, "data"), []string{"init"}
-		if n > 1 {
-			args = []string{"join", ask(c, control.CreateToken, control.TokenRequest{Lifetime: time.Hour}).Token}
-		}
-		mount := filepath.Join(dir, fmt.Sprint("mnt", n))
-		shell(t, `mkdir -p "$0" "$1"`, m.Dir, mount)
-		shell(t, `cd "$0"; "$@" && cp data/node.toml .`, slices.Concat([]string{m.Dir, program}, args,
-			[]string{"--data", data, "--listen", address(n) + ":7940", "--mount", mount})...)
-		var err error
-		if m.Config, err = datadir.ReadConfig(m.ConfigPath()); err != nil {
-			t.Fatal(err)
-		}
-		if n == 1 {
-			dev, err := devcluster.Open(dir)
-			if err != nil {
-				t.Fatal(err)
-			}
-			c, dev.Nodes = &cluster{t: t, Cluster: dev, program: program}, nil
-			c.registerCleanup()
-		}
-		c.Nodes = append(c.Nodes, m)
-		c.launch(n)
-		c.awaitMembers(n, n)
-	}
+	c := startNodesIn(t, w, w.nodes-1, noSettings)
 	if err := c.AddClients(1); err != nil {
 		t.Fatal(err)
 	}

@@ -32,15 +32,15 @@ type shelves struct {
 // diskRebuildAfter shortens the time for which a disk may be out of order.
 const diskRebuildAfter = 3 * time.Second
 
-// startShelves starts a cluster with a client, writes some files, and then moves them to new disks. A secure
-// one uses TCP and TLS.
-func startShelves(t *testing.T, nodes, disks int, secure bool) *shelves {
+// startShelves starts a cluster with a client, writes some files, and then moves them to new disks. Its links
+// are Unix sockets unless overTCP is set.
+func startShelves(t *testing.T, nodes, disks int, overTCP bool) *shelves {
 	testenv.NeedPrograms(t, "mkfs.ext4")
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	dir, o := t.TempDir(), devcluster.Options{Nodes: nodes, Shards: 16, RebuildAfter: diskRebuildAfter}
 	dev, err := devcluster.Create(filepath.Join(dir, "cluster"), o)
-	if secure {
+	if overTCP {
 		dev.Close()
 		dev, err = devcluster.Deploy(ctx, binary, t.TempDir(), o)
 	}
@@ -50,7 +50,7 @@ func startShelves(t *testing.T, nodes, disks int, secure bool) *shelves {
 	s := &shelves{cluster: &cluster{t: t, Cluster: dev, program: binary}, disks: map[string]*loopdisk.Disk{}}
 	s.expected = []string{"a disk does not work", filepath.Join(dir, "disk")}
 	s.registerCleanup()
-	if secure {
+	if overTCP {
 		s.must(dev.DeployClient(ctx))
 	} else {
 		s.must(dev.AddClients(1))

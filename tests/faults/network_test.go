@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"dfs/internal/cli/devcluster"
-	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
 	"dfs/tests/testenv"
 )
@@ -152,46 +151,24 @@ func (w *network) unlimitNode(n int) {
 // node's configuration.
 func startIn(t testing.TB, w *network, settings func(*node.Config)) *cluster {
 	t.Helper()
-	dir := filepath.Join(t.TempDir(), "cluster")
-	peers := map[string]string{}
-	for n := 1; n <= w.nodes; n++ {
-		peers[fmt.Sprint(n)] = address(n) + ":7940"
+	return startNodesIn(t, w, w.nodes, settings)
+}
+
+// startNodesIn is startIn for the first few namespaces.
+func startNodesIn(t testing.TB, w *network, nodes int, settings func(*node.Config)) *cluster {
+	t.Helper()
+	configure := func(c *node.Config) {
+		c.Listen = address(int(c.ID)) + ":7940"
+		settings(c)
 	}
-	for n := 1; n <= w.nodes; n++ {
-		base := filepath.Join(dir, fmt.Sprint("node", n))
-		config := node.Config{
-			Cluster: "faults", ID: ids.NodeID(n), Listen: address(n) + ":7940", Peers: peers, Insecure: true,
-			Data: filepath.Join(base, "data"), Mount: filepath.Join(dir, fmt.Sprint("mnt", n)),
-		}
-		settings(&config)
-		text, err := config.Encode()
-		if err == nil {
-			err = os.MkdirAll(base, 0o700)
-		}
-		if err == nil {
-			err = os.WriteFile(filepath.Join(base, "node.toml"), text, 0o600)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	dev, err := devcluster.Open(dir)
-	if err == nil {
-		err = dev.Found()
-	}
+	o := devcluster.Options{Nodes: nodes, Configure: configure}
+	dev, err := devcluster.Create(filepath.Join(t.TempDir(), "cluster"), o)
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := &cluster{t: t, Cluster: dev, program: w.wrapper()}
 	c.registerCleanup()
-	// Bypass devcluster's Start: it would reassign the ports, because the addresses cannot be bound
-	// outside the namespaces.
-	for n := 1; n <= w.nodes; n++ {
-		c.launch(n)
-	}
-	for n := 1; n <= w.nodes; n++ {
-		c.awaitMembers(n, w.nodes)
-	}
+	c.restart(upTo(nodes)...)
 	return c
 }
 

@@ -40,23 +40,7 @@ func randomFile(t testing.TB, size int) (path string, content []byte) {
 // F1: a node is killed while it relays a large write. The synced file is intact on the survivors,
 // and on the relay after its restart.
 func TestRelayIsKilled(t *testing.T) {
-	dev, err := devcluster.Create(filepath.Join(t.TempDir(), "cluster"), devcluster.Options{Nodes: size, Shards: 4})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, n := range dev.Nodes {
-		n.Config.Relay = config.RelayOn
-		text, err := n.Config.Encode()
-		if err == nil {
-			err = os.WriteFile(n.ConfigPath(), text, 0o600)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	c := &cluster{t: t, Cluster: dev, program: binary}
-	c.registerCleanup()
-	c.restart(1, 2, 3)
+	c := start(t, devcluster.Options{Shards: 4, Configure: func(c *node.Config) { c.Relay = config.RelayOn }})
 	from, content := randomFile(t, 12<<20+12345)
 	for cycle := range 2 {
 		name, relay := fmt.Sprint("file", cycle), 2+cycle%2

@@ -19,7 +19,7 @@ import (
 	"dfs/tests/testenv"
 )
 
-// secure is an authenticated cluster with dynamic membership, as created by dfs init and dfs join.
+// secure is a cluster to which a test adds nodes itself.
 type secure struct {
 	*cluster
 	dir    string

@@ -84,9 +84,9 @@ type Hello struct {
 	// To is the node that the client wants, or 0 for any. Another node must refuse, or the connection
 	// would replace the one that the client has to it.
 	To ids.NodeID
-	// Authority is the one by which the client has verified the node, or zero on a plain connection.
+	// Authority is the one by which the client has verified the node.
 	Authority identity.Fingerprint
-	// Key identifies the client on a plain connection. With TLS, the handshake does.
+	// Key identifies the client. The node sets it from the TLS handshake, whatever the client has sent.
 	Key    ed25519.PublicKey
 	Token  string
 	Client ids.NodeID // 0 if Action.UsesToken

@@ -1,16 +1,18 @@
 package devcluster
 
 import (
+	"bytes"
+	"cmp"
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	mathrand "math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"time"
 
@@ -20,6 +22,7 @@ import (
 	"dfs/internal/node"
 	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/membership"
 
 	"golang.org/x/sys/unix"
 )
@@ -49,7 +52,7 @@ func (n *Node) String() string {
 func (n *Node) ConfigPath() string { return filepath.Join(n.Dir, "node.toml") }
 
 // tempConfigPath returns the path to which the configuration is written before it is renamed.
-func (n *Node) tempConfigPath() string { return n.ConfigPath() + ".new" }
+func (n *Node) tempConfigPath() string { return n.ConfigPath() + ".tmp" }
 
 // LogPath returns the path of the file that receives the node's standard output and error.
 func (n *Node) LogPath() string { return filepath.Join(n.Dir, "log") }
@@ -60,7 +63,6 @@ type Cluster struct {
 	Nodes   []*Node
 	Clients []*Node
 	lock    *os.File
-	leases  string // Options.Leases
 }
 
 // Options configures the cluster that Create sets up. Nodes must be between 1 and MaxNodes. The
@@ -71,9 +73,15 @@ type Options struct {
 	Replicas int
 	Cache    time.Duration
 	Soft     time.Duration
-	Leases   string // for Deploy only; it also applies to the clients
+	Leases   string // it also applies to the clients of DeployClient
+	Insecure bool
 
 	RebuildAfter time.Duration
+
+	// Configure, if set, may change the configuration of each node before Create writes it.
+	Configure func(*node.Config)
+
+	host string // of all nodes; empty for a random loopback address
 }
 
 // Open opens and locks the cluster in dir. It returns errs.NotFound if dir has no cluster, and
@@ -86,10 +94,6 @@ func Open(dir string) (*Cluster, error) {
 	c := &Cluster{Dir: dir}
 	for n := 1; n <= MaxNodes; n++ {
 		node, err := c.read(n)
-		if errors.Is(err, fs.ErrNotExist) && n > 1 && n <= len(c.Nodes[0].Config.Peers) {
-			// Create was killed before it wrote this node's configuration.
-			node, err = c.node(n, c.Nodes[0].Config), nil
-		}
 		if errors.Is(err, fs.ErrNotExist) {
 			break
 		}
@@ -106,10 +110,10 @@ func Open(dir string) (*Cluster, error) {
 	return c, c.takeLock()
 }
 
-// node returns node n, configured like template but with its own ID and paths, and no addresses.
+// node returns node n, configured like template but with its own ID and paths.
 func (c *Cluster) node(n int, template node.Config) *Node {
 	dir := filepath.Join(c.Dir, "node"+strconv.Itoa(n))
-	template.ID, template.Listen, template.Peers = ids.NodeID(n), "", nil
+	template.ID = ids.NodeID(n)
 	template.Data, template.Mount = filepath.Join(dir, "data"), filepath.Join(c.Dir, "mnt"+strconv.Itoa(n))
 	return &Node{N: n, Dir: dir, Config: template}
 }
@@ -128,8 +132,8 @@ func addDirHint(err error) error {
 	return hint.Add(err, "choose a directory where you may write, or run as the owner of this one")
 }
 
-// Create writes the directories and configuration files of a new cluster and locks it. It does not
-// start the nodes. It returns errs.NotEmpty unless dir is empty or missing.
+// Create writes the directories and configuration files of a new cluster and locks it. The first
+// Start founds the cluster. Create returns errs.NotEmpty unless dir is empty or missing.
 func Create(dir string, o Options) (*Cluster, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -147,7 +151,7 @@ func Create(dir string, o Options) (*Cluster, error) {
 	}
 	err = c.checkEmpty()
 	if err == nil {
-		err = c.assignPorts()
+		err = c.writeConfigs()
 	}
 	if err != nil {
 		c.Close()
@@ -157,11 +161,11 @@ func Create(dir string, o Options) (*Cluster, error) {
 }
 
 // checkEmpty checks that the cluster directory is empty. It first removes the leftovers of a Create
-// that was killed before it finished the first configuration file.
+// that was killed before it finished the configuration files.
 func (c *Cluster) checkEmpty() error {
-	first := c.node(1, node.Config{})
-	_ = os.Remove(first.tempConfigPath())
-	_ = os.Remove(first.Dir) // fails unless empty
+	for n := 1; n <= MaxNodes; n++ {
+		c.node(n, node.Config{}).removeIfUnused()
+	}
 	entries, err := os.ReadDir(c.Dir)
 	if err != nil {
 		return errs.Wrap(errs.IO, err, "read the cluster's directory")
@@ -173,16 +177,15 @@ func (c *Cluster) checkEmpty() error {
 	return nil
 }
 
-// Found lets the first node found the cluster, unless it has been launched before. Start calls it.
-func (c *Cluster) Found() error {
-	first := c.Nodes[0]
-	if _, err := os.Stat(first.LogPath()); err == nil || len(first.Config.Peers) < 2 {
-		return nil
+// removeIfUnused removes the node's directory if it holds at most the file that Create writes.
+func (n *Node) removeIfUnused() {
+	_ = os.Remove(n.tempConfigPath())
+	entries, _ := os.ReadDir(n.Dir)
+	text, _ := os.ReadFile(n.ConfigPath())
+	if len(entries) == 1 && bytes.HasPrefix(text, []byte(configHeader)) {
+		_ = os.Remove(n.ConfigPath())
 	}
-	if err := datadir.Found(first.Config.WithDefaults()); !errors.Is(err, errs.Exists) { // its log was deleted
-		return err
-	}
-	return nil
+	_ = unix.Rmdir(n.Dir) // fails unless empty
 }
 
 // plan validates o and builds the node configurations in memory.
@@ -190,87 +193,98 @@ func (c *Cluster) plan(o Options) error {
 	if o.Nodes < 1 || o.Nodes > MaxNodes {
 		return config.ValidationErrors{fmt.Sprintf("nodes: %d is not between 1 and %d", o.Nodes, MaxNodes)}
 	}
+	host := cmp.Or(o.host, randomLoopback())
+	addresses, err := freeAddresses(host, o.Nodes)
+	if err != nil {
+		return err
+	}
 	name := make([]byte, 4)
 	rand.Read(name)
-	for n := 1; n <= o.Nodes; n++ {
-		c.Nodes = append(c.Nodes, c.node(n, node.Config{
-			Cluster: "dev-" + hex.EncodeToString(name), Shards: o.Shards, Replicas: o.Replicas,
-			Cache: config.Duration(o.Cache), Soft: config.Duration(o.Soft),
+	for i, address := range addresses {
+		n := c.node(i+1, node.Config{
+			Cluster: "dev-" + hex.EncodeToString(name), Listen: address, Shards: o.Shards, Replicas: o.Replicas,
+			Cache: config.Duration(o.Cache), Soft: config.Duration(o.Soft), Leases: o.Leases, Insecure: o.Insecure,
 			RebuildAfter: config.Duration(o.RebuildAfter),
-		}))
+		})
+		if o.Configure != nil {
+			o.Configure(&n.Config)
+		}
+		c.Nodes = append(c.Nodes, n)
 	}
 	return c.Nodes[0].Config.Validate()
 }
 
-// assignPorts picks a loopback address for the cluster and a port for each node, and writes all
-// configuration files. No node may be running.
-func (c *Cluster) assignPorts() error {
-	host := randomLoopback()
-	ports, err := freePorts(host, len(c.Nodes))
-	if err != nil {
-		return err
-	}
-	addresses := map[string]string{}
-	for i, n := range c.Nodes {
-		addresses[strconv.Itoa(n.N)] = net.JoinHostPort(host.String(), strconv.Itoa(ports[i]))
-	}
-	for _, n := range c.Nodes {
-		n.Config.Listen, n.Config.Peers = addresses[strconv.Itoa(n.N)], addresses
-		text, err := n.Config.Encode()
-		if err != nil {
+// writeConfigs writes the configuration files. The file of node 1 comes last, so that Open finds
+// either all nodes or no cluster.
+func (c *Cluster) writeConfigs() error {
+	for _, n := range slices.Backward(c.Nodes) {
+		if err := n.writeConfig(); err != nil {
 			return err
-		}
-		if err := os.MkdirAll(n.Dir, 0o700); err != nil {
-			return errs.Wrap(errs.IO, err, "create the node's directory")
-		}
-		text = append(fmt.Appendf(nil, "# Node %d of a cluster created by: dfs dev start %s\n", n.N, c.Dir), text...)
-		if err = os.WriteFile(n.tempConfigPath(), text, 0o600); err == nil {
-			err = os.Rename(n.tempConfigPath(), n.ConfigPath())
-		}
-		if err != nil {
-			return errs.Wrap(errs.IO, err, "write the node's configuration")
 		}
 	}
 	return nil
 }
 
-// portsFree reports whether all configurations agree on the addresses and all of those are free.
-// They can disagree if assignPorts was interrupted.
-func (c *Cluster) portsFree() bool {
-	for _, n := range c.Nodes {
-		if !maps.Equal(n.Config.Peers, c.Nodes[0].Config.Peers) {
-			return false
-		}
-		l, err := net.Listen("tcp", n.Config.Listen)
-		if err != nil {
-			return false
-		}
-		l.Close()
+const configHeader = "# dfs dev starts the node with this file, and not with data/node.toml.\n"
+
+// writeConfig atomically replaces the node's configuration file.
+func (n *Node) writeConfig() error {
+	text, err := n.Config.Encode()
+	if err != nil {
+		return err
 	}
-	return true
+	if err := os.MkdirAll(n.Dir, 0o700); err != nil {
+		return errs.Wrap(errs.IO, err, "create the node's directory")
+	}
+	return datadir.ReplaceFile(n.ConfigPath(), append([]byte(configHeader), text...))
+}
+
+// moveIfPortTaken gives n a new address if another program has taken its port. It tells each node
+// as dfs node move does, so no node may be running.
+func (c *Cluster) moveIfPortTaken(n *Node) error {
+	l, err := net.Listen("tcp", n.Config.Listen)
+	if err == nil {
+		return l.Close()
+	}
+	if !errors.Is(err, unix.EADDRINUSE) {
+		return nil // the node may run in another network namespace, and otherwise reports the error
+	}
+	addresses, err := freeAddresses(randomLoopback(), 1)
+	if err != nil {
+		return err
+	}
+	for _, other := range c.Nodes {
+		err := membership.Move(other.Config.Data, n.Config.ID, addresses[0])
+		if err != nil && !errors.Is(err, errs.NotFound) { // either node may have yet to join
+			return err
+		}
+	}
+	n.Config.Listen = addresses[0]
+	return n.writeConfig()
 }
 
 // randomLoopback returns a random address in 127.0.0.0/8. On an address of its own, a stopped node
 // is unlikely to lose its port, which its peers still dial, to another cluster or to an outgoing
 // connection.
-func randomLoopback() net.IP {
-	return net.IPv4(127, byte(1+mathrand.IntN(254)), byte(mathrand.IntN(256)), byte(1+mathrand.IntN(254)))
+func randomLoopback() string {
+	return net.IPv4(127, byte(1+mathrand.IntN(254)), byte(mathrand.IntN(256)), byte(1+mathrand.IntN(254))).String()
 }
 
-// freePorts returns n unused ports on host. It stays below the ephemeral range, where the kernel
+// freeAddresses returns n unused addresses on host. It stays below the ephemeral range, where the kernel
 // could assign the same port to a process that listens on all addresses.
-func freePorts(host net.IP, n int) ([]int, error) {
+func freeAddresses(host string, n int) ([]string, error) {
 	const low, high, tries = 17000, 32000, 1000
-	var ports []int
+	var addresses []string
 	for range tries {
-		l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: host, Port: low + mathrand.IntN(high-low)})
+		address := net.JoinHostPort(host, strconv.Itoa(low+mathrand.IntN(high-low)))
+		l, err := net.Listen("tcp", address)
 		if err != nil {
 			continue
 		}
 		defer l.Close() // hold the port until all are found, to avoid duplicates
-		ports = append(ports, l.Addr().(*net.TCPAddr).Port)
-		if len(ports) == n {
-			return ports, nil
+		addresses = append(addresses, address)
+		if len(addresses) == n {
+			return addresses, nil
 		}
 	}
 	return nil, errs.New(errs.Unavailable, "cannot find %d free ports on %v between %d and %d", n, host, low, high)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"os"
 	"os/signal"
@@ -16,8 +15,12 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/datadir"
+	"dfs/internal/node/membership"
 	"dfs/internal/rpc"
+	"dfs/tests/program"
+	"dfs/tests/testenv"
 
 	"golang.org/x/sys/unix"
 )
@@ -54,6 +57,7 @@ func fakeNode(configPath string) error {
 	if hasMarker("fail") {
 		return hint.Add(errs.New(errs.Busy, "port in use"), "ss -ltn")
 	}
+	config.Listen = ""
 	data, err := datadir.Open(config)
 	if err != nil {
 		return err
@@ -92,15 +96,27 @@ func testBinary(t *testing.T) string {
 	return path
 }
 
-// create returns a new cluster whose nodes are killed when the test ends.
+// create returns a cluster with data directories for fake nodes.
 func create(t *testing.T, nodes int) *Cluster {
 	t.Helper()
-	c, err := Create(filepath.Join(t.TempDir(), "cluster"), Options{Nodes: nodes})
+	c := createNew(t, nodes)
+	for _, n := range c.Nodes {
+		if err := membership.InitStandalone(n.Config.WithDefaults()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return c
+}
+
+// createNew returns a cluster that has yet to be founded. Its nodes are stopped when the test ends.
+func createNew(t *testing.T, nodes int) *Cluster {
+	t.Helper()
+	c, err := Create(filepath.Join(t.TempDir(), "cluster"), Options{Nodes: nodes, Shards: 2})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		c.Kill(c.Nodes)
+		c.Stop(c.Nodes)
 		c.Close()
 	})
 	return c
@@ -210,50 +226,72 @@ func TestStartCancelled(t *testing.T) {
 	}
 }
 
-// A start can be repeated after a kill while the configuration files were being written, both
-// for a new cluster and during a change of ports.
+// A start can be repeated after a kill while the configuration files were being written.
 func TestKilledWhileWriting(t *testing.T) {
-	remove := func(nodes []*Node) (err error) {
-		for _, n := range nodes {
-			err = errors.Join(err, os.RemoveAll(n.Dir))
+	for at := range 3 {
+		c := createNew(t, 3)
+		err := errors.Join(os.Rename(c.Nodes[at].ConfigPath(), c.Nodes[at].tempConfigPath()), c.Close())
+		for _, unwritten := range c.Nodes[:at] {
+			err = errors.Join(err, os.RemoveAll(unwritten.Dir))
 		}
-		return err
+		check(t, err)
+		if _, err := Open(c.Dir); !errors.Is(err, errs.NotFound) {
+			t.Fatalf("Open after a kill at node %d: %v", at+1, err)
+		}
+		again, err := Create(c.Dir, Options{Nodes: 2})
+		check(t, err)
+		check(t, again.Close())
 	}
-	for when, kill := range map[string]func(c *Cluster) error{
-		"during the first file": func(c *Cluster) error {
-			return errors.Join(os.Rename(c.Nodes[0].ConfigPath(), c.Nodes[0].tempConfigPath()), remove(c.Nodes[1:]))
-		},
-		"after the first file": func(c *Cluster) error { return remove(c.Nodes[1:]) },
-		"during a port change": func(c *Cluster) error {
-			defer func(dir string) { c.Nodes[1].Dir = dir }(c.Nodes[1].Dir)
-			c.Nodes[1].Dir = "/dev/null/node2"
-			if c.assignPorts() == nil {
-				return errors.New("assignPorts succeeded, want a failure at node 2")
+}
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Start finishes a founding that was interrupted, and moves a node whose port is taken. It never founds
+// a cluster in place of lost data.
+func TestFounding(t *testing.T) {
+	if err := mountpoint.CheckFUSE("/dev/fuse"); err != nil {
+		testenv.Unavailable(t, "cannot mount here: %v", err)
+	}
+	dfs, err := program.Path(t.TempDir())
+	check(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	c := createNew(t, 3)
+	startAndStop := func() {
+		t.Helper()
+		_, err := c.Start(ctx, dfs, c.Nodes)
+		check(t, err)
+		for _, n := range c.Nodes {
+			if s := n.State(ctx); !s.Serving() || s.Status.Links != control.LinksTLS || len(s.Status.Nodes) != 3 {
+				t.Fatalf("the status of %v is %+v", n, s.Status)
 			}
-			return nil
-		},
-	} {
-		t.Run(when, func(t *testing.T) {
-			c := create(t, 3)
-			if err := errors.Join(kill(c), c.Close()); err != nil {
-				t.Fatal(err)
-			}
-			again, err := Open(c.Dir)
-			if errors.Is(err, errs.NotFound) {
-				again, err = Create(c.Dir, Options{Nodes: 3})
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer again.Close()
-			mustStart(t, again, 3)
-			for _, n := range again.Nodes {
-				if len(n.Config.Peers) != 3 || !maps.Equal(n.Config.Peers, again.Nodes[0].Config.Peers) {
-					t.Errorf("node %d has peers %v, node 1 has %v",
-						n.N, n.Config.Peers, again.Nodes[0].Config.Peers)
-				}
-			}
-		})
+		}
+		_, err = c.Stop(c.Nodes)
+		check(t, err)
+	}
+
+	// Node 3 fails after the cluster has admitted it.
+	obstacle := filepath.Join(c.Nodes[2].Config.Data, datadir.ConfigName+".tmp")
+	check(t, os.MkdirAll(obstacle, 0o700))
+	if _, err := c.Start(ctx, dfs, c.Nodes); err == nil || !strings.Contains(err.Error(), obstacle) {
+		t.Fatalf("Start with an obstacle: %v", err)
+	}
+	check(t, os.Remove(obstacle))
+	startAndStop()
+
+	squatter, err := net.Listen("tcp", c.Nodes[1].Config.Listen)
+	check(t, err)
+	defer squatter.Close()
+	startAndStop()
+
+	check(t, os.RemoveAll(c.Nodes[0].Config.Data))
+	if _, err := c.Start(ctx, dfs, c.Nodes[:1]); err == nil || !strings.Contains(err.Error(), "there is no node in") {
+		t.Errorf("Start without the data of node 1: %v", err)
 	}
 }
 

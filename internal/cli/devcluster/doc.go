@@ -2,7 +2,7 @@
 // development and tests. All state is in one directory:
 //
 //	DIR/node1/node.toml   configuration, written by Create
-//	DIR/node1/data/       data directory
+//	DIR/node1/data/       data directory, made by dfs init or dfs join
 //	DIR/node1/log         standard output and error of the node
 //	DIR/mnt1/             mount point
 //	DIR/clients/1/        data directory and log of a client

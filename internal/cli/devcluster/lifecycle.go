@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -44,6 +45,8 @@ type startup struct {
 // If the launched nodes complete a quorum, Start also waits for the running nodes that lacked one,
 // so that the caller can use their mounts.
 //
+// The first Start founds the cluster, and therefore launches all of its nodes.
+//
 // Clients among nodes are launched last, because they need a quorum.
 func (c *Cluster) Start(ctx context.Context, binary string, nodes []*Node) (started []*Node, err error) {
 	nodes, clients := splitClients(nodes)
@@ -59,16 +62,32 @@ func (c *Cluster) Start(ctx context.Context, binary string, nodes []*Node) (star
 }
 
 func (c *Cluster) startNodes(ctx context.Context, binary string, nodes []*Node) (started []*Node, err error) {
-	running, err := runningOf(ctx, c.Nodes)
-	if err != nil {
-		return nil, err
+	holdsLock := func(n *Node) bool {
+		pid, _ := control.Holder(n.Config.Data) // startAmong reports the error
+		return pid != 0
 	}
-	if len(running) == 0 && !c.portsFree() {
-		if err := c.assignPorts(); err != nil { // a port was taken while the cluster was stopped
-			return nil, err
+	if !slices.ContainsFunc(c.Nodes, holdsLock) {
+		for _, n := range c.Nodes {
+			if err := c.moveIfPortTaken(n); err != nil {
+				return nil, err
+			}
 		}
 	}
-	if err := c.Found(); err != nil {
+	if !slices.ContainsFunc(nodes, (*Node).isNew) {
+		return startAmong(ctx, binary, nodes, c.Nodes)
+	}
+	started, err = c.found(ctx, binary)
+	if err != nil {
+		_, _ = stopAll(started)
+		return nil, err
+	}
+	return started, nil
+}
+
+// startAmong is Start for nodes that have data directories. A quorum is a majority of voters.
+func startAmong(ctx context.Context, binary string, nodes, voters []*Node) (started []*Node, err error) {
+	running, err := runningOf(ctx, voters)
+	if err != nil {
 		return nil, err
 	}
 	var launched []*startup
@@ -76,28 +95,24 @@ func (c *Cluster) startNodes(ctx context.Context, binary string, nodes []*Node) 
 		if running[n.N] {
 			continue
 		}
-		args := []string{"node", "--config", n.ConfigPath()}
-		if n.deployed != "" { // its configuration is in its data directory
-			args = []string{"node", "--data", n.Config.Data}
-		}
-		s, err := n.launch(binary, args...)
+		s, err := n.launch(binary, "node", "--config", n.ConfigPath())
 		if err != nil {
 			abortStartups(launched)
 			return nil, err
 		}
 		launched, started = append(launched, s), append(started, n)
 	}
-	isQuorum := func(nodes int) bool { return nodes > len(c.Nodes)/2 }
+	isQuorum := func(nodes int) bool { return nodes > len(voters)/2 }
 	for _, s := range launched {
 		s.noQuorum = !isQuorum(len(running) + len(launched))
-		s.peersDown = len(running)+len(launched) < len(c.Nodes)
+		s.peersDown = len(running)+len(launched) < len(voters)
 	}
 	if err := awaitAll(ctx, launched); err != nil {
 		abortStartups(launched)
 		return nil, err
 	}
 	if !isQuorum(len(running)) && isQuorum(len(running)+len(launched)) {
-		for _, n := range c.Nodes {
+		for _, n := range voters {
 			if running[n.N] {
 				n.awaitMount(ctx)
 			}
@@ -122,9 +137,14 @@ func (n *Node) awaitMount(ctx context.Context) {
 // AwaitSettled waits until no node reports rebalancing. All nodes must be running. It fails with
 // errs.Unavailable if ctx ends first.
 func (c *Cluster) AwaitSettled(ctx context.Context) error {
+	return c.awaitStatus(ctx, func(st *control.Status) bool { return st.Replicas > 0 && st.Rebalancing == nil })
+}
+
+// awaitStatus waits until formed has accepted the status of each node.
+func (c *Cluster) awaitStatus(ctx context.Context, formed func(*control.Status) bool) error {
 	for _, n := range c.Nodes {
 		for {
-			if st := n.State(ctx).Status; st != nil && st.Replicas > 0 && st.Rebalancing == nil {
+			if st := n.State(ctx).Status; st != nil && formed(st) {
 				break
 			}
 			if !tasks.Sleep(ctx, 5*pollInterval) {

@@ -39,7 +39,7 @@ const unmountGrace = 7 * time.Second
 type State struct {
 	Format      int                  `json:"format"`
 	Cluster     string               `json:"cluster"`
-	Authority   identity.Fingerprint `json:"authority"` // of the token; zero for a static cluster
+	Authority   identity.Fingerprint `json:"authority"` // of the token
 	Token       string               `json:"token"`     // digest of the token that admitted the client
 	Client      ids.NodeID           `json:"client"`
 	Incarnation uint32               `json:"incarnation"`         // of the last mount

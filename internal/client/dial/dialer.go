@@ -58,7 +58,7 @@ func NewDialer(s State, key ed25519.PrivateKey, place string, clock *clock.Clock
 	name := strings.Join(strings.FieldsFunc(host+":"+place, unicode.IsControl), "?")
 	trust := &keeper{trustFile: trustFile{Token: s.Token, Trust: identity.Trust{Authority: s.Authority}}}
 	return Dialer{trust: trust, Key: key, Clock: clock, Open: tcp.Dial, Hello: clientlink.Hello{
-		Format: clientlink.Format, Cluster: s.Cluster, Key: key.Public().(ed25519.PublicKey), Client: s.Client,
+		Format: clientlink.Format, Cluster: s.Cluster, Client: s.Client,
 		Incarnation: s.Incarnation, Name: strings.ToValidUTF8(name[:min(len(name), clientlink.MaxName)], ""),
 	}}
 }
@@ -107,7 +107,7 @@ func (d *Dialer) Dial(ctx context.Context, address string, action clientlink.Act
 		err = Refusal{errs.Wrap(errs.NotSupported, err, "the node at %s uses another data format", address)}
 	case err != nil:
 		err = errs.Wrap(errs.Unavailable, err, "handshake with %s", address)
-	case node != 0 && node != g.Node:
+	case node != g.Node:
 		err = errs.New(errs.Unavailable, "node %d presented the certificate of node %d", g.Node, node)
 	default:
 		_ = nc.SetDeadline(time.Time{})
@@ -135,15 +135,15 @@ func (d *Dialer) NoteLandmark(body []byte) error {
 	return err
 }
 
-// connect opens a connection, with TLS unless the cluster is static. node is 0 without TLS.
+// connect opens a TLS connection, and returns the node that its certificate names.
 func (d *Dialer) connect(
 	ctx context.Context, address string, authority identity.Fingerprint,
 ) (_ net.Conn, node ids.NodeID, err error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	nc, err := d.Open(ctx, address)
-	if err != nil || authority == (identity.Fingerprint{}) {
-		return nc, 0, err
+	if err != nil {
+		return nil, 0, err
 	}
 	secured, node, err := identity.DialClient(ctx, nc, authority, d.Key, d.Clock.Time)
 	if err != nil {

@@ -90,7 +90,7 @@ func (k *keeper) isAheadOf(charters []identity.Charter) bool {
 	return k.Generation > generation
 }
 
-// Authority returns the authority that the client trusts, or zero for a static cluster.
+// Authority returns the authority that the client trusts.
 func (d *Dialer) Authority() identity.Fingerprint {
 	d.trust.mu.Lock()
 	defer d.trust.mu.Unlock()
@@ -112,9 +112,6 @@ func (d *Dialer) Learn(named identity.Trust) error {
 // believe a thief of the old key who answers first. Survey returns when two have answered, of which only one
 // can have the stolen disk, or when no more do.
 func (d *Dialer) Survey(ctx context.Context, addresses []string) {
-	if d.Authority() == (identity.Fingerprint{}) {
-		return
-	}
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	var answers atomic.Int32

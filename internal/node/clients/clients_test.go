@@ -122,11 +122,13 @@ func key(n byte) ed25519.PublicKey { return slices.Repeat([]byte{n}, ed25519.Pub
 func (c *cluster) dial(s *Server, h clientlink.Hello) (net.Conn, clientlink.Welcome, error) {
 	near, far := net.Pipe()
 	c.t.Cleanup(func() { near.Close() })
-	go func() { s.Greet(far)(context.Background()); far.Close() }()
 	h.Format, h.Cluster, h.Client = clientlink.Format, "test", ids.ClientID(1)
 	if h.Key == nil {
 		h.Key = key(1)
 	}
+	proven := h.Key
+	h.Key = key(1) // CN2: the server must ignore the key that a Hello claims
+	go func() { s.Greet(far, proven)(context.Background()); far.Close() }()
 	w, err := clientlink.Greet(near, h)
 	return near, w, err
 }
@@ -235,12 +237,11 @@ func TestAuthorization(t *testing.T) {
 	c.want(errs.AccessDenied, other, clientlink.Hello{Action: clientlink.Mount, Nonce: "second"})
 }
 
-// CN2: a cluster with a CA does not believe the key in a Hello.
-func TestPlainConnectionNeedsStaticCluster(t *testing.T) {
+// CN2: a client that has proved no key is refused, whichever key its Hello claims.
+func TestUnprovenKey(t *testing.T) {
 	c := newCluster(t)
 	s, _ := c.mounted()
-	s.cfg.Trust = func() identity.Trust { return identity.Trust{Authority: identity.Fingerprint{1}} }
-	c.want(errs.Invalid, s, clientlink.Hello{Action: clientlink.Link, Incarnation: 1})
+	c.want(errs.Invalid, s, clientlink.Hello{Action: clientlink.Link, Incarnation: 1, Key: ed25519.PublicKey{}})
 }
 
 // CN3.
@@ -345,7 +346,7 @@ func FuzzConnection(f *testing.F) {
 	f.Fuzz(func(t *testing.T, input []byte) {
 		c := newCluster(t)
 		s, _ := c.mounted()
-		s.Greet(&scripted{input: input})(t.Context())
+		s.Greet(&scripted{input: input}, key(1))(t.Context())
 		if all, err := s.Clients(t.Context()); err != nil || len(all) != 1 {
 			t.Errorf("the clients are %v, %v", all, err)
 		}

@@ -2,6 +2,7 @@ package clients
 
 import (
 	"context"
+	"crypto/ed25519"
 	"errors"
 	"net"
 	"strings"
@@ -11,7 +12,6 @@ import (
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
-	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/tasks"
@@ -45,13 +45,11 @@ type conn struct {
 }
 
 // Greet reads the Hello of a client connection and returns the function that serves it. Until Greet
-// returns, the caller must treat nc as unauthenticated and limit its lifetime. A plain connection
-// is accepted only in a static cluster.
-func (s *Server) Greet(nc net.Conn) (serve func(context.Context)) {
+// returns, the caller must treat nc as unauthenticated and limit its lifetime. key is the key that the
+// client has proved to possess in the TLS handshake. It replaces any key that the Hello claims (CN2).
+func (s *Server) Greet(nc net.Conn, key ed25519.PublicKey) (serve func(context.Context)) {
 	h, err := clientlink.ReadHello(nc)
-	if s.cfg.Trust().Authority != (identity.Fingerprint{}) {
-		h.Key = identity.ClientKey(nc)
-	}
+	h.Key = key
 	if err == nil {
 		err = h.Check()
 	} else if errs.KindOf(err) == errs.NotSupported {

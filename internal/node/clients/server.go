@@ -74,7 +74,7 @@ type View struct {
 type Config struct {
 	Self     ids.NodeID
 	Cluster  string
-	Trust    func() identity.Trust // returns zero in a static cluster
+	Trust    func() identity.Trust // returns zero on a standalone node
 	Shards   int
 	MaxSkew  time.Duration
 	Registry *registry.Client

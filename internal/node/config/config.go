@@ -4,10 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"log/slog"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -72,7 +70,7 @@ const (
 )
 
 // Config is the configuration of one node, as stored in a TOML file. A zero field selects the
-// default. Data is required; so are ID and Listen in a cluster, and Peers in a static one.
+// default. Data is required; so are ID and Listen in a cluster.
 type Config struct {
 	// Cluster is the name of the cluster, the same on all nodes.
 	Cluster string `toml:"cluster"`
@@ -82,8 +80,6 @@ type Config struct {
 	Listen string `toml:"listen,omitempty"`
 	// Advertise is the HOST:PORT that peers dial. It defaults to Listen.
 	Advertise string `toml:"advertise,omitempty"`
-	// Peers maps node IDs to HOST:PORT in a static cluster.
-	Peers map[string]string `toml:"peers,omitempty"`
 	// Data is the data directory, which holds the log and the index.
 	Data string `toml:"data"`
 	// Mount is the mount point; empty for a replica without a mount.
@@ -153,9 +149,7 @@ func (c Config) ScrubPeriod() time.Duration {
 // WithDefaults returns c with defaults filled in and paths made absolute.
 func (c Config) WithDefaults() Config {
 	c.Cluster = cmp.Or(c.Cluster, "dfs")
-	if c.ID == 0 && len(c.Peers) == 0 {
-		c.ID = 1
-	}
+	c.ID = cmp.Or(c.ID, 1)
 	c.Listen, c.Advertise = withPortOf(c.Listen, c.Advertise), withPortOf(c.Advertise, c.Listen)
 	c.Leases = cmp.Or(c.Leases, WriteBack)
 	c.Atime = cmp.Or(c.Atime, Relatime)
@@ -179,29 +173,6 @@ func (c Config) WithDefaults() Config {
 		}
 	}
 	return c
-}
-
-// Members returns the ids of all nodes of the cluster, ascending. The configuration must be valid.
-func (c Config) Members() []ids.NodeID {
-	members := []ids.NodeID{c.ID}
-	for name := range maps.Keys(c.Peers) {
-		if id, err := ParseID(name); err == nil && id != c.ID {
-			members = append(members, id)
-		}
-	}
-	slices.Sort(members)
-	return members
-}
-
-// PeerAddresses returns the addresses in Peers, except this node's own.
-func (c Config) PeerAddresses() map[ids.NodeID]string {
-	all := map[ids.NodeID]string{}
-	for name, address := range c.Peers {
-		if id, err := ParseID(name); err == nil && id != c.ID {
-			all[id] = address
-		}
-	}
-	return all
 }
 
 // Level returns the log level. The configuration must be valid.
@@ -303,49 +274,16 @@ func (c Config) Validate() error {
 			report("metrics: %v", err)
 		}
 	}
-	found = append(found, c.validatePeers()...)
+	found = append(found, c.validateAddresses()...)
 	if len(found) > 0 {
 		return found
 	}
 	return nil
 }
 
-// validatePeers checks the node IDs and addresses.
-func (c Config) validatePeers() (found ValidationErrors) {
+// validateAddresses checks Listen and Advertise.
+func (c Config) validateAddresses() (found ValidationErrors) {
 	report := func(format string, args ...any) { found = append(found, fmt.Sprintf(format, args...)) }
-	if c.ID == 0 {
-		report("id: a node of a cluster needs an ID of 1 or more")
-	}
-	others := 0
-	taken := map[string]string{}
-	if c.Listen != "" {
-		taken[c.Listen] = "listen"
-	}
-	for _, name := range slices.Sorted(maps.Keys(c.Peers)) {
-		id, err := ParseID(name)
-		if err != nil {
-			report("peers: %q is not a node ID (1 or more)", name)
-			continue
-		}
-		address := c.Peers[name]
-		if id == c.ID {
-			continue // allow the same list on all nodes
-		}
-		others++
-		if err := checkAddress(address, false); err != nil {
-			report("peers: node %d: %v", id, err)
-		}
-		if owner := taken[address]; owner != "" {
-			report("peers: node %d has the same address as %s, %s", id, owner, address)
-		}
-		taken[address] = "node " + name
-	}
-	if others+1 > MaxNodes {
-		report("peers: %d nodes exceed the limit of %d", others+1, MaxNodes)
-	}
-	if others > 0 && c.Listen == "" {
-		report("listen: a node with peers needs an address to listen on")
-	}
 	if c.Listen != "" {
 		if err := checkAddress(c.Listen, true); err != nil {
 			report("listen: %v", err)

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/ids"
 )
 
 const sample = `
@@ -24,11 +23,6 @@ allow_other = false
 max_clock_skew = "250ms"
 memory = "1GiB"
 log_level = "debug"
-
-[peers]
-1 = "10.0.0.1:7940"
-2 = "10.0.0.2:7940"
-10 = "ten.example:7940"
 `
 
 func TestParseConfig(t *testing.T) {
@@ -39,9 +33,6 @@ func TestParseConfig(t *testing.T) {
 	c = c.WithDefaults()
 	if err := c.Validate(); err != nil {
 		t.Fatal(err)
-	}
-	if got := c.Members(); !reflect.DeepEqual(got, []ids.NodeID{1, 2, 10}) {
-		t.Errorf("members %v", got)
 	}
 	if time.Duration(c.MaxSkew) != 250*time.Millisecond || c.Memory != 1<<30 || *c.AllowOther ||
 		c.Atime != NoAtime {
@@ -72,16 +63,15 @@ func TestValidateReportsEverything(t *testing.T) {
 		Cluster: "a b", Listen: "7940", Mount: "/mnt/dfs", Data: "/mnt/dfs/data", Shards: -1,
 		Atime:   "strictatime",
 		MaxSkew: 1, Memory: 1, LogLevel: "loud",
-		Peers: map[string]string{"x": "h:1", "2": "h", "3": "h:0", "4": "7940", "5": ":1"},
+		Advertise: "h:0",
 	}.WithDefaults()
 	err := c.Validate()
 	var found ValidationErrors
 	if !errors.As(err, &found) || errs.KindOf(err) != errs.Invalid {
 		t.Fatalf("got %v", err)
 	}
-	for _, field := range []string{"cluster:", "id:", "listen:", "mount:", "shards:", "atime:",
-		"max_clock_skew:", "memory:", "log_level:",
-		`peers: "x"`, "peers: node 2", "peers: node 3", "peers: node 4", "peers: node 5"} {
+	for _, field := range []string{"cluster:", "listen:", "mount:", "shards:", "atime:",
+		"max_clock_skew:", "memory:", "log_level:", "advertise:"} {
 		if !strings.Contains(err.Error(), "\n  "+field) {
 			t.Errorf("ND1: nothing about %s in\n%v", field, err)
 		}
@@ -98,18 +88,6 @@ func TestDurationsNeedUnits(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), field+": 300ns ") {
 			t.Errorf("%s: got %v", field, err)
 		}
-	}
-}
-
-func TestPeersNeedListen(t *testing.T) {
-	c := Config{Data: "/d", ID: 1, Peers: map[string]string{"2": "h:1"}}.WithDefaults()
-	if err := c.Validate(); err == nil ||
-		err.Error() != "configuration: listen: a node with peers needs an address to listen on" {
-		t.Errorf("got %v", err)
-	}
-	c.Listen = "h:1"
-	if err := c.Validate(); err == nil || !strings.Contains(err.Error(), "node 2 has the same address as listen") {
-		t.Errorf("got %v", err)
 	}
 }
 
@@ -153,15 +131,14 @@ func TestSize(t *testing.T) {
 // ND1: no input makes parsing or validation panic.
 func FuzzParseConfig(f *testing.F) {
 	f.Add([]byte(sample))
-	f.Add([]byte("peers.2 = 1\n[peers]\n"))
+	f.Add([]byte("id.2 = 1\n[id]\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		c, err := Parse(text)
 		if err != nil {
 			return
 		}
-		c = c.WithDefaults()
-		if c.Validate() == nil && len(c.Members()) != len(c.PeerAddresses())+1 {
-			t.Errorf("members %v, addresses %v", c.Members(), c.PeerAddresses())
+		if err := c.Validate(); err != nil && !errors.Is(err, errs.Invalid) {
+			t.Errorf("Validate: %v", err)
 		}
 	})
 }

@@ -29,7 +29,7 @@ func runningReplica(t *testing.T, root bool) (*Dir, *Storage) {
 	d := mustOpen(t, testConfig(t))
 	data := d
 	t.Cleanup(func() { data.Close() })
-	roster, err := d.LoadRoster(nil)
+	roster, err := d.LoadRoster()
 	must(t, errors.Join(err, roster.SaveNodes(), d.SaveClock(clock.State{Last: 7})))
 	if !root {
 		g := d.groupDir(d.Path, 1)

@@ -44,7 +44,7 @@ func ReadConfig(path string) (config.Config, error) {
 // LoadConfig returns the configuration of a node: the settings in file, changed by override. If
 // file is "", it is ConfigName in the directory data, which need not exist if override supplies the
 // settings. If that file is damaged, the hint of the error says what to write into it.
-func LoadConfig(file, data string, override func(*config.Config) error) (config.Config, error) {
+func LoadConfig(file, data string, override func(*config.Config)) (config.Config, error) {
 	optional := file == ""
 	if optional {
 		file = filepath.Join(data, ConfigName)
@@ -68,9 +68,7 @@ func LoadConfig(file, data string, override func(*config.Config) error) (config.
 		problem = "is empty"
 	}
 	empty := err == nil && reflect.ValueOf(c).IsZero()
-	if err := override(&c); err != nil {
-		return c, err
-	}
+	override(&c)
 	truncated := id.Authority != "" && (c.Listen == "" || c.Data == "") // these follow cluster and id
 	unusable := c.Data == "" || id.Node != 0 && id.Check(c.WithDefaults()) != nil
 	if truncated || empty && unusable {

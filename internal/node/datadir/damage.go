@@ -21,10 +21,11 @@ func (id Identity) verify(dir string) error {
 	if id.Cluster == "" || !slices.Contains(id.Members, id.Node) || id.Shards < 1 || id.Created.IsZero() {
 		return damagedIdentity(dir, "is damaged")
 	}
-	if !exists(dir, keysName, nodeCrtName) {
+	// A standalone node has a certificate only if dfs init was interrupted there, and ignores it.
+	if id.Standalone() || !exists(dir, keysName, nodeCrtName) {
 		return nil
 	}
-	if id.Authority == "" || slices.ContainsFunc(id.Nodes(), func(p identity.Peer) bool { return p.Addr == "" }) {
+	if slices.ContainsFunc(id.Nodes(), func(p identity.Peer) bool { return p.Addr == "" }) {
 		return damagedIdentity(dir, "is damaged")
 	}
 	c, err := LoadCredentials(dir, time.Now)
@@ -67,18 +68,15 @@ func damagedIdentity(dir, problem string) error {
 func withRestoreHint(err error, dir, what string) error {
 	restore := fmt.Sprintf("restore %s from a backup of this node, and nothing else", what)
 	r, unknown := StoredRoster(dir, Identity{})
-	switch {
-	case unknown == nil && len(r.All()) == 1:
+	standalone := !exists(dir, keysName) && !exists(dir, rosterName)
+	if standalone || unknown == nil && len(r.All()) == 1 {
 		return hint.Add(err, "%s; keep the data directory: it holds the only copy of the files", restore)
-	case exists(dir, keysName) || exists(dir, rosterName):
-		id := "ID"
-		if c, err := ReadConfig(filepath.Join(dir, ConfigName)); err == nil && c.ID != 0 {
-			id = fmt.Sprint(c.ID)
-		}
-		return hint.Add(err, "on another node: dfs node replace %s, then join with a new directory   (or %s)",
-			id, restore)
 	}
-	return hint.Add(err, "%s; or, if the other nodes serve, keep this data directory and start the node with a new one", restore)
+	id := "ID"
+	if c, err := ReadConfig(filepath.Join(dir, ConfigName)); err == nil && c.ID != 0 {
+		id = fmt.Sprint(c.ID)
+	}
+	return hint.Add(err, "on another node: dfs node replace %s, then join with a new directory   (or %s)", id, restore)
 }
 
 // exists reports whether there is a file at the path.

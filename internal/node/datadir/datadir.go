@@ -1,7 +1,6 @@
 package datadir
 
 import (
-	"cmp"
 	"errors"
 	"math"
 	"os"
@@ -11,7 +10,6 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
-	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -59,12 +57,16 @@ func (d *Dir) Index() string { return filepath.Join(d.Path, indexName) }
 // Close releases the lock.
 func (d *Dir) Close() error { return d.lock.Release() }
 
-// Open opens or creates c.Data and starts a new incarnation. c must be valid. It fails with
-// errs.Busy if the directory is locked, and with errs.Invalid if it belongs to another node.
+// Open opens c.Data and starts a new incarnation. c must be valid. Open fails with errs.NotFound if
+// c.Data is not a data directory, with errs.Busy if it is locked, and with errs.Invalid if it belongs
+// to another node.
 func Open(c config.Config) (*Dir, error) {
-	lock, err := createAndLock(c.Data)
+	if _, err := ReadIdentity(c.Data); err != nil { // before the lock, which writes to the directory
+		return nil, WithDiskHint(err, c.Data)
+	}
+	lock, err := control.TakeLock(c.Data)
 	if err != nil {
-		return nil, err
+		return nil, WithDiskHint(err, c.Data)
 	}
 	d := &Dir{Path: c.Data, lock: lock}
 	if err := d.open(c); err != nil {
@@ -89,11 +91,6 @@ func createAndLock(dir string) (*control.Lock, error) {
 
 func (d *Dir) open(c config.Config) error {
 	id, err := ReadIdentity(d.Path)
-	if errors.Is(err, errs.NotFound) {
-		if id, err = d.create(c); err != nil {
-			return err
-		}
-	}
 	if err != nil {
 		return err
 	}
@@ -142,23 +139,6 @@ func (d *Dir) start(data string, floor uint32) (err error) {
 	now := clock.New(clock.Machine(time.Now), stored).Time()
 	d.Incarnation, err = nextIncarnation(d.Path, time.Unix(max(now.Unix(), int64(floor)+1), 0))
 	return err
-}
-
-// create initializes an empty directory. Leftovers of an interrupted create are ignored.
-func (d *Dir) create(c config.Config) (Identity, error) {
-	if err := checkEmpty(d.Path); err != nil {
-		return Identity{}, err
-	}
-	id := Identity{
-		Format:   dataformat.Current,
-		Cluster:  c.Cluster,
-		Node:     c.ID,
-		Members:  c.Members(),
-		Shards:   cmp.Or(c.Shards, config.DefaultShards),
-		Replicas: cmp.Or(c.Replicas, config.DefaultReplicas),
-		Created:  time.Now().UTC(),
-	}
-	return id, Commit(d.Path, id)
 }
 
 // LockEmpty creates and locks the directory for a new node. It fails unless the directory is empty,

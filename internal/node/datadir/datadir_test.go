@@ -20,20 +20,26 @@ import (
 )
 
 func testConfig(t *testing.T) config.Config {
-	t.Helper()
-	c := config.Config{
-		Cluster: "test", ID: 2, Listen: "127.0.0.1:1", Data: filepath.Join(t.TempDir(), "data"),
-		Peers: map[string]string{"1": "127.0.0.1:2", "3": "127.0.0.1:3"},
-	}.WithDefaults()
-	if err := c.Validate(); err != nil {
-		t.Fatal(err)
+	return config.Config{Cluster: "test", ID: 2, Data: filepath.Join(t.TempDir(), "data")}.WithDefaults()
+}
+
+// openOrCreate opens a data directory as a standalone node does.
+func openOrCreate(c config.Config) (*Dir, error) {
+	if !IsDataDir(c.Data) {
+		lock, err := LockEmpty(c.Data)
+		if err != nil {
+			return nil, err
+		}
+		if err := errors.Join(Commit(c.Data, NewIdentity(c)), lock.Release()); err != nil {
+			return nil, err
+		}
 	}
-	return c
+	return Open(c)
 }
 
 func mustOpen(t *testing.T, c config.Config) *Dir {
 	t.Helper()
-	d, err := Open(c)
+	d, err := openOrCreate(c)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -71,18 +77,15 @@ func TestIncarnationGrows(t *testing.T) {
 	}
 }
 
-// ND2: a different node, cluster, member set or shard count is rejected with a reason and a hint.
+// ND2: a different node, cluster, address or shard count is rejected with a reason and a hint.
 func TestDataDirIdentityMismatch(t *testing.T) {
 	c := testConfig(t)
 	mustOpen(t, c).Close()
 	for name, change := range map[string]func(c *config.Config){
 		`belongs to cluster "test"`: func(c *config.Config) { c.Cluster = "other" },
-		`belongs to node 2`: func(c *config.Config) {
-			c.ID = 1
-			c.Peers = map[string]string{"2": "h:1", "3": "h:2"}
-		},
-		`the configuration names the nodes 2, 3`: func(c *config.Config) { c.Peers = map[string]string{"3": "h:2"} },
-		`was made with 128 shards`:               func(c *config.Config) { c.Shards = 5 },
+		`belongs to node 2`:         func(c *config.Config) { c.ID = 1 },
+		`is standalone`:             func(c *config.Config) { c.Listen = "h:1" },
+		`was made with 128 shards`:  func(c *config.Config) { c.Shards = 5 },
 	} {
 		other := c
 		change(&other)
@@ -126,7 +129,7 @@ func TestDamagedDataDir(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(cfg.Data, c.file), []byte(c.text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		d, err := Open(cfg)
+		d, err := openOrCreate(cfg)
 		if errs.KindOf(err) != c.kind || (err != nil && hint.Of(err) == "") {
 			t.Errorf("%s: got %v (%v), hint %q", name, err, errs.KindOf(err), hint.Of(err))
 		}

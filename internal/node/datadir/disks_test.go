@@ -32,7 +32,7 @@ import (
 
 // openShelf returns the disks of a node that has two besides its data directory, and a replica of group 1 on disk 1.
 func openShelf(t *testing.T) *Disks {
-	d, err := Open(config.Config{Cluster: "test", ID: 1, Data: t.TempDir(), Shards: 1})
+	d, err := openOrCreate(config.Config{Cluster: "test", ID: 1, Data: t.TempDir(), Shards: 1})
 	must(t, err)
 	t.Cleanup(func() { _ = d.Close() }) // some tests have closed it
 	s, err := d.OpenDisks(t.Context(), slog.New(slog.DiscardHandler))

@@ -34,7 +34,7 @@
 // A copy of a replica that the file disks does not name is a leftover. It remains from a move, or was on a
 // disk that has returned after the replica was rebuilt elsewhere.
 //
-// A state transfer adds temporary directories (transfer.go). In a dynamic cluster there are also:
+// A state transfer adds temporary directories (transfer.go). Unless the node is standalone, there are also:
 //
 //	keys/         certificates and keys of the node and the CA
 //	roster        each node's admission time, the last configuration, and pending moves
@@ -46,8 +46,8 @@
 //
 // # Invariants
 //
-//	ND2  A data directory is used by one process at a time, and only for the node, cluster and
-//	     member set that it was created for.
+//	ND2  A data directory is used by one process at a time, and only for the node and the cluster
+//	     that it was created for.
 //	ND3  Each start has a higher incarnation than all earlier ones, durable before the first
 //	     message. This holds even after the loss of the data directory, unless the clock went back.
 //	ND10 A leftover never runs with its view state. It is deleted only when the node's replica has been

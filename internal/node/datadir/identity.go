@@ -2,11 +2,11 @@ package datadir
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"time"
 
@@ -28,17 +28,28 @@ type Identity struct {
 	Format   int          `toml:"format"`
 	Cluster  string       `toml:"cluster"`
 	Node     ids.NodeID   `toml:"node"`
-	Members  []ids.NodeID `toml:"members"`
+	Members  []ids.NodeID `toml:"members"` // when the directory was created
 	Shards   int          `toml:"shards"`
 	Replicas int          `toml:"replicas"`
 	Created  time.Time    `toml:"created"`
-	Founder  bool         `toml:"founder,omitempty"` // see Found
 
-	// The remaining fields are set only in a dynamic cluster, where Members is the configuration at
-	// the time the directory was created.
+	// The remaining fields are empty for a standalone node.
 	Authority string            `toml:"authority,omitempty"` // see identity.Authority.Origin
 	Addresses map[string]string `toml:"addresses,omitempty"` // addresses of Members
 	Insecure  bool              `toml:"insecure,omitempty"`  // links are not encrypted
+}
+
+// NewIdentity returns the identity of a new standalone node.
+func NewIdentity(c config.Config) Identity {
+	return Identity{
+		Format:   dataformat.Current,
+		Cluster:  c.Cluster,
+		Node:     c.ID,
+		Members:  []ids.NodeID{c.ID},
+		Shards:   cmp.Or(c.Shards, config.DefaultShards),
+		Replicas: cmp.Or(c.Replicas, config.DefaultReplicas),
+		Created:  time.Now().UTC(),
+	}
 }
 
 // Nodes returns the cluster configuration at the time the directory was created.
@@ -50,38 +61,9 @@ func (id Identity) Nodes() []identity.Peer {
 	return nodes
 }
 
-// Standalone reports whether the directory is that of node 1 without peers or keys, as dfs up creates it.
-func (id Identity) Standalone() bool {
-	return id.Authority == "" && slices.Equal(id.Members, []ids.NodeID{1})
-}
-
-// Joins reports whether the node must not start a new cluster, even if all of its peers are empty.
-func (id Identity) Joins() bool { return id.Authority == "" && len(id.Members) > 1 && !id.Founder }
-
-// Found creates c.Data if necessary, and allows its node to start a new cluster with the peers of c,
-// once all of them are up and empty. Otherwise they wait, because their disks may just be missing.
-// c must be valid. Found fails with errs.Invalid unless the node has the lowest ID, and with
-// errs.Exists if it is part of a cluster already.
-func Found(c config.Config) (err error) {
-	if first := c.Members()[0]; first != c.ID { // it leads the first view change
-		err := errs.New(errs.Invalid, "only the node with the lowest ID creates a cluster")
-		return hint.Add(err, "run this on node %d, and just start the others", first)
-	}
-	d, err := Open(c)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, d.Close()) }()
-	state, _, err := d.loadView()
-	if err == nil && (state.View.ID > 0 || d.Identity.Authority != "") {
-		err := errs.New(errs.Exists, "node %d is part of cluster %q already", c.ID, c.Cluster)
-		return hint.Add(err, "start it without --create")
-	}
-	if d.Identity.Founder = true; err == nil {
-		err = writeIdentity(d.Path, d.Identity)
-	}
-	return err
-}
+// Standalone reports whether the node has no address, as dfs up creates it. A standalone node accepts
+// no connections, so it has no keys.
+func (id Identity) Standalone() bool { return id.Authority == "" }
 
 // writeIdentity atomically writes the identity file.
 func writeIdentity(dir string, id Identity) error {
@@ -134,10 +116,14 @@ func otherFormat(dir string, format int) error {
 // Check fails if the configuration contradicts the identity (ND2).
 func (id Identity) Check(c config.Config) error {
 	switch {
-	case id.Authority != "" && c.Listen == "":
+	case !id.Standalone() && c.Listen == "":
 		err := errs.New(errs.Invalid, "data directory %s belongs to node %d of cluster %q, which needs an address to listen on",
 			c.Data, id.Node, id.Cluster)
 		return hint.Add(err, "start it with: %s", systemd.Local.Start(c.Data))
+	case id.Standalone() && c.Listen != "":
+		err := errs.New(errs.Invalid, "the node in %s is standalone, and has no certificate with which to listen", c.Data)
+		return hint.Add(err, "make it the first node of a cluster: dfs init --data %s --listen %s",
+			hint.Quote(c.Data), hint.Quote(c.Listen))
 	case id.Cluster != c.Cluster:
 		err := errs.New(errs.Invalid, "data directory %s belongs to cluster %q, the configuration says %q",
 			c.Data, id.Cluster, c.Cluster)
@@ -150,17 +136,9 @@ func (id Identity) Check(c config.Config) error {
 	case id.Insecure && !c.Insecure:
 		err := errs.New(errs.Invalid, "cluster %q was created with unencrypted links", id.Cluster)
 		return hint.Add(err, "insecure = true   (or --insecure), if the network is trusted")
-	case id.Authority != "" && c.Insecure && !id.Insecure:
+	case !id.Standalone() && c.Insecure && !id.Insecure:
 		err := errs.New(errs.Invalid, "the links of cluster %q are encrypted: a single node cannot opt out", id.Cluster)
 		return hint.Add(err, "remove insecure; to create a cluster without encryption: dfs init --insecure")
-	case id.Authority != "" && len(c.Peers) > 0:
-		err := errs.New(errs.Invalid, "cluster %q does not use the peers setting: nodes are added with dfs join",
-			id.Cluster)
-		return hint.Add(err, "remove peers; to list the nodes: dfs status")
-	case id.Authority == "" && !slices.Equal(id.Members, c.Members()):
-		err := errs.New(errs.Invalid, "data directory %s belongs to a cluster of %s, the configuration names %s",
-			c.Data, ids.Names(id.Members), ids.Names(c.Members()))
-		return hint.Add(err, "list exactly these nodes in peers")
 	case c.Shards != 0 && id.Shards != c.Shards:
 		err := errs.New(errs.Invalid, "data directory %s was made with %d shards, the configuration says %d",
 			c.Data, id.Shards, c.Shards)

@@ -17,7 +17,7 @@ import (
 	"dfs/internal/leaf/hint"
 )
 
-// The key directory (mode 0700) and its files. It exists only in dynamic clusters.
+// The key directory (mode 0700) and its files. A standalone node has none.
 const (
 	keysName         = "keys"
 	authorityCrtName = "authority.crt"

@@ -34,7 +34,6 @@ type Recovered struct {
 	Node      ids.NodeID
 	Lost      []ids.NodeID
 	Remaining []ids.NodeID // the new configuration
-	Static    bool         // the operator must update the peers setting
 	Stale     []ids.Group  // groups that have lost all up-to-date replicas, and with them recent changes
 	Quorum    bool         // the configuration is unchanged until the node has started, and removes Lost
 	// Replicas are this node's replicas of the groups that have lost some. A node that was down does not
@@ -53,8 +52,8 @@ type RecoveredReplica struct {
 // Recover removes permanently lost nodes from the cluster of a stopped node. A replica that is out of
 // date then takes over if only those nodes were up to date (package arbiter).
 //
-// If the remaining nodes are a quorum, Recover leaves the removal to them: see Dir.Forced. Otherwise,
-// and in a static cluster, it changes the node's view state by force. It fails with errs.Invalid if
+// If the remaining nodes are a quorum, Recover leaves the removal to them: see Dir.Forced. Otherwise
+// it changes the node's view state by force. It fails with errs.Invalid if
 // there is nothing to do, or if the cluster would continue without any replica of a shard. It fails with
 // errs.Corrupt if this node has the last replica of a shard, and has lost its log.
 //
@@ -91,9 +90,9 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	if err := i.withIndex(func(x *index.Index) { layout, records = readLayout(x) }); err != nil {
 		return r, err
 	}
-	r = Recovered{Node: i.id.Node, Lost: lost, Static: i.id.Authority == ""}
+	r = Recovered{Node: i.id.Node, Lost: lost}
 	r.Remaining = without(v.NodeIDs(), lost)
-	r.Quorum = len(r.Remaining) >= v.Quorum() && !r.Static && len(begun) == 0 // a static cluster removes no nodes
+	r.Quorum = len(r.Remaining) >= v.Quorum() && len(begun) == 0
 	if r.Replicas, err = i.affectedReplicas(r, layout, records); err != nil {
 		return r, err
 	}
@@ -129,12 +128,6 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	}
 	last, _ := i.vlog.Last()
 	state = RecoveredView(state, lost, last)
-	if r.Static { // reject the lost nodes; done first because it is idempotent
-		i.id.Members = r.Remaining
-		if err := writeIdentity(data, i.id); err != nil {
-			return r, err
-		}
-	}
 	if err := file.Save(state); err != nil {
 		return r, err
 	}

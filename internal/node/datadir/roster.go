@@ -27,10 +27,9 @@ const rosterName = "roster"
 // Roster is this node's record of the configured nodes and their addresses. It also remembers
 // admission times, to reject the certificates of replaced nodes.
 type Roster struct {
-	self      ids.NodeID
-	overrides map[ids.NodeID]string // addresses from Config.Peers, which take precedence
-	path      string
-	kept      *keptFiles // nil unless the node runs
+	self ids.NodeID
+	path string
+	kept *keptFiles // nil unless the node runs
 
 	saving sync.Mutex // serializes writes of the file; acquired before mu
 
@@ -50,8 +49,8 @@ type rosterFile struct {
 }
 
 // LoadRoster loads the roster file. nodes is the configuration to use if the file has none.
-func LoadRoster(data string, self ids.NodeID, nodes []identity.Peer, fixed map[ids.NodeID]string) (*Roster, error) {
-	r := &Roster{self: self, overrides: fixed, path: filepath.Join(data, rosterName)}
+func LoadRoster(data string, self ids.NodeID, nodes []identity.Peer) (*Roster, error) {
+	r := &Roster{self: self, path: filepath.Join(data, rosterName)}
 	text, err := os.ReadFile(r.path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, errs.Wrap(errs.IO, err, "read the roster")
@@ -75,8 +74,8 @@ func LoadRoster(data string, self ids.NodeID, nodes []identity.Peer, fixed map[i
 }
 
 // LoadRoster loads the roster of a node that starts, whose file Storage.CheckFiles then covers.
-func (d *Dir) LoadRoster(fixed map[ids.NodeID]string) (*Roster, error) {
-	r, err := LoadRoster(d.Path, d.Identity.Node, d.Identity.Nodes(), fixed)
+func (d *Dir) LoadRoster() (*Roster, error) {
+	r, err := LoadRoster(d.Path, d.Identity.Node, d.Identity.Nodes())
 	if err == nil {
 		r.kept = d.kept
 	}
@@ -85,7 +84,7 @@ func (d *Dir) LoadRoster(fixed map[ids.NodeID]string) (*Roster, error) {
 
 // DropDamagedRoster removes a damaged roster file if the view state can supply the configuration.
 func (d *Dir) DropDamagedRoster(log *slog.Logger) error {
-	_, damage := LoadRoster(d.Path, d.Identity.Node, nil, nil)
+	_, damage := LoadRoster(d.Path, d.Identity.Node, nil)
 	if !errors.Is(damage, errs.Corrupt) {
 		return nil
 	}
@@ -98,7 +97,7 @@ func (d *Dir) DropDamagedRoster(log *slog.Logger) error {
 
 // StoredRoster returns the roster of a stopped node, with the latest configuration on its disk.
 func StoredRoster(data string, id Identity) (*Roster, error) {
-	r, err := LoadRoster(data, id.Node, id.Nodes(), nil)
+	r, err := LoadRoster(data, id.Node, id.Nodes())
 	if err != nil {
 		return nil, err
 	}
@@ -119,7 +118,7 @@ func (r *Roster) Adopt(nodes []views.Peer) {
 
 // Set replaces the configuration.
 func (r *Roster) Set(nodes []identity.Peer) {
-	nodes = WithAddresses(nodes, r.overrides)
+	nodes = slices.Clone(nodes)
 	slices.SortFunc(nodes, func(a, b identity.Peer) int { return int(int64(a.Node) - int64(b.Node)) })
 	r.mu.Lock()
 	defer r.mu.Unlock()

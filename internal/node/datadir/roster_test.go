@@ -18,18 +18,17 @@ func TestRoster(t *testing.T) {
 	dir := t.TempDir()
 	open := func() *Roster {
 		t.Helper()
-		r, err := LoadRoster(dir, 1, []identity.Peer{{Node: 2, Addr: "b"}, {Node: 1, Addr: "a"}},
-			map[ids.NodeID]string{2: "moved"})
+		r, err := LoadRoster(dir, 1, []identity.Peer{{Node: 2, Addr: "b"}, {Node: 1, Addr: "a"}})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return r
 	}
 	r := open()
-	if want := []identity.Peer{{Node: 1, Addr: "a"}, {Node: 2, Addr: "moved"}}; !reflect.DeepEqual(r.All(), want) {
+	if want := []identity.Peer{{Node: 1, Addr: "a"}, {Node: 2, Addr: "b"}}; !reflect.DeepEqual(r.All(), want) {
 		t.Errorf("nodes %v", r.All())
 	}
-	if others := r.Others(); !reflect.DeepEqual(others, map[ids.NodeID]string{2: "moved"}) {
+	if others := r.Others(); !reflect.DeepEqual(others, map[ids.NodeID]string{2: "b"}) {
 		t.Errorf("others %v", others)
 	}
 	if err := r.Accept(identity.Name{Cluster: "c", Node: 2, AdmittedAt: 200}); err != nil {
@@ -47,7 +46,7 @@ func TestRoster(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, rosterName), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := LoadRoster(dir, 1, nil, nil); errs.KindOf(err) != errs.Corrupt {
+	if _, err := LoadRoster(dir, 1, nil); errs.KindOf(err) != errs.Corrupt {
 		t.Errorf("damaged: %v", err)
 	}
 }
@@ -57,7 +56,7 @@ func TestRosterPersistsNodes(t *testing.T) {
 	dir, first := t.TempDir(), []identity.Peer{{Node: 1, Addr: "a:1"}}
 	now := append(slices.Clone(first), identity.Peer{Node: 2, Addr: "b:1"})
 	for _, want := range [][]identity.Peer{first, now, now} {
-		r, err := LoadRoster(dir, 1, first, nil)
+		r, err := LoadRoster(dir, 1, first)
 		if err != nil || !slices.Equal(r.All(), want) {
 			t.Fatalf("got %v, %v; want %v", r.All(), err, want)
 		}

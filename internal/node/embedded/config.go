@@ -109,22 +109,18 @@ func (c *Config) load() (_ config.Config, restart bool, _ error) {
 	if err := c.check(&id); err != nil {
 		return config.Config{}, false, err
 	}
-	stored, err := datadir.LoadConfig("", c.Dir, func(stored *config.Config) error {
+	stored, err := datadir.LoadConfig("", c.Dir, func(stored *config.Config) {
 		stored.Cluster, stored.ID = cmp.Or(stored.Cluster, id.Cluster), cmp.Or(stored.ID, id.Node)
 		c.override(stored)
-		return nil
 	})
 	return stored, stored.Listen != "", err
 }
 
 // check fails if c asks for another cluster than the one that the directory belongs to.
 func (c *Config) check(id *datadir.Identity) error {
-	if id.Authority == "" && len(id.Members) == 1 && (c.Listen != "" || c.Token != "") {
+	if id.Standalone() && (c.Listen != "" || c.Token != "") {
 		return errs.New(errs.Invalid, "the node in %s was created without Config.Listen, and cannot join "+
 			"a cluster; to make it the first node of one, set Config.Create once", c.Dir)
-	}
-	if id.Authority == "" && len(c.Peers) > 0 {
-		return errs.New(errs.Invalid, "%s belongs to a static cluster, which cannot use Config.Peers", c.Dir)
 	}
 	if c.Token == "" && c.Cluster != "" && c.Cluster != id.Cluster {
 		return errs.New(errs.Invalid, "%s belongs to the cluster %q, and Config.Cluster is %q", c.Dir, id.Cluster, c.Cluster)

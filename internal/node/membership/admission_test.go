@@ -193,7 +193,7 @@ func (d *joinServer) restart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := datadir.LoadRoster(c.Data, 1, d.cluster.nodes, nil)
+	r, err := datadir.LoadRoster(c.Data, 1, d.cluster.nodes)
 	if err != nil {
 		t.Fatal(err)
 	}

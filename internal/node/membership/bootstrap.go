@@ -1,7 +1,6 @@
 package membership
 
 import (
-	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/rand"
@@ -11,7 +10,6 @@ import (
 	"time"
 
 	"dfs/internal/identity"
-	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
@@ -54,6 +52,17 @@ func Init(c config.Config) (*Created, error) {
 	return found(c, standalone)
 }
 
+// InitStandalone creates the data directory of a standalone node. c must be valid and have its
+// defaults. InitStandalone fails with errs.Exists if c.Data is a data directory already.
+func InitStandalone(c config.Config) error {
+	lock, err := datadir.LockEmpty(c.Data)
+	if err != nil {
+		return err
+	}
+	defer lock.Release()
+	return datadir.WithDiskHint(datadir.Commit(c.Data, datadir.NewIdentity(c)), c.Data)
+}
+
 // found creates an authority and its first node, in a directory that the caller has locked. standalone is the identity
 // that the directory has, or nil.
 func found(c config.Config, standalone *datadir.Identity) (*Created, error) {
@@ -80,7 +89,7 @@ func found(c config.Config, standalone *datadir.Identity) (*Created, error) {
 	if err := datadir.SaveCertificate(c.Data, cert.Raw); err != nil {
 		return nil, datadir.WithDiskHint(err, c.Data)
 	}
-	id := n.identity(cmp.Or(c.Shards, config.DefaultShards), cmp.Or(c.Replicas, config.DefaultReplicas))
+	id := n.identity()
 	if n.KeptFiles = standalone != nil; n.KeptFiles {
 		id.Shards, id.Created = standalone.Shards, standalone.Created
 	}
@@ -140,7 +149,9 @@ func Rejoin(ctx context.Context, text string, c config.Config, m *datadir.Manife
 		return nil, datadir.WithDiskHint(err, c.Data)
 	}
 	n := &Created{Config: c, Authority: token.Authority, Nodes: resp.Nodes}
-	id := n.identity(resp.Shards, resp.Replicas)
+	id := n.identity()
+	id.Shards = resp.Shards
+	id.Replicas = resp.Replicas
 	id.Authority = authority.Origin()
 	return n, datadir.WithDiskHint(n.finish(id), c.Data)
 }
@@ -178,19 +189,12 @@ func (n *Created) finish(id datadir.Identity) error {
 	return datadir.Commit(n.Config.Data, id)
 }
 
-func (n *Created) identity(dataShards, replicas int) datadir.Identity {
-	c := n.Config
-	id := datadir.Identity{
-		Format:    dataformat.Current,
-		Cluster:   c.Cluster,
-		Node:      c.ID,
-		Shards:    dataShards,
-		Replicas:  replicas,
-		Created:   time.Now().UTC(),
-		Authority: n.Authority.String(),
-		Addresses: map[string]string{},
-		Insecure:  c.Insecure,
-	}
+func (n *Created) identity() datadir.Identity {
+	id := datadir.NewIdentity(n.Config)
+	id.Authority = n.Authority.String()
+	id.Insecure = n.Config.Insecure
+	id.Members = nil
+	id.Addresses = map[string]string{}
 	for _, p := range n.Nodes {
 		id.Members = append(id.Members, p.Node)
 		id.Addresses[strconv.Itoa(int(p.Node))] = p.Addr

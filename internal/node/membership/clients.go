@@ -10,8 +10,6 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/identity"
-	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/config"
 )
@@ -19,7 +17,8 @@ import (
 // A ClientServer serves client mounts and keeps the list of tokens; see package clients.
 type ClientServer interface {
 	// Greet reads the handshake of a client connection and returns the function that serves it.
-	Greet(nc net.Conn) (serve func(context.Context))
+	// key is the key that the client has proved to possess.
+	Greet(nc net.Conn, key ed25519.PublicKey) (serve func(context.Context))
 	// UseJoinToken fails if a join token was revoked.
 	UseJoinToken(ctx context.Context, t identity.Token, key ed25519.PublicKey) error
 	// Behind lists the clients that have not connected under the present authority yet.
@@ -29,16 +28,16 @@ type ClientServer interface {
 // ServeClients passes client connections and join tokens to s. Call it before Connect.
 func (m *Manager) ServeClients(s ClientServer) {
 	m.clients = s
-	if m.admission != nil {
+	if !m.standalone() {
 		m.admission.useToken = func(ctx context.Context, t identity.Token, key ed25519.PublicKey) error {
 			return m.WrapTimeout(ctx, s.UseJoinToken(ctx, t, key))
 		}
 	}
 }
 
-// Trust returns what clients must know about the cluster's keys. It is zero in a static cluster.
+// Trust returns what clients must know about the cluster's keys. It is zero on a standalone node.
 func (m *Manager) Trust() identity.Trust {
-	if m.keys == nil {
+	if m.standalone() {
 		return identity.Trust{}
 	}
 	return m.keys.Keeper.Trust()
@@ -56,11 +55,10 @@ func (m *Manager) Nodes() []identity.Peer {
 
 // NewClientToken returns a token for a client or an issuer. It is not valid until it has been recorded.
 func (m *Manager) NewClientToken(lifetime time.Duration, issuer bool) (identity.Token, error) {
-	if m.cfg.Listen == "" {
-		err := errs.New(errs.NotSupported, "this node is standalone and accepts no connections")
-		return identity.Token{}, hint.Add(err, "to create a cluster that clients can mount: dfs init --help")
+	if m.standalone() {
+		return identity.Token{}, errStandalone(m.cfg)
 	}
-	if m.keys != nil && m.keys.Ring().Next != nil {
+	if m.keys.Ring().Next != nil {
 		return identity.Token{}, identity.ErrRotating
 	}
 	isRunning := func(id ids.NodeID) bool { return id == m.cfg.ID || m.links.connected(id) }

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
+	"dfs/internal/node/config"
 )
 
 // DefaultLifetime is the default validity period of a join token.
@@ -20,8 +21,8 @@ const DefaultLifetime = time.Hour
 
 // CreateToken handles control.CreateToken.
 func (m *Manager) CreateToken(req control.TokenRequest) (string, error) {
-	if m.admission == nil {
-		return "", m.errStatic()
+	if m.standalone() {
+		return "", errStandalone(m.cfg)
 	}
 	if req.Replace != 0 {
 		if err := m.CheckReplacement(req.Replace); err != nil {
@@ -41,27 +42,17 @@ func (m *Manager) CreateToken(req control.TokenRequest) (string, error) {
 
 // CheckReplacement fails unless CreateToken would make a token that replaces node.
 func (m *Manager) CheckReplacement(node ids.NodeID) error {
-	if m.admission == nil {
-		return m.errStatic()
+	if m.standalone() {
+		return errStandalone(m.cfg)
 	}
 	return m.checkDown(node, "stop it, or wait until it is gone")
 }
 
-// errStatic is the error for a request that needs a certificate authority, on a node without one.
-func (m *Manager) errStatic() error {
-	if !m.data.Identity.Standalone() || m.cfg.Listen != "" {
-		return errStaticCluster(m.cfg.Cluster)
-	}
+// errStandalone is the error of a standalone node for a request that concerns other nodes or clients.
+func errStandalone(c config.Config) error {
 	return hint.Add(errs.New(errs.NotSupported, "this node is standalone, and has no address for other nodes or clients"),
 		"stop it, and make it the first node of a cluster: dfs init --data %s --listen HOST:PORT --mount %s",
-		hint.Quote(m.cfg.Data), hint.Quote(cmp.Or(m.cfg.Mount, "DIR")))
-}
-
-// errStaticCluster is the error for a membership change in a static cluster.
-func errStaticCluster(cluster string) error {
-	err := errs.New(errs.NotSupported, "cluster %q is static: its nodes are listed in their configuration files",
-		cluster)
-	return hint.Add(err, "to create a cluster that nodes can join: dfs init --help")
+		hint.Quote(c.Data), hint.Quote(cmp.Or(c.Mount, "DIR")))
 }
 
 // checkDown fails unless node is part of the cluster and disconnected. next is the hint to give if
@@ -87,8 +78,8 @@ func (m *Manager) CheckRemoval(node ids.NodeID, force bool, groups Groups) error
 
 // mayRemove makes the checks of a removal that need no view.
 func (m *Manager) mayRemove(node ids.NodeID, force bool, groups Groups) error {
-	if m.creds == nil {
-		return m.errStatic()
+	if m.standalone() {
+		return errStandalone(m.cfg)
 	}
 	if node == m.cfg.ID { // it would never learn the outcome
 		err := errs.New(errs.NotPermitted, "node %d cannot remove itself", node)
@@ -162,8 +153,8 @@ func (m *Manager) removeForced(ctx context.Context) {
 
 // CheckLeave fails if this node cannot leave at present, or should not unless force is set.
 func (m *Manager) CheckLeave(ctx context.Context, force bool, groups Groups) error {
-	if m.creds == nil {
-		return m.errStatic()
+	if m.standalone() {
+		return errStandalone(m.cfg)
 	}
 	if len(m.roster.All()) < 2 {
 		err := errs.New(errs.NotPermitted, "node %d is the last node of the cluster", m.cfg.ID)
@@ -199,8 +190,8 @@ func (m *Manager) CheckCanLeave(ctx context.Context) error {
 
 // MoveNode handles control.MoveNode.
 func (m *Manager) MoveNode(ctx context.Context, req control.MoveRequest) (control.MoveReply, error) {
-	if m.mover == nil {
-		return control.MoveReply{}, errStaticMove(m.cfg.Cluster)
+	if m.standalone() {
+		return control.MoveReply{}, errStandalone(m.cfg)
 	}
 	return m.mover.move(ctx, identity.Peer{Node: req.Node, Addr: req.Address})
 }

@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/api/clientlink"
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/identity"
@@ -40,9 +39,7 @@ func (m *Manager) Connect(listener net.Listener, events fabric.Events) (Network,
 	events.Up = func(p ids.NodeID) {
 		up(p)
 		m.wakePromoter()
-		if m.keys != nil {
-			m.keys.Wake()
-		}
+		m.keys.Wake()
 	}
 	cfg := tcp.Config{
 		Self: m.cfg.ID, Peers: m.peers, Listener: listener, Events: m.links.watch(events), Logger: m.log,
@@ -63,7 +60,7 @@ func (m *Manager) Connect(listener net.Listener, events fabric.Events) (Network,
 
 // hello returns this node's handshake message, with the current time.
 func (m *Manager) hello() hello {
-	h := hello{
+	return hello{
 		Format:      dataformat.Current,
 		Cluster:     m.cfg.Cluster,
 		Shards:      m.data.Shards,
@@ -75,10 +72,6 @@ func (m *Manager) hello() hello {
 		Landmark:    m.engine.Landmark(),
 		Serving:     m.engine.Serving(),
 	}
-	if h.Authority == "" {
-		h.Members = m.data.Identity.Members
-	}
-	return h
 }
 
 // checkHello accepts or rejects a peer's handshake message, and records the outcome.
@@ -107,18 +100,8 @@ func (m *Manager) checkHello(peer ids.NodeID, b []byte) error {
 	return err
 }
 
-// secure configures TLS and the handlers for clients and for join and membership requests. A static
-// cluster has no TLS, and serves only clients.
+// secure configures TLS and the handlers for clients and for join and membership requests.
 func (m *Manager) secure(cfg *tcp.Config) {
-	if m.creds == nil {
-		cfg.Divert = func(nc net.Conn) func(context.Context) {
-			if m.clients == nil || !startsWith(nc, byte(clientlink.KindHello)) {
-				return nil
-			}
-			return m.clients.Greet(nc)
-		}
-		return
-	}
 	m.creds.Accept = m.keys.accept
 	cfg.Divert = func(nc net.Conn) func(context.Context) {
 		switch {
@@ -130,7 +113,7 @@ func (m *Manager) secure(cfg *tcp.Config) {
 		case identity.IsSecretConn(nc):
 			return func(ctx context.Context) { m.serveIntroduction(ctx, nc) }
 		case identity.IsClientConn(nc) && m.clients != nil:
-			return m.clients.Greet(nc)
+			return m.clients.Greet(nc, identity.ClientKey(nc))
 		case identity.IsMembershipConn(nc):
 			return func(ctx context.Context) { m.admission.serveMembershipConn(ctx, nc) }
 		}

@@ -23,7 +23,7 @@ func TestDiagnoseLinks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := datadir.LoadRoster(c.Data, c.ID, made.Nodes, nil)
+	r, err := datadir.LoadRoster(c.Data, c.ID, made.Nodes)
 	if err != nil {
 		t.Fatal(err)
 	}

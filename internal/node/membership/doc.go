@@ -1,10 +1,12 @@
 // Package membership connects a node to its peers, and adds, removes and moves nodes. It decides
 // which configuration to propose; package views reaches agreement on it.
 //
-// A static cluster (dfs dev, tests) lists its nodes in their configuration files. Its links are
-// unencrypted, and restricted to one machine unless "insecure" is set. A dynamic cluster is created
-// by Init and has a certificate authority (package identity). Its nodes are added and removed by
-// view changes: the newest view lists the nodes and their addresses.
+// Init founds every cluster, with one node and a certificate authority (package identity), and Join
+// adds each further node. Nodes are added and removed by view changes: the newest view lists the
+// nodes and their addresses.
+//
+// A standalone node (dfs up) is a first node that has no address yet. It neither listens nor dials,
+// so it needs no keys, and cannot lose its files to a damaged key. Init gives it an address and keys.
 //
 // Joining has two steps. First, a claim in the registry (claims.go) consumes the token and assigns a node
 // ID. The joiner receives its certificate and becomes a learner ("expected" in the status): all

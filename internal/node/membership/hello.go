@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"dfs/internal/leaf/errs"
@@ -16,11 +15,10 @@ import (
 
 // hello is the handshake message with which two nodes check that they are compatible.
 type hello struct {
-	Format   int          `json:"format"`
-	Cluster  string       `json:"cluster"`
-	Members  []ids.NodeID `json:"members,omitempty"` // static clusters only
-	Shards   int          `json:"shards"`
-	Replicas int          `json:"replicas"`
+	Format   int    `json:"format"`
+	Cluster  string `json:"cluster"`
+	Shards   int    `json:"shards"`
+	Replicas int    `json:"replicas"`
 
 	Authority   string        `json:"authority,omitempty"` // see identity.Authority.Origin
 	Clock       hlc.Timestamp `json:"clock"`
@@ -58,9 +56,6 @@ func (ours hello) check(peer ids.NodeID, theirs hello, skew time.Duration) error
 		return errs.New(errs.Invalid, "node %d belongs to cluster %q, not to %q", peer, theirs.Cluster, ours.Cluster)
 	case theirs.Authority != ours.Authority:
 		return errs.New(errs.Invalid, "node %d belongs to another cluster named %q", peer, theirs.Cluster)
-	case !slices.Equal(theirs.Members, ours.Members):
-		return errs.New(errs.Invalid, "node %d is configured with %s, the others with %s",
-			peer, ids.Names(theirs.Members), ids.Names(ours.Members))
 	case theirs.Shards != ours.Shards:
 		return errs.New(errs.Invalid, "node %d has %d data shards, the others have %d",
 			peer, theirs.Shards, ours.Shards)

@@ -6,11 +6,10 @@ import (
 	"time"
 
 	"dfs/internal/leaf/hlc"
-	"dfs/internal/leaf/ids"
 )
 
 func sampleHello() hello {
-	return hello{Format: 1, Cluster: "c", Members: []ids.NodeID{1, 2}, Shards: 4, Clock: hlc.Timestamp(time.Hour)}
+	return hello{Format: 1, Cluster: "c", Shards: 4, Clock: hlc.Timestamp(time.Hour)}
 }
 
 // The handshake rejects incompatible peers with a reason.
@@ -19,7 +18,6 @@ func TestHelloCheck(t *testing.T) {
 		"":                          func(h *hello) { h.Clock += hlc.Timestamp(499 * time.Millisecond) },
 		"data format 2":             func(h *hello) { h.Format = 2 },
 		`belongs to cluster "d"`:    func(h *hello) { h.Cluster = "d" },
-		"with the nodes 1, 3":       func(h *hello) { h.Members = []ids.NodeID{1, 3} },
 		"has 2 replicas of data":    func(h *hello) { h.Replicas = 2 },
 		"has 5 data shards":         func(h *hello) { h.Shards = 5 },
 		`another cluster named "c"`: func(h *hello) { h.Authority = "00" },

@@ -80,8 +80,8 @@ func (a *admission) members() (all []ids.NodeID) {
 
 // RotateKeys handles control.RotateKeys. It returns when all nodes that run use the new authority.
 func (m *Manager) RotateKeys(ctx context.Context, absent []ids.NodeID) (*control.Keys, error) {
-	if m.keys == nil {
-		return nil, m.errStatic()
+	if m.standalone() {
+		return nil, errStandalone(m.cfg)
 	}
 	ctx, cancel := context.WithTimeout(ctx, rotationTimeout)
 	defer cancel()
@@ -123,8 +123,8 @@ func (k *keyKeeper) errUnfinished(target int) error {
 
 // TrustAuthority handles control.TrustAuthority.
 func (m *Manager) TrustAuthority(f identity.Fingerprint) error {
-	if m.keys == nil {
-		return m.errStatic()
+	if m.standalone() {
+		return errStandalone(m.cfg)
 	}
 	m.keys.Vouch(f)
 	ctx, cancel := context.WithTimeout(context.Background(), control.Timeout-time.Second)

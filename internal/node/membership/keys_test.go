@@ -34,7 +34,7 @@ func TestOpenLinksAfterRotation(t *testing.T) {
 		newCert, err4 := next.Issue(name, identity.PublicKey(key), now)
 		peerCert, err5 := next.Issue(d.creds.Name, identity.PublicKey(d.creds.Key()), now)
 		creds, err6 := identity.NewCredentials(old, oldCert.Raw, key, time.Now)
-		roster, err7 := datadir.LoadRoster(t.TempDir(), 2, d.cluster.all(), nil)
+		roster, err7 := datadir.LoadRoster(t.TempDir(), 2, d.cluster.all())
 		if err := errors.Join(err1, err2, err3, err4, err5, err6, err7); err != nil {
 			t.Fatal(err)
 		}
@@ -54,8 +54,9 @@ func TestOpenLinksAfterRotation(t *testing.T) {
 		serving.binding = func(ids.NodeID) []byte { _, binding := identity.PeerOf(theirs); return binding }
 		d.serving.Store(&serving)
 		network := &oneLink{conn: ours}
-		k := newKeyKeeper(&Manager{creds: creds, roster: roster, fab: network, log: slog.New(slog.DiscardHandler)},
-			datadir.KeyState{Ring: new(identity.Ring)})
+		m := &Manager{creds: creds, admission: d.admission, roster: roster, fab: network}
+		m.log = slog.New(slog.DiscardHandler)
+		k := newKeyKeeper(m, datadir.KeyState{Ring: new(identity.Ring)})
 		if !k.CheckLinks(t.Context()) {
 			t.Fatal("the link fails before the rotation")
 		}

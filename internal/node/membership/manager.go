@@ -41,7 +41,7 @@ type Manager struct {
 	roster     *datadir.Roster
 	links      *links
 
-	// These are nil in a static cluster.
+	// These are nil on a standalone node.
 	creds     *identity.Credentials
 	admission *admission
 	mover     *mover
@@ -74,7 +74,7 @@ func New(
 		cfg: cfg, data: data, log: log, clock: clock, background: background, roster: r, links: newLinks(r.Others),
 		promoteWake: make(chan struct{}, 1), removed: make(chan error, 1),
 	}
-	if data.Identity.Authority == "" {
+	if data.Identity.Standalone() {
 		return m, nil
 	}
 	keyState, err := data.LoadKeyState()
@@ -105,20 +105,23 @@ func New(
 	return m, nil
 }
 
+// standalone reports whether the node has no address, and therefore no keys and no peers.
+func (m *Manager) standalone() bool { return m.creds == nil }
+
 // Attach connects m to the replica of the root group, whose engine must not have started, and to the
 // client of its registry.
 func (m *Manager) Attach(root *group.Replica, client *registry.Client) {
 	m.engine = root.Engine
-	if m.admission != nil {
+	if !m.standalone() {
 		m.admission.registry = client
 		m.admission.applied = func() registry.Snapshot { return registry.Applied(root) }
 		m.engine.OnApply(m.onApply)
 	}
 }
 
-// Start starts the background loops of a dynamic cluster. They run until ctx ends.
+// Start starts the background loops. They run until ctx ends.
 func (m *Manager) Start(ctx context.Context) {
-	if m.admission == nil {
+	if m.standalone() {
 		return
 	}
 	m.background.Go(func() { m.promoteLoop(ctx) })
@@ -146,7 +149,7 @@ func (m *Manager) reportRemoval(err error) {
 func (m *Manager) OnView(v views.View) {
 	m.setConfiguration(v.Nodes)
 	m.leader.Store(v.Members[0].Node == m.cfg.ID)
-	if m.keys != nil {
+	if !m.standalone() {
 		m.keys.Wake()
 	}
 	m.wakePromoter()
@@ -180,7 +183,7 @@ func (m *Manager) reconfigure(ctx context.Context, change func([]identity.Peer) 
 func (m *Manager) WrapTimeout(ctx context.Context, err error) error {
 	if ctx.Err() != nil && errors.Is(err, errs.Interrupted) {
 		err := errs.New(errs.Unavailable, "timed out waiting for a quorum: %s", m.WaitReason())
-		if m.admission != nil && m.admission.formerCluster() != nil {
+		if !m.standalone() && m.admission.formerCluster() != nil {
 			return hint.Add(err, "the recovery from disks is unfinished, and the disks keep their data. "+
 				"Start the nodes that have joined, and try again. %s", control.StartOver)
 		}
@@ -216,10 +219,10 @@ func (m *Manager) OnConfigChanged(nodes []views.Peer) {
 // setConfiguration updates the roster and the links, and saves the roster in the background.
 func (m *Manager) setConfiguration(nodes []views.Peer) {
 	m.roster.Adopt(nodes)
-	m.connectPeers()
-	if m.creds == nil {
-		return // a static cluster is defined by its configuration files
+	if m.standalone() {
+		return
 	}
+	m.connectPeers()
 	m.background.Go(func() {
 		if err := m.roster.SaveNodes(); err != nil {
 			m.log.Error("failed to save the roster", "err", err)
@@ -230,10 +233,8 @@ func (m *Manager) setConfiguration(nodes []views.Peer) {
 // desiredPeers returns the addresses of the other configured nodes and the learners.
 func (m *Manager) desiredPeers() map[ids.NodeID]string {
 	want := m.roster.Others()
-	if m.admission != nil {
-		for _, p := range m.roster.WithMoves(m.admission.learners()) {
-			want[p.Node] = p.Addr
-		}
+	for _, p := range m.roster.WithMoves(m.admission.learners()) {
+		want[p.Node] = p.Addr
 	}
 	return want
 }

@@ -37,8 +37,8 @@ func Move(data string, node ids.NodeID, address string) (err error) {
 	if err != nil {
 		return datadir.WithDiskHint(err, data)
 	}
-	if id.Authority == "" {
-		return errStaticMove(id.Cluster)
+	if id.Standalone() {
+		return errStandalone(config.Config{Data: data})
 	}
 	if err := config.CheckDialable(address); err != nil {
 		return err
@@ -60,11 +60,6 @@ func Move(data string, node ids.NodeID, address string) (err error) {
 		return datadir.WithDiskHint(err, data)
 	}
 	return r.RestoreOwner()
-}
-
-func errStaticMove(cluster string) error {
-	return hint.Add(errStaticCluster(cluster),
-		"change listen and peers in the configuration of each node, and restart it")
 }
 
 // A mover changes the addresses of nodes on behalf of a running node.

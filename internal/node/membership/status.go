@@ -16,18 +16,13 @@ import (
 func (m *Manager) AddIdentity(st *control.Status) {
 	moves := m.roster.Moves()
 	for _, p := range datadir.WithAddresses(m.roster.All(), moves) {
-		if p.Node == m.cfg.ID && p.Addr == "" {
-			p.Addr = m.cfg.Advertised()
-		}
 		st.Nodes = append(st.Nodes, control.Node{
 			Node: p.Node, Address: p.Addr, MovePending: moves[p.Node] != "",
 			Connected: p.Node == m.cfg.ID || m.links.connected(p.Node),
 		})
 	}
-	if m.cfg.Listen != "" {
+	if !m.standalone() {
 		st.Links = control.LinksPlain
-	}
-	if m.creds != nil {
 		until := m.creds.Certificate().NotAfter
 		st.Certificate, st.Keys = &until, m.keys.status()
 		if !m.data.Identity.Insecure {
@@ -52,7 +47,7 @@ func (m *Manager) AddView(st *control.Status, engine *shards.Status) {
 		st.Nodes[i].Full = slices.Contains(engine.Full, st.Nodes[i].Node)
 	}
 	AddSlow(st, engine)
-	if m.admission != nil {
+	if !m.standalone() {
 		for _, p := range m.admission.learners() {
 			st.Nodes = append(st.Nodes, control.Node{
 				Node: p.Node, Address: p.Addr, Connected: m.links.connected(p.Node), Expected: true,
@@ -85,7 +80,7 @@ func AddSlow(st *control.Status, engine *shards.Status) {
 
 // WaitReason explains to the operator why the node is not serving.
 func (m *Manager) WaitReason() string {
-	if m.keys != nil && m.keys.Problem() != "" {
+	if !m.standalone() && m.keys.Problem() != "" {
 		return m.keys.Problem()
 	}
 	if trouble := m.links.problems(); trouble != "" {

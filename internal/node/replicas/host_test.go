@@ -75,8 +75,12 @@ func newCluster(t *testing.T, size ids.NodeID) *cluster {
 		for other, n := range c.nodes {
 			peers[other] = n.addr
 		}
+		cfg := config.Config{Cluster: "test", ID: id, Data: t.TempDir(), Shards: 1}
+		if err := datadir.Commit(cfg.Data, datadir.NewIdentity(cfg)); err != nil {
+			t.Fatal(err)
+		}
 		n := &node{
-			data: must(datadir.Open(config.Config{Cluster: "test", ID: id, Data: t.TempDir(), Shards: 1})),
+			data: must(datadir.Open(cfg)),
 			mux:  mux.New(id, 1, fabric.Events{}, fabric.Events{}), addr: listener.Addr().String(),
 		}
 		f := must(tcp.New(tcp.Config{Self: id, Peers: peers, Listener: listener, Events: n.mux.Events()}))
