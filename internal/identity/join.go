@@ -45,10 +45,10 @@ type JoinReply struct {
 
 // Peer is a configured node and its address (host:port).
 type Peer struct {
-	Node ids.NodeID `json:"node"`
-	Addr string     `json:"addr"`
+	Node ids.NodeID `json:"node" cbor:"1,keyasint,omitempty"`
+	Addr string     `json:"addr" cbor:"2,keyasint,omitempty"`
 	// Leaving is set while the node is being decommissioned and its data moves to other nodes.
-	Leaving bool `json:"leaving,omitempty"`
+	Leaving bool `json:"leaving,omitempty" cbor:"3,keyasint,omitempty"`
 }
 
 // NewJoinRequest builds the request for a node that has the given key and listens at address.

@@ -2,8 +2,6 @@ package node
 
 import (
 	"net"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -59,7 +57,7 @@ func TestClocksJump(t *testing.T) {
 	// The logs alone tell that the timestamps are ahead.
 	c.stop(all...)
 	for _, id := range all {
-		if err := os.Remove(filepath.Join(c.config[id].Data, "clock")); err != nil {
+		if err := removeNodeState(c.config[id].Data); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -314,20 +314,21 @@ func TestInterruptedRecover(t *testing.T) {
 	}
 
 	// Before the view state is saved, the landmarks still protect the node from a rollback of the others.
-	obstacle := filepath.Join(data, "recovered")
+	obstacle := filepath.Join(data, "node.state.tmp")
 	must(t, os.MkdirAll(filepath.Join(obstacle, "full"), 0o700))
 	err := recoverWithout(2)
 	if _, gone := os.Stat(filepath.Join(data, datadir.StoredName)); err == nil || gone != nil {
 		t.Errorf("the recovery returned %v, and the landmarks: %v", err, gone)
 	}
 	must(t, os.RemoveAll(obstacle))
-	marker := filepath.Join(data, "recovering")
-	begun, err := os.ReadFile(marker)
-	must(t, err)
-	must(t, recoverWithout(2))
 
-	// This is what a crash after the view state is saved leaves of a node that had halted.
-	must(t, os.WriteFile(marker, begun, 0o600))
+	// The next attempt fails after the view state is saved, on a node that had halted.
+	seen := filepath.Join(data, datadir.SeenName)
+	must(t, errors.Join(os.Remove(seen), os.MkdirAll(filepath.Join(seen, "full"), 0o700)))
+	if recoverWithout(2) == nil {
+		t.Fatal("the recovery has ignored landmarks that it cannot remove")
+	}
+	must(t, os.RemoveAll(seen))
 	must(t, datadir.Halt(data, errs.New(errs.RolledBack, "the cluster was rolled back")))
 	for name, err := range map[string]error{
 		"a start":          refusal(t, *c.config[1]),

@@ -112,9 +112,9 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	}
 	n.cleanup.push("journal", n.journal.Close)
 	n.log = n.log.With("node", n.cfg.ID)
-	stored, lost := n.data.LoadClock()
-	if lost != nil {
-		n.log.Warn("the state of the clock is lost; believing the system clock", "err", lost)
+	stored, err := n.data.LoadClock()
+	if err != nil {
+		return err
 	}
 	n.clock = clock.New(clock.Machine(n.opts.Clock), stored)
 	n.mount = &mountKeeper{cfg: n.cfg, mounter: n.opts.Mounter, previous: n.opts.UpgradeState, announce: n.announceMount}
@@ -173,9 +173,6 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 
 // openMembership loads the roster and the credentials, and recovers from a lost view state.
 func (n *instance) openMembership() (err error) {
-	if err := n.data.DropDamagedRoster(n.log); err != nil {
-		return err
-	}
 	n.roster, err = n.data.LoadRoster()
 	if err != nil {
 		return err

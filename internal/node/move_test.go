@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -169,7 +168,7 @@ func TestMoveAll(t *testing.T) {
 
 	c.stop(all...)
 	for _, id := range all { // the addresses are in the views now
-		if err := os.Remove(filepath.Join(c.config[id].Data, "roster")); err != nil {
+		if err := removeNodeState(c.config[id].Data); err != nil {
 			t.Fatal(err)
 		}
 	}

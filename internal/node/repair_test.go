@@ -119,7 +119,7 @@ func TestIndexRebuildWhileServing(t *testing.T) {
 }
 
 func incarnationOf(t *testing.T, replica string) string {
-	text, err := os.ReadFile(filepath.Join(replica, "incarnation"))
+	text, err := os.ReadFile(filepath.Join(replica, "replica.state"))
 	must(t, err)
 	return string(text)
 }

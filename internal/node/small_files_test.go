@@ -30,7 +30,7 @@ func TestFlipsInSmallFiles(t *testing.T) {
 	defer d.Close()
 	floor, _, err := d.OpenFloor()
 	must(t, err)
-	roster, err := datadir.LoadRoster(d.Path, 1, made.Nodes)
+	roster, err := d.LoadRoster()
 	must(t, err)
 	disks, err := d.OpenDisks(t.Context(), slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -42,8 +42,7 @@ func TestFlipsInSmallFiles(t *testing.T) {
 		d.SaveClock(clock.State{Last: 7, Doubtful: []clock.Period{{From: 1, Until: 2}}}),
 		roster.Accept(identity.Name{Cluster: made.Config.Cluster, Node: 2, AdmittedAt: 5}),
 		g.Adopt(5, func(s views.PersistentState) views.PersistentState { return s }),
-		g.SetRewind(5, 1), // what a damaged file counts as: a rewind from the beginning
-		os.WriteFile(filepath.Join(d.Path, "forced"), readFile(t, filepath.Join(g.Path, "epoch")), 0o600),
+		g.SetRewind(5, 9),
 	))
 	keys := func() (any, error) {
 		c, err := datadir.LoadCredentials(d.Path, time.Now)
@@ -55,24 +54,19 @@ func TestFlipsInSmallFiles(t *testing.T) {
 	state := func() (any, error) { return g.State() }
 	for name, read := range map[string]func() (any, error){
 		"identity": func() (any, error) { return datadir.ReadIdentity(d.Path) },
-		"clock":    func() (any, error) { return d.LoadClock() },
 		"floor": func() (any, error) {
 			f, at, err := d.OpenFloor()
 			return at, errors.Join(err, f.Close())
 		},
-		"roster": func() (any, error) {
+		"node.state": func() (any, error) {
 			r, err := datadir.LoadRoster(d.Path, 1, nil)
 			if err != nil {
 				return nil, err
 			}
-			return r.All(), nil
+			return r.Knows(2), nil
 		},
 		"keys/authority.crt": keys, "keys/authority.key": keys, "keys/node.crt": keys, "keys/node.key": keys,
-		"forced": func() (any, error) { return d.Forced() }, "groups/1/rewind": state,
-		"groups/1/epoch": func() (any, error) {
-			s, err := g.State()
-			return s.Epoch == 5 || s.Epoch == 0, err // without one, the replica joins like a new one
-		},
+		"groups/1/replica.state": state,
 	} {
 		path := filepath.Join(d.Path, name)
 		intact := readFile(t, path)
@@ -100,4 +94,10 @@ func readFile(t *testing.T, path string) []byte {
 	b, err := os.ReadFile(path)
 	must(t, err)
 	return b
+}
+
+// removeNodeState makes a stopped node forget its roster and its clock.
+func removeNodeState(data string) error {
+	path := filepath.Join(data, "node.state")
+	return errors.Join(os.Remove(path), os.Remove(path+".spare"))
 }

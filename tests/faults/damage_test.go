@@ -123,10 +123,10 @@ var damages = []struct {
 	{"index/OPTIONS-*", "flipped", flipByte(1), byStart},
 	{"view", "truncated", halve, byStart},
 	{"floor", "missing", unlink, byStart},
-	{"clock", "flipped", flipByte(30), byStart},
-	{"incarnation", "flipped", flipByte(-11), byStart},
-	{"epoch", "flipped", flipByte(-2), byStart},
-	{"roster", "flipped", flipByte(-5), byStart},
+	{"node.state", "flipped", flipByte(30), byStart},
+	{"replica.state", "flipped", flipByte(-11), byStart},
+	{"replica.state", "missing", unlink, byStart},
+	{"node.state", "missing", unlink, byStart},
 }
 
 // F1: whichever file of one replica is damaged, and whatever finds that, its node reads every file
@@ -167,8 +167,8 @@ func testDamage(t *testing.T, nodes int) {
 	for _, d := range damages {
 		what, stillOpen := fmt.Sprintf("%s, %s, found by %s", d.file, d.what, d.by), func() bool { return true }
 		// The log of the root group stays short, and no read of a file needs it.
-		groupOnly := slices.Contains([]string{"epoch", ".", compactedSegment, sealedSegment}, d.file) || d.by == byRead
-		rootOnly := d.file == "roster" || d.file == "clock"
+		groupOnly := slices.Contains([]string{".", compactedSegment, sealedSegment}, d.file) || d.by == byRead
+		rootOnly := d.file == "node.state"
 		if groupOnly && replica == data || rootOnly && replica != data {
 			continue
 		}
@@ -193,7 +193,7 @@ func testDamage(t *testing.T, nodes int) {
 		if len(files) == 0 {
 			t.Fatalf("%s: there is no such file", what)
 		}
-		incarnation := func() string { b, _ := os.ReadFile(filepath.Join(replica, "incarnation")); return string(b) }
+		incarnation := func() string { b, _ := os.ReadFile(filepath.Join(replica, "replica.state")); return string(b) }
 		before := incarnation()
 		for _, path := range files {
 			contents, err := os.ReadFile(path)

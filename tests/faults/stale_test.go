@@ -18,6 +18,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
 	"dfs/internal/node/config"
+	"dfs/internal/node/datadir"
 )
 
 // Two of five nodes are lost for good, and the third replica of their groups had missed changes. The
@@ -267,10 +268,14 @@ func TestStaleReplicaSparesRunningNodes(t *testing.T) {
 	stale := int(replicas[2])
 	data := c.Nodes[stale-1].Config.Data
 	c.kill(stale)
-	c.shell(`$0 node recover --data $1 --lost $2 2>&1; test -e $1/forced`, c.program, data,
+	c.shell(`$0 node recover --data $1 --lost $2 2>&1`, c.program, data,
 		fmt.Sprint(replicas[0], ",", replicas[1]))
+	isForced := func() bool { return len(must((&datadir.Dir{Path: data}).Forced())(t)) > 0 }
+	if !isForced() {
+		t.Fatal("dfs node recover has left no removal to the node")
+	}
 	c.restart(stale)
-	waitFor(t, "the node to decide", func() bool { _, err := os.Stat(data + "/forced"); return err != nil })
+	waitFor(t, "the node to decide", func() bool { return !isForced() })
 	if st := c.wholeStatus(); len(st.Groups[0].Nodes) != 5 {
 		t.Errorf("the cluster has the nodes %v", st.Groups[0].Nodes)
 	}

@@ -33,25 +33,25 @@ type Config struct {
 
 // A Period is the closed interval between two times.
 type Period struct {
-	From  hlc.Timestamp `json:"from"`
-	Until hlc.Timestamp `json:"until"`
+	From  hlc.Timestamp `json:"from" cbor:"1,keyasint,omitempty"`
+	Until hlc.Timestamp `json:"until" cbor:"2,keyasint,omitempty"`
 }
 
 // State is what a Clock needs to continue in a later process. The zero value starts a new clock.
 type State struct {
-	Boot   string        `json:"boot"`
-	Origin hlc.Timestamp `json:"origin"` // the time at which SinceBoot was 0
-	Agreed hlc.Timestamp `json:"agreed"` // the last time at which the system clock was followed
-	Last   hlc.Timestamp `json:"last"`   // the time of the last Poll; a reboot does not lower it
-	Expiry hlc.Timestamp `json:"expiry"` // the result of Expiry at that Poll
-	Polled time.Duration `json:"polled"` // SinceBoot at that Poll
+	Boot   string        `cbor:"1,keyasint,omitempty"`
+	Origin hlc.Timestamp `cbor:"2,keyasint,omitempty"` // the time at which SinceBoot was 0
+	Agreed hlc.Timestamp `cbor:"3,keyasint,omitempty"` // the last time at which the system clock was followed
+	Last   hlc.Timestamp `cbor:"4,keyasint,omitempty"` // the time of the last Poll; a reboot does not lower it
+	Expiry hlc.Timestamp `cbor:"5,keyasint,omitempty"` // the result of Expiry at that Poll
+	Polled time.Duration `cbor:"6,keyasint,omitempty"` // SinceBoot at that Poll
 	// Leaps are the periods that Time has skipped, oldest first: at each reboot, and when it followed a
 	// jump. The first is the start of the clock. If the time turns out to be ahead, one of them was too long.
-	Leaps []Period `json:"leaps"`
+	Leaps []Period `cbor:"7,keyasint,omitempty"`
 	// Implausible means that the system clock was before Last at the latest reboot, or too long after it.
-	Implausible bool     `json:"implausible"`
-	Slow        Period   `json:"slow"` // real time reaches the timestamps at Slow.Until
-	Doubtful    []Period `json:"doubtful"`
+	Implausible bool     `cbor:"8,keyasint,omitempty"`
+	Slow        Period   `cbor:"9,keyasint,omitzero"` // real time reaches the timestamps at Slow.Until
+	Doubtful    []Period `cbor:"10,keyasint,omitempty"`
 }
 
 // A Clock is safe for concurrent use.

@@ -106,10 +106,13 @@ func isMissing(path string) bool {
 
 // keptFiles holds the contents of the small files of a replica that are written with ReplaceFile.
 type keptFiles struct {
-	data  string // the node's data directory
-	mu    sync.Mutex
-	texts map[string][]byte // by path
+	data   string // the node's data directory
+	mu     sync.Mutex
+	texts  map[string][]byte // by path
+	closed bool              // the data directory is no longer locked
 }
+
+func newKeptFiles(data string) *keptFiles { return &keptFiles{data: data, texts: map[string][]byte{}} }
 
 // remember reads those of the named files in dir that exist.
 func (k *keptFiles) remember(dir string, names ...string) error {

@@ -89,8 +89,8 @@ func replaceByCopy(path string) error {
 // Small files are rewritten from memory, and later writes reach the new ones.
 func TestSmallFilesAreRewritten(t *testing.T) {
 	for root, names := range map[bool][]string{
-		true:  {"identity", "incarnation", "roster", "clock", "view", "floor", "segments/mark"},
-		false: {"epoch", "incarnation", "view", "floor", "segments/mark"},
+		true:  {"identity", "replica.state", "node.state", "node.state.spare", "view", "floor", "segments/mark"},
+		false: {"replica.state", "replica.state.spare", "view", "floor", "segments/mark"},
 	} {
 		d, s := runningReplica(t, root)
 		for _, name := range names {

@@ -44,7 +44,7 @@ func missingIdentity(dir string) error {
 	if err := control.CheckUnlocked(dir); err != nil {
 		return err
 	}
-	if exists(dir, segmentsName) && exists(dir, incarnationName) {
+	if exists(dir, segmentsName) && exists(dir, replicaStateName) {
 		return damagedIdentity(dir, "is missing")
 	}
 	if m := readManifest(dir); m != nil {
@@ -68,7 +68,7 @@ func damagedIdentity(dir, problem string) error {
 func withRestoreHint(err error, dir, what string) error {
 	restore := fmt.Sprintf("restore %s from a backup of this node, and nothing else", what)
 	r, unknown := StoredRoster(dir, Identity{})
-	standalone := !exists(dir, keysName) && !exists(dir, rosterName)
+	standalone := !exists(dir, keysName) && (unknown != nil || len(r.All()) == 0)
 	if standalone || unknown == nil && len(r.All()) == 1 {
 		return hint.Add(err, "%s; keep the data directory: it holds the only copy of the files", restore)
 	}

@@ -20,11 +20,9 @@ import (
 
 // Names in the data directory.
 const (
-	identityName    = "identity"
-	incarnationName = "incarnation"
-	leftName        = "left"     // holds the time at which the node left its cluster
-	segmentsName    = "segments" // the log
-	indexName       = "index"
+	identityName = "identity"
+	segmentsName = "segments" // the log
+	indexName    = "index"
 )
 
 // IsDataDir reports whether dir is a data directory, possibly a damaged one.
@@ -45,7 +43,7 @@ type Dir struct {
 	Incarnation uint32    // identifies this start of the node (ND3)
 	lock        *control.Lock
 	opened      os.FileInfo // of the lock file, if this is the data directory itself
-	kept        *keptFiles  // set by start
+	kept        *keptFiles  // nil unless the node or the replica runs
 }
 
 // Segments returns the directory of the log.
@@ -55,7 +53,12 @@ func (d *Dir) Segments() string { return filepath.Join(d.Path, segmentsName) }
 func (d *Dir) Index() string { return filepath.Join(d.Path, indexName) }
 
 // Close releases the lock.
-func (d *Dir) Close() error { return d.lock.Release() }
+func (d *Dir) Close() error {
+	d.kept.mu.Lock()
+	defer d.kept.mu.Unlock()
+	d.kept.closed = true
+	return d.lock.Release()
+}
 
 // Open opens c.Data and starts a new incarnation. c must be valid. Open fails with errs.NotFound if
 // c.Data is not a data directory, with errs.Busy if it is locked, and with errs.Invalid if it belongs
@@ -68,7 +71,7 @@ func Open(c config.Config) (*Dir, error) {
 	if err != nil {
 		return nil, WithDiskHint(err, c.Data)
 	}
-	d := &Dir{Path: c.Data, lock: lock}
+	d := &Dir{Path: c.Data, lock: lock, kept: newKeptFiles(c.Data)}
 	if err := d.open(c); err != nil {
 		lock.Release()
 		return nil, WithDiskHint(err, c.Data)
@@ -97,9 +100,13 @@ func (d *Dir) open(c config.Config) error {
 	if err := id.Check(c); err != nil {
 		return err
 	}
-	if when, err := os.ReadFile(filepath.Join(d.Path, leftName)); err == nil {
+	state, err := d.nodeFile().read()
+	if err != nil {
+		return err
+	}
+	if !state.Left.IsZero() {
 		return NewNotMemberError("data directory %s belongs to node %d, which left cluster %q at %s",
-			d.Path, id.Node, id.Cluster, strings.TrimSpace(string(when)))
+			d.Path, id.Node, id.Cluster, state.Left.Format(time.RFC3339))
 	}
 	if err := d.checkNotRecovering(); err != nil {
 		return err
@@ -107,20 +114,20 @@ func (d *Dir) open(c config.Config) error {
 	if err := control.Halted(d.Path); err != nil {
 		return err
 	}
-	if err := os.RemoveAll(filepath.Join(d.Path, forkedName)); err != nil { // the operator has undone the rollback
-		return errs.Wrap(errs.IO, err, "open the data directory")
-	}
 	if d.opened, err = os.Stat(filepath.Join(d.Path, control.LockName)); err != nil {
 		return errs.Wrap(errs.IO, err, "open the data directory")
 	}
 	d.Created, d.Shards, d.Replicas, d.Identity = id.Created, id.Shards, id.Replicas, id
-	return d.start(d.Path, 0)
+	if err := d.start(d.Path, 0, clock.New(clock.Machine(time.Now), state.Clock).Time()); err != nil {
+		return err
+	}
+	// The node is not halted, so the operator has undone any fork. The update also mends a damaged copy.
+	return d.nodeFile().update(func(s *nodeState) { s.Forked = false })
 }
 
 // start prepares the directory for an engine, whose incarnation will be higher than floor. data is the
 // node's data directory.
-func (d *Dir) start(data string, floor uint32) (err error) {
-	d.kept = &keptFiles{data: data, texts: map[string][]byte{}}
+func (d *Dir) start(data string, floor uint32, now time.Time) (err error) {
 	if err := resumeInstall(d.Path); err != nil {
 		return err
 	}
@@ -131,13 +138,11 @@ func (d *Dir) start(data string, floor uint32) (err error) {
 	if err := makeDirs(data, d.Segments()); err != nil {
 		return errs.Wrap(errs.IO, err, "create %s", d.Segments())
 	}
-	// The last view stands in for an incarnation file that is damaged.
+	// The last view stands in for a replicaState that has been removed.
 	if state, _, err := d.loadView(); err == nil && state.View.Rank(d.Identity.Node) >= 0 {
 		floor = max(floor, state.View.Members[state.View.Rank(d.Identity.Node)].Incarnation)
 	}
-	stored, _ := d.LoadClock() // the node reports the error
-	now := clock.New(clock.Machine(time.Now), stored).Time()
-	d.Incarnation, err = nextIncarnation(d.Path, time.Unix(max(now.Unix(), int64(floor)+1), 0))
+	d.Incarnation, err = d.nextIncarnation(time.Unix(max(now.Unix(), int64(floor)+1), 0))
 	return err
 }
 
@@ -152,10 +157,11 @@ func LockEmpty(dir string) (*control.Lock, error) {
 		lock.Release()
 		err := errs.New(errs.Exists, "%s is the data directory of node %d of cluster %q already",
 			dir, id.Node, id.Cluster)
-		if _, left := os.Stat(filepath.Join(dir, leftName)); left == nil {
+		state, _ := dirAt(dir).nodeFile().read() // only for the hint
+		if !state.Left.IsZero() {
 			return nil, hint.Add(err, "that node has left the cluster: choose another directory, or move that one away")
 		}
-		if exists(dir, reassemblyName) {
+		if state.Reassembly != nil {
 			return nil, hint.Add(err, "that node is part of an unfinished recovery from disks, which keep their data. "+
 				"If you ran dfs node recover --disk both here and on another machine, move that directory away "+
 				"and join the other machine. Otherwise keep it, add any forgotten disk with dfs disk add, "+
@@ -175,9 +181,9 @@ func LockEmpty(dir string) (*control.Lock, error) {
 
 // unfinished returns the names that an interrupted init, join or recovery may have left in a directory.
 func unfinished(dir string) []string {
-	names := []string{keysName, ConfigName, rosterName, reassemblyName}
+	names := []string{keysName, ConfigName, nodeStateName, nodeStateName + spareSuffix}
 	if !exists(dir, segmentsName) {
-		names = append(names, incarnationName)
+		names = append(names, replicaStateName, replicaStateName+spareSuffix)
 	}
 	return names
 }
@@ -256,18 +262,17 @@ func checkEmpty(dir string, allowed ...string) error {
 // nextIncarnation chooses and persists the incarnation of this start. It must be called before the
 // node sends any message (ND3). The result is at least the Unix time in seconds, so a node that
 // lost its data directory does not reuse an incarnation.
-func nextIncarnation(dir string, now time.Time) (uint32, error) {
-	path := filepath.Join(dir, incarnationName)
-	stored, err := readNumbers(path)
+func (d *Dir) nextIncarnation(now time.Time) (uint32, error) {
+	file := d.replicaFile()
+	last, err := file.read()
 	if err != nil {
 		return 0, err
 	}
-	last := slices.Max(append(stored, 0))
-	if last == math.MaxUint32 {
-		return 0, hint.Add(damaged(path), "if the clock of this machine is right, remove that file")
+	if last.Incarnation == math.MaxUint32 {
+		return 0, hint.Add(errs.New(errs.Corrupt, "%s has no incarnation left", file.path), "replace this node")
 	}
-	next := max(last+1, uint32(min(max(now.Unix(), 0), math.MaxUint32/2)))
-	return next, writeNumbers(path, next)
+	next := max(last.Incarnation+1, uint32(min(max(now.Unix(), 0), math.MaxUint32/2)))
+	return next, file.update(func(s *replicaState) { s.Incarnation = next })
 }
 
 // ReplaceFile atomically and durably replaces the content of a file.
@@ -307,7 +312,7 @@ func syncDir(path string) error {
 
 // MarkLeft records that the node has left its cluster, which prevents further starts.
 func (d *Dir) MarkLeft(now time.Time) error {
-	return ReplaceFile(filepath.Join(d.Path, leftName), []byte(now.UTC().Format(time.RFC3339)+"\n"))
+	return d.nodeFile().update(func(s *nodeState) { s.Left = now })
 }
 
 // NotMemberError reports that the node has left its cluster or was removed. Restarting it will not

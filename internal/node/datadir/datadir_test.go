@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -57,21 +56,21 @@ func TestIncarnationGrows(t *testing.T) {
 			t.Errorf("ND3: incarnation %d after %d, %d shards", d.Incarnation, last, d.Shards)
 		}
 		last = d.Incarnation
-		if err := os.WriteFile(filepath.Join(c.Data, incarnationName+".tmp"), []byte("99"), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(c.Data, replicaStateName+".tmp"), []byte("99"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if err := d.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if next, err := nextIncarnation(c.Data, time.Unix(1000, 0)); err != nil || next != last+1 {
+	if next, err := dirAt(c.Data).nextIncarnation(time.Unix(1000, 0)); err != nil || next != last+1 {
 		t.Errorf("ND3: the clock went back: incarnation %d after %d, %v", next, last, err)
 	}
-	if next, err := nextIncarnation(t.TempDir(), time.Now().Add(10*time.Second)); err != nil || next <= last {
+	if next, err := dirAt(t.TempDir()).nextIncarnation(time.Now().Add(10 * time.Second)); err != nil || next <= last {
 		t.Errorf("ND3: the directory was lost: incarnation %d after %d, %v", next, last, err)
 	}
 	for _, odd := range []time.Time{{}, time.Unix(1<<40, 0), time.Unix(-5, 0)} {
-		if next, err := nextIncarnation(t.TempDir(), odd); err != nil || next == 0 {
+		if next, err := dirAt(t.TempDir()).nextIncarnation(odd); err != nil || next == 0 {
 			t.Errorf("ND3: at %v: incarnation %d, %v", odd, next, err)
 		}
 	}
@@ -139,8 +138,8 @@ func TestDamagedDataDir(t *testing.T) {
 	}
 }
 
-// ND3: a damaged incarnation file is replaced, and the incarnation exceeds that in the last view.
-func TestDamagedIncarnation(t *testing.T) {
+// ND3: without the state of the replica, the incarnation exceeds that in the last view.
+func TestLostIncarnation(t *testing.T) {
 	cfg := testConfig(t)
 	d := mustOpen(t, cfg)
 	ahead := d.Incarnation + 1000
@@ -153,30 +152,11 @@ func TestDamagedIncarnation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, bad := range []string{"", "x", "-1", "99999999999", checksumPrefix + "00000000\n4000000000\n"} {
-		if err := os.WriteFile(filepath.Join(cfg.Data, incarnationName), []byte(bad), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		d := mustOpen(t, cfg)
-		if d.Close(); d.Incarnation != ahead+1 {
-			t.Errorf("after %q the incarnation is %d, want %d", bad, d.Incarnation, ahead+1)
-		}
-	}
-}
-
-// No flipped bit turns a small file into other numbers.
-func TestFlippedNumbers(t *testing.T) {
-	path := filepath.Join(t.TempDir(), epochName)
-	good := withChecksum([]byte("1\n"))
-	for bit := range 8 * len(good) {
-		file := slices.Clone(good)
-		file[bit/8] ^= 1 << (bit % 8)
-		if err := os.WriteFile(path, file, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if numbers, err := readNumbers(path); numbers != nil || err != nil {
-			t.Errorf("%q reads as %v, %v", file, numbers, err)
-		}
+	removeBoth(t, d.replicaFile().path)
+	d = mustOpen(t, cfg)
+	defer d.Close()
+	if d.Incarnation != ahead+1 {
+		t.Errorf("the incarnation is %d, want %d", d.Incarnation, ahead+1)
 	}
 }
 

@@ -34,10 +34,10 @@ const (
 
 // A Label says to which node a disk belongs. It holds no secret.
 type Label struct {
-	Format    int        `json:"format"`
-	Cluster   string     `json:"cluster"`
-	Authority string     `json:"authority,omitempty"`
-	Node      ids.NodeID `json:"node"`
+	Format    int        `json:"format" cbor:"1,keyasint,omitempty"`
+	Cluster   string     `json:"cluster" cbor:"2,keyasint,omitempty"`
+	Authority string     `json:"authority,omitempty" cbor:"3,keyasint,omitempty"`
+	Node      ids.NodeID `json:"node" cbor:"4,keyasint,omitempty"`
 }
 
 // String names the node and its cluster.
@@ -346,8 +346,8 @@ func (t *diskTable) adopt(e DiskEntry) error {
 		if !exists(path, segmentsName) {
 			return 0
 		}
-		numbers, _ := readNumbers(filepath.Join(path, incarnationName)) // in doubt, the other copy is better
-		return slices.Max(append(numbers, 1))
+		state, _ := dirAt(path).replicaFile().read() // in doubt, the other copy is better
+		return max(state.Incarnation, 1)
 	}
 	groups, err := listGroups(e.root())
 	for _, g := range groups {

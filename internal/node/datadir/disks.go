@@ -3,7 +3,6 @@ package datadir
 import (
 	"bytes"
 	"context"
-	"errors"
 	"log/slog"
 	"maps"
 	"os"
@@ -296,7 +295,10 @@ func retireCopy(path string) error {
 		return nil
 	}
 	d := &Dir{Path: path}
-	return errors.Join(d.remove(epochName), d.remove(viewName))
+	if err := d.remove(viewName); err != nil { // first, because that makes room on a full disk
+		return err
+	}
+	return d.replicaFile().update(func(s *replicaState) { s.Epoch = 0 })
 }
 
 // Replaced records that the replica of a group is no longer Replacing another.

@@ -320,7 +320,7 @@ func TestEmptyReplicaIsDisplaced(t *testing.T) {
 		header := record.Header{Kind: record.Op, Version: 1, Timestamp: 1}
 		writeLog(t, &s.GroupDir(1).Dir, record.Build(make([]byte, record.Size(1, 0)), header, []byte{1}))
 		writeLog(t, &empty.Dir)
-		must(t, writeNumbers(filepath.Join(empty.Path, incarnationName), uint32(1<<31)))
+		must(t, empty.replicaFile().update(func(s *replicaState) { s.Incarnation = 1 << 31 }))
 		must(t, errors.Join(s.dir.Close(), os.Remove(filepath.Join(data, disksName))))
 		both := []NewDiskRequest{{Path: disks[1].Path, Force: true}, {Path: disks[2].Path, Force: true}}
 		must(t, AddDisks(data, both, false))

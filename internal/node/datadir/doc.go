@@ -2,26 +2,31 @@
 // files, and offline inspection and recovery. The directory contains:
 //
 //	identity      the cluster and node that it belongs to, and its format
-//	incarnation   the number of the latest start
+//	node.state    what the node remembers: its roster, its clock and any recovery (nodeState)
+//	replica.state what the replica remembers: its incarnation, its epoch and any rewind (replicaState)
 //	view          the persistent view state: installed view and Paxos promises
 //	floor         the highest timestamp at which a read was served
 //	segments/     the log
 //	index/        the index, which can be rebuilt from a checkpoint and the log
 //	checkpoints/  the latest checkpoint of the index
 //	lost          present while the node recovers from the loss of its log
-//	recovered     present after dfs node recover, until the namespace knows what it may have missed
+//	rolled-back   present while the replica is known to be an old copy (rollback.go)
 //	seen, stored  the landmarks of the node's router and of its replicas (package landmark)
 //	halted        present after the node has noticed a rollback of its cluster; prevents further starts
-//	forked        present beside it if the history of the root group differs too
 //	aside/        damaged files that only a peer can replace, until the replica is verified
 //
 // The log and index above belong to the root group, which stores only the registry. The files of the
-// filesystem are in the other replicas. Each has the same files, except identity, in:
+// filesystem are in the other replicas. Each has a directory groups/ID, with those of the files
+// above that describe a replica.
 //
-//	groups/ID/          the replica of group ID
-//	groups/ID/epoch     its epoch (package arbiter)
-//	groups/ID/rewind    present from a takeover by an out-of-date replica until its rewind
-//	group-incarnation   the highest incarnation of any replica that was deleted or is on another disk
+// New state belongs into one of the two state files, which change atomically and have a spare copy
+// (stateFile). Each other small file has a reason to be apart:
+//
+//   - The identity does not change while the node runs, so the operator may restore it from a backup.
+//     Other versions of dfs must be able to read its format number.
+//   - The files view, floor, seen, stored and disks are written often.
+//   - The files lost, rolled-back and halted are the operator's switches. An error's hint says when to
+//     create or to remove one.
 //
 // The data directory is disk 0 of the node. Any further disk is a directory that the operator has named:
 //
@@ -37,11 +42,6 @@
 // A state transfer adds temporary directories (transfer.go). Unless the node is standalone, there are also:
 //
 //	keys/         certificates and keys of the node and the CA
-//	roster        each node's admission time, the last configuration, and pending moves
-//	forced        the nodes that dfs node recover has declared lost, until they are removed
-//	recovering    present while Recover is unfinished; prevents starts
-//	reassembly    present while the node waits for the disks of the other nodes (package reassembly)
-//	left          the time at which the node left the cluster; prevents further starts
 //	node.toml     the configuration that dfs init or dfs join wrote
 //
 // # Invariants

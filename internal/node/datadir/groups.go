@@ -2,14 +2,12 @@ package datadir
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
-	"sync"
+	"time"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -18,11 +16,8 @@ import (
 )
 
 const (
-	groupsName           = "groups"
-	epochName            = "epoch"
-	rewindName           = "rewind"
-	groupIncarnationName = "group-incarnation"
-	deletedSuffix        = ".deleted"
+	groupsName    = "groups"
+	deletedSuffix = ".deleted"
 )
 
 // groupPath returns the directory of a group on the disk with a root.
@@ -57,17 +52,18 @@ func listGroups(root string) ([]ids.Group, error) {
 }
 
 // GroupDir is the directory of a node's replica of a group other than the root. It need not exist.
-// Only SetRewind may be called while an engine runs on it.
+// While an engine runs on it, use the Dir that Start has returned.
 type GroupDir struct {
 	Dir
 	Disk *Disk  // set by Disks.GroupDir
 	root string // of its disk
 	data string // the node's data directory, whose lock covers this one
+	node stateFile[nodeState]
 }
 
 // groupDir returns the directory of a group on the disk with a root.
 func (d *Dir) groupDir(root string, g ids.Group) *GroupDir {
-	return &GroupDir{data: d.Path, root: root, Dir: Dir{
+	return &GroupDir{data: d.Path, root: root, node: d.nodeFile(), Dir: Dir{
 		Path: groupPath(root, g), Group: g, Created: d.Created, Identity: d.Identity, Shards: d.Shards,
 	}}
 }
@@ -86,11 +82,11 @@ type GroupState struct {
 	Since  hlc.Timestamp
 }
 
-// State reads the replica's state. A damaged epoch or view state counts as missing, which makes the
+// State reads the replica's state. A damaged view state counts as missing, which makes the
 // replica join its group like a new one.
 func (g *GroupDir) State() (s GroupState, err error) {
-	epoch, err := readNumbers(filepath.Join(g.Path, epochName))
-	if err != nil || len(epoch) != 1 {
+	stored, err := g.replicaFile().read()
+	if err != nil || stored.Epoch == 0 {
 		return s, err
 	}
 	view, _, err := g.loadView()
@@ -100,15 +96,10 @@ func (g *GroupDir) State() (s GroupState, err error) {
 	if err != nil {
 		return s, err
 	}
-	rewind, err := readNumbers(filepath.Join(g.Path, rewindName))
-	if exists(g.Path, rewindName) {
-		if len(rewind) != 3 { // in doubt, rewind from the beginning
-			rewind = []uint32{epoch[0], 0, 1}
-		}
-		s.Rewind, s.Since = rewind[0], hlc.Timestamp(rewind[1])<<32|hlc.Timestamp(rewind[2])
-	}
-	s.Epoch, s.Formed, s.RolledBack = epoch[0], view.View.ID > 0, exists(g.Path, rolledBackName)
-	return s, err
+	return GroupState{
+		Epoch: stored.Epoch, Formed: view.View.ID > 0, RolledBack: exists(g.Path, rolledBackName),
+		Rewind: stored.Rewind, Since: stored.Since,
+	}, nil
 }
 
 // Adopt creates the replica if necessary, replaces its view state with the result of fn, and then
@@ -133,18 +124,19 @@ func (g *GroupDir) Adopt(epoch uint32, fn func(views.PersistentState) views.Pers
 	if err := errors.Join(file.Save(fn(state)), file.Close()); err != nil {
 		return err
 	}
-	return writeNumbers(filepath.Join(g.Path, epochName), epoch)
+	return g.replicaFile().update(func(s *replicaState) { s.Epoch = epoch })
 }
 
 // Start prepares the directory for an engine and chooses its incarnation, which is higher than that
 // of any earlier replica of the group on this node (ND3).
 func (g *GroupDir) Start() (*Dir, error) {
-	floor, err := readNumbers(filepath.Join(g.data, groupIncarnationName))
+	node, err := g.node.read()
 	if err != nil {
 		return nil, err
 	}
 	d := g.Dir
-	if err := d.start(g.root, slices.Max(append(floor, 0))); err != nil || g.InDataDir() {
+	d.kept = newKeptFiles(g.root)
+	if err := d.start(g.root, node.GroupIncarnation, time.Now()); err != nil || g.InDataDir() {
 		return &d, err
 	}
 	return &d, g.keepIncarnation() // the disk may fail at any time
@@ -153,24 +145,25 @@ func (g *GroupDir) Start() (*Dir, error) {
 // SetRewind durably records the epoch in which the replica takes over although it is out of date, or
 // with 0 that it has been reconciled with the other groups. since is the timestamp of its last change
 // before that, or 0 until the takeover is certain.
-func (g *GroupDir) SetRewind(epoch uint32, since hlc.Timestamp) error {
-	if epoch > 0 {
-		return writeNumbers(filepath.Join(g.Path, rewindName), epoch, uint32(since>>32), uint32(since))
-	}
-	return g.remove(rewindName)
+func (d *Dir) SetRewind(epoch uint32, since hlc.Timestamp) error {
+	return d.replicaFile().update(func(s *replicaState) {
+		s.Rewind = epoch
+		s.Since = since
+	})
 }
 
 // remove durably removes a file of the directory, if it exists.
 func (d *Dir) remove(name string) error {
 	path := filepath.Join(d.Path, name)
-	if err := errors.Join(os.RemoveAll(path), syncDir(d.Path)); err != nil {
+	err := os.Remove(path)
+	if err == nil || errors.Is(err, fs.ErrNotExist) {
+		err = syncDir(d.Path)
+	}
+	if err != nil {
 		return errs.Wrap(errs.IO, err, "remove %s", path)
 	}
 	return nil
 }
-
-// groupIncarnationMu serializes updates of the file groupIncarnationName.
-var groupIncarnationMu sync.Mutex
 
 // Delete removes the replica.
 func (g *GroupDir) Delete() error {
@@ -201,41 +194,12 @@ func deleteDir(path string) error {
 
 // keepIncarnation makes Start exceed the replica's incarnation after it is deleted.
 func (g *GroupDir) keepIncarnation() error {
-	own, ownErr := readNumbers(filepath.Join(g.Path, incarnationName)) // before the lock: the disk may hang
-	groupIncarnationMu.Lock()
-	defer groupIncarnationMu.Unlock()
-	path := filepath.Join(g.data, groupIncarnationName)
-	floor, err := readNumbers(path)
-	if err := errors.Join(err, ownErr); err != nil || len(own) == 0 {
+	own, err := g.replicaFile().read()
+	if errors.Is(err, errs.Corrupt) {
+		return nil // the clock stands in, as after the loss of the data directory
+	}
+	if err != nil || own.Incarnation == 0 {
 		return err
 	}
-	return writeNumbers(path, slices.Max(append(floor, own...)))
-}
-
-// readNumbers reads a file of decimal numbers. It returns none if the file is missing or damaged.
-func readNumbers(path string) (numbers []uint32, err error) {
-	text, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, errs.Wrap(errs.IO, err, "read %s", path)
-	}
-	text, ok := checkedText(text)
-	if !ok {
-		return nil, nil
-	}
-	for field := range strings.FieldsSeq(string(text)) {
-		n, err := strconv.ParseUint(field, 10, 32)
-		if err != nil {
-			return nil, nil
-		}
-		numbers = append(numbers, uint32(n))
-	}
-	return numbers, nil
-}
-
-func writeNumbers[T ~uint32](path string, numbers ...T) error {
-	var text []byte
-	for _, n := range numbers {
-		text = fmt.Appendf(text, "%d\n", uint32(n))
-	}
-	return ReplaceFile(path, withChecksum(text))
+	return g.node.update(func(s *nodeState) { s.GroupIncarnation = max(s.GroupIncarnation, own.Incarnation) })
 }

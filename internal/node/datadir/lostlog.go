@@ -44,8 +44,15 @@ func (d *Dir) logMissing() (bool, error) {
 		return false, err
 	}
 	// Other groups prove that the root group has had a view, even if its view state is lost too.
-	if groups, err := Groups(d.Path); len(groups) > 0 && !exists(d.Path, reassemblyName) || err != nil {
-		return err == nil, err
+	groups, err := Groups(d.Path)
+	if err != nil {
+		return false, err
+	}
+	if len(groups) > 0 {
+		state, err := d.nodeFile().read()
+		if err != nil || state.Reassembly == nil {
+			return err == nil, err
+		}
 	}
 	v, _, err := d.loadView()
 	return err == nil && v.View.ID > 0, err

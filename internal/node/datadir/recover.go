@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -18,16 +17,6 @@ import (
 	"dfs/shards/placement"
 	"dfs/views"
 )
-
-// The files by which Recover leaves work to the node.
-const (
-	forcedName    = "forced"
-	recoveredName = "recovered"
-)
-
-// recoveringName is a file with the lost nodes. It exists while Recover changes the view state by force, which
-// takes several writes. Until a repetition has finished those, the node neither starts nor gives up its log.
-const recoveringName = "recovering"
 
 // Recovered is the result of Recover.
 type Recovered struct {
@@ -75,10 +64,11 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
 	v := state.View
-	begun, err := readNodes(filepath.Join(data, recoveringName))
+	node, err := d.nodeFile().read()
 	if err != nil {
 		return r, err
 	}
+	begun := node.Recovering
 	if len(without(begun, lost)) > 0 {
 		return r, d.checkNotRecovering()
 	}
@@ -111,19 +101,19 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 		return r, err
 	}
 	if r.Quorum {
-		return r, writeNumbers(filepath.Join(data, forcedName), lost...)
-	}
-	if err := writeNumbers(filepath.Join(data, recoveringName), lost...); err != nil {
-		return r, err
+		return r, d.nodeFile().update(func(s *nodeState) { s.Forced = lost })
 	}
 	// The lost nodes have made no change after now. An earlier recovery may not have reached the namespace.
-	stored, _ := i.dir.LoadClock()
-	missed, _ := i.dir.Recovered()
-	wall := clock.New(clock.Machine(time.Now), stored)
+	missed := cmp.Or(node.Missed, new(clock.Period))
+	wall := clock.New(clock.Machine(time.Now), node.Clock)
 	if missed.Until = wall.Now(); wall.Poll().Implausible {
 		missed.Until = 0
 	}
-	if err := i.dir.SetRecovered(missed); err != nil {
+	err = d.nodeFile().update(func(s *nodeState) {
+		s.Recovering = lost
+		s.Missed = missed
+	})
+	if err != nil {
 		return r, err
 	}
 	last, _ := i.vlog.Last()
@@ -135,12 +125,13 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	if err := d.forgetLandmarks(); err != nil {
 		return r, err
 	}
-	return r, d.remove(recoveringName)
+	return r, d.nodeFile().update(func(s *nodeState) { s.Recovering = nil })
 }
 
 // checkNotRecovering fails with errs.Invalid if Recover has been interrupted.
 func (d *Dir) checkNotRecovering() error {
-	lost, err := readNodes(filepath.Join(d.Path, recoveringName))
+	state, err := d.nodeFile().read()
+	lost := state.Recovering
 	if len(lost) == 0 {
 		return err
 	}
@@ -172,42 +163,34 @@ func RecoveredView(state views.PersistentState, lost []ids.NodeID, last ids.Vers
 // Forced returns the nodes that Recover has declared lost, and that the node must remove from its
 // cluster as soon as it has a quorum.
 func (d *Dir) Forced() (lost []ids.NodeID, err error) {
-	return readNodes(filepath.Join(d.Path, forcedName))
-}
-
-// readNodes returns the lost nodes in a file of Recover, or none if there is no such file.
-func readNodes(path string) (lost []ids.NodeID, err error) {
-	numbers, err := readNumbers(path)
-	if err == nil && len(numbers) == 0 && exists(path) {
-		return nil, hint.Add(damaged(path), "remove that file, and repeat dfs node recover")
-	}
-	for _, n := range numbers {
-		lost = append(lost, ids.NodeID(n))
-	}
-	return lost, err
+	state, err := d.nodeFile().read()
+	return state.Forced, err
 }
 
 // ClearForced durably makes Forced return no nodes.
-func (d *Dir) ClearForced() error { return d.remove(forcedName) }
+func (d *Dir) ClearForced() error {
+	return d.nodeFile().update(func(s *nodeState) { s.Forced = nil })
+}
 
 // Recovered reports whether Recover has changed the view state by force, and in which period the cluster
 // may have gone on without this node. Recover sets only missed.Until. An unknown bound is 0.
 func (d *Dir) Recovered() (missed clock.Period, ok bool) {
-	if n, _ := readNumbers(filepath.Join(d.Path, recoveredName)); len(n) == 4 {
-		missed.From = hlc.Timestamp(n[0])<<32 | hlc.Timestamp(n[1])
-		missed.Until = hlc.Timestamp(n[2])<<32 | hlc.Timestamp(n[3])
+	state, _ := d.nodeFile().read() // cannot fail, because Open has left the state in memory
+	if state.Missed == nil {
+		return clock.Period{}, false
 	}
-	return missed, exists(d.Path, recoveredName)
+	return *state.Missed, true
 }
 
 // SetRecovered durably sets the result of Recovered.
 func (d *Dir) SetRecovered(missed clock.Period) error {
-	return writeNumbers(filepath.Join(d.Path, recoveredName),
-		uint32(missed.From>>32), uint32(missed.From), uint32(missed.Until>>32), uint32(missed.Until))
+	return d.nodeFile().update(func(s *nodeState) { s.Missed = &missed })
 }
 
 // ClearRecovered durably makes Recovered report false.
-func (d *Dir) ClearRecovered() error { return d.remove(recoveredName) }
+func (d *Dir) ClearRecovered() error {
+	return d.nodeFile().update(func(s *nodeState) { s.Missed = nil })
+}
 
 // checkRecoverable fails if recovery without the lost nodes is impossible.
 func (id Identity) checkRecoverable(v views.View, lost []ids.NodeID) error {

@@ -1,65 +1,56 @@
 package datadir
 
 import (
-	"encoding/json"
-	"errors"
-	"io/fs"
-	"log/slog"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/views"
 )
-
-// rosterName is the name of the roster file in the data directory.
-const rosterName = "roster"
 
 // Roster is this node's record of the configured nodes and their addresses. It also remembers
 // admission times, to reject the certificates of replaced nodes.
 type Roster struct {
 	self ids.NodeID
-	path string
-	kept *keptFiles // nil unless the node runs
+	file stateFile[nodeState]
 
 	saving sync.Mutex // serializes writes of the file; acquired before mu
 
 	mu     sync.Mutex
 	nodes  []identity.Peer // the configured nodes, this one included, ascending; guarded by mu
-	stored rosterFile      // guarded by mu
+	stored rosterState     // guarded by mu
 }
 
-// rosterFile is the persistent part of the roster.
-type rosterFile struct {
+// rosterState is the persistent part of the roster.
+type rosterState struct {
 	// Issues holds the latest admission time seen in each node's certificates, in Unix seconds.
-	Issues map[ids.NodeID]int64 `json:"issues,omitempty"`
+	Issues map[ids.NodeID]int64 `cbor:"1,keyasint,omitempty"`
 	// Nodes is a backup of the configuration, used if the view state is lost.
-	Nodes []identity.Peer `json:"nodes,omitempty"`
+	Nodes []identity.Peer `cbor:"2,keyasint,omitempty"`
 	// Moves holds the new addresses that the cluster has not committed yet (ND9).
-	Moves map[ids.NodeID]string `json:"moves,omitempty"`
+	Moves map[ids.NodeID]string `cbor:"3,keyasint,omitempty"`
 }
 
-// LoadRoster loads the roster file. nodes is the configuration to use if the file has none.
+// LoadRoster loads the roster of a stopped node. nodes is the configuration to use if it has stored none.
 func LoadRoster(data string, self ids.NodeID, nodes []identity.Peer) (*Roster, error) {
-	r := &Roster{self: self, path: filepath.Join(data, rosterName)}
-	text, err := os.ReadFile(r.path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, errs.Wrap(errs.IO, err, "read the roster")
+	return loadRoster(dirAt(data).nodeFile(), self, nodes)
+}
+
+// LoadRoster loads the roster of a node that starts.
+func (d *Dir) LoadRoster() (*Roster, error) {
+	return loadRoster(d.nodeFile(), d.Identity.Node, d.Identity.Nodes())
+}
+
+func loadRoster(file stateFile[nodeState], self ids.NodeID, nodes []identity.Peer) (*Roster, error) {
+	state, err := file.read()
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		if text, ok := checkedText(text); !ok || json.Unmarshal(text, &r.stored) != nil {
-			return nil, hint.Add(damaged(r.path), "remove that file and start the node: it rebuilds it")
-		}
-	}
+	r := &Roster{self: self, file: file, stored: state.Roster}
 	if r.stored.Issues == nil {
 		r.stored.Issues = map[ids.NodeID]int64{}
 	}
@@ -71,28 +62,6 @@ func LoadRoster(data string, self ids.NodeID, nodes []identity.Peer) (*Roster, e
 	}
 	r.Set(nodes)
 	return r, nil
-}
-
-// LoadRoster loads the roster of a node that starts, whose file Storage.CheckFiles then covers.
-func (d *Dir) LoadRoster() (*Roster, error) {
-	r, err := LoadRoster(d.Path, d.Identity.Node, d.Identity.Nodes())
-	if err == nil {
-		r.kept = d.kept
-	}
-	return r, err
-}
-
-// DropDamagedRoster removes a damaged roster file if the view state can supply the configuration.
-func (d *Dir) DropDamagedRoster(log *slog.Logger) error {
-	_, damage := LoadRoster(d.Path, d.Identity.Node, nil)
-	if !errors.Is(damage, errs.Corrupt) {
-		return nil
-	}
-	if state, _, err := d.loadView(); err != nil || state.View.ID == 0 {
-		return damage
-	}
-	log.Warn("rebuilding the roster; repeat any dfs node move that was pending", "err", damage)
-	return os.Remove(filepath.Join(d.Path, rosterName))
 }
 
 // StoredRoster returns the roster of a stopped node, with the latest configuration on its disk.
@@ -239,17 +208,14 @@ func (r *Roster) SaveNodes() error {
 	return r.save()
 }
 
-// save writes the roster file.
+// save makes the roster durable.
 func (r *Roster) save() error {
 	r.saving.Lock()
 	defer r.saving.Unlock()
 	r.mu.Lock()
-	text, err := json.Marshal(r.stored)
+	stored := rosterState{Issues: maps.Clone(r.stored.Issues), Nodes: r.stored.Nodes, Moves: maps.Clone(r.stored.Moves)}
 	r.mu.Unlock()
-	if err != nil {
-		return errs.Wrap(errs.Invalid, err, "encode the roster")
-	}
-	return r.kept.replace(r.path, withChecksum(append(text, '\n')))
+	return r.file.update(func(s *nodeState) { s.Roster = stored })
 }
 
 // Knows reports whether node is configured or, like a learner, is known only by its certificate.
@@ -260,16 +226,6 @@ func (r *Roster) Knows(node ids.NodeID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.stored.Issues[node] != 0
-}
-
-// RestoreOwner gives the roster file to the owner of the identity file, so that the node can still
-// read it after a change made under sudo.
-func (r *Roster) RestoreOwner() error {
-	var owner unix.Stat_t
-	if os.Geteuid() != 0 || unix.Stat(filepath.Join(filepath.Dir(r.path), identityName), &owner) != nil {
-		return nil
-	}
-	return os.Lchown(r.path, int(owner.Uid), int(owner.Gid))
 }
 
 // AddressOf returns the address of a node, or "" if it is not among nodes.

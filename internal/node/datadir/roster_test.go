@@ -2,7 +2,6 @@ package datadir
 
 import (
 	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -43,7 +42,8 @@ func TestRoster(t *testing.T) {
 			t.Errorf("issued at %d: %v", c.issue, err)
 		}
 	}
-	if err := os.WriteFile(filepath.Join(dir, rosterName), []byte("{"), 0o600); err != nil {
+	removeBoth(t, r.file.path)
+	if err := os.WriteFile(r.file.path, []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := LoadRoster(dir, 1, nil); errs.KindOf(err) != errs.Corrupt {

@@ -92,7 +92,7 @@ func (s *Storage) Open(d *Dir, disk *Disk, c StorageConfig) (err error) {
 	if s.Space, err = disk.add(s); err != nil {
 		return err
 	}
-	return d.kept.remember(d.Path, identityName, incarnationName, epochName, rosterName, disksName, AuthorityKeyPath,
+	return d.kept.remember(d.Path, identityName, disksName, AuthorityKeyPath,
 		keysName+"/"+authorityCrtName, keysName+"/"+nodeCrtName, keysName+"/"+nodeKeyName, keysName+"/"+ringName)
 }
 

@@ -3,7 +3,6 @@ package datadir
 import (
 	"cmp"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -14,52 +13,40 @@ import (
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 )
 
-// reassemblyName is the file with the Reassembly. It exists from the creation of the data directory until the new
-// registry describes the node's replicas.
-const reassemblyName = "reassembly"
-
 // A Reassembly says which node's disks a new data directory continues.
 type Reassembly struct {
-	Former Label        `json:"former"`
-	Lost   []ids.NodeID `json:"lost,omitempty"` // the nodes whose disks the operator does not expect back
+	Former Label        `cbor:"1,keyasint,omitempty"`
+	Lost   []ids.NodeID `cbor:"2,keyasint,omitempty"` // the nodes whose disks the operator does not expect back
 	// GivenUp is Manifest.GivenUp. The groups have gone on without those disks, whose logs may be longer.
-	GivenUp []string `json:"given_up,omitempty"`
+	GivenUp []string `cbor:"3,keyasint,omitempty"`
 }
 
 // SetReassembly precedes the creation of a data directory. m is the manifest of the node that the directory
 // continues, or nil for a new node.
 func SetReassembly(data string, m *Manifest, lost []ids.NodeID) error {
-	if m == nil { // an interrupted attempt may have left the file
-		return (&Dir{Path: data}).remove(reassemblyName)
+	d := dirAt(data)
+	if m == nil { // an interrupted attempt may have set it
+		return d.clearReassembly()
 	}
-	if err := writeNumbers(filepath.Join(data, incarnationName), m.Incarnation+1); err != nil { // ND3
+	if err := d.replicaFile().update(func(s *replicaState) { s.Incarnation = m.Incarnation + 1 }); err != nil { // ND3
 		return err
 	}
-	text, _ := json.Marshal(Reassembly{m.Owner, lost, m.GivenUp}) // cannot fail for this type
-	return ReplaceFile(filepath.Join(data, reassemblyName), withChecksum(append(text, '\n')))
+	return d.nodeFile().update(func(s *nodeState) { s.Reassembly = &Reassembly{m.Owner, lost, m.GivenUp} })
+}
+
+func (d *Dir) clearReassembly() error {
+	return d.nodeFile().update(func(s *nodeState) { s.Reassembly = nil })
 }
 
 // ReadReassembly returns nil unless a data directory is waiting for the reassembly of its cluster.
 func ReadReassembly(data string) (*Reassembly, error) {
-	path := filepath.Join(data, reassemblyName)
-	if !exists(path) {
-		return nil, nil
-	}
-	file, err := os.ReadFile(path)
-	if err != nil {
-		return nil, errs.Wrap(errs.IO, err, "read %s", path)
-	}
-	r := new(Reassembly)
-	if text, ok := checkedText(file); !ok || json.Unmarshal(text, r) != nil {
-		return nil, hint.Add(damaged(path), "the disks are intact: repeat the recovery with a new data directory")
-	}
-	return r, nil
+	state, err := dirAt(data).nodeFile().read()
+	return state.Reassembly, err
 }
 
 // A Survey is what the disks of one node have for a reassembly.
@@ -136,7 +123,11 @@ func (d *Dir) surveyReplica(e DiskEntry, g ids.Group) (c Copy, err error) {
 		return c, err
 	}
 	defer func() { err = cmp.Or(err, i.vlog.Close()) }()
-	c = Copy{Disk: e.Number, Rewinding: exists(i.dir.Path, rewindName)}
+	state, err := i.dir.replicaFile().read()
+	if err != nil {
+		return c, err
+	}
+	c = Copy{Disk: e.Number, Rewinding: state.Rewind != 0}
 	c.Last, c.Time = i.vlog.Last()
 	read := func(x *index.Index) { c.Holdings = group.HoldingsOf(x, g, d.Shards) }
 	err = i.withIndex(read)
@@ -171,7 +162,7 @@ func (s *Disks) FinishReassembly(planned []ids.Group) error {
 	if err != nil {
 		return err
 	}
-	return s.dir.remove(reassemblyName)
+	return s.dir.clearReassembly()
 }
 
 // sortCopies does what FinishReassembly had to leave out on a disk that did not work. It precedes the use of the

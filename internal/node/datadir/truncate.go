@@ -10,10 +10,6 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// forkedName is a file that exists beside control.HaltedName if the root group's history differs from that of
-// the peers.
-const forkedName = "forked"
-
 // Halt durably records why a node or a client has stopped for a rollback. Its status then says so, and a node
 // does not start again until the operator has decided.
 func Halt(data string, why error) error {
@@ -22,7 +18,7 @@ func Halt(data string, why error) error {
 
 // MarkForked precedes Halt if the node's replica of the root group has diverged from those of its peers.
 func (d *Dir) MarkForked() error {
-	return ReplaceFile(filepath.Join(d.Path, forkedName), []byte("The history of group 0 differs from the peers'.\n"))
+	return d.nodeFile().update(func(s *nodeState) { s.Forked = true })
 }
 
 // Truncate lets a node that has halted give up what its cluster has forgotten. The node drops those changes when it
@@ -49,7 +45,11 @@ func Truncate(data string, approve func() (bool, error)) (err error) {
 	if ok, err := approve(); !ok {
 		return err
 	}
-	if exists(data, forkedName) {
+	state, err := d.nodeFile().read()
+	if err != nil {
+		return err
+	}
+	if state.Forked {
 		if err := leaveFork(data); err != nil {
 			return err
 		}
@@ -93,7 +93,7 @@ func leaveFork(data string) error {
 
 // forgetLandmarks makes a stopped node accept any history that its cluster continues with.
 func (d *Dir) forgetLandmarks() error {
-	for _, name := range []string{SeenName, StoredName, forkedName, control.HaltedName} {
+	for _, name := range []string{SeenName, StoredName, control.HaltedName} {
 		if err := d.remove(name); err != nil {
 			return err
 		}

@@ -60,6 +60,9 @@ func InitStandalone(c config.Config) error {
 		return err
 	}
 	defer lock.Release()
+	if err := datadir.SetReassembly(c.Data, nil, nil); err != nil {
+		return datadir.WithDiskHint(err, c.Data)
+	}
 	return datadir.WithDiskHint(datadir.Commit(c.Data, datadir.NewIdentity(c)), c.Data)
 }
 

@@ -56,10 +56,7 @@ func Move(data string, node ids.NodeID, address string) (err error) {
 		return hint.Add(errs.New(errs.NotFound, "node %d knows no member %d", id.Node, node),
 			"if that node joined recently, start the cluster and repeat this command")
 	}
-	if err := r.AddMove(identity.Peer{Node: node, Addr: address}); err != nil {
-		return datadir.WithDiskHint(err, data)
-	}
-	return r.RestoreOwner()
+	return datadir.WithDiskHint(r.AddMove(identity.Peer{Node: node, Addr: address}), data)
 }
 
 // A mover changes the addresses of nodes on behalf of a running node.

@@ -252,7 +252,7 @@ func TestTakeover(t *testing.T) {
 	must(0, os.RemoveAll(c.path(2, "")))
 	c.start(1, c.store.NewClient())
 	c.start(2, c.store.NewClient())
-	c.await("the new epoch", func() bool { _, err := os.Stat(c.path(2, "incarnation")); return err == nil })
+	c.await("the new epoch", func() bool { _, err := os.Stat(c.path(2, "floor")); return err == nil })
 	c.start(3, c.store.NewClient())
 	c.settle(1, 2, 3)
 	c.write(2)

@@ -187,6 +187,13 @@ func (d *diskDir) saveDurable() {
 	}
 }
 
+func (d *diskDir) SetRewind(epoch uint32, since hlc.Timestamp) error {
+	if d.storage != nil { // an open replica mends its files from memory, so it must know the change
+		return d.running.SetRewind(epoch, since)
+	}
+	return d.GroupDir.SetRewind(epoch, since)
+}
+
 func (d *diskDir) Delete() error {
 	if err := d.GroupDir.Delete(); err != nil {
 		return err
