@@ -254,6 +254,36 @@ func TestMoveCopiesLaterChanges(t *testing.T) {
 	}
 }
 
+// A replica moves off a disk that is too full for it to start, and so to send a state transfer.
+func TestMoveOfReplicaThatCannotStart(t *testing.T) {
+	s := openShelf(t)
+	from := s.GroupDir(1)
+	if err := unix.Mount("test", from.Path, "tmpfs", 0, "size=8m"); err != nil {
+		testenv.Unavailable(t, "cannot mount a small disk: %v", err)
+	}
+	defer unix.Unmount(from.Path, unix.MNT_DETACH)
+	formGroup(t, from)
+	want := tree(t, from.Segments())
+	if err := os.WriteFile(filepath.Join(from.Path, "filler"), make([]byte, 8<<20), 0o600); !IsNoSpace(err) {
+		t.Fatalf("filling the disk: %v", err)
+	}
+	if _, err := from.Start(); !IsNoSpace(err) {
+		t.Fatalf("a start on the full disk: %v", err)
+	}
+
+	finish, err := s.Copy(t.Context(), 1, 2)
+	must(t, err)
+	must(t, finish(true))
+	moved, err := s.GroupDir(1).Start()
+	must(t, err)
+	if got := tree(t, moved.Segments()); len(got) == 0 || !maps.Equal(got, want) {
+		t.Errorf("the moved log is %q, want %q", got, want)
+	}
+	if state, err := from.State(); state.Epoch != 0 || err != nil {
+		t.Errorf("ND10: the old directory has the state %+v, %v", state, err)
+	}
+}
+
 // A node that has lost its list of disks refuses to start, and gets its replicas back with the disks.
 func TestDisksAreAdopted(t *testing.T) {
 	s := openShelf(t)

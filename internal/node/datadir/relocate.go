@@ -109,7 +109,10 @@ func (s *Disks) Copy(ctx context.Context, g ids.Group, to ids.Disk) (finish func
 
 // A mirror keeps a copy of a replica's directory.
 //
-// It copies a file again unless its inode, size and time of modification are those that it had before the last
+// A state transfer cannot take its place, because the sender of a transfer is a running replica. The only replica
+// of a group must also leave a disk that is too full for the replica to start. A mirror only reads the files.
+//
+// A mirror copies a file again unless its inode, size and time of modification are as they were before the last
 // copy. That finds every change to a table, which only grows, and to a segment, whose time package nvm sets
 // once more when it is closed. The small files at the top are written in place, so it always copies them.
 type mirror struct {
