@@ -9,6 +9,11 @@ import (
 	"dfs/internal/node/replicas"
 )
 
+// The replica of the root group cannot run under replicas.Host like the others. The host starts a replica
+// without a view, or rebuilds a damaged one, only on the word of the registry (AR4 and AR5 of package
+// arbiter). But a node reads the registry from its own replica of the root group, which would therefore
+// wait for itself; see TestRootStartsWithoutRegistry.
+//
 // The replica of the root group lives as long as the incarnation of its node, because the other nodes
 // learn that incarnation from the views of the root group. To repair that replica, the node therefore
 // starts a new incarnation. The mount does not depend on the root group, so it is paused and handed to

@@ -29,6 +29,7 @@ import (
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/replicas"
 	"dfs/nvm"
+	"dfs/shards/arbiter"
 	"dfs/shards/compare"
 	"dfs/tests/testenv"
 	"dfs/versionlog"
@@ -581,4 +582,20 @@ func TestFilesRemovedUnderOnlyNode(t *testing.T) {
 		}
 		must(t, os.Rename(path+".away", path))
 	}
+}
+
+// A node that has lost its replica of the root group has no registry, and fetches the replica all the same.
+// By the rules for other replicas, it would wait for the registry.
+func TestRootStartsWithoutRegistry(t *testing.T) {
+	ordinary := arbiter.Core{Self: 3}
+	if action := ordinary.Step(arbiter.Input{Known: false, Formed: false}); action.Kind != arbiter.Wait {
+		t.Errorf("without a registry and a view, an ordinary replica takes the action %+v", action)
+	}
+	c := newMovingCluster(t, 3)
+	c.stop(3)
+	for _, name := range []string{"segments", "index", "checkpoints", "view"} {
+		must(t, os.RemoveAll(filepath.Join(c.config[3].Data, name)))
+	}
+	c.start(3)
+	c.awaitSettled()
 }
