@@ -17,10 +17,10 @@ import (
 	"dfs/internal/backup/backupfs"
 	"dfs/internal/backup/format"
 	"dfs/internal/cli/describe"
+	"dfs/internal/host/memlimit"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
-	"dfs/internal/node/memlimit"
 )
 
 const (

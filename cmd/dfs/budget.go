@@ -5,7 +5,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/cli/describe"
-	"dfs/internal/node/config"
+	"dfs/internal/host/config"
 )
 
 // budgetFlag is a history budget in bytes: a size, "unlimited", or "default", which is 0.

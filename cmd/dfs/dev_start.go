@@ -42,7 +42,8 @@ alone. --clients adds client mounts, also to an existing cluster.`,
 	cmd.Flags().IntVar(&o.Replicas, "replicas", 0, "replicas per data shard, for a new cluster (default 3)")
 	cmd.Flags().DurationVar(&o.Cache, "cache", 0,
 		"kernel cache timeout for names and attributes, for a new cluster (default 0s: coherent)")
-	cmd.Flags().BoolVar(&o.Insecure, "insecure", false, "do not encrypt the links of a new cluster, so that they may use RDMA")
+	cmd.Flags().BoolVar(&o.Insecure, "insecure", false,
+		"do not encrypt the links of a new cluster, so that they may use RDMA")
 	cmd.Flags().DurationVar(&timeout, "wait", time.Minute, "how long to wait for the nodes to serve")
 	return cmd
 }

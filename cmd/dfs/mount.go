@@ -15,12 +15,12 @@ import (
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/client"
 	"dfs/internal/client/dial"
+	"dfs/internal/host/mount"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
-	"dfs/internal/node/mount"
 
 	"github.com/spf13/cobra"
 )

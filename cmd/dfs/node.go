@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"dfs/internal/backup/store"
+	"dfs/internal/host/mount/fusemount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/linux/systemd"
 	"dfs/internal/linux/watchdog"
 	"dfs/internal/node"
 	"dfs/internal/node/datadir"
-	"dfs/internal/node/mount/fusemount"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"

@@ -20,11 +20,11 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/client"
+	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/systemd"
-	"dfs/internal/node/mount"
 	"dfs/internal/rpc"
 )
 

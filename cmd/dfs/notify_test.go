@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"dfs/internal/node/mount"
+	"dfs/internal/host/mount"
 	"dfs/tests/testenv"
 )
 

@@ -7,9 +7,9 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/cli/describe"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/node/config"
 
 	"github.com/spf13/cobra"
 )

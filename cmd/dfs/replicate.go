@@ -12,10 +12,10 @@ import (
 	"strings"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/lograte"
-	"dfs/internal/node/config"
 	"dfs/internal/service"
 	"dfs/internal/streams"
 	"dfs/internal/streams/socket"

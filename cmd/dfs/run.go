@@ -15,9 +15,9 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/client"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 
 	"github.com/spf13/cobra"

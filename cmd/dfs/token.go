@@ -15,11 +15,11 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/cli/describe"
 	"dfs/internal/client/dial"
+	"dfs/internal/host/config"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 	"dfs/internal/node/membership"
 	"dfs/internal/rpc"
 )

@@ -14,11 +14,11 @@ import (
 	"dfs/fusefs"
 	"dfs/internal/api/control"
 	"dfs/internal/client/dial"
+	"dfs/internal/host/mount"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
-	"dfs/internal/node/mount"
 )
 
 // A mount outlives an incarnation in the same way as a node's does. It is held, so that calls wait, until the

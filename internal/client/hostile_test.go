@@ -14,10 +14,10 @@ import (
 
 	"dfs/internal/api/clientlink"
 	"dfs/internal/client/dial"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
-	"dfs/internal/node/config"
 	"dfs/namespace"
 	"dfs/shards/router"
 	"dfs/tests/program"

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"dfs/fusefs"
+	"dfs/internal/host/config"
+	"dfs/internal/host/memlimit"
 	"dfs/internal/leaf/tasks"
-	"dfs/internal/node/config"
-	"dfs/internal/node/memlimit"
 )
 
 // DefaultMemory is the default of Config.Memory. With its code, the process then stays under 200 MiB.

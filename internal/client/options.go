@@ -8,10 +8,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
-	"dfs/internal/node/config"
 )
 
 // DefaultTimeout is the default of Config.Timeout.

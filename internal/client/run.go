@@ -20,6 +20,7 @@ import (
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/purge"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/lograte"
@@ -27,7 +28,6 @@ import (
 	"dfs/internal/linux/clock"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
-	"dfs/internal/node/mount"
 	"dfs/internal/rpc"
 )
 

@@ -12,11 +12,11 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/client/dial"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
-	"dfs/internal/node/config"
 	"dfs/internal/rpc"
 )
 

@@ -17,10 +17,10 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/health"
 	"dfs/internal/fs/usage"
+	"dfs/internal/host/mount"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/maintenance"
-	"dfs/internal/node/mount"
 	"dfs/namespace"
 	"dfs/tests/testenv"
 )

@@ -12,12 +12,13 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/host/config"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/identity"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
 	"dfs/tests/testenv"
@@ -317,19 +318,19 @@ func TestInterruptedRecover(t *testing.T) {
 	obstacle := filepath.Join(data, "node.state.tmp")
 	must(t, os.MkdirAll(filepath.Join(obstacle, "full"), 0o700))
 	err := recoverWithout(2)
-	if _, gone := os.Stat(filepath.Join(data, datadir.StoredName)); err == nil || gone != nil {
+	if _, gone := os.Stat(filepath.Join(data, smallfile.StoredName)); err == nil || gone != nil {
 		t.Errorf("the recovery returned %v, and the landmarks: %v", err, gone)
 	}
 	must(t, os.RemoveAll(obstacle))
 
 	// The next attempt fails after the view state is saved, on a node that had halted.
-	seen := filepath.Join(data, datadir.SeenName)
+	seen := filepath.Join(data, smallfile.SeenName)
 	must(t, errors.Join(os.Remove(seen), os.MkdirAll(filepath.Join(seen, "full"), 0o700)))
 	if recoverWithout(2) == nil {
 		t.Fatal("the recovery has ignored landmarks that it cannot remove")
 	}
 	must(t, os.RemoveAll(seen))
-	must(t, datadir.Halt(data, errs.New(errs.RolledBack, "the cluster was rolled back")))
+	must(t, smallfile.Halt(data, errs.New(errs.RolledBack, "the cluster was rolled back")))
 	for name, err := range map[string]error{
 		"a start":          refusal(t, *c.config[1]),
 		"a truncation":     datadir.Truncate(data, func() (bool, error) { return true, nil }),

@@ -6,8 +6,8 @@ import (
 
 	"dfs/internal/api/clientlink"
 	"dfs/internal/fs/guard"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 	"dfs/shards/router"
 )
 

@@ -15,16 +15,17 @@ import (
 	"dfs/internal/fabric/mux"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/fs/fsstore"
+	"dfs/internal/host/config"
+	"dfs/internal/host/mount"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/landmark"
 	"dfs/internal/linux/clock"
 	"dfs/internal/linux/sched"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
-	"dfs/internal/node/mount"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/node/replicas"
 	"dfs/internal/streams/hub"
@@ -50,9 +51,9 @@ type instance struct {
 	repairs   repair.Counters // of all replicas
 
 	data     *datadir.Dir
-	journal  *os.File              // see fsstore.OpenJournal
-	seen     *datadir.LandmarkFile // of the router
-	stored   *datadir.LandmarkFile // of the replicas
+	journal  *os.File                // see fsstore.OpenJournal
+	seen     *smallfile.LandmarkFile // of the router
+	stored   *smallfile.LandmarkFile // of the replicas
 	disks    *datadir.Disks
 	clock    *clock.Clock
 	roster   *datadir.Roster

@@ -14,9 +14,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/mount"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/maintenance"
-	"dfs/internal/node/mount"
 )
 
 // metricsTimeout is the read and write timeout of a scrape.

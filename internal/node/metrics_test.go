@@ -19,11 +19,11 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
+	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/maintenance"
-	"dfs/internal/node/mount"
 	"dfs/tests/testenv"
 )
 

@@ -10,10 +10,10 @@ import (
 
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
-	"dfs/internal/node/mount"
 )
 
 // mountCheckPeriod is how often a node looks for its mount in the mount table, and the pause after the

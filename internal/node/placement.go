@@ -3,8 +3,8 @@ package node
 import (
 	"time"
 
+	"dfs/internal/host/config"
 	"dfs/internal/linux/sched"
-	"dfs/internal/node/config"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/node/replicas"
 	"dfs/shards/group"

@@ -4,9 +4,9 @@ import (
 	"net"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 )
 

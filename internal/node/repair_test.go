@@ -22,10 +22,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/replicas"
 	"dfs/nvm"

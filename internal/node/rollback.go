@@ -5,22 +5,22 @@ import (
 	"path/filepath"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/node/datadir"
 	"dfs/shards"
 )
 
 // openLandmarks loads what the node knows to have been durable (package landmark).
 func (n *instance) openLandmarks() (err error) {
-	if n.seen, err = datadir.OpenLandmarks(n.data.Path, datadir.SeenName); err != nil {
+	if n.seen, err = smallfile.OpenLandmarks(n.data.Path, smallfile.SeenName); err != nil {
 		return err
 	}
 	n.cleanup.push("landmarks of the router", n.seen.Close)
 	if n.alone() { // it has seen only its own replicas, which datadir.Disks.CheckGroups covers
 		n.seen.Clear()
 	}
-	if n.stored, err = datadir.OpenLandmarks(n.data.Path, datadir.StoredName); err != nil {
+	if n.stored, err = smallfile.OpenLandmarks(n.data.Path, smallfile.StoredName); err != nil {
 		return err
 	}
 	n.cleanup.push("landmarks of the replicas", n.stored.Close)
@@ -59,7 +59,7 @@ func (n *instance) halt(cause error) error {
 		err = n.data.MarkForked()
 	}
 	if err == nil {
-		err = datadir.Halt(n.data.Path, why)
+		err = smallfile.Halt(n.data.Path, why)
 	}
 	if err != nil {
 		n.log.Error("failed to record the rollback; the next start notices it again", "err", err)

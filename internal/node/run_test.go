@@ -17,14 +17,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
+	"dfs/internal/host/memlimit"
+	"dfs/internal/host/mount"
+	"dfs/internal/host/mount/fusemount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
-	"dfs/internal/node/memlimit"
-	"dfs/internal/node/mount"
-	"dfs/internal/node/mount/fusemount"
 	"dfs/internal/rpc"
 	"dfs/shards/router"
 	"dfs/tests/testenv"
@@ -238,7 +238,8 @@ func TestClockSkewIsRejected(t *testing.T) {
 	c := newSerialCluster(t, 2)
 	c.stop(1, 2)
 	first := startWaitingNode(t, *c.config[1], Options{})
-	second := startWaitingNode(t, *c.config[2], Options{Clock: func() time.Time { return time.Now().Add(2 * time.Second) }})
+	ahead := func() time.Time { return time.Now().Add(2 * time.Second) }
+	second := startWaitingNode(t, *c.config[2], Options{Clock: ahead})
 	either := []string{
 		"the clock of node 2 is 2s ahead, the limit is 500ms", "the clock of node 1 is 2s behind, the limit is 500ms",
 	}

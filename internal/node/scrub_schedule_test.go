@@ -12,7 +12,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/api/health"
-	"dfs/internal/node/config"
+	"dfs/internal/host/config"
 )
 
 // While there are writers, a scrub works a fortieth of the time, even if most of its steps meet none.

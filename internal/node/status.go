@@ -13,10 +13,10 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/api/health"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/maintenance"
 	"dfs/internal/node/membership"

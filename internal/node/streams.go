@@ -4,11 +4,11 @@ import (
 	"context"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/node/clients"
-	"dfs/internal/node/config"
 	"dfs/internal/node/replicas"
 	"dfs/internal/streams/hub"
 	"dfs/internal/streams/object"

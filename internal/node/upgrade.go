@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"time"
 
+	"dfs/internal/host/config"
+	"dfs/internal/host/mount"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
-	"dfs/internal/node/mount"
 	"dfs/internal/node/replicas"
 	"dfs/shards"
 )

@@ -4,7 +4,7 @@ import (
 	"net"
 
 	"dfs/internal/fabric/tcp"
-	"dfs/internal/node/mount"
+	"dfs/internal/host/mount"
 )
 
 // UpgradeState is the state that one incarnation passes to the next in a live upgrade or a repair.

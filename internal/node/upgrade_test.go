@@ -16,12 +16,12 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/fabric/tcp"
+	"dfs/internal/host/mount"
+	"dfs/internal/host/mount/fusemount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/node/datadir"
-	"dfs/internal/node/mount"
-	"dfs/internal/node/mount/fusemount"
 	"dfs/internal/rpc"
 	"dfs/tests/testenv"
 )

@@ -13,10 +13,10 @@ import (
 	"google.golang.org/grpc"
 
 	"dfs/internal/api/clientlink"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/tasks"
-	"dfs/internal/node/config"
 	"dfs/kubernetes/kubeapi"
 	"dfs/kubernetes/mounter"
 	"dfs/kubernetes/volumes"

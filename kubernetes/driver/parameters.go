@@ -13,13 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/client"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/retention"
 	"dfs/internal/leaf/timefmt"
 	"dfs/internal/linux/mountpoint"
-	"dfs/internal/node/config"
 	"dfs/kubernetes/kubeapi"
 	"dfs/kubernetes/volumes"
 )

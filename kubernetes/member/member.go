@@ -11,11 +11,11 @@ import (
 	"sync"
 	"time"
 
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/node"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
 	"dfs/kubernetes/kubeapi"

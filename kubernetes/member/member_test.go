@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/node/datadir"
 	"dfs/internal/rpc"
@@ -120,7 +121,7 @@ func (s *set) addresses(n int) (all string) {
 }
 
 func (s *set) configure(key, text string) {
-	must(s.t, datadir.ReplaceFile(filepath.Join(s.config, key), []byte(text)))
+	must(s.t, smallfile.Replace(filepath.Join(s.config, key), []byte(text)))
 }
 
 func (s *set) start(pods ...int) {

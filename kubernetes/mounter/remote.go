@@ -13,10 +13,10 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/tasks"
-	"dfs/internal/node/datadir"
 	"dfs/internal/rpc"
 )
 
@@ -51,7 +51,7 @@ func Open(dir string, onHost bool) (*Remote, error) {
 		return nil, err
 	}
 	if text, err := os.ReadFile("/etc/resolv.conf"); err == nil && onHost {
-		if err := datadir.ReplaceFile(r.file(resolverName), text); err != nil {
+		if err := smallfile.Replace(r.file(resolverName), text); err != nil {
 			return nil, err
 		}
 	}

@@ -14,10 +14,10 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/client"
+	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/watchdog"
-	"dfs/internal/node/mount"
 	"dfs/internal/rpc"
 )
 

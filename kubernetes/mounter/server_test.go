@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/node/datadir"
 )
 
 // The mounter warns that it accepts a rollback only if the client has forgotten the later state.
@@ -19,7 +19,7 @@ func TestRollbackWarning(t *testing.T) {
 		if err := os.MkdirAll(s.state.Data(c.Name), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if err := datadir.Halt(s.state.Data(c.Name), errs.New(errs.RolledBack, "halted")); err != nil {
+		if err := smallfile.Halt(s.state.Data(c.Name), errs.New(errs.RolledBack, "halted")); err != nil {
 			t.Fatal(err)
 		}
 		err := s.run(t.Context(), c, token, nil) // fails, because there are no valid credentials

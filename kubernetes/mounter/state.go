@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 
 	"dfs/internal/fs/fsstore"
-	"dfs/internal/node/datadir"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/rpc"
 )
 
@@ -83,5 +83,5 @@ func (s State) reset(m Mount) error {
 		return err
 	}
 	text, _ := json.Marshal(m) // it has only strings
-	return datadir.ReplaceFile(filepath.Join(dir, mountName), text)
+	return smallfile.Replace(filepath.Join(dir, mountName), text)
 }

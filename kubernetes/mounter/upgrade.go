@@ -10,9 +10,9 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/client"
+	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/node/mount"
 	"dfs/internal/rpc"
 )
 

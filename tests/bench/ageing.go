@@ -13,8 +13,8 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/cli/devcluster"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/hlc"
-	"dfs/internal/node/config"
 )
 
 // Ageing configures the benchmark that compares an old filesystem with a young one of the same

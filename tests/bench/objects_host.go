@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 	"dfs/internal/node/membership"
 	"dfs/replicated"
 )

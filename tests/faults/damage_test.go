@@ -16,10 +16,10 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/shards"
 )

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
-	"dfs/internal/node/config"
 	"dfs/tests/residue"
 )
 

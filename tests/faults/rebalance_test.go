@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
-	"dfs/internal/node/config"
 )
 
 var rebalanceNodes = flag.Int("rebalance", 4, "number of nodes to which TestRebalancing grows its cluster")

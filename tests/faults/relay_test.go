@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"dfs/internal/cli/devcluster"
+	"dfs/internal/host/config"
 	"dfs/internal/node"
-	"dfs/internal/node/config"
 	"dfs/tests/testenv"
 )
 

@@ -14,10 +14,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 )
 

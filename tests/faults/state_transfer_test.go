@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
 	"dfs/internal/node"
-	"dfs/internal/node/config"
 	"dfs/tests/residue"
 	"dfs/tests/testenv"
 )

@@ -60,7 +60,7 @@ var sweeping = []mutant{
 		"err == nil && v > after", "err == nil && v > after+100"),
 	one("a state file is replaced before its spare", "./internal/node/datadir TestState",
 		"internal/node/datadir/statefile.go", "spare := f.path + spareSuffix",
-		"spare := f.path + spareSuffix; _ = ReplaceFile(f.path, text)"),
+		"spare := f.path + spareSuffix; _ = smallfile.Replace(f.path, text)"),
 	one("a damaged state file reads as zero", "./internal/node/datadir TestState",
 		"internal/node/datadir/statefile.go", "return value, failure", "return value, nil"),
 }

@@ -16,11 +16,12 @@ import (
 	"strconv"
 	"time"
 
+	"dfs/internal/host/config"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
 
@@ -236,7 +237,7 @@ func (n *Node) writeConfig() error {
 	if err := os.MkdirAll(n.Dir, 0o700); err != nil {
 		return errs.Wrap(errs.IO, err, "create the node's directory")
 	}
-	return datadir.ReplaceFile(n.ConfigPath(), append([]byte(configHeader), text...))
+	return smallfile.Replace(n.ConfigPath(), append([]byte(configHeader), text...))
 }
 
 // moveIfPortTaken gives n a new address if another program has taken its port. It tells each node

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -22,7 +23,6 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/mountpoint"
-	"dfs/internal/node/datadir"
 )
 
 // The files of a client's data directory, apart from the lock and the control socket.
@@ -53,13 +53,19 @@ type Dir struct {
 	path  string
 	lock  *control.Lock
 	Key   ed25519.PrivateKey
-	State State                 // zero before the enrolment
-	Seen  *datadir.LandmarkFile // what the client knows to have been durable
+	State State                   // zero before the enrolment
+	Seen  *smallfile.LandmarkFile // what the client knows to have been durable
 }
 
 // IsEnrolled reports whether data is the data directory of a client.
 func IsEnrolled(data string) bool {
 	_, err := os.Stat(filepath.Join(data, stateName))
+	return err == nil
+}
+
+// belongsToNode reports whether data is the data directory of a node.
+func belongsToNode(data string) bool {
+	_, err := os.Lstat(filepath.Join(data, smallfile.IdentityName))
 	return err == nil
 }
 
@@ -73,7 +79,7 @@ func Open(ctx context.Context, path string, create bool) (*Dir, error) {
 	case errors.Is(err, fs.ErrPermission):
 		return nil, hint.Add(errs.Wrap(errs.AccessDenied, err, "read the client credentials"),
 			"run as the user that made the first mount")
-	case datadir.IsDataDir(path):
+	case belongsToNode(path):
 		err := errs.New(errs.Invalid, "%s is the data directory of a node", path)
 		return nil, hint.Add(err, "run that node with dfs node, or choose another directory for the client")
 	case create:
@@ -95,7 +101,7 @@ func Open(ctx context.Context, path string, create bool) (*Dir, error) {
 	if err := d.load(); err != nil {
 		return nil, errors.Join(err, lock.Release())
 	}
-	if d.Seen, err = datadir.OpenLandmarks(path, datadir.SeenName); err != nil {
+	if d.Seen, err = smallfile.OpenLandmarks(path, smallfile.SeenName); err != nil {
 		return nil, errors.Join(err, lock.Release())
 	}
 	return d, nil
@@ -164,7 +170,7 @@ func (d *Dir) createKey() (err error) {
 	if err != nil {
 		return err
 	}
-	return datadir.ReplaceFile(filepath.Join(d.path, keyName), text)
+	return smallfile.Replace(filepath.Join(d.path, keyName), text)
 }
 
 // Close releases the lock.
@@ -175,7 +181,7 @@ func (d *Dir) Close() error { return errors.Join(d.Seen.Close(), d.lock.Release(
 func (d *Dir) Halt(cause error, next string) error {
 	why := hint.Add(errs.New(errs.RolledBack, "the cluster was rolled back, so this client has stopped: %v", cause),
 		"the changes since the snapshots of its machines are gone; what the cluster has now is intact. %s", next)
-	return errors.Join(why, datadir.Halt(d.path, why))
+	return errors.Join(why, smallfile.Halt(d.path, why))
 }
 
 // AcceptRollback makes a client that has reported a rollback with Halt forget the later state. It does nothing for
@@ -198,7 +204,7 @@ func (d *Dir) Save() error {
 	if err != nil {
 		return errs.Wrap(errs.Invalid, err, "encode %s", stateName)
 	}
-	return datadir.ReplaceFile(filepath.Join(d.path, stateName), append(text, '\n'))
+	return smallfile.Replace(filepath.Join(d.path, stateName), append(text, '\n'))
 }
 
 // Instance returns a text that distinguishes this directory from its copies.

@@ -13,10 +13,10 @@ import (
 	"sync/atomic"
 
 	"dfs/internal/api/clientlink"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/node/datadir"
 )
 
 // A keeper holds what a client knows about the keys of its cluster. It is safe for concurrent use.
@@ -62,7 +62,7 @@ func (k *keeper) write(f trustFile) error {
 	if err != nil || k.path == "" {
 		return err
 	}
-	return datadir.ReplaceFile(k.path, append(text, '\n'))
+	return smallfile.Replace(k.path, append(text, '\n'))
 }
 
 // update replaces the trust with the result of fn, and saves that. If it fails, only the saving has: a

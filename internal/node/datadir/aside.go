@@ -8,9 +8,10 @@ import (
 	"path/filepath"
 	"slices"
 
+	"dfs/internal/host/config"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/node/config"
 )
 
 // asideName holds the files that a replica cannot use, and cannot replace without its peers. Each
@@ -47,7 +48,7 @@ func moveAside(replica string, names ...string) error {
 		}
 	}
 	if err == nil {
-		err = errors.Join(syncDir(target), syncDir(aside), syncDir(replica))
+		err = errors.Join(smallfile.SyncDir(target), smallfile.SyncDir(aside), smallfile.SyncDir(replica))
 	}
 	if err != nil {
 		return errs.Wrap(errs.IO, err, "set the damaged replica aside")

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/nvm"
@@ -104,7 +105,7 @@ func isMissing(path string) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// keptFiles holds the contents of the small files of a replica that are written with ReplaceFile.
+// keptFiles holds the contents of the small files of a replica that are written with smallfile.Replace.
 type keptFiles struct {
 	data   string // the node's data directory
 	mu     sync.Mutex
@@ -129,14 +130,14 @@ func (k *keptFiles) remember(dir string, names ...string) error {
 	return nil
 }
 
-// replace is ReplaceFile. It remembers the text unless k is nil.
+// replace is smallfile.Replace. It remembers the text unless k is nil.
 func (k *keptFiles) replace(path string, text []byte) error {
 	if k == nil {
-		return ReplaceFile(path, text)
+		return smallfile.Replace(path, text)
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	err := ReplaceFile(path, text)
+	err := smallfile.Replace(path, text)
 	if err == nil {
 		k.texts[path] = text
 	}
@@ -161,7 +162,7 @@ func (k *keptFiles) mend(verify bool, report func(path string, err error)) {
 		}
 		err := makeDirs(k.data, filepath.Dir(path))
 		if err == nil {
-			err = ReplaceFile(path, k.texts[path])
+			err = smallfile.Replace(path, k.texts[path])
 		}
 		report(path, err)
 	}
@@ -180,7 +181,7 @@ func makeDirs(base, path string) error {
 	if err := os.Mkdir(path, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return syncDir(parent)
+	return smallfile.SyncDir(parent)
 }
 
 // openFile is a small file that stays open, and is written in place.
@@ -212,7 +213,7 @@ func (f *openFile) mendLocked(verify bool, intact func([]byte) bool, image func(
 		return path, err
 	}
 	defer replacement.Close()
-	err = ReplaceFile(path, image())
+	err = smallfile.Replace(path, image())
 	if renamed, failed := replacement.Stat(); failed == nil && nvm.CheckPath(path, renamed) == nil {
 		err = errors.Join(err, unix.Dup3(int(replacement.Fd()), int(f.file.Fd()), unix.O_CLOEXEC))
 	}

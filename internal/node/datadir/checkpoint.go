@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -66,7 +67,7 @@ func commitCheckpoint(data string, upTo ids.Version) error {
 		err = unix.Renameat2(unix.AT_FDCWD, next, unix.AT_FDCWD, target, unix.RENAME_EXCHANGE)
 	}
 	if err == nil {
-		err = errors.Join(syncDir(dir), syncDir(data))
+		err = errors.Join(smallfile.SyncDir(dir), smallfile.SyncDir(data))
 	}
 	old, failed := checkpoints(data)
 	for _, v := range old {
@@ -137,7 +138,7 @@ func RestoreIndex(data string) error {
 		err = os.Rename(target+".tmp", target)
 	}
 	if err == nil {
-		err = syncDir(data)
+		err = smallfile.SyncDir(data)
 	}
 	if err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "restore the index")

@@ -11,10 +11,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/host/config"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/systemd"
-	"dfs/internal/node/config"
 )
 
 // ConfigName is the configuration file that Init and Join write into the data directory.
@@ -110,5 +111,5 @@ func WriteConfig(c config.Config) error {
 		return err
 	}
 	text = append([]byte("# Start this node with: "+systemd.Local.Start(c.Data)+"\n"), text...)
-	return ReplaceFile(filepath.Join(c.Data, ConfigName), text)
+	return smallfile.Replace(filepath.Join(c.Data, ConfigName), text)
 }

@@ -10,17 +10,18 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
 	"dfs/internal/linux/systemd"
-	"dfs/internal/node/config"
 )
 
 // Names in the data directory.
 const (
-	identityName = "identity"
+	identityName = smallfile.IdentityName
 	segmentsName = "segments" // the log
 	indexName    = "index"
 )
@@ -273,41 +274,6 @@ func (d *Dir) nextIncarnation(now time.Time) (uint32, error) {
 	}
 	next := max(last.Incarnation+1, uint32(min(max(now.Unix(), 0), math.MaxUint32/2)))
 	return next, file.update(func(s *replicaState) { s.Incarnation = next })
-}
-
-// ReplaceFile atomically and durably replaces the content of a file.
-func ReplaceFile(path string, text []byte) error {
-	tmp := path + ".tmp"
-	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return errs.Wrap(errs.IO, err, "write %s", path)
-	}
-	_, err = f.Write(text)
-	if err == nil {
-		err = f.Sync()
-	}
-	if closeErr := f.Close(); err == nil {
-		err = closeErr
-	}
-	if err == nil {
-		err = os.Rename(tmp, path)
-	}
-	if err == nil {
-		err = syncDir(filepath.Dir(path))
-	}
-	if err != nil {
-		return errs.Wrap(errs.IO, err, "write %s", path)
-	}
-	return nil
-}
-
-func syncDir(path string) error {
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	return dir.Sync()
 }
 
 // MarkLeft records that the node has left its cluster, which prevents further starts.

@@ -11,10 +11,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/host/config"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/node/config"
 	"dfs/views"
 )
 
@@ -201,8 +202,8 @@ func TestOtherFormat(t *testing.T) {
 	}
 	for _, format := range []int{dataformat.Current - 1, dataformat.Current + 1} {
 		other := strings.Replace(string(text), fmt.Sprint("format = ", dataformat.Current), fmt.Sprint("format = ", format), 1)
-		unchecked, _ := checkedText([]byte(other))
-		if err := os.WriteFile(path, withChecksum(unchecked), 0o600); err != nil {
+		unchecked, _ := smallfile.CheckedText([]byte(other))
+		if err := os.WriteFile(path, smallfile.WithChecksum(unchecked), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := Open(c); errs.KindOf(err) != errs.NotSupported ||

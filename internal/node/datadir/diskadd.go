@@ -15,6 +15,7 @@ import (
 	"syscall"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -175,7 +176,7 @@ func (c *candidate) prepare(id Identity) error {
 	if err := makeDirs(c.path, filepath.Join(c.path, c.root, groupsName)); err != nil {
 		return hint.Add(errs.Wrap(errs.IO, err, "prepare the disk"), "the user of the node must be able to write to it")
 	}
-	return ReplaceFile(filepath.Join(c.path, c.root, labelName), append(text, '\n'))
+	return smallfile.Replace(filepath.Join(c.path, c.root, labelName), append(text, '\n'))
 }
 
 // enter adds a prepared candidate to the table, or takes back the removal of a disk that is in it already.
@@ -315,7 +316,7 @@ func AddDisks(data string, disks []NewDiskRequest, exclusive bool) error {
 			return err
 		}
 	}
-	return ReplaceFile(filepath.Join(data, disksName), t.encode())
+	return smallfile.Replace(filepath.Join(data, disksName), t.encode())
 }
 
 // CheckDisks fails if AddDisks would refuse a directory for a new node in data. It changes nothing, so it

@@ -16,12 +16,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/host/config"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
-	"dfs/internal/node/config"
 	"dfs/nvm"
 	"dfs/shards/arbiter"
 	"dfs/tests/testenv"
@@ -396,7 +397,7 @@ func TestClosedDisksKeepTheirTable(t *testing.T) {
 func FuzzDiskTable(f *testing.F) {
 	f.Add([]byte(`{"disks":[{"number":0},{"number":2,"path":"/a","root":"dfs-b"}],"last":2,"replicas":{"1":2}}`))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		table := decodeDiskTable(withChecksum(text))
+		table := decodeDiskTable(smallfile.WithChecksum(text))
 		if table == nil {
 			return
 		}

@@ -12,10 +12,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 	"dfs/shards"
 	"dfs/shards/group"
 )

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -84,7 +85,7 @@ func readDiskTable(data string) (*diskTable, error) {
 // decodeDiskTable returns nil if the file is damaged.
 func decodeDiskTable(file []byte) *diskTable {
 	t := new(diskTable)
-	text, ok := checkedText(file)
+	text, ok := smallfile.CheckedText(file)
 	if !ok || json.Unmarshal(text, t) != nil || len(t.Disks) == 0 || t.Disks[0].Number != 0 {
 		return nil
 	}
@@ -101,7 +102,7 @@ func (t *diskTable) encode() []byte {
 	t.Disks[0].Path = "" // the data directory may be moved
 	maps.DeleteFunc(t.Replicas, func(_ ids.Group, number ids.Disk) bool { return number == 0 })
 	text, _ := json.MarshalIndent(t, "", "\t") // cannot fail for these types
-	return withChecksum(append(text, '\n'))
+	return smallfile.WithChecksum(append(text, '\n'))
 }
 
 // clone returns a copy that can be modified.

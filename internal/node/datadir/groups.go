@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -107,7 +108,7 @@ func (g *GroupDir) State() (s GroupState, err error) {
 func (g *GroupDir) Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error {
 	err := makeDirs(g.root, g.Segments())
 	if err == nil { // an interrupted attempt may have left the directories unsynced
-		err = errors.Join(syncDir(filepath.Dir(g.Path)), syncDir(g.root))
+		err = errors.Join(smallfile.SyncDir(filepath.Dir(g.Path)), smallfile.SyncDir(g.root))
 	}
 	if err != nil {
 		return errs.Wrap(errs.IO, err, "create %s", g.Path)
@@ -157,7 +158,7 @@ func (d *Dir) remove(name string) error {
 	path := filepath.Join(d.Path, name)
 	err := os.Remove(path)
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
-		err = syncDir(d.Path)
+		err = smallfile.SyncDir(d.Path)
 	}
 	if err != nil {
 		return errs.Wrap(errs.IO, err, "remove %s", path)
@@ -181,7 +182,7 @@ func deleteDir(path string) error {
 		err = os.Rename(path, deleted)
 	}
 	if err == nil {
-		err = syncDir(filepath.Dir(path))
+		err = smallfile.SyncDir(filepath.Dir(path))
 	}
 	if err == nil {
 		err = os.RemoveAll(deleted)

@@ -13,13 +13,14 @@ import (
 	"github.com/pelletier/go-toml/v2"
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/host/config"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/systemd"
-	"dfs/internal/node/config"
 )
 
 // Identity is the content of the identity file, which ties a data directory to one node of one
@@ -72,7 +73,7 @@ func writeIdentity(dir string, id Identity) error {
 		return errs.Wrap(errs.Invalid, err, "encode identity")
 	}
 	text = append([]byte("# Identity of this data directory. Do not edit.\n"), text...)
-	return ReplaceFile(filepath.Join(dir, identityName), withChecksum(text))
+	return smallfile.Replace(filepath.Join(dir, identityName), smallfile.WithChecksum(text))
 }
 
 // ReadIdentity reads and verifies the identity file. It fails with errs.NotFound if dir is not a
@@ -90,8 +91,9 @@ func ReadIdentity(dir string) (Identity, error) {
 	err = toml.NewDecoder(bytes.NewReader(text)).Decode(&id)
 	// The identity of another format may have other fields and no checksum. A checksum that fails means
 	// that the number cannot be trusted.
-	_, intact := checkedText(text)
-	if id.Format > 0 && id.Format != dataformat.Current && (intact || !bytes.HasPrefix(text, []byte(checksumPrefix))) {
+	_, intact := smallfile.CheckedText(text)
+	hasChecksum := bytes.HasPrefix(text, []byte(smallfile.ChecksumPrefix))
+	if id.Format > 0 && id.Format != dataformat.Current && (intact || !hasChecksum) {
 		return Identity{}, otherFormat(dir, id.Format)
 	}
 	if !intact || err != nil || id.Format != dataformat.Current {

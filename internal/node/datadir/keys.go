@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -52,12 +53,12 @@ func LoadNodeKey(data string) (ed25519.PrivateKey, error) {
 	if text, err = identity.EncodeKey(key); err != nil {
 		return nil, err
 	}
-	return key, ReplaceFile(path, text)
+	return key, smallfile.Replace(path, text)
 }
 
 // SaveCertificate writes the certificate of this node.
 func SaveCertificate(data string, der []byte) error {
-	return ReplaceFile(filepath.Join(data, keysName, nodeCrtName), identity.EncodeCertificate(der))
+	return smallfile.Replace(filepath.Join(data, keysName, nodeCrtName), identity.EncodeCertificate(der))
 }
 
 // SaveAuthority writes the CA certificate and, if available, the CA key.
@@ -68,11 +69,11 @@ func SaveAuthority(data string, a *identity.Authority) error {
 		if err != nil {
 			return err
 		}
-		if err := ReplaceFile(filepath.Join(dir, authorityKeyName), text); err != nil {
+		if err := smallfile.Replace(filepath.Join(dir, authorityKeyName), text); err != nil {
 			return err
 		}
 	}
-	return ReplaceFile(filepath.Join(dir, authorityCrtName), identity.EncodeCertificate(a.Cert.Raw))
+	return smallfile.Replace(filepath.Join(dir, authorityCrtName), identity.EncodeCertificate(a.Cert.Raw))
 }
 
 // LoadCredentials reads this node's TLS credentials. It fails with errs.Corrupt if a required file
@@ -124,7 +125,7 @@ func readKeyFile(data string) (keyFile, error) {
 	} else if err != nil {
 		return f, errs.Wrap(errs.IO, err, "read the keys of this node")
 	}
-	if text, ok := checkedText(text); !ok || json.Unmarshal(text, &f) != nil || f.Ring == nil {
+	if text, ok := smallfile.CheckedText(text); !ok || json.Unmarshal(text, &f) != nil || f.Ring == nil {
 		return f, withKeysHint(damaged(ringName), data)
 	}
 	return f, nil
@@ -137,7 +138,7 @@ func (f keyFile) write(data string, kept *keptFiles) error {
 		return errs.Wrap(errs.Invalid, err, "encode the keys")
 	}
 	dir := filepath.Join(data, keysName)
-	if err := kept.replace(filepath.Join(dir, ringName), withChecksum(text)); err != nil || f.Install == nil {
+	if err := kept.replace(filepath.Join(dir, ringName), smallfile.WithChecksum(text)); err != nil || f.Install == nil {
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(f.Install)) {

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -76,7 +77,7 @@ func (d *Dir) markLogLost() error {
 }
 
 func (d *Dir) writeLostMarker() error {
-	return ReplaceFile(filepath.Join(d.Path, lostName),
+	return smallfile.Replace(filepath.Join(d.Path, lostName),
 		[]byte("The log of this node is gone or incomplete. It will be fetched from its peers.\n"))
 }
 

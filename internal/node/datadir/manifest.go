@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -55,7 +56,7 @@ func (s *Disks) SetManifest(m Manifest) {
 	m.Disks = t.Disks[1:]
 	m.GivenUp = t.GivenUp
 	text, _ := json.Marshal(m) // cannot fail for this type
-	text = withChecksum(append(text, '\n'))
+	text = smallfile.WithChecksum(append(text, '\n'))
 	if old := s.manifest.Swap(&text); old != nil && bytes.Equal(*old, text) {
 		return
 	}
@@ -86,13 +87,13 @@ func replaceIfChanged(path string, text []byte) error {
 	if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, text) {
 		return nil
 	}
-	return ReplaceFile(path, text)
+	return smallfile.Replace(path, text)
 }
 
 // decodeManifest returns nil if the file is damaged.
 func decodeManifest(file []byte) *Manifest {
 	m := new(Manifest)
-	if text, ok := checkedText(file); !ok || json.Unmarshal(text, m) != nil {
+	if text, ok := smallfile.CheckedText(file); !ok || json.Unmarshal(text, m) != nil {
 		return nil
 	}
 	return m

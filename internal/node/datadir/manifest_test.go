@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"testing"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/ids"
 )
 
@@ -11,7 +12,7 @@ func FuzzDecodeManifest(f *testing.F) {
 	text, _ := json.Marshal(Manifest{Shards: 2, Nodes: []ids.NodeID{1}, Disks: []DiskEntry{{Number: 1}}})
 	f.Add(text)
 	f.Fuzz(func(t *testing.T, text []byte) {
-		if file := withChecksum(text); decodeManifest(file) != nil && decodeManifest(append(file, ' ')) != nil {
+		if file := smallfile.WithChecksum(text); decodeManifest(file) != nil && decodeManifest(append(file, ' ')) != nil {
 			t.Error("a damaged manifest was accepted")
 		}
 	})

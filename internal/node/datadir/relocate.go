@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -91,7 +92,7 @@ func (s *Disks) Copy(ctx context.Context, g ids.Group, to ids.Disk) (finish func
 			if err := deleteDir(path); err != nil { // a leftover
 				return err
 			}
-			return errors.Join(os.Rename(m.to, path), syncDir(filepath.Dir(path)))
+			return errors.Join(os.Rename(m.to, path), smallfile.SyncDir(filepath.Dir(path)))
 		})
 		if err == nil {
 			s.noteCopy(to, g, true)
@@ -167,7 +168,7 @@ func (m *mirror) update(ctx context.Context, stopped bool) (bytes int64, _ error
 	}
 	for _, dir := range dirs {
 		if err == nil {
-			err = syncDir(dir)
+			err = smallfile.SyncDir(dir)
 		}
 	}
 	return bytes, err

@@ -3,6 +3,7 @@ package datadir
 import (
 	"path/filepath"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -44,7 +45,7 @@ func (g *GroupDir) MarkRolledBack() error {
 	if err := createViewFile(g.Path); err != nil {
 		return err
 	}
-	return ReplaceFile(filepath.Join(g.Path, rolledBackName), []byte("This replica is an old copy.\n"))
+	return smallfile.Replace(filepath.Join(g.Path, rolledBackName), []byte("This replica is an old copy.\n"))
 }
 
 // rolledBackError is LogLostError for a replica that has been marked as rolled back.

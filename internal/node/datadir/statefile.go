@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -98,26 +99,26 @@ func (f stateFile[T]) update(change func(*T)) error {
 	return nil
 }
 
-// replaceKeepingOwner is ReplaceFile, but leaves the file readable for the node after a command such
+// replaceKeepingOwner is smallfile.Replace, but leaves the file readable for the node after a command such
 // as sudo dfs node move.
 func replaceKeepingOwner(path string, text []byte) error {
 	var old unix.Stat_t
 	foreign := os.Geteuid() == 0 && unix.Stat(path, &old) == nil && old.Uid != 0
-	if err := ReplaceFile(path, text); err != nil || !foreign {
+	if err := smallfile.Replace(path, text); err != nil || !foreign {
 		return err
 	}
 	return os.Lchown(path, int(old.Uid), int(old.Gid))
 }
 
 // encodeState returns the contents of a stateFile: a checksum, the data format and the value.
-func encodeState(value any) []byte { return withChecksum(tagged.Append(formatLine(), value)) }
+func encodeState(value any) []byte { return smallfile.WithChecksum(tagged.Append(formatLine(), value)) }
 
 func formatLine() []byte { return fmt.Appendf(nil, "format %d\n", dataformat.Current) }
 
 // decodeState undoes encodeState. It fails with errs.NotSupported for an intact file of another version
 // of dfs, and otherwise with errs.Corrupt.
 func decodeState[T any](path string, file []byte) (zero T, _ error) {
-	text, intact := checkedText(file)
+	text, intact := smallfile.CheckedText(file)
 	if !intact {
 		return zero, damaged(path)
 	}

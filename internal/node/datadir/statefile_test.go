@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -127,7 +128,7 @@ func TestStateOfRunningNode(t *testing.T) {
 func TestStateOfAnotherVersion(t *testing.T) {
 	f := dirAt(t.TempDir()).replicaFile()
 	must(t, f.update(func(*replicaState) {}))
-	for _, text := range [][]byte{withChecksum([]byte("format 1\n\xa0")), encodeState(map[int]int{99: 1})} {
+	for _, text := range [][]byte{smallfile.WithChecksum([]byte("format 1\n\xa0")), encodeState(map[int]int{99: 1})} {
 		must(t, os.WriteFile(f.path, text, 0o600))
 		if _, err := f.read(); !errors.Is(err, errs.NotSupported) {
 			t.Errorf("%q: %v", text, err)
@@ -139,7 +140,7 @@ func FuzzState(f *testing.F) {
 	f.Add(tagged.Marshal(sampleState()))
 	f.Add(tagged.Marshal(replicaState{1, 2, 3, 4}))
 	f.Fuzz(func(t *testing.T, body []byte) {
-		for _, file := range [][]byte{body, withChecksum(append(formatLine(), body...))} {
+		for _, file := range [][]byte{body, smallfile.WithChecksum(append(formatLine(), body...))} {
 			checkRoundTrip[nodeState](t, file)
 			checkRoundTrip[replicaState](t, file)
 		}

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -102,7 +103,7 @@ func (d *Dir) Survey() (Survey, error) {
 			}
 		}
 	}
-	return s, ReplaceFile(filepath.Join(d.Path, disksName), t.encode())
+	return s, smallfile.Replace(filepath.Join(d.Path, disksName), t.encode())
 }
 
 // surveyReplica returns the zero Copy for a replica that is empty, or knows that its log is incomplete.
@@ -215,5 +216,5 @@ func (s *Disks) keepUnused(e DiskEntry, g ids.Group) error {
 	s.noteCopy(e.Number, g, false)
 	s.log.Warn("the recovery from disks does not use a replica; keep it until dfs lost lists nothing and you have "+
 		"checked the files", "group", g, "dir", to)
-	return errors.Join(syncDir(e.Path), syncDir(filepath.Dir(from)))
+	return errors.Join(smallfile.SyncDir(e.Path), smallfile.SyncDir(filepath.Dir(from)))
 }

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -60,7 +61,7 @@ func (d transferDir) Create(name string, size int64) (nvm.File, error) {
 func InstallTransfer(data string) error {
 	err := os.Rename(filepath.Join(data, receivingName), filepath.Join(data, receivedName))
 	if err == nil {
-		err = syncDir(data)
+		err = smallfile.SyncDir(data)
 	}
 	if err != nil {
 		return errs.Wrap(errs.IO, err, "install the state transfer")
@@ -85,7 +86,7 @@ func resumeInstall(data string) error {
 		}
 	}
 	if err == nil {
-		err = syncDir(data)
+		err = smallfile.SyncDir(data)
 	}
 	if err == nil {
 		err = os.RemoveAll(received.Path)

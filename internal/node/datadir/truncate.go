@@ -5,18 +5,13 @@ import (
 	"path/filepath"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
 )
 
-// Halt durably records why a node or a client has stopped for a rollback. Its status then says so, and a node
-// does not start again until the operator has decided.
-func Halt(data string, why error) error {
-	return ReplaceFile(filepath.Join(data, control.HaltedName), control.EncodeHalt(why))
-}
-
-// MarkForked precedes Halt if the node's replica of the root group has diverged from those of its peers.
+// MarkForked precedes smallfile.Halt if the node's replica of the root group has diverged from those of its peers.
 func (d *Dir) MarkForked() error {
 	return d.nodeFile().update(func(s *nodeState) { s.Forked = true })
 }
@@ -78,7 +73,7 @@ func leaveFork(data string) error {
 	}
 	if len(t.Durable) > 0 {
 		t.Durable = map[ids.Group]ids.Version{}
-		if err := ReplaceFile(filepath.Join(data, disksName), t.encode()); err != nil {
+		if err := smallfile.Replace(filepath.Join(data, disksName), t.encode()); err != nil {
 			return err
 		}
 	}
@@ -93,7 +88,7 @@ func leaveFork(data string) error {
 
 // forgetLandmarks makes a stopped node accept any history that its cluster continues with.
 func (d *Dir) forgetLandmarks() error {
-	for _, name := range []string{SeenName, StoredName, control.HaltedName} {
+	for _, name := range []string{smallfile.SeenName, smallfile.StoredName, control.HaltedName} {
 		if err := d.remove(name); err != nil {
 			return err
 		}

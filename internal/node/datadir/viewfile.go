@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/views"
@@ -82,7 +83,7 @@ func createViewFile(dir string) error {
 	b, state := make([]byte, viewFileSize), encodeView(views.PersistentState{}, 1)
 	copy(b, state)
 	copy(b[viewCopySize:], state)
-	return ReplaceFile(filepath.Join(dir, viewName), b)
+	return smallfile.Replace(filepath.Join(dir, viewName), b)
 }
 
 // decodeView parses and verifies the copy at the start of b.

@@ -7,9 +7,9 @@ import (
 	"net"
 	"strings"
 
+	"dfs/internal/host/config"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/membership"
 )

@@ -8,9 +8,9 @@ import (
 
 	"dfs/internal/fs/budget"
 	"dfs/internal/fs/usage"
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 	"dfs/namespace"
 	"dfs/namespace/retain"
 	"dfs/shards"

@@ -10,11 +10,11 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/host/config"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/rpc"
 	"dfs/shards/registry"

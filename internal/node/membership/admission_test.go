@@ -18,12 +18,12 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/host/config"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/rpc"
 	"dfs/shards/registry"

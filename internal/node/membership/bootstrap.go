@@ -9,11 +9,11 @@ import (
 	"strconv"
 	"time"
 
+	"dfs/internal/host/config"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/internal/rpc"
 )

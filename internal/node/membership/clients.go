@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 )
 
 // A ClientServer serves client mounts and keeps the list of tokens; see package clients.

@@ -5,10 +5,10 @@ import (
 	"testing"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/node/config"
 )
 
 // A node cannot remove itself: it would never learn the outcome, and its applications would block

@@ -8,11 +8,11 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/host/config"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 )
 

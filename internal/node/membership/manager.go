@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/config"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -18,7 +19,6 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/clock"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 	"dfs/shards"
 	"dfs/shards/group"

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/node/config"
 )
 
 // probeTimeout limits one check that a node is reachable at an address.

@@ -3,11 +3,11 @@ package membership
 import (
 	"context"
 
+	"dfs/internal/host/config"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 	"dfs/internal/node/datadir"
 )
 

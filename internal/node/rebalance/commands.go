@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"slices"
 
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 	"dfs/shards/placement"
 )
 

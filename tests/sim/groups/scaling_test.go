@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/node/config"
 )
 
 var plotsFlag = flag.String("plots", "",

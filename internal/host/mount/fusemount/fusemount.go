@@ -7,10 +7,10 @@ import (
 
 	"dfs/fusefs"
 	"dfs/internal/fs/purge"
+	"dfs/internal/host/config"
+	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
-	"dfs/internal/node/config"
-	"dfs/internal/node/mount"
 )
 
 // Mounter is a mount.Mounter.

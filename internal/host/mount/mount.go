@@ -8,7 +8,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/fsstore"
-	"dfs/internal/node/config"
+	"dfs/internal/host/config"
 )
 
 // A Mounter mounts the filesystem at the mount point of a configuration.

@@ -4,7 +4,7 @@ import (
 	"os"
 	"runtime/debug"
 
-	"dfs/internal/node/config"
+	"dfs/internal/host/config"
 )
 
 const (

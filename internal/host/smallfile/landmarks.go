@@ -1,9 +1,10 @@
-package datadir
+package smallfile
 
 import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"os"
 	"path/filepath"
 	"sync"
@@ -13,6 +14,8 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/landmark"
 	"dfs/internal/leaf/tasks"
+
+	"golang.org/x/sys/unix"
 )
 
 // The files with landmarks.
@@ -56,7 +59,8 @@ type LandmarkFile struct {
 func OpenLandmarks(dir, name string) (*LandmarkFile, error) {
 	path := filepath.Join(dir, name)
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
-	if err != nil && !IsNoSpace(err) { // the methods of a nil file fail
+	full := errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)
+	if err != nil && !full { // the methods of a nil file fail
 		return nil, errs.Wrap(errs.IO, err, "open %s", path)
 	}
 	ctx, stop := context.WithCancel(context.Background())
@@ -72,13 +76,13 @@ func OpenLandmarks(dir, name string) (*LandmarkFile, error) {
 // encodeLandmarks returns two lines, a checksum and JSON.
 func encodeLandmarks(all map[ids.Group]landmark.Landmark) []byte {
 	text, _ := json.Marshal(all) // cannot fail for this type
-	return withChecksum(append(text, '\n'))
+	return WithChecksum(append(text, '\n'))
 }
 
 // decodeLandmarks returns nil if the file is damaged. It ignores what a longer version has left at the end.
 func decodeLandmarks(file []byte) (all map[ids.Group]landmark.Landmark) {
 	lines := bytes.SplitAfterN(file, []byte("\n"), 3)
-	text, ok := checkedText(bytes.Join(lines[:min(len(lines), 2)], nil))
+	text, ok := CheckedText(bytes.Join(lines[:min(len(lines), 2)], nil))
 	if !ok || json.Unmarshal(text, &all) != nil {
 		return nil
 	}

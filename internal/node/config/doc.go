@@ -1,7 +1,0 @@
-// Package config defines the configuration of a node: its TOML form, defaults and validation.
-//
-// # Invariants
-//
-//	ND1  Config.Validate reports all errors at once, each with its key, and depends only on the
-//	     configuration.
-package config
