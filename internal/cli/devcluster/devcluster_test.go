@@ -309,6 +309,7 @@ func TestStartedTwice(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
+	defer abortStartups(both) // a slow loser would take the lock after the cleanup
 	if err := awaitAll(ctx, both); err != nil {
 		t.Error(err)
 	}
