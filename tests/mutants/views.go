@@ -70,7 +70,7 @@ var membership = []mutant{
 		" && !r.Log.Lost", ""),
 	one("a returning node misses configuration changes", "./views TestConfigChanged", "views/core.go",
 		"s.Installed > max(c.configView, c.durable.View.ID)",
-		"s.Installed > max(c.configView, c.durable.View.ID) && s.nodes == nil"),
+		"s.Installed > max(c.configView, c.durable.View.ID) && s.Nodes == nil"),
 	one("an evicted node catches up", "./views TestSelfEviction", "views/follow.go",
 		"c.phase == active || c.evicted {", "c.phase == active {"),
 	one("a returning node's clique omits new nodes", "./views TestCliqueIncludesNewNodes", "views/follow.go",
