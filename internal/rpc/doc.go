@@ -6,7 +6,7 @@
 //	Resize.Handle(mux, server.resize)                       // the server
 //	size, err := Resize.Call(ctx, transport, request)       // the caller
 //
-// The package starts no goroutine and keeps no state, so the simulators can run it. A transport moves
+// The package starts no goroutine and reads no clock, so the simulators can run it. A transport moves
 // the bytes, authenticates the caller, limits the size of messages and cancels handlers:
 //
 //	a Unix socket, one call each    internal/api/control      commands to a node
@@ -16,7 +16,10 @@
 //	the ioctls of a mount           internal/api/mountcall    commands with the caller's credentials
 //	the socket for streams          internal/streams/socket   programs beside a node
 //
-// Operations, reads and stream entries do not use this package. They are too frequent for
+// The link of a client, the socket for streams and router.CallNode carry many calls at once. Their
+// frames and their flow control differ, but all three number, match and cancel calls with Calls.
+//
+// Operations, reads and stream entries are not Methods. They are too frequent for
 // reflection, and have encodings of their own.
 //
 // # Messages

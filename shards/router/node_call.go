@@ -18,14 +18,16 @@ type NodeHandler func(ctx context.Context, request []byte) ([]byte, error)
 
 // nodeCalls is the state of CallNode at both ends. It is guarded by Router.mu.
 type nodeCalls struct {
-	handler  NodeHandler
-	outgoing map[nodeCallID]*nodeCall
-	incoming map[nodeCallID]context.CancelFunc
+	handler NodeHandler
+	peers   map[ids.NodeID]*rpc.Calls[*nodeCall]
 }
 
-type nodeCallID struct {
-	peer ids.NodeID
-	id   uint64
+// with returns the calls from and to a node.
+func (n *nodeCalls) with(node ids.NodeID) *rpc.Calls[*nodeCall] {
+	if n.peers[node] == nil {
+		n.peers[node] = new(rpc.Calls[*nodeCall])
+	}
+	return n.peers[node]
 }
 
 type nodeCall struct {
@@ -52,30 +54,33 @@ func (r *Router) callNode(ctx context.Context, node ids.NodeID, verb verb, reque
 		return nil, errs.New(errs.TooLarge, "request of %d bytes for node %d", len(request), node)
 	}
 	r.mu.Lock()
-	r.lastID++
-	call, id := &nodeCall{done: make(chan struct{})}, nodeCallID{node, r.lastID}
-	if r.up[node] {
-		r.nodeCalls.outgoing[id] = call
-		r.sendNodeLocked(node, &nodeMessage{verb: verb, id: id.id, body: request})
-	} else {
-		close(call.done)
+	if !r.up[node] {
+		r.unlock()
+		return nil, unreachableError(node)
 	}
+	call := &nodeCall{done: make(chan struct{})}
+	id := r.nodeCalls.with(node).Begin(call)
+	r.sendNodeLocked(node, &nodeMessage{verb: verb, id: id, body: request})
 	r.unlock()
 	if err := r.wait(ctx, call.done); err != nil {
 		r.mu.Lock()
 		defer r.unlock()
-		delete(r.nodeCalls.outgoing, id)
-		r.cfg.Send(node, (&nodeMessage{verb: verbNodeCancel, id: id.id}).encode())
+		r.nodeCalls.with(node).Finish(id)
+		r.cfg.Send(node, (&nodeMessage{verb: verbNodeCancel, id: id}).encode())
 		return nil, err
 	}
 	switch m := call.reply; {
 	case m == nil:
-		return nil, errs.New(errs.Moved, "node %d is unreachable", node)
+		return nil, unreachableError(node)
 	case m.failed:
 		return nil, rpc.ParseError(m.body)
 	default:
 		return m.body, nil
 	}
+}
+
+func unreachableError(node ids.NodeID) error {
+	return errs.New(errs.Moved, "node %d is unreachable", node)
 }
 
 // sendNodeLocked sends m with the clock and the dependencies of the programs (RT2).
@@ -105,32 +110,36 @@ func (r *Router) adoptLocked(m *nodeMessage) {
 func (r *Router) onNodeMessage(from ids.NodeID, m *nodeMessage) {
 	r.mu.Lock()
 	defer r.unlock()
-	calls, id := &r.nodeCalls, nodeCallID{from, m.id}
-	switch {
-	case (m.verb == verbNodeCall || m.verb == verbNodeQuery) && calls.incoming[id] == nil:
+	calls := r.nodeCalls.with(from)
+	switch m.verb {
+	case verbNodeCall, verbNodeQuery:
+		call, ok := calls.Accept(r.ctx, m.id)
+		if !ok {
+			return
+		}
 		r.adoptLocked(m)
-		ctx, cancel := context.WithCancel(r.ctx)
-		handler := calls.handler
+		handler := r.nodeCalls.handler
 		if m.verb == verbNodeQuery {
 			handler = r.servePeerQuery
 		}
-		calls.incoming[id] = cancel
-		r.deferLocked(func() { r.cfg.Scheduler.Go(func() { r.serveNode(ctx, handler, id, m.body) }) })
-	case m.verb == verbNodeReply && calls.outgoing[id] != nil:
+		r.deferLocked(func() { r.cfg.Scheduler.Go(func() { r.serveNode(from, call, handler, m.body) }) })
+	case verbNodeReply:
+		call, ok := calls.Finish(m.id)
+		if !ok {
+			return
+		}
 		r.adoptLocked(m)
-		calls.outgoing[id].reply = m
-		close(calls.outgoing[id].done)
-		delete(calls.outgoing, id)
-	case m.verb == verbNodeCancel && calls.incoming[id] != nil:
-		calls.incoming[id]()
-		delete(calls.incoming, id)
+		call.reply = m
+		close(call.done)
+	case verbNodeCancel:
+		calls.Cancel(m.id)
 	}
 }
 
-func (r *Router) serveNode(ctx context.Context, handler NodeHandler, id nodeCallID, request []byte) {
+func (r *Router) serveNode(from ids.NodeID, call *rpc.Incoming, handler NodeHandler, request []byte) {
 	body, err := []byte(nil), errs.New(errs.NotSupported, "node %d serves no calls", r.cfg.Self)
 	if handler != nil {
-		body, err = handler(ctx, request)
+		body, err = handler(call.Context, request)
 	}
 	if err == nil && len(body) > MaxResponse {
 		err = errs.New(errs.TooLarge, "the response has %d bytes", len(body))
@@ -140,26 +149,17 @@ func (r *Router) serveNode(ctx context.Context, handler NodeHandler, id nodeCall
 	}
 	r.mu.Lock()
 	defer r.unlock()
-	if ctx.Err() == nil { // otherwise id may belong to a call on a later link
-		r.nodeCalls.incoming[id]()
-		delete(r.nodeCalls.incoming, id)
-		r.sendNodeLocked(id.peer, &nodeMessage{verb: verbNodeReply, id: id.id, failed: err != nil, body: body})
+	awaited := call.Context.Err() == nil
+	current := r.nodeCalls.with(from).Answer(call)
+	if awaited && current {
+		r.sendNodeLocked(from, &nodeMessage{verb: verbNodeReply, id: call.ID, failed: err != nil, body: body})
 	}
 }
 
 // onDownLocked ends the calls from and to a node.
 func (n *nodeCalls) onDownLocked(node ids.NodeID) {
-	for id, call := range n.outgoing { // in any order: this only wakes the callers
-		if id.peer == node {
-			close(call.done)
-			delete(n.outgoing, id)
-		}
-	}
-	for id, cancel := range n.incoming { // in any order, likewise
-		if id.peer == node {
-			cancel()
-			delete(n.incoming, id)
-		}
+	for _, call := range n.with(node).Reset() {
+		close(call.done)
 	}
 }
 

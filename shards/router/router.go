@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
+	"dfs/internal/rpc"
 	"dfs/shards/group"
 )
 
@@ -67,7 +68,7 @@ func New(cfg Config) *Router {
 	r := &Router{cfg: cfg.withDefaults(), wake: make(chan struct{}, 1), up: map[ids.NodeID]bool{}}
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
 	r.gateway = gateway{router: r, handlers: map[string]Handler{}, peers: map[ids.NodeID]*Peer{}}
-	r.nodeCalls = nodeCalls{outgoing: map[nodeCallID]*nodeCall{}, incoming: map[nodeCallID]context.CancelFunc{}}
+	r.nodeCalls.peers = map[ids.NodeID]*rpc.Calls[*nodeCall]{}
 	r.mount.Store(cfg.Incarnation)
 	r.fresh = make([]freshness, cfg.Shards+1)
 	r.observer.Store(&group.Observer{

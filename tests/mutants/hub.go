@@ -30,6 +30,8 @@ var hubs = []mutant{
 		"r.Programs().dependLocked(c, p.version)", ""),
 	one("a call carries no dependency", hubTest("TestCausality"), "shards/router/node_call.go",
 		"max(g.depends, d.version)", "g.depends"),
+	one("a handler answers a call on a later link", "./internal/rpc TestLateHandlerIsIgnored", "internal/rpc/calls.go",
+		"c.incoming[call.ID] != call", "c.incoming[call.ID] == nil"),
 	one("a call carries no clock", hubTest("TestCausality"), "shards/router/node_call.go", "r.observe(m.clock)", ""),
 	one("the loss of what a caller has seen goes unnoticed", hubTest("TestLostCause"), "shards/router/conn.go",
 		"case max(c.seen, c.adopted) > c.durable:", "case c.seen > c.durable:"),

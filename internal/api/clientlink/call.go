@@ -36,43 +36,40 @@ func (c *Conn) Call(ctx context.Context, request []byte) ([]byte, error) {
 	}
 	done := make(chan []byte, 1)
 	c.mu.Lock()
-	c.lastID++
-	id := c.lastID
-	c.pending[id] = done
-	c.mu.Unlock()
-	defer c.takePending(id)
-	c.Send(KindRequest, withID(id, request))
-	select {
-	case reply := <-done:
-		return reply, nil
-	case <-ctx.Done():
-		c.Send(KindCancel, withID(id, nil))
-		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "wait for a reply")
-	case <-c.ended:
-	}
-	select {
-	case reply := <-done: // the node has answered, and then hung up
-		return reply, nil
-	default:
+	if c.err != nil {
+		c.mu.Unlock()
 		return nil, c.err
 	}
-}
-
-// takePending ends the wait for a reply. It returns nil if that has ended before.
-func (c *Conn) takePending(id uint64) chan<- []byte {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	done := c.pending[id]
-	delete(c.pending, id)
-	return done
+	id := c.calls.Begin(done)
+	c.mu.Unlock()
+	c.Send(KindRequest, withID(id, request))
+	select {
+	case reply, ok := <-done:
+		if !ok {
+			return nil, c.err
+		}
+		return reply, nil
+	case <-ctx.Done():
+		c.mu.Lock()
+		c.calls.Finish(id)
+		c.mu.Unlock()
+		c.Send(KindCancel, withID(id, nil))
+		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "wait for a reply")
+	}
 }
 
 func (c *Conn) onReply(body []byte) error {
 	id, reply, err := cutID(body)
-	if done := c.takePending(id); done != nil {
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	done, ok := c.calls.Finish(id)
+	if ok {
 		done <- reply
 	}
-	return err
+	return nil
 }
 
 // Serve is the node's end of a connection. It passes the router's messages to onMessage, and runs handle
@@ -81,8 +78,6 @@ func (c *Conn) onReply(body []byte) error {
 func (c *Conn) Serve(ctx context.Context, handle rpc.Handler, onMessage func([]byte) error) error {
 	s := &server{conn: c, handle: handle, slots: make(chan struct{}, MaxRequests)}
 	defer s.running.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	for {
 		c.AwaitRoom()
 		kind, body, err := c.Receive()
@@ -93,7 +88,7 @@ func (c *Conn) Serve(ctx context.Context, handle rpc.Handler, onMessage func([]b
 		case kind == KindRequest:
 			err = s.onRequest(ctx, body)
 		case kind == KindCancel:
-			err = s.onCancel(body)
+			err = c.onCancel(body)
 		default:
 			err = errs.New(errs.Invalid, "unexpected frame of kind %q", kind)
 		}
@@ -108,7 +103,6 @@ type server struct {
 	conn    *Conn
 	handle  rpc.Handler
 	slots   chan struct{} // has an element for each
-	cancels sync.Map      // their context.CancelFuncs by ID
 	running sync.WaitGroup
 }
 
@@ -122,22 +116,44 @@ func (s *server) onRequest(ctx context.Context, body []byte) error {
 		return err
 	}
 	s.slots <- struct{}{}
-	ctx, cancel := context.WithCancel(ctx)
-	s.cancels.Store(id, cancel)
+	c := s.conn
+	call, err := c.accept(ctx, id)
+	if err != nil {
+		return err
+	}
 	s.running.Go(func() {
-		reply := withID(id, rpc.Limit(rpc.Reply(s.handle(ctx, req)), bodyLimits[KindReply]-idSize))
-		s.cancels.Delete(id)
-		cancel()
-		s.conn.Send(KindReply, reply)
+		reply := rpc.Limit(rpc.Reply(s.handle(call.Context, req)), bodyLimits[KindReply]-idSize)
+		c.mu.Lock()
+		c.calls.Answer(call)
+		c.mu.Unlock()
+		c.Send(KindReply, withID(id, reply))
 		<-s.slots
 	})
 	return nil
 }
 
-func (s *server) onCancel(body []byte) error {
-	id, _, err := cutID(body)
-	if cancel, ok := s.cancels.Load(id); ok {
-		cancel.(context.CancelFunc)()
+// accept records a request. It fails if the connection has ended, because nothing would cancel the
+// handler any more.
+func (c *Conn) accept(ctx context.Context, id uint64) (*rpc.Incoming, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.err != nil {
+		return nil, c.err
 	}
-	return err
+	call, ok := c.calls.Accept(ctx, id)
+	if !ok {
+		return nil, errs.New(errs.Invalid, "two requests have the ID %d", id)
+	}
+	return call, nil
+}
+
+func (c *Conn) onCancel(body []byte) error {
+	id, _, err := cutID(body)
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.calls.Cancel(id)
+	return nil
 }

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
+	"dfs/internal/rpc"
 )
 
 // Interval is the period at which the owner of a Conn must call Tick.
@@ -51,16 +52,12 @@ type Conn struct {
 	wake    chan struct{}
 	ended   chan struct{} // closed once err is set
 
-	lastID  uint64
-	pending map[uint64]chan<- []byte // the calls that wait for a reply, by ID
+	calls rpc.Calls[chan<- []byte] // a channel gets the reply, or is closed when the connection ends
 }
 
 // NewConn takes ownership of nc. The caller must call Close.
 func NewConn(nc net.Conn) *Conn {
-	c := &Conn{
-		nc: nc, limit: maxQueued, wake: make(chan struct{}, 1), ended: make(chan struct{}),
-		pending: map[uint64]chan<- []byte{},
-	}
+	c := &Conn{nc: nc, limit: maxQueued, wake: make(chan struct{}, 1), ended: make(chan struct{})}
 	c.changed.L = &c.mu
 	c.in = bufio.NewReaderSize(observedReader{c}, batchSize)
 	if plain, ok := nc.(syscall.Conn); ok {
@@ -236,6 +233,9 @@ func (c *Conn) closeLocked(reason error) {
 	c.err, c.queue = reason, nil
 	close(c.wake)
 	close(c.ended)
+	for _, done := range c.calls.Reset() {
+		close(done)
+	}
 	c.changed.Broadcast()
 	transport := c.nc
 	if secured, ok := transport.(interface{ NetConn() net.Conn }); ok {

@@ -151,6 +151,34 @@ func TestCalls(t *testing.T) {
 	}
 }
 
+// Close cancels the handlers even while Serve waits for a free slot, and so reads no frames.
+func TestCloseEndsBusyServer(t *testing.T) {
+	const wait rpc.Method[rpc.None, rpc.None] = "wait"
+	client, node := pair(t, false)
+	mux := rpc.Mux{}
+	entered := make(chan struct{}, MaxRequests+1)
+	wait.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
+		entered <- struct{}{}
+		<-ctx.Done()
+		return none, ctx.Err()
+	})
+	for id := range uint64(MaxRequests + 1) {
+		_, _ = wait.Call(t.Context(), func(_ context.Context, request []byte) ([]byte, error) {
+			client.Send(KindRequest, withID(id, request))
+			return nil, errDone
+		}, rpc.None{})
+	}
+	served := make(chan error)
+	go func() { served <- node.Serve(t.Context(), mux.Serve, nil) }()
+	for range MaxRequests {
+		<-entered
+	}
+	node.Close(errDone)
+	if err := <-served; err != errDone || len(entered) > 0 {
+		t.Errorf("Serve returns %v, and has started %d handlers after Close", err, len(entered))
+	}
+}
+
 // Every version of dfs must understand these bytes, so they do not change with the data format.
 func TestRefusalOfAnotherFormatIsStable(t *testing.T) {
 	const hello = "C\x11\x00\x00\x00\xa2\x66Format\x01\x66Action\x07" // the Action has another type

@@ -39,10 +39,8 @@ type conn struct {
 	spare   []byte       // the previous queue, for reuse
 	writing bool         // a goroutine is writing, and will go on until queue is empty
 
-	lastID   uint64
-	pending  map[uint64]request
+	calls    rpc.Calls[request]
 	sent     load
-	serving  map[uint64]context.CancelFunc
 	received load
 }
 
@@ -53,9 +51,7 @@ type request struct {
 }
 
 func newConn(socket io.ReadWriteCloser) *conn {
-	c := &conn{
-		socket: socket, pending: make(map[uint64]request), serving: make(map[uint64]context.CancelFunc),
-	}
+	c := &conn{socket: socket}
 	input := io.Reader(socket)
 	if unix, ok := socket.(*net.UnixConn); ok {
 		c.raw, _ = unix.SyscallConn()         // fails only for a nil socket
@@ -79,8 +75,9 @@ func (c *conn) end(cause error) {
 // abandon fails the pending requests of a connection that has ended (SK2).
 func (c *conn) abandon() {
 	c.mu.Lock()
-	pending := c.pending
-	c.pending, c.queue, c.spare = nil, nil, nil
+	pending := c.calls.Reset()
+	c.queue = nil
+	c.spare = nil
 	c.mu.Unlock()
 	for _, r := range pending {
 		r.complete(nil, context.Cause(c.ctx))
@@ -185,11 +182,10 @@ func (c *conn) startLocked(ctx context.Context, k kind, head, data []byte, compl
 	if err := c.awaitLocked(ctx, func() bool { return c.sent.fits(r.charge) && c.hasRoomLocked() }); err != nil {
 		return 0, err
 	}
-	c.lastID++
-	c.pending[c.lastID] = r
+	id := c.calls.Begin(r)
 	c.sent.add(r.charge)
-	c.queueLocked(k, c.lastID, concat(head, data))
-	return c.lastID, nil
+	c.queueLocked(k, id, concat(head, data))
+	return id, nil
 }
 
 // start is startLocked, and sends the request.
@@ -217,6 +213,7 @@ func (c *conn) roundTrip(ctx context.Context, k kind, head, data []byte) ([]byte
 	case <-done:
 		return response, failure
 	case <-ctx.Done():
+		// The request stays in calls, because it counts toward the load until the other end answers.
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.queueLocked(kindCancel, id, concat())
@@ -228,8 +225,7 @@ func (c *conn) roundTrip(ctx context.Context, k kind, head, data []byte) ([]byte
 // onOutcome completes a request with a reply or a failure. It keeps the frame's body.
 func (c *conn) onOutcome(f frame) error {
 	c.mu.Lock()
-	r, ok := c.pending[f.id]
-	delete(c.pending, f.id)
+	r, ok := c.calls.Finish(f.id)
 	c.sent.remove(r.charge)
 	c.changed.Broadcast()
 	c.mu.Unlock()
@@ -247,7 +243,7 @@ func (c *conn) onOutcome(f frame) error {
 // admitLocked accounts for a request of the other end.
 func (c *conn) admitLocked(f frame) (charge, error) {
 	cost := chargeFor(f.kind, len(f.body))
-	if !c.received.fits(cost) || c.serving[f.id] != nil {
+	if !c.received.fits(cost) || c.calls.IsServing(f.id) {
 		return charge{}, errs.New(errs.Invalid, "too many requests, or two with one ID")
 	}
 	c.received.add(cost)
@@ -262,18 +258,15 @@ func (c *conn) serve(f frame, fn func(context.Context) ([]byte, error)) error {
 	if err != nil {
 		return err
 	}
-	id := f.id
-	ctx, cancel := context.WithCancel(c.ctx)
-	c.serving[id] = cancel
+	call, _ := c.calls.Accept(c.ctx, f.id) // admitLocked has checked the ID
 	c.running.Go(func() {
-		k, body := outcome(fn(ctx))
-		cancel()
+		k, body := outcome(fn(call.Context))
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.awaitLocked(c.ctx, c.hasRoomLocked) == nil {
-			delete(c.serving, id)
+			c.calls.Answer(call)
 			c.received.remove(cost)
-			c.queueLocked(k, id, body)
+			c.queueLocked(k, call.ID, body)
 			c.flushLocked()
 		}
 	})
@@ -284,7 +277,5 @@ func (c *conn) serve(f frame, fn func(context.Context) ([]byte, error)) error {
 func (c *conn) onCancel(id uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if cancel := c.serving[id]; cancel != nil {
-		cancel()
-	}
+	c.calls.Cancel(id)
 }
