@@ -27,6 +27,12 @@ const (
 // at a time. It asks the peers in turn, verifies the data against the local checksums and appends
 // it as copies.
 //
+// Metadata-only records let a full replica free itself. Suppose that a node returns with a full disk,
+// and has missed a large write and then the deletion of an old file. The node must apply the deletion
+// to gain space, but the write comes first in the log. A rebuild is no way out, because a rebuild
+// needs room for a second copy of the replica. Nor is a placeholder that a repair overwrites later,
+// because the placeholder is as large as the data.
+//
 // Data that is corrupt or missing everywhere is skipped, so that it cannot block the cluster. Reads
 // of it fail, and it is requested again when a peer connects or a scrub starts.
 type backfiller struct {

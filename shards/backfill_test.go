@@ -1,6 +1,7 @@
 package shards
 
 import (
+	"bytes"
 	"slices"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/shards/capacity"
 	"dfs/shards/internal/wire"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -282,5 +284,63 @@ func TestLateBackfillResponse(t *testing.T) {
 	n, _ := ask(2)
 	if err := receive(n, 2, wire.BackfillResp{ID: late}); err != nil || n.backfiller.active.source != 2 {
 		t.Errorf("the late response was not ignored: %v", err)
+	}
+}
+
+// A replica that returns with a full disk applies the deletion that would free it, although a write
+// that does not fit comes first. The replica joins the view only when it has that write's data too.
+// Without backfill, it would stay out until the operator has enlarged or emptied its disk.
+func TestFullReplicaReachesDeletions(t *testing.T) {
+	const oldFile, newFile ids.Ino = 7, 8
+	c := newSimCluster(t, 3)
+	full := c.replicas[3]
+	disk := Disk{Total: 1 << 30, Available: 1 << 29}
+	full.cfg.Disk = func() Disk { return disk }
+	do := func(op contents.Op, data []byte) {
+		t.Helper()
+		call, err := c.replicas[1].Submit(t.Context(), 1, op.Encode(), data, SubmitOptions{NoWait: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.runUntil("the result", call.Ready)
+	}
+	hasOldFile := func() bool {
+		_, ok := contents.Stat(full.Applied(1), oldFile)
+		return ok
+	}
+	data := bytes.Repeat([]byte("data"), 4<<10)
+	c.start(1, 2, 3)
+	c.awaitView(1, 2, 3)
+	do(contents.Write{Ino: oldFile}, data)
+	c.runUntil("the old file", hasOldFile)
+
+	c.net.Crash(3)
+	full.Node = nil
+	c.awaitView(1, 2)
+	do(contents.Write{Ino: newFile}, data)
+	do(contents.Drop{Inos: []ids.Ino{oldFile}}, nil)
+
+	disk.Available = 1 - capacity.RejoinOverdraft
+	logEnd := full.log.End()
+	c.start(3)
+	c.runUntil("the deletion", func() bool { return !hasOldFile() })
+	later := c.now() + 2*backfillGiveUpAfter
+	c.runUntil("a while", func() bool { return c.now() > later || full.Serving() })
+	if grown := int(full.log.End() - logEnd); grown >= len(data) || full.Serving() {
+		t.Fatalf("on a full disk, the log has grown by %d bytes; serving: %v", grown, full.Serving())
+	}
+
+	disk.Available = 1 << 29 // as after garbage collection
+	c.awaitView(1, 2, 3)
+	got := make([]byte, len(data))
+	_, err := contents.Read(full.Applied(1), newFile, 0, got, func(ranges []DataRange) error {
+		read := full.Data().ReadDataAsync(ranges[0].LSN, ranges[0].Off, ranges[0].P)
+		if !read.Ready() {
+			return errs.New(errs.NotFound, "the read waits for a peer")
+		}
+		return read.Wait(t.Context())
+	})
+	if err != nil || !bytes.Equal(got, data) {
+		t.Errorf("the replica has joined without the data that it had missed: %v", err)
 	}
 }
