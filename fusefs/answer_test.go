@@ -121,6 +121,7 @@ func (w *wire) create(name string, flags uint32, accepted bool) (_ fuse.Status, 
 func TestRemovalOfLeasedNameIsDetached(t *testing.T) {
 	w := newWire(t)
 	w.store.Run(t, "mkdir d")
+	w.store.TakeLease(namespace.Claim{Dir: ids.RootIno, Parts: namespace.Paths})
 	w.thread = 7
 	name := kcache.Name{Dir: ids.RootIno, Name: "d"}
 	eventually(t, "U15: RMDIR of a leased name gives up its reader", func() bool {
@@ -172,7 +173,7 @@ func TestKilledWhileOpeningExisting(t *testing.T) {
 	w := newWire(t)
 	w.openNew("f")
 	w.store.FailWith(func(ids.Subgroup, []byte) errs.Kind { // lose quorum after the first operation
-		w.store.Held = true
+		w.store.Hold(true)
 		return errs.OK
 	})
 	w.thread = 1 << 30 // a nonexistent thread

@@ -37,7 +37,9 @@ func (m *testMount) atimes(t *testing.T, name string) (local, replicated int64) 
 // update is visible locally at once and is replicated later.
 func TestRelatime(t *testing.T) {
 	testRelatime(t, mount(t))
-	testRelatime(t, mount(t, cached))
+	m := mount(t, cached)
+	m.store.TakeLease(namespace.Claim{Dir: ids.RootIno, Parts: namespace.Listing})
+	testRelatime(t, m)
 	testRelatime(t, mount(t, standalone))
 }
 

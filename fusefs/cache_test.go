@@ -52,8 +52,7 @@ func TestCacheSavesRequests(t *testing.T) {
 
 // With Config.Cache, READDIRPLUS returns the attributes with the listing.
 func TestCachedListingSavesRequests(t *testing.T) {
-	store := vfstest.NewStore()
-	t.Cleanup(store.Close)
+	store := vfstest.NewStore(t)
 	const files = 300
 	for i := range files {
 		store.MustFrom(vfstest.Other, ids.Namespace, namespace.Create{
@@ -61,6 +60,7 @@ func TestCachedListingSavesRequests(t *testing.T) {
 		}.Encode())
 	}
 	m := remount(t, store, cached)
+	store.TakeLease(namespace.Claim{Dir: ids.RootIno, Parts: namespace.Listing})
 	before := m.requests()
 	m.sh(t, "test $(du -a . | wc -l) = 301")
 	if n := m.requests() - before; n > files/5 {
@@ -110,7 +110,8 @@ func TestRemoteChangesInvalidateCache(t *testing.T) {
 		}},
 		{"rmdir", ids.Namespace, namespace.Rmdir{Parent: root, Name: "d"}, "", func() bool { return absent(at("d")) }},
 	} {
-		if first := c.seen(); first || c.seen() { // the first look may only earn the lease
+		m.store.TakeLease(namespace.Claim{Dir: root, Parts: namespace.Listing})
+		if first := c.seen(); first || c.seen() { // the second look is served from the cache
 			t.Errorf("%s: visible before the operation", c.what)
 		}
 		m.store.MustFrom(vfstest.Other, c.sub, c.op.Encode(), []byte(c.data))
@@ -135,6 +136,7 @@ func TestMovedDirectoryIsInvalidated(t *testing.T) {
 // U16: opening or locking a file makes all earlier writes visible.
 func TestOpenAndLockRevalidateCache(t *testing.T) {
 	m := mount(t, cached, func(c *Config) { c.NoAtime = true }) // atime tracking would force a GETATTR
+	m.store.TakeLease(namespace.Claim{Dir: ids.RootIno, Parts: namespace.Listing})
 	path := filepath.Join(m.dir, "f")
 	write(t, path, "first ...")
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
@@ -178,7 +180,8 @@ func TestPosixCached(t *testing.T) {
 
 // U16: the kernel caches nothing without a lease.
 func TestCacheNeedsLease(t *testing.T) {
-	m, s := mountRemote(t, cached)
+	s := vfstest.New(t, vfstest.Config{Remote: true, NoLeases: true})
+	m := remount(t, s, cached)
 	m.sh(t, "echo >f; ls -l; test ! -e g")
 	before := stat(t, m.dir).Mtim
 	op := namespace.Link{Ino: s.InoAt(t, "f"), Parent: ids.RootIno, Name: "g"}
@@ -192,6 +195,7 @@ func TestCacheNeedsLease(t *testing.T) {
 // U16: a name does not take its term along to a directory without a lease.
 func TestRenameEndsTerm(t *testing.T) {
 	m := mount(t, cached)
+	m.store.TakeLease(namespace.Claim{Dir: ids.RootIno, Parts: namespace.Listing})
 	m.sh(t, "mkdir d; echo >f; stat f f")
 	to := filepath.Join(m.dir, "d/g")
 	must(t, unix.Rename(filepath.Join(m.dir, "f"), to))

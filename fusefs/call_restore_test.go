@@ -123,10 +123,10 @@ func TestRestore(t *testing.T) {
 			m := mount(t, cache)
 			m.sh(t, everyKindOfFile)
 			old, at := describeTree(t, m.dir+"/d"), m.moment(t)
-			stored := len(*m.store.Log.Load())
+			stored := m.store.StoredBytes.Load()
 			m.restore(t, restoreRequest{Path: "d", At: at, To: "copy"})
 			m.wantTree(t, "restored elsewhere", "copy", old)
-			if got := len(*m.store.Log.Load()); got != stored {
+			if got := m.store.StoredBytes.Load(); got != stored {
 				t.Errorf("%d records of data were added", got-stored)
 			}
 
@@ -282,9 +282,9 @@ func TestRestoreEndsWriteRuns(t *testing.T) {
 func TestCopySharesData(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "echo old >f; mkdir @snapshots/s; echo new >f")
-	stored := len(*m.store.Log.Load())
+	stored := m.store.StoredBytes.Load()
 	m.sh(t, "for i in $(seq 8); do cp f new$i; cp @t=s/f old$i; done; rm f; rmdir @snapshots/s")
-	if got := len(*m.store.Log.Load()); got != stored {
+	if got := m.store.StoredBytes.Load(); got != stored {
 		t.Errorf("%d records of data were added", got-stored)
 	}
 	m.store.ExpireHistory()

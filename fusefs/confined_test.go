@@ -68,7 +68,7 @@ func TestReadOnlyMount(t *testing.T) {
 	whole := mount(t)
 	whole.sh(t, "mkdir d @snapshots/s; echo data >f")
 	whole.unmount(t)
-	must(t, whole.store.Drain(t.Context())) // the unmount has reported that f was closed
+	whole.store.Drain() // the unmount has reported that f was closed
 	whole.store.FailWith(func(sub ids.Subgroup, op []byte) errs.Kind {
 		if sub != ids.Namespace || !locks.ChangesLocks(op) {
 			t.Errorf("submitted %x to subgroup %d", op, sub)

@@ -135,7 +135,7 @@ func TestFileHandlesInSnapshots(t *testing.T) {
 	}
 	restart := func() {
 		m.unmount(t)
-		m.store.Restarts++
+		m.store.SetIncarnation(m.store.Incarnation() + 1)
 		m = remount(t, m.store)
 	}
 	check := func(when string, handles map[string]unix.FileHandle, want error) {
@@ -238,7 +238,7 @@ func TestForgedFileHandles(t *testing.T) {
 	then := m.timestamp()
 	past, file, dir := m.handleOf(t, "f@t="+then), m.handleOf(t, "f"), m.handleOf(t, "d")
 	m.unmount(t)
-	m.store.Restarts++
+	m.store.SetIncarnation(m.store.Incarnation() + 1)
 	other := remount(t, m.store)
 	other.sh(t, "cat f@t="+then) // reuses the first historical node ID
 	forged := func(h unix.FileHandle, change func(b []byte)) unix.FileHandle {

@@ -98,7 +98,7 @@ func TestStopSignalsInterrupt(t *testing.T) {
 		}
 	}
 	time.Sleep(vfs.DownAfter / 2) // the other calls got their signals a little later
-	s.Down.Store(0)
+	s.Heal()
 	for _, c := range calls {
 		if !c.interrupted {
 			c.want(t, fmt.Sprint(c.call, " with ", c.signals), "OK")
@@ -138,9 +138,7 @@ func interruptSyncAndTruncate(t *testing.T, m *testMount) {
 	if len(sync.result) > 0 {
 		t.Fatalf("U34: a slow fsync: %s", <-sync.result)
 	}
-	m.store.Mu.Lock()
-	m.store.ReadLease = 0
-	m.store.Mu.Unlock()
+	m.store.NoReadLease.Store(true)
 	sync.want(t, "fsync", interruptedText)
 	time.Sleep(vfs.DownAfter) // in which the truncation must not fail
 	m.store.Hold(false)

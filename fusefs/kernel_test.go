@@ -43,6 +43,7 @@ func TestBigDirectory(t *testing.T) {
 		op := namespace.Create{Parent: ids.RootIno, Name: fmt.Sprintf("file-%06d", i), Mode: unix.S_IFREG | 0o644}
 		m.store.SubmitFrom(vfstest.Self, ids.Namespace, op.Encode())
 	}
+	m.store.Drain()
 	m.client(t, "^TestClientBigDirectory$")
 }
 
@@ -257,10 +258,10 @@ func TestRemoteWritesAreSeen(t *testing.T) {
 }
 
 func TestCopyFileRange(t *testing.T) {
-	m := mount(t, func(c *Config) { c.Store.(*vfstest.Store).Shards = 1 })
+	m := remount(t, vfstest.New(t, vfstest.Config{Shards: 1}))
 	text := strings.Repeat("0123456789", 100_000)
 	write(t, filepath.Join(m.dir, "a"), text)
-	before := len(*m.store.Log.Load())
+	before := m.store.StoredBytes.Load()
 	a, err := os.Open(filepath.Join(m.dir, "a"))
 	must(t, err)
 	defer a.Close()
@@ -268,7 +269,7 @@ func TestCopyFileRange(t *testing.T) {
 	if n, err := unix.CopyFileRange(int(a.Fd()), nil, int(b.Fd()), nil, len(text), 0); err != nil || n != len(text) {
 		t.Fatalf("copied %d bytes, %v", n, err)
 	}
-	if read(t, b.Name()) != text || len(*m.store.Log.Load()) != before {
+	if read(t, b.Name()) != text || m.store.StoredBytes.Load() != before {
 		t.Error("the copy differs from its source or does not share its data")
 	}
 	then := m.timestamp()
@@ -430,7 +431,7 @@ func TestUnmountWhileWaiting(t *testing.T) {
 			path := filepath.Join(m.dir, "f")
 			fd, err := unix.Open(path, unix.O_RDWR|unix.O_CREAT, 0o644)
 			must(t, errors.Join(err, writeByte(fd))) // triggers the one-time privilege check
-			eventually(t, "the store is idle", func() bool { return m.store.CanReadLatest() })
+			m.store.Drain()
 			m.store.Hold(true)
 			m.store.ReplicasDown.Store(true)
 			done := inBackground(func() { err = c.call(m, path, fd) })

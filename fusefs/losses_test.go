@@ -30,7 +30,7 @@ func TestLossRefusesEveryChange(t *testing.T) {
 		perl(`syscall(0+$ENV{FALLOCATE}, 3, 0, 0, 100) == 0`),
 		perl(`open G, "source"; syscall(0+$ENV{COPY_FILE_RANGE}, fileno(G), 0, 3, 0, 5, 0) >= 0`),
 	} {
-		m.store.Ledger.WriteFailed(nil, ids.RootIno, errs.IO)
+		m.store.Losses().WriteFailed(nil, ids.RootIno, errs.IO)
 		before := m.sh(t, look)
 		cmd := exec.Command("sh", "-c", change)
 		cmd.Dir = m.dir
@@ -55,7 +55,7 @@ func TestFailedWriteStopsJob(t *testing.T) {
 	m.store.FailWrites(errs.NoSpace)
 	_, err := f.Write(make([]byte, largeWrite))
 	must(t, err)
-	eventually(t, "the mount has noticed the failure", func() bool { return m.store.Ledger.Summary().Count == 1 })
+	eventually(t, "the mount has noticed the failure", func() bool { return m.store.Losses().Summary().Count == 1 })
 	m.sh(t, "if mkdir marker; then exit 1; fi; mkdir marker; sync other; if sync dir; then exit 1; fi; sync dir")
 }
 
@@ -66,7 +66,7 @@ func TestIgnoredLossStopsScript(t *testing.T) {
 	}
 	m := mount(t)
 	m.sh(t, "echo data > file")
-	m.store.Ledger.WriteFailed(nil, ids.RootIno, errs.IO)
+	m.store.Losses().WriteFailed(nil, ids.RootIno, errs.IO)
 	m.sh(t, `perl -e 'open F, "+<file" and die'; if rm file; then exit 1; fi; mkdir dir; rm file`)
 }
 

@@ -90,7 +90,7 @@ func TestLogAcrossGap(t *testing.T) {
 		if now(); names {
 			gap.Before = m.store.Must(ids.Namespace, retain.Missed{Since: gap.After}.Encode()).Timestamp
 		} else {
-			gap.Before = m.store.Declare(t, func(w index.Writer, at hlc.Timestamp) {
+			gap.Before = m.store.Declare(func(w index.Writer, at hlc.Timestamp) {
 				contents.DeclareLoss(w, gap.After, at, 0)
 			})
 		}
@@ -136,7 +136,7 @@ func TestLogOfLostVersions(t *testing.T) {
 	since := m.moment(t)
 	m.sh(t, "echo two >>f; echo three >>f")
 	upTo := m.store.InoAt(t, "steady")
-	revived := m.store.Declare(t, func(w index.Writer, at hlc.Timestamp) { contents.DeclareRevival(w, at, upTo) })
+	revived := m.store.Declare(func(w index.Writer, at hlc.Timestamp) { contents.DeclareRevival(w, at, upTo) })
 	log, err := commands.Log(t.Context(), m.target(t, "f"), commands.LogOptions{Since: since})
 	if err != nil || len(log.Events) != 2 || log.Events[1].Action != mountcall.Unknown ||
 		len(log.Gaps) != 1 || log.Gaps[0].Before != revived {

@@ -17,6 +17,7 @@ import (
 
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/mountpoint"
 	"dfs/tests/testenv"
 )
@@ -54,16 +55,14 @@ type testMount struct {
 // mount mounts a new vfstest.Store for the duration of the test.
 func mount(t testing.TB, change ...func(*Config)) *testMount {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		testenv.Unavailable(t, "needs root to mount")
-	}
-	store := vfstest.NewStore()
-	t.Cleanup(store.Close)
-	return remount(t, store, change...)
+	return remount(t, vfstest.NewStore(t), change...)
 }
 
 func remount(t testing.TB, store *vfstest.Store, change ...func(*Config)) *testMount {
 	t.Helper()
+	if os.Geteuid() != 0 {
+		testenv.Unavailable(t, "needs root to mount")
+	}
 	m := &testMount{store: store, dir: filepath.Join(t.TempDir(), "mnt"), log: &logBuffer{}}
 	if err := os.Mkdir(m.dir, 0o755); err != nil {
 		t.Fatal(err)
@@ -77,6 +76,7 @@ func remount(t testing.TB, store *vfstest.Store, change ...func(*Config)) *testM
 		fn(&cfg)
 	}
 	var err error
+	store.TakeRights(ids.RootIno) // or a test that holds delivery could not be sure that a write is buffered
 	if m.Server, err = Mount(cfg); err != nil {
 		t.Fatal(err)
 	}
@@ -96,7 +96,7 @@ func remount(t testing.TB, store *vfstest.Store, change ...func(*Config)) *testM
 		}
 	})
 	// Wait for the initial ReleaseNode, which would disturb tests that count or hold operations.
-	eventually(t, "the mount is idle", func() bool { return store.LocksReset.Load() && store.CanReadLatest() })
+	eventually(t, "the mount is idle", func() bool { return store.LocksReset.Load() && store.Undelivered() == 0 })
 	// Closing a copy of a test's descriptor would send a FLUSH that the test does not expect.
 	eventually(t, "the size revalidator has closed its copies of the descriptors", func() bool {
 		thread, usable := m.f.cache.Probe().IdleRevalidator()
@@ -119,6 +119,7 @@ func (m *testMount) unmount(t testing.TB) {
 // client runs the tests that match pattern in a child process, with clientDir set to the mount.
 func (m *testMount) client(t *testing.T, pattern string) {
 	t.Helper()
+	m.store.StartClock()
 	cmd := exec.Command(os.Args[0], "-test.run", pattern, "-test.v", "-test.timeout", "3m",
 		"-test.short="+strconv.FormatBool(testing.Short()))
 	cmd.Env = append(os.Environ(), "DFS_TEST_MOUNT="+m.dir)
@@ -199,8 +200,7 @@ func TestServe(t *testing.T) {
 	if dir == "" {
 		t.Skip("DFS_TEST_SERVE is not set")
 	}
-	store := vfstest.NewStore()
-	defer store.Close()
+	store := vfstest.NewStore(t)
 	root := os.Geteuid() == 0
 	s, err := Mount(Config{MountPoint: dir, Store: store, AllowOther: root, Suid: root, Dev: root})
 	if err != nil {

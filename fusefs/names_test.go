@@ -17,6 +17,7 @@ import (
 // Resolving a path through hot directories costs little more than the LOOKUP of its last component.
 func TestDentryLeaseSavesRequests(t *testing.T) {
 	m := mount(t)
+	m.store.StartClock()
 	deep := filepath.Join(m.dir, "a", "b", "c", "d")
 	must(t, os.MkdirAll(deep, 0o755))
 	path := filepath.Join(deep, "f")
@@ -40,6 +41,7 @@ func TestRenameOfLeasedDentry(t *testing.T) {
 	for i := range 8 {
 		oldName, newName := fmt.Sprint("d", i), fmt.Sprint("d", i+1)
 		m.f.cache.Probe().EndBackoff() // of the previous round
+		m.store.TakeLease(namespace.Claim{Dir: dir, Parts: namespace.Paths})
 		eventually(t, "the hot name is leased", func() bool {
 			stat(t, filepath.Join(m.dir, oldName, "f"))
 			return m.f.cache.Probe().HasShortName(kcache.Name{Dir: dir, Name: oldName})

@@ -31,7 +31,7 @@ func TestOutageSparesOtherFiles(t *testing.T) {
 	cached := m.openFile(t, "down", os.O_RDWR)
 	m.openFile(t, "down", os.O_RDWR)
 	cachePage(t, cached, 0)                    // after the second open, which would drop it
-	other := m.openFile(t, "other", os.O_RDWR) // in the next shard
+	other := m.openFile(t, "other", os.O_RDWR) // in another shard
 	s.TakeDown(t, "down")
 	m.f.fs.ReportClosed(m.store.InoAt(t, "down"))
 
@@ -53,8 +53,7 @@ func TestOutageLeavesDirectoryUnlocked(t *testing.T) {
 	name := filepath.Join(m.dir, "down")
 	must(t, os.WriteFile(name, []byte("data"), 0o644))
 	eventually(t, "the file is released", func() bool { return len(m.f.handles.OpenFiles()) == 0 })
-	s.TakeDown(t, "down")
-	accesses := &s.Accesses[s.Down.Load()-1]
+	accesses := &s.Accesses[s.TakeDown(t, "down")]
 	before, size := accesses.Load(), make(chan int64)
 	go func() {
 		var st unix.Stat_t
@@ -66,7 +65,7 @@ func TestOutageLeavesDirectoryUnlocked(t *testing.T) {
 	}()
 	eventually(t, "the open waits", func() bool { return accesses.Load() > before })
 	must(t, os.Mkdir(filepath.Join(m.dir, "new"), 0o755))
-	s.Down.Store(0)
+	s.Heal()
 	if got := <-size; got != 4 {
 		t.Errorf("size %d after the outage, want 4", got)
 	}
@@ -128,7 +127,7 @@ func TestLockDropsPagesAroundBlockedOne(t *testing.T) {
 
 // failingStore takes a subgroup down when it is about to be read through Archive.
 type failingStore struct {
-	*vfstest.RemoteStore
+	*vfstest.Store
 	fails  atomic.Int32  // 1 + the subgroup, or 0
 	failed chan struct{} // is poked when that happens
 }
@@ -137,14 +136,10 @@ func (s *failingStore) History(
 	ctx index.Scope, sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool,
 ) {
 	if s.fails.CompareAndSwap(int32(sub)+1, 0) {
-		s.Down.Store(int32(sub) + 1)
+		s.Cut(sub)
 		tasks.Poke(s.failed)
 	}
-	if err := ctx.Wait(func(ctx context.Context) error { return s.Reach(ctx, sub) }); err != nil {
-		ctx.Fail(err)
-		return
-	}
-	s.RemoteStore.History(ctx, sub, key, fn)
+	s.Store.History(ctx, sub, key, fn)
 }
 
 // Requests and calls that are reading history when a group fails obey the Store's timeout, and end when
@@ -152,11 +147,11 @@ func (s *failingStore) History(
 func TestOutageEndsReadsOfHistory(t *testing.T) {
 	var s *failingStore
 	m, _ := mountRemote(t, func(cfg *Config) {
-		s = &failingStore{RemoteStore: cfg.Store.(*vfstest.RemoteStore), failed: make(chan struct{}, 1)}
+		s = &failingStore{Store: cfg.Store.(*vfstest.Store), failed: make(chan struct{}, 1)}
 		cfg.Store = s
 	})
 	m.sh(t, "echo text >f")
-	defer s.Down.Store(0)
+	defer s.Heal()
 	for _, sub := range []ids.Subgroup{ids.Namespace, s.DataShard(s.InoAt(t, "f"))} {
 		for name, run := range map[string]func() bool{
 			"kill": func() bool {
@@ -186,7 +181,7 @@ func TestOutageEndsReadsOfHistory(t *testing.T) {
 			var failed atomic.Bool
 			go func() { failed.Store(run()) }()
 			eventually(t, fmt.Sprintf("%s ends the wait for subgroup %d", name, sub), failed.Load)
-			s.Down.Store(0)
+			s.Heal()
 			eventually(t, "the handlers return", func() bool {
 				return m.f.handles.count() == 0 && m.f.fs.Tasks.Wait(t.Context()) == nil
 			})
@@ -202,8 +197,8 @@ func TestOutageEndsReads(t *testing.T) {
 	r, err := m.f.reads.Latest(ctx, ids.Namespace)
 	must(t, err)
 	s.Soft.Store(true)
-	s.Down.Store(1)
-	defer s.Down.Store(0)
+	s.Cut(ids.Namespace)
+	defer s.Heal()
 	_, _, lookup := m.f.reads.ResolveName(ctx, root.Ino, "name")
 	_, stat := namespace.Stat(r, 99)
 	_, readdir := m.f.listStored(ctx, root, 0)
@@ -226,7 +221,7 @@ func TestOutageAtEveryRead(t *testing.T) {
 	n, dir := m.f.nodes.findLive(m.store.InoAt(t, "f")), m.f.nodes.findLive(m.store.InoAt(t, "d"))
 	fh, header := openNode(t, m.f, n, unix.O_RDWR), fuse.InHeader{NodeId: uint64(n.id)}
 	defer m.f.Release(nil, &fuse.ReleaseIn{Fh: fh})
-	defer s.Down.Store(0)
+	defer s.Heal()
 	s.Soft.Store(true)
 	for name, request := range map[string]func(){
 		"lseek": func() {
@@ -268,7 +263,7 @@ func TestOutageAtEveryRead(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for _, sub := range []ids.Subgroup{ids.Namespace, s.DataShard(n.Ino)} {
 				for read, failed := int32(1), true; failed; read++ {
-					s.Down.Store(0)
+					s.Heal()
 					s.FailIn[sub].Store(read)
 					done := inBackground(request)
 					eventually(t, fmt.Sprintf("it ends when read %d of subgroup %d fails", read, sub),
@@ -287,7 +282,7 @@ func TestOutageAtEveryReadOfHistory(t *testing.T) {
 	old, err := unix.Open(m.dir+"/@snapshots/s/f", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	must(t, err)
 	defer unix.Close(old)
-	defer s.Down.Store(0)
+	defer s.Heal()
 	s.Soft.Store(true)
 	for name, request := range map[string]func(read int32){
 		"mkdir":  func(read int32) { _ = unix.Mkdir(fmt.Sprint(m.dir, "/@snapshots/s", read), 0o755) },
@@ -298,7 +293,7 @@ func TestOutageAtEveryReadOfHistory(t *testing.T) {
 			done := inBackground(func() { request(read) })
 			eventually(t, fmt.Sprintf("%s ends when read %d fails", name, read), func() bool { return isDone(done) })
 			failed = s.FailIn[ids.Namespace].Swap(0) <= 0
-			s.Down.Store(0)
+			s.Heal()
 		}
 	}
 }
@@ -315,19 +310,17 @@ func TestOutageEndsKilledCreate(t *testing.T) {
 	p := c.start(m.f.caller(nil, &in.InHeader))
 	made, err := p.Wait(t.Context())
 	must(t, err)
-	s.FailOver(func() { s.Down.Store(1) }) // no row is cached
-	defer s.Down.Store(0)
+	s.Cut(ids.Namespace) // no row is cached
+	defer s.Heal()
 	done := inBackground(func() { _ = c.fill(m.f.caller(signal, &in.InHeader), made, nil, &out) })
 	eventually(t, "the request ends", func() bool { return isDone(done) })
-	s.Down.Store(0)
+	s.Heal()
 	m.f.Release(nil, &fuse.ReleaseIn{Fh: out.Fh})
 }
 
 // An absent mount keeps the files that it has unlinked itself, and no others.
 func TestAbsentMountKeepsItsOrphans(t *testing.T) {
-	m, _ := mountRemote(t, func(cfg *Config) {
-		cfg.Store.(*vfstest.RemoteStore).AbsentIDs = []ids.NodeID{vfstest.Other}
-	})
+	m := remount(t, vfstest.New(t, vfstest.Config{Remote: true, Absent: []ids.NodeID{vfstest.Other}}))
 	m.store.Must(ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "own", Mode: 0o100644}.Encode())
 	own, unlink := m.store.InoAt(t, "own"), namespace.Unlink{Parent: ids.RootIno, Name: "own"}
 	m.store.MustFrom(vfstest.Other, m.store.DataShard(own), contents.Append{Ino: own}.Encode(), []byte("data"))
@@ -362,7 +355,7 @@ func TestReadOfDroppedFile(t *testing.T) {
 
 // unsyncedStore cannot make a data shard durable until it is told to.
 type unsyncedStore struct {
-	*vfstest.RemoteStore
+	*vfstest.Store
 	refusals atomic.Int32
 	durable  atomic.Bool
 }
@@ -379,7 +372,7 @@ func (s *unsyncedStore) SyncOwner(_ context.Context, _ ids.Subgroup, v ids.Versi
 func TestReaperAwaitsDurableDrop(t *testing.T) {
 	var s *unsyncedStore
 	m, _ := mountRemote(t, func(cfg *Config) {
-		s = &unsyncedStore{RemoteStore: cfg.Store.(*vfstest.RemoteStore)}
+		s = &unsyncedStore{Store: cfg.Store.(*vfstest.Store)}
 		cfg.Store = s
 	})
 	m.store.Orphan(t, "f")
@@ -398,8 +391,8 @@ func TestOutageKeepsPrivilegedFileUnwritten(t *testing.T) {
 	fh := openNode(t, m.f, m.f.nodes.findLive(m.store.InoAt(t, "f")), unix.O_WRONLY)
 	defer m.f.Release(nil, &fuse.ReleaseIn{Fh: fh})
 	s.Soft.Store(true)
-	s.Down.Store(1)
-	defer s.Down.Store(0)
+	s.Cut(ids.Namespace)
+	defer s.Heal()
 	in := fuse.WriteIn{Fh: fh, Size: 1, WriteFlags: fuse.WRITE_KILL_SUIDGID}
 	if _, status := m.f.Write(nil, &in, []byte("x")); status != fuse.EIO {
 		t.Errorf("write: %v, want EIO", status)

@@ -25,9 +25,7 @@ type heldRead struct {
 
 func holdRead(t *testing.T) *heldRead {
 	m := mount(t)
-	m.store.Mu.Lock()
-	m.store.ReadLease = 0 // or the mount takes back the lease of each LOOKUP, which also voids its size
-	m.store.Mu.Unlock()
+	m.store.NoReadLease.Store(true) // or the mount takes back the lease of each LOOKUP, which also voids its size
 	f := m.openFile(t, "f", os.O_RDWR)
 	_, err := f.WriteString("old")
 	must(t, err)

@@ -17,7 +17,6 @@ import (
 	"dfs/fusefs/internal/conn"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	reference "dfs/tests/posix/model"
@@ -47,8 +46,8 @@ type simCluster struct {
 
 func newSimCluster(t testing.TB) *simCluster {
 	ctx, cancel := context.WithCancel(context.Background())
-	m := &simCluster{store: vfstest.NewStore()}
-	t.Cleanup(func() { cancel(); m.store.Close() })
+	m := &simCluster{store: vfstest.NewStore(t)}
+	t.Cleanup(cancel)
 	cfg := Config{MountPoint: "/none", Store: m.store, Logger: slog.New(slog.DiscardHandler)}.withDefaults()
 	for i := range m.mounts {
 		m.mounts[i] = &simMount{f: newUnmounted(ctx, cfg)}
@@ -546,9 +545,9 @@ func runProgram(t testing.TB, p reference.Program) error {
 	}
 	var unsound error
 	report := func(problem string) { unsound = fmt.Errorf("inconsistent state: %s", problem) }
-	namespace.Check(m.store.Index.At(ids.Namespace, hlc.Latest), report)
-	for sub := range m.store.Shards {
-		contents.Check(m.store.Index.At(ids.Subgroup(sub+1), hlc.Latest), report)
+	namespace.Check(m.store.Rows(ids.Namespace), report)
+	for sub := range m.store.DataShards() {
+		contents.Check(m.store.Rows(ids.Subgroup(sub+1)), report)
 	}
 	return unsound
 }

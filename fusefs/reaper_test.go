@@ -15,15 +15,13 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
 // U9: a new mount finishes reaping orphans, at whichever stage a crash left them.
 func TestReaperResumes(t *testing.T) {
-	store := vfstest.NewStore()
-	t.Cleanup(store.Close)
+	store := vfstest.NewStore(t)
 	var all []ids.Ino
 	for i := range 20 {
 		all = append(all, store.Orphan(t, fmt.Sprint(i)))
@@ -66,8 +64,7 @@ func (s *slowReleaseStore) Submit(
 
 // U9: reaping the orphans of an earlier mount spares a file that is opened and unlinked meanwhile.
 func TestReaperSparesNewOrphans(t *testing.T) {
-	store := &slowReleaseStore{vfstest.NewStore(), make(chan struct{})}
-	t.Cleanup(store.Close)
+	store := &slowReleaseStore{vfstest.NewStore(t), make(chan struct{})}
 	store.Orphan(t, "old")
 	m := remount(t, store.Store, func(cfg *Config) { cfg.Store = store })
 	f := m.openFile(t, "f", os.O_RDWR)
@@ -117,7 +114,7 @@ func TestGarbageIsPurged(t *testing.T) {
 	must(t, f.Truncate(0))
 	sub := m.store.DataShard(ids.Ino(cachedIno(t, f)))
 	eventually(t, "the garbage is purged", func() bool {
-		return !contents.HasGarbage(m.store.Index.At(sub, hlc.Latest))
+		return !contents.HasGarbage(m.store.Rows(sub))
 	})
 }
 
@@ -142,8 +139,7 @@ func TestReaperRacesWithCreate(t *testing.T) {
 	var all sync.WaitGroup
 	all.Go(func() {
 		for !stop.Load() {
-			_, _ = m.store.SubmitFrom(vfstest.Other, ids.Namespace,
-				namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode()).Wait(t.Context())
+			m.store.DoFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
 			if err := m.f.fs.Reap(t.Context()); err != nil {
 				t.Error(err)
 			}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 	"unsafe"
@@ -18,7 +19,9 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -136,7 +139,7 @@ func TestFailoverInvalidatesPages(t *testing.T) {
 func TestLockRevalidatesRemoteFiles(t *testing.T) {
 	m, _ := mountRemote(t)
 	f, overwrite := m.cacheFile(t, "data")
-	lock := m.openFile(t, "lock", os.O_RDWR) // in the next shard
+	lock := m.openFile(t, "lock", os.O_RDWR) // in another shard
 	overwrite()
 	must(t, unix.Flock(int(lock.Fd()), unix.LOCK_EX))
 	if cachedPage(t, f) {
@@ -144,10 +147,38 @@ func TestLockRevalidatesRemoteFiles(t *testing.T) {
 	}
 }
 
+// lockReadStore notes when the mount has read a record of locks from the applied state.
+type lockReadStore struct {
+	*vfstest.Store
+	read atomic.Bool
+}
+
+func (s *lockReadStore) Applied(ctx index.Scope, sub ids.Subgroup) index.Reader {
+	if sub != ids.Namespace {
+		return s.Store.Applied(ctx, sub)
+	}
+	return lockReader{s.Store.Applied(ctx, sub), &s.read}
+}
+
+type lockReader struct {
+	index.Reader
+	read *atomic.Bool
+}
+
+func (r lockReader) Get(key []byte) ([]byte, bool) {
+	value, ok := r.Reader.Get(key)
+	if ok && key[0] == 'y' { // the table of locks
+		r.read.Store(true)
+	}
+	return value, ok
+}
+
 // U28: a waiter learns that it has the lock, also if the report is lost in a failover.
 func TestRemoteLockWaiter(t *testing.T) {
 	for _, failover := range []bool{false, true} {
-		m, s := mountRemote(t)
+		s := vfstest.New(t, vfstest.Config{Remote: true})
+		watched := &lockReadStore{Store: s}
+		m := remount(t, s, func(cfg *Config) { cfg.Store = watched })
 		f := m.openFile(t, "f", os.O_RDWR)
 		ino, other := ids.Ino(cachedIno(t, f)), locks.Owner{Node: vfstest.Other, Incarnation: 1}
 		held := locks.Lock{Owner: other, Flock: true, Exclusive: true, End: locks.MaxEnd}
@@ -157,16 +188,7 @@ func TestRemoteLockWaiter(t *testing.T) {
 			for unix.Flock(fd, unix.LOCK_EX) == unix.EINTR {
 			}
 		})
-		eventually(t, "the waiter has read the lock record", func() bool {
-			s.CacheMu.Lock()
-			defer s.CacheMu.Unlock()
-			for k := range s.Cache {
-				if k.Key[0] == 'y' { // the table of locks
-					return true
-				}
-			}
-			return false
-		})
+		eventually(t, "the waiter has read the lock record", watched.read.Load)
 		unlock := func() {
 			op := locks.Unlock{Ino: ino, Owner: other, Flock: true, End: locks.MaxEnd}
 			m.store.MustFrom(vfstest.Other, ids.Namespace, op.Encode())
@@ -184,9 +206,8 @@ func TestRemoteLockWaiter(t *testing.T) {
 // U28: flags and writes from another node reach the handle of a new file, although no request has
 // read the file.
 func TestRemoteChangesToNewFile(t *testing.T) {
-	w := newWire(t)
-	s := vfstest.NewRemoteStore(w.store)
-	w.proxy.Store = s
+	s := vfstest.New(t, vfstest.Config{Remote: true})
+	w := newWireOn(t, s)
 	s.OnApply(w.f.onApply)
 	var out fuse.CreateOut
 	in := fuse.CreateIn{InHeader: fuse.InHeader{NodeId: uint64(rootID)}, Flags: unix.O_RDWR, Mode: 0o644}
@@ -215,7 +236,8 @@ func TestRemoteChangesToNewFile(t *testing.T) {
 
 // U26, U28: the kernel moves a directory whose rename was lost in a failover.
 func TestFailoverFollowsRenames(t *testing.T) {
-	m, s := mountRemote(t)
+	s := vfstest.New(t, vfstest.Config{Remote: true, NoLeases: true}) // a lease would stop the rename
+	m := remount(t, s)
 	m.sh(t, "mkdir -p a/d b")
 	d, err := os.Open(filepath.Join(m.dir, "a/d"))
 	must(t, err)
@@ -234,13 +256,13 @@ func TestFailoverFollowsRenames(t *testing.T) {
 // U9, U28: the reaper finds unreported orphans, and an unavailable group delays only its own.
 func TestRemoteReaper(t *testing.T) {
 	m, s := mountRemote(t, func(cfg *Config) { cfg.groupTimeout = 5 * time.Millisecond })
-	s.Down.Store(2) // shard 1
+	s.Cut(s.DataShard(ids.RootIno + 2)) // the shard of the second file, and of no other
 	var all []ids.Ino
-	for i := range s.Shards {
+	for i := range s.DataShards() {
 		all = append(all, m.store.Orphan(t, fmt.Sprint(i)))
 	}
 	m.awaitOrphans(t, 1)
-	s.Down.Store(0)
+	s.Heal()
 	m.awaitOrphans(t, 0)
 	if slices.ContainsFunc(all, m.store.HasContents) {
 		t.Error("contents were not dropped")
@@ -250,24 +272,22 @@ func TestRemoteReaper(t *testing.T) {
 // A mount that is not the first member releases orphans without touching a data shard. Its blocked
 // background reads do not delay unmounting (U28).
 func TestIdleClientUsesNoDataShard(t *testing.T) {
-	m, s := mountRemote(t, func(cfg *Config) {
-		cfg.Store.(*vfstest.RemoteStore).MemberIDs = []ids.NodeID{0, vfstest.Self}
-	})
+	s := vfstest.New(t, vfstest.Config{Remote: true, Members: []ids.NodeID{0, vfstest.Self}})
+	m := remount(t, s)
 	ino := m.store.Orphan(t, "f")
-	m.store.Must(ids.Namespace, namespace.Release{Members: s.MemberIDs, Inos: []ids.Ino{ino}}.Encode())
+	m.store.Must(ids.Namespace, namespace.Release{Members: s.Members(), Inos: []ids.Ino{ino}}.Encode())
 	eventually(t, "the inode is deleted", func() bool {
 		_, err := namespace.Stat(m.store.Rows(ids.Namespace), ino)
 		return err != nil
 	})
-	s.Down.Store(1) // the namespace
-	scans := s.Accesses[0].Load()
-	eventually(t, "the reaper is blocked", func() bool { return s.Accesses[0].Load() > scans })
+	s.FailIn[ids.Namespace].Store(1)
+	eventually(t, "the reaper is blocked", func() bool { return vfs.IsDown(s, ids.Namespace) })
 	m.unmount(t)
 	if !isDone(m.Done()) {
 		t.Error("the mount's goroutines are still running")
 	}
-	for sub := 1; sub <= s.Shards; sub++ {
-		if s.Accesses[sub].Load()+s.Submits[sub].Load() != 0 {
+	for sub := 1; sub <= s.DataShards(); sub++ {
+		if s.Accesses[sub].Load() != 0 {
 			t.Errorf("shard %d was used", sub)
 		}
 	}
@@ -315,7 +335,7 @@ func TestRemoteHistoryIsPinned(t *testing.T) {
 
 // U2: without a lease, the read of one system call does not serve the next.
 func TestPathWalkSeesRemoteChanges(t *testing.T) {
-	m, _ := mountRemote(t)
+	m := remount(t, vfstest.New(t, vfstest.Config{Remote: true, NoLeases: true}))
 	m.sh(t, "mkdir d")
 	dir, err := os.Open(filepath.Join(m.dir, "d"))
 	must(t, err)
@@ -331,13 +351,9 @@ func TestPathWalkSeesRemoteChanges(t *testing.T) {
 	}
 }
 
-// mountRemote mounts a new vfstest.RemoteStore for the duration of the test.
-func mountRemote(t testing.TB, change ...func(*Config)) (m *testMount, s *vfstest.RemoteStore) {
+// mountRemote mounts a Store without replicas for the duration of the test.
+func mountRemote(t testing.TB, change ...func(*Config)) (m *testMount, s *vfstest.Store) {
 	t.Helper()
-	m = mount(t, append([]func(*Config){func(cfg *Config) {
-		s = vfstest.NewRemoteStore(cfg.Store.(*vfstest.Store))
-		cfg.Store = s
-	}}, change...)...)
-	t.Cleanup(func() { close(s.Closed) })
-	return m, s
+	s = vfstest.New(t, vfstest.Config{Remote: true})
+	return remount(t, s, change...), s
 }

@@ -21,7 +21,6 @@ import (
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -97,9 +96,12 @@ type wire struct {
 }
 
 func newWire(t testing.TB, change ...func(*Config)) *wire {
-	store := vfstest.NewStore()
+	return newWireOn(t, vfstest.NewStore(t), change...)
+}
+
+func newWireOn(t testing.TB, store *vfstest.Store, change ...func(*Config)) *wire {
 	ctx, cancel := context.WithCancel(context.Background())
-	t.Cleanup(func() { cancel(); store.Close() })
+	t.Cleanup(cancel)
 	proxy := &struct{ vfs.Store }{store}
 	cfg := Config{MountPoint: "/none", Store: proxy, Logger: slog.New(slog.DiscardHandler)}.withDefaults()
 	for _, fn := range change {
@@ -111,6 +113,7 @@ func newWire(t testing.TB, change ...func(*Config)) *wire {
 	}
 	w.conn = w.f.conn.(*fakeConn)
 	w.f.fs.Start(ctx)
+	store.TakeRights(ids.RootIno)
 	options := cfg.options()
 	options.PanicHandler = func(v any) fuse.Status {
 		t.Errorf("a request made the filesystem panic: %v\n%s", v, string(debug.Stack()))
@@ -343,12 +346,10 @@ func FuzzRequest(f *testing.F) {
 			w.call(op, node, body)
 		}
 		report := func(problem string) { t.Error(problem) }
-		if err := w.store.Drain(context.Background()); err != nil {
-			t.Error(err)
-		}
-		namespace.Check(w.store.Index.At(ids.Namespace, hlc.Latest), report)
-		for sub := range w.store.Shards {
-			contents.Check(w.store.Index.At(ids.Subgroup(sub+1), hlc.Latest), report)
+		w.store.Drain()
+		namespace.Check(w.store.Rows(ids.Namespace), report)
+		for sub := range w.store.DataShards() {
+			contents.Check(w.store.Rows(ids.Subgroup(sub+1)), report)
 		}
 	})
 }
@@ -358,6 +359,7 @@ func TestHistoryWaitsForWrites(t *testing.T) {
 	w := newWire(t)
 	n := w.f.handles.get(w.openNew("f")).n
 	versionDir := w.f.nodes.ref(history.Node{Kind: history.VersionDir, Ino: ids.RootIno, Name: "f"})
+	must(t, w.store.Sync(t.Context(), ids.Namespace)) // history is readable without a wait once it is durable
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
 	dead := &fuse.InHeader{Caller: fuse.Caller{Pid: 1 << 30}} // a dead caller fails instead of blocking
@@ -367,7 +369,7 @@ func TestHistoryWaitsForWrites(t *testing.T) {
 	}
 	w.store.Hold(true)
 	defer w.store.Hold(false)
-	w.store.SubmitFrom(vfstest.Self+1, w.store.DataShard(n.Ino), contents.Write{Ino: n.Ino}.Encode(), []byte("new"))
+	w.store.SubmitFrom(vfstest.Other, w.store.DataShard(n.Ino), contents.Write{Ino: n.Ino}.Encode(), []byte("new"))
 	if _, err := v.List(versionDir.Node); errs.KindOf(err) != errs.Interrupted {
 		t.Errorf("U2: listing did not wait for the remote write: %v", err)
 	}
@@ -384,10 +386,11 @@ func TestInlineDuringWrite(t *testing.T) {
 		files[shard == w.store.DataShard(w.f.handles.get(fh).n.Ino)] = name
 	}
 	_, dir := w.call(conn.OpOpendir, 1, make([]byte, 8))
-	must(t, w.store.Drain(t.Context()))
+	w.store.Drain()
 	w.store.Hold(true)
 	defer w.store.Hold(false)
 	w.writePages(fh)
+	w.store.AwaitHeld(w.store.DataShard(w.f.handles.get(fh).n.Ino))
 	signal := make(chan struct{})
 	close(signal)
 	dead := fuse.InHeader{NodeId: 1, Caller: fuse.Caller{Pid: 1 << 30}} // it fails instead of blocking
@@ -407,7 +410,9 @@ func TestInlineDuringWrite(t *testing.T) {
 	if w.conn.detached.Load() {
 		t.Error("listing a directory waits for a write")
 	}
-	if _, _, later := w.begin(conn.OpMkdir, 1, append(make([]byte, 8), "d\x00"...)); !later || inline("nothing") {
+	_, _, later := w.begin(conn.OpMkdir, 1, append(make([]byte, 8), "d\x00"...))
+	w.store.AwaitHeld(ids.Namespace)
+	if !later || inline("nothing") {
 		t.Error("U2: LOOKUP served inline while a MKDIR is in flight")
 	}
 }
@@ -431,7 +436,7 @@ func TestRareWaitsGiveUpTheReader(t *testing.T) {
 			conn.OpReaddir, fuse.ReadIn{Fh: binary.NativeEndian.Uint64(dir), Offset: 2, Size: 4096},
 		},
 	} {
-		must(t, w.store.Drain(t.Context()))
+		w.store.Drain()
 		if status, _ := w.call(c.op, 1, conn.BytesOf(&c.in)[conn.InHeaderSize:]); status != 0 {
 			t.Errorf("%s: status %d", name, status)
 		} else if !w.conn.detached.Load() {

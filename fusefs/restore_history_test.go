@@ -25,7 +25,8 @@ func TestRestoreOfDiscardedHistory(t *testing.T) {
 	ino := func(path string) ids.Ino { return ids.Ino(stat(t, m.dir+"/d/"+path).Ino) }
 	horizon := m.store.Mark()
 	discard := func(path string) {
-		h := retain.InodeHorizon{Ino: ino(path), Horizon: namespace.NextHorizon(m.store.Index, ino(path), horizon)}
+		next := namespace.NextHorizon(m.store.Index(ids.Namespace), ino(path), horizon)
+		h := retain.InodeHorizon{Ino: ino(path), Horizon: next}
 		m.store.Must(ids.Namespace, retain.Expire{Cutoff: horizon, Inodes: []retain.InodeHorizon{h}}.Encode())
 	}
 	for dir, path := range map[string]string{"scratch": "scratch", "db": "db/table"} {

@@ -47,8 +47,7 @@ func (k countingKernel) Credentials(thread uint32) vfs.Credentials {
 // Within a snapshot, even below a private directory, requests neither leave the goroutine that has read them
 // nor need the caller's credentials. Each of those costs about as much as the rest of a request.
 func TestLookupsInSnapshotAreCheap(t *testing.T) {
-	store := vfstest.NewStore()
-	defer store.Close()
+	store := vfstest.NewStore(t)
 	store.Run(t, "mkdir home; chmod home 700; mkdir home/src; mkdir home/src/d; write home/src/d/f 1")
 	store.MustFrom(vfstest.Other, ids.Namespace, retain.Snapshot{Name: "s"}.Encode())
 	f := newUnmounted(t.Context(), Config{Store: store}.withDefaults())

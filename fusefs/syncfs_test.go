@@ -113,11 +113,11 @@ func TestSyncfsGivesUp(t *testing.T) {
 	m.store.Hold(true)
 	_, err := f.WriteString("data")
 	must(t, err)
-	s.Down.Store(int32(ids.Namespace) + 1)
+	s.Cut(ids.Namespace)
 	if err := syncfs(); err != unix.EIO {
 		t.Errorf("syncfs: %v, want EIO", err)
 	}
-	s.Down.Store(0)
+	s.Heal()
 	m.store.Hold(false)
 	must(t, syncfs())
 	if got := m.sh(t, "cat file"); !strings.Contains(got, "data") {

@@ -24,9 +24,7 @@ import (
 
 // timestamp returns the current time in @t= syntax. Subsequent operations get later timestamps.
 func (m *testMount) timestamp() string {
-	m.store.Mu.Lock()
-	defer m.store.Mu.Unlock()
-	at := m.store.Clock.Now(m.store.Physical())
+	at := m.store.Physical()
 	return fmt.Sprintf("%d.%09d", at/1e9, at%1e9)
 }
 
@@ -173,13 +171,13 @@ func TestUnresolvableTimeTravelNames(t *testing.T) {
 	for name, reason := range map[string]string{
 		"@t=soon":                  "is not a valid time",
 		"@t=2999-01-01":            "outside the years",
-		"@t=2200-01-01":            "has not come yet",
-		"@t=2001-01-01":            "the filesystem began at",
+		"@t=2200-01-01":            "is in the future",
+		"@t=2001-01-01":            "history begins at",
 		"@v=9.9":                   "no version 9.9",
 		"@t=v=9.9":                 "no version 9.9",
 		"none@t=" + m.timestamp():  "did not exist at",
 		"young/@t=" + before:       "the directory did not exist",
-		"@GMT-2001.01.01-00.00.00": "the filesystem began at",
+		"@GMT-2001.01.01-00.00.00": "history begins at",
 	} {
 		_, err := os.Stat(filepath.Join(m.dir, name))
 		wantErrno(t, name, err, unix.ENOENT)

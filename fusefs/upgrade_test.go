@@ -159,8 +159,7 @@ func FuzzUpgradeState(f *testing.F) {
 	}
 	f.Add(sample.encode())
 	f.Add([]byte{HandoverFormat})
-	store := vfstest.NewStore()
-	f.Cleanup(store.Close)
+	store := vfstest.NewStore(f)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		c, err := decodeUpgradeState(b)
 		if err != nil {

@@ -100,7 +100,7 @@ func TestClientBlockedServer(t *testing.T) {
 	if clientDir == "" {
 		t.Skip("runs in a child process")
 	}
-	store, how := vfstest.NewStore(), os.Getenv("DFS_TEST_HOW")
+	store, how := vfstest.NewStore(t), os.Getenv("DFS_TEST_HOW")
 	s, err := Mount(Config{MountPoint: clientDir, Store: store, Watchdog: !strings.HasPrefix(how, "no ")})
 	must(t, err)
 	fd := 0

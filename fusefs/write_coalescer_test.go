@@ -46,7 +46,7 @@ func TestBatchSurvivesFullDisk(t *testing.T) {
 		_, err := f.WriteString("taken")
 		must(t, err)
 	}
-	m.store.DiskFull.Store(true)
+	m.store.FillDisk()
 	_, err := f.WriteString("refused")
 	wantErrno(t, "a write to a full disk", err, syscall.ENOSPC)
 	m.store.Hold(false)

@@ -20,6 +20,7 @@ import (
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace"
 )
 
 // openFile opens or creates a file in the mount, and closes it when the test ends.
@@ -52,16 +53,17 @@ func isDone(done <-chan struct{}) bool {
 
 // U7: a write returns before it is delivered, but fstat and close on the same mount wait for it.
 func TestWritesArePipelined(t *testing.T) {
+	const writes = 4 // more would congest the router, and the mount would stop buffering
 	m := mount(t)
 	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, largeWrite)
 	m.store.Hold(true)
-	for i := range 10 {
+	for i := range writes {
 		if _, err := f.WriteAt(large, int64(i*len(large))); err != nil {
 			t.Fatalf("U7: write with delivery paused: %v", err)
 		}
 	}
-	if got := m.store.Undelivered(m.store.DataShard(ids.Ino(cachedIno(t, f)))); got != 10 {
-		t.Errorf("U7: %d writes are pending, want 10", got)
+	if got := m.store.Undelivered(m.store.DataShard(ids.Ino(cachedIno(t, f)))); got != writes {
+		t.Errorf("U7: %d writes are pending, want %d", got, writes)
 	}
 	var size int64
 	looked := inBackground(func() {
@@ -71,14 +73,14 @@ func TestWritesArePipelined(t *testing.T) {
 	})
 	fd := dup(t, f)
 	closed := inBackground(func() { unix.Close(fd) })
-	eventually(t, "all writes are queued", func() bool { return m.store.Undelivered() >= 10 })
+	eventually(t, "all writes are queued", func() bool { return m.store.Undelivered() >= writes })
 	if isDone(looked) || isDone(closed) {
 		t.Error("U7: fstat or close did not wait for pending writes")
 	}
 	m.store.Hold(false)
 	<-looked
 	<-closed
-	if size != int64(10*len(large)) {
+	if size != int64(writes*len(large)) {
 		t.Errorf("U7: fstat saw %d bytes", size)
 	}
 }
@@ -273,6 +275,7 @@ func TestKilledCaller(t *testing.T) {
 }
 
 func testKilledCaller(t *testing.T, m *testMount) {
+	m.store.TakeLease(namespace.Claim{Dir: ids.RootIno, Parts: namespace.Listing})
 	path := filepath.Join(m.dir, "f")
 	write(t, path, "")
 	for i, c := range []struct {

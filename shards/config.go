@@ -98,6 +98,11 @@ type Config struct {
 	Disk      func() Disk          // must be fast and safe for concurrent use; default unlimited
 	Logger    *slog.Logger
 
+	// HoldDelivery is for tests. While it returns true for a stable operation, the node delivers
+	// neither that operation nor a later one, as if a peer were slow to acknowledge. The node asks
+	// again in each step, on the event loop.
+	HoldDelivery func(sub ids.Subgroup, op []byte) bool
+
 	// OtherDisks, if set, is like Disk for the further disks of the node that work. The engine only passes
 	// their space on to its peers.
 	OtherDisks func() map[ids.Disk]Disk

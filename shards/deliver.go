@@ -34,6 +34,18 @@ func (n *Node) deliver(ds []multicast.Delivery) {
 	}
 	for len(ds) > 0 {
 		batch := ds[:min(len(ds), maxApplyBatch)]
+		if hold := n.cfg.HoldDelivery; hold != nil {
+			held := slices.IndexFunc(batch, func(d multicast.Delivery) bool {
+				return hold(d.Record.Subgroup(), d.Record.Op())
+			})
+			if held == 0 {
+				o.stalled = slices.Clone(ds)
+				return
+			}
+			if held > 0 {
+				batch = batch[:held]
+			}
+		}
 		batch = batch[:n.comparer.BeforeApplying(batch)]
 		recs := make([]record.Record, len(batch))
 		for i := range batch {

@@ -154,8 +154,7 @@ func TestUnnamedLeasesAreBounded(t *testing.T) {
 
 // footprintOf reports every inode whose attributes an operation changes, except for orphans.
 func TestChangedAttrs(t *testing.T) {
-	s := vfstest.NewStore()
-	defer s.Close()
+	s := vfstest.NewStore(t)
 	inos := []ids.Ino{ids.RootIno}
 	made := func(parent ids.Ino, name string, mode uint32) ids.Ino {
 		res := s.Must(ids.Namespace, namespace.Create{Parent: parent, Name: name, Mode: mode, Exclusive: true}.Encode())
@@ -228,9 +227,11 @@ func TestChangedAttrs(t *testing.T) {
 			}
 		}
 		before := attrs()
-		call := s.SubmitFrom(vfstest.Self, c.sub, c.op.Encode(), make([]byte, 10))
-		_, err = call.Wait(ctx)
-		must(t, err)
+		var payload []byte
+		if c.sub != ids.Namespace {
+			payload = make([]byte, 10)
+		}
+		s.DoFrom(vfstest.Self, c.sub, c.op.Encode(), payload)
 		for ino, is := range attrs() {
 			if before[ino] != is && !slices.Contains(invalidated, ino) {
 				t.Errorf("%T changed inode %d, but footprintOf reports %v", c.op, ino, invalidated)

@@ -2,6 +2,8 @@ package kcache
 
 import (
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -53,11 +55,10 @@ type fakeKernel struct {
 
 func newFakeKernel(t *testing.T, change ...func(*Config)) *fakeKernel {
 	k := &fakeKernel{
-		t: t, store: vfstest.NewStore(), inodes: map[ids.Ino]*Inode{},
+		t: t, store: vfstest.NewStore(t), inodes: map[ids.Ino]*Inode{},
 		invalidateAttr: func(uint64) bool { return true }, invalidatePages: func(uint64, int64) {},
 		extendSize: func(int64) {},
 	}
-	t.Cleanup(k.store.Close)
 	fs := vfstest.NewFS(t, vfs.Config{Store: k.store})
 	cfg := Config{FS: fs, Kernel: k, Nodes: k, Logger: slog.New(slog.DiscardHandler)}
 	for _, fn := range change {
@@ -97,6 +98,12 @@ func (k *fakeKernel) Inode(ino ids.Ino) *Inode {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.inodes[ino]
+}
+
+func (k *fakeKernel) OpenFiles() []*Inode {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return slices.DeleteFunc(slices.Collect(maps.Values(k.inodes)), func(n *Inode) bool { return !n.IsOpen() })
 }
 
 func (k *fakeKernel) InvalidateAttr(node uint64) bool { return k.invalidateAttr(node) }

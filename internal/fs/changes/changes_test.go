@@ -62,7 +62,7 @@ func TestLog(t *testing.T) {
 		{"mkdir d; mkdir e; write d/f 1; mv d old; mv e d", "d", "added d; added e; added d/f; removed d; renamed e d"},
 		{"write f 1", "g", errs.NotFound.Error()},
 	} {
-		s := commandtest.NewStore(t)
+		s := vfstest.NewStore(t)
 		s.Run(t, c.script)
 		if got := logText(commandtest.Call(t, s, 0), mountcall.LogRequest{Path: c.path}); got != c.want {
 			t.Errorf("%s; log %s:\n got %s\nwant %s", c.script, c.path, got, c.want)
@@ -72,7 +72,7 @@ func TestLog(t *testing.T) {
 
 // What happens outside of an interval hides no event within it.
 func TestLogOfInterval(t *testing.T) {
-	s := commandtest.NewStore(t)
+	s := vfstest.NewStore(t)
 	s.Run(t, "write f 1")
 	ino := s.InoAt(t, "f")
 	utimes := contents.SetTimes{Ino: ino, Atime: contents.Time{Kind: contents.TimeNow}} // moves the atime to the data shard
@@ -89,7 +89,7 @@ func TestLogOfInterval(t *testing.T) {
 
 // A user does not learn the name that a file had in a closed directory.
 func TestLogHidesPrivateNames(t *testing.T) {
-	s := commandtest.NewStore(t)
+	s := vfstest.NewStore(t)
 	s.Run(t, "mkdir private; chmod private 700; write private/secret 1; mv private/secret f")
 	for uid, want := range map[uint32]string{0: "added private/secret; renamed private/secret f", ann: "added f"} {
 		if got := logText(commandtest.Call(t, s, uid), mountcall.LogRequest{Path: "f"}); got != want {
@@ -100,7 +100,7 @@ func TestLogHidesPrivateNames(t *testing.T) {
 
 // A long log is sent in parts.
 func TestLogInParts(t *testing.T) {
-	s := commandtest.NewStore(t)
+	s := vfstest.NewStore(t)
 	since := s.Mark()
 	const count = command.ReplyItems + 10
 	for i := range count {
@@ -131,7 +131,7 @@ func TestDiff(t *testing.T) {
 		{"write d/secret x; chmod d 700", 0, "[changed d added d/secret] []"},
 		{"write d/secret x; chmod d 700", ann, "[changed d] [d]"},
 	} {
-		s := commandtest.NewStore(t)
+		s := vfstest.NewStore(t)
 		from := s.Run(t, "mkdir d; write d/f 1; write g 2")
 		to := s.Run(t, c.script)
 		reply, err := Diff(commandtest.Call(t, s, c.uid), mountcall.DiffRequest{Path: ".", From: from, To: to})
@@ -147,7 +147,7 @@ func TestDiff(t *testing.T) {
 
 // A user sees only the part of an event that happened in directories that it may list.
 func TestWatch(t *testing.T) {
-	s := commandtest.NewStore(t)
+	s := vfstest.NewStore(t)
 	at := s.Run(t, "mkdir private; chmod private 711")
 	open := mountcall.WatchName{Path: []byte("f"), Dirs: []ids.Ino{ids.RootIno}}
 	closed := mountcall.WatchName{Path: []byte("private/f"), Dirs: []ids.Ino{ids.RootIno, s.InoAt(t, "private")}}
@@ -184,7 +184,7 @@ func TestWatch(t *testing.T) {
 
 // A failed read does not turn a rename into a removal, or leave out an event.
 func TestEveryReadOfLogMayFail(t *testing.T) {
-	s := commandtest.NewStore(t)
+	s := vfstest.NewStore(t)
 	s.Run(t, "mkdir a; mkdir b; write a/f 1; mv a/f b/g; write b/g 22")
 	for _, req := range []mountcall.LogRequest{{Path: "b/g"}, {Path: "b"}} {
 		want := logText(commandtest.Call(t, s, 0), req)

@@ -21,7 +21,7 @@ import (
 const ann = 1000
 
 func TestLookupAt(t *testing.T) {
-	s := commandtest.NewStore(t)
+	s := vfstest.NewStore(t)
 	then := s.Run(t, "mkdir old; write old/f x; mkdir private; write private/f y; symlink link old")
 	f := s.InoAt(t, "old/f")
 	s.Run(t, "mv old new; chmod private 700; write late z")
@@ -43,7 +43,7 @@ func TestLookupAt(t *testing.T) {
 }
 
 func TestTime(t *testing.T) {
-	s := commandtest.NewStore(t)
+	s := vfstest.NewStore(t)
 	expired := s.Run(t, "write f x")
 	snapshot := s.Must(ids.Namespace, retain.Snapshot{Name: "monday"}.Encode()).Timestamp
 	s.ExpireHistory()
@@ -74,7 +74,7 @@ func TestTime(t *testing.T) {
 // Users share the memory of a process, whatever their mounts, and get it back when their calls end. Root is not
 // held up by them.
 func TestMemory(t *testing.T) {
-	s := commandtest.NewStore(t)
+	s := vfstest.NewStore(t)
 	another := func(uid uint32) *command.Call { return commandtest.Call(t, s, uid) }
 	const most = 1 << 20
 	check := func(what string, c *command.Call, items int, want errs.Kind) {
@@ -107,7 +107,7 @@ func TestMemory(t *testing.T) {
 
 // Tenants that hold all that they can leave memory for the next.
 func TestMemoryOfTenants(t *testing.T) {
-	s := commandtest.NewStore(t)
+	s := vfstest.NewStore(t)
 	for _, share := range []int{1 << 20, 1 << 19, 1 << 18} {
 		first := commandtest.Call(t, s, 0)
 		first.Tenant = true
@@ -134,7 +134,7 @@ func (w writer) Do(_ context.Context, sub ids.Subgroup, op []byte) (vfs.Result, 
 
 // A limit that a request leaves out stays as it is.
 func TestSetQuota(t *testing.T) {
-	s := commandtest.NewStore(t)
+	s := vfstest.NewStore(t)
 	s.Run(t, "mkdir d; chown d 1000; write f x")
 	bytes, files := uint64(1<<20), uint64(7)
 	for _, c := range []struct {

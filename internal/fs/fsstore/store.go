@@ -51,6 +51,9 @@ type Config struct {
 	WriteBack   bool         // see lease.Config
 	Journal     *os.File     // from OpenJournal; one Store at a time uses it; nil in tests
 	Logger      *slog.Logger // may be nil
+
+	// Monotonic is the clock of the leases; default sched.SinceBoot.
+	Monotonic func() time.Duration
 }
 
 // A Store is a vfs.Store.
@@ -73,10 +76,13 @@ var _ vfs.Store = (*Store)(nil)
 
 // New returns a Store, which becomes the router's observer. The caller must call Close.
 func New(cfg Config) *Store {
+	if cfg.Monotonic == nil {
+		cfg.Monotonic = sched.SinceBoot
+	}
 	s := &Store{Router: cfg.Router, Cluster: cfg.Cluster, cfg: cfg}
 	s.leases = lease.New(lease.Config{
 		Router: cfg.Router, Self: namespace.Holder{Node: cfg.Self, Incarnation: cfg.Router.Incarnation()},
-		Shards: cfg.Shards, Disabled: cfg.NoLeases, Monotonic: sched.SinceBoot, Logger: cfg.Logger,
+		Shards: cfg.Shards, Disabled: cfg.NoLeases, Monotonic: cfg.Monotonic, Logger: cfg.Logger,
 		WriteBack: cfg.WriteBack, Physical: s.Physical,
 	})
 	s.openLosses()

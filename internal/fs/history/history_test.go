@@ -26,12 +26,6 @@ func must(t testing.TB, err error) {
 	}
 }
 
-func newStore(t testing.TB) *vfstest.Store {
-	s := vfstest.NewStore()
-	t.Cleanup(s.Close)
-	return s
-}
-
 // kernel has cached nothing, and its threads only follow paths.
 type kernel struct{ vfstest.Users }
 
@@ -112,7 +106,7 @@ var notFound, denied = errs.NotFound.Error(), errs.AccessDenied.Error()
 
 // HI4: every name leads to the same past, also through a directory that was removed and made again.
 func TestNames(t *testing.T) {
-	s := newStore(t)
+	s := vfstest.NewStore(t)
 	then := s.Run(t, "mkdir d; write d/f old")
 	s.Must(ids.Namespace, retain.Snapshot{Name: "monday"}.Encode())
 	s.Run(t, "rm d/f; rm d; mkdir d; write d/f new; write d/late x")
@@ -138,7 +132,7 @@ func TestNames(t *testing.T) {
 
 // HI1.
 func TestListings(t *testing.T) {
-	s := newStore(t)
+	s := vfstest.NewStore(t)
 	s.Run(t, "write f one; write f two; write tmp three; mv tmp f; write gone x; rm gone")
 	s.Must(ids.Namespace, retain.Snapshot{Name: "monday"}.Encode())
 	v := newHistory(s).Viewer(s.Caller(t, ann))
@@ -167,7 +161,7 @@ func TestLaterPermissions(t *testing.T) {
 		{"mv d private/d", denied},
 		{"rm d/f; rm d; mkdir d; chmod d 700", denied},
 	} {
-		s := newStore(t)
+		s := vfstest.NewStore(t)
 		path := at(s.Run(t, "mkdir private; chmod private 700; mkdir d; write d/f old")) + "/d/f"
 		h := newHistory(s)
 		if got := read(h.Viewer(s.Caller(t, ann)), path); got != "old" {
@@ -184,7 +178,7 @@ func TestLaterPermissions(t *testing.T) {
 
 // HI2: a directory that is opened later does not show what it held while it was closed.
 func TestEarlierPermissions(t *testing.T) {
-	s := newStore(t)
+	s := vfstest.NewStore(t)
 	then := s.Run(t, "mkdir d; chown d 1000; chmod d 700; write d/secret x")
 	s.Run(t, "rm d/secret; chmod d 755; write d/public y")
 	h := newHistory(s)
@@ -197,7 +191,7 @@ func TestEarlierPermissions(t *testing.T) {
 }
 
 func TestAccess(t *testing.T) {
-	s := newStore(t)
+	s := vfstest.NewStore(t)
 	path := at(s.Run(t, "write f x")) + "/f"
 	for access, want := range map[Access][2]string{On: {"x", "x"}, RootOnly: {"x", denied}, Off: {notFound, notFound}} {
 		h := newHistoryAt(s, ids.RootIno, access)
@@ -209,7 +203,7 @@ func TestAccess(t *testing.T) {
 
 // A mount of a subdirectory shows nothing of the time that a directory has spent outside.
 func TestConfinedRoot(t *testing.T) {
-	s := newStore(t)
+	s := vfstest.NewStore(t)
 	outside := s.Run(t, "mkdir jail; mkdir d; write d/f secret")
 	inside := s.Run(t, "write d/f public; mv d jail/d")
 	v := newHistoryAt(s, s.InoAt(t, "jail"), On).Viewer(s.Caller(t, 0))
@@ -220,7 +214,7 @@ func TestConfinedRoot(t *testing.T) {
 
 // HI3.
 func TestLinkTarget(t *testing.T) {
-	s := newStore(t)
+	s := vfstest.NewStore(t)
 	then := s.Run(t, "mkdir a; mkdir b; symlink a/near f; symlink a/far ../b/f; symlink a/abs /etc")
 	v, spec := newHistory(s).Viewer(s.Caller(t, ann)), "@t="+unixSpec(then)
 	names, err := s.ReadAt(index.NewScope(t.Context()), ids.Namespace, then)
@@ -243,7 +237,7 @@ func TestLinkTarget(t *testing.T) {
 
 // An open file outlives its timestamp, and nothing else does.
 func TestPinnedFile(t *testing.T) {
-	s := newStore(t)
+	s := vfstest.NewStore(t)
 	then := at(s.Run(t, "write open x; write other y"))
 	h, visits := newHistory(s), new(Visits)
 	v := h.Viewer(s.Caller(t, ann))
@@ -274,7 +268,7 @@ func TestInodeHash(t *testing.T) {
 
 // Whichever read fails, the request fails, and it leaves nothing in the caches that misleads the next one.
 func TestEveryReadMayFail(t *testing.T) {
-	s := newStore(t)
+	s := vfstest.NewStore(t)
 	then := s.Run(t, "mkdir d; write d/f old; mkdir closed; write closed/f secret")
 	s.Must(ids.Namespace, retain.Snapshot{Name: "monday"}.Encode())
 	s.Run(t, "rm d/f; rm d; mkdir d; write d/f new; rm closed/f; rm closed; mkdir closed; chmod closed 700")

@@ -17,7 +17,7 @@ import (
 
 // A relative time resolves to the same timestamp for one process, for a limited period.
 func TestRelativeTimes(t *testing.T) {
-	m := newPins(newStore(t))
+	m := newPins(vfstest.NewStore(t))
 	resolve := func(key resolutionKey, now hlc.Timestamp) hlc.Timestamp {
 		ctx := index.NewScope(t.Context())
 		at, _ := m.resolve(ctx, m.store.Retained(ctx), key, now, now-hlc.Timestamp(10*time.Minute), true)
@@ -59,7 +59,7 @@ func (s steppedStore) Physical() hlc.Timestamp { return *s.now }
 func TestLongWalk(t *testing.T) {
 	const minute = hlc.Timestamp(time.Minute)
 	now := 100 * minute
-	m := newPins(steppedStore{newStore(t), &now})
+	m := newPins(steppedStore{vfstest.NewStore(t), &now})
 	resolve := func() hlc.Timestamp {
 		key := resolutionKey{process: 1, dir: 1, name: "@t=-10m"}
 		ctx := index.NewScope(t.Context())
@@ -91,7 +91,7 @@ func TestLongWalk(t *testing.T) {
 
 // A long copy keeps its timestamp across a live upgrade that happens while a file is open.
 func TestLongWalkAndReload(t *testing.T) {
-	s := newStore(t)
+	s := vfstest.NewStore(t)
 	const then = 5
 	pins, file, visits := newHistory(s).Pins, Node{Kind: Historical, At: then}, new(Visits)
 	pins.Restore(SavedPins{Resolutions: []SavedResolution{{1, 1, "@t=-10m", then, then, then, then}}})
@@ -118,7 +118,7 @@ func isPinned(s vfs.Store, at hlc.Timestamp) bool {
 
 // A mount keeps its pins across a live upgrade, but does not renew those of the node's previous mount.
 func TestPinsOfPreviousMount(t *testing.T) {
-	s := newStore(t)
+	s := vfstest.NewStore(t)
 	at, first, upgraded := s.Physical(), newPins(s), newPins(s)
 	pin(t, first, at)
 	upgraded.Restore(first.Save())
@@ -132,7 +132,7 @@ func TestPinsOfPreviousMount(t *testing.T) {
 
 // A mount that could not renew its lease, as in a long outage, stores its pins again.
 func TestPinsAfterLease(t *testing.T) {
-	s := newStore(t)
+	s := vfstest.NewStore(t)
 	at, m := s.Physical(), newPins(s)
 	pin(t, m, at)
 	pin(t, newPins(s), at+1) // removes the pin, like the end of its lease
@@ -144,7 +144,7 @@ func TestPinsAfterLease(t *testing.T) {
 // A timestamp may be released and come into use again while its first pin is in flight. That pin then counts
 // as stored, and the release is still queued.
 func TestPinAfterLateRelease(t *testing.T) {
-	s := newStore(t)
+	s := vfstest.NewStore(t)
 	at, m := s.Physical(), newPins(s)
 	pin(t, m, at)
 	m.released = append(m.released, at)
@@ -158,7 +158,7 @@ func TestPinAfterLateRelease(t *testing.T) {
 func TestOpenWhilePinShrinks(t *testing.T) {
 	for name, otherOpen := range map[string]bool{"released": false, "reduced to another file": true} {
 		t.Run(name, func(t *testing.T) {
-			s := &interceptedStore{Store: newStore(t)}
+			s := &interceptedStore{Store: vfstest.NewStore(t)}
 			ctx, m, at := index.NewScope(t.Context()), newPins(s), s.Physical()
 			if pin(t, m, at); !otherOpen {
 				m.Closed(Node{Kind: Historical, At: at, Ino: ids.RootIno}, new(Visits))
@@ -181,7 +181,7 @@ func TestOpenWhilePinShrinks(t *testing.T) {
 // Run repeats a release that has failed, even if it was that of the last pin.
 func TestReleaseIsRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &interceptedStore{Store: newStore(t)}
+		s := &interceptedStore{Store: vfstest.NewStore(t)}
 		m, at := newPins(s), s.Physical()
 		pin(t, m, at)
 		m.Closed(Node{Kind: Historical, At: at, Ino: ids.RootIno}, new(Visits))

@@ -29,8 +29,7 @@ func versionsInRoot(t testing.TB, h *History, name string) []version {
 
 // The versions of a name include those of the file that a rename replaced.
 func TestVersionsOfRename(t *testing.T) {
-	s := vfstest.NewStore()
-	defer s.Close()
+	s := vfstest.NewStore(t)
 	create := func(name string) ids.Ino {
 		res := s.Must(ids.Namespace, namespace.Create{
 			Parent: ids.RootIno, Name: name, Mode: namespace.Regular.Mode() | 0o644,
@@ -88,12 +87,11 @@ func (s collectedStore) History(ctx index.Scope, sub ids.Subgroup, key []byte,
 func TestVersionsAfterGC(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 40) {
 		rng := rand.New(rand.NewPCG(seed, 3))
-		s := vfstest.NewStore()
-		t.Cleanup(s.Close)
+		s := vfstest.NewStore(t)
 		names := []string{"a", "b"}
 		for range 60 {
 			name, other := names[rng.IntN(2)], names[rng.IntN(2)]
-			r := s.Index.At(ids.Namespace, hlc.Latest)
+			r := s.Rows(ids.Namespace)
 			ino, _, err := namespace.Lookup(r, ids.RootIno, name)
 			var op namespace.Op
 			switch n := rng.IntN(12); {
@@ -136,7 +134,8 @@ func TestVersionsAfterGC(t *testing.T) {
 				t.Fatalf("HI1: seed %d: versions of %s are %v, after GC %v; retained %v", seed, name, a, b, retained)
 			}
 			for _, v := range a {
-				ino, _, err := namespace.Lookup(s.Index.At(ids.Namespace, retained.First(v.at)), ids.RootIno, name)
+				then := s.Index(ids.Namespace).At(ids.Namespace, retained.First(v.at))
+				ino, _, err := namespace.Lookup(then, ids.RootIno, name)
 				if err != nil || ino != v.Ino {
 					t.Errorf("HI1: seed %d: version %v of %s is inode %d, %v; want %d; retained %v", seed, v.at, name,
 						ino, err, v.Ino, retained)

@@ -1,7 +1,6 @@
 package restore
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"path"
@@ -34,7 +33,7 @@ type world struct {
 }
 
 func newWorld(t *testing.T) *world {
-	w := &world{Store: commandtest.NewStore(t), t: t}
+	w := &world{Store: vfstest.NewStore(t), t: t}
 	w.fs = vfstest.NewFS(t, vfs.Config{Store: w.Store, Kernel: &w.kernel})
 	w.fs.Start(t.Context())
 	return w
@@ -64,11 +63,9 @@ func (w *world) tree(top string) string {
 	walk = func(dir ids.Ino, prefix string) {
 		for _, e := range command.ListEntries(names, dir) {
 			inode, _ := namespace.Stat(names, e.Ino)
-			buf := make([]byte, 100)
-			n, _ := w.ReadFile(context.Background(), w.Rows(w.DataShard(e.Ino)), e.Ino, 0, buf)
 			lines = append(lines, strings.TrimSpace(fmt.Sprintf("%s %o %d %d %s%s",
 				path.Join(prefix, e.Name), inode.Mode&namespace.ModePerm, inode.UID, inode.Nlink,
-				inode.Target, buf[:n])))
+				inode.Target, w.Text(e.Ino))))
 			walk(e.Ino, path.Join(prefix, e.Name))
 		}
 	}

@@ -36,12 +36,6 @@ func (w *world) entries(top string) map[string]command.Entry {
 	return all
 }
 
-func (w *world) text(ino ids.Ino) string {
-	buf := make([]byte, 100)
-	n, _ := w.ReadFile(w.t.Context(), w.Rows(w.DataShard(ino)), ino, 0, buf)
-	return string(buf[:n])
-}
-
 // interfering returns a progress function that runs a script before the first step.
 func (w *world) interfering(script string) func(mountcall.RestoreReply) error {
 	return func(mountcall.RestoreReply) error {
@@ -149,13 +143,13 @@ func TestReplacedByRename(t *testing.T) {
 			at := w.run("mkdir d; write d/f release1")
 			w.run(deploy)
 			loaded := w.InoAt(t, "d/f")
-			text := w.text(loaded)
+			text := w.Text(loaded)
 			err := w.restore(0, request{Path: target, At: at}, func(mountcall.RestoreReply) error {
 				w.InoAt(t, "d/f")
 				return nil
 			})
-			if got := w.text(w.InoAt(t, "d/f")); err != nil || got != "release1" || w.text(loaded) != text {
-				t.Errorf("%s after %q: %v; the name has %q and the program %q", target, deploy, err, got, w.text(loaded))
+			if got := w.Text(w.InoAt(t, "d/f")); err != nil || got != "release1" || w.Text(loaded) != text {
+				t.Errorf("%s after %q: %v; the name has %q and the program %q", target, deploy, err, got, w.Text(loaded))
 			}
 		}
 	}
@@ -259,7 +253,7 @@ func TestOtherLimitsAreCheckedFirst(t *testing.T) {
 			w.run("mkdir d/z")
 			w.Must(ids.Namespace, retain.Snapshot{Dir: w.InoAt(t, "d/extra"), Name: "s"}.Encode())
 		},
-		"full disk": func(w *world) { w.DiskFull.Store(true) },
+		"full disk": func(w *world) { w.FillDisk() },
 	} {
 		w := newWorld(t)
 		w.run("mkdir d; mkdir d/sub")

@@ -92,7 +92,7 @@ func (w *world) files() string {
 	var list []string
 	all := w.entries("d")
 	for _, name := range slices.Sorted(maps.Keys(all))[1:] {
-		list = append(list, strings.TrimSuffix(name[2:]+"="+w.text(all[name].Ino), "="))
+		list = append(list, strings.TrimSuffix(name[2:]+"="+w.Text(all[name].Ino), "="))
 	}
 	return strings.Join(list, " ")
 }

@@ -31,11 +31,7 @@ func at(nanos int64) contents.Time { return contents.Time{Kind: contents.TimeAt,
 // outcome shows them all, on a replica and on a client.
 func TestSetAttr(t *testing.T) {
 	for _, remote := range []bool{false, true} {
-		fs := newFS(t, func(c *vfs.Config) {
-			if remote {
-				c.Store = vfstest.NewRemoteStore(c.Store.(*struct{ vfs.Store }).Store.(*vfstest.Store))
-			}
-		})
+		fs := newFSOn(t, vfstest.New(t, vfstest.Config{Remote: remote}))
 		fs.store.Run(t, "write f contents")
 		f := &vfs.File{Ino: fs.store.InoAt(t, "f")}
 		want := fs.attr(f)

@@ -74,9 +74,10 @@ func TestKilledCallerAbandonsMutex(t *testing.T) {
 // the goroutine that reads them, and finished in callbacks.
 func TestCommonRequestsDoNotWait(t *testing.T) {
 	fs := newFS(t)
+	fs.store.TakeRights(ids.RootIno)
 	op := namespace.Create{Parent: ids.RootIno, Name: "f", Mode: unix.S_IFREG | 0o644}
 	must(t, <-then(fs.Create(fs.caller(), op), true))
-	must(t, fs.store.Drain(t.Context()))
+	fs.store.Drain()
 	h := fs.open(&vfs.File{Ino: fs.store.InoAt(t, "f")}, unix.O_RDWR)
 	must(t, fs.write(h, 0, "text"))
 	for _, step := range []func() <-chan error{
@@ -89,7 +90,7 @@ func TestCommonRequestsDoNotWait(t *testing.T) {
 		func() <-chan error { return then(fs.Flush(fs.caller(), h, 0), true) },
 	} {
 		must(t, <-step())
-		must(t, fs.store.Drain(t.Context()))
+		fs.store.Drain()
 	}
 	if got := fs.contents(h); got != "text" || fs.waits.Load() != 0 {
 		t.Errorf("the file has %q after %d waits", got, fs.waits.Load())
@@ -121,12 +122,13 @@ func TestUnreportedChangeReachesTheKernel(t *testing.T) {
 func TestInterruptionDuringOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := newFS(t)
-		fs.store.ReadLease = 0
+		fs.store.NoReadLease.Store(true)
 		fs.store.Hold(true)
 		writer, reader := fs.signaled(stoppedUser), fs.signaled(stoppedUser)
 		writer.SetInterruptible(true)
 		reader.SetInterruptible(true)
 		p := fs.Create(writer, namespace.Create{Parent: ids.RootIno, Name: "d", Mode: unix.S_IFDIR})
+		fs.store.AwaitHeld(ids.Namespace)
 		if _, err := fs.Reads.Latest(reader, ids.Namespace); vfs.KindOf(err) != errs.Interrupted {
 			t.Errorf("a read returned %v", err)
 		}

@@ -4,7 +4,7 @@
 //
 //	         Kernel      caches and references; package kcache
 //	           ^
-//	calls --> FS --> Store      the cluster; package fsstore, or vfstest in tests
+//	calls --> FS --> Store      the cluster; package fsstore
 //
 // An FS consists of these parts:
 //

@@ -59,8 +59,11 @@ func (testThreads) Children(uint32) uint64          { return 0 }
 func (testThreads) AskedToStop(thread uint32) bool  { return thread == stoppedUser }
 
 func newFS(t *testing.T, change ...func(*vfs.Config)) *testFS {
-	fs := &testFS{t: t, store: vfstest.NewStore(), kernel: new(vfstest.Kernel)}
-	t.Cleanup(fs.store.Close)
+	return newFSOn(t, vfstest.NewStore(t), change...)
+}
+
+func newFSOn(t *testing.T, store *vfstest.Store, change ...func(*vfs.Config)) *testFS {
+	fs := &testFS{t: t, store: store, kernel: new(vfstest.Kernel)}
 	fs.proxy = &struct{ vfs.Store }{fs.store}
 	cfg := vfs.Config{
 		Store: fs.proxy, Kernel: fs.kernel, Threads: testThreads{}, WillWait: func(uint64) { fs.waits.Add(1) },
@@ -70,7 +73,7 @@ func newFS(t *testing.T, change ...func(*vfs.Config)) *testFS {
 	}
 	fs.FS = vfstest.NewFS(t, cfg)
 	fs.Start(t.Context())
-	must(t, fs.store.Drain(t.Context()))
+	fs.store.Drain()
 	return fs
 }
 
@@ -98,6 +101,7 @@ func (fs *testFS) create(name string, flags uint32) *vfs.Handle {
 	made := wait(fs, fs.Create(ctx, namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | 0o644}))
 	h := fs.NewHandle(&vfs.File{Ino: made.Ino}, flags)
 	fs.OpenCreated(ctx, h, ctx.Author(), &made.Inode)
+	fs.CacheCreated(ctx, h)
 	return h
 }
 

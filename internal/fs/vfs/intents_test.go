@@ -3,6 +3,7 @@ package vfs_test
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -25,7 +26,7 @@ type intentChecker struct {
 func (s intentChecker) Submit(
 	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
 ) (vfs.Call, error) {
-	if s.Holder.Users(ids.RootIno) == 0 {
+	if s.Intents(ids.RootIno) == 0 {
 		s.t.Errorf("operation %x on subgroup %d has no intent", op, sub)
 	}
 	return s.Store.Submit(ctx, sub, op, data, opts)
@@ -41,7 +42,7 @@ func TestChangesHaveIntents(t *testing.T) {
 	wait(fs, fs.SetAttr(fs.caller(), f, vfs.AttrChange{SetMode: true}))
 	fs.release(h)
 
-	if h = fs.open(f, unix.O_RDWR); fs.store.Holder.Users(ids.RootIno) != 1 {
+	if h = fs.open(f, unix.O_RDWR); fs.store.Intents(ids.RootIno) != 1 {
 		t.Error("the first write would need the namespace")
 	}
 	must(t, fs.Fallocate(fs.caller(), h, 0, 0, 100))
@@ -53,17 +54,50 @@ func TestChangesHaveIntents(t *testing.T) {
 	_, err := fs.Submit(fs.caller(), fs.store.DataShard(f.Ino), contents.Write{Ino: f.Ino}.Encode(), []byte("x"))
 	must(t, err)
 	_, err = fs.Submit(fs.caller(), ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode(), nil)
-	if must(t, err); fs.store.Holder.Users(ids.RootIno) != 0 {
+	if must(t, err); fs.store.Intents(ids.RootIno) != 0 {
 		t.Error("an intent was not released")
 	}
 }
 
+// lostIntents keeps the mount's intents from the namespace, as if other mounts had revoked each at once.
+type lostIntents struct {
+	vfs.Leases
+	onRecall func([]namespace.Claim)
+	users    atomic.Int64
+}
+
+func (l *lostIntents) TryIntend(claims ...namespace.Claim) bool {
+	l.users.Add(int64(len(claims)))
+	return true
+}
+
+func (l *lostIntents) Recall(_ context.Context, claims ...namespace.Claim) error {
+	l.onRecall(claims)
+	l.TryIntend(claims...)
+	return nil
+}
+
+func (l *lostIntents) Release(claims ...namespace.Claim) { l.users.Add(-int64(len(claims))) }
+
+type storeWithLeases struct {
+	vfs.Store
+	leases vfs.Leases
+}
+
+func (s storeWithLeases) Leases() vfs.Leases { return s.leases }
+
+func newFSWithLostIntents(t *testing.T) (*testFS, *lostIntents) {
+	store := vfstest.NewStore(t)
+	leases := &lostIntents{Leases: store.Leases()}
+	return newFSOn(t, store, func(cfg *vfs.Config) { cfg.Store = storeWithLeases{store, leases} }), leases
+}
+
 // An operation that a lease refuses is repeated after the recall, unless its caller has been killed by then.
 func TestRefusedOperation(t *testing.T) {
-	fs := newFS(t)
+	fs, leases := newFSWithLostIntents(t)
 	other := namespace.Holder{Node: vfstest.Other, Incarnation: 1}
 	claims := []namespace.Claim{{Dir: ids.RootIno, Parts: namespace.Listing}}
-	fs.store.Holder.OnRecall = func(claims []namespace.Claim) {
+	leases.onRecall = func(claims []namespace.Claim) {
 		fs.store.Must(ids.Namespace, namespace.Return{Holder: other, Leases: claims}.Encode())
 	}
 	mkdir := func(uid uint32, name string) vfs.Pending[namespace.CreateResult] {
@@ -76,9 +110,9 @@ func TestRefusedOperation(t *testing.T) {
 	if _, _, err := fs.Reads.ResolveName(fs.caller(), ids.RootIno, "killed"); errs.KindOf(err) != errs.NotFound {
 		t.Errorf("looking up the killed caller's directory: %v", err)
 	}
-	fs.store.Holder.OnRecall = nil
-	if err := <-then(mkdir(0, "never"), true); errs.KindOf(err) != errs.IO || fs.store.Holder.Users(ids.RootIno) != 0 {
-		t.Errorf("if recalls do not help: %v, with %d intents left", err, fs.store.Holder.Users(ids.RootIno))
+	leases.onRecall = func([]namespace.Claim) {}
+	if err := <-then(mkdir(0, "never"), true); errs.KindOf(err) != errs.IO || leases.users.Load() != 0 {
+		t.Errorf("if recalls do not help: %v, with %d intents left", err, leases.users.Load())
 	}
 }
 
@@ -86,18 +120,15 @@ func TestRefusedOperation(t *testing.T) {
 func TestOwnLeaseRefusesNothing(t *testing.T) {
 	fs := newFS(t)
 	fs.store.Run(t, "mkdir d")
-	fs.store.Must(ids.Namespace, namespace.Lease{
-		Holder: namespace.Holder{Node: vfstest.Self, Incarnation: 1},
-		Claims: []namespace.Claim{{Dir: ids.RootIno, Parts: namespace.AllParts}},
-	}.Encode())
+	fs.store.TakeLease(namespace.Claim{Dir: ids.RootIno, Parts: namespace.AllParts})
 	_, err := fs.Do(index.NewScope(t.Context()), ids.Namespace, namespace.Rmdir{Parent: ids.RootIno, Name: "d"}.Encode())
 	must(t, err)
 }
 
 // If a mount has lost its intent, an operation that later ones do not wait for fails instead of taking effect after them.
 func TestPipelinedChangeIsNotRepeated(t *testing.T) {
-	fs := newFS(t)
-	fs.store.Holder.OnRecall = func([]namespace.Claim) { t.Error("the change is repeated") }
+	fs, leases := newFSWithLostIntents(t)
+	leases.onRecall = func([]namespace.Claim) { t.Error("the change is repeated") }
 	fs.store.Must(ids.Namespace, namespace.Lease{
 		Holder: namespace.Holder{Node: vfstest.Other, Incarnation: 1},
 		Claims: []namespace.Claim{{Dir: ids.RootIno, Parts: namespace.Listing}},

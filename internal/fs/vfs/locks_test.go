@@ -24,7 +24,7 @@ func lockOf(h *vfs.Handle, owner uint64) vfs.LockRequest {
 
 // holders returns the owners of the locks on a file.
 func (fs *testFS) holders(h *vfs.Handle) (all []locks.Owner) {
-	must(fs.t, fs.store.Drain(fs.t.Context()))
+	fs.store.Drain()
 	for _, l := range locks.Held(fs.store.Rows(ids.Namespace), h.File.Ino) {
 		all = append(all, l.Owner)
 	}
@@ -109,7 +109,12 @@ func TestUnlockIsRetried(t *testing.T) {
 		}
 	}
 	for name, end := range map[string]func(*vfs.Handle){
-		"killed": func(h *vfs.Handle) { flush(killed, h); fs.release(h) },
+		"killed": func(h *vfs.Handle) {
+			fs.store.NoQuorum.Store(true) // only a call that has to wait is interrupted
+			flush(killed, h)
+			fs.store.NoQuorum.Store(false)
+			fs.release(h)
+		},
 		"close without quorum": func(h *vfs.Handle) {
 			fs.store.NoQuorum.Store(true)
 			flush(fs.caller(), h)
@@ -158,8 +163,7 @@ func TestKilledWaiterGetsNoLock(t *testing.T) {
 
 // U10: if a soft mount starts without quorum, locking becomes available once quorum returns.
 func TestLockStartupIsRetried(t *testing.T) {
-	store := vfstest.NewStore()
-	defer store.Close()
+	store := vfstest.NewStore(t)
 	store.NoQuorum.Store(true)
 	fs := vfstest.NewFS(t, vfs.Config{Store: store})
 	go fs.Start(t.Context())

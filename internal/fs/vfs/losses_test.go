@@ -15,7 +15,7 @@ func TestFailedWriteIsLoss(t *testing.T) {
 	h := fs.create("file", unix.O_WRONLY)
 	fs.store.FailWrites(errs.NoSpace)
 	must(t, fs.write(h, 0, "lost"))
-	eventually(t, "the Ledger knows of the loss", func() bool { return fs.store.Ledger.Summary().Count == 1 })
+	eventually(t, "the Ledger knows of the loss", func() bool { return fs.store.Losses().Summary().Count == 1 })
 	if err := fs.BeginChange(fs.caller(), ids.RootIno, ""); errs.KindOf(err) != errs.IO {
 		t.Errorf("the next change: %v", err)
 	}

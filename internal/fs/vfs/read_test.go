@@ -78,9 +78,7 @@ func TestFailedReadStopsSubmissions(t *testing.T) {
 // The kernel drops no pages for an open that fails, so the next one must still report the change.
 func TestFailedOpenKeepsChange(t *testing.T) {
 	for n, trial := range vfstest.EachRead(t) {
-		fs := newFS(t, func(c *vfs.Config) {
-			c.Store = vfstest.NewRemoteStore(c.Store.(*struct{ vfs.Store }).Store.(*vfstest.Store))
-		})
+		fs := newFSOn(t, vfstest.New(t, vfstest.Config{Remote: true}))
 		fs.store.Run(t, "write f old")
 		f := &vfs.File{Ino: fs.store.InoAt(t, "f")}
 		unchanged, err := fs.Open(fs.caller(), fs.NewHandle(f, syscall.O_RDONLY), false)

@@ -166,7 +166,7 @@ func TestCallbackWaitsForWrites(t *testing.T) {
 		fs.proxy.Store = s
 		h := fs.create("f", unix.O_RDWR)
 		second := func() {
-			must(t, fs.store.Drain(t.Context())) // the first write is delivered but not yet tracked
+			fs.store.Drain() // the first write is delivered but not yet tracked
 			fs.store.Hold(true)
 			must(t, fs.write(h, 0, large))
 		}
@@ -217,7 +217,7 @@ func TestPageAfterLostWrite(t *testing.T) {
 func TestEachFailedWritebackIsReported(t *testing.T) {
 	fs := newFS(t)
 	h := fs.create("f", unix.O_RDWR)
-	fs.store.DiskFull.Store(true)
+	fs.store.FillDisk()
 	for round := range 2 {
 		if fs.Write(fs.caller(), vfs.Write{Handle: h, Data: []byte(large), Writeback: true}, nil) == nil {
 			t.Fatal("the page is written to a full disk")
@@ -240,11 +240,9 @@ func TestRunStartsAtFirstSubmittedWrite(t *testing.T) {
 		fs.store.NoQuorum.Store(false)
 		fs.store.Hold(true)
 		must(t, fs.write(h, 0, text))
-		fs.store.Mu.Lock()
-		if !contents.Begins(fs.store.Queue[0].Op) {
+		if !contents.Begins(fs.store.Queued()[0].Op) {
 			t.Errorf("HI1: the first submitted write (%d bytes) does not start a run", len(text))
 		}
-		fs.store.Mu.Unlock()
 	}
 }
 
@@ -276,7 +274,7 @@ type busyStore struct{ *vfstest.Store }
 func (busyStore) CanReadLatest(...ids.Subgroup) bool { return false }
 
 func (s busyStore) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
-	if err := ctx.Wait(func(ctx context.Context) error { return s.Drain(ctx, sub) }); err != nil {
+	if err := ctx.Wait(func(ctx context.Context) error { return s.AwaitLatest(ctx, sub) }); err != nil {
 		return nil, err
 	}
 	return s.Store.ReadLatest(ctx, sub)

@@ -26,9 +26,14 @@ import (
 type Config struct {
 	App    group.Application
 	Shards int
-	Groups int                         // they are numbered from group.First, and group g is on node g
+	Groups int                         // they are numbered from group.First
 	Skew   map[ids.Group]time.Duration // added to the clock of a group
 	Router router.Config               // template for all routers
+	// Node returns the node that has the replica of a group. By default, group g is on node g.
+	Node func(ids.Group) ids.NodeID
+	// AdjustRouter and AdjustEngine, if set, may change the configuration of each router and engine.
+	AdjustRouter func(*router.Config)
+	AdjustEngine func(*shards.Config)
 	// RingBytes is the size of the rings; default 8 MiB, which is too small for shards.MaxData.
 	RingBytes int
 	// Disk, if set, is shards.Config.Disk for all replicas.
@@ -66,12 +71,15 @@ func New(t testing.TB, cfg Config) *Cluster {
 	if cfg.Router.Fences == nil {
 		c.cfg.Router.Fences = &c.fences
 	}
+	if cfg.Node == nil {
+		c.cfg.Node = func(g ids.Group) ids.NodeID { return ids.NodeID(g) }
+	}
 	c.replicas = map[ids.Group]*replica{}
 	c.routes = router.Routes{
 		Owner: slices.Repeat([]ids.Group{group.First}, cfg.Shards+1), Nodes: map[ids.Group][]ids.NodeID{},
 	}
 	for g := group.First; int(g) <= cfg.Groups; g++ {
-		c.routes.Nodes[g] = []ids.NodeID{ids.NodeID(g)}
+		c.routes.Nodes[g] = []ids.NodeID{c.cfg.Node(g)}
 		c.replicas[g] = &replica{dir: nvmtest.NewCrashableDir(), kv: index.NewMem()}
 	}
 	for g := group.First; int(g) <= cfg.Groups; g++ {
@@ -96,11 +104,14 @@ func (c *Cluster) Router(node ids.NodeID) *router.Router {
 	cfg := c.cfg.Router
 	cfg.Self, cfg.Incarnation, cfg.Shards = node, 2, c.cfg.Shards
 	cfg.Send = func(to ids.NodeID, msg []byte) { c.link(node, to).send(msg) }
+	if c.cfg.AdjustRouter != nil {
+		c.cfg.AdjustRouter(&cfg)
+	}
 	r = router.New(cfg)
 	r.SetRoutes(c.routes)
 	c.routers[node] = r
 	c.mu.Unlock()
-	go r.Run(c.t.Context())
+	go r.Run(context.Background()) // until Close, because the cleanups of a test may need the router
 	c.t.Cleanup(r.Close)
 	for _, other := range others {
 		r.OnUp(other)
@@ -113,14 +124,10 @@ func (c *Cluster) Router(node ids.NodeID) *router.Router {
 // of the replica's changes.
 func (c *Cluster) AddGateway(g ids.Group, node ids.NodeID) {
 	c.Router(node).Attach(c.Replica(g))
-	c.mu.Lock()
-	c.routes.Nodes = maps.Clone(c.routes.Nodes)
-	c.routes.Nodes[g] = []ids.NodeID{ids.NodeID(g), node}
-	routers := slices.Collect(maps.Values(c.routers))
-	c.mu.Unlock()
-	for _, r := range routers {
-		r.SetRoutes(c.routes)
-	}
+	c.changeRoutes(func() {
+		c.routes.Nodes = maps.Clone(c.routes.Nodes)
+		c.routes.Nodes[g] = []ids.NodeID{c.cfg.Node(g), node}
+	})
 }
 
 // Replica returns the replica of a group.
@@ -128,21 +135,29 @@ func (c *Cluster) Replica(g ids.Group) *group.Replica { return c.replicas[g].Rep
 
 // start runs the replica of a group on its log.
 func (c *Cluster) start(g ids.Group) {
-	r, node := c.replicas[g], ids.NodeID(g)
+	r, node := c.replicas[g], c.cfg.Node(g)
 	log, err := versionlog.Open(versionlog.Config{Dir: r.dir, SegmentSize: 4 << 20, Unreplicated: true})
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	r.incarnation++
 	machine, x := group.NewMachine(c.cfg.App, g), index.New(r.kv, index.Config{})
-	engine, err := shards.New(shards.Config{
+	var engine *shards.Node
+	var running sync.WaitGroup
+	cfg := shards.Config{
 		Machine: machine, Shards: c.cfg.Shards, Imports: true, Log: log, Index: x, Disk: c.cfg.Disk,
 		RingBytes: cmp.Or(c.cfg.RingBytes, 8<<20),
 		Self:      views.Member{Node: node, Incarnation: r.incarnation}, Nodes: []views.Peer{{Node: node}},
 		ViewState: r.state, SaveState: func(s views.PersistentState) error { r.state = s; return nil },
 		SyncAfter: time.Hour, // only on request, so that tests can lose the tail
 		Physical:  func() hlc.Timestamp { return hlc.FromTime(time.Now().Add(c.cfg.Skew[g])) },
-	})
+		// The engine's own thread for syncs waits in a system call, which would stop the clock of synctest.
+		Sync: func() { running.Go(func() { engine.Synced(log.Sync()) }) },
+	}
+	if c.cfg.AdjustEngine != nil {
+		c.cfg.AdjustEngine(&cfg)
+	}
+	engine, err = shards.New(cfg)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -153,7 +168,6 @@ func (c *Cluster) start(g ids.Group) {
 	}
 	engine.Start(noFabric{})
 	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
 	running.Go(func() { _ = engine.Run(ctx) })
 	r.stop = func() {
 		cancel()
@@ -188,7 +202,7 @@ func (c *Cluster) Move(to ids.Group, subs ...ids.Subgroup) {
 	c.t.Helper()
 	c.lastMove++
 	ctx, m := c.t.Context(), router.Move{ID: c.lastMove, From: c.routes.Owner[subs[0]], To: to, Shards: subs}
-	r, source := c.Router(ids.NodeID(m.From)), c.Replica(m.From)
+	r, source := c.Router(c.cfg.Node(m.From)), c.Replica(m.From)
 	if err := r.Move(ctx, source, m, func(int64) {}, func(context.Context) error { return nil }); err != nil {
 		c.t.Fatal(err)
 	}
@@ -209,8 +223,17 @@ func (c *Cluster) Move(to ids.Group, subs ...ids.Subgroup) {
 
 // SetOwners tells all routers which group owns each subgroup.
 func (c *Cluster) SetOwners(owner []ids.Group) {
+	c.changeRoutes(func() { c.routes.Owner = owner })
+}
+
+// SetBorn tells all routers when history begins.
+func (c *Cluster) SetBorn(at hlc.Timestamp) {
+	c.changeRoutes(func() { c.routes.Born = at })
+}
+
+func (c *Cluster) changeRoutes(change func()) {
 	c.mu.Lock()
-	c.routes.Owner = owner
+	change()
 	routers := slices.Collect(maps.Values(c.routers))
 	c.mu.Unlock()
 	for _, r := range routers {

@@ -83,7 +83,12 @@ func (c *Cluster) Hold(from, to ids.NodeID) <-chan struct{} {
 }
 
 // Reconnect breaks the link between two nodes and establishes a new one.
-func (c *Cluster) Reconnect(a, b ids.NodeID) {
+func (c *Cluster) Reconnect(a, b ids.NodeID) { c.breakLink(a, b, true) }
+
+// Disconnect breaks the link between two nodes, until Reconnect.
+func (c *Cluster) Disconnect(a, b ids.NodeID) { c.breakLink(a, b, false) }
+
+func (c *Cluster) breakLink(a, b ids.NodeID, reconnect bool) {
 	both := []*link{c.link(a, b), c.link(b, a)}
 	for _, l := range both {
 		l.delivering.Lock()
@@ -93,9 +98,12 @@ func (c *Cluster) Reconnect(a, b ids.NodeID) {
 	c.Router(b).OnDown(a)
 	for _, l := range both {
 		l.mu.Lock()
-		l.queue, l.held = nil, false
+		l.queue = nil
+		l.held = !reconnect
 		l.mu.Unlock()
 	}
-	c.Router(a).OnUp(b)
-	c.Router(b).OnUp(a)
+	if reconnect {
+		c.Router(a).OnUp(b)
+		c.Router(b).OnUp(a)
+	}
 }

@@ -11,13 +11,6 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// NewStore returns a store that is closed when the test ends.
-func NewStore(t testing.TB) *vfstest.Store {
-	s := vfstest.NewStore()
-	t.Cleanup(s.Close)
-	return s
-}
-
 // Call returns a user's call in the root of a new mount. It discards all replies but the last, unless
 // the test replaces Send.
 func Call(t testing.TB, s *vfstest.Store, uid uint32) *command.Call {

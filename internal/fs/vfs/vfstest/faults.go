@@ -51,27 +51,39 @@ func (f *Faults) Allow(s index.Scope) bool {
 }
 
 // Reader returns a reader of r in s whose reads are subject to f.
-func (f *Faults) Reader(s index.Scope, r index.Reader) index.Reader { return &faultyReader{r, f, s} }
+func (f *Faults) Reader(s index.Scope, r index.Reader) index.Reader {
+	return &faultyReader{rows: r, scope: s, faults: f, onRead: func() {}}
+}
 
 type faultyReader struct {
 	rows   index.Reader
-	faults *Faults
 	scope  index.Scope
+	faults *Faults
+	onRead func() // is called before each Get, Last and Scan
 }
 
-func (r *faultyReader) Timestamp() hlc.Timestamp        { return index.TimestampOf(r.rows) }
-func (r *faultyReader) Bind(s index.Scope) index.Reader { return r.faults.Reader(s, r.rows) }
-func (r *faultyReader) Err() error                      { return r.scope.ReadErr() }
+func (r *faultyReader) allow() bool {
+	r.onRead()
+	return r.faults.Allow(r.scope)
+}
+
+func (r *faultyReader) Timestamp() hlc.Timestamp { return index.TimestampOf(r.rows) }
+
+func (r *faultyReader) Bind(s index.Scope) index.Reader {
+	return &faultyReader{index.Bind(s, r.rows), s, r.faults, r.onRead}
+}
+
+func (r *faultyReader) Err() error { return r.scope.ReadErr() }
 
 func (r *faultyReader) Get(key []byte) ([]byte, bool) {
-	if !r.faults.Allow(r.scope) {
+	if !r.allow() {
 		return nil, false
 	}
 	return r.rows.Get(key)
 }
 
 func (r *faultyReader) Last(from, to []byte) (key, value []byte, ok bool) {
-	if !r.faults.Allow(r.scope) {
+	if !r.allow() {
 		return nil, nil, false
 	}
 	return r.rows.Last(from, to)
@@ -79,5 +91,6 @@ func (r *faultyReader) Last(from, to []byte) (key, value []byte, ok bool) {
 
 // Scan counts each row as a read, because a real scan may fail between two pages.
 func (r *faultyReader) Scan(from, to []byte, fn func(key, value []byte) bool) {
+	r.onRead()
 	r.rows.Scan(from, to, func(key, value []byte) bool { return r.faults.Allow(r.scope) && fn(key, value) })
 }

@@ -48,7 +48,7 @@ func (s *Store) run(t testing.TB, author ids.Author, verb, target, arg string) {
 		return uint32(n)
 	}
 	dir, name := s.InoAt(t, path.Dir(target)), path.Base(target)
-	ino, typ, _ := namespace.Lookup(s.Index.At(ids.Namespace, hlc.Latest), dir, name)
+	ino, typ, _ := namespace.Lookup(s.Rows(ids.Namespace), dir, name)
 	switch verb {
 	case "mkdir":
 		do(namespace.Create{Parent: dir, Name: name, Mode: namespace.Directory.Mode() | 0o755})

@@ -3,6 +3,7 @@ package vfstest
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -10,6 +11,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -23,22 +25,19 @@ import (
 // LoseEmptyFiles makes the files lost that have never been written, up to the one with the path last.
 func (s *Store) LoseEmptyFiles(t testing.TB, last string) {
 	upTo := s.InoAt(t, last)
-	s.Declare(t, func(w index.Writer, at hlc.Timestamp) { contents.DeclareLoss(w, at-1, at, upTo) })
+	s.Declare(func(w index.Writer, at hlc.Timestamp) { contents.DeclareLoss(w, at-1, at, upTo) })
 }
 
-// Declare applies fn to each data shard, and returns the timestamp of that.
-func (s *Store) Declare(t testing.TB, fn func(index.Writer, hlc.Timestamp)) hlc.Timestamp {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	tx, at := s.Index.Begin(), s.Clock.Now(s.Physical())
-	for sub := range s.Shards {
-		fn(tx.Writer(ids.Subgroup(sub+1), at), at)
-	}
-	if err := tx.Commit(); err != nil {
-		t.Fatal(err)
-	}
-	s.newest = at
-	return at
+// Declare applies fn to each data shard of a Store that is not remote, and returns the timestamp of
+// the change.
+func (s *Store) Declare(fn func(index.Writer, hlc.Timestamp)) (declared hlc.Timestamp) {
+	s.edit(ids.Namespace, func(tx *index.Tx, at hlc.Timestamp) {
+		for _, sub := range vfs.DataShards(s) {
+			fn(tx.Writer(sub, at), at)
+		}
+		declared = at
+	})
+	return declared
 }
 
 // Orphan creates, writes and unlinks a file directly in the store.
@@ -56,8 +55,20 @@ func (s *Store) Orphan(t testing.TB, name string) ids.Ino {
 
 // HasContents reports whether a data shard has a record of a file.
 func (s *Store) HasContents(ino ids.Ino) bool {
-	_, ok := contents.Stat(s.Index.At(s.DataShard(ino), hlc.Latest), ino)
+	_, ok := contents.Stat(s.Rows(s.DataShard(ino)), ino)
 	return ok
+}
+
+// Text returns the newest contents of a file, past all hooks.
+func (s *Store) Text(ino ids.Ino) string {
+	sub := s.DataShard(ino)
+	attr, _ := contents.Stat(s.Rows(sub), ino)
+	buf := make([]byte, attr.Size)
+	n, err := contents.Read(s.Rows(sub), ino, 0, buf, func(ranges []contents.DataRange) error {
+		return s.replica(sub).Engine.Data().ReadRanges(context.Background(), ranges)
+	})
+	s.check(err)
+	return string(buf[:n])
 }
 
 // InoAt returns the inode number at a path from the root of the filesystem.
@@ -66,7 +77,7 @@ func (s *Store) InoAt(t testing.TB, path string) ids.Ino {
 	ino := ids.RootIno
 	for name := range strings.SplitSeq(path, "/") {
 		var err error
-		ino, _, err = namespace.Lookup(s.Index.At(ids.Namespace, hlc.Latest), ino, name)
+		ino, _, err = namespace.Lookup(s.Rows(ids.Namespace), ino, name)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -91,7 +102,7 @@ func (s *Store) SetScopes(t testing.TB) {
 		if !h.NeedsScope(s.Rows(ids.Namespace)) {
 			continue
 		}
-		ops, err := namespace.PlanScope(s.Index.At(ids.Namespace, h.At), h, t.Context().Err)
+		ops, err := namespace.PlanScope(s.Index(ids.Namespace).At(ids.Namespace, h.At), h, t.Context().Err)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -103,18 +114,14 @@ func (s *Store) SetScopes(t testing.TB) {
 
 // GC deletes the index rows that are neither retained nor pinned.
 func (s *Store) GC() {
-	visible := fsmachine.Machine{}.Visible(s.Index, s.Rows(ids.Namespace))
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	tx := s.Index.Begin()
-	for sub := range ids.Subgroup(1 + s.Shards) {
-		rows, _ := s.Index.Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
-			return visible(sub, key, since, until)
-		}).Next(1 << 20)
-		tx.DeleteRows(rows)
-	}
-	if err := tx.Commit(); err != nil {
-		panic(err)
+	for sub := range s.subgroups() {
+		s.edit(sub, func(tx *index.Tx, _ hlc.Timestamp) {
+			visible := fsmachine.Machine{}.Visible(s.Index(sub), s.Rows(ids.Namespace))
+			rows, _ := s.Index(sub).Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
+				return visible(sub, key, since, until)
+			}).Next(1 << 20)
+			tx.DeleteRows(rows)
+		})
 	}
 }
 
@@ -124,19 +131,17 @@ func (s *Store) Mark() hlc.Timestamp { return s.Must(ids.Namespace, locks.NoOp()
 // Trim discards the history before a timestamp, for one name in the root.
 func (s *Store) Trim(name string, before hlc.Timestamp) {
 	ino, _, _ := namespace.Lookup(s.Rows(ids.Namespace), ids.RootIno, name)
-	h := retain.InodeHorizon{Ino: ino, Horizon: namespace.NextHorizon(s.Index, ino, before)}
+	h := retain.InodeHorizon{Ino: ino, Horizon: namespace.NextHorizon(s.Index(ids.Namespace), ino, before)}
 	s.Must(ids.Namespace, retain.Trim{Cutoff: before, Inodes: []retain.InodeHorizon{h}}.Encode())
 }
 
 // QueuedWrites formats the undelivered writes with their lengths, as in "Write(5) Append(7)".
 func (s *Store) QueuedWrites() string {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
 	var words []string
-	for _, c := range s.Queue {
-		if op, err := contents.Decode(c.Op); err == nil && len(c.data) > 0 {
+	for _, c := range s.Queued() {
+		if op, err := contents.Decode(c.Op); err == nil && c.DataBytes > 0 {
 			words = append(words, fmt.Sprintf("%s(%d)", strings.TrimPrefix(fmt.Sprintf("%T", op), "contents."),
-				len(c.data)))
+				c.DataBytes))
 		}
 	}
 	return strings.Join(words, " ")
@@ -157,13 +162,24 @@ func (s *Store) FailWrites(k errs.Kind) {
 // Orphans returns the unlinked inodes that have not been reaped yet.
 func (s *Store) Orphans() []ids.Ino {
 	var all []ids.Ino
-	r, err := s.ReadLatest(index.NewScope(context.Background()), ids.Namespace)
-	if err != nil {
-		panic(err)
-	}
+	r, err := s.replica(ids.Namespace).Engine.ReadLatest(context.Background(), ids.Namespace)
+	s.check(err)
 	namespace.Orphans(r, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
 		all = append(all, ino)
 		return true
 	})
 	return all
+}
+
+// HasQueued reports whether a Create or Unlink of name awaits delivery.
+func (s *Store) HasQueued(name string) bool {
+	return slices.ContainsFunc(s.Queued(), func(c Submission) bool {
+		o, err := namespace.Decode(c.Op)
+		if c.Sub != ids.Namespace || err != nil {
+			return false
+		}
+		made, _ := o.(namespace.Create)
+		removed, _ := o.(namespace.Unlink)
+		return made.Name == name || removed.Name == name
+	})
 }

@@ -1,581 +1,232 @@
 package vfstest
 
 import (
+	"cmp"
 	"context"
-	"fmt"
-	"maps"
-	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
+	"testing"
 	"time"
 
-	"dfs/internal/fs/contents"
-	"dfs/internal/fs/fsmachine"
-	"dfs/internal/fs/losses"
-	"dfs/internal/fs/usage"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/fsstore"
+	"dfs/internal/fs/lease"
 	"dfs/internal/index"
-	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/retention"
-	"dfs/internal/leaf/tasks"
-	"dfs/internal/linux/sched"
+	"dfs/internal/linux/clock"
 	"dfs/namespace"
-	"dfs/namespace/locks"
-	"dfs/namespace/retain"
+	"dfs/shards"
+	"dfs/shards/capacity"
+	"dfs/shards/group"
+	"dfs/shards/router"
+	"dfs/shards/router/routertest"
+	"dfs/versionlog"
 )
 
-// Store is an in-memory, single-node Store. It runs the real state machines on the real index,
-// with a slice as the log. A separate goroutine delivers operations, so writes are truly pipelined;
-// Hold pauses it.
-type Store struct {
-	Holder Leases
-
-	Faults Faults
-	// Ledger is the result of Losses. It takes every operation for durable at once.
-	Ledger *losses.Ledger
-
-	Index    *index.Index
-	Shards   int
-	Restarts uint32 // number of earlier incarnations
-
-	Mu        sync.Mutex
-	changed   *sync.Cond
-	Clock     hlc.Clock
-	Queue     []*Call
-	Held      bool
-	closed    bool
-	newest    hlc.Timestamp
-	versions  map[ids.Version]hlc.Timestamp
-	Refuse    func(sub ids.Subgroup, op []byte) errs.Kind // if set, can fail operations at delivery
-	known     map[string]struct{}                         // every namespace key ever written
-	applied   func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)
-	delivered func(c *Call) // if set, called for each operation that succeeds
-	acked     func(sub ids.Subgroup, op []byte)
-	ReadLease time.Duration
-
-	pending      [16]atomic.Int64 // undelivered operations per subgroup
-	LocksReset   atomic.Bool      // the mount has submitted its initial ReleaseNode
-	Syncs        atomic.Int64
-	Log          atomic.Pointer[[][]byte]
-	createdAt    hlc.Timestamp
-	OnRead       atomic.Pointer[func()] // hook called by ReadFile
-	ReplicasDown atomic.Bool            // makes ReadFile block until it is cancelled
-	BlockedReads atomic.Int64           // number of ReadFile calls that have blocked
-	OtherSilent  atomic.Bool            // reports Other as long unreachable
-	NoQuorum     atomic.Bool            // makes submissions fail with EIO, as on a soft mount
-	DiskFull     atomic.Bool            // makes submissions with data fail with ENOSPC
-	Refused      atomic.Int64           // number of submissions rejected because of NoQuorum
-	AlwaysReady  atomic.Bool            // claims that reads will not block even when they will
-}
-
-// Call is an operation that has been submitted to a Store. It implements vfs.Call.
-type Call struct {
-	sub     ids.Subgroup
-	Op      []byte
-	data    []byte
-	origin  ids.NodeID
-	done    chan struct{}
-	result  vfs.Result
-	changed []string // the keys that the operation wrote or deleted
-}
-
-// Ready implements vfs.Call.
-func (c *Call) Ready() bool { return tasks.Closed(c.done) }
-
-// Then implements vfs.Call.
-func (c *Call) Then(fn func()) {
-	if c.Ready() {
-		fn()
-		return
-	}
-	go func() {
-		<-c.done
-		fn()
-	}()
-}
-
-// Wait implements vfs.Call.
-func (c *Call) Wait(ctx context.Context) (vfs.Result, error) {
-	select {
-	case <-c.done:
-		return c.result, nil
-	case <-ctx.Done():
-		return vfs.Result{}, errs.Wrap(errs.Interrupted, ctx.Err(), "waiting")
-	}
-}
-
-// Self is the ID of the node that has the Store, and Other that of a peer.
+// Self is the ID of the node that has the Store, and Other is the ID of a peer.
 const Self, Other ids.NodeID = 1, 2
 
-// NewStore returns a Store with an empty filesystem. Call Close to stop it.
-func NewStore() *Store {
-	s := &Store{
-		ReadLease: time.Hour,
-		Index:     index.New(index.NewMem(), index.Config{}), Shards: 3, versions: map[ids.Version]hlc.Timestamp{},
-		known: map[string]struct{}{},
+// peer is the node of NewPeer. The nodes of remote groups follow it.
+const peer ids.NodeID = 3
+
+// maxShards is the default and the limit of Config.Shards.
+const maxShards = 3
+
+// Config describes the cluster behind a Store. By default, Self has the replica of the only group.
+type Config struct {
+	Shards int // number of data shards, at most and by default 3
+	// Remote puts each subgroup into a group of its own on another node. A gateway reports changes
+	// that are not urgent as late as it may: only with its next response, or after ReportAll.
+	Remote bool
+	// NoLeases and WriteBack are those of fsstore.Config.
+	NoLeases, WriteBack bool
+	// Members and Absent are the results of the Store's methods. Members defaults to Self.
+	Members, Absent []ids.NodeID
+}
+
+// A Store is an fsstore.Store with hooks. It is safe for concurrent use.
+type Store struct {
+	*fsstore.Store
+
+	// A test sets these to inject faults.
+	Faults       Faults
+	OnRead       atomic.Pointer[func()]      // is called before a replica reads data from its log
+	ReplicasDown atomic.Bool                 // makes ReadFile block until it is cancelled
+	OtherSilent  atomic.Bool                 // reports Other as long unreachable
+	NoQuorum     atomic.Bool                 // makes Submit fail with errs.IO, as on a soft mount
+	NoReadLease  atomic.Bool                 // makes LeaseRemaining return 0
+	AlwaysReady  atomic.Bool                 // makes CanReadLatest true even if a read would block
+	Soft         atomic.Bool                 // makes the next outage exceed router.Config.Timeout
+	FailIn       [1 + maxShards]atomic.Int32 // counts the reads of rows down; at 0, the subgroup is Cut
+
+	// These record what the mount has done.
+	LocksReset   atomic.Bool                 // it has submitted its initial ReleaseNode
+	Syncs        atomic.Int64                // calls of Sync, SyncThen and SyncOwner
+	BlockedReads atomic.Int64                // calls of ReadFile that ReplicasDown has blocked
+	Refused      atomic.Int64                // calls of Submit that NoQuorum has failed
+	StoredBytes  atomic.Int64                // data that operations of any node have added to the logs
+	Accesses     [1 + maxShards]atomic.Int64 // reads and submissions, by subgroup
+
+	t        testing.TB
+	cfg      Config
+	cluster  *routertest.Cluster
+	other    *lease.Holder // of Other
+	intents  intentCounter
+	delivery delivery
+	diskFull atomic.Bool
+
+	leaseClock   stopwatch // of the lease.Holder of Self
+	routerClock  stopwatch // of the router of Self
+	gatewayClock stopwatch // of the routers that have remote replicas
+
+	linksMu sync.Mutex
+	cut     []ids.Subgroup // guarded by linksMu
+}
+
+// NewStore is New with the default Config.
+func NewStore(t testing.TB) *Store { return New(t, Config{}) }
+
+// New returns a Store with an empty filesystem. The test's cleanup stops the cluster.
+func New(t testing.TB, cfg Config) *Store {
+	cfg.Shards = cmp.Or(cfg.Shards, maxShards)
+	if cfg.Members == nil {
+		cfg.Members = []ids.NodeID{Self}
 	}
-	s.Log.Store(&[][]byte{})
-	s.changed = sync.NewCond(&s.Mu)
-	s.createdAt = s.Clock.Now(s.Physical())
-	s.Holder.store = s
-	s.Ledger = losses.New(losses.Config{
-		Checkpoint: func() func() bool { return func() bool { return true } }, SinceBoot: sched.SinceBoot, Time: time.Now,
-		LastProcess: func() uint32 { return 0 },
+	s := &Store{t: t, cfg: cfg}
+	s.startCluster()
+	s.leaseClock.advance(time.Hour) // to a Holder, the time 0 means long ago
+	s.Store = s.open(Self)
+	s.intents.Leases = s.Store.Leases()
+	other := s.cluster.Router(Other)
+	s.other = lease.New(lease.Config{
+		Router: other, Self: namespace.Holder{Node: Other, Incarnation: other.Incarnation()}, Shards: cfg.Shards,
+		Monotonic: new(stopwatch).now, // Other never loses its patience with a recall
 	})
-	go s.deliver()
-	s.Must(ids.Namespace, namespace.Init{}.Encode())
+	s.cluster.SetBorn(s.Must(ids.Namespace, namespace.Init{}.Encode()).Timestamp)
+	// A lane sends its first operation on a subgroup alone, to learn whether the route is right. During
+	// a Hold, later operations would then not reach the engine.
+	for sub := range s.subgroups() {
+		_, err := s.Foreground().Submit(context.Background(), sub, noOp(sub), nil, router.SubmitOptions{})
+		s.check(err)
+	}
+	s.check(s.Store.Sync(context.Background()))
 	return s
 }
 
-// Losses implements vfs.Store.
-func (s *Store) Losses() *losses.Ledger { return s.Ledger }
+// NewPeer returns the Store of one more node, for a second mount. That Store has no hooks, and shares
+// the clock of the leases. Call NewPeer at most once.
+func (s *Store) NewPeer() *fsstore.Store { return s.open(peer) }
 
-// Must applies an operation from this node and panics if it fails.
-func (s *Store) Must(sub ids.Subgroup, op []byte, data ...[]byte) vfs.Result {
-	return s.MustFrom(Self, sub, op, data...)
-}
-
-// MustFrom is like Must, for an operation from the node origin.
-func (s *Store) MustFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) vfs.Result {
-	c := s.SubmitFrom(origin, sub, op, data...)
-	res, err := c.Wait(context.Background())
-	if err != nil || res.Kind != errs.OK {
-		panic(fmt.Sprintf("%v: %v, %v", op, res.Kind, err))
-	}
-	return res
-}
-
-// SubmitFrom queues an operation from the node origin.
-func (s *Store) SubmitFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) *Call {
-	c := &Call{
-		sub: sub, Op: slices.Clone(op), data: slices.Concat(data...), origin: origin, done: make(chan struct{}),
-	}
-	if sub == ids.Namespace && origin != Self {
-		defer s.Holder.recallFor(op)()
-	}
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	s.Queue = append(s.Queue, c)
-	s.pending[sub].Add(1)
-	if s.acked != nil {
-		s.acked(sub, c.Op)
-	}
-	if o, err := namespace.Decode(op); sub == ids.Namespace && err == nil {
-		if _, first := o.(locks.ReleaseNode); first {
-			s.LocksReset.Store(true)
-		}
-	}
-	s.changed.Broadcast()
-	return c
-}
-
-// Submit implements vfs.Writer.
-func (s *Store) Submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
-) (vfs.Call, error) {
-	if !opts.NoWait && !opts.Admitted && ctx.Err() != nil {
-		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "submit")
-	}
-	if s.DiskFull.Load() && len(data) > 0 && !opts.Admitted {
-		return nil, errs.New(errs.NoSpace, "the disk is full")
-	}
-	if s.NoQuorum.Load() {
-		s.Refused.Add(1)
-		return nil, errs.New(errs.IO, "no quorum")
-	}
-	return s.SubmitFrom(Self, sub, op, data), nil
-}
-
-// Usage implements vfs.Store for usage.TopicCharged alone.
-func (s *Store) Usage(_ context.Context, q usage.Query) (usage.Report, error) {
-	if q.Topic != usage.TopicCharged {
-		return usage.Report{}, errs.NotSupported
-	}
-	sum := usage.Quota{ID: q.Quota}
-	tree := namespace.QuotaTrees(s.Rows(ids.Namespace))[q.Quota]
-	for _, sub := range vfs.DataShards(s) {
-		for _, bytes := range contents.ChargedEach(s.Rows(sub), tree) {
-			sum.Bytes += uint64(bytes)
-		}
-	}
-	return usage.Report{Quotas: []usage.Quota{sum}}, nil
-}
-
-// HasDiskSpace implements vfs.Writer.
-func (s *Store) HasDiskSpace(ids.Subgroup) bool { return !s.DiskFull.Load() }
-
-// Publish does nothing, because the Store corks no operation.
-func (s *Store) Publish() {}
-
-// SyncThen implements vfs.Writer.
-func (s *Store) SyncThen(fn func(error), _ ...ids.Subgroup) bool {
-	go func() { fn(s.Sync(context.Background())) }()
-	return true
-}
-
-// HasQueued reports whether a Create or Unlink of name awaits delivery.
-func (s *Store) HasQueued(name string) bool {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	return slices.ContainsFunc(s.Queue, func(c *Call) bool {
-		o, err := namespace.Decode(c.Op)
-		if c.sub != ids.Namespace || err != nil {
-			return false
-		}
-		made, _ := o.(namespace.Create)
-		removed, _ := o.(namespace.Unlink)
-		return made.Name == name || removed.Name == name
+func (s *Store) open(node ids.NodeID) *fsstore.Store {
+	store := fsstore.New(fsstore.Config{
+		Router: s.cluster.Router(node), Cluster: peers{s}, Self: node, Incarnation: 1, Shards: s.cfg.Shards,
+		Clock: clock.New(clock.Machine(time.Now), clock.State{}), Monotonic: s.leaseClock.now,
+		NoLeases: s.cfg.NoLeases, WriteBack: s.cfg.WriteBack,
 	})
+	s.t.Cleanup(store.Close)
+	return store
 }
 
-// deliver applies queued operations in batches until the store is closed.
-func (s *Store) deliver() {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	for {
-		for !s.closed && (s.Held || len(s.Queue) == 0) {
-			s.changed.Wait()
-		}
-		if s.closed {
-			return
-		}
-		batch := s.Queue
-		s.Queue = nil
-		tx := s.Index.Begin()
-		for _, c := range batch {
-			s.apply(tx, c)
-		}
-		if err := tx.Commit(); err != nil {
-			panic(err)
-		}
-		for _, c := range batch {
-			if s.applied != nil && c.result.Kind == errs.OK {
-				s.applied(c.sub, c.origin, c.result.Timestamp, c.Op)
+func (s *Store) startCluster() {
+	s.routerClock.start()
+	s.gatewayClock.start()
+	s.cluster = routertest.New(s.t, routertest.Config{
+		App: machine{store: s}, Shards: s.cfg.Shards, Groups: int(s.groupOf(ids.Subgroup(s.cfg.Shards))),
+		Node: s.nodeOf, Disk: s.disk, Router: router.Config{Query: s.query},
+		AdjustEngine: func(cfg *shards.Config) {
+			cfg.HoldDelivery = s.delivery.holds
+			cfg.SyncAfter = 0 // the default
+			cfg.LeaseFor = time.Hour
+		},
+		AdjustRouter: func(cfg *router.Config) {
+			if cfg.Self == Self {
+				cfg.Monotonic = s.routerClock.now
+				cfg.Timeout = softTimeout
+			} else if cfg.Self > peer {
+				cfg.Monotonic = s.gatewayClock.now
 			}
-			if s.delivered != nil && c.result.Kind == errs.OK {
-				s.delivered(c)
-			}
-			close(c.done)
-			s.pending[c.sub].Add(-1)
-		}
-		s.changed.Broadcast()
-	}
-}
-
-func (s *Store) apply(tx *index.Tx, c *Call) {
-	at := s.Clock.Now(s.Physical())
-	c.result.Timestamp = at
-	c.result.Version = ids.MakeVersion(1, uint64(len(s.versions)+1))
-	s.versions[c.result.Version] = at
-	if s.Refuse != nil {
-		if k := s.Refuse(c.sub, c.Op); k != errs.OK {
-			c.result.Kind = k
-			return
-		}
-	}
-	ref := contents.DataRef{Len: len(c.data)}
-	if len(c.data) > 0 {
-		log := append(*s.Log.Load(), c.data)
-		ref.LSN = uint64(len(log) - 1)
-		s.Log.Store(&log)
-	}
-	w := recorder{tx.Writer(c.sub, at), s, c}
-	if c.sub == ids.Namespace {
-		c.result.Kind, c.result.Body = namespace.Apply(w, at, c.Op)
-	} else if source, ok := (fsmachine.Machine{}).Source(c.sub, c.Op); ok {
-		var m fsmachine.Machine
-		c.result.Kind, c.result.Body = m.Share(w, at, c.Op, source.In(tx, m), tx.Reader(ids.Namespace))
-	} else {
-		c.result.Kind, c.result.Body = contents.Apply(w, at, c.Op, ref)
-	}
-	s.newest = at
-}
-
-// recorder is an index.Writer that records an operation's keys, and namespace keys for HistoryKeys.
-type recorder struct {
-	index.Writer
-	s *Store
-	c *Call
-}
-
-func (r recorder) note(key []byte) []byte {
-	r.c.changed = append(r.c.changed, string(key))
-	return key
-}
-
-func (r recorder) Put(key, value []byte) {
-	if r.c.sub == ids.Namespace {
-		r.s.known[string(key)] = struct{}{}
-	}
-	r.Writer.Put(r.note(key), value)
-}
-
-func (r recorder) Delete(key []byte)                { r.Writer.Delete(r.note(key)) }
-func (r recorder) PutUnversioned(key, value []byte) { r.Writer.PutUnversioned(r.note(key), value) }
-func (r recorder) DeleteUnversioned(key []byte)     { r.Writer.DeleteUnversioned(r.note(key)) }
-
-// FailWith installs a hook that can fail operations at delivery. Passing nil removes it.
-func (s *Store) FailWith(fn func(sub ids.Subgroup, op []byte) errs.Kind) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	s.Refuse = fn
-}
-
-// Hold pauses or resumes delivery.
-func (s *Store) Hold(held bool) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	s.Held = held
-	s.changed.Broadcast()
-}
-
-// Close stops delivery.
-func (s *Store) Close() {
-	s.Ledger.Close(false)
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	s.closed = true
-	s.changed.Broadcast()
-}
-
-// Undelivered returns the number of queued operations in subs, or in all subgroups if subs is
-// empty.
-func (s *Store) Undelivered(subs ...ids.Subgroup) (count int64) {
-	for sub := range s.pending {
-		if len(subs) == 0 || slices.Contains(subs, ids.Subgroup(sub)) {
-			count += s.pending[sub].Load()
-		}
-	}
-	return count
-}
-
-// Drain waits until Undelivered(subs...) is zero.
-func (s *Store) Drain(ctx context.Context, subs ...ids.Subgroup) error {
-	if s.Undelivered(subs...) == 0 {
-		return nil
-	}
-	stop := context.AfterFunc(ctx, func() {
-		s.Mu.Lock()
-		defer s.Mu.Unlock()
-		s.changed.Broadcast()
+		},
+		OnStart: func(_ *router.Router, r *group.Replica, _ *versionlog.Log) { r.Engine.OnDeliver(s.onDeliver) },
 	})
-	defer stop()
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	for s.Undelivered(subs...) > 0 {
-		if ctx.Err() != nil {
-			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting")
-		}
-		s.changed.Wait()
-	}
-	return nil
-}
-
-// SyncOwner implements vfs.Writer.
-func (s *Store) SyncOwner(ctx context.Context, sub ids.Subgroup, _ ids.Version) error {
-	return s.Sync(ctx, sub)
-}
-
-// Sync counts the call in Syncs, and waits until every operation is delivered.
-func (s *Store) Sync(ctx context.Context, _ ...ids.Subgroup) error {
-	s.Syncs.Add(1)
-	return s.Drain(ctx)
-}
-
-// ReadLatest implements vfs.Reader.
-func (s *Store) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
-	if s.Undelivered(sub) > 0 {
-		if err := ctx.Wait(func(ctx context.Context) error { return s.Drain(ctx, sub) }); err != nil {
-			return nil, err
+	for sub := range s.subgroups() {
+		s.check(s.replica(sub).Engine.Sync(context.Background())) // waits for the first view
+		if g := s.groupOf(sub); g != group.First {
+			s.cluster.Move(g, sub)
 		}
 	}
-	return s.Faults.Reader(ctx, s.Index.At(sub, s.Index.Newest(sub))), nil
+	s.gatewayClock.stop() // a gateway pushes changes after a delay, which now never ends
 }
 
-// Applied implements vfs.Replica.
-func (s *Store) Applied(ctx index.Scope, sub ids.Subgroup) index.Reader {
-	return s.Faults.Reader(ctx, s.Rows(sub))
+// check panics if a step of the harness has failed. Its caller need not be the test's goroutine.
+func (s *Store) check(err error) {
+	if err != nil {
+		panic(s.t.Name() + ": " + err.Error())
+	}
 }
+
+// subgroups returns the number of subgroups.
+func (s *Store) subgroups() ids.Subgroup { return ids.Subgroup(1 + s.cfg.Shards) }
+
+func (s *Store) groupOf(sub ids.Subgroup) ids.Group {
+	if s.cfg.Remote {
+		return group.First + ids.Group(sub)
+	}
+	return group.First
+}
+
+func (s *Store) nodeOf(g ids.Group) ids.NodeID {
+	if s.cfg.Remote {
+		return peer + ids.NodeID(g)
+	}
+	return Self
+}
+
+func (s *Store) replica(sub ids.Subgroup) *group.Replica { return s.cluster.Replica(s.groupOf(sub)) }
+
+// Index returns the index of the replica that has a subgroup, for a test to inspect.
+func (s *Store) Index(sub ids.Subgroup) *index.Index { return s.replica(sub).Index }
 
 // Rows returns the newest state of a subgroup, for a test to inspect.
-func (s *Store) Rows(sub ids.Subgroup) index.Reader { return s.Index.At(sub, hlc.Latest) }
+func (s *Store) Rows(sub ids.Subgroup) index.Reader { return s.Index(sub).At(sub, hlc.Latest) }
 
-// DeliverEagerly is a no-op, because the fake never delays delivery.
-func (s *Store) DeliverEagerly() (done func()) { return func() {} }
-
-// CanReadLatest implements vfs.Reader.
-func (s *Store) CanReadLatest(subs ...ids.Subgroup) bool {
-	return s.Undelivered(subs...) == 0 || s.AlwaysReady.Load()
-}
-
-// Before implements vfs.Archive.
-func (s *Store) Before(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
-	return s.Faults.Reader(ctx, s.Index.At(sub, t-1))
-}
-
-// ReadAt implements vfs.Reader.
-func (s *Store) ReadAt(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	switch {
-	case s.Faults.due():
-		return nil, ErrInjected
-	case t > s.Physical() && t > s.newest:
-		return nil, errs.New(errs.Future, "%v has not come yet", t)
-	case t < s.createdAt:
-		return nil, errs.New(errs.BeforeBeginning, "the filesystem began at %v", s.createdAt)
-	}
-	s.Clock.Observe(t)
-	if sub == ids.Namespace {
-		return s.Faults.Reader(ctx, retain.HistoricalReader(s.Index, t)), nil
-	}
-	return s.Faults.Reader(ctx, contents.HistoricalReader(s.Index, sub, t)), nil
-}
-
-// ReadFile implements vfs.Reader.
-func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
-	return contents.Read(r, ino, off, p, func(ranges []contents.DataRange) error {
-		for _, r := range ranges {
-			if err := s.readData(ctx, r.LSN, r.Off, r.P); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-}
-
-// Colocated is true, because there is one group.
-func (s *Store) Colocated(ids.Subgroup) bool { return true }
-
-// Outage reports none.
-func (s *Store) Outage(ids.Subgroup) (time.Duration, error) { return 0, nil }
-
-// Locate implements vfs.Replica.
-func (s *Store) Locate(ids.Subgroup) (ids.Group, bool) { return 0, true }
-
-// SpareShards implements vfs.Writer.
-func (s *Store) SpareShards() [][]ids.Subgroup { return nil }
-
-// PreferredShards implements vfs.Writer.
-func (s *Store) PreferredShards() []ids.Subgroup { return nil }
-
-func (s *Store) readData(ctx context.Context, lsn uint64, off int, p []byte) error {
-	if s.ReplicasDown.Load() {
-		s.BlockedReads.Add(1)
-		<-ctx.Done()
-		return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for data")
-	}
-	if read := s.OnRead.Load(); read != nil {
-		(*read)()
-	}
-	copy(p, (*s.Log.Load())[lsn][off:])
-	return nil
-}
-
-// History implements vfs.Archive.
-func (s *Store) History(ctx index.Scope, sub ids.Subgroup, key []byte,
-	fn func(since hlc.Timestamp, value []byte, deleted bool) bool) {
-	if s.Faults.Allow(ctx) {
-		s.Index.History(sub, key, fn)
+// FillDisk makes all disks full, and returns once the Store knows.
+func (s *Store) FillDisk() {
+	s.diskFull.Store(true)
+	s.stepEngines()
+	for sub := range s.subgroups() {
+		s.await("the disk is full", func() bool { return !s.HasDiskSpace(sub) })
 	}
 }
 
-// ChangedKeys implements vfs.Archive.
-func (s *Store) ChangedKeys(
-	ctx index.Scope, sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func([]byte) bool,
-) {
-	if s.Faults.Allow(ctx) {
-		s.Index.ChangedKeys(sub, from, to, after, until, fn)
+func (s *Store) disk() shards.Disk {
+	if s.diskFull.Load() {
+		return shards.Disk{Total: capacity.Unlimited.Total}
 	}
+	return capacity.Unlimited
 }
 
-// HistoryKeys implements vfs.Archive.
-func (s *Store) HistoryKeys(ctx index.Scope, sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
-	s.Mu.Lock()
-	keys := slices.Sorted(maps.Keys(s.known))
-	s.Mu.Unlock()
-	for _, k := range keys {
-		if strings.Compare(k, string(from)) >= 0 && k < string(to) && (!s.Faults.Allow(ctx) || !fn([]byte(k))) {
-			return
+// await polls for a state of which the production code gives no notice.
+func (s *Store) await(what string, done func() bool) {
+	for began := time.Now(); !done(); time.Sleep(100 * time.Microsecond) {
+		if time.Since(began) > time.Minute {
+			panic(s.t.Name() + ": timed out waiting until " + what)
 		}
 	}
 }
 
-// Retained implements vfs.Archive.
-func (s *Store) Retained(ctx index.Scope) retention.Retained {
-	_, kept := retain.Retained(s.Applied(ctx, ids.Namespace))
-	return kept
+// peers is the fsstore.Cluster of a Store.
+type peers struct{ s *Store }
+
+func (p peers) Members() []ids.NodeID         { return p.s.cfg.Members }
+func (p peers) Absent() []ids.NodeID          { return p.s.cfg.Absent }
+func (p peers) Silent(node ids.NodeID) bool   { return node == Other && p.s.OtherSilent.Load() }
+func (peers) PreferredShards() []ids.Subgroup { return nil }
+func (peers) SpareShards() [][]ids.Subgroup   { return nil }
+
+func (peers) Capacity() shards.Capacity {
+	return shards.Capacity{Total: 1 << 40, Free: 1 << 39, FileFree: 1 << 39}
 }
 
-// DataShard implements vfs.Replica.
-func (s *Store) DataShard(ino ids.Ino) ids.Subgroup {
-	return ids.Subgroup(1 + uint64(ino)%uint64(s.Shards))
-}
-
-// TimeOf implements vfs.Archive.
-func (s *Store) TimeOf(_ index.Scope, v ids.Version) (hlc.Timestamp, error) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	if at, ok := s.versions[v]; ok {
-		return at, nil
-	}
-	return 0, errs.New(errs.NotFound, "no version %v", v)
-}
-
-// Time implements vfs.Clock.
-func (s *Store) Time() time.Time { return time.Now() }
-
-// CheckTime implements vfs.Clock.
-func (s *Store) CheckTime(hlc.Timestamp, bool) error { return nil }
-
-// Physical implements vfs.Clock.
-func (s *Store) Physical() hlc.Timestamp { return hlc.FromTime(time.Now()) }
-
-// OnApply implements vfs.Events.
-func (s *Store) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	s.applied = fn
-}
-
-// OnAcknowledge implements vfs.Events.
-func (s *Store) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	s.acked = fn
-}
-
-// LeaseRemaining implements vfs.Reader.
-func (s *Store) LeaseRemaining(ids.Subgroup) time.Duration {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	return s.ReadLease
-}
-
-// Silent implements vfs.Membership.
-func (s *Store) Silent(n ids.NodeID) bool { return n == Other && s.OtherSilent.Load() }
-
-// Self implements vfs.Membership.
-func (s *Store) Self() ids.NodeID { return Self }
-
-// Incarnation implements vfs.Membership.
-func (s *Store) Incarnation() uint32 { return 1 + s.Restarts }
-
-// Absent implements vfs.Membership.
-func (s *Store) Absent() []ids.NodeID { return nil }
-
-// Members implements vfs.Membership.
-func (s *Store) Members() []ids.NodeID { return []ids.NodeID{Self} }
-
-// DataShards implements vfs.Replica.
-func (s *Store) DataShards() int { return s.Shards }
-
-// Space implements vfs.Store.
-func (s *Store) Space() vfs.Space {
-	return vfs.Space{
-		TotalBytes: 1 << 40, FreeBytes: 1 << 39, FileFreeBytes: 1 << 39, Files: 1000 + 1<<30, FreeFiles: 1 << 30,
-	}
+func (p peers) Fence(ctx context.Context, node ids.NodeID, incarnation uint32) error {
+	return p.s.cluster.Fence(ctx, Self, node, incarnation)
 }
