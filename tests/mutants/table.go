@@ -40,7 +40,7 @@ var table = slices.Concat(
 	arbitration, authorization, reading, engine, membership, sweeping,
 	purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
 	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, backups, historyCommands,
-	directoryLeases, fileRights, writeBack, lostCalls, worstDays, rollbacks, overheads,
+	directoryLeases, fileRights, writeBack, lostCalls, worstDays, rollbacks, overheads, directRules,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

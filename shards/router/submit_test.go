@@ -1,0 +1,224 @@
+package router_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/shards"
+	"dfs/shards/router"
+	"dfs/shards/router/routertest"
+)
+
+// inBubble runs a test in virtual time. synctest.Wait then shows that a call is blocked, not just slow.
+func inBubble(t *testing.T, test func(t *testing.T, c *routertest.Cluster, r *router.Router)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := routertest.New(t, routertest.Config{
+			App: fsmachine.Machine{}, Shards: 3, Groups: 3, Router: router.Config{Query: readFile, Timeout: timeout},
+		})
+		c.Move(2, 1)
+		c.Move(3, 2)
+		r := c.Router(outsider)
+		for sub := range ids.Subgroup(3) { // opens the sessions
+			if err := r.Sync(t.Context(), sub); err != nil {
+				t.Fatal(err)
+			}
+		}
+		test(t, c, r)
+	})
+}
+
+// timeout is the Config.Timeout of inBubble.
+const timeout = 5 * time.Second
+
+func submitText(t *testing.T, l *router.Lane, sub ids.Subgroup, text string, opts router.SubmitOptions) *router.Call {
+	return must(l.Submit(t.Context(), sub, appendOp, []byte(text), opts))
+}
+
+// Submit refuses what a gateway would not accept. The lane would otherwise repeat the request forever,
+// and hold up all later operations.
+func TestSubmitRefusesInvalidOperations(t *testing.T) {
+	inBubble(t, func(t *testing.T, _ *routertest.Cluster, r *router.Router) {
+		for name, c := range map[string]struct {
+			sub      ids.Subgroup
+			op, data []byte
+			opts     router.SubmitOptions
+			want     errs.Kind
+		}{
+			"unknown subgroup": {4, appendOp, nil, plain, errs.Invalid},
+			"no operation":     {1, nil, nil, plain, errs.Invalid},
+			"namespace data":   {0, appendOp, []byte("x"), plain, errs.Invalid},
+			"too much data":    {1, appendOp, make([]byte, shards.MaxData+1), plain, errs.TooLarge},
+			"Parallel, NoWait": {1, appendOp, nil, router.SubmitOptions{Parallel: true, NoWait: true}, errs.Invalid},
+		} {
+			_, err := r.Foreground().Submit(t.Context(), c.sub, c.op, c.data, c.opts)
+			if errs.KindOf(err) != c.want {
+				t.Errorf("%s: %v, want %v", name, err, c.want)
+			}
+		}
+	})
+}
+
+// Submit copies the data. A mount reuses the buffer of a request at once, and a repetition after a
+// failover would otherwise write the bytes of another request.
+func TestRepetitionHasTheOriginalData(t *testing.T) {
+	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
+		c.Hold(outsider, 2)
+		buffer := []byte("mine")
+		call := must(r.Foreground().Submit(t.Context(), 1, appendOp, buffer, plain))
+		copy(buffer, "next")
+		c.Reconnect(outsider, 2)
+		must(call.Wait(t.Context()))
+		if got := readAll(t, r, 1); got != "mine" {
+			t.Errorf("the file has %q", got)
+		}
+	})
+}
+
+// A Submit that fails has queued nothing. The caller may try again, and would otherwise append twice.
+func TestFailedSubmitHasNoEffect(t *testing.T) {
+	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
+		c.Disconnect(outsider, 2)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, busy := r.Foreground().Submit(ctx, 1, appendOp, []byte("a"), corked)
+		_, interrupted := r.Foreground().Submit(ctx, 1, appendOp, []byte("b"), plain)
+		if errs.KindOf(busy) != errs.Busy || errs.KindOf(interrupted) != errs.Interrupted {
+			t.Errorf("with NoWait: %v; with a deadline: %v", busy, interrupted)
+		}
+		c.Reconnect(outsider, 2)
+		do(t, r, 1, appendOp, []byte("c"))
+		if got := readAll(t, r, 1); got != "c" || !r.IsSettled(1) {
+			t.Errorf("the file has %q; settled: %v", got, r.IsSettled(1))
+		}
+	})
+}
+
+// A lane holds a bounded amount of data. A writer would otherwise fill the memory while a gateway is silent.
+func TestLaneIsBounded(t *testing.T) {
+	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
+		c.Hold(outsider, 2)
+		data := make([]byte, 1<<20)
+		for range 16 {
+			_, err := r.Foreground().Submit(t.Context(), 1, appendOp, data, corked)
+			if errs.KindOf(err) == errs.Busy {
+				return
+			}
+		}
+		t.Errorf("the lane holds %d bytes", r.Foreground().Backlog())
+	})
+}
+
+// RT1: an operation waits for the earlier operations of its lane, also in other groups, but not for
+// those of other lanes. A mount that is writing to a silent group must still answer recalls, or its
+// leases would be revoked.
+func TestOnlyTheSameLaneWaits(t *testing.T) {
+	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
+		c.Hold(outsider, 2)
+		submitText(t, r.Foreground(), 1, "stuck", plain)
+		submitText(t, r.Foreground(), 2, "same lane", plain)
+		submitText(t, r.Leases(), 2, "other lane", optional)
+		time.Sleep(time.Second)
+		if got := readAll(t, c.Router(3), 2); got != "other lane" {
+			t.Errorf("the file has %q", got)
+		}
+	})
+}
+
+// A deferred operation outlasts Config.Timeout. Its system call has returned, so giving up would
+// lose a change that a program has seen succeed.
+func TestDeferredOperationOutlastsTimeout(t *testing.T) {
+	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
+		c.Hold(outsider, 2)
+		deferred := submitText(t, r.Foreground(), 1, "a", router.SubmitOptions{Deferred: true})
+		direct := submitText(t, r.Foreground(), 1, "b", plain)
+		c.Disconnect(outsider, 2)
+		if _, err := direct.Wait(t.Context()); errs.KindOf(err) != errs.IO {
+			t.Errorf("the direct operation: %v", err)
+		}
+		c.Reconnect(outsider, 2)
+		if _, err := deferred.Wait(t.Context()); err != nil {
+			t.Errorf("the deferred operation: %v", err)
+		}
+	})
+}
+
+// RT2: a parallel write returns only when it and all earlier operations are durable. No lane orders
+// it, so a power cut could otherwise keep a later write and lose this write.
+func TestParallelWriteIsDurable(t *testing.T) {
+	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
+		time.Sleep(time.Second) // an engine syncs by itself for a moment after a Sync
+		submitText(t, r.Foreground(), 1, "earlier", plain)
+		must(submitText(t, r.Foreground(), 2, "parallel", router.SubmitOptions{Parallel: true}).Wait(t.Context()))
+		c.PowerCycle(2)
+		c.PowerCycle(3)
+		if got := readAll(t, c.Router(1), 1) + " " + readAll(t, c.Router(1), 2); got != "earlier parallel" {
+			t.Errorf("after a power cut, the files have %q", got)
+		}
+	})
+}
+
+// RT8: a subgroup is not settled while the result of a write is on its way. Other mounts can see the
+// write by then, so a read from the cache would go back in time.
+func TestUnansweredWriteUnsettles(t *testing.T) {
+	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
+		c.Hold(2, outsider)
+		call := submitText(t, r.Foreground(), 1, "a", plain)
+		synctest.Wait()
+		if r.IsSettled(1) || !r.IsSettled(2) {
+			t.Errorf("settled: the written shard %v, another shard %v", r.IsSettled(1), r.IsSettled(2))
+		}
+		c.Reconnect(2, outsider)
+		must(call.Wait(t.Context()))
+		if !r.IsSettled(1) {
+			t.Error("the shard is not settled after the result")
+		}
+	})
+}
+
+// A checkpoint holds only once the writes are durable, not when they are answered. A mount would
+// otherwise forget writes that a power cut can still undo, and could not report their loss.
+func TestCheckpointAwaitsDurability(t *testing.T) {
+	inBubble(t, func(t *testing.T, _ *routertest.Cluster, r *router.Router) {
+		time.Sleep(time.Second) // an engine syncs by itself for a moment after a Sync
+		do(t, r, 1, appendOp, []byte("a"))
+		isDurable := r.Checkpoint()
+		if isDurable() {
+			t.Error("the checkpoint holds before any sync")
+		}
+		if err := r.Sync(t.Context()); err != nil || !isDurable() {
+			t.Errorf("the checkpoint does not hold after Sync: %v", err)
+		}
+	})
+}
+
+// RT9: the handler of CallNode ends when its caller gives up or the link breaks. A handler may wait for
+// an event that never comes, and would otherwise stay forever.
+func TestAbandonedHandlerEnds(t *testing.T) {
+	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
+		handlers := make(chan context.Context)
+		c.Router(2).HandleNode(func(ctx context.Context, _ []byte) ([]byte, error) {
+			handlers <- ctx
+			<-ctx.Done()
+			return nil, ctx.Err()
+		})
+		ctx, giveUp := context.WithCancel(t.Context())
+		go r.CallNode(ctx, 2, nil)
+		first := <-handlers
+		go r.CallNode(t.Context(), 2, nil)
+		second := <-handlers
+		giveUp()
+		synctest.Wait()
+		if first.Err() == nil || second.Err() != nil {
+			t.Errorf("after the first caller has given up: %v and %v", first.Err(), second.Err())
+		}
+		c.Disconnect(outsider, 2)
+		if second.Err() == nil {
+			t.Error("a handler outlives its link")
+		}
+	})
+}
