@@ -7,33 +7,39 @@ import (
 	"dfs/internal/fs/vfs"
 )
 
-// eofState coordinates direct appends to a file (see finishOpen) with writable mappings of its last
-// page.
+// eofState coordinates direct appends to a file (see finishOpen) with writable mappings of the
+// file's last page.
 //
-// The kernel drops the last page before it sends an append. If an application touches the page just
-// then, the kernel rereads the old contents, with zeros past the old end of file. Once the kernel
-// learns the new size, a store to that page is written back together with the zeros and overwrites
-// the appended data. So while the file may be mapped, the reply to an append waits until the kernel
-// has no such page (U18, pageInvalidator.append).
+// The kernel drops the last page before it sends a direct append. Suppose that a program touches
+// that page through a mapping just then. The kernel reads the old contents again, with zeros after
+// the old end of the file. The append completes, and the kernel raises its size. If the program now
+// stores to the page, the kernel writes the whole page back, and the zeros replace the appended
+// bytes. So while the file may be mapped, the reply to an append waits until the kernel has no such
+// page (U18, pageInvalidator.append).
 type eofState struct {
 	appending atomic.Int64 // 1 + the kernel's file size during pageInvalidator.append, else 0
 	mappers   atomic.Int32 // number of handles that may back a writable mapping
 
-	// These keep the padding of the last page from being read; see padding.go.
+	// The remaining fields keep programs from reading the padding of the last page; see padding.go.
 	everRead        atomic.Bool  // a READ has gone to the page cache
-	readSinceAppend atomic.Bool  // one has since the last direct append
+	readSinceAppend atomic.Bool  // such a READ has followed the last direct append
 	reportedSize    atomic.Int64 // the last size for which awaitReports has waited
 	readers         recentReaders
 }
 
-// onPageRead is called before a READ through h fills the page cache. If h is O_RDWR, the file may
-// have a writable mapping from now on. An application that has only touched pages read through
-// other handles is safe: it fetched the size first, which invalidated the older pages.
+// onPageRead is called before a READ through h fills the page cache. If h is O_RDWR, the READ may
+// come from a page fault, so the file may have a writable mapping from now on.
+//
+// A mapping whose pages were all read through other handles is not counted. That is safe: before
+// its program stores beyond the old end, the program fetches the new size, and the kernel then
+// drops the older pages.
 func (e *eofState) onPageRead(h *Handle) {
 	e.everRead.Store(true)
 	e.readSinceAppend.Store(true)
 	if h.mayMap() && !h.maps.Load() {
-		e.mappers.Add(1) // first, so that a concurrent READ does not go on before it is counted
+		// Count before setting the flag. A concurrent READ that finds the flag set goes on at once,
+		// and an append must see the count by then.
+		e.mappers.Add(1)
 		if h.maps.Swap(true) {
 			e.mappers.Add(-1)
 		}
@@ -47,8 +53,9 @@ func (e *eofState) onRelease(h *Handle) {
 	}
 }
 
-// clampWriteback returns how many of the length bytes written back at off an application can have
-// modified. An append in progress is not visible yet, so the kernel has only zeros in its range.
+// clampWriteback returns how many of the length bytes that the kernel writes back at off a program
+// can have modified. While an append is in progress, the kernel's page has only zeros after the old
+// end. Those zeros must not replace the append.
 func (e *eofState) clampWriteback(off int64, length int) int {
 	if end := e.appending.Load(); end > 0 {
 		return int(min(max(end-1-off, 0), int64(length)))
@@ -56,13 +63,16 @@ func (e *eofState) clampWriteback(off int64, length int) int {
 	return length
 }
 
-// append submits a direct append and returns once no cached page predates it.
+// append submits a direct append, and returns once no cached page predates the append. See eofState
+// for the danger.
 //
-// If the file may be mapped, it extends the kernel's file size, because writeback zeroes the part of a page
-// past the end of file, which may have been reread by then. It then invalidates the pages, which writes
-// back the dirty ones; eofState.clampWriteback discards their bytes past the old end. Later reads include
-// the append. A concurrent request for the size, whose caller might then store to the new range,
-// waits in beforeAttrReply.
+// If the file may be mapped, append takes two steps. First it extends the kernel's size. A page may
+// have been read again by now, with the appended bytes, and the kernel's writeback would zero all
+// of that page that lies beyond the size. Then append invalidates the pages. The kernel writes the
+// dirty pages back, and clampWriteback discards their bytes after the old end.
+//
+// A program must not learn the new size in between, because clampWriteback would discard its stores
+// to the new range too. So a concurrent GETATTR waits in beforeAttrReply.
 func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, submit func() error) error {
 	if err := n.invalidateMu.Lock(ctx); err != nil {
 		return err
@@ -74,7 +84,8 @@ func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, su
 	if err := submit(); err != nil {
 		return err
 	}
-	if e.readSinceAppend.Swap(false) { // a reader must not find the old last page once the size has grown
+	// The reply raises the kernel's size, and a reader must not find the old, padded page then.
+	if e.readSinceAppend.Swap(false) {
 		vfs.WillWait(ctx)
 		p.dropPadding(ctx, n, w.Off)
 	}
@@ -89,11 +100,15 @@ func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, su
 	return nil
 }
 
-// protectDirectAppends lets only a revalidation change the kernel's size while the file is open for direct writes.
+// protectDirectAppends lets only a revalidation change the kernel's size while the file is open for
+// direct writes.
 //
-// io_submit(2) waits for a direct write only if that extends the file. If the size grew after the kernel had
-// chosen the offset for RWF_APPEND, the caller would be gone before the mount could see its flag
-// (findings/fuse-aio-append-stops-waiting.sh). A revalidation holds the inode's lock, and so cannot come in between.
+// FUSE does not pass on RWF_APPEND, so the mount finds that flag by looking at the caller's system
+// call. The caller of io_submit(2) stays in its call only if the write extends the file. Suppose
+// that the kernel chooses the offset of the append, and the mount then raises the size for a remote
+// write. The write no longer extends the file, the caller is gone, and the mount takes the append
+// for an overwrite (findings/fuse-aio-append-stops-waiting.sh). A revalidation holds the inode's
+// lock, so it cannot come between the two steps.
 func (p *pageInvalidator) protectDirectAppends(n *Inode, size int64) {
 	s := n.file()
 	if s.directWriters.Load() == 0 || s.remote.unreachable.Load() || n.SizeMayBeStale() {

@@ -12,27 +12,31 @@ import (
 	"dfs/namespace"
 )
 
-// attrLeases tracks the attributes that the kernel may cache (U13). Directories get leases because
-// their attributes rarely change and every path walk checks them. A file gets a short lease on
-// lookup, because a GETATTR usually follows.
+// attrLeases records the attributes that the kernel may cache, so that the mount can invalidate
+// them in time (U13). Such a record is an attribute lease, which the mount grants to its kernel.
+// Directories get attribute leases because their attributes rarely change, and every path walk
+// checks them. A file gets a short attribute lease on lookup, because a GETATTR usually follows.
 //
-// Once a member acknowledges an operation, other nodes may expose it. So before this node
-// acknowledges or publishes an operation, it invalidates the attributes that the operation may
-// change; later requests wait until it is applied. The kernel ignores replies to requests that
-// predate an invalidation. Only the long terms of Config.TTL outlast the node's read lease.
+// As soon as this node has acknowledged a chmod, the call may return on another node, although this
+// node has not applied the operation yet. So the mount invalidates the attributes before this node
+// acknowledges or sends an operation. A later GETATTR waits until the operation is applied, and the
+// kernel ignores the reply to an earlier GETATTR. If the node is cut off, the others go on without
+// its acknowledgements once its read lease has ended. So no term outlasts the read lease, except
+// the long terms of Config.TTL.
 //
-// Without a local replica, the mount acknowledges nothing. The lease on a directory then takes the place of the read
-// lease, and its recall that of another mount's operation.
+// A mount without a local replica acknowledges nothing. Its directory lease then bounds the terms
+// in place of the read lease, and the mount invalidates the attributes before it answers a recall.
 //
-// The kernel trusts cached pages while it has valid attributes, and invalidating pages can block on
-// a read. So an open file gets a lease only when it is read, after its stale pages were
-// invalidated, and keeps an earlier one only if the open drops all pages. A change revokes the lease,
-// and the next read's GETATTR waits for page cache invalidation.
+// While the kernel has valid attributes, read(2) uses the cached pages without a request. The mount
+// cannot drop those pages before each acknowledgement, because dropping pages can block. So the
+// attributes stand guard for the pages: an open file gets an attribute lease only when none of its
+// pages is stale, and open(2) revokes an earlier attribute lease unless the open drops all pages.
+// After a change, the next read must send a GETATTR, which waits until the stale pages are gone.
 type attrLeases struct {
 	readLease func(f *vfs.File, regular bool) time.Duration // vfs.FS.AttrsValidFor
 	counter   *vfs.ChangeCounter
 	kernel    Kernel
-	onUnknown func(ino ids.Ino) // called if the kernel lacks an inode; it may be just adding it
+	onUnknown func(ino ids.Ino) // called if the kernel lacks an inode, which the kernel may be just adding
 
 	mu         sync.Mutex // held during InvalidateAttr, which never blocks
 	granted    map[ids.Ino]attrLease
@@ -52,8 +56,9 @@ type attrLease struct {
 	entry Name
 	file  bool
 	long  time.Duration // the term if it is Config.TTL, or 0
-	// thread has got all replies with the lease, so its next request shows that the kernel has consumed them. It is 0
-	// if there were several threads.
+	// thread is the thread that has got all replies with this lease, or 0 if there were several
+	// threads. The thread's next request shows that the kernel has consumed those replies; see
+	// onQueued.
 	thread uint32
 }
 
@@ -62,13 +67,14 @@ const (
 	// half covers the delay until the kernel starts counting.
 	maxAttrLease = time.Second
 	minAttrLease = 20 * time.Millisecond
-	// These bound the number of leases, and thus how long revoking all of
-	// them stalls the node.
+	// The next three constants bound the number of leases. The engine waits while the mount
+	// revokes, and some events revoke all leases.
 	maxDirLeases  = 1024
 	maxFileLeases = 8192
 	maxLongLeases = 1 << 16
-	// maxUnnamedLeases bounds the leases on files with unknown names, which every removal of a name
-	// must revoke.
+	// maxUnnamedLeases bounds the leases on files whose names the mount does not know. An unlink
+	// names only a directory entry, but changes the link count of its file. So each removal must
+	// revoke all of these leases.
 	maxUnnamedLeases = 256
 )
 
@@ -82,9 +88,9 @@ func newAttrLeases(
 	}
 }
 
-// grantDir leases a directory's attributes, which were read at the count before, and returns the
-// term, or 0 for no lease. The kernel must already have the inode, because it ignores invalidations
-// of unknown ones. at may be zero.
+// grantDir leases a directory's attributes, and returns the term, or 0 for no lease. before is the
+// change count from before the attributes were read. at may be zero. The kernel must already have
+// the inode, because the kernel ignores the invalidation of an inode that it does not know yet.
 func (l *attrLeases) grantDir(n *Inode, at Name, thread uint32, before vfs.ChangeCount) time.Duration {
 	valid := min(l.readLease(&n.File, false)/2, maxAttrLease)
 	if n.Ino == ids.RootIno {
@@ -104,13 +110,20 @@ func (l *attrLeases) grantFile(n *Inode, at Name, before vfs.ChangeCount) time.D
 	return minAttrLease
 }
 
-// grantLong reports whether the kernel may cache attributes for lease.long. The removal of a name does not revoke such
-// a lease if its name is unknown: the next path that leads to the inode takes a LOOKUP, which brings new attributes.
+// grantLong reports whether the kernel may cache attributes for lease.long.
+//
+// If the mount does not know the inode's name, a removal does not revoke a long lease. The removed
+// path no longer leads to the inode, and any other path takes a LOOKUP, which brings new
+// attributes.
 func (l *attrLeases) grantLong(n *Inode, lease attrLease, before vfs.ChangeCount) bool {
 	return l.readLease(&n.File, lease.file) > 0 && l.record(n, lease, before)
 }
 
-// record registers a lease, and returns false if it must not be granted.
+// record registers a lease, and returns false if the lease must not be granted.
+//
+// An operation may have been acknowledged after the handler has read the attributes and before this
+// call. That operation found no lease to revoke, so the old attributes would stay cached. record
+// therefore refuses the lease if the change count has moved since before.
 func (l *attrLeases) record(n *Inode, lease attrLease, before vfs.ChangeCount) bool {
 	now := time.Now()
 	l.mu.Lock()
@@ -199,18 +212,22 @@ func (l *attrLeases) revokeOnOpen(ino ids.Ino) {
 	}
 }
 
-// onAcknowledge revokes the attribute leases that conflict with op. The Store calls it before this node
-// acknowledges or sends op. A nil op means that anything may have changed. The change count has advanced, so
-// concurrent grants fail.
+// onAcknowledge revokes the attribute leases that conflict with op, before this node acknowledges
+// or sends op. A nil op means that anything may have changed. The caller has already advanced the
+// change count, so a concurrent call of record fails.
 func (l *attrLeases) onAcknowledge(sub ids.Subgroup, op []byte) {
 	l.onQueued(sub, op, 0, nil)
 }
 
-// onQueued is onAcknowledge for an operation that has been queued for a request of a thread, unless that is 0.
+// onQueued is onAcknowledge for an operation that the mount has queued. thread has sent the
+// request, and is 0 if no reply will tell the kernel of the change.
 //
-// When the kernel gets the reply, it expires the times and counts of the directories whose entries have changed. It keeps
-// their modes and owners, which saves the next path walk a GETATTR. So the lease on such a directory stays, unless a late
-// reply to another thread could bring the old times back, or the kernel has the directory twice.
+// Suppose that tar creates a file. When the kernel gets the reply, the kernel itself expires the
+// times and counts of the directory. It keeps the directory's mode and owner, which saves tar's
+// next path walk a GETATTR. So the lease on the directory stays. There are two exceptions. If
+// another thread has got a reply with the lease, the kernel may consume that reply late, and bring
+// the old times back. And if the kernel has the directory under two node IDs, it expires only one
+// of them.
 func (l *attrLeases) onQueued(sub ids.Subgroup, op []byte, thread uint32, nodes Nodes) {
 	for _, ino := range l.revoke(sub, op, thread, nodes) {
 		l.onUnknown(ino)
@@ -232,7 +249,8 @@ func (l *attrLeases) recall(dirs map[ids.Ino]bool) {
 	}
 }
 
-// revokeLocked revokes the lease of an inode, if it has one. It appends the inode to unknown if the kernel lacks it.
+// revokeLocked revokes the lease of an inode, if the inode has a lease. If the kernel does not know
+// the inode, revokeLocked appends the inode to unknown.
 func (l *attrLeases) revokeLocked(ino ids.Ino, unknown []ids.Ino) []ids.Ino {
 	lease, ok := l.granted[ino]
 	if l.dropLocked(ino); ok && !l.kernel.InvalidateAttr(lease.id) {

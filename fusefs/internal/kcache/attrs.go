@@ -11,8 +11,8 @@ import (
 	"dfs/namespace"
 )
 
-// Attr is vfs.FS.Attr for a reply to the kernel. reads means that the kernel may go on to read cached pages,
-// so that stale ones must be invalidated first.
+// Attr is vfs.FS.Attr for a reply to the kernel. reads means that the kernel may go on to read
+// cached pages, so that Attr must first invalidate the stale pages.
 func (c *Cache) Attr(ctx *vfs.Caller, n *Inode, inode *namespace.Inode, reads bool) (vfs.Attr, error) {
 	if inode.Type() != namespace.Regular || !n.Live() {
 		return c.fs.Attr(ctx, &n.File, inode)
@@ -35,8 +35,10 @@ func (c *Cache) Attr(ctx *vfs.Caller, n *Inode, inode *namespace.Inode, reads bo
 	return a, ctx.ReadErr() // after an interrupted wait, stale pages may be left
 }
 
-// noteInode asks for a revalidation if a file is stale, and its inode has changed since the last one. The kernel
-// ignores other replies for as long as the writes go on, and would check access against the old mode.
+// noteInode asks for a revalidation if a file is stale, and its inode has changed since the last
+// revalidation. Suppose that another mount writes to the file constantly, and then runs chmod. Each
+// write's invalidation makes the kernel ignore the replies to GETATTR, so the kernel would go on
+// checking access against the old mode.
 func (p *pageInvalidator) noteInode(n *Inode, inode *namespace.Inode) {
 	if c := &n.mutableFile().remote; c.inodeCtime.Load() != inode.Ctime && p.isStale(n) {
 		p.askForRevalidation(n)
@@ -51,7 +53,8 @@ func (p *pageInvalidator) beforeAttrReply(ctx *vfs.Caller, n *Inode, a *vfs.Attr
 	}
 	p.protectDirectAppends(n, a.Size)
 	n.NoteSize(a.Size)
-	// The size may neither shrink (see sizeRevalidator) nor grow over a padded page.
+	// This reply must not lower the kernel's size (see sizeRevalidator), nor raise the size while
+	// the kernel has a padded page (see padding.go).
 	if (n.SizeMayBeStale() || !reads && n.mayShowPadding() && p.isStale(n)) && !p.revalidator.unusable.Load() {
 		p.kernel.InvalidateAttr(n.Node) // makes the kernel ignore this reply
 		n.sentSize.Store(unknownSize)
@@ -61,11 +64,12 @@ func (p *pageInvalidator) beforeAttrReply(ctx *vfs.Caller, n *Inode, a *vfs.Attr
 	}
 }
 
-// PartialAttr returns a file's attributes without its size, for the reply to a LOOKUP. The kernel must not
-// cache them, so that the caller waits in the GETATTR that follows.
+// PartialAttr returns a file's attributes without its size, for the reply to a LOOKUP that must not
+// wait for the file's shard. The reply must have no term, so that a caller who needs the size waits
+// in the GETATTR that follows.
 //
-// If the kernel has the file already, the wrong size would make it drop even dirty pages. But it ignores
-// the attributes in a reply if they were invalidated after it sent the request.
+// If the kernel already has the file, the wrong size would make the kernel drop even dirty pages.
+// So PartialAttr invalidates the attributes, which makes the kernel ignore those in the reply.
 func (c *Cache) PartialAttr(n *Inode, inode *namespace.Inode) vfs.Attr {
 	n.NoteSize(0)
 	c.cfg.Kernel.InvalidateAttr(n.Node)
@@ -76,15 +80,15 @@ func (c *Cache) PartialAttr(n *Inode, inode *namespace.Inode) vfs.Attr {
 type Lookup struct {
 	Name   Name
 	Thread uint32
-	// Known means that the kernel has referenced the inode before. It ignores the invalidation of others,
-	// so they get no short term.
+	// Known means that the kernel has referenced the inode before. A new inode gets no short term,
+	// because the kernel would ignore an invalidation that arrived before it had added the inode.
 	Known bool
 	// Before is the change count from before the name was read.
 	Before vfs.ChangeCount
 }
 
-// ImplicitTTL returns how long the kernel may cache a live name for which the Cache has not been asked. Nobody can
-// recall the leases of a standalone mount, so it keeps no record of what it gives the kernel.
+// ImplicitTTL returns how long the kernel may cache a live name that the Cache does not record. The
+// result is 0 except on a standalone mount, where no other mount can change a name.
 func (c *Cache) ImplicitTTL() time.Duration {
 	if c.cfg.Standalone {
 		return c.cfg.TTL
@@ -135,8 +139,9 @@ func (c *Cache) nameValidFor(l Lookup, part namespace.Parts) time.Duration {
 	return 0
 }
 
-// AttrTTL returns how long the kernel may cache the attributes in the reply to a GETATTR of a live inode.
-// open means that the request names a handle. before is the change count from before they were read.
+// AttrTTL returns how long the kernel may cache the attributes in the reply to a GETATTR of a live
+// inode. open means that the request names a handle. before is the change count from before the
+// attributes were read.
 func (c *Cache) AttrTTL(n *Inode, a *vfs.Attr, open bool, thread uint32, before vfs.ChangeCount) time.Duration {
 	switch ttl, decided := c.longAttrTTL(n, a, Name{}, before); {
 	case decided:
@@ -149,14 +154,16 @@ func (c *Cache) AttrTTL(n *Inode, a *vfs.Attr, open bool, thread uint32, before 
 	return 0
 }
 
-// longAttrTTL returns how long the kernel may cache attributes under Config.TTL. If decided is false, they may still
-// get a short term. at may be zero.
+// longAttrTTL returns how long the kernel may cache attributes under Config.TTL. If decided is
+// false, the attributes may still get a short term. at may be zero.
 func (c *Cache) longAttrTTL(n *Inode, a *vfs.Attr, at Name, before vfs.ChangeCount) (_ time.Duration, decided bool) {
 	switch {
 	case c.cfg.TTL == 0:
 		return 0, false
 	case a.Type() == namespace.Regular && n.IsOpen() && c.fs.ReadUpdatesAtime(a):
-		return 0, true // reads of cached pages must update the atime
+		// A read of cached pages sends no READ. Its GETATTR is the mount's only chance to update
+		// the atime.
+		return 0, true
 	case c.cfg.Standalone && (c.fs.Reads.QuorumLost() || c.fs.Changes.Current() != before):
 		return 0, true // an invalidation could overtake this reply
 	case c.cfg.Standalone:
@@ -178,7 +185,10 @@ func (c *Cache) leaseAttrs(n *Inode, a *vfs.Attr, l Lookup) time.Duration {
 		return 0
 	}
 	valid := c.leases.grantFile(n, l.Name, l.Before)
-	if valid != 0 && n.IsOpen() { // checked last: Open counts the handle, then revokes
+	// Open counts its handle and then revokes, while this function grants and then looks for a
+	// handle. In a race, at least one of the two sees the other, so an open file never keeps this
+	// lease.
+	if valid != 0 && n.IsOpen() {
 		c.leases.revokeOnOpen(n.Ino)
 		return 0
 	}
@@ -191,8 +201,9 @@ func (c *Cache) leaseOpenFileAttrs(n *Inode, a *vfs.Attr, before vfs.ChangeCount
 	if a.Type() != namespace.Regular || a.Nlink == 0 || c.fs.ReadUpdatesAtime(a) {
 		return 0
 	}
-	// Checked after reading the attributes: any change that they reflect stays marked until the
-	// pages are invalidated.
+	// The caller has already read the attributes. If they include a remote change, the file stays
+	// marked until its pages are invalidated. So new attributes never get a term together with old
+	// pages.
 	if _, marked := c.pages.findMark(n.Ino); marked {
 		return 0
 	}
@@ -202,8 +213,11 @@ func (c *Cache) leaseOpenFileAttrs(n *Inode, a *vfs.Attr, before vfs.ChangeCount
 // OnRequest must be called before a request is served that a thread waits for.
 func (c *Cache) OnRequest(thread uint32) { c.names.onRequest(thread) }
 
-// BeforeRemoval implements vfs.Kernel. The kernel would move or drop the names itself, but only when it gets the reply,
-// and other mounts may see the change before that.
+// BeforeRemoval implements vfs.Kernel. It waits until the short terms of the names are over, and
+// stops new short terms until the caller calls submitted.
+//
+// The kernel drops a removed name by itself, but only when it gets the reply. Another mount may see
+// the removal earlier and tell a program here, which would still find the name (U15).
 func (c *Cache) BeforeRemoval(ctx context.Context, names []Name) (submitted func()) {
 	c.names.removals.Add(1)
 	c.names.awaitExpiry(ctx, func(at Name) bool { return slices.Contains(names, at) })
@@ -220,8 +234,9 @@ func (c *Cache) Recall(claims []namespace.Claim) {
 	c.names.recall(c.ctx, claims)
 }
 
-// BeforeLookupReply must be called before a LOOKUP returns a directory. If the kernel has it elsewhere and
-// can move it, that is passed to Nodes.Moved. justSeen means that the caller's previous lookup found it there.
+// BeforeLookupReply must be called before a LOOKUP returns a directory. If the kernel has the
+// directory under another name and can move it, BeforeLookupReply calls Nodes.Moved. justSeen means
+// that the caller's previous lookup found the directory under that other name.
 func (c *Cache) BeforeLookupReply(ctx *vfs.Caller, dir ids.Ino, at Dentry, justSeen bool) {
 	c.follower.onLookup(ctx, dir, at, justSeen)
 }

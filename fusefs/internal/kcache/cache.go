@@ -83,8 +83,8 @@ type Cache struct {
 	directMmap bool // the kernel can map direct handles
 }
 
-// New returns a Cache that lives until ctx ends. Its user must pass the Store's events to OnAcknowledge and
-// OnApply.
+// New returns a Cache that lives until ctx ends. The caller must pass the Store's events to
+// OnAcknowledge and OnApply.
 func New(ctx context.Context, cfg Config) *Cache {
 	fs, store := cfg.FS, cfg.FS.Store()
 	c := &Cache{ctx: ctx, cfg: cfg, fs: fs, store: store, nodes: cfg.Nodes}
@@ -105,8 +105,9 @@ func (c *Cache) SetProtocol(minor uint32, directMmap bool) {
 	}
 }
 
-// Start starts the background work in workers. It runs until ctx ends, and may then be started again. It
-// makes system calls on the mount, so requests must be served until it has stopped.
+// Start starts the background work in workers. The work runs until ctx ends, and may then be
+// started again. The time in between is a pause, as during a live upgrade. The workers make system
+// calls on the mount, so the caller must go on serving requests until they have stopped.
 func (c *Cache) Start(ctx context.Context, workers *sync.WaitGroup) {
 	c.pages.revalidator.start()
 	c.recalls.enable(true)
@@ -127,7 +128,7 @@ type Saved struct {
 	Names []SavedName
 }
 
-// A SavedName is a name that is stale. If Moved is set, so is everything below it.
+// A SavedName is a stale name. If Moved is set, everything below the name is stale too.
 type SavedName struct {
 	Name  Name
 	Moved bool

@@ -1,77 +1,112 @@
-// Package kcache keeps the kernel's caches of one mount coherent with changes on other nodes. It decides
-// for how long the kernel may cache what a reply says, invalidates what has changed, and has the kernel
-// write back what applications have stored through mappings. Requests for a live file's attributes and
-// contents pass through it on their way to package vfs.
+// Package kcache keeps the kernel's caches of one mount coherent with changes on other mounts.
 //
-//	attrLeases, nameTable     let the kernel cache attributes and names under leases
-//	renameFollower            moves directories that other nodes rename
-//	pageInvalidator           invalidates pages after remote writes, and around appends
-//	sizeRevalidator           tells the kernel that a file has shrunk
-//	KernelOwner               tracks the owner against which the kernel checks chmod(2)
-//	writeback                 flushes pages that were dirtied through mappings
-//	twins                     merge concurrent changes to one mapped page
+// The package decides for how long the kernel may cache each reply, invalidates what has changed,
+// and makes the kernel write back what programs have stored through mappings. Requests for the
+// attributes and contents of a live file, as opposed to a file in history, pass through the Cache
+// on their way to package vfs.
 //
-// By default the kernel does not cache the names of live files. It may cache the attributes of
-// directories, and briefly those of files, under leases that are revoked before a conflicting
-// operation is acknowledged. It may cache the names of frequently used directories for a few
-// milliseconds; a call that removes such a name, on any mount, waits for that time. Those names, and the
-// attributes from a remote subgroup, are cached only within the mount's directory leases (package lease).
+//	attrLeases, nameTable  let the kernel cache attributes and names
+//	renameFollower         moves directories that other mounts rename
+//	pageInvalidator        invalidates pages after remote writes, and around appends
+//	sizeRevalidator        tells the kernel that a file has shrunk
+//	KernelOwner            tracks the owner against which the kernel checks chmod(2)
+//	writeback              flushes pages that were dirtied through mappings
+//	twins                  merge concurrent changes to one mapped page
 //
-// A remote change to an open file returns only after Refresh has dropped the pages and given the kernel the
-// new size (recalls.go). That serves all later calls. A read that is concurrent with the change needs more,
-// because it must not miss what another reader has seen. The kernel fetches a file's attributes before it
-// reads cached pages (AUTO_INVAL_DATA), and that request waits for the same refresh. Stores through remote
-// mappings wait for nobody, so pages are also invalidated shortly after any change is delivered.
+// # What the kernel does
 //
-// A recall before the change would not make that work unnecessary. The kernel has no state in which it asks
-// for the size before sendfile(2), so it must be given the new size, which is known only after the change. No
-// notification lowers a size, so a truncation needs sizeRevalidator. And read(2) takes no lock that a recall
-// could wait for, so a reader may be copying from a page at the moment when the size changes.
+// Most rules in this package follow from six facts about FUSE in Linux:
 //
-// The kernel pads a file's last page with zeros, which a reader would see if the size grew first. padding.go
-// lists the ways in which it can grow.
+//   - The kernel ignores the attributes in the reply to a GETATTR or LOOKUP if the inode was
+//     invalidated or written after the kernel sent the request. The mount is not told. The kernel
+//     always accepts the reply to a SETATTR.
+//   - A notification can raise the kernel's size of a file (Kernel.ExtendSize), but cannot lower
+//     the size.
+//   - read(2) fetches expired attributes before it uses cached pages (AUTO_INVAL_DATA).
+//     sendfile(2), splice(2) and mappings use the cached pages and the cached size without any
+//     request.
+//   - The kernel pads the last page of a file with zeros, and read(2) copies from a page without a
+//     lock.
+//   - An invalidation of attributes never blocks. An invalidation of pages waits for the READs and
+//     WRITEs that have locked those pages, and writes dirty pages back. An invalidation of a name
+//     waits for the lock of its directory.
+//   - The kernel reports neither mmap(2) nor a store through a mapping.
 //
-// Config.TTL is a longer term under the same leases, which the names of files, absent names and listings get too.
-// A recall invalidates such names instead of waiting them out. A standalone mount has every lease.
+// # Names and attributes
 //
-// FUSE lacks notifications for some of this, so the package also makes system calls on its own mount. The
-// handlers must recognize their requests: see NodeOfName, WritesBack and Revalidates.
+// A term is the time for which a reply lets the kernel cache a name or attributes. The mount gives
+// a term only while it is sure to hear of a change before any other mount can see the change. A
+// mount with a local replica hears of each operation before the replica acknowledges the operation,
+// for as long as the replica's read lease lasts. A mount also hears of changes in the directories
+// on which it has a directory lease, because the writer recalls that lease first (package lease).
+//
+// By default the kernel may cache the attributes of directories for up to a second, and those of
+// files for 20 ms. It caches no names of files. It may cache the names of frequently used
+// directories for 10 ms, and a call that removes such a name, on any mount, waits until that term
+// is over.
+//
+// With Config.TTL, the user trades some of this strictness for speed. The kernel gets a long term,
+// also for the names of files, for absent names and for listings. A recall then invalidates the
+// names instead of waiting for their terms.
+//
+// # Pages and sizes
+//
+// A remote change to an open file returns only after Refresh has dropped this kernel's pages and
+// given this kernel the new size (recalls.go). So every later call sees the change.
+//
+// A read that is concurrent with the change needs more. A reader on a third mount may already have
+// seen the new bytes, and a later read here must not return the old bytes. So the mount also marks
+// the file as stale when it hears of the change, and the GETATTR that precedes read(2) waits for a
+// refresh. A store through a remote mapping causes no recall, so a background task refreshes each
+// stale file after 10 ms.
+//
+// It would not be simpler to recall the caches before the change. sendfile(2) never asks for the
+// size, so the mount would still have to give the kernel the new size afterwards. A truncation
+// would still need sizeRevalidator. And a recall cannot wait for a read(2) that is copying from a
+// page, so the mount would still have to keep that reader from the padding (padding.go).
+//
+// FUSE lacks notifications for some of this work, so the package also makes system calls on its own
+// mount. The handlers must recognize the requests that those calls cause: see NodeOfName,
+// WritesBack and Revalidates.
 //
 // # Invariants
 //
-// The numbers are shared with package fusefs.
+// The numbers are shared with the packages fusefs and vfs.
 //
-//	U2   A remote change is visible to every call that starts after the change was acknowledged. A
-//	     mapping shows it once an application fetches the file's attributes or locks the file, or
-//	     after the background invalidation a few milliseconds later. Without a quorum, a node serves
-//	     no current state except the root's attributes (vfs.StateReader.ForRoot).
-//	U13  The kernel never uses attributes older than those visible on any node. They are invalidated
-//	     before this node acknowledges or sends a change to them, or returns the lease on their
-//	     directory, and are never cached beyond that lease or the node's read lease. An open file's
-//	     attributes are cached only while none of its cached pages is older.
-//	U15  The kernel never uses a directory name that any node shows as removed: this node neither
-//	     submits a removal nor answers a recall while the kernel has the name. The exception is a thread
-//	     that consumes its reply later than maxReplyDelay.
-//	U16  With Config.TTL, the kernel gets a term only under a lease, and is notified when that ends. It may
-//	     serve stale data until then: a recall waits only briefly for names, and terms outlast the leases
-//	     of a mount that hangs or is cut off. An open file or directory may miss what the removal of its
-//	     name does to its link count and ctime. U2, U13 and U15 hold for the contents of a file that has
-//	     just been opened or locked.
-//	U18  A direct append survives a concurrent change to the same page through a local mapping.
-//	U24  Stores through a mapping are submitted before this mount releases any lock, and otherwise
-//	     within about writebackInterval. When a lock is granted, all mappings show what was
-//	     submitted before its release.
-//	U25  Writing back a page of a file that another node also writes changes only the bytes that
-//	     were modified here.
-//	U26  The kernel moves a directory that another node has renamed, with the working directories
-//	     and mounts below it.
+//	U2    A remote change is visible to every call that starts after the change was acknowledged.
+//	      A mapping shows the change once a program fetches the file's attributes or locks the
+//	      file, or after the background refresh. Without a quorum, a node serves no current state
+//	      except the root's attributes (vfs.StateReader.ForRoot).
+//	U13   The kernel never uses attributes that are older than those visible on any node. The
+//	      mount invalidates the attributes before this node acknowledges or sends a change to
+//	      them, and before it returns the lease on their directory. No term outlasts that lease or
+//	      the node's read lease. An open file's attributes get a term only while none of the
+//	      file's cached pages is stale.
+//	U15   The kernel never uses a directory's name that any node shows as removed. This mount
+//	      neither submits a removal nor answers a recall while the kernel has the name. The
+//	      exception is a thread that takes longer than maxReplyDelay to consume its reply.
+//	U16   With Config.TTL, the kernel gets a term only under a directory lease or a read lease,
+//	      and the mount notifies the kernel when the lease ends. The kernel may serve stale data
+//	      until the notification: a recall waits only briefly for names, and a mount that hangs or
+//	      is cut off notifies late. After the removal of its name, an open file or directory may
+//	      show its old link count and ctime. U2, U13 and U15 still hold for the contents of a file
+//	      that has just been opened or locked.
+//	U18   A direct append survives a concurrent change to the same page through a local mapping.
+//	U24   The mount submits the stores through mappings before it releases any lock, and otherwise
+//	      within about writebackInterval. When the mount grants a lock, all mappings show what the
+//	      previous holder had submitted.
+//	U25   If another node also writes to a file, writing back a page changes only the bytes that
+//	      were modified here.
+//	U26   The kernel moves a directory that another node has renamed, with the working directories
+//	      and mounts below that directory.
 //
 // # Locking
 //
-// Ordinary mutexes are not held while waiting. writeback.mu may be held around twins.mu, and attrLeases.mu
-// is held during the invalidation of attributes, which never blocks.
+// Ordinary mutexes are not held while waiting. writeback.mu may be held around twins.mu, and
+// attrLeases.mu is held during the invalidation of attributes, which never blocks.
 //
-// A vfs.Mutex may be held while waiting for the kernel, which may in turn wait for the reply to a READ or a
-// WRITE. So neither of those waits for Inode.invalidateMu, except for a direct append, for which the kernel
-// has locked no page.
+// A vfs.Mutex such as Inode.invalidateMu may be held while waiting for the kernel. The kernel may
+// in turn be waiting for the reply to a READ or a WRITE that has locked a page. If the handler of
+// that request waited for invalidateMu, the two would deadlock. So those handlers never take
+// invalidateMu, except for a direct append, for which the kernel has locked no page.
 package kcache

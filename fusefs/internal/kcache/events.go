@@ -21,7 +21,10 @@ func (c *Cache) OnAcknowledge(sub ids.Subgroup, op []byte) {
 	if sub != ids.Namespace {
 		return
 	}
-	if dirs := namespace.BufferedDirs(op); len(dirs) > 0 { // their changes will return before this node has them
+	// Another mount is getting the right to buffer writes in these directories. Its writes will
+	// return before this node acknowledges them, so the acknowledgement would come too late to
+	// revoke the cached sizes.
+	if dirs := namespace.BufferedDirs(op); len(dirs) > 0 {
 		c.ExpireAttrsIn(dirs)
 	}
 }
@@ -48,8 +51,9 @@ func (c *Cache) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, o
 	}
 }
 
-// Bypassed schedules the invalidations for an operation of this mount that the kernel does not know of. No recall
-// precedes that.
+// Bypassed schedules the invalidations for an operation that this mount has made without a request
+// of the kernel, such as a step of dfs restore. Nothing else would tell the kernel: a mount does
+// not recall its own leases, and OnApply ignores the mount's own operations.
 func (c *Cache) Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
 	if sub != ids.Namespace {
 		c.onDataOp(at, op)
@@ -61,7 +65,7 @@ func (c *Cache) Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
 	for ino := range changes.Changed() { // attrLeases does not know what was cached for ImplicitTTL
 		for _, id := range c.nodes.IDs(ino) {
 			if !c.cfg.Kernel.InvalidateAttr(id) {
-				c.pages.markStale(ino) // the kernel may be just adding it
+				c.pages.markStale(ino) // the kernel may be just adding the inode
 			}
 		}
 	}
@@ -72,11 +76,15 @@ func (c *Cache) Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
 	}
 }
 
-// Renamed must be called before the reply to a RENAME, with each name to which it moves an inode. The kernel carries
-// the term of the old name over, although no lease may cover the new one.
+// Renamed must be called before the reply to a RENAME, with each name to which the rename moves an
+// inode. The kernel carries the term of the old name over to the new name. The mount may have no
+// lease on the new directory, and would then not hear if another mount removed that name. So
+// Renamed invalidates the new name.
 func (c *Cache) Renamed(to Name) {
 	if c.cfg.TTL > 0 && !c.cfg.Standalone {
-		c.names.invalidate(to, staleName{}) // the directory is locked until the kernel has moved the name
+		// The invalidation waits for the directory's lock, which the kernel holds until it has
+		// moved the name.
+		c.names.invalidate(to, staleName{})
 	}
 }
 
@@ -93,7 +101,8 @@ func (c *Cache) onDataOp(at hlc.Timestamp, encoded []byte) {
 	}
 }
 
-// onMissedOps discards what the kernel has from a subgroup, in which anything may have changed (U28).
+// onMissedOps discards what the kernel has from a subgroup whose operations the mount may have
+// missed, for example while it changed gateways (U28).
 func (c *Cache) onMissedOps(sub ids.Subgroup) {
 	if c.cfg.TTL > 0 { // if the subgroup has moved away, nothing else would end a long term
 		c.leases.onAcknowledge(sub, nil)
@@ -118,22 +127,28 @@ func (c *Cache) FlushNames() { c.names.flush(c.ctx) }
 // MarkStale schedules the invalidation of a live file's pages.
 func (c *Cache) MarkStale(ino ids.Ino) { c.pages.markStale(ino) }
 
-// ExpireAttrs makes the kernel fetch a file's attributes again before it reads cached pages. Without
-// Config.TTL, leases see to that.
+// ExpireAttrs makes the kernel fetch a file's attributes again before it reads cached pages.
+// Without Config.TTL that is unnecessary, because attrLeases revokes every term in time.
 func (c *Cache) ExpireAttrs(f *vfs.File) {
 	if c.cfg.TTL > 0 {
 		c.cfg.Kernel.InvalidateAttr(f.Node)
 	}
 }
 
-// Revalidate returns once the mappings of the locked file, and of all others that the lock may guard, show
-// what was submitted before the lock was last released (U24).
+// Revalidate is called when the mount grants a lock. It returns once all mappings show what the
+// previous holder has submitted (U24). It covers every open file, because a program may guard a
+// mapped file with a separate lock file.
+//
+// If a file's group is down, the mount cannot learn whether the file has changed. The lock must not
+// wait for that group, so Revalidate drops the file's pages, and the next page fault waits instead.
 func (c *Cache) Revalidate(ctx context.Context, locked *vfs.File) {
 	vfs.WillWait(ctx)
 	files := c.nodes.OpenFiles()
 	var subs []ids.Subgroup
 	for _, n := range files {
-		if c.isColocated(n) { // the writes have been applied, and any read of the group waits for their reports
+		// The file's writes have been applied before the lock. A read of any subgroup in that group
+		// waits until OnApply has reported them.
+		if c.isColocated(n) {
 			subs = append(subs, ids.Namespace)
 		} else {
 			subs = append(subs, c.store.DataShard(n.Ino))
@@ -154,8 +169,8 @@ func (c *Cache) Revalidate(ctx context.Context, locked *vfs.File) {
 	}
 }
 
-// unlessDown calls do, and reports whether it returned before the file's group went down. do may wait in the
-// kernel, for a page whose READ waits for that group.
+// unlessDown calls do, and reports whether do returned before the file's group went down. do may
+// block in the kernel, on a page whose READ is waiting for that group.
 func (c *Cache) unlessDown(ctx context.Context, n *Inode, do func(context.Context, *Inode)) bool {
 	sub := c.store.DataShard(n.Ino)
 	return vfs.UnlessDown(ctx, c.store, sub, func(s index.Scope) error {
@@ -169,7 +184,8 @@ func (c *Cache) unlessDown(ctx context.Context, n *Inode, do func(context.Contex
 	}) == nil
 }
 
-// awaitKernel makes a call that the kernel may block, and waits killably. If it fails, the call continues.
+// awaitKernel makes a call that the kernel may block, and waits until the call returns or the
+// calling program is killed. In the second case the call goes on in the background.
 func awaitKernel(ctx context.Context, call func()) error {
 	done := make(chan struct{})
 	go func() {

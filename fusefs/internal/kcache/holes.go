@@ -8,8 +8,9 @@ import (
 // A store through a mapping can fill a hole, and the mount learns of the store only when the kernel writes
 // the page back. cp and tar do not read what they take for a hole, so they would copy zeros.
 
-// Seek is vfs.FS.Seek. Before it reports a hole in a file that may be mapped, it invalidates the hole's
-// pages, which makes the kernel write back the dirty ones. Pages with data stay cached.
+// Seek is vfs.FS.Seek. Before Seek reports a hole in a file that may be mapped, it invalidates the
+// hole's pages, which makes the kernel write back any dirty page there. The pages outside the hole
+// stay cached.
 func (c *Cache) Seek(ctx index.Scope, n *Inode, off int64, hole bool) (int64, error) {
 	for mapped := c.writeback.mayBeDirty(n); ; {
 		at, err := c.fs.Seek(ctx, &n.File, off, hole)
@@ -27,8 +28,8 @@ func (c *Cache) Seek(ctx index.Scope, n *Inode, off int64, hole bool) (int64, er
 	}
 }
 
-// recheckHole writes back the pages of a hole, and returns the offset of the next data after that. An end or
-// a result of -1 stands for the end of the file.
+// recheckHole writes back the pages of the hole from start to end, and then returns the offset of
+// the first data from start on. An end or a result of -1 stands for the end of the file.
 func (c *Cache) recheckHole(ctx index.Scope, n *Inode, start, end int64) (int64, error) {
 	if start == end {
 		return end, nil
@@ -48,7 +49,8 @@ func (c *Cache) FillHoles(ctx *vfs.Caller, n *Inode) error {
 		return nil
 	}
 	vfs.WillWait(ctx)
-	// The flush may queue behind one for a group that is down. Seek finds the stores in any case.
+	// The flush may queue behind another flush that is waiting for a group that is down. Giving up
+	// is safe, because Seek finds the stores in any case.
 	return vfs.UntilOutage(ctx, c.store, func(ctx index.Scope) error { return c.writeback.flushFiles(ctx, []*Inode{n}) })
 }
 

@@ -24,9 +24,9 @@ type Inode struct {
 	// truncatedClosed is set if another node has truncated the file while it was closed here.
 	truncatedClosed atomic.Bool
 	sparse          atomic.Bool // the file had holes in the latest reply
-	// invalidateMu is held during page cache invalidation. The kernel may block the holder until
-	// page reads and writes have replies, so neither their handlers nor a reader of requests may
-	// wait for it.
+	// invalidateMu is held while the file's pages are invalidated. The kernel may block the holder
+	// until a READ or a WRITE has its reply. So the handlers of those requests must not wait for
+	// invalidateMu, and neither must a goroutine that reads requests from the kernel.
 	invalidateMu vfs.Mutex
 
 	lookupRate *lookupRate // directories only; guarded by nameTable.mu
@@ -34,7 +34,7 @@ type Inode struct {
 }
 
 // fileState is the state of a file that has been opened. It is allocated lazily, because the kernel
-// may know millions of files that never are.
+// may know millions of files that no program opens.
 type fileState struct {
 	eof     eofState
 	remote  remoteChanges
@@ -86,8 +86,8 @@ func (n *Inode) RestoreMinSize(size int64) {
 
 const unknownSize = math.MaxInt64
 
-// SizeMayBeStale reports whether the kernel's cached size may be wrong. It must then not be given a
-// size in the reply to a CREATE; see sizeRevalidator.
+// SizeMayBeStale reports whether the kernel's cached size is waiting for a revalidation. The reply
+// to a CREATE must not give the kernel a size meanwhile; see sizeRevalidator.
 func (n *Inode) SizeMayBeStale() bool { return n.file().remote.sizeMayBeStale() }
 
 // A Handle is an open live file.
@@ -103,12 +103,16 @@ type Handle struct {
 // mayMap reports whether a writable shared mapping can be made through the handle.
 func (h *Handle) mayMap() bool { return h.Flags&unix.O_ACCMODE == unix.O_RDWR }
 
-// Open is vfs.FS.Open. It initializes h, and reports whether the kernel may keep the file's pages. That
-// matters for mappings; reads revalidate the attributes anyway.
+// Open is vfs.FS.Open. It initializes h, and reports whether the kernel may keep the file's pages.
+// The result matters for mappings. read(2) would find stale pages anyway, through its GETATTR.
 func (c *Cache) Open(ctx *vfs.Caller, h *Handle, n *Inode, flags uint32, killPrivileges bool) (keep bool, err error) {
-	h.Handle, h.n = c.fs.NewHandle(&n.File, flags), n // first; see leaseAttrs and recordRemoteChange
+	// The handle comes first. From here on, recordRemoteChange tracks the file, and leaseAttrs
+	// grants no lease.
+	h.Handle, h.n = c.fs.NewHandle(&n.File, flags), n
 	readOnly, truncated := flags&(unix.O_ACCMODE|unix.O_TRUNC) == unix.O_RDONLY, n.truncatedClosed.Load()
-	// A file that was rewritten and is no shorter than before needs no revalidation, which would double the cost of reading it.
+	// Another mount has often truncated a file only to rewrite it. If the file is at least as long
+	// as before, the kernel's size need not shrink. A revalidation would double the cost of reading
+	// such a file, so the decision waits until the open has read the size.
 	mayHaveRegrown := truncated && readOnly
 	if !mayHaveRegrown {
 		c.pages.noticeEarlierTruncate(n)
@@ -123,8 +127,9 @@ func (c *Cache) Open(ctx *vfs.Caller, h *Handle, n *Inode, flags uint32, killPri
 		n.truncatedClosed.CompareAndSwap(true, err != nil || h.SizeAtOpen < n.maxSize.Load())
 		c.pages.noticeEarlierTruncate(n)
 	}
-	// The GETATTR before the first read drops stale pages and records the access. If the kernel drops all pages now,
-	// a READ follows anyway, and coherent attributes can stay.
+	// Revoke the attribute lease, so that the first read sends a GETATTR, which drops stale pages
+	// and records the access. If the kernel drops all pages at this open, the first read sends a
+	// READ anyway, and the lease can stay.
 	rereads := readOnly && !keep && h.SizeAtOpen > 0 && !truncated && !n.mayShowPadding()
 	if !rereads || c.cfg.TTL > c.ImplicitTTL() {
 		c.leases.revokeOnOpen(n.Ino)
@@ -144,11 +149,13 @@ func (c *Cache) Open(ctx *vfs.Caller, h *Handle, n *Inode, flags uint32, killPri
 	return keep, err
 }
 
-// catchUpSize refreshes a file that has changed between its lookup and its open. The mount had no right
-// to cache the size then, so the writer has not waited for it.
+// catchUpSize refreshes a file that another mount has changed between the lookup and the open. This
+// mount had no right to cache the size then, so the writer has not waited for a refresh.
+// sendfile(2) would stop at the size from the lookup.
 //
-// It is not enough that the latest reply had the right size. The invalidation for the change makes the
-// kernel ignore a reply that is on its way.
+// The kernel may have the old size even if the latest reply had the new size, because the
+// invalidation for the change makes the kernel ignore a reply that is on its way. So catchUpSize
+// also consults the lower bound.
 func (c *Cache) catchUpSize(ctx *vfs.Caller, h *Handle) {
 	n := h.n
 	if c.cfg.Standalone || !vfs.IsReadable(h.Flags) || h.Flags&unix.O_TRUNC != 0 {
@@ -174,8 +181,8 @@ func (h *Handle) count() {
 	}
 }
 
-// noteDirectWriter counts a handle that has O_DIRECT. The kernel does not report fcntl(2), so the mount learns
-// of a flag that was set that way from the first write, also after a live upgrade.
+// noteDirectWriter counts a handle that has O_DIRECT. A program can also set that flag with
+// fcntl(2), which the kernel does not report. So each direct write calls noteDirectWriter too.
 func (h *Handle) noteDirectWriter() {
 	if !h.writesDirectly.Swap(true) {
 		s := h.n.mutableFile()
@@ -186,8 +193,10 @@ func (h *Handle) noteDirectWriter() {
 
 // OpenCreated is vfs.FS.OpenCreated. It initializes h.
 //
-// A remote shard reports changes to the file from the mount's first read or write on (U28), and the kernel has no page
-// before that. A mapping also depends on the size. The reply has no valid attributes, so the kernel reads that at once.
+// A remote shard reports changes of a file only after the mount has read or written the file (U28),
+// and a CREATE does neither. No page can become stale meanwhile, because the kernel gets pages only
+// by a read or a write. The size cannot either: the reply to the CREATE has no term, so the kernel
+// fetches the attributes at once, which counts as a read.
 func (c *Cache) OpenCreated(
 	ctx context.Context, h *Handle, n *Inode, flags uint32, author ids.Author, inode *namespace.Inode,
 ) {
@@ -199,9 +208,12 @@ func (c *Cache) OpenCreated(
 
 // finishOpen decides whether a new handle bypasses the page cache.
 //
-// Appends do, because the cache would split them at page boundaries and let remote appends interleave.
-// O_RDWR handles are exempt on kernels before 6.6, which reject shared mappings of direct handles. For an
-// append-only file that is welcome, since a mapping could overwrite it.
+// A handle with O_APPEND bypasses the cache. The cache would split a write at a page boundary into
+// two requests, and another mount's append could land in the middle of the line.
+//
+// Kernels before 6.6 refuse a shared mapping of such a handle. On those kernels an O_RDWR handle
+// uses the cache, so that mmap(2) still works. A handle of an append-only file always bypasses the
+// cache, since a mapping could overwrite the file.
 func (c *Cache) finishOpen(h *Handle) {
 	h.count()
 	appends := h.Flags&unix.O_APPEND != 0 && vfs.IsWritable(h.Flags)
@@ -233,7 +245,7 @@ func (h *Handle) Save() SavedHandle { return SavedHandle{h.Direct, h.maps.Load()
 func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
 	h.n, h.Direct = n, saved.Direct
 	h.count()
-	c.pages.askForRevalidation(n) // another node may have truncated it during the pause
+	c.pages.askForRevalidation(n) // another node may have truncated the file during the pause
 	n.mutableFile().eof.everRead.Store(true)
 	c.writeback.opened(h)
 	if saved.Maps {

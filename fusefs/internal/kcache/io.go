@@ -14,15 +14,18 @@ func (c *Cache) Read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 	}
 	length, valid, err := c.readPages(ctx, h, off, buf)
 	if err == nil && !valid {
-		// One repetition is the limit. A mount whose reads fill its link may lose its rights during every attempt.
-		// Outdated pages then stay until the term ends or the data shard's report arrives.
+		// The mount has lost its rights during the read, so the bytes may be old. Read repeats only
+		// once, because a mount whose reads fill its link may lose its rights during every attempt.
+		// Old pages then stay until the term of the rights ends, or until the data shard's report
+		// arrives.
 		length, _, err = c.readPages(ctx, h, off, buf)
 	}
 	return length, err
 }
 
-// readPages reads for the page cache, and starts over if a recall has had to leave out the locked pages.
-// valid is the result of vfs.FS.Fetched.
+// readPages reads for the page cache. The kernel has locked the pages, so dropDuringOutage has to
+// leave them out. If that happens meanwhile, readPages reads again, or its reply would bring old
+// bytes back. valid is the result of vfs.FS.Fetched.
 func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (length int, valid bool, err error) {
 	for locked := &h.n.mutableFile().remote.locked; ; {
 		began := time.Now()
@@ -39,8 +42,8 @@ func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (le
 	}
 }
 
-// isColocated reports whether a file's contents have the same order as the locks. No lock is then granted
-// before the writes that it guards have been applied here.
+// isColocated reports whether a file's contents are in the same group as the locks. The mount has
+// then applied the previous holder's writes before it grants a lock.
 func (c *Cache) isColocated(n *Inode) bool { return c.store.Colocated(c.store.DataShard(n.Ino)) }
 
 func (c *Cache) read(ctx index.Scope, h *Handle, off int64, buf []byte, cached bool) (int, error) {
@@ -101,7 +104,9 @@ func (c *Cache) Write(ctx *vfs.Caller, h *Handle, w vfs.Write, direct bool) (err
 	}
 	if err != nil {
 		c.twins.drop(n.Ino, w.Off)
-		if !w.Writeback && !direct && !h.Direct { // the kernel has put the bytes into its pages, and leaves them there
+		// The kernel has already put the bytes into its pages, and leaves them there after the
+		// error. A later read would return bytes that the file does not have.
+		if !w.Writeback && !direct && !h.Direct {
 			c.MarkStale(n.Ino)
 			c.cfg.Kernel.InvalidateAttr(n.Node)
 		}

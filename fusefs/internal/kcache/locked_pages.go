@@ -18,10 +18,16 @@ import (
 	"dfs/internal/leaf/tasks"
 )
 
-// The kernel locks a page that has no contents yet until its READ or WRITE is answered, and an invalidation
-// stops there. At times the mount must drop a file's pages although such a request cannot be answered: while
-// the file's group is down, so that a mapping does not show old bytes (U24), and while a WRITE waits for the
-// mount that has asked for the drop (recalls.go). So the mount remembers those pages, and drops the others.
+// The kernel locks a page that has no contents yet until the page's READ or WRITE is answered, and
+// an invalidation blocks at such a page. In two cases the mount must drop a file's pages although
+// it cannot answer that request:
+//
+//   - The file's group is down, and a program has got a lock. Its mapping must not show old bytes
+//     (U24).
+//   - The WRITE is waiting for another mount, which is in turn waiting for this drop (recalls.go).
+//
+// So the mount remembers the pages of the requests in progress, and drops the ranges around those
+// pages.
 
 // lockedPages holds the requests for which the kernel may have locked pages of a file. The zero value is
 // ready to use.
@@ -96,14 +102,16 @@ func (p *pageInvalidator) dropAllPages(n *Inode) {
 	}
 }
 
-// dropDuringOutage drops the cached pages of a file, and keeps the READs in progress from adding older ones.
+// dropDuringOutage drops the cached pages of a file, and makes the READs in progress fetch their
+// bytes again.
 func (p *pageInvalidator) dropDuringOutage(ctx context.Context, n *Inode) {
 	n.mutableFile().remote.locked.repeatReads()
 	p.dropAroundRequests(ctx, n, true)
 }
 
-// dropAroundRequests drops the cached pages of a file without waiting for its WRITEs nor, if reads is set,
-// for its READs. It does wait if a page is dirty, because the kernel writes that back first.
+// dropAroundRequests drops the cached pages of a file without waiting for the file's WRITEs. If
+// reads is set, it does not wait for READs either. It does wait for a dirty page, which the kernel
+// first writes back.
 func (p *pageInvalidator) dropAroundRequests(ctx context.Context, n *Inode, reads bool) {
 	locked := &n.mutableFile().remote.locked
 	done := make(chan struct{}, 1)
@@ -144,13 +152,15 @@ func (p *pageInvalidator) dropAround(n *Inode, busy []pageRequest) {
 	p.dropPages(n, from)
 }
 
-// dropUnlessLocked drops the last page of a WRITE. The kernel has locked the page only if it has no
-// contents, and the request does not say which is the case.
+// dropUnlessLocked drops the last page of a WRITE. If that page had contents before the write, the
+// page is unlocked and must go now. Otherwise the kernel keeps the page locked, and no reader can
+// see it. The request does not say which is the case, so dropUnlessLocked tries.
 func (p *pageInvalidator) dropUnlessLocked(n *Inode, page int64) {
 	untilBlocked(func() { _ = p.kernel.InvalidatePages(n.Node, page, int64(pageSize)) })
 }
 
-// maxBlockedCheck ends untilBlocked where this process cannot see the state of its own threads.
+// maxBlockedCheck bounds the wait of untilBlocked if this process cannot see the state of its own
+// threads.
 const maxBlockedCheck = 200 * time.Millisecond
 
 // untilBlocked makes a call that locks one page. It returns when the call has returned, or is waiting for

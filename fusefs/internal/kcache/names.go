@@ -13,18 +13,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// nameTable has the names that the kernel may cache under the mount's directory leases: those of subdirectories under
-// Paths, and the others, present or absent, under Listing.
+// nameTable records the names that the kernel may cache under the mount's directory leases. The
+// part Paths of a lease covers the names of subdirectories, and the part Listing covers all other
+// names, present or absent.
 //
-// The kernel cannot be made to give a name back in time: an invalidation takes the directory's lock, which a call that
-// waits for another mount may hold, and two mounts could wait for each other. So a term is one of two kinds.
+// The mount cannot wait for the invalidation of a name before it answers a recall. Suppose that
+// mounts A and B each rename something in the same directory. Each kernel holds the directory's
+// lock while its mount waits for the other mount's answer. An invalidation needs that lock, so
+// neither mount would ever answer. A term is therefore of one of two kinds.
 //
-// A short term is waited out before the mount answers a recall or removes the name itself (U15). Only the names of hot
-// directories get one, and none does for a while after such a wait. It starts when the calling thread consumes the
-// reply, which may be late on a busy machine. The thread's next request confirms that it has. That request follows
-// immediately, because the reply has no valid attributes.
+// A short term is waited out, before the mount answers a recall or removes the name itself (U15).
+// Only the names of frequently used directories get short terms, and after such a wait no name gets
+// a short term for a while. The term starts when the calling thread consumes the reply, which may
+// be late on a busy machine. So the mount counts the term from the thread's next request. That
+// request follows at once, because the reply gives the attributes no term.
 //
-// A long term is Config.TTL. A recall invalidates the name, but waits only briefly for that (U16).
+// A long term is Config.TTL. A recall invalidates the name, but waits for the invalidation for at
+// most recallPatience (U16).
 type nameTable struct {
 	cfg      *Config
 	long     namespace.Parts // the parts whose names get long terms
@@ -65,9 +70,9 @@ const (
 	shortNameTerm = 10 * time.Millisecond
 	// maxReplyDelay is the assumed bound on how long a thread takes to consume a reply.
 	maxReplyDelay = 100 * time.Millisecond
-	// A name is hot if it has more than hotLookups lookups in two adjacent windows. A name whose
-	// leases are in use exceeds that. rm -r, which would have to wait for the lease, looks up each
-	// directory only four times.
+	// A name is hot if it has more than hotLookups lookups in two adjacent windows. A name in
+	// constant use stays hot, because the kernel looks it up again after each short term. rm -r
+	// looks up each directory only four times, so its rmdir(2) never waits for a term.
 	rateWindow = 50 * time.Millisecond
 	hotLookups = 6
 	// backoffFactor is the ratio of the backoff to the stall before it, so that stalls take at most
@@ -76,13 +81,16 @@ const (
 	maxShortNames = 1024
 	maxLongNames  = 1 << 17
 
-	// recallPatience bounds the wait of a recall for invalidations. The namespace bans holders that are often slow.
+	// recallPatience bounds the wait of a recall for invalidations. The bound is low, because the
+	// namespace bans a holder that often answers slowly.
 	recallPatience = 20 * time.Millisecond
-	// repeatFor is for how long after its reply a stale name is invalidated repeatedly. The kernel revalidates a name
-	// without the directory's lock, so a reply that it consumes late undoes an invalidation.
+	// repeatFor is for how long after its reply the mount keeps invalidating a stale name. The
+	// kernel revalidates a name without the directory's lock. So if a thread consumes its reply
+	// after the invalidation, the name gets its whole term back.
 	repeatFor = 10 * maxReplyDelay
-	// expireOnlyMinor is the version of FUSE (Linux 6.2) from which an invalidation leaves the mounts and working
-	// directories below a name alone.
+	// expireOnlyMinor is the version of FUSE (Linux 6.2) from which an invalidation leaves the
+	// mounts and working directories below a name alone. On an older kernel, directories get no
+	// long terms.
 	expireOnlyMinor = 38
 )
 
@@ -102,8 +110,8 @@ func newNameTable(cfg *Config) *nameTable {
 	return l
 }
 
-// lifetime returns how long the kernel may use a name after consuming the reply. It rounds the term
-// up to ticks and includes the last tick.
+// lifetime returns how long the kernel may use a name after consuming the reply. The kernel rounds
+// the term up to ticks, and includes the last tick.
 func (l *nameTable) lifetime() time.Duration { return shortNameTerm + 2*l.tick }
 
 // grantShort returns the term for a directory name that a thread looks up, usually 0. validFor must
@@ -243,7 +251,9 @@ func (l *nameTable) grantLong(at Name, part namespace.Parts, validFor func() tim
 	if len(l.stale) >= maxLongNames || validFor() == 0 {
 		return 0
 	}
-	for claim := range l.given { // the kernel does not tell which names it has dropped, so any will do
+	// Make room. The kernel does not report which names it has dropped or is using, so any
+	// directory will do.
+	for claim := range l.given {
 		if l.size < maxLongNames {
 			break
 		}
@@ -253,7 +263,8 @@ func (l *nameTable) grantLong(at Name, part namespace.Parts, validFor func() tim
 	return l.cfg.TTL
 }
 
-// recallLocked schedules the invalidation of the names with long terms under one part, and reports whether it has any.
+// recallLocked schedules the invalidation of the names with long terms under a claim of one part,
+// and reports whether there are any such names.
 func (l *nameTable) recallLocked(claim namespace.Claim) bool {
 	names := l.given[claim]
 	if names == nil || claim.Parts&l.long == 0 {
@@ -355,7 +366,8 @@ func (l *nameTable) repeat() {
 	tasks.Poke(l.wake)
 }
 
-// save returns the names that a successor must invalidate, since it inherits no lease.
+// save returns the names that the next process must invalidate after a live upgrade. That process
+// inherits no directory lease, so it would not hear of changes to those names.
 func (l *nameTable) save() (names []SavedName) {
 	l.repeat()
 	l.mu.Lock()

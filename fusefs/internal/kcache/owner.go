@@ -7,14 +7,18 @@ import (
 	"dfs/namespace"
 )
 
-// KernelOwner tracks which user and group the kernel takes for those of an inode. It checks chmod(2) and the
-// like against them even if the attributes have expired (setattr_prepare in Linux's fs/attr.c), so an
-// invalidation does not help. It also ignores the attributes in most replies that an invalidation overtakes.
+// KernelOwner tracks which user and group the kernel believes an inode has.
+//
+// The kernel checks chmod(2) and the like against its cached owner, even if the attributes have
+// expired (setattr_prepare in Linux's fs/attr.c). So after a chown on another mount, this kernel
+// would still let the former owner change the mode, and an invalidation does not help. The handler
+// of a SETATTR asks Matches whether it can trust the kernel's check. A reply with the new owner is
+// no proof, because the kernel may have ignored that reply.
 type KernelOwner struct {
 	mu       sync.Mutex
 	uid, gid uint32 // in the latest reply
 	sent     bool   // there has been a reply
-	doubtful bool   // the kernel may still have others
+	doubtful bool   // the kernel may still have an earlier owner
 	changed  bool   // since the last call of Cache.GiveOwner
 }
 
@@ -50,9 +54,10 @@ func (o *KernelOwner) Matches(inode *namespace.Inode) (probably, certainly bool)
 	return same || !o.sent, same && !o.doubtful
 }
 
-// GiveOwner must be called before the reply to a LOOKUP of a regular file, after KernelOwner.Sent. If the owner
-// has changed, it tells the kernel by a revalidation. Remote writes often make the kernel ignore the reply, and it
-// would then refuse the new owner's chmod(2) without a request.
+// GiveOwner must be called before the reply to a LOOKUP of a regular file, after KernelOwner.Sent.
+// If the owner has changed, GiveOwner tells the kernel by a revalidation. While another mount
+// writes to the file, the kernel often ignores the reply to the LOOKUP. The kernel would then
+// refuse the new owner's chmod(2) without a request.
 func (c *Cache) GiveOwner(ctx context.Context, n *Inode) {
 	n.Owner.mu.Lock()
 	changed := n.Owner.changed
@@ -63,7 +68,9 @@ func (c *Cache) GiveOwner(ctx context.Context, n *Inode) {
 		return
 	}
 	n.mutableFile()
-	for range 2 { // one that is in progress may have missed the change
+	// A revalidation that is already in progress may have read the old owner, so a second may be
+	// needed.
+	for range 2 {
 		if r, started := c.pages.revalidator.join(n); !r.wait(ctx, revalidateTimeout) || started {
 			return
 		}

@@ -30,8 +30,9 @@ import (
 // mayShowPadding reports whether an application may be reading a padded page of the file.
 func (n *Inode) mayShowPadding() bool { return n.file().eof.everRead.Load() && n.IsOpen() }
 
-// awaitReports returns once the changes that have given a file its size have marked it as stale. A local
-// state is readable shortly before OnApply reports its last operations.
+// awaitReports returns once OnApply has reported the changes that gave a file its size. A local
+// replica's state is readable shortly before those reports. Without the wait, a handler could read
+// a larger size, find no stale mark, and let the size grow over the padding.
 func (p *pageInvalidator) awaitReports(ctx context.Context, n *Inode, size int64) {
 	e, sub := &n.mutableFile().eof, p.store.DataShard(n.Ino)
 	if e.reportedSize.Load() != size && !p.store.CanReadLatest(sub) && !vfs.IsRemote(p.store, sub) {
@@ -40,11 +41,13 @@ func (p *pageInvalidator) awaitReports(ctx context.Context, n *Inode, size int64
 	e.reportedSize.Store(size)
 }
 
-// ExpectSizeReply must be called before a SETATTR or LINK of a live inode is served. The size in the reply
-// must come from SizeForReply.
+// ExpectSizeReply must be called before a SETATTR or LINK of a live inode is served. The size in
+// the reply must come from SizeForReply.
 //
-// The caller's thread sets that size whenever it next runs, even if the kernel has got a newer one by then.
-// It holds the inode's lock until it has, so the next growth is left to a revalidation, which takes that lock.
+// The calling thread installs the size from the reply whenever the thread next runs. If another
+// mount appends meanwhile and this mount raises the kernel's size, the thread would set the size
+// back. The thread holds the inode's lock until it has installed the size. So the mount leaves the
+// next growth to a revalidation, which takes that lock.
 func (c *Cache) ExpectSizeReply(n *Inode) {
 	if n.file().eof.everRead.Load() || n.IsOpen() {
 		n.mutableFile().remote.sizeInReply.Store(true)
@@ -56,9 +59,9 @@ func (n *Inode) SizeReplyMayWait() bool {
 	return n.mayShowPadding() || n.IsOpen() && n.file().remote.last.Load() != 0 // the first READ may be on its way
 }
 
-// SizeForReply returns the size for the reply to a SETATTR or LINK, given the one that the handler has read.
-// It may wait for the kernel to write pages back, so it must not be called for a truncation, during which
-// the kernel holds those writes.
+// SizeForReply returns the size for the reply to a SETATTR or LINK, given the size that the handler
+// has read. It must not be called for a truncation. SizeForReply may wait for the kernel to write
+// dirty pages back, and the kernel holds those writes back until a truncation has its reply.
 func (c *Cache) SizeForReply(ctx *vfs.Caller, n *Inode, size int64) int64 {
 	if n.SizeReplyMayWait() {
 		var given atomic.Int64
@@ -73,7 +76,8 @@ func (c *Cache) SizeForReply(ctx *vfs.Caller, n *Inode, size int64) int64 {
 	return size
 }
 
-// currentSize returns size, unless the file is stale. It then gives the kernel the current size, and returns that.
+// currentSize returns size if the file is not stale. Otherwise it gives the kernel the file's
+// current size, and returns the current size.
 func (p *pageInvalidator) currentSize(ctx context.Context, n *Inode, size int64) int64 {
 	if p.awaitReports(ctx, n, size); !p.isStale(n) || n.invalidateMu.Lock(ctx) != nil {
 		return size
@@ -141,9 +145,11 @@ func (n *Inode) takeReaders() (threads []uint32) {
 
 // dropPadding is dropPages before the size grows. The caller holds n.invalidateMu.
 //
-// A reader finds a page, and only then looks at the size (filemap_read in Linux's mm/filemap.c). It can lose
-// its processor in between, most likely to dropPages, which wakes up when the same page is unlocked. So
-// dropPadding lets the readers run first.
+// A reader first takes a reference to a page, and only then looks at the size (filemap_read in
+// Linux's mm/filemap.c). Suppose that the reader loses its processor between the two steps. The
+// mount drops the page and raises the size, and the reader then copies the padding of the page that
+// it still holds. That is likely, because the end of one READ wakes both the reader and dropPages.
+// So dropPadding waits until the recent readers have run.
 func (p *pageInvalidator) dropPadding(ctx context.Context, n *Inode, from int64) {
 	p.letReadersRun(ctx, n, func() { p.dropPages(n, from) })
 }
@@ -153,7 +159,9 @@ func (p *pageInvalidator) letReadersRun(ctx context.Context, n *Inode, drop func
 	earlier := n.takeReaders()
 	drop()
 	concurrent := n.takeReaders()
-	for _, thread := range concurrent { // its page may have outlived this drop
+	// A page that was read during this drop may still be cached, so the next drop waits for these
+	// readers too.
+	for _, thread := range concurrent {
 		n.mutableFile().eof.readers.add(thread)
 	}
 	caller, _ := ctx.(*vfs.Caller)
@@ -165,10 +173,12 @@ func (p *pageInvalidator) letReadersRun(ctx context.Context, n *Inode, drop func
 	}
 }
 
-// onShortRead is called if a READ for the page cache has found the end of the file. If both a remote
-// truncation and a local write have come since the reader asked for the size, the kernel's size may be that
-// of no state at all, and read(2) could return the padding. It fails with EINTR instead; when it is repeated,
-// it waits for the right size.
+// onShortRead is called if a READ for the page cache has found the end of the file.
+//
+// Suppose that a reader has fetched the size, another mount has then truncated the file, and a
+// local program has written to it. The kernel's size may now match no state that the file has ever
+// had, so preTruncateState cannot help, and read(2) could return the padding. onShortRead fails the
+// read with EINTR instead. When the program repeats the read, its GETATTR waits for the right size.
 func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode) error {
 	caller, ok := ctx.(*vfs.Caller)
 	if !ok {
@@ -179,7 +189,9 @@ func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode) error {
 		return nil
 	}
 	if !proc.SyscallOf(caller.Thread).Reads() {
-		return nil // a page fault would kill the program, and a mapping shows zeros after the end anyway
+		// An error in a page fault would kill the program, and a mapping shows zeros after the end
+		// anyway.
+		return nil
 	}
 	p.kernel.InvalidateAttr(n.Node) // for Config.TTL
 	return errs.New(errs.Interrupted, "another node has truncated the file during the read")

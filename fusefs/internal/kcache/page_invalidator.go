@@ -16,17 +16,20 @@ import (
 	"dfs/internal/leaf/tasks"
 )
 
-// pageInvalidator performs page cache invalidation for files that other nodes change (U2).
+// pageInvalidator drops the kernel's pages of the files that other mounts change (U2).
 //
-// The kernel fetches a file's attributes before it reads cached pages, but returning new ones is
-// not enough: it ignores the reply if other attributes arrived, even older ones, or a local write
-// completed after it sent the request. So each changed file is marked stale, and the next attribute
-// request waits until the pages are invalidated. From then on the kernel reads fresh data and
-// ignores replies to earlier requests. It must also be sent the file size, because its cached size
-// may be too small.
+// The kernel fetches a file's attributes before it reads cached pages, and drops the pages if the
+// mtime has changed. The mount cannot rely on that. The kernel ignores the reply if a local write
+// has completed meanwhile, or if other attributes have arrived, even older attributes. The read
+// would then return the old pages.
 //
-// Accesses through mappings send no requests. For them, the pages are invalidated after
-// invalidateDelay, when an application locks the file, or when the writer recalls them (recalls.go).
+// So the mount marks each changed file as stale, and the next GETATTR waits until the mount has
+// dropped the pages itself. The drop makes the kernel ignore the reply to that GETATTR too, so the
+// mount also raises the kernel's size by a notification.
+//
+// An access through a mapping sends no request. For mappings, the mount drops the pages after
+// invalidateDelay, when a program locks the file, or when the writer recalls the pages
+// (recalls.go).
 type pageInvalidator struct {
 	ctx    context.Context // ends with the mount
 	store  vfs.Store
@@ -153,7 +156,7 @@ func (p *pageInvalidator) refresh(ctx context.Context, n *Inode) {
 	p.invalidateIfStale(ctx, n)
 	if n.SizeMayBeStale() {
 		p.revalidateSize(ctx, n)
-		p.invalidateIfStale(ctx, n) // READs have returned an earlier state meanwhile
+		p.invalidateIfStale(ctx, n) // READs may have cached an earlier state meanwhile; see preTruncateState
 	}
 }
 
@@ -170,13 +173,14 @@ func (p *pageInvalidator) invalidateIfStale(ctx context.Context, n *Inode) {
 	}
 }
 
-// invalidateNow invalidates a file's pages and raises the kernel's cached size to the actual size,
-// since the kernel may ignore the size in a reply. It detects a smaller size by a short read. The
-// caller holds n.invalidateMu.
+// invalidateNow drops a file's pages, and raises the kernel's size to the file's size. It cannot
+// lower the size; the kernel finds an earlier end by a short read. The caller holds n.invalidateMu.
 //
-// The kernel fills the rest of a page with zeros, so its size must never exceed that of the state from
-// which it has read a page. The size is therefore taken before the pages are invalidated, and is left
-// to revalidateSize while reads show the state before a truncation.
+// The kernel's size must never exceed the size of the state from which a cached page was read, or
+// read(2) returns the padding of that page. So invalidateNow reads the size before it drops the
+// pages. In the other order, a page could be read after the drop, an append could follow, and the
+// new size would cover that page's padding. For the same reason it leaves the size to
+// revalidateSize while READs return the state from before a truncation.
 func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
 	if vfs.IsRemote(p.store, p.store.DataShard(n.Ino)) && !n.IsOpen() {
 		p.dropPages(n, 0)
@@ -184,7 +188,8 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
 	}
 	before, err := p.reads.ReportedAttr(ctx, &n.File)
 	p.dropPadding(ctx, n, 0)
-	if n.file().remote.sizeInReply.Load() && n.IsOpen() { // the reply to a truncation may yet lower minSize
+	// A reply that is on its way may still set the size back; see ExpectSizeReply.
+	if n.file().remote.sizeInReply.Load() && n.IsOpen() {
 		p.askForRevalidation(n)
 	}
 	if err != nil || before.Size <= n.minSize.Load() {
@@ -192,7 +197,7 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
 	}
 	p.protectDirectAppends(n, before.Size)
 	n.NoteSize(before.Size)                          // raises maxSize before the kernel can have that size
-	old := n.minSize.Swap(before.Size)               // first, so that a concurrent NoteSize prevails
+	old := n.minSize.Swap(before.Size)               // before the read, so that a concurrent truncation's NoteSize prevails
 	after, err := p.reads.ReportedAttr(ctx, &n.File) // a local truncation may have come in between
 	size := min(before.Size, after.Size)
 	if err != nil || size == 0 || n.file().remote.sizeMayBeStale() && p.revalidator.running.Load() ||
@@ -225,8 +230,9 @@ func (p *pageInvalidator) isStale(n *Inode) bool {
 	return marked || n.SizeMayBeStale()
 }
 
-// clearMark removes a file's mark unless it is newer than seq. A newer mark is rescheduled, because
-// updating a mark does not wake run.
+// clearMark removes a file's mark, unless the mark is newer than seq. A newer mark stands for a
+// change during the invalidation, which pages that were read meanwhile may lack. clearMark
+// schedules such a file again, because updating a mark does not wake run.
 func (p *pageInvalidator) clearMark(ino ids.Ino, seq uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

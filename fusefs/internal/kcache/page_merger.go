@@ -17,8 +17,9 @@ func (c *Cache) mayBeShared(n *Inode) bool {
 	return !c.cfg.Standalone && n.WasLocked() || c.twins.tracks(n.Ino)
 }
 
-// submitPages submits pages that the kernel writes back: whole if no other node can be changing
-// them, and otherwise only the bytes that were changed here.
+// submitPages submits pages that the kernel writes back. If no other node can be changing the
+// pages, as under an exclusive lock on all their bytes, it submits them whole. Otherwise it submits
+// only the bytes that were changed here.
 func (c *Cache) submitPages(ctx index.Scope, n *Inode, w *vfs.Write, whole func() error) error {
 	r, err := c.fs.Reads.Newest(ctx)
 	if err != nil {
@@ -36,7 +37,8 @@ func (c *Cache) submitPages(ctx index.Scope, n *Inode, w *vfs.Write, whole func(
 			exclusive = true
 		}
 	}
-	// After a write has failed, a twin may hold bytes that the file does not.
+	// After a write has failed, a twin may hold bytes that the file lacks. A diff would leave those
+	// bytes out for good.
 	if exclusive || !c.twins.tracks(n.Ino) || n.WriteFailed() {
 		err = whole()
 	} else {
@@ -61,8 +63,10 @@ func (c *Cache) submitDiff(ctx index.Scope, n *Inode, w *vfs.Write) error {
 	return c.fs.WriteParts(ctx, *w, diff(w.Off, base, w.Data))
 }
 
-// rebuildTwin fills page with the contents at off without the remote changes that the kernel has
-// yet to see. If their time is unknown it uses the current contents, which amounts to writing the
+// rebuildTwin reconstructs a twin that the cache does not have. It fills page with the contents at
+// off from before the remote changes that the kernel has yet to see. Against the current contents,
+// the kernel's old bytes would look like local stores, and would undo those changes. If the time of
+// the changes is unknown, rebuildTwin has to use the current contents, which amounts to writing the
 // whole page.
 func (c *Cache) rebuildTwin(ctx index.Scope, n *Inode, off int64, page []byte) error {
 	r, err := c.fs.Reads.Contents(ctx, &n.File)

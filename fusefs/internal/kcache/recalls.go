@@ -14,19 +14,24 @@ import (
 )
 
 // A change on another mount returns only when this kernel has no older pages, and has the new size
-// (U36). sendfile(2), splice(2) and copy_file_range(2) need that, because they ask for no attributes.
+// (U36). sendfile(2), splice(2) and copy_file_range(2) need that, because they ask for no
+// attributes.
 //
-// Two mounts may change one file at the same time. Each request then waits for the other mount's
-// refresh, while its own kernel holds the inode's lock and perhaps that of a page. A refresh that
-// waited for those locks would never end. So it goes around them while a local request waits for
-// other mounts, and the complete refresh follows as soon as that request has its reply.
+// Suppose that mounts A and B write to one file at the same time. A's WRITE waits for B's refresh,
+// and B's WRITE waits for A's refresh. Meanwhile each kernel holds the inode's lock, and perhaps
+// the lock of a page. A refresh that waited for those locks would deadlock. So while a local
+// request is waiting for other mounts, the mount answers a recall after a partial refresh that
+// needs none of those locks (refreshAroundLocks). The complete refresh follows as soon as the local
+// request has its reply.
 //
-// Only the complete refresh can lower the size. So the recall for a truncation does wait for a local write. That
-// makes no cycle, because the recalls for the write go around the locks. It goes around a local truncation,
-// whose reply sets the size.
+// Only the complete refresh can lower the size. So if A truncates while B writes, B does wait for
+// its own WRITE before it answers. That is no deadlock, because A answers the recall for B's write
+// with a partial refresh. If both mounts truncate, each makes a partial refresh, and the reply to
+// its own truncation sets the size.
 
-// recallWorkers runs the calls into the kernel that recalls need. None may run during a pause, when
-// nobody answers the requests for which the kernel makes such a call wait.
+// recallWorkers runs the notifications that recalls need. No notification may run during a pause.
+// The kernel can make a notification wait for the reply to a READ or WRITE, and during a pause
+// nobody replies.
 type recallWorkers struct {
 	mu      sync.Mutex
 	enabled bool
@@ -72,7 +77,8 @@ type waitingChanges struct {
 	truncations atomic.Int32 // among count
 }
 
-// state reports whether a request is waiting, and how many have ended. The next one closes begun.
+// state reports whether a request is waiting, and how many such requests have ended. begun is
+// closed when the next request begins to wait.
 func (w *waitingChanges) state() (waiting bool, ended uint64, begun <-chan struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -104,7 +110,8 @@ func (c *Cache) AwaitsOthers(ino ids.Ino, truncated bool) (done func()) {
 	}
 }
 
-// headStart is how long a complete refresh runs alone. It usually meets no lock.
+// headStart is how long Refresh waits for the complete refresh before it considers a partial
+// refresh. The complete refresh usually meets no lock.
 const headStart = 2 * time.Millisecond
 
 // Refresh implements vfs.Kernel. It fails with errs.Unavailable if the caller must try again.
@@ -113,8 +120,9 @@ func (c *Cache) Refresh(ino ids.Ino, truncated bool) error {
 	if n == nil || c.ctx.Err() != nil { // a mount that has ended caches nothing
 		return nil
 	}
-	// The kernel ignores notifications for a file until it has taken the reply to its CREATE. A CREATE that is
-	// still waiting for other mounts reads the size afterwards.
+	// The kernel ignores notifications for a file until it has consumed the reply to the file's
+	// CREATE, so the caller must try again. A CREATE that is still waiting for other mounts must
+	// not be waited for. That CREATE reads the size after its wait, and so needs no refresh.
 	if waiting, _, _ := n.mutableFile().waiting.state(); !waiting && n.IsOpen() && !c.cfg.Kernel.InvalidateAttr(n.Node) {
 		return errs.New(errs.Unavailable, "the file is being created")
 	}
@@ -144,11 +152,13 @@ func (c *Cache) Refresh(ino ids.Ino, truncated bool) error {
 	return nil
 }
 
-// refreshAroundLocks drops a file's pages and raises the kernel's size, without waiting for the request
-// that holds the inode's lock. ended is waitingChanges.ended during that request. If the request ends
-// first, another may truncate the file, so refreshAroundLocks gives up and returns false.
+// refreshAroundLocks is the partial refresh. It drops a file's pages and raises the kernel's size,
+// without waiting for the local request that holds the inode's lock. It cannot lower the size;
+// until the complete refresh, a short READ shows the kernel the end.
 //
-// Nothing can lower the size without the inode's lock. Until then, a short READ tells the kernel.
+// ended is the value of waitingChanges.ended during that request. If the request ends first,
+// refreshAroundLocks gives up and returns false. The next request could be a truncation, and the
+// size that was read here would then extend the file again.
 func (p *pageInvalidator) refreshAroundLocks(ctx context.Context, n *Inode, ended uint64) bool {
 	a, err := p.reads.ReportedAttr(ctx, &n.File)
 	if err != nil {
@@ -166,16 +176,17 @@ func (p *pageInvalidator) refreshAroundLocks(ctx context.Context, n *Inode, ende
 	}
 	if a.Size > 0 {
 		n.NoteSize(a.Size)
-		untilBlocked(func() { _ = p.kernel.ExtendSize(n.Node, a.Size) }) // it sets the size before it locks a page
+		untilBlocked(func() { _ = p.kernel.ExtendSize(n.Node, a.Size) }) // the kernel sets the size before it locks a page
 	}
 	return true
 }
 
-// DropPages implements vfs.Kernel.
+// DropPages implements vfs.Kernel. The mount calls it when the term of its rights has ended.
 //
-// It lets the READs in progress finish. On a slow link, their own bytes delay the renewal of the term, so READs that
-// started over would never end. If the term is still over afterwards, a later DropPages drops their pages.
-// If the mount has lost its rights, Read repeats them once.
+// Unlike dropDuringOutage, DropPages does not make the READs in progress start over. On a slow
+// link, the bytes of those READs are what delays the renewal of the term, so READs that started
+// over would never end. If the term is still over when they have finished, a later DropPages drops
+// their pages. If the mount has lost its rights meanwhile, Read repeats them once.
 func (c *Cache) DropPages(ino ids.Ino) {
 	if n := c.nodes.Inode(ino); n != nil {
 		c.recalls.start(func() { c.pages.dropAroundRequests(c.ctx, n, true) })
@@ -191,8 +202,9 @@ func (c *Cache) ExpireAttrsIn(homes []ids.Ino) {
 	c.leases.recall(dirs)
 }
 
-// dropWritten drops the pages that a write to a shared file has left in the kernel. A mount that only
-// writes then needs no right to cache, and the other writers need not wait for it.
+// dropWritten drops the pages that a write to a shared file has left in the kernel. A mount that
+// only writes then needs no right to cache pages, so the other writers need not recall that right
+// after each of their writes.
 func (c *Cache) dropWritten(ctx *vfs.Caller, n *Inode, w *vfs.Write) {
 	vfs.WillWait(ctx)
 	end := w.Off + int64(len(w.Data))
@@ -209,16 +221,21 @@ func (c *Cache) dropWritten(ctx *vfs.Caller, n *Inode, w *vfs.Write) {
 	}
 }
 
-// afterSharedWrite mends what the kernel assumes about its own write to a shared file that is open for
-// reading. A write of another mount may have come first, whose recall is still on its way.
+// afterSharedWrite corrects the kernel before the reply to a write to a shared file that is open
+// for reading. The kernel assumes that nothing else has changed. But another mount's write may have
+// been ordered first, and the recall for that write may still be on its way.
 func (c *Cache) afterSharedWrite(ctx *vfs.Caller, n *Inode, w *vfs.Write, direct bool) {
 	_, overtaken := c.pages.findMark(n.Ino)
 	switch {
-	case overtaken && w.Append: // the kernel would add the length to the size from before both writes
+	// The kernel would add this write's length to the size from before both writes, and end the
+	// file in the middle of a record.
+	case overtaken && w.Append:
 		vfs.WillWait(ctx)
 		_, ended, _ := n.mutableFile().waiting.state()
 		c.unlessDown(ctx, n, func(ctx context.Context, n *Inode) { c.pages.refreshAroundLocks(ctx, n, ended) })
-	case overtaken && n.mayShowPadding(): // a larger size would show zeros in place of the other write
+	// The reply may raise the size, and a cached page would then show its padding in place of the
+	// other write.
+	case overtaken && n.mayShowPadding():
 		c.pages.dropAroundRequests(ctx, n, false)
 	case !direct:
 		c.dropWritten(ctx, n, w)

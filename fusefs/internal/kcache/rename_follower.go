@@ -15,13 +15,15 @@ import (
 	"dfs/namespace"
 )
 
-// renameFollower makes the kernel move the directories that other nodes rename, so that working
-// directories and mounts below them follow (U26).
+// renameFollower makes the kernel move the directories that other mounts rename (U26). Without it,
+// a shell in such a directory would keep its old path and its old "..", and a mount below the
+// directory would not appear under the new name.
 //
-// The kernel moves a directory when a lookup finds its node ID under another name (d_splice_alias
-// in Linux's fs/dcache.c). Within one parent that always works. Between parents it fails with
-// ESTALE if a lock is contended, so only the follower's own lookup tries it; an application that
-// gets there first is given a new node ID (see refDir in package fusefs).
+// The kernel moves a directory when a lookup finds the directory's node ID under another name
+// (d_splice_alias in Linux's fs/dcache.c). Within one parent that always works. Between two parents
+// the kernel only tries the locks, and fails the lookup with ESTALE if a lock is taken. A program
+// must not get that error, so only the follower's own lookup attempts such a move. A program that
+// gets to the new name first is given a new node ID (see refDir in package fusefs).
 type renameFollower struct {
 	store  vfs.Store
 	nodes  Nodes
@@ -56,12 +58,13 @@ type move struct {
 
 const (
 	maxRenamed = 1024
-	// moveTimeout is how long a lookup waits for a move, which may need a lock that its caller
-	// holds.
+	// moveTimeout is how long a lookup waits for a move. The wait needs a limit, because the move
+	// may need a lock that the kernel holds for the lookup.
 	moveTimeout = 100 * time.Millisecond
 )
 
-// onApply queues remote renames. The engine calls it with each of their operations, so it must not block.
+// onApply queues remote renames. The engine calls it for each operation of another mount, so it
+// must not block.
 func (w *renameFollower) onApply(sub ids.Subgroup, op []byte) {
 	if sub != ids.Namespace || !namespace.IsRename(op) {
 		return
@@ -201,7 +204,8 @@ func (c *Cache) Visit(ctx context.Context, names []string) error {
 }
 
 // onLookup is called before a thread's lookup returns a directory. If the kernel has the directory
-// elsewhere and can move it, onLookup records the move, so that it keeps its node ID.
+// under another name and can move it, onLookup records the move, so that the directory keeps its
+// node ID.
 func (w *renameFollower) onLookup(ctx *vfs.Caller, ino ids.Ino, at Dentry, justSeen bool) {
 	thread := ctx.Thread
 	own := w.thread.sent(thread)
@@ -220,9 +224,11 @@ func (w *renameFollower) onLookup(ctx *vfs.Caller, ino ids.Ino, at Dentry, justS
 	case own:
 		w.moving.Store(&move{ino: ino, from: from, to: at, done: make(chan struct{})})
 		w.nodes.Moved(ino, from, at)
-	// If the source of a rename(2) moved onto its target, the call would succeed without a request,
-	// although another node won the race (U37). The mount sees no lookup of a source whose name the
-	// kernel has cached, so it also asks which call the thread is in.
+	// Suppose that two mounts both run "mv a b", and the other mount wins. This kernel looks up a,
+	// and then b. If the lookup of b moved the directory, source and target would be the same, and
+	// rename(2) would succeed without a request. Both mounts would have won (U37). justSeen detects
+	// that pair of lookups. If the kernel has cached the name a, the mount sees no lookup of a, so
+	// it also asks which call the thread is in.
 	case from.Parent == at.Parent && !justSeen && !proc.SyscallOf(thread).MayRename():
 		w.nodes.Moved(ino, from, at)
 	}

@@ -24,23 +24,25 @@ import (
 	"dfs/namespace"
 )
 
-// sizeRevalidator tells the kernel that a file which is open here has shrunk on another node. The reply
-// to a GETATTR or LOOKUP cannot do that, for two reasons:
+// sizeRevalidator tells the kernel that a file which is open here has shrunk on another mount. The
+// reply to a GETATTR or LOOKUP cannot do that, for two reasons:
 //
-//   - The kernel ignores it if pages or attributes were invalidated, or a write completed, after it sent
-//     the request. SEEK_END would return the old size, and reads past the new end would return zeros.
-//   - If the kernel accepts it, it zeroes the cached page after the new end without the inode's lock. A
-//     write that has just filled that page then sends zeros in place of the application's bytes
-//     (fuse_change_attributes and fuse_fill_write_pages in Linux's fs/fuse).
+//   - The kernel ignores the reply if pages or attributes were invalidated, or a write completed,
+//     after the kernel sent the request. SEEK_END would return the old size, and reads past the
+//     new end would return zeros.
+//   - If the kernel accepts the smaller size, it zeroes the cached page after the new end, without
+//     the inode's lock. A write(2) that has just filled that page then sends zeros in place of the
+//     program's bytes (fuse_change_attributes and fuse_fill_write_pages in Linux's fs/fuse).
 //
-// The reply to a SETATTR is always accepted, and under that lock. So a thread of this process calls
-// chown(2) on the file, with arguments that change nothing. Until then the kernel is made to ignore the
-// size in other replies (beforeAttrReply). If the caller that waits for the size holds the lock itself, the
-// thread calls statx(2) instead.
+// The kernel always accepts the reply to a SETATTR, and does so under the inode's lock. So a thread
+// of this process calls chown(2) on the file, with arguments that change nothing, and the mount
+// puts the size into the reply. That is a revalidation. Until then, the mount makes the kernel
+// ignore the size in other replies (beforeAttrReply). If the program that is waiting for the size
+// holds the inode's lock itself, chown(2) would deadlock, and the thread calls statx(2) instead.
 //
-// Such a thread may be waiting for a reply when this process is killed. If it shared the descriptor
-// of the FUSE connection, the connection would never close and the thread would never exit. It
-// therefore has its own descriptor table.
+// Such a thread may be waiting for a reply when this process is killed. The wait ends only when the
+// FUSE connection closes, and a shared descriptor table would keep the connection open until the
+// thread had exited. So each thread has a descriptor table of its own.
 type sizeRevalidator struct {
 	openRoot  func() (int, error) // opens the mount's root with O_PATH
 	markStale func(ids.Ino)
@@ -55,15 +57,16 @@ type sizeRevalidator struct {
 // A revalidation is one attempt to give the kernel the size of a file.
 type revalidation struct {
 	n         *Inode
-	inodeHeld bool          // the caller that waits for it may hold the inode's lock
-	done      chan struct{} // closed when it has ended
+	inodeHeld bool          // the waiting program may hold the inode's lock
+	done      chan struct{} // closed when the revalidation has ended
 	// kernelSize is the size that the kernel had after it last ignored the reply to a statx(2).
 	kernelSize atomic.Int64
 
 	mu     sync.Mutex
-	locked bool // it holds n.invalidateMu, so that nothing else changes the kernel's size
+	locked bool // the revalidation holds n.invalidateMu, so nothing else changes the kernel's size
 	ended  bool
-	// The file's remoteChanges that the size will reflect.
+	// truncated and asked are the values of remoteChanges from before the size was read. A later
+	// truncation needs another revalidation.
 	truncated int64
 	asked     int32
 	// sent is the state in the latest reply, if there has been one.
@@ -71,12 +74,13 @@ type revalidation struct {
 }
 
 const (
-	// starvedAfter is how long a revalidation waits for a thread before another one starts. A thread
-	// waits for the inode's lock, which a write to a group that is down can hold for ever.
+	// starvedAfter is how long a revalidation waits for a free thread before the mount starts
+	// another thread. A thread waits for its inode's lock, which a write to a group that is down
+	// can hold for ever. The files of other groups must not wait for that thread.
 	starvedAfter = 50 * time.Millisecond
 	// revalidateTimeout bounds the wait for a revalidation, which blocks while there is no quorum.
 	revalidateTimeout = time.Second
-	revalidateTries   = 100 // each concurrent reply can make the kernel ignore one
+	revalidateTries   = 100 // each concurrent reply can make the kernel ignore the reply to a statx(2)
 )
 
 func newSizeRevalidator(openRoot func() (int, error), markStale func(ids.Ino)) *sizeRevalidator {
@@ -182,7 +186,8 @@ func unshareDescriptors() error {
 	return nil
 }
 
-// join returns the file's revalidation that takes the inode's lock, and starts one if there is none.
+// join returns the file's revalidation by chown(2) that is in progress, or else starts such a
+// revalidation.
 func (m *sizeRevalidator) join(n *Inode) (_ *revalidation, started bool) {
 	current := &n.file().remote.revalidation
 	for {
@@ -213,9 +218,10 @@ func (m *sizeRevalidator) submit(r *revalidation) {
 
 // revalidate carries out r. If it fails, the kernel's size stays marked as stale.
 //
-// While that mark is set, the kernel is made to ignore the size in all other replies. So revalidate fails
-// only for reasons that pass. After any other error, as after umount -l, the kernel learns the size from
-// those replies.
+// While that mark is set, the mount makes the kernel ignore the size in all other replies. After
+// umount -l, for example, no revalidation can ever open the file, and the mark would freeze the
+// size for good. So revalidate fails only for temporary reasons. After any other error it reports
+// success, and the kernel learns the size from ordinary replies.
 func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error {
 	err := m.callKernel(ctx, r)
 	if err == nil || err == unix.EIO || err == unix.EINTR || err == unix.EAGAIN { // a group is down, or a race
@@ -224,7 +230,7 @@ func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error
 	err = r.lock(ctx)
 	r.n.mutableFile().remote.unreachable.Store(true)
 	r.n.file().remote.sizeInReply.Store(false)
-	m.markStale(r.n.Ino) // so that invalidateNow makes up for any growth that it has left to r
+	m.markStale(r.n.Ino) // invalidateNow must now make any growth that it had left to r
 	return err
 }
 
@@ -263,11 +269,12 @@ func (m *sizeRevalidator) callKernel(ctx context.Context, r *revalidation) error
 // inoHandle is FILEID_INO64_GEN: the node ID's high and low words, then the generation.
 const inoHandle = 0x81
 
-// open opens a file with O_PATH. It prefers a handle, which only root may use, because a name
-// makes it wait for changes to the root directory.
+// open opens a file with O_PATH. It prefers open_by_handle_at(2), which only root may use, because
+// a lookup by name waits for any change to the root directory.
 //
-// Both must have the node ID, not the inode number. After a restart in place the two differ, and the
-// inode number finds the kernel's inode from before the restart, on which every request fails (U35).
+// Both ways must use the node ID, not the inode number. After a restart in place the two differ,
+// and the inode number finds the kernel's inode from before the restart, on which every request
+// fails (U35).
 func (m *sizeRevalidator) open(node uint64) (int, error) {
 	path, err := m.openRoot()
 	if err != nil {
@@ -292,8 +299,9 @@ func (m *sizeRevalidator) open(node uint64) (int, error) {
 	return unix.Openat(root, nodeName(node), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 }
 
-// lock takes the file's invalidateMu until r ends. It must not be called while r still waits for the
-// inode's lock, because an append takes the two in the other order.
+// lock takes the file's invalidateMu until r ends. It must not be called before the kernel has
+// given r the inode's lock. A direct append holds the inode's lock and then takes invalidateMu, so
+// the other order would deadlock.
 func (r *revalidation) lock(ctx context.Context) error {
 	if r.isLocked() { // the kernel has repeated its request
 		return nil
@@ -329,8 +337,10 @@ func (c *Cache) revalidatedAttr(ctx *vfs.Caller, r *revalidation, inode *namespa
 	first := r.sent == nil
 	r.sent = &data
 	r.mu.Unlock()
-	// This also takes the pages of a stalled write out of the kernel's reach. It voids the reply to a
-	// statx(2), so it is left out when that call is repeated, unless the size must grow.
+	// giveSize also drops the pages of a write that is in progress, so the kernel cannot zero them.
+	// But giveSize makes the kernel ignore the reply to a statx(2). If every repetition of that
+	// call did so, no repetition could succeed. So repetitions leave giveSize out, unless the size
+	// must grow.
 	if first || a.Size > r.kernelSize.Load() {
 		c.pages.giveSize(ctx, r.n, data)
 	}
@@ -375,17 +385,19 @@ func (r *revalidation) end(ok bool) {
 	close(r.done)
 }
 
-// Revalidates reports whether a thread is one that tells the kernel the size of a file. Its chown(2) must
-// change nothing. Serve the SETATTR by BeginRevalidation and Attr.
+// Revalidates reports whether a thread belongs to the sizeRevalidator. The handler must serve a
+// SETATTR of that thread with BeginRevalidation and Attr, and must change nothing.
 func (c *Cache) Revalidates(thread uint32) bool { return c.pages.revalidator.of(thread) != nil }
 
-// BeginRevalidation must be called for a SETATTR from such a thread.
+// BeginRevalidation must be called for a SETATTR from a thread for which Revalidates is true.
 func (c *Cache) BeginRevalidation(ctx *vfs.Caller) error {
 	r := c.pages.revalidator.of(ctx.Thread)
 	if r == nil {
 		return errs.Interrupted
 	}
-	r.n.file().remote.sizeInReply.Store(false) // that request has released the inode's lock
+	// This SETATTR has the inode's lock, so the kernel has installed the size from any earlier
+	// reply.
+	r.n.file().remote.sizeInReply.Store(false)
 	return r.lock(ctx)
 }
 
@@ -394,11 +406,11 @@ type remoteChanges struct {
 	last         atomic.Int64 // latest remote change
 	lastTruncate atomic.Int64 // latest remote truncation
 	lastOwn      atomic.Int64 // latest change by this node; see recordOwnChange
-	lastOwnWrite atomic.Int64 // latest of those that has written bytes
+	lastOwnWrite atomic.Int64 // latest change by this node that has written bytes
 	// sizeKnownAt is the latest time for which the kernel has the file's size; 0 if unknown.
 	sizeKnownAt atomic.Int64
-	// largestGiven is the largest size that giveSize has passed to the kernel since sizeKnownAt, and
-	// largestGivenAt a time at which the file had it. Both change under Inode.invalidateMu.
+	// largestGiven is the largest size that giveSize has passed to the kernel since sizeKnownAt.
+	// The file had that size at largestGivenAt. Both fields change under Inode.invalidateMu.
 	largestGiven   int64
 	largestGivenAt atomic.Int64
 	// asked counts the calls of askForRevalidation that no revalidation has followed yet.
@@ -420,24 +432,28 @@ func (c *remoteChanges) sizeMayBeStale() bool {
 	return c.isTruncated() || c.asked.Load() > 0
 }
 
-// endEarlierState makes READs return the current contents although the kernel's size predates a truncation,
-// as after a local write. The truncation is about to return, so later reads are no longer concurrent with it.
+// endEarlierState turns preTruncateState off, as a local write does. A partial refresh calls it,
+// because the remote truncation is about to return although the kernel still has the old size.
+// Later reads are not concurrent with the truncation, and must not get the old contents.
 func (c *remoteChanges) endEarlierState() {
 	if c.isTruncated() {
 		c.lastOwnWrite.Store(max(c.lastTruncate.Load(), c.lastOwnWrite.Load()))
 	}
 }
 
-// askForRevalidation makes the next refresh of a file revalidate its size. It is for reasons other than a
-// truncation at a known time, such as one that may have gone unreported.
+// askForRevalidation makes the next refresh of a file revalidate its size. It is for all reasons
+// other than a truncation at a known time. For example, the mount may have missed some operations
+// of the file's shard.
 func (p *pageInvalidator) askForRevalidation(n *Inode) {
 	if !p.revalidator.unusable.Load() {
 		n.mutableFile().remote.asked.Add(1)
 	}
 }
 
-// noticeEarlierTruncate asks for a revalidation if an open file was truncated while it was closed, and is
-// stale. The truncation may have followed the lookup, and the invalidation will void the next reply.
+// noticeEarlierTruncate asks for a revalidation if a file was truncated while it was closed here,
+// and is now open and stale. The lookup before the open usually brings the smaller size. But the
+// truncation may have followed that lookup, and the pending invalidation will make the kernel
+// ignore the next reply.
 func (p *pageInvalidator) noticeEarlierTruncate(n *Inode) {
 	if !n.truncatedClosed.Load() || !n.IsOpen() {
 		return
@@ -499,9 +515,9 @@ func (p *pageInvalidator) recordMissedChanges(n *Inode) {
 	p.askForRevalidation(n)
 }
 
-// writtenAfterTruncate reports whether an application here has changed a file after a remote truncation of
-// which the kernel does not know yet. A write counts even once its file is closed, because it may have raised
-// the kernel's size.
+// writtenAfterTruncate reports whether a program here has changed a file after a remote truncation
+// of which the kernel does not know yet. A write counts even after the program has closed the file,
+// because the write may have raised the kernel's size.
 func (n *Inode) writtenAfterTruncate() bool {
 	c := &n.file().remote
 	known := c.sizeKnownAt.Load()
@@ -516,7 +532,8 @@ func (p *pageInvalidator) revalidateSize(ctx context.Context, n *Inode) {
 		return
 	}
 	patience, mayHold := inodeLockUse(ctx)
-	// A revalidation that is in progress may have missed the last truncation, but the next one cannot.
+	// A revalidation that is already in progress may have missed the last truncation. The
+	// revalidation after it cannot.
 	for left := 2; patience > 0; left-- {
 		r, started := p.revalidator.join(n)
 		if !r.wait(ctx, patience) {
@@ -533,8 +550,10 @@ func (p *pageInvalidator) revalidateSize(ctx context.Context, n *Inode) {
 	}
 }
 
-// inodeLockUse returns how long a caller waits for the inode's lock, and whether it may be holding that
-// itself. Any application may, because not all ways into the kernel are known here.
+// inodeLockUse returns how long a caller waits for a revalidation that needs the inode's lock, and
+// whether the caller may be holding that lock itself. The answer is yes for any program, because
+// the list of system calls that hold the lock may be incomplete. A wrong guess then costs a delay,
+// and no deadlock.
 func inodeLockUse(ctx context.Context) (patience time.Duration, mayHold bool) {
 	c, ok := ctx.(*vfs.Caller)
 	if !ok {
@@ -549,20 +568,31 @@ func inodeLockUse(ctx context.Context) (patience time.Duration, mayHold bool) {
 	return revalidateTimeout, true
 }
 
-// preTruncateState returns the state that matches the kernel's cached file size if the file has
-// been truncated remotely since, and otherwise nil.
+// preTruncateState returns the state that matches the kernel's size, if another mount has truncated
+// the file since the kernel got that size. Otherwise it returns nil.
 //
-// A read that starts after the truncation is acknowledged waits for the new size (beforeAttrReply).
-// So a READ that arrives earlier is concurrent with the truncation and may be ordered before it.
-// Given the current contents, the kernel would instead cut or zero-pad them to the old size.
+// Suppose that the kernel has the size 100, and another mount replaces the contents with 10 bytes.
+// Given the new contents, a read that has already fetched the size could return those 10 bytes and
+// 90 zeros, which the file never had. So the READ gets the old 100 bytes from history. That is
+// linearizable: a read that starts after the truncation waits for the new size (beforeAttrReply),
+// so this read is concurrent with the truncation, and may be ordered before it.
 func (p *pageInvalidator) preTruncateState(ctx index.Scope, n *Inode) index.Reader {
 	u := n.file()
 	if !u.remote.isTruncated() {
 		return nil
 	}
 	vfs.WillWait(ctx) // the namespace, which says what is retained, may be remote
-	// A revalidation may end at any point. In this order, the refresh that waits for it finds the mark, or else
-	// known is the new time; and the state at next or at known is at least as large as the kernel's size.
+	// A revalidation may end at any point, so the order of the next three statements matters.
+	//
+	// The mark comes before the load of known. If the revalidation ends after the mark is set,
+	// refresh finds the mark, and drops the old pages that this READ brings. If the revalidation
+	// has ended earlier, known is already the new time, and this READ brings no old pages.
+	//
+	// next is loaded before known. A revalidation first raises the kernel's size (largestGivenAt),
+	// and later records its end (sizeKnownAt). After that, the following revalidation may replace
+	// largestGivenAt with the time of a smaller size. The other order could pair an old known with
+	// that new next, and miss the larger size in between. In this order, one of the two states is
+	// at least as large as the kernel's size, so no padding shows.
 	p.markStale(n.Ino) // this read puts stale pages in the cache
 	next := hlc.Timestamp(u.remote.largestGivenAt.Load())
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())

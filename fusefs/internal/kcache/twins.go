@@ -138,7 +138,9 @@ func (t *twins) drop(ino ids.Ino, from int64) {
 	})
 }
 
-// onApply discards the twins of pages that the kernel changes without a READ or WRITE.
+// onApply discards the twins of the pages that the kernel changes without a READ or WRITE, as it
+// does for a truncation. If a program then stored the old value of a byte again, a stale twin would
+// hide that store.
 func (t *twins) onApply(sub ids.Subgroup, op []byte) {
 	if sub == ids.Namespace || t.tracked.Load() == 0 {
 		return

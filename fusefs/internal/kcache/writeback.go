@@ -16,15 +16,17 @@ import (
 	"dfs/internal/leaf/tasks"
 )
 
-// writeback makes the kernel send the pages that applications have dirtied through shared mappings:
+// writeback makes the kernel send the pages that programs have dirtied through shared mappings:
 // before a lock is released, and once per writebackInterval (U24). Left alone, the kernel keeps
-// them for half a minute.
+// dirty pages for half a minute, and the next holder of the lock, on another machine, would work on
+// old data.
 //
-// FUSE reports neither mmap(2) nor write faults, so any file that is open with O_RDWR may have
-// dirty pages, and any lock may guard them. The periodic pass is one syncfs(2), which starts the
-// writes but need not wait for them. flush must wait, so it opens each file and calls
-// sync_file_range(2), which sends no request if the file is clean. A file that cannot be opened is
-// invalidated instead, which also writes it back but empties its cache.
+// FUSE reports neither mmap(2) nor write faults. So any file that is open with O_RDWR may have
+// dirty pages, and any lock may guard those pages. The periodic pass is one syncfs(2), which starts
+// the writes but need not wait for them. flush must wait, so it opens each file and calls
+// sync_file_range(2), which sends no request if the file is clean. If flush cannot open a file, it
+// invalidates the file's pages instead. That also writes the dirty pages back, but empties the
+// file's cache.
 type writeback struct {
 	store     vfs.Replica
 	twins     *twins
@@ -34,7 +36,8 @@ type writeback struct {
 	openRoot func() (int, error) // Config.OpenRoot
 	thread   ownThread
 	wake     chan struct{} // signals that a descriptor may be unused
-	// needsFsync is set for kernels on which a page counts as written before WRITE is answered.
+	// needsFsync is set for kernels before 6.16. There a page counts as written before its WRITE is
+	// answered, so sync_file_range(2) returns too early.
 	needsFsync bool
 
 	mu      sync.Mutex
@@ -162,7 +165,7 @@ func (w *writeback) flushFile(n *Inode) {
 		}
 		if len(w.files) < maxWritebackFiles {
 			w.files[n] = fd
-			tasks.Poke(w.wake) // its last handle may have been released meanwhile
+			tasks.Poke(w.wake) // the file's last handle may have been released meanwhile
 		} else {
 			defer unix.Close(fd)
 		}
@@ -188,7 +191,7 @@ func (w *writeback) open(n *Inode) (fd int, ok bool) {
 	if !w.holdRoot() {
 		return -1, false
 	}
-	fd, err := w.thread.openat(w.root, nodeName(n.Node), unix.O_RDONLY|unix.O_NONBLOCK) // do not wait for a lease
+	fd, err := w.thread.openat(w.root, nodeName(n.Node), unix.O_RDONLY|unix.O_NONBLOCK) // do not wait for a program's F_SETLEASE
 	return fd, err == nil
 }
 
@@ -226,7 +229,9 @@ func (w *writeback) run(ctx context.Context) {
 			w.exclusively(w.startAll)
 			tick.Reset(tasks.Aligned(writebackInterval))
 		case <-w.wake:
-			w.exclusively(func() { w.closeUnused(unix.Geteuid() != 0) }) // a user's w.root keeps the mount busy
+			// Without root's privileges, an open w.root makes umount fail with EBUSY, so it does
+			// not linger.
+			w.exclusively(func() { w.closeUnused(unix.Geteuid() != 0) })
 			linger = time.After(rootLinger)
 		case <-linger:
 			w.exclusively(func() { w.closeUnused(true) })
@@ -282,12 +287,13 @@ func (w *writeback) closeUnused(root bool) {
 // WriteBack returns once all pages that were dirtied through mappings have been written; see flush.
 func (c *Cache) WriteBack(ctx context.Context) error { return c.writeback.flush(ctx) }
 
-// WriteBackForSync is WriteBack for the handler of SYNCFS. The kernel has begun to write the pages back by
-// then, but skips some if the mount is congested.
+// WriteBackForSync is WriteBack for the handler of SYNCFS. The kernel has begun to write the pages
+// back by then, but skips some pages if the mount is congested.
 //
-// It empties the cache of every file that may be mapped, because the server must not use its own mount here.
-// The caller of syncfs(2) holds the lock of the superblock, for which a new mount and the periodic pass may
-// be waiting.
+// WriteBackForSync must not use flush. The caller of syncfs(2) holds the lock of the superblock. A
+// new mount may be waiting for that lock, and behind it the periodic pass, which holds w.busy. So
+// WriteBackForSync invalidates the pages of every file that may be mapped, although that empties
+// their caches.
 func (c *Cache) WriteBackForSync(ctx context.Context) error {
 	w := c.writeback
 	nodes := w.candidates()
@@ -308,6 +314,7 @@ func (c *Cache) MayHaveDirtyPages() bool {
 	return len(c.writeback.handles) > 0
 }
 
-// WritesBack reports whether a thread is the one that makes system calls for WriteBack. Its handles must not
-// disturb the page cache, and its FSYNC and SYNCFS persist nothing.
+// WritesBack reports whether a thread is making the system calls for WriteBack. The handlers must
+// not let that thread's opens drop pages. They must answer its FSYNC and SYNCFS without waiting for
+// the disks, because the thread only wants the kernel to send its pages.
 func (c *Cache) WritesBack(thread uint32) bool { return c.writeback.thread.sent(thread) }
