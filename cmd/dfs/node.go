@@ -46,6 +46,7 @@ Create the node first, with dfs init or dfs join. Its data directory contains it
   suid = false                 # honour set-user-ID bits; needs root
   dev = false                  # honour device nodes; needs root
   catch_up = "168h"            # log kept for absent nodes; after that they need a state transfer
+  lock_grace = "30s"           # how long an unresponsive node keeps its file locks
   max_clock_skew = "500ms"     # nodes whose clocks differ by more refuse each other
   memory = "384MiB"            # soft memory limit
   log_level = "info"           # debug, info, warn, error

@@ -297,6 +297,7 @@ func (n *instance) openStore() {
 	}
 	c := &cluster{
 		root: n.engine, router: n.router, registry: n.registry,
+		lockGrace:  time.Duration(n.cfg.LockGrace),
 		missingFor: n.locks.holders.missingFor, orphanGrace: min(orphanGracePeriod, time.Duration(n.cfg.CatchUp)),
 		placement: n.placement,
 	}
@@ -331,7 +332,7 @@ func (n *instance) attachComponents(lastView views.View) {
 		engine:     n.engine,
 		log:        n.log,
 		background: &n.background,
-		holders:    newLockHolders(lastView.Members),
+		holders:    newLockHolders(lastView.Members, time.Duration(n.cfg.LockGrace)),
 		awaitExit:  n.members.AwaitProcessExit,
 		cancel:     func() {},
 	}

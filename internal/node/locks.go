@@ -18,12 +18,6 @@ import (
 	"dfs/views"
 )
 
-// lockGracePeriod is how long an unresponsive node keeps its file locks, even if they are
-// contended. It may only be stalled or partitioned, and its applications would then resume
-// believing that they hold the locks. Most nodes that return do so within this time; for the rest,
-// see fencedError.
-const lockGracePeriod = 30 * time.Second
-
 // orphanGracePeriod is how long unlinked files are kept for an unresponsive node that may have them
 // open. The limit ensures that their space is reclaimed even if the node never returns.
 const orphanGracePeriod = 10 * time.Minute
@@ -31,6 +25,8 @@ const orphanGracePeriod = 10 * time.Minute
 // lockHolders tracks the nodes that may hold locks or open files: all past and current members, and
 // configured nodes that have been absent throughout.
 type lockHolders struct {
+	grace time.Duration // Config.LockGrace
+
 	mu  sync.Mutex
 	all map[ids.NodeID]*lockHolder // guarded by mu
 }
@@ -40,8 +36,8 @@ type lockHolder struct {
 	missingSince time.Time // when it dropped out of the view; zero for a member
 }
 
-func newLockHolders(members []views.Member) *lockHolders {
-	l := &lockHolders{all: map[ids.NodeID]*lockHolder{}}
+func newLockHolders(members []views.Member, grace time.Duration) *lockHolders {
+	l := &lockHolders{grace: grace, all: map[ids.NodeID]*lockHolder{}}
 	for _, m := range members {
 		l.all[m.Node] = &lockHolder{Member: m}
 	}
@@ -62,7 +58,7 @@ func (l *lockHolders) silent(now time.Time) map[ids.NodeID]uint32 {
 	defer l.mu.Unlock()
 	all := map[ids.NodeID]uint32{}
 	for node, m := range l.all {
-		if !m.missingSince.IsZero() && time.Since(m.missingSince) > lockGracePeriod {
+		if !m.missingSince.IsZero() && time.Since(m.missingSince) > l.grace {
 			since := now.Add(-time.Since(m.missingSince))
 			all[node] = cmp.Or(m.Incarnation, uint32(since.Unix())) // incarnations follow the clock
 		}
@@ -119,7 +115,7 @@ type lockReaper struct {
 
 // onView records a new view. On the leader, it releases the locks of removed nodes and of nodes
 // whose process has exited. The locks of a node that is merely unresponsive are revoked on demand,
-// after lockGracePeriod.
+// after Config.LockGrace.
 func (r *lockReaper) onView(v views.View) {
 	r.cancel()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -134,7 +130,7 @@ func (r *lockReaper) onView(v views.View) {
 	}
 	for _, m := range missing {
 		r.background.Go(func() {
-			if r.awaitExit(ctx, m.Node, lockGracePeriod) {
+			if r.awaitExit(ctx, m.Node, r.holders.grace) {
 				r.releaseLocksOf(ctx, m)
 			}
 		})

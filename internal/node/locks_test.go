@@ -3,6 +3,7 @@ package node
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"dfs/internal/leaf/ids"
 	"dfs/views"
@@ -15,7 +16,7 @@ func TestLockHoldersUpdate(t *testing.T) {
 		return views.Member{Node: node, Incarnation: incarnation}
 	}
 	nodes := []views.Peer{{Node: 1}, {Node: 2}, {Node: 3}}
-	l := newLockHolders([]views.Member{member(1, 1), member(2, 1), member(3, 1)})
+	l := newLockHolders([]views.Member{member(1, 1), member(2, 1), member(3, 1)}, time.Minute)
 	for _, step := range []struct {
 		view             views.View
 		removed, missing []views.Member

@@ -21,13 +21,14 @@ type cluster struct {
 	registry    *registry.Client
 	clients     *clients.Server
 	missingFor  func(node ids.NodeID, d time.Duration) bool
+	lockGrace   time.Duration // Config.LockGrace
 	orphanGrace time.Duration // see orphanGracePeriod
 	placement   *rebalance.Controller
 }
 
 // Silent reports whether a node or a client has been missing for long enough to revoke its locks.
 func (c *cluster) Silent(node ids.NodeID) bool {
-	return c.missingFor(node, lockGracePeriod) || c.clients.Silent(node)
+	return c.missingFor(node, c.lockGrace) || c.clients.Silent(node)
 }
 
 // Members returns the nodes and the mounted clients, in ascending order.

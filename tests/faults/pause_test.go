@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/cli/devcluster"
+	"dfs/internal/host/config"
 	"dfs/internal/node"
 	"dfs/tests/testenv"
 
@@ -163,6 +164,7 @@ func TestDisconnectedNodeKeepsLocks(t *testing.T) {
 	stillHeld("after it rejoined")
 }
 
+// This test waits for the default lock_grace. Other tests shorten it.
 func TestPausedLockHolderIsFenced(t *testing.T) {
 	t.Parallel()
 	c := start(t, devOptions)
@@ -172,7 +174,7 @@ func TestPausedLockHolderIsFenced(t *testing.T) {
 func TestIsolatedLockHolderIsFenced(t *testing.T) {
 	t.Parallel()
 	w := newNetwork(t, size)
-	c := startIn(t, w, func(*node.Config) {})
+	c := startIn(t, w, func(c *node.Config) { c.LockGrace = config.Duration(5 * time.Second) })
 	c.checkFencing(3, func() { w.isolate(3, 1, 2) }, w.heal)
 }
 

@@ -26,12 +26,13 @@ const (
 	DefaultShards   = 128
 	DefaultReplicas = 3
 
-	DefaultSkew    = 500 * time.Millisecond
-	DefaultCatchUp = 7 * 24 * time.Hour
-	DefaultScrub   = 7 * 24 * time.Hour
-	DefaultRebuild = 10 * time.Minute
-	DefaultMemory  = Size(384 << 20)
-	minMemory      = Size(128 << 20)
+	DefaultSkew      = 500 * time.Millisecond
+	DefaultCatchUp   = 7 * 24 * time.Hour
+	DefaultLockGrace = 30 * time.Second
+	DefaultScrub     = 7 * 24 * time.Hour
+	DefaultRebuild   = 10 * time.Minute
+	DefaultMemory    = Size(384 << 20)
+	minMemory        = Size(128 << 20)
 
 	minCache = Duration(time.Millisecond)
 	MaxCache = Duration(time.Hour)
@@ -115,6 +116,10 @@ type Config struct {
 	// CatchUp is how long the log keeps operations for replay. A node that was down for longer
 	// needs a full state transfer.
 	CatchUp Duration `toml:"catch_up,omitempty"`
+	// LockGrace is how long this node lets an unresponsive node keep its file locks, even if a
+	// program is waiting for them. The other node may only be stalled or cut off. Taking a lock away
+	// fences that node's mount, which fails all of its open files.
+	LockGrace Duration `toml:"lock_grace,omitempty"`
 	// ScrubEvery is the pause between two scheduled scrubs of a replica; see ScrubPeriod.
 	ScrubEvery *Duration `toml:"scrub_every,omitempty"`
 	// MaxSkew is the largest accepted clock difference between two nodes.
@@ -157,6 +162,7 @@ func (c Config) WithDefaults() Config {
 	c.Fabric = cmp.Or(c.Fabric, FabricAuto)
 	c.Relay = cmp.Or(c.Relay, RelayAuto)
 	c.CatchUp = cmp.Or(c.CatchUp, Duration(DefaultCatchUp))
+	c.LockGrace = cmp.Or(c.LockGrace, Duration(DefaultLockGrace))
 	c.RebuildAfter = cmp.Or(c.RebuildAfter, Duration(DefaultRebuild))
 	c.MaxSkew = cmp.Or(c.MaxSkew, Duration(DefaultSkew))
 	c.Memory = cmp.Or(c.Memory, DefaultMemory)
@@ -255,6 +261,9 @@ func (c Config) Validate() error {
 	}
 	if c.CatchUp < Duration(time.Second) {
 		report("catch_up: %v is less than 1s", time.Duration(c.CatchUp))
+	}
+	if c.LockGrace < Duration(5*time.Second) {
+		report("lock_grace: %v is less than 5s", time.Duration(c.LockGrace))
 	}
 	if c.MaxSkew < Duration(time.Millisecond) || c.MaxSkew > Duration(time.Minute) {
 		report("max_clock_skew: %v is not between 1ms and 1m", time.Duration(c.MaxSkew))

@@ -80,7 +80,7 @@ func TestValidateReportsEverything(t *testing.T) {
 
 // A bare number parses as nanoseconds, which is never intended.
 func TestDurationsNeedUnits(t *testing.T) {
-	for _, field := range []string{"cache", "soft", "catch_up", "max_clock_skew"} {
+	for _, field := range []string{"cache", "soft", "catch_up", "lock_grace", "max_clock_skew"} {
 		c, err := Parse([]byte("data = \"/d\"\n" + field + " = 300\n"))
 		if err == nil {
 			err = c.WithDefaults().Validate()
