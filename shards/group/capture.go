@@ -11,12 +11,16 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// A Capture keeps one replica's history up to a timestamp readable while a backup copies it. A move needs
-// none, because it ends by sealing its source. A backup never stops a writer, so without a capture a file that
-// retains no history could lose its version at the cut before the backup has reached it.
+// A Capture keeps one replica's history up to a timestamp readable while a backup copies that
+// history. It is safe for concurrent use.
 //
-// A capture is not replicated, and keeps nothing that is written after its timestamp. So it cannot make a
-// replica grow, but only delay the reuse of space. It is safe for concurrent use.
+// Suppose that a backup copies the state of 10:01, and a file that retains no history is
+// overwritten a second later. Garbage collection could delete the version of 10:01 before the
+// backup has reached the file. A move has no such problem, because it seals its source before the
+// last round. A backup never stops a writer.
+//
+// A capture is not replicated, and keeps nothing that is written after its timestamp. So a backup
+// that hangs cannot make a replica grow, and only delays the reuse of space.
 type Capture struct {
 	journal     *Journal
 	after, upTo hlc.Timestamp
@@ -31,10 +35,12 @@ type Capture struct {
 // ErrTooLate is the error of a Capture whose timestamp has passed.
 var ErrTooLate = errs.New(errs.Stale, "the moment to capture has passed")
 
-// Capture makes the garbage collections that begin from now on keep the versions that were current at some
-// time in (after, upTo]. It also keeps the values at upTo of the unversioned keys that wanted selects; wanted
-// runs on the event loop. upTo must be in the future, or Capture fails with ErrTooLate. The caller must close
-// the result.
+// Capture makes the garbage collections that begin from now on keep the versions that were current
+// at some time in (after, upTo]. The caller must close the result.
+//
+// An unversioned key has no history. So for the keys that wanted selects, the capture copies the
+// value before its first change after upTo. wanted runs on the event loop. If the replica has
+// already reached upTo, such a value may be gone, and Capture fails with ErrTooLate.
 func (r *Replica) Capture(after, upTo hlc.Timestamp, wanted func(ids.Subgroup, []byte) bool) (*Capture, error) {
 	j := r.Journal()
 	c := &Capture{journal: j, after: after, upTo: upTo, wanted: wanted, saved: map[ids.Subgroup]map[string]Row{}}
@@ -49,8 +55,9 @@ func (r *Replica) Capture(after, upTo hlc.Timestamp, wanted func(ids.Subgroup, [
 	return c, nil
 }
 
-// Unversioned corrects rows, the selected unversioned rows of a subgroup as the caller has read them at any time
-// after the capture's timestamp, to what they were at that timestamp.
+// Unversioned sets rows back to their values at the capture's timestamp. rows must have the
+// selected unversioned rows of a subgroup, as the caller has read them at any time after that
+// timestamp.
 func (c *Capture) Unversioned(sub ids.Subgroup, rows map[string][]byte) {
 	c.journal.mu.Lock()
 	defer c.journal.mu.Unlock()
@@ -61,8 +68,8 @@ func (c *Capture) Unversioned(sub ids.Subgroup, rows map[string][]byte) {
 	}
 }
 
-// Err returns the cause that BreakCaptures has given, or nil. What the caller has read is complete only if Err
-// is nil afterwards.
+// Err returns the cause that BreakCaptures has given, or nil. The caller must check Err after it
+// has read the rows, because the capture may have been broken in the middle.
 func (c *Capture) Err() error {
 	c.journal.mu.Lock()
 	defer c.journal.mu.Unlock()
@@ -78,7 +85,8 @@ func (c *Capture) Close() {
 	c.ended.Store(true)
 }
 
-// BreakCaptures ends the captures of timestamps before t, also for a garbage collection that has begun.
+// BreakCaptures ends the captures of timestamps before t, for example because the disk needs the
+// space. A garbage collection that is already running stops respecting them too.
 func (r *Replica) BreakCaptures(t hlc.Timestamp, cause error) {
 	j := r.Journal()
 	j.mu.Lock()
@@ -113,7 +121,8 @@ func (c *Capture) keeps(since, until hlc.Timestamp) bool {
 	return since <= c.upTo && until > c.after && !c.ended.Load()
 }
 
-// saveUnversioned precedes a change of an unversioned key by the operation at a timestamp.
+// saveUnversioned must be called before the operation with the timestamp at changes an unversioned
+// key.
 func (j *Journal) saveUnversioned(r index.Reader, sub ids.Subgroup, key []byte, at hlc.Timestamp) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

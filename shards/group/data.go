@@ -26,14 +26,21 @@ func (r *Replica) DataInfo(ref statemachine.DataRef, read ReadFunc) (record.Data
 	return r.Engine.Data().DataInfo(ref.LSN)
 }
 
-// ExactSum returns the checksum of a row's data without margins, for a caller that copies only that data. If the
-// log has other bytes than were written, they do not match the result. ExactSum reads at most six blocks, and fails
-// as read does: with errs.Stale if it finds the data erased.
+// ExactSum returns the checksum of exactly the data that a row refers to, for a caller that copies
+// only that data. ExactSum reads at most six blocks, and fails as read does: with errs.Stale if the
+// data was erased.
 //
-// There is one exception. Garbage collection ignores the rows of a file that was purged while it was open, so an erasure
-// may cross the end of such a row's margin while a copy keeps the row's own data alive. The checksum of the write can
-// then no longer be compared with anything, and ExactSum returns the checksum of the stored data. An error would not
-// do: a move would drop that data, and a copy that was under way during the purge may still need it.
+// A row keeps the checksum of its whole write, even after later writes have replaced the ends.
+// Those replaced ends are the row's margins. A new checksum over the stored bytes would vouch for
+// any corruption. So ExactSum derives the result from the checksum of the write: if the log has
+// other bytes than were written, the data does not match the result.
+//
+// There is one exception. Suppose that a file is purged while it is open, and a copy of the file
+// keeps a row's data alive. Garbage collection ignores the purged file's rows, so it may erase a
+// range that crosses the end of the row's margin. The checksum of the write can then no longer be
+// compared with anything, and ExactSum returns the checksum of the stored data. An error would be
+// worse: a move would drop the data, which a copy that was under way during the purge may still
+// need.
 func (r *Replica) ExactSum(ref statemachine.DataRef, read ReadFunc) (checksum.Sum, error) {
 	if ref.Sum.Exact() {
 		return ref.Sum, nil
@@ -45,7 +52,9 @@ func (r *Replica) ExactSum(ref statemachine.DataRef, read ReadFunc) (checksum.Su
 	from, to := ref.Summed()
 	whole, err := info.CRC(max(from, 0), min(to, info.Len), func(off int, p []byte) error {
 		err := read(ref.LSN, off, p)
-		if errors.Is(err, versionlog.ErrErased) { // p has the tombstones, which have the CRC of the margin
+		// p has the filler that the erasure has written, which has the same CRC as the erased
+		// margin.
+		if errors.Is(err, versionlog.ErrErased) {
 			return nil
 		}
 		return err

@@ -1,37 +1,70 @@
-// Package group makes one replication engine (package shards) a group among several. It wraps the
-// application's state machine with the replicated state that package router needs.
+// Package group lets several replication engines (package shards) share one application.
+//
+// A group is a set of replicas with one log, like a Raft group. The application's state is divided
+// into subgroups, and each subgroup is owned by one group at a time. In the filesystem, subgroup 0
+// is the namespace, and the other subgroups are data shards. A router (package router) sends each
+// operation to a member of the owning group, its gateway. Machine wraps the application's state
+// machine with the replicated state that routers need: which subgroups the group owns, and which
+// operations it has already applied.
 //
 // # Ownership
 //
-// Each subgroup is owned by one group at a time; at first the group First owns all. A move takes a
-// subgroup through these states, by operations that are safe to repeat:
+// At first the group First owns all subgroups. A move takes a subgroup from a source group to a
+// destination group, through these states:
 //
 //	source       Owned ---------- Seal --> Sealed ------------------------------- Discard --> Absent
 //	destination  Absent -- Begin --> Incoming (Import...) -- Complete --> Received -- Activate --> Owned
 //
-// Between Complete and Activate, the caller records the new owner in the registry. Until then the
-// destination has served nothing, so the caller may revert the move instead, without asking the
-// destination: Unseal makes the source the owner again, and Discard clears the destination.
+// The source goes on serving while the destination imports the rows, and is sealed only for the
+// last changes. Between Complete and Activate, the mover records the new owner in the registry.
+// Until then the destination has served nothing. So if the destination fails, the mover can revert
+// the move without asking the destination: Unseal makes the source the owner again, and Discard
+// later clears the destination.
 //
-// A group counts its seals. An operation names the count that its sender knows, and
-// fails with errs.Moved at any other. So once one of a sender's pipelined operations is rejected,
-// all that follow are too, and the sender can resend them in order.
+// A mover may crash, and another member then starts a new attempt while steps of the old mover are
+// still on their way. So each step names its move and its attempt, is safe to repeat, and fails
+// once a later move or attempt has begun.
+//
+// # Order across a move
+//
+// Suppose that a router sends operation A for subgroup 1 and then, without waiting, operation B for
+// subgroup 2. The group has just sealed subgroup 1, and rejects A. If the group applied B, then B
+// would take effect before A. So a group counts its seals, each operation names the count that its
+// router knows, and the group rejects an operation with any other count with errs.Moved. After a
+// seal, the group thus rejects all operations that are in flight, and the router sends them again
+// in order.
 //
 // # Duplicates
 //
-// An operation of the application may reach the group through several members, so it travels in an
-// Envelope. The group remembers each sender's latest counter and unacknowledged results, as in the
-// client sessions of Raft (Ongaro, Consensus: Bridging Theory and Practice, 2014, section 6.3).
+// If a gateway fails, the router cannot know whether its operation was applied, and sends the
+// operation again through another gateway. An append must not take effect twice, and a repeated
+// mkdir must not fail with EEXIST. So each operation travels in an Envelope with a counter. For
+// each lane, an ordered sequence of one router's operations, the group remembers the latest counter
+// and the results that the router has not received yet. These are the client sessions of Raft
+// (Ongaro, Consensus: Bridging Theory and Practice, 2014, section 6.3).
+//
+// # Fences
+//
+// When the cluster takes a lock away from a mount that hangs, writes of that mount may still be on
+// their way. Those writes must not land on top of the new holder's writes. A Fence makes a group
+// reject all further operations of that incarnation of the mount.
+//
+// # Rewinds
+//
+// If all current replicas of a group are lost, the operator can let an outdated replica continue.
+// The group then goes back in time while the other groups do not. Replica.Rewind reconciles the two
+// (rewind.go).
 //
 // # Registry
 //
-// The root group holds a small key-value store with compare-and-set (Put), for the layout of the
-// cluster, its tokens and its clients. It owns no subgroup.
+// The root group owns no subgroup. It holds the registry, a small key-value store with
+// compare-and-set (Put), for the layout of the cluster, its tokens and its clients.
 //
 // # Encoding
 //
-// The operations of this package begin with the byte 0xff, which the application must not use. Its
-// state is in index subgroup 0xffff, unversioned except for the last row:
+// The operations of this package begin with the byte 0xff, which the application must not use. The
+// package's state is in the index subgroup 0xffff. An unversioned row has only its current value,
+// and a versioned row also has its history. Only the last row below is versioned:
 //
 //	'e'                    number of seals
 //	'f' node(4)            highest fenced mount incarnation
@@ -45,16 +78,23 @@
 //
 // # Invariants
 //
-//	GR1  An operation in an envelope takes effect at most once, and a repetition yields its result.
-//	GR2  An operation takes effect only if the group owns its subgroup and has the seal count it names.
-//	GR3  After Fence, no operation of that mount incarnation or an earlier one takes effect.
-//	GR4  A subgroup is activated only with all imports of one attempt, each applied once, in order.
-//	GR5  A malformed operation fails and changes nothing.
-//	GR6  Skipped holds for exactly the application's operations that GR1 to GR3 keep from it.
-//	GR7  An operation reads another subgroup only if the group owns it, and reads history only if no
-//	     replica can have collected it.
-//	GR8  After Replica.Rewind, the group owns the subgroups that the cluster expects it to own, and
-//	     the application has heard of each that may have lost changes.
-//	GR9  A client is charged for all that its operations store beyond the rows that the application
-//	     accounts for, and the charges of all clients are bounded (overhead.go).
+//	GR1   An operation in an envelope takes effect at most once. A repetition yields the first
+//	      result.
+//	GR2   An operation takes effect only if the group owns the operation's subgroup, and has the
+//	      seal count that the envelope names.
+//	GR3   After a Fence, no operation of that incarnation of the mount, or of an earlier
+//	      incarnation, takes effect.
+//	GR4   A subgroup is activated only with all imports of one attempt, each applied once, in
+//	      order.
+//	GR5   A malformed operation fails and changes nothing.
+//	GR6   The log also has operations that the application never saw: repetitions, operations that
+//	      were rejected for a move, and operations of a fenced mount. Skipped is true for exactly
+//	      those operations. A reader of the log, such as the change feed, must leave them out.
+//	GR7   An operation reads another subgroup only if the group owns that subgroup, and reads
+//	      history only if no replica can have collected that history. Otherwise the replicas could
+//	      compute different results.
+//	GR8   After Replica.Rewind, the group owns the subgroups that the cluster expects it to own,
+//	      and the application has heard of each subgroup that may have lost changes.
+//	GR9   A client is charged for all that its operations store beyond the rows that the
+//	      application accounts for, and the charges of all clients are bounded (overhead.go).
 package group

@@ -11,12 +11,14 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// Moves and backups both copy a subgroup with its history while it is in use. They do so in rounds, each of
-// which takes the copy from one timestamp to a later one: AllKeys, ChangedKeys or a DirtySet says which keys to
-// look at, and Versions what to copy of each.
+// Moves and backups both copy a subgroup with its history while the subgroup is in use. They work
+// in rounds, and each round takes the copy from one timestamp to a later timestamp. AllKeys,
+// ChangedKeys or a DirtySet says which keys a round must look at, and Versions says what to copy of
+// each key.
 
-// exportPage is how many keys or versions are read at a time. No iterator of the index stays open in between,
-// because the caller may wait for the network.
+// exportPage is how many keys or versions are read at a time. No iterator of the index stays open
+// between two pages: the caller may wait long for the network, and an open iterator keeps the index
+// from freeing space.
 const exportPage = 1024
 
 // AllKeys yields the keys in [from, to) that exist or have history, in ascending order. A nil to means no bound.
@@ -24,8 +26,9 @@ func AllKeys(x *index.Index, sub ids.Subgroup, from, to []byte) iter.Seq[[]byte]
 	return pagedKeys(from, to, func(from []byte) [][]byte { return x.Keys(sub, from, exportPage) })
 }
 
-// ChangedKeys is like AllKeys for the keys that have a version in (after, upTo]. It reads all keys of the
-// range. It misses a key that was deleted if garbage collection has removed every trace of it.
+// ChangedKeys is like AllKeys for the keys that have a version in (after, upTo]. It reads all keys
+// of the range. Unlike a DirtySet, it misses a deleted key once garbage collection has removed all
+// versions of that key.
 func ChangedKeys(x *index.Index, sub ids.Subgroup, from, to []byte, after, upTo hlc.Timestamp) iter.Seq[[]byte] {
 	return pagedKeys(from, to, func(from []byte) (keys [][]byte) {
 		x.ChangedKeys(sub, from, to, after, upTo, func(key []byte) bool {
@@ -63,8 +66,11 @@ func Versions(x *index.Index, sub ids.Subgroup, key []byte, after, upTo hlc.Time
 			})
 			more = len(page) == exportPage
 			if after != 0 {
-				// The version that was copied last may have been collected, with its tombstone. Then no
-				// retained timestamp shows it, and it must not stay visible in the copy.
+				// Suppose that an earlier round has copied a file, the file was then deleted, and
+				// garbage collection has removed both the version and its tombstone. The page does
+				// not show the deletion, so the file would live on in the copy. A new tombstone
+				// ends the version. Its time may be too early, but no retained timestamp shows the
+				// difference.
 				if _, exists := x.At(sub, after+1).Get(key); !exists {
 					page = slices.Insert(page, 0, Row{Key: key, Since: after + 1, Deleted: true})
 				}
@@ -87,14 +93,15 @@ type DirtySet struct {
 	// These are guarded by journal.mu.
 	keys  map[string]hlc.Timestamp // latest change of each key
 	bytes int
-	after hlc.Timestamp // keys has all that have changed later
+	after hlc.Timestamp // keys has every key that has changed after this time
 }
 
 // dirtyKeyBytes is about the memory that a key of a DirtySet takes besides its bytes.
 const dirtyKeyBytes = 64
 
-// Track starts collecting the keys that later operations change in sub. The set starts over whenever it would
-// take more than limit bytes. The caller must close it.
+// Track starts collecting the keys that later operations change in sub. If the set would take more
+// than limit bytes, it starts over, and Keys then reports that the caller must scan the index. The
+// caller must close the set.
 func (j *Journal) Track(sub ids.Subgroup, limit int) *DirtySet {
 	d := &DirtySet{journal: j, sub: sub, limit: limit, keys: map[string]hlc.Timestamp{}}
 	j.mu.Lock()

@@ -21,7 +21,7 @@ type Change struct {
 	Origin ids.NodeID
 	Op     []byte   // empty if any key of Sub may have changed
 	Keys   []uint64 // the Hash of each key that Op wrote, and of its index.Family
-	Rows   []Row    // the writes that its origin gets back, in order; see statemachine.CacheAdvisor
+	Rows   []Row    // the writes that Origin gets back, in order; see statemachine.CacheAdvisor
 }
 
 func (c *Change) size() int {
@@ -42,15 +42,19 @@ func Hash(sub ids.Subgroup, key []byte) uint64 {
 	return h
 }
 
-// A Journal holds a replica's recent changes in memory, for the caches of non-members. It records
-// only while it has users. It also keeps the dirty sets and captures of moves and backups up to date.
-// A change enters the journal before it is visible in
-// the index. A Journal is safe for concurrent use.
+// A Journal holds a replica's recent changes in memory. A gateway uses the journal to tell routers
+// without a replica which of their cached rows have changed. The journal records only while it has
+// such users. It also keeps the dirty sets and the captures of moves and backups up to date. A
+// Journal is safe for concurrent use.
+//
+// A change enters the journal before the change is visible in the index. In the other order, a
+// gateway could report that a router's cache is current as of a timestamp, and leave out the change
+// with that timestamp.
 type Journal struct {
 	mu      sync.Mutex
 	users   int
 	last    hlc.Timestamp // timestamp of the latest operation
-	from    hlc.Timestamp // changes holds all that are later
+	from    hlc.Timestamp // changes has every change after this time
 	changes []Change
 	bytes   int
 
@@ -72,7 +76,8 @@ func (j *Journal) Retain() (release func()) {
 	}
 }
 
-// begin announces an operation and reports whether the caller must add it.
+// begin announces the timestamp of an operation, and reports whether the caller must pass the
+// operation to add.
 func (j *Journal) begin(at hlc.Timestamp) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -111,8 +116,9 @@ func (j *Journal) markDirty(sub ids.Subgroup, at hlc.Timestamp, keys [][]byte) (
 	return j.users > 0
 }
 
-// After returns the changes after t, oldest first. The caller must not modify them. complete is
-// false if some are no longer in the journal.
+// After returns the changes after t, oldest first. The caller must not modify them. If complete is
+// false, the journal has dropped some of those changes, and a cache from the time t must be
+// discarded.
 func (j *Journal) After(t hlc.Timestamp) (changes []Change, complete bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -30,8 +30,12 @@ type Machine struct {
 	loaded bool
 	seals  uint64
 
-	// states is nil until NewReplica. It loses Owned and Readable before the index does, and gains
-	// them after.
+	// states has the ShardState of each subgroup, for readers outside the event loop. It is nil
+	// until NewReplica.
+	//
+	// A subgroup stops being Owned or Readable here before the index changes, and becomes Owned
+	// here only after the index has all its rows. So a reader that checks the state after its read
+	// never accepts a subgroup that is half imported or half dropped.
 	states  []atomic.Uint32
 	owned   atomic.Int32   // how many of states are Owned
 	changed []atomic.Int64 // see Replica.Changed; nil until NewReplica
@@ -124,11 +128,13 @@ func (m *Machine) applyEnvelope(
 				return skip(w, errs.Duplicate, s.results[i].append(nil))
 			}
 		}
-		return skip(w, errs.Moved, m.ownership(w)) // it was rejected, or its origin has the result
+		return skip(w, errs.Moved, m.ownership(w)) // the first copy was rejected, or the router already has its result
 	}
 	if e.Seals != m.seals || getShard(w, m.id, sub).state != Owned { // GR2
-		// The origin sends the operation again with a new counter. A copy of this envelope may still come
-		// through another gateway, and must be rejected too, even if the subgroup has arrived by then.
+		// The rejection uses up the counter. The router sends the operation again with a new
+		// counter, and a delayed copy of this envelope may still come through another gateway. If
+		// the subgroup had arrived by then, and the group applied that copy, the operation would
+		// take effect twice.
 		s.advance(e)
 		w.PutUnversioned(key, s.encode())
 		return skip(w, errs.Moved, m.ownership(w))
@@ -142,7 +148,8 @@ func (m *Machine) applyEnvelope(
 	return out.Kind, out.Body
 }
 
-// ownership returns the body of errs.Moved. During replay no caller receives it.
+// ownership returns the body of errs.Moved. While the engine replays its log, the list of subgroups
+// is empty, but no caller receives a result then.
 func (m *Machine) ownership(r index.Reader) []byte {
 	o := Ownership{Seals: m.seals}
 	for sub := range ids.Subgroup(len(m.states)) {
@@ -186,8 +193,12 @@ func fenceOf(own index.Reader, origin ids.NodeID) uint32 {
 	return uint32(getNumber(own, nodeKey(tableFence, origin)))
 }
 
-// References adds the imported data to which later imports may refer. It reports that data first,
-// because a finished move forgets it once the rows are in place.
+// References tells garbage collection which data in the log is in use. It adds the pieces of a
+// move, to which rows of later imports may refer.
+//
+// The pieces come first. In the other order, a move could import a row after the scan of the rows,
+// and then finish and forget its pieces before the scan of the pieces. Neither scan would find that
+// row's data.
 func (m *Machine) References(
 	x *index.Index, root index.Reader, sub ids.Subgroup, fn func(statemachine.DataRef) error,
 ) (err error) {
@@ -217,7 +228,9 @@ func (m *Machine) Relocate(sub ids.Subgroup, key, value []byte, ref statemachine
 	return m.Application.Relocate(sub, key, value, ref)
 }
 
-// Visible protects the history of a subgroup while it is being imported, and what a Capture keeps.
+// Visible tells garbage collection which versions to keep. To the application's answer it adds what
+// a Capture keeps, and all history of a subgroup that is being imported. The application cannot
+// judge such a subgroup, because the rows that protect a version may not have arrived yet.
 func (m *Machine) Visible(x *index.Index, root index.Reader) statemachine.RowFilter {
 	visible, retained := m.Application.Visible(x, root), m.Retained(root)
 	captures := m.journal.currentCaptures()
@@ -237,8 +250,9 @@ func (m *Machine) Visible(x *index.Index, root index.Reader) statemachine.RowFil
 // Clearings implements statemachine.Clearer.
 func (m *Machine) Clearings() uint64 { return m.clearings.Load() }
 
-// Grows asks the application about its own operations. The others must work on a full disk, unless
-// they carry data.
+// Grows reports whether a full disk refuses an operation. The application decides for its own
+// operations. Of this package's operations only Import is refused, because fences and the steps
+// that move a subgroup away must work on a full disk.
 func (m *Machine) Grows(sub ids.Subgroup, op []byte) bool {
 	inner, _, ok := Unwrap(op)
 	return ok && m.Application.Grows(sub, inner) || isAction(op, Import)
@@ -270,7 +284,9 @@ func (m *Machine) Cost(op []byte) int64 {
 	return 0
 }
 
-// Fence asks the application about its own operations, and keeps the envelope of a substitute.
+// Fence asks the application for a substitute of one of its operations, and puts the substitute
+// into the same envelope, so that the router gets a result for its counter. The method implements
+// statemachine.Machine, and has nothing to do with the operation Fence.
 func (m *Machine) Fence(sub ids.Subgroup, op []byte, origin ids.NodeID, members []ids.NodeID) []byte {
 	e, ok := decodeEnvelope(op)
 	if !ok {

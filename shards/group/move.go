@@ -12,7 +12,8 @@ import (
 	"dfs/versionlog/record"
 )
 
-// dropRows is the number of rows that one Drop deletes. It must not delay other operations much.
+// dropRows is the number of rows that one Drop deletes. The group applies no other operation
+// meanwhile, so a large subgroup takes many Drops.
 const dropRows = 2048
 
 // applyStep executes one step of a move.
@@ -44,7 +45,9 @@ func (m *Machine) applyStep(
 	case Drop, Discard:
 		kind, body = m.drop(tx, sub, at, step, &s)
 	}
-	if kind == errs.OK && (s != before || s.state != Sealed) { // the row keeps the timestamp of the Seal
+	// A repeated Seal does not write the row again, because rewind needs the timestamp of the first
+	// Seal.
+	if kind == errs.OK && (s != before || s.state != Sealed) {
 		putNumbers(w, subKey(tableShard, sub), uint64(s.state), s.move, s.attempt, s.seq)
 		if s.state != Owned {
 			m.publish(sub, s.state)
@@ -53,7 +56,8 @@ func (m *Machine) applyStep(
 	return kind, body
 }
 
-// publish makes a state visible to readers, unless the engine is still replaying its log.
+// publish makes a state visible to readers. While the engine replays its log there are no readers,
+// and NewReplica publishes the final states.
 func (m *Machine) publish(sub ids.Subgroup, s ShardState) {
 	if m.states == nil {
 		return
@@ -77,7 +81,9 @@ func (m *Machine) begin(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *
 	case s.state != Absent:
 		return errs.NotEmpty
 	}
-	// Replicas collect garbage independently, so Drop may have left rows on some of them.
+	// The mover repeats Drop until one replica reports that nothing is left. Another replica may
+	// have collected less garbage, and still have rows. Those rows must not become part of the new
+	// copy.
 	m.clear(tx, sub, at, math.MaxInt)
 	*s = shard{state: Incoming, move: step.Move, attempt: step.Attempt}
 	return errs.OK
@@ -89,7 +95,7 @@ func (m *Machine) receive(
 ) errs.Kind {
 	switch {
 	case step.Action == Complete && step.Move == s.move && (s.state == Received || s.state == Owned):
-		return errs.OK // by any attempt
+		return errs.OK // a complete copy from any attempt will do
 	case step.Move != s.move || step.Attempt != s.attempt || step.Seq > s.seq:
 		return errs.Stale
 	case step.Seq < s.seq:
@@ -111,7 +117,8 @@ func (m *Machine) receive(
 	return errs.OK
 }
 
-// borrow reads only current rows, because the replicas may have collected different parts of history.
+// borrow executes Borrow. It reads only current rows. The replicas may have collected different
+// parts of history, so a read of history could make them diverge.
 func (m *Machine) borrow(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step) {
 	lender, lends := m.Application.(statemachine.Lender)
 	own := tx.Writer(system, at)
@@ -129,7 +136,8 @@ func (m *Machine) borrow(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step 
 	}
 }
 
-// importRows executes an Import. It changes nothing and returns false if the step shares a piece that is gone.
+// importRows executes an Import. If the step shares a piece that the other subgroup no longer has,
+// importRows changes nothing and returns false.
 func (m *Machine) importRows(
 	tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, data statemachine.DataRef,
 ) bool {
@@ -139,7 +147,8 @@ func (m *Machine) importRows(
 		places[i], off = statemachine.DataRef{LSN: data.LSN, Off: off, Len: p.Len}, off+p.Len
 		if p.With != 0 {
 			value, ok := pieces.Get(pieceKey(p.With, p.LSN))
-			// Another attempt may have read another replica, whose LSNs mean other records.
+			// An LSN is a position in the log of one replica. Another attempt may have read another
+			// replica of the source, where the same LSN means other data.
 			other := getShard(pieces, m.id, p.With)
 			if !ok || other.move != step.Move || other.attempt != step.Attempt {
 				return false
@@ -204,7 +213,7 @@ func (m *Machine) unseal(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step 
 	return errs.OK
 }
 
-// own makes the group the owner of a subgroup, unless it is.
+// own makes the group the owner of a subgroup. It does nothing if the group is the owner already.
 func (m *Machine) own(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, s *shard) {
 	if s.state == Owned {
 		return
@@ -223,7 +232,9 @@ func (m *Machine) drop(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *S
 	case step.Action == Discard:
 		s.move, s.attempt = step.Move, math.MaxUint64
 	case same && s.state == Received, same && s.state == Incoming && step.Attempt <= s.attempt:
-		return errs.Stale, nil // a delayed Drop of an earlier attempt, or of the one before this Begin
+		// An attempt sends Drop before its Begin. A delayed copy of that Drop must not delete what
+		// the same or a later attempt has imported since.
+		return errs.Stale, nil
 	}
 	s.state = Absent
 	m.publish(sub, Absent)
@@ -236,8 +247,12 @@ func (m *Machine) clear(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, limit 
 	return tx.Clear(sub, at, limit) || more
 }
 
-// forgetPieces counts as a clearing, because a subgroup that garbage collection has already marked
-// may have begun to share a piece since.
+// forgetPieces deletes up to limit pieces of a subgroup, and reports whether more may remain.
+//
+// It counts as a clearing, which tells a running garbage collection not to trust its scan. Suppose
+// that the collection has scanned subgroup 1, and subgroup 1 then imports a row that shares a piece
+// of subgroup 2. If subgroup 2 forgets the piece before the collection scans subgroup 2, the
+// collection finds no reference to that data.
 func (m *Machine) forgetPieces(w index.Writer, sub ids.Subgroup, limit int) (more bool) {
 	m.clearings.Add(1)
 	scanPieces(w, sub, func(key, _ []byte) bool {

@@ -34,8 +34,11 @@ type Envelope struct {
 	Counter     uint64 // increases within an incarnation and lane
 	Oldest      uint64 // lowest counter whose result the origin has not received
 	Seals       uint64 // how many seals of the group the origin knows of
-	// Refusal, unless it is errs.OK, replaces the operation and becomes its result. Refusals are
-	// replicated because another member may accept a repetition of the same operation.
+	// Refusal, unless it is errs.OK, takes the place of the operation and becomes its result. A
+	// gateway sets it when it refuses an operation, for example on a full disk. The refusal goes
+	// through the log, because another gateway may accept another copy of the same operation. The
+	// log decides which copy counts. Otherwise a program could get ENOSPC for a write that has
+	// taken effect.
 	Refusal errs.Kind
 	Op      []byte
 }
@@ -65,10 +68,13 @@ func decodeEnvelope(op []byte) (e Envelope, ok bool) {
 	return e, d.Done()
 }
 
-// Unwrap returns the application's operation in a logged operation, and its origin if that is not
-// the node that submitted it. ok is false if there is none.
+// Unwrap returns the application's operation inside a logged operation. origin is the node or
+// client that the envelope names, or 0 if op has no envelope. ok is false for a refusal, and for
+// this package's own operations.
 func Unwrap(op []byte) (inner []byte, origin ids.NodeID, ok bool) {
-	if len(op) == 0 || op[0] != marker { // a router asks for admission before it seals the envelope
+	// A router asks whether the disks admit an operation before it puts the operation into an
+	// envelope.
+	if len(op) == 0 || op[0] != marker {
 		return op, 0, true
 	}
 	e, ok := decodeEnvelope(op)
@@ -100,8 +106,8 @@ func DecodeOutcome(b []byte) (Outcome, error) {
 	return o, nil
 }
 
-// Ownership is the body of errs.Moved: the group's seal count, and the subgroups that it owns. It owns
-// them until its next Seal.
+// Ownership is the body of errs.Moved: the group's seal count, and the subgroups that the group
+// owns. The group owns those subgroups for as long as the count stays the same.
 type Ownership struct {
 	Seals uint64
 	Owned []ids.Subgroup
@@ -157,8 +163,12 @@ type Fence struct {
 	Mount  uint32     `cbor:"2,keyasint,omitempty"`
 }
 
-// SkipCounter is the Origin of a Fence that stops no mount. Its Mount counts how often a fence has
-// skipped a group that was unavailable. A group gets it only after all fences that preceded it.
+// SkipCounter is the Origin of a Fence that stops no mount. Its Mount is a counter.
+//
+// A fence must reach every group, but a lock must not wait for a group that is down. So a router
+// may skip that group, and then raises this counter in the other groups. A group whose counter is
+// behind may lack fences. The router gives that group the missing fences first, and the new counter
+// last.
 const SkipCounter ids.NodeID = 0
 
 // Encode returns the operation to submit, to any subgroup.
@@ -183,25 +193,33 @@ const (
 	Seal
 	// Activate starts the destination's ownership of a complete copy.
 	Activate
-	// Drop deletes some of an earlier attempt or, if the group owns the subgroup, some of the
-	// bookkeeping of its move. The reply is one byte, which is 1 if the caller should repeat it.
+	// Drop deletes some rows that an earlier attempt has left in the destination. If the group owns
+	// the subgroup, Drop deletes some pieces of the finished move instead. The result is one byte,
+	// which is 1 if the caller should repeat the Drop.
 	Drop
-	// Complete follows the last Import. It must be stamped later than the Seal.
+	// Complete follows the last Import. Its timestamp must be later than that of the Seal, so that
+	// the destination stamps new operations after all imported versions.
 	Complete
 	// Unseal gives the subgroup back to the source. A delayed Seal of the move then fails.
 	Unseal
 	// Discard is like Drop, for the copy that is left when the move is over. A delayed Begin of the
 	// move then fails.
 	Discard
-	// Rewind tells the application that a subgroup has lost changes (statemachine.Rewinder): one that the
-	// group owns, or is about to.
+	// Rewind tells the application that a subgroup has lost changes (statemachine.Rewinder). The
+	// group must own the subgroup, or be about to own it.
 	Rewind
-	// Revive tells the application that subgroup 0 has been rewound. It fails with errs.Moved unless the
-	// group owns the subgroup, or Move has given it a complete copy.
+	// Revive tells the application, in another subgroup, that subgroup 0 has been rewound. For
+	// example, a file that was deleted in the lost time has its name again, and its shard must
+	// account for that. Revive fails with errs.Moved unless the group owns the subgroup, or has a
+	// complete copy from the move Step.Move.
 	Revive
-	// Borrow is an Import of data that the destination stores already. Pieces[i] becomes the data of Rows[i],
-	// which the caller has read in the subgroup Pieces[i].With. A piece is left out unless the group owns that
-	// subgroup and the row still has the same data; see Replica.Piece.
+	// Borrow is an Import of data that the destination already stores. Suppose that two files share
+	// their data, and the shard of one file has moved here earlier. Borrow lets the other file
+	// share that data again.
+	//
+	// The mover has read Rows[i] in the destination's subgroup Pieces[i].With, and Pieces[i]
+	// becomes the data of that row. Borrow leaves a piece out unless the group owns that subgroup
+	// and the row still has the same data. The mover finds out with Replica.Piece.
 	Borrow
 )
 
@@ -210,22 +228,27 @@ type Step struct {
 	Action  Action
 	Move    uint64 // increases with each move of a subgroup
 	Attempt uint64 // increases with each attempt of a move
-	Seq     uint64 // Import, Borrow, Complete: the earlier imports of this attempt; Rewind, Revive: the mark
+	// Seq is, for Import, Borrow and Complete, the number of earlier imports of this attempt. For
+	// Rewind and Revive it is the mark; see Replica.Mark.
+	Seq uint64
 
-	// Since is, for Rewind, the timestamp up to which the replica had all changes when it took over. It
-	// is 0 if the group is current, and only the subgroup has been elsewhere.
+	// Since is for Rewind: the timestamp up to which the outdated replica had all changes when it
+	// took over. Since is 0 if the group has lost nothing itself, and takes back a subgroup that a
+	// lost group has changed.
 	Since hlc.Timestamp
 
 	Pieces []Piece // Import: the parts of the operation's data, in order
 	Rows   []Row   // Import: versions in ascending order for each key
 }
 
-// A Piece is the data of one record in the log of the source.
+// A Piece is the data of one record in the source's log. Rows refer to data by its position in a
+// log, the LSN. The destination stores each piece at a new position, and rewrites the imported rows
+// accordingly.
 type Piece struct {
 	LSN uint64
 	Len int
-	// With, unless it is 0, is a subgroup that has imported or borrowed the piece in the same attempt.
-	// Then Len is 0, and the two share its data.
+	// With, unless it is 0, is another subgroup that has imported or borrowed the piece in the same
+	// attempt. Len is then 0, and the two subgroups share the piece's data.
 	With ids.Subgroup
 }
 

@@ -13,31 +13,35 @@ import (
 	"dfs/versionlog/record"
 )
 
-// The overhead of an operation is what it makes a replica store, and what no quota or history budget accounts for.
-// Examples are the record of a lock or of an operation that has failed, the data of a repeated write, and the old
-// versions of a pin. A modified client could fill the disks with any of these.
+// The overhead of an operation is what the operation makes a replica store beyond what a quota or a
+// history budget accounts for. Examples are the log record of a lock or of a failed operation, the
+// data of a repeated write, and the old versions of a pin. A modified client could fill the disks
+// with any of these, and stay within its quota.
 //
-// Each replica measures the overhead of a client's operation from the rows that the operation writes, so the rule
-// needs no list of operations. It charges the client in the pools below, and a gateway holds the client's operations
-// back while any pool does not admit it (GR9). Every member applies every operation, so a client gains nothing from
+// Each replica measures the overhead of a client's operation from the rows that the operation
+// writes, so the rule needs no list of operations. The replica charges the client in three pools,
+// whose charges fade with time. A gateway holds the client's operations back while any pool does
+// not admit the client (GR9). Every member applies every operation, so a client gains nothing from
 // another session or another gateway. A replica forgets the charges when it restarts.
 //
-// An honest client can have any amount of overhead too, for example if a program takes a lock in a loop. So the first
-// defence is not to hold the client back, but to give the space back: garbage collection drops the oldest records
-// early (see statemachine.Wasteful). The pools cover what that cannot do.
+// An honest client can have any amount of overhead too, for example if a program takes a lock in a
+// loop. So the first defence is to give the space back: garbage collection drops the oldest records
+// early (see statemachine.Wasteful). The pools cover what garbage collection cannot do.
 const (
-	// The pace of all overhead must leave garbage collection the time to keep up. One client gets 32 MiB at once,
-	// and 8 MiB a second, which are some 60,000 locks.
+	// The pool pace limits the rate of all overhead, so that garbage collection can keep up. One
+	// client gets 32 MiB at once, and 8 MiB a second, which are some 60,000 locks.
 	paceLimit    = 64 << 20
 	paceLifetime = 4 * time.Second
 
-	// Lasting overhead cannot be collected early. It consists of rows, and of the records of a group with a single
-	// replica, which needs them all to rebuild its index. It may take this fraction of the smallest disk.
+	// The pool lasting is for overhead that cannot be collected early: rows, and the records of a
+	// group with a single replica, which needs all its records to rebuild its index. The pool is
+	// this fraction of the smallest disk.
 	lastingDivisor  = 16
 	minLastingLimit = 32 << 20
 	lastingLifetime = 7 * 24 * time.Hour
 
-	// While a disk is full, overhead comes out of the reserve that deletions need.
+	// The pool reserve applies while a disk is full. Overhead then comes out of the space that
+	// deletions need.
 	reserveLimit    = 16 << 20
 	reserveLifetime = time.Hour
 )
@@ -45,7 +49,8 @@ const (
 const (
 	// rowOverhead is about what the index stores for a version besides its key and its value.
 	rowOverhead = 64
-	// recordsPerRow is how many bytes of its record an operation has paid for with each byte of accounted rows.
+	// recordsPerRow is how many bytes of log record are free for each byte of accounted rows. So an
+	// ordinary change of a file has no overhead.
 	recordsPerRow = 2
 )
 
@@ -120,7 +125,8 @@ func (m *meter) DeleteUnversioned(key []byte) {
 	m.Writer.DeleteUnversioned(key)
 }
 
-// writer returns the writer for an operation of origin, which is metered if that is a client.
+// writer returns the writer for an operation of origin. The writer is metered if origin is a
+// client.
 func (m *Machine) writer(w index.Writer, sub ids.Subgroup, origin ids.NodeID) index.Writer {
 	if !origin.IsClient() {
 		return w
@@ -129,8 +135,8 @@ func (m *Machine) writer(w index.Writer, sub ids.Subgroup, origin ids.NodeID) in
 	return &m.overhead.meter
 }
 
-// charge accounts for an operation that has been applied or skipped with the given outcome. size is the length of
-// its envelope, and data that of its data.
+// charge accounts for an operation that has been applied or skipped with the outcome kind. size is
+// the length of the envelope, and data is the length of the operation's data, both in bytes.
 func (m *Machine) charge(sub ids.Subgroup, e *Envelope, kind errs.Kind, size, data int) {
 	o := &m.overhead
 	used := o.meter
@@ -191,13 +197,14 @@ func (r *Replica) Overdrawn(client ids.NodeID) string {
 	return ""
 }
 
-// ShouldDelay reports whether an operation of a client should wait briefly, so that the client does not become
-// Overdrawn. It does not block.
+// ShouldDelay reports whether an operation of a client should wait briefly, so that the client does
+// not become Overdrawn. It does not block.
 //
-// The lasting pool and the reserve take hours to fade. A client that is Overdrawn in one of them cannot send its queued
-// changes or return a lease, so another mount would revoke the lease, and the changes would be lost. The last part of
-// a client's share is therefore meant for such operations, and for unlocks and deletions, which are never delayed.
-// A program that takes a lock in a loop is slowed before it gets there.
+// The pools lasting and reserve take hours to fade. A client that is Overdrawn in either pool
+// cannot send its queued changes or return a lease. Another mount would then revoke the lease, and
+// the changes would be lost. So the last part of a client's share is kept for those operations, and
+// for unlocks and deletions, which are never delayed. A program that takes a lock in a loop is
+// slowed down before it reaches that part.
 func (r *Replica) ShouldDelay(client ids.NodeID, sub ids.Subgroup, op []byte) bool {
 	o := &r.machine.overhead
 	now := r.Engine.Monotonic()

@@ -30,7 +30,8 @@ type Replica struct {
 const closing = 1 << 40
 
 // An Observer receives the application's operations from the event loop, without their envelopes. A
-// nil op means that anything in sub may have changed. It does not hear of messages; see OnMessage.
+// nil op means that anything in sub may have changed, as when the subgroup arrives or is sealed. An
+// Observer does not hear of messages; see OnMessage.
 type Observer struct {
 	Applied      func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) // see shards.Node.OnApply
 	Acknowledged func(sub ids.Subgroup, op []byte)                                      // see shards.Node.OnAcknowledge
@@ -47,7 +48,7 @@ func NewReplica(m *Machine, engine *shards.Node, x *index.Index) *Replica {
 		m.publish(sub, StateOf(x, m.id, sub))
 		m.noteChange(sub, engine.Progress().Time)
 	}
-	m.journal.begin(engine.Progress().Time) // it lacks the changes of earlier runs
+	m.journal.begin(engine.Progress().Time) // the journal lacks the changes of earlier runs
 	m.skipped.Store(fenceOf(x.At(system, hlc.Latest), SkipCounter))
 	m.rewound.Store(int64(getNumber(x.At(system, hlc.Latest), []byte{tableRewound})))
 	engine.OnApply(r.onApply)
@@ -79,8 +80,8 @@ func (r *Replica) onAcknowledge(sub ids.Subgroup, op []byte) {
 }
 
 // OnMessage adds callbacks for a statemachine.Messenger, under the rules of shards.Node.OnDeliver.
-// deliver receives its messages without their envelopes. moved is called when the group has gained
-// or lost a subgroup.
+// deliver receives the application's messages without their envelopes. moved is called when the
+// group has gained or lost a subgroup.
 func (r *Replica) OnMessage(deliver func(shards.Delivery), moved func(ids.Subgroup)) {
 	r.Engine.OnDeliver(func(d shards.Delivery) {
 		if r.machine.IsMessage(d.Sub, d.Op) {
@@ -101,8 +102,9 @@ func (r *Replica) Application() Application { return r.machine.Application }
 // Journal returns the replica's recent changes.
 func (r *Replica) Journal() *Journal { return &r.machine.journal }
 
-// State returns the state of a subgroup, without blocking. What a reader got from the index is
-// valid if the state is still Readable afterwards.
+// State returns the state of a subgroup, without blocking. A reader must check that the state is
+// still Readable after it has read the index. A Discard may have deleted rows during the read, and
+// a file would seem to be missing.
 func (r *Replica) State(sub ids.Subgroup) ShardState { return ShardState(r.machine.states[sub].Load()) }
 
 // Changed returns a timestamp after which no applied operation has changed a subgroup. It does not block.
@@ -171,14 +173,16 @@ func (r *Replica) Close() {
 // the index are no longer in use.
 func (r *Replica) TryClose() bool { return r.users.Or(closing)&^closing == 0 }
 
-// Importing reports whether a move to this group keeps data that no row may need.
+// Importing reports whether a subgroup is arriving, or still has the pieces of its move. A piece
+// keeps its data in the log even if no row needs that data.
 func (r *Replica) Importing(sub ids.Subgroup) bool {
 	_, _, pieces := r.Index.At(system, hlc.Latest).Last(subKey(tablePiece, sub), subKey(tablePiece, sub+1))
 	state := r.State(sub)
 	return pieces || state == Incoming || state == Received
 }
 
-// Piece returns where the data of a piece is that a subgroup has imported or borrowed in its current move.
+// Piece returns where this replica stores a piece that a subgroup has imported or borrowed in its
+// current move. lsn is the piece's position in the source's log.
 func (r *Replica) Piece(sub ids.Subgroup, lsn uint64) (statemachine.DataRef, bool) {
 	value, ok := r.Index.At(system, hlc.Latest).Get(pieceKey(sub, lsn))
 	return decodePiece(value), ok

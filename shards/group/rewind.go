@@ -17,13 +17,16 @@ import (
 // Unknown is the Step.Since of a replica that cannot tell up to when it has all changes.
 const Unknown hlc.Timestamp = 1
 
-// rewind executes the step Rewind.
+// rewind executes the step Rewind. A Rewind with an attempt belongs before the step that makes the
+// group the owner. If the group is the owner already, such a Rewind is a delayed copy, and would
+// declare new changes as lost.
 func (m *Machine) rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, s *shard) errs.Kind {
 	if step.Move != s.move || s.state == Absent || s.state == Incoming && step.Attempt != s.attempt ||
-		s.state == Owned && step.Attempt != 0 { // it was meant to precede the ownership
+		s.state == Owned && step.Attempt != 0 {
 		return errs.Stale
 	}
-	// since is when the changes begin that may be missing. loss tells this loss from all others.
+	// Changes after since may be missing. loss identifies this loss, so that a repeated step does
+	// not rewind subgroup 0 twice.
 	own, since, loss := tx.Writer(system, at), step.Since, step.Since
 	switch s.state {
 	case Incoming:
@@ -65,8 +68,9 @@ func (m *Machine) revive(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step 
 // not block.
 func (r *Replica) Rewound() hlc.Timestamp { return hlc.Timestamp(r.machine.rewound.Load()) }
 
-// Mark returns the Step.Seq for a Rewind of a subgroup other than 0. root is the durable state of
-// subgroup 0.
+// Mark returns the application's mark, which is the Step.Seq for a Rewind of a subgroup other than
+// 0. root is the durable state of subgroup 0. The filesystem's mark is the last inode number: it
+// tells a shard which files existed at the time of the loss.
 func (r *Replica) Mark(root index.Reader) uint64 {
 	if app, ok := r.Application().(statemachine.Rewinder); ok {
 		return app.Mark(root)
@@ -90,13 +94,19 @@ func (r *Replica) HasReceived(sub ids.Subgroup, move uint64) bool {
 // ErrNoNamespace is the error of a Rewind that would have to start subgroup 0 empty.
 var ErrNoNamespace = errs.New(errs.NotFound, "the replica is older than the arrival of the namespace in its group")
 
-// Rewind reconciles a replica that was out of date, and now continues its group alone, with the rest
-// of the cluster (GR8). It gives up the subgroups that have moved away without it, starts those that
-// have arrived as empty, and tells the application what may be missing. It returns once that is
-// durable, and may be repeated. No router must use the replica until then.
+// Rewind reconciles an outdated replica, which now continues its group alone, with the rest of the
+// cluster (GR8).
 //
-// since is Step.Since, and must be the same in a repetition. assigned describes each subgroup.
-// remoteMark returns the Mark if another group owns subgroup 0.
+// Suppose that the replica was down for a day, and the other replicas are then lost. During that
+// day subgroup 3 moved away, and subgroup 5 arrived. The replica must give up its old copy of
+// subgroup 3, or that subgroup would have two owners. It must start subgroup 5 empty, or that
+// subgroup would have no owner. And it must tell the application that subgroup 5, and the last day
+// of all its other subgroups, are lost. Otherwise a program would read an empty or an old file
+// without any error.
+//
+// Rewind returns once all of that is durable. No router may use the replica until then. After a
+// crash the caller repeats Rewind with the same since, which becomes Step.Since. assigned describes
+// each subgroup. remoteMark returns the Mark if another group owns subgroup 0.
 func (r *Replica) Rewind(
 	ctx context.Context, sched *tasks.Scheduler, since hlc.Timestamp,
 	assigned func(ids.Subgroup) Assignment, remoteMark func(context.Context) (uint64, error),
@@ -115,14 +125,18 @@ func (r *Replica) Rewind(
 		mark := mark
 		if sub == 0 {
 			mark = a.Mark
-		} else if hasRoot && s.state == Owned { // it has gone back to the same moment as subgroup 0
+			// The subgroup has gone back to the same moment as subgroup 0, so the two agree, and no
+			// file is lost.
+		} else if hasRoot && s.state == Owned {
 			mark = 0
 		}
 		steps := rewindSteps(s, a, mark)
-		if a.Owns && !hasRoot && a.Mark > 0 { // the replica may have missed this step too
+		// Subgroup 0 was rewound earlier, and the replica may have missed the Revive for that.
+		if a.Owns && !hasRoot && a.Mark > 0 {
 			steps = append(steps, Step{Action: Revive, Seq: a.Mark})
 		}
-		if hasRoot && !a.Owns && s.state == Received && s.move == a.Arriving { // its source may be gone
+		// The source, which would pass the Revive on, may be gone.
+		if hasRoot && !a.Owns && s.state == Received && s.move == a.Arriving {
 			steps = append(steps, Step{Action: Revive, Move: s.move, Seq: r.Mark(r.Index.At(0, hlc.Latest))})
 		}
 		for _, step := range steps {
@@ -140,24 +154,30 @@ func (r *Replica) Rewind(
 	return err
 }
 
-// rewindSteps returns the steps that bring a subgroup from state s to its assignment. The loss
-// is declared before the group becomes the owner, because a repetition cannot tell that it was not.
+// rewindSteps returns the steps that bring a subgroup from the state s to its assignment.
+//
+// The step Rewind comes before the step that makes the group the owner. If the replica crashed
+// between the two in the other order, the repetition would find an owned subgroup, and could not
+// tell that the subgroup had been elsewhere. Nobody would ever declare that loss.
 func rewindSteps(s shard, a Assignment, mark uint64) (steps []Step) {
 	attempt := s.attempt + 1
 	var actions []Action
 	switch {
 	case a.Owns && s.state == Owned:
-	case a.Owns && s.state == Received: // the lost replicas may have served it already
+	case a.Owns && s.state == Received: // the lost replicas may have activated and changed the subgroup
 		actions = []Action{Rewind, Activate}
 	case a.Arriving != 0 && (s.state != Owned || s.move == a.Arriving), s.state == Sealed && s.move == a.Leaving:
 		return nil // a move that is under way completes or reverts by itself
-	case !a.Owns && a.Leaving != 0 && s.state.Readable(): // it may still be sealed for an earlier move
-		return []Step{ // if the move is reverted, this copy serves again
+	// The replica has missed the Seal of a move that is under way. If that move is reverted, this
+	// outdated copy serves again, so its loss is declared now. The Unseal is for a copy that is
+	// still sealed for an earlier move.
+	case !a.Owns && a.Leaving != 0 && s.state.Readable():
+		return []Step{
 			{Action: Rewind, Move: s.move, Seq: mark}, {Action: Unseal, Move: s.move}, {Action: Seal, Move: a.Leaving},
 		}
 	case !a.Owns && s.state == Owned: // the move that the replica has missed had at least this ID
 		return []Step{{Action: Seal, Move: s.move + 1}, {Action: Discard, Move: s.move + 1}}
-	case !a.Owns: // it may have missed the Discard
+	case !a.Owns: // the replica may have missed the Discard
 		return []Step{{Action: Discard, Move: s.move}}
 	case s.state == Sealed:
 		actions = []Action{Rewind, Unseal}

@@ -22,8 +22,10 @@ func (m *Machine) Share(w index.Writer, at hlc.Timestamp, op []byte, source, roo
 	return m.sharer.Share(w, at, op, source, root)
 }
 
-// run passes an operation to the application. One with a source fails with errs.CrossDevice if the
-// group does not own that, and with errs.Stale if a replica may have collected it (GR7).
+// run passes an operation to the application. An operation such as a copy also reads a source,
+// which may be another subgroup or a past moment. The operation fails with errs.CrossDevice if the
+// group does not own the source's subgroup, and with errs.Stale if a replica may have collected the
+// source's moment (GR7).
 func (m *Machine) run(
 	tx *index.Tx, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
@@ -44,9 +46,14 @@ func (m *Machine) run(
 	return m.Share(w, at, op, source.In(tx, m), root)
 }
 
-// checkedLately reports whether the submitter's check of retention covers an operation. A group
-// collects without delay while it holds subgroup 0, so the check must also be later than the last
-// move of that subgroup and of the source.
+// checkedLately reports whether a group without subgroup 0 may trust that the source's moment is
+// retained.
+//
+// Retention is stored in subgroup 0, so such a group cannot check the moment itself. The submitter
+// has checked it at source.Checked, and the group's replicas delay their garbage collection by
+// statemachine.ShareWindow. A group that owns subgroup 0 collects without that delay. This group,
+// or the source's previous owner, may have owned subgroup 0 until recently. So the check must also
+// be later than the last move of subgroup 0 and of the source.
 func checkedLately(own index.Writer, source statemachine.Source, at hlc.Timestamp) bool {
 	rootMoved, _ := own.Since(subKey(tableShard, 0))
 	sourceMoved, _ := own.Since(subKey(tableShard, source.Sub))

@@ -106,9 +106,10 @@ func StateOf(x *index.Index, g ids.Group, sub ids.Subgroup) ShardState {
 	return getShard(x.At(system, hlc.Latest), g, sub).state
 }
 
-// Holdings is what a replica has, as far as it matters for a registry that must be made anew.
+// Holdings lists what a replica has. If the registry is lost, a recovery makes a new registry from
+// the Holdings of all replicas.
 type Holdings struct {
-	Shards     map[ids.Subgroup]Holding `json:"shards"`              // those that are not Absent
+	Shards     map[ids.Subgroup]Holding `json:"shards"`              // the subgroups that are not Absent
 	LastNode   ids.NodeID               `json:"last_node,omitempty"` // the highest IDs that have sent an operation
 	LastClient ids.NodeID               `json:"last_client,omitempty"`
 	Skipped    uint32                   `json:"skipped,omitempty"` // see SkipCounter
@@ -118,18 +119,20 @@ type Holdings struct {
 type Holding struct {
 	State ShardState `json:"state"`
 	Move  uint64     `json:"move,omitempty"`
-	// Discarded says that Move has ended with a Discard here, so that no further attempt of it can begin.
+	// Discarded says that Move has ended with a Discard here, so that no further attempt of that
+	// move can begin.
 	Discarded bool `json:"discarded,omitempty"`
 }
 
-// ranks orders the complete copies that one move can leave of a subgroup. The destination is Owned only once the
-// source has been sealed for good. While it is only Received, the source may still take the subgroup back.
+// ranks orders the complete copies that one move can leave of a subgroup. An Owned copy has the
+// latest changes. A Sealed source outranks a destination that is only Received, because the move
+// may have been reverted, which makes the source the owner again.
 var ranks = map[ShardState]int{Owned: 3, Sealed: 2, Received: 1}
 
 // Complete reports whether the replica has a copy from which the subgroup can continue.
 func (h Holding) Complete() bool { return ranks[h.State] > 0 }
 
-// Compare orders two complete copies of a subgroup. The result is positive if h is the later one.
+// Compare orders two complete copies of a subgroup. The result is positive if h is the later copy.
 func (h Holding) Compare(other Holding) int {
 	return cmp.Or(cmp.Compare(h.Move, other.Move), cmp.Compare(ranks[h.State], ranks[other.State]))
 }
@@ -173,7 +176,8 @@ func skip(w index.Writer, kind errs.Kind, body []byte) (errs.Kind, []byte) {
 }
 
 // Skipped reports whether the logged operation with a retained timestamp was a repetition, or was
-// rejected because of a move or a fence. x is the index of a replica that has applied it.
+// rejected because of a move or a fence (GR6). x is the index of a replica that has applied the
+// operation.
 func Skipped(x *index.Index, at hlc.Timestamp) bool { return SkippedIn(x, at-1, at) }
 
 // SkippedIn reports whether Skipped holds for any timestamp in (after, upTo].
@@ -242,7 +246,7 @@ func (s *laneState) advance(e *Envelope) {
 	s.incarnation, s.counter = e.Incarnation, e.Counter
 }
 
-// add records the result of e, and forgets those that its origin has received.
+// add records the result of e, and forgets the results that the router has received.
 func (s *laneState) add(e *Envelope, o Outcome) {
 	s.advance(e)
 	for len(s.results) > 0 && (s.results[0].counter < e.Oldest || len(s.results) >= MaxInFlight) {
