@@ -50,7 +50,9 @@ func (o Acquire) apply(c *change) (errs.Kind, []byte) {
 	if a.now < h.bannedUntil || len(h.Recalls) > 0 {
 		return errs.Busy, nil
 	}
-	if o.Begin { // a crash may have undone the Return of the last one
+	// The holder believes that it has no delegation. But a crash may have undone the Return of its
+	// previous delegation, so end whatever is recorded.
+	if o.Begin {
 		a.endDelegation(node, true)
 	} else if a.delegates.Has(node) {
 		a.delegation = GetDelegation(c.r, node)
@@ -128,8 +130,13 @@ func (a *acquisition) isUnused(dir ids.Ino, ask bool) bool {
 	return unused
 }
 
-// inspectTree looks at a directory and those above it. An intent on ExclusiveBelow bars a lease, also that of the same
-// mount. So does a quota that is still being propagated, because that changes inodes without a recall.
+// inspectTree reports whether a directory is inside Acquire.Root, and whether the directory or an
+// ancestor bars an exclusive lease. Two things bar the lease:
+//
+//   - An intent on ExclusiveBelow, even an intent of the acquiring mount. For example, a snapshot
+//     is waiting for all queues in the tree to drain, and new leases would keep it waiting.
+//   - A quota that is still being propagated. Inherit changes inodes without a recall, so the
+//     holder would preview its steps on outdated inodes.
 func (a *acquisition) inspectTree(dir ids.Ino, depth int) treeState {
 	tree, known := a.trees[dir]
 	if known {
@@ -180,8 +187,13 @@ func (l *leaseTable) recallDelegations(claim Claim, self ids.NodeID) (blockers [
 	return blockers
 }
 
-// narrowDelegation ends all leases of a holder but some exclusive ones. It does so only once, and answers
-// no recall, or a hostile holder could delay others at each of its directories without being banned.
+// narrowDelegation records that a draining holder is alive, and ends all of its leases except the
+// exclusive leases on keep. Other mounts then wait only for the directories that the stalled queue
+// uses.
+//
+// A delegation is narrowed only once, and narrowing answers no recall. Otherwise a hostile holder
+// could give up one directory at a time, just before each revocation, and so delay other mounts at
+// every directory without being banned.
 func (l *leaseTable) narrowDelegation(node ids.NodeID, keep []ids.Ino) {
 	i := l.delegates.find(node)
 	if i < 0 {
@@ -209,7 +221,9 @@ func (l *leaseTable) narrowDelegation(node ids.NodeID, keep []ids.Ino) {
 	h.bannedUntil = max(h.bannedUntil, l.now+hlc.Timestamp(LeaseTerm)) // that was too costly to repeat at once
 }
 
-// revokeDelegation ends the exclusive leases of a holder, and leaves it its numbers.
+// revokeDelegation ends the exclusive leases of a holder. The reserved inode numbers stay on
+// record, because the holder may not know of the revocation yet, and may still store contents under
+// those numbers. endDelegation later has such contents deleted.
 func (l *leaseTable) revokeDelegation(node ids.NodeID) {
 	if !l.delegates.Has(node) {
 		return
@@ -224,8 +238,11 @@ func (l *leaseTable) revokeDelegation(node ids.NodeID) {
 	l.c.put(delegationKey(node), d.encode())
 }
 
-// endDelegation ends the exclusive leases and the reservations of a holder. drained means that it says that its queue is
-// empty, which is believed of a node.
+// endDelegation ends the exclusive leases and the reservations of a holder. drained means that the
+// holder claims to have an empty queue, and thus no contents without an inode.
+//
+// Only a node is believed. A hostile client could store contents under its reserved numbers and
+// never create the files, and nothing would ever delete those contents.
 func (l *leaseTable) endDelegation(node ids.NodeID, drained bool) {
 	if !drained || node.IsClient() {
 		l.c.orphanRanges(GetDelegation(l.c.r, node).Ranges, ^ids.Ino(0))
@@ -234,8 +251,9 @@ func (l *leaseTable) endDelegation(node ids.NodeID, drained bool) {
 	l.c.delete(delegationKey(node))
 }
 
-// orphanRanges leaves the ranges below a number to the reaper, because their holder may have stored the contents of files
-// that never got an inode.
+// orphanRanges hands to the reaper the ranges that end before the number below. A holder stores the
+// contents of a new file before it sends the Create. If the Create never arrives, only the orphan
+// record of the range leads to those contents.
 func (c *change) orphanRanges(ranges Ranges, below ids.Ino) {
 	for _, r := range ranges {
 		if r.End < below {

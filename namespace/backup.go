@@ -41,8 +41,9 @@ func PutSnapshot(w index.Writer, s retain.SnapshotInfo) {
 	c.commit(w)
 }
 
-// IsMountKey reports whether the mount of a backup keeps a row for itself, and ignores the cluster's. Those are the rows
-// of PutSnapshot, and all that a read-only mount changes: locks, leases, pins and orphans.
+// IsMountKey reports whether a key belongs to a table that the mount of a backup writes itself,
+// instead of loading the cluster's rows. These tables have the rows of PutSnapshot, and everything
+// that even a read-only mount changes: locks, leases, pins and orphans.
 func IsMountKey(key []byte) bool {
 	tables := []byte{table.Snapshot, table.Hold, table.Pin, table.Orphan}
 	return len(key) > 0 && (table.Unversioned(key) || bytes.Contains(tables, key[:1]))

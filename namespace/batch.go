@@ -23,17 +23,21 @@ const (
 	MaxSteps = 256
 	// maxStep bounds the length of a step's operation, and what it adds to a Meter.
 	maxStep = 1024
-	// maxCallLead is by how much the time of a call may follow that of its batch. A ctime far in the future would
-	// hide the later writes to a file.
+	// maxCallLead limits how far Step.Called may be ahead of the batch's timestamp. stat(2) shows
+	// the later of the inode's ctime and the contents' ctime. If a holder could set the former far
+	// into the future, later writes would not change the ctime that programs see.
 	maxCallLead = time.Second
 )
 
-// Batch applies the operations that a holder has queued under its exclusive leases: all at one timestamp, or none.
-// Result: see DecodeStop. Errors: Stale if the leases were revoked or an earlier batch is missing, and otherwise that of
-// a step, which Preview would have refused too.
+// Batch applies the operations that a holder has queued under its exclusive leases. All steps take
+// effect at one timestamp, or none does.
+//
+// Result: see DecodeStop. Errors: Stale if the leases were revoked, or if an earlier batch is
+// missing, on whose changes these steps may depend. OverQuota if the holder has ignored a request
+// to stop. Otherwise the error of the first step that fails.
 type Batch struct {
 	Holder Holder
-	Number uint64 // of earlier batches in the delegation
+	Number uint64 // how many batches of the delegation precede this batch
 	Steps  []Step // at most MaxSteps
 }
 
@@ -64,22 +68,28 @@ type Preview struct {
 	Kind    errs.Kind
 	Result  []byte
 	Rows    []Row     // in order, without the counters of the filesystem and of quotas
-	Dirs    []ids.Ino // that need an exclusive lease, or nil if the operation cannot be a step
-	Targets []ids.Ino // the existing inodes that it changes, other than by adding or removing their entries
-	// MovesDir means that it renames or removes a directory.
+	Dirs    []ids.Ino // the directories that need an exclusive lease; nil if the operation cannot be a step
+	Targets []ids.Ino // the existing inodes that the step changes, other than in their entries
+	// MovesDir means that the step renames or removes a directory.
 	MovesDir bool
 }
 
-// PreviewStep runs a step on a holder's copy of the state, and changes nothing. If the holder has the exclusive
-// leases on Dirs, under quota, the step has the same outcome in a Batch (T17). Otherwise r need not be one consistent
-// state, and only Dirs is valid. The caller must check r.Err.
+// PreviewStep runs a step on a holder's copy of the state, and changes nothing. quota is the
+// Delegation.Quota of the holder. The caller must check r.Err.
+//
+// If the holder has the exclusive leases on Preview.Dirs, no other mount can change what the step
+// has read, so the step has the same outcome in a Batch (T17). Without those leases, r may mix
+// cached rows of different states. Only Dirs is then valid, and tells the holder which leases to
+// acquire.
 func PreviewStep(r index.Reader, s Step, quota ids.Quota) (p Preview) {
 	c := newChange(&steadyReader{Reader: r}, s.Called)
 	op := c.loadStep(s, &p)
 	if op == nil {
 		return Preview{}
 	}
-	// Other mounts change these counters, so reading them would take a round trip. The delegation has room under both.
+	// Use empty stand-ins for the inode counters and the quota. Other mounts change the real
+	// records, so reading them would take a round trip. Neither can refuse the step: the delegation
+	// has reserved inode numbers, and the quota keeps room for the queue.
 	c.count, c.accounts = &counters{}, []*account{{id: quota}}
 	for _, n := range c.inodes {
 		if !n.IsDir() && n.Quota != quota && c.account(n.Quota) != nil {
@@ -99,8 +109,9 @@ func PreviewStep(r index.Reader, s Step, quota ids.Quota) (p Preview) {
 // RemovalKey returns the key that PreviewStep reads to remove a directory, apart from inodes and entries.
 func RemovalKey(dir ids.Ino) []byte { return retain.SummaryKey(dir) }
 
-// A steadyReader gives the same answer whenever it is asked for a directory entry. An operation relies on finding the
-// inode of an entry, and loadStep has checked that only for the first answer.
+// A steadyReader repeats its first answer for each directory entry. A preview reads an entry twice:
+// loadStep checks that the entry's inode exists, and the operation then relies on that. If another
+// mount replaced the entry in between, the operation might find no inode, and panic (T2).
 type steadyReader struct {
 	index.Reader
 	entries []Row
@@ -161,8 +172,13 @@ func (c *change) loadStep(s Step, p *Preview) (op Op) {
 		}
 	}
 	for _, ino := range f.Attrs {
-		// The lease on the Home of a file does not show that a confined client still reaches it. That on the
-		// directory with its name does, and the inode says which that is unless it has had several.
+		// A step that names a file by number also needs the lease on the directory that has the
+		// file's name. Suppose that a file was created inside a confined client's root, and then
+		// moved out. The file keeps its Home, so with the lease on Home alone, the client could
+		// still chmod the file.
+		//
+		// Inode.Parent is the directory into which the file was moved. After a Link, the inode no
+		// longer tells where its names are, so such a file's changes are not queued.
 		n := c.inode(ino)
 		if n == nil || n.Nlink == 0 || n.Relinked {
 			return nil
@@ -189,7 +205,8 @@ func (c *change) inheritsLongACL(dir *loadedInode) bool {
 	return dir.XattrBytes > 0 && len(get(c.r, XattrKey(dir.ino, aclDefault))) > maxStep/4
 }
 
-// A batchRun is a Batch that is being applied. It is the state that the steps so far have made. Steps do not scan.
+// A batchRun is a Batch that is being applied. As an index.Reader, it shows each step the writes of
+// the earlier steps. Only Get does so, and a step must therefore not scan.
 type batchRun struct {
 	index.Reader
 	holder     ids.NodeID
@@ -229,6 +246,9 @@ func (o Batch) apply(c *change) (errs.Kind, []byte) {
 		}
 	}
 	near := newChange(b, c.now).lacksRoom(d.Quota, GetDelegates(c.r), 0)
+	// Near a limit, the batch still succeeds, because its calls have already returned. The result
+	// tells the holder to stop. An honest holder has at most MaxQueued steps under way, so only
+	// steps beyond that number are refused.
 	if b.refused || d.overdraft > 0 || len(d.dirs) > MaxExclusive || near {
 		d.overdraft += uint64(len(o.Steps))
 	}
@@ -316,8 +336,8 @@ func StepsOf(encoded []byte) []Step {
 	return batch.Steps
 }
 
-// DecodeStop parses the result of Batch: whether the holder must stop queueing and return its delegation, because a
-// limit is near. The steps that it has queued already are still accepted.
+// DecodeStop parses the result of Batch. It returns true if a limit is near, so that the holder
+// must stop queueing and return its delegation. Steps that are already queued are still accepted.
 func DecodeStop(b []byte) (bool, error) {
 	d := decoder{codec.NewDecoder(b)}
 	stop := d.Bool()

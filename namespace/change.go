@@ -18,12 +18,12 @@ type change struct {
 	r      index.Reader
 	now    int64
 	author ids.Author
-	trees  []ids.Ino // in which the operation tolerates no exclusive lease
+	trees  []ids.Ino // the operation must wait for the exclusive leases in these trees
 
 	// These are set for a Step.
 	called  int64   // Step.Called
 	number  ids.Ino // Step.Ino
-	refused bool    // a history budget would have refused it
+	refused bool    // a history budget would have refused the operation, were it not a step
 
 	inodes   []*loadedInode
 	accounts []*account
@@ -238,9 +238,13 @@ func LastInode(r index.Reader) ids.Ino { return loadCounters(r).next - 1 }
 // filesystems within 32 bits, which some programs need.
 const minForgottenInodes = 1 << 28
 
-// SkipForgottenInodes advances the inode numbers of a namespace that has lost its latest changes, past
-// those that it may have given out since. It assumes that those are fewer than minForgottenInodes, or
-// than all before. skipped is LastInode after an earlier call that may be among the lost changes, or 0.
+// SkipForgottenInodes advances the next inode number of a namespace that has lost its latest
+// changes. The lost changes may have created files whose contents the data shards still have. A new
+// file that reused such a number would show the lost file's bytes.
+//
+// The function assumes that the lost changes used fewer numbers than minForgottenInodes, or fewer
+// than all earlier changes did. The lost changes may include an earlier call of this function.
+// skipped is then the LastInode after that call, and otherwise 0.
 func SkipForgottenInodes(w index.Writer, skipped ids.Ino) {
 	if n := loadCounters(w); n.inodes > 0 {
 		n.next = max(n.next, skipped+1)

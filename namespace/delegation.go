@@ -13,31 +13,36 @@ import (
 )
 
 const (
-	// MaxExclusive is the number of exclusive leases from which a delegation gets no further one.
+	// MaxExclusive is the number of exclusive leases at which Acquire stops adding to a delegation.
 	MaxExclusive = 1024
 	// MaxQueued limits the steps of a holder whose batches have no result yet. A quota must have room for that many.
 	MaxQueued = 1024
 	// MaxReserved limits the inode numbers that one Acquire reserves.
 	MaxReserved = 2048
 
-	// SilencePatience is how long a stalled group excuses a holder that gives no sign of life. It exceeds a view change.
+	// SilencePatience is how long a waiter puts off a revocation during a stall, if the holder
+	// gives no sign of life. It exceeds the time in which a group replaces a failed member.
 	SilencePatience = 5 * time.Second
-	// FailoverPatience is how long a stall goes on to excuse a holder that is draining. The holder may have sent its
-	// queue to the node that has failed, and notice that later than the group does.
+	// FailoverPatience is how long after a stall a waiter still spares a draining holder. The
+	// holder may have sent its queue to the node that failed, and may notice the failure later than
+	// the group does. A revocation would lose that queue.
 	FailoverPatience = 2 * time.Second
 
 	// StallTime is the wait from which a group counts as stalled.
 	StallTime = 300 * time.Millisecond
-	// MaxStall is how long a group that stalls without being down excuses a holder. It exceeds the time after which
-	// a group drops a node with a hung disk. Without it, a hostile holder could hide behind disks that are always slow.
+	// MaxStall is how long a waiter spares a draining holder while a group stalls without being
+	// down. It exceeds the time after which a group drops a node with a hung disk, so a queue
+	// survives that fault. Without the limit, a hostile holder could block others for ever on a
+	// cluster whose disks are always slow.
 	MaxStall = 25 * time.Second
 
 	maxRanges = 3   // of one delegation: one that its queue has used up, one in use and one in advance
 	maxDepth  = 128 // of a directory that Acquire grants
 )
 
-// A Range is a reservation of the inode numbers in [First, End), of which those from Next on are unused. End is given to
-// nobody, so that it can stand for the range; see Orphan.Reserved.
+// A Range reserves the inode numbers in [First, End). The numbers from Next on are unused. No inode
+// ever gets the number End, so End can be the key of an orphan record for the whole range; see
+// Orphan.Reserved.
 type Range struct{ First, Next, End ids.Ino }
 
 func (r Range) append(b []byte) []byte {
@@ -77,7 +82,7 @@ type Delegation struct {
 	Ranges Ranges    // unused numbers. They outlast a revocation, since contents may still arrive for them.
 
 	dirs      []ids.Ino // empty after a revocation
-	batches   uint64    // that have been applied
+	batches   uint64    // number of batches applied
 	overdraft uint64    // steps since the holder was first told to stop
 }
 
@@ -113,7 +118,8 @@ func (d *Delegation) encode() []byte {
 	return codec.AppendList(b, d.dirs)
 }
 
-// Delegates lists the mounts that have exclusive leases. Mostly there is none, and this one record tells a reader so.
+// Delegates lists the mounts that have exclusive leases. The list is usually empty, and a reader
+// then need not look up the ExclusiveHolder of each directory.
 type Delegates struct {
 	Ended hlc.Timestamp // when an exclusive lease last ended
 	all   []delegate
@@ -122,7 +128,7 @@ type Delegates struct {
 type delegate struct {
 	node  ids.NodeID
 	quota ids.Quota
-	heard hlc.Timestamp
+	heard hlc.Timestamp // when the holder last sent Return.Draining, or 0
 }
 
 var delegatesKey = exclusiveKey(0)
@@ -224,15 +230,17 @@ func exclusiveBelow(r index.Reader, d delegate, top ids.Ino) ids.Ino {
 	return 0
 }
 
-// isNear reports whether the queues of some holders might not fit into a quota. It is false for a nil account.
+// isNear reports whether the quota might lack room if the given number of holders each sent a full
+// queue. Steps have already returned to their callers, so the room must be there in advance. isNear
+// is false for a nil account.
 func (a *account) isNear(holders uint64, now int64) bool {
 	steps := holders * MaxQueued
 	return a != nil && (a.Files > 0 && a.Used+steps > a.Files ||
 		a.Admit(Demand{metadata: steps * maxStep, logged: steps * maxStep}, hlc.Timestamp(now)) != nil)
 }
 
-// lacksRoom reports whether isNear holds for a quota or for one around it, given the delegations under each and
-// some more.
+// lacksRoom reports whether isNear holds for a quota or for any quota around it. Each quota needs
+// room for the queues of the delegations inside it, plus the number of queues given by more.
 func (c *change) lacksRoom(id ids.Quota, delegates Delegates, more uint64) bool {
 	for a := c.account(id); a != nil; a = a.outer {
 		if a.isNear(delegates.within(c.r, a)+more, c.now) {
@@ -242,8 +250,14 @@ func (c *change) lacksRoom(id ids.Quota, delegates Delegates, more uint64) bool 
 	return false
 }
 
-// delegated returns the claims for the exclusive leases that must end before the operation has an outcome (T16). That
-// includes a failure: a name that seems to exist may have been removed in the holder's queue.
+// delegated returns the claims for the exclusive leases that must end before the operation has an
+// outcome (T16).
+//
+// Even a failure must wait. Suppose that the holder has queued the removal of a name, and another
+// mount then calls mkdir with that name. The namespace still has the entry, but EEXIST would be
+// wrong, because the removal has returned.
+//
+// An operation also waits if it leaves a quota too little room for the holders' queues.
 func (c *change) delegated(op []byte) (conflicts []Claim) {
 	delegates := GetDelegates(c.r)
 	if len(delegates.all) == 0 {

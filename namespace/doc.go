@@ -8,6 +8,26 @@
 // history exists. Decode and Apply accept their operations too, and pass them on by opcode. Neither
 // package changes an inode. The invariants below cover all three packages.
 //
+// # Terms
+//
+//   - A mount is the filesystem as one node or one client serves it. A client has no replicas, and
+//     sends its operations through a node, its gateway. An incarnation is one start of a node or a
+//     client.
+//   - A confined client may use only the tree below one directory, its root. The guard, which runs
+//     in the gateway, enforces that. A client may be hostile, so many rules here limit how long a
+//     mount can delay other mounts.
+//   - The data shards are separate state machines that store the contents of files. They cannot
+//     read the namespace.
+//   - A group is a set of replicas with one log. A group stalls while it waits for a slow or failed
+//     member.
+//   - A holder is a mount with leases or rights. A recall asks the holder to return them. A
+//     revocation takes them from a holder that does not answer. A ban denies the holder new ones
+//     for LeaseBan.
+//   - A step is an operation that a holder has queued. Its system call has already returned, so
+//     refusing a step loses a change that the application believes is done. To drain is to send the
+//     queued changes and await their results.
+//   - The reaper is the background task that deletes orphans and their contents.
+//
 // # Encoding
 //
 // The first byte of a key selects the table. Inode numbers in keys are 8 bytes, big-endian, so a
@@ -80,6 +100,13 @@
 //
 // A snapshot, a change of a quota and a move of a directory concern a whole tree, so they wait until no mount has an
 // exclusive lease in it. So does any change near the limits of a quota, which keeps room for the holders' queues.
+//
+// # Rights
+//
+// Leases cover directories. Rights cover the contents of files: they say whether a mount may cache
+// a file, or return from a write before the write is ordered. For example, mount A buffers writes
+// to a file, and mount B wants to read the file. B's Share recalls A's right to buffer, and B waits
+// for the answer. Otherwise B would miss writes that have returned on A.
 //
 // # Quotas
 //

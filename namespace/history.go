@@ -24,7 +24,8 @@ func ProducerOf(r index.Reader, quota ids.Quota, uid uint32) retain.Producer {
 	return retain.Producer{UID: uid}
 }
 
-// Refused reports whether the producer of an inode is refused.
+// Refused reports whether a history budget has stopped the quota or user that an inode is charged
+// to from adding data; see retain.Refuse.
 func Refused(r index.Reader, n *Inode) bool {
 	return retain.GetProducer(r, ProducerOf(r, n.Quota, n.UID)).Refused
 }
@@ -77,8 +78,12 @@ func NextHorizon(x *index.Index, ino ids.Ino, before hlc.Timestamp) retain.Horiz
 	return h
 }
 
-// ListedSnapshots returns the entries of dir/@snapshots in a mount of the directory root, by name. The root
-// of a mount also lists the snapshots of the whole filesystem that contain it, unless its own hide them.
+// ListedSnapshots returns the entries of dir/@snapshots in a mount of the directory root, sorted by
+// name.
+//
+// A mount of a subdirectory cannot reach /@snapshots. So root also lists the snapshots of the whole
+// filesystem that were taken since root was created. If two snapshots have the same name, root's
+// own snapshot wins.
 func ListedSnapshots(r index.Reader, root, dir ids.Ino) []retain.SnapshotInfo {
 	all := retain.Snapshots(r, dir)
 	if dir != root || root == ids.RootIno {

@@ -49,8 +49,8 @@ func (t Type) Mode() uint32 { return uint32(t) << typeShift }
 
 // Inode holds the metadata of a file of any type. Times are nanoseconds since the Unix epoch.
 //
-// Package objects owns the size, atime and mtime of a regular file. The times stored here apply
-// until objects sets its own, and the effective ctime is the later of the two.
+// Package contents owns the size, atime and mtime of a regular file. The times stored here apply
+// until package contents sets its own, and the effective ctime is the later of the two.
 type Inode struct {
 	Mode                       uint32
 	UID, GID                   uint32
@@ -71,14 +71,16 @@ type Inode struct {
 	Target  string     // target of a Symlink
 	Author  ids.Author // of the operation that last set Ctime
 
-	Relinked bool // Link has given it a name, so neither Parent nor Home need have one
-	// Ctime and Btime are the timestamps of operations, by which history finds its way. If those were queued, these are
-	// the times of the calls, and otherwise 0.
+	Relinked bool // Link has added a name, so the names may be in neither Parent nor Home
+	// CtimeCalled and BtimeCalled are the times of the system calls, if the operations that set
+	// Ctime and Btime were queued, and otherwise 0. Ctime and Btime must remain the timestamps of
+	// the operations, because history uses them to find versions.
 	CtimeCalled, BtimeCalled int64
 }
 
-// ChangeTime returns the ctime for stat(2). A mount shows it before a queued operation has a timestamp, and programs such
-// as git and tar would take a later correction for a change of the file.
+// ChangeTime returns the ctime for stat(2). For a queued operation, that is the time of the call.
+// The mount has to show a ctime before the operation gets its timestamp. If the ctime changed once
+// the batch was applied, programs such as git and tar would conclude that the file had changed.
 func (n *Inode) ChangeTime() int64 { return cmp.Or(n.CtimeCalled, n.Ctime) }
 
 // BirthTime is like ChangeTime for the btime.

@@ -17,17 +17,22 @@ const (
 	// LeaseTerm is how long a mount may use its leases after the start of a linearizable read that showed no
 	// recall in its Holding.
 	LeaseTerm = time.Second
-	// RevokeAfter is how long a mount must have known of a recall before it revokes the lease. It exceeds
-	// LeaseTerm because the two clocks may run at different rates.
+	// RevokeAfter is how long a waiter must have known of a recall before it revokes the lease. Any
+	// read by which the holder renewed its leases began before the recall. So after LeaseTerm, even
+	// a holder that is cut off has stopped using its caches. The extra fifth allows for clocks that
+	// run at different rates.
 	RevokeAfter = LeaseTerm * 6 / 5
 	// LeaseBan is how long a mount gets no lease after it has answered a recall late, or not at all.
 	LeaseBan = time.Minute
 	// lateAnswer is the time from which an answer counts as late.
 	lateAnswer = LeaseTerm / 2
-	// promptAnswer is the time that any answer may take. What answers take beyond it adds up to a late one, or a
-	// holder of many leases could delay a writer at each. A holder is forgiven 1/forgiveness of the time that passes.
+	// promptAnswer is the time that any answer to a recall may take. The time beyond it accumulates
+	// as a debt, and enough debt counts as a late answer. Otherwise a holder of a thousand leases
+	// could answer each recall just before lateAnswer, and delay a writer for minutes. The debt
+	// shrinks by 1/forgiveness of the time that passes.
 	promptAnswer, forgiveness = 50 * time.Millisecond, 20
-	// abandonedAfter is how long a mount may leave Holding.Asked unanswered before its intents on names yield to leases.
+	// abandonedAfter is how long a mount may leave Holding.Asked unanswered before its intents
+	// yield to other mounts' leases; see contest.
 	abandonedAfter = 10 * time.Second
 
 	// MaxClaims limits the directories of one operation, and so the time for which it occupies the replicas.
@@ -68,8 +73,9 @@ const (
 type Claim struct {
 	Dir   ids.Ino
 	Parts Parts
-	// For is 0, or the inode for whose sake the claim is made. It shows the guard of a confined client that the
-	// claim is justified, since the Home of a file may be deleted or out of the client's reach.
+	// For is the inode for whose sake the claim is made, or 0. A confined client may have a file
+	// whose Home is deleted or outside of the client's root. The guard would refuse a claim on that
+	// directory, unless For names the file that justifies the claim.
 	For ids.Ino
 }
 
@@ -212,8 +218,9 @@ func (c *change) leased() (conflicts []Claim) {
 	return conflicts
 }
 
-// ClaimsOf returns the intents under which no lease refuses op, as long as its names refer to the inodes that
-// they do in r. Unlike Try, it does not need r to be one consistent state.
+// ClaimsOf returns the intents that a mount needs so that op does not fail with errs.Leased. The
+// result holds as long as the names in op refer to the same inodes as in r. Unlike Try, ClaimsOf
+// accepts an r that mixes rows of different states.
 func ClaimsOf(r index.Reader, op Op) (claims []Claim) {
 	f := op.Footprint()
 	changed := slices.Clone(f.Attrs)

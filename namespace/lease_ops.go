@@ -39,8 +39,10 @@ type Intend struct {
 type Blocker struct {
 	Node ids.NodeID
 	At   hlc.Timestamp // Recall.At
-	// Overdue revokes all leases of the node, if it has still not answered. The waiter may set it RevokeAfter
-	// after it has learned of the recall. Timestamps cannot decide that, because clocks may jump.
+	// Overdue revokes all leases of Node, if the recall is still unanswered. The waiter may set
+	// Overdue once it has known of the recall for RevokeAfter. The namespace cannot measure that
+	// time by its timestamps: if a clock jumped ahead, it would revoke a lease that the holder is
+	// still using.
 	Overdue bool
 }
 
@@ -52,11 +54,16 @@ const maxBlockers = 1024
 type Return struct {
 	Holder          Holder
 	Leases, Intents []Claim // at most MaxClaims each
-	AllLeases       bool    // counts only in a late answer, because finding them all is costly
-	Delegation      bool    // all exclusive leases; the holder's queue must be empty
-	Answers         bool    // it answers Holding.Asked
-	// Draining lists the directories of a queue that is waiting for a group. It shows that the holder is alive (see
-	// Delegates.IsDraining), and returns all its other leases.
+	// AllLeases says that the holder has stopped using all of its leases, as a late answer
+	// requires. If the answer is not late, the namespace removes only the listed leases. Finding
+	// all leases takes a scan, and only the ban after a late answer keeps a holder from repeating
+	// that scan at will.
+	AllLeases  bool
+	Delegation bool // returns all exclusive leases; the holder's queue must be empty
+	Answers    bool // this operation answers Holding.Asked
+	// Draining lists the directories of a queue that is waiting for a stalled group. The holder
+	// thereby shows that it is alive (see Delegates.IsDraining), and returns its other leases; see
+	// narrowDelegation.
 	Draining []ids.Ino
 }
 

@@ -32,8 +32,9 @@ func (l *leaseTable) holding(node ids.NodeID) *Holding {
 	return l.holdings[node]
 }
 
-// enter returns the Holding of the operation's holder, or nil if a later incarnation has replaced that. It ends
-// the leases and intents of an earlier one.
+// enter returns the Holding of the operation's holder. It returns nil for a delayed operation of a
+// mount that has since restarted. The first operation of a new incarnation ends the leases and
+// intents of the previous incarnation.
 func (l *leaseTable) enter(who Holder) *Holding {
 	h := l.holding(who.Node)
 	switch {
@@ -46,7 +47,9 @@ func (l *leaseTable) enter(who Holder) *Holding {
 	return h
 }
 
-// end removes all that a holder has. That answers its recalls, which must not spare it a ban.
+// end removes all leases, intents and reservations of a holder. Unanswered recalls are charged as
+// if answered now. Otherwise a slow holder could avoid every ban by starting a new incarnation
+// instead of answering.
 func (l *leaseTable) end(node ids.NodeID) {
 	h := l.holding(node)
 	if len(h.Recalls) > 0 && l.chargeAnswer(h, h.Recalls[0].At) {
@@ -109,7 +112,13 @@ func (l *leaseTable) takeShared(node ids.NodeID, intents Parts) {
 	})
 }
 
-// contest returns the intent of a tenure that stands in the way of a lease, and may ask its holder for it.
+// contest returns the parts on which the mount of t still has an intent, when another mount wants a
+// lease. If ask is set, contest asks the former mount to return the intents that it does not use.
+//
+// A dead mount would keep leases away, so its intents lapse after abandonedAfter. That is safe for
+// names and attributes: if the mount is alive after all, its changes fail with errs.Leased. An
+// intent on Contents must stay. The data shards cannot see leases, and would accept a write that
+// makes the new holder's cache stale.
 func (l *leaseTable) contest(t tenure, dir ids.Ino, ask bool) Parts {
 	writer := l.holding(t.node)
 	if writer.Asked != 0 && l.now-writer.Asked > hlc.Timestamp(abandonedAfter) {
@@ -140,7 +149,9 @@ func (l *leaseTable) ban(h *Holding) { h.bannedUntil = l.now + hlc.Timestamp(Lea
 // isLate reports whether a request to a holder is so old that an answer is late.
 func (l *leaseTable) isLate(asked hlc.Timestamp) bool { return l.now-asked > hlc.Timestamp(lateAnswer) }
 
-// chargeAnswer accounts for the time that a holder has taken to answer a recall, and reports whether it is late.
+// chargeAnswer adds the delay of an answer to the holder's debt, and reports whether the debt
+// amounts to a late answer; see promptAnswer. The debt is stored as the time at which it will have
+// shrunk to zero.
 func (l *leaseTable) chargeAnswer(h *Holding, recalled hlc.Timestamp) (late bool) {
 	excess := min(l.now-recalled, hlc.Timestamp(RevokeAfter)) - hlc.Timestamp(promptAnswer)
 	if excess <= 0 {

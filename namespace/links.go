@@ -11,9 +11,9 @@ import (
 	"dfs/namespace/internal/table"
 )
 
-// linkRow returns the record that tells ino of its entry in dir. A file may have several names in
-// one directory, so the name is part of the key. A directory has only one, which is the value: Get
-// can then find it, and unlike Scan that is cached, also on clients.
+// linkRow returns the link record for ino's entry in dir. A file may have several names in one
+// directory, so its name is part of the key. A directory has only one name, which is stored as the
+// value. DirName can then use Get, whose results clients cache, instead of Scan.
 func linkRow(ino ids.Ino, t Type, dir ids.Ino, name string) (key, value []byte) {
 	if t == Directory {
 		return LinkKey(ino, dir, ""), []byte(name)

@@ -22,8 +22,9 @@ const (
 	historyFactor = 4        // default history budget, as a multiple of Limits.Bytes
 	minHistory    = 32 << 20 // lower bound of the default history budget
 
-	// The log retains operations for about logPeriod even if their history is thinned. The bytes by
-	// which operations exceed freeOpBytes are therefore limited to one history budget per
+	// The log retains operations for about logPeriod even if their history is thinned. A user who
+	// overwrites a large xattr in a loop could thus fill the disks while staying within the quota.
+	// So the bytes by which operations exceed freeOpBytes are limited to one history budget per
 	// logPeriod.
 	freeOpBytes = 128
 	logPeriod   = 7 * 24 * time.Hour
@@ -200,7 +201,8 @@ func (q *Quota) Admit(d Demand, now hlc.Timestamp) error {
 }
 
 // Bulky reports whether an encoded operation carries a long extended attribute or symlink target.
-// The log stores failed operations too, so callers submit a bulky one only if Try accepts it.
+// Callers submit a bulky operation only if Try accepts it. The log stores failed operations too,
+// and no quota is charged for them, so a loop of failing calls could otherwise fill the disks.
 func Bulky(op []byte) bool {
 	return len(op) > freeOpBytes && opcode.Of(op) == opcode.SetXattr ||
 		len(op) > 2*MaxName && opcode.Of(op) == opcode.Create

@@ -115,7 +115,9 @@ func (a *account) nestIn(outer *account) {
 	if outer == a.outer || outer == a {
 		return
 	}
-	// Renames can turn two quotas inside out before Inherit has followed the first of them.
+	// Renames can reverse the nesting of two quotas before Inherit has recorded the first rename.
+	// The records then still say that outer is inside a. Move that branch out of a first, or the
+	// Outer fields would form a cycle.
 	for b := outer; b != nil; b = b.outer {
 		if b.outer == a {
 			b.nestIn(a.outer)
@@ -141,8 +143,9 @@ func (a *account) nestIn(outer *account) {
 
 // inside returns the quotas that match, among those whose Outer was a before the operation.
 func (c *change) inside(a *account, match func(*Quota) bool) (found []ids.Quota) {
-	// A step must not scan. It never gets here but in a preview, because no delegation has both the
-	// directory of a quota and its parent.
+	// A step must not scan; see batchRun. Only the preview of a step gets here. Removing a quota's
+	// directory needs the leases on the directory and on its parent, and all directories of a
+	// delegation have the same quota.
 	if a.Inner == 0 || c.called != 0 {
 		return nil
 	}
@@ -155,7 +158,7 @@ func (c *change) inside(a *account, match func(*Quota) bool) (found []ids.Quota)
 	return found
 }
 
-// dissolve ends a quota. The quotas inside it go to the one around it.
+// dissolve turns a quota into a Remnant. Its inner quotas move to its outer quota.
 func (c *change) dissolve(a *account) {
 	for _, id := range c.inside(a, func(*Quota) bool { return true }) {
 		c.account(id)
@@ -169,8 +172,9 @@ func (c *change) dissolve(a *account) {
 	a.changed = true
 }
 
-// dropUnusedRemnants deletes the remnants that the operation has loaded, if they make nothing count any more.
-// While the outer quota is Pending, the data shards may still charge bytes to a remnant without inodes.
+// dropUnusedRemnants deletes each loaded remnant that has no outer quota, or no inodes left. A
+// remnant without inodes stays while its outer quota is Pending. The data shards may still charge
+// bytes to the remnant, and without the record those bytes would not count for the outer quota.
 func (c *change) dropUnusedRemnants() {
 	for _, a := range c.accounts {
 		if a.Remnant && (a.outer == nil || a.Metadata == 0 && !a.outer.Pending) {

@@ -167,7 +167,7 @@ type RemoveXattr struct {
 
 // Touch records reads by updating atimes and nothing else. It skips inodes that were deleted or
 // whose atime was set after the read. For a regular file, this atime applies only until package
-// objects stores its own. Result: none.
+// contents stores its own. Result: none.
 type Touch struct{ Inodes []Access }
 
 // Access describes a read of an inode.

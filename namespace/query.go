@@ -135,8 +135,9 @@ type Orphan struct {
 	Gone bool
 	// Dir is the directory of the last link or of the Tmpfile.
 	Dir ids.Ino
-	// Reserved is not 0 if the record stands for a Range that has ended: that many numbers before its own. The contents
-	// of those without a file must be dropped, and Dropped must follow.
+	// Reserved is nonzero if the record stands for a Range that has ended, and not for an inode.
+	// The range consists of the Reserved numbers just below the record's own number. The reaper
+	// must drop the contents of the Unused numbers, and then submit Dropped.
 	Reserved uint32
 }
 

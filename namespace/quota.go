@@ -32,8 +32,9 @@ type Quota struct {
 	Outer ids.Quota // the nearest quota around this one, or 0
 	Inner uint64    // number of quotas that have this one as their Outer
 
-	// Remnant means that the quota was removed while it was inside another, and that inodes may still be
-	// charged to it. Until none is, the record makes them count for Outer. It has no Dir and no Limits.
+	// Remnant means that the quota was removed while it was inside another quota. Its inodes still
+	// refer to it until Inherit reaches them. The record stays meanwhile, so that those inodes go
+	// on counting for Outer. A remnant has no Dir and no Limits.
 	Remnant bool
 }
 

@@ -124,7 +124,8 @@ func (s *Sharing) IsDraining(r FileRecall, now hlc.Timestamp) bool {
 	return s.drainingAt > r.At && now-s.drainingAt < hlc.Timestamp(SilencePatience)
 }
 
-// PausedFor reports whether a recall has met a pause of the mount; see Share.Pausing.
+// PausedFor reports whether a recall was made before the end of the mount's latest pause, which is
+// MaxPause after Share.Pausing.
 func (s *Sharing) PausedFor(r FileRecall) bool {
 	return s.pausedAt != 0 && r.At-s.pausedAt < hlc.Timestamp(MaxPause)
 }

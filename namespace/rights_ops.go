@@ -40,10 +40,14 @@ type Share struct {
 	NoRights bool
 	// Draining says that the holder is alive, and still working on a recall.
 	Draining bool
-	// Pausing says that the holder is about to pass its open files to a later incarnation. Its kernel keeps serving
-	// them meanwhile. So the recalls of the next MaxPause wait for that long, and a Reset does not end them.
+	// Pausing says that the holder is about to pass its open files to a later incarnation, in a
+	// live upgrade. Meanwhile no process answers recalls, but the kernel keeps serving cached
+	// pages. If a waiter went ahead, readers on the holder would see old data after the write had
+	// returned. So a recall within the next MaxPause waits for up to MaxPause, and survives the new
+	// incarnation's Reset.
 	Pausing bool
-	// Stalled says that a group has stalled lately. That may excuse a mount that is draining.
+	// Stalled says that the sender has lately seen a group stall. A draining mount then gets more
+	// time for the recalls in Overdue; see spares.
 	Stalled bool
 
 	// Keep reduces the holder's rights. A file may also keep what the holder has for the file's whole
@@ -51,8 +55,9 @@ type Share struct {
 	Keep []Grant
 	// Answers lists the recalls that the holder has carried out. At most MaxClaims.
 	Answers []FileRecall
-	// Overdue lists recalls for which the holder has waited for RevokeAfter. A mount that has still
-	// not answered loses all its rights. At most MaxClaims.
+	// Overdue lists the sender's own recalls for which it has waited for RevokeAfter. A mount that
+	// has still not answered loses all its rights, with the exceptions in spares. At most
+	// MaxClaims.
 	Overdue  []FileRecall
 	Requests []FileRequest
 }

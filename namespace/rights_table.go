@@ -11,9 +11,10 @@ import (
 	"dfs/namespace/internal/table"
 )
 
-// A mount that keeps answering slowly is banned, as for leases. But a ban only slows the holder of a
-// lease, whereas a mount without rights learns of changes after they have returned. So the limits are
-// wider here: a busy machine, or one that has a few outages in a row, keeps its rights.
+// A mount that keeps answering recalls of rights slowly is banned, as for leases. But the
+// consequence is worse. A mount without leases is only slower. A mount without rights gets no
+// recalls, so it learns of another mount's write only after the write has returned. The limits are
+// therefore wider here: a busy machine, or a machine with a few outages in a row, keeps its rights.
 const (
 	// promptFileAnswer is the time that any answer to a FileRecall may take.
 	promptFileAnswer = 250 * time.Millisecond
@@ -178,7 +179,7 @@ func (t *rightsTable) withdraw(r FileRecall) {
 	waiter.Waits = slices.DeleteFunc(waiter.Waits, same)
 }
 
-// answer ends a recall, and bans its holder if that has used up its budget.
+// answer ends a recall, and bans the holder if its delays exceed fileAnswerBudget.
 func (t *rightsTable) answer(r FileRecall) {
 	t.withdraw(r)
 	if r.File == AllFiles { // see DrainAll
@@ -235,7 +236,9 @@ func (t *rightsTable) end(node ids.NodeID) {
 	}
 }
 
-// reset is end, but leaves the recalls that have met a pause. The next incarnation must refresh the kernel.
+// reset is like end, but keeps the recalls that were waiting during a live upgrade. The kernel's
+// caches outlive the old incarnation, so the new incarnation must refresh them before the waiters
+// may go on.
 func (t *rightsTable) reset(node ids.NodeID) {
 	s := t.sharing(node)
 	inherited := slices.DeleteFunc(slices.Clone(s.Recalls), func(r FileRecall) bool { return !s.PausedFor(r) })

@@ -6,6 +6,10 @@
 // in FIFO order, and deadlock detection finds cycles that span nodes. Invariant T7 of package
 // namespace states what holds after each operation.
 //
+// An incarnation is one start of a node or a client. Owners include the incarnation, so a
+// ReleaseNode that arrives late cannot release the locks that a node has taken since its restart. A
+// gateway is the node through which a mount without a replica reaches the namespace.
+//
 // # Rows
 //
 // The rows are unversioned, so locks have no history. The notation is that of package namespace.

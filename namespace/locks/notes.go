@@ -10,10 +10,15 @@ import (
 	"dfs/namespace/internal/opcode"
 )
 
-// A LockNote is a message between two mounts about the locks on a file. A mount learns only after close(2) has
-// returned that a lock has ended, so other mounts ask it before they rely on the lock record.
+// A LockNote is a message between two mounts about the locks on a file.
 //
-// A note changes no state. A recipient without a replica hears of it through Tx.Notify, and may miss it.
+// The kernel may tell a mount that a lock has ended only after close(2) has returned. Suppose that
+// a program closes a locked file on mount A, and then starts a job on mount B that tries the lock.
+// The record may still show A's lock, and the attempt would fail wrongly. So B first asks A to
+// release the locks of closed files.
+//
+// A note changes no state. A recipient without a replica hears of the note through Tx.Notify, and
+// may miss it.
 //
 // Result: none. Errors: NotFound for a question to a node that holds no lock on the file.
 type LockNote struct {

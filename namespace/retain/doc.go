@@ -2,6 +2,12 @@
 // operations read inodes only through a Tree, and change none. Invariants whose names begin with T
 // are those of package namespace.
 //
+// The namespace and the data shards, which have the contents of files, store versioned rows.
+// History is those rows read at an earlier timestamp. A mount is the filesystem on one node or
+// client. A confined client may use only one directory tree, and the node that serves it, its
+// gateway, enforces that. A pin is a mount's request to keep history that an application is
+// reading.
+//
 // # Does a version still exist?
 //
 // Rules gives the answer, to readers and to garbage collection alike. An inode can be read at a

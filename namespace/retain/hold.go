@@ -14,8 +14,9 @@ import (
 type Hold struct {
 	At  hlc.Timestamp
 	Dir ids.Ino
-	// Removed means that the snapshot is gone and retains nothing. Its scope stays until DropScope,
-	// because it tells the mounts that have pinned the timestamp which inodes are left there.
+	// Removed means that the snapshot is gone and retains nothing. Its scope stays until DropScope.
+	// A mount that has pinned the timestamp still reads there, and without the scope it would take
+	// the inodes outside of the tree for intact, although their rows may be deleted.
 	Removed bool
 }
 

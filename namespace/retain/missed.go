@@ -10,13 +10,14 @@ import (
 	"dfs/namespace/internal/opcode"
 )
 
-// Missed records that the namespace continues from a replica which may lack the changes between Since and
-// Until. The state at a timestamp in between may thus differ from what applications saw then. An Until of 0
-// means the time of this operation. Result: none.
+// Missed records that the namespace continues from a replica which may lack the changes between
+// Since and Until. The state at a timestamp in between may thus differ from what applications saw
+// then. An Until of 0 means the time of this operation. Result: none.
 //
-// The survivors of a lost quorum set Until, to hlc.Latest if they do not know it. They cannot tell whether
-// the lost nodes gave out inode numbers of which a shard has kept contents, so their first report also skips
-// those, like namespace.SkipForgottenInodes.
+// The survivors of a lost quorum set Until, to hlc.Latest if they do not know the end of the gap.
+// The lost nodes may have created files whose contents a data shard still has, and a new file with
+// the same number would show those contents. So the first report of such a gap also skips inode
+// numbers, like namespace.SkipForgottenInodes.
 type Missed struct {
 	Since hlc.Timestamp `cbor:"1,keyasint,omitempty"`
 	Until hlc.Timestamp `cbor:"2,keyasint,omitempty"`

@@ -26,8 +26,9 @@ import (
 type SetPins struct {
 	Node ids.NodeID
 	Pins retention.Pins
-	// Only removes the pins that Pins does not list. A new mount sets it, or it would renew those of the
-	// node's previous mount for as long as it has any of its own.
+	// Only removes the node's pins that Pins does not list. A new mount sets Only. All pins of a
+	// node share one lease, so the new mount would otherwise keep renewing the pins that its
+	// predecessor left behind.
 	Only bool
 }
 
@@ -177,8 +178,9 @@ func PinLists(r index.Reader, node ids.NodeID, at hlc.Timestamp, ino ids.Ino) bo
 	return pinCovers(stored, ino) && !pinCovers(stored, 0)
 }
 
-// ExpiredPins returns the pins of all nodes and clients on the timestamps that have expired. So a
-// mount that reads the snapshot of a directory holds nothing outside of it.
+// ExpiredPins returns the pins of all nodes and clients on the timestamps that have expired. It
+// omits pins on the timestamp of an existing snapshot. Otherwise a mount that reads the snapshot of
+// one directory could keep the history of all other directories at that timestamp.
 func ExpiredPins(r index.Reader) (pins retention.Pins) {
 	expiredPinRows(r, func(key, value []byte) { pins = append(pins, decodePin(pinTime(key), value)) })
 	slices.SortStableFunc(pins, func(a, b retention.Pin) int { return cmp.Compare(a.At, b.At) })

@@ -51,9 +51,11 @@ type PurgeRecord struct {
 }
 
 // ReportErasure records that the disks of a node have none of the data that the first Purges
-// operations of type Purge made unreadable. The number can fall when the node receives data, but not
-// below one that all of Nodes have reached at the same time: then no node has such data to send.
-// Result: none.
+// operations of type Purge made unreadable. Result: none.
+//
+// A node's number can fall, because the node may receive data from a peer that has not erased it
+// yet. But once all Nodes have reached a number at the same time, no peer has such data to send,
+// and ErasedOn stays at or above that number.
 type ReportErasure struct {
 	Node   ids.NodeID   `cbor:"1,keyasint,omitempty"`
 	Purges uint64       `cbor:"2,keyasint,omitempty"`

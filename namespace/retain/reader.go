@@ -7,12 +7,19 @@ import (
 	"dfs/namespace/internal/table"
 )
 
-// HistoricalReader returns a reader of the namespace at a timestamp. Its Get respects horizons,
-// whether or not this node has collected the garbage yet. It finds no record of an Invisible inode.
-// For a Traversable directory it finds the inode as of the horizon, and the other records that were
-// unchanged until then. Callers of Scan and Last must check that the inode is Intact, except that Scan
-// respects horizons for links. A link is visible if its directory is Intact, or if it lasted until that
-// directory's horizon. A directory that is only on the path to a snapshot shows just that entry and its link.
+// HistoricalReader returns a reader of the namespace at a timestamp. The reader hides rows that
+// garbage collection may delete, so that the answer does not depend on how far this node has got
+// with deleting them.
+//
+//   - Get finds no record of an Invisible inode.
+//   - For a directory that is Traversable before its horizon, Get finds the inode as of the
+//     horizon, and the other records that were unchanged until then.
+//   - A directory that is only on the path to a snapshot shows just the entry on that path, and
+//     the entry's link.
+//   - Get and Scan find a link if its directory is Intact, or if the link lasted until the
+//     directory's horizon.
+//
+// Otherwise Scan and Last hide nothing, so their callers must check that the inode is Intact.
 func HistoricalReader(x index.Source, at hlc.Timestamp) index.Reader {
 	return &historicalReader{Reader: x.At(ids.Namespace, at), newest: x.At(ids.Namespace, hlc.Latest), x: x, at: at}
 }

@@ -32,10 +32,15 @@ func MissedKey() []byte { return []byte{table.Missed} }
 // IsRetentionKey reports whether a key is that of the row which Retained reads.
 func IsRetentionKey(key []byte) bool { return key[0] == table.Retention }
 
-// A Revert takes a copy of the filesystem back from the state Later to the state Then, at the timestamp At.
+// A Revert takes a copy of the filesystem, such as a backup, back from the state Later to the state
+// Then, at the timestamp At.
 //
-// The copy has received the history after the timestamp Copied by the rules of Later. Those may have discarded
-// versions which the rules of Then still promise, and reading one of them would give wrong bytes.
+// The copy has received the history after the timestamp Copied by the rules of Later. Those rules
+// may have discarded versions that the rules of Then still promise. For example, a file is
+// overwritten at 10:00:10, a budget discards the old version at 10:00:40, and the backup uploads at
+// 10:01. The state of 10:00:20 has no horizon for the file, so a read of the old version would
+// return wrong bytes instead of failing. A Revert carries such discards back into Then, or refuses
+// the timestamp.
 type Revert struct {
 	Then, Later index.Reader
 	Tree        Tree // of Then
@@ -131,8 +136,9 @@ func (r Revert) Purged() (files []PurgedFile) {
 	return files
 }
 
-// NarrowRetained makes a namespace that has gone back to t retain only the timestamps that k retains, which are
-// those of a later state, and those of its own snapshots.
+// NarrowRetained limits the retained timestamps of a namespace that has gone back to t. k is what a
+// later state retained. Before t, the namespace keeps only the timestamps of k and of its own
+// snapshots of the root, because the copy may lack the rows of any other timestamp.
 func NarrowRetained(w index.Writer, k retention.Retained, t hlc.Timestamp) {
 	policy, _ := Retained(w)
 	k.From = min(k.From, t)

@@ -228,8 +228,10 @@ type scopeRow struct {
 	number uint64
 }
 
-// The parts of a scope. partComplete is written last but sorts first: other groups copy HorizonRows page
-// by page from ever newer states, and a copy that has this record must have all blocks.
+// The parts of a scope. partComplete is written last but must sort first. Other groups copy
+// HorizonRows page by page, each page from a newer state. If the mark sorted last, a copy could
+// pass the blocks before they were written, and then find the mark. That group would take the scope
+// for complete, and delete contents that the snapshot needs.
 const (
 	partComplete = iota
 	partTree     // a ScopeBlock, under its Number

@@ -13,9 +13,9 @@ import (
 	"dfs/namespace/internal/table"
 )
 
-// Limits on the number of snapshots. Those of the root directory count only for the first. For the other
-// directories, protected snapshots and the rest are counted separately, so that users cannot use up
-// the snapshots of an administrator.
+// Limits on the number of snapshots. Snapshots of the root directory are subject only to
+// MaxSnapshots. For the other directories, protected and unprotected snapshots are counted
+// separately, so that users cannot use up the snapshots of an administrator.
 const (
 	MaxSnapshots       = 1024 // of one directory
 	MaxUserSnapshots   = 256  // taken by one user other than root
