@@ -8,6 +8,31 @@
 // Package format has the objects that shipper writes and archive reads. The tests here run all of them together,
 // on groups in one process and in virtual time.
 //
+// # Terms
+//
+// The cluster:
+//
+//   - A subgroup is one replicated state machine: the namespace, or a data shard. The shards have
+//     the contents of files, and the streams, which are the message logs of replicated objects and
+//     servers. Each subgroup is owned by one group of replicas, and can move to another group.
+//   - The state of a subgroup is rows, each with timestamped versions. An extent is a row that maps
+//     a range of a file to data in the log. A moment is the filesystem at one timestamp.
+//   - The registry is the key-value store of the root group, which has all nodes as members.
+//   - The retention state says which history the cluster keeps (package retain). Thinning discards
+//     old moments, a horizon discards one inode's history before some time, and a purge erases the
+//     contents of files even from snapshots.
+//
+// The backup:
+//
+//   - The target, or store, is the bucket or directory that has the backup's objects.
+//   - A chain is a full backup and the increments after it. Each chain can be read without the
+//     others.
+//   - A round is one increment. It takes all subgroups up to one timestamp, its cut.
+//   - An attempt is one try at a round, and a run is what one replica uploads in an attempt.
+//   - A part is an object with rows of a run. A pack is an object with their data. A blob is the
+//     data of one write, or a range of that data, inside a pack.
+//   - An idle note is a small object which says that nothing has changed since the last round.
+//
 // # Invariants
 //
 // BS is for shipper, BA for archive and BI for intake.
@@ -17,7 +42,7 @@
 //	BS2  Each version is in the runs of a chain at most once, after the earlier versions of its key.
 //	BS3  A chain does not continue across a rewind, in which the cluster loses changes that the chain has.
 //	BS4  No operation of the cluster waits for the store.
-//	BS5  A chain is deleted only if a later one has a cut, and the store lists all that this one needs. The
+//	BS5  A chain is deleted only if a later chain has a cut, and the store lists all objects of the later chain. The
 //	     exception is a full backup that the cluster has given up while the chain before it goes on.
 //	BS6  A reader that has only the store finds every moment up to the latest one that the status has shown.
 //	BS7  A run uploads only data that has the checksum with which it was written, and reports any other.

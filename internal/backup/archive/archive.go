@@ -34,7 +34,7 @@ type Archive struct {
 	UploadedBefore time.Time
 	// TempDir is where an Image keeps its index, which has the names of all files. The default is os.TempDir.
 	TempDir  string
-	InMemory bool // it keeps the index in memory instead
+	InMemory bool // an Image keeps its index in memory, and not in TempDir
 	// Progress is told how many bytes of an activity are done. Warn is told of problems that cost no
 	// data, such as a damaged object with an intact copy. Both may be called concurrently.
 	Progress func(activity string, done, total int64)
@@ -64,7 +64,7 @@ type chain struct {
 	objects map[string]store.Object // the rounds and, after listAll, all others
 	listed  bool                    // listAll has succeeded
 	note    note
-	damaged map[string]bool // the objects that Verify has found so
+	damaged map[string]bool // the objects that Verify has found damaged
 	loaded  survey          // of the rounds that load has read
 	earlier hlc.Timestamp   // if none of those is whole: see wholeInEarlierChain
 }
@@ -83,7 +83,9 @@ func (a *Archive) chainIDs(ctx context.Context) (found []format.Chain, _ error) 
 // listChain lists the rounds of a chain.
 func (a *Archive) listChain(ctx context.Context, id format.Chain) (*chain, error) {
 	c := &chain{Archive: a, id: id, objects: map[string]store.Object{}, damaged: map[string]bool{}}
-	if err := c.fetchNote(ctx); err != nil { // first, so that the listing has all rounds before the note
+	// Read the note before listing the rounds. In the other order, the cluster could add a round
+	// and a note in between, and the note would make that round seem lost.
+	if err := c.fetchNote(ctx); err != nil {
 		return nil, err
 	}
 	if err := c.list(ctx, id.RoundPrefix()); err != nil {
@@ -137,13 +139,15 @@ func (c *chain) listAll(ctx context.Context) error {
 	return nil
 }
 
-// errVanished is the error of an object that was listed and is gone. That is no damage, for which a restore would
-// give up files.
+// errVanished is the error for an object that was listed and is gone. It must not count as damage.
+// A restore marks the files of a damaged pack as lost for good, but this object may be back once
+// the target is mounted again.
 var errVanished = errs.New(errs.Unavailable,
 	"it has disappeared: its chain has expired, or the target is no longer mounted")
 
-// errBadRead is the error of an object that the store lists, but fails to return, as with a bad sector. That may pass,
-// so a reader uses the object's copy, but gives up no files.
+// errBadRead is the error for an object that the store lists but fails to return, as with a bad
+// sector. A reader tries the object's copy. The fault may be temporary, so a restore fails instead
+// of marking files as lost.
 var errBadRead = hint.Add(errs.New(errs.IO, "the store has it, but cannot read it"),
 	"if that persists, move the object out of the target; the command then does without it")
 
@@ -153,7 +157,9 @@ type decoder[T any] = func(name string, object []byte) (T, error)
 // read returns what decode makes of an object. It fails with errs.Corrupt if that is missing or damaged.
 func read[T any](ctx context.Context, c *chain, name string, decode decoder[T]) (none T, _ error) {
 	o, listed := c.objects[name]
-	if !listed { // a restore would give up files for that, so a long listing is not proof enough
+	// Ask for the object by name before calling it missing. A server may skip names between the
+	// pages of a long listing, and a restore gives up the files of a missing pack.
+	if !listed {
 		found, err := c.Store.List(ctx, name)
 		if err != nil {
 			return none, err
@@ -247,9 +253,12 @@ func isUnreadable(err error) bool {
 	return isDamage(err) || errors.Is(err, format.ErrWrongKey) || errs.KindOf(err) == errs.NotSupported
 }
 
-// isBeingDeleted reports whether an error in reading the rounds of chains[i] comes from its expiry, which may take
-// hours. The last chain is deleted only if the cluster gives it up, and then an earlier chain stays. So a target that has
-// gone away as a whole still causes an error.
+// isBeingDeleted reports whether err, from reading the rounds of chains[i], only means that the
+// cluster is deleting that chain. A deletion may take hours, and readers must be able to use the
+// other chains meanwhile.
+//
+// The cluster deletes the last chain only when it gives up a full backup, and an earlier chain then
+// stays. If no earlier chain is left either, the whole target has gone away, which is an error.
 func isBeingDeleted(ctx context.Context, chains []*chain, i int, err error) bool {
 	if !errors.Is(err, errVanished) {
 		return false
@@ -331,9 +340,9 @@ func (c *chain) areAuthentic(ctx context.Context, rounds []format.Round) bool {
 	return err == nil
 }
 
-// rounds returns the rounds up to the first whose cut is not before t. If it fails, it returns those before the
-// one that it could not read. Each period of idleness appears as one more round without runs, so an index of the
-// result is not the number of a round.
+// rounds returns the rounds up to the first round whose cut is at or after t. If a round cannot be
+// read, rounds returns the earlier rounds with the error. Each period of idleness appears as an
+// extra round without runs, so an index into the result is not the number of a stored round.
 func (c *chain) rounds(ctx context.Context, t hlc.Timestamp) (rounds []format.Round, _ error) {
 	reached := func() bool { return len(rounds) > 0 && cutBefore(rounds, len(rounds)) >= t }
 	addIdle := func(until hlc.Timestamp) {

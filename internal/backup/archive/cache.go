@@ -18,8 +18,9 @@ const (
 	// cachedPacks bounds a packCache to 1 GiB. A run uploads one shard after another, so the files of one directory may
 	// be in as many packs as there are shards. With fewer packs than that, cp -r would download a pack for each file.
 	cachedPacks = 256
-	// failureMemory is how long a download that has failed stands for the next ones. The kernel repeats a read that has
-	// failed, and each repetition would otherwise wait for the target again.
+	// failureMemory is how long readers of a pack get the error of a failed download, instead of a
+	// new download. The kernel repeats a failed read, and each repetition would otherwise wait for
+	// the target again.
 	failureMemory = 2 * time.Second
 	// directoryPatience is how long a reader waits for a pack in a directory.
 	directoryPatience = 30 * time.Second

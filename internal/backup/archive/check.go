@@ -73,8 +73,9 @@ func (c *chain) checkObject(ctx context.Context, name string, download bool) (do
 	})
 }
 
-// readUnlisted is read with one request if the object is intact. Only a failure is worth a listing, which finds the
-// object behind a delete marker or a later version.
+// readUnlisted is like read, but takes only one request if the object is intact. After a failure it
+// lists the name, because the original object may still exist behind an S3 delete marker or a later
+// version.
 func readUnlisted[T any](ctx context.Context, c *chain, name string, decode decoder[T]) (v T, _ error) {
 	object, err := c.Store.Read(ctx, store.Object{Name: name})
 	if err == nil {

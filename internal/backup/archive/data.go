@@ -119,8 +119,9 @@ type pack struct {
 	damage   error
 }
 
-// blobWith returns the bytes of a span's blob, provided that the span has the bytes that were written (BA1). No
-// reader takes bytes out of a pack in any other way.
+// blobWith returns the bytes of a span's blob, provided that the span matches the checksum that its
+// data got when the application wrote it (BA1). The pack's own checksum cannot reveal data that was
+// already wrong when the pack was made. All readers must take bytes out of a pack through blobWith.
 func (p *pack) blobWith(s span) ([]byte, error) {
 	if p.damage != nil {
 		return nil, p.damage

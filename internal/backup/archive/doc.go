@@ -14,5 +14,9 @@
 // A round that was uploaded late has only the history that the cluster still retained at its cut. So a moment
 // within a round is judged by the retention state at the round's end, and not by its own.
 //
-// The invariants are in package backup.
+// For example, a file that keeps no history is overwritten at 10:00:40, and the round has its cut
+// at 10:01. The retention state of 10:00:20 still promises the old version, but the upload may
+// never have seen its extents. A reader that trusted that state would return zeros for them.
+//
+// Package backup defines the terms, such as chain, round and cut, and has the invariants.
 package archive

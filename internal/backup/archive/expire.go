@@ -46,7 +46,9 @@ func Expire(
 	if count < 0 { // as in the directory beneath a mount point
 		return result, errs.Wrap(errs.Corrupt, ErrIncomplete, "%s is missing", s.Location().URL(current.String()))
 	}
-	// The cluster only believes that the current chain is there. Somebody may have deleted a part of it.
+	// Before deleting an older chain, verify that the store really has the current chain (BS5). If
+	// somebody has deleted a part of the current chain, the older chain may be the only usable
+	// backup.
 	checkCurrent := sync.OnceValue(func() error {
 		err := a.checkComplete(ctx, current)
 		if isDamage(err) {
@@ -133,8 +135,11 @@ func (c *chain) intactEnd(ctx context.Context) (hlc.Timestamp, error) {
 	return 0, nil
 }
 
-// delete removes the notes and the rounds from the last to the first, and then the rest (BA3). Under object lock the
-// last of them is locked the longest, so a chain stays whole until all of it can go.
+// delete removes the notes, then the rounds from the last to the first, and then the parts and
+// packs. If delete is interrupted, every remaining round thus still has its objects (BA3).
+//
+// Under object lock, the newest object is locked the longest. delete tries that object first, so it
+// removes nothing until the whole chain can go.
 func (c *chain) delete(ctx context.Context) error {
 	rounds := slices.Sorted(maps.Keys(c.objects))
 	if err := c.list(ctx, c.id.Prefix()); err != nil {

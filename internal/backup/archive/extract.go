@@ -276,7 +276,8 @@ func (e *extraction) create(ctx context.Context, n *entry) error {
 	return e.wanted.err
 }
 
-// giveUp deletes an inode from the stage at once, because it may be what has filled the disk.
+// giveUp records that an inode cannot be written. It deletes the inode from the stage at once,
+// because that file may be what has filled the disk.
 func (e *extraction) giveUp(ino ids.Ino, err error) {
 	e.failed[ino] = err
 	e.stage.endSyncOnly()              // that can only be this inode

@@ -33,11 +33,12 @@ type Image struct {
 	At     hlc.Timestamp // the moment that was asked for
 	Born   hlc.Timestamp // the beginning of history
 	Shards int           // number of data shards
-	// Alternative, unless it is 0, is a later chain that also reaches At. It may have what this one has lost.
+	// Alternative is a later chain that also reaches At, or 0. That chain may have files that are
+	// damaged in the image's chain.
 	Alternative format.Chain
 
 	chain    *chain
-	cut      hlc.Timestamp   // of the last round that it has, which is not before At
+	cut      hlc.Timestamp   // of the image's last round; not before At
 	previous hlc.Timestamp   // the cut before that, or 0
 	cuts     []hlc.Timestamp // of all its rounds, ascending
 	packs    []string        // their names, by number
@@ -165,7 +166,9 @@ func has(r index.Reader, key []byte) bool {
 	return ok
 }
 
-// deleteUnlisted deletes the keys in the range of a section that it does not name.
+// deleteUnlisted deletes the keys in the range of a Listed section that the section does not name.
+// The cluster has deleted those keys, and has discarded the record of the deletion before a run
+// could upload it. Without this step, deleted files would come back.
 func (im *Image) deleteUnlisted(s format.Section) error {
 	listed := map[string]bool{}
 	for _, row := range s.Rows {
@@ -210,7 +213,8 @@ func (im *Image) refuse(cause error) error {
 	return hint.Add(err, "%s", nearest(max(im.previous, point), retained.First(im.At)))
 }
 
-// refuseAround is refuse for a cause that only a cut is safe from.
+// refuseAround is like refuse, but suggests the cuts before and after im.At. It is for causes that
+// may affect any other moment inside the round too.
 func (im *Image) refuseAround(cause error) error {
 	err := errs.Wrap(errs.Stale, cause, "the backup at %s has only a part of %v", im.chain.Store.Location().Target, im.At)
 	return hint.Add(err, "%s; dfs backup get can extract the files that it has", nearest(im.previous, im.cut))

@@ -37,8 +37,9 @@ func (a *Archive) Load(ctx context.Context, at hlc.Timestamp) (*Image, error) {
 	return nil, failure
 }
 
-// candidates returns the chains that may have a moment, the best first. That is the oldest, because a later one
-// has only what the cluster still retained at its beginning.
+// candidates returns the chains that may have a moment, the oldest first. The oldest chain is the
+// best: it has uploaded the moment soonest, and a later full backup has only the history that the
+// cluster still retained by then. If at is 0, candidates returns only the chain that ends last.
 func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*chain, _ error) {
 	chains, err := a.findChains(ctx)
 	if err != nil {

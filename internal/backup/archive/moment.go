@@ -108,8 +108,12 @@ func (im *Image) eachFragment(f file, off, length int64, fn func(fragment)) (err
 	return err
 }
 
-// tryPack is readPack, but it fails only if the target as a whole does. Any other error counts as damage, such as a bad
-// sector or an object in cold storage. A restore must not give up files for that, but a get or a read can be repeated.
+// tryPack is like readPack, but fails only if the whole target is unavailable. Any other error,
+// such as a bad sector or an object in cold storage, counts as damage of this pack, so that the
+// other files can still be read.
+//
+// Extract and View use tryPack, because the user can simply try again. A restore must not use it:
+// the files of the pack would be lost for good in the restored cluster.
 func (im *Image) tryPack(ctx context.Context, number int) (*pack, error) {
 	p, err := im.readPack(ctx, number)
 	vanished := errors.Is(err, errVanished)

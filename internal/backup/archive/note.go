@@ -52,8 +52,11 @@ func (c *chain) readNote(ctx context.Context) (n note, _ error) {
 	return n, nil
 }
 
-// idleUntil returns the cut up to which nothing has changed since the last round, or 0. A note that follows another
-// round says nothing about that time: in a copy of a target, the rounds between the two may be missing.
+// idleUntil returns the cut up to which nothing has changed since the last listed round, or 0.
+//
+// The note counts only if it follows exactly that round. Suppose that a copy of a target has ten
+// rounds, and a note that was written after the twelfth. Trusting the note would present the files
+// of the tenth round as the state at a much later time.
 func (c *chain) idleUntil() hlc.Timestamp {
 	if c.note.rounds != c.count {
 		return 0

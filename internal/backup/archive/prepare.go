@@ -78,8 +78,10 @@ func (im *Image) prepare(ctx context.Context) error {
 	return im.x.Err()
 }
 
-// dropNameless deletes the contents of files that have no inode. A mount stores the contents of queued files
-// before their names, and the record by which the cluster would have cleaned up after it is not in a backup.
+// dropNameless deletes the contents of files that have no inode. A mount that queues its changes
+// stores the contents of a new file before the name, and the restored moment may fall between the
+// two. A cluster finds such contents through the mount's namespace.Delegation. A backup lacks that
+// record, so the contents would take space for ever.
 func (im *Image) dropNameless(sub ids.Subgroup) error {
 	var nameless []ids.Ino
 	names := im.names()
@@ -92,8 +94,11 @@ func (im *Image) dropNameless(sub ids.Subgroup) error {
 	return im.drop(sub, nameless)
 }
 
-// dropStrayExtents deletes the extents that belong to no file, once there is no garbage. A chain misses their
-// deletion if their file was purged or has lost all history, because the cluster then forgets that at once.
+// dropStrayExtents deletes the extents that belong to no file. It must follow drop, which removes
+// the extents that await a Prune.
+//
+// If a file is purged or loses all history, the cluster may collect its extents before a run has
+// seen their deletion. In the chain, those extents then still look current.
 func (im *Image) dropStrayExtents(sub ids.Subgroup) error {
 	var stray [][]byte
 	contents.Extents(im.x.At(sub, hlc.Latest), 0, math.MaxUint64, func(e contents.Extent, current bool) bool {

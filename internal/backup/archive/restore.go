@@ -31,8 +31,9 @@ import (
 const (
 	// importBytes is the data in an import, which leaves room for its pieces in a record. A larger blob goes alone.
 	importBytes = 3 << 19
-	// An import blocks the event loop of each replica for its pieces and rows. The cluster is not serving, but it
-	// must keep its members.
+	// importPieces and importRowBytes limit the time for which an import blocks the event loop of a
+	// replica. No user waits for the cluster yet, but a replica that is silent for too long is
+	// dropped from its group.
 	importPieces, importRowBytes = 4096, 256 << 10
 )
 
@@ -84,7 +85,10 @@ func (im *Image) Restore(ctx context.Context, to Cluster) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if now <= im.clock { // the further repairs add far less than Begin takes
+	// The cluster's clock must be past all imported timestamps, or new writes would be older than
+	// the restored versions. Later repairs advance im.clock by a nanosecond each, which is far less
+	// than Begin takes.
+	if now <= im.clock {
 		return nil, hint.Add(errs.New(errs.Future, "the time of the cluster is %v, but the backup reaches to %v", now, im.cut),
 			"correct the clocks of the nodes; see: dfs clock")
 	}
@@ -260,7 +264,9 @@ func (r *restore) take(p *pack, n need) (data []byte) {
 	return data
 }
 
-// carrier returns the shard that imports the data of a group. The rows of its other shards share that.
+// carrier returns the one shard through which a group imports all of its data. The rows of the
+// group's other shards refer to the carrier's pieces, so data that several files share is stored
+// once in the group.
 func (r *restore) carrier(g ids.Group) ids.Subgroup {
 	return ids.Subgroup(1 + slices.Index(r.owner[1:], g))
 }
@@ -308,7 +314,9 @@ func (r *restore) place(d rowData) (ref statemachine.DataRef, ok bool) {
 	return statemachine.DataRef{LSN: s.blob.piece(), Off: s.off, Len: s.len, Sum: checksum.Sum{CRC: d.crc}}, ok
 }
 
-// giveUpMissing makes the files and streams of a shard lost where their data is missing (BA1).
+// giveUpMissing marks the files and streams of a shard as lost if some of their data is missing.
+// Merely dropping the extents would leave holes, and applications would read zeros without an error
+// (BA1).
 func (r *restore) giveUpMissing(sub ids.Subgroup) error {
 	files, lostStreams := map[ids.Ino][]lostExtent{}, map[streams.ID]bool{}
 	isLeftOut := r.leftOut()

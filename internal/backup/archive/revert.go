@@ -95,8 +95,12 @@ func (im *Image) undo(ctx context.Context) error {
 	return nil
 }
 
-// dropPurged makes the files lost whose contents at At were purged before the upload, and returns them. It refuses At
-// instead if the previous cut has such a file, because a cluster cannot be restored twice.
+// dropPurged marks as lost the files whose contents at At were purged before the upload, and
+// returns those files.
+//
+// If such a file already existed at the previous cut, dropPurged refuses At instead. The user could
+// get the file back by restoring that cut, and must learn so now, because a cluster can be restored
+// only once.
 func (im *Image) dropPurged(r retain.Revert) (lost map[ids.Ino]bool, _ error) {
 	lost = map[ids.Ino]bool{}
 	byShard := map[ids.Subgroup][]ids.Ino{}

@@ -35,12 +35,13 @@ type Verification struct {
 	Current string `json:"-"`
 }
 
-// Verify reads every object that a round lists, and checks it. With a.Keys it also decrypts them, and checks that
-// the last moment of each chain is a consistent filesystem, and that every moment has its data, with the checksums with
-// which that data was written.
+// Verify reads and checks every object that a round lists. With a.Keys, it also decrypts the
+// objects. It then checks that the last moment of each chain is a consistent filesystem, and that
+// the data of every moment is present and matches the checksums of the original writes.
 //
-// Nothing in the store shows that the last rounds of a chain are missing. So a caller that knows from the cluster
-// that a chain has some number of rounds passes those, and otherwise 0.
+// A chain whose last rounds were deleted can look like a shorter, intact chain. So a caller that
+// can ask the cluster passes the current chain and its number of rounds. Other callers pass 0 for
+// both.
 func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) (*Verification, error) {
 	chains, err := a.listChains(ctx)
 	if err == nil && rounds == 0 && len(chains) == 0 {

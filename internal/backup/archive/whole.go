@@ -111,8 +111,9 @@ func (c *chain) wholeInEarlierChain(ctx context.Context, t hlc.Timestamp) hlc.Ti
 	return 0
 }
 
-// preferWhole drops the first of the candidates for a moment if that chain has a flaw, and its successor was already
-// running beside it and has none.
+// preferWhole drops the first candidate for a moment if that chain lacks an object, and the next
+// chain is just as good. The next chain must lack nothing up to the moment, and its first cut must
+// not be later than the moment. Otherwise it may have only thinned history there.
 func preferWhole(ctx context.Context, chains []*chain, at hlc.Timestamp) []*chain {
 	if len(chains) < 2 || at < hlc.Timestamp(chains[1].id) {
 		return chains

@@ -5,5 +5,5 @@
 // archive.View, and data from the target. The Store adds what a mount keeps in the namespace for itself, such as
 // locks (local.go).
 //
-// The invariants are in package backup.
+// Package backup defines the terms, such as chain, round and cut, and has the invariants.
 package backupfs

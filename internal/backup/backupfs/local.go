@@ -36,8 +36,9 @@ func newLocal(backup index.Reader, at hlc.Timestamp, snapshots []archive.Snapsho
 	return &local{names: overlay{backup, x.At(ids.Namespace, hlc.Latest)}, at: at, x: x}, tx.Commit()
 }
 
-// uniquelyNamed returns the entries of the directories @snapshots. A rotation gives the name "daily" to one snapshot
-// after another. The last to have had the name keeps it, and the others get their time as a suffix.
+// uniquelyNamed returns the entries of the @snapshots directories. A backup also has the deleted
+// snapshots, so names can collide: a rotation gives the name "daily" to one snapshot after another.
+// The snapshot that had the name last keeps it, and the others get their time as a suffix.
 func uniquelyNamed(snapshots []archive.Snapshot) (entries []retain.SnapshotInfo) {
 	type entry struct {
 		dir  ids.Ino

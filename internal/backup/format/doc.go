@@ -10,7 +10,7 @@
 // All but the packs and the notes are stored twice, the second time with the suffix "_copy", because all later
 // moments of the chain depend on them. The loss of a pack costs only the data in it.
 //
-// The package does no I/O.
+// The package does no I/O. Package backup defines the terms, such as chain, run and cut.
 //
 // # Invariants
 //

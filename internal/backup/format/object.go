@@ -126,7 +126,8 @@ func (w *Writer) Begin(name string, to Recipients, limit int) {
 			zstd.WithAllLitEntropyCompression(true)) // or numbers and base64 would stay as they are
 	}
 	w.compressed.Reset(w.encrypted)
-	// Whoever renames an object can correct its checksum, but not the name inside.
+	// Encrypt the name with the contents. An attacker who swaps two objects can recompute their
+	// checksums, but cannot change the names inside (BF1).
 	_, w.err = io.WriteString(w.compressed, name+"\n")
 }
 

@@ -39,8 +39,10 @@ type Section struct {
 	Descriptions Rows
 }
 
-// A Row is a version of a key. A position in the log that its value may have is 0, or record.Nowhere if the
-// cluster had erased the data; see DataOf. The checksum of the data is exact.
+// A Row is a version of a key. In the cluster, the value of a row with data has a position in a
+// replica's log. Such positions mean nothing in a backup, so the stored position is 0, or
+// record.Nowhere if the cluster had erased the data. Readers find the data by the name that DataOf
+// returns. The checksum in the value covers exactly the row's data.
 type Row struct {
 	Key, Value []byte
 	Since      hlc.Timestamp

@@ -54,8 +54,9 @@ type Round struct {
 	// The first round is written when the chain begins, and has neither a cut nor runs.
 	Cut  hlc.Timestamp `json:"cut"`
 	Runs []Run         `json:"runs,omitempty"` // in the order in which they apply
-	// Thinned, unless it is 0, says that the cluster had thinned its history before this timestamp when the round
-	// began, although that is after the previous cut.
+	// Thinned is nonzero if the backup had fallen so far behind that the cluster thinned history
+	// which was not uploaded yet. Between After and Thinned, the chain then has only the moments
+	// that the cluster still retained.
 	Thinned hlc.Timestamp `json:"thinned,omitempty"`
 	// Previous is the Digest of the round before, or "" in the first. So a round vouches for all that precede it.
 	Previous string `json:"previous,omitempty"`
@@ -71,8 +72,10 @@ func (r Round) Digest() string {
 	return fmt.Sprintf("%x", sha256.Sum256(plain))
 }
 
-// A storedRound has the round twice. The cluster and dfs backup verify have no key, and read the plain one. All
-// others read the encrypted one, which nobody can alter without knowing a recipient.
+// A storedRound has the round twice. Readers without a private key, such as the cluster itself, use
+// the plain form. Readers with a key also require the encrypted form to match. An attacker who can
+// write to the store can alter the plain form, but cannot forge the encrypted form without knowing
+// a recipient's public key.
 type storedRound struct {
 	Round     Round  `json:"round"`
 	Encrypted []byte `json:"encrypted"`

@@ -6,5 +6,10 @@
 // cluster empty, waiting for the next attempt, or completely restored. To call a restore off, the leader restores an
 // empty filesystem (cancel.go).
 //
-// The invariants are in package backup.
+// The layout is the record in the registry that says which group owns each subgroup. To seal a
+// subgroup is to make its group stop serving it. A restore seals all subgroups before it decides
+// that the cluster is empty. Otherwise a program could create a file just after the check, and the
+// restore would delete that file (BI1).
+//
+// Package backup defines the terms, such as chain, round and cut, and has the invariants.
 package intake

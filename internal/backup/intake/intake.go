@@ -138,8 +138,9 @@ func (in *Intake) Check(ctx context.Context, shards int) (hlc.Timestamp, error) 
 	return in.Router.Stamp(ctx, l.OwnerOf(ids.Namespace))
 }
 
-// supersede gives the restore a new move, so that the groups refuse the remaining steps of the earlier one, and
-// no subgroup keeps a complete copy from it (BI2).
+// supersede gives the restore a new move number, so that the groups refuse the remaining steps of
+// the earlier attempt, and no subgroup keeps that attempt's copy. Otherwise two commands that
+// restore different moments could leave names from one moment with contents from the other (BI2).
 func supersede(l *placement.Layout, phase placement.Phase) {
 	l.LastMove++
 	l.Restore = placement.Restore{Move: l.LastMove, Phase: phase}
@@ -319,7 +320,8 @@ func (in *Intake) step(ctx context.Context, l placement.Layout) (err error) {
 	case placement.Reverting:
 		err = eachGroup(l, func(m router.Move) error { return in.Router.Unseal(ctx, m) })
 	case placement.Activating:
-		// The namespace comes last. Until then no file can be reached, and its rules cannot reach a garbage collector.
+		// Activate the namespace last. Until then, no program can reach a file whose shard is not
+		// serving yet, and no garbage collector can get the restored retention rules.
 		err = eachGroup(l, func(m router.Move) error {
 			m.Shards = slices.DeleteFunc(m.Shards, func(sub ids.Subgroup) bool { return sub == ids.Namespace })
 			return in.Router.Activate(ctx, m)

@@ -151,8 +151,9 @@ func accessHint(s control.BackupSettings) string {
 		"of its user; see: dfs backup init --help"
 }
 
-// Set changes the settings other than the target (control.SetBackup). A new recipient begins a full backup,
-// because it could read no moment of the current chain.
+// Set changes the settings other than the target (control.SetBackup). Adding a recipient begins a
+// full backup. Every moment of the current chain depends on objects that are encrypted only to the
+// old recipients, so the new key alone could restore nothing.
 func (s *Shipper) Set(ctx context.Context, settings control.BackupSettings) error {
 	if err := CheckSettings(settings); err != nil {
 		return err
@@ -195,8 +196,8 @@ func (s *Shipper) Sync(ctx context.Context, full bool) (reply control.BackupSync
 	return reply, err
 }
 
-// awaitErasure waits until the running nodes have erased all that has been purged. A full backup that begins
-// afterwards has none of it, which is what dfs purge promises.
+// awaitErasure waits until the running nodes have erased all purged data. dfs purge promises that a
+// later full backup has none of that data, and a replica that still had the data might upload it.
 func (s *Shipper) awaitErasure(ctx context.Context) error {
 	for {
 		_, running := s.cfg.Nodes()

@@ -118,11 +118,15 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 // errChainLost is in the error for a chain from which no further moment could be restored.
 var errChainLost = errs.New(errs.Lost, "beginning a full backup")
 
-// checkChain fails unless another round of a chain would be of use.
+// checkChain fails if a further round of a chain would be useless.
 //
-// It fails with errOtherCluster if the store has a later chain than the cluster knows. That comes from a copy of this
-// cluster, and readers would prefer it. It fails with errChainLost if the first or the last round is missing. The first
-// is the oldest object of the chain, so it is gone if somebody has emptied the chain, or a lifecycle rule has begun to.
+// It fails with errOtherCluster if the store has a later chain than the cluster knows of. Such a
+// chain comes from a copy of this cluster, as from cloned disks, and readers could restore the
+// copy's files instead of this cluster's.
+//
+// It fails with errChainLost if the first or the last round is missing, because no later moment
+// could be restored. The first round is the oldest object of the chain. So it is the first to go if
+// a lifecycle rule of the bucket deletes objects by age.
 func (s *Shipper) checkChain(ctx context.Context, state *State, c *Chain) error {
 	target, err := s.open(state.BackupSettings)
 	if err != nil {
@@ -154,8 +158,9 @@ func (s *Shipper) checkChain(ctx context.Context, state *State, c *Chain) error 
 	return nil
 }
 
-// writeRound stores a round under some names. An earlier coordinator may have stored the same already. Another
-// round in its place comes from a cluster that was copied from this one, disks and all.
+// writeRound stores a round under each of names. Finding an identical round there is no error: an
+// earlier coordinator may have stored it and then crashed. A different round can only come from a
+// copy of this cluster, and writeRound then fails with errOtherCluster.
 func (s *Shipper) writeRound(ctx context.Context, state *State, round format.Round, names ...string) error {
 	name := names[0]
 	target, err := s.target(state)
@@ -170,7 +175,9 @@ func (s *Shipper) writeRound(ctx context.Context, state *State, round format.Rou
 	if err != nil {
 		return err
 	}
-	// An S3 server may ignore the condition of Create. A directory does not, and would list all rounds to find one.
+	// An S3 server may ignore the condition of Create and overwrite the object, so look first. A
+	// directory always honours the condition, and looking would mean reading the names of all
+	// rounds.
 	if !target.Location().IsDir() {
 		if err := checkSameRound(ctx, target, name, round); err != nil {
 			return err

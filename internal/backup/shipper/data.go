@@ -63,19 +63,23 @@ func (r *run) addData(
 	return stored, nil
 }
 
-// erased returns the reference of a row whose data is gone. It has no checksum, by which one could guess the data.
+// erased returns the reference of a row whose data is gone. The reference omits the checksum, from
+// which one could guess short purged data such as a password.
 func erased(ref statemachine.DataRef) statemachine.DataRef {
 	return statemachine.DataRef{LSN: record.Nowhere, Len: ref.Len}
 }
 
-// leaveOut completes addData for data that is erased or fails its checksum. One corrupt file must not stop the backup
-// of all others, so the run reports that file and goes on (BS7).
+// leaveOut completes addData for data that is erased or fails its checksum. One corrupt file must
+// not stop the backup of all others, so the run reports that file and goes on (BS7).
 //
-// A capture does not keep the data of a purged file. If the purge came after the cut, the cut would have a file without
-// its data. So the attempt fails, and the round continues with a cut that has the purge.
+// A capture does not keep the data of a purged file. If the purge came after the cut, the backup
+// would show a readable file at the cut, but lack its data. So the attempt fails, and the round
+// continues with a cut after the purge.
 //
-// A copy that was under way may take effect after both the purge and the cut, and keep its part from being erased. The
-// next round would assume that the chain has that part. Report.Purged makes the next round upload such copies.
+// A reflink copy of the purged file may have been under way, and take effect after both the purge
+// and the cut. The copy keeps the shared data alive. The next round would skip that data, because
+// data written before a cut is normally in the chain. Report.Purged makes the next round upload it;
+// see Chain.Originals.
 func (r *run) leaveOut(key []byte, stored statemachine.DataRef) (statemachine.DataRef, error) {
 	var owner string
 	if streams.IsKey(key) {

@@ -23,5 +23,9 @@
 //
 // A run skips the data of the files in excluded directories, and adds that data when a file leaves (selection.go).
 //
-// The invariants are in package backup.
+// A capture keeps a replica from collecting the history that a run has yet to read. A full disk can
+// break a capture, and the attempt then fails. A dirty set is a bounded record, in memory, of the
+// keys that have changed.
+//
+// Package backup defines the terms, such as chain, round and cut, and has the invariants.
 package shipper

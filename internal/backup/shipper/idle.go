@@ -50,7 +50,9 @@ func (s *State) isLocked(c *Chain) bool {
 	return c.Cut < c.Locked+hlc.Timestamp(lockedIntervals*s.Interval)
 }
 
-// noteIdle stores the note for an idle round, unless notes pile up in the store and nobody waits for this one.
+// noteIdle stores the note for an idle round. Under object lock, old notes cannot be deleted and
+// would pile up. noteIdle then stores only one note in lockedIntervals, unless dfs backup sync or
+// the overtaking of an older chain needs the note.
 func (s *Shipper) noteIdle(ctx context.Context, state *State, c *Chain, round format.Round) (Note, error) {
 	target, err := s.open(state.BackupSettings)
 	if err != nil {

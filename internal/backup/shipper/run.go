@@ -28,7 +28,9 @@ const (
 	rowOverhead = 64
 )
 
-// errRewound is the error of a run that finds that the cluster has lost changes since its chain began (BS3).
+// errRewound is the error of a run that finds that the cluster has lost changes since the chain
+// began, as after the loss of a quorum. The chain may have the lost changes, and no later round
+// would undo them. A restore would mix two histories, so a new chain must begin (BS3).
 var errRewound = errs.New(errs.Lost, "the cluster has lost changes that the backup may have")
 
 // A run uploads the subgroups of one replica up to the cut of an attempt.
@@ -130,8 +132,10 @@ func (r *run) keys(sub ids.Subgroup, s Span) (keys iter.Seq[[]byte], mayHaveChan
 			return bytes.Compare(key, s.From) < 0 || s.To != nil && bytes.Compare(key, s.To) >= 0
 		})), mayHaveChanged, nil
 	}
-	// The index knows which keys have changed, except those that were deleted and then collected. If there may
-	// be such keys, the reader of the backup has to find them, by their absence from a list of all.
+	// Without a dirty set, ask the index which keys have changed. The index cannot name a key that
+	// was deleted and then garbage-collected, and such a key would live on in the backup. So if the
+	// cluster has discarded history since s.UpTo, the run lists all keys, and the reader deletes
+	// the keys that are not listed.
 	discarded, err := r.discardedBefore()
 	if r.section.Listed = discarded > s.UpTo; r.section.Listed {
 		return group.AllKeys(x, sub, s.From, s.To), true, err
@@ -165,8 +169,10 @@ func (r *run) addKey(ctx context.Context, sub ids.Subgroup, key []byte) error {
 		}
 		unchanged = false
 		r.report.Changed = r.report.Changed || !isRetention
-		// The counters of a shard have a version for each write. Such a key takes several parts, which count only
-		// together, since the next attempt would begin at its first version.
+		// One key can have too many versions for one part: the counters of a shard change with each
+		// write. End the part, but record no progress yet. Progress is recorded by key, so the next
+		// attempt would start at the key's first version again, and the chain would have versions
+		// twice (BS2).
 		if r.partSize >= 2*r.partBytes {
 			if err := r.endPart(ctx, group.KeyAfter(key)); err != nil {
 				return err
@@ -183,8 +189,10 @@ func (r *run) addKey(ctx context.Context, sub ids.Subgroup, key []byte) error {
 	return cmp.Or(context.Cause(ctx), r.capture.Err())
 }
 
-// partIsDue reports whether to end the part. The first is so small that the run reads it without waiting for the
-// store. So every attempt gets on, even if a full disk soon breaks its capture.
+// partIsDue reports whether to end the part. The first part of a run is small enough to fit into
+// the upload buffers, so the run reads it without waiting for the store. A full disk may soon break
+// each capture. With a slow store and a large first part, no attempt would then ever record
+// progress.
 func (r *run) partIsDue() bool {
 	isFirst := r.report.Run.Parts == 0
 	return r.partSize >= r.partBytes || time.Since(r.partBegan) >= partTime || isFirst && r.report.Run.Packs >= maxWriters/2
@@ -278,7 +286,8 @@ func (r *run) endPart(ctx context.Context, next []byte) error {
 	return nil
 }
 
-// flush ends the part, and makes all that the run has uploaded count. next is as for endPart.
+// flush ends the part, waits for all uploads, and only then records the run's progress in the
+// registry. A round therefore never lists an object that was not stored. next is as for endPart.
 func (r *run) flush(ctx context.Context, next []byte) error {
 	if err := r.checkReads(); err != nil { // what happens to the replica during the upload does not matter
 		return err
@@ -300,7 +309,9 @@ func (r *run) flush(ctx context.Context, next []byte) error {
 	return nil
 }
 
-// checkReads fails if the run may have missed rows so far.
+// checkReads fails if the run may have missed rows so far. Rows vanish without a read error if
+// their subgroup moves away, or if the capture breaks and garbage collection goes ahead. LastMove
+// also reveals a subgroup that has left and come back.
 func (r *run) checkReads() error {
 	for _, sub := range r.report.Subs {
 		if r.replica.State(sub) != group.Owned || r.replica.LastMove(sub) != r.moves[sub] {

@@ -40,7 +40,9 @@ type standing struct {
 	Settled bool
 }
 
-// arrives reports whether the chain has come to need data of the file that earlier runs may have left out.
+// arrives reports whether the chain has come to need data of the file that earlier runs may have
+// left out. For example, a file is renamed out of an excluded directory. None of its extents
+// changes, but the run must now upload their data.
 func (s standing) arrives(p period) bool { return !s.Settled && s.Until > p.After }
 
 // A scope finds standings in the index of the namespace.

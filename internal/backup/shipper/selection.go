@@ -115,10 +115,14 @@ func (s *selection) arrives(sub ids.Subgroup, key []byte) bool {
 
 // wants reports whether the chain needs the data of a row, and may lack that data.
 //
-// Without exclusions, the chain has all data that was written by its last cut, as far as a later row can refer to it.
-// Such a row is a piece or a copy of one that was current or retained at that cut, and BS1 covers those. With
-// exclusions that still holds for the pieces in a settled file. But a copy may come from an excluded file, even if
-// its origin is another: that origin may be long deleted.
+// A new row can refer to old data: an overwrite splits an extent into pieces, and a reflink copy
+// shares another file's data. Without exclusions, the chain already has such data, because the
+// source extent was current or retained at the last cut (BS1).
+//
+// With exclusions, the same holds only for the pieces in a Settled file. A copy may come from an
+// excluded file, whose data was never uploaded. The extent's origin, the file that first wrote the
+// data, does not rule that out: the origin may have been copied into an excluded directory, and
+// deleted before the chain began.
 func (s *selection) wants(ctx context.Context, sub ids.Subgroup, row group.Row, id statemachine.DataID) (bool, error) {
 	isNew := format.Written(id) > s.chain.Originals
 	if !s.selects(sub, row.Key) {

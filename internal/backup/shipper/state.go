@@ -18,7 +18,8 @@ import (
 const Key = "backup"
 
 const (
-	// A cut is announced this far ahead, so that the workers can capture it. The lead doubles when one is late.
+	// A cut is announced ahead of time, because each worker must capture its replica before the cut
+	// passes. The lead doubles, within these limits, whenever a worker is late.
 	minLead, maxLead = 40 * time.Millisecond, 20 * time.Second
 	// The pause after a failed attempt doubles between these limits.
 	minBackoff, maxBackoff = 100 * time.Millisecond, 30 * time.Second
@@ -169,8 +170,10 @@ type Report struct {
 // errSuperseded is the error of a change that belongs to an attempt which has ended.
 var errSuperseded = errs.New(errs.Stale, "the attempt has been superseded")
 
-// Record adds a report. It fails with errSuperseded if the attempt is over, or if another run has begun with
-// the same subgroups, as after a change of the group's leader (BS2).
+// Record adds a report. It fails with errSuperseded if the attempt is over, or if another run of
+// the attempt has already reported on one of the subgroups. After a change of a group's leader, the
+// old and the new leader may both be uploading. If both runs counted, the chain would have their
+// versions twice (BS2).
 func (c *Chain) Record(r Report) error {
 	i := slices.IndexFunc(c.Runs, func(run format.Run) bool { return run.ID == r.Run.ID })
 	taken := slices.ContainsFunc(r.Subs, func(sub ids.Subgroup) bool { return c.Spans(sub)[0].UpTo == r.Attempt })
@@ -222,8 +225,10 @@ func (c *Chain) Begin(now hlc.Timestamp) {
 	c.Attempt = cut - cut%hlc.Timestamp(time.Millisecond)
 }
 
-// Round returns the round to write, if there is one. Neither a report nor Abort changes it, so every
-// coordinator writes the same.
+// Round returns the round to write, if there is one. Once there is, neither a report nor Abort
+// changes the round. A coordinator may store the round and crash before Commit. Its successor must
+// compute the same round, or it would take the stored round for another cluster's and halt the
+// backup.
 func (c *Chain) Round(shards int) (r format.Round, ok bool) {
 	if c.Attempt == 0 { // the first round is empty; see Shipper.checkChain
 		return format.Round{After: c.Cut, Cut: c.Cut, Runs: c.Runs}, c.Rounds == 0 || len(c.Runs) >= maxRuns
@@ -307,14 +312,16 @@ func (c *Chain) Abort(attempt hlc.Timestamp, shards int, late bool) error {
 	return nil
 }
 
-// ShouldRenew reports whether to begin a new chain. stored is what a full backup would take now, before
-// compression.
+// ShouldRenew reports whether to begin a new chain. stored is the bytes that a full backup would
+// take now, before compression.
 //
-// Most of the current chain must be garbage, so that on average a byte is uploaded at most twice. And the chain
-// must be half as old as Keep, because it cannot be deleted sooner than Keep after its end anyway.
+// A chain is renewed at the age Renew, if that is set. It is also renewed when two conditions hold.
+// Most of the chain must be garbage, so that on average a byte is uploaded at most twice. And the
+// chain must be half as old as Keep. An ended chain stays for Keep in any case, so earlier renewals
+// would only pile up full backups.
 //
-// A full backup that did not fit would fill the target again, so the user has to ask for the next one. After the user
-// has cancelled one, the age counts anew.
+// After a full backup that did not fit, the user has to ask for the next, which might fill the
+// target again. After the user has cancelled a full backup, the age counts from the cancellation.
 func (s *State) ShouldRenew(now hlc.Timestamp, stored int64) bool {
 	if len(s.Chains) != 1 || s.Chains[0].Cut == 0 || s.Halted != "" {
 		return false
@@ -343,7 +350,8 @@ func (s *State) StartChain(now hlc.Timestamp) format.Chain {
 	return format.Chain(now)
 }
 
-// Abandon gives up a chain because the cluster has lost changes that it may have (BS3).
+// Abandon stops writing a chain and the chains before it, and makes sure that a later chain is
+// under way; see errRewound (BS3).
 func (s *State) Abandon(id format.Chain, now hlc.Timestamp) {
 	if s.last() == id {
 		s.StartChain(now)

@@ -86,8 +86,12 @@ func repairDescriptor(ctx context.Context, target store.Store, d format.Descript
 	return nil
 }
 
-// repairTarget repairs the descriptor of a backup, if the target is recognizable by one copy or by the current chain.
-// A bucket without any chain has been emptied, but such a directory may be the one beneath a mount point.
+// repairTarget rewrites the descriptor of a backup, provided that the target is certainly the right
+// one: it has an intact copy of the descriptor, or has the current chain, or is a bucket without
+// chains.
+//
+// An empty directory does not qualify. It may be the mount point of a share that is not mounted,
+// and with a descriptor there, the backup would go to the node's local disk.
 func (s *Shipper) repairTarget(ctx context.Context, state *State) error {
 	target, err := s.open(state.BackupSettings)
 	if err != nil {

@@ -197,7 +197,10 @@ func (w *worker) run(ctx context.Context, s *State, c *Chain, subs []ids.Subgrou
 // capture is group.Replica.Capture for the attempt of a chain.
 func (w *worker) capture(c *Chain, wanted func(ids.Subgroup, []byte) bool) (*group.Capture, error) {
 	capture, err := w.replica.Capture(c.Cut, c.Attempt, wanted)
-	// A garbage collection that has begun ignores the capture. It must have got its rules before the cut (BS1).
+	// A garbage collection that is already running ignores the capture. That is harmless if the
+	// collection got its retention rules before the cut, because those rules keep all that the cut
+	// retains. Once the cut has passed, a collection may have later rules, and delete versions that
+	// the round needs (BS1).
 	if err == nil && w.now() >= c.Attempt {
 		capture.Close()
 		return nil, group.ErrTooLate
@@ -205,7 +208,9 @@ func (w *worker) capture(c *Chain, wanted func(ids.Subgroup, []byte) bool) (*gro
 	return capture, err
 }
 
-// awaitCut returns when a replica has applied all operations up to a timestamp, and no crash can undo them.
+// awaitCut returns when a replica has applied all operations up to a timestamp, and no crash can
+// undo them. An earlier upload could miss an operation before the cut, which no later round would
+// add.
 func (s *Shipper) awaitCut(ctx context.Context, r *group.Replica, sub ids.Subgroup, cut hlc.Timestamp) error {
 	for {
 		_, err := r.Engine.ReadAt(ctx, sub, cut)

@@ -77,7 +77,9 @@ func (b *bucket) Create(ctx context.Context, name string, data []byte, pace Pace
 	var written *minio.UploadInfo
 	return b.do(ctx, "write "+b.location.URL(name), func(c *call, s *session) error {
 		if written == nil {
-			// SeaweedFS would make a missing bucket, without object lock. A policy may not allow the question.
+			// Check that the bucket exists, because SeaweedFS would create a missing bucket on
+			// upload, without object lock. The access policy may forbid this check, so a 4xx error
+			// does not stop the upload.
 			if exists, err := s.BucketExists(c, b.name); err == nil && !exists {
 				return b.missing()
 			} else if err != nil && responseOf(err).StatusCode/100 != 4 {
@@ -93,7 +95,9 @@ func (b *bucket) Create(ctx context.Context, name string, data []byte, pace Pace
 		if written.VersionID == "" {
 			return nil
 		}
-		// The condition also holds if a delete marker hides an older version, which remains the object.
+		// The server also accepts the conditional write if a delete marker hides an older version.
+		// Readers use the oldest version and would never see this upload, so report that the name
+		// is taken.
 		versions, err := b.versionsOf(c, s, name)
 		if refused(err) {
 			return nil // then List does not see the older version either
@@ -368,7 +372,8 @@ func (b *bucket) Delete(ctx context.Context, name string) error {
 		} else if err != nil {
 			return err
 		}
-		// The oldest goes last, so that a refusal never makes a later version the object.
+		// Delete the oldest version last. If it went first and the server refused the rest, readers
+		// would take a later version, possibly an attacker's, for the object.
 		for _, v := range versions {
 			err := b.remove(c, s, name, v.Version)
 			if len(versions) == 1 && v.Version == nullVersion && refused(err) {

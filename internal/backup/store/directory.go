@@ -122,7 +122,9 @@ func (d *directory) Create(ctx context.Context, name string, data []byte, pace P
 	return d.create(ctx, name, data, pace, func(*call, *os.Root) error { return nil })
 }
 
-// create is Create if check succeeds. Both use the same open directory, whatever is mounted meanwhile.
+// create is like Create, but first calls check. The check and the write use the same open
+// directory. If the path were resolved twice, a share could be unmounted in between, and the object
+// would land on the local disk.
 func (d *directory) create(
 	ctx context.Context, name string, data []byte, pace Pace, check func(*call, *os.Root) error,
 ) error {
@@ -226,8 +228,9 @@ func renameNoReplace(_ context.Context, root *os.Root, temp, name string) error 
 	return os.NewSyscallError("rename", unix.Renameat2(fd, path.Base(temp), fd, path.Base(name), unix.RENAME_NOREPLACE))
 }
 
-// renameUnderLock excludes other writers of the name with a lock file. If a crash leaves one behind, the name
-// cannot be used until the lock is stale. To break it sooner could replace an object.
+// renameUnderLock excludes other writers of the name with a lock file. If a crash leaves the lock
+// file behind, the name cannot be used for staleAfter. Breaking the lock sooner is unsafe: its
+// owner may only be slow, and its rename would then replace another writer's object.
 func renameUnderLock(ctx context.Context, root *os.Root, temp, name string) error {
 	lock := path.Join(path.Dir(name), tempPrefix+path.Base(name)+lockSuffix)
 	for attempt := 0; ; attempt++ {

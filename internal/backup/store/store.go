@@ -65,9 +65,10 @@ type Store interface {
 	// taken, which may also be by an earlier attempt of the same call. pace may be nil. If Create fails, it
 	// may still be reading data, so the caller must not reuse that.
 	Create(ctx context.Context, name string, data []byte, pace Pace) error
-	// Require returns the same store, but with a Create that fails with ErrNoMarker unless the store has a marker.
-	// A path leads to the local disk while its share is not mounted, and a writer would take that for an upload.
-	// The name of a bucket always leads to that bucket, so a bucket checks nothing.
+	// Require returns the same store, but with a Create that fails with ErrNoMarker unless the
+	// store has the marker. While a share is not mounted, its path leads to the local disk, and
+	// uploads would seem to succeed without reaching the backup. The name of a bucket always leads
+	// to that bucket, so a bucket checks nothing.
 	Require(m Marker) Store
 	// Read returns the contents of a listed object, or of the current version if o has only a Name. It fails
 	// with errs.NotFound, and with errs.TooLarge for more than MaxSize bytes.
