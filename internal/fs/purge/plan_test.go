@@ -75,13 +75,13 @@ func TestPlan(t *testing.T) {
 	for _, name := range []string{"%mnt%dir%key.swp", "#!mnt!dir!key#", "%mnt%dir%keys.swp", "key.bak"} {
 		create(root, name, namespace.Regular)
 	}
-	const siblings = "[{#!mnt!dir!key# editor's copy true} {%mnt%dir%key.swp editor's copy true} " +
-		"{backup/key.orig backup true} {dir/.key.swp vim swap file false} {dir/key~ backup true}]"
+	const siblings = "[{#!mnt!dir!key# editor's copy true false} {%mnt%dir%key.swp editor's copy true false} " +
+		"{backup/key.orig backup true false} {dir/.key.swp vim swap file false false} {dir/key~ backup true false}]"
 	if got := fmt.Sprint(newPlan(x, "dir/key").siblings("dir/key")); got != siblings {
 		t.Errorf("siblings: %s", got)
 	}
 	create(root, "key", namespace.Regular)
-	if got := fmt.Sprint(newPlan(x, "key").siblings("key")); got != "[{key.bak backup true}]" {
+	if got := fmt.Sprint(newPlan(x, "key").siblings("key")); got != "[{key.bak backup true false}]" {
 		t.Errorf("siblings of another file of that name: %s", got)
 	}
 
@@ -95,7 +95,7 @@ func TestPlan(t *testing.T) {
 	move(gone, "pin", root, "pin")
 	do(namespace.Rmdir{Parent: root, Name: "inbox"})
 	create(create(root, "inbox", namespace.Directory), "pin.bak", namespace.Regular)
-	const reused = "[{inbox/.pin.bak.swp vim swap file false} {inbox/pin.bak backup true}]"
+	const reused = "[{inbox/.pin.bak.swp vim swap file false false} {inbox/pin.bak backup true false}]"
 	if got := fmt.Sprint(newPlan(x, "pin").siblings("pin")); got != reused {
 		t.Errorf("siblings in a directory that was replaced: %s", got)
 	}
