@@ -115,10 +115,10 @@ func (o Dropped) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, nil
 }
 
-// keeper returns the node or client that unlinked an orphan, if that is one of absent and has not
+// absentUnlinker returns the node or client that unlinked an orphan, if that is one of absent and has not
 // released it, and otherwise 0. Adding it to Release.Members keeps the temporary files of a mount
 // through an outage, without keeping all that others remove meanwhile.
-func keeper(r index.Reader, ino ids.Ino, absent []ids.NodeID) ids.NodeID {
+func absentUnlinker(r index.Reader, ino ids.Ino, absent []ids.NodeID) ids.NodeID {
 	if len(absent) == 0 {
 		return 0
 	}
@@ -132,13 +132,13 @@ func keeper(r index.Reader, ino ids.Ino, absent []ids.NodeID) ids.NodeID {
 	return inode.Author.Node
 }
 
-// WithKeepers returns the union of members and the keeper of each orphan, in ascending order. absent
+// WithAbsentUnlinkers returns the union of members and the absentUnlinker of each orphan, in ascending order. absent
 // may overlap with members.
-func WithKeepers(r index.Reader, inos []ids.Ino, members, absent []ids.NodeID) []ids.NodeID {
+func WithAbsentUnlinkers(r index.Reader, inos []ids.Ino, members, absent []ids.NodeID) []ids.NodeID {
 	absent = slices.DeleteFunc(slices.Clone(absent), func(n ids.NodeID) bool { return slices.Contains(members, n) })
 	all := slices.Clone(members)
 	for _, ino := range inos {
-		if node := keeper(r, ino, absent); node != 0 {
+		if node := absentUnlinker(r, ino, absent); node != 0 {
 			all = append(all, node)
 		}
 	}

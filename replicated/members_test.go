@@ -114,7 +114,7 @@ func (l *listed) write(i int) int {
 	return ok(sent.Reply(l.ctx))
 }
 
-// ND10: whichever program loses its directory, it returns to the one cluster with its former ID.
+// ND21: whichever program loses its directory, it returns to the one cluster with its former ID.
 func TestPeers(t *testing.T) {
 	l := newListed(t, 3)
 	l.wantWaiting(l.configs[2].Listen, 0, 1)
@@ -163,7 +163,7 @@ func TestPeersGrow(t *testing.T) {
 		t.Errorf("the first on the new list is node %d, or lacks a line", l.nodes[0].ID())
 	}
 
-	// ND10: the programs on this list could found a cluster without asking the others.
+	// ND21: the programs on this list could found a cluster without asking the others.
 	l.stop(0)
 	l.configs[0].Peers = []string{l.configs[0].Listen, l.configs[1].Listen}
 	wantError(t, "a list without half the nodes", errOf(replicated.Start(l.ctx, l.configs[0])), replicated.ErrInvalid)

@@ -33,7 +33,7 @@ func (n *Node) Arbitration() *Arbitration { return n.arbitration }
 func (n *Node) assembleOrdering() {
 	e, cfg, o := n.env, &n.cfg, n.order
 	n.syncer = &syncer{cfg: cfg, log: cfg.Log}
-	n.floor = &floorKeeper{env: e, clock: &n.applier.clock, order: o}
+	n.floor = &floorSaver{env: e, clock: &n.applier.clock, order: o}
 	n.disks = capacity.NewMonitor(n.loop, capacity.Config{
 		Machine: cfg.Machine, Disk: cfg.Disk, LogEnd: cfg.Log.End, Durable: o.durablePosition,
 		NoOpenFiles: cfg.NoOpenFiles, OtherDisks: cfg.OtherDisks,

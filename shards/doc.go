@@ -23,7 +23,7 @@
 // ticks to them. Those that keep a view running are in this package:
 //
 //	callers      callers, waitList, cork, bulkThrottle, catchUpThrottle
-//	storage      applier, syncer, floorKeeper
+//	storage      applier, syncer, floorSaver
 //	liveness     heartbeats, failureDetector, readLease, wallClock, selfEviction, demoter
 //	membership   reconfigurer, Arbitration
 //	catching up  logFetcher, logServer, tailSearch, missingData, backfiller

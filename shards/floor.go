@@ -13,7 +13,7 @@ import (
 // that loses its quorum can therefore still read all history but the last seconds.
 const idleFloorEvery = 10 * time.Second
 
-// A floorKeeper makes the promises of the time frontier survive a crash (G3).
+// A floorSaver makes the promises of the time frontier survive a crash (G3).
 //
 // A member promises in memory that its next operations will have later timestamps. If all members
 // crashed and their clocks were set back, they would break that promise, and a past state that somebody
@@ -21,7 +21,7 @@ const idleFloorEvery = 10 * time.Second
 // which its hybrid clock continues after a restart. A read of a moment after the last operation waits until
 // the floors of all members have reached that moment. Earlier moments need no floor, because the clock
 // also continues after the last operation in the log.
-type floorKeeper struct {
+type floorSaver struct {
 	*env
 	clock *hlc.Clock
 	order *order
@@ -37,17 +37,17 @@ type floorKeeper struct {
 }
 
 // onViewInstalled forgets the floors of the peers, because a peer may have got a new disk.
-func (k *floorKeeper) onViewInstalled() { k.floors, k.asked = nil, 0 }
+func (k *floorSaver) onViewInstalled() { k.floors, k.asked = nil, 0 }
 
 // announce tells the peers about the floor, if there is anything to tell.
-func (k *floorKeeper) announce() {
+func (k *floorSaver) announce() {
 	if k.own > 0 || k.asked > 0 {
 		k.loop.Broadcast(wire.Floor{Saved: k.own, Wanted: k.asked})
 	}
 }
 
 // ask makes all members save a floor of at least t, which the frontier must have reached.
-func (k *floorKeeper) ask(t hlc.Timestamp) {
+func (k *floorSaver) ask(t hlc.Timestamp) {
 	if t > k.asked {
 		k.asked, k.wanted = t, max(k.wanted, t)
 		k.announce()
@@ -55,7 +55,7 @@ func (k *floorKeeper) ask(t hlc.Timestamp) {
 	k.saveIfWanted()
 }
 
-func (k *floorKeeper) onMessage(from ids.NodeID, m wire.Floor) {
+func (k *floorSaver) onMessage(from ids.NodeID, m wire.Floor) {
 	if k.floors == nil {
 		k.floors = map[ids.NodeID]hlc.Timestamp{}
 	}
@@ -63,7 +63,7 @@ func (k *floorKeeper) onMessage(from ids.NodeID, m wire.Floor) {
 }
 
 // reachedByAll returns the lowest floor of the members of v.
-func (k *floorKeeper) reachedByAll(v *activeView) hlc.Timestamp {
+func (k *floorSaver) reachedByAll(v *activeView) hlc.Timestamp {
 	least := k.own
 	for _, m := range v.Members {
 		if m.Node != k.cfg.Self.Node {
@@ -74,19 +74,19 @@ func (k *floorKeeper) reachedByAll(v *activeView) hlc.Timestamp {
 }
 
 // blocksPeers reports whether a reader waits for this node, although a quorum has saved its floor.
-func (k *floorKeeper) blocksPeers(v *activeView) bool {
+func (k *floorSaver) blocksPeers(v *activeView) bool {
 	ahead := func(r ids.Rank) bool { return k.floors[v.Members[r].Node] > k.own }
 	return v.isOpen() && k.wanted > k.own && v.countPeers(ahead) >= v.Quorum()
 }
 
-func (k *floorKeeper) saveIfWanted() {
+func (k *floorSaver) saveIfWanted() {
 	if k.own < k.wanted && k.wanted <= k.clock.Last() && !k.full {
 		k.save(k.wanted)
 	}
 }
 
 // tick saves the floor of an idle group when it is due. It reports whether the disk hangs.
-func (k *floorKeeper) tick(v *activeView, elapsed time.Duration) (hung bool) {
+func (k *floorSaver) tick(v *activeView, elapsed time.Duration) (hung bool) {
 	k.full = false
 	if k.elapsed += elapsed; k.saving {
 		return k.elapsed > hungSyncFactor*k.cfg.SuspectAfter
@@ -99,7 +99,7 @@ func (k *floorKeeper) tick(v *activeView, elapsed time.Duration) (hung bool) {
 
 // save stores the frontier, or t if that is later, unless a save is in progress. It does not store the
 // clock, so that a floor also proves that the group had not gone on without this node by then.
-func (k *floorKeeper) save(t hlc.Timestamp) {
+func (k *floorSaver) save(t hlc.Timestamp) {
 	if k.saving {
 		return
 	}

@@ -6,13 +6,13 @@ import (
 	"dfs/internal/leaf/landmark"
 )
 
-// A landmarkKeeper holds the latest operation of the local log that all members are known to have persisted.
-type landmarkKeeper struct {
+// A landmarkTracker holds the latest operation of the local log that all members are known to have persisted.
+type landmarkTracker struct {
 	latest    atomic.Pointer[landmark.Landmark]
 	onAdvance func(landmark.Landmark) // Config.OnLandmark
 }
 
-func (k *landmarkKeeper) get() landmark.Landmark {
+func (k *landmarkTracker) get() landmark.Landmark {
 	if l := k.latest.Load(); l != nil {
 		return *l
 	}
@@ -20,7 +20,7 @@ func (k *landmarkKeeper) get() landmark.Landmark {
 }
 
 // advance makes l the landmark, if it is a later one. It runs on the event loop.
-func (k *landmarkKeeper) advance(l landmark.Landmark) {
+func (k *landmarkTracker) advance(l landmark.Landmark) {
 	if l.Version <= k.get().Version {
 		return
 	}

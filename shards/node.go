@@ -42,7 +42,7 @@ type Node struct {
 	// Storage.
 	applier   *applier
 	syncer    *syncer
-	floor     *floorKeeper
+	floor     *floorSaver
 	disks     *capacity.Monitor
 	collector *gc.Collector
 	comparer  *compare.Comparer

@@ -50,7 +50,7 @@ type order struct {
 	floor       atomic.Int64    // all members would continue after this timestamp if they crashed
 	durable     atomic.Uint64   // last version persisted by all members
 	durableTime atomic.Int64    // all members have persisted the operations up to this timestamp
-	landmarks   landmarkKeeper
+	landmarks   landmarkTracker
 }
 
 // batchEnd is the end of an appended batch, as a log position and as a version.

@@ -36,7 +36,7 @@ type waitList struct {
 	lease      *readLease
 	heartbeats *heartbeats
 	wall       *wallClock
-	floor      *floorKeeper
+	floor      *floorSaver
 	syncer     *syncer
 
 	waiters []*waiter // guarded by callers.mu

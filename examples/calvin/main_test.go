@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// CL3: run fails unless the replicas agree with a serial run, after one has stopped and returned.
+// LG3: run fails unless the replicas agree with a serial run, after one has stopped and returned.
 func TestCalvin(t *testing.T) {
 	var out strings.Builder
 	if err := run(&out, 50*time.Millisecond); err != nil {

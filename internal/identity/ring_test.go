@@ -74,7 +74,7 @@ func (s *site) begin() error {
 	return s.ring.Begin(fmt.Sprint(s.begun), s.runs, absent, noon)
 }
 
-// step lets a node do one thing, as its keeper would.
+// step lets a node do one thing, as its rotator would.
 func (s *site) step(node ids.NodeID) {
 	d, r := s.disks[node], &s.ring
 	key := d.key

@@ -12,8 +12,8 @@ import (
 // power failure, the downtime seems longer by up to this much.
 const clockSavePeriod = 10 * time.Minute
 
-// clockKeeper stores the state of the node's clock, and tells others when the clock has changed.
-type clockKeeper struct {
+// clockRecorder stores the state of the node's clock, and tells others when the clock has changed.
+type clockRecorder struct {
 	*instance
 
 	mu      sync.Mutex
@@ -21,13 +21,13 @@ type clockKeeper struct {
 	saved   time.Time
 }
 
-func (k *clockKeeper) run(ctx context.Context) {
+func (k *clockRecorder) run(ctx context.Context) {
 	k.clock.Watch(ctx, k.log, func() { k.publish(false) })
 	k.publish(true)
 }
 
 // publish stores the state if that is due or forced. Clients learn of a change when they reconnect.
-func (k *clockKeeper) publish(force bool) {
+func (k *clockRecorder) publish(force bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if changes := k.clock.Changes(); changes != k.changes {
@@ -45,7 +45,7 @@ func (k *clockKeeper) publish(force bool) {
 var errClockChanged = errs.New(errs.Unavailable, "the time of the node has changed")
 
 // accept handles control.AcceptClock. The peers follow in the next handshake.
-func (k *clockKeeper) accept() {
+func (k *clockRecorder) accept() {
 	step := k.clock.Accept()
 	k.log.Warn("the operator has accepted the system clock", "step", step)
 	k.publish(true)

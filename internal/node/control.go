@@ -38,7 +38,7 @@ type controlAPI struct {
 	started time.Time
 	data    *datadir.Dir
 	members *membership.Manager
-	mount   *mountKeeper
+	mount   *nodeMount
 	gate    *requestGate
 	log     *slog.Logger
 
@@ -67,7 +67,7 @@ type controlAPI struct {
 	intake  *intake.Intake
 
 	placement   *rebalance.Controller
-	clockKeeper *clockKeeper
+	clockRecorder *clockRecorder
 
 	reassembly *reassembly.Coordinator // nil unless the node has started for a recovery from disks
 	assembled  chan struct{}           // closed unless that is under way
@@ -104,7 +104,7 @@ func (c *controlAPI) commands() rpc.Mux {
 	control.ScrubReplica.Handle(mux, c.scrub)
 	control.CompareReplicas.Handle(mux, c.compare)
 	control.AcceptClock.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.Status, error) {
-		c.clockKeeper.accept()
+		c.clockRecorder.accept()
 		return c.status(ctx)
 	})
 

@@ -70,7 +70,7 @@ type instance struct {
 	members  *membership.Manager
 	clients  *clientBackend
 	locks    *lockReaper
-	mount    *mountKeeper
+	mount    *nodeMount
 	upgrader *upgrader
 	api      *controlAPI
 
@@ -118,14 +118,14 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		return err
 	}
 	n.clock = clock.New(clock.Machine(n.opts.Clock), stored)
-	n.mount = &mountKeeper{cfg: n.cfg, mounter: n.opts.Mounter, previous: n.opts.UpgradeState, announce: n.announceMount}
+	n.mount = &nodeMount{cfg: n.cfg, mounter: n.opts.Mounter, previous: n.opts.UpgradeState, announce: n.announceMount}
 	n.mount.cover()
 	if err := n.openMembership(); err != nil {
 		return err
 	}
 
 	n.api = &controlAPI{
-		cfg: n.cfg, program: n.opts.Program, clock: n.clock, clockKeeper: &clockKeeper{instance: n},
+		cfg: n.cfg, program: n.opts.Program, clock: n.clock, clockRecorder: &clockRecorder{instance: n},
 		started: n.clock.Time(), repairs: &n.repairs,
 		data: n.data, members: n.members, mount: n.mount, log: n.log, gate: newRequestGate(),
 		stop: stop, leaves: make(chan lifecycleRequest), reloads: make(chan lifecycleRequest),

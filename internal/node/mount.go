@@ -20,9 +20,9 @@ import (
 // kernel has refused a mount.
 const mountCheckPeriod = 5 * time.Second
 
-// mountKeeper owns the mount of one incarnation, if the node has one (ND10). Only stats and report may be
+// nodeMount owns the mount of one incarnation, if the node has one (ND10). Only stats and report may be
 // used concurrently.
-type mountKeeper struct {
+type nodeMount struct {
 	cfg      Config
 	mounter  mount.Mounter
 	services mount.Services // complete once the node is open
@@ -39,14 +39,14 @@ type mountKeeper struct {
 
 // cover protects the mount point while the node waits for its peers, if it can; maintain reports why not. A
 // standalone node starts too quickly to need that.
-func (k *mountKeeper) cover() {
+func (k *nodeMount) cover() {
 	if k.cfg.Mount != "" && k.cfg.Listen != "" && !k.previous.hasMount() {
 		_ = k.mounter.Cover(k.cfg)
 	}
 }
 
 // start makes the first attempt to mount, unless resume has succeeded. It fails only for a standalone node.
-func (k *mountKeeper) start() error {
+func (k *nodeMount) start() error {
 	switch {
 	case k.cfg.Mount == "":
 		k.idle()
@@ -60,7 +60,7 @@ func (k *mountKeeper) start() error {
 
 // maintain mounts the filesystem on a node of a cluster if that is necessary and possible, and updates the
 // report. The node calls it every second.
-func (k *mountKeeper) maintain() {
+func (k *nodeMount) maintain() {
 	if k.cfg.Mount == "" || k.cfg.Listen == "" || time.Now().Before(k.due) {
 		return
 	}
@@ -87,7 +87,7 @@ func (k *mountKeeper) maintain() {
 }
 
 // note puts err, which may be nil, into the report. If that is a change, it logs err and returns true.
-func (k *mountKeeper) note(field *atomic.Value, message string, err error) (changed bool) {
+func (k *nodeMount) note(field *atomic.Value, message string, err error) (changed bool) {
 	text := ""
 	if err != nil {
 		text = hint.Text(err)
@@ -100,14 +100,14 @@ func (k *mountKeeper) note(field *atomic.Value, message string, err error) (chan
 }
 
 // report returns the texts of control.Status.MountProblem and MountHides.
-func (k *mountKeeper) report() (problem, hidden string) {
+func (k *nodeMount) report() (problem, hidden string) {
 	problem, _ = k.problem.Load().(string)
 	hidden, _ = k.hidden.Load().(string)
 	return problem, hidden
 }
 
 // idle acts as a node without a mount until stopIdling. Otherwise its peers could not delete removed files.
-func (k *mountKeeper) idle() {
+func (k *nodeMount) idle() {
 	if k.endIdle == nil {
 		var running sync.WaitGroup
 		ctx, cancel := context.WithCancel(context.Background())
@@ -116,7 +116,7 @@ func (k *mountKeeper) idle() {
 	}
 }
 
-func (k *mountKeeper) stopIdling() {
+func (k *nodeMount) stopIdling() {
 	if k.endIdle != nil {
 		k.endIdle()
 		k.endIdle = nil
@@ -124,16 +124,16 @@ func (k *mountKeeper) stopIdling() {
 }
 
 // forget drops a mount that has ended, so that the next call of maintain makes another.
-func (k *mountKeeper) forget() {
+func (k *nodeMount) forget() {
 	k.services.Logger.Warn("the filesystem was unmounted or aborted; mounting again", "mount", k.cfg.Mount,
 		"err", (*k.current.Swap(nil)).Wait())
 	k.due = time.Time{}
 }
 
-func (k *mountKeeper) isMounted() bool { return k.current.Load() != nil }
+func (k *nodeMount) isMounted() bool { return k.current.Load() != nil }
 
 // resume serves the mount of the previous incarnation, and reports whether there was one and that succeeded.
-func (k *mountKeeper) resume() bool {
+func (k *nodeMount) resume() bool {
 	defer k.previous.close()
 	if !k.previous.hasMount() {
 		return false
@@ -147,7 +147,7 @@ func (k *mountKeeper) resume() bool {
 	return true
 }
 
-func (k *mountKeeper) mount() error {
+func (k *nodeMount) mount() error {
 	k.stopIdling() // it would release the files that the mount has open
 	m, err := k.mounter.Mount(k.cfg, k.services)
 	if err == nil {
@@ -158,14 +158,14 @@ func (k *mountKeeper) mount() error {
 }
 
 // done returns a channel that is closed when the filesystem is unmounted, or nil without a mount.
-func (k *mountKeeper) done() <-chan struct{} {
+func (k *nodeMount) done() <-chan struct{} {
 	if m := k.current.Load(); m != nil {
 		return (*m).Done()
 	}
 	return nil
 }
 
-func (k *mountKeeper) pause(ctx context.Context) (err error) {
+func (k *nodeMount) pause(ctx context.Context) (err error) {
 	if m := k.current.Load(); m != nil {
 		err = (*m).Pause(ctx)
 	}
@@ -173,14 +173,14 @@ func (k *mountKeeper) pause(ctx context.Context) (err error) {
 	return err
 }
 
-func (k *mountKeeper) unmount(failed bool) error {
+func (k *nodeMount) unmount(failed bool) error {
 	if m := k.current.Swap(nil); m != nil {
 		return (*m).Unmount(failed)
 	}
 	return nil
 }
 
-func (k *mountKeeper) unmountIfIdle() (err error) {
+func (k *nodeMount) unmountIfIdle() (err error) {
 	if m := k.current.Load(); m != nil {
 		if err = (*m).UnmountIfIdle(); err == nil {
 			k.current.Store(nil)
@@ -190,7 +190,7 @@ func (k *mountKeeper) unmountIfIdle() (err error) {
 	return err
 }
 
-func (k *mountKeeper) stats() mount.Stats {
+func (k *nodeMount) stats() mount.Stats {
 	if m := k.current.Load(); m != nil {
 		return (*m).Stats()
 	}
@@ -198,7 +198,7 @@ func (k *mountKeeper) stats() mount.Stats {
 }
 
 // export returns the state for the next incarnation. The mount must be paused, and the engines stopped.
-func (k *mountKeeper) export(listener net.Listener) (_ *UpgradeState, err error) {
+func (k *nodeMount) export(listener net.Listener) (_ *UpgradeState, err error) {
 	s := &UpgradeState{Upgrade: mount.Upgrade{Incarnation: k.services.Store.Incarnation()}}
 	if m := k.current.Load(); m != nil {
 		h, err := (*m).HandOver()

@@ -53,7 +53,7 @@ func (n *instance) serve(ctx context.Context) error {
 	n.background.Go(func() { n.whenAssembled(engineCtx, n.keepManifest) })
 	n.background.Go(func() { n.clients.server.Run(engineCtx) })
 	n.background.Go(func() { n.rootTasks(engineCtx) })
-	n.background.Go(func() { n.api.clockKeeper.run(engineCtx) })
+	n.background.Go(func() { n.api.clockRecorder.run(engineCtx) })
 	n.background.Go(func() { n.api.shipper.Run(engineCtx) })
 	n.background.Go(func() { n.api.intake.Run(engineCtx) })
 	n.members.Start(engineCtx)

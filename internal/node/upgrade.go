@@ -74,7 +74,7 @@ type upgrader struct {
 
 // pause checks that an upgrade is possible and pauses the mount, so that applications block until
 // the next incarnation. After an error the mount keeps serving.
-func (u *upgrader) pause(ctx context.Context, k *mountKeeper) error {
+func (u *upgrader) pause(ctx context.Context, k *nodeMount) error {
 	if u.reload == nil {
 		return errs.New(errs.NotSupported, "this node does not support live upgrade")
 	}

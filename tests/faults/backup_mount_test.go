@@ -75,11 +75,11 @@ func (m backupMount) checkOutages(server *storetest.Server) {
 func (m backupMount) expectHistory(views []string, want map[string]string, wantLog string) {
 	for i, got := range describeIn(m.t, m.dir, readAlways, views...) {
 		if got != want[views[i]] {
-			m.t.Fatalf("F10: %s differs %s", views[i], firstDifference(got, want[views[i]]))
+			m.t.Fatalf("FT10: %s differs %s", views[i], firstDifference(got, want[views[i]]))
 		}
 	}
 	if got := strings.ReplaceAll(must(m.run(logOfTree))(m.t), m.dir, ""); got != wantLog {
-		m.t.Errorf("F10: dfs log prints %s", firstDifference(got, wantLog))
+		m.t.Errorf("FT10: dfs log prints %s", firstDifference(got, wantLog))
 	}
 	must(m.run(`ls tree/@snapshots/brief/`))(m.t) // which the cluster has deleted
 }

@@ -50,7 +50,7 @@ func (s shuffler) Finish(ctx context.Context, req control.FinishRestoreRequest) 
 	return err
 }
 
-// F10: five nodes and a client find the shards that a restore has given to other groups.
+// FT10: five nodes and a client find the shards that a restore has given to other groups.
 func TestRestoreChangesOwners(t *testing.T) {
 	const sums = `md5sum f* @snapshots/first/f*`
 	key := newBackupKey(t)
@@ -74,7 +74,7 @@ func TestRestoreChangesOwners(t *testing.T) {
 	must(im.Restore(t.Context(), shuffler{c}))(t)
 	for _, n := range upTo(len(c.All())) {
 		if got := c.inMount(n, sums); got != want {
-			t.Fatalf("F10: mount %d differs %s", n, firstDifference(got, want))
+			t.Fatalf("FT10: mount %d differs %s", n, firstDifference(got, want))
 		}
 		want = c.inMount(n, `for f in f*; do echo more >>$f; done; `+sums)
 	}

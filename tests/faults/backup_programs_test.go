@@ -83,7 +83,7 @@ func (s *counters) read(n int) (object, redis, file int) {
 func (s *counters) expect(n, want int) {
 	s.c.t.Helper()
 	if object, redis, file := s.read(n); object != want || redis != want || file != want {
-		s.c.t.Errorf("F10: the object has %d, Redis %d and the file %d, want %d", object, redis, file, want)
+		s.c.t.Errorf("FT10: the object has %d, Redis %d and the file %d, want %d", object, redis, file, want)
 	}
 }
 
@@ -99,7 +99,7 @@ func (s *counters) stepThroughTrim() (last int) {
 	return last
 }
 
-// F10: an object and a server that trim their logs come back from a backup, at the same cut as the files. That
+// FT10: an object and a server that trim their logs come back from a backup, at the same cut as the files. That
 // holds at the last cut, on five nodes after a restore that was cut off, and at a moment between two cuts.
 func TestBackupOfPrograms(t *testing.T) {
 	old, key, target := startWithClients(t, 3, 1), newBackupKey(t), filepath.Join(t.TempDir(), "backup")
@@ -170,13 +170,13 @@ func TestBackupOfPrograms(t *testing.T) {
 
 		c.restore(target, key)
 		if got := await(t, "the call that has waited", waiting).Data; got != "count\ntmp\n" {
-			t.Errorf("F10: the client lists %q", got)
+			t.Errorf("FT10: the client lists %q", got)
 		}
 		c.awaitMembers(3, 5)
 		s := c.openCounters(1, 3, 5)
 		object, redis, file := s.read(client)
 		if object < redis || redis < file || object > file+1 || file <= then || object > last {
-			t.Errorf("F10: the object has %d, Redis %d and the file %d, which is no cut between steps %d and %d",
+			t.Errorf("FT10: the object has %d, Redis %d and the file %d, which is no cut between steps %d and %d",
 				object, redis, file, then, last)
 		}
 		s.step()

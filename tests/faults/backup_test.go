@@ -132,7 +132,7 @@ func (c *cluster) checkStored() {
 	}
 }
 
-// F10, with MinIO. A backup is late only after a minute, so the node that has lost its access to the server waits
+// FT10, with MinIO. A backup is late only after a minute, so the node that has lost its access to the server waits
 // beside the other clusters.
 func TestBackupToS3(t *testing.T) {
 	if os.Geteuid() != 0 {
@@ -192,7 +192,7 @@ func loseAccess(t *testing.T, target string, key backupKey) (finish func()) {
 		got := shell(t, `"$0" backup get "$1" /meanwhile --identity "$2" --to "$3" >/dev/null; cat "$3/meanwhile"`,
 			binary, target, key.file, t.TempDir())
 		if got != "written\n" {
-			t.Errorf("F10: the file from the outage has %q", got)
+			t.Errorf("FT10: the file from the outage has %q", got)
 		}
 		c.stop(1)
 		for _, credential := range []string{wrongSecret, storetest.Secret, storetest.KeyID} {
@@ -235,14 +235,14 @@ func testHistories(t *testing.T, server *storetest.Server, target string, key ba
 	c.expectViews(views, want)
 	for script, got := range c.describeMetadata() {
 		if got != wantMetadata[script] {
-			t.Errorf("F10: %s prints %s", script, firstDifference(got, wantMetadata[script]))
+			t.Errorf("FT10: %s prints %s", script, firstDifference(got, wantMetadata[script]))
 		}
 	}
 	type usage struct {
 		Live int64 `json:"live_bytes"`
 	}
 	if got := decode[[]usage](t, c.inMount(1, `dfs du -s --json copies`)); got[0].Live != sharedBytes {
-		t.Errorf("F10: the copies of %d bytes take %d", sharedBytes, got[0].Live)
+		t.Errorf("FT10: the copies of %d bytes take %d", sharedBytes, got[0].Live)
 	}
 	c.inMount(2, `for copy in copies/*; do cmp copies/first $copy; done; test ! -e upload`)
 
@@ -251,7 +251,7 @@ func testHistories(t *testing.T, server *storetest.Server, target string, key ba
 	w.during(func() {})
 	a, b := c.describe(1, readAlways, "tree")[0], c.describe(3, readAlways, "tree")[0]
 	if a != b || a == want["tree"] {
-		t.Errorf("F1: after further changes, node 1 has\n%s\nand node 3 has\n%s", a, b)
+		t.Errorf("FT1: after further changes, node 1 has\n%s\nand node 3 has\n%s", a, b)
 	}
 	c.expectViews(views[1:50], want)
 	c.command(1, 0, "backup", "verify", target, "--identity", key.file)
@@ -345,7 +345,7 @@ func (c *cluster) expectViews(views []string, want map[string]string) {
 	got := c.describeAll(readAlways, views)
 	wrong := slices.DeleteFunc(slices.Clone(views), func(view string) bool { return got[view] == want[view] })
 	if len(wrong) > 0 {
-		c.t.Fatalf("F10: %d of %d moments differ; %s has\n%s\nwant\n%s", len(wrong), len(views), wrong[0],
+		c.t.Fatalf("FT10: %d of %d moments differ; %s has\n%s\nwant\n%s", len(wrong), len(views), wrong[0],
 			got[wrong[0]], want[wrong[0]])
 	}
 }

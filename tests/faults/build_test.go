@@ -32,7 +32,7 @@ func deployIn(t *testing.T, w *network) *cluster {
 }
 
 // A client of five nodes unpacks and builds a source tree, again and again, while links fail and two
-// nodes append to a file. No call fails, and afterwards every mount has the same files (F1, F8).
+// nodes append to a file. No call fails, and afterwards every mount has the same files (FT1, FT8).
 func TestBuildDuringPartitions(t *testing.T) {
 	const nodes = 5
 	w, rng := newNetwork(t, nodes+1), testenv.Rand(t)
@@ -87,14 +87,14 @@ func TestBuildDuringPartitions(t *testing.T) {
 
 	for tree := range trees + 1 {
 		if got := shell(t, list, c.path(nodes+1, strconv.Itoa(tree), "src")); got != want {
-			t.Errorf("F1: tree %d differs from the archive", tree)
+			t.Errorf("FT1: tree %d differs from the archive", tree)
 		}
 	}
 	onClient := shell(t, list, c.path(nodes+1))
 	for n := 1; n <= nodes; n++ {
 		checkLedgers(t, n, c.readFile(n, "log"), ledgers)
 		if shell(t, list, c.path(n)) != onClient {
-			t.Errorf("F1: the files on node %d differ from those on the client", n)
+			t.Errorf("FT1: the files on node %d differ from those on the client", n)
 		}
 		if log, err := os.ReadFile(c.Nodes[n-1].LogPath()); err != nil || strings.Contains(string(log), "rebuilding") {
 			t.Errorf("node %d has discarded a replica: %v", n, err)

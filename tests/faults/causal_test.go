@@ -96,7 +96,7 @@ type writerAt struct{ *os.File }
 func (w writerAt) Write(b []byte) (int, error) { return w.WriteAt(b, 0) }
 
 // observeCausally is the "observe" agent. It repeatedly reads one clock and checks that every write
-// that the clock covers is visible (F5).
+// that the clock covers is visible (FT5).
 func observeCausally(args []string) error {
 	rng, err := agentRand(args[2])
 	if err != nil {
@@ -133,7 +133,7 @@ func observeCausally(args []string) error {
 	}
 }
 
-// F5: the default, asynchronous writes preserve causal order, even across a node crash.
+// FT5: the default, asynchronous writes preserve causal order, even across a node crash.
 func TestCausalOrder(t *testing.T) {
 	t.Parallel()
 	c, rng := start(t, devOptions), testenv.Rand(t)
@@ -150,7 +150,7 @@ func TestCausalOrder(t *testing.T) {
 		p := spawn(t, []string{"causal", "observe"}[i/size], c.path(n), strconv.Itoa(i%size), fmt.Sprint(rng.Uint64()))
 		p.follow(func(line string) {
 			if len(line) > 3 && line[:3] == "bad" {
-				t.Errorf("F5: node %d: %s", n, line)
+				t.Errorf("FT5: node %d: %s", n, line)
 			}
 			iterations[i].Add(1)
 		})
@@ -176,7 +176,7 @@ func TestCausalOrder(t *testing.T) {
 	again := spawn(t, "observe", c.path(victim+1), strconv.Itoa(victim), fmt.Sprint(rng.Uint64()))
 	again.follow(func(line string) {
 		if len(line) > 3 && line[:3] == "bad" {
-			t.Errorf("F5: node %d: %s", victim+1, line)
+			t.Errorf("FT5: node %d: %s", victim+1, line)
 		}
 		iterations[victim+size].Add(1)
 	})

@@ -15,7 +15,7 @@ func isRunning(n *devcluster.Node) bool {
 	return pid != 0
 }
 
-// compareReplicas has every group compare its log and its state on all nodes that run (F8). It waits
+// compareReplicas has every group compare its log and its state on all nodes that run (FT8). It waits
 // for replicas that are still catching up.
 func (c *cluster) compareReplicas() {
 	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *devcluster.Node) bool { return !isRunning(n) })
@@ -32,7 +32,7 @@ func (c *cluster) compareReplicas() {
 			for _, g := range comparisons {
 				switch {
 				case len(g.Differing) > 0:
-					c.t.Errorf("F8: the replicas differ: %+v", g)
+					c.t.Errorf("FT8: the replicas differ: %+v", g)
 					return
 				case g.Running || g.Error != "" || slices.ContainsFunc(g.Absent, runs):
 					done = false
@@ -41,7 +41,7 @@ func (c *cluster) compareReplicas() {
 				}
 			}
 			if !done && ctx.Err() != nil {
-				c.t.Errorf("F8: %v cannot compare its replicas: %+v, %v", n, comparisons, err)
+				c.t.Errorf("FT8: %v cannot compare its replicas: %+v, %v", n, comparisons, err)
 				return
 			}
 		}

@@ -129,7 +129,7 @@ var damages = []struct {
 	{"node.state", "missing", unlink, byStart},
 }
 
-// F1: whichever file of one replica is damaged, and whatever finds that, its node reads every file
+// FT1: whichever file of one replica is damaged, and whatever finds that, its node reads every file
 // correctly, and the replica is repaired. Files that are open on a running node stay usable.
 func TestDamage(t *testing.T) {
 	for name, nodes := range map[string]int{"root": 3, "group": 4} {

@@ -228,7 +228,7 @@ func (s *shelves) checkFiles() {
 	s.t.Helper()
 	for n := range len(s.All()) {
 		if sums := s.shell(`cd "$0" && md5sum *`, s.path(n+1, "kept")); sums != s.sums {
-			s.t.Fatalf("F1: the files differ on mount %d", n+1)
+			s.t.Fatalf("FT1: the files differ on mount %d", n+1)
 		}
 	}
 }
@@ -263,7 +263,7 @@ func (s *shelves) checkBare(d *loopdisk.Disk) {
 	}
 }
 
-// F1, F9, RH4: three nodes use four disks each. A disk that is pulled, hangs, is unmounted or fills up under load
+// FT1, FT9, RH4: three nodes use four disks each. A disk that is pulled, hangs, is unmounted or fills up under load
 // costs only its replicas, and those come back without a command.
 func TestDiskFaults(t *testing.T) {
 	s := startShelves(t, 3, 4, false)
@@ -315,12 +315,12 @@ func TestDiskFaults(t *testing.T) {
 	s.awaitEvacuation(d)
 	s.underLoad(func([]*ledger) {})
 	if now := s.wholeStatus().View; now != root {
-		t.Errorf("F9: the root group went from view %d to %d:\n%s", root, now,
+		t.Errorf("FT9: the root group went from view %d to %d:\n%s", root, now,
 			s.shell(`grep -hv group= "$0"/node*/log | sort`, s.Dir))
 	}
 }
 
-// F1: if the nodes start before some of their disks are mounted, they serve what they can, and leave the mount
+// FT1: if the nodes start before some of their disks are mounted, they serve what they can, and leave the mount
 // points alone. The only copies of a group are not given up. A replica leaves a disk that is full at boot.
 func TestDisksMissingAtBoot(t *testing.T) {
 	s := startShelves(t, 3, 2, false)
@@ -355,7 +355,7 @@ func TestDisksMissingAtBoot(t *testing.T) {
 	s.checkFiles()
 }
 
-// F1: a disk that is restored from a snapshot does not take over its group, which would make the other replicas
+// FT1: a disk that is restored from a snapshot does not take over its group, which would make the other replicas
 // drop what it lacks.
 func TestDiskIsRolledBack(t *testing.T) {
 	s := startShelves(t, 3, 1, false)
@@ -380,7 +380,7 @@ func TestDiskIsRolledBack(t *testing.T) {
 	s.must(<-mounted)
 	s.awaitDisks("all copies", func(d control.Disk) bool { return !d.Broken() })
 	if text := s.readFile(1, "later"); text != "later\n" {
-		t.Errorf("F1: the file has %q", text)
+		t.Errorf("FT1: the file has %q", text)
 	}
 }
 
@@ -418,7 +418,7 @@ func TestOnlyDiskIsRolledBack(t *testing.T) {
 	s.checkLostFiles()
 }
 
-// F1: five nodes over TLS lose two disks of one group at once. When the last disk of a node then fills up, other
+// FT1: five nodes over TLS lose two disks of one group at once. When the last disk of a node then fills up, other
 // nodes take its replicas.
 func TestDisksOfFiveNodes(t *testing.T) {
 	s := startShelves(t, 5, 2, true)

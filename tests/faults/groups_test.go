@@ -46,7 +46,7 @@ func upTo(n int) (all []int) {
 	return all
 }
 
-// F1, F2, F4: seven nodes in several groups and two clients stay linearizable and lose nothing while
+// FT1, FT2, FT4: seven nodes in several groups and two clients stay linearizable and lose nothing while
 // one or two mounts are killed or paused, also during a change of the replica count. Every third
 // round kills three or all of the nodes, which may lose unsynced writes.
 func TestGroupsUnderFaults(t *testing.T) {
@@ -75,7 +75,7 @@ func TestGroupsUnderFaults(t *testing.T) {
 		checkLedgers(t, 1, files[log], ledgers)
 		for name, want := range files {
 			if mount := 1 + rng.IntN(len(c.All())); c.readFile(mount, name) != want {
-				t.Errorf("F1: %s differs on mount %d", name, mount)
+				t.Errorf("FT1: %s differs on mount %d", name, mount)
 			}
 		}
 		if t.Failed() {

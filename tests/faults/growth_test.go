@@ -11,7 +11,7 @@ import (
 )
 
 // checkGrowth lets every mount extend some small files by one byte. After each byte, every mount must read
-// all that was written (F3). Tests call checkGrowth before their first fault and after every round, when
+// all that was written (FT3). Tests call checkGrowth before their first fault and after every round, when
 // all mounts serve.
 //
 // The files last for the whole test, and a reader on each mount keeps two of them open. So each kernel
@@ -40,7 +40,7 @@ func (c *cluster) checkGrowth() {
 					return !short || !afterFault || file.read != "send"
 				})
 				if got != g.contents[i] {
-					c.t.Fatalf("F3: mount %d has extended the file %q to %q, and mount %d reads %q",
+					c.t.Fatalf("FT3: mount %d has extended the file %q to %q, and mount %d reads %q",
 						writer, file.name, g.contents[i], reader, got)
 				}
 			}

@@ -91,11 +91,11 @@ type verifiedLog struct {
 	text string
 }
 
-// checkLedgers checks text, the shared file as read on node, against the writers' reports (F1).
+// checkLedgers checks text, the shared file as read on node, against the writers' reports (FT1).
 func checkLedgers(t testing.TB, node int, text string, ledgers []*ledger) {
 	t.Helper()
 	if len(text)%recordBytes != 0 {
-		t.Errorf("F1: node %d: file size %d is not a multiple of the record size", node, len(text))
+		t.Errorf("FT1: node %d: file size %d is not a multiple of the record size", node, len(text))
 	}
 	last := map[int]int64{}
 	for i := 0; i+recordBytes <= len(text); i += recordBytes {
@@ -103,10 +103,10 @@ func checkLedgers(t testing.TB, node int, text string, ledgers []*ledger) {
 		var writer int
 		var k int64
 		if _, err := fmt.Sscanf(line, recordFormat, &writer, &k); err != nil {
-			t.Fatalf("F1: node %d: %q at %d: %v", node, line, i, err)
+			t.Fatalf("FT1: node %d: %q at %d: %v", node, line, i, err)
 		}
 		if k != last[writer]+1 {
-			t.Fatalf("F1: node %d: record %d of writer %d is followed by record %d", node, last[writer], writer, k)
+			t.Fatalf("FT1: node %d: record %d of writer %d is followed by record %d", node, last[writer], writer, k)
 		}
 		last[writer] = k
 	}
@@ -116,7 +116,7 @@ func checkLedgers(t testing.TB, node int, text string, ledgers []*ledger) {
 			need = l.wrote.Load()
 		}
 		if got := last[l.node]; got < need || got > l.tried.Load() {
-			t.Errorf("F1: node %d: writer %d has %d records; tried %d, wrote %d, synced %d, survived: %v",
+			t.Errorf("FT1: node %d: writer %d has %d records; tried %d, wrote %d, synced %d, survived: %v",
 				node, l.node, got, l.tried.Load(), l.wrote.Load(), l.synced.Load(), l.survived)
 		}
 	}
@@ -141,7 +141,7 @@ func victims(cycle int, order []int) []int {
 	return order[:[]int{1, size, 1, 2}[cycle%4]]
 }
 
-// F1, F2: one, two or all nodes are repeatedly killed with SIGKILL and restarted under load.
+// FT1, FT2: one, two or all nodes are repeatedly killed with SIGKILL and restarted under load.
 func TestKillCycles(t *testing.T) {
 	t.Parallel()
 	c, rng := start(t, devOptions), testenv.Rand(t)
@@ -161,7 +161,7 @@ func TestKillCycles(t *testing.T) {
 				a.text = text
 			}
 			if text != a.text {
-				t.Errorf("F1: nodes 1 and %d differ in %s", n, a.log)
+				t.Errorf("FT1: nodes 1 and %d differ in %s", n, a.log)
 			}
 		}
 		if t.Failed() {
@@ -173,7 +173,7 @@ func TestKillCycles(t *testing.T) {
 		if cycle%10 == 9 || cycle == *cycleCount-1 { // recheck recent cycles
 			for _, a := range verified[max(0, len(verified)-20):] {
 				if c.readFile(1+cycle%size, a.log) != a.text {
-					t.Fatalf("F1: %s changed after it was verified", a.log)
+					t.Fatalf("FT1: %s changed after it was verified", a.log)
 				}
 			}
 			t.Logf("%d cycles, %d records; %v", cycle+1, records, r)
@@ -207,7 +207,7 @@ func awaitProgress(t testing.TB, what string, all []*ledger) {
 }
 
 // cycle runs a writer on every node while the nodes in dead are killed and restarted. If the
-// survivors form a quorum, they must make progress in between (F2).
+// survivors form a quorum, they must make progress in between (FT2).
 func (c *cluster) cycle(log string, dead []int, r *recovery) (ledgers []*ledger) {
 	c.t.Helper()
 	for n := 1; n <= size; n++ {

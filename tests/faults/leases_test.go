@@ -93,7 +93,7 @@ func (c *cluster) checkWalksAreCheap() {
 	}
 }
 
-// checkChangesAreSeen makes each kind of change while a client and its kernel cache all that it affects (F3).
+// checkChangesAreSeen makes each kind of change while a client and its kernel cache all that it affects (FT3).
 func (c *cluster) checkChangesAreSeen() {
 	const look = `cd "$0"; find . -printf '%p %i %m %n %s %T@ %C@ %l\n'; cat sub/f 2>&1 || true`
 	changes := []string{
@@ -145,7 +145,7 @@ func (c *cluster) checkHistoryIsCurrent() {
 }
 
 // checkFailingHolders checks histories in which the mounts mostly read, so that they hold leases, while a holder is
-// stopped or killed (F4).
+// stopped or killed (FT4).
 func (c *cluster) checkFailingHolders() {
 	rng := testenv.Rand(c.t)
 	c.checkGrowth()

@@ -276,7 +276,7 @@ func (h *history) readsLocalWriteInFlight(get porcupine.Operation) bool {
 	})
 }
 
-// verify checks that the history is linearizable (F4).
+// verify checks that the history is linearizable (FT4).
 func (h *history) verify(i int, fault string) {
 	t, open := h.c.t, 0
 	for _, o := range h.ops {
@@ -292,7 +292,7 @@ func (h *history) verify(i int, fault string) {
 	if result == porcupine.Ok {
 		return
 	}
-	t.Errorf("F4: history %d is not linearizable, or the check timed out", i)
+	t.Errorf("FT4: history %d is not linearizable, or the check timed out", i)
 	if f, err := saveVisualization(info); err == nil {
 		t.Logf("open in a browser: %s", f)
 	}
@@ -341,7 +341,7 @@ func TestModel(t *testing.T) {
 			op(1, 3, 4, does("stat", "a"), reply{Ino: 5}), op(1, 5, 6, does("stat", "a"), reply{Ino: 6})}},
 	} {
 		if got := porcupine.CheckOperations(model, c.ops); got != c.want {
-			t.Errorf("F4: %s: linearizable is %v", what, got)
+			t.Errorf("FT4: %s: linearizable is %v", what, got)
 		}
 	}
 }

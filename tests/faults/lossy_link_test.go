@@ -94,7 +94,7 @@ func (l *lossyLink) set(loss int32, late time.Duration) {
 	l.delay.Store(int64(late))
 }
 
-// F1: one node's link is degraded, but not enough to exclude it from the view. All nodes make
+// FT1: one node's link is degraded, but not enough to exclude it from the view. All nodes make
 // progress, and no write is lost or duplicated.
 func TestLossyLink(t *testing.T) {
 	w := newNetwork(t, size)
@@ -135,7 +135,7 @@ func TestLossyLink(t *testing.T) {
 		text := c.readFile(n, log)
 		checkLedgers(t, n, text, ledgers)
 		if text != first {
-			t.Errorf("F1: nodes 1 and %d differ", n)
+			t.Errorf("FT1: nodes 1 and %d differ", n)
 		}
 	}
 }

@@ -73,7 +73,7 @@ func start(t testing.TB, o devcluster.Options) *cluster {
 }
 
 // registerCleanup makes the test compare the replicas, check the node logs for errors and stop the
-// cluster when it ends (F6).
+// cluster when it ends (FT6).
 func (c *cluster) registerCleanup() {
 	c.t.Cleanup(func() {
 		if !c.t.Failed() {
@@ -97,12 +97,12 @@ func (c *cluster) registerCleanup() {
 			}
 		}
 		if _, err := c.Stop(c.All()); err != nil {
-			c.t.Errorf("F6: %v", err)
+			c.t.Errorf("FT6: %v", err)
 		}
 		c.Close()
 		for _, release := range c.afterStop {
 			if err := release(); err != nil {
-				c.t.Errorf("F6: %v", err)
+				c.t.Errorf("FT6: %v", err)
 			}
 		}
 	})

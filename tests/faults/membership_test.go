@@ -14,7 +14,7 @@ import (
 )
 
 // Nodes join, leave and are replaced while they or their peers are killed and two mounts take
-// writes. No write is lost (F1), and the quorum makes progress (F2).
+// writes. No write is lost (FT1), and the quorum makes progress (FT2).
 func TestMembershipChangesUnderCrashes(t *testing.T) {
 	c, rng := newSecure(t, noSettings), testenv.Rand(t)
 	soon := func() time.Duration { return time.Duration(rng.IntN(600)) * time.Millisecond }
@@ -74,7 +74,7 @@ func TestMembershipChangesUnderCrashes(t *testing.T) {
 				first = text
 			}
 			if text != first {
-				t.Errorf("F1: nodes 1 and %d differ in %s", n, log)
+				t.Errorf("FT1: nodes 1 and %d differ in %s", n, log)
 			}
 		}
 		if t.Failed() {

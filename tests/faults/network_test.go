@@ -46,7 +46,7 @@ func (w *network) must(line string) {
 	}
 }
 
-// newNetwork creates a network that is removed when the test ends (F6). It skips the test if
+// newNetwork creates a network that is removed when the test ends (FT6). It skips the test if
 // network namespaces are unavailable.
 func newNetwork(t testing.TB, nodes int) *network {
 	if os.Geteuid() != 0 {
@@ -65,7 +65,7 @@ func newNetwork(t testing.TB, nodes int) *network {
 		for n := 1; n <= nodes; n++ {
 			w.try("link", "del", w.port(n)) // also deletes the veth peer
 			if err := w.try("netns", "del", w.netns(n)); err != nil {
-				t.Errorf("F6: %v", err)
+				t.Errorf("FT6: %v", err)
 			}
 		}
 		w.try("link", "del", w.name)

@@ -59,16 +59,16 @@ func (c *cluster) partition(w *network, name string, cut func(), minority, major
 	if minority != 0 {
 		select {
 		case a := <-get:
-			t.Errorf("F2: %s: isolated node %d served a read: %+v", name, minority, a)
+			t.Errorf("FT2: %s: isolated node %d served a read: %+v", name, minority, a)
 		case a := <-made:
-			t.Errorf("F2: %s: isolated node %d created a file: %+v", name, minority, a)
+			t.Errorf("FT2: %s: isolated node %d created a file: %+v", name, minority, a)
 		default:
 		}
 	}
 	healed := monotonic()
 	w.heal()
 	if a := await(t, name+": get", get); a.Data != "new" {
-		t.Errorf("F3: %s: node %d reads %q", name, cutOff, a.Data)
+		t.Errorf("FT3: %s: node %d reads %q", name, cutOff, a.Data)
 	}
 	await(t, name+": create", made)
 	t.Logf("%s: node %d is back after %v", name, cutOff, time.Duration(monotonic()-healed))
@@ -76,7 +76,7 @@ func (c *cluster) partition(w *network, name string, cut func(), minority, major
 		c.awaitMembers(n, size)
 		near.must(t, call{Op: "stat", Path: c.path(n, file+"-made")})
 		if a := near.must(t, call{Op: "get", Path: c.path(n, file)}); a.Data != "new" {
-			t.Errorf("F1: %s: after healing node %d reads %q", name, n, a.Data)
+			t.Errorf("FT1: %s: after healing node %d reads %q", name, n, a.Data)
 		}
 	}
 }

@@ -31,7 +31,7 @@ func perm(rng *rand.Rand) []int {
 // failureTimeout is the nodes' default failure detection timeout.
 const failureTimeout = 2 * time.Second
 
-// F3: after a SIGSTOP of any length, a node serves nothing stale, and its mount and open files
+// FT3: after a SIGSTOP of any length, a node serves nothing stale, and its mount and open files
 // still work.
 func TestPausedNode(t *testing.T) {
 	t.Parallel()
@@ -61,7 +61,7 @@ func TestPausedNode(t *testing.T) {
 		put := reads[writer].doAsync(call{Op: "put", Path: c.path(writer, name), Data: "during"})
 		var early <-chan reply
 		if d > failureTimeout {
-			await(t, "F2: put on a survivor", put)
+			await(t, "FT2: put on a survivor", put)
 			t.Logf("pause of %v: the survivors resumed after %v", d, time.Since(began))
 			// Queue a read of the changed file before the node resumes.
 			early = reads[victim].doAsync(call{Op: "get", Path: c.path(victim, name)})
@@ -75,18 +75,18 @@ func TestPausedNode(t *testing.T) {
 		open := held[victim].doAsync(call{Op: "heldget", Path: c.path(victim, name)})
 		for what, ch := range map[string]<-chan reply{"opened by name": early, "held open": open} {
 			if got := await(t, "get after the pause", ch); got.Data != "during" {
-				t.Errorf("F3: after a pause of %v node %d reads %q from the file %s", d, victim, got.Data, what)
+				t.Errorf("FT3: after a pause of %v node %d reads %q from the file %s", d, victim, got.Data, what)
 			}
 		}
 		c.awaitMembers(victim, size)
 		held[victim].must(t, call{Op: "heldput", Path: c.path(victim, name), Data: "after!"})
 		if got := reads[writer].must(t, call{Op: "get", Path: c.path(writer, name)}); got.Data != "after!" {
-			t.Errorf("F3: node %d wrote after a pause of %v, but node %d reads %q", victim, d, writer, got.Data)
+			t.Errorf("FT3: node %d wrote after a pause of %v, but node %d reads %q", victim, d, writer, got.Data)
 		}
 	}
 }
 
-// F7: a paused node keeps its locks, since its applications cannot tell that it was paused. A
+// FT7: a paused node keeps its locks, since its applications cannot tell that it was paused. A
 // killed node loses them.
 func TestPausedNodeKeepsLocks(t *testing.T) {
 	t.Parallel()
@@ -107,18 +107,18 @@ func TestPausedNodeKeepsLocks(t *testing.T) {
 		c.signal(victim, unix.SIGSTOP)
 		c.awaitMembers(other, size-1)
 		if got := lock(other); got != unix.EWOULDBLOCK {
-			t.Errorf("F7: taking the lock of paused node %d on node %d: %v, want EWOULDBLOCK", victim, other, got)
+			t.Errorf("FT7: taking the lock of paused node %d on node %d: %v, want EWOULDBLOCK", victim, other, got)
 		}
 		c.signal(victim, unix.SIGCONT)
 		c.awaitMembers(other, size)
 		if got := lock(other); got != unix.EWOULDBLOCK {
-			t.Errorf("F7: taking the lock of resumed node %d on node %d: %v, want EWOULDBLOCK", victim, other, got)
+			t.Errorf("FT7: taking the lock of resumed node %d on node %d: %v, want EWOULDBLOCK", victim, other, got)
 		}
 		c.kill(victim)
 		began := time.Now()
 		waitFor(t, "the lock of a killed node to be free", func() bool { return lock(other) == 0 })
 		if after := time.Since(began); after > 20*time.Second {
-			t.Errorf("F7: releasing the lock of killed node %d took %v", victim, after)
+			t.Errorf("FT7: releasing the lock of killed node %d took %v", victim, after)
 		}
 		c.restart(victim)
 		held[other].must(t, call{Op: "heldunlock", Path: c.path(other, "f")})
@@ -127,7 +127,7 @@ func TestPausedNodeKeepsLocks(t *testing.T) {
 	}
 }
 
-// F7: a node that closes its connections to unresponsive peers is not mistaken for dead, and keeps
+// FT7: a node that closes its connections to unresponsive peers is not mistaken for dead, and keeps
 // its locks.
 func TestDisconnectedNodeKeepsLocks(t *testing.T) {
 	t.Parallel()
@@ -141,7 +141,7 @@ func TestDisconnectedNodeKeepsLocks(t *testing.T) {
 	stillHeld := func(when string) {
 		t.Helper()
 		if got := taker.do(call{Op: "heldlock", Path: c.path(other, "f")}).Errno; got != unix.EWOULDBLOCK {
-			t.Errorf("F7: taking the lock of live node %d on node %d %s: %v, want EWOULDBLOCK",
+			t.Errorf("FT7: taking the lock of live node %d on node %d %s: %v, want EWOULDBLOCK",
 				victim, other, when, got)
 		}
 	}
@@ -200,19 +200,19 @@ func (c *cluster) checkFencing(victim int, silence, end func()) {
 	<-during // may have succeeded before the node learned of the revocation
 	waitFor(t, "the node to resume", func() bool { return reader.do(call{Op: "get", Path: at}).Data == "taken" })
 	if loser.do(call{Op: "heldput", Path: at, Data: "stale"}).ok() {
-		t.Error("F7: write succeeded after the lock was revoked")
+		t.Error("FT7: write succeeded after the lock was revoked")
 	}
 	for n := 1; n <= size; n++ {
 		if got := reader.must(t, call{Op: "get", Path: c.path(n, "f")}); got.Data != "taken" {
-			t.Errorf("F7: on node %d the file has %q, which was written without the lock", n, got.Data)
+			t.Errorf("FT7: on node %d the file has %q, which was written without the lock", n, got.Data)
 		}
 	}
 	if loser.do(call{Op: "heldlock", Path: at}).ok() {
-		t.Error("F7: lock granted on a fenced descriptor")
+		t.Error("FT7: lock granted on a fenced descriptor")
 	}
 }
 
-// F2: a node without a quorum still serves historical reads, but blocks writes.
+// FT2: a node without a quorum still serves historical reads, but blocks writes.
 func TestHistoricalReadWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	c := start(t, devOptions)
@@ -225,11 +225,11 @@ func TestHistoricalReadWithoutQuorum(t *testing.T) {
 	made := writer.doAsync(call{Op: "create", Path: c.path(1, "g")})
 	select {
 	case a := <-made:
-		t.Fatalf("F2: node 1 returned %+v without a quorum", a)
+		t.Fatalf("FT2: node 1 returned %+v without a quorum", a)
 	case <-time.After(2 * failureTimeout): // its read lease has expired by now
 	}
 	if after := await(t, "historical read", reader.doAsync(past)); after.Data != before.Data || before.Data == "" {
-		t.Errorf("F2: historical read returned %q with a quorum and %q without", before.Data, after.Data)
+		t.Errorf("FT2: historical read returned %q with a quorum and %q without", before.Data, after.Data)
 	}
 	c.restart(2, 3)
 	await(t, "blocked create", made)

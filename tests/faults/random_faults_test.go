@@ -12,7 +12,7 @@ import (
 )
 
 // A sequence of random faults hits the cluster while every mount takes writes. No write is lost or
-// duplicated (F1), and the writers resume after each fault.
+// duplicated (FT1), and the writers resume after each fault.
 func TestRandomFaultsUnderLoad(t *testing.T) {
 	w := newNetwork(t, size)
 	c, rng := startIn(t, w, func(*node.Config) {}), testenv.Rand(t)
@@ -114,7 +114,7 @@ func TestRandomFaultsUnderLoad(t *testing.T) {
 		text := c.readFile(n, log)
 		checkLedgers(t, n, text, ledgers)
 		if text != first {
-			t.Errorf("F1: nodes 1 and %d differ", n)
+			t.Errorf("FT1: nodes 1 and %d differ", n)
 		}
 	}
 }

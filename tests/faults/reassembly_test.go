@@ -26,7 +26,7 @@ func (r *reinstalled) diskPath(n, disk int) string {
 	return filepath.Join(r.dir, fmt.Sprintf("disk%d-%d", n, disk))
 }
 
-// F12: all machines lose their data directories twice. The first time, all disks remain. The second time, a node and all
+// FT12: all machines lose their data directories twice. The first time, all disks remain. The second time, a node and all
 // copies of some shards are gone too.
 func TestAllDataDirectoriesAreLost(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
@@ -81,7 +81,7 @@ func (r *reinstalled) checkAllDisksRemain() {
 	r.must(r.DeployClient(r.t.Context()))
 	for _, n := range []int{2, 7} {
 		if got := r.inMount(n, state, past); got != want {
-			r.t.Errorf("F12: mount %d has %q, want %q", n, got, want)
+			r.t.Errorf("FT12: mount %d has %q, want %q", n, got, want)
 		}
 	}
 	r.inMount(7, `flock -w 30 locked true; echo new >new; sync new`)

@@ -18,7 +18,7 @@ import (
 var rebalanceNodes = flag.Int("rebalance", 4, "number of nodes to which TestRebalancing grows its cluster")
 
 // A cluster grows into groups, rebuilds the replicas of a dead node and changes its replica count,
-// while two mounts take writes. No write is lost (F1).
+// while two mounts take writes. No write is lost (FT1).
 func TestRebalancing(t *testing.T) {
 	c := newSecure(t, func(c *node.Config) { c.RebuildAfter = config.Duration(time.Second) })
 	ledgers := []*ledger{c.startAppender(1, "log"), c.startAppender(2, "log")}

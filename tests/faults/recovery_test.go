@@ -121,7 +121,7 @@ func TestRecoveryTimes(t *testing.T) {
 	t.Logf("longest write while a node joins: %v", stall)
 	t.Logf("longest write before: %v", baseline)
 	if most := slices.Max(failover); most > 2*failureTimeout {
-		t.Errorf("F2: failover took %v", most)
+		t.Errorf("FT2: failover took %v", most)
 	}
 }
 

@@ -37,7 +37,7 @@ func randomFile(t testing.TB, size int) (path string, content []byte) {
 	return path, content
 }
 
-// F1: a node is killed while it relays a large write. The synced file is intact on the survivors,
+// FT1: a node is killed while it relays a large write. The synced file is intact on the survivors,
 // and on the relay after its restart.
 func TestRelayIsKilled(t *testing.T) {
 	c := start(t, devcluster.Options{Shards: 4, Configure: func(c *node.Config) { c.Relay = config.RelayOn }})
@@ -54,7 +54,7 @@ func TestRelayIsKilled(t *testing.T) {
 		c.restart(relay)
 		for n := 1; n <= size; n++ {
 			if c.readFile(n, name) != string(content) {
-				t.Errorf("F1: node %d: %s has the wrong contents", n, name)
+				t.Errorf("FT1: node %d: %s has the wrong contents", n, name)
 			}
 		}
 	}

@@ -84,7 +84,7 @@ func (c *cluster) awaitHalt(data string) {
 	}
 }
 
-// F11 CM6: five nodes are rolled back in three ways.
+// FT11 CM6: five nodes are rolled back in three ways.
 func TestRollback(t *testing.T) {
 	c := startWithClients(t, 5, 0)
 	c.expected = []string{"rolled back", "history has diverged", "is an old copy"}
@@ -120,7 +120,7 @@ func (c *cluster) checkRollbackUnderClients() {
 	for i, mount := range clients {
 		c.awaitHalt(mount + ".data")
 		if text := readers[i](); text != "" {
-			c.t.Errorf("F11: a descriptor on %s has read %q", mount, text)
+			c.t.Errorf("FT11: a descriptor on %s has read %q", mount, text)
 		}
 		if text := c.shell(`"$0" mount "$1.data" "$1" >/dev/null 2>&1; cat "$1/old"`, binary, mount); text != "old\n" {
 			c.t.Errorf("after mounting %s again, the file has %q", mount, text)
@@ -185,7 +185,7 @@ func (c *cluster) checkRollbackOfNamespace() {
 	}
 	script := `cd "$0"; for i in $(seq 40); do : >fresh$i; done; cat old fresh*`
 	if text := c.shell(script, c.path(first.N)); text != "old\n" {
-		c.t.Errorf("F11: the files have %q", text)
+		c.t.Errorf("FT11: the files have %q", text)
 	}
 	c.awaitAllReplicas()
 }

@@ -15,7 +15,7 @@ import (
 	"dfs/tests/testenv"
 )
 
-// F1: a node that was down past the log's compaction horizon, and a new node, both catch up by
+// FT1: a node that was down past the log's compaction horizon, and a new node, both catch up by
 // state transfer. The transfer survives crashes of its receiver and sender, and yields an identical
 // tree.
 func TestStateTransfer(t *testing.T) {
@@ -111,6 +111,6 @@ func (c *cluster) tree(n int) string {
 func (c *cluster) checkTree(n int, want string) {
 	c.t.Helper()
 	if got := c.tree(n); got != want {
-		c.t.Errorf("F1: node %d has tree\n%s\nwant\n%s", n, got, want)
+		c.t.Errorf("FT1: node %d has tree\n%s\nwant\n%s", n, got, want)
 	}
 }

@@ -16,7 +16,7 @@ import (
 var takeovers = flag.Int("takeovers", 1, "rounds of TestTakeover; every second one pauses the nodes")
 
 // A majority of the cluster keeps serving when two of the three replicas of the namespace die or
-// hang. No write is lost (F1), and the replicas rejoin.
+// hang. No write is lost (FT1), and the replicas rejoin.
 func TestTakeover(t *testing.T) {
 	c := newSecure(t, func(*node.Config) {})
 	for len(c.Nodes) < 5 {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// F1: the cluster recovers when one or all nodes lose their persistent view state, which includes
+// FT1: the cluster recovers when one or all nodes lose their persistent view state, which includes
 // their Paxos promises.
 func TestLostViewState(t *testing.T) {
 	c := start(t, devOptions)
@@ -31,12 +31,12 @@ func TestLostViewState(t *testing.T) {
 		c.restart(damaged...)
 		want := user.must(t, call{Op: "get", Path: c.path(at, name)}).Data
 		if len(damaged) == 1 && want != "new" {
-			t.Errorf("F1: after %s node %d has %q", name, at, want)
+			t.Errorf("FT1: after %s node %d has %q", name, at, want)
 		}
 		for n := 1; n <= size; n++ {
 			c.awaitMembers(n, size)
 			if a := user.must(t, call{Op: "get", Path: c.path(n, name)}); a.Data != want || a.Data == "" {
-				t.Errorf("F1: after %s node %d has %q, want %q", name, n, a.Data, want)
+				t.Errorf("FT1: after %s node %d has %q, want %q", name, n, a.Data, want)
 			}
 		}
 	}

@@ -285,11 +285,11 @@ func (h *burstHistory) verify(t testing.TB) {
 		h.ops[i].Output = 1 + slices.Index(h.files, o.Output.(uint64))
 	}
 	if porcupine.CheckOperationsTimeout(burstModel, h.ops, time.Minute) != porcupine.Ok {
-		t.Errorf("F4: a history of %d calls is not linearizable; it ends with %v", len(h.ops), h.ops[max(0, len(h.ops)-20):])
+		t.Errorf("FT4: a history of %d calls is not linearizable; it ends with %v", len(h.ops), h.ops[max(0, len(h.ops)-20):])
 	}
 }
 
-// checkFailure reads a name while a burst replaces it, and then signals the writer's mount in the middle of a burst (F4).
+// checkFailure reads a name while a burst replaces it, and then signals the writer's mount in the middle of a burst (FT4).
 // What remains is a prefix, and a mount that has lost calls accepts no further one.
 func (b burster) checkFailure(signal unix.Signal) {
 	writer, reader := spawn(b.t, "calls"), spawn(b.t, "calls")

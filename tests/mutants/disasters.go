@@ -4,7 +4,7 @@ package mutants
 var worstDays = []mutant{
 	one("disaster: a disk that hangs counts as given up", disasters, "internal/node/rebalance/disks.go",
 		"return r.diskOf(g).Abandoned", `return r.diskOf(g).Fault != ""`),
-	one("disaster: a group waits for a disk that was given up", disasters, "internal/node/replicas/keeper.go",
+	one("disaster: a group waits for a disk that was given up", disasters, "internal/node/replicas/placer.go",
 		" && !slices.Contains(r.abandoned, n)", ""),
 	one("disaster: the planner waits for a disk that was given up", "./shards/placement TestLastReplicaWaits",
 		"shards/placement/plan.go", "(d == nil || !d.Abandoned)", "(d == nil || d != nil)"),
@@ -12,12 +12,12 @@ var worstDays = []mutant{
 		"func(p Peer) bool { return gone(p.Node) })", "func(p Peer) bool { return gone(p.Node) && len(lost) < 3 })"),
 	one("disaster: a recovery repeats the views of a log that is ahead", "./internal/node/datadir TestRecoveredView",
 		"internal/node/datadir/recover.go", "max(state.View.ID, last.View())", "max(state.View.ID, 0*last.View())"),
-	one("disaster: a node forgets the key that it has offered", disasters, "internal/node/rotation/keeper.go",
+	one("disaster: a node forgets the key that it has offered", disasters, "internal/node/rotation/rotator.go",
 		"spare: cfg.State.Spare,", ""),
 	one("disaster: a node that has missed a rotation never asks for it", disasters, "internal/node/rotation/catchup.go",
 		"if k.doubted.Load() {", "if false {"),
 	one("disaster: a node that has missed a rotation keeps its key", disasters, "internal/identity/ring.go",
 		"n.Key, n.Made, n.Sealed = n.Handover.Key, r.Generation(), nil", "n.Made, n.Sealed, n.Old = r.Generation(), nil, nil"),
-	one("disaster: the ring keeps a node that is lost", disasters, "internal/node/rotation/keeper.go",
+	one("disaster: the ring keeps a node that is lost", disasters, "internal/node/rotation/rotator.go",
 		"\t\tr.Prune(k.host.Members())\n\t\treturn r.Advance", "\t\treturn r.Advance"),
 }

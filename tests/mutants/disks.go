@@ -8,7 +8,7 @@ var severalDisks = []mutant{
 		"p.Returned && !member && !useless", "p.Leftover || p.Returned"),
 	one("a member on an overfull disk is replaced", disks, "shards/arbiter/disk.go",
 		"case p.Works && elsewhere && !useless:", "case p.Overfull && elsewhere:\n\t\treturn Replace\n\tcase p.Works && elsewhere:"),
-	one("a replica on a hung disk keeps its channel", disks, "internal/node/replicas/keeper.go",
+	one("a replica on a hung disk keeps its channel", disks, "internal/node/replicas/placer.go",
 		"\t\ts.link.sever()\n\t\ts.cancel()\n", ""),
 	one("a parallel write overtakes earlier ones", disks, "shards/router/parallel.go",
 		"if err := r.Sync(ctx); err != nil {", "if err := r.Err(); err != nil {"),

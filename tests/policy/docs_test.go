@@ -88,6 +88,24 @@ func TestEveryInvariantIsCitedByATest(t *testing.T) {
 	}
 }
 
+// The name of an invariant has one meaning, so a reader can search for the name that a comment cites.
+func TestInvariantNamesAreUnique(t *testing.T) {
+	declaration := regexp.MustCompile(`(?m)^//\t([A-Z]{1,2}[0-9]{1,2}) `)
+	declaredBy := map[string]string{}
+	for _, p := range packages(t) {
+		text, _ := os.ReadFile(filepath.Join(p.Dir, "doc.go")) // a command has none
+		for _, m := range declaration.FindAllStringSubmatch(string(text), -1) {
+			if other, taken := declaredBy[m[1]]; taken {
+				t.Errorf("both %s and %s have an invariant %s", other, p.short(), m[1])
+			}
+			declaredBy[m[1]] = p.short()
+		}
+	}
+	if len(declaredBy) == 0 {
+		t.Error("found no invariant")
+	}
+}
+
 // goldenCites reports whether a golden script under dir matches word.
 func goldenCites(dir string, word *regexp.Regexp) bool {
 	found := false

@@ -12,8 +12,8 @@
 //
 // # Invariants
 //
-//	CL1  Transactions that conflict run one after the other, in the order of their batch.
-//	CL2  Transactions that do not conflict may run at the same time.
-//	CL3  Every replica has the outcomes and the balances of a serial run of the sequence.
-//	CL4  An invalid batch changes nothing.
+//	LG1  Transactions that conflict run one after the other, in the order of their batch.
+//	LG2  Transactions that do not conflict may run at the same time.
+//	LG3  Every replica has the outcomes and the balances of a serial run of the sequence.
+//	LG4  An invalid batch changes nothing.
 package ledger

@@ -21,7 +21,7 @@ type state struct {
 	Balances [accounts]int64
 }
 
-// Execute runs the next batch of the sequence (CL3). It fails if a transaction is invalid (CL4).
+// Execute runs the next batch of the sequence (LG3). It fails if a transaction is invalid (LG4).
 func (l *Ledger) Execute(batch Batch) (Receipt, error) {
 	if err := batch.check(); err != nil {
 		return Receipt{}, err

@@ -28,7 +28,7 @@ func contended(rng *rand.Rand, n, among int) Batch {
 	return batch
 }
 
-// CL1: each transaction runs once, and sees exactly the earlier writes to its accounts.
+// LG1: each transaction runs once, and sees exactly the earlier writes to its accounts.
 func TestConflictsFollowTheOrder(t *testing.T) {
 	rng, s := testenv.Rand(t), new(scheduler)
 	for _, among := range []int{4, 50, 1000, 10000} {
@@ -60,7 +60,7 @@ func TestConflictsFollowTheOrder(t *testing.T) {
 	}
 }
 
-// CL2: transactions that share only a read meet while they run. Otherwise the test times out.
+// LG2: transactions that share only a read meet while they run. Otherwise the test times out.
 func TestWorkersRunInParallel(t *testing.T) {
 	const workers = 3
 	batch := make(Batch, workers*minShare)
@@ -77,7 +77,7 @@ func TestWorkersRunInParallel(t *testing.T) {
 	})
 }
 
-// CL4
+// LG4
 func TestInvalidBatchChangesNothing(t *testing.T) {
 	valid := Txn{Writes: []Account{1, 2}, Amount: 5}
 	wide := Txn{Writes: make([]Account, maxAccounts+1)}
@@ -106,7 +106,7 @@ func (s *single) Submit(_ context.Context, batch Batch) (Receipt, error) {
 
 func (s *single) Digest(context.Context) (Digest, error) { return s.ledger.Digest(), nil }
 
-// CL3: the serial run agrees with the ledger and its snapshot, and detects each kind of fault.
+// LG3: the serial run agrees with the ledger and its snapshot, and detects each kind of fault.
 func TestSerialRun(t *testing.T) {
 	s := new(single)
 	records, err := Workload{Clients: 8, BatchSize: 5000}.Run(t.Context(), s)

@@ -26,7 +26,7 @@ type request struct {
 }
 
 // run calls execute with the index of each transaction, on up to the given number of goroutines,
-// and returns when all calls have returned (CL1, CL2).
+// and returns when all calls have returned (LG1, LG2).
 func (s *scheduler) run(batch Batch, workers int, execute func(txn int)) {
 	s.requestLocks(batch)
 	work := func(share []int) []int {

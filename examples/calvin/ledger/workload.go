@@ -75,7 +75,7 @@ func randomBatch(seed uint64, n int) Batch {
 }
 
 // RunSerially executes the recorded batches in the order of their positions, one transaction at a
-// time and without locks, and returns the digest that every replica must have (CL3). It fails if a
+// time and without locks, and returns the digest that every replica must have (LG3). It fails if a
 // position is missing or repeated, or if a client was told another outcome. It sorts records.
 func RunSerially(records []Record) (Digest, error) {
 	slices.SortFunc(records, func(a, b Record) int { return cmp.Compare(a.Receipt.Position, b.Receipt.Position) })

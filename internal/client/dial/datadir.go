@@ -29,7 +29,7 @@ import (
 const (
 	stateName = control.ClientStateName
 	keyName   = "client.key"
-	trustName = "trust.json" // see keeper
+	trustName = "trust.json" // see trustStore
 )
 
 // unmountGrace is how long an unmounted client may still hold the lock of its data directory.

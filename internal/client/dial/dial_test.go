@@ -60,7 +60,7 @@ func TestOlderKeys(t *testing.T) {
 		charters   []identity.Charter
 		want       bool
 	}{{0, nil, false}, {1, nil, false}, {2, nil, true}, {1, rotated, false}, {2, rotated, false}, {3, rotated, true}} {
-		var k keeper
+		var k trustStore
 		k.Generation = c.generation
 		if k.isAheadOf(c.charters) != c.want {
 			t.Errorf("wrong result for %+v", c)

@@ -37,7 +37,7 @@ const (
 
 // A Dialer opens connections to the nodes of one cluster. It must not change while in use.
 type Dialer struct {
-	trust *keeper // shared by the copies of a Dialer
+	trust *trustStore // shared by the copies of a Dialer
 	Key   ed25519.PrivateKey
 	Clock *clock.Clock
 	Seen  *landmark.Set    // nil unless the client has a data directory
@@ -56,7 +56,7 @@ func (d *Dir) Dialer(place string, clock *clock.Clock) (Dialer, error) {
 func NewDialer(s State, key ed25519.PrivateKey, place string, clock *clock.Clock) Dialer {
 	host, _ := os.Hostname()
 	name := strings.Join(strings.FieldsFunc(host+":"+place, unicode.IsControl), "?")
-	trust := &keeper{trustFile: trustFile{Token: s.Token, Trust: identity.Trust{Authority: s.Authority}}}
+	trust := &trustStore{trustFile: trustFile{Token: s.Token, Trust: identity.Trust{Authority: s.Authority}}}
 	return Dialer{trust: trust, Key: key, Clock: clock, Open: tcp.Dial, Hello: clientlink.Hello{
 		Format: clientlink.Format, Cluster: s.Cluster, Client: s.Client,
 		Incarnation: s.Incarnation, Name: strings.ToValidUTF8(name[:min(len(name), clientlink.MaxName)], ""),

@@ -19,8 +19,8 @@ import (
 	"dfs/internal/leaf/hint"
 )
 
-// A keeper holds what a client knows about the keys of its cluster. It is safe for concurrent use.
-type keeper struct {
+// A trustStore holds what a client knows about the keys of its cluster. It is safe for concurrent use.
+type trustStore struct {
 	path string // of its file, or "" for none
 
 	mu sync.Mutex
@@ -33,8 +33,8 @@ type trustFile struct {
 	identity.Trust
 }
 
-// open reads the keeper's file, if there is one.
-func (k *keeper) open(path string) error {
+// open reads the trustStore's file, if there is one.
+func (k *trustStore) open(path string) error {
 	k.path = path
 	var stored trustFile
 	text, err := os.ReadFile(path)
@@ -51,13 +51,13 @@ func (k *keeper) open(path string) error {
 	return nil
 }
 
-// saveIn writes the file of a keeper that has had none.
-func (k *keeper) saveIn(d *Dir) error {
+// saveIn writes the file of a trustStore that has had none.
+func (k *trustStore) saveIn(d *Dir) error {
 	k.path = filepath.Join(d.path, trustName)
 	return k.write(k.trustFile)
 }
 
-func (k *keeper) write(f trustFile) error {
+func (k *trustStore) write(f trustFile) error {
 	text, err := json.Marshal(f)
 	if err != nil || k.path == "" {
 		return err
@@ -67,7 +67,7 @@ func (k *keeper) write(f trustFile) error {
 
 // update replaces the trust with the result of fn, and saves that. If it fails, only the saving has: a
 // client with a full disk must still follow, and can do so again after a restart.
-func (k *keeper) update(fn func(identity.Trust) identity.Trust) error {
+func (k *trustStore) update(fn func(identity.Trust) identity.Trust) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	next := trustFile{k.Token, fn(k.Trust)}
@@ -80,7 +80,7 @@ func (k *keeper) update(fn func(identity.Trust) identity.Trust) error {
 }
 
 // isAheadOf reports whether the client has followed more rotations than a node with the given charters has made.
-func (k *keeper) isAheadOf(charters []identity.Charter) bool {
+func (k *trustStore) isAheadOf(charters []identity.Charter) bool {
 	generation := 1
 	for _, c := range charters {
 		generation = max(generation, c.Generation)

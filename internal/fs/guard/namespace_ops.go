@@ -155,6 +155,6 @@ func (c *check) release(op namespace.Release) ([]byte, error) {
 	if len(members) == 0 {
 		return nil, errs.New(errs.Unavailable, "the members are not known yet")
 	}
-	op.Members = namespace.WithKeepers(c.now.names, op.Inos, slices.Concat(members, op.Members), c.cfg.Absent())
+	op.Members = namespace.WithAbsentUnlinkers(c.now.names, op.Inos, slices.Concat(members, op.Members), c.cfg.Absent())
 	return op.Encode(), nil
 }

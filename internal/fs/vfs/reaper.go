@@ -180,7 +180,7 @@ func (r *reaper) reap(ctx context.Context) error {
 			return members, nil
 		}
 		return index.ReadValue(ctx, func(ctx index.Scope) []ids.NodeID {
-			return namespace.WithKeepers(r.store.Applied(ctx, ids.Namespace), inos, members, absent)
+			return namespace.WithAbsentUnlinkers(r.store.Applied(ctx, ids.Namespace), inos, members, absent)
 		})
 	}
 	first := len(members) > 0 && members[0] == self // the first member finishes abandoned work

@@ -15,12 +15,12 @@
 //
 // # Invariants
 //
-//	R1  Expiry is permanent: Next retains only timestamps that were retained before.
-//	R2  A snapshot's timestamp is retained as long as the snapshot exists.
-//	R3  A tier has a point in every period within its duration, unless R1 forbids it.
-//	R4  Next is idempotent, and its result does not depend on how often it ran earlier.
-//	R5  Resolve(t) is the last retained timestamp at or before t, First(t) is the first at or after
-//	    t, and Any(since, until) reports whether there is one in [since, until).
+//	RE1  Expiry is permanent: Next retains only timestamps that were retained before.
+//	RE2  A snapshot's timestamp is retained as long as the snapshot exists.
+//	RE3  A tier has a point in every period within its duration, unless RE1 forbids it.
+//	RE4  Next is idempotent, and its result does not depend on how often it ran earlier.
+//	RE5  Resolve(t) is the last retained timestamp at or before t, First(t) is the first at or after
+//	     t, and Any(since, until) reports whether there is one in [since, until).
 //
-// R3 and R4 hold for policies whose periods divide each other, as hours and days do.
+// RE3 and RE4 hold for policies whose periods divide each other, as hours and days do.
 package retention

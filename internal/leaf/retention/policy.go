@@ -76,7 +76,7 @@ func (p Policy) Validate() error {
 	return nil
 }
 
-// Next returns the subset of k that is still retained at now. Snapshots never expire (R1 to R4).
+// Next returns the subset of k that is still retained at now. Snapshots never expire (RE1 to RE4).
 func (p Policy) Next(k Retained, snapshots []hlc.Timestamp, now hlc.Timestamp) Retained {
 	next := Retained{From: max(k.From, ago(now, p.All))}
 	for _, point := range k.Points {

@@ -13,7 +13,7 @@ type Retained struct {
 	Points []hlc.Timestamp // ascending, all before From
 }
 
-// Resolve returns the last retained timestamp at or before t, if there is one (R5).
+// Resolve returns the last retained timestamp at or before t, if there is one (RE5).
 func (k Retained) Resolve(t hlc.Timestamp) (point hlc.Timestamp, ok bool) {
 	if t >= k.From {
 		return t, true
@@ -34,7 +34,7 @@ func (k Retained) Has(t hlc.Timestamp) bool {
 	return ok && point == t
 }
 
-// First returns the first retained timestamp at or after t (R5).
+// First returns the first retained timestamp at or after t (RE5).
 func (k Retained) First(t hlc.Timestamp) hlc.Timestamp {
 	if t >= k.From {
 		return t
@@ -45,7 +45,7 @@ func (k Retained) First(t hlc.Timestamp) hlc.Timestamp {
 	return k.From
 }
 
-// Any reports whether [since, until) contains a retained timestamp (R5).
+// Any reports whether [since, until) contains a retained timestamp (RE5).
 func (k Retained) Any(since, until hlc.Timestamp) bool { return k.First(since) < until }
 
 // With returns the set that also has some timestamps, which may be in any order.

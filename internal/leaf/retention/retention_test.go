@@ -26,7 +26,7 @@ func timestamps(k Retained, until hlc.Timestamp) []hlc.Timestamp {
 	return all
 }
 
-// R1, R2 and R3 hold under random time steps, snapshot changes and policy changes.
+// RE1, RE2 and RE3 hold under random time steps, snapshot changes and policy changes.
 func TestNext(t *testing.T) {
 	for seed := range testenv.Seeds(t, 0, 60) {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -51,7 +51,7 @@ func TestNext(t *testing.T) {
 			after := timestamps(next, now+1)
 			for _, m := range after {
 				if !slices.Contains(before, m) {
-					t.Fatalf("R1: seed %d: expired timestamp %v is retained at %v: %+v, then %+v",
+					t.Fatalf("RE1: seed %d: expired timestamp %v is retained at %v: %+v, then %+v",
 						seed, m, now, k, next)
 				}
 			}
@@ -61,7 +61,7 @@ func TestNext(t *testing.T) {
 					wanted = wanted || m%hlc.Timestamp(tier.Every) == 0 && m >= now-hlc.Timestamp(tier.For)
 				}
 				if retained := slices.Contains(after, m); retained != (wanted || m >= next.From) {
-					t.Fatalf("R2, R3: seed %d: at %v, Has(%v) = %v; %+v, snapshots %v, policy %+v",
+					t.Fatalf("RE2, RE3: seed %d: at %v, Has(%v) = %v; %+v, snapshots %v, policy %+v",
 						seed, now, m, retained, next, snapshots, p)
 				}
 			}
@@ -73,7 +73,7 @@ func TestNext(t *testing.T) {
 	}
 }
 
-// R4: the result does not depend on when or how often Next ran.
+// RE4: the result does not depend on when or how often Next ran.
 func TestNextIsPathIndependent(t *testing.T) {
 	p := small()
 	snapshots := []hlc.Timestamp{7, 133, 512}
@@ -81,15 +81,15 @@ func TestNextIsPathIndependent(t *testing.T) {
 	for now := range hlc.Timestamp(1000) {
 		often = p.Next(often, snapshots, now)
 		if again := p.Next(often, snapshots, now); !reflect.DeepEqual(again, often) {
-			t.Fatalf("R4: at %v %+v, and again %+v", now, often, again)
+			t.Fatalf("RE4: at %v %+v, and again %+v", now, often, again)
 		}
 		if once := p.Next(Retained{}, snapshots, now); !reflect.DeepEqual(once, often) {
-			t.Fatalf("R4: at %v %+v step by step, %+v at once", now, often, once)
+			t.Fatalf("RE4: at %v %+v step by step, %+v at once", now, often, once)
 		}
 	}
 }
 
-// R5: the queries agree with an exhaustive search.
+// RE5: the queries agree with an exhaustive search.
 func TestResolveAndAny(t *testing.T) {
 	for _, k := range []Retained{
 		{}, {From: 9}, {From: 20, Points: []hlc.Timestamp{3, 4, 11}}, {From: 12, Points: []hlc.Timestamp{0}},
@@ -104,17 +104,17 @@ func TestResolveAndAny(t *testing.T) {
 				}
 			}
 			if ok != (last >= 0) || ok && point != retained[last] {
-				t.Errorf("R5: %+v at %v: %v, %v", k, since, point, ok)
+				t.Errorf("RE5: %+v at %v: %v, %v", k, since, point, ok)
 			}
 			for until := range hlc.Timestamp(30) {
 				want := slices.ContainsFunc(retained, func(m hlc.Timestamp) bool { return m >= since && m < until })
 				if got := k.Any(since, until); got != want {
-					t.Errorf("R5: %+v: Any(%v, %v) = %v", k, since, until, got)
+					t.Errorf("RE5: %+v: Any(%v, %v) = %v", k, since, until, got)
 				}
 			}
 		}
 		if !k.Any(5, hlc.Latest) {
-			t.Errorf("R5: %+v does not retain a current version", k)
+			t.Errorf("RE5: %+v does not retain a current version", k)
 		}
 	}
 }

@@ -111,7 +111,7 @@ func TestUnmountedDiskStaysEmpty(t *testing.T) {
 	}
 }
 
-// ND10: a replica that returns after it was replaced keeps its log, and has no view state.
+// ND20: a replica that returns after it was replaced keeps its log, and has no view state.
 func TestReturnedReplicaHasNoViewState(t *testing.T) {
 	s := openShelf(t)
 	first, err := s.GroupDir(1).Start()
@@ -251,7 +251,7 @@ func TestMoveCopiesLaterChanges(t *testing.T) {
 		t.Error("a shared table was copied twice")
 	}
 	if exists(from, viewName) || !s.Place(1).Leftover {
-		t.Errorf("ND10: the old directory is not a leftover: %+v", s.Place(1))
+		t.Errorf("ND20: the old directory is not a leftover: %+v", s.Place(1))
 	}
 }
 
@@ -281,7 +281,7 @@ func TestMoveOfReplicaThatCannotStart(t *testing.T) {
 		t.Errorf("the moved log is %q, want %q", got, want)
 	}
 	if state, err := from.State(); state.Epoch != 0 || err != nil {
-		t.Errorf("ND10: the old directory has the state %+v, %v", state, err)
+		t.Errorf("ND20: the old directory has the state %+v, %v", state, err)
 	}
 }
 
@@ -411,7 +411,7 @@ func FuzzDiskTable(f *testing.F) {
 	})
 }
 
-// ND10: a copy of a disk never takes its place with its view state.
+// ND20: a copy of a disk never takes its place with its view state.
 func TestCopyOfADiskIsNotTrusted(t *testing.T) {
 	s := openShelf(t)
 	request := NewDiskRequest{Path: t.TempDir(), Force: true}

@@ -50,7 +50,7 @@
 //	     that it was created for.
 //	ND3  Each start has a higher incarnation than all earlier ones, durable before the first
 //	     message. This holds even after the loss of the data directory, unless the clock went back.
-//	ND10 A leftover never runs with its view state. It is deleted only when the node's replica has been
+//	ND20 A leftover never runs with its view state. It is deleted only when the node's replica has been
 //	     verified, or the node needs none.
 //	ND11 The node writes to a further disk only below a directory that dfs disk add has created there,
 //	     so never into a mount point at which nothing is mounted.

@@ -40,7 +40,7 @@ func (m *Manager) Trust() identity.Trust {
 	if m.standalone() {
 		return identity.Trust{}
 	}
-	return m.keys.Keeper.Trust()
+	return m.keys.Rotator.Trust()
 }
 
 // Nodes returns the configured nodes and the addresses at which they are dialed, in order of ID.

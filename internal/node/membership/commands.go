@@ -28,7 +28,7 @@ func (m *Manager) CreateToken(req control.TokenRequest) (string, error) {
 		if err := m.CheckReplacement(req.Replace); err != nil {
 			return "", err
 		}
-	} else if m.list != nil { // those on the list would not ask the new node before they found a cluster (ND10)
+	} else if m.list != nil { // those on the list would not ask the new node before they found a cluster (ND21)
 		return "", hint.Add(errs.New(errs.NotPermitted, "the nodes of this cluster come from a list of addresses"),
 			"add the new address to Config.Peers in every program, and restart them one at a time")
 	}

@@ -33,6 +33,6 @@
 //	     replace and a reassembly reuse one, for the successor of a node.
 //	ND7  The identity file is written last when a data directory is created, so an interrupted init
 //	     or join can be repeated.
-//	ND10 A program founds a cluster from a List only if, at one moment, every program on it was
+//	ND21 A program founds a cluster from a List only if, at one moment, every program on it was
 //	     running without a node.
 package membership

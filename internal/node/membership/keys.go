@@ -26,34 +26,34 @@ const (
 	clientsTimeout = 5 * time.Second
 )
 
-// A keyKeeper is the rotation.Host of a node: it gives the rotation.Keeper its files and connections.
-type keyKeeper struct {
+// A keyHost is the rotation.Host of a node: it gives the rotation.Rotator its files and connections.
+type keyHost struct {
 	*Manager
-	*rotation.Keeper
+	*rotation.Rotator
 
 	checked map[ids.NodeID]*checkedLink // belongs to CheckLinks
 }
 
-func newKeyKeeper(m *Manager, s datadir.KeyState) *keyKeeper {
-	k := &keyKeeper{Manager: m}
-	k.Keeper = rotation.New(rotation.Config{Credentials: m.creds, State: s, Host: k, Logger: m.log})
+func newKeyHost(m *Manager, s datadir.KeyState) *keyHost {
+	k := &keyHost{Manager: m}
+	k.Rotator = rotation.New(rotation.Config{Credentials: m.creds, State: s, Host: k, Logger: m.log})
 	return k
 }
 
 // accept implements identity.Credentials.Accept.
-func (k *keyKeeper) accept(name identity.Name, key ed25519.PublicKey) error {
+func (k *keyHost) accept(name identity.Name, key ed25519.PublicKey) error {
 	return k.Accept(name.Node, key, func() error { return k.roster.Accept(name) })
 }
 
 // These methods implement rotation.Host.
 
-func (k *keyKeeper) Members() []ids.NodeID                 { return k.admission.members() }
-func (k *keyKeeper) Runs(node ids.NodeID) bool             { return k.admission.isRunning(node) }
-func (k *keyKeeper) Serving() bool                         { return k.engine.Serving() }
-func (k *keyKeeper) OnRemoval(err error)                   { k.reportRemoval(err) }
-func (k *keyKeeper) SaveKeyState(s datadir.KeyState) error { return k.data.SaveKeyState(s) }
+func (k *keyHost) Members() []ids.NodeID                 { return k.admission.members() }
+func (k *keyHost) Runs(node ids.NodeID) bool             { return k.admission.isRunning(node) }
+func (k *keyHost) Serving() bool                         { return k.engine.Serving() }
+func (k *keyHost) OnRemoval(err error)                   { k.reportRemoval(err) }
+func (k *keyHost) SaveKeyState(s datadir.KeyState) error { return k.data.SaveKeyState(s) }
 
-func (k *keyKeeper) InstallKeys(
+func (k *keyHost) InstallKeys(
 	s datadir.KeyState, a *identity.Authority, key ed25519.PrivateKey, cert *x509.Certificate,
 ) error {
 	if err := k.roster.ForgetAdmissions(); err != nil {
@@ -112,7 +112,7 @@ func poll(ctx context.Context, done func() bool) bool {
 	return true
 }
 
-func (k *keyKeeper) errUnfinished(target int) error {
+func (k *keyHost) errUnfinished(target int) error {
 	r, state := k.Ring(), "the new keys are in force, but not on all nodes"
 	if r.Generation() < target {
 		state = "the old keys are still in force"
@@ -136,8 +136,8 @@ func (m *Manager) TrustAuthority(f identity.Fingerprint) error {
 		"compare the fingerprint with dfs keys status on a node that serves, and see dfs status here")
 }
 
-func (k *keyKeeper) status() *control.Keys {
-	r, t := k.Ring(), k.Keeper.Trust()
+func (k *keyHost) status() *control.Keys {
+	r, t := k.Ring(), k.Rotator.Trust()
 	st := &control.Keys{
 		Authority: t.Authority.String(), Generation: t.Generation, Since: r.Since, Preparing: r.Next != nil,
 		Problem: k.Problem(),

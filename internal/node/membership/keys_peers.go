@@ -25,7 +25,7 @@ const (
 )
 
 // Inquire implements rotation.Host.
-func (k *keyKeeper) Inquire(ctx context.Context, q identity.Inquiry) iter.Seq[identity.InquiryReply] {
+func (k *keyHost) Inquire(ctx context.Context, q identity.Inquiry) iter.Seq[identity.InquiryReply] {
 	peers := k.desiredPeers()
 	replies := make(chan identity.InquiryReply, len(peers)) // a reply is zero after a failure
 	asked := 0
@@ -52,7 +52,7 @@ func (k *keyKeeper) Inquire(ctx context.Context, q identity.Inquiry) iter.Seq[id
 }
 
 // answerInquiry serves the one request of a connection that anybody may open.
-func (k *keyKeeper) answerInquiry(nc net.Conn) {
+func (k *keyHost) answerInquiry(nc net.Conn) {
 	var reply identity.InquiryReply
 	var q identity.Inquiry
 	message, err := rpc.ReadRequest(nc, maxJoinRequest)
@@ -77,7 +77,7 @@ type checkedLink struct {
 }
 
 // binding returns the channel binding of the link to a peer, or nil.
-func (k *keyKeeper) binding(peer ids.NodeID) []byte {
+func (k *keyHost) binding(peer ids.NodeID) []byte {
 	_, binding := identity.PeerOf(k.fab.Conn(peer))
 	return binding
 }
@@ -87,7 +87,7 @@ func (k *keyKeeper) binding(peer ids.NodeID) []byte {
 // Reconnecting would take all members out of the view at once. So a peer instead confirms over a new
 // connection that the link is its own, by naming the link's channel binding. A link that is not
 // confirmed is closed.
-func (k *keyKeeper) CheckLinks(ctx context.Context) (clean bool) {
+func (k *keyHost) CheckLinks(ctx context.Context) (clean bool) {
 	r, issuer := k.Ring(), k.creds.Authority().Cert.RawSubject
 	passes := func(peer ids.NodeID, l *checkedLink) bool { // a handshake has verified the signature
 		key, _ := l.cert.PublicKey.(ed25519.PublicKey)
@@ -122,7 +122,7 @@ func (k *keyKeeper) CheckLinks(ctx context.Context) (clean bool) {
 }
 
 // confirm updates the certificate of a link, or closes the link if it is not the peer's.
-func (k *keyKeeper) confirm(ctx context.Context, peer ids.NodeID, address string, l *checkedLink) {
+func (k *keyHost) confirm(ctx context.Context, peer ids.NodeID, address string, l *checkedLink) {
 	ctx, cancel := context.WithTimeout(ctx, keysCallTimeout)
 	defer cancel()
 	if l.failing.IsZero() {
@@ -145,7 +145,7 @@ func (k *keyKeeper) confirm(ctx context.Context, peer ids.NodeID, address string
 	}
 }
 
-func (k *keyKeeper) closeLink(peer ids.NodeID, l *checkedLink, why error) {
+func (k *keyHost) closeLink(peer ids.NodeID, l *checkedLink, why error) {
 	if k.fab.Conn(peer) == l.conn {
 		k.log.Warn("closing a link that does not end at the present key of its node", "peer", peer, "reason", why)
 		k.fab.Disconnect(peer, errs.New(errs.AccessDenied, "the link depends on a key that is being replaced"))

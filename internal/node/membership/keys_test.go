@@ -56,7 +56,7 @@ func TestOpenLinksAfterRotation(t *testing.T) {
 		network := &oneLink{conn: ours}
 		m := &Manager{creds: creds, admission: d.admission, roster: roster, fab: network}
 		m.log = slog.New(slog.DiscardHandler)
-		k := newKeyKeeper(m, datadir.KeyState{Ring: new(identity.Ring)})
+		k := newKeyHost(m, datadir.KeyState{Ring: new(identity.Ring)})
 		if !k.CheckLinks(t.Context()) {
 			t.Fatal("the link fails before the rotation")
 		}

@@ -57,7 +57,7 @@ type standing struct {
 // operator who would run Init on one machine and carry tokens to the others.
 type List struct {
 	// Elastic lets a node admit programs that have another list, so that the cluster can grow without a
-	// restart. Programs without a node must still agree, because they may found a cluster (ND10).
+	// restart. Programs without a node must still agree, because they may found a cluster (ND21).
 	Elastic bool
 	// MayFound, if it is set, is asked before a cluster is founded. While it fails, Enter logs why and waits.
 	MayFound func(context.Context) error
@@ -93,7 +93,7 @@ func (l *List) Check(c config.Config) error {
 }
 
 // Enter creates the data directory of a node, by Join if a program on the list has a node. The first
-// on the list calls Init instead if all are reachable and none has one (ND10). Enter waits until either
+// on the list calls Init instead if all are reachable and none has one (ND21). Enter waits until either
 // is possible, and then fails with errs.Unavailable and the reasons if ctx ends first. It fails with
 // errs.Invalid if at least half of the programs have another list or secret, and with errs.Lost if the
 // node that had this address cannot be replaced without losing data.
@@ -290,7 +290,7 @@ func (l *List) answer(nc net.Conn, c config.Config, anyList bool, decide func(fr
 }
 
 // CheckNodes fails with errs.Invalid if the list lacks half of a node's cluster. That half could go on
-// serving while the programs on the list found another cluster (ND10). Fewer may be missing, because an
+// serving while the programs on the list found another cluster (ND21). Fewer may be missing, because an
 // operator who exchanges a machine cannot change the list and the cluster at once.
 func (l *List) CheckNodes(st *control.Status) error {
 	var missing []string

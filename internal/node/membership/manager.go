@@ -45,7 +45,7 @@ type Manager struct {
 	creds     *identity.Credentials
 	admission *admission
 	mover     *mover
-	keys      *keyKeeper
+	keys      *keyHost
 	forced    []ids.NodeID // see datadir.Dir.Forced
 
 	clients ClientServer // set by ServeClients, or nil
@@ -100,7 +100,7 @@ func New(
 		joinSlots:   make(chan struct{}, maxJoins),
 	}
 	m.mover = &mover{admission: m.admission, redial: m.connectPeers, added: make(chan struct{}, 1)}
-	m.keys = newKeyKeeper(m, keyState)
+	m.keys = newKeyHost(m, keyState)
 	m.admission.onAnnounce, m.admission.ring, m.admission.binding = m.mover.learn, m.keys.Ring, m.keys.binding
 	return m, nil
 }

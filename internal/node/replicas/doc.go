@@ -1,7 +1,7 @@
 // Package replicas hosts a node's replicas of the groups other than the root. It creates, runs,
 // repairs and deletes them as the registry demands, without disturbing the mount.
 //
-// Each group has two goroutines, which execute the decisions of package arbiter. The keeper decides on which
+// Each group has two goroutines, which execute the decisions of package arbiter. The placer decides on which
 // disk the replica is: it moves it, or replaces it if its disk has failed. The supervisor runs it there. A
 // Replica is one run of a group's engine, with its own incarnation, channel, log and index. Replicas
 // that exist on disk start without waiting for the registry.
@@ -20,5 +20,5 @@
 //	RH3  A replica that has taken over although it was out of date is neither attached nor visible,
 //	     and admits no other, until group.Replica.Rewind has succeeded. This holds across restarts.
 //	RH4  A disk that does not work affects only the replicas on it, even if calls to it never return.
-//	     Once the keeper has left such a replica behind, it sends no message and answers no request.
+//	     Once the placer has left such a replica behind, it sends no message and answers no request.
 package replicas

@@ -73,7 +73,7 @@ type Host struct {
 	hooks []Hook
 
 	mu           sync.Mutex
-	keepers      map[ids.Group]bool
+	placers      map[ids.Group]bool
 	running      map[ids.Group]*Replica
 	failures     map[ids.Group]error
 	moveFailures map[ids.Group]error
@@ -109,7 +109,7 @@ func New(cfg Config) *Host {
 		cfg.RunEngine = func(ctx context.Context, r *Replica) error { return r.Engine.Run(ctx) }
 	}
 	return &Host{
-		cfg: cfg, keepers: map[ids.Group]bool{}, running: map[ids.Group]*Replica{}, failures: map[ids.Group]error{},
+		cfg: cfg, placers: map[ids.Group]bool{}, running: map[ids.Group]*Replica{}, failures: map[ids.Group]error{},
 		moveFailures: map[ids.Group]error{},
 	}
 }
@@ -120,12 +120,12 @@ func (h *Host) OnStart(hook Hook) { h.hooks = append(h.hooks, hook) }
 // Run hosts the replicas until ctx ends, and returns when all are closed whose disks work.
 func (h *Host) Run(ctx context.Context) {
 	defer h.cfg.Store.Open()()
-	keepers := tasks.Group{Scheduler: h.cfg.Scheduler}
-	defer keepers.Wait()
+	placers := tasks.Group{Scheduler: h.cfg.Scheduler}
+	defer placers.Wait()
 	for {
 		disksChanged := h.cfg.Store.Changed()
 		for _, g := range h.cfg.Store.Groups() {
-			h.keep(ctx, g, &keepers)
+			h.startPlacer(ctx, g, &placers)
 		}
 		snapshot, changed := h.cfg.Registry.Snapshot()
 		layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
@@ -133,7 +133,7 @@ func (h *Host) Run(ctx context.Context) {
 			// The group may wait for a node in its record even if that has deleted its replica.
 			record, _ := registry.Get[arbiter.Record](snapshot, arbiter.Key(g.ID))
 			if slices.Contains(g.Nodes, h.cfg.Self) || slices.Contains(record.Holders(), h.cfg.Self) {
-				h.keep(ctx, g.ID, &keepers)
+				h.startPlacer(ctx, g.ID, &placers)
 			}
 		}
 		if h.cfg.Scheduler.WaitEither(ctx, changed, disksChanged) != nil {
@@ -160,19 +160,19 @@ func (h *Host) Groups() []ids.Group {
 	return slices.Compact(groups)
 }
 
-// keep starts the keeper of a group unless it has one.
-func (h *Host) keep(ctx context.Context, g ids.Group, keepers *tasks.Group) {
+// startPlacer starts the placer of a group unless it has one.
+func (h *Host) startPlacer(ctx context.Context, g ids.Group, placers *tasks.Group) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.keepers[g] {
+	if h.placers[g] {
 		return
 	}
-	h.keepers[g] = true
-	keepers.Go(func() {
-		newKeeper(h, g).run(ctx)
+	h.placers[g] = true
+	placers.Go(func() {
+		newPlacer(h, g).run(ctx)
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		delete(h.keepers, g) // a disk may return with a leftover
+		delete(h.placers, g) // a disk may return with a leftover
 	})
 }
 

@@ -9,7 +9,7 @@ import (
 var errSevered = errs.New(errs.Unavailable, "the disk of the replica does not work")
 
 // A link is the right of one supervisor to connect its replicas to the network, the router and the host.
-// The keeper severs it if the disk stops working. The supervisor and its engine may then be blocked for
+// The placer severs it if the disk stops working. The supervisor and its engine may then be blocked for
 // any time, and whatever they do when they wake up stays unseen (RH4).
 type link struct {
 	mu         sync.Mutex // never held during I/O

@@ -33,7 +33,7 @@ type Replica struct {
 	since      hlc.Timestamp     // if hidden: it had all changes up to here
 	has        landmark.Landmark // one that the log is known to have; only for the supervisor
 	standing   atomic.Pointer[arbiter.Standing]
-	changed    func() // tells the supervisor and the keeper about a new standing
+	changed    func() // tells the supervisor and the placer about a new standing
 
 	stop  context.CancelFunc // stops the engine
 	done  chan struct{}      // closed when the engine has stopped

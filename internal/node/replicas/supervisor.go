@@ -38,7 +38,7 @@ type supervisor struct {
 	core      arbiter.Core
 	changed   chan struct{} // the replica's standing has changed
 
-	// These are shared with the keeper.
+	// These are shared with the placer.
 	link   link
 	woken  chan<- struct{}
 	usable context.Context // ends when the disk stops working
@@ -106,7 +106,7 @@ func (k *supervisor) run(ctx context.Context) {
 
 // backOff reports a failure and waits (RH2).
 func (k *supervisor) backOff(ctx context.Context, err error) {
-	if k.usable.Err() != nil || k.dir.Blame(err) { // the keeper is about to stop this supervisor
+	if k.usable.Err() != nil || k.dir.Blame(err) { // the placer is about to stop this supervisor
 		k.log.Warn("the replica has failed with its disk", "err", err)
 		_ = k.scheduler.Wait(ctx, nil)
 		return

@@ -21,27 +21,27 @@ const (
 )
 
 // Doubt notes that a handshake has failed, so that the node may have missed a rotation. It does not block.
-func (k *Keeper) Doubt() {
+func (k *Rotator) Doubt() {
 	if !k.doubted.Swap(true) {
 		tasks.Poke(k.wake)
 	}
 }
 
 // Vouch makes the node believe an authority that the operator has named, even without endorsements.
-func (k *Keeper) Vouch(f identity.Fingerprint) {
+func (k *Rotator) Vouch(f identity.Fingerprint) {
 	k.vouched.Store(&f)
 	k.Doubt()
 }
 
 // Problem says why the node cannot catch up with the cluster's keys, and what to do, or returns "".
-func (k *Keeper) Problem() string {
+func (k *Rotator) Problem() string {
 	if p := k.problem.Load(); p != nil {
 		return *p
 	}
 	return ""
 }
 
-func (k *Keeper) noteProblem(format string, args ...any) {
+func (k *Rotator) noteProblem(format string, args ...any) {
 	if text := fmt.Sprintf(format, args...); text != k.Problem() {
 		k.problem.Store(&text)
 		k.log.Warn("cannot catch up with the cluster's keys", "reason", text)
@@ -49,7 +49,7 @@ func (k *Keeper) noteProblem(format string, args ...any) {
 }
 
 // recordedKey returns the private half of the key that the ring has for this node, or nil.
-func (k *Keeper) recordedKey() ed25519.PrivateKey {
+func (k *Rotator) recordedKey() ed25519.PrivateKey {
 	for _, key := range []ed25519.PrivateKey{k.creds.Key(), k.spare.Key} {
 		if key != nil && k.Ring().Nodes[k.self].Key.Equal(key.Public()) {
 			return key
@@ -60,7 +60,7 @@ func (k *Keeper) recordedKey() ed25519.PrivateKey {
 
 // catchUp installs the authority and the key that the ring has for this node, and reports whether the
 // node uses them.
-func (k *Keeper) catchUp(ctx context.Context) (current bool, err error) {
+func (k *Rotator) catchUp(ctx context.Context) (current bool, err error) {
 	r, a, key := k.Ring(), k.creds.Authority(), k.recordedKey()
 	switch sealed := r.Nodes[k.self].Sealed; {
 	case a.Generation() >= r.Generation() && (key == nil || key.Equal(k.creds.Key())):
@@ -86,7 +86,7 @@ func (k *Keeper) catchUp(ctx context.Context) (current bool, err error) {
 
 // inquire asks peers for their charters, and follows those. If key is not nil, it also asks for the key
 // of the authority, and installs that.
-func (k *Keeper) inquire(ctx context.Context, key ed25519.PrivateKey) error {
+func (k *Rotator) inquire(ctx context.Context, key ed25519.PrivateKey) error {
 	if k.scheduler.Now() < k.nextInquiry {
 		return nil
 	}
@@ -123,7 +123,7 @@ func (k *Keeper) inquire(ctx context.Context, key ed25519.PrivateKey) error {
 }
 
 // Answer returns the reply to an inquiry, which may come from anybody.
-func (k *Keeper) Answer(q identity.Inquiry) identity.InquiryReply {
+func (k *Rotator) Answer(q identity.Inquiry) identity.InquiryReply {
 	r := k.Ring()
 	reply := identity.InquiryReply{Charters: r.Charters}
 	if q.Node == 0 {

@@ -209,7 +209,7 @@ func (s *Server) launchLoader() error {
 	}
 	var saved checkpointed
 	d := gob.NewDecoder(bytes.NewReader(fields))
-	s.adapter = s.cfg.Program.profile.(keeper).newAdapter()
+	s.adapter = s.cfg.Program.profile.(statefulProfile).newAdapter()
 	if err := cmp.Or(d.Decode(&saved), d.Decode(s.adapter)); err != nil {
 		return fmt.Errorf("malformed checkpoint: %w", err)
 	}

@@ -51,8 +51,8 @@ type profile interface {
 	command(cfg *Config) ([]string, adapter, error)
 }
 
-// A keeper is a profile that can reach the state of its server.
-type keeper interface {
+// A statefulProfile is a profile that can reach the state of its server.
+type statefulProfile interface {
 	// newAdapter returns a value into which the adapter of a checkpoint can be decoded.
 	newAdapter() adapter
 	// convert fills the directory of a saved state from a dump in the server's own format.
@@ -156,13 +156,13 @@ func (p *Program) limitFiles() error {
 
 // CanSave reports whether Config.State and the methods Digest, Save and Checkpoint of Server work for
 // the program.
-func (p *Program) CanSave() bool { _, ok := p.profile.(keeper); return ok }
+func (p *Program) CanSave() bool { _, ok := p.profile.(statefulProfile); return ok }
 
 // Convert turns a dump in the server's own format into a directory for Config.State: an RDB file
 // of Redis, the output of memcached-tool's dump, or a data directory of MariaDB. Only a start from
 // the result shows whether the server accepts it.
 func (p *Program) Convert(dump, state string) error {
-	k, ok := p.profile.(keeper)
+	k, ok := p.profile.(statefulProfile)
 	if !ok {
 		return p.errStateless()
 	}

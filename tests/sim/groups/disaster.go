@@ -160,7 +160,7 @@ func (s *scenario) abandonDisk(m *machine, number ids.Disk) {
 		s.note(m.id, "has removed disk %d", number)
 		drive.absent = true
 		maps.DeleteFunc(m.replacing, func(_ ids.Group, original ids.Disk) bool { return original == number })
-		m.wakeKeepers()
+		m.wakePlacers()
 	})
 }
 

@@ -220,7 +220,7 @@ func (s *scenario) breakDiskOf(m *machine, g ids.Group) {
 		}
 		d.usable = nil
 		d.downSince = m.system()
-		m.wakeKeepers()
+		m.wakePlacers()
 		s.vacate(m, number)
 		s.after(s.outage()+s.outage(), func() { s.mendDisk(m, number) })
 	})
@@ -247,12 +247,12 @@ func (s *scenario) fillDisks() {
 				}
 			}
 		}
-		m.wakeKeepers()
+		m.wakePlacers()
 		s.vacate(m, number)
 		s.after(s.outage()+s.outage(), func() {
 			s.note(m.id, "disk %d has space again", number)
 			d.full = false
-			m.wakeKeepers()
+			m.wakePlacers()
 		})
 	}
 }
@@ -279,10 +279,10 @@ func (s *scenario) mendDisk(m *machine, number ids.Disk) {
 		s.note(m.id, "disk %d works again", number)
 		d.down, d.lossy = false, false
 	}
-	m.wakeKeepers()
+	m.wakePlacers()
 }
 
-func (m *machine) wakeKeepers() {
+func (m *machine) wakePlacers() {
 	if m.changed.Broadcast(); m.process != nil {
 		m.process.wake()
 	}

@@ -72,7 +72,7 @@
 // each replica of a group: the node is lost, the disk dies, or the disk only hangs. The operator gives up what is
 // lost, and the real planner has to restore all copies. In the other runs it takes a majority of the nodes, which
 // may have gone on without the survivors, and the operator recovers those by force (recovery.go). In most runs the
-// real rotation.Keeper of each node also rotates the keys meanwhile, and links need matching keys (keys.go).
+// real rotation.Rotator of each node also rotates the keys meanwhile, and links need matching keys (keys.go).
 // Unless a current replica or a part of the registry is lost, the checkers still require all that was synced.
 //
 //	go test ./tests/sim/groups -run TestDisasters -args -seeds=2000

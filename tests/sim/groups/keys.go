@@ -41,7 +41,7 @@ type keyFiles struct {
 
 // A keyHost is the rotation.Host of a node. In place of TLS, it looks at the credentials of the peer.
 type keyHost struct {
-	*rotation.Keeper
+	*rotation.Rotator
 	p     *process
 	creds *identity.Credentials
 	links map[ids.NodeID]keyPair // what each peer has presented
@@ -143,7 +143,7 @@ func (d *disaster) unrotated() error {
 	return nil
 }
 
-// startKeys starts the node's keeper, with what its files hold.
+// startKeys starts the node's rotator, with what its files hold.
 func (p *process) startKeys() {
 	f := p.keyFiles
 	var state datadir.KeyState
@@ -152,7 +152,7 @@ func (p *process) startKeys() {
 	}
 	h := &keyHost{p: p, links: map[ids.NodeID]keyPair{}}
 	h.creds = must(identity.NewCredentials(f.authority, f.cert.Raw, f.key, p.clock.Time))
-	h.Keeper = rotation.New(rotation.Config{
+	h.Rotator = rotation.New(rotation.Config{
 		Credentials: h.creds, State: state, Host: h, Logger: p.logger(), Scheduler: p.scheduler(),
 	})
 	f.disaster.keys.noteKey(f.authority, f.key)

@@ -21,9 +21,9 @@ const (
 	maxChoreBackoff = time.Hour
 )
 
-// A keeper decides on which disk this node has its replica of one group, and runs a supervisor while that
-// disk works. The keeper itself never waits for a disk that hangs: it leaves the supervisor behind.
-type keeper struct {
+// A placer decides on which disk this node has its replica of one group, and runs a supervisor while that
+// disk works. The placer itself never waits for a disk that hangs: it leaves the supervisor behind.
+type placer struct {
 	host      *Host
 	id        ids.Group
 	store     Store
@@ -51,15 +51,15 @@ type chore struct {
 	err    error
 }
 
-func newKeeper(h *Host, g ids.Group) *keeper {
-	return &keeper{
+func newPlacer(h *Host, g ids.Group) *placer {
+	return &placer{
 		host: h, id: g, store: h.cfg.Store, scheduler: h.cfg.Scheduler, log: h.cfg.Logger.With("group", g),
 		woken: make(chan struct{}, 1), registered: registered{host: h, id: g},
 	}
 }
 
 // run keeps the replica until ctx ends, or until the group is gone and the node has no copy of it.
-func (k *keeper) run(ctx context.Context) {
+func (k *placer) run(ctx context.Context) {
 	defer k.host.setMoveFailure(k.id, nil)
 	defer k.stop()
 	for ctx.Err() == nil {
@@ -81,7 +81,7 @@ func (k *keeper) run(ctx context.Context) {
 }
 
 // untilRetry returns the time until a pause ends, or 0 if there is none.
-func (k *keeper) untilRetry() time.Duration {
+func (k *placer) untilRetry() time.Duration {
 	now := k.scheduler.Now()
 	if k.restUntil > now {
 		return k.restUntil - now
@@ -89,7 +89,7 @@ func (k *keeper) untilRetry() time.Duration {
 	return max(k.choresFrom-now, 0)
 }
 
-func (k *keeper) input() (in arbiter.DiskInput, registryChanged <-chan struct{}) {
+func (k *placer) input() (in arbiter.DiskInput, registryChanged <-chan struct{}) {
 	in.Input, registryChanged = k.registered.read()
 	in.Place, in.Target = k.store.Place(k.id), k.registered.disk
 	if !slices.Contains(in.Wanted, k.host.cfg.Self) && !in.Place.Exists { // the planner has no opinion
@@ -101,7 +101,7 @@ func (k *keeper) input() (in arbiter.DiskInput, registryChanged <-chan struct{})
 }
 
 // step takes at most one action, and reports whether it did.
-func (k *keeper) step(ctx context.Context, in arbiter.DiskInput) (acted bool, _ error) {
+func (k *placer) step(ctx context.Context, in arbiter.DiskInput) (acted bool, _ error) {
 	if s := k.supervisor; s != nil && (s.usable.Err() != nil || tasks.Closed(s.done)) {
 		k.stop()
 		return true, nil
@@ -142,7 +142,7 @@ func (k *keeper) step(ctx context.Context, in arbiter.DiskInput) (acted bool, _ 
 }
 
 // isCurrent returns the running replica if it is a member of the registered view, and otherwise nil.
-func (k *keeper) isCurrent(in arbiter.DiskInput) *Replica {
+func (k *placer) isCurrent(in arbiter.DiskInput) *Replica {
 	r := k.supervisor.link.current()
 	if r == nil {
 		return nil
@@ -155,7 +155,7 @@ func (k *keeper) isCurrent(in arbiter.DiskInput) *Replica {
 }
 
 // giveUp takes an action that discards something, if it is still right after the replica has stopped (AR5).
-func (k *keeper) giveUp(ctx context.Context, action arbiter.DiskAction) error {
+func (k *placer) giveUp(ctx context.Context, action arbiter.DiskAction) error {
 	k.stop()
 	limited, cancel := k.scheduler.WithTimeout(ctx, registryTimeout)
 	defer cancel()
@@ -178,7 +178,7 @@ func (k *keeper) giveUp(ctx context.Context, action arbiter.DiskAction) error {
 	return k.store.Forget(k.id)
 }
 
-func (k *keeper) startChore(c *chore, work func(context.Context, *chore)) {
+func (k *placer) startChore(c *chore, work func(context.Context, *chore)) {
 	ctx, cancel := context.WithCancel(context.Background())
 	k.chore, c.cancel, c.done = c, cancel, make(chan struct{})
 	k.scheduler.Go(func() {
@@ -191,7 +191,7 @@ func (k *keeper) startChore(c *chore, work func(context.Context, *chore)) {
 var errRestarted = errors.New("the replica has stopped meanwhile")
 
 // verify checks all records of a replica. It leaves that running if ctx ends, since the disk may hang.
-func (k *keeper) verify(ctx context.Context, r *Replica) error {
+func (k *placer) verify(ctx context.Context, r *Replica) error {
 	if !r.Acquire() {
 		return errRestarted
 	}
@@ -211,7 +211,7 @@ func (k *keeper) verify(ctx context.Context, r *Replica) error {
 }
 
 // finishChore uses the result of the chore.
-func (k *keeper) finishChore() (err error) {
+func (k *placer) finishChore() (err error) {
 	c := k.chore
 	k.chore = nil
 	switch c.cancel(); {
@@ -234,7 +234,7 @@ func (k *keeper) finishChore() (err error) {
 }
 
 // endChore cancels the chore, if there is one.
-func (k *keeper) endChore() {
+func (k *placer) endChore() {
 	c := k.chore
 	if c == nil {
 		return
@@ -247,7 +247,7 @@ func (k *keeper) endChore() {
 }
 
 // stop ends the chore and the supervisor. It waits until the replica is closed, unless its disk stops working.
-func (k *keeper) stop() {
+func (k *placer) stop() {
 	k.endChore()
 	s := k.supervisor
 	if s == nil {

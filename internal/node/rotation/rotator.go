@@ -30,7 +30,7 @@ const (
 	updateTimeout = 5 * time.Second
 )
 
-// A Host is the node of a Keeper.
+// A Host is the node of a Rotator.
 type Host interface {
 	// SaveKeyState and InstallKeys are the methods of datadir.Dir.
 	SaveKeyState(datadir.KeyState) error
@@ -55,17 +55,17 @@ type Host interface {
 	OnRemoval(error)
 }
 
-// Config configures a Keeper. All fields but the last are required.
+// Config configures a Rotator. All fields but the last are required.
 type Config struct {
-	Credentials *identity.Credentials // the Keeper replaces their keys
+	Credentials *identity.Credentials // the Rotator replaces their keys
 	State       datadir.KeyState      // as stored
 	Host        Host
 	Logger      *slog.Logger
 	Scheduler   *tasks.Scheduler // nil except in a simulator
 }
 
-// A Keeper keeps the keys of one node current. It is safe for concurrent use.
-type Keeper struct {
+// A Rotator keeps the keys of one node current. It is safe for concurrent use.
+type Rotator struct {
 	self      ids.NodeID
 	creds     *identity.Credentials
 	host      Host
@@ -87,9 +87,9 @@ type Keeper struct {
 	nextInquiry time.Duration // on the scheduler's clock
 }
 
-// New returns a keeper that changes nothing until Run.
-func New(cfg Config) *Keeper {
-	k := &Keeper{
+// New returns a rotator that changes nothing until Run.
+func New(cfg Config) *Rotator {
+	k := &Rotator{
 		self: cfg.Credentials.Name.Node, creds: cfg.Credentials, host: cfg.Host, log: cfg.Logger,
 		scheduler: cfg.Scheduler, wake: make(chan struct{}, 1), spare: cfg.State.Spare,
 	}
@@ -99,12 +99,12 @@ func New(cfg Config) *Keeper {
 }
 
 // Ring returns the latest ring that this node knows. The caller must not modify it.
-func (k *Keeper) Ring() *identity.Ring { return k.known.Load() }
+func (k *Rotator) Ring() *identity.Ring { return k.known.Load() }
 
 // Trust returns what clients must know about the cluster's keys.
-func (k *Keeper) Trust() identity.Trust { return *k.trust.Load() }
+func (k *Rotator) Trust() identity.Trust { return *k.trust.Load() }
 
-func (k *Keeper) publish(r *identity.Ring) {
+func (k *Rotator) publish(r *identity.Ring) {
 	a := k.creds.Authority()
 	t := identity.Trust{Authority: a.Fingerprint(), Generation: a.Generation()}
 	if t.Generation == r.Generation() {
@@ -116,7 +116,7 @@ func (k *Keeper) publish(r *identity.Ring) {
 
 // Accept fails if a peer with a valid certificate for key must not have a link. It calls admitted, which
 // checks the time of the peer's admission, only outside a rotation: a recorded key outranks a time.
-func (k *Keeper) Accept(peer ids.NodeID, key ed25519.PublicKey, admitted func() error) error {
+func (k *Rotator) Accept(peer ids.NodeID, key ed25519.PublicKey, admitted func() error) error {
 	r := k.Ring()
 	if r.Generation() > k.creds.Authority().Generation() {
 		return errs.New(errs.Unavailable, "node %d is replacing its keys", k.self)
@@ -128,10 +128,10 @@ func (k *Keeper) Accept(peer ids.NodeID, key ed25519.PublicKey, admitted func() 
 }
 
 // Wake tells Run that the view or the links have changed. It does not block.
-func (k *Keeper) Wake() { tasks.Poke(k.wake) }
+func (k *Rotator) Wake() { tasks.Poke(k.wake) }
 
 // Run takes a step whenever one may be due, until ctx ends.
-func (k *Keeper) Run(ctx context.Context, client *registry.Client) {
+func (k *Rotator) Run(ctx context.Context, client *registry.Client) {
 	k.registry = client
 	failing := false
 	for ctx.Err() == nil {
@@ -153,7 +153,7 @@ func (k *Keeper) Run(ctx context.Context, client *registry.Client) {
 
 // step brings the node up to date with the ring, and then the ring with the node. It reports whether it
 // is waiting for something that will not wake Run. snapshot is nil until there has been a quorum.
-func (k *Keeper) step(ctx context.Context, snapshot registry.Snapshot) (again bool, err error) {
+func (k *Rotator) step(ctx context.Context, snapshot registry.Snapshot) (again bool, err error) {
 	if k.installing != nil {
 		if err := k.installing(); err != nil {
 			return true, err
@@ -180,7 +180,7 @@ func (k *Keeper) step(ctx context.Context, snapshot registry.Snapshot) (again bo
 }
 
 // store makes a ring and a spare key durable, and then the node's own.
-func (k *Keeper) store(r *identity.Ring, spare identity.Spare) error {
+func (k *Rotator) store(r *identity.Ring, spare identity.Spare) error {
 	if spare.Purpose == k.spare.Purpose && bytes.Equal(encodeRing(r), encodeRing(k.Ring())) {
 		return nil
 	}
@@ -204,7 +204,7 @@ func cloneRing(r *identity.Ring) *identity.Ring {
 }
 
 // install switches the node to an authority and a key.
-func (k *Keeper) install(a *identity.Authority, key ed25519.PrivateKey) error {
+func (k *Rotator) install(a *identity.Authority, key ed25519.PrivateKey) error {
 	cert, err := a.Issue(k.creds.Name, identity.PublicKey(key), k.creds.Clock())
 	if err != nil {
 		return err
@@ -224,7 +224,7 @@ func (k *Keeper) install(a *identity.Authority, key ed25519.PrivateKey) error {
 }
 
 // contribute writes this node's part to the ring, and the leader's if it is the leader.
-func (k *Keeper) contribute(ctx context.Context, snapshot registry.Snapshot) (again bool, err error) {
+func (k *Rotator) contribute(ctx context.Context, snapshot registry.Snapshot) (again bool, err error) {
 	seen := k.Ring() // the links were checked against it
 	if purpose := seen.Purpose(k.self); purpose != "" && purpose != k.spare.Purpose {
 		key, err := identity.NewKey()
@@ -273,7 +273,7 @@ func Update(ctx context.Context, client *registry.Client, fn func(*identity.Ring
 
 // Begin starts a rotation, and returns the generation that it will put in force. absent are the nodes that do
 // not run, and for which the operator vouches. It fails like identity.Ring.Begin.
-func (k *Keeper) Begin(ctx context.Context, client *registry.Client, absent []ids.NodeID) (target int, _ error) {
+func (k *Rotator) Begin(ctx context.Context, client *registry.Client, absent []ids.NodeID) (target int, _ error) {
 	id := rand.Text()
 	err := Update(ctx, client, func(r *identity.Ring) error {
 		r.Prune(k.host.Members())
