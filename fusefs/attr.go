@@ -78,9 +78,16 @@ func (f *filesystem) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.S
 // fillStatx converts attributes to the form of statx(2).
 func fillStatx(a *fuse.Attr, out *fuse.Statx) {
 	out.Mask = unix.STATX_BASIC_STATS
-	out.Ino, out.Size, out.Blocks, out.Blksize = a.Ino, a.Size, a.Blocks, a.Blksize
-	out.Mode, out.Nlink, out.Uid, out.Gid = uint16(a.Mode), a.Nlink, a.Uid, a.Gid
-	out.RdevMajor, out.RdevMinor = unix.Major(uint64(a.Rdev)), unix.Minor(uint64(a.Rdev))
+	out.Ino = a.Ino
+	out.Size = a.Size
+	out.Blocks = a.Blocks
+	out.Blksize = a.Blksize
+	out.Mode = uint16(a.Mode)
+	out.Nlink = a.Nlink
+	out.Uid = a.Uid
+	out.Gid = a.Gid
+	out.RdevMajor = unix.Major(uint64(a.Rdev))
+	out.RdevMinor = unix.Minor(uint64(a.Rdev))
 	out.Atime = fuse.SxTime{Sec: a.Atime, Nsec: a.Atimensec}
 	out.Mtime = fuse.SxTime{Sec: a.Mtime, Nsec: a.Mtimensec}
 	out.Ctime = fuse.SxTime{Sec: a.Ctime, Nsec: a.Ctimensec}
@@ -153,7 +160,8 @@ func (f *filesystem) fillAttr(n *node, a *vfs.Attr, out *fuse.Attr) {
 	case namespace.Symlink:
 		out.Size = uint64(len(a.Target))
 	case namespace.Directory:
-		out.Size, out.Blocks = directorySize, directorySize/512
+		out.Size = directorySize
+		out.Blocks = directorySize / 512
 	}
 	out.Atime, out.Atimensec = splitTime(a.Atime)
 	out.Mtime, out.Mtimensec = splitTime(a.Mtime)
@@ -168,9 +176,11 @@ const directorySize = 4096
 
 // splitTime converts Unix nanoseconds, which may be negative, to seconds and nanoseconds.
 func splitTime(t int64) (sec uint64, nsec uint32) {
-	s, ns := t/1e9, t%1e9
+	s := t / 1e9
+	ns := t % 1e9
 	if ns < 0 {
-		s, ns = s-1, ns+1e9
+		s--
+		ns += 1e9
 	}
 	return uint64(s), uint32(ns)
 }

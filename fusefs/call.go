@@ -99,7 +99,8 @@ func (t *callTable) open(mount context.Context, fh uint64, uid uint32) *callStat
 		return nil
 	}
 	if t.all == nil {
-		t.all, t.counts = map[uint64]*callState{}, map[uint32]int{}
+		t.all = map[uint64]*callState{}
+		t.counts = map[uint32]int{}
 	}
 	s := &callState{uid: uid}
 	s.ctx, s.cancel = context.WithCancel(mount)
@@ -117,7 +118,8 @@ func (t *callTable) open(mount context.Context, fh uint64, uid uint32) *callStat
 }
 
 func (t *callTable) countLocked(uid uint32, delta int) {
-	if t.counts[uid] += delta; t.counts[uid] == 0 {
+	t.counts[uid] += delta
+	if t.counts[uid] == 0 {
 		delete(t.counts, uid)
 	}
 	if uid != 0 {
@@ -145,7 +147,8 @@ func (t *callTable) isPaused() bool {
 func (t *callTable) setPaused(paused bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.paused = paused; paused {
+	t.paused = paused
+	if paused {
 		for _, s := range t.all {
 			s.cancel()
 		}
@@ -204,7 +207,8 @@ func (cs *callServer) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle, pag
 	if request == nil {
 		return errno
 	}
-	s.frames, s.local = make(chan []byte), request.Method == string(mountcall.Overview.Method)
+	s.frames = make(chan []byte)
+	s.local = request.Method == string(mountcall.Overview.Method)
 	caller, refusal := cs.inspectCaller(in.Pid, s.uid, h.n)
 	if s.proof != nil {
 		s.proof.complete(&caller)
@@ -217,7 +221,8 @@ func (cs *callServer) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle, pag
 		defer close(s.frames)
 		defer c.Ctx.End()
 		defer c.End()
-		data, err := []byte(nil), refusal
+		data := []byte(nil)
+		err := refusal
 		if err == nil {
 			data, err = cs.runCall(c, request)
 		}

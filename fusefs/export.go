@@ -217,6 +217,7 @@ func (f *filesystem) generation(n *node) uint64 {
 		hash, _ := n.Fingerprint()
 		return hash >> 32
 	}
-	node, incarnation := f.store.Self(), f.store.Incarnation()
+	node := f.store.Self()
+	incarnation := f.store.Incarnation()
 	return uint64(crc32.ChecksumIEEE(binary.BigEndian.AppendUint64(nil, uint64(node)<<32|uint64(incarnation))))
 }

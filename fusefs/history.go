@@ -114,7 +114,8 @@ func (f *filesystem) historicalEntry(
 	if partial {
 		a = f.cache.PartialAttr(&n.cached, &a.Inode)
 		f.fillAttr(n, &a, &out.Attr)
-		out.Ino, err = f.history.InoOf(ctx, key), nil
+		out.Ino = f.history.InoOf(ctx, key)
+		err = nil
 	}
 	dir := out.IsDir()
 	// Refusing a directory that the kernel has would detach it for every process. The caller is
@@ -130,7 +131,8 @@ func (f *filesystem) historicalEntry(
 		f.nodes.forget(uint64(n.id), 1)
 		return err
 	}
-	out.NodeId, out.Generation = uint64(n.id), f.generation(n)
+	out.NodeId = uint64(n.id)
+	out.Generation = f.generation(n)
 	if n.Kind != history.Historical {
 		return nil
 	}
@@ -215,7 +217,9 @@ func (f *filesystem) virtualAttr(ctx index.Scope, n *node, out *fuse.Attr) error
 		Size: directorySize, Blocks: directorySize / 512, Blksize: blockSize,
 	}
 	if n.Kind == history.Anchor {
-		out.Mode, out.Nlink, out.Size = namespace.Symlink.Mode()|0o777, 1, uint64(len(n.Name))
+		out.Mode = namespace.Symlink.Mode() | 0o777
+		out.Nlink = 1
+		out.Size = uint64(len(n.Name))
 	}
 	out.Atime, out.Atimensec = splitTime(dir.Atime)
 	out.Mtime, out.Mtimensec = splitTime(dir.Mtime)

@@ -128,7 +128,8 @@ func (f *filesystem) syncIfAsked(ctx *vfs.Caller, h *handle) error {
 // CopyFileRange is copy_file_range(2). Where the copy cannot share the stored data, EXDEV makes the kernel
 // copy the bytes through its cache.
 func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (_ uint32, code fuse.Status) {
-	src, dst := f.handles.file(in.FhIn), f.handles.writable(in.FhOut)
+	src := f.handles.file(in.FhIn)
+	dst := f.handles.writable(in.FhOut)
 	if src == nil || dst == nil || in.Flags != 0 {
 		return 0, f.handles.refuse(min(in.FhIn, in.FhOut))
 	}

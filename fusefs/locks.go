@@ -21,7 +21,9 @@ func (f *filesystem) lockRequest(in *fuse.LkIn) (vfs.LockRequest, fuse.Status) {
 		Start: in.Lk.Start, End: in.Lk.End, PID: in.Lk.Pid,
 	}
 	if in.LkFlags&fuse.FUSE_LK_FLOCK != 0 {
-		l.Flock, l.Start, l.End = true, 0, locks.MaxEnd
+		l.Flock = true
+		l.Start = 0
+		l.End = locks.MaxEnd
 	}
 	if l.Start > l.End || l.End > locks.MaxEnd || in.Lk.Typ > syscall.F_UNLCK {
 		return vfs.LockRequest{}, fuse.EINVAL

@@ -38,7 +38,9 @@ func (f *filesystem) startCreate(
 	if err != nil {
 		return vfs.Failed[namespace.CreateResult](err)
 	}
-	op.Parent, op.UID, op.GID = parent.Ino, h.Uid, h.Gid
+	op.Parent = parent.Ino
+	op.UID = h.Uid
+	op.GID = h.Gid
 	return f.fs.Create(ctx, op)
 }
 
@@ -186,7 +188,8 @@ func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 	if err != nil {
 		return f.toStatus("rename", err)
 	}
-	from, to := kcache.Dentry{Parent: in.NodeId, Name: oldName}, kcache.Dentry{Parent: in.Newdir, Name: newName}
+	from := kcache.Dentry{Parent: in.NodeId, Name: oldName}
+	to := kcache.Dentry{Parent: in.Newdir, Name: newName}
 	exchange := op.Flags&namespace.RenameExchange != 0
 	var done namespace.RenameResult
 	record := func(renamed namespace.RenameResult, err error) error {

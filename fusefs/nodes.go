@@ -94,7 +94,8 @@ type node struct {
 
 func newNode(key history.Node, id nodeID) *node {
 	n := &node{Node: key, id: id}
-	n.cached.Ino, n.cached.Node = key.Ino, uint64(id)
+	n.cached.Ino = key.Ino
+	n.cached.Node = uint64(id)
 	if key.Kind == history.Historical {
 		n.cached.At = key.At
 	}
@@ -325,7 +326,8 @@ func (t *nodeTable) get(key history.Node) *node {
 func (t *nodeTable) add(key history.Node, id nodeID) *node {
 	if key.Kind != history.Live {
 		n := newNode(key, t.historicalID(key))
-		t.byKey[key], t.other[n.id] = n, n
+		t.byKey[key] = n
+		t.other[n.id] = n
 		return n
 	}
 	for t.other[id] != nil {

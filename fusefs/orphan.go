@@ -98,8 +98,10 @@ func orphanedState(m mountpoint.Mount, handshake conn.Handshake) []byte {
 // enterEpoch must be called before any other use of f.
 func (f *filesystem) enterEpoch(epoch uint16) {
 	first := uint64(epoch) << epochShift
-	f.nodes.epoch, f.nodes.next = epoch, historicalBit|nodeID(first)
-	f.handles.first, f.handles.next = first, first+1
+	f.nodes.epoch = epoch
+	f.nodes.next = historicalBit | nodeID(first)
+	f.handles.first = first
+	f.handles.next = first + 1
 }
 
 // fileID returns the node ID for a live inode that is not a directory.

@@ -101,7 +101,8 @@ func mayChangeAttrs(who *vfs.Credentials, c *vfs.AttrChange, p namespace.Permiss
 	if c.SetGID {
 		gid = c.GID
 	}
-	owns, inGroup := who.Is(p.UID), slices.Contains(who.Groups, gid)
+	owns := who.Is(p.UID)
+	inGroup := slices.Contains(who.Groups, gid)
 	if (c.SetUID && (!owns || c.UID != p.UID) || c.SetGID && (!owns || gid != p.GID && !inGroup)) &&
 		!capable(unix.CAP_CHOWN) {
 		return false, errs.NotPermitted

@@ -69,7 +69,8 @@ func (p *proof) complete(c *command.Caller) {
 	defer p.mu.Unlock()
 	if !c.Creds.Identified && p.sender.Identified {
 		c.Creds = p.sender
-		c.Creds.Groups, c.Creds.Caps = slices.Concat(p.groups, p.sender.Groups), p.caps
+		c.Creds.Groups = slices.Concat(p.groups, p.sender.Groups)
+		c.Creds.Caps = p.caps
 		c.Creds.Override = c.Creds.Capable(unix.CAP_DAC_OVERRIDE) || c.Creds.Capable(unix.CAP_DAC_READ_SEARCH)
 	}
 	switch {
@@ -91,19 +92,22 @@ func (p *proof) newProbe(kind string) *probe {
 	a := fuse.Attr{Ino: probeTag | rand.Uint64()>>3, Nlink: 1, Owner: fuse.Owner{Uid: nobody, Gid: nobody}}
 	switch gid, err := strconv.ParseUint(kind, 10, 32); {
 	case kind == mountcall.ProbeOwn:
-		a.Mode, a.Owner = unix.S_IFREG|0o600, p.owner
+		a.Mode = unix.S_IFREG | 0o600
+		a.Owner = p.owner
 	case kind == mountcall.ProbeClosed:
 		a.Mode = unix.S_IFREG
 	case kind == mountcall.ProbeDir:
 		a.Mode = unix.S_IFDIR | 0o333
 	case err == nil:
-		a.Mode, a.Gid = unix.S_IFREG|0o060, uint32(gid)
+		a.Mode = unix.S_IFREG | 0o060
+		a.Gid = uint32(gid)
 	default:
 		return nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.probes++; p.probes > maxProbes {
+	p.probes++
+	if p.probes > maxProbes {
 		return nil
 	}
 	return &probe{p, kind, a}
@@ -129,7 +133,8 @@ func (p *probe) opened(write bool) {
 	defer p.mu.Unlock()
 	p.writable = p.writable || write
 	if isGroup := p.attr.Mode&0o060 != 0; isGroup && !slices.Contains(p.groups, p.attr.Gid) {
-		p.groups, p.readOnly = append(p.groups, p.attr.Gid), p.readOnly || !write
+		p.groups = append(p.groups, p.attr.Gid)
+		p.readOnly = p.readOnly || !write
 	}
 }
 

@@ -147,7 +147,8 @@ func (a answer[T, Out]) sendLater(f *filesystem, h fuse.InHeader, p vfs.Pending[
 			return a.reply(f, h.Unique, outcome, err, out)
 		}
 		f.fs.Tasks.Start(func() {
-			signal, h := make(chan struct{}), h
+			signal := make(chan struct{})
+			h := h
 			close(signal) // no INTERRUPT can reach the retry, so watch the caller from the start
 			ctx := f.caller(signal, &h)
 			defer ctx.End()

@@ -211,7 +211,8 @@ func (s *Server) Unmount(lazy bool) error {
 // Shutdown logs its error, and returns it. It fails with errs.IO if queued changes may be lost.
 func (s *Server) Shutdown(storeFailed bool) (err error) {
 	log := s.cfg.Logger.With("mount", s.cfg.MountPoint)
-	if s.f.fs.StopQueueing(); storeFailed {
+	s.f.fs.StopQueueing()
+	if storeFailed {
 		log.Warn("aborting the mount; applications must reopen their files")
 	}
 	if storeFailed && !s.cfg.Standalone {

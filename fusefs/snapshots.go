@@ -89,7 +89,8 @@ func (e *snapshotEditor) checkOwner(ctx *vfs.Caller, dir ids.Ino, name string) e
 func (e *snapshotEditor) credentials(ctx *vfs.Caller) *vfs.Credentials {
 	c := e.cfg.credentialsOf(ctx.Thread)
 	if !c.Identified {
-		if c = ctx.Sender(); c.Is(0) {
+		c = ctx.Sender()
+		if c.Is(0) {
 			c.Caps = 1 << unix.CAP_FOWNER
 		}
 	}

@@ -159,7 +159,8 @@ func TakeOver(cfg Config, h Handover) (s *Server, err error) {
 		s.workers.Go(func() { s.f.fs.Start(s.ctx) })
 	}
 	go s.finish()
-	if s.Resume(); c.Blank {
+	s.Resume()
+	if c.Blank {
 		s.tune()
 	}
 	return s, nil

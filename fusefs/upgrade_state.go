@@ -128,7 +128,8 @@ func (t *handleTable) save(c *upgradeState) {
 func (t *nodeTable) save(c *upgradeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	c.Epoch, c.NextNode = t.epoch, t.next
+	c.Epoch = t.epoch
+	c.NextNode = t.next
 	add := func(n *node, newest bool) {
 		saved := savedNode{
 			ID: n.id, Ino: n.Ino, Lookups: n.lookups, Newest: newest, MinSize: n.cached.MinSize(),
@@ -234,7 +235,8 @@ func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 	for i := range c.Nodes {
 		saved := &c.Nodes[i]
 		key, ok := saved.key()
-		n, ino := newNode(key, saved.ID), saved.ID.liveIno()
+		n := newNode(key, saved.ID)
+		ino := saved.ID.liveIno()
 		if saved.ID == rootID {
 			ino = t.root
 		}
@@ -243,7 +245,8 @@ func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 			(saved.Newest || !n.live()) && t.get(key) != nil {
 			return saved.ID, false
 		}
-		if n.lookups = saved.Lookups; saved.Dentry != nil {
+		n.lookups = saved.Lookups
+		if saved.Dentry != nil {
 			n.dentry = *saved.Dentry
 		}
 		n.cached.RestoreMinSize(saved.MinSize)
@@ -251,7 +254,8 @@ func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 		n.file().Restore(saved.File)
 		switch {
 		case !n.live():
-			t.byKey[key], t.other[n.id] = n, n
+			t.byKey[key] = n
+			t.other[n.id] = n
 		case !saved.Newest:
 			t.retire(n)
 		default:

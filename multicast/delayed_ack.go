@@ -36,9 +36,15 @@ type backlog struct {
 	lastFlush hlc.Timestamp
 }
 
-func (b *backlog) add(e *entry) { b.in, b.bytes = b.in+1, b.bytes+int(e.size) }
+func (b *backlog) add(e *entry) {
+	b.in++
+	b.bytes += int(e.size)
+}
 
-func (b *backlog) remove(e *entry) { b.out, b.bytes = b.out+1, b.bytes-int(e.size) }
+func (b *backlog) remove(e *entry) {
+	b.out++
+	b.bytes -= int(e.size)
+}
 
 // HasDeferredWork reports whether a peer's message is undelivered or an acknowledgement is unsent.
 // If so, the caller must Step again after MaxDeliveryDelay.
@@ -48,7 +54,8 @@ func (g *Group) HasDeferredWork() bool {
 			return true
 		}
 	}
-	own, b := &g.members[g.self].q, &g.backlog
+	own := &g.members[g.self].q
+	b := &g.backlog
 	// Local messages need no timer, because peers acknowledge them to this node immediately.
 	return b.in-b.out > own.complete-own.next
 }
@@ -63,7 +70,8 @@ func (g *Group) maybeFlush(now hlc.Timestamp) (due bool) {
 	if !expired || !g.HasDeferredWork() {
 		return false
 	}
-	b.lastFlush, b.due = now, b.in
+	b.lastFlush = now
+	b.due = b.in
 	return true
 }
 

@@ -40,10 +40,12 @@ func (g *Group) deliver(known uint64, maxMessages, maxBytes int) {
 		g.members[i].findHead(n)
 	}
 	for bytes := 0; ; {
-		first, head := 0, uint64(none)
+		first := 0
+		head := uint64(none)
 		for i := range g.members {
 			if h := g.members[i].head; h < head {
-				first, head = i, h
+				first = i
+				head = h
 			}
 		}
 		m := &g.members[first]
@@ -87,7 +89,8 @@ func (g *Group) deliverOne(m *member, e *entry) {
 	g.seq++
 	g.timestamp = t
 	g.clock.Observe(t)
-	e.time, e.seq = t, g.seq
+	e.time = t
+	e.seq = g.seq
 	m.done = e.index + 1
 	m.q.next++
 	g.backlog.remove(e)
@@ -105,7 +108,8 @@ func (g *Group) Logged(seq Seq) {
 	if seq < g.logged || seq > g.seq {
 		panic(fmt.Sprintf("multicast: M10: logged up to %d after %d, delivered up to %d", seq, g.logged, g.seq))
 	}
-	n, position := uint64(len(g.members)), uint64(0)
+	n := uint64(len(g.members))
+	position := uint64(0)
 	for i := range g.members {
 		m := &g.members[i]
 		before := m.released
@@ -118,7 +122,8 @@ func (g *Group) Logged(seq Seq) {
 			g.loggedTime = max(g.loggedTime, e.time)
 			m.q.logged++
 			if i != g.self {
-				m.q.first, m.released = m.q.logged, e.end
+				m.q.first = m.q.logged
+				m.released = e.end
 				g.unpushedMsgs++
 			}
 		}
@@ -136,7 +141,8 @@ func (g *Group) Logged(seq Seq) {
 	// space has been released.
 	if g.unpushedBytes >= g.cfg.MaxQuiet || g.unpushedMsgs >= g.cfg.MaxInFlight/8 {
 		g.table.Touch()
-		g.unpushedBytes, g.unpushedMsgs = 0, 0
+		g.unpushedBytes = 0
+		g.unpushedMsgs = 0
 	}
 }
 

@@ -65,7 +65,8 @@ func (g *Group) WantFrontier(t hlc.Timestamp) {
 // updateFrontiers records the peers' frontiers and answers their WantFrontier requests. It also
 // piggybacks a fresh promise on any push to all peers.
 func (g *Group) updateFrontiers(s *sst.Snapshot, now hlc.Timestamp) {
-	own, wanted := &g.members[g.self], hlc.Timestamp(0)
+	own := &g.members[g.self]
+	wanted := hlc.Timestamp(0)
 	for i := range g.members {
 		if m := &g.members[i]; i != g.self {
 			m.frontier = max(m.frontier, hlc.Timestamp(s.Get(m.rank, g.col.frontier)))

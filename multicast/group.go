@@ -275,8 +275,10 @@ func (g *Group) Outbox() *Outbox { return &g.outbox }
 // Any error is a *MemberError and is permanent: later calls return it without receiving, publishing
 // or delivering (M11).
 func (g *Group) Step(s *sst.Snapshot, now hlc.Timestamp) (*Effects, error) {
-	g.effects.Deliveries, g.effects.More = g.effects.Deliveries[:0], false
-	g.writes, g.forwards = g.writes[:0], g.forwards[:0]
+	g.effects.Deliveries = g.effects.Deliveries[:0]
+	g.effects.More = false
+	g.writes = g.writes[:0]
+	g.forwards = g.forwards[:0]
 	for i := range g.members {
 		g.members[i].arrived = g.members[i].q.complete
 	}
@@ -304,7 +306,8 @@ func (g *Group) Step(s *sst.Snapshot, now hlc.Timestamp) (*Effects, error) {
 		}
 	}
 	g.announceForwards()
-	g.minPeerDelivered, g.maxPeerDelivered = none, 0
+	g.minPeerDelivered = none
+	g.maxPeerDelivered = 0
 	for i := range g.members {
 		if i != g.self {
 			delivered := s.Get(g.members[i].rank, g.col.delivered)
@@ -341,6 +344,8 @@ func (g *Group) fail(m ids.Rank, err error) error {
 	if !errors.As(err, &other) {
 		other = &MemberError{Rank: m, Err: err}
 	}
-	g.err, g.writes, g.forwards = other, g.writes[:0], g.forwards[:0]
+	g.err = other
+	g.writes = g.writes[:0]
+	g.forwards = g.forwards[:0]
 	return g.err
 }

@@ -66,10 +66,13 @@ func (o *Outbox) Reserve(opLen, dataLen int) (Reservation, bool) {
 	if o.closed || o.reserved-o.releasedMessages >= o.limit {
 		return Reservation{}, false
 	}
-	size, ring := uint64(record.Size(opLen, dataLen)), uint64(len(o.ring))
-	off, pad := o.tail&(ring-1), uint64(0)
+	size := uint64(record.Size(opLen, dataLen))
+	ring := uint64(len(o.ring))
+	off := o.tail & (ring - 1)
+	pad := uint64(0)
 	if off+size > ring {
-		off, pad = 0, ring-off
+		pad = ring - off
+		off = 0
 	}
 	if o.tail+pad+size-o.releasedBytes > ring {
 		return Reservation{}, false
@@ -107,7 +110,8 @@ func (o *Outbox) Commit(r Reservation) {
 	if p := o.at(r.id); err != nil || size != int(p.size) || record.Record(r.Buf).Kind() != record.Op {
 		panic(fmt.Sprintf("multicast: M9: want an operation record of %d bytes, got %d bytes (%v)", p.size, size, err))
 	}
-	o.at(r.id).committed, o.at(r.id).at = true, r.At
+	o.at(r.id).committed = true
+	o.at(r.id).at = r.At
 	o.open--
 }
 

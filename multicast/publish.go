@@ -13,9 +13,11 @@ import (
 // outbox lock.
 func (g *Group) Collect() (released bool) {
 	g.ready = g.outbox.take(g.ready)
-	o, own := &g.outbox, &g.members[g.self]
+	o := &g.outbox
+	own := &g.members[g.self]
 	released = o.releasedMessages != g.releasedMessages
-	o.releasedBytes, o.releasedMessages = own.released, g.releasedMessages
+	o.releasedBytes = own.released
+	o.releasedMessages = g.releasedMessages
 	return released
 }
 
@@ -28,7 +30,8 @@ func (g *Group) canFree() bool {
 
 // free releases the local messages that every member has delivered and logged (M1).
 func (g *Group) free() {
-	own, n := &g.members[g.self], uint64(len(g.members))
+	own := &g.members[g.self]
+	n := uint64(len(g.members))
 	for own.q.first < own.q.logged {
 		e := own.q.at(own.q.first)
 		if e.index*n+uint64(g.self) >= g.minPeerDelivered {
@@ -58,8 +61,10 @@ func (g *Group) requiredSlots() uint64 {
 // publish assigns slots and timestamps to all collected messages, then adds the nulls that the null
 // rule requires.
 func (g *Group) publish(now hlc.Timestamp) {
-	own, n := &g.members[g.self], uint64(len(g.members))
-	ring, sent := uint64(len(own.ring)), own.received
+	own := &g.members[g.self]
+	n := uint64(len(g.members))
+	ring := uint64(len(own.ring))
+	sent := own.received
 	for _, p := range g.ready {
 		off := p.start & (ring - 1)
 		if p.pad > 0 {

@@ -34,7 +34,8 @@ func (g *Group) checkRow(s *sst.Snapshot, m *member, now hlc.Timestamp) error {
 // It stops at slot Sent even if Tail is fresher and covers more. A step thus receives exactly the
 // messages that its push acknowledges, which Arrived relies on.
 func (g *Group) scanRing(s *sst.Snapshot, m *member, now hlc.Timestamp) error {
-	sent, tail := s.Get(m.rank, g.col.sent), s.Get(m.rank, g.col.tail)
+	sent := s.Get(m.rank, g.col.sent)
+	tail := s.Get(m.rank, g.col.tail)
 	if sent == m.seen {
 		return nil
 	}
@@ -130,7 +131,9 @@ func (g *Group) parse(m *member, tail uint64) (record.Record, error) {
 // checkRecord validates a record from m and returns its slot index, which must be at least next.
 // Its stamp must be later than m's previous stamp and frontier (M8).
 func (g *Group) checkRecord(r record.Record, m *member, next uint64, now hlc.Timestamp) (index uint64, err error) {
-	n, pos, t := uint64(len(g.members)), r.Position(), r.Timestamp()
+	n := uint64(len(g.members))
+	pos := r.Position()
+	t := r.Timestamp()
 	index = pos / n
 	switch {
 	case pos%n != uint64(m.rank) || index < next || index > sst.MaxSlots:

@@ -37,10 +37,13 @@ func (s Share) span(r record.Record) (off, end int) {
 // dst. If there are fewer blocks than receivers, some get no share. The result is the same on every
 // member.
 func (g *Group) Route(dst []Share, sender ids.Rank, dataLen int) []Share {
-	n, k, blocks := len(g.members)-1, 0, (dataLen+record.BlockSize-1)/record.BlockSize
+	n := len(g.members) - 1
+	k := 0
+	blocks := (dataLen + record.BlockSize - 1) / record.BlockSize
 	for r := range ids.Rank(len(g.members)) {
 		if r != sender {
-			off, end := blocks*k/n*record.BlockSize, min(blocks*(k+1)/n*record.BlockSize, dataLen)
+			off := blocks * k / n * record.BlockSize
+			end := min(blocks*(k+1)/n*record.BlockSize, dataLen)
 			if off < end {
 				dst = append(dst, Share{Member: r, Off: off, End: end})
 			}
@@ -105,7 +108,8 @@ func (g *Group) announceForwards() {
 // Forwarded column confirms its share, because both use the same link. A share that fails the
 // sender's checksums yields a *MemberError for its relay (M13).
 func (g *Group) hasAllShares(s *sst.Snapshot, m *member, e *entry) (bool, error) {
-	r, self := m.record(e), g.members[g.self].rank
+	r := m.record(e)
+	self := g.members[g.self].rank
 	g.route = g.Route(g.route[:0], m.rank, r.DataLen())
 	for _, sh := range g.route {
 		if sh.Member != self && s.Get(sh.Member, g.col.forwarded[m.rank]) <= e.index {

@@ -40,7 +40,8 @@ const (
 // choose reports whether to relay the large message being published in slot index, and starts
 // timing it.
 func (p *relaySelector) choose(now hlc.Timestamp, index uint64, size int) (relay bool) {
-	run, inRun := p.sent/messagesPerRun%runsPerRound, p.sent%messagesPerRun
+	run := p.sent / messagesPerRun % runsPerRound
+	inRun := p.sent % messagesPerRun
 	p.sent++
 	p.inFlight = append(p.inFlight, sample{at: now, index: index, size: size, run: run, inRun: inRun})
 	return run == 1 || run > 1 && p.ratio < relayBelowRatio
@@ -73,5 +74,6 @@ func (p *relaySelector) onStable(stable uint64, now hlc.Timestamp) {
 func (p *relaySelector) finishTrial() {
 	const maxRatio = 2 // limits the influence of an outlier
 	p.ratio = (p.ratio + min(maxRatio, p.elapsed[1]*p.bytes[0]/max(1, p.elapsed[0]*p.bytes[1]))) / 2
-	p.elapsed, p.bytes = [2]float64{}, [2]float64{}
+	p.elapsed = [2]float64{}
+	p.bytes = [2]float64{}
 }

@@ -59,11 +59,13 @@ func (g *Group) Trim(trim []uint64) ([]Delivery, error) {
 	}
 	g.trimmed = slices.Clone(trim)
 	g.effects.Deliveries = g.effects.Deliveries[:0]
-	n, known := uint64(len(g.members)), uint64(none)
+	n := uint64(len(g.members))
+	known := uint64(none)
 	for i := range g.members {
 		m := &g.members[i]
 		m.preTrimStable = m.stable
-		m.stable, m.limit = trim[i], trim[i]
+		m.stable = trim[i]
+		m.limit = trim[i]
 		if m.received < trim[i] {
 			known = min(known, m.received*n+uint64(i)) // first missing position
 		}
@@ -103,7 +105,8 @@ func (g *Group) SkipNulls(trim []uint64, pending [][][2]uint64) {
 		return
 	}
 	for i := range g.members {
-		m, next := &g.members[i], trim[i]
+		m := &g.members[i]
+		next := trim[i]
 		if j := slices.IndexFunc(pending[i], func(r [2]uint64) bool { return r[1] > m.received }); j >= 0 {
 			next = pending[i][j][0]
 		}
@@ -119,7 +122,8 @@ func (g *Group) SkipNulls(trim []uint64, pending [][][2]uint64) {
 //
 // The group must be wedged and all reservations committed. The caller must hold the outbox lock.
 func (g *Group) Unsent() []record.Record {
-	o, own := &g.outbox, &g.members[g.self]
+	o := &g.outbox
+	own := &g.members[g.self]
 	if !g.wedged || o.open != 0 {
 		panic(fmt.Sprintf("multicast: M9: Unsent called with %d open reservations, wedged %v", o.open, g.wedged))
 	}

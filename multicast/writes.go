@@ -23,7 +23,9 @@ func (g *Group) WritesFor(to ids.Rank, write func(ring ids.Rank, w Range)) {
 			write(ring, Range{Off: p.off, Len: p.end - p.off})
 		}
 	}
-	own, off, end := g.members[g.self].rank, 0, 0
+	own := g.members[g.self].rank
+	off := 0
+	end := 0
 	for i := range g.writes {
 		p := &g.writes[i]
 		if p.to != toAll && p.to != to {

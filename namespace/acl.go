@@ -108,7 +108,9 @@ func (a acl) bits() (perm uint32, minimal bool) {
 // chmod updates the ACL to match the permission bits of mode.
 func (a acl) chmod(mode uint32) {
 	user, group, other := a.classes()
-	user.perm, group.perm, other.perm = uint16(mode>>6&7), uint16(mode>>3&7), uint16(mode&7)
+	user.perm = uint16(mode >> 6 & 7)
+	group.perm = uint16(mode >> 3 & 7)
+	other.perm = uint16(mode & 7)
 }
 
 // create derives a new inode's access ACL from the default ACL a. It clears the bits of mode that a

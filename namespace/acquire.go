@@ -43,7 +43,8 @@ type treeState struct{ inRoot, barred bool }
 
 func (o Acquire) apply(c *change) (errs.Kind, []byte) {
 	a := acquisition{Acquire: o, leaseTable: newLeaseTable(c), trees: map[ids.Ino]treeState{}}
-	node, h := o.Holder.Node, a.enter(o.Holder)
+	node := o.Holder.Node
+	h := a.enter(o.Holder)
 	if h == nil {
 		return errs.Stale, nil
 	}
@@ -80,14 +81,16 @@ func (a *acquisition) reserve() (numbers Range) {
 	if d := &a.delegation; a.Numbers > 0 && len(d.Ranges) < maxRanges {
 		count := a.c.counters()
 		numbers = Range{count.next, count.next, count.next + ids.Ino(a.Numbers)}
-		count.next, d.Ranges = numbers.End+1, append(d.Ranges, numbers)
+		count.next = numbers.End + 1
+		d.Ranges = append(d.Ranges, numbers)
 	}
 	return numbers
 }
 
 // grant adds a directory to the delegation, and reports whether it could.
 func (a *acquisition) grant(dir ids.Ino, needed bool) bool {
-	d, node := &a.delegation, a.Holder.Node
+	d := &a.delegation
+	node := a.Holder.Node
 	if slices.Contains(d.dirs, dir) {
 		return true
 	}
@@ -201,8 +204,12 @@ func (l *leaseTable) narrowDelegation(node ids.NodeID, keep []ids.Ino) {
 	}
 	first := l.delegates.all[i].heard == 0
 	l.delegates.all[i].heard = l.now
-	d, keep := GetDelegation(l.c.r, node), slices.Sorted(slices.Values(keep))
-	kept := func(dir ids.Ino) bool { _, ok := slices.BinarySearch(keep, dir); return ok }
+	d := GetDelegation(l.c.r, node)
+	keep = slices.Sorted(slices.Values(keep))
+	kept := func(dir ids.Ino) bool {
+		_, ok := slices.BinarySearch(keep, dir)
+		return ok
+	}
 	if !first || !slices.ContainsFunc(d.dirs, kept) {
 		return
 	}
@@ -214,7 +221,8 @@ func (l *leaseTable) narrowDelegation(node ids.NodeID, keep []ids.Ino) {
 			l.c.delete(exclusiveKey(dir))
 		}
 	}
-	d.dirs, l.delegates.Ended = left, l.now
+	d.dirs = left
+	l.delegates.Ended = l.now
 	l.c.put(delegationKey(node), d.encode())
 	l.takeShared(node, 0)
 	h := l.holding(node)

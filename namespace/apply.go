@@ -104,7 +104,8 @@ func (o Create) apply(c *change) (errs.Kind, []byte) {
 		if dir.Nlink == math.MaxUint32 {
 			return errs.TooManyLinks, nil
 		}
-		inode.Nlink, inode.Parent = 2, dir.ino
+		inode.Nlink = 2
+		inode.Parent = dir.ino
 		dir.Nlink++
 	case CharDev, BlockDev:
 		inode.Rdev = o.Rdev
@@ -249,7 +250,8 @@ func (o Link) apply(c *change) (errs.Kind, []byte) {
 		c.account(n.Quota).addFiles(1)
 	}
 	n.Nlink++
-	n.Linkable, n.Relinked = false, true
+	n.Linkable = false
+	n.Relinked = true
 	c.touch(n)
 	c.link(dir, o.Name, n)
 	return c.inodeResult(n)

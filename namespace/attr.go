@@ -94,7 +94,8 @@ func (n *Inode) killPriv(mask AttrMask) {
 func (o Touch) apply(c *change) (errs.Kind, []byte) {
 	for _, a := range o.Inodes {
 		if n := c.inode(a.Ino); n != nil && a.Applies(n.Atime, n.Ctime) {
-			n.Atime, n.dirty = a.At, true
+			n.Atime = a.At
+			n.dirty = true
 		}
 	}
 	return errs.OK, nil

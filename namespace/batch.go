@@ -90,17 +90,20 @@ func PreviewStep(r index.Reader, s Step, quota ids.Quota) (p Preview) {
 	// Use empty stand-ins for the inode counters and the quota. Other mounts change the real
 	// records, so reading them would take a round trip. Neither can refuse the step: the delegation
 	// has reserved inode numbers, and the quota keeps room for the queue.
-	c.count, c.accounts = &counters{}, []*account{{id: quota}}
+	c.count = &counters{}
+	c.accounts = []*account{{id: quota}}
 	for _, n := range c.inodes {
 		if !n.IsDir() && n.Quota != quota && c.account(n.Quota) != nil {
 			return Preview{Dirs: p.Dirs, Kind: errs.OverQuota} // it predates its directory's quota
 		}
 	}
-	if p.Kind, p.Result = c.runDecoded(op, s.Op); c.refused {
+	p.Kind, p.Result = c.runDecoded(op, s.Op)
+	if c.refused {
 		p.Kind = errs.OverQuota
 	}
 	if p.Kind == errs.OK {
-		c.count, c.accounts = nil, nil
+		c.count = nil
+		c.accounts = nil
 		c.eachWrite(func(w write) { p.Rows = append(p.Rows, Row{w.key, w.value, w.remove}) })
 	}
 	return p
@@ -153,10 +156,12 @@ func decodeStep(encoded []byte) (Op, ids.Author) {
 
 // loadStep loads the inodes that a step uses, and describes them in p. It returns nil if the step cannot be queued.
 func (c *change) loadStep(s Step, p *Preview) (op Op) {
-	if op, c.author = decodeStep(s.Op); op == nil {
+	op, c.author = decodeStep(s.Op)
+	if op == nil {
 		return nil
 	}
-	c.called, c.number = s.Called, s.Ino
+	c.called = s.Called
+	c.number = s.Ino
 	f := op.Footprint()
 	for _, dir := range f.Dirs() {
 		if c.inode(dir) == nil {
@@ -168,7 +173,8 @@ func (c *change) loadStep(s Step, p *Preview) (op Op) {
 			if c.inode(ino) == nil {
 				return nil
 			}
-			p.Targets, p.MovesDir = append(p.Targets, ino), p.MovesDir || t == Directory
+			p.Targets = append(p.Targets, ino)
+			p.MovesDir = p.MovesDir || t == Directory
 		}
 	}
 	for _, ino := range f.Attrs {
@@ -183,7 +189,8 @@ func (c *change) loadStep(s Step, p *Preview) (op Op) {
 		if n == nil || n.Nlink == 0 || n.Relinked {
 			return nil
 		}
-		if p.Targets = append(p.Targets, ino); !n.IsDir() && n.Parent != 0 {
+		p.Targets = append(p.Targets, ino)
+		if !n.IsDir() && n.Parent != 0 {
 			p.Dirs = append(p.Dirs, n.Parent)
 		}
 	}
@@ -229,7 +236,8 @@ func (b *batchRun) add(w write) {
 		w.isNew = b.writes[i].isNew
 		b.writes[i] = w
 	} else {
-		b.byKey[string(w.key)], b.writes = len(b.writes), append(b.writes, w)
+		b.byKey[string(w.key)] = len(b.writes)
+		b.writes = append(b.writes, w)
 	}
 }
 
@@ -256,7 +264,8 @@ func (o Batch) apply(c *change) (errs.Kind, []byte) {
 		return errs.OverQuota, nil
 	}
 	d.batches++
-	if c.writes = b.writes; b.refused { // or the holder could go on with a new delegation
+	c.writes = b.writes
+	if b.refused { // or the holder could go on with a new delegation
 		l := newLeaseTable(c)
 		l.ban(l.holding(node))
 		l.save()
@@ -267,7 +276,8 @@ func (o Batch) apply(c *change) (errs.Kind, []byte) {
 
 func (b *batchRun) applyStep(s Step, now int64) errs.Kind {
 	var p Preview
-	c, d := newChange(b, now), &b.delegation
+	c := newChange(b, now)
+	d := &b.delegation
 	s.Called = min(s.Called, now+int64(maxCallLead))
 	op := c.loadStep(s, &p)
 	create, creates := op.(Create)
@@ -296,10 +306,12 @@ func (b *batchRun) applyStep(s Step, now int64) errs.Kind {
 
 // Encode implements Op.
 func (o Batch) Encode() []byte {
-	b, last := codec.AppendUvarints(o.Holder.begin(opcode.Batch), o.Number, uint64(len(o.Steps))), int64(0)
+	b := codec.AppendUvarints(o.Holder.begin(opcode.Batch), o.Number, uint64(len(o.Steps)))
+	last := int64(0)
 	for _, s := range o.Steps {
 		b = binary.AppendUvarint(binary.AppendVarint(codec.AppendBytes(b, s.Op), s.Called-last), uint64(s.Ino))
-		b, last = codec.AppendBool(codec.AppendBool(b, s.Written), s.Closed), s.Called
+		b = codec.AppendBool(codec.AppendBool(b, s.Written), s.Closed)
+		last = s.Called
 	}
 	return b
 }
@@ -319,7 +331,8 @@ func (o Batch) Footprint() (all footprint.Set) {
 	for _, s := range o.Steps {
 		if op, _ := decodeStep(s.Op); op != nil {
 			f := op.Footprint()
-			all.Added, all.Removed = append(all.Added, f.Added...), append(all.Removed, f.Removed...)
+			all.Added = append(all.Added, f.Added...)
+			all.Removed = append(all.Removed, f.Removed...)
 			all.Attrs = append(all.Attrs, f.Attrs...)
 		}
 	}

@@ -62,7 +62,8 @@ type counters struct {
 
 func newChange(r index.Reader, now int64) *change {
 	c := &change{r: r, now: now}
-	c.inodes, c.writes = c.inodeBuf[:0], c.writeBuf[:0]
+	c.inodes = c.inodeBuf[:0]
+	c.writes = c.writeBuf[:0]
 	return c
 }
 
@@ -100,7 +101,9 @@ func (c *change) touch(n *loadedInode) *loadedInode {
 	if c.called != 0 && !n.dirty { // a ctime never goes back, whatever the holder says
 		c.called = max(c.called, n.ChangeTime()+1)
 	}
-	n.Ctime, n.CtimeCalled, n.dirty = c.now, c.called, true
+	n.Ctime = c.now
+	n.CtimeCalled = c.called
+	n.dirty = true
 	n.Author = c.author
 	return n
 }
@@ -144,7 +147,10 @@ func (c *change) entry(parent ids.Ino, name string) (ids.Ino, Type, bool) {
 func (c *change) add(inode Inode) *loadedInode {
 	count := c.counters()
 	n := c.touch(&loadedInode{Inode: inode, ino: c.number, isNew: true})
-	n.Atime, n.Mtime, n.Btime, n.BtimeCalled = c.callTime(), c.callTime(), c.now, c.called
+	n.Atime = c.callTime()
+	n.Mtime = c.callTime()
+	n.Btime = c.now
+	n.BtimeCalled = c.called
 	if c.called == 0 {
 		n.ino = count.next
 		count.next++

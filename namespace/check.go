@@ -61,7 +61,10 @@ type checker struct {
 func (c *checker) load() {
 	scan := func(id byte, fn func(k, v []byte)) {
 		from, to := table.Range(id)
-		c.r.Scan(from, to, func(k, v []byte) bool { fn(k, v); return true })
+		c.r.Scan(from, to, func(k, v []byte) bool {
+			fn(k, v)
+			return true
+		})
 	}
 	scan(table.Inode, func(k, v []byte) {
 		n, err := DecodeInode(v)

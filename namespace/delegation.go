@@ -222,7 +222,8 @@ func exclusiveBelow(r index.Reader, d delegate, top ids.Ino) ids.Ino {
 	outside := map[ids.Ino]bool{0: true, ids.RootIno: true}
 	for _, dir := range dirs {
 		for at := dir; !outside[at]; at, _ = Parent(r, at) {
-			if outside[at] = true; at == top || len(outside) > 3*MaxExclusive { // a longer walk would stall the replicas
+			outside[at] = true
+			if at == top || len(outside) > 3*MaxExclusive { // a longer walk would stall the replicas
 				return dir
 			}
 		}
@@ -290,7 +291,8 @@ func (c *checker) checkDelegations() {
 	listed := map[ids.Ino]ids.NodeID{}
 	for _, d := range GetDelegates(c.r).all {
 		for _, dir := range GetDelegation(c.r, d.node).dirs {
-			if listed[dir] = d.node; ExclusiveHolder(c.r, dir) != d.node {
+			listed[dir] = d.node
+			if ExclusiveHolder(c.r, dir) != d.node {
 				c.report("T16: directory %d is in the delegation of %d, which does not hold it", dir, d.node)
 			}
 		}

@@ -198,18 +198,26 @@ func (d *decoder) inode() Inode {
 		return n
 	}
 	flags := d.Byte()
-	n.Linkable, n.Flags = flags&flagLinkable != 0, FileFlags(flags)&KnownFlags
+	n.Linkable = flags&flagLinkable != 0
+	n.Flags = FileFlags(flags) & KnownFlags
 	if flags&flagQuota != 0 {
 		n.Quota = ids.Quota(d.Uvarint())
 		d.Require(n.Quota != 0)
 	}
 	d.Require(flags&^(flagLinkable|flagQuota|flagMoved|flagAuthor|byte(KnownFlags)) == 0)
-	n.Mode, n.UID, n.GID, n.Nlink, n.XattrBytes = d.Uint32(), d.Uint32(), d.Uint32(), d.Uint32(), d.Uint32()
+	n.Mode = d.Uint32()
+	n.UID = d.Uint32()
+	n.GID = d.Uint32()
+	n.Nlink = d.Uint32()
+	n.XattrBytes = d.Uint32()
 	n.Btime = d.Varint()
-	n.Atime, n.Mtime, n.Ctime = n.Btime+d.Varint(), n.Btime+d.Varint(), n.Btime+d.Varint()
+	n.Atime = n.Btime + d.Varint()
+	n.Mtime = n.Btime + d.Varint()
+	n.Ctime = n.Btime + d.Varint()
 	switch t := n.Type(); t {
 	case Directory:
-		n.Parent, n.Entries = d.ino(), d.Uvarint()
+		n.Parent = d.ino()
+		n.Entries = d.Uvarint()
 	case CharDev, BlockDev:
 		n.Rdev = d.Uint32()
 	case Symlink:
@@ -228,7 +236,8 @@ func (d *decoder) inode() Inode {
 		n.Author = d.author()
 	}
 	n.Relinked = format&formatRelinked != 0
-	n.CtimeCalled, n.BtimeCalled = d.called(format&formatCtime != 0, n.Ctime), d.called(format&formatBtime != 0, n.Btime)
+	n.CtimeCalled = d.called(format&formatCtime != 0, n.Ctime)
+	n.BtimeCalled = d.called(format&formatBtime != 0, n.Btime)
 	d.Require(n.Mode&^(ModeType|ModePerm) == 0)
 	return n
 }
@@ -241,7 +250,8 @@ func encodeDirent(ino ids.Ino, t Type) []byte {
 // errs.Corrupt.
 func DecodeDirent(b []byte) (ids.Ino, Type, error) {
 	d := decoder{codec.NewDecoder(b)}
-	ino, t := d.ino(), Type(d.Byte())
+	ino := d.ino()
+	t := Type(d.Byte())
 	if !d.Done() || !t.valid() {
 		return 0, 0, errs.New(errs.Corrupt, "malformed directory entry %x", b)
 	}

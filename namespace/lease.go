@@ -230,7 +230,8 @@ func ClaimsOf(r index.Reader, op Op) (claims []Claim) {
 	for _, at := range f.Removed {
 		claims = append(claims, Claim{Dir: at.Dir, Parts: Listing | Paths})
 		if ino, t, err := Lookup(r, at.Dir, at.Name); err == nil {
-			if changed = append(changed, ino); t == Directory && f.Ancestors {
+			changed = append(changed, ino)
+			if t == Directory && f.Ancestors {
 				claims = append(claims, Claim{Dir: ino, Parts: ExclusiveBelow})
 			}
 		}

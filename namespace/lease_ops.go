@@ -166,13 +166,15 @@ func (o Return) apply(c *change) (errs.Kind, []byte) {
 	}
 	oldest := l.now // of the recalls that this answers
 	for i, r := range h.Recalls {
-		if h.Recalls[i].Parts &^= returned[r.Dir]; h.Recalls[i] != r || o.AllLeases {
+		h.Recalls[i].Parts &^= returned[r.Dir]
+		if h.Recalls[i] != r || o.AllLeases {
 			oldest = min(oldest, r.At)
 		}
 	}
 	h.Recalls = slices.DeleteFunc(h.Recalls, func(r Recall) bool { return r.Parts == 0 })
 	if l.chargeAnswer(h, oldest) {
-		if l.ban(h); !o.AllLeases {
+		l.ban(h)
+		if !o.AllLeases {
 			return errs.Busy, nil
 		}
 		l.takeAll(o.Holder.Node, 0)
@@ -187,7 +189,8 @@ func (o Return) apply(c *change) (errs.Kind, []byte) {
 func (o EndHolding) apply(c *change) (errs.Kind, []byte) {
 	l := newLeaseTable(c)
 	if h := l.holding(o.Holder.Node); h.Incarnation <= o.Holder.Incarnation {
-		if l.end(o.Holder.Node); l.now >= max(h.bannedUntil, h.forgivenAt) { // a new session must not lift a ban
+		l.end(o.Holder.Node)
+		if l.now >= max(h.bannedUntil, h.forgivenAt) { // a new session must not lift a ban
 			*h = Holding{}
 		}
 	}

@@ -70,12 +70,14 @@ func (l *leaseTable) tenures(dir ids.Ino) []tenure {
 // update changes the tenure of a holder, which is empty if it has none.
 func (l *leaseTable) update(node ids.NodeID, dir ids.Ino, edit func(*tenure)) {
 	all := l.tenures(dir)
-	i, t := slices.IndexFunc(all, func(t tenure) bool { return t.node == node }), tenure{node: node}
+	i := slices.IndexFunc(all, func(t tenure) bool { return t.node == node })
+	t := tenure{node: node}
 	if i >= 0 {
 		t = all[i]
 	}
 	old := t
-	switch edit(&t); {
+	edit(&t)
+	switch {
 	case t == old:
 		return
 	case i < 0:
@@ -95,7 +97,8 @@ func (l *leaseTable) update(node ids.NodeID, dir ids.Ino, edit func(*tenure)) {
 // takeAll ends all leases that a holder had before this operation, and some parts of its intents.
 func (l *leaseTable) takeAll(node ids.NodeID, intents Parts) {
 	h := l.holding(node)
-	h.Since, h.Recalls = l.now, nil
+	h.Since = l.now
+	h.Recalls = nil
 	l.revokeDelegation(node)
 	l.takeShared(node, intents)
 }
@@ -107,7 +110,10 @@ func (l *leaseTable) takeShared(node ids.NodeID, intents Parts) {
 	}
 	l.c.r.Scan(heldKey(node, 0), append(heldKey(node, ^ids.Ino(0)), 0), func(k, _ []byte) bool {
 		dir := ids.Ino(binary.BigEndian.Uint64(k[len(k)-8:]))
-		l.update(node, dir, func(t *tenure) { t.lease, t.intent = 0, t.intent&^intents })
+		l.update(node, dir, func(t *tenure) {
+			t.lease = 0
+			t.intent = t.intent &^ intents
+		})
 		return true
 	})
 }

@@ -101,7 +101,8 @@ type Entry struct {
 func Entries(x *index.Index, dir ids.Ino, name string, fn func(Entry, Type)) {
 	from, to := table.InoRange(table.Dirent, dir)
 	if name != "" {
-		from, to = DirentKey(dir, name), DirentKey(dir, name+"\x00")
+		from = DirentKey(dir, name)
+		to = DirentKey(dir, name+"\x00")
 	}
 	allVersions(x, from, to, func(v index.Version) {
 		name := table.KeyName(v.Key)

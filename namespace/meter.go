@@ -136,7 +136,8 @@ func (c *change) meter(op []byte) errs.Kind {
 		c.account(n.Quota).grow(n.charge().bytes + moved + c.xattrGrowth(n.ino))
 	}
 	if last != nil && Grows(op) && Refused(c.r, &last.Inode) {
-		if c.refused = true; c.called == 0 { // a step may have returned before the refusal began
+		c.refused = true
+		if c.called == 0 { // a step may have returned before the refusal began
 			return errs.OverQuota
 		}
 	}
@@ -146,14 +147,17 @@ func (c *change) meter(op []byte) errs.Kind {
 			continue
 		}
 		if a.growth != 0 {
-			a.Metadata, a.changed = uint64(int64(a.Metadata)+a.growth), true
+			a.Metadata = uint64(int64(a.Metadata) + a.growth)
+			a.changed = true
 			if limited && a.growth > 0 && a.Metadata > a.MetadataLimit() && c.enforces(a) {
 				return errs.OverQuota
 			}
 			a.growth = 0
 		}
 		if now := hlc.Timestamp(c.now); limited && len(op) > freeOpBytes {
-			a.logged, a.loggedAt, a.changed = a.Logged(now)+uint64(len(op)-freeOpBytes), now, true
+			a.logged = a.Logged(now) + uint64(len(op)-freeOpBytes)
+			a.loggedAt = now
+			a.changed = true
 			if a.logged > a.HistoryBudget() && c.enforces(a) {
 				return errs.OverQuota
 			}

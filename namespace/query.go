@@ -171,7 +171,8 @@ func GetOrphan(r index.Reader, ino ids.Ino) (Orphan, bool) {
 // Orphans calls fn for the orphans numbered above after, in ascending order, until fn returns
 // false.
 func Orphans(r index.Reader, after ids.Ino, fn func(ino ids.Ino, o Orphan) bool) {
-	from, to := orphanKey(after+1), []byte{table.Orphan + 1}
+	from := orphanKey(after + 1)
+	to := []byte{table.Orphan + 1}
 	r.Scan(from, to, func(k, v []byte) bool {
 		ino := table.KeyIno(k)
 		return fn(ino, mustOrphan(ino, v))

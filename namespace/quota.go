@@ -191,7 +191,10 @@ func (a *account) addFiles(files int64) {
 	}
 }
 
-func (a *account) remove() { a.removed, a.changed = true, true }
+func (a *account) remove() {
+	a.removed = true
+	a.changed = true
+}
 
 // quotaID returns the value for Inode.Quota, which is 0 for a nil account.
 func (a *account) quotaID() ids.Quota {
@@ -246,7 +249,8 @@ func (c *change) withinQuotaTree(n, from, to *loadedInode) bool {
 func (c *change) recharge(n *loadedInode, to *account) {
 	c.account(n.Quota).addFiles(-1)
 	to.addFiles(1)
-	n.Quota, n.dirty = to.quotaID(), true
+	n.Quota = to.quotaID()
+	n.dirty = true
 }
 
 func (o SetQuota) apply(c *change) (errs.Kind, []byte) {
@@ -261,7 +265,8 @@ func (o SetQuota) apply(c *change) (errs.Kind, []byte) {
 	own := c.ownQuota(dir)
 	switch {
 	case o.Limits != Limits{} && own != nil:
-		own.Limits, own.changed = o.Limits, true
+		own.Limits = o.Limits
+		own.changed = true
 	case o.Limits != Limits{}:
 		count := c.counters()
 		own = &account{
@@ -300,7 +305,9 @@ func (o Inherit) apply(c *change) (errs.Kind, []byte) {
 	case !dir.IsDir():
 		return errs.NotDirectory, nil
 	}
-	to, left, next := c.quotaOf(dir), inheritBatch, ""
+	to := c.quotaOf(dir)
+	left := inheritBatch
+	next := ""
 	List(c.r, o.Dir, o.After, func(name string, ino ids.Ino, _ Type) bool {
 		if n, err := Stat(c.r, ino); err != nil || n.Quota == to.quotaID() {
 			return true
@@ -324,7 +331,8 @@ func (o Inherited) apply(c *change) (errs.Kind, []byte) {
 	if a == nil {
 		return errs.NotFound, nil
 	}
-	a.Pending, a.changed = false, true
+	a.Pending = false
+	a.changed = true
 	for _, id := range c.inside(a, func(q *Quota) bool { return q.Remnant }) {
 		c.account(id) // see dropUnusedRemnants
 	}

@@ -47,7 +47,8 @@ func (o Rename) apply(c *change) (errs.Kind, []byte) {
 
 // checkQuotas checks whether the inodes may cross the quota boundaries between the two directories.
 func (m *move) checkQuotas() errs.Kind {
-	c, exchange := m.c, m.Flags&RenameExchange != 0
+	c := m.c
+	exchange := m.Flags&RenameExchange != 0
 	switch {
 	case !c.withinQuotaTree(m.from, m.oldDir, m.newDir), exchange && !c.withinQuotaTree(m.to, m.newDir, m.oldDir):
 		return errs.CrossDevice
@@ -95,7 +96,8 @@ func (c *change) within(dir, n *loadedInode) bool {
 	if !n.IsDir() {
 		return false
 	}
-	ancestor, limit := dir.Inode, Count(c.r)
+	ancestor := dir.Inode
+	limit := Count(c.r)
 	for at, depth := dir.ino, uint64(0); ; depth++ {
 		switch {
 		case at == n.ino:
@@ -120,7 +122,8 @@ func (m *move) reparent(n, from, to *loadedInode) {
 	case n.IsDir():
 		from.Nlink--
 		to.Nlink++
-		if n.Parent = to.ino; from != to { // the tree may leave the root of a confined holder
+		n.Parent = to.ino
+		if from != to { // the tree may leave the root of a confined holder
 			m.c.trees = append(m.c.trees, n.ino)
 		}
 	case from != to:
@@ -132,7 +135,9 @@ func (m *move) reparent(n, from, to *loadedInode) {
 func atLinkLimit(dir *loadedInode) bool { return dir.Nlink == math.MaxUint32 }
 
 func (m *move) exchange() (errs.Kind, []byte) {
-	c, from, to := m.c, m.from, m.to
+	c := m.c
+	from := m.from
+	to := m.to
 	if m.oldDir != m.newDir {
 		if from.IsDir() && !to.IsDir() && atLinkLimit(m.newDir) ||
 			to.IsDir() && !from.IsDir() && atLinkLimit(m.oldDir) {
@@ -153,7 +158,9 @@ func (m *move) exchange() (errs.Kind, []byte) {
 }
 
 func (m *move) replace() (errs.Kind, []byte) {
-	c, from, to := m.c, m.from, m.to
+	c := m.c
+	from := m.from
+	to := m.to
 	switch {
 	case m.Flags&RenameWhiteout != 0 && c.atFileLimit(m.oldDir):
 		return errs.OverQuota, nil // As on other filesystems, the whiteout is charged before the rename frees an inode.
@@ -172,7 +179,9 @@ func (m *move) replace() (errs.Kind, []byte) {
 	if to != nil {
 		m.newDir.Entries--
 		c.deleteLink(m.newDir, m.NewName, to)
-		res.Replaced, res.Type, res.Orphan = to.ino, to.Type(), c.dropLink(m.newDir, to)
+		res.Replaced = to.ino
+		res.Type = to.Type()
+		res.Orphan = c.dropLink(m.newDir, to)
 	}
 	c.deleteEntry(m.oldDir, m.OldName, from)
 	m.oldDir.Entries--

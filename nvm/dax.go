@@ -208,7 +208,8 @@ func (f *daxFile) put(off int, p []byte, dirtyLine int) int {
 			}
 			f.fl.store(f.mem[off:off+n], p[:n])
 		}
-		off, p = off+n, p[n:]
+		off += n
+		p = p[n:]
 	}
 	return dirtyLine
 }

@@ -59,14 +59,16 @@ func (s *prefetcher) recordRead(off int64, n int, now time.Time) bool {
 		return false
 	}
 	if now.Sub(at.windowStart) > burstWindow {
-		at.windowStart, at.reads = now, 0
+		at.windowStart = now
+		at.reads = 0
 	}
 	at.reads++
 	if at.reads < burstReads {
 		return false
 	}
 	at.backoff = min(max(2*at.backoff, minBackoff), maxBackoff)
-	at.reads, at.backoffUntil = 0, now.Add(at.backoff)
+	at.reads = 0
+	at.backoffUntil = now.Add(at.backoff)
 	return true
 }
 

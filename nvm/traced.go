@@ -100,7 +100,8 @@ func (t *Traced) Crash(after, skip int, pick func(n int) int) *Traced {
 	defer t.mu.Unlock()
 	m := image{mems: map[*tracedFile][]byte{}, lines: map[*tracedFile]map[int]*pendingLine{}}
 	for _, f := range t.files {
-		m.mems[f], m.lines[f] = slices.Clone(f.initial), map[int]*pendingLine{}
+		m.mems[f] = slices.Clone(f.initial)
+		m.lines[f] = map[int]*pendingLine{}
 	}
 	for i, e := range t.events[:after] {
 		switch {
@@ -201,7 +202,8 @@ func Choices(limit int, rng *rand.Rand, try func(pick func(n int) int)) {
 		try(func(n int) int {
 			at++
 			if at > len(digits) {
-				digits, radix = append(digits, 0), append(radix, n)
+				digits = append(digits, 0)
+				radix = append(radix, n)
 			}
 			return digits[at-1]
 		})
@@ -222,7 +224,8 @@ func Choices(limit int, rng *rand.Rand, try func(pick func(n int) int)) {
 	}
 	for range 8 * limit {
 		for len(digits) > 0 && digits[len(digits)-1] == radix[len(radix)-1]-1 {
-			digits, radix = digits[:len(digits)-1], radix[:len(radix)-1]
+			digits = digits[:len(digits)-1]
+			radix = radix[:len(radix)-1]
 		}
 		if len(digits) == 0 {
 			return
@@ -258,7 +261,8 @@ func (t *Traced) open(name string, size int64, writable bool) (File, error) {
 		return nil, errs.New(errs.NotFound, "open %s: not found", name)
 	}
 	if more := size - int64(len(f.mem)); more > 0 {
-		f.mem, f.initial = append(f.mem, make([]byte, more)...), append(f.initial, make([]byte, more)...)
+		f.mem = append(f.mem, make([]byte, more)...)
+		f.initial = append(f.initial, make([]byte, more)...)
 	}
 	mem := f.mem[:len(f.mem):len(f.mem)]
 	return &daxFile{

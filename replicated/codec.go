@@ -105,7 +105,9 @@ func newStateFormat[T any]() (f stateFormat[T], err error) {
 
 // install sets the fields of code that concern the state.
 func (f stateFormat[T]) install(code *object.Type) {
-	code.Snapshot, code.Restore, code.Release = f.snapshot, f.restore, uint64(f.version)<<32|uint64(f.fields)
+	code.Snapshot = f.snapshot
+	code.Restore = f.restore
+	code.Release = uint64(f.version)<<32 | uint64(f.fields)
 	if _, ok := any((*T)(nil)).(Digester); ok {
 		code.Digest = func(state any, w io.Writer) error { return state.(Digester).Digest(w) }
 	} else if f.plan != nil && !f.plan.AllOpaque() {

@@ -81,7 +81,8 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 		return nil, nodeError(ctx, "start", err)
 	}
 	n := newNode(inner.Dial, c.Logger, func() error { return nodeError(context.Background(), "node", inner.Stop()) })
-	n.id, n.dir = int(inner.ID), inner.Dir
+	n.id = int(inner.ID)
+	n.dir = inner.Dir
 	go func() {
 		<-inner.Done()
 		if err := inner.Err(); err != embedded.ErrStopped {
@@ -115,7 +116,8 @@ func Connect(ctx context.Context, dataDir string) (_ *Node, err error) {
 		return nil, errs.New(errs.Invalid, "%s belongs to a client mount; name the data directory of a node", dataDir)
 	}
 	n := newNode(socket.Dialer(dataDir), nil, func() error { return nil })
-	n.id, n.dir = int(status.Node), dataDir
+	n.id = int(status.Node)
+	n.dir = dataDir
 	return n, nil
 }
 

@@ -39,7 +39,8 @@ func NewTimedQuery[T, A, R any](
 	t *Type[T], name string, fn func(state *T, at Stamp, arg A) (R, error),
 ) *Query[T, A, R] {
 	return &Query[T, A, R]{newMethod(t, name, func(m *method[T, A, R]) error {
-		t.code.Queries[m.id], t.code.Timed[m.id] = m.bind(fn, (*value.Plan).DecodeUntrusted), true
+		t.code.Queries[m.id] = m.bind(fn, (*value.Plan).DecodeUntrusted)
+		t.code.Timed[m.id] = true
 		return nil
 	})}
 }
@@ -79,7 +80,8 @@ func (q *Query[T, A, R]) AtVersion(ctx context.Context, s Shard[T], version uint
 // sender had completed or read before. The cut extends to other objects, and to the files below @t=
 // in a mount of the same cluster.
 func (q *Query[T, A, R]) Cut(ctx context.Context, o *Object[T], t time.Time, arg A) ([]R, error) {
-	replies, failures := make([]R, o.Shards()), make([]error, o.Shards())
+	replies := make([]R, o.Shards())
+	failures := make([]error, o.Shards())
 	var group sync.WaitGroup
 	for i := range replies {
 		group.Go(func() { replies[i], failures[i] = q.At(ctx, o.Shard(i), t, arg) })

@@ -146,7 +146,8 @@ func newMethod[T, A, R any](t *Type[T], name string, register func(*method[T, A,
 	if err != nil && t.err == nil {
 		t.err = fmt.Errorf("method %q: %w", name, err)
 	}
-	t.names[m.id], m.err = name, err
+	t.names[m.id] = name
+	m.err = err
 	return m
 }
 
@@ -201,8 +202,10 @@ func (t *Type[T]) freeze() (*object.Type, error) {
 		return nil, errs.New(errs.Invalid, "type %q: %v", t.code.Name, t.err)
 	}
 	code := t.code
-	code.Updates, code.Queries = maps.Clone(code.Updates), maps.Clone(code.Queries)
-	code.Decoders, code.Signatures = maps.Clone(code.Decoders), slices.Clone(code.Signatures)
+	code.Updates = maps.Clone(code.Updates)
+	code.Queries = maps.Clone(code.Queries)
+	code.Decoders = maps.Clone(code.Decoders)
+	code.Signatures = slices.Clone(code.Signatures)
 	code.Timed = maps.Clone(code.Timed)
 	code.Fields = slices.Concat(code.Fields, t.inner) // a host announces only the first that fit
 	t.format.install(&code)

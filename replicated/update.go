@@ -62,10 +62,12 @@ func NewUpdate[T, A, R any](t *Type[T], name string, fn func(state *T, at Stamp,
 			}
 			return fields
 		}
-		plain, inner := fieldsAt(u.paths.Plain()), fieldsAt(u.paths.Inner())
+		plain := fieldsAt(u.paths.Plain())
+		inner := fieldsAt(u.paths.Inner())
 		u.signature = object.MethodOf(fmt.Sprintf("%s %d %d", name, plain, inner))
 		t.code.Signatures = append(t.code.Signatures, u.signature)
-		t.code.Fields, t.inner = append(t.code.Fields, plain...), append(t.inner, inner...)
+		t.code.Fields = append(t.code.Fields, plain...)
+		t.inner = append(t.inner, inner...)
 		return nil
 	})
 	return u
@@ -82,7 +84,8 @@ func (u *Update[T, A, R]) checkFields(ctx context.Context, s *object.Shard, arg 
 		return nil
 	}
 	for _, path := range u.paths.Set(new(arg)) {
-		types, anyOf := u.paths.Types(path), []object.Method{u.signature}
+		types := u.paths.Types(path)
+		anyOf := []object.Method{u.signature}
 		for _, typ := range types {
 			anyOf = append(anyOf, fieldOf(u.m.name, path, typ))
 		}

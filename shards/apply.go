@@ -86,12 +86,14 @@ func (a *applier) applyTx(
 		// A failed index reports rows as absent, which can violate the state machine's invariants.
 		if failed := a.cfg.Index.Err(); failed != nil && recover() != nil {
 			tx.Discard()
-			count, err = 0, failed
+			count = 0
+			err = failed
 		}
 	}()
 	var h record.Header
 	prefix := a.order.lastPrefix()
-	changedOrigins, missingChanged := map[ids.NodeID]bool{}, false
+	changedOrigins := map[ids.NodeID]bool{}
+	missingChanged := false
 	for i, r := range recs {
 		if a.readsUncommitted(tx, r) {
 			next = lsns[i]
@@ -160,7 +162,9 @@ func (a *applier) run(tx *index.Tx, h *record.Header, op []byte, data statemachi
 // advance records the last applied operation.
 func (a *applier) advance(last logmeta.Prefix) {
 	o := a.order
-	o.last, o.lastTime, o.hash = last.Version, last.Time, last.Hash
+	o.last = last.Version
+	o.lastTime = last.Time
+	o.hash = last.Hash
 	a.clock.Observe(last.Time)
 	o.version.Store(uint64(last.Version))
 	o.now.Store(int64(last.Time))

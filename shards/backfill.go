@@ -142,7 +142,9 @@ func (b *backfiller) onScanned(f *backfill, batch missingBatch, err error) {
 		b.markStuck("cannot scan the log", err)
 		return // the next tick retries
 	}
-	f.batch, f.needed, f.round = batch, make(map[ids.Version]record.Record, len(batch.records)), 0
+	f.batch = batch
+	f.needed = make(map[ids.Version]record.Record, len(batch.records))
+	f.round = 0
 	for _, meta := range batch.records {
 		f.needed[meta.Header().Version] = meta
 	}
@@ -155,8 +157,10 @@ func (b *backfiller) onScanned(f *backfill, batch missingBatch, err error) {
 
 // request asks this round's source for the records that are still needed.
 func (b *backfiller) request() {
-	f, peers := b.active, b.loop.Peers()
-	f.source, f.askedAt = 0, b.cfg.Monotonic()
+	f := b.active
+	peers := b.loop.Peers()
+	f.source = 0
+	f.askedAt = b.cfg.Monotonic()
 	b.lastID++
 	if f.round >= len(peers) {
 		b.onSourcesExhausted()
@@ -174,8 +178,10 @@ func (b *backfiller) nextRound() {
 // onSourcesExhausted decides what to do when every peer was asked for the rest of the batch.
 func (b *backfiller) onSourcesExhausted() {
 	f := b.active
-	confirmed, all := f.stuckSince > 0 && !f.inconclusive, b.loop.AllConnected()
-	f.round, f.inconclusive = -1, false
+	confirmed := f.stuckSince > 0 && !f.inconclusive
+	all := b.loop.AllConnected()
+	f.round = -1
+	f.inconclusive = false
 	switch {
 	case confirmed && b.cfg.Monotonic()-f.stuckSince > backfillGiveUpAfter && (all || f.unthrottled):
 		b.skipBatch()
@@ -268,7 +274,8 @@ func (b *backfiller) onSourceDone(p ids.NodeID) {
 	if f.source != p {
 		return
 	}
-	if f.source = 0; len(f.needed) == 0 {
+	f.source = 0
+	if len(f.needed) == 0 {
 		b.finishBatch()
 	} else {
 		b.nextRound()

@@ -62,7 +62,8 @@ func (c *callers) wakeSubmittersLocked() {
 // finishCallLocked completes a call, unless it has already failed.
 func (c *callers) finishCallLocked(call *Call, r Result, err error) {
 	if !call.Ready() {
-		call.result, call.err = r, err
+		call.result = r
+		call.err = err
 		c.completeLocked(&call.latch)
 	}
 }

@@ -36,9 +36,11 @@ type catchUpThrottle struct {
 // update recomputes the credit. absent is the number of configured nodes outside the view. It
 // reports whether more bytes were served, and whether blocked submitters should retry.
 func (t *catchUpThrottle) update(cfg *Config, served uint64, logEnd versionlog.LSN, absent int) (progress, wake bool) {
-	now, delta := cfg.Monotonic(), int(served-t.served)
+	now := cfg.Monotonic()
+	delta := int(served - t.served)
 	if now >= t.until {
-		t.credit, t.logEnd = cfg.RingBytes, logEnd
+		t.credit = cfg.RingBytes
+		t.logEnd = logEnd
 	}
 	divisor := 1 + max(1, absent) // the bytes may have been split among all absent nodes
 	t.credit = min(t.credit-int(logEnd-t.logEnd)+delta/divisor, cfg.RingBytes)
@@ -48,7 +50,9 @@ func (t *catchUpThrottle) update(cfg *Config, served uint64, logEnd versionlog.L
 		if interval := now - t.servedAt; interval < maxPieceInterval {
 			idle = max(idle, 2*interval)
 		}
-		t.served, t.servedAt, t.until = served, now, now+idle
+		t.served = served
+		t.servedAt = now
+		t.until = now + idle
 	}
 	wake = t.hasWaiter && (delta > 0 || now >= t.until)
 	if wake {
@@ -83,7 +87,8 @@ func (n *Node) countServed(to ids.NodeID, bytes int) {
 
 // updateCatchUpThrottle feeds the throttle from the latest snapshot of the table.
 func (n *Node) updateCatchUpThrottle(v *activeView) {
-	served, column := uint64(0), v.table.Layout().CatchUpBytes()
+	served := uint64(0)
+	column := v.table.Layout().CatchUpBytes()
 	for r := range v.Members {
 		served += v.snap.Get(ids.Rank(r), column)
 	}

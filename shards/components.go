@@ -31,7 +31,9 @@ func (n *Node) Arbitration() *Arbitration { return n.arbitration }
 
 // assembleOrdering creates the components that keep a view running.
 func (n *Node) assembleOrdering() {
-	e, cfg, o := n.env, &n.cfg, n.order
+	e := n.env
+	cfg := &n.cfg
+	o := n.order
 	n.syncer = &syncer{cfg: cfg, log: cfg.Log}
 	n.floor = &floorSaver{env: e, clock: &n.applier.clock, order: o}
 	n.disks = capacity.NewMonitor(n.loop, capacity.Config{
@@ -39,7 +41,9 @@ func (n *Node) assembleOrdering() {
 		NoOpenFiles: cfg.NoOpenFiles, OtherDisks: cfg.OtherDisks,
 		MinWindow: 2 * cfg.RingBytes / quietRingDivisor, // more than members log without reporting it
 	})
-	n.detector, n.wall, n.eviction = newFailureDetector(e), newWallClock(e), &selfEviction{env: e}
+	n.detector = newFailureDetector(e)
+	n.wall = newWallClock(e)
+	n.eviction = &selfEviction{env: e}
 	n.heartbeats = &heartbeats{cfg: cfg, order: o, lease: n.lease, detector: n.detector, disks: n.disks}
 	n.waiting = &waitList{
 		callers: &n.callers, order: o, lease: n.lease, heartbeats: n.heartbeats,
@@ -53,16 +57,23 @@ func (n *Node) assembleOrdering() {
 // assembleRecovery creates the components that check, complete, repair and compact the stored state.
 // replayed means that New has built the index from the whole log.
 func (n *Node) assembleRecovery(replayed bool) {
-	e, cfg, o, log, fetching := n.env, &n.cfg, n.order, n.cfg.Log, &fetchState{}
+	e := n.env
+	cfg := &n.cfg
+	o := n.order
+	log := n.cfg.Log
+	fetching := &fetchState{}
 	// Request IDs include the incarnation, because a response to an earlier one can arrive late.
 	baseID := uint64(n.cfg.Self.Incarnation) << 32
 
 	n.comparer = compare.New(n.loop, compare.Config{
 		Machine: cfg.Machine, Index: cfg.Index, Every: cfg.CompareEvery, Replayed: replayed,
 		Physical: cfg.Physical, Applied: o.lastPrefix,
-		Open:      func() bool { return n.view.isOpen() },
-		Idle:      func() bool { return o.applied.Load() >= o.acked.Load() },
-		CanReplay: func() bool { _, horizon := log.CompactionHorizon(); return horizon == 0 },
+		Open: func() bool { return n.view.isOpen() },
+		Idle: func() bool { return o.applied.Load() >= o.acked.Load() },
+		CanReplay: func() bool {
+			_, horizon := log.CompactionHorizon()
+			return horizon == 0
+		},
 	})
 	n.stateReceiver = transfer.NewReceiver(n.loop, transfer.ReceiverConfig{
 		NewTarget: cfg.NewTransferTarget, ResumeFetch: func() { n.fetcher.resume() }, BaseID: baseID,

@@ -60,7 +60,8 @@ func (c *callers) startCorkTimer() (stop func() bool) {
 	c.cork.timer = time.AfterFunc(MaxCorkDelay, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if c.cork.armed = false; c.cork.count.Load() > 0 {
+		c.cork.armed = false
+		if c.cork.count.Load() > 0 {
 			c.loop.Bell.Ring()
 		}
 	})

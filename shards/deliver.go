@@ -60,7 +60,8 @@ func (n *Node) deliver(ds []multicast.Delivery) {
 				n.logger.Error("the log is full: free some space on its disk", "err", err)
 				o.stalledSince = n.cfg.Monotonic()
 			}
-			o.stalled, o.stalledAt = slices.Clone(ds), n.cfg.Physical()
+			o.stalled = slices.Clone(ds)
+			o.stalledAt = n.cfg.Physical()
 			if n.cfg.Monotonic()-o.stalledSince >= n.cfg.SuspectAfter && n.view.peersHaveSpace() {
 				n.eviction.request(err)
 			}
@@ -88,7 +89,8 @@ func (n *Node) ingestFetched(recs []record.Record) error {
 // ingest logs and applies delivered or fetched records, and notifies the callers (G5). After
 // errs.NoSpace nothing has changed, and the call may be repeated.
 func (n *Node) ingest(recs []record.Record) error {
-	began, end := n.cfg.Monotonic(), n.log.End()
+	began := n.cfg.Monotonic()
+	end := n.log.End()
 	defer func() { n.demoter.onApplied(n.cfg.Monotonic()-began, uint64(n.log.End()-end)) }()
 	logged := n.applier.withoutVolatileData(recs)
 	lsns, err := n.applier.append(logged)
@@ -127,7 +129,8 @@ func (n *Node) ingest(recs []record.Record) error {
 
 // completeCalls passes results to the local submitters, or holds them if no view is open.
 func (n *Node) completeCalls(recs []record.Record, results []Result) {
-	c, o := &n.callers, n.order
+	c := &n.callers
+	o := n.order
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i, r := range recs {

@@ -184,7 +184,8 @@ func (d *demoter) onDemote(m wire.Demote, v *activeView) {
 	if d.last.View == m.View {
 		return
 	}
-	d.last, d.confirmed = m, false
+	d.last = m
+	d.confirmed = false
 	d.logger.Warn("demoting a slow member until it keeps up", "member", node, "cause", m.Verdict.Cause, "view", v.ID)
 	d.loop.Broadcast(m)
 	d.applyEffects(d.core.Exclude(node))

@@ -92,14 +92,16 @@ func (l *logFetcher) onProbe(f *fetch, from ids.NodeID, status wire.FetchStatus)
 	if status == wire.FetchDiverged || status.Truncates() {
 		s.hi = s.probe.Version
 	} else {
-		s.lo, s.common = s.mid, s.probe.Version
+		s.lo = s.mid
+		s.common = s.probe.Version
 	}
 	s.probe = logmeta.Prefix{}
 	l.continueSearch(f, from)
 }
 
 func (l *logFetcher) continueSearch(f *fetch, from ids.NodeID) {
-	s, applied := *f.search, l.order.lastPrefix()
+	s := *f.search
+	applied := l.order.lastPrefix()
 	l.loop.Work(func() {
 		s, err := s.next(l.hashes, applied)
 		l.loop.Post(func() {

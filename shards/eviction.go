@@ -34,11 +34,13 @@ func (e *selfEviction) tick(diskHung bool) (changed bool) {
 	case e.reason != nil && !e.evicted:
 		e.logger.Warn("replica cannot keep up; leaving the view temporarily", "err", e.reason)
 		e.backoff = min(max(2*e.backoff, e.cfg.SuspectAfter), maxEvictionBackoff*e.cfg.SuspectAfter)
-		e.evicted, e.until = true, now+e.backoff
+		e.evicted = true
+		e.until = now + e.backoff
 		return true
 	case e.evicted && now >= e.until && !diskHung && e.cfg.Disk().AdmitsMissedOps():
 		e.logger.Info("self-eviction ended; catching up")
-		e.reason, e.evicted = nil, false
+		e.reason = nil
+		e.evicted = false
 		return true
 	}
 	return false
@@ -58,7 +60,8 @@ func (n *Node) tickEviction(elapsed time.Duration) {
 		return
 	}
 	if n.eviction.evicted {
-		n.fetcher.active, n.backfiller.active = nil, nil
+		n.fetcher.active = nil
+		n.backfiller.active = nil
 	}
 	n.applyEffects(n.core.SetEvicted(n.eviction.evicted))
 }

@@ -37,7 +37,10 @@ type floorSaver struct {
 }
 
 // onViewInstalled forgets the floors of the peers, because a peer may have got a new disk.
-func (k *floorSaver) onViewInstalled() { k.floors, k.asked = nil, 0 }
+func (k *floorSaver) onViewInstalled() {
+	k.floors = nil
+	k.asked = 0
+}
 
 // announce tells the peers about the floor, if there is anything to tell.
 func (k *floorSaver) announce() {
@@ -49,7 +52,8 @@ func (k *floorSaver) announce() {
 // ask makes all members save a floor of at least t, which the frontier must have reached.
 func (k *floorSaver) ask(t hlc.Timestamp) {
 	if t > k.asked {
-		k.asked, k.wanted = t, max(k.wanted, t)
+		k.asked = t
+		k.wanted = max(k.wanted, t)
 		k.announce()
 	}
 	k.saveIfWanted()
@@ -59,7 +63,8 @@ func (k *floorSaver) onMessage(from ids.NodeID, m wire.Floor) {
 	if k.floors == nil {
 		k.floors = map[ids.NodeID]hlc.Timestamp{}
 	}
-	k.floors[from], k.wanted = m.Saved, max(k.wanted, m.Wanted)
+	k.floors[from] = m.Saved
+	k.wanted = max(k.wanted, m.Wanted)
 }
 
 // reachedByAll returns the lowest floor of the members of v.
@@ -88,7 +93,8 @@ func (k *floorSaver) saveIfWanted() {
 // tick saves the floor of an idle group when it is due. It reports whether the disk hangs.
 func (k *floorSaver) tick(v *activeView, elapsed time.Duration) (hung bool) {
 	k.full = false
-	if k.elapsed += elapsed; k.saving {
+	k.elapsed += elapsed
+	if k.saving {
 		return k.elapsed > hungSyncFactor*k.cfg.SuspectAfter
 	}
 	if v.isOpen() && k.elapsed >= idleFloorEvery && time.Duration(k.clock.Last()-k.order.appliedTime()) >= idleFloorEvery {
@@ -104,11 +110,13 @@ func (k *floorSaver) save(t hlc.Timestamp) {
 		return
 	}
 	t = max(t, hlc.Timestamp(k.order.frontier.Load()))
-	k.saving, k.elapsed = true, 0
+	k.saving = true
+	k.elapsed = 0
 	k.loop.Work(func() {
 		err := k.cfg.SaveFloor(t)
 		k.loop.Post(func() {
-			switch k.saving = false; {
+			k.saving = false
+			switch {
 			case errs.KindOf(err) == errs.NoSpace: // the replica must stay, so that users can delete files
 				k.full = true
 			case err != nil:

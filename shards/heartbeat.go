@@ -33,7 +33,8 @@ func (h *heartbeats) send(v *activeView, now hlc.Timestamp, wantEcho bool) {
 // receive echoes new heartbeats, renews the read lease and notes full disks. It reports
 // whether there was a new heartbeat.
 func (h *heartbeats) receive(v *activeView) (received bool) {
-	l, now := v.table.Layout(), h.cfg.Monotonic()
+	l := v.table.Layout()
+	now := h.cfg.Monotonic()
 	peerFull := false
 	for r, m := range v.Members {
 		r := ids.Rank(r)

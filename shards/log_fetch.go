@@ -61,7 +61,10 @@ type fetch struct {
 	end        versionlog.LSN // end of the log when the round became complete
 }
 
-func (f *fetch) rotateSources() { f.sources, f.pieces = append(f.sources[1:], f.sources[0]), 0 }
+func (f *fetch) rotateSources() {
+	f.sources = append(f.sources[1:], f.sources[0])
+	f.pieces = 0
+}
 
 // fetchState is the part of logFetcher that backfill and the log server consult.
 type fetchState struct {
@@ -148,7 +151,8 @@ func (l *logFetcher) start(sources []ids.NodeID, ballot uint64, catchUp bool) {
 }
 
 func (l *logFetcher) onViewInstalled() {
-	l.active, l.loggedCatchUp = nil, false
+	l.active = nil
+	l.loggedCatchUp = false
 	l.transfer.AbortCatchUp()
 }
 
@@ -162,7 +166,8 @@ func (l *logFetcher) proceed(f *fetch) {
 	}
 	l.backfiller.start(true, func() {
 		if l.active == f {
-			f.complete, f.end = true, l.log.End()
+			f.complete = true
+			f.end = l.log.End()
 			l.syncer.request()
 		}
 	})
@@ -229,7 +234,8 @@ func (l *logFetcher) onPeerDown(p ids.NodeID) {
 		return
 	}
 	wasAsked := f.sources[0] == p
-	f.sources, f.pieces = remove(f.sources, p), 0
+	f.sources = remove(f.sources, p)
+	f.pieces = 0
 	if wasAsked {
 		l.resume()
 	}
@@ -250,7 +256,8 @@ func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
 	if !l.expects(from, m) || l.transfer.CatchingUp() { // a state transfer supersedes the fetch
 		return nil
 	}
-	f, o := l.active, l.order
+	f := l.active
+	o := l.order
 	if f.search != nil {
 		l.onProbe(f, from, m.Status)
 		return nil
@@ -318,7 +325,8 @@ func (l *logFetcher) store(recs []record.Record) bool {
 // may yet fail, and a node with the same suffix may return. This node then takes part as if its log
 // were truncated, and stops only when that view is decided.
 func (l *logFetcher) onTruncate(from ids.NodeID, m wire.FetchResp) error {
-	f, o := l.active, l.order
+	f := l.active
+	o := l.order
 	if l.protectsLandmark(from, m.Common) {
 		return nil
 	}
@@ -360,7 +368,8 @@ func (l *logFetcher) finishIfDurable() *fetch {
 	}
 	if f.catchUp && l.demoter.onProbation() {
 		l.demoter.detector.OnCaughtUp(f.roundStart)
-		f.rounds, f.resting = 0, true
+		f.rounds = 0
+		f.resting = true
 		return nil
 	}
 	if now := l.cfg.Monotonic(); f.catchUp && now-f.roundStart > caughtUpWithin && f.rounds < maxCatchUpRounds {
@@ -372,6 +381,10 @@ func (l *logFetcher) finishIfDurable() *fetch {
 }
 
 func (l *logFetcher) nextRound(f *fetch) {
-	f.rounds, f.roundStart, f.hasAll, f.complete, f.resting = f.rounds+1, l.cfg.Monotonic(), false, false, false
+	f.rounds++
+	f.roundStart = l.cfg.Monotonic()
+	f.hasAll = false
+	f.complete = false
+	f.resting = false
 	l.request()
 }

@@ -77,7 +77,8 @@ func (s *logServer) servePending() {
 }
 
 func (s *logServer) serve(q fetchRequest) {
-	limit, applied := s.fetching.validUpTo(), s.order.lastPrefix()
+	limit := s.fetching.validUpTo()
+	applied := s.order.lastPrefix()
 	var cursor *fetchCursor
 	c, ok := s.cursors[q.peer]
 	if ok && c.after == q.After.Version && c.after <= limit && (c.hash == q.Hash || q.Ballot == wire.ForGapRepair) {
@@ -97,7 +98,8 @@ func (s *logServer) serve(q fetchRequest) {
 		s.loop.Post(func() {
 			served := 0
 			if next != nil {
-				s.cursors[q.peer], served = *next, next.served
+				s.cursors[q.peer] = *next
+				served = next.served
 			}
 			s.loop.Fabric.Send(q.peer, msg)
 			s.onServed(q.peer, served)
@@ -118,7 +120,8 @@ func (s *logServer) compare(q wire.FetchReq, resp *wire.FetchResp, applied logme
 	case resp.Status == wire.FetchMore, resp.Status == wire.FetchDone:
 		local, err := s.hashes.UpTo(q.After.Version, applied)
 		if err == nil && local.Version == q.After.Version && local.Hash != q.Hash {
-			resp.Status, resp.Records = wire.FetchDiverged, nil
+			resp.Status = wire.FetchDiverged
+			resp.Records = nil
 			return false
 		}
 	}
@@ -161,7 +164,8 @@ func (s *logServer) readPiece(
 		next.lsn, common = s.log.Locate(min(after, limit))
 	}
 	var records []byte
-	maxBytes, mismatch := wire.PieceBytes-len(resp.Encode()), wire.FetchSourceEnds
+	maxBytes := wire.PieceBytes - len(resp.Encode())
+	mismatch := wire.FetchSourceEnds
 	err := s.scan(next.lsn, after, func(lsn, end versionlog.LSN, r record.Record) error {
 		h := r.Header()
 		switch {
@@ -178,18 +182,24 @@ func (s *logServer) readPiece(
 			mismatch = wire.FetchTruncate
 			return errStopScan
 		case len(records) > maxBytes:
-			resp.Status, next.lsn = wire.FetchMore, lsn
+			resp.Status = wire.FetchMore
+			next.lsn = lsn
 			return errStopScan
 		}
 		records = append(records, r...)
-		next.after, next.hash, next.lsn, next.served = h.Version, r.Chain(next.hash), end, next.served+len(r)
+		next.after = h.Version
+		next.hash = r.Chain(next.hash)
+		next.lsn = end
+		next.served += len(r)
 		if r.Reclaimed() {
 			next.served += r.DataLen()
 		}
 		return nil
 	})
 	if len(records) > 0 && versionlog.CorruptionOf(err) != nil {
-		resp.Status, err = wire.FetchMore, nil // the next request deals with the corruption
+		// the next request deals with the corruption
+		resp.Status = wire.FetchMore
+		err = nil
 	}
 	// Read the horizon after the scan: compaction may have dropped records meanwhile.
 	switch _, horizon := s.log.CompactionHorizon(); {
@@ -200,7 +210,8 @@ func (s *logServer) readPiece(
 	case err != nil && !errors.Is(err, errStopScan):
 		return wire.FetchResp{}, nil, err
 	case common != after:
-		resp.Status, resp.Common = mismatch, common
+		resp.Status = mismatch
+		resp.Common = common
 	default:
 		resp.Records = records
 		return resp, &next, nil

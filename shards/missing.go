@@ -31,7 +31,9 @@ func (r *missingRange) extend(o missingRange) {
 	case !r.nonEmpty:
 		*r = o
 	default:
-		r.first, r.version, r.last = min(r.first, o.first), min(r.version, o.version), max(r.last, o.last)
+		r.first = min(r.first, o.first)
+		r.version = min(r.version, o.version)
+		r.last = max(r.last, o.last)
 	}
 }
 
@@ -56,7 +58,8 @@ func (m *missingData) completeUpTo(last ids.Version) ids.Version {
 
 // add notes a record that was appended without its data, and reports whether save must be called.
 func (m *missingData) add(v ids.Version, lsn versionlog.LSN) (changed bool) {
-	m.backfilled, changed = false, !m.wanted.nonEmpty
+	m.backfilled = false
+	changed = !m.wanted.nonEmpty
 	m.wanted.extend(rangeOf(lsn, v))
 	return changed
 }
@@ -66,7 +69,8 @@ func (m *missingData) advance(done missingBatch) {
 	if r := &m.wanted; !done.more && r.last < done.next {
 		*r = missingRange{}
 	} else if r.nonEmpty {
-		r.first, r.version = max(r.first, done.next), max(r.version, done.version)
+		r.first = max(r.first, done.next)
+		r.version = max(r.version, done.version)
 	}
 }
 
@@ -86,7 +90,8 @@ func (m *missingData) restoreSkipped() (restored bool) {
 // save stores the start of the range. It includes skipped data, so that a restart retries it.
 func (m *missingData) save(tx *index.Tx) {
 	r := m.wanted
-	if r.extend(m.skipped); r.nonEmpty {
+	r.extend(m.skipped)
+	if r.nonEmpty {
 		logmeta.Set(tx, logmeta.KeyMissing, uint64(r.first), uint64(r.version))
 	} else {
 		logmeta.Set(tx, logmeta.KeyMissing)
@@ -113,12 +118,14 @@ func (m *missingData) tighten(limit ids.Version) error {
 			return errs.Wrap(errs.KindOf(err), err, "scanning for missing data")
 		case len(batch.records) > 0:
 			h := batch.records[0].Header()
-			r.first, r.version = versionlog.LSN(h.Position), h.Version
+			r.first = versionlog.LSN(h.Position)
+			r.version = h.Version
 			return nil
 		case !batch.more:
 			*r = missingRange{}
 		default:
-			r.first, r.version = batch.next, batch.version
+			r.first = batch.next
+			r.version = batch.version
 		}
 	}
 	return nil
@@ -142,7 +149,8 @@ type missingBatch struct {
 // background.
 func (m *missingData) scan(from missingRange, limit ids.Version) (missingBatch, error) {
 	b := missingBatch{next: from.first, version: from.version}
-	end, size := m.log.End(), 0
+	end := m.log.End()
+	size := 0
 	err := m.log.ScanMetadata(from.first, func(lsn versionlog.LSN, meta record.Record) error {
 		if lsn >= end {
 			return errStopScan
@@ -151,7 +159,8 @@ func (m *missingData) scan(from missingRange, limit ids.Version) (missingBatch, 
 			return nil
 		}
 		h := meta.Header()
-		b.next, b.version = lsn, h.Version
+		b.next = lsn
+		b.version = h.Version
 		full := size >= batchBytes || len(b.records) >= wire.MaxBackfill || lsn-from.first >= batchScanBytes
 		if full || h.Version > limit {
 			b.more = true

@@ -138,7 +138,8 @@ func (o *order) setDurable(v ids.Version) {
 
 // isFinal reports whether no operation at or before t can still be delivered or lost, even after a crash.
 func (o *order) isFinal(t hlc.Timestamp) bool {
-	frontier, durable := o.frontier.Load(), o.durableTime.Load()
+	frontier := o.frontier.Load()
+	durable := o.durableTime.Load()
 	return int64(t) <= frontier && (int64(t) <= durable || int64(t) <= o.floor.Load() && durable == o.now.Load())
 }
 

@@ -23,11 +23,13 @@ func (q *queue[T]) pop() T {
 	q.items[q.head] = zero
 	q.head++
 	if q.head == len(q.items) {
-		q.items, q.head = q.items[:0], 0
+		q.items = q.items[:0]
+		q.head = 0
 	} else if q.head > 1024 && q.head*2 > len(q.items) {
 		kept := copy(q.items, q.items[q.head:])
 		clear(q.items[kept:])
-		q.items, q.head = q.items[:kept], 0
+		q.items = q.items[:kept]
+		q.head = 0
 	}
 	return v
 }

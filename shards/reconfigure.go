@@ -87,7 +87,8 @@ func (r *reconfigurer) advance() {
 	if len(r.pending) == 0 || !r.core.Active() {
 		return
 	}
-	view, proposed := r.core.View(), false
+	view := r.core.View()
+	proposed := false
 	notReady := func(p views.Peer) bool { return !view.Configured(p.Node) && !r.core.ReadyToJoin(p.Node) }
 	remaining := r.pending[:0]
 	for _, c := range r.pending {
@@ -101,7 +102,8 @@ func (r *reconfigurer) advance() {
 			}
 			remaining = append(remaining, c)
 			if !slices.ContainsFunc(c.want, notReady) {
-				c.proposedIn, proposed = view.ID, true
+				c.proposedIn = view.ID
+				proposed = true
 				r.logger.Info("changing the configuration", "nodes", c.want)
 				r.applyEffects(r.core.Change(c.want))
 			}

@@ -78,7 +78,9 @@ func (a *applier) replay() error {
 		if err == nil && len(recs) > 0 {
 			_, err = a.apply(lsns, recs, next)
 		}
-		lsns, recs, copies = lsns[:0], recs[:0], copies[:0]
+		lsns = lsns[:0]
+		recs = recs[:0]
+		copies = copies[:0]
 		return err
 	}
 	err := a.log.ScanMetadata(a.next, func(lsn versionlog.LSN, r record.Record) error {
@@ -91,7 +93,8 @@ func (a *applier) replay() error {
 			if err == nil && len(copies) == maxApplyBatch {
 				err = flush()
 			}
-			copies, next = append(copies, logmeta.Copy{Of: of, At: lsn}), lsn+versionlog.LSN(size)
+			copies = append(copies, logmeta.Copy{Of: of, At: lsn})
+			next = lsn + versionlog.LSN(size)
 			return err
 		}
 		if r.Kind() != record.Op {
@@ -105,7 +108,8 @@ func (a *applier) replay() error {
 				return err
 			}
 		}
-		lsns, recs = append(lsns, lsn), append(recs, slices.Clone(r))
+		lsns = append(lsns, lsn)
+		recs = append(recs, slices.Clone(r))
 		next = lsn + versionlog.LSN(size)
 		return nil
 	})

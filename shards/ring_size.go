@@ -79,14 +79,17 @@ func (c *Config) fitsRing(opLen, dataLen int) bool {
 // resizeRing ends the view if this node needs a larger ring, or if its ring is one of many that
 // are larger than needed.
 func (n *Node) resizeRing() {
-	v, rings := n.view, n.order.rings
+	v := n.view
+	rings := n.order.rings
 	if !v.isOpen() || len(v.Members) <= ringBudget {
 		return
 	}
 	n.callers.mu.Lock()
-	needed, base := int(n.callers.ring.needed(&n.cfg, n.order)), n.callers.ring.base
+	needed := int(n.callers.ring.needed(&n.cfg, n.order))
+	base := n.callers.ring.base
 	n.callers.mu.Unlock()
-	own, total := len(rings[v.rank]), 0
+	own := len(rings[v.rank])
+	total := 0
 	for r := range rings {
 		total += len(rings[r])
 	}

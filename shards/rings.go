@@ -58,7 +58,8 @@ func (o *order) releaseRings(v *activeView, fab fabric.Fabric) {
 	for _, release := range o.releaseSources {
 		release()
 	}
-	o.rings, o.releaseSources = free, nil
+	o.rings = free
+	o.releaseSources = nil
 }
 
 // relayInFlight reports whether data that this node relayed from a ring may not have arrived.

@@ -80,7 +80,8 @@ func (n *Node) Progress() Progress {
 		Time: o.appliedTime(), Version: ids.Version(o.version.Load()), Durable: ids.Version(o.durable.Load()),
 		DurableTime: hlc.Timestamp(o.durableTime.Load()),
 	}
-	if p.Visible = p.Version; o.hiding.Load() {
+	p.Visible = p.Version
+	if o.hiding.Load() {
 		p.Visible = min(p.Version, ids.Version(o.beforeTrim.Load()))
 	}
 	return p
@@ -141,7 +142,8 @@ func (n *Node) StatusNow() Status {
 		s.FetchSource = f.sources[0]
 	}
 	if source, bytes := n.stateReceiver.Progress(); source != 0 {
-		s.FetchSource, s.TransferredBytes = source, bytes
+		s.FetchSource = source
+		s.TransferredBytes = bytes
 	}
 	n.callers.mu.Lock()
 	defer n.callers.mu.Unlock()
@@ -152,7 +154,8 @@ func (n *Node) StatusNow() Status {
 		Stalled: len(o.stalled) > 0,
 	}
 	if o.outbox != nil {
-		s.Order.RingBytes, s.Order.RingUsed = o.outbox.Size(), o.outbox.Used()
+		s.Order.RingBytes = o.outbox.Size()
+		s.Order.RingUsed = o.outbox.Used()
 	}
 	return s
 }

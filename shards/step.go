@@ -135,12 +135,15 @@ func (n *Node) collectSubmissions(v *activeView) {
 func (n *Node) onCorruptMember(err error) {
 	var row *sst.RowError
 	var member *multicast.MemberError
-	what, rank := "", ids.Rank(0)
+	what := ""
+	rank := ids.Rank(0)
 	switch {
 	case errors.As(err, &row):
-		what, rank = "a member's row is corrupt", row.Rank
+		what = "a member's row is corrupt"
+		rank = row.Rank
 	case errors.As(err, &member):
-		what, rank = "a member's message is corrupt", member.Rank
+		what = "a member's message is corrupt"
+		rank = member.Rank
 	}
 	peer := n.view.Members[rank].Node
 	n.logger.Error(what, "peer", peer, "err", err)

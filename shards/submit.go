@@ -106,7 +106,8 @@ func (n *Node) trySubmit(
 		return nil, nil, err
 	}
 
-	c, o := &n.callers, n.order
+	c := &n.callers
+	o := n.order
 	c.mu.Lock()
 	if err := c.usableLocked(); err != nil {
 		c.mu.Unlock()
@@ -116,7 +117,8 @@ func (n *Node) trySubmit(
 		op = substitute
 	}
 	var slot multicast.Reservation
-	out, ok := o.outbox, false
+	out := o.outbox
+	ok := false
 	c.ring.note(&n.cfg, record.Size(len(op), size))
 	if out != nil && out.Fits(len(op), size) && !n.throttledLocked(o, size) {
 		slot, ok = out.Reserve(len(op), size)

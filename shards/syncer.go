@@ -40,7 +40,9 @@ type syncer struct {
 // request starts a sync unless one is in flight. The step that sees it finish requests the next.
 func (s *syncer) request() {
 	if !s.inFlight {
-		s.inFlight, s.elapsed, s.bytes = true, 0, int64(s.log.End()-s.durable)
+		s.inFlight = true
+		s.elapsed = 0
+		s.bytes = int64(s.log.End() - s.durable)
 		s.began = s.cfg.Monotonic()
 		if s.cfg.Sync != nil { // Start can end a view, before Run has called startThread
 			s.cfg.Sync()
@@ -80,7 +82,9 @@ func (s *syncer) onSyncCall() {
 }
 
 func (s *syncer) onSynced(lsn versionlog.LSN) {
-	s.inFlight, s.elapsed, s.durable = false, 0, max(s.durable, lsn)
+	s.inFlight = false
+	s.elapsed = 0
+	s.durable = max(s.durable, lsn)
 }
 
 // tick ages the sync in flight and reports whether the disk is hung.
@@ -98,7 +102,8 @@ func (s *syncer) startThread(done func(versionlog.LSN, error)) (stop func(), err
 	if err != nil {
 		return nil, err
 	}
-	if s.cfg.Sync = bell.Ring; s.inFlight {
+	s.cfg.Sync = bell.Ring
+	if s.inFlight {
 		bell.Ring()
 	}
 	var stopping atomic.Bool

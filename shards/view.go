@@ -59,7 +59,8 @@ func (n *Node) applyEffects(effects []views.Effect) {
 // logStatus describes the log for a view change: its end, and a floor that the next view's
 // timestamps must exceed.
 func (n *Node) logStatus() views.LogStatus {
-	v, valid := n.view, n.fetcher.validPrefix(n.order)
+	v := n.view
+	valid := n.fetcher.validPrefix(n.order)
 	s := views.LogStatus{
 		End: valid.Version, Hash: valid.Hash, Complete: n.missing.completeUpTo(n.order.last),
 		Floor: n.applier.clock.Last(), Lost: n.cfg.LogLost,
@@ -80,15 +81,18 @@ func (n *Node) canServeFetch(q wire.FetchReq) (now, later bool) {
 	}
 	// The requester may be ahead with operations from another member. They will arrive here
 	// shortly.
-	v, after := n.view, q.After.Version
+	v := n.view
+	after := q.After.Version
 	return v.isOpen() && (after.View() < v.ID || after <= n.order.last), true
 }
 
 // wedge stops publishing, receiving and acknowledging in the view (M4). It returns the receive
 // counts, indexed by sender.
 func (n *Node) wedge() []uint64 {
-	v, c := n.view, &n.callers
-	v.open, v.opening = false, false
+	v := n.view
+	c := &n.callers
+	v.open = false
+	v.opening = false
 	n.lease.wedged.Store(true)
 	c.serving.Store(false)
 	c.mu.Lock()
@@ -168,7 +172,8 @@ func (n *Node) activate(view views.View, mustAwaitLeases bool) {
 	n.cfg.LogLost = false
 	n.waiting.deferReads()
 
-	size, rank := len(view.Members), view.Rank(n.cfg.Self.Node)
+	size := len(view.Members)
+	rank := view.Rank(n.cfg.Self.Node)
 	layout := sst.Layout{Members: size}
 	mem := fabric.Alloc(layout.Words() * 8)
 	v := &activeView{
@@ -202,7 +207,8 @@ func (n *Node) activate(view views.View, mustAwaitLeases bool) {
 
 // startMulticast creates the multicast group of v. Its timestamps will exceed after.
 func (n *Node) startMulticast(v *activeView, after hlc.Timestamp) error {
-	o, relay := n.order, v.relayMode(n.cfg.Relay)
+	o := n.order
+	relay := v.relayMode(n.cfg.Relay)
 	o.newRings(n.cfg.ringSizes(&v.View))
 	mc, err := multicast.New(multicast.Config{
 		Table: v.table, View: v.ID, Rings: o.rings, Clock: &n.applier.clock, After: after,
@@ -254,17 +260,20 @@ func (n *Node) openWhenDue() {
 
 // open lets operations flow, starting with those that earlier views did not deliver.
 func (n *Node) open() {
-	v, c := n.view, &n.callers
+	v := n.view
+	c := &n.callers
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.members, c.quorumLost = v.memberIDs(), false
+	c.members = v.memberIDs()
+	c.quorumLost = false
 	c.ring.base = n.cfg.baseRing(len(v.Members))
 	o := n.order
 	o.hiding.Store(false)
 	o.setDurable(o.last) // every member synced its log before it installed the view
 	o.outbox = o.mc.Outbox()
 	n.resendLocked(o)
-	v.opening, v.open = false, true
+	v.opening = false
+	v.open = true
 	v.lastHeartbeat = 0 // send one at once: the peers need it before they serve reads
 	n.lease.wedged.Store(false)
 	c.serving.Store(true)

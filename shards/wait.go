@@ -51,7 +51,8 @@ func (l *waitList) add(w *waiter) error {
 		return err
 	}
 	if w.kind == waitSyncApplied {
-		w.lastCall, w.until = l.order.counter, l.order.acked.Load()
+		w.lastCall = l.order.counter
+		w.until = l.order.acked.Load()
 	}
 	l.waiters = append(l.waiters, w)
 	return nil
@@ -114,7 +115,8 @@ func (l *waitList) serve(v *activeView) (again bool) {
 // checkNotFuture fails a historical read that was accepted while the clock was far ahead. Serving
 // it would move the frontier of all members, and hence their timestamps, to that wrong time.
 func (l *waitList) checkNotFuture(w *waiter) error {
-	t, now := hlc.Timestamp(w.until), l.wall.now()
+	t := hlc.Timestamp(w.until)
+	now := l.wall.now()
 	if w.kind != waitFinal || t <= l.order.appliedTime() || t-now <= hlc.Timestamp(maxClockJump) {
 		return nil
 	}
@@ -130,7 +132,8 @@ func (l *waitList) advanceLocked(w *waiter, v *activeView) bool {
 			l.heartbeats.requestLease(v, l.wall.now())
 			return false
 		}
-		w.kind, w.until = waitApplied, l.order.ackedIn[w.sub].Load()
+		w.kind = waitApplied
+		w.until = l.order.ackedIn[w.sub].Load()
 		fallthrough
 	case waitApplied:
 		return o.applied.Load() >= w.until
@@ -178,7 +181,8 @@ func (l *waitList) advanceSyncLocked(w *waiter, v *activeView) {
 		pending++
 	}
 	if pending == 0 && o.applied.Load() >= w.until {
-		w.kind, w.until = waitPersisted, uint64(o.last)
+		w.kind = waitPersisted
+		w.until = uint64(o.last)
 	}
 	if !v.isOpen() {
 		return

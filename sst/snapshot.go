@@ -52,7 +52,8 @@ func (t *Table) Snapshot(s *Snapshot) error {
 	var bad error
 	s.changed = false
 	for m := range t.layout.Members {
-		prev, src := s.words[m*s.row:(m+1)*s.row], t.mem[m*s.row:(m+1)*s.row]
+		prev := s.words[m*s.row : (m+1)*s.row]
+		src := t.mem[m*s.row : (m+1)*s.row]
 		if m == int(t.self) {
 			copy(prev, src)
 			continue

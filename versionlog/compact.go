@@ -146,7 +146,8 @@ func (l *Log) EstimateCompaction(number uint64, opts CompactOptions) (Compaction
 		if !r.MetadataOnly() {
 			w.Copies = w.Copies || r.Kind() == record.Copy
 			stored, kept := opts.estimateData(p, off, r, live)
-			w.Compacted, w.Dead = w.Compacted+kept, w.Dead+stored-kept
+			w.Compacted += kept
+			w.Dead = w.Dead + stored - kept
 		}
 		return true
 	})
@@ -159,7 +160,8 @@ func (l *Log) EstimateCompaction(number uint64, opts CompactOptions) (Compaction
 		w.Size, _ = l.compactedSize(number)
 	}
 	kept := prorate(metadata, keptMeta, metaBytes)
-	w.Compacted, w.Dead = w.Compacted+kept, w.Dead+metadata-kept
+	w.Compacted += kept
+	w.Dead = w.Dead + metadata - kept
 	return w, err
 }
 
@@ -269,7 +271,8 @@ func (l *Log) replace(f nvm.File, number uint64, opts CompactOptions, fix *patch
 	l.mu.Lock()
 	s := l.segs[number-l.segs[0].number]
 	l.mu.Unlock()
-	s.compacted, s.sparse = true, s.sparse || opts.Sparse
+	s.compacted = true
+	s.sparse = s.sparse || opts.Sparse
 	if err == nil {
 		err = p.finish(s.encode(l.size))
 	}
@@ -331,7 +334,8 @@ func (p *compactor) add(off int64, meta record.Record, live bool, fix *patch) er
 	}
 	full := meta.DataLen() > 0 && !meta.MetadataOnly()
 	if meta.DataLen() > 0 && !live {
-		meta, full = meta.AsReclaimed(), false
+		meta = meta.AsReclaimed()
+		full = false
 	}
 	if len(p.metadata) == 0 {
 		p.metadataOff = off
@@ -363,7 +367,8 @@ func (p *compactor) add(off int64, meta record.Record, live bool, fix *patch) er
 
 // addData verifies a record's data, erases its dead parts and writes it to the output.
 func (p *compactor) addData(off int64, meta record.Record, read func(b []byte, at int) error) error {
-	tombstone, dead := meta.Tombstone(), p.opts.deadRanges(meta)
+	tombstone := meta.Tombstone()
+	dead := p.opts.deadRanges(meta)
 	for at := 0; at < meta.DataLen(); at += dataChunkSize {
 		b := make([]byte, min(dataChunkSize, meta.DataLen()-at))
 		err := read(b, at)
@@ -430,7 +435,8 @@ func (p *compactor) put(kind int, q chunk, b []byte) error {
 	if err := p.opts.Throttle(int(q.size)); err != nil {
 		return err
 	}
-	q.fileOff, q.storedSize = uint32(p.size+int64(len(p.buf))), uint32(len(b))
+	q.fileOff = uint32(p.size + int64(len(p.buf)))
+	q.storedSize = uint32(len(b))
 	p.table[kind] = append(p.table[kind], q)
 	p.buf = append(p.buf, b...)
 	if len(p.buf) < scanAhead {
@@ -449,7 +455,8 @@ func (p *compactor) flush() error {
 		}
 		p.first = f
 		err = f.WriteAt(0, p.buf)
-		p.size, p.buf = size, p.buf[:0]
+		p.size = size
+		p.buf = p.buf[:0]
 		return err
 	}
 	f, err := p.dir.OpenWrite(compactTempName, size)
@@ -457,7 +464,8 @@ func (p *compactor) flush() error {
 		return err
 	}
 	err = errors.Join(f.WriteAt(p.size, p.buf), f.Close())
-	p.size, p.buf = size, p.buf[:0]
+	p.size = size
+	p.buf = p.buf[:0]
 	return err
 }
 

@@ -126,7 +126,8 @@ func (l *Log) firstFrom(f nvm.File, number uint64, off int64) (int64, error) {
 	if !ok || off <= headerSize {
 		return max(off, headerSize), nil
 	}
-	begin, first := int64(headerSize), l.size
+	begin := int64(headerSize)
+	first := l.size
 	if i := p.metadataAfter(off); i > 0 {
 		begin = int64(p.metadata[i-1].off) // skip earlier chunks, which may be corrupt
 	}
@@ -161,7 +162,9 @@ func (p *compactedFile) load(b []byte) error {
 	if len(b) < compactedHeaderSize || le.Uint32(b) != crc32.Checksum(b[4:], castagnoli) {
 		return errs.New(errs.Corrupt, "compacted segment header fails its checksum")
 	}
-	metadata, data, at := int64(le.Uint32(b[8:])), int64(le.Uint32(b[12:])), int64(le.Uint64(b[16:]))
+	metadata := int64(le.Uint32(b[8:]))
+	data := int64(le.Uint32(b[12:]))
+	at := int64(le.Uint64(b[16:]))
 	if maxBytes := p.size / record.Align; metadata > maxBytes || data > maxBytes || at < 0 || at > 2*p.size {
 		return errs.New(errs.Corrupt, "invalid compacted segment header: %d metadata and %d data chunks",
 			metadata, data)
@@ -177,7 +180,8 @@ func (p *compactedFile) load(b []byte) error {
 	for i := range all {
 		all[i] = decodeChunk(table[i*entrySize:])
 	}
-	p.metadata, p.data = all[:metadata:metadata], all[metadata:]
+	p.metadata = all[:metadata:metadata]
+	p.data = all[metadata:]
 	return p.check()
 }
 
@@ -262,7 +266,8 @@ func (p *compactedFile) readStored(q chunk, b []byte, at int64) (int, error) {
 // loadData returns the decompressed contents of data chunk i, and caches them.
 func (p *compactedFile) loadData(i int) ([]byte, error) {
 	p.mu.Lock()
-	piece, have := p.last, p.lastData == i
+	piece := p.last
+	have := p.lastData == i
 	p.mu.Unlock()
 	if have {
 		return piece, nil
@@ -273,7 +278,8 @@ func (p *compactedFile) loadData(i int) ([]byte, error) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.last, p.lastData = piece, i
+	p.last = piece
+	p.lastData = i
 	return piece, nil
 }
 
@@ -339,7 +345,8 @@ func (p *compactedFile) readMetadata(b []byte, off int64) error {
 // runsOf returns the runs of metadata chunk i, and caches them.
 func (p *compactedFile) runsOf(i int) ([]run, error) {
 	p.mu.Lock()
-	runs, have := p.runs, p.lastMetadata == i
+	runs := p.runs
+	have := p.lastMetadata == i
 	p.mu.Unlock()
 	if have {
 		return runs, nil
@@ -357,7 +364,8 @@ func (p *compactedFile) runsOf(i int) ([]run, error) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.runs, p.lastMetadata = runs, i
+	p.runs = runs
+	p.lastMetadata = i
 	return runs, nil
 }
 
@@ -377,13 +385,15 @@ func (p *compactedFile) expand(b []byte, at, end int64) ([]run, error) {
 			return nil, err
 		}
 		size, err := record.PeekSize(meta)
-		n, off := meta.DataOffset(), int64(meta.Position()-uint64(p.start))
+		n := meta.DataOffset()
+		off := int64(meta.Position() - uint64(p.start))
 		if err != nil || n > len(b) || off < at || off%record.Align != 0 || off > end-int64(size) {
 			return nil, errs.New(errs.Corrupt, "misplaced metadata of %d bytes for LSN %d", n, meta.Position())
 		}
 		fill(off)
 		runs = append(runs, run{off, b[:n:n]})
-		at, b = off+int64(size), b[n:]
+		at = off + int64(size)
+		b = b[n:]
 	}
 	fill(end)
 	return runs, nil

@@ -8,9 +8,13 @@ type Range = record.Range
 // deadRanges returns the parts of a live record's data that are not needed, in ascending order. Each
 // is within one block. Those that are too short to be erased are left out.
 func (opts CompactOptions) deadRanges(r record.Record) (dead []Range) {
-	live, exact := []Range(nil), false
+	live := []Range(nil)
+	exact := false
 	if opts.LiveRanges != nil {
-		isLive(r, func(lsn LSN) bool { live, exact = opts.LiveRanges(lsn); return true })
+		isLive(r, func(lsn LSN) bool {
+			live, exact = opts.LiveRanges(lsn)
+			return true
+		})
 	}
 	if !exact {
 		for _, at := range opts.deadBlocks(r, 0, r.DataLen()) {
@@ -41,13 +45,15 @@ func (l *Log) HasDeadData(number uint64, opts CompactOptions) (found bool, err e
 		return true, err
 	}
 	defer l.reader.release(f)
-	stop, buf := min(l.size, int64(l.End()-l.start(number))), make([]byte, record.BlockSize)
+	stop := min(l.size, int64(l.End()-l.start(number)))
+	buf := make([]byte, record.BlockSize)
 	var throttleErr error
 	err = l.metadataWindow(f.File, number).scanMetadata(headerSize, stop, func(off int64, r record.Record, _ int) bool {
 		if r.Kind() == record.Pad || r.MetadataOnly() || r.DataLen() == 0 {
 			return true
 		}
-		if found = !isLive(r, opts.Live); found {
+		found = !isLive(r, opts.Live)
+		if found {
 			return false
 		}
 		tombstone := r.Tombstone()

@@ -43,7 +43,8 @@ func (l *Log) Find(v ids.Version) (LSN, error) {
 	l.finder.mu.Lock()
 	defer l.finder.mu.Unlock()
 	l.mu.Lock()
-	segs, end := l.segs, l.end
+	segs := l.segs
+	end := l.end
 	l.mu.Unlock()
 	for i := firstHolding(segs, v); i < len(segs) && segs[i].maxVersion < v; i++ {
 		lsn, found, err := l.findInSegment(segs[i].number, end, v)
@@ -73,7 +74,8 @@ func (l *Log) findInSegment(number uint64, end LSN, v ids.Version) (lsn LSN, fou
 	err = w.scanMetadata(t.samples[i].off, stop, func(off int64, r record.Record, _ int) bool {
 		h := r.Header()
 		if h.Kind == record.Op && h.Version == v {
-			lsn, found = w.start+LSN(off), true
+			lsn = w.start + LSN(off)
+			found = true
 		}
 		return h.Kind != record.Op || h.Version < v
 	})
@@ -110,7 +112,8 @@ func (t *sampleTable) extend(w *window, stop int64) error {
 		if h := r.Header(); h.Kind == record.Op {
 			t.count++
 			if t.count > sampleInterval {
-				t.samples, t.count = append(t.samples, sample{h.Version, off}), 1
+				t.samples = append(t.samples, sample{h.Version, off})
+				t.count = 1
 			}
 		}
 		t.scanned = off + int64(size)

@@ -29,7 +29,9 @@ func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 	number := l.number(lsn)
 	l.mu.Lock()
 	i := number - l.segs[0].number
-	s, next, end := l.segs[i], l.last, l.end
+	s := l.segs[i]
+	next := l.last
+	end := l.end
 	if i+1 < uint64(len(l.segs)) {
 		next = l.segs[i+1]
 	}
@@ -50,7 +52,8 @@ func (l *Log) Gap(lsn LSN) (g Gap, err error) {
 	for g.To <= lsn { // skip earlier gaps in the segment
 		err := w.scanMetadata(int64(g.To-w.start), stop, func(_ int64, r record.Record, _ int) bool {
 			if h := r.Header(); h.Kind == record.Op {
-				g.After, g.AfterTime = h.Version, h.Timestamp
+				g.After = h.Version
+				g.AfterTime = h.Timestamp
 			}
 			return true
 		})
@@ -120,7 +123,8 @@ func (l *Log) layOutGap(
 			if len(ops) == 0 {
 				break
 			}
-			r, ops = ops[0], ops[1:]
+			r = ops[0]
+			ops = ops[1:]
 		}
 		if sure := r.DataLen() == 0 || dataFollows(r, rest); r.MetadataOnly() && (sure || single) {
 			r = r.AsFull()

@@ -223,7 +223,8 @@ type appendPlan struct {
 func (l *Log) plan(end LSN, recs []record.Record) (*appendPlan, error) {
 	l.mu.Lock()
 	p := &appendPlan{lsns: make([]LSN, 0, len(recs)), end: end, last: l.last}
-	durable, started := l.durable, len(l.segs) > 0
+	durable := l.durable
+	started := len(l.segs) > 0
 	l.mu.Unlock()
 	if started && l.offset(end) != 0 {
 		p.writes = append(p.writes, segmentWrite{number: l.number(end), off: l.offset(end)})
@@ -295,7 +296,9 @@ func durableLag(lsn, durable LSN) uint32 {
 func (s *segment) observe(r record.Record) {
 	if r.Kind() == record.Op {
 		h := r.Header()
-		s.lastVersion, s.lastTimestamp, s.maxVersion = h.Version, h.Timestamp, max(s.maxVersion, h.Version)
+		s.lastVersion = h.Version
+		s.lastTimestamp = h.Timestamp
+		s.maxVersion = max(s.maxVersion, h.Version)
 	}
 }
 
@@ -326,13 +329,16 @@ func (l *Log) write(p *appendPlan) error {
 			l.full = append(l.full, l.active)
 		}
 		l.full = append(l.full, l.spares[:n-1]...)
-		l.active, l.spares = l.spares[n-1], l.spares[n:]
+		l.active = l.spares[n-1]
+		l.spares = l.spares[n:]
 		l.segs = append(l.segs, p.opened...)
 	}
 	if p.seals {
-		l.space.sealed, l.space.padding = l.end, int64(p.end-l.end)
+		l.space.sealed = l.end
+		l.space.padding = int64(p.end - l.end)
 	}
-	l.end, l.last = p.end, p.last
+	l.end = p.end
+	l.last = p.last
 	return nil
 }
 
@@ -355,7 +361,9 @@ func (l *Log) writeFailed(end LSN, err error) error {
 // It must not run concurrently with Append. On errs.NoSpace it may be retried.
 func (l *Log) DiscardFailedAppend() error {
 	l.mu.Lock()
-	end, dirtyEnd, err := l.end, l.dirtyEnd, l.err
+	end := l.end
+	dirtyEnd := l.dirtyEnd
+	err := l.err
 	l.mu.Unlock()
 	if err != nil || dirtyEnd <= end {
 		return err
@@ -363,7 +371,8 @@ func (l *Log) DiscardFailedAppend() error {
 	l.allocMu.Lock()
 	defer l.allocMu.Unlock()
 	l.mu.Lock()
-	active, spares := l.active, l.spares
+	active := l.active
+	spares := l.spares
 	number := l.nextNumber() - uint64(len(spares))
 	l.mu.Unlock()
 	if off := l.offset(end); active != nil && off != 0 {
@@ -388,7 +397,8 @@ func (l *Log) DiscardFailedAppend() error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.dirtyEnd, l.spares = 0, l.spares[len(spares):]
+	l.dirtyEnd = 0
+	l.spares = l.spares[len(spares):]
 	return nil
 }
 
@@ -399,7 +409,8 @@ func (l *Log) DiscardFailedAppend() error {
 func wipe(f nvm.File, size, from, to int64) error {
 	const chunk = 64 << 10
 	for _, pattern := range [][]byte{bytes.Repeat([]byte{0xff}, chunk), bytes.Repeat([]byte{0}, chunk)} {
-		w, clean := window{f: f, size: size, ahead: chunk}, true
+		w := window{f: f, size: size, ahead: chunk}
+		clean := true
 		for off := from; off < to; off += chunk {
 			n := int(min(chunk, to-off))
 			b, err := w.view(off, n)
@@ -478,7 +489,8 @@ func (l *Log) dropRemovedSpare(i int) error {
 	l.allocMu.Lock()
 	defer l.allocMu.Unlock()
 	l.mu.Lock()
-	spares, l.spares = l.spares[i:], slices.Clip(l.spares[:i])
+	spares = l.spares[i:]
+	l.spares = slices.Clip(l.spares[:i])
 	number := l.nextNumber()
 	l.mu.Unlock()
 	for k, f := range spares {
@@ -502,7 +514,8 @@ func (l *Log) ensureSpares(n int) error {
 	defer l.allocMu.Unlock()
 	for {
 		l.mu.Lock()
-		have, number := len(l.spares), l.nextNumber()
+		have := len(l.spares)
+		number := l.nextNumber()
 		l.mu.Unlock()
 		if have >= n {
 			return nil
@@ -515,7 +528,8 @@ func (l *Log) ensureSpares(n int) error {
 		l.mu.Lock()
 		l.noSpace = errors.Is(err, errs.NoSpace)
 		if err == nil {
-			l.spares, l.dirDirty = append(l.spares, f), true
+			l.spares = append(l.spares, f)
+			l.dirDirty = true
 		}
 		l.mu.Unlock()
 		switch {

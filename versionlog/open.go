@@ -96,7 +96,8 @@ func (l *Log) rewriteUnsynced() error {
 	for i, f := range files {
 		start := l.start(l.segs[first+i].number)
 		w := window{f: f, start: start, size: l.size}
-		from, to := int64(max(l.durable, start)-start), min(l.size, int64(l.end-start))
+		from := int64(max(l.durable, start) - start)
+		to := min(l.size, int64(l.end-start))
 		for off := from; off < to; off += scanAhead {
 			b, err := w.view(off, int(min(scanAhead, to-off)))
 			if err == nil {

@@ -56,9 +56,13 @@ type recordInfo struct {
 func (h *recordInfo) size() int { return 200 + 4*len(h.data.Sums) }
 
 func (r *reader) init(dir nvm.Dir, size int64, dec *zstd.Decoder, cfg Config) {
-	r.dir, r.size, r.zstd = dir, size, dec
-	r.files, r.maxFiles = make(map[uint64]*openFile), cfg.MaxOpenFiles
-	r.infos, r.maxBytes = make(map[LSN]*list.Element), cfg.MetadataCacheBytes
+	r.dir = dir
+	r.size = size
+	r.zstd = dec
+	r.files = make(map[uint64]*openFile)
+	r.maxFiles = cfg.MaxOpenFiles
+	r.infos = make(map[LSN]*list.Element)
+	r.maxBytes = cfg.MetadataCacheBytes
 }
 
 // acquire opens a segment for reading. The caller must release it.
@@ -79,7 +83,8 @@ func (r *reader) acquire(number uint64) (*openFile, error) {
 		r.evictFile(number)
 	}
 	r.useCount++
-	f.users, f.lastUse = f.users+1, r.useCount
+	f.users++
+	f.lastUse = r.useCount
 	return f, nil
 }
 
@@ -206,8 +211,10 @@ var blockBufs = sync.Pool{New: func() any { return new([]byte) }}
 // data reads a record's data at off into p. It widens the read to whole blocks in order to verify
 // them. intact means that no part of the record can be erased.
 func (r *reader) data(f *openFile, h *recordInfo, off int, p []byte, intact bool) error {
-	first, last := off/record.BlockSize, (off+len(p)-1)/record.BlockSize
-	from, to := first*record.BlockSize, min((last+1)*record.BlockSize, h.data.Len)
+	first := off / record.BlockSize
+	last := (off + len(p) - 1) / record.BlockSize
+	from := first * record.BlockSize
+	to := min((last+1)*record.BlockSize, h.data.Len)
 	buf := p
 	if from != off || to != off+len(p) {
 		pooled := blockBufs.Get().(*[]byte)

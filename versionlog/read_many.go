@@ -42,14 +42,16 @@ func (l *Log) ReadMany(ranges []DataRange) (rest []DataRange) {
 	buf := blockBufs.Get().(*[]byte)
 	defer blockBufs.Put(buf)
 	for len(ranges) > 0 {
-		n, done := withinRecord(ranges), 0
+		n := withinRecord(ranges)
+		done := 0
 		if last := ranges[n-1]; last.Off+len(last.P) <= smallRecord {
 			n = l.neighbours(ranges)
 			done = l.readRecords(ranges[:n], buf)
 		}
 		for done < n {
 			span := ranges[done:][:withinRecord(ranges[done:])]
-			if done += len(span); len(span) == 1 || !l.readSpan(span, buf) {
+			done += len(span)
+			if len(span) == 1 || !l.readSpan(span, buf) {
 				rest = append(rest, span...)
 			}
 		}
@@ -76,7 +78,8 @@ func (l *Log) neighbours(ranges []DataRange) (n int) {
 // readRecords fills sorted ranges from small records of one segment, which it verifies completely
 // (L2). It stops at any other record, and returns the number of ranges filled.
 func (l *Log) readRecords(ranges []DataRange, buf *[]byte) (done int) {
-	first, last := LSN(ranges[0].LSN), ranges[len(ranges)-1]
+	first := LSN(ranges[0].LSN)
+	last := ranges[len(ranges)-1]
 	if first < l.Start() || LSN(last.LSN) >= l.End() {
 		return 0
 	}
@@ -123,7 +126,8 @@ func (w *window) smallData(off int64) []byte {
 	if err != nil || rec.Position() != uint64(w.start)+uint64(off) || rec.VerifyData() != nil {
 		return nil
 	}
-	data, erased := rec.Data(), rec.Tombstone()
+	data := rec.Data()
+	erased := rec.Tombstone()
 	if erased.In(data, 0, len(data)) {
 		return nil
 	}
@@ -143,7 +147,8 @@ func withinRecord(ranges []DataRange) (n int) {
 
 // readSpan fills sorted ranges of one record with a single ReadData, and reports whether it could.
 func (l *Log) readSpan(ranges []DataRange, buf *[]byte) bool {
-	from, to := ranges[0].Off, 0
+	from := ranges[0].Off
+	to := 0
 	for _, r := range ranges {
 		to = max(to, r.Off+len(r.P))
 	}

@@ -62,7 +62,11 @@ func (r *recovery) run() error {
 		return err
 	}
 	for {
-		r.chain, r.spares, r.remove, r.torn = nil, nil, nil, false // reset the previous pass
+		// reset the previous pass
+		r.chain = nil
+		r.spares = nil
+		r.remove = nil
+		r.torn = false
 		if err := r.findChain(); err != nil {
 			return err
 		}
@@ -113,7 +117,8 @@ func (r *recovery) findChain() error {
 		if h.err != nil {
 			h.err = errs.Wrap(errs.Corrupt, h.err, "%v at offset 0", f)
 		} else if !sized {
-			r.size, sized = h.size, true
+			r.size = h.size
+			sized = true
 		}
 		found = append(found, h)
 	}
@@ -149,7 +154,8 @@ func ignoreEOF(err error) error {
 
 // findEnd sets r.end by verifying the last segment and any others that may be torn.
 func (r *recovery) findEnd() error {
-	r.end, r.durable = r.start(uint64(len(r.chain))), max(r.durable, r.watermark)
+	r.end = r.start(uint64(len(r.chain)))
+	r.durable = max(r.durable, r.watermark)
 	first := max(0, len(r.chain)-1)
 	for first > 0 && (r.verifyAll || r.start(r.chain[first].number) > r.watermark) {
 		first--
@@ -169,7 +175,9 @@ func (r *recovery) findEnd() error {
 			return err
 		}
 		if cause != nil {
-			r.chain, r.end, r.cause = r.chain[:i+1], r.start(s.number)+LSN(off), cause
+			r.chain = r.chain[:i+1]
+			r.end = r.start(s.number) + LSN(off)
+			r.cause = cause
 			break
 		}
 	}
@@ -193,7 +201,9 @@ func (r *recovery) verify(number uint64) (off int64, cause, err error) {
 		return 0, nil, err
 	}
 	defer w.f.Close()
-	gapOff, gapErr := int64(0), error(nil) // first gap with no Op record after it so far
+	// first gap with no Op record after it so far
+	gapOff := int64(0)
+	gapErr := error(nil)
 	for off = headerSize; off < r.size; {
 		rec, size, err := w.record(off)
 		if errors.Is(err, errs.Corrupt) {
@@ -202,7 +212,8 @@ func (r *recovery) verify(number uint64) (off int64, cause, err error) {
 			if errors.Is(err, errs.Corrupt) && !r.verifyAll && !r.unreplicated {
 				if next, ok := w.nextValid(w.f, off, r.size); ok && w.start+LSN(next) < r.durable {
 					if gapErr == nil {
-						gapOff, gapErr = off, cause
+						gapOff = off
+						gapErr = cause
 					}
 					off = next
 					continue
@@ -234,11 +245,13 @@ func (r *recovery) inspectTail() (durable LSN, err error) {
 	next := uint64(len(r.chain)) // segment number of the next spare
 	for i := range r.files {
 		n := r.number(i)
-		from, spare := int64(0), true
+		from := int64(0)
+		spare := true
 		if at := int64(r.end) - int64(r.start(n)); at >= r.size {
 			continue
 		} else if at > 0 {
-			from, spare = at, false
+			from = at
+			spare = false
 		}
 		dirty, claimed, err := r.search(n, from)
 		durable = max(durable, claimed)

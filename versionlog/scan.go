@@ -146,7 +146,8 @@ func (l *Log) FindVersion(v ids.Version) (t hlc.Timestamp, found bool, err error
 		if h.Kind != record.Op || h.Version < v {
 			return nil
 		}
-		t, found = h.Timestamp, h.Version == v
+		t = h.Timestamp
+		found = h.Version == v
 		return passed
 	})
 	if errors.Is(err, passed) {

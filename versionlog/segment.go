@@ -138,7 +138,8 @@ func (w *window) view(off int64, n int) ([]byte, error) {
 	if cap(w.buf) < want {
 		w.buf = make([]byte, want)
 	}
-	w.buf, w.off = w.buf[:want], off
+	w.buf = w.buf[:want]
+	w.off = off
 	got, err := w.f.ReadAt(w.buf, off)
 	if got < n && want > n && ignoreEOF(err) != nil { // the error may be in the read-ahead
 		w.buf = w.buf[:n]

@@ -167,7 +167,8 @@ func (l *Log) Seal(number uint64) error {
 		return err
 	}
 	l.mu.Lock()
-	end, durable := l.end, l.durable
+	end := l.end
+	durable := l.durable
 	p := &appendPlan{end: end, last: l.last, seals: true}
 	l.mu.Unlock()
 	if l.number(end) != number || l.offset(end) <= headerSize {

@@ -18,8 +18,12 @@ func (l *Log) Sync() (LSN, error) {
 	l.syncMu.Lock()
 	defer l.syncMu.Unlock()
 	l.mu.Lock()
-	end, durable, dirDirty, err := l.end, l.durable, l.dirDirty, l.err
-	full, active := l.full, l.active
+	end := l.end
+	durable := l.durable
+	dirDirty := l.dirDirty
+	err := l.err
+	full := l.full
+	active := l.active
 	if end != durable {
 		l.dirDirty = false
 		l.syncs++
@@ -37,7 +41,8 @@ func (l *Log) Sync() (LSN, error) {
 			return durable, l.fail(err)
 		}
 		l.mu.Lock()
-		l.durable, l.full = end, l.full[len(full):]
+		l.durable = end
+		l.full = l.full[len(full):]
 		l.mu.Unlock()
 		for _, f := range full {
 			// The file is synced, so an error from Close is harmless.
@@ -112,7 +117,9 @@ func (l *Log) release() error {
 	if l.watermark != nil {
 		files = append(files, l.watermark.f)
 	}
-	l.full, l.spares, l.active = nil, nil, nil
+	l.full = nil
+	l.spares = nil
+	l.active = nil
 	all := []error{l.reader.close()}
 	for _, f := range files {
 		all = append(all, f.Close())

@@ -73,7 +73,9 @@ func (e *Export) Next(maxBytes int) (Piece, error) {
 	e.off += int64(len(p.Data))
 	if e.off == stop {
 		err := e.f.Close()
-		e.f, e.number, e.off = nil, e.number+1, 0
+		e.f = nil
+		e.number++
+		e.off = 0
 		return p, err
 	}
 	return p, nil
@@ -86,7 +88,8 @@ func (e *Export) open() error {
 	}
 	e.size = e.l.size
 	if e.number == e.lastNumber() {
-		e.f, e.last = e.last, nil
+		e.f = e.last
+		e.last = nil
 		return nil
 	}
 	f, err := e.l.dir.Open(segmentName(e.number))
@@ -150,7 +153,10 @@ func (i *Import) Put(p Piece) error {
 		if err != nil {
 			return err
 		}
-		i.f, i.next, i.size, i.off = f, p.Number+1, p.Size, 0
+		i.f = f
+		i.next = p.Number + 1
+		i.size = p.Size
+		i.off = 0
 	}
 	if i.f == nil || p.Number+1 != i.next || p.Off != i.off || int64(len(p.Data)) > i.size-i.off {
 		return errs.New(errs.Corrupt, "import: unexpected piece of %d bytes at offset %d of segment %d",

@@ -48,7 +48,8 @@ func TruncateAfter(cfg Config, after ids.Version) error {
 		}
 		return nil
 	})
-	size, inCompacted := l.size, false
+	size := l.size
+	inCompacted := false
 	for number := range l.compacted {
 		inCompacted = inCompacted || number >= l.number(at)
 	}
@@ -91,7 +92,8 @@ func (l *Log) saveCopies(at LSN) error {
 			return nil
 		}
 		n, err := record.PeekSize(r)
-		copies, size = append(copies, lsn), size+int64(n)
+		copies = append(copies, lsn)
+		size += int64(n)
 		return err
 	})
 	if errs.KindOf(err) == errs.Corrupt {
@@ -147,7 +149,9 @@ func restoreCopies(cfg Config) error {
 			if r, more, err = w.savedCopy(off); err != nil || !more {
 				break
 			}
-			recs, size, off = append(recs, r), size+len(r), off+int64(len(r))
+			recs = append(recs, r)
+			size += len(r)
+			off += int64(len(r))
 		}
 		if err == nil {
 			_, err = l.Append(recs)
@@ -203,7 +207,8 @@ func finishTruncation(cfg Config) error {
 	if err := dir.Sync(); err != nil {
 		return err
 	}
-	at, size := LSN(binary.LittleEndian.Uint64(b[8:])), int64(binary.LittleEndian.Uint64(b[16:]))
+	at := LSN(binary.LittleEndian.Uint64(b[8:]))
+	size := int64(binary.LittleEndian.Uint64(b[16:]))
 	good := string(b[:8]) == intentMagic && binary.LittleEndian.Uint32(b[24:]) == crc32.Checksum(b[:24], castagnoli)
 	if good && size >= MinSegmentSize { // otherwise the file is torn and truncation never began
 		if err := errors.Join(truncateAt(dir, at, size), restoreCopies(cfg)); err != nil {

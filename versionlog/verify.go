@@ -15,7 +15,8 @@ func (l *Log) CheckOpenFiles() error {
 	l.syncMu.Lock()
 	defer l.syncMu.Unlock()
 	l.mu.Lock()
-	full, active := l.full, l.active
+	full := l.full
+	active := l.active
 	l.mu.Unlock()
 	return cmp.Or(l.Detached(), checkOpen(full, active))
 }

@@ -51,7 +51,8 @@ func readWatermark(dir nvm.Dir) (durable LSN, slot int64, err error) {
 		}
 		// Ignore a torn or unwritten slot.
 		if at, ok := decodeWatermark(b); ok && at >= durable {
-			durable, slot = at, 1-i
+			durable = at
+			slot = 1 - i
 		}
 	}
 	return durable, slot, nil

@@ -146,7 +146,8 @@ func sortPeers(peers []Peer) []Peer {
 
 // Start begins the first attempt to join a view. now is a reading of any monotonic clock.
 func (c *Core) Start(now time.Duration) []Effect {
-	c.now, c.startedAt = now, now
+	c.now = now
+	c.startedAt = now
 	c.newAttempt()
 	return c.takeEffects()
 }
@@ -198,7 +199,9 @@ func (c *Core) Waiting() []ids.NodeID {
 // means that they lost their disks. It returns nil unless they are numerous enough to block the
 // view change (V7).
 func (c *Core) NodesWithLostState() []ids.NodeID {
-	nodes, stateless, withState := c.durable.View.Nodes, []ids.NodeID(nil), 0
+	nodes := c.durable.View.Nodes
+	stateless := []ids.NodeID(nil)
+	withState := 0
 	for _, p := range nodes {
 		switch s, ok := c.states[p.Node]; {
 		case !ok || !c.up[p.Node]:
@@ -268,7 +271,8 @@ func (c *Core) link(peer ids.NodeID, up bool) []Effect {
 // wedge leaves the active view (V2). The caller responds to the effect by calling Wedged.
 func (c *Core) wedge() {
 	if c.phase == active {
-		c.phase, c.opened = seeking, false
+		c.phase = seeking
+		c.opened = false
 		c.emit(Effect{Kind: Wedge})
 	}
 }
@@ -279,7 +283,8 @@ func (c *Core) Wedged(received []uint64) []Effect {
 	if c.phase != seeking {
 		panic(fmt.Sprintf("views: V2: wedged in phase %d", c.phase))
 	}
-	c.survivor, c.received = true, received
+	c.survivor = true
+	c.received = received
 	c.newAttempt()
 	return c.takeEffects()
 }
@@ -319,7 +324,8 @@ func (c *Core) SetEvicted(evicted bool) []Effect {
 // CaughtUp completes a CatchUp effect: the local log has reached a recent end of the source's log.
 func (c *Core) CaughtUp() []Effect {
 	if c.phase != active && c.source != 0 {
-		c.caughtUpAt, c.caughtUpView = c.now, c.sourceView
+		c.caughtUpAt = c.now
+		c.caughtUpView = c.sourceView
 		c.broadcastState()
 	}
 	return c.takeEffects()
@@ -328,7 +334,9 @@ func (c *Core) CaughtUp() []Effect {
 // newAttempt abandons any ballot that this node leads or follows, and broadcasts its state.
 func (c *Core) newAttempt() {
 	c.attempt++
-	c.phase, c.ballot, c.opened = seeking, Ballot{}, false
+	c.phase = seeking
+	c.ballot = Ballot{}
+	c.opened = false
 	c.lead.reset()
 	c.broadcastState()
 	c.proceed()

@@ -89,13 +89,17 @@ func (c *Core) catchUp() {
 			return
 		}
 	}
-	source, newest := ids.NodeID(0), max(c.durable.View.ID+1, c.caughtUpView)-1 // never regress
+	// never regress
+	source := ids.NodeID(0)
+	newest := max(c.durable.View.ID+1, c.caughtUpView) - 1
 	for _, n := range c.Connected() {
 		if s, ok := c.states[n]; ok && s.Active && s.Installed > newest {
-			source, newest = n, s.Installed
+			source = n
+			newest = s.Installed
 		}
 	}
-	c.source, c.sourceView = source, newest
+	c.source = source
+	c.sourceView = newest
 	if source != 0 {
 		var others []ids.NodeID
 		for _, n := range c.Connected() {
@@ -119,7 +123,8 @@ func (c *Core) onPrepare(from ids.NodeID, b Ballot) {
 	}
 	c.durable.Promised = b
 	c.persist()
-	c.phase, c.ballot = promised, b
+	c.phase = promised
+	c.ballot = b
 	r := report{
 		Member: c.cfg.Self, Attempt: c.attempt, View: c.durable.View,
 		Survivor: c.survivor, Accepted: c.durable.Accepted,
@@ -163,7 +168,9 @@ func (c *Core) onDecided(m message) {
 		c.phase = finishing
 		c.emit(e)
 	case c.phase == ready && len(m.Sources) > 0:
-		c.phase, c.source = finishing, 0 // a Fetch supersedes a CatchUp
+		// a Fetch supersedes a CatchUp
+		c.phase = finishing
+		c.source = 0
 		if slices.Contains(m.Sources, c.cfg.Self.Node) {
 			m.Sources = []ids.NodeID{c.cfg.Self.Node}
 		}
@@ -197,8 +204,14 @@ func (c *Core) install(commit *message) {
 	p := c.durable.Accepted
 	c.emit(Effect{Kind: Truncate})
 	c.durable = PersistentState{View: p.View, Promised: c.durable.Promised}
-	c.survivor, c.received, c.caughtUpView, c.change, c.source = false, nil, 0, nil, 0
-	c.phase, c.opened, c.exclude = active, false, 0
+	c.survivor = false
+	c.received = nil
+	c.caughtUpView = 0
+	c.change = nil
+	c.source = 0
+	c.phase = active
+	c.opened = false
+	c.exclude = 0
 	c.joinAttempts = commit.Attempts
 	c.lead.reset()
 	c.persist()

@@ -63,8 +63,12 @@ func (c *Core) tryLead() {
 		return
 	}
 	l.reset()
-	l.ballot, l.since, l.participants = Ballot{Round: round + 1, Node: c.cfg.Self.Node}, c.now, participants
-	l.reports, l.accepted, l.ready = map[ids.NodeID]*report{}, map[ids.NodeID]bool{}, map[ids.NodeID]logEnd{}
+	l.ballot = Ballot{Round: round + 1, Node: c.cfg.Self.Node}
+	l.since = c.now
+	l.participants = participants
+	l.reports = map[ids.NodeID]*report{}
+	l.accepted = map[ids.NodeID]bool{}
+	l.ready = map[ids.NodeID]logEnd{}
 	for _, n := range clique {
 		c.send(n, message{Kind: prepareMsg, Ballot: l.ballot})
 	}
@@ -75,7 +79,10 @@ func (c *Core) tryLead() {
 // come up. The first view needs all nodes, because an absent one may hold an earlier view and its
 // data.
 func (c *Core) tooFewToLead(clique []ids.NodeID) bool {
-	in := func(n ids.NodeID) bool { _, found := slices.BinarySearch(clique, n); return found }
+	in := func(n ids.NodeID) bool {
+		_, found := slices.BinarySearch(clique, n)
+		return found
+	}
 	if !c.durable.View.isQuorum(in) {
 		return true
 	}
@@ -130,7 +137,8 @@ func (c *Core) propose() {
 	}
 	p := &Proposal{Base: base}
 	if chosen != nil {
-		p.View, p.Trim = chosen.View, chosen.Trim
+		p.View = chosen.View
+		p.Trim = chosen.Trim
 	} else {
 		p.Trim = l.leastReceived(&base)
 		if !c.nextView(p) {
@@ -303,7 +311,8 @@ func (c *Core) compareEnds() {
 		return
 	}
 	sources = l.largestAgreeing(sources)
-	same, hash := true, l.ready[sources[0]].hash
+	same := true
+	hash := l.ready[sources[0]].hash
 	for _, m := range l.proposal.View.Members {
 		r, ok := l.ready[m.Node]
 		if ok && (r.end != end || r.hash != hash || r.complete < end) {
@@ -384,7 +393,8 @@ func (c *Core) longestLog(good func(end ids.Version) bool) (end ids.Version, sou
 			continue
 		}
 		if len(sources) == 0 || r.end > end {
-			end, sources = r.end, []ids.NodeID{n}
+			end = r.end
+			sources = []ids.NodeID{n}
 		} else if r.end == end {
 			sources = append(sources, n)
 		}
@@ -421,15 +431,18 @@ func (c *Core) commit() {
 // mustAwaitLeases reports whether a node outside the next view may still consider an earlier view
 // active, and so hold a read lease. A participant that has sent Ready does not.
 func (l *leader) mustAwaitLeases() bool {
-	base, next := &l.proposal.Base, &l.proposal.View
+	base := &l.proposal.Base
+	next := &l.proposal.View
 	absent := func(n ids.NodeID) bool {
 		_, ended := l.ready[n]
 		return next.Rank(n) < 0 && !ended
 	}
-	survivors, expired := false, false
+	survivors := false
+	expired := false
 	for _, s := range l.participants {
 		if r := l.reports[s.Member.Node]; r.View.ID == base.ID && r.Survivor {
-			survivors, expired = true, expired || r.Log.OldLeasesExpired
+			survivors = true
+			expired = expired || r.Log.OldLeasesExpired
 		}
 	}
 	if expired {

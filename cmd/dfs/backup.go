@@ -97,7 +97,8 @@ Times are written like 90s, 30min, 24h, 7d or 4w.`,
 			if err != nil {
 				return asUsageError(cmd, err)
 			}
-			s.Target, s.Endpoint = l.Target, l.Endpoint
+			s.Target = l.Target
+			s.Endpoint = l.Endpoint
 			if err := checkBackupSettings(cmd, s); err != nil {
 				return err
 			}
@@ -159,7 +160,8 @@ chains have.`,
 			if err != nil {
 				return err
 			}
-			s, changed := b.BackupSettings, false
+			s := b.BackupSettings
+			changed := false
 			for name, set := range map[string]func(){
 				"recipient": func() { s.Recipients = given.Recipients },
 				"keep":      func() { s.Keep = given.Keep },

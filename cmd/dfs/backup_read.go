@@ -101,7 +101,8 @@ func (e *env) openBackup(cmd *cobra.Command, args []string, f archiveFlags) (r *
 		r.Keys = append(r.Keys, keys...)
 	}
 	var mu sync.Mutex
-	r.Progress, r.Warn = r.bar.set, func(err error) {
+	r.Progress = r.bar.set
+	r.Warn = func(err error) {
 		mu.Lock()
 		defer mu.Unlock()
 		r.bar.clear()
@@ -193,7 +194,8 @@ found with --identity can be ruled out only with --identity.`,
 			}
 			known := cmp.Or(r.cluster, &control.Backup{})
 			v, err := r.Verify(cmd.Context(), format.Chain(known.Chain), known.Rounds)
-			if r.bar.clear(); err != nil {
+			r.bar.clear()
+			if err != nil {
 				return err
 			}
 			var unreported error
@@ -292,7 +294,8 @@ func (e *env) expireBackup(ctx context.Context, r *backupReader, discard discard
 		return err
 	}
 	result, err := archive.Expire(ctx, r.Store, current, hlc.Latest, r.Progress)
-	if r.bar.clear(); errors.Is(err, store.ErrLocked) {
+	r.bar.clear()
+	if errors.Is(err, store.ErrLocked) {
 		return hint.Add(err, "the chain stays whole; run this command again when its lock has ended")
 	} else if err != nil {
 		return err

@@ -70,7 +70,8 @@ func newBisect(e *env) *cobra.Command {
 			if err := rejectEmptyFlags(cmd, "bad"); err != nil {
 				return err
 			}
-			b.dir, b.command = args[0], args[1:]
+			b.dir = args[0]
+			b.command = args[1:]
 			ends, err := await(ctx, e, guessNode(b.dir), func() ([2]hlc.Timestamp, error) {
 				return b.resolve(ctx, good, bad)
 			})
@@ -132,7 +133,8 @@ func (b *bisection) resolve(ctx context.Context, good, bad string) (ends [2]hlc.
 
 // test runs the command at one moment, and reports the verdict.
 func (b *bisection) test(ctx context.Context, t history.Trial) (verdict history.Verdict, err error) {
-	verdict, why := history.Skip, "the directory cannot be read"
+	verdict = history.Skip
+	why := "the directory cannot be read"
 	if t.Dir != "" {
 		if verdict, why, err = b.run(ctx, t); err != nil {
 			return verdict, err
@@ -160,14 +162,18 @@ func (b *bisection) run(ctx context.Context, t history.Trial) (_ history.Verdict
 		defer removeCopy(top)
 		dir = filepath.Join(top, filepath.Base(b.target.Abs()))
 		cp := exec.CommandContext(ctx, "cp", "-a", "--", t.Dir+"/.", dir)
-		if cp.Stderr = b.env.stderr; cp.Run() != nil {
+		cp.Stderr = b.env.stderr
+		if cp.Run() != nil {
 			return history.Skip, "the directory cannot be copied", ctx.Err()
 		}
 	}
 	cmd := exec.CommandContext(ctx, b.program(dir), b.command[1:]...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, b.env.stderr, b.env.stderr
+	cmd.Dir = dir
+	cmd.Stdout = b.env.stderr
+	cmd.Stderr = b.env.stderr
 	cmd.Env = append(cmd.Environ(), "DFS_BISECT_TIME="+t.At.String())
-	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(os.Interrupt) }, longWait
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+	cmd.WaitDelay = longWait
 	err = cmd.Run()
 	if cmd.ProcessState == nil {
 		return "", "", hint.Add(errs.Wrap(errs.Invalid, err, "run the command at %v", t.At),

@@ -42,7 +42,8 @@ func (e *env) confirm(ctx context.Context, yes bool, effect string) error {
 	if !strings.HasSuffix(line, "\n") || !isTerminal(e.stdin) {
 		fmt.Fprintln(e.stderr)
 	}
-	if line = strings.ToLower(strings.TrimSpace(line)); line == "y" || line == "yes" {
+	line = strings.ToLower(strings.TrimSpace(line))
+	if line == "y" || line == "yes" {
 		return nil
 	}
 	return hint.Add(errs.Wrap(errs.Interrupted, ctx.Err(), "nothing was changed"), "answer y, or pass --yes")

@@ -38,9 +38,15 @@ func newDevStatus(e *env) *cobra.Command {
 
 // devStatusRow formats one node as a table row.
 func devStatusRow(s devcluster.State) string {
-	process, state, view, delivered, persisted, size := "-", "stopped", "-", "-", "-", "-"
+	process := "-"
+	state := "stopped"
+	view := "-"
+	delivered := "-"
+	persisted := "-"
+	size := "-"
 	if s.PID != 0 {
-		process, state = strconv.Itoa(s.PID), "no answer"
+		process = strconv.Itoa(s.PID)
+		state = "no answer"
 	}
 	name := strconv.Itoa(s.Node.N)
 	if s.Node.Client {
@@ -49,7 +55,8 @@ func devStatusRow(s devcluster.State) string {
 	if st := s.Status; st != nil && s.Node.Client {
 		state = string(st.Phase)
 	} else if st != nil {
-		state, size = string(st.Phase), describe.Bytes(int64(st.Log.End))
+		state = string(st.Phase)
+		size = describe.Bytes(int64(st.Log.End))
 		if st.View != 0 {
 			view = strconv.Itoa(int(st.View))
 		}

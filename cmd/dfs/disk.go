@@ -208,7 +208,8 @@ the command with --force to let go of the original.`,
   dfs disk remove 2 --force --dry-run`,
 		Args: needArgs("a disk"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ctx, req := cmd.Context(), control.DiskRequest{Disk: args[0], Force: force}
+			ctx := cmd.Context()
+			req := control.DiskRequest{Disk: args[0], Force: force}
 			if _, err := strconv.Atoi(req.Disk); err != nil {
 				req.Disk = absolute(req.Disk)
 			}

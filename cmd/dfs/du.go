@@ -87,7 +87,9 @@ of files that you may not read.`,
 
 // du measures each path. Like du(1), it prints what it can before it fails.
 func (e *env) du(ctx context.Context, paths []string, f duFlags) error {
-	lines, sum, hidden := []history.Space{}, history.Space{Path: "total"}, 0
+	lines := []history.Space{}
+	sum := history.Space{Path: "total"}
+	hidden := 0
 	var last error // the earlier failures are already reported
 	measured := false
 	for _, path := range paths {
@@ -108,8 +110,11 @@ func (e *env) du(ctx context.Context, paths []string, f duFlags) error {
 		}
 		measured = true
 		top := some[len(some)-1]
-		sum.Live, sum.History, sum.Snapshots = sum.Live+top.Live, sum.History+top.History, sum.Snapshots+top.Snapshots
-		lines, hidden = append(lines, some...), hidden+closed
+		sum.Live += top.Live
+		sum.History += top.History
+		sum.Snapshots += top.Snapshots
+		lines = append(lines, some...)
+		hidden += closed
 	}
 	if !measured {
 		return last
@@ -144,7 +149,8 @@ func measure(ctx context.Context, path string, opts history.DuOptions) ([]histor
 	}
 	all, hidden, err := history.Du(ctx, t, opts)
 	for i, s := range all {
-		if all[i].Path = path; s.Depth > 0 {
+		all[i].Path = path
+		if s.Depth > 0 {
 			below, _ := filepath.Rel(t.Path, s.Path)
 			all[i].Path = strings.TrimSuffix(path, "/") + "/" + below
 		}
@@ -153,9 +159,11 @@ func measure(ctx context.Context, path string, opts history.DuOptions) ([]histor
 }
 
 func duText(lines []history.Space, exact bool) string {
-	text, width := describe.Bytes, len("1023.9 MiB")
+	text := describe.Bytes
+	width := len("1023.9 MiB")
 	if exact {
-		text, width = func(n int64) string { return strconv.FormatInt(n, 10) }, 14
+		text = func(n int64) string { return strconv.FormatInt(n, 10) }
+		width = 14
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "%*s  %*s  %*s  PATH\n", width, "LIVE", width, "HISTORY", width, "SNAPSHOTS")

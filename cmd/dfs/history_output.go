@@ -103,7 +103,8 @@ func (p *historyPrinter) patch(before, after *mountcall.State) string {
 		}
 		return describe.Path(prefix + p.statePath(s))
 	}
-	a, b := label("a/", before), label("b/", after)
+	a := label("a/", before)
+	b := label("b/", after)
 	oldText, err := history.ReadText(p.mount, before)
 	var newText string
 	if err == nil {

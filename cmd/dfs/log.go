@@ -70,9 +70,11 @@ a --since at which the state is unknown.`,
 }
 
 func (e *env) log(ctx context.Context, path string, flags logFlags) error {
-	resolve, list := mountcall.Resolve, history.Log
+	resolve := mountcall.Resolve
+	list := history.Log
 	if flags.deleted {
-		resolve, list = mountcall.ResolveDir, history.Deleted
+		resolve = mountcall.ResolveDir
+		list = history.Deleted
 	}
 	target, err := e.findTarget(ctx, path, resolve)
 	if err != nil {
@@ -88,7 +90,8 @@ func (e *env) log(ctx context.Context, path string, flags logFlags) error {
 		if o.Until, err = mountcall.ResolveBound(ctx, target, until); err != nil {
 			return timeFlagError("until", err)
 		}
-		if o.Until = max(o.Until, 1); o.Until < o.Since {
+		o.Until = max(o.Until, 1)
+		if o.Until < o.Since {
 			return usageError("swap them", "--since is later than --until")
 		}
 	}
@@ -122,7 +125,8 @@ func (e *env) log(ctx context.Context, path string, flags logFlags) error {
 
 // author returns the node and the user of an event, each "-" if it was not recorded.
 func (p *historyPrinter) author(a mountcall.Author) (node, user string) {
-	node, user = "-", "-"
+	node = "-"
+	user = "-"
 	if a.Node != 0 {
 		node = a.Node.Name()
 	}
@@ -133,20 +137,24 @@ func (p *historyPrinter) author(a mountcall.Author) (node, user string) {
 }
 
 func (p *historyPrinter) printLog(ctx context.Context, events []mountcall.Event, flags logFlags) error {
-	nodeWidth, userWidth := 0, 0
+	nodeWidth := 0
+	userWidth := 0
 	for _, event := range events {
 		node, user := p.author(event.Author)
-		nodeWidth, userWidth = max(nodeWidth, len(node)), max(userWidth, len(user))
+		nodeWidth = max(nodeWidth, len(node))
+		userWidth = max(userWidth, len(user))
 	}
 	for i, event := range events {
-		time, size := event.Time, "-"
+		time := event.Time
+		size := "-"
 		switch {
 		case flags.deleted:
 			time = event.Old.At
 		case event.New != nil:
 			time = event.New.At
 		}
-		s, notes := cmp.Or(event.New, event.Old), p.attributeChanges(event)
+		s := cmp.Or(event.New, event.Old)
+		notes := p.attributeChanges(event)
 		if !isDirState(s) && !s.Lost {
 			size = describe.Bytes(s.Size)
 		}
@@ -172,7 +180,8 @@ func (p *historyPrinter) printLog(ctx context.Context, events []mountcall.Event,
 
 // attributeChanges describes a new mode or owner.
 func (p *historyPrinter) attributeChanges(event mountcall.Event) string {
-	a, b := p.stateJSON(event.Old), p.stateJSON(event.New)
+	a := p.stateJSON(event.Old)
+	b := p.stateJSON(event.New)
 	var parts []string
 	if a != nil && b != nil && a.Mode != b.Mode {
 		parts = append(parts, fmt.Sprintf("mode %s to %s", a.Mode, b.Mode))
@@ -239,7 +248,8 @@ type authorJSON struct {
 func newAuthorJSON(a mountcall.Author, userName func(uid uint32) string) authorJSON {
 	j := authorJSON{Node: uint32(a.Node), UID: a.UID}
 	if a.Node.IsClient() {
-		j.Node, j.Client = 0, a.Node.ClientNumber()
+		j.Node = 0
+		j.Client = a.Node.ClientNumber()
 	}
 	if a.UID != nil {
 		j.User = userName(*a.UID)

@@ -34,7 +34,8 @@ The exit code is 1 if a directory or a file could not be checked.`,
   dfs lost --null /mnt/dfs | xargs -0 rm`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ctx, top := cmd.Context(), append(args, ".")[0]
+			ctx := cmd.Context()
+			top := append(args, ".")[0]
 			_, err := await(ctx, e, guessNode(top), func() (any, error) { return nil, checkKnown(ctx, top) })
 			if err == nil { // a long walk is no sign of an outage
 				_, err = abandon(ctx, func() (any, error) { return nil, e.lost(ctx, top, null) })

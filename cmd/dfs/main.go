@@ -35,7 +35,10 @@ func main() {
 	// The first signal starts a clean shutdown, and a second SIGINT or SIGTERM kills the process. A
 	// hang-up does not count, because a session manager follows it with SIGTERM.
 	interrupted, reset := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
-	context.AfterFunc(interrupted, func() { stop(); reset() })
+	context.AfterFunc(interrupted, func() {
+		stop()
+		reset()
+	})
 	if helper := helpers[filepath.Base(os.Args[0])]; helper != nil {
 		os.Exit(helper(ctx, os.Args[1:]))
 	}

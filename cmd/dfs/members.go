@@ -38,7 +38,9 @@ asks first.`,
 			if ok, err := e.approveRemoval(cmd.Context(), discard, data, 0, force); !ok {
 				return err
 			}
-			moving, err, reported := true, error(nil), ""
+			moving := true
+			err := error(nil)
+			reported := ""
 			barShown := isTerminal(e.stderr)
 			stop := e.showTransfers(cmd.Context(), data, false)
 			for moving && err == nil {
@@ -196,7 +198,8 @@ dials the new address, passes it on to the others, and commits it once there is 
 				if data == "" {
 					return hint.Add(err, "name the data directory of a stopped node with --data")
 				}
-				resp.Pending, err = true, membership.Move(data, id, req.Address)
+				resp.Pending = true
+				err = membership.Move(data, id, req.Address)
 			}
 			if err != nil {
 				return err

@@ -209,7 +209,8 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 		return errs.Wrap(errs.KindOf(err), err, "purge %s", describe.Path(t.Abs()))
 	}
 	report := newPurgeReport(t, plan)
-	report.DryRun, report.Backup = flags.dryRun, findBackupRemains(askMount(ctx, t.Mount))
+	report.DryRun = flags.dryRun
+	report.Backup = findBackupRemains(askMount(ctx, t.Mount))
 	if !flags.asJSON {
 		e.print("%s", report.planText())
 	} else if !flags.yes && !flags.dryRun {
@@ -236,7 +237,8 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 func (e *env) runPurge(
 	ctx context.Context, t mountcall.Target, plan purgeReport, flags purgeFlags,
 ) (*auditReport, error) {
-	bar, deleted := e.newProgress(inItems, flags.asJSON), int64(0)
+	bar := e.newProgress(inItems, flags.asJSON)
+	deleted := int64(0)
 	defer bar.clear()
 	// Nodes erase in the order of the purges, so the record of the last one speaks for all.
 	for _, sibling := range plan.includedSiblings(t.Mount) {

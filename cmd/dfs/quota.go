@@ -199,7 +199,8 @@ func quotasText(all []history.Quota) string {
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "BYTES\tLIMIT\tFILES\tLIMIT\tDIRECTORY")
 	for _, q := range all {
-		bytes, files := "-", "-"
+		bytes := "-"
+		files := "-"
 		if q.BytesLimit > 0 {
 			bytes = describe.Bytes(int64(q.BytesLimit))
 		}

@@ -247,7 +247,8 @@ func recoveredGroups(r datadir.Recovered) (lines []string) {
 		} else {
 			text += ", and the last replica; any later changes are lost"
 		}
-		if lines = append(lines, text); g.Namespace {
+		lines = append(lines, text)
+		if g.Namespace {
 			lines = append(lines, fmt.Sprintf("group %d holds the namespace: if it has missed changes, %s",
 				g.Group, rebalance.NamespaceLoss))
 		}

@@ -50,7 +50,8 @@ type replicateFlags struct {
 
 func newReplicate(e *env) *cobra.Command {
 	var r replicateFlags
-	r.LogLimit, r.ClientBuffer = service.DefaultLogLimit, service.DefaultClientBuffer
+	r.LogLimit = service.DefaultLogLimit
+	r.ClientBuffer = service.DefaultClientBuffer
 	cmd := &cobra.Command{
 		Use:   "replicate --name NAME --listen ADDRESS [flags] -- SERVER [ARGUMENT...]",
 		Short: "Replicate an unmodified server, such as Redis or memcached",

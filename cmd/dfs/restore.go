@@ -286,7 +286,8 @@ func (e *env) printChanges(r restoreReport) {
 			e.print("and %d more\n", len(r.Changes)-i)
 			return
 		}
-		suffix, from := "", ""
+		suffix := ""
+		from := ""
 		if c.Dir {
 			suffix = "/"
 		}
@@ -303,7 +304,8 @@ func (r restoreReport) summary() string {
 	for _, c := range r.Changes {
 		counts[c.Action]++
 	}
-	path, size := describe.Path(r.Path), describe.Bytes(r.Bytes)
+	path := describe.Path(r.Path)
+	size := describe.Bytes(r.Bytes)
 	if d := r.Deletion; d != nil {
 		how := "at " + d.Last
 		if d.First != d.Last {

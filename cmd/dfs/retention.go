@@ -21,7 +21,8 @@ import (
 func newRetention(e *env) *cobra.Command {
 	var asJSON bool
 	cmd := newRetentionShow(e, &asJSON)
-	cmd.Use, cmd.Short = "retention [DIR]", "Show or change history retention"
+	cmd.Use = "retention [DIR]"
+	cmd.Short = "Show or change history retention"
 	cmd.Example = `  dfs retention /mnt/dfs
   dfs retention set /mnt/dfs/scratch --keep none --dry-run
   dfs retention set --all 24h --hourly 7d --daily 30d`

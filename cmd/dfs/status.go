@@ -59,7 +59,8 @@ and the replicated services and objects. With --json, print one object for each.
 					e.print("\n")
 				}
 				verdict, err := e.status(cmd.Context(), source, asJSON, details)
-				if failures = append(failures, err); verdictError(verdict).code() > worst.code() {
+				failures = append(failures, err)
+				if verdictError(verdict).code() > worst.code() {
 					worst = verdictError(verdict)
 				}
 			}
@@ -167,7 +168,9 @@ func (e *env) status(ctx context.Context, source mountcall.Mount, asJSON, detail
 	if kind := errs.KindOf(err); source.Dir != "" && (kind == errs.AccessDenied || kind == errs.NotFound ||
 		errors.Is(err, control.ErrNotRunning)) {
 		if overview, failure := askMount(ctx, source); failure == nil {
-			st, shown, err = overview.Status(), overview, nil
+			st = overview.Status()
+			shown = overview
+			err = nil
 		} else if !errors.Is(err, control.ErrNotRunning) {
 			err = failure
 		}
@@ -197,7 +200,8 @@ func askMount(ctx context.Context, m mountcall.Mount) (*control.Overview, error)
 			return mountcall.Overview.Do(limited, m, rpc.None{})
 		})
 		late := err != nil && limited.Err() != nil
-		if cancel(); !late || ctx.Err() != nil {
+		cancel()
+		if !late || ctx.Err() != nil {
 			return overview, err
 		}
 	}

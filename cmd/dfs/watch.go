@@ -102,7 +102,8 @@ func (w *watch) newEvent(c *mountcall.WatchEvent) *watchEvent {
 		h.Version = mountcall.FormatTime(c.At)
 	}
 	if c.Node.IsClient() {
-		h.Node, h.Client = 0, c.Node.ClientNumber()
+		h.Node = 0
+		h.Client = c.Node.ClientNumber()
 	}
 	h.Path = filepath.Join(w.dir, string(c.Names[0].Path))
 	if len(c.Names) > 1 {
@@ -130,7 +131,8 @@ func (w *watch) run(ctx context.Context, after string, once bool) error {
 		}
 		position := 0 // a page has all changes of its moments
 		for i, c := range page.Events {
-			if position++; i > 0 && page.Events[i-1].At != c.At {
+			position++
+			if i > 0 && page.Events[i-1].At != c.At {
 				position = 1
 			}
 			h := w.newEvent(&c)
@@ -203,7 +205,8 @@ func (w *watch) ask(ctx context.Context, req mountcall.WatchRequest) (mountcall.
 
 func (w *watch) print(h *watchEvent, origin ids.NodeID) {
 	if w.json {
-		h.PathBytes, h.ToBytes = bytesIfNotUTF8(h.Path), bytesIfNotUTF8(h.To)
+		h.PathBytes = bytesIfNotUTF8(h.Path)
+		h.ToBytes = bytesIfNotUTF8(h.To)
 		line, _ := json.Marshal(h) // cannot fail for this type
 		w.env.print("%s\n", line)
 		return

@@ -87,7 +87,8 @@ func (b *bank) restart(ctx context.Context, i int) error {
 
 // load runs the workload at the first n nodes, and calls event in the middle of it.
 func (b *bank) load(ctx context.Context, name string, n int, event func() error) error {
-	records, errs := make([][]ledger.Record, n), make([]error, n)
+	records := make([][]ledger.Record, n)
+	errs := make([]error, n)
 	var clients sync.WaitGroup
 	for i := range n {
 		clients.Go(func() { records[i], errs[i] = b.workload.Run(ctx, b.replicas[i]) })

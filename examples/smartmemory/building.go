@@ -63,7 +63,8 @@ type ack struct {
 func (b *building) stream(ctx context.Context, pause time.Duration) ([][]ack, error) {
 	var all [][]ack
 	for round := range rounds {
-		acks, errs := make([][]ack, len(rooms)), make([]error, len(rooms))
+		acks := make([][]ack, len(rooms))
+		errs := make([]error, len(rooms))
 		var gateways sync.WaitGroup
 		for room := range rooms {
 			gateways.Go(func() { acks[room], errs[room] = send(ctx, b.stores[room%flaky], poll(room, round)) })

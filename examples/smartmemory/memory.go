@@ -26,7 +26,8 @@ var (
 	observe = replicated.NewUpdate(stores, "observe", func(s *Store, _ replicated.Stamp, r Reading) (Verdict, error) {
 		sensor := s.Sensors[r.Sensor]
 		verdict := sensor.Model.observe(r.Value)
-		if sensor.Latest = r; verdict != Ordinary {
+		sensor.Latest = r
+		if verdict != Ordinary {
 			sensor.Kept = append(sensor.Kept, r)
 		}
 		s.Sensors[r.Sensor] = sensor

@@ -34,12 +34,14 @@ type Model struct {
 
 // observe judges the next value of the sensor.
 func (m *Model) observe(value int) Verdict {
-	if m.Readings++; m.Readings == 1 {
+	m.Readings++
+	if m.Readings == 1 {
 		m.Mean = value
 	}
 	distance := max(value-m.Mean, m.Mean-value)
 	if m.Readings > training && distance > tolerance*m.Deviation {
-		if m.Streak++; m.Streak == alertRun {
+		m.Streak++
+		if m.Streak == alertRun {
 			return Alarming
 		}
 		return Interesting

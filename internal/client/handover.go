@@ -70,7 +70,8 @@ func (p *process) release() {
 func (p *process) inherit() (inherited bool, err error) {
 	u := p.opts.Upgrade
 	if conn, state, restarted := p.opts.Keeper.Inherit(); restarted {
-		if u = new(mount.Upgrade); conn >= 0 {
+		u = new(mount.Upgrade)
+		if conn >= 0 {
 			u.Mount = &mount.Handover{Connection: conn, State: state}
 		}
 	}
@@ -82,7 +83,8 @@ func (p *process) inherit() (inherited bool, err error) {
 		u.Close()
 		return false, err
 	}
-	if p.announced = true; u.Mount != nil {
+	p.announced = true
+	if u.Mount != nil {
 		h := fusefs.Handover{Connection: u.Mount.Connection, State: u.Mount.State}
 		u.Mount = nil
 		if err := p.hold(h, u.Incarnation); err != nil {

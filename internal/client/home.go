@@ -78,7 +78,8 @@ func (s *session) loseHome(node ids.NodeID, reason error) {
 		if s.problem == nil {
 			s.homeLost = time.Now()
 		}
-		s.home, s.problem = 0, reason
+		s.home = 0
+		s.problem = reason
 		tasks.Poke(s.homeless)
 	}
 }

@@ -43,11 +43,14 @@ var ignoredOptions = []string{
 // of mount options. It fails with errs.Invalid for a bad value, and for an unknown option unless sloppy is set.
 func NewConfig(data, mount, options string, sloppy bool) (Config, error) {
 	c := Config{Flags: mountpoint.DefaultFlags, Timeout: DefaultTimeout, options: options}
-	c.Data, c.Mount, c.Memory = data, mount, DefaultMemory
+	c.Data = data
+	c.Mount = mount
+	c.Memory = DefaultMemory
 	if err := c.setOptions(options, sloppy); err != nil {
 		return c, err
 	}
-	c.Suid, c.Dev = !c.Flags.Has(unix.MS_NOSUID), !c.Flags.Has(unix.MS_NODEV)
+	c.Suid = !c.Flags.Has(unix.MS_NOSUID)
+	c.Dev = !c.Flags.Has(unix.MS_NODEV)
 	c.Config = c.WithDefaults()
 	return c, c.Validate()
 }
@@ -70,7 +73,8 @@ func (c *Config) remounted(options string) (Config, error) {
 func (c *Config) setOptions(list string, sloppy bool) error {
 	for option := range strings.SplitSeq(list, ",") {
 		name, value, _ := strings.Cut(option, "=")
-		known, err := true, error(nil)
+		known := true
+		err := error(nil)
 		if !c.setFlag(option) {
 			known, err = c.setValue(name, value)
 		}
@@ -105,7 +109,8 @@ func (c *Config) setValue(name, value string) (known bool, err error) {
 	case "memory":
 		err = c.Memory.UnmarshalText([]byte(value))
 	case "timeout":
-		if c.Timeout, err = time.ParseDuration(value); c.Timeout < 0 {
+		c.Timeout, err = time.ParseDuration(value)
+		if c.Timeout < 0 {
 			err = errs.New(errs.Invalid, "it must not be negative")
 		}
 	case "leases":

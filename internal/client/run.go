@@ -313,7 +313,8 @@ func (p *process) retryConnect(ctx context.Context, err error) error {
 		return connectError{err}
 	}
 	p.log.Warn("cannot connect; trying again", "reason", err)
-	if p.setWaiting(err); fenced && p.held != nil {
+	p.setWaiting(err)
+	if fenced && p.held != nil {
 		p.held.orphan()
 	}
 	if !tasks.Sleep(ctx, fusefs.OrphanDelay) {
@@ -326,8 +327,11 @@ func (p *process) retryConnect(ctx context.Context, err error) error {
 func (p *process) mount(r *remote) (*fusefs.Server, error) {
 	c := p.mountConfig(r.store)
 	grant := &r.first.Grant
-	c.Root, c.Manager, c.Tenant = grant.Root, grant.Manager, grant.IsTenant()
-	c.Purger, c.Watch = purge.Client{Router: r.store.Router}, r.watch
+	c.Root = grant.Root
+	c.Manager = grant.Manager
+	c.Tenant = grant.IsTenant()
+	c.Purger = purge.Client{Router: r.store.Router}
+	c.Watch = r.watch
 	if held := p.held; held != nil {
 		p.held = nil
 		server, err := fusefs.TakeOver(c, held.Handover)
@@ -374,7 +378,8 @@ func (p *process) startIncarnation(ctx context.Context) (dial.Dialer, *dial.Gree
 		return d, nil, err
 	}
 	d.Survey(ctx, slices.Concat(p.cfg.Addresses, p.data.State.Addresses))
-	d.Hello.Directory, d.Hello.Nonce = p.data.Instance(), rand.Text()
+	d.Hello.Directory = p.data.Instance()
+	d.Hello.Nonce = rand.Text()
 	if p.held != nil {
 		d.Hello.Keep = p.held.owner
 	}
@@ -382,7 +387,10 @@ func (p *process) startIncarnation(ctx context.Context) (dial.Dialer, *dial.Gree
 	if err != nil {
 		return d, nil, err
 	}
-	if err := p.save(func(s *dial.State) { s.Incarnation, s.ReadOnly = g.Incarnation, g.Grant.ReadOnly }); err != nil {
+	if err := p.save(func(s *dial.State) {
+		s.Incarnation = g.Incarnation
+		s.ReadOnly = g.Grant.ReadOnly
+	}); err != nil {
 		p.log.Warn("failed to record the mount; after a crash, the next one waits for a lease", "err", err)
 	}
 	return d, g, nil
@@ -436,7 +444,8 @@ func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Serv
 			return nil, context.Cause(s.ctx)
 		case r := <-p.restarts:
 			paused, err := p.pause(&r, server)
-			if r.done <- err; paused {
+			r.done <- err
+			if paused {
 				return &r, nil
 			}
 		case <-s.clusterChanged:

@@ -83,7 +83,8 @@ func newSession(d dial.Dialer, g *dial.Greeting, log *slog.Logger) *session {
 
 // start serves the first connection, and starts the background work.
 func (s *session) start(o observer, place func(body []byte) error) {
-	s.observer, s.place = o, place
+	s.observer = o
+	s.place = place
 	s.running.Go(func() { s.maintain(s.first.Node, s.first) })
 	s.running.Go(s.watchLinks)
 	s.running.Go(s.keepHome)
@@ -126,7 +127,8 @@ func (s *session) maintain(node ids.NodeID, g *dial.Greeting) {
 		if g != nil {
 			start := time.Now()
 			s.serve(g)
-			if g = nil; time.Since(start) > dial.MaxBackoff {
+			g = nil
+			if time.Since(start) > dial.MaxBackoff {
 				backoff = dial.MinBackoff
 			}
 		}
@@ -197,7 +199,8 @@ func (s *session) serve(g *dial.Greeting) {
 	l := &link{Conn: clientlink.NewConn(g.Conn), authority: g.Authority}
 	defer context.AfterFunc(s.ctx, func() { l.Close(context.Cause(s.ctx)) })()
 	s.mu.Lock()
-	s.links[g.Node], s.wanted[g.Node] = l, false
+	s.links[g.Node] = l
+	s.wanted[g.Node] = false
 	s.mu.Unlock()
 	s.observer.OnUp(g.Node)
 	var err error
@@ -242,7 +245,8 @@ func (s *session) watchLinks() {
 		authority := s.dialer.Authority()
 		s.mu.Lock()
 		for node, l := range s.links {
-			switch l.age += clientlink.Interval; {
+			l.age += clientlink.Interval
+			switch {
 			case l.Tick() >= dial.MaxSilence:
 				l.Close(errors.New("the node is silent"))
 			case l.authority != authority:

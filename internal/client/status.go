@@ -69,7 +69,8 @@ func (p *process) setPhase(phase control.Phase) {
 
 func (p *process) setPhaseLocked(phase control.Phase) {
 	if p.phase != phase {
-		p.phase, p.since = phase, p.clock.Time()
+		p.phase = phase
+		p.since = p.clock.Time()
 	}
 }
 
@@ -83,7 +84,10 @@ func (p *process) setWaiting(why error) {
 func (p *process) setSession(s *session, store *fsstore.Store, grant clientlink.Grant) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.session, p.store, p.grant, p.waiting = s, store, grant, nil
+	p.session = s
+	p.store = store
+	p.grant = grant
+	p.waiting = nil
 	p.setPhaseLocked(control.Starting)
 }
 
@@ -106,12 +110,14 @@ func (p *process) status() *control.Status {
 	if s := p.session; s != nil {
 		st.Leases = p.store.LeaseStats()
 		st.Losses = p.store.LossStats()
-		st.Client.State, st.Client.Name = control.ClientMounted, s.dialer.Hello.Name
+		st.Client.State = control.ClientMounted
+		st.Client.Name = s.dialer.Hello.Name
 		st.Client.Home, why = s.currentHome()
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if why != nil && st.Phase == control.Serving {
-			st.Phase, st.PhaseSince = control.Waiting, st.Now.Add(-time.Since(s.homeLost))
+			st.Phase = control.Waiting
+			st.PhaseSince = st.Now.Add(-time.Since(s.homeLost))
 		}
 		for _, n := range s.cluster.Load().Nodes {
 			st.Nodes = append(st.Nodes, control.Node{Node: n.Node, Address: n.Addr, Connected: s.links[n.Node] != nil})
@@ -134,7 +140,8 @@ func (p *process) assess(ctx context.Context) (*control.Status, *control.Overvie
 	for {
 		st := p.status()
 		p.mu.Lock()
-		s, store := p.session, p.store
+		s := p.session
+		store := p.store
 		p.mu.Unlock()
 		if s != nil && st.Phase == control.Serving {
 			home, err := s.overview(ctx)
@@ -142,7 +149,9 @@ func (p *process) assess(ctx context.Context) (*control.Status, *control.Overvie
 				addHome(st, home, store.GroupOutages())
 				return st, home
 			}
-			st.Phase, st.PhaseSince, st.Reason = control.Waiting, time.Time{}, "its home node does not answer"
+			st.Phase = control.Waiting
+			st.PhaseSince = time.Time{}
+			st.Reason = "its home node does not answer"
 		}
 		// A client that has just lost its home usually finds another at once.
 		moving := s != nil && st.Phase == control.Waiting &&
@@ -166,7 +175,8 @@ func addHome(st *control.Status, home *control.Overview, outages map[ids.Group]t
 	st.Health = health.AssessClient(st, home, unreachable)
 	for i, n := range st.Nodes {
 		if j := slices.IndexFunc(home.Nodes, func(h control.Node) bool { return h.Node == n.Node }); j >= 0 {
-			st.Nodes[i].Host, st.Nodes[i].InView = home.Nodes[j].Host, home.Nodes[j].InView
+			st.Nodes[i].Host = home.Nodes[j].Host
+			st.Nodes[i].InView = home.Nodes[j].InView
 		}
 	}
 }

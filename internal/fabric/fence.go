@@ -38,7 +38,9 @@ func (f *Fence) Allows(id RegionID) bool {
 			first = f.conn
 			f.first[id] = first
 		}
-		f.cachedRegion, f.cachedFirst, f.cacheValid = id, first, true
+		f.cachedRegion = id
+		f.cachedFirst = first
+		f.cacheValid = true
 	}
 	return f.conn != 0 && f.cachedFirst == f.conn
 }

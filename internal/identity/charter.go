@@ -70,12 +70,15 @@ type Trust struct {
 // endorses reports whether most witnesses other than self have endorsed c, and at least two if there
 // are two (ID8).
 func (t Trust) endorses(c *Charter, self ids.NodeID) bool {
-	signed, others, endorsed := c.signed(), 0, 0
+	signed := c.signed()
+	others := 0
+	endorsed := 0
 	for _, w := range t.Witnesses {
 		if w.Node != self {
 			others++
 		}
-		signature, later := c.Endorsements[w.Node], c.Handovers[w.Node]
+		signature := c.Endorsements[w.Node]
+		later := c.Handovers[w.Node]
 		if verify(w.Key, signed, signature) || later.isFrom(w) && verify(later.Key, signed, signature) {
 			endorsed++
 		}
@@ -94,7 +97,8 @@ func (t Trust) Follow(charters []Charter, self ids.NodeID, vouched Fingerprint) 
 			continue
 		}
 		if a, ok := c.authority(); ok && (a.Fingerprint() == vouched || t.endorses(c, self)) {
-			t, believed = Trust{Authority: a.Fingerprint(), Generation: c.Generation}, charters[:i+1]
+			t = Trust{Authority: a.Fingerprint(), Generation: c.Generation}
+			believed = charters[:i+1]
 			for _, node := range slices.Sorted(maps.Keys(c.Keys)) {
 				t.Witnesses = append(t.Witnesses, Witness{node, c.Keys[node]})
 			}

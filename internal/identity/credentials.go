@@ -63,7 +63,9 @@ func (c *Credentials) Key() ed25519.PrivateKey {
 func (c *Credentials) Replace(a *Authority, key ed25519.PrivateKey, cert *x509.Certificate) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.authority, c.key, c.cert = a, key, cert
+	c.authority = a
+	c.key = key
+	c.cert = cert
 }
 
 // NewCredentials returns the credentials for a DER-encoded node certificate. It returns
@@ -183,7 +185,8 @@ func (c *Credentials) serverConfig() *tls.Config {
 		case slices.Contains(hello.SupportedProtos, keysProtocol):
 			guest.NextProtos = []string{keysProtocol}
 		case slices.Contains(hello.SupportedProtos, clientProtocol):
-			guest.NextProtos, guest.ClientAuth = []string{clientProtocol}, tls.RequireAnyClientCert
+			guest.NextProtos = []string{clientProtocol}
+			guest.ClientAuth = tls.RequireAnyClientCert
 		case slices.Contains(hello.SupportedProtos, secretProtocol) && c.Secret != nil:
 			return c.Secret.config(), nil
 		default:

@@ -55,7 +55,8 @@ var ErrRotating = hint.Add(errs.New(errs.AccessDenied, "the cluster is replacing
 
 // RingOf returns the ring of a node that knows only charters, the last of which it believes.
 func RingOf(charters []Charter) *Ring {
-	r, last := &Ring{Charters: charters}, &charters[len(charters)-1]
+	r := &Ring{Charters: charters}
+	last := &charters[len(charters)-1]
 	for node, key := range last.Keys {
 		put(&r.Nodes, node, NodeKey{Key: key, Made: last.Generation - 1, Done: last.Generation - 1})
 	}
@@ -132,7 +133,8 @@ func (r *Ring) Prune(members []ids.NodeID) {
 		delete(r.Nodes, node)
 		if next := r.Next; next != nil {
 			delete(next.Offers, node)
-			next.Draft, next.Sealed = nil, nil
+			next.Draft = nil
+			next.Sealed = nil
 		}
 	}
 }
@@ -157,7 +159,8 @@ func (r *Ring) Begin(id string, runs func(ids.NodeID) bool, absent []ids.NodeID,
 			"if a disk has left your hands: dfs node remove %d; otherwise start the node, "+
 				"or let it catch up later: dfs keys rotate --absent %s", unvouched[0], list[1:])
 	}
-	witnesses, present := r.Witnesses(), 0
+	witnesses := r.Witnesses()
+	present := 0
 	for _, w := range witnesses {
 		if !slices.Contains(down, w.Node) {
 			present++
@@ -203,16 +206,21 @@ func (r *Ring) Contribute(node ids.NodeID, key ed25519.PrivateKey, spare Spare) 
 		return
 	}
 	if n.Made == r.Generation() {
-		n.Done, n.Sealed = n.Made, nil
+		n.Done = n.Made
+		n.Sealed = nil
 	}
 	switch next := r.Next; {
 	case spare.Purpose == "" || spare.Purpose != r.Purpose(node):
 	case next == nil:
-		n.Old, n.Handover = n.Key, NewOffer(node, spare.Key, key)
-		n.Key, n.Made, n.Sealed = n.Handover.Key, r.Generation(), nil
+		n.Old = n.Key
+		n.Handover = NewOffer(node, spare.Key, key)
+		n.Key = n.Handover.Key
+		n.Made = r.Generation()
+		n.Sealed = nil
 	case !next.Offers[node].Key.Equal(spare.Key.Public()):
 		put(&next.Offers, node, NewOffer(node, spare.Key, key))
-		next.Draft, next.Sealed = nil, nil
+		next.Draft = nil
+		next.Sealed = nil
 	case next.Draft != nil && next.Draft.Keys[node].Equal(spare.Key.Public()):
 		if _, err := next.Draft.Unseal(next.Sealed[node], spare.Key); err == nil {
 			put(&next.Draft.Endorsements, node, ed25519.Sign(key, next.Draft.signed()))
@@ -259,7 +267,8 @@ func (r *Ring) Advance(current *Authority) error {
 	default:
 		r.Charters = append(r.Charters[max(0, len(r.Charters)+1-maxCharters):], *next.Draft)
 		for node, n := range r.Nodes {
-			if n.Sealed = next.Sealed[node]; n.Sealed != nil {
+			n.Sealed = next.Sealed[node]
+			if n.Sealed != nil {
 				n = NodeKey{Key: next.Draft.Keys[node], Made: r.Generation(), Done: n.Done, Sealed: n.Sealed}
 			}
 			r.Nodes[node] = n
@@ -287,12 +296,14 @@ func (r *Ring) draft(current *Authority) error {
 			return err
 		}
 		put(&all, node, sealed)
-		if c.Keys[node] = offer.Key; n.Old != nil {
+		c.Keys[node] = offer.Key
+		if n.Old != nil {
 			put(&c.Handovers, node, n.Handover)
 		}
 	}
 	c.Signature = ed25519.Sign(successor.Key, c.signed())
-	r.Next.Draft, r.Next.Sealed = c, all
+	r.Next.Draft = c
+	r.Next.Sealed = all
 	return nil
 }
 

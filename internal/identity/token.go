@@ -71,7 +71,8 @@ func (a *Authority) NewToken(
 	if err != nil {
 		return Token{}, err
 	}
-	t.Client, t.Replace = false, replace
+	t.Client = false
+	t.Replace = replace
 	copy(t.Signature[:], ed25519.Sign(a.Key, t.appendBody([]byte(signingPrefix))))
 	return t, nil
 }
@@ -210,7 +211,8 @@ func ParseToken(text string) (Token, error) {
 	if err != nil || len(b) < tokenHead+len(t.signature())+4 {
 		return Token{}, damaged
 	}
-	b, sum := b[:len(b)-4], binary.LittleEndian.Uint32(b[len(b)-4:])
+	sum := binary.LittleEndian.Uint32(b[len(b)-4:])
+	b = b[:len(b)-4]
 	if crc32.Checksum(b, castagnoli) != sum {
 		return Token{}, damaged
 	}
@@ -227,11 +229,13 @@ func ParseToken(text string) (Token, error) {
 		if n > len(b)-1 {
 			return Token{}, damaged
 		}
-		words, b = append(words, string(b[1:1+n])), b[1+n:]
+		words = append(words, string(b[1:1+n]))
+		b = b[1+n:]
 	}
 	if len(words) < 2 || len(words) > MaxAddresses+1 || !ValidCluster(words[0]) {
 		return Token{}, damaged
 	}
-	t.Cluster, t.Addresses = words[0], words[1:]
+	t.Cluster = words[0]
+	t.Addresses = words[1:]
 	return t, nil
 }

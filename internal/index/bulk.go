@@ -21,14 +21,16 @@ func (t *Tx) Backdated(sub ids.Subgroup, at, since hlc.Timestamp) Writer {
 // Clear deletes the keys of a subgroup and their history. It deletes at most limit rows of each
 // table, and reports whether more may remain.
 func (t *Tx) Clear(sub ids.Subgroup, at hlc.Timestamp, limit int) (more bool) {
-	w, count := t.Writer(sub, at), 0
+	w := t.Writer(sub, at)
+	count := 0
 	t.touched(sub).rewritten = true
 	w.Scan(nil, nil, func(key, _ []byte) bool {
 		w.DeleteUnversioned(key)
 		count++
 		return count < limit
 	})
-	more, count = count == limit, 0
+	more = count == limit
+	count = 0
 
 	lo, hi := historyRange(sub, nil, nil)
 	t.out = slices.DeleteFunc(t.out, func(c Change) bool { return !c.Delete && bytes.HasPrefix(c.Key, lo) })
@@ -37,7 +39,8 @@ func (t *Tx) Clear(sub ids.Subgroup, at hlc.Timestamp, limit int) (more bool) {
 		count++
 		return count < limit
 	})
-	more, count = more || count == limit, 0
+	more = more || count == limit
+	count = 0
 
 	t.x.each(prefix(nil, tableGeneration, sub), tableEnd(tableGeneration, sub), func(row, _ []byte) bool {
 		t.dropped = append(t.dropped, bytes.Clone(row))

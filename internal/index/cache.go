@@ -52,7 +52,8 @@ const (
 func newCache(limit int) *cache {
 	c := &cache{}
 	for i := range c.shards {
-		c.shards[i].locations, c.shards[i].chunkSize = map[uint64]location{}, limit/cacheShards/chunksPerShard
+		c.shards[i].locations = map[uint64]location{}
+		c.shards[i].chunkSize = limit / cacheShards / chunksPerShard
 	}
 	return c
 }
@@ -124,7 +125,8 @@ func (s *cacheShard) fill(seq, hash uint64, live []byte, r row, since hlc.Timest
 func (s *cacheShard) put(hash uint64, live []byte, r row, since hlc.Timestamp) {
 	head := [entryHeaderSize]byte{}
 	if r == nil {
-		head[0], r = entryAbsent, binary.LittleEndian.AppendUint64(nil, uint64(since))
+		head[0] = entryAbsent
+		r = binary.LittleEndian.AppendUint64(nil, uint64(since))
 	}
 	size := entryHeaderSize + len(live) + len(r)
 	if size > min(s.chunkSize/chunksPerShard, 1<<16) {
@@ -155,8 +157,10 @@ func (s *cacheShard) rotate() {
 	if len(s.chunks) <= chunksPerShard {
 		return
 	}
-	oldest, number := s.chunks[0], s.first
-	s.chunks, s.first = s.chunks[1:], number+1
+	oldest := s.chunks[0]
+	number := s.first
+	s.chunks = s.chunks[1:]
+	s.first = number + 1
 	for off, kept := 0, 0; off < len(oldest); {
 		e := entry(oldest[off:]).trim()
 		hash := hashKey(e.key())

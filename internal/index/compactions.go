@@ -30,14 +30,18 @@ type compactionScheduler struct {
 // Register implements pebble.CompactionScheduler.
 func (s *compactionScheduler) Register(_ int, db pebble.DBForCompaction) {
 	ctx, stop := context.WithCancel(context.Background())
-	s.db, s.wake, s.stop = db, make(chan struct{}, 1), stop
+	s.db = db
+	s.wake = make(chan struct{}, 1)
+	s.stop = stop
 	s.granting.Go(func() {
 		var runtime *tasks.Scheduler
 		for timeout := time.Duration(0); ; {
-			if runtime.Select(ctx, timeout, s.wake, nil, nil); ctx.Err() != nil {
+			runtime.Select(ctx, timeout, s.wake, nil, nil)
+			if ctx.Err() != nil {
 				return
 			}
-			if timeout = 0; !s.grantAll() {
+			timeout = 0
+			if !s.grantAll() {
 				timeout = regrantPeriod
 			}
 		}

@@ -151,7 +151,8 @@ func (x *Index) findGeneration(f family, at hlc.Timestamp) (head []byte) {
 // openGeneration returns an iterator at the first of the keys [from, to) in the generation under
 // head, or nil if that does not cover the timestamp. to may be the end of the family.
 func (x *Index) openGeneration(head, from, to []byte, at hlc.Timestamp) *historyIter {
-	lo, hi := seekKey(head, from), prefixEnd(head)
+	lo := seekKey(head, from)
+	hi := prefixEnd(head)
 	if bytes.HasPrefix(to, from[:familyLen]) {
 		hi = seekKey(head, to)
 	}

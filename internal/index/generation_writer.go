@@ -57,7 +57,8 @@ func (t *Tx) noteListed(sub ids.Subgroup, c listedChange) {
 func (t *Tx) updateGenerations() {
 	slices.SortStableFunc(t.listed, func(a, b listedChange) int { return bytes.Compare(a.family[:], b.family[:]) })
 	for rest := t.listed; len(rest) > 0; {
-		f, n := rest[0].family, 1
+		f := rest[0].family
+		n := 1
 		for n < len(rest) && rest[n].family == f {
 			n++
 		}
@@ -161,7 +162,10 @@ func (u *familyUpdate) beginFirst() {
 	historyLo, historyHi := historyRange(u.family.sub(), from, to)
 	liveLo, liveHi := liveRange(u.family.sub(), from, to)
 	rows := 0
-	count := func(_, _ []byte) bool { rows++; return rows < maxPastRows }
+	count := func(_, _ []byte) bool {
+		rows++
+		return rows < maxPastRows
+	}
 	u.t.x.each(historyLo, historyHi, count)
 	u.t.x.each(liveLo, liveHi, count)
 	if rows+len(u.changes) <= minRows {
@@ -181,7 +185,9 @@ func (u *familyUpdate) beginFirst() {
 		g.live++
 		return true
 	})
-	g.from, g.pending, u.open = math.MinInt64, nil, g
+	u.open = g
+	g.from = math.MinInt64
+	g.pending = nil
 }
 
 // build extends the range of keys that g covers. Once that is the whole family, g replaces the open
@@ -202,21 +208,25 @@ func (u *familyUpdate) build(g *generation) {
 			u.add(g, listedChange{key: c.key, row: c.row, at: u.at})
 		}
 	}
-	if g.pending = pending; pending != nil {
+	g.pending = pending
+	if pending != nil {
 		return
 	}
 	if u.open != nil {
 		u.open.until = u.at
 	}
-	g.from, g.fewest = u.at, g.live
-	u.open, u.next = g, nil
+	g.from = u.at
+	g.fewest = g.live
+	u.open = g
+	u.next = nil
 }
 
 // copyKeys examines up to limit committed keys of the family, beginning at from. It returns those
 // that exist, and the next key to examine, or nil at the end.
 func (u *familyUpdate) copyKeys(from []byte, limit int) (rows []listedChange, next []byte) {
 	visit := func(key, value []byte, exists bool) bool {
-		if limit--; limit < 0 {
+		limit--
+		if limit < 0 {
 			next = bytes.Clone(key)
 		} else if exists {
 			rows = append(rows, listedChange{key: bytes.Clone(key), row: appendRow(nil, u.at, value)})

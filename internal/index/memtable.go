@@ -90,7 +90,8 @@ func (b *memtable) applyLocked(c *Change) {
 		b.size += memEntryOverhead + len(c.Key)
 	}
 	b.size += len(c.Value) - len(h.value)
-	h.value, h.deleted = c.Value, c.Delete
+	h.value = c.Value
+	h.deleted = c.Delete
 	if h.deleted && h.fresh {
 		b.active.Delete(c.Key)
 		b.size -= memEntryOverhead + len(c.Key)
@@ -108,7 +109,9 @@ func (b *memtable) detachIters() {
 // drain may be in progress.
 func (b *memtable) beginDrain() *btree.Tree[memEntry] {
 	t := b.active
-	b.draining, b.active, b.size = &t, btree.Tree[memEntry]{}, 0
+	b.draining = &t
+	b.active = btree.Tree[memEntry]{}
+	b.size = 0
 	b.detachIters()
 	return &t
 }

@@ -169,7 +169,8 @@ func OpenPebble(dir string, cfg PebbleConfig) (*Pebble, error) {
 	if err != nil {
 		return nil, wrapPebbleError(err, "open index "+dir)
 	}
-	if kv.db = db; cfg.FS == vfs.Default {
+	kv.db = db
+	if cfg.FS == vfs.Default {
 		kv.opened, _ = os.Stat(dir)
 	}
 	return &Pebble{newMemtable(kv, cfg.BufferBytes), kv}, nil
@@ -200,7 +201,8 @@ func (c PebbleConfig) options(fs *stoppableFS) *pebble.Options {
 	}
 	o.Experimental.CompactionScheduler = new(compactionScheduler)
 	if c.Damaged {
-		o.DisableAutomaticCompactions, o.L0StopWritesThreshold = true, math.MaxInt32
+		o.DisableAutomaticCompactions = true
+		o.L0StopWritesThreshold = math.MaxInt32
 	}
 	for i := range o.Levels {
 		o.Levels[i].IndexBlockSize = 256 << 10 // avoids two-level indexes
@@ -245,7 +247,8 @@ func (kv *pebbleKV) Get(key []byte) (value []byte, ok bool, err error) {
 		return nil, false, wrapPebbleError(err, "index get")
 	}
 	if it.SeekPrefixGE(key) && bytes.Equal(it.Key(), key) {
-		value, ok = append([]byte{}, it.Value()...), true
+		value = append([]byte{}, it.Value()...)
+		ok = true
 	}
 	if err := it.Close(); err != nil {
 		return nil, false, wrapPebbleError(err, "index get")

@@ -85,7 +85,10 @@ func (fs *stoppableFS) ReuseForWrite(oldname, newname string, category vfs.DiskW
 
 // open opens a file for writing: on disk, or after the failure in memory.
 func (fs *stoppableFS) open(name, verb string, open func() (vfs.File, error)) (f vfs.File, err error) {
-	err = fs.do(verb+name, func() error { f, err = open(); return err })
+	err = fs.do(verb+name, func() error {
+		f, err = open()
+		return err
+	})
 	switch {
 	case err != nil:
 		return nil, err
@@ -199,7 +202,10 @@ func (f *stoppableFile) Write(p []byte) (int, error) {
 }
 
 func (f *stoppableFile) write(p []byte) error {
-	return f.do("write ", func() error { _, err := f.File.Write(p); return err })
+	return f.do("write ", func() error {
+		_, err := f.File.Write(p)
+		return err
+	})
 }
 
 // flush writes the buffered bytes.
@@ -218,7 +224,10 @@ func (f *stoppableFile) Close() error {
 }
 
 func (f *stoppableFile) WriteAt(p []byte, off int64) (int, error) {
-	return len(p), f.do("write ", func() error { _, err := f.File.WriteAt(p, off); return err })
+	return len(p), f.do("write ", func() error {
+		_, err := f.File.WriteAt(p, off)
+		return err
+	})
 }
 
 func (f *stoppableFile) Preallocate(off, length int64) error {
@@ -236,6 +245,9 @@ func (f *stoppableFile) sync(sync func() error) error {
 }
 
 func (f *stoppableFile) SyncTo(length int64) (full bool, err error) {
-	err = f.sync(func() error { full, err = f.File.SyncTo(length); return err })
+	err = f.sync(func() error {
+		full, err = f.File.SyncTo(length)
+		return err
+	})
 	return full, err
 }

@@ -64,7 +64,8 @@ func (v *reader) newest(key []byte) (r row, since hlc.Timestamp, ok bool) {
 	} else {
 		// The intent is loaded after the lookup, so it bounds every commit that the lookup saw. The
 		// same holds for the shortcuts above.
-		r, since = nil, hlc.Timestamp(v.sub.intent.Load())
+		r = nil
+		since = hlc.Timestamp(v.sub.intent.Load())
 	}
 	shard.fill(seq, hash, live, r, since)
 	return r, since, ok
@@ -130,7 +131,8 @@ func (v *reader) Last(from, to []byte) (key, value []byte, ok bool) {
 	if live, r, known := v.lastKnown(lo, hi); known {
 		return unprefixed(live, r)
 	}
-	seq, end := v.x.gaps.loadSeq(), gapLimit(v.sub.id, hi)
+	seq := v.x.gaps.loadSeq()
+	end := gapLimit(v.sub.id, hi)
 	live := v.x.iter(lo, end)
 	defer live.close()
 	if !v.isCurrent() {
@@ -170,7 +172,8 @@ func (c cursor) last(hi, end []byte, seq uint64) (live []byte, r row) {
 	if !c.SeekLT(hi) {
 		return nil, nil
 	}
-	live, r = bytes.Clone(c.Key()), bytes.Clone(c.Value())
+	live = bytes.Clone(c.Key())
+	r = bytes.Clone(c.Value())
 	c.x.gaps.learn(seq, live, end)
 	return live, r
 }

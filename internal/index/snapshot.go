@@ -23,7 +23,8 @@ func (x *Index) Snapshot() *Snapshot {
 // remain. key and value are valid only during the call.
 func (s *Snapshot) Next(limit int, fn func(sub ids.Subgroup, key []byte, since hlc.Timestamp, value []byte)) bool {
 	for ; limit > 0 && s.it.Valid(); s.it.Next() {
-		key, r := s.it.Key(), row(s.it.Value())
+		key := s.it.Key()
+		r := row(s.it.Value())
 		fn(ids.Subgroup(binary.BigEndian.Uint16(key[1:])), key[prefixLen:], r.since(), r.value())
 		limit--
 	}

@@ -41,10 +41,12 @@ func (s *Sweep) Next(limit int) (rows [][]byte, more bool) {
 	if s.at[0] == tableGeneration {
 		return s.scan(limit, s.visitGeneration)
 	}
-	if rows, more = s.scan(limit, s.visit); more {
+	rows, more = s.scan(limit, s.visit)
+	if more {
 		return rows, true
 	}
-	s.at, s.end = prefix(nil, tableGeneration, s.sub), tableEnd(tableGeneration, s.sub)
+	s.at = prefix(nil, tableGeneration, s.sub)
+	s.end = tableEnd(tableGeneration, s.sub)
 	return s.finish(rows), s.x.any(s.at, s.end)
 }
 
@@ -108,7 +110,8 @@ func (s *Sweep) visit(rows [][]byte, k []byte, r row) [][]byte {
 		rows = append(rows, bytes.Clone(k))
 		s.Bytes += int64(len(k) + len(r))
 	case !r.deleted():
-		s.deleted, s.older = nil, nil
+		s.deleted = nil
+		s.older = nil
 	case newest:
 		s.deleted = bytes.Clone(k)
 	default:
@@ -126,7 +129,9 @@ func (s *Sweep) finish(rows [][]byte) [][]byte {
 	if s.deleted != nil && s.live() > rowTime(s.deleted) && s.isTombstone(s.deleted) {
 		rows = append(rows, s.deleted)
 	}
-	s.deleted, s.older, s.group = nil, nil, nil
+	s.deleted = nil
+	s.older = nil
+	s.group = nil
 	return rows
 }
 

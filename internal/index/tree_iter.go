@@ -17,7 +17,8 @@ type treeIter[V any] struct {
 
 func (i *treeIter[V]) setPosition(key []byte, val V, ok bool) bool {
 	i.ok = ok && bytes.Compare(key, i.from) >= 0 && bytes.Compare(key, i.to) < 0
-	i.key, i.val = key, val
+	i.key = key
+	i.val = val
 	return i.ok
 }
 

@@ -60,7 +60,8 @@ func (t *Tx) touch(st *subgroup, at hlc.Timestamp) {
 	newest := hlc.Timestamp(st.intent.Load())
 	for i := range t.subs {
 		if t.subs[i].st == st {
-			newest, t.subs[i].at = max(newest, t.subs[i].at), at
+			newest = max(newest, t.subs[i].at)
+			t.subs[i].at = at
 			st = nil
 			break
 		}

@@ -23,7 +23,8 @@ func (x *Index) Superseded(sub ids.Subgroup, from, to []byte, fn func(Version) b
 	lo, hi := historyRange(sub, from, to)
 	x.each(lo, hi, func(k, value []byte) bool {
 		r := row(value)
-		v.Since, v.Until = rowTime(k), v.Since
+		v.Until = v.Since
+		v.Since = rowTime(k)
 		if group == nil || !bytes.HasPrefix(k, group) {
 			group = append(group[:0], k[:len(k)-sinceLen]...)
 			v.Key = appendUnescaped(v.Key[:0], group[prefixLen:len(group)-2])
@@ -47,7 +48,8 @@ func (x *Index) Since(sub ids.Subgroup, key []byte, at hlc.Timestamp) (since hlc
 	}
 	lo, hi := historyOf(sub, key, at)
 	x.each(lo, hi, func(k, value []byte) bool {
-		since, ok = rowTime(k), !row(value).deleted()
+		since = rowTime(k)
+		ok = !row(value).deleted()
 		return false
 	})
 	return since, ok
@@ -79,13 +81,16 @@ func (x *Index) Oldest(
 		x.fail(err)
 		return
 	}
-	if isLive = isLive && row(live).since() <= upTo; isLive {
-		if upTo = row(live).since() - 1; upTo < after {
+	isLive = isLive && row(live).since() <= upTo
+	if isLive {
+		upTo = row(live).since() - 1
+		if upTo < after {
 			return
 		}
 	}
 	if after < upTo {
-		lo, hi := appendHistory(nil, sub, key, upTo), appendHistory(nil, sub, key, after)
+		lo := appendHistory(nil, sub, key, upTo)
+		hi := appendHistory(nil, sub, key, after)
 		it := x.iter(lo, hi)
 		defer it.close()
 		for ok := it.SeekLT(hi); ok; ok = it.Prev() {

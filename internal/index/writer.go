@@ -113,7 +113,8 @@ func (w *writer) set(live []byte, r, old row, p *pending) {
 	w.t.changed++
 	w.t.noteListed(w.committed.sub.id, listedChange{key: live[prefixLen:], row: r, at: w.at, existed: old != nil})
 	if p != nil {
-		p.row, p.since = r, w.at
+		p.row = r
+		p.since = w.at
 		return
 	}
 	w.t.overlay.Set(live, &pending{row: r, since: w.at, inStore: old != nil})
@@ -136,9 +137,11 @@ func (w *writer) Scan(from, to []byte, fn func(key, value []byte) bool) {
 		var r row
 		covered := inOverlay && (!it.Valid() || bytes.Compare(k, it.Key()) <= 0)
 		if covered {
-			key, r = k, p.row
+			key = k
+			r = p.row
 		} else {
-			key, r = it.Key(), it.Value()
+			key = it.Key()
+			r = it.Value()
 		}
 		if r != nil && !fn(key[prefixLen:], r.value()) {
 			return
@@ -170,7 +173,8 @@ func (w *writer) Last(from, to []byte) (key, value []byte, ok bool) {
 		}
 		k, p, inOverlay = w.t.overlay.Lower(hi)
 	}
-	seq, end := w.committed.x.gaps.loadSeq(), gapLimit(w.committed.sub.id, hi)
+	seq := w.committed.x.gaps.loadSeq()
+	end := gapLimit(w.committed.sub.id, hi)
 	it := w.committed.x.iter(lo, end)
 	defer it.close()
 	it.last(hi, end, seq)

@@ -33,7 +33,8 @@ func (n *instance) openBackup() {
 	n.host.OnStart(func(r *replicas.Replica) func(context.Context) {
 		return func(ctx context.Context) { s.Serve(ctx, r.Replica, r.IsLeader) }
 	})
-	n.api.shipper, n.api.intake = s, &intake.Intake{
+	n.api.shipper = s
+	n.api.intake = &intake.Intake{
 		Shards: n.data.Shards, Registry: n.registry, Router: n.router, Logger: n.log,
 		IsLeader: n.members.IsLeader, HasBackup: func() bool { return s.Status() != nil },
 		Self: n.cfg.ID, Root: newRoot(), Cluster: n.placement.Cluster, Room: n.disks.Room,

@@ -50,7 +50,8 @@ func (n *instance) openClients(c *cluster) {
 		Lookup: func(ctx context.Context, key string) ([]byte, error) { return registry.Lookup(ctx, n.root, key) },
 	})
 	n.members.ServeClients(c.clients)
-	n.clients.server, n.api.clients = c.clients, n.clients
+	n.api.clients = n.clients
+	n.clients.server = c.clients
 }
 
 func (b *clientBackend) onView(v views.View) {
@@ -66,7 +67,8 @@ func (b *clientBackend) View() clients.View {
 	v := clients.View{Nodes: b.members.Nodes(), Members: b.nodes(), Silent: b.holders.silent(b.api.clock.Time())}
 	v.Recovering = b.api.recovering.Load()
 	if nodes := b.inView.Load(); nodes != nil {
-		v.Serving, v.InView = b.root.Serving(), *nodes
+		v.Serving = b.root.Serving()
+		v.InView = *nodes
 	}
 	return v
 }
@@ -179,7 +181,8 @@ func (b *clientBackend) createClientToken(ctx context.Context, req control.Clien
 	if req.Issuer {
 		return t.Encode(), b.server.RecordIssuer(ctx, t, grant)
 	}
-	grant.ReadOnly, grant.Objects = req.ReadOnly, req.Objects
+	grant.ReadOnly = req.ReadOnly
+	grant.Objects = req.Objects
 	return t.Encode(), b.server.RecordToken(ctx, t, grant)
 }
 

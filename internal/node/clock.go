@@ -31,7 +31,8 @@ func (k *clockRecorder) publish(force bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if changes := k.clock.Changes(); changes != k.changes {
-		k.changes, force = changes, true
+		k.changes = changes
+		force = true
 		k.clients.server.Disconnect(errClockChanged)
 	}
 	if force || time.Since(k.saved) >= clockSavePeriod {

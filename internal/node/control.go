@@ -66,7 +66,7 @@ type controlAPI struct {
 	shipper *shipper.Shipper
 	intake  *intake.Intake
 
-	placement   *rebalance.Controller
+	placement     *rebalance.Controller
 	clockRecorder *clockRecorder
 
 	reassembly *reassembly.Coordinator // nil unless the node has started for a recovery from disks
@@ -75,7 +75,8 @@ type controlAPI struct {
 
 // handler returns the handler of the control socket.
 func (c *controlAPI) handler() rpc.Handler {
-	always, gated := rpc.Mux{}, c.commands()
+	always := rpc.Mux{}
+	gated := c.commands()
 	control.Describe.Handle(always, func(ctx context.Context, _ rpc.None) (*control.Status, error) {
 		return c.status(ctx)
 	})

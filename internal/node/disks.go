@@ -57,7 +57,9 @@ func (n *instance) diskRecords() (records []rebalance.DiskRecord) {
 			Replaced: d.Replaced, Overfull: d.Overfull, Unmeasured: d.InTransit,
 		}
 		if d.State != datadir.DiskWorks {
-			r.Fault, r.Reason, r.Since = string(d.State), d.Reason, n.clock.Now()-hlc.Timestamp(time.Since(d.Since))
+			r.Fault = string(d.State)
+			r.Reason = d.Reason
+			r.Since = n.clock.Now() - hlc.Timestamp(time.Since(d.Since))
 		}
 		records = append(records, r)
 	}

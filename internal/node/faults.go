@@ -75,7 +75,9 @@ func (c *controlAPI) report() rebalance.Report {
 	faults := c.findFaults()
 	for i := range faults {
 		f := &faults[i]
-		f.Node, f.Since, f.Detail = c.cfg.ID, c.clock.Time().Round(0), printable(f.Detail)
+		f.Node = c.cfg.ID
+		f.Since = c.clock.Time().Round(0)
+		f.Detail = printable(f.Detail)
 		if j := slices.IndexFunc(c.known.faults, f.Is); j >= 0 {
 			f.Since = c.known.faults[j].Since
 		}

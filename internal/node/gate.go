@@ -30,7 +30,8 @@ func newRequestGate() *requestGate {
 func (g *requestGate) open() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.phase, g.isOpen = control.Waiting, true
+	g.phase = control.Waiting
+	g.isOpen = true
 }
 
 // enter admits a request, which must call release when it is done. ok is false before open and
@@ -44,7 +45,11 @@ func (g *requestGate) enter(ctx context.Context) (_ context.Context, release fun
 	g.inflight.Add(1)
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(g.ctx, cancel)
-	return ctx, func() { stop(); cancel(); g.inflight.Done() }, true
+	return ctx, func() {
+		stop()
+		cancel()
+		g.inflight.Done()
+	}, true
 }
 
 // close rejects new requests, cancels those in flight and waits for them.
@@ -60,7 +65,8 @@ func (g *requestGate) close() error {
 func (g *requestGate) setPhase(p control.Phase) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.phase, g.since = p, time.Now()
+	g.phase = p
+	g.since = time.Now()
 }
 
 // currentPhase returns the phase, and how long it has lasted. Waiting includes the start.

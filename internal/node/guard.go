@@ -23,7 +23,10 @@ func (n *instance) newGuard(client ids.NodeID, incarnation, mount uint32, grant 
 		NoLeases:  n.cfg.Leases == config.NoLeases,
 		WriteBack: n.cfg.Leases == config.WriteBack,
 		Stalled:   n.router.Stalled,
-		GroupDown: func() bool { m, _ := n.placement.Map(); return m.AnyDown() },
-		Now:       func() time.Time { return n.clock.Now().Time() }, MaxSkew: time.Duration(n.cfg.MaxSkew),
+		GroupDown: func() bool {
+			m, _ := n.placement.Map()
+			return m.AnyDown()
+		},
+		Now: func() time.Time { return n.clock.Now().Time() }, MaxSkew: time.Duration(n.cfg.MaxSkew),
 	})
 }

@@ -145,7 +145,10 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		return err
 	}
 	watching, stopWatching := context.WithCancel(context.Background())
-	n.cleanup.push("disks", func() error { stopWatching(); return nil })
+	n.cleanup.push("disks", func() error {
+		stopWatching()
+		return nil
+	})
 	if n.disks, err = n.data.OpenDisks(watching, n.log); err != nil {
 		return err
 	}
@@ -199,7 +202,8 @@ func (n *instance) engineConfig() shards.Config {
 // openRoot recovers the replica of the root group from its log and its index. It returns the last
 // installed view.
 func (n *instance) openRoot() (_ views.View, err error) {
-	c, machine := n.engineConfig(), group.NewMachine(fsmachine.Machine{}, group.Root)
+	c := n.engineConfig()
+	machine := group.NewMachine(fsmachine.Machine{}, group.Root)
 	n.storage = &storage{data: n.data, disks: n.disks, log: n.log}
 	n.cleanup.push("storage", n.storage.Close)
 	if err := n.storage.open(&c, datadir.StorageConfig{Unreplicated: n.alone(), Damaged: n.tolerated != nil}); err != nil {
@@ -214,8 +218,10 @@ func (n *instance) openRoot() (_ views.View, err error) {
 	}
 	c.Machine = machine
 	c.Nodes = n.roster.Configured()
-	c.QuorumTimeout, c.NoOpenFiles = time.Duration(n.cfg.Soft), !n.opts.UpgradeState.hasMount()
-	c.OnView, c.OnNodes = n.onView, n.members.OnConfigChanged
+	c.QuorumTimeout = time.Duration(n.cfg.Soft)
+	c.NoOpenFiles = !n.opts.UpgradeState.hasMount()
+	c.OnView = n.onView
+	c.OnNodes = n.members.OnConfigChanged
 	c.Landmark = n.stored.Get(group.Root)
 	c.OnLandmark = func(l landmark.Landmark) { n.stored.Note(group.Root, l) }
 	if n.engine, err = shards.New(c); err != nil {
@@ -307,7 +313,8 @@ func (n *instance) openStore() {
 		Clock: n.clock, Cluster: c, NoLeases: n.cfg.Leases == config.NoLeases, Logger: n.log,
 		WriteBack: n.cfg.Leases == config.WriteBack, Journal: n.journal,
 	})
-	n.locks.store, n.api.store = n.store, n.store
+	n.locks.store = n.store
+	n.api.store = n.store
 	n.mount.services = mount.Services{
 		Store: n.store, Overview: n.api.overview, Logger: n.log,
 		Watch: func(ctx context.Context, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
@@ -345,7 +352,8 @@ func (n *instance) attachComponents(lastView views.View) {
 		reload: n.opts.Reload, engine: n.engine, index: n.storage.Index, dir: n.data.Path,
 		host: n.host, disks: n.disks,
 	}
-	n.api.storage, n.api.engine = n.storage, n.engine
+	n.api.storage = n.storage
+	n.api.engine = n.engine
 }
 
 // connect creates the fabric, without starting it.

@@ -182,14 +182,16 @@ func (c *collector) collectReplication(st *control.Status, gauge func(*prometheu
 	if len(st.Groups) == 0 || len(st.Subgroups) == 0 {
 		return
 	}
-	pending, used := 0, 0.0
+	pending := 0
+	used := 0.0
 	for _, group := range st.Groups {
 		pending += group.Pending
 		for _, r := range group.Rings {
 			used = max(used, float64(r.Used)/float64(max(1, r.Size)))
 		}
 	}
-	readable, moving := st.Subgroups[0].Frontier, 0
+	readable := st.Subgroups[0].Frontier
+	moving := 0
 	for _, s := range st.Subgroups {
 		readable = min(readable, s.Frontier)
 		moving += min(1, len(s.Gaining))

@@ -23,7 +23,8 @@ func collectPrograms(st *control.Status, gauge func(*prometheus.Desc, float64, .
 		var ready, divergences, conflict float64
 		for _, c := range p.Copies {
 			ready += boolValue(c.Ready)
-			divergences, conflict = divergences+float64(c.Divergences), max(conflict, float64(c.Conflict))
+			divergences += float64(c.Divergences)
+			conflict = max(conflict, float64(c.Conflict))
 		}
 		gauge(metricCopies, float64(len(p.Copies)), p.Name, p.Kind)
 		gauge(metricReadyCopies, ready, p.Name, p.Kind)

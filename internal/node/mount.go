@@ -68,14 +68,19 @@ func (k *nodeMount) maintain() {
 	first := k.due.IsZero()
 	if m := k.current.Load(); m == nil {
 		if err = cmp.Or(mountpoint.CheckFUSE(fuseDevice), mountpoint.Check(k.cfg.Mount, k.cfg.Data)); err == nil {
-			err, first, k.due = k.mount(), true, time.Now().Add(mountCheckPeriod)
+			err = k.mount()
+			first = true
+			k.due = time.Now().Add(mountCheckPeriod)
 		}
 		if err != nil {
 			k.idle()
 		}
-	} else if k.due = time.Now().Add(mountCheckPeriod); !(*m).Mounted() {
-		err = hint.Add(errs.New(errs.Busy, "%s was unmounted, but programs or containers still use the mount",
-			k.cfg.Mount), "stop them, or restart the node; it then mounts again")
+	} else {
+		k.due = time.Now().Add(mountCheckPeriod)
+		if !(*m).Mounted() {
+			err = hint.Add(errs.New(errs.Busy, "%s was unmounted, but programs or containers still use the mount",
+				k.cfg.Mount), "stop them, or restart the node; it then mounts again")
+		}
 	}
 	if k.note(&k.problem, "this node stores and votes without its mount, and keeps trying", err) {
 		problem, _ := k.report()
@@ -112,7 +117,10 @@ func (k *nodeMount) idle() {
 		var running sync.WaitGroup
 		ctx, cancel := context.WithCancel(context.Background())
 		running.Go(func() { vfs.RunUnmounted(ctx, k.services.Store, k.services.Logger) })
-		k.endIdle = func() { cancel(); running.Wait() }
+		k.endIdle = func() {
+			cancel()
+			running.Wait()
+		}
 	}
 }
 
@@ -139,7 +147,8 @@ func (k *nodeMount) resume() bool {
 		return false
 	}
 	m, err := k.previous.held.Resume(k.cfg, k.services)
-	if k.previous.held = nil; err != nil {
+	k.previous.held = nil
+	if err != nil {
 		k.services.Logger.Error("aborting the mount; applications must reopen their files", "mount", k.cfg.Mount, "err", err)
 		return false
 	}

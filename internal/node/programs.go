@@ -29,7 +29,8 @@ func addPrograms(ctx context.Context, h *hub.Hub, st *control.Status) {
 	st.ProgramsIncomplete = err != nil
 	listed := 0
 	for i := range roots {
-		if listed += 1 + len(roots[i].State.Members); listed > maxListed {
+		listed += 1 + len(roots[i].State.Members)
+		if listed > maxListed {
 			st.ProgramsIncomplete = true
 			return
 		}
@@ -48,7 +49,9 @@ func describeProgram(root *hub.Root) control.Program {
 	for _, m := range root.State.Members {
 		var info control.Copy
 		_ = json.Unmarshal(m.Info, &info)
-		info.Node, info.Ready, info.Status = m.ID.Node, m.Ready, printable(info.Status)
+		info.Node = m.ID.Node
+		info.Ready = m.Ready
+		info.Status = printable(info.Status)
 		p.Copies = append(p.Copies, info)
 	}
 	slices.SortStableFunc(p.Copies, func(a, b control.Copy) int { return cmp.Compare(a.Node, b.Node) })

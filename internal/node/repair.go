@@ -65,7 +65,8 @@ func (r *rootRepairs) repair(data string, f *rootFailure, log *slog.Logger) erro
 		return err
 	}
 	log.Error("the replica is damaged; rebuilding it from the other nodes", "err", f.Cause)
-	r.setAside, r.Tolerated = true, nil
+	r.setAside = true
+	r.Tolerated = nil
 	if failed := files.Discard(); failed != nil {
 		return hint.Add(errs.New(errs.Corrupt, "%v; %v", f.Cause, failed), "%s", hint.Of(failed))
 	}

@@ -102,7 +102,8 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		began := time.Now()
 		err := runIncarnation(ctx, c, o, repairs.Tolerated)
 		if time.Since(began) > stableAfter {
-			repairs, restarts = rootRepairs{}, 0
+			repairs = rootRepairs{}
+			restarts = 0
 		}
 		var failure *rootFailure
 		if !errors.As(err, &failure) || !o.UpgradeState.hasMount() { // a held mount outlasts several repairs
@@ -112,7 +113,8 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 		var upgrade *upgradeError
 		switch {
 		case errors.As(err, &upgrade):
-			o.UpgradeState, restarts = upgrade.state, 0
+			o.UpgradeState = upgrade.state
+			restarts = 0
 			o.Ready = onceReady(ready)
 			err := o.exec(ctx, c)
 			o.logger(c).Error("live upgrade failed; continuing with the old binary", "err", err)

@@ -150,7 +150,8 @@ func (c *controlAPI) scrub(ctx context.Context, req control.ScrubRequest) (*cont
 	if c.withReplica(req.Group, func(r localReplica) { err = c.scrubBatch(ctx, r, req, out) }) {
 		return out, err
 	}
-	if out.Done = !slices.Contains(out.Groups, req.Group); !out.Done { // otherwise it has moved away meanwhile
+	out.Done = !slices.Contains(out.Groups, req.Group)
+	if !out.Done { // otherwise it has moved away meanwhile
 		why := c.whyStopped(req.Group)
 		out.Rebuild = &control.Rebuild{
 			Reason: why.Error(), Hint: cmp.Or(hint.Of(why), keepHint(&c.disks.GroupDir(req.Group).Dir)),
@@ -188,20 +189,27 @@ func (c *controlAPI) scrubBatch(
 func (r localReplica) scrub(ctx context.Context, req control.ScrubRequest, out *control.Scrub) (err error) {
 	if !req.Again && req.Part == scrubLog && req.From == 0 {
 		if out.Rewritten, err = r.checkFiles(true); err != nil {
-			out.Damaged, err = []string{err.Error()}, nil // the rest must be verified all the same
+			// the rest must be verified all the same
+			out.Damaged = []string{err.Error()}
+			err = nil
 		}
 		r.engine.Rebuilder().Retry()
 	}
-	if out.Rebuild = r.rebuild(ctx); out.Rebuild != nil {
+	out.Rebuild = r.rebuild(ctx)
+	if out.Rebuild != nil {
 		return nil
 	}
 	switch req.Part {
 	case scrubLog:
 		var s repair.ScrubResult
 		s, err = r.engine.Scrub(versionlog.LSN(req.From), scrubStepBytes)
-		out.Records, out.Bytes, out.Repaired = out.Records+s.Records, out.Bytes+s.Bytes, out.Repaired+s.Repaired
+		out.Records += s.Records
+		out.Bytes += s.Bytes
+		out.Repaired += s.Repaired
 		out.Damaged = append(out.Damaged, s.Damaged...)
-		out.Next, out.End, out.Done = uint64(s.Next), uint64(s.End), s.Done
+		out.Next = uint64(s.Next)
+		out.End = uint64(s.End)
+		out.Done = s.Done
 	case scrubIndex:
 		if out.Next, out.Done, err = r.storage.KV.Verify(req.From, scrubStepBytes); errors.Is(err, errs.Corrupt) {
 			r.replaceIndex(err)
@@ -215,8 +223,11 @@ func (r localReplica) scrub(ctx context.Context, req control.ScrubRequest, out *
 		}
 		r.checkCheckpoint()
 	}
-	if out.Part = req.Part; out.Done && req.Part+1 < scrubParts {
-		out.Part, out.Next, out.Done = req.Part+1, 0, false
+	out.Part = req.Part
+	if out.Done && req.Part+1 < scrubParts {
+		out.Part = req.Part + 1
+		out.Next = 0
+		out.Done = false
 	}
 	out.Rebuild = r.rebuild(ctx)
 	return err
@@ -240,7 +251,8 @@ func (r localReplica) rebuild(ctx context.Context) *control.Rebuild {
 	case r.engine.Err() != nil:
 		out.Reason = r.engine.Err().Error()
 	case stuck != nil:
-		out.Reason, out.Stuck = fmt.Sprintf("%v; it cannot be rebuilt: %v", damage, stuck), true
+		out.Reason = fmt.Sprintf("%v; it cannot be rebuilt: %v", damage, stuck)
+		out.Stuck = true
 		if errors.Is(stuck, errs.NoSpace) {
 			out.Hint = hint.Of(datadir.WithDiscardHint(stuck, r.dir.Path))
 		}

@@ -69,7 +69,8 @@ func (s *scrubSchedule) path() string { return filepath.Join(s.replica.dir.Path,
 // are valid positions in any log.
 func (s *scrubSchedule) load() {
 	text, err := os.ReadFile(s.path())
-	st, log := &s.state, s.replica.storage.Log
+	st := &s.state
+	log := s.replica.storage.Log
 	if err != nil || json.Unmarshal(text, st) != nil || st.Part < 0 || st.Part >= scrubParts {
 		*st = scrubState{}
 	}
@@ -141,11 +142,13 @@ func (s *scrubSchedule) run(ctx context.Context) {
 			s.recheck(ctx)
 			rechecked = time.Now()
 		}
-		if period = scrubPollPeriod; s.every == 0 {
+		period = scrubPollPeriod
+		if s.every == 0 {
 			continue
 		}
 		wait := s.due(s.current()).Sub(s.now())
-		if period = min(max(wait, time.Second), period); wait > 0 {
+		period = min(max(wait, time.Second), period)
+		if wait > 0 {
 			continue
 		}
 		if err := s.advance(ctx); err != nil && ctx.Err() == nil {
@@ -164,7 +167,8 @@ func (s *scrubSchedule) advance(ctx context.Context) error {
 	})
 	defer s.update(true, func(*scrubState) {})
 	for began, saved := time.Now(), time.Now(); ctx.Err() == nil && time.Since(began) < recheckPeriod; {
-		at, out := s.current(), new(control.Scrub)
+		at := s.current()
+		out := new(control.Scrub)
 		if at.Began.IsZero() { // a command has overtaken it
 			return nil
 		}
@@ -194,7 +198,9 @@ func (s *scrubSchedule) advance(ctx context.Context) error {
 		}
 		s.update(save, func(st *scrubState) {
 			if !st.Began.IsZero() {
-				st.Part, st.From, st.Suspects = out.Part, out.Next, s.suspects()
+				st.Part = out.Part
+				st.From = out.Next
+				st.Suspects = s.suspects()
 			}
 		})
 	}
@@ -210,7 +216,8 @@ func (s *scrubSchedule) recheck(ctx context.Context) {
 		for done := false; !done && from < end; {
 			err := s.throttle.do(ctx, idlePauseFactor, func() error {
 				r, err := s.replica.engine.Scrub(from, scrubStepBytes)
-				from, done = r.Next, r.Done
+				from = r.Next
+				done = r.Done
 				return err
 			})
 			if err != nil || ctx.Err() != nil {
@@ -239,7 +246,8 @@ func (c *controlAPI) scrubStatus() *control.ScrubStatus {
 		if due := s.due(st); s.every > 0 && (first || due.Before(sum.Due)) {
 			sum.Due = due
 		}
-		if first = false; s.every > 0 && !st.Began.IsZero() {
+		first = false
+		if s.every > 0 && !st.Began.IsZero() {
 			sum.Running = true
 			if st.Part == scrubLog {
 				sum.Remaining += max(0, int64(s.replica.storage.Log.End())-int64(st.From))

@@ -51,13 +51,16 @@ func (t *scrubThrottle) do(ctx context.Context, idleFactor time.Duration, step f
 	case <-ctx.Done():
 		return tasks.Interrupted(ctx)
 	}
-	began, before := time.Now(), t.activity()
+	began := time.Now()
+	before := t.activity()
 	err := step()
 	took := time.Since(began)
 	pause := idleFactor * took
 	// A step may fit between two operations of a writer, so the next pause counts that step too.
-	if t.owed = min(t.owed, maxOwed) + took; t.activity() != before {
-		pause, t.owed = busyPauseFactor*t.owed, 0
+	t.owed = min(t.owed, maxOwed) + took
+	if t.activity() != before {
+		pause = busyPauseFactor * t.owed
+		t.owed = 0
 	}
 	if pause > 0 {
 		tasks.Sleep(ctx, min(pause, maxPause))

@@ -284,7 +284,8 @@ func (n *instance) awaitReplicas(ctx context.Context) error {
 	defer cancel()
 	releaseFiles := sync.OnceFunc(func() { unmounted.Go(func() { vfs.RunUnmounted(ctx, n.store, n.log) }) })
 	for began := time.Now(); ; {
-		groups, needed := n.host.Groups(), n.placement.NeededEverywhere()
+		groups := n.host.Groups()
+		needed := n.placement.NeededEverywhere()
 		serving := 0
 		for _, r := range n.host.Replicas() {
 			if r.Engine.Serving() {

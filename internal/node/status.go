@@ -64,7 +64,8 @@ func (c *controlAPI) observe(ctx context.Context) *control.Status {
 	}
 	if i := slices.IndexFunc(st.Nodes, func(n control.Node) bool { return n.Node == st.Node }); i >= 0 {
 		own := c.report()
-		st.Nodes[i].Host, st.Nodes[i].Faults = own.Host, own.Faults
+		st.Nodes[i].Host = own.Host
+		st.Nodes[i].Faults = own.Faults
 	}
 	if phase == control.Waiting {
 		st.Reason = c.waitReason(ctx)
@@ -77,14 +78,17 @@ func (c *controlAPI) observe(ctx context.Context) *control.Status {
 	st.Losses = c.store.LossStats()
 	c.addLogs(st)
 	st.Scrub = c.scrubStatus()
-	st.Backup, st.Restoring = c.shipper.Status(), c.intake.Restoring()
+	st.Backup = c.shipper.Status()
+	st.Restoring = c.intake.Restoring()
 	st.Retention = c.tasks.Retention(ctx)
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	engine, err := c.engine.Status(ctx)
 	if err != nil {
 		if st.Phase == control.Serving {
-			st.Phase, st.PhaseSince, st.Reason = control.Waiting, time.Time{}, "its replica of group 0 does not answer"
+			st.Phase = control.Waiting
+			st.PhaseSince = time.Time{}
+			st.Reason = "its replica of group 0 does not answer"
 		}
 		return st
 	}
@@ -122,12 +126,14 @@ func (c *controlAPI) awaitViewChange(ctx context.Context) {
 
 // addLogs sums up the logs of the running replicas.
 func (c *controlAPI) addLogs(st *control.Status) {
-	st.Log.Storage, st.Log.GC = c.storage.Medium, c.tasks.LastGC()
+	st.Log.Storage = c.storage.Medium
+	st.Log.GC = c.tasks.LastGC()
 	st.Log.Free = max(0, c.storage.Space.Disk().Available)
 	for _, g := range c.groups() {
 		c.withReplica(g, func(r localReplica) {
 			bytes, segments := r.storage.Log.Size()
-			st.Log.Bytes, st.Log.Segments = st.Log.Bytes+bytes, st.Log.Segments+segments
+			st.Log.Bytes += bytes
+			st.Log.Segments += segments
 			st.Log.Syncs += r.storage.Log.Syncs()
 			st.Log.End += uint64(r.storage.Log.End())
 			st.Log.Durable += uint64(r.storage.Log.Durable())
@@ -216,7 +222,8 @@ func (c *controlAPI) addFailures(st *control.Status) {
 		if damage == nil {
 			continue
 		}
-		if st.Damaged = append(st.Damaged, g); st.Phase != control.Serving {
+		st.Damaged = append(st.Damaged, g)
+		if st.Phase != control.Serving {
 			continue
 		}
 		st.Reason = fmt.Sprintf("this node's replica of group %d is damaged, and is being rebuilt: %v", g, damage)
@@ -234,7 +241,9 @@ func (c *controlAPI) addFailures(st *control.Status) {
 // addEngine fills in the view, the replication progress and the reason for any stall.
 func (c *controlAPI) addEngine(st *control.Status, engine *shards.Status) {
 	if !engine.Open && st.Phase == control.Serving {
-		st.Phase, st.Reason = control.Waiting, c.members.WaitReason() // mounted, but calls wait
+		// mounted, but calls wait
+		st.Phase = control.Waiting
+		st.Reason = c.members.WaitReason()
 		st.PhaseSince = st.Now.Add(-engine.ClosedFor)
 	}
 	if st.Phase == control.Waiting && len(engine.LostState) > 0 {

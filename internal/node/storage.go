@@ -36,7 +36,9 @@ type storage struct {
 func (s *storage) open(engine *shards.Config, c datadir.StorageConfig) error {
 	engine.RingBytes = rootRingBytes
 	engine.OtherDisks = func() map[ids.Disk]shards.Disk { return otherDisks(s.disks) }
-	c.MetadataCacheBytes, c.Index.CacheBytes, c.VerifyBytes = rootCacheBytes, rootCacheBytes, startVerifyBytes
+	c.MetadataCacheBytes = rootCacheBytes
+	c.Index.CacheBytes = rootCacheBytes
+	c.VerifyBytes = startVerifyBytes
 	c.Store = index.PebbleConfig{
 		BlockCacheBytes: 4 * rootCacheBytes, MemtableBytes: rootCacheBytes, BufferBytes: rootCacheBytes / 4,
 	}

@@ -44,7 +44,8 @@ func (n *instance) openTasks() {
 			run(ctx)
 		}
 	})
-	n.api.tasks, n.api.feed = tasks, feed
+	n.api.tasks = tasks
+	n.api.feed = feed
 }
 
 // watchTimeout ends a request to the change feed that waits for a group, so that dfs watch can say so.

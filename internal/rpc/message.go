@@ -162,7 +162,8 @@ type Error struct {
 const maxText = 16 << 10
 
 func newError(err error) *Error {
-	text, next := err.Error(), hint.Of(err)
+	text := err.Error()
+	next := hint.Of(err)
 	return &Error{Kind: errs.KindOf(err), Text: text[:min(len(text), maxText)], Hint: next[:min(len(next), maxText)]}
 }
 

@@ -23,8 +23,10 @@ type checkpoint struct {
 // beginCheckpoint takes a checkpoint at the Check that was just applied. It fails with a crash.
 func (t *term) beginCheckpoint() error {
 	t.stopCheckpoint()
-	m, dir := t.machine, t.path(storeDir)
-	p, header := &checkpoint{at: m.core.Position(), passed: make(chan struct{})}, m.core.Header().Encode()
+	m := t.machine
+	dir := t.path(storeDir)
+	p := &checkpoint{at: m.core.Position(), passed: make(chan struct{})}
+	header := m.core.Header().Encode()
 	written, err := m.server.Checkpoint(dir)
 	t.checkpoint, p.job = p, startJob(t.ctx, func(ctx context.Context) error {
 		defer os.RemoveAll(dir)
@@ -40,7 +42,8 @@ func (t *term) beginCheckpoint() error {
 		// exported, and the requests that have brought it there could no longer be skipped (SV4).
 		err := t.resave(ctx, dir, int64(p.at.Time))
 		p.size = treeSize(t.path(savedDir))
-		if os.RemoveAll(t.path(savedDir)); err != nil {
+		os.RemoveAll(t.path(savedDir))
+		if err != nil {
 			return err
 		}
 		return t.store(ctx, t.session, p.at, header, dir)
@@ -75,14 +78,16 @@ func (t *term) stopCheckpoint() {
 // endCheckpoint tells the other copies of the checkpoint, or the operator of its failure.
 func (t *term) endCheckpoint() error {
 	p := t.checkpoint
-	switch t.stopCheckpoint(); {
+	t.stopCheckpoint()
+	switch {
 	case p.job.err == nil:
 		t.log.Info("stored a snapshot", "data", p.size, "took", p.job.took)
 		return t.propose(order.Message{Kind: order.Stored, At: p.at, Size: p.size})
 	case t.ctx.Err() == nil && t.machine.core.Header().Saver == t.session.Self(): // and no other has overtaken it
 		t.log.Warn("cannot store a snapshot, so the log keeps growing; if that persists, restart the servers",
 			"error", p.job.err, "restart", t.command("--restart"))
-		t.unsaved, t.restated = true, true
+		t.unsaved = true
+		t.restated = true
 	}
 	return nil
 }

@@ -58,7 +58,9 @@ func (f *front) stage(id uint64, data []byte, closed bool) {
 	if !c.touched {
 		f.touched = append(f.touched, c)
 	}
-	c.staged, c.closing, c.touched = append(c.staged, data...), c.closing || closed, true
+	c.staged = append(c.staged, data...)
+	c.closing = c.closing || closed
+	c.touched = true
 }
 
 // hasStaged reports whether flush has anything to do.
@@ -73,7 +75,8 @@ func (f *front) flush() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, c := range f.touched {
-		if c.touched = false; !c.gone {
+		c.touched = false
+		if !c.gone {
 			f.write(c)
 		}
 		if c.closing && !c.gone {
@@ -99,14 +102,16 @@ func (f *front) write(c *conn) {
 		c.queue = append(c.queue, rest)
 		f.startWriter(c)
 	}
-	if c.staged = c.staged[:0]; len(rest) > 0 || cap(c.staged) > keepBuffer {
+	c.staged = c.staged[:0]
+	if len(rest) > 0 || cap(c.staged) > keepBuffer {
 		c.staged = nil
 	}
 }
 
 // took notes that bytes have left the front. Credit costs a batch, so it waits for half the limit.
 func (f *front) took(c *conn, n int) {
-	if c.taken += n; c.taken >= f.limit/2 {
+	c.taken += n
+	if c.taken >= f.limit/2 {
 		f.remind(c)
 	}
 }
@@ -114,7 +119,8 @@ func (f *front) took(c *conn, n int) {
 // remind has the next batch look at a connection, even if its socket has no input.
 func (f *front) remind(c *conn) {
 	if !c.pending {
-		c.pending, f.pending = true, append(f.pending, c)
+		f.pending = append(f.pending, c)
+		c.pending = true
 	}
 	if !c.closing {
 		f.ring() // otherwise the server has closed it, and does not wait for the news
@@ -124,19 +130,24 @@ func (f *front) remind(c *conn) {
 // appendNews appends the events of a connection that are not input.
 func (f *front) appendNews(batch []byte, c *conn) []byte {
 	event := order.Event{Conn: c.id}
-	switch c.pending = false; {
+	c.pending = false
+	switch {
 	case c.gone:
 		event.Action = order.Reset
 	case c.eof && !c.told && c.credit > 0:
 		// A server that sees the end of the input may close the connection at once, so it must not see
 		// it while it has more to write (SV5).
-		event.Action, c.told = order.Close, true
+		event.Action = order.Close
+		c.told = true
 		if c.taken >= f.limit/2 {
 			f.remind(c)
 		}
 	case c.taken > 0:
-		event.Action, event.Bytes = order.Credit, uint64(c.taken)
-		if c.credit, c.taken = c.credit+c.taken, 0; c.eof && !c.told {
+		event.Action = order.Credit
+		event.Bytes = uint64(c.taken)
+		c.credit += c.taken
+		c.taken = 0
+		if c.eof && !c.told {
 			f.remind(c)
 		}
 	default:
@@ -183,7 +194,8 @@ func (f *front) release(c *conn) {
 		f.stopReading(c)
 		unix.Close(c.fd)
 		delete(f.byID, c.id)
-		c.gone, c.staged = true, nil
+		c.gone = true
+		c.staged = nil
 		c.proxy.finish()
 		f.remind(c)
 	}
@@ -222,8 +234,10 @@ func (f *front) drain(c *conn, w *os.File) bool {
 	defer f.mu.Unlock()
 	for len(c.queue) > 0 {
 		chunk := c.queue[0][:min(len(c.queue[0]), writeChunk)]
-		if c.queue[0] = c.queue[0][len(chunk):]; len(c.queue[0]) == 0 {
-			c.queue[0], c.queue = nil, c.queue[1:]
+		c.queue[0] = c.queue[0][len(chunk):]
+		if len(c.queue[0]) == 0 {
+			c.queue[0] = nil
+			c.queue = c.queue[1:]
 		}
 		if c.gone {
 			w.SetWriteDeadline(time.Now().Add(f.timeout))

@@ -53,12 +53,14 @@ func (t *term) save() (int64, error) {
 	defer cancel()
 	group.Go(func() { t.heartbeat(ctx, cancel) })
 
-	m, state := t.machine, t.path(storeDir)
+	m := t.machine
+	state := t.path(storeDir)
 	defer os.RemoveAll(state)
 	m.stopDigest()
 	at := m.core.PausedAt()
 	err := m.server.Save(int64(at.Time), state)
-	if m.stopServer(); err == nil {
+	m.stopServer()
+	if err == nil {
 		err = t.try(ctx, state) // SV4
 	}
 	if err == nil {
@@ -73,7 +75,8 @@ func (t *term) heartbeat(ctx context.Context, lost func()) {
 	for s := newSender(t.session, t.id); tasks.Sleep(ctx, order.Heartbeat); {
 		limited, cancel := context.WithTimeout(ctx, t.cfg.Timeout)
 		_, err := s.send(limited, order.Message{Kind: order.Tick})
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			lost()
 		}
 	}
@@ -82,7 +85,8 @@ func (t *term) heartbeat(ctx context.Context, lost func()) {
 // resume replaces the server by that of the new epoch.
 func (t *term) resume() error {
 	m := t.machine
-	if m.stopServer(); t.stage == leaving {
+	m.stopServer()
+	if t.stage == leaving {
 		return errStopped
 	}
 	if err := t.restore(); err != nil {

@@ -40,7 +40,10 @@ func Export(ctx context.Context, cfg Config, w io.Writer) error {
 	defer node.Close()
 	c := newCopier(ctx, cfg)
 	var stored spec
-	err := node.Do(ctx, func(s session.Session) (err error) { _, stored, err = readService(ctx, s, c.id); return err })
+	err := node.Do(ctx, func(s session.Session) (err error) {
+		_, stored, err = readService(ctx, s, c.id)
+		return err
+	})
 	if err != nil {
 		return explainMissing(err, cfg.Data, cfg.Name)
 	}
@@ -57,7 +60,8 @@ func Export(ctx context.Context, cfg Config, w io.Writer) error {
 		return err
 	}
 
-	state, m := c.path(storeDir), manifest{Format: exportFormat, Release: c.program.Release()}
+	state := c.path(storeDir)
+	m := manifest{Format: exportFormat, Release: c.program.Release()}
 	c.goal = func(t *term) error {
 		core := t.machine.core
 		if core.Header().Epoch == 0 {
@@ -216,10 +220,12 @@ func (c *copier) create(ctx context.Context, s session.Session, state string) er
 	if err == nil {
 		err = c.store(ctx, s, joined.Position, new(order.Header).Encode(), state)
 	}
-	if member.Code = streams.Leave; err == nil {
+	member.Code = streams.Leave
+	if err == nil {
 		_, err = client.Submit(ctx, nil, s, &member, nil)
 	}
-	if want.Origin = imported; err == nil {
+	want.Origin = imported
+	if err == nil {
 		err = c.writeSpec(ctx, s, want, true)
 	}
 	return err

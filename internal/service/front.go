@@ -130,7 +130,10 @@ func (f *front) watch(fd int) error {
 func (f *front) close() {
 	f.file.Close()
 	written := make(chan struct{})
-	go func() { f.writers.Wait(); close(written) }()
+	go func() {
+		f.writers.Wait()
+		close(written)
+	}()
 	select {
 	case <-written:
 	case <-time.After(lingerTime):
@@ -167,7 +170,8 @@ func await[T any](f *front, c <-chan T, stop <-chan struct{}, timeout time.Durat
 			return v, false
 		case <-timer.C:
 		}
-		if refusing = refusing || late(); !refusing {
+		refusing = refusing || late()
+		if !refusing {
 			timer.Reset(timeout)
 			continue
 		}
@@ -188,20 +192,25 @@ func (f *front) refuse() {
 
 func (f *front) serve(l *link) {
 	rung := make(chan struct{})
-	context.AfterFunc(l.ctx, func() { f.ring(); close(rung) })
+	context.AfterFunc(l.ctx, func() {
+		f.ring()
+		close(rung)
+	})
 	defer func() { <-rung }()
 	var batch []byte
 	for n := 0; l.ctx.Err() == nil; {
 		// An empty batch tells whether the copy still works, for the sake of clients that only
 		// listen.
 		var err error
-		if n = f.gather(n); n == 0 {
+		n = f.gather(n)
+		if n == 0 {
 			n, err = unix.EpollWait(f.epoll, f.events, int(f.timeout.Milliseconds()/2+1))
 		}
 		if err != nil {
 			continue // a signal
 		}
-		if batch = f.collect(batch[:0], f.events[:n]); len(batch) == 0 && (n > 0 || !f.hasClients()) {
+		batch = f.collect(batch[:0], f.events[:n])
+		if len(batch) == 0 && (n > 0 || !f.hasClients()) {
 			continue
 		}
 		l.submit(batch)
@@ -222,7 +231,8 @@ func (f *front) gather(last int) int {
 	f.mu.Unlock()
 	for before, pauses := -1, 0; before < n && n < expected && pauses < maxGatherPauses; pauses++ {
 		sched.Pause(gatherPause)
-		before, n = n, sched.Poll(f.epoll, f.events)
+		before = n
+		n = sched.Poll(f.epoll, f.events)
 	}
 	return n
 }
@@ -294,7 +304,9 @@ func (f *front) accept(batch []byte) []byte {
 			unix.Close(c.fd)
 			continue
 		}
-		f.lastID, f.byID[c.id], f.byFD[int32(c.fd)] = c.id, c, c
+		f.lastID = c.id
+		f.byID[c.id] = c
+		f.byFD[int32(c.fd)] = c
 		batch = order.AppendEvent(batch, order.Event{Action: order.Open, Conn: c.id, Bytes: uint64(c.credit)})
 	}
 	return batch

@@ -45,7 +45,10 @@ func newMachine(c *copier, state *streams.State, stored spec, from base) *machin
 // alive kills it. It fails with a crash.
 func (m *machine) startServer(alive context.Context, c *copier, state string) error {
 	cfg := c.serverConfig()
-	cfg.Seed, cfg.Time, cfg.State, cfg.Consume = m.core.Seed(), int64(m.core.Position().Time), state, true
+	cfg.Seed = m.core.Seed()
+	cfg.Time = int64(m.core.Position().Time)
+	cfg.State = state
+	cfg.Consume = true
 	cfg.Output = func(o interpose.Output) {
 		if id := m.core.Output(o.Conn, o.Data); id != 0 {
 			c.front.stage(id, o.Data, o.Closed)
@@ -55,8 +58,11 @@ func (m *machine) startServer(alive context.Context, c *copier, state string) er
 	if err != nil {
 		return crash{error: err}
 	}
-	m.server, m.unwatch = server, context.AfterFunc(alive, func() { server.Close() })
-	m.local.Timer, m.unverified, m.warned = server.NextTimer(), false, false
+	m.server = server
+	m.unwatch = context.AfterFunc(alive, func() { server.Close() })
+	m.local.Timer = server.NextTimer()
+	m.unverified = false
+	m.warned = false
 	return nil
 }
 
@@ -95,7 +101,8 @@ func (m *machine) run() error {
 		return crash{err, m.first, m.core.Position().Time, hlc.Timestamp(m.server.ComputingSince())}
 	}
 	took := time.Since(began)
-	m.local.Timer, m.local.CallCost = m.server.NextTimer(), float64(took)/float64(m.steps.Calls())
+	m.local.Timer = m.server.NextTimer()
+	m.local.CallCost = float64(took) / float64(m.steps.Calls())
 	m.local.Work += took
 	m.steps.Clear()
 	return nil
@@ -111,7 +118,9 @@ func (m *machine) beginDigest() error {
 	if err != nil {
 		return crash{error: err, first: now, last: now}
 	}
-	m.local.Timer, m.local.Digesting, m.report = m.server.NextTimer(), true, m.core.NewReport()
+	m.local.Timer = m.server.NextTimer()
+	m.local.Digesting = true
+	m.report = m.core.NewReport()
 	m.digest = startJob(context.Background(), func(ctx context.Context) (err error) {
 		m.report.Sum.State, err = pending(ctx)
 		return err
@@ -121,7 +130,8 @@ func (m *machine) beginDigest() error {
 
 func (m *machine) stopDigest() {
 	m.digest.stop()
-	m.digest, m.local.Digesting = nil, false
+	m.digest = nil
+	m.local.Digesting = false
 }
 
 // A job is work in the background. The methods accept nil, which is no job.
@@ -134,7 +144,8 @@ type job struct {
 
 func startJob(ctx context.Context, work func(context.Context) error) *job {
 	ctx, cancel := context.WithCancel(ctx)
-	j, began := &job{cancel: cancel, done: make(chan struct{})}, time.Now()
+	j := &job{cancel: cancel, done: make(chan struct{})}
+	began := time.Now()
 	go func() {
 		defer close(j.done)
 		j.err = work(ctx)

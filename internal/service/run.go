@@ -274,7 +274,8 @@ func (c *copier) countCrash(died crash) error {
 }
 
 func (c *copier) countDivergence() error {
-	c.diverged, c.divergences = true, append(c.divergences, time.Now())
+	c.diverged = true
+	c.divergences = append(c.divergences, time.Now())
 	if slices.IndexFunc(c.divergences, func(t time.Time) bool { return time.Since(t) < divergenceWindow }) >
 		len(c.divergences)-maxDivergences {
 		return nil

@@ -79,7 +79,8 @@ func (c *copier) store(ctx context.Context, s session.Session, at streams.Positi
 func (c *copier) load(
 	ctx context.Context, s session.Session, snapshot streams.Snapshot, use func(state string) error,
 ) error {
-	dir, r := c.path(loadDir), client.ReadSnapshot(ctx, s, c.id, snapshot)
+	dir := c.path(loadDir)
+	r := client.ReadSnapshot(ctx, s, c.id, snapshot)
 	defer os.RemoveAll(dir)
 	_, err := readHeader(r)
 	if err == nil {
@@ -131,7 +132,9 @@ func (c *copier) resave(ctx context.Context, state string, now int64) error {
 
 // noteSnapshot forgets the failures that a new snapshot has made up for.
 func (t *term) noteSnapshot() {
-	t.before, t.restated, t.unsaved = hlc.Latest, t.restated || t.unsaved, false
+	t.before = hlc.Latest
+	t.restated = t.restated || t.unsaved
+	t.unsaved = false
 }
 
 // trim discards what precedes a snapshot. If it fails, another copy or the next snapshot makes up for

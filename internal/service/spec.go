@@ -95,7 +95,8 @@ func (c *copier) compare(stored spec) error {
 // establish creates the service, or changes it as Config.Replace and Config.Skip ask.
 func (c *copier) establish(ctx context.Context, s session.Session) error {
 	state, stored, err := readService(ctx, s, c.id)
-	want, exists := c.ownSpec(), err == nil
+	want := c.ownSpec()
+	exists := err == nil
 	if !exists && !errors.Is(err, errs.NotFound) {
 		return c.withLossHint(err)
 	}
@@ -243,8 +244,13 @@ var errCheckpoint = errors.New("the last snapshot is a checkpoint")
 // continue. The checkpoint contains that server, so it need not be installed any more. It replays
 // the log and saves its data, and the new command must be able to load these.
 func (c *copier) convert(ctx, alive context.Context, node *client.Client) error {
-	c.converting, c.goal = true, (*term).leave
-	defer func() { c.converting, c.goal, c.before = false, nil, hlc.Latest }()
+	c.converting = true
+	c.goal = (*term).leave
+	defer func() {
+		c.converting = false
+		c.goal = nil
+		c.before = hlc.Latest
+	}()
 	return c.runTerms(ctx, alive, node)
 }
 
@@ -313,7 +319,8 @@ func lockDir(data, name, task string) (*os.File, error) {
 			"run as the node's user, and check that this user owns %s", filepath.Join(data, "services"))
 	}
 	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		if dir.Close(); task != "" {
+		dir.Close()
+		if task != "" {
 			return nil, errs.New(errs.Busy, "another %s of service %s is running on the node in %s", task, name, data)
 		}
 		err := errs.New(errs.Busy, "a copy of service %s is already running on the node in %s", name, data)

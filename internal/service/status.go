@@ -69,7 +69,9 @@ func (t *term) noteConflict() {
 	if conflict == t.conflict {
 		return
 	}
-	if t.conflict, t.restated = conflict, true; conflict.Time != 0 {
+	t.conflict = conflict
+	t.restated = true
+	if conflict.Time != 0 {
 		t.log.Error("all copies differed, and the data of one was kept; clients of the others may have seen other data",
 			"at", formatTime(time.Unix(0, int64(conflict.Time))), "node", conflict.Kept)
 	}

@@ -91,7 +91,8 @@ func (c *copier) runTerm(alive context.Context, s session.Session) error {
 }
 
 func (t *term) submit(op streams.Op) (streams.Result, error) {
-	op.Stream, op.Member = t.id, t.session.Self()
+	op.Stream = t.id
+	op.Member = t.session.Self()
 	return client.Submit(t.ctx, nil, t.session, &op, nil)
 }
 
@@ -101,7 +102,9 @@ func (t *term) join() error {
 	if err != nil {
 		return err
 	}
-	t.joined, t.target, t.targetSet = result.Version, result.Version, time.Now()
+	t.joined = result.Version
+	t.target = result.Version
+	t.targetSet = time.Now()
 	state, stored, err := t.readSpec(t.ctx, t.session) // which cannot change while there is a member
 	if err != nil {
 		return err
@@ -144,7 +147,8 @@ func (t *term) read(after streams.Position, out chan<- []streams.Entry) {
 }
 
 func (t *term) follow() error {
-	m, reads := t.machine, make(chan []streams.Entry)
+	m := t.machine
+	reads := make(chan []streams.Entry)
 	after := m.core.Position()
 	t.group.Go(func() { t.read(after, reads) })
 	timer := time.NewTimer(order.Never)
@@ -172,7 +176,8 @@ func (t *term) follow() error {
 		case <-t.ctx.Done():
 			err = context.Cause(t.ctx)
 		case <-stopping:
-			if stopping = nil; t.stage != serving {
+			stopping = nil
+			if t.stage != serving {
 				return errStopped
 			}
 			t.stage = draining
@@ -188,7 +193,8 @@ func (t *term) follow() error {
 
 // act does what is due between entries, and returns how long to wait for the next one at most.
 func (t *term) act() (time.Duration, error) {
-	m, core := t.machine, t.machine.core
+	m := t.machine
+	core := t.machine.core
 	t.checkpoint.release(core)
 	if core.Position().Version < t.target {
 		return order.Never, nil
@@ -243,10 +249,12 @@ func (t *term) catchUp() (time.Duration, error) {
 	}
 	if time.Since(t.targetSet) > caughtUp {
 		head, err := t.session.Head(t.ctx, t.id, 0)
-		t.target, t.targetSet = head.Version, time.Now()
+		t.target = head.Version
+		t.targetSet = time.Now()
 		return 0, err
 	}
-	t.stage, t.restated = admitted, false
+	t.stage = admitted
+	t.restated = false
 	_, err := t.setReady(true, t.status(true))
 	return order.Never, err
 }
@@ -295,8 +303,11 @@ func (t *term) serve() {
 			}
 		})
 	}
-	t.stage, t.drain, t.answered = serving, drain, t.machine.core.OwnInputs()
-	t.crashes, t.diverged = 0, false
+	t.stage = serving
+	t.drain = drain
+	t.answered = t.machine.core.OwnInputs()
+	t.crashes = 0
+	t.diverged = false
 	select {
 	case t.front.links <- l:
 		t.link = l
@@ -455,19 +466,22 @@ func (t *term) awaitDigest(next *streams.Entry) error {
 }
 
 func (t *term) endDigest() error {
-	m, digest := t.machine, t.machine.digest
+	m := t.machine
+	digest := t.machine.digest
 	m.stopDigest()
 	m.local.DigestCost = digest.took
 	if digest.err != nil && !m.busy {
 		t.log.Warn("cannot compare the server's state with that of the other copies", "error", digest.err)
 	}
 	t.restated = t.restated || m.busy != (digest.err != nil)
-	if m.busy = digest.err != nil; errors.Is(digest.err, interpose.ErrBusy) {
+	m.busy = digest.err != nil
+	if errors.Is(digest.err, interpose.ErrBusy) {
 		m.report.Sum.State = [32]byte{} // at all copies
 	} else if digest.err != nil {
 		if t.checkpoint != nil && !tasks.Closed(t.checkpoint.passed) { // it never would
 			t.stopCheckpoint()
-			t.unsaved, t.restated = true, true
+			t.unsaved = true
+			t.restated = true
 		}
 		return nil
 	}

@@ -73,7 +73,8 @@ func (t *terminator) load() (*tls.Config, error) {
 	config := &tls.Config{Certificates: []tls.Certificate{certificate}}
 	if t.files.ClientCA != "" {
 		text, err := os.ReadFile(t.files.ClientCA)
-		config.ClientAuth, config.ClientCAs = tls.RequireAndVerifyClientCert, x509.NewCertPool()
+		config.ClientAuth = tls.RequireAndVerifyClientCert
+		config.ClientCAs = x509.NewCertPool()
 		if !config.ClientCAs.AppendCertsFromPEM(text) {
 			return t.config, cmp.Or(err, fmt.Errorf("%s has no certificate", t.files.ClientCA))
 		}
@@ -149,7 +150,8 @@ func (p *proxy) run() {
 	}
 	for buffer := make([]byte, keepBuffer); err == nil; {
 		var n int
-		if n, _ = p.front.Read(buffer); n == 0 {
+		n, _ = p.front.Read(buffer)
+		if n == 0 {
 			break
 		}
 		if p.finished.Load() {

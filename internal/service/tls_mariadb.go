@@ -76,7 +76,8 @@ func renumber(to io.Writer, from io.Reader, delta int) {
 		if err != nil {
 			return
 		}
-		if p[3] += byte(delta); first && delta < 0 && len(p) >= packetHeader+2 {
+		p[3] += byte(delta)
+		if first && delta < 0 && len(p) >= packetHeader+2 {
 			p[packetHeader+1] &^= sslBit
 		}
 		last := delta > 0 && len(p) > packetHeader && (p[packetHeader] == okPacket || p[packetHeader] == errPacket)

@@ -79,7 +79,8 @@ func (c *change) create() errs.Kind {
 		return errs.Stale
 	case !c.exists:
 		first := Position{Time: c.at}
-		c.exists, c.head = true, head{volatile: c.op.Volatile, created: c.at, last: first, start: first}
+		c.exists = true
+		c.head = head{volatile: c.op.Volatile, created: c.at, last: first, start: first}
 		c.result.Position = first
 	case c.head.deleted:
 		return errs.Busy
@@ -99,7 +100,8 @@ func (c *change) create() errs.Kind {
 }
 
 func (c *change) append() errs.Kind {
-	o, key := c.op, c.id.key(tableSender, c.op.Sender)
+	o := c.op
+	key := c.id.key(tableSender, c.op.Sender)
 	value, _ := c.w.Get(key)
 	s := decodeSender(value)
 	switch {
@@ -130,18 +132,21 @@ func (c *change) confirm() errs.Kind {
 
 // add appends an entry that takes the given number of versions (ST1).
 func (c *change) add(e Entry, versions uint64) {
-	e.Prev, e.Position = c.head.last, Position{Version: c.head.last.Version + versions, Time: c.at}
+	e.Prev = c.head.last
+	e.Position = Position{Version: c.head.last.Version + versions, Time: c.at}
 	if !c.head.volatile {
 		c.w.Add(c.id.key(tableEntry, uint64(c.at)), AppendEntry(appendRef(nil, c.data), &e))
 	}
 	c.head.last = e.Position
 	c.head.appended += uint64(e.Size() + c.data.Len)
-	c.result.Position, c.result.Prev = e.Position, e.Prev
+	c.result.Position = e.Position
+	c.result.Prev = e.Prev
 }
 
 // changeMembers executes Join, Update and Leave.
 func (c *change) changeMembers() errs.Kind {
-	o, members := c.op, getMembers(c.w, c.id)
+	o := c.op
+	members := getMembers(c.w, c.id)
 	i := members.Index(o.Member)
 	switch {
 	case o.Code == Leave && i < 0:
@@ -154,7 +159,8 @@ func (c *change) changeMembers() errs.Kind {
 	case o.Code == Update && (i < 0 || o.Epoch != c.head.epoch): // ST5
 		return errs.Stale
 	case o.Code == Update:
-		members[i].Ready, members[i].Info = o.Ready, o.Info
+		members[i].Ready = o.Ready
+		members[i].Info = o.Info
 	case i >= 0:
 		members = slices.Delete(members, i, i+1)
 	}
@@ -167,13 +173,15 @@ func (c *change) changeMembers() errs.Kind {
 	}
 	c.w.PutUnversioned(c.id.key(tableMembers), appendMembers(nil, members))
 	c.head.ready = len(members.Ready()) > 0
-	c.result.Members, c.result.Epoch = members, c.head.epoch
+	c.result.Members = members
+	c.result.Epoch = c.head.epoch
 	c.add(Entry{Members: members, Epoch: c.head.epoch}, 1)
 	return errs.OK
 }
 
 func (c *change) chunk() errs.Kind {
-	o, h := c.op, &c.head
+	o := c.op
+	h := &c.head
 	if h.volatile {
 		return errs.Invalid
 	}
@@ -185,7 +193,8 @@ func (c *change) chunk() errs.Kind {
 		for i := range min(h.upload.Chunks, maxRows) { // trim deletes the rest
 			c.w.Delete(c.id.chunkKey(h.upload.Time, uint32(i)))
 		}
-		h.uploader, h.upload = o.Member, Snapshot{Position: o.At}
+		h.uploader = o.Member
+		h.upload = Snapshot{Position: o.At}
 	} else if o.Member != h.uploader || o.At != h.upload.Position || int(o.Index) != h.upload.Chunks { // ST3
 		return errs.Stale
 	}
@@ -195,14 +204,16 @@ func (c *change) chunk() errs.Kind {
 	if o.Last {
 		h.upload.Appended = h.appended
 		c.w.PutUnversioned(c.id.key(tableSnapshot, uint64(o.At.Time)), appendSnapshot(nil, h.upload))
-		h.uploader, h.upload = MemberID{}, Snapshot{}
+		h.uploader = MemberID{}
+		h.upload = Snapshot{}
 	}
 	return errs.OK
 }
 
 // trim advances the start (ST4), and deletes some of what precedes it and of the expired senders.
 func (c *change) trim() {
-	h, snapshots := &c.head, getSnapshots(c.w, c.id, c.head.start.Time)
+	h := &c.head
+	snapshots := getSnapshots(c.w, c.id, c.head.start.Time)
 	var stored uint64 // bytes of the snapshots from the one under consideration on
 	for _, s := range snapshots {
 		stored += uint64(s.Size)
@@ -225,10 +236,12 @@ func (c *change) trim() {
 // expireSenders examines the next senders in turn, and deletes those that have expired.
 func (c *change) expireSenders() {
 	var expired [][]byte
-	from, examined := c.head.nextSender, 0
+	from := c.head.nextSender
+	examined := 0
 	c.head.nextSender = 0
 	c.w.Scan(c.id.key(tableSender, from), c.id.key(tableSender+1), func(key, value []byte) bool {
-		if examined++; examined > c.deletions {
+		examined++
+		if examined > c.deletions {
 			c.head.nextSender = binary.BigEndian.Uint64(key[len(key)-8:])
 			c.result.More = c.result.More || len(expired) > 0
 			return false

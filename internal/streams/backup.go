@@ -81,7 +81,9 @@ func Restore(w index.Writer, t, now hlc.Timestamp) error {
 
 // restore is Restore for one stream.
 func (c *change) restore(t hlc.Timestamp) {
-	w, id, h := c.w, c.id, &c.head
+	w := c.w
+	id := c.id
+	h := &c.head
 	timeOf := func(key []byte) hlc.Timestamp { return hlc.Timestamp(binary.BigEndian.Uint64(key[len(id.key(0)):])) }
 	deleteTable := func(table byte, garbage func(key []byte) bool) {
 		deleteWhere(w, id.key(table), id.key(table+1), garbage)
@@ -93,7 +95,10 @@ func (c *change) restore(t hlc.Timestamp) {
 		number := int(binary.BigEndian.Uint32(key[len(key)-4:]))
 		return !slices.ContainsFunc(snapshots, func(s Snapshot) bool { return s.Time == timeOf(key) && number < s.Chunks })
 	})
-	h.ready, h.nextSender, h.uploader, h.upload = false, 0, MemberID{}, Snapshot{}
+	h.ready = false
+	h.nextSender = 0
+	h.uploader = MemberID{}
+	h.upload = Snapshot{}
 	if h.volatile {
 		return
 	}

@@ -16,7 +16,8 @@ func Usage(r index.Reader) (bytes int64) {
 		}
 		bytes += int64(s.Appended)
 		for _, snapshot := range s.Snapshots {
-			if bytes += snapshot.Size; snapshot.Position == s.Start {
+			bytes += snapshot.Size
+			if snapshot.Position == s.Start {
 				bytes -= int64(snapshot.Appended)
 			}
 		}

@@ -96,9 +96,11 @@ func DecodeResult(reply []byte) (Result, error) {
 func Delivered(o *Op, r *Result, data []byte) (Entry, bool) {
 	e := Entry{Position: r.Position, Prev: r.Prev}
 	if o.Code == Append {
-		e.Sender, e.Data = o.Sender, data
+		e.Sender = o.Sender
+		e.Data = data
 	} else {
-		e.Members, e.Epoch = r.Members, r.Epoch
+		e.Members = r.Members
+		e.Epoch = r.Epoch
 	}
 	return e, r.Prev != Position{}
 }

@@ -245,7 +245,8 @@ func AppendID(b []byte, id ID) []byte {
 
 // ReadID reads what AppendID wrote, and requires a valid name.
 func ReadID(d *codec.Decoder) ID {
-	name, shard := d.String(MaxName), d.Uvarint()
+	name := d.String(MaxName)
+	shard := d.Uvarint()
 	d.Require(shard <= 0xffff && CheckName(name) == nil)
 	return ID{Name: name, Shard: uint16(shard)}
 }

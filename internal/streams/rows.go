@@ -110,8 +110,10 @@ func References(x *index.Index, sub ids.Subgroup, fn func(DataRef) error) (err e
 		}
 		return err == nil
 	}
-	from, to := []byte{keyPrefix}, []byte{keyPrefix + 1}
-	if x.At(sub, hlc.Latest).Scan(from, to, visit); err == nil {
+	from := []byte{keyPrefix}
+	to := []byte{keyPrefix + 1}
+	x.At(sub, hlc.Latest).Scan(from, to, visit)
+	if err == nil {
 		x.Superseded(sub, from, to, func(v index.Version) bool { return visit(v.Key, v.Value) })
 	}
 	return err
@@ -125,7 +127,8 @@ func List(r index.Reader) (all []ID) {
 		r.Scan(first, []byte{keyPrefix + 1}, func(key, _ []byte) bool {
 			if tableOf(key) != 0 {
 				id := IDOf(key)
-				all, from = append(all, id), id.key(0xff)
+				all = append(all, id)
+				from = id.key(0xff)
 			}
 			return from == nil
 		})

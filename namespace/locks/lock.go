@@ -175,7 +175,8 @@ func (d *decoder) lock() (l Lock, detect bool) {
 	flags := d.Byte()
 	l = Lock{Exclusive: flags&lockExclusive != 0, Flock: flags&lockFlock != 0, Owner: d.owner(), Start: d.Uvarint()}
 	length := d.Uvarint()
-	l.End, l.PID = l.Start+length, d.Uint32()
+	l.End = l.Start + length
+	l.PID = d.Uint32()
 	d.Require(flags&^lockFlags == 0 && l.Start <= MaxEnd && length <= MaxEnd-l.Start)
 	d.Require(!l.Flock || l.Start == 0 && l.End == MaxEnd)
 	return l, flags&lockDetect != 0

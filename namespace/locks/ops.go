@@ -98,9 +98,11 @@ func RevokesLocks(op []byte, by ids.NodeID) (from ids.NodeID, incarnation uint32
 	}
 	switch o := decoded.(type) {
 	case Unlock:
-		from, incarnation = o.Owner.Node, o.Owner.Incarnation
+		from = o.Owner.Node
+		incarnation = o.Owner.Incarnation
 	case ReleaseNode:
-		from, incarnation = o.Node, o.Incarnation
+		from = o.Node
+		incarnation = o.Incarnation
 	}
 	return from, incarnation, from != by && from != 0
 }

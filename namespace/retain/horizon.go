@@ -76,7 +76,8 @@ func (o Trim) valid(tx Tx) bool {
 
 func (o Trim) apply(tx Tx) (errs.Kind, []byte) {
 	s := GetProducer(tx.Before(), o.Producer)
-	s.Thinned, s.ThinnedAt = s.Thinned+o.Bytes, tx.Now()
+	s.Thinned += o.Bytes
+	s.ThinnedAt = tx.Now()
 	tx.Put(o.Producer.key(), s.encode())
 	return o.advance(tx), nil
 }
@@ -98,7 +99,8 @@ func (o Trim) advance(tx Tx) errs.Kind {
 		}
 	}
 	b := GetBudget(tx.Before())
-	b.Trims, b.Cutoff = b.Trims+1, max(b.Cutoff, o.Cutoff)
+	b.Trims++
+	b.Cutoff = max(b.Cutoff, o.Cutoff)
 	tx.Put(budgetKey, b.encode())
 	return errs.OK
 }
@@ -175,7 +177,8 @@ func HorizonOf(r index.Reader, ino ids.Ino) Horizon { return spanOf(r, ino).Hori
 // HorizonRows calls fn for the records of scopes, purged files and horizons with keys above after,
 // until fn returns false. The number of Purges precedes the purged files.
 func HorizonRows(r index.Reader, after []byte, fn func(key, value []byte) bool) {
-	from, to := []byte{table.Scope}, []byte{table.Horizon + 1}
+	from := []byte{table.Scope}
+	to := []byte{table.Horizon + 1}
 	if len(after) > 0 {
 		from = append(slices.Clip(after), 0)
 	}

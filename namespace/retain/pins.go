@@ -51,7 +51,8 @@ func (o SetPins) Encode() []byte {
 		b = binary.AppendUvarint(codec.AppendBool(binary.AppendUvarint(b, uint64(p.At)), p.All), uint64(len(p.Inos)))
 		last := ids.Ino(0)
 		for _, ino := range p.Inos {
-			b, last = binary.AppendUvarint(b, uint64(ino-last)), ino
+			b = binary.AppendUvarint(b, uint64(ino-last))
+			last = ino
 		}
 	}
 	return codec.AppendBool(b, o.Only)
@@ -59,9 +60,11 @@ func (o SetPins) Encode() []byte {
 
 func decodeSetPins(encoded []byte) (Op, error) {
 	d := decoder{codec.NewDecoder(encoded[1:])}
-	o, left := SetPins{Node: d.node()}, MaxPinned
+	o := SetPins{Node: d.node()}
+	left := MaxPinned
 	o.Pins = codec.List(d.Count(MaxPins), func() retention.Pin {
-		p, last := retention.Pin{At: hlc.Timestamp(d.Uvarint()), All: d.Bool()}, ids.Ino(0)
+		p := retention.Pin{At: hlc.Timestamp(d.Uvarint()), All: d.Bool()}
+		last := ids.Ino(0)
 		p.Inos = codec.List(d.Count(left), func() ids.Ino {
 			next := last + ids.Ino(d.Uvarint())
 			d.Require(next > last)

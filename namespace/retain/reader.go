@@ -56,7 +56,8 @@ func (p *historicalReader) Get(key []byte) ([]byte, bool) {
 		value, ok = p.x.At(ids.Namespace, at).Get(key)
 		if ok && key[0] == table.Dirent {
 			if since, _ := p.x.Since(ids.Namespace, key, at); since > p.at {
-				value, ok = nil, false
+				value = nil
+				ok = false
 			}
 		}
 	}

@@ -95,7 +95,8 @@ func (r Revert) Discards(lost map[ids.Ino]bool) (ops []Op) {
 	}
 	files := r.Purged()
 	for i, f := range files {
-		if files[i].Before = min(f.Before, r.At); lost[f.Ino] {
+		files[i].Before = min(f.Before, r.At)
+		if lost[f.Ino] {
 			files[i].Before = hlc.Latest
 		}
 	}
@@ -111,7 +112,8 @@ func (r Revert) horizons() (advanced []InodeHorizon) {
 	r.Later.Scan([]byte{table.Horizon}, table.InoKey(table.Horizon, last+1, 0), func(k, v []byte) bool {
 		s := mustSpan(k, v)
 		for ino := s.first; ino <= min(s.last, last); ino++ {
-			h, old := s.Horizon, spanOf(r.Then, ino)
+			h := s.Horizon
+			old := spanOf(r.Then, ino)
 			if h != Erased || !r.Tree.Deleted(ino) {
 				h = Horizon{Before: min(h.Before, r.At), Stable: min(h.Stable, r.At)}
 			}

@@ -154,7 +154,8 @@ func (s InodeSet) Ops(at hlc.Timestamp, path []ScopeStep) []SetScope {
 
 // Add adds an inode, and reports whether s did not have it.
 func (s InodeSet) Add(ino ids.Ino) (isNew bool) {
-	number, bit := uint64(ino/blockInodes), ino%blockInodes
+	number := uint64(ino / blockInodes)
+	bit := ino % blockInodes
 	if s[number] == nil {
 		s[number] = make([]byte, bitmapBytes)
 	}

@@ -70,13 +70,15 @@ func (s *CrashableDir) Crash(rng *rand.Rand) *CrashableDir {
 	names := maps.Clone(s.durable)
 	maps.Copy(names, s.current)
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		f, old := s.current[name], s.durable[name]
+		f := s.current[name]
+		old := s.durable[name]
 		if f != old && rng != nil && rng.IntN(2) == 0 {
 			f = old // the unsynced directory change is lost
 		}
 		if f != nil {
 			f = f.crash(rng)
-			c.current[name], c.durable[name] = f, f
+			c.current[name] = f
+			c.durable[name] = f
 		}
 	}
 	return c
@@ -108,7 +110,8 @@ func (f *memFile) crash(rng *rand.Rand) *memFile {
 		clear(p[tail:])
 		c.current[len(c.current)-1] = &p
 	}
-	c.durable, c.durableSize = slices.Clone(c.current), c.size
+	c.durable = slices.Clone(c.current)
+	c.durableSize = c.size
 	return c
 }
 
@@ -238,7 +241,8 @@ func (s *CrashableDir) Rename(from, to string) error {
 		return errs.New(errs.NotFound, "rename %s: not found", from)
 	}
 	delete(s.current, from)
-	s.current[to], f.name = f, to
+	s.current[to] = f
+	f.name = to
 	return nil
 }
 
@@ -283,7 +287,8 @@ func (o *handle) ReadAt(p []byte, off int64) (int, error) {
 	}
 	n := int(min(int64(len(p)), max(0, o.f.size-off)))
 	for at := 0; at < n; {
-		page, from := int(off+int64(at))/pageSize, int(off+int64(at))%pageSize
+		page := int(off+int64(at)) / pageSize
+		from := int(off+int64(at)) % pageSize
 		part := p[at:min(n, at+pageSize-from)]
 		if src := o.f.current[page]; src != nil {
 			copy(part, src[from:])
@@ -325,7 +330,8 @@ func (o *handle) WriteAt(off int64, parts ...[]byte) error {
 
 func (f *memFile) write(off int64, p []byte) {
 	for len(p) > 0 {
-		page, from := int(off/pageSize), int(off%pageSize)
+		page := int(off / pageSize)
+		from := int(off % pageSize)
 		n := min(len(p), pageSize-from)
 		switch {
 		case f.current[page] == nil:
@@ -336,7 +342,8 @@ func (f *memFile) write(off int64, p []byte) {
 		}
 		copy(f.current[page][from:], p[:n])
 		delete(f.lost, page)
-		p, off = p[n:], off+int64(n)
+		p = p[n:]
+		off += int64(n)
 	}
 }
 

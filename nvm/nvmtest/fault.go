@@ -126,8 +126,10 @@ func (s *CrashableDir) FlipBits(name string, off int64, bits byte) byte {
 	if f == nil || off >= f.size || f.current[off/pageSize] == nil {
 		return 0
 	}
-	page, at := off/pageSize, off%pageSize
-	old, durable := f.current[page], f.durable[page]
+	page := off / pageSize
+	at := off % pageSize
+	old := f.current[page]
+	durable := f.durable[page]
 	flipped := *old
 	flipped[at] ^= bits
 	f.current[page] = &flipped

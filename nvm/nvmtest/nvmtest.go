@@ -230,7 +230,8 @@ func manyParts(t *testing.T, d nvm.Dir) {
 	var want []byte
 	for i := range 3000 {
 		p := bytes.Repeat([]byte{byte(i)}, i%7)
-		parts, want = append(parts, p), append(want, p...)
+		parts = append(parts, p)
+		want = append(want, p...)
 	}
 	f := create(t, d, "a", 1<<16)
 	must(t, f.WriteAt(5, parts...))

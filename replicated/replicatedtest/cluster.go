@@ -81,7 +81,8 @@ func (c *Cluster) add(ctx context.Context, dir string) (err error) {
 		return err
 	}
 	m.config.Listen = m.port.LocalAddr().String()
-	if c.members = append(c.members, m); len(c.members) > 1 {
+	c.members = append(c.members, m)
+	if len(c.members) > 1 {
 		if m.config.Token, err = c.Node(0).Token(ctx); err != nil {
 			return err
 		}

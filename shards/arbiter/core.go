@@ -125,7 +125,8 @@ func (s *stopwatch) observe(condition bool, now time.Duration) {
 	if !condition || !s.running {
 		s.since = now
 	}
-	s.running, s.elapsed = condition, now-s.since
+	s.running = condition
+	s.elapsed = now - s.since
 }
 
 // Step returns the next action.
@@ -138,7 +139,8 @@ func (c *Core) Step(in Input) Action {
 	_, offered := in.Record.Offers[c.Self]
 	c.offered.observe(changing && offered, in.Now)
 
-	r, wanted := in.Record, slices.Contains(in.Wanted, c.Self)
+	r := in.Record
+	wanted := slices.Contains(in.Wanted, c.Self)
 	switch {
 	case !in.Known || r.Epoch < in.Epoch && !in.Gone:
 		return c.withoutRecord(in)
@@ -203,7 +205,8 @@ func (c *Core) mustFound(in Input) bool {
 
 // supervise registers the views and trims of a running engine of the current epoch, or takes over.
 func (c *Core) supervise(in Input) Action {
-	s, r := in.Standing, in.Record
+	s := in.Standing
+	r := in.Record
 	switch {
 	case s.Intact && in.LacksLandmark && in.IsMember(c.Self): // AR9
 		return Action{Kind: Distrust}
@@ -244,7 +247,9 @@ func (in *Input) restored() bool {
 // The log may have records of a view that neither the replica nor the registry knows: the replica was catching up
 // with that view, and a forced recovery has turned the registry back. The epoch must not use its number again.
 func (c *Core) takeOver(in Input) Action {
-	s, r, self := in.Standing, in.Record, []ids.NodeID{c.Self}
+	s := in.Standing
+	r := in.Record
+	self := []ids.NodeID{c.Self}
 	view := max(s.View.ID, r.View, s.Last.View())
 	next := Record{
 		Epoch: r.Epoch + 1, View: view, Members: self, Nodes: self,
@@ -259,7 +264,8 @@ func (c *Core) takeOver(in Input) Action {
 // continueStale lets the freshest of the out-of-date replicas that are running take over. Each
 // enters its last version into the record, and waits a while for the others to do so.
 func (c *Core) continueStale(in Input) Action {
-	s, r := in.Standing, in.Record
+	s := in.Standing
+	r := in.Record
 	rivals := without(r.Holders(), append([]ids.NodeID{c.Self}, in.Lost...)...)
 	usable := s.Intact || s.View.ID == 0 && s.Last > 0 // a new epoch has taken only the view state
 	switch last, offered := r.Offers[c.Self]; {
@@ -268,7 +274,8 @@ func (c *Core) continueStale(in Input) Action {
 	case in.Replacing: // the node goes back to the original, unless the operator gives up its disk
 		return Action{}
 	case !usable && s.Last == 0 && !in.RolledBack && c.timedOut(s): // it withdraws, so that the planner gives up
-		r.Nodes, r.Former = without(r.Nodes, c.Self), without(r.Former, c.Self)
+		r.Nodes = without(r.Nodes, c.Self)
+		r.Former = without(r.Former, c.Self)
 		return Action{Kind: Put, Record: r}
 	case !usable:
 		return Action{}
@@ -293,7 +300,8 @@ func (c *Core) continueStale(in Input) Action {
 // view, so they can form no other. Each then enters its last version into the record, and the one with
 // the longest log takes over. That log has everything that the group has persisted or any member has logged.
 func (c *Core) continueFromLogs(in Input) Action {
-	s, r := in.Standing, in.Record
+	s := in.Standing
+	r := in.Record
 	if s.Last == 0 && len(r.Offers) == 0 { // it has lost its log too, and nobody waits for it to say so
 		return Action{}
 	}
@@ -315,7 +323,8 @@ func (c *Core) timedOut(s *Standing) bool {
 
 // mayTakeOver implements AR2 for a replica that is up to date.
 func (c *Core) mayTakeOver(in Input) bool {
-	s, r := in.Standing, in.Record
+	s := in.Standing
+	r := in.Record
 	upToDate := slices.Contains(r.Members, c.Self) && s.View.ID >= r.View
 	return upToDate && s.Intact && len(s.View.Nodes) > 1
 }

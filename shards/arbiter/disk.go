@@ -53,8 +53,10 @@ const (
 
 // NextDiskAction decides where the node self keeps its replica of a group.
 func NextDiskAction(self ids.NodeID, in DiskInput) DiskAction {
-	r, p := in.Record, in.Place
-	wanted, member := slices.Contains(in.Wanted, self), slices.Contains(r.Members, self)
+	r := in.Record
+	p := in.Place
+	wanted := slices.Contains(in.Wanted, self)
+	member := slices.Contains(r.Members, self)
 	needed := !in.Gone && (wanted || slices.Contains(r.Holders(), self))
 	lastCopy := !in.Gone && r.View > 0 && in.MembersLost()
 	// It is rebuilt rather than copied: a replica that has stopped collects no garbage, so its files may fit nowhere.

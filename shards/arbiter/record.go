@@ -82,7 +82,8 @@ func (r Record) Adopt(self ids.NodeID, s views.PersistentState) views.Persistent
 func (r Record) withOffer(node ids.NodeID, last ids.Version) Record {
 	offers := map[ids.NodeID]ids.Version{}
 	maps.Copy(offers, r.Offers)
-	offers[node], r.Offers = last, offers
+	r.Offers = offers
+	offers[node] = last
 	return r
 }
 

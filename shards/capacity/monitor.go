@@ -135,13 +135,16 @@ func (m *Monitor) Poll(onTick bool) {
 
 // measure replaces this node's report if the change is worth telling, and reports whether it did.
 func (m *Monitor) measure(onTick bool) (changed bool) {
-	disk, last := m.cfg.Disk(), m.reports[m.loop.Self]
+	disk := m.cfg.Disk()
+	last := m.reports[m.loop.Self]
 	if disk.Full() != m.full {
-		m.full, m.fullSince = disk.Full(), m.cfg.LogEnd()
+		m.full = disk.Full()
+		m.fullSince = m.cfg.LogEnd()
 		m.loop.Logger.Warn("disk space for new data changed", "full", m.full)
 	}
 	exhausted := disk.Available < -optionalOverdraft && m.cfg.LogEnd()-m.fullSince > optionalGrace
-	threshold, others := int64(minChange), last.Others
+	threshold := int64(minChange)
+	others := last.Others
 	if !onTick {
 		threshold = max(threshold, last.Available/16)
 	} else if m.cfg.OtherDisks != nil {
@@ -236,8 +239,10 @@ func sumDisks(members []ids.NodeID, reports diskReports) *diskSummary {
 		if !ok {
 			continue
 		}
-		sum.disks[node], sum.others[node] = Disk{Total: r.Total, Available: r.Available}, r.Others
-		sum.Total, sum.Free = min(sum.Total, max(r.Total, 0)), min(sum.Free, max(r.Available, 0))
+		sum.disks[node] = Disk{Total: r.Total, Available: r.Available}
+		sum.others[node] = r.Others
+		sum.Total = min(sum.Total, max(r.Total, 0))
+		sum.Free = min(sum.Free, max(r.Available, 0))
 		sum.exhausted = sum.exhausted || r.Exhausted
 	}
 	sum.FileFree = sum.Free

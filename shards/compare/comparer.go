@@ -164,7 +164,10 @@ func (c *Comparer) Join(m wire.Compare) bool {
 
 // OnViewInstalled abandons the round of the last view. Its waiters get the result of a new one.
 func (c *Comparer) OnViewInstalled(view ids.ViewID, members []ids.NodeID) {
-	c.view, c.members, c.round, c.latest = view, members, nil, 0
+	c.view = view
+	c.members = members
+	c.round = nil
+	c.latest = 0
 }
 
 func (c *Comparer) isMember(n ids.NodeID) bool { return slices.Contains(c.members, n) }
@@ -188,7 +191,8 @@ func (c *Comparer) BeforeApplying(ds []multicast.Delivery) int {
 
 func (c *Comparer) takeSnapshot(r *round) {
 	r.taken = true
-	h, began := newStateHasher(c.machine, c.cfg.Index), c.loop.Monotonic()
+	h := newStateHasher(c.machine, c.cfg.Index)
+	began := c.loop.Monotonic()
 	c.hashers = append(c.hashers, h)
 	applied := c.cfg.Applied()
 	digest := wire.Digest{Compare: r.Compare, Version: applied.Version, Log: applied.Hash}
@@ -204,7 +208,8 @@ func (c *Comparer) takeSnapshot(r *round) {
 			if err := h.snapshot.Close(); err != nil {
 				c.loop.Fail(errs.Wrap(errs.KindOf(err), err, "computing the digest of the state"))
 			} else if c.round == r {
-				digest.State, c.took = h.hash.Sum64(), c.loop.Monotonic()-began
+				digest.State = h.hash.Sum64()
+				c.took = c.loop.Monotonic() - began
 				c.sendToMembers(digest)
 				c.collect(c.loop.Self, digest)
 			}
@@ -231,7 +236,8 @@ func (c *Comparer) OnDigest(from ids.NodeID, m wire.Digest) {
 // collect records a member's digest, and ends the round with the last one.
 func (c *Comparer) collect(from ids.NodeID, m wire.Digest) {
 	r := c.round
-	if r.digests[from] = m; len(r.digests) < len(r.members) {
+	r.digests[from] = m
+	if len(r.digests) < len(r.members) {
 		return
 	}
 	c.round = nil
@@ -240,7 +246,8 @@ func (c *Comparer) collect(from ids.NodeID, m wire.Digest) {
 		c.lead = min(2*c.lead, maxLead)
 		return
 	}
-	c.lead, c.ended = max(c.lead/2, minLead), c.loop.Monotonic()
+	c.lead = max(c.lead/2, minLead)
+	c.ended = c.loop.Monotonic()
 	result := Result{Version: m.Version, Members: r.members, Differing: r.differing()}
 	for _, n := range r.members {
 		if slices.Contains(result.Differing, n) {

@@ -130,7 +130,8 @@ func (g *Run) expireOverhead() {
 	if !ok {
 		return
 	}
-	overhead, limit := machine.Overhead(), OverheadLimit(g.cfg.Disk())
+	overhead := machine.Overhead()
+	limit := OverheadLimit(g.cfg.Disk())
 	if overhead-g.expiry.dropped <= limit {
 		return
 	}

@@ -45,7 +45,8 @@ type erasePhase struct {
 
 // nextErasure implements Next in the last phase.
 func (g *Run) nextErasure() (more bool, err error) {
-	e, p := g.Erasure, &g.erasing
+	e := g.Erasure
+	p := &g.erasing
 	if e == nil || p.ended {
 		return false, nil
 	}
@@ -90,7 +91,8 @@ func (g *Run) endErasure() {
 	case g.erasing.incomplete:
 		g.Unfinished = true
 	case g.exact.to < e.end:
-		e.from, g.Unfinished = g.exact.to, true
+		e.from = g.exact.to
+		g.Unfinished = true
 	default:
 		e.Done = true
 		g.onLoop(func() error {
@@ -128,10 +130,12 @@ func (x *exactRefs) add(ref statemachine.DataRef) {
 	if lsn < x.from || lsn >= x.to {
 		return
 	}
-	if x.refs = append(x.refs, exactRef{lsn, uint32(ref.Off), uint32(ref.Off + ref.Len)}); len(x.refs) < x.limit {
+	x.refs = append(x.refs, exactRef{lsn, uint32(ref.Off), uint32(ref.Off + ref.Len)})
+	if len(x.refs) < x.limit {
 		return
 	}
-	if x.merge(); len(x.refs) > x.limit/2 {
+	x.merge()
+	if len(x.refs) > x.limit/2 {
 		x.to = max(x.refs[x.limit/2].lsn, x.refs[0].lsn+1)
 		x.refs = x.refs[:x.search(x.to)]
 	}

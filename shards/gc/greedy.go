@@ -34,7 +34,8 @@ const maxVictims = 64
 
 // nextGreedy implements Next in the fourth phase.
 func (g *Run) nextGreedy() (more bool, err error) {
-	p, disk := &g.greedy, g.cfg.Disk()
+	p := &g.greedy
+	disk := g.cfg.Disk()
 	switch {
 	case p.done || !disk.Low() && !g.Thorough:
 		return false, nil
@@ -49,7 +50,8 @@ func (g *Run) nextGreedy() (more bool, err error) {
 		p.chosen = true
 		slices.SortStableFunc(p.victims, func(a, b victim) int { return cmp.Compare(b.dead, a.dead) })
 		if len(p.victims) > maxVictims {
-			p.victims, g.Unfinished = p.victims[:maxVictims], true
+			p.victims = p.victims[:maxVictims]
+			g.Unfinished = true
 		}
 	case len(p.victims) > 0:
 		err = g.compact(p.victims[0].segment, true)
@@ -65,7 +67,8 @@ func (g *Run) nextGreedy() (more bool, err error) {
 const thoroughBytes, thoroughShare = 256 << 10, 32
 
 func (g *Run) worthCompacting(w versionlog.CompactionEstimate, disk capacity.Disk) bool {
-	dead, free := float64(w.Dead)/float64(w.Size), float64(disk.Available)/float64(disk.Total)
+	dead := float64(w.Dead) / float64(w.Size)
+	free := float64(disk.Available) / float64(disk.Total)
 	return disk.Low() && w.Dead >= record.BlockSize && dead > free/2 || g.thoroughFor(w)
 }
 

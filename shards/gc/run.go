@@ -197,7 +197,10 @@ func (g *Run) beginMarking() error {
 func (g *Run) beginPass() {
 	g.next = 1
 	if v, ok := g.cfg.Machine.(statemachine.Clearer); ok {
-		g.onLoop(func() error { g.clearings = v.Clearings(); return nil }) // between transactions
+		g.onLoop(func() error {
+			g.clearings = v.Clearings()
+			return nil
+		}) // between transactions
 	}
 }
 
@@ -205,7 +208,8 @@ func (g *Run) beginPass() {
 // marked may have begun to share its data just before that.
 func (g *Run) endMarking() {
 	v, ok := g.cfg.Machine.(statemachine.Clearer)
-	if g.marked = !ok || v.Clearings() == g.clearings; !g.marked {
+	g.marked = !ok || v.Clearings() == g.clearings
+	if !g.marked {
 		g.beginPass()
 	} else if g.exact != nil {
 		g.exact.merge()

@@ -62,7 +62,8 @@ func (c *Capture) Unversioned(sub ids.Subgroup, rows map[string][]byte) {
 	c.journal.mu.Lock()
 	defer c.journal.mu.Unlock()
 	for key, row := range c.saved[sub] {
-		if rows[key] = row.Value; row.Deleted {
+		rows[key] = row.Value
+		if row.Deleted {
 			delete(rows, key)
 		}
 	}

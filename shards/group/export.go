@@ -76,7 +76,8 @@ func Versions(x *index.Index, sub ids.Subgroup, key []byte, after, upTo hlc.Time
 				}
 			}
 			for _, row := range page {
-				if after = row.Since; !yield(row) {
+				after = row.Since
+				if !yield(row) {
 					return
 				}
 			}
@@ -118,12 +119,15 @@ func (j *Journal) Track(sub ids.Subgroup, limit int) *DirtySet {
 func (d *DirtySet) addLocked(at hlc.Timestamp, keys [][]byte) {
 	for _, key := range keys {
 		before := len(d.keys)
-		if d.keys[string(key)] = at; len(d.keys) > before {
+		d.keys[string(key)] = at
+		if len(d.keys) > before {
 			d.bytes += dirtyKeyBytes + len(key)
 		}
 	}
 	if d.bytes > d.limit {
-		d.keys, d.bytes, d.after = map[string]hlc.Timestamp{}, 0, at
+		d.keys = map[string]hlc.Timestamp{}
+		d.bytes = 0
+		d.after = at
 	}
 }
 

@@ -70,8 +70,11 @@ func (j *Journal) Retain() (release func()) {
 	return func() {
 		j.mu.Lock()
 		defer j.mu.Unlock()
-		if j.users--; j.users == 0 {
-			j.from, j.changes, j.bytes = j.last, nil, 0
+		j.users--
+		if j.users == 0 {
+			j.from = j.last
+			j.changes = nil
+			j.bytes = 0
 		}
 	}
 }
@@ -81,7 +84,8 @@ func (j *Journal) Retain() (release func()) {
 func (j *Journal) begin(at hlc.Timestamp) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if j.last = at; j.users == 0 {
+	j.last = at
+	if j.users == 0 {
 		j.from = at
 	}
 	return j.users > 0 || len(j.dirty) > 0 || len(j.captures) > 0
@@ -91,7 +95,8 @@ func (j *Journal) add(c Change, keys [][]byte) {
 	if !j.markDirty(c.Sub, c.At, keys) {
 		return
 	}
-	c.Op, c.Keys = bytes.Clone(c.Op), make([]uint64, len(keys))
+	c.Op = bytes.Clone(c.Op)
+	c.Keys = make([]uint64, len(keys))
 	for i, key := range keys {
 		c.Keys[i] = Hash(c.Sub, key)
 		if family := index.Family(key); family != nil {
@@ -100,9 +105,12 @@ func (j *Journal) add(c Change, keys [][]byte) {
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.changes, j.bytes = append(j.changes, c), j.bytes+c.size()
+	j.changes = append(j.changes, c)
+	j.bytes += c.size()
 	for j.bytes > journalBytes {
-		j.from, j.bytes, j.changes = j.changes[0].At, j.bytes-j.changes[0].size(), j.changes[1:]
+		j.from = j.changes[0].At
+		j.bytes -= j.changes[0].size()
+		j.changes = j.changes[1:]
 	}
 }
 
@@ -154,7 +162,8 @@ func (r *keyRecorder) noteUnversioned(key []byte) []byte {
 
 // noteRow is note for a versioned key.
 func (r *keyRecorder) noteRow(key, value []byte, deleted bool) []byte {
-	if r.note(key); r.advisor != nil && r.advisor.Echoes(r.sub, key) {
+	r.note(key)
+	if r.advisor != nil && r.advisor.Echoes(r.sub, key) {
 		r.echoed = append(r.echoed, Row{Key: r.keys[len(r.keys)-1], Value: bytes.Clone(value), Deleted: deleted})
 	}
 	return key

@@ -58,7 +58,8 @@ func (m *Machine) Dispatch(
 	tx *index.Tx, sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
 	if !m.loaded {
-		m.loaded, m.seals = true, getNumber(tx.Writer(system, at), []byte{tableSeals})
+		m.loaded = true
+		m.seals = getNumber(tx.Writer(system, at), []byte{tableSeals})
 	}
 	switch {
 	case isEnvelope(op):
@@ -117,7 +118,8 @@ func (m *Machine) noteChange(sub ids.Subgroup, at hlc.Timestamp) {
 func (m *Machine) applyEnvelope(
 	tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, e *Envelope, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
-	w, key := tx.Writer(system, at), laneKey(e)
+	w := tx.Writer(system, at)
+	key := laneKey(e)
 	s := getLane(w, key)
 	if e.Incarnation < s.incarnation || uint64(e.Mount) <= getNumber(w, nodeKey(tableFence, e.Origin)) { // GR3
 		return skip(w, errs.Fenced, nil)
@@ -232,7 +234,8 @@ func (m *Machine) Relocate(sub ids.Subgroup, key, value []byte, ref statemachine
 // a Capture keeps, and all history of a subgroup that is being imported. The application cannot
 // judge such a subgroup, because the rows that protect a version may not have arrived yet.
 func (m *Machine) Visible(x *index.Index, root index.Reader) statemachine.RowFilter {
-	visible, retained := m.Application.Visible(x, root), m.Retained(root)
+	visible := m.Application.Visible(x, root)
+	retained := m.Retained(root)
 	captures := m.journal.currentCaptures()
 	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
 		if sub == system {
@@ -292,7 +295,8 @@ func (m *Machine) Fence(sub ids.Subgroup, op []byte, origin ids.NodeID, members 
 	if !ok {
 		return nil
 	}
-	if e.Op = m.Application.Fence(sub, e.Op, e.Origin, members); e.Op == nil {
+	e.Op = m.Application.Fence(sub, e.Op, e.Origin, members)
+	if e.Op == nil {
 		return nil
 	}
 	return e.Encode()

@@ -28,7 +28,9 @@ func (m *Machine) applyStep(
 	if step.Move < s.move {
 		return errs.Stale, nil
 	}
-	kind, body, before := errs.Invalid, []byte(nil), s
+	kind := errs.Invalid
+	body := []byte(nil)
+	before := s
 	switch step.Action {
 	case Begin:
 		kind = m.begin(tx, sub, at, step, &s)
@@ -141,10 +143,12 @@ func (m *Machine) borrow(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step 
 func (m *Machine) importRows(
 	tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *Step, data statemachine.DataRef,
 ) bool {
-	pieces, off := tx.Writer(system, at), 0
+	pieces := tx.Writer(system, at)
+	off := 0
 	places := make([]statemachine.DataRef, len(step.Pieces))
 	for i, p := range step.Pieces {
-		places[i], off = statemachine.DataRef{LSN: data.LSN, Off: off, Len: p.Len}, off+p.Len
+		places[i] = statemachine.DataRef{LSN: data.LSN, Off: off, Len: p.Len}
+		off += p.Len
 		if p.With != 0 {
 			value, ok := pieces.Get(pieceKey(p.With, p.LSN))
 			// An LSN is a position in the log of one replica. Another attempt may have read another
@@ -173,7 +177,8 @@ func (m *Machine) importRow(w index.Writer, pieces index.Reader, sub ids.Subgrou
 	if ref, ok := m.Reference(sub, row.Key, row.Value); ok && ref.Len > 0 && ref.LSN != record.Nowhere {
 		value, _ := pieces.Get(pieceKey(sub, ref.LSN))
 		piece := decodePiece(value)
-		ref.LSN, ref.Off = piece.LSN, piece.Off+ref.Off
+		ref.LSN = piece.LSN
+		ref.Off = piece.Off + ref.Off
 		row.Value = m.Relocate(sub, row.Key, row.Value, ref)
 	}
 	if m.Unversioned(sub, row.Key) {
@@ -230,7 +235,8 @@ func (m *Machine) drop(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step *S
 	case s.state == Owned:
 		return errs.OK, codec.AppendBool(nil, m.forgetPieces(tx.Writer(system, at), sub, dropRows))
 	case step.Action == Discard:
-		s.move, s.attempt = step.Move, math.MaxUint64
+		s.move = step.Move
+		s.attempt = math.MaxUint64
 	case same && s.state == Received, same && s.state == Incoming && step.Attempt <= s.attempt:
 		// An attempt sends Drop before its Begin. A delayed copy of that Drop must not delete what
 		// the same or a later attempt has imported since.

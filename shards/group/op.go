@@ -61,9 +61,14 @@ func decodeEnvelope(op []byte) (e Envelope, ok bool) {
 		return e, false
 	}
 	d := codec.NewDecoder(op[2:])
-	e.Lane, e.Origin, e.Incarnation = d.Byte(), ids.NodeID(d.Uint32()), d.Uint32()
-	e.Mount, e.Counter = e.Incarnation-d.Uint32(), d.Uvarint()
-	e.Oldest, e.Seals, e.Refusal = e.Counter-d.Uvarint(), d.Uvarint(), errs.Kind(d.Uint32())
+	e.Lane = d.Byte()
+	e.Origin = ids.NodeID(d.Uint32())
+	e.Incarnation = d.Uint32()
+	e.Mount = e.Incarnation - d.Uint32()
+	e.Counter = d.Uvarint()
+	e.Oldest = e.Counter - d.Uvarint()
+	e.Seals = d.Uvarint()
+	e.Refusal = errs.Kind(d.Uint32())
 	e.Op = d.Take(d.Len())
 	return e, d.Done()
 }
@@ -272,7 +277,8 @@ func AppendRows(b []byte, rows []Row) []byte {
 // ReadRows reads what AppendRows wrote. The rows alias the decoder's input.
 func ReadRows(d *codec.Decoder) []Row {
 	return codec.List(d.Count(d.Len()/4), func() Row {
-		key, value := d.Bytes(record.MaxOp), d.Bytes(record.MaxOp)
+		key := d.Bytes(record.MaxOp)
+		value := d.Bytes(record.MaxOp)
 		return Row{Key: key, Value: value, Since: hlc.Timestamp(d.Uvarint()), Deleted: d.Bool()}
 	})
 }
@@ -283,7 +289,8 @@ func (s *Step) Encode() []byte {
 	for _, p := range s.Pieces {
 		b = codec.AppendUvarints(b, p.LSN, uint64(p.Len), uint64(p.With))
 	}
-	if b = AppendRows(b, s.Rows); s.Action == Rewind {
+	b = AppendRows(b, s.Rows)
+	if s.Action == Rewind {
 		b = binary.AppendUvarint(b, uint64(s.Since))
 	}
 	return b
@@ -297,10 +304,12 @@ func decodeStep(op []byte, dataLen int) (s Step, ok bool) {
 		p := Piece{LSN: d.Uvarint(), Len: int(d.Uint32())}
 		with := d.Uint32()
 		d.Require(with < uint32(system))
-		p.With, dataLen = ids.Subgroup(with), dataLen-p.Len
+		p.With = ids.Subgroup(with)
+		dataLen -= p.Len
 		return p
 	})
-	if s.Rows = ReadRows(&d); s.Action == Rewind {
+	s.Rows = ReadRows(&d)
+	if s.Action == Rewind {
 		s.Since = hlc.Timestamp(d.Uvarint())
 		d.Require(s.Since >= 0)
 	}

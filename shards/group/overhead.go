@@ -185,7 +185,9 @@ func (r *Replica) Overhead() int64 { return r.machine.Overhead() }
 // Overdrawn returns why a client must wait before it submits another operation, or "" if it need not (GR9).
 // It does not block.
 func (r *Replica) Overdrawn(client ids.NodeID) string {
-	o, disks, now := &r.machine.overhead, r.Engine.Disks(), r.Engine.Monotonic()
+	o := &r.machine.overhead
+	disks := r.Engine.Disks()
+	now := r.Engine.Monotonic()
 	switch {
 	case !o.lasting.Admits(client, r.lastingLimit(), now):
 		return "they have used up its share of the disks"

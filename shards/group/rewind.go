@@ -27,7 +27,9 @@ func (m *Machine) rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step 
 	}
 	// Changes after since may be missing. loss identifies this loss, so that a repeated step does
 	// not rewind subgroup 0 twice.
-	own, since, loss := tx.Writer(system, at), step.Since, step.Since
+	own := tx.Writer(system, at)
+	since := step.Since
+	loss := step.Since
 	switch s.state {
 	case Incoming:
 		since = 0
@@ -111,7 +113,8 @@ func (r *Replica) Rewind(
 	ctx context.Context, sched *tasks.Scheduler, since hlc.Timestamp,
 	assigned func(ids.Subgroup) Assignment, remoteMark func(context.Context) (uint64, error),
 ) (err error) {
-	mark, hasRoot := r.Mark(r.Index.At(0, hlc.Latest)), assigned(0).Owns
+	mark := r.Mark(r.Index.At(0, hlc.Latest))
+	hasRoot := assigned(0).Owns
 	if s := r.State(0); hasRoot && (s == Absent || s == Incoming) {
 		return ErrNoNamespace
 	}
@@ -121,7 +124,8 @@ func (r *Replica) Rewind(
 		}
 	}
 	for sub := range ids.Subgroup(r.Engine.DataShards() + 1) {
-		s, a := getShard(r.Index.At(system, hlc.Latest), r.ID, sub), assigned(sub)
+		s := getShard(r.Index.At(system, hlc.Latest), r.ID, sub)
+		a := assigned(sub)
 		mark := mark
 		if sub == 0 {
 			mark = a.Mark
@@ -184,12 +188,15 @@ func rewindSteps(s shard, a Assignment, mark uint64) (steps []Step) {
 	case s.state == Incoming:
 		actions = []Action{Drop, Begin, Rewind, Complete, Activate}
 	default:
-		s.move, attempt, actions = s.move+1, 1, []Action{Begin, Rewind, Complete, Activate}
+		s.move++
+		attempt = 1
+		actions = []Action{Begin, Rewind, Complete, Activate}
 	}
 	for _, action := range actions {
 		step := Step{Action: action, Move: s.move, Attempt: attempt}
 		if action == Rewind {
-			step.Seq, mark = mark, 0
+			step.Seq = mark
+			mark = 0
 		}
 		steps = append(steps, step)
 	}

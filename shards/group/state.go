@@ -243,7 +243,8 @@ func (s *laneState) advance(e *Envelope) {
 	if e.Incarnation != s.incarnation {
 		s.results = nil
 	}
-	s.incarnation, s.counter = e.Incarnation, e.Counter
+	s.incarnation = e.Incarnation
+	s.counter = e.Counter
 }
 
 // add records the result of e, and forgets the results that the router has received.

@@ -100,7 +100,8 @@ func (c Cluster) Locate(g Group, node ids.NodeID) (d Disk, ok bool) {
 		return d, false
 	}
 	n := c.Nodes[i]
-	if i = slices.IndexFunc(n.Disks, func(d Disk) bool { return slices.Contains(d.Groups, g.ID) }); i < 0 {
+	i = slices.IndexFunc(n.Disks, func(d Disk) bool { return slices.Contains(d.Groups, g.ID) })
+	if i < 0 {
 		i = slices.IndexFunc(n.Disks, func(d Disk) bool { return d.Number == g.Disks[node] })
 	}
 	if i < 0 {
@@ -113,7 +114,8 @@ func (c Cluster) Locate(g Group, node ids.NodeID) (d Disk, ok bool) {
 func (n Node) disk(i int) Disk {
 	d := n.Disks[i]
 	d.Lost = d.Lost || n.Lost || d.Abandoned
-	d.Down, d.Leaving = d.Down || n.Down || d.Lost, d.Leaving || n.Leaving || d.Abandoned
+	d.Down = d.Down || n.Down || d.Lost
+	d.Leaving = d.Leaving || n.Leaving || d.Abandoned
 	return d
 }
 
@@ -208,7 +210,8 @@ func fill[D comparable](sets [][]D, space func(D) int64) []float64 {
 		left    float64
 		growing int // sets that still grow on it
 	}
-	byID, disks := map[D]*disk{}, make([][]*disk, len(sets))
+	byID := map[D]*disk{}
+	disks := make([][]*disk, len(sets))
 	var growing []int
 	for i, set := range sets {
 		for _, n := range set {
@@ -224,11 +227,14 @@ func fill[D comparable](sets [][]D, space func(D) int64) []float64 {
 	}
 	sizes := make([]float64, len(sets))
 	for len(growing) > 0 {
-		first, level := -1, 0.0 // the set that stops next, and its size
+		// the set that stops next, and its size
+		first := -1
+		level := 0.0
 		for j, i := range growing {
 			for _, d := range disks[i] {
 				if share := d.left / float64(d.growing); first < 0 || share < level {
-					first, level = j, share
+					first = j
+					level = share
 				}
 			}
 		}

@@ -101,7 +101,8 @@ func (g *Group) place(replicas, next []DiskID) {
 	for _, d := range slices.Concat(replicas, next) {
 		g.Disks[d.Node] = d.Number
 	}
-	if maps.DeleteFunc(g.Disks, func(_ ids.NodeID, d ids.Disk) bool { return d == 0 }); len(g.Disks) == 0 {
+	maps.DeleteFunc(g.Disks, func(_ ids.NodeID, d ids.Disk) bool { return d == 0 })
+	if len(g.Disks) == 0 {
 		g.Disks = nil
 	}
 }
@@ -189,7 +190,9 @@ func (l Layout) Owned(id ids.Group) []ids.Subgroup {
 // Clone returns a copy of l that can be modified. Lists of nodes, disks and shards are shared; they are
 // only ever replaced.
 func (l Layout) Clone() Layout {
-	l.Owner, l.Groups, l.Moves = slices.Clone(l.Owner), slices.Clone(l.Groups), slices.Clone(l.Moves)
+	l.Owner = slices.Clone(l.Owner)
+	l.Groups = slices.Clone(l.Groups)
+	l.Moves = slices.Clone(l.Moves)
 	return l
 }
 
@@ -234,10 +237,12 @@ func (l *Layout) Advance(id uint64, to Phase, now hlc.Timestamp) bool {
 			g.Gave = now
 		}
 	case (m.Phase == Sealing || m.Phase == Activating) && to == Reverting:
-		if m.Served = m.Phase == Activating; m.Served {
+		m.Served = m.Phase == Activating
+		if m.Served {
 			undone := map[ids.Group]uint64{}
 			maps.Copy(undone, l.Undone) // clones of l share the old one
-			undone[m.To], l.Undone = max(undone[m.To], m.ID), undone
+			l.Undone = undone
+			undone[m.To] = max(undone[m.To], m.ID)
 		}
 		l.assign(m.Shards, m.From)
 	default:

@@ -41,7 +41,8 @@ func NewMap(l Layout, c Cluster, sizes map[DiskID]int64) Map {
 		m.Owner = slices.Repeat([]ids.Group{first}, c.Shards+1)
 	}
 	for _, g := range l.Groups {
-		if m.Nodes[g.ID] = c.Actual[g.ID]; m.Nodes[g.ID] == nil {
+		m.Nodes[g.ID] = c.Actual[g.ID]
+		if m.Nodes[g.ID] == nil {
 			m.Nodes[g.ID] = g.Founders
 		}
 		if g.Retired || g.Dedicated {
@@ -194,22 +195,28 @@ func (m Map) shardsOf(id ids.Group) (shards []ids.Subgroup) {
 // time. preferred is the result of Preferred. No two of these groups share a disk. There are none unless some node has
 // files on several disks: where disks and nodes are the same, the mounts on different nodes keep them busy.
 func (m Map) Spare(self ids.NodeID, preferred []ids.Subgroup) (spare [][]ids.Subgroup) {
-	used, several := map[ids.NodeID]bool{}, false
+	used := map[ids.NodeID]bool{}
+	several := false
 	for _, d := range m.Disks {
 		if len(d.Groups) > 0 {
-			several, used[d.Node] = several || used[d.Node], true
+			several = several || used[d.Node]
+			used[d.Node] = true
 		}
 	}
 	if !several || len(preferred) == 0 {
 		return nil
 	}
-	home, groups := m.Owner[preferred[0]], m.open()
-	taken, first := m.running(home), int(scatter(self)%uint64(len(groups))) // mounts begin with different ones
+	home := m.Owner[preferred[0]]
+	groups := m.open()
+	// mounts begin with different ones
+	taken := m.running(home)
+	first := int(scatter(self) % uint64(len(groups)))
 	for _, id := range slices.Concat(groups[first:], groups[:first]) {
 		disks := m.running(id)
 		shared := slices.ContainsFunc(disks, func(d *DiskSpace) bool { return slices.Contains(taken, d) })
 		if !shared && 2*len(disks) > len(m.Nodes[id]) && m.Free(id) > m.Free(home)/4 {
-			taken, spare = append(taken, disks...), append(spare, m.shardsOf(id))
+			taken = append(taken, disks...)
+			spare = append(spare, m.shardsOf(id))
 		}
 	}
 	return spare

@@ -68,11 +68,14 @@ func newMover(p *planner, out *Layout) *mover {
 	for _, move := range p.Moves {
 		for _, sub := range move.Shards {
 			if move.Active() {
-				owner[sub], m.busy[sub], m.giving[move.From] = move.To, true, true
+				owner[sub] = move.To
+				m.busy[sub] = true
+				m.giving[move.From] = true
 			}
 		}
 	}
-	t, byID := p.current(), map[ids.Group]*target{}
+	t := p.current()
+	byID := map[ids.Group]*target{}
 	for i, weight := range t.weights() {
 		g, _ := p.Group(t.sets[i].id)
 		byID[g.ID] = &target{Group: g, weight: max(weight, 1)}
@@ -99,7 +102,10 @@ func (m *mover) plan() {
 // postponeReplicas keeps the replicas of a healthy group as they were in the layout old until its shards
 // have left and their space is free. Otherwise a new replica would first copy those as well.
 func (m *mover) postponeReplicas(old Layout) {
-	unhealthy := func(id DiskID) bool { d := m.byID[id]; return d == nil || d.Down || d.Leaving }
+	unhealthy := func(id DiskID) bool {
+		d := m.byID[id]
+		return d == nil || d.Down || d.Leaving
+	}
 	for i, g := range m.out.Groups {
 		was, _ := old.Group(g.ID)
 		healthy := slices.Equal(was.Nodes, m.c.Actual[g.ID]) && !slices.ContainsFunc(was.wanted(), unhealthy)
@@ -177,8 +183,10 @@ func (g Group) Resting(now hlc.Timestamp) bool {
 
 // propose moves a subgroup if both groups are ready for it. Otherwise a later plan does.
 func (m *mover) propose(sub ids.Subgroup, to Group) {
-	from, size := m.Owner[sub], m.cost(sub, to.ID)
-	m.busy[sub], m.giving[from] = true, true
+	from := m.Owner[sub]
+	size := m.cost(sub, to.ID)
+	m.busy[sub] = true
+	m.giving[from] = true
 	if !m.reachable(sub) || len(m.c.Actual[to.ID]) == 0 {
 		return
 	}
@@ -211,7 +219,8 @@ func (m *mover) propose(sub ids.Subgroup, to Group) {
 		return
 	}
 	move := &m.out.Moves[batch]
-	move.Shards, move.Bytes = append(move.Shards, sub), move.Bytes+size
+	move.Shards = append(move.Shards, sub)
+	move.Bytes += size
 	slices.Sort(move.Shards)
 	for _, id := range to.wanted() {
 		if d := m.byID[id]; d != nil {
@@ -319,7 +328,8 @@ func (m *mover) relieveFrom(from *target, d disk) (moved int64) {
 		for _, to := range m.targets {
 			used := m.used(to.Group, from.wanted(), size)
 			if used < least && !slices.Contains(to.wanted(), d.id) && m.accepts(to.Group, sub) {
-				best, least = to, used
+				best = to
+				least = used
 			}
 		}
 		if best != nil {
@@ -368,7 +378,9 @@ func (m *mover) evens(sub ids.Subgroup, from, to *target) bool {
 		}
 		return float64(bytes) / t.weight
 	}
-	size, cost, refunded := m.c.Sizes[sub], m.cost(sub, to.ID), from.wanted()
+	size := m.c.Sizes[sub]
+	cost := m.cost(sub, to.ID)
+	refunded := from.wanted()
 	if m.sharing[from.ID] && cost > 0 {
 		refunded = nil // a disk of both groups keeps both copies
 	}

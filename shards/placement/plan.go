@@ -31,11 +31,13 @@ func Plan(l Layout, c Cluster) Layout {
 		return l
 	}
 	if !p.Planned() {
-		p.Born, p.Owner = c.Born, slices.Repeat([]ids.Group{first}, c.Shards+1)
+		p.Born = c.Born
+		p.Owner = slices.Repeat([]ids.Group{first}, c.Shards+1)
 		p.planNamespaceGroup() // if the namespace needs a group of its own, it starts there
 	}
 	p.protectNamespace()
-	if p.planGroups(); p.LastGroup < first {
+	p.planGroups()
+	if p.LastGroup < first {
 		return l
 	}
 	p.planNamespaceGroup()
@@ -75,7 +77,8 @@ func newPlanner(l Layout, c Cluster) *planner {
 	p.sharing = map[ids.Group]bool{}
 	for id, stored := range c.Stored {
 		if stored > 0 && p.bytes[id] > stored+stored/4 {
-			p.bytes[id], p.sharing[id] = stored, true
+			p.bytes[id] = stored
+			p.sharing[id] = true
 		}
 	}
 	incoming := map[ids.Group]int64{}
@@ -95,7 +98,8 @@ func newPlanner(l Layout, c Cluster) *planner {
 		var actual []DiskID
 		for _, n := range c.Actual[g.ID] {
 			if d := p.locate(g, n); d != nil {
-				d.Free, actual = d.Free-incoming[g.ID], append(actual, d.id)
+				d.Free -= incoming[g.ID]
+				actual = append(actual, d.id)
 			}
 		}
 		for _, id := range g.wanted() {
@@ -115,7 +119,8 @@ func (p *planner) addDisks(n Node) {
 	for i, d := range n.Disks {
 		added := &disk{n.disk(i), DiskID{n.ID, d.Number}, domains}
 		added.Capacity = max(d.Capacity, 1)
-		p.disks, p.byID[added.id] = append(p.disks, added), added
+		p.disks = append(p.disks, added)
+		p.byID[added.id] = added
 	}
 }
 
@@ -152,7 +157,8 @@ func (d disk) receives() bool { return !d.Down && !d.Leaving && !d.Overfull && !
 func (p *planner) roomiest(d *disk, size int64) (best *disk) {
 	for _, other := range p.disks {
 		if other.id.Node == d.id.Node && other.receives() && other.room() > size {
-			best, size = other, other.room()
+			best = other
+			size = other.room()
 		}
 	}
 	return best
@@ -236,7 +242,8 @@ func (p *planner) current() *topology {
 
 // planGroups repairs the data groups, and replaces them with better ones if necessary.
 func (p *planner) planGroups() {
-	repaired, basis := p.current(), p.basis()
+	repaired := p.current()
+	basis := p.basis()
 	repaired.repair()
 	if basis == p.Basis && repaired.valid() {
 		p.adopt(repaired, p.takesData, false)
@@ -259,7 +266,8 @@ func (p *planner) planGroups() {
 func choose(options []*topology) *topology {
 	present := options[0]
 	options = slices.DeleteFunc(slices.Clone(options), func(t *topology) bool { return !t.valid() })
-	idle, best := math.MaxInt, 0.0
+	idle := math.MaxInt
+	best := 0.0
 	for _, t := range options {
 		idle = min(idle, t.idle())
 	}
@@ -338,7 +346,8 @@ func (p *planner) planNamespaceGroup() {
 			g = p.Groups[i]
 		}
 		t.include(g, p.bytes[g.ID])
-		if t.repair(); !t.valid() {
+		t.repair()
+		if !t.valid() {
 			return
 		}
 	}
@@ -362,18 +371,21 @@ func (p *planner) rescueGroups(old Layout) {
 		former := slices.DeleteFunc(slices.Clone(p.c.Former[g.ID]), func(n ids.NodeID) bool {
 			return slices.Contains(p.c.Actual[g.ID], n) || !p.anyConfigured(g, []ids.NodeID{n})
 		})
-		disks, rescued := p.located(g, slices.Concat(p.c.Actual[g.ID], former)), false
+		disks := p.located(g, slices.Concat(p.c.Actual[g.ID], former))
+		rescued := false
 		for j, id := range disks {
 			d := p.byID[id]
 			if d == nil || d.Down || !d.Overfull {
 				continue
 			}
-			target, best := p.byID[DiskID{id.Node, was.Disks[id.Node]}], p.roomiest(d, p.size(g.ID))
+			target := p.byID[DiskID{id.Node, was.Disks[id.Node]}]
+			best := p.roomiest(d, p.size(g.ID))
 			if !slices.Contains(was.Nodes, id.Node) || !runs(target) || best != nil && best.supersedes(target) {
 				target = best
 			}
 			if target != nil {
-				disks[j], rescued = target.id, true
+				disks[j] = target.id
+				rescued = true
 			}
 		}
 		if rescued {
@@ -434,7 +446,8 @@ func (p *planner) tidy() {
 		if slices.Contains(p.Owner, g.ID) || slices.ContainsFunc(p.Moves, active) || !g.Retired && !p.stranded(*g) {
 			continue
 		}
-		g.Retired, g.EmptySince = true, cmp.Or(g.EmptySince, p.c.Now)
+		g.Retired = true
+		g.EmptySince = cmp.Or(g.EmptySince, p.c.Now)
 		if p.stranded(*g) {
 			continue
 		}

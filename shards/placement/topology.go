@@ -75,10 +75,13 @@ func newTopology(disks []disk, size int) *topology {
 		h := hosts[d.id.Node]
 		if h == nil {
 			h = &host{domains: d.domains, down: true}
-			t.hosts, hosts[d.id.Node] = append(t.hosts, h), h
+			t.hosts = append(t.hosts, h)
+			hosts[d.id.Node] = h
 		}
 		t.byID[d.id] = &slot{disk: d, host: h}
-		h.slots, h.capacity, h.down = append(h.slots, t.byID[d.id]), h.capacity+d.Capacity, h.down && d.Down
+		h.slots = append(h.slots, t.byID[d.id])
+		h.capacity += d.Capacity
+		h.down = h.down && d.Down
 		t.perHost = min(max(t.perHost, maxGroups*len(h.slots)), maxGroupsPerNode)
 	}
 	for _, h := range t.hosts {
@@ -239,7 +242,8 @@ func (t *topology) lighter(a, b *slot) bool {
 	if a.Down != b.Down {
 		return b.Down
 	}
-	loadA, loadB := t.load(a.host, 1), t.load(b.host, 1)
+	loadA := t.load(a.host, 1)
+	loadB := t.load(b.host, 1)
 	return clearlyLess(loadA, loadB) || !clearlyLess(loadB, loadA) && a.unused() && !b.unused()
 }
 
@@ -293,7 +297,9 @@ func (t *topology) balanceNodes() bool {
 					continue
 				}
 				if place := t.place(s, h, d.host); place != nil && !place.Down {
-					from, to, set = d, place, s
+					from = d
+					to = place
+					set = s
 				}
 			}
 		}
@@ -318,7 +324,9 @@ func (t *topology) balanceDisks() bool {
 				continue
 			}
 			if o := d.host.bestDisk(s); o != nil && !o.Down && (o.unused() || d.load(0) > imbalance*o.load(1)) {
-				from, to, set = d, o, s
+				from = d
+				to = o
+				set = s
 			}
 		}
 	}

@@ -70,7 +70,10 @@ func (r *Rebuilder) Damaged() bool { return r.damage.Load() != nil }
 func (r *Rebuilder) OnPeerUp() { r.retryNow() }
 
 // retryNow ends the pause between two passes, because the next may succeed.
-func (r *Rebuilder) retryNow() { r.backoff, r.retryAt = 0, 0 }
+func (r *Rebuilder) retryNow() {
+	r.backoff = 0
+	r.retryAt = 0
+}
 
 // askNextSource starts a transfer if one is due, or ends the pass.
 func (r *Rebuilder) askNextSource() {
@@ -92,7 +95,9 @@ func (r *Rebuilder) askNextSource() {
 
 func (r *Rebuilder) endPass(err error) {
 	r.backoff = min(max(2*r.backoff, minBackoff), maxBackoff)
-	r.source, r.lastErr, r.retryAt = 0, nil, r.loop.Monotonic()+r.backoff
+	r.source = 0
+	r.lastErr = nil
+	r.retryAt = r.loop.Monotonic() + r.backoff
 	if r.backoff >= stuckBackoff || r.loop.GroupSize() == 1 {
 		r.stuck.Store(&err)
 		r.loop.Logger.Error("cannot rebuild the damaged replica", "err", err, "retry in", r.backoff)

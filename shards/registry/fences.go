@@ -39,7 +39,8 @@ func (f Fences) List(ctx context.Context, current bool) (all []group.Fence, err 
 // Skip implements router.FenceRegistry.
 func (f Fences) Skip(ctx context.Context) (count uint32, err error) {
 	err = Update(ctx, f.Client, FenceKey(group.SkipCounter), func(old *uint32) (*uint32, error) {
-		if count = 1; old != nil {
+		count = 1
+		if old != nil {
 			count = *old + 1
 		}
 		return &count, nil

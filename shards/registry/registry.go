@@ -112,7 +112,8 @@ func (c *Client) Refresh(ctx context.Context) (Snapshot, error) {
 	defer c.mu.Unlock()
 	if c.snapshot == nil || !maps.EqualFunc(s, c.snapshot, func(a, b Entry) bool { return a.Revision == b.Revision }) {
 		close(c.changed)
-		c.snapshot, c.changed = s, make(chan struct{})
+		c.snapshot = s
+		c.changed = make(chan struct{})
 	}
 	return s, nil
 }

@@ -91,7 +91,8 @@ func (m Method[Req, Reply]) Call(
 		case err != nil:
 			return none, err
 		case p.Data == nil && q.Next != nil: // another replica has taken over
-			q.Next, reply = nil, nil
+			q.Next = nil
+			reply = nil
 		case p.Token == "":
 			return rpc.ParseReply[Reply](append(reply, p.Data...))
 		default:

@@ -75,12 +75,15 @@ func (r *GapRepairer) start(gap versionlog.Gap, done func(error)) {
 func (r *GapRepairer) askNextPeer(g *gapRepair) {
 	for _, p := range r.loop.Peers() {
 		if p > g.peer {
-			g.peer, g.ops, g.after = p, nil, wire.Position{Version: g.gap.After, Time: g.gap.AfterTime}
+			g.peer = p
+			g.ops = nil
+			g.after = wire.Position{Version: g.gap.After, Time: g.gap.AfterTime}
 			r.request(g)
 			return
 		}
 	}
-	g.askedAt, g.peer = r.loop.Monotonic(), 0
+	g.askedAt = r.loop.Monotonic()
+	g.peer = 0
 }
 
 func (r *GapRepairer) request(g *gapRepair) {

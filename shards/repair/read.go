@@ -82,7 +82,8 @@ func (r *Repairer) read(lsn versionlog.LSN, off int, p []byte) *DataRead {
 	d := &DataRead{repairer: r, lsn: lsn, off: off, p: p, err: err}
 	if isMetadataOnly(err) {
 		if at, ok := r.cfg.Copies.Find(lsn); ok {
-			d.lsn, d.err = at, r.cfg.Log.ReadData(at, off, p)
+			d.lsn = at
+			d.err = r.cfg.Log.ReadData(at, off, p)
 		}
 	}
 	switch {
@@ -102,7 +103,8 @@ func (d *DataRead) Ready() bool { return d.repair == nil || d.repair.isDone() }
 
 // Wait completes the read, and fails like ReadData.
 func (d *DataRead) Wait(ctx context.Context) error {
-	r, w := d.repairer, d.repair
+	r := d.repairer
+	w := d.repair
 	if w == nil {
 		return d.err
 	}

@@ -128,7 +128,8 @@ func (r *Repairer) repairData(w *waiter) {
 		w.finish(err)
 		return
 	}
-	if w.version = meta.Header().Version; meta.MetadataOnly() {
+	w.version = meta.Header().Version
+	if meta.MetadataOnly() {
 		w.missing = meta
 	} else {
 		r.ledger.add(w.lsn, r.loop.Monotonic())
@@ -151,7 +152,8 @@ func (r *Repairer) start(w *waiter) {
 }
 
 func (r *Repairer) request(v ids.Version, job *repair) {
-	job.askedAt, job.denied = r.loop.Monotonic(), nil
+	job.askedAt = r.loop.Monotonic()
+	job.denied = nil
 	r.loop.Broadcast(wire.RepairReq{Version: v})
 }
 
@@ -235,7 +237,8 @@ func (r *Repairer) finishIf(v ids.Version, err error, match func(*waiter) bool) 
 			remaining = append(remaining, w)
 		}
 	}
-	if job.waiters = remaining; len(remaining) == 0 {
+	job.waiters = remaining
+	if len(remaining) == 0 {
 		delete(r.pending, v)
 	}
 }

@@ -42,7 +42,8 @@ func Verify(log VerifyLog, from versionlog.LSN, budget int64) (ScrubResult, erro
 		}
 		return nil
 	})
-	if s.Done = err == nil; errors.Is(err, errStopScan) {
+	s.Done = err == nil
+	if errors.Is(err, errStopScan) {
 		err = nil
 	}
 	return s, err
@@ -54,15 +55,20 @@ func (r *Repairer) Scrub(from versionlog.LSN, budget int64) (ScrubResult, error)
 	s := ScrubResult{Next: from}
 	for {
 		part, err := Verify(r.cfg.Log, s.Next, budget-s.Bytes)
-		if r.ledger.clear(s.Next, part.Next); part.Done {
+		r.ledger.clear(s.Next, part.Next)
+		if part.Done {
 			r.ledger.clear(s.Next, part.End)
 		}
-		s.Next, s.End, s.Done = part.Next, part.End, part.Done
-		s.Records, s.Bytes = s.Records+part.Records, s.Bytes+part.Bytes
+		s.Next = part.Next
+		s.End = part.End
+		s.Done = part.Done
+		s.Records += part.Records
+		s.Bytes += part.Bytes
 		corrupt := versionlog.CorruptionOf(err)
 		if corrupt == nil && errs.KindOf(err) == errs.Corrupt { // a file as a whole
 			r.cfg.Rebuild(err)
-			s.Done, s.Damaged = true, append(s.Damaged, err.Error())
+			s.Done = true
+			s.Damaged = append(s.Damaged, err.Error())
 			return s, nil
 		}
 		if corrupt == nil {

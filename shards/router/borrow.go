@@ -82,7 +82,8 @@ func (m *mover) borrow(ctx context.Context) error {
 	for _, e := range m.exports {
 		m.source.Index.Values(e.sub, nil, nil, func(key, value []byte) bool {
 			if id, ok := lender.Identify(e.sub, key, value); ok && id.Copied {
-				m.loans.byWrite[id.Write], borrower = nil, e
+				m.loans.byWrite[id.Write] = nil
+				borrower = e
 			}
 			return len(m.loans.byWrite) < maxLoans && ctx.Err() == nil
 		})
@@ -100,7 +101,9 @@ func (m *mover) borrow(ctx context.Context) error {
 		}
 	}
 	if err = m.dropErased(ctx, offered); errs.KindOf(err) == errs.Moved {
-		m.loans, err = loans{}, nil // subgroup 0 is moving too, and its move may have to wait for this one
+		// subgroup 0 is moving too, and its move may have to wait for this one
+		m.loans = loans{}
+		err = nil
 	}
 	return err
 }

@@ -70,10 +70,12 @@ func (c *cache) put(tag uint64, q *request, p *response) {
 
 func (c *cache) putLocked(k cacheKey, row cachedRow) {
 	if c.rows == nil || c.bytes+row.size() > cacheBytes {
-		c.rows, c.bytes = map[cacheKey]cachedRow{}, 0
+		c.rows = map[cacheKey]cachedRow{}
+		c.bytes = 0
 	}
 	c.deleteLocked(k)
-	c.rows[k], c.bytes = row, c.bytes+row.size()
+	c.rows[k] = row
+	c.bytes += row.size()
 }
 
 func (c *cache) deleteLocked(k cacheKey) {

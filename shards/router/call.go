@@ -76,7 +76,8 @@ func (c *Call) finishLocked(result shards.Result, err error) {
 	if c.Ready() {
 		return
 	}
-	c.result, c.err = result, err
+	c.result = result
+	c.err = err
 	close(c.done)
 	for _, fn := range c.callbacks {
 		c.router.deferLocked(func() { c.router.runCallback(fn) })

@@ -82,7 +82,9 @@ type pending struct {
 func (c *conn) startLocked(gateway ids.NodeID) {
 	r := c.router
 	r.lastID++
-	c.sessionID, c.gateway, c.retryAt = r.lastID, gateway, r.cfg.Monotonic()+openTimeout
+	c.sessionID = r.lastID
+	c.gateway = gateway
+	c.retryAt = r.cfg.Monotonic() + openTimeout
 	if gateway == r.cfg.Self {
 		c.session = &session{router: r, replica: c.replica, id: c.sessionID, origin: r.cfg.Self}
 	}
@@ -162,8 +164,10 @@ func (c *conn) openLocked() {
 	r := c.router
 	gateway := r.cfg.Self
 	if !c.servingLocally() {
-		if gateway = c.nextGatewayLocked(); gateway == 0 {
-			c.retryAt, c.leaveBy = r.cfg.Monotonic(), 0
+		gateway = c.nextGatewayLocked()
+		if gateway == 0 {
+			c.retryAt = r.cfg.Monotonic()
+			c.leaveBy = 0
 			return
 		}
 	}
@@ -223,9 +227,14 @@ func (c *conn) endLocked() {
 	}
 	c.observed.Store(nil)
 	c.cacheTag.Store(0)
-	c.sessionID, c.session, c.sent, c.outbox = 0, nil, 0, nil
+	c.sessionID = 0
+	c.session = nil
+	c.sent = 0
+	c.outbox = nil
 	if now := r.cfg.Monotonic(); tasks.Closed(c.opened) {
-		c.opened, c.downSince, c.retryAt = make(chan struct{}), now, now
+		c.opened = make(chan struct{})
+		c.downSince = now
+		c.retryAt = now
 	} else {
 		c.retryAt = now + reopenDelay
 	}
@@ -270,7 +279,8 @@ func (c *conn) subgroups() (subs []ids.Subgroup) {
 // wantLocked makes the conn open a session, and keep one.
 func (c *conn) wantLocked() {
 	if !c.wanted {
-		c.wanted, c.downSince = true, c.router.cfg.Monotonic()
+		c.wanted = true
+		c.downSince = c.router.cfg.Monotonic()
 	}
 	c.advanceLocked()
 }
@@ -279,7 +289,8 @@ func (c *conn) wantLocked() {
 func (c *conn) enqueueLocked(p *pending) {
 	r := c.router
 	r.lastID++
-	p.id, c.pending = r.lastID, append(c.pending, p)
+	c.pending = append(c.pending, p)
+	p.id = r.lastID
 	if err := r.Err(); err != nil {
 		c.failLocked(err, func(*pending) bool { return true })
 	} else if c.retired {
@@ -297,8 +308,11 @@ func (c *conn) cancelLocked(p *pending) {
 
 func (c *conn) sendLocked(q request) {
 	r := c.router
-	q.group, q.session, q.clock = c.group, c.sessionID, hlc.Timestamp(r.clock.Load())
-	q.envelope.Incarnation, q.skipped = r.cfg.Incarnation, r.skipped
+	q.group = c.group
+	q.session = c.sessionID
+	q.clock = hlc.Timestamp(r.clock.Load())
+	q.envelope.Incarnation = r.cfg.Incarnation
+	q.skipped = r.skipped
 	if r.eager.Load() > 0 {
 		q.flags |= flagEager
 	}
@@ -319,7 +333,8 @@ func (c *conn) sendLocked(q request) {
 func (c *conn) drain() {
 	r := c.router
 	r.mu.Lock()
-	s, batch := c.session, c.outbox
+	s := c.session
+	batch := c.outbox
 	c.outbox = nil
 	r.mu.Unlock()
 	for _, q := range batch {
@@ -327,7 +342,8 @@ func (c *conn) drain() {
 	}
 	r.mu.Lock()
 	defer r.unlock()
-	if c.draining = len(c.outbox) > 0; c.draining {
+	c.draining = len(c.outbox) > 0
+	if c.draining {
 		r.deferLocked(func() { r.cfg.Scheduler.Go(c.drain) })
 	}
 }
@@ -400,7 +416,8 @@ func (c *conn) onOpenLocked(p *response) {
 		c.endLocked()
 		return
 	}
-	if c.rewound = cmp.Or(c.rewound, &p.at); *c.rewound != p.at { // even durable versions may be gone
+	c.rewound = cmp.Or(c.rewound, &p.at)
+	if *c.rewound != p.at { // even durable versions may be gone
 		r.fenceLocked(errs.Wrap(errs.Fenced, ErrRewound, "group %d has continued from a replica that was out of date", c.group))
 		return
 	}
@@ -451,8 +468,10 @@ func (c *conn) completeLocked(p *response) {
 	if i < 0 {
 		return
 	}
-	q, r := c.pending[i], c.router
-	c.pending, c.sent = slices.Delete(c.pending, i, i+1), c.sent-1
+	q := c.pending[i]
+	r := c.router
+	c.pending = slices.Delete(c.pending, i, i+1)
+	c.sent--
 	switch q.verb {
 	case verbSubmit, verbControl:
 		r.observe(p.at)
@@ -462,7 +481,8 @@ func (c *conn) completeLocked(p *response) {
 			r.cache.put(tag, &q.request, p)
 		}
 	case verbReadLatest:
-		if r.observe(p.at); !q.optional && !q.peeks {
+		r.observe(p.at)
+		if !q.optional && !q.peeks {
 			r.Foreground().dependLocked(c, p.version)
 		}
 	case verbFetch:

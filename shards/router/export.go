@@ -102,7 +102,8 @@ func (e *export) addRow(ctx context.Context, row group.Row) error {
 			row.Value = app.Relocate(e.sub, row.Key, row.Value, moved)
 		}
 	}
-	e.rows, e.rowBytes = append(e.rows, row), e.rowBytes+16+len(row.Key)+len(row.Value)
+	e.rows = append(e.rows, row)
+	e.rowBytes = e.rowBytes + 16 + len(row.Key) + len(row.Value)
 	if e.rowBytes >= e.router.cfg.ImportBytes/8 {
 		return e.flush(ctx)
 	}
@@ -193,7 +194,9 @@ func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef, read g
 }
 
 func (e *export) addPiece(p group.Piece) {
-	e.pieces, e.records[p.LSN], e.rowBytes = append(e.pieces, p), true, e.rowBytes+16
+	e.pieces = append(e.pieces, p)
+	e.records[p.LSN] = true
+	e.rowBytes += 16
 }
 
 // flush submits the next Import, unless it is empty.
@@ -202,13 +205,17 @@ func (e *export) flush(ctx context.Context) error {
 		return nil
 	}
 	step := e.step(group.Import)
-	step.Pieces, step.Rows = e.pieces, e.rows
+	step.Pieces = e.pieces
+	step.Rows = e.rows
 	if _, err := e.router.control(ctx, e.To, e.sub, step.Encode(), e.data, e.sealed); err != nil {
 		return err
 	}
 	e.seq++
 	e.copied += int64(len(e.data) + e.rowBytes)
-	e.pieces, e.data, e.rows, e.rowBytes = nil, nil, nil, 0
+	e.pieces = nil
+	e.data = nil
+	e.rows = nil
+	e.rowBytes = 0
 	e.progress(e.copied)
 	return nil
 }

@@ -124,7 +124,8 @@ func (p *Peer) Handle(msg []byte) error {
 			s.close()
 			delete(p.sessions, q.group)
 		}
-		if s = p.open(q); s == nil {
+		s = p.open(q)
+		if s == nil {
 			p.send((&response{group: q.group, session: q.session, ended: true}).encode())
 			return nil
 		}

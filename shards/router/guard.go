@@ -103,7 +103,8 @@ func (s *session) enqueue(q *request) {
 	s.mu.Lock()
 	idle := !s.checking && !s.closed
 	if !s.closed {
-		s.unchecked, s.checking = append(s.unchecked, q), true
+		s.unchecked = append(s.unchecked, q)
+		s.checking = true
 	}
 	s.mu.Unlock()
 	if idle {
@@ -113,7 +114,8 @@ func (s *session) enqueue(q *request) {
 
 // checkAll checks and handles the queued requests in order.
 func (s *session) checkAll() {
-	ctx, slots := s.context(), s.peer.slots
+	ctx := s.context()
+	slots := s.peer.slots
 	for q := s.nextUnchecked(); q != nil; q = s.nextUnchecked() {
 		s.router.cfg.Scheduler.Expect(ctx, func() bool { return len(slots) < cap(slots) })
 		select {
@@ -121,7 +123,10 @@ func (s *session) checkAll() {
 		case <-ctx.Done():
 			return
 		}
-		serve := func() { s.handle(q); <-slots }
+		serve := func() {
+			s.handle(q)
+			<-slots
+		}
 		switch {
 		case !s.check(ctx, q):
 			<-slots
@@ -137,11 +142,13 @@ func (s *session) checkAll() {
 func (s *session) nextUnchecked() *request {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.checking = len(s.unchecked) > 0; !s.checking {
+	s.checking = len(s.unchecked) > 0
+	if !s.checking {
 		return nil
 	}
 	q := s.unchecked[0]
-	s.unchecked[0], s.unchecked = nil, s.unchecked[1:]
+	s.unchecked[0] = nil
+	s.unchecked = s.unchecked[1:]
 	return q
 }
 
@@ -174,7 +181,8 @@ func (s *session) check(ctx context.Context, q *request) bool {
 func (s *session) replaceOp(q *request, op []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.bytes, q.envelope.Op = s.bytes+len(op)-len(q.envelope.Op), op
+	s.bytes = s.bytes + len(op) - len(q.envelope.Op)
+	q.envelope.Op = op
 }
 
 // filterPages applies q.filter to p, the first page of q. It reads on while no row is left.
@@ -191,7 +199,8 @@ func (s *session) filterPages(q request, p *response) (_ *response, err error) {
 				shown = append(shown, row)
 			}
 		}
-		if p.rows = shown; len(shown) > 0 || !p.more {
+		p.rows = shown
+		if len(shown) > 0 || !p.more {
 			break
 		}
 		p, err = s.read(&q)

@@ -79,7 +79,8 @@ func (s *Lane) groupLocked(c *conn) *laneGroup {
 // dependLocked makes later operations follow a version of a group.
 func (s *Lane) dependLocked(c *conn, v ids.Version) {
 	g := s.groupLocked(c)
-	g.depends, c.seen = max(g.depends, v), max(c.seen, v)
+	g.depends = max(g.depends, v)
+	c.seen = max(c.seen, v)
 }
 
 // SubmitOptions modify Lane.Submit.
@@ -199,7 +200,8 @@ func (s *Lane) enqueue(c *conn, call *Call) (_ *Call, retry <-chan struct{}, err
 	if err := s.timeoutLocked(); err != nil {
 		return nil, nil, err
 	}
-	if c.wantLocked(); !tasks.Closed(c.opened) {
+	c.wantLocked()
+	if !tasks.Closed(c.opened) {
 		if r.cfg.Timeout > 0 {
 			return nil, nil, c.timeoutLocked()
 		}
@@ -208,7 +210,8 @@ func (s *Lane) enqueue(c *conn, call *Call) (_ *Call, retry <-chan struct{}, err
 	if s.bytes >= laneBytes || len(s.queue) >= 4*group.MaxInFlight {
 		return nil, s.freed, nil
 	}
-	s.queue, s.bytes = append(s.queue, call), s.bytes+len(call.op)+len(call.data)
+	s.queue = append(s.queue, call)
+	s.bytes = s.bytes + len(call.op) + len(call.data)
 	r.window.inFlight.Add(int64(len(call.data)))
 	s.advanceWithLocked(call)
 	return call, nil, nil
@@ -229,7 +232,8 @@ func (s *Lane) Reroute() {
 	r := s.router
 	r.mu.Lock()
 	defer r.unlock()
-	silent, heard := map[ids.NodeID]bool{}, r.table.Load().conns[ids.Namespace].gateway
+	silent := map[ids.NodeID]bool{}
+	heard := r.table.Load().conns[ids.Namespace].gateway
 	for _, g := range s.groups {
 		c := g.conn
 		waiting := s.sent > 0 && c == s.conn || s.syncing > 0 && c != s.conn && g.depends > c.durable
@@ -325,12 +329,14 @@ func (s *Lane) finishLocked() {
 		if len(c.data) > 0 {
 			s.router.window.onAnswer(len(c.data), s.router.cfg.Monotonic())
 		}
-		c.op, c.data = nil, nil
+		c.op = nil
+		c.data = nil
 		s.countWriting(c, -1)
 		c.finishLocked(c.answer, c.answerErr)
 	}
 	if answered > 0 {
-		s.queue, s.sent = slices.Delete(s.queue, 0, answered), s.sent-answered
+		s.queue = slices.Delete(s.queue, 0, answered)
+		s.sent -= answered
 		s.wakeLocked()
 	}
 	inFlight := s.queue[:s.sent]
@@ -343,9 +349,11 @@ func (s *Lane) finishLocked() {
 // requeueLocked adopts the ownership that came with a rejection, and queues the rejected calls for
 // another attempt. That waits for new routes if the group no longer owns the first one's subgroup.
 func (s *Lane) requeueLocked() {
-	g, first := s.groupLocked(s.conn), s.queue[0]
+	g := s.groupLocked(s.conn)
+	first := s.queue[0]
 	if o, err := group.DecodeOwnership(first.answer.Body); err == nil && o.Seals >= g.seals {
-		g.seals, g.owned = o.Seals, o.Owned
+		g.seals = o.Seals
+		g.owned = o.Owned
 	}
 	if !slices.Contains(g.owned, first.sub) {
 		s.retryAt = s.router.cfg.Monotonic() + TickInterval/2
@@ -394,8 +402,11 @@ func (s *Lane) syncDependenciesLocked() {
 		c.enqueueLocked(&pending{request: request{verb: verbSync}, patient: true, done: func(p *response) {
 			r.mu.Lock()
 			defer r.unlock()
-			if s.syncing--; p.kind != errs.OK && p.kind != errs.Moved {
-				s.conn, s.retryAt = nil, 0 // collect the dependencies again, on the next tick
+			s.syncing--
+			if p.kind != errs.OK && p.kind != errs.Moved {
+				// collect the dependencies again, on the next tick
+				s.conn = nil
+				s.retryAt = 0
 				r.poke()
 				return
 			}
@@ -427,10 +438,13 @@ func (s *Lane) sendLocked(call *Call, fresh bool) {
 	if call.state == callAnswered { // it failed behind a rejected call
 		return
 	}
-	r, c, g := s.router, s.conn, s.groupLocked(s.conn)
+	r := s.router
+	c := s.conn
+	g := s.groupLocked(s.conn)
 	s.counter++
 	s.probing = !slices.Contains(g.owned, call.sub)
-	call.state, call.counter = callSent, s.counter
+	call.state = callSent
+	call.counter = s.counter
 	q := request{verb: verbSubmit, sub: call.sub, data: call.data, corked: call.corked && fresh, envelope: group.Envelope{
 		Lane: s.id, Mount: r.mount.Load(),
 		Counter: call.counter, Oldest: min(s.queue[0].counter, call.counter), Seals: g.seals, Op: call.op,
@@ -450,13 +464,15 @@ func (s *Lane) onResult(c *conn, call *Call, p *response) {
 	}
 	r.mu.Lock()
 	defer r.unlock()
-	call.state, call.answeredBy = callAnswered, c
+	call.state = callAnswered
+	call.answeredBy = c
 	call.answer = shards.Result{Kind: p.kind, Body: p.body, Timestamp: p.at, Version: p.version}
 	switch g := s.groupLocked(c); {
 	case p.kind == errs.Moved:
 		call.state = callRejected
 	case p.version == 0: // the operation never reached the group, or its outcome is unknown
-		call.answer, call.answerErr = shards.Result{}, p.err()
+		call.answer = shards.Result{}
+		call.answerErr = p.err()
 	default:
 		if !call.optional {
 			s.dependLocked(c, p.version)

@@ -45,7 +45,8 @@ func (r *Router) Move(
 	stopped := errs.New(errs.Unavailable, "the replica of group %d has stopped", source.ID)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer func() {
-		if cancel(nil); errors.Is(err, context.Canceled) && context.Cause(ctx) == stopped {
+		cancel(nil)
+		if errors.Is(err, context.Canceled) && context.Cause(ctx) == stopped {
 			err = stopped // dfs status shows this error, and "context canceled" would explain nothing
 		}
 	}()

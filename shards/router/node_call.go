@@ -101,7 +101,8 @@ func (r *Router) adoptLocked(m *nodeMessage) {
 		if _, exists := r.table.Load().Nodes[d.group]; exists {
 			c := r.connLocked(d.group)
 			g := r.Programs().groupLocked(c)
-			g.depends, c.adopted = max(g.depends, d.version), max(c.adopted, d.version)
+			g.depends = max(g.depends, d.version)
+			c.adopted = max(c.adopted, d.version)
 			c.wantLocked() // the next session checks that the group has not lost it
 		}
 	}
@@ -137,7 +138,8 @@ func (r *Router) onNodeMessage(from ids.NodeID, m *nodeMessage) {
 }
 
 func (r *Router) serveNode(from ids.NodeID, call *rpc.Incoming, handler NodeHandler, request []byte) {
-	body, err := []byte(nil), errs.New(errs.NotSupported, "node %d serves no calls", r.cfg.Self)
+	body := []byte(nil)
+	err := errs.New(errs.NotSupported, "node %d serves no calls", r.cfg.Self)
 	if handler != nil {
 		body, err = handler(call.Context, request)
 	}

@@ -52,7 +52,8 @@ func (r *Router) syncCall(ctx context.Context, call *Call, patient bool) error {
 
 // settle waits until a straggler is durable or has failed for good, and then lets the foreground lane go on.
 func (s *Lane) settle(call *Call) {
-	r, ctx := s.router, context.Background()
+	r := s.router
+	ctx := context.Background()
 	answered := func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -83,7 +84,8 @@ func (r *Router) stragglersTimedOutLocked() error {
 func (r *Router) awaitStragglers(ctx context.Context) error {
 	for {
 		r.mu.Lock()
-		waits, err := len(r.stragglers) > 0, r.stragglersTimedOutLocked()
+		waits := len(r.stragglers) > 0
+		err := r.stragglersTimedOutLocked()
 		r.mu.Unlock()
 		if waits && err == nil {
 			err = cmp.Or(r.pause(ctx), r.Err())

@@ -50,7 +50,8 @@ func (r *Router) servePeerQuery(ctx context.Context, msg []byte) ([]byte, error)
 	if err != nil {
 		return nil, err
 	}
-	started, p := startsReads(replica, q.sub), make([]byte, q.limit)
+	started := startsReads(replica, q.sub)
+	p := make([]byte, q.limit)
 	n, err := r.cfg.Query(rowsOf(replica, q.sub, q.at, q.flags), r.dataReader(ctx, replica), q.key, p)
 	if !started || !isReadable(replica, q.sub) {
 		return nil, errs.Moved

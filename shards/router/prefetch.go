@@ -40,7 +40,8 @@ type fetched struct {
 // are unavailable, and the rows that change meanwhile, are withheld by a Guard or do not fit into the response.
 // It fails only if ctx ends or the router stops.
 func (r *Router) Prefetch(ctx context.Context, spans []Span, since Mark) error {
-	t, missing := r.table.Load(), map[*conn][]Span{}
+	t := r.table.Load()
+	missing := map[*conn][]Span{}
 	for _, s := range spans {
 		c := t.conns[s.Sub]
 		if c.local.Load() == nil && !(r.HasReadSince(s.Sub, since) && r.cache.has(c.cacheTag.Load(), s)) {
@@ -73,7 +74,8 @@ func (c *conn) onFetchedLocked(q *request, p *response) {
 	r.observe(p.at)
 	r.Foreground().dependLocked(c, p.version)
 	for i, f := range p.fetched[:min(len(p.fetched), len(q.spans))] {
-		if r.noteReadLocked(q.spans[i].Sub, q.id); f.at != 0 && c.session == nil {
+		r.noteReadLocked(q.spans[i].Sub, q.id)
+		if f.at != 0 && c.session == nil {
 			r.cache.putSpan(c.cacheTag.Load(), q.spans[i], f)
 		}
 	}
@@ -81,8 +83,11 @@ func (c *conn) onFetchedLocked(q *request, p *response) {
 
 // fetch serves verbFetch. It answers the spans in order, until one fails or the response is full.
 func (s *session) fetch(q *request) {
-	ctx, p, size := s.context(), &response{}, 0
-	current, deadline := map[ids.Subgroup]hlc.Timestamp{}, s.router.cfg.Monotonic()+fetchTime
+	ctx := s.context()
+	p := &response{}
+	size := 0
+	current := map[ids.Subgroup]hlc.Timestamp{}
+	deadline := s.router.cfg.Monotonic() + fetchTime
 	for _, span := range q.spans {
 		if current[span.Sub] == 0 {
 			current[span.Sub] = s.awaitLatest(ctx, span.Sub, p)
@@ -113,7 +118,9 @@ func (s *session) fetch(q *request) {
 func (s Span) request(at hlc.Timestamp) request {
 	q := request{verb: verbGet, flags: flagTracked, sub: s.Sub, key: s.Key, at: at}
 	if s.isFamily() {
-		q.verb, q.end, q.limit = verbScan, index.FamilyEnd(s.Key), MaxFamilyRows
+		q.verb = verbScan
+		q.end = index.FamilyEnd(s.Key)
+		q.limit = MaxFamilyRows
 	}
 	return q
 }
@@ -132,7 +139,8 @@ func (s *session) awaitLatest(ctx context.Context, sub ids.Subgroup, p *response
 		return 0
 	}
 	at := index.TimestampOf(state)
-	p.at, p.version = max(p.at, at), max(p.version, s.versionRead(sub))
+	p.at = max(p.at, at)
+	p.version = max(p.version, s.versionRead(sub))
 	return at
 }
 

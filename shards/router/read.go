@@ -32,7 +32,8 @@ func (r *Router) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, er
 		p, err := local.Engine.ReadLatestAsync(sub)
 		if err == nil && p.Ready() {
 			if state, err := p.Wait(ctx); err == nil && local.State(sub) == group.Owned {
-				if c.noteRead(); c.local.Load() == local {
+				c.noteRead()
+				if c.local.Load() == local {
 					at := index.TimestampOf(state)
 					return &reader{
 						scope: ctx, router: r, sub: sub, at: at, flags: flagTracked, replica: local, rows: state,
@@ -50,7 +51,10 @@ func (r *Router) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, er
 
 // askIn is ask with the waits of a Scope.
 func (r *Router) askIn(s index.Scope, q request) (p *response, err error) {
-	err = s.Wait(func(ctx context.Context) error { p, err = r.ask(ctx, q, false); return err })
+	err = s.Wait(func(ctx context.Context) error {
+		p, err = r.ask(ctx, q, false)
+		return err
+	})
 	return p, err
 }
 
@@ -276,7 +280,8 @@ func (v *reader) Get(key []byte) ([]byte, bool) {
 			return value, ok
 		}
 	}
-	r, q := v.router, v.request(verbGet, bytes.Clone(key), nil)
+	r := v.router
+	q := v.request(verbGet, bytes.Clone(key), nil)
 	if row, ok := r.cache.get(r.table.Load().conns[v.sub].cacheTag.Load(), &q); ok && v.flags != 0 {
 		return row.value, row.exists
 	}
@@ -315,7 +320,8 @@ func (v *reader) first(q request) (key, value []byte, ok bool) {
 // Last implements index.Reader.
 func (v *reader) Last(from, to []byte) (key, value []byte, ok bool) {
 	if v.acquire() {
-		if key, value, ok = v.rows.Last(from, to); v.release() {
+		key, value, ok = v.rows.Last(from, to)
+		if v.release() {
 			return key, value, ok
 		}
 	}
@@ -375,7 +381,8 @@ func (v *reader) scan(q request, fn func(group.Row) bool) {
 // page returns the first rows that q selects.
 func (v *reader) page(q *request) *response {
 	if v.acquire() {
-		p, size := &response{}, 0
+		p := &response{}
+		size := 0
 		eachRow(v.replica, v.rows, q, func(row group.Row) bool { return p.addRow(row, q.limit, &size) })
 		if v.release() {
 			return p

@@ -134,7 +134,8 @@ func (r *Router) SetRoutes(routes Routes) {
 	}
 	r.mu.Lock()
 	defer r.unlock()
-	t, old := &table{Routes: routes, conns: make([]*conn, r.cfg.Shards+1)}, r.table.Load()
+	t := &table{Routes: routes, conns: make([]*conn, r.cfg.Shards+1)}
+	old := r.table.Load()
 	for _, c := range r.conns {
 		if c.rewound != nil && routes.Undone[c.group] != old.Undone[c.group] { // it has had a session
 			r.fenceLocked(errs.Wrap(errs.Fenced, ErrRewound, "group %d has lost what it accepted during a move", c.group))
@@ -439,7 +440,8 @@ func (r *Router) fenceLocked(reason error) {
 	}
 	r.cancel(reason)
 	r.deferLocked(func() {
-		if r.stop(reason); r.Err() == reason {
+		r.stop(reason)
+		if r.Err() == reason {
 			r.cfg.OnFenced(reason)
 		}
 	})

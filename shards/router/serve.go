@@ -142,10 +142,12 @@ func (s *session) call(q *request) (*response, error) {
 	revealing := len(body) > 0 || kind == errs.NotFound || kind == errs.Stale
 	if revealing && q.flags&flagTracked != 0 { // see Ask
 		if err != nil {
-			p, err = failure(err), nil
+			p = failure(err)
+			err = nil
 		}
 		progress := s.replica.Engine.Progress()
-		p.at, p.version = progress.Time, progress.Visible
+		p.at = progress.Time
+		p.version = progress.Visible
 	}
 	return p, err
 }
@@ -154,9 +156,11 @@ func (s *session) query(q *request) (*response, error) {
 	if q.at == hlc.Latest { // a query reads several rows, which must be of one state
 		q.at = max(s.replica.Engine.Progress().Time, s.replica.Index.Newest(q.sub))
 	}
-	r, buf := s.router, buffers.Get(q.limit)
+	r := s.router
+	buf := buffers.Get(q.limit)
 	n, err := r.cfg.Query(rowsOf(s.replica, q.sub, q.at, q.flags), r.dataReader(s.context(), s.replica), q.key, buf)
-	if buf = buf[:n]; errs.KindOf(err) == errs.Corrupt {
+	buf = buf[:n]
+	if errs.KindOf(err) == errs.Corrupt {
 		buf, err = r.queryPeers(s.context(), s.replica, *q, err)
 		return &response{body: buf}, err
 	}
@@ -178,9 +182,12 @@ func (s *session) rows(q *request) (*response, error) {
 
 // addRow copies a row into a page of size bytes so far, unless the page is full.
 func (p *response) addRow(row group.Row, limit int, size *int) bool {
-	if p.more = len(p.rows) >= max(limit, 1) || *size >= pageBytes; !p.more {
-		row.Key, row.Value = bytes.Clone(row.Key), bytes.Clone(row.Value)
-		p.rows, *size = append(p.rows, row), *size+rowSize(row)
+	p.more = len(p.rows) >= max(limit, 1) || *size >= pageBytes
+	if !p.more {
+		row.Key = bytes.Clone(row.Key)
+		row.Value = bytes.Clone(row.Value)
+		p.rows = append(p.rows, row)
+		*size += rowSize(row)
 	}
 	return !p.more
 }

@@ -69,7 +69,8 @@ type submission struct {
 func (s *session) reserve(q *request) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.requests, s.bytes = s.requests+1, s.bytes+q.size()
+	s.requests++
+	s.bytes += q.size()
 	s.tracker.eager = q.flags&flagEager != 0
 	return s.closed || s.requests <= maxRequests+1 && s.bytes <= sessionBytes
 }
@@ -103,7 +104,9 @@ func (s *session) context() context.Context {
 func (s *session) close() {
 	s.mu.Lock()
 	wasClosed := s.closed
-	s.closed, s.backlogs, s.unchecked = true, [numLanes]backlog{}, nil
+	s.closed = true
+	s.backlogs = [numLanes]backlog{}
+	s.unchecked = nil
 	if s.cancel != nil {
 		s.cancel()
 	}
@@ -137,7 +140,8 @@ func (s *session) respond(q *request, p *response) {
 	}
 	defer s.mu.Unlock()
 	if q != nil {
-		s.requests, s.bytes = s.requests-1, s.bytes-q.size()
+		s.requests--
+		s.bytes -= q.size()
 	}
 	s.tracker.attach(q, p, s.router.cfg.Monotonic())
 	s.peer.send(p.encode())
@@ -146,7 +150,10 @@ func (s *session) respond(q *request, p *response) {
 
 func (s *session) fill(q *request, p *response) {
 	engine := s.replica.Engine
-	p.group, p.session, p.durable, p.full = s.replica.ID, s.id, engine.Progress().Durable, !engine.Disks().HasSpace()
+	p.group = s.replica.ID
+	p.session = s.id
+	p.durable = engine.Progress().Durable
+	p.full = !engine.Disks().HasSpace()
 	p.skipped = s.replica.SkippedFences()
 	p.landmark = engine.Landmark()
 	p.slowed, _ = s.replica.Throttled()
@@ -226,7 +233,9 @@ func (s *session) seal(q *request) []byte {
 		err = s.admit(q, e.Op)
 	}
 	if err != nil {
-		e.Refusal, e.Op, q.data = errs.KindOf(err), nil, q.data[:0]
+		e.Refusal = errs.KindOf(err)
+		e.Op = nil
+		q.data = q.data[:0]
 	}
 	return e.Encode()
 }
@@ -349,7 +358,8 @@ func (s *session) warnOfOverhead(why string) {
 func (s *session) front(b *backlog) (submission, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if b.submitting = len(b.queue) > 0 && !s.closed; !b.submitting {
+	b.submitting = len(b.queue) > 0 && !s.closed
+	if !b.submitting {
 		return submission{}, false
 	}
 	return b.queue[0], true
@@ -370,7 +380,9 @@ func (s *session) onApplied(q *request, call *shards.Call) {
 	if err == nil && result.Kind == errs.Duplicate {
 		var first group.Outcome
 		first, err = group.DecodeOutcome(result.Body)
-		p.kind, p.body, p.at = first.Kind, first.Body, first.Timestamp
+		p.kind = first.Kind
+		p.body = first.Body
+		p.at = first.Timestamp
 	}
 	if err != nil {
 		s.fail(q, err)

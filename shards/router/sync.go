@@ -14,7 +14,10 @@ import (
 // (RT5). It fails like Lane.Submit.
 func (r *Router) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 	var complete bool
-	if done := make(chan struct{}); r.trySync(subs, func(ok bool) { complete = ok; close(done) }) {
+	if done := make(chan struct{}); r.trySync(subs, func(ok bool) {
+		complete = ok
+		close(done)
+	}) {
 		if err := r.wait(ctx, done); err != nil || complete {
 			return err
 		}
@@ -28,15 +31,21 @@ func (r *Router) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 func (r *Router) trySync(subs []ids.Subgroup, done func(complete bool)) bool {
 	r.mu.Lock()
 	defer r.unlock()
-	s, q := r.Foreground(), request{verb: verbSync}
-	conns, last := s.undurableLocked(), (*Call)(nil)
+	s := r.Foreground()
+	q := request{verb: verbSync}
+	conns := s.undurableLocked()
+	last := (*Call)(nil)
 	if len(s.queue) > 0 {
-		conns, last = append(conns, s.conn), s.queue[len(s.queue)-1]
+		conns = append(conns, s.conn)
+		last = s.queue[len(s.queue)-1]
 	}
 	if len(subs) > 0 {
-		conns, q.sub, q.limit = append(conns, r.table.Load().conns[subs[0]]), subs[0], 1
+		conns = append(conns, r.table.Load().conns[subs[0]])
+		q.sub = subs[0]
+		q.limit = 1
 	}
-	if conns = slices.Compact(conns); len(conns) != 1 || len(subs) > 1 || s.sent < len(s.queue) ||
+	conns = slices.Compact(conns)
+	if len(conns) != 1 || len(subs) > 1 || s.sent < len(s.queue) ||
 		len(r.stragglers) > 0 || !tasks.Closed(conns[0].opened) || last != nil && last.optional {
 		return false
 	}
@@ -119,9 +128,11 @@ func (r *Router) awaitSubmitted(ctx context.Context) error {
 	if err := r.awaitStragglers(ctx); err != nil {
 		return err
 	}
-	s, last := r.Foreground(), (*Call)(nil)
+	s := r.Foreground()
+	last := (*Call)(nil)
 	r.mu.Lock()
-	if s.advanceLocked(); len(s.queue) > 0 {
+	s.advanceLocked()
+	if len(s.queue) > 0 {
 		last = s.queue[len(s.queue)-1]
 	}
 	r.unlock()
@@ -141,7 +152,8 @@ func (r *Router) awaitSubmitted(ctx context.Context) error {
 func (r *Router) syncGroups(ctx context.Context, subs []ids.Subgroup) error {
 	var replies []*reply
 	r.mu.Lock()
-	t, conns := r.table.Load(), r.Foreground().undurableLocked()
+	t := r.table.Load()
+	conns := r.Foreground().undurableLocked()
 	for _, sub := range subs {
 		c := t.conns[sub]
 		conns = slices.DeleteFunc(conns, func(o *conn) bool { return o == c })

@@ -98,12 +98,14 @@ func (t *tracker) echo(c group.Change) []group.Row {
 func (t *tracker) queue(c group.Change, rows []group.Row) {
 	c.Rows = rows
 	if t.guard != nil && c.Op != nil && c.Origin != t.origin {
-		if c.Op = t.redact(c); c.Op == nil {
+		c.Op = t.redact(c)
+		if c.Op == nil {
 			c.Origin = 0
 		}
 	}
 	c.Keys = slices.DeleteFunc(slices.Clone(c.Keys), func(hash uint64) bool { return !t.tracks(hash) })
-	t.changes, t.bytes = append(t.changes, c), t.bytes+32+len(c.Op)+10*len(c.Keys)
+	t.changes = append(t.changes, c)
+	t.bytes = t.bytes + 32 + len(c.Op) + 10*len(c.Keys)
 	if t.bytes > maxChangeBytes {
 		t.startOver()
 	}
@@ -123,7 +125,10 @@ func (t *tracker) redact(c group.Change) []byte {
 
 // startOver makes the peer drop all that it has cached.
 func (t *tracker) startOver() {
-	t.keys, t.changes, t.bytes, t.reset = map[uint64]struct{}{}, nil, 0, true
+	t.keys = map[uint64]struct{}{}
+	t.changes = nil
+	t.bytes = 0
+	t.reset = true
 }
 
 // track starts reporting the changes to a key after at, and reports whether there is none so far.
@@ -159,9 +164,16 @@ func (t *tracker) attach(q *request, p *response, now time.Duration) {
 	if t.reset { // it may have forgotten the first of those keys again
 		clear(p.fetched)
 	}
-	p.changes, p.reset = t.changes, t.reset
-	t.changes, t.bytes, t.reset, t.urgent = nil, 0, false, false
-	t.sentAt, t.reported, t.durable, t.full = now, max(t.reported, p.version), p.durable, p.full
+	p.changes = t.changes
+	p.reset = t.reset
+	t.changes = nil
+	t.bytes = 0
+	t.reset = false
+	t.urgent = false
+	t.sentAt = now
+	t.reported = max(t.reported, p.version)
+	t.durable = p.durable
+	t.full = p.full
 	t.slowed = p.slowed
 }
 

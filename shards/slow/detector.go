@@ -119,7 +119,8 @@ func (d *Detector) OnProbe(now time.Duration) {
 // OnProbeReply records the reply to the probe that carried sentAt.
 func (d *Detector) OnProbeReply(from ids.NodeID, sentAt, now time.Duration) {
 	if l := d.test.link(from); l != nil && l.waiting && l.sentAt == sentAt {
-		l.waiting, l.times = false, append(l.times, now-sentAt)
+		l.waiting = false
+		l.times = append(l.times, now-sentAt)
 	}
 }
 
@@ -131,7 +132,12 @@ func (d *Detector) OnPeerDown(peer ids.NodeID) {
 	}
 }
 
-func (d *Detector) forgetLinks() { d.test, d.probed, d.accused, d.lagging = nil, false, nil, nil }
+func (d *Detector) forgetLinks() {
+	d.test = nil
+	d.probed = false
+	d.accused = nil
+	d.lagging = nil
+}
 
 // report returns the last report of a peer, or nil if there is no recent one.
 func (d *Detector) report(peer ids.NodeID, now time.Duration) *Report {
@@ -179,7 +185,9 @@ func (d *Detector) ownReport(in *Input) Report {
 	}
 	r.Load.Sync = max(r.Load.Sync, in.Syncing)
 	if d.probation.active {
-		r.Cause, r.Demoted, r.Lag = d.probation.verdict.Cause, true, d.LearnerLag(d.cfg.Self, in.Now)
+		r.Cause = d.probation.verdict.Cause
+		r.Demoted = true
+		r.Lag = d.LearnerLag(d.cfg.Self, in.Now)
 	}
 	return r
 }

@@ -77,7 +77,8 @@ func (t *linkTest) tick(cfg *Config, in *Input) (probe []ids.NodeID, ended bool)
 		}
 		l.count(&l.in, p.Received)
 		if p.Liveness != l.liveness {
-			l.liveness, l.heardAt = p.Liveness, in.Now
+			l.liveness = p.Liveness
+			l.heardAt = in.Now
 		}
 		if l.waiting {
 			l.flow = rateOf(l.moved, in.Now-t.start)
@@ -88,7 +89,8 @@ func (t *linkTest) tick(cfg *Config, in *Input) (probe []ids.NodeID, ended bool)
 	}
 	for _, l := range t.links {
 		if !ended && !l.waiting {
-			l.waiting, l.sentAt = true, in.Now
+			l.waiting = true
+			l.sentAt = in.Now
 			probe = append(probe, l.peer)
 		}
 	}
@@ -148,7 +150,8 @@ func (d *Detector) tickLinks(in *Input) []ids.NodeID {
 		d.accused = nil
 	}
 	if d.test == nil && (d.probed || d.lagging != nil && in.Now >= d.testEnded+d.testPause) {
-		d.test, d.accused = newLinkTest(in), nil
+		d.test = newLinkTest(in)
+		d.accused = nil
 	}
 	d.probed = false
 	if d.test == nil {
@@ -171,5 +174,6 @@ func (d *Detector) endTest(now time.Duration) {
 		d.testPause = 0
 	}
 	d.testPause = min(max(2*d.testPause, d.cfg.Timeout/2), maxTestPause*d.cfg.Timeout)
-	d.test, d.testEnded = nil, now
+	d.test = nil
+	d.testEnded = now
 }

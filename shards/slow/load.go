@@ -35,7 +35,8 @@ func (m *meter) finish(now time.Duration) (sawSync bool) {
 		Busy:   time.Duration(min(1, m.busy.Seconds()/length.Seconds()) * float64(time.Second)),
 		Logged: rateOf(m.logged, length),
 	}
-	if sawSync = m.syncs > 0; sawSync {
+	sawSync = m.syncs > 0
+	if sawSync {
 		load.Sync = m.synced / time.Duration(m.syncs)
 	}
 	*m = meter{last: load, start: now}
@@ -67,11 +68,15 @@ func (d *Detector) tickLoad(in *Input) {
 			peers = append(peers, r.Load)
 		}
 	}
-	own, need, factor := d.meter.last, majority(in)-1, float64(slowFactor)
+	own := d.meter.last
+	need := majority(in) - 1
+	factor := float64(slowFactor)
 	if d.probation.active {
-		need, factor = (len(peers)+1)/2, recoveredFactor
+		need = (len(peers) + 1) / 2
+		factor = recoveredFactor
 	}
-	highSync, highCPU := sawSync && own.Sync >= d.cfg.highSync(), own.Busy >= highBusy
+	highSync := sawSync && own.Sync >= d.cfg.highSync()
+	highCPU := own.Busy >= highBusy
 	d.slowCPU = extend(d.slowCPU, highCPU && exceeds(own, peers, need, factor, cpuCost))
 	// A window within one long sync is no evidence either way, but one without any sync ends the
 	// streak.

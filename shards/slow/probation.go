@@ -59,8 +59,10 @@ func (d *Detector) LearnerLag(node ids.NodeID, now time.Duration) time.Duration 
 }
 
 func (d *Detector) endProbation(now time.Duration) {
-	d.probation.active, d.probation.ended = false, now
-	d.slowCPU, d.slowDisk = 0, 0
+	d.probation.active = false
+	d.probation.ended = now
+	d.slowCPU = 0
+	d.slowDisk = 0
 	delete(d.named, d.cfg.Self)
 	d.forgetLinks()
 }
@@ -81,11 +83,13 @@ func (d *Detector) tickProbation(in *Input) (probe []ids.NodeID) {
 	}
 	if d.test != nil {
 		var ended bool
-		if probe, ended = d.test.tick(d.cfg, in); ended {
+		probe, ended = d.test.tick(d.cfg, in)
+		if ended {
 			p.linksPassed = len(d.test.links) > 0 && !slices.ContainsFunc(d.test.links, func(l *link) bool {
 				return l.best(d.cfg) < p.verdict.Rate/recoveredFactor
 			})
-			d.test, d.testEnded = nil, in.Now
+			d.test = nil
+			d.testEnded = in.Now
 		}
 	}
 	if inDoubt && !p.linksPassed || d.slowCPU > 0 || d.slowDisk > 0 {

@@ -20,7 +20,8 @@ type finding struct {
 // verdicts returns the members that are slow according to own, this node's report, and the current
 // reports of the other members.
 func (d *Detector) verdicts(in *Input, own *Report) (found []Verdict) {
-	nodes, reports := []ids.NodeID{d.cfg.Self}, map[ids.NodeID]*Report{d.cfg.Self: own}
+	nodes := []ids.NodeID{d.cfg.Self}
+	reports := map[ids.NodeID]*Report{d.cfg.Self: own}
 	for _, p := range in.Peers {
 		nodes = append(nodes, p.Node)
 		if r := d.report(p.Node, in.Now); r != nil && r.View == in.View {

@@ -104,7 +104,8 @@ func (r *Receiver) Progress() (source ids.NodeID, bytes int64) {
 
 func (r *Receiver) begin(t *incoming) {
 	r.lastID++
-	r.active, t.id = t, r.lastID
+	r.active = t
+	t.id = r.lastID
 	r.request(0)
 }
 
@@ -154,7 +155,8 @@ func (r *Receiver) Abort() {
 		return
 	}
 	r.request(wire.AbortTransfer) // or the source would hold its snapshots until the link breaks
-	r.active, r.aborted = nil, r.active
+	r.aborted = r.active
+	r.active = nil
 	if !r.aborted.storing {
 		r.discardAborted()
 	}
@@ -228,7 +230,8 @@ func (t *incoming) store(b []byte, newTarget func() (Target, error)) error {
 		if err != nil {
 			return err
 		}
-		t.target, t.remove = &target, target.Discard
+		t.target = &target
+		t.remove = target.Discard
 	}
 	piece, err := wire.DecodePiece(b)
 	if err != nil {

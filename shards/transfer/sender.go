@@ -134,7 +134,8 @@ func (t *outgoing) next(x *index.Index, log Log, seq uint64) ([]byte, error) {
 	t.seq++
 	if t.verifying { // empty pieces keep the receiver asking
 		s, err := repair.Verify(log, t.verified, repair.VerifyBatchBytes)
-		t.verifying, t.verified = !s.Done, s.Next
+		t.verifying = !s.Done
+		t.verified = s.Next
 		return wire.EncodePiece(wire.Piece{Kind: wire.PieceRows}), err
 	}
 	if t.files == nil {
@@ -193,5 +194,7 @@ func (t *outgoing) close() {
 	if t.files != nil {
 		_ = t.files.Close()
 	}
-	t.rows, t.files, t.closed = nil, nil, true
+	t.rows = nil
+	t.files = nil
+	t.closed = true
 }

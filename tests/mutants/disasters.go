@@ -17,7 +17,10 @@ var worstDays = []mutant{
 	one("disaster: a node that has missed a rotation never asks for it", disasters, "internal/node/rotation/catchup.go",
 		"if k.doubted.Load() {", "if false {"),
 	one("disaster: a node that has missed a rotation keeps its key", disasters, "internal/identity/ring.go",
-		"n.Key, n.Made, n.Sealed = n.Handover.Key, r.Generation(), nil", "n.Made, n.Sealed, n.Old = r.Generation(), nil, nil"),
+		"n.Old = n.Key\n\t\tn.Handover = NewOffer(node, spare.Key, key)\n\t\tn.Key = n.Handover.Key\n"+
+			"\t\tn.Made = r.Generation()\n\t\tn.Sealed = nil",
+		"n.Old, n.Handover = n.Key, NewOffer(node, spare.Key, key)\n"+
+			"\t\tn.Made, n.Sealed, n.Old = r.Generation(), nil, nil"),
 	one("disaster: the ring keeps a node that is lost", disasters, "internal/node/rotation/rotator.go",
 		"\t\tr.Prune(k.host.Members())\n\t\treturn r.Advance", "\t\treturn r.Advance"),
 }

@@ -41,7 +41,8 @@ var directoryLeases = []mutant{
 	// The holder (LE1 to LE4).
 	one("a lease outlives its term", tenants, leasesGo, "began + namespace.LeaseTerm", "began + 2*namespace.LeaseTerm"),
 	one("a lease is revoked within its term", tenants, intentsGo,
-		"age >= namespace.RevokeAfter,", "age >= namespace.LeaseTerm/2,"),
+		"op.Waited[i].Overdue = age >= namespace.RevokeAfter\n\t\t\twaited = max(waited, age)",
+		"op.Waited[i].Overdue, waited = age >= namespace.LeaseTerm/2, max(waited, age)"),
 	one("a lease is returned while the kernel uses it", tenants, leasesGo, "recalled(claims)", "_ = recalled"),
 	one("a revoked lease is renewed", holderTest+"TestSilentHolder", leasesGo, " && holding.Since <= granted", ""),
 	one("leases are renewed during a recall", holderTest+"TestNoRenewalDuringRecall", leasesGo,

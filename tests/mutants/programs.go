@@ -29,7 +29,8 @@ var programs = []mutant{
 	one("the last ready member may retire", streamTests, "internal/streams/apply.go",
 		"len(members.Ready()) == 1:", "false:"),
 	one("Trim always examines the same senders", streamTests, "internal/streams/apply.go",
-		"from, examined := c.head.nextSender, 0", "from, examined := uint64(0), 0"),
+		"from := c.head.nextSender\n\texamined := 0",
+		"from, examined := uint64(0), 0"),
 
 	// The order of a replicated server (OR1 to OR7).
 	one("a checkpoint forgets the open connections", orderTests, "internal/service/order/header.go",
@@ -41,11 +42,13 @@ var programs = []mutant{
 	one("a copy that has diverged may store a checkpoint", orderTests, "internal/service/order/check.go",
 		"		return Diverged\n", "		j.passed = j.version\n		return Diverged\n"),
 	one("a state without a majority gets no checkpoint", orderTests, "internal/service/order/check.go",
-		"kept.From.Node}, true", "kept.From.Node}, false"),
+		"c.header.Conflict = Conflict{c.at.Time, kept.From.Node}\n\tc.usage.requested = true",
+		"c.header.Conflict, c.usage.requested = Conflict{c.at.Time, kept.From.Node}, false"),
 
 	// Senders (SC1, SC3).
 	one("a sender changes its ID after a lost session", senderTests, "internal/streams/client/sender.go",
-		"	s.sent, s.failure = 0, nil\n", "	s.sent, s.failure, s.id, s.counter = 0, nil, s.id+2, 0\n"),
+		"s.sent = 0\n\ts.failure = nil",
+		"s.sent, s.failure, s.id, s.counter = 0, nil, s.id+2, 0"),
 	one("a batch that may be in the stream is reported as refused", senderTests, "internal/streams/client/sender.go",
 		"if !first.doubtful {", "if true {"),
 	one("a lost batch is durable once the stream is trimmed", senderTests, "internal/streams/client/sender.go",
@@ -141,7 +144,8 @@ var programs = []mutant{
 		"internal/streams/object/notify.go",
 		"e.IsView() && e.Epoch != epoch", "e.IsView() && e.Epoch < epoch"),
 	one("a watcher misses the rest of a batch", objects, "internal/streams/object/notify.go",
-		"Delivery{}, w.pending[1:]", "Delivery{}, nil"),
+		"w.pending[0] = Delivery{}\n\tw.pending = w.pending[1:]",
+		"w.pending[0], w.pending = Delivery{}, nil"),
 	one("a program founds a cluster while another is unreachable", "./replicated TestPeers$",
 		"internal/node/membership/list.go",
 		"len(s.failures) == 0 && maps.Equal", "maps.Equal"),

@@ -32,7 +32,9 @@ var writeBack = []mutant{
 
 	// The holder (LE4 to LE7).
 	one("a recall is answered before the queue is empty", "./internal/fs/lease TestStalledGroup",
-		"internal/fs/lease/leases.go", "if op.Holder = h.cfg.Self; op.Delegation {", "if op.Holder = h.cfg.Self; op.Delegation && h.IsDrained() {"),
+		"internal/fs/lease/leases.go",
+		"op.Holder = h.cfg.Self\n\tif op.Delegation {",
+		"if op.Holder = h.cfg.Self; op.Delegation && h.IsDrained() {"),
 	one("a reader does not recall a queue", chains,
 		"internal/fs/lease/delegation.go", "tree || holder != 0 && holder != self {", "tree && holder != self {"),
 	one("a reader keeps a state from before a queue", chains,
@@ -54,7 +56,11 @@ var writeBack = []mutant{
 	one("a queue is revoked during a failover", "./internal/fs/lease TestHolderFailsOver",
 		"internal/fs/lease/intents.go", " || draining && h.cfg.Monotonic() < w.excusedUntil", ""),
 	one("a holder is excused although no group stalls", "./internal/fs/lease TestDrainingIsNoExcuse",
-		"internal/fs/lease/intents.go", "; stalled {\n\t\tw.excusedUntil", "; stalled || w.excusedUntil == 0 {\n\t\tw.excusedUntil"),
+		"internal/fs/lease/intents.go",
+		"stalled = stalled && (down || w.spent < namespace.MaxStall)\n\tif stalled {\n"+
+			"\t\tw.excusedUntil = h.cfg.Monotonic() + namespace.FailoverPatience",
+		"if stalled = stalled && (down || w.spent < namespace.MaxStall); stalled || w.excusedUntil == 0 {\n"+
+			"\t\tw.excusedUntil = h.cfg.Monotonic() + namespace.FailoverPatience"),
 	one("a slow group excuses a holder for ever", "./internal/fs/lease TestStallHasLimit",
 		"internal/fs/lease/intents.go", "(down || w.spent <", "(true || w.spent <"),
 	one("an outage uses up the excuse of a slow group", "./internal/fs/lease TestStallHasLimit",

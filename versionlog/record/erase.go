@@ -63,7 +63,8 @@ const rangeMarkLen = 10
 // rangeMark returns the bytes with which an erased range begins: one that text does not have, the
 // lowest of the version, and the timestamp.
 func (t *Tombstone) rangeMark() (mark [rangeMarkLen]byte) {
-	mark[0], mark[1] = 0xf7, t[8]
+	mark[0] = 0xf7
+	mark[1] = t[8]
 	copy(mark[2:], t[16:])
 	return mark
 }
@@ -124,7 +125,8 @@ func (t *Tombstone) firstRange(data []byte, from, to int) (start, end int, ok bo
 			break
 		}
 		start = at + found
-		if end = start + int(binary.LittleEndian.Uint16(data[start+rangeMarkLen:])); end > from {
+		end = start + int(binary.LittleEndian.Uint16(data[start+rangeMarkLen:]))
+		if end > from {
 			return start, end, true
 		}
 	}

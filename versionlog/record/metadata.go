@@ -37,7 +37,9 @@ func ParseMetadata(b []byte) (Record, error) {
 // PadHeader returns just the header of a Pad of size bytes. size must be a multiple of Align and at
 // least HeaderSize.
 func PadHeader(size int, h Header) Record {
-	h.Kind, h.OpLen, h.DataLen = Pad, 0, uint32(size-HeaderSize)
+	h.Kind = Pad
+	h.OpLen = 0
+	h.DataLen = uint32(size - HeaderSize)
 	r := Record(make([]byte, HeaderSize))
 	putHeader(r, &h)
 	r.setChecksum()

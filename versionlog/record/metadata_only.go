@@ -41,7 +41,8 @@ func (r Record) AsReclaimed() Record { return r.metadataWithMagic(reclaimedMagic
 // ReclaimedCopy is like AsReclaimed, but the result has kind Copy and op as its operation.
 func (r Record) ReclaimedCopy(op []byte) Record {
 	h := r.Header()
-	h.Kind, h.OpLen = Copy, uint32(len(op))
+	h.Kind = Copy
+	h.OpLen = uint32(len(op))
 	opAt := HeaderSize + checksumsLen(Copy, r.DataLen())
 	c := make(Record, roundUp(opAt+len(op)))
 	putHeader(c, &h)

@@ -83,7 +83,8 @@ func putHeader(b []byte, h *Header) {
 	le.PutUint32(b[48:], h.OpLen)
 	le.PutUint32(b[52:], h.DataLen)
 	le.PutUint16(b[56:], uint16(h.Subgroup))
-	b[58], b[59] = byte(h.Kind), format
+	b[58] = byte(h.Kind)
+	b[59] = format
 	le.PutUint32(b[60:], h.Durable)
 }
 
@@ -95,7 +96,8 @@ func Build(dst []byte, h Header, op []byte, data ...[]byte) Record {
 	for _, d := range data {
 		n += len(d)
 	}
-	h.OpLen, h.DataLen = uint32(len(op)), uint32(n)
+	h.OpLen = uint32(len(op))
+	h.DataLen = uint32(n)
 	putHeader(dst, &h)
 	opAt := HeaderSize + checksumsLen(h.Kind, n)
 	dataAt := roundUp(opAt + len(op))
@@ -123,7 +125,9 @@ func copyAndChecksum(dst, sums []byte, data [][]byte) {
 				continue
 			}
 			binary.LittleEndian.PutUint32(sums, crc32.Checksum(block, castagnoli))
-			dst, sums, got = dst[got:], sums[4:], 0
+			dst = dst[got:]
+			sums = sums[4:]
+			got = 0
 		}
 	}
 }
@@ -131,7 +135,9 @@ func copyAndChecksum(dst, sums []byte, data [][]byte) {
 // BuildPad writes the header of a Pad that fills dst, and leaves the rest of dst untouched.
 // len(dst) must be a multiple of Align and at least HeaderSize.
 func BuildPad(dst []byte, h Header) Record {
-	h.Kind, h.OpLen, h.DataLen = Pad, 0, uint32(len(dst)-HeaderSize)
+	h.Kind = Pad
+	h.OpLen = 0
+	h.DataLen = uint32(len(dst) - HeaderSize)
 	putHeader(dst, &h)
 	r := Record(dst)
 	r.setChecksum()
@@ -167,7 +173,9 @@ func PeekSize(b []byte) (int, error) {
 	if b[59] != format {
 		return 0, errs.New(errs.Corrupt, "unsupported record format %d, want %d", b[59], format)
 	}
-	kind, opLen, dataLen := Kind(b[58]), le.Uint32(b[48:]), le.Uint32(b[52:])
+	kind := Kind(b[58])
+	opLen := le.Uint32(b[48:])
+	dataLen := le.Uint32(b[52:])
 	switch {
 	case kind < Op || kind > Copy:
 		return 0, errs.New(errs.Corrupt, "unknown record kind %d", kind)

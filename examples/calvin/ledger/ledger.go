@@ -67,7 +67,8 @@ func (r *Receipt) UnmarshalBinary(data []byte) error {
 	if len(data) < 8 {
 		return errors.New("the receipt has no position")
 	}
-	r.Position, r.Committed = binary.LittleEndian.Uint64(data), make([]bool, len(data)-8)
+	r.Position = binary.LittleEndian.Uint64(data)
+	r.Committed = make([]bool, len(data)-8)
 	_, err := binary.Decode(data[8:], binary.LittleEndian, r.Committed)
 	return err
 }

@@ -57,7 +57,8 @@ func (s *scheduler) run(batch Batch, workers int, execute func(txn int)) {
 // take removes up to n transactions from those that are ready.
 func (s *scheduler) take(n int) (share []int) {
 	n = min(n, len(s.ready))
-	share, s.ready = s.ready[:n], s.ready[n:]
+	share = s.ready[:n]
+	s.ready = s.ready[n:]
 	return share
 }
 
@@ -103,17 +104,20 @@ func (s *scheduler) acquire(a Account, r request) {
 // release gives up one hold on a lock, and grants the requests that can then proceed.
 func (s *scheduler) release(a Account) {
 	l := &s.locks[a]
-	if l.holders--; l.holders > 0 || !l.queued {
+	l.holders--
+	if l.holders > 0 || !l.queued {
 		return
 	}
 	queue := s.queues[a]
 	for ; len(queue) > 0 && l.grant(queue[0]); queue = queue[1:] {
 		txn := queue[0].txn
-		if s.missing[txn]--; s.missing[txn] == 0 {
+		s.missing[txn]--
+		if s.missing[txn] == 0 {
 			s.ready = append(s.ready, txn)
 		}
 	}
-	if l.queued = len(queue) > 0; l.queued {
+	l.queued = len(queue) > 0
+	if l.queued {
 		s.queues[a] = queue
 	} else {
 		delete(s.queues, a)

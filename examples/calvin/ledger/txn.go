@@ -29,7 +29,8 @@ type Txn struct {
 
 // run executes t and reports whether it committed. It touches only the accounts that t declares.
 func (t *Txn) run(balances *[accounts]int64) bool {
-	payer, payees := t.Writes[0], t.Writes[1:]
+	payer := t.Writes[0]
+	payees := t.Writes[1:]
 	total := int64(t.Amount) * int64(len(payees))
 	cover := balances[payer] + overdraft
 	for _, guarantor := range t.Reads {
@@ -98,7 +99,8 @@ func (b *Batch) UnmarshalBinary(data []byte) error {
 		mid := 2 + int(data[0])
 		end := mid + int(data[1])
 		*b = append(*b, Txn{Amount: uint16(words[1]), Reads: words[2:mid:mid], Writes: words[mid:end:end]})
-		data, words = data[2*end:], words[end:]
+		data = data[2*end:]
+		words = words[end:]
 	}
 	return nil
 }

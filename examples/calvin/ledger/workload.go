@@ -62,7 +62,8 @@ func randomBatch(seed uint64, n int) Batch {
 	const width, stripe = 5, (accounts - hotAccounts) / 5
 	var source rand.PCG
 	source.Seed(seed, 0)
-	batch, keys := make(Batch, n), make([]Account, n*width)
+	batch := make(Batch, n)
+	keys := make([]Account, n*width)
 	for i := range batch {
 		k := keys[i*width : (i+1)*width]
 		for j := range k {
@@ -81,7 +82,8 @@ func RunSerially(records []Record) (Digest, error) {
 	slices.SortFunc(records, func(a, b Record) int { return cmp.Compare(a.Receipt.Position, b.Receipt.Position) })
 	l := new(Ledger)
 	for _, r := range records {
-		if l.state.Batches++; r.Receipt.Position != l.state.Batches {
+		l.state.Batches++
+		if r.Receipt.Position != l.state.Batches {
 			return Digest{}, fmt.Errorf("batch %d of the sequence has position %d", l.state.Batches, r.Receipt.Position)
 		}
 		for i, t := range randomBatch(r.Seed, len(r.Receipt.Committed)) {

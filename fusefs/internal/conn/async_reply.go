@@ -85,7 +85,8 @@ func (c *Conn) publishIfIdle() {
 
 // isReadable reports whether a read of fd would return without blocking.
 func isReadable(fd int) bool {
-	poll, timeout := unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}, unix.Timespec{}
+	poll := unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}
+	timeout := unix.Timespec{}
 	n, _, errno := unix.RawSyscall6(unix.SYS_PPOLL,
 		uintptr(unsafe.Pointer(&poll)), 1, uintptr(unsafe.Pointer(&timeout)), 0, 0, 0)
 	return errno == 0 && n == 1
@@ -155,7 +156,8 @@ func (c *Conn) watchCaller(unique uint64) bool {
 	if p.stopWatch == nil {
 		var ctx context.Context
 		ctx, p.stopWatch = context.WithCancel(context.Background())
-		op, interrupted := p.h.Opcode, vfs.InterruptCheck(proc.Threads{}, p.h.Thread, c.handler.HasOutage)
+		op := p.h.Opcode
+		interrupted := vfs.InterruptCheck(proc.Threads{}, p.h.Thread, c.handler.HasOutage)
 		interruptible := op == OpFsync || op == OpFlush // the rest have submitted
 		gone := func() bool { return (proc.Threads{}).Killed(p.h.Thread) || interruptible && interrupted() }
 		go vfs.WatchCaller(ctx, gone, func() {

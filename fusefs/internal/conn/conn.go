@@ -65,8 +65,14 @@ func New(fd int, cfg Config) (*Conn, error) {
 	c.background.serving = map[uint64]backgroundRequest{}
 	c.background.markers = map[uint64]chan struct{}{}
 	c.users.Store(1)
-	c.large.New = func() any { b := make([]byte, MaxIO+headRoom); return &b }
-	c.small.New = func() any { b := make([]byte, maxInlineReply); return &b }
+	c.large.New = func() any {
+		b := make([]byte, MaxIO+headRoom)
+		return &b
+	}
+	c.small.New = func() any {
+		b := make([]byte, maxInlineReply)
+		return &b
+	}
 	return c, nil
 }
 
@@ -112,7 +118,10 @@ func (c *Conn) Start(h Handler) {
 	go c.serve(c.acquireSlotLocked())
 }
 
-func (c *Conn) attach(h Handler) { c.handler, c.protocol = h, fuse.NewProtocolServer(h, c.cfg.Options) }
+func (c *Conn) attach(h Handler) {
+	c.handler = h
+	c.protocol = fuse.NewProtocolServer(h, c.cfg.Options)
+}
 
 // prepare creates the reader slots.
 func (c *Conn) prepare() {

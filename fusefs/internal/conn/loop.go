@@ -230,14 +230,17 @@ func (c *Conn) serve(slot *readerSlot) {
 
 // dispatch serves the n-byte request in a slot's buffer, and returns the slot to continue with, or nil.
 func (c *Conn) dispatch(slot *readerSlot, h Header, n int) *readerSlot {
-	buf, from := slot.buf, &c.large
+	buf := slot.buf
+	from := &c.large
 	if n <= smallReply { // copy it, so that another reader can reuse the buffer
-		buf, from = c.small.Get().(*[]byte), &c.small
+		buf = c.small.Get().(*[]byte)
+		from = &c.small
 		copy(*buf, (*slot.buf)[:n])
 	} else {
 		slot.buf = c.large.Get().(*[]byte)
 	}
-	request, to := (*buf)[:n], &c.small
+	request := (*buf)[:n]
+	to := &c.small
 	if h.replySize(request) > maxInlineReply {
 		to = &c.large
 	}

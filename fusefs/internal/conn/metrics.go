@@ -61,7 +61,8 @@ func (c *Conn) Requests() (all []RequestCount) {
 		if name == "" {
 			continue
 		}
-		m, count := &c.metrics[opcode], RequestCount{Name: name}
+		m := &c.metrics[opcode]
+		count := RequestCount{Name: name}
 		for i := range m.took {
 			count.Count += m.took[i].Load()
 			if i < len(LatencyBuckets) {

@@ -215,7 +215,8 @@ func fusermount(cfg *MountOptions) (int, error) {
 	if err != nil {
 		return -1, errs.Wrap(errs.IO, err, "socketpair")
 	}
-	ours, theirs := os.NewFile(uintptr(pair[0]), "fusermount"), os.NewFile(uintptr(pair[1]), "fusermount")
+	ours := os.NewFile(uintptr(pair[0]), "fusermount")
+	theirs := os.NewFile(uintptr(pair[1]), "fusermount")
 	defer ours.Close()
 	defer theirs.Close()
 	options := []string{"default_permissions", fmt.Sprintf("max_read=%d", MaxIO),

@@ -41,7 +41,8 @@ func (c *Conn) checkStalls() (busy bool) {
 		if unique == slot.lastBusy {
 			c.detachBusyLocked(slot, unique)
 		}
-		slot.lastBusy, busy = unique, busy || unique != 0
+		slot.lastBusy = unique
+		busy = busy || unique != 0
 	}
 	return busy
 }

@@ -145,7 +145,9 @@ func (l *attrLeases) record(n *Inode, lease attrLease, before vfs.ChangeCount) b
 	if known && old.id != n.Node { // the directory moved, and the kernel has it under both IDs
 		l.kernel.InvalidateAttr(old.id)
 	}
-	lease.id, lease.until = n.Node, now.Add(lease.long+2*maxAttrLease) // the kernel counts from when it consumes the reply
+	// the kernel counts from when it consumes the reply
+	lease.id = n.Node
+	lease.until = now.Add(lease.long + 2*maxAttrLease)
 	lease.dir = n.LeaseDir()
 	l.granted[n.Ino] = lease
 	switch {
@@ -253,7 +255,8 @@ func (l *attrLeases) recall(dirs map[ids.Ino]bool) {
 // the inode, revokeLocked appends the inode to unknown.
 func (l *attrLeases) revokeLocked(ino ids.Ino, unknown []ids.Ino) []ids.Ino {
 	lease, ok := l.granted[ino]
-	if l.dropLocked(ino); ok && !l.kernel.InvalidateAttr(lease.id) {
+	l.dropLocked(ino)
+	if ok && !l.kernel.InvalidateAttr(lease.id) {
 		return append(unknown, ino)
 	}
 	return unknown

@@ -86,7 +86,8 @@ type Cache struct {
 // New returns a Cache that lives until ctx ends. The caller must pass the Store's events to
 // OnAcknowledge and OnApply.
 func New(ctx context.Context, cfg Config) *Cache {
-	fs, store := cfg.FS, cfg.FS.Store()
+	fs := cfg.FS
+	store := cfg.FS.Store()
 	c := &Cache{ctx: ctx, cfg: cfg, fs: fs, store: store, nodes: cfg.Nodes}
 	c.pages = newPageInvalidator(ctx, &c.cfg)
 	c.leases = newAttrLeases(fs.Changes, fs.AttrsValidFor, cfg.Kernel, c.pages.markStale)
@@ -99,7 +100,8 @@ func New(ctx context.Context, cfg Config) *Cache {
 // SetProtocol records what INIT has negotiated: the kernel's minor version of FUSE, and whether it can map
 // a handle that bypasses the page cache.
 func (c *Cache) SetProtocol(minor uint32, directMmap bool) {
-	c.writeback.needsFsync, c.directMmap = minor < directWritebackMinor, directMmap
+	c.writeback.needsFsync = minor < directWritebackMinor
+	c.directMmap = directMmap
 	if minor < expireOnlyMinor {
 		c.names.long &^= namespace.Paths
 	}

@@ -108,8 +108,10 @@ func (h *Handle) mayMap() bool { return h.Flags&unix.O_ACCMODE == unix.O_RDWR }
 func (c *Cache) Open(ctx *vfs.Caller, h *Handle, n *Inode, flags uint32, killPrivileges bool) (keep bool, err error) {
 	// The handle comes first. From here on, recordRemoteChange tracks the file, and leaseAttrs
 	// grants no lease.
-	h.Handle, h.n = c.fs.NewHandle(&n.File, flags), n
-	readOnly, truncated := flags&(unix.O_ACCMODE|unix.O_TRUNC) == unix.O_RDONLY, n.truncatedClosed.Load()
+	h.Handle = c.fs.NewHandle(&n.File, flags)
+	h.n = n
+	readOnly := flags&(unix.O_ACCMODE|unix.O_TRUNC) == unix.O_RDONLY
+	truncated := n.truncatedClosed.Load()
 	// Another mount has often truncated a file only to rewrite it. If the file is at least as long
 	// as before, the kernel's size need not shrink. A revalidation would double the cost of reading
 	// such a file, so the decision waits until the open has read the size.
@@ -200,7 +202,8 @@ func (h *Handle) noteDirectWriter() {
 func (c *Cache) OpenCreated(
 	ctx context.Context, h *Handle, n *Inode, flags uint32, author ids.Author, inode *namespace.Inode,
 ) {
-	h.Handle, h.n = c.fs.NewHandle(&n.File, flags), n
+	h.Handle = c.fs.NewHandle(&n.File, flags)
+	h.n = n
 	c.leases.revokeOnOpen(n.Ino)
 	c.fs.OpenCreated(ctx, h.Handle, author, inode)
 	c.finishOpen(h)
@@ -218,7 +221,8 @@ func (c *Cache) finishOpen(h *Handle) {
 	h.count()
 	appends := h.Flags&unix.O_APPEND != 0 && vfs.IsWritable(h.Flags)
 	h.Direct = appends && (c.directMmap || !h.mayMap()) || h.AppendOnly()
-	if c.writeback.opened(h); vfs.IsWritable(h.Flags) {
+	c.writeback.opened(h)
+	if vfs.IsWritable(h.Flags) {
 		h.n.maxSize.Store(unknownSize)
 	}
 }
@@ -243,7 +247,8 @@ func (h *Handle) Save() SavedHandle { return SavedHandle{h.Direct, h.maps.Load()
 
 // RestoreHandle is the inverse of Handle.Save. h.Handle must be set.
 func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
-	h.n, h.Direct = n, saved.Direct
+	h.n = n
+	h.Direct = saved.Direct
 	h.count()
 	c.pages.askForRevalidation(n) // another node may have truncated the file during the pause
 	n.mutableFile().eof.everRead.Store(true)

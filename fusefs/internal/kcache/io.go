@@ -82,7 +82,8 @@ func (c *Cache) Write(ctx *vfs.Caller, h *Handle, w vfs.Write, direct bool) (err
 		h.noteDirectWriter()
 	}
 	if w.Writeback {
-		if w.Data = w.Data[:n.file().eof.clampWriteback(w.Off, len(w.Data))]; len(w.Data) == 0 {
+		w.Data = w.Data[:n.file().eof.clampWriteback(w.Off, len(w.Data))]
+		if len(w.Data) == 0 {
 			return nil
 		}
 	} else {

@@ -139,7 +139,8 @@ func (p *lookupRate) record(now time.Time) bool {
 		if d >= 2*rateWindow {
 			p.previous = 0
 		}
-		p.since, p.current = now, 0
+		p.since = now
+		p.current = 0
 	}
 	p.current++
 	return p.previous+p.current > hotLookups
@@ -289,12 +290,14 @@ func (l *nameTable) markLocked(at Name, s staleName) {
 
 // recall ends the terms of the names under some claims.
 func (l *nameTable) recall(ctx context.Context, claims []namespace.Claim) {
-	recalled, found := map[namespace.Claim]bool{}, false
+	recalled := map[namespace.Claim]bool{}
+	found := false
 	l.mu.Lock()
 	for _, c := range claims {
 		for _, part := range []namespace.Parts{namespace.Paths, namespace.Listing} {
 			claim := namespace.Claim{Dir: c.Dir, Parts: c.Parts & part}
-			recalled[claim], found = true, l.recallLocked(claim) || found
+			recalled[claim] = true
+			found = l.recallLocked(claim) || found
 		}
 	}
 	flushed := l.flushed
@@ -336,8 +339,10 @@ func (l *nameTable) flush(ctx context.Context) {
 	}
 	defer l.flushMu.Unlock()
 	l.mu.Lock()
-	stale, flushed := l.stale, l.flushed
-	l.stale, l.flushed = map[Name]staleName{}, make(chan struct{})
+	stale := l.stale
+	flushed := l.flushed
+	l.stale = map[Name]staleName{}
+	l.flushed = make(chan struct{})
 	for at, s := range stale {
 		if time.Since(s.given) < repeatFor {
 			if len(l.again) == 0 {

@@ -27,16 +27,23 @@ func (o *KernelOwner) Sent(uid, gid uint32) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.sent && (o.uid != uid || o.gid != gid) {
-		o.doubtful, o.changed = true, true
+		o.doubtful = true
+		o.changed = true
 	}
-	o.uid, o.gid, o.sent = uid, gid, true
+	o.uid = uid
+	o.gid = gid
+	o.sent = true
 }
 
 // Accepted records the reply to a SETATTR, which the kernel never ignores.
 func (o *KernelOwner) Accepted(uid, gid uint32) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.uid, o.gid, o.sent, o.doubtful, o.changed = uid, gid, true, false, false
+	o.uid = uid
+	o.gid = gid
+	o.sent = true
+	o.doubtful = false
+	o.changed = false
 }
 
 // Doubt records that the kernel may have any owner.

@@ -34,7 +34,8 @@ func (n *Inode) mayShowPadding() bool { return n.file().eof.everRead.Load() && n
 // replica's state is readable shortly before those reports. Without the wait, a handler could read
 // a larger size, find no stale mark, and let the size grow over the padding.
 func (p *pageInvalidator) awaitReports(ctx context.Context, n *Inode, size int64) {
-	e, sub := &n.mutableFile().eof, p.store.DataShard(n.Ino)
+	e := &n.mutableFile().eof
+	sub := p.store.DataShard(n.Ino)
 	if e.reportedSize.Load() != size && !p.store.CanReadLatest(sub) && !vfs.IsRemote(p.store, sub) {
 		_, _ = p.reads.ReportedAttr(ctx, &n.File) // the next read reports any error
 	}
@@ -79,7 +80,8 @@ func (c *Cache) SizeForReply(ctx *vfs.Caller, n *Inode, size int64) int64 {
 // currentSize returns size if the file is not stale. Otherwise it gives the kernel the file's
 // current size, and returns the current size.
 func (p *pageInvalidator) currentSize(ctx context.Context, n *Inode, size int64) int64 {
-	if p.awaitReports(ctx, n, size); !p.isStale(n) || n.invalidateMu.Lock(ctx) != nil {
+	p.awaitReports(ctx, n, size)
+	if !p.isStale(n) || n.invalidateMu.Lock(ctx) != nil {
 		return size
 	}
 	defer n.invalidateMu.Unlock()
@@ -139,7 +141,8 @@ func (n *Inode) takeReaders() (threads []uint32) {
 	s := &n.mutableFile().eof.readers
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	threads, s.threads = s.threads, nil
+	threads = s.threads
+	s.threads = nil
 	return threads
 }
 

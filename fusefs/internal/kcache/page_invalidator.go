@@ -245,7 +245,9 @@ func (p *pageInvalidator) clearMark(ino ids.Ino, seq uint64) {
 		p.count.Add(-1)
 		return
 	}
-	s.due, s.since, s.taken = time.Now().Add(invalidateDelay), 0, false
+	s.due = time.Now().Add(invalidateDelay)
+	s.since = 0
+	s.taken = false
 	p.stale[ino] = s
 	tasks.Poke(p.wake)
 }

@@ -51,7 +51,8 @@ func (c *Cache) submitPages(ctx index.Scope, n *Inode, w *vfs.Write, whole func(
 }
 
 func (c *Cache) submitDiff(ctx index.Scope, n *Inode, w *vfs.Write) error {
-	off, base := w.Off, make([]byte, len(w.Data))
+	off := w.Off
+	base := make([]byte, len(w.Data))
 	for page := range slices.Chunk(base, pageSize) {
 		if !c.twins.get(n.Ino, off, page) {
 			if err := c.rebuildTwin(ctx, n, off, page); err != nil {

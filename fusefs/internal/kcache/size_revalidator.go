@@ -316,7 +316,9 @@ func (r *revalidation) lock(ctx context.Context) error {
 		return errs.Interrupted
 	}
 	c := &r.n.file().remote
-	r.locked, r.truncated, r.asked = true, c.lastTruncate.Load(), c.asked.Load()
+	r.locked = true
+	r.truncated = c.lastTruncate.Load()
+	r.asked = c.asked.Load()
 	return nil
 }
 
@@ -381,7 +383,8 @@ func (r *revalidation) end(ok bool) {
 	if r.locked {
 		r.n.invalidateMu.Unlock()
 	}
-	r.locked, r.ended = false, true
+	r.locked = false
+	r.ended = true
 	close(r.done)
 }
 

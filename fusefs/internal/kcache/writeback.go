@@ -276,7 +276,8 @@ func (w *writeback) closeUnused(root bool) {
 	}
 	if root && w.holding && (len(w.handles) == 0 || !w.running) {
 		unused = append(unused, w.root)
-		w.root, w.holding = -1, false
+		w.root = -1
+		w.holding = false
 	}
 	w.mu.Unlock()
 	for _, fd := range unused {

@@ -30,7 +30,8 @@ func CredentialsOf(thread uint32) vfs.Credentials {
 func parseCredentials(status string) vfs.Credentials {
 	field := func(name string) string { return statusField(status, name) }
 	const filesystemID = 3 // follows the real, effective and saved IDs
-	uids, gids := parseIDs(field("Uid")), parseIDs(field("Gid"))
+	uids := parseIDs(field("Uid"))
+	gids := parseIDs(field("Gid"))
 	// A kernel thread, which has no memory, appears as root whichever user it acts for.
 	if len(uids) <= filesystemID || len(gids) <= filesystemID || field("VmSize") == "" || field("Kthread") == "1" {
 		return vfs.Credentials{}

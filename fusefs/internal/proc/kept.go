@@ -48,7 +48,8 @@ func (f *keptFile) read(thread uint32) string {
 	if err != nil {
 		return ""
 	}
-	s.thread, s.fd = thread, fd
+	s.thread = thread
+	s.fd = fd
 	s.timer = time.AfterFunc(keepFor, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()

@@ -148,7 +148,8 @@ func (Threads) Children(thread uint32) uint64 {
 func statField(stat string, number int) (value uint64) {
 	at := 2 // the command, which may have spaces
 	for field := range strings.FieldsSeq(stat[strings.LastIndexByte(stat, ')')+1:]) {
-		if at++; at == number {
+		at++
+		if at == number {
 			value, _ = strconv.ParseUint(field, 10, 64)
 			break
 		}

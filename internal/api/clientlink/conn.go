@@ -111,7 +111,8 @@ func (c *Conn) Send(kind Kind, body []byte) {
 func (c *Conn) send(kind Kind, body []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	size, last := headerSize+len(body), len(c.queue)-1
+	size := headerSize + len(body)
+	last := len(c.queue) - 1
 	switch {
 	case c.err != nil:
 		return
@@ -121,10 +122,12 @@ func (c *Conn) send(kind Kind, body []byte) {
 	case c.queued == 0 && c.socket != nil && size <= batchSize: // saves waking the writer
 		c.scratch = appendFrame(c.scratch[:0], kind, body)
 		rest := c.scratch[c.tryWrite(c.scratch):]
-		if size = len(rest); size == 0 {
+		size = len(rest)
+		if size == 0 {
 			return
 		}
-		c.queue, c.scratch = append(c.queue, rest), nil
+		c.queue = append(c.queue, rest)
+		c.scratch = nil
 	case last >= 0 && len(c.queue[last])+size <= batchSize:
 		c.queue[last] = appendFrame(c.queue[last], kind, body)
 	case kind == KindRouter && len(body) > batchSize:
@@ -230,7 +233,8 @@ func (c *Conn) closeLocked(reason error) {
 	if c.err != nil {
 		return
 	}
-	c.err, c.queue = reason, nil
+	c.err = reason
+	c.queue = nil
 	close(c.wake)
 	close(c.ended)
 	for _, done := range c.calls.Reset() {

@@ -53,7 +53,8 @@ func readHeader(r io.Reader) (Kind, int, error) {
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return 0, 0, errs.Wrap(errs.Unavailable, err, "read from the connection")
 	}
-	kind, size := Kind(head[0]), binary.LittleEndian.Uint32(head[1:])
+	kind := Kind(head[0])
+	size := binary.LittleEndian.Uint32(head[1:])
 	if limit, known := bodyLimits[kind]; !known || uint64(size) > uint64(limit) {
 		return 0, 0, errs.New(errs.Invalid, "malformed frame of kind %q and %d bytes", kind, size)
 	}

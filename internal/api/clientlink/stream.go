@@ -27,7 +27,8 @@ func (s *stream) Read(p []byte) (int, error) {
 		case err != nil:
 		case kind == KindStream:
 			buffers.Put(s.body)
-			s.body, s.rest = body, body
+			s.body = body
+			s.rest = body
 		case s.onFrame != nil:
 			err = s.onFrame(kind, body)
 		default:

@@ -31,7 +31,8 @@ type Overview struct {
 func (s *Status) Overview() *Overview {
 	nodes := slices.Clone(s.Nodes)
 	for i := range nodes {
-		nodes[i].Faults, nodes[i].Disks = nil, slices.Clone(nodes[i].Disks)
+		nodes[i].Faults = nil
+		nodes[i].Disks = slices.Clone(nodes[i].Disks)
 		for j := range nodes[i].Disks {
 			nodes[i].Disks[j].Reason = "" // like the details of problems
 		}
@@ -55,8 +56,12 @@ func publicBackup(b *Backup) *Backup {
 		return nil
 	}
 	public := *b
-	public.Endpoint, public.Recipients, public.Error, public.ExpireError = "", nil, "", ""
-	public.Blocked, public.Damage = nil, ""
+	public.Endpoint = ""
+	public.Recipients = nil
+	public.Error = ""
+	public.ExpireError = ""
+	public.Blocked = nil
+	public.Damage = ""
 	public.Checked.Error = ""
 	if g := b.GivenUp; g != nil {
 		public.GivenUp = &BackupGivenUp{Began: g.Began, Ended: g.Ended, NoRoom: g.NoRoom}

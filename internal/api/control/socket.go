@@ -36,7 +36,8 @@ func Listen(data, name string) (*Listener, error) {
 		return nil, err
 	}
 	defer unix.Close(dir)
-	path, short := filepath.Join(data, name), socketPath(dir, name)
+	path := filepath.Join(data, name)
+	short := socketPath(dir, name)
 	if err := os.Remove(short); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, errs.Wrap(errs.IO, err, "remove the old socket %s", path)
 	}

@@ -21,7 +21,8 @@ func Assess(st *control.Status) control.Health {
 // of the client's home node, or nil if st.Phase is not control.Serving. unreachable has the groups for
 // which the client is waiting, with the time at which that began.
 func AssessClient(st *control.Status, home *control.Overview, unreachable map[ids.Group]time.Time) control.Health {
-	c, faults := cluster{st}, []control.Fault(nil)
+	c := cluster{st}
+	faults := []control.Fault(nil)
 	if st.Clock.Problem != "" {
 		faults = append(faults, control.Fault{Kind: ClockWrong, Detail: st.Clock.Problem})
 	}
@@ -125,7 +126,8 @@ func (c cluster) groupFaults() (faults []control.Fault) {
 				}
 			}
 		}
-		switch slices.SortFunc(left, time.Time.Compare); {
+		slices.SortFunc(left, time.Time.Compare)
+		switch {
 		case len(left) > 0:
 		case g.Unavailable: // its last view may be much older
 			left = []time.Time{{}}

@@ -170,7 +170,8 @@ func Kinds() (all []control.Kind) {
 }
 
 func (c cluster) explainNoQuorum(control.Fault) (summary, next string) {
-	up, all := c.count(isConnected), c.count(isAny)
+	up := c.count(isConnected)
+	all := c.count(isAny)
 	summary = fmt.Sprintf("no quorum: %s reaches %d of %d nodes, and needs %d", c.name(c.Node), up, all, all/2+1)
 	if c.Reassembling {
 		return summary + "; the recovery from disks is unfinished",
@@ -204,7 +205,8 @@ func (c cluster) explainNotServing(control.Fault) (summary, next string) {
 }
 
 func (c cluster) explainGroupDown(f control.Fault) (summary, next string) {
-	g, files := c.group(*f.Group), "its files"
+	g := c.group(*f.Group)
+	files := "its files"
 	if g.Namespace {
 		files = "all files"
 	}

@@ -51,7 +51,8 @@ func (c Call[Req, Reply]) Stream(ctx context.Context, m Mount, req Req, fn func(
 		return none, errs.New(errs.TooLarge, "the request of %q has %d bytes, over %d",
 			c.Method, len(request), MaxRequest)
 	}
-	repeatable, began := c.Repeatable, time.Now()
+	repeatable := c.Repeatable
+	began := time.Now()
 	for attempt := 1; ; {
 		last, err := c.exchange(ctx, m, request, func(part Reply) error {
 			if fn == nil {
@@ -155,7 +156,8 @@ func (c *conn) ioctl(command uintptr) (int, error) {
 func (c *conn) Read(p []byte) (int, error) {
 	for len(c.unread) == 0 {
 		n, err := c.ioctl(IoctlReceive)
-		if c.err = err; err != nil {
+		c.err = err
+		if err != nil {
 			return 0, err
 		}
 		c.unread = c.page[:n]

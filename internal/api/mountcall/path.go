@@ -96,7 +96,8 @@ func Resolve(path string) (Target, error) {
 	}
 	t, err := openable(m, w.at, w.time)
 	if err == nil && t.Time != "" {
-		t.timePath, t.timeOfEntry = ".", w.timeOfEntry
+		t.timePath = "."
+		t.timeOfEntry = w.timeOfEntry
 		if within(w.timeDir, t.Mount.Dir) {
 			t.timePath, err = filepath.Rel(t.Mount.Dir, w.timeDir)
 		}
@@ -173,7 +174,8 @@ func within(path, dir string) bool {
 
 func (w *walker) next() (name string) {
 	if len(w.rest) > 0 {
-		name, w.rest = w.rest[0], w.rest[1:]
+		name = w.rest[0]
+		w.rest = w.rest[1:]
 	}
 	return name
 }
@@ -181,7 +183,8 @@ func (w *walker) next() (name string) {
 func (w *walker) step() error {
 	name := w.next()
 	if name == ".." && w.at == w.timeDir {
-		w.time, w.timeDir = "", ""
+		w.time = ""
+		w.timeDir = ""
 	}
 	path := filepath.Join(w.at, name)
 	if name == "" || name == "." || name == ".." || w.time != "" {
@@ -201,7 +204,8 @@ func (w *walker) step() error {
 	case err != nil:
 		return explain(path, err)
 	}
-	if w.links++; w.links > maxSymlinks {
+	w.links++
+	if w.links > maxSymlinks {
 		return errs.New(errs.WouldLoop, "%s: too many levels of symbolic links", path)
 	}
 	if filepath.IsAbs(target) {
@@ -220,18 +224,23 @@ func (w *walker) enterHistory(name string) bool {
 	case name == "@snapshots":
 		w.time = w.next()
 	case name == "@history":
-		entry, w.time = w.next(), w.next()
+		entry = w.next()
+		w.time = w.next()
 	case mark < 0 && notGMT != nil, mark != 0 && isLive(filepath.Join(w.at, name)):
 		return false
 	case mark < 0:
 		w.time = gmt.Format(time.RFC3339)
 	case name[mark+1] == 'v':
-		entry, w.time = name[:mark], name[mark+1:]
+		entry = name[:mark]
+		w.time = name[mark+1:]
 	default:
-		entry, w.time = name[:mark], cmp.Or(name[mark+len("@t="):], "@t=") // never a valid time
+		// never a valid time
+		entry = name[:mark]
+		w.time = cmp.Or(name[mark+len("@t="):], "@t=")
 	}
 	w.at = filepath.Join(w.at, entry)
-	w.timeDir, w.timeOfEntry = w.at, entry != ""
+	w.timeDir = w.at
+	w.timeOfEntry = entry != ""
 	return true
 }
 

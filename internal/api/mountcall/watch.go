@@ -68,7 +68,8 @@ func (e *WatchEvent) Restrict(visible func(WatchName) bool) bool {
 	var last int
 	for i, name := range e.Names {
 		if visible(name) {
-			shown, last = append(shown, name), i
+			shown = append(shown, name)
+			last = i
 		}
 	}
 	if e.What == WatchRename && len(shown) == 1 {

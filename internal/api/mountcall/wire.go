@@ -44,7 +44,8 @@ func (a *Assembler) Add(page []byte) (*rpc.Request, unix.Errno) {
 	if len(page) != PageSize {
 		return nil, unix.EINVAL
 	}
-	offset, total := binary.LittleEndian.Uint32(page), binary.LittleEndian.Uint32(page[4:])
+	offset := binary.LittleEndian.Uint32(page)
+	total := binary.LittleEndian.Uint32(page[4:])
 	if total > MaxRequest || offset >= total {
 		return nil, unix.EINVAL
 	}

@@ -148,7 +148,9 @@ func (c *chain) delete(ctx context.Context) error {
 	notes := slices.DeleteFunc(slices.Sorted(maps.Keys(c.objects)), func(name string) bool {
 		return !strings.HasPrefix(name, c.id.NotePrefix())
 	})
-	rest, done, total := maps.Clone(c.objects), int64(0), c.bytes()
+	rest := maps.Clone(c.objects)
+	done := int64(0)
+	total := c.bytes()
 	for _, name := range slices.Backward(slices.Concat(rounds, notes)) {
 		if err := c.Store.Delete(ctx, name); err != nil {
 			return err

@@ -52,7 +52,9 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 			continue
 		}
 		if isUnreadable(err) { // it may end as late as its successor has caught up; loading it reports the error
-			if end, err = hlc.Latest, nil; i+1 < len(chains) && at == 0 {
+			end = hlc.Latest
+			err = nil
+			if i+1 < len(chains) && at == 0 {
 				end = hlc.Timestamp(chains[i+1].id)
 			}
 		}

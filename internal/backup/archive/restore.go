@@ -146,7 +146,8 @@ func (r *restore) run(ctx context.Context) error {
 	if err = cmp.Or(err, r.x.Err()); err != nil {
 		return err
 	}
-	r.result.Files, r.result.LostFiles = int64(namespace.Count(r.names())), append(r.result.LostFiles, r.purged...)
+	r.result.Files = int64(namespace.Count(r.names()))
+	r.result.LostFiles = append(r.result.LostFiles, r.purged...)
 	return r.to.Finish(ctx, control.FinishRestoreRequest{Move: r.move, Imports: r.imports, Born: r.Born})
 }
 
@@ -318,7 +319,8 @@ func (r *restore) place(d rowData) (ref statemachine.DataRef, ok bool) {
 // Merely dropping the extents would leave holes, and applications would read zeros without an error
 // (BA1).
 func (r *restore) giveUpMissing(sub ids.Subgroup) error {
-	files, lostStreams := map[ids.Ino][]lostExtent{}, map[streams.ID]bool{}
+	files := map[ids.Ino][]lostExtent{}
+	lostStreams := map[streams.ID]bool{}
 	isLeftOut := r.leftOut()
 	missed := map[ids.Ino]bool{} // the files that lack more than was left out
 	for v := range r.versions(sub) {
@@ -425,7 +427,10 @@ func (r *restore) importable(b *batch, v version) group.Row {
 		}
 	} else if lost := r.lost[b.sub][contents.Owner(v.Key)]; len(lost) > 0 && !v.Deleted && v.until != hlc.Latest {
 		if a, err := contents.DecodeAttr(v.Value); err == nil && overlapsLost(lost, a.Generation, v.Since, v.until) {
-			a.Lost, a.Size, a.Bytes, a.Extents = true, contents.LostSize, 0, 0
+			a.Lost = true
+			a.Size = contents.LostSize
+			a.Bytes = 0
+			a.Extents = 0
 			v.Value = a.Encode()
 		}
 	}
@@ -475,8 +480,10 @@ func (s *sender) addPiece(b *batch, piece uint64, data []byte) error {
 }
 
 func (s *sender) addRow(b *batch, row group.Row) error {
-	b.rows, b.rowBytes = append(b.rows, row), b.rowBytes+32+len(row.Key)+len(row.Value)
-	if s.rows += int64(len(row.Key) + len(row.Value)); b.rowBytes < importRowBytes {
+	b.rows = append(b.rows, row)
+	b.rowBytes = b.rowBytes + 32 + len(row.Key) + len(row.Value)
+	s.rows += int64(len(row.Key) + len(row.Value))
+	if b.rowBytes < importRowBytes {
 		return nil
 	}
 	s.chain.progress("restoring the metadata", s.rows, 0)

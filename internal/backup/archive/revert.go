@@ -67,7 +67,8 @@ func (im *Image) contentsChanged(ino ids.Ino) bool {
 // undo gives the rows of files that have changed after At their values at that time.
 func (im *Image) undo(ctx context.Context) error {
 	for sub := range im.subgroups() {
-		keys, then := [][]byte{}, im.x.At(sub, im.At)
+		keys := [][]byte{}
+		then := im.x.At(sub, im.At)
 		undo := func(tx *index.Tx) {
 			for _, key := range keys {
 				if value, ok := then.Get(key); ok {
@@ -110,7 +111,8 @@ func (im *Image) dropPurged(r retain.Revert) (lost map[ids.Ino]bool, _ error) {
 		}
 		if f.Before == hlc.Latest || im.contentsChanged(f.Ino) {
 			sub := ids.ShardOf(f.Ino, im.Shards)
-			lost[f.Ino], byShard[sub] = true, append(byShard[sub], f.Ino)
+			lost[f.Ino] = true
+			byShard[sub] = append(byShard[sub], f.Ino)
 			path, ok := pathOf(r.Then, f.Ino)
 			if !ok {
 				continue

@@ -58,7 +58,8 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 		if err := c.listAll(ctx); err != nil {
 			return nil, err
 		}
-		if v.total += c.bytes(); c.id == current {
+		v.total += c.bytes()
+		if c.id == current {
 			c.count = max(c.count, rounds)
 		}
 	}
@@ -87,7 +88,9 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 		v.Current = v.Problems[0]
 	}
 	for i := 0; i < len(chains) && err == nil; i++ {
-		c, before, complete := chains[i], v.Verification, 0
+		c := chains[i]
+		before := v.Verification
+		complete := 0
 		if c.id == current {
 			complete = rounds
 		}
@@ -95,12 +98,15 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 		if err = v.verifyChain(ctx, c, complete); isOld && errors.Is(err, format.ErrWrongKey) {
 			a.warn(errs.Wrap(errs.AccessDenied, err, "checking only the checksums of an earlier chain"))
 			keyless := *a
-			keyless.Keys, c.Archive, v.Verification = nil, &keyless, before
+			keyless.Keys = nil
+			c.Archive = &keyless
+			v.Verification = before
 			err = v.verifyChain(ctx, c, complete)
 		}
 		mayGo := i != newest && c.id != current
 		if mayGo && (errors.Is(err, errVanished) || len(v.Problems) > len(before.Problems)) && c.hasExpired(ctx) {
-			v.Verification, err = before, nil
+			v.Verification = before
+			err = nil
 		}
 		if c.id == current && len(v.Problems) > len(before.Problems) {
 			v.Current = v.Problems[len(before.Problems)]
@@ -237,7 +243,8 @@ func (c *chain) checkEncrypted(name string, object []byte) (err error) {
 func (v *verifier) verifyImage(ctx context.Context, c *chain, end hlc.Timestamp, packs []check) (err error) {
 	url := c.Store.Location().URL(c.id.String())
 	quiet := *c.Archive // the damaged copies are known
-	quiet.Warn, c.Archive = nil, &quiet
+	quiet.Warn = nil
+	c.Archive = &quiet
 	im, err := c.load(ctx, end)
 	if isProblem(err) {
 		v.Problems = append(v.Problems, fmt.Sprintf("%s cannot be restored to its end: %v", url, err))

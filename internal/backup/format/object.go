@@ -114,10 +114,13 @@ type Writer struct {
 
 // Begin starts an object whose contents will be at most limit bytes.
 func (w *Writer) Begin(name string, to Recipients, limit int) {
-	w.name, w.size, w.limit = name, 0, limit
+	w.name = name
+	w.size = 0
+	w.limit = limit
 	w.object.Reset()
 	w.object.WriteString(header)
-	if w.encrypted, w.err = age.Encrypt(&w.object, to...); w.err != nil {
+	w.encrypted, w.err = age.Encrypt(&w.object, to...)
+	if w.err != nil {
 		return
 	}
 	if w.compressed == nil { // the options are valid, and age authenticates the data

@@ -272,7 +272,9 @@ func (in *Intake) Finish(ctx context.Context, req control.FinishRestoreRequest) 
 				return errSuperseded
 			}
 			// The logs have no operations for the change feed from before now.
-			l.Restore.Phase, l.Born, l.Forgotten = placement.Activating, min(l.Born, req.Born), in.Router.Clock()
+			l.Restore.Phase = placement.Activating
+			l.Born = min(l.Born, req.Born)
+			l.Forgotten = in.Router.Clock()
 			return nil
 		})
 	}

@@ -131,7 +131,8 @@ func (s *Shipper) awaitAccess(ctx context.Context, created hlc.Timestamp, settin
 		if len(silent) == 0 {
 			return nil
 		}
-		if s.wait(ctx, v, time.Second); ctx.Err() != nil {
+		s.wait(ctx, v, time.Second)
+		if ctx.Err() != nil {
 			return hint.Add(errs.New(errs.Unavailable, "the target has not answered %s", ids.Names(silent)),
 				"%s", accessHint(settings))
 		}
@@ -185,7 +186,10 @@ func (s *Shipper) Sync(ctx context.Context, full bool) (reply control.BackupSync
 		for _, c := range state.Chains {
 			// A node whose clock is ahead may have stamped a write later than a cut that has been announced.
 			state.Wanted = max(state.Wanted, c.Cut+1, c.Attempt+1)
-			c.Failures, c.Retry, c.Error = 0, 0, "" // the user may have just repaired the target
+			// the user may have just repaired the target
+			c.Failures = 0
+			c.Retry = 0
+			c.Error = ""
 		}
 		reply.Latest = state.Wanted
 		if full {

@@ -243,7 +243,8 @@ type expiry struct {
 }
 
 func (s *Shipper) expireOnce(ctx context.Context, state *State, known expiry) expiry {
-	current, before := state.Chains[0].ID, s.cfg.Expiry()-hlc.Timestamp(state.Keep)
+	current := state.Chains[0].ID
+	before := s.cfg.Expiry() - hlc.Timestamp(state.Keep)
 	if known.current == current && before <= known.next && state.ExpireError == "" {
 		return known
 	}
@@ -258,7 +259,8 @@ func (s *Shipper) expireOnce(ctx context.Context, state *State, known expiry) ex
 	problem := ""
 	switch {
 	case errors.Is(err, store.ErrLocked): // a lock is meant to outlast the retention, and each try reads all rounds
-		result.Next, err = before+hlc.Timestamp(state.Keep/100), nil
+		result.Next = before + hlc.Timestamp(state.Keep/100)
+		err = nil
 	case errors.Is(err, archive.ErrIncomplete) && s.checkTarget(ctx, state) == nil:
 		_, _ = s.ReportDamage(ctx, control.BackupDamage{Chain: hlc.Timestamp(current), Problem: err.Error()})
 	case err != nil:

@@ -83,12 +83,14 @@ func (r *run) do(ctx context.Context) error {
 }
 
 func (r *run) addSubgroup(ctx context.Context, sub ids.Subgroup) error {
-	x, cut := r.replica.Index, r.report.Attempt
+	x := r.replica.Index
+	cut := r.report.Attempt
 	lossKey := contents.LossKey()
 	if sub == ids.Namespace {
 		lossKey = retain.MissedKey()
 		policy, retained := retain.Retained(x.At(sub, cut))
-		r.report.Thinned, r.report.Window = retained.From, policy.All
+		r.report.Thinned = retained.From
+		r.report.Window = policy.All
 	}
 	if since, lost := x.Since(sub, lossKey, hlc.Latest); lost && since > hlc.Timestamp(r.chain.ID) {
 		return errRewound
@@ -137,7 +139,8 @@ func (r *run) keys(sub ids.Subgroup, s Span) (keys iter.Seq[[]byte], mayHaveChan
 	// cluster has discarded history since s.UpTo, the run lists all keys, and the reader deletes
 	// the keys that are not listed.
 	discarded, err := r.discardedBefore()
-	if r.section.Listed = discarded > s.UpTo; r.section.Listed {
+	r.section.Listed = discarded > s.UpTo
+	if r.section.Listed {
 		return group.AllKeys(x, sub, s.From, s.To), true, err
 	}
 	// The trimmed rows of streams are collected in any case, but streams.Restore can tell them.
@@ -245,7 +248,8 @@ func (r *run) addBlob(ctx context.Context, id statemachine.DataID) (err error) {
 func (r *run) endPack(ctx context.Context) {
 	run := &r.report.Run
 	r.upload.send(ctx, r.pack, r.chain.ID.PackName(run.ID, run.Packs))
-	r.pack, run.Packs = nil, run.Packs+1
+	r.pack = nil
+	run.Packs++
 }
 
 func (r *run) endSection() {
@@ -275,14 +279,17 @@ func (r *run) endPart(ctx context.Context, next []byte) error {
 		if err != nil {
 			return err
 		}
-		run, rows := &r.report.Run, r.part.Encode()
+		run := &r.report.Run
+		rows := r.part.Encode()
 		name := r.chain.ID.PartName(run.ID, run.Parts)
 		w.Begin(name, r.to, len(rows))
 		w.Append(rows)
 		r.upload.send(ctx, w, format.Copies(name)...)
-		run.Parts, run.Size = run.Parts+1, run.Size+int64(len(rows))
+		run.Parts++
+		run.Size += int64(len(rows))
 	}
-	r.part, r.partSize = format.Part{}, 0
+	r.part = format.Part{}
+	r.partSize = 0
 	return nil
 }
 
@@ -298,7 +305,8 @@ func (r *run) flush(ctx context.Context, next []byte) error {
 	if err := r.upload.wait(); err != nil {
 		return err
 	}
-	r.report.End, r.report.Run.Bytes = next, r.upload.bytes.Load()
+	r.report.End = next
+	r.report.Run.Bytes = r.upload.bytes.Load()
 	if err := r.record(ctx, r.report); err != nil {
 		return err
 	}

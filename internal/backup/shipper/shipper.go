@@ -136,7 +136,8 @@ func (s *Shipper) view() *view {
 	defer s.mu.Unlock()
 	if snapshot, changed := s.cfg.Registry.Snapshot(); s.latest == nil || s.latest.changed != changed {
 		s.latest = &view{sizes: s.cfg.Stored, changed: changed}
-		if s.latest.state, _ = registry.Get[*State](snapshot, Key); s.latest.state != nil {
+		s.latest.state, _ = registry.Get[*State](snapshot, Key)
+		if s.latest.state != nil {
 			s.latest.layout, _ = registry.Get[placement.Layout](snapshot, placement.LayoutKey)
 		}
 	}
@@ -169,7 +170,8 @@ func (v *view) stored() (bytes int64, known bool) {
 	known = v.layout.Planned()
 	for _, g := range v.layout.Groups {
 		size, ok := sizes[g.ID]
-		bytes, known = bytes+size, known && ok
+		bytes += size
+		known = known && ok
 	}
 	return bytes, known
 }

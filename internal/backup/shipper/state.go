@@ -124,7 +124,8 @@ func (c *Chain) Spans(sub ids.Subgroup) (spans []Span) {
 		if !slices.Contains(m.Subs, sub) {
 			continue
 		}
-		if spans = append(spans, Span{from, m.End, m.UpTo}); m.End == nil {
+		spans = append(spans, Span{from, m.End, m.UpTo})
+		if m.End == nil {
 			return spans
 		}
 		from = m.End
@@ -194,7 +195,8 @@ func (c *Chain) Record(r Report) error {
 	}
 	c.Corrupt = cmp.Or(c.Corrupt, r.Corrupt)
 	c.Purged = c.Purged || r.Purged
-	c.Thinned, c.Window = max(c.Thinned, r.Thinned), cmp.Or(r.Window, c.Window)
+	c.Thinned = max(c.Thinned, r.Thinned)
+	c.Window = cmp.Or(r.Window, c.Window)
 	return nil
 }
 
@@ -249,12 +251,14 @@ func (c *Chain) Round(shards int) (r format.Round, ok bool) {
 // Commit records that the result of Round is in the store.
 func (s *State) Commit(c *Chain, r format.Round) {
 	for _, run := range r.Runs {
-		c.Size, c.Bytes = c.Size+run.Size, c.Bytes+run.Bytes
+		c.Size += run.Size
+		c.Bytes += run.Bytes
 		c.Objects += int64(2*run.Parts + run.Packs)
 	}
 	c.Objects += 2
 	c.Digest = r.Digest()
-	c.Rounds, c.Runs = c.Rounds+1, nil
+	c.Rounds++
+	c.Runs = nil
 	if r.Cut == c.Cut {
 		return
 	}
@@ -293,9 +297,11 @@ func (s *State) addGap(g control.BackupGap) {
 // operation, and is shown only if it keeps coming.
 func (c *Chain) Fail(err error, now hlc.Timestamp, interval time.Duration) {
 	pause := min(minBackoff<<min(c.Failures, 16), maxBackoff, max(interval, time.Second))
-	c.Failures, c.Retry = c.Failures+1, now+hlc.Timestamp(pause)
+	c.Failures++
+	c.Retry = now + hlc.Timestamp(pause)
 	if errs.KindOf(err) != errs.Stale || c.Failures > quietFailures {
-		c.Error, c.FailingSince = err.Error(), cmp.Or(c.FailingSince, now)
+		c.Error = err.Error()
+		c.FailingSince = cmp.Or(c.FailingSince, now)
 	}
 }
 
@@ -423,7 +429,10 @@ func (s *State) Status(now hlc.Timestamp, nodes []ids.NodeID, stored int64) *con
 			b.Full = &control.BackupProgress{Began: hlc.Timestamp(c.ID), Copied: c.Size + pending}
 			b.Full.Total = max(stored, b.Full.Copied)
 		} else if b.Chain == 0 {
-			b.Chain, b.Rounds, b.Bytes, b.Pending = hlc.Timestamp(c.ID), c.Rounds, c.Bytes, pending
+			b.Chain = hlc.Timestamp(c.ID)
+			b.Rounds = c.Rounds
+			b.Bytes = c.Bytes
+			b.Pending = pending
 			if c.Cut > s.Latest {
 				b.Unchanged = c.Cut
 				b.Age = max(0, time.Duration(now-c.Cut))
@@ -434,11 +443,13 @@ func (s *State) Status(now hlc.Timestamp, nodes []ids.NodeID, stored int64) *con
 			b.Damaged = b.Damage != ""
 		}
 		if b.Error == "" {
-			b.Error, b.FailingSince = c.Error, c.FailingSince
+			b.Error = c.Error
+			b.FailingSince = c.FailingSince
 		}
 	}
 	if s.Halted != "" {
-		b.Error, b.Halted = s.Halted, true
+		b.Error = s.Halted
+		b.Halted = true
 	}
 	for _, node := range nodes {
 		if problem := s.Access[node]; problem != "" {

@@ -174,12 +174,14 @@ func (s *Shipper) watchAccess(ctx context.Context) {
 		var period time.Duration
 		if state := v.state; state != nil {
 			recorded, known := state.Access[s.cfg.Self]
-			if period = accessPeriod; recorded != "" || !known {
+			period = accessPeriod
+			if recorded != "" || !known {
 				period = blockedPeriod
 			}
 			if state.Created != backup || time.Since(checked) >= period {
 				s.reportAccess(ctx, state)
-				checked, backup = time.Now(), state.Created
+				checked = time.Now()
+				backup = state.Created
 			}
 		}
 		s.wait(ctx, v, period)

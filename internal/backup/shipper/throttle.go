@@ -42,5 +42,6 @@ func (t *throttle) yield(ctx context.Context) {
 		// A much longer step has waited for the store or the limit, which costs the writers nothing.
 		tasks.Sleep(ctx, t.factor*min(took, 2*throttleStep))
 	}
-	t.began, t.seen = time.Now(), t.activity()
+	t.began = time.Now()
+	t.seen = t.activity()
 }

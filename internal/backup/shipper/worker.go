@@ -97,7 +97,9 @@ func (w *worker) step(ctx context.Context, v *view, c *Chain, leads bool) {
 		w.track(owned)
 		ctx, cancel := context.WithCancel(ctx)
 		ended := make(chan struct{})
-		w.attempt, w.cancel, w.ended = c.Attempt, cancel, ended
+		w.attempt = c.Attempt
+		w.cancel = cancel
+		w.ended = ended
 		go func() {
 			defer close(ended)
 			if err := w.run(ctx, v.state, c, subs); err != nil && ctx.Err() == nil {
@@ -131,7 +133,8 @@ func (w *worker) track(subs []ids.Subgroup) {
 		}
 	}
 	if w.dirty == nil {
-		w.dirty, w.moves = map[ids.Subgroup]*group.DirtySet{}, map[ids.Subgroup]uint64{}
+		w.dirty = map[ids.Subgroup]*group.DirtySet{}
+		w.moves = map[ids.Subgroup]uint64{}
 	}
 	for _, sub := range subs {
 		if move := w.replica.LastMove(sub); w.dirty[sub] == nil && w.replica.State(sub) == group.Owned {
@@ -139,7 +142,8 @@ func (w *worker) track(subs []ids.Subgroup) {
 			if sub == ids.Namespace {
 				limit = namespaceDirtyBytes
 			}
-			w.moves[sub], w.dirty[sub] = move, w.replica.Journal().Track(sub, limit)
+			w.moves[sub] = move
+			w.dirty[sub] = w.replica.Journal().Track(sub, limit)
 		}
 	}
 }
@@ -187,7 +191,8 @@ func (w *worker) run(ctx context.Context, s *State, c *Chain, subs []ids.Subgrou
 		r.throttle = throttle{activity: w.cfg.Activity, factor: pauseFactor(runtime.NumCPU())}
 	}
 	err = r.do(ctx)
-	if cancel(err); err != nil {
+	cancel(err)
+	if err != nil {
 		_ = r.upload.wait() // the cause is the first error of an upload or of the run
 		return context.Cause(ctx)
 	}
@@ -238,7 +243,9 @@ func serveDiscarded(ctx context.Context, r *group.Replica, at hlc.Timestamp) (hl
 func (w *worker) record(ctx context.Context, r Report) error {
 	return w.updateChain(ctx, w.id, func(_ *State, c *Chain) error {
 		if r.Run.Parts > 0 && r.Done < len(r.Subs) { // a long round is getting on
-			c.Failures, c.Error, c.FailingSince = 0, "", 0
+			c.Failures = 0
+			c.Error = ""
+			c.FailingSince = 0
 		}
 		return c.Record(r)
 	})

@@ -150,7 +150,9 @@ func (b *bucket) Read(ctx context.Context, o Object) (data []byte, err error) {
 				plain.Close() // it is a later version
 				return err
 			}
-			body, info, err = plain, current, plainErr
+			body = plain
+			info = current
+			err = plainErr
 		}
 		if err != nil {
 			return err

@@ -340,7 +340,8 @@ func (d *directory) Dirs(ctx context.Context) ([]string, error) {
 				err = walk(c, root, o.Name+"/", func(Object) error { return fs.SkipAll })
 			}
 			if err == fs.SkipAll {
-				dirs, err = append(dirs, o.Name), nil
+				dirs = append(dirs, o.Name)
+				err = nil
 			}
 			return err
 		})
@@ -438,7 +439,8 @@ func (d *directory) sweepDue(dir string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if time.Since(d.sweptSince) > time.Hour {
-		d.swept, d.sweptSince = map[string]bool{}, time.Now()
+		d.swept = map[string]bool{}
+		d.sweptSince = time.Now()
 	}
 	due := !d.swept[dir]
 	d.swept[dir] = true

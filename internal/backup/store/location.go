@@ -97,7 +97,8 @@ func parseBucket(path, endpoint string) (Location, error) {
 		if err != nil {
 			return Location{}, errs.Wrap(errs.Invalid, err, "look for an endpoint")
 		}
-		if endpoint = config["endpoint_url"]; endpoint == "" {
+		endpoint = config["endpoint_url"]
+		if endpoint == "" {
 			return Location{Target: target}, nil
 		}
 	}

@@ -38,7 +38,8 @@ type session struct {
 // session returns a session with recent settings, or with the current ones if reload is set.
 func (b *bucket) session(c *call, reload bool) (*session, error) {
 	b.mu.Lock()
-	s, fresh := b.current, time.Now().Before(b.reloadAt)
+	s := b.current
+	fresh := time.Now().Before(b.reloadAt)
 	b.mu.Unlock()
 	if fresh && !reload {
 		return s, nil

@@ -17,7 +17,8 @@ func WriteClients(out io.Writer, clients []control.Client) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "CLIENT\tSTATE\tSINCE\tHOME\tADDRESS\tACCESS\tMOUNT")
 	for _, c := range clients {
-		home, address := "-", "-"
+		home := "-"
+		address := "-"
 		if c.Home != 0 {
 			home = fmt.Sprint(c.Home)
 		}

@@ -16,9 +16,12 @@ func WriteDisks(out io.Writer, nodes []control.Node) error {
 	fmt.Fprintln(w, "NODE\tDISK\tPATH\tSIZE\tFREE\tGROUPS\tSTATE")
 	for _, n := range nodes {
 		for _, d := range n.Disks {
-			size, free, state := "-", "-", d.State
+			size := "-"
+			free := "-"
+			state := d.State
 			if d.Total > 0 {
-				size, free = Bytes(d.Total), Bytes(d.Free)
+				size = Bytes(d.Total)
+				free = Bytes(d.Free)
 			}
 			if d.Removing {
 				state += ", being removed"

@@ -28,11 +28,13 @@ func writeGroups(w *tabwriter.Writer, st *control.Status, details bool) {
 		}
 		line("%s\t%s", start, state)
 	}
-	if line(""); len(groups) > 0 {
+	line("")
+	if len(groups) > 0 {
 		row("GROUP\tREPLICAS\tSERVES\tFREE", "PENDING\tRING", "STATE")
 	}
 	for _, g := range groups {
-		free, local := "-", "-\t-"
+		free := "-"
+		local := "-\t-"
 		if g.HasFiles() && !g.Unavailable {
 			free = Bytes(g.Free)
 		}

@@ -86,7 +86,9 @@ func producersText(all []control.Producer) string {
 	fmt.Fprintln(w, "\nHISTORY\tIN SNAPSHOTS\tBUDGET\tPRODUCER\tSTATE")
 	for _, p := range all {
 		name := Path(p.Name())
-		budget, state, raise := "-", "ok", "dfs retention set --budget SIZE"
+		budget := "-"
+		state := "ok"
+		raise := "dfs retention set --budget SIZE"
 		if p.Budget != 0 && p.Budget != control.Unlimited {
 			budget = Bytes(p.Budget)
 			if max(p.Snapshots, p.Fragments) > p.Budget || p.LogFull {

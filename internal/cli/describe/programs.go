@@ -49,7 +49,8 @@ func writeProgramCounts(w *tabwriter.Writer, all []control.Program) {
 	programs, note := shorten(all, "program", false, func(p control.Program) bool {
 		return ready(p) >= max(1, len(p.Copies))
 	})
-	if fmt.Fprintln(w); len(programs) > 0 {
+	fmt.Fprintln(w)
+	if len(programs) > 0 {
 		fmt.Fprintln(w, "NAME\tKIND\tSTATE")
 	}
 	for _, p := range programs {

@@ -189,7 +189,8 @@ func writeNodes(w *tabwriter.Writer, st *control.Status, details bool) {
 		}
 		fmt.Fprintf(w, "%s\t%s\n", start, free)
 	}
-	if fmt.Fprintln(w); len(nodes) > 0 {
+	fmt.Fprintln(w)
+	if len(nodes) > 0 {
 		row("NODE\tHOST\tADDRESS\tSTATE", "ZONE", "FREE", "LINK")
 	}
 	for _, n := range nodes {

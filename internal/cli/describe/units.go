@@ -14,9 +14,11 @@ func Bytes(n int64) string {
 	if n < unit {
 		return fmt.Sprintf("%d B", n)
 	}
-	value, names := float64(n)/unit, "KMGTPE"
+	value := float64(n) / unit
+	names := "KMGTPE"
 	for value >= unit && len(names) > 1 {
-		value, names = value/unit, names[1:]
+		value = value / unit
+		names = names[1:]
 	}
 	return fmt.Sprintf("%.1f %ciB", value, names[0])
 }

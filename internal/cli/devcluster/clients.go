@@ -22,7 +22,8 @@ const MaxClients = 64
 // client returns client n.
 func (c *Cluster) client(n int) *Node {
 	m := &Node{N: n, Client: true, Dir: filepath.Join(c.Dir, "clients", strconv.Itoa(n))}
-	m.Config.Data, m.Config.Mount = filepath.Join(m.Dir, "data"), filepath.Join(c.Dir, "client"+strconv.Itoa(n))
+	m.Config.Data = filepath.Join(m.Dir, "data")
+	m.Config.Mount = filepath.Join(c.Dir, "client"+strconv.Itoa(n))
 	return m
 }
 
@@ -79,7 +80,8 @@ func (c *Cluster) startClients(ctx context.Context, binary string, clients []*No
 		if s, err = c.launchClient(ctx, binary, n); err != nil {
 			break
 		}
-		launched, started = append(launched, s), append(started, n)
+		launched = append(launched, s)
+		started = append(started, n)
 	}
 	if err == nil {
 		err = awaitAll(ctx, launched)

@@ -115,7 +115,8 @@ func Open(dir string) (*Cluster, error) {
 func (c *Cluster) node(n int, template node.Config) *Node {
 	dir := filepath.Join(c.Dir, "node"+strconv.Itoa(n))
 	template.ID = ids.NodeID(n)
-	template.Data, template.Mount = filepath.Join(dir, "data"), filepath.Join(c.Dir, "mnt"+strconv.Itoa(n))
+	template.Data = filepath.Join(dir, "data")
+	template.Mount = filepath.Join(c.Dir, "mnt"+strconv.Itoa(n))
 	return &Node{N: n, Dir: dir, Config: template}
 }
 

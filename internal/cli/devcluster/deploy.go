@@ -47,7 +47,8 @@ func (c *Cluster) DeployClient(ctx context.Context, options ...string) error {
 	if err := c.AddClients(len(c.Clients) + 1); err != nil {
 		return err
 	}
-	first, cfg := c.Nodes[0], c.Clients[len(c.Clients)-1].Config
+	first := c.Nodes[0]
+	cfg := c.Clients[len(c.Clients)-1].Config
 	token, err := first.output(ctx, first.deployed, "token", "create", "--client", "--data", first.Config.Data)
 	if err = errors.Join(err, os.MkdirAll(cfg.Mount, 0o755)); err != nil {
 		return err

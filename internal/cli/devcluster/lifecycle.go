@@ -100,7 +100,8 @@ func startAmong(ctx context.Context, binary string, nodes, voters []*Node) (star
 			abortStartups(launched)
 			return nil, err
 		}
-		launched, started = append(launched, s), append(started, n)
+		launched = append(launched, s)
+		started = append(started, n)
 	}
 	isQuorum := func(nodes int) bool { return nodes > len(voters)/2 }
 	for _, s := range launched {
@@ -310,7 +311,8 @@ func lastError(path string, from int64) (text, suggestion string) {
 	for line := range bytes.Lines(tail) {
 		line := strings.TrimSuffix(string(line), "\n")
 		if rest, ok := strings.CutPrefix(line, ErrorPrefix); ok {
-			text, suggestion = rest, ""
+			text = rest
+			suggestion = ""
 		} else if rest, ok := strings.CutPrefix(line, HintPrefix); ok {
 			suggestion = rest
 		}
@@ -340,11 +342,13 @@ func (c *Cluster) Kill(nodes []*Node) error {
 // stopAll stops the nodes concurrently, because a node may wait for its peers during shutdown.
 func stopAll(nodes []*Node) (forced []*Node, err error) {
 	var all sync.WaitGroup
-	failures, wasForced := make([]error, len(nodes)), make([]bool, len(nodes))
+	failures := make([]error, len(nodes))
+	wasForced := make([]bool, len(nodes))
 	for i, n := range nodes {
 		all.Go(func() {
 			clean, err := n.stop(true)
-			failures[i], wasForced[i] = err, !clean
+			failures[i] = err
+			wasForced[i] = !clean
 		})
 	}
 	all.Wait()

@@ -133,7 +133,8 @@ func (n *Node) launch(binary string, args ...string) (*startup, error) {
 	}
 	cmd := exec.Command(binary, args...)
 	cmd.Dir = n.Dir
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	// A separate process group shields the node from ^C. Avoid a separate session: the kernel would
 	// divide CPU time among sessions first (autogroup, see sched(7)) and delay threads on the
 	// critical path.

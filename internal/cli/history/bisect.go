@@ -76,7 +76,8 @@ func Bisect(ctx context.Context, t mountcall.Target, good, bad hlc.Timestamp, te
 	if err != nil {
 		return c, err
 	}
-	moments, gaps := found.Moments, found.Gaps
+	moments := found.Moments
+	gaps := found.Gaps
 	if err := GapError("the search could blame the wrong change", gaps); err != nil {
 		return c, hint.Add(err, "search up to --bad %v, or from --good %v", gaps[0].After, gaps[len(gaps)-1].Before)
 	}
@@ -85,7 +86,8 @@ func Bisect(ctx context.Context, t mountcall.Target, good, bad hlc.Timestamp, te
 			"choose an earlier good time, or a directory further up")
 	}
 	b := &bisector{ctx: ctx, target: t, test: test, verdicts: map[hlc.Timestamp]Verdict{}}
-	b.LastGood, b.FirstBad = good, bad
+	b.LastGood = good
+	b.FirstBad = bad
 	for _, end := range []struct {
 		at   hlc.Timestamp
 		want Verdict
@@ -132,7 +134,9 @@ func (b *bisector) try(at hlc.Timestamp, left int) (Verdict, error) {
 func (b *bisector) narrow(moments []hlc.Timestamp) error {
 	points := slices.Compact(slices.Concat([]hlc.Timestamp{b.LastGood}, moments, []hlc.Timestamp{b.FirstBad}))
 	lo, hi, err := search(len(points), func(i, left int) (Verdict, error) { return b.try(points[i], left) })
-	b.LastGood, b.FirstBad, b.Skipped = points[lo], points[hi], hi-lo-1
+	b.LastGood = points[lo]
+	b.FirstBad = points[hi]
+	b.Skipped = hi - lo - 1
 	return err
 }
 
@@ -215,10 +219,12 @@ func (b *bisector) blameSave(moments []hlc.Timestamp) (bool, error) {
 // confirm tests the nanosecond before the change began. The search knows only the changes that the caller
 // can see below the directory, but the test may depend on others, for example through a symbolic link.
 func (b *bisector) confirm(began hlc.Timestamp) error {
-	before, mount := began-1, b.target.Mount
+	before := began - 1
+	mount := b.target.Mount
 	// Thinning merges the changes before a retained moment.
 	_, err := mountcall.ResolveTime(b.ctx, mountcall.Target{Mount: mount}, mountcall.FormatTimestamp(before))
-	if b.Thinned = errors.Is(err, errs.BeforeBeginning); err != nil && !b.Thinned {
+	b.Thinned = errors.Is(err, errs.BeforeBeginning)
+	if err != nil && !b.Thinned {
 		return err
 	}
 	// The directory, or a file in it, may keep less history than the filesystem.
@@ -232,7 +238,8 @@ func (b *bisector) confirm(began hlc.Timestamp) error {
 	verdict, err := b.try(before, 1)
 	switch verdict {
 	case Bad:
-		b.FirstBad, b.Events = before, nil
+		b.FirstBad = before
+		b.Events = nil
 	case Skip:
 		b.Skipped++
 	}
@@ -285,7 +292,8 @@ func search(n int, test func(i, left int) (Verdict, error)) (good, bad int, _ er
 				gap = k
 			}
 		}
-		good, bad = tested[0], tested[len(tested)-1]
+		good = tested[0]
+		bad = tested[len(tested)-1]
 		i := (tested[gap] + tested[gap+1]) / 2
 		if i == tested[gap] {
 			return good, bad, nil
@@ -294,7 +302,8 @@ func search(n int, test func(i, left int) (Verdict, error)) (good, bad int, _ er
 		if err != nil {
 			return 0, 0, err
 		}
-		switch tested = slices.Insert(tested, gap+1, i); verdict {
+		tested = slices.Insert(tested, gap+1, i)
+		switch verdict {
 		case Good:
 			tested = tested[gap+1:]
 		case Bad:

@@ -12,7 +12,8 @@ import (
 func Diff(ctx context.Context, t mountcall.Target, from, to hlc.Timestamp) (mountcall.DiffReply, error) {
 	var all mountcall.DiffReply
 	add := func(part mountcall.DiffReply) error {
-		all.Changes, all.Skipped = append(all.Changes, part.Changes...), append(all.Skipped, part.Skipped...)
+		all.Changes = append(all.Changes, part.Changes...)
+		all.Skipped = append(all.Skipped, part.Skipped...)
 		all.Expired = append(all.Expired, part.Expired...)
 		return nil
 	}
@@ -21,7 +22,8 @@ func Diff(ctx context.Context, t mountcall.Target, from, to hlc.Timestamp) (moun
 	if err != nil {
 		return mountcall.DiffReply{}, err
 	}
-	all.FromPath, all.ToPath = last.FromPath, last.ToPath
+	all.FromPath = last.FromPath
+	all.ToPath = last.ToPath
 	err = add(last)
 	return all, err
 }

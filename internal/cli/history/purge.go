@@ -127,7 +127,8 @@ func deletionError(parent *os.Root, name string, err error) error {
 func Purges(ctx context.Context, m mountcall.Mount, id uint64) (all []mountcall.PurgeRecord, dir string, _ error) {
 	for req := (mountcall.PurgesRequest{ID: id}); ; req.After = all[len(all)-1].Number {
 		reply, err := mountcall.Purges.Do(ctx, m, req)
-		if all = append(all, reply.Records...); err != nil || !reply.More {
+		all = append(all, reply.Records...)
+		if err != nil || !reply.More {
 			return all, reply.Dir, err
 		}
 	}

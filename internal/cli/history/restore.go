@@ -72,7 +72,8 @@ func restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 	add := func(part mountcall.RestoreReply) error {
 		part.Changes = append(result.Changes, part.Changes...)
 		part.Expired = append(result.Expired, part.Expired...)
-		if result.RestoreReply = part; o.Progress != nil && part.Before != 0 {
+		result.RestoreReply = part
+		if o.Progress != nil && part.Before != 0 {
 			o.Progress(part.Done, part.Total)
 		}
 		return nil
@@ -83,7 +84,9 @@ func restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 	}
 	last, err := mountcall.Restore.Stream(ctx, t.Mount, req, add)
 	if errors.Is(err, errs.NotFound) && o.At != 0 && result.At == 0 && o.From == "" {
-		if req.From, req.Followed = formerPath(ctx, t, o.At), 0; req.From != "" {
+		req.From = formerPath(ctx, t, o.At)
+		req.Followed = 0
+		if req.From != "" {
 			last, err = mountcall.Restore.Stream(ctx, t.Mount, req, add)
 		}
 	}

@@ -98,7 +98,8 @@ func changeSnapshot(t mountcall.Target, name, verb string, change func(path stri
 	if err := requirePresent(t); err != nil {
 		return "", err
 	}
-	dir, quoted := filepath.Join(t.Abs(), "@snapshots"), hint.Quote(t.Abs())
+	dir := filepath.Join(t.Abs(), "@snapshots")
+	quoted := hint.Quote(t.Abs())
 	path := dir + "/" + name
 	var err error = unix.EINVAL
 	if !slices.Contains([]string{"", ".", ".."}, name) && !strings.Contains(name, "/") {
@@ -113,36 +114,53 @@ func changeSnapshot(t mountcall.Target, name, verb string, change func(path stri
 		}
 		return path, nil
 	}
-	kind, text, next := errs.IO, err.Error(), "dfs status"
+	kind := errs.IO
+	text := err.Error()
+	next := "dfs status"
 	_, unreachable := os.Stat(dir + "/.")
 	_, missing := os.Stat(t.Abs() + "/")
 	switch {
 	case errors.Is(err, unix.ENAMETOOLONG) && len(name) <= unix.NAME_MAX:
-		kind, text, next = errs.NameTooLong, "the path of the directory is too long", "name a directory above it"
+		kind = errs.NameTooLong
+		text = "the path of the directory is too long"
+		next = "name a directory above it"
 	case errors.Is(err, unix.EINVAL), errors.Is(err, unix.ENAMETOOLONG):
-		kind, text = errs.Invalid, "the name is not valid"
+		kind = errs.Invalid
+		text = "the name is not valid"
 		next = "use up to 255 bytes without @ or /, which do not look like a time"
 	case errors.Is(err, unix.EIO), errors.Is(err, unix.ENOTCONN), errors.Is(err, unix.ECONNABORTED):
 		kind = errs.Unavailable // it may still take effect
 	case errors.Is(missing, unix.ENOENT), errors.Is(missing, unix.ENOTDIR):
-		kind, text, next = errs.NotFound, quoted+" is not a directory", "name the directory that the snapshot is of"
+		kind = errs.NotFound
+		text = quoted + " is not a directory"
+		next = "name the directory that the snapshot is of"
 	case unreachable != nil:
-		kind, text = errs.AccessDenied, "the mount does not show snapshots to this user"
+		kind = errs.AccessDenied
+		text = "the mount does not show snapshots to this user"
 		next = "check the permissions of the directory, and that the mount has history turned on"
 	case errors.Is(err, unix.EEXIST):
-		kind, text = errs.Exists, "it exists"
+		kind = errs.Exists
+		text = "it exists"
 		next = fmt.Sprintf("choose another name, or: dfs snapshot delete %s %s", hint.Quote(name), quoted)
 	case errors.Is(err, unix.ENOENT):
-		kind, text, next = errs.NotFound, "there is no such snapshot", "dfs snapshot list "+quoted
+		kind = errs.NotFound
+		text = "there is no such snapshot"
+		next = "dfs snapshot list " + quoted
 	case errors.Is(err, unix.EMLINK):
-		kind, text = errs.TooManyLinks, "there are too many snapshots"
+		kind = errs.TooManyLinks
+		text = "there are too many snapshots"
 		next = "delete some: dfs snapshot list --recursive " + hint.Quote(t.Mount.Dir)
 	case errors.Is(err, unix.EDQUOT):
-		kind, text, next = errs.OverQuota, "the history budget is used up", "dfs retention"
+		kind = errs.OverQuota
+		text = "the history budget is used up"
+		next = "dfs retention"
 	case errors.Is(err, unix.EROFS):
-		kind, text, next = errs.ReadOnly, "the mount is read-only", "use a writable mount"
+		kind = errs.ReadOnly
+		text = "the mount is read-only"
+		next = "use a writable mount"
 	case errors.Is(err, os.ErrPermission):
-		kind, text = errs.NotPermitted, "permission denied"
+		kind = errs.NotPermitted
+		text = "permission denied"
 		next = "name a directory that you own"
 		if verb == "delete" {
 			next = "users delete only their own snapshots and those of their directories; " +

@@ -230,7 +230,8 @@ func cover(top string, wanted, spared []string) (subtrees []string) {
 			name = top
 		}
 		for dir := name; dir != top; {
-			if dir = path.Dir(dir); chosen[dir] || !mixed[dir] {
+			dir = path.Dir(dir)
+			if chosen[dir] || !mixed[dir] {
 				name = dir
 			}
 		}

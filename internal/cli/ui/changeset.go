@@ -48,7 +48,8 @@ func (c changeset) bursts() (bursts []changeset) {
 	start := 0
 	for i := range c {
 		if i+1 == len(c) || c[i+1].Time-c[i].Time >= pause {
-			bursts, start = append(bursts, c[start:i+1]), i+1
+			bursts = append(bursts, c[start:i+1])
+			start = i + 1
 		}
 	}
 	return bursts
@@ -84,7 +85,8 @@ func groupBy[K comparable](c changeset, key func(mountcall.Event) K) (groups []c
 	for _, e := range c {
 		i, known := indexes[key(e)]
 		if !known {
-			i, groups = len(groups), append(groups, nil)
+			i = len(groups)
+			groups = append(groups, nil)
 			indexes[key(e)] = i
 		}
 		groups[i] = append(groups[i], e)

@@ -92,11 +92,14 @@ func sideBySide(before, after string) (c comparison) {
 			c.Note = "The file is empty."
 		}
 	}
-	old, new := 1, 1 // the numbers of the next lines
+	// the numbers of the next lines
+	old := 1
+	new := 1
 	for _, h := range hunks {
 		if skipped := h.OldLine - old; skipped > 0 {
 			c.Rows = append(c.Rows, row{Skipped: skipped})
-			old, new = old+skipped, new+skipped
+			old += skipped
+			new += skipped
 		}
 		unpaired := len(c.Rows) // the first row that lacks a new line
 		for _, l := range h.Lines {

@@ -53,7 +53,8 @@ func (s *Server) contents(ctx context.Context, q url.Values) (any, error) {
 	case !binary:
 		v.Lines = strings.SplitN(strings.TrimSuffix(string(head), "\n"), "\n", maxRows+1)
 		if len(v.Lines) > maxRows || info.Size() > maxPreviewBytes {
-			v.Lines, v.Note = v.Lines[:min(len(v.Lines), maxRows)], "The rest is too long to show. Download the file."
+			v.Lines = v.Lines[:min(len(v.Lines), maxRows)]
+			v.Note = "The rest is too long to show. Download the file."
 		}
 	case info.Size() > maxImageBytes:
 		v.Note = "The file is too large to show."

@@ -77,7 +77,8 @@ func (s *Server) readDir(ctx context.Context, p place) (dir *os.File, all []fs.D
 	for err == nil {
 		var batch []fs.DirEntry
 		batch, err = dir.ReadDir(4096)
-		all, err = append(all, batch...), cmp.Or(ctx.Err(), err)
+		all = append(all, batch...)
+		err = cmp.Or(ctx.Err(), err)
 	}
 	if err != io.EOF {
 		dir.Close()
@@ -98,7 +99,10 @@ func entryOf(dir *os.File, d fs.DirEntry, users userNames) entry {
 		}
 		return e
 	}
-	e.Type, e.Size, e.Modified, e.Owner = typeName(st.Mode), st.Size, int64(st.Mtim.Sec), users.of(st.Uid)
+	e.Type = typeName(st.Mode)
+	e.Size = st.Size
+	e.Modified = int64(st.Mtim.Sec)
+	e.Owner = users.of(st.Uid)
 	e.Mode = fs.FileMode(st.Mode).Perm().String()[1:]
 	if d.Type() == fs.ModeSymlink {
 		target, _ := readlinkAt(dir, d.Name()) // it may have been removed since

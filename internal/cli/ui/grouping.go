@@ -64,7 +64,8 @@ func busyFiles(events changeset) (picked, rest changeset) {
 func commandsIn(events changeset) (commands []changeset, rest changeset) {
 	rest, events = events.partition(isAnonymousWrite)
 	for _, own := range groupBy(events, processOf) {
-		start, limit := 0, pause
+		start := 0
+		limit := pause
 		for i, e := range own {
 			if isRemoval(e) && processOf(e) != 0 {
 				limit = longPause
@@ -77,7 +78,8 @@ func commandsIn(events changeset) (commands []changeset, rest changeset) {
 			} else {
 				rest = append(rest, run...)
 			}
-			start, limit = i+1, pause
+			start = i + 1
+			limit = pause
 		}
 	}
 	rest.sort()
@@ -98,7 +100,8 @@ func adoptWrites(commands []changeset, events changeset) (rest changeset) {
 		root := command.root()
 		for _, e := range events.between(command.first(), command.last()+pause/10) {
 			if isAnonymousWrite(e) && !adopted[e] && mountcall.Within(pathOf(e), root) {
-				commands[i], adopted[e] = append(commands[i], e), true
+				commands[i] = append(commands[i], e)
+				adopted[e] = true
 			}
 		}
 		commands[i].sort()
@@ -120,9 +123,12 @@ func loneRemovals(events changeset) (picked, rest changeset) {
 // same file, and the removal of a directory and of what was in it.
 func joinContinued(sets []changeset) (joined []changeset) {
 	slices.SortStableFunc(sets, newestFirst)
-	writes, removals := map[string]int{}, map[string]int{} // by path, the index in joined of the next one
+	// by path, the index in joined of the next one
+	writes := map[string]int{}
+	removals := map[string]int{}
 	for _, set := range sets {
-		root, final := set.root(), set[len(set)-1]
+		root := set.root()
+		final := set[len(set)-1]
 		var next map[string]int
 		switch {
 		case set.all(isRemoval):
@@ -137,7 +143,8 @@ func joinContinued(sets []changeset) (joined []changeset) {
 			i, found = next[dir]
 		}
 		if !found || joined[i].last()-set.last() > longPause { // joined is newest first until the end
-			i, joined = len(joined), append(joined, nil)
+			i = len(joined)
+			joined = append(joined, nil)
 		}
 		if next != nil && pathOf(final) == root && (isOverwrite(final) || isDir(final)) {
 			next[root] = i
@@ -160,10 +167,12 @@ func joinDeletions(sets []changeset) (joined []changeset) {
 	for _, set := range slices.Backward(sets) {
 		switch removes := set.all(isRemoval); {
 		case removes && previous != nil && continuesDeletion(previous, set):
-			previous, joined[open] = set, append(joined[open], set...)
+			previous = set
+			joined[open] = append(joined[open], set...)
 			continue
 		case removes:
-			previous, open = set, len(joined)
+			previous = set
+			open = len(joined)
 		case !set.all(isOverwrite):
 			previous = nil
 		}

@@ -92,7 +92,9 @@ func (s *Server) versions(ctx context.Context, q url.Values) (any, error) {
 	if partial && at < log.Events[maxVersions-1].Time {
 		log, err = history.Log(ctx, t, history.LogOptions{Until: at, Limit: maxVersions})
 	}
-	events, list, users := described(log.Events), []version{}, userNames{}
+	events := described(log.Events)
+	list := []version{}
+	users := userNames{}
 	events = slices.DeleteFunc(events, func(e mountcall.Event) bool { // of a directory that once had this path
 		return subject(e).Mode&unix.S_IFMT == unix.S_IFDIR || strings.HasPrefix(subject(e).Path, t.Path+"/")
 	})

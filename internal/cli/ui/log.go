@@ -73,7 +73,9 @@ func (s *Server) log(ctx context.Context, q url.Values) (any, error) {
 func logPageOf(events changeset, more bool) logPage {
 	events = described(events)
 	slices.Reverse(events)
-	p, users, sets := logPage{Rows: []logRow{}}, userNames{}, changesets(events)
+	p := logPage{Rows: []logRow{}}
+	users := userNames{}
+	sets := changesets(events)
 	var end hlc.Timestamp // events up to this time are left to the next page
 	if len(sets) > maxLogRows {
 		end = pageEnd(sets, sets[maxLogRows].last())
@@ -84,7 +86,8 @@ func logPageOf(events changeset, more bool) logPage {
 	}
 	for _, set := range sets {
 		p.split = p.split || splits(end, set)
-		if set = set.between(end+1, hlc.Latest); len(set) > 0 {
+		set = set.between(end+1, hlc.Latest)
+		if len(set) > 0 {
 			p.Rows = append(p.Rows, logRowOf(set, events, users))
 		}
 	}
@@ -119,7 +122,8 @@ func logRowOf(set, all changeset, users userNames) logRow {
 		Events: len(set), Counts: map[mountcall.Action]int{},
 	}
 	// The time of a new file is that of its last write, so just before it the file already exists.
-	before, after := set.first()-pause, set.last()
+	before := set.first() - pause
+	after := set.last()
 	if earlier := all.between(before, set.first()-1); len(earlier) > 0 {
 		before = earlier.last()
 	}
@@ -129,14 +133,16 @@ func logRowOf(set, all changeset, users userNames) logRow {
 		}
 		after = max(after, subject(e).At)
 	}
-	r.Before, r.After = mountcall.FormatTime(before), mountcall.FormatTime(after)
+	r.Before = mountcall.FormatTime(before)
+	r.After = mountcall.FormatTime(after)
 	net := netEffect(set)
 	if len(net) == 0 { // there were only temporary files
 		net = set
 	}
 	r.Path = escape(net.root())
 	for _, e := range net {
-		if r.Counts[e.Action]++; len(r.Items) < pageSize {
+		r.Counts[e.Action]++
+		if len(r.Items) < pageSize {
 			r.Items = append(r.Items, versionOf(e, users))
 		}
 	}
@@ -166,7 +172,8 @@ func netEffect(set changeset) (net changeset) {
 			continue
 		case isRemoval(e) && earlier.Action == mountcall.Renamed: // an editor moves the old file aside
 			delete(effects, name)
-			name, e.Old = earlier.Old.Path, earlier.Old
+			name = earlier.Old.Path
+			e.Old = earlier.Old
 			if successor, replaced := effects[name]; replaced {
 				e = successor
 				e.Action = mountcall.Modified
@@ -174,7 +181,8 @@ func netEffect(set changeset) (net changeset) {
 		case isRemoval(earlier) && !isRemoval(e):
 			e.Action = mountcall.Modified
 		case !isRemoval(e) && earlier.Action != mountcall.Changed:
-			e.Action, e.Old = earlier.Action, earlier.Old
+			e.Action = earlier.Action
+			e.Old = earlier.Old
 		}
 		effects[name] = e
 	}

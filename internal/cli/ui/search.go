@@ -41,7 +41,8 @@ func nameMatches(name, text string) bool {
 	if !strings.Contains(text, "/") {
 		name = path.Base(name)
 	}
-	name, text = strings.ToLower(name), strings.ToLower(text)
+	name = strings.ToLower(name)
+	text = strings.ToLower(text)
 	matched, _ := path.Match(text, name) // a malformed pattern is only a text
 	return matched || strings.Contains(name, text)
 }
@@ -54,7 +55,8 @@ func (s *Server) search(ctx context.Context, q url.Values) (any, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, searchTime)
 	defer cancel()
-	found, users := matches[entry]{Items: []entry{}}, userNames{}
+	found := matches[entry]{Items: []entry{}}
+	users := userNames{}
 	for queue := []place{top}; len(queue) > 0 && !found.Partial; queue = queue[1:] {
 		dir, entries, err := s.readDir(ctx, queue[0])
 		switch {
@@ -90,7 +92,8 @@ func (s *Server) searchDeleted(ctx context.Context, q url.Values) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, searchTime)
 	defer cancel()
 	var log mountcall.LogReply
-	found, users := matches[version]{Items: []version{}, Partial: true}, userNames{}
+	found := matches[version]{Items: []version{}, Partial: true}
+	users := userNames{}
 	// A call that runs out of time returns nothing, so the first one asks only for the newest removals.
 	for limit := minEvents; limit <= maxEvents && found.Partial; limit *= 10 {
 		longer, err := history.Deleted(ctx, t, history.LogOptions{Limit: limit})
@@ -99,7 +102,8 @@ func (s *Server) searchDeleted(ctx context.Context, q url.Values) (any, error) {
 		} else if err != nil {
 			return nil, err
 		}
-		log, found.Partial = longer, len(longer.Events) == limit
+		log = longer
+		found.Partial = len(longer.Events) == limit
 	}
 	for _, e := range described(log.Events) {
 		if nameMatches(pathOf(e), q.Get("name")) && !found.add(deletedVersion(e, users)) {

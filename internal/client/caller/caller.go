@@ -106,9 +106,12 @@ func (c *Caller) Err() error { return context.Cause(c.access) }
 // greet connects to any node. It tries that of the last session last, because it may hang.
 func (c *Caller) greet(ctx context.Context) (*dial.Greeting, error) {
 	c.mu.Lock()
-	known, last := slices.Clone(c.data.State.Addresses), c.last
+	known := slices.Clone(c.data.State.Addresses)
+	last := c.last
 	c.mu.Unlock()
-	rand.Shuffle(len(known), func(i, j int) { known[i], known[j] = known[j], known[i] })
+	rand.Shuffle(len(known), func(i, j int) {
+		known[i], known[j] = known[j], known[i]
+	})
 	all := slices.Concat(c.cfg.Addresses, known)
 	preferred := slices.DeleteFunc(slices.Clone(all), func(address string) bool { return address == last })
 	g, err := c.dialer.DialAny(ctx, preferred, all, clientlink.Call, func(why error) {

@@ -95,10 +95,14 @@ func (d *Dialer) Dial(ctx context.Context, address string, action clientlink.Act
 	}
 	defer context.AfterFunc(ctx, func() { nc.Close() })()
 	_ = nc.SetDeadline(time.Now().Add(ReplyTimeout))
-	g, hello, sent := &Greeting{Conn: nc, Address: address, Authority: authority}, d.Hello, time.Now()
-	hello.Action, hello.Authority = action, authority
+	g := &Greeting{Conn: nc, Address: address, Authority: authority}
+	hello := d.Hello
+	sent := time.Now()
+	hello.Action = action
+	hello.Authority = authority
 	hello.Landmark = d.Seen.Get(rootGroup)
-	switch g.Welcome, err = clientlink.Greet(nc, hello); {
+	g.Welcome, err = clientlink.Greet(nc, hello)
+	switch {
 	case rpc.Answered(err):
 		if errs.KindOf(err) != errs.Unavailable {
 			err = Refusal{err}
@@ -156,9 +160,11 @@ func (d *Dialer) connect(
 // to this machine's.
 func checkSkew(w *clientlink.Welcome, sent, received time.Time) error {
 	theirs := w.Clock.Time()
-	off, side := sent.Sub(theirs), "ahead of"
+	off := sent.Sub(theirs)
+	side := "ahead of"
 	if off < 0 {
-		off, side = theirs.Sub(received), "behind"
+		off = theirs.Sub(received)
+		side = "behind"
 	}
 	if off <= w.MaxSkew {
 		return nil
@@ -178,7 +184,9 @@ func (d *Dialer) DialAny(
 	ctx context.Context, preferred, others []string, action clientlink.Action, waiting func(error),
 ) (*Greeting, error) {
 	others = slices.DeleteFunc(slices.Clone(others), func(a string) bool { return slices.Contains(preferred, a) })
-	rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
+	rand.Shuffle(len(others), func(i, j int) {
+		others[i], others[j] = others[j], others[i]
+	})
 	start := time.Now()
 	var last error
 	for backoff := MinBackoff; ; backoff = min(2*backoff, MaxBackoff) {
@@ -190,7 +198,8 @@ func (d *Dialer) DialAny(
 		if last == nil || ctx.Err() == nil {
 			last = err
 		}
-		if waiting(last); !tasks.Sleep(ctx, backoff) {
+		waiting(last)
+		if !tasks.Sleep(ctx, backoff) {
 			if errors.Is(ctx.Err(), context.Canceled) {
 				return nil, ctx.Err()
 			}

@@ -43,12 +43,14 @@ func Enroll(ctx context.Context, e Enrolment) (*Dir, error) {
 	}
 	data.State = State{Cluster: t.Cluster, Authority: t.Authority, Token: t.Digest(), Addresses: t.Addresses}
 	d := NewDialer(data.State, data.Key, e.Place, clock.New(clock.Machine(time.Now), clock.State{}))
-	d.Hello.Token, d.Hello.Program = t.Encode(), e.Program
+	d.Hello.Token = t.Encode()
+	d.Hello.Program = e.Program
 	g, err := d.DialAny(ctx, e.Addresses, t.Addresses, clientlink.Enroll, func(error) {})
 	if err == nil {
 		g.Conn.Close()
 		data.Seen.Clear() // it may be another cluster
-		data.State.Client, data.State.ReadOnly = g.Client, g.Grant.ReadOnly
+		data.State.Client = g.Client
+		data.State.ReadOnly = g.Grant.ReadOnly
 		err = errors.Join(data.Save(), d.trust.saveIn(data))
 	}
 	if err != nil {

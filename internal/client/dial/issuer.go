@@ -39,7 +39,8 @@ func order(ctx context.Context, issuer string, a clientlink.Action, o clientlink
 	}
 	state := State{Cluster: t.Cluster, Authority: t.Authority}
 	d := NewDialer(state, key, "issuer", clock.New(clock.Machine(time.Now), clock.State{}))
-	d.Hello.Token, d.Hello.Order = t.Encode(), o
+	d.Hello.Token = t.Encode()
+	d.Hello.Order = o
 	g, err := d.DialAny(ctx, nil, t.Addresses, a, func(error) {})
 	if errs.KindOf(err) == errs.Unavailable {
 		err = hint.Add(err, "check that the nodes run and are reachable; if all have moved, create a new issuer token")

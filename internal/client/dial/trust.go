@@ -75,7 +75,8 @@ func (k *trustStore) update(fn func(identity.Trust) identity.Trust) error {
 		return nil
 	}
 	err := k.write(next)
-	k.trustFile, k.unsaved = next, err != nil
+	k.trustFile = next
+	k.unsaved = err != nil
 	return err
 }
 

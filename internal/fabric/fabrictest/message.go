@@ -91,7 +91,8 @@ func testWakeWithMessage(t *testing.T, o Open) {
 func testSlowReceiver(t *testing.T, o Open) {
 	const size, rounds = 1 << 20, 48
 	h := newHarness(t, o, 3, nil)
-	mem2, mem3 := fabric.Alloc(64+size), fabric.Alloc(64)
+	mem2 := fabric.Alloc(64 + size)
+	mem3 := fabric.Alloc(64)
 	h.nodes[2].Register(1, mem2)
 	h.nodes[3].Register(1, mem3)
 	h.barrierAll()

@@ -140,16 +140,20 @@ func testWordsCoalesced(t *testing.T, o Open) {
 	h.awaitReceiverReady()
 	row := []uint64{0, 0}
 	for i := uint64(1); i <= 100; i++ {
-		row[0], row[1] = i, 2*i
+		row[0] = i
+		row[1] = 2 * i
 		h.nodes[1].WriteWords(2, 1, 128, row)
 	}
-	row[0], row[1] = 7, 8
+	row[0] = 7
+	row[1] = 8
 	h.nodes[1].WriteWords(2, 1, 256, row)
 	h.nodes[1].WriteWords(2, 1, 256, row[:1]) // shorter, so it must not replace the previous write
-	row[0], row[1] = 9, 10
+	row[0] = 9
+	row[1] = 10
 	h.nodes[1].Write(2, 1, 512, []byte("between"))
 	h.nodes[1].WriteWords(2, 1, 264, row)
-	row[0], row[1] = 0, 0
+	row[0] = 0
+	row[1] = 0
 	h.barrier(1, 2)
 	for i, want := range map[int]uint64{16: 100, 17: 200, 32: 7, 33: 9, 34: 10} {
 		if got := atomic.LoadUint64(&words[i]); got != want {
@@ -200,7 +204,8 @@ func testAllToAll(t *testing.T, o Open) {
 	var keep [][]byte
 	used := map[[2]ids.NodeID]int{} // bytes used per direction; writes must not overlap (F1)
 	for range rounds {
-		from, to := ids.NodeID(1+rng.IntN(nodes)), ids.NodeID(1+rng.IntN(nodes))
+		from := ids.NodeID(1 + rng.IntN(nodes))
+		to := ids.NodeID(1 + rng.IntN(nodes))
 		if from == to {
 			continue
 		}

@@ -99,7 +99,8 @@ func (c *Channel) Source(mem []byte) (release func()) {
 	c.m.mu.Lock()
 	defer c.m.mu.Unlock()
 	c.lastSource++
-	number, undo := c.lastSource, release
+	number := c.lastSource
+	undo := release
 	c.sources[number] = undo
 	return func() {
 		undo()
@@ -111,13 +112,15 @@ func (c *Channel) Source(mem []byte) (release func()) {
 
 // targetLocked returns the physical ID of a peer's region, or false if the write must be dropped.
 func (c *Channel) targetLocked(peer ids.NodeID, region fabric.RegionID) (fabric.RegionID, bool) {
-	token, ok := c.token, !c.closed.Load()
+	token := c.token
+	ok := !c.closed.Load()
 	if !c.permanent() {
 		l := c.links[peer]
 		if l == nil {
 			l = c.linkLocked(c.m.ensurePeerLocked(peer)) // the fence must remember this write
 		}
-		token, ok = l.token, ok && l.fence.Allows(region)
+		token = l.token
+		ok = ok && l.fence.Allows(region)
 	}
 	c.noteLocked(ok)
 	return physicalRegion(token, region), ok
@@ -155,10 +158,12 @@ func (c *Channel) Send(peer ids.NodeID, msg []byte) {
 	c.m.mu.Lock()
 	defer c.m.mu.Unlock()
 	p := c.m.peer(peer)
-	session, ok := c.token, p != nil && p.up && !c.closed.Load()
+	session := c.token
+	ok := p != nil && p.up && !c.closed.Load()
 	if ok && !c.permanent() {
 		l := c.linkLocked(p)
-		session, ok = l.session, l.state == established
+		session = l.session
+		ok = l.state == established
 	}
 	c.noteLocked(ok)
 	if ok {
@@ -181,7 +186,8 @@ func (c *Channel) Disconnect(peer ids.NodeID, cause error) {
 	c.m.mu.Lock()
 	physical := c.permanent()
 	if l := c.links[peer]; !physical && l != nil && l.state >= established {
-		physical, l.asked = l.asked || errors.Is(cause, fabric.ErrCongested), true
+		physical = l.asked || errors.Is(cause, fabric.ErrCongested)
+		l.asked = true
 		c.m.closeLocked(l, cause)
 		c.m.fab.Flush()
 	}
@@ -229,7 +235,8 @@ func (c *Channel) Close() error {
 
 func (c *Channel) releaseMemory() {
 	c.m.mu.Lock()
-	regions, sources := slices.Sorted(maps.Keys(c.regions)), slices.Collect(maps.Values(c.sources))
+	regions := slices.Sorted(maps.Keys(c.regions))
+	sources := slices.Collect(maps.Values(c.sources))
 	c.m.mu.Unlock()
 	for _, id := range regions {
 		c.m.fab.Deregister(id)

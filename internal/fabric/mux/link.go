@@ -49,13 +49,15 @@ func (m *Mux) dialLocked(l *link) {
 		return
 	}
 	m.lastSession++
-	l.state, l.session = dialing, m.lastSession
+	l.state = dialing
+	l.session = m.lastSession
 	l.peer.sessions[l.session] = l
 	m.sendLocked(l.peer, message{kind: kindDial, session: l.session, key: l.channel.key, token: l.channel.token})
 }
 
 func (l *link) establishLocked(token uint64) (notify func()) {
-	l.state, l.token = established, token
+	l.state = established
+	l.token = token
 	l.fence.Connected()
 	return func() { l.channel.up(l.peer.id) }
 }
@@ -63,7 +65,8 @@ func (l *link) establishLocked(token uint64) (notify func()) {
 // closeLocked stops sending in an established session and asks the peer to do the same.
 func (m *Mux) closeLocked(l *link, cause error) {
 	if l.state == established {
-		l.state, l.cause = closing, cause
+		l.state = closing
+		l.cause = cause
 		l.fence.Disconnected()
 		m.sendLocked(l.peer, message{kind: kindClose, session: l.session})
 	}
@@ -73,7 +76,9 @@ func (m *Mux) closeLocked(l *link, cause error) {
 func (l *link) endLocked() bool {
 	wasUp := l.state >= established
 	delete(l.peer.sessions, l.session)
-	l.state, l.session, l.asked = idle, 0, false
+	l.state = idle
+	l.session = 0
+	l.asked = false
 	l.fence.Disconnected()
 	return wasUp
 }
@@ -134,14 +139,16 @@ const probeAfter = 2
 // livenessLocked implements Liveness (MX3). A probe's echo travels behind everything that the
 // peer has sent on the channel, so once it is here, the channel's silence is real.
 func (m *Mux) livenessLocked(l *link) uint64 {
-	p, bit := l.peer, l.channel.bit()
+	p := l.peer
+	bit := l.channel.bit()
 	physical := m.fab.ReceivedFrom(p.id)
 	progress := physical - l.physical
 	l.physical = physical
 	l.silent++
 	switch {
 	case p.heard.And(^bit)&bit != 0:
-		l.silent, l.awaited = 0, 0
+		l.silent = 0
+		l.awaited = 0
 		l.liveness += max(progress, 1)
 	case p.echoes < l.awaited:
 		l.liveness += progress

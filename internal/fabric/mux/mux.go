@@ -179,7 +179,9 @@ func (m *Mux) onUp(id ids.NodeID) {
 func (m *Mux) onDown(id ids.NodeID, err error) {
 	m.mu.Lock()
 	p := m.peer(id)
-	p.up, p.next, p.probing = false, nil, false
+	p.up = false
+	p.next = nil
+	p.probing = false
 	p.echoes++
 	broken := []*Channel{m.Root(), m.Messages()}
 	for _, c := range m.openedLocked() {
@@ -232,7 +234,8 @@ func (m *Mux) onMessage(id ids.NodeID, b []byte) {
 func (m *Mux) receiveLocked(p *peer, b []byte) (notify func(), err error) {
 	var msg message
 	if p.next != nil {
-		msg, p.next = message{kind: kindData, session: *p.next, payload: b}, nil
+		msg = message{kind: kindData, session: *p.next, payload: b}
+		p.next = nil
 	} else if msg, err = decode(b); err != nil {
 		return nil, err
 	}

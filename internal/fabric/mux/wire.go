@@ -62,12 +62,14 @@ func decode(b []byte) (message, error) {
 		return message{}, errs.New(errs.Corrupt, "channel message of %d bytes is too short", len(b))
 	}
 	le := binary.LittleEndian
-	m, rest := message{kind: kind(b[0]), session: le.Uint64(b[1:])}, b[headerSize:]
+	m := message{kind: kind(b[0]), session: le.Uint64(b[1:])}
+	rest := b[headerSize:]
 	switch {
 	case m.kind == kindData:
 		m.payload = rest
 	case m.kind.hasKey() && len(rest) == keySize:
-		m.key, m.token = Key{ids.Group(le.Uint16(rest)), le.Uint32(rest[2:])}, le.Uint64(rest[6:])
+		m.key = Key{ids.Group(le.Uint16(rest)), le.Uint32(rest[2:])}
+		m.token = le.Uint64(rest[6:])
 	case m.kind == 0 || m.kind > kindEcho || m.kind.hasKey() || len(rest) > 0:
 		return message{}, errs.New(errs.Corrupt, "invalid channel message: kind %d, %d bytes", m.kind, len(b))
 	}

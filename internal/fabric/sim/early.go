@@ -19,7 +19,8 @@ func (n *Network) landEarly(e *linkEnd) (landed bool) {
 			case f.kind == kindWords && gap || n.rng.IntN(4) == 0 || !e.owner.store(it.data, f):
 				gap = true
 			default:
-				f.landed, landed = true, true
+				f.landed = true
+				landed = true
 			}
 		}
 	}

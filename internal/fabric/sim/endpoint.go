@@ -141,7 +141,8 @@ func (ep *Endpoint) Flush() {
 	n := ep.net
 	for _, e := range ep.dirty {
 		p := e.out
-		e.dirty, e.out = false, nil
+		e.dirty = false
+		e.out = nil
 		switch {
 		case p == nil || ep.crashed:
 		case e.conn == nil || e.conn.broken:
@@ -169,13 +170,19 @@ func (n *Network) tear(e *linkEnd, p *packet) {
 		case kindWrite:
 			pieces = min(len(f.src), 1+n.rng.IntN(4))
 		}
-		off, size := f.off, len(f.src)+8*f.n
+		off := f.off
+		size := len(f.src) + 8*f.n
 		for i := range pieces {
-			part, piece := n.newPacket(), f
-			piece.wholeOff, piece.wholeSize, piece.more = off, size, i < pieces-1
+			part := n.newPacket()
+			piece := f
+			piece.wholeOff = off
+			piece.wholeSize = size
+			piece.more = i < pieces-1
 			switch f.kind {
 			case kindWords:
-				piece.off, piece.first, piece.n = f.off+8*i, 0, 1
+				piece.off = f.off + 8*i
+				piece.first = 0
+				piece.n = 1
 				part.words = append(part.words, p.words[f.first+i])
 			case kindWrite:
 				if piece.more {
@@ -223,9 +230,11 @@ func (ep *Endpoint) receive(peer ids.NodeID, p *packet) {
 // store copies a frame's payload into its region. It returns false if the region is unknown or the
 // range is out of bounds (F4).
 func (ep *Endpoint) store(p *packet, f *frame) bool {
-	off, size := f.wholeOff, f.wholeSize
+	off := f.wholeOff
+	size := f.wholeSize
 	if size == 0 { // not torn
-		off, size = f.off, len(f.src)+8*f.n
+		off = f.off
+		size = len(f.src) + 8*f.n
 	}
 	mem, ok := ep.regions[f.region]
 	if !ok || off < 0 || off > len(mem) || size > len(mem)-off {
@@ -289,6 +298,8 @@ func (n *Network) newPacket() *packet {
 
 func (n *Network) recycle(p *packet) {
 	clear(p.frames)
-	p.frames, p.words, p.bytes = p.frames[:0], p.words[:0], 0
+	p.frames = p.frames[:0]
+	p.words = p.words[:0]
+	p.bytes = 0
 	n.free = append(n.free, p)
 }

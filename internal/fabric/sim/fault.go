@@ -104,12 +104,18 @@ func (n *Network) Crash(id ids.NodeID) {
 		return
 	}
 	delete(n.nodes, id)
-	ep.crashed, ep.regions, ep.dirty = true, nil, nil // the next incarnation reuses the link ends
+	// the next incarnation reuses the link ends
+	ep.crashed = true
+	ep.regions = nil
+	ep.dirty = nil
 	for _, peer := range slices.Sorted(maps.Keys(ep.ends)) {
 		e := ep.ends[peer]
 		e.owner = nil
 		n.disconnect(e.link, true, errs.New(errs.IO, "node %d crashed", id))
 		e.inbox.clear()
-		e.conn, e.out, e.dirty, e.fence = nil, nil, false, fabric.Fence{}
+		e.conn = nil
+		e.out = nil
+		e.dirty = false
+		e.fence = fabric.Fence{}
 	}
 }

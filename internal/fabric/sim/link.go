@@ -54,7 +54,8 @@ func newLink(x, y ids.NodeID) *link {
 	l := &link{pair: pair{min(x, y), max(x, y)}}
 	l.ends[0] = &linkEnd{link: l, id: l.a, peer: l.b}
 	l.ends[1] = &linkEnd{link: l, id: l.b, peer: l.a}
-	l.ends[0].other, l.ends[1].other = l.ends[1], l.ends[0]
+	l.ends[0].other = l.ends[1]
+	l.ends[1].other = l.ends[0]
 	return l
 }
 
@@ -110,7 +111,8 @@ func (n *Network) disconnect(l *link, keep bool, err error) {
 	if c == nil {
 		return
 	}
-	c.broken, l.conn = true, nil
+	c.broken = true
+	l.conn = nil
 	for _, e := range l.ends {
 		if e.owner == nil {
 			continue
@@ -138,7 +140,8 @@ func (e *linkEnd) inFlight(c *conn) (k int) {
 // dropInFlight drops all but the first keep packets of c from e's inbox. It copies the payloads of
 // the survivors, because the sender may reuse its memory after Down.
 func (e *linkEnd) dropInFlight(c *conn, keep int) {
-	all, k := e.inbox.all(), 0
+	all := e.inbox.all()
+	k := 0
 	for _, it := range all {
 		if it.conn == c && it.data != nil {
 			keep--
@@ -193,7 +196,8 @@ func (n *Network) deliver(e *linkEnd) {
 		e.inbox.first().at = n.now + n.delay() // let the node see the writes before any callback
 		return
 	}
-	it, ep := e.inbox.pop(), e.owner
+	it := e.inbox.pop()
+	ep := e.owner
 	n.mix(3<<48 | uint64(e.peer)<<24 | uint64(e.id))
 	n.mix(it.conn.number)
 	switch {
@@ -210,7 +214,9 @@ func (n *Network) deliver(e *linkEnd) {
 			ep.events.Up(e.peer)
 		}
 	default:
-		e.conn, e.out = nil, nil // queued frames must not use the next connection (F5)
+		// queued frames must not use the next connection (F5)
+		e.conn = nil
+		e.out = nil
 		e.fence.Disconnected()
 		if ep.events.Down != nil {
 			ep.events.Down(e.peer, it.err)

@@ -36,10 +36,12 @@ type Config struct {
 
 func (c Config) withDefaults() Config {
 	if c.MaxDelay == 0 {
-		c.MinDelay, c.MaxDelay = 5_000, 50_000
+		c.MinDelay = 5_000
+		c.MaxDelay = 50_000
 	}
 	if c.MaxRetry == 0 {
-		c.MinRetry, c.MaxRetry = 1_000_000, 20_000_000
+		c.MinRetry = 1_000_000
+		c.MaxRetry = 20_000_000
 	}
 	if c.MinDelay < 0 || c.MaxDelay < c.MinDelay || c.MinRetry < 0 || c.MaxRetry < c.MinRetry {
 		panic(fmt.Sprintf("fabric/sim: delays must satisfy 0 <= min <= max: %+v", c))
@@ -131,9 +133,11 @@ func (n *Network) Endpoint(id ids.NodeID, events fabric.Events) *Endpoint {
 			n.links[l.pair] = l
 		}
 		near := l.end(id)
-		near.owner, ep.ends[peer] = ep, near
+		near.owner = ep
+		ep.ends[peer] = near
 		far := l.end(peer)
-		far.owner, n.nodes[peer].ends[id] = n.nodes[peer], far
+		n.nodes[peer].ends[id] = far
+		far.owner = n.nodes[peer]
 	}
 	n.nodes[id] = ep
 	for _, peer := range n.runningNodes() {

@@ -33,13 +33,15 @@ func (q *eventQueue) push(e event) {
 	e.seq = q.seq
 	d := heapEntry{at: e.at, seq: e.seq, index: int32(len(q.events))}
 	if last := len(q.free) - 1; last >= 0 {
-		d.index, q.free = q.free[last], q.free[:last]
+		d.index = q.free[last]
+		q.free = q.free[:last]
 		q.events[d.index] = e
 	} else {
 		q.events = append(q.events, e)
 	}
 	q.heap = append(q.heap, d)
-	h, i := q.heap, len(q.heap)-1
+	h := q.heap
+	i := len(q.heap) - 1
 	for ; i > 0; i = (i - 1) / 2 {
 		parent := &h[(i-1)/2]
 		if !d.before(parent) {
@@ -51,7 +53,8 @@ func (q *eventQueue) push(e event) {
 }
 
 func (q *eventQueue) pop() event {
-	h, index := q.heap, q.heap[0].index
+	h := q.heap
+	index := q.heap[0].index
 	d := h[len(h)-1]
 	h = h[:len(h)-1]
 	q.heap = h
@@ -64,7 +67,8 @@ func (q *eventQueue) pop() event {
 			h[i] = d
 			break
 		}
-		h[i], i = h[child], child
+		h[i] = h[child]
+		i = child
 	}
 	e := q.events[index]
 	q.events[index] = event{}
@@ -86,7 +90,8 @@ func (f *fifo[T]) push(v T) {
 	if f.head > 32 && f.head > len(f.items)/2 {
 		k := copy(f.items, f.items[f.head:])
 		clear(f.items[k:])
-		f.items, f.head = f.items[:k], 0
+		f.items = f.items[:k]
+		f.head = 0
 	}
 	f.items = append(f.items, v)
 }

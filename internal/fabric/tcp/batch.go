@@ -80,7 +80,8 @@ func (b *batch) words(id fabric.RegionID, off int, words []uint64) {
 	if b.tailAt == 0 || b.tail != h {
 		frame := b.extend(headerSize + h.size)
 		h.put(frame)
-		b.tail, b.tailAt = h, len(b.buf)-h.size
+		b.tail = h
+		b.tailAt = len(b.buf) - h.size
 	}
 	payload := b.buf[b.tailAt:]
 	for i, w := range words {
@@ -118,14 +119,16 @@ func (b *batch) advance(n int) {
 			return
 		}
 		n -= left
-		b.sent, b.sentPartial = b.sent+1, 0
+		b.sent++
+		b.sentPartial = 0
 	}
 }
 
 // reset empties the batch. It retains the buffers unless they are large and were mostly unused.
 func (b *batch) reset() {
 	clear(b.pieces) // drop references to callers' memory
-	buf, pieces := b.buf[:0], b.pieces[:0]
+	buf := b.buf[:0]
+	pieces := b.pieces[:0]
 	if cap(buf) > keepBytes && len(b.buf) < cap(buf)/8 {
 		buf = nil
 	}

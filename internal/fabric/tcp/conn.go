@@ -133,7 +133,8 @@ func (c *conn) readLoop() error {
 	d.onWritten = func(region fabric.RegionID) { f.cfg.Events.Written(c.p.id, region) }
 	buf := make([]byte, readBufferSize)
 	next := func() (n int, drained bool, err error) {
-		if n, err = c.nc.Read(buf); n > 0 {
+		n, err = c.nc.Read(buf)
+		if n > 0 {
 			err = errors.Join(d.consume(buf[:n]), err)
 		}
 		return n, n < maxTLSRecord, err

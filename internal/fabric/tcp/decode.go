@@ -73,13 +73,17 @@ func (d *decoder) consumeHeader(p []byte) ([]byte, error) {
 		if d.headerLen < headerSize {
 			return p, nil
 		}
-		src, d.headerLen = d.headerBuf[:], 0
+		src = d.headerBuf[:]
+		d.headerLen = 0
 	}
 	h, err := parseHeader(src)
 	if err != nil {
 		return nil, err
 	}
-	d.inFrame, d.h, d.remaining, d.target = true, h, h.size, nil
+	d.inFrame = true
+	d.h = h
+	d.remaining = h.size
+	d.target = nil
 	if h.kind != frameMessage {
 		d.target = d.regions.findLocked(h.region, h.off, h.size)
 		if d.target == nil {
@@ -136,7 +140,8 @@ func (d *decoder) storeWords(mem, p []byte) {
 			if d.wordLen < 8 {
 				return
 			}
-			src, d.wordLen = d.wordBuf[:], 0
+			src = d.wordBuf[:]
+			d.wordLen = 0
 		}
 		atomic.StoreUint64((*uint64)(unsafe.Pointer(&mem[d.off])), binary.LittleEndian.Uint64(src))
 		d.off += 8
@@ -145,7 +150,8 @@ func (d *decoder) storeWords(mem, p []byte) {
 
 // finishFrame ends the current frame once its payload is complete.
 func (d *decoder) finishFrame() {
-	d.inFrame, d.wordLen = false, 0
+	d.inFrame = false
+	d.wordLen = 0
 	if d.h.kind != frameMessage {
 		d.landed = d.landed || d.target != nil
 		if d.target != nil && d.onWritten != nil {

@@ -38,7 +38,8 @@ func (h header) put(b []byte) {
 
 // parseHeader decodes the first headerSize bytes of b. An invalid header yields errs.Corrupt.
 func parseHeader(b []byte) (header, error) {
-	kind, size := binary.LittleEndian.Uint32(b[0:]), binary.LittleEndian.Uint32(b[4:])
+	kind := binary.LittleEndian.Uint32(b[0:])
+	size := binary.LittleEndian.Uint32(b[4:])
 	h := header{
 		kind:   uint8(kind),
 		size:   int(size),

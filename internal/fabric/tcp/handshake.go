@@ -46,7 +46,8 @@ func writeHandshake(w io.Writer, msg handshakeMsg) error {
 	body := msg.body[:min(len(msg.body), MaxHello)]
 	b := make([]byte, handshakeHeaderSize, handshakeHeaderSize+len(body))
 	copy(b, handshakeMagic)
-	b[4], b[5] = handshakeFormat, msg.kind
+	b[4] = handshakeFormat
+	b[5] = msg.kind
 	binary.LittleEndian.PutUint16(b[6:], uint16(len(body)))
 	binary.LittleEndian.PutUint32(b[8:], uint32(msg.from))
 	binary.LittleEndian.PutUint32(b[12:], uint32(msg.to))

@@ -71,7 +71,9 @@ func (p *peer) dial(ctx context.Context) (transport, error) {
 	p.mu.Lock()
 	addr := p.addr
 	if p.lastAddr != addr {
-		p.lastAddr, p.lastErr = addr, "" // log errors for a new address even if only digits differ
+		// log errors for a new address even if only digits differ
+		p.lastAddr = addr
+		p.lastErr = ""
 	}
 	p.mu.Unlock()
 	nc, err := p.f.cfg.Dial(ctx, addr)
@@ -118,7 +120,8 @@ func (p *peer) run(ctx context.Context, l transport) {
 	}
 
 	p.mu.Lock()
-	p.conn, p.lastErr = c, ""
+	p.conn = c
+	p.lastErr = ""
 	p.fence.Connected()
 	p.mu.Unlock()
 	writerDone := make(chan struct{})

@@ -70,7 +70,8 @@ func (p *pendingHandshakes) remove(nc net.Conn) bool {
 func (p *pendingHandshakes) shouldLog(err error) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	now, text := time.Now(), stripDigits(err.Error())
+	now := time.Now()
+	text := stripDigits(err.Error())
 	maps.DeleteFunc(p.logged, func(_ string, at time.Time) bool { return now.Sub(at) >= logInterval })
 	if _, known := p.logged[text]; known || len(p.logged) >= maxLoggedErrors {
 		return false

@@ -70,7 +70,8 @@ func (p *poller) watch(fd int, key int32) error {
 }
 
 func (p *poller) start() {
-	p.releaseThread, p.mayBlock = sched.Reserve(1), sched.Reserving()
+	p.releaseThread = sched.Reserve(1)
+	p.mayBlock = sched.Reserving()
 	p.reader.Go(p.run)
 }
 
@@ -115,7 +116,8 @@ func (p *poller) run() {
 		if err != nil && !errors.Is(err, unix.EINTR) {
 			panic(fmt.Sprintf("fabric/tcp: epoll_wait: %v", err)) // only invalid arguments can cause this
 		}
-		landed, drained := false, true
+		landed := false
+		drained := true
 		for _, e := range events[:max(0, n)] {
 			if e.Fd == 0 {
 				return
@@ -124,7 +126,8 @@ func (p *poller) run() {
 			r := p.conns[e.Fd]
 			p.mu.Unlock()
 			connLanded, connDrained := p.readOnce(r)
-			landed, drained = landed || connLanded, drained && connDrained
+			landed = landed || connLanded
+			drained = drained && connDrained
 		}
 		p.f.notify(landed, drained)
 	}

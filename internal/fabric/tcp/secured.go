@@ -45,7 +45,9 @@ func (w *wire) Read(p []byte) (int, error) {
 		return 0, errDrained
 	}
 	n, err := w.sock.readInto(p)
-	if w.budget, w.drained = w.budget-n, n < len(p); n == 0 && err == nil {
+	w.budget -= n
+	w.drained = n < len(p)
+	if n == 0 && err == nil {
 		return 0, errDrained
 	}
 	return n, err
@@ -72,7 +74,8 @@ type secured struct {
 
 // newSecured switches w over to s.
 func newSecured(tls net.Conn, w *wire, s *socket) *secured {
-	w.sock, w.encrypted = s, &batch{}
+	w.sock = s
+	w.encrypted = &batch{}
 	return &secured{wire: w, tls: tls, merge: bufio.NewWriterSize(tls, maxTLSRecord), sending: &batch{}}
 }
 
@@ -117,10 +120,12 @@ func (s *secured) encrypt(b *batch) error {
 
 // read is like socket.read. It leaves no whole record inside TLS, where no poller would see it.
 func (s *secured) read(d *decoder, buf []byte) (total int, drained bool, err error) {
-	s.wire.budget, s.wire.drained = readBudget, false
+	s.wire.budget = readBudget
+	s.wire.drained = false
 	for err == nil {
 		var n int
-		if n, err = s.tls.Read(buf); n > 0 {
+		n, err = s.tls.Read(buf)
+		if n > 0 {
 			total += n
 			if err := d.consume(buf[:n]); err != nil {
 				return total, false, err

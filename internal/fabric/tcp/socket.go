@@ -41,7 +41,8 @@ func detach(nc net.Conn, deadAfter time.Duration) *socket {
 	if rc == nil {
 		return nil
 	}
-	fd, err := -1, error(nil)
+	fd := -1
+	err := error(nil)
 	cerr := rc.Control(func(old uintptr) { fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0) })
 	if cerr != nil || err != nil {
 		return nil

@@ -133,7 +133,8 @@ func (f *Fabric) addLocked(id ids.NodeID, addr string) {
 		return
 	}
 	ctx, cancel := context.WithCancel(f.ctx)
-	p.ctx, p.cancel = ctx, cancel
+	p.ctx = ctx
+	p.cancel = cancel
 	if id > f.cfg.Self {
 		f.wg.Go(func() { p.dialLoop(ctx) })
 	}
@@ -227,7 +228,8 @@ func (f *Fabric) establish(
 ) (transport, error) {
 	stop := context.AfterFunc(ctx, func() { _ = nc.Close() })
 	setSocketOptions(nc, f.cfg.DeadAfter)
-	l, err := transport{nc: nc, base: nc}, error(nil)
+	l := transport{nc: nc, base: nc}
+	err := error(nil)
 	if f.cfg.Secure != nil {
 		if rawConn(nc) != nil {
 			l.wire = &wire{Conn: nc}
@@ -280,7 +282,8 @@ func (f *Fabric) Write(peer ids.NodeID, region fabric.RegionID, off int, src []b
 	}
 	for len(src) > maxPayload {
 		c.next.write(region, off, src[:maxPayload])
-		off, src = off+maxPayload, src[maxPayload:]
+		off += maxPayload
+		src = src[maxPayload:]
 	}
 	if len(src) > 0 {
 		c.next.write(region, off, src)

@@ -109,7 +109,10 @@ func (l *link) probe(deadline time.Time) error {
 	l.p.mu.Lock()
 	l.failOnError(err)
 	for !first && l.err == nil && len(l.usedSlots) == 0 { // wait for the peer to send first
-		l.await(receiveQueue, func() bool { l.poll(1); return len(l.usedSlots) > 0 }, deadline)
+		l.await(receiveQueue, func() bool {
+			l.poll(1)
+			return len(l.usedSlots) > 0
+		}, deadline)
 	}
 	if l.err == nil {
 		l.addRequest(request{op: opSend, imm: immCredits << immKindShift}, 0)
@@ -118,7 +121,10 @@ func (l *link) probe(deadline time.Time) error {
 		l.post()
 	}
 	for l.err == nil && l.completed != l.posted {
-		l.await(sendQueue, func() bool { l.pollSends(); return l.completed == l.posted }, deadline)
+		l.await(sendQueue, func() bool {
+			l.pollSends()
+			return l.completed == l.posted
+		}, deadline)
 	}
 	defer l.p.mu.Unlock()
 	if errors.Is(l.err, os.ErrDeadlineExceeded) {
@@ -180,7 +186,8 @@ func (l *link) run() {
 			continue
 		}
 		if l.sleep() {
-			spin, idleSince = max(spin/2, l.f.cfg.Spin/16), time.Time{}
+			spin = max(spin/2, l.f.cfg.Spin/16)
+			idleSince = time.Time{}
 		}
 	}
 }
@@ -190,8 +197,10 @@ func (l *link) pollEvents() (inbox [][]byte, landed, more bool, err error) {
 	l.p.mu.Lock()
 	defer l.p.mu.Unlock()
 	more = l.poll(pollAttempts)
-	inbox, landed = l.inbox, l.landed
-	l.inbox, l.landed = nil, false
+	inbox = l.inbox
+	landed = l.landed
+	l.inbox = nil
+	l.landed = false
 	return inbox, landed, more, l.err
 }
 
@@ -225,7 +234,8 @@ func (l *link) failOnError(err error) {
 // leads to Down.
 func (l *link) fail(err error) {
 	if l.err == nil {
-		l.err, l.failed = fmt.Errorf("verbs: %w", err), true
+		l.err = fmt.Errorf("verbs: %w", err)
+		l.failed = true
 		l.teardown()
 	}
 }
@@ -271,7 +281,10 @@ func (l *link) teardown() {
 	clear(l.localRegions)
 	clear(l.sources)
 	l.pair.release()
-	l.pending, l.buf, l.notices, l.head = nil, nil, nil, 0
+	l.pending = nil
+	l.buf = nil
+	l.notices = nil
+	l.head = 0
 }
 
 // receiveChunk appends a chunk to the current message, and moves the message to the inbox after the

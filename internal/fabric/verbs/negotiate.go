@@ -52,7 +52,10 @@ type peer struct {
 func (f *Fabric) onTCPUp(id ids.NodeID) {
 	p := f.peer(id)
 	p.mu.Lock()
-	p.state, p.localResult, p.remoteResult, p.connectedAt = stateOffered, nil, nil, time.Now()
+	p.state = stateOffered
+	p.localResult = nil
+	p.remoteResult = nil
+	p.connectedAt = time.Now()
 	offer := setupMsg{kind: setupOffer, required: f.cfg.Mode == Required, reason: f.noDevReason}
 	switch {
 	case f.dev == nil || f.closing.Load():
@@ -82,8 +85,11 @@ func (p *peer) prepare(offer *setupMsg) error {
 		p.candidate = nil
 		return err
 	}
-	offer.ok, offer.end = true, pair.local()
-	offer.receives, offer.chunk, offer.ordered = p.f.cfg.sizes.receives, p.f.cfg.sizes.chunk, p.f.dev.ordered()
+	offer.ok = true
+	offer.end = pair.local()
+	offer.receives = p.f.cfg.sizes.receives
+	offer.chunk = p.f.cfg.sizes.chunk
+	offer.ordered = p.f.dev.ordered()
 	return nil
 }
 
@@ -99,7 +105,8 @@ func (f *Fabric) sendSetup(id ids.NodeID, s setupMsg) {
 func (f *Fabric) onTCPMessage(id ids.NodeID, msg []byte) {
 	p := f.peer(id)
 	p.mu.Lock()
-	up, overTCP := p.state == stateUp, p.link == nil
+	up := p.state == stateUp
+	overTCP := p.link == nil
 	p.mu.Unlock()
 	if up {
 		if overTCP {
@@ -163,7 +170,8 @@ func (p *peer) handleOffer(s setupMsg) error {
 	p.mu.Lock()
 	p.state = stateConnected
 	// every SEND must fit in the staging buffer
-	l.remoteChunk, l.remoteOrdered = min(s.chunk, len(l.stage.mem)/8), s.ordered
+	l.remoteChunk = min(s.chunk, len(l.stage.mem)/8)
+	l.remoteOrdered = s.ordered
 	l.credits = s.receives
 	err := l.connect(s.end)
 	p.mu.Unlock()
@@ -178,7 +186,8 @@ func (p *peer) handleOffer(s setupMsg) error {
 // probe tests the candidate link and sends the Result, unless one was already sent.
 func (p *peer) probe() {
 	p.mu.Lock()
-	l, answered := p.candidate, p.localResult != nil
+	l := p.candidate
+	answered := p.localResult != nil
 	p.mu.Unlock()
 	if l == nil || answered {
 		return
@@ -201,7 +210,8 @@ func (p *peer) sendResult(err error) {
 // decide selects the transport and brings the link up once both Results are known (Q7).
 func (p *peer) decide() error {
 	p.mu.Lock()
-	local, remote := p.localResult, p.remoteResult
+	local := p.localResult
+	remote := p.remoteResult
 	p.mu.Unlock()
 	switch {
 	case local == nil || remote == nil:
@@ -219,7 +229,8 @@ func (p *peer) decide() error {
 		p.f.regionsMu.Unlock()
 		return nil
 	}
-	p.candidate, p.link = nil, l
+	p.candidate = nil
+	p.link = l
 	for s := range p.f.sources {
 		l.addSource(s)
 	}
@@ -236,7 +247,8 @@ func (p *peer) decide() error {
 
 // markUpAndUnlock marks the link as up and releases p.mu.
 func (p *peer) markUpAndUnlock(reason string) {
-	p.state, p.reason = stateUp, reason
+	p.state = stateUp
+	p.reason = reason
 	p.fence.Connected()
 	p.mu.Unlock()
 }
@@ -271,8 +283,12 @@ func (p *peer) fallBackToTCP(reason string) error {
 func (f *Fabric) onTCPDown(id ids.NodeID, err error) {
 	p := f.peer(id)
 	p.mu.Lock()
-	prev, l, candidate := p.state, p.link, p.candidate
-	p.state, p.link, p.candidate = stateOffline, nil, nil
+	prev := p.state
+	l := p.link
+	candidate := p.candidate
+	p.state = stateOffline
+	p.link = nil
+	p.candidate = nil
 	p.fence.Disconnected()
 	for _, l := range []*link{l, candidate} {
 		if l != nil {

@@ -80,7 +80,8 @@ func (l *link) handleReceive(c *completion) error {
 // and before the peer acknowledges a revocation of the region.
 func (l *link) storeWords(b []byte) error {
 	if len(b) > wordsHeaderSize && len(b)%8 == 0 {
-		id, off := fabric.RegionID(binary.LittleEndian.Uint64(b)), binary.LittleEndian.Uint64(b[8:])
+		id := fabric.RegionID(binary.LittleEndian.Uint64(b))
+		off := binary.LittleEndian.Uint64(b[8:])
 		b = b[wordsHeaderSize:]
 		o := l.localRegions[id]
 		if o != nil && off%8 == 0 && off <= uint64(len(o.mem)) && uint64(len(b)) <= uint64(len(o.mem))-off {

@@ -118,7 +118,8 @@ func (l *link) wakePeer() {
 	case last.op != opWrite:
 		return // a SEND already raises a completion
 	case l.f.dev.immediate():
-		last.op, last.imm = opWriteImm, immWake<<immKindShift|l.grantCredits()
+		last.op = opWriteImm
+		last.imm = immWake<<immKindShift | l.grantCredits()
 	default:
 		l.addRequest(request{op: opSend, imm: immWake<<immKindShift | l.grantCredits()}, 0)
 	}
@@ -162,7 +163,8 @@ func (l *link) addRequest(r request, size int) {
 // signal requests a completion for r, which must be the latest request.
 func (l *link) signal(r *request) {
 	r.flags |= flagSignalled
-	l.signalled, l.signalledUsage = l.posted, usage{l.stage.tail, l.postedBytes}
+	l.signalled = l.posted
+	l.signalledUsage = usage{l.stage.tail, l.postedBytes}
 }
 
 // canPost reports whether flow control allows another request (Q2).
@@ -262,7 +264,8 @@ func (l *link) stepWrite(o *op) bool {
 	}
 	r := request{op: opWrite, remote: target.addr + uint64(at), rkey: target.key, size: uint32(n)}
 	if k, ok := l.sourceKey(rest[:n]); ok && o.src != nil {
-		r.local, r.lkey = k.addr, k.local
+		r.local = k.addr
+		r.lkey = k.local
 	} else if !l.stage.fill(&r, rest[:n], l.pair.maxInline()) {
 		return false
 	}
@@ -318,7 +321,9 @@ func (l *link) advance(o *op, n int) {
 	l.dequeued++
 	switch {
 	case l.head == len(l.pending):
-		l.pending, l.head, l.consumed = l.pending[:0], 0, 0
+		l.pending = l.pending[:0]
+		l.head = 0
+		l.consumed = 0
 		l.buf = l.buf[:0]
 		if cap(l.buf) > 4<<20 {
 			l.buf = nil
@@ -335,7 +340,11 @@ func (l *link) compact() {
 	for i := range rest {
 		start := len(buf)
 		buf = append(buf, l.buf[rest[i].start:rest[i].end]...)
-		rest[i].start, rest[i].end = start, len(buf)
+		rest[i].start = start
+		rest[i].end = len(buf)
 	}
-	l.pending, l.head, l.buf, l.consumed = rest, 0, buf, 0
+	l.pending = rest
+	l.head = 0
+	l.buf = buf
+	l.consumed = 0
 }

@@ -187,7 +187,8 @@ func (l *link) handleNotice(n notice) error {
 		}
 	case noticeAbsent:
 		if l.lookup.waiting && l.lookup.region == n.id {
-			l.lookup.waiting, l.lookup.absent = false, true
+			l.lookup.waiting = false
+			l.lookup.absent = true
 		}
 	case noticeDiscarded:
 		l.f.discarded.Add(uint64(n.id))

@@ -25,7 +25,8 @@ func (s *stagingBuffer) fill(r *request, b []byte, maxInline int) bool {
 	}
 	s.tail += need
 	copy(s.mem[at:], b)
-	r.local, r.lkey = s.key.addr+at, s.key.local
+	r.local = s.key.addr + at
+	r.lkey = s.key.local
 	if len(b) <= maxInline {
 		r.flags |= flagInline
 	}

@@ -92,7 +92,8 @@ func New(cfg Config) (*Fabric, error) {
 		if cfg.Mode == Required {
 			return nil, fmt.Errorf("fabric/verbs: %w", err)
 		}
-		f.dev, f.noDevReason = nil, err.Error()
+		f.dev = nil
+		f.noDevReason = err.Error()
 	}
 	inner.MessageMayBlock = f.dev != nil // onTCPMessage blocks while it probes a queue pair
 	if f.inner, err = tcp.New(inner); err != nil {

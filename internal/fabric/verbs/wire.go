@@ -132,7 +132,9 @@ type setupMsg struct {
 func (s setupMsg) encode() []byte {
 	b := make([]byte, setupSize, setupSize+maxReason)
 	copy(b, setupMagic)
-	b[4], b[5], b[7] = setupFormat, s.kind, s.end.mtu
+	b[4] = setupFormat
+	b[5] = s.kind
+	b[7] = s.end.mtu
 	for flag, set := range map[byte]bool{
 		setupFlagOK:       s.ok,
 		setupFlagEthernet: s.end.ethernet,

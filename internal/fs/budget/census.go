@@ -122,7 +122,9 @@ func (c *Census) Finish(ctx context.Context) error {
 	around := map[ids.Ino]ids.Quota{}
 	for _, n := range c.inodes {
 		if now, err := namespace.Stat(c.names, n.ino); err == nil {
-			n.quota, n.uid, n.linked = now.Quota, now.UID, now.Nlink > 0
+			n.quota = now.Quota
+			n.uid = now.UID
+			n.linked = now.Nlink > 0
 		}
 		if n.Total() == 0 {
 			continue
@@ -157,7 +159,8 @@ func (c *Census) quotaAround(n *inodeHistory, known map[ids.Ino]ids.Quota) ids.Q
 
 func (c *Census) charge(n *inodeHistory) {
 	c.Producers[n.producer] = c.Producers[n.producer].plus(n.Usage)
-	c.Usage, c.counted = c.plus(n.Usage), append(c.counted, n)
+	c.Usage = c.plus(n.Usage)
+	c.counted = append(c.counted, n)
 }
 
 // ByGroup divides a finished census among the groups. Each inode counts in full for the group that
@@ -197,9 +200,12 @@ func (c *Census) scanNamespace(ctx context.Context) {
 				return
 			}
 			child := c.inode(ino)
-			child.parent, child.dir, child.unlinked = n.ino, t == namespace.Directory, max(child.unlinked, v.Until)
+			child.parent = n.ino
+			child.dir = t == namespace.Directory
+			child.unlinked = max(child.unlinked, v.Until)
 			if entry != string(v.Key) {
-				entry, holders = string(v.Key), holders[:0]
+				entry = string(v.Key)
+				holders = holders[:0]
 			}
 			holders = append(holders, child)
 			if len(holders) >= recurringName {
@@ -209,7 +215,9 @@ func (c *Census) scanNamespace(ctx context.Context) {
 			}
 		} else if namespace.IsInodeKey(v.Key) && !n.owned {
 			last, err := namespace.DecodeInode(v.Value)
-			n.quota, n.uid, n.owned = last.Quota, last.UID, err == nil
+			n.quota = last.Quota
+			n.uid = last.UID
+			n.owned = err == nil
 			n.lastDir = cmp.Or(last.Parent, last.Home)
 		}
 	}, func(*inodeHistory) bool { return true })
@@ -271,7 +279,8 @@ func (c *scanner) scan(ctx context.Context, sub ids.Subgroup, from []byte, owner
 			return true
 		}
 		more = finish(n)
-		n.steps, n = coarsen(n.steps, n.Thinnable/resolution), nil
+		n.steps = coarsen(n.steps, n.Thinnable/resolution)
+		n = nil
 		return more
 	}
 	c.x.Superseded(sub, from, nil, func(v index.Version) bool {
@@ -361,7 +370,9 @@ func (c *coverage) add(off, length int64) {
 	if c.sum == 0 {
 		c.from = off
 	}
-	c.from, c.to, c.sum = min(c.from, off), max(c.to, off+length), c.sum+length
+	c.from = min(c.from, off)
+	c.to = max(c.to, off+length)
+	c.sum += length
 }
 
 // exclude removes a range. It is called after all calls of add.

@@ -41,9 +41,11 @@ type InodePart struct {
 // must be no older than the census, which would otherwise count history that is already thinned.
 // Measure fails if ctx ends or the index fails.
 func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader, store Store) (Part, error) {
-	c, room := newScanner(x, names, s.Cutoff), s.Limit
+	c := newScanner(x, names, s.Cutoff)
+	room := s.Limit
 	for s.Done < len(s.Shards) && room > 0 {
-		if s.Key = c.scanShard(ctx, s.Shards[s.Done], s.Key, &room); s.Key == nil {
+		s.Key = c.scanShard(ctx, s.Shards[s.Done], s.Key, &room)
+		if s.Key == nil {
 			s.Done++
 		}
 	}
@@ -66,7 +68,8 @@ func (c *Census) Add(part Part) {
 	for _, p := range part.Inodes {
 		n := c.inode(p.Ino)
 		n.Usage = n.plus(Usage{Thinnable: p.Thinnable, Snapshots: p.Snapshots})
-		n.inShard, n.changed = n.Total(), max(n.changed, p.Changed)
+		n.inShard = n.Total()
+		n.changed = max(n.changed, p.Changed)
 		for _, s := range p.Steps {
 			n.steps = append(n.steps, step{hlc.Timestamp(s[0]), s[1]})
 		}

@@ -54,9 +54,11 @@ func (c *Census) Plan(limit Limit) Plan {
 
 	var demands, held []int64
 	for p, u := range c.Producers {
-		demands, held = append(demands, min(u.Total(), budget(p))), append(held, u.Snapshots)
+		demands = append(demands, min(u.Total(), budget(p)))
+		held = append(held, u.Snapshots)
 	}
-	share, snapshotShare := fairShare(demands, limit.Bytes), int64(retain.Unlimited)
+	share := fairShare(demands, limit.Bytes)
+	snapshotShare := int64(retain.Unlimited)
 	if limit.Hard {
 		snapshotShare = fairShare(held, limit.Bytes)
 	}
@@ -115,7 +117,8 @@ func (c *Census) thin(p retain.Producer, inodes []*inodeHistory, target int64) (
 	for batch := range slices.Chunk(trims, retain.MaxTrim) {
 		op := retain.Trim{Producer: p, Cutoff: c.cutoff}
 		for _, trim := range batch {
-			op.Inodes, op.Bytes = append(op.Inodes, trim.InodeHorizon), op.Bytes+uint64(trim.bytes)
+			op.Inodes = append(op.Inodes, trim.InodeHorizon)
+			op.Bytes += uint64(trim.bytes)
 		}
 		ops = append(ops, op)
 	}

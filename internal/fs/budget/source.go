@@ -31,7 +31,8 @@ func (c *Census) source(n *inodeHistory) source {
 	}
 	s := source{deleted: true, dirs: n.dir}
 	if !n.dir {
-		s.recurring, s.magnitude = n.recurring, bits.Len64(uint64(n.Thinnable))/2
+		s.recurring = n.recurring
+		s.magnitude = bits.Len64(uint64(n.Thinnable)) / 2
 	}
 	const maxDepth = 256 // former parents can form a cycle
 	for depth := 0; n != nil && depth < maxDepth; depth, n = depth+1, c.inodes[n.parent] {
@@ -59,7 +60,8 @@ func (c *Census) trimOldest(inodes []*inodeHistory, excess int64) (trims []inode
 			if bytes >= excess && s.until > upTo && (bytes == 0 || n.linked || upTo < n.unlinked) {
 				break
 			}
-			upTo, bytes = s.until, bytes+s.bytes
+			upTo = s.until
+			bytes += s.bytes
 		}
 		if bytes == 0 {
 			continue
@@ -68,7 +70,8 @@ func (c *Census) trimOldest(inodes []*inodeHistory, excess int64) (trims []inode
 		if n.changed > upTo || !c.deletedByCutoff(n.ino) {
 			h = namespace.NextHorizon(c.x, n.ino, upTo)
 		}
-		trims, excess = append(trims, inodeTrim{retain.InodeHorizon{Ino: n.ino, Horizon: h}, bytes}), excess-bytes
+		trims = append(trims, inodeTrim{retain.InodeHorizon{Ino: n.ino, Horizon: h}, bytes})
+		excess -= bytes
 	}
 	return trims
 }

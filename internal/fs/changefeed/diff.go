@@ -59,9 +59,14 @@ func withFirstWrites(found []change, step namespace.Step) []change {
 	if len(found) == 0 || found[0].Ino != step.Ino || !step.Written {
 		return found
 	}
-	modified, closed := found[0], found[0]
-	modified.What, modified.To, closed.What, closed.To = mountcall.WatchModify, nil, mountcall.WatchWrite, nil
-	if found = append(found, modified); step.Closed {
+	modified := found[0]
+	closed := found[0]
+	modified.What = mountcall.WatchModify
+	modified.To = nil
+	closed.What = mountcall.WatchWrite
+	closed.To = nil
+	found = append(found, modified)
+	if step.Closed {
 		found = append(found, closed)
 	}
 	return found
@@ -80,7 +85,8 @@ func unlessThinned(x *index.Index, base change, op namespace.Op, found []change)
 	}
 	var out []change
 	for _, ino := range inos {
-		base.What, base.Ino = what, ino
+		base.What = what
+		base.Ino = ino
 		out = append(out, base)
 	}
 	return out
@@ -101,7 +107,8 @@ func subjects(op namespace.Op) (what string, inos []ids.Ino) {
 func contentChanges(base change, op contents.Op, begins bool) []change {
 	one := func(what string, ino ids.Ino) change {
 		c := base
-		c.What, c.Ino = what, ino
+		c.What = what
+		c.Ino = ino
 		return c
 	}
 	switch op := op.(type) {
@@ -172,7 +179,8 @@ func (d *namespaceDiff) appeared(what string, parent ids.Ino, name string) []cha
 	if c.Ino == 0 || c.Ino == was {
 		return nil
 	}
-	c.What, c.To = what, &dentry{parent, name}
+	c.What = what
+	c.To = &dentry{parent, name}
 	return []change{c}
 }
 
@@ -183,7 +191,8 @@ func (d *namespaceDiff) disappeared(parent ids.Ino, name string) []change {
 	if c.Ino == 0 || is != 0 {
 		return nil
 	}
-	c.What, c.From = mountcall.WatchRemove, &dentry{parent, name}
+	c.What = mountcall.WatchRemove
+	c.From = &dentry{parent, name}
 	return []change{c}
 }
 
@@ -203,6 +212,8 @@ func (d *namespaceDiff) altered(ino ids.Ino) []change {
 		return nil
 	}
 	c := d.base
-	c.What, c.Ino, c.Dir = mountcall.WatchAttrib, ino, is.IsDir()
+	c.What = mountcall.WatchAttrib
+	c.Ino = ino
+	c.Dir = is.IsDir()
 	return []change{c}
 }

@@ -57,7 +57,8 @@ func (f *Feed) scanAll(ctx context.Context, after, upTo hlc.Timestamp) (page sca
 		if err != nil {
 			return err
 		}
-		if page = merge(scans); page.LastMove > layout.LastMove {
+		page = merge(scans)
+		if page.LastMove > layout.LastMove {
 			return errs.Moved // a subgroup may be in a group that this layout does not have
 		}
 		if len(page.Absent) > 0 {
@@ -84,13 +85,16 @@ func merge(scans []scan) scan {
 		out.Absent = slices.DeleteFunc(out.Absent, func(sub ids.Subgroup) bool {
 			return !slices.Contains(s.Absent, sub)
 		})
-		out.Ops, out.Gaps = append(out.Ops, s.Ops...), append(out.Gaps, s.Gaps...)
-		out.Through, out.LastMove = min(out.Through, s.Through), max(out.LastMove, s.LastMove)
+		out.Ops = append(out.Ops, s.Ops...)
+		out.Gaps = append(out.Gaps, s.Gaps...)
+		out.Through = min(out.Through, s.Through)
+		out.LastMove = max(out.LastMove, s.LastMove)
 		if s.First != 0 {
 			out.First = min(cmp.Or(out.First, s.First), s.First)
 		}
 	}
-	if out.Gaps = hlc.MergeGaps(out.Gaps); len(out.Gaps) > 0 {
+	out.Gaps = hlc.MergeGaps(out.Gaps)
+	if len(out.Gaps) > 0 {
 		out.Through = min(out.Through, out.Gaps[0].After)
 	}
 	slices.SortStableFunc(out.Ops, func(a, b operation) int { return cmp.Compare(a.At, b.At) })
@@ -100,7 +104,8 @@ func merge(scans []scan) scan {
 			out.Ops = out.Ops[:i]
 			break
 		}
-		if weight += o.weight(); weight >= pageWeight {
+		weight += o.weight()
+		if weight >= pageWeight {
 			out.Through = o.At
 		}
 	}

@@ -68,12 +68,15 @@ func (p *pathFinder) paths(names index.Reader, ino ids.Ino) (all []mountcall.Wat
 
 // path returns the path from top to an entry. Its Dirs is empty if the entry is not below top.
 func (p *pathFinder) path(names index.Reader, top ids.Ino, d dentry) mountcall.WatchName {
-	elements, dirs := []string{d.name}, []ids.Ino{d.parent}
+	elements := []string{d.name}
+	dirs := []ids.Ino{d.parent}
 	for d.parent != top {
-		if d = p.entryOf(names, d.parent); d.parent == 0 || len(dirs) > maxDepth {
+		d = p.entryOf(names, d.parent)
+		if d.parent == 0 || len(dirs) > maxDepth {
 			return mountcall.WatchName{}
 		}
-		elements, dirs = append(elements, d.name), append(dirs, d.parent)
+		elements = append(elements, d.name)
+		dirs = append(dirs, d.parent)
 	}
 	slices.Reverse(elements)
 	slices.Reverse(dirs)

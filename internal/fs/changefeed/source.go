@@ -149,7 +149,8 @@ func (s *source) scan(ctx context.Context, q scanRequest) (scan, error) {
 	for sub := range ids.Subgroup(s.Engine.DataShards() + 1) {
 		out.LastMove = max(out.LastMove, s.LastMove(sub))
 		held := s.holds(sub)
-		if out.Gaps = append(out.Gaps, s.gaps(sub)...); !held || !s.holds(sub) {
+		out.Gaps = append(out.Gaps, s.gaps(sub)...)
+		if !held || !s.holds(sub) {
 			out.Absent = append(out.Absent, sub)
 		}
 	}
@@ -175,7 +176,9 @@ func (s *source) gaps(sub ids.Subgroup) []hlc.Gap {
 }
 
 func (s *source) read(q scanRequest) (scan, error) {
-	out, scanned, weight := scan{Through: q.UpTo}, 0, 0
+	out := scan{Through: q.UpTo}
+	scanned := 0
+	weight := 0
 	anySkipped := group.SkippedIn(s.Index, q.After, q.UpTo)
 	var begin, end mark
 	err := s.log.ScanMetadata(s.locate(q.After), func(lsn versionlog.LSN, r record.Record) error {
@@ -189,7 +192,8 @@ func (s *source) read(q scanRequest) (scan, error) {
 			out.Through = h.Timestamp - 1
 			return errStopScan
 		default:
-			if scanned++; scanned == 1 {
+			scanned++
+			if scanned == 1 {
 				out.First = h.Timestamp
 			}
 			end = mark{h.Timestamp, lsn}
@@ -201,7 +205,8 @@ func (s *source) read(q scanRequest) (scan, error) {
 				origin = h.Origin
 			}
 			o := operation{h.Version, h.Timestamp, origin, h.Subgroup, bytes.Clone(op)}
-			out.Ops, weight = append(out.Ops, o), weight+o.weight()
+			out.Ops = append(out.Ops, o)
+			weight += o.weight()
 		}
 		return nil
 	})

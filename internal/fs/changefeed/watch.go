@@ -73,7 +73,8 @@ func serveDescribe(ctx context.Context, r *group.Replica, q describeRequest) (re
 			return reply, err
 		}
 	}
-	paths, total := pathFinder{top: q.Dir, root: q.Root}, 0
+	paths := pathFinder{top: q.Dir, root: q.Root}
+	total := 0
 	reply.Through = q.Through
 	for i, o := range q.Ops {
 		if total >= replyWeight && o.At > q.Ops[i-1].At {
@@ -83,7 +84,8 @@ func serveDescribe(ctx context.Context, r *group.Replica, q describeRequest) (re
 		names := retain.HistoricalReader(r.Index, o.At)
 		for _, c := range changesOf(r.Index, o) {
 			if e := paths.event(names, &c); len(e.Names) > 0 {
-				reply.Events, total = append(reply.Events, e), total+weight(e)
+				reply.Events = append(reply.Events, e)
+				total += weight(e)
 			}
 		}
 	}

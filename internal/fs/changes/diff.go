@@ -75,7 +75,8 @@ func Diff(c *command.Call, req mountcall.DiffRequest) (reply mountcall.DiffReply
 		return reply, err
 	}
 	reply = d.result
-	reply.FromPath, reply.ToPath = d.from.top, d.to.top
+	reply.FromPath = d.from.top
+	reply.ToPath = d.to.top
 	slices.SortFunc(reply.Changes, func(a, b mountcall.Change) int {
 		return cmp.Or(strings.Compare(cmp.Or(a.New, a.Old).Path, cmp.Or(b.New, b.Old).Path),
 			strings.Compare(string(a.Action), string(b.Action)))
@@ -148,7 +149,9 @@ func (d *treeDiff) top(s *diffSide, path string) (_ *diffEntry, err error) {
 	if !d.c.Reads.Readable(d.c.Ctx, e.Ino, s.at, retain.Metadata) {
 		return nil, d.c.History.ErrDiscarded(d.c.Ctx, path, e.Ino, s.at)
 	}
-	s.top, s.topIno, s.links = then, e.Ino, map[ids.Ino]int{}
+	s.top = then
+	s.topIno = e.Ino
+	s.links = map[ids.Ino]int{}
 	return &diffEntry{Entry: e, path: then}, nil
 }
 
@@ -173,7 +176,8 @@ func (d *treeDiff) checkSize() error {
 
 // walk compares the entries of two directories that have the same place in the tree.
 func (d *treeDiff) walk(a, b *diffEntry) error {
-	a.partner, b.partner = b, a
+	a.partner = b
+	b.partner = a
 	d.c.Hold(len(a.path) + len(b.path))
 	if !d.readable(&d.from, a) || !d.readable(&d.to, b) {
 		return d.checkSize()
@@ -199,7 +203,8 @@ func (d *treeDiff) walk(a, b *diffEntry) error {
 		if err != nil || e.Type != namespace.Directory && !d.changed.has(e.Ino) {
 			continue
 		}
-		old, now := a.child(e), b.child(e)
+		old := a.child(e)
+		now := b.child(e)
 		now.Dir = b.Ino
 		if d.changed.has(e.Ino) {
 			err = d.compare(old, now)
@@ -218,11 +223,15 @@ func splitEntries(before, after []command.Entry) (same, gone, come []command.Ent
 	for len(before) > 0 && len(after) > 0 {
 		switch a, b := before[0], after[0]; {
 		case a.Name == b.Name && a.Ino == b.Ino:
-			same, before, after = append(same, a), before[1:], after[1:]
+			same = append(same, a)
+			before = before[1:]
+			after = after[1:]
 		case a.Name <= b.Name:
-			gone, before = append(gone, a), before[1:]
+			gone = append(gone, a)
+			before = before[1:]
 		default:
-			come, after = append(come, b), after[1:]
+			come = append(come, b)
+			after = after[1:]
 		}
 	}
 	return same, append(gone, before...), append(come, after...)
@@ -254,13 +263,16 @@ type diffSlot struct {
 
 // match pairs unmatched entries. Directories come first, because they define the slots of files.
 func (d *treeDiff) match() {
-	byIno, bySlot := map[ids.Ino][]*diffEntry{}, map[diffSlot]*diffEntry{}
+	byIno := map[ids.Ino][]*diffEntry{}
+	bySlot := map[diffSlot]*diffEntry{}
 	for _, a := range d.from.unmatched {
-		byIno[a.Ino], bySlot[diffSlot{a.parent, a.Name}] = append(byIno[a.Ino], a), a
+		byIno[a.Ino] = append(byIno[a.Ino], a)
+		bySlot[diffSlot{a.parent, a.Name}] = a
 	}
 	sameInode := func(b *diffEntry) *diffEntry {
 		for links := byIno[b.Ino]; len(links) > 0; links = links[1:] {
-			if byIno[b.Ino] = links; links[0].partner == nil {
+			byIno[b.Ino] = links
+			if links[0].partner == nil {
 				return links[0]
 			}
 		}
@@ -278,7 +290,8 @@ func (d *treeDiff) match() {
 	pair := func(find func(*diffEntry) *diffEntry, accept func(a, b *diffEntry) bool) {
 		for _, b := range d.to.unmatched {
 			if a := find(b); a != nil && a.partner == nil && b.partner == nil && accept(a, b) {
-				a.partner, b.partner = b, a
+				a.partner = b
+				b.partner = a
 			}
 		}
 	}
@@ -360,7 +373,8 @@ func (d *treeDiff) compare(a, b *diffEntry) (err error) {
 	case b == nil:
 		change.Action = mountcall.Removed
 	case a.Type != b.Type:
-		change.Action, change.Fields = mountcall.Modified, []string{"type"}
+		change.Action = mountcall.Modified
+		change.Fields = []string{"type"}
 	case old.attr.Lost || now.attr.Lost:
 		change.Action = mountcall.Unknown
 		change.Fields = slices.DeleteFunc(d.differences(old, now), func(field string) bool { return field == "mtime" })
@@ -368,9 +382,11 @@ func (d *treeDiff) compare(a, b *diffEntry) (err error) {
 			change.Action = mountcall.Renamed
 		}
 	default:
-		change.Action, change.Fields = mountcall.Changed, d.differences(old, now)
+		change.Action = mountcall.Changed
+		change.Fields = d.differences(old, now)
 		if !old.sameData(now) && !d.rewritten(a, b, old, now) {
-			change.Action, change.Fields = mountcall.Modified, slices.Insert(change.Fields, 0, "contents")
+			change.Action = mountcall.Modified
+			change.Fields = slices.Insert(change.Fields, 0, "contents")
 		}
 		if a.movedTo(b) {
 			change.Action = mountcall.Renamed

@@ -77,7 +77,8 @@ func (s *fileAt) sameData(t *fileAt) bool {
 // differences returns the mountcall.Change.Fields for the attributes of two files of one type. The
 // mtime and link count of a directory only reflect its entries, so they do not count.
 func (s *fileAt) differences(t *fileAt) (fields []string) {
-	a, b := &s.inode, &t.inode
+	a := &s.inode
+	b := &t.inode
 	add := func(name string, differs bool) {
 		if differs {
 			fields = append(fields, name)
@@ -104,7 +105,8 @@ func equalBytes(c *command.Call, a, b *fileAt) bool {
 		}
 		return cmp.Or(err, c.Ctx.Err())
 	}
-	p, q := make([]byte, min(size, compareChunk)), make([]byte, min(size, compareChunk))
+	p := make([]byte, min(size, compareChunk))
+	q := make([]byte, min(size, compareChunk))
 	for off := int64(0); off < size; off += compareChunk {
 		n := min(size-off, compareChunk)
 		if read(a, off, p[:n]) != nil || read(b, off, q[:n]) != nil || !bytes.Equal(p[:n], q[:n]) {

@@ -114,7 +114,9 @@ func (s *changeFinder) addFileGaps(n namedFile) error {
 		known = shardLosses{gaps, revived}
 		s.final.Store(sub, known)
 	}
-	losses, first, last := known.(shardLosses), s.retained.First(max(n.Since, s.after)), min(n.Until-1, s.until)
+	losses := known.(shardLosses)
+	first := s.retained.First(max(n.Since, s.after))
+	last := min(n.Until-1, s.until)
 	s.addGaps(losses.gaps, first, last)
 	if first >= min(losses.revived, last) {
 		return nil
@@ -154,7 +156,8 @@ type writeRun struct {
 func (s *changeFinder) versions(
 	n namedFile, sub ids.Subgroup, key []byte, fn func(value []byte, since, at hlc.Timestamp) bool,
 ) {
-	readable, until := n.Readable(s.c.Ctx, s.c.Store, s.retained), min(n.Until, s.until+1)
+	readable := n.Readable(s.c.Ctx, s.c.Store, s.retained)
+	until := min(n.Until, s.until+1)
 	s.c.Store.History(s.c.Ctx, sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 		at := readable.First(max(since, n.Since))
 		more := deleted || at >= until || fn(value, since, at)
@@ -182,7 +185,8 @@ func (s *changeFinder) writeRuns(n namedFile) (runs []writeRun) {
 			runs = append(runs, writeRun{last: changed, author: a.Author})
 		}
 		run := &runs[len(runs)-1]
-		if run.first = changed; changed == run.last {
+		run.first = changed
+		if changed == run.last {
 			run.at = at
 		}
 		run.reopened = a.Written == 0 && a.Set&contents.AtimeSet == 0
@@ -196,7 +200,9 @@ func (s *changeFinder) writeRuns(n namedFile) (runs []writeRun) {
 // writes is like writeRuns, but makes each write after s.after a run of its own. Whenever it has more than
 // s.maxWrites, it drops every other one.
 func (s *changeFinder) writes(n namedFile) (runs []writeRun) {
-	count, stride, previous := 0, 1, hlc.Latest
+	count := 0
+	stride := 1
+	previous := hlc.Latest
 	sub := s.c.Store.DataShard(n.Ino)
 	s.versions(n, sub, contents.AttrKey(n.Ino), func(value []byte, since, at hlc.Timestamp) bool {
 		a, err := contents.DecodeAttr(value)
@@ -213,13 +219,15 @@ func (s *changeFinder) writes(n namedFile) (runs []writeRun) {
 		if count%stride == 0 {
 			runs = append(runs, writeRun{first: changed, last: changed, at: at, author: a.Author})
 		}
-		count, previous = count+1, changed
+		count++
+		previous = changed
 		if len(runs) > s.maxWrites {
 			half := (len(runs) + 1) / 2
 			for i := range half {
 				runs[i] = runs[2*i]
 			}
-			runs, stride = runs[:half], 2*stride
+			runs = runs[:half]
+			stride = 2 * stride
 		}
 		return true
 	})
@@ -242,7 +250,8 @@ func (s *changeFinder) attributeChanges(n namedFile) (found []writeRun) {
 			(!linked || inode.Mode != newer.Mode || inode.UID != newer.UID || inode.GID != newer.GID) {
 			found = append(found, writeRun{first: time, last: time, at: newerAt, author: newer.Author})
 		}
-		newer, newerAt = inode, at
+		newer = inode
+		newerAt = at
 		return since > s.after
 	})
 	return found
@@ -266,7 +275,8 @@ func (s *changeFinder) addVersions(n namedFile) (filled writeRun, _ error) {
 		}
 	}
 	if last := len(runs) - 1; last >= 0 && s.fills(n, runs[last]) {
-		runs[last].first, filled = n.Since, runs[last]
+		runs[last].first = n.Since
+		filled = runs[last]
 	}
 	all := slices.Clone(runs)
 	for _, change := range s.attributeChanges(n) {
@@ -315,7 +325,8 @@ func (s *changeFinder) beginning(n namedFile, filled writeRun) logChange {
 
 // below adds the changes to the entries of a directory during its binding, and to all below them.
 func (s *changeFinder) below(dir history.Binding, depth int) error {
-	after, end := max(dir.Since, s.after), s.last(namedFile{Binding: dir}).at
+	after := max(dir.Since, s.after)
+	end := s.last(namedFile{Binding: dir}).at
 	if end < after || depth > history.MaxDepth {
 		return nil
 	}
@@ -333,8 +344,10 @@ func (s *changeFinder) below(dir history.Binding, depth int) error {
 				continue
 			}
 			// A directory that is renamed brings older entries along. A batch can create one together with its entries.
-			began, ended := t.Since >= dir.Since, t.Until < dir.Until
-			t.Since, t.Until = max(t.Since, dir.Since), min(t.Until, dir.Until)
+			began := t.Since >= dir.Since
+			ended := t.Until < dir.Until
+			t.Since = max(t.Since, dir.Since)
+			t.Until = min(t.Until, dir.Until)
 			if err := s.addBinding(namedFile{t, names[i]}, began, ended); err != nil {
 				return err
 			}
@@ -361,7 +374,8 @@ func (s *changeFinder) changedNames(
 	if err != nil {
 		return nil, nil, err
 	}
-	from, to := namespace.DirentKey(dir.Ino, ""), namespace.DirentKey(dir.Ino+1, "")
+	from := namespace.DirentKey(dir.Ino, "")
+	to := namespace.DirentKey(dir.Ino+1, "")
 	s.c.Store.ChangedKeys(s.c.Ctx, ids.Namespace, from, to, after, end, func(key []byte) bool {
 		names = append(names, string(key[len(from):]))
 		err = s.c.CheckItems(len(s.changes) + len(names))
@@ -411,7 +425,8 @@ func (s *changeFinder) pairRenames() {
 	ends := map[key]*logChange{}
 	for i := range s.changes {
 		if l := &s.changes[i]; l.new.at == 0 {
-			ends[key{at: l.time, ino: l.old.Ino}], ends[key{at: l.time, dir: l.old.Dir, name: l.old.Name}] = l, l
+			ends[key{at: l.time, ino: l.old.Ino}] = l
+			ends[key{at: l.time, dir: l.old.Dir, name: l.old.Name}] = l
 		}
 	}
 	for _, byName := range []bool{false, true} {
@@ -425,7 +440,8 @@ func (s *changeFinder) pairRenames() {
 				if l.old.at != 0 {
 					l.replaced = end.old
 				}
-				l.old, end.time = cmp.Or(l.old, end.old), 0
+				l.old = cmp.Or(l.old, end.old)
+				end.time = 0
 			}
 		}
 	}

@@ -59,14 +59,17 @@ func (s *changeFinder) follow(n namedFile, seen followed) error {
 		continued := found && previous.Ino != n.Ino && s.ended(previous) >= n.Since
 		if !continued {
 			if source, renamed := s.renamedFrom(n); renamed {
-				previous, found, continued = source, true, true
+				previous = source
+				found = true
+				continued = true
 			}
 		}
 		if found && !continued {
 			end := s.end(previous)
 			// An editor may move the old file aside before it creates the new one.
 			saved := end.new.at != 0 && n.Since-end.time < sameSave && previous.Ino != n.Ino
-			if continued = saved && begin.time <= s.until; !continued {
+			continued = saved && begin.time <= s.until
+			if !continued {
 				s.add(end)
 			}
 		}
@@ -185,8 +188,10 @@ func (s *changeFinder) otherName(e command.Entry, here, there hlc.Timestamp) (co
 	})
 	found := false
 	namespace.Links(far, e.Ino, func(dir ids.Ino, name string) bool {
-		if found = !kept[command.Entry{Dir: dir, Name: name}]; found {
-			e.Dir, e.Name = dir, name
+		found = !kept[command.Entry{Dir: dir, Name: name}]
+		if found {
+			e.Dir = dir
+			e.Name = name
 		}
 		return !found
 	})

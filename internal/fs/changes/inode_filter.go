@@ -48,7 +48,8 @@ func (s *inodeFilter) load(entries []command.Entry) error {
 		}
 		first := ino - ino%size
 		if b := (inodeBlock{sub, first, first + size}); !s.scanned[b] {
-			s.scanned[b], blocks = size > 1, append(blocks, b)
+			s.scanned[b] = size > 1
+			blocks = append(blocks, b)
 		}
 	}
 	for _, e := range entries {
@@ -79,9 +80,11 @@ func (s *inodeFilter) scan(ctx index.Scope, b inodeBlock) (inos []ids.Ino, _ err
 	if _, err := s.c.Reads.AsOf(ctx, b.sub, s.until); err != nil {
 		return nil, err
 	}
-	keyOf, owner := contents.AttrKey, contents.Owner
+	keyOf := contents.AttrKey
+	owner := contents.Owner
 	if b.sub == ids.Namespace {
-		keyOf, owner = namespace.InodeKey, namespace.Owner
+		keyOf = namespace.InodeKey
+		owner = namespace.Owner
 	} else if s.touchesLoss(b.sub) {
 		s.lossy.Store(b.sub, true)
 	}

@@ -47,7 +47,8 @@ func newLogQuery(c *command.Call, path string, after, until hlc.Timestamp) (*log
 	}}
 	q.until, _ = q.retained.Resolve(min(cmp.Or(until, now), now))
 	if q.until < c.History.Earliest(c.Ctx, q.retained) {
-		q.after, q.until = now, now
+		q.after = now
+		q.until = now
 	}
 	if err := q.resolve(names); err != nil {
 		return nil, err
@@ -100,7 +101,9 @@ func (q *logQuery) resolve(names []string) error {
 
 // find sets q.changes, newest first, and q.gaps.
 func (q *logQuery) find(follow bool) error {
-	q.changes, q.gaps, q.changed = nil, nil, newInodeFilter(q.c, q.after, q.until)
+	q.changes = nil
+	q.gaps = nil
+	q.changed = newInodeFilter(q.c, q.after, q.until)
 	gaps := retain.Gaps(q.c.Store.Applied(q.c.Ctx, ids.Namespace))
 	q.addGaps(gaps, max(q.after, q.c.History.Earliest(q.c.Ctx, q.retained)), q.until)
 	var files []namedFile
@@ -158,15 +161,18 @@ func Log(c *command.Call, req mountcall.LogRequest) (reply mountcall.LogReply, e
 	}
 	collect := func(e mountcall.Event) (err error) {
 		if len(reply.Events) == command.ReplyItems {
-			err, reply.Events = c.Send(reply), nil
+			err = c.Send(reply)
+			reply.Events = nil
 		}
 		reply.Events = append(reply.Events, e)
 		return err
 	}
 	// A few of the newest changes in a tree are far cheaper to find in a short interval.
-	since, earliest := q.after, c.History.Earliest(c.Ctx, q.retained)
+	since := q.after
+	earliest := c.History.Earliest(c.Ctx, q.retained)
 	for span := firstSpan; q.isTree() && req.Limit > 0 && req.Limit <= command.ReplyItems; span *= spanGrowth {
-		if q.after = q.until - span; q.after <= max(since, earliest) {
+		q.after = q.until - span
+		if q.after <= max(since, earliest) {
 			break
 		}
 		if err := q.events(req.Limit, collect); err != nil || len(reply.Events) == req.Limit {
@@ -193,7 +199,9 @@ func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
 	if q.namesOnly {
 		q.changes = slices.DeleteFunc(q.changes, func(l logChange) bool { return l.new.at != 0 })
 	}
-	count, listed, staged := 0, map[string]bool{}, stagedPaths{}
+	count := 0
+	listed := map[string]bool{}
+	staged := stagedPaths{}
 	for first := 0; first < len(q.changes); first += vfs.MaxParallelReads {
 		batch := make([]*mountcall.Event, min(vfs.MaxParallelReads, len(q.changes)-first))
 		err := vfs.InParallel(len(batch), func(i int) (err error) {
@@ -241,7 +249,9 @@ type stagedPaths map[string]bool
 // completes a restore into an addition, and hides the steps before that.
 func (s stagedPaths) fold(e *mountcall.Event) bool {
 	if e.Action == mountcall.Renamed && isStaged(e.Old) && !isStaged(e.New) {
-		s[e.Old.Path], e.Action, e.Old = true, mountcall.Added, nil
+		s[e.Old.Path] = true
+		e.Action = mountcall.Added
+		e.Old = nil
 		return true
 	}
 	for p := cmp.Or(e.New, e.Old).Path; len(s) > 0 && p != "."; p = path.Dir(p) {
@@ -288,7 +298,8 @@ func (q *logQuery) state(e entryAt) (*fileAt, *mountcall.State, error) {
 
 // describe returns the event for q.changes[i], or nil if the caller may not see it or nothing differs.
 func (q *logQuery) describe(i int) (*mountcall.Event, error) {
-	l, next := q.changes[i], q.until+1
+	l := q.changes[i]
+	next := q.until + 1
 	if i > 0 {
 		next = q.changes[i-1].time
 	}
@@ -333,7 +344,8 @@ func (q *logQuery) authorOf(l logChange) ids.Author {
 	if l.author.Node != 0 {
 		return l.author
 	}
-	r, e := q.c.Store.Before(q.c.Ctx, ids.Namespace, l.time+1), cmp.Or(l.new, l.old)
+	r := q.c.Store.Before(q.c.Ctx, ids.Namespace, l.time+1)
+	e := cmp.Or(l.new, l.old)
 	inos := []ids.Ino{e.Ino, e.Dir}
 	for i := 0; i < len(inos) && i < history.MaxDepth; i++ {
 		inode, err := namespace.Stat(r, inos[i])
@@ -371,6 +383,7 @@ func Moments(c *command.Call, req mountcall.MomentsRequest) (reply mountcall.Mom
 		}
 	}
 	slices.Sort(reply.Moments)
-	reply.Moments, reply.Gaps = slices.Compact(reply.Moments), q.gaps
+	reply.Moments = slices.Compact(reply.Moments)
+	reply.Gaps = q.gaps
 	return reply, q.paths.err()
 }

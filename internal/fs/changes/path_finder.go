@@ -63,7 +63,8 @@ func (p *pathFinder) period(dir ids.Ino, at hlc.Timestamp) (_ dirPeriod, ok bool
 		p.c.Store.History(p.c.Ctx, ids.Namespace, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 			if inode, err := namespace.DecodeInode(value); err == nil && !deleted {
 				// A change of the entries sets the mtime. Rows before from may be missing.
-				if oldest = (dirPeriod{since, inode.Parent}); since <= from || inode.Mtime != int64(since) {
+				oldest = (dirPeriod{since, inode.Parent})
+				if since <= from || inode.Mtime != int64(since) {
 					all = append(all, oldest)
 				}
 			}
@@ -82,9 +83,11 @@ func (p *pathFinder) view(dir ids.Ino, at hlc.Timestamp, depth int) *dirView {
 	if !ok || depth > history.MaxDepth || dir == ids.RootIno && dir != p.c.Root {
 		return &dirView{}
 	}
-	key, e := dirViewKey{dir: dir, since: period.since}, command.Entry{Ino: dir, Type: namespace.Directory}
+	key := dirViewKey{dir: dir, since: period.since}
+	e := command.Entry{Ino: dir, Type: namespace.Directory}
 	if dir != p.c.Root {
-		key.parent, e.Dir = p.view(period.parent, at, depth+1), period.parent
+		key.parent = p.view(period.parent, at, depth+1)
+		e.Dir = period.parent
 	}
 	if v := p.views[key]; v != nil {
 		return v
@@ -150,7 +153,8 @@ func (p *pathFinder) moves(dir ids.Ino, since, until hlc.Timestamp, depth int) (
 			break
 		}
 		times = append(times, p.moves(period.parent, max(since, period.since), until, depth+1)...)
-		if until = period.since; until > since {
+		until = period.since
+		if until > since {
 			times = append(times, until)
 		}
 	}

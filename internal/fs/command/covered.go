@@ -22,7 +22,8 @@ func (c *Call) CheckUncovered(changes []mountcall.RestoreChange) error {
 		return err
 	}
 	for _, change := range changes {
-		to, from := path.Join("/", dir, change.Path), path.Join("/", dir, change.From)
+		to := path.Join("/", dir, change.Path)
+		from := path.Join("/", dir, change.From)
 		for _, covered := range c.Covered {
 			// The rename of a directory takes the mounts below it along.
 			if isWithin(to, covered) || change.From != "" && (isWithin(from, covered) || isWithin(covered, from)) {

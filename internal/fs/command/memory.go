@@ -52,7 +52,8 @@ func (c *Call) CheckItems(n int) error {
 
 // CheckHeld is CheckItems for an unchanged number of changes.
 func (c *Call) CheckHeld() error {
-	n, root := c.changes.Load()+c.extra.Load(), c.Creds.Is(0) && !c.Tenant
+	n := c.changes.Load() + c.extra.Load()
+	root := c.Creds.Is(0) && !c.Tenant
 	if n > MaxItems || n > maxUserItems && !root {
 		return errTooMany
 	}
@@ -69,7 +70,8 @@ func (c *Call) CheckHeld() error {
 // much free as they take. If one pod holds all that it can, the next still gets a quarter, and a third an eighth.
 func (c *Call) setShare(n int64) bool {
 	growth := n - c.items.Swap(n)
-	taken, free := c.mountItems.Add(growth), maxSharedItems-sharedItems.Add(growth)
+	taken := c.mountItems.Add(growth)
+	free := maxSharedItems - sharedItems.Add(growth)
 	if c.Tenant {
 		return free >= taken
 	}

@@ -134,7 +134,8 @@ func (c *Call) walkHistory(
 		if err := c.Viewer.CheckSearch(e.Ino, at); err != nil {
 			return e, err
 		}
-		e.Dir, e.Name = e.Ino, name
+		e.Dir = e.Ino
+		e.Name = name
 		if e.Ino, e.Type, err = namespace.Lookup(then, e.Dir, name); err != nil {
 			if thinned := c.Reads.CheckReadable(c.Ctx, e.Dir, at, retain.Metadata); thinned != nil {
 				err = thinned

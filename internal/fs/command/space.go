@@ -56,7 +56,8 @@ func (c *Call) requireLiveDir(path string) (index.Reader, ids.Ino, error) {
 
 // Usage serves mountcall.Usage.
 func Usage(c *Call, req mountcall.UsageRequest) (report usage.Report, err error) {
-	q, name := req.Query, ""
+	q := req.Query
+	name := ""
 	if q.Topic == usage.TopicCharged { // it checks no permissions
 		return report, errs.New(errs.NotSupported, "unknown topic %d", q.Topic)
 	}
@@ -114,7 +115,10 @@ func (c *Call) measure(q usage.Query) (report usage.Report, err error) {
 		return nil
 	}
 	err = vfs.Until(c.Ctx, overdue, func(s index.Scope) error {
-		return s.Wait(func(ctx context.Context) (err error) { report, err = c.Store.Usage(ctx, q); return err })
+		return s.Wait(func(ctx context.Context) (err error) {
+			report, err = c.Store.Usage(ctx, q)
+			return err
+		})
 	})
 	if q.Topic == usage.TopicPreview {
 		err = explainKeep(q.Op(), err)
@@ -257,8 +261,10 @@ func SetQuota(c *Call, w Writer, req mountcall.SetQuotaRequest) (reply mountcall
 		old = namespace.Quota{}
 	}
 	if !req.Remove {
-		op.Bytes, op.Files = *cmp.Or(req.Bytes, &old.Bytes), *cmp.Or(req.Files, &old.Files)
-		if op.History = *cmp.Or(req.History, &old.History); op.Limits == (namespace.Limits{}) {
+		op.Bytes = *cmp.Or(req.Bytes, &old.Bytes)
+		op.Files = *cmp.Or(req.Files, &old.Files)
+		op.History = *cmp.Or(req.History, &old.History)
+		if op.Limits == (namespace.Limits{}) {
 			return reply, errs.New(errs.Invalid, "that is no limit")
 		}
 	}

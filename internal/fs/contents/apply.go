@@ -20,7 +20,8 @@ func Apply(w index.Writer, now hlc.Timestamp, op []byte, data DataRef) (errs.Kin
 		return errs.Invalid, nil
 	}
 	c := newChange(w, now, data)
-	c.begins, c.author = Begins(op), author
+	c.begins = Begins(op)
+	c.author = author
 	return o.apply(c)
 }
 
@@ -97,7 +98,8 @@ func (o Append) apply(c *change) (errs.Kind, []byte) {
 		return errs.IO, nil
 	}
 	f.quota = o.Quota
-	at, length := f.Size, int64(c.data.Len)
+	at := f.Size
+	length := int64(c.data.Len)
 	switch {
 	case at > MaxSize-length:
 		return errs.TooLarge, nil
@@ -118,7 +120,8 @@ func (o Truncate) apply(c *change) (errs.Kind, []byte) {
 	if o.Size == 0 && f.Extents > maxInlineDelete {
 		c.discard(f.ino, f.Generation)
 		f.Generation++
-		f.Extents, f.Bytes = 0, 0
+		f.Extents = 0
+		f.Bytes = 0
 	}
 	size := o.Size
 	if limit := cmp.Or(o.Limit, MaxUnmap); f.Extents > uint64(limit) {
@@ -149,7 +152,8 @@ func (o SetTimes) apply(c *change) (errs.Kind, []byte) {
 func (o Touch) apply(c *change) (errs.Kind, []byte) {
 	for _, t := range o.Files {
 		if a, ok := Stat(c.w, t.Ino); ok && a.Set&AtimeSet != 0 && t.applies(a.Atime, a.Ctime) {
-			a.Atime, a.First = t.At, false
+			a.Atime = t.At
+			a.First = false
 			c.w.Put(AttrKey(t.Ino), a.Encode())
 		}
 	}
@@ -163,7 +167,8 @@ func (o Charge) apply(c *change) (errs.Kind, []byte) {
 		if a, ok := Stat(c.w, ino); ok && a.Bytes > 0 && a.Quota != o.Quota {
 			c.charge(a.Quota, -a.Bytes)
 			c.charge(o.Quota, a.Bytes)
-			a.Quota, a.First = o.Quota, false
+			a.Quota = o.Quota
+			a.First = false
 			c.w.Put(AttrKey(ino), a.Encode())
 		}
 	}
@@ -209,7 +214,8 @@ func (c *change) deleteInline(ino ids.Ino, a *Attr) int {
 func (c *change) deleteExtents(ino ids.Ino, generation Generation, from int64, limit int) (n int, end int64) {
 	var keys [][]byte
 	scanExtents(c.w, ino, generation, from, MaxSize, func(e Extent) bool {
-		keys, end = append(keys, e.Key()), e.end()
+		keys = append(keys, e.Key())
+		end = e.end()
 		return len(keys) < limit
 	})
 	for _, k := range keys {

@@ -144,14 +144,16 @@ func (d *decoder) optionalTime(present bool, ctime int64) int64 {
 // DecodeAttr parses a file's attributes. It fails with errs.Corrupt.
 func DecodeAttr(b []byte) (Attr, error) {
 	d := decoder{Decoder: codec.NewDecoder(b)}
-	format, set := d.Byte(), d.Byte()
+	format := d.Byte()
+	set := d.Byte()
 	a := Attr{
 		Set:   TimeMask(set &^ (firstBit | quotaBit | writtenBit | authorBit | lostBit)),
 		First: set&firstBit != 0, Lost: set&lostBit != 0,
 		Size: d.size(), Bytes: d.size(), Extents: d.Uvarint(), Generation: Generation(d.Uint32()),
 	}
 	a.Ctime = d.Varint()
-	a.Mtime, a.Atime = a.Ctime+d.Varint(), a.Ctime+d.Varint()
+	a.Mtime = a.Ctime + d.Varint()
+	a.Atime = a.Ctime + d.Varint()
 	d.quotaPending = set&quotaBit != 0
 	a.Quota = d.quota()
 	a.Written = a.Mtime
@@ -241,7 +243,9 @@ func DecodeExtent(key, value []byte) (Extent, error) {
 // decodeValue sets the fields that are in an extent's value, and reports whether it was well-formed.
 func (e *Extent) decodeValue(value []byte) bool {
 	d := decoder{Decoder: codec.NewDecoder(value)}
-	e.Len, e.LSN, e.Off = d.size(), d.Uvarint(), d.size()
+	e.Len = d.size()
+	e.LSN = d.Uvarint()
+	e.Off = d.size()
 	e.Origin = Origin{Ino: ids.Ino(d.Uvarint()), At: int64(d.Uvarint()), Off: d.size()}
 	e.Sum = checksum.Read(&d.Decoder)
 	return d.Done()

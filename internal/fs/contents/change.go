@@ -75,7 +75,9 @@ func (f *file) updateMtime() {
 // updateCtime sets the ctime and the author to those of the operation.
 func (f *file) updateCtime() {
 	f.OtherCtime = f.changedByOthers()
-	f.Ctime, f.Called, f.Author = f.c.now, 0, f.c.author
+	f.Ctime = f.c.now
+	f.Called = 0
+	f.Author = f.c.author
 	f.Set |= CtimeSet
 }
 
@@ -174,7 +176,10 @@ func (f *file) remove(e Extent) {
 // from returns the part of the extent that starts at file offset off.
 func (e Extent) from(off int64) Extent {
 	skip := off - e.FileOff
-	e.FileOff, e.Off, e.Origin, e.Len = off, e.Off+skip, e.Origin.Add(skip), e.Len-skip
+	e.FileOff = off
+	e.Off += skip
+	e.Origin = e.Origin.Add(skip)
+	e.Len -= skip
 	e.Sum = e.Sum.Trim(skip, 0)
 	return e
 }

@@ -58,7 +58,10 @@ type checker struct {
 
 func (c *checker) scan(table byte, fn func(k, v []byte)) {
 	from, to := tableRange(table)
-	c.r.Scan(from, to, func(k, v []byte) bool { fn(k, v); return true })
+	c.r.Scan(from, to, func(k, v []byte) bool {
+		fn(k, v)
+		return true
+	})
 }
 
 func (c *checker) checkExtents() {

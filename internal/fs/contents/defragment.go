@@ -42,7 +42,9 @@ func (o Defragment) Encode() []byte {
 }
 
 func (d *decoder) defragment() Defragment {
-	ino, off, extents := d.ino(), d.size(), d.size()
+	ino := d.ino()
+	off := d.size()
+	extents := d.size()
 	d.Require(extents <= MaxUnmap)
 	return Defragment{Ino: ino, Off: off, Extents: int(extents), AsOf: hlc.Timestamp(d.size())}
 }
@@ -87,7 +89,8 @@ func (o Defragment) replaced(w index.Writer, end int64) (old []Extent, ok bool) 
 		if e.FileOff != at {
 			return false
 		}
-		old, at = append(old, e), e.end()
+		old = append(old, e)
+		at = e.end()
 		return len(old) < o.Extents
 	})
 	for _, e := range old {
@@ -134,7 +137,8 @@ func (r Run) Len() int64 {
 
 // Read returns the contents of the run, or the error of readData.
 func (r Run) Read(readData func([]DataRange) error) ([]byte, error) {
-	data, ranges := make([]byte, r.Len()), make([]DataRange, len(r))
+	data := make([]byte, r.Len())
+	ranges := make([]DataRange, len(r))
 	for i, e := range r {
 		ranges[i] = DataRange{LSN: e.LSN, Off: int(e.Off), P: data[e.FileOff-r[0].FileOff:][:e.Len]}
 	}
@@ -170,7 +174,8 @@ type Finder struct {
 func (f *Finder) Next() (Defragment, Run) {
 	a, _ := Stat(f.Index.At(f.Sub, hlc.Latest), f.Ino)
 	var run Run
-	from, to := ExtentKey(f.Ino, a.Generation, f.From), ExtentKey(f.Ino, a.Generation, a.Size)
+	from := ExtentKey(f.Ino, a.Generation, f.From)
+	to := ExtentKey(f.Ino, a.Generation, a.Size)
 	f.Index.Live(f.Sub, from, to, func(k, v []byte, since hlc.Timestamp) bool {
 		e := mustExtent(k, v)
 		settled := since <= f.AsOf

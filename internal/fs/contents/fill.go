@@ -40,7 +40,9 @@ func (o Fill) apply(c *change) (errs.Kind, []byte) {
 	}
 	f.Author = c.author // no other mount has changed the file
 	f.updateCtime()
-	f.Called, c.begins = min(o.Called, c.now+int64(time.Second)), true // a ctime far ahead would hide a later chmod
+	// a ctime far ahead would hide a later chmod
+	f.Called = min(o.Called, c.now+int64(time.Second))
+	c.begins = true
 	f.save()
 	return errs.OK, nil
 }

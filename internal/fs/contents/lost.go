@@ -87,7 +87,8 @@ func statMissing(r index.Reader, ino ids.Ino) Attr {
 func DeclareLoss(w index.Writer, since, now hlc.Timestamp, upTo ids.Ino) {
 	l := loadLosses(w)
 	for n := len(l.gaps); n == maxGaps || n > 0 && since <= l.gaps[n-1].Before; n-- {
-		since, l.gaps = min(since, l.gaps[n-1].After), l.gaps[:n-1]
+		since = min(since, l.gaps[n-1].After)
+		l.gaps = l.gaps[:n-1]
 	}
 	l.gaps = append(l.gaps, hlc.Gap{After: since, Before: now})
 	l.declare(w, now, upTo)
@@ -110,14 +111,16 @@ func (o MarkLost) apply(c *change) (errs.Kind, []byte) {
 // A repetition with the same upTo has no effect.
 func DeclareRevival(w index.Writer, now hlc.Timestamp, upTo ids.Ino) {
 	if l := loadLosses(w); upTo > l.revivedUpTo {
-		l.revived, l.revivedUpTo = now, upTo
+		l.revived = now
+		l.revivedUpTo = upTo
 		l.declare(w, now, upTo)
 	}
 }
 
 // HistoricalReader returns a shard's state at t, in which the files that it cannot vouch for are lost.
 func HistoricalReader(x index.Source, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
-	l, then := loadLosses(x.At(sub, hlc.Latest)), x.At(sub, t)
+	l := loadLosses(x.At(sub, hlc.Latest))
+	then := x.At(sub, t)
 	missed := slices.ContainsFunc(l.gaps, func(g hlc.Gap) bool { return g.Contains(t) })
 	if !missed && t >= l.revived {
 		return then

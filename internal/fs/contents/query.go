@@ -159,7 +159,9 @@ func (m *mapping) followStrides(r index.Reader, ino ids.Ino, generation Generati
 		if !m.emitExtent(e) || m.at >= m.to {
 			return true
 		}
-		if at, small = e.end(), small+1; e.Len >= largeExtent {
+		at = e.end()
+		small++
+		if e.Len >= largeExtent {
 			small = 0
 		}
 	}
@@ -171,7 +173,8 @@ func (m *mapping) followStrides(r index.Reader, ino ids.Ino, generation Generati
 func SeekData(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
 	Map(r, ino, off, MaxSize-off, func(p Piece) bool {
 		if !p.Hole {
-			at, ok = p.FileOff, true
+			at = p.FileOff
+			ok = true
 		}
 		return p.Hole
 	})

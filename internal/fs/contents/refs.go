@@ -15,7 +15,8 @@ import (
 func References(x *index.Index, sub ids.Subgroup, ino ids.Ino, fn func(Extent) error) (err error) {
 	from, to := tableRange(tableExtent)
 	if ino != 0 {
-		from, to = ExtentKey(ino, 0, 0), ExtentKey(ino+1, 0, 0)
+		from = ExtentKey(ino, 0, 0)
+		to = ExtentKey(ino+1, 0, 0)
 	}
 	x.Values(sub, from, to, func(key, value []byte) bool {
 		e := Extent{Ino: Owner(key)}
@@ -42,7 +43,9 @@ func Reference(key, value []byte) (ref DataRef, ok bool) {
 func Relocate(value []byte, ref DataRef) []byte {
 	var e Extent
 	e.decodeValue(value)
-	e.Len, e.LSN, e.Off = int64(ref.Len), ref.LSN, int64(ref.Off)
+	e.Len = int64(ref.Len)
+	e.LSN = ref.LSN
+	e.Off = int64(ref.Off)
 	e.Sum = ref.Sum
 	return e.Encode()
 }

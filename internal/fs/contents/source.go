@@ -46,6 +46,8 @@ func ApplyFrom(w index.Writer, now hlc.Timestamp, encoded []byte, source index.R
 		return errs.Invalid, nil
 	}
 	c := newChange(w, now, DataRef{})
-	c.begins, c.author, c.source = Begins(encoded), AuthorOf(encoded), source
+	c.begins = Begins(encoded)
+	c.author = AuthorOf(encoded)
+	c.source = source
 	return op.apply(c)
 }

@@ -53,7 +53,8 @@ func (Machine) References(
 
 // purgeFinder returns a retain.PurgedBefore that is fast for runs of calls with the same inode.
 func purgeFinder(names index.Reader) func(ids.Ino) hlc.Timestamp {
-	purges, last := retain.Purges(names), retain.PurgedFile{}
+	purges := retain.Purges(names)
+	last := retain.PurgedFile{}
 	return func(ino ids.Ino) hlc.Timestamp {
 		if purges > 0 && ino != last.Ino {
 			last = retain.PurgedFile{Ino: ino, Before: retain.PurgedBefore(names, ino)}

@@ -19,7 +19,8 @@ func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off i
 // DecodeQuery returns the file and the offset that a query reads. It fails with errs.Invalid.
 func DecodeQuery(request []byte) (ino ids.Ino, off int64, err error) {
 	d := codec.NewDecoder(request)
-	ino, off = ids.Ino(d.Uvarint()), int64(d.Uvarint())
+	ino = ids.Ino(d.Uvarint())
+	off = int64(d.Uvarint())
 	if !d.Done() || off < 0 {
 		return 0, 0, errs.New(errs.Invalid, "malformed read request")
 	}

@@ -54,7 +54,8 @@ func (c *check) dataOp(q router.Request) ([]byte, error) {
 func (c *check) cloneSource(sub ids.Subgroup, op contents.Clone) error {
 	from := op.From
 	if from.Shard != 0 {
-		if sub = from.Shard; sub != ids.ShardOf(op.Src, c.cfg.Shards) {
+		sub = from.Shard
+		if sub != ids.ShardOf(op.Src, c.cfg.Shards) {
 			return errWrongShard
 		}
 	}
@@ -198,7 +199,8 @@ func (c *check) checkLimit(q router.Request, op contents.Op, id ids.Quota, quota
 		}
 	}
 	if size > left {
-		if size = c.growth(rows, op, size); size > max(left, 0) {
+		size = c.growth(rows, op, size)
+		if size > max(left, 0) {
 			return errs.OverQuota
 		}
 	}

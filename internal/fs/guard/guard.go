@@ -166,7 +166,9 @@ func (c *check) refresh() error {
 	if err != nil {
 		return unavailable(err)
 	}
-	c.now, c.fresh, c.steps = c.newView(names, true), true, maxSteps
+	c.now = c.newView(names, true)
+	c.fresh = true
+	c.steps = maxSteps
 	return nil
 }
 

@@ -166,7 +166,8 @@ func (c *check) ageOfRecall(b namespace.Blocker) time.Duration {
 	}
 	if c.steps > 0 {
 		holding := namespace.GetHolding(c.now.names, b.Node)
-		if c.steps -= 1 + len(holding.Recalls); holding.RecalledAt(b.At) {
+		c.steps -= 1 + len(holding.Recalls)
+		if holding.RecalledAt(b.At) {
 			c.recalls.put(b, time.Now())
 		}
 	}
@@ -177,7 +178,8 @@ func (c *check) ageOfRecall(b namespace.Blocker) time.Duration {
 func (c *check) unleasedFile(sub ids.Subgroup, ino ids.Ino) (namespace.Inode, error) {
 	inode, err := c.file(sub, ino)
 	newest := c.cfg.State.Applied(c.ctx, ids.Namespace) // leases are unversioned
-	claim, self := namespace.ClaimFor(ino, &inode, namespace.Contents), c.cfg.Client
+	claim := namespace.ClaimFor(ino, &inode, namespace.Contents)
+	self := c.cfg.Client
 	if err == nil && (namespace.IsLeased(newest, claim, self) ||
 		namespace.GetDelegates(newest).HasOther(self) && cmp.Or(namespace.ExclusiveHolder(newest, claim.Dir), self) != self) {
 		err = errs.New(errs.Stale, "another mount has a lease on the file")

@@ -72,11 +72,13 @@ func (c *check) markConfined(op namespace.Op) []byte {
 			return op.Encode()
 		}
 	case retain.RenameSnapshot:
-		if op.Confined = !c.manages(op.Dir); op.Confined {
+		op.Confined = !c.manages(op.Dir)
+		if op.Confined {
 			return op.Encode()
 		}
 	case retain.RemoveSnapshot:
-		if op.Confined = !c.manages(op.Dir); op.Confined {
+		op.Confined = !c.manages(op.Dir)
+		if op.Confined {
 			return op.Encode()
 		}
 	}

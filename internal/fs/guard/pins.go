@@ -32,12 +32,14 @@ func (c *check) setPins(op retain.SetPins) ([]byte, error) {
 		} else if err != nil {
 			return nil, unavailable(err)
 		}
-		then, past := c.newView(names, false), p.At <= index.TimestampOf(c.now.names)
+		then := c.newView(names, false)
+		past := p.At <= index.TimestampOf(c.now.names)
 		op.Pins[i].Inos = slices.DeleteFunc(p.Inos, func(ino ids.Ino) bool {
 			return !(c.pinLists(ino, p.At) || past && c.now.reaches(ino) || then.reaches(ino) && c.intact(p.At))
 		})
 		if c.steps <= 0 { // the list may lack open files; this keeps what is pinned, and grants no access
-			op.Pins[i].All, op.Pins[i].Inos = true, nil
+			op.Pins[i].All = true
+			op.Pins[i].Inos = nil
 		}
 	}
 	return op.Encode(), nil

@@ -62,7 +62,8 @@ func (v *view) reaches(ino ids.Ino) bool {
 	}
 	inside := false
 	namespace.Links(v.names, ino, func(dir ids.Ino, name string) bool {
-		if inside = v.contains(dir); inside {
+		inside = v.contains(dir)
+		if inside {
 			v.linked.put(ino, link{dir, name})
 		}
 		return !inside && v.step()

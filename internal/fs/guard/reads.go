@@ -84,7 +84,8 @@ type rowFilter = func(group.Row) (bool, error)
 
 // read checks a read of rows (GD5).
 func (c *check) read(q router.Request) (rowFilter, error) {
-	class, number := classOf(q.Sub, q.Key), keyNumber(q.Key)
+	class := classOf(q.Sub, q.Key)
+	number := keyNumber(q.Key)
 	switch {
 	case class == private || !staysWithin(q, 1):
 		return nil, errForbidden

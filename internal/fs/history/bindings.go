@@ -91,7 +91,8 @@ func during(retained retention.Retained, dirs []Binding, find func(dir ids.Ino) 
 // within clips t to [since, until) and reports whether a retained timestamp is left.
 func (t Binding) within(retained retention.Retained, since, until hlc.Timestamp) (Binding, bool) {
 	last, ok := retained.Resolve(min(t.Until, until) - 1)
-	t.Since, t.Until = max(t.Since, since), last+1
+	t.Since = max(t.Since, since)
+	t.Until = last + 1
 	return t, ok && t.Since < t.Until
 }
 

@@ -96,9 +96,11 @@ func (c treeChanges) versions(retained retention.Retained, until hlc.Timestamp) 
 	times := slices.Sorted(maps.Keys(c))
 	var lastRemoval hlc.Timestamp
 	for i, at := range times {
-		next, removes := until, true
+		next := until
+		removes := true
 		if i+1 < len(times) {
-			next, removes = times[i+1], c[times[i+1]] < 0
+			next = times[i+1]
+			removes = c[times[i+1]] < 0
 		}
 		if c[at] < 0 {
 			lastRemoval = at

@@ -36,8 +36,11 @@ func (v *Viewer) Enter(dir ids.Ino, name string) (Node, error) {
 	p, _, err := parseTimeTravelName(name, h.zone)
 	if err != nil || h.hasSnapshot(v.ctx, p.text) {
 		if s, unknown := h.findSnapshot(v.ctx, dir, p.base, p.text); vfs.KindOf(unknown) != errs.NotFound {
-			p.spec, p.anchored, err = Spec{At: s.At}, false, unknown
-			tree.Route, tree.SnapshotOf = p.base+timePrefix, s.Dir
+			p.spec = Spec{At: s.At}
+			p.anchored = false
+			err = unknown
+			tree.Route = p.base + timePrefix
+			tree.SnapshotOf = s.Dir
 		}
 	}
 	if err != nil {
@@ -99,7 +102,8 @@ func (v *Viewer) HistoricalDir(r index.Reader, dir ids.Ino) (ids.Ino, error) {
 
 // resolveTime returns the retained timestamp that a name denotes for the caller.
 func (h *History) resolveTime(v *Viewer, tree Tree, p timeTravelName) (at hlc.Timestamp, err error) {
-	now, requested := h.store.Physical(), p.spec.At
+	now := h.store.Physical()
+	requested := p.spec.At
 	switch {
 	case p.spec.Version != 0:
 		if requested, err = h.store.TimeOf(v.ctx, p.spec.Version); err != nil {

@@ -68,7 +68,8 @@ func parseTimeTravelName(name string, zone *time.Location) (p timeTravelName, ti
 	}
 	if span, seconds, ok := strings.Cut(p.text, anchorMark); ok && strings.HasPrefix(span, "-") {
 		if s, err := ParseSpec(seconds, zone); err == nil && unixSpec(s.At) == seconds {
-			p.spec, p.anchored = s, true
+			p.spec = s
+			p.anchored = true
 			return p, true, nil
 		}
 	}

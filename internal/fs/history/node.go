@@ -61,7 +61,9 @@ func (t Tree) node(at hlc.Timestamp, parent ids.Ino, name string) Node {
 
 // Child returns an entry of a historical directory.
 func (k Node) Child(name string, ino ids.Ino) Node {
-	k.Ino, k.Parent, k.Name = ino, k.Ino, name
+	k.Parent = k.Ino
+	k.Ino = ino
+	k.Name = name
 	return k
 }
 

@@ -343,7 +343,8 @@ func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 		}
 		m.renewed = now
 		m.mu.Lock()
-		m.released, m.known = m.released[released:], true
+		m.released = m.released[released:]
+		m.known = true
 		for _, pin := range op.Pins { // a release too may concern a timestamp that is in use again
 			if u := m.uses[pin.At]; u != nil {
 				u.stored = pin.All == u.pin.All && slices.Equal(pin.Inos, u.pin.Inos)
@@ -360,7 +361,9 @@ func (m *Pins) changes() (op retain.SetPins, released int, held bool) {
 	defer m.mu.Unlock()
 	// A timestamp that is in use again keeps its pin. If it has expired meanwhile, it could not get another.
 	m.released = slices.DeleteFunc(m.released, func(at hlc.Timestamp) bool { return m.uses[at] != nil })
-	op.Node, op.Only, released = m.store.Self(), !m.known, min(len(m.released), retain.MaxPins)
+	op.Node = m.store.Self()
+	op.Only = !m.known
+	released = min(len(m.released), retain.MaxPins)
 	for _, at := range m.released[:released] {
 		op.Pins = append(op.Pins, retention.Pin{At: at})
 	}
@@ -368,7 +371,8 @@ func (m *Pins) changes() (op retain.SetPins, released int, held bool) {
 	for _, u := range m.uses {
 		if !u.stored && released == len(m.released) && len(op.Pins) < retain.MaxPins &&
 			inos+len(u.pin.Inos) <= retain.MaxPinned {
-			op.Pins, inos = append(op.Pins, u.pin), inos+len(u.pin.Inos)
+			op.Pins = append(op.Pins, u.pin)
+			inos += len(u.pin.Inos)
 		}
 	}
 	return op, released, len(m.uses) > 0
@@ -440,7 +444,8 @@ type SavedResolution struct {
 func (m *Pins) Save() (s SavedPins) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	s.Released, s.Known = slices.Clone(m.released), m.known
+	s.Released = slices.Clone(m.released)
+	s.Known = m.known
 	for key, res := range m.resolved {
 		s.Resolutions = append(s.Resolutions,
 			SavedResolution{key.process, key.dir, key.name, res.requested, res.at, res.since, res.until})
@@ -455,7 +460,8 @@ func (m *Pins) Save() (s SavedPins) {
 func (m *Pins) Restore(s SavedPins) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.released, m.known = s.Released, s.Known
+	m.released = s.Released
+	m.known = s.Known
 	for _, r := range s.Resolutions {
 		m.resolved[resolutionKey{r.Process, r.Dir, r.Name}] = resolvedTime{r.Requested, r.At, r.Since, r.Until}
 	}

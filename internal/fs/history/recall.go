@@ -110,7 +110,8 @@ func nodesAt(now index.Reader, s retain.SnapshotInfo, path []namespace.PathStep)
 		for _, live := range here {
 			enter(live, "", timePrefix)
 		}
-		parent, above = step.Ino, here
+		parent = step.Ino
+		above = here
 	}
 	return all
 }
@@ -131,7 +132,9 @@ func (h *History) Above(ctx index.Scope, n Node) (_ Node, name string, _ error) 
 		return Node{}, "", err
 	}
 	dir := n
-	dir.Ino, dir.Parent, dir.Name = n.Parent, h.ParentOf(then, n.Parent), ""
+	dir.Ino = n.Parent
+	dir.Parent = h.ParentOf(then, n.Parent)
+	dir.Name = ""
 	if dir.Ino != t.Top {
 		dir.Name = namespace.DirName(then, dir.Parent, dir.Ino)
 	} else if !t.inSnapshots() {

@@ -139,7 +139,8 @@ func (t *ruleTable) use(
 	if err != nil {
 		return nil, 0, errs.Stale
 	}
-	rs, perm := parent.rules, namespace.PermissionOf(then, u.ino, &old)
+	rs := parent.rules
+	perm := namespace.PermissionOf(then, u.ino, &old)
 	if !u.checked {
 		rs = rs.with(rule{perm: perm, want: u.want})
 	}
@@ -187,7 +188,8 @@ func (t *ruleTable) withAncestors(ctx index.Scope, rs rules, dir ids.Ino) rules 
 		if !cur.found || dir == t.root || dir == ids.RootIno { // every set has the root's rules already
 			break
 		}
-		rs, dir = rs.with(cur.rule(namespace.MayExecute)), cur.Parent
+		rs = rs.with(cur.rule(namespace.MayExecute))
+		dir = cur.Parent
 	}
 	return rs
 }

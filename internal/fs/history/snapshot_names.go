@@ -40,7 +40,8 @@ func (h *History) snapshotOf(ctx index.Scope, n Node) (none retain.SnapshotInfo)
 	if dir == 0 {
 		return none
 	}
-	r, name := h.store.Applied(ctx, ids.Namespace), h.names.get(n.At)
+	r := h.store.Applied(ctx, ids.Namespace)
+	name := h.names.get(n.At)
 	named, err := retain.FindSnapshot(r, dir, name)
 	switch {
 	case named.At == n.At:

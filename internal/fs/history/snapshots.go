@@ -47,7 +47,8 @@ func subdirOr(r index.Reader, dir ids.Ino, name string) ids.Ino {
 // subdirectories: its own, and those of the directories above it. If it is younger than a snapshot, its nearest
 // older ancestor decides, because that may contain a predecessor. entry is as for findSnapshot.
 func (h *History) snapshotsOver(ctx index.Scope, dir ids.Ino, entry string) (times []hlc.Timestamp) {
-	r, from := h.store.Applied(ctx, ids.Namespace), h.store.Retained(ctx).From
+	r := h.store.Applied(ctx, ids.Namespace)
+	from := h.store.Retained(ctx).From
 	if from == 0 || retain.HoldsChanged(r) == 0 {
 		return nil
 	}
@@ -115,10 +116,16 @@ func (h *History) ApplySnapshotAttr(ctx index.Scope, n Node, root *namespace.Ino
 		return
 	}
 	if s := h.snapshotOf(ctx, n); s.Attr.Mode != 0 {
-		root.Mode, root.UID, root.GID = s.Attr.Mode, s.Attr.UID, s.Attr.GID
+		root.Mode = s.Attr.Mode
+		root.UID = s.Attr.UID
+		root.GID = s.Attr.GID
 	}
-	root.Atime, root.Mtime, root.Ctime, root.Btime = int64(n.At), int64(n.At), int64(n.At), int64(n.At)
-	root.CtimeCalled, root.BtimeCalled = 0, 0
+	root.Atime = int64(n.At)
+	root.Mtime = int64(n.At)
+	root.Ctime = int64(n.At)
+	root.Btime = int64(n.At)
+	root.CtimeCalled = 0
+	root.BtimeCalled = 0
 }
 
 // CheckSnapshotName refuses a name that @t= would read as a time.

@@ -23,13 +23,15 @@ const maxSymlinks = 40
 // and so cannot leave a bind mount or chroot.
 func (v *Viewer) LinkTarget(n Node, then index.Reader, target string) (string, error) {
 	t := n.Tree.Value()
-	isTop, words := n.Ino == t.Top, strings.Split(target, "/")
+	isTop := n.Ino == t.Top
+	words := strings.Split(target, "/")
 	if strings.HasPrefix(target, "/") || !isTop && !slices.Contains(words, "..") {
 		return target, nil
 	}
 	// Backup tools need the stored text. LINK@t=T withholds it, because realpath(3) would resolve
 	// it in the live directory.
-	route, name := strings.Split(t.Route, "/"), n.Name
+	route := strings.Split(t.Route, "/")
+	name := n.Name
 	if isTop {
 		name = route[len(route)-1]
 	}
@@ -109,7 +111,8 @@ type linkWalk struct {
 // run calls search before it looks up a name in a directory.
 func (w *linkWalk) run(search func(dir ids.Ino) error) error {
 	for links := 0; !w.absolute && slices.Contains(w.rest, ".."); {
-		name, dir := w.rest[0], w.path[len(w.path)-1].Ino
+		name := w.rest[0]
+		dir := w.path[len(w.path)-1].Ino
 		w.rest = w.rest[1:]
 		if name == "" || name == "." {
 			continue

@@ -106,7 +106,8 @@ func (h *History) checkUnchanged(ctx index.Scope, t Binding, from, to hlc.Timest
 		a, _ := contents.Stat(r, t.Ino)
 		changed = a.Written > int64(from)
 	case t.Type == namespace.Directory:
-		t.Since, t.Until = from, to+1
+		t.Since = from
+		t.Until = to + 1
 		changes, err := h.changesBelow(ctx, h.store.Retained(ctx).With(to), t)
 		if err != nil {
 			return err
@@ -141,7 +142,8 @@ func (h *History) AllNames(ctx index.Scope, dirs []Binding, after string) iter.S
 					return len(names) < end
 				})
 				end = len(names) + namePage
-				from, to := append(namespace.DirentKey(dir.Ino, after), 0), namespace.DirentKey(dir.Ino+1, "")
+				from := append(namespace.DirentKey(dir.Ino, after), 0)
+				to := namespace.DirentKey(dir.Ino+1, "")
 				h.store.HistoryKeys(ctx, ids.Namespace, from, to, func(key []byte) bool {
 					names = append(names, string(key[len(to):]))
 					return len(names) < end

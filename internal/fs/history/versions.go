@@ -57,7 +57,8 @@ func (h *History) fileVersions(ctx index.Scope, retained retention.Retained, t B
 	until := t.Until
 	key := contents.AttrKey(t.Ino)
 	h.store.History(ctx, h.store.DataShard(t.Ino), key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
-		begins, ends := max(since, t.Since), until
+		begins := max(since, t.Since)
+		ends := until
 		until = min(until, since)
 		switch {
 		case since >= t.Until || deleted && since >= t.Since:
@@ -104,7 +105,8 @@ func (r *runFinder) add(since hlc.Timestamp, value []byte) {
 	if !onlyAtimeChanged(value, r.newer.value) {
 		r.consume()
 	}
-	r.newer.since, r.newer.value = since, append(r.newer.value[:0], value...)
+	r.newer.since = since
+	r.newer.value = append(r.newer.value[:0], value...)
 }
 
 // addVersion processes a record that is a version by itself. It replaces the next newer version if
@@ -116,7 +118,8 @@ func (r *runFinder) addVersion(since hlc.Timestamp, value []byte) {
 		r.found = r.found[:n-1]
 	}
 	r.found = append(r.found, since)
-	r.last, r.newer.value = bytes.Clone(value), nil
+	r.last = bytes.Clone(value)
+	r.newer.value = nil
 }
 
 // onlyAtimeChanged reports whether two records differ only in the atime, the run flag and the quota
@@ -124,7 +127,9 @@ func (r *runFinder) addVersion(since hlc.Timestamp, value []byte) {
 func onlyAtimeChanged(before, after []byte) bool {
 	b, err := contents.DecodeAttr(before)
 	a, err2 := contents.DecodeAttr(after)
-	b.Atime, b.First, b.Quota = a.Atime, a.First, a.Quota
+	b.Atime = a.Atime
+	b.First = a.First
+	b.Quota = a.Quota
 	return err == nil && err2 == nil && a == b
 }
 
@@ -156,5 +161,6 @@ func (r *runFinder) endRun() {
 	if r.written {
 		r.found = append(r.found, r.at)
 	}
-	r.at, r.written = 0, false
+	r.at = 0
+	r.written = false
 }

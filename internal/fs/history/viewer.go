@@ -206,7 +206,8 @@ func (n Node) parentKey() searchKey {
 	// A path leads through the top, which is authorized each time, and from there the kernel checks the
 	// historical permissions. But for @snapshots/NAME it sees the snapshot's owner and mode instead.
 	if t := n.Tree.Value(); n.Ino != t.Top {
-		parent.checked, parent.checkedAbove = n.Parent != t.Top || !t.inSnapshots(), true
+		parent.checked = n.Parent != t.Top || !t.inSnapshots()
+		parent.checkedAbove = true
 	}
 	return parent
 }
@@ -225,7 +226,8 @@ const passTTL = 100 * time.Millisecond
 // checkTop checks the way into a tree once more when something in it is opened, because a file handle or an
 // inherited working directory bypasses that.
 func (v *Viewer) checkTop(t Tree, at hlc.Timestamp) error {
-	passes, top := &v.history.passes, searchKey{dir: t.Top, at: at, checked: !t.inSnapshots()}
+	passes := &v.history.passes
+	top := searchKey{dir: t.Top, at: at, checked: !t.inSnapshots()}
 	p := pass{v.ctx.Thread, v.ctx.UID, v.ctx.GID, top}
 	if _, ok := passes.Load(p); ok {
 		return nil
@@ -267,7 +269,8 @@ func (v *Viewer) accessFinder(check func(ids.Ino, hlc.Timestamp) error) *accessF
 // first returns the first retained timestamp in [since, until) at which the check passes. It is
 // later than since when, for example, cp -a filled a private directory and then opened it.
 func (o *accessFinder) first(t Binding, since, until hlc.Timestamp) (hlc.Timestamp, error) {
-	dir, retained := t.Dir, t.Readable(o.ctx, o.store, o.retained())
+	dir := t.Dir
+	retained := t.Readable(o.ctx, o.store, o.retained())
 	for at := retained.First(since); at < until; {
 		// Stale means that an ancestor was thinned, which a later timestamp may not be.
 		if err := o.check(dir, at); vfs.KindOf(err) != errs.AccessDenied && vfs.KindOf(err) != errs.Stale {

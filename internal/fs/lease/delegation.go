@@ -109,7 +109,10 @@ func (h *Holder) acquire(ctx index.Scope, w wish) error {
 		op.Likely = h.likelyNext(ctx, w.dirs)
 	}
 	var g grant
-	err := h.exclusively(ctx, func() (err error) { g, err = h.requestExclusive(ctx, op, w.numbers); return err })
+	err := h.exclusively(ctx, func() (err error) {
+		g, err = h.requestExclusive(ctx, op, w.numbers)
+		return err
+	})
 	if err != nil || g.to == nil || len(g.Granted) == 0 && g.Numbers == (namespace.Range{}) {
 		return cmp.Or[error](err, errs.Busy)
 	}
@@ -128,7 +131,8 @@ func (h *Holder) acquire(ctx index.Scope, w wish) error {
 			d.dirs[dir] = cmp.Or(d.dirs[dir], mark)
 		}
 		if g.Numbers != (namespace.Range{}) {
-			d.numbers, d.reserve = append(d.numbers, g.Numbers), min(4*d.reserve, namespace.MaxReserved)
+			d.numbers = append(d.numbers, g.Numbers)
+			d.reserve = min(4*d.reserve, namespace.MaxReserved)
 		}
 		h.queue.version++
 	}
@@ -151,12 +155,14 @@ func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, num
 	}
 	h.mu.Lock()
 	d := cmp.Or(h.delegation, &delegation{dirs: map[ids.Ino]router.Mark{}, reserve: firstReservation})
-	if op.Begin = h.delegation == nil; numbers && len(d.numbers) < 2 {
+	op.Begin = h.delegation == nil
+	if numbers && len(d.numbers) < 2 {
 		op.Numbers = d.reserve
 	}
 	h.mu.Unlock()
 
-	began, before := h.cfg.Monotonic(), h.cfg.Physical()
+	began := h.cfg.Monotonic()
+	before := h.cfg.Physical()
 	res, err := do(ctx, h.router.Leases(), op, optional)
 	if err == nil {
 		g.AcquireResult, err = namespace.DecodeAcquireResult(res.Body)
@@ -168,7 +174,10 @@ func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, num
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if op.Begin && len(g.Granted) > 0 {
-		d.granted, d.quota, d.used, h.delegation = res.Timestamp, g.Quota, h.cfg.Monotonic(), d
+		h.delegation = d
+		d.granted = res.Timestamp
+		d.quota = g.Quota
+		d.used = h.cfg.Monotonic()
 		// The namespace has stamped the Acquire between two readings of the local clock. If the
 		// timestamp lies outside that interval, the local clock is wrong by at least the
 		// difference.
@@ -179,7 +188,8 @@ func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, num
 		h.startLocked(&h.answerer)
 	}
 	h.renewLocked(&g.Holding, began)
-	g.to, g.version = h.delegation, res.Version
+	g.to = h.delegation
+	g.version = res.Version
 	return g, nil
 }
 
@@ -190,7 +200,8 @@ func (h *Holder) likelyNext(ctx index.Scope, needed []ids.Ino) []ids.Ino {
 	dir := needed[0]
 	parent, err := namespace.Parent(h.router.Applied(ctx, ids.Namespace), dir)
 	h.mu.Lock()
-	above, top := h.demandLocked(parent), ids.Ino(0)
+	above := h.demandLocked(parent)
+	top := ids.Ino(0)
 	if above.walked != 0 && above.walked != dir && dir != parent && h.cfg.Monotonic() >= h.guessAfter {
 		top = parent
 	}
@@ -277,7 +288,8 @@ func (h *Holder) endDelegation(ctx context.Context) error {
 		}
 		limited, cancel := h.tasks.WithTimeout(ctx, namespace.StallTime)
 		err := h.tasks.Until(limited, &h.mu, &h.changed, h.queue.isEmpty)
-		if cancel(); err != nil { // the queue is late
+		cancel()
+		if err != nil { // the queue is late
 			op := namespace.Return{Holder: h.cfg.Self, Draining: h.queue.dirs()}
 			h.keepOnlyLocked(d, op.Draining)
 			tasks.Unlocked(&h.mu, func() {
@@ -333,7 +345,8 @@ func (h *Holder) Settle(ctx index.Scope, c namespace.Claim) (since hlc.Timestamp
 	since = h.queue.appliedAt
 	h.mu.Unlock()
 
-	newest, self := h.router.Applied(ctx, ids.Namespace), h.cfg.Self.Node
+	newest := h.router.Applied(ctx, ids.Namespace)
+	self := h.cfg.Self.Node
 	delegates := namespace.GetDelegates(newest)
 	if err == nil && delegates.HasOther(self) {
 		if !tree {

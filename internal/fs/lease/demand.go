@@ -85,7 +85,8 @@ func (h *Holder) countMiss(c namespace.Claim, parent ids.Ino) *survey {
 	}
 	if parent != 0 && parent != c.Dir {
 		if above := h.demandLocked(parent); len(above.subdirs) < walkSubdirs && !slices.Contains(above.subdirs, c.Dir) {
-			if above.subdirs = append(above.subdirs, c.Dir); len(above.subdirs) == walkSubdirs {
+			above.subdirs = append(above.subdirs, c.Dir)
+			if len(above.subdirs) == walkSubdirs {
 				from := trail{previous: above.subdirs[walkSubdirs-2], current: c.Dir}
 				return h.startSurveyLocked(&survey{top: parent, tree: true, from: from, files: true})
 			}
@@ -93,7 +94,8 @@ func (h *Holder) countMiss(c namespace.Claim, parent ids.Ino) *survey {
 	}
 	d := h.demandLocked(c.Dir)
 	d.files = d.files || c.For != c.Dir
-	if d.misses++; d.misses < hotMisses {
+	d.misses++
+	if d.misses < hotMisses {
 		return nil
 	}
 	d.misses = 0
@@ -102,7 +104,8 @@ func (h *Holder) countMiss(c namespace.Claim, parent ids.Ino) *survey {
 
 // demandLocked returns the demand for a directory in the current window.
 func (h *Holder) demandLocked(dir ids.Ino) *demand {
-	d, now := h.demands[dir], h.cfg.Monotonic()
+	d := h.demands[dir]
+	now := h.cfg.Monotonic()
 	if d == nil {
 		if len(h.demands) >= maxDemands {
 			clear(h.demands)
@@ -111,7 +114,11 @@ func (h *Holder) demandLocked(dir ids.Ino) *demand {
 		h.demands[dir] = d
 	}
 	if now-d.since > demandWindow {
-		d.since, d.misses, d.files, d.subdirs, d.walked = now, 0, false, nil, 0
+		d.since = now
+		d.misses = 0
+		d.files = false
+		d.subdirs = nil
+		d.walked = 0
 	}
 	return d
 }
@@ -119,13 +126,15 @@ func (h *Holder) demandLocked(dir ids.Ino) *demand {
 // backOffLocked keeps the mount from asking for a claim again soon. Without the pause, a reader of
 // a directory that another mount keeps changing would make each change pay for a recall.
 func (h *Holder) backOffLocked(c namespace.Claim) {
-	d, now := h.demandLocked(c.Dir), h.cfg.Monotonic()
+	d := h.demandLocked(c.Dir)
+	now := h.cfg.Monotonic()
 	if now-d.retryAt > maxBackoff {
 		d.backoff = 0
 	}
 	if now >= d.retryAt {
 		d.backoff = min(max(2*d.backoff, minBackoff), maxBackoff)
-		d.contended, d.retryAt = 0, now+d.backoff
+		d.contended = 0
+		d.retryAt = now + d.backoff
 	}
 	d.contended |= c.Parts
 }
@@ -149,7 +158,8 @@ func (h *Holder) wanted(claims []namespace.Claim) (left []namespace.Claim) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, c := range claims {
-		if c.Parts = h.wantedLocked(c); c.Parts != 0 {
+		c.Parts = h.wantedLocked(c)
+		if c.Parts != 0 {
 			left = append(left, c)
 		}
 	}
@@ -174,7 +184,8 @@ func (h *Holder) Want(c namespace.Claim, keep time.Duration) {
 		return
 	}
 	if h.wantedLocked(c) != 0 && len(h.paths) < namespace.MaxClaims && !slices.Contains(h.paths, c) {
-		if h.paths = append(h.paths, c); len(h.paths) == 1 {
+		h.paths = append(h.paths, c)
+		if len(h.paths) == 1 {
 			h.startLocked(&h.pathTaker)
 		}
 	}
@@ -187,7 +198,8 @@ func (h *Holder) takePaths(ctx context.Context) error {
 	_ = h.tasks.Sleep(ctx, delay)
 	h.mu.Lock()
 	claims := h.paths
-	h.paths, h.pathsAfter = nil, h.cfg.Monotonic()+pathsInterval
+	h.paths = nil
+	h.pathsAfter = h.cfg.Monotonic() + pathsInterval
 	h.mu.Unlock()
 	h.take(ctx, claims)
 	return nil

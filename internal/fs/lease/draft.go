@@ -74,7 +74,8 @@ func (d *draft) Scan(from, to []byte, fn func(key, value []byte) bool) {
 	rows, complete := d.queuedRows(from, to)
 	more := true
 	next := func() {
-		more, rows = rows[0].Deleted || fn(rows[0].Key, rows[0].Value), rows[1:]
+		more = rows[0].Deleted || fn(rows[0].Key, rows[0].Value)
+		rows = rows[1:]
 	}
 	if !complete {
 		d.applied().Scan(from, to, func(key, value []byte) bool {
@@ -107,7 +108,9 @@ func (d *draft) queuedRows(from, to []byte) (rows []namespace.Row, complete bool
 // Last implements index.Reader, like Scan.
 func (d *draft) Last(from, to []byte) (key, value []byte, ok bool) {
 	d.Scan(from, to, func(k, v []byte) bool {
-		key, value, ok = bytes.Clone(k), bytes.Clone(v), true
+		key = bytes.Clone(k)
+		value = bytes.Clone(v)
+		ok = true
 		return true
 	})
 	return key, value, ok

@@ -111,7 +111,10 @@ func New(cfg Config) *Holder {
 		observer: Observer{Granted: func() {}, Recalled: func([]namespace.Claim) {}},
 		leases:   map[ids.Ino]*lease{}, demands: map[ids.Ino]*demand{}, intents: map[ids.Ino]*intent{},
 	}
-	h.reviewer.run, h.answerer.run, h.sweeper.run, h.pathTaker.run = h.review, h.answerAsk, h.sweep, h.takePaths
+	h.reviewer.run = h.review
+	h.answerer.run = h.answerAsk
+	h.sweeper.run = h.sweep
+	h.pathTaker.run = h.takePaths
 	h.sender.run = h.sendRounds
 	h.queue = queue{
 		rows: map[string]draftRow{}, created: map[ids.Ino]*newInode{}, window: 2 * batchSteps, maxBytes: firstQueuedBytes,
@@ -134,8 +137,10 @@ func (h *Holder) Observe(o Observer) {
 func (h *Holder) Stats() Stats {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.stats.Leases, h.stats.Intents = len(h.leases), len(h.intents)
-	if h.stats.Exclusive = 0; h.delegation != nil {
+	h.stats.Leases = len(h.leases)
+	h.stats.Intents = len(h.intents)
+	h.stats.Exclusive = 0
+	if h.delegation != nil {
 		h.stats.Exclusive = len(h.delegation.dirs)
 	}
 	return h.stats
@@ -169,20 +174,25 @@ func (h *Holder) Remaining(c namespace.Claim) time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var mark router.Mark
-	d, l := h.delegation, h.leases[c.Dir]
+	d := h.delegation
+	l := h.leases[c.Dir]
 	switch {
 	case d.has(c.Dir) && !d.ending:
-		if mark = d.dirs[c.Dir]; c.Parts != namespace.Contents && h.isDraftCurrentLocked() && h.router.Err() == nil {
+		mark = d.dirs[c.Dir]
+		if c.Parts != namespace.Contents && h.isDraftCurrentLocked() && h.router.Err() == nil {
 			return h.termLocked()
 		}
 	case l != nil && l.parts&^l.unsynced&c.Parts != 0:
-		mark, l.used = l.mark, max(l.used, h.cfg.Monotonic())
+		mark = l.mark
+		l.used = max(l.used, h.cfg.Monotonic())
 	default:
 		return 0
 	}
-	left, sub := h.termLocked(), ids.Namespace
+	left := h.termLocked()
+	sub := ids.Namespace
 	if c.Parts == namespace.Contents {
-		if sub = ids.ShardOf(c.For, h.cfg.Shards); h.queue.created[c.For] == nil && !h.router.HasReadSince(sub, mark) {
+		sub = ids.ShardOf(c.For, h.cfg.Shards)
+		if h.queue.created[c.For] == nil && !h.router.HasReadSince(sub, mark) {
 			return 0
 		}
 	}
@@ -228,7 +238,8 @@ const (
 // job starts itself again for as long as the mount holds anything.
 func (h *Holder) sweep(ctx context.Context) error {
 	_ = h.tasks.Sleep(ctx, sweepInterval)
-	idle, now := leaseIdleTime, h.cfg.Monotonic()
+	idle := leaseIdleTime
+	now := h.cfg.Monotonic()
 	h.mu.Lock()
 	if held := len(h.leases) + len(h.intents); held > 0 || h.delegation != nil {
 		h.startLocked(&h.sweeper)
@@ -251,7 +262,8 @@ type job struct {
 
 // startLocked makes a job run at least once more. The job is repeated until it succeeds or the router stops.
 func (h *Holder) startLocked(j *job) {
-	if j.due = true; j.running {
+	j.due = true
+	if j.running {
 		return
 	}
 	j.running = true

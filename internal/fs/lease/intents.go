@@ -219,7 +219,8 @@ func (h *Holder) announce(ctx context.Context, lane *router.Lane, claims []names
 				learned[b] = answered
 			}
 			age := h.cfg.Monotonic() - learned[b]
-			op.Waited[i].Overdue, waited = age >= namespace.RevokeAfter, max(waited, age)
+			op.Waited[i].Overdue = age >= namespace.RevokeAfter
+			waited = max(waited, age)
 		}
 	}
 }
@@ -261,13 +262,16 @@ func (h *Holder) heldUp(ctx context.Context, w *wait, blockers []namespace.Block
 		return false, err
 	}
 	// A slow Intend means that the namespace has stalled.
-	stalled, down := h.cfg.Monotonic()-w.latest > namespace.StallTime, false
+	stalled := h.cfg.Monotonic()-w.latest > namespace.StallTime
+	down := false
 	if draining {
 		ctx, cancel := h.tasks.WithTimeout(ctx, namespace.StallTime)
 		defer cancel()
 		for _, sub := range h.router.Stalled(ctx) {
 			outage, timedOut := h.router.Outage(sub)
-			stalled, down, err = true, down || outage > 0, cmp.Or(err, timedOut)
+			stalled = true
+			down = down || outage > 0
+			err = cmp.Or(err, timedOut)
 		}
 	}
 	// An Intend that took longer than a term has probably waited out an outage of the namespace, so
@@ -275,7 +279,8 @@ func (h *Holder) heldUp(ctx context.Context, w *wait, blockers []namespace.Block
 	if !down {
 		w.spent += min(h.cfg.Monotonic()-w.latest, namespace.LeaseTerm)
 	}
-	if stalled = stalled && (down || w.spent < namespace.MaxStall); stalled {
+	stalled = stalled && (down || w.spent < namespace.MaxStall)
+	if stalled {
 		w.excusedUntil = h.cfg.Monotonic() + namespace.FailoverPatience
 	}
 	return stalled || draining && h.cfg.Monotonic() < w.excusedUntil, err
@@ -321,7 +326,8 @@ func (h *Holder) returnIntents(ctx context.Context, answers bool, match func(*in
 		}
 		op := namespace.Return{Holder: h.cfg.Self, Intents: claims, Answers: answers && last}
 		_, err := do(ctx, h.router.Foreground(), op, optional)
-		if h.endReturn(claims, err); err != nil || last {
+		h.endReturn(claims, err)
+		if err != nil || last {
 			return err
 		}
 	}
@@ -340,7 +346,9 @@ func (h *Holder) beginReturn(match func(*intent) bool) (claims []namespace.Claim
 	claims = claims[:min(len(claims), namespace.MaxClaims)]
 	for _, c := range claims {
 		i := h.intents[c.Dir]
-		i.parts, i.recorded, i.returning = i.parts&^c.Parts, i.recorded&^c.Parts, true
+		i.parts = i.parts &^ c.Parts
+		i.recorded = i.recorded &^ c.Parts
+		i.returning = true
 	}
 	return claims
 }
@@ -352,7 +360,8 @@ func (h *Holder) endReturn(claims []namespace.Claim, err error) {
 	defer h.mu.Unlock()
 	for _, c := range claims {
 		i := h.intents[c.Dir]
-		if i.returning = false; err != nil {
+		i.returning = false
+		if err != nil {
 			i.recorded |= c.Parts
 		}
 		if i.recorded == 0 {

@@ -40,13 +40,18 @@ func (h *Holder) alone(ctx context.Context, flag *bool, step func() error) error
 // return the intent, and take tries again for up to a quarter of a second. The mount backs off from
 // the claims that it has not got by then.
 func (h *Holder) take(ctx context.Context, claims []namespace.Claim) {
-	op, retry := namespace.Lease{Holder: h.cfg.Self, Claims: h.wanted(claims), Ask: true}, true
+	op := namespace.Lease{Holder: h.cfg.Self, Claims: h.wanted(claims), Ask: true}
+	retry := true
 	for pause := 2 * time.Millisecond; len(op.Claims) > 0 && retry && pause < surveyPatience/2; pause *= 3 {
 		if !op.Ask {
 			_ = h.tasks.Sleep(ctx, pause)
 		}
-		_ = h.alone(ctx, &h.taking, func() (err error) { retry, err = h.takeOnce(ctx, op); return err })
-		op.Claims, op.Ask = h.wanted(op.Claims), false
+		_ = h.alone(ctx, &h.taking, func() (err error) {
+			retry, err = h.takeOnce(ctx, op)
+			return err
+		})
+		op.Claims = h.wanted(op.Claims)
+		op.Ask = false
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -64,7 +69,10 @@ func (h *Holder) take(ctx context.Context, claims []namespace.Claim) {
 func (h *Holder) takeOnce(ctx context.Context, op namespace.Lease) (retry bool, err error) {
 	var answer namespace.LeaseResult
 	var version ids.Version
-	err = h.exclusively(ctx, func() (err error) { answer, version, err = h.request(ctx, op); return err })
+	err = h.exclusively(ctx, func() (err error) {
+		answer, version, err = h.request(ctx, op)
+		return err
+	})
 	if err != nil || len(answer.Granted) == 0 {
 		return answer.Retry, err
 	}
@@ -211,10 +219,12 @@ func (h *Holder) answerRecalls(ctx context.Context, recalls []namespace.Recall) 
 	h.mu.Lock()
 	for _, r := range recalls {
 		h.backOffLocked(namespace.Claim{Dir: r.Dir, Parts: r.Parts})
-		if parts |= r.Parts; r.Parts&namespace.AllParts != 0 {
+		parts |= r.Parts
+		if r.Parts&namespace.AllParts != 0 {
 			claims = append(claims, namespace.Claim{Dir: r.Dir, Parts: r.Parts & namespace.AllParts})
 		}
-		if h.stats.Recalls++; r.Parts&namespace.Exclusive != 0 {
+		h.stats.Recalls++
+		if r.Parts&namespace.Exclusive != 0 {
 			h.guessAfter = h.cfg.Monotonic() + demandWindow
 		}
 	}
@@ -267,12 +277,14 @@ func (h *Holder) returnLeases(ctx context.Context, claims []namespace.Claim) err
 // giveBack stops the use of the leases that a Return names, and only then submits the Return: the
 // waiter goes on as soon as the namespace has applied it (LE2).
 func (h *Holder) giveBack(ctx context.Context, op namespace.Return) error {
-	if op.Holder = h.cfg.Self; op.Delegation {
+	op.Holder = h.cfg.Self
+	if op.Delegation {
 		if err := h.endDelegation(ctx); err != nil {
 			return err
 		}
 	}
-	if h.stopUsing(op.Leases); op.AllLeases {
+	h.stopUsing(op.Leases)
+	if op.AllLeases {
 		h.stopUsing(h.idleLeases(0))
 	}
 	_, err := do(ctx, h.router.Leases(), op, optional)
@@ -292,7 +304,8 @@ func (h *Holder) stopUsing(claims []namespace.Claim) {
 	h.mu.Lock()
 	for _, c := range claims {
 		if l := h.leases[c.Dir]; l != nil {
-			if l.parts &^= c.Parts; l.parts == 0 {
+			l.parts &^= c.Parts
+			if l.parts == 0 {
 				delete(h.leases, c.Dir)
 			}
 		}

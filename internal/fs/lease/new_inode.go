@@ -27,15 +27,19 @@ type newInode struct {
 const maxFill = 512 << 10
 
 func (h *Holder) addInodeLocked(b *batch, a *attempt) {
-	d, create := h.delegation, a.Op.(namespace.Create)
+	d := h.delegation
+	create := a.Op.(namespace.Create)
 	n := &newInode{batch: b, step: len(b.Steps), parent: create.Parent, author: a.Author, regular: a.Opens}
 	n.fill = contents.Fill{Ino: a.step.Ino, Quota: d.quota}
-	h.queue.created[a.step.Ino], b.created = n, append(b.created, n)
-	if d.numbers = d.numbers.After(a.step.Ino); a.Opens {
+	h.queue.created[a.step.Ino] = n
+	b.created = append(b.created, n)
+	d.numbers = d.numbers.After(a.step.Ino)
+	if a.Opens {
 		b.writers = append(b.writers, n)
 	}
 	if create.Mode&namespace.ModeType == namespace.Directory.Mode() {
-		d.dirs[a.step.Ino], b.dirs = d.dirs[create.Parent], append(b.dirs, a.step.Ino)
+		d.dirs[a.step.Ino] = d.dirs[create.Parent]
+		b.dirs = append(b.dirs, a.step.Ino)
 	}
 }
 
@@ -55,13 +59,15 @@ func (h *Holder) fill(ino ids.Ino, edit func(n *newInode, now int64) bool) bool 
 		h.stopWaitingLocked(n)
 		return false
 	}
-	n.fill.Called, h.delegation.used = now, h.cfg.Monotonic()
+	n.fill.Called = now
+	h.delegation.used = h.cfg.Monotonic()
 	return true
 }
 
 func (h *Holder) stopWaitingLocked(n *newInode) {
 	b := n.batch
-	if b.writers = slices.DeleteFunc(b.writers, func(o *newInode) bool { return o == n }); b.closing {
+	b.writers = slices.DeleteFunc(b.writers, func(o *newInode) bool { return o == n })
+	if b.closing {
 		h.changed.Broadcast()
 	}
 }
@@ -70,12 +76,16 @@ func (h *Holder) stopWaitingLocked(n *newInode) {
 // caller must submit a direct write. Write copies data, and does not block.
 func (h *Holder) Write(ino ids.Ino, off int64, data []byte) bool {
 	return h.fill(ino, func(n *newInode, now int64) bool {
-		q, step := &h.queue, &n.batch.Steps[n.step]
+		q := &h.queue
+		step := &n.batch.Steps[n.step]
 		if step.Closed || off != int64(len(n.data)) || len(n.data)+len(data) > maxFill || q.bytes+len(data) > q.maxBytes {
 			return false
 		}
-		n.data, q.bytes, step.Written = append(n.data, data...), q.bytes+len(data), true
-		n.fill.Mtime, n.fill.Set = now, n.fill.Set|contents.MtimeSet
+		n.data = append(n.data, data...)
+		q.bytes += len(data)
+		step.Written = true
+		n.fill.Mtime = now
+		n.fill.Set |= contents.MtimeSet
 		return true
 	})
 }

@@ -143,7 +143,9 @@ func (h *Holder) Queue(ctx index.Scope, c Change) (_ Outcome, ok bool, _ error) 
 	}
 	a := &attempt{Change: c, Set: c.Op.Footprint()}
 	if create, creates := c.Op.(namespace.Create); creates {
-		a.creates, a.shards, create.Shards = true, create.Shards, namespace.ShardSet{}
+		a.creates = true
+		a.shards = create.Shards
+		create.Shards = namespace.ShardSet{}
 		a.Op = create
 	}
 	a.step.Op = namespace.WithAuthor(a.Op.Encode(), c.Author)
@@ -160,7 +162,8 @@ func (h *Holder) enqueue(ctx index.Scope, a *attempt) (_ Outcome, ok bool, _ err
 		if err := h.awaitTurnLocked(ctx, a); err != nil || !h.isTurnLocked(a) {
 			return Outcome{}, false, err
 		}
-		d, version := h.delegation, h.queue.version
+		d := h.delegation
+		version := h.queue.version
 		p := h.previewLocked(ctx, a)
 		if err := ctx.ReadErr(); err != nil || p.Dirs == nil {
 			return Outcome{}, false, err
@@ -206,9 +209,12 @@ func (h *Holder) accepts(sub ids.Subgroup) bool {
 // previewLocked gives an attempt's step its time and its inode number, and runs the step against
 // the draft without changing the draft. previewLocked releases the mutex, since reads may block.
 func (h *Holder) previewLocked(ctx index.Scope, a *attempt) (p namespace.Preview) {
-	d, quota := h.delegation, ids.Quota(0)
-	if a.step.Called = h.callTimeLocked(); d != nil {
-		if quota = d.quota; a.creates {
+	d := h.delegation
+	quota := ids.Quota(0)
+	a.step.Called = h.callTimeLocked()
+	if d != nil {
+		quota = d.quota
+		if a.creates {
 			a.step.Ino = d.numbers.First(a.shards)
 		}
 	}
@@ -232,7 +238,8 @@ func (h *Holder) callTimeLocked() int64 {
 // whether the caller should try again. An attempt may ask twice, because its first wait may have
 // been for the Acquire of another call.
 func (h *Holder) awaitGrantLocked(ctx index.Scope, a *attempt, dirs []ids.Ino) (again bool, _ error) {
-	if a.asked++; a.asked > 2 || !h.mayHaveLocked(dirs) {
+	a.asked++
+	if a.asked > 2 || !h.mayHaveLocked(dirs) {
 		return false, nil
 	}
 	h.startAcquireLocked(wish{dirs: dirs, numbers: a.creates, walks: len(a.Added) == 0})
@@ -325,11 +332,17 @@ func (q *queue) fits(b *batch, a *attempt, p *namespace.Preview) bool {
 }
 
 func (h *Holder) addStepLocked(a *attempt, p *namespace.Preview) {
-	q, d, b := &h.queue, h.delegation, h.queue.open()
-	if d.used = h.cfg.Monotonic(); b == nil {
+	q := &h.queue
+	d := h.delegation
+	b := h.queue.open()
+	d.used = h.cfg.Monotonic()
+	if b == nil {
 		b = &batch{began: d.used, names: map[footprint.Name]bool{}, inodes: map[ids.Ino]bool{}}
-		b.Holder, b.Number = h.cfg.Self, d.batches
-		q.batches, q.started, d.batches = append(q.batches, b), q.started+1, d.batches+1
+		b.Holder = h.cfg.Self
+		b.Number = d.batches
+		q.batches = append(q.batches, b)
+		q.started++
+		d.batches++
 		h.startLocked(&h.sender)
 	}
 	if len(b.names) == 0 {
@@ -337,9 +350,11 @@ func (h *Holder) addStepLocked(a *attempt, p *namespace.Preview) {
 	} else if b.author != a.Author {
 		b.author = ids.Author{}
 	}
-	b.removes, b.renamesDir = b.removes || len(a.Removed) > 0, p.MovesDir && namespace.IsRename(a.step.Op)
+	b.removes = b.removes || len(a.Removed) > 0
+	b.renamesDir = p.MovesDir && namespace.IsRename(a.step.Op)
 	for _, at := range slices.Concat(a.Added, a.Removed) {
-		b.names[at], b.inodes[at.Dir] = true, true
+		b.names[at] = true
+		b.inodes[at.Dir] = true
 	}
 	for _, ino := range p.Targets {
 		b.inodes[ino] = true
@@ -350,8 +365,11 @@ func (h *Holder) addStepLocked(a *attempt, p *namespace.Preview) {
 	}
 	b.Steps = append(b.Steps, a.step)
 	b.dirs = append(b.dirs, p.Dirs...)
-	q.steps, q.uninterrupted, q.version = q.steps+1, q.uninterrupted+1, q.version+1
-	if h.stats.Queued++; q.steps == q.window/2 || q.bytes >= q.maxBytes/4 {
+	q.steps++
+	q.uninterrupted++
+	q.version++
+	h.stats.Queued++
+	if q.steps == q.window/2 || q.bytes >= q.maxBytes/4 {
 		h.changed.Broadcast()
 	}
 }
@@ -368,7 +386,8 @@ func (h *Holder) sealLocked(ctx context.Context, caller ids.Author) {
 	_ = h.awaitLocked(ctx, closeGrace, func() bool {
 		return b.sealed || !slices.ContainsFunc(b.writers, func(n *newInode) bool { return n.author != caller })
 	})
-	b.sealed, b.writers = true, nil
+	b.sealed = true
+	b.writers = nil
 	h.changed.Broadcast()
 }
 
@@ -423,9 +442,13 @@ func (h *Holder) drainLocked(ctx context.Context) error {
 		return nil
 	}
 	if q.uninterrupted >= shortRun || IsForced() {
-		q.shortRuns, q.pause = 0, 0
-	} else if q.shortRuns++; q.shortRuns >= maxShortRuns {
-		h.pauseLocked()
+		q.shortRuns = 0
+		q.pause = 0
+	} else {
+		q.shortRuns++
+		if q.shortRuns >= maxShortRuns {
+			h.pauseLocked()
+		}
 	}
 	q.uninterrupted = 0
 	h.stats.Drains++
@@ -435,13 +458,15 @@ func (h *Holder) drainLocked(ctx context.Context) error {
 }
 
 func (h *Holder) pauseLocked() {
-	q, now := &h.queue, h.cfg.Monotonic()
+	q := &h.queue
+	now := h.cfg.Monotonic()
 	if now-q.pausedUntil > maxPause {
 		q.pause = 0
 	}
 	if now >= q.pausedUntil {
 		q.pause = min(max(2*q.pause, minBackoff), maxPause)
-		q.shortRuns, q.pausedUntil = 0, now+q.pause
+		q.shortRuns = 0
+		q.pausedUntil = now + q.pause
 	}
 }
 
@@ -493,9 +518,12 @@ func (h *Holder) EndDirect() {
 // is waiting for stays down.
 func (h *Holder) awaitLocked(ctx context.Context, timeout time.Duration, cond func() bool) (err error) {
 	for began := h.cfg.Monotonic(); err == nil && !cond(); {
-		changed, sub, slice := h.changed.Next(), h.queue.waitsFor, retryInterval
+		changed := h.changed.Next()
+		sub := h.queue.waitsFor
+		slice := retryInterval
 		if timeout > 0 {
-			if slice = min(slice, began+timeout-h.cfg.Monotonic()); slice <= 0 {
+			slice = min(slice, began+timeout-h.cfg.Monotonic())
+			if slice <= 0 {
 				break
 			}
 		}

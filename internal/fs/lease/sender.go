@@ -64,7 +64,8 @@ func (h *Holder) sendRounds(ctx context.Context) error {
 
 // untilRoundLocked returns for how long the next round can wait.
 func (h *Holder) untilRoundLocked() time.Duration {
-	q, now := &h.queue, h.cfg.Monotonic()
+	q := &h.queue
+	now := h.cfg.Monotonic()
 	if q.urgent > q.applied || q.steps >= q.window/2 || q.bytes >= q.maxBytes/4 {
 		return 0
 	}
@@ -106,7 +107,10 @@ func (h *Holder) sendRound(ctx context.Context, round []*batch) (shards.Result, 
 		}
 		batches = append(batches, submission{ids.Namespace, b.Encode(), nil})
 	}
-	owner := func(s submission) ids.Group { g, _ := h.router.Locate(s.sub); return g }
+	owner := func(s submission) ids.Group {
+		g, _ := h.router.Locate(s.sub)
+		return g
+	}
 	slices.SortStableFunc(fills, func(a, b submission) int {
 		// The XOR is 0 for the namespace's own group, which therefore comes last, next to the
 		// batches.
@@ -192,7 +196,9 @@ func (h *Holder) submitAll(ctx context.Context, all []submission) (res shards.Re
 // row that a later batch has written again stays in the draft. The result of the last batch may
 // tell the mount to stop queueing.
 func (h *Holder) finishRoundLocked(round []*batch, last shards.Result, took time.Duration) {
-	q, d, before := &h.queue, h.delegation, h.queue.bytes
+	q := &h.queue
+	d := h.delegation
+	before := h.queue.bytes
 	var parents []ids.Ino
 	for _, b := range round {
 		for _, key := range b.keys {
@@ -207,7 +213,9 @@ func (h *Holder) finishRoundLocked(round []*batch, last shards.Result, took time
 		}
 		q.steps -= len(b.Steps)
 	}
-	q.batches, q.applied, q.appliedAt = slices.Delete(q.batches, 0, len(round)), q.applied+uint64(len(round)), last.Timestamp
+	q.batches = slices.Delete(q.batches, 0, len(round))
+	q.applied += uint64(len(round))
+	q.appliedAt = last.Timestamp
 	q.adapt(took, before-q.bytes)
 	h.changed.Broadcast()
 
@@ -231,8 +239,10 @@ func (h *Holder) finishRoundLocked(round []*batch, last shards.Result, took time
 // last round, and bytes is the size of its contents.
 func (q *queue) adapt(took time.Duration, bytes int) {
 	if took > MaxLag/2 {
-		q.window, q.maxBytes = max(q.window/2, minWindow), max(q.maxBytes/2, minQueuedBytes)
+		q.window = max(q.window/2, minWindow)
+		q.maxBytes = max(q.maxBytes/2, minQueuedBytes)
 	} else if took < MaxLag/4 {
-		q.window, q.maxBytes = min(2*q.window, maxWindow), min(max(q.maxBytes, 6*bytes), maxQueuedBytes)
+		q.window = min(2*q.window, maxWindow)
+		q.maxBytes = min(max(q.maxBytes, 6*bytes), maxQueuedBytes)
 	}
 }

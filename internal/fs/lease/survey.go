@@ -39,7 +39,8 @@ func (h *Holder) startSurveyLocked(s *survey) *survey {
 	if len(h.surveys) >= maxSurveys {
 		return nil
 	}
-	s.began, s.done = h.cfg.Monotonic(), make(chan struct{})
+	s.began = h.cfg.Monotonic()
+	s.done = make(chan struct{})
 	h.surveys = append(h.surveys, s)
 	h.tasks.Go(func() {
 		ctx, cancel := h.tasks.WithTimeout(context.Background(), surveyTimeout)
@@ -73,7 +74,8 @@ func (h *Holder) survey(ctx index.Scope, s *survey) {
 	}
 	h.take(ctx, claims)
 	dirs = slices.DeleteFunc(dirs, func(dir ids.Ino) bool { return h.held(dir).parts&^namespace.Paths == 0 })
-	if dirs = h.fetchListings(ctx, dirs, new(surveyEntries)); s.files {
+	dirs = h.fetchListings(ctx, dirs, new(surveyEntries))
+	if s.files {
 		h.fetchFiles(ctx, dirs, h.held)
 	}
 	if !s.tree && len(dirs) > 0 && h.isWorkTree(ctx, s.top) {
@@ -102,7 +104,9 @@ func (h *Holder) held(dir ids.Ino) lease {
 // walk returns top and the nearest directories below it that the caller wants, as far as their entries fit into
 // surveyEntries. from decides which subdirectories of top come first.
 func (h *Holder) walk(ctx index.Scope, top ids.Ino, from trail, wantsLocked func(ids.Ino) bool) []ids.Ino {
-	names, dirs, budget := h.router.Applied(ctx, ids.Namespace), []ids.Ino{top}, surveyEntries
+	names := h.router.Applied(ctx, ids.Namespace)
+	dirs := []ids.Ino{top}
+	budget := surveyEntries
 	for done := 0; done < len(dirs); {
 		level := h.fetchListings(ctx, dirs[done:], &budget)
 		dirs = append(dirs[:done], level...)
@@ -192,7 +196,8 @@ func (h *Holder) fetchListings(ctx index.Scope, dirs []ids.Ino, budget *int) (li
 		inode, err := namespace.Stat(h.router.Applied(ctx, ids.Namespace), dir)
 		if err == nil && inode.Entries <= uint64(*budget) {
 			*budget -= int(inode.Entries)
-			listed, listings = append(listed, dir), append(listings, router.Span{Key: namespace.DirentKey(dir, "")})
+			listed = append(listed, dir)
+			listings = append(listings, router.Span{Key: namespace.DirentKey(dir, "")})
 		}
 	}
 	h.prefetch(ctx, listings, 0)
@@ -221,7 +226,8 @@ func (h *Holder) fetchFiles(ctx index.Scope, dirs []ids.Ino, held func(ids.Ino) 
 	// row in which each shard records a loss.
 	for _, s := range spans {
 		if s.Sub != ids.Namespace && !seen[s.Sub] {
-			seen[s.Sub], spans = true, append(spans, router.Span{Sub: s.Sub, Key: contents.LossKey()})
+			seen[s.Sub] = true
+			spans = append(spans, router.Span{Sub: s.Sub, Key: contents.LossKey()})
 		}
 	}
 	h.prefetch(ctx, spans, since)

@@ -68,7 +68,8 @@ func (p *plan) descend(dirs map[ids.Ino]hlc.Timestamp, name string, addFiles boo
 			case t == namespace.Directory:
 				subdirs[e.Ino] = max(subdirs[e.Ino], until)
 			case t == namespace.Regular && addFiles:
-				s, id := p.files[e.Ino], entryID{e.Dir, e.Name, e.Since}
+				s := p.files[e.Ino]
+				id := entryID{e.Dir, e.Name, e.Since}
 				p.files[e.Ino] = stay{min(cmp.Or(s.since, e.Since), e.Since), max(s.until, until)}
 				p.inside[id] = max(p.inside[id], until)
 			}
@@ -117,9 +118,11 @@ func (p *plan) shared(copies map[ids.Ino]bool) []mountcall.SharedPath {
 	byPath := map[string]mountcall.SharedPath{}
 	for _, e := range entries {
 		s := mountcall.SharedPath{Path: p.pathOf(e, dirs), Exists: e.Until == hlc.Latest}
-		s.Relation, s.Keeps = mountcall.Copy, true
+		s.Relation = mountcall.Copy
+		s.Keeps = true
 		if stay, planned := p.files[e.Ino]; planned {
-			s.Relation, s.Keeps = mountcall.OtherName, s.Exists || survives[e.Ino] && e.Until > stay.until
+			s.Relation = mountcall.OtherName
+			s.Keeps = s.Exists || survives[e.Ino] && e.Until > stay.until
 			_, moved := p.inside[entryID{e.Dir, e.Name, e.Since}] // with its directory
 			if !moved && e.Since < stay.until && e.Until > stay.since {
 				s.Relation = mountcall.HardLink
@@ -159,7 +162,8 @@ func (p *plan) pathOf(e namespace.Entry, dirs map[ids.Ino]namespace.Entry) strin
 			})
 			dirs[e.Dir] = last
 		}
-		if e = last; e.Ino == 0 || steps > len(dirs) { // former parents can form a cycle
+		e = last
+		if e.Ino == 0 || steps > len(dirs) { // former parents can form a cycle
 			return path.Join("?", name)
 		}
 		name = e.Name + "/" + name

@@ -91,11 +91,13 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 		_, planned := p.files[ino]
 		return planned || retain.RulesOf(names).Purged(ino, hlc.Latest)
 	})
-	reply.Files, reply.Current = len(p.files), p.current()
+	reply.Files = len(p.files)
+	reply.Current = p.current()
 	size := 0
 	if q.DryRun && !q.Sibling {
 		for _, sibling := range p.siblings(q.Path) {
-			if size += itemBytes + len(sibling.Path); size <= replyBytes {
+			size += itemBytes + len(sibling.Path)
+			if size <= replyBytes {
 				reply.Siblings = append(reply.Siblings, sibling)
 			} else {
 				reply.OmittedSiblings++
@@ -103,7 +105,8 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 		}
 	}
 	for _, shared := range p.shared(copies) {
-		if size += itemBytes + len(shared.Path); size <= replyBytes {
+		size += itemBytes + len(shared.Path)
+		if size <= replyBytes {
 			reply.Shared = append(reply.Shared, shared)
 		} else {
 			reply.Omitted++
@@ -150,7 +153,9 @@ func (s Service) list(
 	if err != nil {
 		return reply, err
 	}
-	names, nodes, size := r.Index.At(ids.Namespace, hlc.Latest), s.Root.Members(), 0
+	names := r.Index.At(ids.Namespace, hlc.Latest)
+	nodes := s.Root.Members()
+	size := 0
 	records := retain.PurgeRecords(names)
 	slices.SortFunc(records, func(a, b retain.PurgeRecord) int { return cmp.Compare(a.Number, b.Number) })
 	for _, p := range records {
@@ -160,7 +165,8 @@ func (s Service) list(
 		out := mountcall.PurgeRecord{
 			Number: p.Number, At: p.At, Origin: p.Origin, UID: p.UID, Path: p.Path, Files: p.Total,
 		}
-		if size += itemBytes + len(out.Path) + 8*len(nodes); size > replyBytes {
+		size += itemBytes + len(out.Path) + 8*len(nodes)
+		if size > replyBytes {
 			reply.More = true
 			break
 		}

@@ -79,7 +79,8 @@ func paged[Q, A any](questions []Q, ask func(batch []Q, last A) ([]A, error)) (a
 			if err != nil {
 				return nil, err
 			}
-			if all = append(all, page...); len(page) < sharingBatch {
+			all = append(all, page...)
+			if len(page) < sharingBatch {
 				break
 			}
 		}
@@ -126,7 +127,8 @@ func serveOrigins(ctx context.Context, r *group.Replica, q originsRequest) (span
 
 // serveSharing scans all extents.
 func serveSharing(ctx context.Context, r *group.Replica, q sharingRequest) ([]ids.Ino, error) {
-	found, err := map[ids.Ino]bool{}, catchUp(ctx, r, q.Subs)
+	found := map[ids.Ino]bool{}
+	err := catchUp(ctx, r, q.Subs)
 	for i := 0; i < len(q.Subs) && err == nil; i++ {
 		err = contents.References(r.Index, q.Subs[i], 0, func(e contents.Extent) error {
 			next := sort.Search(len(q.Spans), func(j int) bool { return q.Spans[j].To.Compare(e.Origin) > 0 })

@@ -89,7 +89,8 @@ var flattened = regexp.MustCompile(`^(?:(%.*?)(?:\.s[vw][a-z]|~)?|(!.*?)(?:\.~\d
 // The mount point is unknown, so the longest end of the name counts that has ever been a path.
 func (p *plan) isFlattened(purged, name string) bool {
 	flat := cmp.Or(flattened.FindStringSubmatch(name)[1:]...)
-	names, want := strings.Split(flat[1:], flat[:1]), strings.Split(purged, "/")
+	names := strings.Split(flat[1:], flat[:1])
+	want := strings.Split(purged, "/")
 	for i := 1; i < len(names); i++ { // i names belong to the mount point
 		if p.existed(names[i:]) {
 			return slices.Equal(names[i:min(i+len(want), len(names))], want)
@@ -103,7 +104,8 @@ func (p *plan) existed(names []string) (found bool) {
 	if slices.Contains(names, "") {
 		return false
 	}
-	dirs, last := map[ids.Ino]hlc.Timestamp{ids.RootIno: hlc.Latest}, len(names)-1
+	dirs := map[ids.Ino]hlc.Timestamp{ids.RootIno: hlc.Latest}
+	last := len(names) - 1
 	for _, name := range names[:last] {
 		dirs = p.descend(dirs, name, false)
 	}
@@ -122,7 +124,8 @@ type suspect struct {
 
 // siblings returns the likely copies of the plan's files. purged is the path of the plan.
 func (p *plan) siblings(purged string) []mountcall.Sibling {
-	now, dirs := p.x.At(ids.Namespace, hlc.Latest), map[ids.Ino]namespace.Entry{}
+	now := p.x.At(ids.Namespace, hlc.Latest)
+	dirs := map[ids.Ino]namespace.Entry{}
 	found := map[string]mountcall.Sibling{}
 	for _, s := range p.suspects(purged) {
 		if s.typ == namespace.Regular && !retain.RulesOf(now).Purged(s.Ino, s.Until-1) && !p.erases(s.Entry) {
@@ -156,14 +159,16 @@ func (p *plan) suspects(purged string) (all []suspect) {
 // entry, as is the swap file of a backup. It adds their names to the originals.
 func (p *plan) suspectsIn(dir ids.Ino, names originals) (all []suspect) {
 	for known := 0; known < len(names); {
-		known, all = len(names), nil
+		known = len(names)
+		all = nil
 		exists := map[string]bool{}
 		namespace.Entries(p.x, dir, "", func(e namespace.Entry, t namespace.Type) {
 			if e.Until == hlc.Latest { // these come first
 				exists[e.Name] = true
 			}
 			if kind := names.kindOf(e.Name, !exists[e.Name]); kind != "" {
-				all, names[e.Name] = append(all, suspect{e, t, kind}), true
+				all = append(all, suspect{e, t, kind})
+				names[e.Name] = true
 			}
 		})
 	}

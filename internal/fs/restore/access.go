@@ -172,7 +172,8 @@ func (a attrs) withoutPrivileges() attrs {
 func (u user) attributes(it *item, kept *inodeState) attrs {
 	if kept != nil && !u.owns(kept) {
 		a := attributesOf(kept)
-		if a.keepTimes = true; it.write {
+		a.keepTimes = true
+		if it.write {
 			return a.withoutPrivileges()
 		}
 		return a

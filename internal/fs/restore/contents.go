@@ -29,7 +29,8 @@ func samePiece(a, b contents.Piece) bool {
 // sameContents reports whether two files are known to have the same bytes. It reads them only if
 // their sizes and modification times are equal and they share no data.
 func (p *planner) sameContents(old, cur *inodeState) (bool, error) {
-	a, b := &old.contents, &cur.contents
+	a := &old.contents
+	b := &cur.contents
 	switch {
 	case a.Size != b.Size || a.Bytes != b.Bytes:
 		return false, nil
@@ -41,7 +42,8 @@ func (p *planner) sameContents(old, cur *inodeState) (bool, error) {
 		return false, nil
 	}
 	size := min(a.Size, chunkSize)
-	x, y := make([]byte, size), make([]byte, size)
+	x := make([]byte, size)
+	y := make([]byte, size)
 	for _, s := range []*inodeState{old, cur} { // where only one has data, the other must read as zeros
 		for _, r := range dataRanges(s) {
 			n, err := p.c.Reads.ReadFile(p.c.Ctx, old.rows, old.ino, r.Off, x[:r.Len])
@@ -77,7 +79,8 @@ func dataRanges(s *inodeState) (all []contents.Part) {
 			}
 			last := &all[len(all)-1]
 			more := min(end-off, chunkSize-last.Len)
-			last.Len, off = last.Len+more, off+more
+			last.Len += more
+			off += more
 		}
 	}
 	return all
@@ -109,7 +112,8 @@ func (r *runner) restoreContents(items []*item) error {
 	var left []*contentCopy
 	for _, it := range items {
 		c := &contentCopy{item: it}
-		if left = append(left, c); it.cur != nil {
+		left = append(left, c)
+		if it.cur != nil {
 			c.size = contents.MaxSize // a writer may have extended it since the plan
 		}
 	}
@@ -156,11 +160,17 @@ func (r *runner) share(c *contentCopy, check *vfs.RetentionCheck) {
 			if length, err = contents.DecodeLength(res.Body); err == nil && length == 0 {
 				err = retain.ErrNotRetained(c.old.at)
 			}
-			c.off, c.size, c.attempts = c.off+length, max(c.size, c.off+length), 0
+			c.size = max(c.size, c.off+length)
+			c.off += length
+			c.attempts = 0
 		case errs.CrossDevice:
-			c.attempts, c.begun, err = maxCloneAttempts, !first, nil
+			c.attempts = maxCloneAttempts
+			c.begun = !first
+			err = nil
 		case errs.Stale:
-			c.attempts, c.begun, err = c.attempts+1, !first, nil
+			c.attempts++
+			c.begun = !first
+			err = nil
 		}
 		return pathError(c.path, err)
 	}
@@ -184,7 +194,8 @@ func (r *runner) copyBytes(c *contentCopy) error {
 	retained := func(err error) error {
 		return r.history.CheckContentsRetained(r.c.Ctx, source, err)
 	}
-	ranges, buf := dataRanges(c.old), make([]byte, chunkSize)
+	ranges := dataRanges(c.old)
+	buf := make([]byte, chunkSize)
 	if err := retained(nil); err != nil {
 		return err
 	}
@@ -200,10 +211,13 @@ func (r *runner) copyBytes(c *contentCopy) error {
 		}
 		op := contents.Write{Ino: c.ino, Off: part.Off, Quota: c.want.quota}
 		r.ops.submit(r.store.DataShard(c.ino), c.tag(op), buf[:n], failure(c.path))
-		if r.reply.Copied += int64(n); i%window == window-1 {
+		r.reply.Copied += int64(n)
+		if i%window == window-1 {
 			_ = r.ops.wait()
 		}
 	}
-	c.off, c.size = c.old.contents.Size, contents.MaxSize // the next round sets the size
+	// the next round sets the size
+	c.off = c.old.contents.Size
+	c.size = contents.MaxSize
 	return nil
 }

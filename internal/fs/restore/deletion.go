@@ -85,7 +85,8 @@ func processesOf(all []*removal) map[ids.Author]*process {
 			processes[r.remover] = &process{first: r.time}
 		}
 		if p := processes[r.remover]; !r.isDir {
-			if p.files++; r.created > p.first {
+			p.files++
+			if r.created > p.first {
 				p.arrived++
 			}
 		}
@@ -113,16 +114,21 @@ func chooseDeletion(all []*removal, last int) {
 	d := deletion{uid: all[last].remover.UID, oldestFile: hlc.Latest, onlyRmdir: true}
 	for i, r := range all[last:] {
 		p := processes[r.remover]
-		if r.chosen = i == 0 || d.includes(r, p); !r.chosen {
+		r.chosen = i == 0 || d.includes(r, p)
+		if !r.chosen {
 			continue
 		}
-		d.start, p.chosen, d.bulk = r.time, r.time, d.bulk || p.files > 1
-		if d.onlyRmdir = d.onlyRmdir && p.files == 0; !r.isDir {
+		d.start = r.time
+		p.chosen = r.time
+		d.bulk = d.bulk || p.files > 1
+		d.onlyRmdir = d.onlyRmdir && p.files == 0
+		if !r.isDir {
 			d.oldestFile = min(d.oldestFile, r.created)
 		}
 	}
 	for _, r := range all { // what ran beside it, such as a second rm -r on another machine
-		p, beside := processes[r.remover], r.time >= d.start && r.time < all[last].time+instant
+		p := processes[r.remover]
+		beside := r.time >= d.start && r.time < all[last].time+instant
 		// In sh -c 'echo >b; rm a b', the shell becomes rm, so b looks like a file of its own.
 		older := p.chosen != 0 && r.created < d.start && r.temporary() && !r.recurring
 		r.chosen = r.chosen || beside && (older || !r.own() && !p.works())

@@ -92,7 +92,8 @@ func (p *planner) countNeeds() {
 		if e == nil || !e.surplus() {
 			return
 		}
-		if removed[e.ino]++; e.IsDir() || removed[e.ino] == e.Nlink {
+		removed[e.ino]++
+		if e.IsDir() || removed[e.ino] == e.Nlink {
 			for _, need := range p.needsOf(e.Quota) {
 				need.files--
 				need.freedBytes += e.contents.Bytes
@@ -135,12 +136,17 @@ func (p *planner) countInode(it *item) {
 func (need *quotaNeed) addInode(it *item) {
 	var has map[string]string
 	if it.cur == nil {
-		if need.files++; !need.creates || need.files > need.peakFiles {
-			need.creates, need.peakFiles = true, need.files
+		need.files++
+		if !need.creates || need.files > need.peakFiles {
+			need.creates = true
+			need.peakFiles = need.files
 		}
 		need.AddName(it.staging+it.name, it.old.Target)
-	} else if has = it.cur.xattrs; it.write {
-		need.freedBytes += it.cur.contents.Bytes
+	} else {
+		has = it.cur.xattrs
+		if it.write {
+			need.freedBytes += it.cur.contents.Bytes
+		}
 	}
 	for name, value := range it.want.xattrs {
 		if old, ok := has[name]; !ok || old != value {
@@ -154,7 +160,8 @@ func (p *planner) checkAccepted(it *item) error {
 	if !it.isNew() && !it.write && !(it.update && len(it.want.xattrs) > 0) {
 		return nil
 	}
-	want, store := cmp.Or(it.linkTo, it).want, p.c.Store
+	want := cmp.Or(it.linkTo, it).want
+	store := p.c.Store
 	if namespace.Refused(p.now, &namespace.Inode{UID: want.uid, Quota: want.quota}) {
 		return hint.Add(errs.New(errs.OverQuota, "the history budget is exceeded"), "see dfs retention")
 	}

@@ -59,7 +59,8 @@ func (p *planner) readListed(dir *entry, listed command.Entry) (*entry, error) {
 		return nil, err
 	}
 	e := &entry{inodeState: s, path: path.Join(dir.path, listed.Name), dir: dir, name: listed.Name}
-	if e.arrived = dir.arrived; p.req.Touch && s.Ctime > int64(p.at) {
+	e.arrived = dir.arrived
+	if p.req.Touch && s.Ctime > int64(p.at) {
 		e.arrived = max(e.arrived, p.boundSince(dir.ino, e.name))
 	}
 	p.c.Hold(len(e.path))
@@ -82,7 +83,8 @@ func (p *planner) addEntry(e *entry) error {
 		return conflictAt(e.path) // it was renamed while the planner read the tree
 	}
 	e.moveTo(e.dir, e.name)
-	p.entries, p.live[e.ino] = append(p.entries, e), append(p.live[e.ino], e)
+	p.entries = append(p.entries, e)
+	p.live[e.ino] = append(p.live[e.ino], e)
 	p.lostNow = p.lostNow || e.contents.Lost
 	return nil
 }
@@ -92,7 +94,9 @@ func (e *entry) moveTo(dir *entry, name string) {
 	if dir.children == nil {
 		dir.children = map[string]*entry{}
 	}
-	e.dir, e.name, dir.children[name] = dir, name, e
+	e.dir = dir
+	e.name = name
+	dir.children[name] = e
 }
 
 // addTree is addEntry for an entry and all that is below it, level by level.
@@ -107,7 +111,8 @@ func (p *planner) addTree(top *entry) error {
 				return err
 			}
 			for _, child := range p.list(e) {
-				dirs, listed = append(dirs, e), append(listed, child)
+				dirs = append(dirs, e)
+				listed = append(listed, child)
 			}
 		}
 		level = make([]*entry, len(listed))
@@ -127,7 +132,8 @@ func (p *planner) list(e *entry) []command.Entry {
 	if it := p.wanted[e.ino]; !e.IsDir() || e.Entries == 0 || it != nil && it.omitted != 0 && e.dir != p.holder.cur {
 		return nil
 	}
-	if e.unlisted = p.user.mayList(e.inodeState); e.unlisted != nil {
+	e.unlisted = p.user.mayList(e.inodeState)
+	if e.unlisted != nil {
 		return nil
 	}
 	return command.ListEntries(p.now, e.ino)

@@ -33,7 +33,9 @@ const (
 // sensitive returns the live entries on which a lock means that a program uses what the plan changes. openDirs
 // is the result of job.openDirs.
 func (p *plan) sensitive(openDirs map[string]bool) (found []*entry) {
-	changed, above := map[string]bool{}, map[string]bool{} // by path
+	// by path
+	changed := map[string]bool{}
+	above := map[string]bool{}
 	mark := func(name string) {
 		changed[name] = true
 		for _, base := range basesOf(name) {
@@ -140,7 +142,8 @@ func (j *job) awaitUnlocked(files []*entry, probe func(*entry) (*locks.Lock, err
 				locked = append(locked, files[i])
 			}
 		}
-		if files = locked; err != nil || len(files) == 0 {
+		files = locked
+		if err != nil || len(files) == 0 {
 			return err
 		}
 		if waited >= lockPatience || !tasks.Sleep(j.c.Ctx, lockPoll) {

@@ -20,7 +20,8 @@ import (
 // keepExisting matches the items of an undelete. It drops those whose names are in use, except for
 // directories, which get the missing entries.
 func (p *planner) keepExisting() error {
-	all, dropped := p.items, map[*item]bool{}
+	all := p.items
+	dropped := map[*item]bool{}
 	p.items = nil
 	for _, it := range all {
 		var cur *entry
@@ -49,7 +50,10 @@ func (p *planner) keepExisting() error {
 
 // keepAsItIs makes an item stand for a live directory that the restore only adds to.
 func (p *planner) keepAsItIs(it *item, dir *entry) {
-	it.cur, it.ino, it.passive, dir.item = dir, dir.ino, true, it
+	it.cur = dir
+	it.ino = dir.ino
+	it.passive = true
+	dir.item = it
 	it.want = attributesOf(dir.inodeState)
 	it.want.quota = p.quotaOf(dir.inodeState)
 }
@@ -75,7 +79,8 @@ func (p *planner) match() error {
 		case known:
 			files[i] = append(files[i], it)
 		default:
-			index[it.src.Ino], files = len(files), append(files, []*item{it})
+			index[it.src.Ino] = len(files)
+			files = append(files, []*item{it})
 		}
 		if err != nil {
 			return pathError(it.path, err)
@@ -164,7 +169,8 @@ func (p *planner) matchDir(it *item) error {
 	if e == nil || !e.IsDir() {
 		return p.planInode(it, nil, false)
 	}
-	if it.claim(e); e.unlisted != nil {
+	it.claim(e)
+	if e.unlisted != nil {
 		return e.unlisted
 	}
 	return p.planInode(it, e.inodeState, false)
@@ -186,7 +192,8 @@ func (p *planner) candidatesFor(names []*item) (found []candidate, _ error) {
 	seen := map[ids.Ino]bool{first.src.Ino: true}
 	for _, it := range names {
 		if e := p.stranger(it); e != nil && !seen[e.ino] && !it.unreadable {
-			inodes, seen[e.ino] = append(inodes, e.inodeState), true
+			inodes = append(inodes, e.inodeState)
+			seen[e.ino] = true
 		}
 	}
 	for _, cur := range inodes {
@@ -226,10 +233,12 @@ func (p *planner) matchFile(names []*item, candidates []candidate) error {
 	// An undelete has each name as of its own removal. The inode is as the last of those saw it.
 	slices.SortStableFunc(names, func(a, b *item) int { return int(b.src.at - a.src.at) })
 	for round := 0; len(names) > 0; round++ {
-		first, kept := names[0], candidate{write: names[0].old.contents.Size > 0}
+		first := names[0]
+		kept := candidate{write: names[0].old.contents.Size > 0}
 		for _, c := range candidates {
 			if it := p.keep(c, names); it != nil {
-				first, kept = it, c
+				first = it
+				kept = c
 				break
 			}
 		}
@@ -271,8 +280,11 @@ func (p *planner) keep(c candidate, names []*item) (first *item) {
 			}
 			if e := p.nameOf(c.ino, it); e == nil {
 				unreachable[it.parent] = true
-			} else if it.claim(e); first == nil {
-				first = it
+			} else {
+				it.claim(e)
+				if first == nil {
+					first = it
+				}
 			}
 		}
 	}
@@ -286,13 +298,16 @@ func (p *planner) keep(c candidate, names []*item) (first *item) {
 	exposed := c.ino != first.old.ino && c.perm != first.old.perm &&
 		(changes || p.user.owns(first.old) && !p.user.owns(c.inodeState))
 	refused := exposed || changes && p.hasOtherNames(c.inodeState) || touch && !c.write && !p.user.owns(c.inodeState)
-	if first.write = false; !refused {
+	first.write = false
+	if !refused {
 		return first
 	}
 	for _, it := range names {
 		if it.cur != nil {
 			it.cur.item = nil
-			it.cur, it.ino, it.moved = nil, 0, false
+			it.cur = nil
+			it.ino = 0
+			it.moved = false
 		}
 	}
 	return nil
@@ -333,7 +348,8 @@ func (p *planner) touches(kept candidate, names []*item) bool {
 // attributes returns the attributes that an item gets. kept is nil if its inode is new.
 func (p *planner) attributes(it *item, kept *inodeState, touch bool) attrs {
 	a := p.user.attributes(it, kept)
-	if a.quota = it.parent.want.quota; kept != nil {
+	a.quota = it.parent.want.quota
+	if kept != nil {
 		a.quota = p.quotaOf(kept)
 	}
 	if touch {

@@ -42,7 +42,8 @@ func (p *planner) order() error {
 	}
 	for _, it := range p.items {
 		if it.early {
-			if p.earlyDirs = append(p.earlyDirs, it); it.occupant() != nil {
+			p.earlyDirs = append(p.earlyDirs, it)
+			if it.occupant() != nil {
 				p.asides = append(p.asides, moveAside(it))
 			}
 		}
@@ -61,7 +62,8 @@ func (p *planner) order() error {
 // newRename returns the step that gives an entry a name in a directory, and applies it to the live tree.
 func newRename(e *entry, to *item, name string, flags namespace.RenameFlags) rename {
 	r := rename{file: e, from: e.dir, oldName: e.name, to: to, newName: name, occupant: to.cur.child(name), flags: flags}
-	if delete(r.from.children, r.oldName); flags == namespace.RenameExchange {
+	delete(r.from.children, r.oldName)
+	if flags == namespace.RenameExchange {
 		r.occupant.moveTo(r.from, r.oldName)
 	}
 	if to.cur != nil {
@@ -69,7 +71,8 @@ func newRename(e *entry, to *item, name string, flags namespace.RenameFlags) ren
 	} else {
 		e.dir = nil // a new directory has no entry
 	}
-	if to.dirty = true; r.from.item != nil {
+	to.dirty = true
+	if r.from.item != nil {
 		r.from.item.dirty = true
 	}
 	return r
@@ -84,13 +87,15 @@ func moveAside(it *item) rename {
 // orderRename adds the steps that move an item's entry to its place. Where one operation can do that, other
 // programs never find the name missing.
 func (p *planner) orderRename(it *item) {
-	e, flags := it.cur, namespace.RenameNoReplace
+	e := it.cur
+	flags := namespace.RenameNoReplace
 	switch occupant := it.occupant(); {
 	case occupant == e: // an exchange has put it there
 		return
 	case occupant == nil:
 	case replaceable(occupant, it):
-		flags, occupant.replaced = 0, true
+		flags = 0
+		occupant.replaced = true
 	case occupant.dir == e.dir, occupant.item != nil && occupant.item.occupant() == e && !occupant.holds(e):
 		flags = namespace.RenameExchange
 	default:
@@ -132,13 +137,16 @@ func (p *planner) orderNewNames() error {
 		if it.update && !it.early {
 			p.inodes = append(p.inodes, it)
 		}
-		if dir.dirty = dir.dirty || it.isNew(); !it.isNew() || it.early {
+		dir.dirty = dir.dirty || it.isNew()
+		if !it.isNew() || it.early {
 			continue
 		}
 		if e := it.occupant(); e != nil && replaceable(e, it) {
-			it.replaces, e.replaced = e, true
+			it.replaces = e
+			e.replaced = true
 		}
-		if it.hidden = it.isDir(); it.linkTo != nil {
+		it.hidden = it.isDir()
+		if it.linkTo != nil {
 			p.links = append(p.links, it)
 		}
 		if !dir.hidden {

@@ -73,7 +73,10 @@ func (p *pipeline) wait() error {
 func lingering(ctx, mount context.Context) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancel(mount)
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(linger, cancel) })
-	return longer, func() { stop(); cancel() }
+	return longer, func() {
+		stop()
+		cancel()
+	}
 }
 
 // remove submits the removal of a name, which may be gone already.

@@ -179,14 +179,16 @@ func (p *planner) findTarget() (_ *entry, names []string, err error) {
 	if err != nil {
 		return nil, nil, pathError(dirPath, err)
 	}
-	p.holder, p.above = &item{path: dirPath}, live[:depth+1]
+	p.holder = &item{path: dirPath}
+	p.above = live[:depth+1]
 	p.keepAsItIs(p.holder, &entry{inodeState: dir, path: dirPath})
 	p.top = &item{parent: p.holder, name: names[depth], path: path.Join(dirPath, names[depth])}
 	cur, err := p.readEntry(p.holder.cur, p.top.name)
 	if cur != nil && depth < len(names)-1 { // a missing directory has just appeared, and holds more than the path
 		return nil, nil, conflictAt(cur.path)
 	}
-	if p.isNew = cur == nil; !p.isNew && p.req.To != "" {
+	p.isNew = cur == nil
+	if !p.isNew && p.req.To != "" {
 		return nil, nil, hint.Add(errs.New(errs.Exists, "%q already exists", target), "give --to a new name")
 	}
 	return cur, names[depth:], err
@@ -204,7 +206,8 @@ func (p *plan) changes() (all []mountcall.RestoreChange) {
 		change := mountcall.RestoreChange{Path: it.path, Dir: it.isDir()}
 		if it.moved {
 			renamed := change
-			renamed.Action, renamed.From = mountcall.Renamed, it.cur.path
+			renamed.Action = mountcall.Renamed
+			renamed.From = it.cur.path
 			all = append(all, renamed)
 		}
 		switch inode := cmp.Or(it.linkTo, it); {
@@ -238,9 +241,11 @@ func (p *plan) changes() (all []mountcall.RestoreChange) {
 // scope returns the item at or below which all changes are. For an undelete that may be far below the top,
 // so that the command that undoes it discards as little as possible.
 func (p *plan) scope() *item {
-	scope, rest := p.top, p.items
+	scope := p.top
+	rest := p.items
 	for scope.passive && len(rest) > 1 && (len(rest) == 2 || rest[2].parent != scope) {
-		scope, rest = rest[1], rest[1:]
+		scope = rest[1]
+		rest = rest[1:]
 	}
 	return scope
 }

@@ -67,7 +67,10 @@ func (rs *Restorer) acquire(ctx context.Context, t target) (release func(), err 
 	for done := make(chan struct{}); ; {
 		other, busy := rs.running.LoadOrStore(t, done)
 		if !busy {
-			return func() { rs.running.Delete(t); close(done) }, nil
+			return func() {
+				rs.running.Delete(t)
+				close(done)
+			}, nil
 		}
 		select {
 		case <-other.(chan struct{}):
@@ -122,7 +125,8 @@ func (rs *Restorer) Restore(c *command.Call, req mountcall.RestoreRequest) (moun
 
 // prepare checks the request and finds its source.
 func (j *job) prepare() (err error) {
-	c, req := j.c, j.req
+	c := j.c
+	req := j.req
 	if err := c.Admit(); err != nil {
 		return err
 	}
@@ -219,9 +223,14 @@ func (j *job) announce(p *plan) error {
 
 // summarize puts the figures of a plan into the reply, and sends the paths that have expired.
 func (j *job) summarize(p *plan) error {
-	reply, scope := &j.reply, p.scope()
-	reply.Top, reply.New = scope.path, p.isNew || scope != p.top && !scope.passive
-	reply.Bytes, reply.Reduced, reply.Split, reply.LostNow = p.bytes, p.reduced, p.split, p.lostNow
+	reply := &j.reply
+	scope := p.scope()
+	reply.Top = scope.path
+	reply.New = p.isNew || scope != p.top && !scope.passive
+	reply.Bytes = p.bytes
+	reply.Reduced = p.reduced
+	reply.Split = p.split
+	reply.LostNow = p.lostNow
 	var paths []string
 	for _, it := range p.items {
 		switch it.omitted {

@@ -47,7 +47,8 @@ func (r *runner) stages() []stage {
 		switch {
 		case !it.isDir() || it.passive || it.omitted != 0:
 		case it.hidden && it.staging != "":
-			hidden, staged = append(hidden, it), append(staged, it)
+			hidden = append(hidden, it)
+			staged = append(staged, it)
 		case it.hidden:
 			hidden = append(hidden, it)
 		case it.dirty || it.update:
@@ -81,10 +82,12 @@ func (r *runner) run() error {
 			}
 			count, err := s.batch(first)
 			err = cmp.Or(r.ops.wait(), err)
-			if r.flushNames(); err != nil {
+			r.flushNames()
+			if err != nil {
 				return err
 			}
-			first, r.reply.Done = first+count, r.reply.Done+count
+			first += count
+			r.reply.Done += count
 		}
 	}
 	return nil
@@ -117,12 +120,14 @@ func (r *runner) rename(batch []rename) (int, error) {
 	}
 	used := map[name]bool{}
 	for i, m := range batch {
-		from, to := name{m.from.ino, m.oldName}, name{m.to.ino, m.newName}
+		from := name{m.from.ino, m.oldName}
+		to := name{m.to.ino, m.newName}
 		if used[from] || used[to] {
 			batch = batch[:i]
 			break
 		}
-		used[from], used[to] = true, true
+		used[from] = true
+		used[to] = true
 	}
 	err := r.verify(len(batch), func(v *verifier, i int) (string, bool) { return batch[i].file.path, v.rename(batch[i]) })
 	if err != nil {
@@ -152,7 +157,8 @@ func (r *runner) remove(batch []*entry) (int, error) {
 
 // nextInodes returns the items that can be restored together.
 func (r *runner) nextInodes(items []*item) []*item {
-	bytes, replaced := int64(0), 0
+	bytes := int64(0)
+	replaced := 0
 	for i, it := range items {
 		if bytes > batchBytes || replaced == r.plan.maxReplaced || it.parent.ino == 0 {
 			return items[:i]
@@ -298,7 +304,8 @@ func (r *runner) abandon() {
 	var created []*item
 	for _, it := range r.plan.items {
 		if root := roots[it.parent]; it.ino != 0 && (root != nil || it.staging != "") {
-			roots[it], created = cmp.Or(root, it), append(created, it)
+			roots[it] = cmp.Or(root, it)
+			created = append(created, it)
 		}
 	}
 	slices.Reverse(created)
@@ -308,13 +315,15 @@ func (r *runner) abandon() {
 		ops := &pipeline{rs: r.Restorer, ctx: index.NewScope(ctx)}
 		now, err := r.reads.Latest(ops.ctx, ids.Namespace)
 		for i := 0; i < len(batch) && err == nil; i++ {
-			it, root := batch[i], roots[batch[i]]
+			it := batch[i]
+			root := roots[batch[i]]
 			if ino, _, _ := namespace.Lookup(now, root.parent.ino, root.staging); ino == root.ino {
 				ops.remove(it.path, it.parent.ino, cmp.Or(it.staging, it.name), it.isDir())
 			}
 		}
 		err = cmp.Or(err, ops.wait())
-		if cancel(); err != nil || r.paused() {
+		cancel()
+		if err != nil || r.paused() {
 			return
 		}
 	}
@@ -339,7 +348,8 @@ func (r *runner) create(it *item, has *attrs) {
 			return stepError(it.path, err)
 		}
 		created, err := namespace.DecodeCreateResult(res.Body)
-		it.ino, *has = created.Ino, attributesOf(&inodeState{Inode: created.Inode})
+		it.ino = created.Ino
+		*has = attributesOf(&inodeState{Inode: created.Inode})
 		if created.Inode.XattrBytes > 0 { // inherited, with values that differ from any wanted one
 			has.xattrs = map[string]string{vfs.ACLAccess: "", vfs.ACLDefault: ""}
 		}
@@ -372,7 +382,8 @@ func (r *runner) setAttributes(it *item, has *attrs, want attrs) {
 		set.Valid |= namespace.AttrMode
 	}
 	chown := set
-	if chown.Valid &^= namespace.AttrMode; chown.Valid != 0 { // first, because it clears capabilities
+	chown.Valid &^= namespace.AttrMode
+	if chown.Valid != 0 { // first, because it clears capabilities
 		r.submit(it.path, chown)
 	}
 	for _, name := range slices.Sorted(maps.Keys(want.xattrs)) {
@@ -381,7 +392,8 @@ func (r *runner) setAttributes(it *item, has *attrs, want attrs) {
 			r.submit(it.path, op)
 		}
 	}
-	if set.Valid &= namespace.AttrMode; set.Valid != 0 { // last, because it would widen an inherited ACL
+	set.Valid &= namespace.AttrMode
+	if set.Valid != 0 { // last, because it would widen an inherited ACL
 		r.submit(it.path, set)
 	}
 	if has.flags != want.flags {

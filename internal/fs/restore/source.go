@@ -76,7 +76,8 @@ func (p *planner) readSource() error {
 		}
 		var next []*item
 		for i, it := range level {
-			if p.items = append(p.items, it); it.omitted != purged {
+			p.items = append(p.items, it)
+			if it.omitted != purged {
 				p.wanted[it.src.Ino] = it
 			}
 			for _, src := range children[i] {
@@ -94,11 +95,13 @@ func (p *planner) readSource() error {
 
 // readItem sets the old state of an item, or the reason why it has none.
 func (p *planner) readItem(it *item) error {
-	src, named := it.src, it.named()
+	src := it.src
+	named := it.named()
 	switch {
 	case src.above:
 	case p.c.Reads.IsPurged(p.c.Ctx, src.Ino, src.at):
-		if it.omitted = purged; named {
+		it.omitted = purged
+		if named {
 			return p.sourceError(it, retain.ErrPurged)
 		}
 		return nil
@@ -119,14 +122,18 @@ func (p *planner) readItem(it *item) error {
 		return hint.Add(p.sourceError(it, contents.ErrLost),
 			"dfs lost lists such files; --partial restores the rest of a directory")
 	}
-	if it.old = old; src.dated != 0 && src.dated < src.at {
+	it.old = old
+	if src.dated != 0 && src.dated < src.at {
 		if before, err := p.load(src.Ino, src.dated); err == nil { // a failed read fails the call
-			old.Atime, old.Mtime = before.Atime, before.Mtime
+			old.Atime = before.Atime
+			old.Mtime = before.Mtime
 		}
 	}
 	err = p.checkReadable(it)
 	if p.req.Partial && !named && (it.unreadable || errors.Is(err, errUnreadable)) {
-		it.old, it.omitted, err = nil, closed, nil
+		it.old = nil
+		it.omitted = closed
+		err = nil
 	}
 	return p.sourceError(it, err)
 }

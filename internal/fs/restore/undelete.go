@@ -136,7 +136,8 @@ func (s *search) traceEnd(name string, bindings []history.Binding) *trace {
 		at:    min(last.Until-1, s.present),
 	}
 	end := s.retained.First(t.at + 1)
-	before, after := s.inodeAt(t.Ino, t.at), s.inodeAt(t.Ino, end)
+	before := s.inodeAt(t.Ino, t.at)
+	after := s.inodeAt(t.Ino, end)
 	if after.Nlink > 0 && (after.IsDir() || after.Nlink >= before.Nlink) {
 		return t // it has another name
 	}
@@ -207,7 +208,8 @@ func (s *search) descend(t *trace, depth int) error {
 		if child == nil || err != nil {
 			continue
 		}
-		if t.children = append(t.children, child); child.removal != nil {
+		t.children = append(t.children, child)
+		if child.removal != nil {
 			child.removal.parent = t.removal
 			child.removal.former = t.removal != nil && (t.removal.former || child.Dir != t.Ino)
 		}
@@ -304,12 +306,15 @@ func (t *trace) chosen() *source {
 
 // describe sums up the chosen removals, of which there is at least one, and the others.
 func (s *search) describe() *mountcall.Deletion {
-	d, by := &mountcall.Deletion{}, map[ids.Author]int{}
+	d := &mountcall.Deletion{}
+	by := map[ids.Author]int{}
 	var main ids.Author
 	for _, r := range s.removals {
 		if r.chosen && r.time <= s.until { // a later one is of a directory that only leads to the others
-			d.First, d.Last = r.time, max(d.Last, r.time)
-			if by[r.remover]++; by[r.remover] > by[main] {
+			d.First = r.time
+			d.Last = max(d.Last, r.time)
+			by[r.remover]++
+			if by[r.remover] > by[main] {
 				main = r.remover
 			}
 		}
@@ -319,7 +324,8 @@ func (s *search) describe() *mountcall.Deletion {
 		switch {
 		case r.chosen || r.temporary() || r.time > s.until:
 		case r.time < d.First && !r.own():
-			d.Earlier, d.EarlierSince = d.Earlier+1, r.time
+			d.Earlier++
+			d.EarlierSince = r.time
 		default:
 			d.Others++
 		}

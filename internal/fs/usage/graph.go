@@ -107,7 +107,8 @@ func (g *Graph) addAttributes(n *node, v index.Version) {
 		return
 	}
 	rights := g.rightsOn(g.x.At(ids.Namespace, v.Until-1), n.ino, &inode)
-	if n.dir = inode.IsDir(); n.dir && rights != mayList {
+	n.dir = inode.IsDir()
+	if n.dir && rights != mayList {
 		if last := len(n.closed) - 1; last >= 0 && n.closed[last].since == v.Until && n.closed[last].rights == rights {
 			n.closed[last].since = v.Since
 		} else {
@@ -118,7 +119,9 @@ func (g *Graph) addAttributes(n *node, v index.Version) {
 		if g.caller.is(inode.UID) { // the owner can no longer use chmod
 			rights = mayList
 		}
-		n.known, n.uid, n.rights = true, inode.UID, rights
+		n.known = true
+		n.uid = inode.UID
+		n.rights = rights
 	}
 }
 
@@ -134,8 +137,10 @@ func (g *Graph) addName(dir *node, v index.Version, c claim) {
 	if err != nil {
 		return
 	}
-	n, name := g.node(ino), string(v.Key[len(namespace.DirentKey(dir.ino, "")):])
-	n.dir, dir.dir = t == namespace.Directory, true
+	n := g.node(ino)
+	name := string(v.Key[len(namespace.DirentKey(dir.ino, "")):])
+	n.dir = t == namespace.Directory
+	dir.dir = true
 	n.former = append(n.former, link{dir, name, v.Since, v.Until, c.reason() == inSnapshot})
 }
 
@@ -147,7 +152,11 @@ func (g *Graph) load(ino ids.Ino) *node {
 	}
 	n.loaded = true
 	if inode, err := namespace.Stat(g.names, ino); err == nil {
-		n.exists, n.dir, n.nlink, n.uid, n.parent = true, inode.IsDir(), inode.Nlink, inode.UID, inode.Parent
+		n.exists = true
+		n.dir = inode.IsDir()
+		n.nlink = inode.Nlink
+		n.uid = inode.UID
+		n.parent = inode.Parent
 		n.rights = g.rightsOn(g.names, ino, &inode)
 	} else if g.caller.Override {
 		n.rights = mayList
@@ -236,7 +245,8 @@ func (g *Graph) home(n *node) (home link, ok bool) {
 	}
 	for _, l := range n.former {
 		if l.until > home.until {
-			home, ok = l, true
+			home = l
+			ok = true
 		}
 	}
 	if ok {

@@ -128,8 +128,10 @@ type Plan struct {
 // Expire plans to enforce the rules at now. The graph must be that of Root, and must have all
 // operations of the namespace up to Cutoff(now, 0). Expire fails if ctx ends or the index fails.
 func (g *Graph) Expire(ctx context.Context, now hlc.Timestamp) (Plan, error) {
-	plan, rules := Plan{Due: hlc.Latest}, retain.KeepRules(g.names)
-	keeps, limits := g.keeps(ctx, rules), g.orphanLimits()
+	plan := Plan{Due: hlc.Latest}
+	rules := retain.KeepRules(g.names)
+	keeps := g.keeps(ctx, rules)
+	limits := g.orphanLimits()
 	var files, dirs []retain.InodeHorizon
 	for _, ino := range slices.Sorted(maps.Keys(g.nodes)) {
 		n := g.nodes[ino]
@@ -170,7 +172,8 @@ func (g *Graph) orphanLimits() map[*node]hlc.Timestamp {
 			if !ok || cmp.Or(limits[home.dir], hlc.Latest) < home.until {
 				break
 			}
-			n, limits[home.dir] = home.dir, home.until-1
+			n = home.dir
+			limits[home.dir] = home.until - 1
 		}
 		return true
 	})
@@ -214,12 +217,14 @@ func (g *Graph) Preview(ctx context.Context, q Query, now hlc.Timestamp, visible
 	rules := retain.KeepRules(g.names)
 	all := g.newTree(ctx, Query{Root: q.Root, Dir: q.Dir}, false)
 	before := g.keeps(ctx, rules)
-	if delete(rules, q.Dir); !q.Remove {
+	delete(rules, q.Dir)
+	if !q.Remove {
 		rules[q.Dir] = retain.KeepRule{Keep: q.Keep, UID: q.Caller.UID, Since: hlc.Latest - 1}
 	}
 	after := g.keeps(ctx, rules)
 
-	p, losing := &Preview{}, map[ids.Ino]bool{}
+	p := &Preview{}
+	losing := map[ids.Ino]bool{}
 	b := visible.newTree(ctx, Query{Root: q.Root, Dir: q.Dir, Depth: -1, Files: true}, false)
 	for n, keep := range after {
 		if _, ok := g.horizon(n, Cutoff(now, keep)); ok && keep < before[n] {

@@ -49,7 +49,8 @@ func (f *Finder) ancestors(dir ids.Ino) (all []ids.Ino) {
 		if err != nil || !inode.IsDir() || inode.Nlink == 0 {
 			break
 		}
-		if all = append(all, dir); dir == ids.RootIno {
+		all = append(all, dir)
+		if dir == ids.RootIno {
 			return all
 		}
 		dir = inode.Parent

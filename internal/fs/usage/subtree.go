@@ -34,7 +34,8 @@ func FindSubtree(ctx context.Context, x *index.Index, q Query, shards int) *Subt
 	if q.Dir == ids.RootIno && len(q.Name) == 0 {
 		return nil
 	}
-	names, found := x.At(ids.Namespace, hlc.Latest), map[ids.Ino]bool{}
+	names := x.At(ids.Namespace, hlc.Latest)
+	found := map[ids.Ino]bool{}
 	var dirs []ids.Ino
 	add := func(e namespace.Entry, t namespace.Type) {
 		if found[e.Ino] || len(found) > maxSubtree {
@@ -98,7 +99,8 @@ func (t *Subtree) skipScan(sub ids.Subgroup, scan func(first, end ids.Ino, wante
 		stopped = false
 		scan(rest[0], rest[len(rest)-1]+1, func(ino ids.Ino) bool {
 			next, found := slices.BinarySearch(rest, ino)
-			rest, stopped = rest[next:], !found
+			rest = rest[next:]
+			stopped = !found
 			return found
 		})
 	}

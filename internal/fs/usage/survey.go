@@ -237,7 +237,8 @@ func (w *window) add(e contents.Extent, c claim) {
 	if e.LSN < w.first || e.LSN >= w.end {
 		return
 	}
-	if w.refs = append(w.refs, reference{c, e.LSN, int32(e.Off), int32(e.Off + e.Len)}); len(w.refs) > w.limit {
+	w.refs = append(w.refs, reference{c, e.LSN, int32(e.Off), int32(e.Off + e.Len)})
+	if len(w.refs) > w.limit {
 		w.sort()
 		w.end = w.refs[len(w.refs)/2].lsn + 1
 		w.refs = slices.DeleteFunc(w.refs, func(r reference) bool { return r.lsn >= w.end })
@@ -274,7 +275,8 @@ func (m *meter) extents(
 		c := newClaim(e.Ino, live, 0)
 		until, ended := m.Unlinked[e.Ino]
 		if !ended && !current { // its row outlives a truncation, until a purge deletes it
-			until, ended = x.Newest(sub), true
+			until = x.Newest(sub)
+			ended = true
 		}
 		if ended {
 			key := e.Key()
@@ -308,14 +310,16 @@ func (m *meter) divide(refs []reference) {
 		boundaries = append(boundaries, boundary{r.claim, r.from, 1}, boundary{r.claim, r.to, -1})
 	}
 	slices.SortFunc(boundaries, func(a, b boundary) int { return cmp.Compare(a.off, b.off) })
-	covering, at := map[claim]int32{}, int32(0)
+	covering := map[claim]int32{}
+	at := int32(0)
 	for _, b := range boundaries {
 		if b.off > at && len(covering) > 0 {
 			holders, snapshot := merge(slices.Collect(maps.Keys(covering)))
 			m.add(int64(b.off-at), holders, snapshot)
 		}
 		at = b.off
-		if covering[b.claim] += b.step; covering[b.claim] == 0 {
+		covering[b.claim] += b.step
+		if covering[b.claim] == 0 {
 			delete(covering, b.claim)
 		}
 	}

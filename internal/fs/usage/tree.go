@@ -41,10 +41,12 @@ func (g *Graph) newTree(ctx context.Context, q Query, list bool) *treeBuilder {
 	b.Entries = []Entry{{Deleted: len(q.Name) > 0, File: len(q.Name) > 0}}
 	top := g.load(q.Dir)
 	if len(q.Name) == 0 {
-		b.placed[top], b.found = 0, true
+		b.placed[top] = 0
+		b.found = true
 	} else if ino, _, err := namespace.Lookup(g.names, q.Dir, string(q.Name)); err == nil && !isDots(q.Name) {
 		n := g.load(ino)
-		n.links, top = append(n.links, link{dir: top, name: string(q.Name), until: hlc.Latest}), n
+		n.links = append(n.links, link{dir: top, name: string(q.Name), until: hlc.Latest})
+		top = n
 		b.place(n)
 	} else {
 		return b
@@ -81,7 +83,8 @@ func (b *treeBuilder) findPlace(n *node) int {
 	}
 	entry := 0
 	if len(b.q.Name) == 0 || home.dir.ino != b.q.Dir {
-		if entry = b.place(home.dir); entry == nowhere || b.depths[entry] == b.q.Depth || !n.dir && !b.q.Files {
+		entry = b.place(home.dir)
+		if entry == nowhere || b.depths[entry] == b.q.Depth || !n.dir && !b.q.Files {
 			return entry
 		}
 		entry = b.child(entryName{entry, home.name, !n.dir})
@@ -89,7 +92,9 @@ func (b *treeBuilder) findPlace(n *node) int {
 		return nowhere
 	}
 	e := &b.Entries[entry]
-	e.Deleted, e.File, b.found = e.Deleted && n.nlink == 0, e.File && !n.dir, true
+	e.Deleted = e.Deleted && n.nlink == 0
+	e.File = e.File && !n.dir
+	b.found = true
 	return entry
 }
 
@@ -98,7 +103,8 @@ func (b *treeBuilder) child(key entryName) int {
 	entry, ok := b.byName[key]
 	if !ok {
 		entry = len(b.Entries)
-		b.byName[key], b.depths = entry, append(b.depths, b.depths[key.parent]+1)
+		b.byName[key] = entry
+		b.depths = append(b.depths, b.depths[key.parent]+1)
 		b.Entries = append(b.Entries, Entry{Parent: key.parent, Name: []byte(key.name), File: key.file, Deleted: true})
 	}
 	return entry
@@ -156,7 +162,9 @@ func (b *treeBuilder) placeShare(s Share) int {
 func (b *treeBuilder) sum() *Tree {
 	for _, e := range slices.Backward(b.Entries[1:]) {
 		p := &b.Entries[e.Parent]
-		p.Live, p.History, p.Snapshots = p.Live+e.Live, p.History+e.History, p.Snapshots+e.Snapshots
+		p.Live += e.Live
+		p.History += e.History
+		p.Snapshots += e.Snapshots
 	}
 	return &b.Tree
 }

@@ -165,7 +165,8 @@ func (a *atimeTracker) flush(ctx context.Context) {
 	defer a.flushMu.Unlock()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.inFlight, a.calls = nil, nil
+	a.inFlight = nil
+	a.calls = nil
 	a.updateCountLocked()
 }
 
@@ -176,7 +177,8 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 	}
 	defer a.flushMu.Unlock()
 	a.mu.Lock()
-	a.inFlight, a.pending = a.pending, map[ids.Ino]namespace.Access{}
+	a.inFlight = a.pending
+	a.pending = map[ids.Ino]namespace.Access{}
 	batch := slices.Collect(maps.Values(a.inFlight))
 	a.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, defaultGroupTimeout) // a group that goes down must not keep flushMu locked

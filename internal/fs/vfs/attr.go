@@ -43,9 +43,12 @@ func (fs *FS) Attr(ctx index.Scope, f *File, inode *namespace.Inode) (Attr, erro
 func (fs *FS) Merge(f *File, inode *namespace.Inode, data contents.Attr) Attr {
 	f.noteInode(inode)
 	a := Attr{Inode: *inode}
-	a.Ctime, a.Btime = inode.ChangeTime(), inode.BirthTime()
+	a.Ctime = inode.ChangeTime()
+	a.Btime = inode.BirthTime()
 	if inode.Type() == namespace.Regular {
-		a.Size, a.Bytes, a.Lost = data.Size, data.Bytes, data.Lost
+		a.Size = data.Size
+		a.Bytes = data.Bytes
+		a.Lost = data.Lost
 		a.ContentsChanged = hlc.Timestamp(data.Ctime)
 		a.Atime, a.Mtime, a.Ctime = data.Times(a.Atime, a.Mtime, a.Ctime)
 	}
@@ -86,7 +89,8 @@ func (fs *FS) SetAttr(ctx *Caller, f *File, c AttrChange) Pending[Attr] {
 	}
 	regular := inode.Type() == namespace.Regular
 	times := regular && c.setsTimes()
-	sub, op := ids.Namespace, []byte(nil)
+	sub := ids.Namespace
+	op := []byte(nil)
 	if names.Valid != 0 {
 		op = names.Encode()
 		if res, queued, err := fs.queue(ctx, lease.Change{Op: names}); queued {
@@ -108,7 +112,8 @@ func (fs *FS) SetAttr(ctx *Caller, f *File, c AttrChange) Pending[Attr] {
 		}
 	}
 	if times && !fs.queueTimes(ctx, f, &c) {
-		sub, op = fs.store.DataShard(f.Ino), timesOp(f, &c)
+		sub = fs.store.DataShard(f.Ino)
+		op = timesOp(f, &c)
 	}
 	// The outcome has the file's size, and an operation in another group says nothing about that.
 	if op != nil && (!regular || fs.isColocated(f) || f.Idle() && fs.store.CanReadLatest(fs.store.DataShard(f.Ino))) {
@@ -144,7 +149,8 @@ func (fs *FS) prepareAttrChange(
 	}
 	if err == nil && c.Authorize != nil {
 		var killSetgid bool
-		if killSetgid, err = c.Authorize(*c, r, inode); killSetgid {
+		killSetgid, err = c.Authorize(*c, r, inode)
+		if killSetgid {
 			c.Mode &^= namespace.ModeSetgid
 		}
 	}
@@ -183,7 +189,8 @@ func (c *AttrChange) namespaceOp(ino ids.Ino, regular bool) namespace.SetAttr {
 		set(c.Atime.Kind == contents.TimeAt, namespace.AttrAtime)
 		set(c.Mtime.Kind == contents.TimeNow, namespace.AttrMtimeNow)
 		set(c.Mtime.Kind == contents.TimeAt, namespace.AttrMtime)
-		op.Atime, op.Mtime = c.Atime.At, c.Mtime.At
+		op.Atime = c.Atime.At
+		op.Mtime = c.Mtime.At
 	}
 	return op
 }
@@ -246,7 +253,8 @@ func (fs *FS) truncate(ctx context.Context, f *File, h *Handle, to int64) error 
 		h = &Handle{File: f}
 		defer fs.closes.closeRun(h, runWrote)
 	}
-	sub, op := fs.store.DataShard(f.Ino), contents.Truncate{Ino: f.Ino, Size: to}
+	sub := fs.store.DataShard(f.Ino)
+	op := contents.Truncate{Ino: f.Ino, Size: to}
 	for size := int64(-1); size != to; { // a fragmented file takes several operations
 		res, err := fs.ops.do(ctx, sub, h.tagForRun(op.Encode()))
 		if err != nil {

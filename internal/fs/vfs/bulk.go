@@ -81,7 +81,9 @@ func (s *bulkFiles) decideLocked(isBulk bool) {
 // spreadShards returns the data shards for a file that the caller creates: those of the group with the
 // fewest bulk files.
 func (fs *FS) spreadShards(ctx *Caller) []ids.Subgroup {
-	best, spare, s := fs.store.PreferredShards(), fs.store.SpareShards(), &fs.bulkFiles
+	best := fs.store.PreferredShards()
+	spare := fs.store.SpareShards()
+	s := &fs.bulkFiles
 	if len(spare) == 0 || len(best) == 0 {
 		return best
 	}
@@ -89,7 +91,8 @@ func (fs *FS) spreadShards(ctx *Caller) []ids.Subgroup {
 	defer s.mu.Unlock()
 	s.expireLocked()
 	for s.decided != nil && s.creator != ctx.Thread && !s.writingLocked() {
-		decided, wait := s.decided, time.Until(s.decideBy)
+		decided := s.decided
+		wait := time.Until(s.decideBy)
 		if wait <= 0 {
 			s.decideLocked(false)
 			break
@@ -104,7 +107,9 @@ func (fs *FS) spreadShards(ctx *Caller) []ids.Subgroup {
 	mayBeBulk := now.After(s.smallUntil)
 	if mayBeBulk {
 		s.decideLocked(true)
-		s.creator, s.decided, s.decideBy = ctx.Thread, make(chan struct{}), now.Add(creationWait)
+		s.creator = ctx.Thread
+		s.decided = make(chan struct{})
+		s.decideBy = now.Add(creationWait)
 	}
 	load := func(shards []ids.Subgroup) (count int) {
 		group, _ := fs.store.Locate(shards[0])
@@ -122,7 +127,8 @@ func (fs *FS) spreadShards(ctx *Caller) []ids.Subgroup {
 	}
 	if mayBeBulk && s.writingLocked() {
 		group, _ := fs.store.Locate(best[0])
-		s.crowdedUntil, s.active = s.decideBy, append(s.active, &bulkFile{group: group, last: now})
+		s.crowdedUntil = s.decideBy
+		s.active = append(s.active, &bulkFile{group: group, last: now})
 		if len(s.active) > maxBulkFiles { // a program is creating empty files
 			s.decideLocked(false)
 		}
@@ -162,10 +168,15 @@ func (fs *FS) noteGrowth(h *Handle, bytes int64, isBulk bool) (parallel bool) {
 	group := fs.GroupOf(h.File.Ino)
 	i := slices.IndexFunc(s.active, func(f *bulkFile) bool { return f.h == h || first && f.h == nil && f.group == group })
 	if i < 0 {
-		i, s.active = len(s.active), append(s.active, &bulkFile{})
+		i = len(s.active)
+		s.active = append(s.active, &bulkFile{})
 	}
 	f := s.active[i]
-	f.h, f.group, f.bytes, f.last, f.closed = h, group, f.bytes+bytes, time.Now(), false
+	f.h = h
+	f.group = group
+	f.bytes += bytes
+	f.last = time.Now()
+	f.closed = false
 	return f.last.Before(s.crowdedUntil) ||
 		slices.ContainsFunc(s.active, func(o *bulkFile) bool { return o.group != f.group && !o.closed })
 }

@@ -49,7 +49,8 @@ func (bs *bursts) count(c *Caller) bool {
 	case process == 0:
 		return false
 	case process != b.process, gap > resumeGap, gap > burstGap && b.changes <= BurstChanges:
-		b.process, b.changes = process, 0
+		b.process = process
+		b.changes = 0
 	case gap > burstGap:
 		b.changes = BurstChanges - resumeChanges
 	}
@@ -57,11 +58,13 @@ func (bs *bursts) count(c *Caller) bool {
 	const watchFrom = BurstChanges / 2
 	if b.changes == watchFrom || b.changes > watchFrom && gap > spawnTime {
 		before := b.children
-		if b.children = c.from.Threads.Children(c.Thread); b.changes > watchFrom && b.children != before {
+		b.children = c.from.Threads.Children(c.Thread)
+		if b.changes > watchFrom && b.children != before {
 			b.changes = 0
 		}
 	}
-	b.changes, b.active = b.changes+1, time.Now()
+	b.changes++
+	b.active = time.Now()
 	return b.changes > BurstChanges || lease.IsForced()
 }
 

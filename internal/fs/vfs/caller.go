@@ -208,7 +208,10 @@ func WaitKillable(ctx context.Context, do func(context.Context) error) error {
 	return killable(ctx, do)
 }
 
-func isCaller(ctx context.Context) bool { _, ok := ctx.(*Caller); return ok }
+func isCaller(ctx context.Context) bool {
+	_, ok := ctx.(*Caller)
+	return ok
+}
 
 // killable is WaitKillable for a call that is not expected to block. ctx must not be a Scope within a request.
 func killable(ctx context.Context, do func(context.Context) error) error {
@@ -257,7 +260,10 @@ func Await(ctx context.Context, call Call) (Result, error) {
 
 // awaitLater is separate because its results escape to the heap.
 func awaitLater(ctx context.Context, call Call) (res Result, err error) {
-	err = WaitKillable(ctx, func(ctx context.Context) error { res, err = call.Wait(ctx); return err })
+	err = WaitKillable(ctx, func(ctx context.Context) error {
+		res, err = call.Wait(ctx)
+		return err
+	})
 	return res, err
 }
 

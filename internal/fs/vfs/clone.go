@@ -47,7 +47,8 @@ func (fs *FS) GroupOf(ino ids.Ino) ids.Group {
 func (fs *FS) CloneSource(
 	ctx index.Scope, src ids.Ino, at hlc.Timestamp, dst ids.Ino, check *RetentionCheck,
 ) (from contents.Source, err error) {
-	shard, group := fs.store.DataShard(src), fs.GroupOf(src)
+	shard := fs.store.DataShard(src)
+	group := fs.GroupOf(src)
 	switch names, _ := fs.store.Locate(ids.Namespace); {
 	case group != fs.GroupOf(dst):
 		return from, errs.CrossDevice
@@ -69,7 +70,8 @@ func (fs *FS) CloneSource(
 
 // checkRetention reads the namespace for a group that does not hold it.
 func (fs *FS) checkRetention(ctx index.Scope, now hlc.Timestamp) (check RetentionCheck, err error) {
-	if check.at = hlc.Timestamp(fs.cloner.checked.Load()); time.Duration(now-check.at) > checkReuse {
+	check.at = hlc.Timestamp(fs.cloner.checked.Load())
+	if time.Duration(now-check.at) > checkReuse {
 		if _, err := fs.Reads.AsOf(ctx, ids.Namespace, now); KindOf(err) == errs.Future {
 			return RetentionCheck{}, errs.CrossDevice // this clock is ahead
 		} else if err != nil {

@@ -31,9 +31,12 @@ func (o Origin) Sender() Credentials {
 // ids.UnknownUID, which owns nothing.
 func (c *Credentials) Through(mount *ids.Mapping) Credentials {
 	mapped := *c
-	mapped.UID, mapped.Groups, mapped.Reach.Mount = mount.Users.Inner(c.UID), nil, mount
+	mapped.UID = mount.Users.Inner(c.UID)
+	mapped.Groups = nil
+	mapped.Reach.Mount = mount
 	for i, gid := range c.Groups {
-		if gid = mount.Groups.Inner(gid); gid != ids.UnknownUID || i == len(c.Groups)-1 {
+		gid = mount.Groups.Inner(gid)
+		if gid != ids.UnknownUID || i == len(c.Groups)-1 {
 			mapped.Groups = append(mapped.Groups, gid)
 		}
 	}

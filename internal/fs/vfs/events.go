@@ -38,7 +38,8 @@ func (fs *FS) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op 
 		fs.onMissedOps(sub)
 		return
 	}
-	remote, own := IsRemote(fs.store, sub), origin == fs.store.Self()
+	remote := IsRemote(fs.store, sub)
+	own := origin == fs.store.Self()
 	if sub == ids.Namespace && namespace.IsLeaseOp(op) {
 		return
 	}

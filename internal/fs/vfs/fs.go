@@ -138,11 +138,13 @@ type FS struct {
 // New returns a filesystem that lives until ctx ends. Its user must pass the Store's events to
 // OnAcknowledge and OnApply, and then call ObserveLeases, Start and Run.
 func New(ctx context.Context, cfg Config) *FS {
-	cfg.Root, cfg.Logger = cmp.Or(cfg.Root, ids.RootIno), cmp.Or(cfg.Logger, slog.Default())
+	cfg.Root = cmp.Or(cfg.Root, ids.RootIno)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.Default())
 	cfg.MaxPending = cmp.Or(cfg.MaxPending, defaultMaxPending)
 	cfg.RootTimeout = cmp.Or(cfg.RootTimeout, defaultRootTimeout)
 	cfg.GroupTimeout = cmp.Or(cfg.GroupTimeout, defaultGroupTimeout)
-	store, wakeReaper := cfg.Store, make(chan struct{}, 1)
+	store := cfg.Store
+	wakeReaper := make(chan struct{}, 1)
 	fs := &FS{
 		Callers: &Callers{Store: store, Threads: cfg.Threads, WillWait: cfg.WillWait},
 		Reads:   NewStateReader(store, cfg.Root, cfg.RootTimeout), Tasks: new(Tasks), Changes: new(ChangeCounter),

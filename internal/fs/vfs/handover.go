@@ -174,8 +174,12 @@ func (fs *FS) RestoreHandle(f *File, saved SavedHandle) (*Handle, error) {
 	}
 	h := fs.NewHandle(f, saved.Flags)
 	h.author = ids.Author{Node: fs.store.Self(), UID: ids.UnknownUID}
-	h.lockIno, h.execOwner, h.appendOnly = saved.LockIno, saved.ExecOwner, saved.AppendOnly
-	h.failed, h.errorsSeen, h.lockOwners = saved.Failed, saved.ErrorsSeen, saved.LockOwners
+	h.lockIno = saved.LockIno
+	h.execOwner = saved.ExecOwner
+	h.appendOnly = saved.AppendOnly
+	h.failed = saved.Failed
+	h.errorsSeen = saved.ErrorsSeen
+	h.lockOwners = saved.LockOwners
 	h.lost.Store(saved.Lost)
 	if saved.Home != 0 {
 		f.leaseDir.Store(uint64(saved.Home))

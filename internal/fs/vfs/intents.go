@@ -59,7 +59,8 @@ func (fs *FS) intendToWrite(ctx index.Scope, h *Handle) error {
 
 // endIntent undoes intendToWrite. The handle's writes must have been submitted.
 func (fs *FS) endIntent(h *Handle) {
-	if h.released.Store(true); h.intends.Swap(false) {
+	h.released.Store(true)
+	if h.intends.Swap(false) {
 		fs.ops.release(h.File.claim(namespace.Contents))
 	}
 }
@@ -148,7 +149,8 @@ func inOrder(call Call) Call {
 // refused reports whether the first attempt, which must be ready, has met a lease. If so, it starts the next.
 func (r *repeatable) refused() bool {
 	r.once.Do(func() {
-		if r.result, r.err = r.first.Wait(context.Background()); r.result.Kind == errs.Leased {
+		r.result, r.err = r.first.Wait(context.Background())
+		if r.result.Kind == errs.Leased {
 			r.repeated = make(chan struct{})
 			r.ops.tasks.Start(func() {
 				defer close(r.repeated)

@@ -141,7 +141,8 @@ func (sr *StateReader) resolveOnce(ctx index.Scope, parent ids.Ino, name string)
 	} else if r, err = sr.settled(ctx, nil, listingOf(parent)); err == nil {
 		ino, inode, err = resolve(r, parent, name)
 	}
-	claim, above := namespace.ClaimFor(ino, &inode, namespace.Listing), ids.Ino(0)
+	claim := namespace.ClaimFor(ino, &inode, namespace.Listing)
+	above := ids.Ino(0)
 	if err != nil || claim.Dir == parent && (r != nil || inode.Nlink > 0) { // as in leasedInode
 		return ino, inode, err
 	}

@@ -85,7 +85,8 @@ func (s *LockSet) Unlock(ctx context.Context, inos []ids.Ino) (err error) {
 
 // Close releases all locks. If ctx ends first, that goes on in the background. No other call may be in progress.
 func (s *LockSet) Close(ctx context.Context) {
-	t, inos := s.table, slices.Collect(maps.Keys(s.files))
+	t := s.table
+	inos := slices.Collect(maps.Keys(s.files))
 	if s.Unlock(ctx, inos) != nil {
 		t.tasks.Start(func() { retry(t.ctx, func() error { return s.Unlock(t.ctx, inos) }) })
 	}

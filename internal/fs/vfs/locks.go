@@ -240,7 +240,8 @@ func (t *lockTable) cancelWait(ctx context.Context, req *LockRequest, op *locks.
 // because the caller was killed or the quorum was lost. Otherwise the lock could be granted without
 // a holder. If the file has been closed by then, it also releases any lock granted meanwhile.
 func (t *lockTable) abandonWait(req *LockRequest, op *locks.SetLock, cause error) error {
-	h, owner := req.Handle, op.Lock.Owner
+	h := req.Handle
+	owner := op.Lock.Owner
 	t.retryInBackground(h, func() error {
 		l := &h.File.mutableState().lockOwners
 		if err := l.releaseMu.Lock(t.ctx); err != nil {

@@ -82,8 +82,10 @@ func (fs *FS) Open(ctx *Caller, h *Handle, killPrivileges bool) (unchanged bool,
 // checkOpen fails for a deleted inode, a released orphan, and access that the inode flags or a remote
 // execution forbid.
 func (fs *FS) checkOpen(ctx *Caller, h *Handle) error {
-	f, changes := h.File, fs.ruleChanges.Load()
-	modifies, read := IsWritable(h.Flags) || h.Flags&unix.O_TRUNC != 0, fs.Reads.inode
+	f := h.File
+	changes := fs.ruleChanges.Load()
+	modifies := IsWritable(h.Flags) || h.Flags&unix.O_TRUNC != 0
+	read := fs.Reads.inode
 	if modifies {
 		read = fs.Reads.currentInode // no lease covers quotas, or the locks of running programs
 	}
@@ -100,7 +102,8 @@ func (fs *FS) checkOpen(ctx *Caller, h *Handle) error {
 	if err := fs.checkNotRunning(ctx, f); err != nil || !IsWritable(h.Flags) {
 		return err
 	}
-	h.author, h.appendOnly = ctx.Author(), inode.Flags&namespace.AppendOnly != 0
+	h.author = ctx.Author()
+	h.appendOnly = inode.Flags&namespace.AppendOnly != 0
 	_ = fs.checkRules(h, changes, r, &inode) // spares the first write a read, which may be a round trip
 	return fs.intendToWrite(ctx, h)
 }
@@ -110,12 +113,14 @@ func (fs *FS) checkOpen(ctx *Caller, h *Handle) error {
 //
 // A remote namespace has sent the inode with the result, so the Store has it cached and reports its changes (U28).
 func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, inode *namespace.Inode) {
-	s, names := h.File.mutableState(), fs.Changes.names.Load()
+	s := h.File.mutableState()
+	names := fs.Changes.names.Load()
 	h.author = author
 	h.File.noteInode(inode)
 	fs.registerHandle(h)
 	h.intends.Store(IsWritable(h.Flags) && fs.ops.tryIntend(h.File.claim(namespace.Contents)))
-	changes, r := fs.ruleChanges.Load(), draft(index.NewScope(ctx), fs.store)
+	changes := fs.ruleChanges.Load()
+	r := draft(index.NewScope(ctx), fs.store)
 	if now, err := namespace.Stat(r, h.File.Ino); err == nil {
 		inode = &now // it includes the changes counted so far
 	}
@@ -198,7 +203,8 @@ func (fs *FS) awaitWrites(ctx context.Context, h *Handle, synced bool) Pending[s
 	return Pending[struct{}]{
 		call: &writeBarrier{fs: fs, file: h.File, upTo: writes.lastSeq(), synced: synced}, handle: h,
 		finish: func(_ Result, err error) (none struct{}, _ error) {
-			if waited(); err != nil {
+			waited()
+			if err != nil {
 				return none, err
 			}
 			if !synced {
@@ -238,9 +244,12 @@ func (b *writeBarrier) Wait(ctx context.Context) (Result, error) {
 
 // Then calls fn after the writes.
 func (b *writeBarrier) Then(fn func()) {
-	fs, sub := b.fs, b.fs.store.DataShard(b.file.Ino)
+	fs := b.fs
+	sub := b.fs.store.DataShard(b.file.Ino)
 	afterSync := func(err error) {
-		if b.done, b.err = true, err; err != nil {
+		b.done = true
+		b.err = err
+		if err != nil {
 			fn()
 		} else { // a sync can complete first during a view change
 			b.file.state().writes.afterDelivery(b.upTo, fn)
@@ -259,7 +268,8 @@ func (fs *FS) Release(h *Handle, willWait func()) {
 	f := h.File
 	h.accessed.Store(true) // see noteSource
 	fs.noteGrowth(h, 0, false)
-	if fs.closes.closeRun(h, runTruncated); h.fills.Swap(false) {
+	fs.closes.closeRun(h, runTruncated)
+	if h.fills.Swap(false) {
 		fs.leases.Close(f.Ino)
 	}
 	if !f.Idle() {
@@ -286,10 +296,12 @@ type lastOpenAttr struct {
 
 // update stores a and reports whether it equals the previous value, ignoring the atime.
 func (s *lastOpenAttr) update(a contents.Attr) bool {
-	a.Atime, a.First = 0, false
+	a.Atime = 0
+	a.First = false
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	same := s.valid && s.attr == a
-	s.valid, s.attr = true, a
+	s.valid = true
+	s.attr = a
 	return same
 }

@@ -66,7 +66,12 @@ func (p *Pending[T]) Wait(ctx context.Context) (T, error) {
 // application has not learned the outcome, for example because it was killed. The operation may be corked:
 // call Writer.Publish soon.
 func (p *Pending[T]) Then(fn func(T, error) (reported bool)) {
-	call, finish, ops, sub, op, h := p.call, p.finish, p.ops, p.sub, p.op, p.handle
+	call := p.call
+	finish := p.finish
+	ops := p.ops
+	sub := p.sub
+	op := p.op
+	h := p.handle
 	if call == nil {
 		fn(p.value, p.err)
 		return

@@ -182,7 +182,8 @@ func (w *pendingWrites) reapLocked() {
 	for n < len(w.queue) && w.queue[n].call.Ready() {
 		if k := w.finish(&w.queue[n]); k != errs.OK {
 			w.queue[n].fail(k)
-			w.failures, w.lastError = w.failures+1, k
+			w.failures++
+			w.lastError = k
 		}
 		n++
 	}
@@ -233,6 +234,7 @@ func (w *pendingWrites) takeSyncError(h *Handle) errs.Kind {
 	if h.errorsSeen == w.failures {
 		return errs.OK
 	}
-	h.errorsSeen, w.reported = w.failures, w.failures
+	h.errorsSeen = w.failures
+	w.reported = w.failures
 	return w.lastError
 }

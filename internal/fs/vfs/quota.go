@@ -177,7 +177,8 @@ func (q *quotaEnforcer) startBackoff(id ids.Quota) {
 func (q *quotaEnforcer) reset() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.shares, q.timedOut = map[ids.Quota]share{}, map[ids.Quota]time.Time{}
+	q.shares = map[ids.Quota]share{}
+	q.timedOut = map[ids.Quota]time.Time{}
 	q.limits = map[ids.Quota]limitList{}
 }
 
@@ -295,7 +296,8 @@ func (q *quotaEnforcer) admit(ctx index.Scope, f *File, id ids.Quota, bytes, off
 	available := func() int64 { return q.available(ctx, id, limits.Bytes) }
 	fl := q.flow(id)
 	began := time.Now()
-	left, parts := available(), quotaShareDivisor*int64(len(q.store.Members())+1)
+	left := available()
+	parts := quotaShareDivisor * int64(len(q.store.Members())+1)
 	if left/parts >= max(minQuotaShare, bytes) {
 		if fl.admitted-fl.applied > left/2 {
 			if err := q.drain(ctx, id); err != nil {
@@ -326,7 +328,8 @@ func (q *quotaEnforcer) admit(ctx index.Scope, f *File, id ids.Quota, bytes, off
 	}
 	for fits := func() bool { return bytes <= available() }; ; {
 		applied := q.flow(id).applied // read first, so that available reflects at least these
-		left, ok := available(), false
+		left := available()
+		ok := false
 		q.update(id, func(fl *flow) {
 			ok = bytes <= left-(fl.admitted-applied)
 			if ok {

@@ -98,7 +98,8 @@ func (r *reaper) run(ctx context.Context) {
 	r.poke()
 	tick := time.NewTicker(reapPeriod)
 	defer tick.Stop()
-	delay, postponed := reapDelay, false
+	delay := reapDelay
+	postponed := false
 	for {
 		var poll <-chan time.Time
 		if postponed || IsRemote(r.store, ids.Namespace) {
@@ -171,7 +172,8 @@ func (r *reaper) reap(ctx context.Context) error {
 		return err
 	}
 	lastCreate := r.files.newestCreate() // after the scan, during which the state advances
-	self, members := r.store.Self(), r.store.Members()
+	self := r.store.Self()
+	members := r.store.Members()
 	absent := slices.DeleteFunc(slices.Clone(r.store.Absent()), func(n ids.NodeID) bool {
 		return slices.Contains(members, n)
 	})
@@ -216,7 +218,10 @@ func (r *reaper) reap(ctx context.Context) error {
 	}
 	r.firstSeen = seen
 	release = append(release, r.hold(held)...)
-	r.files.prune(func(ino ids.Ino) bool { _, ok := seen[ino]; return ok })
+	r.files.prune(func(ino ids.Ino) bool {
+		_, ok := seen[ino]
+		return ok
+	})
 	for batch := range slices.Chunk(release, reapBatch) {
 		all, err := awaited(batch...)
 		if err != nil {
@@ -245,7 +250,8 @@ func (r *reaper) dropUnused(ctx context.Context, ranges []orphan) error {
 	ranges = ranges[:min(len(ranges), rangeBatch)] // forgetting them starts another round
 	err := index.Read(ctx, func(ctx index.Scope) error {
 		for _, o := range ranges {
-			unused, ends = append(unused, o.Unused(r.store.Applied(ctx, ids.Namespace), o.ino)...), append(ends, o.ino)
+			unused = append(unused, o.Unused(r.store.Applied(ctx, ids.Namespace), o.ino)...)
+			ends = append(ends, o.ino)
 		}
 		return nil
 	})
@@ -321,7 +327,8 @@ func (r *reaper) dropContents(ctx context.Context, files []ids.Ino) (dropped []i
 	}
 	for _, subs := range ByGroup(r.store, slices.Collect(maps.Keys(shards))) {
 		if failure := r.dropIn(ctx, subs, shards); failure != nil {
-			err, r.postponed = failure, true
+			err = failure
+			r.postponed = true
 			continue
 		}
 		for _, sub := range subs {
@@ -380,7 +387,8 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 		}
 		limited, cancel := context.WithTimeout(ctx, r.groupTimeout)
 		err := r.ops.store.SyncOwner(limited, d.sub, d.version)
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			return err
 		}
 	}

@@ -104,7 +104,10 @@ func (s *checkedScope) Wait(step func(context.Context) error) error {
 		defer stop(nil)
 		defer time.AfterFunc(OutagePollInterval, func() { // most waits end sooner
 			var err error
-			WatchCaller(limited, func() bool { err = s.check(); return err != nil }, func() { stop(err) })
+			WatchCaller(limited, func() bool {
+				err = s.check()
+				return err != nil
+			}, func() { stop(err) })
 		}).Stop()
 		err := step(limited)
 		if err != nil && limited.Err() != nil && ctx.Err() == nil {

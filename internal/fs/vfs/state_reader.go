@@ -114,7 +114,10 @@ func (sr *StateReader) forRoot(ctx index.Scope, onlyInode bool) (index.Reader, e
 		return sr.rememberRoot(r)
 	}
 	var current index.Reader
-	err := ctx.Wait(func(ctx context.Context) (err error) { current, err = sr.awaitRoot(ctx, onlyInode); return err })
+	err := ctx.Wait(func(ctx context.Context) (err error) {
+		current, err = sr.awaitRoot(ctx, onlyInode)
+		return err
+	})
 	switch last := sr.lastRoot.Load(); {
 	case err != nil:
 		return nil, err
@@ -293,7 +296,8 @@ func (sr *StateReader) CatchUp(ctx context.Context, subs []ids.Subgroup) (down [
 			if errors.Is(err, ErrGroupDown) || err != nil && IsDown(sr.store, subs[i]) {
 				mu.Lock()
 				defer mu.Unlock()
-				down, err = append(down, subs[i]), nil
+				down = append(down, subs[i])
+				err = nil
 			}
 			return err
 		})

@@ -42,7 +42,8 @@ func (w *Write) end() int64 { return w.Off + int64(len(w.Data)) }
 // If around is not nil, Write calls it once the write has passed its checks and is next in order. around
 // must call submit, or else WriteParts.
 func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error) (err error) {
-	h, f := w.Handle, w.Handle.File
+	h := w.Handle
+	f := w.Handle.File
 	if w.Append {
 		defer func() {
 			if !errors.Is(err, ErrPostponed) {
@@ -128,7 +129,8 @@ func (fs *FS) finishWrite(ctx *Caller, w *Write, growths uint64) error {
 
 // checkWrite fails if a write must not be made, and waits until the file has room for another pending one.
 func (fs *FS) checkWrite(ctx *Caller, w *Write) error {
-	h, f := w.Handle, w.Handle.File
+	h := w.Handle
+	f := w.Handle.File
 	if !w.Writeback { // failing a writeback for another write's error would lose the page
 		if k := h.takeError(); k != errs.OK {
 			return errs.New(k, "an earlier write failed")
@@ -236,7 +238,8 @@ func (fs *FS) WriteParts(ctx context.Context, w Write, parts []contents.Part) er
 // that it shares a round with those that follow.
 func (fs *FS) submitInRun(ctx context.Context, w Write, op, data []byte) (err error) {
 	var call Call
-	sub, op := fs.store.DataShard(w.Handle.File.Ino), w.Handle.addToRun(op)
+	sub := fs.store.DataShard(w.Handle.File.Ino)
+	op = w.Handle.addToRun(op)
 	if len(data) <= maxCoalescedWrite {
 		call, err = fs.ops.submitCorked(ctx, sub, op, data)
 	} else {
@@ -269,12 +272,14 @@ func (fs *FS) trackWrite(w Write, call Call) {
 
 // Fallocate is fallocate(2). It supports allocating, punching holes and zeroing ranges.
 func (fs *FS) Fallocate(ctx *Caller, h *Handle, mode uint32, off, length int64) error {
-	ino, keep := h.File.Ino, mode&unix.FALLOC_FL_KEEP_SIZE != 0
+	ino := h.File.Ino
+	keep := mode&unix.FALLOC_FL_KEEP_SIZE != 0
 	deletes := mode&unix.FALLOC_FL_PUNCH_HOLE != 0
 	if err := fs.mayChange(ctx, h); err != nil && !(deletes && KindOf(err) == errs.OverQuota) {
 		return err
 	}
-	if mode &^= unix.FALLOC_FL_KEEP_SIZE; mode != 0 {
+	mode &^= unix.FALLOC_FL_KEEP_SIZE
+	if mode != 0 {
 		if err := fs.mayOverwrite(ctx, h); err != nil {
 			return err
 		}
@@ -304,7 +309,8 @@ func (fs *FS) Fallocate(ctx *Caller, h *Handle, mode uint32, off, length int64) 
 		}
 		h.advanceRun(runWrote, res.Timestamp)
 		done, err := contents.DecodeLength(res.Body)
-		off, length = off+done, length-done
+		off += done
+		length -= done
 		if err != nil || length <= 0 {
 			return err
 		}

@@ -34,7 +34,8 @@ func (fs *FS) queue(ctx *Caller, c lease.Change) (_ Result, ok bool, err error) 
 		if _, links := c.Op.(namespace.Link); links { // the request may yet fail, and the kernel then expires nothing
 			thread = 0
 		}
-		if fs.onQueued(ctx, thread, ids.Namespace, outcome.Op); fs.stopping.Load() { // FinalFlush may have missed it
+		fs.onQueued(ctx, thread, ids.Namespace, outcome.Op)
+		if fs.stopping.Load() { // FinalFlush may have missed it
 			err = fs.leases.Drain(ctx)
 		}
 	}

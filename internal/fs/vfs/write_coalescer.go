@@ -206,7 +206,8 @@ func (c *writeCoalescer) submitLocked(ctx context.Context) error {
 // finishLocked records the outcome of submitting the batch.
 func (c *writeCoalescer) finishLocked(call Call, err error) {
 	b := c.batch.Load()
-	b.call, b.err = call, err
+	b.call = call
+	b.err = err
 	close(b.submitted)
 	c.batch.Store(nil)
 }

@@ -63,7 +63,8 @@ func (r *fileRuns) onOtherClose() {
 func (r *writeRun) interrupted(file *fileRuns) bool {
 	if r.first != nil && r.first.Ready() {
 		res, _ := r.first.Wait(context.Background()) // after a failure the timestamp is 0
-		r.began, r.first = res.Timestamp, nil
+		r.began = res.Timestamp
+		r.first = nil
 	}
 	return r.endedBefore != file.ended.Load() || r.began < hlc.Timestamp(file.otherClosed.Load())
 }

@@ -39,14 +39,16 @@ var units = []struct {
 
 // UnmarshalText parses an integer with an optional binary unit, such as "384MiB" or "10G".
 func (s *Size) UnmarshalText(text []byte) error {
-	number, factor := string(text), int64(1)
+	number := string(text)
+	factor := int64(1)
 	for _, u := range units {
 		n, ok := strings.CutSuffix(number, u.name)
 		if !ok {
 			n, ok = strings.CutSuffix(number, u.name[:1])
 		}
 		if ok {
-			number, factor = strings.TrimSpace(n), u.bytes
+			number = strings.TrimSpace(n)
+			factor = u.bytes
 			break
 		}
 	}

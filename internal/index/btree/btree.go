@@ -39,7 +39,8 @@ func (t *Tree[V]) Snapshot() Tree[V] {
 
 // find returns the index or insertion point of key in n.keys, and whether it is present.
 func (n *node[V]) find(key []byte) (int, bool) {
-	lo, hi := 0, len(n.keys)
+	lo := 0
+	hi := len(n.keys)
 	for lo < hi {
 		mid := int(uint(lo+hi) / 2)
 		switch c := bytes.Compare(n.keys[mid], key); {
@@ -127,7 +128,8 @@ func (t *Tree[V]) insert(n *node[V], key []byte) (v *V, existed bool, least []by
 		if right == nil {
 			return v, existed, nil, nil
 		}
-		n.keys, n.children = slices.Insert(n.keys, i, least), slices.Insert(n.children, i+1, right)
+		n.keys = slices.Insert(n.keys, i, least)
+		n.children = slices.Insert(n.children, i+1, right)
 		least, right = n.split()
 		return v, existed, least, right
 	}
@@ -136,7 +138,8 @@ func (t *Tree[V]) insert(n *node[V], key []byte) (v *V, existed bool, least []by
 		return &n.vals[i], true, nil, nil
 	}
 	var zero V
-	n.keys, n.vals = slices.Insert(n.keys, i, key), slices.Insert(n.vals, i, zero)
+	n.keys = slices.Insert(n.keys, i, key)
+	n.vals = slices.Insert(n.vals, i, zero)
 	t.count++
 	least, right = n.split()
 	if right != nil && i >= len(n.vals) {
@@ -152,13 +155,16 @@ func (n *node[V]) split() (least []byte, right *node[V]) {
 	}
 	// Keys mostly arrive in ascending order, so the left half is left fuller.
 	at := len(n.keys) * 3 / 4
-	least, right = n.keys[at], &node[V]{owner: n.owner}
+	least = n.keys[at]
+	right = &node[V]{owner: n.owner}
 	if n.children == nil {
-		right.keys, right.vals = slices.Clone(n.keys[at:]), slices.Clone(n.vals[at:])
+		right.keys = slices.Clone(n.keys[at:])
+		right.vals = slices.Clone(n.vals[at:])
 		clear(n.vals[at:])
 		n.vals = n.vals[:at]
 	} else {
-		right.keys, right.children = slices.Clone(n.keys[at+1:]), slices.Clone(n.children[at+1:])
+		right.keys = slices.Clone(n.keys[at+1:])
+		right.children = slices.Clone(n.children[at+1:])
 		clear(n.children[at+1:])
 		n.children = n.children[:at+1]
 	}
@@ -188,7 +194,8 @@ func (t *Tree[V]) Delete(key []byte) {
 func (t *Tree[V]) remove(n *node[V], key []byte) bool {
 	if n.children == nil {
 		i, _ := n.find(key)
-		n.keys, n.vals = slices.Delete(n.keys, i, i+1), slices.Delete(n.vals, i, i+1)
+		n.keys = slices.Delete(n.keys, i, i+1)
+		n.vals = slices.Delete(n.vals, i, i+1)
 		return len(n.keys) == 0
 	}
 	i := n.childIndex(key)

@@ -47,7 +47,8 @@ func Quote(arg string) string {
 		case r == '\'':
 			quoted = append(quoted, `'\''`...)
 		case r == utf8.RuneError && size == 1, unicode.IsControl(r) && r != '\n' && r != '\t':
-			size, quoted = 1, fmt.Appendf(quoted, `'"$(printf '\%03o')"'`, arg[0])
+			size = 1
+			quoted = fmt.Appendf(quoted, `'"$(printf '\%03o')"'`, arg[0])
 		default:
 			quoted = append(quoted, arg[:size]...)
 		}

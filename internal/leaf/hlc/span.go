@@ -24,7 +24,8 @@ var units = []struct {
 // Errors have kind errs.Invalid. Their text, such as "needs a number and a unit", is meant to
 // follow the offending input in the caller's message.
 func ParseSpan(text string) (time.Duration, error) {
-	span, next := time.Duration(0), 0
+	span := time.Duration(0)
+	next := 0
 	for text != "" || next == 0 {
 		rest := strings.TrimLeft(text, "0123456789")
 		number := text[:len(text)-len(rest)]

@@ -55,10 +55,12 @@ type Reach struct {
 // Has reports whether the stored owner and group of an inode both have a counterpart for the caller.
 func (r Reach) Has(uid, gid uint32) bool {
 	if m := r.Mount; m != nil {
-		uid, gid = m.Users.Outer(uid), m.Groups.Outer(gid)
+		uid = m.Users.Outer(uid)
+		gid = m.Groups.Outer(gid)
 	}
 	if m := r.Namespace; m != nil {
-		uid, gid = m.Users.Inner(uid), m.Groups.Inner(gid)
+		uid = m.Users.Inner(uid)
+		gid = m.Groups.Inner(gid)
 	}
 	return r.IsAll() || uid != UnknownUID && gid != UnknownUID
 }

@@ -77,7 +77,8 @@ func (l *limits) admit(r *slog.Record) (dropped int, ok bool) {
 		m.dropped++
 		return 0, false
 	}
-	dropped, m.dropped = m.dropped, 0
+	dropped = m.dropped
+	m.dropped = 0
 	return dropped, true
 }
 

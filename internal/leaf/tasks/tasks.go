@@ -124,7 +124,8 @@ func (s *Scheduler) Expect(ctx context.Context, ready func() bool) {
 func (s *Scheduler) Sleep(ctx context.Context, d time.Duration) error {
 	limited, cancel := s.WithTimeout(ctx, d)
 	defer cancel()
-	if _ = s.Wait(context.Background(), limited.Done()); ctx.Err() != nil {
+	_ = s.Wait(context.Background(), limited.Done())
+	if ctx.Err() != nil {
 		return Interrupted(ctx)
 	}
 	return nil
@@ -220,7 +221,8 @@ func (g *Group) Go(fn func()) {
 		defer func() {
 			g.mu.Lock()
 			defer g.mu.Unlock()
-			if g.running--; g.running == 0 {
+			g.running--
+			if g.running == 0 {
 				g.idle.Broadcast()
 			}
 		}()

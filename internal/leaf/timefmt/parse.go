@@ -138,7 +138,9 @@ func (f fields) date(now time.Time) (time.Time, error) {
 		}
 		return time.Time{}, errSyntax
 	}
-	y, m, d := date.Year(), parseMonth(f["month"]), number(f["day"])
+	y := date.Year()
+	m := parseMonth(f["month"])
+	d := number(f["day"])
 	switch {
 	case f["year"] != "":
 		y = number(f["year"])

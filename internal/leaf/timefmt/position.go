@@ -15,7 +15,8 @@ func CutPosition(text string) (moment string, change int) {
 	if parts == nil {
 		return text, 0
 	}
-	if change, _ = strconv.Atoi(parts[2]); change == 0 {
+	change, _ = strconv.Atoi(parts[2])
+	if change == 0 {
 		return text, 0
 	}
 	return parts[1], change

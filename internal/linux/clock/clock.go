@@ -76,7 +76,8 @@ func New(cfg Config, s State) *Clock {
 	case s.Boot != cfg.Boot || cfg.Boot == "" || boot < s.Polled:
 		s.reboot(system, boot)
 	}
-	s.Boot, c.window = cfg.Boot, boot
+	s.Boot = cfg.Boot
+	c.window = boot
 	c.state.Store(&s)
 	c.Poll()
 	return c
@@ -98,8 +99,10 @@ func (s *State) leap(from, until hlc.Timestamp) {
 	if from > until {
 		return
 	}
-	if s.Leaps = append(slices.Clone(s.Leaps), Period{from, until}); len(s.Leaps) > maxPeriods {
-		a, b := s.Leaps[0], s.Leaps[1]
+	s.Leaps = append(slices.Clone(s.Leaps), Period{from, until})
+	if len(s.Leaps) > maxPeriods {
+		a := s.Leaps[0]
+		b := s.Leaps[1]
 		s.Leaps = s.Leaps[1:]
 		s.Leaps[0] = Period{a.From, a.Until + b.Until - b.From}
 	}
@@ -108,7 +111,8 @@ func (s *State) leap(from, until hlc.Timestamp) {
 // aheadSince returns since when the time may have been ahead by lead. Any leap that is long enough may
 // be the cause, since a clock can stay wrong across later reboots. So may the latest ones together.
 func (s *State) aheadSince(lead hlc.Timestamp) hlc.Timestamp {
-	since, later := hlc.Latest, hlc.Timestamp(0)
+	since := hlc.Latest
+	later := hlc.Timestamp(0)
 	for _, p := range slices.Backward(s.Leaps) {
 		length := p.Until - p.From
 		if length >= lead || later < lead {
@@ -127,7 +131,8 @@ func (s *State) plausible(system hlc.Timestamp) bool {
 // like a jump.
 func (c *Clock) sample() (system hlc.Timestamp, boot time.Duration) {
 	for {
-		boot, system = c.cfg.SinceBoot(), hlc.FromTime(c.cfg.System())
+		boot = c.cfg.SinceBoot()
+		system = hlc.FromTime(c.cfg.System())
 		if c.cfg.SinceBoot()-boot < MaxStep/100 {
 			return system, boot
 		}
@@ -185,7 +190,8 @@ func (c *Clock) update(change func(s *State, system hlc.Timestamp, boot time.Dur
 	system, boot := c.sample()
 	change(&s, system, boot)
 	c.state.Store(&s)
-	was, is := old.real(system, boot), s.real(system, boot)
+	was := old.real(system, boot)
+	is := s.real(system, boot)
 	if was != is || !near(old.stamp(was), s.stamp(is), MaxStep/100) || !slices.Equal(old.Doubtful, s.Doubtful) {
 		c.changes.Add(1)
 	}
@@ -207,7 +213,8 @@ func (c *Clock) Poll() State {
 				s.Agreed = now
 			}
 			if boot-c.window >= stepWindow {
-				s.Origin, c.window = system-hlc.Timestamp(boot), boot
+				s.Origin = system - hlc.Timestamp(boot)
+				c.window = boot
 			}
 		}
 		if now > s.Slow.Until {
@@ -224,8 +231,12 @@ func (s *State) follow(system hlc.Timestamp, boot time.Duration) {
 		s.endSlow(s.Slow.Until)
 	}
 	s.leap(s.Last, system)
-	s.Origin, s.Agreed, s.Last, s.Expiry = system-hlc.Timestamp(boot), system, system, min(s.Expiry, system)
-	s.Implausible, s.Slow = false, Period{}
+	s.Origin = system - hlc.Timestamp(boot)
+	s.Agreed = system
+	s.Last = system
+	s.Expiry = min(s.Expiry, system)
+	s.Implausible = false
+	s.Slow = Period{}
 }
 
 func (s *State) endSlow(at hlc.Timestamp) {
@@ -256,7 +267,8 @@ func (s *State) doubt(periods ...Period) {
 // the size of the step.
 func (c *Clock) Accept() (step time.Duration) {
 	c.update(func(s *State, system hlc.Timestamp, boot time.Duration) {
-		if step = time.Duration(system - s.real(system, boot)); step != 0 {
+		step = time.Duration(system - s.real(system, boot))
+		if step != 0 {
 			s.doubt(Period{s.Agreed, system})
 			s.follow(system, boot)
 		}
@@ -361,7 +373,8 @@ func spanText(d time.Duration) string { return hlc.FormatSpan(d.Abs().Round(time
 func (c *Clock) Check(t hlc.Timestamp, relative bool) error {
 	s := c.state.Load()
 	system, boot := c.sample()
-	now, periods := s.real(system, boot), slices.Clone(s.Doubtful)
+	now := s.real(system, boot)
+	periods := slices.Clone(s.Doubtful)
 	switch {
 	case now != system && relative: // the machine may have been paused
 		periods = append(periods, Period{0, s.Agreed})

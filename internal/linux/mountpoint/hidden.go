@@ -17,7 +17,8 @@ func Hidden(path string) error {
 	if err != nil {
 		return nil
 	}
-	parent, name := filepath.Dir(path), filepath.Base(path)
+	parent := filepath.Dir(path)
+	name := filepath.Base(path)
 	if m, mounted := At(path); mounted && m.Type != Type && m.Type != "autofs" { // dfs is about to cover m
 		parent = path
 		name = "."

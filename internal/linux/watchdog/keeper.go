@@ -60,7 +60,8 @@ func StartKeeper(ctx context.Context, s Service, log *os.File) error {
 		ExtraFiles: []*os.File{theirs},
 	}
 	err = cmd.Start()
-	if theirs.Close(); err != nil {
+	theirs.Close()
+	if err != nil {
 		return errs.Wrap(errs.IO, err, "start %s", Name)
 	}
 	defer context.AfterFunc(ctx, func() { _ = cmd.Process.Signal(unix.SIGTERM) })()
@@ -118,7 +119,8 @@ func (k *keeper) runServer(ctx context.Context, adopt func(pid int)) (*os.Proces
 	if err != nil {
 		return nil, os.NewSyscallError("socketpair", err)
 	}
-	socket, theirs := pair[0], os.NewFile(uintptr(pair[1]), Name)
+	socket := pair[0]
+	theirs := os.NewFile(uintptr(pair[1]), Name)
 	defer unix.Close(socket)
 	cmd := &exec.Cmd{
 		Path: k.Path, Args: k.Args, Stdout: os.Stdout, Stderr: os.Stderr, ExtraFiles: []*os.File{theirs},
@@ -127,12 +129,14 @@ func (k *keeper) runServer(ctx context.Context, adopt func(pid int)) (*os.Proces
 	// The server must find the first message when it starts. All of them might not fit into the socket.
 	names := k.inheritance()
 	if len(names) > 0 {
-		err, names = k.pass(socket, names[0]), names[1:]
+		err = k.pass(socket, names[0])
+		names = names[1:]
 	}
 	if err == nil {
 		err = cmd.Start()
 	}
-	if theirs.Close(); err != nil {
+	theirs.Close()
+	if err != nil {
 		return nil, err
 	}
 	adopt(cmd.Process.Pid)
@@ -221,7 +225,8 @@ func (k *keeper) serve(socket int) bool {
 func clone(conn int) int {
 	const cloneIoctl = 0x8004e500 // FUSE_DEV_IOC_CLONE
 	ended := []unix.PollFd{{Fd: int32(conn)}}
-	if _, _ = unix.Poll(ended, 0); conn < 0 || ended[0].Revents != 0 {
+	_, _ = unix.Poll(ended, 0)
+	if conn < 0 || ended[0].Revents != 0 {
 		return -1
 	}
 	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
@@ -247,7 +252,8 @@ func send(socket int, m message) error {
 
 // receive returns the next message.
 func receive(socket, flags int) (m message, ok bool) {
-	data, control := make([]byte, maxMessage), make([]byte, unix.CmsgSpace(4))
+	data := make([]byte, maxMessage)
+	control := make([]byte, unix.CmsgSpace(4))
 	n, length, _, _, err := unix.Recvmsg(socket, data, control, flags|unix.MSG_CMSG_CLOEXEC)
 	if err == unix.EINTR {
 		return receive(socket, flags)
@@ -287,7 +293,8 @@ func FindKeeper() *Keeper {
 	}
 	l := &keeperLink{socket: serverFD, inherited: map[string]message{}} // it stays open across execve(2)
 	for m, ok := receive(l.socket, unix.MSG_DONTWAIT); ok; m, ok = receive(l.socket, 0) {
-		if l.inherited[m.name] = m; m.name == "" {
+		l.inherited[m.name] = m
+		if m.name == "" {
 			break
 		}
 	}

@@ -36,7 +36,9 @@ func Watch(conn int, m mountpoint.Mount, kept bool, log *slog.Logger) (stop func
 	var abortFile *os.File
 	if !kept || !kernelResends() {
 		if f, err := m.OpenAbort(); err == nil {
-			abortFile, t.role, t.fd = f, roleAbort, int(f.Fd())
+			abortFile = f
+			t.role = roleAbort
+			t.fd = int(f.Fd())
 		}
 	}
 	watched.change(func(all []*target) []*target { return append(all, t) })
@@ -80,8 +82,10 @@ var watched = supervisor{changed: make(chan struct{}, 1)}
 func (s *supervisor) change(edit func([]*target) []*target) {
 	done := make(chan struct{})
 	s.mu.Lock()
-	s.targets, s.waiting = edit(slices.Clone(s.targets)), append(s.waiting, done)
-	if tasks.Poke(s.changed); !s.running {
+	s.targets = edit(slices.Clone(s.targets))
+	s.waiting = append(s.waiting, done)
+	tasks.Poke(s.changed)
+	if !s.running {
 		s.running = true
 		go s.run()
 	}
@@ -94,8 +98,10 @@ func (s *supervisor) run() {
 	defer runtime.UnlockOSThread()
 	for stopOld := func() {}; ; {
 		s.mu.Lock()
-		targets, waiting := s.targets, s.waiting
-		s.waiting, s.running = nil, len(targets) > 0
+		targets := s.targets
+		waiting := s.waiting
+		s.waiting = nil
+		s.running = len(targets) > 0
 		select {
 		case <-s.changed:
 		default:
@@ -131,7 +137,8 @@ func startHelper(targets []*target) (stop func(), ended <-chan error) {
 	var roles []string
 	var fds []int
 	for _, t := range targets {
-		roles, fds = append(roles, t.role), append(fds, t.fd)
+		roles = append(roles, t.role)
+		fds = append(fds, t.fd)
 	}
 	why := make(chan error, 1)
 	h, err := spawn(fds, deathSignal, roles...)

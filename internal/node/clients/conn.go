@@ -76,7 +76,9 @@ func (s *Server) Greet(nc net.Conn, key ed25519.PublicKey) (serve func(context.C
 		s.mu.Lock()
 		s.noteGenerationLocked(ctx, c)
 		s.mu.Unlock()
-		c.Conn, c.incarnation, c.mount = clientlink.NewConn(nc), welcome.Incarnation, welcome.Mount
+		c.Conn = clientlink.NewConn(nc)
+		c.incarnation = welcome.Incarnation
+		c.mount = welcome.Mount
 		if h.Action == clientlink.Call {
 			err = c.Close(s.serveProgram(ctx, c, welcome.Grant))
 		} else {
@@ -135,7 +137,8 @@ func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, e
 		r = new(record)
 		token, err = s.issue(ctx, h)
 	case h.Action == clientlink.Withdraw:
-		r, err = new(record), s.withdraw(ctx, h)
+		r = new(record)
+		err = s.withdraw(ctx, h)
 	default:
 		r, err = s.admitClient(ctx, c)
 	}
@@ -174,7 +177,8 @@ func (s *Server) admitClient(ctx context.Context, c *conn) (*record, error) {
 //
 // If the operator has given that state up, only a mount with open files must end, and gets errs.Fenced.
 func (s *Server) checkLandmark(ctx context.Context, c *conn) error {
-	h, root := c.hello, s.cfg.Root
+	h := c.hello
+	root := s.cfg.Root
 	if h.Landmark.IsZero() {
 		return nil
 	}
@@ -263,7 +267,8 @@ func (s *Server) add(c *conn) bool {
 	if old := s.conns[c.hello.Client]; old != nil {
 		old.Close(errs.New(errs.Unavailable, "the client has reconnected"))
 	}
-	s.conns[c.hello.Client], c.home = c, c.hello.Action == clientlink.Mount
+	s.conns[c.hello.Client] = c
+	c.home = c.hello.Action == clientlink.Mount
 	delete(s.silence, c.hello.Client)
 	s.poke() // the record may have changed during the handshake
 	return true
@@ -328,7 +333,10 @@ func (s *Server) becomeHome(ctx context.Context, c *conn) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c.home, c.cluster, c.placement, s.unserved = true, nil, nil, 0
+	c.home = true
+	c.cluster = nil
+	c.placement = nil
+	s.unserved = 0
 	s.poke()
 	return nil
 }

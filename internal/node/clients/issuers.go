@@ -19,7 +19,9 @@ const issuedLifetime = 10 * time.Minute
 // RecordIssuer is RecordToken for the token of an issuer, whose directory is the root of grant.
 func (s *Server) RecordIssuer(ctx context.Context, t identity.Token, grant clientlink.Grant) error {
 	r := newTokenRecord(t)
-	r.Client, r.Issuer, r.Grant = false, true, grant
+	r.Client = false
+	r.Issuer = true
+	r.Grant = grant
 	return s.record(ctx, t, r)
 }
 
@@ -67,7 +69,9 @@ func (s *Server) issue(ctx context.Context, h *clientlink.Hello) (token string, 
 	if err != nil {
 		return "", err
 	}
-	grant.ReadOnly, grant.Manager, grant.Label = h.Order.ReadOnly, h.Order.Manager, h.Order.Label
+	grant.ReadOnly = h.Order.ReadOnly
+	grant.Manager = h.Order.Manager
+	grant.Label = h.Order.Label
 	if err := s.RecordToken(ctx, t, grant); err != nil {
 		return "", err
 	}

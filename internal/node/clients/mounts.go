@@ -116,8 +116,13 @@ func (s *Server) mount(ctx context.Context, h *clientlink.Hello, address string)
 		if h.Keep != 0 && (h.Keep != r.mount() || s.roll().checkMount(r, h, r.Incarnation) != nil) {
 			return r.errEnded()
 		}
-		r.Incarnation, r.Kept = r.Incarnation+1, h.Keep
-		r.Directory, r.Nonce, r.Name, r.Address, r.State = h.Directory, h.Nonce, h.Name, address, ""
+		r.Incarnation++
+		r.Kept = h.Keep
+		r.Directory = h.Directory
+		r.Nonce = h.Nonce
+		r.Name = h.Name
+		r.Address = address
+		r.State = ""
 		r.enter(control.ClientMounted, s.cfg.Self, s.cfg.Clock())
 		started = r
 		return nil
@@ -174,7 +179,8 @@ func (s *Server) Revoke(ctx context.Context, id ids.NodeID) error {
 	var revoked *record
 	err := s.update(ctx, id, func(r *record) error {
 		if !r.Revoked {
-			r.Revoked, r.Since = true, s.cfg.Clock().UTC()
+			r.Revoked = true
+			r.Since = s.cfg.Clock().UTC()
 		}
 		revoked = r
 		return nil
@@ -219,7 +225,8 @@ func (s *Server) FenceSilent(ctx context.Context, client, holder ids.NodeID, inc
 	}
 	latest, silent := s.cfg.Backend.View().Silent[holder]
 	if r := s.roll().records[holder]; r != nil {
-		latest, silent = r.Incarnation, !r.live() || incarnation < r.mount()
+		latest = r.Incarnation
+		silent = !r.live() || incarnation < r.mount()
 	} else if s.Silent(holder) { // it was fenced before it was forgotten
 		return nil
 	}

@@ -98,7 +98,8 @@ func (s *Server) addProgram(c *conn) error {
 	case open >= maxProgramConns:
 		return errs.New(errs.Unavailable, "the client has %d connections already", open)
 	}
-	s.programs[c], s.unserved = true, 0
+	s.programs[c] = true
+	s.unserved = 0
 	s.poke()
 	return nil
 }

@@ -60,7 +60,9 @@ func (r *record) ended() bool { return r.Revoked && r.State == control.ClientUnm
 // enter records a change of state or home. home is 0 unless the client is mounted.
 func (r *record) enter(state string, home ids.NodeID, now time.Time) {
 	if r.State != state || r.Home != home {
-		r.State, r.Home, r.Since = state, home, now.UTC()
+		r.State = state
+		r.Home = home
+		r.Since = now.UTC()
 	}
 }
 
@@ -73,7 +75,8 @@ func (r *record) describe() control.Client {
 		c.State = control.ClientProgram
 	}
 	if r.Revoked {
-		c.State, c.Home = control.ClientRevoked, 0
+		c.State = control.ClientRevoked
+		c.Home = 0
 	}
 	return c
 }
@@ -92,7 +95,8 @@ func newRoll(s registry.Snapshot, changed <-chan struct{}) *roll {
 	l := &roll{changed: changed, records: map[ids.NodeID]*record{}, fenced: map[ids.NodeID]uint32{}}
 	for _, key := range s.Keys(clientPrefix) {
 		if r, ok := registry.Get[record](s, key); ok {
-			l.records[r.ID], l.last = &r, max(l.last, r.ID)
+			l.records[r.ID] = &r
+			l.last = max(l.last, r.ID)
 			l.fenced[r.ID], _ = registry.Get[uint32](s, registry.FenceKey(r.ID))
 			if r.live() {
 				l.members = append(l.members, r.ID)

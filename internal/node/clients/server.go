@@ -164,7 +164,8 @@ func (s *Server) Clients(ctx context.Context) ([]control.Client, error) {
 // Behind lists the clients that have not connected under the present authority yet, as far as this node
 // knows.
 func (s *Server) Behind() (all []control.Client) {
-	l, generation := s.roll(), s.cfg.Trust().Generation
+	l := s.roll()
+	generation := s.cfg.Trust().Generation
 	for _, c := range l.describe() {
 		if r := l.records[ids.ClientID(c.Number)]; !r.Revoked && r.Generation < generation {
 			all = append(all, c)

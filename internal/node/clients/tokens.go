@@ -152,7 +152,8 @@ func (s *Server) claim(
 		case r.Grant.IsProgram() != program:
 			return nil, errOtherKind(program)
 		}
-		r.Key, grant = key, r.Grant
+		r.Key = key
+		grant = r.Grant
 		return r, nil
 	})
 	return grant, err
@@ -213,7 +214,8 @@ func (s *Server) RevokeToken(ctx context.Context, which string) (before control.
 			r = &absent
 		}
 		old := *r
-		before, old.Revoked = s.describeToken(digest, r), true
+		before = s.describeToken(digest, r)
+		old.Revoked = true
 		return &old, nil
 	})
 	return before, err

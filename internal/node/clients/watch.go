@@ -69,7 +69,8 @@ func (s *Server) inform() (registryChanged, routesChanged <-chan struct{}) {
 	if len(s.conns) > 0 { // before the roll: a fenced client must not learn of a group that lacks its fence
 		placement, routesChanged = s.cfg.Backend.Placement()
 	}
-	l, trust := s.roll(), s.cfg.Trust()
+	l := s.roll()
+	trust := s.cfg.Trust()
 	s.informProgramsLocked(l, trust)
 	var cluster []byte
 	latest := rpc.Marshal(s.cfg.Root.Landmark())
@@ -119,12 +120,14 @@ func (s *Server) tick(ctx context.Context) {
 	s.tickProgramsLocked()
 	heard := make(map[ids.NodeID]time.Duration, len(s.conns))
 	for id, c := range s.conns {
-		if heard[id] = c.Tick(); heard[id] >= clientlink.Lease {
+		heard[id] = c.Tick()
+		if heard[id] >= clientlink.Lease {
 			c.Close(errs.New(errs.Unavailable, "the client is silent"))
 		}
 	}
 	if !v.Serving {
-		if s.unserved += clientlink.Interval; s.unserved >= maxUnserved {
+		s.unserved += clientlink.Interval
+		if s.unserved >= maxUnserved {
 			s.silence = nil // clients cannot attach without a quorum, so they get a new lease
 		}
 		return
@@ -139,7 +142,8 @@ func (s *Server) tick(ctx context.Context) {
 	leader := v.InView[0] == s.cfg.Self
 	before := s.silence
 	s.silence = map[ids.NodeID]time.Duration{}
-	l, mayForget := s.roll(), leader && len(v.InView) == len(v.Nodes)
+	l := s.roll()
+	mayForget := leader && len(v.InView) == len(v.Nodes)
 	for id, r := range l.records {
 		switch {
 		case r.Revoked && !r.ended() && leader:
@@ -151,7 +155,8 @@ func (s *Server) tick(ctx context.Context) {
 			if !connected {
 				silence = before[id] + clientlink.Interval
 			}
-			if s.silence[id] = silence; silence >= clientlink.Lease {
+			s.silence[id] = silence
+			if silence >= clientlink.Lease {
 				s.write(ctx, id, func(ctx context.Context) error { return s.expire(ctx, r) })
 			}
 		}

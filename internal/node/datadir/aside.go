@@ -33,7 +33,8 @@ func SetAside(replica string) error {
 
 // moveAside moves those of the names that a replica has to a new directory in asideName, in order.
 func moveAside(replica string, names ...string) error {
-	if names = slices.DeleteFunc(names, func(name string) bool { return !exists(replica, name) }); len(names) == 0 {
+	names = slices.DeleteFunc(names, func(name string) bool { return !exists(replica, name) })
+	if len(names) == 0 {
 		return nil
 	}
 	aside := filepath.Join(replica, asideName)

@@ -41,7 +41,8 @@ func (s *Storage) CheckFiles(verify bool) (f Findings, err error) {
 	s.checking.Lock()
 	defer s.checking.Unlock()
 	note := func(path string, failed error) {
-		if err = errors.Join(err, failed); failed == nil && path != "" {
+		err = errors.Join(err, failed)
+		if failed == nil && path != "" {
 			f.Rewritten = append(f.Rewritten, path)
 		}
 	}
@@ -55,11 +56,16 @@ func (s *Storage) CheckFiles(verify bool) (f Findings, err error) {
 	s.dir.kept.mend(verify, note) // first, because it recreates the directory of a group
 	note(s.View.mend(verify))
 	note(s.Floor.mend(verify))
-	if f.Log = s.Log.CheckOpenFiles(); f.Log != nil {
+	f.Log = s.Log.CheckOpenFiles()
+	if f.Log != nil {
 		f.Detached = true
-	} else if s.untilListing--; s.untilListing < 0 && s.segments.changed(s.dir.Segments()) || verify {
-		_, segments := s.Log.Size()
-		f.Log, s.untilListing = damage(s.Log.CheckNames()), segments/listedPerCheck
+	} else {
+		s.untilListing--
+		if s.untilListing < 0 && s.segments.changed(s.dir.Segments()) || verify {
+			_, segments := s.Log.Size()
+			f.Log = damage(s.Log.CheckNames())
+			s.untilListing = segments / listedPerCheck
+		}
 	}
 	if f.Log == nil {
 		note(s.Log.MendWatermark(verify))
@@ -85,7 +91,8 @@ func (c *dirChanges) changed(path string) bool {
 	}
 	same := info.ModTime().Equal(c.modified)
 	changed := !same || !c.settled
-	c.modified, c.settled = info.ModTime(), same
+	c.modified = info.ModTime()
+	c.settled = same
 	return changed
 }
 

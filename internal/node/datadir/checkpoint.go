@@ -60,7 +60,8 @@ var checkpointMu sync.Mutex
 func commitCheckpoint(data string, upTo ids.Version) error {
 	checkpointMu.Lock()
 	defer checkpointMu.Unlock()
-	dir, target := checkpointDir(data), checkpointPath(data, upTo)
+	dir := checkpointDir(data)
+	target := checkpointPath(data, upTo)
 	next := filepath.Join(dir, nextCheckpoint)
 	err := os.Rename(next, target)
 	if errors.Is(err, fs.ErrExist) { // the old one may predate the last operations up to upTo

@@ -118,7 +118,10 @@ func (d *Dir) open(c config.Config) error {
 	if d.opened, err = os.Stat(filepath.Join(d.Path, control.LockName)); err != nil {
 		return errs.Wrap(errs.IO, err, "open the data directory")
 	}
-	d.Created, d.Shards, d.Replicas, d.Identity = id.Created, id.Shards, id.Replicas, id
+	d.Created = id.Created
+	d.Shards = id.Shards
+	d.Replicas = id.Replicas
+	d.Identity = id
 	if err := d.start(d.Path, 0, clock.New(clock.Machine(time.Now), state.Clock).Time()); err != nil {
 		return err
 	}

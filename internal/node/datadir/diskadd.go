@@ -184,7 +184,8 @@ func (t *diskTable) enter(c candidate) (DiskEntry, error) {
 	i := slices.IndexFunc(t.Disks, func(e DiskEntry) bool { return e.Root == c.root })
 	if i < 0 {
 		t.Last++
-		i, t.Disks = len(t.Disks), append(t.Disks, DiskEntry{Number: t.Last, Root: c.root})
+		i = len(t.Disks)
+		t.Disks = append(t.Disks, DiskEntry{Number: t.Last, Root: c.root})
 	}
 	if t.Disks[i].Abandoned { // it was given up after examine had run
 		return DiskEntry{}, errDiskRemoved
@@ -192,7 +193,8 @@ func (t *diskTable) enter(c candidate) (DiskEntry, error) {
 	for j, e := range t.Disks {
 		t.Disks[j].Removing = e.Removing || e.Path == c.path // a new disk is mounted in the place of an old one
 	}
-	t.Disks[i].Path, t.Disks[i].Removing = c.path, false
+	t.Disks[i].Path = c.path
+	t.Disks[i].Removing = false
 	return t.Disks[i], nil
 }
 
@@ -201,7 +203,8 @@ func (t *diskTable) enter(c candidate) (DiskEntry, error) {
 func (s *Disks) Add(ctx context.Context, req NewDiskRequest) (entry DiskEntry, err error) {
 	s.adding.Lock()
 	defer s.adding.Unlock()
-	id, t := s.dir.Identity, s.table.Load().clone()
+	id := s.dir.Identity
+	t := s.table.Load().clone()
 	r, err := ReadReassembly(s.dir.Path)
 	if err != nil {
 		return entry, err
@@ -416,7 +419,8 @@ func (s *Disks) Remove(number ids.Disk, abandon bool) error {
 			return errDiskRemoved
 		}
 		spent := !s.works(number) || e.Removing && number != 0 && len(t.groupsOn(number)) == 0
-		e.Removing, e.Abandoned = true, e.Abandoned || abandon && spent
+		e.Removing = true
+		e.Abandoned = e.Abandoned || abandon && spent
 		if e.Abandoned && !slices.Contains(t.GivenUp, e.Root) {
 			t.GivenUp = append(t.GivenUp, e.Root)
 		}

@@ -53,7 +53,10 @@ func (d *Dir) OpenDisks(ctx context.Context, log *slog.Logger) (*Disks, error) {
 	s := &Disks{dir: d, log: log, ctx: ctx, disks: map[ids.Disk]*Disk{}, wiped: map[ids.Disk]bool{}}
 	s.table.Store(t)
 	home := NewDisk(d.Path)
-	home.set, home.usable, home.state, s.disks[0] = s, context.Background(), DiskWorks, home
+	home.set = s
+	home.usable = context.Background()
+	home.state = DiskWorks
+	s.disks[0] = home
 	if home.copies, err = surveyGroups(d.Path); err != nil {
 		return nil, err
 	}
@@ -149,11 +152,14 @@ func (s *Disks) List() (all []DiskInfo) {
 			}
 		}
 		if d := s.disks[e.Number]; d != nil {
-			info.State, info.Reason, info.Since = d.state, d.reason, d.since
+			info.State = d.state
+			info.Reason = d.reason
+			info.Since = d.since
 		}
 		if info.State == DiskWorks {
 			d := s.disks[e.Number]
-			info.Space, info.InTransit = d.space(), d.receiving > 0 || len(d.copies) > len(info.Groups)
+			info.Space = d.space()
+			info.InTransit = d.receiving > 0 || len(d.copies) > len(info.Groups)
 			info.Overfull = d.overfull()
 		}
 		all = append(all, info)
@@ -190,11 +196,13 @@ func (s *Disks) Place(g ids.Group) (p arbiter.Place) {
 	original, replacing := t.Replacing[g]
 	for number, d := range s.disks {
 		if d.copies[g] && (!p.Exists || number != p.Disk) {
-			p.Leftover, p.Returned = true, p.Returned || replacing && number == original
+			p.Leftover = true
+			p.Returned = p.Returned || replacing && number == original
 		}
 	}
 	p.Replacing = replacing
-	if p.Overfull = p.Works && s.disks[p.Disk].overfull(); p.Returned {
+	p.Overfull = p.Works && s.disks[p.Disk].overfull()
+	if p.Returned {
 		p.Overfull = s.disks[original].overfull()
 	}
 	return p
@@ -252,7 +260,10 @@ func (s *Disks) assign(g ids.Group, to ids.Disk, note func(*diskTable)) error {
 	if err != nil {
 		return err
 	}
-	return s.setDisk(g, to, func(t *diskTable) { note(t); delete(t.Durable, g) })
+	return s.setDisk(g, to, func(t *diskTable) {
+		note(t)
+		delete(t.Durable, g)
+	})
 }
 
 // setDisk enters the disk of a replica into the table. Its former directory becomes a leftover.
@@ -265,7 +276,8 @@ func (s *Disks) setDisk(g ids.Group, to ids.Disk, note func(*diskTable)) error {
 			return errDiskRemoved
 		}
 		note(t)
-		if t.Replicas[g] = to; t.Replacing[g] == to {
+		t.Replicas[g] = to
+		if t.Replacing[g] == to {
 			delete(t.Replacing, g)
 		}
 		return nil
@@ -303,7 +315,10 @@ func retireCopy(path string) error {
 
 // Replaced records that the replica of a group is no longer Replacing another.
 func (s *Disks) Replaced(g ids.Group) error {
-	return s.update(func(t *diskTable) error { delete(t.Replacing, g); return nil })
+	return s.update(func(t *diskTable) error {
+		delete(t.Replacing, g)
+		return nil
+	})
 }
 
 // DropLeftovers deletes the leftovers of a group on the disks that work.

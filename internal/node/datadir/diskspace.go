@@ -133,7 +133,9 @@ func (d *Disk) Measure() error {
 	if free < newNodeSpace {
 		d.fullAt.Store(new(time.Now()))
 	}
-	indexBytes, available, withData := int64(0), int64(math.MaxInt64), 0
+	indexBytes := int64(0)
+	available := int64(math.MaxInt64)
+	withData := 0
 	for _, m := range d.replicas() {
 		indexBytes += m.storage.KV.Size()
 		err = errors.Join(err, m.storage.Log.Measure())
@@ -142,7 +144,8 @@ func (d *Disk) Measure() error {
 			withData++
 		}
 	}
-	if d.total.Store(total); withData == 0 {
+	d.total.Store(total)
+	if withData == 0 {
 		available = free - minReserve - 3*d.segmentSize()
 	}
 	d.growth.Store(indexGrowth(indexBytes))
@@ -218,7 +221,8 @@ func StatDisk(dir string) (total, free int64, err error) {
 		return 0, 0, errs.Wrap(errs.IO, err, "statfs %s", dir)
 	}
 	bytes := func(blocks uint64) int64 { return int64(min(blocks*uint64(st.Bsize), math.MaxInt64/2)) }
-	if free = bytes(st.Bavail); st.Files > 0 && st.Ffree < math.MaxInt32 { // btrfs reports no inodes
+	free = bytes(st.Bavail)
+	if st.Files > 0 && st.Ffree < math.MaxInt32 { // btrfs reports no inodes
 		free = min(free, max(int64(st.Ffree)-spareInodes, 0)*smallDiskSegment)
 	}
 	return bytes(st.Blocks - st.Bfree + st.Bavail), free, nil

@@ -66,7 +66,8 @@ func readDiskTable(data string) (*diskTable, error) {
 	case err != nil:
 		return nil, errs.Wrap(errs.IO, err, "read the list of disks")
 	default:
-		if t = decodeDiskTable(file); t == nil {
+		t = decodeDiskTable(file)
+		if t == nil {
 			return nil, hint.Add(errs.New(errs.Invalid, "the list of disks in %s is damaged", path),
 				"remove that file, and run dfs disk add for each disk before you start the node")
 		}

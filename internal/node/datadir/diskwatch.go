@@ -93,13 +93,16 @@ func (d *Disk) has(g ids.Group) bool {
 func (s *Disks) watch(e DiskEntry) {
 	d := NewDisk(e.root())
 	ctx, cancel := context.WithCancel(s.ctx)
-	d.set, d.entry = s, e
+	d.set = s
+	d.entry = e
 	d.condition = condition{state: DiskStarting, since: time.Now(), suspect: make(chan struct{}, 1), stop: cancel}
 	s.unwatch(e.Number)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.disks[e.Number] = d; e.Abandoned {
-		d.state, d.reason = DiskFailed, "it has been given up"
+	s.disks[e.Number] = d
+	if e.Abandoned {
+		d.state = DiskFailed
+		d.reason = "it has been given up"
 		return
 	}
 	go d.run(ctx)
@@ -150,7 +153,8 @@ func (d *Disk) run(ctx context.Context) {
 func (d *Disk) keepMeasuring(ctx context.Context) {
 	for period := measurePeriod; tasks.Sleep(ctx, tasks.Aligned(period)); {
 		_ = d.Measure() // the probe or the log reports a failing disk
-		if period = measurePeriod; d.space().Available > capacity.Ample {
+		period = measurePeriod
+		if d.space().Available > capacity.Ample {
 			period = time.Second
 		}
 	}
@@ -206,10 +210,14 @@ func (d *Disk) await(ctx context.Context, fn func() error) (hung bool, _ error) 
 		case <-tick.C:
 		}
 		if now := d.durable(); now != durable {
-			silent, durable = 0, now
-		} else if silent += time.Second; silent >= hangTimeout {
-			hung = true
-			d.fail(DiskHung, "it has not answered for "+hangTimeout.String())
+			silent = 0
+			durable = now
+		} else {
+			silent += time.Second
+			if silent >= hangTimeout {
+				hung = true
+				d.fail(DiskHung, "it has not answered for "+hangTimeout.String())
+			}
 		}
 	}
 }
@@ -230,19 +238,22 @@ func (d *Disk) fail(state DiskState, reason string) {
 		return
 	}
 	if d.state == DiskWorks {
-		if d.since = time.Now(); d.since.Sub(d.upSince) > maxProbation {
+		d.since = time.Now()
+		if d.since.Sub(d.upSince) > maxProbation {
 			d.probation = 0
 		}
 	}
 	d.set.log.Error("a disk does not work", "disk", d.entry.Path, "state", state, "reason", reason)
 	d.disableLocked()
-	d.state, d.reason = state, reason
+	d.state = state
+	d.reason = reason
 }
 
 func (d *Disk) disableLocked() {
 	if d.state == DiskWorks {
 		d.disable()
-		d.state, d.copies = DiskMissing, nil
+		d.state = DiskMissing
+		d.copies = nil
 	}
 	d.set.changed.Broadcast()
 }
@@ -277,7 +288,11 @@ func (d *Disk) enable(ctx context.Context) {
 		d.probation = min(max(2*d.probation, minProbation), maxProbation)
 	}
 	d.usable, d.disable = context.WithCancel(ctx)
-	d.state, d.reason, d.since, d.upSince, d.copies = DiskWorks, "", time.Time{}, time.Now(), copies
+	d.state = DiskWorks
+	d.reason = ""
+	d.since = time.Time{}
+	d.upSince = time.Now()
+	d.copies = copies
 	d.set.changed.Broadcast()
 }
 
@@ -296,12 +311,14 @@ func (d *Disk) Blame(err error) bool {
 		changed := s.changed.Next()
 		tasks.Unlocked(&s.mu, func() { _ = realTime.Wait(s.ctx, changed) })
 	}
-	if refused = refused && time.Since(d.refusedAt) > refusalPeriod; refused {
+	refused = refused && time.Since(d.refusedAt) > refusalPeriod
+	if refused {
 		d.refusedAt = time.Now()
 	}
 	if d.state == DiskWorks && (nvm.IsMediaError(err) || refused) {
 		d.errors = slices.DeleteFunc(d.errors, func(t time.Time) bool { return time.Since(t) > errorWindow })
-		if d.errors = append(d.errors, time.Now()); len(d.errors) >= maxErrors {
+		d.errors = append(d.errors, time.Now())
+		if len(d.errors) >= maxErrors {
 			tasks.Unlocked(&s.mu, func() { d.fail(DiskFailed, "its replicas keep failing: "+err.Error()) })
 			d.condemned = true
 		}

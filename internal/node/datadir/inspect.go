@@ -71,7 +71,8 @@ func InspectGroup(data string, g ids.Group, verify bool) (*Inspection, error) {
 	}
 	if g != group.Root {
 		disk, has := i.disks.Replicas[g]
-		if i.dir.Path = i.disks.path(g); !has {
+		i.dir.Path = i.disks.path(g)
+		if !has {
 			err := errs.New(errs.NotFound, "node %d has no replica of group %d", i.id.Node, g)
 			return nil, hint.Add(err, "it has replicas of the groups %v", append([]ids.Group{0}, i.disks.groups()...))
 		} else if !exists(i.dir.Path) {
@@ -123,8 +124,11 @@ func (i *Inspection) Entries(from versionlog.LSN, fn func(Entry) error) error {
 		h := r.Header()
 		e := Entry{LSN: lsn, Kind: kindName(h.Kind), Data: r.DataLen()}
 		if h.Kind == record.Op {
-			e.Version, e.Time = h.Version.String(), h.Timestamp
-			e.Origin, e.Incarnation, e.Counter = h.Origin, h.Incarnation, h.Counter
+			e.Version = h.Version.String()
+			e.Time = h.Timestamp
+			e.Origin = h.Origin
+			e.Incarnation = h.Incarnation
+			e.Counter = h.Counter
 			e.Subgroup = SubgroupName(h.Subgroup)
 			e.Operation = group.Describe(r.Op(), int(h.DataLen), func(op []byte) string {
 				return operationText(h.Subgroup, op, int(h.DataLen))
@@ -179,7 +183,10 @@ func (i *Inspection) withIndex(fn func(*index.Index)) error {
 		return err
 	}
 	kv, err := index.OpenPebble(i.dir.Index(), index.PebbleConfig{
-		BeforeFlush: func() error { _, err := i.vlog.Sync(); return err },
+		BeforeFlush: func() error {
+			_, err := i.vlog.Sync()
+			return err
+		},
 	})
 	if IsIndexCorrupt(err) {
 		return withIndexHint(err)

@@ -47,7 +47,8 @@ type Manifest struct {
 // SetManifest completes m with what the data directory knows, and has it written to all further disks soon. It
 // does not wait, because a disk may hang.
 func (s *Disks) SetManifest(m Manifest) {
-	id, t := s.dir.Identity, s.table.Load()
+	id := s.dir.Identity
+	t := s.table.Load()
 	m.Owner = id.label()
 	m.Shards = id.Shards
 	m.Replicas = id.Replicas
@@ -123,7 +124,8 @@ type FormerDisks struct {
 // FindManifest looks at disks that a node has used, without changing them. It fails with errs.Invalid if they belong
 // to different nodes, with errs.NotSupported if they have another data format, and with errs.Busy if the node runs.
 func FindManifest(disks []NewDiskRequest) (FormerDisks, error) {
-	f, roots := FormerDisks{Replicated: map[string][]ids.Group{}}, map[string]bool{}
+	f := FormerDisks{Replicated: map[string][]ids.Group{}}
+	roots := map[string]bool{}
 	for _, disk := range disks {
 		entries, _ := os.ReadDir(disk.Path) // examine reports the error
 		for _, e := range entries {

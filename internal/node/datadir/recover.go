@@ -106,7 +106,8 @@ func Recover(data string, lost []ids.NodeID, approve func(Recovered) (bool, erro
 	// The lost nodes have made no change after now. An earlier recovery may not have reached the namespace.
 	missed := cmp.Or(node.Missed, new(clock.Period))
 	wall := clock.New(clock.Machine(time.Now), node.Clock)
-	if missed.Until = wall.Now(); wall.Poll().Implausible {
+	missed.Until = wall.Now()
+	if wall.Poll().Implausible {
 		missed.Until = 0
 	}
 	err = d.nodeFile().update(func(s *nodeState) {

@@ -41,7 +41,8 @@ func (d *Dir) checkGroups(root *index.Index, t *diskTable, include func(ids.Disk
 	}
 	layout, records := readLayout(root)
 	for _, g := range layout.Groups {
-		r, disk := records[g.ID], t.entry(t.Replicas[g.ID])
+		r := records[g.ID]
+		disk := t.entry(t.Replicas[g.ID])
 		if slices.Contains(layout.Owner, g.ID) && slices.Contains(r.Members, d.Identity.Node) && include(disk.Number) {
 			if err := d.groupDir(disk.root(), g.ID).checkCurrent(r); err != nil {
 				return err

@@ -40,7 +40,8 @@ const (
 //
 // The old directory stays as a leftover. A crash at any point leaves the replica complete on one of the disks.
 func (s *Disks) Copy(ctx context.Context, g ids.Group, to ids.Disk) (finish func(commit bool) error, err error) {
-	source, target := s.GroupDir(g), s.disk(to)
+	source := s.GroupDir(g)
+	target := s.disk(to)
 	if target == nil {
 		return nil, errDiskRemoved
 	}
@@ -75,7 +76,8 @@ func (s *Disks) Copy(ctx context.Context, g ids.Group, to ids.Disk) (finish func
 		return err
 	})
 	if err != nil {
-		if discard(); errors.Is(err, errUnreadable) {
+		discard()
+		if errors.Is(err, errUnreadable) {
 			source.Disk.Blame(err)
 		}
 		return nil, errs.Wrap(errs.KindOf(err), err, "copy the replica to %s", path)
@@ -133,7 +135,8 @@ type fileStamp struct {
 // update makes one pass and syncs the copy. It returns the bytes that it has copied. Unless stopped is set,
 // files may vanish meanwhile.
 func (m *mirror) update(ctx context.Context, stopped bool) (bytes int64, _ error) {
-	present, links := map[string]bool{}, map[fileStamp]string{}
+	present := map[string]bool{}
+	links := map[fileStamp]string{}
 	for name, stamp := range m.copied {
 		links[stamp] = name
 	}
@@ -151,12 +154,14 @@ func (m *mirror) update(ctx context.Context, stopped bool) (bytes int64, _ error
 		case info.IsDir() && !e.IsDir():
 			return errs.New(errs.NotSupported, "%s is a symbolic link", path)
 		case info.IsDir():
-			present[name], dirs = true, append(dirs, filepath.Join(m.to, name))
+			present[name] = true
+			dirs = append(dirs, filepath.Join(m.to, name))
 			return makeDirs(m.root, filepath.Join(m.to, name))
 		default:
 			var n int64
 			n, err = m.updateFile(ctx, name, info, links)
-			present[name], bytes = err == nil, bytes+n
+			present[name] = err == nil
+			bytes += n
 		}
 		if !stopped && errors.Is(err, fs.ErrNotExist) && name != "." {
 			return nil
@@ -183,7 +188,8 @@ func (m *mirror) updateFile(
 	if filepath.Dir(name) != "." && time.Since(info.ModTime()).Abs() > settleTime {
 		stamp = fileStamp{info.Sys().(*syscall.Stat_t).Ino, info.Size(), info.ModTime().UnixNano()}
 	}
-	settled, to := stamp != fileStamp{}, filepath.Join(m.to, name)
+	settled := stamp != fileStamp{}
+	to := filepath.Join(m.to, name)
 	if settled && m.copied[name] == stamp {
 		return 0, nil
 	}
@@ -201,7 +207,8 @@ func (m *mirror) updateFile(
 		}
 		copied = info.Size()
 	}
-	m.copied[name], links[stamp] = stamp, name
+	m.copied[name] = stamp
+	links[stamp] = name
 	return copied, nil
 }
 

@@ -56,13 +56,19 @@ func (s *Storage) Open(d *Dir, disk *Disk, c StorageConfig) (err error) {
 	}
 	log := versionlog.Config{
 		Unreplicated: c.Unreplicated, MetadataCacheBytes: c.MetadataCacheBytes, KeepFree: IndexReserve,
-		Free: func() (int64, error) { _, free, err := StatDisk(d.Segments()); return free, err },
+		Free: func() (int64, error) {
+			_, free, err := StatDisk(d.Segments())
+			return free, err
+		},
 	}
-	if log.SegmentSize = rootSegment; d.Group != group.Root {
+	log.SegmentSize = rootSegment
+	if d.Group != group.Root {
 		log.SegmentSize = disk.segmentSize()
 	}
 	if c.Damaged {
-		c.Store.Damaged, c.Index.Damaged, c.VerifyBytes = true, true, 0
+		c.Store.Damaged = true
+		c.Index.Damaged = true
+		c.VerifyBytes = 0
 	}
 	if log.Dir, s.Medium, err = nvm.OpenBest(d.Segments()); err != nil {
 		return err
@@ -73,7 +79,10 @@ func (s *Storage) Open(d *Dir, disk *Disk, c StorageConfig) (err error) {
 	if err := RestoreIndex(d.Path); err != nil {
 		return err
 	}
-	c.Store.BeforeFlush = func() error { _, err := s.Log.Sync(); return err }
+	c.Store.BeforeFlush = func() error {
+		_, err := s.Log.Sync()
+		return err
+	}
 	if s.KV, err = index.OpenPebble(d.Index(), c.Store); err != nil {
 		s.indexDamaged = IsIndexCorrupt(err)
 		return err
@@ -101,10 +110,16 @@ func (s *Storage) OpenFor(engine *shards.Config, d *Dir, disk *Disk, c StorageCo
 	if err := s.Open(d, disk, c); err != nil {
 		return err
 	}
-	engine.Self.Incarnation, engine.Shards = d.Incarnation, d.Shards
-	engine.Log, engine.Index, engine.LogLost, engine.Disk = s.Log, s.Index, s.LogLost, s.Space.Disk
-	engine.ViewState, engine.SaveState = s.ViewState, s.View.Save
-	engine.Floor, engine.SaveFloor = s.SavedFloor, s.Floor.Save
+	engine.Self.Incarnation = d.Incarnation
+	engine.Shards = d.Shards
+	engine.Log = s.Log
+	engine.Index = s.Index
+	engine.LogLost = s.LogLost
+	engine.Disk = s.Space.Disk
+	engine.ViewState = s.ViewState
+	engine.SaveState = s.View.Save
+	engine.Floor = s.SavedFloor
+	engine.SaveFloor = s.Floor.Save
 	engine.NewTransferTarget = d.BeginTransfer
 	engine.Checkpoint = func() (func(ids.Version) error, error) { return WriteCheckpoint(d.Path, s.KV) }
 	return nil

@@ -72,7 +72,8 @@ func InstallTransfer(data string) error {
 // resumeInstall completes InstallTransfer, if one was started. It is safe to repeat after a crash
 // at any point.
 func resumeInstall(data string) error {
-	received, here := Dir{Path: filepath.Join(data, receivedName)}, Dir{Path: data}
+	received := Dir{Path: filepath.Join(data, receivedName)}
+	here := Dir{Path: data}
 	if _, err := os.Stat(received.Path); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

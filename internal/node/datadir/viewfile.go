@@ -61,7 +61,8 @@ func (d *Dir) loadView() (v views.PersistentState, seq uint64, err error) {
 	var body []byte
 	for at := 0; at < len(b) && len(b) == viewFileSize; at += viewCopySize {
 		if number, state, ok := decodeView(b[at:]); ok && number > seq {
-			seq, body = number, state
+			seq = number
+			body = state
 		}
 	}
 	if seq == 0 {
@@ -80,7 +81,8 @@ func (f *viewLostError) Unwrap() error { return f.error }
 
 // createViewFile writes an empty view state.
 func createViewFile(dir string) error {
-	b, state := make([]byte, viewFileSize), encodeView(views.PersistentState{}, 1)
+	b := make([]byte, viewFileSize)
+	state := encodeView(views.PersistentState{}, 1)
 	copy(b, state)
 	copy(b[viewCopySize:], state)
 	return smallfile.Replace(filepath.Join(dir, viewName), b)
@@ -135,7 +137,8 @@ func (f *ViewFile) Save(v views.PersistentState) error {
 	if len(b) > viewCopySize {
 		return errs.New(errs.TooLarge, "the view state takes %d bytes, the limit is %d", len(b), viewCopySize)
 	}
-	f.seq, f.saved = f.seq+1, b
+	f.seq++
+	f.saved = b
 	slot := int64(f.seq-1) % 2 * 2 * viewCopySize // sequence number 1 is in slot 0
 	for _, at := range []int64{slot, slot + viewCopySize} {
 		if _, err := f.file.WriteAt(b, at); err != nil {

@@ -72,7 +72,8 @@ func (c *Config) prepare(ctx context.Context, list *membership.List) (_ config.C
 			"Config.Token needs Config.Listen, the host:port at which the other nodes reach this one")
 	}
 	fresh := config.Config{Cluster: c.Cluster, Replicas: c.Replicas}
-	if c.override(&fresh); c.Listen == "" {
+	c.override(&fresh)
+	if c.Listen == "" {
 		return fresh, false, nil
 	}
 	if fresh.Listen, err = choosePort(c.Listen); err != nil {
@@ -110,7 +111,8 @@ func (c *Config) load() (_ config.Config, restart bool, _ error) {
 		return config.Config{}, false, err
 	}
 	stored, err := datadir.LoadConfig("", c.Dir, func(stored *config.Config) {
-		stored.Cluster, stored.ID = cmp.Or(stored.Cluster, id.Cluster), cmp.Or(stored.ID, id.Node)
+		stored.Cluster = cmp.Or(stored.Cluster, id.Cluster)
+		stored.ID = cmp.Or(stored.ID, id.Node)
 		c.override(stored)
 	})
 	return stored, stored.Listen != "", err
@@ -137,9 +139,13 @@ func (c *Config) check(id *datadir.Identity) error {
 
 // override copies the settings that may change from one start to the next.
 func (c *Config) override(to *config.Config) {
-	to.Data, to.Mount = c.Dir, ""
-	to.Listen, to.Advertise = cmp.Or(keepPort(c.Listen, to.Listen), to.Listen), cmp.Or(c.Advertise, to.Advertise)
-	to.Zone, to.Fabric, to.Metrics = cmp.Or(c.Zone, to.Zone), cmp.Or(c.Fabric, to.Fabric), cmp.Or(c.Metrics, to.Metrics)
+	to.Data = c.Dir
+	to.Mount = ""
+	to.Listen = cmp.Or(keepPort(c.Listen, to.Listen), to.Listen)
+	to.Advertise = cmp.Or(c.Advertise, to.Advertise)
+	to.Zone = cmp.Or(c.Zone, to.Zone)
+	to.Fabric = cmp.Or(c.Fabric, to.Fabric)
+	to.Metrics = cmp.Or(c.Metrics, to.Metrics)
 }
 
 // choosePort replaces the port 0 in an address with a free one.

@@ -31,9 +31,12 @@ func (t *Tasks) Accounts(ctx context.Context) *Accounts {
 	if err != nil {
 		return nil
 	}
-	a, names := &Accounts{Quotas: report.Quotas}, r.Index.At(ids.Namespace, hlc.Latest)
+	a := &Accounts{Quotas: report.Quotas}
+	names := r.Index.At(ids.Namespace, hlc.Latest)
 	retain.Producers(names, func(_ retain.Producer, s retain.ProducerState) {
-		if a.Thinned, a.ThinnedAt = a.Thinned+s.Thinned, max(a.ThinnedAt, s.ThinnedAt); s.Refused {
+		a.Thinned += s.Thinned
+		a.ThinnedAt = max(a.ThinnedAt, s.ThinnedAt)
+		if s.Refused {
 			a.Refused++
 		}
 	})

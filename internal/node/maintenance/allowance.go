@@ -83,7 +83,8 @@ func (a *allowance) spend(quota ids.Quota, op contents.Defragment, length int64)
 	if cost > a.Total || limited && cost > left {
 		return false
 	}
-	if a.Total -= cost; limited {
+	a.Total -= cost
+	if limited {
 		a.Quotas[quota] -= cost
 	}
 	return true

@@ -63,7 +63,8 @@ func (t *tally) due(now time.Time, gauges map[ids.Group]reading, reconfigured bo
 			reconfigured = true
 		}
 		history := t.byGroup[g] + more
-		grown, urgent = grown+more, urgent || more > r.Space.Free/8
+		grown += more
+		urgent = urgent || more > r.Space.Free/8
 		exceeded = exceeded || t.byGroup != nil && history > groupLimit(history, r.Space).Bytes
 	}
 	exceeded = exceeded || t.total+grown > limit(t.total+grown)
@@ -76,7 +77,8 @@ func (t *tally) due(now time.Time, gauges map[ids.Group]reading, reconfigured bo
 // ends. Package budget has the algorithms.
 func (w *worker) runBudgets(ctx context.Context) {
 	var known readings
-	last, names := tally{headroom: -1}, w.Engine.Applied(ids.Namespace)
+	last := tally{headroom: -1}
+	names := w.Engine.Applied(ids.Namespace)
 	limit := func(history int64) int64 { return w.clusterLimit(names, history).Bytes }
 	var previous map[ids.Group]reading
 	w.activity.poll(ctx, budgetPeriod, func() (busy bool) {
@@ -118,7 +120,8 @@ func (w *worker) enforce(ctx context.Context, gauges map[ids.Group]reading, last
 	if err != nil {
 		return err
 	}
-	names, owners := w.Engine.Applied(ids.Namespace), w.cfg.Router.Routes().Owner
+	names := w.Engine.Applied(ids.Namespace)
+	owners := w.cfg.Router.Routes().Owner
 	limit := w.clusterLimit(names, census.Total())
 	plan := census.Plan(limit)
 	*last = tally{gauges: gauges, total: census.Total(), over: census.Total() > limit.Bytes}
@@ -133,7 +136,9 @@ func (w *worker) enforce(ctx context.Context, gauges map[ids.Group]reading, last
 			last.limitGroups(census.ByGroup(owners), &plan)
 		}
 	}
-	last.headroom, last.ended, last.took = plan.Headroom, time.Now(), time.Since(began)
+	last.headroom = plan.Headroom
+	last.ended = time.Now()
+	last.took = time.Since(began)
 	for _, op := range plan.Ops {
 		if !w.leads() {
 			last.headroom = -1

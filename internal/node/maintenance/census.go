@@ -58,7 +58,8 @@ func (t *Tasks) serveSurvey(ctx context.Context, r *group.Replica, q surveyReque
 func (t *Tasks) takeCensus(
 	ctx context.Context, r *group.Replica, cutoff hlc.Timestamp, include func(ids.Group) bool,
 ) (*budget.Census, error) {
-	census, at := budget.NewCensus(r.Index, cutoff), r.Engine.Progress().Time
+	census := budget.NewCensus(r.Index, cutoff)
+	at := r.Engine.Progress().Time
 	groups, subs := t.dataOwners()
 	var adding sync.Mutex
 	_, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) (none struct{}, _ error) {
@@ -131,7 +132,8 @@ func (t *Tasks) describeHistory(
 	if err != nil {
 		return nil, errs.Wrap(errs.KindOf(err), err, "measure the history")
 	}
-	names, pathBytes := r.Index.At(ids.Namespace, hlc.Latest), 0
+	names := r.Index.At(ids.Namespace, hlc.Latest)
+	pathBytes := 0
 	out := &control.History{
 		Bytes: census.Total(), Snapshots: census.Snapshots, Producers: []control.Producer{},
 		Budget:    t.clusterLimit(names, census.Total()).Bytes,
@@ -143,12 +145,15 @@ func (t *Tasks) describeHistory(
 			continue
 		}
 		u := census.Producers[p]
-		d.Bytes, d.Snapshots, d.Fragments = u.Total(), u.Snapshots, u.Fragments
+		d.Bytes = u.Total()
+		d.Snapshots = u.Snapshots
+		d.Fragments = u.Fragments
 		if q, ok := namespace.GetQuota(names, p.Quota); ok {
 			d.Logged = int64(q.Logged(t.now()))
 			d.LogFull = d.Logged > 0 && d.Logged > d.Budget-namespace.MaxXattr-namespace.MaxXattrName
 		}
-		out.Producers, pathBytes = append(out.Producers, d), pathBytes+len(d.Path)
+		out.Producers = append(out.Producers, d)
+		pathBytes += len(d.Path)
 		if len(out.Producers) == maxProducers || pathBytes > maxPathBytes {
 			break
 		}
@@ -166,7 +171,8 @@ func describeProducer(
 		out.UID = &p.UID
 	} else if q, ok := namespace.GetQuota(names, p.Quota); ok {
 		place, found := finder.Find(q.Dir)
-		out.Path, out.Budget = path.Join(prefix, place.String()), int64(q.HistoryBudget())
+		out.Path = path.Join(prefix, place.String())
+		out.Budget = int64(q.HistoryBudget())
 		return out, found
 	}
 	return out, finder.Shows(p.UID)

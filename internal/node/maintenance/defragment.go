@@ -68,7 +68,8 @@ type watchedFile struct {
 func (w *worker) runDefragmenter(ctx context.Context) {
 	d := defragmenter{worker: w, shards: map[ids.Subgroup]*watchedShard{}}
 	for tasks.Sleep(ctx, max(tasks.Aligned(defragmentPeriod), searchIdleFactor*d.searching)) {
-		d.synced, d.searching = false, 0
+		d.synced = false
+		d.searching = 0
 		if err := d.pass(ctx); err != nil && ctx.Err() == nil {
 			w.Logger.Debug("defragmentation will continue later", "reason", err)
 		}
@@ -119,7 +120,8 @@ func (d *defragmenter) visitShard(ctx context.Context, s *watchedShard) error {
 				s.files[ino] = &watchedFile{}
 			}
 		})
-		s.searched, d.searching = s.settled, d.searching+time.Since(began)
+		s.searched = s.settled
+		d.searching += time.Since(began)
 	}
 	for _, ino := range slices.Sorted(maps.Keys(s.files)) {
 		if err := d.visitFile(ctx, s, ino); err != nil {
@@ -131,7 +133,8 @@ func (d *defragmenter) visitShard(ctx context.Context, s *watchedShard) error {
 
 // visitFile defragments the part of a file that is due, or forgets a file that has come to rest.
 func (d *defragmenter) visitFile(ctx context.Context, s *watchedShard, ino ids.Ino) error {
-	f, now := s.files[ino], time.Now()
+	f := s.files[ino]
+	now := time.Now()
 	a, _ := contents.Stat(d.Index.At(s.sub, hlc.Latest), ino)
 	changed := max(hlc.Timestamp(a.Written), f.rewritten)
 	finder := contents.Finder{Index: d.Index, Sub: s.sub, Ino: ino, AsOf: s.settled}
@@ -149,7 +152,9 @@ func (d *defragmenter) visitFile(ctx context.Context, s *watchedShard, ino ids.I
 	if err != nil {
 		return err
 	}
-	if f.tail, f.tailDone = finder.From, s.settled; whole {
+	f.tail = finder.From
+	f.tailDone = s.settled
+	if whole {
 		f.delay = min(max(2*f.delay, defragmentPeriod), maxRevisitDelay)
 		f.revisit = time.Now().Add(f.delay)
 	}

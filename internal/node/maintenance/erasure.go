@@ -93,12 +93,14 @@ func (w *worker) moves() (sum uint64) {
 // scheduleErasure begins an erasure if one is due, and reports whether garbage collection should run
 // for it now. copied is as for newGC. rested means that the pause after the last run is over.
 func (w *worker) scheduleErasure(ctx context.Context, copied index.Reader, rested bool) (run bool) {
-	e, names := &w.eraser, copied
+	e := &w.eraser
+	names := copied
 	if names == nil {
 		names = w.Engine.Applied(ids.Namespace)
 	}
 	policy, retained := retain.Retained(names)
-	last, next := w.lastErasure(), erasureScope{purges: retain.Purges(names), at: w.now(), reach: reachOf(policy)}
+	last := w.lastErasure()
+	next := erasureScope{purges: retain.Purges(names), at: w.now(), reach: reachOf(policy)}
 	if last.at == 0 && w.Engine.Serving() { // the log is empty
 		e.erased.Store(&next.purges)
 	}
@@ -111,7 +113,8 @@ func (w *worker) scheduleErasure(ctx context.Context, copied index.Reader, reste
 	for ino := range e.defragmented.Range {
 		e.defragmented.Delete(ino)
 		if retain.RulesOf(names).Purged(ino.(ids.Ino), hlc.Latest) {
-			e.copied, e.active = true, nil
+			e.copied = true
+			e.active = nil
 		}
 	}
 	erased := last.purges
@@ -129,7 +132,8 @@ func (w *worker) scheduleErasure(ctx context.Context, copied index.Reader, reste
 	ctx, cancel := context.WithTimeout(ctx, erasureBeginTimeout)
 	defer cancel()
 	e.active, _ = w.Engine.BeginErasure(ctx, next.encode()) // the next poll tries again
-	e.scope, e.runs = next, 0
+	e.scope = next
+	e.runs = 0
 	return e.active != nil
 }
 
@@ -153,8 +157,10 @@ func (e *eraser) due(last, next erasureScope, policy retention.Policy, kept rete
 
 // endRun follows each garbage collection.
 func (e *eraser) endRun() {
-	if e.runs++; e.active != nil && e.active.Done {
-		e.active, e.copied = nil, false
+	e.runs++
+	if e.active != nil && e.active.Done {
+		e.active = nil
+		e.copied = false
 	}
 }
 
@@ -180,7 +186,8 @@ func (w *worker) reportErasures(ctx context.Context) {
 		}
 		op := retain.ReportErasure{Node: w.Engine.Self(), Purges: least, Nodes: w.Engine.Members()}
 		_, err := w.submit(ctx, ids.Namespace, op.Encode())
-		reported, known = least, err == nil
+		reported = least
+		known = err == nil
 	})
 }
 
@@ -204,7 +211,8 @@ func (w *worker) erasedIn(groups []ids.Group) (least, most uint64, ok bool) {
 		if erased == nil {
 			return 0, 0, false
 		}
-		least, most = min(least, *erased), max(most, *erased)
+		least = min(least, *erased)
+		most = max(most, *erased)
 	}
 	return least, most, true
 }

@@ -42,19 +42,24 @@ type reading struct {
 func (w *worker) runGauge(ctx context.Context) {
 	var throttle budget.Throttle
 	var newest [graceTicks]hlc.Timestamp
-	applied, tick, current := w.Engine.AppliedBytes(), 0, reading{Gauge: rand.Uint64()}
+	applied := w.Engine.AppliedBytes()
+	tick := 0
+	current := reading{Gauge: rand.Uint64()}
 	live, owned := w.liveBytes()
 	defer w.SetThrottled(false)
 	w.activity.poll(ctx, budgetPeriod, func() (busy bool) {
-		current.Cutoff, current.Space = newest[tick], w.Engine.Disks().Capacity()
+		current.Cutoff = newest[tick]
+		current.Space = w.Engine.Disks().Capacity()
 		_, newest[tick] = w.Log.Last()
 		tick = (tick + 1) % graceTicks
 
 		var grown int64
 		if now := w.Engine.AppliedBytes(); now != applied {
-			before, ownedBefore := applied-live, owned
+			before := applied - live
+			ownedBefore := owned
 			applied = now
-			if live, owned = w.liveBytes(); slices.Equal(owned, ownedBefore) {
+			live, owned = w.liveBytes()
+			if slices.Equal(owned, ownedBefore) {
 				grown = max(0, applied-live-before)
 			} else {
 				current.Gauge = rand.Uint64() // history has moved with a shard
@@ -73,7 +78,8 @@ func (w *worker) runGauge(ctx context.Context) {
 func (w *worker) liveBytes() (bytes int64, owned []ids.Subgroup) {
 	for sub := ids.Subgroup(1); int(sub) <= w.cfg.Shards; sub++ {
 		if w.State(sub) == group.Owned {
-			bytes, owned = bytes+contents.Usage(w.Engine.Applied(sub)), append(owned, sub)
+			bytes += contents.Usage(w.Engine.Applied(sub))
+			owned = append(owned, sub)
 		}
 	}
 	return bytes, owned
@@ -108,7 +114,8 @@ func (w *worker) readGauges(ctx context.Context, known *readings) map[ids.Group]
 	known.mu.Lock()
 	defer known.mu.Unlock()
 	groups, _ := w.cfg.Router.Owners()
-	all, gauges := map[ids.Group]reading{}, map[ids.Group]*remoteGauge{}
+	all := map[ids.Group]reading{}
+	gauges := map[ids.Group]*remoteGauge{}
 	for _, g := range groups {
 		if g == w.ID {
 			if own := w.gauge.Load(); own != nil {
@@ -120,7 +127,8 @@ func (w *worker) readGauges(ctx context.Context, known *readings) map[ids.Group]
 		if r == nil {
 			r = &remoteGauge{}
 		}
-		if gauges[g] = r; r.Gauge != 0 {
+		gauges[g] = r
+		if r.Gauge != 0 {
 			all[g] = r.reading
 		}
 		if !r.asking && time.Now().After(r.idleUntil) {

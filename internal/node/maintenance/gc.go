@@ -89,10 +89,13 @@ func (w *worker) roots(ctx context.Context) (current gcRoots, copied index.Reade
 	names := w.Engine.Applied(ids.Namespace)
 	if !w.State(ids.Namespace).Readable() {
 		rules := w.settledRules(ctx)
-		names, copied, current.stamp = rules, rules, rules.stamp
+		names = rules
+		copied = rules
+		current.stamp = rules.stamp
 	}
 	_, current.retained = retain.Retained(names)
-	current.pins, current.trims = retain.ExpiredPins(names), retain.GetBudget(names).Trims
+	current.pins = retain.ExpiredPins(names)
+	current.trims = retain.GetBudget(names).Trims
 	current.holds = retain.HoldsChanged(names)
 	return current, copied
 }
@@ -129,7 +132,9 @@ func (w *worker) runGC(ctx context.Context) {
 	for period, applied := gcPollPeriod, int64(0); tasks.Sleep(ctx, tasks.Aligned(period)); {
 		period = gcPollPeriod
 		current, copied := w.roots(ctx)
-		began, disk, overhead := time.Now(), w.Disk(), w.Overhead()
+		began := time.Now()
+		disk := w.Disk()
+		overhead := w.Overhead()
 		if last.captured != 0 && (last.captured != w.Captured() || disk.Low() && last.captured < w.captureDeadline()) {
 			last.unfinished = true // a run can now free what the capture has kept
 		}
@@ -163,10 +168,12 @@ func (w *worker) runGC(ctx context.Context) {
 		} else if s.Unfinished && (s.Freed > 0 || !last.unfinished) {
 			idle = 0
 		}
-		current.retained, current.trims = s.Retained, s.Trims
+		current.retained = s.Retained
+		current.trims = s.Trims
 		if copied == nil { // the run has used the durable state, which may be older
 			durable := w.Index.At(ids.Namespace, s.Durable)
-			current.pins, current.holds = retain.ExpiredPins(durable), retain.HoldsChanged(durable)
+			current.pins = retain.ExpiredPins(durable)
+			current.holds = retain.HoldsChanged(durable)
 		}
 		last = lastRun{
 			gcRoots: current, began: began, idleUntil: time.Now().Add(idle),
@@ -198,7 +205,8 @@ func (w *worker) breakCaptures(disk shards.Disk) {
 // and they matter: by itself the index compacts only when it is written to. It returns how many of
 // the dead bytes remain.
 func (w *worker) compactIndex(ctx context.Context, dead int64, dropped bool) (int64, error) {
-	disk, size := w.Disk(), w.KV.Size()
+	disk := w.Disk()
+	size := w.KV.Size()
 	worth := dropped || disk.Low() && min(dead, size) > max(disk.Available/8, size/16, 1<<20)
 	if !worth || datadir.NeedFree(w.Dir, datadir.IndexHeadroom) != nil {
 		return dead, nil

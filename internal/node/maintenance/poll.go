@@ -51,7 +51,8 @@ func (a *activity) poll(ctx context.Context, period time.Duration, fn func() (bu
 			return
 		}
 		if tasks.Closed(next) {
-			quiet, next = 0, a.nextOperation()
+			quiet = 0
+			next = a.nextOperation()
 		}
 		if fn() {
 			quiet = 0

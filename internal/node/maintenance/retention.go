@@ -46,7 +46,8 @@ func (w *worker) thin(ctx context.Context) error {
 	if !w.leads() {
 		return nil
 	}
-	names, now := w.Index.At(ids.Namespace, hlc.Latest), w.cfg.Clock.Expiry()
+	names := w.Index.At(ids.Namespace, hlc.Latest)
+	now := w.cfg.Clock.Expiry()
 	if namespace.IsUnused(names) { // it has nothing to expire, and stays fit to receive a backup
 		return nil
 	}

@@ -134,11 +134,13 @@ func readRules(names index.Reader, q rulesRequest, limit int) (page rulesPage) {
 		hash.Write(value)
 	})
 	hash.Write(binary.AppendUvarint(nil, retain.Purges(names)))
-	if page.Stamp = hash.Sum64(); page.Stamp == q.Stamp {
+	page.Stamp = hash.Sum64()
+	if page.Stamp == q.Stamp {
 		return page
 	}
 	retain.HorizonRows(names, q.After, func(key, value []byte) bool {
-		if page.More = limit <= 0; !page.More {
+		page.More = limit <= 0
+		if !page.More {
 			limit -= 1 + len(value)/rulesRowBytes
 			page.Rows = append(page.Rows, row{bytes.Clone(key), bytes.Clone(value)})
 		}
@@ -193,14 +195,16 @@ func (c *ruleCache) refresh(ctx context.Context, at hlc.Timestamp) error {
 			return err
 		}
 		if q.After == nil {
-			next.stamp, next.at = page.Stamp, max(at, page.At)
+			next.stamp = page.Stamp
+			next.at = max(at, page.At)
 		}
 		if page.Stamp == q.Stamp {
 			c.current.at = max(c.current.at, next.at)
 			return nil
 		}
 		next.upTo = page.At
-		if next.rows = append(next.rows, page.Rows...); !page.More {
+		next.rows = append(next.rows, page.Rows...)
+		if !page.More {
 			break
 		}
 		q = rulesRequest{At: page.At, After: page.Rows[len(page.Rows)-1].Key}

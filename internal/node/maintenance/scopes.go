@@ -31,7 +31,8 @@ func (w *worker) runScopes(ctx context.Context) {
 		}
 		changed := retain.HoldsChanged(w.Engine.Applied(ids.Namespace))
 		if changed != seen || !finished && time.Since(began) >= scopeRetry {
-			seen, began = changed, time.Now()
+			seen = changed
+			began = time.Now()
 			finished = w.updateScopes(ctx)
 		}
 		return false
@@ -41,7 +42,8 @@ func (w *worker) runScopes(ctx context.Context) {
 // updateScopes makes one pass over the holds, and reports whether it found nothing to do.
 func (w *worker) updateScopes(ctx context.Context) (finished bool) {
 	names := w.Engine.Applied(ids.Namespace)
-	pinned, finished := retain.PinnedTimes(names), true
+	pinned := retain.PinnedTimes(names)
+	finished = true
 	for _, h := range retain.Holds(names) {
 		var err error
 		switch {

@@ -174,7 +174,8 @@ func (t *Tasks) configure(ctx context.Context, what string, op namespace.Op) err
 func (t *Tasks) dataOwners() (groups []ids.Group, subs map[ids.Group][]ids.Subgroup) {
 	groups, subs = t.cfg.Router.Owners()
 	names := groups[0]
-	if subs[names] = subs[names][1:]; len(subs[names]) == 0 {
+	subs[names] = subs[names][1:]
+	if len(subs[names]) == 0 {
 		groups = groups[1:]
 	}
 	return groups, subs

@@ -49,7 +49,8 @@ func (t *Tasks) serveUsage(ctx context.Context, r *group.Replica, q usage.Query)
 			out.Tree, err = graph.Tree(ctx, q)
 		}
 	case usage.TopicSnapshots:
-		if out.Snapshots = finder.Snapshots(); !q.Sizes || len(out.Snapshots) == 0 {
+		out.Snapshots = finder.Snapshots()
+		if !q.Sizes || len(out.Snapshots) == 0 {
 			return out, names.Err()
 		}
 		if graph, err = t.measure(ctx, r, q, usage.Root); err == nil {
@@ -79,7 +80,10 @@ func (t *Tasks) awaitTurn(ctx context.Context) (done func(), err error) {
 	} else {
 		select {
 		case t.scanning <- struct{}{}:
-			return func() { <-t.scanning; t.scans.Add(-1) }, nil
+			return func() {
+				<-t.scanning
+				t.scans.Add(-1)
+			}, nil
 		case <-ctx.Done():
 			err = errs.Wrap(errs.Interrupted, ctx.Err(), "wait to measure space")
 		}
@@ -151,7 +155,8 @@ func (t *Tasks) surveyUsage(
 	groups = slices.DeleteFunc(groups, func(g ids.Group) bool { return !include(g) })
 	return remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) (usage.Part, error) {
 		s := s
-		if s.Shards = subs[g]; g != r.ID {
+		s.Shards = subs[g]
+		if g != r.ID {
 			return usageSurveyMethod.Call(ctx, t.cfg.Router, g, usageSurveyRequest{s, at}, s.Shards...)
 		}
 		part, err := s.Measure(ctx, r.Index, r.Index.At(ids.Namespace, r.Index.Newest(ids.Namespace)))
@@ -206,7 +211,8 @@ func (w *worker) runExpiry(ctx context.Context) {
 			return false
 		}
 		current := expiry{rules: retain.KeepRules(w.Engine.Applied(ids.Namespace))}
-		if busy = len(current.rules) > 0; busy {
+		busy = len(current.rules) > 0
+		if busy {
 			current.produced = w.readGauges(ctx, &known)
 		}
 		for g, r := range current.produced {
@@ -229,7 +235,8 @@ func (w *worker) runExpiry(ctx context.Context) {
 func (w *worker) expire(ctx context.Context, e *expiry) error {
 	ctx, include, cancel := w.answering(ctx, e.produced)
 	defer cancel()
-	began, now := time.Now(), w.cfg.Clock.Expiry()
+	began := time.Now()
+	now := w.cfg.Clock.Expiry()
 	if _, err := w.Engine.ReadAt(ctx, ids.Namespace, usage.Cutoff(now, 0)); err != nil {
 		return err
 	}
@@ -246,7 +253,9 @@ func (w *worker) expire(ctx context.Context, e *expiry) error {
 		return err
 	}
 	// After a long wait for another group, the pause need not be long.
-	e.next, e.ended, e.took = plan.Due, w.cfg.Clock.Time(), min(time.Since(began), maxExpiryPause/censusIdleFactor)
+	e.next = plan.Due
+	e.ended = w.cfg.Clock.Time()
+	e.took = min(time.Since(began), maxExpiryPause/censusIdleFactor)
 	for _, op := range plan.Ops {
 		if !w.leads() || !maps.Equal(e.rules, retain.KeepRules(w.Engine.Applied(ids.Namespace))) {
 			return errs.New(errs.Moved, "the leader or the rules have changed")

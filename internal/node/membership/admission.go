@@ -107,7 +107,8 @@ func (a *admission) readJoin(nc net.Conn) (serve func(context.Context)) {
 		req, err = joinMethod.Argument(message)
 	}
 	return func(ctx context.Context) {
-		from, resp := nc.RemoteAddr().String(), identity.JoinReply{}
+		from := nc.RemoteAddr().String()
+		resp := identity.JoinReply{}
 		if err == nil {
 			resp, err = a.tryAdmit(ctx, req)
 		}
@@ -231,7 +232,8 @@ func (a *admission) recordKey(
 	ctx context.Context, c claim, key ed25519.PublicKey, generation int,
 ) (ring *identity.Ring, err error) {
 	err = a.updateRing(ctx, func(r *identity.Ring) error {
-		if ring = r; c.State == closed && !r.Nodes[c.Node].Key.Equal(key) {
+		ring = r
+		if c.State == closed && !r.Nodes[c.Node].Key.Equal(key) {
 			return errs.New(errs.AccessDenied, "node %d, which joined with that token, has been replaced", c.Node)
 		}
 		return r.Admit(c.Node, key, generation)

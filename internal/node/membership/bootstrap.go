@@ -93,8 +93,10 @@ func found(c config.Config, standalone *datadir.Identity) (*Created, error) {
 		return nil, datadir.WithDiskHint(err, c.Data)
 	}
 	id := n.identity()
-	if n.KeptFiles = standalone != nil; n.KeptFiles {
-		id.Shards, id.Created = standalone.Shards, standalone.Created
+	n.KeptFiles = standalone != nil
+	if n.KeptFiles {
+		id.Shards = standalone.Shards
+		id.Created = standalone.Created
 	}
 	err = n.finish(id)
 	return n, datadir.WithDiskHint(err, c.Data)
@@ -117,7 +119,9 @@ func Rejoin(ctx context.Context, text string, c config.Config, m *datadir.Manife
 	if token.Client {
 		return nil, identity.ErrClientToken
 	}
-	c.Cluster, c.ID = token.Cluster, 1 // placeholder; the cluster assigns the ID
+	// placeholder; the cluster assigns the ID
+	c.Cluster = token.Cluster
+	c.ID = 1
 	if c, err = checkNew(c); err != nil {
 		return nil, err
 	}
@@ -142,7 +146,8 @@ func Rejoin(ctx context.Context, text string, c config.Config, m *datadir.Manife
 	if err != nil {
 		return nil, err
 	}
-	c.ID, c.Insecure = resp.Node, resp.Insecure
+	c.ID = resp.Node
+	c.Insecure = resp.Insecure
 	if !resp.Reassembling {
 		m = nil
 	}

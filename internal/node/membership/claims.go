@@ -72,7 +72,8 @@ func (t *claimTable) redeem(
 	}
 	c := claim{Token: token.ID, Key: key, State: claimed, Node: token.Replace, At: now, Expires: token.Expires}
 	if token.Replace == 0 {
-		c.State, c.Node = expected, max(highest, t.LastNode)+1
+		c.State = expected
+		c.Node = max(highest, t.LastNode) + 1
 	}
 	if c.Node > maxNode {
 		return claim{}, errs.New(errs.Invalid, "node IDs are exhausted: the highest is %d", c.Node-1)
@@ -84,7 +85,8 @@ func (t *claimTable) redeem(
 	t.Claims = slices.DeleteFunc(t.Claims, func(old claim) bool {
 		return old.State == closed && now.Sub(old.Expires) > claimRetention
 	})
-	t.Claims, t.LastNode = append(t.Claims, c), max(t.LastNode, c.Node)
+	t.Claims = append(t.Claims, c)
+	t.LastNode = max(t.LastNode, c.Node)
 	return c, nil
 }
 

@@ -101,7 +101,8 @@ func (m *Manager) unreachableReason() string {
 // UnannouncedMove says what to do if the cluster has another address for this node than its
 // configuration, and otherwise returns "".
 func (m *Manager) UnannouncedMove() string {
-	known, actual := m.roster.Address(m.cfg.ID), m.cfg.Advertised()
+	known := m.roster.Address(m.cfg.ID)
+	actual := m.cfg.Advertised()
 	if known == "" || known == actual || config.CheckDialable(actual) != nil {
 		return ""
 	}

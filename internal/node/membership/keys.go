@@ -113,7 +113,8 @@ func poll(ctx context.Context, done func() bool) bool {
 }
 
 func (k *keyHost) errUnfinished(target int) error {
-	r, state := k.Ring(), "the new keys are in force, but not on all nodes"
+	r := k.Ring()
+	state := "the new keys are in force, but not on all nodes"
 	if r.Generation() < target {
 		state = "the old keys are still in force"
 	}
@@ -137,7 +138,8 @@ func (m *Manager) TrustAuthority(f identity.Fingerprint) error {
 }
 
 func (k *keyHost) status() *control.Keys {
-	r, t := k.Ring(), k.Rotator.Trust()
+	r := k.Ring()
+	t := k.Rotator.Trust()
 	st := &control.Keys{
 		Authority: t.Authority.String(), Generation: t.Generation, Since: r.Since, Preparing: r.Next != nil,
 		Problem: k.Problem(),

@@ -88,7 +88,8 @@ func (k *keyHost) binding(peer ids.NodeID) []byte {
 // connection that the link is its own, by naming the link's channel binding. A link that is not
 // confirmed is closed.
 func (k *keyHost) CheckLinks(ctx context.Context) (clean bool) {
-	r, issuer := k.Ring(), k.creds.Authority().Cert.RawSubject
+	r := k.Ring()
+	issuer := k.creds.Authority().Cert.RawSubject
 	passes := func(peer ids.NodeID, l *checkedLink) bool { // a handshake has verified the signature
 		key, _ := l.cert.PublicKey.(ed25519.PublicKey)
 		return bytes.Equal(l.cert.RawIssuer, issuer) && r.Check(peer, key) == nil
@@ -97,15 +98,18 @@ func (k *keyHost) CheckLinks(ctx context.Context) (clean bool) {
 	k.checked = map[ids.NodeID]*checkedLink{}
 	var confirming sync.WaitGroup
 	for peer, address := range k.desiredPeers() {
-		conn, l := k.fab.Conn(peer), before[peer]
+		conn := k.fab.Conn(peer)
+		l := before[peer]
 		if l == nil || l.conn != conn {
 			l = &checkedLink{conn: conn}
-			if l.cert, l.binding = identity.PeerOf(conn); l.cert == nil { // none, or not encrypted
+			l.cert, l.binding = identity.PeerOf(conn)
+			if l.cert == nil { // none, or not encrypted
 				continue
 			}
 		}
 		key, _ := l.cert.PublicKey.(ed25519.PublicKey)
-		switch k.checked[peer] = l; {
+		k.checked[peer] = l
+		switch {
 		case passes(peer, l):
 		case bytes.Equal(l.cert.RawIssuer, issuer) && !r.Nodes[peer].Old.Equal(key): // never a key of that node
 			k.closeLink(peer, l, r.Check(peer, key))
@@ -137,7 +141,8 @@ func (k *keyHost) confirm(ctx context.Context, peer ids.NodeID, address string, 
 	})
 	switch {
 	case err == nil && len(binding) > 0 && bytes.Equal(binding, l.binding):
-		l.cert, l.failing = cert, time.Time{}
+		l.cert = cert
+		l.failing = time.Time{}
 	case err == nil:
 		k.closeLink(peer, l, errs.New(errs.AccessDenied, "the node has another link, or none"))
 	case time.Since(l.failing) > confirmGrace:

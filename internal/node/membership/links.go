@@ -43,16 +43,24 @@ func newLinks(peers func() map[ids.NodeID]string) *links {
 
 // watch wraps e so that l sees each link event first.
 func (l *links) watch(e fabric.Events) fabric.Events {
-	up, down := e.Up, e.Down
-	e.Up = func(p ids.NodeID) { l.onUp(p); up(p) }
-	e.Down = func(p ids.NodeID, err error) { l.onDown(p, err); down(p, err) }
+	up := e.Up
+	down := e.Down
+	e.Up = func(p ids.NodeID) {
+		l.onUp(p)
+		up(p)
+	}
+	e.Down = func(p ids.NodeID, err error) {
+		l.onDown(p, err)
+		down(p, err)
+	}
 	return e
 }
 
 func (l *links) onUp(p ids.NodeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.up[p], l.peerClosed[p] = true, make(chan struct{})
+	l.up[p] = true
+	l.peerClosed[p] = make(chan struct{})
 	delete(l.refused, p)
 }
 

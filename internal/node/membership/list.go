@@ -259,7 +259,11 @@ func (l *List) answerEmpty(listener net.Listener, c config.Config) (stop func())
 			})
 		}
 	})
-	return func() { cancel(); listener.Close(); serving.Wait() }
+	return func() {
+		cancel()
+		listener.Close()
+		serving.Wait()
+	}
 }
 
 // answer serves one introduction on an authenticated connection. It calls decide with the sender's
@@ -309,7 +313,8 @@ func (l *List) CheckNodes(st *control.Status) error {
 // Formed reports whether a node has enough peers to survive the loss of its disk. Until then its
 // program should not use it, because the others would found another cluster after such a loss.
 func (l *List) Formed(st *control.Status, restart bool) bool {
-	need, configured := len(l.addresses)/2+1, 0
+	need := len(l.addresses)/2 + 1
+	configured := 0
 	for _, n := range st.Nodes {
 		if !n.Expected {
 			configured++
@@ -326,7 +331,9 @@ func (l *List) Formed(st *control.Status, restart bool) bool {
 
 // ServeList makes the node admit the programs on l. Call it before Connect.
 func (m *Manager) ServeList(l *List, groups Groups) {
-	m.list, m.groups, m.creds.Secret = l, groups, l.secret
+	m.list = l
+	m.groups = groups
+	m.creds.Secret = l.secret
 }
 
 func (m *Manager) serveIntroduction(ctx context.Context, nc net.Conn) {

@@ -101,7 +101,9 @@ func New(
 	}
 	m.mover = &mover{admission: m.admission, redial: m.connectPeers, added: make(chan struct{}, 1)}
 	m.keys = newKeyHost(m, keyState)
-	m.admission.onAnnounce, m.admission.ring, m.admission.binding = m.mover.learn, m.keys.Ring, m.keys.binding
+	m.admission.onAnnounce = m.mover.learn
+	m.admission.ring = m.keys.Ring
+	m.admission.binding = m.keys.binding
 	return m, nil
 }
 

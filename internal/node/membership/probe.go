@@ -62,7 +62,11 @@ func answerProbe(listen string, nonce []byte) (stop func(), err error) {
 			})
 		}
 	})
-	return func() { l.Close(); cancel(); wg.Wait() }, nil
+	return func() {
+		l.Close()
+		cancel()
+		wg.Wait()
+	}, nil
 }
 
 // receives reports whether the next bytes of r are want.

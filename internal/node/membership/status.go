@@ -24,7 +24,8 @@ func (m *Manager) AddIdentity(st *control.Status) {
 	if !m.standalone() {
 		st.Links = control.LinksPlain
 		until := m.creds.Certificate().NotAfter
-		st.Certificate, st.Keys = &until, m.keys.status()
+		st.Certificate = &until
+		st.Keys = m.keys.status()
 		if !m.data.Identity.Insecure {
 			st.Links = control.LinksTLS
 		}
@@ -71,7 +72,8 @@ func AddSlow(st *control.Status, engine *shards.Status) {
 		n.Lag = max(n.Lag, engine.Lag[n.Node].Round(time.Millisecond).Seconds())
 		for _, m := range engine.Slow {
 			if m.Node == n.Node {
-				n.Slow, n.Demoted = m.Cause.String(), n.Demoted || m.Demoted
+				n.Slow = m.Cause.String()
+				n.Demoted = n.Demoted || m.Demoted
 				n.InView = n.InView && !m.Demoted // a learner's own view is the one that it has left
 			}
 		}
@@ -107,6 +109,7 @@ func (m *Manager) AddLinks(st *control.Status) {
 	}
 	for i := range st.Nodes {
 		link := links[st.Nodes[i].Node]
-		st.Nodes[i].Transport, st.Nodes[i].Why = link.Transport, link.Reason
+		st.Nodes[i].Transport = link.Transport
+		st.Nodes[i].Why = link.Reason
 	}
 }

@@ -15,7 +15,8 @@ import (
 func (m *Manager) newFabric(cfg tcp.Config) (Network, error) {
 	c := verbs.Config{TCP: cfg, Mode: verbs.Mode(m.cfg.Fabric), Device: m.cfg.Device}
 	if c.Mode == verbs.Auto && cfg.Identify != nil {
-		c.Mode, c.OffReason = verbs.Off, `links are encrypted and RDMA is not (fabric = "verbs" allows it)`
+		c.Mode = verbs.Off
+		c.OffReason = `links are encrypted and RDMA is not (fabric = "verbs" allows it)`
 	}
 	if c.Mode != verbs.Off && m.cfg.Advertise != "" {
 		if a, err := net.ResolveTCPAddr("tcp", m.cfg.Advertise); err == nil { // only a preference

@@ -154,7 +154,10 @@ func (c *Coordinator) decide(s *state) error {
 func (c *Coordinator) awaited(plan Plan, lost []ids.NodeID) []ids.NodeID {
 	surveys := c.surveys()
 	missing := slices.DeleteFunc(slices.Clone(plan.Missing), func(n ids.NodeID) bool { return slices.Contains(lost, n) })
-	silent := slices.DeleteFunc(c.cfg.Configured(), func(n ids.NodeID) bool { _, has := surveys[n]; return has })
+	silent := slices.DeleteFunc(c.cfg.Configured(), func(n ids.NodeID) bool {
+		_, has := surveys[n]
+		return has
+	})
 	return union(missing, silent)
 }
 
@@ -214,7 +217,8 @@ func (c *Coordinator) state() state {
 // Reason says what the reassembly waits for, and what the operator can do. It does not block.
 func (c *Coordinator) Reason() string {
 	const prefix = "the cluster is being recovered from its disks"
-	s, surveys := c.state(), c.surveys()
+	s := c.state()
+	surveys := c.surveys()
 	plan, err := NewPlan(surveys)
 	awaited := c.awaited(plan, s.Lost)
 	command := "dfs node recover --data " + hint.Quote(c.cfg.Data)
@@ -249,7 +253,8 @@ func (c *Coordinator) GiveUp(ctx context.Context, req control.ReassembleRequest)
 		if s.Plan != nil {
 			return errs.New(errs.Invalid, "the cluster has been recovered from its disks already")
 		}
-		surveys, lost := c.surveys(), union(s.Lost, req.Lost)
+		surveys := c.surveys()
+		lost := union(s.Lost, req.Lost)
 		plan, err := NewPlan(surveys)
 		if err != nil {
 			return hint.Add(err, "nothing was changed; join a node that had the namespace, or restore a backup into a "+

@@ -102,7 +102,10 @@ func (p *planner) collect(surveys map[ids.NodeID]datadir.Survey) {
 	}
 	for id, f := range p.groups {
 		record := p.manifest.Groups[id]
-		hasCopy := func(n ids.NodeID) bool { _, has := f.disks[n]; return has }
+		hasCopy := func(n ids.NodeID) bool {
+			_, has := f.disks[n]
+			return has
+		}
 		onlyOutsiders := len(record.Members) > 0 && !slices.ContainsFunc(record.Members, hasCopy)
 		f.stale = f.best.Rewinding || f.best.Last < record.Landmark.Version ||
 			onlyOutsiders && f.best.Last.View() <= record.View
@@ -210,7 +213,8 @@ func (p *planner) describeGroups() {
 	p.Records = map[ids.Group]arbiter.Record{}
 	p.Copies = map[ids.NodeID][]ids.Group{}
 	for _, id := range slices.Sorted(maps.Keys(p.groups)) {
-		f, former := p.groups[id], p.manifest.Groups[id]
+		f := p.groups[id]
+		former := p.manifest.Groups[id]
 		nodes := slices.Sorted(maps.Keys(f.disks))
 		for _, node := range nodes {
 			p.Copies[node] = append(p.Copies[node], id)

@@ -156,7 +156,8 @@ func (c *Controller) SetReplicas(ctx context.Context, count int, force bool) err
 		s, _ := c.current()
 		cluster := s.Cluster()
 		raised := count > cluster.Wanted(*l)
-		if l.Replicas = count; force || !raised {
+		l.Replicas = count
+		if force || !raised {
 			return nil
 		}
 		return checkFit(cluster, *l, fmt.Sprintf("with %d replicas", count))

@@ -130,15 +130,19 @@ func (c *Controller) OnView(v views.View) {
 func (c *Controller) current() (s *State, ok bool) {
 	c.mu.Lock()
 	snapshot, changed := c.cfg.Registry.Snapshot()
-	state, decoded := c.state, c.decoded
+	state := c.state
+	decoded := c.decoded
 	c.mu.Unlock()
 	if changed != decoded { // outside the lock, which the event loop takes
 		state.setRecords(Decode(snapshot, state.Self), c.cfg.Monotonic())
 		c.mu.Lock()
-		c.state.Records, c.state.groupSince, c.decoded = state.Records, state.groupSince, changed
+		c.state.Records = state.Records
+		c.state.groupSince = state.groupSince
+		c.decoded = changed
 		c.mu.Unlock()
 	}
-	state.Now, state.Monotonic = hlc.FromTime(c.cfg.Clock()), c.cfg.Monotonic()
+	state.Now = hlc.FromTime(c.cfg.Clock())
+	state.Monotonic = c.cfg.Monotonic()
 	state.Disks = map[placement.DiskID]shards.Disk{}
 	for node, d := range c.cfg.Root.Disks().Reports() {
 		state.Disks[placement.DiskID{Node: node}] = d
@@ -179,7 +183,8 @@ func (c *Controller) loop(ctx context.Context, wake <-chan struct{}, step func(*
 		_, changed := c.cfg.Registry.Snapshot()
 		period := tickPeriod
 		if s, ok := c.current(); ok {
-			if step(s); s.quiet() {
+			step(s)
+			if s.quiet() {
 				period = quietPeriod
 			}
 		}
@@ -228,7 +233,9 @@ func (c *Controller) route() {
 	c.latest = m
 	if rerouted || c.stale && s.Monotonic-c.notified >= spacePeriod {
 		close(c.changed)
-		c.changed, c.notified, c.stale = make(chan struct{}), s.Monotonic, false
+		c.changed = make(chan struct{})
+		c.notified = s.Monotonic
+		c.stale = false
 	}
 }
 
@@ -308,12 +315,14 @@ func (c *Controller) updateRecord(ctx context.Context) error {
 	}
 	for i := range now.Disks {
 		d := &now.Disks[i]
-		if d.Capacity = s.Disks[placement.DiskID{Node: s.Self, Number: d.Number}].Available; d.Number == 0 {
+		d.Capacity = s.Disks[placement.DiskID{Node: s.Self, Number: d.Number}].Available
+		if d.Number == 0 {
 			d.Capacity += used[group.Root]
 		}
 		for _, g := range d.Groups {
 			bytes, runs := used[g]
-			d.Capacity, d.Unmeasured = d.Capacity+bytes, d.Unmeasured || !runs
+			d.Capacity += bytes
+			d.Unmeasured = d.Unmeasured || !runs
 		}
 	}
 	c.mover.report(s, &now)
@@ -386,7 +395,8 @@ func (c *Controller) plan(ctx context.Context, s *State) error {
 		s, _ := c.current() // at least as recent as l
 		s.Layout = *l
 		*l = s.Plan(c.cfg.Planner)
-		before, after = s.Layout, *l
+		after = *l
+		before = s.Layout
 		return nil
 	})
 	for _, g := range after.Groups {

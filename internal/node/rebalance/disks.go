@@ -144,14 +144,19 @@ func (s *State) disks(node ids.NodeID, record NodeRecord, current bool) (all []c
 		case !current:
 			d.State = control.DiskUnknown
 		case r.Fault != "":
-			d.State, d.Reason, d.Since, d.RebuildAt = r.Fault, r.Reason, r.Since.Time(), s.rebuildAt(r).Time()
+			d.State = r.Fault
+			d.Reason = r.Reason
+			d.Since = r.Since.Time()
+			d.RebuildAt = s.rebuildAt(r).Time()
 		case r.Number == 0 && r.Removing && len(r.Groups) == 0:
-			d.State, d.Removing = control.DiskSystem, false
+			d.State = control.DiskSystem
+			d.Removing = false
 		case reported && space.Full():
 			d.State = control.DiskFull
 		}
 		if r.Fault == "" && current {
-			d.Total, d.Free = space.Total, max(space.Available, 0)
+			d.Total = space.Total
+			d.Free = max(space.Available, 0)
 		}
 		all = append(all, d)
 	}

@@ -99,7 +99,8 @@ func (m *mover) start(ctx context.Context, task placement.Move) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		delete(m.jobs, task.ID)
-		if delete(m.failed, task.ID); failed {
+		delete(m.failed, task.ID)
+		if failed {
 			m.failed[task.ID] = err.Error()
 		}
 	})
@@ -107,27 +108,32 @@ func (m *mover) start(ctx context.Context, task placement.Move) {
 
 // perform takes the next step of a move, on a replica of the group whose turn it is (RB4).
 func (m *mover) perform(ctx context.Context, local *group.Replica, j *job) (err error) {
-	task, r := j.task, m.c.cfg.Router
+	task := j.task
+	r := m.c.cfg.Router
 	move := router.Move{ID: task.ID, From: task.From, To: task.To, Shards: task.Shards}
 	var next placement.Phase
 	switch {
 	case task.Transferring() && task.Lost:
-		next, err = placement.Activating, m.recreate(ctx, local, task, move)
+		next = placement.Activating
+		err = m.recreate(ctx, local, task, move)
 	case task.Phase == placement.Copying && m.tooLarge(ctx, local, task):
 		return m.withdraw(ctx, task)
 	case task.Transferring():
-		next, err = placement.Activating, r.Move(ctx, local, move, j.copied.Store, func(ctx context.Context) error {
+		next = placement.Activating
+		err = r.Move(ctx, local, move, j.copied.Store, func(ctx context.Context) error {
 			return m.advance(ctx, task, placement.Sealing)
 		})
 	case task.Phase == placement.Activating:
-		next, err = placement.Done, r.Activate(ctx, move)
+		next = placement.Done
+		err = r.Activate(ctx, move)
 	case task.Phase == placement.Reverting:
 		if task.Served {
 			if err := m.c.rewindSource(ctx, local, move); err != nil {
 				return err
 			}
 		}
-		next, err = placement.Reverted, r.Unseal(ctx, move)
+		next = placement.Reverted
+		err = r.Unseal(ctx, move)
 	default:
 		return m.drop(ctx, local, task)
 	}
@@ -157,12 +163,15 @@ func (m *mover) tooLarge(ctx context.Context, source *group.Replica, task placem
 	}
 	defer source.Release()
 	s, _ := m.c.current()
-	names, all := source.Index.At(ids.Namespace, hlc.Latest), recordSizes{}
+	names := source.Index.At(ids.Namespace, hlc.Latest)
+	all := recordSizes{}
 	var total int64
 	for _, sub := range task.Shards {
-		own, w := recordSizes{}, weight{at: s.Monotonic}
+		own := recordSizes{}
+		w := weight{at: s.Monotonic}
 		err := source.Application().References(source.Index, names, sub, func(ref statemachine.DataRef) error {
-			w.bytes, total = w.bytes+own.add(ref), total+all.add(ref)
+			w.bytes += own.add(ref)
+			total += all.add(ref)
 			return ctx.Err()
 		})
 		if err != nil || source.Index.Err() != nil { // the sum is too low to keep, and the copy reports the error
@@ -251,7 +260,8 @@ func (m *mover) advance(ctx context.Context, task placement.Move, to placement.P
 func (m *mover) report(s *State, r *NodeRecord) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	r.Copied, r.Failed = map[uint64]int64{}, maps.Clone(m.failed)
+	r.Copied = map[uint64]int64{}
+	r.Failed = maps.Clone(m.failed)
 	for id, j := range m.jobs {
 		if n := j.copied.Load(); n > 0 {
 			r.Copied[id] = n

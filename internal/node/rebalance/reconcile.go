@@ -94,7 +94,10 @@ func reconciled(l placement.Layout, found map[ids.Group]inventory) (placement.La
 			"keep the disks of all nodes, and restore a backup into a new cluster: dfs backup restore --help")
 	}
 	l = l.Clone()
-	claimed := func(sub ids.Subgroup) bool { _, ok := claims[sub]; return ok }
+	claimed := func(sub ids.Subgroup) bool {
+		_, ok := claims[sub]
+		return ok
+	}
 	for i, m := range l.Moves {
 		l.Moves[i].Shards = slices.DeleteFunc(slices.Clone(m.Shards), claimed)
 	}

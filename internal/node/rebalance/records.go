@@ -110,7 +110,8 @@ func estimateSizes(current map[ids.Subgroup]int64, log int64) map[ids.Subgroup]i
 	sizes := map[ids.Subgroup]int64{}
 	for sub, size := range current {
 		history := min(max(log, 0)/int64(len(current)), max(size, 16<<20))
-		if size = (size + history) / unit * unit; size > 0 {
+		size = (size + history) / unit * unit
+		if size > 0 {
 			sizes[sub] = size
 		}
 	}

@@ -37,7 +37,8 @@ func (c *Controller) report(s *State) (r Report) {
 	}
 	r = c.cfg.Report()
 	r.Faults = slices.Concat(r.Faults, s.overdueWaits())
-	r.Missing, r.RebuildAfter = map[ids.NodeID]time.Time{}, s.RebuildAfter
+	r.Missing = map[ids.NodeID]time.Time{}
+	r.RebuildAfter = s.RebuildAfter
 	for node, since := range s.downSince {
 		r.Missing[node] = s.timeOf(since)
 	}
@@ -57,7 +58,8 @@ func (s *State) currentReports(own Report) (nodes []ids.NodeID, reports []Report
 			r = own
 		}
 		if r.Incarnation == m.Incarnation {
-			nodes, reports = append(nodes, m.Node), append(reports, r)
+			nodes = append(nodes, m.Node)
+			reports = append(reports, r)
 		}
 	}
 	return nodes, reports

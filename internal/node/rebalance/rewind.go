@@ -41,7 +41,8 @@ func (c *Controller) Mark(ctx context.Context, local *group.Replica) (uint64, er
 			return err
 		})
 		timedOut := limited.Err() != nil && ctx.Err() == nil
-		if cancel(); err == nil || !timedOut {
+		cancel()
+		if err == nil || !timedOut {
 			return mark, err
 		}
 	}
@@ -53,7 +54,10 @@ func (c *Controller) Revive(ctx context.Context, others []ids.Subgroup, mark uin
 	publish := func(mark *uint64) error {
 		return registry.Update(ctx, c.cfg.Registry, markKey, func(*uint64) (*uint64, error) { return mark, nil })
 	}
-	err := c.updateLayout(ctx, func(l *placement.Layout) error { l.Mark = max(l.Mark, mark); return nil })
+	err := c.updateLayout(ctx, func(l *placement.Layout) error {
+		l.Mark = max(l.Mark, mark)
+		return nil
+	})
 	if err == nil {
 		err = publish(&mark)
 	}
@@ -78,7 +82,8 @@ func (c *Controller) reviveOwners(ctx context.Context, subs []ids.Subgroup, mark
 	}
 	for {
 		attempt, cancel := context.WithCancel(ctx)
-		before, watcher := owners(), tasks.Group{Scheduler: c.cfg.Scheduler}
+		before := owners()
+		watcher := tasks.Group{Scheduler: c.cfg.Scheduler}
 		watcher.Go(func() {
 			for c.cfg.Scheduler.Sleep(attempt, tickPeriod) == nil && slices.Equal(owners(), before) {
 			}
@@ -87,7 +92,8 @@ func (c *Controller) reviveOwners(ctx context.Context, subs []ids.Subgroup, mark
 		err := c.cfg.Router.Revive(attempt, subs, mark)
 		moved := attempt.Err() != nil && ctx.Err() == nil
 		cancel()
-		if watcher.Wait(); err == nil || !moved {
+		watcher.Wait()
+		if err == nil || !moved {
 			return err
 		}
 	}

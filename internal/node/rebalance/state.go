@@ -56,7 +56,8 @@ func (s *State) setRecords(r Records, now time.Duration) {
 			since[id] = old
 		}
 	}
-	s.Records, s.groupSince = r, since
+	s.Records = r
+	s.groupSince = since
 }
 
 // SetView records a view of the root group that was installed at the time s.Monotonic.
@@ -69,7 +70,9 @@ func (s *State) SetView(v views.View) {
 			down[p.Node] = s.Monotonic
 		}
 	}
-	s.view, s.viewSince, s.downSince = v, s.Monotonic, down
+	s.view = v
+	s.viewSince = s.Monotonic
+	s.downSince = down
 }
 
 // Cluster returns the planner's input.
@@ -80,7 +83,8 @@ func (s *State) Cluster() placement.Cluster {
 		Stored: map[ids.Group]int64{}, Members: map[ids.Group][]ids.NodeID{},
 	}
 	for _, p := range s.view.Nodes {
-		r, down := s.Nodes[p.Node], !s.running(p.Node)
+		r := s.Nodes[p.Node]
+		down := !s.running(p.Node)
 		c.Nodes = append(c.Nodes, s.node(p))
 		for id, stored := range r.Stored {
 			if !down || c.Stored[id] == 0 {
@@ -95,7 +99,9 @@ func (s *State) Cluster() placement.Cluster {
 	}
 	for id, r := range s.Groups {
 		if r.View > 0 {
-			c.Actual[id], c.Members[id], c.Former[id] = r.Nodes, r.Members, r.Former
+			c.Actual[id] = r.Nodes
+			c.Members[id] = r.Members
+			c.Former[id] = r.Former
 		}
 	}
 	return c

@@ -42,7 +42,8 @@ func (c *Controller) serveStatus(ctx context.Context, r *group.Replica, _ rpc.No
 	if !st.Open {
 		return nil, errs.New(errs.Unavailable, "the replica of group %d has no open view", r.ID)
 	}
-	g, members := st.Order, []ids.NodeID(nil)
+	g := st.Order
+	members := []ids.NodeID(nil)
 	for _, m := range st.View.Members {
 		members = append(members, m.Node)
 	}
@@ -100,25 +101,31 @@ func (c *Controller) AddStatus(ctx context.Context, st *control.Status) {
 
 // addStatus adds what follows from s and from reports, which has an entry or nil for each group.
 func (s *State) addStatus(st *control.Status, reports []*groupReport) {
-	cluster, m := s.Cluster(), s.Map()
-	st.Replicas, st.Rebalancing = cluster.Wanted(s.Layout), s.rebalancing(cluster)
+	cluster := s.Cluster()
+	m := s.Map()
+	st.Replicas = cluster.Wanted(s.Layout)
+	st.Rebalancing = s.rebalancing(cluster)
 	for i := range st.Nodes {
 		n := &st.Nodes[i]
-		n.Zone, n.Disks = s.Nodes[n.Node].Zone, s.disks(n.Node, s.Nodes[n.Node], n.InView || n.Node == s.Self)
+		n.Zone = s.Nodes[n.Node].Zone
+		n.Disks = s.disks(n.Node, s.Nodes[n.Node], n.InView || n.Node == s.Self)
 		for _, d := range n.Disks {
 			if d.State != control.DiskSystem {
-				n.Total, n.Free = n.Total+d.Total, n.Free+d.Free
+				n.Total += d.Total
+				n.Free += d.Free
 			}
 		}
 		if j := slices.IndexFunc(cluster.Nodes, func(p placement.Node) bool { return p.ID == n.Node }); j >= 0 {
-			n.Lost, n.Leaving = cluster.Nodes[j].Lost, cluster.Nodes[j].Leaving
+			n.Lost = cluster.Nodes[j].Lost
+			n.Leaving = cluster.Nodes[j].Leaving
 		}
 	}
 	root := &st.Groups[0]
 	for _, n := range cluster.Nodes {
 		root.Nodes = append(root.Nodes, n.ID)
 	}
-	root.Wanted, root.View = root.Nodes, s.view.ID
+	root.Wanted = root.Nodes
+	root.View = s.view.ID
 	for _, member := range st.Members {
 		if member.Connected {
 			root.Members = append(root.Members, member.Node)
@@ -129,7 +136,8 @@ func (s *State) addStatus(st *control.Status, reports []*groupReport) {
 	}
 	for i := range st.Groups {
 		g := &st.Groups[i]
-		g.Free, g.Namespace = m.Free(g.Group), m.Owner[ids.Namespace] == g.Group
+		g.Free = m.Free(g.Group)
+		g.Namespace = m.Owner[ids.Namespace] == g.Group
 		for sub, owner := range m.Owner {
 			if owner == g.Group && sub > 0 {
 				g.Shards++
@@ -161,8 +169,11 @@ func (s *State) addGroup(st *control.Status, g placement.Group, report *groupRep
 	for i, old := range st.Subgroups {
 		if s.Layout.OwnerOf(old.Subgroup) == g.ID {
 			sub := report.Subgroup
-			sub.Subgroup, sub.Name, sub.Group = old.Subgroup, old.Name, g.ID
-			sub.Replicas, sub.Gaining = members, gaining
+			sub.Subgroup = old.Subgroup
+			sub.Name = old.Name
+			sub.Group = g.ID
+			sub.Replicas = members
+			sub.Gaining = gaining
 			st.Subgroups[i] = sub
 		}
 	}
@@ -174,7 +185,9 @@ func (s *State) rebalancing(c placement.Cluster) *control.Rebalancing {
 	if c.Settled(s.Layout) && r.Waiting == nil {
 		return nil
 	}
-	moving, possible := map[ids.Subgroup]bool{}, false // whether any of the work can be done now
+	// whether any of the work can be done now
+	moving := map[ids.Subgroup]bool{}
+	possible := false
 	for _, m := range s.Layout.Moves {
 		if !m.Active() {
 			continue

@@ -204,7 +204,8 @@ func (h *Host) MoveFailures() map[ids.Group]error {
 func (h *Host) setMoveFailure(g ids.Group, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if delete(h.moveFailures, g); err != nil {
+	delete(h.moveFailures, g)
+	if err != nil {
 		h.moveFailures[g] = err
 	}
 }

@@ -51,7 +51,8 @@ func (k *supervisor) registerLandmark(ctx context.Context, in arbiter.Input) {
 // lacksLandmark returns arbiter.Input.LacksLandmark for the running replica. The member of a confirmed view has
 // been checked, or has the same log as one that has.
 func (k *supervisor) lacksLandmark(in arbiter.Input) bool {
-	r, wanted := k.replica, in.Record.Landmark
+	r := k.replica
+	wanted := in.Record.Landmark
 	if !in.Standing.Intact || in.Standing.Phase == arbiter.Confirmed || !in.IsMember(k.core.Self) || wanted == r.has {
 		return false
 	}

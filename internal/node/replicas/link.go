@@ -58,7 +58,8 @@ func (l *link) current() *Replica {
 // sever stops and disconnects the replica without waiting for it, and prevents others.
 func (l *link) sever() {
 	l.do(func() {
-		if l.severed = true; l.replica != nil {
+		l.severed = true
+		if l.replica != nil {
 			l.replica.Engine.Abandon(errSevered)
 		}
 	})

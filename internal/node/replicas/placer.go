@@ -91,9 +91,11 @@ func (k *placer) untilRetry() time.Duration {
 
 func (k *placer) input() (in arbiter.DiskInput, registryChanged <-chan struct{}) {
 	in.Input, registryChanged = k.registered.read()
-	in.Place, in.Target = k.store.Place(k.id), k.registered.disk
+	in.Place = k.store.Place(k.id)
+	in.Target = k.registered.disk
 	if !slices.Contains(in.Wanted, k.host.cfg.Self) && !in.Place.Exists { // the planner has no opinion
-		in.Target, in.Receives = k.store.Emptiest(), true
+		in.Target = k.store.Emptiest()
+		in.Receives = true
 	} else {
 		in.Receives = k.store.Receives(in.Target)
 	}
@@ -125,7 +127,8 @@ func (k *placer) step(ctx context.Context, in arbiter.DiskInput) (acted bool, _ 
 		k.log.Info("the replica has been rebuilt on another disk")
 		return true, k.store.Replaced(k.id)
 	case action != arbiter.Move && !in.Place.Leftover:
-		k.backoff, k.choresFrom = 0, 0
+		k.backoff = 0
+		k.choresFrom = 0
 		k.host.setMoveFailure(k.id, nil)
 	case k.chore != nil || k.scheduler.Now() < k.choresFrom:
 	case action == arbiter.Move:
@@ -180,7 +183,9 @@ func (k *placer) giveUp(ctx context.Context, action arbiter.DiskAction) error {
 
 func (k *placer) startChore(c *chore, work func(context.Context, *chore)) {
 	ctx, cancel := context.WithCancel(context.Background())
-	k.chore, c.cancel, c.done = c, cancel, make(chan struct{})
+	k.chore = c
+	c.cancel = cancel
+	c.done = make(chan struct{})
 	k.scheduler.Go(func() {
 		work(ctx, c)
 		close(c.done)
@@ -200,7 +205,8 @@ func (k *placer) verify(ctx context.Context, r *Replica) error {
 	k.scheduler.Go(func() {
 		defer close(done)
 		defer r.Release()
-		if result = r.dir.Verify(r); r.Engine.Err() != nil {
+		result = r.dir.Verify(r)
+		if r.Engine.Err() != nil {
 			result = errRestarted
 		}
 	})
@@ -214,7 +220,8 @@ func (k *placer) verify(ctx context.Context, r *Replica) error {
 func (k *placer) finishChore() (err error) {
 	c := k.chore
 	k.chore = nil
-	switch c.cancel(); {
+	c.cancel()
+	switch {
 	case errors.Is(c.err, errRestarted):
 		k.choresFrom = k.scheduler.Now() + minBackoff
 		return nil
@@ -226,7 +233,8 @@ func (k *placer) finishChore() (err error) {
 	default:
 		err = k.store.DropLeftovers(k.id)
 	}
-	if k.host.setMoveFailure(k.id, err); err != nil {
+	k.host.setMoveFailure(k.id, err)
+	if err != nil {
 		k.backoff = min(max(2*k.backoff, choreBackoff), maxChoreBackoff)
 		k.choresFrom = k.scheduler.Now() + k.backoff
 	}
@@ -241,7 +249,8 @@ func (k *placer) endChore() {
 	}
 	k.chore = nil
 	c.cancel()
-	if _ = k.scheduler.Wait(context.Background(), c.done); c.finish != nil { // cannot fail
+	_ = k.scheduler.Wait(context.Background(), c.done)
+	if c.finish != nil { // cannot fail
 		_ = c.finish(false) // nor can this
 	}
 }
@@ -286,7 +295,8 @@ func (r *registered) read() (arbiter.Input, <-chan struct{}) {
 		layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
 		record, _ := registry.Get[arbiter.Record](snapshot, arbiter.Key(r.id))
 		g, listed := layout.Group(r.id)
-		r.decoded, r.disk = changed, g.Disks[r.host.cfg.Self]
+		r.decoded = changed
+		r.disk = g.Disks[r.host.cfg.Self]
 		r.groups = len(layout.Groups)
 		r.input = arbiter.Input{
 			Known: snapshot != nil, Record: record, Wanted: g.Nodes, Gone: !listed && r.id <= layout.LastGroup,

@@ -89,7 +89,8 @@ func (r *Repairs) Repair(files Files, f Failure, log *slog.Logger) error {
 	switch err := files.RemoveIndex(keep); {
 	case !errors.Is(err, datadir.ErrIndexNeeded):
 		log.Error("the index is damaged; rebuilding it from the log", "err", f.Cause)
-		r.rebuilds, r.Tolerated = r.rebuilds+1, nil
+		r.rebuilds++
+		r.Tolerated = nil
 		return err
 	case !f.Sole:
 		return errs.Wrap(errs.Corrupt, f.Cause, "%v", err)

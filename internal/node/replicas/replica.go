@@ -60,9 +60,14 @@ func (r *Replica) onStanding(s arbiter.Standing) {
 // open opens the storage and recovers the engine. The caller must call close even if it fails.
 func (r *Replica) open(h *Host, g ids.Group, epoch uint32, start arbiter.Action) error {
 	r.standing.Store(&arbiter.Standing{})
-	c, machine := h.cfg.Engine, group.NewMachine(h.cfg.Application, g)
-	c.Self.Node, c.Nodes, c.Join = h.cfg.Self, h.peers(start.Record.Nodes), start.Join
-	c.Machine, c.Imports, c.Logger = machine, true, r.Logger
+	c := h.cfg.Engine
+	machine := group.NewMachine(h.cfg.Application, g)
+	c.Self.Node = h.cfg.Self
+	c.Nodes = h.peers(start.Record.Nodes)
+	c.Join = start.Join
+	c.Machine = machine
+	c.Imports = true
+	c.Logger = r.Logger
 	c.FirstEpoch = epoch == 1
 	c.Landmark = h.cfg.Stored.Get(g)
 	c.OnLandmark = func(l landmark.Landmark) { h.cfg.Stored.Note(g, l) }
@@ -76,7 +81,8 @@ func (r *Replica) open(h *Host, g ids.Group, epoch uint32, start arbiter.Action)
 			}
 		})
 	})
-	c.OnStanding, c.OnView = r.onStanding, func(views.View) {
+	c.OnStanding = r.onStanding
+	c.OnView = func(views.View) {
 		r.served.Store(true)
 		clearMarker()
 	}
@@ -99,7 +105,8 @@ func (r *Replica) start(h *Host, l *link, epoch uint32) error {
 	var channel *mux.Channel
 	var background []func(context.Context)
 	ctx, cancel := context.WithCancel(context.Background())
-	r.stop, r.done = cancel, make(chan struct{})
+	r.stop = cancel
+	r.done = make(chan struct{})
 	err := l.connect(r, func() (_ func(), err error) {
 		if channel, err = h.cfg.Mux.Open(mux.Key{Group: r.ID, Epoch: epoch}, r.Engine.Events()); err != nil {
 			return nil, err
@@ -118,7 +125,8 @@ func (r *Replica) start(h *Host, l *link, epoch uint32) error {
 		cancel()
 		return err
 	}
-	if r.Engine.Start(channel); !r.hidden {
+	r.Engine.Start(channel)
+	if !r.hidden {
 		l.do(func() { h.publish(r.ID, r) })
 	}
 	for _, task := range background {

@@ -22,7 +22,8 @@ import (
 // prepareRewind durably notes that the replica will need a rewind, if a is such a takeover. It undoes
 // that if the takeover has not happened.
 func (k *supervisor) prepareRewind(in arbiter.Input, a arbiter.Action) error {
-	self, epoch := k.core.Self, k.state.Rewind
+	self := k.core.Self
+	epoch := k.state.Rewind
 	alone := slices.Equal(a.Record.Members, []ids.NodeID{self})
 	rolledBack := k.state.RolledBack && in.Standing != nil && in.Standing.View.ID == 0 // or it has caught up since
 	switch {
@@ -44,7 +45,8 @@ func (k *supervisor) prepareRewind(in arbiter.Input, a arbiter.Action) error {
 func (k *supervisor) setRewind(epoch uint32, since hlc.Timestamp) error {
 	err := k.dir.SetRewind(epoch, since)
 	if err == nil {
-		k.state.Rewind, k.state.Since = epoch, since
+		k.state.Rewind = epoch
+		k.state.Since = since
 	}
 	return err
 }
@@ -99,7 +101,8 @@ func (h *Host) tryRewind(ctx context.Context, r *Replica) error {
 		for attempt.Err() == nil {
 			snapshot, changed := h.cfg.Registry.Snapshot()
 			now, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey)
-			if now.Mark = layout.Mark; !reflect.DeepEqual(planRewind(now, r), plan) { // Revive raises the mark
+			now.Mark = layout.Mark
+			if !reflect.DeepEqual(planRewind(now, r), plan) { // Revive raises the mark
 				cancel()
 			}
 			h.cfg.Scheduler.Select(attempt, 0, changed, nil, nil)
@@ -143,11 +146,14 @@ func planRewind(layout placement.Layout, r *Replica) (p rewindPlan) {
 			case m.From == r.ID && m.Phase != placement.Reverting: // or the lost replicas may have served again
 				a.Leaving = m.ID
 			case m.To == r.ID:
-				a.Arriving, served = m.ID, served && !m.Lost // without a source, it waits for r
+				// without a source, it waits for r
+				a.Arriving = m.ID
+				served = served && !m.Lost
 				p.inherits = p.inherits || m.Lost && sub == ids.Namespace
 			}
 		}
-		if p.assigned = append(p.assigned, a); served {
+		p.assigned = append(p.assigned, a)
+		if served {
 			p.others = append(p.others, sub)
 		}
 	}

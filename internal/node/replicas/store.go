@@ -126,7 +126,8 @@ type diskDir struct {
 func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
 	sizes := datadir.StorageConfig{Unreplicated: r.sole, Damaged: r.tolerated != nil}
 	if d.Group != group.First {
-		sizes.MetadataCacheBytes, sizes.Index.CacheBytes = metadataCacheBytes, valueCacheBytes
+		sizes.MetadataCacheBytes = metadataCacheBytes
+		sizes.Index.CacheBytes = valueCacheBytes
 		sizes.Store = index.PebbleConfig{
 			SharedCache: d.store.cache, MemtableBytes: memtableBytes, BufferBytes: bufferBytes,
 		}
@@ -137,7 +138,9 @@ func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
 	if d.running, err = d.Start(); err != nil {
 		return err
 	}
-	r.Dir, d.storage, c.RingBytes = d.running, r.Storage, ringBytes
+	r.Dir = d.running
+	d.storage = r.Storage
+	c.RingBytes = ringBytes
 	c.Isolated = !d.InDataDir() // the node does not survive the disk of its data directory anyway
 	if err := r.Storage.OpenFor(c, d.running, d.Disk, sizes); err != nil {
 		return err
@@ -151,7 +154,8 @@ func (d *diskDir) Open(r *Replica, c *shards.Config) (err error) {
 	if err := d.Distrust(r.Logger); err != nil {
 		return err
 	}
-	r.Storage, r.rolledBack = &datadir.Storage{}, true
+	r.Storage = &datadir.Storage{}
+	r.rolledBack = true
 	return d.Open(r, c)
 }
 
@@ -175,7 +179,8 @@ func (d *diskDir) TruncateLog(cut *shards.TruncateError) error {
 const durablePeriod = 5 * time.Second
 
 func (d *diskDir) NoteDurable(v ids.Version) {
-	if d.durable = v; time.Since(d.notedAt) >= durablePeriod {
+	d.durable = v
+	if time.Since(d.notedAt) >= durablePeriod {
 		d.saveDurable()
 	}
 }
@@ -183,7 +188,8 @@ func (d *diskDir) NoteDurable(v ids.Version) {
 // saveDurable ignores a failure, which only makes a rollback harder to detect.
 func (d *diskDir) saveDurable() {
 	if d.durable > d.noted && !d.InDataDir() && d.store.NoteDurable(d.GroupDir, d.durable) == nil {
-		d.noted, d.notedAt = d.durable, time.Now()
+		d.noted = d.durable
+		d.notedAt = time.Now()
 	}
 }
 
@@ -207,7 +213,10 @@ func (d *diskDir) Hold() (context.Context, func()) {
 		return nil, nil
 	}
 	d.store.holders.Add(1)
-	return usable, func() { release(); d.store.holders.Done() }
+	return usable, func() {
+		release()
+		d.store.holders.Done()
+	}
 }
 
 func (d *diskDir) Blame(err error) bool    { return d.Disk.Blame(err) }
@@ -218,7 +227,10 @@ func (d *diskDir) Close() (err error) {
 		err = d.storage.Close()
 	}
 	d.saveDurable()
-	d.storage, d.durable, d.noted, d.notedAt = nil, 0, 0, time.Time{}
+	d.storage = nil
+	d.durable = 0
+	d.noted = 0
+	d.notedAt = time.Time{}
 	return err
 }
 

@@ -160,9 +160,13 @@ func (k *supervisor) step(ctx context.Context) (gone bool, err error) {
 // input returns the state, and a channel that is closed when the registry changes.
 func (k *supervisor) input() (arbiter.Input, <-chan struct{}) {
 	in, registryChanged := k.registered.read()
-	in.Now, in.Fresh = k.scheduler.Now(), k.fresh
-	in.Epoch, in.Formed, in.Damaged = k.state.Epoch, k.state.Formed, in.Now < k.damagedUntil
-	in.RolledBack, in.Replacing = k.state.RolledBack, k.host.cfg.Store.Place(k.id).Replacing
+	in.Now = k.scheduler.Now()
+	in.Fresh = k.fresh
+	in.Epoch = k.state.Epoch
+	in.Formed = k.state.Formed
+	in.Damaged = in.Now < k.damagedUntil
+	in.RolledBack = k.state.RolledBack
+	in.Replacing = k.host.cfg.Store.Place(k.id).Replacing
 	if k.replica != nil {
 		in.Standing = k.replica.standing.Load()
 		in.LacksLandmark = k.lacksLandmark(in)
@@ -221,7 +225,8 @@ func (k *supervisor) tend(in arbiter.Input) {
 	k.setFailure(nil)
 	k.dir.NoteDurable(r.Engine.Progress().Durable)
 	if in.Now-k.started > stableAfter {
-		k.backoff, k.repairs.rebuilds = 0, 0
+		k.backoff = 0
+		k.repairs.rebuilds = 0
 	}
 }
 
@@ -231,13 +236,16 @@ func (k *supervisor) wait(ctx context.Context, in arbiter.Input, registryChanged
 	var timeout time.Duration
 	switch {
 	case k.replica != nil && in.Standing.Phase != arbiter.Confirmed:
-		stopped, timeout = k.replica.done, arbiter.Poll
+		stopped = k.replica.done
+		timeout = arbiter.Poll
 	case k.replica != nil:
-		stopped, timeout = k.replica.done, k.scheduler.Aligned(healthPeriod)
+		stopped = k.replica.done
+		timeout = k.scheduler.Aligned(healthPeriod)
 	case in.Damaged:
 		timeout = k.damagedUntil - in.Now
 	}
-	if k.scheduler.Select(ctx, timeout, stopped, registryChanged, k.changed); tasks.Closed(stopped) {
+	k.scheduler.Select(ctx, timeout, stopped, registryChanged, k.changed)
+	if tasks.Closed(stopped) {
 		return k.reap()
 	}
 	return nil
@@ -272,7 +280,8 @@ func (k *supervisor) execute(ctx context.Context, in arbiter.Input, a arbiter.Ac
 		})
 	case arbiter.Rebuild:
 		k.log.Warn("rebuilding the replica from its peers")
-		k.damagedUntil, k.repairs = 0, Repairs{}
+		k.damagedUntil = 0
+		k.repairs = Repairs{}
 		return k.dir.Discard()
 	case arbiter.Distrust:
 		k.replica.stop()
@@ -282,7 +291,8 @@ func (k *supervisor) execute(ctx context.Context, in arbiter.Input, a arbiter.Ac
 		return k.dir.Distrust(k.log)
 	case arbiter.Delete:
 		k.log.Info("deleting the replica")
-		k.state, k.damagedUntil = nil, 0
+		k.state = nil
+		k.damagedUntil = 0
 		k.setFailure(nil)
 		return k.dir.Delete()
 	}
@@ -314,8 +324,13 @@ func (k *supervisor) useRegistry(ctx context.Context, in arbiter.Input, a arbite
 
 func (k *supervisor) start(a arbiter.Action) error {
 	r := &Replica{Storage: &datadir.Storage{}, Logger: k.log, hidden: k.mustRewind(), dir: k.dir}
-	r.changed = func() { tasks.Poke(k.changed); tasks.Poke(k.woken) }
-	r.tasks.Scheduler, r.sole, r.tolerated = k.scheduler, k.sole(), k.repairs.Tolerated
+	r.changed = func() {
+		tasks.Poke(k.changed)
+		tasks.Poke(k.woken)
+	}
+	r.tasks.Scheduler = k.scheduler
+	r.sole = k.sole()
+	r.tolerated = k.repairs.Tolerated
 	err := r.open(k.host, k.id, k.state.Epoch, a)
 	if err == nil && r.hidden {
 		err = k.noteLastChange(r)
@@ -326,7 +341,9 @@ func (k *supervisor) start(a arbiter.Action) error {
 	if err != nil {
 		return k.repair(r, err)
 	}
-	k.replica, k.started, k.wanted = r, k.scheduler.Now(), nil
+	k.replica = r
+	k.started = k.scheduler.Now()
+	k.wanted = nil
 	k.state.RolledBack = k.state.RolledBack || r.rolledBack
 	return nil
 }

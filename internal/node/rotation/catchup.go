@@ -61,7 +61,9 @@ func (k *Rotator) recordedKey() ed25519.PrivateKey {
 // catchUp installs the authority and the key that the ring has for this node, and reports whether the
 // node uses them.
 func (k *Rotator) catchUp(ctx context.Context) (current bool, err error) {
-	r, a, key := k.Ring(), k.creds.Authority(), k.recordedKey()
+	r := k.Ring()
+	a := k.creds.Authority()
+	key := k.recordedKey()
 	switch sealed := r.Nodes[k.self].Sealed; {
 	case a.Generation() >= r.Generation() && (key == nil || key.Equal(k.creds.Key())):
 		if k.doubted.Load() {

@@ -214,7 +214,8 @@ func (k *Rotator) install(a *identity.Authority, key ed25519.PrivateKey) error {
 			return err
 		}
 		k.creds.Replace(a, key, cert)
-		k.spare, k.installing = identity.Spare{}, nil
+		k.spare = identity.Spare{}
+		k.installing = nil
 		k.publish(k.Ring())
 		k.problem.Store(nil)
 		k.log.Info("installed new keys", "authority", a.Fingerprint().Short(), "generation", a.Generation())

@@ -105,7 +105,10 @@ func (s *Server) clone(dir string) (*Server, error) {
 		p.disconnect()
 		return nil, err
 	}
-	p.watch(child, func() *os.ProcessState { state, _ := child.Wait(); return state })
+	p.watch(child, func() *os.ProcessState {
+		state, _ := child.Wait()
+		return state
+	})
 	c := &Server{proc: p, timeout: s.cfg.Timeout, nextTimer: s.nextTimer, lastInternal: s.lastInternal}
 	c.cfg, c.decoder = Config{Program: s.cfg.Program, Dir: dir, Timeout: s.cfg.Timeout}, newDecoder(timedReader{c})
 	return c, nil
@@ -213,7 +216,9 @@ func (s *Server) launchLoader() error {
 	if err := cmp.Or(d.Decode(&saved), d.Decode(s.adapter)); err != nil {
 		return fmt.Errorf("malformed checkpoint: %w", err)
 	}
-	s.processor, s.nextTimer, s.lastInternal = saved.Processor, saved.NextTimer, saved.LastInternal
+	s.processor = saved.Processor
+	s.nextTimer = saved.NextTimer
+	s.lastInternal = saved.LastInternal
 	present := func(feature string) bool { return slices.Contains(Processor(), feature) }
 	if missing := slices.DeleteFunc(slices.Clone(s.processor), present); len(missing) > 0 {
 		return fmt.Errorf("%w: %s", ErrProcessor, strings.Join(missing, ", "))

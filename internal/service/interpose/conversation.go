@@ -84,7 +84,8 @@ func (c *conversation) receive(out Output) {
 
 // await takes steps until more of the reply has arrived.
 func (c *conversation) await() error {
-	had, limit := c.replies.Len(), c.time+int64(maxWait)
+	had := c.replies.Len()
+	limit := c.time + int64(maxWait)
 	c.step().Credit(c.conn, c.received)
 	c.received = 0
 	for {

@@ -69,9 +69,12 @@ func newMariaDB(path string, args []string, id Identity) (*mariadb, error) {
 	if err != nil {
 		return nil, err
 	}
-	first, rest := "--no-defaults", argv[1:] // the files in /etc may differ between machines
+	// the files in /etc may differ between machines
+	first := "--no-defaults"
+	rest := argv[1:]
 	if len(rest) > 0 && (rest[0] == first || strings.HasPrefix(rest[0], "--defaults-file=")) {
-		first, rest = rest[0], rest[1:]
+		first = rest[0]
+		rest = rest[1:]
 	}
 	m.argv = slices.Concat([]string{path, first}, mariadbDefaults, rest, mariadbForced)
 	if file := findInitFile(first, rest); file != "" {
@@ -150,7 +153,8 @@ func (k *mariadbAdapter) save(s *Server, now int64, state string) error {
 	for err == nil && s.nextTimer-now <= int64(maxShutdown) {
 		err = s.tick(s.nextTimer)
 	}
-	if s.proc.stop(); err == nil {
+	s.proc.stop()
+	if err == nil {
 		return fmt.Errorf("%w: it does not shut down%s", ErrBusy, s.proc.log.quote())
 	} else if !s.proc.state.Success() {
 		return err

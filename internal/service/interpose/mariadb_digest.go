@@ -72,12 +72,15 @@ func (k *mariadbAdapter) receive(out Output) {
 	k.Sum = sha256.Sum256(slices.Concat(k.Sum[:], out.Data))
 	k.Tail = append(k.Tail[max(0, len(k.Tail)-512):], out.Data...)
 	if bytes.Contains(k.Tail, []byte(endMark)) {
-		if k.Pending--; k.Pending == 0 && k.result != nil {
+		k.Pending--
+		if k.Pending == 0 && k.result != nil {
 			k.result <- k.Sum
 		}
-		k.Tail, k.Sum = nil, [32]byte{}
+		k.Tail = nil
+		k.Sum = [32]byte{}
 	}
-	if k.Open = k.Open && !out.Closed; out.Closed && k.result != nil {
+	k.Open = k.Open && !out.Closed
+	if out.Closed && k.result != nil {
 		close(k.result)
 		k.result = nil
 	}
@@ -113,7 +116,8 @@ func (k *mariadbAdapter) load(s *Server) error {
 		k.ask(s, conn, query(mariadbSession))
 	}
 	k.ask(s, controlSession, query("DROP USER "+mariadbAccount))
-	k.Open, k.Sum = ok, [32]byte{}
+	k.Open = ok
+	k.Sum = [32]byte{}
 	return s.err
 }
 

@@ -66,7 +66,8 @@ func newMemcached(args []string, maxFiles uint64) (memcached, error) {
 // nextMemcachedOptions splits the first argument as getopt_long does. It returns the names of its
 // options, followed by "=" and the value if the last has one, and the remaining arguments.
 func nextMemcachedOptions(args []string) (options, rest []string) {
-	arg, rest := args[0], args[1:]
+	arg := args[0]
+	rest = args[1:]
 	if long, ok := strings.CutPrefix(arg, "--"); ok {
 		if !strings.Contains(long, "=") && len(rest) > 0 && !strings.HasPrefix(rest[0], "-") {
 			return []string{long + "=" + rest[0]}, rest[1:]
@@ -74,13 +75,15 @@ func nextMemcachedOptions(args []string) (options, rest []string) {
 		return []string{long}, rest
 	}
 	for i := 1; i < len(arg) && arg[0] == '-'; i++ {
-		letter, value := arg[i:i+1], arg[i+1:]
+		letter := arg[i : i+1]
+		value := arg[i+1:]
 		if !strings.Contains(memcachedValued, letter) {
 			options = append(options, letter)
 			continue
 		}
 		if value == "" && len(rest) > 0 {
-			value, rest = rest[0], rest[1:]
+			value = rest[0]
+			rest = rest[1:]
 		}
 		return append(options, letter+"="+value), rest
 	}
@@ -194,7 +197,8 @@ func parseListed(line string) (it item, err error) {
 	if err != nil {
 		return it, errReply(line)
 	}
-	it.key, it.expiry = key, max(it.expiry, 0)
+	it.key = key
+	it.expiry = max(it.expiry, 0)
 	return it, nil
 }
 
@@ -231,7 +235,8 @@ func writeItems(c *conversation, to io.Writer) error {
 	if err := listItems(c, list); err != nil {
 		return err
 	}
-	lines, w := bufio.NewScanner(io.NewSectionReader(list, 0, math.MaxInt64)), bufio.NewWriterSize(to, 64<<10)
+	lines := bufio.NewScanner(io.NewSectionReader(list, 0, math.MaxInt64))
+	w := bufio.NewWriterSize(to, 64<<10)
 	for window := []item(nil); ; window = window[:0] {
 		for len(window) < memcachedWindow && lines.Scan() {
 			it, err := parseListed(lines.Text())

@@ -39,7 +39,11 @@ func startProcess(cfg *Config, cmd *exec.Cmd, code *os.File) (*process, error) {
 	defer closeAll(inherited...)
 	if err == nil {
 		p.log.w = cfg.Log
-		cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles, cmd.WaitDelay = cfg.Dir, &p.log, &p.log, inherited, time.Second
+		cmd.Dir = cfg.Dir
+		cmd.Stdout = &p.log
+		cmd.Stderr = &p.log
+		cmd.ExtraFiles = inherited
+		cmd.WaitDelay = time.Second
 		cmd.SysProcAttr = &unix.SysProcAttr{Setpgid: true} // out of reach of the terminal's signals
 		err = startCommand(cmd, cfg.Program.strict)
 	}
@@ -47,7 +51,10 @@ func startProcess(cfg *Config, cmd *exec.Cmd, code *os.File) (*process, error) {
 		p.disconnect()
 		return nil, fmt.Errorf("start %s: %w", cfg.Program.path, err)
 	}
-	p.watch(cmd.Process, func() *os.ProcessState { cmd.Wait(); return cmd.ProcessState })
+	p.watch(cmd.Process, func() *os.ProcessState {
+		cmd.Wait()
+		return cmd.ProcessState
+	})
 	return p, nil
 }
 
@@ -107,7 +114,8 @@ func (p *Program) preload() string {
 // process needs, which the caller must close even after an error: its input, output and lifeline,
 // code, the private directory and the mailbox.
 func newProcess(dir string, code *os.File) (*process, []*os.File, error) {
-	p, files := &process{done: make(chan struct{})}, []*os.File{3: code, 5: nil}
+	p := &process{done: make(chan struct{})}
+	files := []*os.File{3: code, 5: nil}
 	var errs [5]error
 	files[0], p.input, errs[0] = os.Pipe()
 	p.output, files[1], errs[1] = os.Pipe()

@@ -123,7 +123,8 @@ func (p *Program) chooseProfile(args []string) (err error) {
 		p.Profile = "memcached"
 		p.profile, err = newMemcached(args, p.maxFiles)
 	case "mariadbd", "mysqld":
-		p.Profile, p.strict = "mariadb", true
+		p.Profile = "mariadb"
+		p.strict = true
 		p.profile, err = newMariaDB(p.path, args, p.Identity)
 	default:
 		p.Profile = "generic"
@@ -156,7 +157,10 @@ func (p *Program) limitFiles() error {
 
 // CanSave reports whether Config.State and the methods Digest, Save and Checkpoint of Server work for
 // the program.
-func (p *Program) CanSave() bool { _, ok := p.profile.(statefulProfile); return ok }
+func (p *Program) CanSave() bool {
+	_, ok := p.profile.(statefulProfile)
+	return ok
+}
 
 // Convert turns a dump in the server's own format into a directory for Config.State: an RDB file
 // of Redis, the output of memcached-tool's dump, or a data directory of MariaDB. Only a start from
@@ -317,7 +321,8 @@ func (id Identity) addFile(name, path string) error {
 func (id Identity) addTree(name, dir string) error {
 	files := Identity{}
 	err := walkTree(dir, func(path string, isDir bool) error {
-		if files[path] = ""; isDir {
+		files[path] = ""
+		if isDir {
 			return nil
 		}
 		return files.addFile(path, filepath.Join(dir, path))
@@ -335,7 +340,8 @@ var inertLibraries = []string{
 
 // identifyCode adds the executable and its shared libraries to the identity.
 func (p *Program) identifyCode(loader string) error {
-	id, path := p.Identity, p.path
+	id := p.Identity
+	path := p.path
 	file, err := filepath.EvalSymlinks(path) // for $ORIGIN
 	if err != nil {
 		return err

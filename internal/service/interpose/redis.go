@@ -54,7 +54,8 @@ func (r *redis) newAdapter() adapter { return &redisAdapter{Scripts: newScriptFi
 
 func (r *redis) command(cfg *Config) ([]string, adapter, error) {
 	k := &redisAdapter{Config: r.config, Password: cfg.password(), Scripts: newScriptFinder()}
-	config, path := r.config, filepath.Join(cfg.Dir, redisConf)
+	config := r.config
+	path := filepath.Join(cfg.Dir, redisConf)
 	if cfg.State != "" {
 		given, err1 := os.ReadFile(filepath.Join(cfg.State, redisGiven))
 		saved, err2 := os.ReadFile(path)
@@ -200,7 +201,8 @@ func writeRedisFiles(c *conversation) error {
 			c.line()
 			c.time = max(c.time, min(c.s.nextTimer, c.time+int64(time.Second)))
 			c.sendf("%s\r\n", step.command)
-			if line, err = c.line(); strings.Contains(line, "already in progress") { // it has read before its timer
+			line, err = c.line()
+			if strings.Contains(line, "already in progress") { // it has read before its timer
 				c.sendf("%s\r\n", step.command)
 				line, err = c.line()
 			}

@@ -53,7 +53,8 @@ func splitRedisConfig(text string) redisConfig { return strings.Split(text, "\n"
 func parseRedisArgs(args []string) (redisConfig, error) {
 	var lines redisConfig
 	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
-		lines, args = append(lines, "include "+quoteRedis(args[0])), args[1:]
+		lines = append(lines, "include "+quoteRedis(args[0]))
+		args = args[1:]
 	}
 	for i, arg := range args {
 		name, isOption := strings.CutPrefix(arg, "--")
@@ -199,7 +200,10 @@ func (c redisConfig) withoutOurs(given redisConfig) redisConfig {
 		name, first, _ := directive(line)
 		added := name == "enable-debug-command" || name == "rename-command"
 		return isForced(name) || name == "user" && first == internalUser ||
-			added && !slices.ContainsFunc(given, func(l string) bool { n, f, _ := directive(l); return n == name && f == first })
+			added && !slices.ContainsFunc(given, func(l string) bool {
+				n, f, _ := directive(l)
+				return n == name && f == first
+			})
 	})
 }
 
@@ -211,7 +215,8 @@ func isForced(name string) bool {
 // REWRITE has made of an earlier result.
 func (c redisConfig) render(password string) []byte {
 	var lines []string
-	disable, debug := slices.Clone(redisDisabled), ""
+	disable := slices.Clone(redisDisabled)
+	debug := ""
 	for _, line := range c {
 		name, first, _ := directive(line)
 		first = strings.ToLower(first)

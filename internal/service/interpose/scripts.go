@@ -76,7 +76,8 @@ func (s *respScanner) scan(p []byte, found *scriptSet) {
 			s.Arg = append(s.Arg, p[:n]...)
 		}
 		p = p[n:]
-		if s.Left -= n; s.Left == 0 {
+		s.Left -= n
+		if s.Left == 0 {
 			s.endArgument(found)
 		}
 	}
@@ -88,12 +89,14 @@ func (s *respScanner) scanLine(p []byte) []byte {
 		switch {
 		case c == '\n':
 			if s.Kind == '*' {
-				s.Index, s.Script = 0, 0
+				s.Index = 0
+				s.Script = 0
 			} else if s.Kind == '$' {
 				s.Left = s.Number + 2
 				s.Keep = s.Index <= s.Script && s.Number <= maxScript
 			}
-			s.Kind, s.Number = 0, 0
+			s.Kind = 0
+			s.Number = 0
 			return p[i+1:]
 		case s.Kind == 0:
 			s.Kind = c

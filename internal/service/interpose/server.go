@@ -108,9 +108,11 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	cfg.Timeout = cmp.Or(cfg.Timeout, defaultTimeout)
 	s := &Server{cfg: cfg, timeout: cfg.Timeout, lastInternal: internalConn}
 	s.decoder = newDecoder(timedReader{s})
-	launch, boot := s.launch, s.boot
+	launch := s.launch
+	boot := s.boot
 	if IsCheckpoint(cfg.State) {
-		launch, boot = s.launchLoader, s.awaitHello
+		launch = s.launchLoader
+		boot = s.awaitHello
 	}
 	if err := fillDir(&cfg); err != nil {
 		return nil, err
@@ -144,7 +146,8 @@ func (s *Server) launch() error {
 		return err
 	}
 	cmd := &exec.Cmd{Path: p.executable(), Args: argv, Env: append(p.environment(), "LD_PRELOAD="+p.preload())}
-	s.adapter, s.processor = adapter, Processor()
+	s.adapter = adapter
+	s.processor = Processor()
 	s.proc, err = startProcess(&s.cfg, cmd, library)
 	return err
 }
@@ -226,7 +229,8 @@ func (s *Server) exchange(records []byte, steps int) error {
 			s.forked = int(h.arg)
 			step++
 		case recordWaiting:
-			if s.timeout = timeout; h.arg != 0 {
+			s.timeout = timeout
+			if h.arg != 0 {
 				s.timeout = s.patience()
 			}
 			s.extendDeadline()
@@ -237,7 +241,9 @@ func (s *Server) exchange(records []byte, steps int) error {
 			} else if s.nextTimer != 0 && step < len(s.times) {
 				s.computing = s.times[step]
 			}
-			s.serving, s.nextTimer, s.stepEnded = h.kind == recordIdle, int64(h.arg), true
+			s.serving = h.kind == recordIdle
+			s.nextTimer = int64(h.arg)
+			s.stepEnded = true
 			step++
 		default:
 			s.deliver(Output{Step: step, Conn: h.arg, Data: data, Closed: h.kind == recordClose})

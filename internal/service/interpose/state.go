@@ -42,7 +42,8 @@ func walkTree(dir string, visit func(path string, isDir bool) error) error {
 
 func copyTree(from, to string) error {
 	return walkTree(from, func(path string, isDir bool) error {
-		source, target := filepath.Join(from, path), filepath.Join(to, path)
+		source := filepath.Join(from, path)
+		target := filepath.Join(to, path)
 		switch {
 		case isDir:
 			return os.MkdirAll(target, 0o700)

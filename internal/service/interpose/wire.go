@@ -129,7 +129,9 @@ func (b *Batch) Clear() {
 	if cap(b.records) > 4<<20 {
 		b.records = nil
 	}
-	b.records, b.times, b.calls = b.records[:0], b.times[:0], 0
+	b.records = b.records[:0]
+	b.times = b.times[:0]
+	b.calls = 0
 }
 
 func (b *Batch) add(kind uint32, arg uint64, payload []byte) {

@@ -116,7 +116,8 @@ func (c *Core) report(m *Message) Effect {
 	if i < 0 {
 		return None
 	}
-	r.waiting, r.reports = slices.Delete(r.waiting, i, i+1), append(r.reports, *m)
+	r.waiting = slices.Delete(r.waiting, i, i+1)
+	r.reports = append(r.reports, *m)
 	c.usage.checked = c.at.Time
 	c.usage.suspect = c.usage.suspect || m.Sum.Output != r.reports[0].Sum.Output
 	return c.tally()
@@ -156,12 +157,14 @@ func (c *Core) tally() Effect {
 	}
 	// No replay may lead to the state that is kept, so that needs a checkpoint.
 	kept := r.reports[max(0, slices.IndexFunc(r.reports, func(m Message) bool { return c.isReady(m.From) }))]
-	c.header.Conflict, c.usage.requested = Conflict{c.at.Time, kept.From.Node}, true
+	c.header.Conflict = Conflict{c.at.Time, kept.From.Node}
+	c.usage.requested = true
 	return c.decide(kept.Sum)
 }
 
 func (c *Core) decide(verdict Sum) Effect {
-	if c.round.decided = true; c.round.version != c.own.version {
+	c.round.decided = true
+	if c.round.version != c.own.version {
 		return None
 	}
 	c.own.verdict = &verdict

@@ -80,16 +80,21 @@ func New(cfg Config, steps Steps, at streams.Position, h Header) *Core {
 		c.round = round{version: at.Version, digest: true, waiting: slices.Clone(h.Ready)}
 		c.usage = usage{dirty: true, active: at.Time, checked: at.Time, digested: at.Time, attempted: at.Time}
 	} else {
-		c.pausedAt, c.header.phase = at, at
+		c.pausedAt = at
+		c.header.phase = at
 	}
 	if h.open == nil {
-		c.header.slots, c.header.open = map[streams.MemberID]uint64{}, map[uint64]bool{}
+		c.header.slots = map[streams.MemberID]uint64{}
+		c.header.open = map[uint64]bool{}
 	}
 	return c
 }
 
 // SetSelf names this copy, which must not be ready under that name yet.
-func (c *Core) SetSelf(self streams.MemberID) { c.self, c.ownSlot = self, 0 }
+func (c *Core) SetSelf(self streams.MemberID) {
+	c.self = self
+	c.ownSlot = 0
+}
 
 // Position returns the position of the last entry that was applied.
 func (c *Core) Position() streams.Position { return c.at }
@@ -150,7 +155,9 @@ func (c *Core) message(m *Message) Effect {
 	case m.Kind == Tick:
 		c.stepFor(max(m.Calls, defaultCalls))
 	case m.Kind == Stored && m.At.Time > max(c.checkpoint.Time, c.pausedAt.Time) && m.At.Time < c.at.Time:
-		c.checkpoint, c.usage.snapshot, c.usage.attempts = m.At, m.Size, 0
+		c.checkpoint = m.At
+		c.usage.snapshot = m.Size
+		c.usage.attempts = 0
 		return Replaced
 	case m.Kind == Check && m.Ref == c.round.version:
 		return c.check(m)
@@ -163,7 +170,8 @@ func (c *Core) message(m *Message) Effect {
 }
 
 func (c *Core) messageInPause(m *Message) Effect {
-	first, saver := c.header.Epoch == 0, m.From == c.header.Saver
+	first := c.header.Epoch == 0
+	saver := m.From == c.header.Saver
 	switch {
 	case m.Kind == Input:
 		c.held = append(c.held, *m)
@@ -220,7 +228,8 @@ func (c *Core) closeAll(match func(conn uint64) bool) {
 }
 
 func (c *Core) input(m *Message) {
-	slot, own := c.slot(m.From), m.From == c.self
+	slot := c.slot(m.From)
+	own := m.From == c.self
 	if own {
 		c.ownSlot = slot
 		c.ownInputs++
@@ -230,7 +239,10 @@ func (c *Core) input(m *Message) {
 	}
 	c.step()
 	if len(m.Events) > 0 {
-		c.usage.dirty, c.usage.unchecked, c.usage.undigested, c.usage.active = true, true, true, c.at.Time
+		c.usage.dirty = true
+		c.usage.unchecked = true
+		c.usage.undigested = true
+		c.usage.active = c.at.Time
 	}
 	for e := range Events(m.Events) {
 		switch conn := slot<<connBits | e.Conn; {
@@ -288,19 +300,30 @@ func (c *Core) Output(conn uint64, data []byte) uint64 {
 
 func (c *Core) pause(saver streams.MemberID) Effect {
 	c.closeAll(func(uint64) bool { return true })
-	c.header.Saver, c.header.Running, c.pausedAt, c.header.phase = saver, false, c.at, c.at
-	c.round, c.usage.heard, c.usage.restart = round{version: c.at.Version}, c.at.Time, false
+	c.header.Saver = saver
+	c.header.Running = false
+	c.pausedAt = c.at
+	c.header.phase = c.at
+	c.round = round{version: c.at.Version}
+	c.usage.heard = c.at.Time
+	c.usage.restart = false
 	return Paused
 }
 
 // resume resets all that a core which began in this pause does not know (OR1).
 func (c *Core) resume(m *Message) Effect {
-	if c.header.Epoch++; m.Restart {
+	c.header.Epoch++
+	if m.Restart {
 		c.header.Conflict = Conflict{}
 	}
 	clear(c.header.slots)
-	c.seed, c.header.lastSlot, c.ownSlot, c.header.stepped = m.Seed, 0, 0, c.at.Time
-	c.round, c.own, c.sums = round{version: c.at.Version}, judgment{}, sums{}
+	c.seed = m.Seed
+	c.header.lastSlot = 0
+	c.ownSlot = 0
+	c.header.stepped = c.at.Time
+	c.round = round{version: c.at.Version}
+	c.own = judgment{}
+	c.sums = sums{}
 	c.usage = usage{snapshot: m.Size, active: c.at.Time, checked: c.at.Time, digested: c.at.Time}
 	c.endPause()
 	return Resumed
@@ -312,7 +335,8 @@ func (c *Core) abort() Effect {
 }
 
 func (c *Core) endPause() {
-	c.header.Running, c.header.phase = true, c.at
+	c.header.Running = true
+	c.header.phase = c.at
 	for i := range c.held { // OR3
 		if c.skips() {
 			c.skip(&c.held[i])

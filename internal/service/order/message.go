@@ -90,14 +90,17 @@ func Decode(b []byte) (Message, error) {
 	case Tick:
 		m.Calls = int(min(d.Uvarint(), MaxCalls))
 	case Check:
-		m.Digest, m.Checkpoint, m.Cost = d.Bool(), d.Bool(), time.Duration(d.Varint())
+		m.Digest = d.Bool()
+		m.Checkpoint = d.Bool()
+		m.Cost = time.Duration(d.Varint())
 	case Report:
 		copy(m.Sum.State[:], d.Take(len(m.Sum.State)))
 		m.Sum.Output = d.Uint32()
 	case Request:
 		m.Restart = d.Bool()
 	case Stored:
-		m.At, m.Size = streams.ReadPosition(&d), d.Varint()
+		m.At = streams.ReadPosition(&d)
+		m.Size = d.Varint()
 	case Resume:
 		m.Restart = d.Bool()
 		copy(m.Seed[:], d.Take(len(m.Seed)))

@@ -48,15 +48,20 @@ type usage struct {
 }
 
 func (u *usage) check(now hlc.Timestamp, digest bool, cost time.Duration) {
-	u.checked, u.unchecked = now, false
+	u.checked = now
+	u.unchecked = false
 	if digest {
-		u.digested, u.undigested, u.suspect = now, false, false
+		u.digested = now
+		u.undigested = false
+		u.suspect = false
 		u.replay += min(cost, time.Hour).Microseconds() * replayPerMicrosecond
 	}
 }
 
 func (u *usage) attempt(now hlc.Timestamp) {
-	u.attempted, u.replay, u.requested = now, 0, false
+	u.attempted = now
+	u.replay = 0
+	u.requested = false
 	u.attempts++
 }
 
@@ -92,10 +97,12 @@ func (c *Core) Next(l *Local) (Message, time.Duration) {
 	}
 	m, delay := c.nextCheck(l)
 	if d := c.nextCheckpoint(l); d != Never && d <= delay {
-		m, delay = Message{Kind: Check, Ref: c.round.version, Checkpoint: true}, d
+		m = Message{Kind: Check, Ref: c.round.version, Checkpoint: true}
+		delay = d
 	}
 	if d := c.nextTick(l); d < delay {
-		m, delay = Message{Kind: Tick}, d
+		m = Message{Kind: Tick}
+		delay = d
 		if l.Timer == 0 {
 			m.Calls = int(min(float64(sliceTime)/max(l.CallCost, 1), MaxCalls))
 		}
@@ -140,7 +147,8 @@ func (c *Core) nextCheck(l *Local) (Message, time.Duration) {
 	if l.Digesting {
 		return Message{}, Never
 	}
-	delay, digestDelay := max(c.until(u.checked, l.CheckInterval), c.reportsDue(l)), Never
+	delay := max(c.until(u.checked, l.CheckInterval), c.reportsDue(l))
+	digestDelay := Never
 	switch cost := l.DigestCost - cheapDigest; {
 	case !c.cfg.Saves || !u.undigested:
 	case l.Work >= 20*cost:
@@ -172,7 +180,8 @@ func (c *Core) nextTick(l *Local) time.Duration {
 	rank := time.Duration(max(0, slices.Index(c.header.Ready, c.self)))
 	if l.Timer == 0 {
 		// The copies take turns, so that a fast one has to wait for a slow one, or else for its delay.
-		gap, rank = 0, time.Duration((uint64(rank)+c.at.Version)%uint64(max(1, len(c.header.Ready))))
+		gap = 0
+		rank = time.Duration((uint64(rank) + c.at.Version) % uint64(max(1, len(c.header.Ready))))
 	}
 	return c.until(c.header.stepped, gap+rank*(40*time.Millisecond+min(gap/4, time.Second)))
 }

@@ -79,7 +79,8 @@ func (c *Client) run(ctx context.Context) {
 func (c *Client) publish(s session.Session, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.current, c.err = s, err
+	c.current = s
+	c.err = err
 	c.changed.Broadcast()
 }
 
@@ -123,7 +124,8 @@ func Submit(
 	var failure error
 	done := make(chan struct{})
 	err := s.Submit(ctx, op, data, func(r streams.Result, err error) {
-		result, failure = r, err
+		result = r
+		failure = err
 		close(done)
 	})
 	if err == nil {

@@ -149,7 +149,8 @@ func (s *Sender) Send(ctx context.Context, parts ...[]byte) (*Batch, int, error)
 	if s.open == nil {
 		s.open = &Batch{sender: s, waiters: new(atomic.Int32), done: make(chan struct{}), finished: make(chan struct{})}
 		if n := len(s.spare); n > 0 {
-			s.open.data, s.spare = s.spare[n-1], s.spare[:n-1]
+			s.open.data = s.spare[n-1]
+			s.spare = s.spare[:n-1]
 		}
 	}
 	b := s.open
@@ -195,11 +196,13 @@ func (s *Sender) pump() {
 func (s *Sender) round(session session.Session) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.sent, s.failure = 0, nil
+	s.sent = 0
+	s.failure = nil
 	for _, b := range s.unknown {
 		b.err = nil
 		if b.appended { // a crash may have lost it, together with the batch before it
-			b.appended, b.doubtful = false, true
+			b.appended = false
+			b.doubtful = true
 		}
 	}
 	for s.sched.Until(s.ctx, &s.mu, &s.work, s.hasWorkLocked) == nil && s.failure == nil {
@@ -214,7 +217,9 @@ func (s *Sender) round(session session.Session) {
 }
 
 func (s *Sender) endBatchLocked() {
-	s.unknown, s.lastWaiters, s.open = append(s.unknown, s.open), s.open.waiters, nil
+	s.unknown = append(s.unknown, s.open)
+	s.lastWaiters = s.open.waiters
+	s.open = nil
 	s.space.Broadcast()
 }
 
@@ -227,8 +232,11 @@ func (s *Sender) submitLocked(session session.Session, b *Batch) {
 	s.sent++
 	s.inFlight++
 	s.lent = b
-	b.session, b.id, b.counter = session, s.id, s.counter+uint64(s.sent)
-	data, op := b.data, streams.Op{
+	b.session = session
+	b.id = s.id
+	b.counter = s.counter + uint64(s.sent)
+	data := b.data
+	op := streams.Op{
 		Code: streams.Append, Stream: s.cfg.Stream, Volatile: s.cfg.Volatile, CreatedBy: s.cfg.CreatedBy,
 		Sender: b.id, Counter: b.counter, Count: b.count,
 	}
@@ -249,13 +257,15 @@ func (s *Sender) answered(b *Batch, at streams.Position, err error) {
 	switch errs.KindOf(err) {
 	case errs.OK:
 		if !tasks.Closed(b.done) {
-			b.appended, b.position = true, at
+			b.appended = true
+			b.position = at
 		}
 	case errs.Unavailable, errs.Interrupted, errs.IO, errs.Fenced:
 		b.doubtful = true
 	}
 	if err != nil && !tasks.Closed(b.done) {
-		b.err, s.failure = err, err
+		b.err = err
+		s.failure = err
 	}
 	for len(s.unknown) > 0 && s.unknown[0].appended {
 		s.resolveFirstLocked()
@@ -267,11 +277,14 @@ func (s *Sender) answered(b *Batch, at streams.Position, err error) {
 
 func (s *Sender) resolveFirstLocked() {
 	b := s.unknown[0]
-	s.unknown, s.sent, s.counter = slices.Delete(s.unknown, 0, 1), max(0, s.sent-1), s.counter+1
+	s.unknown = slices.Delete(s.unknown, 0, 1)
+	s.sent = max(0, s.sent-1)
+	s.counter++
 	if b != s.lent && len(s.spare) < streams.Window && cap(b.data) <= 2*s.cfg.BatchBytes {
 		s.spare = append(s.spare, b.data[:0])
 	}
-	b.data, b.err = nil, nil
+	b.data = nil
+	b.err = nil
 	close(b.done)
 	if s.cfg.Finish == nil {
 		close(b.finished)
@@ -289,7 +302,8 @@ func (s *Sender) recoverLocked() {
 	switch first := s.unknown[0]; errs.KindOf(first.err) {
 	case errs.OK, errs.Unavailable, errs.Interrupted, errs.IO, errs.Fenced, errs.WouldBlock:
 	case errs.Stale: // the stream has forgotten this sender, or a crash has lost its last batch
-		s.id, s.counter = s.sched.Random()|1, 0
+		s.id = s.sched.Random() | 1
+		s.counter = 0
 		for _, b := range s.unknown {
 			b.doubtful = false
 		}
@@ -308,11 +322,16 @@ func (s *Sender) failLocked(err error) {
 		s.unknown = append(s.unknown, s.open)
 	}
 	for _, b := range s.unknown {
-		b.err, b.outcomeErr, b.position = err, err, streams.Position{}
+		b.err = err
+		b.outcomeErr = err
+		b.position = streams.Position{}
 		close(b.done)
 		close(b.finished)
 	}
-	s.open, s.unknown, s.id, s.counter = nil, nil, s.sched.Random()|1, 0
+	s.open = nil
+	s.unknown = nil
+	s.id = s.sched.Random() | 1
+	s.counter = 0
 	s.space.Broadcast()
 }
 
@@ -327,7 +346,8 @@ func (s *Sender) finish() {
 			b.outcomeErr = ErrClosed
 		}
 		close(b.finished)
-		if s.ordered = slices.Delete(s.ordered, 0, 1); s.mayEndBatchLocked() {
+		s.ordered = slices.Delete(s.ordered, 0, 1)
+		if s.mayEndBatchLocked() {
 			s.work.Broadcast()
 		}
 	}
@@ -405,7 +425,8 @@ func (b *Batch) Sync(ctx context.Context) error {
 func (s *Sender) endSync(b *Batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.syncing--; s.mayEndBatchLocked() {
+	s.syncing--
+	if s.mayEndBatchLocked() {
 		s.work.Broadcast()
 	}
 	close(b.synced)

@@ -18,10 +18,12 @@ const ChunkBytes = 1 << 20
 func WriteSnapshot(
 	ctx context.Context, sched *tasks.Scheduler, s session.Session, id streams.ID, at streams.Position, r io.Reader,
 ) error {
-	op, chunk := streams.Op{Code: streams.Chunk, Stream: id, Member: s.Self(), At: at}, make([]byte, ChunkBytes)
+	op := streams.Op{Code: streams.Chunk, Stream: id, Member: s.Self(), At: at}
+	chunk := make([]byte, ChunkBytes)
 	for ; !op.Last; op.Index++ {
 		n, err := io.ReadFull(r, chunk)
-		if op.Last = err == io.EOF || err == io.ErrUnexpectedEOF; err != nil && !op.Last {
+		op.Last = err == io.EOF || err == io.ErrUnexpectedEOF
+		if err != nil && !op.Last {
 			return err
 		}
 		if _, err := Submit(ctx, sched, s, &op, chunk[:n]); err != nil {

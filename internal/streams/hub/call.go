@@ -35,10 +35,14 @@ func (q *nodeRequest) encode() []byte {
 // decodeNodeRequest parses a request, which then aliases b. It fails with errs.Invalid.
 func decodeNodeRequest(b []byte) (q nodeRequest, err error) {
 	d := codec.NewDecoder(b)
-	if q.fetch = d.Bool(); q.fetch {
-		q.group, q.stream, q.after = ids.Group(d.Uint32()), streams.ReadID(&d), streams.ReadPosition(&d)
+	q.fetch = d.Bool()
+	if q.fetch {
+		q.group = ids.Group(d.Uint32())
+		q.stream = streams.ReadID(&d)
+		q.after = streams.ReadPosition(&d)
 	} else {
-		q.to, q.body = streams.ReadMemberID(&d), d.Bytes(session.MaxCall)
+		q.to = streams.ReadMemberID(&d)
+		q.body = d.Bytes(session.MaxCall)
 	}
 	if !d.Done() {
 		return nodeRequest{}, errs.New(errs.Invalid, "malformed request to a hub")

@@ -81,7 +81,8 @@ func (h *Hub) evictLater(e eviction) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	_, underWay := h.sweeper.evicting[e]
-	if h.sweeper.evicting[e] = underWay; underWay || h.ctx.Err() != nil {
+	h.sweeper.evicting[e] = underWay
+	if underWay || h.ctx.Err() != nil {
 		return
 	}
 	h.sched.Go(func() {
@@ -108,7 +109,8 @@ func (h *Hub) requestSweep() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s := &h.sweeper
-	if s.due = true; !s.running && h.view != nil {
+	s.due = true
+	if !s.running && h.view != nil {
 		s.running = true
 		h.sched.Go(func() {
 			for replicas, due := h.nextSweep(); due; replicas, due = h.nextSweep() {
@@ -123,7 +125,8 @@ func (h *Hub) nextSweep() (_ []*group.Replica, due bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s := &h.sweeper
-	s.running, s.due = s.due && h.ctx.Err() == nil, false
+	s.running = s.due && h.ctx.Err() == nil
+	s.due = false
 	return slices.Clone(h.replicas), s.running
 }
 

@@ -30,7 +30,8 @@ func byName(a, b Root) int { return cmp.Compare(a.Name, b.Name) }
 // It then returns what the others have answered, together with an error that names the rest.
 func (h *Hub) Roots(ctx context.Context) ([]Root, error) {
 	groups, _ := h.router.Owners()
-	found, failures := make([][]Root, len(groups)), make([]error, len(groups))
+	found := make([][]Root, len(groups))
+	failures := make([]error, len(groups))
 	asking := tasks.Group{Scheduler: h.sched}
 	for i, g := range groups {
 		asking.Go(func() {

@@ -98,12 +98,14 @@ func (h *Hub) admit(ctx context.Context, g ids.Group) (poll time.Duration, leave
 	} else {
 		turn := make(chan struct{})
 		a.waiting = append(a.waiting, turn)
-		if tasks.Unlocked(&h.mu, func() { err = h.sched.Wait(ctx, turn) }); !tasks.Closed(turn) {
+		tasks.Unlocked(&h.mu, func() { err = h.sched.Wait(ctx, turn) })
+		if !tasks.Closed(turn) {
 			a.waiting = slices.DeleteFunc(a.waiting, func(c chan struct{}) bool { return c == turn })
 			return 0, nil, err
 		}
 	}
-	if poll = longPoll; a.count > longPollers {
+	poll = longPoll
+	if a.count > longPollers {
 		poll = shortPoll
 	}
 	return poll, func() {

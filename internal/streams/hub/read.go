@@ -22,7 +22,9 @@ func (p *page) add(e *streams.Entry, size int) bool {
 	if e.Prev != p.end || len(p.entries) == pageEntries || len(p.entries) > 0 && p.bytes+size > pageBytes {
 		return false
 	}
-	p.entries, p.end, p.bytes = append(p.entries, *e), e.Position, p.bytes+size
+	p.entries = append(p.entries, *e)
+	p.end = e.Position
+	p.bytes += size
 	return true
 }
 
@@ -60,7 +62,8 @@ func (v *visit) read(q query) ([]streams.Entry, error) {
 func (v *visit) next(id streams.ID, after streams.Position) (_ []streams.Entry, changed <-chan struct{}, err error) {
 	for barriers := 0; ; barriers++ {
 		var entries []streams.Entry
-		if entries, changed = v.watch(id, after, v.replica); len(entries) == 0 {
+		entries, changed = v.watch(id, after, v.replica)
+		if len(entries) == 0 {
 			if head, err := streams.GetHead(v.rows(), id); err == nil && head == after {
 				return nil, changed, nil
 			} else if err == nil {

@@ -155,7 +155,8 @@ func (s *localSession) Local(_ context.Context, all []streams.ID) ([]bool, error
 	if tasks.Closed(s.done) {
 		return nil, errEnded
 	}
-	h, local := s.hub, make([]bool, len(all))
+	h := s.hub
+	local := make([]bool, len(all))
 	for i, id := range all {
 		g, _ := h.router.Locate(h.subgroup(id))
 		local[i] = h.replica(g) != nil || slices.Contains(h.router.Routes().Nodes[g], h.cfg.Self)

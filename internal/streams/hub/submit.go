@@ -33,14 +33,16 @@ func (h *Hub) reserve(ctx context.Context, size int) error {
 func (h *Hub) release(size int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.window.bytes -= size; h.window.bytes < windowBytes {
+	h.window.bytes -= size
+	if h.window.bytes < windowBytes {
 		h.window.freed.Broadcast()
 	}
 }
 
 // submit passes an operation to the router, and waits only for room.
 func (h *Hub) submit(ctx context.Context, op *streams.Op, data []byte) (call *router.Call, err error) {
-	size, encoded := len(data), op.Encode()
+	size := len(data)
+	encoded := op.Encode()
 	if err := h.reserve(ctx, size); err != nil {
 		return nil, err
 	}
@@ -60,7 +62,10 @@ func (s *localSession) Submit(
 	if err := s.check(op, data); err != nil {
 		return err
 	}
-	h, id, code, size := s.hub, op.Stream, op.Code, len(data)
+	h := s.hub
+	id := op.Stream
+	code := op.Code
+	size := len(data)
 	var call *router.Call
 	err := s.run(ctx, func(ctx context.Context) (err error) {
 		if code == streams.Join || code == streams.Delete || code == streams.Create && op.Replace {

@@ -82,7 +82,9 @@ func (ts *tails) add(t *tail, b buffered) {
 	if n := len(t.entries); n > 0 && t.entries[n-1].Time >= b.Time { // from a replica that is catching up
 		return
 	}
-	t.entries, t.bytes, ts.bytes = append(t.entries, b), t.bytes+b.Size(), ts.bytes+b.Size()
+	t.entries = append(t.entries, b)
+	t.bytes += b.Size()
+	ts.bytes += b.Size()
 	if t.volatile {
 		ts.shorten(t, session.VolatileBytes)
 	} else {
@@ -110,7 +112,9 @@ func (ts *tails) shorten(t *tail, limit int) {
 	for t.bytes > limit {
 		size := t.entries[0].Size()
 		t.entries[0] = buffered{}
-		t.entries, t.bytes, ts.bytes = t.entries[1:], t.bytes-size, ts.bytes-size
+		t.entries = t.entries[1:]
+		t.bytes -= size
+		ts.bytes -= size
 	}
 }
 
@@ -130,7 +134,8 @@ func (ts *tails) forget(r *group.Replica) {
 		t.entries = slices.DeleteFunc(t.entries, func(b buffered) bool {
 			discard := b.source == r && (!t.volatile || !b.durable())
 			if discard {
-				t.bytes, ts.bytes = t.bytes-b.Size(), ts.bytes-b.Size()
+				t.bytes -= b.Size()
+				ts.bytes -= b.Size()
 			}
 			return discard
 		})
@@ -220,7 +225,8 @@ func (h *Hub) deliver(r *group.Replica, d *shards.Delivery) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	t := h.tailLocked(op.Stream)
-	if t.volatile = volatile; volatile {
+	t.volatile = volatile
+	if volatile {
 		t.used = h.sched.Now()
 	}
 	if complete {

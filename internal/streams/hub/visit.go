@@ -88,7 +88,8 @@ func (v *visit) data(ref streams.DataRef) ([]byte, error) {
 	if ref.Len == 0 {
 		return nil, nil
 	}
-	engine, p := v.replica.Engine, make([]byte, ref.Len)
+	engine := v.replica.Engine
+	p := make([]byte, ref.Len)
 	read := engine.Data().ReadDataAsync(ref.LSN, ref.Off, p)
 	for !read.Ready() {
 		if err := v.sched.Sleep(v.ctx, dataPoll); err != nil {
@@ -127,7 +128,8 @@ func (v *visit) await(p shards.Pending, err error) error {
 	if !p.Ready() {
 		done := make(chan struct{})
 		p.Then(func(error) { close(done) })
-		if err = v.sched.WaitEither(v.ctx, done, v.ended); !tasks.Closed(done) {
+		err = v.sched.WaitEither(v.ctx, done, v.ended)
+		if !tasks.Closed(done) {
 			ctx = canceled // which makes Wait withdraw the request
 		}
 	}

@@ -28,7 +28,8 @@ func (s *Shard) ask(ctx context.Context, q *request, timeout time.Duration) ([]b
 		}
 		lacking := 0
 		for _, member := range members {
-			switch response, err = s.callAcross(ctx, member, q, timeout); errs.KindOf(err) {
+			response, err = s.callAcross(ctx, member, q, timeout)
+			switch errs.KindOf(err) {
 			case errs.Stale:
 				lacking++
 			case errs.WouldBlock:
@@ -129,7 +130,9 @@ func (s *Shard) call(
 		return nil, err
 	}
 	d := codec.NewDecoder(first)
-	chunks, handle, response := d.Uvarint(), d.Uvarint(), slices.Clip(d.Take(d.Len()))
+	chunks := d.Uvarint()
+	handle := d.Uvarint()
+	response := slices.Clip(d.Take(d.Len()))
 	if !d.Done() {
 		return nil, errs.New(errs.Corrupt, "malformed response from member %v", member)
 	}
@@ -153,7 +156,8 @@ func (s *Shard) limit(
 		return sched.WithTimeout(ctx, timeout)
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	probe, group := &request{verb: verbRunning, handle: q.handle}, tasks.Group{Scheduler: sched}
+	probe := &request{verb: verbRunning, handle: q.handle}
+	group := tasks.Group{Scheduler: sched}
 	group.Go(func() {
 		defer cancel()
 		for sched.Sleep(ctx, timeout*2/3) == nil {

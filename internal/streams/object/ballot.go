@@ -52,7 +52,8 @@ func newest(members streams.Members, ids []streams.MemberID) (latest []streams.M
 	for _, id := range ids {
 		switch r := infoOf(members, id).release; {
 		case r > release:
-			release, latest = r, []streams.MemberID{id}
+			release = r
+			latest = []streams.MemberID{id}
 		case r == release:
 			latest = append(latest, id)
 		}
@@ -102,11 +103,14 @@ func (b *ballot) observe(before streams.Members, view *streams.Entry) (begins bo
 		return infoOf(view.Members, id).digest == 0
 	})
 	if !b.repeated && inDoubt(view.Members, reported) {
-		b.at, b.repeated = view.Time, true
+		b.at = view.Time
+		b.repeated = true
 		return true, verdict{}
 	}
 	v := tally(view.Members, reported)
-	v.at, v.repeated, *b = b.at, b.repeated, ballot{}
+	v.at = b.at
+	v.repeated = b.repeated
+	*b = ballot{}
 	return false, v
 }
 

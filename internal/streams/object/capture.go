@@ -41,7 +41,8 @@ type interruptible struct {
 }
 
 func (w *interruptible) Write(p []byte) (int, error) {
-	if w.stopped = w.stopped || w.stop(); w.stopped {
+	w.stopped = w.stopped || w.stop()
+	if w.stopped {
 		return 0, errSlow
 	}
 	return w.Writer.Write(p)
@@ -54,7 +55,8 @@ func (r *replica) encode(e *encoding, m *machine, out sink, stop func(taken time
 	began := r.sched.Now()
 	w := &interruptible{Writer: out, stop: func() bool { return stop != nil && stop(r.sched.Now()-began) }}
 	err := m.encode(e.write, w)
-	if e.quick.Store(r.sched.Now()-began <= maxPause); w.stopped {
+	e.quick.Store(r.sched.Now()-began <= maxPause)
+	if w.stopped {
 		return errSlow
 	}
 	return err
@@ -84,7 +86,8 @@ func (r *replica) encodeAside(e *encoding, out sink) error {
 	defer r.aside.Store(false)
 	quick := e.quick.Load() || r.object.typ.Interruptible
 	step := func(taken time.Duration) bool {
-		if r.pulse.beats.Add(1); (!quick || taken > maxPause) && !r.aside.Swap(true) {
+		r.pulse.beats.Add(1)
+		if (!quick || taken > maxPause) && !r.aside.Swap(true) {
 			r.publish(func() {})
 		}
 		return false
@@ -113,7 +116,8 @@ func (r *replica) encodeCopy(
 		return at, errNotServing
 	}
 	err = r.withPast(ctx, s, limit{min(l.version, head.Version), min(l.time, head.Time)}, head, func(m *machine) error {
-		if at = m.at; m.version != at.Version {
+		at = m.at
+		if m.version != at.Version {
 			return errs.New(errs.Stale, "a crash has lost version %d", head.Version)
 		}
 		return r.encode(e, m, out, nil)
@@ -129,7 +133,8 @@ func (r *replica) snapshot(
 ) ([]byte, streams.Position, error) {
 	var out bytes.Buffer
 	r.mu.Lock()
-	began, loads := r.sched.Now(), r.loads
+	began := r.sched.Now()
+	loads := r.loads
 	r.mu.Unlock()
 	at, err := r.encodeLive(&r.snapshots, &out, l, forced)
 	live := err == nil

@@ -63,11 +63,13 @@ func (d *replyDigest) add(e *streams.Entry, encoded []byte) {
 
 // check takes part in the check that a view begins or ends. before are the members before the view.
 func (r *replica) check(self streams.MemberID, before streams.Members, view *streams.Entry) error {
-	c, loaded := &r.checks, len(view.Members.Ready()) > max(1, len(before.Ready()))
+	c := &r.checks
+	loaded := len(view.Members.Ready()) > max(1, len(before.Ready()))
 	r.mu.Lock()
 	voted := slices.Contains(c.ballot.voters, self)
 	begins, v := c.ballot.observe(before, view)
-	b, live := c.ballot, c.live && c.wanted > c.passed
+	b := c.ballot
+	live := c.live && c.wanted > c.passed
 	c.dirty = (c.dirty || loaded) && (!begins || b.repeated)
 	r.mu.Unlock()
 	if begins && slices.Contains(b.voters, self) {
@@ -79,7 +81,8 @@ func (r *replica) check(self streams.MemberID, before streams.Members, view *str
 	if v.at == 0 {
 		return nil
 	}
-	if r.reportVerdict(self, v, view); slices.Contains(v.losers, self) && !v.unproven {
+	r.reportVerdict(self, v, view)
+	if slices.Contains(v.losers, self) && !v.unproven {
 		r.donors = v.winners
 		return errDiverged
 	}
@@ -98,7 +101,8 @@ func (r *replica) check(self streams.MemberID, before streams.Members, view *str
 		replaces = v.repeated // its own checkpoints
 	}
 	if suspect && replaces {
-		r.disputed, r.due = view.Time, true
+		r.disputed = view.Time
+		r.due = true
 		r.chore.Broadcast()
 	}
 	if voted {
@@ -111,7 +115,8 @@ func (r *replica) check(self streams.MemberID, before streams.Members, view *str
 
 // reportVerdict tells the log, the status and the metrics of a check that has found a difference.
 func (r *replica) reportVerdict(self streams.MemberID, v verdict, view *streams.Entry) {
-	o, lost := r.object, slices.Contains(v.losers, self) && !v.unproven
+	o := r.object
+	lost := slices.Contains(v.losers, self) && !v.unproven
 	when := view.Time.Time().UTC().Format(time.RFC3339)
 	o.mu.Lock()
 	if lost {
@@ -146,12 +151,18 @@ func (r *replica) reportVerdict(self streams.MemberID, v verdict, view *streams.
 // takeDigest hashes the live state, which is at a position, and has it reported. For a type without
 // a digest, the recent replies stand in for the state, or its snapshot if the check is repeated.
 func (r *replica) takeDigest(at streams.Position, repeated, forced bool) {
-	p, h, e, began := &report{at: at}, xxhash.New(), &r.digests, r.sched.Now()
+	p := &report{at: at}
+	h := xxhash.New()
+	e := &r.digests
+	began := r.sched.Now()
 	if e.write == nil && !repeated {
-		p.source, p.since, h = fromReplies, r.output.since, &r.output.hash
+		p.source = fromReplies
+		p.since = r.output.since
+		h = &r.output.hash
 	} else {
 		if e.write == nil {
-			p.source, e = fromSnapshot, &r.snapshots
+			p.source = fromSnapshot
+			e = &r.snapshots
 		}
 		r.pulse.enter()
 		if forced {
@@ -163,7 +174,8 @@ func (r *replica) takeDigest(at streams.Position, repeated, forced bool) {
 		}
 		r.pulse.exit()
 	}
-	p.digest, p.cost = h.Sum64()|1, r.sched.Now()-began
+	p.digest = h.Sum64() | 1
+	p.cost = r.sched.Now() - began
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.checks.pending = p
@@ -184,7 +196,8 @@ func (r *replica) vouch(
 	c := &r.checks
 	alone := func() bool { return len(r.members.Ready()) < 2 }
 	if !alone() && c.passed < t {
-		c.wanted, c.live = max(c.wanted, t), live
+		c.wanted = max(c.wanted, t)
+		c.live = live
 		c.added.Broadcast()
 	}
 	gone := func() bool { return r.session != s || r.loads != loads }
@@ -208,7 +221,8 @@ func (r *replica) reportChecks(ctx context.Context, s session.Session, epoch uin
 		switch {
 		case p != nil:
 			r.completeReport(ctx, s, p)
-			info, cost = p.memberInfo, p.cost
+			info = p.memberInfo
+			cost = p.cost
 			info.checked = p.at.Time
 		case leads.Time != 0:
 			info.asks = leads.Time
@@ -239,9 +253,11 @@ func (r *replica) awaitCheck(
 	_ = r.sched.Until(ctx, &r.mu, &c.added, func() bool { return c.pending != nil || wanted() }) // the interval is over
 	periodic := r.ready && c.dirty && c.ballot.at == 0 && slices.Index(r.members.Ready(), self) == 0
 	if c.pending == nil && (periodic || wanted()) {
-		leads, c.asked = r.applied, max(r.applied.Time, c.wanted)
+		leads = r.applied
+		c.asked = max(r.applied.Time, c.wanted)
 	}
-	p, c.pending = c.pending, nil
+	p = c.pending
+	c.pending = nil
 	return p, leads
 }
 
@@ -249,12 +265,16 @@ func (r *replica) awaitCheck(
 // report has none.
 func (r *replica) completeReport(ctx context.Context, s session.Session, p *report) {
 	if p.err == errSlow {
-		h, began := xxhash.New(), r.sched.Now()
+		h := xxhash.New()
+		began := r.sched.Now()
 		at, err := r.encodeCopy(ctx, s, &r.digests, h, limit{p.at.Version, p.at.Time})
-		if p.err = err; err == nil && at != p.at {
+		p.err = err
+		if err == nil && at != p.at {
 			p.err = errs.Stale
 		}
-		p.source, p.digest, p.cost = fromCopy, h.Sum64()|1, p.cost+r.sched.Now()-began
+		p.source = fromCopy
+		p.digest = h.Sum64() | 1
+		p.cost = p.cost + r.sched.Now() - began
 	}
 	if p.err != nil {
 		p.digest = 0

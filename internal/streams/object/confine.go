@@ -87,7 +87,10 @@ func denied(what string) error { return errs.New(errs.AccessDenied, "a client ma
 
 // allow fails unless the client may use a name at present.
 func (c *confined) allow(ctx context.Context, name string) error {
-	matches := func(pattern string) bool { ok, _ := path.Match(pattern, name); return ok }
+	matches := func(pattern string) bool {
+		ok, _ := path.Match(pattern, name)
+		return ok
+	}
 	if !slices.ContainsFunc(c.rights.Objects, matches) {
 		return errs.New(errs.AccessDenied, "the token of this client is for %s, not for %q",
 			strings.Join(c.rights.Objects, ", "), name)

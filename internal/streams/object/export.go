@@ -126,7 +126,8 @@ func (o *Object) cut(ctx context.Context) (*export, error) {
 
 // eachShard calls fn for all shards in parallel, and returns the first error.
 func (o *Object) eachShard(fn func(*Shard) error) error {
-	failures, group := make([]error, len(o.shards)), tasks.Group{Scheduler: o.sched}
+	failures := make([]error, len(o.shards))
+	group := tasks.Group{Scheduler: o.sched}
 	for i, s := range o.shards {
 		group.Go(func() { failures[i] = fn(s) })
 	}
@@ -249,7 +250,8 @@ func (n *Node) store(ctx context.Context, s session.Session, name string, x *exp
 			err = n.storeShard(ctx, s, &shard, x.shards[i])
 		}
 	}
-	if n.leave(s, create.Stream); err != nil {
+	n.leave(s, create.Stream)
+	if err != nil {
 		return err
 	}
 	finish := final.replacing(name, create.Spec)
@@ -274,7 +276,8 @@ func (n *Node) storeShard(ctx context.Context, s session.Session, create *stream
 	}
 	// A snapshot needs an entry as its position.
 	view, err := client.Submit(ctx, n.sched, s, &streams.Op{Code: streams.Join, Stream: id, Member: s.Self()}, nil)
-	if n.leave(s, id); err != nil {
+	n.leave(s, id)
+	if err != nil {
 		return err
 	}
 	// This fails if the stream of that entry belongs to a later import.

@@ -155,7 +155,8 @@ func (h *memoryHistory) after(at streams.Position) []streams.Entry {
 // checkpoint adds c, and drops the oldest history while all of it exceeds keep bytes. The previous
 // checkpoint stays in any case.
 func (h *memoryHistory) checkpoint(c checkpoint, keep int64) {
-	h.checkpoints, h.recent = append(h.checkpoints, c), sizeOf(h.after(c.at))
+	h.checkpoints = append(h.checkpoints, c)
+	h.recent = sizeOf(h.after(c.at))
 	stored := int64(0)
 	for _, c := range h.checkpoints {
 		stored += int64(len(c.data))
@@ -194,14 +195,18 @@ func (p *past) acquire(ctx context.Context, sched *tasks.Scheduler) (*machine, e
 		return nil, err
 	}
 	m := p.machine
-	p.busy, p.invalid, p.machine = true, false, nil
+	p.busy = true
+	p.invalid = false
+	p.machine = nil
 	return m, nil
 }
 
 func (p *past) release(m *machine, now time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.busy, p.used = false, now; !p.invalid {
+	p.busy = false
+	p.used = now
+	if !p.invalid {
 		p.machine = m
 	}
 	p.released.Broadcast()
@@ -210,7 +215,8 @@ func (p *past) release(m *machine, now time.Duration) {
 func (p *past) invalidate() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.machine, p.invalid = nil, true
+	p.machine = nil
+	p.invalid = true
 }
 
 // expire drops the state if it was last used before a time.
@@ -242,7 +248,8 @@ type cachedReplies struct {
 }
 
 func (c *replyCache) add(at streams.Position, data []byte, now time.Duration) {
-	c.batches, c.bytes = append(c.batches, cachedReplies{at, data, now}), c.bytes+len(data)+replyOverhead
+	c.batches = append(c.batches, cachedReplies{at, data, now})
+	c.bytes = c.bytes + len(data) + replyOverhead
 	c.expire(now)
 }
 
@@ -250,7 +257,8 @@ func (c *replyCache) expire(now time.Duration) {
 	for len(c.batches) > 0 &&
 		(c.bytes > replyBytes && len(c.batches) > streams.Window || now-c.batches[0].added > replyLifetime) {
 		c.bytes -= len(c.batches[0].data) + replyOverhead
-		c.batches[0], c.batches = cachedReplies{}, c.batches[1:]
+		c.batches[0] = cachedReplies{}
+		c.batches = c.batches[1:]
 	}
 }
 

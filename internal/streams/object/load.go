@@ -17,13 +17,15 @@ import (
 // load gives the replica a state to continue from, unless it has one. It returns the entries after
 // that state which it has read meanwhile.
 func (r *replica) load(s session.Session, joined *streams.Result) ([]streams.Entry, error) {
-	ready, founder := joined.Members.Ready(), joined.Members[len(joined.Members)-1].Ready
+	ready := joined.Members.Ready()
+	founder := joined.Members[len(joined.Members)-1].Ready
 	if r.donors != nil { // OB10
 		r.donors = slices.DeleteFunc(r.donors, func(id streams.MemberID) bool { return !slices.Contains(ready, id) })
 		if len(r.donors) > 0 {
 			return r.transfer(s, joined, verbCheckedState, r.donors)
 		}
-		if r.donors = nil; !founder { // a state that has differed is better than none
+		r.donors = nil
+		if !founder { // a state that has differed is better than none
 			r.setLive(nil)
 		}
 	}
@@ -104,8 +106,10 @@ func (r *replica) transfer(
 		err = errNotServing
 	}
 	cancel()
-	if reader.Wait(); err == nil {
-		r.donors, r.epoch = nil, joined.Epoch
+	reader.Wait()
+	if err == nil {
+		r.donors = nil
+		r.epoch = joined.Epoch
 	}
 	for err == nil && len(entries) > 0 && entries[0].Time <= r.live.at.Time {
 		entries = entries[1:]

@@ -89,7 +89,8 @@ func replyOf(data []byte, err error) Reply {
 }
 
 func appendReply(b []byte, r Reply) []byte {
-	if b = codec.AppendBytes(append(b, byte(r.Status)), r.Data); r.Status != Returned {
+	b = codec.AppendBytes(append(b, byte(r.Status)), r.Data)
+	if r.Status != Returned {
 		b = codec.AppendBytes(b, r.Text)
 	}
 	return b
@@ -100,7 +101,8 @@ func decodeReplies(b []byte, n int) ([]Reply, error) {
 	d := codec.NewDecoder(b)
 	replies := codec.List(n, func() Reply {
 		r := Reply{Status: Status(d.Byte()), Data: d.Bytes(math.MaxInt)}
-		if d.Require(r.Status <= Panicked); r.Status != Returned {
+		d.Require(r.Status <= Panicked)
+		if r.Status != Returned {
 			r.Text = d.String(math.MaxInt)
 		}
 		return r
@@ -161,7 +163,8 @@ func (m *machine) execute(
 		if version <= m.version || version > upTo {
 			continue
 		}
-		m.version, m.time = version, e.Time
+		m.version = version
+		m.time = e.Time
 		reply := Reply{Status: Panicked}
 		if text, skip := panicked(streams.Position{Version: version, Time: e.Time}); skip {
 			reply.Text = text
@@ -171,7 +174,9 @@ func (m *machine) execute(
 		replies = appendReply(replies, reply)
 	}
 	if e.Version <= upTo {
-		m.at, m.version, m.time = e.Position, e.Version, e.Time
+		m.at = e.Position
+		m.version = e.Version
+		m.time = e.Time
 	}
 	return replies, nil
 }

@@ -54,7 +54,9 @@ func (r *replica) awaitChore(ctx context.Context) (s session.Session, urgent, pe
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	periodic = r.sched.Until(ctx, &r.mu, &r.chore, func() bool { return r.due }) != nil
-	urgent, r.due, r.urgent = r.urgent, false, false
+	urgent = r.urgent
+	r.due = false
+	r.urgent = false
 	r.replies.expire(r.sched.Now())
 	return r.session, urgent, periodic
 }
@@ -63,9 +65,12 @@ func (r *replica) awaitChore(ctx context.Context) (s session.Session, urgent, pe
 // the last one.
 func (r *replica) maintainMemory(urgent bool) error {
 	r.mu.Lock()
-	all, recent, loads := r.memory.checkpoints, r.memory.recent, r.loads
+	all := r.memory.checkpoints
+	recent := r.memory.recent
+	loads := r.loads
 	disputed := r.disputed != 0 // the checkpoints may be wrong
-	r.disputed, urgent = 0, urgent || disputed
+	r.disputed = 0
+	urgent = urgent || disputed
 	r.mu.Unlock()
 	if n := len(all); n > 0 && !urgent && recent < max(r.object.options.SnapshotBytes, int64(len(all[n-1].data))) {
 		return nil
@@ -132,7 +137,8 @@ const maxClockLead = 5 * time.Second
 // program's clock is ahead of the cluster's, so that a jump does not expire anything.
 func (r *replica) historyCutoff(s session.Session, state streams.State) hlc.Timestamp {
 	now := r.object.node.cfg.Physical()
-	cutoff, reached := max(0, now-hlc.Timestamp(r.object.options.History)), now-hlc.Timestamp(maxClockLead)
+	cutoff := max(0, now-hlc.Timestamp(r.object.options.History))
+	reached := now - hlc.Timestamp(maxClockLead)
 	if cutoff > state.Start.Time && reached > state.Head.Time {
 		if _, err := s.Head(r.ctx, r.shard.id, reached); err != nil {
 			return 0
@@ -147,7 +153,8 @@ func (r *replica) maintainStream(s session.Session, urgent, periodic bool) error
 	ready := newest(r.members, r.members.Ready()) // OB11
 	r.mu.Unlock()
 	slices.Reverse(ready)
-	rank, options := slices.Index(ready, s.Self()), &r.object.options
+	rank := slices.Index(ready, s.Self())
+	options := &r.object.options
 	if rank < 0 || rank > 1 || r.object.spec.Volatile && !periodic {
 		return nil
 	}
@@ -160,13 +167,15 @@ func (r *replica) maintainStream(s session.Session, urgent, periodic bool) error
 		last = state.Snapshots[n-1]
 	}
 	cutoff := r.historyCutoff(s, state)
-	grown, threshold := int64(state.Appended-last.Appended), max(options.SnapshotBytes, last.Size)
+	grown := int64(state.Appended - last.Appended)
+	threshold := max(options.SnapshotBytes, last.Size)
 	due := grown >= deputyFactor*threshold
 	if rank == 0 {
 		due = grown >= threshold || urgent || last.Time < cutoff && last.Position != state.Head
 	}
 	yielding := !periodic && r.lost.after == last.Position && grown < 2*r.lost.grown
-	if due = due && !state.Volatile && !yielding; due {
+	due = due && !state.Volatile && !yielding
+	if due {
 		err := r.storeSnapshot(r.ctx, s, false)
 		if errs.KindOf(err) == errs.Stale {
 			r.lost = lostUpload{last.Position, grown}

@@ -43,7 +43,8 @@ func (w *Watcher) skipToHead(ctx context.Context) error {
 	} else if state.Created > o.created {
 		return errs.New(errs.NotFound, "object %q was deleted", o.name)
 	}
-	w.at, w.epoch = state.Head, state.Epoch
+	w.at = state.Head
+	w.epoch = state.Epoch
 	return nil
 }
 
@@ -58,7 +59,8 @@ func (w *Watcher) Next(ctx context.Context) (Delivery, error) {
 		}
 	}
 	d := w.pending[0]
-	w.pending[0], w.pending = Delivery{}, w.pending[1:]
+	w.pending[0] = Delivery{}
+	w.pending = w.pending[1:]
 	return d, nil
 }
 
@@ -79,7 +81,8 @@ func (w *Watcher) fill(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		w.at, w.pending = at, deliveries
+		w.at = at
+		w.pending = deliveries
 	}
 	return nil
 }
@@ -97,7 +100,8 @@ func (r *replica) serveWatch(ctx context.Context, s session.Session, q *request)
 	if err != nil && (errs.KindOf(err) != errs.Interrupted || ctx.Err() != nil) {
 		return nil, err
 	}
-	at, deliveries := q.at, []byte(nil)
+	at := q.at
+	deliveries := []byte(nil)
 	for i := 0; i < len(entries) && len(deliveries) < client.ChunkBytes; i++ {
 		e := &entries[i]
 		if e.IsView() && e.Epoch != epoch {

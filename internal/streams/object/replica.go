@@ -77,7 +77,8 @@ type replica struct {
 func newReplica(s *Shard) *replica {
 	r := &replica{shard: s, object: s.object, sched: s.object.sched, log: s.object.log.With("shard", s.index)}
 	r.running = map[uint64]int{}
-	r.snapshots.write, r.digests.write = s.object.typ.Snapshot, s.object.typ.Digest
+	r.snapshots.write = s.object.typ.Snapshot
+	r.digests.write = s.object.typ.Digest
 	r.ctx, r.stop = context.WithCancel(s.object.ctx)
 	return r
 }
@@ -98,7 +99,10 @@ func (r *replica) run() error {
 			break // followRoster reports it
 		}
 		last, err = s, r.follow(s)
-		r.publish(func() { r.session, r.ready = nil, false })
+		r.publish(func() {
+			r.session = nil
+			r.ready = false
+		})
 		switch errs.KindOf(err) {
 		case errs.Invalid, errs.NotSupported, errs.NotFound, errs.Lost: // OB2
 			return err
@@ -144,7 +148,12 @@ func (r *replica) follow(s session.Session) error {
 	}
 	r.publish(func() {
 		c := &r.checks
-		r.members, c.ballot, c.pending, c.passed, c.wanted, c.asked = joined.Members, ballot{}, nil, 0, 0, 0
+		r.members = joined.Members
+		c.ballot = ballot{}
+		c.pending = nil
+		c.passed = 0
+		c.wanted = 0
+		c.asked = 0
 	})
 	r.output = replyDigest{}
 	ctx, cancel := context.WithCancel(r.ctx)
@@ -160,7 +169,9 @@ func (r *replica) follow(s session.Session) error {
 			}
 		}
 		if !caughtUp && r.live.at.Time >= joined.Time {
-			if caughtUp, err = true, r.announce(s, joined.Epoch); err != nil {
+			caughtUp = true
+			err = r.announce(s, joined.Epoch)
+			if err != nil {
 				return err
 			}
 		}
@@ -222,15 +233,20 @@ func (r *replica) setLive(m *machine) {
 	defer r.state.Unlock()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.live, r.applied, r.replies, r.memory = m, streams.Position{}, replyCache{}, memoryHistory{}
-	if r.loads++; m != nil {
+	r.live = m
+	r.applied = streams.Position{}
+	r.replies = replyCache{}
+	r.memory = memoryHistory{}
+	r.loads++
+	if m != nil {
 		r.applied = m.at
 	}
 }
 
 // execute executes the next entry, and publishes its effects.
 func (r *replica) execute(s session.Session, e *streams.Entry, joined hlc.Timestamp) error {
-	before, isNewView := r.members, e.IsView() && e.Time > joined
+	before := r.members
+	isNewView := e.IsView() && e.Time > joined
 	if isNewView {
 		if e.Members.Index(s.Self()) < 0 {
 			return errEvicted
@@ -255,8 +271,10 @@ func (r *replica) execute(s session.Session, e *streams.Entry, joined hlc.Timest
 	if r.object.spec.Volatile {
 		r.memory.add(e)
 	}
-	if r.unsaved += int64(e.Size()); r.unsaved >= r.object.options.SnapshotBytes/4 || r.urgent {
-		r.unsaved, r.due = 0, true
+	r.unsaved += int64(e.Size())
+	if r.unsaved >= r.object.options.SnapshotBytes/4 || r.urgent {
+		r.unsaved = 0
+		r.due = true
 		r.chore.Broadcast()
 	}
 	r.progress.Broadcast()
@@ -284,7 +302,8 @@ func (r *replica) executeWhole(s session.Session, e *streams.Entry) ([]byte, err
 			r.pulse.beats.Add(1)
 			return panicked(at)
 		}, r.scratch[:0])
-		if r.live = m; err != nil {
+		r.live = m
+		if err != nil {
 			r.live = nil
 		}
 		r.state.Unlock()
@@ -336,7 +355,8 @@ func (r *replica) trigger(s session.Session, e *streams.Entry, encoded []byte) {
 		return
 	}
 	r.triggered = e.Time
-	ready, entry := r.members.Ready(), *e
+	ready := r.members.Ready()
+	entry := *e
 	leader := len(ready) > 0 && ready[0] == s.Self()
 	r.object.callbacks.add(func() {
 		replies, _ := decodeReplies(encoded, int(entry.Version-entry.Prev.Version)) // this replica has encoded them
@@ -364,7 +384,8 @@ func (p *panics) add(e *panicError) {
 	if p.texts == nil {
 		p.texts = map[streams.Position]string{}
 	}
-	p.texts[e.at], p.latest = e.value, max(p.latest, e.at.Time)
+	p.texts[e.at] = e.value
+	p.latest = max(p.latest, e.at.Time)
 }
 
 // lookup returns the argument of machine.execute for the entry at a time.

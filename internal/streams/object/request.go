@@ -97,10 +97,12 @@ type response struct {
 // first returns the answer to a call: the number of chunks in data, a handle to fetch the others,
 // and the first chunk. It fails with errs.Busy while too many responses wait.
 func (rs *responses) first(v verb, data []byte) ([]byte, error) {
-	chunks, handle := max(1, (len(data)+client.ChunkBytes-1)/client.ChunkBytes), uint64(0)
+	chunks := max(1, (len(data)+client.ChunkBytes-1)/client.ChunkBytes)
+	handle := uint64(0)
 	if chunks > 1 {
 		handle = rs.sched.Random() // so that no client can fetch the response of another
-		if rs.expire(); !rs.admit(&response{handle, data, rs.sched.Now(), v.isPublic()}) {
+		rs.expire()
+		if !rs.admit(&response{handle, data, rs.sched.Now(), v.isPublic()}) {
 			return nil, errs.New(errs.Busy, "too many long responses wait for their callers")
 		}
 		data = data[:client.ChunkBytes]
@@ -144,7 +146,8 @@ func (rs *responses) fetch(handle, chunk uint64) ([]byte, error) {
 	}
 	r := rs.pending[i]
 	rest := r.data[chunk*client.ChunkBytes:]
-	if r.used = rs.sched.Now(); len(rest) <= client.ChunkBytes {
+	r.used = rs.sched.Now()
+	if len(rest) <= client.ChunkBytes {
 		rs.pending = slices.Delete(rs.pending, i, i+1)
 	}
 	return rest[:min(len(rest), client.ChunkBytes)], nil

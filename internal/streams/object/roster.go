@@ -33,7 +33,8 @@ func (o *Object) followRoster() {
 	for o.Err() == nil {
 		s, err := o.node.client.Session(o.ctx)
 		if err == nil {
-			last, err = s, o.followRosterIn(s)
+			last = s
+			err = o.followRosterIn(s)
 		}
 		switch kind := errs.KindOf(err); {
 		case kind == errs.NotFound:
@@ -73,7 +74,8 @@ func (o *Object) followRosterIn(s session.Session) error {
 	entries := []streams.Entry{{Position: state.Head, Members: state.Members, Epoch: state.Epoch}}
 	for err == nil {
 		for i := range entries {
-			if o.install(&entries[i]); !o.options.Client && entries[i].Members.Index(s.Self()) < 0 {
+			o.install(&entries[i])
+			if !o.options.Client && entries[i].Members.Index(s.Self()) < 0 {
 				return errEvicted
 			}
 		}
@@ -119,7 +121,8 @@ func (o *Object) hostInfo(ctx context.Context, s session.Session) ([]byte, error
 		info.Methods = binary.LittleEndian.AppendUint32(info.Methods, uint32(method))
 	}
 	o.mu.Lock()
-	info.Divergences, info.Conflict = o.divergences, int64(o.conflict)/int64(time.Second)
+	info.Divergences = o.divergences
+	info.Conflict = int64(o.conflict) / int64(time.Second)
 	if o.warning != "" {
 		info.Status += "; " + o.warning
 	}
@@ -151,14 +154,16 @@ func (o *Object) reportInfo(ctx context.Context, s session.Session, reported []b
 
 // install makes a view of the roster the current one.
 func (o *Object) install(e *streams.Entry) {
-	old, v := o.view.Load(), newView(e.Position, e.Members, o.spec.Shards, o.spec.Replicas)
+	old := o.view.Load()
+	v := newView(e.Position, e.Members, o.spec.Shards, o.spec.Replicas)
 	if old != nil && old.Time == v.Time && slices.Equal(old.Hosts, v.Hosts) {
 		return
 	}
 	o.mu.Lock()
 	o.epoch = e.Epoch
 	o.mu.Unlock()
-	if o.view.Store(v); len(v.Hosts) > 0 {
+	o.view.Store(v)
+	if len(v.Hosts) > 0 {
 		o.hosted.Store(v)
 	}
 	if o.options.OnView != nil {

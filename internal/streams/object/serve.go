@@ -18,7 +18,8 @@ func (r *replica) serve(ctx context.Context, q *request) (response []byte, err e
 		return nil, errNotServing
 	}
 	r.mu.Lock()
-	s, running := r.session, r.running[q.handle] > 0
+	s := r.session
+	running := r.running[q.handle] > 0
 	r.mu.Unlock()
 	if q.verb == verbRunning && running {
 		return nil, nil
@@ -126,7 +127,8 @@ func (r *replica) serveSnapshot(ctx context.Context, s session.Session) error {
 }
 
 func (r *replica) serveQuery(ctx context.Context, s session.Session, q *request) ([]byte, error) {
-	l, now := unlimited, hlc.Timestamp(0)
+	l := unlimited
+	now := hlc.Timestamp(0)
 	switch q.verb {
 	case verbQuery:
 		if r.object.typ.Timed[q.method] {
@@ -136,7 +138,8 @@ func (r *replica) serveQuery(ctx context.Context, s session.Session, q *request)
 			}
 		}
 	case verbQueryTime:
-		l, now = limit{math.MaxUint64, q.at.Time}, q.at.Time
+		l = limit{math.MaxUint64, q.at.Time}
+		now = q.at.Time
 	case verbQueryVersion:
 		l = limit{q.at.Version, hlc.Latest}
 	}
@@ -189,7 +192,8 @@ func (r *replica) query(m *machine, q *request, now hlc.Timestamp) (Reply, error
 	count := func(n int) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if r.running[q.handle] += n; r.running[q.handle] == 0 {
+		r.running[q.handle] += n
+		if r.running[q.handle] == 0 {
 			delete(r.running, q.handle)
 		}
 	}

@@ -248,15 +248,18 @@ func (s *Shard) Query(ctx context.Context, query Query) (_ Reply, err error) {
 	}
 	ctx, release := s.object.bound(ctx)
 	defer func() { err = release(err) }()
-	q, timeout := request{verb: verbQuery, method: query.Method, arg: query.Arg}, slowTimeout
+	q := request{verb: verbQuery, method: query.Method, arg: query.Arg}
+	timeout := slowTimeout
 	switch {
 	case query.Time != nil:
-		q.verb, q.at.Time = verbQueryTime, *query.Time
+		q.at.Time = *query.Time
+		q.verb = verbQueryTime
 		if err := s.settle(ctx, q.at.Time); err != nil {
 			return Reply{}, err
 		}
 	case query.Version != nil:
-		q.verb, q.at.Version = verbQueryVersion, *query.Version
+		q.at.Version = *query.Version
+		q.verb = verbQueryVersion
 	default:
 		timeout = callTimeout
 	}

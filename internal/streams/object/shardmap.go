@@ -97,11 +97,13 @@ type claim struct {
 // rank orders hosts by their claim to a shard. It prefers distinct nodes, then nodes that store the
 // shard's stream, and then follows rendezvous hashing, so that a change of hosts moves few replicas.
 func rank(hosts []streams.MemberID, infos []hostInfo, shard int) []claim {
-	claims, perNode := make([]claim, len(hosts)), map[uint64]int{}
+	claims := make([]claim, len(hosts))
+	perNode := map[uint64]int{}
 	for i, host := range hosts {
 		node := uint64(host.Node)
 		claims[i] = claim{host: i, node: node, earlier: perNode[node], weight: mix(node<<32 | uint64(shard))}
-		if perNode[node]++; !infos[i].isLocal(shard) {
+		perNode[node]++
+		if !infos[i].isLocal(shard) {
 			claims[i].away = 1
 		}
 	}
@@ -124,7 +126,8 @@ func balance(shards [][]claim, replicas, hosts int) {
 	for moved := true; moved; {
 		moved = false
 		for _, claims := range shards {
-			holders, others := claims[:replicas], claims[replicas:]
+			holders := claims[:replicas]
+			others := claims[replicas:]
 			for i, from := range holders {
 				j := slices.IndexFunc(others, func(to claim) bool {
 					return overloaded(load[from.host], load[to.host]) && mayReplace(holders, from, to)
@@ -132,7 +135,9 @@ func balance(shards [][]claim, replicas, hosts int) {
 				if j >= 0 {
 					load[from.host]--
 					load[others[j].host]++
-					holders[i], others[j], moved = others[j], from, true
+					holders[i] = others[j]
+					others[j] = from
+					moved = true
 				}
 			}
 		}

@@ -36,7 +36,8 @@ type spec struct {
 }
 
 func (s spec) describe() string {
-	lifetime, replicas := "persistent", fmt.Sprint(s.Replicas)
+	lifetime := "persistent"
+	replicas := fmt.Sprint(s.Replicas)
 	if s.Volatile {
 		lifetime = "volatile"
 	}
@@ -48,7 +49,8 @@ func (s spec) describe() string {
 
 // op returns the operation that creates the roster of an object.
 func (s spec) op(name string) *streams.Op {
-	s.Kind, s.Summary = kindObject, s.describe()
+	s.Summary = s.describe()
+	s.Kind = kindObject
 	if s.Importing != 0 {
 		s.Summary += ", import not finished"
 	}
@@ -60,7 +62,8 @@ func (s spec) op(name string) *streams.Op {
 // old.
 func (s spec) replacing(name string, old []byte) *streams.Op {
 	op := s.op(name)
-	op.Replace, op.Old = true, old
+	op.Replace = true
+	op.Old = old
 	return op
 }
 
@@ -124,7 +127,8 @@ func (n *Node) create(ctx context.Context, typ *Type, name string, o *Options) (
 		return spec{}, 0, err
 	}
 	s, err := decodeSpec(name, roster.Spec)
-	wanted.Shards, wanted.Replicas = cmp.Or(o.Shards, s.Shards), cmp.Or(o.Replicas, s.Replicas)
+	wanted.Shards = cmp.Or(o.Shards, s.Shards)
+	wanted.Replicas = cmp.Or(o.Replicas, s.Replicas)
 	wanted.Volatile = o.Volatile || o.Client && s.Volatile
 	switch {
 	case err != nil:

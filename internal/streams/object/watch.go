@@ -35,7 +35,8 @@ func (p *pulse) exit() { p.inside.Store(false) }
 // watchReplicas takes this host out of the roster while one of its replicas is stuck in the
 // application's code, so that the shard map replaces it (OB12).
 func (o *Object) watchReplicas() {
-	beats, still := make([]uint64, len(o.shards)), make([]int, len(o.shards))
+	beats := make([]uint64, len(o.shards))
+	still := make([]int, len(o.shards))
 	for o.sched.Sleep(o.ctx, o.options.HangTimeout/hangTicks) == nil {
 		var stuck []*Shard
 		for i, s := range o.shards {
@@ -43,13 +44,16 @@ func (o *Object) watchReplicas() {
 			if r == nil {
 				continue
 			}
-			if still[i]++; !r.pulse.inside.Load() || r.pulse.beats.Load() != beats[i] {
-				beats[i], still[i] = r.pulse.beats.Load(), 0
+			still[i]++
+			if !r.pulse.inside.Load() || r.pulse.beats.Load() != beats[i] {
+				beats[i] = r.pulse.beats.Load()
+				still[i] = 0
 			}
 			hung := still[i] >= hangTicks
 			replaced := hung
 			if r.pulse.queued.Load() {
-				hung, replaced = still[i] > 0, still[i] >= queryPatience*hangTicks
+				hung = still[i] > 0
+				replaced = still[i] >= queryPatience*hangTicks
 			}
 			if replaced {
 				stuck = append(stuck, s)
@@ -73,20 +77,24 @@ func (o *Object) watchReplicas() {
 
 // watchPeers evicts the hosts whose program does not answer although their node does (OB12).
 func (o *Object) watchPeers() {
-	tick, missed := o.options.HangTimeout/hangTicks, map[streams.MemberID]int{}
+	tick := o.options.HangTimeout / hangTicks
+	missed := map[streams.MemberID]int{}
 	for pause := tick; o.sched.Sleep(o.ctx, pause) == nil; {
 		s, err := o.node.client.Session(o.ctx)
 		if err != nil {
 			return
 		}
 		before := missed
-		pause, missed = tick, map[streams.MemberID]int{}
+		pause = tick
+		missed = map[streams.MemberID]int{}
 		for _, peer := range o.watched(s.Self()) {
 			_, err := o.shards[0].call(o.ctx, s, peer, &request{verb: verbPing}, tick)
 			if errs.KindOf(err) != errs.WouldBlock {
 				continue
 			}
-			if pause, missed[peer] = 0, before[peer]+1; missed[peer] == hangTicks {
+			pause = 0
+			missed[peer] = before[peer] + 1
+			if missed[peer] == hangTicks {
 				o.log.Warn("a host does not answer; replacing it", "host", peer)
 				o.evict(s, peer, o.shards)
 				missed[peer] = 0

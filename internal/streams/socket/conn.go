@@ -120,7 +120,8 @@ func (c *conn) flushLocked() {
 		return
 	}
 	c.writing = true
-	out, written := c.takeLocked(), 0
+	out := c.takeLocked()
+	written := 0
 	c.mu.Unlock()
 	_ = c.raw.Write(func(fd uintptr) bool { // drain meets any error again
 		n, _ := sched.Write(int(fd), out)
@@ -132,7 +133,8 @@ func (c *conn) flushLocked() {
 		go c.drain(out, written)
 		return
 	}
-	c.spare, c.writing = out, false
+	c.spare = out
+	c.writing = false
 }
 
 // flushLaterLocked leaves all of the output to another goroutine.
@@ -146,7 +148,9 @@ func (c *conn) flushLaterLocked() {
 // takeLocked empties the queue and returns its contents.
 func (c *conn) takeLocked() []byte {
 	out := c.queue
-	if c.queue, c.spare = c.spare[:0], nil; len(out) >= maxQueued {
+	c.queue = c.spare[:0]
+	c.spare = nil
+	if len(out) >= maxQueued {
 		c.changed.Broadcast()
 	}
 	return out
@@ -162,7 +166,8 @@ func (c *conn) drain(out []byte, written int) {
 			}
 		}
 		c.mu.Lock()
-		if c.spare = out; len(c.queue) == 0 {
+		c.spare = out
+		if len(c.queue) == 0 {
 			c.writing = false
 			c.mu.Unlock()
 			return
@@ -203,7 +208,8 @@ func (c *conn) roundTrip(ctx context.Context, k kind, head, data []byte) ([]byte
 	var failure error
 	done := make(chan struct{})
 	id, err := c.start(ctx, k, head, data, func(b []byte, err error) {
-		response, failure = b, err
+		response = b
+		failure = err
 		close(done)
 	})
 	if err != nil {

@@ -71,7 +71,10 @@ func (c *client) Read(ctx context.Context, id streams.ID, after streams.Position
 	}
 	entries := cur.entries
 	c.cursors.buffered -= cur.size
-	cur.after, cur.credit, cur.entries, cur.size = entries[len(entries)-1].Position, cur.credit-cur.size, nil, 0
+	cur.after = entries[len(entries)-1].Position
+	cur.credit -= cur.size
+	cur.entries = nil
+	cur.size = 0
 	return entries, nil
 }
 
@@ -80,10 +83,12 @@ func (c *client) Read(ctx context.Context, id streams.ID, after streams.Position
 func (c *client) acquireLocked(ctx context.Context, at place, eager bool) (*cursor, error) {
 	if cur := c.cursors.idle[at]; cur != nil && c.ctx.Err() == nil {
 		delete(c.cursors.idle, at)
-		cur.reading, cur.unused = true, false
+		cur.reading = true
+		cur.unused = false
 		if cur.credit < window/2 || cur.eager != eager {
 			grant := codec.AppendBool(binary.AppendUvarint(nil, uint64(window-cur.credit)), eager)
-			cur.credit, cur.eager = window, eager
+			cur.credit = window
+			cur.eager = eager
 			c.queueLocked(kindCredit, cur.id, concat(grant))
 			c.flushLocked()
 		}
@@ -95,7 +100,8 @@ func (c *client) acquireLocked(ctx context.Context, at place, eager bool) (*curs
 	if err != nil {
 		return nil, err
 	}
-	cur.id, c.cursors.all[id] = id, cur
+	c.cursors.all[id] = cur
+	cur.id = id
 	c.flushLocked()
 	return cur, nil
 }
@@ -121,7 +127,8 @@ func (c *client) dropLocked(cur *cursor) {
 	}
 	delete(c.cursors.all, cur.id)
 	c.cursors.buffered -= cur.size
-	cur.entries, cur.size = nil, 0
+	cur.entries = nil
+	cur.size = 0
 	if cur.err == nil {
 		c.queueLocked(kindCancel, cur.id, concat())
 		c.flushLaterLocked()
@@ -138,7 +145,8 @@ func (c *client) sweep() {
 		}
 		cur.unused = true
 	}
-	if c.cursors.sweeping = len(c.cursors.idle) > 0; c.cursors.sweeping {
+	c.cursors.sweeping = len(c.cursors.idle) > 0
+	if c.cursors.sweeping {
 		time.AfterFunc(sweepPeriod, c.sweep)
 	}
 }
@@ -159,8 +167,10 @@ func (c *client) onEntries(f frame) error {
 	if err := finish(&d); err != nil {
 		return err
 	}
-	cur.entries, cur.size = entries, cur.size+len(f.body)
-	if c.cursors.buffered += len(f.body); c.cursors.buffered > maxBuffered && !cur.reading {
+	cur.entries = entries
+	cur.size += len(f.body)
+	c.cursors.buffered += len(f.body)
+	if c.cursors.buffered > maxBuffered && !cur.reading {
 		c.dropLocked(cur)
 	}
 	tasks.Poke(cur.arrived)
@@ -172,7 +182,8 @@ func (c *client) onEntries(f frame) error {
 func (c *client) onCursorEnd(cur *cursor, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if cur.err = err; err == nil {
+	cur.err = err
+	if err == nil {
 		cur.err = errMalformed
 	}
 	if !cur.reading {

@@ -34,7 +34,8 @@ func (a *agent) follow(ctx context.Context, f *feed) error {
 		reads, f.restart = context.WithCancel(ctx)
 		err := a.pushLocked(reads, f)
 		restarted := reads.Err() != nil && ctx.Err() == nil
-		if f.restart(); !restarted {
+		f.restart()
+		if !restarted {
 			return err
 		}
 	}
@@ -56,12 +57,14 @@ func (a *agent) pushLocked(ctx context.Context, f *feed) error {
 			f.credit -= a.queueLocked(kindEntries, f.id, func(b []byte) []byte {
 				// An entry takes less than half of maxBody.
 				for i, limit := 0, len(b)+maxBody/2; i < len(entries) && len(b) < limit; i++ {
-					b, f.after = streams.AppendEntry(b, &entries[i]), entries[i].Position
+					b = streams.AppendEntry(b, &entries[i])
+					f.after = entries[i].Position
 				}
 				return b
 			})
 		}
-		if a.flushLocked(); err != nil {
+		a.flushLocked()
+		if err != nil {
 			return err
 		}
 	}
@@ -86,7 +89,8 @@ const maxScanned = 64
 
 func (a *agent) onCredit(fr frame) error {
 	d := codec.NewDecoder(fr.body)
-	credit, eager := int(d.Uint32()), d.Bool()
+	credit := int(d.Uint32())
+	eager := d.Bool()
 	if err := finish(&d); err != nil {
 		return err
 	}
@@ -96,7 +100,8 @@ func (a *agent) onCredit(fr frame) error {
 		if eager && !f.eager {
 			f.restart()
 		}
-		f.credit, f.eager = f.credit+credit, eager
+		f.credit += credit
+		f.eager = eager
 		a.changed.Broadcast()
 	}
 	return nil

@@ -112,7 +112,8 @@ func (a *agent) greet(dial session.Dialer) error {
 	}
 	var self []byte
 	if err = a.open(f, dial); err == nil {
-		self, a.handlers = rpc.Marshal(a.session.Self()), handlersFor(a.session)
+		self = rpc.Marshal(a.session.Self())
+		a.handlers = handlersFor(a.session)
 	}
 	k, body := outcome(self, err)
 	a.mu.Lock()
@@ -214,7 +215,8 @@ func (a *agent) decode(f frame, d *codec.Decoder) func(context.Context) ([]byte,
 			return rpc.Reply(a.handlers.ServeMessage(ctx, request)), nil
 		}
 	case kindCall:
-		to, request := streams.ReadMemberID(d), d.Take(d.Len())
+		to := streams.ReadMemberID(d)
+		request := d.Take(d.Len())
 		return func(ctx context.Context) ([]byte, error) { return a.session.Call(ctx, to, request) }
 	}
 	return nil

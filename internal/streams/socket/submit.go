@@ -39,10 +39,12 @@ func (a *agent) onSubmit(f frame) error {
 	if err != nil || direct && a.submit(expired, s) {
 		return err
 	}
-	s.op, s.data = bytes.Clone(s.op), bytes.Clone(s.data)
+	s.op = bytes.Clone(s.op)
+	s.data = bytes.Clone(s.data)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.backlog = append(a.backlog, s); len(a.backlog) == 1 {
+	a.backlog = append(a.backlog, s)
+	if len(a.backlog) == 1 {
 		a.running.Go(a.submitBacklog)
 	}
 	return nil
@@ -65,7 +67,9 @@ func (a *agent) submitBacklog() {
 // submit reports false if ctx has ended before the session took the operation.
 func (a *agent) submit(ctx context.Context, s submission) bool {
 	op, err := streams.DecodeOp(s.op)
-	id, cost, stream := s.id, s.cost, op.Stream
+	id := s.id
+	cost := s.cost
+	stream := op.Stream
 	done := func(r streams.Result, err error) {
 		k, body := outcome(r.Encode(), err)
 		a.mu.Lock()

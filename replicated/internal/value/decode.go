@@ -78,7 +78,8 @@ func (p *Plan) decode(b []byte, ptr any, m mode, memory uint64) (err error) {
 }
 
 func (d *decoder) descend() {
-	if d.depth++; d.depth > 2*maxDepth {
+	d.depth++
+	if d.depth > 2*maxDepth {
 		fail("the value is nested too deeply")
 	}
 }
@@ -96,7 +97,8 @@ func mismatch(p *Plan) { fail("the encoded value does not fit the type %v", p.ty
 
 // value decodes what follows tag into v, which is zero.
 func (d *decoder) value(p *Plan, v reflect.Value, tag byte) {
-	switch d.descend(); {
+	d.descend()
+	switch {
 	case tag == tagZero:
 	case tag == tagRef:
 		id := d.Uvarint()
@@ -186,7 +188,8 @@ func (d *decoder) pointer(p *Plan, v reflect.Value, tag byte) {
 	v.Set(target)
 	switch tag {
 	case tagLater:
-		d.refs, d.later = append(d.refs, target), append(d.later, pending{p.elem, target.Elem()})
+		d.refs = append(d.refs, target)
+		d.later = append(d.later, pending{p.elem, target.Elem()})
 	case tagPointer:
 		d.refs = append(d.refs, target)
 		d.value(p.elem, target.Elem(), d.Byte())
@@ -200,7 +203,8 @@ func (d *decoder) collection(p *Plan, v reflect.Value, tag byte) {
 	if shared {
 		tag = d.Byte()
 	}
-	n, made := d.Count(min(d.Len(), d.elements)), v
+	n := d.Count(min(d.Len(), d.elements))
+	made := v
 	d.elements -= n
 	switch listed := tag == tagList || tag == tagBytes && p.isBytes(); {
 	case p.kind == reflect.Map && tag == tagMap:
@@ -213,7 +217,8 @@ func (d *decoder) collection(p *Plan, v reflect.Value, tag byte) {
 	case p.kind != reflect.Array || !listed || n > v.Len():
 		mismatch(p)
 	}
-	if v.Set(made); shared {
+	v.Set(made)
+	if shared {
 		d.refs = append(d.refs, made)
 	}
 	switch tag {
@@ -224,7 +229,8 @@ func (d *decoder) collection(p *Plan, v reflect.Value, tag byte) {
 			d.value(p.elem, v.Index(i), d.Byte())
 		}
 	case tagMap:
-		key, elem := reflect.New(p.key.typ).Elem(), reflect.New(p.elem.typ).Elem()
+		key := reflect.New(p.key.typ).Elem()
+		elem := reflect.New(p.elem.typ).Elem()
 		for range n {
 			d.value(p.key, key, d.Byte())
 			d.value(p.elem, elem, d.Byte())
@@ -265,7 +271,8 @@ func (d *decoder) skip() {
 		d.Bytes(d.Len())
 	case tagList, tagMap:
 		for range d.Count(d.Len()) {
-			if d.skip(); tag == tagMap {
+			d.skip()
+			if tag == tagMap {
 				d.skip()
 			}
 		}
@@ -279,7 +286,8 @@ func (d *decoder) skip() {
 		d.refs = append(d.refs, reflect.Value{})
 		d.skip()
 	case tagLater:
-		d.refs, d.later = append(d.refs, reflect.Value{}), append(d.later, pending{})
+		d.refs = append(d.refs, reflect.Value{})
+		d.later = append(d.later, pending{})
 	default:
 		d.Require(false)
 	}

@@ -97,7 +97,8 @@ func (e *encoder) root(p *Plan, v reflect.Value) (err error) {
 }
 
 func (e *encoder) step() {
-	if e.steps++; e.w != nil && (e.steps%flushSteps == 0 || len(e.buf) > 1<<20 && !e.inKey) {
+	e.steps++
+	if e.w != nil && (e.steps%flushSteps == 0 || len(e.buf) > 1<<20 && !e.inKey) {
 		e.flush()
 	}
 }
@@ -105,7 +106,8 @@ func (e *encoder) step() {
 func (e *encoder) flush() {
 	var data []byte
 	if !e.inKey {
-		data, e.buf = e.buf, e.buf[:0]
+		data = e.buf
+		e.buf = e.buf[:0]
 	}
 	_, err := e.w.Write(data)
 	check(err)
@@ -147,10 +149,12 @@ func (e *encoder) isZero(p *Plan, v reflect.Value) bool {
 }
 
 func (e *encoder) nonzero(p *Plan, v reflect.Value) {
-	if e.depth++; e.depth > maxDepth {
+	e.depth++
+	if e.depth > maxDepth {
 		fail("a value of type %v contains itself, or is nested more than %d deep", p.typ, maxDepth)
 	}
-	switch e.step(); {
+	e.step()
+	switch {
 	case p.kind == kindTime:
 		e.time(*v.Addr().Convert(reflect.TypeFor[*time.Time]()).Interface().(*time.Time))
 	case p.kind == kindSelf:
@@ -211,12 +215,14 @@ func (e *encoder) refer(m memory, tag byte) bool {
 	if e.ids == nil {
 		e.ids = map[memory]uint64{}
 	}
-	e.ids[m], e.buf = uint64(len(e.ids)), append(e.buf, tag)
+	e.ids[m] = uint64(len(e.ids))
+	e.buf = append(e.buf, tag)
 	return false
 }
 
 func (e *encoder) pointer(p *Plan, v reflect.Value) {
-	m, tag := memory{v.Pointer(), p.elem.typ.Size(), p.elem}, tagPointer
+	m := memory{v.Pointer(), p.elem.typ.Size(), p.elem}
+	tag := tagPointer
 	if m.size == 0 {
 		m.start = 0 // such addresses are arbitrary
 	}
@@ -226,7 +232,8 @@ func (e *encoder) pointer(p *Plan, v reflect.Value) {
 	if e.refer(m, tag) {
 		return
 	}
-	if e.addSpan(m); tag == tagLater {
+	e.addSpan(m)
+	if tag == tagLater {
 		e.later = append(e.later, pending{p.elem, v.Elem()})
 	} else {
 		e.value(p.elem, v.Elem())
@@ -263,9 +270,11 @@ func (e *encoder) mapping(p *Plan, v reflect.Value) {
 	e.addSpan(m)
 	type entry struct{ from, to, index int } // its key is keys[from:to]
 	entries := make([]entry, 0, v.Len())
-	key, values := reflect.New(p.key.typ).Elem(), reflect.MakeSlice(reflect.SliceOf(p.elem.typ), v.Len(), v.Len())
+	key := reflect.New(p.key.typ).Elem()
+	values := reflect.MakeSlice(reflect.SliceOf(p.elem.typ), v.Len(), v.Len())
 	out := e.buf
-	e.buf, e.inKey = nil, true
+	e.buf = nil
+	e.inKey = true
 	for it := v.MapRange(); it.Next(); {
 		from := len(e.buf)
 		key.SetIterKey(it)
@@ -274,7 +283,8 @@ func (e *encoder) mapping(p *Plan, v reflect.Value) {
 		entries = append(entries, entry{from, len(e.buf), len(entries)})
 	}
 	keys := e.buf
-	e.buf, e.inKey = out, false
+	e.buf = out
+	e.inKey = false
 	slices.SortFunc(entries, func(a, b entry) int {
 		e.step()
 		return bytes.Compare(keys[a.from:a.to], keys[b.from:b.to])

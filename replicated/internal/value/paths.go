@@ -41,7 +41,9 @@ type place struct {
 // Paths returns the paths of the type. p is nil for raw bytes.
 func (p *Plan) Paths() (_ Paths, err error) {
 	defer catch(&err)
-	all, inner, open := map[string]*Plan{}, map[string]bool{}, map[*Plan]*place{}
+	all := map[string]*Plan{}
+	inner := map[string]bool{}
+	open := map[*Plan]*place{}
 	var opaque []*place
 	var visit func(p *Plan, path string) *place
 	visit = func(p *Plan, path string) *place {
@@ -56,10 +58,12 @@ func (p *Plan) Paths() (_ Paths, err error) {
 			all[at.path] = nil
 			return at
 		}
-		if open[p] = at; p.isOpaque() {
+		open[p] = at
+		if p.isOpaque() {
 			opaque = append(opaque, at)
 			for _, rest := range p.shape.paths() {
-				at.inner, inner[path+rest] = append(at.inner, path+rest), true
+				at.inner = append(at.inner, path+rest)
+				inner[path+rest] = true
 			}
 		}
 		defer delete(open, p)
@@ -85,7 +89,8 @@ func (p *Plan) form(outer []*Plan) string {
 	if slices.Contains(outer, p) {
 		return "itself"
 	}
-	switch outer = append(outer, p); p.kind {
+	outer = append(outer, p)
+	switch p.kind {
 	case reflect.Pointer:
 		return "*" + p.elem.form(outer) // only a pointer can decode a second reference to a value
 	case reflect.Slice:
@@ -122,7 +127,8 @@ func (ps Paths) Types(path string) []string {
 		return []string{"a recursive type"}
 	}
 	form := ps.all[path].form(nil)
-	types, last := []string{form}, strings.LastIndexAny(form, "]*")+1
+	types := []string{form}
+	last := strings.LastIndexAny(form, "]*") + 1
 	if last > 0 && form[last:] == "uint8" { // bytes have an encoding of their own
 		return types
 	}
@@ -157,17 +163,20 @@ func (ps Paths) Set(ptr any) []string {
 		return []string{""}
 	}
 	var e encoder
-	set, seen := map[string]bool{}, map[pointer]bool{}
+	set := map[string]bool{}
+	seen := map[pointer]bool{}
 	for todo := []part{{ps.root, reflect.ValueOf(ptr).Elem()}}; len(todo) > 0; {
 		at := todo[len(todo)-1]
-		if todo = todo[:len(todo)-1]; at.place == nil || at.plan.isBytes() || e.isZero(at.plan, at.v) {
+		todo = todo[:len(todo)-1]
+		if at.place == nil || at.plan.isBytes() || e.isZero(at.plan, at.v) {
 			continue
 		}
 		if at.place == ps.root && ps.all[""] != nil {
 			set[""] = true
 		}
 		if at.outer != nil {
-			set[at.path], at.place = true, at.outer
+			set[at.path] = true
+			at.place = at.outer
 		}
 		switch at.plan.kind {
 		case kindSelf:
@@ -177,12 +186,14 @@ func (ps Paths) Set(ptr any) []string {
 		case reflect.Struct:
 			for i, f := range at.plan.fields {
 				if v := at.v.FieldByIndex(f.index); !e.isZero(f.plan, v) {
-					set[at.path+"."+f.name], todo = true, append(todo, part{at.fields[i], v})
+					set[at.path+"."+f.name] = true
+					todo = append(todo, part{at.fields[i], v})
 				}
 			}
 		case reflect.Pointer:
 			if p := (pointer{at.place, at.v.Pointer()}); !seen[p] {
-				seen[p], todo = true, append(todo, part{at.elem, at.v.Elem()})
+				seen[p] = true
+				todo = append(todo, part{at.elem, at.v.Elem()})
 			}
 		case reflect.Slice, reflect.Array:
 			for i := range at.v.Len() {

@@ -97,7 +97,8 @@ type planner map[reflect.Type]*Plan
 
 // plan returns the plan for t. path names the value in an error.
 func (pl planner) plan(t reflect.Type, path string) (p *Plan, err error) {
-	if p = pl[t]; p != nil {
+	p = pl[t]
+	if p != nil {
 		return p, nil
 	}
 	p = shallowPlan(t)
@@ -137,7 +138,8 @@ func shallowPlan(t reflect.Type) *Plan {
 	case inheritsEncoding(t), t == reflect.TypeFor[url.URL](): // the text of a URL may parse as another, or not at all
 		p.kind = reflect.Struct
 	case t == reflect.TypeFor[url.Userinfo]():
-		p.marshal, p.unmarshal = marshalUser, unmarshalUser
+		p.marshal = marshalUser
+		p.unmarshal = unmarshalUser
 	case t == reflect.TypeFor[big.Int]():
 		p.marshal = func(p any) ([]byte, error) { return p.(*big.Int).GobEncode() }
 		p.unmarshal = func(p any, b []byte) error { return p.(*big.Int).GobDecode(b) }
@@ -210,7 +212,8 @@ func nameOf(f reflect.StructField) (name string, tagged bool) {
 func (pl planner) addFields(p *Plan, t reflect.Type, index []int, path string) (err error) {
 	for f := range t.Fields() {
 		name, tagged := nameOf(f)
-		added, here := field{name: name, index: slices.Concat(index, f.Index)}, path+"."+f.Name
+		added := field{name: name, index: slices.Concat(index, f.Index)}
+		here := path + "." + f.Name
 		switch {
 		case name == "":
 		case f.Anonymous && !tagged && shallowPlan(f.Type).kind == reflect.Struct:
@@ -243,7 +246,8 @@ func (p *Plan) parts() (all []*Plan) {
 		if seen[p] {
 			return
 		}
-		seen[p], all = true, append(all, p)
+		seen[p] = true
+		all = append(all, p)
 		visit(p.key)
 		visit(p.elem)
 		for _, f := range p.fields {

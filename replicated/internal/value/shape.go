@@ -105,7 +105,8 @@ func (b *shaper) add(to int, name string, t reflect.Type) {
 	containers := []reflect.Kind{reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map}
 	var outer []reflect.Type
 	for key := name; slices.Contains(containers, t.Kind()) && !slices.Contains(outer, t); t = t.Elem() {
-		if outer = append(outer, t); t.Kind() == reflect.Map && b.index(t.Key()) != 0 {
+		outer = append(outer, t)
+		if t.Kind() == reflect.Map && b.index(t.Key()) != 0 {
 			key += "[key]"
 			b.add(to, key, t.Key())
 		}
@@ -117,12 +118,14 @@ func (b *shaper) add(to int, name string, t reflect.Type) {
 // index returns the index of a type, which it adds if necessary.
 func (b *shaper) index(t reflect.Type) int {
 	// A generic type such as sql.Null holds the application's types, which may change.
-	leftOut, generic := t.PkgPath() != b.home && isLeftOut(t.PkgPath()), strings.Contains(t.Name(), "[")
+	leftOut := t.PkgPath() != b.home && isLeftOut(t.PkgPath())
+	generic := strings.Contains(t.Name(), "[")
 	if t.Kind() != reflect.Struct || leftOut && !generic {
 		return 0
 	}
 	if b.indexes[t] == 0 {
-		b.indexes[t], b.shape = len(b.shape), append(b.shape, nil)
+		b.indexes[t] = len(b.shape)
+		b.shape = append(b.shape, nil)
 		b.addFields(b.indexes[t], t, func(f reflect.StructField) bool { return !leftOut || f.IsExported() })
 	}
 	return b.indexes[t]
@@ -152,7 +155,8 @@ func (s Shape) paths() (all []string) {
 			visit(f.target, path+f.name)
 		}
 	}
-	if visit(1, ""); len(all) > maxShapePaths {
+	visit(1, "")
+	if len(all) > maxShapePaths {
 		return []string{fmt.Sprintf(" (whose fields have the hash %016x)", xxhash.Sum64(s.Append(nil)))}
 	}
 	slices.Sort(all)
@@ -177,7 +181,8 @@ func ReadShape(d *codec.Decoder) Shape {
 	d.Require(n >= 2)
 	return codec.List(n, func() []shapeField {
 		return codec.List(d.Count(d.Len()), func() shapeField {
-			name, target := d.String(d.Len()), d.Uvarint()
+			name := d.String(d.Len())
+			target := d.Uvarint()
 			d.Require(target < uint64(n))
 			return shapeField{name, int(target)}
 		})

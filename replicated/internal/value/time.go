@@ -82,7 +82,8 @@ func (e *encoder) time(t time.Time) {
 }
 
 func (d *decoder) time() time.Time {
-	seconds, nanoseconds := d.Varint(), d.Uvarint()
+	seconds := d.Varint()
+	nanoseconds := d.Uvarint()
 	z := zone{d.Byte(), d.String(d.Len()), int(d.Varint())}
 	if nanoseconds >= 1e9 || z.kind > zoneNamed || d.mode != state && z.kind > zoneFixed {
 		fail("malformed time")

@@ -45,7 +45,8 @@ func (w *workers) work() {
 // stop drops the queued work and waits for the running work.
 func (w *workers) stop() {
 	w.mu.Lock()
-	w.queue, w.stopped = nil, true
+	w.queue = nil
+	w.stopped = true
 	w.mu.Unlock()
 	w.running.Wait()
 }

@@ -83,7 +83,8 @@ func (d *decoder) message(kind byte) Message {
 	case msgFetchResp:
 		m := FetchResp{Ballot: d.u64(), After: d.version(), Status: FetchStatus(d.Byte())}
 		if m.Status.Truncates() {
-			m.Common, m.Hash = d.version(), d.u64()
+			m.Common = d.version()
+			m.Hash = d.u64()
 		} else {
 			m.Records = d.rest()
 		}

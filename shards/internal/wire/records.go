@@ -35,7 +35,8 @@ func ParseFetched(b []byte, after Position, subgroups int) ([]record.Record, err
 			return nil, errs.New(errs.Corrupt, "fetched version %v has unknown subgroup %d", h.Version, h.Subgroup)
 		}
 		after = PositionOf(h)
-		recs, b = append(recs, r), b[len(r):]
+		recs = append(recs, r)
+		b = b[len(r):]
 	}
 	return recs, nil
 }

@@ -96,13 +96,16 @@ func New(t testing.TB, cfg Config) *Cluster {
 // Router returns the router of a node, which it creates and connects if necessary.
 func (c *Cluster) Router(node ids.NodeID) *router.Router {
 	c.mu.Lock()
-	r, others := c.routers[node], slices.Collect(maps.Keys(c.routers))
+	r := c.routers[node]
+	others := slices.Collect(maps.Keys(c.routers))
 	if r != nil {
 		c.mu.Unlock()
 		return r
 	}
 	cfg := c.cfg.Router
-	cfg.Self, cfg.Incarnation, cfg.Shards = node, 2, c.cfg.Shards
+	cfg.Self = node
+	cfg.Incarnation = 2
+	cfg.Shards = c.cfg.Shards
 	cfg.Send = func(to ids.NodeID, msg []byte) { c.link(node, to).send(msg) }
 	if c.cfg.AdjustRouter != nil {
 		c.cfg.AdjustRouter(&cfg)
@@ -135,20 +138,25 @@ func (c *Cluster) Replica(g ids.Group) *group.Replica { return c.replicas[g].Rep
 
 // start runs the replica of a group on its log.
 func (c *Cluster) start(g ids.Group) {
-	r, node := c.replicas[g], c.cfg.Node(g)
+	r := c.replicas[g]
+	node := c.cfg.Node(g)
 	log, err := versionlog.Open(versionlog.Config{Dir: r.dir, SegmentSize: 4 << 20, Unreplicated: true})
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	r.incarnation++
-	machine, x := group.NewMachine(c.cfg.App, g), index.New(r.kv, index.Config{})
+	machine := group.NewMachine(c.cfg.App, g)
+	x := index.New(r.kv, index.Config{})
 	var engine *shards.Node
 	var running sync.WaitGroup
 	cfg := shards.Config{
 		Machine: machine, Shards: c.cfg.Shards, Imports: true, Log: log, Index: x, Disk: c.cfg.Disk,
 		RingBytes: cmp.Or(c.cfg.RingBytes, 8<<20),
 		Self:      views.Member{Node: node, Incarnation: r.incarnation}, Nodes: []views.Peer{{Node: node}},
-		ViewState: r.state, SaveState: func(s views.PersistentState) error { r.state = s; return nil },
+		ViewState: r.state, SaveState: func(s views.PersistentState) error {
+			r.state = s
+			return nil
+		},
 		SyncAfter: time.Hour, // only on request, so that tests can lose the tail
 		Physical:  func() hlc.Timestamp { return hlc.FromTime(time.Now().Add(c.cfg.Skew[g])) },
 		// The engine's own thread for syncs waits in a system call, which would stop the clock of synctest.
@@ -201,8 +209,10 @@ func (c *Cluster) Restart(g ids.Group) {
 func (c *Cluster) Move(to ids.Group, subs ...ids.Subgroup) {
 	c.t.Helper()
 	c.lastMove++
-	ctx, m := c.t.Context(), router.Move{ID: c.lastMove, From: c.routes.Owner[subs[0]], To: to, Shards: subs}
-	r, source := c.Router(c.cfg.Node(m.From)), c.Replica(m.From)
+	ctx := c.t.Context()
+	m := router.Move{ID: c.lastMove, From: c.routes.Owner[subs[0]], To: to, Shards: subs}
+	r := c.Router(c.cfg.Node(m.From))
+	source := c.Replica(m.From)
 	if err := r.Move(ctx, source, m, func(int64) {}, func(context.Context) error { return nil }); err != nil {
 		c.t.Fatal(err)
 	}

@@ -53,7 +53,8 @@ func (l *link) deliverNext() bool {
 	l.delivering.Lock()
 	defer l.delivering.Unlock()
 	l.mu.Lock()
-	if l.draining = len(l.queue) > 0 && !l.held; !l.draining {
+	l.draining = len(l.queue) > 0 && !l.held
+	if !l.draining {
 		l.mu.Unlock()
 		return false
 	}
@@ -78,7 +79,8 @@ func (c *Cluster) Hold(from, to ids.NodeID) <-chan struct{} {
 	l := c.link(from, to)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.held, l.arrived = true, make(chan struct{})
+	l.held = true
+	l.arrived = make(chan struct{})
 	return l.arrived
 }
 

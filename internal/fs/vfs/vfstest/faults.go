@@ -28,7 +28,8 @@ func EachRead(t testing.TB) iter.Seq2[int, Trial] {
 			if !yield(n, func(f *Faults, work func()) bool {
 				f.countdown.Store(int64(n) + 1)
 				work()
-				if failed = f.countdown.Swap(0) <= 0; !failed && n == 0 {
+				failed = f.countdown.Swap(0) <= 0
+				if !failed && n == 0 {
 					t.Fatal("the work reads nothing")
 				}
 				return failed

@@ -47,7 +47,8 @@ func (s *Store) run(t testing.TB, author ids.Author, verb, target, arg string) {
 		}
 		return uint32(n)
 	}
-	dir, name := s.InoAt(t, path.Dir(target)), path.Base(target)
+	dir := s.InoAt(t, path.Dir(target))
+	name := path.Base(target)
 	ino, typ, _ := namespace.Lookup(s.Rows(ids.Namespace), dir, name)
 	switch verb {
 	case "mkdir":
@@ -122,7 +123,8 @@ func (Users) UID(thread uint32) uint32 { return thread }
 func (Users) Credentials(thread uint32) vfs.Credentials {
 	c := vfs.Credentials{Identified: true, UID: thread, Groups: []uint32{thread}}
 	if thread == 0 {
-		c.Caps, c.Override = 1<<64-1, true
+		c.Caps = 1<<64 - 1
+		c.Override = true
 	}
 	return c
 }

@@ -20,7 +20,8 @@ type Mounter struct {
 }
 
 func (m Mounter) config(c config.Config, s mount.Services) fusefs.Config {
-	standalone, cache := c.Listen == "", time.Duration(c.Cache)
+	standalone := c.Listen == ""
+	cache := time.Duration(c.Cache)
 	if standalone { // there are no remote changes
 		cache = time.Duration(config.MaxCache)
 	}

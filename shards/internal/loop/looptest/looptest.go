@@ -29,7 +29,8 @@ type Message struct {
 
 // New returns a host without links, in a group of the nodes 1 to size.
 func New(size ids.NodeID) *Host {
-	h, nodes := &Host{}, make([]views.Peer, size)
+	h := &Host{}
+	nodes := make([]views.Peer, size)
 	for i := range size {
 		nodes[i].Node = i + 1
 	}
@@ -44,7 +45,8 @@ func New(size ids.NodeID) *Host {
 
 // Take returns Sent and clears it.
 func (h *Host) Take() (sent []Message) {
-	sent, h.Sent = h.Sent, nil
+	sent = h.Sent
+	h.Sent = nil
 	return sent
 }
 
