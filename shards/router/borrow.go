@@ -20,9 +20,11 @@ import (
 // destination, and borrows what it finds. Its rows then refer to that data as if it had been imported.
 
 const (
-	// maxLoans bounds the memory of a move, to some tens of MiB. It copies the rest.
+	// maxLoans bounds the memory of a move to some tens of MiB. The move copies the data for which
+	// it has no loan.
 	maxLoans = 1 << 17
-	// firstLoan numbers the first borrowed piece. The numbers of imported pieces are LSNs, which are lower.
+	// firstLoan is the number of the first borrowed piece. An imported piece is numbered by the
+	// position of its record in the source's log (LSN), which is always lower.
 	firstLoan = 1 << 62
 	// loanBytes is about the size of a loan in a group.Borrow.
 	loanBytes = 64
@@ -40,8 +42,9 @@ type loan struct {
 
 // loans has the loans of a move. The zero value has none.
 type loans struct {
-	lender  statemachine.Lender
-	byWrite map[statemachine.WriteID][]*loan // has a key for each write from which the move has a copy
+	lender statemachine.Lender
+	// byWrite has a key for each write whose data the moving subgroups have got by a copy.
+	byWrite map[statemachine.WriteID][]*loan
 }
 
 // find returns the place of a row's data in a borrowed piece, if there is one.
@@ -71,10 +74,13 @@ func (ls *loans) offer(sub ids.Subgroup, row group.Row) *loan {
 	return l
 }
 
-// borrow fills m.loans. It sends no request unless the subgroups have copies.
+// borrow fills m.loans. It sends no request unless a row of the moving subgroups shares its data as
+// the result of a copy.
 func (m *mover) borrow(ctx context.Context) error {
 	lender, ok := m.source.Application().(statemachine.Lender)
-	if !ok || m.sealed { // callers are waiting for a sealed subgroup, so its move must not wait for a third group
+	// Borrowing needs the owner of subgroup 0 (dropErased). If an earlier attempt has sealed the
+	// source, callers are waiting, and the move must not also wait for that third group.
+	if !ok || m.sealed {
 		return nil
 	}
 	m.loans = loans{lender: lender, byWrite: map[statemachine.WriteID][]*loan{}}
@@ -101,7 +107,8 @@ func (m *mover) borrow(ctx context.Context) error {
 		}
 	}
 	if err = m.dropErased(ctx, offered); errs.KindOf(err) == errs.Moved {
-		// subgroup 0 is moving too, and its move may have to wait for this one
+		// Subgroup 0 is moving too, and its move may have to wait for this move. So copy the data
+		// instead of waiting.
 		m.loans = loans{}
 		err = nil
 	}
@@ -132,8 +139,8 @@ func (m *mover) scanDestination(ctx context.Context) (offered []*loan, _ error) 
 	return offered, nil
 }
 
-// take makes the destination keep the data of those loans whose rows have not changed since the scan, and
-// accepts the ones that it can read.
+// take makes the destination keep the data of the loans whose rows have not changed since the scan.
+// It then sets loan.piece for each loan whose data the destination can read.
 func (e *export) take(ctx context.Context, batch []*loan) error {
 	step := e.step(group.Borrow)
 	for i, l := range batch {
@@ -145,7 +152,8 @@ func (e *export) take(ctx context.Context, batch []*loan) error {
 		return err
 	}
 	e.seq++
-	// After a crash, a delayed repetition could take effect only after dropErased has looked.
+	// The Borrow must be durable before dropErased looks for erasures. Otherwise a crash could undo
+	// the Borrow, and a delayed repetition could take effect after that check.
 	if _, err := e.router.roundTrip(ctx, e.To, request{verb: verbSync, version: p.version}); err != nil {
 		return err
 	}
@@ -177,7 +185,8 @@ func checkLoans(ctx context.Context, replica *group.Replica, request []byte) (re
 	if !d.Done() {
 		return nil, errs.New(errs.Invalid, "malformed list of borrowed pieces")
 	}
-	// A repair may wait for an absent replica without limit, and the move has a copy of its own.
+	// Do not wait for the repair of a damaged piece. A repair may wait without limit for an absent
+	// replica, and the move can copy the source's data instead.
 	noWait, cancel := context.WithCancel(ctx)
 	cancel()
 	var buf []byte
@@ -192,8 +201,10 @@ func checkLoans(ctx context.Context, replica *group.Replica, request []byte) (re
 	return reply, nil
 }
 
-// dropErased gives up the loans whose data a replica may have erased although their rows exist, as after a
-// purge of an open file. An erasure that is decided later finds the borrowed pieces, and spares them.
+// dropErased gives up the loans whose data a replica may have erased although their rows exist. For
+// example, a purge destroys the data of a file, but the rows remain while the file is open. A row
+// of subgroup 0 records such a decision (ErasureKey). An erasure that is decided after this check
+// is harmless: it finds the borrowed pieces, and spares them.
 func (m *mover) dropErased(ctx context.Context, taken []*loan) error {
 	root, _ := m.router.Locate(ids.Namespace)
 	latest, err := m.router.roundTrip(ctx, root, request{verb: verbReadLatest, sub: ids.Namespace})

@@ -12,8 +12,11 @@ import (
 // cacheBytes bounds the memory of the cache, which is emptied when it is full.
 const cacheBytes = 12 << 20
 
-// cache holds the results of Get for remote subgroups, and which of their states ReadAt has found final.
-// It is safe for concurrent use.
+// cache holds the results of Get for remote subgroups. It also remembers the timestamps at which
+// ReadAt has found a subgroup's state final. It is safe for concurrent use.
+//
+// An entry is valid only while its tag equals the cacheTag of the subgroup's conn. A conn thus
+// drops all of its entries at once by changing its tag.
 type cache struct {
 	mu    sync.Mutex
 	rows  map[cacheKey]cachedRow
@@ -61,7 +64,7 @@ func (c *cache) get(tag uint64, q *request) (row cachedRow, ok bool) {
 func (c *cache) put(tag uint64, q *request, p *response) {
 	row := cachedRow{tag: tag, sub: q.sub, key: bytes.Clone(q.key), exists: len(p.rows) > 0, from: p.at}
 	if row.exists {
-		row.value = bytes.Clone(p.rows[0].Value) // not the whole message
+		row.value = bytes.Clone(p.rows[0].Value) // a slice would keep the whole message in memory
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

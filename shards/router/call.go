@@ -41,7 +41,7 @@ const (
 	callQueued callState = iota
 	callSent
 	callAnswered
-	callRejected // with errs.Moved; it will be sent again
+	callRejected // with errs.Moved; the lane will send the call again
 )
 
 // Ready reports whether Wait would return without blocking.
@@ -90,8 +90,9 @@ func (c *Call) durableLocked() bool {
 	return c.Ready() && c.err == nil && c.result.Version <= c.answeredBy.durable
 }
 
-// runCallback runs fn on the calling goroutine, which is usually an event loop, if no read of fn would
-// have to wait for another node. That saves two thread switches. Otherwise fn gets a goroutine.
+// runCallback runs fn on the calling goroutine if one local replica owns all subgroups, which saves
+// two thread switches. Otherwise fn gets its own goroutine. The caller is usually an event loop,
+// which must not stand still while a read of fn waits for another node.
 func (r *Router) runCallback(fn func()) {
 	t := r.table.Load()
 	c := t.conns[ids.Namespace]

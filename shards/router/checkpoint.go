@@ -6,12 +6,13 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// Checkpoint returns a function that reports whether the operations that the foreground and parallel lanes have
-// been given so far are durable, or have failed. Optional operations do not count.
-// Unlike Sync, it sends no request: a group confirms an operation by
-// itself within about a quarter of a second. The function returns false once the router has stopped.
+// Checkpoint notes the operations that the foreground and parallel lanes have been given so far,
+// except for optional operations. It returns a function that reports whether each of those
+// operations is durable or has failed. The function returns false once the router has stopped.
 //
-// Neither Checkpoint nor the function blocks. Calls of the function must not overlap.
+// Unlike Sync, Checkpoint sends no request: a group confirms an operation unasked within about a
+// quarter of a second. Neither Checkpoint nor the function blocks. Calls of the function must not
+// overlap.
 func (r *Router) Checkpoint() (isDurable func() bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

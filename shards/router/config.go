@@ -21,33 +21,37 @@ type Config struct {
 	Incarnation uint32 // at least 1, and higher with each router of this node or client
 	Shards      int    // number of data shards
 
-	// Send sends a message of at most MaxMessage bytes to a node, in order, or drops it if there is
-	// no link. It owns msg. It must be safe for concurrent use, and must neither block nor call the
-	// router.
+	// Send sends a message of at most MaxMessage bytes to a node, in order, or drops the message if
+	// there is no link. Send owns msg. It must be safe for concurrent use, and must neither block
+	// nor call the router.
 	Send func(to ids.NodeID, msg []byte)
 	// Dial, if set, asks for a link to a node. It is called repeatedly, under the rules of Send.
 	Dial func(to ids.NodeID)
-	// OnFenced is called once if the router stops because it was fenced, or because a group has lost
-	// operations that it had seen. The error is errs.RolledBack if those were durable. It must not block.
+	// OnFenced is called once if the router stops because its mount was fenced, or because a group
+	// has lost operations that the router had seen. The error is errs.RolledBack if the group has
+	// lost a landmark without the operator's consent. OnFenced must not block.
 	OnFenced func(error)
-	// Query answers Router.Query on a replica. It fills p and returns the bytes used. request comes
-	// from the network. p is not zeroed. It may block.
+	// Query answers Router.Query on a replica. It fills p, which is not zeroed, and returns the
+	// number of bytes used. request comes unchecked from the network. Query may block.
 	Query func(r index.Reader, readData ReadData, request, p []byte) (int, error)
-	// Fences is required on a node. It gives a group the fences that it missed while it was unavailable.
+	// Fences is required on a node. A gateway finds there the fences that its group has missed
+	// while the group was unavailable.
 	Fences FenceRegistry
-	// Seen, if set, has the landmarks that earlier routers of this node or client have seen. The router
-	// checks them and adds its own (RT11).
+	// Seen, if set, has the landmarks that earlier routers of this node or client have seen. The
+	// router checks that the groups still have those landmarks, and records newer landmarks in Seen
+	// (RT11).
 	Seen *landmark.Set
-	// GivenUp is registry.Client.GivenUp on a node. It must not block.
+	// GivenUp returns when the operator last accepted a loss of durable operations, or 0. On a node
+	// it is registry.Client.GivenUp. It must not block.
 	GivenUp func() hlc.Timestamp
 
-	// Timeout makes calls fail with errs.IO after their group was unavailable for this long; 0 means
-	// that they wait. Reads through an index.Reader always wait.
+	// Timeout makes calls and reads fail with errs.IO after their group has been unavailable for
+	// this long. With 0, they wait without limit.
 	Timeout time.Duration
 	Logger  *slog.Logger
 
-	// ImportBytes is how much data a move sends at a time; default 1 MiB. A larger record of the
-	// source goes alone, and rows add an eighth.
+	// ImportBytes is how much data a move sends in one operation; default 1 MiB. A larger record of
+	// the source is sent alone. The operation also has up to about ImportBytes/8 bytes of rows.
 	ImportBytes int
 
 	// A simulator sets these.
@@ -82,17 +86,20 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Routes says where the subgroups are. Routes may lag behind the groups, but must not go back.
+// Routes says where the subgroups are. Routes may lag behind the groups, but must never be older
+// than the previous Routes of the router.
 type Routes struct {
 	Owner []ids.Group                // by subgroup; nil if group.First owns all
 	Nodes map[ids.Group][]ids.NodeID // the replicas of each group that exists
 	Full  map[ids.Group]bool         // groups without space for new data
 	Born  hlc.Timestamp              // the beginning of history, or 0 if it is not known yet
-	// Fenced is the highest mount incarnation of this node or client that was fenced. It must be as
-	// recent as the other fields: a fence is applied only to the groups that exist at that time.
+	// Fenced is the highest mount incarnation of this node or client that was fenced. Fenced must
+	// be as recent as the other fields. Fence reaches only the groups that exist at that time, so a
+	// router must not learn of a newer group without learning of its own fence.
 	Fenced uint32
-	// Undone changes for a group when a move has gone back to its source without what the group had
-	// accepted. A router that has used the group then stops with errs.Fenced.
+	// Undone has a value for each group. The value changes when a move to the group is reverted,
+	// and the source continues without the operations that the group had accepted. A router that
+	// has used the group may have seen those operations, so it stops with errs.Fenced.
 	Undone map[ids.Group]uint64
 }
 
@@ -103,6 +110,7 @@ func (t *Routes) owner(sub ids.Subgroup) ids.Group {
 	return t.Owner[sub]
 }
 
-// A Handler serves Router.Call on a replica, which stays open until it returns. It may block, and
-// may run more than once for a call. The response is limited to MaxResponse bytes.
+// A Handler serves Router.Call on a replica, which stays open until the handler returns. The
+// handler may block. It may run more than once for one call, because a new session repeats the
+// request. The response is limited to MaxResponse bytes.
 type Handler func(ctx context.Context, replica *group.Replica, request []byte) ([]byte, error)

@@ -20,7 +20,8 @@ const (
 	reopenDelay = 20 * time.Millisecond
 	// openTimeout is how long a conn waits for a session before it tries another replica.
 	openTimeout = 3 * time.Second
-	// rerouteTime is how long a conn looks for another gateway after Reroute. A link may have to be made first.
+	// rerouteTime is how long a conn looks for another gateway after Reroute. The router may first
+	// have to dial that gateway.
 	rerouteTime = time.Second
 	// optionalTimeout is how long an optional operation waits for a session.
 	optionalTimeout = time.Second
@@ -39,7 +40,7 @@ type conn struct {
 	local     atomic.Pointer[group.Replica] // the replica of the open session, if it is local
 	observed  atomic.Pointer[group.Replica] // like local, but set before the observer is reset
 	latest    atomic.Pointer[group.Replica] // like local, but kept until another session opens
-	callbacks atomic.Int32                  // that are running without a goroutine of their own
+	callbacks atomic.Int32                  // counts the callbacks that runCallback is running inline
 	read      atomic.Bool                   // local was read without a request; see noteReadsLocked
 	full      atomic.Bool                   // the gateway reported that the group is full
 	slowed    atomic.Bool                   // the gateway reported that its throttle is engaged
@@ -54,9 +55,9 @@ type conn struct {
 	opened    chan struct{} // closed once the session is open
 	wanted    bool          // the conn has been used, and keeps a session from then on
 	rotation  int           // selects the next gateway
-	retryAt   time.Duration // when to open a session, or to give up on the one being opened
+	retryAt   time.Duration // when to open a session, or to give up on a verbOpen
 	downSince time.Duration // when the conn began to wait for a session
-	leaveBy   time.Duration // until then, the conn leaves its gateway as soon as another is connected
+	leaveBy   time.Duration // until then, the conn changes its gateway if it can; see Reroute
 
 	pending  []*pending // unanswered requests, in order
 	sent     int        // length of the prefix of pending that the session has
@@ -125,8 +126,10 @@ func (c *conn) advanceLocked() (waiting bool) {
 	return false
 }
 
-// checkCallbacksLocked stops the router if a callback is stuck. That happens if it finds the index of the
-// group's only replica damaged: it then waits for the restart of that replica, whose event loop it holds.
+// checkCallbacksLocked stops the router to break a deadlock. Suppose that a callback runs on the
+// event loop of the group's only replica (see runCallback), and finds the index damaged. The
+// callback's read then waits for a session, which needs a restart of the replica. But the replica
+// cannot restart while the callback occupies its event loop.
 func (c *conn) checkCallbacksLocked(now time.Duration) {
 	if c.callbacks.Load() > 0 && now-c.downSince >= callbackTimeout && c.replica != nil && c.replica.Engine.Err() != nil {
 		c.router.fenceLocked(errs.Wrap(errs.Fenced, c.replica.Engine.Err(), "group %d failed during a call", c.group))
@@ -144,8 +147,8 @@ func (c *conn) timeoutLocked() error {
 	return errs.New(errs.IO, "group %d has been unavailable for more than %v", c.group, cfg.Timeout)
 }
 
-// Outage returns for how long the router has been waiting for the group that owns sub, or 0. It fails
-// with errs.IO once that exceeds Config.Timeout. It does not block.
+// Outage returns for how long the router has been waiting for the group that owns sub, or 0. It
+// fails with errs.IO once the outage exceeds Config.Timeout. Outage does not block.
 func (r *Router) Outage(sub ids.Subgroup) (time.Duration, error) {
 	c := r.table.Load().conns[sub]
 	if c.cacheTag.Load() != 0 || c.local.Load() != nil {
@@ -171,15 +174,20 @@ func (c *conn) openLocked() {
 			return
 		}
 	}
-	c.leaveBy = 0 // if the next gateway refuses, the last one gets its turn again
+	c.leaveBy = 0 // if the new gateway refuses, the conn may return to the old gateway
 	c.startLocked(gateway)
 	c.sendLocked(request{
 		verb: verbOpen, id: c.sessionID, version: c.unconfirmedLocked(), landmark: r.cfg.Seen.Get(c.group),
 	})
 }
 
-// unconfirmedLocked returns the version that the group must not have lost, or 0 (RT5). A version of a
-// later view says nothing of the router's own, which therefore comes first.
+// unconfirmedLocked returns the version that a new session must find in the group's log (RT5), or 0
+// if all dependencies are known to be durable.
+//
+// Within one view, a log that has a version also has all lower versions, so the highest version is
+// enough. Across views it is not. Suppose that the router has seen version 3.9, a crash cuts view 3
+// off after 3.7, and a CallNode then brings version 4.2. A check of 4.2 would hide the loss of 3.9.
+// So in that case the router's own version is checked.
 func (c *conn) unconfirmedLocked() ids.Version {
 	switch {
 	case c.seen > c.durable && c.adopted.View() > c.seen.View():
@@ -190,8 +198,8 @@ func (c *conn) unconfirmedLocked() ids.Version {
 	return 0
 }
 
-// nextGatewayLocked returns the next connected replica in turn, or 0. It asks for links to those
-// that it skips.
+// nextGatewayLocked returns the next connected replica in turn, or 0. It dials the replicas that it
+// skips for lack of a link.
 func (c *conn) nextGatewayLocked() ids.NodeID {
 	r := c.router
 	nodes := r.table.Load().Nodes[c.group]
@@ -208,7 +216,7 @@ func (c *conn) nextGatewayLocked() ids.NodeID {
 	return 0
 }
 
-// endLocked abandons the session. The next one gets all unanswered requests again.
+// endLocked abandons the session. The conn sends all unanswered requests again in its next session.
 func (c *conn) endLocked() {
 	r := c.router
 	c.noteReadsLocked()
@@ -219,7 +227,9 @@ func (c *conn) endLocked() {
 	}
 	if c.local.Swap(nil) != nil {
 		subs := c.subgroups()
-		r.deferLocked(func() { // the leases derived from the local replica end here
+		// The local replica no longer keeps the observer up to date. So the observer must stop
+		// relying on what it has cached under that replica's read lease (LeaseRemaining).
+		r.deferLocked(func() {
 			for _, sub := range subs {
 				r.observer.Load().Acknowledged(sub, nil)
 			}
@@ -240,8 +250,9 @@ func (c *conn) endLocked() {
 	}
 }
 
-// retireLocked ends the conn of a deleted group. No replica can tell any more whether an operation in
-// flight took effect, or whether the group lost what was not known to be durable (RT5).
+// retireLocked ends the conn of a deleted group. No replica is left to tell whether an operation in
+// flight has taken effect, or whether the group has lost a version that was not known to be
+// durable. If either question is open, the router must assume a loss, and fences itself (RT5).
 func (c *conn) retireLocked() {
 	if c.sessionID != 0 {
 		c.endLocked()
@@ -299,7 +310,8 @@ func (c *conn) enqueueLocked(p *pending) {
 	c.wantLocked()
 }
 
-// cancelLocked forgets a request whose caller has given up, unless a session has it.
+// cancelLocked forgets a request whose caller has given up. A request that has been sent stays
+// until its response arrives, because the session still counts it towards maxRequests.
 func (c *conn) cancelLocked(p *pending) {
 	if i := slices.Index(c.pending, p); i >= c.sent {
 		c.pending = slices.Delete(c.pending, i, i+1)
@@ -328,8 +340,9 @@ func (c *conn) sendLocked(q request) {
 	}
 }
 
-// drain passes the requests in the outbox to the local session, in order. Its caller may be any
-// goroutine, so it leaves the requests that arrive meanwhile to another.
+// drain passes the requests in the outbox to the local session, in order. It runs on whichever
+// goroutine has just released Router.mu. That goroutine has its own work to return to, so drain
+// handles one batch, and starts a new goroutine for the requests that arrive meanwhile.
 func (c *conn) drain() {
 	r := c.router
 	r.mu.Lock()
@@ -348,7 +361,8 @@ func (c *conn) drain() {
 	}
 }
 
-// noteRead records that the local replica is being read.
+// noteRead records that the local replica is being read. It only sets a flag, so that local reads
+// need not take Router.mu; see noteReadsLocked.
 func (c *conn) noteRead() {
 	if !c.read.Load() {
 		c.read.Store(true)
@@ -356,7 +370,8 @@ func (c *conn) noteRead() {
 }
 
 // noteReadsLocked turns reads of the local replica into a dependency of the foreground lane, and
-// updates what is known to be durable. The replica's current position bounds what was read.
+// updates what is known to be durable. The readers have not recorded their versions. The lane
+// therefore depends on the latest version that any reader can have seen.
 func (c *conn) noteReadsLocked() {
 	replica := c.local.Load()
 	if replica == nil {
@@ -381,7 +396,10 @@ func (r *Router) onResponse(p *response) {
 		return
 	}
 	c := r.conns[i]
-	if tasks.Closed(c.opened) { // until then, the group may have lost a lower version (RT5)
+	// Believe p.durable only once the session has passed the check for losses (RT5). A group that
+	// has lost c.seen in a crash soon has higher durable versions, and c.seen would then pass for
+	// durable.
+	if tasks.Closed(c.opened) {
 		c.durable = max(c.durable, p.durable)
 		r.cfg.Seen.Note(c.group, p.landmark)
 	}
@@ -416,8 +434,10 @@ func (c *conn) onOpenLocked(p *response) {
 		c.endLocked()
 		return
 	}
+	// For verbOpen, p.at is the time of the group's last rewind. If that time has changed since the
+	// first session, even durable versions may be gone.
 	c.rewound = cmp.Or(c.rewound, &p.at)
-	if *c.rewound != p.at { // even durable versions may be gone
+	if *c.rewound != p.at {
 		r.fenceLocked(errs.Wrap(errs.Fenced, ErrRewound, "group %d has continued from a replica that was out of date", c.group))
 		return
 	}
@@ -454,6 +474,7 @@ func (c *conn) applyChangesLocked(p *response) {
 		c.resetLocked()
 	}
 	for _, change := range p.changes {
+		// A change with neither keys nor an operation means that any row may have changed.
 		if len(change.Keys) == 0 && change.Op == nil {
 			r.lastID++
 			c.cacheTag.Store(r.lastID)
@@ -463,6 +484,8 @@ func (c *conn) applyChangesLocked(p *response) {
 	}
 }
 
+// completeLocked finishes the request that p answers. It updates the clock, the dependencies and
+// the cache before the caller can act on the response.
 func (c *conn) completeLocked(p *response) {
 	i := slices.IndexFunc(c.pending[:c.sent], func(q *pending) bool { return q.id == p.id })
 	if i < 0 {

@@ -11,7 +11,8 @@ type Mark uint64
 
 // freshness says how up to date the router's knowledge of one subgroup is.
 type freshness struct {
-	// read is the latest request whose response has brought all that had completed before it was made.
+	// read is the ID of the latest linearizable request that has been answered. The cache reflects
+	// every operation that had completed before the router made that request.
 	read atomic.Uint64
 	// writing counts the operations of the foreground lane that may have taken effect without the router's knowledge.
 	writing atomic.Int32
@@ -30,15 +31,23 @@ func (r *Router) Mark() Mark {
 	return Mark(r.lastID)
 }
 
-// HasReadSince reports whether Applied is known to include every operation on a remote subgroup that had
-// completed anywhere at a mark (RT8). A ReadLatest or Prefetch that began after the mark brings that about, and
-// so does an operation of the foreground lane. It does not block.
+// HasReadSince reports whether Applied is known to include every operation on a remote subgroup
+// that had completed anywhere at a mark (RT8). It becomes true with the response to a ReadLatest, a
+// Prefetch or a foreground operation on sub that began after the mark. HasReadSince does not block.
+//
+// For example, a lease only keeps other mounts from making further changes. A change from just
+// before the grant may not have reached the cache yet. So the holder of a new lease takes a mark,
+// and trusts the cache only once it has read since that mark.
 func (r *Router) HasReadSince(sub ids.Subgroup, mark Mark) bool {
 	return Mark(r.fresh[sub].read.Load()) > mark
 }
 
-// IsSettled reports whether Applied includes all that the foreground lane has done to a subgroup (RT8). An
-// operation in flight may be visible elsewhere before its result arrives. It does not block.
+// IsSettled reports whether Applied includes all that the foreground lane has done to a subgroup
+// (RT8). It does not block.
+//
+// IsSettled is false while an operation is in flight. Another mount may see the operation before
+// its result arrives here, and a later read of the cache would then return an older state than that
+// mount has seen. IsSettled is also false between sessions, when the cache is invalid.
 func (r *Router) IsSettled(sub ids.Subgroup) bool {
 	return r.fresh[sub].writing.Load() == 0 && r.table.Load().conns[sub].cacheTag.Load() != 0 && r.ctx.Err() == nil
 }

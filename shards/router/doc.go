@@ -1,93 +1,149 @@
-// Package router lets a node or a client use subgroups wherever they are replicated. It finds the
-// group that owns a subgroup, retries exactly once across failures and moves, and keeps the
-// caller's operations in causal order across groups.
+// Package router lets a node or a client use subgroups wherever they are replicated. A router finds
+// the group that owns a subgroup, makes each operation take effect exactly once across failures and
+// moves, and keeps the caller's operations in causal order across groups.
 //
-//	Submit, Sync --> lane ----+                   +-- local replica
+// # Terms
+//
+// A group is a set of replicas with one log, like a Raft group. Each replica is run by an engine
+// (package shards), which applies the log's operations to an index of versioned key-value rows. The
+// rows are divided into subgroups, and one group at a time owns each subgroup. In the filesystem,
+// subgroup 0 is the namespace, and the other subgroups are data shards. The root group owns no
+// subgroup. It holds the registry, from which the router's owner learns the Routes.
+//
+// A node is a machine with replicas, and is trusted. A client has no replicas, and a Guard checks
+// its requests. Each start of a node or a client is a new incarnation, with a new router. The main
+// user of a router is the FUSE mount.
+//
+// An operation has a version, which is its position in its group's log, and a timestamp, which is
+// comparable across groups. A version begins with the number of a view, which is like a Raft term.
+// Unlike in Raft, an operation completes, and is visible to readers, once all members have received
+// it in memory. The operation is durable only later, when all members have synced their logs. A
+// crash can thus undo an operation whose result a caller has seen. Most rules of this package
+// follow from that fact.
+//
+// # Structure
+//
+//	Submit, Sync --> lane ----+                     +-- local replica
 //	                          +--> conn --> session
-//	ReadLatest, ReadAt -------+   (per group)     +-- replica of a gateway, over the network
+//	ReadLatest, ReadAt -------+   (per group)       +-- replica of a gateway, over the network
 //
-// A conn is the router's link to one group. It has a session at one replica: the local one if that
-// is serving, and otherwise any member, the gateway. When the session ends, the conn opens another
-// and repeats its unanswered requests. A local session takes the same requests without encoding them, and
-// readers use its replica directly. The root group owns no subgroup, so the router has no conn to it.
+// A lane is an ordered sequence of operations. A conn is the router's link to one group. The conn
+// has a session at one replica: at the local replica if that is serving, and otherwise at any
+// member, which is then called the gateway. When the session ends, the conn opens another session
+// and repeats its unanswered requests. The group recognizes a repeated operation by the lane's
+// counter (see package group). A local session takes the same requests without encoding them, and
+// readers use the local replica directly.
 //
 // # Order
 //
-// A lane sends its operations to one group at a time. Before it switches, it waits until what it
-// has written or read in other groups is durable there. A crash can therefore lose the tail of any
-// set of groups, and what remains is still closed under causality. Every request carries the
-// router's hybrid logical clock (Kulkarni et al., Logical Physical Clocks, 2014), so an effect has a
-// later timestamp than its cause, and reading all groups at one timestamp gives a consistent cut.
+// Suppose that a program writes a file, whose shard is in group A, and then renames the file in
+// group B. If a crash of A undid the write while B kept the rename, the new name would lack its
+// contents. The same can happen if the program has only read another mount's write in A. So a lane
+// sends its operations to one group at a time. Before the lane sends to a group, it waits until its
+// dependencies are durable: the versions that it has written or read in the other groups. A crash
+// can then cut off the logs of any set of groups, and never keeps an effect without its cause.
 //
-// The price is that a lane stalls if a group goes down before it has confirmed those. Two rules make
-// that rare: a read of a data shard whose changes are all durable does not count, nor does an operation
-// with SubmitOptions.Optional.
+// Every request also carries the router's hybrid logical clock (Kulkarni et al., Logical Physical
+// Clocks, 2014). So the rename gets a later timestamp than the write even if B's clock is behind,
+// and reading all groups at one timestamp gives a consistent cut.
 //
-// A lane also keeps only one group busy. Callers that write to several at once use
-// SubmitOptions.Parallel, which keeps the same order by returning only when the operation is durable.
+// The price is that a lane stalls if a group goes down before it has confirmed that a dependency is
+// durable. Two rules make such stalls rare. A remote read of a data shard is no dependency if all
+// changes of that shard are durable. Nor is an operation with SubmitOptions.Optional.
 //
-// A router that finds that a group has lost something that it wrote or read is fenced: it stops,
-// as if its process had crashed with the group.
+// A lane also keeps only one group busy. Callers that write to several groups at once use
+// SubmitOptions.Parallel, which keeps the same order by returning only when the operation is
+// durable.
+//
+// # Losses
+//
+// If A does lose the write, the router must never send the rename. So the router fences itself: it
+// stops for good, as if its process had crashed with the group. Each new session looks for three
+// kinds of loss:
+//
+//   - A crash has undone a version that the router had seen, and that was not durable yet (RT5).
+//   - The group was rewound: all its current replicas were lost, and the operator has let an
+//     outdated replica continue. Even durable versions may be gone (ErrRewound).
+//   - The group was rolled back without knowing it, for example because its machines were restored
+//     from disk snapshots. To notice a rollback, the router remembers a landmark of each group: a
+//     recent operation that all members have persisted (RT11).
 //
 // # Fences
 //
-// Fence stops a mount in every group, but does not wait long for one that is down. It then raises a
-// counter (group.SkipCounter) in the registry and in the group of subgroup 0. Responses carry a group's
-// count, so whoever takes a lock of the fenced mount learns of it. That router ends its sessions with
-// groups that have a lower count, and a gateway gives a group the fences that it lacks before it opens
-// a new one.
+// A mount can also be fenced from outside. Before the cluster takes a lock away from a mount that
+// hangs, Fence makes every group reject that mount's operations. Otherwise a delayed write of the
+// old holder could land on top of the new holder's writes.
+//
+// The lock should not wait for a group that is down, so Fence skips such a group after a second.
+// Fence then raises a counter (group.SkipCounter) in the registry and in the owner of subgroup 0.
+// Every response carries its group's count, so the router of the lock's next holder learns the new
+// count. That router ends its sessions with the groups that have a lower count. Before a gateway
+// opens a new session, it gives its group the missing fences. The skipped group thus has the fence
+// before the new holder uses that group (RT10).
 //
 // # Caching
 //
-// A non-member caches rows. The gateway remembers which keys the session has read, and each response
-// carries the changes to those keys since the last one. ReadLatest is one round trip, after which the
-// cache is current. The changes of the router's own operations bring the new rows along, and Prefetch gets many
-// rows or whole directories at once. A caller who knows that no other router has changed some rows since a Mark,
-// because it has a lease, can read them from Applied without any round trip (current.go).
+// A router caches the rows that it reads from a gateway. The gateway tracks which keys the session
+// has read, and each response carries the changes to those keys since the previous response.
+// ReadLatest is thus one round trip, after which the cache is current. The router passes the
+// changes on to its observer (SetObserver), so that the mount can invalidate its own caches and the
+// kernel's. A new session tracks no keys, so it invalidates all that was cached from its group.
+//
+// The changes of the router's own operations bring the new rows along, and Prefetch gets many rows
+// or whole directories at once. A caller may also know that no other router has changed some rows
+// since a Mark, because the caller has a lease on their directory. Such a caller can read the rows
+// from Applied without any round trip (current.go).
 //
 // # Programs
 //
-// Programs that share the node with a mount have a lane of their own, so that the mount never
-// waits behind their operations or for their groups. They read through handlers (Visit, Ask), and
-// call each other directly (CallNode). A call carries the clock and the dependencies of that lane
-// both ways.
+// Programs that use replicated objects share the router with the mount. They have a lane of their
+// own, so that the mount never waits behind their operations or for their groups. They read through
+// handlers (Visit, Ask), and call each other directly (CallNode). One program may tell another what
+// it has read, so a call and its reply carry the sender's clock and the dependencies of the
+// programs' lane.
 //
 // # Moving subgroups
 //
-// Move copies a subgroup with its history to another group while it is in use, repeats that for the
-// keys that changed meanwhile, and seals the source only for the last round. The caller then
-// decides the outcome: Activate passes the subgroup to the destination, and Unseal gives it back.
-// Data that several subgroups share is copied once, and not at all if the destination has it (borrow.go).
+// Move copies a subgroup with its history to another group while the subgroup is in use. Further
+// rounds copy the keys that have changed meanwhile. Only for the last round does Move seal the
+// source, which then rejects the subgroup's operations with errs.Moved. The caller decides the
+// outcome: Activate passes the subgroup to the destination, and Unseal gives it back to the source.
+//
+// A row does not contain file data, but refers to the log record that has the data. The
+// destination's copy of a record's data is called a piece. Data that several subgroups share is
+// copied once, and not at all if the destination has the data already (borrow.go).
 //
 // # Concurrency
 //
-// The package starts goroutines only through Config.Go and blocks only after Config.Await, so a
-// simulator can run it deterministically. Router.mu and session.mu are never held across a call into
-// an engine or a callback, except those that must not block: Config.Send, Config.Dial and the
+// The package starts goroutines and blocks only through Config.Scheduler, so a simulator can run it
+// deterministically. Router.mu and session.mu are never held across a call into an engine or a
+// callback, except for calls that must not block, such as Config.Send, Config.Dial and the
 // observer's Applied.
 //
 // # Invariants
 //
 // An optional operation takes effect at most once, and does not count as written.
 //
-//	RT1  An operation takes effect exactly once, and those of one lane in submission order.
-//	RT2  An operation is sent only when all that its lane has written or read in other groups is
-//	     durable, and gets a later timestamp.
-//	RT3  ReadLatest is linearizable, across failovers and moves.
-//	RT4  Before ReadLatest returns, the observer has heard of every change that it shows to a key
-//	     that was read earlier.
-//	RT5  Sync succeeds only if all that the router has written or read is durable. If some of it was
-//	     lost, the router is fenced.
-//	RT6  A move preserves the result of every read at a retained timestamp.
-//	RT7  A malformed or unauthorized request changes nothing, and a peer's requests take bounded
-//	     memory.
-//	RT8  If HasReadSince and IsSettled hold, Applied is linearizable for the rows that only the
-//	     foreground lane has changed since the mark.
-//	RT9  CallNode runs the handler at most once. It ends when the link does, and so does the context
-//	     of the handler.
-//	RT10 Once a router has a response from the owner of subgroup 0 that follows a Fence, no operation
-//	     of the fenced mount takes effect in a subgroup after one of that router's later operations or
-//	     current reads there.
-//	RT11 A session opens only if the group still has the latest landmark that this node or client has seen of
-//	     it, or the operator has given that up. Otherwise the router stops with errs.RolledBack.
+//	RT1   An operation takes effect exactly once. The operations of one lane take effect in the
+//	      order of their submission.
+//	RT2   An operation is sent only when all that its lane has written or read in other groups is
+//	      durable. The operation gets a later timestamp than those dependencies.
+//	RT3   ReadLatest is linearizable, across failovers and moves.
+//	RT4   If the result of ReadLatest shows a change to a key that the router has read before, the
+//	      observer has heard of the change before ReadLatest returns.
+//	RT5   Sync succeeds only if all that the router has written or read is durable. If a group has
+//	      lost any of those operations, the router is fenced.
+//	RT6   A move preserves the result of every read at a timestamp whose history is retained.
+//	RT7   A malformed or unauthorized request changes nothing, and a peer's requests take bounded
+//	      memory.
+//	RT8   If HasReadSince and IsSettled hold, Applied is linearizable for the rows that only the
+//	      foreground lane has changed since the mark.
+//	RT9   CallNode runs the handler at most once. If the link breaks, CallNode returns and the
+//	      handler's context ends.
+//	RT10  Suppose that Fence has returned, and the owner of subgroup 0 then answers a router. Once
+//	      that router goes on to change a subgroup or to read its current state, no operation of
+//	      the fenced mount takes effect in that subgroup any more.
+//	RT11  A session opens only if the group still has the latest landmark that this node or client
+//	      has seen of the group, or if the operator has accepted the loss. Otherwise the router
+//	      stops with errs.RolledBack.
 package router

@@ -17,8 +17,9 @@ import (
 	"dfs/versionlog/record"
 )
 
-// An export copies one subgroup to the destination of a move, in rounds. Garbage collection of the
-// source continues meanwhile: it removes only what no retained timestamp shows.
+// An export copies one subgroup to the destination of a move, in rounds. The source's garbage
+// collection may continue meanwhile, because it removes only versions that no read at a retained
+// timestamp can see (RT6).
 type export struct {
 	*mover
 	sub   ids.Subgroup
@@ -26,7 +27,7 @@ type export struct {
 
 	upTo        hlc.Timestamp   // the destination has all versions up to here; 0 before the first round
 	records     map[uint64]bool // the records to which rows of this subgroup may refer in the destination
-	unversioned map[string]bool // keys that only the last round copies
+	unversioned map[string]bool // keys without history, such as locks; the last round copies them
 	seq         uint64          // imports so far
 
 	// The next Import.
@@ -92,8 +93,9 @@ func (e *export) addRow(ctx context.Context, row group.Row) error {
 	if ref, ok := app.Reference(e.sub, row.Key, row.Value); ok && ref.Len > 0 && !row.Deleted {
 		moved, err := e.addData(ctx, row, ref)
 		if errors.Is(err, errErased) {
-			// The row is garbage, or belongs to a file that was purged while it was open. Without the row,
-			// that file would have a hole, which reads as zeros.
+			// The row is garbage, or belongs to a file that was purged while it was open. Keep the
+			// row, with a reference that cannot be read. Without the row, the file would have a
+			// hole, and a read would return zeros instead of an error.
 			moved = statemachine.DataRef{LSN: record.Nowhere, Len: ref.Len}
 		} else if err != nil {
 			return err
@@ -110,11 +112,13 @@ func (e *export) addRow(ctx context.Context, row group.Row) error {
 	return nil
 }
 
-// errErased means that the source no longer has the data of a row. An Import may fail with errs.Stale too, so the
-// kind of an error does not tell.
+// errErased means that the source no longer has the data of a row. The log reports erased data as
+// errs.Stale. But addData may also flush an Import, which can fail with errs.Stale too, and that
+// failure must end the attempt.
 var errErased = errors.New("the data is erased")
 
-// asErased returns errErased if the error of a read means that, and otherwise err.
+// asErased converts the error of a read of the log. It returns errErased if the data is erased, and
+// otherwise err.
 func asErased(err error) error {
 	if errs.KindOf(err) == errs.Stale {
 		return errErased
@@ -143,7 +147,10 @@ func (e *export) addData(ctx context.Context, row group.Row, ref statemachine.Da
 	if overlaps(erased, moved.Off, moved.Off+moved.Len) {
 		return moved, errErased
 	}
-	if from, to := moved.Summed(); isBorrowed || overlaps(erased, from, to) { // the piece lacks the margins
+	// A row's checksum may also cover margins: bytes of the same write before and after the row's
+	// data. A borrowed or partly erased piece may lack the margins, and the destination would then
+	// find the data corrupt. So the row gets a checksum of exactly its data.
+	if from, to := moved.Summed(); isBorrowed || overlaps(erased, from, to) {
 		moved.Sum, err = e.source.ExactSum(ref, read)
 	}
 	return moved, asErased(err)
@@ -155,13 +162,16 @@ func overlaps(ranges []record.Range, from, to int) bool {
 	return i < len(ranges) && ranges[i].From < to
 }
 
-// addRecord adds all data of a record, so that the rows which share it do so in the destination
-// too, in whichever subgroups of the move they are. It fails with errErased if the record is gone.
+// addRecord adds all data of a record as one piece, once for the whole move. Rows that share the
+// record in the source thus share the piece in the destination, even if they are in different
+// subgroups. addRecord fails with errErased if the record is gone.
 func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef, read group.ReadFunc) error {
 	if e.records[ref.LSN] {
 		return nil
 	}
-	if first, ok := e.importers[ref.LSN]; ok { // its Import was flushed at the end of its turn
+	// Another subgroup may have brought the piece. The destination then has it already, because
+	// each export flushes its Import before the next export runs.
+	if first, ok := e.importers[ref.LSN]; ok {
 		e.addPiece(group.Piece{LSN: ref.LSN, With: first})
 		return nil
 	}
@@ -177,7 +187,9 @@ func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef, read g
 	buf := make([]byte, info.Len)
 	err = read(ref.LSN, 0, buf)
 	if errors.Is(err, versionlog.ErrErased) {
-		// The destination would take the tombstones for data, and they even have the checksum of that data.
+		// The log has overwritten the erased ranges with tombstones, which have the same checksum
+		// as the data that they replace. The destination would take a tombstone for valid data. So
+		// send zeros, and remember the ranges, to which addData lets no row refer.
 		e.erased[ref.LSN] = info.Tombstone.Ranges(buf)
 		for _, r := range e.erased[ref.LSN] {
 			clear(buf[r.From:r.To])
@@ -185,7 +197,8 @@ func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef, read g
 	} else if err != nil {
 		return asErased(err)
 	}
-	// With this padding, a piece can be erased completely while its neighbours are in use.
+	// The log cannot erase less than record.MinErase bytes. With this padding, the destination can
+	// erase a piece completely while its neighbours are in use.
 	buf = append(buf, make([]byte, (record.MinErase-info.Len%record.MinErase)%record.MinErase)...)
 	e.addPiece(group.Piece{LSN: ref.LSN, Len: len(buf)})
 	e.data = append(e.data, buf...)

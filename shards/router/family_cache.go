@@ -10,8 +10,10 @@ import (
 	"dfs/shards/group"
 )
 
-// A family, such as the entries of a directory, is cached as a whole under its prefix. The cache then knows which
-// of its keys are absent, and can serve scans. A change of any of its rows counts as a change of the prefix.
+// A family is a set of rows whose keys share a prefix (index.Family), such as the entries of a
+// directory. A family is cached as a whole under its prefix. The cache then knows which keys are
+// absent from the family, and can serve scans. A change of any row of the family counts as a change
+// of the prefix, so the gateway needs to track only one key.
 
 // memberSize returns the memory that a row of a cached family takes.
 func memberSize(key string, value []byte) int { return 80 + len(key) + len(value) }
@@ -20,7 +22,7 @@ func familyKey(sub ids.Subgroup, prefix []byte) cacheKey {
 	return cacheKey{hash: group.Hash(sub, prefix), verb: verbScan}
 }
 
-// familyLocked returns the cached family of q.key, if that can answer q.
+// familyLocked returns the cached family of q.key, if the family is valid for the read q.
 func (c *cache) familyLocked(tag uint64, q *request) (family cachedRow, ok bool) {
 	prefix := index.Family(q.key)
 	if prefix == nil || q.flags&flagTracked == 0 {
@@ -80,10 +82,14 @@ func (r *cachedRow) setMember(row group.Row) {
 	}
 }
 
-// maxMembers is the size at which a family that keeps growing leaves the cache, since each scan sorts it.
+// maxMembers is the number of rows at which a growing family leaves the cache, because each scan
+// has to sort the rows.
 const maxMembers = 4 * MaxFamilyRows
 
-// apply brings the cache up to date with a change. It drops the changed rows, but for those that the change carries.
+// apply brings the cache up to date with a change. It drops the changed rows and their families. A
+// change that the router itself has made may carry the new rows. apply then caches those rows, and
+// updates their families instead of dropping them. So a mount that creates many files need not
+// fetch the directory again after each file.
 func (c *cache) apply(tag uint64, change *group.Change) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -100,7 +106,8 @@ func (c *cache) apply(tag uint64, change *group.Change) {
 	}
 	for _, row := range change.Rows {
 		k := familyKey(change.Sub, index.Family(row.Key))
-		if row.Deleted && bytes.Equal(row.Key, index.Family(row.Key)) { // a new family
+		// An operation deletes the prefix itself to announce a new, empty family.
+		if row.Deleted && bytes.Equal(row.Key, index.Family(row.Key)) {
 			kept[k] = cachedRow{tag: tag, sub: change.Sub, key: bytes.Clone(row.Key), members: map[string][]byte{}}
 		}
 		if family, ok := kept[k]; ok {

@@ -16,21 +16,23 @@ import (
 
 // A FenceRegistry has the fences of the cluster.
 type FenceRegistry interface {
-	// List returns the fences, with that of group.SkipCounter last. If current is set, it waits until it
-	// has all that were recorded before the call.
+	// List returns the fences. The entry for group.SkipCounter comes last, so that a group gets the
+	// new count only after the fences that the count stands for. If current is set, List waits
+	// until it has all fences that were recorded before the call.
 	List(ctx context.Context, current bool) ([]group.Fence, error)
 	// Skip raises the value of group.SkipCounter, and returns it.
 	Skip(ctx context.Context) (uint32, error)
 }
 
-// fencePatience is how long Fence waits for a group before it skips it.
+// fencePatience is how long Fence waits before it skips the groups that have not answered.
 const fencePatience = time.Second
 
-// Fence makes the later operations of a node's or a client's mounts fail, up to an incarnation, in
-// the groups of the current routes. It waits until that is durable.
+// Fence makes the groups of the current routes reject all further operations of origin, a node or a
+// client, whose mount incarnation is at most mount. It waits until the fence is durable.
 //
-// Config.Fences must have the fence already. Fence needs only the root group and the owner of
-// subgroup 0. The others get the fence before anyone who depends on it uses them (RT10).
+// The caller must have recorded the fence in Config.Fences. Only the root group and the owner of
+// subgroup 0 have to be available. Any other group may be skipped, and then gets the fence before a
+// router that relies on the fence uses that group (RT10).
 func (r *Router) Fence(ctx context.Context, origin ids.NodeID, mount uint32) error {
 	op := group.Fence{Origin: origin, Mount: mount}.Encode()
 	fence := func(ctx context.Context, g ids.Group) error {
@@ -53,6 +55,7 @@ func (r *Router) Fence(ctx context.Context, origin ids.NodeID, mount uint32) err
 	r.mu.Lock()
 	r.expectFencesLocked(skipped)
 	r.unlock()
+	// This request carries the new count, so the gateway first applies the fences and the count.
 	return r.SyncOwner(ctx, ids.Namespace, 0)
 }
 
@@ -79,7 +82,8 @@ func (r *Router) succeedsInTime(
 	return true
 }
 
-// expectFencesLocked adopts a value of group.SkipCounter, and leaves the groups that may lack a fence.
+// expectFencesLocked adopts a value of group.SkipCounter. A group with a lower count may lack a
+// fence, so the router ends its session there. The next session brings the group up to date.
 func (r *Router) expectFencesLocked(skipped uint32) {
 	if skipped <= r.skipped {
 		return
@@ -93,13 +97,14 @@ func (r *Router) expectFencesLocked(skipped uint32) {
 	}
 }
 
-// mayLackFences reports whether the group must be compared with the registry before q is served.
-// Every new session does so, which stops a fenced mount as soon as a group is back.
+// mayLackFences reports whether the group's fences must be compared with the registry before q is
+// served. Every new session compares them, even if its router knows of no skip. A fenced mount is
+// thus stopped as soon as a skipped group is back.
 func (s *session) mayLackFences(q *request) bool {
 	return q.verb == verbOpen || q.verb == verbSync && q.skipped > s.replica.SkippedFences()
 }
 
-// syncFenced is sync, after the group has got the fences that it lacks.
+// syncFenced submits the fences that the group lacks, and then calls sync.
 func (s *session) syncFenced(q *request) {
 	if err := s.applyFences(q.skipped > s.replica.SkippedFences()); err != nil {
 		s.fail(q, err)

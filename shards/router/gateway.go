@@ -22,8 +22,9 @@ type gateway struct {
 	handlers map[string]Handler
 	peers    map[ids.NodeID]*Peer // nodes only
 	sessions []*session
-	// overdrafts holds the bytes admitted on a client's word since a group became full. They outlast
-	// sessions and connections, or a client could fill the disk by starting new ones.
+	// overdrafts counts the bytes that each client has submitted with flagAdmitted since a group
+	// became full; see admittedBytes. The counts outlast sessions and connections. Otherwise a
+	// client could fill the disk by reconnecting.
 	overdrafts map[overdraftKey]int
 }
 
@@ -50,7 +51,8 @@ func (g *gateway) clearOverdraft(s *session) {
 	delete(g.overdrafts, overdraftKey{s.origin, s.replica.ID})
 }
 
-// Handle registers the handler for a method of Router.Call. Every node must do the same.
+// Handle registers the handler for a method of Router.Call. Every node must register the same
+// methods, because any replica may get the call.
 func (r *Router) Handle(method string, fn Handler) {
 	r.gateway.mu.Lock()
 	defer r.gateway.mu.Unlock()
@@ -115,7 +117,9 @@ func (p *Peer) Handle(msg []byte) error {
 	if p.guard != nil {
 		e := &q.envelope
 		if e.Incarnation != p.guard.Incarnation() || q.verb == verbSubmit && e.Mount != p.guard.Mount() {
-			return errs.New(errs.AccessDenied, "request in the name of another incarnation") // it would evade a fence
+			// A fence names an incarnation, so a client could evade its fence by claiming a higher
+			// number.
+			return errs.New(errs.AccessDenied, "request in the name of another incarnation")
 		}
 	}
 	s := p.sessions[q.group]
@@ -188,7 +192,8 @@ func (g *gateway) endSessions(match func(*session) bool) {
 	}
 }
 
-// tick ends the sessions whose replica has stopped serving, and pushes changes to the others.
+// tick ends the sessions whose replica has stopped serving, and lets the other sessions push their
+// changes.
 func (g *gateway) tick(now time.Duration) {
 	for _, s := range g.matching(func(*session) bool { return true }) {
 		if s.expired(now) {
@@ -211,7 +216,8 @@ func (g *gateway) pushSoon() {
 	}
 }
 
-// isUrgent is statemachine.CacheAdvisor.IsUrgent for the application of a replica.
+// isUrgent reports whether another router is waiting for the reaction to an operation, such as the
+// recall of a lease. See statemachine.CacheAdvisor.IsUrgent.
 func isUrgent(replica *group.Replica, sub ids.Subgroup, op []byte) bool {
 	advisor, ok := replica.Application().(statemachine.CacheAdvisor)
 	return ok && advisor.IsUrgent(sub, op)

@@ -10,19 +10,21 @@ import (
 	"dfs/shards/group"
 )
 
-// A Guard authorizes the requests of one client connection. It must be safe for concurrent use.
-// Whatever it says, a client cannot use the operations that administer a group.
+// A Guard authorizes the requests of one client connection. It must be safe for concurrent use. The
+// operations that administer a group, such as the steps of a move, are refused to every client
+// without a call of the Guard.
 type Guard interface {
 	// Incarnation returns the only incarnation under which the client may submit operations.
 	Incarnation() uint32
 	// Mount returns the only value that the client may have given to Router.SetMount.
 	Mount() uint32
-	// Check authorizes a request, and may block until ctx ends. The kind of its error becomes the
-	// result of an operation, and a refused read finds no rows. If the error is errs.Unavailable, the
-	// client repeats the request in another session.
+	// Check authorizes a request, and may block until ctx ends. If Check refuses an operation, the
+	// kind of the error becomes the operation's result. A read that Check refuses with
+	// errs.AccessDenied or errs.Stale finds no rows. After errs.Unavailable, the client repeats the
+	// request in another session.
 	Check(ctx context.Context, q Request) (Permit, error)
-	// Redact returns the operation that the client hears of in place of c.Op, or nil if it learns
-	// only that the subgroup has changed. It must not block.
+	// Redact returns the operation that the client hears of in place of c.Op. With nil, the client
+	// learns only that the subgroup has changed. Redact must not block.
 	Redact(c Change) []byte
 }
 
@@ -94,8 +96,9 @@ type verdict struct {
 	filter  func(group.Row) (bool, error)
 }
 
-// clientSlots limits the requests of one client connection that are being checked or read. It spans
-// sessions, or a client could evade the limits of one by opening another (RT7).
+// clientSlots limits how many requests of one client connection are being checked or read at a
+// time. All sessions of the connection share the slots. Otherwise a client could start any amount
+// of work by replacing its session again and again (RT7).
 const clientSlots = 32
 
 // enqueue queues a client's request for the Guard, which may have to wait for another group.
@@ -130,7 +133,7 @@ func (s *session) checkAll() {
 		switch {
 		case !s.check(ctx, q):
 			<-slots
-		case q.verb > verbGet: // these may take long, and need no order
+		case q.verb > verbGet: // these reads and calls may take long, and need no order
 			s.router.cfg.Scheduler.Go(serve)
 		default:
 			serve()
@@ -154,7 +157,9 @@ func (s *session) nextUnchecked() *request {
 
 var errNodesOnly = errs.New(errs.AccessDenied, "only nodes may administer a group")
 
-// check reports whether the session should handle q. If not, q needs no further response.
+// check asks the Guard, and reports whether the session should handle q. If not, q needs no further
+// response. A refused operation is still handled, because its refusal must go through the group;
+// see seal.
 func (s *session) check(ctx context.Context, q *request) bool {
 	if q.verb == verbControl {
 		s.respond(q, failure(errNodesOnly))
@@ -185,7 +190,9 @@ func (s *session) replaceOp(q *request, op []byte) {
 	q.envelope.Op = op
 }
 
-// filterPages applies q.filter to p, the first page of q. It reads on while no row is left.
+// filterPages applies q.filter to p, the first page of q. If the filter leaves no row, filterPages
+// goes on to the next page. The client continues a scan after the last row that it has received, so
+// only the final page may be empty.
 func (s *session) filterPages(q request, p *response) (_ *response, err error) {
 	for q.limit = maxPageRows; err == nil && len(p.rows) > 0; {
 		q.continueAfter(p.rows[len(p.rows)-1])

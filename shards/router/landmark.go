@@ -4,8 +4,10 @@ import (
 	"dfs/internal/leaf/errs"
 )
 
-// checkLandmark returns nil if the group has the landmark of a verbOpen (RT11). Otherwise the response has the
-// kind errs.Lost if the operator has given up changes since that landmark, and else errs.RolledBack.
+// checkLandmark returns nil if the group has the landmark of a verbOpen (RT11). Otherwise it
+// returns the refusal. The kind is errs.Lost if the operator has accepted a loss since the time of
+// the landmark, which explains why the landmark is missing. Without such an explanation, the kind
+// is errs.RolledBack.
 func (s *session) checkLandmark(q *request) *response {
 	if !s.replica.Engine.Lacks(q.landmark) {
 		return nil
@@ -17,14 +19,19 @@ func (s *session) checkLandmark(q *request) *response {
 		s.replica.ID, q.landmark))
 }
 
-// onLandmarkMissingLocked handles a response of checkLandmark.
+// onLandmarkMissingLocked handles a refusal by checkLandmark.
 //
-// A loss that the operator has accepted ends only a mount that may depend on the lost changes. A landmark that
-// the router has merely loaded from Config.Seen is no reason, unless the mount has survived that restart.
+// A rollback always stops the router. A loss that the operator has accepted stops only a mount that
+// may depend on the lost changes: the router has had a session with the group, or the mount has
+// survived a restart and may have seen the changes through an earlier router. A new mount has
+// merely loaded the landmark from Config.Seen. Its router forgets the landmark, and opens another
+// session.
 func (c *conn) onLandmarkMissingLocked(p *response) {
 	r := c.router
 	hadSession := c.rewound != nil
-	rewound := hadSession && p.at > *c.rewound // unlike the gateway's test, this one depends on no clock
+	// The gateway compares times from different clocks, and may take a rewind for a rollback. A new
+	// value of group.Replica.Rewound proves a rewind whatever the clocks say.
+	rewound := hadSession && p.at > *c.rewound
 	if p.kind == errs.RolledBack && !rewound {
 		r.fenceLocked(p.err())
 		return

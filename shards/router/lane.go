@@ -38,7 +38,7 @@ type Lane struct {
 	conn    *conn
 	counter uint64
 	syncing int           // dependencies that queue[sent] is waiting for
-	probing bool          // the call in flight may be rejected even without a new seal
+	probing bool          // the subgroup of the call in flight is not in laneGroup.owned
 	retryAt time.Duration // when to send rejected calls again
 	groups  []*laneGroup
 }
@@ -48,7 +48,7 @@ type laneGroup struct {
 	conn    *conn
 	depends ids.Version    // highest version written or read
 	wrote   ids.Version    // highest version written
-	seals   uint64         // see group.Ownership
+	seals   uint64         // how many seals the group has had; see group.Ownership
 	owned   []ids.Subgroup // owned by the group until its next seal
 }
 
@@ -57,12 +57,12 @@ func (s *Lane) init(r *Router, id byte) { *s = Lane{router: r, id: id, freed: ma
 // Foreground returns the lane whose operations also follow everything that the router has read.
 func (r *Router) Foreground() *Lane { return &r.lanes[foreground] }
 
-// Background returns a second lane, for housekeeping that must not delay the first. Its
-// operations follow each other and the completed operations of subgroup 0.
+// Background returns the lane for housekeeping, which must not delay the foreground lane. The
+// operations of this lane follow each other, and the completed operations of subgroup 0.
 func (r *Router) Background() *Lane { return &r.lanes[background] }
 
-// Leases returns the lane for the operations on leases. Other mounts wait for those, so they must not queue behind
-// writes. They follow only each other.
+// Leases returns the lane for the operations on leases. Another mount may be waiting for the return
+// of a lease, so these operations must not queue behind writes. They follow only each other.
 func (r *Router) Leases() *Lane { return &r.lanes[leases] }
 
 func (s *Lane) groupLocked(c *conn) *laneGroup {
@@ -152,7 +152,7 @@ func (s *Lane) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, op
 }
 
 // try submits without blocking. If it returns neither a call nor an error, the caller should try
-// again: when retry is closed or, if that is nil, after a pause.
+// again when retry is closed, or after a pause if retry is nil.
 func (s *Lane) try(sub ids.Subgroup, op, data []byte, opts SubmitOptions) (_ *Call, retry <-chan struct{}, err error) {
 	r := s.router
 	admitted := opts.Admitted
@@ -170,7 +170,9 @@ func (s *Lane) try(sub ids.Subgroup, op, data []byte, opts SubmitOptions) (_ *Ca
 		router: r, done: make(chan struct{}), sub: sub, op: bytes.Clone(op), data: bytes.Clone(data),
 		admitted: admitted, optional: opts.Optional, corked: opts.Corked, deferred: opts.Deferred,
 	}
-	s.countWriting(call, 1) // first, or the observer could fill its caches again
+	// IsSettled must be false before the observer drops its caches. Otherwise a reader could fill
+	// the caches again with the state from before this operation.
+	s.countWriting(call, 1)
 	if c.local.Load() == nil && (s.id <= background || s.id >= parallel) && !call.deferred {
 		r.observer.Load().Acknowledged(sub, op)
 	}
@@ -188,8 +190,8 @@ func (s *Lane) countWriting(call *Call, delta int32) {
 	}
 }
 
-// enqueue adds a call to the queue, and returns like try. A call for an unavailable group stays
-// out, because all later ones would have to wait for it.
+// enqueue adds a call to the queue, and returns like try. A call for an unavailable group stays out
+// of the queue, because it would hold up all later calls, even those for healthy groups.
 func (s *Lane) enqueue(c *conn, call *Call) (_ *Call, retry <-chan struct{}, err error) {
 	r := s.router
 	r.mu.Lock()
@@ -224,10 +226,15 @@ func (s *Lane) Backlog() int {
 	return s.bytes
 }
 
-// Reroute leaves the gateways for which the lane is waiting, and repeats all requests to them at others. The router does
-// so by itself if a link breaks, but it takes seconds to notice that of a silent one. A group keeps its gateway until
-// another replica is connected, because the gateway may only be slow. The caller must have just heard from subgroup 0,
-// whose gateway Reroute therefore keeps. The groups that change their gateway lose their cached rows.
+// Reroute leaves the gateways for which the lane is waiting, and repeats their unanswered requests
+// at other replicas. The groups that change their gateway lose their cached rows.
+//
+// The router changes gateways by itself when a link breaks, but takes seconds to notice that a
+// gateway has fallen silent. A mount that must send its queued changes before its lease is revoked
+// cannot wait so long.
+//
+// The gateway may only be slow, so a conn stays until another replica is connected. The caller must
+// have just heard from subgroup 0. The gateway of subgroup 0 is thus alive, and Reroute keeps it.
 func (s *Lane) Reroute() {
 	r := s.router
 	r.mu.Lock()
@@ -264,7 +271,9 @@ func (s *Lane) timeoutLocked() error {
 		return err
 	}
 	target := s.conn
-	if s.sent == 0 { // the group that the lane has used last may be down without delaying the next call
+	// With nothing in flight, s.conn may be just the group that the lane has used last. An outage
+	// of that group need not delay the next call.
+	if s.sent == 0 {
 		target = s.router.table.Load().conns[s.queue[0].sub]
 	}
 	for _, g := range s.groups {
@@ -276,7 +285,8 @@ func (s *Lane) timeoutLocked() error {
 	return nil
 }
 
-// failLocked fails the unfinished calls. They stay in the queue, and may still take effect.
+// failLocked reports err to the callers of the unfinished calls. The calls stay in the queue, and
+// may still take effect. A deferred call fails only if the router has stopped.
 func (s *Lane) failLocked(err error) {
 	for _, c := range s.queue {
 		if !c.deferred || s.router.Err() != nil {
@@ -297,8 +307,9 @@ func (s *Lane) stalledLocked() bool { return len(s.queue) > 0 && s.sent == 0 && 
 // advanceLocked finishes the answered calls and sends those that may follow.
 func (s *Lane) advanceLocked() { s.advanceWithLocked(nil) }
 
-// advanceWithLocked is advanceLocked for a call that has just been queued. Only such a call is corked,
-// because the Publish that was meant for an older one may have passed.
+// advanceWithLocked is like advanceLocked. fresh is the call that has just been queued, or nil.
+// Only that call may be sent corked: the submitter of an older call may have called Publish
+// already, and would not do so again.
 func (s *Lane) advanceWithLocked(fresh *Call) {
 	r := s.router
 	if err := r.Err(); err != nil {
@@ -314,13 +325,14 @@ func (s *Lane) advanceWithLocked(fresh *Call) {
 	}
 	if s.stalledLocked() {
 		r.poke()
-	} else if 0 < s.sent && s.sent < len(s.queue) && s.queue[s.sent-1].corked { // the rest waits for those
+	} else if 0 < s.sent && s.sent < len(s.queue) && s.queue[s.sent-1].corked { // the unsent calls wait for a corked call
 		r.deferLocked(r.Publish)
 	}
 }
 
-// finishLocked removes the answered calls from the front of the queue. Once only rejected calls are
-// left in flight, it queues them again.
+// finishLocked removes the answered calls from the front of the queue. If the group has rejected a
+// call, finishLocked waits for the responses to all calls in flight, and then queues the rejected
+// calls again in their original order.
 func (s *Lane) finishLocked() {
 	answered := 0
 	for ; answered < s.sent && s.queue[answered].state == callAnswered; answered++ {
@@ -346,8 +358,9 @@ func (s *Lane) finishLocked() {
 	s.probing = s.probing && s.sent > 0
 }
 
-// requeueLocked adopts the ownership that came with a rejection, and queues the rejected calls for
-// another attempt. That waits for new routes if the group no longer owns the first one's subgroup.
+// requeueLocked queues the rejected calls for another attempt. A rejection carries the group's
+// number of seals and its subgroups, which the lane adopts. If the group no longer owns the
+// subgroup of the first call, the lane pauses between attempts until new routes arrive.
 func (s *Lane) requeueLocked() {
 	g := s.groupLocked(s.conn)
 	first := s.queue[0]
@@ -373,6 +386,11 @@ func (s *Lane) maySendLocked(call *Call) bool {
 	if s.id == foreground && len(s.router.stragglers) > 0 {
 		return false
 	}
+	// A call may follow calls in flight only if it cannot overtake them (RT1). So all must go to
+	// one group, and the group must be known to own their subgroups. Suppose that call A is for a
+	// subgroup that the group has yet to activate. The group could reject A, and accept the next
+	// call. So A goes alone, as a probe. A subgroup that moves away is no such danger: after a
+	// seal, the group rejects all calls that name the old number of seals.
 	if s.sent > 0 && (c != s.conn || s.probing || !slices.Contains(s.groupLocked(c).owned, call.sub)) {
 		return false
 	}
@@ -380,6 +398,8 @@ func (s *Lane) maySendLocked(call *Call) bool {
 		return false
 	}
 	s.retryAt = 0
+	// Even a call for the same group may follow a new read in another group. One round of syncs
+	// covers all calls that are queued now, because their causes precede their submission.
 	if c != s.conn || !call.cleared {
 		s.conn = c
 		for _, queued := range s.queue[s.sent:] {
@@ -427,6 +447,7 @@ func (s *Lane) undurableLocked() (conns []*conn) {
 			conns = append(conns, g.conn)
 		}
 	}
+	// A background operation follows all completed operations of subgroup 0; see Background.
 	if names := r.table.Load().conns[ids.Namespace]; s.id == background && !slices.Contains(conns, names) {
 		conns = append(conns, names)
 	}
@@ -435,7 +456,7 @@ func (s *Lane) undurableLocked() (conns []*conn) {
 
 func (s *Lane) sendLocked(call *Call, fresh bool) {
 	s.sent++
-	if call.state == callAnswered { // it failed behind a rejected call
+	if call.state == callAnswered { // the call failed for good while an earlier call was rejected
 		return
 	}
 	r := s.router

@@ -82,7 +82,7 @@ type request struct {
 	corked bool // not sent, so only a local replica corks
 	peeks  bool // see Router.PeekLatest; it is not encoded
 
-	// These are set by the session, and not sent.
+	// The session sets the verdict, which is not sent.
 	verdict
 }
 
@@ -193,19 +193,19 @@ type response struct {
 	text    string    // explains kind
 
 	at      hlc.Timestamp // of the operation or the read; verbOpen: group.Replica.Rewound
-	version ids.Version   // covers the operation or the read
+	version ids.Version   // the operation or the read is durable once this version is
 	durable ids.Version   // last version that is durable on all members
 	skipped uint32        // the group's value of group.SkipCounter
 	full    bool          // the group has no space for new data
 	slowed  bool          // see group.Replica.Throttled
 
-	landmark landmark.Landmark // the latest one of the replica
+	landmark landmark.Landmark // the replica's latest landmark
 
 	body      []byte
 	rows      []group.Row
 	more      bool      // rows is incomplete
 	cacheable bool      // the row is current from at until a change reports otherwise
-	fetched   []fetched // verbFetch: for the first spans
+	fetched   []fetched // verbFetch: the answers for a prefix of request.spans
 
 	reset   bool // changes were lost, so anything may have changed
 	changes []group.Change

@@ -27,18 +27,19 @@ const (
 	maxRounds         = 8
 )
 
-// ErrMustRevert is in the error of a step of a move that no repetition can complete, because a group
-// has lost what an earlier step did.
+// ErrMustRevert is part of the error of a move that cannot be completed by trying again, because a
+// group has lost the effect of an earlier step.
 var ErrMustRevert = errors.New("the move must be reverted")
 
-// Move copies subgroups with their history from source, a local replica of m.From, to m.To (RT6). When
-// it succeeds, the source is sealed and the copy is complete and durable. The caller then records
-// the new owner, calls Activate, and calls Discard for the source.
+// Move copies subgroups with their history from source, a local replica of m.From, to m.To (RT6).
+// When Move succeeds, the source is sealed and the copy is complete and durable. The caller then
+// records the new owner, calls Activate, and calls Discard for the source.
 //
-// Move reports the bytes copied so far to progress. It calls sealing before it seals the source.
-// Until that has succeeded the caller may simply abandon the move, for example after errs.NoSpace.
-// From then on the subgroups may be unavailable, so some member of m.From must either repeat Move or,
-// having ensured that Activate is never called, call Unseal.
+// Move reports the bytes copied so far to progress, and calls sealing before it seals the source.
+// Until sealing has succeeded, the caller may simply abandon the move, for example after
+// errs.NoSpace. From then on, perhaps no group serves the subgroups, so some member of m.From must
+// either repeat Move or call Unseal. Before Unseal, that member must ensure that nobody will call
+// Activate. Otherwise both groups would own the subgroups.
 func (r *Router) Move(
 	ctx context.Context, source *group.Replica, m Move, progress func(bytes int64), sealing func(context.Context) error,
 ) (err error) {
@@ -87,15 +88,16 @@ type mover struct {
 	attempt uint64
 	exports []*export // the subgroups of which the destination has no complete copy
 	copied  int64
-	sealed  bool // the destination must take the rest even if it is full
+	sealed  bool // callers are waiting, so even a full destination must take the rest
 
-	importers map[uint64]ids.Subgroup   // for each record that has been copied, the subgroup that did so
+	importers map[uint64]ids.Subgroup   // for each copied record, the subgroup whose Import has the data
 	erased    map[uint64][]record.Range // the parts of those records that the source had erased
 	loans     loans
 }
 
-// open acquires the source, and lets Detach cancel the move. The move may be waiting for the source's
-// group, which may in turn be waiting for this replica to restart.
+// open acquires the source replica, and registers the move so that Detach can cancel it. Without
+// the cancellation there could be a deadlock: the move waits for the source's group, the group
+// waits for this replica to restart, and the replica cannot close while the move has acquired it.
 func (m *mover) open() bool {
 	r := m.router
 	r.mu.Lock()
@@ -144,8 +146,10 @@ func (m *mover) begin(ctx context.Context) (err error) {
 	return nil
 }
 
-// checkSealed fails if the source serves a subgroup of which the destination has a complete copy. That
-// copy may be out of date: a stale replica has taken the source over, without the seal.
+// checkSealed is called if an earlier attempt has left a complete copy of a subgroup in the
+// destination. That attempt has sealed the source. If the source owns the subgroup nevertheless,
+// its group has continued from an outdated replica that lacks the seal. The source may since have
+// accepted writes that the copy lacks, so checkSealed fails with ErrMustRevert.
 func (m *mover) checkSealed(ctx context.Context, sub ids.Subgroup) error {
 	err := m.syncSource(ctx)
 	if err == nil && m.source.State(sub) == group.Owned {
@@ -154,13 +158,15 @@ func (m *mover) checkSealed(ctx context.Context, sub ids.Subgroup) error {
 	return err
 }
 
-// newAttempt returns the number of a new attempt, which is a timestamp of g.
+// newAttempt returns the number of a new attempt. The number is a new timestamp of g, so it exceeds
+// the numbers that other members have got from g before.
 func (r *Router) newAttempt(ctx context.Context, g ids.Group) (uint64, error) {
 	at, err := r.Stamp(ctx, g)
 	return uint64(at), err
 }
 
-// begin starts an attempt in the destination, unless an earlier one is complete.
+// begin starts an attempt in the destination, and first deletes any rows that are left there. If an
+// earlier attempt has completed its copy, begin only reports that.
 func (r *Router) begin(ctx context.Context, m Move, sub ids.Subgroup, attempt uint64) (complete bool, err error) {
 	step := group.Step{Action: group.Begin, Move: m.ID, Attempt: attempt}
 	_, err = r.control(ctx, m.To, sub, step.Encode(), nil, true)
@@ -208,15 +214,18 @@ func (m *mover) copyRound(ctx context.Context, last bool) error {
 }
 
 // finish seals the source, copies the rest and completes the copy. The router's clock carries the
-// timestamps of the seals to the destination.
+// timestamps of the seals to the destination, which therefore stamps its own operations later than
+// all imported versions.
 func (m *mover) finish(ctx context.Context) error {
 	m.sealed = true
 	var subs []ids.Subgroup
 	for _, e := range m.exports {
 		subs = append(subs, e.sub)
 	}
-	// If a crash undid the seal, the source could accept a write after the last round has begun. That
-	// it is sealed afterwards would prove nothing, because an earlier attempt may have sealed it again.
+	// The seal must be durable before the last round. Otherwise a crash could undo the seal, and
+	// the source could accept a write that the round misses. To check the seal after the round
+	// would not be enough, because a delayed Seal of an earlier attempt may have sealed the source
+	// again.
 	if err := m.router.Seal(ctx, Move{ID: m.ID, From: m.From, Shards: subs}); err != nil {
 		return err
 	}
@@ -227,7 +236,8 @@ func (m *mover) finish(ctx context.Context) error {
 		if i := slices.Index(subs, sub); i >= 0 {
 			return m.exports[i].step(group.Complete)
 		}
-		return group.Step{Action: group.Complete, Move: m.ID} // checks that a crash has not undone it
+		// An earlier attempt has completed this copy. Check that no crash has undone that step.
+		return group.Step{Action: group.Complete, Move: m.ID}
 	})
 }
 
@@ -249,7 +259,8 @@ func (r *Router) Activate(ctx context.Context, m Move) error {
 	if err != nil {
 		return err
 	}
-	// The table of imported pieces keeps their data from being erased, and nobody repeats this step.
+	// Drop the destination's table of imported pieces, which keeps their data from being erased.
+	// The Drop must be durable, because nobody would repeat it after a crash.
 	return r.durably(ctx, m.To, func() (last *response, err error) {
 		for i := 0; i < len(m.Shards) && err == nil; i++ {
 			last, err = r.drop(ctx, m.To, m.Shards[i], group.Step{Action: group.Drop, Move: m.ID})
@@ -265,7 +276,10 @@ func (r *Router) Unseal(ctx context.Context, m Move) error {
 }
 
 // stepDurably is like stepAll, and waits until the steps are durable. It fails with errs.Fenced if
-// the group has lost one in a crash.
+// the group has lost a step in a crash.
+//
+// A crash cuts off the end of a view, and later steps may succeed in the next view. So stepDurably
+// checks the last version of each view, and not just the highest version.
 func (r *Router) stepDurably(
 	ctx context.Context, g ids.Group, subs []ids.Subgroup, stepOf func(ids.Subgroup) group.Step,
 ) error {
@@ -302,7 +316,8 @@ func (r *Router) stepAll(
 	return versions, nil
 }
 
-// control submits an operation of package group, at least once, and waits for its result.
+// control submits an operation of package group, and waits for its result. The operation belongs to
+// no lane, so the group may apply it more than once.
 func (r *Router) control(
 	ctx context.Context, g ids.Group, sub ids.Subgroup, op, data []byte, admitted bool,
 ) (*response, error) {
@@ -318,7 +333,8 @@ func (r *Router) control(
 // group.Replica.LastMove). Discard fails with errs.Stale if a later move has begun.
 func (r *Router) Discard(ctx context.Context, replica *group.Replica, sub ids.Subgroup, moveID uint64) error {
 	return r.durably(ctx, replica.ID, func() (*response, error) {
-		if replica.State(sub) == group.Owned { // a stale replica has taken the source over, without the seal
+		// The source may have continued from an outdated replica that lacks the seal.
+		if replica.State(sub) == group.Owned {
 			seal := group.Step{Action: group.Seal, Move: moveID}
 			if _, err := r.control(ctx, replica.ID, sub, seal.Encode(), nil, true); err != nil {
 				return nil, err
@@ -328,7 +344,8 @@ func (r *Router) Discard(ctx context.Context, replica *group.Replica, sub ids.Su
 	})
 }
 
-// durably repeats submit until the operation whose response it returns is durable in a group.
+// durably calls submit, and waits until the operation whose response submit returns is durable in
+// g. If a crash undoes the operation, durably calls submit again.
 func (r *Router) durably(ctx context.Context, g ids.Group, submit func() (*response, error)) error {
 	for {
 		p, err := submit()

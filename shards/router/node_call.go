@@ -12,8 +12,8 @@ import (
 	"dfs/internal/rpc"
 )
 
-// A NodeHandler serves Router.CallNode. It may block until ctx ends, which it does when the caller
-// has given up or is unreachable. The response is limited to MaxResponse bytes.
+// A NodeHandler serves Router.CallNode. It may block until ctx ends. ctx ends when the caller has
+// given up or is unreachable. The response is limited to MaxResponse bytes.
 type NodeHandler func(ctx context.Context, request []byte) ([]byte, error)
 
 // nodeCalls is the state of CallNode at both ends. It is guarded by Router.mu.
@@ -93,8 +93,10 @@ func (r *Router) sendNodeLocked(to ids.NodeID, m *nodeMessage) {
 	r.cfg.Send(to, m.encode())
 }
 
-// adoptLocked makes the programs' later operations follow what the sender of m had seen. A group
-// that has left the routes has made all of its operations durable elsewhere.
+// adoptLocked makes the later operations of the programs' lane follow what the sender of m had
+// written or read. The receiver may act on the message, and a crash must not keep that effect
+// without its cause (RT2). A group that has left the routes is ignored, because its subgroups have
+// moved, and are durable in other groups.
 func (r *Router) adoptLocked(m *nodeMessage) {
 	r.observe(m.clock)
 	for _, d := range m.depends {
@@ -103,7 +105,7 @@ func (r *Router) adoptLocked(m *nodeMessage) {
 			g := r.Programs().groupLocked(c)
 			g.depends = max(g.depends, d.version)
 			c.adopted = max(c.adopted, d.version)
-			c.wantLocked() // the next session checks that the group has not lost it
+			c.wantLocked() // the next session checks that the group has not lost d.version
 		}
 	}
 }

@@ -11,8 +11,11 @@ import (
 // parallelLanes is the number of groups to which submitParallel can write at the same time.
 const parallelLanes = 12
 
-// submitParallel implements SubmitOptions.Parallel. A call that submitParallel returns before the
-// call is durable is a straggler.
+// submitParallel implements SubmitOptions.Parallel.
+//
+// If the wait is interrupted or times out, submitParallel returns a call that is not durable yet, a
+// straggler. The caller's next operation could overtake the straggler, which is on another lane. So
+// the foreground lane and Sync wait until no straggler is left.
 func (r *Router) submitParallel(ctx context.Context, sub ids.Subgroup, op, data []byte) (*Call, error) {
 	if err := r.Sync(ctx); err != nil {
 		return nil, err
@@ -80,7 +83,7 @@ func (r *Router) stragglersTimedOutLocked() error {
 	return nil
 }
 
-// awaitStragglers waits until there are none.
+// awaitStragglers waits until the router has no stragglers.
 func (r *Router) awaitStragglers(ctx context.Context) error {
 	for {
 		r.mu.Lock()

@@ -8,12 +8,12 @@ import (
 	"dfs/shards/group"
 )
 
-// peerQueryTimeout is how long a query of a damaged replica waits for one of its peers.
+// peerQueryTimeout is how long queryPeers waits for each peer.
 const peerQueryTimeout = 30 * time.Second
 
-// queryPeers runs a verbQuery on the other replicas of a group, because it has met damage in the
-// local one. Reads thus succeed while that replica is being rebuilt. It fails with damage if no peer
-// can answer.
+// queryPeers runs a verbQuery on the other replicas of a group, after the query has found the local
+// replica corrupt. Reads thus succeed while the local replica is being rebuilt. damage is the local
+// error, which queryPeers returns if no peer can answer.
 func (r *Router) queryPeers(ctx context.Context, replica *group.Replica, q request, damage error) ([]byte, error) {
 	q.group = replica.ID
 	for _, node := range replica.Engine.Members() {
@@ -41,7 +41,8 @@ func (r *Router) servePeerQuery(ctx context.Context, msg []byte) ([]byte, error)
 		return nil, errClosed
 	}
 	defer replica.Release()
-	// After this barrier, the replica has applied all that the caller's has.
+	// This replica may lag behind the caller's replica. After the barrier, it has applied every
+	// operation that the caller can have seen.
 	barrier, err := replica.Engine.ReadLatestAsync(q.sub)
 	if err == nil {
 		r.cfg.Scheduler.Expect(ctx, barrier.Ready)

@@ -35,10 +35,13 @@ type fetched struct {
 	rows []group.Row
 }
 
-// Prefetch brings rows of remote subgroups into the cache, in one round trip for all groups. It also does what
-// ReadLatest does for each of those subgroups, unless HasReadSince(since) holds already. It skips the groups that
-// are unavailable, and the rows that change meanwhile, are withheld by a Guard or do not fit into the response.
-// It fails only if ctx ends or the router stops.
+// Prefetch brings rows of remote subgroups into the cache, in one round trip for all groups. For
+// each subgroup that it reads, Prefetch also has the effect of ReadLatest. It does not ask for a
+// span that is cached already, if HasReadSince holds for the span's subgroup and since.
+//
+// Prefetch is only an optimization. It skips the groups that are unavailable, and the rows that
+// change meanwhile, are withheld by a Guard or do not fit into the response. It fails only if ctx
+// ends or the router stops.
 func (r *Router) Prefetch(ctx context.Context, spans []Span, since Mark) error {
 	t := r.table.Load()
 	missing := map[*conn][]Span{}
@@ -60,7 +63,7 @@ func (r *Router) Prefetch(ctx context.Context, spans []Span, since Mark) error {
 	}
 	r.unlock()
 	var failed error
-	for _, reply := range replies { // wait also cancels, so it must be called for each
+	for _, reply := range replies { // go on after an error, because wait also cancels the request
 		if p, err := reply.wait(ctx); p == nil {
 			failed = err
 		}
@@ -105,8 +108,10 @@ func (s *session) fetch(q *request) {
 		}
 		p.fetched = append(p.fetched, fetched{one.at, page.rows})
 	}
-	// No application may want these rows, so the failure of this group must not stall the peer (RT2). The peer cannot
-	// do without subgroup 0 anyway.
+	// The rows become a dependency of the peer's foreground lane (RT2), although perhaps no
+	// application will read them. If this group went down before they are durable, the lane would
+	// stall for a mere guess. So make the rows durable before answering. The owner of subgroup 0
+	// skips the sync, because the peer cannot work without that group anyway.
 	if p.version > s.replica.Engine.Progress().Durable && s.replica.State(ids.Namespace) != group.Owned {
 		s.synced(q, func() { s.respond(q, p) })
 		return

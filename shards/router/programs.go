@@ -7,13 +7,16 @@ import (
 	"dfs/shards/group"
 )
 
-// Programs returns a third lane, for the programs that use the node. Its operations also follow
+// Programs returns the lane for the programs that use the node. The lane's operations also follow
 // what Visit and Ask have read, and what the other end of a CallNode had written or read.
 func (r *Router) Programs() *Lane { return &r.lanes[programs] }
 
-// Visit runs fn on the local replica of the group that owns sub, which stays open meanwhile. fn
-// must return soon after ended is closed. Visit returns false if the router uses no such replica,
-// or has stopped using it. The caller must then discard what fn has read, and use Ask.
+// Visit runs fn on the local replica of the group that owns sub. The replica stays open meanwhile,
+// so fn must return soon after ended is closed. What fn has read becomes a dependency of the
+// programs' lane.
+//
+// Visit returns false if the router has no session at such a replica, or if the session has ended
+// during fn. The caller must then discard what fn has read, and use Ask.
 func (r *Router) Visit(sub ids.Subgroup, fn func(replica *group.Replica, ended <-chan struct{})) bool {
 	r.mu.Lock()
 	c, local := r.localOwner(sub)
@@ -37,8 +40,11 @@ func (r *Router) Visit(sub ids.Subgroup, fn func(replica *group.Replica, ended <
 }
 
 // Ask is like Call, for the group that owns sub. It repeats the request while the handler fails
-// with errs.Moved, and waits beyond Config.Timeout. The handler must show nothing that the
-// replica's Progress does not cover. An empty response counts as no read.
+// with errs.Moved, and waits beyond Config.Timeout.
+//
+// The replica's Progress at the end of the handler becomes a dependency of the programs' lane, so
+// the handler must reveal no later operation. An empty response reveals nothing, and adds no
+// dependency. The errors errs.NotFound and errs.Stale do add a dependency.
 func (r *Router) Ask(ctx context.Context, sub ids.Subgroup, method string, req []byte) ([]byte, error) {
 	p, err := r.ask(ctx, request{verb: verbCall, flags: flagTracked, sub: sub, key: []byte(method), data: req}, true)
 	if err != nil {

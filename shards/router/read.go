@@ -14,7 +14,8 @@ import (
 	"dfs/shards/group"
 )
 
-// localOwner returns the conn of a subgroup, and its local replica if that is in use and owns it.
+// localOwner returns the conn of a subgroup. It also returns the local replica, if the conn's
+// session is at that replica and the replica owns the subgroup.
 func (r *Router) localOwner(sub ids.Subgroup) (*conn, *group.Replica) {
 	c := r.table.Load().conns[sub]
 	if local := c.local.Load(); local != nil && local.State(sub) == group.Owned {
@@ -23,15 +24,20 @@ func (r *Router) localOwner(sub ids.Subgroup) (*conn, *group.Replica) {
 	return c, nil
 }
 
-// ReadLatest returns a linearizable snapshot of a subgroup (RT3). It fails like shards.Node.ReadLatest.
+// ReadLatest returns a linearizable snapshot of a subgroup (RT3). It fails like
+// shards.Node.ReadLatest. Later operations of the foreground lane depend on the snapshot (RT2).
 //
-// The readers of a Router may wait for the network. They fail their Scope if that gives up, if their group
-// is unavailable for Config.Timeout, or if the router stops. Rows that a Guard withholds are absent.
+// The readers of a Router may wait for the network. A read fails if its Scope stops waiting, if the
+// group is unavailable for Config.Timeout, or if the router stops. A failed read finds no rows, and
+// records its error in the Scope, whose owner must then discard the outcome. Rows that a Guard
+// withholds are absent without an error.
 func (r *Router) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
 	if c, local := r.localOwner(sub); local != nil {
 		p, err := local.Engine.ReadLatestAsync(sub)
 		if err == nil && p.Ready() {
 			if state, err := p.Wait(ctx); err == nil && local.State(sub) == group.Owned {
+				// Check the session after noting the read. If the session has ended meanwhile,
+				// endLocked may have missed the note, and the read would be no dependency.
 				c.noteRead()
 				if c.local.Load() == local {
 					at := index.TimestampOf(state)
@@ -49,7 +55,7 @@ func (r *Router) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, er
 	return r.newReader(ctx, sub, p.at, flagTracked), nil
 }
 
-// askIn is ask with the waits of a Scope.
+// askIn is like ask, but lets a Scope decide how long to wait.
 func (r *Router) askIn(s index.Scope, q request) (p *response, err error) {
 	err = s.Wait(func(ctx context.Context) error {
 		p, err = r.ask(ctx, q, false)
@@ -65,7 +71,8 @@ func (r *Router) AwaitLatest(ctx context.Context, sub ids.Subgroup) error {
 }
 
 // PeekLatest is like AwaitLatest, for a caller that shows nothing of what it reads to applications.
-// Later operations do not wait until that state is durable, and its loss does not fence the router.
+// The state does not become a dependency: later operations do not wait until the state is durable,
+// and a loss of the state does not fence the router.
 func (r *Router) PeekLatest(ctx index.Scope, sub ids.Subgroup) error {
 	_, local := r.localOwner(sub)
 	if local != nil && local.Engine.CanReadLatest(sub) && local.State(sub) == group.Owned {
@@ -101,15 +108,16 @@ func (r *Router) CanReadLatest(subs ...ids.Subgroup) bool {
 	return true
 }
 
-// Locate returns the group that owns a subgroup, and whether the router uses a local replica of it.
-// It does not block.
+// Locate returns the group that owns a subgroup, and whether the router uses a local replica of
+// that group. Locate does not block.
 func (r *Router) Locate(sub ids.Subgroup) (g ids.Group, local bool) {
 	c, replica := r.localOwner(sub)
 	return c.group, replica != nil
 }
 
-// Colocated reports whether one local replica serves both sub and subgroup 0, or did until it lost its
-// quorum. Their operations then have one order, and their history one retention. It does not block.
+// Colocated reports whether one local replica serves both sub and subgroup 0, or did so until the
+// replica lost its quorum. The operations of both subgroups are then in one order, and the replica
+// retains the same history for both. Colocated does not block.
 func (r *Router) Colocated(sub ids.Subgroup) bool {
 	t := r.table.Load()
 	local := t.conns[sub].latest.Load()
@@ -117,7 +125,8 @@ func (r *Router) Colocated(sub ids.Subgroup) bool {
 		local.State(ids.Namespace) == group.Owned
 }
 
-// LeaseRemaining is shards.Node.LeaseRemaining for a subgroup. It is 0 for a remote one.
+// LeaseRemaining is shards.Node.LeaseRemaining for the local replica that owns a subgroup. It
+// returns 0 for a remote subgroup.
 func (r *Router) LeaseRemaining(sub ids.Subgroup) time.Duration {
 	if _, local := r.localOwner(sub); local != nil {
 		return local.Engine.LeaseRemaining()
@@ -125,8 +134,9 @@ func (r *Router) LeaseRemaining(sub ids.Subgroup) time.Duration {
 	return 0
 }
 
-// ReadAt returns the final state of a subgroup at t, and fails like shards.Node.ReadAt. The states
-// of all subgroups at one timestamp are a consistent cut (RT2).
+// ReadAt returns the state of a subgroup at t once that state is final: no operation up to t can
+// still arrive or be lost. ReadAt fails like shards.Node.ReadAt. The states of all subgroups at one
+// timestamp are a consistent cut (RT2).
 func (r *Router) ReadAt(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
 	if born := r.table.Load().Born; t < born || t <= 0 {
 		return nil, errs.New(errs.BeforeBeginning, "history begins at %v", born)
@@ -156,8 +166,9 @@ func (r *Router) ReadAt(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) (ind
 // maxSkew is how far the clock of a replica may be behind that of the caller.
 const maxSkew = hlc.Timestamp(500 * time.Millisecond)
 
-// awaitFinal waits until the state of a subgroup at t is final. The caller's present may be the
-// future of a replica, so it also waits for that replica's clock.
+// awaitFinal waits until the state of a subgroup at t is final. If the replica's clock is behind
+// the caller's, the replica refuses the caller's present time with errs.Future. So awaitFinal tries
+// again as long as t is at most maxSkew ahead of the replica's clock.
 func (r *Router) awaitFinal(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) error {
 	for {
 		p, err := r.ask(ctx, request{verb: verbReadAt, sub: sub, at: t}, false)
@@ -176,8 +187,9 @@ func (r *Router) Applied(ctx index.Scope, sub ids.Subgroup) index.Reader {
 	return r.newReader(ctx, sub, hlc.Latest, flagTracked)
 }
 
-// At returns the rows of a subgroup at t, without the filter of the machine's ReadAt. The router
-// must already have seen that subgroup at t or later.
+// At returns the rows of a subgroup at t, without the filter that the state machine's ReadAt
+// applies to history. At does not wait for operations up to t, so the router must already have seen
+// the subgroup at t or later.
 func (r *Router) At(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
 	return r.newReader(ctx, sub, max(t, 0), 0)
 }
@@ -195,8 +207,8 @@ func (r *Router) DeliverEagerly() (done func()) {
 	}
 }
 
-// reader reads one subgroup at one timestamp: from the local replica for as long as that has the
-// rows, and otherwise by requests.
+// reader reads one subgroup at one timestamp. It uses the local replica for as long as the replica
+// has the rows, and otherwise the cache and requests to the subgroup's owner.
 type reader struct {
 	scope   index.Scope
 	router  *Router
@@ -251,7 +263,8 @@ func (v *reader) Err() error { return v.scope.ReadErr() }
 // acquire reports whether the local replica can be read. If so, the caller must call release.
 func (v *reader) acquire() bool { return v.replica != nil && v.valid() && v.replica.Acquire() }
 
-// release reports whether what was read is valid.
+// release ends a read of the local replica, and reports whether the result is valid. A move may
+// have begun to delete the subgroup's rows during the read, or the index may have failed.
 func (v *reader) release() bool {
 	v.replica.Release()
 	return v.valid()
@@ -259,8 +272,9 @@ func (v *reader) release() bool {
 
 func (v *reader) valid() bool { return isReadable(v.replica, v.sub) }
 
-// isReadable reports whether what was read of a subgroup from a replica is valid. A failed index
-// reports rows as absent, so isReadable stops such a replica before anything acts on that.
+// isReadable reports whether the rows of a subgroup that were just read from a replica are valid. A
+// failed index reports rows as absent, which a caller would take for a missing file or a hole. So
+// isReadable also stops a replica whose index has failed.
 func isReadable(replica *group.Replica, sub ids.Subgroup) bool {
 	if err := replica.Index.Err(); err != nil {
 		replica.Engine.Abandon(err)
@@ -361,8 +375,11 @@ func (r *Router) ChangedKeys(
 // The pages of a scan grow, since many callers stop early.
 const firstLocalPageRows, firstPageRows, maxPageRows = 8, 128, 8192
 
-// scan calls fn for the rows that q selects, until fn returns false. It copies pages of rows even from a
-// local replica, because fn may wait for a group, which may be waiting for that replica to restart.
+// scan calls fn for the rows that q selects, until fn returns false.
+//
+// Even from a local replica, scan copies a page of rows and releases the replica before it calls
+// fn. Otherwise there could be a deadlock: fn may wait for a group, the group may wait for this
+// replica to restart, and the replica cannot close while it is acquired.
 func (v *reader) scan(q request, fn func(group.Row) bool) {
 	for q.limit = firstLocalPageRows; ; q.limit = min(4*q.limit, maxPageRows) {
 		p := v.page(&q)
@@ -433,9 +450,12 @@ func eachRow(replica *group.Replica, rows index.Reader, q *request, fn func(grou
 	}
 }
 
-// Query runs Config.Query on a replica, over the state that state shows, and returns the bytes of p
-// that it filled. state must come from this router, and p is limited to shards.MaxData bytes.
-// Queries are the way to read data, since log positions differ between replicas.
+// Query runs Config.Query on a replica, with the subgroup and the timestamp of state, and returns
+// how many bytes of p were filled. state must come from this router, and p is limited to
+// shards.MaxData bytes.
+//
+// Queries are the way to read file data. A row refers to its data by a position in the log, and
+// positions differ between replicas. So one replica must read both the row and the data.
 func (r *Router) Query(ctx context.Context, state index.Reader, request, p []byte) (int, error) {
 	v := state.(*reader)
 	if v.acquire() {
@@ -523,8 +543,8 @@ func (r *Router) Owners() (groups []ids.Group, subs map[ids.Group][]ids.Subgroup
 	return groups, subs
 }
 
-// Throttled is group.Replica.Throttled for the owner of a subgroup. For a remote one it follows the
-// gateway's latest response, and released is nil.
+// Throttled is group.Replica.Throttled for the owner of a subgroup. For a remote subgroup, engaged
+// is taken from the gateway's latest response, and released is nil.
 func (r *Router) Throttled(sub ids.Subgroup) (engaged bool, released <-chan struct{}) {
 	c := r.table.Load().conns[sub]
 	if local := c.local.Load(); local != nil {

@@ -9,11 +9,14 @@ import (
 	"dfs/shards/group"
 )
 
-// Recreate stands in for Move if the source is lost for good. It gives m.To an empty copy of each
-// subgroup of which an earlier attempt has not left a complete one, and tells the application of that
-// loss (group.Rewind). mark is its argument. The caller must be certain that no replica of m.From
-// will ever serve again. Recreate may be repeated. It fails with ErrMustRevert rather than start
-// subgroup 0 empty, without which the other subgroups have no meaning.
+// Recreate stands in for Move if the source is lost for good. m.To keeps each complete copy that an
+// earlier attempt has left. For the other subgroups, Recreate gives m.To an empty copy, and tells
+// the application of the loss with a group.Rewind. mark returns the argument of that step. Recreate
+// may be repeated.
+//
+// The caller must be certain that no replica of m.From will ever serve again, because the source is
+// not sealed. Recreate fails with ErrMustRevert rather than start subgroup 0 empty: without
+// subgroup 0, the other subgroups have no meaning.
 func (r *Router) Recreate(ctx context.Context, m Move, mark func(context.Context) (uint64, error)) error {
 	attempt, err := r.newAttempt(ctx, m.To)
 	if err != nil {
@@ -46,10 +49,13 @@ func (r *Router) Recreate(ctx context.Context, m Move, mark func(context.Context
 	})
 }
 
-// Rewind tells m.From that a subgroup which it has sealed has lost the changes that m.To has accepted
-// since (group.Rewind), and waits until that is durable. marks returns the argument for each of
-// m.Shards. Unless revived is 0, Rewind also repeats the last Revive, which only m.To may have got.
-// Rewind fails with errs.Stale after Unseal.
+// Rewind prepares to revert a move whose destination may have served the subgroups already. The
+// sealed copies in m.From lack the changes that m.To has accepted. Rewind tells the application in
+// m.From of that loss (group.Rewind), and waits until the steps are durable. marks returns the
+// step's argument for each of m.Shards.
+//
+// revived is the mark of the last Revive, or 0. That Revive may have reached only m.To, so Rewind
+// repeats it in m.From. Rewind fails with errs.Stale after Unseal.
 func (r *Router) Rewind(ctx context.Context, m Move, marks func(ids.Subgroup) uint64, revived uint64) error {
 	err := r.stepDurably(ctx, m.From, m.Shards, func(sub ids.Subgroup) group.Step {
 		return group.Step{Action: group.Rewind, Move: m.ID, Attempt: 1, Seq: marks(sub)}
@@ -62,8 +68,8 @@ func (r *Router) Rewind(ctx context.Context, m Move, marks func(ids.Subgroup) ui
 	})
 }
 
-// Revive submits a group.Revive to the owner of each of subs, and waits until all are durable. It
-// outlasts Config.Timeout.
+// Revive tells the application in each of subs that subgroup 0 has been rewound (group.Revive), and
+// waits until the steps are durable. Revive keeps trying beyond Config.Timeout.
 func (r *Router) Revive(ctx context.Context, subs []ids.Subgroup, mark uint64) error {
 	step := group.Step{Action: group.Revive, Seq: mark}
 	for len(subs) > 0 {

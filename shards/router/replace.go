@@ -9,11 +9,13 @@ import (
 	"dfs/shards/group"
 )
 
-// The restore of a backup replaces subgroups in the groups that own them. To a group, that is a move which
-// takes them away (Seal, DiscardAll), and then one that brings them from outside the cluster (BeginImports, Import,
-// CompleteImports and Activate). In each Move, From and To are the same.
+// The restore of a backup replaces subgroups in the groups that own them. A group sees a restore as
+// two moves. The first move takes the subgroups away (Seal, DiscardAll). The second move brings
+// them from outside the cluster (BeginImports, Import, CompleteImports and Activate). In each Move,
+// From and To are the same group.
 
-// ImportAttempt is the group.Step.Attempt of such imports. A repetition is a new move.
+// ImportAttempt is the group.Step.Attempt of the imports of a restore. It is constant, because a
+// restore that starts again uses a new move.
 const ImportAttempt = 1
 
 // Seal makes m.From stop serving the subgroups, and waits until that is durable. It may be repeated.
@@ -21,8 +23,9 @@ func (r *Router) Seal(ctx context.Context, m Move) error {
 	return r.stepDurably(ctx, m.From, m.Shards, m.stepFor(group.Seal))
 }
 
-// DiscardAll deletes what m.From has of subgroups that it does not serve, and waits until that is durable. The group
-// then refuses the imports of this move and of all earlier ones.
+// DiscardAll deletes the rows of m.Shards in m.From, which must not be serving those subgroups, and
+// waits until the deletion is durable. The group then refuses the imports of this move and of all
+// earlier moves.
 func (r *Router) DiscardAll(ctx context.Context, m Move) error {
 	return r.durably(ctx, m.From, func() (last *response, err error) {
 		for i := 0; i < len(m.Shards) && err == nil; i++ {
@@ -32,7 +35,8 @@ func (r *Router) DiscardAll(ctx context.Context, m Move) error {
 	})
 }
 
-// BeginImports deletes what m.To has of subgroups that it does not serve, and prepares it for Import.
+// BeginImports deletes the rows of m.Shards in m.To, which must not be serving those subgroups, and
+// prepares the group for Import.
 func (r *Router) BeginImports(ctx context.Context, m Move) error {
 	for _, sub := range m.Shards {
 		if _, err := r.begin(ctx, m, sub, ImportAttempt); err != nil {

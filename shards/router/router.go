@@ -19,7 +19,8 @@ import (
 const (
 	// TickInterval is how often Tick needs to run while the router is busy.
 	TickInterval = 10 * time.Millisecond
-	// idleInterval is the interval otherwise. It also bounds the delay of pushed changes.
+	// idleInterval is how often Tick runs while the router is idle. It also bounds the delay of
+	// pushed changes.
 	idleInterval = 250 * time.Millisecond
 )
 
@@ -47,7 +48,7 @@ type Router struct {
 	up         map[ids.NodeID]bool
 	lanes      [numLanes]Lane
 	window     window
-	stragglers []*Call // from submitParallel, which has returned before they were durable
+	stragglers []*Call // calls that submitParallel has returned before they were durable
 	nodeCalls  nodeCalls
 	skipped    uint32 // highest value of group.SkipCounter seen
 	lastID     uint64 // of sessions and requests
@@ -83,13 +84,16 @@ func New(cfg Config) *Router {
 	return r
 }
 
-// SetObserver registers callbacks for changes. They must not block or read, and may run
-// concurrently for different groups.
+// SetObserver registers the callbacks with which the router's user invalidates its caches.
+// Acknowledged announces an operation that may soon take effect, and Applied reports an operation
+// that has taken effect. A nil operation means that anything in the subgroup may have changed. The
+// callbacks must not block or read, and may run concurrently for different groups.
 //
-// For a local replica they are those of the engine. Otherwise Acknowledged is called only for the
-// operations of the foreground and background lanes, before they are sent, and Applied reports the
-// router's own operations and those that changed a key which was read with Get
-// from ReadLatest or Applied (RT4), rarely twice or out of order.
+// For a local replica, the engine makes the calls. For a remote group, Acknowledged is called only
+// for the router's own operations, before they are sent. It is not called for deferred operations,
+// nor for the lanes of programs and leases. Applied reports the router's own operations, and the
+// operations that change a key which was read with Get from ReadLatest or Router.Applied (RT4). In
+// rare cases, Applied reports an operation twice or out of order.
 func (r *Router) SetObserver(o group.Observer) { r.observer.Store(&o) }
 
 // Incarnation returns Config.Incarnation.
@@ -98,11 +102,12 @@ func (r *Router) Incarnation() uint32 { return r.cfg.Incarnation }
 // Requests returns how many requests the router has sent to other nodes.
 func (r *Router) Requests() uint64 { return r.requests.Load() }
 
-// SetMount sets the incarnation by which Fence refers to this router. It is lower than
-// Config.Incarnation, the default, if the mount has survived a restart.
+// SetMount sets the incarnation by which Fence refers to this router. The default is
+// Config.Incarnation. A mount that has survived a restart of its process keeps its earlier, lower
+// incarnation.
 func (r *Router) SetMount(incarnation uint32) { r.mount.Store(incarnation) }
 
-// unlock releases r.mu and then runs the work that was deferred under it.
+// unlock releases r.mu, and then runs the functions that were passed to deferLocked.
 func (r *Router) unlock() {
 	work := r.deferred
 	r.deferred = nil
@@ -137,7 +142,7 @@ func (r *Router) SetRoutes(routes Routes) {
 	t := &table{Routes: routes, conns: make([]*conn, r.cfg.Shards+1)}
 	old := r.table.Load()
 	for _, c := range r.conns {
-		if c.rewound != nil && routes.Undone[c.group] != old.Undone[c.group] { // it has had a session
+		if c.rewound != nil && routes.Undone[c.group] != old.Undone[c.group] { // c has had a session
 			r.fenceLocked(errs.Wrap(errs.Fenced, ErrRewound, "group %d has lost what it accepted during a move", c.group))
 			return
 		}
@@ -150,11 +155,13 @@ func (r *Router) SetRoutes(routes Routes) {
 		}
 		if old != nil && old.conns[sub] != t.conns[sub] {
 			moved = append(moved, sub)
-			t.conns[sub].forgetLocked() // the group may have owned sub before
+			// The group may have owned sub before, and the rows that were cached then are stale.
+			t.conns[sub].forgetLocked()
 		}
 	}
-	// The observer hears of a move before a read can show its effects (RT4), and again afterwards,
-	// for what was read in between.
+	// No gateway reports what has changed in a subgroup at its new owner. So the observer must drop
+	// its caches before a read can reach the new owner (RT4). The observer must do so again
+	// afterwards, because a reader may have refilled the caches under the old table.
 	r.reportUnknown(moved)
 	r.table.Store(t)
 	r.deferLocked(func() { r.reportUnknown(moved) })
@@ -223,7 +230,8 @@ func (r *Router) Attach(replica *group.Replica) {
 	})
 }
 
-// Detach removes a local replica. Requests continue at other members, and moves from it fail.
+// Detach removes a local replica. Requests continue at other members of the group. Moves that copy
+// from the replica fail.
 func (r *Router) Detach(replica *group.Replica) {
 	r.mu.Lock()
 	c := r.connLocked(replica.ID)
@@ -287,7 +295,9 @@ func (r *Router) OnMessage(from ids.NodeID, msg []byte) {
 	case len(msg) > 0 && verb(msg[0]) == verbResponse:
 		var p *response
 		if p, err = decodeResponse(msg, r.cfg.Shards); err == nil {
-			if len(p.changes) == 0 { // the observer may keep their operations
+			// The observer may keep the operations of p.changes, which alias msg. So msg may be
+			// recycled only if there are no changes.
+			if len(p.changes) == 0 {
 				p.buffer = msg
 			}
 			r.onResponse(p)
@@ -419,7 +429,8 @@ func (r *Router) Err() error { return context.Cause(r.ctx) }
 // Done returns a channel that is closed once Err is not nil.
 func (r *Router) Done() <-chan struct{} { return r.ctx.Done() }
 
-// Abandon fences the router, because its user has lost changes that later ones may depend on.
+// Abandon fences the router. The router's user calls Abandon when it has lost changes on which its
+// later changes may depend.
 func (r *Router) Abandon(reason error) {
 	r.fence(errs.Wrap(errs.Fenced, reason, "this mount has lost changes"))
 }

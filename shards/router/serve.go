@@ -23,7 +23,7 @@ func (s *session) finishBarrier(q *request, p *shards.Pending, err error) {
 		state, err = p.Wait(context.Background())
 	}
 	switch {
-	case s.replica.State(q.sub) != group.Owned: // RT3
+	case s.replica.State(q.sub) != group.Owned: // the new owner may have later changes (RT3)
 		s.respond(q, &response{kind: errs.Moved})
 	case errs.KindOf(err) == errs.Future:
 		s.respond(q, &response{kind: errs.Future, text: err.Error(), at: s.replica.Engine.Physical()})
@@ -35,6 +35,10 @@ func (s *session) finishBarrier(q *request, p *shards.Pending, err error) {
 }
 
 // versionRead returns the version on which a reader of a subgroup's current state depends.
+//
+// For a data shard whose changes are all durable, it returns 0. Otherwise the read of an old file
+// would depend on recent writes to the group's other shards, and an outage of the group would stall
+// the reader's lane for no reason.
 func (s *session) versionRead(sub ids.Subgroup) ids.Version {
 	progress := s.replica.Engine.Progress()
 	if sub != ids.Namespace && s.replica.Changed(sub) <= progress.DurableTime {
@@ -67,7 +71,7 @@ func (s *session) read(q *request) (*response, error) {
 	defer s.replica.Release()
 	p, err := s.execute(q)
 	if failed := s.replica.Index.Err(); failed != nil {
-		s.replica.Engine.Abandon(failed) // or the conn would come back to this replica
+		s.replica.Engine.Abandon(failed) // otherwise the conn would come back to this replica
 		err = errs.Wrap(errs.Unavailable, failed, "read the index")
 	}
 	return p, err
@@ -97,6 +101,7 @@ func (s *session) execute(q *request) (*response, error) {
 	default:
 		p, err = s.rows(q)
 	}
+	// A move may have begun to delete the rows during the read.
 	if !s.replica.State(q.sub).Readable() {
 		return &response{kind: errs.Moved}, nil
 	}
@@ -111,7 +116,8 @@ func startsReads(replica *group.Replica, sub ids.Subgroup) bool {
 	return replica.State(sub) == group.Owned
 }
 
-// checkVersion fails the request with errs.Fenced if the log lacks q.version.
+// checkVersion fails the request with errs.Fenced if the group has lost q.version. A version whose
+// record has been compacted away (errs.Stale) does not count as lost.
 func (s *session) checkVersion(q *request) (*response, error) {
 	if q.version == 0 {
 		return &response{}, nil
@@ -180,7 +186,8 @@ func (s *session) rows(q *request) (*response, error) {
 	return p, nil
 }
 
-// addRow copies a row into a page of size bytes so far, unless the page is full.
+// addRow copies a row into the page p, and adds the row's bytes to *size. If the page is full,
+// addRow sets p.more instead, and returns false.
 func (p *response) addRow(row group.Row, limit int, size *int) bool {
 	p.more = len(p.rows) >= max(limit, 1) || *size >= pageBytes
 	if !p.more {

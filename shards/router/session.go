@@ -13,24 +13,25 @@ import (
 )
 
 const (
-	// sessionGrace is how long a session outlives its replica's view. It covers a view change, since
-	// changing the gateway costs the router its caches.
+	// sessionGrace is how long a session lasts while its replica is not serving. The time covers an
+	// ordinary view change, which should not cost the router its gateway and thus its caches.
 	sessionGrace = 1500 * time.Millisecond
 	// sessionBytes bounds the memory of a session's unanswered requests.
 	sessionBytes = 64 << 20
-	// admittedBytes is how much a client may submit without the check for disk space after a group
-	// has become full. It covers the writes that the client accepted before it knew.
+	// admittedBytes is how much a client may submit with flagAdmitted after a group has become
+	// full. The allowance is for writes that had returned to programs before the client knew of the
+	// full disk. Without a limit, a hostile client could set the flag on every write.
 	admittedBytes = 2 * laneBytes
-	// holdBackPoll is how often a session looks whether a client that it holds back may go on.
+	// holdBackPoll is how often holdBack checks whether a client may go on.
 	holdBackPoll = 50 * time.Millisecond
 	// overheadDelay is how long an operation waits if group.Replica.ShouldDelay says so. The rest of its lane waits
 	// too, so the delay must be far shorter than the time in which a mount has to answer a recall.
 	overheadDelay = 100 * time.Millisecond
 )
 
-// A session serves the requests of one conn from one replica. It submits the operations of a
-// lane in the order of their arrival, and none after it has ended, so that the next session can
-// continue the sequence.
+// A session serves the requests of one conn from one replica. It submits the operations of a lane
+// in the order of their arrival. After the session has ended it submits nothing more, so the conn
+// can continue the sequence in its next session.
 type session struct {
 	router  *Router
 	replica *group.Replica
@@ -42,7 +43,7 @@ type session struct {
 	closed     bool
 	tracker    *tracker // nil for the local conn
 	backlogs   [numLanes]backlog
-	unchecked  []*request // of a client, in order
+	unchecked  []*request // a client's requests that wait for the Guard, in order
 	checking   bool       // a goroutine is emptying unchecked
 	requests   int        // unanswered requests of peer
 	bytes      int        // their size
@@ -52,7 +53,9 @@ type session struct {
 	cancel     context.CancelFunc
 }
 
-// A backlog holds the operations of one lane that wait for the ring, so that they delay no other.
+// A backlog holds the operations of one lane that wait for room in the ring, the engine's send
+// buffer. Each lane has its own backlog, so that the return of a lease, for example, does not queue
+// behind large writes.
 type backlog struct {
 	queue      []submission
 	submitting bool // a goroutine is emptying queue
@@ -62,7 +65,7 @@ type backlog struct {
 type submission struct {
 	request *request
 	op      []byte
-	due     time.Duration // unless it is 0, the reading of Config.Monotonic before which op must wait
+	due     time.Duration // if not 0, op waits until Config.Monotonic reaches this time
 }
 
 // reserve accounts for a request of the peer, and reports whether it is within the limits.
@@ -175,8 +178,8 @@ func (s *session) push(now time.Duration) {
 	}
 }
 
-// fail handles an error of the engine. Unless it is the request's own fault, another replica gets a
-// chance.
+// fail handles an error in serving q. If the replica is at fault, fail ends the session, so that
+// the conn repeats the request at another replica. Any other error becomes the response.
 func (s *session) fail(q *request, err error) {
 	kind := errs.KindOf(err)
 	replicaFailed := kind == errs.Unavailable || kind == errs.Interrupted || kind == errs.IO && !s.replica.Engine.Serving()
@@ -200,7 +203,9 @@ func (s *session) handle(q *request) {
 	err := engine.Observe(q.clock) // RT2
 	switch {
 	case err != nil && (q.verb == verbSubmit || q.verb == verbControl || q.verb == verbOpen):
-		// Refusing the next session too makes the conn pause between attempts, and time out.
+		// The group cannot stamp an operation later than the router's clock, as RT2 demands. If the
+		// next verbOpen succeeded, the conn would repeat the operation in a tight loop. A refused
+		// session makes the conn pause between attempts, and time out.
 		s.router.cfg.Logger.Warn("the clock of a router is too far ahead", "origin", s.origin, "err", err)
 		s.end()
 	case q.verb == verbSubmit:
@@ -217,14 +222,19 @@ func (s *session) handle(q *request) {
 	case q.verb == verbReadAt:
 		p, err := engine.ReadAtAsync(q.sub, q.at)
 		s.barrier(q, p, err)
-	case q.verb == verbGet || s.guard() != nil: // a client's other reads have their own goroutine
+	case q.verb == verbGet || s.guard() != nil: // checkAll has given a client's slow read a goroutine
 		s.serve(q)
 	default:
 		s.router.cfg.Scheduler.Go(func() { s.serve(q) })
 	}
 }
 
-// seal returns the envelope of an operation, or of its refusal.
+// seal returns the encoded envelope of an operation. It has nothing to do with the seal of a move.
+//
+// If the Guard or the check for disk space refuses the operation, the envelope carries the refusal
+// instead. The gateway must not answer by itself, because the request may be a repetition of an
+// operation that has taken effect through another gateway. Only the group can tell, and it then
+// returns the first result (RT1).
 func (s *session) seal(q *request) []byte {
 	e := q.envelope
 	e.Origin = s.origin
@@ -310,8 +320,10 @@ func (s *session) drain(b *backlog) {
 	}
 }
 
-// holdBack reports whether the peer is a client that has caused too much overhead (GR9). If so, it continues to
-// drain the backlog when that has faded. To refuse the operations would not help: the log stores refusals too.
+// holdBack reports whether the peer is a client that has caused too much overhead: stored bytes
+// that no quota accounts for, such as the records of locks (GR9 in package group). If so, a
+// goroutine resumes draining the backlog when the client's charge has faded. To refuse the
+// operations would not help, because the log stores refusals too.
 func (s *session) holdBack(b *backlog) bool {
 	if s.guard() == nil {
 		return false
@@ -332,7 +344,8 @@ func (s *session) holdBack(b *backlog) bool {
 	return true
 }
 
-// delay reports whether the first submission of a backlog is not due yet. If so, it continues to drain the backlog then.
+// delay reports whether the first submission of a backlog is not due yet. If so, a goroutine
+// resumes draining the backlog when the submission is due.
 func (s *session) delay(b *backlog, due time.Duration) bool {
 	if due == 0 {
 		return false
@@ -374,6 +387,9 @@ func (s *session) pop(b *backlog) {
 	}
 }
 
+// onApplied answers q with the result of its operation. A repetition gets the result and the
+// timestamp of the first execution. The version stays that of the repetition, which is later in the
+// log and so covers the first execution.
 func (s *session) onApplied(q *request, call *shards.Call) {
 	result, err := call.Wait(context.Background())
 	p := &response{kind: result.Kind, body: result.Body, at: result.Timestamp, version: result.Version}
@@ -407,11 +423,16 @@ func (s *session) synced(q *request, fn func()) {
 	})
 }
 
-// sync serves verbSync and verbOpen. With a limit, it checks that the group owns the subgroup, and
-// that this is durable too. With a version, it checks that the group has not lost it.
+// sync serves verbSync and verbOpen. If q has a version or a landmark, sync checks that the group
+// has not lost that operation.
 //
-// For verbOpen, this brings the replica up to all that the conn has seen at others (RT5). A loss
-// during the session would stop the replica.
+// If q.limit is not 0, the group must own q.sub both before and after the sync. The first check
+// makes the sync cover the activation of the subgroup. Without the second check, the subgroup could
+// have moved on, and have operations in another group that are not durable.
+//
+// For verbOpen, the sync also makes this replica apply all that the conn has seen at other
+// replicas. One check for losses at the start of a session is enough (RT5), because a later loss
+// would stop the replica, and so end the session.
 func (s *session) sync(q *request) {
 	owned := s.replica.State(q.sub) == group.Owned
 	s.synced(q, func() {

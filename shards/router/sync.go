@@ -9,9 +9,9 @@ import (
 	"dfs/internal/leaf/tasks"
 )
 
-// Sync blocks until everything that the foreground lane was given or the router has read is
-// durable on all of its replicas, and so is every operation on subs that has completed anywhere
-// (RT5). It fails like Lane.Submit.
+// Sync blocks until these operations are durable (RT5): all that the foreground lane was given, all
+// that the router has read, and every operation on subs that has completed through any router. Sync
+// fails like Lane.Submit.
 func (r *Router) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 	var complete bool
 	if done := make(chan struct{}); r.trySync(subs, func(ok bool) {
@@ -25,9 +25,13 @@ func (r *Router) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 	return r.syncInTurn(ctx, subs)
 }
 
-// trySync starts a Sync that needs just one request, and reports whether it could. The request follows the
-// calls in flight without waiting for their results, so a write and its sync share a round. done learns
-// whether that was enough; it was not if, for example, one of those calls had to be sent again.
+// trySync starts a Sync that needs just one request to one group, and reports whether it could. The
+// request follows the calls in flight without waiting for their results, so a write and its fsync
+// share a round trip.
+//
+// done learns whether the request has covered all those calls. For example, the group may have
+// rejected a call, which the lane then sends again after the sync. The caller must then fall back
+// on syncInTurn.
 func (r *Router) trySync(subs []ids.Subgroup, done func(complete bool)) bool {
 	r.mu.Lock()
 	defer r.unlock()
@@ -74,17 +78,20 @@ func (r *Router) syncInTurn(ctx context.Context, subs []ids.Subgroup) error {
 	}
 }
 
-// SyncOwner blocks until every operation on sub that has completed anywhere is durable. Unlike Sync, it
-// needs no other group. If v is not 0, it is the version of an optional operation on sub, and SyncOwner
-// fails with errs.Fenced if a crash has undone that. The router continues all the same.
+// SyncOwner blocks until every operation on sub that has completed anywhere is durable. Unlike
+// Sync, it needs only the group that owns sub.
+//
+// v is 0, or the version of an optional operation on sub. If a crash has undone that operation,
+// SyncOwner fails with errs.Fenced, but the router does not stop.
 func (r *Router) SyncOwner(ctx context.Context, sub ids.Subgroup, v ids.Version) error {
 	_, err := r.ask(ctx, request{verb: verbSync, sub: sub, limit: 1, version: v}, false)
 	return err
 }
 
-// Stalled asks all groups at once for a linearizable read, which fails soon after a member has fallen silent, and for a
-// sync, which needs every disk. It returns a subgroup of each group that has not done both when ctx ends.
-// Later operations do not depend on those reads.
+// Stalled probes all groups at once, and returns one subgroup of each group that has not passed
+// when ctx ends. A probe has two parts. A linearizable read stops working soon after a member has
+// fallen silent. A sync needs the disk of every member, and so reveals a disk that hangs. The reads
+// do not become dependencies of later operations.
 func (r *Router) Stalled(ctx context.Context) (stalled []ids.Subgroup) {
 	var replies []*reply
 	groups, subs := r.Owners()
@@ -141,7 +148,9 @@ func (r *Router) awaitSubmitted(ctx context.Context) error {
 	}
 	r.Publish()
 	_, err := last.Wait(ctx)
-	if last.optional && errs.KindOf(err) == errs.Unavailable { // it was skipped, after the calls before it
+	// The lane has given up on the optional call. Calls finish in order, so the earlier calls have
+	// finished too.
+	if last.optional && errs.KindOf(err) == errs.Unavailable {
 		return r.Err()
 	}
 	return err
@@ -209,7 +218,9 @@ func (r *Router) roundTrip(ctx context.Context, g ids.Group, q request) (*respon
 	return f.wait(ctx)
 }
 
-// ask sends a request to the owner of q.sub, wherever it moves, and waits for the response.
+// ask sends a request to the owner of q.sub, and waits for the response. While the subgroup is
+// moving, ask repeats the request under the latest routes. A patient request ignores
+// Config.Timeout.
 func (r *Router) ask(ctx context.Context, q request, patient bool) (*response, error) {
 	for began := r.cfg.Monotonic(); ; {
 		r.mu.Lock()

@@ -11,15 +11,19 @@ import (
 )
 
 const (
-	// maxTracked limits the keys that a session tracks. Beyond it, the peer starts over.
+	// maxTracked limits the keys that a session tracks. At the limit, the session forgets all keys
+	// and the peer drops its cache.
 	maxTracked = 1 << 18
 	// maxChangeBytes limits the changes that wait for one response.
 	maxChangeBytes = 512 << 10
 )
 
-// A tracker selects the changes that a remote session must report (RT4): those to keys that its
-// peer has read, and the peer's own. It filters the replica's journal only when the session responds
-// or ticks, so an operation costs nothing for each session. It is guarded by session.mu.
+// A tracker selects the changes that a remote session must report (RT4): changes to keys that the
+// peer has read, and changes that the peer has made. A tracker is guarded by session.mu.
+//
+// The changes come from the replica's journal, a bounded list of recent changes that all sessions
+// share. The tracker reads the journal only when its session responds or ticks, so the cost of
+// applying an operation does not grow with the number of sessions.
 type tracker struct {
 	replica *group.Replica
 	origin  ids.NodeID
@@ -31,13 +35,13 @@ type tracker struct {
 	changes []group.Change
 	bytes   int
 	reset   bool // changes were lost
-	urgent  bool // another router waits for the reaction to one of changes
+	urgent  bool // another router waits for the peer's reaction to a queued change
 
 	eager    bool          // the peer is waiting for a change
 	sentAt   time.Duration // of the last response
 	reported ids.Version   // highest version in a response
 	durable  ids.Version   // as of the last response
-	slowed   bool          // likewise
+	slowed   bool          // as of the last response
 	full     bool          // as of the last response
 }
 
@@ -79,7 +83,9 @@ func (t *tracker) tracks(hash uint64) bool {
 // maxEchoedRows keeps an operation on many files, such as a batch of access times, from filling a response.
 const maxEchoedRows = 1536
 
-// echo returns the rows of a change that the peer is to cache, and starts to track them.
+// echo returns the new rows of a change that the peer itself has made, so that the peer can cache
+// them without a read. echo also tracks the rows. Otherwise they would stay in the peer's cache
+// after another mount has changed them.
 func (t *tracker) echo(c group.Change) []group.Row {
 	if c.Origin != t.origin || len(c.Rows) > maxEchoedRows {
 		return nil
@@ -131,7 +137,12 @@ func (t *tracker) startOver() {
 	t.reset = true
 }
 
-// track starts reporting the changes to a key after at, and reports whether there is none so far.
+// track starts to report the changes to a key that was read at the timestamp at. It returns whether
+// the key is known to be unchanged since then. Only then may the peer cache the row.
+//
+// Suppose that a reader with a snapshot at time 10 gets a key that has changed at 12, and collect
+// has already reached 15. collect will never report that change, so the old row would stay cached.
+// track therefore searches the journal from at, and queues such changes itself.
 func (t *tracker) track(hash uint64, at hlc.Timestamp) (unchanged bool) {
 	changes, complete := t.replica.Journal().After(at)
 	if !complete || len(t.keys) >= maxTracked {
@@ -142,8 +153,8 @@ func (t *tracker) track(hash uint64, at hlc.Timestamp) (unchanged bool) {
 	for _, c := range changes {
 		if slices.Contains(c.Keys, hash) || c.Op == nil {
 			unchanged = false
-			if c.At <= t.cursor { // collect may have skipped it
-				t.queue(c, nil) // its rows may be out of date
+			if c.At <= t.cursor { // collect may have skipped this change
+				t.queue(c, nil) // without c.Rows, which later changes may have replaced
 			}
 		}
 	}
@@ -161,7 +172,9 @@ func (t *tracker) attach(q *request, p *response, now time.Duration) {
 			p.fetched[i] = fetched{}
 		}
 	}
-	if t.reset { // it may have forgotten the first of those keys again
+	// A startOver in the loop above forgets the keys of the earlier spans. The peer must not cache
+	// rows whose changes nobody would report.
+	if t.reset {
 		clear(p.fetched)
 	}
 	p.changes = t.changes
@@ -177,8 +190,10 @@ func (t *tracker) attach(q *request, p *response, now time.Duration) {
 	t.slowed = p.slowed
 }
 
-// due reports whether the session should push a response. Besides changes, the peer wants to know
-// when what it has seen is durable, so that it need not ask before it turns to another group.
+// due reports whether the session should send a response that the peer has not asked for. Such a
+// response carries changes, or says that the group's disk space or throttle has changed. It also
+// tells the peer that the versions which the peer has seen are now durable. The peer's lanes can
+// then turn to another group without a sync.
 func (t *tracker) due(now time.Duration) bool {
 	t.collect()
 	engine := t.replica.Engine

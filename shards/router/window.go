@@ -8,12 +8,14 @@ import (
 const (
 	// windowPeriod is the length of each of the two periods over which a window counts.
 	windowPeriod = 250 * time.Millisecond
-	// minWindow is the window of a router that has been idle. A link of 5 Mbit/s carries it in two periods.
+	// minWindow is the window, in bytes, of a router that has been idle. A link of 5 Mbit/s carries
+	// that much within two periods.
 	minWindow = 256 << 10
 )
 
-// A window compares the data in flight on all lanes with what the groups have answered lately. Like the slow
-// start of TCP, it doubles with each round trip until the link is full, if a round trip is shorter than a period.
+// A window estimates how much data may be in flight on all lanes: as much as the groups have
+// answered in the current and the previous period. As in the slow start of TCP, that amount doubles
+// with each round trip until the link is full, provided that a round trip is shorter than a period.
 // Router.mu guards all changes.
 type window struct {
 	inFlight atomic.Int64 // bytes
@@ -46,8 +48,9 @@ func (w *window) isFull(now time.Duration) bool {
 	return w.inFlight.Load() > max(minWindow, w.current+w.previous)
 }
 
-// Congested reports whether the data in flight may need over half a second at the recent rate. The router does not
-// act on that itself. Congested does not block.
+// Congested reports whether the data in flight may need over half a second at the recent rate. The
+// router itself holds nothing back for congestion; a caller that must be able to finish its writes
+// quickly does. Congested does not block.
 func (r *Router) Congested() bool {
 	if r.window.inFlight.Load() <= minWindow {
 		return false
