@@ -6,10 +6,13 @@ import (
 	"sync"
 )
 
-// appendQueue orders the appends to one file that have been received but not yet submitted. The
-// kernel splits an asynchronous append (io_submit(2), io_uring) into several writes
-// and sends them all at once, and a different goroutine may serve each. It sends no other append to
-// the file until all have replies.
+// appendQueue orders the appends to one file that have been received but not yet submitted (U17).
+//
+// The kernel splits a large asynchronous append (io_submit(2), io_uring) into several WRITEs and
+// sends them all at once, and a different goroutine may serve each. The data shard puts each part
+// at the current end of the file, so parts that are submitted out of order would scramble the data.
+// The kernel's offsets give the right order, because the kernel sends no other append to the file
+// until all parts have replies.
 type appendQueue struct {
 	mu      sync.Mutex
 	offsets []int64       // of the queued writes, as given by the kernel
@@ -43,8 +46,8 @@ func (p *appendQueue) waitChan(at int64) <-chan struct{} {
 	return p.removed
 }
 
-// ExpectAppend announces an append at the offset that the kernel assumes. Call it in the order in which
-// the requests arrive, and before Write is called for a later one.
+// ExpectAppend announces an append at the offset that the kernel assumes. Call ExpectAppend in the
+// order in which the requests arrive, and before Write is called for any later request.
 func (h *Handle) ExpectAppend(off int64) {
 	p := &h.File.mutableState().appends
 	p.mu.Lock()
@@ -55,8 +58,9 @@ func (h *Handle) ExpectAppend(off int64) {
 // CancelAppend undoes ExpectAppend for a request that has turned out not to append.
 func (h *Handle) CancelAppend(off int64) { h.File.mutableState().appends.remove(off) }
 
-// awaitTurn waits until no queued append precedes offset at. It returns ErrPostponed if the mount is
-// pausing, because one of those may have been postponed.
+// awaitTurn waits until no queued append precedes offset at. It returns ErrPostponed if the mount
+// is pausing. An earlier append may have been postponed until after the pause, and the pause would
+// in turn wait for this request.
 func (p *appendQueue) awaitTurn(ctx context.Context, at int64, pause *pause) error {
 	for removed := p.waitChan(at); removed != nil; removed = p.waitChan(at) {
 		WillWait(ctx)

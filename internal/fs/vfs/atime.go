@@ -76,8 +76,8 @@ func (fs *FS) RecordRead(f *File, flags uint32, inode *namespace.Inode) {
 	}
 }
 
-// RecordFileRead records that the kernel is about to read a live file through h, and reports whether
-// that changed the atime.
+// RecordFileRead records that the kernel is about to read a live file through h, and reports
+// whether the read has changed the atime.
 func (fs *FS) RecordFileRead(h *Handle, a *Attr) (moved bool) {
 	h.accessed.Store(true)
 	if h.Flags&unix.O_ACCMODE == unix.O_WRONLY || a.Flags&namespace.NoAtime != 0 {
@@ -93,7 +93,9 @@ func (a *atimeTracker) record(ino ids.Ino, flags uint32, atime, mtime, ctime int
 	if !a.needsUpdate(now, atime, mtime, ctime) || flags&unix.O_NOATIME != 0 {
 		return false
 	}
-	next := namespace.Access{Ino: ino, OldAtime: atime, At: max(now, ctime+1)} // the writer's clock may be ahead
+	// The ctime may come from a clock that is ahead. The new atime must exceed the ctime, or the
+	// next read would need another update.
+	next := namespace.Access{Ino: ino, OldAtime: atime, At: max(now, ctime+1)}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if s, ok := a.pending[ino]; ok && s.At == atime {
@@ -119,7 +121,9 @@ func (fs *FS) ReadUpdatesAtime(a *Attr) bool {
 
 func (a *atimeTracker) updateCountLocked() { a.count.Store(int32(len(a.pending) + len(a.inFlight))) }
 
-// discard drops an inode's pending updates. It is called before the atime is set explicitly.
+// discard drops an inode's pending updates, and waits for an update that is in flight. It is called
+// before the atime is set explicitly. Otherwise, after "cat f; touch -a -d yesterday f", the late
+// update for cat could replace the time that touch has set (U14).
 func (a *atimeTracker) discard(ctx context.Context, ino ids.Ino) error {
 	if a.count.Load() == 0 {
 		return nil
@@ -226,7 +230,9 @@ func (a *atimeTracker) partition(ctx index.Scope, batch []namespace.Access) atim
 }
 
 func (a *atimeTracker) inDataShard(ctx index.Scope, ino ids.Ino, sub ids.Subgroup) bool {
-	if IsRemote(a.store, sub) { // the inode is cached, but a directory's missing attributes are not
+	// Only a regular file has a row in a data shard. Check the type in the cached inode first,
+	// because the search for a directory's missing row would cost a round trip.
+	if IsRemote(a.store, sub) {
 		if inode, _ := namespace.Stat(a.store.Applied(ctx, ids.Namespace), ino); inode.Type() != namespace.Regular {
 			return false
 		}

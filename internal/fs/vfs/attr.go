@@ -14,15 +14,16 @@ import (
 
 // Attr holds the attributes of an inode as this mount shows them.
 type Attr struct {
-	// The times include those in the data shard, and the reads that have not been submitted yet.
+	// The times of Inode are merged with the times in the data shard, and with this mount's pending
+	// atime updates.
 	namespace.Inode
 
 	// These are set for regular files.
 	Size  int64
 	Bytes int64 // stored, without holes
 	Lost  bool  // see contents.Attr
-	// ContentsChanged is the time of the last change in the data shard. Ctime may be from the clock of
-	// another group.
+	// ContentsChanged is the time of the last change in the data shard, by the clock of the shard's
+	// group. In contrast, Ctime may come from the clock of the namespace's group.
 	ContentsChanged hlc.Timestamp
 }
 
@@ -69,8 +70,9 @@ type AttrChange struct {
 	EmptyChown     bool    // chown(2) with neither a user nor a group
 	Handle         *Handle // of ftruncate(2); otherwise nil
 
-	// Authorize, if set, may refuse the change or clear the set-group-ID bit of Mode. It gets the inode that
-	// SetAttr reads anyway, which saves a client a round trip.
+	// Authorize, if set, may refuse the change or clear the set-group-ID bit of Mode. It is a
+	// callback so that it can use the inode that SetAttr reads anyway. A separate read would cost a
+	// client a round trip.
 	Authorize func(AttrChange, index.Reader, namespace.Inode) (killSetgid bool, _ error)
 }
 
@@ -78,10 +80,11 @@ func (c *AttrChange) setsTimes() bool {
 	return c.Atime.Kind != contents.TimeOmit || c.Mtime.Kind != contents.TimeOmit
 }
 
-// SetAttr changes the attributes of a live file. Its outcome is all of them.
+// SetAttr changes some attributes of a live file. The outcome has all attributes after the change.
 //
-// The namespace stores the mode and the owner, and the data shard a regular file's size and times. So a
-// change takes up to three operations. Only the last one is left pending.
+// The namespace stores the mode and the owner, and the data shard stores a regular file's size and
+// times. So a change has up to three steps: the inode, the size and the times. SetAttr waits for
+// each step itself, except that it may leave the last step pending.
 func (fs *FS) SetAttr(ctx *Caller, f *File, c AttrChange) Pending[Attr] {
 	inode, names, err := fs.prepareAttrChange(ctx, f, &c)
 	if err != nil {
@@ -115,7 +118,10 @@ func (fs *FS) SetAttr(ctx *Caller, f *File, c AttrChange) Pending[Attr] {
 		sub = fs.store.DataShard(f.Ino)
 		op = timesOp(f, &c)
 	}
-	// The outcome has the file's size, and an operation in another group says nothing about that.
+	// The outcome includes the file's size, which a pending step takes from the shard's applied
+	// state. The delivery of an operation in another group does not make that state current. So
+	// leave the step pending only if there is no size, if one local replica has both subgroups, or
+	// if the shard is current already.
 	if op != nil && (!regular || fs.isColocated(f) || f.Idle() && fs.store.CanReadLatest(fs.store.DataShard(f.Ino))) {
 		return fs.startAttrChange(ctx, f, inode, sub, op)
 	}
@@ -199,7 +205,7 @@ func (c *AttrChange) namespaceOp(ino ids.Ino, regular bool) namespace.SetAttr {
 func timesOp(f *File, c *AttrChange) []byte {
 	op := contents.SetTimes{Ino: f.Ino, Atime: c.Atime, Mtime: c.Mtime}.Encode()
 	if !f.InRun() {
-		op = contents.Begin(op) // keep it out of the previous write run
+		op = contents.Begin(op) // the change must not alter the version of the previous write run
 	}
 	return op
 }
@@ -212,8 +218,8 @@ func (fs *FS) changeAttrs(
 	return fs.inodeAfter(f, before, sub, op, res, err)
 }
 
-// startAttrChange submits the last operation of SetAttr. Once that is delivered, the applied state of the
-// file's data shard must be current.
+// startAttrChange submits the last operation of SetAttr. The caller must ensure that the applied
+// state of the file's data shard is current once the operation is delivered.
 func (fs *FS) startAttrChange(
 	ctx context.Context, f *File, before namespace.Inode, sub ids.Subgroup, op []byte,
 ) Pending[Attr] {
@@ -261,7 +267,7 @@ func (fs *FS) truncate(ctx context.Context, f *File, h *Handle, to int64) error 
 			return err
 		}
 		h.advanceRun(runWrote, res.Timestamp)
-		op.Limit = contents.StepLimit // the first step is larger, so that most files need no other
+		op.Limit = contents.StepLimit // only the first step is larger; most files need no second step
 		if size, err = contents.DecodeOffset(res.Body); err != nil {
 			return err
 		}

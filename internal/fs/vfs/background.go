@@ -29,10 +29,10 @@ func AsBackground(ctx context.Context) context.Context {
 	return context.WithValue(ctx, backgroundKey{}, true)
 }
 
-// IsBackground reports whether a call to the Store with this context is housekeeping that no
-// application waits for. Such operations take effect after the state of the namespace that the mount
-// has read. They need no order relative to other operations, and one on a data shard fails if its group
-// goes down.
+// IsBackground reports whether a call to the Store with this context is housekeeping, such as an
+// atime update. A background operation takes effect after the state of the namespace that the mount
+// has read. It has no order relative to the mount's other operations, so it does not delay them. A
+// background operation on a data shard fails if the shard's group goes down.
 func IsBackground(ctx context.Context) bool { return ctx.Value(backgroundKey{}) != nil }
 
 // RunBatched calls flush one delay after each poke of wake, until ctx ends. It then calls flush a

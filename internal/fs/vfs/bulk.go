@@ -10,39 +10,47 @@ import (
 	"dfs/internal/leaf/tasks"
 )
 
-// A mount keeps its new files in one group, because its writes are ordered, and each change of groups
-// therefore costs a sync. But a group has only one disk on each node. So where nodes have several, the
-// mount looks for bulk files: those that get large writes. It puts simultaneous ones into groups on
-// different disks, and sends their writes with SubmitOptions.Parallel.
+// A mount normally creates all files in one group. The mount's operations must stay in order across
+// a crash, so each switch between groups costs a sync. But a group uses only one disk on each node,
+// and four programs that write large files would share that disk while the other disks are idle.
+//
+// So where nodes have several disks, the mount looks for bulk files: files that get large writes.
+// It puts simultaneous bulk files into groups on different disks, and sends their writes with
+// SubmitOptions.Parallel.
 const (
-	bulkWrite = 128 << 10 // the least bytes in one write to a bulk file
+	bulkWrite = 128 << 10 // bytes; a write of this size makes a bulk file
 	// largeFile is the size from which a closed or preallocated file counts as a bulk file too. Programs
 	// often create such files one after another, and then use them at the same time.
 	largeFile = 16 << 20
-	bulkIdle  = time.Second // after which a file is no longer a bulk file
+	bulkIdle  = time.Second // a bulk file expires after this time without a large write
 
-	// The group of a file is fixed when it is created, and programs that start together create their files
-	// before any has written. So a creation waits up to firstWriteWait for the first write to the file that
-	// another thread has just created, and before that up to creationWait for its creation. If that write
-	// is small, no creation waits for smallFilesFor. While a bulk file is open, creations do not wait
-	// either, and each new file counts as a bulk file until its first write.
+	// The group of a file is fixed when the file is created. Programs that start together create
+	// their files before any of them has written, when no bulk file is known yet. So if another
+	// thread has just begun to create a file, a creation waits to see that file's first write: up
+	// to creationWait until the file exists, and then up to firstWriteWait.
+	//
+	// Such waits must not slow down programs with many small files. If the first write is small or
+	// does not come, no creation waits during the next smallFilesFor. Creations do not wait either
+	// while a bulk file is open. Each new file then counts as a bulk file until its first write.
 	firstWriteWait = 50 * time.Millisecond
 	creationWait   = 200 * time.Millisecond
 	smallFilesFor  = 2 * time.Second
-	maxBulkFiles   = 64 // from which on new files no longer count as bulk files
+	maxBulkFiles   = 64 // beyond this number, unwritten files no longer count as bulk files
 )
 
-// bulkFiles tracks the bulk files of a mount. It is idle unless Writer.SpareShards has any.
+// bulkFiles tracks the bulk files of a mount. It is idle unless Writer.SpareShards returns further
+// groups.
 type bulkFiles struct {
 	mu     sync.Mutex
 	active []*bulkFile
 
 	creator    uint32        // the thread that has created the latest file
-	decided    chan struct{} // closed at the first write to that; nil if nobody should wait for it
+	decided    chan struct{} // closed at the first write to that file; nil if nobody should wait
 	decideBy   time.Time
 	smallUntil time.Time
-	// Until this time another bulk file may be about to start. Its creation would wait for all that the
-	// first has queued.
+	// Until crowdedUntil, a second bulk file may be about to start, so the writes to the first bulk
+	// file are parallel already. Otherwise the creation of the second file would wait behind all
+	// buffered writes of the first file.
 	crowdedUntil time.Time
 }
 
@@ -148,8 +156,9 @@ func (fs *FS) noteCreated(h *Handle) {
 	h.unwritten.Store(true)
 }
 
-// noteGrowth records that bytes are about to be written or allocated through a handle. It reports whether that
-// is a write to a bulk file, and another one is writing to a different group or about to.
+// noteGrowth records that bytes are about to be written or allocated through a handle. It reports
+// whether the write should use SubmitOptions.Parallel: the write is large, and another bulk file is
+// open in a different group or may be about to start.
 func (fs *FS) noteGrowth(h *Handle, bytes int64, isBulk bool) (parallel bool) {
 	first := h.unwritten.Load() && h.unwritten.Swap(false)
 	if !first && !isBulk || len(fs.store.SpareShards()) == 0 {
@@ -181,7 +190,8 @@ func (fs *FS) noteGrowth(h *Handle, bytes int64, isBulk bool) (parallel bool) {
 		slices.ContainsFunc(s.active, func(o *bulkFile) bool { return o.group != f.group && !o.closed })
 }
 
-// noteClose records that a descriptor of a handle has been closed. Others may remain.
+// noteClose records that a descriptor of a handle has been closed. The handle may have other
+// descriptors, so a further large write marks the file as open again.
 func (s *bulkFiles) noteClose(h *Handle) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

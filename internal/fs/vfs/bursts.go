@@ -8,9 +8,13 @@ import (
 	"dfs/internal/fs/lease"
 )
 
-// bursts tells programs such as tar and rm -r, whose changes are queued, from scripts and from programs that change a
-// file now and then. Those may read the clock after a call and expect history to have it at that time. The zero value is
-// ready to use.
+// bursts decides which processes may have their changes queued (U32). The zero value is ready to
+// use.
+//
+// History shows a queued change only from the time of its delivery, which is after the call has
+// returned. A script might create a file, run date(1), and later expect to find the file in history
+// at that time. So the mount queues only for programs such as tar and rm -r, which make many
+// changes in quick succession and run no other program in between.
 type bursts struct{ slots [64]burst } // by process; a collision starts the count again
 
 // A burst is the latest changes of one process.
@@ -23,13 +27,16 @@ type burst struct {
 }
 
 const (
-	// BurstChanges is the number of changes in a row, of names or attributes, that a process makes before any is queued.
+	// BurstChanges is how many changes of names or attributes a process must make in a row before
+	// its further changes are queued.
 	BurstChanges = 32
 	// burstGap is the longest pause within a burst.
 	burstGap = 10 * time.Millisecond
-	// After a pause of up to resumeGap, which a busy machine may impose, only resumeChanges are not queued.
+	// A busy machine may interrupt a burst. After a pause of up to resumeGap, the process needs
+	// only resumeChanges changes, instead of BurstChanges, until its changes are queued again.
 	resumeGap, resumeChanges = 250 * time.Millisecond, 4
-	// spawnTime is less than it takes to run a program.
+	// spawnTime is less than the time that it takes to run a program. After a shorter pause, count
+	// need not check for child processes.
 	spawnTime = 400 * time.Microsecond
 )
 
@@ -39,7 +46,8 @@ func (bs *bursts) of(c *Caller) (b *burst, process uint32) {
 	return &bs.slots[int(process)%len(bs.slots)], process
 }
 
-// count counts a change, and reports whether it is part of a burst. The threads that the mount cannot see have none.
+// count counts a change, and reports whether the change is part of a burst. A thread that the mount
+// cannot see, as in another PID namespace, is never in a burst.
 func (bs *bursts) count(c *Caller) bool {
 	b, process := bs.of(c)
 	b.mu.Lock()
@@ -68,8 +76,9 @@ func (bs *bursts) count(c *Caller) bool {
 	return b.changes > BurstChanges || lease.IsForced()
 }
 
-// waiting is called when a caller begins to wait for the cluster. That is no pause, so done discounts it.
-// bs may be nil.
+// waiting is called when a caller begins to wait for the cluster, and done when the wait is over.
+// The wait does not count as a pause of the process. Otherwise no burst could begin on a link whose
+// round trip exceeds burstGap. bs may be nil.
 func (bs *bursts) waiting(ctx context.Context) (done func()) {
 	c, ok := ctx.(*Caller)
 	if !ok || bs == nil {

@@ -15,14 +15,15 @@ import (
 	"dfs/internal/leaf/tasks"
 )
 
-// Caller is the context of one request. It is canceled by the first signal to the calling thread,
-// which only WaitKillable should act on: applications break if file I/O returns EINTR for a mere
-// SIGCHLD. A request therefore ends early only if the mount goes away, if the caller is being killed,
-// or if it is interrupted during an outage (interrupts.go). A killed caller never sees the reply, so it
-// may stop waiting even if the operation still takes effect.
+// Caller is the context of one request. The first signal to the calling thread cancels the context,
+// but only WaitKillable should act on that: applications break if file I/O returns EINTR for a mere
+// SIGCHLD. A request therefore ends early only if the mount goes away, if the thread is being
+// killed, or if the thread is asked to stop during an outage (interrupts.go). A killed thread never
+// sees the reply, so its request may stop waiting even if the operation still takes effect.
 //
-// A Caller is the index.Scope of its request. Once a read has failed or a wait has been interrupted, FS
-// submits nothing more for it, and whoever replies must report index.Outcome.
+// A Caller is also the index.Scope of its request. Once a read has failed or a wait has been
+// interrupted, FS submits nothing more for the request. The code that replies must pass its result
+// through index.Outcome, because the result may rest on rows that only seemed absent.
 type Caller struct {
 	index.Failure
 	Origin
@@ -31,7 +32,9 @@ type Caller struct {
 	signal   <-chan struct{}             // closed on the first signal; the kernel reports no later ones
 	killCtx  atomic.Pointer[killContext] // set after the first signal
 	watching sync.Once                   // sets killCtx
-	// Impatient is set while other callers would have to wait for this one; see FileAttr.
+	// Impatient makes FileAttr fail instead of waiting for a data shard whose group is down. It is
+	// set while other callers would have to wait for this request. For example, the kernel locks a
+	// directory during a lookup, so a lookup that waits would block every create there.
 	Impatient bool
 	// SawNamespace is set once Store.Applied shows every change of the namespace that preceded the request.
 	SawNamespace atomic.Bool
@@ -49,14 +52,16 @@ type Caller struct {
 type Origin struct {
 	Request uint64 // the kernel's request ID
 	Thread  uint32 // 0 if the mount cannot see the thread
-	// Process is set instead of Thread for a command, which outlasts the request that starts it.
+	// Process is set instead of Thread for a command such as dfs restore, whose work outlasts the
+	// request that starts it.
 	Process uint32
 	// UID and GID are the filesystem IDs. Kernels that support idmapped mounts send them only with
 	// requests that create an inode. Otherwise they are ids.UnknownUID.
 	UID, GID uint32
 }
 
-// Threads describes the threads behind requests. Thread 0 stands for one that cannot be seen.
+// Threads describes the threads behind requests. Thread 0 stands for any thread that the mount
+// cannot see.
 type Threads interface {
 	// Killed reports whether a thread is about to die.
 	Killed(thread uint32) bool
@@ -108,8 +113,8 @@ func (c *Caller) Author() ids.Author {
 	return a
 }
 
-// Owner returns the caller's filesystem user and group IDs. Both are ids.UnknownUID if it cannot be
-// identified.
+// Owner returns the caller's filesystem user and group IDs. Both are ids.UnknownUID if the caller
+// cannot be identified.
 func (c *Caller) Owner() (uid, gid uint32) {
 	if c.UID != ids.UnknownUID {
 		return c.UID, c.GID
@@ -135,7 +140,7 @@ func WillWait(ctx context.Context) {
 		if c.from.WillWait != nil {
 			c.from.WillWait(c.Request)
 		}
-	case index.Scope: // it may be within a request
+	case index.Scope: // an empty wait reaches the Caller, if the Scope is within a request
 		_ = c.Wait(func(context.Context) error { return nil })
 	}
 }
@@ -143,8 +148,9 @@ func WillWait(ctx context.Context) {
 // Credentials reads the caller's credentials, which takes several system calls.
 func (c *Caller) Credentials() Credentials { return c.from.Threads.Credentials(c.Thread) }
 
-// SetInterruptible says whether the request may fail with errs.Interrupted during an outage, although
-// its caller survives. That must no longer be so once it has changed anything.
+// SetInterruptible says whether the request may fail with errs.Interrupted during an outage,
+// although its thread survives. A request must stop being interruptible once it has changed
+// anything, because the program may repeat the call after EINTR (U34).
 func (c *Caller) SetInterruptible(ok bool) { c.interruptible.Store(ok) }
 
 // killContext is a context that is canceled when the caller is being killed.
@@ -197,9 +203,12 @@ func readErr(ctx context.Context) error {
 	return nil
 }
 
-// WaitKillable calls do so that harmless signals do not end it. If any signal interrupts the first
-// call, it calls do again with a killContext. Waiting for the first signal is free, whereas a
-// killContext has to poll the caller's thread.
+// WaitKillable calls do with a context that ends when the caller is being killed, but not for a
+// harmless signal. do must be safe to repeat after an interruption.
+//
+// The kernel reports only the first signal, and does not say which signal it was. So do first runs
+// with the Caller as its context, which costs nothing. If a signal interrupts do, WaitKillable
+// calls do again with a killContext, which has to poll the state of the thread.
 func WaitKillable(ctx context.Context, do func(context.Context) error) error {
 	if s, ok := ctx.(index.Scope); ok && !isCaller(ctx) {
 		return s.Wait(do)
@@ -213,7 +222,9 @@ func isCaller(ctx context.Context) bool {
 	return ok
 }
 
-// killable is WaitKillable for a call that is not expected to block. ctx must not be a Scope within a request.
+// killable is WaitKillable without the call of WillWait, for work that is not expected to block.
+// Within a request, ctx must be the Caller itself: with a Scope that is derived from the Caller,
+// any signal would end the work.
 func killable(ctx context.Context, do func(context.Context) error) error {
 	c, ok := ctx.(*Caller)
 	if !ok {
@@ -258,7 +269,8 @@ func Await(ctx context.Context, call Call) (Result, error) {
 	return awaitLater(ctx, call)
 }
 
-// awaitLater is separate because its results escape to the heap.
+// awaitLater is the slow path of Await. It is a separate function so that the results of the fast
+// path do not escape to the heap.
 func awaitLater(ctx context.Context, call Call) (res Result, err error) {
 	err = WaitKillable(ctx, func(ctx context.Context) error {
 		res, err = call.Wait(ctx)

@@ -13,8 +13,8 @@ import (
 	"dfs/namespace/retain"
 )
 
-// checkReuse is how long one check of retention serves further copies. It is a small part of the
-// time for which a group accepts the check.
+// checkReuse is how long one RetentionCheck serves further copies. A data shard refuses a copy
+// whose check is too old, and checkReuse is a small part of that limit.
 const checkReuse = 250 * time.Millisecond
 
 // cloner holds the state for copies that share stored data, which is possible within one group.
@@ -29,7 +29,12 @@ type unreadFile struct {
 	h      *Handle
 }
 
-// RetentionCheck is a state of the namespace that is no older than the timestamp at.
+// A RetentionCheck is a state of the namespace that is no older than the timestamp at.
+//
+// A copy from history may share only data that is still retained, because replicas may have
+// collected any other data. The rules of retention are in the namespace, which a data shard in
+// another group cannot read. So the mount checks the rules, and the operation tells the shard how
+// recent the check is.
 type RetentionCheck struct {
 	names index.Reader
 	at    hlc.Timestamp
@@ -68,12 +73,12 @@ func (fs *FS) CloneSource(
 	return contents.Source{Shard: shard, At: at, Checked: check.at}, check.names.Err()
 }
 
-// checkRetention reads the namespace for a group that does not hold it.
+// checkRetention makes a new RetentionCheck.
 func (fs *FS) checkRetention(ctx index.Scope, now hlc.Timestamp) (check RetentionCheck, err error) {
 	check.at = hlc.Timestamp(fs.cloner.checked.Load())
 	if time.Duration(now-check.at) > checkReuse {
 		if _, err := fs.Reads.AsOf(ctx, ids.Namespace, now); KindOf(err) == errs.Future {
-			return RetentionCheck{}, errs.CrossDevice // this clock is ahead
+			return RetentionCheck{}, errs.CrossDevice // the mount's clock is ahead of the namespace's
 		} else if err != nil {
 			return RetentionCheck{}, err
 		}
@@ -96,7 +101,8 @@ func (fs *FS) ShardsNear(src ids.Ino) namespace.ShardSet {
 	return namespace.NewShardSet(fs.store.DataShards(), subs)
 }
 
-// noteSource records that a thread has opened a file, if that may be the source of a copy.
+// noteSource records that a thread has opened a file, if the file may be the source of a copy; see
+// shardsFor.
 func (fs *FS) noteSource(thread uint32, h *Handle) {
 	if !IsWritable(h.Flags) && h.Flags&OpenForExec == 0 {
 		fs.cloner.unread[int(thread)%len(fs.cloner.unread)].Store(&unreadFile{thread, h})
@@ -104,8 +110,11 @@ func (fs *FS) noteSource(thread uint32, h *Handle) {
 }
 
 // shardsFor returns the data shards that are acceptable for a regular file that a thread creates.
-// cp opens its source and then creates the copy, so a thread that has just opened a file and not
-// read it gets the shards of that file's group.
+//
+// A copy can share data only within a group, but the new file's group is fixed before
+// copy_file_range(2) names the source. So the mount guesses. cp opens its source and then creates
+// the copy. A thread that has just opened a file, and has not read it, therefore gets the shards of
+// that file's group.
 func (fs *FS) shardsFor(ctx *Caller) namespace.ShardSet {
 	thread := ctx.Thread
 	slot := &fs.cloner.unread[int(thread)%len(fs.cloner.unread)]
@@ -116,8 +125,9 @@ func (fs *FS) shardsFor(ctx *Caller) namespace.ShardSet {
 	return namespace.NewShardSet(fs.store.DataShards(), fs.spreadShards(ctx))
 }
 
-// Clone is copy_file_range(2). The copy shares the stored data, also that of a historical file. Where it
-// cannot, Clone fails with errs.CrossDevice. It returns the number of bytes.
+// Clone is copy_file_range(2), and returns the number of bytes copied. The copy shares the stored
+// data of src, which may be a file in history. If the data cannot be shared, Clone fails with
+// errs.CrossDevice.
 func (fs *FS) Clone(ctx *Caller, src *File, srcOff int64, dst *Handle, dstOff, length int64) (int64, error) {
 	if err := fs.Reads.CheckPurged(ctx, src); err != nil {
 		return 0, err

@@ -41,8 +41,8 @@ func newCloseReporter(store Store, ops *submitter, log *slog.Logger) *closeRepor
 	return &closeReporter{store: store, ops: ops, log: log, wake: make(chan struct{}, 1)}
 }
 
-// closeRun ends h's write run if it has reached the state least. Each run is one version in
-// @history (HI1).
+// closeRun ends h's write run if the run has reached the state least, and arranges for the report.
+// If the file's creation is still queued, the queue reports the close.
 func (c *closeReporter) closeRun(h *Handle, least runState) {
 	if h.endRun(least) && !(h.fills.Swap(false) && c.store.Leases().Close(h.File.Ino)) {
 		c.add(h.File.Ino)
@@ -83,8 +83,9 @@ func (c *closeReporter) flush(ctx context.Context) {
 	}
 }
 
-// submit submits the reports for files of one group. If that is down, it keeps them for later,
-// because every rename and removal waits for flush.
+// submit submits the reports for files of one group. If the group is down, submit keeps the reports
+// for later instead of waiting. Every rename and removal waits for flush, so the outage of one data
+// shard would otherwise block them all.
 func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 	for batch := range slices.Chunk(inos, contents.MaxBatch) {
 		sub := c.store.DataShard(batch[0])
@@ -117,11 +118,13 @@ func (c *closeReporter) run(ctx context.Context) {
 	RunBatched(ctx, c.wake, closeFlushDelay, closeFinalTimeout, c.flush)
 }
 
-// ReportClosed ends the version of a file that was changed through Submit, and tells watchers of it.
+// ReportClosed ends the version of a file that was changed through Submit, and tells watchers that
+// the file was closed.
 func (fs *FS) ReportClosed(ino ids.Ino) {
 	fs.onOtherClose(ino)
 	fs.closes.add(ino)
 }
 
-// FlushCloses submits the reports of ReportClosed now, so that they precede what follows.
+// FlushCloses submits the reports of ReportClosed now, so that they precede the caller's next
+// operations.
 func (fs *FS) FlushCloses(ctx context.Context) { fs.closes.flush(ctx) }

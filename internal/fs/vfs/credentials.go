@@ -5,18 +5,18 @@ import (
 	"dfs/namespace"
 )
 
-// Credentials identify the thread behind a request, in the IDs that the filesystem stores. Requests carry
-// neither supplementary groups nor capabilities, so they come from Threads.
+// Credentials identify the thread behind a request, in the IDs that the filesystem stores. FUSE
+// requests carry neither supplementary groups nor capabilities, so Credentials come from Threads.
 //
-// The zero value is an unidentified caller, such as the kernel's NFS server, or one whose IDs may be mapped
-// in an unknown way. It has only the rights that every user has.
+// The zero value is an unidentified caller, such as the kernel's NFS server, or a thread whose IDs
+// may be mapped in an unknown way. Such a caller has only the permissions that every user has.
 type Credentials struct {
 	Identified bool
 	UID        uint32    // filesystem user ID
 	Groups     []uint32  // supplementary groups, and last the filesystem group ID
-	Caps       uint64    // effective capabilities in its user namespace
+	Caps       uint64    // effective capabilities in the thread's user namespace
 	Override   bool      // Caps has CAP_DAC_OVERRIDE or CAP_DAC_READ_SEARCH
-	Reach      ids.Reach // of Caps
+	Reach      ids.Reach // the owners and groups of the inodes to which Caps apply
 }
 
 // Sender returns the credentials that a request itself shows: at most a user and one of its groups.
@@ -27,8 +27,8 @@ func (o Origin) Sender() Credentials {
 	return Credentials{Identified: true, UID: o.UID, Groups: []uint32{namespace.UnknownGroups, o.GID}}
 }
 
-// Through returns the credentials as they count on an idmapped mount. IDs that it does not map become
-// ids.UnknownUID, which owns nothing.
+// Through returns the credentials as they count on an idmapped mount. An ID that the mount does not
+// map becomes ids.UnknownUID, which owns nothing.
 func (c *Credentials) Through(mount *ids.Mapping) Credentials {
 	mapped := *c
 	mapped.UID = mount.Users.Inner(c.UID)

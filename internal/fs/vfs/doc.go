@@ -1,10 +1,10 @@
-// Package vfs is the filesystem that one mount serves, without FUSE. It turns calls such as open, write and
-// rename into operations on the replicated state machines, and keeps the state that POSIX needs between
-// calls. It works by inode number, and leaves permissions to the kernel.
+// Package vfs is the filesystem that one mount serves, without FUSE. It turns calls such as open,
+// write and rename into operations on the replicated state machines, and keeps the state that POSIX
+// needs between calls. It works by inode number, and leaves permissions to the kernel.
 //
-//	         Kernel      caches and references; package kcache
-//	           ^
-//	calls --> FS --> Store      the cluster; package fsstore
+//	          Kernel        caches and references; package kcache
+//	            ^
+//	calls -->  FS  --> Store    the cluster; package fsstore
 //
 // An FS consists of these parts:
 //
@@ -17,85 +17,142 @@
 //	quotaEnforcer           byte quotas
 //	atimeTracker            batched access time updates
 //	closeReporter           batched reports of files closed after writing
-//	openFiles, reaper       delete unlinked files after their last close
+//	openFiles, reaper       delete unlinked files (orphans) after their last close
+//
+// # Terms
+//
+// The state machines are called subgroups. The namespace has the directories, inodes and locks.
+// Each data shard has the bytes, sizes and times of some regular files. A subgroup belongs to a
+// group: a set of replicas with one log, like a Raft group. A view is a group's current set of
+// members, and a view change removes a failed member. A mount runs on a node, which has replicas,
+// or on a client, which has none. A confined client sees only one directory tree.
+//
+// The mount submits an operation to the Store. The operation is delivered, or ordered, once every
+// member has received it, and then has a result. It is durable only later, when every member has
+// synced its log. A corked operation is held back briefly, so that it can be sent together with the
+// next operations.
+//
+// The rows of a subgroup have history, so a file can be read as of a past timestamp. A live file
+// belongs to the current state. Retention decides which timestamps stay readable. Thinning discards
+// versions early, to keep a user or a quota directory within its history budget. A purge destroys a
+// file's contents in all of history. A file is lost if its group has lost changes for good, so that
+// its contents cannot be trusted.
+//
+// A mount is fenced when the cluster has taken away its locks, or has lost its operations. All
+// further operations of the mount fail, and it starts again as after a crash.
+//
+// # Other mounts
+//
+// A call sees every change that has returned on any mount. To keep that promise without a round
+// trip for each call, a mount holds four things (package lease):
+//
+//   - A lease on a directory lets the mount answer from its caches (leases.go).
+//   - An intent says that the mount is changing a directory or its files, and keeps other mounts
+//     from having leases there (intents.go).
+//   - An exclusive lease lets the mount queue its changes of a directory, and submit them later
+//     (write_back.go). The mount itself reads a draft: the namespace with the queue on top.
+//   - Rights to a file let the kernel cache the file's pages, or let the mount buffer writes:
+//     answer them before they are delivered (rights.go).
+//
+// A claim names what a lease or an intent covers: a directory and some of its parts. The parts are
+// the names of its subdirectories (Paths), its entries and their inodes (Listing), and the data of
+// its files (Contents). A file is always covered by its home, the directory in which it was
+// created. A mount that needs what another mount holds recalls it, and revokes it if the holder
+// does not answer. To settle a claim or a file is to wait until no mount has changes to it that are
+// only queued or buffered.
 //
 // # Changes
 //
-// A change of names or attributes succeeds once it is delivered, which means that every member has received
-// it. Its method returns a Pending as soon as the operation is submitted. A write returns at that point
-// too, unless another mount uses the file (rights.go). Its result is collected later, and local calls for the
-// file's contents or attributes first wait for its pending writes.
+// A change of names or attributes succeeds once it is delivered. Its method returns a Pending as
+// soon as the operation is submitted. A write is normally buffered, and waits for its delivery if
+// another mount uses the file. The mount collects the result of a buffered write later. Calls on
+// this mount that read the file's contents or attributes first wait for the file's pending writes.
 // Small writes are coalesced while the previous write is in flight.
 //
-// Within a burst (bursts.go), changes and the first writes to new files are queued instead (write_back.go).
+// A burst is a quick series of changes by one process, such as tar (bursts.go). Within a burst, the
+// mount queues the changes, and the first writes to new files.
 //
-// Access times follow the relatime rule and are replicated within a second. Watchers learn within 100 ms
-// that a written file was closed. File locks and their wait queues are part of the namespace, so they are
-// cluster-wide.
+// Access times follow the relatime rule and are replicated within a second. Programs that watch for
+// changes learn within 100 ms that a written file was closed. File locks and their wait queues are
+// part of the namespace, so they are cluster-wide.
 //
 // # Waiting
 //
-// The context of a call is usually a Caller. A harmless signal does not end its waits, but the death of
-// its thread does (WaitKillable). Before a call first waits for anything but the local disk, it calls
-// WillWait. So a call that needs no other node can be served by the goroutine that has received it,
-// and nothing has to predict which calls those are.
+// The context of a call is usually a Caller. A harmless signal does not end the call's waits, but
+// the death of the calling thread does (WaitKillable).
+//
+// Before a call first waits for anything but the local disk, it calls WillWait. So the goroutine
+// that has received a request can begin to serve the request itself, and needs a substitute only
+// after WillWait. Nothing has to predict which calls will need another node.
+//
+// A read that fails finds no rows, which looks like a missing file or a hole. So the read also
+// records its error in the reader's index.Scope, the context of one piece of work. The Scope of a
+// request is its Caller. After a failed read, the mount submits nothing more for the request, and
+// the reply is the read's error.
 //
 // # Remote subgroups
 //
-// In a cluster with several groups, and on a client, some subgroups have no replica on this node. The Store
-// reads those over the network, and reports only the changes to keys that the mount has read (events.go).
-// The mount therefore reads the keys that it depends on: those of an open file, and the lock record of a
-// waiter. Background work uses one group after another and skips those that are unavailable. A call that
-// waits for one ends if its caller is killed or asked to stop, or if the Store gives up (remote.go,
-// interrupts.go).
+// A subgroup is remote if this machine has no replica of it. The Store reads a remote subgroup over
+// the network, and reports only the changes to keys that the mount has read (events.go). The mount
+// therefore reads some keys just to subscribe to them. For example, a waiter that had not read its
+// lock record would not be told that the lock was granted.
 //
-// Under the lease on a directory, the mount reads its entries and attributes without a round trip (leases.go).
-// Before it changes what other mounts may have leased, it recalls their leases (intents.go).
+// Background work uses one group after another, and skips the groups that are unavailable. A call
+// that waits for an unavailable group ends if its caller is killed or asked to stop, or if the
+// Store gives up (remote.go, interrupts.go).
 //
-// A read that is given up finds no rows, and fails the index.Scope of its reader. For a request that is
-// the Caller: nothing more is submitted for it, and its reply is the error.
-//
-// Writes do not read their inode. So if the namespace is remote, another node's change to a file's set-user-ID bit,
-// flags or quota affects writes through existing handles only once it is reported.
+// A write does not read its inode each time. Suppose that the namespace is remote, and another
+// mount changes a file's set-user-ID bit, flags or quota. Writes through existing handles respect
+// that change only once the Store has reported it.
 //
 // # Invariants
 //
 // The numbers are shared with package fusefs.
 //
-//	U7   A write that returned successfully is delivered, at the latest by close unless it is queued, or
-//	     else a later write, fsync or close returns its error. An error is reported once to a write or close of
-//	     the handle, and once to an fsync through any handle. It also counts as a loss (U38). A file's
-//	     pending writes are bounded.
-//	U9   An unlinked inode is released only when it is not open here, and is never opened
-//	     afterwards. Its contents are deleted, despite any crashes, once all nodes have released it,
-//	     except those absent for very long (Store.Members).
-//	U10  A granted lock is released when POSIX requires, at the latest when the handle that
-//	     requested it is closed or the node restarts. Until then no conflicting lock is granted,
-//	     unless the node has long been unreachable (Store.Silent). In that case its mount is aborted
-//	     before it makes another change. No call that starts after the close is refused because of the
-//	     lock, unless the holder's mount does not answer (lock_questions.go).
-//	U14  An explicitly set atime is never overwritten because of an earlier read.
-//	U17  The mount submits operations in the order of its replies: coalesced writes precede every
-//	     later request. One append stays in order even if the kernel splits it into concurrent
-//	     WRITEs.
-//	U27  A file that another node executes cannot be opened for writing or truncated (ETXTBSY).
-//	U28  The mount has read or written every remote key on whose changes it depends, and reads it again after
-//	     the Store reports that anything may have changed. U2, U10, U24 and U26 thus hold for remote
-//	     subgroups, and an unavailable group delays neither unmounting nor reaping in the others.
-//	U32  Only the changes of a process in a burst are queued, and the writes to the files that it
-//	     creates by them. Every later call on any mount sees them, unless this mount dies.
-//	U34  A caller that survives a signal gets EINTR only while it waits for a lock, or during an outage
-//	     if the signal asks it to stop. Its request has then changed nothing, and can be repeated.
-//	U36  A change of a file's contents that has returned is seen by every later call on every mount,
-//	     within the limits of LE8 and LE9.
-//	U38  Every change is recorded in the losses.Ledger from before it returns until it is durable. The Ledger
-//	     admits every change and every sync of an application.
+//	U7    A write that has returned successfully is delivered, or else a later write, fsync or
+//	      close returns its error. close waits for the delivery, unless the write is queued. An
+//	      error is reported once to a write or close of the same handle, and once to an fsync
+//	      through each handle. The failure also counts as a loss (U38). A file's pending writes
+//	      are bounded.
+//	U9    The mount releases an unlinked inode only when the inode is not open here, and never
+//	      opens the inode afterwards. The contents are deleted, despite any crashes, once all
+//	      nodes have released the inode. Nodes that have been absent for very long do not count
+//	      (Store.Members).
+//	U10   A granted lock is released when POSIX requires, at the latest when the handle that
+//	      requested the lock is closed or the node restarts. Until then no conflicting lock is
+//	      granted, unless the holder has long been unreachable (Store.Silent). In that case the
+//	      holder's mount is aborted before it makes another change. No call that starts after the
+//	      close is refused because of the lock, unless the holder's mount does not answer
+//	      (lock_questions.go).
+//	U14   An explicitly set atime is never overwritten because of an earlier read.
+//	U17   The mount submits operations in the order of its replies: coalesced writes precede every
+//	      later request. One append stays in order even if the kernel splits it into concurrent
+//	      WRITEs.
+//	U27   A file that another node executes cannot be opened for writing or truncated (ETXTBSY).
+//	U28   The mount has read or written every remote key on whose changes it depends, and reads
+//	      the key again after the Store reports that anything may have changed. So the rules for
+//	      caches, locks, mappings and renamed directories (U2, U10, U24, U26) also hold for remote
+//	      subgroups. An unavailable group delays neither an unmount nor the deletion of orphans in
+//	      other groups.
+//	U32   The mount queues only the changes of a process in a burst, and the writes to files whose
+//	      creation is queued. Every later call on any mount sees the queued changes, unless this
+//	      mount dies.
+//	U34   A caller that survives a signal gets EINTR only while it waits for a lock, or during an
+//	      outage if the signal asks it to stop. Its request has then changed nothing, and can be
+//	      repeated.
+//	U36   A change of a file's contents that has returned is seen by every later call on every
+//	      mount. The exceptions concern mounts that have lost their rights; see LE8 and LE9 in
+//	      package lease.
+//	U38   Every change is recorded in the losses.Ledger from before the change returns until it is
+//	      durable. The mount asks the Ledger before every change and every sync of an application,
+//	      so a program whose earlier call was lost gets an error (losses.go).
 //
 // # Locking
 //
-// Ordinary mutexes are neither nested nor held while waiting for the Store or the kernel, with these
-// exceptions: pendingWrites.mu may be held around Handle.mu and Kernel.MarkStale, and
-// Handle.Save nests several while nothing else runs.
+// Ordinary mutexes are neither nested nor held while waiting for the Store or the kernel, with
+// these exceptions: pendingWrites.mu may be held around Handle.mu and Kernel.MarkStale, and
+// Handle.Save nests several mutexes while nothing else runs. fileState.buffering and reaper.round
+// are held while waiting.
 //
-// A Mutex may be held while waiting, and around other mutexes.
+// This package's Mutex may be held while waiting, and around other mutexes.
 package vfs

@@ -10,8 +10,13 @@ import (
 	"dfs/namespace/locks"
 )
 
-// A ChangeCounter counts the operations that may have changed the state. A result must not be cached
-// if the count has advanced since it was read. The zero value is ready to use.
+// A ChangeCounter counts the operations that may have changed the state. The zero value is ready to
+// use.
+//
+// Suppose that a request reads a file's size, an operation then changes the size and invalidates
+// the caches, and the request finally caches the old size. Nothing would invalidate that entry. So
+// a request takes the count before it reads, and must not cache the result if the count has
+// advanced.
 type ChangeCounter struct{ names, data atomic.Uint64 }
 
 // A ChangeCount is the count for the namespace, and that for all data shards.
@@ -48,7 +53,9 @@ func (fs *FS) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op 
 		return
 	}
 	if remote {
-		fs.Changes.Advance(sub) // the reads since OnAcknowledge, if there was one, may have missed op
+		// A remote subgroup calls OnAcknowledge only for this mount's operations, and even a read
+		// after that call may have missed op. So count op now.
+		fs.Changes.Advance(sub)
 	}
 	if sub == ids.Namespace {
 		fs.onNamespaceOp(op, remote)
@@ -102,15 +109,16 @@ func (fs *FS) onOtherClose(ino ids.Ino) {
 	}
 }
 
-// onMissedOps discards what the mount has derived from a subgroup, in which anything may have
-// changed (U28). The Store has also forgotten which keys the mount has read. The components read
-// them again as they recover.
+// onMissedOps is called when anything in a subgroup may have changed, for example after the Store
+// has switched to another replica. It discards what the mount has derived from the subgroup. The
+// Store has also forgotten which keys the mount has read, so the components must read their keys
+// again to get further reports (U28).
 func (fs *FS) onMissedOps(sub ids.Subgroup) {
 	fs.Changes.Advance(sub)
 	if sub != ids.Namespace {
 		for _, f := range fs.files.files() {
 			if fs.store.DataShard(f.Ino) == sub && f.InRun() {
-				f.mutableState().runs.ended.Add(1) // another machine may have written and closed it
+				f.mutableState().runs.ended.Add(1) // another mount may have written and closed f
 			}
 		}
 		return
@@ -125,8 +133,9 @@ func (fs *FS) onMissedOps(sub ids.Subgroup) {
 	fs.reaper.poke()
 }
 
-// onOwnInodeChange makes this mount's next write respect an operation that it has submitted for an
-// inode. A remote namespace may report the operation too late for that.
+// onOwnInodeChange makes this mount's next write respect the mount's own change of an inode. For
+// example, a write just after chattr +i must fail. A remote namespace may report the operation only
+// after that write has begun.
 func (fs *FS) onOwnInodeChange(op []byte) {
 	if IsRemote(fs.store, ids.Namespace) {
 		fs.Changes.Advance(ids.Namespace)
@@ -134,8 +143,13 @@ func (fs *FS) onOwnInodeChange(op []byte) {
 	}
 }
 
-// Bypassed brings the mount and the kernel's caches up to date with an operation of this mount that has
-// taken effect without the kernel's knowledge, as they would be for another node's. It does not block.
+// Bypassed handles an operation of this mount that has taken effect without the kernel's knowledge.
+// It does not block.
+//
+// The kernel normally updates its caches from the reply to its own request. It cannot do so for the
+// operations of a command such as dfs restore, nor if a killed caller's request has returned an
+// error and then takes effect. Bypassed treats such an operation like the operation of another
+// node.
 func (fs *FS) Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
 	if sub == ids.Namespace {
 		fs.onOwnInodeChange(op)

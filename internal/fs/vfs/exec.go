@@ -9,15 +9,17 @@ import (
 	"dfs/namespace/locks"
 )
 
-// The kernel refuses to write to a running program (ETXTBSY), but knows only those of its own
-// machine. To tell the others, a handle opened by execve(2) holds a shared lock in the namespace,
-// under a number that no file has (U27). Writers only look the lock up.
+// The kernel refuses to write to a running program (ETXTBSY), but knows only the programs of its
+// own machine. To tell the other machines, a handle that execve(2) has opened holds a shared lock
+// in the namespace (U27). The lock is on the inode number with the bit locks.ExecLock, so it cannot
+// conflict with the locks of applications. A writer takes no lock, and only checks whether such a
+// lock exists.
 
 // OpenForExec is the kernel's __FMODE_EXEC in the flags of OPEN.
 const OpenForExec = 0x20
 
-// beginExec takes the lock if a handle was opened by execve(2). The program starts without waiting for
-// the lock, and without it if it cannot be submitted.
+// beginExec takes the lock if a handle was opened by execve(2). The program does not wait for the
+// lock. If the request cannot be submitted, the program runs without the lock.
 func (fs *FS) beginExec(ctx context.Context, h *Handle) {
 	if h.Flags&OpenForExec == 0 || fs.cfg.Standalone {
 		return

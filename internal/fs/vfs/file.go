@@ -29,7 +29,7 @@ type File struct {
 }
 
 // fileState is the state of a file that has been opened. It is allocated lazily, because the kernel
-// may know millions of files that never are.
+// may know millions of files that are never opened.
 type fileState struct {
 	quota      atomic.Uint64 // the ids.Quota to charge
 	writes     pendingWrites
@@ -38,7 +38,8 @@ type fileState struct {
 	lastOpen   lastOpenAttr
 	lockOwners lockOwners
 	runs       fileRuns
-	// writebacks counts the writes of mapped pages, and announced those before the last announceWriteback.
+	// writebacks counts the writes of mapped pages. announced is the count that the last
+	// announceWriteback has covered.
 	writebacks, announced atomic.Uint64
 	// unprivilegedAt is 1 + the namespace's change count at which the file was found to have no setuid bit,
 	// setgid bit or capabilities; 0 if never.
@@ -92,7 +93,8 @@ func (f *File) StaleIfMissing(err error) error {
 	return err
 }
 
-// StateOf returns a subgroup's state at a file's timestamp, which is the current state if it is live.
+// StateOf returns a subgroup's state at a file's timestamp. For a live file it returns the current
+// state, which in the namespace includes the changes that any mount has queued for the file.
 func (sr *StateReader) StateOf(ctx index.Scope, f *File, sub ids.Subgroup) (index.Reader, error) {
 	if f.Live() && sub == ids.Namespace {
 		return sr.settled(ctx, nil, f.claim(namespace.Listing))
@@ -132,7 +134,9 @@ func (sr *StateReader) FileAttr(ctx context.Context, f *File) (a contents.Attr, 
 	err = sr.readShard(ctx, sr.store.DataShard(f.Ino), func(ctx index.Scope) error {
 		r, err := sr.leasedContents(ctx, f, current)
 		if err == nil && f.Live() {
-			r = index.Strict(r) // or a file whose directory has left the root would look empty
+			// A confined client may not read a file whose directory has been moved out of its root.
+			// The read must fail, because a withheld row would look like an empty file.
+			r = index.Strict(r)
 		}
 		if err == nil {
 			a, _ = contents.Stat(r, f.Ino)
@@ -142,11 +146,13 @@ func (sr *StateReader) FileAttr(ctx context.Context, f *File) (a contents.Attr, 
 	return a, err
 }
 
-// ReportedAttr is FileAttr for the upkeep of the kernel's cache. The result has the mount's own writes, and
-// the changes that OnApply has reported. A remote shard goes on to report the later ones.
+// ReportedAttr is like FileAttr, for the upkeep of the kernel's cache. The result includes the
+// mount's own writes and the changes that OnApply has reported, but not the writes that other
+// mounts are buffering. A remote shard goes on to report later changes of the file.
 //
-// ReportedAttr asks for no right and no lease. A recall would keep a writer from buffering for as long as any
-// other kernel remembers the file, and a writer that is waiting for this mount would also wait for the lease.
+// ReportedAttr asks for no right and no lease. If it recalled the writer's right to buffer, a
+// writer could never buffer while any other kernel remembers the file. And a writer may be waiting
+// for this mount to refresh its kernel, so a request for a lease would delay that writer too.
 func (sr *StateReader) ReportedAttr(ctx context.Context, f *File) (a contents.Attr, err error) {
 	if a, queued := sr.store.Leases().QueuedAttr(f.Ino); queued && f.Idle() {
 		return a, nil
@@ -168,15 +174,18 @@ func (sr *StateReader) ReportedAttr(ctx context.Context, f *File) (a contents.At
 	return a, err
 }
 
-// leasedContents is like Contents, but under a lease the state is not fixed at a timestamp. It then suits one read, of
-// the file's attributes or of its bytes. current is as for Rights.Settle.
+// leasedContents is like Contents, but saves the round trip if a lease covers the file. The state
+// is then not fixed at a timestamp, and two reads may see different states. So use the result for a
+// single read, of the file's attributes or of its bytes. current says that the request has already
+// made a linearizable read of the namespace.
 func (sr *StateReader) leasedContents(ctx index.Scope, f *File, current bool) (index.Reader, error) {
 	sub := sr.store.DataShard(f.Ino)
 	if err := sr.awaitWrites(ctx, f); err != nil {
 		return nil, err
 	}
 	if f.Live() && sr.leased(ctx, sub, f.claim(namespace.Contents), 0) {
-		return sr.store.Applied(ctx, sub), nil // no other mount has an intent, so none has a buffered write
+		// The lease shows that no other mount has an intent, which a buffered write would need.
+		return sr.store.Applied(ctx, sub), nil
 	}
 	if err := sr.settle(ctx, f, current); err != nil {
 		return nil, err
@@ -184,10 +193,11 @@ func (sr *StateReader) leasedContents(ctx index.Scope, f *File, current bool) (i
 	return sr.StateOf(ctx, f, sub)
 }
 
-// readShard is index.Read for a data shard, without which a request may be able to go on.
+// readShard runs work, which reads a data shard, in a separate Scope. A failed read then does not
+// fail the whole request, which may be able to go on without the shard.
 func (sr *StateReader) readShard(ctx context.Context, sub ids.Subgroup, work func(index.Scope) error) error {
 	switch c, ok := ctx.(*Caller); {
-	case ok && sr.store.Colocated(sub): // it fails with the namespace, so a Scope would be a wasted allocation
+	case ok && sr.store.Colocated(sub): // such a shard fails with the namespace, so save the allocation
 		return index.Outcome(c, work(c))
 	case ok && c.Impatient:
 		return UnlessDown(ctx, sr.store, sub, work)
@@ -195,7 +205,8 @@ func (sr *StateReader) readShard(ctx context.Context, sub ids.Subgroup, work fun
 	return index.Read(ctx, work)
 }
 
-// currentInode returns a live file's inode, and the state in which Newest has found it.
+// currentInode returns a live file's inode without relying on a lease, and the current state of the
+// namespace in which it has found the inode.
 func (sr *StateReader) currentInode(ctx index.Scope, f *File) (r index.Reader, inode namespace.Inode, err error) {
 	if !sr.store.CanReadLatest(ids.Namespace) {
 		if _, err = sr.latest(ctx, ids.Namespace); err != nil {

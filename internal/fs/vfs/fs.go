@@ -61,8 +61,8 @@ const (
 // Only WriteBack, Revalidate, Refresh, DropPages, AwaitsOthers, AwaitReleases, Recall, BeforeRemoval and Evict
 // may block.
 type Kernel interface {
-	// OnQueued takes the place of Events.OnAcknowledge for an operation that the mount has queued. thread is that of
-	// the kernel's request for it, or 0.
+	// OnQueued takes the place of Events.OnAcknowledge for an operation that the mount has queued.
+	// thread is the thread whose request has made the operation, or 0.
 	OnQueued(thread uint32, sub ids.Subgroup, op []byte)
 	// Bypassed reports an operation of this mount that has taken effect without the kernel's knowledge.
 	Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte)
@@ -73,26 +73,31 @@ type Kernel interface {
 	// WriteBack returns once all that was stored through mappings has been written. It fails only if ctx
 	// ends.
 	WriteBack(ctx context.Context) error
-	// Revalidate returns once the mappings of a file that has just been locked, and of all others that the
-	// lock may guard, show what was submitted before the lock was last released.
+	// Revalidate is called when a lock on a file has been granted. It returns once mappings show
+	// what the previous holder had submitted. A lock may guard other files than the locked file, so
+	// their mappings count too.
 	Revalidate(ctx context.Context, locked *File)
 
-	// Refresh, DropPages and ExpireAttrsIn carry out the calls of a lease.FileObserver.
+	// Refresh, DropPages and ExpireAttrsIn update the kernel's caches when this mount's rights are
+	// recalled or lost; see lease.FileObserver.
 	Refresh(ino ids.Ino, truncated bool) error
 	DropPages(ino ids.Ino)
 	ExpireAttrsIn(homes []ids.Ino)
-	// AwaitsOthers reports that a request which has changed a file is waiting for other mounts. Until
-	// done is called, Refresh must not wait for the locks that the kernel holds for that request, unless
-	// Refresh is for a truncation and the request is not.
+	// AwaitsOthers reports that a request which has changed a file is waiting for other mounts to
+	// refresh their kernels. Until done is called, Refresh must not wait for the locks that the
+	// kernel holds for that request. Otherwise two mounts that write to one file could each wait
+	// for the other's Refresh. As an exception, the Refresh for a truncation may wait for a request
+	// that is not a truncation.
 	AwaitsOthers(ino ids.Ino, truncated bool) (done func())
-	// AwaitReleases returns once FS.Release has returned for each handle that was closed before the call, and whose
-	// locks have a number. It fails only if ctx ends.
+	// AwaitReleases returns once FS.Release has returned for each handle that was closed before the
+	// call, and that takes its locks under the given inode number. It fails only if ctx ends.
 	AwaitReleases(ctx context.Context, number ids.Ino) error
 
 	// Recall returns once the kernel caches nothing under the leases on claims.
 	Recall(claims []namespace.Claim)
-	// BeforeRemoval returns once the kernel does not cache the names that this mount is about to remove, and keeps it
-	// so until the operation has been submitted.
+	// BeforeRemoval returns once the kernel does not cache the names that this mount is about to
+	// remove. The names stay uncached until the caller calls submitted. The kernel would drop them
+	// by itself only when it gets the reply, and another mount may see the removal earlier.
 	BeforeRemoval(ctx context.Context, names []footprint.Name) (submitted func())
 	// References reports whether the kernel references a live inode.
 	References(ino ids.Ino) bool
@@ -182,8 +187,9 @@ func New(ctx context.Context, cfg Config) *FS {
 // Store returns Config.Store.
 func (fs *FS) Store() Store { return fs.store }
 
-// Start releases the locks of this node's earlier mounts. It returns once that is submitted, or ctx has
-// ended; lock requests wait until then. A filesystem that continues another calls Restore instead.
+// Start releases the locks of this node's earlier mounts. It returns once the release is submitted,
+// or ctx has ended. An FS that takes over from another process must keep the locks, and calls
+// Restore instead.
 func (fs *FS) Start(ctx context.Context) { fs.locks.run(ctx) }
 
 // Run does the background work until ctx ends. It may be called again afterwards.
@@ -201,8 +207,9 @@ const finalDrainTimeout = 10 * time.Second
 // StopQueueing makes all later changes wait for the replicas. It does not block.
 func (fs *FS) StopQueueing() { fs.stopping.Store(true) }
 
-// FinalFlush submits the changes that have returned and gives up the leases, before the mount ends. It waits for a few
-// seconds at most, and fails if queued changes may be lost. A mount that is still in use queues no later change.
+// FinalFlush submits the changes that have returned and gives up the leases, before the mount ends.
+// Its waits are bounded, and it fails if queued changes may be lost. Programs may still be using
+// the mount, so FinalFlush first stops the queueing of further changes.
 func (fs *FS) FinalFlush() error {
 	fs.StopQueueing()
 	draining, stop := context.WithTimeout(context.Background(), finalDrainTimeout)
@@ -215,7 +222,7 @@ func (fs *FS) FinalFlush() error {
 	defer cancel()
 	fs.closeAll(ctx)
 	if outage, _ := fs.store.Outage(ids.Namespace); outage == 0 {
-		_ = fs.leases.ReturnAll(ctx) // otherwise the next writer revokes them
+		_ = fs.leases.ReturnAll(ctx) // on failure, the next writer revokes the leases
 	}
 	return nil
 }

@@ -20,8 +20,8 @@ type Handle struct {
 	// SizeAtOpen is the size that Open has read, or 0.
 	SizeAtOpen int64
 
-	// author is the author of the writes. It is the caller that opened the handle, since the kernel may
-	// write pages back on another's behalf.
+	// author is the author of the writes: the caller that has opened the handle. The caller of a
+	// write would not do, because any thread may write back another thread's pages.
 	author     ids.Author
 	lockIno    ids.Ino // the number under which the file is locked
 	execOwner  uint64  // the owner of the lock of a running program, or 0; see exec.go
@@ -31,8 +31,8 @@ type Handle struct {
 
 	job         atomic.Pointer[losses.Job] // see FS.beginWrite; may be nil
 	accessed    atomic.Bool                // a read through this handle has been checked for an atime update
-	fills       atomic.Bool                // it has created its file in the queue, which may still take its writes
-	unwritten   atomic.Bool                // it has created its file, and not written to it yet; see bulkFiles
+	fills       atomic.Bool                // the file's creation was queued, and the queue may still take writes
+	unwritten   atomic.Bool                // the handle has created its file, and not written yet; see bulkFiles
 	intends     atomic.Bool                // see FS.intendToWrite
 	released    atomic.Bool                // FS.endIntent has been called
 	lost        atomic.Bool                // the file was lost when it was opened, and no write has found it truncated since
@@ -56,8 +56,9 @@ func (h *Handle) AppendOnly() bool { return h.appendOnly }
 
 // closeError returns and clears the error of delivered writes through h, for close(2).
 //
-// The job that made the write still gets an error from its next change. Shells ignore the result of close, and the
-// close may even be that of a child process which has inherited the descriptor and runs execve(2).
+// Unlike takeError, closeError does not count the loss as reported, so the job that made the write
+// still gets an error from its next change. Shells ignore the result of close. The close may even
+// come from a child process that has inherited the descriptor and runs execve(2).
 func (h *Handle) closeError() error {
 	h.File.state().writes.idle() // collects the results
 	h.mu.Lock()
@@ -96,7 +97,8 @@ func (h *Handle) fail(k errs.Kind) {
 	}
 }
 
-// takeError returns and clears the unreported write error, for a write or an fsync that fails with it.
+// takeError returns and clears the unreported write error, and tells the losses.Ledger that the
+// program knows of the loss. The caller must fail its write or fsync with that error.
 func (h *Handle) takeError() errs.Kind {
 	h.mu.Lock()
 	defer h.mu.Unlock()

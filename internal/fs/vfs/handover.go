@@ -12,7 +12,8 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// A filesystem can be paused, and its state passed to the one in another process:
+// In a live upgrade, a new process takes over the mount while files stay open and locked. The old
+// FS pauses, and passes its state to the new FS:
 //
 //	old:  AwaitStart --> SetPaused --> requests end --> Quiesce --> Save, File.Save, Handle.Save
 //	new:  New --> Restore, File.Restore, RestoreHandle
@@ -20,7 +21,8 @@ import (
 // ErrPostponed means that a request has changed nothing, and must be repeated after the pause.
 var ErrPostponed = errors.New("the mount is pausing")
 
-// pause tells the requests that wait for other applications to give up.
+// pause tells the requests that wait for other applications to give up. A hand-over needs all
+// requests to end, and a wait for a lock, for example, could last forever.
 type pause struct {
 	mu    sync.Mutex
 	begun chan struct{} // closed during a pause
@@ -102,7 +104,7 @@ type SavedHandle struct {
 	ErrorsSeen uint64
 	Run        int
 	LockOwners []uint64 // that have requested locks through the handle
-	Latest     []uint64 // those of them that may hold locks, and have used no other handle since
+	Latest     []uint64 // the LockOwners that may hold locks, and have used no other handle since
 }
 
 // Save returns the state of a quiescent filesystem.
@@ -121,8 +123,8 @@ func (fs *FS) Restore(s Saved) {
 	close(fs.locks.ready)
 }
 
-// Save returns the state of a file in a quiescent filesystem, or nil if it has none. Save its handles
-// first.
+// Save returns the state of a file in a quiescent filesystem, or nil if there is nothing to save.
+// Save the file's handles first, because Handle.Save collects the errors of the last writes.
 func (f *File) Save() *SavedFile {
 	s := f.state()
 	saved := SavedFile{f.quota(), f.WasLocked(), s.writes.failures, s.writes.reported, s.writes.lastError}

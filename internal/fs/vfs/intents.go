@@ -13,9 +13,14 @@ import (
 	"dfs/namespace"
 )
 
-// Other mounts may have leases on what this one changes. The namespace refuses such a change, which is then repeated
-// under an intent (repeatable). That does not do for the data shards, which know no leases, nor for operations that
-// must keep their order. Those get their intents first.
+// Other mounts may have leases on what this mount changes. Usually the mount just tries. If the
+// namespace refuses the change with errs.Leased, the mount recalls the leases and repeats the
+// change under an intent (repeatable).
+//
+// In two cases the mount must get the intent first. A data shard knows nothing of leases, and would
+// accept a write to a file whose size another mount has cached. And if operations are submitted
+// without waiting for each other (FS.Submit), a repetition of the first operation would take effect
+// after the second.
 
 // intend is a killable Leases.Intend. On success, the caller must call release.
 func (s *submitter) intend(ctx context.Context, claims ...namespace.Claim) error {
@@ -29,7 +34,8 @@ func (s *submitter) tryIntend(claims ...namespace.Claim) bool {
 	return !s.needs(claims) || s.leases.TryIntend(claims...)
 }
 
-// needs reports whether any lease can conflict with claims. Without other mounts, only the mount's own delegation can.
+// needs reports whether any lease can conflict with claims. On a standalone mount, only the mount's
+// own exclusive leases can conflict.
 func (s *submitter) needs(claims []namespace.Claim) bool {
 	mayConflict := func(c namespace.Claim) bool { return !s.standalone || c.Parts == namespace.ExclusiveBelow }
 	return slices.ContainsFunc(claims, mayConflict)
@@ -41,7 +47,8 @@ func (s *submitter) release(claims ...namespace.Claim) {
 	}
 }
 
-// intendToWrite gives a handle the intent for its writes. The handle keeps it, so that they need no further Intend.
+// intendToWrite gives a handle the intent for its writes. The handle keeps the intent until
+// Release, so that later writes need no Intend.
 func (fs *FS) intendToWrite(ctx index.Scope, h *Handle) error {
 	if h.intends.Load() {
 		return nil
@@ -51,7 +58,9 @@ func (fs *FS) intendToWrite(ctx index.Scope, h *Handle) error {
 	if err == nil && h.intends.Swap(true) {
 		fs.ops.release(claim)
 	}
-	if h.released.Load() { // only RestoreHandle does not hold the handle open
+	// RestoreHandle calls intendToWrite in the background, so the handle may have been released
+	// meanwhile. Nobody else would then end the intent.
+	if h.released.Load() {
 		fs.endIntent(h)
 	}
 	return err
@@ -90,7 +99,9 @@ func (s *submitter) contentsClaims(ctx context.Context, encoded []byte) ([]names
 	})
 }
 
-// requiredClaims returns the intents that submit takes for an operation. Writes come through a handle, which has one.
+// requiredClaims returns the intents that submit takes for an operation. An operation on the
+// namespace needs none, because it can be repeated. An operation with data is a write, whose handle
+// has the intent already.
 func (s *submitter) requiredClaims(ctx context.Context, sub ids.Subgroup, op, data []byte) ([]namespace.Claim, error) {
 	if sub == ids.Namespace || len(data) > 0 {
 		return nil, nil
@@ -98,7 +109,8 @@ func (s *submitter) requiredClaims(ctx context.Context, sub ids.Subgroup, op, da
 	return s.contentsClaims(ctx, op)
 }
 
-// allClaims returns the intents under which an operation takes effect in the order of its submission.
+// allClaims returns the intents that keep any lease from refusing an operation. The operation then
+// needs no repetition, and takes effect in the order of its submission.
 func (s *submitter) allClaims(ctx context.Context, sub ids.Subgroup, encoded []byte) ([]namespace.Claim, error) {
 	if sub != ids.Namespace {
 		return s.contentsClaims(ctx, encoded)
@@ -137,8 +149,10 @@ func (s *submitter) repeatIfLeased(ctx context.Context, first Call, sub ids.Subg
 	return r
 }
 
-// inOrder undoes repeatIfLeased for an operation that later ones do not wait for, since a repetition would come after
-// them. Its intents keep leases away unless the mount stalls for many seconds; it then fails with errs.Leased.
+// inOrder undoes repeatIfLeased, for a caller that submits further operations without waiting. A
+// repetition would take effect after those operations. The caller's intents keep leases away,
+// unless the mount stalls for many seconds and loses the intents. The operation then fails with
+// errs.Leased.
 func inOrder(call Call) Call {
 	if r, ok := call.(*repeatable); ok {
 		return r.first
@@ -146,7 +160,8 @@ func inOrder(call Call) Call {
 	return call
 }
 
-// refused reports whether the first attempt, which must be ready, has met a lease. If so, it starts the next.
+// refused reports whether a lease has refused the first attempt, which must be ready. If so, the
+// first call of refused starts the repetition.
 func (r *repeatable) refused() bool {
 	r.once.Do(func() {
 		r.result, r.err = r.first.Wait(context.Background())
@@ -161,7 +176,8 @@ func (r *repeatable) refused() bool {
 	return r.repeated != nil
 }
 
-// maxAttempts ends the repetition of an operation. Each attempt that fails again needs another directory.
+// maxAttempts bounds the repetitions of an operation. The intents of earlier attempts are kept, so
+// an attempt fails only if it meets a lease on yet another directory.
 const maxAttempts = 100
 
 // repeat recalls the leases that have refused the operation, and submits it again.
@@ -177,10 +193,12 @@ func (r *repeatable) repeat(res Result) (Result, error) {
 		}
 		if err == nil {
 			defer s.leases.Release(claims...) // kept for all attempts, so that each gets further
-		} else if KindOf(err) != errs.Stale { // otherwise a file is gone, and the operation will say what that means
+		} else if KindOf(err) != errs.Stale { // errs.Stale: a file is gone, which the next attempt will find
 			return Result{}, err
 		}
-		// The kernel has let go of a killed caller's directory, and later calls there must not be overtaken.
+		// A killed caller's request has been answered, and the kernel has unlocked the directory.
+		// Later calls may have changed the directory since, and this operation must not take effect
+		// after them.
 		if s.threads.Killed(r.thread) {
 			return Result{}, errs.New(errs.Interrupted, "the caller was killed during the recall of a lease")
 		}

@@ -29,7 +29,9 @@ func (c *Caller) waitInterruptible(ctx context.Context, do func(context.Context)
 	go WatchCaller(ctx, InterruptCheck(c.from.Threads, c.Thread, func() bool { return HasOutage(c.from.Store) }), stop)
 	err := do(ctx)
 	if err != nil && ctx.Err() != nil {
-		c.Fail(errInterrupted) // even if the error is ignored: the caller is alive, and will act on the reply
+		// Fail the whole request, in case the code that waited ignores err. Unlike a killed thread,
+		// this thread is alive, and would act on a wrong reply.
+		c.Fail(errInterrupted)
 	}
 	return err
 }

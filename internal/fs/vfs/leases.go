@@ -13,8 +13,9 @@ import (
 	"dfs/namespace"
 )
 
-// A linearizable read of a remote subgroup takes a round trip. The functions here avoid it where a lease covers what
-// they read, and otherwise tell the Store that one would have helped.
+// A linearizable read of a remote subgroup takes a round trip. The functions here read from the
+// cache instead if a lease covers the rows. Otherwise they tell the Store that a lease would have
+// helped (Leases.Missed), and the Store asks for the lease after a few such misses.
 
 // claim returns the claim that covers a part of a live file. Its Dir is 0 until the mount has seen the inode.
 func (f *File) claim(part namespace.Parts) namespace.Claim {
@@ -24,7 +25,7 @@ func (f *File) claim(part namespace.Parts) namespace.Claim {
 // LeaseDir returns the directory whose leases cover a live file, or 0 if the mount has not seen its inode.
 func (f *File) LeaseDir() ids.Ino { return ids.Ino(f.leaseDir.Load()) }
 
-// noteInode records what never changes about a file's inode.
+// noteInode records the file's LeaseDir, which never changes.
 func (f *File) noteInode(inode *namespace.Inode) {
 	f.leaseDir.Store(uint64(namespace.ClaimFor(f.Ino, inode, 0).Dir))
 }
@@ -33,8 +34,9 @@ func listingOf(dir ids.Ino) namespace.Claim {
 	return namespace.Claim{Dir: dir, Parts: namespace.Listing, For: dir}
 }
 
-// leased reports whether the draft of the namespace, or the applied state of a remote shard, is current for a claim.
-// parent is as for Leases.Missed.
+// leased reports whether a lease covers a claim. If so, the caller may read the draft of the
+// namespace, or the applied state of a remote shard, in place of a linearizable read. parent is as
+// for Leases.Missed.
 func (sr *StateReader) leased(ctx index.Scope, sub ids.Subgroup, c namespace.Claim, parent ids.Ino) bool {
 	remote := IsRemote(sr.store, sub)
 	if c.Dir == 0 || !remote && sub != ids.Namespace {
@@ -58,8 +60,13 @@ func draft(ctx index.Scope, store Store) index.Reader {
 	return store.Applied(ctx, ids.Namespace)
 }
 
-// settled returns a state of the namespace that is current for a claim without a lease, whatever any mount has queued.
-// r is nil, or the result of a linearizable read during this call. If c.Dir is 0, it follows from c.For.
+// settled returns a state of the namespace that is current for a claim on which the mount has no
+// lease. A linearizable read alone is not enough: tar may have exited on another machine while its
+// last files are still in that mount's queue. So settled waits for such queues, and then reads
+// again if necessary.
+//
+// r is nil, or the result of a linearizable read during this request. If c.Dir is 0, settled finds
+// the directory from the inode c.For.
 func (sr *StateReader) settled(ctx index.Scope, r index.Reader, c namespace.Claim) (_ index.Reader, err error) {
 	if r == nil {
 		if r, err = sr.latest(ctx, ids.Namespace); err != nil {
@@ -91,12 +98,13 @@ func (sr *StateReader) Leased(ctx index.Scope, claims []namespace.Claim) bool {
 		!slices.ContainsFunc(claims, func(c namespace.Claim) bool { return !sr.leased(ctx, ids.Namespace, c, 0) })
 }
 
-// leasedInode returns the inode c.For, and a state that is current for it and its extended attributes. The state
-// is nil if no lease covers them.
+// leasedInode returns the inode c.For, and a state that is current for that inode and its extended
+// attributes. The state is nil if no lease covers the inode.
 func (sr *StateReader) leasedInode(ctx index.Scope, c namespace.Claim, parent ids.Ino) (index.Reader, namespace.Inode) {
 	if sr.leased(ctx, ids.Namespace, c, parent) {
 		r := draft(ctx, sr.store)
-		if inode, err := namespace.Stat(r, c.For); err == nil && inode.Nlink > 0 { // orphans go without a recall
+		// The namespace deletes an orphan without a recall, so no lease covers an orphan.
+		if inode, err := namespace.Stat(r, c.For); err == nil && inode.Nlink > 0 {
 			return r, inode
 		}
 	}
@@ -126,7 +134,9 @@ func (sr *StateReader) inode(ctx index.Scope, f *File) (index.Reader, namespace.
 func (sr *StateReader) ResolveName(ctx index.Scope, parent ids.Ino, name string) (ids.Ino, namespace.Inode, error) {
 	for attempts := 1; ; attempts++ {
 		ino, inode, err := sr.resolveOnce(ctx, parent, name)
-		// The name and the inode may come from different states, and the name may have got another inode in between.
+		// The entry and the inode may come from different states. If a rename has replaced the file
+		// between the two reads, the old inode is unlinked or gone. ENOENT would be wrong, because
+		// the name has existed all the time. So look the name up again.
 		replaced := ino != 0 && inode.Nlink == 0 && (err == nil || err == errs.NotFound)
 		if !replaced || attempts == maxAttempts {
 			return ino, inode, err
@@ -134,6 +144,9 @@ func (sr *StateReader) ResolveName(ctx index.Scope, parent ids.Ino, name string)
 	}
 }
 
+// resolveOnce is one attempt of ResolveName. The claim on parent covers the entry, but not always
+// the inode: a subdirectory has its own claim, and a file may have its home elsewhere. resolveOnce
+// then reads the inode again under the inode's own claim.
 func (sr *StateReader) resolveOnce(ctx index.Scope, parent ids.Ino, name string) (ino ids.Ino, inode namespace.Inode, err error) {
 	var r index.Reader
 	if sr.leased(ctx, ids.Namespace, listingOf(parent), 0) {
@@ -170,8 +183,9 @@ func resolve(r index.Reader, parent ids.Ino, name string) (ino ids.Ino, inode na
 // maxLeasedListing bounds the entries of LeasedListing, which an open directory keeps in memory.
 const maxLeasedListing = 1024
 
-// LeasedListing calls fn for all entries of a small live directory, by name, and returns its inode. If ok is false,
-// no lease covers the directory or it has changed meanwhile, and the caller must discard the entries.
+// LeasedListing calls fn for all entries of a small live directory, in the order of their names,
+// and returns the directory's inode. ok is false if the directory is too large, has no lease, or
+// has changed during the listing. The caller must then discard the entries.
 func (sr *StateReader) LeasedListing(
 	ctx index.Scope, dir ids.Ino, fn func(name string, ino ids.Ino, t namespace.Type) bool,
 ) (_ namespace.Inode, ok bool) {
@@ -184,8 +198,10 @@ func (sr *StateReader) LeasedListing(
 	return after, r != nil && after.ChangeTime() == before.ChangeTime()
 }
 
-// Refresh brings the applied state of a remote namespace up to date, as far as ForRoot can. A request calls it before it
-// reads what no lease covers, such as snapshots and quotas, because the walk of its path may have asked no replica.
+// Refresh brings the applied state of a remote namespace up to date, and waits no longer than
+// ForRoot. A request calls Refresh before it reads rows that no lease covers, such as snapshots and
+// quotas. Leases may have answered the whole walk of the request's path, so the cache may not have
+// heard from a replica lately.
 func (sr *StateReader) Refresh(ctx context.Context) {
 	if IsRemote(sr.store, ids.Namespace) && !IsDown(sr.store, ids.Namespace) {
 		_, _ = sr.ForRoot(index.NewScope(ctx)) // the reads that follow report an error
@@ -205,8 +221,11 @@ func (fs *FS) AttrsValidFor(f *File, regular bool) time.Duration {
 	if regular && left > 0 {
 		left = min(left, remaining(fs.store.DataShard(f.Ino), namespace.Contents))
 	}
-	// A local shard does not hear of a write that another mount has buffered. A local namespace hears of
-	// the request for that right, and a lease on the contents rules it out.
+	// Another mount's buffered write returns before a local shard hears of it, so the shard's read
+	// lease does not protect the cached size. Usually something else does: a local namespace sees
+	// the other mount ask for the right to buffer, and for a remote shard the lease on the contents
+	// rules such writes out. With a remote namespace and a local shard, only this mount's own right
+	// to use the file keeps other mounts from buffering.
 	if regular && left > 0 && IsRemote(fs.store, ids.Namespace) && !IsRemote(fs.store, fs.store.DataShard(f.Ino)) {
 		left = min(left, fs.rights.Remaining(f.ref(), namespace.UsesFile))
 	}
@@ -225,7 +244,9 @@ func (fs *FS) NamesValidFor(dir ids.Ino, part namespace.Parts, keep time.Duratio
 	return left
 }
 
-// ObserveLeases keeps the kernel's caches within the leases. The change count stops the replies that are under way.
+// ObserveLeases makes each recall of a lease or a right invalidate the kernel's caches. Grants and
+// recalls also advance the change count, so that the kernel does not cache a reply that was under
+// way at that moment.
 func (fs *FS) ObserveLeases() {
 	fs.observeRights()
 	fs.leases.Observe(lease.Observer{

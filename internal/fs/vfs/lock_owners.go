@@ -11,9 +11,10 @@ type lockOwners struct {
 	count atomic.Int32 // len(all), for a lock-free fast path
 	used  atomic.Bool  // the file has been locked since the kernel looked it up
 
-	// releaseMu is held from when RELEASE removes an owner until the unlock is submitted. A
-	// concurrent request may have the same owner ID, because the kernel derives it from the open
-	// file's address, which is reused.
+	// releaseMu is held from when RELEASE removes an owner until the unlock is submitted. The
+	// kernel derives an owner ID from the address of the open file, and reuses addresses. So a new
+	// open file may request a lock under the same ID meanwhile. That request must wait, or the late
+	// unlock would release the new lock.
 	releaseMu Mutex
 
 	mu  sync.Mutex
@@ -39,7 +40,8 @@ func (l *lockOwners) remove(owner uint64) bool {
 	return l.removeIf(owner, func(*Handle) bool { return true })
 }
 
-// restore puts back an owner whose unlock failed, unless it has made a new request since.
+// restore puts back an owner whose unlock has failed, unless the owner has made a new request
+// since.
 func (l *lockOwners) restore(owner uint64, released *Handle) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -15,9 +15,11 @@ import (
 	"dfs/namespace/locks"
 )
 
-// close(2) does not wait for the RELEASE that ends a flock(2) or OFD lock. So a program can close a file and tell
-// another machine to lock it, as HDF5 programs do, while the namespace still has the lock. Before a mount refuses a
-// lock or reports one, it therefore settles the file with the holder's mount (U10):
+// close(2) does not wait for the RELEASE that ends a flock(2) or OFD lock. So a program can close a
+// file and tell another machine to lock it, as HDF5 programs do, while the namespace still has the
+// lock. Before a mount refuses a lock or reports a conflict, it therefore asks the holder's mount
+// to finish its pending closes (U10). The two mounts exchange notes, which are operations that the
+// namespace passes on:
 //
 //	asker                     namespace                    holder
 //	  |-- SetLock: refused ------>|                           |
@@ -26,20 +28,25 @@ import (
 //	  |<--------------------------|<---------- NoteSettled ---|
 //	  |-- SetLock --------------->|                           |
 //
-// A lock that is still there was held at some moment of the call. A note never releases a lock, so a holder that is
-// dead or lies can only keep its own locks, and delay the refusal.
+// If the second SetLock still meets the lock, the lock was really held at some moment of the call,
+// and the refusal is correct. A note never releases a lock. So a holder that is dead or lies can
+// only keep its own locks, and delay the refusal.
 
 const (
 	// askInterval is how often a question is repeated, because a note can be lost.
 	askInterval = 250 * time.Millisecond
-	// answerWithin is the time after which a holder answers with locks.NoteBusy.
+	// answerWithin is the time after which a holder that has not finished its closes answers with
+	// locks.NoteBusy.
 	answerWithin = 2 * askInterval
 	// An asker gives up after maxUnanswered questions in a row without any answer, or after maxQuestions in all. It
 	// counts questions rather than time, so that a stall of the namespace does not count against the holder.
 	maxUnanswered, maxQuestions = 8, 100
-	// muteFor is how long the mount does not wait again for a holder that has not answered, unless a note comes.
+	// muteFor is how long the mount stops waiting for a holder that has not answered. Otherwise
+	// every attempt on the lock of a dead holder would take seconds. A note from the holder may end
+	// that time early.
 	muteFor = 30 * time.Second
-	// maxAnswering bounds the questions that a mount works on. It ignores further ones, which are repeated.
+	// maxAnswering bounds the questions that a mount works on at a time. The mount ignores further
+	// questions, which their askers will repeat.
 	maxAnswering = 1024
 )
 
@@ -51,23 +58,25 @@ type lockQuestions struct {
 	mu      sync.Mutex
 	open    map[uint64]*question      // by ticket
 	mute    map[ids.NodeID]muteHolder // holders that have not answered
-	retries map[chan struct{}]ids.Ino // releases in the background, by a channel that their end closes
+	retries map[chan struct{}]ids.Ino // unlocks in the background; each closes its channel when done
 }
 
 type muteHolder struct {
 	incarnation uint32
 	until       time.Time
-	stalls      bool // it has kept answering that it is busy, so a further note proves nothing
+	stalls      bool // the holder has kept saying that it is busy, so a note proves nothing
 }
 
-// A question is one that this mount has asked.
+// A question is a locks.NoteQuestion of this mount that awaits its answer.
 type question struct {
 	to         ids.NodeID
 	unanswered atomic.Int32  // repetitions since the last answer
 	settled    chan struct{} // closed by locks.NoteSettled
 }
 
-// confirm calls try until that finds no conflict, or the lock of a mount that has settled the file since confirm began.
+// confirm calls try, which requests or tests a lock. If try meets a conflict, confirm settles the
+// file with the holder's mount, and calls try again. A conflict is final if confirm has already
+// settled with that holder's mount.
 func (t *lockTable) confirm(
 	ctx context.Context, ino ids.Ino, try func() (locks.Result, error),
 ) (locks.Result, error) {
@@ -85,8 +94,8 @@ func (t *lockTable) confirm(
 	}
 }
 
-// settle waits until the mount of a holder has released the locks under a number whose descriptors are closed, or
-// has failed to do so in time. It returns ErrPostponed if this mount pauses.
+// settle waits until the holder's mount has released those of its locks on ino whose descriptors
+// are closed, or has failed to do so in time. It returns ErrPostponed if this mount pauses.
 func (t *lockTable) settle(ctx context.Context, ino ids.Ino, holder locks.Owner) error {
 	paused := t.pause.started()
 	return WaitKillable(ctx, func(ctx context.Context) (err error) {
@@ -163,7 +172,8 @@ func (t *lockTable) subscribe(ctx context.Context) error {
 	})
 }
 
-// listen must be called before the mount takes a lock. It does not block.
+// listen subscribes to the questions of other mounts. It must be called before the mount takes a
+// lock, and does not block.
 func (t *lockTable) listen() {
 	if !t.questions.listening.Swap(true) {
 		t.resubscribe()
@@ -200,8 +210,8 @@ func (t *lockTable) answer(q locks.LockNote) {
 	_ = t.sendNote(t.ctx, note) // the asker repeats its question
 }
 
-// awaitCloses waits until the namespace has lost this mount's locks under a number whose descriptors were closed
-// before the call. It reports whether that has happened within a timeout.
+// awaitCloses waits until this mount has released those of its locks on ino whose descriptors were
+// closed before the call. It returns false if the timeout passes first.
 func (t *lockTable) awaitCloses(ctx context.Context, ino ids.Ino, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -274,7 +284,8 @@ func (s *lockQuestions) markMute(holder locks.Owner, stalls bool) {
 	s.mute[holder.Node] = muteHolder{incarnation: holder.Incarnation, until: now.Add(muteFor), stalls: stalls}
 }
 
-// beginRetry makes awaitCloses for a number wait until end is called.
+// beginRetry records that locks on ino are being released in the background. awaitCloses waits
+// until end is called.
 func (s *lockQuestions) beginRetry(ino ids.Ino) (end func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

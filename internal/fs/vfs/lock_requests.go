@@ -49,9 +49,9 @@ func (fs *FS) TryLock(ctx context.Context, req LockRequest) error {
 	return err
 }
 
-// Lock acquires a lock, waiting if necessary. Any signal interrupts the wait unless the lock has been
-// granted, and a pause ends it with ErrPostponed. Before it waits, Lock calls detect to learn whether to
-// fail with errs.Deadlock in case of a cycle.
+// Lock acquires a lock, waiting if necessary. Any signal interrupts the wait, unless the lock has
+// been granted. A pause ends the wait with ErrPostponed. Before Lock waits, it calls detect. If
+// detect returns true, a wait that would close a cycle fails with errs.Deadlock.
 func (fs *FS) Lock(ctx index.Scope, req LockRequest, detect func() bool) error {
 	req.Owner = fs.locks.lockOwner(req.Owner.ID)
 	res, err := fs.locks.tryLock(ctx, &req)
@@ -64,7 +64,8 @@ func (fs *FS) Lock(ctx index.Scope, req LockRequest, detect func() bool) error {
 	return fs.locks.waitLock(ctx, &req, detect())
 }
 
-// Unlock releases a lock after the writes made under it.
+// Unlock releases a lock. It first waits for the file's pending writes and writes back mapped
+// pages, so that the next holder sees what was written under the lock.
 func (fs *FS) Unlock(ctx context.Context, req LockRequest) error {
 	if err := req.Handle.File.state().writes.drain(ctx); err != nil {
 		return err

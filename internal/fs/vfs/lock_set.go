@@ -11,15 +11,16 @@ import (
 	"dfs/namespace/locks"
 )
 
-// A LockSet holds write locks on whole files for a command that changes them without opening them. They
-// conflict with the locks of both fcntl(2) and flock(2). A LockSet is safe for concurrent use.
+// A LockSet holds write locks on whole files, for a command that changes files without opening
+// them. fcntl(2) and flock(2) locks do not conflict with each other, so the set takes one lock of
+// each kind on a file. A LockSet is safe for concurrent use.
 type LockSet struct {
 	table *lockTable
 	owner locks.Owner
 	pid   uint32
 
 	mu    sync.Mutex
-	files map[ids.Ino]bool // those for which a lock was requested; true if both were granted
+	files map[ids.Ino]bool // the files with a request; true if both locks were granted
 }
 
 // NewLockSet returns an empty set. F_GETLK reports pid as the holder of its locks. The caller must call Close.
@@ -61,7 +62,8 @@ func (s *LockSet) Has(ino ids.Ino) bool {
 // Owns reports whether a lock belongs to the set.
 func (s *LockSet) Owns(l locks.Lock) bool { return l.Owner == s.owner }
 
-// Unlock releases the locks on some files, and waits for that. After an error they remain for Close.
+// Unlock releases the locks on some files, and waits until the release is delivered. After an error
+// the files stay in the set, so that Close tries again.
 func (s *LockSet) Unlock(ctx context.Context, inos []ids.Ino) (err error) {
 	var last Call
 	for _, ino := range inos {
@@ -83,7 +85,8 @@ func (s *LockSet) Unlock(ctx context.Context, inos []ids.Ino) (err error) {
 	return nil
 }
 
-// Close releases all locks. If ctx ends first, that goes on in the background. No other call may be in progress.
+// Close releases all locks. If the release fails or ctx ends first, Close keeps trying in the
+// background. No other call may be in progress.
 func (s *LockSet) Close(ctx context.Context) {
 	t := s.table
 	inos := slices.Collect(maps.Keys(s.files))

@@ -60,7 +60,7 @@ func retry(ctx context.Context, do func() error) {
 }
 
 // run releases the locks of this node's earlier incarnations and mounts. New lock requests wait
-// until that is submitted.
+// until the release is submitted, because the release could otherwise take the new locks too.
 func (t *lockTable) run(ctx context.Context) {
 	op := locks.ReleaseNode{Node: t.store.Self(), Incarnation: t.store.Incarnation()}
 	retry(ctx, func() error {
@@ -98,8 +98,9 @@ func (t *lockTable) lockOwner(id uint64) locks.Owner {
 	return locks.Owner{Node: t.store.Self(), Incarnation: t.store.Incarnation(), ID: id}
 }
 
-// beforeRelease submits what was written through mappings, of any file, before a lock can pass to
-// another node (U24).
+// beforeRelease submits what was written through mappings, before a lock can pass to another node
+// (U24). It covers all files, because a program may lock one file to guard another file that it has
+// mapped.
 func (t *lockTable) beforeRelease(ctx context.Context) error {
 	if t.standalone {
 		return nil
@@ -131,7 +132,9 @@ func (t *lockTable) awaitReady(ctx context.Context) error {
 func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (locks.Result, error) {
 	err := t.awaitReady(ctx)
 	if err == nil && req.Handle.File.state().lockOwners.usedOther(req.Owner.ID, req.Handle) {
-		// The kernel may have given the ID of a closed file to a new one, which must not inherit the old locks.
+		// The owner ID may be that of a closed file whose RELEASE is still to come, which the
+		// kernel has reused for a new open file. Let the RELEASE finish first, or the new file
+		// would inherit the old locks.
 		err = t.settle(ctx, req.Handle.lockIno, req.Owner)
 	}
 	if err == nil && req.mayRelease() {
@@ -148,9 +151,9 @@ func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (locks.Result
 	return res, err
 }
 
-// requestLock submits a lock request and returns its result. It revokes conflicting locks of nodes
-// that have long been unreachable. Their other locks stay, so their applications keep the
-// uncontended ones if the node returns.
+// requestLock submits a lock request and returns its result. If the conflicting lock belongs to a
+// node that has long been unreachable, requestLock revokes that lock and tries again. The node's
+// other locks stay, so its applications keep their uncontended locks if the node returns.
 func (t *lockTable) requestLock(ctx context.Context, op locks.SetLock) (locks.Result, error) {
 	t.listen()
 	for {
@@ -236,9 +239,13 @@ func (t *lockTable) cancelWait(ctx context.Context, req *LockRequest, op *locks.
 	return nil
 }
 
-// abandonWait returns cause, and cancels in the background a request that may still be queued
-// because the caller was killed or the quorum was lost. Otherwise the lock could be granted without
-// a holder. If the file has been closed by then, it also releases any lock granted meanwhile.
+// abandonWait ends a wait that has failed, because the caller was killed or the quorum was lost. It
+// returns cause.
+//
+// The request may still be in the namespace's wait queue, and would later get a lock that nobody
+// releases. So abandonWait cancels the request in the background. The lock may be granted before
+// the cancellation. If the owner has closed the file by then, no further close will release the
+// lock, so abandonWait does.
 func (t *lockTable) abandonWait(req *LockRequest, op *locks.SetLock, cause error) error {
 	h := req.Handle
 	owner := op.Lock.Owner
@@ -290,9 +297,9 @@ func (t *lockTable) submitUnlock(ctx context.Context, ino ids.Ino, owner locks.O
 	return last, nil
 }
 
-// onFlush releases the locks of a process that closes a descriptor of the file. The kernel does not
-// repeat FLUSH, so if the release fails because the process is killed or there is no quorum, it
-// is retried in the background.
+// onFlush releases the locks of a process that closes a descriptor of the file. The release may
+// fail because the process is killed or there is no quorum. The kernel does not repeat FLUSH, so
+// onFlush then retries in the background.
 func (t *lockTable) onFlush(ctx context.Context, h *Handle, owner uint64) error {
 	l := &h.File.state().lockOwners
 	if !l.remove(owner) {
@@ -303,7 +310,8 @@ func (t *lockTable) onFlush(ctx context.Context, h *Handle, owner uint64) error 
 		_, err = Await(ctx, call)
 	}
 	if err != nil {
-		// Not h, through which the process may lock the file again.
+		// Retry under a stand-in for h. The process may lock the file again through h, and the
+		// retry must be able to notice that request and leave the new lock alone.
 		released := &Handle{File: h.File, lockIno: h.lockIno}
 		l.restore(owner, released)
 		t.retryInBackground(h, func() error { return t.releaseOwner(owner, released) })
@@ -325,7 +333,8 @@ func (t *lockTable) onRelease(h *Handle, willWait func()) {
 	}
 }
 
-// releaseOwner releases an owner's locks if its latest request used the released handle, and waits for that.
+// releaseOwner releases an owner's locks if the owner's latest request has used the released
+// handle. It waits until the release is delivered.
 func (t *lockTable) releaseOwner(owner uint64, released *Handle) error {
 	f := released.File
 	l := &f.mutableState().lockOwners

@@ -10,7 +10,11 @@ import (
 	"dfs/namespace"
 )
 
-// This file connects the calls of a mount to package losses (U38).
+// Most calls return before they are durable, so a call can be lost while its program lives on. The
+// script "cp -a a b && rm -r a" would then delete the only copy. Package losses prevents that. Its
+// Ledger records which job has made each change, a job being a process with the commands that it
+// starts. After a loss, the job's next change or sync fails. This file passes the mount's calls to
+// the Ledger (U38).
 
 // lossCaller implements losses.Caller.
 type lossCaller struct{ *Caller }
@@ -22,9 +26,10 @@ func (c lossCaller) Session() (uint32, bool)          { return c.from.Threads.Se
 func (c lossCaller) Lineage() []losses.Process        { return c.from.Threads.Lineage(c.ThreadID()) }
 func (c lossCaller) Watch(process uint32) func() bool { return c.from.Threads.Watch(process) }
 
-// BeginChange must be called before a request changes a file, or the entries of a directory. It fails with errs.IO
-// if the caller's job has to learn that earlier calls were lost. Otherwise it records the change until ctx.End, so
-// that its own loss can be reported. removed is the name that the request unlinks, or "".
+// BeginChange must be called before a request changes a file, or the entries of a directory. It
+// fails with errs.IO if the caller's job has to learn that earlier calls were lost. Otherwise it
+// records the change as under way until ctx.End, so that a loss of this change can be reported too.
+// removed is the name that the request unlinks, or "".
 func (fs *FS) BeginChange(ctx *Caller, ino ids.Ino, removed string) error {
 	var removal losses.Removal
 	if removed != "" {
@@ -42,8 +47,9 @@ func (fs *FS) BeginChange(ctx *Caller, ino ids.Ino, removed string) error {
 
 // beginWrite is BeginChange for a write.
 //
-// The kernel writes back mapped pages on its own behalf. They count as written by the last job that has opened or
-// written the handle, and are never refused, because that would lose them.
+// The kernel writes back mapped pages on its own behalf, so such a request does not identify a job.
+// The pages count as written by the last job that has opened the handle or written through it.
+// beginWrite never refuses a writeback, because the refusal would lose the pages.
 func (fs *FS) beginWrite(ctx *Caller, w *Write) error {
 	h := w.Handle
 	if w.Writeback {
@@ -87,8 +93,9 @@ func (h *Handle) noteLoss(job *losses.Job, k errs.Kind) {
 	}
 }
 
-// KeepChanges is for a request that is answered after End. Its changes stay under way until end is called, because the
-// mount may have to submit them again, for example after it has recalled a lease.
+// KeepChanges is for a request that is answered after End. The request's changes stay under way in
+// the Ledger until end is called. The mount may have to submit an operation again, for example
+// after it has recalled a lease, and the Ledger must not take the change for durable before then.
 func (c *Caller) KeepChanges() (end func()) {
 	changes := c.changes
 	c.changes = nil
@@ -99,10 +106,11 @@ func (c *Caller) KeepChanges() (end func()) {
 	}
 }
 
-// A writeHold keeps the record of a job's writes to a file until they have been delivered. The request that makes a
-// buffered write ends earlier, and a coalesced write has not even been submitted by then.
+// A writeHold keeps a job's writes to a file under way in the Ledger until they have been
+// delivered. The record of the request is not enough: a buffered write's request ends before the
+// delivery, and a coalesced write has not even been submitted by then.
 //
-// Its fields are guarded by pendingWrites.mu.
+// The fields are guarded by pendingWrites.mu.
 type writeHold struct {
 	job  *losses.Job
 	upTo uint64 // the number of the last write

@@ -7,8 +7,9 @@ import (
 	"dfs/internal/leaf/errs"
 )
 
-// Mutex may be held across calls to the Store or the kernel, which can block until quorum
-// returns. A waiter gives up as WaitKillable does. The zero value is unlocked.
+// A Mutex may be held across calls to the Store or the kernel, which can block until a quorum
+// returns. A process that waited for a sync.Mutex meanwhile could not even be killed. A waiter for
+// a Mutex gives up as in WaitKillable. The zero value is unlocked.
 type Mutex struct {
 	mu     sync.Mutex
 	locked bool

@@ -21,8 +21,8 @@ func (fs *FS) Create(ctx *Caller, op namespace.Create) Pending[namespace.CreateR
 	return fs.createFile(ctx, op, namespace.Claim{Dir: op.Parent, Parts: namespace.Listing | namespace.Contents})
 }
 
-// createFile starts the creation of a regular file. It takes the intent for the changes that usually follow, since
-// OpenCreated cannot wait for that.
+// createFile starts the creation of a regular file. It first takes the intent for the writes that
+// usually follow, because OpenCreated cannot wait for an intent.
 func (fs *FS) createFile(ctx *Caller, op namespace.Op, claim namespace.Claim) Pending[namespace.CreateResult] {
 	if err := fs.ops.intend(ctx, claim); err != nil {
 		return Failed[namespace.CreateResult](err)

@@ -15,9 +15,9 @@ import (
 	"dfs/namespace"
 )
 
-// NewHandle returns a handle, which keeps a live file from being deleted until Release. flags are those
-// of open(2). Before it is used for I/O or locks, it must be passed to Open, OpenCreated or OpenHistorical.
-// If one of those fails, it releases the handle.
+// NewHandle returns a handle, which keeps a live file from being deleted until Release. flags are
+// the flags of open(2). Before the handle is used for I/O or locks, it must be passed to Open,
+// OpenCreated or OpenHistorical. If that method fails, it releases the handle.
 func (fs *FS) NewHandle(f *File, flags uint32) *Handle {
 	fs.files.add(f)
 	return &Handle{File: f, Flags: flags, lockIno: f.Ino, losses: fs.losses}
@@ -62,15 +62,16 @@ func (fs *FS) Open(ctx *Caller, h *Handle, killPrivileges bool) (unchanged bool,
 	if IsRemote(fs.store, sub) {
 		_ = fs.Reads.Subscribe(ctx, f.Ino) // on failure, the next call fails too
 	}
-	a, err := fs.Reads.FileAttr(ctx, f) // the first read or write reports an error
+	a, err := fs.Reads.FileAttr(ctx, f) // after an error, the first read or write fails instead
 	if a.Lost && needsContents(h.Flags) {
 		return false, contents.ErrLost
 	}
-	fs.beginExec(ctx, h) // it takes no lock if ctx fails
+	fs.beginExec(ctx, h) // takes no lock if a read of ctx has failed
 	if err := ctx.ReadErr(); err != nil {
 		return false, err
 	}
-	// Nothing may fail from here on: the kernel drops its pages only if the open succeeds.
+	// Nothing may fail from here on. The kernel drops its pages only if the open succeeds. If a
+	// failed open had updated lastOpen, the next open would let the kernel keep stale pages.
 	unchanged = err == nil && f.mutableState().lastOpen.update(a)
 	h.SizeAtOpen = a.Size
 	h.lost.Store(a.Lost)
@@ -122,7 +123,7 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 	changes := fs.ruleChanges.Load()
 	r := draft(index.NewScope(ctx), fs.store)
 	if now, err := namespace.Stat(r, h.File.Ino); err == nil {
-		inode = &now // it includes the changes counted so far
+		inode = &now // this inode reflects all changes that were counted above
 	}
 	if IsRemote(fs.store, ids.Namespace) && inode.Ctime == inode.Btime &&
 		inode.Mode&(namespace.ModeSetuid|namespace.ModeSetgid) == 0 {
@@ -148,15 +149,16 @@ func (fs *FS) OpenHistorical(ctx *Caller, h *Handle, lockIno ids.Ino) error {
 	return nil
 }
 
-// needsContents reports whether open(2) flags lead to more than replacing a file's contents. Such an
-// open of a lost file fails, so that cp(1) gives up before it has truncated its target. O_WRONLY
-// alone is allowed, because truncate(1) and dd(1) call ftruncate(2) afterwards.
+// needsContents reports whether an open with these flags relies on the file's present contents.
+// Such an open of a lost file fails, so that cp(1) gives up before it has truncated its target. An
+// open that may replace the contents is allowed. That includes O_WRONLY without O_TRUNC, because
+// truncate(1) and dd(1) call ftruncate(2) afterwards.
 func needsContents(flags uint32) bool {
 	return flags&unix.O_TRUNC == 0 && flags&(unix.O_ACCMODE|unix.O_APPEND) != unix.O_WRONLY
 }
 
-// Flush is close(2) by a process that may hold locks as lockOwner. When it has succeeded, every member has
-// received what was written through the handle, unless that is queued (U32).
+// Flush is close(2) by a process that may hold locks as lockOwner. When Flush has succeeded, the
+// writes through the handle are delivered, except for writes that are queued (U32).
 func (fs *FS) Flush(ctx context.Context, h *Handle, lockOwner uint64) Pending[struct{}] {
 	s := h.File.state()
 	fs.closes.closeRun(h, runWrote)
@@ -251,7 +253,7 @@ func (b *writeBarrier) Then(fn func()) {
 		b.err = err
 		if err != nil {
 			fn()
-		} else { // a sync can complete first during a view change
+		} else { // during a view change, the sync can finish before the writes have their results
 			b.file.state().writes.afterDelivery(b.upTo, fn)
 		}
 	}
@@ -262,11 +264,12 @@ func (b *writeBarrier) Then(fn func()) {
 	}
 }
 
-// Release frees a handle after its last close. No application waits for that, so it waits for as long as
-// the mount lives. It calls willWait before it blocks.
+// Release frees a handle after its last close. No application waits for Release, and none can
+// interrupt it, so Release may block for as long as the mount lives. It calls willWait before it
+// blocks.
 func (fs *FS) Release(h *Handle, willWait func()) {
 	f := h.File
-	h.accessed.Store(true) // see noteSource
+	h.accessed.Store(true) // a closed file is not the source of a copy; see shardsFor
 	fs.noteGrowth(h, 0, false)
 	fs.closes.closeRun(h, runTruncated)
 	if h.fills.Swap(false) {

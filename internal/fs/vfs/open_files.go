@@ -26,7 +26,7 @@ type openFiles struct {
 
 type openInode struct {
 	count int
-	file  *File // a directory may have others
+	file  *File // a directory may have further Files
 }
 
 func newOpenFiles(kernel Kernel, wake chan<- struct{}) *openFiles {
@@ -101,9 +101,12 @@ func (fs *FS) Forgotten(ino ids.Ino) {
 	}
 }
 
-// TrackCreate registers a request that creates and opens a file. Until it has called done, the file's
-// inode number is unknown here, yet it may already be an orphan, through O_TMPFILE or a concurrent
-// unlink.
+// TrackCreate registers a request that creates and opens a file. The request must call done once it
+// has its handle, or has failed.
+//
+// Until then the mount does not count the new file as open, yet the file may already be an orphan,
+// through O_TMPFILE or a concurrent unlink. The reaper would delete a file that a program is about
+// to use. So the reaper releases no orphan that a request in progress may have created.
 func (fs *FS) TrackCreate() (done func()) {
 	t := fs.files
 	t.mu.Lock()
@@ -122,7 +125,8 @@ func (fs *FS) TrackCreate() (done func()) {
 	}
 }
 
-// hold records the orphans that are in use here. Each schedules a round when a user lets go of it.
+// hold records the orphans that are in use here. When such an orphan is closed, or the kernel
+// forgets it, the reaper is woken.
 func (t *openFiles) hold(inos []ids.Ino) {
 	held := make(map[ids.Ino]struct{}, len(inos))
 	for _, ino := range inos {
@@ -133,8 +137,8 @@ func (t *openFiles) hold(inos []ids.Ino) {
 	t.held = held
 }
 
-// isReleased reports whether an orphan has been released. If so, it must not be opened, because its
-// contents may be deleted at any time.
+// isReleased reports whether this mount has released an orphan. A released orphan must not be
+// opened, because its contents may be deleted at any time.
 func (t *openFiles) isReleased(ino ids.Ino) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -150,9 +154,9 @@ func (t *openFiles) newestCreate() uint64 {
 	return t.lastCreate
 }
 
-// release marks an orphan as released, so that it can no longer be opened, and reports whether it
-// could. It fails if the orphan is open, if a create numbered up to createdBy is in progress or,
-// unless force is set, if the kernel still references it.
+// release marks an orphan as released, so that the orphan can no longer be opened. It returns false
+// instead in three cases: the orphan is open; a TrackCreate with a number up to createdBy is in
+// progress; or the kernel still references the orphan and force is not set.
 func (t *openFiles) release(ino ids.Ino, createdBy uint64, force bool) bool {
 	if !force && t.kernel.References(ino) {
 		return false

@@ -16,11 +16,12 @@ type Pending[T any] struct {
 	call   Call // nil if the outcome is known
 	finish func(Result, error) (T, error)
 
-	// An operation has these.
+	// ops, sub and op are set if call is an operation.
 	ops *submitter
 	sub ids.Subgroup
 	op  []byte
-	// A wait for a file's writes has this instead. It keeps an error that the application did not get.
+	// handle is set instead if call waits for a file's writes. If the application does not get the
+	// error of those writes, Then puts the error back into the handle (U7).
 	handle *Handle
 
 	value T
@@ -33,7 +34,7 @@ func finished[T any](value T, err error) Pending[T] { return Pending[T]{value: v
 // Failed returns a Pending that has failed with err.
 func Failed[T any](err error) Pending[T] { return Pending[T]{err: err} }
 
-// start submits an operation. finish gets its result, or why it failed, and must not block.
+// start submits an operation. finish gets the operation's result or error, and must not block.
 func start[T any](
 	ctx context.Context, fs *FS, sub ids.Subgroup, op []byte, finish func(Result, error) (T, error),
 ) Pending[T] {
@@ -84,7 +85,7 @@ func (p *Pending[T]) Then(fn func(T, error) (reported bool)) {
 		value, failure := finish(res, err)
 		switch {
 		case fn(value, failure) || err != nil:
-		case op != nil: // the kernel assumes that it failed
+		case op != nil: // the operation has succeeded, but the kernel assumes a failure
 			ops.bypassed(sub, res.Timestamp, op)
 		case failure != nil: // U7
 			h.fail(KindOf(failure))

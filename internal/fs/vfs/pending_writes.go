@@ -99,7 +99,8 @@ func (w *pendingWrites) lastSeq() uint64 {
 }
 
 // afterDelivery is the non-blocking form of drain: it calls fn once the writes numbered up to upTo
-// are delivered. It checks them all, because concurrent writes may be queued out of delivery order.
+// are delivered. It checks every write and not just the last, because concurrent requests may add
+// their writes to the queue in another order than they have submitted them.
 func (w *pendingWrites) afterDelivery(upTo uint64, fn func()) {
 	w.mu.Lock()
 	for i := len(w.queue) - 1; i >= 0; i-- {
@@ -151,7 +152,7 @@ func (w *pendingWrites) drain(ctx context.Context) error {
 			w.mu.Unlock()
 			return nil
 		}
-		last := 0 // writes are delivered in order, so waiting for the last needs one wakeup
+		last := 0 // the last write is usually delivered last, so one wakeup is enough
 		for i := range w.queue {
 			if w.queue[i].seq <= upTo {
 				last = i
@@ -212,7 +213,8 @@ func (w *pendingWrites) finish(p *pendingWrite) errs.Kind {
 }
 
 // opened initializes a new handle, so that its first fsync returns only errors that no fsync has
-// reported.
+// reported. A program may write, close, reopen and then sync a file, and must still learn of a
+// failed write.
 func (w *pendingWrites) opened(h *Handle) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -19,25 +19,31 @@ import (
 	"dfs/namespace/locks"
 )
 
-// The namespace enforces the file count of a quota. The mount enforces its byte limit, because
-// write(2) must not wait for other nodes and the data shards are independent. Each node
-// periodically computes the remaining space and takes a small share of it for its own writes. A
-// write that exceeds the share waits for earlier writes and is checked against the actual usage.
-// Concurrent writes on other nodes may overshoot the limit.
+// The namespace enforces the file count of a quota. No state machine can enforce the byte limit:
+// each data shard knows only its own files, and a buffered write(2) returns before the shard sees
+// it. So the mount enforces the byte limit.
 //
-// A write must fit into each quota around its file, and the mount has a share of each.
+// To add up all shards for each write would be too slow. So each mount periodically computes the
+// remaining space, and takes a small share of that space for its own writes. A write that fits into
+// the share needs no further check. Near the limit there are no shares, and each write is checked
+// against the actual usage. Mounts do not coordinate, so concurrent writes on several mounts may
+// overshoot the limit.
+//
+// Quotas can be nested. A write must fit into each quota around its file, and the mount has a share
+// of each quota.
 
 const (
 	quotaShareTTL       = 100 * time.Millisecond // lifetime of a share
-	maxQuotaShareTTL    = time.Second            // the same, if the usage took long to add up
+	maxQuotaShareTTL    = time.Second            // the longest lifetime, if the usage took long to add up
 	quotaShareDivisor   = 8                      // all nodes' shares total at most 1/8 of the remaining space
 	minQuotaShare       = 64 << 10               // bytes; below this, every write is checked
 	reclaimPollInterval = 20 * time.Millisecond  // how often to check whether removed files have freed space
 
-	// reclaimTimeout is how long a write waits for that space. The reapers may need three rounds: to evict a file from
-	// a kernel, to release it and to drop it.
+	// reclaimTimeout is how long a write waits for the space of removed files. The reapers may need
+	// three rounds: to evict a file from a kernel, to release the file, and to drop its contents.
 	reclaimTimeout = 3 * (reapPollInterval + reapMaxDelay)
-	// reclaimBackoff is for how long no write waits after a timeout, because the files are still open.
+	// reclaimBackoff is how long writes fail without waiting after a reclaimTimeout. The removed
+	// files are probably still open somewhere, and each further write would wait in vain.
 	reclaimBackoff = 10 * time.Second
 )
 
@@ -79,8 +85,9 @@ func newQuotaEnforcer(store Store, reads *StateReader, ops *submitter, files *op
 	return q
 }
 
-// flow tracks the writes that this node has admitted and that the shards may not count yet. All
-// fields are running totals of bytes, with admitted >= submitted >= applied.
+// flow tracks the writes that this mount has admitted and that the shards may not count yet.
+// Without it, many writes in flight could each be admitted into the same free space. All fields are
+// running totals of bytes, with admitted >= submitted >= applied.
 type flow struct{ admitted, submitted, applied int64 }
 
 type share struct {
@@ -88,8 +95,8 @@ type share struct {
 	until time.Time
 }
 
-// take deducts bytes from the share and reports whether it sufficed. If so, the caller must call
-// submitted.
+// take deducts bytes from a quota's share, and reports whether the share was large enough. If so,
+// the caller must call submitted.
 func (q *quotaEnforcer) take(id ids.Quota, bytes int64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -182,8 +189,9 @@ func (q *quotaEnforcer) reset() {
 	q.limits = map[ids.Quota]limitList{}
 }
 
-// chargedInTree is charged for a quota with others inside it. There may be thousands, which a confined client
-// must not see, so a node adds them up.
+// chargedInTree implements charged for a quota that has other quotas inside it. There may be
+// thousands of inner quotas, which a confined client must not see. So the mount asks a node for the
+// sum.
 func (q *quotaEnforcer) chargedInTree(ctx index.Scope, id ids.Quota) uint64 {
 	var report usage.Report
 	err := UnlessDown(ctx, q.store, ids.Namespace, func(ctx index.Scope) error {
@@ -205,8 +213,9 @@ func (q *quotaEnforcer) chargedInTree(ctx index.Scope, id ids.Quota) uint64 {
 	return q.sums[id]
 }
 
-// charged returns the bytes charged to a quota and to those inside it, across all shards. A group that is down
-// counts with what this mount last saw of it.
+// charged returns the bytes charged to a quota and to the quotas inside it, across all shards. For
+// a group that is down, charged uses the last sum that this mount has seen, so that writes to the
+// other groups can go on.
 func (q *quotaEnforcer) charged(ctx index.Scope, id ids.Quota) (bytes uint64) {
 	if quota, _ := namespace.GetQuota(q.store.Applied(ctx, ids.Namespace), id); quota.Inner > 0 {
 		return q.chargedInTree(ctx, id)
@@ -245,8 +254,9 @@ func (q *quotaEnforcer) available(ctx index.Scope, id ids.Quota, limit uint64) i
 	return int64(limit - min(limit, charged))
 }
 
-// refresh is a cheaper catchUp that reads one shard of each remote group. The response brings the
-// changes to all shards that the replica has applied, so charged lags no more than on a replica.
+// refresh is a cheaper catchUp that reads only one shard of each remote group. The response updates
+// the cached rows of all shards of that group. So charged is then as recent as it would be on the
+// replica that has answered.
 func (q *quotaEnforcer) refresh(ctx context.Context) error {
 	var remote []ids.Subgroup
 	for _, subs := range ByGroup(q.store, DataShards(q.store)) {
@@ -283,7 +293,12 @@ func (q *quotaEnforcer) checkQuota(ctx index.Scope, f *File, bytes, off, length 
 	return submit()
 }
 
-// admit is the slow path of checkQuota. It returns how many bytes it added to the quota's flow.
+// admit is the slow path of checkQuota. It returns how many bytes it has added to the quota's flow.
+//
+// Far from the limit, admit takes a new share. Otherwise it counts only the bytes that the write
+// adds to the file. If only the writes in flight keep those bytes from fitting, admit waits for
+// those writes, which may have been mere overwrites. Before admit refuses a write, it waits for the
+// space of removed files.
 func (q *quotaEnforcer) admit(ctx index.Scope, f *File, id ids.Quota, bytes, off, length int64) (int64, error) {
 	WillWait(ctx)
 	limits, _ := namespace.GetQuota(q.store.Applied(ctx, ids.Namespace), id)
@@ -356,7 +371,9 @@ func (q *quotaEnforcer) admit(ctx index.Scope, f *File, id ids.Quota, bytes, off
 	}
 }
 
-// drain waits until the shards count all writes that this node has submitted for a quota.
+// drain waits until the shards count all writes that this mount has submitted for a quota. The
+// mount's operations are delivered in order, so the result of a no-op shows that the earlier writes
+// are delivered.
 func (q *quotaEnforcer) drain(ctx context.Context, id ids.Quota) error {
 	submitted := q.flow(id).submitted
 	if _, err := q.ops.do(ctx, ids.Namespace, locks.NoOp()); err != nil {
@@ -402,7 +419,8 @@ func (q *quotaEnforcer) measure(ctx index.Scope, f *File, off, length int64) (ra
 }
 
 // awaitReclaim waits for removed files to free enough of a quota, and reports whether they did.
-// Applications expect the space to be free as soon as unlink(2) returns.
+// Applications expect the space to be free as soon as unlink(2) returns, but the reaper deletes the
+// contents later. Without the wait, "rm big && cp other big" could fail with EDQUOT.
 func (q *quotaEnforcer) awaitReclaim(ctx index.Scope, id ids.Quota, fits func() bool) (available bool, _ error) {
 	pause := func(ctx context.Context) error {
 		if !tasks.Sleep(ctx, reclaimPollInterval) {
@@ -439,7 +457,7 @@ func (q *quotaEnforcer) hasReclaimable(ctx index.Scope, id ids.Quota) (found boo
 	names := q.store.Applied(ctx, ids.Namespace)
 	namespace.Orphans(names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
 		sub := q.store.DataShard(ino)
-		_ = UnlessDown(ctx, q.store, sub, func(ctx index.Scope) error { // such a group frees nothing
+		_ = UnlessDown(ctx, q.store, sub, func(ctx index.Scope) error { // a group that is down frees nothing
 			a, _ := contents.Stat(q.store.Applied(ctx, sub), ino)
 			found = a.Bytes > 0 && q.files.find(ino) == nil &&
 				(a.Quota == id || namespace.Encloses(q.store.Applied(ctx, ids.Namespace), id, a.Quota))
@@ -450,9 +468,9 @@ func (q *quotaEnforcer) hasReclaimable(ctx index.Scope, id ids.Quota) (found boo
 	return found
 }
 
-// Space returns the result of statfs(2), limited to the quotas of an inode, or to none if ino is 0. The
-// smallest limit is the size, and what all of them leave is free. Space ignores quotas that it cannot read
-// before ctx ends.
+// Space returns the result of statfs(2), limited to the quotas around an inode. The total is the
+// smallest limit, and the free space is the least that the cluster or any of the quotas has left.
+// Space ignores quotas if ino is 0, or if it cannot read them before ctx ends.
 func (fs *FS) Space(ctx context.Context, ino ids.Ino) Space {
 	total := fs.store.Space()
 	space, err := index.ReadValue(ctx, func(ctx index.Scope) Space { return fs.quotas.capSpace(ctx, ino, total) })
@@ -495,15 +513,18 @@ func (q *quotaEnforcer) capSpace(ctx index.Scope, ino ids.Ino, space Space) Spac
 		space.UnavailableBytes = unusedOfSmallest - space.FreeBytes
 	}
 	if counted := cmp.Or(fewest, smallest); counted.Dir != 0 {
-		// statfs(2) has only one count of free files, and df takes all others for used. So the total is what fits.
+		// df computes the used files as the total minus the free files. If an outer quota leaves
+		// less room than this quota does, the limit as the total would overstate the usage.
 		space.Files = min(counted.Used+space.FreeFiles, cmp.Or(counted.Files, math.MaxUint64))
 	}
 	return space
 }
 
-// RenameQuota continues a rename that has failed with errs.CrossDevice. If the reason is that a directory with
-// a quota of its own would enter other quotas, it checks their byte limits, and repeats the rename. It fails
-// with errs.OverQuota if the directory does not fit, and with errs.CrossDevice if there was another reason.
+// RenameQuota continues a rename that has failed with errs.CrossDevice. The namespace refuses to
+// move a directory with its own quota into other quotas, because the namespace cannot check their
+// byte limits. RenameQuota checks the limits, and repeats the rename with namespace.RenameAdmitted.
+// It fails with errs.OverQuota if the directory does not fit, and with errs.CrossDevice if the
+// first failure had another reason.
 func (fs *FS) RenameQuota(ctx *Caller, op namespace.Rename) (res namespace.RenameResult, _ error) {
 	enters, err := fs.admitQuota(ctx, op.OldParent, op.OldName, op.NewParent)
 	if err == nil && op.Flags&namespace.RenameExchange != 0 {
@@ -523,8 +544,9 @@ func (fs *FS) RenameQuota(ctx *Caller, op namespace.Rename) (res namespace.Renam
 	return renamed.Wait(ctx)
 }
 
-// admitQuota reports whether a name is that of a quota's directory which would enter other quotas in the
-// directory to. If so, it checks that they have room for its bytes.
+// admitQuota reports whether the entry name of dir is a directory with its own quota, which would
+// enter other quotas by a move to the directory to. If so, admitQuota fails unless those quotas
+// have room for the directory's bytes.
 func (fs *FS) admitQuota(ctx *Caller, dir ids.Ino, name string, to ids.Ino) (enters bool, _ error) {
 	r, err := fs.Reads.Latest(ctx, ids.Namespace)
 	if err != nil {

@@ -11,11 +11,12 @@ import (
 	"dfs/namespace"
 )
 
-// Read fills buf with a file's contents from offset off, and returns the number of bytes, which is less
-// than len(buf) only at the end of the file.
+// Read fills buf with a file's contents from offset off, and returns the number of bytes, which is
+// less than len(buf) only at the end of the file.
 //
-// If earlier is not nil, Read calls it after it has read the current state. It may return an earlier state of
-// the file's shard to read instead, or nil.
+// If earlier is not nil, Read calls earlier after it has read the current state. earlier returns
+// nil, or an older state of the file's shard to read instead. The kernel's cache uses this hook
+// while the kernel still has the size from before a truncation.
 func (fs *FS) Read(
 	ctx index.Scope, h *Handle, off int64, buf []byte, earlier func() index.Reader,
 ) (length int, err error) {
@@ -33,7 +34,9 @@ func (fs *FS) Read(
 		}
 	}
 	if err == nil && length == 0 && f.Live() {
-		// A file that was deleted while this mount was absent looks empty in its shard.
+		// If this mount was absent for long, the other mounts may have deleted the file although it
+		// is open here. The file then looks empty in its shard. Read the inode, to return ESTALE
+		// instead of a false end of file.
 		_, _, err = fs.Reads.inode(ctx, f)
 	}
 	if err == nil {
@@ -49,8 +52,10 @@ func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier 
 	}
 	sub := fs.store.DataShard(f.Ino)
 	length, err := fs.Reads.ReadFile(ctx, r, f.Ino, off, buf)
-	// If the lease has ended meanwhile, the bytes may be from a write that the Store does not know to be a cause of what
-	// this mount does next.
+	// The Store does not record a read under a lease as a cause of this mount's later operations.
+	// If the lease has ended during the read, the bytes may come from another mount's new write. A
+	// crash could then undo that write, and keep what this mount has derived from it. So read
+	// again, linearizably.
 	if err == nil && index.TimestampOf(r) == hlc.Latest &&
 		(!IsRemote(fs.store, sub) || fs.leases.Remaining(f.claim(namespace.Contents)) == 0) {
 		if r, err = fs.Reads.Contents(ctx, f); err != nil {
@@ -60,7 +65,8 @@ func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier 
 	}
 	if earlier != nil {
 		if length < len(buf) && !IsRemote(fs.store, sub) {
-			// A state is readable before OnApply has reported its last operations. This waits for that.
+			// A state is readable before OnApply has reported its last operations. earlier must
+			// know of a truncation that has made this read short, and Latest waits for the report.
 			_, _ = fs.Reads.Latest(ctx, sub)
 		}
 		if old := earlier(); old != nil {
@@ -71,7 +77,9 @@ func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier 
 	at := index.TimestampOf(r)
 	thinned := fs.Reads.CheckThinned(ctx, f.Ino, at)
 	if KindOf(thinned) == errs.Stale && f.Live() && fs.Reads.IsCurrent(ctx, sub, at) {
-		thinned = nil // the newest state of an idle group can be older than the file's horizon
+		// Thinning never discards the current state, even if an idle group's latest timestamp lies
+		// in the period that was thinned.
+		thinned = nil
 	}
 	return length, cmp.Or(thinned, err)
 }
@@ -86,8 +94,8 @@ func (fs *FS) recordDirectRead(ctx index.Scope, h *Handle) {
 	}
 }
 
-// Seek is lseek(2) with SEEK_DATA, or with SEEK_HOLE if hole is set. It returns -1 if there is none from
-// offset off on.
+// Seek is lseek(2) with SEEK_DATA, or with SEEK_HOLE if hole is set. It returns -1 if there is no
+// data, or no hole, at or after offset off.
 func (fs *FS) Seek(ctx index.Scope, f *File, off int64, hole bool) (int64, error) {
 	r, err := fs.Reads.Contents(ctx, f)
 	if err != nil {

@@ -18,13 +18,21 @@ import (
 	"dfs/namespace"
 )
 
-// reaper deletes orphans: inodes that are unlinked but may still be open on some node (U9). Each
-// node's reaper releases the orphans that are not open locally. Once all nodes have done so, the
-// first member drops the contents. Work interrupted by a crash is found again in the list of orphans.
-// A mount that has long been absent is awaited only for the files that it unlinked itself.
+// reaper deletes orphans: inodes that are unlinked but may still be open on some mount (U9). The
+// namespace lists the orphans, but does not know which files are open. So a deletion has three
+// steps:
 //
-// A client is never the first member. A remote namespace does not report new orphans, so the reaper
-// polls it. The garbage of a remote shard is left to its replicas.
+//   - Each mount's reaper releases the orphans that are not open on that mount.
+//   - Once all of Store.Members have released an orphan, the first member drops the contents from
+//     the data shard. A client is never the first member.
+//   - That member then removes the orphan from the list. Until then, a later round finds any work
+//     that a crash has interrupted.
+//
+// A mount that has long been absent must not keep all space from being freed. It is awaited only
+// for the files that it has unlinked itself, such as temporary files that it may still have open.
+//
+// A remote namespace does not report new orphans, so the reaper polls. The reaper also prunes
+// garbage, the index rows of truncated and dropped files, but only in local shards.
 type reaper struct {
 	store        Store
 	readOnly     bool          // Config.ReadOnly
@@ -58,9 +66,11 @@ const (
 	// maxKernelHold is how long a kernel reference alone, such as a shell's working directory,
 	// delays the release of an orphan.
 	maxKernelHold = time.Minute
-	// reapBatch is the number of inodes in one operation, for which all other callers wait.
+	// reapBatch is the number of inodes in one operation. It is small because all other operations
+	// wait while a replica applies the batch.
 	reapBatch = 256
-	// rangeBatch is the number of reservations in one round. Each may have thousands of inode numbers.
+	// rangeBatch is the number of reserved ranges that dropUnused handles in one round. Each range
+	// may have thousands of inode numbers.
 	rangeBatch = 64
 	// maxParallelDrops is the number of shards in which contents are dropped concurrently.
 	maxParallelDrops = 16
@@ -171,7 +181,9 @@ func (r *reaper) reap(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	lastCreate := r.files.newestCreate() // after the scan, during which the state advances
+	// Take the number after the scan. A create that begins during the scan may have made one of
+	// these orphans.
+	lastCreate := r.files.newestCreate()
 	self := r.store.Self()
 	members := r.store.Members()
 	absent := slices.DeleteFunc(slices.Clone(r.store.Absent()), func(n ids.NodeID) bool {
@@ -212,7 +224,9 @@ func (r *reaper) reap(ctx context.Context) error {
 			}
 		case first && containsAll(o.Released, members):
 			if all, err := awaited(ino); err == nil && containsAll(o.Released, all) {
-				release = append(release, ino) // a member that had it open has left the view
+				// The orphan was waiting for a mount that is no longer a member. A new Release
+				// tells the namespace who the members are now.
+				release = append(release, ino)
 			}
 		}
 	}
@@ -244,10 +258,12 @@ func (r *reaper) reap(ctx context.Context) error {
 	return errors.Join(r.drop(ctx, left), r.dropUnused(ctx, ranges))
 }
 
-// dropUnused deletes the contents that were stored under reserved numbers, and never got an inode.
+// dropUnused deletes contents that never got an inode. A mount that queues creations takes their
+// inode numbers from a reserved range, and stores the files' contents before their names. If the
+// mount dies in between, only the range leads to those contents.
 func (r *reaper) dropUnused(ctx context.Context, ranges []orphan) error {
 	var unused, ends []ids.Ino
-	ranges = ranges[:min(len(ranges), rangeBatch)] // forgetting them starts another round
+	ranges = ranges[:min(len(ranges), rangeBatch)] // the operation of forget wakes the reaper for the rest
 	err := index.Read(ctx, func(ctx index.Scope) error {
 		for _, o := range ranges {
 			unused = append(unused, o.Unused(r.store.Applied(ctx, ids.Namespace), o.ino)...)
@@ -270,7 +286,8 @@ type orphan struct {
 	namespace.Orphan
 }
 
-// listOrphans returns the orphans in the applied state. The next round finds newer ones.
+// listOrphans returns the orphans in the applied state. That state may lag, but a later round finds
+// the newer orphans.
 func (r *reaper) listOrphans(ctx index.Scope) (all []orphan) {
 	namespace.Orphans(r.store.Applied(ctx, ids.Namespace), 0, func(ino ids.Ino, o namespace.Orphan) bool {
 		all = append(all, orphan{ino, o})
@@ -279,8 +296,9 @@ func (r *reaper) listOrphans(ctx index.Scope) (all []orphan) {
 	return all
 }
 
-// hold records the orphans that are in use here, and asks the kernel to evict those
-// that it merely caches. It returns the orphans that became unused before they were recorded.
+// hold records the orphans that are in use here, and asks the kernel to evict the orphans that it
+// merely caches. An orphan that was closed just before it was recorded has not woken the reaper. So
+// hold tries once more to release each orphan, and returns the orphans that it has released.
 func (r *reaper) hold(inos []ids.Ino) (closed []ids.Ino) {
 	r.files.hold(inos)
 	var inUse []ids.Ino
@@ -318,7 +336,9 @@ func (r *reaper) drop(ctx context.Context, all []namespace.Gone) error {
 	return cmp.Or(r.forget(ctx, dropped), err)
 }
 
-// dropContents returns the files whose contents it has deleted, and fails unless those are all.
+// dropContents deletes the contents of files, group by group, and returns the files for which it
+// has succeeded. If a group fails, dropContents goes on with the other groups, and also returns the
+// error.
 func (r *reaper) dropContents(ctx context.Context, files []ids.Ino) (dropped []ids.Ino, err error) {
 	shards := map[ids.Subgroup][]ids.Ino{}
 	for _, ino := range files {
@@ -380,7 +400,9 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 			drops[i].version = res.Version
 		}
 	}
-	// The namespace forgets the files next, and a crash of this group alone must not bring their contents back.
+	// The drops must be durable before the namespace forgets the files. Otherwise a crash of this
+	// group could bring back contents that nothing would ever delete. A colocated shard shares the
+	// namespace's log, which keeps that order by itself.
 	for _, d := range drops {
 		if r.store.Colocated(d.sub) {
 			continue

@@ -73,8 +73,9 @@ func CheckUp(store Outages, sub ids.Subgroup) error {
 	return nil
 }
 
-// UnlessDown is like index.Read, but fails with ErrGroupDown if the group of sub is down or goes down. It
-// waits for a Colocated subgroup, without which the mount can do nothing else either.
+// UnlessDown is like index.Read, but fails with ErrGroupDown if the group of sub is down or goes
+// down. It does wait for a Colocated subgroup: the namespace is then down too, so the mount has
+// nothing else to go on with.
 func UnlessDown(ctx context.Context, store Replica, sub ids.Subgroup, work func(index.Scope) error) error {
 	if store.Colocated(sub) {
 		return index.Read(ctx, work)
@@ -82,8 +83,8 @@ func UnlessDown(ctx context.Context, store Replica, sub ids.Subgroup, work func(
 	return Until(ctx, func() error { return CheckUp(store, sub) }, work)
 }
 
-// Until is like index.Read, but calls check at the start and periodically during waits. If that fails, so
-// does the wait, with the same error.
+// Until is like index.Read, but calls check at the start and periodically during waits. If check
+// returns an error, the wait fails with that error.
 func Until(ctx context.Context, check func() error, work func(index.Scope) error) error {
 	if err := check(); err != nil {
 		return err

@@ -14,16 +14,22 @@ import (
 	"dfs/namespace"
 )
 
-// A mount buffers or caches a file only while no other mount can notice (U36). Package lease keeps
-// the rights for that, and each kind of call has one duty:
+// A mount buffers or caches a file only while no other mount can notice (U36). Suppose that a
+// program appends to a log on mount A, and then tells a program on mount B to read the log. B would
+// miss the append if A were still buffering it, or if B's kernel still had the old pages or size.
+// So B recalls A's right to buffer before B reads. From then on, each write on A waits for its
+// delivery, and recalls what B's kernel has cached.
 //
-//	a read of the data shard     settle first
-//	a snapshot                   SettleAll first
-//	a read by the kernel's cache CacheFile first, and Fetched afterwards
-//	a change                     beforeChange first, and afterChange once it is ordered
-//	a write that returns early   beginBuffering first, and mayBuffer in place of afterChange
+// Package lease keeps the rights. Each kind of call has one duty:
+//
+//	a read of the data shard      settle first
+//	a snapshot                    SettleAll first
+//	a read by the kernel's cache  CacheFile first, and Fetched afterwards
+//	a change                      beforeChange first, and afterChange once it is ordered
+//	a write that returns early    beginBuffering first, and mayBuffer in place of afterChange
 
-// ref returns the name of a live regular file for its rights. The mount must have seen the inode.
+// ref returns the key under which Rights knows a live regular file. The mount must have seen the
+// inode.
 func (f *File) ref() namespace.FileRef { return namespace.FileRef{Home: f.LeaseDir(), Ino: f.Ino} }
 
 func refOf(c namespace.Claim) namespace.FileRef { return namespace.FileRef{Home: c.Dir, Ino: c.For} }
@@ -31,7 +37,8 @@ func refOf(c namespace.Claim) namespace.FileRef { return namespace.FileRef{Home:
 // IsReadable reports whether open(2) flags permit reading.
 func IsReadable(flags uint32) bool { return flags&unix.O_ACCMODE != unix.O_WRONLY }
 
-// scopeOf returns ctx if that is a Scope, whose waits may be killable, and otherwise a new one.
+// scopeOf returns ctx itself if ctx is a Scope, so that its waits stay killable. Otherwise it
+// returns a new Scope.
 func scopeOf(ctx context.Context) index.Scope {
 	if s, ok := ctx.(index.Scope); ok {
 		return s
@@ -58,10 +65,11 @@ func (sr *StateReader) settle(ctx index.Scope, f *File, current bool) error {
 	return sr.rights.Settle(ctx, f.ref(), current)
 }
 
-// SettleAll is lease.Sharer.SettleAll.
+// SettleAll waits for the writes that other mounts are buffering, so that a snapshot includes them.
+// See lease.Sharer.SettleAll for its limits.
 func (fs *FS) SettleAll(ctx index.Scope) error { return fs.rights.SettleAll(ctx) }
 
-// registerHandle tells the Rights of a handle of a live regular file, until unregisterHandle.
+// registerHandle tells Rights that a live regular file is open, until unregisterHandle.
 func (fs *FS) registerHandle(h *Handle) {
 	h.unregister = fs.rights.Open(h.File.ref(), IsReadable(h.Flags))
 }
@@ -76,14 +84,14 @@ func (fs *FS) unregisterHandle(h *Handle) {
 func (fs *FS) closeAll(ctx context.Context) {
 	for _, f := range fs.files.files() {
 		if f.state().writes.drain(ctx) != nil {
-			return // the rights must cover the buffered writes
+			return // keep the rights, or other mounts would not wait for the buffered writes
 		}
 	}
 	fs.rights.CloseAll()
 }
 
 // CacheFile must be called before the kernel gets pages of a live file that is open for reading.
-// Other mounts then call for Kernel.Refresh before their changes return.
+// From then on, another mount's change of the file returns only after Kernel.Refresh has run here.
 func (fs *FS) CacheFile(ctx index.Scope, f *File) error {
 	if fs.MayCache(f) {
 		return nil
@@ -91,8 +99,9 @@ func (fs *FS) CacheFile(ctx index.Scope, f *File) error {
 	return fs.rights.Cache(ctx, f.ref())
 }
 
-// CacheCreated is CacheFile after OpenCreated, and sets h.SizeAtOpen. The file exists by now, so CacheCreated
-// cannot fail. After an error, the mount goes on asking in the background.
+// CacheCreated is CacheFile after OpenCreated, and sets h.SizeAtOpen. It reports no error, because
+// open(2) must not fail once it has created the file. After an error, the mount goes on asking for
+// the rights in the background.
 func (fs *FS) CacheCreated(ctx context.Context, h *Handle) {
 	f := h.File
 	if IsWritable(h.Flags) { // one request usually gets the rights for both reading and writing
@@ -114,10 +123,12 @@ func (fs *FS) MayCache(f *File) bool {
 	return fs.rights.Remaining(f.ref(), namespace.Uses) > 0 || fs.isQueued(f)
 }
 
-// RightsLosses is lease.Sharer.Losses.
+// RightsLosses returns how often the mount has lost all its rights; see Fetched.
 func (fs *FS) RightsLosses() uint64 { return fs.rights.Losses() }
 
-// Fetched is lease.Sharer.Fetched.
+// Fetched reports whether the kernel may keep the pages of a read. losses is the result of
+// RightsLosses from before CacheFile. If the mount has lost its rights since then, another mount
+// may have overwritten the pages without a recall. See lease.Sharer.Fetched.
 func (fs *FS) Fetched(f *File, losses uint64, took time.Duration) (valid bool) {
 	return fs.rights.Fetched(f.ref(), losses, took)
 }
@@ -134,8 +145,13 @@ func (fs *FS) isQueued(f *File) bool {
 // mayBuffer reports whether a write to a file may return before it is ordered.
 func (fs *FS) mayBuffer(f *File) bool { return fs.rights.Remaining(f.ref(), namespace.MayBuffer) > 0 }
 
-// beginBuffering returns lease.Sharer.AloneUntil for a write. Unless that is 0, the caller must call
-// endBuffering once the write is among the file's pending writes, or has failed.
+// beginBuffering returns 0 if a write to f must wait for its delivery. Otherwise the caller must
+// call endBuffering once the write is among the file's pending writes, or has failed. A recall
+// waits for endBuffering, and so cannot miss the write.
+//
+// The result is a timestamp for the write to carry. Suppose that this mount hangs, and another
+// mount revokes its rights and overwrites the same bytes. The timestamp lets the shard refuse the
+// late write; see lease.Sharer.AloneUntil.
 func (fs *FS) beginBuffering(f *File) hlc.Timestamp {
 	if !f.mutableState().buffering.TryRLock() { // a recall is waiting
 		return 0
@@ -149,8 +165,9 @@ func (fs *FS) beginBuffering(f *File) hlc.Timestamp {
 
 func (f *File) endBuffering() { f.mutableState().buffering.RUnlock() }
 
-// limitBuffered waits until the mount is not congested, or until a file's writes so far are ordered.
-// See lease.Sharer.Congested.
+// limitBuffered waits until the mount is not congested, or until a file's writes so far are
+// delivered. On a slow link, the answer to a recall waits behind the buffered writes. If the mount
+// buffered too much, the other mount would take it for dead, and go on without those writes.
 func (fs *FS) limitBuffered(ctx *Caller, f *File) error {
 	if !fs.rights.Congested() {
 		return nil
@@ -169,8 +186,9 @@ func (fs *FS) limitBuffered(ctx *Caller, f *File) error {
 	return nil
 }
 
-// drainBuffered returns once the writes that have begun with the right to buffer are ordered. That includes
-// a write that is still waiting for its group, which the shard would refuse if another mount went first.
+// drainBuffered answers a recall of the right to buffer. It returns once all writes that have
+// passed beginBuffering are delivered, including a write that is still waiting to be submitted. If
+// the other mount wrote first, the shard would refuse that write.
 func (f *File) drainBuffered() error {
 	s := f.mutableState()
 	s.buffering.Lock()
@@ -178,16 +196,19 @@ func (f *File) drainBuffered() error {
 	return s.writes.drain(context.Background()) // also while the mount ends
 }
 
-// AnnouncePause must be called before a pause, during which Kernel.Refresh fails.
+// AnnouncePause must be called before a pause. Kernel.Refresh fails during the pause, so other
+// mounts have to wait longer than usual before they revoke this mount's rights.
 func (fs *FS) AnnouncePause() { fs.rights.AnnouncePause() }
 
-// Tenure is lease.Sharer.Tenure.
+// Tenure returns 0 unless the mount may buffer writes to an open file. If two calls return the same
+// nonzero number, no other mount has changed the file in between.
 func (fs *FS) Tenure(f *File) uint64 { return fs.rights.Tenure(f.ref()) }
 
 // FillsQueuedFile reports whether a handle has created its file in the queue, where no other mount can see it yet.
 func (fs *FS) FillsQueuedFile(h *Handle) bool { return h.fills.Load() && fs.isQueued(h.File) }
 
-// beforeChange orders an operation after the writes that have returned on other mounts. claims are the
+// beforeChange orders an operation after the writes that have returned on other mounts. Otherwise a
+// truncation, for example, could overtake an earlier write that is still buffered. claims are the
 // intents of the operation.
 func (s *submitter) beforeChange(ctx context.Context, claims []namespace.Claim) error {
 	for _, c := range claims {
@@ -203,7 +224,8 @@ func (s *submitter) isSettled(claims []namespace.Claim) bool {
 	return len(claims) == 0 || s.rights.Remaining(refOf(claims[0]), namespace.UsesFile) > 0
 }
 
-// afterChange returns once no other kernel has what a change has made out of date.
+// afterChange is called once a change of a file is delivered. It returns when no other kernel has
+// the old pages nor, if resized is set, the old size.
 func (s *submitter) afterChange(ctx context.Context, f namespace.FileRef, resized bool) error {
 	if s.rights.Remaining(f, lease.PrivilegeFor(resized)) > 0 {
 		return nil
@@ -256,14 +278,16 @@ func (fs *FS) Announce(ctx context.Context, sub ids.Subgroup, op []byte) error {
 		return err
 	}
 	if ino := writtenBy(sub, op); fs.IsOpen(ino) {
-		_ = fs.kernel.Refresh(ino, isTruncate(op)) // if it fails, the invalidation that Bypassed has scheduled follows
+		_ = fs.kernel.Refresh(ino, isTruncate(op)) // on failure, Bypassed has scheduled an invalidation anyway
 	}
 	return nil
 }
 
-// announceWriteback is afterChange for the mapped pages that the kernel has written back. The requests
-// for those cannot wait for other mounts, because this mount waits for them when it drops pages. So
-// the next fsync(2), msync(2) or close(2) does.
+// announceWriteback is afterChange for the mapped pages that the kernel has written back.
+//
+// A writeback request must not wait for other mounts itself. A mount waits for its own writebacks
+// when it drops pages, so two mounts that write back the same file would wait for each other.
+// Instead, the next fsync(2), msync(2) or close(2) calls announceWriteback.
 func (fs *FS) announceWriteback(ctx context.Context, f *File) error {
 	s := f.state()
 	written := s.writebacks.Load()
@@ -302,7 +326,7 @@ func (fs *FS) observeRights() {
 	})
 }
 
-// SoleRights implements Rights for a mount that has all of them, because there is no other mount.
+// SoleRights implements Rights for a mount that has every right, because there is no other mount.
 type SoleRights struct{}
 
 // Observe does nothing.

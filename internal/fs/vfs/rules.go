@@ -50,7 +50,7 @@ func maySet(inode *namespace.Inode, c *AttrChange) error {
 // process that opened the file for appending clear O_APPEND or punch holes.
 func (fs *FS) mayOverwrite(ctx index.Scope, h *Handle) error {
 	if h.Flags&unix.O_APPEND == 0 {
-		return nil // opened before the flag was set, if it is
+		return nil // mayOpen has passed h, so the file was not append-only when it was opened
 	}
 	_, inode, err := fs.Reads.inode(ctx, h.File)
 	if err == nil && inode.Flags&namespace.AppendOnly != 0 {
@@ -59,9 +59,10 @@ func (fs *FS) mayOverwrite(ctx index.Scope, h *Handle) error {
 	return err
 }
 
-// mayChange fails if the file became immutable after it was opened, or if its producer has exceeded
-// a history budget. It also refreshes the file's quota ID. Success is cached until flags, file
-// capabilities or quotas change.
+// mayChange fails if the file has become immutable since it was opened, or if the quota or user
+// that is charged for the file has exceeded a history budget. It also refreshes the file's quota
+// ID. The handle remembers a success until any flags, file capabilities or quotas change, so that
+// most writes need not read the inode.
 func (fs *FS) mayChange(ctx index.Scope, h *Handle) error {
 	changes := fs.ruleChanges.Load()
 	if h.ruleChanges.Load() == changes {
@@ -74,8 +75,8 @@ func (fs *FS) mayChange(ctx index.Scope, h *Handle) error {
 	return fs.checkRules(h, changes, r, &inode)
 }
 
-// checkRules is mayChange for an inode that has been read from r. changes is the value of fs.ruleChanges
-// from before that.
+// checkRules is mayChange for an inode that has been read from r. changes must be the value of
+// fs.ruleChanges from before the read, so that a change during the read causes another check.
 func (fs *FS) checkRules(h *Handle, changes uint64, r index.Reader, inode *namespace.Inode) error {
 	h.File.mutableState().quota.Store(uint64(inode.Quota))
 	h.mayHaveCaps.Store(inode.XattrBytes != 0)
@@ -91,11 +92,13 @@ func (fs *FS) checkRules(h *Handle, changes uint64, r index.Reader, inode *names
 	return r.Err()
 }
 
-// killCapabilities clears the capabilities of a file that anybody modifies, even root. If it fails, the
-// file must not be modified. The caller must have called mayChange.
+// killCapabilities clears the capabilities of a file that anybody modifies, even root. If
+// killCapabilities fails, the file must not be modified: the new code would run with the old
+// capabilities. The caller must have called mayChange.
 //
-// The kernel does this itself only for writes through its cache, which appends and O_DIRECT bypass. The
-// kernel also remembers that a file has no capabilities, although another mount may add some.
+// The kernel clears capabilities itself only for writes through its cache, which appends and
+// O_DIRECT bypass. The kernel also remembers that a file has no capabilities, although another
+// mount may add some.
 func (fs *FS) killCapabilities(ctx *Caller, h *Handle) error {
 	if !h.mayHaveCaps.Load() {
 		return nil
@@ -133,7 +136,9 @@ func (fs *FS) killPrivileges(ctx *Caller, f *File) error {
 	}
 	if how == 0 {
 		if inode.Mode&namespace.ModeSetgid == 0 {
-			f.mutableState().unprivilegedAt.Store(names + 1) // otherwise each write would wait for the previous one
+			// Remember the result, or each write would read the inode, and so wait for the previous
+			// write. With a setgid bit, the result depends on the caller.
+			f.mutableState().unprivilegedAt.Store(names + 1)
 		}
 		return nil
 	}
@@ -182,7 +187,7 @@ func (fs *FS) privilegesToKill(
 }
 
 // killUnlessRoot is killPrivileges for requests that do not say whether the caller has CAP_FSETID.
-// It assumes that only root has. Root's changes still clear the capabilities.
+// It assumes that only root has CAP_FSETID. A change by root still clears the file's capabilities.
 func (fs *FS) killUnlessRoot(ctx *Caller, h *Handle) error {
 	f := h.File
 	if fs.unprivileged(ctx, f) {

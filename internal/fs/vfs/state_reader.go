@@ -36,8 +36,9 @@ func NewStateReader(store Store, root ids.Ino, rootTimeout time.Duration) *State
 	return &StateReader{store: store, rights: store.Rights(), root: root, rootTimeout: rootTimeout}
 }
 
-// Latest returns a subgroup's current state (a linearizable read). That of the namespace has what this mount has
-// queued, but not what others have; see StateOf and Settle.
+// Latest returns a subgroup's current state (a linearizable read). The state of the namespace
+// includes the changes that this mount has queued, but not the queues of other mounts; for those,
+// see StateOf and Settle.
 func (sr *StateReader) Latest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
 	if leases := sr.store.Leases(); sub == ids.Namespace && !leases.IsDrained() { // Drain may wait for the local disk
 		if err := leases.Drain(ctx); err != nil {
@@ -58,9 +59,11 @@ func (sr *StateReader) latest(ctx index.Scope, sub ids.Subgroup) (index.Reader, 
 	return r, err
 }
 
-// Newest is like Latest for the namespace, but the reader is not fixed at a timestamp. Use it for
-// lock records, which a reader does not see once they have changed, and for results that are kept
-// until OnApply reports a change.
+// Newest is like Latest for the namespace, but the reader is not fixed at a timestamp.
+//
+// Use Newest for lock records. They have no history, so a fixed reader does not find a record that
+// has changed since its timestamp. Also use Newest for results that are kept until OnApply reports
+// a change: a fixed reader could return a row whose change has been reported already.
 func (sr *StateReader) Newest(ctx index.Scope) (index.Reader, error) {
 	if _, err := sr.Latest(ctx, ids.Namespace); err != nil {
 		return nil, err
@@ -68,14 +71,15 @@ func (sr *StateReader) Newest(ctx index.Scope) (index.Reader, error) {
 	return sr.store.Applied(ctx, ids.Namespace), nil
 }
 
-// IsCurrent reports whether a subgroup's current state is still the one at a timestamp.
+// IsCurrent reports whether at is still the timestamp of a subgroup's current state.
 func (sr *StateReader) IsCurrent(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp) bool {
 	r, err := sr.Latest(ctx, sub)
 	return err == nil && index.TimestampOf(r) == at
 }
 
-// AsOf returns a subgroup's state at a timestamp. Searches of history skip the timestamps that they cannot
-// read, so an error that is not about the timestamp also fails ctx.
+// AsOf returns a subgroup's state at a timestamp. An error that is not about the timestamp also
+// fails ctx. Searches of history skip the timestamps that they cannot read, and would otherwise
+// return an incomplete result during an outage.
 func (sr *StateReader) AsOf(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp) (index.Reader, error) {
 	r, err := sr.store.ReadAt(ctx, sub, at)
 	switch KindOf(err) {
@@ -96,9 +100,10 @@ func (sr *StateReader) NamespaceAt(ctx index.Scope, t hlc.Timestamp) (index.Read
 }
 
 // ForRoot is like Latest for the namespace, for the attributes that the kernel needs to walk a path
-// through the root. History stays readable without a quorum, but every path to it starts at the root. So
-// after rootTimeout the root is served from local state. The timeout is shared: later callers wait only
-// for what remains of it.
+// through the root. History stays readable without a quorum, but every path into history starts at
+// the live root. So after rootTimeout, ForRoot serves the root from local state, which may be out
+// of date. The timeout runs once for an outage and not once for each call: later callers wait only
+// for the remainder.
 func (sr *StateReader) ForRoot(ctx index.Scope) (index.Reader, error) { return sr.forRoot(ctx, false) }
 
 // RootState is like ForRoot, with the limits of InodeState.
@@ -174,8 +179,8 @@ func (sr *StateReader) AwaitQueue(ctx index.Scope) {
 	}
 }
 
-// rememberRoot reads the rows by which the kernel checks access to the root, and returns a reader
-// that has them even if the namespace fails next.
+// rememberRoot reads the rows by which the kernel checks access to the root: the inode and its ACL.
+// It returns a reader that has those rows even if the namespace goes down next.
 func (sr *StateReader) rememberRoot(r index.Reader) (index.Reader, error) {
 	read := func(key []byte) knownRow {
 		value, exists := r.Get(key)
@@ -247,8 +252,12 @@ func (sr *StateReader) ReadFile(
 	return length, nil
 }
 
-// CheckReadable is retain.Rules.Check for commands, for which pins do not count. It also fails if a
-// read of ctx has. Callers check after reading.
+// CheckReadable fails unless history still has an inode at a timestamp (retain.Rules.Check). It is
+// for commands, and ignores the pins that keep expired history for open files. It also fails if a
+// read of ctx has failed.
+//
+// Call CheckReadable after reading. Garbage collection runs concurrently, and could delete the rows
+// between an earlier check and the read.
 func (sr *StateReader) CheckReadable(ctx index.Scope, ino ids.Ino, at hlc.Timestamp, need retain.Need) error {
 	return cmp.Or(RulesAt(ctx, sr.store, at).Check(ino, at, need), ctx.ReadErr())
 }
@@ -276,14 +285,14 @@ func (sr *StateReader) Intact(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) bo
 // IsPurged reports whether the contents of a file at a timestamp are purged. Callers check after
 // reading, and after history.CheckRetained, which brings the namespace up to date.
 func (sr *StateReader) IsPurged(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) bool {
-	if _, isBackup := sr.store.(Backup); isBackup { // its present may precede a purge in the same round
+	if _, isBackup := sr.store.(Backup); isBackup { // the present of a backup may precede a purge in the same upload
 		at = min(at, sr.store.Physical())
 	}
 	return RulesAt(ctx, sr.store, at).Purged(ino, at)
 }
 
 // CatchUp returns once OnApply and Applied reflect every operation on subs that was acknowledged
-// before the call. It skips the subgroups whose group is down, and returns them.
+// before the call. It skips the subgroups whose group is down, and returns the skipped subgroups.
 func (sr *StateReader) CatchUp(ctx context.Context, subs []ids.Subgroup) (down []ids.Subgroup, err error) {
 	var mu sync.Mutex
 	err = WaitKillable(ctx, func(ctx context.Context) error {

@@ -17,12 +17,13 @@ import (
 	"dfs/namespace/retain"
 )
 
-// Store is the mount's interface to the storage engine of its node, in production package fsstore.
-// All methods must be safe for concurrent use.
+// Store is the mount's interface to the cluster, in production package fsstore. All methods must be
+// safe for concurrent use.
 //
 // A subgroup is remote if this node has no replica of it. Any index.Reader of a remote subgroup,
-// and the methods of Archive, may block on the network. Get is cached; Scan and Last seldom are. Such
-// reads wait through their index.Scope, and fail it if they or the Store give up.
+// and the methods of Archive, may block on the network. Get is cached; Scan and Last seldom are.
+// Such a read waits through its index.Scope. If the Scope or the Store gives up, the read finds no
+// rows and records the error in the Scope.
 type Store interface {
 	Writer
 	Reader
@@ -44,7 +45,7 @@ type Store interface {
 	Usage(ctx context.Context, q usage.Query) (usage.Report, error)
 }
 
-// Leases is the part of a *lease.Holder that a mount uses. That documents the methods.
+// Leases is the part of a *lease.Holder that a mount uses. See lease.Holder for the methods.
 type Leases interface {
 	Observe(lease.Observer)
 	Remaining(namespace.Claim) time.Duration
@@ -96,10 +97,13 @@ type Queue interface {
 // Writer submits operations to the replicated state machines. Operations and syncs first wait until the
 // Queue has been applied, except for background operations and contents.Closed.
 type Writer interface {
-	// Submit copies an operation and its data into the multicast ring. It blocks only for ring
-	// space or while the subgroup's group is unavailable. Operations submitted in sequence are
-	// delivered in that order; see IsBackground for the exception. On error, nothing was submitted.
-	// Later operations do not wait for a contents.Closed whose group is down: its Call fails.
+	// Submit copies an operation and its data, and sends them to the subgroup's group. It blocks
+	// only while too much is in flight or the group is unavailable. On error, nothing was
+	// submitted.
+	//
+	// Operations that are submitted in sequence are delivered in that order; see IsBackground for
+	// the exception. If the group of a contents.Closed goes down, that report's Call fails, so that
+	// later operations need not wait.
 	Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions) (Call, error)
 	// Publish sends the corked operations, without blocking.
 	Publish()
@@ -108,14 +112,14 @@ type Writer interface {
 	// PreferredShards returns, without blocking, the data shards in which new regular files should
 	// be created, or nil for any shard. The caller must not modify the result.
 	PreferredShards() []ids.Subgroup
-	// SpareShards is like PreferredShards for further groups, each of which is on other disks. There are none
-	// unless nodes have several disks.
+	// SpareShards is like PreferredShards, with one list for each further group that is on other
+	// disks. The result is empty unless nodes have several disks.
 	SpareShards() [][]ids.Subgroup
 	// Sync waits until everything that this mount has submitted or read, and every operation on
 	// subs that has completed on any node, is durable on every replica.
 	Sync(ctx context.Context, subs ...ids.Subgroup) error
-	// SyncOwner waits until the operation on sub that got version v is durable, and fails if a crash has
-	// undone it. It needs no other group.
+	// SyncOwner waits until the operation on sub that got version v is durable, and fails if a
+	// crash has undone the operation. Unlike Sync, SyncOwner needs only the group of sub.
 	SyncOwner(ctx context.Context, sub ids.Subgroup, v ids.Version) error
 	// SyncThen is the non-blocking form of Sync: it calls fn with the result, as Call.Then does. It
 	// returns false if the caller must use Sync instead.
@@ -162,9 +166,9 @@ type Reader interface {
 
 // Replica gives access to this node's copy or cache of the state, without waiting for a quorum.
 type Replica interface {
-	// Colocated reports whether one replica on this node serves both sub and the namespace. Their
-	// operations then have one order, and they fail together. It only permits shortcuts: the result may
-	// change at any time, and is always false on a client.
+	// Colocated reports whether one replica on this node serves both sub and the namespace. The two
+	// subgroups then have one order of operations, and fail together. Use the result only for
+	// shortcuts: it may change at any time, and is always false on a client.
 	Colocated(sub ids.Subgroup) bool
 	// Locate returns a subgroup's group, and whether this node has a replica of it.
 	Locate(sub ids.Subgroup) (group ids.Group, local bool)
@@ -199,11 +203,13 @@ type Archive interface {
 	TimeOf(ctx index.Scope, v ids.Version) (hlc.Timestamp, error)
 }
 
-// A Backup is a Store that has received its history in rounds, and keeps what the cluster has discarded since.
+// A Backup is a Store that has received its history in incremental uploads, called rounds. It keeps
+// history that the cluster has discarded since.
 //
-// In a cluster, the newest state of the namespace says what is left of every timestamp. A backup has the minutes of
-// last month, although its newest state says that they were thinned to one a day. So there, each timestamp is judged by
-// the state at the end of the round that uploaded it.
+// In a cluster, the newest state of the namespace says which timestamps are still readable. That
+// rule would be wrong for a backup. For example, a backup has every minute of last month, although
+// its newest state says that only one timestamp a day is left. So a backup judges each timestamp by
+// the state at the end of the round that has uploaded the timestamp.
 type Backup interface {
 	// RulesAt returns the state of the namespace that judges a timestamp.
 	RulesAt(at hlc.Timestamp) index.Reader
@@ -250,7 +256,8 @@ type Membership interface {
 	// have been absent from the views for very long.
 	Members() []ids.NodeID
 	// Absent returns the nodes and clients that Members omits, but that may return with their files
-	// still open. Call it after Members; it may also include some of those.
+	// still open. Call Absent after Members, so that a node that drops out between the calls is not
+	// missed. The two results may overlap.
 	Absent() []ids.NodeID
 	// Silent reports whether a node has been absent for so long that its locks may be revoked.
 	Silent(node ids.NodeID) bool

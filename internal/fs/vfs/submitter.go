@@ -58,7 +58,8 @@ func (s *submitter) submit(
 	return s.repeatIfLeased(ctx, call, sub, op), nil
 }
 
-// beforeRemoval calls Kernel.BeforeRemoval if an operation may take the name of a directory.
+// beforeRemoval calls Kernel.BeforeRemoval if an operation may remove or replace the name of a
+// directory.
 func (s *submitter) beforeRemoval(ctx context.Context, sub ids.Subgroup, op []byte) (submitted func()) {
 	if sub == ids.Namespace {
 		if names := namespace.DirNamesRemoved(op); names != nil {
@@ -109,7 +110,8 @@ func (s *submitter) submitCorked(ctx context.Context, sub ids.Subgroup, op, data
 	return s.submit(ctx, sub, op, data, SubmitOptions{})
 }
 
-// submitted records that a request has changed something, so that EINTR is no longer a true answer (U34).
+// submitted records that a request has changed something. The request must no longer fail with
+// EINTR, after which the program might make the change a second time (U34).
 func submitted(ctx context.Context) {
 	if c, ok := ctx.(*Caller); ok {
 		c.SetInterruptible(false)
@@ -120,7 +122,9 @@ func submitted(ctx context.Context) {
 // modify op.
 func (s *submitter) withAuthor(ctx context.Context, sub ids.Subgroup, op []byte) []byte {
 	switch c, ok := ctx.(*Caller); {
-	case !ok && sub == ids.Namespace && namespace.AuthorOf(op).Node == 0: // or the mount's own leases would refuse it
+	// The namespace tells by the author which mount makes a change. Without an author, the mount's
+	// own leases would refuse the operation.
+	case !ok && sub == ids.Namespace && namespace.AuthorOf(op).Node == 0:
 		return namespace.WithAuthor(op, ids.Author{Node: s.store.Self(), UID: ids.UnknownUID})
 	case !ok:
 	case sub == ids.Namespace && namespace.TakesAuthor(op):
@@ -131,7 +135,8 @@ func (s *submitter) withAuthor(ctx context.Context, sub ids.Subgroup, op []byte)
 	return op
 }
 
-// do submits an operation and waits for its result, and for the kernels of other mounts.
+// do submits an operation and waits for its result. If the operation changes a file's contents, do
+// also waits until other kernels have dropped the old contents.
 func (s *submitter) do(ctx context.Context, sub ids.Subgroup, op []byte) (Result, error) {
 	call, err := s.submit(ctx, sub, op, nil, SubmitOptions{})
 	if err != nil {
@@ -151,7 +156,9 @@ func (s *submitter) do(ctx context.Context, sub ids.Subgroup, op []byte) (Result
 // await waits for the result of an operation.
 func (s *submitter) await(ctx context.Context, call Call, sub ids.Subgroup, op []byte) (Result, error) {
 	res, err := Await(ctx, call)
-	if errs.KindOf(err) == errs.Interrupted && !IsBackground(ctx) { // the kernel assumes that it failed
+	// The request will fail, so the kernel assumes that nothing has changed. If the operation takes
+	// effect all the same, the kernel's caches must be told.
+	if errs.KindOf(err) == errs.Interrupted && !IsBackground(ctx) {
 		s.tasks.Start(func() {
 			if res, err := call.Wait(s.ctx); err == nil && res.Kind == errs.OK {
 				s.bypassed(sub, res.Timestamp, op)
@@ -169,9 +176,10 @@ func failureOf(res Result, err error) error {
 	return err
 }
 
-// Submit submits an operation, after all that this mount has answered, without waiting for its delivery.
-// If ctx is a Caller, that is its author. Call Bypassed and Announce once it has taken effect, unless it changes
-// nothing that the kernel caches.
+// Submit submits an operation for which the kernel has sent no request, and does not wait for its
+// delivery. The operation follows all calls that this mount has answered. If ctx is a Caller, that
+// caller is the author. Once the operation has taken effect, call Bypassed and Announce, unless the
+// operation changes nothing that a kernel caches.
 func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte) (Call, error) {
 	claims, err := fs.ops.allClaims(ctx, sub, op)
 	if err == nil {

@@ -35,12 +35,12 @@ type Write struct {
 // end returns the offset after the write's last byte.
 func (w *Write) end() int64 { return w.Off + int64(len(w.Data)) }
 
-// Write submits a write, or adds it to a batch. It waits for the delivery only if the write is
-// synchronous, another mount uses the file (U36), or too much data is in flight. Otherwise a later
-// call reports a failure (U7). An append fails with ErrPostponed if the mount pauses.
+// Write submits a write, or adds the write to a batch. Write waits for the delivery only if the
+// write is synchronous, another mount uses the file (U36), or too much data is in flight. Otherwise
+// a later call reports a failure (U7). An append fails with ErrPostponed if the mount pauses.
 //
-// If around is not nil, Write calls it once the write has passed its checks and is next in order. around
-// must call submit, or else WriteParts.
+// If around is not nil, Write calls around once the write has passed its checks and is next in
+// order. around must call either submit or WriteParts.
 func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error) (err error) {
 	h := w.Handle
 	f := w.Handle.File
@@ -54,10 +54,10 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 	if err := fs.beginWrite(ctx, &w); err != nil {
 		return err
 	}
-	if w.Writeback { // the store into the mapping has long returned
+	if w.Writeback { // the program's store is long past, so a failure is a loss
 		defer func() {
-			// The next mount reports all that a fenced one had pending. A store into an append-only file was not
-			// allowed in the first place.
+			// Two failures need no record. After a fence, the next mount reports all that was
+			// pending. And a store into an append-only file was never allowed.
 			if err != nil && KindOf(err) != errs.Fenced && err != errAppendOnly {
 				fs.losses.WritebackFailed(w.job, f.Ino, KindOf(err))
 			}
@@ -86,8 +86,8 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 	return fs.finishWrite(ctx, &w, growths)
 }
 
-// finishWrite waits for what must happen before a submitted write returns. growths is the count of
-// pendingWrites from before the write.
+// finishWrite waits for what must happen before a submitted write returns. growths is the value of
+// pendingWrites.growths from before the write.
 func (fs *FS) finishWrite(ctx *Caller, w *Write, growths uint64) error {
 	h := w.Handle
 	f := h.File
@@ -100,12 +100,13 @@ func (fs *FS) finishWrite(ctx *Caller, w *Write, growths uint64) error {
 		}
 	}
 	queued := h.fills.Load() && f.Idle()
+	// Check the right again, because it may have expired while the write was being submitted.
 	buffered := w.aloneUntil != 0 && fs.mayBuffer(f)
 	shared := !w.Writeback && !queued && !buffered
 	if !shared && !w.Sync {
 		return nil
 	}
-	submitted(ctx) // also if it is only in a batch
+	submitted(ctx) // a write that is only in a batch will take effect too
 	if err := f.state().writes.drain(ctx); err != nil {
 		return err
 	}
@@ -127,7 +128,8 @@ func (fs *FS) finishWrite(ctx *Caller, w *Write, growths uint64) error {
 	return fs.losses.Admit(lossCaller{ctx}, losses.Removal{}) // the sync may have found that another write has failed
 }
 
-// checkWrite fails if a write must not be made, and waits until the file has room for another pending one.
+// checkWrite fails if a write must not be made. It also waits until the file has room for another
+// pending write.
 func (fs *FS) checkWrite(ctx *Caller, w *Write) error {
 	h := w.Handle
 	f := w.Handle.File
@@ -139,8 +141,10 @@ func (fs *FS) checkWrite(ctx *Caller, w *Write) error {
 		fs.kernel.MarkStale(f.Ino)
 		return errAppendOnly
 	}
-	// A mapped page was changed before the file became immutable, but it still needs space. It is written even
-	// if the rules cannot be read.
+	// To refuse a writeback loses a page that the program has already changed. So the page is
+	// written even if the file has become immutable since, or if the rules cannot be read. The
+	// separate Scope keeps a failed read from failing the request. Of these rules, only an exceeded
+	// budget refuses the page, which needs space like any other write.
 	rules := index.Scope(ctx)
 	if w.Writeback {
 		rules = index.NewScope(ctx)
@@ -153,7 +157,7 @@ func (fs *FS) checkWrite(ctx *Caller, w *Write) error {
 			return err
 		}
 	}
-	if h.lost.Load() { // the shard would refuse the write only after it has returned
+	if h.lost.Load() { // the shard would refuse the write too, but only after write(2) has returned
 		if err := fs.Reads.checkNotLost(ctx, f); err != nil {
 			return err
 		}
@@ -189,7 +193,7 @@ func (fs *FS) submitWrite(ctx index.Scope, w *Write) error {
 		if err := fs.intendToWrite(ctx, w.Handle); err != nil {
 			return err
 		}
-		if !w.Writeback { // the file is open for reading, so no other mount buffers
+		if !w.Writeback { // a mapped file is open for reading here, so no other mount buffers
 			if err := fs.rights.BeforeChange(ctx, f.ref()); err != nil {
 				return err
 			}
@@ -218,7 +222,8 @@ func (fs *FS) submitWrite(ctx index.Scope, w *Write) error {
 // maxWriteParts bounds the parts of one operation.
 const maxWriteParts = 4096
 
-// WriteParts submits only some ranges of a write. It is for the function around of Write.
+// WriteParts submits only some ranges of a write, such as the bytes of a mapped page that the
+// program has changed. Only the function around of Write may call it.
 func (fs *FS) WriteParts(ctx context.Context, w Write, parts []contents.Part) error {
 	f := w.Handle.File
 	for parts := range slices.Chunk(parts, maxWriteParts) {
@@ -234,8 +239,8 @@ func (fs *FS) WriteParts(ctx context.Context, w Write, parts []contents.Part) er
 	return nil
 }
 
-// submitInRun submits an operation of w as part of its handle's write run. A small one may be corked, so
-// that it shares a round with those that follow.
+// submitInRun submits an operation of w as part of the handle's write run. A small write may be
+// corked, so that it is sent together with the next operations.
 func (fs *FS) submitInRun(ctx context.Context, w Write, op, data []byte) (err error) {
 	var call Call
 	sub := fs.store.DataShard(w.Handle.File.Ino)

@@ -12,10 +12,13 @@ import (
 	"dfs/namespace"
 )
 
-// Within a burst, the mount queues changes under exclusive leases instead of waiting for them; see package lease. The
-// Store drains the queue before any other operation and before a sync, so only the reads need to know of it (leases.go).
+// Within a burst, the mount queues changes under exclusive leases instead of waiting for their
+// delivery; see package lease. The Store drains the queue before a sync and before an operation
+// that is not queued, so those paths need no special care. Only reads have to know of the queue
+// (leases.go).
 
-// queue queues a change if it is part of a burst and the leases allow it. If ok is false, the caller must submit it.
+// queue queues a change if the change is part of a burst and the leases allow it. If ok is false,
+// the caller must submit the change.
 func (fs *FS) queue(ctx *Caller, c lease.Change) (_ Result, ok bool, err error) {
 	if fs.bursts == nil || fs.stopping.Load() || ctx.ReadErr() != nil || !fs.bursts.count(ctx) {
 		return Result{}, false, nil
@@ -31,11 +34,13 @@ func (fs *FS) queue(ctx *Caller, c lease.Change) (_ Result, ok bool, err error) 
 	outcome, ok, err := fs.leases.Queue(ctx, c)
 	if ok && outcome.Kind == errs.OK {
 		thread := ctx.Thread
-		if _, links := c.Op.(namespace.Link); links { // the request may yet fail, and the kernel then expires nothing
+		// The kernel expires the attributes that a thread's request has changed, but only if the
+		// request succeeds. The request for a link may still fail after this point.
+		if _, links := c.Op.(namespace.Link); links {
 			thread = 0
 		}
 		fs.onQueued(ctx, thread, ids.Namespace, outcome.Op)
-		if fs.stopping.Load() { // FinalFlush may have missed it
+		if fs.stopping.Load() { // FinalFlush may have drained the queue before this change
 			err = fs.leases.Drain(ctx)
 		}
 	}
@@ -43,7 +48,8 @@ func (fs *FS) queue(ctx *Caller, c lease.Change) (_ Result, ok bool, err error) 
 	return res, ok || err != nil, failureOf(res, err)
 }
 
-// onQueued does for a queued operation what the Store's events do for others.
+// onQueued invalidates the caches for a queued operation, as the Store's events do for a submitted
+// operation.
 func (fs *FS) onQueued(ctx context.Context, thread uint32, sub ids.Subgroup, op []byte) {
 	submitted(ctx)
 	fs.OnAcknowledge(sub)

@@ -15,11 +15,12 @@ import (
 )
 
 // writeCoalescer merges small writes to a file into one operation, like Nagle's algorithm (RFC
-// 896): the first write is submitted immediately, and later ones are batched until it is delivered.
-// Otherwise every node would log and apply each line or page that an application writes.
+// 896): the first write is submitted immediately, and later writes are batched until the first is
+// delivered. Otherwise every node would log and apply each line or page that an application writes.
 //
 // Batched writes have already returned, so they must be flushed before the mount submits anything
-// else (U17).
+// else (U17). Suppose that a program writes a file and then renames it. If the rename overtook the
+// batch, a crash could leave an incomplete file under the new name.
 type writeCoalescer struct {
 	store      Store
 	trackWrite func(Write, Call) // adds a batch to its file's pending writes
@@ -81,10 +82,11 @@ func (c *writeCoalescer) add(ctx context.Context, w Write) (taken bool, err erro
 	return c.addLocked(w), nil
 }
 
-// addLocked adds a write to the batch, starting one if there is none, and reports whether it could.
+// addLocked adds a write to the batch, or starts a batch if there is none. It reports whether it
+// has taken the write.
 func (c *writeCoalescer) addLocked(w Write) bool {
 	if !c.store.HasDiskSpace(c.store.DataShard(w.Handle.File.Ino)) {
-		return false // the write must fail synchronously
+		return false // write(2) itself must fail with ENOSPC
 	}
 	part := contents.Part{Off: w.Off, Len: int64(len(w.Data))}
 	if b := c.batch.Load(); b != nil {
@@ -92,7 +94,7 @@ func (c *writeCoalescer) addLocked(w Write) bool {
 			return false
 		}
 		if last := b.parts[len(b.parts)-1]; !b.atEnd && last.Off <= w.Off && w.end() <= last.Off+last.Len {
-			copy(c.data[int64(len(c.data))-last.Len+w.Off-last.Off:], w.Data) // it overwrites the last part
+			copy(c.data[int64(len(c.data))-last.Len+w.Off-last.Off:], w.Data) // w lies within the last part
 			return true
 		}
 		if len(c.data)+len(w.Data) > maxBatchBytes || !b.addPart(part) {

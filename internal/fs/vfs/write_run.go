@@ -9,14 +9,20 @@ import (
 	"dfs/internal/leaf/hlc"
 )
 
-// A writeRun is the changes through one handle since it was last closed. Each run is one version in @history (HI1).
+// A writeRun is the changes through one handle since a descriptor of the handle was last closed.
+// The directory @history shows one version of a file for each run, and not one for each write (HI1
+// in package history). To mark the boundary, the first operation of a run is tagged with
+// contents.Begin.
 //
-// A run also ends when another writer closes the file, because that writer's result must remain a version.
+// A run also ends when another writer closes the file. Otherwise a program that keeps the file open
+// would go on adding to the other writer's version, and history would not list the file as that
+// writer has left it.
 type writeRun struct {
 	state       runState
 	endedBefore int64 // fileRuns.ended when the run began
-	// began is the timestamp of the run's first operation. It is hlc.Latest until the result of that has been
-	// taken from first, and 0 if every write that may still be reported is newer.
+	// began is the timestamp of the run's first operation. While first, the Call of that operation,
+	// has not yielded its result, began is hlc.Latest. began is 0 if every write of another writer
+	// that may still be reported is newer than the run.
 	began hlc.Timestamp
 	first Call
 }
@@ -24,35 +30,40 @@ type writeRun struct {
 type runState int
 
 const (
-	runNone      runState = iota // no changes
-	runTruncated                 // only O_TRUNC so far; shells then close a duplicate before writing
+	runNone runState = iota // no changes
+	// runTruncated means that there was only O_TRUNC so far. close(2) does not end such a run. For
+	// "echo x > f", a shell closes a duplicate of the descriptor before it writes, and the empty
+	// file should not become a version.
+	runTruncated
 	runWrote
 )
 
-// fileRuns is what the write runs of one file know of the writers that have no handle on this mount: other machines,
-// and restores.
+// fileRuns is what the write runs of one file know of other writers. Other writers have no handle
+// on this mount: they are other mounts, and restores.
 //
-// Such a write and its close are reported late, possibly after a run has begun here. That writer's
-// result is already a version if the write is older than the run. To end the run then would only add a version
-// of a half-written file. So the reports are kept as timestamps, which a run compares with its beginning.
+// The mount learns late of another writer's write and close, possibly after a run has begun here.
+// If the write is older than the run, the beginning of the run has already made that writer's
+// result a version. To end the run then would only add a version of a half-written file. So the
+// reports are kept as timestamps, which a run compares with its beginning.
 type fileRuns struct {
 	open  atomic.Int32 // the runs in progress on this mount
-	ended atomic.Int64 // incremented to end all of those
+	ended atomic.Int64 // incremented to end all runs in progress
 
 	mu          sync.Mutex    // serializes changes of the following
-	otherWrite  hlc.Timestamp // of their newest write
-	otherClosed atomic.Int64  // otherWrite at their last close
+	otherWrite  hlc.Timestamp // of the newest write by another writer
+	otherClosed atomic.Int64  // otherWrite at the last close by another writer
 }
 
-// onOtherWrite records that such a writer has written to the file.
+// onOtherWrite records that another writer has written to the file.
 func (r *fileRuns) onOtherWrite(at hlc.Timestamp) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.otherWrite = max(r.otherWrite, at)
 }
 
-// onOtherClose records that such a writer has closed the file. That ends the runs that began before its last write.
-// Local writes between the close and its report, which takes up to closeFlushDelay, belong to that writer's version.
+// onOtherClose records that another writer has closed the file. The close ends the runs that began
+// before that writer's last write. The report of a close takes up to closeFlushDelay, and local
+// writes during that time still become part of the other writer's version.
 func (r *fileRuns) onOtherClose() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -69,8 +80,9 @@ func (r *writeRun) interrupted(file *fileRuns) bool {
 	return r.endedBefore != file.ended.Load() || r.began < hlc.Timestamp(file.otherClosed.Load())
 }
 
-// addToRun adds op to the write run, and returns it tagged if it begins the run. op must be unable to fail once
-// submitted. The caller then passes it to submitted or to withdraw.
+// addToRun adds op to the write run, and returns op, with a tag if op begins the run. op must be
+// unable to fail once it is submitted, because the run would then lack its tag. The caller must
+// pass the returned operation to submitted or to withdraw.
 func (h *Handle) addToRun(op []byte) []byte {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -98,9 +110,9 @@ func (h *Handle) withdraw(op []byte) {
 	}
 }
 
-// tagForRun is addToRun for an operation that may fail and so lose its tag. The run begins only
-// when advanceRun is called. Concurrent operations are tagged too, since an extra version is better
-// than a missing one.
+// tagForRun is like addToRun, for an operation that may fail and so lose its tag. The run begins
+// only when the caller calls advanceRun after a success. Until then, concurrent operations are
+// tagged too, because an extra version is better than a missing version.
 func (h *Handle) tagForRun(op []byte) []byte {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -161,7 +173,10 @@ func (h *Handle) endRun(least runState) bool {
 	if h.run.state < least || h.run.state == runNone {
 		return false
 	}
-	if h.run.state == runWrote { // a truncate-only run ends at RELEASE, possibly after another run has begun
+	// This handle's result must remain a version, so end the runs of the file's other handles. A
+	// run that has only truncated does not end them: it ends at RELEASE, which may arrive after the
+	// next writer has begun its run.
+	if h.run.state == runWrote {
 		h.File.mutableState().runs.ended.Add(1)
 	}
 	h.resetRunLocked()
