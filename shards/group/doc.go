@@ -22,8 +22,9 @@
 // later clears the destination.
 //
 // A mover may crash, and another member then starts a new attempt while steps of the old mover are
-// still on their way. So each step names its move and its attempt, is safe to repeat, and fails
-// once a later move or attempt has begun.
+// still on their way. So each step names its move, is safe to repeat, and fails once the group has
+// seen a later move. The steps that build the destination's copy also name their attempt, and
+// cannot change the copy of a later attempt.
 //
 // # Order across a move
 //

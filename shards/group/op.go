@@ -171,9 +171,9 @@ type Fence struct {
 // SkipCounter is the Origin of a Fence that stops no mount. Its Mount is a counter.
 //
 // A fence must reach every group, but a lock must not wait for a group that is down. So a router
-// may skip that group, and then raises this counter in the other groups. A group whose counter is
-// behind may lack fences. The router gives that group the missing fences first, and the new counter
-// last.
+// may skip that group, and then raises this counter in the registry and in the owner of subgroup 0.
+// A group whose counter is behind may lack fences. Before a gateway opens a session, it gives that
+// group the missing fences first, and the new counter last.
 const SkipCounter ids.NodeID = 0
 
 // Encode returns the operation to submit, to any subgroup.
@@ -214,9 +214,9 @@ const (
 	// group must own the subgroup, or be about to own it.
 	Rewind
 	// Revive tells the application, in another subgroup, that subgroup 0 has been rewound. For
-	// example, a file that was deleted in the lost time has its name again, and its shard must
-	// account for that. Revive fails with errs.Moved unless the group owns the subgroup, or has a
-	// complete copy from the move Step.Move.
+	// example, a file that was deleted in the lost time has its name again, and its shard must not
+	// show the deleted contents as an empty file. Revive fails with errs.Moved unless the group
+	// owns the subgroup, or has a complete copy from the move Step.Move.
 	Revive
 	// Borrow is an Import of data that the destination already stores. Suppose that two files share
 	// their data, and the shard of one file has moved here earlier. Borrow lets the other file

@@ -30,9 +30,9 @@ type eofState struct {
 // onPageRead is called before a READ through h fills the page cache. If h is O_RDWR, the READ may
 // come from a page fault, so the file may have a writable mapping from now on.
 //
-// A mapping whose pages were all read through other handles is not counted. That is safe: before
-// its program stores beyond the old end, the program fetches the new size, and the kernel then
-// drops the older pages.
+// A mapping whose pages were all read through other handles is not counted. That is safe: its
+// program has fetched the size before it touched those pages, which has invalidated the older
+// pages.
 func (e *eofState) onPageRead(h *Handle) {
 	e.everRead.Store(true)
 	e.readSinceAppend.Store(true)

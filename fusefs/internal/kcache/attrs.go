@@ -196,7 +196,8 @@ func (c *Cache) leaseAttrs(n *Inode, a *vfs.Attr, l Lookup) time.Duration {
 }
 
 // leaseOpenFileAttrs returns how long the kernel may cache an open file's attributes, and thus read
-// its cached pages without a request.
+// its cached pages without a request. A file whose next read must update the atime gets no term.
+// Otherwise, after a read with O_NOATIME, the mount would not hear of an ordinary read.
 func (c *Cache) leaseOpenFileAttrs(n *Inode, a *vfs.Attr, before vfs.ChangeCount) time.Duration {
 	if a.Type() != namespace.Regular || a.Nlink == 0 || c.fs.ReadUpdatesAtime(a) {
 		return 0

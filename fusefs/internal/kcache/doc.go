@@ -57,8 +57,8 @@
 // A read that is concurrent with the change needs more. A reader on a third mount may already have
 // seen the new bytes, and a later read here must not return the old bytes. So the mount also marks
 // the file as stale when it hears of the change, and the GETATTR that precedes read(2) waits for a
-// refresh. A store through a remote mapping causes no recall, so a background task refreshes each
-// stale file after 10 ms.
+// refresh. A store through a remote mapping causes no recall until its program syncs or closes the
+// file, so a background task refreshes each stale file after 10 ms.
 //
 // It would not be simpler to recall the caches before the change. sendfile(2) never asks for the
 // size, so the mount would still have to give the kernel the new size afterwards. A truncation

@@ -19,8 +19,8 @@ import (
 )
 
 // The kernel locks a page that has no contents yet until the page's READ or WRITE is answered, and
-// an invalidation blocks at such a page. In two cases the mount must drop a file's pages although
-// it cannot answer that request:
+// an invalidation blocks at such a page. At times the mount must drop a file's pages although it
+// cannot answer that request, for example:
 //
 //   - The file's group is down, and a program has got a lock. Its mapping must not show old bytes
 //     (U24).

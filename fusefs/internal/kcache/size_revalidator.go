@@ -299,9 +299,9 @@ func (m *sizeRevalidator) open(node uint64) (int, error) {
 	return unix.Openat(root, nodeName(node), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 }
 
-// lock takes the file's invalidateMu until r ends. It must not be called before the kernel has
-// given r the inode's lock. A direct append holds the inode's lock and then takes invalidateMu, so
-// the other order would deadlock.
+// lock takes the file's invalidateMu until r ends. It must not be called while r has yet to wait
+// for the inode's lock; a revalidation by statx(2) never takes that lock. A direct append holds the
+// inode's lock and then takes invalidateMu, so the other order would deadlock.
 func (r *revalidation) lock(ctx context.Context) error {
 	if r.isLocked() { // the kernel has repeated its request
 		return nil
@@ -577,8 +577,8 @@ func inodeLockUse(ctx context.Context) (patience time.Duration, mayHold bool) {
 // Suppose that the kernel has the size 100, and another mount replaces the contents with 10 bytes.
 // Given the new contents, a read that has already fetched the size could return those 10 bytes and
 // 90 zeros, which the file never had. So the READ gets the old 100 bytes from history. That is
-// linearizable: a read that starts after the truncation waits for the new size (beforeAttrReply),
-// so this read is concurrent with the truncation, and may be ordered before it.
+// linearizable: a read that starts after the truncation was acknowledged waits for the new size
+// (beforeAttrReply), so this read is concurrent with the truncation, and may be ordered before it.
 func (p *pageInvalidator) preTruncateState(ctx index.Scope, n *Inode) index.Reader {
 	u := n.file()
 	if !u.remote.isTruncated() {
@@ -595,7 +595,9 @@ func (p *pageInvalidator) preTruncateState(ctx index.Scope, n *Inode) index.Read
 	// and later records its end (sizeKnownAt). After that, the following revalidation may replace
 	// largestGivenAt with the time of a smaller size. The other order could pair an old known with
 	// that new next, and miss the larger size in between. In this order, one of the two states is
-	// at least as large as the kernel's size, so no padding shows.
+	// at least as large as the kernel's size, so no padding shows. A revalidation that sets
+	// largestGivenAt after the load of next does no harm: giveSize waits for this READ, and drops
+	// its pages, before it raises the size.
 	p.markStale(n.Ino) // this read puts stale pages in the cache
 	next := hlc.Timestamp(u.remote.largestGivenAt.Load())
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())

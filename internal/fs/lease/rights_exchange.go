@@ -32,7 +32,8 @@ func (s *Sharer) exchange(ctx context.Context) (err error) {
 	} else {
 		err = s.readLocked(ctx)
 	}
-	// A group that is down fails no call. The calls wait until the group is back.
+	// errs.Unavailable fails no call. The calls wait until the group is back, or until a soft
+	// mount's timeout fails an exchange with errs.IO.
 	if err != nil && errs.KindOf(err) != errs.Unavailable {
 		s.failed = s.rounds
 		s.err = err

@@ -193,8 +193,10 @@ func (h *Holder) submitAll(ctx context.Context, all []submission) (res shards.Re
 }
 
 // finishRoundLocked removes the applied batches from the queue, and prepares for the next round. A
-// row that a later batch has written again stays in the draft. The result of the last batch may
-// tell the mount to stop queueing.
+// row that a later batch has written again stays in the draft. The result of the last batch tells
+// the mount to stop queueing if a limit such as a quota is near. The namespace then accepts only
+// namespace.MaxQueued more steps. A mount that went on would have a batch refused, and would be
+// fenced.
 func (h *Holder) finishRoundLocked(round []*batch, last shards.Result, took time.Duration) {
 	q := &h.queue
 	d := h.delegation
