@@ -11,15 +11,25 @@ import (
 	"dfs/namespace/internal/opcode"
 )
 
-// Acquire asks for exclusive leases, and reserves inode numbers. It grants the directories on which no other mount has
-// a lease or an intent, and whose quota is far from its limits. Result: AcquireResult. Errors: as for Lease.
+// Acquire asks for exclusive leases, and reserves inode numbers. The holder needs the numbers
+// because a queued Create must show its inode number before the namespace has seen the step.
+//
+// A directory is granted if no other mount has a lease or an intent there, and if its quota is far
+// from its limits. Result: AcquireResult. Errors: Busy if the holder is banned, has an unanswered
+// recall, or has no delegation and does not set Begin. Stale as for Lease.
 type Acquire struct {
-	Holder  Holder
-	Begin   bool      // start a delegation; otherwise nothing is granted unless the holder has one
-	Root    ids.Ino   // only directories in its tree are granted; 0 for any. The guard sets it.
-	Needed  []ids.Ino // other mounts are asked to give up what is in the way, so that a later attempt succeeds
-	Likely  []ids.Ino // these are granted only if nothing is in the way; at most MaxClaims
-	Numbers uint32    // at most MaxReserved
+	Holder Holder
+	Begin  bool // start a new delegation instead of extending the current delegation
+	// Root limits the grants to the tree of a directory, unless Root is 0. The guard sets Root to
+	// the root of a confined client.
+	Root ids.Ino
+	// Needed lists the directories of the change that the holder wants to queue now. Other mounts
+	// are asked to return their leases and intents there, so that a later attempt succeeds.
+	Needed []ids.Ino
+	// Likely lists at most MaxClaims directories that the holder expects to change next. They are
+	// granted only along with a Needed directory, and cause no recall.
+	Likely  []ids.Ino
+	Numbers uint32 // how many inode numbers to reserve; at most MaxReserved
 }
 
 // AcquireResult is the result of Acquire.
@@ -38,7 +48,7 @@ type acquisition struct {
 	trees      map[ids.Ino]treeState // results of inspectTree
 }
 
-// A treeState says whether a directory and those above it allow an exclusive lease.
+// A treeState says whether a directory and its ancestors allow an exclusive lease.
 type treeState struct{ inRoot, barred bool }
 
 func (o Acquire) apply(c *change) (errs.Kind, []byte) {
@@ -77,6 +87,7 @@ func (o Acquire) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, append(b, h.encode()...)
 }
 
+// reserve adds a Range to the delegation, unless the delegation already has maxRanges.
 func (a *acquisition) reserve() (numbers Range) {
 	if d := &a.delegation; a.Numbers > 0 && len(d.Ranges) < maxRanges {
 		count := a.c.counters()
@@ -99,10 +110,14 @@ func (a *acquisition) grant(dir ids.Ino, needed bool) bool {
 		return false
 	}
 	quota := a.c.account(inode.Quota)
-	// There must be room for this holder's queue, and for one more so that the lease lasts a while.
+	// A delegation has a single quota, in which the namespace keeps room for the holder's queue.
+	// Ask for the room of two queues. With room for only one, the holder would have to stop after
+	// its first steps.
 	if len(d.dirs) > 0 && quota.quotaID() != d.Quota || a.c.lacksRoom(inode.Quota, a.delegates, 2) {
 		return false
 	}
+	// A history budget does not refuse a step; see meter. So a quota that the budget has stopped
+	// must not get a new queue.
 	if quota != nil && Refused(a.c.r, &inode) {
 		return false
 	}
@@ -118,7 +133,8 @@ func (a *acquisition) grant(dir ids.Ino, needed bool) bool {
 	return true
 }
 
-// isUnused reports whether no other mount has a lease or an intent on a directory.
+// isUnused reports whether no other mount has a lease or an intent on a directory. If ask is set,
+// isUnused also recalls the shared leases, and asks for the intents.
 func (a *acquisition) isUnused(dir ids.Ino, ask bool) bool {
 	unused := !a.isExclusive(dir, a.Holder.Node)
 	for _, t := range slices.Clone(a.tenures(dir)) {
@@ -134,7 +150,7 @@ func (a *acquisition) isUnused(dir ids.Ino, ask bool) bool {
 }
 
 // inspectTree reports whether a directory is inside Acquire.Root, and whether the directory or an
-// ancestor bars an exclusive lease. Two things bar the lease:
+// ancestor bars an exclusive lease. Apart from a walk that gets too long, two things bar the lease:
 //
 //   - An intent on ExclusiveBelow, even an intent of the acquiring mount. For example, a snapshot
 //     is waiting for all queues in the tree to drain, and new leases would keep it waiting.
@@ -170,7 +186,9 @@ func (l *leaseTable) isExclusive(dir ids.Ino, self ids.NodeID) bool {
 		return false
 	}
 	holder := ExclusiveHolder(l.c.r, dir)
-	return holder != self && l.delegates.Has(holder) // this operation may have revoked it
+	// The directory's record does not show a revocation by this same operation, but l.delegates
+	// does.
+	return holder != self && l.delegates.Has(holder)
 }
 
 // recallDelegations recalls the exclusive leases that conflict with an intent of self.
@@ -226,12 +244,15 @@ func (l *leaseTable) narrowDelegation(node ids.NodeID, keep []ids.Ino) {
 	l.c.put(delegationKey(node), d.encode())
 	l.takeShared(node, 0)
 	h := l.holding(node)
-	h.bannedUntil = max(h.bannedUntil, l.now+hlc.Timestamp(LeaseTerm)) // that was too costly to repeat at once
+	// takeShared has scanned all directories of the holder. A short ban keeps the holder from
+	// starting a new delegation and causing that scan again at once.
+	h.bannedUntil = max(h.bannedUntil, l.now+hlc.Timestamp(LeaseTerm))
 }
 
-// revokeDelegation ends the exclusive leases of a holder. The reserved inode numbers stay on
-// record, because the holder may not know of the revocation yet, and may still store contents under
-// those numbers. endDelegation later has such contents deleted.
+// revokeDelegation ends the exclusive leases of a holder. The reserved inode numbers stay on record
+// until endDelegation, because the holder may not know of the revocation yet, and may still store
+// contents under those numbers. If the reaper cleared the numbers now, contents that arrived later
+// would never be deleted.
 func (l *leaseTable) revokeDelegation(node ids.NodeID) {
 	if !l.delegates.Has(node) {
 		return

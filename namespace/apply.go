@@ -19,6 +19,8 @@ func Apply(w index.Writer, now hlc.Timestamp, op []byte) (errs.Kind, []byte) {
 	c := newChange(w, int64(now))
 	kind, result := c.run(op)
 	var conflicts []Claim
+	// An exclusive lease holds up even an operation that has failed; see delegated. A shared lease
+	// holds up only a success, because a failure changes nothing that a holder has cached.
 	if MayBeLeased(op) {
 		conflicts = c.delegated(op)
 	}
@@ -297,6 +299,8 @@ func (o Rmdir) apply(c *change) (errs.Kind, []byte) {
 		return kind, nil
 	case !n.IsDir():
 		return errs.NotDirectory, nil
+	// Snapshots count like entries. They are found through their directory, and must not lose it
+	// (T9).
 	case n.Entries > 0 || retain.HasSnapshots(c.r, n.ino):
 		return errs.NotEmpty, nil
 	}

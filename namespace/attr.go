@@ -9,8 +9,10 @@ import (
 // CapabilityXattr holds file capabilities (capabilities(7)). It is cleared along with setuid.
 const CapabilityXattr = "security.capability"
 
-// GrantsCapabilities reports whether an encoded operation, or a step of it, may give capabilities to a
-// file. It only searches for the name of the attribute, which is cheaper than decoding every batch.
+// GrantsCapabilities reports whether an encoded operation, or a step of a batch, may give
+// capabilities to a file. A mount must notice such an operation, because the next write has to
+// clear the capabilities. The function only searches for the name of the attribute, which is
+// cheaper than decoding every batch, so it may report true wrongly.
 func GrantsCapabilities(op []byte) bool { return bytes.Contains(op, []byte(CapabilityXattr)) }
 
 func (o SetAttr) apply(c *change) (errs.Kind, []byte) {
@@ -49,7 +51,8 @@ func (o SetAttr) apply(c *change) (errs.Kind, []byte) {
 // check validates the fields selected by Valid against the inode.
 func (o SetAttr) check(n *loadedInode) errs.Kind {
 	both := func(a, b AttrMask) bool { return o.Valid&a != 0 && o.Valid&b != 0 }
-	const touch = AttrAtimeNow | AttrMtimeNow | AttrKillPriv | AttrKillSetgid | AttrKillCaps // as an append may
+	// An append updates times and clears privileges, so an append-only inode allows these changes.
+	const touch = AttrAtimeNow | AttrMtimeNow | AttrKillPriv | AttrKillSetgid | AttrKillCaps
 	switch {
 	case o.Valid != 0 && n.Flags&Immutable != 0, o.Valid&^touch != 0 && n.protected():
 		return errs.NotPermitted

@@ -10,9 +10,12 @@ import (
 // authorMark precedes the author at the end of an operation.
 const authorMark = 0xa5
 
-// WithAuthor appends an author to an encoded operation that has none. Apply records it in every
-// inode whose ctime the operation sets. Operations that change no file, and a zero author, leave op
-// as it is.
+// WithAuthor appends an author (mount, user and process) to an encoded operation that has none.
+// Apply records the author in every inode whose ctime the operation sets. The author also tells
+// Apply whose leases to ignore: without an author, an operation conflicts even with the leases of
+// its own mount.
+//
+// WithAuthor returns op unchanged if the operation changes no file, or if the author is zero.
 func WithAuthor(op []byte, a ids.Author) []byte {
 	if a.Node == 0 || !TakesAuthor(op) {
 		return op

@@ -17,11 +17,12 @@ func IsUnused(r index.Reader) bool {
 	return LastInode(r) <= ids.RootIno && retain.IsUntouched(r)
 }
 
-// RootClaims describes what mounts hold on the root directory. r must show the newest state.
+// RootClaims describes what mounts hold on the root directory. A restore needs to know, because it
+// replaces the namespace while mounts are running. r must show the newest state.
 //
 // leased is true if a mount has a lease, and so may answer from its caches. writer is 0, or a mount
-// that can make changes which the namespace cannot refuse in time: one with the exclusive lease, or
-// with an intent on the contents of the files.
+// whose changes the namespace cannot refuse in time, because the mount has the exclusive lease or
+// an intent on Contents.
 func RootClaims(r index.Reader) (leased bool, writer ids.NodeID) {
 	writer = ExclusiveHolder(r, ids.RootIno)
 	for _, t := range loadTenures(r, ids.RootIno) {

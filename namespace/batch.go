@@ -19,9 +19,10 @@ import (
 )
 
 const (
-	// MaxSteps limits a Batch, and so the time for which it occupies the replicas.
+	// MaxSteps limits a Batch, and so the time for which one batch delays all other operations.
 	MaxSteps = 256
-	// maxStep bounds the length of a step's operation, and what it adds to a Meter.
+	// maxStep bounds, in bytes, both the encoded operation of a step and what the step adds to a
+	// Meter. isNear relies on this bound to keep enough room for a queue.
 	maxStep = 1024
 	// maxCallLead limits how far Step.Called may be ahead of the batch's timestamp. stat(2) shows
 	// the later of the inode's ctime and the contents' ctime. If a holder could set the former far
@@ -47,7 +48,9 @@ type Step struct {
 	Called int64   // the time of the call in Unix nanoseconds, which stat(2) shows; see Inode.ChangeTime
 	Ino    ids.Ino // the reserved number, for a Create
 
-	// These describe a regular file that the step creates, for watchers. Its contents were stored before it had a name.
+	// Written and Closed say that the program has written and closed the regular file that the step
+	// creates. The contents were stored before the file had a name, so watchers of the directory
+	// learn of those events from the step.
 	Written, Closed bool
 }
 
@@ -94,7 +97,9 @@ func PreviewStep(r index.Reader, s Step, quota ids.Quota) (p Preview) {
 	c.accounts = []*account{{id: quota}}
 	for _, n := range c.inodes {
 		if !n.IsDir() && n.Quota != quota && c.account(n.Quota) != nil {
-			return Preview{Dirs: p.Dirs, Kind: errs.OverQuota} // it predates its directory's quota
+			// The file predates its directory's quota, and is charged to another quota, which need
+			// not have room for this queue. OverQuota makes the holder send the operation directly.
+			return Preview{Dirs: p.Dirs, Kind: errs.OverQuota}
 		}
 	}
 	p.Kind, p.Result = c.runDecoded(op, s.Op)
@@ -109,7 +114,9 @@ func PreviewStep(r index.Reader, s Step, quota ids.Quota) (p Preview) {
 	return p
 }
 
-// RemovalKey returns the key that PreviewStep reads to remove a directory, apart from inodes and entries.
+// RemovalKey returns the key that PreviewStep reads to remove a directory, apart from inodes and
+// entries. A holder fetches the row in advance, so that rm -r needs no round trip for each
+// directory.
 func RemovalKey(dir ids.Ino) []byte { return retain.SummaryKey(dir) }
 
 // A steadyReader repeats its first answer for each directory entry. A preview reads an entry twice:
@@ -195,7 +202,10 @@ func (c *change) loadStep(s Step, p *Preview) (op Op) {
 		}
 	}
 	if o, ok := op.(Rename); ok && p.MovesDir && o.OldParent != o.NewParent {
-		return nil // the check for loops reads directories that the holder does not have
+		// The check that a directory does not move below itself reads all ancestors of the new
+		// parent. The holder need not have their leases, so the batch could fail where the preview
+		// succeeded.
+		return nil
 	}
 	if _, ok := op.(Create); ok && c.inheritsLongACL(c.inodes[0]) {
 		return nil
@@ -220,7 +230,7 @@ type batchRun struct {
 	delegation Delegation
 	refused    bool // see change.refused
 
-	writes []write // the last one of each key
+	writes []write // the last write to each key
 	byKey  map[string]int
 }
 
@@ -265,7 +275,9 @@ func (o Batch) apply(c *change) (errs.Kind, []byte) {
 	}
 	d.batches++
 	c.writes = b.writes
-	if b.refused { // or the holder could go on with a new delegation
+	// A history budget refuses these steps. Without a ban, the holder could start a new delegation,
+	// and get another MaxQueued steps accepted.
+	if b.refused {
 		l := newLeaseTable(c)
 		l.ban(l.holding(node))
 		l.save()
@@ -282,6 +294,8 @@ func (b *batchRun) applyStep(s Step, now int64) errs.Kind {
 	op := c.loadStep(s, &p)
 	create, creates := op.(Create)
 	foreign := func(dir ids.Ino) bool { return !slices.Contains(d.dirs, dir) }
+	// The guard does not check which inodes a step uses. These checks are what keeps a hostile
+	// holder within its own directories and inode numbers.
 	if op == nil || c.author.Node != b.holder || slices.ContainsFunc(p.Dirs, foreign) || creates && !d.Ranges.Contains(s.Ino) {
 		return errs.NotPermitted
 	}
@@ -289,6 +303,8 @@ func (b *batchRun) applyStep(s Step, now int64) errs.Kind {
 		return kind
 	}
 	if creates {
+		// After forgets the ranges below this number. A hostile client may have stored contents
+		// under numbers that it has skipped there, so the reaper must look at those ranges.
 		if b.holder.IsClient() {
 			c.orphanRanges(d.Ranges, s.Ino)
 		}
@@ -297,7 +313,9 @@ func (b *batchRun) applyStep(s Step, now int64) errs.Kind {
 	if creates && create.Mode&ModeType == Directory.Mode() {
 		d.dirs = append(d.dirs, s.Ino)
 		c.putExclusive(s.Ino, b.holder)
-		c.delete(DirentKey(s.Ino, "")) // tells the holder's cache that there are no entries; see index.Family
+		// No entry has the empty name. Deleting that key tells the holder's cache that the new
+		// directory is empty, so lookups there need no round trip; see index.Family.
+		c.delete(DirentKey(s.Ino, ""))
 	}
 	b.refused = b.refused || c.refused
 	c.eachWrite(b.add)

@@ -13,7 +13,7 @@ import (
 )
 
 // A change is the transaction of one operation. It buffers writes, which reach the index only if
-// the operation succeeds (T5).
+// the operation succeeds (T5). So r does not show the operation's own writes.
 type change struct {
 	r      index.Reader
 	now    int64
@@ -21,7 +21,7 @@ type change struct {
 	trees  []ids.Ino // the operation must wait for the exclusive leases in these trees
 
 	// These are set for a Step.
-	called  int64   // Step.Called
+	called  int64   // Step.Called; 0 if the operation is not a step
 	number  ids.Ino // Step.Ino
 	refused bool    // a history budget would have refused the operation, were it not a step
 
@@ -43,8 +43,8 @@ type loadedInode struct {
 	dirty  bool
 	stored charge // charge before the operation; zero for a new inode
 
-	isNew      bool // the operation has created it
-	lostSubdir bool // the operation has removed the name of a directory from it
+	isNew      bool // the operation has created the inode
+	lostSubdir bool // the operation has removed or renamed a subdirectory, and so changed Paths
 }
 
 // A write is a buffered put or delete.
@@ -69,8 +69,8 @@ func newChange(r index.Reader, now int64) *change {
 
 func panicf(format string, args ...any) { panic("namespace: " + fmt.Sprintf(format, args...)) }
 
-// inode loads an inode, or returns nil if it does not exist. A caller that modifies it must call
-// touch.
+// inode loads an inode, or returns nil if it does not exist. A caller that modifies the inode must
+// call touch or set dirty, or else the modification is not stored.
 func (c *change) inode(ino ids.Ino) *loadedInode {
 	for _, n := range c.inodes {
 		if n.ino == ino {
@@ -98,7 +98,10 @@ func (c *change) mustInode(ino ids.Ino) *loadedInode {
 
 // touch marks the inode dirty and sets its ctime and author to those of the operation.
 func (c *change) touch(n *loadedInode) *loadedInode {
-	if c.called != 0 && !n.dirty { // a ctime never goes back, whatever the holder says
+	// The holder chooses the time of a step, but the ctime must advance. A holder that repeated the
+	// old ctime could hide the change from programs that compare ctimes, such as incremental
+	// backups.
+	if c.called != 0 && !n.dirty {
 		c.called = max(c.called, n.ChangeTime()+1)
 	}
 	n.Ctime = c.now
@@ -240,8 +243,8 @@ func loadCounters(r index.Reader) counters {
 // LastInode returns the highest inode number that has been given out or skipped.
 func LastInode(r index.Reader) ids.Ino { return loadCounters(r).next - 1 }
 
-// minForgottenInodes is the least that SkipForgottenInodes skips. It leaves the numbers of most
-// filesystems within 32 bits, which some programs need.
+// minForgottenInodes is the least that SkipForgottenInodes skips. The value is small enough to
+// leave the inode numbers of most filesystems within 32 bits, which some programs need.
 const minForgottenInodes = 1 << 28
 
 // SkipForgottenInodes advances the next inode number of a namespace that has lost its latest

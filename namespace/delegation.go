@@ -15,7 +15,8 @@ import (
 const (
 	// MaxExclusive is the number of exclusive leases at which Acquire stops adding to a delegation.
 	MaxExclusive = 1024
-	// MaxQueued limits the steps of a holder whose batches have no result yet. A quota must have room for that many.
+	// MaxQueued limits the steps of a holder whose batches have no result yet. A quota keeps room
+	// for this many steps of each holder; see isNear.
 	MaxQueued = 1024
 	// MaxReserved limits the inode numbers that one Acquire reserves.
 	MaxReserved = 2048
@@ -36,8 +37,11 @@ const (
 	// cluster whose disks are always slow.
 	MaxStall = 25 * time.Second
 
-	maxRanges = 3   // of one delegation: one that its queue has used up, one in use and one in advance
-	maxDepth  = 128 // of a directory that Acquire grants
+	// maxRanges limits the ranges of a delegation. A holder needs a range that its queue has used
+	// up, a range in use, and a range in advance.
+	maxRanges = 3
+	// maxDepth is the greatest number of ancestors that Acquire follows from a directory.
+	maxDepth = 128
 )
 
 // A Range reserves the inode numbers in [First, End). The numbers from Next on are unused. No inode
@@ -67,19 +71,23 @@ func (rs Ranges) First(shards ShardSet) ids.Ino {
 	return 0
 }
 
-// After removes the numbers up to ino, which must be in the set. It modifies rs.
+// After removes ino, which must be in the set, and all lower numbers, so that no later step can use
+// a number again (T6). After modifies rs.
 func (rs Ranges) After(ino ids.Ino) Ranges {
 	rs = slices.DeleteFunc(rs, func(r Range) bool { return r.End <= ino })
 	rs[0].Next = ino + 1
 	return rs
 }
 
-// A Delegation is the exclusive leases of one mount, and the inode numbers for the files that it creates under them.
-// The leases are granted one by one. They end together, because the mount has one queue for all of them, unless that
-// queue stalls; see Return.Draining.
+// A Delegation is the exclusive leases of one mount, and the inode numbers for the files that the
+// mount creates under those leases.
+//
+// The leases are granted one by one, but end together. The mount has a single queue for all
+// directories, and must drain the queue to answer any recall. Only if the queue stalls does the
+// mount return a part of the leases; see Return.Draining.
 type Delegation struct {
-	Quota  ids.Quota // of all its directories
-	Ranges Ranges    // unused numbers. They outlast a revocation, since contents may still arrive for them.
+	Quota  ids.Quota // all directories of a delegation have this quota
+	Ranges Ranges    // the reserved numbers, which outlast a revocation; see revokeDelegation
 
 	dirs      []ids.Ino // empty after a revocation
 	batches   uint64    // number of batches applied
@@ -121,7 +129,11 @@ func (d *Delegation) encode() []byte {
 // Delegates lists the mounts that have exclusive leases. The list is usually empty, and a reader
 // then need not look up the ExclusiveHolder of each directory.
 type Delegates struct {
-	Ended hlc.Timestamp // when an exclusive lease last ended
+	// Ended is when an exclusive lease last ended. Suppose that a mount reads a directory, the
+	// holder then drains and returns its lease, and only then does the reader look for a holder.
+	// The reader finds none, but has missed the queued steps. So a reader whose state is older than
+	// Ended must read again.
+	Ended hlc.Timestamp
 	all   []delegate
 }
 
@@ -178,7 +190,7 @@ func (s Delegates) HasOther(self ids.NodeID) bool {
 	return len(s.all) > 1 || len(s.all) == 1 && s.all[0].node != self
 }
 
-// within returns the number of delegations under a quota, or under one inside it.
+// within returns the number of delegations under a quota or its inner quotas.
 func (s Delegates) within(r index.Reader, a *account) (n uint64) {
 	for _, d := range s.all {
 		if d.quota == a.id || a.Inner > 0 && Encloses(r, a.id, d.quota) {
@@ -207,8 +219,12 @@ func (c *change) putExclusive(dir ids.Ino, node ids.NodeID) {
 	c.put(exclusiveKey(dir), binary.AppendUvarint(nil, uint64(node)))
 }
 
-// exclusiveBelow returns a directory that a delegate has in the tree of top, or 0. A delegation under the quota of
-// top counts even if its directories have been deleted.
+// exclusiveBelow returns a directory for which to recall a delegation that reaches into the tree of
+// top, or 0 if the delegation does not. Any directory of the delegation will do, because its leases
+// end together.
+//
+// A delegation under the quota of top counts even if its directories have been deleted. The quota
+// still keeps room for that delegation, so a change near the limit must be able to recall it.
 func exclusiveBelow(r index.Reader, d delegate, top ids.Ino) ids.Ino {
 	dirs := GetDelegation(r, d.node).dirs
 	if top == ids.RootIno {
@@ -223,7 +239,9 @@ func exclusiveBelow(r index.Reader, d delegate, top ids.Ino) ids.Ino {
 	for _, dir := range dirs {
 		for at := dir; !outside[at]; at, _ = Parent(r, at) {
 			outside[at] = true
-			if at == top || len(outside) > 3*MaxExclusive { // a longer walk would stall the replicas
+			// A longer walk would stall the replicas, so assume a conflict. A needless recall is
+			// harmless.
+			if at == top || len(outside) > 3*MaxExclusive {
 				return dir
 			}
 		}
@@ -286,7 +304,8 @@ func (c *change) delegated(op []byte) (conflicts []Claim) {
 	return conflicts
 }
 
-// checkDelegations verifies that the three kinds of records agree.
+// checkDelegations verifies that Delegates, each Delegation and the records of the directories
+// agree.
 func (c *checker) checkDelegations() {
 	listed := map[ids.Ino]ids.NodeID{}
 	for _, d := range GetDelegates(c.r).all {

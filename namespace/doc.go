@@ -27,6 +27,14 @@
 //     refusing a step loses a change that the application believes is done. To drain is to send the
 //     queued changes and await their results.
 //   - The reaper is the background task that deletes orphans and their contents.
+//   - A waiter is a mount that has made a recall, and waits for the answer. A mount is fenced when
+//     it has lost a lock or acknowledged writes: all further operations of its incarnation fail.
+//   - The leader is the member of the namespace's group that proposes the operations of background
+//     work, such as Inherit.
+//   - A history budget limits the space of old versions. An inode's horizon is the timestamp
+//     before which its old versions have been discarded. Package retain explains both.
+//   - An unversioned record has only its current value. A function that reads such a record needs
+//     a reader of the newest state.
 //
 // # Encoding
 //
@@ -34,8 +42,8 @@
 // directory's entries are adjacent and sorted by name.
 //
 //	'H' dir file     rights to a file, or with file 0 to the directory: list of node and Rights
-//	'I' node(4)      Sharing: Incarnation, Seq, number of grants, four times about slow answers,
-//	                 Revoked, list of Recalls, list of Waits
+//	'I' node(4)      Sharing: Incarnation, Seq, number of grants and of those with MayBuffer,
+//	                 five times about slow answers, Revoked, list of Recalls, list of Waits
 //	'I' node(4) dir file
 //	                 marks an 'H' record that has the node; the value is empty
 //	'J' 0            Delegates: Ended, list of node, quota and when it was Heard
@@ -66,8 +74,8 @@
 //
 // Flags, formats and types are single bytes, times are signed varints, and other numbers are
 // unsigned varints. Strings and lists are length-prefixed. An operation is an opcode byte followed
-// by its fields. Those of an operation on files or leases have a fixed order, and the author may
-// follow them; see WithAuthor. The other operations are rare, and use package tagged.
+// by its fields. The fields of an operation on files or leases have a fixed order, and the author
+// may follow them; see WithAuthor. The other operations are rare, and use package tagged.
 //
 // # Validation
 //
@@ -84,22 +92,39 @@
 //
 // # Leases
 //
-// A mount with a lease on Parts of a directory answers from its caches, because no other mount changes those
-// parts. An operation that would do so fails with errs.Leased. Its mount then records an intent, which recalls
-// the conflicting leases and keeps new ones away, and repeats the operation. The data shards cannot see leases,
-// so a mount records an intent on Contents before it writes. Any number of mounts may have leases on a part, or
+// A mount with a lease on Parts of a directory answers from its caches, because no other mount
+// changes those parts. Suppose that mount A has cached that d/f does not exist, and mount B creates
+// d/f. If the Create succeeded, A would still answer ENOENT after B's call had returned. So the
+// Create fails with errs.Leased. B then records an intent (Intend), which recalls A's lease, and
+// repeats the Create once A has answered (Return). The intent also prevents new leases. Otherwise A
+// could get the lease again before each of B's attempts.
+//
+// The data shards cannot see leases, and so cannot refuse a write. A mount therefore records an
+// intent on Contents before it writes. Leases do not conflict with each other, and neither do
 // intents. Package lease is the mount's side of this protocol. Like locks, leases have no history.
 //
-// No lease covers access times, Inode.Quota, or an inode without links: Touch, Inherit and Release never wait.
+// No lease covers access times, Inode.Quota, or an inode without links: Touch, Inherit and Release
+// never wait.
 //
 // # Exclusive leases
 //
-// A mount with the exclusive lease on a directory (Acquire) is the only one that may read or change it. It can therefore
-// compute the outcome of an operation itself (PreviewStep), and submit many later as one Batch. A directory that a
-// step creates is exclusive from its start. Readers find such a lease with ExclusiveHolder, and recall it with an intent.
+// A mount with the exclusive lease on a directory (Acquire) is the only mount that may read or
+// change the directory. The holder can therefore compute the outcome of an operation itself
+// (PreviewStep), answer the program, and later submit many steps as one Batch. A directory that a
+// step creates is exclusive from its start, so tar can fill the directory without waiting. All
+// exclusive leases of a mount together are its Delegation.
 //
-// A snapshot, a change of a quota and a move of a directory concern a whole tree, so they wait until no mount has an
-// exclusive lease in it. So does any change near the limits of a quota, which keeps room for the holders' queues.
+// The namespace lacks the queued steps, so even a reader on another mount would miss calls that
+// have returned. A reader finds the lease with ExclusiveHolder, and recalls the lease with an
+// intent.
+//
+// Some operations wait until no mount, not even their own, has an exclusive lease in a whole tree:
+//
+//   - A snapshot would lack the queued steps.
+//   - A new or lower quota might refuse the queued steps. For the same reason, a change waits if
+//     it would take the room that a quota keeps for the holders' queues.
+//   - The move of a directory could take the tree out of a confined holder's root, and the holder
+//     could go on changing the tree.
 //
 // # Rights
 //
@@ -116,16 +141,21 @@
 // When a non-empty directory gets a quota, the leader propagates it top-down with Inherit, one
 // directory at a time.
 //
-// Quotas nest. An inode stores only the innermost one, and each quota stores the one around it. The counts
-// of a quota include those of the quotas inside it, and a change must fit into all of them.
+// Quotas nest. An inode stores only its innermost quota, and each quota stores the next outer
+// quota. The counts of a quota include the counts of its inner quotas, and a change must fit into
+// all enclosing quotas. So a generous quota on /a/b does not lift the limit on /a.
 //
 // # Orphans
 //
-// An inode that loses its last link becomes an orphan, because it may still be open. Each node
-// submits Release once it does not have the inode open, and must refuse to open it afterwards. The
-// inode is deleted when all members listed in a Release have released it. For a regular file, an
-// orphan record marked Gone remains until Dropped confirms that the contents are deleted too. Every
-// step is idempotent, so after a crash any node can list the Orphans and resume.
+// An inode that loses its last link becomes an orphan, because a program on any mount may still
+// have the file open. Each mount submits Release once it does not have the inode open. The mount
+// must refuse to open the inode afterwards, because the inode is deleted as soon as all mounts in
+// Release.Members have released it.
+//
+// The contents of a regular file are in a data shard, and take a second operation to delete. A
+// crash in between must not leak them. So an orphan record marked Gone remains until Dropped
+// confirms that the contents are deleted too. All of these operations are idempotent, so after a
+// crash any node can list the Orphans and resume.
 //
 // # Invariants
 //
@@ -146,23 +176,28 @@
 //	     timestamp is never retained again.
 //	T10  No caller can change the links or attributes of an immutable or append-only inode, or
 //	     remove entries from such a directory.
-//	T11  A quota's file count is the number of linked inodes charged to it or to a quota inside it,
-//	     which include its own directory. Any other inode is charged to its directory's quota, unless it
-//	     predates that quota or has a link elsewhere.
+//	T11  A quota's file count is the number of linked inodes charged to the quota or to its inner
+//	     quotas, including the quota's own directory. An inode without a quota of its own is
+//	     charged to its directory's quota, unless the inode predates that quota or has a link
+//	     elsewhere.
 //	T12  Horizons only advance and never affect a snapshot. A read that retain.Rules allows returns
 //	     the same result as before any Trim, except for the times and counts of a Traversable
 //	     directory.
-//	T13  A quota's Metadata is that of the inodes charged to it or to a quota inside it. Only SetQuota,
-//	     Inherit and the steps that follow an Inherit can take it over the limit.
-//	T14  Contents that are Purged stay so. The current contents of a file with links never are.
-//	T15  While a mount has a lease, no operation of another changes the Paths or the Listing that it
-//	     covers. A lease that conflicts with another mount's intent is older, and has been recalled.
-//	T16  While a mount has an exclusive lease, no other has a lease on the directory, and no change by
-//	     another that uses the directory or its files succeeds or fails, except with errs.Leased.
-//	T17  A step has the outcome of its preview, unless the lease was revoked, the holder has queued
-//	     more than MaxQueued steps, or it has ignored a request to stop.
-//	T18  A privilege is granted only while no other mount has a use that conflicts with it. A request
-//	     recalls every right of another mount that conflicts with it.
+//	T13  A quota's Metadata is the sum over the inodes charged to the quota or to its inner
+//	     quotas. Only SetQuota, Inherit and the steps that follow an Inherit can take the sum
+//	     over the limit.
+//	T14  Purged contents never become readable again. The current contents of a file with links
+//	     are never purged.
+//	T15  While a mount has a lease, no operation of another mount changes the Paths or the
+//	     Listing that the lease covers. A lease that conflicts with another mount's intent is
+//	     older than the intent, and has been recalled.
+//	T16  While a mount has an exclusive lease, no other mount has a lease on the directory. If
+//	     another mount's change uses the directory or its files, the only possible outcome is
+//	     errs.Leased.
+//	T17  A step has the outcome of its preview, unless the lease was revoked, the holder has
+//	     queued more than MaxQueued steps, or the holder has ignored a request to stop.
+//	T18  A privilege is granted only while no other mount has a conflicting use; see Rights. A
+//	     request recalls all conflicting rights of other mounts.
 //
 // Check verifies T2, T3, T6, T7, T9, T11, T13, T15 and T16 over an entire state.
 package namespace

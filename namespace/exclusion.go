@@ -12,14 +12,16 @@ import (
 	"dfs/namespace/internal/table"
 )
 
-// An Exclusion says that a backup leaves out, or once left out, what is below a directory. The record is never deleted,
-// because it explains why a backup lacks some data.
+// An Exclusion says that a backup leaves out, or once left out, what is below a directory. The
+// record stays after the directory is included again, because the record explains why a backup
+// lacks some data.
 type Exclusion struct {
 	Since hlc.Timestamp // when the directory was excluded, or 0 if it has been included again
-	Ended hlc.Timestamp // when it was last included again, or 0
+	Ended hlc.Timestamp // when the directory was last included again, or 0
 }
 
-// MayCover reports whether the directory may have been excluded at a timestamp.
+// MayCover reports whether the directory may have been excluded at a timestamp. The record does not
+// say when earlier exclusions began, so every timestamp before Ended counts.
 func (e Exclusion) MayCover(at hlc.Timestamp) bool {
 	return at < e.Ended || e.Since != 0 && e.Since <= at
 }
@@ -100,9 +102,13 @@ func (e Exclusions) Paths(names index.Reader) (paths []string) {
 	return paths
 }
 
-// Included returns a function that reports whether the contents of a file, or the entries of a directory, belong in a
-// backup of names. They do if some path leads from the root to the inode without touching an excluded directory. The
-// function remembers the directories that it has seen, and is not safe for concurrent use.
+// Included returns a function that reports whether the contents of a file, or the entries of a
+// directory, belong in a backup of the state names. An inode belongs there if some path leads from
+// the root to the inode without touching an excluded directory. So a file with one link in an
+// excluded directory and another link elsewhere is included.
+//
+// The returned function remembers the directories that it has seen, and is not safe for concurrent
+// use.
 func Included(names index.Reader, excluded func(dir ids.Ino) bool) func(ids.Ino) bool {
 	dirs := map[ids.Ino]bool{}
 	var included func(ids.Ino) bool
@@ -117,7 +123,9 @@ func Included(names index.Reader, excluded func(dir ids.Ino) bool) func(ids.Ino)
 		})
 		return slices.ContainsFunc(parents, func(dir ids.Ino) bool {
 			if _, seen := dirs[dir]; !seen {
-				dirs[dir] = false // the remains of an expired timestamp may have a cycle
+				// At an expired timestamp, the rows that garbage collection has left may form a
+				// cycle. This provisional answer ends the recursion.
+				dirs[dir] = false
 				dirs[dir] = included(dir)
 			}
 			return dirs[dir]

@@ -31,13 +31,17 @@ func Refused(r index.Reader, n *Inode) bool {
 }
 
 // ChangesBudgets reports whether an encoded operation may change a history budget, or what counts
-// against one, other than by changing files.
+// against a budget, other than by changing files.
 func ChangesBudgets(op []byte) bool {
 	return ChangesQuotas(op) ||
 		slices.Contains([]opcode.Code{opcode.SetBudget, opcode.RemoveSnapshot, opcode.SetScope}, opcode.Of(op))
 }
 
-// Deleted reports whether neither an inode nor its contents exist, or ever will.
+// Deleted reports whether neither an inode nor its contents exist, or ever will. ino must be at
+// most LastInode.
+//
+// A missing inode is not enough. The contents of a Gone orphan still exist, and a holder stores the
+// contents of a new file under a reserved number before the Create arrives.
 func Deleted(r index.Reader, ino ids.Ino) bool {
 	_, exists := r.Get(InodeKey(ino))
 	_, orphan := r.Get(orphanKey(ino))
@@ -45,7 +49,12 @@ func Deleted(r index.Reader, ino ids.Ino) bool {
 }
 
 // NextHorizon returns the horizon that discards an inode's history before a retained timestamp,
-// which must be later than its current horizon.
+// which must be later than the inode's current horizon.
+//
+// For a directory, NextHorizon also finds Horizon.Stable: since when the directory has had the same
+// permissions and parent. Readers from Stable on pass through the directory with the permissions
+// that it has at the horizon. If Stable lay before a chmod from 0700 to 0755, history would show
+// the directory as public at a time when it was private.
 func NextHorizon(x *index.Index, ino ids.Ino, before hlc.Timestamp) retain.Horizon {
 	h := retain.Horizon{Before: before, Stable: before}
 	r := x.At(ids.Namespace, before)
@@ -69,6 +78,7 @@ func NextHorizon(x *index.Index, ino ids.Ino, before hlc.Timestamp) retain.Horiz
 		}
 		return since > old.Before
 	})
+	// An ACL can change while the fields above stay the same, so the xattrs limit Stable too.
 	from, to := table.InoRange(table.Xattr, ino)
 	r.Scan(from, to, func(k, _ []byte) bool {
 		since, _ := x.Since(ids.Namespace, k, before)
@@ -103,7 +113,9 @@ func ListedSnapshots(r index.Reader, root, dir ids.Ino) []retain.SnapshotInfo {
 // namespace at h.At. Every replica computes the same blocks, so a new leader can simply start again.
 //
 // PlanScope lists each directory of the tree, and stops with any error of check. It fails with
-// errs.Stale if the tree is incomplete, as when the snapshot was removed meanwhile.
+// errs.Stale if a directory has fewer or more entries than its inode says. For example, the
+// snapshot was removed meanwhile, and garbage collection has deleted some entries. A listing does
+// not fail in that case.
 func PlanScope(then index.Reader, h retain.Hold, check func() error) ([]retain.SetScope, error) {
 	path, err := Path(then, ids.RootIno, h.Dir)
 	if err != nil {

@@ -61,11 +61,12 @@ type Inode struct {
 	Flags                      FileFlags
 	Quota                      ids.Quota // quota that the inode is charged to; see GetQuota
 	Linkable                   bool      // created by Tmpfile and still eligible for its first Link
-	// Parent is a directory's parent; the root is its own. For other types it is the directory
-	// into which a Rename last moved the inode, or 0.
+	// Parent is a directory's parent; the root is its own parent. For other types, Parent is the
+	// directory into which a Rename last moved the inode, or 0.
 	Parent ids.Ino
-	// Home is the directory in which a non-directory was created. It never changes, so the leases on one
-	// directory cover the inode wherever its links are.
+	// Home is the directory in which a non-directory was created. The leases on Home cover the
+	// inode, wherever its links are. Home never changes, so a mount that caches a file as a/f and a
+	// mount that writes the file as b/g always meet at the same lease.
 	Home    ids.Ino
 	Entries uint64     // number of entries in a Directory
 	Target  string     // target of a Symlink
@@ -171,7 +172,8 @@ func (n *Inode) appendFormatFlags(b []byte) []byte {
 	return b
 }
 
-// called decodes the time of a call that has got a timestamp, if the record has one.
+// called decodes CtimeCalled or BtimeCalled, which is stored relative to timestamp. It returns 0
+// unless the field is present.
 func (d *decoder) called(present bool, timestamp int64) (t int64) {
 	if present {
 		t = timestamp + d.Varint()

@@ -26,8 +26,12 @@ func IsOrphanKey(key []byte) bool { return key[0] == table.Orphan }
 func counterKey() []byte { return []byte{table.Counter} }
 
 // Owner returns the inode whose attributes, directory entry or extended attribute is stored under
-// key, and 0 for any other key. An entry belongs to the directory that contains it. So does its link,
-// which therefore has the same history as the entry.
+// key, and 0 for any other key. The owner's horizon decides how long old versions of the row are
+// kept.
+//
+// An entry belongs to its directory. The entry's link also belongs to the directory, although the
+// key begins with the file. Otherwise history could keep a link whose entry is discarded, or the
+// reverse.
 func Owner(key []byte) ids.Ino { return table.Owner(key) }
 
 // Unversioned reports whether a key is stored without history.

@@ -22,7 +22,9 @@ const (
 	// a holder that is cut off has stopped using its caches. The extra fifth allows for clocks that
 	// run at different rates.
 	RevokeAfter = LeaseTerm * 6 / 5
-	// LeaseBan is how long a mount gets no lease after it has answered a recall late, or not at all.
+	// LeaseBan is how long a mount gets no lease after it has answered a recall late, or not at
+	// all. Without the ban, a slow or hostile mount could take the lease again, and delay each
+	// further change by RevokeAfter.
 	LeaseBan = time.Minute
 	// lateAnswer is the time from which an answer counts as late.
 	lateAnswer = LeaseTerm / 2
@@ -35,12 +37,15 @@ const (
 	// yield to other mounts' leases; see contest.
 	abandonedAfter = 10 * time.Second
 
-	// MaxClaims limits the directories of one operation, and so the time for which it occupies the replicas.
+	// MaxClaims limits the directories of one operation, and so the time for which that operation
+	// delays all others.
 	MaxClaims = 512
 
-	// MaxLeases limits the directories of one mount: with this many leases and intents, it gets no further lease.
+	// MaxLeases limits the directories of one mount. A mount with leases or intents on this many
+	// directories gets no further lease.
 	MaxLeases = 1 << 13
-	// maxIntents is the same limit for intents. It is higher, because a mount cannot write without them.
+	// maxIntents is the same limit for further intents. It is higher, because a mount without a
+	// lease is only slower, whereas a mount without an intent cannot write.
 	maxIntents = 1 << 16
 	// maxIntendClaims exceeds the number of directories that one operation changes.
 	maxIntendClaims = 16
@@ -51,17 +56,22 @@ type Parts uint8
 
 // The parts of a directory. Its files are the non-directories that have it as their Inode.Home.
 const (
-	// Paths is the names of the existing subdirectories. Creating files or directories does not change it.
+	// Paths is the names of the existing subdirectories. Only the removal or the rename of a
+	// subdirectory changes Paths. So a mount can go on resolving /home/alice from its cache while
+	// other mounts create entries in /home.
 	Paths Parts = 1 << iota
 	// Listing is the directory's entries, its inode and the inodes of its files, with their extended attributes.
 	Listing
 	// Contents is the data, sizes and times of the directory's files. The data shards store them.
 	Contents
 
-	// Exclusive is the right to queue changes of the directory; see Acquire. Every intent conflicts with it, so an
-	// intent on it alone is that of a reader.
+	// Exclusive is the right to queue changes of the directory; see Acquire. Every intent conflicts
+	// with an exclusive lease. A reader records an intent on Exclusive alone, which recalls the
+	// exclusive lease and leaves the leases of other readers in place.
 	Exclusive
-	// ExclusiveBelow is for intents. It conflicts with the exclusive leases in the whole tree, also those of the same mount.
+	// ExclusiveBelow appears only in intents, and conflicts with the exclusive leases in the
+	// directory's whole tree. The leases of the intent's own mount are no exception: a snapshot,
+	// for example, needs that mount's queue too.
 	ExclusiveBelow
 
 	// AllParts is what Lease can grant, and AllIntents what Intend can record.
@@ -87,22 +97,23 @@ func ClaimFor(ino ids.Ino, n *Inode, parts Parts) Claim {
 	return Claim{Dir: n.Home, Parts: parts, For: ino}
 }
 
-// A Holder is one run of a node or a client.
+// A Holder is one incarnation of a node or a client.
 type Holder struct {
 	Node        ids.NodeID
 	Incarnation uint32
 }
 
-// A Holding is what the namespace records about a Holder. The holder learns of recalls by reading it.
+// A Holding is what the namespace records about a Holder. The holder reads the record to learn of
+// recalls, and so renews its leases; see LeaseTerm.
 type Holding struct {
 	Incarnation uint32
 	Since       hlc.Timestamp // the leases that were granted before this time have been revoked
-	Asked       hlc.Timestamp // when another mount asked for the intents that are not in use, or 0
-	Recalls     []Recall      // that the holder has yet to answer
+	Asked       hlc.Timestamp // when another mount asked the holder to return its unused intents, or 0
+	Recalls     []Recall      // the unanswered recalls, oldest first
 	Dirs        uint64        // number of directories with a lease or an intent
 
 	bannedUntil hlc.Timestamp
-	forgivenAt  hlc.Timestamp // when its slow answers no longer count; see promptAnswer
+	forgivenAt  hlc.Timestamp // when the debt of slow answers will be zero; see chargeAnswer
 }
 
 // A Recall asks a holder to return a lease.
@@ -198,8 +209,8 @@ func MayBeLeased(op []byte) bool {
 	return TakesAuthor(op) || (opcode.Of(op) == opcode.Snapshot || opcode.Of(op) == opcode.SetQuota)
 }
 
-// leased returns the claims for those of the operation's changes that conflict with the lease of a mount
-// other than its author (T15).
+// leased returns a claim for each inode that the operation has changed, and that a mount other than
+// the author may have cached under a lease (T15).
 func (c *change) leased() (conflicts []Claim) {
 	check := func(claim Claim) {
 		if IsLeased(c.r, claim, c.author.Node) {
@@ -241,7 +252,9 @@ func ClaimsOf(r index.Reader, op Op) (claims []Claim) {
 			claims = append(claims, ClaimFor(ino, &n, Listing))
 		}
 	}
-	for _, ino := range append(f.Dirs(), changed...) { // the quota may be near a limit
+	// Near a limit, a change waits for all queues under the quota; see delegated. The quota may get
+	// near the limit before op is applied, so always claim its tree.
+	for _, ino := range append(f.Dirs(), changed...) {
 		n, _ := Stat(r, ino)
 		for _, q := range Enclosing(r, n.Quota) {
 			claims = append(claims, Claim{Dir: q.Dir, Parts: ExclusiveBelow})

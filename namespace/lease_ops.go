@@ -11,24 +11,32 @@ import (
 	"dfs/namespace/internal/opcode"
 )
 
-// Lease asks for leases. It grants the parts on which no other mount has an intent. Result: LeaseResult.
-// Errors: Busy if the holder is banned or has MaxLeases, and Stale if a later incarnation has replaced it.
+// Lease asks for shared leases. It grants the parts on which no other mount has an intent. It
+// grants nothing in a directory with another mount's exclusive lease, because the reader would
+// cache a state that lacks the queued steps.
+//
+// Result: LeaseResult. Errors: Busy if the holder is banned or has MaxLeases, and Stale if a later
+// incarnation has replaced the holder.
 type Lease struct {
 	Holder Holder
 	Claims []Claim // at most MaxClaims
-	Ask    bool    // ask the mounts with conflicting intents to return those that they are not using
+	Ask    bool    // ask the mounts with conflicting intents to return their unused intents
 }
 
 // LeaseResult is the result of Lease.
 type LeaseResult struct {
 	Granted []Claim
-	Retry   bool    // a mount has been asked for its intents, and should answer soon
-	Holding Holding // after the operation, which therefore renews the leases as a read does
+	Retry   bool // a mount has been asked for its intents, and should answer soon
+	// Holding is the record after the operation. The result thus shows any recall, and renews the
+	// holder's other leases as a read does.
+	Holding Holding
 }
 
-// Intend records intents, and recalls the leases of other mounts that conflict with them. The holder must repeat
-// it until no such lease is left. Result: see DecodeBlockers. Errors: NoLocks if the holder has too many
-// intents, and Stale as for Lease.
+// Intend records intents, and recalls the conflicting leases of other mounts. A state machine
+// cannot wait for the answers, so the sender repeats Intend until the result has no Blocker.
+//
+// Result: see DecodeBlockers. Errors: NoLocks if the sender has too many intents, and Stale as for
+// Lease.
 type Intend struct {
 	Holder Holder
 	Claims []Claim
@@ -46,11 +54,18 @@ type Blocker struct {
 	Overdue bool
 }
 
-// maxBlockers limits the result of an Intend. The writer learns of further holders once those have answered.
+// maxBlockers limits the result of an Intend. The waiter learns of further blockers from a later
+// attempt, once the first holders have answered.
 const maxBlockers = 1024
 
-// Return gives up leases and intents. A holder that answers a recall late must give up all leases, and is banned.
-// Result: none. Errors: Busy if it must set AllLeases for that reason, and Stale as for Lease.
+// Return gives up leases and intents, and so answers recalls.
+//
+// A holder that answers late is banned, and must give up all leases. Otherwise the holder could
+// delay writers again at each of its other directories. The namespace cannot simply take those
+// leases, because the holder may still be answering from its caches. So a late Return without
+// AllLeases fails, and the holder repeats it with AllLeases.
+//
+// Result: none. Errors: Busy in that case, and Stale as for Lease.
 type Return struct {
 	Holder          Holder
 	Leases, Intents []Claim // at most MaxClaims each
@@ -67,8 +82,9 @@ type Return struct {
 	Draining []ids.Ino
 }
 
-// EndHolding removes the leases, intents and rights of a holder that has stopped or was fenced, or those of an earlier
-// incarnation. Result: none.
+// EndHolding removes the leases, intents and rights of a holder that has stopped or was fenced. The
+// operation also covers earlier incarnations. It spares later incarnations, because it may arrive
+// after the mount has restarted. Result: none.
 type EndHolding struct{ Holder Holder }
 
 // IsLeaseOp reports whether an encoded operation is a Lease, Intend, Return, EndHolding, Acquire or Share.
@@ -120,11 +136,16 @@ func (o Intend) apply(c *change) (errs.Kind, []byte) {
 	case h.Dirs >= maxIntents:
 		return errs.NoLocks, nil
 	case h.Asked != 0:
-		h.Asked = l.now // it has not abandoned its intents
+		h.Asked = l.now // the mount is alive, so abandonedAfter starts again
 	}
 	for _, b := range o.Waited {
+		// The very recall that the waiter has timed must still be unanswered. A holder that has
+		// answered meanwhile may have renewed its other leases, and would go on using them after a
+		// revocation.
 		if h := l.holding(b.Node); b.Overdue && h.RecalledAt(b.At) {
-			l.takeAll(b.Node, 0) // its intents stay, because its writes may still arrive
+			// The silent mount keeps its intents. Its writes may still reach a data shard, and
+			// would make the cache of a new holder stale.
+			l.takeAll(b.Node, 0)
 			l.ban(h)
 		}
 	}
@@ -164,7 +185,7 @@ func (o Return) apply(c *change) (errs.Kind, []byte) {
 	} else if len(o.Draining) > 0 {
 		l.narrowDelegation(o.Holder.Node, o.Draining)
 	}
-	oldest := l.now // of the recalls that this answers
+	oldest := l.now // the time of the oldest recall that this operation answers
 	for i, r := range h.Recalls {
 		h.Recalls[i].Parts &^= returned[r.Dir]
 		if h.Recalls[i] != r || o.AllLeases {
@@ -190,7 +211,9 @@ func (o EndHolding) apply(c *change) (errs.Kind, []byte) {
 	l := newLeaseTable(c)
 	if h := l.holding(o.Holder.Node); h.Incarnation <= o.Holder.Incarnation {
 		l.end(o.Holder.Node)
-		if l.now >= max(h.bannedUntil, h.forgivenAt) { // a new session must not lift a ban
+		// The record stays while it has a ban or a debt. Otherwise a client could get rid of both
+		// by reconnecting.
+		if l.now >= max(h.bannedUntil, h.forgivenAt) {
 			*h = Holding{}
 		}
 	}
@@ -302,7 +325,8 @@ func DecodeBlockers(b []byte) ([]Blocker, error) {
 	return blockers, d.resultErr("intend", b)
 }
 
-// DecodeConflicts parses the result of an operation that has failed with errs.Leased: the intents that it needs.
+// DecodeConflicts parses the result of an operation that has failed with errs.Leased. It returns
+// the intents that the mount must record before it repeats the operation.
 func DecodeConflicts(b []byte) ([]Claim, error) {
 	d := decoder{codec.NewDecoder(b)}
 	claims := d.claims(maxIntendClaims)

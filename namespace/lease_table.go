@@ -10,8 +10,9 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// A leaseTable holds the lease records that one operation has changed, until save. A change does not read its
-// own writes, and these operations may come back to a record many times.
+// A leaseTable holds the lease records that one operation has changed, until save. A change does
+// not read its own writes. Without the table, an Intend that recalls two leases of one holder would
+// overwrite the first recall with the second.
 type leaseTable struct {
 	c         *change
 	now       hlc.Timestamp
@@ -67,7 +68,8 @@ func (l *leaseTable) tenures(dir ids.Ino) []tenure {
 	return loadTenures(l.c.r, dir)
 }
 
-// update changes the tenure of a holder, which is empty if it has none.
+// update applies edit to a holder's tenure on a directory, or to an empty tenure if the holder has
+// none there.
 func (l *leaseTable) update(node ids.NodeID, dir ids.Ino, edit func(*tenure)) {
 	all := l.tenures(dir)
 	i := slices.IndexFunc(all, func(t tenure) bool { return t.node == node })
@@ -94,7 +96,8 @@ func (l *leaseTable) update(node ids.NodeID, dir ids.Ino, edit func(*tenure)) {
 	l.dirs[dir] = all
 }
 
-// takeAll ends all leases that a holder had before this operation, and some parts of its intents.
+// takeAll ends all leases that a holder had before this operation, and drops the recalls of those
+// leases. It also removes the given parts from all of the holder's intents.
 func (l *leaseTable) takeAll(node ids.NodeID, intents Parts) {
 	h := l.holding(node)
 	h.Since = l.now
@@ -118,8 +121,9 @@ func (l *leaseTable) takeShared(node ids.NodeID, intents Parts) {
 	})
 }
 
-// contest returns the parts on which the mount of t still has an intent, when another mount wants a
-// lease. If ask is set, contest asks the former mount to return the intents that it does not use.
+// contest handles a request for a lease that meets the tenure t of another mount, the writer. It
+// returns the parts on which the writer still has an intent. If ask is set, contest asks the writer
+// to return its unused intents.
 //
 // A dead mount would keep leases away, so its intents lapse after abandonedAfter. That is safe for
 // names and attributes: if the mount is alive after all, its changes fail with errs.Leased. An
@@ -137,7 +141,9 @@ func (l *leaseTable) contest(t tenure, dir ids.Ino, ask bool) Parts {
 	return t.intent
 }
 
-// recall asks a holder for parts of a lease, and returns the timestamp of the directory's unanswered recall.
+// recall asks a holder for parts of a lease, and returns the timestamp of the directory's
+// unanswered recall. A repeated recall keeps the first timestamp. Otherwise each repetition of an
+// Intend would make a new recall, and no recall would ever become overdue.
 func (l *leaseTable) recall(node ids.NodeID, dir ids.Ino, parts Parts) hlc.Timestamp {
 	h := l.holding(node)
 	for i := range h.Recalls {
@@ -191,7 +197,8 @@ func (c *change) saveHolder(key []byte, incarnation uint32, value []byte) {
 	switch {
 	case incarnation == 0 && old != nil:
 		c.delete(key)
-	case incarnation != 0 && !slices.Equal(value, old): // a write makes the holder look
+	// Skip an unchanged record, because each write makes the holder look for recalls.
+	case incarnation != 0 && !slices.Equal(value, old):
 		c.put(key, value)
 	}
 }

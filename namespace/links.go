@@ -130,6 +130,9 @@ func EntriesOf(x *index.Index, ino ids.Ino, fn func(Entry)) {
 	})
 }
 
+// allVersions calls fn for the current and the past versions in a range of keys. The current
+// versions come first, so a version that is replaced between the two scans appears twice. In the
+// other order it would be missed.
 func allVersions(x *index.Index, from, to []byte, fn func(index.Version)) {
 	x.Live(ids.Namespace, from, to, func(key, value []byte, since hlc.Timestamp) bool {
 		fn(index.Version{Key: key, Value: value, Since: since, Until: hlc.Latest})
@@ -154,8 +157,9 @@ func (c *change) deleteEntry(dir *loadedInode, name string, n *loadedInode) {
 	c.deleteLink(dir, name, n)
 }
 
-// deleteLink makes n forget one of its names. It must precede a putEntry of n in the same directory,
-// which may use the same key.
+// deleteLink deletes the link for one name of n. The call must precede a putEntry of n in the same
+// directory. The key of a directory's link has no name, so after "mv a b" the old and the new link
+// have the same key, and a later deletion would remove the new link.
 func (c *change) deleteLink(dir *loadedInode, name string, n *loadedInode) {
 	key, _ := linkRow(n.ino, n.Type(), dir.ino, name)
 	c.delete(key)

@@ -13,7 +13,8 @@ import (
 	"dfs/namespace/retain"
 )
 
-// Apply depends on these numbers, so they are part of the data format.
+// These numbers are part of the data format. Replicas with different values would disagree on
+// whether an operation exceeds a quota (T1).
 const (
 	nameCost    = 256     // metadata bytes per link of an inode, or for an inode without links
 	xattrCost   = 32      // metadata bytes per extended attribute, besides its name and value
@@ -31,6 +32,7 @@ const (
 )
 
 // MetadataLimit returns the limit, in bytes, on names, symlink targets and extended attributes.
+// Without this limit, a user could evade a byte quota by storing data in the xattrs of empty files.
 func (l Limits) MetadataLimit() uint64 {
 	if l.Bytes == 0 {
 		return retain.Unlimited
@@ -137,10 +139,14 @@ func (c *change) meter(op []byte) errs.Kind {
 	}
 	if last != nil && Grows(op) && Refused(c.r, &last.Inode) {
 		c.refused = true
-		if c.called == 0 { // a step may have returned before the refusal began
+		// A step is accepted, because its call may have returned before the budget began to refuse.
+		// Batch.apply sees c.refused, and stops the holder.
+		if c.called == 0 {
 			return errs.OverQuota
 		}
 	}
+	// Only operations that add something can exceed a limit, so a user who is over the quota can
+	// still delete. A Rename can add a whiteout, or bring in an inner quota.
 	limited := Grows(op) || opcode.Of(op) == opcode.Rename
 	for _, a := range c.accounts {
 		if a.removed {
@@ -167,8 +173,8 @@ func (c *change) meter(op []byte) errs.Kind {
 	return errs.OK
 }
 
-// A Demand is an upper bound on what a series of operations adds to a Meter. It lets a caller find out
-// before the first of them whether a quota accepts the last.
+// A Demand is an upper bound on what a series of operations adds to a Meter. With Quota.Admit, a
+// caller finds out in advance whether the whole series fits, instead of failing halfway.
 type Demand struct{ metadata, logged uint64 }
 
 // maxOpOverhead bounds the length of an operation without its names and values.

@@ -13,7 +13,9 @@ import (
 // remnant, and ends early if a read fails.
 func Enclosing(r index.Reader, id ids.Quota) iter.Seq2[ids.Quota, Quota] {
 	return func(yield func(ids.Quota, Quota) bool) {
-		var seen []ids.Quota // the cached rows of a mount may be from different states
+		// A mount's cached rows may be from different states, and their Outer fields may then form
+		// a cycle.
+		var seen []ids.Quota
 		for at := id; !slices.Contains(seen, at); {
 			q, ok := GetQuota(r, at)
 			if !ok || !q.Remnant && !yield(at, q) {
@@ -43,8 +45,9 @@ func Encloses(r index.Reader, outer, id ids.Quota) bool {
 	return false
 }
 
-// QuotaTrees returns, for each quota, itself and all quotas and remnants inside it, at any depth. The data
-// shards do not know which quotas are nested, so the bytes of a quota are the sum over that list.
+// QuotaTrees maps each quota to a list of that quota and of all its inner quotas and remnants, at
+// any depth. The data shards count bytes by Inode.Quota, and do not know which quotas are nested.
+// So the bytes of a quota are the sum over its list.
 func QuotaTrees(r index.Reader) map[ids.Quota][]ids.Quota {
 	var all []ids.Quota
 	outer := map[ids.Quota]ids.Quota{}
@@ -56,7 +59,7 @@ func QuotaTrees(r index.Reader) map[ids.Quota][]ids.Quota {
 	trees := map[ids.Quota][]ids.Quota{}
 	for _, id := range all {
 		at := id
-		for depth := 0; at != 0 && depth < len(all); depth++ { // the bound is as in Enclosing
+		for depth := 0; at != 0 && depth < len(all); depth++ { // cached rows may form a cycle; see Enclosing
 			trees[at] = append(trees[at], id)
 			at = outer[at]
 		}
@@ -76,7 +79,9 @@ func Entered(r index.Reader, id, to ids.Quota) (entered []ids.Quota) {
 	return entered
 }
 
-// admitQuota checks whether n may move into the directory to, if n has a quota of its own.
+// admitQuota checks whether n may move into the directory to, if n has a quota of its own. Each
+// quota that would newly enclose n needs room for the whole tree of n. admitQuota checks the number
+// of files. For the bytes, see RenameAdmitted.
 func (c *change) admitQuota(n, to *loadedInode, flags RenameFlags) errs.Kind {
 	own := c.ownQuota(n)
 	if own == nil {
@@ -100,7 +105,8 @@ func (c *change) moveQuota(n, to *loadedInode) {
 	}
 }
 
-// isWithin reports whether a is outer, or is inside it. A nil account stands for the whole filesystem.
+// isWithin reports whether a is outer, or is inside outer. A nil account stands for the whole
+// filesystem.
 func (a *account) isWithin(outer *account) bool {
 	for ; a != outer; a = a.outer {
 		if a == nil {
@@ -110,7 +116,8 @@ func (a *account) isWithin(outer *account) bool {
 	return true
 }
 
-// nestIn makes outer, which may be nil, the nearest quota around a. What is charged to a moves with it.
+// nestIn makes outer, which may be nil, the nearest quota around a. The files and the metadata of a
+// stop counting for the old outer quotas, and count for the new outer quotas.
 func (a *account) nestIn(outer *account) {
 	if outer == a.outer || outer == a {
 		return

@@ -89,8 +89,9 @@ const (
 	RenameExchange  RenameFlags = 2 // swap two existing names
 	RenameWhiteout  RenameFlags = 4 // leave a whiteout (a character device 0:0) at the old name
 
-	// RenameAdmitted lets a directory with a quota of its own move into other quotas. The caller has found room
-	// for its bytes there, which the namespace cannot count. Without the flag such a move fails with CrossDevice.
+	// RenameAdmitted lets a directory with a quota of its own move into other quotas. Only the data
+	// shards count bytes, so the namespace cannot tell whether the tree fits. With this flag, the
+	// caller says that it has checked. Without the flag, such a move fails with CrossDevice.
 	RenameAdmitted RenameFlags = 64
 )
 
@@ -176,9 +177,12 @@ type Access struct {
 	OldAtime, At int64 // atime before the read, and time of the read, in Unix nanoseconds
 }
 
-// Applies reports whether the access should update an inode with the given current times. It must
-// not override an atime that was set after the read. Setting the atime also updates the ctime, so
-// the update is safe if the atime is unchanged or both times precede the read.
+// Applies reports whether the access should update an inode with the given current times.
+//
+// A Touch arrives some time after its read. Suppose that a program reads a file, and then sets the
+// atime to last year with utimes(2). The Touch must not undo that call, although the read has the
+// later time. Setting the atime also updates the ctime, so the update is safe if the atime is
+// unchanged, or if both times precede the read.
 func (a Access) Applies(atime, ctime int64) bool {
 	return atime == a.OldAtime || atime < a.At && ctime < a.At
 }

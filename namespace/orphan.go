@@ -50,6 +50,8 @@ func (o Release) apply(c *change) (errs.Kind, []byte) {
 		return errs.Invalid, nil
 	}
 	var res ReleaseResult
+	// An operation does not see its own writes, so an inode that is listed twice would be reaped
+	// twice, and the counters would be wrong.
 	inos := slices.Clone(o.Inos)
 	slices.Sort(inos)
 	for _, ino := range slices.Compact(inos) {
@@ -65,8 +67,8 @@ func (c *change) release(ino ids.Ino, o Orphan, node ids.NodeID, members []ids.N
 	if o.Gone {
 		return
 	}
-	// Clients come and go without bound, so forget those that have left. One that returns releases
-	// the orphan again.
+	// Forget the clients that have left, or else the record of a long-lived orphan would grow with
+	// every client that ever connects. A client that returns releases the orphan again.
 	o.Released = slices.DeleteFunc(o.Released, func(n ids.NodeID) bool {
 		return n.IsClient() && n != node && !slices.Contains(members, n)
 	})
@@ -85,7 +87,8 @@ func (c *change) release(ino ids.Ino, o Orphan, node ids.NodeID, members []ids.N
 }
 
 // reap deletes an orphan's records. A regular file keeps an orphan record marked Gone until its
-// contents are dropped, so that a crash between the two steps cannot leak them.
+// contents are dropped. After a crash, nothing else would tell the reaper that the contents still
+// exist.
 func (c *change) reap(ino ids.Ino, inode *Inode, dir ids.Ino) {
 	c.delete(InodeKey(ino))
 	c.counters().inodes--
@@ -115,9 +118,13 @@ func (o Dropped) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, nil
 }
 
-// absentUnlinker returns the node or client that unlinked an orphan, if that is one of absent and has not
-// released it, and otherwise 0. Adding it to Release.Members keeps the temporary files of a mount
-// through an outage, without keeping all that others remove meanwhile.
+// absentUnlinker returns the mount that unlinked an orphan, if that mount is listed in absent and
+// has not released the orphan. Otherwise the result is 0.
+//
+// Programs often unlink a temporary file and go on using it. If only the reachable mounts had to
+// release an orphan, a short outage would delete such a file under the program. If all absent
+// mounts had to, no deletion would free space during an outage. So of the absent mounts, only the
+// unlinker joins Release.Members.
 func absentUnlinker(r index.Reader, ino ids.Ino, absent []ids.NodeID) ids.NodeID {
 	if len(absent) == 0 {
 		return 0

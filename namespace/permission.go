@@ -52,8 +52,10 @@ func (p Permission) AllowsAll(want Right) bool {
 	return !slices.ContainsFunc(p.entries(), func(e aclEntry) bool { return !e.grants(want) })
 }
 
-// UnknownGroups, among the groups of a user, means that there may be more. The user then has a right only
-// if no further group would take it away.
+// UnknownGroups, among the groups of a user, means that the list may be incomplete. The user then
+// has a right only if no further group would take the right away. For example, mode 0604 denies
+// reading to the file's group, and a member must not pass as "other" because that group is missing
+// from the list.
 const UnknownGroups = ids.UnknownUID
 
 // Allows reports whether an unprivileged user in the given groups has the right, by the access
@@ -83,6 +85,10 @@ func (p Permission) Allows(uid uint32, groups []uint32, want Right) bool {
 
 // IsLastPermission reports whether the row of key that ended at until was part of an inode's
 // Permission when that inode was deleted. If so, it also returns the inode's creation time.
+//
+// The last permissions of a deleted inode guard all of its history. So garbage collection must keep
+// such a row as long as any timestamp since the creation is readable, even if the row itself was
+// current at no retained timestamp.
 func IsLastPermission(x *index.Index, key []byte, until hlc.Timestamp) (created hlc.Timestamp, ok bool) {
 	if key[0] != table.Inode && (key[0] != table.Xattr || table.KeyName(key) != aclAccess) {
 		return 0, false

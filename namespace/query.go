@@ -13,7 +13,8 @@ import (
 	"dfs/namespace/internal/table"
 )
 
-// absent returns the error for a row that r has not found: kind, unless a read has failed.
+// absent returns the error for a row that r has not found: kind, unless a read has failed. A failed
+// read also finds nothing, and must not be reported as a file that does not exist.
 func absent(r index.Reader, kind error) error { return cmp.Or(r.Err(), kind) }
 
 // Stat returns an inode, which may be an orphan. It fails with errs.NotFound.
@@ -76,9 +77,10 @@ func List(r index.Reader, dir ids.Ino, after string, fn func(name string, ino id
 	})
 }
 
-// ListingHash returns the number by which a mount orders a name in readdir(3). NFS clients keep their offsets in
-// a listing across upgrades, so the function must not change. The hash is cryptographic so that no user can make a name
-// collide with another's.
+// ListingHash returns the number by which a mount orders a name in readdir(3), and from which the
+// mount derives the entry's offset. NFS clients keep their offsets across upgrades, so the function
+// must not change. The hash is cryptographic so that no user can craft a name with the same offset
+// as another user's file.
 func ListingHash(name string) uint64 {
 	hash := sha256.Sum256([]byte(name))
 	return binary.BigEndian.Uint64(hash[:])
@@ -133,7 +135,8 @@ type Orphan struct {
 	// Gone means that all members released the inode and it is deleted, but its contents may
 	// remain: contents.Drop and then Dropped must follow. Only regular files enter this state.
 	Gone bool
-	// Dir is the directory of the last link or of the Tmpfile.
+	// Dir is the directory of the last link or of the Tmpfile. An orphan has no path, so the guard
+	// decides by Dir whether a confined client may go on using the open file.
 	Dir ids.Ino
 	// Reserved is nonzero if the record stands for a Range that has ended, and not for an inode.
 	// The range consists of the Reserved numbers just below the record's own number. The reaper
@@ -153,7 +156,9 @@ func (o Orphan) Unused(r index.Reader, ino ids.Ino) (unused []ids.Ino) {
 	}
 	r.Scan(InodeKey(next), InodeKey(ino), func(k, v []byte) bool {
 		n := mustInode(table.KeyIno(k), v)
-		return n.Type() != Regular || skipTo(table.KeyIno(k)) // a hostile holder may have stored contents for a directory
+		// Only a regular file makes a number used. A hostile holder may have stored contents under
+		// the number of a directory, and removing the directory would not delete them.
+		return n.Type() != Regular || skipTo(table.KeyIno(k))
 	})
 	skipTo(ino)
 	return unused
@@ -181,7 +186,9 @@ func Orphans(r index.Reader, after ids.Ino, fn func(ino ids.Ino, o Orphan) bool)
 
 // FilesCreatedIn returns the regular files that were created in an interval and still exist, ascending.
 func FilesCreatedIn(r index.Reader, interval hlc.Gap) (files []ids.Ino) {
-	from, to := table.Range(table.Inode) // a reserved number may be used long after higher ones
+	// Scan all inodes. Their numbers are not in the order of creation, because a holder may use a
+	// reserved number long after higher numbers were given out.
+	from, to := table.Range(table.Inode)
 	r.Scan(from, to, func(k, v []byte) bool {
 		if inode := mustInode(table.KeyIno(k), v); inode.Type() == Regular && interval.Contains(hlc.Timestamp(inode.Btime)) {
 			files = append(files, table.KeyIno(k))

@@ -25,12 +25,12 @@ type Limits struct {
 type Quota struct {
 	Limits
 	Dir     ids.Ino
-	Used    uint64 // number of linked inodes charged to the quota or to one inside it
+	Used    uint64 // number of linked inodes charged to the quota or to its inner quotas
 	Pending bool   // Inherit has yet to propagate the quota below Dir
 	Meter
 
-	Outer ids.Quota // the nearest quota around this one, or 0
-	Inner uint64    // number of quotas that have this one as their Outer
+	Outer ids.Quota // the nearest enclosing quota, or 0
+	Inner uint64    // number of quotas whose Outer is this quota
 
 	// Remnant means that the quota was removed while it was inside another quota. Its inodes still
 	// refer to it until Inherit reaches them. The record stays meanwhile, so that those inodes go
@@ -46,8 +46,10 @@ type SetQuota struct {
 	Limits `cbor:"2,keyasint,omitzero"`
 }
 
-// Inherit charges a batch of Dir's entries, starting after the name After, to Dir's quota. An entry
-// with a quota of its own gets Dir's as its Outer instead. Only entries that predate the quota need it. Result: see DecodeNext.
+// Inherit charges up to inheritBatch of Dir's entries, starting after the name After, to Dir's
+// quota. An entry with a quota of its own keeps that quota, and Dir's quota becomes its Outer. Only
+// entries that predate the quota need Inherit. SetQuota cannot charge them itself, because one
+// operation on a large tree would stall the replicas. Result: see DecodeNext.
 type Inherit struct {
 	Dir   ids.Ino `cbor:"1,keyasint,omitempty"`
 	After string  `cbor:"2,keyasint,omitempty"`
@@ -85,8 +87,9 @@ func DecodeNext(b []byte) (string, error) {
 	return after, d.resultErr("inherit", b)
 }
 
-// GetQuota returns the record of a quota, which may be a Remnant, and whether that exists. An inode that
-// refers to a quota without a record is not charged to any.
+// GetQuota returns the record of a quota, which may be a Remnant, and whether the record exists. An
+// inode that refers to a quota without a record is charged to no quota. So the removal of an
+// outermost quota need not visit its inodes.
 func GetQuota(r index.Reader, id ids.Quota) (Quota, bool) {
 	if id == 0 {
 		return Quota{}, false
@@ -119,7 +122,9 @@ func decodeQuota(b []byte) (Quota, error) {
 		Pending: d.Bool(), Dir: d.ino(), Limits: Limits{Bytes: d.Uvarint(), Files: d.Uvarint(), History: d.Uvarint()},
 		Used: d.Uvarint(), Meter: Meter{Metadata: d.Uvarint(), logged: d.Uvarint(), loggedAt: d.timestamp()},
 	}
-	if d.Len() == 0 { // a backup from before format 27 does not say which quotas are inside this one
+	// A record from a backup before format 27 says nothing about nesting. Pending makes the leader
+	// walk the tree with Inherit, which finds the inner quotas.
+	if d.Len() == 0 {
 		q.Pending = true
 	} else {
 		q.Outer = ids.Quota(d.Uvarint())
@@ -150,7 +155,7 @@ type account struct {
 	removed bool // the quota does not exist; if changed is set, this operation removed it
 }
 
-// account loads a quota and those around it, or returns nil if it does not exist.
+// account loads a quota and its outer quotas. It returns nil if the quota does not exist.
 func (c *change) account(id ids.Quota) *account {
 	if id == 0 {
 		return nil
@@ -183,7 +188,8 @@ func (a *account) live() *account {
 	return a
 }
 
-// addFiles adjusts the file counts of a quota and of those around it. It does nothing on a nil account.
+// addFiles adjusts the file counts of a quota and of its outer quotas. It does nothing on a nil
+// account.
 func (a *account) addFiles(files int64) {
 	for ; a != nil; a = a.outer {
 		a.Used += uint64(files)
@@ -222,11 +228,13 @@ func (c *change) atFileLimit(dir *loadedInode) bool {
 	return false
 }
 
-// enforces reports whether the limits of a quota can refuse the operation.
+// enforces reports whether the limits of a quota can refuse the operation. All quotas can, except
+// the outer quotas of a step.
 //
-// A step has already returned to its caller. Every quota keeps room for the queues below it (isNear), but
-// Inherit can take that room in an outer quota without a recall. The step then exceeds that limit a little,
-// so that the queue is not lost.
+// A step has already returned to its caller, so every quota keeps room for the queues below it
+// (isNear). But Inherit recalls no lease, and may use up that room by charging old files to an
+// outer quota. The step then exceeds the outer limit a little. Refusing the step would lose the
+// queue.
 func (c *change) enforces(a *account) bool {
 	return c.called == 0 || !slices.ContainsFunc(c.accounts, func(inner *account) bool { return inner.outer == a })
 }
@@ -241,7 +249,9 @@ func (c *change) withinQuotaTree(n, from, to *loadedInode) bool {
 	if c.quotaOf(n) == a || c.ownQuota(n) != nil || from != nil && c.quotaOf(from) == a {
 		return true
 	}
-	// Inherit may not have reached n yet. But n must not be new to the quotas further out.
+	// While the quota is Pending, n may be in its tree although Inherit has not reached n yet, and
+	// a move within the tree must not fail. But n must already count for the outer quotas, or else
+	// the move would bring n past their limits.
 	return a != nil && a.Pending && c.quotaOf(n).isWithin(a.outer)
 }
 
@@ -290,7 +300,9 @@ func (o SetQuota) apply(c *change) (errs.Kind, []byte) {
 		if parent != nil && dir.Entries > 0 {
 			parent.Pending = true
 		}
-		if parent != nil { // it takes over these files, and may then have no room for a queue
+		// The outer quota takes over these files, and may then have no room for the queues
+		// elsewhere in its tree. So those queues must drain too (T17).
+		if parent != nil {
 			c.trees = append(c.trees, parent.Dir)
 		}
 	}
@@ -334,7 +346,7 @@ func (o Inherited) apply(c *change) (errs.Kind, []byte) {
 	a.Pending = false
 	a.changed = true
 	for _, id := range c.inside(a, func(q *Quota) bool { return q.Remnant }) {
-		c.account(id) // see dropUnusedRemnants
+		c.account(id) // dropUnusedRemnants looks only at loaded quotas
 	}
 	return errs.OK, nil
 }

@@ -91,7 +91,9 @@ func (m *move) resolve() errs.Kind {
 	return errs.OK
 }
 
-// within reports whether dir is n or a descendant of n (T3).
+// within reports whether dir is n or a descendant of n (T3). The kernel's own check is not enough:
+// if two mounts run "mv a b/" and "mv b a/" at once, both kernels agree, and the two directories
+// would form a loop that is cut off from the root.
 func (c *change) within(dir, n *loadedInode) bool {
 	if !n.IsDir() {
 		return false
@@ -123,7 +125,9 @@ func (m *move) reparent(n, from, to *loadedInode) {
 		from.Nlink--
 		to.Nlink++
 		n.Parent = to.ino
-		if from != to { // the tree may leave the root of a confined holder
+		// The tree may be leaving the root of a confined client. With an exclusive lease in the
+		// tree, that client could go on changing files there, so such leases must end first.
+		if from != to {
 			m.c.trees = append(m.c.trees, n.ino)
 		}
 	case from != to:

@@ -14,8 +14,12 @@ import (
 // Rights says what a mount may do with the contents of a file without telling other mounts. They
 // resemble the capabilities of CephFS (Weil et al., OSDI 2006). Package lease has the protocol.
 //
-// A use is always granted, and recalls the privileges of other mounts that conflict with it. A
-// privilege is granted only if no other mount has a use that conflicts with it:
+// A write is ordered once its data shard has applied the write. Without a privilege, a writer waits
+// until then, and also until the other mounts have refreshed their caches. For example, an append
+// must not return while another kernel has the old size, but an overwrite may.
+//
+// A use is granted whatever other mounts hold, and recalls their conflicting privileges. A
+// privilege is granted only if no other mount has a conflicting use:
 //
 //	              MayBuffer  MayResize  MayOverwrite
 //	UsesFile      conflict
@@ -40,7 +44,8 @@ const (
 	MayBuffer
 
 	// usesSome and writesSome appear only in the record of a directory. They say that the mount has
-	// rights, or privileges, to single files there. Databases call them intention locks.
+	// rights, or privileges, to single files there. So one record tells whether another mount can
+	// get rights to the whole directory. Databases call such marks intention locks.
 	usesSome
 	writesSome
 
@@ -50,7 +55,7 @@ const (
 	Privileges = MayOverwrite | MayResize | MayBuffer
 )
 
-// Excludes returns the privileges that no other mount can have beside r.
+// Excludes returns the privileges that no other mount can have while one mount has r.
 func (r Rights) Excludes() Rights {
 	switch {
 	case r&CachesPages != 0:
@@ -90,9 +95,14 @@ type Grant struct {
 	Rights Rights
 }
 
-// A FileRecall asks a mount to give up rights to a file. A mount that has the file open for reading
-// keeps CachesSize, and brings its kernel's size up to date instead. A recall without Rights asks
-// only for the rights that the holder is not using. For a recall of AllFiles, see DrainAll.
+// A FileRecall asks a mount to give up rights to a file.
+//
+// A mount that has the file open for reading keeps CachesSize, and brings its kernel's size up to
+// date instead. The kernel cannot be kept from using the size: sendfile(2) stops there without
+// asking the mount.
+//
+// A recall without Rights asks only for the rights that the holder is not using; see askForUnused.
+// For a recall of AllFiles, see DrainAll.
 type FileRecall struct {
 	Holder ids.NodeID
 	Waiter ids.NodeID
@@ -106,15 +116,15 @@ type Sharing struct {
 	Incarnation uint32
 	Seq         uint64       // of the mount's latest Share
 	Revoked     bool         // the mount has lost all rights, and must continue with Share.Reset
-	Recalls     []FileRecall // that the mount has yet to answer
-	Waits       []FileRecall // that the mount has made, and that have no answer yet
+	Recalls     []FileRecall // the recalls that the mount has yet to answer
+	Waits       []FileRecall // the unanswered recalls that the mount has made
 
 	grants      uint64        // number of files and directories to which the mount has rights
 	buffered    uint64        // number of those grants that include MayBuffer
 	drainingAt  hlc.Timestamp // of the latest Share.Draining
 	pausedAt    hlc.Timestamp // of the latest Share.Pausing
 	chargedTo   hlc.Timestamp // the delays before this time are included in forgivenAt
-	forgivenAt  hlc.Timestamp // when the mount's slow answers no longer count
+	forgivenAt  hlc.Timestamp // when the debt of slow answers will be zero; see charge
 	bannedUntil hlc.Timestamp
 }
 
@@ -246,8 +256,9 @@ func OthersHave(r index.Reader, f FileRef, rights Rights, self ids.NodeID) bool 
 	return others&rights != 0
 }
 
-// HasOpen reports whether a mount has the right CachesSize to a single file, as it has while the file is open there for
-// reading, and briefly afterwards. The mount's rights to the whole directory do not count. r must show the newest state.
+// HasOpen reports whether a mount has the right CachesSize to a single file. A mount has that right
+// while it has the file open for reading, and briefly afterwards. Rights to the whole directory do
+// not count, because they say nothing about which files are open. r must show the newest state.
 func HasOpen(r index.Reader, f FileRef, mount ids.NodeID) bool {
 	if rightsOfOthers(loadSharers(r, f.Dir()), 0)&usesSome == 0 { // a client has this record cached
 		return false

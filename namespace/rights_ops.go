@@ -25,18 +25,24 @@ const (
 // MaxPause is how long a recall waits for a mount that has announced a live upgrade.
 const MaxPause = 5 * time.Second
 
-// Share is the one operation by which a mount asks for rights to files, gives them up, and recalls
-// those of others. A mount has one Share in flight, and may repeat that if its outcome is unknown.
+// Share is the one operation by which a mount asks for rights to files, gives rights up, and
+// recalls the rights of other mounts. A mount has at most one Share in flight, and may repeat the
+// Share if its outcome is unknown.
 //
 // Result: ShareResult. Errors: Busy if the mount must start over with Reset, and Stale if a later
 // Share or a later incarnation has replaced this one.
 type Share struct {
 	Holder Holder
-	// Seq counts the holder's operations. A gap shows that the namespace has lost one in a crash.
+	// Seq counts the holder's operations. A mount uses a right before the grant is durable, so a
+	// crash of the namespace's group can lose a grant that is in use. No other mount would ever
+	// recall that right. The gap in Seq reveals the loss, and the holder must start over with
+	// Reset.
 	Seq uint64
 	// Reset first ends all rights and recalls of the holder, and of its earlier incarnations.
 	Reset bool
-	// NoRights makes Requests recall what is in their way, but grant nothing.
+	// NoRights makes Requests recall the conflicting rights, but grant nothing. A mount that is
+	// configured to work without leases sets NoRights, because it must still see the writes that
+	// other mounts have buffered.
 	NoRights bool
 	// Draining says that the holder is alive, and still working on a recall.
 	Draining bool
@@ -50,8 +56,11 @@ type Share struct {
 	// time for the recalls in Overdue; see spares.
 	Stalled bool
 
-	// Keep reduces the holder's rights. A file may also keep what the holder has for the file's whole
-	// directory, so the directory must come after its files. At most MaxClaims.
+	// Keep reduces the holder's rights to each listed file or directory to the given Rights. At
+	// most MaxClaims.
+	//
+	// Keep can also split the rights to a whole directory into rights to single files. The files
+	// must then come first, because they inherit only what the holder still has for the directory.
 	Keep []Grant
 	// Answers lists the recalls that the holder has carried out. At most MaxClaims.
 	Answers []FileRecall
@@ -65,13 +74,16 @@ type Share struct {
 // A FileRequest asks for rights to one file. The zero value asks for nothing.
 type FileRequest struct {
 	File FileRef
-	// Uses are the uses that the mount needs. It may rely on them once its recalls are answered.
+	// Uses are the uses that the mount needs. The mount may rely on them only once its recalls are
+	// answered. Until then, another mount may still have buffered writes.
 	Uses Rights
 	// Outdated names the Caches of other mounts that a change by this mount has made out of date.
 	Outdated Rights
 	// Writes asks for the privileges that conflict with nothing.
 	Writes bool
-	// OnlyFile keeps the namespace from granting rights to the whole directory.
+	// OnlyFile keeps the namespace from granting rights to the whole directory. The guard sets
+	// OnlyFile if a confined client can reach the file but not its Home. The client could otherwise
+	// delay the users of files outside of its root.
 	OnlyFile bool
 }
 
@@ -83,7 +95,7 @@ type FileRequest struct {
 // their rights unless they are silent, and a slow answer does not count towards a ban.
 var DrainAll = FileRequest{File: AllFiles, Uses: UsesFile}
 
-// SnapshotPatience is how long each step of a snapshot waits for a group that has stalled.
+// SnapshotPatience is how long each phase of taking a snapshot waits for a group that has stalled.
 const SnapshotPatience = 5 * time.Second
 
 // Conflicts returns the rights of other mounts that the request recalls.
@@ -117,8 +129,10 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 	}
 	for _, r := range o.Overdue {
 		switch {
-		case !slices.Contains(s.Waits, r):
+		case !slices.Contains(s.Waits, r): // answered meanwhile, or not the sender's recall
 		case r.File == AllFiles && t.sharing(r.Holder).IsDraining(r, t.now):
+			// At the limit, the snapshot goes ahead without this writer's buffered writes. The
+			// writer keeps its rights, so that no snapshot costs a live mount its writes.
 			if t.now-r.At >= hlc.Timestamp(o.drainAllLimit()) {
 				t.withdraw(r)
 			}
@@ -127,6 +141,8 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 		case o.Stalled: // the delay so far is not the holder's fault
 			t.sharing(r.Holder).chargedTo = t.now
 		case t.uncharged(r) >= hlc.Timestamp(RevokeAfter):
+			// One charge counts at most RevokeAfter. A holder that is spared is therefore charged
+			// as the wait goes on, or else 25 s of draining would cost no more than 1.2 s.
 			t.charge(r)
 		}
 	}
@@ -144,7 +160,9 @@ func (o Share) apply(c *change) (errs.Kind, []byte) {
 	refused := o.NoRights || t.now < s.bannedUntil
 	var grants []Grant
 	for i, q := range o.Requests {
-		if !slices.Contains(o.Requests[:i], q) { // each DrainAll visits all mounts
+		// Skip repeated requests. Each DrainAll visits all mounts, and a client could fill a Share
+		// with them.
+		if !slices.Contains(o.Requests[:i], q) {
 			t.recallConflicts(self, q)
 		}
 		if refused || q == DrainAll {
@@ -165,12 +183,16 @@ func (o Share) drainAllLimit() time.Duration {
 	return MaxStall
 }
 
-// spares reports whether a holder keeps its rights although a recall is overdue.
+// spares reports whether a holder keeps its rights although a recall is overdue. A silent holder is
+// spared only during a live upgrade; see Share.Pausing.
 //
-// Other mounts miss the buffered writes of a revoked mount, and the shard may then refuse those writes. So a
-// writer that says that it is draining gets MaxStall, which a slow link may need, and then for as long as a
-// group is down. A hostile writer can say the same, so the time counts towards a ban. The holder of a cache
-// gets more time only during a stall, and never more than MaxStall.
+// Revoking MayBuffer can lose data: other mounts miss the buffered writes, and the shard may then
+// refuse those writes. So a writer that says that it is draining gets MaxStall, which a slow link
+// may need, and further time while the waiter reports a stall. A hostile writer can make the same
+// claim, so time without a stall counts towards a ban.
+//
+// If the recall is not for MayBuffer, no writes are at stake. The holder then gets more time only
+// while the waiter itself sees a stall, and never more than MaxStall.
 func (o Share) spares(holder *Sharing, r FileRecall, now hlc.Timestamp) bool {
 	if holder.PausedFor(r) && now-r.At < hlc.Timestamp(MaxPause) {
 		return true
@@ -195,7 +217,9 @@ func (o Share) checkOrder(s *Sharing, now hlc.Timestamp) errs.Kind {
 		return errs.OK
 	case !sameRun, s.Revoked, o.Seq > s.Seq+1:
 		return errs.Busy
-	case now < s.bannedUntil && s.grants > 0: // it can answer no further recall without giving up its rights
+	// A banned mount must give up its rights with Reset. Otherwise the mount could go on delaying
+	// others with a slow answer for each right that it still has.
+	case now < s.bannedUntil && s.grants > 0:
 		return errs.Busy
 	case len(o.Requests) > 0 && len(s.Waits) >= MaxWaits:
 		return errs.Busy
@@ -288,7 +312,11 @@ func DecodeShareResult(b []byte) (ShareResult, error) {
 }
 
 // BufferedDirs returns the directories in which an encoded operation may let a mount return from
-// changes before they are ordered: those of an Acquire, and those in which a Share asks for privileges.
+// changes before they are ordered. These are the directories of an Acquire, and the homes of the
+// files for which a Share asks for privileges.
+//
+// Other nodes expire their kernels' attributes in those directories now. By the time such a node
+// sees a buffered write, the write has already returned.
 func BufferedDirs(encoded []byte) (dirs []ids.Ino) {
 	if !IsLeaseOp(encoded) {
 		return nil

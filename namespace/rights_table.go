@@ -18,8 +18,8 @@ import (
 const (
 	// promptFileAnswer is the time that any answer to a FileRecall may take.
 	promptFileAnswer = 250 * time.Millisecond
-	// fileAnswerBudget is what the answers of a mount may take beyond that, in total. The sixth
-	// revocation in a row exceeds it.
+	// fileAnswerBudget is what the answers of a mount may take beyond promptFileAnswer, in total. A
+	// revocation costs 0.95 s, so the sixth revocation in a row exceeds the budget.
 	fileAnswerBudget = 5 * time.Second
 )
 
@@ -55,7 +55,8 @@ func (t *rightsTable) covering(f FileRef) []sharer {
 	return slices.Concat(t.sharers(f.Dir()), t.sharers(f))
 }
 
-// buffering returns the mounts that may buffer any file. It skips over their grants, which can be many.
+// buffering returns the mounts that may buffer any file. The table also has a row for each grant,
+// up to MaxGrants for a mount, so the loop jumps from mount to mount instead of scanning.
 func (t *rightsTable) buffering() (all []sharer) {
 	from, to := table.Range(table.Sharing)
 	for {
@@ -114,8 +115,9 @@ func (t *rightsTable) keep(node ids.NodeID, g Grant) {
 	t.set(node, g.File, g.Rights&(t.get(node, g.File)|inherited))
 }
 
-// grant records the rights that a request gets (T18). They cover the whole directory if no other mount
-// is in the way there, so that a mount which works alone needs no operation for each file.
+// grant records the rights that a request gets (T18). The rights cover the whole directory if no
+// other mount has conflicting rights to any file there. So a mount that works alone needs no
+// operation for each file.
 func (t *rightsTable) grant(self ids.NodeID, q FileRequest) Grant {
 	g := Grant{q.File, q.Uses}
 	inDir := rightsOfOthers(t.sharers(q.File.Dir()), self)
@@ -124,7 +126,9 @@ func (t *rightsTable) grant(self ids.NodeID, q FileRequest) Grant {
 		g = Grant{q.File.Dir(), Uses | Privileges}
 	case q.Writes:
 		g.Rights |= Privileges &^ rightsOfOthers(t.covering(q.File), self).Excludes()
-		if g.Rights&MayBuffer != 0 { // so that the kernel can keep the pages that it writes
+		// No other mount uses the file, so the writer's kernel may also keep the pages that it
+		// writes.
+		if g.Rights&MayBuffer != 0 {
 			g.Rights |= Uses
 		} else if q.Outdated == 0 {
 			t.askForUnused(self, q.File)
@@ -150,8 +154,10 @@ func (t *rightsTable) recallConflicts(self ids.NodeID, q FileRequest) {
 	}
 }
 
-// askForUnused asks one of the mounts that keep a writer from buffering whether it still uses the
-// file. A live mount returns unused rights by itself, but those of a dead one would stay for ever.
+// askForUnused asks one of the mounts that keep a writer from buffering whether that mount still
+// uses the file. A live mount returns unused rights by itself. But no request conflicts with
+// UsesFile, so a dead mount would keep that right, and the writer could never buffer again. The
+// dead mount does not answer this recall, and is revoked.
 func (t *rightsTable) askForUnused(self ids.NodeID, f FileRef) {
 	for _, s := range t.covering(f) {
 		if s.node != self && s.rights.Excludes() != 0 {
@@ -182,7 +188,8 @@ func (t *rightsTable) withdraw(r FileRecall) {
 // answer ends a recall, and bans the holder if its delays exceed fileAnswerBudget.
 func (t *rightsTable) answer(r FileRecall) {
 	t.withdraw(r)
-	if r.File == AllFiles { // see DrainAll
+	// Anyone who takes snapshots in a loop could otherwise get a slow writer banned; see DrainAll.
+	if r.File == AllFiles {
 		return
 	}
 	t.charge(r)
@@ -193,9 +200,13 @@ func (t *rightsTable) answer(r FileRecall) {
 	}
 }
 
-// charge counts the time that a recall has taken against its holder. Recalls that were waiting at the same
-// time count once, because one pause of the holder delays them all. One call counts at most RevokeAfter: if
-// the waiter has been silent for longer, the namespace itself may have been down.
+// charge adds the time that a recall has taken to its holder's debt, which is stored as in
+// leaseTable.chargeAnswer.
+//
+// Recalls that were waiting at the same time count once. Otherwise a single pause of one second
+// would get a holder with ten recalls banned. One call counts at most RevokeAfter, because a waiter
+// reports an overdue recall after that time. If no report has come, the namespace itself may have
+// been down, and the holder could not answer.
 func (t *rightsTable) charge(r FileRecall) {
 	excess := min(t.uncharged(r), hlc.Timestamp(RevokeAfter)) - hlc.Timestamp(promptFileAnswer)
 	if excess > 0 {
@@ -211,7 +222,8 @@ func (t *rightsTable) uncharged(r FileRecall) hlc.Timestamp {
 
 func (t *rightsTable) ban(s *Sharing) { s.bannedUntil = t.now + hlc.Timestamp(LeaseBan) }
 
-// revoke ends all rights that a mount had before this operation, which answers its recalls.
+// revoke ends all rights that a mount had before this operation. The recalls of those rights count
+// as answered now, so their waiters go on, and the mount is charged for the delay.
 func (t *rightsTable) revoke(node ids.NodeID) {
 	s := t.sharing(node)
 	s.Revoked = true
@@ -228,7 +240,7 @@ func (t *rightsTable) revoke(node ids.NodeID) {
 	})
 }
 
-// end is revoke for a mount that also no longer waits for its own recalls.
+// end is like revoke, but also withdraws the recalls that the mount has made.
 func (t *rightsTable) end(node ids.NodeID) {
 	t.revoke(node)
 	for s := t.sharing(node); len(s.Waits) > 0; {
@@ -255,7 +267,9 @@ func (c *change) endSharing(h Holder) {
 		return
 	}
 	t.end(h.Node)
-	if t.now >= max(s.bannedUntil, s.forgivenAt) { // a new session must not lift a ban
+	// The record stays while it has a ban or a debt. Otherwise a client could get rid of both by
+	// reconnecting.
+	if t.now >= max(s.bannedUntil, s.forgivenAt) {
 		*s = Sharing{}
 	}
 	t.save()

@@ -14,6 +14,10 @@ const skipsPerShard = 32
 
 // ShardSet is a set of data shards that are acceptable for a new regular file. The zero value
 // accepts all shards.
+//
+// The inode number determines a file's shard, so the namespace places a file by skipping numbers.
+// For example, a mount puts a copy into the group of its source, where the two files can share
+// their data.
 type ShardSet struct {
 	count int    // data shards in the cluster
 	bits  string // bit i%8 of byte i/8 is set if shard i+1 is acceptable

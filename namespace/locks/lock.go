@@ -20,14 +20,20 @@ const MaxLocks = 4096
 
 // Mounts also lock numbers that no inode has.
 const (
-	// ExecLock is added to an inode number to lock the executions of that file.
+	// ExecLock is added to an inode number to lock the executions of that file. A mount holds a
+	// shared lock on the sum while it runs the file, so other mounts can tell that the program is
+	// running. The separate number keeps that lock from conflicting with the locks of applications.
 	ExecLock ids.Ino = 1 << 62
-	// HistoricalLock is set in the numbers of historical files, which are hashes.
+	// HistoricalLock is set in the numbers of historical files, which are past versions that a
+	// program has opened. Those numbers are hashes.
 	HistoricalLock ids.Ino = 1 << 63
 )
 
 // ConfinedLock maps the number of a historical file into a range that only the mounts of the
-// directory root use. It is idempotent.
+// directory root use. A gateway cannot tell to which file a hash belongs. Without the ranges, a
+// client that is confined to root could lock historical files anywhere, and block their users.
+//
+// ConfinedLock is idempotent, so the gateway checks a number by mapping it again.
 func ConfinedLock(root, number ids.Ino) ids.Ino { return HistoricalLock | root<<32 | number&(1<<32-1) }
 
 // Owner identifies a lock holder across the cluster. ID is the kernel's lock owner within one
@@ -73,7 +79,8 @@ type fileLocks struct {
 
 func lockKey(ino ids.Ino) []byte { return table.InoKey(table.Lock, ino, 0) }
 
-// waitKey returns the key that records that an owner is waiting for a lock on a file.
+// waitKey returns the key that records that an owner is waiting for a lock on a file. With these
+// records, wouldDeadlock finds what an owner waits for without scanning the locks of all files.
 func waitKey(o Owner, ino ids.Ino) []byte {
 	return binary.BigEndian.AppendUint64(waitPrefix(o), uint64(ino))
 }

@@ -34,8 +34,8 @@ type NoteKind byte
 // The kinds of a LockNote.
 const (
 	NoteQuestion NoteKind = iota // asks the recipient to release the locks of descriptors that are closed
-	NoteBusy                     // the sender has not finished that yet
-	NoteSettled                  // the sender has released those that were closed before the question
+	NoteBusy                     // the sender is still releasing such locks
+	NoteSettled                  // the sender has released the locks of descriptors closed before the question
 )
 
 // IsLockNote reports whether an encoded operation is a LockNote.

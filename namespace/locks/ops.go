@@ -14,9 +14,12 @@ import (
 )
 
 // SetLock acquires a lock, replacing the owner's locks in the range. If another owner holds a
-// conflicting lock, the request is denied or, with Wait, queued until the conflict ends.
-// Resubmitting the operation tells whether it has been granted. As in flock(2), converting a Flock
-// lock to the other mode releases it first.
+// conflicting lock, the request is denied or, with Wait, queued until the conflict ends. A state
+// machine cannot block, so a queued request returns Result.Waiting. Resubmitting the operation with
+// the same Ticket tells whether the lock has been granted since.
+//
+// As in flock(2), converting a Flock lock to the other mode first releases the old lock. So two
+// owners that both upgrade a shared lock do not wait for each other.
 //
 // Result: Result. Errors: Deadlock, NoLocks.
 type SetLock struct {
@@ -25,6 +28,8 @@ type SetLock struct {
 	Wait   bool
 	Ticket uint64 // distinguishes concurrent requests of one owner
 	// Detect enables deadlock detection. It is set if the owner is a process, not an open file.
+	// Several processes can share an open file, and one of them can unlock while another waits, so
+	// a cycle through an open file need not be a deadlock.
 	Detect bool
 }
 
@@ -43,8 +48,9 @@ type TestLock struct {
 	Lock Lock
 }
 
-// CancelLock removes a queued request. Result: Result, with Granted set if the request was no
-// longer queued.
+// CancelLock removes a queued request, for example after a signal has interrupted the call. Result:
+// Result, with Granted set if the request was no longer queued. An Unlock may have granted the lock
+// just before the cancellation, and the caller must learn that it holds the lock.
 type CancelLock struct {
 	Ino    ids.Ino `cbor:"1,keyasint,omitempty"`
 	Owner  Owner   `cbor:"2,keyasint,omitzero"`
@@ -86,8 +92,10 @@ func ChangesLocks(op []byte) bool {
 	return opcode.Of(op) >= opcode.SetLock && opcode.Of(op) <= opcode.ReleaseNode
 }
 
-// RevokesLocks reports whether an encoded operation submitted by one node releases locks of
-// another. If so, it returns that node and the highest incarnation affected.
+// RevokesLocks reports whether an encoded operation that the node by has submitted releases locks
+// of another node. If so, it returns the other node and the highest incarnation affected. A holder
+// that may still write must be stopped first (fenced), or its delayed writes could land on top of
+// the next holder's writes.
 func RevokesLocks(op []byte, by ids.NodeID) (from ids.NodeID, incarnation uint32, ok bool) {
 	if opcode.Of(op) != opcode.Unlock && opcode.Of(op) != opcode.ReleaseNode {
 		return 0, 0, false
@@ -123,7 +131,9 @@ func HoldsLocks(r index.Reader, node ids.NodeID, incarnation uint32) (holds bool
 	return holds
 }
 
-// NoOp returns an encoded operation that succeeds and changes nothing.
+// NoOp returns an encoded operation that succeeds and changes nothing, because no node has the ID
+// 0. ChangesLocks is true for the operation, so a gateway can use it to wake a client's waiters
+// without revealing another mount's lock.
 func NoOp() []byte { return ReleaseNode{}.Encode() }
 
 // Encode implements Op.
@@ -167,7 +177,7 @@ func (o SetLock) apply(tx Tx) (errs.Kind, []byte) {
 		return errs.NoLocks, nil
 	case holder == nil:
 		f.set(o.Lock)
-		grant(tx, o.Ino, &f) // a downgrade may unblock waiters
+		grant(tx, o.Ino, &f) // a write lock that becomes a read lock may unblock waiters
 		changed = true
 	case o.Detect && wouldDeadlock(tx, &f, &o.Lock):
 		return errs.Deadlock, nil
@@ -217,7 +227,8 @@ func grant(tx Tx, ino ids.Ino, f *fileLocks) {
 	}
 }
 
-// endWait removes a waiter.
+// endWait removes a waiter. The wait record stays if another thread of the owner is waiting for the
+// same file, because both requests share the record.
 func endWait(tx Tx, ino ids.Ino, f *fileLocks, i int) {
 	w := f.waiting[i]
 	f.waiting = slices.Delete(f.waiting, i, i+1)
@@ -236,7 +247,8 @@ func saveLocks(tx Tx, ino ids.Ino, f *fileLocks) {
 	tx.Put(lockKey(ino), f.encode())
 }
 
-// maxDeadlockSearch bounds the owners that deadlock detection visits. Longer cycles go undetected.
+// maxDeadlockSearch bounds the owners that deadlock detection visits, because all other operations
+// wait for the search. Longer cycles go undetected.
 const maxDeadlockSearch = 4096
 
 // wouldDeadlock reports whether waiting for l would close a cycle in the wait-for graph. f holds
@@ -276,6 +288,9 @@ func (o Unlock) apply(tx Tx) (errs.Kind, []byte) {
 	f := loadLocks(tx.Before(), o.Ino)
 	before := len(f.held)
 	if f.clear(o.Owner, o.Flock, o.Start, o.End) {
+		// Unlocking the middle of a range adds a lock. decodeLocks rejects a record with more than
+		// maxHeld locks, and every replica would then panic. grant cannot refuse, so leave room for
+		// the waiters too.
 		if len(f.held) > before && f.worstCaseHeld() > maxHeld {
 			return errs.NoLocks, nil
 		}

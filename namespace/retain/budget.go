@@ -18,8 +18,8 @@ const Unlimited = math.MaxInt64
 // Budget is the cluster-wide state of the history budgets.
 type Budget struct {
 	Bytes  uint64        // budget of the cluster; 0 derives it from the disk space
-	Trims  uint64        // number of Trim operations applied
-	Cutoff hlc.Timestamp // no Trim has affected this timestamp or a later one
+	Trims  uint64        // number of Trim and Expire operations applied
+	Cutoff hlc.Timestamp // no Trim or Expire has affected this timestamp or any later timestamp
 }
 
 // A Producer is the account that history is charged to: a quota directory or, outside of quota
@@ -42,7 +42,11 @@ type SetBudget struct {
 }
 
 // Refuse starts or stops refusing a producer's new files, extended attributes and data with
-// errs.OverQuota. Apply enforces the first two; writers check Refused. Result: none.
+// errs.OverQuota. The leader resorts to Refuse when history that Trim cannot discard, such as
+// snapshots, exceeds a budget.
+//
+// namespace.Apply refuses the files and the attributes. The data shards do not see this row, so the
+// writing mount checks namespace.Refused. Result: none.
 type Refuse struct {
 	Producer Producer `cbor:"1,keyasint,omitzero"`
 	Refused  bool     `cbor:"2,keyasint,omitempty"`

@@ -25,8 +25,9 @@ type cover struct {
 	record []byte
 }
 
-// newCoverage loads the scopes of holds. A snapshot retains everything while it waits for its scope,
-// or if the scope cannot be read.
+// newCoverage loads the scopes of holds. A snapshot retains everything while it waits for its
+// scope, or if the scope cannot be read. With a partial scope, garbage collection would delete
+// files of the snapshot.
 func newCoverage(r index.Reader, holds []Hold) *coverage {
 	c := &coverage{blocks: map[uint64][]cover{}, steps: map[ids.Ino][]cover{}}
 	for _, h := range holds {

@@ -2,11 +2,22 @@
 // operations read inodes only through a Tree, and change none. Invariants whose names begin with T
 // are those of package namespace.
 //
-// The namespace and the data shards, which have the contents of files, store versioned rows.
-// History is those rows read at an earlier timestamp. A mount is the filesystem on one node or
-// client. A confined client may use only one directory tree, and the node that serves it, its
-// gateway, enforces that. A pin is a mount's request to keep history that an application is
-// reading.
+// # Terms
+//
+//   - The namespace and the data shards, which have the contents of files, store versioned rows.
+//     History is those rows read at an earlier timestamp. An extent is a row that refers to a
+//     range of a file's bytes.
+//   - A group is a set of replicas with one log. Each replica deletes old rows at its own pace
+//     (garbage collection). A group without the namespace does so by a copy of this package's
+//     rows. The leader is the member of the namespace's group that proposes background operations.
+//   - A mount is the filesystem on one node or client. A confined client may use only one
+//     directory tree. The node that serves the client, its gateway, enforces that limit.
+//   - The policy retains every timestamp of a recent window, and single older timestamps, the
+//     retention points. The other timestamps expire.
+//   - A pin is a mount's request to keep history that an application is reading. Without a pin,
+//     the timestamp could expire in the middle of a long copy.
+//   - A history budget limits the space of old versions, for the cluster or for a directory with a
+//     quota. Old versions are charged to a Producer.
 //
 // # Does a version still exist?
 //
@@ -33,19 +44,25 @@
 // Thin, which the leader proposes periodically, expires the rest. Thin deletes nothing; each node's
 // garbage collector does that later.
 //
-// Trim discards further history of individual inodes by giving them a Horizon. Package budget
-// chooses the inodes. Expire does the same for the KeepRules of directories; see package usage.
+// The policy alone does not bound space: a file that is overwritten in a loop could fill the disks
+// within the window. So Trim discards further history of individual inodes by giving them a
+// Horizon. Package budget chooses the inodes. Expire does the same for the KeepRules of
+// directories; see package usage.
 //
 // # Snapshots
 //
-// A snapshot belongs to a directory. Taking one only records its timestamp, as a Hold, which at first
-// retains every inode. The leader then lists the tree at that timestamp and stores its inode numbers, the
-// scope (SetScope). From then on the snapshot retains only those inodes and the path to them, whose
-// permissions guard the tree. A scope has inode numbers because they stay valid when files are renamed,
-// and because the groups that store only contents know no paths.
+// A snapshot belongs to a directory. The operation Snapshot only records a timestamp, as a Hold, so
+// it takes no longer for a large tree. Nobody knows yet which inodes are in the tree, and the hold
+// therefore retains every inode at first. The leader then lists the tree at that timestamp and
+// stores its inode numbers, the scope (SetScope). From then on the snapshot retains only those
+// inodes, and the directories above the tree, whose permissions guard the tree. A scope has inode
+// numbers because they stay valid when files are renamed, and because the groups that store only
+// contents know no paths.
 //
-// A snapshot of the root needs no scope, and Thin makes it a retention point. Other snapshots are not
-// among the Retained timestamps, so that no time outside of their trees is rounded to them.
+// A snapshot of the root needs no scope, and Thin makes its timestamp a retention point. The
+// snapshot of a subdirectory /a does not become a retention point. A user's time is rounded down to
+// a retained timestamp, so a reader of /b could otherwise land on a timestamp at which only /a is
+// readable.
 //
 // # Rows
 //
@@ -74,6 +91,6 @@
 //
 // # Invariants
 //
-//	RK1  Whatever is readable is kept. A read that Rules.Readable allows uses no row that Filter.Keeps
-//	     rejects in the same state or has rejected in an earlier one.
+//	RK1   Whatever is readable is kept. A read that Rules.Readable allows uses no row that
+//	      Filter.Keeps rejects in the same state, or has rejected in an earlier state.
 package retain

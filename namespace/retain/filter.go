@@ -65,6 +65,8 @@ func (f *Filter) Keeps(row Row) bool {
 		if f.purged.Ino != row.Ino {
 			f.purged = PurgedFile{Ino: row.Ino, Before: PurgedBefore(f.names, row.Ino)}
 		}
+		// Only the time after the purge can be a reason to keep the extent. This also holds for
+		// snapshots and pins.
 		row.Since = max(row.Since, f.purged.Before)
 		if row.Since >= row.Until {
 			return false
@@ -96,7 +98,8 @@ func (f *Filter) InSnapshot(row Row) bool {
 	return false
 }
 
-// withinHorizon corrects wanted, which is the answer if there were no horizons.
+// withinHorizon reports whether a row is kept, given the horizon of its inode. wanted is the answer
+// if there were no horizons.
 //
 // A horizon mostly discards rows, but it also keeps one version. A path at a timestamp between Stable
 // and Before leads through a directory as that directory was at Before. So the version at Before
@@ -105,6 +108,8 @@ func (f *Filter) withinHorizon(row Row, times retention.Retained, wanted bool) b
 	if f.cutoff == 0 {
 		return wanted
 	}
+	// Bookkeeping rows have no horizon, and follow the latest cutoff. Otherwise a loop that creates
+	// files would leave a version of the counters for each file, which no budget could discard.
 	if row.Ino == 0 {
 		return wanted && row.Until > f.cutoff
 	}

@@ -19,7 +19,11 @@ type Horizon struct {
 	// Before is the oldest timestamp at which the inode can be read, snapshots aside.
 	Before hlc.Timestamp `cbor:"1,keyasint,omitempty"`
 	// Stable is at most Before. A directory had the same parent, owner, permissions and extended
-	// attributes from Stable to Before, so paths still lead through it at those timestamps.
+	// attributes from Stable to Before, so paths still lead through the directory at those
+	// timestamps.
+	//
+	// Suppose that temporary files come and go in /a, and a budget discards the history of /a
+	// itself. Without Stable, the intact history of /a/b/f would become unreachable too.
 	Stable hlc.Timestamp `cbor:"2,keyasint,omitempty"`
 }
 
@@ -35,9 +39,16 @@ type InodeHorizon struct {
 // MaxTrim is the maximum number of inodes in a Trim.
 const MaxTrim = 1024
 
-// Trim advances the horizons of inodes. It skips a horizon that would move back, Erased for an
-// inode that exists, and a horizon whose timestamp the retention policy has discarded in the
-// meantime. Result: none. Errors: Invalid.
+// Trim advances the horizons of inodes. Result: none. Errors: Invalid.
+//
+// The leader plans a Trim from an earlier state, so the plan may be out of date. Trim skips these
+// horizons:
+//
+//   - A horizon that would move back. Readers could then use rows that are already deleted.
+//   - Erased for an inode that is not Deleted. All future versions of the inode would be
+//     unreadable in history.
+//   - A horizon whose timestamp has expired meanwhile. Paths use a directory's version at the
+//     horizon, and that version may be gone.
 type Trim struct {
 	Producer Producer `cbor:"1,keyasint,omitzero"`
 	// Estimate of the history discarded, for ProducerState.Thinned.
@@ -105,8 +116,8 @@ func (o Trim) advance(tx Tx) errs.Kind {
 	return errs.OK
 }
 
-// A span is a horizon record. It covers one inode, or consecutive Erased ones, so that creating and
-// deleting files in a loop does not leave a record for each.
+// A span is a horizon record. It covers one inode, or consecutive Erased inodes, so that creating
+// and deleting files in a loop does not leave a record for each file.
 type span struct {
 	first, last ids.Ino
 	Horizon
@@ -139,7 +150,7 @@ func erase(tx Tx, ino ids.Ino, run span) span {
 // spanOf returns the span that covers an inode, or the zero span.
 func spanOf(r index.Reader, ino ids.Ino) span {
 	if _, ok := r.Get(budgetKey); !ok {
-		return span{} // nothing was ever thinned, and Get is cached
+		return span{} // nothing was ever trimmed; a client caches this Get, and so saves the call of Last
 	}
 	k, v, ok := r.Last([]byte{table.Horizon}, table.InoKey(table.Horizon, ino+1, 0))
 	if !ok {
@@ -175,7 +186,11 @@ func Trimmed(r index.Reader, fn func(ids.Ino)) {
 func HorizonOf(r index.Reader, ino ids.Ino) Horizon { return spanOf(r, ino).Horizon }
 
 // HorizonRows calls fn for the records of scopes, purged files and horizons with keys above after,
-// until fn returns false. The number of Purges precedes the purged files.
+// until fn returns false. A group without the namespace copies these rows, page by page, for its
+// garbage collection.
+//
+// The number of Purges precedes the purged files. So a copy has the files of all purges that it
+// counts, even if its later pages come from a newer state.
 func HorizonRows(r index.Reader, after []byte, fn func(key, value []byte) bool) {
 	from := []byte{table.Scope}
 	to := []byte{table.Horizon + 1}
@@ -186,7 +201,9 @@ func HorizonRows(r index.Reader, after []byte, fn func(key, value []byte) bool) 
 }
 
 // RetentionRows calls fn for the records that, with HorizonRows, determine which history is kept.
-// One of them changes whenever a horizon does, or a scope becomes complete.
+// At least one of these records changes whenever a horizon advances or a scope becomes complete.
+// While these records and the number of Purges are unchanged, a group need not copy the many
+// HorizonRows again.
 func RetentionRows(r index.Reader, fn func(key, value []byte)) {
 	for _, id := range []byte{table.Budget, table.Retention, table.Hold} {
 		from, to := table.Range(id)
@@ -204,7 +221,8 @@ func (r Rules) RetainedFor(retained retention.Retained, ino ids.Ino) retention.R
 }
 
 // RetainedForEntry is like RetainedFor, for an inode reached through an entry of dir that was
-// removed at until.
+// removed at until. The horizon of dir limits the result too. An entry that lasted beyond that
+// horizon can be found from Horizon.Stable on; see HistoricalReader.
 func RetainedForEntry(r index.Reader, retained retention.Retained, dir, ino ids.Ino,
 	until hlc.Timestamp) retention.Retained {
 	h := HorizonOf(r, dir)

@@ -13,13 +13,16 @@ import (
 	"dfs/namespace/internal/table"
 )
 
-// A KeepRule shortens the history below a directory. Package usage determines which inodes it
-// covers. It outlives its directory, whose history it still governs.
+// A KeepRule shortens the history below a directory. Package usage determines which inodes the rule
+// covers. The rule outlives its directory, so that it still discards the deleted files after "rm -r
+// scratch".
 type KeepRule struct {
 	// Keep is how long a replaced version stays. 0 keeps none, and retention.Forever leaves the
 	// versions to the cluster's policy.
-	Keep  time.Duration
-	UID   uint32        // the user that set the rule; unless that is root, it covers only this user's files
+	Keep time.Duration
+	// UID is the user that set the rule. A rule of a user other than root covers only that user's
+	// files, so the owner of a shared directory cannot discard the history of other users.
+	UID   uint32
 	Since hlc.Timestamp // when the rule was set
 }
 
@@ -54,7 +57,7 @@ func (o SetKeep) apply(tx Tx) (errs.Kind, []byte) {
 	old, exists := GetKeepRule(tx.Before(), o.Dir)
 	dir := tx.Tree().Inode(o.Dir)
 	switch {
-	case !dir.Exists && o.Remove && exists && o.UID == 0: // the leader cleans up
+	case !dir.Exists && o.Remove && exists && o.UID == 0: // the leader removes the rule of a deleted directory
 	case !dir.Linked:
 		return errs.NotFound, nil
 	case !dir.IsDir:

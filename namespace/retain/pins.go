@@ -17,12 +17,17 @@ import (
 	"dfs/namespace/internal/table"
 )
 
-// SetPins changes the pins of one node or client, and renews its lease on all of them. Every replica
-// keeps what a pin covers, even once the pin's timestamp is no longer retained. Result: none.
+// SetPins changes the pins of one node or client, and renews the lease that all of its pins share
+// (PinLease). Every replica keeps what a pin covers, even once the pin's timestamp is no longer
+// retained. Result: none.
 //
-// Each of Pins replaces the pin with the same timestamp, and one that covers nothing removes it. Once a
-// timestamp has expired, its pin can only shrink, because garbage collection may have deleted the rest. A
-// pin beyond MaxPins is ignored. If several have one timestamp, only the last counts.
+// Each of Pins replaces the stored pin with the same timestamp. A pin that covers nothing removes
+// the stored pin. A pin beyond MaxPins is ignored. If several pins have the same timestamp, only
+// the last counts.
+//
+// Once a timestamp has expired, its pin can only shrink. Garbage collection may already have
+// deleted the rows of any other inode, and a pin on that inode would let the mount read holes in
+// place of the data.
 type SetPins struct {
 	Node ids.NodeID
 	Pins retention.Pins
@@ -34,8 +39,8 @@ type SetPins struct {
 
 // The limits of pins.
 const (
-	// PinLease is how long pins last after the latest SetPins. A Thin removes them after that, so a mount
-	// that has died holds no history for long.
+	// PinLease is how long pins last after the latest SetPins. The next Thin then removes the pins,
+	// so a mount that has died does not keep history for ever.
 	PinLease = 5 * time.Minute
 	// MaxPins is the most pins that one node or client has, and that one operation changes.
 	MaxPins = 1024
@@ -154,7 +159,7 @@ func expirePins(tx Tx, now hlc.Timestamp) {
 	expired := false
 	from, to := table.Range(table.Pin)
 	tx.Before().Scan(from, to, func(key, value []byte) bool {
-		if len(key) == pinLeaseKeyLen { // it precedes the pins of its node
+		if len(key) == pinLeaseKeyLen { // a node's lease sorts directly before its pins
 			renewed, _ := binary.Uvarint(value)
 			expired = time.Duration(now-hlc.Timestamp(renewed)) > PinLease
 		}
@@ -175,7 +180,9 @@ func Pinned(r index.Reader, node ids.NodeID, at hlc.Timestamp, ino ids.Ino) bool
 	return pinCovers(stored, ino)
 }
 
-// PinLists is like Pinned, but does not count a pin on all inodes.
+// PinLists is like Pinned, but does not count a pin on all inodes. A gateway checks the listed
+// inodes when a confined client sets a pin, and later takes the list as proof that the client may
+// read them. A pin on all inodes proves nothing of the kind.
 func PinLists(r index.Reader, node ids.NodeID, at hlc.Timestamp, ino ids.Ino) bool {
 	stored, _ := r.Get(pinKey(node, at))
 	return pinCovers(stored, ino) && !pinCovers(stored, 0)
@@ -244,8 +251,8 @@ func PinCount(r index.Reader, node ids.NodeID) uint64 {
 	return d.Uvarint()
 }
 
-// encodePin returns the record of a pin. Its inodes have a fixed size, so that pinCovers, which follows
-// every read, need not decode them.
+// encodePin returns the record of a pin. The inode numbers have a fixed size, so that pinCovers can
+// search them without decoding. pinCovers runs after every read at an expired timestamp.
 func encodePin(p retention.Pin) []byte {
 	b := codec.AppendBool(make([]byte, 0, 1+8*len(p.Inos)), p.All)
 	for _, ino := range p.Inos {

@@ -39,7 +39,8 @@ func (o SetPolicy) inRange() bool { return len(o.Policy.Thin) <= retention.MaxTi
 func (o Thin) Encode() []byte { return opcode.Encode(opcode.Thin, o) }
 
 // Retained returns the retention policy and the retained timestamps. All timestamps are retained
-// until the first Thin. They omit those that only the snapshot of a subdirectory retains; see Rules.
+// until the first Thin. The result omits a timestamp that only a pin or the snapshot of a
+// subdirectory keeps; see Rules.
 func Retained(r index.Reader) (retention.Policy, retention.Retained) {
 	v, ok := r.Get(retentionKey)
 	if !ok {
@@ -122,7 +123,8 @@ func decodeRetention(v []byte) (p retention.Policy, k retention.Retained, err er
 
 var retentionKey = []byte{table.Retention}
 
-// windowStart returns Retained.From. It follows every historical read, so it decodes nothing else.
+// windowStart returns Retained.From, from which the policy retains every timestamp. The function
+// runs after every historical read, so it does not decode the retention points.
 func windowStart(r index.Reader) hlc.Timestamp {
 	v, _ := r.Get(retentionKey)
 	d := codec.NewDecoder(v)

@@ -13,16 +13,22 @@ import (
 	"dfs/namespace/internal/table"
 )
 
-// MaxPurge is the maximum number of files in a Purge, and MaxPurgePath that of bytes in its path.
+// MaxPurge is the maximum number of files in a Purge, and MaxPurgePath the maximum number of bytes
+// in its path.
 const MaxPurge, MaxPurgePath = 1024, 4096
 
 // maxNodes is the maximum length of ReportErasure.Nodes.
 const maxNodes = 4096
 
-// Purge makes the contents of files unreadable, snapshots included (T14). A file without links loses
-// all of its contents, even if it is open. Any other loses those before its PurgedFile.Before, but
-// not the current ones. Operations with the same ID share one audit record, and are safe to repeat.
-// Result: none. Errors: Invalid.
+// Purge makes the contents of files unreadable, snapshots included (T14). It serves to destroy data
+// such as a leaked key.
+//
+// A file without links loses all of its contents, even if it is open. A file with links loses the
+// versions before its PurgedFile.Before, but never its current contents. So the purge of a deleted
+// name does not destroy a file that still has another name.
+//
+// Operations with the same ID share one audit record, and are safe to repeat. Result: none. Errors:
+// Invalid.
 type Purge struct {
 	PurgeRequest `cbor:"1,keyasint,omitzero"`
 	Files        []PurgedFile `cbor:"2,keyasint,omitempty"` // in strictly ascending order
@@ -50,8 +56,9 @@ type PurgeRecord struct {
 	Number uint64        // the value of Purges after that operation
 }
 
-// ReportErasure records that the disks of a node have none of the data that the first Purges
-// operations of type Purge made unreadable. Result: none.
+// ReportErasure records how far a node has got with removing purged data from its disks. For
+// example, if Purges is 3, the disks have none of the data that the first three Purge operations
+// made unreadable. Result: none.
 //
 // A node's number can fall, because the node may receive data from a peer that has not erased it
 // yet. But once all Nodes have reached a number at the same time, no peer has such data to send,
@@ -90,7 +97,7 @@ func (o Purge) apply(tx Tx) (errs.Kind, []byte) {
 	if v, ok := tx.Before().Get(auditKey); ok {
 		d := decoder{codec.NewDecoder(v)}
 		if first := d.purgeRequest(); first.Origin != o.Origin || first.UID != o.UID || first.Path != o.Path {
-			return errs.Invalid, nil // it would replace the record of another purge
+			return errs.Invalid, nil // a reused ID must not overwrite the audit record of another purge
 		}
 	}
 	previous := ids.Ino(0)
@@ -104,6 +111,8 @@ func (o Purge) apply(tx Tx) (errs.Kind, []byte) {
 		if tx.Tree().Inode(f.Ino).Linked {
 			before = min(f.Before, tx.Now())
 		}
+		// The bound only advances. A lower bound would allow reads of versions whose data may
+		// already be erased.
 		if before > PurgedBefore(tx.Before(), f.Ino) {
 			tx.Put(PurgedKey(f.Ino), binary.AppendUvarint(nil, uint64(before)))
 		}
@@ -143,10 +152,12 @@ func numberAt(r index.Reader, key []byte) uint64 {
 // Purges returns the number of Purge operations so far.
 func Purges(r index.Reader) uint64 { return numberAt(r, []byte{table.Purged}) }
 
-// PurgedBefore returns the timestamp before which a file's contents are purged. It is 0 if none are,
-// and hlc.Latest if the current ones are too.
+// PurgedBefore returns the timestamp before which a file's contents are purged. The result is 0 if
+// nothing is purged, and hlc.Latest if even the current contents are purged.
 func PurgedBefore(r index.Reader, ino ids.Ino) hlc.Timestamp {
-	if Purges(r) == 0 { // one cached row serves all files
+	// Most clusters have had no purge. A client then needs this one cached row, and no round trip
+	// for each file.
+	if Purges(r) == 0 {
 		return 0
 	}
 	return hlc.Timestamp(numberAt(r, PurgedKey(ino)))

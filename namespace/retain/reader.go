@@ -44,6 +44,8 @@ func (p *historicalReader) Get(key []byte) ([]byte, bool) {
 		return value, true
 	}
 	ino := table.Owner(key)
+	// Check the visibility after each read; see Rules. If the horizon has advanced meanwhile, the
+	// row at the old horizon may have been deleted, so read again at the new horizon.
 	for readAt := p.at; ino != 0; {
 		v, at := visibilityAt(p.newest, ino, p.at)
 		if v == Invisible || at == p.at && !p.shows(v, ino, key) {
@@ -54,6 +56,8 @@ func (p *historicalReader) Get(key []byte) ([]byte, bool) {
 		}
 		readAt = at
 		value, ok = p.x.At(ids.Namespace, at).Get(key)
+		// The directory at the horizon may have entries that were created after p.at. They must not
+		// appear in the past.
 		if ok && key[0] == table.Dirent {
 			if since, _ := p.x.Since(ids.Namespace, key, at); since > p.at {
 				value = nil
@@ -75,8 +79,8 @@ func (p *historicalReader) Scan(from, to []byte, fn func(key, value []byte) bool
 	})
 }
 
-// shows reports whether a row can be read at p.at itself, given the visibility of its inode. If that is
-// Traversable, the inode is a directory above the tree of a snapshot.
+// shows reports whether a row can be read at p.at itself, given the visibility v of its inode. Here
+// Traversable means that the inode is a directory above the tree of a snapshot.
 func (p *historicalReader) shows(v Visibility, ino ids.Ino, key []byte) bool {
 	if v == Traversable {
 		return leadsToTree(scopeRow{p.at, partPath, uint64(ino)}.get(p.newest), key)
@@ -84,7 +88,9 @@ func (p *historicalReader) shows(v Visibility, ino ids.Ino, key []byte) bool {
 	return v == Intact
 }
 
-// keepsLink reports whether a link that was just read is safe from garbage collection.
+// keepsLink reports whether a link that was just read is safe from garbage collection. A link is
+// the reverse of a directory entry, and follows the horizon of the directory. Before that horizon,
+// a link is safe only if the same version still existed at the horizon.
 func (p *historicalReader) keepsLink(key []byte) bool {
 	dir := table.LinkDir(key)
 	if v, at := visibilityAt(p.newest, dir, p.at); at == p.at && p.shows(v, dir, key) {
@@ -93,7 +99,9 @@ func (p *historicalReader) keepsLink(key []byte) bool {
 	for {
 		h := HorizonOf(p.newest, dir)
 		since, ok := p.x.Since(ids.Namespace, key, h.Before)
-		if h == HorizonOf(p.newest, dir) { // otherwise the row at the old horizon may be gone
+		// If the horizon has advanced meanwhile, the row at the old horizon may have been deleted,
+		// so try again.
+		if h == HorizonOf(p.newest, dir) {
 			return ok && since <= p.at && p.at < h.Before
 		}
 	}

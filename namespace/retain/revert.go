@@ -16,8 +16,10 @@ func IsUntouched(r index.Reader) bool {
 	return HoldsChanged(r) == 0 && windowStart(r) == 0 && GetBudget(r).Trims == 0
 }
 
-// DiscardedBefore returns a timestamp from which garbage collection keeps every version of every file, other
-// than the extents of a file that is deleted and has no history left.
+// DiscardedBefore returns a timestamp from which garbage collection keeps every version of every
+// file. The exception is the extents of a deleted file whose horizon is Erased. A backup compares
+// the result with the timestamp that it is uploading, to learn whether rows may have vanished
+// meanwhile.
 func DiscardedBefore(r index.Reader) hlc.Timestamp {
 	t := max(windowStart(r), GetBudget(r).Cutoff)
 	for _, p := range PurgeRecords(r) {
@@ -59,6 +61,8 @@ func (r Revert) Check() error {
 	if r.At < GetBudget(r.Later).Cutoff && SnapshotAt(r.Later, r.At) != ids.RootIno {
 		return errs.New(errs.Stale, "a retention rule or a budget discarded a part of it before the upload")
 	}
+	// In Then, a snapshot without a scope shows every inode. If Later has the scope, the copy may
+	// have received only the snapshot's tree.
 	for _, h := range Holds(r.Then) {
 		if h.At < r.At && r.isExposed(h.At) && h.NeedsScope(r.Then) && !h.NeedsScope(r.Later) {
 			return errs.New(errs.Stale, "the cluster was still listing the files of a snapshot")
@@ -67,13 +71,21 @@ func (r Revert) Check() error {
 	return nil
 }
 
-// isExposed reports whether the copy has all of a timestamp only if a snapshot has kept it.
+// isExposed reports whether the copy may lack rows of the timestamp t, unless a snapshot has kept
+// them. That is the case if t was copied by the rules of Later, and those rules no longer keep
+// every version at t.
 func (r Revert) isExposed(t hlc.Timestamp) bool {
 	return t > r.Copied && t < max(windowStart(r.Later), GetBudget(r.Later).Cutoff)
 }
 
-// Discards returns the operations that make Then promise nothing before At that Later has discarded. They must be
-// applied before NarrowRetained. The contents of the files in lost are purged up to the time of the operations.
+// Discards returns the operations that repeat in Then what Later has discarded before At: the
+// removals of snapshots, the horizons and the purges. Reads of the missing versions then fail
+// instead of returning wrong data.
+//
+// The operations must be applied before NarrowRetained, because Expire skips a horizon whose
+// timestamp is not retained, and NarrowRetained keeps the timestamps of the root's remaining
+// snapshots. lost has the files whose contents at At are missing from the copy. Their contents are
+// purged up to the time of the operations.
 func (r Revert) Discards(lost map[ids.Ino]bool) (ops []Op) {
 	for _, s := range AllSnapshots(r.Then) {
 		if r.isExposed(s.At) && SnapshotAt(r.Later, s.At) == 0 {
@@ -106,7 +118,9 @@ func (r Revert) Discards(lost map[ids.Ino]bool) (ops []Op) {
 	return ops
 }
 
-// horizons returns the horizons that have advanced beyond Copied since Then, but no further than to At.
+// horizons returns the horizons that have advanced beyond Copied between Then and Later. Each is
+// limited to At, so that the restored state itself stays readable. Only an inode that is already
+// deleted in Then remains Erased.
 func (r Revert) horizons() (advanced []InodeHorizon) {
 	last := r.Tree.LastInode()
 	r.Later.Scan([]byte{table.Horizon}, table.InoKey(table.Horizon, last+1, 0), func(k, v []byte) bool {
@@ -127,7 +141,7 @@ func (r Revert) horizons() (advanced []InodeHorizon) {
 	return advanced
 }
 
-// Purged returns the files of Then of which Later has purged more, in ascending order.
+// Purged returns the files of Then whose PurgedBefore is greater in Later, in ascending order.
 func (r Revert) Purged() (files []PurgedFile) {
 	r.Later.Scan(PurgedKey(0), PurgedKey(r.Tree.LastInode()+1), func(k, _ []byte) bool {
 		if before := PurgedBefore(r.Later, table.KeyIno(k)); before > PurgedBefore(r.Then, table.KeyIno(k)) {

@@ -10,10 +10,14 @@ import (
 // Rules decides whether a version still exists. Readers ask Readable or Check. Garbage collection
 // asks Keeps of the Filter, which accepts every row that a reader may use (RK1).
 //
-// A reader must ask after it has read, and by a state that is at least as new as the rules of the
-// replica that served the read. Garbage collection runs concurrently, and a read does not fail if
-// rows are gone: a missing extent looks like a hole, and a missing entry like a name that never
-// existed. The reader must also check that no read of the state itself has failed.
+// Garbage collection runs concurrently, and a read does not fail if rows are gone: a missing extent
+// looks like a hole, and a missing entry like a name that never existed. So a reader must ask after
+// it has read. If the reader asked first, the timestamp could expire before the read, and the
+// reader would return zeros for the file's data.
+//
+// For the same reason, the state of the rules must be at least as new as the state by which the
+// serving replica has collected garbage. The reader must also check that no read of the rules
+// themselves has failed, because a missing horizon allows everything.
 type Rules struct {
 	names      index.Reader
 	countsPins bool
@@ -152,7 +156,9 @@ func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hl
 		if inSnapshot == Intact {
 			return Intact, at
 		}
-		if !isRetained(r, at) { // the rows outside of the scope may be gone, even if the timestamp is pinned
+		// Only the snapshot has kept this timestamp, so the rows outside of the scope may be gone.
+		// A pin makes no difference; see ExpiredPins.
+		if !isRetained(r, at) {
 			kept = inScope
 		}
 	}
@@ -163,6 +169,8 @@ func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hl
 	case at >= h.Before:
 		return kept, at
 	case inSnapshot == Invisible && at >= h.Stable && isRetained(r, at):
+		// The directory's own version is discarded, but the version at the horizon has the same
+		// permissions; see Horizon.Stable.
 		return Traversable, h.Before
 	}
 	return inSnapshot, at

@@ -21,13 +21,16 @@ type SetScope struct {
 	At     hlc.Timestamp `cbor:"1,keyasint,omitempty"`
 	Path   []ScopeStep   `cbor:"2,keyasint,omitempty"` // only in the first operation
 	Blocks []ScopeBlock  `cbor:"3,keyasint,omitempty"` // at most maxScopeBlocks
-	// Total is 0 except in the last operation, where it is the number of steps and blocks in all of them.
-	// The scope is then complete, and the snapshot stops retaining anything else.
+	// Total is 0 except in the last operation, where it is the number of steps and blocks in the
+	// whole scope. If that many are stored, the scope is complete, and the snapshot stops retaining
+	// anything else. Without the count, a lost operation would leave out a part of the tree, and
+	// garbage collection would delete that part of the snapshot.
 	Total uint64 `cbor:"4,keyasint,omitempty"`
 }
 
-// DropScope deletes up to dropBatch records of the scope of a Removed hold, and the hold with the last.
-// Result: none. Errors: NotFound; Busy while a mount has pinned the timestamp.
+// DropScope deletes up to dropBatch records of the scope of a Removed hold. Once no record is left,
+// DropScope deletes the hold too. Result: none. Errors: NotFound; Busy while a mount has pinned the
+// timestamp, for the reason given at Hold.Removed.
 type DropScope struct {
 	At hlc.Timestamp `cbor:"1,keyasint,omitempty"`
 }
@@ -82,7 +85,9 @@ func (o SetScope) apply(tx Tx) (errs.Kind, []byte) {
 	}
 	var stored uint64
 	add := func(row scopeRow, value []byte) {
-		if row.get(tx.Before()) == nil { // an earlier leader may have stored it
+		// An earlier leader may have stored the row. The scan below counts such a row, which must
+		// not count twice.
+		if row.get(tx.Before()) == nil {
 			tx.Put(row.key(), value)
 			stored++
 		}
@@ -207,9 +212,12 @@ func (h Hold) Visibility(r index.Reader, ino ids.Ino) Visibility {
 	return Invisible
 }
 
-// leadsToTree reports whether a snapshot retains a row of a directory above its tree: the attributes, and
-// the one entry on the path. The other entries would count against the budget of another producer. step is
-// the directory's record in the scope.
+// leadsToTree reports whether a snapshot retains a row of a directory above its tree. step is the
+// directory's record in the scope.
+//
+// A snapshot of /home/alice retains the attributes of /home, and the entry "alice" with its link.
+// If the snapshot kept the other entries of /home too, Alice could use up the history budget of
+// another producer.
 func leadsToTree(step, key []byte) bool {
 	switch {
 	case key[0] == table.Dirent:
@@ -236,11 +244,14 @@ type scopeRow struct {
 const (
 	partComplete = iota
 	partTree     // a ScopeBlock, under its Number
-	partAbove    // marks the Dir of a ScopeStep, for mounts that may not read its Name
-	partPath     // a ScopeStep, under its Dir
+	// partAbove marks the Dir of a ScopeStep. Visibility reads this mark and not the step, because
+	// a confined client must not see the names above its root.
+	partAbove
+	partPath // a ScopeStep, under its Dir
 )
 
-// IsScopeStepKey reports whether a key is that of a ScopeStep. No other record of a scope contains a name.
+// IsScopeStepKey reports whether a key is that of a ScopeStep. No other record of a scope contains
+// a name, so a gateway need hide only these records from a confined client.
 func IsScopeStepKey(key []byte) bool {
 	return len(key) > scopePrefix && key[0] == table.Scope && key[scopePrefix] == partPath
 }

@@ -19,7 +19,7 @@ import (
 const (
 	MaxSnapshots       = 1024 // of one directory
 	MaxUserSnapshots   = 256  // taken by one user other than root
-	MaxClientSnapshots = 1024 // taken by the clients that are confined to one directory, as whichever users
+	MaxClientSnapshots = 1024 // taken by all clients that are confined to one directory, under any user IDs
 	MaxAllSnapshots    = 8192 // of all directories together
 )
 
@@ -49,23 +49,27 @@ type RenameSnapshot struct {
 type RemoveSnapshot struct {
 	Dir  ids.Ino `cbor:"1,keyasint,omitempty"`
 	Name string  `cbor:"2,keyasint,omitempty"`
-	// Confined makes the operation fail for a protected snapshot. The gateway of a confined client sets it.
-	// The gateway cannot check by itself, because the name may change hands while the operation is in flight.
+	// Confined makes the operation fail for a protected snapshot. The gateway of a confined client
+	// sets Confined. A check at the gateway would not be enough: while the operation is in flight,
+	// root could replace the client's snapshot with a protected snapshot of the same name.
 	Confined bool `cbor:"3,keyasint,omitempty"`
 }
 
-// SnapshotAttr is the st_mode, including the type bits, and the owner of @snapshots/NAME. If it is zero,
-// they are those of the snapshot's directory.
+// SnapshotAttr is the st_mode, including the type bits, and the owner of @snapshots/NAME. The zero
+// value stands for the mode and the owner of the snapshot's directory.
 type SnapshotAttr struct {
 	Mode uint32 `cbor:"1,keyasint,omitempty"`
 	UID  uint32 `cbor:"2,keyasint,omitempty"`
 	GID  uint32 `cbor:"3,keyasint,omitempty"`
-	// If a confined client took the snapshot, its root; set by the gateway.
+	// ClientRoot is the root directory of the confined client that took the snapshot, or 0. The
+	// gateway sets it.
 	ClientRoot ids.Ino `cbor:"4,keyasint,omitempty"`
 }
 
-// Protected reports whether root took the snapshot, other than through a confined client. Neither the owner of
-// a subdirectory nor a confined client can then remove or rename it, so it outlasts ransomware with their rights.
+// Protected reports whether the user root took the snapshot, other than through a confined client,
+// which can claim any user ID. Neither the owner of a subdirectory nor an ordinary confined client
+// can remove or rename a protected snapshot. So ransomware that runs with their rights cannot
+// destroy the snapshot.
 func (a SnapshotAttr) Protected() bool { return a.UID == 0 && a.ClientRoot == 0 }
 
 // isDirectory reports whether Mode is S_IFDIR with any permission bits.
@@ -141,14 +145,15 @@ func FindSnapshot(r index.Reader, dir ids.Ino, name string) (SnapshotInfo, error
 	return SnapshotInfo{}, cmp.Or(r.Err(), errs.New(errs.NotFound, "there is no snapshot %q", name))
 }
 
-// HasSnapshots reports whether a directory has snapshots. It can then be neither removed nor replaced.
+// HasSnapshots reports whether a directory has snapshots. Such a directory can be neither removed
+// nor replaced, because snapshots are found through their directory (T9).
 func HasSnapshots(r index.Reader, dir ids.Ino) bool {
 	count, _ := SnapshotSummary(r, dir)
 	return count > 0
 }
 
-// SnapshotSummary returns the number of a directory's snapshots, and when one was last made, renamed or
-// removed, or 0.
+// SnapshotSummary returns the number of a directory's snapshots, and when a snapshot was last made,
+// renamed or removed there, or 0.
 func SnapshotSummary(r index.Reader, dir ids.Ino) (count int, changed hlc.Timestamp) {
 	v, _ := r.Get(SummaryKey(dir))
 	d := codec.NewDecoder(v)
@@ -172,7 +177,9 @@ func ForgetSnapshots(tx Tx, dir ids.Ino) {
 }
 
 func (o Snapshot) apply(tx Tx) (errs.Kind, []byte) {
-	tx.AwaitQueues(o.Dir) // the snapshot must have every call that has returned
+	// A mount may have queued changes whose calls have returned. Without this wait, a snapshot
+	// taken right after tar has exited could lack the last files.
+	tx.AwaitQueues(o.Dir)
 	if kind := checkNewSnapshotName(tx, o.Dir, o.Name); kind != errs.OK {
 		return kind, nil
 	}
@@ -206,6 +213,8 @@ func (o Snapshot) admit(tx Tx) errs.Kind {
 		return errs.NotDirectory
 	case !tx.Tree().PathFits(o.Dir, MaxSnapshotPath):
 		return errs.NameTooLong
+	// The producer already exceeds its budget with history that cannot be thinned, and a further
+	// snapshot would keep more.
 	case GetProducer(tx.Before(), tx.Tree().Producer(o.Dir)).Refused:
 		return errs.OverQuota
 	case !o.withinLimits(tx.Before()):
@@ -225,7 +234,9 @@ func (o Snapshot) withinLimits(r index.Reader) bool {
 		if s.Dir == o.Dir {
 			ofDir++
 		}
-		if s.Attr.ClientRoot != o.Attr.ClientRoot { // a client chooses its user IDs, so they count only there
+		// A confined client can claim any user ID. So each client root counts its users separately,
+		// or else a client could use up the snapshots of a user elsewhere.
+		if s.Attr.ClientRoot != o.Attr.ClientRoot {
 			continue
 		}
 		if s.Attr.ClientRoot != 0 {

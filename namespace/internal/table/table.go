@@ -16,25 +16,29 @@ const (
 	Exclusive  = 'J'
 	Delegation = 'K'
 	Tenure     = 'L'
-	Holding    = 'M'          // directly after Tenure, and before all versioned tables
-	Dirent     = index.Listed // 'd'
-	Inode      = 'i'
-	Link       = 'l'
-	Orphan     = 'o'
-	Counter    = 's'
-	Quota      = 'q'
-	Exclusion  = 'v'
-	Xattr      = 'x'
+	// The tables from Sharers to Holding must be adjacent, and precede all versioned tables.
+	// Unversioned and namespace.Digest select them by range.
+	Holding   = 'M'
+	Dirent    = index.Listed // 'd'
+	Inode     = 'i'
+	Link      = 'l'
+	Orphan    = 'o'
+	Counter   = 's'
+	Quota     = 'q'
+	Exclusion = 'v'
+	Xattr     = 'x'
 )
 
 // The tables of package retain.
 const (
-	Audit     = 'a'
-	Budget    = 'b'
-	Erasure   = 'c'
-	Keep      = 'e'
-	Scope     = 'f' // directly before Purged
-	Purged    = 'g' // directly before Horizon; see retain.HorizonRows
+	Audit   = 'a'
+	Budget  = 'b'
+	Erasure = 'c'
+	Keep    = 'e'
+	// Scope, Purged and Horizon must be adjacent, because retain.HorizonRows scans them as one
+	// range.
+	Scope     = 'f'
+	Purged    = 'g'
 	Horizon   = 'h'
 	Retention = 'k'
 	Missed    = 'm'
@@ -44,7 +48,8 @@ const (
 	Producer  = 'u'
 )
 
-// The tables of package locks.
+// The tables of package locks. They must come last, because namespace.Digest leaves them out by
+// range.
 const (
 	Lock = 'y'
 	Wait = 'z'
@@ -92,7 +97,8 @@ func Owner(key []byte) ids.Ino {
 	case Inode, Dirent, Xattr:
 		return KeyIno(key)
 	case Link:
-		if IsLinkKey(key) { // a client chooses the keys that it reads
+		// A client can ask for any key, and LinkDir would panic on a short key.
+		if IsLinkKey(key) {
 			return LinkDir(key)
 		}
 	}
