@@ -32,30 +32,47 @@
 //   - A part is an object with rows of a run. A pack is an object with their data. A blob is the
 //     data of one write, or a range of that data, inside a pack.
 //   - An idle note is a small object which says that nothing has changed since the last round.
+//   - An excluded directory is a tree whose data the user has left out with dfs backup exclude.
+//   - Object lock is the feature of S3 that refuses to delete an object for some time after its
+//     upload.
 //
 // # Invariants
 //
 // BS is for shipper, BA for archive and BI for intake.
 //
-//	BS1  At the cut of a round, the chain has every version that the retention state at that cut retains,
-//	     with its data, except for the files that have no name outside of the excluded directories.
-//	BS2  Each version is in the runs of a chain at most once, after the earlier versions of its key.
-//	BS3  A chain does not continue across a rewind, in which the cluster loses changes that the chain has.
-//	BS4  No operation of the cluster waits for the store.
-//	BS5  A chain is deleted only if a later chain has a cut, and the store lists all objects of the later chain. The
-//	     exception is a full backup that the cluster has given up while the chain before it goes on.
-//	BS6  A reader that has only the store finds every moment up to the latest one that the status has shown.
-//	BS7  A run uploads only data that has the checksum with which it was written, and reports any other.
-//	BA1  A file is extracted, read or restored with the bytes that it had at that moment, or is reported as lost.
-//	BA2  A damaged pack costs only the versions of files, and the streams, that have data in it. A file that
-//	     the destination of an extraction refuses costs no other file. A full destination costs the largest
-//	     files first, as long as that makes room. A target that goes away costs only the incomplete files.
-//	BA3  While a chain is being deleted, it is either complete up to some round or has no round.
-//	BA4  The mode and the ACL of an extracted file admit nobody whom the original's did not, except the caller.
-//	BA5  If the listing of a chain lacks an object, a reader names the last moment that has all of its objects.
-//	BI1  A restore deletes rows only after it has sealed all subgroups and found them unused.
-//	BI2  No subgroup serves restored rows until all have a complete and durable copy from one attempt.
-//	BI3  A restore changes nothing unless each disk has room for the subgroups that its groups will own.
-//	BI4  During a restore, only the owner of a subgroup has rows of it.
-//	BI5  A restore deletes or imports no row while a mount can use a lease, or an intent on contents, from before.
+//	BS1   At the cut of a round, the chain has every version that the cluster retained at that
+//	      cut, with its data. The exception is the data of files that have no name outside of the
+//	      excluded directories.
+//	BS2   Each version is in the runs of a chain at most once, after the earlier versions of its
+//	      key. A reader can therefore apply the rows in the order of their upload.
+//	BS3   A chain does not continue across a rewind, in which the cluster loses changes that the
+//	      chain has. A restore would mix the lost history with the new history.
+//	BS4   No operation of the cluster waits for the store.
+//	BS5   A chain is deleted only if a later chain has a cut, and the store lists all objects of
+//	      the later chain. The exception is a full backup that the cluster has given up while the
+//	      previous chain goes on.
+//	BS6   If the status has shown a moment as the latest in the backup, a reader finds the moments
+//	      up to then with the store alone. After a disaster there is no cluster to ask.
+//	BS7   A run uploads only data that matches the checksum from the application's write. The run
+//	      reports data that does not match.
+//	BA1   A file is extracted, read or restored with the bytes that it had at the chosen moment,
+//	      or is reported as lost. Missing data never passes for a hole.
+//	BA2   A damaged pack costs only the versions of files, and the streams, that have data in that
+//	      pack. A file that the destination of an extraction refuses costs no other file. A full
+//	      destination costs the largest files first, as long as deleting them makes room. A target
+//	      that goes away costs only the incomplete files.
+//	BA3   While a chain is being deleted, the chain is either complete up to some round or has no
+//	      round.
+//	BA4   The mode and the ACL of an extracted file admit only the caller, and users whom the
+//	      original admitted.
+//	BA5   If the listing of a chain lacks an object, a reader names the last moment that has all
+//	      of its objects.
+//	BI1   A restore deletes rows only after it has sealed all subgroups and found them unused.
+//	BI2   No subgroup serves restored rows until all subgroups have a complete and durable copy
+//	      from the same attempt at the restore.
+//	BI3   A restore changes nothing unless each disk has room for the subgroups that its groups
+//	      will own.
+//	BI4   During a restore, only the owner of a subgroup has rows of that subgroup.
+//	BI5   A restore deletes or imports no row while a mount can use a lease, or an intent on
+//	      contents, from before the restore. intake/seal.go explains both terms.
 package backup

@@ -28,15 +28,20 @@ const (
 type Archive struct {
 	Store store.Store
 	Keys  format.Identities // without them, only Chains and Verify work
-	// Chain, unless it is 0, hides all other chains. UploadedBefore, unless it is zero, hides the objects that the
-	// store has received since then, which may be an attacker's.
+	// Chain, unless it is 0, hides all other chains. UploadedBefore, unless it is zero, hides the
+	// objects that the store has received since then.
+	//
+	// Both help after a break-in. Object lock keeps an attacker from changing objects. But with a
+	// node's credentials and public keys, the attacker can add a forged chain that readers would
+	// prefer.
 	Chain          format.Chain
 	UploadedBefore time.Time
 	// TempDir is where an Image keeps its index, which has the names of all files. The default is os.TempDir.
 	TempDir  string
 	InMemory bool // an Image keeps its index in memory, and not in TempDir
-	// Progress is told how many bytes of an activity are done. Warn is told of problems that cost no
-	// data, such as a damaged object with an intact copy. Both may be called concurrently.
+	// Progress is told how many bytes of an activity are done. Warn is told of problems that do not
+	// end the activity, such as a damaged object with an intact copy. Both may be called
+	// concurrently.
 	Progress func(activity string, done, total int64)
 	Warn     func(error)
 }
@@ -56,7 +61,8 @@ func (a *Archive) warn(err error) {
 // A chain is a chain as far as it has been listed.
 type chain struct {
 	*Archive
-	// impatient means that a read does not wait for a store that is unavailable, because a program waits for that read.
+	// impatient means that a read is not repeated while the store is unavailable. A View sets
+	// impatient, because a program is blocked in read(2) meanwhile.
 	impatient bool
 
 	id      format.Chain
@@ -66,7 +72,7 @@ type chain struct {
 	note    note
 	damaged map[string]bool // the objects that Verify has found damaged
 	loaded  survey          // of the rounds that load has read
-	earlier hlc.Timestamp   // if none of those is whole: see wholeInEarlierChain
+	earlier hlc.Timestamp   // the result of wholeInEarlierChain, if no loaded round is whole
 }
 
 // chainIDs returns the chains, the oldest first.
@@ -125,7 +131,9 @@ func (a *Archive) shows(o store.Object) bool {
 	return a.UploadedBefore.IsZero() || o.Written.Before(a.UploadedBefore)
 }
 
-// listAll lists the parts and packs. It finds all that the listed rounds need, because those were written first.
+// listAll lists the parts and packs. It must follow the listing of the rounds. The cluster writes a
+// round after the round's objects, so in this order no object of a listed round seems missing, even
+// while the cluster is uploading.
 func (c *chain) listAll(ctx context.Context) error {
 	if c.listed {
 		return nil
@@ -154,7 +162,8 @@ var errBadRead = hint.Add(errs.New(errs.IO, "the store has it, but cannot read i
 // A decoder checks an object, and returns its contents.
 type decoder[T any] = func(name string, object []byte) (T, error)
 
-// read returns what decode makes of an object. It fails with errs.Corrupt if that is missing or damaged.
+// read returns what decode makes of an object. It fails with errs.Corrupt if the object is missing
+// or damaged.
 func read[T any](ctx context.Context, c *chain, name string, decode decoder[T]) (none T, _ error) {
 	o, listed := c.objects[name]
 	// Ask for the object by name before calling it missing. A server may skip names between the
@@ -172,8 +181,10 @@ func read[T any](ctx context.Context, c *chain, name string, decode decoder[T]) 
 	return readListed(ctx, c, o, decode)
 }
 
-// explainAbsence returns the error for an object that the store does not list. If a share is unmounted after the rounds
-// were listed, its mount point lists nothing and reports no error. The object is not lost then.
+// explainAbsence returns the error for an object that the store does not list. If a share is
+// unmounted after the rounds were listed, its mount point lists nothing and reports no error. So
+// the object counts as missing only if its chain is still there. Otherwise the error is
+// errVanished.
 func (c *chain) explainAbsence(ctx context.Context, name string) error {
 	url := c.Store.Location().URL(name)
 	if c.id != 0 && len(c.objects) > 0 {
@@ -207,7 +218,7 @@ func readListed[T any](ctx context.Context, c *chain, o store.Object, decode dec
 	case errs.TooLarge:
 		return none, errs.New(errs.Corrupt, "%s is damaged: it is too large", url)
 	case errs.IO, errs.Unavailable:
-		if found, _ := c.Store.List(ctx, name); len(found) > 0 { // so the rest of the store works
+		if found, _ := c.Store.List(ctx, name); len(found) > 0 { // the store answers, so the fault is in this one object
 			return none, errs.Wrap(errs.IO, errBadRead, "%v", err)
 		}
 		return none, err
@@ -224,7 +235,8 @@ func readListed[T any](ctx context.Context, c *chain, o store.Object, decode dec
 	}
 }
 
-// readEither is read for an object that is stored twice.
+// readEither is like read, for an object that is stored twice. It reports damage only if both
+// copies are damaged. If one copy merely cannot be read at present, a later try may still succeed.
 func readEither[T any](ctx context.Context, c *chain, name string, decode decoder[T]) (T, error) {
 	names := format.Copies(name)
 	v, err := read(ctx, c, names[0], decode)
@@ -248,7 +260,8 @@ func isProblem(err error) bool { return isDamage(err) || errors.Is(err, errBadRe
 
 func isDamage(err error) bool { return errs.KindOf(err) == errs.Corrupt }
 
-// isUnreadable reports whether an error concerns only one chain, so that another may still be readable.
+// isUnreadable reports whether an error concerns only one chain, so that another chain may still be
+// readable.
 func isUnreadable(err error) bool {
 	return isDamage(err) || errors.Is(err, format.ErrWrongKey) || errs.KindOf(err) == errs.NotSupported
 }
@@ -289,7 +302,8 @@ func (c *chain) plainRound(ctx context.Context, number int) (format.Round, error
 	})
 }
 
-// end returns the last cut of the chain, or 0 if it has none. It uses no key, because the chain may have another.
+// end returns the last cut of the chain, or 0 if it has none. It decrypts no round, because an old
+// chain may be encrypted to a former key, and must not keep the user from reading the other chains.
 func (c *chain) end(ctx context.Context) (hlc.Timestamp, error) {
 	if c.count == 0 {
 		return 0, nil
@@ -301,11 +315,13 @@ func (c *chain) end(ctx context.Context) (hlc.Timestamp, error) {
 // errEnough ends an inOrder early.
 var errEnough = errors.New("enough")
 
-// storedRounds returns the rounds by their numbers, up to the first whose cut is not before t. If it fails, it returns
-// those before the one that it could not read.
+// storedRounds returns the rounds by their numbers, up to the first round whose cut is at or after
+// t. If a round cannot be read, storedRounds returns the earlier rounds with the error.
 //
-// A decryption costs more than all else that a round does. So storedRounds decrypts only the last round, whose digest of
-// its predecessor vouches for the others. If anything does not match, it decrypts each round to find the wrong one.
+// Only decryption shows that a round is authentic, but decryption is the main cost of reading a
+// round. So storedRounds decrypts only the last round, and checks the others through
+// format.Round.Previous. If a digest does not match, storedRounds decrypts each round to find the
+// altered round.
 func (c *chain) storedRounds(ctx context.Context, t hlc.Timestamp) ([]format.Round, error) {
 	collect := func(get func(context.Context, int) (format.Round, error)) (rounds []format.Round, _ error) {
 		err := inOrder(ctx, c.count, parallelRounds, get, func(_ int, r format.Round) error {
@@ -373,7 +389,7 @@ func (c *chain) rounds(ctx context.Context, t hlc.Timestamp) (rounds []format.Ro
 	return rounds, err
 }
 
-// cutBefore returns the cut of the round before the one with a number, or 0.
+// cutBefore returns the cut of rounds[number-1], or 0 if number is 0.
 func cutBefore(rounds []format.Round, number int) hlc.Timestamp {
 	if number <= 0 {
 		return 0
@@ -429,7 +445,7 @@ type ChainInfo struct {
 	Name   string        `json:"name"`
 	Rounds int           `json:"rounds"`
 	First  hlc.Timestamp `json:"first"` // the cut of the full backup, which has the cluster's history until then
-	Last   hlc.Timestamp `json:"last"`  // both are 0 if the full backup is incomplete
+	Last   hlc.Timestamp `json:"last"`  // the last cut; First and Last are 0 if the full backup is incomplete
 	Bytes  int64         `json:"bytes"` // in the store
 	Gaps   []hlc.Gap     `json:"gaps,omitempty"`
 	Damage string        `json:"damage,omitempty"` // why the moments after Whole lack something

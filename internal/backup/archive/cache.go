@@ -88,7 +88,8 @@ func (c *packCache) readSpan(ctx context.Context, f fragment, s span, p []byte) 
 	if e.err != nil {
 		return e.err
 	}
-	// The check of the data needs only the span, so that stands in for the whole pack.
+	// blobWith checks only the span. So read just the span from the file, and present it as a pack
+	// of its own.
 	extent := make([]byte, s.len)
 	n, err := e.file.ReadAt(extent, int64(s.blob.off+s.off))
 	if err != nil && err != io.EOF {
@@ -171,7 +172,9 @@ func (c *packCache) download(number int) (*os.File, error) {
 
 func (c *packCache) fetch(number int) (*pack, error) {
 	l := c.im.chain.Store.Location()
-	if !l.IsDir() { // a bucket can tell a slow link from a silent server
+	// A bucket gives up by itself after 30 s without progress, so a slow link needs no deadline. A
+	// directory would keep the reading program waiting for two minutes.
+	if !l.IsDir() {
 		return c.im.tryPack(c.ctx, number)
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, directoryPatience)
@@ -194,7 +197,7 @@ func (c *packCache) store(contents []byte) (*os.File, error) {
 	return f, nil
 }
 
-// outageSince returns the error of the present outage, if a download has met it after a time.
+// outageSince returns the error of the present outage, if a download has failed after t.
 func (c *packCache) outageSince(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -221,7 +224,8 @@ func (c *packCache) noteOutcome(err error) error {
 	return err
 }
 
-// isNews reports whether the caller is the first to ask about an error with that text.
+// isNews reports whether the caller is the first to ask about an error with that text. A damaged
+// pack thus causes one warning, and not a warning for each read.
 func (c *packCache) isNews(err error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -8,7 +8,8 @@ import (
 	"dfs/internal/leaf/errs"
 )
 
-// ObjectCost is what a request for an object counts against Share.Budget, beside the bytes that it downloads.
+// ObjectCost is the number of bytes that each request counts against Share.Budget, in addition to
+// the bytes that it downloads. The budget thus also limits the number of requests.
 const ObjectCost = 16 << 10
 
 // A Position is a place in the sequence of a chain's objects. Object counts within a round: first the copies of the

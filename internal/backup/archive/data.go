@@ -28,7 +28,8 @@ func dataOfRow(sub ids.Subgroup, row group.Row) (_ rowData, ok bool) {
 	return rowData{DataID: id, crc: ref.Sum.CRC, erased: ref.LSN == record.Nowhere}, ok && !row.Deleted
 }
 
-// dataOfPiece returns the data of the whole extent that a piece of a file is a part of.
+// dataOfPiece returns the data of the whole extent that contains a piece of a file. The checksum
+// covers the whole extent, so a reader needs all of it to verify even one byte.
 func dataOfPiece(p contents.Piece) rowData {
 	id := statemachine.DataID{
 		Write: statemachine.WriteID{uint64(p.Origin.Ino), uint64(p.Origin.At)},
@@ -136,7 +137,8 @@ func (p *pack) blobWith(s span) ([]byte, error) {
 	return data, nil
 }
 
-// readPack reads the pack with a number. Damage is a part of the result, and no error.
+// readPack reads the pack with a number. If the pack is missing or damaged, readPack sets
+// pack.damage and returns no error, so that the caller goes on with the other packs (BA2).
 func (im *Image) readPack(ctx context.Context, number int) (*pack, error) {
 	c := im.chain
 	name := im.packs[number]

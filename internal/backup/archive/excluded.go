@@ -18,8 +18,9 @@ import (
 
 // A chain has the rows of the files below an excluded directory, but need not have their data (BS1).
 
-// exclusions returns the directories that the chain leaves out at a moment. Those that were excluded when the chain
-// began are left out of all earlier history too.
+// exclusions returns the directories that the chain leaves out at a moment. A directory that was
+// excluded when the chain began is left out of all earlier history too, because the full backup has
+// skipped its data.
 func (im *Image) exclusions(at hlc.Timestamp) namespace.Exclusions {
 	return namespace.GetExclusions(im.rows(ids.Namespace, max(at, hlc.Timestamp(im.chain.id))))
 }
@@ -32,7 +33,8 @@ func (im *Image) isExcluded(ino ids.Ino, at hlc.Timestamp) bool {
 	return len(exclusions) > 0 && !namespace.Included(im.rows(ids.Namespace, at), exclusions.Has)(ino)
 }
 
-// leftOut returns a function that reports whether an exclusion explains why a restore finds no data for a row.
+// leftOut returns a function that reports whether an exclusion explains why a restore finds no data
+// for a row. Missing data without that explanation is damage, and must be reported.
 func (im *Image) leftOut() func(version) bool {
 	if len(im.exclusions(im.cut)) == 0 {
 		return func(version) bool { return false }
@@ -60,11 +62,13 @@ func retainedPoints(names index.Reader) []hlc.Timestamp {
 	return points
 }
 
-// isIncluded reports whether the file of an extent was included at the first or the last moment at which a reader can
-// see that version of the extent. It tries both ends of the version's life, and the ascending points between them.
+// isIncluded reports whether the file of an extent had a name outside of the excluded directories,
+// at the first or the last moment at which a reader can see that version of the extent. The
+// candidates are both ends of the version's life, and the ascending points between them.
 //
-// The extent may be older than that first moment. If only a snapshot has kept a version until the full backup, the
-// image does not know where the file was when the version was written.
+// The time of the write alone would not do. Suppose that only a snapshot has kept a version until
+// the full backup. The image does not know where the file was when the version was written. The
+// file would seem to have had no name, and a real loss would pass for an exclusion.
 func (im *Image) isIncluded(v version, points []hlc.Timestamp) bool {
 	ino := contents.Owner(v.Key)
 	last := max(v.Since, min(v.until-1, im.At))
@@ -74,8 +78,8 @@ func (im *Image) isIncluded(v version, points []hlc.Timestamp) bool {
 	return im.includedAtFirst(ino, slices.All(moments)) || im.includedAtFirst(ino, slices.Backward(moments))
 }
 
-// includedAtFirst reports whether a file has a name outside of the excluded directories, at the first of some moments
-// for which the backup has the file.
+// includedAtFirst finds the first of moments at which the backup has a file. It reports whether the
+// file then had a name outside of the excluded directories.
 func (im *Image) includedAtFirst(ino ids.Ino, moments iter.Seq2[int, hlc.Timestamp]) bool {
 	for _, at := range moments {
 		if retain.RulesOf(im.rulesAt(at)).Readable(ino, at, retain.Contents) {
@@ -118,7 +122,8 @@ func (im *Image) emptyDir(ctx context.Context, dir ids.Ino) error {
 			inos = append(inos, e.Ino)
 			after = e.Name
 		}
-		// No mount has these files open. dropNameless deletes their contents.
+		// The removed inodes are orphans now. No mount has them open, so release them in the name
+		// of an arbitrary node. dropNameless deletes their contents.
 		err := im.repairNames(namespace.Release{Node: 1, Members: []ids.NodeID{1}, Inos: inos})
 		if err == nil {
 			err = im.repairNames(namespace.Dropped{Inos: inos})
@@ -129,7 +134,8 @@ func (im *Image) emptyDir(ctx context.Context, dir ids.Ino) error {
 	}
 }
 
-// removeEntry removes a file or a tree. It spares directories with snapshots, which may precede the exclusion.
+// removeEntry removes a file or a tree. A directory with snapshots is emptied but stays, with its
+// ancestors. Its snapshots may be from before the exclusion, and so have their data.
 func (im *Image) removeEntry(ctx context.Context, e namespace.Entry) error {
 	inode, err := namespace.Stat(im.names(), e.Ino)
 	if err != nil {
@@ -148,7 +154,8 @@ func (im *Image) removeEntry(ctx context.Context, e namespace.Entry) error {
 	return im.repairNames(namespace.Rmdir{Parent: e.Dir, Name: e.Name})
 }
 
-// unprotected calls change while an inode is neither immutable nor append-only.
+// unprotected clears the flags of an immutable or append-only inode, calls change, and sets the
+// flags again. The namespace would otherwise refuse the removal.
 func (im *Image) unprotected(ino ids.Ino, change func() error) error {
 	inode, _ := namespace.Stat(im.names(), ino) // a deleted inode has no flags
 	if inode.Flags&(namespace.Immutable|namespace.AppendOnly) == 0 {

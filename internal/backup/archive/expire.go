@@ -43,7 +43,7 @@ func Expire(
 		return result, err
 	}
 	count := slices.Index(all, current)
-	if count < 0 { // as in the directory beneath a mount point
+	if count < 0 { // for example, the target is a share that is not mounted
 		return result, errs.Wrap(errs.Corrupt, ErrIncomplete, "%s is missing", s.Location().URL(current.String()))
 	}
 	// Before deleting an older chain, verify that the store really has the current chain (BS5). If
@@ -101,8 +101,10 @@ func (a *Archive) checkComplete(ctx context.Context, id format.Chain) error {
 // Discard deletes a full backup that the cluster has given up in favour of the chain current. reached is the last cut
 // that the cluster has announced for the full backup.
 //
-// Discard fails with ErrNeeded if the full backup has become complete and may have a moment that current lacks. For
-// example, a cluster that was started from old disks believes that a chain of many months has only just begun.
+// Discard fails with ErrNeeded if the full backup has become complete and may have a moment that
+// current lacks. For example, a cluster is started from old disks, and believes that a chain has
+// only just begun. In fact the chain went on for months, and is the only copy of those months. Its
+// end is then later than reached.
 func Discard(ctx context.Context, s store.Store, id, current format.Chain, reached hlc.Timestamp) error {
 	a := &Archive{Store: s}
 	c, err := a.listChain(ctx, id)

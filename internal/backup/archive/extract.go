@@ -21,7 +21,8 @@ import (
 	"dfs/namespace/retain"
 )
 
-// DamagedSuffix ends the name of an extracted file of which some data was in a damaged pack. It has zeros there.
+// DamagedSuffix ends the name of an extracted file of which some data is damaged or missing in the
+// backup. The file has zeros in place of that data.
 const DamagedSuffix = ".damaged"
 
 // listPage is how many entries of a directory an extraction reads at a time.
@@ -79,8 +80,9 @@ func (im *Image) Extract(ctx context.Context, name, dir string) (*Result, error)
 //  2. writeData reads each pack once. A copy in the order of the tree would read it again for every file in it.
 //  3. assemble walks the tree again. From the leaves up, it moves each file into its directory.
 //
-// A directory stays at the top of the stage until it has all of its entries. So no path is long, however deep the tree.
-// And since the stage has the state of each file, the memory grows only with the number of files that fail.
+// A directory stays at the top of the stage until it has all of its entries. So no path exceeds
+// PATH_MAX, however deep the tree. The stage itself records which inodes exist and have names, so
+// the memory grows only with the number of files that fail.
 type extraction struct {
 	*Image
 	then   index.Reader // the namespace at At
@@ -96,7 +98,7 @@ type extraction struct {
 	failed  map[ids.Ino]error // why an inode cannot be written
 	damaged map[ids.Ino]bool  // the files that lack some data
 
-	largest    largestFiles // of those that have data in the stage; see room.go
+	largest    largestFiles // among the files that have data in the stage; see room.go
 	noEviction bool         // giving up files has not made room; see withRoom
 
 	receipts spool // of all writes, in one bucket; see receipts.go
@@ -132,6 +134,8 @@ func (e *extraction) resolve(name string) (*entry, error) {
 	for element := range strings.FieldsFuncSeq(name, func(c rune) bool { return c == '/' }) {
 		ino, _, err := namespace.Lookup(e.then, n.ino, element)
 		switch {
+		// A name that is missing from a discarded version of a directory may well have existed. Do
+		// not tell the user that it did not.
 		case err != nil && !e.isIntact(n.ino):
 			err := errs.New(errs.Stale, "the cluster had discarded that version of a directory above %s", name)
 			return nil, e.refuseAround(err)
@@ -168,7 +172,9 @@ func (e *extraction) eachEntry(ctx context.Context, dir *entry, fn func(*entry) 
 		})
 		for _, n := range page {
 			if n.name == "" || n.name == "." || n.name == ".." || strings.Contains(n.name, "/") {
-				return errs.New(errs.Corrupt, "the backup has the invalid name %q", n.name) // it leads out of the tree
+				// No cluster accepts such a name. In a forged backup, "../x" would write outside of
+				// the destination.
+				return errs.New(errs.Corrupt, "the backup has the invalid name %q", n.name)
 			}
 			if err := cmp.Or(fn(n), ctx.Err()); err != nil {
 				return err
@@ -221,6 +227,8 @@ func (e *extraction) run(ctx context.Context, top *entry, dir string) (err error
 	if err := e.writeData(ctx); err != nil {
 		return err
 	}
+	// Sync the data before any file gets its name. Otherwise a power cut could leave an incomplete
+	// file that looks complete.
 	if err := e.syncData(ctx); err != nil {
 		return err
 	}
@@ -257,7 +265,7 @@ func checkFree(name string) error {
 func (e *extraction) create(ctx context.Context, n *entry) error {
 	inode, ok := e.stat(n.ino)
 	if !ok || e.failed[n.ino] != nil {
-		return nil // place reports it
+		return nil // place adds the inode to the result
 	}
 	err := e.stage.create(n.ino, inode)
 	switch {
@@ -280,8 +288,8 @@ func (e *extraction) create(ctx context.Context, n *entry) error {
 // because that file may be what has filled the disk.
 func (e *extraction) giveUp(ino ids.Ino, err error) {
 	e.failed[ino] = err
-	e.stage.endSyncOnly()              // that can only be this inode
-	_ = os.Remove(e.stage.pathOf(ino)) // it may not exist
+	e.stage.endSyncOnly()              // if syncOnly is in effect, it holds this very file open
+	_ = os.Remove(e.stage.pathOf(ino)) // the inode may never have been created
 }
 
 func (e *extraction) noteDamage(ino ids.Ino, err error) {
@@ -307,7 +315,8 @@ func (e *extraction) want(file sizedFile, f fragment) {
 	e.wanted.add(packBucket(f.spans[0].blob.pack), f.append(record))
 }
 
-// writeData reads the packs that have wanted fragments. If one is damaged, further packs may then be wanted.
+// writeData reads the packs that have wanted fragments. A fragment whose span is damaged moves to
+// the bucket of its next span, so the loop runs until no bucket is left.
 func (e *extraction) writeData(ctx context.Context) error {
 	for e.wanted.buckets.Len() > 0 {
 		var numbers []int
@@ -343,8 +352,9 @@ func (o outage) Unwrap() error { return o.error }
 
 var errNotDownloaded = errs.New(errs.Unavailable, "the target has gone away")
 
-// giveUpWanted gives up the files that still lack a fragment. The target may be a dying disk that never answers again,
-// so the files that are complete must not be thrown away with them.
+// giveUpWanted gives up the files that still lack a fragment, so that the extraction can finish
+// with the complete files. Failing altogether would delete those too, and the target may be a dying
+// disk that never answers again.
 func (e *extraction) giveUpWanted() error {
 	for e.wanted.buckets.Len() > 0 {
 		bucket, _ := e.wanted.first(nil)
@@ -416,7 +426,8 @@ func (e *extraction) writeFragments(file sizedFile, fragments []fragment, p *pac
 	return nil
 }
 
-// assemble moves all that is below a directory into it. It does nothing for another type of file.
+// assemble moves the entries of a directory into that directory, from the leaves up. It does
+// nothing for another type of file.
 func (e *extraction) assemble(ctx context.Context, n *entry) error {
 	inode, err := namespace.Stat(e.then, n.ino)
 	if err != nil || !inode.IsDir() || !e.isIntact(n.ino) || e.failed[n.ino] != nil {
@@ -435,7 +446,8 @@ func (e *extraction) assemble(ctx context.Context, n *entry) error {
 	return err
 }
 
-// place gives a file or a complete tree its metadata and its name in a directory, or else adds it to the result.
+// place gives a file or a complete tree its metadata, and its name in the directory dir. It records
+// any loss or failure in the result.
 func (e *extraction) place(n *entry, dir string) {
 	inode, ok := e.stat(n.ino)
 	if !ok {
@@ -443,7 +455,8 @@ func (e *extraction) place(n *entry, dir string) {
 		return
 	}
 	name := n.name
-	if e.damaged[n.ino] { // nobody must take the file for the original (BA1)
+	// The file has zeros in place of some data, so it must not get the name of the original (BA1).
+	if e.damaged[n.ino] {
 		e.result.LostFiles = append(e.result.LostFiles, n.path())
 		name = e.damagedName(n, dir)
 	}

@@ -32,7 +32,9 @@ func (e *NoRoomError) Error() string {
 // Unwrap returns errs.NoSpace.
 func (e *NoRoomError) Unwrap() error { return errs.NoSpace }
 
-// chooseOwners returns the group for each subgroup, or fails with a NoRoomError (BI3). packs is from findNeeds.
+// chooseOwners returns the group for each subgroup, or fails with a NoRoomError (BI3). The user
+// thus learns that the backup does not fit before the cluster stops serving, and not after hours of
+// copying. packs is from findNeeds.
 func (r *restore) chooseOwners(ctx context.Context, packs []int) ([]ids.Group, error) {
 	r.weighNames()
 	loads := r.loads(packs)
@@ -71,7 +73,9 @@ func (r *restore) weighNames() {
 	})
 }
 
-// loads returns the sizes of the rows, and those of the blobs by the shards that share them.
+// loads returns the bytes of each subgroup's rows, and the bytes of the blobs for each set of
+// shards that share them. A shared blob takes space once in each group that owns any of those
+// shards, so the total depends on the choice of owners.
 func (r *restore) loads(packs []int) (loads []placement.Load) {
 	for sub, bytes := range r.rowCosts {
 		if bytes > 0 {

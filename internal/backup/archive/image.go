@@ -39,12 +39,12 @@ type Image struct {
 
 	chain    *chain
 	cut      hlc.Timestamp   // of the image's last round; not before At
-	previous hlc.Timestamp   // the cut before that, or 0
-	cuts     []hlc.Timestamp // of all its rounds, ascending
-	packs    []string        // their names, by number
+	previous hlc.Timestamp   // the cut before the last, or 0
+	cuts     []hlc.Timestamp // the cuts of all rounds, ascending
+	packs    []string        // the names of the packs, by number
 
 	spool   spool // the rows that are not in x yet; see replay.go
-	spooled int64 // their bytes
+	spooled int64 // the bytes of the rows in spool
 
 	dir   string
 	x     *index.Index
@@ -202,7 +202,8 @@ func (im *Image) deleteUnlisted(s format.Section) error {
 
 func (im *Image) names() index.Reader { return im.rows(ids.Namespace, hlc.Latest) }
 
-// refuse returns the error for a moment that the image cannot show, with the nearest ones that the backup has.
+// refuse returns the error for a moment that the image cannot show. The hint names the nearest
+// moments that the backup has.
 func (im *Image) refuse(cause error) error {
 	_, retained := retain.Retained(im.names())
 	if retained.Has(im.At) {

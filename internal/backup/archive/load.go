@@ -51,7 +51,11 @@ func (a *Archive) candidates(ctx context.Context, at hlc.Timestamp) (found []*ch
 		if isBeingDeleted(ctx, chains, i, err) {
 			continue
 		}
-		if isUnreadable(err) { // it may end as late as its successor has caught up; loading it reports the error
+		// The end of this chain is unknown. Skipping the chain could silently yield an older
+		// moment, so keep it as a candidate, and let load report the error. But a damaged old chain
+		// must not hide the latest moment of its successor, so for that question the chain ends
+		// where the successor begins.
+		if isUnreadable(err) {
 			end = hlc.Latest
 			err = nil
 			if i+1 < len(chains) && at == 0 {
@@ -131,9 +135,12 @@ func (c *chain) load(ctx context.Context, at hlc.Timestamp) (_ *Image, err error
 	return im, nil
 }
 
-// withIntactHint says what is left of a chain if err is damage. intact is the last cut before that, or 0.
+// withIntactHint adds to an error of kind errs.Corrupt a hint that says what is left of the chain.
+// intact is the last cut before the damaged object, or 0.
 func (c *chain) withIntactHint(err error, intact hlc.Timestamp) error {
-	whole := cmp.Or(min(c.loaded.whole, intact), c.earlier) // the listing does not show that an object was altered
+	// c.loaded comes from the listing, in which an altered object looks intact. So c.loaded.whole
+	// may be too late.
+	whole := cmp.Or(min(c.loaded.whole, intact), c.earlier)
 	if !isDamage(err) {
 		return err
 	}

@@ -14,13 +14,17 @@ import (
 	"dfs/namespace"
 )
 
-// setMetadata gives the file at a path the owner, times, extended attributes and permissions of an inode. It sets all
-// that it can, and returns the first error. What only root may set is no error for another user.
+// setMetadata gives the file at a path the owner, times, extended attributes and permissions of an
+// inode. It sets all that it can, and returns the first error. If the caller is not root, failing
+// to set what only root may set is no error.
 //
-// The permissions depend on the rest. If the file has another group, or lacks its ACL, the same bits would open it to
-// users who could not read the original. So setMetadata takes those bits away (BA4).
+// The original mode is safe only together with the original group and ACL. With mode 0640 and the
+// caller's group, the wrong group could read the file. And if a file has an ACL, the group bits of
+// its mode are the ACL's mask, which without the ACL would become rights of the whole group. So
+// setMetadata takes such bits away (BA4).
 func (e *extraction) setMetadata(path string, n *entry, inode node) error {
-	mode, hasGroup, failure := setOwner(path, inode) // first, because it clears the set-user-ID bit and capabilities
+	// The owner comes first, because chown(2) clears the set-user-ID bit and capabilities.
+	mode, hasGroup, failure := setOwner(path, inode)
 
 	atime, mtime, _ := inode.file.Times(inode.Atime, inode.Mtime, inode.Ctime)
 	times := []unix.Timespec{unix.NsecToTimespec(atime), unix.NsecToTimespec(mtime)}
@@ -28,7 +32,9 @@ func (e *extraction) setMetadata(path string, n *entry, inode node) error {
 	failure = cmp.Or(failure, os.NewSyscallError("set the times", err))
 
 	xattrs, _ := namespace.ListXattr(e.then, n.ino) // the inode exists
-	for _, xattr := range slices.Backward(xattrs) { // user.* needs the permission that the ACL may take away
+	// In reverse order, user.* comes before system.posix_acl_access. Setting user.* needs write
+	// permission, which the ACL may take away.
+	for _, xattr := range slices.Backward(xattrs) {
 		value, _ := namespace.GetXattr(e.then, n.ino, xattr)
 		err := errs.Wrap(errs.NotPermitted, unix.EPERM, "set the group that the ACL is for")
 		if xattr != vfs.ACLAccess || hasGroup {
@@ -46,7 +52,9 @@ func (e *extraction) setMetadata(path string, n *entry, inode node) error {
 	if inode.Type() == namespace.Symlink {
 		return failure
 	}
-	err = unix.Chmod(filepath.Clean(path), mode) // an ACL may have denied the search for "."
+	// The path of a directory ends in "/.". Clean removes that ending, because the ACL may have
+	// taken away the permission to search the directory.
+	err = unix.Chmod(filepath.Clean(path), mode)
 	return cmp.Or(failure, os.NewSyscallError("set the permissions", err))
 }
 
@@ -57,12 +65,16 @@ func setOwner(path string, inode node) (mode uint32, hasGroup bool, _ error) {
 	if err == nil {
 		return mode, true, nil
 	}
-	if !inode.IsDir() { // the file would run as the caller
+	// The file now belongs to the caller. With these bits, another user's program would run with
+	// the caller's rights.
+	if !inode.IsDir() {
 		mode &^= unix.S_ISUID | unix.S_ISGID
 	}
 	hasGroup = unix.Lchown(path, -1, int(inode.GID)) == nil
 	if !hasGroup {
-		common := mode >> 3 & mode & unix.S_IRWXO // what both the group and all others had
+		// With another group, any user may move between the classes group and other. So both
+		// classes get only the rights that both had.
+		common := mode >> 3 & mode & unix.S_IRWXO
 		mode = mode&^(unix.S_IRWXG|unix.S_IRWXO) | common<<3 | common
 	}
 	if os.Geteuid() != 0 {

@@ -14,10 +14,11 @@ import (
 type note struct {
 	rounds int
 	cut    hlc.Timestamp
-	damage error // of a later note, or nil
+	damage error // why a later note could not be used, or nil
 }
 
-// fetchNote sets c.note. The cluster replaces the notes all the time, so fetchNote starts over if one disappears.
+// fetchNote sets c.note. An idle cluster replaces its notes all the time, so fetchNote starts over
+// if a listed note disappears.
 func (c *chain) fetchNote(ctx context.Context) error {
 	const attempts = 12
 	err := errVanished
@@ -38,7 +39,9 @@ func (c *chain) readNote(ctx context.Context) (n note, _ error) {
 			continue
 		}
 		r, err := readListed(ctx, c, o, c.decodeRound)
-		if errors.Is(err, format.ErrWrongKey) { // anybody could have made the note; the rounds may still be readable
+		// Anybody who can write to the store can add a note with another key. Such a note must not
+		// make the chain's rounds unreadable.
+		if errors.Is(err, format.ErrWrongKey) {
 			return n, nil
 		}
 		if isProblem(err) || errs.KindOf(err) == errs.NotSupported {

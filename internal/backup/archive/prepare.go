@@ -17,8 +17,9 @@ import (
 	"dfs/shards/group"
 )
 
-// Before an image goes into a cluster, its newest state must become the one at Image.At, and be fit to continue
-// from. The functions here bring that about with further changes of the index, after its cut:
+// Before an image goes into a cluster, its newest state must become the state at Image.At, and be
+// fit to continue from. The functions here append further changes to the index, after the image's
+// cut. The timestamp of a version then says whether the version is imported:
 //
 //	up to At           history, which is imported
 //	up to cut + 1      later history, and the changes that undo it; none of these is imported
@@ -144,14 +145,15 @@ func (im *Image) markLost(sub ids.Subgroup, files []ids.Ino) error {
 	return err
 }
 
-// A version is a row that is imported, and the end of its time.
+// A version is a row that is imported, with the timestamp at which it was replaced, or hlc.Latest.
 type version struct {
 	group.Row
 	until hlc.Timestamp
 }
 
-// versions yields the rows of a subgroup that the restored cluster retains, by key and oldest first. A chain has
-// many more, because it keeps what the cluster has discarded since.
+// versions yields the rows of a subgroup that the restored cluster retains, by key and oldest
+// first. A chain has many more rows, because it keeps what the cluster has discarded since the
+// upload. Importing those rows would only fill the new cluster's disks with garbage.
 func (im *Image) versions(sub ids.Subgroup) iter.Seq[version] {
 	return func(yield func(version) bool) {
 		visible := fsmachine.Machine{}.Visible(im.x, im.names())

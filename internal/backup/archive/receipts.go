@@ -23,10 +23,11 @@ import (
 // So after a failed sync, an extraction keeps a file only if the file passes two checks. Neither
 // would do alone:
 //
-//   - Its fsync(2) succeeds. But Linux forgets the error of a closed file when it drops the inode
-//     from its cache.
-//   - It reads back with the checksums of its writes. But a filesystem on top of another, such as
-//     bindfs, may read from the cache of the lower one for as long as that has the inode.
+//   - Its fsync(2) succeeds. This check misses a loss if Linux has dropped the closed file's inode
+//     from the cache, and has thereby forgotten the error.
+//   - It reads back with the checksums of its writes. This check misses a loss if a stacked
+//     filesystem, such as bindfs, reads from the cache of the lower filesystem. In that case the
+//     inode is still cached, so the first check works.
 
 // A receipt describes one write to a file.
 type receipt struct {
@@ -55,7 +56,9 @@ func decodeReceipts(records []byte) map[ids.Ino][]receipt {
 // syncData makes the data of all files durable, and gives up the files for which that fails.
 func (e *extraction) syncData(ctx context.Context) error {
 	var failure error
-	if e.stage.only == nil { // otherwise sync would consume the error of the one file
+	// For a single file, stage.sync would fsync that file. Linux reports a lost write only once, so
+	// syncEach would then find no error, and keep the file.
+	if e.stage.only == nil {
 		failure = e.stage.sync()
 		if failure == nil && !e.stage.isFUSE {
 			return nil
@@ -106,7 +109,8 @@ func readBack(name string, receipts []receipt) error {
 		return err
 	}
 	defer f.Close()
-	// A page that could not be written stays in the cache, and looks as if it had been.
+	// A page that could not be written stays in the cache with the right data. Drop the pages, so
+	// that the reads show what the disk has.
 	if err := unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED); err != nil {
 		return pathError("drop the cached pages of", name, err)
 	}

@@ -14,10 +14,13 @@ import (
 	"dfs/shards/group"
 )
 
-// Putting a row into the index takes many times as long as downloading it, and one file needs only a few rows. So Load
-// only sorts the rows into the buckets of a spool, and a bucket is replayed into the index when a reader first asks for
-// one of its keys. All versions of a key are in one bucket, in their order. Code that uses Image.x directly must call
-// replayAll first.
+// Putting a row into the index takes many times as long as downloading the row, and the extraction
+// of one file needs only a few rows. So Load only sorts the rows into the buckets of a spool. A
+// bucket is replayed into the index when a reader first asks for one of its keys. All versions of a
+// key are in one bucket, in their order.
+//
+// Code that uses Image.x directly must first call replayAll or replayRange. Otherwise the rows that
+// are still in the spool would look as if they did not exist.
 
 // appendBucket appends the name of the bucket that has a key. That name is the subgroup and the least key that the
 // bucket could have.
@@ -105,7 +108,9 @@ func (im *Image) replayBuckets(from, to []byte, committed func() error) error {
 	if tx != nil {
 		err = cmp.Or(err, commit())
 	}
-	im.x.Condemn(err) // the rest of the bucket is gone
+	// take has removed the bucket, so after an error its remaining rows are gone. Make all further
+	// reads fail, or else those rows would look like holes and missing files.
+	im.x.Condemn(err)
 	return im.x.Err()
 }
 

@@ -29,7 +29,9 @@ import (
 )
 
 const (
-	// importBytes is the data in an import, which leaves room for its pieces in a record. A larger blob goes alone.
+	// importBytes limits the data in an import, so that the data and the list of its pieces fit
+	// into one record of the log. A larger blob gets an import of its own. A piece is a blob as the
+	// cluster imports it.
 	importBytes = 3 << 19
 	// importPieces and importRowBytes limit the time for which an import blocks the event loop of a
 	// replica. No user waits for the cluster yet, but a replica that is silent for too long is
@@ -54,7 +56,8 @@ type Result struct {
 
 	LeftOut []string `json:"left_out,omitempty"` // the excluded directories, which come back empty
 
-	// Damage names the objects that could not be used. The other fields say what that has cost.
+	// Damage names the objects that could not be used. The next three fields say what the damage
+	// has cost.
 	Damage       []string `json:"damage,omitempty"`
 	LostFiles    []string `json:"lost_files,omitempty"`    // paths from the root of the filesystem
 	LostHistory  int      `json:"lost_history,omitempty"`  // other files of which some earlier version is lost
@@ -62,7 +65,7 @@ type Result struct {
 
 	// Only Extract sets these fields.
 	Failed []Failure `json:"failed,omitempty"`
-	Outage string    `json:"outage,omitempty"` // the error of a target that has gone away; Failed has what that has cost
+	Outage string    `json:"outage,omitempty"` // the error of a target that has gone away; Failed lists the incomplete files
 }
 
 func (r *Result) addDamage(err error) {
@@ -107,12 +110,12 @@ type restore struct {
 	to      Cluster
 	owner   []ids.Group // by subgroup
 	move    uint64      // for group.Step
-	imports []uint64    // so far, by subgroup
+	imports []uint64    // the number of imports so far, by subgroup
 	result  *Result
 
 	rowCosts []int64 // the sum of rowCost, by subgroup
 
-	damaged   map[int]bool  // packs
+	damaged   map[int]bool  // the packs that are missing or damaged as a whole
 	rejected  map[span]bool // spans of other packs that fail their checksums
 	unlocated bool          // some data is in no intact blob
 	// lost has, for each file, its extents that have no data.
@@ -151,11 +154,14 @@ func (r *restore) run(ctx context.Context) error {
 	return r.to.Finish(ctx, control.FinishRestoreRequest{Move: r.move, Imports: r.imports, Born: r.Born})
 }
 
-// piece returns the group.Piece.LSN of a blob. Ascending pieces are in the order of the packs.
+// piece returns the group.Piece.LSN of a blob: a made-up log position by which the imported rows
+// refer to the blob. The group translates it to the real position. The numbers ascend in the order
+// of the packs.
 func (b blob) piece() uint64 { return uint64(b.pack+1)<<32 | uint64(b.off) }
 
-// importData gives each group the blobs that its rows refer to. If it finds damage, a further pass takes the affected
-// data from other blobs, where there are any.
+// importData gives each group the blobs that its rows refer to. A chain may have the same data
+// twice, for example if two groups have each uploaded a reflink copy. So if a pass finds damage, a
+// further pass takes the affected data from other blobs.
 func (r *restore) importData(ctx context.Context, packs []int) error {
 	for pass := 0; ; pass++ {
 		faults := len(r.damaged) + len(r.rejected)
@@ -170,7 +176,7 @@ func (r *restore) importData(ctx context.Context, packs []int) error {
 	}
 }
 
-// choose returns the first span with some data that is not known to be damaged.
+// choose returns the first span that has the data d and is not known to be damaged.
 func (r *restore) choose(d rowData) (_ span, ok bool) {
 	for _, s := range r.locate(d) {
 		if !r.damaged[s.blob.pack] && !r.rejected[s] {
@@ -222,8 +228,8 @@ func (r *restore) findNeeds(ctx context.Context, pass int) ([]int, error) {
 // A need is a blob that a restore imports.
 type need struct {
 	blob  blob
-	spans []span         // that rows refer to
-	subs  []ids.Subgroup // that have such rows
+	spans []span         // the ranges of the blob that rows refer to
+	subs  []ids.Subgroup // the shards that have such rows
 }
 
 // needsOf returns what a pass needs of a pack.
@@ -247,7 +253,9 @@ func (r *restore) needsOf(pack, pass int) (needs []need) {
 	return needs
 }
 
-// take notes the damaged spans of a blob, and returns its bytes unless all spans are damaged.
+// take notes the damaged spans of a blob, and returns the blob's bytes unless all spans are
+// damaged. Importing a partly damaged blob is safe, because choose points no row at a rejected
+// span.
 func (r *restore) take(p *pack, n need) (data []byte) {
 	for _, s := range n.spans {
 		whole, damage := p.blobWith(s)
@@ -322,7 +330,7 @@ func (r *restore) giveUpMissing(sub ids.Subgroup) error {
 	files := map[ids.Ino][]lostExtent{}
 	lostStreams := map[streams.ID]bool{}
 	isLeftOut := r.leftOut()
-	missed := map[ids.Ino]bool{} // the files that lack more than was left out
+	missed := map[ids.Ino]bool{} // the files that lack data for another reason than an exclusion
 	for v := range r.versions(sub) {
 		id, hasData := dataOfRow(sub, v.Row)
 		if _, ok := r.place(id); ok || !hasData {
@@ -352,7 +360,11 @@ func (r *restore) giveUpMissing(sub ids.Subgroup) error {
 		}
 		if isCurrent {
 			current = append(current, ino)
-		} else if exists { // a defragmented file has one version of its attributes for its old and its new extents
+			// Only the file's history lacks data. importable marks the past versions of the attributes
+			// as lost, but never the current version. A defragmentation replaces extents without a new
+			// version of the attributes, so the current version may span the lost extents too. Write
+			// the attributes again, so that this version becomes a past version.
+		} else if exists {
 			err := r.repair(sub, func(w index.Writer, _ hlc.Timestamp) { w.Put(contents.AttrKey(ino), attr.Encode()) })
 			if err != nil {
 				return err
@@ -373,7 +385,8 @@ func overlapsLost(extents []lostExtent, generation contents.Generation, since, u
 	})
 }
 
-// noteLoss adds a file to the result, unless it was purged while it was open: then no data was ever uploaded.
+// noteLoss adds a file to the result. It skips a file that was purged while it was open, because
+// the user has asked for that data to be gone.
 func (r *restore) noteLoss(ino ids.Ino, isCurrent bool) {
 	if retain.RulesOf(r.names()).Purged(ino, hlc.Latest) {
 		return
@@ -413,7 +426,12 @@ func (r *restore) importRows(ctx context.Context) (err error) {
 	return s.finish(nil)
 }
 
-// importable returns a version as the cluster gets it, and adds the piece that it needs to its batch.
+// importable returns a version as the cluster gets it. If the version's data came in through the
+// group's carrier, importable adds a reference to that piece to b.
+//
+// An extent without data becomes a deletion, which alone would read as a hole. So each past version
+// of the file's attributes that overlaps such an extent is marked as lost, and reads of that
+// version fail (BA1).
 func (r *restore) importable(b *batch, v version) group.Row {
 	if id, hasData := dataOfRow(b.sub, v.Row); hasData {
 		ref, ok := r.place(id)
@@ -461,7 +479,8 @@ func (r *restore) newSender(ctx context.Context) *sender {
 }
 
 func (s *sender) addPiece(b *batch, piece uint64, data []byte) error {
-	// With this padding, a piece can be erased completely while its neighbours are in use.
+	// The log cannot erase a range that is shorter than record.MinErase. With this padding, a later
+	// purge can erase even a tiny piece while its neighbours are in use.
 	padded := len(data)
 	if padded < importBytes {
 		padded += (record.MinErase - padded%record.MinErase) % record.MinErase
@@ -490,7 +509,7 @@ func (s *sender) addRow(b *batch, row group.Row) error {
 	return s.send(b)
 }
 
-// send queues a batch unless it is empty, and empties it.
+// send queues the import of a batch, unless the batch is empty, and then resets the batch.
 func (s *sender) send(b *batch) error {
 	if len(b.pieces)+len(b.rows) == 0 {
 		return nil
@@ -526,7 +545,8 @@ func (s *sender) queue(g ids.Group) chan<- control.ImportRequest {
 	return s.queues[g]
 }
 
-// finish waits for the queued imports. It returns the error of the first that has failed, or else err.
+// finish waits for the queued imports. It returns the error of the first failed import, or else
+// err. A failed import cancels s.ctx, so err may be just a consequence.
 func (s *sender) finish(err error) error {
 	for _, queue := range s.queues {
 		close(queue)

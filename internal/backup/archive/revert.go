@@ -16,8 +16,10 @@ import (
 	"dfs/shards/group"
 )
 
-// revert takes the files back from the cut to At. What the cluster has discarded in between stays discarded, because
-// the backup may never have had it.
+// revert takes the files back from the cut to At. History that the cluster has discarded in between
+// stays discarded, because the upload may never have seen it. With the retention state of At alone,
+// the restored cluster would offer that history, and show holes in place of its data. See
+// retain.Revert.
 func (im *Image) revert(ctx context.Context) error {
 	r := namespace.NewRevert(im.x.At(ids.Namespace, im.At), im.x.At(ids.Namespace, im.cut), im.previous, im.At)
 	if err := r.Check(); err != nil {
@@ -64,7 +66,8 @@ func (im *Image) contentsChanged(ino ids.Ino) bool {
 	return false
 }
 
-// undo gives the rows of files that have changed after At their values at that time.
+// undo gives each row that has changed after At its value at At. It leaves the rows of streams,
+// which have no history, to streams.Restore.
 func (im *Image) undo(ctx context.Context) error {
 	for sub := range im.subgroups() {
 		keys := [][]byte{}
@@ -109,6 +112,8 @@ func (im *Image) dropPurged(r retain.Revert) (lost map[ids.Ino]bool, _ error) {
 		if _, err := namespace.Stat(r.Then, f.Ino); err != nil || f.Before <= im.At {
 			continue
 		}
+		// A purge spares the current contents of a file with links. So the contents at At have
+		// survived if the file kept a link, and did not change until the cut.
 		if f.Before == hlc.Latest || im.contentsChanged(f.Ino) {
 			sub := ids.ShardOf(f.Ino, im.Shards)
 			lost[f.Ino] = true

@@ -10,9 +10,10 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// An extraction writes in the order of the packs, so the file whose write finds the destination full need not be the
-// file that has filled it. One user's disk image may have taken the last byte just before a pack with the mail of all
-// others. So the extraction gives up the largest files first, and repeats the write (BA2).
+// An extraction writes in the order of the packs, so the file whose write finds the destination
+// full need not be the file that has filled the destination. One user's disk image may have taken
+// the last byte just before a pack with the mail of all other users. So the extraction gives up the
+// largest files first, and repeats the write (BA2).
 
 // A sizedFile is a regular file with the bytes of data that it has when it is complete.
 type sizedFile struct {
@@ -69,8 +70,10 @@ func roomFor(fragments []fragment) int64 {
 // withRoom calls write for a file of the given size in bytes. While write fails for lack of space, and a larger file
 // takes space in the stage, withRoom gives up the largest file and calls write again.
 //
-// That does not always help. The limit may be another user's quota, or the filesystem may free space only later. So
-// once a write has failed although ample bytes were freed for it, the extraction gives up no further file for another.
+// Giving up files does not always help. The limit may be another user's quota, or the filesystem
+// may free space only later. The loop would then delete one good file after another for nothing. So
+// once a write has failed although ample bytes were freed, the extraction stops giving up files to
+// make room.
 func (e *extraction) withRoom(size, ample int64, write func() error) error {
 	err := write()
 	var freed int64

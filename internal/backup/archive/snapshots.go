@@ -19,13 +19,13 @@ import (
 
 // A Snapshot is a snapshot in a backup. Timestamps are in Unix nanoseconds.
 type Snapshot struct {
-	Name   string        `json:"name"`                   // the last one that the snapshot had
-	Former []string      `json:"former_names,omitempty"` // the names before that, in order
+	Name   string        `json:"name"`                   // the last name that the snapshot had
+	Former []string      `json:"former_names,omitempty"` // its earlier names, in order
 	Path   string        `json:"path"`                   // of its directory at At, from the root of the filesystem
 	At     hlc.Timestamp `json:"at"`
 	// Deleted is a time by which the cluster had deleted the snapshot, or 0 if it existed at the end of the backup.
 	Deleted hlc.Timestamp `json:"deleted,omitempty"`
-	Chain   string        `json:"chain"` // the latest one that has the snapshot
+	Chain   string        `json:"chain"` // the latest chain that has the snapshot
 	// LeftOut says that the snapshot's directory was excluded, so that the backup has only the names of its files.
 	LeftOut bool `json:"left_out,omitempty"`
 
@@ -39,7 +39,8 @@ func (s Snapshot) UniqueName() string {
 	return s.Name[:min(len(s.Name), namespace.MaxName-len(suffix))] + suffix
 }
 
-// follow makes s the continuation of what was known of the same snapshot before. earlier may be zero.
+// follow merges into s an earlier record of the same snapshot, from before a rename or from an
+// older chain. earlier may be zero.
 func (s *Snapshot) follow(earlier Snapshot) {
 	s.LeftOut = s.LeftOut && (earlier.At == 0 || earlier.LeftOut)
 	names := slices.Concat(earlier.Former, []string{earlier.Name}, s.Former)
@@ -96,7 +97,9 @@ func (a *Archive) Snapshots(ctx context.Context) (_ []Snapshot, unreadable error
 		case err != nil && !isBeingDeleted(ctx, chains, i, err):
 			return nil, err
 		}
-		for at, s := range byTime { // unless this chain has them too
+		// If this chain reaches past a known snapshot and lacks it, the cluster has deleted the
+		// snapshot. Mark all of them. The next loop replaces the snapshots that this chain has.
+		for at, s := range byTime {
 			if end > at {
 				s.Deleted = cmp.Or(s.Deleted, end)
 				byTime[at] = s
@@ -127,8 +130,10 @@ func (c *chain) snapshots(ctx context.Context) (found []Snapshot, end hlc.Timest
 // ErrNoSnapshot is in the error of a FindSnapshot for a name that no snapshot has had.
 var ErrNoSnapshot = errs.New(errs.NotFound, "the backup has no such snapshot")
 
-// FindSnapshot returns the moment of the snapshot with a name. It prefers a snapshot that existed at the end of the
-// backup, then one that was deleted, and then one that was renamed. It fails with errs.Invalid if that leaves several.
+// FindSnapshot returns the moment of the snapshot with a name. Several snapshots may have had the
+// name. FindSnapshot prefers snapshots that existed at the end of the backup, then deleted
+// snapshots, and then renamed snapshots. It fails with errs.Invalid if the best of those classes
+// has more than one.
 func (a *Archive) FindSnapshot(ctx context.Context, name string) (hlc.Timestamp, error) {
 	all, unreadable := a.Snapshots(ctx)
 	var existing, deleted, renamed []hlc.Timestamp
@@ -152,7 +157,9 @@ func (a *Archive) FindSnapshot(ctx context.Context, name string) (hlc.Timestamp,
 		}
 		if unreadable != nil {
 			a.warn(errs.Wrap(errs.KindOf(unreadable), unreadable, "another snapshot may have had that name too"))
-		} else if len(existing)+len(deleted)+len(renamed) > 1 { // as after an attacker has replaced the snapshot
+			// An attacker may have encrypted the files, deleted the snapshot, and taken another under
+			// the same name. The user must learn that the original is still in the backup.
+		} else if len(existing)+len(deleted)+len(renamed) > 1 {
 			a.warn(errs.New(errs.Exists, "other snapshots have had the name %q too; see: dfs backup snapshots", name))
 		}
 		return times[0], nil

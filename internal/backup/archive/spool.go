@@ -31,10 +31,10 @@ type spool struct {
 	buckets btree.Tree[*segment] // the last segment of each bucket
 	file    *os.File             // nil until the buffer is first full
 	flushed int64                // bytes in the file
-	buffer  []byte               // whole segments that follow those in the file
+	buffer  []byte               // whole segments that follow the segments in the file
 	err     error                // of the first write that has failed
 
-	open       *segment // the last one in the buffer, or nil if that cannot grow
+	open       *segment // the last segment in the buffer, or nil if that segment is final
 	openBucket []byte
 }
 

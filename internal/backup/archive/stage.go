@@ -20,16 +20,18 @@ import (
 	"dfs/namespace"
 )
 
-// A stage is a hidden directory in which only the caller can change anything.
+// A stage is a hidden directory in the destination, in which an extraction builds the files before
+// they get their names. Only the caller can change anything in the stage.
 //
-// Root may extract into the home of a user, who can rename all that is in there. If the user could put symbolic links
-// in the place of the stage, root would write to any file. So the stage is used through a descriptor, not by its name.
+// Root may extract into the home of a user, who can rename any entry of that home. If the user
+// replaced the stage with a directory of symbolic links, root would write to files of the user's
+// choice. So the stage is used through a descriptor, and not by its name.
 type stage struct {
 	dir     *os.File
-	root    string // the path through that descriptor
+	root    string // a path that leads through the descriptor dir
 	parent  string
 	created int                // how many directories newStage has made, from parent upwards
-	shelves [stageShelves]bool // which of them exist
+	shelves [stageShelves]bool // which of the subdirectories exist
 	only    []*os.File         // see syncOnly
 
 	// isFUSE says that syncfs(2) cannot be trusted. Linux does not pass that call on to most FUSE
@@ -41,7 +43,7 @@ type stage struct {
 // stageShelves is the number of subdirectories over which a stage spreads its inodes.
 const stageShelves = 256
 
-// newStage makes a stage in a directory, and that directory if necessary.
+// newStage makes a stage in the directory parent, and creates parent if necessary.
 func newStage(parent string) (*stage, error) {
 	created := 0
 	for dir := parent; checkFree(dir) == nil && dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
@@ -71,8 +73,9 @@ func newStage(parent string) (*stage, error) {
 	return s, nil
 }
 
-// dropDefaultACL removes the default ACL that the stage has inherited. Every file in the stage would inherit it in turn,
-// and so be open to the users that it names (BA4). A file that is renamed into a directory inherits nothing.
+// dropDefaultACL removes the default ACL that the stage has inherited from the destination. Every
+// extracted file would inherit the ACL in turn, and be open to users who could not read the
+// original (BA4). The final rename into the destination adds no ACL.
 func (s *stage) dropDefaultACL() error {
 	_, err := unix.Fgetxattr(int(s.dir.Fd()), vfs.ACLDefault, nil)
 	if err == unix.ENODATA || err == unix.EOPNOTSUPP {
@@ -81,8 +84,11 @@ func (s *stage) dropDefaultACL() error {
 	return pathError("remove the default ACL of", s.dir.Name(), unix.Fremovexattr(int(s.dir.Fd()), vfs.ACLDefault))
 }
 
-// checkPrivate fails if the directory was replaced before it was opened. It compares its owner and mode with those of
-// a new file, because a share may map the caller to another user, and FAT gives the same ones to all files.
+// checkPrivate fails if another user can write to the stage. That user may have replaced the
+// directory between its creation and its opening.
+//
+// The check compares the stage with a new file, and not with the caller's user ID and mode 0700. A
+// share may map the caller to another user, and FAT gives all files the same owner and mode.
 func (s *stage) checkPrivate() error {
 	name := filepath.Join(s.root, ".dfs-backup-owner")
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -98,10 +104,10 @@ func (s *stage) checkPrivate() error {
 	return err
 }
 
-// procPath returns a path that leads to an open file, wherever that moves.
+// procPath returns a path that leads to an open file, even after the file is renamed.
 func procPath(f *os.File) string { return fmt.Sprint("/proc/self/fd/", f.Fd()) }
 
-// explain makes an error name the stage as the user knows it.
+// explain replaces the /proc path in an error with the stage's name in the destination.
 func (s *stage) explain(err error) error {
 	if e, ok := errors.AsType[*fs.PathError](err); ok {
 		if rest, ok := strings.CutPrefix(e.Path, s.root+"/"); ok {
@@ -113,7 +119,8 @@ func (s *stage) explain(err error) error {
 
 func (s *stage) shelf(number int) string { return s.root + "/" + strconv.Itoa(number) }
 
-// shelfOf keeps the inodes together that were created together.
+// shelfOf returns the subdirectory for an inode. Inodes that were created together share a
+// subdirectory.
 func shelfOf(ino ids.Ino) int { return int(ino >> 12 % stageShelves) }
 
 // pathOf returns the path of an inode until it has moved.
@@ -153,10 +160,14 @@ func (s *stage) spaceOfUnnamed(ino ids.Ino) (bytes int64, ok bool) {
 	return st.Blocks * 512, err == nil && st.Nlink == 1
 }
 
-// move gives an inode a name, and calls setMetadata with a path of the inode unless an earlier move has.
+// move gives an inode a name. For the inode's first name, move also calls setMetadata with a path
+// of the inode. A file with several names stays in the stage, as the source of its further links.
 func (s *stage) move(ino ids.Ino, inode node, to string, setMetadata func(path string)) error {
 	from := s.pathOf(ino)
-	if inode.IsDir() { // a read-only directory cannot move, so it gets its metadata afterwards
+	// Moving a directory changes its "..", which needs write permission. So a directory gets its
+	// mode after the move. Another user may be able to replace the new name by then, so use a
+	// descriptor.
+	if inode.IsDir() {
 		f, err := os.Open(from)
 		if err != nil {
 			return err
@@ -187,8 +198,8 @@ func (s *stage) move(ino ids.Ino, inode node, to string, setMetadata func(path s
 	return pathError("link", to, err)
 }
 
-// sync makes the files durable, and those that have left the stage. If isFUSE is set, the caller
-// needs syncEach too.
+// sync makes the extracted files durable, whether or not they are still in the stage. If isFUSE is
+// set, the caller needs syncEach too.
 func (s *stage) sync() error {
 	for _, f := range s.only {
 		err := unix.Fsync(int(f.Fd()))
@@ -318,7 +329,9 @@ func removeTree(top string) error {
 // renameNew renames a file, and fails with fs.ErrExist if the new name is taken.
 func renameNew(from, to string) error {
 	err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE)
-	if err == unix.EINVAL { // NFS, for one, does not support the flag
+	// The filesystem lacks the flag, as NFS does. Check and rename in two steps, which is not
+	// atomic.
+	if err == unix.EINVAL {
 		err = unix.EEXIST
 		if checkFree(to) == nil {
 			err = unix.Rename(from, to)

@@ -31,7 +31,8 @@ type Verification struct {
 	Problems  []string      `json:"problems,omitempty"`
 	// Whole is the last cut up to which a chain has an intact copy of every object, or 0.
 	Whole hlc.Timestamp `json:"whole"`
-	// Current is one of the problems of the descriptor or the cluster's current chain, or "" if those have none.
+	// Current is one of the Problems that concern the descriptor or the cluster's current chain, or
+	// "" if both are intact.
 	Current string `json:"-"`
 }
 
@@ -74,7 +75,9 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 			return err
 		}})
 	}
-	// The key must fit the chain that a restore would use, which is not the last while a full backup is under way.
+	// Find the last chain with a cut, which a restore would use. The key must fit that chain.
+	// Suppose that a full backup for a new key is still under way: the new key can restore nothing
+	// yet, and Verify must not accept it.
 	newest := len(chains) - 1
 	for ; newest > 0; newest-- {
 		if end, err := chains[newest].end(ctx); end != 0 || isProblem(err) {
@@ -103,6 +106,8 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 			v.Verification = before
 			err = v.verifyChain(ctx, c, complete)
 		}
+		// The cluster may delete an expired or cancelled chain while Verify reads it. The objects
+		// that are then missing are no damage.
 		mayGo := i != newest && c.id != current
 		if mayGo && (errors.Is(err, errVanished) || len(v.Problems) > len(before.Problems)) && c.hasExpired(ctx) {
 			v.Verification = before
@@ -111,7 +116,9 @@ func (a *Archive) Verify(ctx context.Context, current format.Chain, rounds int) 
 		if c.id == current && len(v.Problems) > len(before.Problems) {
 			v.Current = v.Problems[len(before.Problems)]
 		}
-		if c.note.damage != nil { // not v.Current, because the cluster replaces a note without a full backup
+		// A damaged note does not go into v.Current, which calls for a full backup. The cluster
+		// replaces its notes anyway.
+		if c.note.damage != nil {
 			v.Problems = append(v.Problems, c.note.damage.Error())
 		}
 	}
@@ -166,7 +173,7 @@ func (v *verifier) count(c *chain, name string, damage error) {
 
 // verifyChain checks a chain of which some number of rounds is known to be complete.
 func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) error {
-	copies := make([][2]format.Round, c.count) // a damaged one has no Shards
+	copies := make([][2]format.Round, c.count) // Shards stays 0 for a copy that cannot be read
 	var checks []check
 	for number := range copies {
 		for i, name := range format.Copies(c.id.RoundName(number)) {
@@ -186,7 +193,7 @@ func (v *verifier) verifyChain(ctx context.Context, c *chain, complete int) erro
 	}
 	var parts, packs []check
 	end := c.idleUntil()
-	var readable []format.Round // up to the first that is not
+	var readable []format.Round // the rounds before the first unreadable round
 	for number, pair := range copies {
 		r := pair[0]
 		if r.Shards == 0 {
@@ -242,7 +249,8 @@ func (c *chain) checkEncrypted(name string, object []byte) (err error) {
 // verifyImage checks the packs of a chain, and the state that a restore of its last moment would import.
 func (v *verifier) verifyImage(ctx context.Context, c *chain, end hlc.Timestamp, packs []check) (err error) {
 	url := c.Store.Location().URL(c.id.String())
-	quiet := *c.Archive // the damaged copies are known
+	// verifyChain has already reported the damaged copies, so load need not warn of them again.
+	quiet := *c.Archive
 	quiet.Warn = nil
 	c.Archive = &quiet
 	im, err := c.load(ctx, end)
@@ -387,8 +395,8 @@ func (im *Image) countUnlocatedDiscarded(ctx context.Context, sub ids.Subgroup) 
 	return count
 }
 
-// countUnlocated returns how many of the rows that a restore imports into a shard refer to data that is in no blob, and
-// neither purged nor left out.
+// countUnlocated counts the rows that a restore would import into a shard, and whose data is in no
+// blob. It skips data that was purged or excluded.
 func (im *Image) countUnlocated(sub ids.Subgroup) (count int) {
 	isLeftOut := im.leftOut()
 	for v := range im.versions(sub) {

@@ -23,12 +23,14 @@ type View struct {
 	Shards   int
 	// Index has the rows up to the end of the round of At.
 	Index *index.Index
-	// Retained is the moments that a search of history visits. Before the chain's last gap, those are the cuts, the
-	// snapshots of the root, and what the cluster's policy had kept. RulesAt may allow further moments.
+	// Retained is the moments that a search of history visits. If the cluster has thinned history
+	// before its upload, Retained has only single moments up to the end of the last such gap: the
+	// cuts, the snapshots of the root, and what the cluster's policy had kept. RulesAt may allow
+	// further moments.
 	Retained retention.Retained
-	// Snapshots has the oldest first, and includes the deleted ones.
+	// Snapshots has the oldest first, and includes the snapshots that the cluster has deleted.
 	Snapshots []Snapshot
-	// Earlier is the chains before this one that have a cut, the oldest first.
+	// Earlier lists the older chains that have a cut, the oldest first.
 	Earlier []format.Chain
 
 	im    *Image
@@ -61,7 +63,7 @@ func (im *Image) View(ctx context.Context) (*View, error) {
 	}, nil
 }
 
-// predecessors returns the earlier chains that have a cut, or may have one.
+// predecessors returns the earlier chains that have a cut, or whose last round cannot be read.
 func (c *chain) predecessors(ctx context.Context) (earlier []format.Chain, _ error) {
 	chains, err := c.candidates(ctx, 1)
 	for _, other := range chains {
@@ -105,9 +107,12 @@ func (v *View) ReadAt(sub ids.Subgroup, at hlc.Timestamp) index.Reader { return 
 
 // RetainedForEntry is retain.RetainedForEntry for a backup.
 //
-// A horizon costs the backup something only if it has overtaken the uploads. For example, a directory that keeps an hour
-// of history loses nothing in a backup that is a minute behind. So the search goes back from horizon to horizon until
-// one lies within the round that has uploaded it. Before that round, the cuts are certain to have the file.
+// A horizon costs the backup something only if it has discarded versions before their upload. For
+// example, a directory that keeps an hour of history loses nothing in a backup that is a minute
+// behind. The horizon at 12:00 is 11:00, but the round of 11:00 had a horizon of 10:00, and so on.
+//
+// So the search goes back from horizon to horizon, until a round's horizon lies within that round
+// itself. Before that round, only the cuts and the snapshots are certain to have the file.
 func (v *View) RetainedForEntry(k retention.Retained, dir, ino ids.Ino, until hlc.Timestamp) retention.Retained {
 	cuts := v.im.cuts
 	for round := v.im.roundOf(until - 1); ; {
@@ -123,8 +128,10 @@ func (v *View) RetainedForEntry(k retention.Retained, dir, ino ids.Ino, until hl
 	}
 }
 
-// CheckChain fails with errs.BeforeBeginning for a moment that the cluster had thinned before this chain's full backup,
-// if an earlier chain may have it. A mount would otherwise show the hour or the day before in its place.
+// CheckChain fails with errs.BeforeBeginning for a moment that the cluster had thinned before this
+// chain's full backup, if an earlier chain may have the moment. A mount would otherwise round the
+// time down to the previous hour or day, and the user would not learn that the exact moment still
+// exists.
 func (v *View) CheckChain(at hlc.Timestamp) error {
 	if len(v.Earlier) == 0 || at < v.Born || at > v.im.cuts[0] || retain.RulesOf(v.RulesAt(at)).Preserves(at) {
 		return nil

@@ -11,10 +11,13 @@ import (
 	"dfs/internal/leaf/hlc"
 )
 
-// The cluster writes a round after the round's objects, but a program that copies the target keeps no such order. If
-// tar reads data/ at noon and rounds/ at two, the copy has two hours of rounds without their packs: the copy is torn.
-// A moment is whole if the store has all objects up to that moment. Readers name the last whole moment, and never
-// choose it for the user (BA5).
+// The cluster writes a round after the round's objects, but a program that copies the target keeps
+// no such order. If tar reads data/ at noon and rounds/ at two, the copy has two hours of rounds
+// without their packs: the copy is torn.
+//
+// A moment is whole if the store has all objects up to that moment. Readers name the last whole
+// moment, but never choose it for the user (BA5). After the loss of one old pack, that choice would
+// silently give up months of changes to save a few files.
 
 // A survey is what the listing of a chain shows about some of its rounds.
 type survey struct {
@@ -70,7 +73,8 @@ func (c *chain) findFlaw(run format.Run) error {
 	return nil
 }
 
-// inspect is rounds and survey. A round that cannot be read is its error, and ends both results.
+// inspect returns the rounds up to t, and their survey. If a round is damaged or cannot be read,
+// inspect returns that error together with the results for the earlier rounds.
 func (c *chain) inspect(ctx context.Context, t hlc.Timestamp) ([]format.Round, survey, error) {
 	rounds, failure := c.rounds(ctx, t)
 	if failure != nil && !isProblem(failure) {

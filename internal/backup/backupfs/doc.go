@@ -5,5 +5,7 @@
 // archive.View, and data from the target. The Store adds what a mount keeps in the namespace for itself, such as
 // locks (local.go).
 //
-// Package backup defines the terms, such as chain, round and cut, and has the invariants.
+// The target is the bucket or directory with the backup. A chain is a full backup and the
+// increments after it, the rounds. A moment is the filesystem at one timestamp, and a subgroup is
+// the namespace or a data shard. Package backup has the other terms, and the invariants.
 package backupfs

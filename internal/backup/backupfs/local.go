@@ -15,11 +15,13 @@ import (
 	"dfs/namespace/retain"
 )
 
-// local runs the state machine of the namespace for the operations of a read-only mount. SQLite, for one, locks a
-// database that it only reads. The rows of those operations (namespace.IsMountKey) are in memory, and hide the backup's.
+// local runs the state machine of the namespace for the operations that even a read-only mount
+// needs. For example, SQLite locks a database that it only reads, and would fail if the lock were
+// refused. The tables that those operations change (namespace.IsMountKey) are in memory, and hide
+// the same tables of the backup.
 type local struct {
 	names overlay
-	at    hlc.Timestamp // of all operations, so that the rows gather no history
+	at    hlc.Timestamp // the timestamp of all operations, so that the rows gather no history
 
 	mu      sync.Mutex // serializes operations
 	x       *index.Index
@@ -97,7 +99,9 @@ func (done) Ready() bool                                { return true }
 func (done) Then(fn func())                             { fn() }
 func (d done) Wait(context.Context) (vfs.Result, error) { return vfs.Result(d), nil }
 
-// An overlay is an index.Reader of the namespace. A range that it reads must lie within one table.
+// An overlay is an index.Reader of the namespace that takes each table either from the backup or
+// from the local rows. The first key of a range selects the source, so a range must lie within one
+// table.
 type overlay struct{ backup, local index.Reader }
 
 func (o overlay) holder(key []byte) index.Reader {
@@ -119,7 +123,9 @@ func (o overlay) Last(from, to []byte) (key, value []byte, ok bool) {
 	return o.holder(from).Last(from, to)
 }
 
-// An overlayWriter reads through the overlay, whose methods are less deeply embedded, and writes the local rows.
+// An overlayWriter reads through the overlay, and writes the local rows. index.Writer has methods
+// for reading too. The type writer embeds them one level deeper, so that Go selects the methods of
+// the overlay.
 type overlayWriter struct {
 	overlay
 	writer

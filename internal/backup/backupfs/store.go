@@ -56,7 +56,7 @@ func New(view *archive.View) (*Store, error) {
 // Close frees the Store.
 func (s *Store) Close() { s.ledger.Close(false) }
 
-// Losses returns a ledger that stays empty.
+// Losses returns a ledger of lost writes, which stays empty because the mount writes nothing.
 func (s *Store) Losses() *losses.Ledger { return s.ledger }
 
 // Space returns the size of the files, and no free space.
@@ -106,7 +106,9 @@ func (s *Store) ReadAt(_ index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.
 
 // ReadFile implements vfs.Reader.
 func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
-	vfs.WillWait(ctx) // a target that hangs must not delay the requests for names
+	// Tell the mount that this request may block, so that a target which hangs does not delay the
+	// requests for names.
+	vfs.WillWait(ctx)
 	return s.view.ReadFile(ctx, ino, index.TimestampOf(r), off, p)
 }
 
@@ -115,7 +117,8 @@ func (s *Store) Before(_ index.Scope, sub ids.Subgroup, t hlc.Timestamp) index.R
 	return s.view.Index.At(sub, min(t-1, s.view.At))
 }
 
-// History leaves out the versions that follow the moment of the view in its round.
+// History implements vfs.Archive. The index has the whole round that contains the view's moment.
+// History leaves out the versions after that moment, which are in the mount's future.
 func (s *Store) History(_ index.Scope, sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool) {
 	s.view.Index.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 		return since > s.view.At || fn(since, value, deleted)

@@ -25,19 +25,24 @@ const (
 
 	// PackBytes is the most data in a pack, before compression.
 	PackBytes = 4 << 20
-	// smallObject is the size beyond which a Writer gets its whole buffer at once. Most rounds need less.
+	// smallObject is the size beyond which a Writer allocates the buffer for a full object at once.
+	// The objects of most rounds are smaller, and need no such buffer.
 	smallObject = 256 << 10
 	// window is how far back compression looks. 1 MiB would save 1% of the space of source code, and take 20% longer.
 	window = 256 << 10
-	// maxContents bounds what an encrypted object may expand to.
+	// maxContents bounds the bytes of an object after decompression, so that a small forged object
+	// cannot exhaust the reader's memory.
 	maxContents = 256 << 20
 )
 
-// frame completes an object that has its header and body. The checksum lets anybody verify a backup.
+// frame appends the checksum to an object that has its header and body. The checksum is outside of
+// the encryption, so the cluster can check its backup without a private key.
 func frame(name string, object []byte) []byte {
 	return binary.BigEndian.AppendUint64(object, checksum(name, object))
 }
 
+// checksum covers the name too, so an intact object under the wrong name fails. Both copies of an
+// object have the same checksum.
 func checksum(name string, b []byte) uint64 {
 	h := xxhash.New()
 	_, _ = h.WriteString(strings.TrimSuffix(name, copySuffix) + "\n") // a hash cannot fail
@@ -78,7 +83,8 @@ func ParseRecipients(keys []string) (Recipients, error) {
 		}
 		all = append(all, parsed[0])
 	}
-	if _, err := age.Encrypt(io.Discard, all...); err != nil { // none, or post-quantum keys beside others
+	// age refuses an empty list, and a mix of post-quantum and other keys.
+	if _, err := age.Encrypt(io.Discard, all...); err != nil {
 		return nil, hint.Add(errs.Wrap(errs.Invalid, err, "cannot encrypt to these recipients"), help)
 	}
 	return all, nil
@@ -90,7 +96,7 @@ type Identities []age.Identity
 // ParseIdentities parses a file that age-keygen(1) has written. It fails with errs.Invalid.
 func ParseIdentities(file io.Reader) (Identities, error) {
 	all, err := age.ParseIdentities(file)
-	if err != nil { // its text may quote the file
+	if err != nil { // drop err, whose text may quote a private key
 		return nil, hint.Add(errs.New(errs.Invalid, "it is not a file of private keys of age"),
 			"pass the file that age-keygen -o has written; if that is encrypted: --identity <(age -d FILE)")
 	}
@@ -123,10 +129,12 @@ func (w *Writer) Begin(name string, to Recipients, limit int) {
 	if w.err != nil {
 		return
 	}
-	if w.compressed == nil { // the options are valid, and age authenticates the data
+	// NewWriter fails only for invalid options. The stream needs no CRC, because age authenticates
+	// the data.
+	if w.compressed == nil {
 		w.compressed, _ = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
 			zstd.WithWindowSize(window), zstd.WithLowerEncoderMem(true), zstd.WithEncoderCRC(false),
-			zstd.WithAllLitEntropyCompression(true)) // or numbers and base64 would stay as they are
+			zstd.WithAllLitEntropyCompression(true)) // also compress text without repetitions, such as base64
 	}
 	w.compressed.Reset(w.encrypted)
 	// Encrypt the name with the contents. An attacker who swaps two objects can recompute their
@@ -176,7 +184,7 @@ func Decrypt(name string, object []byte, keys Identities) ([]byte, error) {
 	return decrypt(name, object, keys, new([]byte))
 }
 
-// decrypt is Decrypt into *buf, which it replaces if that is too small.
+// decrypt is like Decrypt, but puts the contents into *buf. It replaces a buffer that is too small.
 func decrypt(name string, object []byte, keys Identities, buf *[]byte) ([]byte, error) {
 	body, err := Verify(name, object)
 	if err != nil {

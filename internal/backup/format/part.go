@@ -21,7 +21,8 @@ type Part struct {
 	Blobs    []Blob
 }
 
-// A Section takes the keys [From, To) of a subgroup from the timestamp After to that of its run.
+// A Section has the changes of the keys [From, To) of a subgroup, from the timestamp After to the
+// cut of the run's attempt.
 type Section struct {
 	_        struct{} `cbor:",toarray"`
 	Sub      ids.Subgroup
@@ -29,12 +30,17 @@ type Section struct {
 	After    hlc.Timestamp // 0 if the chain has nothing of these keys yet
 	Rows     Rows          // by key, and oldest first within a key; a key may continue in the next part
 
-	// If Listed is set, Rows and Unchanged name all keys of the range. Any other has been deleted at some time
-	// after After, and the cluster has already discarded that part of its history.
+	// If Listed is set, Rows and Unchanged together name all keys of the range, and a reader must
+	// delete any other key.
+	//
+	// Suppose that a file is deleted during a long outage of the backup, and the cluster then
+	// discards that part of its history. No row records the deletion any more. Without the list, a
+	// restore would bring the file back.
 	Listed    bool
 	Unchanged [][]byte
 
-	// If Described is set, Descriptions replaces the subgroup's streams.Descriptions.
+	// If Described is set, Descriptions replaces the subgroup's streams.Descriptions. Those rows
+	// have no history from which a run could take the changes, so the run uploads all of them.
 	Described    bool
 	Descriptions Rows
 }
@@ -67,8 +73,9 @@ func DecodeRow(d *codec.Decoder) Row {
 	return r
 }
 
-// Rows is encoded as one byte string. A reader decodes all rows of a chain to find those of one file, and an array
-// for each row would take a quarter of its time.
+// Rows is encoded as one byte string. A reader decodes all rows of a chain even to find a single
+// file. With a CBOR array for each row, decoding the arrays would take a quarter of the reader's
+// time.
 type Rows []Row
 
 // MarshalBinary implements encoding.BinaryMarshaler.
@@ -91,7 +98,7 @@ func (rows *Rows) UnmarshalBinary(b []byte) error {
 	return nil
 }
 
-// A Blob says where some data is.
+// A Blob says where in a pack a range of the data of one write is.
 type Blob struct {
 	_        struct{} `cbor:",toarray"`
 	Write    statemachine.WriteID
@@ -100,15 +107,20 @@ type Blob struct {
 	PackOff  int // within the contents of that pack
 }
 
-// DataOf returns the place in the local log of the data that a row refers to, and a name for that data which
-// is the same in every log. ok is false if the row has no data.
+// DataOf returns the place in the local log of the data that a row refers to, and a name for that
+// data. ok is false if the row has no data.
+//
+// The name identifies the original write, and is the same on every replica. So a row can refer to
+// data that another node has uploaded in an earlier round.
 func DataOf(sub ids.Subgroup, key, value []byte, since hlc.Timestamp) (
 	ref statemachine.DataRef, id statemachine.DataID, ok bool,
 ) {
 	if ref, ok = (fsmachine.Machine{}).Reference(sub, key, value); !ok || ref.Len == 0 {
 		return ref, id, false
 	}
-	if id, ok = (fsmachine.Machine{}).Identify(sub, key, value); !ok { // a stream shares no data
+	// The row belongs to a stream. No other row shares its data, so the subgroup and the row's
+	// timestamp suffice as a name. The top bit keeps the name apart from inode numbers.
+	if id, ok = (fsmachine.Machine{}).Identify(sub, key, value); !ok {
 		id = statemachine.DataID{Write: statemachine.WriteID{1<<63 | uint64(sub), uint64(since)}, Len: ref.Len}
 	}
 	return ref, id, true

@@ -10,12 +10,15 @@ import (
 	"dfs/internal/leaf/hlc"
 )
 
-// A Descriptor reserves a target for one cluster. Nothing in it is needed to read the backup.
+// A Descriptor reserves a target for one cluster. Two clusters that shared a target would delete
+// each other's chains as expired. Readers of the backup do not need the descriptor.
 type Descriptor struct {
 	Cluster string        `json:"cluster"`
-	Created hlc.Timestamp `json:"created"` // of the cluster, which tells it from others of the same name
-	// ID is random. It tells the target from another that the cluster has claimed at the same path, such as the
-	// directory beneath a mount point.
+	Created hlc.Timestamp `json:"created"` // when the cluster was created; two clusters may have the same name
+	// ID is random, and distinguishes two targets that one cluster has claimed at the same path.
+	// Suppose that dfs backup init once ran while an NFS share was not mounted, and left a
+	// descriptor on the local disk. Without the ID, the node would take that disk for the target
+	// whenever the share is missing.
 	ID string `json:"id,omitempty"`
 }
 
@@ -44,21 +47,25 @@ type Run struct {
 	Bytes int64 `json:"bytes"` // bytes of its objects
 }
 
-// A Round adds runs to a chain. It is written last, so an upload that is cut off leaves the chain as it was.
+// A Round adds runs to a chain. The round is written after all objects of its runs, so an upload
+// that is cut off leaves the chain as it was.
 type Round struct {
-	// After is the cut that the chain had reached before this round. If After is later than the cut of the round
-	// before, then nothing changed between the two.
+	// After is the cut that the chain had reached before this round. After may be later than the
+	// Cut of the previous round. The cluster was then idle between those two timestamps.
 	After hlc.Timestamp `json:"after,omitempty"`
-	// Cut is the moment up to which the chain has all subgroups with this round. Cut equals After
-	// if an attempt that is still incomplete has piled up so many runs that they had to be written down.
-	// The first round is written when the chain begins, and has neither a cut nor runs.
+	// Cut is the moment up to which the chain has all subgroups with this round.
+	//
+	// Two kinds of rounds reach no new moment, so that Cut equals After. The first round is written
+	// when the chain begins, and has neither a cut nor runs. And if many attempts in a row fail, a
+	// round lists their runs, so that the cluster need not remember them all.
 	Cut  hlc.Timestamp `json:"cut"`
 	Runs []Run         `json:"runs,omitempty"` // in the order in which they apply
 	// Thinned is nonzero if the backup had fallen so far behind that the cluster thinned history
 	// which was not uploaded yet. Between After and Thinned, the chain then has only the moments
 	// that the cluster still retained.
 	Thinned hlc.Timestamp `json:"thinned,omitempty"`
-	// Previous is the Digest of the round before, or "" in the first. So a round vouches for all that precede it.
+	// Previous is the Digest of the previous round, or "" in the first round. A reader that has
+	// authenticated the last round can thus check all earlier rounds without decrypting them.
 	Previous string `json:"previous,omitempty"`
 
 	Born       hlc.Timestamp `json:"born"`        // the beginning of the filesystem's history
@@ -94,7 +101,8 @@ func (r Round) Encode(name string, to Recipients) ([]byte, error) {
 // maxObjects bounds the parts and the packs of a run, so that a forged round cannot exhaust the memory.
 const maxObjects = 1 << 26
 
-// DecodeRound parses the object. keys may be nil. It fails like Decrypt.
+// DecodeRound parses the object, and fails like Decrypt. If keys is nil, DecodeRound cannot notice
+// a deliberate change; see storedRound.
 func DecodeRound(name string, object []byte, keys Identities) (Round, error) {
 	var stored storedRound
 	if err := decodeJSON(name, object, &stored); err != nil {

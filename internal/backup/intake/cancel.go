@@ -18,7 +18,8 @@ import (
 // Cancel calls off a restore, and returns when the cluster serves an empty filesystem (control.CancelRestore). It
 // fails with errs.NotFound if there is no restore, and with errs.Exists if the restore has all its data.
 func (in *Intake) Cancel(ctx context.Context) error {
-	// Until the subgroups are sealed and found unused, they may have files of their own (BI1).
+	// Canceling replaces all subgroups with empty copies. Until the subgroups are sealed and found
+	// unused, they may have a user's files, which that would delete (BI1).
 	_, err := in.await(ctx, "all groups have stopped serving", func(l placement.Layout) bool {
 		return l.Restore.Phase != placement.Sealing && l.Restore.Phase != placement.Reverting
 	})

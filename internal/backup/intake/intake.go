@@ -22,8 +22,10 @@ import (
 // pollPeriod is how often a node checks during a restore whether it has become the leader, or tries a step again.
 const pollPeriod = 500 * time.Millisecond
 
-// spacePatience is how long an import waits for a full disk. Garbage collection may still be freeing the space of an
-// earlier attempt. On a full disk it runs without pauses, and each segment that it frees lets some imports pass.
+// spacePatience is how long an import waits for a full disk. Garbage collection may still be
+// freeing the space of an earlier attempt, so failing at once would refuse a restore that fits. On
+// a full disk the collection runs without pauses, and each freed segment of the log lets some
+// imports pass.
 const spacePatience = 20 * time.Second
 
 // An Intake is a node's part in a restore. All fields are required. It is safe for concurrent use.
@@ -38,7 +40,8 @@ type Intake struct {
 	Logger    *slog.Logger
 
 	Cluster func() placement.Cluster
-	// Room returns how many bytes each working disk of this node could take if its replicas were empty; not nil.
+	// Room returns how many bytes each working disk of this node could take if its replicas were
+	// empty. The result must not be nil, which a survey would take for a missing answer.
 	Room func() map[ids.Disk]int64
 }
 
@@ -80,7 +83,8 @@ func (in *Intake) update(ctx context.Context, fn func(*placement.Layout) error) 
 	})
 }
 
-// await returns the first layout from now on that satisfies a condition. what describes that for an error.
+// await returns the first layout from now on for which ok holds. what describes the condition, for
+// the error after a timeout.
 func (in *Intake) await(ctx context.Context, what string, ok func(placement.Layout) bool) (placement.Layout, error) {
 	if _, err := in.Registry.Refresh(ctx); err != nil {
 		return placement.Layout{}, err
@@ -111,8 +115,11 @@ func eachGroup(l placement.Layout, fn func(router.Move) error) error {
 	return nil
 }
 
-// Check fails unless the cluster can receive a backup with a number of shards, or with any if that is 0. It
-// returns the time of the cluster, and changes nothing (control.CheckRestore).
+// Check fails unless the cluster can receive a backup with the given number of data shards. The
+// numbers must match, because a file's shard follows from its inode number and the number of
+// shards. If shards is 0, Check skips that comparison.
+//
+// Check returns the time of the cluster, and changes nothing (control.CheckRestore).
 func (in *Intake) Check(ctx context.Context, shards int) (hlc.Timestamp, error) {
 	l, err := in.await(ctx, "the shards have stopped moving", func(l placement.Layout) bool {
 		if l.Restore.Move != 0 {
@@ -146,8 +153,9 @@ func supersede(l *placement.Layout, phase placement.Phase) {
 	l.Restore = placement.Restore{Move: l.LastMove, Phase: phase}
 }
 
-// Begin makes the cluster stop serving, gives each subgroup an owner, and prepares the owners for the imports of the
-// move that it returns (control.BeginRestore). It supersedes an earlier restore that has not finished.
+// Begin makes the cluster stop serving, gives each subgroup to the group owner[subgroup], and
+// prepares the owners for imports (control.BeginRestore). It returns the move that the imports must
+// name. Begin supersedes an earlier restore that has not finished.
 func (in *Intake) Begin(ctx context.Context, owner []ids.Group) (move uint64, _ error) {
 	if _, err := in.Check(ctx, len(owner)-1); err != nil {
 		return 0, err
@@ -179,7 +187,8 @@ func (in *Intake) Begin(ctx context.Context, owner []ids.Group) (move uint64, _ 
 	return l.Restore.Move, err
 }
 
-// stopServing begins a restore unless one is under way, and waits for the outcome of its seal.
+// stopServing begins a restore unless a restore is under way, and waits until the leader has sealed
+// the subgroups or has given up.
 func (in *Intake) stopServing(ctx context.Context, owner []ids.Group) error {
 	err := in.update(ctx, func(l *placement.Layout) error {
 		if len(l.Moves) > 0 || !mayOwn(*l, owner) {
@@ -196,13 +205,16 @@ func (in *Intake) stopServing(ctx context.Context, owner []ids.Group) error {
 	l, err := in.await(ctx, "all groups have stopped serving", func(l placement.Layout) bool {
 		return l.Restore.Phase != placement.Sealing && l.Restore.Phase != placement.Reverting
 	})
-	if err == nil && l.Restore.Move == 0 { // the leader has found a use after the seal, and has undone the seal
+	// After the seal, the leader has found files or a writer, and has undone the seal. Look again,
+	// to tell the user which.
+	if err == nil && l.Restore.Move == 0 {
 		return cmp.Or(in.awaitUnused(ctx, l), errWriterCame)
 	}
 	return err
 }
 
-// mayOwn reports whether owners that were chosen for an earlier layout suit l.
+// mayOwn reports whether the owners are still possible in l. The command has chosen them from an
+// earlier Survey, and a group may have been retired since.
 func mayOwn(l placement.Layout, owner []ids.Group) bool {
 	if len(owner) != len(l.Owner) {
 		return false
@@ -217,8 +229,12 @@ func mayOwn(l placement.Layout, owner []ids.Group) bool {
 	return true
 }
 
-// clear deletes all subgroups in their owners, and returns the state of the restore that has done so. The owners may
-// change only afterwards, because nothing would remember the copy in a former owner, or free its space (BI4).
+// clear deletes all subgroups in their present owners, and returns the state of the restore under
+// which it has done so.
+//
+// The owners may change only afterwards. Suppose that an interrupted attempt has imported a shard
+// into group 1, and the next attempt gives the shard to group 2. Nothing would remember the copy in
+// group 1, or ever free its space (BI4).
 func (in *Intake) clear(ctx context.Context) (placement.Restore, error) {
 	var l placement.Layout
 	err := in.update(ctx, func(latest *placement.Layout) error {
@@ -254,7 +270,9 @@ func (in *Intake) Import(ctx context.Context, req control.ImportRequest) error {
 	}
 }
 
-// Finish makes the cluster serve what was imported (control.FinishRestore).
+// Finish makes the cluster serve what was imported (control.FinishRestore). Each group first
+// confirms that it has as many imports as the command has sent. A group that has lost its last
+// imports in a crash would otherwise serve an incomplete copy (BI2).
 func (in *Intake) Finish(ctx context.Context, req control.FinishRestoreRequest) error {
 	_, err := in.Registry.Refresh(ctx)
 	l, _ := in.layout()
@@ -271,7 +289,9 @@ func (in *Intake) Finish(ctx context.Context, req control.FinishRestoreRequest) 
 			if l.Restore.Move != req.Move {
 				return errSuperseded
 			}
-			// The logs have no operations for the change feed from before now.
+			// History now reaches back to the birth of the restored filesystem. But the change feed
+			// reads operations from the logs, which have none for the restored history. Forgotten
+			// records that.
 			l.Restore.Phase = placement.Activating
 			l.Born = min(l.Born, req.Born)
 			l.Forgotten = in.Router.Clock()

@@ -18,9 +18,9 @@ import (
 )
 
 // A restore replaces the namespace while the mounts keep running, and the restored namespace knows
-// nothing of their leases and intents. So no mount may rely on either when the first row is deleted
-// (BI5). The root is the only directory of an unused namespace, and so the only one that can have
-// them.
+// nothing of their leases and intents. So no mount may rely on a lease or an intent when the first
+// row is deleted (BI5). Only the root needs checking, because an unused namespace has no other
+// directory.
 //
 // A mount with a lease answers from its caches, so a seal does not make that mount wait. A program
 // that starts during the restore would find the filesystem empty, and might conclude that it has no
@@ -53,7 +53,7 @@ func writerError(writer ids.NodeID) error {
 type use struct {
 	Used   bool       // a subgroup has or had files, snapshots or objects
 	Leased bool       // see namespace.RootClaims
-	Writer ids.NodeID // likewise
+	Writer ids.NodeID // see namespace.RootClaims
 }
 
 // awaitUnused returns once a cluster that still serves could be sealed. It fails with errNotEmpty,
@@ -118,7 +118,7 @@ type useRequest struct {
 }
 
 func serveUse(ctx context.Context, r *group.Replica, q useRequest) (u use, _ error) {
-	if err := r.Engine.Sync(ctx); err != nil { // so that the replica has applied the seals
+	if err := r.Engine.Sync(ctx); err != nil { // a lagging replica could miss a file from just before the seal
 		return use{}, err
 	}
 	for _, sub := range q.Subs {

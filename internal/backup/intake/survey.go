@@ -15,10 +15,12 @@ import (
 // surveyKey is the registry key of the latest survey.
 const surveyKey = "restore-survey"
 
-// A survey has the result of Intake.Room on each node. Storing an empty survey asks all nodes to add theirs.
+// A survey has the result of Intake.Room on each node. Storing an empty survey asks each node to
+// add its result.
 //
-// The free space that nodes report all the time would not do. After an interrupted restore the disks are full of
-// data that the next attempt deletes, and each replica gives that space back at its own pace.
+// The free space that nodes report all the time would not do. After an interrupted restore, the
+// disks are full of data that the next attempt deletes, and each replica gives that space back at
+// its own pace. Judged by the free space, a backup that fits would be refused.
 type survey map[ids.NodeID]map[ids.Disk]int64
 
 // Survey measures the disks of all running nodes, and describes the cluster (control.SurveyRestore).
@@ -59,7 +61,7 @@ func (s survey) byDisk() map[placement.DiskID]int64 {
 	return room
 }
 
-// answerSurvey adds this node to the survey, if there is one that lacks it.
+// answerSurvey adds this node's result to the survey, if a survey exists and lacks the result.
 func (in *Intake) answerSurvey(ctx context.Context) error {
 	snapshot, _ := in.Registry.Snapshot()
 	answers, asked := registry.Get[survey](snapshot, surveyKey)

@@ -12,9 +12,14 @@ import (
 	"dfs/internal/leaf/hlc"
 )
 
-// The coordinator goes through the objects of the current chain in two passes, each of which starts over at its end.
-// One pass asks whether the objects exist, which is cheap and therefore fast. The other downloads them, at the rate that
-// BackupSettings.Check demands. Both keep their positions in the State, so the next coordinator continues there.
+// An object that is lost or damaged should be noticed while the cluster can still upload its data
+// again. So the coordinator goes through the objects of the current chain in two passes, each of
+// which starts over at its end.
+//
+// The pass Presence asks whether the objects exist, which is cheap and therefore fast. The pass
+// Contents downloads the objects, at the rate that BackupSettings.Check demands. Both passes keep
+// their positions in the State. Otherwise each change of the coordinator would start them over, and
+// a long pass might never reach the last objects.
 
 const (
 	// Each pass takes a step after this many intervals, but within these limits.
@@ -23,7 +28,7 @@ const (
 	maxCheckPeriod = 10 * time.Minute
 	// presenceObjects is how many objects one step asks for.
 	presenceObjects = 1000
-	// minDownload is the least budget of a step that downloads.
+	// minDownload is the least budget, in bytes, of a step that downloads.
 	minDownload = 4 << 20
 	// stuckSteps is the Check.Failures at which the check counts as stuck.
 	stuckSteps = 3
@@ -37,13 +42,14 @@ type Check struct {
 	// Damage names the object at which a pass has stopped. The pass tries that object again in each step, so the
 	// damage ends if somebody puts the object back.
 	Damage string `json:"damage,omitempty"`
-	Error  string `json:"error,omitempty"` // why the last step could not tell
+	Error  string `json:"error,omitempty"` // why the last step could not check its objects
 	// Failures counts the steps in a row that had an Error although the uploads worked. An outage of the whole target
 	// does not count, because the age of the backup reports that.
 	Failures int `json:"failures,omitempty"`
 }
 
-// A Pass goes through the rounds that the chain had when the pass began. So it ends even if the chain grows faster.
+// A Pass goes through the rounds that the chain had when the pass began. So the pass ends even if
+// the chain grows faster than the pass advances.
 type Pass struct {
 	Next     archive.Position `json:"next,omitzero"`
 	Rounds   int              `json:"rounds,omitempty"` // 0 between two passes
@@ -64,7 +70,9 @@ func (s *State) checkPeriod() time.Duration {
 // downloadBudget returns the budget with which the steps get through a chain within s.Check.
 func (s *State) downloadBudget(c *Chain) int64 {
 	if s.Check == 0 && c.Check.Damage != "" && c.Check.Contents.Rounds != 0 {
-		return 1 // to turn off the downloads does not mend the object at which they have stopped
+		// The user has turned off the downloads, but they may have stopped at a damaged object.
+		// Keep trying that one object, or else the next step would succeed and clear the damage.
+		return 1
 	}
 	if s.Check == 0 {
 		return 0
@@ -124,7 +132,9 @@ func (s *Shipper) checkShares(ctx context.Context, state *State, c *Chain, check
 	if err == nil && share.Budget > 0 {
 		err = check.Contents.step(ctx, target, share, check.Last)
 	}
-	if errs.KindOf(err) == errs.Corrupt { // every object is missing while the target is not mounted
+	// Every object is missing while the target is not mounted. Report damage only if the descriptor
+	// is still there.
+	if errs.KindOf(err) == errs.Corrupt {
 		return cmp.Or(s.checkTarget(ctx, state), err)
 	}
 	return err

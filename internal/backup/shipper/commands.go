@@ -25,7 +25,8 @@ import (
 const (
 	minInterval = 100 * time.Millisecond
 	minLimit    = 16 << 10
-	// maxRecipientBytes bounds the public keys, which every change of the State repeats.
+	// maxRecipientBytes bounds the public keys, because every change of the State writes them to
+	// the registry again.
 	maxRecipientBytes = 16 << 10
 )
 
@@ -68,8 +69,9 @@ func CheckSettings(s control.BackupSettings) error {
 	return nil
 }
 
-// Init starts a backup (control.InitBackup). It changes nothing in the cluster unless all running nodes can use the
-// target, since any of them may come to lead a group.
+// Init starts a backup (control.InitBackup). It fails, and removes the State again, unless all
+// running nodes can use the target. Any node may come to lead a group, so a node without
+// credentials would otherwise stop the backup at some later failover.
 func (s *Shipper) Init(ctx context.Context, settings control.BackupSettings) error {
 	if err := CheckSettings(settings); err != nil {
 		return err
@@ -80,12 +82,13 @@ func (s *Shipper) Init(ctx context.Context, settings control.BackupSettings) err
 		if layout, _ := registry.Get[placement.Layout](snapshot, placement.LayoutKey); layout.Restore.Move != 0 {
 			return nil, hint.Add(errs.New(errs.Busy, "a restore has not finished"), "see: dfs status")
 		}
-		if old != nil && len(old.Chains) > 0 { // otherwise an earlier Init was cut off
+		if old != nil && len(old.Chains) > 0 { // a State without a chain is left from an interrupted Init
 			return nil, hint.Add(errs.New(errs.Exists, "the cluster already has a backup, at %s", old.Target),
 				"change it with dfs backup set, or end it with dfs backup stop")
 		}
 		descriptor, err := s.claimTarget(ctx, settings)
-		if errs.KindOf(err) == errs.AccessDenied { // the user may have credentials that the node lacks
+		// Name the node in the error. The user's shell may have credentials that the node lacks.
+		if errs.KindOf(err) == errs.AccessDenied {
 			err = errBlocked(s.cfg.Self, err.Error(), settings)
 		}
 		return &State{BackupSettings: settings, Created: created, Descriptor: descriptor}, err
@@ -112,7 +115,8 @@ func (s *Shipper) Init(ctx context.Context, settings control.BackupSettings) err
 	return err
 }
 
-// awaitAccess waits until all running nodes have checked the target, and fails if one cannot use it.
+// awaitAccess waits until all running nodes have checked the target, and fails if any node cannot
+// use the target.
 func (s *Shipper) awaitAccess(ctx context.Context, created hlc.Timestamp, settings control.BackupSettings) error {
 	for {
 		v := s.view()
@@ -178,15 +182,17 @@ func (s *Shipper) Sync(ctx context.Context, full bool) (reply control.BackupSync
 		if err := s.awaitErasure(ctx); err != nil {
 			return reply, err
 		}
-		// A full backup is the remedy for all damage. If the target is unusable, its first attempt reports that.
+		// Users ask for a full backup to mend any damage, so mend the descriptor too. If the target
+		// is unusable, the first attempt reports the error.
 		_ = s.repairTarget(ctx, state)
 	}
 	err = s.command(ctx, func(state *State) error {
 		state.Wanted = max(state.Wanted, s.now())
 		for _, c := range state.Chains {
-			// A node whose clock is ahead may have stamped a write later than a cut that has been announced.
+			// Demand a new cut, even if an announced cut is still in this node's future. A node
+			// whose clock is ahead may already have stamped a write later than that cut.
 			state.Wanted = max(state.Wanted, c.Cut+1, c.Attempt+1)
-			// the user may have just repaired the target
+			// End the pause after a failure, because the user may have just repaired the target.
 			c.Failures = 0
 			c.Retry = 0
 			c.Error = ""
@@ -227,8 +233,9 @@ func serveErased(ctx context.Context, r *group.Replica, nodes []ids.NodeID) (boo
 	return !slices.ContainsFunc(nodes, behind), r.Index.Err()
 }
 
-// ReportDamage records the result of a check of a chain, unless that has been replaced (control.ReportBackupDamage).
-// It returns the damage that the cluster then knows of, which includes what the check could not have found.
+// ReportDamage records the result of a check of a chain, unless the cluster no longer writes that
+// chain (control.ReportBackupDamage). It returns the damage that the cluster then knows of. The
+// result includes damage that the check could not have found, such as Chain.Corrupt.
 func (s *Shipper) ReportDamage(ctx context.Context, d control.BackupDamage) (known string, _ error) {
 	err := s.command(ctx, func(state *State) error {
 		known = ""
@@ -264,7 +271,7 @@ func (s *Shipper) Await(ctx context.Context, want control.BackupSync) (*control.
 	return nil, ErrNoBackup
 }
 
-// command is update for a user's command.
+// command is like update, but fails with ErrNoBackup unless an Init has completed.
 func (s *Shipper) command(ctx context.Context, fn func(*State) error) error {
 	err := s.update(ctx, 0, func(state *State) error {
 		if len(state.Chains) == 0 {

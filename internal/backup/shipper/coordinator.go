@@ -20,8 +20,9 @@ import (
 // coordinatorPollPeriod is how often a node with a backup checks whether it has become the coordinator.
 const coordinatorPollPeriod = 2 * time.Second
 
-// coordinate does one duty of the coordinator while this node leads the root group, until ctx ends. The duty takes the
-// steps that are due, and returns when the next one is. Each duty has its own loop, so that none delays the rounds.
+// coordinate does one duty of the coordinator while this node leads the root group, until ctx ends.
+// duty takes the steps that are due, and returns the time of its next step. Each duty has its own
+// loop, so that a slow check or deletion does not delay the rounds.
 func (s *Shipper) coordinate(ctx context.Context, duty func(context.Context, *view) (hlc.Timestamp, error)) {
 	for ctx.Err() == nil {
 		v := s.view()
@@ -62,8 +63,9 @@ func (s *Shipper) schedule(ctx context.Context, v *view) (next hlc.Timestamp, er
 	return next, err
 }
 
-// advance writes the round of a chain if that is complete, and otherwise begins an attempt. It first checks
-// the target, so that no replica keeps history for an attempt that cannot succeed.
+// advance writes the next round of a chain if the round is complete, and otherwise begins an
+// attempt. It first checks the target. During an outage of the target, each attempt would otherwise
+// make the replicas capture history for an upload that cannot succeed.
 func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 	round, complete := seen.Round(s.cfg.Shards)
 	failure := s.checkTarget(ctx, v.state)
@@ -84,7 +86,8 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 	} else if failure == nil && complete {
 		failure = s.writeRound(ctx, v.state, round, format.Copies(seen.ID.RoundName(seen.Rounds))...)
 		if failure == nil && seen.Noted {
-			_ = s.deleteNotes(ctx, v.state, seen, hlc.Latest) // readers ignore the notes that stay
+			// A note that stays does no harm: readers ignore notes before the last round.
+			_ = s.deleteNotes(ctx, v.state, seen, hlc.Latest)
 		}
 	}
 	if failure != nil && ctx.Err() == nil {
@@ -96,7 +99,9 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 		switch _, isComplete := c.Round(s.cfg.Shards); {
 		case c.Rounds != seen.Rounds || c.Cut != seen.Cut || c.Attempt != seen.Attempt || isComplete != complete:
 			return errSuperseded
-		case failure != nil && state.Newest != v.state.Newest: // the failure may come from a chain that v lacks
+		// The cluster has begun another chain since v. checkChain may have taken that chain for the
+		// work of a copy of the cluster, which would halt the backup for good.
+		case failure != nil && state.Newest != v.state.Newest:
 			return errSuperseded
 		case errors.Is(failure, errOtherCluster):
 			state.Halted = failure.Error()
@@ -150,7 +155,9 @@ func (s *Shipper) checkChain(ctx context.Context, state *State, c *Chain) error 
 		}
 		if copies, err := target.List(ctx, name); err != nil {
 			return err
-		} else if len(copies) == 0 { // which it also is while the target is not mounted
+			// A share that has just been unmounted lists nothing either. The chain counts as lost only
+			// if the descriptor is still there.
+		} else if len(copies) == 0 {
 			lost := errs.Wrap(errs.Lost, errChainLost, "%s is missing", target.Location().URL(name))
 			return cmp.Or(s.checkTarget(ctx, state), lost)
 		}
@@ -205,7 +212,8 @@ func checkSameRound(ctx context.Context, target store.Store, name string, round 
 	if err != nil {
 		return err
 	}
-	// If it is damaged, the other copy serves, and dfs backup verify reports it.
+	// A damaged object is no evidence of another cluster. Readers use the other copy, and dfs
+	// backup verify reports the damage.
 	if found, err := format.DecodeRound(name, object, nil); err == nil && !reflect.DeepEqual(found, round) {
 		return errWrittenByCopy(target, name)
 	}
@@ -235,8 +243,9 @@ func (s *Shipper) expire(ctx context.Context) {
 	}
 }
 
-// An expiry says that no chain before the current one ends before some time. It saves listing their rounds, of which
-// there may be a million, while they are kept.
+// An expiry says that none of the chains before current has its last cut before next. Until next is
+// older than State.Keep, expireOnce need not list the rounds of those chains again. A chain may
+// have a million rounds.
 type expiry struct {
 	current format.Chain
 	next    hlc.Timestamp
@@ -258,7 +267,9 @@ func (s *Shipper) expireOnce(ctx context.Context, state *State, known expiry) ex
 	}
 	problem := ""
 	switch {
-	case errors.Is(err, store.ErrLocked): // a lock is meant to outlast the retention, and each try reads all rounds
+	// Object lock may well outlast State.Keep, so the refusal is no problem to report. Put off the
+	// next try, because each try reads all rounds of the current chain.
+	case errors.Is(err, store.ErrLocked):
 		result.Next = before + hlc.Timestamp(state.Keep/100)
 		err = nil
 	case errors.Is(err, archive.ErrIncomplete) && s.checkTarget(ctx, state) == nil:
@@ -267,7 +278,7 @@ func (s *Shipper) expireOnce(ctx context.Context, state *State, known expiry) ex
 		problem = err.Error()
 	}
 	if problem != state.ExpireError && ctx.Err() == nil {
-		_ = s.update(ctx, state.Created, func(state *State) error { // the next turn tries again
+		_ = s.update(ctx, state.Created, func(state *State) error { // if this fails, the next expireOnce tries again
 			state.ExpireError = problem
 			return nil
 		})

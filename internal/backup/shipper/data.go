@@ -19,7 +19,8 @@ import (
 	"dfs/versionlog/record"
 )
 
-// addEarlierData adds the data of the versions of a key that the chain already has.
+// addEarlierData adds the data for those versions of a key whose rows the chain already has.
+// Earlier runs have left the data out if the file was in an excluded directory.
 func (r *run) addEarlierData(ctx context.Context, sub ids.Subgroup, key []byte) error {
 	for row := range group.Versions(r.replica.Index, sub, key, 0, r.section.After) {
 		if ref, id, ok := format.DataOf(sub, row.Key, row.Value, row.Since); ok {
@@ -50,7 +51,9 @@ func (r *run) addData(
 		if err == nil && stored.Sum.Matches(r.buf) {
 			return stored, r.addBlob(ctx, id)
 		}
-		r.shipped.remove(id) // a copy may still have the right bytes
+		// Another file may share this write and have the right bytes elsewhere in the log. That
+		// file's row must still upload them.
+		r.shipped.remove(id)
 		if err == nil {
 			return r.leaveOut(key, stored)
 		}

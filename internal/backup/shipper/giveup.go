@@ -15,14 +15,18 @@ import (
 	"dfs/internal/leaf/hlc"
 )
 
-// A full backup shares the target with the current chain. If the full backup takes the last free byte, neither can go
-// on, and the current chain cannot expire. So the cluster gives up the full backup, and deletes its objects.
+// A full backup shares the target with the current chain. If the full backup takes the last free
+// byte, neither chain can go on. Waiting would not help, because the current chain expires only
+// after the full backup is complete. So the cluster gives up the full backup, and deletes its
+// objects.
 
 const (
 	// An upload that was under way may store its object after the chain was given up. So the coordinator deletes the
 	// chain repeatedly, until settleTime has passed.
 	settleTime = 5 * time.Minute
-	// maxLeftovers bounds the State under object lock. A leftover beyond that waits until a later chain lets it expire.
+	// maxLeftovers bounds State.Leftovers, which grows while object lock refuses the deletions. A
+	// leftover that is dropped from the list stays in the store until it expires like any chain
+	// older than the current chain.
 	maxLeftovers = 16
 )
 
@@ -31,11 +35,11 @@ type Leftover struct {
 	ID      format.Chain  `json:"id"`
 	Reached hlc.Timestamp `json:"reached,omitempty"` // see archive.Discard
 	Since   hlc.Timestamp `json:"since"`
-	Retry   hlc.Timestamp `json:"retry,omitempty"` // when to delete it again; 0 until the first try has ended
+	Retry   hlc.Timestamp `json:"retry,omitempty"` // when to delete its objects again; 0 until the first try has ended
 	Error   string        `json:"error,omitempty"` // of the last try
 }
 
-// hasSuccessor reports whether a full backup is under way beside a chain that works.
+// hasSuccessor reports whether a later chain is being written beside a chain that has a cut.
 func (s *State) hasSuccessor() bool { return len(s.Chains) > 1 && s.Chains[0].Cut != 0 }
 
 // dropSuccessor turns the full backup into a leftover. It requires hasSuccessor.
@@ -46,7 +50,8 @@ func (s *State) dropSuccessor(now hlc.Timestamp) {
 	s.Leftovers = s.Leftovers[max(0, len(s.Leftovers)-maxLeftovers):]
 }
 
-// Fail is Chain.Fail, but first gives up the full backup if the target has no room, whichever chain has noticed that.
+// Fail is like Chain.Fail, but first gives up the full backup if the target has no room. The upload
+// that has found the target full may belong to either chain.
 func (s *State) Fail(c *Chain, err error, now hlc.Timestamp) {
 	isFull := errs.KindOf(err) == errs.NoSpace
 	if isFull && s.hasSuccessor() {
@@ -54,7 +59,9 @@ func (s *State) Fail(c *Chain, err error, now hlc.Timestamp) {
 		s.dropSuccessor(now)
 	}
 	if isFull && slices.ContainsFunc(s.Leftovers, func(l Leftover) bool { return l.Error == "" }) {
-		err = errs.Wrap(errs.Stale, err, "after a full backup was given up") // there may be room in a moment
+		// Deleting the leftover should soon make room. The kind errs.Stale keeps the failure out of
+		// the status unless it persists.
+		err = errs.Wrap(errs.Stale, err, "after a full backup was given up")
 	}
 	c.Fail(err, now, s.Interval)
 }
@@ -81,7 +88,8 @@ func (s *Shipper) Cancel(ctx context.Context) error {
 	return s.command(ctx, func(state *State) error { return state.Cancel(s.now()) })
 }
 
-// deleteLeftovers deletes the leftovers that are due, and returns when the next one is.
+// deleteLeftovers deletes the leftovers that are due, and returns the time at which the next
+// leftover is due.
 func (s *Shipper) deleteLeftovers(ctx context.Context, v *view) (next hlc.Timestamp, err error) {
 	next = hlc.Latest
 	for _, l := range v.state.Leftovers {

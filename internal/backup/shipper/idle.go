@@ -14,9 +14,13 @@ import (
 	"dfs/shards/group"
 )
 
-// An attempt that finds no change adds no round, or a year of idleness would leave a million objects for every reader.
-// But a reader must still learn that the chain reaches the attempt's cut (BS6). So the coordinator stores an idle note,
-// and deletes the older notes. The next round repeats what the last note has said, in format.Round.After.
+// An attempt that finds no change adds no round. Otherwise a year of idleness would leave a million
+// objects, which every reader would have to list.
+//
+// But a reader must still learn that the chain reaches the attempt's cut (BS6). If the last change
+// was on Friday, a restore of Sunday would otherwise fail as being in the future. So the
+// coordinator stores an idle note, and deletes the older notes. The next round repeats the last
+// idle cut in format.Round.After, and so makes all notes unnecessary.
 
 // lockedIntervals is how many intervals pass between two notes in a store that refuses to delete them.
 const lockedIntervals = 60
@@ -33,7 +37,8 @@ func (c *Chain) IsIdle(r format.Round) bool {
 	return c.Cut != 0 && r.Cut > c.Cut && c.Changed <= c.Cut && r.Thinned == 0 && !hasParts
 }
 
-// CommitIdle is Commit for an idle round.
+// CommitIdle is like Commit, for an idle round. Chain.Stored advances only if the note was stored,
+// because the status must not name a moment that a reader cannot find (BS6).
 func (s *State) CommitIdle(c *Chain, n Note) {
 	if n.Stored {
 		c.Stored = c.Attempt
@@ -58,7 +63,9 @@ func (s *Shipper) noteIdle(ctx context.Context, state *State, c *Chain, round fo
 	if err != nil {
 		return Note{}, err
 	}
-	// Readers ignore the note if a copy of this cluster has added a round.
+	// If a copy of this cluster has added a round, readers would ignore the note, and restore the
+	// copy's files. An idle cluster writes no round that could collide with that round, so it has
+	// to look.
 	next := c.ID.RoundName(c.Rounds)
 	if _, err := target.Read(ctx, store.Object{Name: next}); err == nil {
 		return Note{}, errWrittenByCopy(target, next)
@@ -71,15 +78,16 @@ func (s *Shipper) noteIdle(ctx context.Context, state *State, c *Chain, round fo
 	if err := s.writeRound(ctx, state, round, name); err != nil {
 		return Note{}, err
 	}
-	// A reader or a copying program may just have listed the previous note, so that one stays.
+	// Keep the previous note. A reader, or a program that copies the target, may have just listed
+	// that note and be about to read it.
 	err = s.deleteNotes(ctx, state, c, c.Stored)
 	return Note{Stored: true, Locked: err != nil && errs.KindOf(err) != errs.Unavailable}, nil
 }
 
-// deleteNotes deletes the notes before a cut, unless the store has lately refused that. It begins with the oldest note,
-// whose lock ends first.
+// deleteNotes deletes the notes before a cut, unless the store has lately refused a deletion. It
+// begins with the oldest note, whose object lock ends first.
 func (s *Shipper) deleteNotes(ctx context.Context, state *State, c *Chain, before hlc.Timestamp) error {
-	const maxDeletes = 100 // the round waits for them
+	const maxDeletes = 100 // the next round waits for these deletions
 	target, err := s.open(state.BackupSettings)
 	if err != nil || state.isLocked(c) {
 		return err

@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// A part ends when it is full (Config.PartBytes), or has taken partTime. An attempt that fails loses only its
-	// last part.
+	// A part ends when it is full (Config.PartBytes), or has taken partTime. The run then records
+	// its progress, so a failed attempt loses only a few seconds of work.
 	partTime = 5 * time.Second
 	// rowOverhead is about the memory of a row or a blob, without its key and value.
 	rowOverhead = 64
@@ -109,7 +109,13 @@ func (r *run) addSubgroup(ctx context.Context, sub ids.Subgroup) error {
 			return err
 		}
 	}
-	if changed && sub != ids.Namespace { // its unversioned rows are locks and leases, which end with the cluster
+	// The descriptions of streams have no history, so read their current values, and let the
+	// capture set them back to the cut. Otherwise a description could refer to messages from after
+	// the cut, which the round lacks.
+	//
+	// The unversioned rows of the namespace need no backup. They are locks and leases, which end
+	// with the cluster's mounts.
+	if changed && sub != ids.Namespace {
 		rows := streams.Descriptions(x.At(sub, hlc.Latest))
 		r.capture.Unversioned(sub, rows)
 		r.section.Described = true
@@ -121,8 +127,9 @@ func (r *run) addSubgroup(ctx context.Context, sub ids.Subgroup) error {
 	return nil
 }
 
-// keys returns the keys of a span that the run must look at, and sets r.section.Listed if those are all.
-// mayHaveChanged is false if it is known that no row of the subgroup has changed.
+// keys returns the keys of a span that the run must look at. It sets r.section.Listed if the reader
+// must delete all other keys of the span. mayHaveChanged is false if no row of the subgroup can
+// have changed.
 func (r *run) keys(sub ids.Subgroup, s Span) (keys iter.Seq[[]byte], mayHaveChanged bool, _ error) {
 	x := r.replica.Index
 	if s.UpTo == 0 {
@@ -143,11 +150,13 @@ func (r *run) keys(sub ids.Subgroup, s Span) (keys iter.Seq[[]byte], mayHaveChan
 	if r.section.Listed {
 		return group.AllKeys(x, sub, s.From, s.To), true, err
 	}
-	// The trimmed rows of streams are collected in any case, but streams.Restore can tell them.
+	// The cluster collects the trimmed messages of streams whatever its retention, so ChangedKeys
+	// may miss their deletion. That does no harm: streams.Restore deletes the rows that the
+	// descriptions do not need.
 	return group.ChangedKeys(x, sub, s.From, s.To, s.UpTo, r.report.Attempt), true, err
 }
 
-// addKey adds the versions of a key that the chain lacks, and ends the part if that is due.
+// addKey adds the versions of a key that the chain lacks, and ends the part if partIsDue.
 func (r *run) addKey(ctx context.Context, sub ids.Subgroup, key []byte) error {
 	if r.replica.Application().Unversioned(sub, key) {
 		return nil
@@ -210,7 +219,7 @@ func last[T any](all iter.Seq[T]) iter.Seq[T] {
 	return slices.Values(found)
 }
 
-// addRow adds a version, and its data unless the chain has that.
+// addRow adds a version. It also adds the version's data, unless the chain already has the data.
 func (r *run) addRow(ctx context.Context, sub ids.Subgroup, row group.Row) error {
 	r.throttle.yield(ctx)
 	if ref, id, ok := format.DataOf(sub, row.Key, row.Value, row.Since); ok {
@@ -259,8 +268,8 @@ func (r *run) endSection() {
 	r.section = format.Section{}
 }
 
-// endPart starts the upload of the part and its last pack. The present section continues in the next part with
-// the key next, unless that is nil.
+// endPart starts the upload of the part and of its last pack. Unless next is nil, the present
+// section continues in the next part with the key next.
 func (r *run) endPart(ctx context.Context, next []byte) error {
 	s := &r.section
 	rest := format.Section{Sub: s.Sub, From: next, To: s.To, After: s.After, Listed: s.Listed}
@@ -296,7 +305,9 @@ func (r *run) endPart(ctx context.Context, next []byte) error {
 // flush ends the part, waits for all uploads, and only then records the run's progress in the
 // registry. A round therefore never lists an object that was not stored. next is as for endPart.
 func (r *run) flush(ctx context.Context, next []byte) error {
-	if err := r.checkReads(); err != nil { // what happens to the replica during the upload does not matter
+	// Check before waiting for the uploads. The rows of this part are already read, so a capture
+	// that breaks during a slow upload must not cost the part.
+	if err := r.checkReads(); err != nil {
 		return err
 	}
 	if err := r.endPart(ctx, next); err != nil {

@@ -18,11 +18,13 @@ import (
 	"dfs/shards/remote"
 )
 
-// A shard knows no paths, so a run asks the namespace which files are in excluded directories. This file has the
-// namespace's side, and selection.go that of the run.
+// A shard knows no paths, so a run asks the namespace which files are in excluded directories. This
+// file has the namespace's side, and selection.go has the run's side. A file is included while it
+// has a name outside of the excluded directories.
 //
-// Nobody records which data a chain lacks. The answers follow from the history of the links. Where the cluster has
-// discarded that history, a file counts as one whose data the chain lacks, which at worst uploads the data twice.
+// Nobody records which data a chain lacks. The answers follow from the history of the links, the
+// rows that give each inode its names. Where the cluster has discarded that history, the run
+// assumes that the chain lacks the file's data. At worst, the data is then uploaded twice.
 
 // A period is what a run adds to some keys of a chain: the time after After, up to Cut.
 type period struct {
@@ -33,8 +35,10 @@ type period struct {
 // A standing says how a file relates to the excluded directories. For a directory, it describes the entries.
 type standing struct {
 	_ struct{} `cbor:",toarray"`
-	// Until is when the file last was namespace.Included: hlc.Latest if it is at the cut, and 0 if it never was.
-	// The chain needs the data of the versions that began before Until.
+	// Until is the end of the last time during which the file was included. It is hlc.Latest if the
+	// file is included at the cut, and 0 if the file never was. The chain needs the data of the
+	// versions that began before Until. For example, a file that moves into an excluded directory
+	// at 10:00:30 must still be restorable as of 10:00:20.
 	Until hlc.Timestamp
 	// Settled says that the file was certainly included at period.After, so the chain has all its data up to there.
 	Settled bool
@@ -69,7 +73,8 @@ func (s *scope) standing(ino ids.Ino) standing {
 	return standing{Until: s.until(ino), Settled: s.After != 0 && s.settled(ino)}
 }
 
-// until returns standing.Until, or a later time. A file that has no name yet is left out until it gets one.
+// until returns standing.Until, or a later time, which only uploads more. A file that has never had
+// a name is left out, and arrives when it gets a name.
 func (s *scope) until(ino ids.Ino) (until hlc.Timestamp) {
 	var entries []namespace.Entry
 	namespace.EntriesOf(s.x, ino, func(e namespace.Entry) { entries = append(entries, e) })
@@ -78,7 +83,9 @@ func (s *scope) until(ino ids.Ino) (until hlc.Timestamp) {
 			continue
 		}
 		if _, seen := s.dirs[e.Dir]; !seen {
-			s.dirs[e.Dir] = hlc.Latest // two directories may each have been inside the other
+			// History can have cycles: a was once inside b, and b later inside a. This provisional
+			// answer ends the recursion, and errs towards uploading.
+			s.dirs[e.Dir] = hlc.Latest
 			s.dirs[e.Dir] = s.until(e.Dir)
 		}
 		end := s.dirs[e.Dir]
@@ -92,15 +99,18 @@ func (s *scope) until(ino ids.Ino) (until hlc.Timestamp) {
 	switch since := s.exclusions[ino].Since; {
 	case since == 0:
 		return until
-	case since <= hlc.Timestamp(s.Chain): // or each full backup would have the directory as it was before
+	// The directory was excluded before the chain began, so leave out its earlier history too.
+	// Otherwise each full backup would upload again the files from before the exclusion.
+	case since <= hlc.Timestamp(s.Chain):
 		return 0
 	default:
 		return min(until, since)
 	}
 }
 
-// arrivals returns the inodes that arrive, in ascending order. Each has a new link or a changed exclusion, or is
-// below a directory that has.
+// arrivals returns the inodes that arrive, in ascending order. An inode can arrive only if it has a
+// new link, if its exclusion has ended, or if a directory above it arrives. The rename of a
+// directory changes no row of the files below, so arrivals walks the tree.
 func (s *scope) arrivals(ctx context.Context) []ids.Ino {
 	var pending []ids.Ino
 	for dir, e := range s.exclusions {
@@ -150,8 +160,8 @@ type scopeRequest struct {
 }
 
 type scopeReply struct {
-	Late      bool // the replica may have collected a part of the cut, so the reply is void
-	Selective bool // some directory was excluded by the cut; otherwise the other fields are empty
+	Late      bool // the replica may have deleted rows of the cut, so the reply is void
+	Selective bool // some directory had been excluded up to the cut; otherwise the run needs no standings
 	Standings []standing
 	Arrivals  map[ids.Subgroup][]ids.Ino // ascending
 }
@@ -183,9 +193,14 @@ func (s *Shipper) serveScope(ctx context.Context, r *group.Replica, q scopeReque
 	return reply, cmp.Or(ctx.Err(), r.Index.Err())
 }
 
-// A witness keeps the cut of an attempt readable in a replica of the namespace, until all runs have ended. Any replica
-// may be asked, and long after the run of the namespace itself has closed its capture. Without a witness, a file that
-// was deleted after the cut and keeps no history would seem to have no name, and the cut would lack its data.
+// A witness keeps the cut of an attempt readable in a replica of the namespace, until all runs have
+// ended.
+//
+// Suppose that a file keeps no history, and is deleted just after the cut. A slow run reaches the
+// file an hour later, and asks for its standing. If the replica had collected the file's link by
+// then, the file would seem never to have had a name, and the cut would lack its data. The capture
+// of the namespace's own run does not help: that run may have ended long ago, and another replica
+// may get the question.
 type witness struct {
 	attempt hlc.Timestamp
 	move    uint64          // group.Replica.LastMove when dirty began
@@ -235,7 +250,8 @@ func (w *worker) updateWitness(c *Chain) {
 	}
 	w.witness.dirty.Forget(c.Cut)
 	if c.Attempt != 0 {
-		w.witness.capture, _ = w.capture(c, func(ids.Subgroup, []byte) bool { return false }) // see scopeReply.Late
+		// Without a capture, serveScope may answer Late.
+		w.witness.capture, _ = w.capture(c, func(ids.Subgroup, []byte) bool { return false })
 		w.witnesses.Store(witnessKey{r, w.id}, w.witness)
 	}
 }

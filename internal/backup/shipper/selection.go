@@ -15,11 +15,14 @@ import (
 	"dfs/shards/statemachine"
 )
 
-// standingKeys is for how many keys a run asks the namespace at once.
+// standingKeys is the number of keys whose files a run looks up in the namespace with one request.
 const standingKeys = 1024
 
-// A selection decides which data a run uploads (BS1). The run uploads all rows, also those below excluded
-// directories, so the backup is always a whole namespace, and a file that leaves such a directory lacks only its data.
+// A selection decides which data a run uploads (BS1).
+//
+// An exclusion saves only data. The run uploads all rows, even the rows below excluded directories,
+// so the backup always has a whole namespace. When a file leaves an excluded directory, the file
+// arrives (standing.arrives), and the run need only add the data.
 type selection struct {
 	router  *router.Router
 	replica *group.Replica
@@ -32,6 +35,8 @@ type selection struct {
 	standings map[ids.Ino]standing         // for the present keys
 }
 
+// ask sends a request about the present period to the namespace. A Late reply fails the attempt;
+// see witness.
 func (s *selection) ask(ctx context.Context, q scopeRequest) (scopeReply, error) {
 	q.Period = s.period
 	reply, err := scopeMethod.CallNamespace(ctx, s.router, q)
@@ -41,7 +46,7 @@ func (s *selection) ask(ctx context.Context, q scopeRequest) (scopeReply, error)
 	return reply, err
 }
 
-// learn adds to s.standings.
+// learn asks the namespace for the standings of files, and adds them to s.standings.
 func (s *selection) learn(ctx context.Context, files ...ids.Ino) error {
 	if len(files) == 0 {
 		return nil
@@ -53,8 +58,11 @@ func (s *selection) learn(ctx context.Context, files ...ids.Ino) error {
 	return err
 }
 
-// eachKey calls add, in ascending order, for the changed keys of a span and for the extents of the files that arrive.
-// So an attempt that fails in the middle of a large tree resumes there. Only add may call the other methods.
+// eachKey calls add for the changed keys of a span, and for the extents of the files that arrive.
+// Both kinds come in one ascending sequence, because a run records its progress as a key. So an
+// attempt that fails in the middle of a large arriving tree resumes there.
+//
+// Only add may call arrives and wants, because s.standings covers just the present batch of keys.
 func (s *selection) eachKey(
 	ctx context.Context, sub ids.Subgroup, span Span, changed iter.Seq[[]byte], add func(key []byte) error,
 ) (err error) {
@@ -108,7 +116,8 @@ func (s *selection) extentKeys(sub ids.Subgroup, span Span, files []ids.Ino) ite
 	}
 }
 
-// arrives reports whether the chain may lack data for the versions of a key that it already has.
+// arrives reports whether earlier runs may have uploaded versions of a key without data that the
+// chain now needs.
 func (s *selection) arrives(sub ids.Subgroup, key []byte) bool {
 	return s.selects(sub, key) && s.standings[contents.Owner(key)].arrives(s.period)
 }
@@ -144,8 +153,10 @@ func (s *selection) wants(ctx context.Context, sub ids.Subgroup, row group.Row, 
 	return !has, err
 }
 
-// hasOriginal reports whether the chain certainly has the data of an extent, because at the last cut an included file
-// had that data. It looks only where cp --reflink takes the data from: at the same offset of the origin.
+// hasOriginal reports whether the chain certainly has the data of an extent, because at the last
+// cut an included file had that data. It looks only where cp --reflink takes the data from: in the
+// file that first wrote the data, at the same offset. If hasOriginal misses the data, the run
+// merely uploads it again.
 func (s *selection) hasOriginal(ctx context.Context, row group.Row) (bool, error) {
 	e, err := contents.DecodeExtent(row.Key, row.Value)
 	if err != nil {

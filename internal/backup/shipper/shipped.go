@@ -9,17 +9,19 @@ import (
 // maxShipped is how many writes each table of shipped holds, in about 10 MiB.
 const maxShipped = 1 << 16
 
-// shipped remembers the data that a run has uploaded, so that the rows which share it do not upload it again. If
-// it forgets some, that costs space in the backup and nothing else.
+// shipped remembers the data that a run has uploaded, so that several rows with the same data cause
+// one upload. A full table is simply emptied. The run may then upload some data twice, which only
+// costs space.
 type shipped struct {
-	// Most data is shared only by the versions and pieces of one extent, which follow each other closely. Data
-	// that a copy shares may come up again in any file, so it has a table that other data does not fill.
+	// Most data is shared only by the versions and pieces of one extent, which the run meets close
+	// together. The data of a reflink copy may come up again in any file, much later. Such data is
+	// in copied, so that ordinary writes do not push it out.
 	recent, copied map[statemachine.WriteID][]byteRange
 }
 
 type byteRange struct{ off, end int32 }
 
-// add reports whether the run has yet to upload some data, and assumes that it will.
+// add reports whether the run has yet to upload some data, and records the data as uploaded.
 func (s *shipped) add(id statemachine.DataID) (isNew bool) {
 	table := &s.recent
 	ranges, isCopied := s.copied[id.Write]

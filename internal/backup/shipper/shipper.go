@@ -33,8 +33,10 @@ type Config struct {
 	// Stored returns the bytes in the log of one replica of each group that is known.
 	Stored func() map[ids.Group]int64
 
-	Now    func() hlc.Timestamp
-	Expiry func() hlc.Timestamp // the time by which old history may be deleted; see clock.Clock.Expiry
+	Now func() hlc.Timestamp
+	// Expiry returns the time by which chains age. Unlike Now, it does not jump ahead after a
+	// reboot, so a wrong clock does not expire the older chains at once; see clock.Clock.Expiry.
+	Expiry func() hlc.Timestamp
 
 	// Activity returns a number that changes when the node applies an operation on files or streams. If it is nil,
 	// a full backup does not yield to writers.
@@ -54,7 +56,7 @@ type Shipper struct {
 
 	mu     sync.Mutex
 	latest *view
-	store  store.Store // the last one that was opened
+	store  store.Store // the store that was opened last
 }
 
 // New returns the shipper of a node, and registers its methods with the router. The caller must call Run, and
@@ -113,7 +115,9 @@ func (s *Shipper) open(settings control.BackupSettings) (store.Store, error) {
 	return s.store, nil
 }
 
-// target returns the store of a backup, which writes only where it finds that backup's descriptor.
+// target returns the store of a backup for writing. A directory accepts an object only if it has
+// the backup's descriptor. Otherwise a node whose NFS share is not mounted would upload to its
+// local disk, and report success.
 func (s *Shipper) target(state *State) (store.Store, error) {
 	target, err := s.open(state.BackupSettings)
 	if err != nil {
@@ -164,7 +168,9 @@ func (v *view) chains() []*Chain {
 	return v.state.Chains
 }
 
-// stored estimates the size of a full backup before compression. known is false if it lacks some groups.
+// stored estimates the size of a full backup before compression. known is false if the estimate
+// lacks some groups. Such an estimate is too low, and would make the chain look like garbage to
+// ShouldRenew.
 func (v *view) stored() (bytes int64, known bool) {
 	sizes := v.sizes()
 	known = v.layout.Planned()
@@ -176,7 +182,8 @@ func (v *view) stored() (bytes int64, known bool) {
 	return bytes, known
 }
 
-// limitPerRun divides the cluster's limit among the runs that have work left.
+// limitPerRun divides the cluster's bandwidth limit, in bytes per second, among the runs that have
+// work left.
 func (v *view) limitPerRun() rate.Limit {
 	if v.state.Limit == 0 {
 		return rate.Inf
@@ -192,8 +199,9 @@ func (v *view) limitPerRun() rate.Limit {
 	return rate.Limit(v.state.Limit) / rate.Limit(max(runs, 1))
 }
 
-// update changes the state atomically. fn may be called several times. update fails with errSuperseded unless
-// the backup is the one that was created at a time, or any if that is 0.
+// update changes the state atomically. fn may be called several times. update fails with
+// errSuperseded if there is no backup, or if created is neither 0 nor State.Created. So a delayed
+// step cannot change a new backup after dfs backup stop and dfs backup init.
 func (s *Shipper) update(ctx context.Context, created hlc.Timestamp, fn func(*State) error) error {
 	return registry.Update(ctx, s.cfg.Registry, Key, func(state *State) (*State, error) {
 		if state == nil || created != 0 && state.Created != created {

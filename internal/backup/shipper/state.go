@@ -23,13 +23,15 @@ const (
 	minLead, maxLead = 40 * time.Millisecond, 20 * time.Second
 	// The pause after a failed attempt doubles between these limits.
 	minBackoff, maxBackoff = 100 * time.Millisecond, 30 * time.Second
-	// quietFailures is how many attempts in a row may end by a failover or a move before that is reported.
+	// quietFailures is how many attempts in a row may end by a failover or a move before the status
+	// shows an error.
 	quietFailures = 6
-	// maxRuns is the number of runs at which an incomplete round is written down, to keep the State small.
+	// maxRuns bounds Upload.Runs, to which each failed attempt may add. At this number, the
+	// coordinator lists the runs in a round without a new cut, and the State forgets them.
 	maxRuns = 128
 	// maxGaps is how many gaps the State remembers. The rounds record all of them.
 	maxGaps = 8
-	// minGarbage is the least that a new chain must save.
+	// minGarbage is the least number of bytes that a new chain must save; see ShouldRenew.
 	minGarbage = 16 << 20
 )
 
@@ -39,16 +41,18 @@ type State struct {
 	Created    hlc.Timestamp     `json:"created"`
 	Descriptor format.Descriptor `json:"descriptor"` // of the target
 
-	// Chains has the current chain, and then its successor if that has begun. It is empty until all running
-	// nodes have found that they can use the target.
+	// Chains has the current chain, followed by its successor if a full backup has begun. Chains is
+	// empty until all running nodes have found that they can use the target.
 	Chains []*Chain              `json:"chains,omitempty"`
 	Access map[ids.NodeID]string `json:"access,omitempty"` // why a node cannot use the target; "" if it can
 	Latest hlc.Timestamp         `json:"latest,omitempty"` // the latest Chain.Stored
-	Wanted hlc.Timestamp         `json:"wanted,omitempty"` // dfs backup sync waits for a cut after this
+	Wanted hlc.Timestamp         `json:"wanted,omitempty"` // dfs backup sync waits for a cut at or after this time
 
-	Newest    format.Chain           `json:"newest,omitempty"`   // the last chain that was begun, even if it was given up
+	// Newest is the last chain that was begun, even if it was given up. Otherwise checkChain would
+	// take the remains of a cancelled full backup for the chain of another cluster.
+	Newest    format.Chain           `json:"newest,omitempty"`
 	Rekeyed   format.Chain           `json:"rekeyed,omitempty"`  // the last chain that was begun for a new recipient
-	GivenUp   *control.BackupGivenUp `json:"given_up,omitempty"` // the fate of Newest, or nil
+	GivenUp   *control.BackupGivenUp `json:"given_up,omitempty"` // why Newest was given up, or nil
 	Leftovers []Leftover             `json:"leftovers,omitempty"`
 
 	Halted      string              `json:"halted,omitempty"` // why the cluster has stopped writing for good
@@ -61,18 +65,21 @@ type State struct {
 type Chain struct {
 	ID     format.Chain  `json:"id"`
 	Rounds int           `json:"rounds,omitempty"` // written so far
-	Digest string        `json:"digest,omitempty"` // of the last of them
+	Digest string        `json:"digest,omitempty"` // of the last round
 	Cut    hlc.Timestamp `json:"cut,omitempty"`    // of the last complete attempt, or 0
 	Size   int64         `json:"size,omitempty"`   // the sums over the runs of those rounds
 	Bytes  int64         `json:"bytes,omitempty"`
 	Damage string        `json:"damage,omitempty"` // names an object that was found missing or altered
-	// DecryptedDamage is what the last check with the key has found. A check without the key does not reset it.
+	// DecryptedDamage is what the last check with the private key has found. A check without the
+	// key does not reset the field, because such a check cannot see wrong bytes inside an object
+	// with a valid checksum.
 	DecryptedDamage string `json:"decrypted_damage,omitempty"`
-	// Corrupt names data that the chain lacks because it failed its checksum in the cluster. A check of the objects
-	// cannot find that, and so does not reset it.
+	// Corrupt names data that the chain lacks because the data failed its checksum in the cluster.
+	// All objects may be intact all the same, so no check of the objects resets the field.
 	Corrupt string `json:"corrupt,omitempty"`
-	// Originals is the time up to which the chain has the writes that a new copy can share. It equals Cut, or the cut
-	// before that if the last round has found data purged; see run.leaveOut.
+	// Originals is the time up to which the chain has all writes that a new reflink copy can share.
+	// A run does not upload the data of those writes again. Originals equals Cut, or the previous
+	// cut if the last round has left out purged data; see run.leaveOut.
 	Originals hlc.Timestamp `json:"originals,omitempty"`
 
 	// See idle.go.
@@ -98,16 +105,16 @@ type Upload struct {
 
 	Lead         time.Duration `json:"lead,omitempty"`
 	Failures     int           `json:"failures,omitempty"` // since the last progress
-	Retry        hlc.Timestamp `json:"retry,omitempty"`    // the end of the pause after the last of them
+	Retry        hlc.Timestamp `json:"retry,omitempty"`    // the end of the pause after the last failure
 	Error        string        `json:"error,omitempty"`
 	FailingSince hlc.Timestamp `json:"failing_since,omitempty"`
 }
 
-// A Mark says that the runs have taken some keys beyond the chain's last cut.
+// A Mark says that the runs of the next round have uploaded keys of Subs up to the timestamp UpTo.
 type Mark struct {
 	UpTo hlc.Timestamp  `json:"up_to"`
 	Subs []ids.Subgroup `json:"subs"`
-	End  []byte         `json:"end,omitempty"` // it covers only the keys before this one, unless that is nil
+	End  []byte         `json:"end,omitempty"` // unless End is nil, the mark covers only the keys before End
 }
 
 // A Span is a range of keys, and the timestamp up to which a chain has them.
@@ -116,8 +123,13 @@ type Span struct {
 	UpTo     hlc.Timestamp
 }
 
-// Spans divides the keys of a subgroup by how far they have been uploaded, in ascending order of keys. A run
-// goes through the keys in that order, so each span is further behind than the one before.
+// Spans divides the keys of a subgroup by how far they have been uploaded, in ascending order of
+// keys. A run goes through the keys in that order, so each span is further behind than the previous
+// span.
+//
+// For example, the last cut is 10:00, and the attempt for 10:01 has failed at the key m. The next
+// run uploads the keys before m from 10:01 on, and the other keys from 10:00 on. With a single
+// starting time, the run would either repeat versions (BS2) or skip versions (BS1).
 func (c *Chain) Spans(sub ids.Subgroup) (spans []Span) {
 	var from []byte
 	for _, m := range c.Marks {
@@ -141,7 +153,7 @@ func (c *Chain) Remaining(subs []ids.Subgroup) []ids.Subgroup {
 	})
 }
 
-// mark adds m, and drops what it covers of the earlier marks.
+// mark adds m, and removes m's subgroups from the earlier marks whose keys m covers.
 func (c *Chain) mark(m Mark) {
 	for i := range c.Marks {
 		old := &c.Marks[i]
@@ -152,14 +164,15 @@ func (c *Chain) mark(m Mark) {
 	c.Marks = slices.DeleteFunc(slices.Insert(c.Marks, 0, m), func(m Mark) bool { return len(m.Subs) == 0 })
 }
 
-// A Report is the progress of a run since it began. A later one replaces an earlier one.
+// A Report is the progress of a run since it began. Each report replaces the run's previous report,
+// so recording a report twice does no harm.
 type Report struct {
 	Attempt hlc.Timestamp
 	Run     format.Run
-	Subs    []ids.Subgroup // all of the run, in the order of their upload
-	Done    int            // how many of those are complete
-	End     []byte         // the keys before this one of the next are complete too, unless it is nil
-	Changed bool           // the run has a row other than that of the retention
+	Subs    []ids.Subgroup // the subgroups of the run, in the order of their upload
+	Done    int            // how many of Subs are complete
+	End     []byte         // unless End is nil, the keys of Subs[Done] before End are complete too
+	Changed bool           // the run has a row other than the retention row; see isIdleThinning
 	Corrupt string         // see Chain
 	Purged  bool           // the run has left out the data of a purged file
 
@@ -208,19 +221,26 @@ func (s *State) Due(c *Chain, shards int) hlc.Timestamp {
 		return hlc.Latest
 	case complete || c.Cut == 0 || len(c.Marks) > 0:
 		return c.Retry
-	case c.Cut < s.Wanted || c.Cut < s.Latest: // somebody waits, or it has to overtake its predecessor
+	// dfs backup sync is waiting, or the chain has to catch up with its predecessor.
+	case c.Cut < s.Wanted || c.Cut < s.Latest:
 		return c.Retry
 	}
-	// A cluster that keeps every moment only briefly needs more rounds, or each would have a gap.
+	// Suppose that the cluster keeps every moment for only 30 s (Window), and the interval is a
+	// minute. Half of each minute would be thinned before its upload. So a short window shortens
+	// the interval.
 	interval := min(s.Interval, max(c.Window/3, time.Second))
 	return max(c.Retry, c.Cut+hlc.Timestamp(interval-c.lead()))
 }
 
 func (c *Chain) lead() time.Duration { return max(c.Lead, minLead) }
 
-// Begin announces the cut of an attempt. It is a whole millisecond, so that dfs prints it exactly.
+// Begin announces the cut of an attempt. The cut is a whole millisecond, so that dfs prints it
+// exactly. A user who passes the printed time to --at then gets the cut itself, and not a moment
+// inside the round.
 func (c *Chain) Begin(now hlc.Timestamp) {
-	for _, m := range c.Marks { // an earlier coordinator may have had a faster clock
+	// An earlier coordinator may have had a faster clock. The new cut must be later than all that
+	// its attempts have uploaded.
+	for _, m := range c.Marks {
 		now = max(now, m.UpTo)
 	}
 	cut := max(now, c.Cut) + hlc.Timestamp(c.lead())
@@ -232,7 +252,9 @@ func (c *Chain) Begin(now hlc.Timestamp) {
 // compute the same round, or it would take the stored round for another cluster's and halt the
 // backup.
 func (c *Chain) Round(shards int) (r format.Round, ok bool) {
-	if c.Attempt == 0 { // the first round is empty; see Shipper.checkChain
+	// Between attempts, only a round without a new cut can be due: the empty first round (see
+	// Shipper.checkChain), or a round for maxRuns.
+	if c.Attempt == 0 {
 		return format.Round{After: c.Cut, Cut: c.Cut, Runs: c.Runs}, c.Rounds == 0 || len(c.Runs) >= maxRuns
 	}
 	done := 0
@@ -293,8 +315,9 @@ func (s *State) addGap(g control.BackupGap) {
 	s.Gaps = append(s.Gaps[max(0, len(s.Gaps)+1-maxGaps):], g)
 }
 
-// Fail notes that a step has failed, and delays the next. An error of kind errs.Stale is part of normal
-// operation, and is shown only if it keeps coming.
+// Fail notes that a step has failed, and delays the next step. An error of kind errs.Stale, as
+// after a shard move or a failover, is part of normal operation. The status shows such an error
+// only after quietFailures.
 func (c *Chain) Fail(err error, now hlc.Timestamp, interval time.Duration) {
 	pause := min(minBackoff<<min(c.Failures, 16), maxBackoff, max(interval, time.Second))
 	c.Failures++
@@ -305,8 +328,9 @@ func (c *Chain) Fail(err error, now hlc.Timestamp, interval time.Duration) {
 	}
 }
 
-// Abort ends an attempt because a worker has failed. late means that it could not capture the cut. Abort fails
-// with errSuperseded if the attempt is over already.
+// Abort ends an attempt because a worker has failed. late means that the worker could not capture
+// the cut in time. Abort fails with errSuperseded if the attempt is over, or if its round is
+// complete and so may already be in the store.
 func (c *Chain) Abort(attempt hlc.Timestamp, shards int, late bool) error {
 	if _, complete := c.Round(shards); attempt != c.Attempt || complete {
 		return errSuperseded
@@ -343,7 +367,9 @@ func (s *State) ShouldRenew(now hlc.Timestamp, stored int64) bool {
 	return s.Renew > 0 && age >= s.Renew || s.Keep != retention.Forever && age >= s.Keep/2 && c.Size > 2*stored+minGarbage
 }
 
-// StartChain begins a full backup, in place of any that is under way.
+// StartChain begins a full backup, in place of any full backup that is under way. The new ID
+// exceeds all earlier IDs even if the clock has gone back, because readers and expiry order the
+// chains by ID.
 func (s *State) StartChain(now hlc.Timestamp) format.Chain {
 	if s.hasSuccessor() && s.Chains[1].Cut == 0 {
 		s.dropSuccessor(now)
@@ -365,7 +391,8 @@ func (s *State) Abandon(id format.Chain, now hlc.Timestamp) {
 	s.Chains = slices.DeleteFunc(s.Chains, func(c *Chain) bool { return c.ID <= id })
 }
 
-// Replace gives up a chain that the store has lost, and begins another unless that is under way.
+// Replace gives up a chain that the store has lost, and begins a full backup unless a later chain
+// is under way. State.Latest goes back, because the status must not promise the lost moments (BS6).
 func (s *State) Replace(id format.Chain, problem string, now hlc.Timestamp) {
 	if s.last() == id {
 		s.StartChain(now)
@@ -395,7 +422,8 @@ func (c *Chain) recordDamage(d control.BackupDamage) {
 	}
 }
 
-// mayExpire reports whether the current chain can take the place of the earlier ones (BS5).
+// mayExpire reports whether the earlier chains may be deleted (BS5). While the current chain is
+// incomplete or damaged, an earlier chain may be the only usable backup, however old it is.
 func (s *State) mayExpire() bool {
 	return s.Chains[0].Cut != 0 && s.Chains[0].damage() == "" && s.Halted == ""
 }

@@ -17,7 +17,8 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// A node checks this often that it could take over the backup, and sooner while it cannot.
+// A node checks every accessPeriod that it can use the target, and every blockedPeriod while it
+// cannot. The status thus shows expired credentials before a failover makes that node upload.
 const accessPeriod, blockedPeriod = 10 * time.Minute, 5 * time.Second
 
 const emptyHint = "choose a target that is empty"
@@ -25,7 +26,8 @@ const emptyHint = "choose a target that is empty"
 // errOtherCluster is in the error for a target to which another cluster writes.
 var errOtherCluster = errs.New(errs.Exists, "two clusters cannot share a target")
 
-// claimTarget reserves a target for this cluster, unless it is already, and returns its descriptor.
+// claimTarget reserves a target for this cluster, unless the cluster has already done so, and
+// returns the target's descriptor.
 func (s *Shipper) claimTarget(ctx context.Context, settings control.BackupSettings) (d format.Descriptor, _ error) {
 	target, err := s.open(settings)
 	if err == nil {
@@ -52,7 +54,9 @@ func (s *Shipper) createDescriptor(ctx context.Context, target store.Store) (d f
 		return d, err
 	}
 	for _, dir := range dirs {
-		if _, isChain := format.ParseChain(dir); isChain { // this cluster would delete it when it expires
+		// The chain may be another cluster's backup. This cluster would take it for an old chain of
+		// its own, and delete it on expiry.
+		if _, isChain := format.ParseChain(dir); isChain {
 			l := target.Location()
 			err := errs.New(errs.Exists, "%s has a backup, but %s is missing", l.Target, l.URL(format.DescriptorName))
 			return d, hint.Add(err, emptyHint)
@@ -75,7 +79,9 @@ func repairDescriptor(ctx context.Context, target store.Store, d format.Descript
 		case kind == errs.OK && bytes.Equal(object, want):
 			continue
 		case kind == errs.OK || kind == errs.IO || kind == errs.TooLarge:
-			_ = target.Delete(ctx, name) // if it stays, the other copy serves, and dfs backup verify reports this one
+			// If the damaged copy cannot be deleted, the other copy serves, and dfs backup verify
+			// reports the damage.
+			_ = target.Delete(ctx, name)
 		case kind != errs.NotFound:
 			return err
 		}
@@ -118,7 +124,7 @@ func lacksDescriptor(err error) bool {
 // readDescriptor returns the first intact copy of a target's descriptor, and its name. It fails with
 // errs.NotFound if there is no copy.
 func readDescriptor(ctx context.Context, target store.Store) (d format.Descriptor, url string, _ error) {
-	listed, err := target.List(ctx, format.DescriptorName) // which finds it behind a delete marker too
+	listed, err := target.List(ctx, format.DescriptorName) // unlike a Read by name, List sees past an S3 delete marker
 	if err != nil {
 		return d, "", err
 	}
@@ -152,7 +158,8 @@ func (s *Shipper) readOwnDescriptor(ctx context.Context, target store.Store) (fo
 	return d, err
 }
 
-// checkTarget fails unless this node can read the target, and that is the one in which the backup began.
+// checkTarget fails unless this node can read the target, and the target has the very descriptor
+// with which the backup began; see format.Descriptor.ID.
 func (s *Shipper) checkTarget(ctx context.Context, state *State) error {
 	target, err := s.open(state.BackupSettings)
 	if err != nil {
@@ -199,7 +206,7 @@ func (s *Shipper) reportAccess(ctx context.Context, state *State) {
 	err := s.update(ctx, state.Created, func(state *State) error {
 		nodes, _ := s.cfg.Nodes()
 		access := map[ids.NodeID]string{s.cfg.Self: problem}
-		for _, node := range nodes { // which drops the nodes that have left
+		for _, node := range nodes { // copy only the entries of nodes that are still in the cluster
 			if other, ok := state.Access[node]; ok && node != s.cfg.Self {
 				access[node] = other
 			}

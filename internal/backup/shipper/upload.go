@@ -18,8 +18,9 @@ import (
 // maxWriters is how many objects a node makes or uploads at a time. It bounds the memory of a backup.
 const maxWriters = 4
 
-// writers lends a node's buffers to its runs. The pointers are weak, so that the garbage collector frees the buffers
-// between rounds. A sync.Pool would do that too, but it keeps another one for each processor.
+// writers lends a node's buffers to its runs. The pointers are weak, so that Go's garbage collector
+// frees the buffers between rounds. A sync.Pool would free them too, but keeps a separate buffer
+// for each processor.
 type writers chan weak.Pointer[format.Writer]
 
 func newWriters() writers {
@@ -39,7 +40,7 @@ func (ws writers) take(ctx context.Context) (*format.Writer, error) {
 	}
 }
 
-// give returns a writer, or only the right to make one if w is nil.
+// give returns a writer that take has lent. If w is nil, a later take allocates a new writer.
 func (ws writers) give(w *format.Writer) { ws <- weak.Make(w) }
 
 // An uploader stores the objects of one run in the background.
@@ -53,8 +54,9 @@ type uploader struct {
 	bytes   atomic.Int64 // stored so far
 }
 
-// packBytes returns how much data a pack should have. Under a low limit that is what a second can upload, so that
-// a run still records its progress every few seconds.
+// packBytes returns how much data a pack should have: at most what the bandwidth limit allows in
+// one second. A run records progress only when its packs are stored, and at 16 KiB per second a
+// full pack would take four minutes.
 func (u *uploader) packBytes() int { return int(min(u.limiter.Limit(), format.PackBytes)) }
 
 // send ends the object of w, stores it under each of names, and gives w back. A failure cancels the run.
@@ -66,9 +68,11 @@ func (u *uploader) send(ctx context.Context, w *format.Writer, names ...string) 
 				err = u.store.Create(ctx, name, object, u.limiter.WaitN)
 			}
 			if err != nil {
-				w = nil // a Create that has failed may still be reading its buffer
+				w = nil // do not reuse the buffer, which a failed Create may still be reading
 			}
-			if errs.KindOf(err) == errs.Exists { // no other run has this name, so only the reply was lost
+			// No other run uses this name. So the store has repeated a request whose reply was
+			// lost, and the object is this run's own.
+			if errs.KindOf(err) == errs.Exists {
 				err = nil
 			}
 			u.bytes.Add(int64(len(object)))

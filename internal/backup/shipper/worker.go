@@ -23,22 +23,24 @@ import (
 )
 
 const (
-	// A worker looks again this often during an attempt, because it is not told when it becomes the leader.
+	// workerPollPeriod is how often a worker checks during an attempt whether it leads its group.
+	// Nothing tells the worker when it becomes the leader.
 	workerPollPeriod = 500 * time.Millisecond
-	// These bound the memory of a dirty set. After more changes, the next run reads the keys of the subgroup.
+	// These bound the memory of a dirty set. If a set overflows, the next run scans all keys of the
+	// subgroup.
 	namespaceDirtyBytes, shardDirtyBytes = 8 << 20, 64 << 10
 	// paceBytes is the most that a store.Pace is asked for at once.
 	paceBytes = 32 << 10
 )
 
-// A worker does the part of one replica in one chain.
+// A worker uploads the subgroups of one replica to one chain.
 type worker struct {
 	*Shipper
 	replica *group.Replica
 	id      format.Chain
 
 	dirty   map[ids.Subgroup]*group.DirtySet // of the subgroups of the last run
-	moves   map[ids.Subgroup]uint64          // group.Replica.LastMove when each of them began
+	moves   map[ids.Subgroup]uint64          // group.Replica.LastMove when each dirty set began
 	limiter *rate.Limiter
 	witness witness
 
@@ -84,13 +86,17 @@ func (w *worker) step(ctx context.Context, v *view, c *Chain, leads bool) {
 		w.stop()
 	} else if w.attempt != 0 && tasks.Closed(w.ended) {
 		w.stop()
-		return // v may be from before the run's last report
+		// v may be from before the run's last report, and show finished subgroups as remaining.
+		// Wait for the next view instead of starting another run.
+		return
 	}
 	w.limiter.SetLimit(v.limitPerRun())
 	owned := v.layout.Owned(w.replica.ID)
 	subs := c.Remaining(owned)
 	switch {
-	case w.attempt != 0 || len(subs) == 0: // a run stays valid if its replica is no longer the leader
+	// A run in progress goes on even if its replica is no longer the leader. Any replica with a
+	// capture has the right rows, and Chain.Record accepts only one run for a subgroup.
+	case w.attempt != 0 || len(subs) == 0:
 	case !leads:
 		w.track(nil)
 	default:
@@ -123,8 +129,9 @@ func (w *worker) close() {
 	w.updateWitness(nil)
 }
 
-// track keeps dirty sets for exactly the given subgroups. A set misses the changes that a subgroup has had in
-// another group, so it starts over after a move.
+// track keeps dirty sets for exactly the given subgroups. A set starts over after a move. If a
+// shard has moved away and back, its old set lacks the keys that changed in the other group, and
+// the backup would never get those changes.
 func (w *worker) track(subs []ids.Subgroup) {
 	for sub, d := range w.dirty {
 		if !slices.Contains(subs, sub) || w.moves[sub] != w.replica.LastMove(sub) {
@@ -242,7 +249,9 @@ func serveDiscarded(ctx context.Context, r *group.Replica, at hlc.Timestamp) (hl
 // record stores the progress of a run.
 func (w *worker) record(ctx context.Context, r Report) error {
 	return w.updateChain(ctx, w.id, func(_ *State, c *Chain) error {
-		if r.Run.Parts > 0 && r.Done < len(r.Subs) { // a long round is getting on
+		// The run has stored a part and is going on, so the earlier failures are over. Otherwise
+		// the status would show an old error until a full backup of many hours ends.
+		if r.Run.Parts > 0 && r.Done < len(r.Subs) {
 			c.Failures = 0
 			c.Error = ""
 			c.FailingSince = 0

@@ -55,8 +55,8 @@ func loadSettings(ctx context.Context) (s settings, err error) {
 	return s, nil
 }
 
-// findKeys returns the keys of the first source that is configured. If that fails it tries no other, which
-// could be another account's.
+// findKeys returns the keys of the first source that is configured. If that source fails, findKeys
+// tries no further source, whose keys could belong to another account.
 func findKeys(ctx context.Context, transport *http.Transport, region string) (credentials.Value, error) {
 	retrieve := func(p credentials.Provider, timeout time.Duration) (credentials.Value, error) {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -70,7 +70,7 @@ func findKeys(ctx context.Context, transport *http.Transport, region string) (cr
 	}
 	from := func(source string, p credentials.Provider) (credentials.Value, error) {
 		keys, err := retrieve(p, 10*time.Second)
-		if ini.IsErrDelimiterNotFound(err) { // its text has the line, which may be the secret key
+		if ini.IsErrDelimiterNotFound(err) { // the error quotes the line, which may be the secret key
 			err = errors.New("the file has a line without an equals sign")
 		}
 		if err != nil {
@@ -88,7 +88,7 @@ func findKeys(ctx context.Context, transport *http.Transport, region string) (cr
 	}
 	var keyFile string
 	var defined bool
-	for _, file := range []string{configFile(), credentialsFile()} { // the last one wins
+	for _, file := range []string{configFile(), credentialsFile()} { // if both files have keys, the credentials file wins
 		p, err := readProfile(file)
 		if err != nil {
 			return none, err
@@ -112,13 +112,14 @@ func findKeys(ctx context.Context, transport *http.Transport, region string) (cr
 			"correct AWS_PROFILE, or add the profile to %s", credentialsFile())
 	}
 
-	transport.Proxy = nil // the remaining sources have link-local addresses
+	transport.Proxy = nil // the remaining sources have link-local addresses, which a proxy cannot reach
 	if os.Getenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") != "" ||
 		os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI") != "" {
 		return from("container", &credentials.IAM{})
 	}
 	if !strings.EqualFold(os.Getenv("AWS_EC2_METADATA_DISABLED"), "true") {
-		// Outside EC2 nothing answers, so the wait is short and the error says nothing of use.
+		// Outside of EC2 nothing answers at this address. So wait only briefly, and report missing
+		// credentials instead of the timeout.
 		endpoint := strings.TrimSuffix(os.Getenv("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/")
 		if keys, err := retrieve(&credentials.IAM{Endpoint: endpoint}, 2*time.Second); err == nil {
 			return keys, nil

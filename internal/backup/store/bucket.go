@@ -68,7 +68,8 @@ func (b *bucket) Create(ctx context.Context, name string, data []byte, pace Pace
 	if err := checkName(b.location, name); err != nil {
 		return err
 	}
-	// Object lock requires the MD5. The signature covers that header, so the data is not hashed a second time.
+	// Object lock requires the header Content-MD5. The request's signature covers that header, so
+	// the data needs no SHA-256 as well.
 	sum := md5.Sum(data)
 	digest := base64.StdEncoding.EncodeToString(sum[:])
 	options := minio.PutObjectOptions{DisableContentSha256: true}
@@ -100,7 +101,7 @@ func (b *bucket) Create(ctx context.Context, name string, data []byte, pace Pace
 		// is taken.
 		versions, err := b.versionsOf(c, s, name)
 		if refused(err) {
-			return nil // then List does not see the older version either
+			return nil // without the right to list versions, List too shows the version just written
 		} else if err != nil {
 			return err
 		}
@@ -124,7 +125,9 @@ func (r *pacedReader) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n := min(len(p), len(r.rest), chunkSize)
-	if !r.fast { // S3 gives up on a connection that is silent for 20 seconds
+	// S3 gives up on a connection that is silent for 20 seconds. Under a low bandwidth limit, pay
+	// for smaller chunks, so that the pauses between them stay short.
+	if !r.fast {
 		n = min(n, chunkSize/8)
 	}
 	began := time.Now()
@@ -144,10 +147,11 @@ func (b *bucket) Read(ctx context.Context, o Object) (data []byte, err error) {
 	err = b.do(ctx, "read "+b.location.URL(o.Name), func(c *call, s *session) error {
 		body, info, _, err := s.GetObject(c, b.name, b.prefix+o.Name, minio.GetObjectOptions{VersionID: o.Version})
 		if o.Version == nullVersion && refused(err) {
-			// A policy for a bucket without versions has no reason to allow requests for them.
+			// The access policy of a bucket without versions may forbid any request that names a
+			// version. Ask for the current version instead.
 			plain, current, _, plainErr := s.GetObject(c, b.name, b.prefix+o.Name, minio.GetObjectOptions{})
 			if plainErr == nil && cmp.Or(current.VersionID, nullVersion) != nullVersion {
-				plain.Close() // it is a later version
+				plain.Close() // the object was overwritten, and this is not the listed version
 				return err
 			}
 			body = plain
@@ -179,7 +183,8 @@ func (b *bucket) Size(ctx context.Context, name string) (size int64, err error) 
 	return size, err
 }
 
-// readBody reads a response of size bytes, or of any size up to MaxSize if that is negative.
+// readBody reads a response of size bytes. A negative size means that the length is unknown. The
+// limit is MaxSize in both cases.
 func readBody(body io.Reader, size int64) ([]byte, error) {
 	if size > MaxSize {
 		return nil, errTooLarge
@@ -221,10 +226,13 @@ func (b *bucket) scan(c *call, s *session, options minio.ListObjectsOptions, vis
 			return nil
 		}
 	}
-	return c.Err() // the iterator ends without an error if its context does
+	// The iterator ends without an error if its context ends. A listing that was cut short must not
+	// pass for complete, or the remaining objects would seem lost.
+	return c.Err()
 }
 
-// withVersions calls list for a listing of versions, and again for a plain one if the server refuses that.
+// withVersions calls list for a listing of versions. If the server refuses, withVersions calls list
+// again for a plain listing.
 func withVersions(list func(versions bool) error) error {
 	if err := list(true); !refused(err) {
 		return err
@@ -232,8 +240,9 @@ func withVersions(list func(versions bool) error) error {
 	return list(false)
 }
 
-// sortVersions sorts by name, and the versions of a name from the newest. Times are coarse, so among equal ones
-// it keeps the order of the server, which lists the newest first.
+// sortVersions sorts by name, and the versions of a name from the newest to the oldest. The
+// server's times are coarse, so two versions may have the same time. The sort is stable, and keeps
+// such versions in the order of the server, which lists the newest first.
 func sortVersions(versions []version) {
 	slices.SortStableFunc(versions, func(a, b version) int {
 		return cmp.Or(byName(a.Object, b.Object), b.Written.Compare(a.Written))
@@ -271,8 +280,9 @@ func (b *bucket) versionsOf(c *call, s *session, name string) ([]version, error)
 
 // collect returns the entries of a listing, in no order and perhaps more than once.
 //
-// Between the pages of a listing of versions, SeaweedFS skips names such as a-b/x that have a sibling a/x. Its
-// plain listing has them, so collect adds what only that one has.
+// Between the pages of a listing of versions, SeaweedFS skips names such as a-b/x that have a
+// sibling a/x. Those objects would seem lost. The server's plain listing has them, so after a
+// listing of more than one page, collect adds the names that only the plain listing has.
 func (b *bucket) collect(c *call, s *session, options minio.ListObjectsOptions) ([]version, error) {
 	var all []version
 	err := b.scan(c, s, options, func(v version) bool {
@@ -347,7 +357,8 @@ func (b *bucket) dirs(c *call, s *session, versions bool) ([]string, error) {
 		}
 	}
 	slices.Sort(candidates)
-	// A common prefix may have only delete markers, or in SeaweedFS nothing at all.
+	// Report only the prefixes that have an object. The server also lists a prefix that has only
+	// delete markers, and SeaweedFS even an empty prefix.
 	for _, dir := range slices.Compact(candidates) {
 		options := minio.ListObjectsOptions{Prefix: dir + "/", Recursive: true, WithVersions: versions, MaxKeys: 100}
 		err := b.scan(c, s, options, func(v version) bool {
@@ -388,8 +399,9 @@ func (b *bucket) Delete(ctx context.Context, name string) error {
 	})
 }
 
-// deleteUnlisted deletes the current version of a name until there is none. It names the version if there is
-// one, because a plain request would add a delete marker and free nothing.
+// deleteUnlisted is Delete for a server that refuses to list or to name versions. It deletes the
+// current version of a name until none is left. If the server reports a version ID, the request
+// names that ID, because a plain request would add a delete marker and free nothing.
 func (b *bucket) deleteUnlisted(c *call, s *session, name string) error {
 	for previous := ""; ; {
 		info, err := s.StatObject(c, b.name, b.prefix+name, minio.StatObjectOptions{})
@@ -417,7 +429,8 @@ func (b *bucket) remove(c *call, s *session, name, id string) error {
 	case locked(err):
 		return ErrLocked
 	case code == "AccessDenied" && id != "":
-		// SeaweedFS answers as it does to missing rights, so ask for the state of the version.
+		// SeaweedFS answers AccessDenied both for object lock and for missing rights. A lock ends
+		// by itself, whereas missing rights need the user. So ask whether the version is locked.
 		header, statErr := s.StatObject(c, b.name, b.prefix+name, minio.StatObjectOptions{VersionID: id})
 		until, _ := time.Parse(time.RFC3339, header.Metadata.Get("X-Amz-Object-Lock-Retain-Until-Date"))
 		if statErr == nil && (time.Now().Before(until) || header.Metadata.Get("X-Amz-Object-Lock-Legal-Hold") == "ON") {

@@ -26,20 +26,22 @@ import (
 const (
 	// tempPrefix begins the names of files that are not objects yet.
 	tempPrefix = ".dfs-tmp-"
-	// lockSuffix ends the names of those that are lock files.
+	// lockSuffix ends the names of lock files, which also begin with tempPrefix; see
+	// renameUnderLock.
 	lockSuffix = ".lock"
 	// staleAfter is the age at which a lock file counts as left by a crash. It allows for a file server
 	// whose clock is wrong.
 	staleAfter = 24 * time.Hour
-	// sweepAfter is the same for a temporary file. It is short because the file may have purged data, and because
-	// a Create that loses its file only fails.
+	// sweepAfter is the age at which a temporary file counts as left by a crash. The time is short,
+	// because the file may hold data that the user wants erased. Removing a file too early is safe:
+	// the Create that is writing the file merely fails.
 	sweepAfter = time.Minute
 	// stepSize is the most bytes that are read or written without a sign of progress.
 	stepSize = 1 << 20
 )
 
-// A directory is a Store in which each object is a file. It opens its root anew in each call, so that it
-// notices a share that is mounted or unmounted, and never keeps one busy.
+// A directory is a Store in which each object is a file. Each call opens the root anew. A root that
+// stayed open would miss a share that is mounted later, and would make umount fail with EBUSY.
 type directory struct {
 	location Location
 	patience time.Duration
@@ -140,7 +142,9 @@ func (d *directory) create(
 			removeEmpty(root, path.Dir(name))
 			return nil, err
 		}
-		// Whoever has made a parent, or the file that exists, may not have synced it yet.
+		// Sync all directories up to the root, even if the file already existed. Another call may
+		// have made the file or a parent without having synced it yet, and callers take errs.Exists
+		// for a stored object.
 		for dir := name; dir != "."; {
 			dir = path.Dir(dir)
 			c.progress()
@@ -153,7 +157,8 @@ func (d *directory) create(
 	return err
 }
 
-// createFile writes and syncs a temporary file, and gives it the name unless that is taken.
+// createFile writes and syncs a temporary file, and then gives the file its name, unless the name
+// is taken. So a crash never leaves a partial object.
 func createFile(c *call, root *os.Root, name string, data []byte, pace Pace) error {
 	temp := path.Join(path.Dir(name), tempPrefix+rand.Text())
 	f, err := createWithParents(root, temp)
@@ -202,12 +207,14 @@ func createWithParents(root *os.Root, name string) (f *os.File, err error) {
 			return f, err
 		}
 	}
-	// The cause is not wrapped, lest it pass for an object that exists.
+	// Do not wrap err. It may be EEXIST from MkdirAll, and the caller would conclude that the
+	// object is stored.
 	return nil, errs.New(errs.IO, "%v", err)
 }
 
-// publishers are the ways to give a file a name in the same directory without replacing another file. NFS has
-// only links, FAT only the flag, and some FUSE filesystems have neither.
+// publishers are the ways to give a file a name in the same directory without replacing another
+// file, in the order in which to try them. NFS has only hard links, FAT has only RENAME_NOREPLACE,
+// and some FUSE filesystems have neither.
 var publishers = []func(ctx context.Context, root *os.Root, temp, name string) error{
 	renameNoReplace,
 	func(_ context.Context, root *os.Root, temp, name string) error { return root.Link(temp, name) },
@@ -279,7 +286,7 @@ func (d *directory) Read(ctx context.Context, o Object) ([]byte, error) {
 }
 
 func readFile(c *call, root *os.Root, name string) ([]byte, error) {
-	f, err := root.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0) // a FIFO would block
+	f, err := root.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0) // without O_NONBLOCK, opening a FIFO would hang
 	if absent(err) {
 		return nil, errNoObject
 	} else if err != nil {
@@ -356,7 +363,9 @@ func walk(c *call, root *os.Root, prefix string, visit func(Object) error) error
 	dir := strings.TrimSuffix(parent, "/")
 	if parent == "" {
 		dir = "."
-	} else if !validName(dir) || dir == "lost+found" { // which only root may read
+		// The target may be the top of a disk. Only root may read lost+found, so the listing would fail
+		// there.
+	} else if !validName(dir) || dir == "lost+found" {
 		return nil
 	}
 	err := readDir(c, root, dir, start, func(o Object, isDir bool) error {
@@ -371,8 +380,9 @@ func walk(c *call, root *os.Root, prefix string, visit func(Object) error) error
 	return err
 }
 
-// readDir calls visit for the objects and directories in dir whose last elements begin with start, until it returns an
-// error. It asks for the attributes of only those, because each may take a round trip to a file server.
+// readDir calls visit for the objects and directories in dir whose last elements begin with start,
+// until visit returns an error. readDir filters the names before it asks for attributes, because
+// each stat may take a round trip to a file server.
 func readDir(c *call, root *os.Root, dir, start string, visit func(o Object, isDir bool) error) error {
 	f, err := root.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
@@ -423,7 +433,8 @@ func (d *directory) Delete(ctx context.Context, name string) error {
 		if d.sweepDue(path.Dir(name)) {
 			sweep(c, root, dir, path.Dir(name))
 		}
-		// A purged object must not return after a power cut.
+		// The object may hold data that the user wants erased, and must not come back after a power
+		// cut.
 		if err := syncDir(root.Open, path.Dir(name)); err != nil && !absent(err) {
 			return nil, err
 		}
@@ -433,8 +444,9 @@ func (d *directory) Delete(ctx context.Context, name string) error {
 	return err
 }
 
-// sweepDue reports whether Delete should look for stale files in dir. To do so each time would make it
-// quadratic to empty a directory.
+// sweepDue reports whether Delete should look for stale files in dir, which it does about once an
+// hour. A sweep reads the whole directory, so with a sweep in each Delete, emptying a directory
+// would take quadratic time.
 func (d *directory) sweepDue(dir string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -1,12 +1,19 @@
 // Package store reads and writes the objects of a backup, in an S3 bucket or in a directory.
 //
-// An object is written once and never changed. So if a bucket keeps versions, the oldest version of a name is
-// the object, and this package ignores the later ones and delete markers. Under object lock, somebody who has
-// the credentials of a node can then neither hide nor replace a backup.
+// An object is written once and never changed. So if a bucket keeps versions, the oldest version of
+// a name is the object, and this package ignores later versions and delete markers.
 //
-// That needs the rights s3:ListBucketVersions and s3:GetObjectVersion, and s3:DeleteObjectVersion to reclaim
-// space. With only s3:ListBucket, s3:GetObject, s3:PutObject and s3:DeleteObject, a Store sees the current
-// versions. It never creates a bucket.
+// That rule protects the backup from an attacker who has the credentials of a node. S3's object
+// lock forbids deleting a version for some time. But it still allows uploading a newer version, or
+// adding a delete marker, which makes the name look absent. A reader of the current version would
+// get the attacker's data, or nothing.
+//
+// Reading old versions needs the rights s3:ListBucketVersions and s3:GetObjectVersion. Reclaiming
+// space needs s3:DeleteObjectVersion. With only s3:ListBucket, s3:GetObject, s3:PutObject and
+// s3:DeleteObject, a Store sees the current versions. A Store never creates a bucket.
+//
+// The bucket or directory is also called the target. A share is a network filesystem, such as NFS,
+// that holds a directory target. A node is a server of the cluster that writes the backup.
 //
 // # Settings
 //

@@ -18,20 +18,23 @@ import (
 	"dfs/internal/rpc"
 )
 
-// A system call on a frozen filesystem or a dead disk cannot be interrupted, and a process with a thread in such a call
-// can neither exit nor execute another program. A node would then hang in the middle of an upgrade, with its mount
-// paused. So a node makes no system call on a directory target. It asks a helper process, for which it never waits.
+// A system call on a frozen filesystem or a dead disk cannot be interrupted, and a process with a
+// thread in such a call can neither exit nor execute another program. A node upgrades itself with
+// execve(2), and would then hang in the middle of the upgrade, with its mount paused. So a node
+// makes no system call on a directory target. The node asks a helper process, and never waits for
+// the helper to exit.
 //
-// For each call, the node sends the helper one end of a new socket. That socket carries a request and a reply of
-// package rpc, each followed by the bytes of an object if there is one. To close it cancels the call. The helper ends
-// when the node exits or executes another program, so both always run the same version.
+// For each call, the node sends the helper one end of a new socket. That socket carries a request
+// and a reply of package rpc, each followed by the bytes of an object, if any. Closing the socket
+// cancels the call. The helper ends when the node exits or executes another program, so both always
+// run the same version.
 
 // HelperName is argv[0] and the process name of the helper.
 const HelperName = "backup-target"
 
 const (
 	helperFD = 3       // the socket on which the helper receives the sockets of calls
-	serveArg = "serve" // tells the helper from its starter
+	serveArg = "serve" // distinguishes the helper from the process that runs startOrphan
 	// maxMessage bounds a request or a reply, of which a listing is the largest.
 	maxMessage = 1 << 30
 )
@@ -41,7 +44,7 @@ type request struct {
 	Target string
 	Marker *Marker
 	Name   string
-	Bytes  int // that follow
+	Bytes  int // the length of the object that follows the request
 }
 
 // A reply has the results of any method of a Store.
@@ -49,7 +52,7 @@ type reply struct {
 	Objects []listed
 	Dirs    []string
 	Size    int64
-	Bytes   int // that follow
+	Bytes   int // the length of the object that follows the reply
 
 	Failure  []byte // for rpc.ParseError, or nil
 	Sentinel int    // the index in sentinels of a cause of the failure, or -1
@@ -58,7 +61,8 @@ type reply struct {
 // sentinels are the errors of a directory that callers test for with errors.Is.
 var sentinels = []error{ErrNoStore, ErrNoMarker}
 
-// A listed is an Object, whose time CBOR would round to seconds.
+// A listed is an Object in a reply. Its time is a number, because CBOR would round a time.Time to
+// seconds.
 type listed struct {
 	_       struct{} `cbor:",toarray"`
 	Name    string
@@ -95,7 +99,9 @@ func HelperMain(args []string, leave func()) error {
 		return startOrphan(socket)
 	}
 	_ = os.WriteFile("/proc/self/comm", []byte(HelperName), 0) // or ps shows "exe"
-	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGTERM)      // a service manager sends these to the whole service
+	// A service manager sends these signals to all processes of the service. The helper should end
+	// only after its node.
+	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGTERM)
 	calls, err := unixConn(socket)
 	if err != nil {
 		return errs.Wrap(errs.Invalid, err, "%s is started by a node, not by hand", HelperName)
@@ -111,9 +117,13 @@ func HelperMain(args []string, leave func()) error {
 	}
 }
 
-// startOrphan starts the helper as a grandchild of the node. As a child it would stay a zombie after an upgrade.
+// startOrphan runs in a short-lived child of the node, and starts the helper as the node's
+// grandchild. After an upgrade, the node's new program would not know of a child, which would stay
+// a zombie.
 func startOrphan(socket *os.File) error {
-	// During an upgrade the node has descriptors that survive execve(2), such as the connection of its mount.
+	// During an upgrade the node has descriptors that survive execve(2), such as the FUSE
+	// connection of its mount. The helper must not inherit them, because a helper that hangs would
+	// keep them open.
 	open, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
 		return err
@@ -160,7 +170,8 @@ type helper struct {
 	buffers sync.Pool // of *[]byte
 }
 
-// serve answers one call. If the node has hung up, nobody is left to tell.
+// serve answers one call. It ignores errors of the socket, which mean that the node has given up
+// the call.
 func (h *helper) serve(conn net.Conn) {
 	defer conn.Close()
 	r, err := rpc.ReadRequest(conn, maxMessage)
@@ -185,7 +196,7 @@ func (h *helper) serve(conn net.Conn) {
 		cancel()
 	}()
 	result, object, err := h.do(ctx, method(r.Method), req, *buffer)
-	if err == nil { // see Store.Create
+	if err == nil { // a failed Create may still be reading the buffer
 		h.buffers.Put(buffer)
 	} else {
 		result.Failure = rpc.Reply(nil, err)

@@ -124,7 +124,9 @@ func exchange(ctx context.Context, m method, req request, data []byte) (r reply,
 	if _, err := detach(ctx, link.threads, func() (any, error) { return nil, link.send(theirs) }); err != nil {
 		return r, nil, err
 	}
-	theirs.Close()                    // so that the death of the helper ends the call
+	// While this process has the helper's end open too, the death of the helper would not end the
+	// call.
+	theirs.Close()
 	_ = conn.SetWriteBuffer(stepSize) // only for speed
 	if _, err := (&net.Buffers{rpc.Frame(m.Request(req)), data}).WriteTo(conn); err != nil {
 		return r, nil, err
@@ -148,7 +150,7 @@ type helperLink struct {
 	calls *net.UnixConn // nil until the first call
 }
 
-// send passes the socket of a call to the helper. It starts the helper if there is none, or if that has died.
+// send passes the socket of a call to the helper. It starts a helper if none is running.
 func (l *helperLink) send(socket *os.File) error {
 	raw, err := socket.SyscallConn()
 	if err != nil {

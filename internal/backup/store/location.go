@@ -17,8 +17,8 @@ import (
 // IsDir reports whether the Location is a directory, and not in a bucket.
 func (l Location) IsDir() bool { return filepath.IsAbs(l.Target) }
 
-// schemeLike also matches s3:bucket and s3:/bucket. Taken for relative paths, they would leave the backup on
-// the local disk.
+// schemeLike also matches the mistyped URLs s3:bucket and s3:/bucket, so that Parse refuses them.
+// If Parse took them for relative paths, the backup would go to the local disk.
 var schemeLike = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9+.-]*:`)
 
 // Parse returns the Location of a target, which is s3://BUCKET, s3://BUCKET/PREFIX, file:///DIRECTORY or a

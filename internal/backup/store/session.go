@@ -35,7 +35,8 @@ type session struct {
 	settings
 }
 
-// session returns a session with recent settings, or with the current ones if reload is set.
+// session returns a session with recent settings. If reload is set, session first reads the
+// settings again.
 func (b *bucket) session(c *call, reload bool) (*session, error) {
 	b.mu.Lock()
 	s := b.current
@@ -47,7 +48,7 @@ func (b *bucket) session(c *call, reload bool) (*session, error) {
 	loaded, err := detach(c, b.threads, func() (settings, error) { return loadSettings(c) })
 	if err != nil {
 		if s != nil && !reload && time.Now().Before(s.keys.Expiration) {
-			return s, nil // the issuer is down, but its last keys are still good
+			return s, nil // the source of temporary keys is down, but the last keys have not expired
 		}
 		return nil, err
 	}
@@ -119,8 +120,9 @@ func (t watchedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return response, err
 }
 
-// do runs fn as one call. It repeats fn after an error that may pass, and if the server refuses settings that
-// have changed since.
+// do runs fn as one call, and repeats fn after a temporary error. If the server refuses the
+// settings, do reads them again, and repeats fn if they have changed. So a rotation of the keys
+// fails no call.
 func (b *bucket) do(ctx context.Context, what string, fn func(*call, *session) error) error {
 	return run(ctx, b.patience, what, func(c *call) error {
 		s, err := b.session(c, false)
@@ -140,7 +142,7 @@ func (b *bucket) do(ctx context.Context, what string, fn func(*call, *session) e
 			case kind == errs.Unavailable:
 				tasks.Sleep(c, time.Duration(attempt)*b.backoff)
 			case wrongRegion(raw) && s.region == "":
-				// The client has taken the right one from the response.
+				// The client has taken the right region from the response, so just try again.
 			case kind == errs.AccessDenied || kind == errs.Invalid:
 				next, _ := b.session(c, true)
 				if next == nil || next == s {
@@ -165,7 +167,8 @@ func wrongRegion(err error) bool {
 		r.Code == "AuthorizationHeaderMalformed"
 }
 
-// locked reports whether object lock has refused a deletion. Only MinIO can be told by more than its wording.
+// locked reports whether object lock has refused a deletion. Only MinIO has an error code for that
+// case, so locked also looks at the wording of the message.
 func locked(err error) bool {
 	r := responseOf(err)
 	message := strings.ToLower(r.Message)
@@ -180,15 +183,17 @@ func isFull(r minio.ErrorResponse) bool {
 		r.Code == "InternalError" && strings.Contains(r.Message, "no space left on device")
 }
 
-// refused reports whether the server or its policy does not offer a request, so that a simpler one may work.
+// refused reports whether the server or its access policy does not allow a kind of request, so that
+// a simpler request may work.
 func refused(err error) bool {
 	r := responseOf(err)
 	return r.Code == "AccessDenied" || r.Code == "NotImplemented" ||
 		r.StatusCode == http.StatusNotImplemented || r.StatusCode == http.StatusMethodNotAllowed
 }
 
-// classify turns an error of the client into one with a kind and a hint. It keeps only the text of the cause,
-// without credentials, which some servers repeat in their messages.
+// classify gives a kind and a hint to an error of the S3 client. Some servers repeat the
+// credentials in their messages, and errors end up in logs and in the status. So classify keeps
+// only the text of the cause, and removes the credentials.
 func (b *bucket) classify(s *session, err error) error {
 	if errs.KindOf(err) != errs.IO {
 		return err
@@ -196,12 +201,16 @@ func (b *bucket) classify(s *session, err error) error {
 	r := responseOf(err)
 	text := err.Error()
 	if strings.Contains(r.Code, " ") {
-		text = r.Code // an HTTP status: the body is not S3's, and can be a proxy's copy of the request
+		// The code is an HTTP status, so the response is not from S3. Drop its body, in which a
+		// proxy may have copied the request with its credentials.
+		text = r.Code
 	} else if r.Code != "" {
 		text = r.Code + ": " + strings.TrimSuffix(text, ".")
 	}
 	secrets := []string{s.keys.SessionToken, s.keys.SecretAccessKey, s.keys.AccessKeyID}
-	slices.SortFunc(secrets, func(a, b string) int { return len(b) - len(a) }) // one may contain another
+	// Replace the longest secret first. If one secret contains another, the other order would leave
+	// the rest of the longer secret visible.
+	slices.SortFunc(secrets, func(a, b string) int { return len(b) - len(a) })
 	for _, secret := range secrets {
 		if secret != "" {
 			text = strings.NewReplacer(secret, "***", url.QueryEscape(secret), "***").Replace(text)

@@ -51,8 +51,8 @@ func (c *call) progress() {
 	}
 }
 
-// pay calls pace, which may be nil, for n bytes. The time that this takes is not held against the store.
-// An error of pace ends the call and becomes its error.
+// pay calls pace, which may be nil, for n bytes. The timer stops meanwhile, or else a low bandwidth
+// limit would look like a store that hangs. An error of pace ends the call and becomes its error.
 func (c *call) pay(pace Pace, n int) error {
 	if pace != nil && c.Err() == nil {
 		c.timer.Stop()
@@ -81,7 +81,8 @@ type threads chan struct{}
 
 func newThreads() threads { return make(threads, 16) }
 
-// detach returns the result of fn, or leaves fn behind when ctx ends.
+// detach runs fn in a goroutine, and returns its result. If ctx ends first, detach returns at once,
+// and fn goes on running.
 func detach[T any](ctx context.Context, limit threads, fn func() (T, error)) (T, error) {
 	var zero T
 	if err := ctx.Err(); err != nil {

@@ -26,14 +26,15 @@ type Object struct {
 	Version string    // of the oldest version, if the store keeps versions
 }
 
-// A Pace is called before n bytes are sent. It may block, and its error ends the upload.
+// A Pace limits the bandwidth of an upload. It is called before n bytes are sent, and may block.
+// Its error ends the upload.
 type Pace func(ctx context.Context, n int) error
 
 // ErrLocked is in the error of a Delete that object lock has refused.
 var ErrLocked = errs.New(errs.Busy, "the object is locked")
 
-// ErrNoStore is in the error of a call that finds no bucket or no root directory. It tells that case from a
-// missing object, which is also of kind errs.NotFound.
+// ErrNoStore is in the error of a call that finds no bucket or no root directory. A missing object
+// is also of kind errs.NotFound, so callers need errors.Is to tell the two cases apart.
 var ErrNoStore = errs.New(errs.NotFound, "no such bucket or directory")
 
 // A Marker identifies a store: one of the objects with these names has these contents.
@@ -61,9 +62,13 @@ type Store interface {
 	// Prepare durably creates a missing directory, with its parents. No other method does so: the directory may be on
 	// a share that is not mounted, and the backup would fill the local disk. For a bucket, Prepare does nothing.
 	Prepare(ctx context.Context) error
-	// Create writes an object completely and durably, or not at all. It fails with errs.Exists if the name is
-	// taken, which may also be by an earlier attempt of the same call. pace may be nil. If Create fails, it
-	// may still be reading data, so the caller must not reuse that.
+	// Create writes an object completely and durably, or not at all. pace may be nil.
+	//
+	// Create fails with errs.Exists if the name is taken. The object may be the caller's own, if
+	// Create has repeated a request whose reply was lost.
+	//
+	// After a failure, the caller must not reuse the slice data. A system call or a request that
+	// Create has abandoned may still be reading the slice.
 	Create(ctx context.Context, name string, data []byte, pace Pace) error
 	// Require returns the same store, but with a Create that fails with ErrNoMarker unless the
 	// store has the marker. While a share is not mounted, its path leads to the local disk, and
@@ -102,8 +107,8 @@ func Open(l Location) (Store, error) {
 	return b, nil
 }
 
-// validName reports whether an object can have the name. Dots are left to temporary files, ours and those of
-// NFS and rsync.
+// validName reports whether an object can have the name. No element may begin with a dot, so that
+// the temporary files of this package, of NFS and of rsync never pass for objects.
 func validName(name string) bool {
 	return fs.ValidPath(name) && !strings.Contains("/"+name, "/.") && !strings.Contains(name, "\x00")
 }
