@@ -46,6 +46,8 @@ type RestoreReply struct {
 	New bool // Top did not exist
 	// Before is a moment just before the first change, or 0 if the call changes nothing.
 	Before hlc.Timestamp
+	// After is a moment just after the last change. Only the last reply has it.
+	After hlc.Timestamp
 
 	Changes []RestoreChange // those that earlier replies have not listed
 	Bytes   int64           // of the contents to restore, without holes

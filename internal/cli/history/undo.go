@@ -30,7 +30,7 @@ const parallelRollbacks = 8 // well below the commands that a mount runs for one
 type Undo struct {
 	Top    mountcall.Target // the highest path that the restore changed
 	Before hlc.Timestamp    // just before the first change of the restore
-	// After is the end of the restore. It is 0 if the restore was interrupted or its mount has gone.
+	// After is the end of the restore. It is 0 if the restore has failed.
 	// Nothing then tells the restore's changes from later work, so all changes count as both.
 	After   hlc.Timestamp
 	Touch   bool // as in RestoreOptions
@@ -39,6 +39,11 @@ type Undo struct {
 	// changed has the paths that the restore changed. An Undo from a command line lacks them, and
 	// takes the paths that differ between Before and After.
 	changed map[string]bool
+
+	// overlapped says that other programs may have changed paths below Top while the restore ran. An Undo
+	// from a command line would take their work for the restore's, and discard it without a word. So Command
+	// leaves After out, and that Undo discards nothing that the user has not seen.
+	overlapped bool
 }
 
 // newUndo returns the Undo of a restore that has just ended, or nil if the restore changed nothing.
@@ -49,6 +54,7 @@ func newUndo(ctx context.Context, m mountcall.Mount, done Restored, touch bool) 
 	u := &Undo{
 		Top:     mountcall.Target{Mount: m, Path: done.Top},
 		Before:  done.Before,
+		After:   done.After,
 		Touch:   touch,
 		Partial: (done.LostNow || done.Closed > 0) && !done.New,
 		changed: map[string]bool{done.Top: done.New},
@@ -57,10 +63,18 @@ func newUndo(ctx context.Context, m mountcall.Mount, done Restored, touch bool) 
 		u.changed[c.Path] = true
 		u.changed[cmp.Or(c.From, c.Path)] = true
 	}
-	if ctx.Err() == nil {
-		u.After, _ = mountcall.ResolveTime(ctx, u.Top, "") // 0 after an error
+	if u.After != 0 && !done.New { // no other program can reach a new tree before the restore names it
+		during, err := Diff(ctx, u.Top, u.Before, u.After)
+		u.overlapped = err != nil || slices.ContainsFunc(during.Changes, u.isOtherWork)
 	}
 	return u
+}
+
+// isOtherWork reports whether a change is in a path that the restore has left alone.
+func (u Undo) isOtherWork(c mountcall.Change) bool {
+	was, is := pathsOf(c)
+	onlyAnotherName := slices.Equal(c.Fields, []string{"links"}) && was == is
+	return !u.changed[was] && !u.changed[is] && !onlyAnotherName
 }
 
 // Command returns the shell command that runs the Undo, or "" if u is nil.
@@ -69,7 +83,7 @@ func (u *Undo) Command() string {
 		return ""
 	}
 	command := "dfs restore --undo " + mountcall.FormatTime(u.Before) + ".."
-	if u.After != 0 {
+	if u.After != 0 && !u.overlapped {
 		command += mountcall.FormatTime(u.After)
 	}
 	if u.Partial {
@@ -188,10 +202,10 @@ func (u Undo) scopeOf(sinceBefore, sinceAfter mountcall.DiffReply) *undoScope {
 			s.restored[was] = true
 			s.restored[is] = true
 			wanted = append(wanted, mountcall.CommonAncestor(was, is)) // a rollback renames only within its path
-		case slices.Equal(c.Fields, []string{"links"}) && was == is: // only another name has changed
-			continue
-		default:
+		case u.isOtherWork(c):
 			spared = append(spared, was, is)
+		default:
+			continue
 		}
 		if !restored || s.later[is] || u.writtenMeanwhile(c.New) {
 			s.later[was] = true
@@ -283,6 +297,7 @@ func addCounts(sum *mountcall.RestoreReply, part mountcall.RestoreReply) {
 	if part.Before != 0 && (sum.Before == 0 || part.Before < sum.Before) {
 		sum.Before = part.Before
 	}
+	sum.After = max(sum.After, part.After)
 	sum.Bytes += part.Bytes
 	sum.Copied += part.Copied
 	sum.Reduced += part.Reduced

@@ -144,7 +144,7 @@ func configure(c *Call, w Writer, op namespace.Op) error {
 
 // SetKeep serves mountcall.SetKeep.
 func SetKeep(c *Call, w Writer, req mountcall.SetKeepRequest) (reply mountcall.SetKeepReply, _ error) {
-	_, dir, err := c.requireLiveDir(req.Path)
+	r, dir, err := c.requireLiveDir(req.Path)
 	if err := cmp.Or(c.Admit(), c.ReadOnly, err); err != nil {
 		return reply, err
 	}
@@ -158,12 +158,13 @@ func SetKeep(c *Call, w Writer, req mountcall.SetKeepRequest) (reply mountcall.S
 	loss := ""
 	var estimate usage.Report
 	if req.Consent.DryRun || req.Consent.Ask && req.Keep != retention.Forever {
+		old, _ := retain.GetKeepRule(r, dir)
 		q := usage.Query{Topic: usage.TopicPreview, Dir: dir, Keep: req.Keep, Remove: req.Remove}
 		if estimate, err = c.measure(q); err != nil {
 			return reply, err
 		}
 		if estimate.Preview.Files+estimate.Preview.Dirs > 0 {
-			loss = fmt.Sprintf("directory %d", dir)
+			loss = fmt.Sprintf("directory %d, rule of %d", dir, old.Since)
 		}
 	}
 	reply.Decision = req.Consent.Decide(loss)

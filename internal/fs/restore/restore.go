@@ -118,9 +118,22 @@ func (rs *Restorer) Restore(c *command.Call, req mountcall.RestoreRequest) (moun
 	if errors.Is(err, errConflict) {
 		err = hint.Add(err, "stop the programs that change it, and run the command again")
 	} else if err == nil && j.reply.Before != 0 {
-		err = rs.fs.Sync(c.Ctx)
+		err = j.finish()
 	}
 	return j.reply, err
+}
+
+// finish records the end of a restore that has changed something, and makes the changes durable.
+//
+// The end must be the timestamp of an operation. The clock of a data group may be ahead of the mount's
+// clock, so the mount's present could precede the restore's last writes, and an undo would miss them.
+func (j *job) finish() error {
+	res, err := j.fs.Do(j.c.Ctx, ids.Namespace, locks.NoOp())
+	if err != nil {
+		return err
+	}
+	j.reply.After = res.Timestamp
+	return j.fs.Sync(j.c.Ctx)
 }
 
 // prepare checks the request and finds its source.

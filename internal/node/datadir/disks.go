@@ -3,6 +3,7 @@ package datadir
 import (
 	"bytes"
 	"context"
+	"errors"
 	"log/slog"
 	"maps"
 	"os"
@@ -310,7 +311,12 @@ func retireCopy(path string) error {
 	if err := d.remove(viewName); err != nil { // first, because that makes room on a full disk
 		return err
 	}
-	return d.replicaFile().update(func(s *replicaState) { s.Epoch = 0 })
+	err := d.replicaFile().update(func(s *replicaState) { s.Epoch = 0 })
+	if errors.Is(err, errs.Corrupt) {
+		// A damaged copy must not keep its disk from taking the group again. Without the files, the epoch is 0.
+		return errors.Join(d.remove(replicaStateName), d.remove(replicaStateName+spareSuffix))
+	}
+	return err
 }
 
 // Replaced records that the replica of a group is no longer Replacing another.

@@ -136,6 +136,15 @@ func TestStateOfAnotherVersion(t *testing.T) {
 	}
 }
 
+func TestRetireCopyWithoutIntactState(t *testing.T) {
+	d := dirAt(t.TempDir())
+	f := d.replicaFile()
+	must(t, f.update(func(s *replicaState) { s.Epoch = 1 }))
+	must(t, errors.Join(flipFile(f.path), flipFile(f.path+spareSuffix)))
+	must(t, retireCopy(d.Path))
+	expectState(t, f, replicaState{})
+}
+
 func FuzzState(f *testing.F) {
 	f.Add(tagged.Marshal(sampleState()))
 	f.Add(tagged.Marshal(replicaState{1, 2, 3, 4}))

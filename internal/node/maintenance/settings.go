@@ -31,12 +31,16 @@ func serveCurrentRetention(ctx context.Context, r *group.Replica, none struct{})
 // with errs.Invalid if the resulting policy is not valid.
 func (t *Tasks) SetRetention(ctx context.Context, req control.RetentionRequest) (control.RetentionReply, error) {
 	var reply control.RetentionReply
+	var oldBudget int64 // 0 for the automatic budget, whose size keeps changing
 	if req.Budget != nil && req.Consent.NeedsEstimate() {
 		history, err := t.History(ctx) // takes long, so it comes before the read of the policy
 		if err != nil {
 			return reply, err
 		}
 		reply.BudgetLoss = budgetLoss(history, int64(*req.Budget))
+		if !history.Automatic {
+			oldBudget = history.Budget
+		}
 	}
 	old, err := currentRetentionMethod.CallNamespace(ctx, t.cfg.Router, struct{}{})
 	if err != nil {
@@ -58,7 +62,7 @@ func (t *Tasks) SetRetention(ctx context.Context, req control.RetentionRequest) 
 		loss += fmt.Sprintf("policy %v;", old.Policy)
 	}
 	if reply.BudgetLoss != nil {
-		loss += "budget;"
+		loss += fmt.Sprintf("budget %d;", oldBudget)
 	}
 	reply.Decision = req.Consent.Decide(loss)
 	if reply.Applied && req.ChangesPolicy() {
