@@ -45,7 +45,8 @@ gotest := go test -count=1 -vet=off -ldflags='-s -w'
 
 # The runner links each test binary once, and runs tests side by side; see tests/runner/main.go. Many
 # tests wait for timers, so it runs more processes at a time than two cores could keep busy.
-runner := DFS_BINARY=$(CURDIR)/bin/dfs $(CURDIR)/bin/runner
+# Some tests run make, which must not inherit the flags of this make.
+runner := MAKEFLAGS= DFS_BINARY=$(CURDIR)/bin/dfs $(CURDIR)/bin/runner
 SIDE_BY_SIDE ?= 3
 
 # Tests read the seed from the environment (tests/testenv). For fault injection make draws it, so

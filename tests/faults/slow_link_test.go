@@ -81,7 +81,8 @@ func (c *cluster) checkReadersOnFullLink(w *network, client int) {
 	go func() { done <- readers.Run() }()
 	for len(done) == 0 {
 		time.Sleep(100 * time.Millisecond)
-		counter := must(os.ReadFile("/sys/class/net/" + w.port(client) + "/statistics/tx_bytes"))(t)
+		// Unlike /sys, /proc/net follows the network namespace of the test. The tenth field is the bytes sent.
+		counter := must(exec.Command("awk", "/"+w.port(client)+":/ { print $10 }", "/proc/net/dev").Output())(t)
 		// A read is made twice if the lease on its directory ends meanwhile.
 		if sent := must(strconv.Atoi(strings.TrimSpace(string(counter))))(t); sent > 4*files*fileSize {
 			t.Fatalf("the client has received %d bytes for %d, and is still reading", sent, files*fileSize)
