@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"dfs/internal/fabric/sim"
-	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/tagged"
 	"dfs/shards/slow"
 )
 
@@ -129,7 +129,7 @@ func (f *faults) demote() {
 	}
 	f.demoted++
 	cause := pick(f.w.rng, slow.Link, slow.Disk)
-	msg := codec.AppendUvarints([]byte{demoteMessage}, uint64(to.ringView), uint64(subject.id), uint64(cause), 0)
+	msg := tagged.Append([]byte{demoteMessage}, map[int]any{1: to.ringView, 2: slow.Verdict{Node: subject.id, Cause: cause}})
 	from.fab.Send(to.id, msg)
 	from.fab.Flush()
 }

@@ -1,9 +1,10 @@
 package sim
 
 import (
-	"encoding/binary"
 	"fmt"
 	"strings"
+
+	"github.com/fxamacker/cbor/v2"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -114,20 +115,28 @@ func (f *faults) reach(m *machine, at point, peer ids.NodeID) {
 // errDying is the result of all disk writes on a dying machine.
 var errDying = errs.New(errs.IO, "injected: the process ends here")
 
-// viewMessage returns the point for a control message, if it is a view message. Those start with
-// the byte 1, followed by their kind.
+// viewHeader has the fields of a view message that the faults depend on; see package views.
+type viewHeader struct {
+	Kind   point        `cbor:"1,keyasint"`
+	Ballot views.Ballot `cbor:"3,keyasint"`
+}
+
+// headerOf decodes a view message. It panics if the encoding has changed, because the simulator would
+// otherwise go on without any fault during view changes.
+func headerOf(msg []byte) (h viewHeader) {
+	if err := cbor.Unmarshal(msg[1:], &h); err != nil || h.Kind < pointState || h.Kind > pointInstalled {
+		panic(fmt.Sprintf("view message of kind %d: %v", h.Kind, err))
+	}
+	return h
+}
+
+// viewMessage returns the point for a control message, if it is a view message. Those start with the byte 1.
 func viewMessage(msg []byte) (point, bool) {
 	if len(msg) < 2 || msg[0] != 1 {
 		return 0, false
 	}
-	kind, _ := binary.Uvarint(msg[1:])
-	return point(kind), kind >= uint64(pointState) && kind <= uint64(pointInstalled)
+	return headerOf(msg).Kind, true
 }
 
-// ballotOf decodes the ballot of a Prepare message, in which round and node follow the kind.
-func ballotOf(msg []byte) views.Ballot {
-	_, k := binary.Uvarint(msg[1:])
-	round, n := binary.Uvarint(msg[1+k:])
-	node, _ := binary.Uvarint(msg[1+k+n:])
-	return views.Ballot{Round: round, Node: ids.NodeID(node)}
-}
+// ballotOf returns the ballot of a Prepare message.
+func ballotOf(msg []byte) views.Ballot { return headerOf(msg).Ballot }
