@@ -129,7 +129,10 @@ func (f *faults) demote() {
 	}
 	f.demoted++
 	cause := pick(f.w.rng, slow.Link, slow.Disk)
-	msg := tagged.Append([]byte{demoteMessage}, map[int]any{1: to.ringView, 2: slow.Verdict{Node: subject.id, Cause: cause}})
+	msg := tagged.Append([]byte{demoteMessage}, struct {
+		View    uint64       `cbor:"1,keyasint,omitempty"`
+		Verdict slow.Verdict `cbor:"2,keyasint,omitzero"`
+	}{uint64(to.ringView), slow.Verdict{Node: subject.id, Cause: cause}})
 	from.fab.Send(to.id, msg)
 	from.fab.Flush()
 }

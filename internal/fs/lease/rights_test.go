@@ -462,7 +462,6 @@ func TestMountWithoutRights(t *testing.T) {
 func TestRightsAfterPowerCut(t *testing.T) {
 	runUsers(t, func(t *testing.T, c *routertest.Cluster, reader, writer *user) {
 		reader.openToRead(namespace.FileRef{Home: 7, Ino: 8})
-		time.Sleep(time.Minute) // as in TestLeaseIsDurable; otherwise the next grant may survive the crash
 		must(0, writer.m.router.Sync(t.Context(), ids.Namespace))
 		reader.openToRead(shared)
 		c.PowerCycle(1)
