@@ -43,10 +43,7 @@ func (f *filesystem) read(ctx *vfs.Caller, h *handle, in *fuse.ReadIn, buf []byt
 	}
 	f.history.Pins.Reading(h.n.Node)
 	length, err := f.fs.Read(ctx, h.file, int64(in.Offset), buf, nil)
-	if err = f.history.CheckRetained(ctx, h.n.Node, err); err != nil {
-		return 0, err
-	}
-	return length, f.reads.CheckPurged(ctx, h.n.file()) // again, now that the namespace is up to date
+	return length, f.history.CheckContentsRetained(ctx, h.n.Node, err)
 }
 
 // OnAppendReceived implements conn.Handler.
@@ -171,7 +168,7 @@ func (f *filesystem) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.L
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
 	at, err := f.cache.Seek(ctx, &h.n.cached, int64(in.Offset), in.Whence == unix.SEEK_HOLE)
-	if err := f.history.CheckRetained(ctx, h.n.Node, err); err != nil {
+	if err := f.history.CheckContentsRetained(ctx, h.n.Node, err); err != nil {
 		return f.toStatus("lseek", err)
 	}
 	if at < 0 {

@@ -10,7 +10,6 @@ import (
 
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -155,7 +154,7 @@ func (f *filesystem) listStored(ctx *vfs.Caller, dir *node, flags uint32) (*list
 	}
 	l := &listing{entries: make([]dirEntry, 0, inode.Entries), changed: inode.Ctime}
 	namespace.List(r, dir.Ino, "", l.collect)
-	if dir.live() && f.hasExpired(ctx, dir, began, r) {
+	if dir.live() && f.reads.Overtaken(ctx, dir.Ino, index.TimestampOf(r), began) {
 		// Garbage collection may have taken the old row of a name that was bound to another inode meanwhile.
 		l.entries = l.entries[:0]
 		namespace.List(f.store.Applied(ctx, ids.Namespace), dir.Ino, "", l.collect)
@@ -172,11 +171,6 @@ func (f *filesystem) listStored(ctx *vfs.Caller, dir *node, flags uint32) (*list
 		dir.listing.Store(new(weak.Make(l)))
 	}
 	return l, nil
-}
-
-// hasExpired reports whether r, which was the current state at the time began, is no longer retained for a directory.
-func (f *filesystem) hasExpired(ctx index.Scope, dir *node, began hlc.Timestamp, r index.Reader) bool {
-	return f.store.Retained(ctx).From > began || !f.reads.Intact(ctx, dir.Ino, index.TimestampOf(r))
 }
 
 // sharedListing returns the last listing of a large directory if that is still in memory, and otherwise nil. Sharing

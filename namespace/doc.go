@@ -172,7 +172,7 @@
 //	T6   Every record decodes, the counters are exact, and inode numbers are never reused.
 //	T7   No two owners hold conflicting locks, every waiter conflicts with a held lock, and
 //	     ReleaseNode releases all of a node's locks.
-//	T9   Every snapshot's directory exists, and its tree is Intact at its timestamp. An expired
+//	T9   Every snapshot's directory exists, and its tree is intact at its timestamp. An expired
 //	     timestamp is never retained again.
 //	T10  No caller can change the links or attributes of an immutable or append-only inode, or
 //	     remove entries from such a directory.
@@ -181,7 +181,7 @@
 //	     charged to its directory's quota, unless the inode predates that quota or has a link
 //	     elsewhere.
 //	T12  Horizons only advance and never affect a snapshot. A read that retain.Rules allows returns
-//	     the same result as before any Trim, except for the times and counts of a Traversable
+//	     the same result as before any Trim, except for the times and counts of a traversable
 //	     directory.
 //	T13  A quota's Metadata is the sum over the inodes charged to the quota or to its inner
 //	     quotas. Only SetQuota, Inherit and the steps that follow an Inherit can take the sum

@@ -35,9 +35,11 @@ func TestPurge(t *testing.T) {
 		}
 		want[f.Ino] = max(want[f.Ino], before)
 		for _, ino := range all {
-			got := retain.PurgedBefore(h.r(), ino)
-			if got != want[ino] || retain.RulesOf(h.r()).Purged(ino, hlc.Latest) != (got == hlc.Latest) {
-				t.Fatalf("file %d is purged before %d, want %d", ino, got, want[ino])
+			for _, at := range []hlc.Timestamp{max(want[ino]-1, 0), want[ino], hlc.Latest} {
+				got := retain.RulesOf(h.r()).Purged(ino, at)
+				if got != (at < want[ino] || want[ino] == hlc.Latest) {
+					t.Fatalf("file %d is purged at %d: %t; want it purged before %d", ino, at, got, want[ino])
+				}
 			}
 		}
 	}

@@ -115,7 +115,7 @@ func TestGaps(t *testing.T) {
 		first.After: {}, first.After + 1: first, first.Before - 1: first, first.Before: {},
 		second.After + 1: merged, third.After: merged, merged.Before - 1: merged, merged.Before: {},
 	} {
-		if got, ok := retain.GapAt(h.r(), at); got != want || ok != (want != hlc.Gap{}) {
+		if got, ok := retain.RulesOf(h.r()).GapAt(at); got != want || ok != (want != hlc.Gap{}) {
 			t.Errorf("at %d: %v, want %v", at, got, want)
 		}
 	}

@@ -74,10 +74,13 @@ func TestScopeLifetime(t *testing.T) {
 	at := h.now
 	h.must(retain.SetPolicy{Policy: retention.Policy{All: 1}})
 	h.must(retain.Thin{Now: hlc.Latest})
-	want := func(ino ids.Ino, want retain.Visibility) {
+	const invisible = retain.Path - 1
+	want := func(ino ids.Ino, most retain.Need) {
 		t.Helper()
-		if got := retain.RulesOf(h.r()).Visibility(ino, at); got != want {
-			t.Errorf("inode %d has visibility %d, want %d", ino, got, want)
+		for _, need := range []retain.Need{retain.Path, retain.Metadata} {
+			if got := retain.RulesOf(h.r()).WithPinsOf(1).Readable(ino, at, need); got != (need <= most) {
+				t.Errorf("inode %d is readable with need %d: %t", ino, need, got)
+			}
 		}
 	}
 	ops, err := PlanScope(h.at(at), retain.Hold{At: at, Dir: dir}, t.Context().Err)
@@ -86,11 +89,11 @@ func TestScopeLifetime(t *testing.T) {
 	}
 	wantKind(t, h, retain.SetScope{At: at, Blocks: ops[0].Blocks, Total: ops[0].Total}, errs.Stale)
 	h.must(retain.SetScope{At: at, Path: ops[0].Path})
-	want(other, retain.Intact)
+	want(other, retain.Metadata)
 	h.must(ops[0]) // a new leader starts again
-	want(dir, retain.Intact)
-	want(ids.RootIno, retain.Traversable)
-	want(other, retain.Invisible)
+	want(dir, retain.Metadata)
+	want(ids.RootIno, retain.Path)
+	want(other, invisible)
 	wantKind(t, h, retain.DropScope{At: at}, errs.NotFound)
 
 	h.must(retain.SetPins{Node: 1, Pins: retention.Pins{{At: at, All: true}}})
@@ -99,9 +102,9 @@ func TestScopeLifetime(t *testing.T) {
 	}
 	h.must(retain.RemoveSnapshot{Dir: dir, Name: "s"})
 	wantKind(t, h, retain.DropScope{At: at}, errs.Busy)
-	want(dir, retain.Intact)
-	want(ids.RootIno, retain.Traversable)
-	want(other, retain.Invisible)
+	want(dir, retain.Metadata)
+	want(ids.RootIno, retain.Path)
+	want(other, invisible)
 	h.must(retain.SetPins{Node: 1, Only: true})
 	h.must(retain.DropScope{At: at})
 	wantKind(t, h, ops[0], errs.NotFound)

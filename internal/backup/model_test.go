@@ -323,7 +323,7 @@ func (m *model) checkRestored(c *cluster, upTo hlc.Timestamp, mayBeLost bool) (c
 			listed++
 			return true
 		})
-		hasNames := retain.RulesOf(names).Visibility(ids.RootIno, want.at) == retain.Intact
+		hasNames := retain.RulesOf(names).Readable(ids.RootIno, want.at, retain.Metadata)
 		if listed != len(want.files) && hasNames {
 			m.Fatalf("restored to %d: at %d there are %d files, want %d", upTo, want.at, listed, len(want.files))
 		}

@@ -34,8 +34,14 @@
 // For example, the policy keeps one day, and /a has a snapshot from last week. At the snapshot's
 // timestamp /a/f is readable, and /b/g is not (rule 2). The root is readable only as a Path to /a.
 //
-// A gap (Missed) is a different matter. The versions in a gap exist, but may not be what applications
-// saw at the time. Whoever lets a user choose a timestamp checks GapAt once, before any read.
+// Rules.Readable applies all four rules. Some callers have a different question, and no answer to
+// these questions shows that a read of history is valid:
+//
+//   - Has garbage collection overtaken a read of the live filesystem? Rules.Overtaken.
+//   - Which timestamps are worth trying? Rules.Preserves and Rules.PreservesAllSince, and for one
+//     inode Rules.RetainedFor, Rules.RetainedForEntry and Rules.InSnapshot.
+//   - Were these bytes erased on purpose? Rules.Purged.
+//   - Is the tree at this timestamp what applications saw? Rules.GapAt and Rules.Gaps.
 //
 // # Retention
 //

@@ -63,7 +63,7 @@ func (r Rules) filter(holds []Hold) *Filter {
 func (f *Filter) Keeps(row Row) bool {
 	if row.IsExtent && f.hasPurges {
 		if f.purged.Ino != row.Ino {
-			f.purged = PurgedFile{Ino: row.Ino, Before: PurgedBefore(f.names, row.Ino)}
+			f.purged = PurgedFile{Ino: row.Ino, Before: purgedBefore(f.names, row.Ino)}
 		}
 		// Only the time after the purge can be a reason to keep the extent. This also holds for
 		// snapshots and pins.

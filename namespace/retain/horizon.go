@@ -182,7 +182,7 @@ func Trimmed(r index.Reader, fn func(ids.Ino)) {
 	})
 }
 
-// HorizonOf returns the horizon of an inode.
+// HorizonOf returns the horizon of an inode, for callers that plan the next horizon. Readers ask Rules.
 func HorizonOf(r index.Reader, ino ids.Ino) Horizon { return spanOf(r, ino).Horizon }
 
 // HorizonRows calls fn for the records of scopes, purged files and horizons with keys above after,
@@ -215,7 +215,7 @@ func RetentionRows(r index.Reader, fn func(key, value []byte)) {
 	expiredPinRows(r, fn)
 }
 
-// RetainedFor narrows the cluster's retained timestamps to those at which an inode is Intact.
+// RetainedFor narrows the cluster's retained timestamps to those at which an inode's Metadata is Readable.
 func (r Rules) RetainedFor(retained retention.Retained, ino ids.Ino) retention.Retained {
 	return retainedFrom(r.names, retained, ino, HorizonOf(r.names, ino).Before)
 }
@@ -223,14 +223,13 @@ func (r Rules) RetainedFor(retained retention.Retained, ino ids.Ino) retention.R
 // RetainedForEntry is like RetainedFor, for an inode reached through an entry of dir that was
 // removed at until. The horizon of dir limits the result too. An entry that lasted beyond that
 // horizon can be found from Horizon.Stable on; see HistoricalReader.
-func RetainedForEntry(r index.Reader, retained retention.Retained, dir, ino ids.Ino,
-	until hlc.Timestamp) retention.Retained {
-	h := HorizonOf(r, dir)
+func (r Rules) RetainedForEntry(retained retention.Retained, dir, ino ids.Ino, until hlc.Timestamp) retention.Retained {
+	h := HorizonOf(r.names, dir)
 	reachable := h.Before
 	if until > h.Before {
 		reachable = h.Stable
 	}
-	return retainedFrom(r, retained, ino, max(reachable, HorizonOf(r, ino).Before))
+	return retainedFrom(r.names, retained, ino, max(reachable, HorizonOf(r.names, ino).Before))
 }
 
 // retainedFrom drops the timestamps before a horizon, except for the snapshots that show ino.
@@ -240,7 +239,7 @@ func retainedFrom(r index.Reader, retained retention.Retained, ino ids.Ino, befo
 	}
 	var points []hlc.Timestamp
 	for _, h := range Holds(r) {
-		if h.At < before && !h.Removed && retained.Has(h.At) && h.Visibility(r, ino) == Intact {
+		if h.At < before && retained.Has(h.At) && RulesOf(r).InSnapshot(h, ino) {
 			points = append(points, h.At)
 		}
 	}

@@ -3,7 +3,6 @@ package retain
 import (
 	"cmp"
 
-	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -32,20 +31,26 @@ func (o Missed) apply(tx Tx) (errs.Kind, []byte) {
 	if added.After >= added.Before {
 		return errs.OK, nil
 	}
-	if _, known := GapAt(tx.Before(), added.After+1); o.Until != 0 && !known {
+	rules := RulesOf(tx.Before())
+	if _, known := rules.GapAt(added.After + 1); o.Until != 0 && !known {
 		tx.SkipForgottenInodes()
 	}
 	var row []byte
-	for _, g := range hlc.MergeGaps(append(Gaps(tx.Before()), added)) {
+	for _, g := range hlc.MergeGaps(append(rules.Gaps(), added)) {
 		row = codec.AppendUvarints(row, uint64(g.After), uint64(g.Before))
 	}
 	tx.Put(MissedKey(), row)
 	return errs.OK, nil
 }
 
-// GapAt returns the gap that contains a timestamp, if there is one. r must be the newest state.
-func GapAt(r index.Reader, at hlc.Timestamp) (hlc.Gap, bool) {
-	for _, g := range Gaps(r) {
+// GapAt returns the gap that contains a timestamp, if there is one. It answers whether the tree
+// at that timestamp is what applications saw. Whoever lets a user choose a timestamp asks GapAt once.
+//
+// Readable disregards gaps, because the versions in a gap still exist. Suppose that the namespace
+// has lost ten minutes, in which a data shard has stored three versions of a file. The tree of those
+// minutes is unknown, but the three versions are right, and the user may need them to recover.
+func (r Rules) GapAt(at hlc.Timestamp) (hlc.Gap, bool) {
+	for _, g := range r.Gaps() {
 		if g.Contains(at) {
 			return g, true
 		}
@@ -53,10 +58,10 @@ func GapAt(r index.Reader, at hlc.Timestamp) (hlc.Gap, bool) {
 	return hlc.Gap{}, false
 }
 
-// Gaps returns the intervals in which the namespace may have missed changes, in ascending order. r must
-// be the newest state.
-func Gaps(r index.Reader) (all []hlc.Gap) {
-	v, _ := r.Get(MissedKey())
+// Gaps returns the intervals in which the namespace may have missed changes, in ascending order.
+// A gap is recorded after its end, so the rules must be those of the newest state.
+func (r Rules) Gaps() (all []hlc.Gap) {
+	v, _ := r.names.Get(MissedKey())
 	for d := codec.NewDecoder(v); d.Len() > 0; {
 		all = append(all, hlc.Gap{After: hlc.Timestamp(d.Uvarint()), Before: hlc.Timestamp(d.Uvarint())})
 	}

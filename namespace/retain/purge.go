@@ -113,7 +113,7 @@ func (o Purge) apply(tx Tx) (errs.Kind, []byte) {
 		}
 		// The bound only advances. A lower bound would allow reads of versions whose data may
 		// already be erased.
-		if before > PurgedBefore(tx.Before(), f.Ino) {
+		if before > purgedBefore(tx.Before(), f.Ino) {
 			tx.Put(PurgedKey(f.Ino), binary.AppendUvarint(nil, uint64(before)))
 		}
 	}
@@ -152,9 +152,9 @@ func numberAt(r index.Reader, key []byte) uint64 {
 // Purges returns the number of Purge operations so far.
 func Purges(r index.Reader) uint64 { return numberAt(r, []byte{table.Purged}) }
 
-// PurgedBefore returns the timestamp before which a file's contents are purged. The result is 0 if
+// purgedBefore returns the timestamp before which a file's contents are purged. The result is 0 if
 // nothing is purged, and hlc.Latest if even the current contents are purged.
-func PurgedBefore(r index.Reader, ino ids.Ino) hlc.Timestamp {
+func purgedBefore(r index.Reader, ino ids.Ino) hlc.Timestamp {
 	// Most clusters have had no purge. A client then needs this one cached row, and no round trip
 	// for each file.
 	if Purges(r) == 0 {

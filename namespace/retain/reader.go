@@ -11,15 +11,15 @@ import (
 // garbage collection may delete, so that the answer does not depend on how far this node has got
 // with deleting them.
 //
-//   - Get finds no record of an Invisible inode.
-//   - For a directory that is Traversable before its horizon, Get finds the inode as of the
+//   - Get finds no record of an invisible inode.
+//   - For a directory that is traversable before its horizon, Get finds the inode as of the
 //     horizon, and the other records that were unchanged until then.
 //   - A directory that is only on the path to a snapshot shows just the entry on that path, and
 //     the entry's link.
-//   - Get and Scan find a link if its directory is Intact, or if the link lasted until the
+//   - Get and Scan find a link if its directory is intact, or if the link lasted until the
 //     directory's horizon.
 //
-// Otherwise Scan and Last hide nothing, so their callers must check that the inode is Intact.
+// Otherwise Scan and Last hide nothing, so their callers must ask Rules for the inode's Metadata.
 func HistoricalReader(x index.Source, at hlc.Timestamp) index.Reader {
 	return &historicalReader{Reader: x.At(ids.Namespace, at), newest: x.At(ids.Namespace, hlc.Latest), x: x, at: at}
 }
@@ -48,7 +48,7 @@ func (p *historicalReader) Get(key []byte) ([]byte, bool) {
 	// row at the old horizon may have been deleted, so read again at the new horizon.
 	for readAt := p.at; ino != 0; {
 		v, at := visibilityAt(p.newest, ino, p.at)
-		if v == Invisible || at == p.at && !p.shows(v, ino, key) {
+		if v == invisible || at == p.at && !p.shows(v, ino, key) {
 			return nil, false
 		}
 		if at == readAt {
@@ -80,12 +80,12 @@ func (p *historicalReader) Scan(from, to []byte, fn func(key, value []byte) bool
 }
 
 // shows reports whether a row can be read at p.at itself, given the visibility v of its inode. Here
-// Traversable means that the inode is a directory above the tree of a snapshot.
-func (p *historicalReader) shows(v Visibility, ino ids.Ino, key []byte) bool {
-	if v == Traversable {
+// traversable means that the inode is a directory above the tree of a snapshot.
+func (p *historicalReader) shows(v visibility, ino ids.Ino, key []byte) bool {
+	if v == traversable {
 		return leadsToTree(scopeRow{p.at, partPath, uint64(ino)}.get(p.newest), key)
 	}
-	return v == Intact
+	return v == intact
 }
 
 // keepsLink reports whether a link that was just read is safe from garbage collection. A link is

@@ -51,7 +51,7 @@ type Revert struct {
 
 // Check fails with errs.Stale unless the copy has the whole state at At, apart from the contents of purged files.
 func (r Revert) Check() error {
-	if _, missed := GapAt(r.Later, r.At); missed {
+	if _, missed := RulesOf(r.Later).GapAt(r.At); missed {
 		return errs.New(errs.Stale, "the cluster had lost its state at that time")
 	}
 	if r.At < windowStart(r.Later) && !isRetained(r.Later, r.At) {
@@ -141,10 +141,10 @@ func (r Revert) horizons() (advanced []InodeHorizon) {
 	return advanced
 }
 
-// Purged returns the files of Then whose PurgedBefore is greater in Later, in ascending order.
+// Purged returns the files of Then of which Later has purged more, in ascending order.
 func (r Revert) Purged() (files []PurgedFile) {
 	r.Later.Scan(PurgedKey(0), PurgedKey(r.Tree.LastInode()+1), func(k, _ []byte) bool {
-		if before := PurgedBefore(r.Later, table.KeyIno(k)); before > PurgedBefore(r.Then, table.KeyIno(k)) {
+		if before := purgedBefore(r.Later, table.KeyIno(k)); before > purgedBefore(r.Then, table.KeyIno(k)) {
 			files = append(files, PurgedFile{table.KeyIno(k), before})
 		}
 		return true

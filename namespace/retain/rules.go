@@ -8,7 +8,8 @@ import (
 )
 
 // Rules decides whether a version still exists. Readers ask Readable or Check. Garbage collection
-// asks Keeps of the Filter, which accepts every row that a reader may use (RK1).
+// asks Keeps of the Filter, which accepts every row that a reader may use (RK1). The other
+// methods answer different questions, which the package documentation lists.
 //
 // Garbage collection runs concurrently, and a read does not fail if rows are gone: a missing extent
 // looks like a hole, and a missing entry like a name that never existed. So a reader must ask after
@@ -55,16 +56,20 @@ const (
 )
 
 func (r Rules) judge(ino ids.Ino, at hlc.Timestamp, need Need) verdict {
-	// The visibility must be read first, because r.names may be a live state. Suppose that a snapshot
-	// is removed and its scope is dropped between the two reads. In the other order, the snapshot
-	// would still preserve the timestamp, and then no scope would hide the inodes outside of its tree.
-	visibility := r.Visibility(ino, at)
-	switch {
-	case r.Expired(ino, at):
-		return expired
-	case visibility == Invisible, visibility == Traversable && need > Path:
-		return discarded
-	case need == Contents && r.Purged(ino, at):
+	if recent, trimmed := isRecent(r.names, at); !recent {
+		// The visibility must be read first, because r.names may be a live state. Suppose that a
+		// snapshot is removed and its scope is dropped between the two reads. In the other order, the
+		// snapshot would still preserve the timestamp, and then no scope would hide the inodes outside
+		// of its tree.
+		v, _ := olderVisibility(r.names, ino, at, trimmed)
+		switch {
+		case r.hasExpired(ino, at):
+			return expired
+		case v == invisible, v == traversable && need > Path:
+			return discarded
+		}
+	}
+	if need == Contents && r.Purged(ino, at) {
 		return purged
 	}
 	return readable
@@ -81,7 +86,9 @@ func (r Rules) Check(ino ids.Ino, at hlc.Timestamp, need Need) error {
 	case expired:
 		return ErrNotRetained(at)
 	case discarded:
-		return ErrDiscarded(ino, at)
+		return errs.New(errs.Stale,
+			"inode %d at %v was discarded by a budget or a rule, or is outside of a snapshot: see dfs retention",
+			ino, at)
 	case purged:
 		return ErrPurged
 	}
@@ -93,68 +100,91 @@ func ErrNotRetained(at hlc.Timestamp) error {
 	return errs.New(errs.Stale, "timestamp %v is no longer retained", at)
 }
 
-// ErrDiscarded returns the error, of kind errs.Stale, for a read that a horizon or a scope forbids.
-func ErrDiscarded(ino ids.Ino, at hlc.Timestamp) error {
-	return errs.New(errs.Stale,
-		"inode %d at %v was discarded by a budget or a rule, or is outside of a snapshot: see dfs retention", ino, at)
-}
-
 // ErrPurged is the error for contents that are purged.
 var ErrPurged = errs.New(errs.Stale, "its contents were erased by dfs purge")
 
-// The methods below are the parts of Readable. They serve callers that choose a timestamp, explain
-// a refusal or read the current state. None of them alone shows that a historical read is valid.
+// Overtaken reports whether garbage collection may have overtaken a reader of the live filesystem,
+// and deleted rows of an inode that were replaced during the read. The reader should then start
+// again from a newer state. at is the timestamp of the state that was read. began is a time at which
+// that state, or an older state, was current. If the reader knows no such time, began is 0.
+//
+// Readable is the wrong question for such a reader. Suppose that the policy keeps an hour, and a
+// group has been idle for a day. The timestamp of the group's current state has expired, but no row
+// of that state has been replaced. What counts is whether began has expired too.
+//
+// A purge erases even current contents, so a newer state does not help. A reader of bytes also asks
+// Purged.
+func (r Rules) Overtaken(ino ids.Ino, at, began hlc.Timestamp) bool {
+	if !r.PreservesAllSince(max(at, began)) {
+		return true
+	}
+	return at < GetBudget(r.names).Cutoff && at < HorizonOf(r.names, ino).Before
+}
 
 // Preserves reports whether the policy, a snapshot of any directory, or a pin on all inodes keeps a
-// timestamp from expiring.
-func (r Rules) Preserves(at hlc.Timestamp) bool { return !r.Expired(0, at) }
+// timestamp from expiring. It is for callers that choose or pin a timestamp before they know which
+// inodes they will read. It does not show that any inode is Readable.
+func (r Rules) Preserves(at hlc.Timestamp) bool { return !r.hasExpired(0, at) }
 
-// Expired reports whether neither the policy, nor a snapshot, nor a pin on an inode keeps a timestamp.
-func (r Rules) Expired(ino ids.Ino, at hlc.Timestamp) bool {
-	if at >= windowStart(r.names) || SnapshotAt(r.names, at) != 0 || isRetained(r.names, at) {
+// PreservesAllSince reports whether the policy keeps a timestamp and every later timestamp. It is for
+// callers that follow each operation, such as the change feed. A snapshot does not help them.
+func (r Rules) PreservesAllSince(at hlc.Timestamp) bool { return at >= windowStart(r.names) }
+
+// hasExpired reports whether neither the policy, nor a snapshot, nor a pin on an inode keeps a timestamp.
+func (r Rules) hasExpired(ino ids.Ino, at hlc.Timestamp) bool {
+	if r.PreservesAllSince(at) || SnapshotAt(r.names, at) != 0 || isRetained(r.names, at) {
 		return false
 	}
 	return !r.countsPins || !Pinned(r.names, r.holder, at, ino)
 }
 
 // Purged reports whether a file's contents at a timestamp, or the current ones for hlc.Latest, are
-// purged (T14).
+// purged (T14). Readable includes this rule. Purged is for readers of current contents, which
+// nothing else takes away, and for callers that treat erased data differently from expired data. For
+// example, a restore leaves a purged file out, but fails for an expired file.
 func (r Rules) Purged(ino ids.Ino, at hlc.Timestamp) bool {
-	return min(at, hlc.Latest-1) < PurgedBefore(r.names, ino)
+	return min(at, hlc.Latest-1) < purgedBefore(r.names, ino)
 }
 
-// Visibility describes how much of an inode is readable at a timestamp, given its horizon and the scope
+// visibility describes how much of an inode is readable at a timestamp, given its horizon and the scope
 // of a snapshot.
-type Visibility int
+type visibility int
 
 // The degrees of visibility.
 const (
-	Intact      Visibility = iota // fully readable
-	Traversable                   // a directory's permissions, and the entries that are still known
-	Invisible                     // not readable
+	intact      visibility = iota // fully readable
+	traversable                   // a directory's permissions, and the entries that are still known
+	invisible                     // not readable
 )
 
-// Visibility returns what horizons and scopes leave of an inode at a timestamp (T12).
-func (r Rules) Visibility(ino ids.Ino, at hlc.Timestamp) Visibility {
-	v, _ := visibilityAt(r.names, ino, at)
-	return v
+// isRecent reports whether a timestamp is so new that every inode is intact, as is usual. trimmed
+// says that some inode may have a later horizon.
+func isRecent(r index.Reader, at hlc.Timestamp) (recent, trimmed bool) {
+	trimmed = at < GetBudget(r).Cutoff
+	return !trimmed && at >= windowStart(r), trimmed
 }
 
-// visibilityAt is Rules.Visibility, and also returns the timestamp at which to read the inode's records.
-func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hlc.Timestamp) {
-	trimmed := at < GetBudget(r).Cutoff
-	if !trimmed && at >= windowStart(r) {
-		return Intact, at
+// visibilityAt returns what horizons and scopes leave of an inode at a timestamp (T12), and the
+// timestamp at which to read the inode's records.
+func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (visibility, hlc.Timestamp) {
+	recent, trimmed := isRecent(r, at)
+	if recent {
+		return intact, at
 	}
-	inSnapshot := Invisible // what a snapshot keeps, whatever the horizon
-	kept := Intact          // what the policy or a pin keeps, within the horizon
+	return olderVisibility(r, ino, at, trimmed)
+}
+
+// olderVisibility is visibilityAt for a timestamp that is not recent.
+func olderVisibility(r index.Reader, ino ids.Ino, at hlc.Timestamp, trimmed bool) (visibility, hlc.Timestamp) {
+	inSnapshot := invisible // what a snapshot keeps, whatever the horizon
+	kept := intact          // what the policy or a pin keeps, within the horizon
 	if hold, ok := HoldAt(r, at); ok {
-		inScope := hold.Visibility(r, ino)
+		inScope := hold.visibility(r, ino)
 		if !hold.Removed {
 			inSnapshot = inScope
 		}
-		if inSnapshot == Intact {
-			return Intact, at
+		if inSnapshot == intact {
+			return intact, at
 		}
 		// Only the snapshot has kept this timestamp, so the rows outside of the scope may be gone.
 		// A pin makes no difference; see ExpiredPins.
@@ -168,10 +198,10 @@ func visibilityAt(r index.Reader, ino ids.Ino, at hlc.Timestamp) (Visibility, hl
 	switch h := HorizonOf(r, ino); {
 	case at >= h.Before:
 		return kept, at
-	case inSnapshot == Invisible && at >= h.Stable && isRetained(r, at):
+	case inSnapshot == invisible && at >= h.Stable && isRetained(r, at):
 		// The directory's own version is discarded, but the version at the horizon has the same
 		// permissions; see Horizon.Stable.
-		return Traversable, h.Before
+		return traversable, h.Before
 	}
 	return inSnapshot, at
 }

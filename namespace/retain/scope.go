@@ -198,18 +198,24 @@ func isMember(members []byte, ino ids.Ino) bool {
 	return found
 }
 
-// Visibility returns Intact for an inode of the snapshot's tree, Traversable for a directory above it,
-// and Invisible for the rest. Until the scope is complete, every inode is Intact.
-func (h Hold) Visibility(r index.Reader, ino ids.Ino) Visibility {
+// InSnapshot reports whether a snapshot keeps all of an inode's Metadata. It is for callers that list
+// the timestamps at which to look for the inode.
+func (r Rules) InSnapshot(h Hold, ino ids.Ino) bool {
+	return !h.Removed && h.visibility(r.names, ino) == intact
+}
+
+// visibility returns intact for an inode of the snapshot's tree, traversable for a directory above it,
+// and invisible for the rest. Until the scope is complete, every inode is intact.
+func (h Hold) visibility(r index.Reader, ino ids.Ino) visibility {
 	switch {
 	case h.Dir == ids.RootIno || scopeRow{at: h.At, part: partComplete}.get(r) == nil:
-		return Intact
+		return intact
 	case isMember(scopeRow{h.At, partTree, uint64(ino / blockInodes)}.get(r), ino):
-		return Intact
+		return intact
 	case scopeRow{h.At, partAbove, uint64(ino)}.get(r) != nil:
-		return Traversable
+		return traversable
 	}
-	return Invisible
+	return invisible
 }
 
 // leadsToTree reports whether a snapshot retains a row of a directory above its tree. step is the
@@ -244,7 +250,7 @@ type scopeRow struct {
 const (
 	partComplete = iota
 	partTree     // a ScopeBlock, under its Number
-	// partAbove marks the Dir of a ScopeStep. Visibility reads this mark and not the step, because
+	// partAbove marks the Dir of a ScopeStep. Hold.visibility reads this mark and not the step, because
 	// a confined client must not see the names above its root.
 	partAbove
 	partPath // a ScopeStep, under its Dir

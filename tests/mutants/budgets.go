@@ -4,6 +4,10 @@ package mutants
 var budgets = []mutant{
 	one("a purged version is readable", "./namespace/retain TestReadableIsKept", "namespace/retain/rules.go",
 		"need == Contents && r.Purged(ino, at)", "false"),
+	one("a live reader ignores horizons", "./namespace/retain TestReadableIsKept", "namespace/retain/rules.go",
+		"at < HorizonOf(r.names, ino).Before", "false"),
+	one("a live read ignores the policy", "./internal/fs/vfs TestCollectionOvertakesLiveRead",
+		"internal/fs/vfs/read.go", "began := fs.store.Physical()", "began := hlc.Latest"),
 	one("a pin makes all inodes readable", "./namespace/retain TestReadableIsKept", "namespace/retain/rules.go",
 		"!Pinned(r.names, r.holder, at, ino)", "!PinnedTimes(r.names)[at]"),
 	one("a thinned directory can be listed", "./namespace/retain TestReadableIsKept", "namespace/retain/rules.go",

@@ -5,7 +5,7 @@ var purging = []mutant{
 	one("a purge takes the current contents of a file with links", "./namespace TestPurge", "namespace/retain/purge.go",
 		"tx.Tree().Inode(f.Ino).Linked", "false"),
 	one("a later purge makes contents readable again", "./namespace TestPurge", "namespace/retain/purge.go",
-		"before > PurgedBefore(tx.Before(), f.Ino)", "before > 0"),
+		"before > purgedBefore(tx.Before(), f.Ino)", "before > 0"),
 	one("a purge follows a directory that has left its path", "./internal/fs/purge TestPlan",
 		"internal/fs/purge/plan.go", "until := min(e.Until, left);", "until := min(e.Until, left|hlc.Latest);"),
 	one("a purge misses the copy of a part", "./internal/fs/purge TestCopiesAfterMoves", "internal/fs/contents/change.go",

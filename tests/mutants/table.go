@@ -147,7 +147,7 @@ var engine = []mutant{
 	one("retention trusts timestamps that ran ahead", "./namespace TestRandomPrograms", "namespace/retain/policy.go",
 		"min(o.Now, tx.Now())", "tx.Now()"),
 	one("historical reads do not recheck retention", "./fusefs TestExpiredTimestamp", "namespace/retain/rules.go",
-		"case r.Expired(ino, at):", "case false:"),
+		"case r.hasExpired(ino, at):", "case false:"),
 	one("the kernel caches time travel names", "./fusefs TestExpiredTimestamp", "fusefs/history.go",
 		"out.SetEntryTimeout(0) // the same", "// the same"),
 	one("@history depends on local garbage collection", "./internal/fs/history TestVersionsAfterGC",

@@ -51,7 +51,11 @@ func (m *machine) trim(rng *rand.Rand) namespace.Op {
 
 // intact reports whether ino at the given timestamp is unaffected by the Trims that m has applied.
 func (m *machine) intact(ino ids.Ino, at hlc.Timestamp) bool {
-	return retain.RulesOf(m.node.Applied(ids.Namespace)).Visibility(ino, at) == retain.Intact
+	rules := retain.RulesOf(m.node.Applied(ids.Namespace)).WithPinsOf(pinHolder)
+	if !rules.Preserves(at) { // the current state of an idle group must be compared too
+		return !rules.Overtaken(ino, at, hlc.Latest)
+	}
+	return rules.Readable(ino, at, retain.Metadata)
 }
 
 // untrimmed is like intact, but for the whole state.

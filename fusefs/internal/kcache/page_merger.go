@@ -67,8 +67,8 @@ func (c *Cache) submitDiff(ctx index.Scope, n *Inode, w *vfs.Write) error {
 // rebuildTwin reconstructs a twin that the cache does not have. It fills page with the contents at
 // off from before the remote changes that the kernel has yet to see. Against the current contents,
 // the kernel's old bytes would look like local stores, and would undo those changes. If the time of
-// the changes is unknown, rebuildTwin has to use the current contents, which amounts to writing the
-// whole page.
+// the changes is unknown, or the older contents may be gone, rebuildTwin has to use the current
+// contents, which amounts to writing the whole page.
 func (c *Cache) rebuildTwin(ctx index.Scope, n *Inode, off int64, page []byte) error {
 	r, err := c.fs.Reads.Contents(ctx, &n.File)
 	if err != nil {
@@ -78,7 +78,7 @@ func (c *Cache) rebuildTwin(ctx index.Scope, n *Inode, off int64, page []byte) e
 	if _, err := c.fs.Reads.Latest(ctx, sub); err != nil { // after this, every change in r has its stale mark
 		return err
 	}
-	if s, _ := c.pages.findMark(n.Ino); s.since != 0 && c.store.Retained(ctx).Has(s.since-1) {
+	if s, _ := c.pages.findMark(n.Ino); s.since != 0 && !c.fs.Reads.Overtaken(ctx, n.Ino, s.since-1, 0) {
 		r = c.store.Before(ctx, sub, s.since)
 	}
 	_, err = c.fs.Reads.ReadFile(ctx, r, n.Ino, off, page)

@@ -124,7 +124,7 @@ func (n *entry) path() string {
 }
 
 func (e *extraction) resolve(name string) (*entry, error) {
-	if _, missed := retain.GapAt(e.rulesAt(e.At), e.At); missed {
+	if _, missed := e.rules.GapAt(e.At); missed {
 		return nil, e.refuse(errs.New(errs.Stale, "the cluster had lost its state at that time"))
 	}
 	if !e.rules.Preserves(e.At) {

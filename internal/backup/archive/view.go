@@ -105,7 +105,7 @@ func (v *View) RulesAt(at hlc.Timestamp) index.Reader { return v.im.rulesAt(at) 
 // ReadAt returns a subgroup at a moment. The caller must check with RulesAt that the backup has what it reads.
 func (v *View) ReadAt(sub ids.Subgroup, at hlc.Timestamp) index.Reader { return v.im.readAt(sub, at) }
 
-// RetainedForEntry is retain.RetainedForEntry for a backup.
+// RetainedForEntry is retain.Rules.RetainedForEntry for a backup.
 //
 // A horizon costs the backup something only if it has discarded versions before their upload. For
 // example, a directory that keeps an hour of history loses nothing in a backup that is a minute
@@ -116,13 +116,13 @@ func (v *View) ReadAt(sub ids.Subgroup, at hlc.Timestamp) index.Reader { return 
 func (v *View) RetainedForEntry(k retention.Retained, dir, ino ids.Ino, until hlc.Timestamp) retention.Retained {
 	cuts := v.im.cuts
 	for round := v.im.roundOf(until - 1); ; {
-		rules := v.RulesAt(cuts[round])
-		horizon := retain.RetainedForEntry(rules, retention.Retained{}, dir, ino, until).From
+		rules := retain.RulesOf(v.RulesAt(cuts[round]))
+		horizon := rules.RetainedForEntry(retention.Retained{}, dir, ino, until).From
 		if horizon == 0 {
 			return k
 		}
 		if round == 0 || horizon > cuts[round-1] {
-			return retain.RetainedForEntry(rules, k, dir, ino, until).With(cuts[:round]...)
+			return rules.RetainedForEntry(k, dir, ino, until).With(cuts[:round]...)
 		}
 		round = v.im.roundOf(horizon)
 	}

@@ -159,7 +159,7 @@ func TestFragments(t *testing.T) {
 // BU2, BU4, T12: after any mix of thinning, expiry and partial garbage collection, a read is either
 // correct or refused.
 func TestThinnedIsNeverWrong(t *testing.T) {
-	seen := map[retain.Visibility]int{}
+	seen := map[retain.Need]int{}
 	for seed := range testenv.Seeds(t, 0, 20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w, rng := newWorld(t), rand.New(rand.NewPCG(seed, 0))
@@ -181,7 +181,7 @@ func TestThinnedIsNeverWrong(t *testing.T) {
 					for ino := ids.RootIno; ino < 30; ino++ {
 						v := w.compare(ino, retained.First(at))
 						seen[v]++
-						if i < protected && v != retain.Intact {
+						if i < protected && v != retain.Metadata {
 							t.Fatalf("inode %d was thinned at %d", ino, int64(at))
 						}
 					}
@@ -231,12 +231,24 @@ func (w *world) randomOp(rng *rand.Rand) {
 	}
 }
 
+// invisible is the visibility of an inode for which not even retain.Path is readable.
+const invisible = retain.Path - 1
+
+// visibility returns the greatest need, up to retain.Metadata, for which an inode is readable.
+func (w *world) visibility(ino ids.Ino, at hlc.Timestamp) retain.Need {
+	need := retain.Metadata
+	for need > invisible && !retain.RulesOf(w.names()).Readable(ino, at, need) {
+		need--
+	}
+	return need
+}
+
 // compare checks what is visible of an inode against the model.
-func (w *world) compare(ino ids.Ino, at hlc.Timestamp) retain.Visibility {
-	v := retain.RulesOf(w.names()).Visibility(ino, at)
+func (w *world) compare(ino ids.Ino, at hlc.Timestamp) retain.Need {
+	v := w.visibility(ino, at)
 	past, model := retain.HistoricalReader(w.x, at), w.model.At(ids.Namespace, at)
 	w.compareLinks(ino, at, past, model)
-	if v == retain.Invisible {
+	if v == invisible {
 		if _, err := namespace.Stat(past, ino); err == nil {
 			w.Fatalf("inode %d is invisible at %d, but can be read", ino, int64(at))
 		}
@@ -246,7 +258,7 @@ func (w *world) compare(ino ids.Ino, at hlc.Timestamp) retain.Visibility {
 		n, err := namespace.Stat(names, ino)
 		xattr, _ := namespace.GetXattr(names, ino, "user.a")
 		text := fmt.Sprint(err, n.Mode, n.UID, n.Parent, xattr)
-		if v == retain.Intact {
+		if v == retain.Metadata {
 			text += fmt.Sprint(n)
 			contents.Map(data, ino, 0, mib, func(p contents.Piece) bool { text += fmt.Sprint(p); return true })
 		}
@@ -257,7 +269,7 @@ func (w *world) compare(ino ids.Ino, at hlc.Timestamp) retain.Visibility {
 	}
 	for _, name := range someNames {
 		got, _, err := namespace.Lookup(past, ino, name)
-		if want, _, _ := namespace.Lookup(model, ino, name); got != want && (err == nil || v == retain.Intact) {
+		if want, _, _ := namespace.Lookup(model, ino, name); got != want && (err == nil || v == retain.Metadata) {
 			w.Fatalf("%q in %d at %d is inode %d, want %d", name, ino, int64(at), got, want)
 		}
 	}

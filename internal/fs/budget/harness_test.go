@@ -142,5 +142,5 @@ func (w *world) sweep(rows int) {
 }
 
 func (w *world) intact(ino ids.Ino, at hlc.Timestamp) bool {
-	return retain.RulesOf(w.names()).Visibility(ino, at) == retain.Intact
+	return retain.RulesOf(w.names()).Readable(ino, at, retain.Metadata)
 }

@@ -16,7 +16,7 @@ import (
 // T9, T12: whatever is renamed, linked, thinned or collected later, the snapshot of a directory shows its
 // tree as it was, and anything else at that moment is either correct or refused.
 func TestSnapshotsOfDirectories(t *testing.T) {
-	seen := map[retain.Visibility]int{}
+	seen := map[retain.Need]int{}
 	for seed := range testenv.Seeds(t, 0, 20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w, rng := newWorld(t), rand.New(rand.NewPCG(seed, 0))
@@ -103,7 +103,7 @@ func (w *world) comparePath(h retain.Hold) {
 	}
 }
 
-func (w *world) compareSnapshot(h retain.Hold, seen map[retain.Visibility]int) {
+func (w *world) compareSnapshot(h retain.Hold, seen map[retain.Need]int) {
 	model := w.model.At(ids.Namespace, h.At)
 	_, retained := retain.Retained(w.names())
 	onlyTree := !retained.Has(h.At) && !h.NeedsScope(w.names())
@@ -116,7 +116,7 @@ func (w *world) compareSnapshot(h retain.Hold, seen map[retain.Visibility]int) {
 		})
 		v := w.compare(ino, h.At)
 		seen[v]++
-		if (v == retain.Intact) != inside && (inside || onlyTree) {
+		if (v == retain.Metadata) != inside && (inside || onlyTree) {
 			w.Fatalf("inode %d has visibility %d in %+v; inside: %v", ino, v, h, inside)
 		}
 	}

@@ -73,7 +73,7 @@ func withFirstWrites(found []change, step namespace.Step) []change {
 }
 
 func thinned(x *index.Index, ino ids.Ino, at hlc.Timestamp) bool {
-	return retain.RulesOf(x.At(ids.Namespace, hlc.Latest)).Visibility(ino, at) != retain.Intact
+	return !retain.RulesOf(x.At(ids.Namespace, hlc.Latest)).Readable(ino, at, retain.Metadata)
 }
 
 // unlessThinned returns the changes found for an operation if the records that they were derived

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/router"
@@ -91,9 +92,9 @@ func (f *Feed) timeOf(ctx context.Context, v ids.Version) (hlc.Timestamp, error)
 	return current.At, ctx.Err()
 }
 
-// checkRetained fails unless t is retained. r must own the namespace.
+// checkRetained fails unless t and all later timestamps are retained. r must own the namespace.
 func checkRetained(r *group.Replica, t hlc.Timestamp) error {
-	if r.Engine.Retained().Has(t) {
+	if retain.RulesOf(r.Engine.Applied(ids.Namespace)).PreservesAllSince(t) {
 		return nil
 	}
 	return hint.Add(errs.New(errs.Stale, "the history since %v is not fully retained", t.Time().Format(time.RFC3339)),

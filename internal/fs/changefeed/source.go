@@ -169,7 +169,7 @@ func (s *source) holds(sub ids.Subgroup) bool {
 func (s *source) gaps(sub ids.Subgroup) []hlc.Gap {
 	rows := s.Index.At(sub, hlc.Latest)
 	if sub == ids.Namespace {
-		return retain.Gaps(rows)
+		return retain.RulesOf(rows).Gaps()
 	}
 	gaps, _ := contents.Gaps(rows)
 	return gaps

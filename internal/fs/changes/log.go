@@ -104,7 +104,7 @@ func (q *logQuery) find(follow bool) error {
 	q.changes = nil
 	q.gaps = nil
 	q.changed = newInodeFilter(q.c, q.after, q.until)
-	gaps := retain.Gaps(q.c.Store.Applied(q.c.Ctx, ids.Namespace))
+	gaps := retain.RulesOf(q.c.Store.Applied(q.c.Ctx, ids.Namespace)).Gaps()
 	q.addGaps(gaps, max(q.after, q.c.History.Earliest(q.c.Ctx, q.retained)), q.until)
 	var files []namedFile
 	for _, n := range q.bindings {

@@ -42,24 +42,27 @@ func (Machine) References(
 	if err != nil {
 		return err
 	}
-	purgedBefore := purgeFinder(names)
+	isPurged := purgeFinder(names)
 	return contents.References(x, sub, 0, func(e contents.Extent) error {
-		if purgedBefore(e.Ino) == hlc.Latest {
+		if isPurged(e.Ino) {
 			return nil
 		}
 		return fn(statemachine.DataRef(e.Data()))
 	})
 }
 
-// purgeFinder returns a retain.PurgedBefore that is fast for runs of calls with the same inode.
-func purgeFinder(names index.Reader) func(ids.Ino) hlc.Timestamp {
+// purgeFinder returns a function that reports whether a file's current contents are purged. The
+// function is fast for runs of calls with the same inode.
+func purgeFinder(names index.Reader) func(ids.Ino) bool {
 	purges := retain.Purges(names)
-	last := retain.PurgedFile{}
-	return func(ino ids.Ino) hlc.Timestamp {
-		if purges > 0 && ino != last.Ino {
-			last = retain.PurgedFile{Ino: ino, Before: retain.PurgedBefore(names, ino)}
+	last := ids.Ino(0)
+	purged := false
+	return func(ino ids.Ino) bool {
+		if purges > 0 && ino != last {
+			last = ino
+			purged = retain.RulesOf(names).Purged(ino, hlc.Latest)
 		}
-		return last.Before
+		return purged
 	}
 }
 

@@ -189,7 +189,7 @@ func TestRewoundNamespace(t *testing.T) {
 	last := w.apply(ids.Namespace, namespace.Init{}, "")
 	w.do(func(tx *index.Tx) { w.Rewind(tx, ids.Namespace, last, w.now, 0) })
 	names := w.x.At(ids.Namespace, hlc.Latest)
-	if gap, _ := retain.GapAt(names, last+1); gap != (hlc.Gap{After: last, Before: w.now}) {
+	if gap, _ := retain.RulesOf(names).GapAt(last + 1); gap != (hlc.Gap{After: last, Before: w.now}) {
 		t.Errorf("the gap is %+v, want from %d to %d", gap, last, w.now)
 	}
 }

@@ -145,8 +145,7 @@ func (c *check) retainedFor(ino ids.Ino) retention.Retained {
 	var snapshots []hlc.Timestamp
 	for _, h := range retain.Holds(c.now.names) {
 		// The walk to the root comes last, or the deep directories of others could use up maxSteps.
-		if h.At < retained.From && !h.Removed && h.Visibility(c.now.names, ino) == retain.Intact &&
-			c.now.contains(h.Dir) {
+		if h.At < retained.From && retain.RulesOf(c.now.names).InSnapshot(h, ino) && c.now.contains(h.Dir) {
 			snapshots = append(snapshots, h.At)
 		}
 	}

@@ -137,5 +137,5 @@ func (t Binding) Readable(ctx index.Scope, store vfs.Replica, retained retention
 	if backup, ok := store.(vfs.Backup); ok {
 		return backup.RetainedForEntry(retained, t.Dir, t.Ino, t.Until)
 	}
-	return retain.RetainedForEntry(store.Applied(ctx, ids.Namespace), retained, t.Dir, t.Ino, t.Until)
+	return retain.RulesOf(store.Applied(ctx, ids.Namespace)).RetainedForEntry(retained, t.Dir, t.Ino, t.Until)
 }

@@ -60,7 +60,7 @@ func (h *History) ParseTime(
 
 // CheckMoment fails with errs.Future, errs.BeforeBeginning or errs.IO unless the mount can show a
 // timestamp. Call it again after reading, because garbage collection may have run meanwhile. The
-// caller must also check each inode (vfs.StateReader.CheckThinned): a snapshot may retain just one tree.
+// caller must also check each inode (vfs.StateReader.CheckReadable): a snapshot may retain just one tree.
 func (h *History) CheckMoment(ctx index.Scope, at hlc.Timestamp) error {
 	now, err := h.Present(ctx)
 	if err != nil {

@@ -160,9 +160,9 @@ func (m *Pins) rules(ctx index.Scope, at hlc.Timestamp) retain.Rules {
 	return vfs.RulesAt(ctx, m.store, at).WithPinsOf(m.store.Self())
 }
 
-// has reports whether a timestamp is retained, or pinned for an inode.
+// has reports whether this mount can still reach an inode at a timestamp.
 func (m *Pins) has(ctx index.Scope, at hlc.Timestamp, ino ids.Ino) bool {
-	return !m.rules(ctx, at).Expired(ino, at)
+	return m.rules(ctx, at).Readable(ino, at, retain.Path)
 }
 
 // Opened counts a new handle. It fails with errs.Stale if n is historical and no longer intact, and

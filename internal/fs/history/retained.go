@@ -77,7 +77,7 @@ func (h *History) ErrDiscarded(ctx index.Scope, path string, ino ids.Ino, at hlc
 // timestamp. It must precede the use of any moment that a user has chosen, and follow a read of the
 // namespace at that moment or later.
 func (h *History) CheckNotMissed(ctx index.Scope, at hlc.Timestamp) error {
-	gap, missed := retain.GapAt(h.store.Applied(ctx, ids.Namespace), at)
+	gap, missed := retain.RulesOf(h.store.Applied(ctx, ids.Namespace)).GapAt(at)
 	if !missed {
 		return nil
 	}

@@ -105,7 +105,7 @@ func (p *planner) readItem(it *item) error {
 			return p.sourceError(it, retain.ErrPurged)
 		}
 		return nil
-	case !p.c.Reads.Intact(p.c.Ctx, src.Ino, src.at):
+	case !p.c.Reads.Readable(p.c.Ctx, src.Ino, src.at, retain.Metadata):
 		it.omitted = expired
 		return p.mayOmitExpired(it)
 	}

@@ -195,5 +195,5 @@ func (w *world) expire(after time.Duration) Plan {
 // readable reports whether a path leads to an intact file at a timestamp.
 func (w *world) readable(p string, at hlc.Timestamp) bool {
 	ino := lookup(retain.HistoricalReader(w.x, at), p)
-	return ino != 0 && retain.RulesOf(w.names()).Visibility(ino, at) == retain.Intact
+	return ino != 0 && retain.RulesOf(w.names()).Readable(ino, at, retain.Metadata)
 }

@@ -129,7 +129,7 @@ func (fs *FS) shardsFor(ctx *Caller) namespace.ShardSet {
 // data of src, which may be a file in history. If the data cannot be shared, Clone fails with
 // errs.CrossDevice.
 func (fs *FS) Clone(ctx *Caller, src *File, srcOff int64, dst *Handle, dstOff, length int64) (int64, error) {
-	if err := fs.Reads.CheckPurged(ctx, src); err != nil {
+	if err := fs.Reads.checkPurged(ctx, src); err != nil {
 		return 0, err
 	}
 	from, err := fs.CloneSource(ctx, src.Ino, src.At, dst.File.Ino, new(RetentionCheck))

@@ -231,8 +231,19 @@ func (sr *StateReader) checkNotLost(ctx context.Context, f *File) error {
 	return err
 }
 
-// CheckPurged fails with retain.ErrPurged if IsPurged holds for a file.
-func (sr *StateReader) CheckPurged(ctx index.Scope, f *File) error {
+// checkContents fails unless the bytes that the caller has read of a file still exist. The check uses
+// what this mount knows of the namespace. For a file in history, the shard may know newer rules, so
+// history.History.CheckContentsRetained must follow.
+func (sr *StateReader) checkContents(ctx index.Scope, f *File) error {
+	if f.Live() {
+		return sr.checkPurged(ctx, f)
+	}
+	rules := RulesAt(ctx, sr.store, f.At).WithPinsOf(sr.store.Self())
+	return index.Outcome(ctx, rules.Check(f.Ino, f.At, retain.Contents))
+}
+
+// checkPurged fails with retain.ErrPurged if IsPurged holds for a file.
+func (sr *StateReader) checkPurged(ctx index.Scope, f *File) error {
 	if sr.IsPurged(ctx, f.Ino, cmp.Or(f.At, hlc.Latest)) {
 		return retain.ErrPurged
 	}

@@ -136,7 +136,7 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 
 // OpenHistorical opens a regular file in history for reading. Its locks are taken under the number lockIno.
 func (fs *FS) OpenHistorical(ctx *Caller, h *Handle, lockIno ids.Ino) error {
-	err := fs.Reads.CheckPurged(ctx, h.File)
+	err := fs.Reads.checkPurged(ctx, h.File)
 	if err == nil {
 		err = fs.Reads.checkNotLost(ctx, h.File)
 	}

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // Read fills buf with a file's contents from offset off, and returns the number of bytes, which is
@@ -40,12 +41,13 @@ func (fs *FS) Read(
 		_, _, err = fs.Reads.inode(ctx, f)
 	}
 	if err == nil {
-		err = fs.Reads.CheckPurged(ctx, f)
+		err = fs.Reads.checkContents(ctx, f)
 	}
 	return length, err
 }
 
 func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier func() index.Reader) (int, error) {
+	began := fs.store.Physical()
 	r, err := fs.Reads.leasedContents(ctx, f, sawNamespace(ctx))
 	if err != nil {
 		return 0, err
@@ -71,17 +73,17 @@ func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier 
 		}
 		if old := earlier(); old != nil {
 			r = old
+			began = 0 // the old state may have been replaced at any time
 			length, err = fs.Reads.ReadFile(ctx, r, f.Ino, off, buf)
 		}
 	}
 	at := index.TimestampOf(r)
-	thinned := fs.Reads.CheckThinned(ctx, f.Ino, at)
-	if KindOf(thinned) == errs.Stale && f.Live() && fs.Reads.IsCurrent(ctx, sub, at) {
-		// Thinning never discards the current state, even if an idle group's latest timestamp lies
-		// in the period that was thinned.
-		thinned = nil
+	// Garbage collection never deletes the current state, even if an idle group's latest timestamp
+	// lies before the file's horizon.
+	if f.Live() && fs.Reads.Overtaken(ctx, f.Ino, at, began) && !fs.Reads.IsCurrent(ctx, sub, at) {
+		err = retain.ErrNotRetained(at)
 	}
-	return length, cmp.Or(thinned, err)
+	return length, cmp.Or(ctx.ReadErr(), err)
 }
 
 // recordDirectRead updates the atime for a read that RecordFileRead has not preceded, as with mappings and
@@ -112,7 +114,7 @@ func (fs *FS) Seek(ctx index.Scope, f *File, off int64, hole bool) (int64, error
 	if !ok {
 		at = -1
 	}
-	return at, cmp.Or(r.Err(), fs.Reads.CheckPurged(ctx, f)) // a purged version has no extents, but is no hole
+	return at, cmp.Or(r.Err(), fs.Reads.checkContents(ctx, f)) // a purged version has no extents, but is no hole
 }
 
 // seekBlock is the granularity of SEEK_DATA and SEEK_HOLE. Extents are byte-granular, but

@@ -1,7 +1,9 @@
 package vfs_test
 
 import (
+	"context"
 	"errors"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -91,5 +93,34 @@ func TestFailedOpenKeepsChange(t *testing.T) {
 		if unchanged || err != nil {
 			t.Errorf("read %d: unchanged %v, %v", n, unchanged, err)
 		}
+	}
+}
+
+// slowStore calls meanwhile after a read has chosen its state, and before it looks up the extents.
+type slowStore struct {
+	*vfstest.Store
+	meanwhile func()
+}
+
+func (s slowStore) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
+	s.meanwhile()
+	return s.Store.ReadFile(ctx, r, ino, off, p)
+}
+
+// A live read starts again if its state has been replaced, has expired and has been collected.
+func TestCollectionOvertakesLiveRead(t *testing.T) {
+	store := vfstest.NewStore(t)
+	store.Run(t, "write f old")
+	overtake := sync.OnceFunc(func() {
+		store.Run(t, "write f new")
+		store.ExpireHistory()
+		store.GC()
+	})
+	fs := newFSOn(t, store, func(c *vfs.Config) { c.Store = slowStore{store, overtake} })
+	h := fs.NewHandle(&vfs.File{Ino: store.InoAt(t, "f")}, syscall.O_RDONLY)
+	buf := make([]byte, 10)
+	n, err := fs.Read(fs.caller(), h, 0, buf, nil)
+	if err != nil || string(buf[:n]) != "new" {
+		t.Errorf("read %q, %v", buf[:n], err)
 	}
 }

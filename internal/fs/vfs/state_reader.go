@@ -267,23 +267,13 @@ func (sr *StateReader) Readable(ctx index.Scope, ino ids.Ino, at hlc.Timestamp, 
 	return sr.CheckReadable(ctx, ino, at, need) == nil
 }
 
-// CheckThinned fails with errs.Stale unless an inode is retain.Intact at a timestamp. Unlike
-// CheckReadable it accepts an expired timestamp, as a reader of the current state must: the newest
-// state of an idle group can be older than anything that the policy retains.
-func (sr *StateReader) CheckThinned(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) error {
-	if RulesAt(ctx, sr.store, at).Visibility(ino, at) != retain.Intact {
-		return retain.ErrDiscarded(ino, at)
-	}
-	return ctx.ReadErr()
+// Overtaken is retain.Rules.Overtaken, for a read of the live filesystem. It is also true if a read
+// of ctx has failed.
+func (sr *StateReader) Overtaken(ctx index.Scope, ino ids.Ino, at, began hlc.Timestamp) bool {
+	return RulesAt(ctx, sr.store, at).Overtaken(ino, at, began) || ctx.ReadErr() != nil
 }
 
-// Intact reports whether CheckThinned succeeds.
-func (sr *StateReader) Intact(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) bool {
-	return sr.CheckThinned(ctx, ino, at) == nil
-}
-
-// IsPurged reports whether the contents of a file at a timestamp are purged. Callers check after
-// reading, and after history.CheckRetained, which brings the namespace up to date.
+// IsPurged is retain.Rules.Purged, by what this mount knows of the namespace.
 func (sr *StateReader) IsPurged(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) bool {
 	if _, isBackup := sr.store.(Backup); isBackup { // the present of a backup may precede a purge in the same upload
 		at = min(at, sr.store.Physical())

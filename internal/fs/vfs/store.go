@@ -213,7 +213,7 @@ type Archive interface {
 type Backup interface {
 	// RulesAt returns the state of the namespace that judges a timestamp.
 	RulesAt(at hlc.Timestamp) index.Reader
-	// RetainedForEntry is retain.RetainedForEntry by the rules of all rounds.
+	// RetainedForEntry is retain.Rules.RetainedForEntry by the rules of all rounds.
 	RetainedForEntry(retained retention.Retained, dir, ino ids.Ino, until hlc.Timestamp) retention.Retained
 }
 
