@@ -52,6 +52,16 @@ func (f *Fingerprint) UnmarshalText(text []byte) error {
 	return nil
 }
 
+// UnmarshalBinary sets the fingerprint to b. It fails with errs.Corrupt if b has another length.
+// Without this method, package rpc would pad or cut such a fingerprint.
+func (f *Fingerprint) UnmarshalBinary(b []byte) error {
+	if len(b) != len(f) {
+		return errs.New(errs.Corrupt, "malformed fingerprint of %d bytes", len(b))
+	}
+	*f = Fingerprint(b)
+	return nil
+}
+
 // Short returns the first eight hexadecimal digits, for use in messages.
 func (f Fingerprint) Short() string { return hex.EncodeToString(f[:4]) }
 
