@@ -115,6 +115,10 @@ func TestOpsRoundTrip(t *testing.T) {
 // A client can send any values in a tagged operation.
 func TestFieldsOutOfRange(t *testing.T) {
 	block := retain.ScopeBlock{Members: []byte{0, 1}}
+	var mostPinned []ids.Ino
+	for i := range ids.Ino(retain.MaxPinned) {
+		mostPinned = append(mostPinned, i+1)
+	}
 	for i, op := range []Op{
 		retain.SetPolicy{Policy: retention.Policy{Thin: make([]retention.Tier, retention.MaxTiers+1)}},
 		retain.Snapshot{Attr: retain.SnapshotAttr{UID: 1}},
@@ -135,6 +139,13 @@ func TestFieldsOutOfRange(t *testing.T) {
 		retain.SetScope{Blocks: []retain.ScopeBlock{{}}},
 		retain.SetScope{Blocks: []retain.ScopeBlock{{Members: make([]byte, 513)}}},
 		retain.DropScope{At: -1},
+		retain.SetPins{Pins: retention.Pins{{All: true}}},
+		retain.SetPins{Pins: retention.Pins{{At: 1, All: true, Inos: []ids.Ino{2}}}},
+		retain.SetPins{Pins: retention.Pins{{At: 1, Inos: []ids.Ino{3, 2}}}},
+		retain.SetPins{Pins: slices.Repeat(retention.Pins{{At: 1}}, retain.MaxPins+1)},
+		retain.SetPins{Pins: retention.Pins{{At: 1, Inos: mostPinned}, {At: 2, Inos: []ids.Ino{2}}}},
+		EndHolding{Holder{Node: 1}},
+		EndHolding{Holder{Incarnation: 1}},
 	} {
 		if _, err := Decode(op.Encode()); !errors.Is(err, opcode.ErrMalformed) {
 			t.Errorf("case %d, %T: %v", i, op, err)

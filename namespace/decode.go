@@ -54,14 +54,16 @@ func decodeOther(encoded []byte) (Op, error) {
 		return opcode.Decode[Inherited](encoded, nil)
 	case opcode.SetExcluded:
 		return opcode.Decode[SetExcluded](encoded, nil)
+	case opcode.EndHolding:
+		return opcode.Decode(encoded, EndHolding.inRange)
 	case opcode.SetLock, opcode.Unlock, opcode.TestLock, opcode.CancelLock, opcode.ReleaseNode, opcode.LockNote:
 		return locks.Decode(encoded)
 	}
 	return retain.Decode(encoded)
 }
 
-// op decodes an operation on files or leases, and returns nil for any other opcode. It relies on
-// the calls in a composite literal running left to right.
+// op decodes a frequent operation on files or leases, and returns nil for any other opcode. It
+// relies on the calls in a composite literal running left to right.
 func (d *decoder) op() Op {
 	switch c := opcode.Code(d.Byte()); c {
 	case opcode.Create:
@@ -95,8 +97,7 @@ func (d *decoder) op() Op {
 		return Dropped{Inos: d.inos()}
 	case opcode.SetFlags:
 		return SetFlags{Ino: d.ino(), Flags: FileFlags(d.Byte())}
-	case opcode.Lease, opcode.Intend, opcode.Return, opcode.EndHolding,
-		opcode.Acquire, opcode.Batch, opcode.Share:
+	case opcode.Lease, opcode.Intend, opcode.Return, opcode.Acquire, opcode.Batch, opcode.Share:
 		return d.leaseOp(c)
 	}
 	return nil

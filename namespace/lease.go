@@ -99,9 +99,11 @@ func ClaimFor(ino ids.Ino, n *Inode, parts Parts) Claim {
 
 // A Holder is one incarnation of a node or a client.
 type Holder struct {
-	Node        ids.NodeID
-	Incarnation uint32
+	Node        ids.NodeID `cbor:"1,keyasint,omitempty"`
+	Incarnation uint32     `cbor:"2,keyasint,omitempty"`
 }
+
+func (h Holder) inRange() bool { return h.Node != 0 && h.Incarnation != 0 }
 
 // A Holding is what the namespace records about a Holder. The holder reads the record to learn of
 // recalls, and so renews its leases; see LeaseTerm.

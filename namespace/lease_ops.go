@@ -85,7 +85,9 @@ type Return struct {
 // EndHolding removes the leases, intents and rights of a holder that has stopped or was fenced. The
 // operation also covers earlier incarnations. It spares later incarnations, because it may arrive
 // after the mount has restarted. Result: none.
-type EndHolding struct{ Holder Holder }
+type EndHolding struct {
+	Holder Holder `cbor:"1,keyasint,omitzero"`
+}
 
 // IsLeaseOp reports whether an encoded operation is a Lease, Intend, Return, EndHolding, Acquire or Share.
 // These change no file.
@@ -242,7 +244,9 @@ func (o Return) Encode() []byte {
 }
 
 // Encode implements Op.
-func (o EndHolding) Encode() []byte { return o.Holder.begin(opcode.EndHolding) }
+func (o EndHolding) Encode() []byte { return opcode.Encode(opcode.EndHolding, o) }
+
+func (o EndHolding) inRange() bool { return o.Holder.inRange() }
 
 // Footprint implements Op.
 func (Lease) Footprint() footprint.Set { return footprint.Set{} }
@@ -279,7 +283,7 @@ func appendBlockers(b []byte, blockers []Blocker) []byte {
 
 func (d *decoder) leaseOp(c opcode.Code) Op {
 	h := Holder{d.node(), d.Uint32()}
-	d.Require(h.Node != 0 && h.Incarnation != 0)
+	d.Require(h.inRange())
 	switch c {
 	case opcode.Lease:
 		return Lease{h, d.claims(MaxClaims), d.Bool()}
@@ -291,10 +295,8 @@ func (d *decoder) leaseOp(c opcode.Code) Op {
 		return d.acquire(h)
 	case opcode.Batch:
 		return d.batch(h)
-	case opcode.Share:
-		return d.share(h)
 	}
-	return EndHolding{h}
+	return d.share(h)
 }
 
 func (d *decoder) parts() Parts {

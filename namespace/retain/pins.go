@@ -48,43 +48,69 @@ const (
 	MaxPinned = 1 << 15
 )
 
-// Encode implements Op. The encoding is by hand because a mount repeats long lists of inodes, whose
-// differences mostly take one byte each.
+// packedPins is the form in which SetPins is encoded.
+type packedPins struct {
+	Node ids.NodeID  `cbor:"1,keyasint,omitempty"`
+	Pins []packedPin `cbor:"2,keyasint,omitempty"`
+	Only bool        `cbor:"3,keyasint,omitempty"`
+}
+
+type packedPin struct {
+	At  hlc.Timestamp `cbor:"1,keyasint,omitempty"`
+	All bool          `cbor:"2,keyasint,omitempty"`
+	// Inos has the differences between consecutive inode numbers, as varints. A mount repeats long
+	// lists of inodes, whose differences mostly take one byte each.
+	Inos []byte `cbor:"3,keyasint,omitempty"`
+}
+
+// Encode implements Op.
 func (o SetPins) Encode() []byte {
-	b := codec.AppendUvarints([]byte{byte(opcode.SetPins)}, uint64(o.Node), uint64(len(o.Pins)))
+	packed := packedPins{Node: o.Node, Only: o.Only}
 	for _, p := range o.Pins {
-		b = binary.AppendUvarint(codec.AppendBool(binary.AppendUvarint(b, uint64(p.At)), p.All), uint64(len(p.Inos)))
+		var inos []byte
 		last := ids.Ino(0)
 		for _, ino := range p.Inos {
-			b = binary.AppendUvarint(b, uint64(ino-last))
+			inos = binary.AppendUvarint(inos, uint64(ino-last))
 			last = ino
 		}
+		packed.Pins = append(packed.Pins, packedPin{At: p.At, All: p.All, Inos: inos})
 	}
-	return codec.AppendBool(b, o.Only)
+	return opcode.Encode(opcode.SetPins, packed)
 }
 
 func decodeSetPins(encoded []byte) (Op, error) {
-	d := decoder{codec.NewDecoder(encoded[1:])}
-	o := SetPins{Node: d.node()}
+	packed, err := opcode.Decode(encoded, func(o packedPins) bool { return len(o.Pins) <= MaxPins })
+	if err != nil {
+		return nil, err
+	}
+	o := SetPins{Node: packed.Node, Only: packed.Only}
 	left := MaxPinned
-	o.Pins = codec.List(d.Count(MaxPins), func() retention.Pin {
-		p := retention.Pin{At: hlc.Timestamp(d.Uvarint()), All: d.Bool()}
-		last := ids.Ino(0)
-		p.Inos = codec.List(d.Count(left), func() ids.Ino {
-			next := last + ids.Ino(d.Uvarint())
-			d.Require(next > last)
-			last = next
-			return next
-		})
-		d.Require(p.At > 0 && !(p.All && len(p.Inos) > 0))
-		left -= len(p.Inos)
-		return p
-	})
-	o.Only = d.Bool()
-	if !d.Done() {
-		return nil, opcode.ErrMalformed
+	for _, p := range packed.Pins {
+		pin, ok := p.unpack(left)
+		if !ok {
+			return nil, opcode.ErrMalformed
+		}
+		o.Pins = append(o.Pins, pin)
+		left -= len(pin.Inos)
 	}
 	return o, nil
+}
+
+// unpack returns the pin, and reports whether the pin is valid and lists at most limit inodes.
+func (p packedPin) unpack(limit int) (retention.Pin, bool) {
+	pin := retention.Pin{At: p.At, All: p.All}
+	if len(p.Inos) == 0 {
+		return pin, p.At > 0
+	}
+	d := codec.NewDecoder(p.Inos)
+	last := ids.Ino(0)
+	for d.Len() > 0 && len(pin.Inos) < limit {
+		next := last + ids.Ino(d.Uvarint())
+		d.Require(next > last)
+		pin.Inos = append(pin.Inos, next)
+		last = next
+	}
+	return pin, d.Done() && p.At > 0 && !p.All
 }
 
 func (o SetPins) apply(tx Tx) (errs.Kind, []byte) {

@@ -114,25 +114,17 @@ func DecodeOutcome(b []byte) (Outcome, error) {
 // Ownership is the body of errs.Moved: the group's seal count, and the subgroups that the group
 // owns. The group owns those subgroups for as long as the count stays the same.
 type Ownership struct {
-	Seals uint64
-	Owned []ids.Subgroup
+	Seals uint64         `cbor:"1,keyasint,omitempty"`
+	Owned []ids.Subgroup `cbor:"2,keyasint,omitempty"`
 }
 
-func (o *Ownership) encode() []byte {
-	b := codec.AppendUvarints(nil, o.Seals, uint64(len(o.Owned)))
-	for _, sub := range o.Owned {
-		b = binary.AppendUvarint(b, uint64(sub))
-	}
-	return b
-}
+func (o *Ownership) encode() []byte { return tagged.Marshal(o) }
 
 // DecodeOwnership parses the body of errs.Moved. It fails with errs.Corrupt.
 func DecodeOwnership(b []byte) (Ownership, error) {
-	d := codec.NewDecoder(b)
-	o := Ownership{Seals: d.Uvarint()}
-	o.Owned = codec.List(d.Count(math.MaxUint16), func() ids.Subgroup { return ids.Subgroup(d.Uint32()) })
-	if !d.Done() {
-		return Ownership{}, errs.New(errs.Corrupt, "malformed list of owned subgroups")
+	o, err := tagged.Unmarshal[Ownership](b)
+	if err != nil {
+		return Ownership{}, errs.Wrap(errs.Corrupt, err, "malformed list of owned subgroups")
 	}
 	return o, nil
 }
@@ -230,20 +222,20 @@ const (
 
 // A Step is one operation of a move. Submit it to the subgroup that moves.
 type Step struct {
-	Action  Action
-	Move    uint64 // increases with each move of a subgroup
-	Attempt uint64 // increases with each attempt of a move
+	Action  Action `cbor:"-"`
+	Move    uint64 `cbor:"1,keyasint,omitempty"` // increases with each move of a subgroup
+	Attempt uint64 `cbor:"2,keyasint,omitempty"` // increases with each attempt of a move
 	// Seq is, for Import, Borrow and Complete, the number of earlier imports of this attempt. For
 	// Rewind and Revive it is the mark; see Replica.Mark.
-	Seq uint64
+	Seq uint64 `cbor:"3,keyasint,omitempty"`
 
 	// Since is for Rewind: the timestamp up to which the outdated replica had all changes when it
 	// took over. Since is 0 if the group has lost nothing itself, and takes back a subgroup that a
 	// lost group has changed.
-	Since hlc.Timestamp
+	Since hlc.Timestamp `cbor:"4,keyasint,omitempty"`
 
-	Pieces []Piece // Import: the parts of the operation's data, in order
-	Rows   []Row   // Import: versions in ascending order for each key
+	Pieces []Piece `cbor:"-"` // Import: the parts of the operation's data, in order
+	Rows   []Row   `cbor:"-"` // Import: versions in ascending order for each key
 }
 
 // A Piece is the data of one record in the source's log. Rows refer to data by its position in a
@@ -283,23 +275,24 @@ func ReadRows(d *codec.Decoder) []Row {
 	})
 }
 
-// Encode returns the operation to submit.
+// Encode returns the operation to submit. The action has a fixed position, so that isAction need
+// not decode. The tagged fields follow, and then the pieces and rows, which are bulk data.
 func (s *Step) Encode() []byte {
-	b := codec.AppendUvarints([]byte{marker, codeStep, byte(s.Action)}, s.Move, s.Attempt, s.Seq, uint64(len(s.Pieces)))
+	b := codec.AppendBytes([]byte{marker, codeStep, byte(s.Action)}, tagged.Marshal(s))
+	b = binary.AppendUvarint(b, uint64(len(s.Pieces)))
 	for _, p := range s.Pieces {
 		b = codec.AppendUvarints(b, p.LSN, uint64(p.Len), uint64(p.With))
 	}
-	b = AppendRows(b, s.Rows)
-	if s.Action == Rewind {
-		b = binary.AppendUvarint(b, uint64(s.Since))
-	}
-	return b
+	return AppendRows(b, s.Rows)
 }
 
 // decodeStep parses a Step that came with dataLen bytes of data.
-func decodeStep(op []byte, dataLen int) (s Step, ok bool) {
+func decodeStep(op []byte, dataLen int) (Step, bool) {
 	d := codec.NewDecoder(op[2:])
-	s = Step{Action: Action(d.Byte()), Move: d.Uvarint(), Attempt: d.Uvarint(), Seq: d.Uvarint()}
+	action := Action(d.Byte())
+	s, err := tagged.Unmarshal[Step](d.Bytes(record.MaxOp))
+	d.Require(err == nil && s.Since >= 0)
+	s.Action = action
 	s.Pieces = codec.List(d.Count(record.MaxOp), func() Piece {
 		p := Piece{LSN: d.Uvarint(), Len: int(d.Uint32())}
 		with := d.Uint32()
@@ -309,10 +302,6 @@ func decodeStep(op []byte, dataLen int) (s Step, ok bool) {
 		return p
 	})
 	s.Rows = ReadRows(&d)
-	if s.Action == Rewind {
-		s.Since = hlc.Timestamp(d.Uvarint())
-		d.Require(s.Since >= 0)
-	}
 	d.Require(s.Action != Borrow || len(s.Pieces) == len(s.Rows))
 	for _, r := range s.Rows {
 		d.Require(len(r.Key) > 0)

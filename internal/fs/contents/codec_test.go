@@ -68,7 +68,8 @@ func TestDecodeRejectsOutOfRange(t *testing.T) {
 		Write{Ino: 1, Off: -1}, Truncate{Ino: 1, Size: -1}, Prune{Limit: MaxPrune + 1},
 		Truncate{Ino: 1, Limit: MaxUnmap + 1}, PunchHole{Ino: 1, Off: math.MinInt64, Len: 1},
 		SetTimes{Ino: 1, Atime: Time{Kind: 3}}, Clone{Len: -5}, Drop{Inos: make([]ids.Ino, MaxBatch+1)},
-		Defragment{Extents: MaxUnmap + 1}, Defragment{AsOf: -1},
+		Defragment{Extents: MaxUnmap + 1}, Defragment{AsOf: -1}, Defragment{Off: -1}, Defragment{Extents: -1},
+		Prune{Limit: -1}, MarkLost{Inos: make([]ids.Ino, MaxBatch+1)}, Charge{Inos: make([]ids.Ino, MaxBatch+1)},
 	} {
 		if got, err := Decode(op.Encode()); errs.KindOf(err) != errs.Invalid {
 			t.Errorf("%T: %+v, %v", op, got, err)

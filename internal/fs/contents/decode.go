@@ -2,11 +2,14 @@ package contents
 
 import (
 	"encoding/binary"
+	"errors"
+	"fmt"
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tagged"
 )
 
 // decoder parses the fields of operations, results and records.
@@ -18,26 +21,64 @@ type decoder struct {
 // Done reports whether all input was decoded successfully, including any announced quota.
 func (d *decoder) Done() bool { return !d.quotaPending && d.Decoder.Done() }
 
-// Decode parses an encoded operation. It fails with errs.Invalid.
+// Decode parses an encoded operation. It fails with errs.Invalid. The error wraps tagged.ErrUnknown
+// if the opcode or a field may be from a later version of dfs.
 func Decode(b []byte) (Op, error) {
 	op, _, err := decode(b)
 	return op, err
 }
 
-func decode(b []byte) (_ Op, author ids.Author, _ error) {
+func decode(b []byte) (_ Op, author ids.Author, err error) {
 	d := decoder{Decoder: codec.NewDecoder(b)}
 	op := d.op()
 	if op != nil && code(b[0])&flagAuthor != 0 {
 		d.Require(TakesAuthor([]byte{b[0] &^ byte(flagAuthor)}))
 		author = d.author()
 	}
-	if op == nil || !d.Done() {
-		return nil, ids.Author{}, errs.New(errs.Invalid, "malformed objects operation of %d bytes", len(b))
+	if op == nil {
+		op, err = decodeRare(b)
+	} else if !d.Done() {
+		err = errMalformed
+	}
+	if err != nil {
+		return nil, ids.Author{}, errs.Wrap(errs.Invalid, err, "malformed objects operation of %d bytes", len(b))
 	}
 	return op, author, nil
 }
 
-// op decodes an operation. It relies on the calls in a composite literal running left to right.
+var (
+	errUnknownCode = fmt.Errorf("the opcode is %w", tagged.ErrUnknown)
+	errMalformed   = errors.New("a field is missing, surplus or out of range")
+)
+
+// decodeRare parses a rareOp. The result is valid only if the error is nil.
+func decodeRare(b []byte) (Op, error) {
+	if len(b) == 0 {
+		return nil, errMalformed
+	}
+	switch code(b[0]) {
+	case codeMarkLost:
+		return decodeFields[MarkLost](b[1:])
+	case codePrune:
+		return decodeFields[Prune](b[1:])
+	case codeDefragment:
+		return decodeFields[Defragment](b[1:])
+	case codeCharge:
+		return decodeFields[Charge](b[1:])
+	}
+	return nil, errUnknownCode
+}
+
+func decodeFields[T rareOp](fields []byte) (Op, error) {
+	op, err := tagged.Unmarshal[T](fields)
+	if err == nil && !op.inRange() {
+		err = errMalformed
+	}
+	return op, err
+}
+
+// op decodes a frequent operation, and returns nil for any other opcode. It relies on the calls in a
+// composite literal running left to right.
 func (d *decoder) op() Op {
 	c := code(d.Byte()) &^ (flagBegin | flagAuthor)
 	d.quotaPending = c&flagQuota != 0
@@ -60,8 +101,6 @@ func (d *decoder) op() Op {
 		return SetTimes{Ino: d.ino(), Atime: d.time(), Mtime: d.time(), KeepCtime: d.Bool()}
 	case codeFill:
 		return d.fill()
-	case codeMarkLost:
-		return MarkLost{Inos: d.inos()}
 	case codeDrop:
 		return Drop{Inos: d.inos()}
 	case codePunchHole:
@@ -74,18 +113,10 @@ func (d *decoder) op() Op {
 		return Clone{Src: d.ino(), SrcOff: d.size(), Dst: d.ino(), DstOff: d.size(), Len: d.size(), Quota: d.quota()}
 	case codeCloneFrom:
 		return d.cloneFrom()
-	case codePrune:
-		return Prune{}
-	case codePruneStep:
-		return Prune{Limit: d.limit(MaxPrune)}
 	case codeTouch:
 		return Touch{Files: codec.List(d.Count(MaxBatch), d.access)}
 	case codeClosed:
 		return Closed{Inos: d.inos()}
-	case codeDefragment:
-		return d.defragment()
-	case codeCharge:
-		return Charge{Quota: ids.Quota(d.Uvarint()), Inos: d.inos()}
 	}
 	return nil
 }

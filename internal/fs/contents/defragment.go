@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 
 	"dfs/internal/index"
-	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -29,24 +28,17 @@ const (
 // The state machine cannot compare the data. The caller must have read it after the shard's
 // operations up to AsOf were applied and durable; see Finder.
 type Defragment struct {
-	Ino     ids.Ino
-	Off     int64
-	Extents int // at most MaxUnmap, and more than replace them
-	AsOf    hlc.Timestamp
+	Ino     ids.Ino       `cbor:"1,keyasint,omitempty"`
+	Off     int64         `cbor:"2,keyasint,omitempty"`
+	Extents int           `cbor:"3,keyasint,omitempty"` // at most MaxUnmap, and more than replace them
+	AsOf    hlc.Timestamp `cbor:"4,keyasint,omitempty"`
 }
 
 // Encode implements Op.
-func (o Defragment) Encode() []byte {
-	return codec.AppendUvarints([]byte{byte(codeDefragment)}, uint64(o.Ino), uint64(o.Off), uint64(o.Extents),
-		uint64(o.AsOf))
-}
+func (o Defragment) Encode() []byte { return encodeRare(codeDefragment, o) }
 
-func (d *decoder) defragment() Defragment {
-	ino := d.ino()
-	off := d.size()
-	extents := d.size()
-	d.Require(extents <= MaxUnmap)
-	return Defragment{Ino: ino, Off: off, Extents: int(extents), AsOf: hlc.Timestamp(d.size())}
+func (o Defragment) inRange() bool {
+	return o.Off >= 0 && o.Extents >= 0 && o.Extents <= MaxUnmap && o.AsOf >= 0
 }
 
 // strides returns the number of extents that Defragment creates for a range.

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tagged"
 )
 
 // Limits on the work of one operation, so that none stalls the others for long.
@@ -52,7 +53,6 @@ const (
 	codeBufferedWriteMany code = 20 // WriteMany with AloneUntil
 
 	codeTruncateStep code = 24 // Truncate with a Limit
-	codePruneStep    code = 25 // Prune with a Limit
 
 	flagBegin  code = 0x80 // set by Begin
 	flagQuota  code = 0x40 // the operation ends with a quota
@@ -200,7 +200,9 @@ type Drop struct{ Inos []ids.Ino }
 
 // MarkLost turns those of some files that have no attribute record into lost files, because the shard may
 // have missed their first writes. Result: none.
-type MarkLost struct{ Inos []ids.Ino }
+type MarkLost struct {
+	Inos []ids.Ino `cbor:"1,keyasint,omitempty"`
+}
 
 // PunchHole deallocates a range, which then reads as zeros. It does not change the size, and stops
 // after MaxUnmap extents. Result: the number of bytes processed; see DecodeLength.
@@ -240,14 +242,14 @@ type Clone struct {
 // Charge moves the usage of files to another quota. It skips files without data, whose next write
 // determines their quota. Result: none.
 type Charge struct {
-	Quota ids.Quota // 0 for none
-	Inos  []ids.Ino
+	Quota ids.Quota `cbor:"1,keyasint,omitempty"` // 0 for none
+	Inos  []ids.Ino `cbor:"2,keyasint,omitempty"`
 }
 
 // Prune deletes extents that Truncate and Drop left as garbage. Result: whether garbage remains; see
 // DecodeMore.
 type Prune struct {
-	Limit int // extents to delete, at most MaxPrune; 0 for MaxPrune
+	Limit int `cbor:"1,keyasint,omitempty"` // extents to delete, at most MaxPrune; 0 for MaxPrune
 }
 
 // Encode implements Op.
@@ -315,7 +317,9 @@ func encodeInos(c code, inos []ids.Ino) []byte {
 func (o Drop) Encode() []byte { return encodeInos(codeDrop, o.Inos) }
 
 // Encode implements Op.
-func (o MarkLost) Encode() []byte { return encodeInos(codeMarkLost, o.Inos) }
+func (o MarkLost) Encode() []byte { return encodeRare(codeMarkLost, o) }
+
+func (o MarkLost) inRange() bool { return len(o.Inos) <= MaxBatch }
 
 // Encode implements Op.
 func (o Closed) Encode() []byte { return encodeInos(codeClosed, o.Inos) }
@@ -352,14 +356,20 @@ func (o Clone) Encode() []byte {
 }
 
 // Encode implements Op.
-func (o Prune) Encode() []byte {
-	if o.Limit != 0 {
-		return codec.AppendUvarints([]byte{byte(codePruneStep)}, uint64(o.Limit))
-	}
-	return []byte{byte(codePrune)}
-}
+func (o Prune) Encode() []byte { return encodeRare(codePrune, o) }
+
+func (o Prune) inRange() bool { return o.Limit >= 0 && o.Limit <= MaxPrune }
 
 // Encode implements Op.
-func (o Charge) Encode() []byte {
-	return codec.AppendList(codec.AppendUvarints([]byte{byte(codeCharge)}, uint64(o.Quota)), o.Inos)
+func (o Charge) Encode() []byte { return encodeRare(codeCharge, o) }
+
+func (o Charge) inRange() bool { return len(o.Inos) <= MaxBatch }
+
+// A rareOp is an operation with a tagged encoding. Its opcode takes no flags.
+type rareOp interface {
+	Op
+	// inRange checks the limits of the fields, because a client can send any values.
+	inRange() bool
 }
+
+func encodeRare(c code, op rareOp) []byte { return tagged.Append([]byte{byte(c)}, op) }

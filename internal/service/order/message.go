@@ -7,13 +7,15 @@ import (
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tagged"
 	"dfs/internal/streams"
 )
 
 // Format is the version of the messages, of their meaning and of snapshots. Copies must agree on it.
 // A checkpoint contains the preloaded library, so a change of what that exchanges with its copy
-// raises Format too.
-const Format = 2
+// raises Format too. So does a new field of Message, because a copy skips a message that it cannot
+// decode.
+const Format = 3
 
 // A Kind selects what a Message does. The values are stored in streams.
 type Kind byte
@@ -31,28 +33,31 @@ const (
 	Abort                   // (Ref) ends a pause and continues the old epoch
 )
 
-// A Message is the content of one entry.
+// A Message is the content of one entry. Its encoding begins with Kind, From and Ref. Input and Tick
+// drive each step of the server, so their one field follows as it is. The other kinds are rare, and
+// have tagged fields.
 type Message struct {
-	Kind Kind
-	From streams.MemberID
-	Ref  uint64 // the version of the entry that the message answers
+	Kind Kind             `cbor:"-"`
+	From streams.MemberID `cbor:"-"`
+	Ref  uint64           `cbor:"-"` // the version of the entry that the message answers
 
-	Events     []byte        // see AppendEvent
-	Calls      int           // the time slice of the step, up to MaxCalls; 0 means the default
-	Digest     bool          // compare the state, and not only the output
-	Checkpoint bool          // the sender takes a checkpoint
-	Cost       time.Duration // of the sender's last digest
-	Sum        Sum
-	Restart    bool // an operator asks for a new epoch
-	At         streams.Position
-	Seed       [32]byte // of the server's random numbers
-	Size       int64    // of the server's saved state, in bytes
+	Events []byte `cbor:"-"` // see AppendEvent
+	Calls  int    `cbor:"-"` // the time slice of the step, up to MaxCalls; 0 means the default
+
+	Digest     bool             `cbor:"1,keyasint,omitempty"` // compare the state, and not only the output
+	Checkpoint bool             `cbor:"2,keyasint,omitempty"` // the sender takes a checkpoint
+	Cost       time.Duration    `cbor:"3,keyasint,omitempty"` // of the sender's last digest
+	Sum        Sum              `cbor:"4,keyasint,omitzero"`
+	Restart    bool             `cbor:"5,keyasint,omitempty"` // an operator asks for a new epoch
+	At         streams.Position `cbor:"6,keyasint,omitzero"`
+	Seed       [32]byte         `cbor:"7,keyasint,omitzero"`  // of the server's random numbers
+	Size       int64            `cbor:"8,keyasint,omitempty"` // of the server's saved state, in bytes
 }
 
 // A Sum is what a copy reports for a Check.
 type Sum struct {
-	State  [32]byte // the server's digest, or zero
-	Output uint32   // checksum of all output since the previous Check
+	State  [32]byte `cbor:"1,keyasint,omitzero"`  // the server's digest, or zero
+	Output uint32   `cbor:"2,keyasint,omitempty"` // checksum of all output since the previous Check
 }
 
 // Append appends the encoding of m to b.
@@ -60,28 +65,20 @@ func (m *Message) Append(b []byte) []byte {
 	b = binary.AppendUvarint(streams.AppendMemberID(append(b, byte(m.Kind)), m.From), m.Ref)
 	switch m.Kind {
 	case Input:
-		b = append(b, m.Events...)
+		return append(b, m.Events...)
 	case Tick:
-		b = binary.AppendUvarint(b, uint64(m.Calls))
-	case Check:
-		b = binary.AppendVarint(codec.AppendBool(codec.AppendBool(b, m.Digest), m.Checkpoint), int64(m.Cost))
-	case Report:
-		b = binary.AppendUvarint(append(b, m.Sum.State[:]...), uint64(m.Sum.Output))
-	case Request:
-		b = codec.AppendBool(b, m.Restart)
-	case Stored:
-		b = binary.AppendVarint(streams.AppendPosition(b, m.At), m.Size)
-	case Resume:
-		b = binary.AppendVarint(append(codec.AppendBool(b, m.Restart), m.Seed[:]...), m.Size)
+		return binary.AppendUvarint(b, uint64(m.Calls))
 	}
-	return b
+	return append(b, tagged.Marshal(*m)...) // with copies, neither m nor b escapes to the heap for an Input
 }
 
 // Decode parses a message, whose Events then alias b. It fails with errs.Corrupt.
-func Decode(b []byte) (Message, error) {
+func Decode(b []byte) (m Message, err error) {
 	d := codec.NewDecoder(b)
-	m := Message{Kind: Kind(d.Byte()), From: streams.ReadMemberID(&d), Ref: d.Uvarint()}
-	switch m.Kind {
+	kind := Kind(d.Byte())
+	from := streams.ReadMemberID(&d)
+	ref := d.Uvarint()
+	switch kind {
 	case Input:
 		m.Events = b[len(b)-d.Len():]
 		for d.Len() > 0 {
@@ -89,24 +86,14 @@ func Decode(b []byte) (Message, error) {
 		}
 	case Tick:
 		m.Calls = int(min(d.Uvarint(), MaxCalls))
-	case Check:
-		m.Digest = d.Bool()
-		m.Checkpoint = d.Bool()
-		m.Cost = time.Duration(d.Varint())
-	case Report:
-		copy(m.Sum.State[:], d.Take(len(m.Sum.State)))
-		m.Sum.Output = d.Uint32()
-	case Request:
-		m.Restart = d.Bool()
-	case Stored:
-		m.At = streams.ReadPosition(&d)
-		m.Size = d.Varint()
-	case Resume:
-		m.Restart = d.Bool()
-		copy(m.Seed[:], d.Take(len(m.Seed)))
-		m.Size = d.Varint()
+	default:
+		m, err = tagged.Unmarshal[Message](d.Take(d.Len()))
+		d.Require(err == nil)
 	}
-	if !d.Done() || m.Kind < Input || m.Kind > Abort || m.Cost < 0 || m.Size < 0 {
+	m.Kind = kind
+	m.From = from
+	m.Ref = ref
+	if !d.Done() || m.Kind < Input || m.Kind > Abort || m.Cost < 0 || m.Size < 0 || m.At.Time < 0 {
 		return Message{}, errs.New(errs.Corrupt, "malformed message in the stream of a service")
 	}
 	return m, nil

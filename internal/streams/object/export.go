@@ -6,11 +6,13 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"io"
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/tagged"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/streams"
 	"dfs/internal/streams/client"
@@ -21,14 +23,19 @@ import (
 //
 //	exportMagic
 //	exportFormat
-//	the name of the type
-//	the time of the cut
+//	the bytes of the exportHeader
 //	the number of shards, and the snapshot of each
 //	the SHA-256 hash of all that precedes it
 const (
 	exportMagic  = "dfs object export\n"
-	exportFormat = 1
+	exportFormat = 2
 )
+
+// An exportHeader has all of an export but the snapshots, which may be too large to copy.
+type exportHeader struct {
+	Type string        `cbor:"1,keyasint,omitempty"` // the name of the type
+	Time hlc.Timestamp `cbor:"2,keyasint,omitempty"` // of the cut
+}
 
 // exportAttempts is how many cuts Export tries if a busy shard discards its history too early.
 const exportAttempts = 3
@@ -41,8 +48,9 @@ type export struct {
 }
 
 func (x *export) write(w io.Writer) error {
-	head := codec.AppendBytes(binary.AppendUvarint([]byte(exportMagic), exportFormat), x.typ)
-	parts := [][]byte{codec.AppendUvarints(head, uint64(x.time), uint64(len(x.shards)))}
+	head := binary.AppendUvarint([]byte(exportMagic), exportFormat)
+	head = codec.AppendBytes(head, tagged.Marshal(exportHeader{Type: x.typ, Time: x.time}))
+	parts := [][]byte{binary.AppendUvarint(head, uint64(len(x.shards)))}
 	for _, data := range x.shards {
 		parts = append(parts, binary.AppendUvarint(nil, uint64(len(data))), data)
 	}
@@ -71,7 +79,12 @@ func decodeExport(b []byte) (*export, error) {
 		return nil, errs.New(errs.NotSupported,
 			"the export has format %d, and this program reads format %d; upgrade it", format, exportFormat)
 	}
-	x := &export{typ: d.String(streams.MaxName), time: hlc.Timestamp(d.Uvarint())}
+	header, err := tagged.Unmarshal[exportHeader](d.Bytes(d.Len()))
+	if errors.Is(err, tagged.ErrUnknown) {
+		return nil, errs.New(errs.NotSupported, "the export has a field that this program does not know; upgrade it")
+	}
+	d.Require(err == nil && len(header.Type) <= streams.MaxName)
+	x := &export{typ: header.Type, time: header.Time}
 	x.shards = codec.List(d.Count(MaxShards), func() []byte { return d.Bytes(d.Len()) })
 	if !d.Done() || len(x.shards) == 0 {
 		return nil, errs.New(errs.Invalid, "the export is malformed")

@@ -6,7 +6,9 @@ import (
 	"slices"
 	"testing"
 
+	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tagged"
 )
 
 func sealed(body []byte) []byte {
@@ -18,6 +20,10 @@ func TestLaterExportFormatIsRefused(t *testing.T) {
 	later := sealed(append([]byte(exportMagic), exportFormat+1))
 	if _, err := decodeExport(later); errs.KindOf(err) != errs.NotSupported {
 		t.Errorf("got %v", err)
+	}
+	later = sealed(codec.AppendBytes(append([]byte(exportMagic), exportFormat), tagged.Marshal(map[int]int{20: 1})))
+	if _, err := decodeExport(later); errs.KindOf(err) != errs.NotSupported {
+		t.Errorf("with an unknown field: got %v", err)
 	}
 }
 
