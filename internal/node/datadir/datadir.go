@@ -122,6 +122,10 @@ func (d *Dir) open(c config.Config) error {
 	d.Shards = id.Shards
 	d.Replicas = id.Replicas
 	d.Identity = id
+	// The root group stores only its incarnation there, for which the last view and the clock stand in.
+	if err := d.replicaFile().removeIfDamaged(); err != nil {
+		return err
+	}
 	if err := d.start(d.Path, 0, clock.New(clock.Machine(time.Now), state.Clock).Time()); err != nil {
 		return err
 	}

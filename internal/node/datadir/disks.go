@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -311,10 +313,20 @@ func retireCopy(path string) error {
 	if err := d.remove(viewName); err != nil { // first, because that makes room on a full disk
 		return err
 	}
-	err := d.replicaFile().update(func(s *replicaState) { s.Epoch = 0 })
+	file := d.replicaFile()
+	state, err := file.read()
 	if errors.Is(err, errs.Corrupt) {
-		// A damaged copy must not keep its disk from taking the group again. Without the files, the epoch is 0.
-		return errors.Join(d.remove(replicaStateName), d.remove(replicaStateName+spareSuffix))
+		return nil // the epoch counts as 0; the files stay, so that State reports GroupState.Damage
+	}
+	if err != nil || state.Epoch == 0 {
+		return err
+	}
+	err = file.update(func(s *replicaState) { s.Epoch = 0 })
+	full := errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)
+	if full && state.Rewind == 0 {
+		// A full disk may have the last copy of a group, and must remain usable. The removal loses only
+		// the incarnation, for which nodeState.GroupIncarnation and the clock stand in.
+		return file.remove()
 	}
 	return err
 }

@@ -81,12 +81,19 @@ type GroupState struct {
 
 	Rewind uint32 // see SetRewind
 	Since  hlc.Timestamp
+
+	// Damage is set, and all other fields are zero, if no copy of the replicaState is intact. The replica
+	// may then have forgotten a rewind. The caller must rule that out before it calls Adopt.
+	Damage error
 }
 
 // State reads the replica's state. A damaged view state counts as missing, which makes the
 // replica join its group like a new one.
 func (g *GroupDir) State() (s GroupState, err error) {
 	stored, err := g.replicaFile().read()
+	if errors.Is(err, errs.Corrupt) {
+		return GroupState{Damage: err}, nil
+	}
 	if err != nil || stored.Epoch == 0 {
 		return s, err
 	}
@@ -104,7 +111,7 @@ func (g *GroupDir) State() (s GroupState, err error) {
 }
 
 // Adopt creates the replica if necessary, replaces its view state with the result of fn, and then
-// sets its epoch. It keeps the log.
+// sets its epoch. It keeps the log, and replaces a damaged replicaState.
 func (g *GroupDir) Adopt(epoch uint32, fn func(views.PersistentState) views.PersistentState) error {
 	err := makeDirs(g.root, g.Segments())
 	if err == nil { // an interrupted attempt may have left the directories unsynced
@@ -122,10 +129,20 @@ func (g *GroupDir) Adopt(epoch uint32, fn func(views.PersistentState) views.Pers
 	if err != nil {
 		return err
 	}
+	var incarnation uint32 // stands in for a damaged replicaState, since fn may drop the view (ND3)
+	if rank := state.View.Rank(g.Identity.Node); rank >= 0 {
+		incarnation = state.View.Members[rank].Incarnation
+	}
 	if err := errors.Join(file.Save(fn(state)), file.Close()); err != nil {
 		return err
 	}
-	return g.replicaFile().update(func(s *replicaState) { s.Epoch = epoch })
+	if err := g.replicaFile().removeIfDamaged(); err != nil {
+		return err
+	}
+	return g.replicaFile().update(func(s *replicaState) {
+		s.Epoch = epoch
+		s.Incarnation = max(s.Incarnation, incarnation)
+	})
 }
 
 // Start prepares the directory for an engine and chooses its incarnation, which is higher than that

@@ -15,7 +15,9 @@ const (
 	replicaStateName = "replica.state" // in the directory of each replica, the root group's included
 )
 
-// nodeState is what a node remembers about itself from one start to the next.
+// nodeState is what a node remembers about itself from one start to the next. If both copies are
+// damaged, the node refuses to start. The node could do without the roster and the clock, but no peer
+// can tell the node whether a recovery was under way.
 type nodeState struct {
 	Roster rosterState `cbor:"1,keyasint"`
 	Clock  clock.State `cbor:"2,keyasint"`

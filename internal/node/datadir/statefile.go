@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 
 	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/dataformat"
@@ -64,7 +65,8 @@ func (f stateFile[T]) readLocked() (value T, failure error) {
 			return value, err
 		}
 		failure = cmp.Or(failure, hint.Add(errs.Wrap(errs.Corrupt, err, "no intact copy"),
-			"replace this node; or, unless a recovery was under way, stop it and run: rm %s*", hint.Quote(f.path)))
+			"replace this node if other nodes have all its data; "+
+				"or, unless a recovery was under way, stop it and run: rm %s*", hint.Quote(f.path)))
 	}
 	return value, failure
 }
@@ -97,6 +99,27 @@ func (f stateFile[T]) update(change func(*T)) error {
 	f.kept.texts[spare] = text
 	f.kept.texts[f.path] = text
 	return nil
+}
+
+// remove durably makes the value zero. Unlike update, remove needs no free space. The node or the
+// replica must not be running.
+func (f stateFile[T]) remove() error {
+	dir := dirAt(filepath.Dir(f.path))
+	name := filepath.Base(f.path)
+	if err := dir.remove(name); err != nil {
+		return err
+	}
+	return dir.remove(name + spareSuffix)
+}
+
+// removeIfDamaged calls remove if neither file is intact. The caller must know that it is safe to
+// forget the value.
+func (f stateFile[T]) removeIfDamaged() error {
+	_, err := f.read()
+	if errors.Is(err, errs.Corrupt) {
+		return f.remove()
+	}
+	return err
 }
 
 // replaceKeepingOwner is smallfile.Replace, but leaves the file readable for the node after a command such

@@ -16,6 +16,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tagged"
 	"dfs/internal/linux/clock"
+	"dfs/versionlog/record"
 )
 
 func sampleState() nodeState {
@@ -136,13 +137,64 @@ func TestStateOfAnotherVersion(t *testing.T) {
 	}
 }
 
+func damageBoth(t *testing.T, path string) {
+	t.Helper()
+	must(t, errors.Join(flipFile(path), flipFile(path+spareSuffix)))
+}
+
+// A damaged state does not keep a disk from taking its group. The damage stays known until Adopt.
 func TestRetireCopyWithoutIntactState(t *testing.T) {
-	d := dirAt(t.TempDir())
-	f := d.replicaFile()
-	must(t, f.update(func(s *replicaState) { s.Epoch = 1 }))
-	must(t, errors.Join(flipFile(f.path), flipFile(f.path+spareSuffix)))
-	must(t, retireCopy(d.Path))
-	expectState(t, f, replicaState{})
+	g := openShelf(t).GroupDir(1)
+	damageBoth(t, g.replicaFile().path)
+	must(t, retireCopy(g.Path))
+	if s, err := g.State(); err != nil || s.Epoch != 0 || s.Damage == nil {
+		t.Errorf("the state is %+v, %v", s, err)
+	}
+	formGroup(t, g)
+	expectState(t, g.replicaFile(), replicaState{Epoch: 1})
+}
+
+// A copy can be retired on a full disk, but not at the price of a rewind.
+func TestRetireCopyOnFullDisk(t *testing.T) {
+	rewinding := replicaState{Epoch: 2, Rewind: 2}
+	for before, want := range map[replicaState]replicaState{{Epoch: 2}: {}, rewinding: rewinding} {
+		d := dirAt(t.TempDir())
+		f := d.replicaFile()
+		must(t, f.update(func(s *replicaState) { *s = before }))
+		must(t, os.Symlink("/dev/full", f.path+spareSuffix+".tmp"))
+		if err := retireCopy(d.Path); (err == nil) != (want.Epoch == 0) {
+			t.Errorf("retiring %+v: %v", before, err)
+		}
+		expectState(t, f, want)
+	}
+}
+
+// A node starts without the state of its root replica, but not without its own state.
+func TestOpenWithoutIntactState(t *testing.T) {
+	c := testConfig(t)
+	d := mustOpen(t, c)
+	must(t, d.Close())
+	damageBoth(t, d.replicaFile().path)
+	must(t, mustOpen(t, c).Close())
+	damageBoth(t, d.nodeFile().path)
+	if _, err := Open(c); !errors.Is(err, errs.Corrupt) || hint.Of(err) == "" {
+		t.Errorf("%v, hint %q", err, hint.Of(err))
+	}
+}
+
+// A recovery from disks uses the log of a replica whose state is damaged.
+func TestSurveyWithoutIntactState(t *testing.T) {
+	s := openShelf(t)
+	g := s.GroupDir(1)
+	header := record.Header{Kind: record.Op, Version: 1, Timestamp: 1}
+	writeLog(t, &g.Dir, record.Build(make([]byte, record.Size(1, 0)), header, []byte{1}))
+	damageBoth(t, g.replicaFile().path)
+	survey, err := s.dir.Survey()
+	if c := survey.Copies[1]; err != nil || c.Last != 1 || !c.StateDamaged {
+		t.Fatalf("the survey is %+v, %v", survey, err)
+	}
+	must(t, s.FinishReassembly([]ids.Group{1}))
+	expectState(t, g.replicaFile(), replicaState{})
 }
 
 func FuzzState(f *testing.F) {

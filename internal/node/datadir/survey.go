@@ -64,6 +64,8 @@ type Copy struct {
 	Time hlc.Timestamp `json:"time"` // of that operation
 	// Rewinding says that the replica was out of date, and had not been reconciled with the other groups yet.
 	Rewinding bool `json:"rewinding,omitempty"`
+	// StateDamaged says that Rewinding is unknown; see GroupState.Damage.
+	StateDamaged bool `json:"state_damaged,omitempty"`
 	group.Holdings
 }
 
@@ -125,10 +127,10 @@ func (d *Dir) surveyReplica(e DiskEntry, g ids.Group) (c Copy, err error) {
 	}
 	defer func() { err = cmp.Or(err, i.vlog.Close()) }()
 	state, err := i.dir.replicaFile().read()
-	if err != nil {
+	if err != nil && !errors.Is(err, errs.Corrupt) {
 		return c, err
 	}
-	c = Copy{Disk: e.Number, Rewinding: state.Rewind != 0}
+	c = Copy{Disk: e.Number, Rewinding: state.Rewind != 0, StateDamaged: err != nil}
 	c.Last, c.Time = i.vlog.Last()
 	read := func(x *index.Index) { c.Holdings = group.HoldingsOf(x, g, d.Shards) }
 	err = i.withIndex(read)
@@ -195,7 +197,9 @@ func (s *Disks) prepareReplicas(e DiskEntry, used []ids.Group) error {
 	groups, err := listGroups(e.root())
 	for _, g := range groups {
 		if slices.Contains(used, g) {
-			err = errors.Join(err, retireCopy(groupPath(e.root(), g)))
+			// The plan has allowed for a forgotten rewind; see Copy.StateDamaged.
+			path := groupPath(e.root(), g)
+			err = errors.Join(err, retireCopy(path), dirAt(path).replicaFile().removeIfDamaged())
 		} else {
 			err = errors.Join(err, s.keepUnused(e, g))
 		}

@@ -107,7 +107,10 @@ func (p *planner) collect(surveys map[ids.NodeID]datadir.Survey) {
 			return has
 		}
 		onlyOutsiders := len(record.Members) > 0 && !slices.ContainsFunc(record.Members, hasCopy)
-		f.stale = f.best.Rewinding || f.best.Last < record.Landmark.Version ||
+		// A replica rewinds only while it is the sole member of its view.
+		hadPeers := len(record.Members) > 1 && f.best.Last.View() <= record.View
+		rewinding := f.best.Rewinding || f.best.StateDamaged && !hadPeers
+		f.stale = rewinding || f.best.Last < record.Landmark.Version ||
 			onlyOutsiders && f.best.Last.View() <= record.View
 	}
 }

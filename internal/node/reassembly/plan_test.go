@@ -61,6 +61,14 @@ func age(s surveys, node ids.NodeID, g ids.Group) {
 	s[node].Copies[g] = c
 }
 
+// damageState damages the state file of node 2's copy of group 2, whose log ends in the given view.
+func damageState(s surveys, view ids.ViewID) {
+	c := s[2].Copies[2]
+	c.StateDamaged = true
+	c.Last = ids.MakeVersion(view, 11)
+	s[2].Copies[2] = c
+}
+
 func summary(p Plan) string {
 	text := fmt.Sprint("owners ", p.Layout.Owner)
 	for _, g := range p.Layout.Groups {
@@ -90,6 +98,12 @@ func TestPlan(t *testing.T) {
 		"only an outsider has a copy": {
 			func(s surveys) { s[1].Copies[2] = s[2].Copies[2]; delete(s[2].Copies, 2); delete(s, 3) },
 			"owners [1 1 2], 1 on [1 2], 2 on [], 1 losses",
+		},
+		"a state file is damaged": {
+			func(s surveys) { damageState(s, 5) }, "owners [1 1 2], " + groups + ", 0 losses",
+		},
+		"a damaged state file may hide a rewind": {
+			func(s surveys) { damageState(s, 6) }, "owners [1 1 2], 1 on [1 2], 2 on [], 1 losses",
 		},
 		"no copy": {
 			func(s surveys) { delete(s[2].Copies, 2); delete(s, 3) }, "owners [1 1 4], 1 on [1 2], 4 on [4], 1 losses",

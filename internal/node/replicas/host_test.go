@@ -505,3 +505,38 @@ func TestDifferenceIsReported(t *testing.T) {
 	c.await("the report", func() bool { return c.fenced.Load() == 1 })
 	c.settle(1)
 }
+
+// restartWithDamagedState damages both copies of the state file of a node's replica.
+func (c *cluster) restartWithDamagedState(id ids.NodeID) {
+	c.nodes[id].stop()
+	for _, name := range []string{"replica.state", "replica.state.spare"} {
+		must(0, os.WriteFile(c.path(id, name), []byte("damaged"), 0o600))
+	}
+	c.start(id, c.store.NewClient())
+}
+
+func TestDamagedStateHealsFromPeers(t *testing.T) {
+	c := newCluster(t, 3)
+	c.want(1, 2, 3)
+	c.write(1)
+	c.settle(1, 2, 3)
+	c.restartWithDamagedState(3)
+	c.write(1)
+	c.settle(1, 2, 3)
+	c.write(3)
+}
+
+// RH3: a sole member does not serve if it may have forgotten a rewind.
+func TestDamagedStateStopsSoleMember(t *testing.T) {
+	c := newCluster(t, 1)
+	c.want(1)
+	c.write(1)
+	c.settle(1)
+	c.restartWithDamagedState(1)
+	c.await("the refusal", func() bool { return errors.Is(c.nodes[1].host.Failures()[testGroup], errs.Corrupt) })
+
+	c.nodes[1].stop() // as the hint says
+	must(0, errors.Join(os.Remove(c.path(1, "replica.state")), os.Remove(c.path(1, "replica.state.spare"))))
+	c.start(1, c.store.NewClient())
+	c.settle(1)
+}

@@ -21,12 +21,18 @@ import (
 
 // prepareRewind durably notes that the replica will need a rewind, if a is such a takeover. It undoes
 // that if the takeover has not happened.
+//
+// A replica whose state file is damaged may have lost that note. If the group has another member, no
+// rewind is due (RH3), and the replica joins like a new replica. A sole member cannot tell. Without its
+// rewind it would serve old files as current, so it fails until the operator has decided.
 func (k *supervisor) prepareRewind(in arbiter.Input, a arbiter.Action) error {
 	self := k.core.Self
 	epoch := k.state.Rewind
 	alone := slices.Equal(a.Record.Members, []ids.NodeID{self})
 	rolledBack := k.state.RolledBack && in.Standing != nil && in.Standing.View.ID == 0 // or it has caught up since
 	switch {
+	case a.Kind == arbiter.Adopt && alone && k.state.Damage != nil:
+		return k.state.Damage
 	case a.Kind == arbiter.Put && alone && a.Record.Epoch > in.Record.Epoch && in.Record.View > 0 &&
 		(rolledBack || !slices.Contains(in.Record.Members, self)):
 		epoch = a.Record.Epoch
