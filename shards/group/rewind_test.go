@@ -32,6 +32,7 @@ func TestRewind(t *testing.T) {
 	}
 	assigned := func(sub ids.Subgroup) group.Assignment { return group.Assignment{Owns: sub == 1 || sub == 2} }
 	mark := func(context.Context) (uint64, error) { return file + 1, nil }
+	c.Calm(2)
 	for range 2 {
 		if err := c.Replica(2).Rewind(t.Context(), nil, group.Unknown, assigned, mark); err != nil {
 			t.Fatal(err)

@@ -48,6 +48,7 @@ func onEveryPath(t *testing.T, test func(t *testing.T, c *routertest.Cluster, r 
 func TestSyncCoversCallsInFlight(t *testing.T) {
 	onEveryPath(t, func(t *testing.T, c *routertest.Cluster, r *router.Router, g ids.Group) {
 		do(t, r, 1, appendOp, []byte("a"))
+		c.Calm(g)
 		began, synced := time.Now(), make(chan error, 1)
 		for _, text := range []string{"b", "c"} {
 			if _, err := r.Foreground().Submit(t.Context(), 1, appendOp, []byte(text), corked); err != nil {

@@ -222,7 +222,7 @@ func TestLostTailFences(t *testing.T) {
 			break
 		}
 	}
-	c.PowerCycle(2)
+	c.LoseTail(2)
 	if err := exposed.Sync(t.Context()); !errors.Is(err, errs.Fenced) {
 		t.Errorf("Sync after the loss of a write: %v, want %v", err, errs.Fenced)
 	}
@@ -461,9 +461,9 @@ func TestOptionalOperationIsLost(t *testing.T) {
 	if err := r.SyncOwner(ctx, 1, submit()); err != nil {
 		t.Fatal(err)
 	}
-	time.Sleep(100 * time.Millisecond) // after a sync, the engine syncs eagerly for a while
+	c.Calm(2)
 	lost := submit()
-	c.PowerCycle(2)
+	c.LoseTail(2)
 	if err := r.SyncOwner(ctx, 1, lost); !errors.Is(err, errs.Fenced) || r.Err() != nil {
 		t.Errorf("SyncOwner: %v, want %v; the router has the error %v", err, errs.Fenced, r.Err())
 	}

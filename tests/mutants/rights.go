@@ -32,7 +32,7 @@ var fileRights = []mutant{
 		"recent && o.Stalled", "recent"),
 	one("rights: a dead mount keeps a writer from buffering", holderTest+"TestDeadUserIsForgotten", rightsTableGo,
 		"t.askForUnused(self, q.File)", ""),
-	one("rights: a loss in a crash goes unnoticed", "./namespace TestShareAfterLostShare", rightsOpsGo,
+	one("rights: a loss in a crash goes unnoticed", holderTest+"TestRightsAfterPowerCut", rightsOpsGo,
 		", o.Seq > s.Seq+1", ""),
 
 	// The mount (LE8 to LE10).

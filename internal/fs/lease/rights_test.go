@@ -462,9 +462,9 @@ func TestMountWithoutRights(t *testing.T) {
 func TestRightsAfterPowerCut(t *testing.T) {
 	runUsers(t, func(t *testing.T, c *routertest.Cluster, reader, writer *user) {
 		reader.openToRead(namespace.FileRef{Home: 7, Ino: 8})
-		must(0, writer.m.router.Sync(t.Context(), ids.Namespace))
+		c.Calm(1)
 		reader.openToRead(shared)
-		c.PowerCycle(1)
+		c.LoseTail(1)
 		time.Sleep(3 * time.Second)
 		writer.write(shared, true)
 		if reader.refreshes.Load() != 1 {

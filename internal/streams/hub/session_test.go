@@ -63,14 +63,14 @@ func TestCausality(t *testing.T) {
 			for _, node := range []ids.NodeID{2, 4} { // opening a session syncs
 				w.dial(node, nil).state(cause)
 			}
-			w.calm(2)
+			w.Calm(2)
 			at := writer.append(cause, false, "cause")
 			u := learn(w, func(u *user) { u.expect(cause, first, "cause") })
 			if got := u.append(effect, false, "effect"); got.Time <= at.Time || !w.durable(2) {
 				t.Errorf("the effect is at %v and its cause at %v, durable: %v", got.Time, at.Time, w.durable(2))
 			}
 
-			w.calm(2)
+			w.Calm(2)
 			writer.append(cause, false, "more")
 			u.expect(cause, at, "more")
 			if w.writeFile(u.Self().Node, 2); w.durable(2) {
@@ -87,11 +87,11 @@ func TestLostCause(t *testing.T) {
 	caller, u := w.dial(3, nil), w.dial(4, func(context.Context, []byte) ([]byte, error) { return nil, nil })
 	caller.create(id, false)
 	u.state(id)
-	w.calm(2)
+	w.Calm(2)
 	caller.append(id, false, "lost")
 	_, err := caller.Call(w.ctx, u.Self(), nil)
 	w.check(err)
-	w.PowerCycle(2)
+	w.LoseTail(2)
 	_, err = u.State(w.ctx, id)
 	w.want(errs.Unavailable, err)
 }
@@ -341,7 +341,7 @@ func TestGarbageCollection(t *testing.T) {
 	w.check(u.Sync(w.ctx, id, at))
 	collect()
 	u.expect(id, first, batch)
-	w.calm(1)
+	w.Calm(1)
 	u.do(streams.Op{Code: streams.Trim, Stream: id, At: at}, nil)
 	if freed := collect(); freed != 0 || w.durable(1) {
 		t.Fatalf("%d bytes were freed; the Trim is durable: %v", freed, w.durable(1))

@@ -254,10 +254,3 @@ func (w *world) writeFile(node ids.NodeID, sub ids.Subgroup) {
 		w.t.Fatal(result.Kind)
 	}
 }
-
-// calm makes a group durable, and waits until its engine no longer expects another sync. What it
-// logs afterwards stays undurable until that is requested.
-func (w *world) calm(g ids.Group) {
-	w.check(w.Replica(g).Engine.Sync(w.ctx))
-	time.Sleep(30 * time.Millisecond)
-}

@@ -12,6 +12,7 @@ import (
 
 	"dfs/internal/fabric"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/nvm/nvmtest"
@@ -188,7 +189,31 @@ func (c *Cluster) start(g ids.Group) {
 // Dir returns the directory of a group's log.
 func (c *Cluster) Dir(g ids.Group) *nvmtest.CrashableDir { return c.replicas[g].dir }
 
-// PowerCycle restarts a group without what it has not synced.
+// Calm makes a group durable. What the group logs afterwards is not durable until somebody asks for a sync.
+//
+// For 20 ms after a sync, an engine expects the next request, and syncs every operation at once. The opening
+// of a session is such a sync. In virtual time those 20 ms last until the test sleeps, so without Calm a
+// PowerCycle may find nothing to lose.
+func (c *Cluster) Calm(g ids.Group) {
+	c.t.Helper()
+	if err := c.Replica(g).Engine.Sync(c.t.Context()); err != nil {
+		c.t.Fatal(err)
+	}
+	time.Sleep(30 * time.Millisecond)
+}
+
+// LoseTail is PowerCycle for a test of a loss. It fails the test if the group's last operation survives.
+func (c *Cluster) LoseTail(g ids.Group) {
+	c.t.Helper()
+	old := c.Replica(g).Engine
+	c.PowerCycle(g)
+	last := old.Progress().Version
+	if _, err := c.Replica(g).Engine.TimeOf(last); errs.KindOf(err) != errs.NotFound {
+		c.t.Fatalf("group %d has not lost version %v in the power cut (error: %v); see Calm", g, last, err)
+	}
+}
+
+// PowerCycle restarts a group without what it has not synced. See also Calm and LoseTail.
 func (c *Cluster) PowerCycle(g ids.Group) {
 	c.replicas[g].stop()
 	c.replicas[g].dir = c.replicas[g].dir.Crash(rand.New(nvmtest.DurableOnly{}))
