@@ -18,8 +18,9 @@ type callers struct {
 	eager  atomic.Int32 // number of active DeliverEagerly calls
 	urgent atomic.Bool  // see Node.DeliverNow
 
-	observed atomic.Int64 // highest timestamp passed to Observe
-	serving  atomic.Bool  // a view is open
+	observed atomic.Int64  // highest timestamp passed to Observe
+	serving  atomic.Bool   // a view is open
+	lastView atomic.Uint64 // see Node.LastView
 
 	// mu guards the fields below and the submission state of the order.
 	mu         sync.Mutex

@@ -92,6 +92,9 @@ func (n *Node) Serving() bool {
 	return n.callers.serving.Load() && n.Err() == nil && !loop.IsClosed(n.loop.Closed())
 }
 
+// LastView returns the latest view that has opened since this node started, or 0. It does not block.
+func (n *Node) LastView() ids.ViewID { return ids.ViewID(n.callers.lastView.Load()) }
+
 // Born returns the timestamp of the group's first operation, or 0. It does not block.
 func (n *Node) Born() hlc.Timestamp { return hlc.Timestamp(n.applier.born.Load()) }
 

@@ -268,6 +268,7 @@ func (n *Node) open() {
 	c.quorumLost = false
 	c.ring.base = n.cfg.baseRing(len(v.Members))
 	o := n.order
+	c.lastView.Store(uint64(v.ID))
 	o.hiding.Store(false)
 	o.setDurable(o.last) // every member synced its log before it installed the view
 	o.outbox = o.mc.Outbox()

@@ -69,6 +69,11 @@ type conn struct {
 	adopted ids.Version    // highest version that the other end of a CallNode had written or read
 	durable ids.Version    // highest version known to be durable
 	rewound *hlc.Timestamp // group.Replica.Rewound at the first session; nil before
+
+	// See checkAdoptedLocked.
+	view     ids.ViewID    // the group's view when the session opened
+	checking []ids.Version // the adopted versions whose checks are in flight
+	checked  ids.Version   // the adopted version that has last passed a check
 }
 
 // A pending is a request that awaits its response.
@@ -187,7 +192,8 @@ func (c *conn) openLocked() {
 // Within one view, a log that has a version also has all lower versions, so the highest version is
 // enough. Across views it is not. Suppose that the router has seen version 3.9, a crash cuts view 3
 // off after 3.7, and a CallNode then brings version 4.2. A check of 4.2 would hide the loss of 3.9.
-// So in that case the router's own version is checked.
+// So in that case the router's own version is checked. Each adopted version that this choice leaves
+// out has a request of its own; see checkAdoptedLocked.
 func (c *conn) unconfirmedLocked() ids.Version {
 	switch {
 	case c.seen > c.durable && c.adopted.View() > c.seen.View():
@@ -443,6 +449,7 @@ func (c *conn) onOpenLocked(p *response) {
 	}
 	c.durable = max(c.durable, p.durable)
 	r.cfg.Seen.Note(c.group, p.landmark)
+	c.view = p.version.View()
 	if c.session != nil {
 		c.observed.Store(c.replica)
 	}

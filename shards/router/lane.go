@@ -277,7 +277,8 @@ func (s *Lane) timeoutLocked() error {
 		target = s.router.table.Load().conns[s.queue[0].sub]
 	}
 	for _, g := range s.groups {
-		waiting := g.conn == target || s.syncing > 0 && g.depends > g.conn.durable
+		waiting := g.conn == target || s.syncing > 0 && g.depends > g.conn.durable ||
+			s.id == programs && len(g.conn.checking) > 0
 		if err := g.conn.timeoutLocked(); waiting && err != nil {
 			return err
 		}

@@ -4,11 +4,13 @@ import (
 	"context"
 	"encoding/binary"
 	"math"
+	"slices"
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
 )
 
@@ -89,6 +91,11 @@ func (r *Router) sendNodeLocked(to ids.NodeID, m *nodeMessage) {
 	for _, c := range s.undurableLocked() {
 		m.depends = append(m.depends, dependency{c.group, s.groupLocked(c).depends})
 	}
+	for _, c := range r.conns {
+		for _, v := range c.checking {
+			m.depends = append(m.depends, dependency{c.group, v})
+		}
+	}
 	m.clock = hlc.Timestamp(r.clock.Load())
 	r.cfg.Send(to, m.encode())
 }
@@ -104,10 +111,57 @@ func (r *Router) adoptLocked(m *nodeMessage) {
 			c := r.connLocked(d.group)
 			g := r.Programs().groupLocked(c)
 			g.depends = max(g.depends, d.version)
-			c.adopted = max(c.adopted, d.version)
-			c.wantLocked() // the next session checks that the group has not lost d.version
+			c.adoptLocked(d.version)
 		}
 	}
+}
+
+// adoptLocked makes sure that the router is fenced if the group has lost v, or loses v later (RT5).
+//
+// Usually v belongs to the view of the open session, and costs no request. A loss of v would end that
+// session, and the next session checks c.adopted.
+func (c *conn) adoptLocked(v ids.Version) {
+	former := c.adopted
+	c.adopted = max(former, v)
+	if former > c.durable && former.View() < v.View() {
+		c.checkAdoptedLocked(former)
+	}
+	inSession := tasks.Closed(c.opened) && v.View() == max(c.view, c.durable.View())
+	if !inSession || v.View() < former.View() {
+		c.checkAdoptedLocked(v)
+	}
+	c.wantLocked()
+}
+
+// checkAdoptedLocked asks the group to make v durable, and fences the router if the group has lost v.
+// The programs' lane waits for the answer.
+//
+// A version proves nothing about the versions of earlier views. Suppose that a crash cuts view 3 off
+// after 3.7, and this router continues in view 4, where 4.2 becomes durable. A node that has not noticed
+// the crash then calls with a dependency on 3.9. That version is lower than c.durable, and yet it is lost.
+func (c *conn) checkAdoptedLocked(v ids.Version) {
+	covers := func(other ids.Version) bool { return other.View() == v.View() && other >= v }
+	if covers(c.durable) || covers(c.checked) || slices.ContainsFunc(c.checking, covers) {
+		return
+	}
+	r := c.router
+	lane := r.Programs()
+	lane.syncing++
+	c.checking = append(c.checking, v)
+	c.enqueueLocked(&pending{request: request{verb: verbSync, version: v}, patient: true, done: func(p *response) {
+		r.mu.Lock()
+		defer r.unlock()
+		switch p.kind {
+		case errs.OK:
+			c.checked = v
+		case errs.Moved: // the group has left the routes; see Router.adoptLocked
+		default:
+			r.fenceLocked(errs.Wrap(errs.Fenced, p.err(), "confirm what another node has seen of group %d", c.group))
+		}
+		c.checking = slices.DeleteFunc(c.checking, func(other ids.Version) bool { return other == v })
+		lane.syncing--
+		lane.advanceLocked()
+	}})
 }
 
 func (r *Router) onNodeMessage(from ids.NodeID, m *nodeMessage) {

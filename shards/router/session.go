@@ -165,6 +165,7 @@ func (s *session) fill(q *request, p *response) {
 	}
 	if q != nil && q.verb == verbOpen {
 		p.at = s.replica.Rewound()
+		p.version = ids.MakeVersion(engine.LastView(), 0) // see conn.view
 	}
 }
 

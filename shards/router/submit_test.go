@@ -222,3 +222,48 @@ func TestAbandonedHandlerEnds(t *testing.T) {
 		}
 	})
 }
+
+// RT2, RT5: a version of a later view does not hide the loss of a version that a CallNode has brought,
+// whichever of the two the router learns first. Without a loss, the router continues.
+func TestAdoptedVersionOfEarlierView(t *testing.T) {
+	for _, test := range []struct{ late, lost bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
+		inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
+			const before, after = 7, 8 // the nodes that write before and after the crash
+			write := func(node ids.NodeID) {
+				must(0, c.Router(node).Sync(t.Context(), 1))
+				c.Calm(2)
+				must(submitText(t, c.Router(node).Programs(), 1, "cause", plain).Wait(t.Context()))
+			}
+			tell := func(node ids.NodeID) {
+				go c.Router(node).CallNode(t.Context(), outsider, nil)
+				synctest.Wait()
+			}
+			write(before)
+			if !test.late {
+				tell(before)
+			}
+			c.Disconnect(before, 2)
+			c.Disconnect(outsider, 2)
+			if test.lost {
+				c.LoseTail(2)
+			} else {
+				c.Calm(2)
+				c.PowerCycle(2)
+			}
+			write(after)
+			tell(after)
+			c.Reconnect(outsider, 2)
+			if test.late {
+				must(0, r.Sync(t.Context(), 1))
+				tell(before)
+			}
+			effect, err := r.Programs().Submit(t.Context(), 2, appendOp, []byte("effect"), plain)
+			if err == nil {
+				_, err = effect.Wait(t.Context())
+			}
+			if test.lost && errs.KindOf(err) != errs.Fenced || !test.lost && err != nil {
+				t.Errorf("%+v: the effect has the error %v", test, err)
+			}
+		})
+	}
+}

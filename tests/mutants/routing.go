@@ -45,6 +45,10 @@ var routing = []mutant{
 		"for _, c := range conns {", "for _, c := range conns[:0] {"),
 	one("a new session does not check for lost versions", groups, "shards/router/conn.go",
 		", version: c.unconfirmedLocked()", ""),
+	one("a later view displaces an adopted version", "./shards/router TestAdoptedVersionOfEarlierView",
+		"shards/router/node_call.go", "c.checkAdoptedLocked(former)", ""),
+	one("an adopted version of an earlier view passes for durable", "./shards/router TestAdoptedVersionOfEarlierView",
+		"shards/router/node_call.go", "other.View() == v.View() && ", ""),
 	one("a router outlives a deleted group that it depends on", groups, "shards/router/conn.go",
 		"c.seen > c.durable || slices", "false && slices"),
 
