@@ -13,6 +13,8 @@ var restores = []mutant{
 		"internal/fs/restore/verify.go", "inside == now.Nlink", "inside > 0"),
 	one("a restore overwrites a file that replaced the old one", "./internal/fs/restore TestReplacedByRename",
 		"internal/fs/restore/match.go", "same || cur.ino == old.ino && ", "same || "),
+	one("a restore overwrites a library that it cannot read", "./internal/fs/restore TestUnreadableFileIsReplaced",
+		"internal/fs/restore/match.go", "isCode := err != nil || ", "_ = err; isCode := "),
 	one("a restore ignores the lock file of a directory", "./internal/fs/restore TestLockedFiles",
 		"internal/fs/restore/locks.go", " || above[path.Dir(e.path)] && isLockFile(e)", ""),
 	one("a database is restored without the log that is named after it", "./internal/fs/restore TestCompanions",

@@ -215,14 +215,17 @@ func (p *planner) candidatesFor(names []*item) (found []candidate, _ error) {
 // mayBeLoaded reports whether a file may be code that a program is running, and that would crash it if it
 // changed. The namespace knows which files are being executed, but not which libraries, archives of classes
 // or scripts are open on other machines. So their format decides, unless the caller could not replace them.
+//
+// A file that cannot be read counts as code, because a program may have loaded the file before the damage. The
+// error must not fail the restore, which is how a user repairs such a file.
 func (p *planner) mayBeLoaded(e *entry) bool {
 	open := p.fs.IsOpen(e.ino)
 	if e.Mode&0o111 != 0 && (open || len(locks.Held(p.now, e.ino|locks.ExecLock)) > 0) {
 		return true
 	}
 	head := make([]byte, 4)
-	n, _ := p.c.Reads.ReadFile(p.c.Ctx, e.rows, e.ino, 0, head) // a corrupt file can be restored too
-	isCode := slices.ContainsFunc([]string{"\x7fELF", "PK\x03\x04", "#!"}, func(magic string) bool {
+	n, err := p.c.Reads.ReadFile(p.c.Ctx, e.rows, e.ino, 0, head)
+	isCode := err != nil || slices.ContainsFunc([]string{"\x7fELF", "PK\x03\x04", "#!"}, func(magic string) bool {
 		return strings.HasPrefix(string(head[:n]), magic)
 	})
 	return isCode && (open || p.user.owns(e.inodeState) && p.user.mayRemove(e.dir.inodeState, e.inodeState) == nil)

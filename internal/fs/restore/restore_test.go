@@ -1,11 +1,13 @@
 package restore
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"path"
 	"strings"
 	"testing"
+	"time"
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
@@ -30,6 +32,20 @@ type world struct {
 	t      *testing.T
 	fs     *vfs.FS
 	kernel vfstest.Kernel
+
+	unreadable ids.Ino // restore cannot read the present contents of this file
+}
+
+// ReadFile implements vfs.Reader.
+func (w *world) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
+	if ino == w.unreadable {
+		then, _ := contents.Stat(r, ino)
+		now, _ := contents.Stat(w.Rows(w.DataShard(ino)), ino)
+		if then.Ctime == now.Ctime {
+			return 0, vfstest.ErrInjected
+		}
+	}
+	return w.Store.ReadFile(ctx, r, ino, off, p)
 }
 
 func newWorld(t *testing.T) *world {
@@ -44,6 +60,7 @@ func (w *world) run(script string) hlc.Timestamp { return w.Run(w.t, script) }
 // restore makes a call as a user. It passes each reply but the last to progress, unless that is nil.
 func (w *world) restore(uid uint32, req request, progress func(mountcall.RestoreReply) error) error {
 	c := commandtest.Call(w.t, w.Store, uid)
+	c.Reads = vfs.NewStateReader(w, ids.RootIno, time.Minute)
 	if progress != nil {
 		c.Send = func(reply any) error { return progress(reply.(mountcall.RestoreReply)) }
 	}

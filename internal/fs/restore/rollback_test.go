@@ -155,6 +155,18 @@ func TestReplacedByRename(t *testing.T) {
 	}
 }
 
+// A library is not overwritten under a running program just because the restore cannot read its format.
+func TestUnreadableFileIsReplaced(t *testing.T) {
+	w := newWorld(t)
+	at := w.run("mkdir d; write d/f release1")
+	w.run("write d/f \x7fELF2")
+	w.unreadable = w.InoAt(t, "d/f")
+	err := w.restore(0, request{Path: "d", At: at}, nil)
+	if got := w.Text(w.InoAt(t, "d/f")); err != nil || got != "release1" || w.Text(w.unreadable) != "\x7fELF2" {
+		t.Errorf("%v; the name has %q and the program %q", err, got, w.Text(w.unreadable))
+	}
+}
+
 // Nothing outside of the path changes, even if it gets there after the plan was made.
 func TestOutsideIsLeftAlone(t *testing.T) {
 	for script, outside := range map[string]string{

@@ -29,6 +29,11 @@ func (fs *FS) NewLockSet(pid uint32) *LockSet {
 }
 
 // TryLock locks a file, or returns a lock that conflicts. It does not wait for the holder.
+//
+// Unlike FS.TryLock, TryLock does not confirm a conflict with the holder's mount, so the lock may belong to
+// a file that has just been closed. That is safe: confirm only turns a refusal into a grant, and a command
+// that is refused leaves the file alone. The caller should repeat TryLock for a moment before it gives up.
+// Nor could a command handle the ErrPostponed that confirm returns while the mount pauses.
 func (s *LockSet) TryLock(ctx context.Context, ino ids.Ino) (holder *locks.Lock, _ error) {
 	if err := s.table.awaitReady(ctx); err != nil {
 		return nil, err
