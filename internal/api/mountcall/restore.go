@@ -48,6 +48,8 @@ type RestoreReply struct {
 	Before hlc.Timestamp
 	// After is a moment just after the last change. Only the last reply has it.
 	After hlc.Timestamp
+	// Touched has the modification times that RestoreRequest.Touch has given to files.
+	Touched []TimeRange `cbor:",omitempty"`
 
 	Changes []RestoreChange // those that earlier replies have not listed
 	Bytes   int64           // of the contents to restore, without holes
@@ -81,6 +83,9 @@ type RestoreChange struct {
 	Dir    bool
 	At     hlc.Timestamp `cbor:",omitempty"` // the moment from which an undelete takes the path
 }
+
+// A TimeRange is the times from First to Last inclusive, in Unix nanoseconds.
+type TimeRange struct{ First, Last int64 }
 
 // A Deletion is the set of removals that an undelete takes back.
 type Deletion struct {

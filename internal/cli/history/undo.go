@@ -39,6 +39,9 @@ type Undo struct {
 	// changed has the paths that the restore changed. An Undo from a command line lacks them, and
 	// takes the paths that differ between Before and After.
 	changed map[string]bool
+	// touched is RestoreReply.Touched. An Undo from a command line lacks that too, and with Touch takes
+	// all times between Before and After.
+	touched []mountcall.TimeRange
 
 	// overlapped says that other programs may have changed paths below Top while the restore ran. An Undo
 	// from a command line would take their work for the restore's, and discard it without a word. So Command
@@ -58,16 +61,25 @@ func newUndo(ctx context.Context, m mountcall.Mount, done Restored, touch bool) 
 		Touch:   touch,
 		Partial: (done.LostNow || done.Closed > 0) && !done.New,
 		changed: map[string]bool{done.Top: done.New},
+		touched: done.Touched,
 	}
 	for _, c := range done.Changes {
 		u.changed[c.Path] = true
 		u.changed[cmp.Or(c.From, c.Path)] = true
 	}
-	if u.After != 0 && !done.New { // no other program can reach a new tree before the restore names it
+	// A new tree needs the check too. The tree gets its name before the restore ends, and a program that
+	// waits for the name can write there at once.
+	if u.After != 0 {
 		during, err := Diff(ctx, u.Top, u.Before, u.After)
-		u.overlapped = err != nil || slices.ContainsFunc(during.Changes, u.isOtherWork)
+		u.overlapped = err != nil || slices.ContainsFunc(during.Changes, u.misleadsCommand)
 	}
 	return u
+}
+
+// misleadsCommand reports whether an Undo from a command line would take another program's change for
+// the restore's.
+func (u Undo) misleadsCommand(c mountcall.Change) bool {
+	return u.isOtherWork(c) || u.Touch && u.writtenMeanwhile(c.New)
 }
 
 // isOtherWork reports whether a change is in a path that the restore has left alone.
@@ -157,6 +169,9 @@ func (u Undo) findScope(ctx context.Context, dryRun RestoreOptions) (*undoScope,
 			return nil, err
 		}
 		u.changed = changedPaths(during)
+		if u.Touch {
+			u.touched = []mountcall.TimeRange{{First: int64(u.Before), Last: int64(u.After)}}
+		}
 	}
 	sinceBefore, err := Diff(ctx, u.Top, u.Before, now)
 	if err != nil && !errors.Is(err, errs.NotFound) { // NotFound: the path exists at neither moment
@@ -217,10 +232,13 @@ func (u Undo) scopeOf(sinceBefore, sinceAfter mountcall.DiffReply) *undoScope {
 }
 
 // writtenMeanwhile reports whether a program wrote to a file while the restore was still running. The restore
-// itself gives files their old times.
+// itself gives files their old times, or the times in u.touched.
 func (u Undo) writtenMeanwhile(f *mountcall.State) bool {
-	return f != nil && f.Mode&unix.S_IFMT == unix.S_IFREG && !u.Touch &&
-		int64(u.Before) < f.Mtime && f.Mtime <= int64(u.After)
+	if f == nil || f.Mode&unix.S_IFMT != unix.S_IFREG {
+		return false
+	}
+	hasMtime := func(r mountcall.TimeRange) bool { return r.First <= f.Mtime && f.Mtime <= r.Last }
+	return int64(u.Before) < f.Mtime && f.Mtime <= int64(u.After) && !slices.ContainsFunc(u.touched, hasMtime)
 }
 
 // pathsOf returns the old and the new path of a file. They are equal if it has only one.
@@ -298,6 +316,7 @@ func addCounts(sum *mountcall.RestoreReply, part mountcall.RestoreReply) {
 		sum.Before = part.Before
 	}
 	sum.After = max(sum.After, part.After)
+	sum.Touched = append(sum.Touched, part.Touched...)
 	sum.Bytes += part.Bytes
 	sum.Copied += part.Copied
 	sum.Reduced += part.Reduced

@@ -69,3 +69,28 @@ func TestUndoNoticesWriteDuringRestore(t *testing.T) {
 		t.Errorf("later work: %v, want only b", later)
 	}
 }
+
+// With Touch, a recent time does not show by itself who has written a file.
+func TestUndoTellsWriteFromTouch(t *testing.T) {
+	r := Undo{
+		Top: mountcall.Target{Path: "."}, Before: 10, After: 30, Touch: true,
+		changed: map[string]bool{"a": true}, touched: []mountcall.TimeRange{{First: 15, Last: 17}},
+	}
+	for mtime, want := range map[int64]bool{5: false, 15: false, 17: false, 20: true} {
+		diff := diffOf("=a")
+		diff.Changes[0].New.Mtime = mtime
+		later := r.scopeOf(diff, diffOf("")).later["a"]
+		if misleads := r.misleadsCommand(diff.Changes[0]); later != want || misleads != want {
+			t.Errorf("time %d: later work: %v; misleads the command: %v", mtime, later, misleads)
+		}
+	}
+}
+
+// The span has an end only if a diff has ruled out other work, even for a new tree. Here the diff fails.
+func TestUndoOfNewTreeIsChecked(t *testing.T) {
+	done := Restored{RestoreReply: mountcall.RestoreReply{Top: "d", New: true, Before: 10, After: 30}}
+	command := newUndo(t.Context(), mountcall.Mount{Dir: t.TempDir()}, done, false).Command()
+	if !strings.Contains(command, ".. ") {
+		t.Errorf("the command is %s", command)
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
@@ -435,6 +436,8 @@ func (r *runner) touchTime(it *item) int64 {
 		}
 		slices.Sort(r.oldTimes)
 		r.touchBase = int64(r.store.Physical())
+		given := mountcall.TimeRange{First: r.touchBase, Last: r.touchBase + int64(len(r.oldTimes))}
+		r.reply.Touched = append(r.reply.Touched, given)
 	}
 	rank, _ := slices.BinarySearch(r.oldTimes, it.old.Mtime)
 	return r.touchBase + int64(rank)
