@@ -88,10 +88,18 @@ func TestVerdict(t *testing.T) {
 	t.Cleanup(func() { signal(syscall.SIGCONT, pids[1:]...) })
 
 	signal(syscall.SIGKILL, pids[0])
-	first := await("7 degraded node-down copies-missing", a)
-	last := await("7 degraded node-down copies-missing", b, client)
-	if !strings.HasPrefix(last.Summary, fmt.Sprintf("node %d (", group.Nodes[0])) || last.Since.IsZero() ||
-		last.Summary != first.Summary {
+	// Each group excludes the dead node in its own time. Copies may thus be missing while the node is still in
+	// the view of the root group, and until then the summary says that the node "cannot be reached".
+	awaitDown := func(mounts ...string) (h control.Health) {
+		c.poll("the root group has excluded the node", func() bool {
+			h = await("7 degraded node-down copies-missing", mounts...)
+			return strings.HasSuffix(h.Summary, " is down") && !h.Since.IsZero()
+		})
+		return h
+	}
+	first := awaitDown(a)
+	last := awaitDown(b, client)
+	if !strings.HasPrefix(last.Summary, fmt.Sprintf("node %d (", group.Nodes[0])) || last.Summary != first.Summary {
 		t.Errorf("one node says %+v, and the client %+v", first, last)
 	}
 	for uid, want := range map[uint32]string{0: "4 unavailable no-answer", 1001: "8 unavailable no-answer"} {
