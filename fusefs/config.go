@@ -90,6 +90,9 @@ type Config struct {
 	// Kept means that another process has the connection too, to pass it on if this one dies (Server.Spare).
 	// The watchdog then fails the requests in flight, and aborts the mount only on kernels before 6.9.
 	Kept bool
+	// Identity tells the node or client from all others that have ever used Source, in any cluster. Unless it is
+	// empty, the Watchdog of a mount that is not Kept stands by for the next Mount with the same Identity.
+	Identity string
 	// Device is the path of the FUSE device. The default is /dev/fuse.
 	Device string
 

@@ -111,17 +111,22 @@ func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) 
 	if err != nil {
 		return err
 	}
-	// An unlinked inode is reachable only through existing references, and only directories have
-	// more than one ID.
-	if n == nil && (inode.Nlink == 0 || ino == f.cfg.Root || f.nodes.fileID(ino) != nodeID(id) && !inode.IsDir()) {
-		return errs.New(errs.Stale, "stale file handle for node %d", id)
-	}
-	if n == nil && inode.IsDir() {
+	switch {
+	case n != nil:
+		n = f.nodes.refID(id)
+	case inode.Nlink == 0 || ino == f.cfg.Root: // an unlinked inode is reachable only through existing references
+	case inode.IsDir():
 		if err := f.checkInside(r, ino); err != nil {
 			return err
 		}
+		n = f.nodes.refID(id)
+	default:
+		n = f.nodes.refFile(nodeID(id))
 	}
-	return f.readEntry(ctx, f.nodes.refID(id), &inode, out)
+	if n == nil {
+		return errs.New(errs.Stale, "stale file handle for node %d", id)
+	}
+	return f.readEntry(ctx, n, &inode, out)
 }
 
 // lookupParent looks up "..". It may return any of the parent's node IDs.

@@ -54,7 +54,7 @@ type filesystem struct {
 // connection is the part of *conn.Conn that the handlers use.
 type connection interface {
 	kcache.Kernel
-	Prune(nodes []uint64)
+	Prune(nodes []uint64) bool
 	Detach(unique uint64)
 	ReadBarrier()
 	AwaitReleases(ctx context.Context, open iter.Seq[uint64], match func(node uint64) bool) error

@@ -115,12 +115,16 @@ func (n *node) live() bool { return n.Kind == history.Live }
 type nodeTable struct {
 	root  ids.Ino // Config.Root
 	epoch uint16  // see orphan.go; it does not change while requests are served
+	// kernelHas reports whether the kernel has an inode. It is nil unless the epoch began pruned; see fileID.
+	kernelHas func(id uint64) bool
 
 	mu    sync.Mutex
 	live  map[ids.Ino]*node
 	older map[ids.Ino][]*node    // earlier nodes of moved live directories
 	other map[nodeID]*node       // every node that cannot be found in live by its ID
 	byKey map[history.Node]*node // nodes that are not live
+	// orphans has IDs of files from earlier epochs, for which the kernel has yet to send FORGET.
+	orphans map[nodeID]bool
 	// unlisted has the names of nodes in live directories that the kernel is about to search for; see export.go.
 	unlisted map[*node]kcache.Name
 	next     nodeID
@@ -131,7 +135,7 @@ func newNodeTable(root ids.Ino) *nodeTable {
 		root: root,
 		live: map[ids.Ino]*node{}, older: map[ids.Ino][]*node{},
 		other: map[nodeID]*node{}, byKey: map[history.Node]*node{}, next: historicalBit,
-		unlisted: map[*node]kcache.Name{},
+		unlisted: map[*node]kcache.Name{}, orphans: map[nodeID]bool{},
 	}
 	n := newNode(history.Node{Ino: root}, rootID)
 	n.lookups = 1 // the kernel never looks it up
@@ -173,7 +177,11 @@ func (t *nodeTable) ref(key history.Node) *node {
 	defer t.mu.Unlock()
 	n := t.get(key)
 	if n == nil {
-		n = t.add(key, t.fileID(key.Ino))
+		var id nodeID
+		if key.Kind == history.Live {
+			id = t.fileID(key.Ino)
+		}
+		n = t.add(key, id)
 	}
 	n.lookups++
 	return n
@@ -374,6 +382,7 @@ func (t *nodeTable) unlistedIn(dir ids.Ino) (all []history.Entry) {
 func (t *nodeTable) forget(id, count uint64) (ino ids.Ino, gone bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	delete(t.orphans, nodeID(id))
 	n := t.byID(id)
 	if n == nil || n.id == rootID {
 		return 0, false

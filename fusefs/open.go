@@ -298,6 +298,7 @@ func (f *filesystem) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) (code fu
 func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	h := f.handles.remove(in.Fh)
 	if h == nil {
+		f.nodes.noteOrphan(nodeID(in.NodeId))
 		return
 	}
 	if h.dir != nil {

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"context"
+	"slices"
 	"syscall"
 	"time"
 
@@ -9,10 +10,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/conn"
+	"dfs/internal/fs/history"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/mountpoint"
+	"dfs/internal/linux/watchdog"
 	"dfs/namespace"
 )
 
@@ -21,7 +24,7 @@ import (
 // mount is then the same, so bind mounts and containers keep working.
 //
 // Such an orphaned mount enters a new epoch (U35). The files that the kernel knows may have pages of lost
-// writes, and their programs may believe that they hold locks. So handle numbers and the node IDs of files
+// writes, and their programs may believe that they hold locks. So handle numbers and the new node IDs of those files
 // include the epoch: old ones fail with ESTALE, and a lookup gives the kernel a fresh inode. Directories keep
 // their IDs, because bind mounts and working directories refer to them.
 
@@ -41,6 +44,9 @@ const OrphanDelay = namespace.LeaseTerm
 // Handover.Hold and TakeOver. cfg.Store may be nil.
 func Reserve(cfg Config) (Handover, error) {
 	cfg = cfg.withDefaults()
+	if claimed, ok := watchdog.Claim(cfg.MountPoint, cfg.Source); ok {
+		unix.Close(claimed.Connection) // its origin cannot be checked without a Store
+	}
 	fd, err := conn.Mount(cfg.mountOptions())
 	if err != nil {
 		return Handover{}, err
@@ -57,7 +63,7 @@ func Reserve(cfg Config) (Handover, error) {
 // Spare returns what a successor needs if this Server dies. The Server still owns the descriptor.
 func (s *Server) Spare() Handover {
 	fd, handshake := s.conn.Identity()
-	return Handover{Connection: fd, State: orphanedState(s.mount, handshake)}
+	return Handover{Connection: fd, State: orphanedState(s.mount, s.cfg.origin(), handshake)}
 }
 
 // abandonTimeout is for the requests in flight to fail.
@@ -71,27 +77,31 @@ func (s *Server) Abandon() (Handover, error) {
 	if err := s.pause(func() error { return s.conn.Quiesce(ctx) }); err != nil {
 		return Handover{}, err
 	}
+	pruned := true
+	for batch := range slices.Chunk(s.f.nodes.liveIDs(), evictBatch) {
+		pruned = pruned && s.conn.Prune(batch)
+	}
 	saved, fd, err := s.conn.HandOver()
 	if err != nil {
 		s.Resume()
 		return Handover{}, err
 	}
 	_ = s.Wait() // it says that queued changes are lost, as the mount has logged
-	c := upgradeState{Mount: s.mount, Conn: saved, Blank: true, Orphaned: true}
+	c := upgradeState{Mount: s.mount, Origin: s.cfg.origin(), Conn: saved, Blank: true, Orphaned: true, Pruned: pruned}
 	return Handover{Connection: fd, State: c.encode()}, nil
 }
 
 // Spare is like Server.Spare. h still owns the descriptor.
 func (h *Handover) Spare() Handover {
 	c, _ := decodeUpgradeState(h.State) // TakeOver reports the error
-	return Handover{Connection: h.Connection, State: orphanedState(c.Mount, c.Conn.Handshake)}
+	return Handover{Connection: h.Connection, State: orphanedState(c.Mount, c.Origin, c.Conn.Handshake)}
 }
 
 // Orphan makes TakeOver end the open files and locks of the mount. Call it after Hold.
 func (h *Handover) Orphan() { h.State = h.Spare().State }
 
-func orphanedState(m mountpoint.Mount, handshake conn.Handshake) []byte {
-	c := upgradeState{Mount: m, Conn: conn.Saved{Handshake: handshake}, Blank: true, Orphaned: true}
+func orphanedState(m mountpoint.Mount, o origin, handshake conn.Handshake) []byte {
+	c := upgradeState{Mount: m, Origin: o, Conn: conn.Saved{Handshake: handshake}, Blank: true, Orphaned: true}
 	return c.encode()
 }
 
@@ -104,8 +114,77 @@ func (f *filesystem) enterEpoch(epoch uint16) {
 	f.handles.next = first + 1
 }
 
-// fileID returns the node ID for a live inode that is not a directory.
-func (t *nodeTable) fileID(ino ids.Ino) nodeID { return nodeID(ino) | nodeID(t.epoch)<<inoBits }
+// disownKernelState keeps what the kernel has learnt in an earlier epoch from misleading a Server that is about to serve.
+func (s *Server) disownKernelState(c *upgradeState) error {
+	// A FORGET that has waited counts references that this Server has never given out.
+	c.Conn.Requests = slices.DeleteFunc(c.Conn.Requests, conn.IsForget)
+	if s.cfg.Cache == 0 {
+		return nil // OrphanDelay has outlasted all timeouts
+	}
+	// The kernel may have cached a name whose creation was lost. In a cluster, the user has accepted by setting
+	// Config.Cache that names can be out of date after a failure. The user of a standalone mount has not.
+	s.conn.InvalidateAttr(uint64(rootID))
+	if !s.conn.InvalidateAllEntries() && s.cfg.Standalone {
+		return errs.New(errs.NotSupported, "the kernel cannot drop its cached names before Linux 6.16")
+	}
+	return nil
+}
+
+// fileID chooses the node ID for a live inode that is not a directory. The caller must hold t.mu.
+//
+// File handles contain the node ID, and NFS clients expect them to survive a crash of the node. So a file keeps its
+// usual ID, the inode number, unless the kernel still has an inode from an earlier epoch under that ID. After a pruning,
+// that is so only for the files that were in use.
+//
+// The ID also stays reserved between the kernel's eviction of the old inode and the arrival of its FORGET, which would
+// otherwise take the references of the new node away. Without a pruning there are too many old inodes that the mount has
+// never heard of, so all files get new IDs.
+func (t *nodeTable) fileID(ino ids.Ino) nodeID {
+	usual := nodeID(ino)
+	if t.kernelHas != nil && !t.orphans[usual] {
+		if !t.kernelHas(uint64(usual)) {
+			return usual
+		}
+		t.orphans[usual] = true
+	}
+	return t.epochID(ino)
+}
+
+// epochID returns an ID that no earlier epoch has used for a file.
+func (t *nodeTable) epochID(ino ids.Ino) nodeID { return nodeID(ino) | nodeID(t.epoch)<<inoBits }
+
+// noteOrphan records that the kernel is closing a file from an earlier epoch, and may soon evict its inode.
+func (t *nodeTable) noteOrphan(id nodeID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.kernelHas != nil {
+		t.orphans[id] = true
+	}
+}
+
+// refFile is ref for the ID in the file handle of a file. It returns nil if the file cannot have that ID now. Unlike a
+// directory, a file must have only one inode in the kernel, because each inode has pages of its own.
+func (t *nodeTable) refFile(id nodeID) *node {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	ino := id.liveIno()
+	n := t.live[ino]
+	if n == nil && (id == t.epochID(ino) || id == t.fileID(ino)) {
+		n = t.add(history.Node{Ino: ino}, id)
+	}
+	if n == nil || n.id != id {
+		return nil
+	}
+	n.lookups++
+	return n
+}
+
+// liveIDs returns the ID of the newest node of each live inode.
+func (t *nodeTable) liveIDs() []uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return sample(t.live, 1)
+}
 
 // isOrphan reports whether a handle was opened in another epoch.
 func (t *handleTable) isOrphan(fh uint64) bool {

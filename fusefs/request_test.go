@@ -42,7 +42,7 @@ type fakeReply struct {
 
 func (*fakeConn) InvalidateAttr(uint64) bool     { return true }
 func (*fakeConn) ExtendSize(uint64, int64) error { return nil }
-func (*fakeConn) Prune([]uint64)                 {}
+func (*fakeConn) Prune([]uint64) bool            { return true }
 func (*fakeConn) ReadBarrier()                   {}
 func (c *fakeConn) Detach(uint64)                { c.detached.Store(true) }
 

@@ -32,7 +32,7 @@ type Server struct {
 	stopWorkers context.CancelFunc
 	pauseMu     sync.Mutex // serializes pausing and resuming with the start of cleanup
 
-	unwatch func() // stops the watchdog
+	watchdog *watchdog.Watchdog // or nil
 }
 
 const (
@@ -45,11 +45,21 @@ const (
 // Mount mounts the filesystem and serves it in the background until it is unmounted, by Unmount or
 // externally. It fails with errs.Invalid if cfg is invalid, and with errs.Unavailable if the kernel
 // does not complete INIT.
+//
+// If a dead Server has left its mount on the mount point, Mount continues that mount if it can; see standby.go.
 func Mount(cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
+	if claimed, ok := watchdog.Claim(cfg.MountPoint, cfg.Source); ok {
+		s, err := takeOverClaimed(cfg, claimed)
+		if err == nil {
+			return s, nil
+		}
+		cfg.Logger.Warn("cannot continue the mount of the previous process; restart the containers that use it",
+			"mount", cfg.MountPoint, "reason", err)
+	}
 	fd, err := conn.Mount(cfg.mountOptions())
 	if err != nil {
 		return nil, err
@@ -60,15 +70,17 @@ func Mount(cfg Config) (*Server, error) {
 		unix.Close(fd)
 		return nil, err
 	}
+	s.watch(fd)
 	s.f.subscribe()
 	s.conn.Start(withProbes{s.f})
 	s.workers.Go(func() { s.f.fs.Start(s.ctx) })
 	s.startWorkers()
-	go s.finish()
+	defer func() { go s.finish() }() // after offer, which needs the watchdog
 	if err := s.awaitInit(); err != nil {
 		_ = mountpoint.Detach(cfg.MountPoint)
 		return nil, err
 	}
+	s.offer()
 	s.tune()
 	return s, nil
 }
@@ -108,7 +120,7 @@ func newServer(cfg Config, fd int, mount mountpoint.Mount) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Server{cfg: cfg, mount: mount, conn: c, done: make(chan struct{}), stopWorkers: func() {}, unwatch: func() {}}
+	s := &Server{cfg: cfg, mount: mount, conn: c, done: make(chan struct{}), stopWorkers: func() {}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	mounted, ok := mount.Find()
 	cfg.mountDevice = mounted.Device
@@ -119,17 +131,21 @@ func newServer(cfg Config, fd int, mount mountpoint.Mount) (*Server, error) {
 		s.f.log.Warn("the mount is not in /proc/self/mountinfo, so dfs cannot identify the users of history: "+
 			"check that /proc is mounted, and mount again", "path", cfg.MountPoint)
 	}
-	if cfg.Watchdog {
-		s.unwatch = watchdog.Watch(fd, mount, cfg.Kept, cfg.Logger)
-	}
 	return s, nil
+}
+
+// watch starts the watchdog of the connection fd, unless the mount has one or is to have none.
+func (s *Server) watch(fd int) {
+	if s.cfg.Watchdog && s.watchdog == nil {
+		s.watchdog = watchdog.Watch(fd, s.mount, s.cfg.Kept || s.cfg.Identity != "", s.cfg.Logger)
+	}
 }
 
 // close undoes newServer.
 func (s *Server) close() {
 	s.cancel()
 	s.f.cache.Close()
-	s.unwatch()
+	s.watchdog.Stop()
 	s.conn.Close()
 }
 
@@ -246,7 +262,7 @@ func (s *Server) disconnect() error {
 		ctx, cancel := context.WithTimeout(context.Background(), cleanupTimeout)
 		defer cancel()
 		if err = s.conn.Disconnect(ctx); err == nil {
-			s.unwatch() // the watchdog has the connection too
+			s.watchdog.Stop() // the watchdog has the connection too
 		}
 		return err
 	}

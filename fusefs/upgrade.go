@@ -9,6 +9,7 @@ import (
 	"dfs/fusefs/internal/conn"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/watchdog"
 )
 
 // In a live upgrade, the node's next incarnation, usually a new binary, takes over the mount (U19):
@@ -25,18 +26,25 @@ type Handover struct {
 	Connection int    // descriptor of the FUSE connection; closing the last one ends the mount
 	State      []byte // encoded as HandoverFormat
 
-	waiting *conn.WaitingRoom // set by Hold
+	waiting  *conn.WaitingRoom  // set by Hold
+	watchdog *watchdog.Watchdog // set by Hold if the mount needs one; TakeOver passes it to the Server
 }
 
 // Hold looks after the applications of a mount until TakeOver or Close, while the successor
 // starts its replicas. A caller that is killed or interrupted (U34) stops waiting. After soft, unless
 // that is 0, all calls fail with EIO.
-func (h *Handover) Hold(soft time.Duration) error {
+// cfg.Store may be nil.
+func (h *Handover) Hold(cfg Config, soft time.Duration) error {
 	c, err := decodeUpgradeState(h.State)
-	if err == nil {
-		h.waiting = conn.NewWaitingRoom(h.Connection, c.Conn.Requests, soft)
+	if err != nil {
+		return err
 	}
-	return err
+	h.waiting = conn.NewWaitingRoom(h.Connection, c.Conn.Requests, soft)
+	if cfg.Watchdog && !cfg.Kept && c.Origin.Identity != "" {
+		h.watchdog = watchdog.Watch(h.Connection, c.Mount, true, cfg.withDefaults().Logger)
+		h.watchdog.Offer(orphanedState(c.Mount, c.Origin, c.Conn.Handshake), OrphanDelay)
+	}
+	return nil
 }
 
 // Gone returns a channel that is closed if the mount ends while it is held. Call it after Hold.
@@ -47,6 +55,7 @@ func (h *Handover) Close() {
 	if h.waiting != nil {
 		h.waiting.Leave()
 	}
+	h.watchdog.Stop()
 	unix.Close(h.Connection)
 }
 
@@ -121,6 +130,7 @@ func (s *Server) HandOver() (h Handover, err error) {
 		return h, err
 	}
 	c.Mount = s.mount
+	c.Origin = s.cfg.origin()
 	h.State = c.encode()
 	return h, s.Wait()
 }
@@ -141,16 +151,23 @@ func TakeOver(cfg Config, h Handover) (s *Server, err error) {
 		h.Close()
 		return nil, err
 	}
+	s.watchdog = h.watchdog
+	s.watch(h.Connection)
 	if h.waiting != nil {
 		c.Conn.Requests = h.waiting.Leave()
 	}
-	if err = s.f.restore(&c); err == nil {
+	err = s.f.restore(&c)
+	if err == nil && c.Orphaned {
+		err = s.disownKernelState(&c)
+	}
+	if err == nil {
 		err = s.conn.Restore(withProbes{s.f}, c.Conn)
 	}
 	if err != nil {
 		s.close()
 		return nil, err
 	}
+	s.offer()
 	s.f.subscribe()
 	for sub := range s.f.store.DataShards() + 1 { // the new Store does not know which keys the mount has read
 		s.f.onApply(ids.Subgroup(sub), 0, 0, nil)

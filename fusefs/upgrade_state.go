@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"bytes"
+	"maps"
 	"math"
 	"unique"
 
@@ -20,22 +21,25 @@ import (
 // HandoverFormat is the version of Handover.State. Increment it on any change to upgradeState and the types
 // in it, to Config.options, or to what the kernel may cache. A Server takes over only from a Server with the
 // same version.
-const HandoverFormat = 8
+const HandoverFormat = 9
 
 // upgradeState is the state that a Server passes to its successor in a live upgrade: the node IDs
 // and handles that the kernel holds, and the outstanding obligations to it. The successor reads
 // everything else from the Store. It is encoded as one byte with HandoverFormat, followed by CBOR.
 type upgradeState struct {
-	Mount mountpoint.Mount
-	Conn  conn.Saved
-	FS    vfs.Saved
-	Cache kcache.Saved
-	Pins  history.SavedPins
+	Mount  mountpoint.Mount
+	Origin origin
+	Conn   conn.Saved
+	FS     vfs.Saved
+	Cache  kcache.Saved
+	Pins   history.SavedPins
 
 	// Blank means that only Mount and the handshake are set, and Orphaned that the kernel knows more; see orphan.go.
 	Blank, Orphaned bool
 
 	Epoch      uint16
+	Pruned     bool            // the epoch began with no unused inode in the kernel
+	Orphans    map[nodeID]bool // see nodeTable.orphans
 	NextNode   nodeID
 	Nodes      []savedNode // if an inode has several nodes, the newest is last
 	NextHandle uint64
@@ -129,6 +133,8 @@ func (t *nodeTable) save(c *upgradeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	c.Epoch = t.epoch
+	c.Pruned = t.kernelHas != nil
+	c.Orphans = maps.Clone(t.orphans)
 	c.NextNode = t.next
 	add := func(n *node, newest bool) {
 		saved := savedNode{
@@ -161,6 +167,10 @@ func (t *nodeTable) save(c *upgradeState) {
 
 // restore is the inverse of save. It must be called before any other use of f.
 func (f *filesystem) restore(c *upgradeState) error {
+	if c.Pruned {
+		f.nodes.kernelHas = f.conn.InvalidateAttr
+		maps.Copy(f.nodes.orphans, c.Orphans)
+	}
 	if c.Blank {
 		if c.Orphaned {
 			f.enterEpoch(uint16(f.store.Incarnation()%maxEpoch + 1))

@@ -167,15 +167,18 @@
 //	     that is not Gone if and only if its link count is 0.
 //	T3   No directory is its own ancestor. Every linked directory below the root has exactly one
 //	     entry, in its Parent, and descends from the root.
-//	T4   Later operations never change the result of a read at a timestamp. Locks and leases are exempt.
+//	T4   While a version is retained, later operations never change the result of reading it.
+//	     Locks, leases and rights have no history, and are exempt.
 //	T5   A failed operation changes nothing.
 //	T6   Every record decodes, the counters are exact, and inode numbers are never reused.
 //	T7   No two owners hold conflicting locks, every waiter conflicts with a held lock, and
 //	     ReleaseNode releases all of a node's locks.
 //	T9   Every snapshot's directory exists, and its tree is intact at its timestamp. An expired
 //	     timestamp is never retained again.
-//	T10  No caller can change the links or attributes of an immutable or append-only inode, or
-//	     remove entries from such a directory.
+//	T10  Not even root can change the links or attributes of an immutable or append-only inode, or
+//	     remove entries from such a directory. An immutable directory also refuses new entries.
+//	     SetFlags and Touch are exempt. An append-only inode allows setting its times to now and
+//	     clearing its privileges, because an append does both.
 //	T11  A quota's file count is the number of linked inodes charged to the quota or to its inner
 //	     quotas, including the quota's own directory. An inode without a quota of its own is
 //	     charged to its directory's quota, unless the inode predates that quota or has a link
@@ -199,5 +202,6 @@
 //	T18  A privilege is granted only while no other mount has a conflicting use; see Rights. A
 //	     request recalls all conflicting rights of other mounts.
 //
-// Check verifies T2, T3, T6, T7, T9, T11, T13, T15 and T16 over an entire state.
+// Check verifies T2, T3, T6, T7, T9, T11, T13, T15 and T16 over an entire state. Of T9, Check verifies
+// only that each snapshot's directory exists and that its timestamp is retained.
 package namespace

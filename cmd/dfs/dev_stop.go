@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"time"
 
 	"dfs/internal/api/control"
@@ -60,12 +61,20 @@ its mount fails with "transport endpoint is not connected" until dfs dev restart
 	}
 }
 
+// isDown reports whether a node is known not to run.
+func isDown(n *devcluster.Node) bool {
+	pid, err := control.Holder(n.Config.Data)
+	return pid == 0 && err == nil
+}
+
 func newDevRestart(e *env) *cobra.Command {
 	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:   "restart DIR N|clientN|all",
 		Short: "Restart a node",
-		Long: `Stop node N, a client or all of them, remove stale mounts, start them, and return when they are serving.
+		Long: `Stop node N, a client or all of them, start them, and return when they are serving. A node that was
+killed continues its mount, so bind mounts work again.
+
 A node that lacks a quorum is left running and waits for one. The restart that completes the quorum
 returns when that node is serving too.`,
 		Example: "  dfs dev restart /tmp/dfs 2\n  dfs dev restart /tmp/dfs all",
@@ -80,7 +89,7 @@ returns when that node is serving too.`,
 			if err != nil {
 				return usage{err}
 			}
-			if err := e.stop(c, nodes); err != nil {
+			if err := e.stop(c, slices.DeleteFunc(slices.Clone(nodes), isDown)); err != nil {
 				return err
 			}
 			started, err := start(cmd.Context(), c, nodes, timeout)

@@ -143,7 +143,8 @@ func (f *nodeFlags) apply(set *pflag.FlagSet, c *node.Config) {
 
 // serve runs a node until ctx is cancelled, which is a normal exit.
 func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error {
-	fingerprint := func() (string, error) { return node.UpgradeFingerprint(c, mounter) }
+	host := &fusemount.Host{Watchdog: true}
+	fingerprint := func() (string, error) { return node.UpgradeFingerprint(c, host) }
 	if e.printFingerprint {
 		text, err := fingerprint()
 		e.print("%s", text)
@@ -157,7 +158,7 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 	}
 	ready := false
 	options := node.Options{
-		Mounter: mounter,
+		MountHost: host, Upgrade: state,
 		Program: binaryVersion(), Watchdog: true, OpenTarget: store.OpenIsolated,
 		Reload: e.reload(ctx, fingerprint,
 			systemd.Local.Choose(c.Data, "run systemctl restart dfs", "restart the node")),
@@ -178,15 +179,9 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 			e.notify("READY=1")
 		},
 	}
-	if state != nil {
-		options.UpgradeState = &node.UpgradeState{Upgrade: *state}
-	}
 	err = node.Run(ctx, c, options)
 	if err != nil && !ready && !errors.Is(err, errs.Interrupted) {
 		return refused{err}
 	}
 	return err
 }
-
-// mounter makes the mounts of nodes.
-var mounter = fusemount.Mounter{Watchdog: true}

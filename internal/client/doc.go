@@ -9,7 +9,7 @@
 // If a node fails, the router resends its requests to another, and open files are unaffected. If
 // the client was fenced while it was unreachable, its applications may believe that they hold locks
 // that they have lost. Their open files then fail, and a new incarnation serves the mount point.
-// handover.go has the ways in which a mount outlives an incarnation.
+// Package mount has the ways in which a mount outlives an incarnation.
 //
 // # Invariants
 //

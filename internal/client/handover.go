@@ -14,67 +14,16 @@ import (
 	"dfs/fusefs"
 	"dfs/internal/api/control"
 	"dfs/internal/client/dial"
-	"dfs/internal/host/mount"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
 )
 
-// A mount outlives an incarnation in the same way as a node's does. It is held, so that calls wait, until the
-// next incarnation takes it over:
-//
-//	                                          open files and locks
-//	a live upgrade, or a remount              stay valid
-//	the keeper has restarted the process      fail; see fusefs.Server.Spare
-//	the client was fenced                     fail; see fusefs.Server.Abandon
-//	no node has answered yet                  do not exist
-
-// A heldMount is a mount that waits for an incarnation.
-type heldMount struct {
-	fusefs.Handover
-	owner uint32 // the incarnation that owns its locks, or 0 if it has no state
-}
-
-// orphan gives up the open files and locks, after the cluster has.
-func (h *heldMount) orphan() {
-	if h.owner != 0 {
-		h.Orphan()
-		h.owner = 0
-	}
-}
-
-// hold takes ownership of h.
-func (p *process) hold(h fusefs.Handover, owner uint32) error {
-	p.held = &heldMount{h, owner}
-	err := p.held.Hold(time.Duration(p.cfg.Soft))
-	if err != nil {
-		p.release()
-	}
-	return err
-}
-
-// release closes the held mount, if there is one, and the keeper's share of the connection.
-func (p *process) release() {
-	if p.held != nil {
-		p.held.Close()
-		p.held = nil
-	}
-	if p.announced {
-		p.opts.Keeper.Keep(-1, nil)
-	}
-}
-
 // inherit holds the mount of the previous binary or process, and restores its options. If there was none, it
 // saves the options and returns false.
 func (p *process) inherit() (inherited bool, err error) {
-	u := p.opts.Upgrade
-	if conn, state, restarted := p.opts.Keeper.Inherit(); restarted {
-		u = new(mount.Upgrade)
-		if conn >= 0 {
-			u.Mount = &mount.Handover{Connection: conn, State: state}
-		}
-	}
+	u := cmp.Or(p.host.Restarted(), p.opts.Upgrade)
 	if u == nil {
 		p.saveOptions()
 		return false, nil
@@ -83,14 +32,7 @@ func (p *process) inherit() (inherited bool, err error) {
 		u.Close()
 		return false, err
 	}
-	p.announced = true
-	if u.Mount != nil {
-		h := fusefs.Handover{Connection: u.Mount.Connection, State: u.Mount.State}
-		u.Mount = nil
-		if err := p.hold(h, u.Incarnation); err != nil {
-			p.log.Error("aborting the mount; applications must reopen their files", "err", err)
-		}
-	}
+	p.host.Hold(p.mountConfig(), u)
 	p.ready()
 	return true, nil
 }
@@ -128,7 +70,7 @@ func (p *process) requestRestart(ctx context.Context, options *string) error {
 }
 
 // pause prepares the restart that r asks for, unless that is a remount which changes nothing.
-func (p *process) pause(r *restartRequest, server *fusefs.Server) (paused bool, err error) {
+func (p *process) pause(r *restartRequest) (paused bool, err error) {
 	next := p.cfg
 	switch {
 	case r.options != nil:
@@ -153,7 +95,7 @@ func (p *process) pause(r *restartRequest, server *fusefs.Server) (paused bool, 
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, pauseTimeout)
 	defer cancel()
-	if err = server.Pause(ctx); err != nil && r.options != nil {
+	if err = p.host.Pause(ctx); err != nil && r.options != nil {
 		err = errors.Join(err, p.reconfigure(before))
 	}
 	return err == nil, hint.Add(err, "the client keeps running as before; try again when dfs status shows it serving")
@@ -161,11 +103,7 @@ func (p *process) pause(r *restartRequest, server *fusefs.Server) (paused bool, 
 
 // reconfigure gives the kernel the flags of c, and makes c the configuration of the next incarnation.
 func (p *process) reconfigure(c Config) error {
-	flags := c.Flags
-	if p.data.State.ReadOnly {
-		flags.Set("ro")
-	}
-	if err := mountpoint.Remount(c.Mount, flags); err != nil {
+	if err := mountpoint.Remount(c.Mount, p.mountFlags(c)); err != nil {
 		return err
 	}
 	p.mu.Lock()
@@ -177,21 +115,20 @@ func (p *process) reconfigure(c Config) error {
 
 // restart ends the incarnation of a paused mount, and executes the new binary for a live upgrade. If it
 // returns errAgain, the mount is held for the next incarnation.
-func (p *process) restart(req *restartRequest, r *remote, server *fusefs.Server) error {
+func (p *process) restart(req *restartRequest, r *remote) error {
 	p.setPhase(control.Stopping)
 	r.close()
 	p.data.Seen.Save() // the open files depend on these landmarks, and the next binary must check them
-	h, err := server.HandOver()
+	u, err := p.host.HandOver()
 	if err != nil {
 		return err
 	}
-	owner := r.first.Mount
 	if req.options == nil {
 		p.log.Info("starting live upgrade", "mount", p.cfg.Mount)
-		u := &mount.Upgrade{Incarnation: owner, Mount: &mount.Handover{Connection: h.Connection, State: h.State}}
 		err := p.opts.Reload.Exec(u)
 		p.log.Error("live upgrade failed; continuing with the old binary", "err", err)
 		p.ready = sync.OnceFunc(p.opts.Ready)
 	}
-	return cmp.Or(p.hold(h, owner), errAgain)
+	p.host.Hold(p.mountConfig(), u)
+	return errAgain
 }

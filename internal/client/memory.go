@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
-	"dfs/fusefs"
 	"dfs/internal/host/config"
 	"dfs/internal/host/memlimit"
+	"dfs/internal/host/mount"
 	"dfs/internal/leaf/tasks"
 )
 
@@ -21,10 +21,10 @@ func (c *Config) maxInodes() int { return int(c.Memory / memoryPerInode) }
 
 // limitMemory applies Config.Memory to the process until ctx ends. Inodes that the kernel does not give
 // up come on top.
-func (c *Config) limitMemory(ctx context.Context, server *fusefs.Server) {
+func (c *Config) limitMemory(ctx context.Context, host mount.Host) {
 	set := func() {
-		st := server.Stats()
-		memlimit.Set(c.Memory, max(st.Nodes+st.Past-c.maxInodes(), 0)+st.Handles)
+		st := host.Stats()
+		memlimit.Set(c.Memory, max(st.Inodes-c.maxInodes(), 0)+st.Handles)
 	}
 	set()
 	tasks.Every(ctx, time.Second, set)

@@ -5,22 +5,20 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"slices"
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"dfs/fusefs"
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
 	"dfs/internal/client/dial"
 	"dfs/internal/fs/fsstore"
-	"dfs/internal/fs/purge"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/host/mount"
+	"dfs/internal/host/mount/fusemount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/lograte"
@@ -72,10 +70,9 @@ type process struct {
 	data    *dial.Dir // its state changes only on the goroutine of Run, under mu
 	journal *os.File  // see fsstore.OpenJournal
 
-	restarts  chan restartRequest
-	held      *heldMount // the mount while no incarnation serves it, or nil; only for the goroutine of Run
-	announced bool       // the keeper knows of a mount; likewise
-	ready     func()     // calls opts.Ready once for each binary; likewise
+	restarts chan restartRequest
+	host     *fusemount.Host
+	ready    func() // calls opts.Ready once for each binary; only for the goroutine of Run
 
 	mu      sync.Mutex
 	cfg     Config // changes only on the goroutine of Run
@@ -85,8 +82,6 @@ type process struct {
 	session *session       // nil between incarnations
 	store   *fsstore.Store // of session
 	grant   clientlink.Grant
-
-	syncIgnored bool // see control.Status
 }
 
 // Run mounts the filesystem with the credentials in c.Data, and serves it until ctx ends or it is
@@ -113,7 +108,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	wall := clock.New(clock.Machine(time.Now), clock.State{})
 	p := &process{
 		cfg: c, opts: o, log: lograte.Limit(o.Logger).With("client", data.State.Client.ClientNumber()),
-		clock: wall, started: wall.Time(),
+		clock: wall, started: wall.Time(), host: &fusemount.Host{Watchdog: o.Watchdog, Keeper: o.Keeper},
 		stop: stop, data: data, journal: journal, phase: control.Starting, restarts: make(chan restartRequest),
 	}
 	p.ready = sync.OnceFunc(o.Ready)
@@ -123,9 +118,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	}
 	api, err := control.Serve(c.Data, p.handler())
 	if err != nil {
-		if p.held != nil {
-			p.held.Close()
-		}
+		p.host.Close()
 		return err
 	}
 	defer api.Close()
@@ -163,7 +156,7 @@ func (p *process) finish(err error) error {
 	case err != nil:
 		return err // the dead mount keeps applications from writing to the directory below
 	}
-	p.release()
+	p.host.Release()
 	return errors.Join(err, mountpoint.DetachStale(p.cfg.Mount, p.cfg.Data))
 }
 
@@ -172,7 +165,7 @@ func (p *process) halt(cause error) error {
 	err := p.data.Halt(cause, "Check the work of the programs on this mount, and restart them after you have accepted "+
 		"the older state by mounting again: dfs mount "+hint.Quote(p.cfg.Data)+" "+hint.Quote(p.cfg.Mount))
 	p.log.Error("stopping", "err", err, "hint", hint.Of(err))
-	p.release()
+	p.host.Release()
 	return err
 }
 
@@ -198,23 +191,12 @@ func (p *process) mountFirst(ctx context.Context) error {
 		return err
 	}
 	p.log.Warn("mounting without the cluster; calls wait until it answers", "reason", err)
-	h, failure := fusefs.Reserve(p.mountConfig(nil))
-	if failure == nil {
-		failure = p.hold(h, 0)
-	}
-	if failure != nil {
-		return failure
-	}
 	p.setWaiting(err)
-	p.announce(h.Spare())
-	return errAgain
-}
-
-// announce hands a new mount to the keeper, and tells the program.
-func (p *process) announce(spare fusefs.Handover) {
-	p.announced = true
-	p.opts.Keeper.Keep(spare.Connection, spare.State)
+	if err := p.host.Reserve(p.mountConfig()); err != nil {
+		return err
+	}
 	p.ready()
+	return errAgain
 }
 
 // A connectError says why an incarnation has not got as far as mounting.
@@ -231,29 +213,25 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) err
 	}
 	s := r.session
 	defer p.disconnect(r)
-	server, err := p.mount(r)
-	if err != nil {
+	if err := p.mount(r); err != nil {
 		p.detach(s)
 		return cmp.Or(rolledBack(s), err)
 	}
 	if c := p.cfg; p.opts.LimitMemory {
-		s.running.Go(func() { c.limitMemory(s.ctx, server) })
+		s.running.Go(func() { c.limitMemory(s.ctx, p.host) })
 	}
-	p.mu.Lock()
-	p.syncIgnored = server.Stats().SyncIgnored
-	p.mu.Unlock()
 	p.setPhase(control.Serving)
 	p.log.Info("serving", "mount", p.cfg.Mount, "incarnation", s.first.Incarnation, "home", s.first.Node)
-	p.announce(server.Spare())
-	paused, err := p.supervise(ctx, s, server)
+	p.ready()
+	paused, err := p.supervise(ctx, s)
 	if paused != nil {
-		return p.restart(paused, r, server)
+		return p.restart(paused, r)
 	}
 	if err != nil {
-		return p.abandon(ctx, err, r, server)
+		return p.abandon(ctx, err, r)
 	}
 	p.setPhase(control.Stopping)
-	err = p.unmount(server, r.store)
+	err = p.unmount(r.store)
 	p.detach(s)
 	return err
 }
@@ -271,8 +249,7 @@ func rolledBack(s *session) error {
 func (p *process) connect(ctx context.Context, timeout time.Duration) (*remote, error) {
 	ctx, cancel := withTimeout(ctx, timeout)
 	defer cancel()
-	if p.held != nil {
-		gone := p.held.Gone()
+	if gone := p.host.Done(); gone != nil {
 		go func() {
 			select {
 			case <-gone:
@@ -305,67 +282,54 @@ func (p *process) disconnect(r *remote) {
 	r.close()
 }
 
+// reconnectPause separates two attempts to start an incarnation.
+const reconnectPause = time.Second
+
 // retryConnect returns errAgain, after a pause, if the client must keep trying after an error of connect.
 func (p *process) retryConnect(ctx context.Context, err error) error {
 	fenced := errors.Is(err, errs.Fenced)
+	_, held := p.host.Held()
 	if errors.Is(err, context.Canceled) || isRevoked(err) || errors.Is(err, errs.RolledBack) ||
-		p.held == nil && !fenced {
+		!held && !fenced {
 		return connectError{err}
 	}
 	p.log.Warn("cannot connect; trying again", "reason", err)
 	p.setWaiting(err)
-	if fenced && p.held != nil {
-		p.held.orphan()
+	if fenced {
+		p.host.Orphan()
 	}
-	if !tasks.Sleep(ctx, fusefs.OrphanDelay) {
+	if !tasks.Sleep(ctx, reconnectPause) {
 		return ctx.Err()
 	}
 	return errAgain
 }
 
 // mount serves the held mount, or makes a new one.
-func (p *process) mount(r *remote) (*fusefs.Server, error) {
-	c := p.mountConfig(r.store)
+func (p *process) mount(r *remote) error {
 	grant := &r.first.Grant
-	c.Root = grant.Root
-	c.Manager = grant.Manager
-	c.Tenant = grant.IsTenant()
-	c.Purger = purge.Client{Router: r.store.Router}
-	c.Watch = r.watch
-	if held := p.held; held != nil {
-		p.held = nil
-		server, err := fusefs.TakeOver(c, held.Handover)
-		if err == nil {
-			return server, nil
-		}
-		p.log.Error("aborting the mount; applications must reopen their files", "err", err)
-		p.release()
+	s := mount.Services{
+		Identity: fmt.Sprintf("client %d of %v", p.data.State.Client, p.data.State.Authority),
+		Store:    r.store, Overview: p.overview, Watch: r.watch,
+		Root: grant.Root, Manager: grant.Manager, Tenant: grant.IsTenant(),
 	}
-	return fusefs.Mount(c)
+	if p.host.Resume(p.mountConfig(), s) {
+		return nil
+	}
+	return p.host.Mount(p.mountConfig(), s)
 }
 
-// abandon ends a mount whose session has failed.
-func (p *process) abandon(ctx context.Context, cause error, r *remote, server *fusefs.Server) error {
+// abandon ends an incarnation whose session has failed.
+func (p *process) abandon(ctx context.Context, cause error, r *remote) error {
 	r.close() // fails the calls in flight
 	fenced := errors.Is(cause, errs.Fenced) && ctx.Err() == nil
 	if fenced {
 		p.log.Warn("this client was fenced; mounting again", "reason", cause)
-	}
-	if fenced && p.opts.Keeper.Alive() {
-		// The next incarnation gets the same connection, as after a crash, so containers keep their mounts.
-		h, err := server.Abandon()
-		if err == nil {
-			err = p.hold(h, 0)
-		}
-		if err == nil {
-			time.Sleep(fusefs.OrphanDelay)
+		if p.host.Abandon() {
 			return errAgain
 		}
-		p.log.Warn("cannot keep the mount", "err", err)
 	}
-	p.release()
-	_ = server.Shutdown(true) // it logs its error
-	if err := fusefs.Cover(p.mountConfig(nil)); err != nil || !fenced {
+	p.host.Abort()
+	if err := p.host.Cover(p.mountConfig()); err != nil || !fenced {
 		return errors.Join(cause, err)
 	}
 	return errAgain
@@ -380,9 +344,7 @@ func (p *process) startIncarnation(ctx context.Context) (dial.Dialer, *dial.Gree
 	d.Survey(ctx, slices.Concat(p.cfg.Addresses, p.data.State.Addresses))
 	d.Hello.Directory = p.data.Instance()
 	d.Hello.Nonce = rand.Text()
-	if p.held != nil {
-		d.Hello.Keep = p.held.owner
-	}
+	d.Hello.Keep, _ = p.host.Held()
 	g, err := d.DialAny(ctx, p.cfg.Addresses, p.data.State.Addresses, clientlink.Mount, p.setWaiting)
 	if err != nil {
 		return d, nil, err
@@ -403,22 +365,25 @@ func (p *process) save(change func(*dial.State)) error {
 	return p.data.Save()
 }
 
-func (p *process) mountConfig(store vfs.Store) fusefs.Config {
+func (p *process) mountConfig() mount.Config {
 	c := p.cfg
-	return fusefs.Config{
-		MountPoint: c.Mount, Source: c.Data, Store: store, Logger: p.log, Overview: p.overview,
-		Watchdog: p.opts.Watchdog, Kept: p.opts.Keeper.Alive(),
-		Cache: time.Duration(c.Cache), History: c.HistoryAccess(),
-		AllowOther: *c.AllowOther, Suid: c.Suid, Dev: c.Dev, Flags: c.Flags,
-		ReadOnly: c.Flags.Has(unix.MS_RDONLY) || p.data.State.ReadOnly, NoAtime: c.Flags.Has(unix.MS_NOATIME),
-		ReadAhead: readAhead, MaxInodes: c.maxInodes(),
+	return mount.Config{
+		Config: c.Config, Flags: p.mountFlags(c), ReadAhead: readAhead, MaxInodes: c.maxInodes(), Logger: p.log,
 	}
+}
+
+// mountFlags returns the flags of c, as far as the client's token allows them.
+func (p *process) mountFlags(c Config) mountpoint.Flags {
+	if p.data.State.ReadOnly {
+		c.Flags.Set("ro")
+	}
+	return c.Flags
 }
 
 // supervise returns when ctx ends or the filesystem is unmounted, with a request if the mount has paused for
 // that, or with the reason why it cannot go on. Meanwhile it saves the addresses and the keys of the nodes for
 // the next mount.
-func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Server) (*restartRequest, error) {
+func (p *process) supervise(ctx context.Context, s *session) (*restartRequest, error) {
 	for {
 		if err := s.dialer.Learn(s.cluster.Load().Trust); err != nil {
 			p.log.Warn("failed to save the keys of the nodes", "err", err)
@@ -438,12 +403,12 @@ func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Serv
 		select {
 		case <-ctx.Done():
 			return nil, nil
-		case <-server.Done():
-			return nil, server.Wait()
+		case <-p.host.Done():
+			return nil, p.host.Wait()
 		case <-s.ctx.Done():
 			return nil, context.Cause(s.ctx)
 		case r := <-p.restarts:
-			paused, err := p.pause(&r, server)
+			paused, err := p.pause(&r)
 			r.done <- err
 			if paused {
 				return &r, nil
@@ -455,14 +420,14 @@ func (p *process) supervise(ctx context.Context, s *session, server *fusefs.Serv
 
 // unmount removes the mount, even if it is in use, and briefly waits until its writes are durable. It
 // fails like fusefs.Server.Shutdown.
-func (p *process) unmount(server *fusefs.Server, store vfs.Store) error {
-	failure := server.Shutdown(false)
+func (p *process) unmount(store vfs.Store) error {
+	failure := p.host.Unmount()
 	ctx, cancel := context.WithTimeout(context.Background(), finalTimeout)
 	defer cancel()
 	if err := store.Sync(ctx); err != nil {
 		p.log.Warn("stopped before all writes were durable", "err", err)
 	}
-	server.Disconnect()
+	p.host.Disconnect()
 	return failure
 }
 

@@ -98,7 +98,7 @@ func (p *process) status() *control.Status {
 	st := &control.Status{
 		Cluster: state.Cluster, Phase: p.phase, PhaseSince: p.since, PID: os.Getpid(), Program: p.opts.Program,
 		Incarnation: state.Incarnation, Started: p.started, Now: p.clock.Time(), Mount: p.cfg.Mount, Data: p.cfg.Data,
-		Clock: p.clock.Status(), Links: control.LinksTLS, SyncIgnored: p.syncIgnored,
+		Clock: p.clock.Status(), Links: control.LinksTLS, SyncIgnored: p.host.Stats().SyncIgnored,
 		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{},
 		Groups: []control.Group{},
 		Client: &control.Client{

@@ -25,7 +25,7 @@
 //	maintenance.Tasks     retention, budgets, quotas and garbage collection
 //	shipper.Shipper       uploads the backup; intake.Intake receives one
 //	lockReaper            releases the file locks of dead nodes
-//	nodeMount           the mount
+//	nodeMount             decides when to mount; the mount.Host outlives the instance
 //	upgrader              prepares a live upgrade
 //	controlAPI            serves the control socket and reports status
 //

@@ -1,7 +1,9 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"log/slog"
 	"net"
 	"os"
@@ -118,7 +120,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		return err
 	}
 	n.clock = clock.New(clock.Machine(n.opts.Clock), stored)
-	n.mount = &nodeMount{cfg: n.cfg, mounter: n.opts.Mounter, previous: n.opts.UpgradeState, announce: n.announceMount}
+	n.mount = &nodeMount{cfg: hostConfig(n.cfg, n.log), host: n.opts.MountHost, announce: n.announceMount}
 	n.mount.cover()
 	if err := n.openMembership(); err != nil {
 		return err
@@ -219,7 +221,7 @@ func (n *instance) openRoot() (_ views.View, err error) {
 	c.Machine = machine
 	c.Nodes = n.roster.Configured()
 	c.QuorumTimeout = time.Duration(n.cfg.Soft)
-	c.NoOpenFiles = !n.opts.UpgradeState.hasMount()
+	c.NoOpenFiles = n.mount.heldOwner() == 0
 	c.OnView = n.onView
 	c.OnNodes = n.members.OnConfigChanged
 	c.Landmark = n.stored.Get(group.Root)
@@ -265,7 +267,7 @@ func (n *instance) openRouter() {
 // openHost creates the host of the other groups.
 func (n *instance) openHost() {
 	verifyBytes := int64(startVerifyBytes)
-	if n.opts.UpgradeState.hasMount() { // the applications are waiting
+	if n.mount.isHeld() { // the applications are waiting
 		verifyBytes = 0
 	}
 	n.host = replicas.New(replicas.Config{
@@ -297,10 +299,7 @@ func (n *instance) onReplicaFailure(g ids.Group, err error) {
 
 // openStore creates the mount's access to the groups.
 func (n *instance) openStore() {
-	incarnation := n.data.Incarnation
-	if previous := n.opts.UpgradeState; previous.hasMount() {
-		incarnation = previous.Incarnation
-	}
+	incarnation := cmp.Or(n.mount.heldOwner(), n.data.Incarnation)
 	c := &cluster{
 		root: n.engine, router: n.router, registry: n.registry,
 		lockGrace:  time.Duration(n.cfg.LockGrace),
@@ -316,7 +315,8 @@ func (n *instance) openStore() {
 	n.locks.store = n.store
 	n.api.store = n.store
 	n.mount.services = mount.Services{
-		Store: n.store, Overview: n.api.overview, Logger: n.log,
+		Identity: fmt.Sprintf("node %d of %q, created at %d", n.cfg.ID, n.cfg.Cluster, n.data.Created.UnixNano()),
+		Store:    n.store, StoreErr: n.store.Err, Overview: n.api.overview,
 		Watch: func(ctx context.Context, req mountcall.WatchRequest) (mountcall.WatchReply, error) {
 			return n.api.watch(ctx, req, 0)
 		},

@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/host/config"
 	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -20,28 +22,55 @@ import (
 // kernel has refused a mount.
 const mountCheckPeriod = 5 * time.Second
 
-// nodeMount owns the mount of one incarnation, if the node has one (ND10). Only stats and report may be
+// nodeMount decides when one incarnation mounts, and reports why it cannot (ND10). Only stats and report may be
 // used concurrently.
 type nodeMount struct {
-	cfg      Config
-	mounter  mount.Mounter
+	cfg      mount.Config
+	host     mount.Host     // nil if the node has no mount point
 	services mount.Services // complete once the node is open
-	previous *UpgradeState  // from the previous incarnation, or nil
 	announce func(problem string)
 
-	current atomic.Pointer[mount.Mount] // nil while nothing is mounted
-	paused  bool                        // the mount waits for the next incarnation
-	due     time.Time                   // maintain does nothing before
-	endIdle func()                      // stops the work of idle; nil if that is not running
+	paused  bool      // the mount waits for the next incarnation
+	due     time.Time // maintain does nothing before
+	endIdle func()    // stops the work of idle; nil if that is not running
 
 	problem, hidden atomic.Value // strings: why the mount point does not serve, and what the mount hides
+}
+
+// hostConfig returns the configuration of a node's mount.
+func hostConfig(c Config, log *slog.Logger) mount.Config {
+	m := mount.Config{Config: c, Standalone: c.Listen == "", Logger: log}
+	if c.Atime == config.NoAtime {
+		m.Flags.Set("noatime")
+	}
+	return m
+}
+
+// heldMount is mount.Host.Held for a host that may be nil.
+func heldMount(host mount.Host) (owner uint32, held bool) {
+	if host == nil {
+		return 0, false
+	}
+	return host.Held()
+}
+
+// isHeld reports whether applications are waiting on the mount of an earlier incarnation.
+func (k *nodeMount) isHeld() bool {
+	_, held := heldMount(k.host)
+	return held
+}
+
+// heldOwner returns the earlier incarnation whose open files and locks the mount still has, or 0.
+func (k *nodeMount) heldOwner() uint32 {
+	owner, _ := heldMount(k.host)
+	return owner
 }
 
 // cover protects the mount point while the node waits for its peers, if it can; maintain reports why not. A
 // standalone node starts too quickly to need that.
 func (k *nodeMount) cover() {
-	if k.cfg.Mount != "" && k.cfg.Listen != "" && !k.previous.hasMount() {
-		_ = k.mounter.Cover(k.cfg)
+	if k.cfg.Mount != "" && !k.cfg.Standalone && !k.isHeld() {
+		_ = k.host.Cover(k.cfg)
 	}
 }
 
@@ -66,7 +95,7 @@ func (k *nodeMount) maintain() {
 	}
 	var err error
 	first := k.due.IsZero()
-	if m := k.current.Load(); m == nil {
+	if !k.isMounted() {
 		if err = cmp.Or(mountpoint.CheckFUSE(fuseDevice), mountpoint.Check(k.cfg.Mount, k.cfg.Data)); err == nil {
 			err = k.mount()
 			first = true
@@ -77,7 +106,7 @@ func (k *nodeMount) maintain() {
 		}
 	} else {
 		k.due = time.Now().Add(mountCheckPeriod)
-		if !(*m).Mounted() {
+		if !k.host.Mounted() {
 			err = hint.Add(errs.New(errs.Busy, "%s was unmounted, but programs or containers still use the mount",
 				k.cfg.Mount), "stop them, or restart the node; it then mounts again")
 		}
@@ -99,7 +128,7 @@ func (k *nodeMount) note(field *atomic.Value, message string, err error) (change
 	}
 	old, _ := field.Swap(text).(string)
 	if text != old && err != nil {
-		k.services.Logger.Warn(message, "reason", err, "hint", hint.Of(err))
+		k.cfg.Logger.Warn(message, "reason", err, "hint", hint.Of(err))
 	}
 	return text != old
 }
@@ -116,7 +145,7 @@ func (k *nodeMount) idle() {
 	if k.endIdle == nil {
 		var running sync.WaitGroup
 		ctx, cancel := context.WithCancel(context.Background())
-		running.Go(func() { vfs.RunUnmounted(ctx, k.services.Store, k.services.Logger) })
+		running.Go(func() { vfs.RunUnmounted(ctx, k.services.Store, k.cfg.Logger) })
 		k.endIdle = func() {
 			cancel()
 			running.Wait()
@@ -133,92 +162,95 @@ func (k *nodeMount) stopIdling() {
 
 // forget drops a mount that has ended, so that the next call of maintain makes another.
 func (k *nodeMount) forget() {
-	k.services.Logger.Warn("the filesystem was unmounted or aborted; mounting again", "mount", k.cfg.Mount,
-		"err", (*k.current.Swap(nil)).Wait())
+	k.cfg.Logger.Warn("the filesystem was unmounted or aborted; mounting again", "mount", k.cfg.Mount,
+		"err", k.host.Wait())
+	k.host.Forget()
 	k.due = time.Time{}
 }
 
-func (k *nodeMount) isMounted() bool { return k.current.Load() != nil }
+func (k *nodeMount) isMounted() bool { return k.host != nil && k.host.Serving() }
 
 // resume serves the mount of the previous incarnation, and reports whether there was one and that succeeded.
-func (k *nodeMount) resume() bool {
-	defer k.previous.close()
-	if !k.previous.hasMount() {
-		return false
-	}
-	m, err := k.previous.held.Resume(k.cfg, k.services)
-	k.previous.held = nil
-	if err != nil {
-		k.services.Logger.Error("aborting the mount; applications must reopen their files", "mount", k.cfg.Mount, "err", err)
-		return false
-	}
-	k.current.Store(&m)
-	return true
-}
+func (k *nodeMount) resume() bool { return k.isHeld() && k.host.Resume(k.cfg, k.services) }
 
 func (k *nodeMount) mount() error {
 	k.stopIdling() // it would release the files that the mount has open
-	m, err := k.mounter.Mount(k.cfg, k.services)
+	err := k.host.Mount(k.cfg, k.services)
 	if err == nil {
-		k.services.Logger.Info("mounted", "mount", k.cfg.Mount)
-		k.current.Store(&m)
+		k.cfg.Logger.Info("mounted", "mount", k.cfg.Mount)
 	}
 	return err
 }
 
 // done returns a channel that is closed when the filesystem is unmounted, or nil without a mount.
 func (k *nodeMount) done() <-chan struct{} {
-	if m := k.current.Load(); m != nil {
-		return (*m).Done()
+	if !k.isMounted() {
+		return nil
 	}
-	return nil
+	return k.host.Done()
 }
 
 func (k *nodeMount) pause(ctx context.Context) (err error) {
-	if m := k.current.Load(); m != nil {
-		err = (*m).Pause(ctx)
+	if k.isMounted() {
+		err = k.host.Pause(ctx)
 	}
 	k.paused = err == nil
 	return err
 }
 
-func (k *nodeMount) unmount(failed bool) error {
-	if m := k.current.Swap(nil); m != nil {
-		return (*m).Unmount(failed)
+// fail ends the mount of an incarnation that cannot continue. A fenced node starts another incarnation at once, which
+// gets the same mount.
+func (k *nodeMount) fail(fenced bool) {
+	if k.isMounted() && fenced {
+		k.services.Store.Close() // fails the calls in flight
+		if k.host.Abandon() {
+			return
+		}
 	}
+	if k.isMounted() {
+		k.host.Abort()
+	}
+	k.cover()
+}
+
+func (k *nodeMount) unmount() error {
+	if !k.isMounted() {
+		return nil
+	}
+	defer k.host.Forget()
+	return k.host.Unmount()
+}
+
+func (k *nodeMount) unmountIfIdle() error {
+	if !k.isMounted() {
+		return nil
+	}
+	if err := k.host.UnmountIfIdle(); err != nil {
+		return err
+	}
+	k.host.Forget()
+	k.due = time.Time{}
 	return nil
 }
 
-func (k *nodeMount) unmountIfIdle() (err error) {
-	if m := k.current.Load(); m != nil {
-		if err = (*m).UnmountIfIdle(); err == nil {
-			k.current.Store(nil)
-			k.due = time.Time{}
-		}
-	}
-	return err
-}
-
 func (k *nodeMount) stats() mount.Stats {
-	if m := k.current.Load(); m != nil {
-		return (*m).Stats()
+	if k.host == nil {
+		return mount.Stats{}
 	}
-	return mount.Stats{}
+	return k.host.Stats()
 }
 
 // export returns the state for the next incarnation. The mount must be paused, and the engines stopped.
-func (k *nodeMount) export(listener net.Listener) (_ *UpgradeState, err error) {
-	s := &UpgradeState{Upgrade: mount.Upgrade{Incarnation: k.services.Store.Incarnation()}}
-	if m := k.current.Load(); m != nil {
-		h, err := (*m).HandOver()
-		if err != nil {
+func (k *nodeMount) export(listener net.Listener) (s *mount.Upgrade, err error) {
+	s = new(mount.Upgrade)
+	if k.isMounted() {
+		if s, err = k.host.HandOver(); err != nil {
 			return nil, err
 		}
-		s.Mount = &h
 	}
 	if listener != nil {
 		if s.Port, err = tcp.DupListener(listener); err != nil {
-			s.close()
+			s.Close()
 			return nil, errs.Wrap(errs.IO, err, "duplicate the listening socket")
 		}
 	}

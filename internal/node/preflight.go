@@ -4,7 +4,9 @@ import (
 	"net"
 
 	"dfs/internal/api/control"
+	"dfs/internal/fabric/tcp"
 	"dfs/internal/host/config"
+	"dfs/internal/host/mount"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
 	"dfs/internal/node/datadir"
@@ -16,7 +18,7 @@ const fuseDevice = "/dev/fuse"
 // preflight checks the configuration, FUSE, the mount point and the addresses before anything is
 // modified (ND2). It returns the listeners for peers and for metrics, each nil if not configured. A
 // mount or port inherited in a live upgrade is not checked again.
-func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err error) {
+func preflight(c Config, o *Options) (nodes, metrics net.Listener, err error) {
 	if err := c.Validate(); err != nil {
 		return nil, nil, config.WithHint(err)
 	}
@@ -31,7 +33,8 @@ func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err e
 	if err := datadir.CheckInitialized(c.Data); err != nil {
 		return nil, nil, err
 	}
-	if c.Mount != "" && c.Listen == "" && !from.hasMount() { // a node of a cluster starts anyway (ND10)
+	_, held := heldMount(o.MountHost)
+	if c.Mount != "" && c.Listen == "" && !held { // a node of a cluster starts anyway (ND10)
 		if err := mountpoint.CheckFUSE(fuseDevice); err != nil {
 			return nil, nil, err
 		}
@@ -40,7 +43,7 @@ func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err e
 		}
 	}
 	if c.Listen != "" {
-		if nodes, err = from.listen(c.Listen); err != nil {
+		if nodes, err = listen(c.Listen, o.Upgrade); err != nil {
 			return nil, nil, config.WithListenHint(err, c.Listen)
 		}
 	}
@@ -53,4 +56,13 @@ func preflight(c Config, from *UpgradeState) (nodes, metrics net.Listener, err e
 		}
 	}
 	return nodes, metrics, nil
+}
+
+// listen returns the inherited listener if there is one, and otherwise listens on address. The inherited
+// port stays open until the node serves, because peers fence a node whose port is closed.
+func listen(address string, from *mount.Upgrade) (net.Listener, error) {
+	if from == nil || from.Port == nil {
+		return tcp.Listen(address)
+	}
+	return tcp.ListenFile(from.Port)
 }

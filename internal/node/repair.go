@@ -4,6 +4,7 @@ import (
 	"errors"
 	"log/slog"
 
+	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/node/replicas"
@@ -22,8 +23,8 @@ import (
 // rootFailure ends an incarnation whose replica of the root group needs a repair.
 type rootFailure struct {
 	replicas.Failure
-	detached bool          // the end of the log was removed or replaced
-	state    *UpgradeState // with the paused mount, or nil
+	detached bool           // the end of the log was removed or replaced
+	state    *mount.Upgrade // with the paused mount, or nil
 }
 
 func (f *rootFailure) Error() string { return f.Cause.Error() }

@@ -27,7 +27,7 @@ func (n *instance) openLandmarks() (err error) {
 	return nil
 }
 
-// onRouterStopped ends the incarnation. The node then starts again with a new mount, except after a rollback.
+// onRouterStopped ends the incarnation. The node then starts another incarnation, except after a rollback.
 func (n *instance) onRouterStopped(err error) {
 	if errors.Is(err, errs.RolledBack) {
 		n.engine.Abandon(&groupError{err})

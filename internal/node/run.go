@@ -42,12 +42,12 @@ type Options struct {
 	Streams func(session.Dialer)
 	// Router, if set, is like Streams for the router. Benchmarks fill a filesystem through it.
 	Router func(*router.Router)
-	// Mounter is required if the configuration has a mount point.
-	Mounter mount.Mounter
+	// MountHost is required if the configuration has a mount point.
+	MountHost mount.Host
 	// Reload enables live upgrades if it is not nil.
 	Reload *mount.Reload
-	// UpgradeState is the state inherited from the previous binary, or nil.
-	UpgradeState *UpgradeState
+	// Upgrade is the state inherited from the previous binary, or nil.
+	Upgrade *mount.Upgrade
 	// Watchdog makes a helper process guard a live upgrade. The program must call watchdog.Main.
 	Watchdog bool
 	// OpenTarget opens the target of the backup; nil: store.Open. With store.OpenIsolated, a directory that hangs keeps
@@ -75,11 +75,14 @@ const (
 // Run creates the data directory of a standalone node, which is a node without c.Listen. Any other node
 // needs a directory from membership.Init or membership.Join.
 //
-// A node that fails expects to be restarted, and leaves a dead mount in place; see mount.Mounter.Cover.
+// A node that fails expects to be restarted, and leaves a dead mount in place; see mount.Host.Cover.
 func Run(ctx context.Context, c Config, o Options) (err error) {
 	c = c.WithDefaults()
 	defer func() {
-		o.UpgradeState.close()
+		o.Upgrade.Close()
+		if o.MountHost != nil {
+			o.MountHost.Release()
+		}
 		if err == nil || errors.As(err, new(datadir.NotMemberError)) {
 			err = errors.Join(err, mountpoint.DetachStale(c.Mount, c.Data))
 		}
@@ -106,27 +109,31 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 			restarts = 0
 		}
 		var failure *rootFailure
-		if !errors.As(err, &failure) || !o.UpgradeState.hasMount() { // a held mount outlasts several repairs
-			o.UpgradeState.close()
-			o.UpgradeState = nil
+		owner, _ := heldMount(o.MountHost)
+		if !errors.As(err, &failure) || owner == 0 { // open files and locks outlast several repairs, but nothing else
+			o.Upgrade.Close()
+			o.Upgrade = nil
+			if owner != 0 {
+				o.MountHost.Orphan()
+			}
 		}
 		var upgrade *upgradeError
 		switch {
 		case errors.As(err, &upgrade):
-			o.UpgradeState = upgrade.state
+			o.Upgrade = upgrade.state
 			restarts = 0
 			o.Ready = onceReady(ready)
 			err := o.exec(ctx, c)
 			o.logger(c).Error("live upgrade failed; continuing with the old binary", "err", err)
 		case failure != nil:
-			o.UpgradeState = cmp.Or(failure.state, o.UpgradeState)
+			o.Upgrade = cmp.Or(failure.state, o.Upgrade)
 			if ctx.Err() == nil {
 				err = repairs.repair(c.Data, failure, o.logger(c).With("node", c.ID))
 			}
 			if err != nil {
 				return err
 			}
-		case ctx.Err() != nil || !errors.As(err, new(*fencedError)): // a fenced node restarts with a new mount
+		case ctx.Err() != nil || !errors.As(err, new(*fencedError)): // a fenced node starts another incarnation
 			return err
 		}
 	}
@@ -137,7 +144,7 @@ const stableAfter = time.Hour
 
 // exec executes the new binary. It returns only if that fails or the node is stopping.
 func (o *Options) exec(ctx context.Context, c Config) error {
-	exec := func() error { return o.Reload.Exec(&o.UpgradeState.Upgrade) }
+	exec := func() error { return o.Reload.Exec(o.Upgrade) }
 	if !o.Watchdog {
 		return exec()
 	}
@@ -162,13 +169,13 @@ func (o *Options) logger(c Config) *slog.Logger {
 
 // runIncarnation opens, serves and closes the node once. tolerated is as in replicas.Repairs.
 func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) error {
-	if c.Mount != "" && o.Mounter == nil {
+	if c.Mount != "" && o.MountHost == nil {
 		return errs.New(errs.NotSupported, "this program cannot mount %s", c.Mount)
 	}
-	if err := o.UpgradeState.hold(o.Mounter, c); err != nil {
-		o.logger(c).Error("aborting the mount; applications must reopen their files", "mount", c.Mount, "err", err)
+	if o.Upgrade != nil && o.MountHost != nil {
+		o.MountHost.Hold(hostConfig(c, o.logger(c)), o.Upgrade)
 	}
-	listener, metrics, err := preflight(c, o.UpgradeState)
+	listener, metrics, err := preflight(c, &o)
 	if err != nil {
 		return err
 	}
@@ -181,7 +188,7 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 	if err = n.open(listener, metrics, stop); err == nil {
 		err = n.serve(ctx)
 	}
-	var paused *UpgradeState
+	var paused *mount.Upgrade
 	failure := n.rootFailure(err)
 	switch {
 	case errors.Is(err, errUpgrading):
@@ -208,7 +215,7 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 	case paused != nil && err == nil && ctx.Err() == nil:
 		return &upgradeError{paused}
 	}
-	paused.close() // a failure or a shutdown cancels the upgrade
+	paused.Close() // a failure or a shutdown cancels the upgrade
 	return datadir.WithDiskHint(err, c.Data)
 }
 

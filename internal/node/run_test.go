@@ -60,7 +60,7 @@ func startNodeWith(t *testing.T, c Config, o Options) *testNode {
 	l := &testNode{t: t, mount: c.Mount, stop: cancel, ended: make(chan error, 1), serves: make(chan struct{}, 100)}
 	ready := make(chan struct{}, 100)
 	o.Program, o.Ready = "test", func(Config) { ready <- struct{}{} }
-	o.Mounter = fusemount.Mounter{}
+	o.MountHost = new(fusemount.Host)
 	o.Router = func(*router.Router) { l.serves <- struct{}{} }
 	o.Logger = func(slog.Level) *slog.Logger { return slog.New(slog.NewTextHandler(t.Output(), nil)) }
 	go func() {

@@ -79,6 +79,7 @@ func (n *instance) serve(ctx context.Context) error {
 	if !n.mount.resume() {
 		n.store.SetIncarnation(n.data.Incarnation)
 	}
+	n.opts.Upgrade.Close()
 	defer n.mount.stopIdling()
 	if err := n.mount.start(); err != nil {
 		return err
@@ -105,13 +106,12 @@ func (n *instance) serve(ctx context.Context) error {
 	}
 	if err != nil {
 		n.api.gate.setPhase(control.Failed)
-		_ = n.mount.unmount(true) // err is the cause
-		n.mount.cover()
+		n.mount.fail(errors.As(err, new(*fencedError)) && ctx.Err() == nil)
 		return datadir.WithDiskHint(errs.Wrap(errs.KindOf(err), err, "this node cannot continue"), n.data.Path)
 	}
 	n.api.gate.setPhase(control.Stopping)
 	n.log.Info("stopping")
-	err = n.mount.unmount(false)
+	err = n.mount.unmount()
 	if !left {
 		n.awaitQueues()
 		n.finalSync()
@@ -130,7 +130,7 @@ func (n *instance) announceMount(problem string) {
 	}
 	if problem == "" {
 		n.opts.Ready(n.cfg)
-	} else if n.opts.UpgradeState != nil {
+	} else if n.opts.Upgrade != nil {
 		c := n.cfg
 		c.Mount = ""
 		n.opts.Ready(c)
@@ -164,7 +164,8 @@ func (n *instance) supervise(ctx context.Context, ended <-chan error) (left bool
 			}
 			n.mount.maintain()
 			if !n.opts.Embedded {
-				memlimit.Set(n.cfg.Memory+streamBuffers(n.hub)+n.extraReplicas(), n.mount.stats().Entries)
+				mounted := n.mount.stats()
+				memlimit.Set(n.cfg.Memory+streamBuffers(n.hub)+n.extraReplicas(), mounted.Inodes+mounted.Handles)
 			}
 		case r := <-n.api.reloads:
 			err := n.upgrader.pause(r.ctx, n.mount)
@@ -275,7 +276,7 @@ func (n *instance) initialize(ctx context.Context) error {
 // operator might take the third node of three for a copy, and stop one of the others. Meanwhile it acts as a
 // node without a mount, or the cluster could not delete removed files, whose space the copy may need.
 func (n *instance) awaitReplicas(ctx context.Context) error {
-	if err := n.placement.RefreshRoutes(ctx); err != nil || n.opts.UpgradeState.hasMount() { // applications are waiting
+	if err := n.placement.RefreshRoutes(ctx); err != nil || n.mount.isHeld() { // applications are waiting
 		return err
 	}
 	var unmounted sync.WaitGroup

@@ -18,7 +18,7 @@ import (
 )
 
 // A live upgrade (dfs node reload) replaces the binary while applications keep using the mount
-// (ND8). Instead of unmounting, the incarnation ends by exporting an UpgradeState. The next one
+// (ND8). Instead of unmounting, the incarnation ends by exporting a mount.Upgrade. The next one
 // starts from it in the same process: after execve(2), or in the old binary if that fails.
 //
 // In between, the node is out of the view, as after any stop. Its port stays open, so its peers see
@@ -27,7 +27,7 @@ import (
 // a partitioned node (fencedError).
 
 // upgradeError ends an incarnation and carries its exported state to Run.
-type upgradeError struct{ state *UpgradeState }
+type upgradeError struct{ state *mount.Upgrade }
 
 func (*upgradeError) Error() string { return "live upgrade requested" }
 
@@ -39,10 +39,10 @@ const (
 	pauseTimeout    = 5 * time.Second  // for requests in flight to finish and become durable
 )
 
-// UpgradeFingerprint returns one line for each UpgradeState format that this binary accepts under
+// UpgradeFingerprint returns one line for each mount.Upgrade format that this binary accepts under
 // configuration c. A line also lists the settings that must not change in a live upgrade, because a
 // failed start would break a mount that is in use.
-func UpgradeFingerprint(c Config, mounter mount.Mounter) (string, error) {
+func UpgradeFingerprint(c Config, host mount.Host) (string, error) {
 	c = c.WithDefaults()
 	if err := c.Validate(); err != nil {
 		return "", config.WithHint(err)
@@ -58,7 +58,7 @@ func UpgradeFingerprint(c Config, mounter mount.Mounter) (string, error) {
 		c.Mount, *c.AllowOther, c.Suid, c.Dev, c.Atime, c.Cache > 0)
 	return fmt.Sprintf("estate=%d format=%d cluster=%q id=%d data=%q "+
 		"listen=%q metrics=%q fabric=%q rdma_device=%q %s\n",
-		mounter.Format(), dataformat.Current, c.Cluster, c.ID, c.Data,
+		host.Format(), dataformat.Current, c.Cluster, c.ID, c.Data,
 		c.Listen, c.Metrics, c.Fabric, c.Device, mounted), nil
 }
 

@@ -144,7 +144,7 @@ func TestCheckUpgradeFingerprint(t *testing.T) {
 		t.Helper()
 		c := c
 		change(&c)
-		text, err := UpgradeFingerprint(c, fusemount.Mounter{})
+		text, err := UpgradeFingerprint(c, new(fusemount.Host))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -226,7 +226,7 @@ func TestUpgradeStateRoundTrip(t *testing.T) {
 	if err != nil || got.Incarnation != 7 || string(got.Mount.State) != "state" {
 		t.Fatalf("%s: %+v, %v", text, got, err)
 	}
-	again, err := (&UpgradeState{Upgrade: *got}).listen("")
+	again, err := listen("", got)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -81,3 +81,6 @@ func TestClientInFstab(t *testing.T) { runIsolated(t, clientPrelude, "client_fst
 
 // CM5, U35: a client, and a container that uses it, survive upgrades, kills and fences.
 func TestClientRestarts(t *testing.T) { runIsolated(t, clientPrelude, "client_restarts.sh") }
+
+// U35: a container that uses the mount of a node survives kills and fences of the node.
+func TestNodeRestarts(t *testing.T) { runIsolated(t, clientPrelude, "node_restarts.sh") }

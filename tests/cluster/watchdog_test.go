@@ -3,6 +3,7 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -62,7 +63,43 @@ func TestNodeKeepsWatchdog(t *testing.T) {
 	})
 	c.write(1, "file", "the mount still works")
 	c.dfs("dev", "kill", c.dir, "1")
+	c.dfs("dev", "restart", c.dir, "1")
 	waitFor(t, "the watchdog to exit", func() bool { return exited(second[0]) })
+}
+
+// U12: a node that continues its mount after a kill still accepts the file handles of NFS clients, and gives out the
+// same handles as the other nodes.
+func TestFileHandlesAfterKill(t *testing.T) {
+	c := start(t)
+	c.write(1, "file", "text")
+	run(t, c.path(1), "sync", "file", ".")
+	handleOn := func(n int) unix.FileHandle {
+		h, _, err := unix.NameToHandleAt(unix.AT_FDCWD, filepath.Join(c.path(n), "file"), 0)
+		check(t, err)
+		return h
+	}
+	handle := handleOn(1)
+	before, err := unix.Open(c.path(1), unix.O_PATH|unix.O_CLOEXEC, 0)
+	check(t, err)
+	defer unix.Close(before)
+
+	c.dfs("dev", "kill", c.dir, "1")
+	c.dfs("dev", "restart", c.dir, "1")
+	root, err := unix.Openat(before, ".", unix.O_RDONLY|unix.O_CLOEXEC, 0) // fails on a mount that was replaced
+	check(t, err)
+	defer unix.Close(root)
+	fd, err := unix.OpenByHandleAt(root, handle, unix.O_RDONLY|unix.O_CLOEXEC)
+	check(t, err)
+	file := os.NewFile(uintptr(fd), "file")
+	defer file.Close()
+	if text, err := io.ReadAll(file); string(text) != "text" {
+		t.Errorf("the handle leads to %q, %v", text, err)
+	}
+	for _, n := range []int{1, 2} {
+		if now := handleOn(n); !slices.Equal(now.Bytes(), handle.Bytes()) {
+			t.Errorf("node %d gives the handle %x, want %x", n, now.Bytes(), handle.Bytes())
+		}
+	}
 }
 
 // A stop signal unmounts even before the new binary can handle it. A crash does not.

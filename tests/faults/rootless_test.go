@@ -18,6 +18,7 @@ user="setpriv --reuid=nobody --regid=nogroup --clear-groups env HOME=$1"
 trap 'touch stop; $user ./dfs dev stop c > /dev/null; wait' EXIT
 $user ./dfs dev start c
 pid=$(cat c/node1/data/lock)
+starts=$(grep -c msg=starting c/node1/log)
 
 $user mkdir c/mnt1/d
 $user sh -c 'until test -e stop; do test -e c/mnt1/d || true > c/mnt1/stray; done 2> /dev/null || true' &
@@ -27,7 +28,7 @@ until test -s last; do sleep 0.1; done
 
 # Stop the mount and recall its lease, until that has cost it a queue. It has one if history lacks the last file. A recall
 # without a queue would only get the mount banned for a minute.
-until grep -q 'fusermount3 -u -z' c/node1/log; do
+until test $(grep -c msg=starting c/node1/log) -gt $starts; do
 	if $user ./dfs status --json --data c/node1/data | grep '"exclusive": [1-9]'; then
 		kill -STOP $pid || true
 		$user test -e "c/mnt2/@t=$(date +%s.%N)/d/$(cat last)" || $user ls c/mnt2/d > /dev/null
@@ -35,6 +36,18 @@ until grep -q 'fusermount3 -u -z' c/node1/log; do
 	fi
 	sleep 0.5
 done
+
+# The node continues its mount after that fence, and after a kill.
+$user test -d c/mnt1/d
+if $user sync c/mnt1/d; then exit 1; fi
+$user sync c/mnt1/d
+start_node() { $user setsid -f ./dfs node --data "$PWD/c/node1/data" >> c/node1/log 2>&1; }
+$user ./dfs dev kill c 1; start_node
+until $user ls c/mnt1; do sleep 0.1; done
+
+# Without its watchdog, the mount is dead for good.
+pid=$(cat c/node1/data/lock); kill -STOP $pid; kill -9 $(grep -l "^PPid:.$pid$" /proc/[0-9]*/status | cut -d / -f 3)
+$user ./dfs dev kill c 1; start_node
 
 # The node says what it waits for, and lets the others delete files.
 until $user ./dfs status --data c/node1/data | grep 'fusermount3 -u -z'; do sleep 0.1; done
@@ -50,12 +63,10 @@ touch stop; wait
 
 $user fusermount3 -u -z c/mnt1
 until $user test -d c/mnt1/later; do test ! -e c/mnt1/stray; sleep 0.1; done # it would not mount over that
-if $user sync c/mnt1/d; then exit 1; fi
-$user sync c/mnt1/d
 `
 
-// Without root, a mount that is fenced stays in place until its user removes it, so that no program writes to the
-// directory below it.
+// Without root, a node continues its mount where it can. A dead mount stays in place until its user removes it, so that
+// no program writes to the directory below it.
 func TestMountWithoutRoot(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.Unavailable(t, "a mount namespace requires root")

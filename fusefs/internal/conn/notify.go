@@ -89,9 +89,9 @@ func invalidation(node uint64, offset int64) (msg [outHeaderSize + 24]byte) {
 	return msg
 }
 
-// Prune asks the kernel to evict the given inodes if they are unused. It has no effect before
-// Linux 6.18.
-func (c *Conn) Prune(nodes []uint64) {
+// Prune asks the kernel to evict the given inodes if they are unused. It has no effect and returns false
+// before Linux 6.18.
+func (c *Conn) Prune(nodes []uint64) bool {
 	msg := make([]byte, outHeaderSize+16, outHeaderSize+16+8*len(nodes))
 	binary.NativeEndian.PutUint32(msg[4:], notifyPrune)
 	binary.NativeEndian.PutUint32(msg[outHeaderSize:], uint32(len(nodes)))
@@ -99,5 +99,13 @@ func (c *Conn) Prune(nodes []uint64) {
 		msg = binary.NativeEndian.AppendUint64(msg, n)
 	}
 	binary.NativeEndian.PutUint32(msg[0:], uint32(len(msg)))
-	_ = c.notify(msg)
+	return c.notify(msg) == nil
+}
+
+// InvalidateAllEntries makes the kernel look up every name again. It has no effect and returns false before Linux 6.16.
+func (c *Conn) InvalidateAllEntries() bool {
+	var msg [outHeaderSize]byte
+	binary.NativeEndian.PutUint32(msg[0:], outHeaderSize)
+	binary.NativeEndian.PutUint32(msg[4:], notifyIncEpoch)
+	return c.notify(msg[:]) == nil
 }

@@ -45,6 +45,7 @@ const (
 	notifyInvalEntry = 3 // FUSE_NOTIFY_INVAL_ENTRY
 	notifyStore      = 4 // FUSE_NOTIFY_STORE
 	notifyRetrieve   = 5 // FUSE_NOTIFY_RETRIEVE
+	notifyIncEpoch   = 8 // FUSE_NOTIFY_INC_EPOCH
 	notifyPrune      = 9 // FUSE_NOTIFY_PRUNE
 
 	interruptBit = 1 // FUSE_INT_REQ_BIT: an INTERRUPT's ID is its target's with this bit set

@@ -194,6 +194,12 @@ type Saved struct {
 	Requests  [][]byte // postponed, without a reply so far
 }
 
+// IsForget reports whether one of Saved.Requests gives up references to nodes.
+func IsForget(request []byte) bool {
+	h, _ := parseHeader(request)
+	return h.Opcode == OpForget || h.Opcode == OpBatchForget
+}
+
 // HandOver ends a quiescent Conn, and returns its state and another descriptor of the connection.
 func (c *Conn) HandOver() (_ Saved, fd int, err error) {
 	if fd, err = unix.FcntlInt(uintptr(c.fd), unix.F_DUPFD_CLOEXEC, 0); err != nil {

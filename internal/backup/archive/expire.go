@@ -140,8 +140,8 @@ func (c *chain) intactEnd(ctx context.Context) (hlc.Timestamp, error) {
 // delete removes the notes, then the rounds from the last to the first, and then the parts and
 // packs. If delete is interrupted, every remaining round thus still has its objects (BA3).
 //
-// Under object lock, the newest object is locked the longest. delete tries that object first, so it
-// removes nothing until the whole chain can go.
+// Under object lock, newer objects stay locked for longer. So delete removes nothing until the last
+// note or round is unlocked. The parts and packs of an unfinished round may be locked even then.
 func (c *chain) delete(ctx context.Context) error {
 	rounds := slices.Sorted(maps.Keys(c.objects))
 	if err := c.list(ctx, c.id.Prefix()); err != nil {

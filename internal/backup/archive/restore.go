@@ -360,11 +360,11 @@ func (r *restore) giveUpMissing(sub ids.Subgroup) error {
 		}
 		if isCurrent {
 			current = append(current, ino)
+		} else if exists {
 			// Only the file's history lacks data. importable marks the past versions of the attributes
 			// as lost, but never the current version. A defragmentation replaces extents without a new
 			// version of the attributes, so the current version may span the lost extents too. Write
 			// the attributes again, so that this version becomes a past version.
-		} else if exists {
 			err := r.repair(sub, func(w index.Writer, _ hlc.Timestamp) { w.Put(contents.AttrKey(ino), attr.Encode()) })
 			if err != nil {
 				return err

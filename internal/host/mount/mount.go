@@ -9,51 +9,94 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/host/config"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/mountpoint"
 )
 
-// A Mounter mounts the filesystem at the mount point of a configuration.
-type Mounter interface {
-	// Mount returns a mount that serves.
-	Mount(c config.Config, s Services) (Mount, error)
+// A Host keeps the mount of one mount point. Only Stats may be called concurrently.
+type Host interface {
+	// Mount makes a mount that is served. If a dead process has left its mount, Mount continues or replaces it.
+	Mount(c Config, s Services) error
 	// Cover puts a dead mount on the mount point, so that applications get errors instead of writing to
-	// the directory below it. Mount replaces it.
-	Cover(c config.Config) error
-	// Hold takes ownership of a mount that was handed over. The calls of applications wait, unless their
-	// process is killed or c.Soft has passed.
-	Hold(c config.Config, h Handover) (Held, error)
+	// the directory below it. Mount replaces the dead mount.
+	Cover(c Config) error
+
+	// Hold takes the mount out of u, if u has one. The calls of applications wait, unless their process is killed
+	// or c.Soft has passed. If Hold fails, it logs the error and aborts the mount.
+	Hold(c Config, u *Upgrade)
+	// Held reports whether the mount is held. owner is the incarnation that owns its open files and locks, or 0 if
+	// those have ended.
+	Held() (owner uint32, held bool)
+	// Orphan ends the open files and locks of the held mount, if there is one, after its owner was fenced.
+	Orphan()
+	// Resume serves the held mount, and reports whether there was one and that has succeeded. It fails like Hold.
+	Resume(c Config, s Services) bool
+	// Release aborts the held mount, if there is one. No later process can continue the mount.
+	Release()
+
+	// Serving reports whether the mount is served, which the methods of Served require.
+	Serving() bool
+	Served
+
+	// Done returns a channel that is closed when the served or held mount ends, or nil without a mount.
+	Done() <-chan struct{}
+	// Stats does not block. It returns the zero value unless the mount is served.
+	Stats() Stats
 	// Format identifies the encoding of Handover.State.
 	Format() int
 }
 
-// Services is what one incarnation of a node offers to its mount.
-type Services struct {
-	Store    *fsstore.Store
-	Overview func(context.Context) (*control.Overview, error)
-	Watch    func(context.Context, mountcall.WatchRequest) (mountcall.WatchReply, error)
-	Logger   *slog.Logger
-}
-
-// A Mount is a mounted filesystem. Only Done and Stats may be called concurrently.
-type Mount interface {
-	// Done returns a channel that is closed when the filesystem is unmounted.
-	Done() <-chan struct{}
+// Served has the methods of a Host whose mount is served.
+type Served interface {
+	// Mounted reports whether the mount is in the mount table. A mount that is not may still be in use.
+	Mounted() bool
 	// Wait returns, after Done, why the mount has ended. That is nil after a plain unmount.
 	Wait() error
-	// Mounted reports whether the mount is in the mount table. One that is not may still be in use.
-	Mounted() bool
-	// Pause blocks the applications, and returns once all completed calls are durable. If it fails, the
+	// Forget drops a mount that has ended or was unmounted, so that the Host can make another.
+	Forget()
+
+	// Pause blocks the applications, and returns once all completed calls are durable. If Pause fails, the
 	// mount goes on serving.
 	Pause(ctx context.Context) error
-	// HandOver ends a paused Mount, but leaves the filesystem mounted. Its Store must have stopped.
-	HandOver() (Handover, error)
-	// Unmount removes the mount, or detaches it if it is in use. If the node has failed, it aborts the
-	// mount instead. It logs its error, which may be that queued changes are lost, and returns it.
-	Unmount(failed bool) error
+	// HandOver ends the service of a paused mount, and returns the argument for Hold. The Store must have stopped.
+	HandOver() (*Upgrade, error)
+	// Abandon holds the mount of a fenced incarnation, without its open files and locks. The Store must be closed.
+	// If Abandon returns false, it has logged the reason, and the caller must continue with Abort.
+	Abandon() bool
+	// Abort makes all calls on the mount fail, after its Store has failed. The dead mount stays in place, unless it
+	// is standalone.
+	Abort()
+
+	// Unmount removes the mount, or detaches it if it is in use. It logs its error, which may be that queued changes
+	// are lost, and returns that error.
+	Unmount() error
 	// UnmountIfIdle removes the mount, or fails with errs.Busy if it is in use. Use from other mount
 	// namespaces, such as containers, does not count; the mount queues none of their later changes.
 	UnmountIfIdle() error
-	// Stats does not block.
-	Stats() Stats
+}
+
+// Config says where and how to mount.
+type Config struct {
+	// Config must have its defaults. Flags takes the place of its Atime.
+	config.Config
+	Flags      mountpoint.Flags
+	Standalone bool         // there is no other mount of the filesystem
+	ReadAhead  int          // in bytes; 0 means 1 MiB
+	MaxInodes  int          // that the kernel should cache; 0 means no limit
+	Logger     *slog.Logger // required
+}
+
+// Services is what one incarnation offers to its mount. fusefs.Config explains the fields.
+type Services struct {
+	Identity string
+	Store    *fsstore.Store
+	StoreErr func() error
+	Overview func(context.Context) (*control.Overview, error)
+	Watch    func(context.Context, mountcall.WatchRequest) (mountcall.WatchReply, error)
+
+	// The token of a client may confine the mount.
+	Root            ids.Ino
+	Manager, Tenant bool
 }
 
 // A Handover is a mount that nobody serves.
@@ -62,17 +105,10 @@ type Handover struct {
 	State      []byte // the inodes and open files that the kernel knows
 }
 
-// A Held is a mount that waits for its next Store. Call one of its methods, once.
-type Held interface {
-	// Resume serves the mount again. If it fails, the mount is aborted.
-	Resume(c config.Config, s Services) (Mount, error)
-	// Abort makes all calls on the mount fail.
-	Abort()
-}
-
-// Stats describes the work of a Mount.
+// Stats describes the work of a mount.
 type Stats struct {
-	Entries  int // inodes and open files that the kernel makes the mount keep in memory
+	Inodes   int // that the kernel makes the mount keep in memory
+	Handles  int // open files and directories
 	Requests []Requests
 	Failures map[string]uint64 // requests that have failed, by the name of the error, such as EIO
 

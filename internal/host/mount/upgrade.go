@@ -59,8 +59,11 @@ type Upgrade struct {
 	Port        *os.File  // a node's listening socket for peers, or nil
 }
 
-// Close closes the descriptors, which aborts the mount.
+// Close closes the descriptors, which aborts the mount. s may be nil.
 func (s *Upgrade) Close() {
+	if s == nil {
+		return
+	}
 	if s.Mount != nil {
 		_ = unix.Close(s.Mount.Connection)
 		s.Mount = nil

@@ -90,13 +90,14 @@ func (m Mount) isStaleMountOf(source string) bool { return m.Source == source &&
 //
 // fusermount3 cannot mount on a stale mount, so without root the bare directory is exposed for some milliseconds. A
 // program that keeps trying to write would then write there, and be told that its file is durable. So only a
-// read-only mount is replaced, through which no program has ever written.
+// read-only mount is replaced, through which no program has ever written. A mount for which a process stands by
+// counts too, because the new server continues that mount.
 func HasReplaceable(path, source string) bool {
 	m, _ := At(path)
 	return m.isStaleMountOf(source) && m.isReplaceable()
 }
 
-func (m Mount) isReplaceable() bool { return os.Geteuid() == 0 || m.ReadOnly }
+func (m Mount) isReplaceable() bool { return os.Geteuid() == 0 || m.ReadOnly || m.hasStandby() }
 
 // Check returns an error with a hint if source cannot be mounted on path. path must be
 // absolute. It must be a directory, which may be the root of any filesystem but dfs, or have a stale mount

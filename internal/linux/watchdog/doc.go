@@ -11,13 +11,15 @@
 // that is terminated in that interval.
 //
 // A server in the background has no service manager to restart it. [StartKeeper] starts a process that
-// does, and that keeps the connection open meanwhile, so that bind mounts and containers keep the mount.
+// does, and that keeps the connection open meanwhile, so that bind mounts and containers keep the mount. For a server
+// without a keeper, the helper of [Watch] keeps the connection open; see [Watchdog.Offer] and [Claim].
 //
 // Helpers are the running executable started under [Name]; its main function must call [Main].
 //
 // # Guarantees
 //
 //   - once a watched server starts to exit, all its requests fail and the process ends.
-//   - a helper does nothing while its server is alive, even if stopped, and exits after it.
+//   - a helper does nothing while its server is alive, even if stopped. It exits after the server, or, if
+//     it stands by, when the mount is claimed or unmounted.
 //   - a stop signal during a guarded exec stops the server and leaves no mount.
 package watchdog

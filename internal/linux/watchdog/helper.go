@@ -20,7 +20,7 @@ import (
 const Name = "fuse-watchdog"
 
 // The role of a helper is its first argument, and determines what targetFD is. The helper of Watch has one of the
-// first two roles for each mount, and their descriptors follow each other.
+// first two roles for each mount, and two descriptors for each: that of the role, and the offer.
 const (
 	roleAbort  = "abort"  // the connection's abort file
 	roleReject = "reject" // the connection
@@ -43,7 +43,7 @@ func Main(args []string) error {
 	}
 	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM)
 	switch {
-	case len(args) > 0 && !slices.ContainsFunc(args, func(role string) bool { return disconnectors[role] == nil }):
+	case len(args) > 0 && !slices.ContainsFunc(args, func(role string) bool { return role != roleAbort && role != roleReject }):
 		return watch(args)
 	case len(args) == 3 && args[0] == roleGuard:
 		return guard(args[1], args[2])

@@ -1,6 +1,7 @@
 package watchdog
 
 import (
+	"context"
 	"encoding/binary"
 	"fmt"
 	"log/slog"
@@ -25,28 +26,48 @@ const deathSignal = unix.Signal(50)
 // respawnInterval is the minimum time between two starts of a helper.
 const respawnInterval = time.Second
 
+// A Watchdog is a server's handle on the helper that watches one mount. The methods of a nil Watchdog do nothing.
+type Watchdog struct {
+	role      string
+	fd        int      // see role
+	abortFile *os.File // owns fd for roleAbort
+	offerFD   int      // a memfd, or -1; see Offer
+	mount     mountpoint.Mount
+	log       *slog.Logger
+	stopped   sync.Once
+}
+
 // Watch keeps a helper running that ends the FUSE connection conn of mount m if this process dies. If the
-// connection is kept by a [Keeper], the helper only fails its requests, where the kernel allows that. Watch
-// returns after the first attempt to start the helper; failures are logged and retried.
-// The caller must call stop before it closes conn, and before execve(2), which looks like death.
+// connection is to survive, through a [Keeper] or an offer, the helper only fails its requests. That needs Linux 6.9.
+// Watch returns after the first attempt to start the helper; failures are logged and retried.
 //
-// All mounts of a process share one helper, which is replaced whenever one is added or removed.
-func Watch(conn int, m mountpoint.Mount, kept bool, log *slog.Logger) (stop func()) {
-	t := &target{roleReject, conn, log}
-	var abortFile *os.File
-	if !kept || !kernelResends() {
+// All mounts of a process share one helper, which is replaced whenever a mount is added or removed.
+func Watch(conn int, m mountpoint.Mount, survive bool, log *slog.Logger) *Watchdog {
+	w := &Watchdog{role: roleReject, fd: conn, mount: m, log: log}
+	if !survive || !kernelResends() {
 		if f, err := m.OpenAbort(); err == nil {
-			abortFile = f
-			t.role = roleAbort
-			t.fd = int(f.Fd())
+			w.abortFile = f
+			w.role = roleAbort
+			w.fd = int(f.Fd())
 		}
 	}
-	watched.change(func(all []*target) []*target { return append(all, t) })
-	return sync.OnceFunc(func() {
-		watched.change(func(all []*target) []*target {
-			return slices.DeleteFunc(all, func(other *target) bool { return other == t })
+	w.offerFD, _ = unix.MemfdCreate("offer", unix.MFD_CLOEXEC) // Offer reports a failure
+	watched.change(func(all []*Watchdog) []*Watchdog { return append(all, w) })
+	return w
+}
+
+// Stop ends the watch, and may be called again. The server must call Stop before it closes the connection, and before
+// execve(2), which looks like death.
+func (w *Watchdog) Stop() {
+	if w == nil {
+		return
+	}
+	w.stopped.Do(func() {
+		watched.change(func(all []*Watchdog) []*Watchdog {
+			return slices.DeleteFunc(all, func(other *Watchdog) bool { return other == w })
 		})
-		abortFile.Close() // it may be nil
+		w.abortFile.Close() // it may be nil
+		unix.Close(w.offerFD)
 	})
 }
 
@@ -59,19 +80,12 @@ func kernelResends() bool {
 	return major > 6 || major == 6 && minor >= 9
 }
 
-// A target is a mount that the helper watches.
-type target struct {
-	role string
-	fd   int
-	log  *slog.Logger
-}
-
 // A supervisor keeps a helper running for as long as it has targets.
 type supervisor struct {
 	changed chan struct{} // capacity 1
 
 	mu      sync.Mutex
-	targets []*target
+	targets []*Watchdog
 	running bool
 	waiting []chan struct{} // for the next helper
 }
@@ -79,7 +93,7 @@ type supervisor struct {
 var watched = supervisor{changed: make(chan struct{}, 1)}
 
 // change edits the targets, and waits until no helper has the former ones.
-func (s *supervisor) change(edit func([]*target) []*target) {
+func (s *supervisor) change(edit func([]*Watchdog) []*Watchdog) {
 	done := make(chan struct{})
 	s.mu.Lock()
 	s.targets = edit(slices.Clone(s.targets))
@@ -130,7 +144,7 @@ func (s *supervisor) run() {
 }
 
 // startHelper starts a helper, unless there are no targets. ended receives why it does not run.
-func startHelper(targets []*target) (stop func(), ended <-chan error) {
+func startHelper(targets []*Watchdog) (stop func(), ended <-chan error) {
 	if len(targets) == 0 {
 		return func() {}, nil
 	}
@@ -138,7 +152,7 @@ func startHelper(targets []*target) (stop func(), ended <-chan error) {
 	var fds []int
 	for _, t := range targets {
 		roles = append(roles, t.role)
-		fds = append(fds, t.fd)
+		fds = append(fds, t.fd, t.offerFD)
 	}
 	why := make(chan error, 1)
 	h, err := spawn(fds, deathSignal, roles...)
@@ -158,32 +172,46 @@ func startHelper(targets []*target) (stop func(), ended <-chan error) {
 	}, why
 }
 
-// disconnectors has what the helper of Watch does with the descriptor of each role.
-var disconnectors = map[string]func(fd int) error{roleAbort: abort, roleReject: reject}
-
-// watch is the helper's side of Watch. It disconnects the mounts once the server starts to exit, and
-// returns when the server's descriptors are closed.
+// watch is the helper's side of Watch. It fails the requests on the mounts once the server starts to exit. It returns
+// when the server's descriptors are closed, and the helper stands by for no mount.
 func watch(roles []string) error {
 	dying := make(chan os.Signal, 1)
 	signal.Notify(dying, deathSignal)
+	// A service manager that sends SIGTERM waits for the helper, which must then not stand by.
+	terminated, cancel := signal.NotifyContext(context.Background(), unix.SIGTERM)
+	defer cancel()
 	isolate()
 	if err := reportReady(); err != nil {
 		return err
 	}
-	done := make(chan error, 2)
-	go func() {
-		<-dying
-		var all errgroup.Group
-		for i, role := range roles {
-			all.Go(func() error { return disconnectors[role](targetFD + i) })
-		}
-		done <- all.Wait()
-	}()
+	closed := make(chan struct{})
 	go func() {
 		awaitReadable(serverFD)
-		done <- nil
+		close(closed)
 	}()
-	return <-done
+	select {
+	case <-dying:
+	case <-closed:
+	}
+	var all errgroup.Group
+	for i, role := range roles {
+		fd := targetFD + 2*i
+		all.Go(func() error {
+			if role == roleAbort {
+				return abort(fd)
+			}
+			s := newStandby(fd, fd+1)
+			if err := reject(fd, closed); err != nil || s == nil {
+				unix.Close(fd)
+				return err
+			}
+			// Whoever reads the server's output must see its end. The runtime has opened /dev/null as the input.
+			_ = unix.Dup3(unix.Stdin, unix.Stderr, 0)
+			s.run(terminated.Done())
+			return nil
+		})
+	}
+	return all.Wait()
 }
 
 // abort ends the connection through the FUSE control filesystem.
@@ -192,41 +220,60 @@ func abort(fd int) error {
 	return os.NewSyscallError("write", err)
 }
 
-// reject answers all requests with ENOTCONN. It stands in for abort when the connection is to
-// survive, or the server is unprivileged and the control filesystem is not mounted.
-func reject(fd int) error {
-	const (
-		notifyResend = 7 // FUSE_NOTIFY_RESEND, since Linux 6.9
-		pollInterval = 5 * time.Millisecond
-	)
+const (
+	notifyResend = 7       // FUSE_NOTIFY_RESEND, since Linux 6.9: queue again what was read and not answered
+	resentBit    = 1 << 63 // FUSE_UNIQUE_RESEND, in the number of such a request
+)
+
+// reject answers all requests with ENOTCONN, until the server has closed its descriptors. It stands in for abort
+// when the connection is to survive, or the server is unprivileged and the control filesystem is not mounted.
+func reject(fd int, closed <-chan struct{}) error {
+	const pollInterval = 5 * time.Millisecond
 	if err := unix.SetNonblock(fd, true); err != nil {
 		return os.NewSyscallError("fcntl", err)
 	}
-	for buf := make([]byte, maxRequest); ; {
-		switch err := rejectQueued(fd, buf); err {
-		case unix.EAGAIN, unix.EINTR:
-			sendHeader(fd, notifyResend, 0) // requeue what the server read and did not answer
-			time.Sleep(pollInterval)
-		case unix.ENODEV, unix.ECONNABORTED:
-			return nil
-		default:
-			return os.NewSyscallError("read", err)
+	buf := make([]byte, maxRequest)
+	for !tasks.Closed(closed) {
+		sendHeader(fd, notifyResend, 0)
+		if hasEnded(rejectQueued(fd, buf)) {
+			break
+		}
+		select {
+		case <-closed:
+		case <-time.After(pollInterval):
 		}
 	}
+	return nil
 }
+
+// hasEnded reports whether an error of rejectQueued means that no further request can be read.
+func hasEnded(err error) bool { return err != nil && err != unix.EAGAIN }
 
 // maxRequest is the size of a buffer for requests. It must exceed the connection's max_write.
 const maxRequest = 2 << 20
 
 // rejectQueued answers the requests on a non-blocking connection with ENOTCONN, until a read fails. It returns
 // the error of that read.
+//
+// Programs that retry at once could keep the queue filled for ever, so rejectQueued returns nil after some hundred new
+// requests. Resent requests do not count. The dead server may have applied them, so none may reach the next server.
 func rejectQueued(fd int, buf []byte) error {
-	for {
-		if _, err := unix.Read(fd, buf); err != nil {
+	const maxNew = 256
+	for count := 0; count < maxNew; {
+		_, err := unix.Read(fd, buf)
+		if err == unix.EINTR {
+			continue
+		}
+		if err != nil {
 			return err
 		}
-		sendHeader(fd, -int32(unix.ENOTCONN), binary.NativeEndian.Uint64(buf[8:]))
+		unique := binary.NativeEndian.Uint64(buf[8:])
+		sendHeader(fd, -int32(unix.ENOTCONN), unique)
+		if unique&resentBit == 0 {
+			count++
+		}
 	}
+	return nil
 }
 
 // sendHeader sends a reply or a notification that has no body.
