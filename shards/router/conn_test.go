@@ -26,3 +26,20 @@ func TestUnconfirmedVersion(t *testing.T) {
 
 // SetClock sets the timestamp that the router sends with its requests.
 func (r *Router) SetClock(t hlc.Timestamp) { r.clock.Store(int64(t)) }
+
+func TestPeerQueryCarriesNoDependencies(t *testing.T) {
+	r := new(Router)
+	r.cfg.Send = func(ids.NodeID, []byte) {}
+	r.table.Store(&table{conns: []*conn{nil}})
+	lane := r.Programs()
+	lane.router = r
+	lane.id = programs
+	lane.dependLocked(new(conn), 1)
+	for verb, want := range map[verb]int{verbNodeCall: 1, verbNodeQuery: 0} {
+		m := &nodeMessage{verb: verb}
+		r.sendNodeLocked(2, m)
+		if len(m.depends) != want {
+			t.Errorf("verb %d carries %v", verb, m.depends)
+		}
+	}
+}

@@ -46,7 +46,8 @@ func (r *Router) HandleNode(fn NodeHandler) {
 
 // CallNode runs the NodeHandler of another node, at most once (RT9), and returns its result. It
 // fails with errs.Moved if there is no link to that node or the link breaks, with errs.TooLarge if
-// the request exceeds MaxResponse, and with errs.Interrupted if ctx ends first.
+// the request exceeds MaxResponse, and with errs.Interrupted if ctx ends first. A fenced router sends
+// nothing, and returns Router.Err.
 func (r *Router) CallNode(ctx context.Context, node ids.NodeID, request []byte) ([]byte, error) {
 	return r.callNode(ctx, node, verbNodeCall, request)
 }
@@ -56,6 +57,10 @@ func (r *Router) callNode(ctx context.Context, node ids.NodeID, verb verb, reque
 		return nil, errs.New(errs.TooLarge, "request of %d bytes for node %d", len(request), node)
 	}
 	r.mu.Lock()
+	if r.Err() != nil { // a fenced router no longer knows all the lost versions that it depends on
+		r.unlock()
+		return nil, r.Err()
+	}
 	if !r.up[node] {
 		r.unlock()
 		return nil, unreachableError(node)
@@ -86,18 +91,37 @@ func unreachableError(node ids.NodeID) error {
 }
 
 // sendNodeLocked sends m with the clock and the dependencies of the programs (RT2).
+//
+// A verbNodeQuery carries no dependencies, because its handler changes nothing and tells no program.
+// A lost version would fence the receiver for no reason.
 func (r *Router) sendNodeLocked(to ids.NodeID, m *nodeMessage) {
-	s := r.Programs()
-	for _, c := range s.undurableLocked() {
-		m.depends = append(m.depends, dependency{c.group, s.groupLocked(c).depends})
-	}
-	for _, c := range r.conns {
-		for _, v := range c.checking {
-			m.depends = append(m.depends, dependency{c.group, v})
-		}
+	if m.verb != verbNodeQuery {
+		m.depends = r.dependenciesLocked()
 	}
 	m.clock = hlc.Timestamp(r.clock.Load())
 	r.cfg.Send(to, m.encode())
+}
+
+// dependenciesLocked returns the versions that the programs may depend on, and that are not known to be durable.
+//
+// A group can have several, because a version covers only its own view. Suppose that this router writes
+// 3.9, the group loses that write, and a call brings 4.2 before this router has noticed the loss. The
+// reply may derive from 3.9, so the reply must carry both versions.
+func (r *Router) dependenciesLocked() (depends []dependency) {
+	s := r.Programs()
+	for _, c := range s.undurableLocked() {
+		newest := s.groupLocked(c).depends
+		depends = append(depends, dependency{c.group, newest})
+		if c.seen > c.durable && c.seen.View() < newest.View() {
+			depends = append(depends, dependency{c.group, c.seen})
+		}
+	}
+	for _, c := range r.conns {
+		for _, v := range c.checking {
+			depends = append(depends, dependency{c.group, v})
+		}
+	}
+	return depends
 }
 
 // adoptLocked makes the later operations of the programs' lane follow what the sender of m had

@@ -267,3 +267,49 @@ func TestAdoptedVersionOfEarlierView(t *testing.T) {
 		})
 	}
 }
+
+// RT2: a reply carries the callee's own write, although the call has brought a version of a later view.
+func TestReplyCarriesVersionOfEarlierView(t *testing.T) {
+	for _, lost := range []bool{false, true} {
+		inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
+			const callee = 7
+			write := func(r *router.Router) {
+				must(0, r.Sync(t.Context(), 1))
+				c.Calm(2)
+				must(submitText(t, r.Programs(), 1, "cause", plain).Wait(t.Context()))
+			}
+			write(c.Router(callee))
+			c.Disconnect(callee, 2)
+			if lost {
+				c.LoseTail(2)
+			} else {
+				c.Calm(2)
+				c.PowerCycle(2)
+			}
+			write(r)
+			_, _ = r.CallNode(t.Context(), callee, nil) // a refusal carries dependencies too
+			effect, err := r.Programs().Submit(t.Context(), 2, appendOp, []byte("effect"), plain)
+			if err == nil {
+				_, err = effect.Wait(t.Context())
+			}
+			if lost && errs.KindOf(err) != errs.Fenced || !lost && err != nil {
+				t.Errorf("lost %v: the effect has the error %v", lost, err)
+			}
+		})
+	}
+}
+
+func TestFencedRouterCallsNobody(t *testing.T) {
+	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
+		c.Router(2).HandleNode(func(context.Context, []byte) ([]byte, error) {
+			t.Error("the call has arrived")
+			return nil, nil
+		})
+		r.Abandon(errs.IO)
+		_, err := r.CallNode(t.Context(), 2, nil)
+		if errs.KindOf(err) != errs.Fenced {
+			t.Errorf("the call has the error %v", err)
+		}
+		synctest.Wait()
+	})
+}

@@ -49,6 +49,10 @@ var routing = []mutant{
 		"shards/router/node_call.go", "c.checkAdoptedLocked(former)", ""),
 	one("an adopted version of an earlier view passes for durable", "./shards/router TestAdoptedVersionOfEarlierView",
 		"shards/router/node_call.go", "other.View() == v.View() && ", ""),
+	one("a later view displaces the callee's own version", "./shards/router TestReplyCarriesVersionOfEarlierView",
+		"shards/router/node_call.go", "c.seen.View() < newest.View()", "false"),
+	one("a fenced router calls other nodes", "./shards/router TestFencedRouterCallsNobody",
+		"shards/router/node_call.go", "r.Err() != nil", "false"),
 	one("a router outlives a deleted group that it depends on", groups, "shards/router/conn.go",
 		"c.seen > c.durable || slices", "false && slices"),
 
