@@ -1,6 +1,7 @@
 package kcache
 
 import (
+	"cmp"
 	"slices"
 
 	"dfs/internal/fs/contents"
@@ -55,7 +56,8 @@ func (c *Cache) submitDiff(ctx index.Scope, n *Inode, w *vfs.Write) error {
 	base := make([]byte, len(w.Data))
 	for page := range slices.Chunk(base, pageSize) {
 		if !c.twins.get(n.Ino, off, page) {
-			if err := c.rebuildTwin(ctx, n, off, page); err != nil {
+			err := vfs.RetryOvertaken(&n.File, func() error { return c.rebuildTwin(ctx, n, off, page) })
+			if err != nil {
 				return err
 			}
 		}
@@ -69,7 +71,11 @@ func (c *Cache) submitDiff(ctx index.Scope, n *Inode, w *vfs.Write) error {
 // the kernel's old bytes would look like local stores, and would undo those changes. If the time of
 // the changes is unknown, or the older contents may be gone, rebuildTwin has to use the current
 // contents, which amounts to writing the whole page.
+//
+// If garbage collection overtakes the read, rebuildTwin fails with errs.Stale, and the caller tries
+// again. Collected bytes read as zeros, so the diff would leave out the zeros that a program has stored.
 func (c *Cache) rebuildTwin(ctx index.Scope, n *Inode, off int64, page []byte) error {
+	began := c.store.Physical()
 	r, err := c.fs.Reads.Contents(ctx, &n.File)
 	if err != nil {
 		return err
@@ -80,9 +86,11 @@ func (c *Cache) rebuildTwin(ctx index.Scope, n *Inode, off int64, page []byte) e
 	}
 	if s, _ := c.pages.findMark(n.Ino); s.since != 0 && !c.fs.Reads.Overtaken(ctx, n.Ino, s.since-1, 0) {
 		r = c.store.Before(ctx, sub, s.since)
+		began = 0 // that state was replaced before this call
 	}
+	clear(page) // an earlier attempt may have read a longer file
 	_, err = c.fs.Reads.ReadFile(ctx, r, n.Ino, off, page)
-	return err
+	return cmp.Or(c.fs.Reads.CheckNotOvertaken(ctx, &n.File, r, began), err)
 }
 
 // diff returns the ranges in which data differs from base. Both start at file offset off.

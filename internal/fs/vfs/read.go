@@ -27,13 +27,10 @@ func (fs *FS) Read(
 	} else {
 		h.accessed.Store(true)
 	}
-	// A live file's data may be overwritten and garbage-collected between the index lookup and the read.
-	for range 3 {
+	err = RetryOvertaken(f, func() error {
 		length, err = fs.readOnce(ctx, f, off, buf, earlier)
-		if !f.Live() || KindOf(err) != errs.Stale {
-			break
-		}
-	}
+		return err
+	})
 	if err == nil && length == 0 && f.Live() {
 		// If this mount was absent for long, the other mounts may have deleted the file although it
 		// is open here. The file then looks empty in its shard. Read the inode, to return ESTALE
@@ -77,13 +74,31 @@ func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier 
 			length, err = fs.Reads.ReadFile(ctx, r, f.Ino, off, buf)
 		}
 	}
+	return length, cmp.Or(fs.Reads.CheckNotOvertaken(ctx, f, r, began), err)
+}
+
+// RetryOvertaken calls read, and for a live file repeats the call a few times while read fails with
+// errs.Stale. The state that read has chosen may be replaced and garbage-collected before read ends.
+func RetryOvertaken(f *File, read func() error) (err error) {
+	for range 3 {
+		err = read()
+		if !f.Live() || KindOf(err) != errs.Stale {
+			break
+		}
+	}
+	return err
+}
+
+// CheckNotOvertaken fails with errs.Stale if f is live, and garbage collection may have deleted extents of f
+// in the state r. Such extents look like holes. Call CheckNotOvertaken after reading. began is as in Overtaken.
+func (sr *StateReader) CheckNotOvertaken(ctx index.Scope, f *File, r index.Reader, began hlc.Timestamp) error {
 	at := index.TimestampOf(r)
 	// Garbage collection never deletes the current state, even if an idle group's latest timestamp
 	// lies before the file's horizon.
-	if f.Live() && fs.Reads.Overtaken(ctx, f.Ino, at, began) && !fs.Reads.IsCurrent(ctx, sub, at) {
-		err = retain.ErrNotRetained(at)
+	if f.Live() && sr.Overtaken(ctx, f.Ino, at, began) && !sr.IsCurrent(ctx, sr.store.DataShard(f.Ino), at) {
+		return cmp.Or(ctx.ReadErr(), retain.ErrNotRetained(at))
 	}
-	return length, cmp.Or(ctx.ReadErr(), err)
+	return ctx.ReadErr()
 }
 
 // recordDirectRead updates the atime for a read that RecordFileRead has not preceded, as with mappings and
@@ -98,7 +113,19 @@ func (fs *FS) recordDirectRead(ctx index.Scope, h *Handle) {
 
 // Seek is lseek(2) with SEEK_DATA, or with SEEK_HOLE if hole is set. It returns -1 if there is no
 // data, or no hole, at or after offset off.
-func (fs *FS) Seek(ctx index.Scope, f *File, off int64, hole bool) (int64, error) {
+func (fs *FS) Seek(ctx index.Scope, f *File, off int64, hole bool) (at int64, err error) {
+	err = RetryOvertaken(f, func() error {
+		at, err = fs.seekOnce(ctx, f, off, hole)
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+	return at, fs.Reads.checkContents(ctx, f) // a purged version has no extents, but is no hole
+}
+
+func (fs *FS) seekOnce(ctx index.Scope, f *File, off int64, hole bool) (int64, error) {
+	start := fs.store.Physical()
 	r, err := fs.Reads.Contents(ctx, f)
 	if err != nil {
 		return 0, err
@@ -114,7 +141,7 @@ func (fs *FS) Seek(ctx index.Scope, f *File, off int64, hole bool) (int64, error
 	if !ok {
 		at = -1
 	}
-	return at, cmp.Or(r.Err(), fs.Reads.checkContents(ctx, f)) // a purged version has no extents, but is no hole
+	return at, cmp.Or(r.Err(), fs.Reads.CheckNotOvertaken(ctx, f, r, start))
 }
 
 // seekBlock is the granularity of SEEK_DATA and SEEK_HOLE. Extents are byte-granular, but

@@ -124,3 +124,33 @@ func TestCollectionOvertakesLiveRead(t *testing.T) {
 		t.Errorf("read %q, %v", buf[:n], err)
 	}
 }
+
+// slowShards calls meanwhile after a reader has got the state of a data shard.
+type slowShards struct {
+	*vfstest.Store
+	meanwhile func()
+}
+
+func (s slowShards) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
+	r, err := s.Store.ReadLatest(ctx, sub)
+	if sub != ids.Namespace {
+		s.meanwhile()
+	}
+	return r, err
+}
+
+// Extents that are collected during a seek do not pass for a hole.
+func TestCollectionOvertakesLiveSeek(t *testing.T) {
+	store := vfstest.NewStore(t)
+	store.Run(t, "write f old")
+	overtake := sync.OnceFunc(func() {
+		store.Run(t, "write f new")
+		store.ExpireHistory()
+		store.GC()
+	})
+	fs := newFSOn(t, store, func(c *vfs.Config) { c.Store = slowShards{store, overtake} })
+	at, err := fs.Seek(fs.caller(), &vfs.File{Ino: store.InoAt(t, "f")}, 0, false)
+	if at != 0 || err != nil {
+		t.Errorf("the data begins at %d, %v", at, err)
+	}
+}
