@@ -129,9 +129,9 @@ func (r *Replica) Rewind(
 		mark := mark
 		if sub == 0 {
 			mark = a.Mark
+		} else if hasRoot && s.state == Owned {
 			// The subgroup has gone back to the same moment as subgroup 0, so the two agree, and no
 			// file is lost.
-		} else if hasRoot && s.state == Owned {
 			mark = 0
 		}
 		steps := rewindSteps(s, a, mark)

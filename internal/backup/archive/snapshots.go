@@ -157,9 +157,9 @@ func (a *Archive) FindSnapshot(ctx context.Context, name string) (hlc.Timestamp,
 		}
 		if unreadable != nil {
 			a.warn(errs.Wrap(errs.KindOf(unreadable), unreadable, "another snapshot may have had that name too"))
+		} else if len(existing)+len(deleted)+len(renamed) > 1 {
 			// An attacker may have encrypted the files, deleted the snapshot, and taken another under
 			// the same name. The user must learn that the original is still in the backup.
-		} else if len(existing)+len(deleted)+len(renamed) > 1 {
 			a.warn(errs.New(errs.Exists, "other snapshots have had the name %q too; see: dfs backup snapshots", name))
 		}
 		return times[0], nil

@@ -155,9 +155,9 @@ func (s *Shipper) checkChain(ctx context.Context, state *State, c *Chain) error 
 		}
 		if copies, err := target.List(ctx, name); err != nil {
 			return err
+		} else if len(copies) == 0 {
 			// A share that has just been unmounted lists nothing either. The chain counts as lost only
 			// if the descriptor is still there.
-		} else if len(copies) == 0 {
 			lost := errs.Wrap(errs.Lost, errChainLost, "%s is missing", target.Location().URL(name))
 			return cmp.Or(s.checkTarget(ctx, state), lost)
 		}

@@ -363,9 +363,9 @@ func walk(c *call, root *os.Root, prefix string, visit func(Object) error) error
 	dir := strings.TrimSuffix(parent, "/")
 	if parent == "" {
 		dir = "."
+	} else if !validName(dir) || dir == "lost+found" {
 		// The target may be the top of a disk. Only root may read lost+found, so the listing would fail
 		// there.
-	} else if !validName(dir) || dir == "lost+found" {
 		return nil
 	}
 	err := readDir(c, root, dir, start, func(o Object, isDir bool) error {
