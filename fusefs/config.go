@@ -87,11 +87,11 @@ type Config struct {
 	// Watchdog starts a helper process that aborts the mount if this process dies; see package
 	// watchdog.
 	Watchdog bool
-	// Kept means that another process has the connection too, to pass it on if this one dies (Server.Spare).
+	// Keep, if set, gives Server.Spare to another process, which passes the connection on if this process dies.
 	// The watchdog then fails the requests in flight, and aborts the mount only on kernels before 6.9.
-	Kept bool
+	Keep func(Handover)
 	// Identity tells the node or client from all others that have ever used Source, in any cluster. Unless it is
-	// empty, the Watchdog of a mount that is not Kept stands by for the next Mount with the same Identity.
+	// empty, the Watchdog of a mount without Keep stands by for the next Mount with the same Identity.
 	Identity string
 	// Device is the path of the FUSE device. The default is /dev/fuse.
 	Device string

@@ -48,7 +48,8 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 	if n.Kind == history.Historical || n.live() && !isNameSearch(in.Flags) && f.cache.CachesListing(n.Ino) {
 		out.OpenFlags = fuse.FOPEN_CACHE_DIR | fuse.FOPEN_KEEP_CACHE
 	}
-	if n.Kind == history.Historical && n.listedAs.Swap(dots[0]) != dots[0] {
+	// A listing from an earlier epoch may show lost changes.
+	if (n.Kind == history.Historical || len(f.nodes.epochs) > 0) && n.listedAs.Swap(dots[0]) != dots[0] {
 		out.OpenFlags &^= fuse.FOPEN_KEEP_CACHE
 	}
 	return fuse.OK

@@ -21,7 +21,8 @@ import (
 // contains a node ID. If the kernel has evicted the node, it looks up "." in it; to reconnect a
 // directory, it looks up ".." and lists the parent. The IDs of live inodes are the same on every
 // node and across restarts, and are never reused. The same holds in snapshots. Other historical IDs
-// are valid only on this mount and while the kernel references them.
+// are valid only on this mount and while the kernel references them. orphan.go has the exceptions
+// after a crash.
 
 // lookupHandle resolves a file handle for which the kernel has no inode.
 //

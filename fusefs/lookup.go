@@ -89,7 +89,7 @@ func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *
 	if inode.IsDir() {
 		f.cache.BeforeLookupReply(ctx, ino, at, moved)
 	}
-	n := f.nodes.refLive(ino, inode.IsDir(), at)
+	n := f.nodes.refLive(ino, &inode, at)
 	// The kernel locks the directory meanwhile, so waiting for a file whose group is down would block every
 	// create and remove there.
 	ctx.Impatient = true
@@ -127,7 +127,7 @@ func (f *filesystem) standInEntry(ino ids.Ino, inode *namespace.Inode, out *fuse
 
 // createdEntry fills the reply for a newly created inode and counts the kernel's reference. It never blocks.
 func (f *filesystem) createdEntry(made *namespace.CreateResult, at kcache.Dentry, out *fuse.EntryOut) *node {
-	n := f.nodes.refLive(made.Ino, made.Inode.IsDir(), at)
+	n := f.nodes.refLive(made.Ino, &made.Inode, at)
 	a := f.fs.Merge(n.file(), &made.Inode, contents.Attr{}) // the kernel refetches the attributes before it reads
 	n.cached.NoteSize(0)
 	f.fillEntry(n, &a, out)

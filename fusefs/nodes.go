@@ -113,8 +113,10 @@ func (n *node) live() bool { return n.Kind == history.Live }
 
 // nodeTable holds the nodes that the kernel knows or that are open (U5).
 type nodeTable struct {
-	root  ids.Ino // Config.Root
-	epoch uint16  // see orphan.go; it does not change while requests are served
+	root ids.Ino // Config.Root
+	// epochs has the start of each epoch but the first, in Unix nanoseconds; see orphan.go. It does not change while
+	// requests are served.
+	epochs []int64
 	// kernelHas reports whether the kernel has an inode. It is nil unless the epoch began pruned; see fileID.
 	kernelHas func(id uint64) bool
 
@@ -123,7 +125,7 @@ type nodeTable struct {
 	older map[ids.Ino][]*node    // earlier nodes of moved live directories
 	other map[nodeID]*node       // every node that cannot be found in live by its ID
 	byKey map[history.Node]*node // nodes that are not live
-	// orphans has IDs of files from earlier epochs, for which the kernel has yet to send FORGET.
+	// orphans has the IDs under which the kernel has kept files from earlier epochs.
 	orphans map[nodeID]bool
 	// unlisted has the names of nodes in live directories that the kernel is about to search for; see export.go.
 	unlisted map[*node]kcache.Name
@@ -195,9 +197,9 @@ func (t *nodeTable) has(key history.Node) bool {
 }
 
 // refLive is ref for a live inode found at a dentry.
-func (t *nodeTable) refLive(ino ids.Ino, dir bool, at kcache.Dentry) *node {
-	if dir {
-		return t.refDir(ino, at)
+func (t *nodeTable) refLive(ino ids.Ino, inode *namespace.Inode, at kcache.Dentry) *node {
+	if inode.IsDir() {
+		return t.refDir(ino, inode.Btime, at)
 	}
 	return t.ref(history.Node{Ino: ino})
 }
@@ -209,7 +211,7 @@ func (t *nodeTable) refLive(ino ids.Ino, dir bool, at kcache.Dentry) *node {
 // lookups of a local rename. So a directory found under another name gets a new node ID. The kernel
 // treats it as a separate directory with the same st_ino, and forgets the old one when it is
 // unused. Package kcache avoids this where it can.
-func (t *nodeTable) refDir(ino ids.Ino, at kcache.Dentry) *node {
+func (t *nodeTable) refDir(ino ids.Ino, born int64, at kcache.Dentry) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := t.live[ino]
@@ -219,7 +221,7 @@ func (t *nodeTable) refDir(ino ids.Ino, at kcache.Dentry) *node {
 		n.dentry = at
 	case n == nil || n.dentry != at:
 		t.retire(n)
-		n = t.add(history.Node{Ino: ino}, nodeID(ino))
+		n = t.add(history.Node{Ino: ino}, t.dirID(ino, born))
 		n.dentry = at
 	}
 	n.lookups++
@@ -382,7 +384,6 @@ func (t *nodeTable) unlistedIn(dir ids.Ino) (all []history.Entry) {
 func (t *nodeTable) forget(id, count uint64) (ino ids.Ino, gone bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	delete(t.orphans, nodeID(id))
 	n := t.byID(id)
 	if n == nil || n.id == rootID {
 		return 0, false

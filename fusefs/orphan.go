@@ -27,10 +27,17 @@ import (
 // writes, and their programs may believe that they hold locks. So handle numbers and the new node IDs of those files
 // include the epoch: old ones fail with ESTALE, and a lookup gives the kernel a fresh inode. Directories keep
 // their IDs, because bind mounts and working directories refer to them.
+//
+// One exception protects those references. The filesystem may have lost the mkdir(2) of a container's volume, in the
+// crash or because the operator has put back an older copy of the data. Another directory then gets the same inode
+// number, and must not appear in the container. So the ID of a directory includes the epoch in which the directory was
+// created, and an ID from an earlier epoch does not lead to it.
 
 const (
-	maxEpoch   = 1<<(63-inoBits) - 1 // it shares a live node ID with the inode number
-	epochShift = 44                  // of the epoch in handle numbers and in counted historical IDs
+	// The ID of a directory has 15 bits above the inode number: an epoch, and moveBits for refDir.
+	moveBits   = 6
+	maxEpoch   = 1<<(63-inoBits-moveBits) - 1
+	epochShift = 44 // of the epoch in handle numbers and in counted historical IDs
 
 	// adoptTimeout bounds adopt, whose caller cannot be interrupted.
 	adoptTimeout = 10 * time.Second
@@ -63,7 +70,12 @@ func Reserve(cfg Config) (Handover, error) {
 // Spare returns what a successor needs if this Server dies. The Server still owns the descriptor.
 func (s *Server) Spare() Handover {
 	fd, handshake := s.conn.Identity()
-	return Handover{Connection: fd, State: orphanedState(s.mount, s.cfg.origin(), handshake)}
+	return Handover{Connection: fd, State: s.lineage(conn.Saved{Handshake: handshake}).orphaned()}
+}
+
+// lineage returns the part of the state that outlasts an epoch.
+func (s *Server) lineage(saved conn.Saved) *upgradeState {
+	return &upgradeState{Mount: s.mount, Origin: s.cfg.origin(), Epochs: s.f.nodes.epochs, Conn: saved}
 }
 
 // abandonTimeout is for the requests in flight to fail.
@@ -87,28 +99,45 @@ func (s *Server) Abandon() (Handover, error) {
 		return Handover{}, err
 	}
 	_ = s.Wait() // it says that queued changes are lost, as the mount has logged
-	c := upgradeState{Mount: s.mount, Origin: s.cfg.origin(), Conn: saved, Blank: true, Orphaned: true, Pruned: pruned}
+	c := s.lineage(saved)
+	c.Blank = true
+	c.Orphaned = true
+	c.Pruned = pruned
 	return Handover{Connection: fd, State: c.encode()}, nil
 }
 
 // Spare is like Server.Spare. h still owns the descriptor.
 func (h *Handover) Spare() Handover {
 	c, _ := decodeUpgradeState(h.State) // TakeOver reports the error
-	return Handover{Connection: h.Connection, State: orphanedState(c.Mount, c.Origin, c.Conn.Handshake)}
+	return Handover{Connection: h.Connection, State: c.orphaned()}
 }
 
 // Orphan makes TakeOver end the open files and locks of the mount. Call it after Hold.
 func (h *Handover) Orphan() { h.State = h.Spare().State }
 
-func orphanedState(m mountpoint.Mount, o origin, handshake conn.Handshake) []byte {
-	c := upgradeState{Mount: m, Origin: o, Conn: conn.Saved{Handshake: handshake}, Blank: true, Orphaned: true}
-	return c.encode()
+// orphaned encodes what is left of c after the death of its Server.
+func (c *upgradeState) orphaned() []byte {
+	left := upgradeState{
+		Mount: c.Mount, Origin: c.Origin, Epochs: c.Epochs, Conn: conn.Saved{Handshake: c.Conn.Handshake},
+		Blank: true, Orphaned: true,
+	}
+	return left.encode()
 }
 
-// enterEpoch must be called before any other use of f.
-func (f *filesystem) enterEpoch(epoch uint16) {
-	first := uint64(epoch) << epochShift
-	f.nodes.epoch = epoch
+// beginEpoch adds an epoch to the state of an orphaned mount. Other mounts may have created directories since
+// h.vacant, so the epoch counts from then.
+func (f *filesystem) beginEpoch(c *upgradeState, h *Handover) {
+	start := int64(f.store.Physical())
+	if !h.vacant.IsZero() {
+		start -= int64(max(time.Since(h.vacant), 0))
+	}
+	c.Epochs = append(c.Epochs, start)
+}
+
+// enterEpoch enters the last of epochs. It must be called before any other use of f.
+func (f *filesystem) enterEpoch(epochs []int64) {
+	first := uint64(len(epochs)) << epochShift
+	f.nodes.epochs = epochs
 	f.nodes.next = historicalBit | nodeID(first)
 	f.handles.first = first
 	f.handles.next = first + 1
@@ -136,9 +165,9 @@ func (s *Server) disownKernelState(c *upgradeState) error {
 // usual ID, the inode number, unless the kernel still has an inode from an earlier epoch under that ID. After a pruning,
 // that is so only for the files that were in use.
 //
-// The ID also stays reserved between the kernel's eviction of the old inode and the arrival of its FORGET, which would
-// otherwise take the references of the new node away. Without a pruning there are too many old inodes that the mount has
-// never heard of, so all files get new IDs.
+// Such a file keeps its new ID for the whole epoch, so that its new handles stay valid. The FORGET for the old inode, which
+// arrives some time after the eviction, then cannot take references from the new node either. Without a pruning there
+// are too many old inodes that the mount has never heard of, so all files get new IDs.
 func (t *nodeTable) fileID(ino ids.Ino) nodeID {
 	usual := nodeID(ino)
 	if t.kernelHas != nil && !t.orphans[usual] {
@@ -151,7 +180,16 @@ func (t *nodeTable) fileID(ino ids.Ino) nodeID {
 }
 
 // epochID returns an ID that no earlier epoch has used for a file.
-func (t *nodeTable) epochID(ino ids.Ino) nodeID { return nodeID(ino) | nodeID(t.epoch)<<inoBits }
+func (t *nodeTable) epochID(ino ids.Ino) nodeID { return nodeID(ino) | nodeID(len(t.epochs))<<inoBits }
+
+// dirID returns the lowest node ID of a directory with the birth time born.
+func (t *nodeTable) dirID(ino ids.Ino, born int64) nodeID {
+	epoch := len(t.epochs)
+	for epoch > 0 && born <= t.epochs[epoch-1] {
+		epoch--
+	}
+	return nodeID(ino) | nodeID(epoch)<<(inoBits+moveBits)
+}
 
 // noteOrphan records that the kernel is closing a file from an earlier epoch, and may soon evict its inode.
 func (t *nodeTable) noteOrphan(id nodeID) {
@@ -169,7 +207,7 @@ func (t *nodeTable) refFile(id nodeID) *node {
 	defer t.mu.Unlock()
 	ino := id.liveIno()
 	n := t.live[ino]
-	if n == nil && (id == t.epochID(ino) || id == t.fileID(ino)) {
+	if n == nil && id == t.fileID(ino) {
 		n = t.add(history.Node{Ino: ino}, id)
 	}
 	if n == nil || n.id != id {
@@ -204,7 +242,7 @@ func (t *handleTable) refuse(fh uint64) fuse.Status {
 func (f *filesystem) adopt(id nodeID) (*node, error) {
 	stale := errs.New(errs.Stale, "unknown node ID %d", id)
 	ino := id.liveIno()
-	if f.nodes.epoch == 0 || ino == 0 {
+	if len(f.nodes.epochs) == 0 || ino == 0 {
 		return nil, stale
 	}
 	ctx, cancel := context.WithTimeout(f.ctx, adoptTimeout)
@@ -218,5 +256,9 @@ func (f *filesystem) adopt(id nodeID) (*node, error) {
 	if err != nil || !inode.IsDir() || inode.Nlink == 0 || f.checkInside(r, ino) != nil {
 		return nil, stale
 	}
+	if id < f.nodes.dirID(ino, inode.Btime) {
+		return nil, stale
+	}
+	f.conn.InvalidateAttr(uint64(id)) // the kernel may have the attributes of lost changes
 	return f.nodes.refID(uint64(id)), nil
 }

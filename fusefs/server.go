@@ -137,7 +137,7 @@ func newServer(cfg Config, fd int, mount mountpoint.Mount) (*Server, error) {
 // watch starts the watchdog of the connection fd, unless the mount has one or is to have none.
 func (s *Server) watch(fd int) {
 	if s.cfg.Watchdog && s.watchdog == nil {
-		s.watchdog = watchdog.Watch(fd, s.mount, s.cfg.Kept || s.cfg.Identity != "", s.cfg.Logger)
+		s.watchdog = watchdog.Watch(fd, s.mount, s.cfg.Keep != nil || s.cfg.Identity != "", s.cfg.Logger)
 	}
 }
 

@@ -1,50 +1,39 @@
 package fusefs
 
-import (
-	"testing"
+import "testing"
 
-	"golang.org/x/sys/unix"
-)
-
-// Only a later incarnation of the same node, with the same options, continues the mount of a dead one.
-func TestOriginSucceeds(t *testing.T) {
-	dead := origin{Identity: "a", Incarnation: 5}
-	for next, want := range map[origin]bool{
-		{Identity: "a", Incarnation: 6}:                        true,
-		{Identity: "a", Incarnation: 5}:                        false,
-		{Identity: "b", Incarnation: 6}:                        false,
-		{Identity: "a", Incarnation: 6, Root: 7}:               false,
-		{Identity: "a", Incarnation: 6, Flags: unix.MS_NOSUID}: false,
-	} {
-		if got := next.succeeds(dead); got != want {
-			t.Errorf("%+v succeeds %+v: %v", next, dead, got)
-		}
-	}
-}
-
-// U35: a file gets its usual ID back only after the FORGET of the inode from the earlier epoch.
-func TestFileIDAwaitsForget(t *testing.T) {
+// U35: only the files that the kernel has kept from an earlier epoch get new IDs, and they keep those IDs.
+func TestFileIDsInNewEpoch(t *testing.T) {
 	const unused, cached, closing = 10, 11, 12
 	inKernel := map[uint64]bool{cached: true}
 	table := newNodeTable(1)
-	table.epoch = 3
+	table.epochs = []int64{100}
 	table.kernelHas = func(id uint64) bool { return inKernel[id] }
 	table.noteOrphan(closing)
-	want := func(when string, id nodeID, usual bool) {
-		t.Helper()
-		if got := table.fileID(id.liveIno()); (got == id) != usual {
-			t.Errorf("%s: inode %d gets the ID %#x", when, id, got)
+	for _, when := range []string{"at first", "after the eviction"} {
+		for _, id := range []nodeID{unused, cached, closing} {
+			if got := table.fileID(id.liveIno()); (got == id) != (id == unused) {
+				t.Errorf("%s: inode %d gets the ID %#x", when, id, got)
+			}
 		}
+		clear(inKernel)
 	}
-	want("at first", unused, true)
-	want("at first", cached, false)
-	clear(inKernel)
-	for _, id := range []nodeID{cached, closing} {
-		want("after the eviction", id, false)
-		table.forget(uint64(id), 1)
-		want("after the FORGET", id, true)
+	if table.refFile(cached) != nil || table.refFile(table.epochID(cached)) == nil {
+		t.Error("only the new ID of a file may resolve")
 	}
-	if table.refFile(table.epochID(cached)) == nil || table.refFile(cached) != nil {
-		t.Error("a file must have exactly one ID at a time")
+}
+
+// A directory keeps its ID in later epochs. A younger directory with the same inode number gets a higher ID.
+func TestDirectoryIDsInNewEpoch(t *testing.T) {
+	table := newNodeTable(1)
+	first := table.dirID(7, 50)
+	table.epochs = []int64{100}
+	second := table.dirID(7, 150)
+	table.epochs = []int64{100, 200}
+	if table.dirID(7, 50) != first || table.dirID(7, 150) != second {
+		t.Error("a directory has changed its ID")
+	}
+	if third := table.dirID(7, 250); first >= second || second >= third {
+		t.Errorf("the IDs are %#x, %#x and %#x", first, second, third)
 	}
 }

@@ -28,6 +28,7 @@ type Handover struct {
 
 	waiting  *conn.WaitingRoom  // set by Hold
 	watchdog *watchdog.Watchdog // set by Hold if the mount needs one; TakeOver passes it to the Server
+	vacant   time.Time          // OrphanDelay after the last Server has stopped; zero if unknown
 }
 
 // Hold looks after the applications of a mount until TakeOver or Close, while the successor
@@ -39,10 +40,11 @@ func (h *Handover) Hold(cfg Config, soft time.Duration) error {
 	if err != nil {
 		return err
 	}
+	h.vacant = time.Now().Add(OrphanDelay)
 	h.waiting = conn.NewWaitingRoom(h.Connection, c.Conn.Requests, soft)
-	if cfg.Watchdog && !cfg.Kept && c.Origin.Identity != "" {
+	if cfg.Watchdog && cfg.Keep == nil && c.Origin.Identity != "" {
 		h.watchdog = watchdog.Watch(h.Connection, c.Mount, true, cfg.withDefaults().Logger)
-		h.watchdog.Offer(orphanedState(c.Mount, c.Origin, c.Conn.Handshake), OrphanDelay)
+		h.watchdog.Offer(c.orphaned(), OrphanDelay)
 	}
 	return nil
 }
@@ -156,6 +158,9 @@ func TakeOver(cfg Config, h Handover) (s *Server, err error) {
 	if h.waiting != nil {
 		c.Conn.Requests = h.waiting.Leave()
 	}
+	if c.Orphaned {
+		s.f.beginEpoch(&c, &h)
+	}
 	err = s.f.restore(&c)
 	if err == nil && c.Orphaned {
 		err = s.disownKernelState(&c)
@@ -167,7 +172,7 @@ func TakeOver(cfg Config, h Handover) (s *Server, err error) {
 		s.close()
 		return nil, err
 	}
-	s.offer()
+	s.offer() // before any request, or the next Server could repeat this epoch
 	s.f.subscribe()
 	for sub := range s.f.store.DataShards() + 1 { // the new Store does not know which keys the mount has read
 		s.f.onApply(ids.Subgroup(sub), 0, 0, nil)

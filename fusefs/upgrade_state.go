@@ -34,10 +34,10 @@ type upgradeState struct {
 	Cache  kcache.Saved
 	Pins   history.SavedPins
 
-	// Blank means that only Mount and the handshake are set, and Orphaned that the kernel knows more; see orphan.go.
+	// Blank means that there are no nodes and handles, and Orphaned that the kernel knows more; see orphan.go.
 	Blank, Orphaned bool
 
-	Epoch      uint16
+	Epochs     []int64         // see nodeTable.epochs
 	Pruned     bool            // the epoch began with no unused inode in the kernel
 	Orphans    map[nodeID]bool // see nodeTable.orphans
 	NextNode   nodeID
@@ -132,7 +132,7 @@ func (t *handleTable) save(c *upgradeState) {
 func (t *nodeTable) save(c *upgradeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	c.Epoch = t.epoch
+	c.Epochs = t.epochs
 	c.Pruned = t.kernelHas != nil
 	c.Orphans = maps.Clone(t.orphans)
 	c.NextNode = t.next
@@ -171,13 +171,13 @@ func (f *filesystem) restore(c *upgradeState) error {
 		f.nodes.kernelHas = f.conn.InvalidateAttr
 		maps.Copy(f.nodes.orphans, c.Orphans)
 	}
+	if len(c.Epochs) > maxEpoch {
+		return errs.New(errs.Stale, "the mount has outlived %d crashes, which is the limit", maxEpoch)
+	}
+	f.enterEpoch(c.Epochs)
 	if c.Blank {
-		if c.Orphaned {
-			f.enterEpoch(uint16(f.store.Incarnation()%maxEpoch + 1))
-		}
 		return nil
 	}
-	f.enterEpoch(c.Epoch % (maxEpoch + 1))
 	f.fs.Restore(c.FS)
 	if id, ok := f.nodes.restore(c); !ok {
 		return errs.New(errs.Corrupt, "restore mount state: inconsistent node %d", id)

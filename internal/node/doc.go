@@ -38,7 +38,7 @@
 //	ND5  Links to other machines use mutual TLS with the certificates of package identity, unless
 //	     "insecure" is set.
 //	ND8  During a live upgrade (upgrade.go), applications keep their open files and locks. If the
-//	     new binary fails to serve, the mount and the locks are released as after a crash.
+//	     new binary fails to serve, the mount is aborted and the locks are released.
 //	ND9  An address that was set without a quorum only changes where nodes dial. It enters the
 //	     configuration once there is a quorum and the node has proven its identity there
 //	     (membership/move.go).

@@ -357,14 +357,18 @@ func (b burster) checkFailure(signal unix.Signal) {
 	kept := 1 + slices.Index(h.files, read().Ino)
 	b.t.Logf("%d of %d renames remain", kept, len(h.files))
 	lost := kept < len(h.files)
+	reported := false
 	if signal == unix.SIGSTOP {
 		if b.signal(b.writer, unix.SIGCONT); lost && os.Geteuid() == 0 { // see TestMountWithoutRoot
 			b.checkFenced(dir, workingDir)
+			reported = true
 		}
 	}
 	b.kill(b.writer)
-	if b.restartProcess(b.writer); lost {
-		b.checkLossIsReported(dir)
+	if b.restartProcess(b.writer); reported {
+		b.checkLossIsReported(".")
+	} else if lost {
+		b.checkLossIsReported(dir, ".")
 	}
 	left := b.shell(`ls -I name "$0"`, b.path(b.reader, dir))
 	if read(); left != "" && left != fmt.Sprintln(kept) {
@@ -373,23 +377,27 @@ func (b burster) checkFailure(signal unix.Signal) {
 	h.verify(b.t)
 }
 
-// checkFenced follows a mount that has lost changes in dir, until it is mounted again. No sync may hide the loss, and no
+// checkFenced follows a mount that has lost changes in dir, until it serves again. No sync may hide the loss, and no
 // call may reach the directory below the mount point.
+//
+// The first sync fails either with the fenced incarnation, or because the next incarnation reports the loss. A second
+// sync makes sure that the report for dir is used up in both cases.
 func (b burster) checkFenced(dir, workingDir string) {
 	if exec.Command("sync", workingDir).Run() == nil {
 		b.t.Error("a program of the mount can sync after its calls were lost")
 	}
 	waitFor(b.t, "the next mount", func() bool { return os.MkdirAll(b.path(b.writer, dir+".later", "d"), 0o700) == nil })
 	b.shell(`test -d "$1"/"$2".later; sync "$0"/"$2".later`, b.path(b.writer), b.path(b.reader), dir)
+	b.shell(`sync "$0" || sync "$0"`, workingDir)
 }
 
 // checkLossIsReported checks that the first sync of each directory above a lost change fails.
-func (b burster) checkLossIsReported(dir string) {
+func (b burster) checkLossIsReported(dirs ...string) {
 	b.shell(`cd "$0"
-		for lost in "$1" .; do
+		for lost in "$@"; do
 			if sync "$lost"; then exit 1; fi
 			sync "$lost"
-		done`, b.path(b.writer), dir)
+		done`, append([]string{b.path(b.writer)}, dirs...)...)
 }
 
 // A mount that is shut down in the middle of a burst loses no call that has returned.

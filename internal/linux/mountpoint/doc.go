@@ -17,5 +17,6 @@
 //   - Only mounts of dfs are ever unmounted.
 //   - The mount of a killed process stays until a new mount of the same source replaces it. In
 //     between, writes fail instead of creating files in the underlying directory. Without root
-//     that cannot be ensured, so Check refuses to replace a writable mount.
+//     that cannot be ensured, so Check refuses to replace a writable mount, unless a process
+//     stands by with its connection (standby.go).
 package mountpoint

@@ -22,7 +22,7 @@ import (
 
 // The names of the messages that a server sends to a watchdog that stands by. Each socket carries one request.
 const (
-	requestAwait = "await" // the answer is empty, and comes once offer.Delay has passed
+	requestAwait = "await" // the answer comes once offer.Delay has passed, and says how long ago that was
 	requestClaim = "claim" // the answer has the connection and offer.State
 )
 
@@ -53,9 +53,10 @@ func (w *Watchdog) Offer(state []byte, delay time.Duration) {
 
 // A Claimed is the mount of a dead server.
 type Claimed struct {
-	Connection int    // a non-blocking descriptor, which the caller owns
-	State      []byte // from Offer
-	Pruned     bool   // mountpoint.Mount.Prune has succeeded just now
+	Connection int       // a non-blocking descriptor, which the caller owns
+	State      []byte    // from Offer
+	Pruned     bool      // mountpoint.Mount.Prune has succeeded just now
+	Due        time.Time // when the delay of Offer has ended
 }
 
 // Claim takes the mount of source at path from the watchdog of a dead server. ok is false if no watchdog stands by.
@@ -65,11 +66,14 @@ func Claim(path, source string) (c Claimed, ok bool) {
 		return c, false
 	}
 	m, _ := mountpoint.At(path)
-	if _, ok := askStandby(m, requestAwait); !ok {
+	answer, ok := askStandby(m, requestAwait)
+	overdue, err := time.ParseDuration(string(answer.state))
+	if !ok || err != nil {
 		return c, false
 	}
+	c.Due = time.Now().Add(-overdue)
 	c.Pruned = m.Prune() == nil
-	answer, ok := askStandby(m, requestClaim)
+	answer, ok = askStandby(m, requestClaim)
 	c.Connection = answer.conn
 	c.State = answer.state
 	return c, ok && answer.conn >= 0
@@ -92,6 +96,7 @@ type standby struct {
 	offer
 	conn     int
 	listener int
+	due      time.Time // the end of Delay
 }
 
 // newStandby listens for the next server. It returns nil if the dead server has made no offer or has unmounted.
@@ -122,7 +127,7 @@ func (s *standby) run(stop <-chan struct{}) {
 	defer unix.Close(s.listener)
 	sendHeader(s.conn, notifyResend, 0)
 	buf := make([]byte, maxRequest)
-	due := time.Now().Add(s.Delay)
+	s.due = time.Now().Add(s.Delay)
 	checked := time.Now()
 	for !hasEnded(rejectQueued(s.conn, buf)) && !tasks.Closed(stop) {
 		if time.Since(checked) >= unmountCheckPeriod {
@@ -132,7 +137,7 @@ func (s *standby) run(stop <-chan struct{}) {
 			checked = time.Now()
 		}
 		events := []unix.PollFd{{Fd: int32(s.conn), Events: unix.POLLIN}}
-		timeout := time.Until(due)
+		timeout := time.Until(s.due)
 		if timeout <= 0 {
 			if s.answer(buf) {
 				return
@@ -154,7 +159,7 @@ func (s *standby) answer(buf []byte) (claimed bool) {
 	request, _ := receive(socket, 0)
 	switch request.name {
 	case requestAwait:
-		_ = send(socket, message{conn: -1})
+		_ = send(socket, message{conn: -1, state: []byte(time.Since(s.due).String())})
 	case requestClaim:
 		_ = rejectQueued(s.conn, buf) // the FORGET requests for the inodes that Claim has pruned
 		return send(socket, message{conn: s.conn, state: s.State}) == nil

@@ -58,7 +58,16 @@ grep 'restart the containers' log1; is_dead "$inside"; grep line node/locked
 up() { dfs up solo --data solo.data 2>> log.solo & await stat -f solo/@history; }
 kill_solo() { pid=$(pid_of solo.data); kill -9 $pid; wait $pid || true; }
 mkdir solo bound; up; mkdir solo/d; echo kept > solo/d/f; sync solo/d/f solo/d; mount --bind solo/d bound
-kill_solo; up; grep kept bound/f
+kill_solo; cp -a solo.data older; up; grep kept bound/f
+
+# If a directory is lost, its bind mount does not show the next directory with the same inode number.
+mkdir solo/lost stranded; mount --bind solo/lost stranded; number=$(stat -c %i stranded)
+kill_solo; rm -r solo.data; mv older solo.data; up
+await mkdir solo/other; touch solo/other/secret; sync solo/other; test "$(stat -c %i solo/other)" = $number
+for _ in 1 2; do
+	fails ls stranded; fails touch stranded/new; grep kept bound/f; ls solo/other/secret
+	kill_solo; up
+done
 kill_solo; rm -r solo.data; up; mkdir solo/stranger; is_dead bound; umount -i -l bound
 
 # The watchdog of a dead node ends with the mount point, even if a bind mount is left.

@@ -40,9 +40,13 @@ func (h *Host) config(c mount.Config) fusefs.Config {
 	if c.Standalone { // there are no remote changes
 		cache = time.Duration(config.MaxCache)
 	}
+	var keep func(fusefs.Handover)
+	if h.Keeper.Alive() {
+		keep = h.keep
+	}
 	return fusefs.Config{
 		Watchdog:   h.Watchdog,
-		Kept:       h.Keeper.Alive(),
+		Keep:       keep,
 		Standalone: c.Standalone,
 		MountPoint: c.Mount,
 		Source:     c.Data,
@@ -60,7 +64,7 @@ func (h *Host) config(c mount.Config) fusefs.Config {
 	}
 }
 
-// serve makes start serve the mount, and gives the keeper what a successor needs.
+// serve calls start, which must return a Server for the mount.
 func (h *Host) serve(c mount.Config, s mount.Services, start func(fusefs.Config) (*fusefs.Server, error)) error {
 	cfg := h.config(c)
 	cfg.Identity = s.Identity
@@ -79,7 +83,6 @@ func (h *Host) serve(c mount.Config, s mount.Services, start func(fusefs.Config)
 	h.cfg = c
 	h.owner = s.Store.Incarnation()
 	h.server.Store(server)
-	h.keep(server.Spare())
 	return nil
 }
 
