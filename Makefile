@@ -248,8 +248,9 @@ model: runner ## check the Promela models of view change, takeover and hand-over
 	@scripts/prepare cc spin
 	@set -o pipefail; $(runner) -v ./tests/model | grep -a -v -e '^=== '
 
+# Some mutants are caught when a test gives up waiting, which leaves a core idle.
 mutants: prepare ## every seeded bug must be caught by a test
-	@set -o pipefail; $(gotest) -timeout 60m -v ./tests/mutants -args -all | grep -a -v -e '^=== ' -e '--- PASS'
+	@set -o pipefail; $(gotest) -timeout 60m -parallel $$(($$(nproc) + 1)) -v ./tests/mutants -args -all | grep -a -v -e '^=== ' -e '--- PASS'
 
 bench: build ## build bin/dfs-bench, which measures and compares dfs binaries
 	$(verbs_build) go build $(verbs_tags) -o bin/dfs-bench ./tests/bench/dfs-bench

@@ -85,10 +85,11 @@ func TestOtherModule(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	workspace := "off"
 	run := func(attr *syscall.SysProcAttr, args ...string) string {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
-		cmd.Dir, cmd.Env, cmd.SysProcAttr = dir, append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off"), attr
+		cmd.Dir, cmd.Env, cmd.SysProcAttr = dir, append(os.Environ(), "CGO_ENABLED=0", "GOWORK="+workspace), attr
 		output, err := cmd.CombinedOutput()
 		if err != nil {
 			t.Fatalf("%s: %v\n%s", args, err, output)
@@ -97,6 +98,11 @@ func TestOtherModule(t *testing.T) {
 	}
 	// The module keeps the requirements of dfs, so that the build downloads nothing.
 	run(nil, "go", "mod", "edit", "-module=example.com/counter", "-require=dfs@v0.0.0", "-replace=dfs="+root)
+	run(nil, "go", "list", "-deps", ".")
+	// With -trimpath, the version of a module is part of the build cache's keys, so a build would now compile all of
+	// dfs again. In a workspace, dfs has no version.
+	workspace = filepath.Join(dir, "go.work")
+	run(nil, "go", "work", "init", ".", root)
 	run(nil, "go", "build", "-ldflags=-s -w", "-o", "counter", ".")
 
 	var user *syscall.SysProcAttr
