@@ -166,7 +166,7 @@ func (f *filesystem) parentEntry(ctx *vfs.Caller, parent ids.Ino, out *fuse.Entr
 	if err != nil {
 		return err
 	}
-	return f.readEntry(ctx, f.nodes.ref(history.Node{Ino: parent}), &inode, out)
+	return f.readEntry(ctx, f.nodes.refDir(parent, inode.BirthTime(), kcache.Dentry{}), &inode, out)
 }
 
 // lookupHistoricalParent is lookupParent for a directory that is not live.

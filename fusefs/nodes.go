@@ -125,6 +125,8 @@ type nodeTable struct {
 	older map[ids.Ino][]*node    // earlier nodes of moved live directories
 	other map[nodeID]*node       // every node that cannot be found in live by its ID
 	byKey map[history.Node]*node // nodes that are not live
+	// lastBirth is no earlier than the birth of any directory that the kernel has found by name; see beginEpoch.
+	lastBirth int64
 	// orphans has the IDs under which the kernel has kept files from earlier epochs.
 	orphans map[nodeID]bool
 	// unlisted has the names of nodes in live directories that the kernel is about to search for; see export.go.
@@ -199,7 +201,7 @@ func (t *nodeTable) has(key history.Node) bool {
 // refLive is ref for a live inode found at a dentry.
 func (t *nodeTable) refLive(ino ids.Ino, inode *namespace.Inode, at kcache.Dentry) *node {
 	if inode.IsDir() {
-		return t.refDir(ino, inode.Btime, at)
+		return t.refDir(ino, inode.BirthTime(), at)
 	}
 	return t.ref(history.Node{Ino: ino})
 }
@@ -214,9 +216,11 @@ func (t *nodeTable) refLive(ino ids.Ino, inode *namespace.Inode, at kcache.Dentr
 func (t *nodeTable) refDir(ino ids.Ino, born int64, at kcache.Dentry) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.lastBirth = max(t.lastBirth, born)
 	n := t.live[ino]
 	switch {
 	case ino == t.root:
+	case n != nil && at == kcache.Dentry{}: // found as ".."
 	case n != nil && n.dentry == kcache.Dentry{}:
 		n.dentry = at
 	case n == nil || n.dentry != at:

@@ -103,6 +103,7 @@ func (s *Server) Abandon() (Handover, error) {
 	c.Blank = true
 	c.Orphaned = true
 	c.Pruned = pruned
+	c.LastBirth = s.f.nodes.lastBirth // no request is running
 	return Handover{Connection: fd, State: c.encode()}, nil
 }
 
@@ -124,14 +125,17 @@ func (c *upgradeState) orphaned() []byte {
 	return left.encode()
 }
 
-// beginEpoch adds an epoch to the state of an orphaned mount. Other mounts may have created directories since
-// h.vacant, so the epoch counts from then.
+// beginEpoch adds an epoch to the state of an orphaned mount. The epoch must start after the birth of each directory that
+// the kernel knows, and as early as possible, because other mounts may have reused inode numbers already. Abandon knows
+// the last such birth. After a death, the time of the death has to do.
 func (f *filesystem) beginEpoch(c *upgradeState, h *Handover) {
-	start := int64(f.store.Physical())
-	if !h.vacant.IsZero() {
-		start -= int64(max(time.Since(h.vacant), 0))
+	if c.LastBirth == 0 {
+		c.LastBirth = int64(f.store.Physical())
+		if !h.vacant.IsZero() {
+			c.LastBirth -= int64(max(time.Since(h.vacant), 0))
+		}
 	}
-	c.Epochs = append(c.Epochs, start)
+	c.Epochs = append(c.Epochs, c.LastBirth)
 }
 
 // enterEpoch enters the last of epochs. It must be called before any other use of f.
@@ -256,7 +260,7 @@ func (f *filesystem) adopt(id nodeID) (*node, error) {
 	if err != nil || !inode.IsDir() || inode.Nlink == 0 || f.checkInside(r, ino) != nil {
 		return nil, stale
 	}
-	if id < f.nodes.dirID(ino, inode.Btime) {
+	if id < f.nodes.dirID(ino, inode.BirthTime()) {
 		return nil, stale
 	}
 	f.conn.InvalidateAttr(uint64(id)) // the kernel may have the attributes of lost changes

@@ -38,6 +38,7 @@ type upgradeState struct {
 	Blank, Orphaned bool
 
 	Epochs     []int64         // see nodeTable.epochs
+	LastBirth  int64           // see nodeTable.lastBirth; 0 if unknown
 	Pruned     bool            // the epoch began with no unused inode in the kernel
 	Orphans    map[nodeID]bool // see nodeTable.orphans
 	NextNode   nodeID
@@ -83,7 +84,9 @@ type savedStream struct{ Dots [dotEntries]uint64 }
 
 // Names may be any bytes. The kernel sets no limit on the number of nodes, but the decoder checks each length
 // against the size of its input.
-var upgradeDecoding, _ = cbor.DecOptions{UTF8: cbor.UTF8DecodeInvalid, MaxArrayElements: math.MaxInt32}.DecMode()
+var upgradeDecoding, _ = cbor.DecOptions{
+	UTF8: cbor.UTF8DecodeInvalid, MaxArrayElements: math.MaxInt32, MaxMapPairs: math.MaxInt32,
+}.DecMode()
 
 func (c *upgradeState) encode() []byte {
 	b := bytes.NewBuffer([]byte{HandoverFormat})
@@ -133,6 +136,7 @@ func (t *nodeTable) save(c *upgradeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	c.Epochs = t.epochs
+	c.LastBirth = t.lastBirth
 	c.Pruned = t.kernelHas != nil
 	c.Orphans = maps.Clone(t.orphans)
 	c.NextNode = t.next
@@ -175,6 +179,7 @@ func (f *filesystem) restore(c *upgradeState) error {
 		return errs.New(errs.Stale, "the mount has outlived %d crashes, which is the limit", maxEpoch)
 	}
 	f.enterEpoch(c.Epochs)
+	f.nodes.lastBirth = c.LastBirth
 	if c.Blank {
 		return nil
 	}
