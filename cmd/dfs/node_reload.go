@@ -103,7 +103,7 @@ func (e *env) awaitReload(ctx context.Context, data string, before *control.Stat
 			}
 		}
 		if err != nil && errors.Is(syscall.Kill(before.PID, 0), syscall.ESRCH) {
-			err := errs.New(errs.Unavailable, "the new binary exited, and the mount is gone")
+			err := errs.New(errs.Unavailable, "the new binary exited, and the files that were open are invalid")
 			if before.Client != nil {
 				return nil, hint.Add(err, "its log says why: less %s", hint.Quote(filepath.Join(data, client.LogName)))
 			}

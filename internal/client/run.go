@@ -222,6 +222,7 @@ func (p *process) runIncarnation(ctx context.Context, timeout time.Duration) err
 	}
 	p.setPhase(control.Serving)
 	p.log.Info("serving", "mount", p.cfg.Mount, "incarnation", s.first.Incarnation, "home", s.first.Node)
+	p.host.Announce()
 	p.ready()
 	paused, err := p.supervise(ctx, s)
 	if paused != nil {

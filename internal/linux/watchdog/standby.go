@@ -3,6 +3,7 @@ package watchdog
 import (
 	"encoding/json"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -16,7 +17,8 @@ import (
 // looks like any stale mount. But the next server can claim the connection, and then the copies of the mount in
 // containers work again.
 //
-// The watchdog gives up when the mount point is unmounted, because no server could find the watchdog any more.
+// The watchdog gives up when the mount point is unmounted, because no server could find the watchdog any more. It also
+// gives up when only watchdogs are left in its mount namespace, whose filesystems would otherwise stay mounted for ever.
 //
 // The next server may be of a later version, so the requests must stay as they are.
 
@@ -97,6 +99,7 @@ type standby struct {
 	conn     int
 	listener int
 	due      time.Time // the end of Delay
+	witness  string    // the name in /proc of the process that hasCompany has last found
 }
 
 // newStandby listens for the next server. It returns nil if the dead server has made no offer or has unmounted.
@@ -120,6 +123,29 @@ func (s *standby) isMounted() bool {
 	return ok && now.Device == s.Mount.Device
 }
 
+// hasCompany reports whether a process other than a watchdog sees the mount.
+func (s *standby) hasCompany() bool {
+	if s.witness != "" && s.isSeenBy(s.witness) {
+		return true
+	}
+	processes, _ := os.ReadDir("/proc")
+	i := slices.IndexFunc(processes, func(p os.DirEntry) bool { return p.IsDir() && s.isSeenBy(p.Name()) })
+	if i >= 0 {
+		s.witness = processes[i].Name()
+	}
+	return i >= 0
+}
+
+// isSeenBy compares mount IDs, because the link to the namespace of another user's process cannot be read.
+func (s *standby) isSeenBy(process string) bool {
+	name, err := os.ReadFile("/proc/" + process + "/comm")
+	if err != nil || string(name) == Name+"\n" {
+		return false
+	}
+	mounts, _ := mountpoint.ListOf(process)
+	return slices.ContainsFunc(mounts, func(m mountpoint.Mount) bool { return m.ID == s.Mount.ID })
+}
+
 // run fails requests until a server has claimed the connection, the mount has ended, or stop is closed. The dead
 // server must have closed its descriptors.
 func (s *standby) run(stop <-chan struct{}) {
@@ -131,7 +157,7 @@ func (s *standby) run(stop <-chan struct{}) {
 	checked := time.Now()
 	for !hasEnded(rejectQueued(s.conn, buf)) && !tasks.Closed(stop) {
 		if time.Since(checked) >= unmountCheckPeriod {
-			if !s.isMounted() {
+			if !s.isMounted() || !s.hasCompany() {
 				return
 			}
 			checked = time.Now()

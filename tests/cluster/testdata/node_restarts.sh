@@ -73,3 +73,8 @@ kill_solo; rm -r solo.data; up; mkdir solo/stranger; is_dead bound; umount -i -l
 # The watchdog of a dead node ends with the mount point, even if a bind mount is left.
 mount --bind solo bound; kill_solo; is_dead solo; grep @fuse.dfs/ /proc/net/unix
 umount -i -l solo; await fails grep @fuse.dfs/ /proc/net/unix; is_dead bound
+
+# Nor does the watchdog keep a mount namespace alive.
+export -f up await kill_solo pid_of is_dead
+unshare --mount bash -ec 'up; kill_solo; is_dead solo; grep @fuse.dfs/ /proc/net/unix'
+await fails grep @fuse.dfs/ /proc/net/unix

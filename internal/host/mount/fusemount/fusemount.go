@@ -42,7 +42,11 @@ func (h *Host) config(c mount.Config) fusefs.Config {
 	}
 	var keep func(fusefs.Handover)
 	if h.Keeper.Alive() {
-		keep = h.keep
+		keep = func(spare fusefs.Handover) {
+			if h.kept { // a new mount waits for Announce
+				h.keep(spare)
+			}
+		}
 	}
 	return fusefs.Config{
 		Watchdog:   h.Watchdog,
@@ -89,6 +93,14 @@ func (h *Host) serve(c mount.Config, s mount.Services, start func(fusefs.Config)
 func (h *Host) keep(spare fusefs.Handover) {
 	h.kept = true
 	h.Keeper.Keep(spare.Connection, spare.State)
+}
+
+// Announce gives a new, served mount to the keeper. The command that has started the keeper returns at that moment, so
+// the process must be ready for its user.
+func (h *Host) Announce() {
+	if !h.kept {
+		h.keep(h.server.Load().Spare())
+	}
 }
 
 // Mount implements mount.Host.
