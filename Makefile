@@ -54,7 +54,7 @@ SIDE_BY_SIDE ?= 3
 export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-.PHONY: help build package demo test long check race faults posix suites systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race precompile runner
+.PHONY: help build package demo test long check race faults posix suites systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race prepare-tests precompile runner
 .PHONY: posix-three posix-five posix-clients
 .PHONY: image kubernetes kubernetes-cluster kubernetes-programs
 .PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-s3 soak-fuzz
@@ -307,6 +307,9 @@ runner: prepare
 
 prepare:
 	@scripts/prepare go git
+
+prepare-tests: shim # after shim, because only one apt-get can run at a time
+	@scripts/prepare servers programs net spin minio
 
 prepare-race:
 	@scripts/prepare go git cc

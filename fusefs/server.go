@@ -209,15 +209,25 @@ func (s *Server) Unmount(lazy bool) error {
 	if lazy {
 		s.writeBack()
 		// The process may exit while files are still open.
-		return errors.Join(mountpoint.Detach(s.currentPath()), s.f.fs.FinalFlush())
+		return errors.Join(s.unmountWith(mountpoint.Detach), s.f.fs.FinalFlush())
 	}
 	if !s.Mounted() {
 		return s.awaitDisconnect()
 	}
-	if err := mountpoint.Unmount(s.currentPath()); err != nil {
+	if err := s.unmountWith(mountpoint.Unmount); err != nil {
 		return err
 	}
 	return s.awaitDisconnect()
+}
+
+// unmountWith calls unmount in such a way that a server which is killed meanwhile can exit. Without root, fusermount3
+// makes the call. A process without a watchdog may have files open on the mount, whose copies must not be closed.
+func (s *Server) unmountWith(unmount func(path string) error) error {
+	path := s.currentPath()
+	if !s.cfg.Watchdog || os.Geteuid() != 0 {
+		return unmount(path)
+	}
+	return mountpoint.WithoutDescriptors(func() error { return unmount(path) })
 }
 
 // Shutdown removes the mount, or detaches it if it is in use. If the store has failed, it cannot serve the

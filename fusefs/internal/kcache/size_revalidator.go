@@ -5,8 +5,6 @@ import (
 	"encoding/binary"
 	"os"
 	"runtime"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,6 +19,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
+	"dfs/internal/linux/mountpoint"
 	"dfs/namespace"
 )
 
@@ -122,7 +121,7 @@ func (m *sizeRevalidator) serve(ctx context.Context) {
 		return
 	}
 	// The thread stays locked, so it exits with the goroutine and the runtime never clones it.
-	if err := unshareDescriptors(); err != nil {
+	if err := mountpoint.UnshareDescriptors(); err != nil {
 		if err == unix.EPERM || err == unix.ENOSYS || err == unix.ENOENT { // a sandbox
 			m.unusable.Store(true)
 			m.running.Store(false)
@@ -150,40 +149,6 @@ func (m *sizeRevalidator) of(thread uint32) *revalidation {
 	found, _ := m.threads.Load(thread)
 	r, _ := found.(*revalidation)
 	return r
-}
-
-// unshareDescriptors gives the calling thread a private descriptor table, and closes everything in
-// it but the standard streams and the Go runtime's poller.
-func unshareDescriptors() error {
-	if err := unix.Unshare(unix.CLONE_FILES); err != nil {
-		return err
-	}
-	const own = "/proc/thread-self/fd"
-	dir, err := unix.Open(own, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-	defer unix.Close(dir)
-	var names []string
-	for buf := make([]byte, 4096); ; {
-		n, err := unix.ReadDirent(dir, buf)
-		if err != nil {
-			return err
-		}
-		if n == 0 {
-			break
-		}
-		_, _, names = unix.ParseDirent(buf[:n], -1, names)
-	}
-	for _, name := range names {
-		link := make([]byte, 64)
-		n, _ := unix.Readlink(own+"/"+name, link)
-		fd, _ := strconv.Atoi(name)
-		if fd > unix.Stderr && fd != dir && !strings.HasPrefix(string(link[:max(n, 0)]), "anon_inode:[event") {
-			unix.Close(fd)
-		}
-	}
-	return nil
 }
 
 // join returns the file's revalidation by chown(2) that is in progress, or else starts such a

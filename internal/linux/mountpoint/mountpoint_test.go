@@ -339,3 +339,23 @@ func TestListWithPrivateDescriptors(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A call that is still running does not keep a file of the process open.
+func TestWithoutDescriptors(t *testing.T) {
+	var pipe [2]int
+	if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(pipe[0])
+	defer unix.Close(pipe[1])
+	write := func() error {
+		_, err := unix.Write(pipe[1], []byte{0})
+		return err
+	}
+	if err := WithoutDescriptors(write); err != unix.EBADF {
+		t.Errorf("the call has the descriptor: %v", err)
+	}
+	if err := write(); err != nil {
+		t.Errorf("the process has lost the descriptor: %v", err)
+	}
+}
