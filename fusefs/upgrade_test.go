@@ -131,6 +131,10 @@ func sampleUpgradeState() upgradeState {
 // U19: nothing is lost when the state is encoded, restored and saved again.
 func TestUpgradeStateRoundTrip(t *testing.T) {
 	want := sampleUpgradeState()
+	want.Epochs = []int64{100, 200}
+	want.LastBirth = 300
+	want.Pruned = true
+	want.Orphans = map[nodeID]bool{77: true}
 	c, err := decodeUpgradeState(want.encode())
 	if err != nil || !reflect.DeepEqual(c, want) {
 		t.Fatalf("decoded %+v, %v", c, err)
@@ -192,7 +196,7 @@ func TestHandoverFormat(t *testing.T) {
 		all = binary.NativeEndian.AppendUint32(all, v)
 	}
 	_, reply := w.call(conn.OpInit, 0, append(all, make([]byte, 44)...))
-	const agreed = "8: 070000001c000000000010007ff45470800060000000100000000000000100001009000001" +
+	const agreed = "9: 070000001c000000000010007ff45470800060000000100000000000000100001009000001" +
 		"000000000000000000000000000000000000000000000000000000"
 	if got := fmt.Sprintf("%d: %x", HandoverFormat, reply); got != agreed {
 		t.Errorf("U19: INIT reply = %q, want %q", got, agreed)

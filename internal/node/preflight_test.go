@@ -57,7 +57,7 @@ func TestPreflight(t *testing.T) {
 		}
 		cfg := Config{Data: filepath.Join(t.TempDir(), "data")}.WithDefaults()
 		c.change(&cfg)
-		nodes, metrics, err := preflight(cfg, nil)
+		nodes, metrics, err := preflight(cfg, &Options{})
 		for _, l := range []net.Listener{nodes, metrics} {
 			if l != nil {
 				l.Close()

@@ -10,7 +10,7 @@ import (
 )
 
 // allSteps lists the first argument of each command that a full run executes. Some run at the same time.
-const allSteps = "build servers test faults long race posix systemd lab ui csi demo precompile sim model mutants fuzz lint"
+const allSteps = "build test faults long race posix systemd lab ui csi demo precompile sim model mutants fuzz lint"
 
 func must(t *testing.T, err error) {
 	t.Helper()
@@ -36,20 +36,20 @@ func TestRun(t *testing.T) {
 		out  string
 	}
 	cases := []testCase{
-		{name: "all pass", ran: allSteps, out: "18 passed, 0 failed, 0 skipped"},
+		{name: "all pass", ran: allSteps, out: "17 passed, 0 failed, 0 skipped"},
 		{name: "selected", args: "race lint", ran: "race lint", out: "2 passed"},
 		{name: "unknown step", args: "lint rase", code: 2, out: "no step rase"},
 		{name: "tests may not skip", args: "test", stub: `[ -n "$DFS_NO_SKIP" ]`, ran: "test"},
-		{name: "build fails", stub: "exit 1", ran: "build", code: 1, out: "0 passed, 1 failed, 17 skipped"},
+		{name: "build fails", stub: "exit 1", ran: "build", code: 1, out: "0 passed, 1 failed, 16 skipped"},
 		{name: "exit 75", args: "lab", stub: "exit 75", ran: "lab", code: 1, out: "lab FAILED"},
-		{name: "no time left", env: "CI_TIMEOUT=0", code: 1, out: "0 failed, 18 skipped"},
+		{name: "no time left", env: "CI_TIMEOUT=0", code: 1, out: "0 failed, 17 skipped"},
 		{name: "hang", args: "race", env: "CI_STEP_TIMEOUT=2", stub: "ulimit -c 0; exec sleep 600",
 			ran: "race", code: 1, out: "timed out"},
 	}
 	for _, step := range strings.Fields(allSteps)[1:] {
 		failOnce := `[ $1 != ` + step + ` ] || [ -e failed ] || { : >failed; exit 1; }`
 		cases = append(cases,
-			testCase{name: "flaky " + step, stub: failOnce, ran: allSteps, code: 1, out: "17 passed, 1 failed"})
+			testCase{name: "flaky " + step, stub: failOnce, ran: allSteps, code: 1, out: "16 passed, 1 failed"})
 	}
 	scripts, err := filepath.Abs("../../.ci")
 	must(t, err)
