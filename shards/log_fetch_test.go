@@ -42,6 +42,21 @@ func TestTruncationResponseRepeats(t *testing.T) {
 	}
 }
 
+// A log that is ahead waits only while its last operation could still be delivered here.
+func TestFetchAfterForgottenView(t *testing.T) {
+	f := newFloorFixture(t)
+	for _, view := range []ids.ViewID{f.n.view.ID, f.n.view.ID + 1} {
+		q := wire.FetchReq{After: position{Version: ids.MakeVersion(view, 70), Time: f.n.cfg.Physical() + 1}}
+		if ready, _ := f.n.canServeFetch(q); ready {
+			t.Errorf("a request after %v is answered, although that operation may yet arrive", q.After.Version)
+		}
+		f.pass(2 * idleFloorEvery)
+		if ready, _ := f.n.canServeFetch(q); !ready {
+			t.Errorf("a request after %v still waits in an idle group", q.After.Version)
+		}
+	}
+}
+
 // G8: a node with corrupt data still starts and serves its log, omitting that data.
 func TestCorruptSource(t *testing.T) {
 	f := &silentFabric{}

@@ -80,10 +80,12 @@ func (n *Node) canServeFetch(q wire.FetchReq) (now, later bool) {
 		return q.Ballot == ballot && complete, q.Ballot >= ballot
 	}
 	// The requester may be ahead with operations from another member. They will arrive here
-	// shortly.
+	// shortly, unless their time is final here. They then belong to a history that the group has
+	// lost, as after a rollback, whose views may have had higher numbers than the current view.
+	// The requester must learn that, or it would wait for ever.
 	v := n.view
 	after := q.After.Version
-	return v.isOpen() && (after.View() < v.ID || after <= n.order.last), true
+	return v.isOpen() && (after.View() < v.ID || after <= n.order.last || n.order.isFinal(q.After.Time)), true
 }
 
 // wedge stops publishing, receiving and acknowledging in the view (M4). It returns the receive
