@@ -123,8 +123,8 @@ func TestRemoteChangesInvalidateCache(t *testing.T) {
 // ID, for example as a working directory.
 func TestMovedDirectoryIsInvalidated(t *testing.T) {
 	w := newWire(t, cached)
-	before := w.f.nodes.refDir(9, 0, kcache.Dentry{Parent: 1, Name: "before"})
-	w.f.Forget(uint64(w.f.nodes.refDir(9, 0, kcache.Dentry{Parent: 1, Name: "after"}).id), 1)
+	before := w.f.nodes.refDir(9, &namespace.Inode{}, kcache.Dentry{Parent: 1, Name: "before"})
+	w.f.Forget(uint64(w.f.nodes.refDir(9, &namespace.Inode{}, kcache.Dentry{Parent: 1, Name: "after"}).id), 1)
 	var invalidated []uint64
 	w.conn.onInvalidateEntry = func(parent uint64) { invalidated = append(invalidated, parent) }
 	w.f.cache.Bypassed(ids.Namespace, 1, namespace.Create{Parent: 9, Name: "new", Mode: unix.S_IFREG}.Encode())

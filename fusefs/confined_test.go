@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace"
 	"dfs/namespace/locks"
 )
 
@@ -54,7 +55,12 @@ func TestSubdirectoryMount(t *testing.T) {
 	dir, err := os.Open(m.dir)
 	must(t, err)
 	defer dir.Close()
-	handle := binary.NativeEndian.AppendUint32(make([]byte, 4), uint32(m.store.InoAt(t, "outside")))
+	outside := m.store.InoAt(t, "outside")
+	inode, err := namespace.Stat(m.store.Rows(ids.Namespace), outside)
+	must(t, err)
+	id := dirID(outside, &inode)
+	handle := binary.NativeEndian.AppendUint32(nil, uint32(id>>32))
+	handle = binary.NativeEndian.AppendUint32(handle, uint32(id))
 	const ino64Gen = 0x81 // FILEID_INO64_GEN
 	fd, err := unix.OpenByHandleAt(int(dir.Fd()), unix.NewFileHandle(ino64Gen, append(handle, 0, 0, 0, 0)), 0)
 	if err == nil {

@@ -49,7 +49,7 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 		out.OpenFlags = fuse.FOPEN_CACHE_DIR | fuse.FOPEN_KEEP_CACHE
 	}
 	// A listing from an earlier epoch may show lost changes.
-	if (n.Kind == history.Historical || len(f.nodes.epochs) > 0) && n.listedAs.Swap(dots[0]) != dots[0] {
+	if (n.Kind == history.Historical || f.nodes.epoch > 0) && n.listedAs.Swap(dots[0]) != dots[0] {
 		out.OpenFlags &^= fuse.FOPEN_KEEP_CACHE
 	}
 	return fuse.OK

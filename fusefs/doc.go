@@ -53,8 +53,9 @@
 //	     kernel has cached for it.
 //	U12  A file handle of a live inode resolves to that inode for as long as it is linked, on every
 //	     node and across restarts, and never to another inode. So does a handle in a snapshot for as
-//	     long as that exists, and it never resolves to another timestamp. The exception is a file
-//	     that the kernel has kept through a crash or a fence; see nodeTable.fileID.
+//	     long as that exists, and it never resolves to another timestamp. A handle may become stale if
+//	     the kernel has kept its file through a crash or a fence (see nodeTable.fileID), and in
+//	     the rare cases at birthHash and nodeID.nextAlias.
 //	U19  In a live upgrade, applications observe only a pause.
 //	U29  No path, in the current state or in history, leads out of Config.Root.
 //	U30  With Config.ReadOnly, the mount submits only locks, leases, pins and releases of orphans.

@@ -20,7 +20,7 @@ import (
 // This file implements FUSE_EXPORT_SUPPORT, for name_to_handle_at(2) and NFS. A file handle
 // contains a node ID. If the kernel has evicted the node, it looks up "." in it; to reconnect a
 // directory, it looks up ".." and lists the parent. The IDs of live inodes are the same on every
-// node and across restarts, and are never reused. The same holds in snapshots. Other historical IDs
+// node and across restarts, and birthHash guards against a reused number. The same holds in snapshots. Other historical IDs
 // are valid only on this mount and while the kernel references them. orphan.go has the exceptions
 // after a crash.
 
@@ -91,7 +91,7 @@ func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) 
 	if id := nodeID(id); id.isLasting() {
 		vfs.WillWait(ctx)
 		v := f.history.Viewer(ctx)
-		key, err := v.Recall(id.lastingIno(), byte(id), func(key history.Node) bool {
+		key, err := v.Recall(id.hashedIno(), byte(id), func(key history.Node) bool {
 			own, _ := lastingID(key)
 			return own == id
 		})
@@ -116,6 +116,7 @@ func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) 
 	case n != nil:
 		n = f.nodes.refID(id)
 	case inode.Nlink == 0 || ino == f.cfg.Root: // an unlinked inode is reachable only through existing references
+	case inode.IsDir() && !nodeID(id).leadsTo(&inode):
 	case inode.IsDir():
 		if err := f.checkInside(r, ino); err != nil {
 			return err
@@ -166,7 +167,7 @@ func (f *filesystem) parentEntry(ctx *vfs.Caller, parent ids.Ino, out *fuse.Entr
 	if err != nil {
 		return err
 	}
-	return f.readEntry(ctx, f.nodes.refDir(parent, inode.BirthTime(), kcache.Dentry{}), &inode, out)
+	return f.readEntry(ctx, f.nodes.refDir(parent, &inode, kcache.Dentry{}), &inode, out)
 }
 
 // lookupHistoricalParent is lookupParent for a directory that is not live.
@@ -213,6 +214,18 @@ func (f *filesystem) checkInside(r index.Reader, dir ids.Ino) error {
 		return errs.New(errs.Stale, "directory %d is outside the mount", dir)
 	}
 	return r.Err()
+}
+
+// fileGeneration returns the generation number of a live inode that is not a directory. The kernel puts the number into
+// file handles, and refuses a handle with another number.
+//
+// A node keeps its first number, or the kernel would fail all calls on the open file. That matters if the birth
+// time is corrected; see birthHash.
+func (n *node) fileGeneration(inode *namespace.Inode) uint64 {
+	if n.cached.Generation.Load() == 0 {
+		n.cached.Generation.CompareAndSwap(0, uint32(birthHash(inode))|1)
+	}
+	return uint64(n.cached.Generation.Load())
 }
 
 // generation returns the generation number of a node that is not live. File handles include it, so an old

@@ -225,8 +225,8 @@ func TestLastingIDsHoldAnyInode(t *testing.T) {
 		key := history.Node{Kind: history.SnapshotsDir, Ino: 2<<width - 1}
 		id, _ := lastingID(key)
 		hash, _ := key.Fingerprint()
-		if id.lastingIno() != key.Ino || byte(id) != byte(hash) {
-			t.Errorf("the ID %#x of inode %d has the inode %d; the hash is %#x", id, key.Ino, id.lastingIno(), hash)
+		if id.hashedIno() != key.Ino || byte(id) != byte(hash) {
+			t.Errorf("the ID %#x of inode %d has the inode %d; the hash is %#x", id, key.Ino, id.hashedIno(), hash)
 		}
 	}
 }

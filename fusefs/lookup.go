@@ -150,6 +150,9 @@ func (f *filesystem) readEntry(ctx *vfs.Caller, n *node, inode *namespace.Inode,
 func (f *filesystem) fillEntry(n *node, a *vfs.Attr, out *fuse.EntryOut) {
 	f.fillAttr(n, a, &out.Attr)
 	out.NodeId = uint64(n.id)
+	if !a.IsDir() {
+		out.Generation = n.fileGeneration(&a.Inode)
+	}
 	out.SetEntryTimeout(f.cache.ImplicitTTL())
 }
 

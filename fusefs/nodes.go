@@ -14,8 +14,8 @@ import (
 	"dfs/namespace"
 )
 
-// nodeID is the kernel's identifier for a node. For a live inode it is the ids.Ino, plus a counter
-// in the higher bits for a directory that has moved (see refDir). Live IDs are thus valid across
+// nodeID is the kernel's identifier for a node. For a live file it is the ids.Ino; see nodeTable.fileID. For a live
+// directory it also has a hash of the birth time; see dirID. Live IDs are thus valid across
 // restarts and cluster nodes, as file handles require (U12). All other IDs have the top bit set. Those
 // in snapshots are valid in the same way (see lastingID), and nodeTable counts up for the rest.
 type nodeID uint64
@@ -34,34 +34,78 @@ func (id nodeID) liveIno() ids.Ino {
 	if id&historicalBit != 0 {
 		return 0
 	}
+	if id&dirTag != 0 {
+		return id.hashedIno()
+	}
 	return ids.Ino(id & (1<<inoBits - 1))
 }
 
-// The fields of a lasting ID, from the top:
+// The fields of a hashed ID, from the top:
 //
-//	2 bits   lastingTag
+//	2 bits   lastingTag or dirTag
 //	3 bits   the width of the inode number: minInoBits and 4 for each
-//	59 bits  the inode number, and in the remaining bits the end of history.Node.Fingerprint
+//	59 bits  the inode number, and in the remaining bits the end of a hash
 const (
 	lastingTag = 0b11 << 62
+	dirTag     = 0b01 << 62
 	widthShift = 59
 	minInoBits = 20
+
+	aliasMask = 1<<6 - 1 // the bits that tell the nodes of one live directory apart; see refDir
 )
 
-// lastingID returns the ID of a node that can be found again by its ID alone.
+func hashedID(tag uint64, ino ids.Ino, hash uint64) nodeID {
+	width := (max(bits.Len64(uint64(ino)), minInoBits) - minInoBits + 3) / 4
+	hashBits := widthShift - minInoBits - 4*width
+	return nodeID(tag | uint64(width)<<widthShift | uint64(ino)<<hashBits | hash&(1<<hashBits-1))
+}
+
+// hashedIno returns the inode number in a hashed ID.
+func (id nodeID) hashedIno() ids.Ino {
+	hashBits := widthShift - minInoBits - 4*(id>>widthShift&7)
+	return ids.Ino(id & (1<<widthShift - 1) >> hashBits)
+}
+
+// lastingID returns the ID of a node in history that can be found again by its ID alone.
 func lastingID(key history.Node) (_ nodeID, ok bool) {
 	hash, ok := key.Fingerprint()
-	width := (max(bits.Len64(uint64(key.Ino)), minInoBits) - minInoBits + 3) / 4
-	hashBits := widthShift - minInoBits - 4*width
-	return nodeID(lastingTag | uint64(width)<<widthShift | uint64(key.Ino)<<hashBits | hash&(1<<hashBits-1)), ok
+	return hashedID(lastingTag, key.Ino, hash), ok
 }
 
 func (id nodeID) isLasting() bool { return id&lastingTag == lastingTag }
 
-// lastingIno returns the inode number in a lasting ID.
-func (id nodeID) lastingIno() ids.Ino {
-	hashBits := widthShift - minInoBits - 4*(id>>widthShift&7)
-	return ids.Ino(id & (1<<widthShift - 1) >> hashBits)
+// birthHash tells apart the inodes that have had the same number.
+//
+// A power cut can lose a creation that nobody has synced, and an operator can put back an older copy of the data. Another
+// inode then gets the same number. But the bind mount of a container, or the file handle of an NFS client, may still refer
+// to the lost inode, and must not lead to the new inode.
+//
+// The namespace corrects the birth time of a queued creation that is over a minute late, or a second ahead. The references
+// from before that correction stay valid only while the table has the node. Afterwards they are stale, which is the safe error.
+func birthHash(inode *namespace.Inode) uint64 {
+	high, low := bits.Mul64(uint64(inode.BirthTime()), 0x9e3779b97f4a7c15)
+	return high ^ low
+}
+
+// dirID returns the first ID of a live directory. The birthHash must be in the ID itself, because the requests from a
+// bind mount carry nothing else. The hash has 33 bits for the first million inode numbers, and 21 for the first four billion.
+func dirID(ino ids.Ino, inode *namespace.Inode) nodeID {
+	return hashedID(dirTag, ino, birthHash(inode)&^aliasMask)
+}
+
+// leadsTo reports whether an ID that the table does not have belongs to the directory that now has its inode number.
+func (id nodeID) leadsTo(dir *namespace.Inode) bool { return id&^aliasMask == dirID(id.liveIno(), dir) }
+
+// nextAlias returns another ID for the same live inode. Once aliasMask is used up, the IDs have no hash, and are valid
+// only while the table has them.
+func (id nodeID) nextAlias() nodeID {
+	switch {
+	case id&dirTag == 0:
+		return id + 1<<inoBits
+	case id&aliasMask == aliasMask:
+		return nodeID(id.liveIno())
+	}
+	return id + 1
 }
 
 // node is a FUSE node: an inode that the kernel refers to by a nodeID. Lookups that produce the same
@@ -113,10 +157,8 @@ func (n *node) live() bool { return n.Kind == history.Live }
 
 // nodeTable holds the nodes that the kernel knows or that are open (U5).
 type nodeTable struct {
-	root ids.Ino // Config.Root
-	// epochs has the start of each epoch but the first, in Unix nanoseconds; see orphan.go. It does not change while
-	// requests are served.
-	epochs []int64
+	root  ids.Ino // Config.Root
+	epoch uint64  // see orphan.go; it does not change while requests are served
 	// kernelHas reports whether the kernel has an inode. It is nil unless the epoch began pruned; see fileID.
 	kernelHas func(id uint64) bool
 
@@ -125,8 +167,6 @@ type nodeTable struct {
 	older map[ids.Ino][]*node    // earlier nodes of moved live directories
 	other map[nodeID]*node       // every node that cannot be found in live by its ID
 	byKey map[history.Node]*node // nodes that are not live
-	// lastBirth is no earlier than the birth of any directory that the kernel has found by name; see beginEpoch.
-	lastBirth int64
 	// orphans has the IDs under which the kernel has kept files from earlier epochs.
 	orphans map[nodeID]bool
 	// unlisted has the names of nodes in live directories that the kernel is about to search for; see export.go.
@@ -201,7 +241,7 @@ func (t *nodeTable) has(key history.Node) bool {
 // refLive is ref for a live inode found at a dentry.
 func (t *nodeTable) refLive(ino ids.Ino, inode *namespace.Inode, at kcache.Dentry) *node {
 	if inode.IsDir() {
-		return t.refDir(ino, inode.BirthTime(), at)
+		return t.refDir(ino, inode, at)
 	}
 	return t.ref(history.Node{Ino: ino})
 }
@@ -213,10 +253,9 @@ func (t *nodeTable) refLive(ino ids.Ino, inode *namespace.Inode, at kcache.Dentr
 // lookups of a local rename. So a directory found under another name gets a new node ID. The kernel
 // treats it as a separate directory with the same st_ino, and forgets the old one when it is
 // unused. Package kcache avoids this where it can.
-func (t *nodeTable) refDir(ino ids.Ino, born int64, at kcache.Dentry) *node {
+func (t *nodeTable) refDir(ino ids.Ino, inode *namespace.Inode, at kcache.Dentry) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.lastBirth = max(t.lastBirth, born)
 	n := t.live[ino]
 	switch {
 	case ino == t.root:
@@ -225,7 +264,7 @@ func (t *nodeTable) refDir(ino ids.Ino, born int64, at kcache.Dentry) *node {
 		n.dentry = at
 	case n == nil || n.dentry != at:
 		t.retire(n)
-		n = t.add(history.Node{Ino: ino}, t.dirID(ino, born))
+		n = t.add(history.Node{Ino: ino}, dirID(ino, inode))
 		n.dentry = at
 	}
 	n.lookups++
@@ -345,7 +384,7 @@ func (t *nodeTable) add(key history.Node, id nodeID) *node {
 		return n
 	}
 	for t.other[id] != nil {
-		id += 1 << inoBits
+		id = id.nextAlias()
 	}
 	n := newNode(key, id)
 	t.live[key.Ino] = n

@@ -27,17 +27,11 @@ import (
 // writes, and their programs may believe that they hold locks. So handle numbers and the new node IDs of those files
 // include the epoch: old ones fail with ESTALE, and a lookup gives the kernel a fresh inode. Directories keep
 // their IDs, because bind mounts and working directories refer to them.
-//
-// One exception protects those references. The filesystem may have lost the mkdir(2) of a container's volume, in the
-// crash or because the operator has put back an older copy of the data. Another directory then gets the same inode
-// number, and must not appear in the container. So the ID of a directory includes the epoch in which the directory was
-// created, and an ID from an earlier epoch does not lead to it.
+// If the crash has lost a directory, its ID leads to no other directory; see dirID.
 
 const (
-	// The ID of a directory has 15 bits above the inode number: an epoch, and moveBits for refDir.
-	moveBits   = 6
-	maxEpoch   = 1<<(63-inoBits-moveBits) - 1
-	epochShift = 44 // of the epoch in handle numbers and in counted historical IDs
+	maxEpoch   = dirTag>>inoBits - 1 // the epoch is above the inode number in the ID of a file
+	epochShift = 44                  // of the epoch in handle numbers and in counted historical IDs
 
 	// adoptTimeout bounds adopt, whose caller cannot be interrupted.
 	adoptTimeout = 10 * time.Second
@@ -75,7 +69,7 @@ func (s *Server) Spare() Handover {
 
 // lineage returns the part of the state that outlasts an epoch.
 func (s *Server) lineage(saved conn.Saved) *upgradeState {
-	return &upgradeState{Mount: s.mount, Origin: s.cfg.origin(), Epochs: s.f.nodes.epochs, Conn: saved}
+	return &upgradeState{Mount: s.mount, Origin: s.cfg.origin(), Epoch: s.f.nodes.epoch, Conn: saved}
 }
 
 // abandonTimeout is for the requests in flight to fail.
@@ -103,7 +97,6 @@ func (s *Server) Abandon() (Handover, error) {
 	c.Blank = true
 	c.Orphaned = true
 	c.Pruned = pruned
-	c.LastBirth = s.f.nodes.lastBirth // no request is running
 	return Handover{Connection: fd, State: c.encode()}, nil
 }
 
@@ -119,29 +112,16 @@ func (h *Handover) Orphan() { h.State = h.Spare().State }
 // orphaned encodes what is left of c after the death of its Server.
 func (c *upgradeState) orphaned() []byte {
 	left := upgradeState{
-		Mount: c.Mount, Origin: c.Origin, Epochs: c.Epochs, Conn: conn.Saved{Handshake: c.Conn.Handshake},
+		Mount: c.Mount, Origin: c.Origin, Epoch: c.Epoch, Conn: conn.Saved{Handshake: c.Conn.Handshake},
 		Blank: true, Orphaned: true,
 	}
 	return left.encode()
 }
 
-// beginEpoch adds an epoch to the state of an orphaned mount. The epoch must start after the birth of each directory that
-// the kernel knows, and as early as possible, because other mounts may have reused inode numbers already. Abandon knows
-// the last such birth. After a death, the time of the death has to do.
-func (f *filesystem) beginEpoch(c *upgradeState, h *Handover) {
-	if c.LastBirth == 0 {
-		c.LastBirth = int64(f.store.Physical())
-		if !h.vacant.IsZero() {
-			c.LastBirth -= int64(max(time.Since(h.vacant), 0))
-		}
-	}
-	c.Epochs = append(c.Epochs, c.LastBirth)
-}
-
-// enterEpoch enters the last of epochs. It must be called before any other use of f.
-func (f *filesystem) enterEpoch(epochs []int64) {
-	first := uint64(len(epochs)) << epochShift
-	f.nodes.epochs = epochs
+// enterEpoch must be called before any other use of f.
+func (f *filesystem) enterEpoch(epoch uint64) {
+	first := epoch << epochShift
+	f.nodes.epoch = epoch
 	f.nodes.next = historicalBit | nodeID(first)
 	f.handles.first = first
 	f.handles.next = first + 1
@@ -184,16 +164,7 @@ func (t *nodeTable) fileID(ino ids.Ino) nodeID {
 }
 
 // epochID returns an ID that no earlier epoch has used for a file.
-func (t *nodeTable) epochID(ino ids.Ino) nodeID { return nodeID(ino) | nodeID(len(t.epochs))<<inoBits }
-
-// dirID returns the lowest node ID of a directory with the birth time born.
-func (t *nodeTable) dirID(ino ids.Ino, born int64) nodeID {
-	epoch := len(t.epochs)
-	for epoch > 0 && born <= t.epochs[epoch-1] {
-		epoch--
-	}
-	return nodeID(ino) | nodeID(epoch)<<(inoBits+moveBits)
-}
+func (t *nodeTable) epochID(ino ids.Ino) nodeID { return nodeID(ino) | nodeID(t.epoch)<<inoBits }
 
 // noteOrphan records that the kernel is closing a file from an earlier epoch, and may soon evict its inode.
 func (t *nodeTable) noteOrphan(id nodeID) {
@@ -246,7 +217,7 @@ func (t *handleTable) refuse(fh uint64) fuse.Status {
 func (f *filesystem) adopt(id nodeID) (*node, error) {
 	stale := errs.New(errs.Stale, "unknown node ID %d", id)
 	ino := id.liveIno()
-	if len(f.nodes.epochs) == 0 || ino == 0 {
+	if f.nodes.epoch == 0 || ino == 0 {
 		return nil, stale
 	}
 	ctx, cancel := context.WithTimeout(f.ctx, adoptTimeout)
@@ -260,7 +231,7 @@ func (f *filesystem) adopt(id nodeID) (*node, error) {
 	if err != nil || !inode.IsDir() || inode.Nlink == 0 || f.checkInside(r, ino) != nil {
 		return nil, stale
 	}
-	if id < f.nodes.dirID(ino, inode.BirthTime()) {
+	if !id.leadsTo(&inode) {
 		return nil, stale
 	}
 	f.conn.InvalidateAttr(uint64(id)) // the kernel may have the attributes of lost changes

@@ -1,8 +1,10 @@
 package fusefs
 
 import (
+	"errors"
 	"os"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -16,7 +18,7 @@ func TestFileIDsInNewEpoch(t *testing.T) {
 	const unused, cached, closing = 10, 11, 12
 	inKernel := map[uint64]bool{cached: true}
 	table := newNodeTable(1)
-	table.epochs = []int64{100}
+	table.epoch = 1
 	table.kernelHas = func(id uint64) bool { return inKernel[id] }
 	table.noteOrphan(closing)
 	for _, when := range []string{"at first", "after the eviction"} {
@@ -32,40 +34,70 @@ func TestFileIDsInNewEpoch(t *testing.T) {
 	}
 }
 
-// A directory keeps its ID in later epochs. A younger directory with the same inode number gets a higher ID.
-func TestDirectoryIDsInNewEpoch(t *testing.T) {
-	table := newNodeTable(1)
-	first := table.dirID(7, 50)
-	table.epochs = []int64{100}
-	second := table.dirID(7, 150)
-	table.epochs = []int64{100, 200}
-	if table.dirID(7, 50) != first || table.dirID(7, 150) != second {
-		t.Error("a directory has changed its ID")
-	}
-	if third := table.dirID(7, 250); first >= second || second >= third {
-		t.Errorf("the IDs are %#x, %#x and %#x", first, second, third)
+// Each node of a directory that keeps moving has its own ID, whatever the inode number.
+func TestDirectoryAliases(t *testing.T) {
+	for width := range inoBits {
+		ino := ids.Ino(2<<width - 1)
+		inode := namespace.Inode{Btime: 50}
+		seen := map[nodeID]bool{}
+		for id := dirID(ino, &inode); len(seen) < 3*aliasMask; id = id.nextAlias() {
+			if seen[id] || id.liveIno() != ino || id.leadsTo(&inode) != (len(seen) <= aliasMask) {
+				t.Fatalf("alias %d of inode %d is %#x", len(seen), ino, id)
+			}
+			seen[id] = true
+		}
 	}
 }
 
-// Another mount may reuse the inode number of a lost directory before this mount learns that it is fenced. So the old IDs
-// lead only to the directories that this mount could have known.
-func TestEpochAfterFence(t *testing.T) {
+// U12: the namespace loses a directory and a file, and other inodes get their numbers before the mount dies. Neither
+// an open directory, which stands for a bind mount, nor a file handle may lead to the new inodes.
+func TestReusedInodeNumbers(t *testing.T) {
+	m := mount(t)
+	m.store.Run(t, "mkdir lost; mkdir lost/dir; write lost/file mine")
+	lost, err := os.OpenRoot(m.dir + "/lost")
+	must(t, err)
+	defer lost.Close()
+	handles := []unix.FileHandle{m.handleOf(t, "lost/dir"), m.handleOf(t, "lost/file")}
+	rewound := vfstest.NewStore(t)
+	rewound.Run(t, "mkdir new; mkdir new/dir; write new/file theirs")
+	if rewound.InoAt(t, "new/file") != m.store.InoAt(t, "lost/file") {
+		t.Fatal("the inode numbers differ")
+	}
+
+	h, err := m.Abandon()
+	must(t, err)
+	h.Orphan()
+	cfg := m.cfg
+	cfg.Store = rewound
+	time.Sleep(OrphanDelay)
+	m.Server, err = TakeOver(cfg, h)
+	must(t, err)
+	for _, when := range []string{"before", "after"} {
+		if text, err := lost.ReadFile("file"); !errors.Is(err, unix.ESTALE) {
+			t.Errorf("%s a lookup of the new directory, the lost directory shows %q: %v", when, text, err)
+		}
+		m.sh(t, "cat new/file")
+	}
+	must(t, lost.Close())
+	m.unmount(t)
+
+	other := remount(t, rewound)
+	for _, handle := range handles {
+		if _, path, err := other.openByHandle(t, handle, unix.O_RDONLY); !errors.Is(err, unix.ESTALE) {
+			t.Errorf("the handle of a lost inode leads to %q: %v", path, err)
+		}
+	}
+}
+
+func TestOpenDirectorySurvivesFence(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "mkdir known")
 	known, err := os.OpenRoot(m.dir + "/known")
 	must(t, err)
 	defer known.Close()
-	mkdir := namespace.Create{Parent: ids.RootIno, Name: "later", Mode: unix.S_IFDIR | 0o755, Exclusive: true}
-	m.store.MustFrom(vfstest.Other, ids.Namespace, mkdir.Encode(), nil)
 	h, err := m.Abandon()
 	must(t, err)
 	m.Server, err = TakeOver(m.cfg, h)
 	must(t, err)
-
 	must(t, known.Mkdir("inside", 0o700))
-	var later unix.Stat_t
-	must(t, unix.Stat(m.dir+"/later", &later))
-	if _, err := m.f.node(later.Ino); err == nil {
-		t.Error("an ID of the first epoch leads to a directory that the kernel has not seen in that epoch")
-	}
 }

@@ -28,7 +28,6 @@ type Handover struct {
 
 	waiting  *conn.WaitingRoom  // set by Hold
 	watchdog *watchdog.Watchdog // set by Hold if the mount needs one; TakeOver passes it to the Server
-	vacant   time.Time          // OrphanDelay after the last Server has stopped; zero if unknown
 }
 
 // Hold looks after the applications of a mount until TakeOver or Close, while the successor
@@ -40,7 +39,6 @@ func (h *Handover) Hold(cfg Config, soft time.Duration) error {
 	if err != nil {
 		return err
 	}
-	h.vacant = time.Now().Add(OrphanDelay)
 	h.waiting = conn.NewWaitingRoom(h.Connection, c.Conn.Requests, soft)
 	if cfg.Watchdog && cfg.Keep == nil && c.Origin.Identity != "" {
 		h.watchdog = watchdog.Watch(h.Connection, c.Mount, true, cfg.withDefaults().Logger)
@@ -159,7 +157,7 @@ func TakeOver(cfg Config, h Handover) (s *Server, err error) {
 		c.Conn.Requests = h.waiting.Leave()
 	}
 	if c.Orphaned {
-		s.f.beginEpoch(&c, &h)
+		c.Epoch++
 	}
 	err = s.f.restore(&c)
 	if err == nil && c.Orphaned {

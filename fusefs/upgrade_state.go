@@ -21,7 +21,7 @@ import (
 // HandoverFormat is the version of Handover.State. Increment it on any change to upgradeState and the types
 // in it, to Config.options, or to what the kernel may cache. A Server takes over only from a Server with the
 // same version.
-const HandoverFormat = 9
+const HandoverFormat = 10
 
 // upgradeState is the state that a Server passes to its successor in a live upgrade: the node IDs
 // and handles that the kernel holds, and the outstanding obligations to it. The successor reads
@@ -37,8 +37,7 @@ type upgradeState struct {
 	// Blank means that there are no nodes and handles, and Orphaned that the kernel knows more; see orphan.go.
 	Blank, Orphaned bool
 
-	Epochs     []int64         // see nodeTable.epochs
-	LastBirth  int64           // see nodeTable.lastBirth; 0 if unknown
+	Epoch      uint64          // see nodeTable.epoch
 	Pruned     bool            // the epoch began with no unused inode in the kernel
 	Orphans    map[nodeID]bool // see nodeTable.orphans
 	NextNode   nodeID
@@ -59,6 +58,8 @@ type savedNode struct {
 	Newest  bool // the node is in nodeTable.live, or is not live
 	MinSize int64
 	File    *vfs.SavedFile
+
+	Generation uint32
 }
 
 // savedKey holds the other fields of a history.Node, whose Tree cannot be encoded as it is.
@@ -135,15 +136,14 @@ func (t *handleTable) save(c *upgradeState) {
 func (t *nodeTable) save(c *upgradeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	c.Epochs = t.epochs
-	c.LastBirth = t.lastBirth
+	c.Epoch = t.epoch
 	c.Pruned = t.kernelHas != nil
 	c.Orphans = maps.Clone(t.orphans)
 	c.NextNode = t.next
 	add := func(n *node, newest bool) {
 		saved := savedNode{
 			ID: n.id, Ino: n.Ino, Lookups: n.lookups, Newest: newest, MinSize: n.cached.MinSize(),
-			File: n.file().Save(),
+			File: n.file().Save(), Generation: n.cached.Generation.Load(),
 		}
 		if n.dentry != (kcache.Dentry{}) {
 			saved.Dentry = new(n.dentry)
@@ -175,11 +175,10 @@ func (f *filesystem) restore(c *upgradeState) error {
 		f.nodes.kernelHas = f.conn.InvalidateAttr
 		maps.Copy(f.nodes.orphans, c.Orphans)
 	}
-	if len(c.Epochs) > maxEpoch {
+	if c.Epoch > maxEpoch {
 		return errs.New(errs.Stale, "the mount has outlived %d crashes, which is the limit", maxEpoch)
 	}
-	f.enterEpoch(c.Epochs)
-	f.nodes.lastBirth = c.LastBirth
+	f.enterEpoch(c.Epoch)
 	if c.Blank {
 		return nil
 	}
@@ -261,6 +260,7 @@ func (t *nodeTable) restore(c *upgradeState) (wrong nodeID, ok bool) {
 			return saved.ID, false
 		}
 		n.lookups = saved.Lookups
+		n.cached.Generation.Store(saved.Generation)
 		if saved.Dentry != nil {
 			n.dentry = *saved.Dentry
 		}

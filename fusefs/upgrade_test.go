@@ -112,7 +112,7 @@ func sampleUpgradeState() upgradeState {
 			{ID: 1, Ino: 1, Lookups: 1, Newest: true},
 			{ID: 8, Ino: 8, Lookups: 1, Dentry: &kcache.Dentry{Parent: 1, Name: "was"}},
 			{ID: 8 + 1<<inoBits, Ino: 8, Lookups: 2, Dentry: &kcache.Dentry{Parent: 1, Name: "is"}, Newest: true},
-			{ID: 9, Ino: 9, Newest: true, MinSize: 100,
+			{ID: 9, Ino: 9, Newest: true, MinSize: 100, Generation: 5,
 				File: &vfs.SavedFile{Quota: 3, WasLocked: true, Failures: 3, Reported: 2, LastError: errs.NoSpace}},
 			{ID: historicalBit + 1, Ino: 7, Past: past, Lookups: 1, Newest: true},
 		},
@@ -131,8 +131,7 @@ func sampleUpgradeState() upgradeState {
 // U19: nothing is lost when the state is encoded, restored and saved again.
 func TestUpgradeStateRoundTrip(t *testing.T) {
 	want := sampleUpgradeState()
-	want.Epochs = []int64{100, 200}
-	want.LastBirth = 300
+	want.Epoch = 2
 	want.Pruned = true
 	want.Orphans = map[nodeID]bool{77: true}
 	c, err := decodeUpgradeState(want.encode())
@@ -196,7 +195,7 @@ func TestHandoverFormat(t *testing.T) {
 		all = binary.NativeEndian.AppendUint32(all, v)
 	}
 	_, reply := w.call(conn.OpInit, 0, append(all, make([]byte, 44)...))
-	const agreed = "9: 070000001c000000000010007ff45470800060000000100000000000000100001009000001" +
+	const agreed = "10: 070000001c000000000010007ff45470800060000000100000000000000100001009000001" +
 		"000000000000000000000000000000000000000000000000000000"
 	if got := fmt.Sprintf("%d: %x", HandoverFormat, reply); got != agreed {
 		t.Errorf("U19: INIT reply = %q, want %q", got, agreed)

@@ -17,8 +17,12 @@ type Inode struct {
 	vfs.File
 	Owner KernelOwner
 	Size  KernelSize
+	// Generation is the generation number that the kernel has for a live file, and wants in a file handle.
+	Generation atomic.Uint32
 
-	minSize  atomic.Int64 // regular files: a lower bound on the kernel's cached size
+	// minSize is a lower bound on the kernel's cached size of a regular file. Unlike the bound in
+	// Size, minSize rises when invalidateNow extends the kernel's size, and not for a local write.
+	minSize  atomic.Int64
 	maxSize  atomic.Int64 // likewise an upper bound; unknownSize once the file may have been written here
 	sentSize atomic.Int64 // regular files: the size that the kernel was given last
 	// truncatedClosed is set if another node has truncated the file while it was closed here.

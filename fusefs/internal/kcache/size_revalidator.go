@@ -201,7 +201,7 @@ func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error
 
 // callKernel makes the system calls for r.
 func (m *sizeRevalidator) callKernel(ctx context.Context, r *revalidation) error {
-	file, err := m.open(r.n.Node)
+	file, err := m.open(r.n.Node, r.n.Generation.Load())
 	if err != nil {
 		return err
 	}
@@ -240,7 +240,7 @@ const inoHandle = 0x81
 // Both ways must use the node ID, not the inode number. After a restart in place the two differ,
 // and the inode number finds the kernel's inode from before the restart, on which every request
 // fails (U35).
-func (m *sizeRevalidator) open(node uint64) (int, error) {
+func (m *sizeRevalidator) open(node uint64, generation uint32) (int, error) {
 	path, err := m.openRoot()
 	if err != nil {
 		return -1, err
@@ -254,7 +254,7 @@ func (m *sizeRevalidator) open(node uint64) (int, error) {
 	if !m.byName.Load() {
 		handle := binary.NativeEndian.AppendUint32(nil, uint32(node>>32))
 		handle = binary.NativeEndian.AppendUint32(handle, uint32(node))
-		handle = binary.NativeEndian.AppendUint32(handle, 0)
+		handle = binary.NativeEndian.AppendUint32(handle, generation)
 		file, err := unix.OpenByHandleAt(root, unix.NewFileHandle(inoHandle, handle), unix.O_PATH|unix.O_CLOEXEC)
 		if err != unix.EPERM && err != unix.ENOSYS {
 			return file, err

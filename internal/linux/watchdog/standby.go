@@ -24,7 +24,7 @@ import (
 
 // The names of the messages that a server sends to a watchdog that stands by. Each socket carries one request.
 const (
-	requestAwait = "await" // the answer comes once offer.Delay has passed, and says how long ago that was
+	requestAwait = "await" // the answer comes once offer.Delay has passed
 	requestClaim = "claim" // the answer has the connection and offer.State
 )
 
@@ -55,10 +55,9 @@ func (w *Watchdog) Offer(state []byte, delay time.Duration) {
 
 // A Claimed is the mount of a dead server.
 type Claimed struct {
-	Connection int       // a non-blocking descriptor, which the caller owns
-	State      []byte    // from Offer
-	Pruned     bool      // mountpoint.Mount.Prune has succeeded just now
-	Due        time.Time // when the delay of Offer has ended
+	Connection int    // a non-blocking descriptor, which the caller owns
+	State      []byte // from Offer
+	Pruned     bool   // mountpoint.Mount.Prune has succeeded just now
 }
 
 // Claim takes the mount of source at path from the watchdog of a dead server. ok is false if no watchdog stands by.
@@ -68,14 +67,11 @@ func Claim(path, source string) (c Claimed, ok bool) {
 		return c, false
 	}
 	m, _ := mountpoint.At(path)
-	answer, ok := askStandby(m, requestAwait)
-	overdue, err := time.ParseDuration(string(answer.state))
-	if !ok || err != nil {
+	if _, ok := askStandby(m, requestAwait); !ok {
 		return c, false
 	}
-	c.Due = time.Now().Add(-overdue)
 	c.Pruned = m.Prune() == nil
-	answer, ok = askStandby(m, requestClaim)
+	answer, ok := askStandby(m, requestClaim)
 	c.Connection = answer.conn
 	c.State = answer.state
 	return c, ok && answer.conn >= 0
@@ -185,7 +181,7 @@ func (s *standby) answer(buf []byte) (claimed bool) {
 	request, _ := receive(socket, 0)
 	switch request.name {
 	case requestAwait:
-		_ = send(socket, message{conn: -1, state: []byte(time.Since(s.due).String())})
+		_ = send(socket, message{conn: -1})
 	case requestClaim:
 		_ = rejectQueued(s.conn, buf) // the FORGET requests for the inodes that Claim has pruned
 		return send(socket, message{conn: s.conn, state: s.State}) == nil
