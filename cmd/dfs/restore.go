@@ -39,9 +39,6 @@ keep what it built from the discarded versions: give --touch for sources.
 
 A restore is new history, and prints the command that undoes it. That command spares later work in
 other paths, and refuses to discard later work in the restored paths unless you repeat it with --discard.
-While the restore itself runs, work in a restored path is detected only if it gives a regular file a current
-modification time. The undo reverts a chmod, mv or rsync -t from that interval without asking. The reverted
-state remains in history.
 
 If a restore is interrupted, run it again.
 Users other than root need permission to read the old files and to write the new ones, which they own.`,

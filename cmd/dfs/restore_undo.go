@@ -26,7 +26,8 @@ func (e *env) undoRestore(ctx context.Context, path string, flags restoreFlags) 
 	for i := range done.Later {
 		report.Changes[i].Later = true
 		report.Discard = done.LaterID
-		if refused || flags.dryRun && !flags.asJSON {
+		repeated := i > 0 && report.Changes[i].Path == report.Changes[i-1].Path // renamed and modified
+		if !repeated && (refused || flags.dryRun && !flags.asJSON) {
 			e.say("would discard later work in %s", describe.Path(report.Changes[i].Path))
 		}
 	}

@@ -12,29 +12,38 @@ import (
 // The command that a restore prints never silently discards what another program did while the restore ran.
 func TestUndoKeepsConcurrentWork(t *testing.T) {
 	c := start(t)
-	run(t, c.path(1), "sh", "-ec", "mkdir src; cd src; touch $(seq 500) z; mkdir ../@snapshots/s; rm $(seq 500)")
-	src := mountcall.Target{Mount: mountcall.Mount{Dir: c.path(1)}, Path: "src"}
-	at, err := mountcall.ResolveTime(t.Context(), src, "s")
-	if err != nil {
-		t.Fatal(err)
-	}
-	written := false
-	writeOnce := func(int, int) {
-		if !written {
-			c.write(1, "src/z", "work")
-			written = true
+	for dir, work := range map[string]string{
+		"beside": "echo work >z",
+		"chmod":  "chmod 611 0",
+		"mv":     "mv ../older 0",
+		"rsync":  "echo work >0; touch -r z 0",
+	} {
+		run(t, c.path(1), "sh", "-ec", `echo work >older; mkdir $0; cd $0; touch $(seq 0 300) z
+			mkdir ../@snapshots/$0; rm $(seq 300); echo damage >0`, dir)
+		src := mountcall.Target{Mount: mountcall.Mount{Dir: c.path(1)}, Path: dir}
+		at, err := mountcall.ResolveTime(t.Context(), src, dir)
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	done, err := history.Restore(t.Context(), src, history.RestoreOptions{At: at, Touch: true, Progress: writeOnce})
-	if err != nil {
-		t.Fatal(err)
-	}
-	before := c.read(1, "src/z")
-	out, err := exec.Command("sh", "-c", binary+strings.TrimPrefix(done.Undo.Command(), "dfs")).CombinedOutput()
-	if err != nil && !strings.Contains(string(out), "--discard") {
-		t.Errorf("%s: %v\n%s", done.Undo.Command(), err, out)
-	}
-	if after := c.read(1, "src/z"); before != "work" || after != before {
-		t.Errorf("%s has changed %q to %q:\n%s", done.Undo.Command(), before, after, out)
+		worked := false
+		workOnce := func(done, _ int) {
+			if done > 0 && !worked { // the first batch has restored the file 0
+				run(t, c.path(2, dir), "sh", "-ec", work)
+				worked = true
+			}
+		}
+		done, err := history.Restore(t.Context(), src, history.RestoreOptions{At: at, Touch: true, Progress: workOnce})
+		if err != nil || !worked {
+			t.Fatalf("%s: %v", work, err)
+		}
+		state := func() string { return run(t, src.Abs(), "sh", "-ec", "stat -c %a 0; cat 0 z") }
+		before := state()
+		out, err := exec.Command("sh", "-c", binary+strings.TrimPrefix(done.Undo.Command(), "dfs")).CombinedOutput()
+		if err != nil && !strings.Contains(string(out), "--discard") {
+			t.Errorf("%s: %v\n%s", done.Undo.Command(), err, out)
+		}
+		if after := state(); after != before {
+			t.Errorf("after %q, %s has changed %q to %q:\n%s", work, done.Undo.Command(), before, after, out)
+		}
 	}
 }

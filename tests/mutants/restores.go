@@ -27,4 +27,8 @@ var restores = []mutant{
 		"internal/fs/restore/match.go", "return first.want.quota == it.parent.want.quota", "return true"),
 	one("a restore begins without room for its files", "./internal/fs/restore TestQuotas",
 		"internal/fs/restore/limits.go", "q.Files == 0 || !need.creates", "true"),
+	one("a restore takes a chmod for its own change", "./internal/fs/restore TestOverlapIsReported",
+		"internal/fs/restore/overlap.go", "!s.isOtherLink(&inode)", "s.isOtherLink(&inode)"),
+	one("an undo overwrites work that is newer than its plan", "./internal/fs/restore TestUnchangedSince",
+		"internal/fs/restore/verify.go", "err = r.checkUnchanged(paths)", "_ = paths"),
 }

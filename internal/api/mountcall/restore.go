@@ -30,8 +30,12 @@ type RestoreRequest struct {
 	// Force changes files on which a program holds a lock. Without it, those are an error of kind errs.Busy.
 	Force bool
 	// Touch gives the present time to each file whose path gets other contents, so that make(1) rebuilds.
-	Touch  bool
-	DryRun bool
+	Touch bool
+	// UnchangedSince, unless it is 0, makes the restore stop with errs.Busy instead of changing a path that another
+	// program has changed after that moment. The restore checks all paths first, and each batch of paths again. A
+	// change that arrives within a batch is reported as RestoreReply.Overlap. A dry run only sets that field.
+	UnchangedSince hlc.Timestamp `cbor:",omitempty"`
+	DryRun         bool
 }
 
 // RestoreReply is the state of a Restore. The first replies may have only Expired. Each later one
@@ -48,8 +52,10 @@ type RestoreReply struct {
 	Before hlc.Timestamp
 	// After is a moment just after the last change. Only the last reply has it.
 	After hlc.Timestamp
-	// Touched has the modification times that RestoreRequest.Touch has given to files.
-	Touched []TimeRange `cbor:",omitempty"`
+	// Overlap is "" if no other program has changed one of the restored paths between Before (or
+	// RestoreRequest.UnchangedSince) and After. Otherwise Overlap is such a path, or Top if the restore cannot
+	// tell. Only the last reply counts.
+	Overlap string `cbor:",omitempty"`
 
 	Changes []RestoreChange // those that earlier replies have not listed
 	Bytes   int64           // of the contents to restore, without holes
@@ -83,9 +89,6 @@ type RestoreChange struct {
 	Dir    bool
 	At     hlc.Timestamp `cbor:",omitempty"` // the moment from which an undelete takes the path
 }
-
-// A TimeRange is the times from First to Last inclusive, in Unix nanoseconds.
-type TimeRange struct{ First, Last int64 }
 
 // A Deletion is the set of removals that an undelete takes back.
 type Deletion struct {

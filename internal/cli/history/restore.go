@@ -37,6 +37,8 @@ type RestoreOptions struct {
 	Touch bool // give the present time to each file whose path gets other contents
 	// Progress, if not nil, is called with the steps done and their total.
 	Progress func(done, total int)
+
+	unchangedSince hlc.Timestamp // see mountcall.RestoreRequest
 }
 
 // Restored is the outcome of Restore.
@@ -80,7 +82,7 @@ func restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 	}
 	req := mountcall.RestoreRequest{
 		Path: t.Path, Followed: t.Followed(), At: o.At, To: o.To, Remove: o.Remove, DryRun: o.DryRun, Partial: o.Partial,
-		From: o.From, Since: o.Since, Until: o.Until, Force: o.Force, Touch: o.Touch,
+		From: o.From, Since: o.Since, Until: o.Until, Force: o.Force, Touch: o.Touch, UnchangedSince: o.unchangedSince,
 	}
 	last, err := mountcall.Restore.Stream(ctx, t.Mount, req, add)
 	if errors.Is(err, errs.NotFound) && o.At != 0 && result.At == 0 && o.From == "" {

@@ -11,7 +11,6 @@ import (
 	"slices"
 
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/leaf/errs"
@@ -30,8 +29,8 @@ const parallelRollbacks = 8 // well below the commands that a mount runs for one
 type Undo struct {
 	Top    mountcall.Target // the highest path that the restore changed
 	Before hlc.Timestamp    // just before the first change of the restore
-	// After is the end of the restore. It is 0 if the restore has failed.
-	// Nothing then tells the restore's changes from later work, so all changes count as both.
+	// After is the end of the restore. It is 0 if the restore has failed, or if another program has worked in a restored
+	// path meanwhile. Nothing then tells the restore's changes from later work, so all changes count as both.
 	After   hlc.Timestamp
 	Touch   bool // as in RestoreOptions
 	Partial bool // as in RestoreOptions
@@ -39,11 +38,8 @@ type Undo struct {
 	// changed has the paths that the restore changed. An Undo from a command line lacks them, and
 	// takes the paths that differ between Before and After.
 	changed map[string]bool
-	// touched is RestoreReply.Touched. An Undo from a command line lacks that too, and with Touch takes
-	// all times between Before and After.
-	touched []mountcall.TimeRange
 
-	// overlapped says that other programs may have changed paths below Top while the restore ran. An Undo
+	// overlapped says that other programs may have changed other paths below Top while the restore ran. An Undo
 	// from a command line would take their work for the restore's, and discard it without a word. So Command
 	// leaves After out, and that Undo discards nothing that the user has not seen.
 	overlapped bool
@@ -61,7 +57,9 @@ func newUndo(ctx context.Context, m mountcall.Mount, done Restored, touch bool) 
 		Touch:   touch,
 		Partial: (done.LostNow || done.Closed > 0) && !done.New,
 		changed: map[string]bool{done.Top: done.New},
-		touched: done.Touched,
+	}
+	if done.Overlap != "" {
+		u.After = 0
 	}
 	for _, c := range done.Changes {
 		u.changed[c.Path] = true
@@ -71,22 +69,21 @@ func newUndo(ctx context.Context, m mountcall.Mount, done Restored, touch bool) 
 	// waits for the name can write there at once.
 	if u.After != 0 {
 		during, err := Diff(ctx, u.Top, u.Before, u.After)
-		u.overlapped = err != nil || slices.ContainsFunc(during.Changes, u.misleadsCommand)
+		u.overlapped = err != nil || slices.ContainsFunc(during.Changes, u.isOtherWork)
 	}
 	return u
-}
-
-// misleadsCommand reports whether an Undo from a command line would take another program's change for
-// the restore's.
-func (u Undo) misleadsCommand(c mountcall.Change) bool {
-	return u.isOtherWork(c) || u.Touch && u.writtenMeanwhile(c.New)
 }
 
 // isOtherWork reports whether a change is in a path that the restore has left alone.
 func (u Undo) isOtherWork(c mountcall.Change) bool {
 	was, is := pathsOf(c)
-	onlyAnotherName := slices.Equal(c.Fields, []string{"links"}) && was == is
-	return !u.changed[was] && !u.changed[is] && !onlyAnotherName
+	return !u.changed[was] && !u.changed[is] && isWork(c)
+}
+
+// isWork is false for a file that has only gained or lost a hard link under another name.
+func isWork(c mountcall.Change) bool {
+	was, is := pathsOf(c)
+	return was != is || !slices.Equal(c.Fields, []string{"links"})
 }
 
 // Command returns the shell command that runs the Undo, or "" if u is nil.
@@ -124,29 +121,62 @@ type Undone struct {
 // ErrLaterWork is the error of an Undo that would discard other later work than the caller has named.
 var ErrLaterWork = errs.New(errs.Exists, "nothing was undone, because that would discard work that was done since")
 
-// Run reverses the restore. It fails as Restore does, or returns the plan and ErrLaterWork.
+// Run reverses the restore. It fails as Restore does, or returns the plan and ErrLaterWork. It fails with errs.Busy
+// if another program changes one of the paths while Run is working.
 func (u Undo) Run(ctx context.Context, o UndoOptions) (Undone, error) {
-	rollback := RestoreOptions{
-		At: u.Before, Remove: true, DryRun: true, Force: o.Force, Partial: u.Partial, Touch: u.Touch,
+	scope, plan, err := u.plan(ctx, o)
+	if err == nil && plan.Overlap != "" { // a mount was still buffering a write, which the second plan sees
+		scope, plan, err = u.plan(ctx, o)
 	}
-	scope, err := u.findScope(ctx, rollback)
-	if err != nil {
-		return Undone{}, err
-	}
-	plan, err := scope.rollBack(ctx, u.Top, rollback)
 	if err != nil || o.DryRun {
 		return plan, err
 	}
 	if plan.Later > 0 && plan.LaterID != o.Discard {
 		return plan, ErrLaterWork
 	}
+	if plan.Overlap != "" {
+		return plan, hint.Add(errs.New(errs.Busy, "nothing was undone, because another program keeps changing %q", plan.Overlap),
+			"stop that program, and try again")
+	}
+	rollback := scope.options
 	rollback.DryRun = false
 	done, err := scope.rollBack(ctx, u.Top, rollback)
 	if err != nil {
-		return done, hint.Add(err, "%s", cmp.Or(hint.Of(err), "some paths may have changed; try again"))
+		return done, hint.Add(err, "some paths may have changed; %s", cmp.Or(hint.Of(err), "try again"))
 	}
+	if done.Overlap != "" {
+		return done, u.errOverwritten(done.Overlap, rollback.unchangedSince)
+	}
+	done.Overlap = scope.changedAfterRollback(ctx, u.Top.Mount, done.After)
 	done.Undo = newUndo(ctx, u.Top.Mount, done.Restored, u.Touch)
 	return done, nil
+}
+
+// plan finds the scope as of now, and makes a dry run of its rollback.
+func (u Undo) plan(ctx context.Context, o UndoOptions) (*undoScope, Undone, error) {
+	now, err := mountcall.ResolveTime(ctx, u.Top, "")
+	if err != nil {
+		return nil, Undone{}, err
+	}
+	now = max(now, u.After)
+	dryRun := RestoreOptions{
+		At: u.Before, Remove: true, DryRun: true, Force: o.Force, Partial: u.Partial, Touch: u.Touch,
+		unchangedSince: now, // the caller's consent covers only the work that findScope sees
+	}
+	scope, err := u.findScope(ctx, now, dryRun)
+	if err != nil {
+		return nil, Undone{}, err
+	}
+	scope.options = dryRun
+	plan, err := scope.rollBack(ctx, u.Top, dryRun)
+	return scope, plan, err
+}
+
+// errOverwritten is the error for work that has arrived too late for the rollback to stop, or that the rollback could
+// not rule out.
+func (u Undo) errOverwritten(name string, since hlc.Timestamp) error {
+	err := errs.New(errs.Busy, "the undo is complete, but may have overwritten work that was done meanwhile in %q", name)
+	return hint.Add(err, "look for such work with: dfs log --since %s %s", mountcall.FormatTime(since), hint.Quote(u.Top.Abs()))
 }
 
 // An undoScope is the part of the present tree that an Undo rolls back.
@@ -155,23 +185,18 @@ type undoScope struct {
 	restored map[string]bool // the paths of the files that the restore changed: before, after and now
 	later    map[string]bool // the paths of later work, before and now
 	expired  []string        // the paths that cannot be compared, because their history is gone
+	options  RestoreOptions  // of the dry run
+	results  []Restored      // of the last rollBack, for each subtree
 }
 
 // findScope finds out what has happened since the restore. dryRun has the options of the rollback.
-func (u Undo) findScope(ctx context.Context, dryRun RestoreOptions) (*undoScope, error) {
-	now, err := mountcall.ResolveTime(ctx, u.Top, "")
-	if err != nil {
-		return nil, err
-	}
+func (u Undo) findScope(ctx context.Context, now hlc.Timestamp, dryRun RestoreOptions) (*undoScope, error) {
 	if u.changed == nil {
 		during, err := Diff(ctx, u.Top, u.Before, cmp.Or(u.After, now))
 		if err != nil {
 			return nil, err
 		}
 		u.changed = changedPaths(during)
-		if u.Touch {
-			u.touched = []mountcall.TimeRange{{First: int64(u.Before), Last: int64(u.After)}}
-		}
 	}
 	sinceBefore, err := Diff(ctx, u.Top, u.Before, now)
 	if err != nil && !errors.Is(err, errs.NotFound) { // NotFound: the path exists at neither moment
@@ -222,23 +247,13 @@ func (u Undo) scopeOf(sinceBefore, sinceAfter mountcall.DiffReply) *undoScope {
 		default:
 			continue
 		}
-		if !restored || s.later[is] || u.writtenMeanwhile(c.New) {
+		if !restored || s.later[is] {
 			s.later[was] = true
 			s.later[is] = true
 		}
 	}
 	s.subtrees = cover(u.Top.Path, wanted, spared)
 	return s
-}
-
-// writtenMeanwhile reports whether a program wrote to a file while the restore was still running. The restore
-// itself gives files their old times, or the times in u.touched.
-func (u Undo) writtenMeanwhile(f *mountcall.State) bool {
-	if f == nil || f.Mode&unix.S_IFMT != unix.S_IFREG {
-		return false
-	}
-	hasMtime := func(r mountcall.TimeRange) bool { return r.First <= f.Mtime && f.Mtime <= r.Last }
-	return int64(u.Before) < f.Mtime && f.Mtime <= int64(u.After) && !slices.ContainsFunc(u.touched, hasMtime)
 }
 
 // pathsOf returns the old and the new path of a file. They are equal if it has only one.
@@ -277,12 +292,12 @@ func cover(top string, wanted, spared []string) (subtrees []string) {
 
 // rollBack restores each subtree, and sums up the results.
 func (s *undoScope) rollBack(ctx context.Context, top mountcall.Target, o RestoreOptions) (Undone, error) {
-	results := make([]Restored, len(s.subtrees))
+	s.results = make([]Restored, len(s.subtrees))
 	var calls errgroup.Group
 	calls.SetLimit(parallelRollbacks)
 	for i, name := range s.subtrees {
 		calls.Go(func() (err error) {
-			results[i], err = restore(ctx, mountcall.Target{Mount: top.Mount, Path: name}, o)
+			s.results[i], err = restore(ctx, mountcall.Target{Mount: top.Mount, Path: name}, o)
 			return err
 		})
 	}
@@ -293,7 +308,7 @@ func (s *undoScope) rollBack(ctx context.Context, top mountcall.Target, o Restor
 	sum := mountcall.RestoreReply{At: o.At, Top: top.Path, Expired: slices.Clone(s.expired)}
 	var later, others []mountcall.RestoreChange
 	digest := sha256.New()
-	for _, done := range results {
+	for _, done := range s.results {
 		addCounts(&sum, done.RestoreReply)
 		for _, c := range done.Changes {
 			if s.discardsWork(c) {
@@ -310,13 +325,29 @@ func (s *undoScope) rollBack(ctx context.Context, top mountcall.Target, o Restor
 	return Undone{Restored{RestoreReply: sum}, len(later), fmt.Sprintf("%x", digest.Sum(nil)[:6])}, nil
 }
 
+// changedAfterRollback returns a subtree that may have changed between the end of its own rollback and the end of
+// all rollbacks, or "". Such work is intact, but an undo of this undo must not take it for a part of the rollbacks.
+func (s *undoScope) changedAfterRollback(ctx context.Context, m mountcall.Mount, end hlc.Timestamp) string {
+	for i, name := range s.subtrees {
+		ownEnd := s.results[i].After
+		if ownEnd == 0 || ownEnd == end {
+			continue
+		}
+		diff, err := Diff(ctx, mountcall.Target{Mount: m, Path: name}, ownEnd, end)
+		if slices.ContainsFunc(diff.Changes, isWork) || err != nil && !errors.Is(err, errs.NotFound) {
+			return name
+		}
+	}
+	return ""
+}
+
 // addCounts adds the result of one subtree to sum, apart from its Changes.
 func addCounts(sum *mountcall.RestoreReply, part mountcall.RestoreReply) {
 	if part.Before != 0 && (sum.Before == 0 || part.Before < sum.Before) {
 		sum.Before = part.Before
 	}
 	sum.After = max(sum.After, part.After)
-	sum.Touched = append(sum.Touched, part.Touched...)
+	sum.Overlap = cmp.Or(sum.Overlap, part.Overlap)
 	sum.Bytes += part.Bytes
 	sum.Copied += part.Copied
 	sum.Reduced += part.Reduced

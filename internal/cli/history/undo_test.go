@@ -61,28 +61,11 @@ func TestUndoSparesLaterWork(t *testing.T) {
 	}
 }
 
-func TestUndoNoticesWriteDuringRestore(t *testing.T) {
-	r := Undo{Top: mountcall.Target{Path: "."}, Before: 10, After: 30, changed: map[string]bool{"a": true, "b": true}}
-	diff := diffOf("=a =b")
-	diff.Changes[0].New.Mtime, diff.Changes[1].New.Mtime = 5, 20
-	if later := r.scopeOf(diff, diffOf("")).later; later["a"] || !later["b"] {
-		t.Errorf("later work: %v, want only b", later)
-	}
-}
-
-// With Touch, a recent time does not show by itself who has written a file.
-func TestUndoTellsWriteFromTouch(t *testing.T) {
-	r := Undo{
-		Top: mountcall.Target{Path: "."}, Before: 10, After: 30, Touch: true,
-		changed: map[string]bool{"a": true}, touched: []mountcall.TimeRange{{First: 15, Last: 17}},
-	}
-	for mtime, want := range map[int64]bool{5: false, 15: false, 17: false, 20: true} {
-		diff := diffOf("=a")
-		diff.Changes[0].New.Mtime = mtime
-		later := r.scopeOf(diff, diffOf("")).later["a"]
-		if misleads := r.misleadsCommand(diff.Changes[0]); later != want || misleads != want {
-			t.Errorf("time %d: later work: %v; misleads the command: %v", mtime, later, misleads)
-		}
+// After other work in a restored path, the undo must ask about every change.
+func TestUndoOfOverlappedRestore(t *testing.T) {
+	done := Restored{RestoreReply: mountcall.RestoreReply{Top: "d", Before: 10, After: 30, Overlap: "d/a"}}
+	if u := newUndo(t.Context(), mountcall.Mount{Dir: t.TempDir()}, done, false); u.After != 0 {
+		t.Errorf("the undo takes all changes up to %d for those of the restore", u.After)
 	}
 }
 

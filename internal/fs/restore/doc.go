@@ -14,7 +14,8 @@
 // A runner then carries out the plan with ordinary operations, many at a time (run.go). Files share their
 // stored data with the past where they can (contents.go). Before each batch, the runner verifies that no
 // other program has changed what the batch relies on (verify.go). If one has, the restore makes a new plan.
-// What is already equal is left alone, so an interrupted restore can be repeated in the same way.
+// What is already equal is left alone, so an interrupted restore can be repeated in the same way. At its end, the
+// restore finds out whether other programs have worked in the same paths, which its undo must know (overlap.go).
 //
 // The operations bypass the kernel. So the package makes the kernel's checks of write access itself
 // (access.go), and reports each operation to package vfs, which invalidates the kernel's caches.

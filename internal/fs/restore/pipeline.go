@@ -20,7 +20,8 @@ type pipeline struct {
 	rs      *Restorer
 	ctx     index.Scope
 	pending []pendingOp
-	err     error // the first failure, after which nothing more is submitted
+	applied map[opID]bool // receives the operations that have succeeded
+	err     error         // the first failure, after which nothing more is submitted
 }
 
 type pendingOp struct {
@@ -60,6 +61,7 @@ func (p *pipeline) wait() error {
 		} else if err == nil && res.Kind != errs.OK {
 			err = res.Kind
 		} else if err == nil {
+			p.applied[opID{o.sub, res.Timestamp}] = true
 			p.rs.fs.Bypassed(o.sub, res.Timestamp, o.op)
 			p.err = cmp.Or(p.err, p.rs.fs.Announce(ctx, o.sub, o.op))
 		}

@@ -91,6 +91,9 @@ type job struct {
 
 	reply    mountcall.RestoreReply
 	reported map[string]bool // the paths whose changes have been sent; nil before the first plan
+
+	applied   map[opID]bool // the operations of all plans
+	footprint *footprint    // of the last plan
 }
 
 // Restore serves mountcall.Restore.
@@ -100,7 +103,7 @@ func (rs *Restorer) Restore(c *command.Call, req mountcall.RestoreRequest) (moun
 		return mountcall.RestoreReply{}, err
 	}
 	defer release()
-	j := &job{Restorer: rs, c: c, req: req, locks: rs.fs.NewLockSet(c.Ctx.Author().Process)}
+	j := &job{Restorer: rs, c: c, req: req, locks: rs.fs.NewLockSet(c.Ctx.Author().Process), applied: map[opID]bool{}}
 	defer func() {
 		ctx, cancel := context.WithTimeout(rs.ctx, linger)
 		defer cancel()
@@ -113,10 +116,17 @@ func (rs *Restorer) Restore(c *command.Call, req mountcall.RestoreRequest) (moun
 		if err = j.attempt(); !errors.Is(err, errConflict) {
 			break
 		}
+		if j.reply.Before != 0 { // the next plan does not know the paths that this plan has changed
+			if req.UnchangedSince != 0 {
+				break
+			}
+			j.reply.Overlap = j.reply.Top
+		}
+		j.footprint = nil
 		c.Release()
 	}
 	if errors.Is(err, errConflict) {
-		err = hint.Add(err, "stop the programs that change it, and run the command again")
+		err = hint.Add(err, conflictHint)
 	} else if err == nil && j.reply.Before != 0 {
 		err = j.finish()
 	}
@@ -128,12 +138,23 @@ func (rs *Restorer) Restore(c *command.Call, req mountcall.RestoreRequest) (moun
 // The end must be the timestamp of an operation. The clock of a data group may be ahead of the mount's
 // clock, so the mount's present could precede the restore's last writes, and an undo would miss them.
 func (j *job) finish() error {
+	if j.req.UnchangedSince != 0 { // a buffered write to a file that is now removed must precede the end
+		if err := j.settle(j.footprint.paths()); err != nil {
+			return err
+		}
+	}
 	res, err := j.fs.Do(j.c.Ctx, ids.Namespace, locks.NoOp())
 	if err != nil {
 		return err
 	}
 	j.reply.After = res.Timestamp
-	return j.fs.Sync(j.c.Ctx)
+	if err := j.fs.Sync(j.c.Ctx); err != nil {
+		return err
+	}
+	if j.reply.Overlap == "" {
+		j.reply.Overlap = j.findOverlap()
+	}
+	return nil
 }
 
 // prepare checks the request and finds its source.
@@ -192,10 +213,16 @@ func (j *job) attempt() error {
 	if err := planner.checkCompanions(); err != nil {
 		return err
 	}
+	j.footprint = newFootprint(planner)
+	if j.req.UnchangedSince != 0 {
+		if err := j.checkUnchanged(j.footprint.paths()); err != nil {
+			return err
+		}
+	}
 	if err := j.announce(p); err != nil || j.reply.Before == 0 {
 		return err
 	}
-	r := &runner{job: j, plan: p, ops: &pipeline{rs: j.Restorer, ctx: j.c.Ctx}}
+	r := &runner{job: j, plan: p, ops: &pipeline{rs: j.Restorer, ctx: j.c.Ctx, applied: j.applied}}
 	if err = r.run(); err != nil {
 		r.abandon()
 	}

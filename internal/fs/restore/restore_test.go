@@ -34,6 +34,8 @@ type world struct {
 	kernel vfstest.Kernel
 
 	unreadable ids.Ino // restore cannot read the present contents of this file
+
+	last mountcall.RestoreReply // of the latest call of restore
 }
 
 // ReadFile implements vfs.Reader.
@@ -67,7 +69,8 @@ func (w *world) restore(uid uint32, req request, progress func(mountcall.Restore
 	rs := New(w.t.Context(), Config{
 		FS: w.fs, History: c.History, FlushNames: func() {}, Paused: func() bool { return false },
 	})
-	_, err := rs.Restore(c, req)
+	last, err := rs.Restore(c, req)
+	w.last = last
 	return index.Outcome(c.Ctx, err)
 }
 
@@ -211,7 +214,8 @@ func TestEveryReadMayFail(t *testing.T) {
 		w.run("write d/f changed; rm d/g")
 		var err error
 		failed := trial(&w.Faults, func() { err = w.restore(0, req, func(mountcall.RestoreReply) error { return nil }) })
-		if failed != errors.Is(err, vfstest.ErrInjected) || w.tree("d/same") != same {
+		uncertain := err == nil && w.last.Overlap != "" && w.tree("d") == want // the read came after the last change
+		if failed != (errors.Is(err, vfstest.ErrInjected) || uncertain) || w.tree("d/same") != same {
 			t.Fatalf("read %d (failed: %v): %v, and the tree is %s", n, failed, err, w.tree("d"))
 		}
 		if err := w.restore(0, req, nil); err != nil || w.tree("d") != want {

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 
-	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
@@ -129,6 +128,15 @@ func (r *runner) rename(batch []rename) (int, error) {
 		}
 		used[from] = true
 		used[to] = true
+	}
+	var occupants []string
+	for _, m := range batch {
+		if m.occupant != nil {
+			occupants = append(occupants, m.occupant.path)
+		}
+	}
+	if err := r.checkUnchanged(occupants); err != nil {
+		return 0, err
 	}
 	err := r.verify(len(batch), func(v *verifier, i int) (string, bool) { return batch[i].file.path, v.rename(batch[i]) })
 	if err != nil {
@@ -313,7 +321,7 @@ func (r *runner) abandon() {
 	defer r.flushNames()
 	for batch := range slices.Chunk(created, batchNames) {
 		ctx, cancel := context.WithTimeout(r.ctx, linger)
-		ops := &pipeline{rs: r.Restorer, ctx: index.NewScope(ctx)}
+		ops := &pipeline{rs: r.Restorer, ctx: index.NewScope(ctx), applied: r.applied}
 		now, err := r.reads.Latest(ops.ctx, ids.Namespace)
 		for i := 0; i < len(batch) && err == nil; i++ {
 			it := batch[i]
@@ -436,8 +444,6 @@ func (r *runner) touchTime(it *item) int64 {
 		}
 		slices.Sort(r.oldTimes)
 		r.touchBase = int64(r.store.Physical())
-		given := mountcall.TimeRange{First: r.touchBase, Last: r.touchBase + int64(len(r.oldTimes))}
-		r.reply.Touched = append(r.reply.Touched, given)
 	}
 	rank, _ := slices.BinarySearch(r.oldTimes, it.old.Mtime)
 	return r.touchBase + int64(rank)

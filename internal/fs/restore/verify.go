@@ -16,6 +16,8 @@ import (
 // errConflict is the cause of the errors that a new plan may avoid.
 var errConflict = errors.New("another program changed it during the restore")
 
+const conflictHint = "stop the programs that change it, and run the command again"
+
 func conflictAt(path string) error { return errs.Wrap(errs.Busy, errConflict, "%q", path) }
 
 // A verifier checks that the assumptions of a plan still hold for the next batch. Other programs go on
@@ -27,19 +29,26 @@ type verifier struct {
 	dirs sync.Map // the results of inTree
 }
 
-// verify fails with errConflict unless holds is true for each index below count. holds also returns a path.
+// verify fails with errConflict unless holds is true for each index below count. holds also returns a path,
+// which must pass checkUnchanged.
 func (r *runner) verify(count int, holds func(v *verifier, i int) (path string, ok bool)) error {
 	now, err := r.reads.Latest(r.c.Ctx, ids.Namespace)
 	if err != nil {
 		return err
 	}
 	v := &verifier{plan: r.plan, now: now}
+	paths := make([]string, count)
 	err = vfs.InParallel(count, func(i int) error {
-		if path, ok := holds(v, i); !ok {
+		path, ok := holds(v, i)
+		if !ok {
 			return conflictAt(path)
 		}
+		paths[i] = path
 		return nil
 	})
+	if err == nil {
+		err = r.checkUnchanged(paths)
+	}
 	return cmp.Or(r.c.Ctx.ReadErr(), err)
 }
 
@@ -97,6 +106,9 @@ func (v *verifier) disposable(dir ids.Ino, name string, e *entry) bool {
 	ino, typ, err := namespace.Lookup(v.now, dir, name)
 	if err != nil || v.has(dir, name, e) {
 		return true
+	}
+	if v.req.UnchangedSince != 0 {
+		return false
 	}
 	parent, _ := namespace.Stat(v.now, dir)
 	return v.req.At != 0 && v.req.To == "" && ino > v.lastInode && typ != namespace.Directory &&

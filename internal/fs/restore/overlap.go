@@ -1,0 +1,277 @@
+package restore
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"path"
+	"slices"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/namespace/locks"
+)
+
+// Other programs go on working while a restore runs, and an undo must not take their work for the restore's.
+// The state of a file does not tell the two apart: after rsync -t, a file has other contents and an old mtime, just
+// as after a restore. The history of the file does. Each version of a row has the timestamp of its operation,
+// and a restore learns the timestamps of its own operations. Any other version that binds a name or sets a ctime is another
+// program's work. An undo needs the history of that interval anyway.
+
+// An opID identifies an operation that has been applied.
+type opID struct {
+	sub ids.Subgroup
+	at  hlc.Timestamp
+}
+
+// A footprint finds the names and inodes that a plan changes.
+type footprint struct {
+	holder  *item
+	changed map[string]bool    // the old and new paths in plan.changes
+	items   map[string]*item   // by their path after the restore
+	entries map[string]*entry  // by their path before the restore
+	above   map[string]ids.Ino // from the path of the holder, or of a directory above, to the directory with its name
+}
+
+func newFootprint(p *planner) *footprint {
+	f := &footprint{
+		holder: p.holder, changed: map[string]bool{},
+		items: map[string]*item{}, entries: map[string]*entry{}, above: map[string]ids.Ino{},
+	}
+	name := "."
+	for _, e := range p.above[1:] {
+		name = path.Join(name, e.Name)
+		f.above[name] = e.Dir
+	}
+	for _, c := range p.changes() {
+		f.changed[c.Path] = true
+		f.changed[cmp.Or(c.From, c.Path)] = true
+	}
+	for _, it := range p.items {
+		f.items[it.path] = it
+	}
+	for _, e := range p.entries {
+		f.entries[e.path] = e
+	}
+	return f
+}
+
+// paths returns the changed paths and the directories above them, in order. A program that renames such a directory
+// changes the paths below, without touching their rows.
+func (f *footprint) paths() []string {
+	all := map[string]bool{}
+	for name := range f.changed {
+		for ; !all[name]; name = path.Dir(name) {
+			all[name] = true
+		}
+	}
+	return slices.Sorted(maps.Keys(all))
+}
+
+// dirsOf returns the directories that hold the last name of a path, before and after the restore.
+func (f *footprint) dirsOf(name string) (dirs []ids.Ino) {
+	if dir, ok := f.above[name]; ok {
+		return []ids.Ino{dir}
+	}
+	if f.entries[name] != nil {
+		dirs = append(dirs, cmp.Or(f.entries[path.Dir(name)], f.holder.cur).ino)
+	}
+	if it := f.items[name]; it != nil && it.parent.ino != 0 {
+		dirs = append(dirs, it.parent.ino)
+	}
+	return slices.Compact(dirs)
+}
+
+// liveAt returns the live entries that the restore changes, moves or removes at a path.
+func (f *footprint) liveAt(name string) []*entry {
+	if !f.changed[name] {
+		return nil
+	}
+	live := []*entry{f.entries[name]}
+	if it := f.items[name]; it != nil {
+		live = append(live, it.cur, it.replaces)
+	}
+	return slices.DeleteFunc(live, func(e *entry) bool { return e == nil })
+}
+
+// inodesOf returns the inodes of liveAt, and the inode that the restore has created at the path.
+func (f *footprint) inodesOf(name string) map[ids.Ino]namespace.Type {
+	inodes := map[ids.Ino]namespace.Type{}
+	for _, e := range f.liveAt(name) {
+		inodes[e.ino] = e.Type()
+	}
+	if it := f.items[name]; it != nil && it.isNew() && it.ino != 0 {
+		inodes[it.ino] = it.src.Type
+	}
+	return inodes
+}
+
+// errOverlap is the cause of the error that RestoreRequest.UnchangedSince asks for.
+var errOverlap = errors.New("another program has just changed it")
+
+// checkUnchanged enforces RestoreRequest.UnchangedSince for the paths that the restore is about to change.
+func (j *job) checkUnchanged(paths []string) error {
+	if j.req.UnchangedSince == 0 || len(paths) == 0 {
+		return nil
+	}
+	if err := j.settle(paths); err != nil {
+		return err
+	}
+	found, err := j.newSearch(j.c.Ctx, j.req.UnchangedSince, hlc.Latest).first(paths)
+	if err != nil || found == "" {
+		return err
+	}
+	if j.req.DryRun {
+		j.reply.Overlap = found
+		return nil
+	}
+	return hint.Add(errs.Wrap(errs.Busy, errOverlap, "%q", found), conflictHint)
+}
+
+// settle waits until history has the changes to paths that have returned, but that a mount still queues or buffers.
+func (j *job) settle(paths []string) error {
+	if !j.req.DryRun {
+		if _, err := j.fs.Do(j.c.Ctx, ids.Namespace, locks.NoOp()); err != nil { // follows this mount's writes
+			return err
+		}
+	}
+	if err := j.reads.Settle(j.c.Ctx, j.c.Root); err != nil {
+		return err
+	}
+	now, err := j.reads.Newest(j.c.Ctx)
+	if err != nil {
+		return err
+	}
+	current := &loader{c: j.c, now: now}
+	return current.each(len(paths), func(i int) error {
+		for _, e := range j.footprint.liveAt(paths[i]) {
+			if e.Type() != namespace.Regular {
+				continue
+			}
+			if _, err := current.contentsOf(e.inodeState); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// findOverlap returns RestoreReply.Overlap for the last plan of a restore that has ended. The restore has succeeded,
+// so a failed read is no error. The failure only means that other work cannot be ruled out.
+func (j *job) findOverlap() string {
+	ctx := index.NewScope(j.c.Ctx)
+	paths := j.footprint.paths()
+	used := map[ids.Subgroup]bool{ids.Namespace: true}
+	for _, name := range paths {
+		for ino, typ := range j.footprint.inodesOf(name) {
+			if typ == namespace.Regular {
+				used[j.store.DataShard(ino)] = true
+			}
+		}
+	}
+	subs := slices.Collect(maps.Keys(used))
+	err := vfs.InParallel(len(subs), func(i int) error {
+		_, err := j.reads.AsOf(ctx, subs[i], j.reply.After) // waits until no earlier operation can arrive
+		return err
+	})
+	if err != nil {
+		return j.reply.Top
+	}
+	found, err := j.newSearch(ctx, cmp.Or(j.req.UnchangedSince, j.reply.Before), j.reply.After).first(paths)
+	if err != nil {
+		return j.reply.Top
+	}
+	return found
+}
+
+// An overlapSearch looks for other programs' work in the interval (after, until]. It is safe for concurrent use
+// while the job has no operation in flight.
+type overlapSearch struct {
+	job          *job
+	ctx          index.Scope
+	after, until hlc.Timestamp
+	author       ids.Author // of the job's operations
+}
+
+func (j *job) newSearch(ctx index.Scope, after, until hlc.Timestamp) *overlapSearch {
+	return &overlapSearch{job: j, ctx: ctx, after: after, until: until, author: j.c.Ctx.Author()}
+}
+
+// first returns the first of paths for which inPath is true, or "".
+func (s *overlapSearch) first(paths []string) (string, error) {
+	found := make([]string, len(paths))
+	err := vfs.InParallel(len(paths), func(i int) error {
+		if s.inPath(paths[i]) {
+			found[i] = paths[i]
+		}
+		return s.ctx.Err()
+	})
+	return cmp.Or(found...), index.Outcome(s.ctx, err)
+}
+
+// inPath reports whether another program has changed a name or an inode of the footprint at a path.
+func (s *overlapSearch) inPath(name string) bool {
+	for _, dir := range s.job.footprint.dirsOf(name) {
+		if s.inRow(ids.Namespace, namespace.DirentKey(dir, path.Base(name)), changesName) {
+			return true
+		}
+	}
+	for ino, typ := range s.job.footprint.inodesOf(name) {
+		changesInode := func(since hlc.Timestamp, value []byte) bool {
+			inode, err := namespace.DecodeInode(value)
+			return err == nil && inode.Ctime == int64(since) && !s.isOtherLink(&inode) &&
+				!s.job.footprint.items[name].hasOnlyOtherEntries(ino, &inode)
+		}
+		if s.inRow(ids.Namespace, namespace.InodeKey(ino), changesInode) {
+			return true
+		}
+		if typ == namespace.Regular && s.inRow(s.job.store.DataShard(ino), contents.AttrKey(ino), changesContents) {
+			return true
+		}
+	}
+	return false
+}
+
+// inRow reports whether a row has a version in the interval that the job has not written, and that counts as work.
+func (s *overlapSearch) inRow(sub ids.Subgroup, key []byte, isWork func(hlc.Timestamp, []byte) bool) (found bool) {
+	s.job.store.History(s.ctx, sub, key, func(since hlc.Timestamp, value []byte, _ bool) bool {
+		if since <= s.after {
+			return false
+		}
+		found = since <= s.until && !s.job.applied[opID{sub, since}] && isWork(since, value)
+		return !found
+	})
+	return found
+}
+
+func changesName(hlc.Timestamp, []byte) bool { return true }
+
+// changesContents reports whether a version of a file's attributes has set the ctime. A read, which sets the atime,
+// does not count. Nor does the deletion of the row after the restore has removed the file.
+func changesContents(since hlc.Timestamp, value []byte) bool {
+	a, err := contents.DecodeAttr(value)
+	return err == nil && a.Ctime == int64(since)
+}
+
+// isOtherLink reports whether the caller itself has made a version of an inode with hard links.
+//
+// An undo restores several subtrees in separate calls. If a file has hard links in two subtrees, the call that removes
+// one link sets the ctime that the other call checks.
+func (s *overlapSearch) isOtherLink(version *namespace.Inode) bool {
+	return version.Relinked && s.author.Process != 0 && version.Author == s.author
+}
+
+// hasOnlyOtherEntries reports whether a version of an item's directory has the attributes that the restore wants, apart
+// from its times. A database that keeps creating and removing its journal makes such versions, and must not stop
+// an undo that only gives the directory its old time. The version does not show the values of extended attributes, so the
+// directory must have none. The item may be nil.
+func (it *item) hasOnlyOtherEntries(ino ids.Ino, version *namespace.Inode) bool {
+	return it != nil && it.ino == ino && version.IsDir() && version.XattrBytes == 0 &&
+		it.want.equalBesidesTimes(attributesOf(&inodeState{Inode: *version}))
+}
