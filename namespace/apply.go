@@ -204,7 +204,7 @@ func (c *change) dropLink(dir, n *loadedInode) (orphan bool) {
 	if n.IsDir() {
 		n.Nlink = 0
 		dir.Nlink--
-		retain.ForgetSnapshots(tx{c}, n.ino)
+		retain.ForgetSnapshots(tx{c}, n.ino) // n has no snapshots (T9), but may have a record of earlier ones
 	} else {
 		n.Nlink--
 	}

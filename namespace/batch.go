@@ -275,8 +275,9 @@ func (o Batch) apply(c *change) (errs.Kind, []byte) {
 	}
 	d.batches++
 	c.writes = b.writes
-	// A history budget refuses these steps. Without a ban, the holder could start a new delegation,
-	// and get another MaxQueued steps accepted.
+	// A history budget would have refused these steps, had their calls not returned already.
+	// Without a ban, the holder could start a new delegation, and get another MaxQueued steps
+	// accepted.
 	if b.refused {
 		l := newLeaseTable(c)
 		l.ban(l.holding(node))
@@ -303,8 +304,9 @@ func (b *batchRun) applyStep(s Step, now int64) errs.Kind {
 		return kind
 	}
 	if creates {
-		// After forgets the ranges below this number. A hostile client may have stored contents
-		// under numbers that it has skipped there, so the reaper must look at those ranges.
+		// Ranges.After forgets the ranges below this number. A hostile client may have stored
+		// contents under numbers that it has skipped there, so the reaper must look at those
+		// ranges.
 		if b.holder.IsClient() {
 			c.orphanRanges(d.Ranges, s.Ino)
 		}

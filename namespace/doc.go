@@ -133,6 +133,9 @@
 // to a file, and mount B wants to read the file. B's Share recalls A's right to buffer, and B waits
 // for the answer. Otherwise B would miss writes that have returned on A.
 //
+// There are two kinds of rights. A use lets a mount read, change or cache a file. A privilege lets
+// the mount's writes return without waiting for the replicas, or for the caches of other mounts.
+//
 // # Quotas
 //
 // A quota limits a directory tree. Each inode stores the quota it is charged to, inherited from its
@@ -173,8 +176,10 @@
 //	T6   Every record decodes, the counters are exact, and inode numbers are never reused.
 //	T7   No two owners hold conflicting locks, every waiter conflicts with a held lock, and
 //	     ReleaseNode releases all of a node's locks.
-//	T9   Every snapshot's directory exists, and its tree is intact at its timestamp. An expired
-//	     timestamp is never retained again.
+//	T9   Every snapshot's directory exists, and its tree is intact at its timestamp. Snapshots
+//	     are found through their directory, so Rmdir and Rename refuse to remove such a directory.
+//	     An expired timestamp is never retained again, even under a longer policy. Garbage
+//	     collection may have deleted some of its rows, and a reader would see an incomplete tree.
 //	T10  Not even root can change the links or attributes of an immutable or append-only inode, or
 //	     remove entries from such a directory. An immutable directory also refuses new entries.
 //	     SetFlags and Touch are exempt. An append-only inode allows setting its times to now and

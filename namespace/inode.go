@@ -97,16 +97,16 @@ func (n *Inode) IsDir() bool { return n.Type() == Directory }
 const (
 	inodeFormat    = 1
 	formatRelinked = 0x20
-	formatCtime    = 0x40 // the record ends with CtimeCalled
-	formatBtime    = 0x80 // and then with BtimeCalled
+	formatCtime    = 0x40 // CtimeCalled follows the other fields
+	formatBtime    = 0x80 // BtimeCalled ends the record
 )
 
 // Record flags, which share a byte with the FileFlags.
 const (
 	flagLinkable = 1
 	flagQuota    = 2 // a quota follows
-	flagMoved    = 4 // not a directory, and the record ends with Parent
-	flagAuthor   = 8 // the author follows everything else
+	flagMoved    = 4 // not a directory, and Parent follows Home
+	flagAuthor   = 8 // the author follows Home and Parent
 )
 
 // Encode returns the inode's record. See the package comment for the layout.

@@ -218,7 +218,8 @@ func Bulky(op []byte) bool {
 		len(op) > 2*MaxName && opcode.Of(op) == opcode.Create
 }
 
-// Try returns the kind that Apply would return in state r, and changes nothing.
+// Try returns the kind that Apply would return in state r, and changes nothing. Try ignores leases,
+// and so never returns errs.Leased.
 func Try(r index.Reader, now hlc.Timestamp, op []byte) errs.Kind {
 	kind, _ := newChange(r, int64(now)).run(op)
 	return kind

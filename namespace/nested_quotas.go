@@ -150,9 +150,10 @@ func (a *account) nestIn(outer *account) {
 
 // inside returns the quotas that match, among those whose Outer was a before the operation.
 func (c *change) inside(a *account, match func(*Quota) bool) (found []ids.Quota) {
-	// A step must not scan; see batchRun. Only the preview of a step gets here. Removing a quota's
-	// directory needs the leases on the directory and on its parent, and all directories of a
-	// delegation have the same quota.
+	// A step must not scan; see batchRun. The empty result does no harm, because a step gets here
+	// only in its preview, and is never queued. A step that removes a quota's directory would need
+	// the leases on the directory and on its parent. Those two have different quotas, but all
+	// directories of a delegation have the same quota.
 	if a.Inner == 0 || c.called != 0 {
 		return nil
 	}

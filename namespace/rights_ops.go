@@ -42,7 +42,8 @@ type Share struct {
 	Reset bool
 	// NoRights makes Requests recall the conflicting rights, but grant nothing. A mount that is
 	// configured to work without leases sets NoRights, because it must still see the writes that
-	// other mounts have buffered.
+	// other mounts have buffered. The guard also sets NoRights for its clients if it is configured
+	// to allow no leases.
 	NoRights bool
 	// Draining says that the holder is alive, and still working on a recall.
 	Draining bool

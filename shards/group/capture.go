@@ -36,7 +36,13 @@ type Capture struct {
 var ErrTooLate = errs.New(errs.Stale, "the moment to capture has passed")
 
 // Capture makes the garbage collections that begin from now on keep the versions that were current
-// at some time in (after, upTo]. The caller must close the result.
+// at some time in (after, upTo]. The caller must close the result, or else those versions keep
+// their space.
+//
+// A collection that is already running ignores the capture. If that collection has read the
+// retention rules after upTo, it may delete versions that the backup needs. Capture cannot rule
+// that out on an idle replica, whose latest timestamp may be far in the past. So the caller must
+// check afterwards that upTo is still in the future.
 //
 // An unversioned key has no history. So for the keys that wanted selects, the capture copies the
 // value before its first change after upTo. wanted runs on the event loop. If the replica has

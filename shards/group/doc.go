@@ -90,7 +90,8 @@
 //	GR5   A malformed operation fails and changes nothing.
 //	GR6   The log also has operations that the application never saw: repetitions, operations that
 //	      were rejected for a move, and operations of a fenced mount. Skipped is true for exactly
-//	      those operations. A reader of the log, such as the change feed, must leave them out.
+//	      those operations. A reader of the log, such as the change feed, must leave them out, and
+//	      also the refusals and this package's own operations, which Unwrap recognizes.
 //	GR7   An operation reads another subgroup only if the group owns that subgroup, and reads
 //	      history only if no replica can have collected that history. Otherwise the replicas could
 //	      compute different results.

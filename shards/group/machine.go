@@ -34,8 +34,10 @@ type Machine struct {
 	// until NewReplica.
 	//
 	// A subgroup stops being Owned or Readable here before the index changes, and becomes Owned
-	// here only after the index has all its rows. So a reader that checks the state after its read
-	// never accepts a subgroup that is half imported or half dropped.
+	// here only after the index has all its rows. A reader must check the state twice. The check
+	// before the read rules out a subgroup that is half imported. The check after the read rules
+	// out a subgroup whose rows were being dropped meanwhile. In both cases, files would seem to be
+	// missing.
 	states  []atomic.Uint32
 	owned   atomic.Int32   // how many of states are Owned
 	changed []atomic.Int64 // see Replica.Changed; nil until NewReplica

@@ -13,7 +13,7 @@ import (
 )
 
 // marker is the first byte of this package's operations. The second is one of the codes below,
-// which are stored in logs and must never change.
+// which must never change: a replica that replays an older log would misread its operations.
 const marker = 0xff
 
 const (
@@ -179,7 +179,8 @@ func decodeFence(op []byte) (Fence, bool) {
 // An Action is one kind of Step. The values are stored in logs.
 type Action byte
 
-// The actions of a move. Each fails with errs.Stale if a later move or attempt has superseded it.
+// The actions of a move. Each, except Revive, fails with errs.Stale if a later move or attempt has
+// superseded it.
 const (
 	// Begin starts an attempt in the destination. It fails with errs.Exists if an attempt of the move
 	// is complete, and with errs.NotEmpty if Drop must first clear an earlier attempt.

@@ -102,9 +102,9 @@ func (r *Replica) Application() Application { return r.machine.Application }
 // Journal returns the replica's recent changes.
 func (r *Replica) Journal() *Journal { return &r.machine.journal }
 
-// State returns the state of a subgroup, without blocking. A reader must check that the state is
-// still Readable after it has read the index. A Discard may have deleted rows during the read, and
-// a file would seem to be missing.
+// State returns the state of a subgroup, without blocking. A reader must check the state before it
+// reads the index, and must check afterwards that the state is still Readable. A Discard may have
+// deleted rows during the read, and a file would seem to be missing.
 func (r *Replica) State(sub ids.Subgroup) ShardState { return ShardState(r.machine.states[sub].Load()) }
 
 // Changed returns a timestamp after which no applied operation has changed a subgroup. It does not block.

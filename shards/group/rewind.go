@@ -25,8 +25,11 @@ func (m *Machine) rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step 
 		s.state == Owned && step.Attempt != 0 {
 		return errs.Stale
 	}
-	// Changes after since may be missing. loss identifies this loss, so that a repeated step does
-	// not rewind subgroup 0 twice.
+	// The subgroup may lack the changes after since. An Incoming subgroup starts empty, and so
+	// lacks all changes. A Sealed subgroup also lacks what the destination has accepted since the
+	// Seal.
+	//
+	// loss identifies this loss, so that a repeated step does not rewind subgroup 0 twice.
 	own := tx.Writer(system, at)
 	since := step.Since
 	loss := step.Since
@@ -139,7 +142,9 @@ func (r *Replica) Rewind(
 		if a.Owns && !hasRoot && a.Mark > 0 {
 			steps = append(steps, Step{Action: Revive, Seq: a.Mark})
 		}
-		// The source, which would pass the Revive on, may be gone.
+		// This group has subgroup 0, and a complete copy of sub that it does not own yet. The owner
+		// of a subgroup normally gets the Revive, but here the owner is the source of the move,
+		// which may be gone. So the copy gets a Revive of its own.
 		if hasRoot && !a.Owns && s.state == Received && s.move == a.Arriving {
 			steps = append(steps, Step{Action: Revive, Move: s.move, Seq: r.Mark(r.Index.At(0, hlc.Latest))})
 		}

@@ -23,9 +23,14 @@ func (m *Machine) Share(w index.Writer, at hlc.Timestamp, op []byte, source, roo
 }
 
 // run passes an operation to the application. An operation such as a copy also reads a source,
-// which may be another subgroup or a past moment. The operation fails with errs.CrossDevice if the
-// group does not own the source's subgroup, and with errs.Stale if a replica may have collected the
-// source's moment (GR7).
+// which may be another subgroup or a past moment (GR7).
+//
+// The operation fails with errs.CrossDevice if the group does not own the source's subgroup,
+// because any rows that the group has of that subgroup may be outdated or incomplete. The operation
+// fails with errs.Stale if a replica may have collected the source's moment. Each replica collects
+// garbage at its own pace, so one replica could copy data that another replica no longer has. If
+// the group owns subgroup 0, run leaves that check to the application, which finds the retention
+// rules there.
 func (m *Machine) run(
 	tx *index.Tx, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {

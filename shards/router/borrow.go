@@ -17,7 +17,8 @@ import (
 // Suppose that thirty files share one disk image, and that their shards reach a group in five moves. If
 // each move brought the image along, the group would store it five times, and a cluster that keeps growing
 // would end up with thirty. So before a move copies anything, it looks for the shared data in the
-// destination, and borrows what it finds. Its rows then refer to that data as if it had been imported.
+// destination, and borrows what it finds. The moved rows then refer to the borrowed data as if the move had
+// imported that data.
 
 const (
 	// maxLoans bounds the memory of a move to some tens of MiB. The move copies the data for which

@@ -187,13 +187,14 @@ func (c *conn) openLocked() {
 }
 
 // unconfirmedLocked returns the version that a new session must find in the group's log (RT5), or 0
-// if all dependencies are known to be durable.
+// if all dependencies are known to be durable. Without that check, a group that has lost the
+// version would soon report higher versions as durable, and Sync would succeed for a lost write.
 //
 // Within one view, a log that has a version also has all lower versions, so the highest version is
 // enough. Across views it is not. Suppose that the router has seen version 3.9, a crash cuts view 3
-// off after 3.7, and a CallNode then brings version 4.2. A check of 4.2 would hide the loss of 3.9.
-// So in that case the router's own version is checked. Each adopted version that this choice leaves
-// out has a request of its own; see checkAdoptedLocked.
+// off after 3.7, and a CallNode then brings version 4.2 (conn.adopted). A check of 4.2 would hide
+// the loss of 3.9. So in that case the router's own version is checked. Each adopted version that
+// this choice leaves out has a request of its own; see checkAdoptedLocked.
 func (c *conn) unconfirmedLocked() ids.Version {
 	switch {
 	case c.seen > c.durable && c.adopted.View() > c.seen.View():

@@ -34,6 +34,10 @@
 // counter (see package group). A local session takes the same requests without encoding them, and
 // readers use the local replica directly.
 //
+// A router has several lanes, so that unrelated work does not wait in one queue. The foreground
+// lane carries the changes of the mount's programs. All that ReadLatest and Prefetch return counts
+// as read by the foreground lane.
+//
 // # Order
 //
 // Suppose that a program writes a file, whose shard is in group A, and then renames the file in
@@ -131,8 +135,8 @@
 //	RT3   ReadLatest is linearizable, across failovers and moves.
 //	RT4   If the result of ReadLatest shows a change to a key that the router has read before, the
 //	      observer has heard of the change before ReadLatest returns.
-//	RT5   Sync succeeds only if all that the router has written or read is durable. If a group has
-//	      lost any of those operations, the router is fenced.
+//	RT5   Sync succeeds only if all that the foreground lane has written or read is durable. If a
+//	      group has lost an operation that any lane has written or read, the router is fenced.
 //	RT6   A move preserves the result of every read at a timestamp whose history is retained.
 //	RT7   A malformed or unauthorized request changes nothing, and a peer's requests take bounded
 //	      memory.

@@ -286,8 +286,13 @@ func (s *Lane) timeoutLocked() error {
 	return nil
 }
 
-// failLocked reports err to the callers of the unfinished calls. The calls stay in the queue, and
-// may still take effect. A deferred call fails only if the router has stopped.
+// failLocked reports err to the callers of the unfinished calls. A deferred call fails only if the
+// router has stopped; see SubmitOptions.Deferred.
+//
+// After a timeout, the calls stay in the queue and may still take effect. The group may have
+// applied a call whose response has not arrived. If the lane forgot that call, it would never learn
+// the call's version, and could send a later call to another group before the first call is durable
+// (RT2).
 func (s *Lane) failLocked(err error) {
 	for _, c := range s.queue {
 		if !c.deferred || s.router.Err() != nil {

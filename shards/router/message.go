@@ -31,7 +31,7 @@ const (
 	verbOpen             // start a session; see checkLandmark and checkVersion
 	verbClose            // end the session; there is no response
 	verbSubmit           // submit envelope and data
-	verbSync             // wait until all completed operations are durable; fails like verbOpen
+	verbSync             // wait until all completed operations are durable; see session.sync
 	verbReadLatest       // get a timestamp for a linearizable read
 	verbReadAt           // wait until the state at a timestamp is final
 	verbGet              // key

@@ -438,7 +438,12 @@ func (r *Router) Abandon(reason error) {
 // Clock returns the latest timestamp that the router has seen.
 func (r *Router) Clock() hlc.Timestamp { return hlc.Timestamp(r.clock.Load()) }
 
-// fence stops the router because it must not make any further change.
+// fence stops the router for good, fails its calls with reason, and calls Config.OnFenced.
+//
+// There are two reasons to do so. Either the cluster has fenced this mount, whose further writes
+// could land on top of those of a lock's new holder. Or an operation that the router has seen is
+// lost, and a further change could be an effect without its cause. See "Losses" and "Fences" in the
+// package comment.
 func (r *Router) fence(reason error) {
 	r.mu.Lock()
 	defer r.unlock()

@@ -198,7 +198,9 @@ func (s *session) guard() Guard {
 	return s.peer.guard
 }
 
-// handle serves a request. Calls must not overlap.
+// handle serves a request. The caller must pass operations and syncs one at a time, in the order of
+// their arrival. Only the verbs after verbGet need no order, and checkAll handles a client's
+// requests with those verbs concurrently.
 func (s *session) handle(q *request) {
 	engine := s.replica.Engine
 	err := engine.Observe(q.clock) // RT2
@@ -427,9 +429,10 @@ func (s *session) synced(q *request, fn func()) {
 // sync serves verbSync and verbOpen. If q has a version or a landmark, sync checks that the group
 // has not lost that operation.
 //
-// If q.limit is not 0, the group must own q.sub both before and after the sync. The first check
-// makes the sync cover the activation of the subgroup. Without the second check, the subgroup could
-// have moved on, and have operations in another group that are not durable.
+// For verbSync, q.limit is a flag. Any value but 0 asks for the durability of the subgroup q.sub,
+// and the group must then own q.sub both before and after the sync. The first check makes the sync
+// cover the activation of the subgroup. Without the second check, the subgroup could have moved on,
+// and have operations in another group that are not durable.
 //
 // For verbOpen, the sync also makes this replica apply all that the conn has seen at other
 // replicas. One check for losses at the start of a session is enough (RT5), because a later loss

@@ -102,8 +102,9 @@
 //
 // # Locking
 //
-// Ordinary mutexes are not held while waiting. writeback.mu may be held around twins.mu, and
-// attrLeases.mu is held during the invalidation of attributes, which never blocks.
+// Ordinary mutexes are not held while waiting, with one exception: refreshAroundLocks holds
+// waitingChanges.mu until its ExtendSize has returned or blocked. writeback.mu may be held around
+// twins.mu, and attrLeases.mu is held during the invalidation of attributes, which never blocks.
 //
 // A vfs.Mutex such as Inode.invalidateMu may be held while waiting for the kernel. The kernel may
 // in turn be waiting for the reply to a READ or a WRITE that has locked a page. If the handler of

@@ -315,7 +315,12 @@ func (c *Cache) MayHaveDirtyPages() bool {
 	return len(c.writeback.handles) > 0
 }
 
-// WritesBack reports whether a thread is making the system calls for WriteBack. The handlers must
-// not let that thread's opens drop pages. They must answer its FSYNC and SYNCFS without waiting for
-// the disks, because the thread only wants the kernel to send its pages.
+// WritesBack reports whether a thread is making the system calls for WriteBack or for the periodic
+// pass. The thread only wants the kernel to send its dirty pages, so the handlers have two duties:
+//
+//   - They must answer the thread's OPEN with FOPEN_KEEP_CACHE. Otherwise the kernel would drop the
+//     pages of each file that WriteBack opens, and programs would have to read those pages again.
+//   - They must answer the thread's SYNCFS, and an FSYNC of a handle that the thread has opened,
+//     without waiting for the disks. Otherwise the periodic pass, and before Linux 6.16 each release
+//     of a lock, would cost a sync on every replica.
 func (c *Cache) WritesBack(thread uint32) bool { return c.writeback.thread.sent(thread) }

@@ -49,9 +49,10 @@
 // applied. In both cases the mount records an intent beforehand, which recalls the leases and
 // prevents new leases.
 //
-// An intent on contents never expires, because a delayed write may reach its shard at any time.
 // Intents do not conflict with each other, so they delay no writer. A reader that is denied a lease
-// asks the writer to return its unused intents, and reads from the replicas meanwhile.
+// asks the writer to return its unused intents, and reads from the replicas meanwhile. If the writer
+// does not answer for ten seconds, the namespace ends the writer's intents on names. An intent on
+// contents does not lapse in that way, because a delayed write may reach its shard at any time.
 //
 // # Write-back
 //

@@ -35,8 +35,11 @@ type FileObserver struct {
 // The calls of programs only read the Sharer's state and queue requests. One background job,
 // exchange, talks to the namespace. The job has one namespace.Share in flight at a time, which
 // carries the mount's requests, answers and returns. So a grant and a return never overtake each
-// other. The namespace's side is the row namespace.Sharing, which lists the recalls of and by this
-// mount.
+// other. Otherwise the result of a grant could arrive after the mount had returned the same right.
+// The mount would then use a right that the namespace no longer records, and that no other mount
+// would recall.
+//
+// The namespace's side is the row namespace.Sharing, which lists the recalls of and by this mount.
 type Sharer struct {
 	reported atomic.Int64  // an hlc.Timestamp; see onRemoteChange
 	losses   atomic.Uint64 // see Losses
@@ -343,9 +346,12 @@ func PrivilegeFor(resized bool) namespace.Rights {
 	return namespace.MayOverwrite
 }
 
-// need makes the request q, unless the mount has rights that make the request unnecessary. A mount
-// that is refused all rights must still respect those of other mounts, so it looks for conflicts on
-// each call.
+// need makes the request q, unless the mount has rights that make the request unnecessary.
+//
+// A mount gets no rights if Config.Disabled is set, or while the namespace has banned the mount.
+// Such a mount must still recall the rights of other mounts. Otherwise its reads would miss their
+// buffered writes, and its writes would leave old pages in their kernels. So need then looks for a
+// conflicting right on each call.
 func (s *Sharer) need(ctx index.Scope, rights namespace.Rights, q namespace.FileRequest) error {
 	s.h.mu.Lock()
 	has := s.useLocked(q.File, rights)

@@ -197,8 +197,10 @@ func (s *Sharer) submit(ctx context.Context, op namespace.Share) (namespace.Shar
 	return result, res.Timestamp, err
 }
 
-// expireAttrs makes the FileObserver drop the attributes that were valid only because no other
-// mount could buffer.
+// expireAttrs calls FileObserver.ExpireAttrs for the directories in which a Share gives up
+// namespace.UsesFile. The call must precede the Share. Once the namespace has applied the Share,
+// another mount may buffer an append without a recall, and stat(2) here would still show the cached
+// size after that append has returned.
 func (s *Sharer) expireAttrs(keep []namespace.Grant) {
 	var homes []ids.Ino
 	for _, g := range keep {

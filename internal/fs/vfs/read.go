@@ -64,8 +64,10 @@ func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier 
 	}
 	if earlier != nil {
 		if length < len(buf) && !IsRemote(fs.store, sub) {
-			// A state is readable before OnApply has reported its last operations. earlier must
-			// know of a truncation that has made this read short, and Latest waits for the report.
+			// Another mount's truncation may have made this read short. A local replica's state is
+			// readable before OnApply has reported the truncation, and until that report, earlier
+			// returns nil. The kernel would then pad the short read with zeros, up to its old size.
+			// Latest waits for the report.
 			_, _ = fs.Reads.Latest(ctx, sub)
 		}
 		if old := earlier(); old != nil {

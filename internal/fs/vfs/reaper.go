@@ -22,9 +22,11 @@ import (
 // namespace lists the orphans, but does not know which files are open. So a deletion has three
 // steps:
 //
-//   - Each mount's reaper releases the orphans that are not open on that mount.
+//   - Each mount's reaper releases the orphans that are not open on that mount. A release is a
+//     promise never to open the orphan again.
 //   - Once all of Store.Members have released an orphan, the first member drops the contents from
-//     the data shard. A client is never the first member.
+//     the data shard. The first member is a node, because the IDs of clients follow those of nodes.
+//     A client could not finish the work: only nodes may submit namespace.Dropped.
 //   - That member then removes the orphan from the list. Until then, a later round finds any work
 //     that a crash has interrupted.
 //

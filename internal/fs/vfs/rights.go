@@ -196,8 +196,12 @@ func (f *File) drainBuffered() error {
 	return s.writes.drain(context.Background()) // also while the mount ends
 }
 
-// AnnouncePause must be called before a pause. Kernel.Refresh fails during the pause, so other
-// mounts have to wait longer than usual before they revoke this mount's rights.
+// AnnouncePause must be called before the pause of a live upgrade. It makes other mounts wait for up
+// to namespace.MaxPause before they revoke this mount's rights.
+//
+// Kernel.Refresh fails during the pause, but the kernel goes on serving its cached pages. Without
+// the announcement, a writer on another mount would revoke the rights after namespace.RevokeAfter,
+// and programs here would read the old pages after the write had returned.
 func (fs *FS) AnnouncePause() { fs.rights.AnnouncePause() }
 
 // Tenure returns 0 unless the mount may buffer writes to an open file. If two calls return the same

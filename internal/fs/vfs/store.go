@@ -234,7 +234,8 @@ type Events interface {
 	//
 	// For a remote subgroup, fn gets only this mount's operations and those that changed a key that
 	// the mount has read with Get from a ReadLatest or Applied reader. They may be late, and are
-	// repeated or out of order if the key changes during such a read.
+	// repeated or out of order if the key changes during such a read. So code that waits for a
+	// change must first read the key, or fn will not hear of the change (U28).
 	OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte))
 	// OnAcknowledge registers fn to be called with each operation before this node acknowledges or
 	// publishes it, and thus before it is visible on any node. A nil op means that anything may
