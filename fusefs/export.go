@@ -20,9 +20,9 @@ import (
 // This file implements FUSE_EXPORT_SUPPORT, for name_to_handle_at(2) and NFS. A file handle
 // contains a node ID. If the kernel has evicted the node, it looks up "." in it; to reconnect a
 // directory, it looks up ".." and lists the parent. The IDs of live inodes are the same on every
-// node and across restarts, and birthHash guards against a reused number. The same holds in snapshots. Other historical IDs
-// are valid only on this mount and while the kernel references them. orphan.go has the exceptions
-// after a crash.
+// node and across restarts, and birthHash guards against a reused number. The same holds in
+// snapshots. Other historical IDs are valid only on this mount and while the kernel references them.
+// orphan.go has the exceptions after a crash.
 
 // lookupHandle resolves a file handle for which the kernel has no inode.
 //

@@ -76,19 +76,21 @@ func (id nodeID) isLasting() bool { return id&lastingTag == lastingTag }
 
 // birthHash tells apart the inodes that have had the same number.
 //
-// A power cut can lose a creation that nobody has synced, and an operator can put back an older copy of the data. Another
-// inode then gets the same number. But the bind mount of a container, or the file handle of an NFS client, may still refer
-// to the lost inode, and must not lead to the new inode.
+// A power cut can lose a creation that nobody has synced, and an operator can put back an older copy
+// of the data. Another inode then gets the same number. But the bind mount of a container, or the
+// file handle of an NFS client, may still refer to the lost inode, and must not lead to the new inode.
 //
-// The namespace corrects the birth time of a queued creation that is over a minute late, or a second ahead. The references
-// from before that correction stay valid only while the table has the node. Afterwards they are stale, which is the safe error.
+// The birth time of a queued creation is corrected if it is over a minute late, or a second ahead.
+// The references from before that correction stay valid only while the table has the node. Afterwards
+// they are stale, which is the safe error.
 func birthHash(inode *namespace.Inode) uint64 {
 	high, low := bits.Mul64(uint64(inode.BirthTime()), 0x9e3779b97f4a7c15)
 	return high ^ low
 }
 
-// dirID returns the first ID of a live directory. The birthHash must be in the ID itself, because the requests from a
-// bind mount carry nothing else. The hash has 33 bits for the first million inode numbers, and 21 for the first four billion.
+// dirID returns the first ID of a live directory. The birthHash must be in the ID itself, because the
+// requests from a bind mount carry nothing else. The hash has 33 bits for the first million inode
+// numbers, and 21 bits for the first four billion.
 func dirID(ino ids.Ino, inode *namespace.Inode) nodeID {
 	return hashedID(dirTag, ino, birthHash(inode)&^aliasMask)
 }

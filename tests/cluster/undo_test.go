@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"errors"
 	"os/exec"
 	"strings"
 	"testing"
@@ -45,5 +46,32 @@ func TestUndoKeepsConcurrentWork(t *testing.T) {
 		if after := state(); after != before {
 			t.Errorf("after %q, %s has changed %q to %q:\n%s", work, done.Undo.Command(), before, after, out)
 		}
+	}
+}
+
+// An undo makes one request for each file here, and each of them finds the directory missing.
+func TestUndoBelowRemovedDirectory(t *testing.T) {
+	c := start(t)
+	run(t, c.path(1), "sh", "-ec", `mkdir -p d/p; cd d/p; for f in $(seq 20); do echo old >$f; done
+		mkdir ../../@snapshots/s; for f in *; do echo new >$f; done`)
+	d := mountcall.Target{Mount: mountcall.Mount{Dir: c.path(1)}, Path: "d"}
+	at, err := mountcall.ResolveTime(t.Context(), d, "s")
+	if err != nil {
+		t.Fatal(err)
+	}
+	done, err := history.Restore(t.Context(), d, history.RestoreOptions{At: at})
+	if err != nil {
+		t.Fatal(err)
+	}
+	run(t, c.path(2), "rm", "-r", "d/p")
+	plan, err := done.Undo.Run(t.Context(), history.UndoOptions{})
+	if !errors.Is(err, history.ErrLaterWork) || plan.Later != 21 {
+		t.Fatalf("the undo would discard %d changes, want 21: %v", plan.Later, err)
+	}
+	if _, err := done.Undo.Run(t.Context(), history.UndoOptions{Discard: plan.LaterID}); err != nil {
+		t.Fatal(err)
+	}
+	if got := run(t, c.path(2), "sh", "-ec", "cat d/p/*"); strings.Count(got, "new") != 20 {
+		t.Errorf("the files have %q", got)
 	}
 }

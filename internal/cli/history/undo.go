@@ -121,8 +121,9 @@ type Undone struct {
 // ErrLaterWork is the error of an Undo that would discard other later work than the caller has named.
 var ErrLaterWork = errs.New(errs.Exists, "nothing was undone, because that would discard work that was done since")
 
-// Run reverses the restore. It fails as Restore does, or returns the plan and ErrLaterWork. It fails with errs.Busy
-// if another program changes one of the paths while Run is working.
+// Run reverses the restore. It fails as Restore does, or returns the plan and ErrLaterWork. It fails
+// with errs.Busy if another program changes one of the paths while Run is working. After a failure,
+// the result has an Undo if some paths may have changed.
 func (u Undo) Run(ctx context.Context, o UndoOptions) (Undone, error) {
 	scope, plan, err := u.plan(ctx, o)
 	if err == nil && plan.Overlap != "" { // a mount was still buffering a write, which the second plan sees
@@ -135,21 +136,26 @@ func (u Undo) Run(ctx context.Context, o UndoOptions) (Undone, error) {
 		return plan, ErrLaterWork
 	}
 	if plan.Overlap != "" {
-		return plan, hint.Add(errs.New(errs.Busy, "nothing was undone, because another program keeps changing %q", plan.Overlap),
-			"stop that program, and try again")
+		err := errs.New(errs.Busy, "nothing was undone, because another program keeps changing %q", plan.Overlap)
+		return plan, hint.Add(err, "stop that program, and try again")
 	}
 	rollback := scope.options
 	rollback.DryRun = false
 	done, err := scope.rollBack(ctx, u.Top, rollback)
-	if err != nil {
-		return done, hint.Add(err, "some paths may have changed; %s", cmp.Or(hint.Of(err), "try again"))
+	switch {
+	case err != nil:
+		done.After = 0
+	case done.Overlap != "":
+		err = u.errOverwritten(done.Overlap, rollback.unchangedSince)
+	default:
+		done.Overlap = scope.changedAfterRollback(ctx, u.Top.Mount, done.After)
 	}
-	if done.Overlap != "" {
-		return done, u.errOverwritten(done.Overlap, rollback.unchangedSince)
-	}
-	done.Overlap = scope.changedAfterRollback(ctx, u.Top.Mount, done.After)
 	done.Undo = newUndo(ctx, u.Top.Mount, done.Restored, u.Touch)
-	return done, nil
+	if err != nil && done.Undo != nil {
+		err = hint.Add(err, "%s; to take back what the undo has changed: %s",
+			cmp.Or(hint.Of(err), "try again"), done.Undo.Command())
+	}
+	return done, err
 }
 
 // plan finds the scope as of now, and makes a dry run of its rollback.
@@ -176,7 +182,8 @@ func (u Undo) plan(ctx context.Context, o UndoOptions) (*undoScope, Undone, erro
 // not rule out.
 func (u Undo) errOverwritten(name string, since hlc.Timestamp) error {
 	err := errs.New(errs.Busy, "the undo is complete, but may have overwritten work that was done meanwhile in %q", name)
-	return hint.Add(err, "look for such work with: dfs log --since %s %s", mountcall.FormatTime(since), hint.Quote(u.Top.Abs()))
+	return hint.Add(err, "look for such work with: dfs log --since %s %s",
+		mountcall.FormatTime(since), hint.Quote(u.Top.Abs()))
 }
 
 // An undoScope is the part of the present tree that an Undo rolls back.
@@ -290,27 +297,62 @@ func cover(top string, wanted, spared []string) (subtrees []string) {
 	return slices.Sorted(maps.Keys(chosen))
 }
 
-// rollBack restores each subtree, and sums up the results.
-func (s *undoScope) rollBack(ctx context.Context, top mountcall.Target, o RestoreOptions) (Undone, error) {
+// chains returns the indexes of the subtrees, in lists that may be rolled back side by side.
+//
+// If d is missing, the rollbacks of d/a and d/b would both create d, and one would fail. The dry run
+// has named d as the Top of both, so they are in one list.
+func (s *undoScope) chains() (chains [][]int) {
+	byTop := map[string]int{}
+	for i, top := range s.subtrees {
+		if s.results != nil {
+			top = cmp.Or(s.results[i].Top, top)
+		}
+		if _, ok := byTop[top]; !ok {
+			byTop[top] = len(chains)
+			chains = append(chains, nil)
+		}
+		chains[byTop[top]] = append(chains[byTop[top]], i)
+	}
+	return chains
+}
+
+// restoreSubtrees sets s.results. After a failure, it begins no further subtree.
+func (s *undoScope) restoreSubtrees(ctx context.Context, m mountcall.Mount, o RestoreOptions) error {
+	chains := s.chains()
 	s.results = make([]Restored, len(s.subtrees))
-	var calls errgroup.Group
+	calls, failed := errgroup.WithContext(ctx)
 	calls.SetLimit(parallelRollbacks)
-	for i, name := range s.subtrees {
+	for _, chain := range chains {
 		calls.Go(func() (err error) {
-			s.results[i], err = restore(ctx, mountcall.Target{Mount: top.Mount, Path: name}, o)
-			return err
+			for _, i := range chain {
+				if failed.Err() != nil {
+					return context.Cause(failed)
+				}
+				s.results[i], err = restore(ctx, mountcall.Target{Mount: m, Path: s.subtrees[i]}, o)
+				if err != nil {
+					return err
+				}
+			}
+			return nil
 		})
 	}
-	if err := calls.Wait(); err != nil {
-		return Undone{}, err
-	}
+	return calls.Wait()
+}
 
+// rollBack restores each subtree, and sums up the results, even after a failure.
+func (s *undoScope) rollBack(ctx context.Context, top mountcall.Target, o RestoreOptions) (Undone, error) {
+	err := s.restoreSubtrees(ctx, top.Mount, o)
 	sum := mountcall.RestoreReply{At: o.At, Top: top.Path, Expired: slices.Clone(s.expired)}
 	var later, others []mountcall.RestoreChange
 	digest := sha256.New()
+	listed := map[mountcall.RestoreChange]bool{} // the dry runs of a chain all add the missing directory
 	for _, done := range s.results {
 		addCounts(&sum, done.RestoreReply)
 		for _, c := range done.Changes {
+			if listed[c] {
+				continue
+			}
+			listed[c] = true
 			if s.discardsWork(c) {
 				later = append(later, c)
 				fmt.Fprintf(digest, "%q", c.Path)
@@ -322,7 +364,7 @@ func (s *undoScope) rollBack(ctx context.Context, top mountcall.Target, o Restor
 	sum.Changes = slices.Concat(later, others)
 	slices.Sort(sum.Expired)
 	sum.Expired = slices.Compact(sum.Expired)
-	return Undone{Restored{RestoreReply: sum}, len(later), fmt.Sprintf("%x", digest.Sum(nil)[:6])}, nil
+	return Undone{Restored{RestoreReply: sum}, len(later), fmt.Sprintf("%x", digest.Sum(nil)[:6])}, err
 }
 
 // changedAfterRollback returns a subtree that may have changed between the end of its own rollback and the end of

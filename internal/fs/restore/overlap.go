@@ -18,11 +18,11 @@ import (
 	"dfs/namespace/locks"
 )
 
-// Other programs go on working while a restore runs, and an undo must not take their work for the restore's.
-// The state of a file does not tell the two apart: after rsync -t, a file has other contents and an old mtime, just
-// as after a restore. The history of the file does. Each version of a row has the timestamp of its operation,
-// and a restore learns the timestamps of its own operations. Any other version that binds a name or sets a ctime is another
-// program's work. An undo needs the history of that interval anyway.
+// Other programs go on working while a restore runs, and an undo must not take their work for the
+// restore's. The state of a file does not tell the two apart: after rsync -t, a file has other
+// contents and an old mtime, just as after a restore. The history of the file does. Each version of
+// a row has the timestamp of its operation, and a restore learns the timestamps of its own
+// operations. Any other version that binds a name or sets a ctime is another program's work.
 
 // An opID identifies an operation that has been applied.
 type opID struct {
@@ -47,7 +47,9 @@ func newFootprint(p *planner) *footprint {
 	name := "."
 	for _, e := range p.above[1:] {
 		name = path.Join(name, e.Name)
-		f.above[name] = e.Dir
+		if !p.isNewerThanConsent(e.Ino) {
+			f.above[name] = e.Dir
+		}
 	}
 	for _, c := range p.changes() {
 		f.changed[c.Path] = true
@@ -62,8 +64,21 @@ func newFootprint(p *planner) *footprint {
 	return f
 }
 
-// paths returns the changed paths and the directories above them, in order. A program that renames such a directory
-// changes the paths below, without touching their rows.
+// isNewerThanConsent reports whether a directory was created after RestoreRequest.UnchangedSince.
+//
+// An undo of d/a and d/b makes two requests. If d is missing, the first request creates d, and the
+// second must not take that for another program's work. Leaving out the name of such a directory
+// hides nothing, because all names in the directory are newer still, and are checked.
+func (p *planner) isNewerThanConsent(dir ids.Ino) bool {
+	if p.req.UnchangedSince == 0 {
+		return false
+	}
+	inode, err := namespace.Stat(p.now, dir)
+	return err == nil && hlc.Timestamp(inode.Btime) > p.req.UnchangedSince
+}
+
+// paths returns the changed paths and the directories above them, in order. A program that renames
+// such a directory changes the paths below, without touching their rows.
 func (f *footprint) paths() []string {
 	all := map[string]bool{}
 	for name := range f.changed {
@@ -120,7 +135,9 @@ func (j *job) checkUnchanged(paths []string) error {
 	if j.req.UnchangedSince == 0 || len(paths) == 0 {
 		return nil
 	}
-	if err := j.settle(paths); err != nil {
+	// Settling the whole mount for each batch would take their exclusive leases from unrelated
+	// programs. The price is that only job.finish sees a queued rename of a directory above.
+	if err := j.settle(j.footprint.holder.ino, paths); err != nil {
 		return err
 	}
 	found, err := j.newSearch(j.c.Ctx, j.req.UnchangedSince, hlc.Latest).first(paths)
@@ -134,14 +151,15 @@ func (j *job) checkUnchanged(paths []string) error {
 	return hint.Add(errs.Wrap(errs.Busy, errOverlap, "%q", found), conflictHint)
 }
 
-// settle waits until history has the changes to paths that have returned, but that a mount still queues or buffers.
-func (j *job) settle(paths []string) error {
+// settle waits until history has the changes that have returned, but that a mount still queues below
+// dir, or still buffers for the files at paths.
+func (j *job) settle(dir ids.Ino, paths []string) error {
 	if !j.req.DryRun {
 		if _, err := j.fs.Do(j.c.Ctx, ids.Namespace, locks.NoOp()); err != nil { // follows this mount's writes
 			return err
 		}
 	}
-	if err := j.reads.Settle(j.c.Ctx, j.c.Root); err != nil {
+	if err := j.reads.Settle(j.c.Ctx, dir); err != nil {
 		return err
 	}
 	now, err := j.reads.Newest(j.c.Ctx)
@@ -162,8 +180,9 @@ func (j *job) settle(paths []string) error {
 	})
 }
 
-// findOverlap returns RestoreReply.Overlap for the last plan of a restore that has ended. The restore has succeeded,
-// so a failed read is no error. The failure only means that other work cannot be ruled out.
+// findOverlap returns RestoreReply.Overlap for the last plan of a restore that has ended. The restore
+// has succeeded, so a failed read is no error. The failure only means that other work cannot be
+// ruled out.
 func (j *job) findOverlap() string {
 	ctx := index.NewScope(j.c.Ctx)
 	paths := j.footprint.paths()
@@ -267,10 +286,11 @@ func (s *overlapSearch) isOtherLink(version *namespace.Inode) bool {
 	return version.Relinked && s.author.Process != 0 && version.Author == s.author
 }
 
-// hasOnlyOtherEntries reports whether a version of an item's directory has the attributes that the restore wants, apart
-// from its times. A database that keeps creating and removing its journal makes such versions, and must not stop
-// an undo that only gives the directory its old time. The version does not show the values of extended attributes, so the
-// directory must have none. The item may be nil.
+// hasOnlyOtherEntries reports whether a version of an item's directory has the attributes that the
+// restore wants, apart from its times. A database that keeps creating and removing its journal makes
+// such versions, and must not stop an undo that only gives the directory its old time. The version
+// does not show the values of extended attributes, so the directory must have none. The item may be
+// nil.
 func (it *item) hasOnlyOtherEntries(ino ids.Ino, version *namespace.Inode) bool {
 	return it != nil && it.ino == ino && version.IsDir() && version.XattrBytes == 0 &&
 		it.want.equalBesidesTimes(attributesOf(&inodeState{Inode: *version}))

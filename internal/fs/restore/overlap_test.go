@@ -14,10 +14,12 @@ import (
 // newDamagedWorld returns a world in which a rollback of d to the moment at takes steps of every kind.
 func newDamagedWorld(t *testing.T) (w *world, at hlc.Timestamp) {
 	w = newWorld(t)
-	at = w.run("write older theirs; mkdir other; write other/f theirs; mkdir d; mkdir d/sub; write d/sub/f one; write d/same x;" +
-		"mkdir d/db; write d/written one; write d/replaced one; write d/removed one; write d/moved one; write d/mode one")
-	w.run("write d/written two; rm d/replaced; write d/replaced two; rm d/removed; mv d/moved d/away; write d/moved two;" +
-		"chmod d/mode 600; write d/added two; write d/sub/f two; write d/db/journal x; rm d/db/journal")
+	at = w.run("write older theirs; mkdir other; write other/f theirs; mkdir d; mkdir d/sub; write d/sub/f one;" +
+		"write d/same x; mkdir d/db; write d/written one; write d/replaced one; write d/removed one;" +
+		"write d/moved one; write d/mode one")
+	w.run("write d/written two; rm d/replaced; write d/replaced two; rm d/removed; mv d/moved d/away;" +
+		"write d/moved two; chmod d/mode 600; write d/added two; write d/sub/f two;" +
+		"write d/db/journal x; rm d/db/journal")
 	return w, at
 }
 
@@ -96,7 +98,8 @@ func TestUnchangedSince(t *testing.T) {
 		for replies, ran := 0, true; ran; replies++ {
 			w, at := newDamagedWorld(t)
 			var err error
-			ran, err = w.restoreAround(request{Path: "d", At: at, UnchangedSince: w.Mark()}, replies, func() { w.run(work) })
+			req := request{Path: "d", At: at, UnchangedSince: w.Mark()}
+			ran, err = w.restoreAround(req, replies, func() { w.run(work) })
 			noticed := errs.KindOf(err) == errs.Busy || w.last.Overlap != ""
 			if ran != noticed || ran != strings.Contains(w.tree("d"), trace) {
 				t.Errorf("%q after %d replies (ran: %v): %v; the tree is %s", work, replies, ran, err, w.tree("d"))

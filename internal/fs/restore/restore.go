@@ -139,7 +139,7 @@ func (rs *Restorer) Restore(c *command.Call, req mountcall.RestoreRequest) (moun
 // clock, so the mount's present could precede the restore's last writes, and an undo would miss them.
 func (j *job) finish() error {
 	if j.req.UnchangedSince != 0 { // a buffered write to a file that is now removed must precede the end
-		if err := j.settle(j.footprint.paths()); err != nil {
+		if err := j.settle(j.c.Root, j.footprint.paths()); err != nil {
 			return err
 		}
 	}
