@@ -45,7 +45,7 @@ type Config struct {
 	// retention, and its commands get no more memory than those of other users.
 	Tenant bool
 	// ReadOnly mounts the filesystem read-only. The mount then submits only the operations that
-	// locks, leases, pins of history and the release of unlinked files need.
+	// locks, leases and pins of history need, and those that free the space of removed data.
 	ReadOnly bool
 	// AllowOther gives other users access, subject to the kernel's permission checks. It requires
 	// root, or user_allow_other in /etc/fuse.conf.

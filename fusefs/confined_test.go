@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -98,4 +99,13 @@ func TestReadOnlyMount(t *testing.T) {
 		t.Errorf("read %q", got)
 	}
 	must(t, m.f.fs.Quiesce(t.Context()))
+}
+
+// U30: a node frees the space of removed files although its mount is read-only. No other node would,
+// if this node is the first member.
+func TestReadOnlyMountFreesSpace(t *testing.T) {
+	store := vfstest.NewStore(t)
+	ino := store.Orphan(t, "f")
+	remount(t, store, func(cfg *Config) { cfg.ReadOnly = true })
+	eventually(t, "the file is deleted", func() bool { return !store.HasContents(ino) && len(store.Orphans()) == 0 })
 }

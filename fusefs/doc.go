@@ -58,7 +58,8 @@
 //	     the rare cases at birthHash and nodeID.nextAlias.
 //	U19  In a live upgrade, applications observe only a pause.
 //	U29  No path, in the current state or in history, leads out of Config.Root.
-//	U30  With Config.ReadOnly, the mount submits only locks, leases, pins and releases of orphans.
+//	U30  With Config.ReadOnly, the mount submits only locks, leases, pins, and the operations that
+//	     free the space of orphans and of truncated files.
 //	U35  After a mount was taken over without its state, no request on a file that was open before
 //	     succeeds, and no new open shares its pages.
 //	U37  The two lookups of a rename get the same node ID only if the inode has both names (rename_race.go).

@@ -74,7 +74,7 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 	k := &kernel{nodeTable: f.nodes, handles: f.handles, conn: c}
 	f.fs = vfs.New(ctx, vfs.Config{
 		Store: cfg.Store, Kernel: k, Threads: proc.Threads{}, WillWait: c.Detach, OnNamespace: f.onNamespace,
-		Root: cfg.Root, ReadOnly: cfg.ReadOnly, NoAtime: cfg.NoAtime, Standalone: cfg.Standalone,
+		Root: cfg.Root, NoAtime: cfg.NoAtime || cfg.ReadOnly, Standalone: cfg.Standalone,
 		StrictAtime: cfg.Flags.Has(unix.MS_STRICTATIME),
 		MaxPending:  cfg.MaxPending, RootTimeout: cfg.rootTimeout, GroupTimeout: cfg.groupTimeout, Logger: cfg.Logger,
 	})

@@ -24,7 +24,7 @@ func (alone) Rights() vfs.Rights { return vfs.SoleRights{} }
 
 func (alone) Self() ids.NodeID       { return self }
 func (alone) Incarnation() uint32    { return 1 }
-func (alone) Members() []ids.NodeID  { return []ids.NodeID{self} }
+func (alone) Members() []ids.NodeID  { return nil } // so the reaper changes nothing
 func (alone) Absent() []ids.NodeID   { return nil }
 func (alone) Silent(ids.NodeID) bool { return false }
 

@@ -49,3 +49,9 @@ func (fs *FS) Mutexes(f *File) map[string]*Mutex {
 
 // FlushAtimes submits the pending access times, and waits for them.
 func (fs *FS) FlushAtimes(ctx context.Context) { fs.atimes.flush(ctx) }
+
+// ReapAndPrune does a whole round of the reaper, with the garbage of all local shards.
+func (fs *FS) ReapAndPrune(ctx context.Context) {
+	fs.reaper.pruneLocalShards()
+	fs.reaper.runRound(AsBackground(ctx))
+}

@@ -30,9 +30,6 @@ type Config struct {
 
 	// Root is the directory that the mount shows as its root. 0 means the root of the filesystem.
 	Root ids.Ino
-	// ReadOnly keeps the background work from submitting anything but the operations that locks and the
-	// release of orphans need. The user of the package must refuse changes.
-	ReadOnly bool
 	// NoAtime disables access time updates.
 	NoAtime bool
 	// StrictAtime makes every read update the access time.
@@ -172,7 +169,7 @@ func New(ctx context.Context, cfg Config) *FS {
 		coalescer: fs.coalescer, tasks: fs.Tasks, rights: fs.rights, bypassed: fs.Bypassed, standalone: cfg.Standalone,
 	}
 	fs.quotas = newQuotaEnforcer(store, fs.Reads, fs.ops, fs.files, cfg.Root)
-	fs.atimes = newAtimeTracker(store, cfg.NoAtime || cfg.ReadOnly, cfg.StrictAtime)
+	fs.atimes = newAtimeTracker(store, cfg.NoAtime, cfg.StrictAtime)
 	fs.closes = newCloseReporter(store, fs.ops, fs.log)
 	fs.reaper = newReaper(&cfg, fs.ops, fs.files, wakeReaper, fs.log)
 	fs.locks = &lockTable{

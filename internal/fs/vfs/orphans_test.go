@@ -6,6 +6,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -77,3 +79,37 @@ func TestOrphanLivesWhileOpen(t *testing.T) {
 type twoMembers struct{ *vfstest.Store }
 
 func (twoMembers) Members() []ids.NodeID { return []ids.NodeID{vfstest.Self, vfstest.Other} }
+
+// U9: only the first member deletes removed files, so a node must do that even if it has no mount.
+func TestNodeWithoutMountFreesSpace(t *testing.T) {
+	store := vfstest.NewStore(t)
+	ino := store.Orphan(t, "f")
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	running.Go(func() { vfs.RunUnmounted(t.Context(), store, nil) })
+	eventually(t, "the file is deleted", func() bool { return !store.HasContents(ino) && len(store.Orphans()) == 0 })
+}
+
+type noMembers struct{ *vfstest.Store }
+
+func (noMembers) Members() []ids.NodeID { return nil }
+
+// A member prunes the rows that a truncation has left. The mount of a backup is no member, and must not try.
+func TestOnlyMembersPrune(t *testing.T) {
+	fs := newFS(t)
+	ino := fs.create("f", unix.O_RDWR).File.Ino
+	sub := fs.store.DataShard(ino)
+	for i := range int64(2 * contents.StepLimit) {
+		fs.store.Must(sub, contents.Write{Ino: ino, Off: 2 * i}.Encode(), []byte("x"))
+	}
+	fs.store.Must(sub, contents.Truncate{Ino: ino}.Encode())
+	for _, store := range []vfs.Store{noMembers{fs.store}, fs.store} {
+		fs.store.Drain()
+		fs.proxy.Store = store
+		fs.ReapAndPrune(t.Context())
+		fs.store.Drain()
+		if left := contents.HasGarbage(fs.store.Rows(sub)); left != (store.Members() == nil) {
+			t.Errorf("with the members %v, garbage is left: %v", store.Members(), left)
+		}
+	}
+}

@@ -30,6 +30,9 @@ import (
 //   - That member then removes the orphan from the list. Until then, a later round finds any work
 //     that a crash has interrupted.
 //
+// A node does this work even if its mount is read-only, or if it has no mount (RunUnmounted). The
+// other nodes leave the deletions to the first member, so the cluster would otherwise free no space.
+//
 // A mount that has long been absent must not keep all space from being freed. It is awaited only
 // for the files that it has unlinked itself, such as temporary files that it may still have open.
 //
@@ -37,7 +40,6 @@ import (
 // garbage, the index rows of truncated and dropped files, but only in local shards.
 type reaper struct {
 	store        Store
-	readOnly     bool          // Config.ReadOnly
 	groupTimeout time.Duration // Config.GroupTimeout
 	ops          *submitter
 	files        *openFiles
@@ -82,7 +84,7 @@ const (
 
 func newReaper(cfg *Config, ops *submitter, files *openFiles, wake chan struct{}, log *slog.Logger) *reaper {
 	return &reaper{
-		store: cfg.Store, readOnly: cfg.ReadOnly, groupTimeout: cfg.GroupTimeout, ops: ops, files: files, log: log,
+		store: cfg.Store, groupTimeout: cfg.GroupTimeout, ops: ops, files: files, log: log,
 		wake: wake, shards: map[ids.Subgroup]struct{}{}, firstSeen: map[ids.Ino]sighting{},
 	}
 }
@@ -254,7 +256,7 @@ func (r *reaper) reap(ctx context.Context) error {
 		}
 		left = append(left, released.Gone...)
 	}
-	if r.readOnly || !first {
+	if !first {
 		return nil
 	}
 	return errors.Join(r.drop(ctx, left), r.dropUnused(ctx, ranges))
@@ -435,7 +437,8 @@ func (r *reaper) pruneGarbage(ctx context.Context) {
 	shards := r.shards
 	r.shards = map[ids.Subgroup]struct{}{}
 	r.mu.Unlock()
-	if r.readOnly {
+	// The mount of a backup has local shards, but is no member and cannot change them.
+	if !slices.Contains(r.store.Members(), r.store.Self()) {
 		return
 	}
 	for _, subs := range ByGroup(r.store, slices.Collect(maps.Keys(shards))) {

@@ -254,7 +254,7 @@ type Membership interface {
 	// Incarnation returns a number that increases with each start of this node.
 	Incarnation() uint32
 	// Members returns, in ascending order, the nodes that may have files open. It omits nodes that
-	// have been absent from the views for very long.
+	// have been absent from the views for very long. A backup has no members.
 	Members() []ids.NodeID
 	// Absent returns the nodes and clients that Members omits, but that may return with their files
 	// still open. Call Absent after Members, so that a node that drops out between the calls is not
