@@ -25,7 +25,7 @@ type closeReporter struct {
 	log   *slog.Logger
 
 	wake  chan struct{}
-	count atomic.Int32 // len(inos), for a lock-free fast path
+	count atomic.Int32 // len(inos) plus the reports that flush has taken, for a lock-free fast path
 
 	flushMu Mutex // held from taking a batch until it is submitted
 	mu      sync.Mutex
@@ -53,12 +53,14 @@ func (c *closeReporter) closeRun(h *Handle, least runState) {
 func (c *closeReporter) add(ino ids.Ino) {
 	c.mu.Lock()
 	c.inos = append(c.inos, ino)
-	c.count.Store(int32(len(c.inos)))
+	c.count.Add(1)
 	c.mu.Unlock()
 	tasks.Poke(c.wake)
 }
 
-// flush submits the pending reports.
+// flush submits the pending reports. It also waits for the reports that a concurrent flush has
+// taken. Otherwise, in "echo x >f; mv f g", the rename could overtake the background flush, and
+// watchers would see the close under the name g.
 func (c *closeReporter) flush(ctx context.Context) {
 	if c.count.Load() == 0 {
 		return
@@ -70,8 +72,8 @@ func (c *closeReporter) flush(ctx context.Context) {
 	c.mu.Lock()
 	inos := c.inos
 	c.inos = nil
-	c.count.Store(0)
 	c.mu.Unlock()
+	defer c.count.Add(-int32(len(inos)))
 	groups := map[ids.Group][]ids.Ino{} // a report must reach the replicas of its file
 	for _, ino := range inos {
 		_ = c.store.Leases().AwaitCreated(ctx, ino) // watchers miss the report of a file that has no name yet

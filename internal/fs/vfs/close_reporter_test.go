@@ -1,0 +1,99 @@
+package vfs_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// slowReports keeps each report of a close from being submitted until proceed is closed.
+type slowReports struct {
+	*vfstest.Store
+	proceed chan struct{}
+}
+
+func (s slowReports) Submit(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
+) (vfs.Call, error) {
+	decoded, _ := contents.Decode(op)
+	if _, reports := decoded.(contents.Closed); reports {
+		select {
+		case <-s.proceed:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	return s.Store.Submit(ctx, sub, op, data, opts)
+}
+
+// removeF has the calls that take the name f from a file.
+var removeF = map[string]func(*testFS) <-chan error{
+	"rename": func(fs *testFS) <-chan error {
+		op := namespace.Rename{OldParent: ids.RootIno, OldName: "f", NewParent: ids.RootIno, NewName: "g"}
+		return then(fs.Rename(fs.caller(), op), true)
+	},
+	"unlink": func(fs *testFS) <-chan error {
+		return then(fs.Remove(fs.caller(), namespace.Unlink{Parent: ids.RootIno, Name: "f"}), true)
+	},
+}
+
+// A watcher must see the close of a file under its old name, even if another flush has already taken
+// the report and has yet to submit it.
+func TestRemovalFollowsReportInFlight(t *testing.T) {
+	for name, remove := range removeF {
+		synctest.Test(t, func(t *testing.T) {
+			t.Cleanup(func() { time.Sleep(time.Minute) }) // as in twoMounts
+			fs := newFS(t)
+			h := fs.create("f", unix.O_WRONLY)
+			must(t, fs.write(h, 0, "text"))
+			fs.release(h)
+			slow := slowReports{fs.store, make(chan struct{})}
+			fs.proxy.Store = slow
+			go fs.FlushCloses(t.Context())
+			synctest.Wait()
+			result := make(chan error, 1)
+			go func() { result <- <-remove(fs) }()
+			time.Sleep(time.Second)
+			if _, _, err := namespace.Lookup(fs.store.Rows(ids.Namespace), ids.RootIno, "f"); err != nil {
+				t.Errorf("the %s has overtaken the report", name)
+			}
+			close(slow.proceed)
+			must(t, <-result)
+		})
+	}
+}
+
+// A removal waits for a report in flight only until the group of the closed file is down.
+func TestRemovalPassesReportToDownGroup(t *testing.T) {
+	for _, remove := range removeF {
+		synctest.Test(t, func(t *testing.T) {
+			t.Cleanup(func() { time.Sleep(time.Minute) }) // as in twoMounts
+			fs := newFSOn(t, vfstest.New(t, vfstest.Config{Remote: true}))
+			fs.store.Run(t, "mkdir d; write d/closed text; symlink f target")
+			fs.ReportClosed(fs.store.InoAt(t, "d/closed"))
+			fs.proxy.Store = slowReports{fs.store, nil}
+			go fs.FlushCloses(t.Context())
+			synctest.Wait()
+			fs.store.TakeDown(t, "d/closed")
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			result := make(chan error, 1)
+			go func() { result <- <-remove(fs) }()
+			select {
+			case err := <-result:
+				must(t, err)
+			case <-ctx.Done():
+				t.Error("the call waits for the group")
+			}
+		})
+	}
+}
