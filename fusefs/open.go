@@ -258,9 +258,6 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
-	if h.internal { // the mount's own writeback must not use up an error
-		return f.sendStatus("fsync", ctx, &in.InHeader, f.fs.Fsync(ctx, h.file))
-	}
 	known := f.store.Losses().Summary().Count
 	if err := f.fs.CheckFsync(ctx, h.file); err != nil {
 		return f.toStatus("fsync", err)
