@@ -28,7 +28,9 @@ func Apply(w index.Writer, now hlc.Timestamp, op []byte) (errs.Kind, []byte) {
 		conflicts = c.leased()
 	}
 	if conflicts != nil {
-		return errs.Leased, appendClaims(nil, conflicts)
+		// Any number of nested quotas may be near their limits, and the conflicts must fit into one
+		// Intend. The mount learns of the remaining conflicts when it repeats the operation.
+		return errs.Leased, appendClaims(nil, conflicts[:min(len(conflicts), maxIntendClaims)])
 	} else if kind != errs.OK {
 		return kind, nil
 	}

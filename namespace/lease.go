@@ -47,7 +47,8 @@ const (
 	// maxIntents is the same limit for further intents. It is higher, because a mount without a
 	// lease is only slower, whereas a mount without an intent cannot write.
 	maxIntents = 1 << 16
-	// maxIntendClaims exceeds the number of directories that one operation changes.
+	// maxIntendClaims limits an Intend and the conflicts of a refusal. It exceeds the number of
+	// claims that ClaimsOf returns.
 	maxIntendClaims = 16
 )
 
@@ -256,10 +257,17 @@ func ClaimsOf(r index.Reader, op Op) (claims []Claim) {
 	}
 	// Near a limit, a change waits for all queues under the quota; see delegated. The quota may get
 	// near the limit before op is applied, so always claim its tree.
+	//
+	// The tree of the outermost quota contains the trees of the others. Quotas nest to any depth, so
+	// a claim for each quota would exceed maxIntendClaims.
 	for _, ino := range append(f.Dirs(), changed...) {
 		n, _ := Stat(r, ino)
+		var outermost ids.Ino
 		for _, q := range Enclosing(r, n.Quota) {
-			claims = append(claims, Claim{Dir: q.Dir, Parts: ExclusiveBelow})
+			outermost = q.Dir
+		}
+		if outermost != 0 {
+			claims = append(claims, Claim{Dir: outermost, Parts: ExclusiveBelow})
 		}
 	}
 	return slices.Compact(claims)

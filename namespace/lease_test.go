@@ -191,3 +191,60 @@ func TestLeaseLimit(t *testing.T) {
 		t.Error("records are left")
 	}
 }
+
+// nestQuotas creates a chain of directories that each have a quota, and returns the innermost directory.
+func (h *harness) nestQuotas(name string, depth int, limits Limits) ids.Ino {
+	dir := ids.RootIno
+	for range depth {
+		dir = h.subdir(dir, name)
+		h.must(SetQuota{Dir: dir, Limits: limits})
+		inode, _ := Stat(h.r(), dir)
+		h.must(Inherited{Quota: inode.Quota})
+	}
+	return dir
+}
+
+// T16: at any depth of quotas, the claims of an operation fit into an Intend. That Intend recalls the
+// queues under all of the quotas, and keeps new queues from starting.
+func TestClaimsUnderNestedQuotas(t *testing.T) {
+	for _, depth := range []int{1, 4, 2 * maxIntendClaims} {
+		h := newWithRoot(t)
+		limits := Limits{Files: 1 << 30}
+		a, b := h.nestQuotas("a", depth, limits), h.nestQuotas("b", depth, limits)
+		h.subdir(a, "x")
+		h.subdir(b, "y")
+		outermost, _, _ := Lookup(h.r(), ids.RootIno, "a")
+		beside := h.subdir(outermost, "beside")
+		h.acquire(Acquire{Needed: []ids.Ino{beside}})
+		claims := ClaimsOf(h.r(), Rename{OldParent: a, OldName: "x", NewParent: b, NewName: "y", Flags: RenameExchange})
+		if len(h.intend(claims)) == 0 {
+			t.Errorf("depth %d: the queue under the outermost quota is not recalled", depth)
+		}
+		h.must(Return{Holder: reader, Delegation: true})
+		if granted := h.acquire(Acquire{Needed: []ids.Ino{h.subdir(b, "z")}}).Granted; len(granted) > 0 {
+			t.Errorf("depth %d: a queue starts under the innermost quota", depth)
+		}
+	}
+}
+
+// T16: if more quotas are near their limits than an Intend has claims, the refusal still leads to a recall.
+func TestConflictsUnderNestedQuotas(t *testing.T) {
+	h := newWithRoot(t)
+	dir := h.nestQuotas("a", 2*maxIntendClaims, Limits{Files: 3 * MaxQueued})
+	h.acquire(Acquire{Needed: []ids.Ino{h.subdir(dir, "held")}})
+	inode, _ := Stat(h.r(), dir)
+	for id, quota := range Enclosing(h.r(), inode.Quota) {
+		quota.Files = MaxQueued
+		h.put(quotaKey(id), quota.encode())
+	}
+	create := WithAuthor(newFile(dir, "f").Encode(), ids.Author{Node: writer.Node})
+	kind, body := h.apply(create)
+	claims, err := DecodeConflicts(body)
+	if kind != errs.Leased || err != nil || len(h.intend(claims)) == 0 {
+		t.Fatalf("the refusal is %v, with the claims %v and the error %v", kind, claims, err)
+	}
+	h.must(Return{Holder: reader, Delegation: true})
+	if kind, _ := h.apply(create); kind != errs.OK {
+		t.Errorf("after the recall: %v", kind)
+	}
+}
