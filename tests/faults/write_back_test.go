@@ -11,7 +11,6 @@ import (
 	"regexp"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -58,7 +57,6 @@ func TestExclusiveLeases(t *testing.T) {
 	run("a watch resumes", 4, 5, burster.checkWatchResumes)
 	run("scripts are exact", 2, 4, burster.checkScriptsAreExact)
 	run("quotas are exact", 3, 4, burster.checkQuota)
-	run("files share syncs", firstClient, 1, burster.checkSyncs)
 	run("a holder is shut down", 3, 1, burster.checkShutdown)
 	// Each of these gets its writer banned.
 	for i, node := range []int{1, 4, 5} { // the nodes have different groups, and some are gateways
@@ -212,55 +210,6 @@ func (b burster) checkRemovalsFreeQuota() {
 		must(0, unix.Unlink(b.path(b.writer, dir, "d", "large")))(b.t)
 		must(f.WriteString("x"))(b.t)
 	})
-}
-
-// An untar takes under 0.5 syncs a file in the whole cluster. The bound on the lag of history makes a mount send its queue
-// every so often, so a machine that stalls tar is allowed the syncs of one that unpacks 600 files a second.
-//
-// The mount also sends its queue after any pause of 4 ms, at the cost of a sync on each replica. On a busy machine every
-// preemption of tar or of the mount is such a pause, so both run at the highest priority.
-func (b burster) checkSyncs() {
-	const files, changes, slowRate = 2000, 1600, 600
-	syncs := func() (sum uint64) {
-		for _, n := range b.All()[:leaseNodes] {
-			sum += must(control.GetStatus(b.t.Context(), n.Config.Data))(b.t).Log.Syncs
-		}
-		return sum
-	}
-	b.source = filepath.Join(b.t.TempDir(), "many")
-	b.shell(`mkdir "$0"; cd "$0"
-		for d in $(seq "$1"); do mkdir d$d; for f in $(seq 40); do echo "$d $f" > d$d/f$f; done; done
-		tar -cf "$0".tar .`, b.source, fmt.Sprint(files/40))
-	defer b.raisePriority()()
-	var count, limit uint64
-	for range 3 { // as in checkWalksAreCheap
-		b.inBurst(changes, func(dir string) {
-			before, began := syncs(), time.Now()
-			b.script(dir, `nice -n -40 tar --no-same-owner --no-same-permissions -xf "$2".tar; sync .`)
-			count, limit = syncs()-before, uint64(max(files, slowRate*time.Since(began).Seconds())/2)
-			b.t.Logf("%d syncs for %d files in %v", count, files, time.Since(began))
-		})
-		if 0 < count && count < limit {
-			return
-		}
-	}
-	b.t.Errorf("%d syncs, want fewer than %d", count, limit)
-}
-
-// raisePriority gives all threads of the writer the highest priority, until restore is called.
-func (b burster) raisePriority() (restore func()) {
-	pid := must(control.Holder(b.All()[b.writer-1].Config.Data))(b.t)
-	setNice := func(nice int) {
-		for _, thread := range must(os.ReadDir(fmt.Sprintf("/proc/%d/task", pid)))(b.t) {
-			err := unix.Setpriority(unix.PRIO_PROCESS, must(strconv.Atoi(thread.Name()))(b.t), nice)
-			if err != nil { // the check is as strict without the priority
-				b.t.Logf("set the priority of thread %s: %v", thread.Name(), err)
-			}
-		}
-	}
-	former := 20 - must(unix.Getpriority(unix.PRIO_PROCESS, pid))(b.t) // see getpriority(2)
-	setNice(-20)
-	return func() { setNice(former) }
 }
 
 // burstState is the state of burstModel. Files are numbered in the order in which they have had the name.

@@ -101,7 +101,9 @@ func (fs *testFS) create(name string, flags uint32) *vfs.Handle {
 	made := wait(fs, fs.Create(ctx, namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | 0o644}))
 	h := fs.NewHandle(&vfs.File{Ino: made.Ino}, flags)
 	fs.OpenCreated(ctx, h, ctx.Author(), &made.Inode)
-	fs.CacheCreated(ctx, h)
+	if !fs.FillsQueuedFile(h) {
+		fs.CacheCreated(ctx, h)
+	}
 	return h
 }
 
