@@ -76,3 +76,35 @@ func TestWritesInFlightAreCharged(t *testing.T) {
 		fs.store.Hold(false)
 	}
 }
+
+// A directory with a quota of its own enters another quota only if its bytes fit there, also as the
+// second name of an exchange. Other files do not cross the boundary at all.
+func TestRenameIntoQuota(t *testing.T) {
+	for _, c := range []struct {
+		limit uint64
+		name  string
+		swap  bool
+		want  errs.Kind
+	}{
+		{10, "inner", false, errs.OK}, {9, "inner", false, errs.OverQuota}, {9, "inner", true, errs.OverQuota},
+		{10, "plain", false, errs.CrossDevice},
+	} {
+		fs := newFS(t)
+		fs.store.Run(t, "mkdir inner; mkdir plain; mkdir outer; quota outer 99; quota inner 9; mkdir outer/old; quota outer/old 9")
+		outer := fs.store.InoAt(t, "outer")
+		fs.store.Must(ids.Namespace, namespace.SetQuota{Dir: outer, Limits: namespace.Limits{Bytes: c.limit}}.Encode())
+		create := namespace.Create{Parent: fs.store.InoAt(t, "inner"), Name: "f", Mode: unix.S_IFREG}
+		made := wait(fs, fs.Create(fs.caller(), create))
+		write := contents.Write{Ino: made.Ino, Quota: made.Inode.Quota}
+		fs.store.Must(fs.store.DataShard(made.Ino), write.Encode(), make([]byte, 10))
+		op := namespace.Rename{OldParent: ids.RootIno, OldName: c.name, NewParent: outer, NewName: "new"}
+		if c.swap {
+			op = namespace.Rename{
+				OldParent: outer, OldName: "old", NewParent: ids.RootIno, NewName: c.name, Flags: namespace.RenameExchange,
+			}
+		}
+		if _, err := fs.RenameQuota(fs.caller(), op); errs.KindOf(err) != c.want {
+			t.Errorf("%+v: %v", c, err)
+		}
+	}
+}

@@ -7,6 +7,8 @@ import (
 	"syscall"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
@@ -152,5 +154,24 @@ func TestCollectionOvertakesLiveSeek(t *testing.T) {
 	at, err := fs.Seek(fs.caller(), &vfs.File{Ino: store.InoAt(t, "f")}, 0, false)
 	if at != 0 || err != nil {
 		t.Errorf("the data begins at %d, %v", at, err)
+	}
+}
+
+// SEEK_HOLE never skips a byte of data, which cp --sparse would turn into a zero. A block with any data is no hole.
+func TestSeekHole(t *testing.T) {
+	const block, size = 4096, 5*4096 + 1
+	fs := newFS(t)
+	h := fs.create("f", unix.O_RDWR)
+	for _, off := range []int64{0, block - 1, block + 100, 3*block + 100, size - 1} {
+		must(t, fs.write(h, off, "x"))
+	}
+	for from, want := range map[int64]int64{
+		0: 2 * block, 1: 2 * block, 2*block + 7: 2*block + 7, 3 * block: 4 * block, 3*block + 200: 4 * block,
+		5 * block: size, size: -1,
+	} {
+		got, err := fs.Seek(fs.caller(), h.File, from, true)
+		if got != want || err != nil {
+			t.Errorf("the first hole from %d is at %d, want %d; error %v", from, got, want, err)
+		}
 	}
 }

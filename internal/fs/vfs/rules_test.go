@@ -89,3 +89,16 @@ func TestCloneStaysInItsGroup(t *testing.T) {
 		}
 	}
 }
+
+// A write clears a file's capabilities, even if root makes it, and even if another mount has added the
+// capabilities since the previous write. The new code would otherwise run with them.
+func TestWriteClearsNewCapabilities(t *testing.T) {
+	fs := newFS(t)
+	h := fs.create("f", unix.O_RDWR)
+	must(t, fs.write(h, 0, "x"))
+	fs.changeElsewhere(namespace.SetXattr{Ino: h.File.Ino, Name: namespace.CapabilityXattr, Value: []byte("all")})
+	must(t, fs.write(h, 0, "y"))
+	if left := fs.attr(h.File).XattrBytes; left != 0 {
+		t.Errorf("the file still has %d bytes of extended attributes", left)
+	}
+}

@@ -3,6 +3,7 @@ package vfs_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -292,5 +293,27 @@ func TestPrivilegesAreCheckedOnce(t *testing.T) {
 		if got := fs.waits.Load(); got != want {
 			t.Errorf("the write waited %d times, want %d", got, want)
 		}
+	}
+}
+
+// The writeback of a page stores only the changed parts, each at its own offset. The other bytes of the
+// page are older than what another mount has written since.
+func TestWritePartsKeepsOtherBytes(t *testing.T) {
+	const off, size = 100, 3 * 4096 // every other byte makes more parts than one operation takes
+	fs := newFS(t)
+	h := fs.create("f", unix.O_RDWR)
+	want := []byte(strings.Repeat("-", off+size))
+	must(t, fs.write(h, 0, string(want)))
+	w := vfs.Write{Handle: h, Off: off, Data: make([]byte, size), Writeback: true}
+	var parts []contents.Part
+	for i := 1; i < size; i += 2 {
+		w.Data[i] = byte('a' + i%23)
+		want[off+i] = w.Data[i]
+		parts = append(parts, contents.Part{Off: int64(off + i), Len: 1})
+	}
+	ctx := fs.caller()
+	must(t, fs.Write(ctx, w, func(func() error) error { return fs.WriteParts(ctx, w, parts) }))
+	if got := fs.contents(h); got != string(want) {
+		t.Errorf("the file holds %d bytes that differ from the %d expected", len(got), len(want))
 	}
 }
