@@ -31,7 +31,8 @@ func (c *Controller) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequ
 			return nil, err
 		}
 		// The claim is not asked again. If it was deleted, Kubernetes needs this reply to delete the volume.
-		if spec.Size = v.Spec.Size; c.api != nil {
+		spec.Size = v.Spec.Size
+		if c.api != nil {
 			spec.Source.At, spec.Source.SkipPurged = v.Spec.Source.At, v.Spec.Source.SkipPurged
 		}
 		fits := within(req.CapacityRange, v.Capacity) || within(req.CapacityRange, v.Spec.Size) // it may have grown since

@@ -18,7 +18,8 @@ func TestSlowOperation(t *testing.T) {
 		for _, want := range []codes.Code{codes.DeadlineExceeded, codes.Aborted, codes.OK} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			_, err := do(ctx, &l, "volume", func(ctx context.Context) (int, error) {
-				if runs++; runs == 1 {
+				runs++
+				if runs == 1 {
 					time.Sleep(150 * time.Second)
 				}
 				if ctx.Err() != nil {

@@ -75,7 +75,8 @@ func cleanPath(name string, path *string) error {
 	if err := require(name, *path); err != nil {
 		return err
 	}
-	if *path = filepath.Clean(*path); !filepath.IsAbs(*path) {
+	*path = filepath.Clean(*path)
+	if !filepath.IsAbs(*path) {
 		return errs.New(errs.Invalid, "the %s %q is not absolute", name, *path)
 	}
 	return nil

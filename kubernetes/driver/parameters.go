@@ -61,7 +61,8 @@ func parseParameters(parameters map[string]string) (volumes.Spec, error) {
 		case key == retentionKey:
 			spec.Keep, err = retention.ParseKeep(value)
 		case key == historyKey:
-			if spec.History = value; !slices.Contains([]string{"on", "root", "off"}, value) {
+			spec.History = value
+			if !slices.Contains([]string{"on", "root", "off"}, value) {
 				err = errs.New(errs.Invalid, `%q is none of "on", "root" and "off"`, value)
 			}
 		case key == budgetKey: // Kubernetes writes 50Gi for 50GiB

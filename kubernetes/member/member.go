@@ -98,7 +98,11 @@ func (p Pod) readPlan() (plan, error) {
 		return plan{}, errs.Wrap(errs.IO, err, "read the ConfigMap")
 	}
 	c, err := config.Parse([]byte(p.Settings))
-	if c.Data, c.Listen, c.Advertise, c.Zone = p.Data, p.Listen, p.Address, p.Zone; err == nil {
+	c.Data = p.Data
+	c.Listen = p.Listen
+	c.Advertise = p.Address
+	c.Zone = p.Zone
+	if err == nil {
 		err = c.WithDefaults().Validate()
 	}
 	if err != nil {

@@ -170,7 +170,8 @@ func (s *server) start(m Mount, token string, u *mount.Upgrade) *served {
 	go func() {
 		defer close(c.done)
 		defer stop()
-		if c.err = s.run(ctx, c, token, u); c.err != nil {
+		c.err = s.run(ctx, c, token, u)
+		if c.err != nil {
 			s.log.Error("a mount has ended", "volume", m.Name, "err", c.err)
 		}
 		s.release(m.Name, u)

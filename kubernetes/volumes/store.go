@@ -52,7 +52,8 @@ func Open(dir string) (_ *Store, err error) {
 		return nil, err
 	}
 	t, err := mountcall.ResolveDir(dir)
-	if s.mount = t.Mount; err != nil || t.Path != "." || !s.isMount() {
+	s.mount = t.Mount
+	if err != nil || t.Path != "." || !s.isMount() {
 		s.close()
 		return nil, errs.New(errs.Unavailable, "dfs is not mounted at %s", dir)
 	}
@@ -230,7 +231,8 @@ func (s *Store) Attach(id, machine string, exclusive bool) error {
 	if err != nil {
 		return err
 	}
-	if others = slices.DeleteFunc(others, func(m string) bool { return m == machine }); exclusive && len(others) > 0 {
+	others = slices.DeleteFunc(others, func(m string) bool { return m == machine })
+	if exclusive && len(others) > 0 {
 		return hint.Add(errs.New(errs.Busy, "volume %s is in use on %s", id, strings.Join(others, ", ")),
 			"stop its pods there, or use ReadWriteMany; if Kubernetes no longer knows that machine, "+
 				"remove %s below the driver's directory", dir)

@@ -72,7 +72,8 @@ type BackupResult struct {
 type backupResults []BackupResult
 
 func (all *backupResults) add(r BackupResult) {
-	if r.Ratio = r.Value / r.BaseValue; r.Unit == UnitSeconds {
+	r.Ratio = r.Value / r.BaseValue
+	if r.Unit == UnitSeconds {
 		r.Ratio = 1 / r.Ratio
 	}
 	*all = append(*all, r)

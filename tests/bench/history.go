@@ -159,7 +159,8 @@ func (s fileSet) check(dir string) error {
 			return err
 		}
 		info, err := d.Info()
-		if count++; err == nil && info.Size() != int64(s.size) {
+		count++
+		if err == nil && info.Size() != int64(s.size) {
 			err = fmt.Errorf("%s has %d bytes, not %d", name, info.Size(), s.size)
 		}
 		return err
@@ -201,7 +202,8 @@ func timeProgram(ctx context.Context, c *devcluster.Cluster, limit time.Duration
 	t.output, err = cmd.Output()
 	t.elapsed = time.Since(start)
 	if cmd.ProcessState.ExitCode() != code {
-		if t.stopped = limited.Err() != nil; !t.stopped {
+		t.stopped = limited.Err() != nil
+		if !t.stopped {
 			return t, fmt.Errorf("%s: want exit status %d: %v: %s", strings.Join(args, " "), code, err,
 				bytes.TrimSpace(stderr.Bytes()))
 		}
@@ -240,7 +242,8 @@ func (h History) alternate(r *HistoryResult, command, baseline func(round int) (
 	for round := range max(h.Rounds, 1) {
 		h.Progress(fmt.Sprintf("round %d: %s", round+1, r.Name))
 		t, err := command(round)
-		if ours = append(ours, t); err == nil && (round == 0 || !theirs[len(theirs)-1].stopped) {
+		ours = append(ours, t)
+		if err == nil && (round == 0 || !theirs[len(theirs)-1].stopped) {
 			h.Progress(fmt.Sprintf("round %d: %s", round+1, r.Baseline))
 			t, err = baseline(round)
 			theirs = append(theirs, t)

@@ -74,7 +74,8 @@ func (h *objectHost) open(ctx context.Context, load Load) (err error) {
 			signal()
 		}
 	}}
-	if h.load = load; load.Window == 0 {
+	h.load = load
+	if load.Window == 0 {
 		h.table, err = replicated.Open(ctx, h.node, tables, "bench", options)
 	} else {
 		h.register, err = replicated.Open(ctx, h.node, registers, "bench", options)

@@ -282,7 +282,8 @@ func (s *redisServers) startRedis(ctx context.Context, replicas int) (primary st
 		if err != nil {
 			return "", nil, err
 		}
-		if pids = append(pids, pid); i == 0 {
+		pids = append(pids, pid)
+		if i == 0 {
 			primary = address
 		}
 	}

@@ -176,12 +176,15 @@ func (s *Scale) measureSmall(ctx context.Context, c *scaleCluster, res *ScaleRes
 	for round := 1; round <= s.Rounds; round++ {
 		s.Progress(fmt.Sprintf("%d nodes, round %d of %d", len(c.Nodes), round, s.Rounds))
 		costs, err := s.measureCosts(ctx, c, c.Nodes[0])
-		if alone = append(alone, costs); err != nil {
+		alone = append(alone, costs)
+		if err != nil {
 			return err
 		}
 		if s.Clients > 0 {
 			costs, bytes, err := s.measureWithClients(ctx, c)
-			if crowded, resident = append(crowded, costs), max(resident, bytes); err != nil {
+			crowded = append(crowded, costs)
+			resident = max(resident, bytes)
+			if err != nil {
 				return err
 			}
 		}
@@ -236,7 +239,8 @@ func (s *Scale) measureLarge(ctx context.Context, c *scaleCluster, res *ScaleRes
 		s.Progress(fmt.Sprintf("%d nodes, round %d of %d", len(c.Nodes), round+1, s.Rounds))
 		for _, writer := range writers {
 			costs, err := s.measureCosts(ctx, c, writer)
-			if rounds[round] = append(rounds[round], costs...); err != nil {
+			rounds[round] = append(rounds[round], costs...)
+			if err != nil {
 				return err
 			}
 		}

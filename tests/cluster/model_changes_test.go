@@ -218,7 +218,8 @@ func (c *change) openFile() (err error) {
 	}
 	f.mapping, err = unix.Mmap(int(f.Fd()), 0, os.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	c.s.must(err)
-	if c.s.open = append(c.s.open, f); len(c.s.open) > maxOpenFiles {
+	c.s.open = append(c.s.open, f)
+	if len(c.s.open) > maxOpenFiles {
 		c.s.open[0].close()
 		c.s.open = c.s.open[1:]
 	}

@@ -233,7 +233,8 @@ func (s *scenario) happened(e mountcall.Event) bool {
 	if step.compound || s.steps[first].compound {
 		return true
 	}
-	if s.authors[step.mount] = cmp.Or(s.authors[step.mount], e.Author.Node); e.Author.Node == 0 ||
+	s.authors[step.mount] = cmp.Or(s.authors[step.mount], e.Author.Node)
+	if e.Author.Node == 0 ||
 		slices.Index(s.authors, e.Author.Node) != step.mount {
 		return false
 	}

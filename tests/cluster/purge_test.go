@@ -94,7 +94,8 @@ func TestPurge(t *testing.T) {
 			defer f.Close()
 			_, err = f.ReadAt(make([]byte, 8), 0)
 		}
-		if open = append(open, f); err != nil {
+		open = append(open, f)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -49,7 +49,8 @@ func TestVerdict(t *testing.T) {
 				var got string
 				c.poll(fmt.Sprintf("user %d gets %q on %s", uid, want, mount), func() bool {
 					last := got
-					if got, h = c.verdict(program, uid, mount); got != last {
+					got, h = c.verdict(program, uid, mount)
+					if got != last {
 						t.Log(mount, got, h.Summary)
 					}
 					if !strings.HasPrefix(got, want) {

@@ -271,7 +271,8 @@ func (s *copies) serverPID(n int) (pid int) {
 			text, _ := os.ReadFile(list)
 			for _, child := range strings.Fields(string(text)) { // among clones and trials
 				dir, _ := os.Readlink("/proc/" + child + "/cwd")
-				if pid, _ = strconv.Atoi(child); filepath.Base(dir) == "server" && isServer(child) {
+				pid, _ = strconv.Atoi(child)
+				if filepath.Base(dir) == "server" && isServer(child) {
 					return true
 				}
 			}
@@ -342,7 +343,8 @@ func (s *copies) corrupt(n int, old, new string) {
 		b := make([]byte, to-from)
 		mem.ReadAt(b, from)
 		for rest, found := string(b), true; found; {
-			if _, rest, found = strings.Cut(rest, old); found {
+			_, rest, found = strings.Cut(rest, old)
+			if found {
 				mem.WriteAt([]byte(new), to-int64(len(rest)+len(old)))
 				replaced++
 			}

@@ -112,7 +112,8 @@ func testDeterminism(t *testing.T, c *cluster) {
 	for _, address := range servers {
 		askText(address, readShortKeys)
 		digest, err := askText(address, "DEBUG DIGEST")
-		if digests[digest] = true; err != nil || len(digest) != 40 {
+		digests[digest] = true
+		if err != nil || len(digest) != 40 {
 			t.Fatalf("digest %q: %v", digest, err)
 		}
 	}

@@ -102,7 +102,9 @@ func (f *flow) send(count, size int) (streams.Position, error) {
 	for message := make([]byte, size); count > 0; count-- {
 		encoding.LittleEndian.PutUint64(message, f.sent)
 		batch, _, err := f.sender.Send(f.ctx, message)
-		if last, f.sent = batch, f.sent+1; err != nil {
+		last = batch
+		f.sent++
+		if err != nil {
 			return streams.Position{}, err
 		}
 	}

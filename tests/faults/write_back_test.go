@@ -276,7 +276,8 @@ func (b burster) checkFailure(signal unix.Signal) {
 		for range 100 {
 			path := b.path(b.writer, dir, fmt.Sprint(len(h.files)))
 			made := writer.do(call{Op: "create", Path: path})
-			if last = writer.do(call{Op: "rename", Path: path, To: b.path(b.writer, dir, "name")}); !last.ok() {
+			last = writer.do(call{Op: "rename", Path: path, To: b.path(b.writer, dir, "name")})
+			if !last.ok() {
 				b.t.Fatalf("rename: %+v", last)
 			}
 			h.add("rename", made.Ino, last)

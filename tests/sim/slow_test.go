@@ -134,7 +134,8 @@ func (r *slowRun) expectDemotion(bad *machine, cause slow.Cause, within time.Dur
 	if !r.runUntil(r.now()+within, func() bool { return len(r.changes.newest.Members) != len(v.Members) }) {
 		r.fail("W16: node %d is not demoted after %v", bad.id, within)
 	}
-	if v = r.changes.newest; v.Rank(bad.id) >= 0 || len(v.Members) != len(r.machines)-1 {
+	v = r.changes.newest
+	if v.Rank(bad.id) >= 0 || len(v.Members) != len(r.machines)-1 {
 		r.fail("W16: node %d is slow, but the members are %v", bad.id, v.Members)
 	}
 	r.wait(2 * suspectAfter)

@@ -93,7 +93,8 @@ func (p Program) String() string {
 func Parse(text string) (Program, error) {
 	var p Program
 	for line := range strings.Lines(text) {
-		if line = strings.TrimSpace(line); line == "" || strings.HasPrefix(line, "#") {
+		line = strings.TrimSpace(line)
+		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
 		var s Step

@@ -414,7 +414,8 @@ func (t *Tree) query(s Step) (string, syscall.Errno) {
 		}
 		return strings.Join(slices.Sorted(maps.Keys(o.children)), " "), 0
 	}
-	if o, errno = t.open(s.Path, false); errno != 0 { // read, holes
+	o, errno = t.open(s.Path, false)
+	if errno != 0 { // read, holes
 		return "", errno
 	}
 	if o.kind == dir {

@@ -97,7 +97,8 @@ func (t *tenant) direct(w *worker, sub ids.Subgroup, op, data []byte, claims ...
 		t.holder.Release(claims...)
 		w.finish(c)
 		res, _ := c.call.Wait(ctx)
-		if res.Body = res.Body[tagLen:]; res.Kind != errs.Leased {
+		res.Body = res.Body[tagLen:]
+		if res.Kind != errs.Leased {
 			return res
 		}
 		t.refusals++
@@ -154,7 +155,8 @@ func (t *tenant) extendChain(w *worker) {
 }
 
 func (t *tenant) addLink(w *worker, c *fileChain, l chainFile) {
-	if l.ino = t.create(w, l.dir, l.name, namespace.Regular); l.ino == 0 {
+	l.ino = t.create(w, l.dir, l.name, namespace.Regular)
+	if l.ino == 0 {
 		fail("GS25: %s cannot create %+v", name(w.id), l)
 	}
 	c.links = append(c.links, l)
@@ -164,7 +166,8 @@ func (t *tenant) addLink(w *worker, c *fileChain, l chainFile) {
 			namespace.Claim{Dir: l.dir, Parts: namespace.Contents, For: l.ino})
 	}
 	t.holder.Close(l.ino)
-	if c.returned++; w.rng.IntN(12) == 0 { // another mount looks at once, whether or not it has a queue of its own
+	c.returned++
+	if w.rng.IntN(12) == 0 { // another mount looks at once, whether or not it has a queue of its own
 		if w.id.IsClient() && t.s.phase == working && w.rng.IntN(4) == 0 { // and the writer misses the recall
 			w.deafUntil = max(w.deafUntil, t.s.now()+2*namespace.LeaseTerm)
 		}

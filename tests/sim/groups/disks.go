@@ -79,7 +79,8 @@ func (d dirs) Place(g ids.Group) (p arbiter.Place) {
 		}
 	}
 	p.Replacing = replacing
-	if p.Overfull = p.Works && d.p.drives[p.Disk].full; p.Returned {
+	p.Overfull = p.Works && d.p.drives[p.Disk].full
+	if p.Returned {
 		p.Overfull = d.p.drives[original].full
 	}
 	return p
@@ -110,7 +111,8 @@ func (d dirs) Assign(g ids.Group, to ids.Disk) error {
 		d.p.stores[g], s.state, s.epoch = s, views.PersistentState{}, 0
 		delete(d.p.drives[to].leftovers, g)
 	}
-	if d.p.located[g] = to; d.p.replacing[g] == to {
+	d.p.located[g] = to
+	if d.p.replacing[g] == to {
 		delete(d.p.replacing, g)
 	}
 	return nil
@@ -215,7 +217,9 @@ func (s *scenario) breakDiskOf(m *machine, g ids.Group) {
 	d.hangs, d.lossy, s.crashes = true, s.rng.IntN(2) == 0, append(s.crashes, s.tick())
 	s.after(s.outage()/2, func() {
 		s.note(m.id, "notices that disk %d hangs", number)
-		if d.down, s.crashes = true, append(s.crashes, s.tick()); d.usable != nil {
+		d.down = true
+		s.crashes = append(s.crashes, s.tick())
+		if d.usable != nil {
 			d.disable()
 		}
 		d.usable = nil
@@ -271,7 +275,8 @@ func (s *scenario) vacate(m *machine, number ids.Disk) {
 // mendDisk lets the calls to a disk return, and puts it into use once they have, unless it is dead.
 func (s *scenario) mendDisk(m *machine, number ids.Disk) {
 	d := &m.drives[number]
-	if d.hangs = false; d.dead {
+	d.hangs = false
+	if d.dead {
 		s.abandonDisk(m, number)
 	} else if d.holders[m.process] > 0 {
 		s.after(10*time.Millisecond, func() { s.mendDisk(m, number) })

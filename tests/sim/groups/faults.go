@@ -82,7 +82,8 @@ func (s *scenario) isolateOne() {
 func (s *scenario) isolate(m *machine, d time.Duration, all bool) {
 	s.note(m.id, "is isolated for %v", d)
 	if m.id.IsClient() {
-		if m.cutOffUntil = max(m.cutOffUntil, s.now()+d); m.process != nil {
+		m.cutOffUntil = max(m.cutOffUntil, s.now()+d)
+		if m.process != nil {
 			m.process.breakLinks()
 		}
 		return
@@ -136,7 +137,9 @@ func (s *scenario) disturbMove(executor *process, m placement.Move) {
 		state = group.Owned
 		s.moves++
 	case placement.Reverting:
-		if g, state = m.From, group.Owned; m.Served {
+		g = m.From
+		state = group.Owned
+		if m.Served {
 			s.noteServed(m)
 		}
 		s.reverts++

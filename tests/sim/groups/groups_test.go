@@ -237,7 +237,8 @@ func runSeeds(t *testing.T, newScenario func(seed uint64) *scenario) totals {
 			defer mu.Unlock()
 			for next < end && total.failed < *stopFlag {
 				s := newScenario(next)
-				if next++; *traceFlag {
+				next++
+				if *traceFlag {
 					s.trace.show = func(line string) { fmt.Fprintln(t.Output(), line) }
 				}
 				mu.Unlock()

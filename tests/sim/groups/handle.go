@@ -165,7 +165,8 @@ func (c *caller) send(shard *object.Shard) (wait func()) {
 		id: len(w.updates), handle: c.handle, stream: streamOf(c.spec.name, shard.Index()), station: c.station(),
 		panics: w.panicky && c.rng.IntN(8) == 0,
 	}
-	if w.updates = append(w.updates, u); u.station != nil {
+	w.updates = append(w.updates, u)
+	if u.station != nil {
 		u.causes, u.floor = len(u.station.seen), u.station.mount.latest()
 	}
 	arg := append(tag(u.id), make([]byte, pick(c.rng, 0, 0, 100, 2000))...)
@@ -189,7 +190,8 @@ func (c *caller) collect(u *update, f object.Future) {
 	c.note("learns that update %d is %v", u.id, u.at)
 	if c.rng.IntN(4) > 0 {
 		reply, err := f.Reply(ctx)
-		if u.noReply = errs.KindOf(err) == errs.Stale; c.ok(err, "Reply", errs.Stale) {
+		u.noReply = errs.KindOf(err) == errs.Stale
+		if c.ok(err, "Reply", errs.Stale) {
 			u.replies = append(u.replies, reply)
 		}
 	}
@@ -267,8 +269,11 @@ func (c *caller) query(shard *object.Shard, request object.Query) {
 	case request.Version != nil:
 		allowed = []errs.Kind{errs.Stale, errs.Future}
 	}
-	if q.kind, q.ended = errs.KindOf(err), c.w.s.tick(); c.ok(err, "Query", allowed...) {
-		if q.result = c.w.execution(reply.Data); q.result.update != nil {
+	q.kind = errs.KindOf(err)
+	q.ended = c.w.s.tick()
+	if c.ok(err, "Query", allowed...) {
+		q.result = c.w.execution(reply.Data)
+		if q.result.update != nil {
 			c.observe(st, q.result.at)
 		}
 	}

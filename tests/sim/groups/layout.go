@@ -59,7 +59,8 @@ func (s *scenario) addGroup(l *placement.Layout) {
 	if len(l.Groups) == 3 || len(l.Groups) == 2 && s.rng.IntN(2) == 0 {
 		return
 	}
-	if l.LastGroup++; l.Owner == nil {
+	l.LastGroup++
+	if l.Owner == nil {
 		l.Owner = slices.Repeat([]ids.Group{group.First}, dataShards+1)
 	}
 	nodes := s.randomNodes()

@@ -157,7 +157,8 @@ func (b *testbed) write(p *process, l load, first ids.Ino) {
 		encoded := contents.Write{Ino: first + ids.Ino(sub)}.Encode()
 		call, err := p.router.Foreground().Submit(ctx, sub, encoded, data, router.SubmitOptions{})
 		check(err)
-		if calls = append(calls, call); l.fsync {
+		calls = append(calls, call)
+		if l.fsync {
 			check(p.router.Sync(ctx, sub))
 		}
 		if len(calls) == l.window {

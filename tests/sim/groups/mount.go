@@ -105,7 +105,8 @@ func (w *worker) run() {
 
 // retire ends a worker. The last one of a mount syncs, and later verifies the final state.
 func (w *worker) retire() {
-	if w.workers--; w.workers > 0 {
+	w.workers--
+	if w.workers > 0 {
 		return
 	}
 	w.sync()
@@ -220,7 +221,8 @@ func (w *worker) randomOperation(sub ids.Subgroup) (op, data []byte) {
 func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pendingCall {
 	h, lane := w.s.history, w.router.Foreground()
 	o := &operation{id: len(h.operations), mount: w.mount, background: background, sub: sub, op: op, data: data}
-	if h.operations = append(h.operations, o); background {
+	h.operations = append(h.operations, o)
+	if background {
 		lane = w.router.Background()
 	}
 	call, err := lane.Submit(context.Background(), sub, slices.Concat(op, tag(o.id)), data, router.SubmitOptions{})
@@ -257,7 +259,8 @@ func (w *worker) writeInParallel() {
 func (w *worker) finish(c pendingCall) {
 	result, err := c.call.Wait(context.Background())
 	w.check(err, "an operation")
-	if w.past = result.Timestamp; result.Kind != errs.OK && len(result.Body) == 0 && c.refusable() {
+	w.past = result.Timestamp
+	if result.Kind != errs.OK && len(result.Body) == 0 && c.refusable() {
 		return
 	}
 	if len(result.Body) < tagLen {

@@ -156,7 +156,8 @@ func (p *process) openRoot() {
 
 // repairRoot prepares the next start, after the engine of the root group has stopped with cause.
 func (p *process) repairRoot(cause error) {
-	if cause = new(replicas.Repairs).Repair(&dir{p: p}, replicas.Failure{Cause: cause}, p.logger()); cause != nil {
+	cause = new(replicas.Repairs).Repair(&dir{p: p}, replicas.Failure{Cause: cause}, p.logger())
+	if cause != nil {
 		fail("GS20: the root group stopped on %s: %v", name(p.id), cause)
 	}
 }

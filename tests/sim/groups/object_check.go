@@ -83,7 +83,8 @@ func (c *objectChecker) findChain(k *checker, id streams.ID) *chain {
 	}
 	for v := 1; v < len(ch.steps); v++ {
 		s, view := &ch.steps[v], ch.steps[v-1].view
-		if s.view = view; s.entry.IsView() {
+		s.view = view
+		if s.entry.IsView() {
 			s.view, s.reset = s.entry, view != nil && view.Epoch != s.entry.Epoch
 		}
 	}

@@ -161,7 +161,9 @@ func (w *world) objectType(name string) *object.Type {
 		Updates: map[object.Method]func(any, object.Stamp, []byte, []byte) ([]byte, error){
 			methodUpdate: func(state any, at object.Stamp, arg, buf []byte) ([]byte, error) {
 				e, s := w.execute(w.use(state), w.update(arg), placeOf(name, at)), state.(*shardState)
-				if s.last, s.poisoned = e, e.update.panics; s.poisoned {
+				s.last = e
+				s.poisoned = e.update.panics
+				if s.poisoned {
 					panic("a simulated bug")
 				}
 				return append(buf, tag(e.id)...), nil

@@ -36,7 +36,8 @@ func (p *plot) yStep() (step float64, lines int) {
 	}
 	step = math.Pow(10, math.Floor(math.Log10(highest)))
 	for _, factor := range []float64{0.2, 0.5, 1, 2} {
-		if lines = int(highest/(step*factor)) + 1; lines <= 7 {
+		lines = int(highest/(step*factor)) + 1
+		if lines <= 7 {
 			return step * factor, lines
 		}
 	}

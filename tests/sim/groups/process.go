@@ -233,7 +233,8 @@ func (p *process) run() {
 		p.runBy(now)
 		return
 	}
-	if p.runs++; now > p.runsFrom+spinTime {
+	p.runs++
+	if now > p.runsFrom+spinTime {
 		p.runs, p.runsFrom = 0, now
 	} else if p.runs > spinRuns {
 		fail("GS7: %s spins", name(p.id))
@@ -242,7 +243,8 @@ func (p *process) run() {
 	for i := 0; i < len(p.inbox); i++ {
 		p.inbox[i]()
 	}
-	if p.inbox = p.inbox[:0]; p.router == nil { // a program
+	p.inbox = p.inbox[:0]
+	if p.router == nil { // a program
 		p.runTasks()
 		p.running = false
 		return

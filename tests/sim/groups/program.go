@@ -282,7 +282,8 @@ func (l *programLog) Handle(_ context.Context, r slog.Record) error {
 	line, panicked := logLine{slog.NewRecord(r.Time, r.Level, r.Message, 0)}, false
 	line.AddAttrs(l.attrs...)
 	r.Attrs(func(a slog.Attr) bool {
-		if panicked = panicked || a.Key == "stack"; !panicked {
+		panicked = panicked || a.Key == "stack"
+		if !panicked {
 			line.AddAttrs(a)
 		}
 		return true

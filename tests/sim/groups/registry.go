@@ -54,7 +54,8 @@ func (c *cluster) observe(read registry.Snapshot) {
 	}
 	for _, g := range slices.Sorted(maps.Keys(decoded.Groups)) {
 		r := decoded.Groups[g]
-		if s.records[g] = r; r.Epoch > old.records[g].Epoch && old.records[g].View > 0 {
+		s.records[g] = r
+		if r.Epoch > old.records[g].Epoch && old.records[g].View > 0 {
 			c.takeovers++
 			c.onTakeover(g, old.records[g], r)
 		}

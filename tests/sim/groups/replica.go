@@ -125,7 +125,9 @@ func (r *replica) step() {
 func (r *replica) runLoop() {
 	for {
 		r.p.spend(r.p.stepCost + r.p.memberCost*time.Duration(r.members()))
-		if r.stepAt, r.stepping = 0, true; !r.Engine.Step() {
+		r.stepAt = 0
+		r.stepping = true
+		if !r.Engine.Step() {
 			r.stepAt = r.p.c.now() + r.Engine.Due()
 		}
 		r.stepping = false

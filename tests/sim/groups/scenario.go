@@ -96,9 +96,11 @@ func newScenarioWith(seed uint64, adjust func(s *scenario, p *parameters, nodes 
 		MinRetry: int64(ms), MaxRetry: int64(pick(rng, 2*ms, 50*ms)), Tear: pick(rng, 0, 0, 0, 0.05),
 	}
 	nodes := pick(rng, 3, 4, 4, 5)
-	if s.stormy = rng.IntN(3) == 0; s.stormy {
+	s.stormy = rng.IntN(3) == 0
+	s.loses = !s.stormy && rng.IntN(4) == 0
+	if s.stormy {
 		nodes = pick(rng, 4, 5, 5, 5)
-	} else if s.loses = rng.IntN(4) == 0; s.loses { // every node has all data of the root group
+	} else if s.loses { // every node has all data of the root group
 		nodes, p.replicas, p.rebuildAfter = 5, 7, pick(rng, time.Second, time.Hour)
 		s.duration *= 2 // until subgroups move between groups other than the root
 	}

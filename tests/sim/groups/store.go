@@ -77,7 +77,8 @@ func (d *dir) Adopt(epoch uint32, fn func(views.PersistentState) views.Persisten
 }
 
 func (d *dir) Open(_ *replicas.Replica, cfg *shards.Config) error {
-	if d.opened = nil; d.p.drives[d.disk].full {
+	d.opened = nil
+	if d.p.drives[d.disk].full {
 		return errDiskFull
 	}
 	d.p.engines++
@@ -111,7 +112,8 @@ func (d *dir) Close() error {
 func (d *dir) TruncateLog(cut *shards.TruncateError) error {
 	s := d.p.stores[d.g]
 	d.p.c.truncations++
-	if s.kv = s.checkpoint.Crash(); s.checkpointUpTo > cut.After {
+	s.kv = s.checkpoint.Crash()
+	if s.checkpointUpTo > cut.After {
 		s.kv = index.NewMem()
 	}
 	return versionlog.TruncateAfter(d.p.logConfig(d.g), cut.After)

@@ -85,7 +85,8 @@ func (t *storm) change() {
 	}
 	t.latest = 0
 	t.volley(t.sub)
-	if t.changes--; t.changes == 0 {
+	t.changes--
+	if t.changes == 0 {
 		takeover := t.engine.SuspectAfter + 600*time.Millisecond // about as long as one takes
 		t.after(pick(t.rng, 0, takeover, takeover)+t.delay(200*time.Millisecond), t.subside)
 		return

@@ -65,7 +65,8 @@ func (p *process) await(ready func() bool) {
 }
 
 func (t *task) suspend(ready func() bool) {
-	if t.ready = ready; !t.yield(struct{}{}) {
+	t.ready = ready
+	if !t.yield(struct{}{}) {
 		panic(killed{})
 	}
 }

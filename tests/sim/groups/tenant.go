@@ -176,7 +176,8 @@ func (t *tenant) readItem(w *worker, i item) {
 	state := w.router.Applied(ctx, i.sub)
 	got := i.ctime(state)
 	w.check(state.Err(), "a read under a lease")
-	if t.leasedReads++; got < want.ctime && want.crashes == len(t.s.crashes) {
+	t.leasedReads++
+	if got < want.ctime && want.crashes == len(t.s.crashes) {
 		fail("GS22: under a lease, %s reads %+v as of %d after %d was seen", name(w.id), i, got, want.ctime)
 	}
 	if i.sub == ids.Namespace {

@@ -32,7 +32,8 @@ func fileIn(rng *rand.Rand, sub ids.Subgroup) ids.Ino {
 		if ids.ShardOf(ino, dataShards) != sub {
 			continue
 		}
-		if skip--; skip < 0 {
+		skip--
+		if skip < 0 {
 			return ino
 		}
 	}
