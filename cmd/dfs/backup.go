@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"path/filepath"
 	"strings"
 	"time"
@@ -51,13 +52,6 @@ func addBackupSettings(cmd *cobra.Command, s *control.BackupSettings) {
 	flags.Var((*sizeFlag)(&s.Limit), "limit", "bytes per second that the whole cluster may upload; 0 for no limit")
 }
 
-func checkBackupSettings(cmd *cobra.Command, s control.BackupSettings) error {
-	if err := shipper.CheckSettings(s); err != nil {
-		return asUsageError(cmd, err)
-	}
-	return nil
-}
-
 // asUsageError blames the command line for an error.
 func asUsageError(cmd *cobra.Command, err error) error {
 	if hint.Of(err) != "" {
@@ -99,8 +93,8 @@ Times are written like 90s, 30min, 24h, 7d or 4w.`,
 			}
 			s.Target = l.Target
 			s.Endpoint = l.Endpoint
-			if err := checkBackupSettings(cmd, s); err != nil {
-				return err
+			if err := shipper.CheckSettings(s); err != nil {
+				return asUsageError(cmd, err)
 			}
 			if err := checkOutsideDFS(l); err != nil {
 				return err
@@ -156,19 +150,15 @@ chains have.`,
 		Example: "  dfs backup set --limit 5MiB\n  dfs backup set --keep 365d",
 		Args:    needArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			b, err := e.getBackup(cmd.Context(), data)
-			if err != nil {
-				return err
-			}
-			s := b.BackupSettings
+			var change control.BackupChange
 			changed := false
 			for name, set := range map[string]func(){
-				"recipient": func() { s.Recipients = given.Recipients },
-				"keep":      func() { s.Keep = given.Keep },
-				"interval":  func() { s.Interval = given.Interval },
-				"renew":     func() { s.Renew = given.Renew },
-				"check":     func() { s.Check = given.Check },
-				"limit":     func() { s.Limit = given.Limit },
+				"recipient": func() { change.Recipients = given.Recipients },
+				"keep":      func() { change.Keep = &given.Keep },
+				"interval":  func() { change.Interval = &given.Interval },
+				"renew":     func() { change.Renew = &given.Renew },
+				"check":     func() { change.Check = &given.Check },
+				"limit":     func() { change.Limit = &given.Limit },
 			} {
 				if cmd.Flags().Changed(name) {
 					set()
@@ -179,20 +169,9 @@ chains have.`,
 				return usageError("for example: "+firstExample(cmd),
 					"dfs backup set needs --keep, --interval, --renew, --check, --limit or --recipient")
 			}
-			if err := checkBackupSettings(cmd, s); err != nil {
-				return err
-			}
-			ok, err := e.approve(cmd.Context(), discard, false, func() (string, error) {
-				if s.Keep >= b.Keep {
-					return "", nil
-				}
-				return "would delete the moments in " + b.Target + " that are older than " + describe.Age(s.Keep) + "\n", nil
-			})
-			if ok {
-				_, err = askNode(cmd.Context(), e, data, control.SetBackup, s)
-			}
-			if ok && err == nil && s.AddsRecipient(b.BackupSettings) {
-				e.say("began a full backup for the new key; keep the old one, which the earlier chains need")
+			err := e.setBackup(cmd.Context(), data, change, discard)
+			if errors.Is(err, errs.Invalid) {
+				return asUsageError(cmd, err)
 			}
 			return err
 		},
@@ -201,6 +180,32 @@ chains have.`,
 	discard.addTo(cmd)
 	cmd.Flags().StringVar(&data, "data", "", backupDataUsage)
 	return cmd
+}
+
+// setBackup changes the settings of the backup, or shows what the change would discard.
+func (e *env) setBackup(ctx context.Context, data string, change control.BackupChange, flags discardFlags) error {
+	addsRecipient := false
+	effect, err := e.propose(ctx, flags, func(consent control.Consent) (control.Decision, string, error) {
+		change.Consent = consent
+		reply, err := askNode(ctx, e, data, control.SetBackup, change)
+		s := reply.New
+		addsRecipient = s.AddsRecipient(reply.Old)
+		if err != nil || reply.Loss == "" {
+			return reply.Decision, "", err
+		}
+		text := "would delete the moments in " + s.Target + " that are older than " + describe.Age(s.Keep) + "\n"
+		return reply.Decision, text, nil
+	})
+	if err != nil {
+		return err
+	}
+	if flags.dryRun {
+		return e.printDryRun(effect, false)
+	}
+	if addsRecipient {
+		e.say("began a full backup for the new key; keep the old one, which the earlier chains need")
+	}
+	return nil
 }
 
 // getBackup returns the state of the cluster's backup, and fails if there is none.

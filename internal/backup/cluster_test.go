@@ -214,6 +214,13 @@ func (c *cluster) startBackup(s control.BackupSettings) {
 	synctest.Wait() // until the first cut is announced
 }
 
+// configure changes the settings of the backup.
+func (c *cluster) configure(change control.BackupChange) control.BackupChangeReply {
+	reply, err := c.shippers[1].Set(c.Context(), change)
+	c.must(err)
+	return reply
+}
+
 func (c *cluster) startShipper(g ids.Group) {
 	node, client := ids.NodeID(g), c.registry.NewClient()
 	s := shipper.New(shipper.Config{

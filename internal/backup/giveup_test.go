@@ -8,6 +8,7 @@ import (
 
 	"filippo.io/age"
 
+	"dfs/internal/api/control"
 	"dfs/internal/backup/archive"
 	"dfs/internal/backup/format"
 	"dfs/internal/leaf/errs"
@@ -67,10 +68,8 @@ func TestCancelFullBackup(t *testing.T) {
 			t.Errorf("cancelling nothing: %v", err)
 		}
 		second, _ := age.GenerateX25519Identity()
-		slow := settings
-		slow.Limit = 50_000
-		slow.Recipients = []string{settings.Recipients[0], second.Recipient().String()}
-		m.must(m.shippers[1].Set(t.Context(), slow))
+		both := []string{settings.Recipients[0], second.Recipient().String()}
+		m.configure(control.BackupChange{Limit: new(int64(50_000)), Recipients: both})
 		m.pass(4 * time.Second)
 		full := format.Chain(m.status().Full.Began)
 		m.store.change(func() { m.store.locked = true })

@@ -441,7 +441,7 @@ func TestNewKey(t *testing.T) {
 		early := m.sync(false).Latest
 		m.store.change(func() { m.store.objects[format.DescriptorName] = []byte("damaged") })
 		m.store.allow(0)
-		m.must(m.shippers[1].Set(t.Context(), settings))
+		m.configure(control.BackupChange{Recipients: settings.Recipients})
 		m.pass(time.Second)
 		s, next := m.store.clone(), format.Chain(m.status().Full.Began)
 		m.must(s.Create(t.Context(), next.PackName("left", 0), nil, nil))

@@ -263,9 +263,7 @@ func TestOldChainOutlastsFullBackup(t *testing.T) {
 		m.fill(30, 100_000)
 		m.startBackup(settings)
 		first := m.sync(false)
-		slow := settings
-		slow.Limit, slow.Interval = 50_000, 10*time.Second
-		m.must(m.shippers[1].Set(t.Context(), slow))
+		m.configure(control.BackupChange{Limit: new(int64(50_000)), Interval: new(10 * time.Second)})
 		_, err := m.shippers[1].Sync(t.Context(), true)
 		m.must(err)
 		m.pass(45 * time.Second)
@@ -590,12 +588,11 @@ func TestLostChainIsReplaced(t *testing.T) {
 			simulate(t, func(t *testing.T, m *model) {
 				m.fill(3, 100_000)
 				m.startBackup(settings)
-				before, slow := m.sync(false), settings
+				before := m.sync(false)
 				for _, name := range m.store.names(lost(before)) {
 					m.must(m.store.Delete(t.Context(), name))
 				}
-				slow.Limit = 20_000
-				m.must(m.shippers[1].Set(t.Context(), slow))
+				m.configure(control.BackupChange{Limit: new(int64(20_000))})
 				m.pass(settings.Interval + time.Second)
 				if b := m.status(); b.Latest != 0 || b.Full == nil || !strings.Contains(b.Damage, "/rounds/") {
 					t.Errorf("the status is %+v", b)
@@ -653,5 +650,28 @@ func TestLaterChainOfCopyHalts(t *testing.T) {
 		if b := m.status(); !b.Halted || b.Latest != before || !strings.Contains(b.Error, other.String()) {
 			t.Errorf("the status is %+v", b)
 		}
+	})
+}
+
+// A change touches only the settings that it names, and a shorter Keep needs approval of the loss as it is now.
+func TestConcurrentChangesOfSettings(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.startBackup(settings)
+		ask := control.Consent{Ask: true}
+		change := func(c control.BackupChange, want time.Duration) string {
+			t.Helper()
+			reply := m.configure(c)
+			if got := m.status().Keep; got != want {
+				t.Fatalf("after %+v the backup keeps %v, want %v", c, got, want)
+			}
+			return reply.Loss
+		}
+		short, long := settings.Keep/2, settings.Keep*2
+		change(control.BackupChange{Keep: &short, Consent: control.Consent{DryRun: true}}, settings.Keep)
+		first := change(control.BackupChange{Keep: &short, Consent: ask}, settings.Keep)
+		change(control.BackupChange{Keep: &long, Consent: ask}, long)
+		change(control.BackupChange{Limit: new(int64(50_000)), Consent: ask}, long)
+		second := change(control.BackupChange{Keep: &short, Consent: control.Consent{Ask: true, Approved: first}}, long)
+		change(control.BackupChange{Keep: &short, Consent: control.Consent{Ask: true, Approved: second}}, short)
 	})
 }

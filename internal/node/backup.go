@@ -47,8 +47,9 @@ func (c *controlAPI) addBackupCommands(mux rpc.Mux) {
 	control.InitBackup.Handle(mux, func(ctx context.Context, s control.BackupSettings) (none rpc.None, _ error) {
 		return none, c.explain(ctx, c.shipper.Init(ctx, s))
 	})
-	control.SetBackup.Handle(mux, func(ctx context.Context, s control.BackupSettings) (none rpc.None, _ error) {
-		return none, c.explain(ctx, c.shipper.Set(ctx, s))
+	control.SetBackup.Handle(mux, func(ctx context.Context, req control.BackupChange) (control.BackupChangeReply, error) {
+		reply, err := c.shipper.Set(ctx, req)
+		return reply, c.explain(ctx, err)
 	})
 	control.SyncBackup.Handle(mux, func(ctx context.Context, full bool) (control.BackupSync, error) {
 		reply, err := c.shipper.Sync(ctx, full)

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -108,12 +109,39 @@ func (s BackupSettings) AddsRecipient(old BackupSettings) bool {
 	return slices.ContainsFunc(s.Recipients, func(key string) bool { return !slices.Contains(old.Recipients, key) })
 }
 
+// BackupChange is the argument of SetBackup. A setting whose field is nil stays as it is.
+type BackupChange struct {
+	Recipients                   []string
+	Interval, Keep, Renew, Check *time.Duration
+	Limit                        *int64
+	Consent                      Consent
+}
+
+// Apply returns s with the change.
+func (c BackupChange) Apply(s BackupSettings) BackupSettings {
+	if c.Recipients != nil {
+		s.Recipients = c.Recipients
+	}
+	s.Interval = *cmp.Or(c.Interval, &s.Interval)
+	s.Keep = *cmp.Or(c.Keep, &s.Keep)
+	s.Renew = *cmp.Or(c.Renew, &s.Renew)
+	s.Check = *cmp.Or(c.Check, &s.Check)
+	s.Limit = *cmp.Or(c.Limit, &s.Limit)
+	return s
+}
+
+// BackupChangeReply is the result of SetBackup.
+type BackupChangeReply struct {
+	Decision
+	Old, New BackupSettings // without and with the change
+}
+
 // The commands for the backup.
 var (
 	// InitBackup starts a backup.
 	InitBackup = Command[BackupSettings, rpc.None]{"backup-init", LongTimeout, true}
 	// SetBackup changes its settings, other than the target.
-	SetBackup = Command[BackupSettings, rpc.None]{"backup-set", LongTimeout, true}
+	SetBackup = Command[BackupChange, BackupChangeReply]{"backup-set", LongTimeout, true}
 	// SyncBackup asks for a round now or, if its argument is true, for a full backup.
 	SyncBackup = Command[bool, BackupSync]{"backup-sync", LongTimeout, true}
 	// AwaitBackup returns the state of the backup when it has changed, has reached its argument, or after a second.

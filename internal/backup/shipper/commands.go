@@ -3,6 +3,7 @@ package shipper
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -159,21 +160,28 @@ func accessHint(s control.BackupSettings) string {
 // Set changes the settings other than the target (control.SetBackup). Adding a recipient begins a
 // full backup. Every moment of the current chain depends on objects that are encrypted only to the
 // old recipients, so the new key alone could restore nothing.
-func (s *Shipper) Set(ctx context.Context, settings control.BackupSettings) error {
-	if err := CheckSettings(settings); err != nil {
-		return err
-	}
-	return s.command(ctx, func(state *State) error {
-		if settings.Target != state.Target || settings.Endpoint != state.Endpoint {
-			return hint.Add(errs.New(errs.Invalid, "the target of the backup is %s", state.Target),
-				"to change it: dfs backup stop, and then dfs backup init")
+func (s *Shipper) Set(ctx context.Context, change control.BackupChange) (reply control.BackupChangeReply, err error) {
+	err = s.command(ctx, func(state *State) error {
+		reply.Old = state.BackupSettings
+		reply.New = change.Apply(reply.Old)
+		if err := CheckSettings(reply.New); err != nil {
+			return err
 		}
-		if settings.AddsRecipient(state.BackupSettings) {
+		loss := ""
+		if reply.New.Keep < reply.Old.Keep {
+			loss = fmt.Sprintf("backup %d; keep %v", state.Created, reply.Old.Keep)
+		}
+		reply.Decision = change.Consent.Decide(loss)
+		if !reply.Applied {
+			return nil
+		}
+		if reply.New.AddsRecipient(reply.Old) {
 			state.Rekeyed = state.StartChain(s.now())
 		}
-		state.BackupSettings = settings
+		state.BackupSettings = reply.New
 		return nil
 	})
+	return reply, err
 }
 
 // Sync asks for a round now, or for a full backup (control.SyncBackup).
