@@ -43,15 +43,7 @@ A lower count deletes replicas, so the command asks first, unless it gets --yes.
 				return usageError("for example: dfs replicas 3", "%q is not a number between 1 and %d", args[0],
 					config.MaxReplicas)
 			}
-			effect := func() (string, error) { return e.replicasEffect(cmd.Context(), data, count) }
-			if ok, err := e.approve(cmd.Context(), discard, false, effect); !ok {
-				return err
-			}
-			req := control.ReplicasRequest{Count: count, Force: force}
-			if _, err = askNode(cmd.Context(), e, data, control.SetReplicas, req); err == nil {
-				e.say("the cluster will keep %s; dfs status shows the progress", describe.Count(count, "replica"))
-			}
-			return err
+			return e.setReplicas(cmd.Context(), data, control.ReplicasRequest{Count: count, Force: force}, discard)
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", "data directory of the node (default: the one mounted here)")
@@ -72,15 +64,26 @@ func (e *env) getReplicas(ctx context.Context, data string) (int, error) {
 	return st.Replicas, nil
 }
 
-// replicasEffect describes what a new count would discard. It returns "" unless the count is lower.
-func (e *env) replicasEffect(ctx context.Context, data string, count int) (string, error) {
-	old, err := e.getReplicas(ctx, data)
-	if err != nil || count >= old {
-		return "", err
+// setReplicas changes the number of replicas, or shows what the change would discard.
+func (e *env) setReplicas(ctx context.Context, data string, req control.ReplicasRequest, flags discardFlags) error {
+	effect, err := e.propose(ctx, flags, func(consent control.Consent) (control.Decision, string, error) {
+		req.Consent = consent
+		reply, err := askNode(ctx, e, data, control.SetReplicas, req)
+		if err != nil || reply.Loss == "" {
+			return reply.Decision, "", err
+		}
+		return reply.Decision, fmt.Sprintf("would keep %s of each file instead of %d, and delete the others\n"+
+			"the loss of %s could then destroy files\n",
+			describe.Count(req.Count, "replica"), reply.Old, describe.Count(req.Count, "node")), nil
+	})
+	if err != nil {
+		return err
 	}
-	return fmt.Sprintf("would keep %s of each file instead of %d, and delete the others\n"+
-		"the loss of %s could then destroy files\n",
-		describe.Count(count, "replica"), old, describe.Count(count, "node")), nil
+	if flags.dryRun {
+		return e.printDryRun(effect, false)
+	}
+	e.say("the cluster will keep %s; dfs status shows the progress", describe.Count(req.Count, "replica"))
+	return nil
 }
 
 // reportRebalancing prints the progress of rebalancing unless it equals last, and returns it.

@@ -122,8 +122,9 @@ func (c *controlAPI) commands() rpc.Mux {
 	control.TrustAuthority.Handle(mux, func(_ context.Context, f identity.Fingerprint) (none rpc.None, _ error) {
 		return none, c.members.TrustAuthority(f)
 	})
-	control.SetReplicas.Handle(mux, func(ctx context.Context, req control.ReplicasRequest) (none rpc.None, _ error) {
-		return none, c.members.WrapTimeout(ctx, c.placement.SetReplicas(ctx, req.Count, req.Force))
+	control.SetReplicas.Handle(mux, func(ctx context.Context, req control.ReplicasRequest) (control.ReplicasReply, error) {
+		reply, err := c.placement.SetReplicas(ctx, req)
+		return reply, c.members.WrapTimeout(ctx, err)
 	})
 
 	control.AddDisk.Handle(mux, c.addDisk)

@@ -63,7 +63,7 @@ var (
 	// TrustAuthority makes a node that has missed a rotation follow the authority with a fingerprint.
 	TrustAuthority = Command[identity.Fingerprint, rpc.None]{"trust-authority", Timeout, false}
 	// SetReplicas sets the number of copies of data.
-	SetReplicas = Command[ReplicasRequest, rpc.None]{"replicas", LongTimeout, true}
+	SetReplicas = Command[ReplicasRequest, ReplicasReply]{"replicas", LongTimeout, true}
 )
 
 // The commands for the disks of this node.
@@ -153,8 +153,15 @@ type MoveReply struct {
 
 // ReplicasRequest is the argument of SetReplicas.
 type ReplicasRequest struct {
-	Count int
-	Force bool // even if the data will not fit
+	Count   int
+	Force   bool // even if the data will not fit
+	Consent Consent
+}
+
+// ReplicasReply is the result of SetReplicas.
+type ReplicasReply struct {
+	Decision
+	Old int // the count without the change
 }
 
 // CompareRequest is the argument of CompareReplicas.

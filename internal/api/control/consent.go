@@ -1,7 +1,7 @@
 package control
 
-// Consent says whether a server may apply a change that discards history. The zero value allows any
-// loss, which suits a program or a command with --yes.
+// Consent says whether a server may apply a change that discards history or replicas. The zero
+// value allows any loss, which suits a program or a command with --yes.
 //
 // The server decides in the same request in which it applies the change. A command that asked first
 // and sent the change afterwards would act on an old answer. For example, a user agrees to shorten

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"dfs/internal/api/control"
 	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -146,22 +147,35 @@ func (c *Controller) NeededEverywhere() bool {
 }
 
 // SetReplicas changes the number of copies of data. It returns once that is durable; the replicas
-// follow in the background. It fails with errs.Invalid if count is out of range, and unless force
-// is set with errs.NoSpace if the data would not fit.
-func (c *Controller) SetReplicas(ctx context.Context, count int, force bool) error {
-	if count < 1 || count > config.MaxReplicas {
-		return errs.New(errs.Invalid, "replicas: %d is not between 1 and %d", count, config.MaxReplicas)
+// follow in the background. It fails with errs.Invalid if the count is out of range, and unless
+// req.Force is set with errs.NoSpace if the data would not fit.
+func (c *Controller) SetReplicas(ctx context.Context, req control.ReplicasRequest) (control.ReplicasReply, error) {
+	var reply control.ReplicasReply
+	if req.Count < 1 || req.Count > config.MaxReplicas {
+		return reply, errs.New(errs.Invalid, "replicas: %d is not between 1 and %d", req.Count, config.MaxReplicas)
 	}
-	return c.updateLayout(ctx, func(l *placement.Layout) error {
+	err := c.updateLayout(ctx, func(l *placement.Layout) error {
 		s, _ := c.current()
 		cluster := s.Cluster()
-		raised := count > cluster.Wanted(*l)
-		l.Replicas = count
-		if force || !raised {
-			return nil
+		reply.Old = cluster.Wanted(*l)
+		next := *l
+		next.Replicas = req.Count
+		if req.Count > reply.Old && !req.Force {
+			if err := checkFit(cluster, next, fmt.Sprintf("with %d replicas", req.Count)); err != nil {
+				return err
+			}
 		}
-		return checkFit(cluster, *l, fmt.Sprintf("with %d replicas", count))
+		loss := ""
+		if req.Count < reply.Old {
+			loss = fmt.Sprintf("replicas %d", reply.Old)
+		}
+		reply.Decision = req.Consent.Decide(loss)
+		if reply.Applied {
+			*l = next
+		}
+		return nil
 	})
+	return reply, err
 }
 
 // Running returns the nodes in the view of the root group, in ascending order.
