@@ -192,6 +192,10 @@ func (b *clientBackend) NewToken(lifetime time.Duration) (identity.Token, error)
 }
 
 // Confine implements clients.Backend. It follows no symbolic links, and ".." does not lead out of within.
+//
+// Confine returns only once the directory is durable. A grant has just the inode number, and is stored in
+// another group. If a power cut lost the mkdir and kept the grant, the next new directory would get the
+// same number, and the client would see the files of another tenant.
 func (b *clientBackend) Confine(ctx context.Context, within clientlink.Grant, dir string) (clientlink.Grant, error) {
 	dir = path.Clean("/" + dir)
 	if dir == "/" {
@@ -211,6 +215,9 @@ func (b *clientBackend) Confine(ctx context.Context, within clientlink.Grant, di
 			return clientlink.Grant{}, errs.Wrap(errs.KindOf(err), err, "%s in the filesystem", within.Path+dir)
 		}
 		ino = next
+	}
+	if err := b.router.SyncOwner(ctx, ids.Namespace, 0); err != nil {
+		return clientlink.Grant{}, err
 	}
 	return clientlink.Grant{Root: ino, Path: within.Path + dir}, nil
 }

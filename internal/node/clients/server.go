@@ -36,8 +36,8 @@ type Backend interface {
 	Watch(ctx context.Context, req mountcall.WatchRequest, root ids.Ino) (mountcall.WatchReply, error)
 	// NewToken returns a client token that is not recorded yet.
 	NewToken(lifetime time.Duration) (identity.Token, error)
-	// Confine returns the grant for a directory, given its path below the root of another grant. It fails with
-	// errs.NotFound or errs.NotDirectory.
+	// Confine returns the grant for a directory, given its path below the root of another grant. The directory is
+	// then durable. Confine fails with errs.NotFound or errs.NotDirectory.
 	Confine(ctx context.Context, within clientlink.Grant, path string) (clientlink.Grant, error)
 	// RefreshRoutes brings Placement up to date with the registry.
 	RefreshRoutes(ctx context.Context) error
