@@ -22,9 +22,11 @@ import (
 type ownMount struct {
 	conn   *conn.Conn
 	public mountpoint.Mount
-	// mayBeDirty reports whether the kernel may have pages to write back. The second mount stays for that
-	// long, because making a new one waits for any sync(2) that is writing them.
-	mayBeDirty func() bool
+	// inUse is kcache.Cache.UsesRoot. The second mount stays while the kernel may have pages to write
+	// back, because making a new mount waits for any sync(2) that is writing them. The mount also
+	// outlasts the descriptors for the writeback, so that closing those never ends the filesystem.
+	inUse func() bool
+	apart bool // Config.Watchdog; see Server.unmountWith
 
 	mu      sync.Mutex
 	mounted bool
@@ -63,17 +65,23 @@ func (m *ownMount) mountLocked() {
 }
 
 // dropLater drops the second mount. The descriptors that were opened on it stay valid.
+//
+// If the programs' mount is gone, the close ends the filesystem, and waits for the server as umount(2) does.
 func (m *ownMount) dropLater(fd int) {
 	for needed := true; needed; {
 		select {
 		case <-m.conn.Done():
 			needed = false
 		case <-time.After(ownMountLinger):
-			needed = m.mayBeDirty()
+			needed = m.inUse()
 		}
 	}
 	m.mu.Lock()
 	m.mounted = false
 	m.mu.Unlock()
-	unix.Close(fd)
+	if m.apart {
+		mountpoint.CloseMount(fd)
+	} else {
+		unix.Close(fd)
+	}
 }

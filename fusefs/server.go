@@ -124,9 +124,9 @@ func newServer(cfg Config, fd int, mount mountpoint.Mount) (*Server, error) {
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	mounted, ok := mount.Find()
 	cfg.mountDevice = mounted.Device
-	own := &ownMount{conn: c, public: mount}
+	own := &ownMount{conn: c, public: mount, apart: cfg.Watchdog}
 	s.f = newFilesystem(s.ctx, cfg, c, own.openRoot)
-	own.mayBeDirty = s.f.cache.MayHaveDirtyPages
+	own.inUse = s.f.cache.UsesRoot
 	if !ok {
 		s.f.log.Warn("the mount is not in /proc/self/mountinfo, so dfs cannot identify the users of history: "+
 			"check that /proc is mounted, and mount again", "path", cfg.MountPoint)

@@ -277,12 +277,14 @@ func (w *writeback) closeUnused(root bool) {
 	if root && w.holding && (len(w.handles) == 0 || !w.running) {
 		unused = append(unused, w.root)
 		w.root = -1
-		w.holding = false
 	}
 	w.mu.Unlock()
 	for _, fd := range unused {
 		unix.Close(fd)
 	}
+	w.mu.Lock()
+	w.holding = w.root >= 0 // only after the closes; see UsesRoot
+	w.mu.Unlock()
 }
 
 // WriteBack returns once all pages that were dirtied through mappings have been written; see flush.
@@ -308,11 +310,12 @@ func (c *Cache) WriteBackForSync(ctx context.Context) error {
 	})
 }
 
-// MayHaveDirtyPages reports whether any file is open in a way that allows stores through a mapping.
-func (c *Cache) MayHaveDirtyPages() bool {
+// UsesRoot reports whether the writeback has descriptors from Config.OpenRoot, or may need them because
+// a file is open in a way that allows stores through a mapping.
+func (c *Cache) UsesRoot() bool {
 	c.writeback.mu.Lock()
 	defer c.writeback.mu.Unlock()
-	return len(c.writeback.handles) > 0
+	return c.writeback.holding || len(c.writeback.handles) > 0
 }
 
 // WritesBack reports whether a thread is making the system calls for WriteBack or for the periodic

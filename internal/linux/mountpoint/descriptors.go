@@ -29,6 +29,27 @@ func WithoutDescriptors(call func() error) error {
 	return <-result
 }
 
+// CloseMount closes the descriptor of a detached mount. The close of a filesystem's last mount waits for
+// the server as umount(2) does, so a thread of WithoutDescriptors gives up the last reference.
+func CloseMount(fd int) {
+	held := make(chan struct{})
+	closed := make(chan struct{})
+	go func() {
+		<-held
+		unix.Close(fd)
+		close(closed)
+	}()
+	_ = WithoutDescriptors(func() error {
+		last, err := unix.Open("/proc/self/fd/"+strconv.Itoa(fd), unix.O_PATH|unix.O_CLOEXEC, 0)
+		close(held)
+		<-closed
+		if err != nil {
+			return err
+		}
+		return unix.Close(last)
+	})
+}
+
 // UnshareDescriptors gives the calling thread a private descriptor table, and closes everything in
 // it but the standard streams and the Go runtime's poller. The goroutine must be locked to its thread for ever.
 func UnshareDescriptors() error {
