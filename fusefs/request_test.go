@@ -256,12 +256,13 @@ func TestMovedDirectories(t *testing.T) {
 		lookup("f") != second {
 		t.Fatalf("U11: local rename: status %d, node ID %d", status, lookup("f"))
 	}
+	ino := w.store.InoAt(t, "f")
 	for _, id := range []uint64{first, second} {
-		if n := w.f.nodes.find(id); n == nil || uint64(n.Ino) != first {
+		if n := w.f.nodes.find(id); n == nil || n.Ino != ino {
 			t.Errorf("U5: node ID %d resolves to %v", id, n)
 		}
 	}
-	if !w.f.nodes.References(ids.Ino(first)) || len(w.f.nodes.IDs(ids.Ino(first))) != 2 {
+	if !w.f.nodes.References(ino) || len(w.f.nodes.IDs(ino)) != 2 {
 		t.Error("U9: a directory with two referenced node IDs counts as unused or has lost one")
 	}
 	forget := func(id, count uint64) { w.call(conn.OpForget, id, binary.NativeEndian.AppendUint64(nil, count)) }
