@@ -9,6 +9,9 @@ import (
 )
 
 // A Method is the name of a request whose argument is a Req and whose result is a Reply.
+//
+// Go compiles every method of a generic type again for each pair of types, in each package that uses
+// the pair. There are over a hundred pairs, so this type and its wrappers keep their methods short.
 type Method[Req, Reply any] string
 
 // None is the argument or the result of a method that has none.
@@ -29,7 +32,9 @@ func (m Method[Req, Reply]) Call(ctx context.Context, t Transport, req Req) (Rep
 }
 
 // Request returns an encoded request.
-func (m Method[Req, Reply]) Request(req Req) []byte { return Marshal(Request{string(m), Marshal(req)}) }
+func (m Method[Req, Reply]) Request(req Req) []byte { return encodeRequest(string(m), req) }
+
+func encodeRequest(method string, req any) []byte { return Marshal(Request{method, Marshal(req)}) }
 
 // Argument decodes the body of a request. It fails with errs.NotSupported if the request is for another
 // method, and with errs.Invalid if it is malformed.

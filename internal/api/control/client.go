@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -18,33 +19,41 @@ var ErrNotRunning = errs.New(errs.Unavailable, "no node is running")
 
 // Call sends the command to the node of a data directory. It fails with ErrNotRunning if there is no
 // node, errs.Unavailable on a timeout, errs.TooLarge beyond MaxRequest, or the error that the node sent.
-func (c Command[Req, Reply]) Call(ctx context.Context, data string, req Req) (reply Reply, _ error) {
-	request := c.method.Request(req)
+func (c Command[Req, Reply]) Call(ctx context.Context, data string, req Req) (reply Reply, err error) {
+	err = call(ctx, data, c.timeout, c.method.Request(req), func(answer []byte) (err error) {
+		reply, err = rpc.ParseReply[Reply](answer)
+		return err
+	})
+	return reply, err
+}
+
+// call is the part of Command.Call that does not depend on the types; see rpc.Method.
+func call(ctx context.Context, data string, timeout time.Duration, request []byte, parse func([]byte) error) error {
 	if err := rpc.CheckSize(request, MaxRequest); err != nil {
-		return reply, err
+		return err
 	}
-	limited, cancel := context.WithTimeout(ctx, c.timeout)
+	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	conn, err := Dial(limited, data, SocketName)
 	if err != nil {
-		return reply, err
+		return err
 	}
 	defer conn.Close()
 	answer, err := rpc.Over(conn, MaxResponse)(limited, request)
 	if err == nil {
-		reply, err = rpc.ParseReply[Reply](answer)
+		err = parse(answer)
 	}
 	switch {
 	case err == nil || rpc.Answered(err):
-		return reply, err
+		return err
 	case errors.Is(ctx.Err(), context.Canceled):
-		return reply, ctx.Err() // report the cancellation, not the deadline that it caused
+		return ctx.Err() // report the cancellation, not the deadline that it caused
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return reply, hint.Add(errs.New(errs.Unavailable, "the node of %s does not answer", data),
+		return hint.Add(errs.New(errs.Unavailable, "the node of %s does not answer", data),
 			"check its log, and whether its process is stopped (T): ps -o stat -p $(cat %s)",
 			hint.Quote(filepath.Join(data, LockName)))
 	}
-	return reply, errs.Wrap(errs.KindOf(err), err, "ask the node of %s", data)
+	return errs.Wrap(errs.KindOf(err), err, "ask the node of %s", data)
 }
 
 // GetStatus asks the node of the data directory for its status.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"time"
 	"unsafe"
 
@@ -44,58 +45,70 @@ func (c Call[Req, Reply]) Do(ctx context.Context, m Mount, req Req) (Reply, erro
 
 // Stream is like Do, and passes each reply before the last to fn: progress, or part of a long
 // result. An error from fn cancels the call. Once fn has been called, the call is not repeated.
-func (c Call[Req, Reply]) Stream(ctx context.Context, m Mount, req Req, fn func(Reply) error) (Reply, error) {
-	var none Reply
-	request := c.Method.Request(req)
-	if len(request) > MaxRequest {
-		return none, errs.New(errs.TooLarge, "the request of %q has %d bytes, over %d",
-			c.Method, len(request), MaxRequest)
-	}
-	repeatable := c.Repeatable
-	began := time.Now()
-	for attempt := 1; ; {
-		last, err := c.exchange(ctx, m, request, func(part Reply) error {
+func (c Call[Req, Reply]) Stream(ctx context.Context, m Mount, req Req, fn func(Reply) error) (last Reply, err error) {
+	e := &exchange{method: string(c.Method), request: c.Method.Request(req), repeatable: c.Repeatable}
+	e.receive = func(r io.Reader) (err error) {
+		last, err = c.Method.Receive(r, maxReply, func(part Reply) error {
 			if fn == nil {
 				return nil
 			}
-			repeatable = false
+			e.repeatable = false
 			return fn(part)
 		})
+		return err
+	}
+	err = e.run(ctx, m)
+	return last, err
+}
+
+// An exchange is the part of Call.Stream that does not depend on the types; see rpc.Method.
+type exchange struct {
+	method     string
+	request    []byte
+	repeatable bool
+	receive    func(io.Reader) error // reads all replies
+}
+
+func (e *exchange) run(ctx context.Context, m Mount) error {
+	if len(e.request) > MaxRequest {
+		return errs.New(errs.TooLarge, "the request of %q has %d bytes, over %d", e.method, len(e.request), MaxRequest)
+	}
+	began := time.Now()
+	for attempt := 1; ; {
+		err := e.try(ctx, m)
 		var failed transportError
 		switch {
 		case !errors.As(err, &failed):
-			return last, err
-		case failed.errno == ErrDropped && repeatable && attempt < maxAttempts:
+			return err
+		case failed.errno == ErrDropped && e.repeatable && attempt < maxAttempts:
 			attempt++
 		case failed.errno == ErrTooMany && time.Since(began) < busyTimeout:
 			time.Sleep(busyInterval)
 		default:
-			return none, explain(m.Dir, failed.errno)
+			return explain(m.Dir, failed.errno)
 		}
 	}
 }
 
-// exchange makes one attempt at a call.
-func (c Call[Req, Reply]) exchange(
-	ctx context.Context, m Mount, request []byte, fn func(Reply) error,
-) (last Reply, _ error) {
+// try makes one attempt at the call.
+func (e *exchange) try(ctx context.Context, m Mount) error {
 	fd, err := openDir(ctx, m.Dir)
 	if err != nil {
-		return last, err
+		return err
 	}
 	defer unix.Close(fd)
 	dir := &conn{ctx: ctx, fd: fd, page: make([]byte, PageSize)}
 	if err := dir.prove(); err != nil {
-		return last, err
+		return err
 	}
-	for offset := 0; offset < len(request); {
-		offset = fillPage(dir.page, request, offset)
+	for offset := 0; offset < len(e.request); {
+		offset = fillPage(dir.page, e.request, offset)
 		if _, err := dir.ioctl(IoctlSend); err != nil {
-			return last, err
+			return err
 		}
 	}
-	last, err = c.Method.Receive(dir, maxReply, fn)
-	return last, cmp.Or(dir.err, err)
+	err = e.receive(dir)
+	return cmp.Or(dir.err, err)
 }
 
 // openDir opens a directory. That blocks while the mount has no quorum, so it may be abandoned.
