@@ -91,10 +91,7 @@ func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) 
 	if id := nodeID(id); id.isLasting() {
 		vfs.WillWait(ctx)
 		v := f.history.Viewer(ctx)
-		key, err := v.Recall(id.hashedIno(), byte(id), func(key history.Node) bool {
-			own, _ := lastingID(key)
-			return own == id
-		})
+		key, err := id.recall(v)
 		if err != nil {
 			return err
 		}

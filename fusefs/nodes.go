@@ -74,6 +74,14 @@ func lastingID(key history.Node) (_ nodeID, ok bool) {
 
 func (id nodeID) isLasting() bool { return id&lastingTag == lastingTag }
 
+// recall is the inverse of lastingID. It fails like history.Viewer.Recall.
+func (id nodeID) recall(v *history.Viewer) (history.Node, error) {
+	return v.Recall(id.hashedIno(), byte(id), func(key history.Node) bool {
+		own, _ := lastingID(key)
+		return own == id
+	})
+}
+
 // birthHash tells apart the inodes that have had the same number.
 //
 // A power cut can lose a creation that nobody has synced, and an operator can put back an older copy

@@ -10,7 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/conn"
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -212,16 +214,19 @@ func (t *handleTable) refuse(fh uint64) fuse.Status {
 	return fuse.EBADF
 }
 
-// adopt returns a node for an unknown ID, if that is a directory which the kernel may know from an earlier
-// epoch. Otherwise it fails with errs.Stale.
+// adopt returns a node for an unknown ID that the kernel may have kept from an earlier epoch, if that
+// is the ID of a live directory or of a node in a snapshot. Otherwise it fails with errs.Stale.
 func (f *filesystem) adopt(id nodeID) (*node, error) {
 	stale := errs.New(errs.Stale, "unknown node ID %d", id)
 	ino := id.liveIno()
-	if f.nodes.epoch == 0 || ino == 0 {
+	if f.nodes.epoch == 0 || ino == 0 && !id.isLasting() {
 		return nil, stale
 	}
 	ctx, cancel := context.WithTimeout(f.ctx, adoptTimeout)
 	defer cancel()
+	if id.isLasting() {
+		return f.adoptLasting(ctx, id)
+	}
 	scope := index.NewScope(ctx)
 	r, err := f.reads.LatestFor(scope, ino)
 	if err != nil {
@@ -236,4 +241,26 @@ func (f *filesystem) adopt(id nodeID) (*node, error) {
 	}
 	f.conn.InvalidateAttr(uint64(id)) // the kernel may have the attributes of lost changes
 	return f.nodes.refID(uint64(id)), nil
+}
+
+// adoptLasting is adopt for a node in a snapshot. A snapshot never changes, so even the pages that the
+// kernel has of its files are still right. The kernel does not look up a node again while that is
+// the lower layer of an overlay, or the source of a bind mount.
+//
+// adoptLasting checks no permission. The kernel shares its inodes between all users, so each request
+// on a node in history does that.
+func (f *filesystem) adoptLasting(ctx context.Context, id nodeID) (*node, error) {
+	callers := vfs.Callers{Store: f.store, Threads: proc.Threads{}}
+	nobody := callers.New(ctx, nil, vfs.Origin{})
+	defer nobody.End()
+	key, err := id.recall(f.history.Viewer(nobody))
+	if err := index.Outcome(nobody, err); err != nil {
+		return nil, err
+	}
+	n := f.nodes.ref(key)
+	if n.id != id {
+		f.nodes.forget(uint64(n.id), 1)
+		return nil, errs.New(errs.Stale, "node ID %d has been replaced", id)
+	}
+	return n, nil
 }

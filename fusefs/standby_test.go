@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"errors"
+	"io"
 	"os"
 	"testing"
 	"time"
@@ -100,4 +101,31 @@ func TestOpenDirectorySurvivesFence(t *testing.T) {
 	m.Server, err = TakeOver(m.cfg, h)
 	must(t, err)
 	must(t, known.Mkdir("inside", 0o700))
+}
+
+// U12: the kernel keeps a directory and a file of a snapshot through a crash, as it does for the lower
+// layer of an overlay. Both work afterwards, although the kernel does not look them up again.
+func TestSnapshotSurvivesCrash(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "mkdir d; echo old >d/f; echo old >d/g; mkdir @snapshots/s; echo new >d/f")
+	dir, err := os.OpenRoot(m.dir + "/@snapshots/s/d")
+	must(t, err)
+	defer dir.Close()
+	kept, err := dir.OpenFile("f", unix.O_PATH, 0)
+	must(t, err)
+	defer kept.Close()
+	handle := m.handleOf(t, "@snapshots/s/d/f")
+	h, err := m.Abandon()
+	must(t, err)
+	m.Server, err = TakeOver(m.cfg, h)
+	must(t, err)
+
+	file, _, err := m.openByHandle(t, handle, unix.O_RDONLY)
+	must(t, err)
+	if text, err := io.ReadAll(file); string(text) != "old\n" {
+		t.Errorf("the handle reads %q: %v", text, err)
+	}
+	if text, err := dir.ReadFile("g"); string(text) != "old\n" {
+		t.Errorf("the directory shows %q: %v", text, err)
+	}
 }
