@@ -17,7 +17,15 @@ func (e *env) undoRestore(ctx context.Context, path string, flags restoreFlags) 
 	if err != nil {
 		return err
 	}
-	done, err := u.Run(ctx, history.UndoOptions{DryRun: flags.dryRun, Force: flags.force, Discard: flags.discard})
+	bar := e.newProgress(inItems, flags.asJSON)
+	done, err := u.Run(ctx, history.UndoOptions{
+		DryRun: flags.dryRun, Force: flags.force, Discard: flags.discard,
+		Progress: func(done, total int) { bar.set("undoing", int64(done), int64(total)) },
+	})
+	bar.clear()
+	for _, work := range done.Overwritten {
+		e.say("may have overwritten %s", describe.Path(u.PathOf(work)))
+	}
 	refused := errors.Is(err, history.ErrLaterWork)
 	if err != nil && !refused {
 		return err

@@ -31,4 +31,6 @@ var restores = []mutant{
 		"internal/fs/restore/overlap.go", "!s.isOtherLink(&inode)", "s.isOtherLink(&inode)"),
 	one("an undo overwrites work that is newer than its plan", "./internal/fs/restore TestUnchangedSince",
 		"internal/fs/restore/verify.go", "err = r.checkUnchanged(paths)", "_ = paths"),
+	one("an undo that stops hides what it has overwritten", "./internal/fs/restore TestOverwrittenWorkIsListed",
+		"internal/fs/restore/restore.go", "err == nil || req.UnchangedSince != 0", "err == nil"),
 }

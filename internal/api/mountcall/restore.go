@@ -31,15 +31,19 @@ type RestoreRequest struct {
 	Force bool
 	// Touch gives the present time to each file whose path gets other contents, so that make(1) rebuilds.
 	Touch bool
-	// UnchangedSince, unless it is 0, makes the restore stop with errs.Busy instead of changing a path that another
-	// program has changed after that moment. The restore checks all paths first, and each batch of paths again. A
-	// change that arrives within a batch is reported as RestoreReply.Overlap. A dry run only sets that field.
+	// UnchangedSince, unless it is 0, makes the restore stop with errs.Busy instead of changing a path
+	// that another program has changed after that moment. The restore checks all paths first, and each
+	// batch of paths again. RestoreReply.Overwritten lists the changes that arrive within a batch. A
+	// dry run only sets RestoreReply.Overlap.
 	UnchangedSince hlc.Timestamp `cbor:",omitempty"`
-	DryRun         bool
+	// Spare lists paths below Path that a rollback neither changes, adds nor removes, and neither what is
+	// below them. The directories above them must exist both at At and now.
+	Spare  []string `cbor:",omitempty"`
+	DryRun bool
 }
 
 // RestoreReply is the state of a Restore. The first replies may have only Expired. Each later one
-// has all other fields, except for Changes.
+// has all other fields, except for Changes and Overwritten.
 type RestoreReply struct {
 	At hlc.Timestamp // the moment that is restored; for an undelete, the earliest of any path
 	// Deletion is what an undelete takes back. It is nil if the path went by a rename.
@@ -56,6 +60,9 @@ type RestoreReply struct {
 	// RestoreRequest.UnchangedSince) and After. Otherwise Overlap is such a path, or Top if the restore cannot
 	// tell. Only the last reply counts.
 	Overlap string `cbor:",omitempty"`
+	// Overwritten has the work after RestoreRequest.UnchangedSince that the restore may have overwritten,
+	// and that earlier replies have not listed. A restore that fails lists such work too.
+	Overwritten []Work `cbor:",omitempty"`
 
 	Changes []RestoreChange // those that earlier replies have not listed
 	Bytes   int64           // of the contents to restore, without holes
@@ -69,6 +76,12 @@ type RestoreReply struct {
 
 	Done, Total int   // steps, about one for each name
 	Copied      int64 // the part of Bytes that had to be stored again so far
+}
+
+// Work is another program's change of a path.
+type Work struct {
+	Path string
+	At   hlc.Timestamp // of the latest change; 0 if the restore could not search below Path
 }
 
 // The pauses that end a Deletion.

@@ -38,7 +38,9 @@ type RestoreOptions struct {
 	// Progress, if not nil, is called with the steps done and their total.
 	Progress func(done, total int)
 
-	unchangedSince hlc.Timestamp // see mountcall.RestoreRequest
+	// See mountcall.RestoreRequest.
+	unchangedSince hlc.Timestamp
+	spare          []string
 }
 
 // Restored is the outcome of Restore.
@@ -74,6 +76,7 @@ func restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 	add := func(part mountcall.RestoreReply) error {
 		part.Changes = append(result.Changes, part.Changes...)
 		part.Expired = append(result.Expired, part.Expired...)
+		part.Overwritten = append(result.Overwritten, part.Overwritten...)
 		result.RestoreReply = part
 		if o.Progress != nil && part.Before != 0 {
 			o.Progress(part.Done, part.Total)
@@ -82,7 +85,8 @@ func restore(ctx context.Context, t mountcall.Target, o RestoreOptions) (Restore
 	}
 	req := mountcall.RestoreRequest{
 		Path: t.Path, Followed: t.Followed(), At: o.At, To: o.To, Remove: o.Remove, DryRun: o.DryRun, Partial: o.Partial,
-		From: o.From, Since: o.Since, Until: o.Until, Force: o.Force, Touch: o.Touch, UnchangedSince: o.unchangedSince,
+		From: o.From, Since: o.Since, Until: o.Until, Force: o.Force, Touch: o.Touch,
+		UnchangedSince: o.unchangedSince, Spare: o.spare,
 	}
 	last, err := mountcall.Restore.Stream(ctx, t.Mount, req, add)
 	if errors.Is(err, errs.NotFound) && o.At != 0 && result.At == 0 && o.From == "" {

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"path"
 	"slices"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 
@@ -18,7 +19,10 @@ import (
 	"dfs/internal/leaf/hlc"
 )
 
-const parallelRollbacks = 8 // well below the commands that a mount runs for one user
+const (
+	parallelRollbacks = 8                        // well below the commands that a mount runs for one user
+	maxSpareBytes     = mountcall.MaxRequest / 2 // of the paths that one request spares
+)
 
 // An Undo reverses a restore.
 //
@@ -106,9 +110,10 @@ func (u *Undo) Command() string {
 
 // UndoOptions says what Undo.Run does.
 type UndoOptions struct {
-	DryRun  bool
-	Force   bool   // as in RestoreOptions
-	Discard string // the Undone.LaterID of the later work that may be discarded
+	DryRun   bool
+	Force    bool                  // as in RestoreOptions
+	Discard  string                // the Undone.LaterID of the later work that may be discarded
+	Progress func(done, total int) // as in RestoreOptions; the total grows as further subtrees begin
 }
 
 // Undone is the outcome of Undo.Run.
@@ -141,14 +146,16 @@ func (u Undo) Run(ctx context.Context, o UndoOptions) (Undone, error) {
 	}
 	rollback := scope.options
 	rollback.DryRun = false
+	rollback.Progress = o.Progress
 	done, err := scope.rollBack(ctx, u.Top, rollback)
 	switch {
 	case err != nil:
 		done.After = 0
-	case done.Overlap != "":
-		err = u.errOverwritten(done.Overlap, rollback.unchangedSince)
-	default:
+	case done.Overlap == "":
 		done.Overlap = scope.changedAfterRollback(ctx, u.Top.Mount, done.After)
+	}
+	if len(done.Overwritten) > 0 {
+		err = u.errOverwritten(done.Overwritten, err)
 	}
 	done.Undo = newUndo(ctx, u.Top.Mount, done.Restored, u.Touch)
 	if err != nil && done.Undo != nil {
@@ -178,17 +185,32 @@ func (u Undo) plan(ctx context.Context, o UndoOptions) (*undoScope, Undone, erro
 	return scope, plan, err
 }
 
-// errOverwritten is the error for work that has arrived too late for the rollback to stop, or that the rollback could
-// not rule out.
-func (u Undo) errOverwritten(name string, since hlc.Timestamp) error {
-	err := errs.New(errs.Busy, "the undo is complete, but may have overwritten work that was done meanwhile in %q", name)
-	return hint.Add(err, "look for such work with: dfs log --since %s %s",
-		mountcall.FormatTime(since), hint.Quote(u.Top.Abs()))
+// errOverwritten is the error for work that has arrived too late for the rollback to stop. failure is
+// the rollback's own error, or nil.
+func (u Undo) errOverwritten(all []mountcall.Work, failure error) error {
+	paths := fmt.Sprintf("%q", all[0].Path)
+	if len(all) > 1 {
+		paths += fmt.Sprintf(" and %d more", len(all)-1)
+	}
+	var err error = errs.New(errs.Busy, "the undo is complete, but may have overwritten work in %s", paths)
+	if failure != nil {
+		err = errs.Wrap(errs.KindOf(failure), failure, "the undo may have overwritten work in %s, and has stopped", paths)
+	}
+	return hint.Add(err, "that work is in %s", hint.Quote(u.PathOf(all[0])))
+}
+
+// PathOf returns the absolute path in history that shows overwritten work.
+func (u Undo) PathOf(w mountcall.Work) string {
+	if w.At == 0 {
+		return path.Join(u.Top.Mount.Dir, path.Dir(w.Path), "@history", path.Base(w.Path))
+	}
+	return path.Join(u.Top.Mount.Dir, "@t="+mountcall.FormatTime(w.At), w.Path)
 }
 
 // An undoScope is the part of the present tree that an Undo rolls back.
 type undoScope struct {
 	subtrees []string        // to roll back; none is below another
+	spare    []string        // the paths of other work that lie in a subtree, but that the rollback can leave alone
 	restored map[string]bool // the paths of the files that the restore changed: before, after and now
 	later    map[string]bool // the paths of later work, before and now
 	expired  []string        // the paths that cannot be compared, because their history is gone
@@ -240,6 +262,7 @@ func changedPaths(diff mountcall.DiffReply) map[string]bool {
 func (u Undo) scopeOf(sinceBefore, sinceAfter mountcall.DiffReply) *undoScope {
 	s := &undoScope{restored: maps.Clone(u.changed), later: changedPaths(sinceAfter), expired: sinceBefore.Expired}
 	var wanted []string
+	var others []mountcall.Change
 	spared := slices.Concat(sinceBefore.Skipped, sinceBefore.Expired)
 	for _, c := range sinceBefore.Changes {
 		was, is := pathsOf(c)
@@ -251,6 +274,7 @@ func (u Undo) scopeOf(sinceBefore, sinceAfter mountcall.DiffReply) *undoScope {
 			wanted = append(wanted, mountcall.CommonAncestor(was, is)) // a rollback renames only within its path
 		case u.isOtherWork(c):
 			spared = append(spared, was, is)
+			others = append(others, c)
 		default:
 			continue
 		}
@@ -260,7 +284,52 @@ func (u Undo) scopeOf(sinceBefore, sinceAfter mountcall.DiffReply) *undoScope {
 		}
 	}
 	s.subtrees = cover(u.Top.Path, wanted, spared)
+	s.spare = s.separable(others)
 	return s
+}
+
+// separable returns the paths of those changes that are neither above nor below a restored path.
+//
+// The subtrees avoid other work where they can. But if the restore has renamed d/a to d/b, one request
+// must roll back all of d, and must be told to leave d/other alone.
+func (s *undoScope) separable(others []mountcall.Change) (paths []string) {
+	above := map[string]bool{}
+	for name, restored := range s.restored {
+		for ; restored && !above[name]; name = path.Dir(name) {
+			above[name] = true
+		}
+	}
+	isApart := func(name string) bool {
+		for dir := name; dir != "."; dir = path.Dir(dir) {
+			if s.restored[dir] {
+				return false
+			}
+		}
+		return !above[name]
+	}
+	for _, c := range others {
+		if was, is := pathsOf(c); isApart(was) && isApart(is) {
+			paths = append(paths, was, is)
+		}
+	}
+	slices.Sort(paths)
+	return slices.Compact(paths)
+}
+
+// spareIn returns RestoreRequest.Spare for a subtree. If the paths do not fit into a request, spareIn
+// returns none. The dry run then lists them as later work, which the undo does not discard unasked.
+func (s *undoScope) spareIn(subtree string) (paths []string) {
+	size := 0
+	for _, name := range s.spare {
+		if mountcall.Within(name, subtree) {
+			paths = append(paths, name)
+			size += len(name)
+		}
+	}
+	if size+4*len(paths) > maxSpareBytes {
+		return nil
+	}
+	return paths
 }
 
 // pathsOf returns the old and the new path of a file. They are equal if it has only one.
@@ -320,6 +389,7 @@ func (s *undoScope) chains() (chains [][]int) {
 func (s *undoScope) restoreSubtrees(ctx context.Context, m mountcall.Mount, o RestoreOptions) error {
 	chains := s.chains()
 	s.results = make([]Restored, len(s.subtrees))
+	progress := &progressSum{report: o.Progress}
 	calls, failed := errgroup.WithContext(ctx)
 	calls.SetLimit(parallelRollbacks)
 	for _, chain := range chains {
@@ -328,7 +398,10 @@ func (s *undoScope) restoreSubtrees(ctx context.Context, m mountcall.Mount, o Re
 				if failed.Err() != nil {
 					return context.Cause(failed)
 				}
-				s.results[i], err = restore(ctx, mountcall.Target{Mount: m, Path: s.subtrees[i]}, o)
+				part := o
+				part.Progress = progress.addPart()
+				part.spare = s.spareIn(s.subtrees[i])
+				s.results[i], err = restore(ctx, mountcall.Target{Mount: m, Path: s.subtrees[i]}, part)
 				if err != nil {
 					return err
 				}
@@ -337,6 +410,31 @@ func (s *undoScope) restoreSubtrees(ctx context.Context, m mountcall.Mount, o Re
 		})
 	}
 	return calls.Wait()
+}
+
+// A progressSum adds up the progress of concurrent restores.
+type progressSum struct {
+	report func(done, total int) // may be nil
+
+	mu          sync.Mutex
+	done, total int
+}
+
+// addPart returns RestoreOptions.Progress for one more restore.
+func (p *progressSum) addPart() func(done, total int) {
+	if p.report == nil {
+		return nil
+	}
+	var lastDone, lastTotal int
+	return func(done, total int) {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.done += done - lastDone
+		p.total += total - lastTotal
+		lastDone = done
+		lastTotal = total
+		p.report(p.done, p.total)
+	}
 }
 
 // rollBack restores each subtree, and sums up the results, even after a failure.
@@ -390,6 +488,7 @@ func addCounts(sum *mountcall.RestoreReply, part mountcall.RestoreReply) {
 	}
 	sum.After = max(sum.After, part.After)
 	sum.Overlap = cmp.Or(sum.Overlap, part.Overlap)
+	sum.Overwritten = append(sum.Overwritten, part.Overwritten...)
 	sum.Bytes += part.Bytes
 	sum.Copied += part.Copied
 	sum.Reduced += part.Reduced

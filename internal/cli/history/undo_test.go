@@ -77,3 +77,11 @@ func TestUndoOfNewTreeIsChecked(t *testing.T) {
 		t.Errorf("the command is %s", command)
 	}
 }
+
+func TestSeparableWork(t *testing.T) {
+	u := Undo{Top: mountcall.Target{Path: "."}, changed: map[string]bool{".": false, "d/a": true, "d/b": true}}
+	s := u.scopeOf(diffOf(">d/a/>d/b/ =d/ =d/edited >d/x>d/y +d/b/below >d/moved>d/b/moved =outside"), diffOf(""))
+	if got := fmt.Sprint(s.subtrees, s.spareIn("d")); got != "[d] [d/edited d/x d/y]" {
+		t.Errorf("the subtrees and the spared paths are %s", got)
+	}
+}

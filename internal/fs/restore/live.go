@@ -111,6 +111,9 @@ func (p *planner) addTree(top *entry) error {
 				return err
 			}
 			for _, child := range p.list(e) {
+				if len(p.spare) > 0 && p.spare[path.Join(e.path, child.Name)] {
+					continue
+				}
 				dirs = append(dirs, e)
 				listed = append(listed, child)
 			}

@@ -7,6 +7,7 @@ import (
 	"path"
 	"slices"
 
+	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
@@ -140,15 +141,15 @@ func (j *job) checkUnchanged(paths []string) error {
 	if err := j.settle(j.footprint.holder.ino, paths); err != nil {
 		return err
 	}
-	found, err := j.newSearch(j.c.Ctx, j.req.UnchangedSince, hlc.Latest).first(paths)
-	if err != nil || found == "" {
+	found, err := j.newSearch(j.c.Ctx, j.req.UnchangedSince, hlc.Latest).find(paths)
+	if err != nil || len(found) == 0 {
 		return err
 	}
 	if j.req.DryRun {
-		j.reply.Overlap = found
+		j.reply.Overlap = found[0].Path
 		return nil
 	}
-	return hint.Add(errs.Wrap(errs.Busy, errOverlap, "%q", found), conflictHint)
+	return hint.Add(errs.Wrap(errs.Busy, errOverlap, "%q", found[0].Path), conflictHint)
 }
 
 // settle waits until history has the changes that have returned, but that a mount still queues below
@@ -180,10 +181,31 @@ func (j *job) settle(dir ids.Ino, paths []string) error {
 	})
 }
 
-// findOverlap returns RestoreReply.Overlap for the last plan of a restore that has ended. The restore
-// has succeeded, so a failed read is no error. The failure only means that other work cannot be
-// ruled out.
-func (j *job) findOverlap() string {
+// reportOverlaps sets RestoreReply.Overlap for a restore that has ended, and sends
+// RestoreReply.Overwritten.
+func (j *job) reportOverlaps() error {
+	found, err := j.findOverlaps()
+	if err != nil { // the restore is done, so a failed read only means that other work cannot be ruled out
+		found = []overlap{{Work: mountcall.Work{Path: j.reply.Top}, restored: true}}
+	}
+	var overwritten []mountcall.Work
+	for _, o := range found {
+		j.reply.Overlap = cmp.Or(j.reply.Overlap, o.Path)
+		if o.restored && j.req.UnchangedSince != 0 {
+			overwritten = append(overwritten, o.Work)
+		}
+	}
+	reply := j.reply
+	for reply.Overwritten = range slices.Chunk(overwritten, changesPerReply) {
+		if err := j.c.Send(reply); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// findOverlaps searches all paths of the last plan, up to the end of the restore.
+func (j *job) findOverlaps() ([]overlap, error) {
 	ctx := index.NewScope(j.c.Ctx)
 	paths := j.footprint.paths()
 	used := map[ids.Subgroup]bool{ids.Namespace: true}
@@ -200,13 +222,15 @@ func (j *job) findOverlap() string {
 		return err
 	})
 	if err != nil {
-		return j.reply.Top
+		return nil, err
 	}
-	found, err := j.newSearch(ctx, cmp.Or(j.req.UnchangedSince, j.reply.Before), j.reply.After).first(paths)
-	if err != nil {
-		return j.reply.Top
-	}
-	return found
+	return j.newSearch(ctx, cmp.Or(j.req.UnchangedSince, j.reply.Before), j.reply.After).find(paths)
+}
+
+// An overlap is what a search has found in one path.
+type overlap struct {
+	mountcall.Work      // At is 0 if no other program has changed the path
+	restored       bool // the job has changed the path too
 }
 
 // An overlapSearch looks for other programs' work in the interval (after, until]. It is safe for concurrent use
@@ -222,24 +246,21 @@ func (j *job) newSearch(ctx index.Scope, after, until hlc.Timestamp) *overlapSea
 	return &overlapSearch{job: j, ctx: ctx, after: after, until: until, author: j.c.Ctx.Author()}
 }
 
-// first returns the first of paths for which inPath is true, or "".
-func (s *overlapSearch) first(paths []string) (string, error) {
-	found := make([]string, len(paths))
+// find returns the overlaps in those paths that another program has changed.
+func (s *overlapSearch) find(paths []string) ([]overlap, error) {
+	found := make([]overlap, len(paths))
 	err := vfs.InParallel(len(paths), func(i int) error {
-		if s.inPath(paths[i]) {
-			found[i] = paths[i]
-		}
+		found[i] = s.inPath(paths[i])
 		return s.ctx.Err()
 	})
-	return cmp.Or(found...), index.Outcome(s.ctx, err)
+	return slices.DeleteFunc(found, func(o overlap) bool { return o.At == 0 }), index.Outcome(s.ctx, err)
 }
 
-// inPath reports whether another program has changed a name or an inode of the footprint at a path.
-func (s *overlapSearch) inPath(name string) bool {
+// inPath searches the names and the inodes that the footprint has at a path.
+func (s *overlapSearch) inPath(name string) overlap {
+	o := overlap{Work: mountcall.Work{Path: name}}
 	for _, dir := range s.job.footprint.dirsOf(name) {
-		if s.inRow(ids.Namespace, namespace.DirentKey(dir, path.Base(name)), changesName) {
-			return true
-		}
+		s.inRow(&o, ids.Namespace, namespace.DirentKey(dir, path.Base(name)), changesName)
 	}
 	for ino, typ := range s.job.footprint.inodesOf(name) {
 		changesInode := func(since hlc.Timestamp, value []byte) bool {
@@ -247,26 +268,28 @@ func (s *overlapSearch) inPath(name string) bool {
 			return err == nil && inode.Ctime == int64(since) && !s.isOtherLink(&inode) &&
 				!s.job.footprint.items[name].hasOnlyOtherEntries(ino, &inode)
 		}
-		if s.inRow(ids.Namespace, namespace.InodeKey(ino), changesInode) {
-			return true
-		}
-		if typ == namespace.Regular && s.inRow(s.job.store.DataShard(ino), contents.AttrKey(ino), changesContents) {
-			return true
+		s.inRow(&o, ids.Namespace, namespace.InodeKey(ino), changesInode)
+		if typ == namespace.Regular {
+			s.inRow(&o, s.job.store.DataShard(ino), contents.AttrKey(ino), changesContents)
 		}
 	}
-	return false
+	return o
 }
 
-// inRow reports whether a row has a version in the interval that the job has not written, and that counts as work.
-func (s *overlapSearch) inRow(sub ids.Subgroup, key []byte, isWork func(hlc.Timestamp, []byte) bool) (found bool) {
+// inRow adds the versions of one row in the interval to o. isWork judges those that the job has not written.
+func (s *overlapSearch) inRow(o *overlap, sub ids.Subgroup, key []byte, isWork func(hlc.Timestamp, []byte) bool) {
 	s.job.store.History(s.ctx, sub, key, func(since hlc.Timestamp, value []byte, _ bool) bool {
-		if since <= s.after {
+		switch {
+		case since <= s.after:
 			return false
+		case since > s.until:
+		case s.job.applied[opID{sub, since}]:
+			o.restored = true
+		case isWork(since, value):
+			o.At = max(o.At, since)
 		}
-		found = since <= s.until && !s.job.applied[opID{sub, since}] && isWork(since, value)
-		return !found
+		return true
 	})
-	return found
 }
 
 func changesName(hlc.Timestamp, []byte) bool { return true }

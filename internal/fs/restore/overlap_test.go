@@ -2,6 +2,7 @@ package restore
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 
@@ -115,5 +116,58 @@ func TestDirectoryAboveIsReplaced(t *testing.T) {
 	w.run("swap other d/sub")
 	if err := w.restore(0, req, nil); !errors.Is(err, errOverlap) {
 		t.Errorf("%v; the tree is %s", err, w.tree("d/sub"))
+	}
+}
+
+// Work that arrives within a batch is either left alone, or listed with a moment that shows the work.
+// That also holds if the undo then stops at other work.
+func TestOverwrittenWorkIsListed(t *testing.T) {
+	for _, work := range []string{"write d/written theirs", "write d/written theirs; chmod d/db 611"} {
+		listed := 0
+		for ops, ran := 0, true; ran; ops++ {
+			w, at := newDamagedWorld(t)
+			written := w.InoAt(t, "d/written")
+			left := ops
+			w.kernel.onApplied = func() {
+				if left == 0 {
+					w.run(work)
+				}
+				left--
+			}
+			var overwritten []mountcall.Work
+			req := request{Path: "d", At: at, UnchangedSince: w.Mark()}
+			err := w.restore(0, req, func(reply mountcall.RestoreReply) error {
+				overwritten = append(overwritten, reply.Overwritten...)
+				return nil
+			})
+			ran = left < 0
+			if !ran || w.Text(written) == "theirs" {
+				continue
+			}
+			i := slices.IndexFunc(overwritten, func(o mountcall.Work) bool { return o.Path == "d/written" })
+			if i < 0 {
+				t.Fatalf("%q after %d operations is lost, and the list is %v: %v", work, ops, overwritten, err)
+			}
+			shard := w.DataShard(written)
+			if then, _ := contents.Stat(w.Index(shard).At(shard, overwritten[i].At), written); then.Size != 6 {
+				t.Errorf("%q after %d operations: the listed moment has %d bytes", work, ops, then.Size)
+			}
+			listed++
+		}
+		if listed == 0 {
+			t.Errorf("%q was never overwritten", work)
+		}
+	}
+}
+
+func TestSparedPaths(t *testing.T) {
+	w := newWorld(t)
+	at := w.run("mkdir d; write d/a one; write d/edited one; write d/removed one")
+	w.run("write d/edited two; rm d/removed; mkdir d/new; write d/new/f two")
+	want := w.tree("d")
+	w.run("mv d/a d/b")
+	err := w.restore(0, request{Path: "d", At: at, Spare: []string{"d/edited", "d/new", "d/removed"}}, nil)
+	if got := w.tree("d"); err != nil || got != want {
+		t.Errorf("%v; the tree is %s, want %s", err, got, want)
 	}
 }

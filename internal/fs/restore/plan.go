@@ -95,6 +95,7 @@ type planner struct {
 	above  []command.Entry      // the live directories down to the holder
 	wanted map[ids.Ino]*item    // a name of each inode in the source
 	live   map[ids.Ino][]*entry // the names of each inode in the live tree
+	spare  map[string]bool      // RestoreRequest.Spare, which the planner leaves out of both trees
 }
 
 // newPlanner returns a planner for the current state of the live tree.
@@ -108,10 +109,14 @@ func (j *job) newPlanner() (*planner, error) {
 	if err != nil {
 		return nil, err
 	}
+	spare := map[string]bool{}
+	for _, name := range j.req.Spare {
+		spare[name] = true
+	}
 	return &planner{
 		plan:   plan{req: j.req, user: j.user, at: j.reply.At, lastInode: namespace.LastInode(now)},
 		loader: loader{c: j.c, now: now}, fs: j.fs,
-		wanted: map[ids.Ino]*item{}, live: map[ids.Ino][]*entry{},
+		wanted: map[ids.Ino]*item{}, live: map[ids.Ino][]*entry{}, spare: spare,
 	}, nil
 }
 

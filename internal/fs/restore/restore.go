@@ -127,8 +127,10 @@ func (rs *Restorer) Restore(c *command.Call, req mountcall.RestoreRequest) (moun
 	}
 	if errors.Is(err, errConflict) {
 		err = hint.Add(err, conflictHint)
-	} else if err == nil && j.reply.Before != 0 {
-		err = j.finish()
+	}
+	// An undo that stops at one path may already have overwritten work in another.
+	if j.reply.Before != 0 && (err == nil || req.UnchangedSince != 0) {
+		err = cmp.Or(err, j.finish())
 	}
 	return j.reply, err
 }
@@ -151,10 +153,10 @@ func (j *job) finish() error {
 	if err := j.fs.Sync(j.c.Ctx); err != nil {
 		return err
 	}
-	if j.reply.Overlap == "" {
-		j.reply.Overlap = j.findOverlap()
+	if j.reply.Overlap != "" {
+		return nil
 	}
-	return nil
+	return j.reportOverlaps()
 }
 
 // prepare checks the request and finds its source.

@@ -31,11 +31,24 @@ type world struct {
 	*vfstest.Store
 	t      *testing.T
 	fs     *vfs.FS
-	kernel vfstest.Kernel
+	kernel kernel
 
 	unreadable ids.Ino // restore cannot read the present contents of this file
 
 	last mountcall.RestoreReply // of the latest call of restore
+}
+
+// kernel calls onApplied, unless that is nil, after each operation of a restore.
+type kernel struct {
+	vfstest.Kernel
+	onApplied func()
+}
+
+func (k *kernel) Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
+	k.Kernel.Bypassed(sub, at, op)
+	if k.onApplied != nil {
+		k.onApplied()
+	}
 }
 
 // ReadFile implements vfs.Reader.
