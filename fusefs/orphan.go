@@ -251,7 +251,7 @@ func (f *filesystem) adopt(id nodeID) (*node, error) {
 // on a node in history does that.
 func (f *filesystem) adoptLasting(ctx context.Context, id nodeID) (*node, error) {
 	callers := vfs.Callers{Store: f.store, Threads: proc.Threads{}}
-	nobody := callers.New(ctx, nil, vfs.Origin{})
+	nobody := callers.New(ctx, ctx.Done(), vfs.Origin{})
 	defer nobody.End()
 	key, err := id.recall(f.history.Viewer(nobody))
 	if err := index.Outcome(nobody, err); err != nil {

@@ -36,8 +36,8 @@ type RestoreRequest struct {
 	// batch of paths again. RestoreReply.Overwritten lists the changes that arrive within a batch. A
 	// dry run only sets RestoreReply.Overlap.
 	UnchangedSince hlc.Timestamp `cbor:",omitempty"`
-	// Spare lists paths below Path that a rollback neither changes, adds nor removes, and neither what is
-	// below them. The directories above them must exist both at At and now.
+	// Spare lists subtrees of Path that a rollback leaves alone. The rollback must not have to remove or
+	// to rename a directory above them.
 	Spare  []string `cbor:",omitempty"`
 	DryRun bool
 }
@@ -81,7 +81,7 @@ type RestoreReply struct {
 // Work is another program's change of a path.
 type Work struct {
 	Path string
-	At   hlc.Timestamp // of the latest change; 0 if the restore could not search below Path
+	At   hlc.Timestamp // a moment that shows the change; 0 if the restore could not search below Path
 }
 
 // The pauses that end a Deletion.

@@ -196,7 +196,11 @@ func (u Undo) errOverwritten(all []mountcall.Work, failure error) error {
 	if failure != nil {
 		err = errs.Wrap(errs.KindOf(failure), failure, "the undo may have overwritten work in %s, and has stopped", paths)
 	}
-	return hint.Add(err, "that work is in %s", hint.Quote(u.PathOf(all[0])))
+	advice := "that work is in " + hint.Quote(u.PathOf(all[0]))
+	if next := hint.Of(failure); next != "" {
+		advice += "; " + next
+	}
+	return hint.Add(err, "%s", advice)
 }
 
 // PathOf returns the absolute path in history that shows overwritten work.
@@ -288,32 +292,66 @@ func (u Undo) scopeOf(sinceBefore, sinceAfter mountcall.DiffReply) *undoScope {
 	return s
 }
 
-// separable returns the paths of those changes that are neither above nor below a restored path.
+// separable returns the paths of those changes that a rollback of the restored paths can leave alone.
 //
 // The subtrees avoid other work where they can. But if the restore has renamed d/a to d/b, one request
 // must roll back all of d, and must be told to leave d/other alone.
+//
+// Work above or below a restored path is rolled back, and so is the work that is tied to that work. After
+// "mv d/x d/b/x; echo >d/x", the new d/x must make room for the old d/x.
 func (s *undoScope) separable(others []mountcall.Change) (paths []string) {
-	above := map[string]bool{}
+	tied := tiedPaths{at: map[string]bool{}, above: map[string]bool{}}
 	for name, restored := range s.restored {
-		for ; restored && !above[name]; name = path.Dir(name) {
-			above[name] = true
+		if restored {
+			tied.add(name)
 		}
 	}
-	isApart := func(name string) bool {
-		for dir := name; dir != "."; dir = path.Dir(dir) {
-			if s.restored[dir] {
-				return false
-			}
-		}
-		return !above[name]
+	for count := -1; count != len(others); {
+		count = len(others)
+		others = slices.DeleteFunc(others, tied.absorb)
 	}
 	for _, c := range others {
-		if was, is := pathsOf(c); isApart(was) && isApart(is) {
-			paths = append(paths, was, is)
-		}
+		was, is := pathsOf(c)
+		paths = append(paths, was, is)
 	}
 	slices.Sort(paths)
 	return slices.Compact(paths)
+}
+
+// tiedPaths is a set of subtrees that a rollback changes.
+type tiedPaths struct {
+	at    map[string]bool // the tops of the subtrees
+	above map[string]bool // those, and the directories above them
+}
+
+func (t tiedPaths) add(name string) {
+	t.at[name] = true
+	for ; !t.above[name]; name = path.Dir(name) {
+		t.above[name] = true
+	}
+}
+
+// touches reports whether a path is in or above one of the subtrees.
+func (t tiedPaths) touches(name string) bool {
+	for dir := name; dir != "."; dir = path.Dir(dir) {
+		if t.at[dir] {
+			return true
+		}
+	}
+	return t.above[name]
+}
+
+// absorb reports whether a change touches the subtrees, and if so adds the names that it has changed.
+func (t tiedPaths) absorb(c mountcall.Change) bool {
+	was, is := pathsOf(c)
+	if !t.touches(was) && !t.touches(is) {
+		return false
+	}
+	if was != is || c.Old == nil || c.New == nil { // a chmod of a directory ties none of its entries
+		t.add(was)
+		t.add(is)
+	}
+	return true
 }
 
 // spareIn returns RestoreRequest.Spare for a subtree. If the paths do not fit into a request, spareIn

@@ -80,8 +80,15 @@ func TestUndoOfNewTreeIsChecked(t *testing.T) {
 
 func TestSeparableWork(t *testing.T) {
 	u := Undo{Top: mountcall.Target{Path: "."}, changed: map[string]bool{".": false, "d/a": true, "d/b": true}}
-	s := u.scopeOf(diffOf(">d/a/>d/b/ =d/ =d/edited >d/x>d/y +d/b/below >d/moved>d/b/moved =outside"), diffOf(""))
-	if got := fmt.Sprint(s.subtrees, s.spareIn("d")); got != "[d] [d/edited d/x d/y]" {
-		t.Errorf("the subtrees and the spared paths are %s", got)
+	for sinceBefore, want := range map[string]string{
+		">d/a/>d/b/ =d/ =d/edited >d/x>d/y =outside":     "[d/edited d/x d/y]",
+		">d/a/>d/b/ +d/b/below >d/moved>d/b/moved":       "[]",
+		">d/a/>d/b/ +d/x >d/x>d/b/x +d/y":                "[d/y]",
+		"+d/new/g +d/new/ >d/a>d/new/b +d/dir/ +d/dir/f": "[d/dir d/dir/f]",
+	} {
+		s := u.scopeOf(diffOf(sinceBefore), diffOf(""))
+		if got := fmt.Sprint(s.spareIn("d")); got != want || !slices.Equal(s.subtrees, []string{"d"}) {
+			t.Errorf("%s: the subtrees are %v, and the spared paths %s", sinceBefore, s.subtrees, got)
+		}
 	}
 }

@@ -79,13 +79,28 @@ func stemOf(name string) string {
 	return cmp.Or(stem, name)
 }
 
-// checkCompanions refuses to restore a single file if one of its companions is not what it was.
+// checkCompanions refuses to restore a file without a companion that is not what it was. That can happen
+// if the request names a single file, or spares a name beside a file.
 func (p *planner) checkCompanions() error {
-	i := slices.IndexFunc(p.items, func(it *item) bool { return !it.src.above })
-	if p.req.Force || i < 0 || p.items[i].src.Type != namespace.Regular || p.items[i].old == nil {
+	if p.req.Force {
 		return nil
 	}
-	it := p.items[i]
+	for _, it := range p.items {
+		if it.src.Type != namespace.Regular || it.old == nil {
+			continue
+		}
+		besideSpared := len(p.spare[it.parent.path]) > 0 && (it.write || it.moved || it.isNew())
+		if !it.named() && !besideSpared {
+			continue
+		}
+		if err := p.checkCompanionsOf(it); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *planner) checkCompanionsOf(it *item) error {
 	file, err := p.pairFile(it, it.src.Name)
 	if err == nil {
 		file.head, err = p.readHead(file.state())
@@ -96,6 +111,9 @@ func (p *planner) checkCompanions() error {
 	names, err := p.namesBeside(it, isBinary(file.head) && p.req.To == "")
 	if err != nil {
 		return err
+	}
+	if !it.named() { // the other names come back too
+		names = slices.DeleteFunc(names, func(name string) bool { return !p.spare[it.parent.path][name] })
 	}
 	differs := make([]bool, len(names))
 	err = p.each(len(names), func(i int) (err error) {

@@ -127,3 +127,21 @@ func TestLockBesideOpenFile(t *testing.T) {
 		t.Errorf("once it is closed: %v", err)
 	}
 }
+
+// A rollback that spares a path still keeps a database together, and still respects a lock on that path.
+func TestSparedPartOfDatabase(t *testing.T) {
+	t.Parallel()
+	for spared, refused := range map[string]bool{"d/db-wal": true, "d/in-use": true, "d/notes": false} {
+		w := newWorld(t)
+		at := w.runProgram(77, "mkdir d; write d/db PAGE")
+		w.runProgram(77, "write d/db OTHER; write "+spared+" 3")
+		if spared == "d/in-use" {
+			w.lock(spared, false)
+		}
+		tree := w.tree("d")
+		err := w.restore(0, request{Path: "d", At: at, Spare: []string{spared}}, nil)
+		if refused != (errs.KindOf(err) == errs.Busy && w.tree("d") == tree) || !refused && err != nil {
+			t.Errorf("with %s spared: %v, want a refusal: %v", spared, err, refused)
+		}
+	}
+}

@@ -111,11 +111,12 @@ func (p *planner) addTree(top *entry) error {
 				return err
 			}
 			for _, child := range p.list(e) {
-				if len(p.spare) > 0 && p.spare[path.Join(e.path, child.Name)] {
-					continue
+				if !p.spare[e.path][child.Name] {
+					dirs = append(dirs, e)
+					listed = append(listed, child)
+				} else if err := p.addDatabases(e, child.Name); err != nil { // a lock on it still counts
+					return err
 				}
-				dirs = append(dirs, e)
-				listed = append(listed, child)
 			}
 		}
 		level = make([]*entry, len(listed))

@@ -258,9 +258,9 @@ func (s *overlapSearch) find(paths []string) ([]overlap, error) {
 
 // inPath searches the names and the inodes that the footprint has at a path.
 func (s *overlapSearch) inPath(name string) overlap {
-	o := overlap{Work: mountcall.Work{Path: name}}
+	var v pathVersions
 	for _, dir := range s.job.footprint.dirsOf(name) {
-		s.inRow(&o, ids.Namespace, namespace.DirentKey(dir, path.Base(name)), changesName)
+		s.inRow(&v, ids.Namespace, namespace.DirentKey(dir, path.Base(name)), changesName)
 	}
 	for ino, typ := range s.job.footprint.inodesOf(name) {
 		changesInode := func(since hlc.Timestamp, value []byte) bool {
@@ -268,25 +268,52 @@ func (s *overlapSearch) inPath(name string) overlap {
 			return err == nil && inode.Ctime == int64(since) && !s.isOtherLink(&inode) &&
 				!s.job.footprint.items[name].hasOnlyOtherEntries(ino, &inode)
 		}
-		s.inRow(&o, ids.Namespace, namespace.InodeKey(ino), changesInode)
+		s.inRow(&v, ids.Namespace, namespace.InodeKey(ino), changesInode)
 		if typ == namespace.Regular {
-			s.inRow(&o, s.job.store.DataShard(ino), contents.AttrKey(ino), changesContents)
+			s.inRow(&v, s.job.store.DataShard(ino), contents.AttrKey(ino), changesContents)
 		}
 	}
-	return o
+	return overlap{Work: mountcall.Work{Path: name, At: v.firstOverwritten()}, restored: len(v.own) > 0}
 }
 
-// inRow adds the versions of one row in the interval to o. isWork judges those that the job has not written.
-func (s *overlapSearch) inRow(o *overlap, sub ids.Subgroup, key []byte, isWork func(hlc.Timestamp, []byte) bool) {
+// pathVersions has the timestamps of the changes of one path, in any order.
+type pathVersions struct {
+	own, others []hlc.Timestamp
+}
+
+// firstOverwritten returns the moment that best shows the work of other programs, or 0 if there is none.
+// That is their last change before the job's next operation on the path. A program that goes on
+// appending makes later versions, but those lack what the job has overwritten.
+func (v *pathVersions) firstOverwritten() (at hlc.Timestamp) {
+	if len(v.others) == 0 {
+		return 0
+	}
+	first := slices.Min(v.others)
+	limit := hlc.Latest
+	for _, own := range v.own {
+		if own > first {
+			limit = min(limit, own)
+		}
+	}
+	for _, other := range v.others {
+		if other < limit {
+			at = max(at, other)
+		}
+	}
+	return at
+}
+
+// inRow adds the versions of one row in the interval to v. isWork judges those that the job has not written.
+func (s *overlapSearch) inRow(v *pathVersions, sub ids.Subgroup, key []byte, isWork func(hlc.Timestamp, []byte) bool) {
 	s.job.store.History(s.ctx, sub, key, func(since hlc.Timestamp, value []byte, _ bool) bool {
 		switch {
 		case since <= s.after:
 			return false
 		case since > s.until:
 		case s.job.applied[opID{sub, since}]:
-			o.restored = true
+			v.own = append(v.own, since)
 		case isWork(since, value):
-			o.At = max(o.At, since)
+			v.others = append(v.others, since)
 		}
 		return true
 	})

@@ -171,3 +171,10 @@ func TestSparedPaths(t *testing.T) {
 		t.Errorf("%v; the tree is %s, want %s", err, got, want)
 	}
 }
+
+func TestMomentOfOverwrittenWork(t *testing.T) {
+	v := pathVersions{own: []hlc.Timestamp{50, 40, 10}, others: []hlc.Timestamp{60, 30, 20}}
+	if at := v.firstOverwritten(); at != 30 {
+		t.Errorf("the moment is %d, want the last one before the job has overwritten the work", at)
+	}
+}

@@ -95,7 +95,9 @@ type planner struct {
 	above  []command.Entry      // the live directories down to the holder
 	wanted map[ids.Ino]*item    // a name of each inode in the source
 	live   map[ids.Ino][]*entry // the names of each inode in the live tree
-	spare  map[string]bool      // RestoreRequest.Spare, which the planner leaves out of both trees
+	// spare has the names of RestoreRequest.Spare, by the path of their directory. The planner leaves
+	// them out of both trees.
+	spare map[string]map[string]bool
 }
 
 // newPlanner returns a planner for the current state of the live tree.
@@ -109,9 +111,13 @@ func (j *job) newPlanner() (*planner, error) {
 	if err != nil {
 		return nil, err
 	}
-	spare := map[string]bool{}
+	spare := map[string]map[string]bool{}
 	for _, name := range j.req.Spare {
-		spare[name] = true
+		dir := path.Dir(name)
+		if spare[dir] == nil {
+			spare[dir] = map[string]bool{}
+		}
+		spare[dir][path.Base(name)] = true
 	}
 	return &planner{
 		plan:   plan{req: j.req, user: j.user, at: j.reply.At, lastInode: namespace.LastInode(now)},

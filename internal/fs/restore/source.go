@@ -82,7 +82,7 @@ func (p *planner) readSource() error {
 			}
 			for _, src := range children[i] {
 				child := &item{parent: it, name: src.Name, path: path.Join(it.path, src.Name), src: src}
-				if p.spare[child.path] {
+				if p.spare[it.path][child.name] {
 					continue
 				}
 				if err := p.c.HoldPath(child.path); err != nil {
