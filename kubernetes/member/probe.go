@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"dfs/internal/api/control"
 	"dfs/internal/api/health"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/node/datadir"
 )
 
@@ -18,13 +20,36 @@ import (
 // and halt the upgrade that mends it. "degraded" would ask too little, because a node serves before it has
 // caught up. So Ready goes through the reasons for the verdict, and counts those that lie with this node.
 func Ready(ctx context.Context, data string) error {
-	st, err := status(ctx, data)
+	err := awaitReady(ctx, func() (*control.Status, error) { return status(ctx, data) })
 	if errors.Is(err, control.ErrNotRunning) {
 		return errs.New(errs.Unavailable, "the node does not run yet; the log of the pod says what it waits for")
-	} else if err != nil {
-		return err
 	}
-	return ready(st)
+	return err
+}
+
+const (
+	// viewChangePatience covers the detection of a silent node and the view change that follows. It
+	// must stay below the timeout of the chart's readiness probe.
+	viewChangePatience = 4 * time.Second
+	readyPoll          = 100 * time.Millisecond
+)
+
+// awaitReady fails only if the node is not ready at any time within viewChangePatience.
+//
+// Whenever one pod stops or starts, all other nodes pause for a view change. Pods that have started
+// together are probed at the same instant, so one pause of 80 ms would make them all unready until
+// the next probe.
+func awaitReady(ctx context.Context, get func() (*control.Status, error)) error {
+	for began := time.Now(); ; {
+		st, err := get()
+		if err != nil {
+			return err
+		}
+		err = ready(st)
+		if err == nil || time.Since(began) >= viewChangePatience || !tasks.Sleep(ctx, readyPoll) {
+			return err
+		}
+	}
 }
 
 func ready(st *control.Status) error {

@@ -2,6 +2,8 @@ package member
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"dfs/internal/api/control"
 	"dfs/internal/api/health"
@@ -55,5 +57,28 @@ func TestReady(t *testing.T) {
 		if err := ready(st); (err == nil) != c.want {
 			t.Errorf("%s: got error %v, want ready = %v", c.name, err, c.want)
 		}
+	}
+}
+
+// A probe that arrives during a view change waits for its end. A node that has no quorum is still unready.
+func TestProbeDuringViewChange(t *testing.T) {
+	for pause, want := range map[time.Duration]bool{80 * time.Millisecond: true, time.Hour: false} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			err := awaitReady(t.Context(), func() (*control.Status, error) {
+				st := &control.Status{
+					Node: 1, Phase: control.Serving, View: 1, Replicas: 1,
+					Nodes: []control.Node{{Node: 1, Connected: true, InView: true}},
+				}
+				if time.Since(began) < pause {
+					st.Phase = control.Waiting
+				}
+				st.Health = health.Assess(st)
+				return st, nil
+			})
+			if (err == nil) != want {
+				t.Errorf("after a pause of %v: got error %v, want ready = %v", pause, err, want)
+			}
+		})
 	}
 }
