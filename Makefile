@@ -95,7 +95,7 @@ long_packages = $(sort $(dir $(shell grep -rlE --include='*_test.go' \
 	"^func ($$(grep -o '^Test[^/]*' tests/long.txt | paste -sd '|'))\b" .)))
 
 # PACKAGES begins with the slowest packages, so that none of them is left to run alone at the end.
-test: build runner ## the tests of all PACKAGES but the long ones, in 5 minutes on 2 cores
+test: build runner ## the tests of all PACKAGES but the long ones: 5 minutes on 2 cores, once compiled
 	@scripts/prepare fuse git net programs
 	@$(runner) -only=quick -p=4 $(PACKAGES)
 
