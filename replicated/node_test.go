@@ -85,11 +85,12 @@ func TestOtherModule(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	workspace := "off"
 	run := func(attr *syscall.SysProcAttr, args ...string) string {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
-		cmd.Dir, cmd.Env, cmd.SysProcAttr = dir, append(os.Environ(), "CGO_ENABLED=0", "GOWORK="+workspace), attr
+		cmd.Dir = dir
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off", "GOPROXY=off")
+		cmd.SysProcAttr = attr
 		output, err := cmd.CombinedOutput()
 		if err != nil {
 			t.Fatalf("%s: %v\n%s", args, err, output)
@@ -99,11 +100,9 @@ func TestOtherModule(t *testing.T) {
 	// The module keeps the requirements of dfs, so that the build downloads nothing.
 	run(nil, "go", "mod", "edit", "-module=example.com/counter", "-require=dfs@v0.0.0", "-replace=dfs="+root)
 	run(nil, "go", "list", "-deps", ".")
-	// With -trimpath, the version of a module is part of the build cache's keys, so a build would now compile all of
-	// dfs again. In a workspace, dfs has no version.
-	workspace = filepath.Join(dir, "go.work")
-	run(nil, "go", "work", "init", ".", root)
-	run(nil, "go", "build", "-ldflags=-s -w", "-o", "counter", ".")
+	// The other module may import all that the program needs. A build there would compile all of dfs
+	// again, because with -trimpath the version of a module is part of the build cache's keys.
+	run(nil, "go", "-C", root, "build", "-ldflags=-s -w", "-o", dir, "./replicated/testdata/counter")
 
 	var user *syscall.SysProcAttr
 	if os.Geteuid() == 0 {
