@@ -300,8 +300,8 @@ func (o SetQuota) apply(c *change) (errs.Kind, []byte) {
 		if parent != nil && dir.Entries > 0 {
 			parent.Pending = true
 		}
-		// The outer quota takes over these files, and may then have no room for the queues
-		// elsewhere in its tree. So those queues must drain too (T17).
+		// The outer quota may not count all these files yet. Once it does, it may refuse the queued
+		// steps elsewhere in its tree, whose calls have returned. So those queues must drain too (T17).
 		if parent != nil {
 			c.trees = append(c.trees, parent.Dir)
 		}

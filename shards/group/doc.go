@@ -19,7 +19,8 @@
 // last changes. Between Complete and Activate, the mover records the new owner in the registry.
 // Until then the destination has served nothing. So if the destination fails, the mover can revert
 // the move without asking the destination: Unseal makes the source the owner again, and Discard
-// later clears the destination.
+// later clears the destination. Once the registry names the destination, a move is reverted only if
+// the destination's copy is lost. The source may then lack writes that the destination has accepted.
 //
 // A mover may crash, and another member then starts a new attempt while steps of the old mover are
 // still on their way. So each step names its move, is safe to repeat, and fails once the group has

@@ -79,8 +79,8 @@ func (j *Journal) Retain() (release func()) {
 	}
 }
 
-// begin announces the timestamp of an operation, and reports whether the caller must pass the
-// operation to add.
+// begin announces the timestamp of an operation, and reports whether the journal has a user. If
+// so, the caller must report what the operation changes, or a router would keep a stale row.
 func (j *Journal) begin(at hlc.Timestamp) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -237,9 +237,9 @@ const inoHandle = 0x81
 // open opens a file with O_PATH. It prefers open_by_handle_at(2), which only root may use, because
 // a lookup by name waits for any change to the root directory.
 //
-// Both ways must use the node ID, not the inode number. After a restart in place the two differ,
-// and the inode number finds the kernel's inode from before the restart, on which every request
-// fails (U35).
+// Both ways must use the node ID, not the inode number. After a crash the two can differ, and the
+// inode number then finds the kernel's inode from before the crash, on which every request fails; see
+// fusefs/orphan.go.
 func (m *sizeRevalidator) open(node uint64, generation uint32) (int, error) {
 	path, err := m.openRoot()
 	if err != nil {

@@ -166,7 +166,8 @@
 //	      dies or is fenced. Whichever groups crash, the mount's surviving changes, queued and
 //	      direct, are a prefix of its changes. Package losses reports the loss to the programs.
 //	LE7   Once the oldest queued change has waited for half of MaxLag, a further call waits,
-//	      unless the call completes a new file that is already queued.
+//	      unless the call completes a new file that is already queued. Otherwise tar could outrun
+//	      the cluster, and its files would appear in history long after their calls had returned.
 //	LE8   After Sharer.Settle, Cache or BeforeChange, a file's shard has every write that had
 //	      returned on another mount, unless that mount has lost its rights while the write was
 //	      buffered. After SettleAll the same holds for every file, except for writes that take

@@ -19,7 +19,8 @@ import (
 // but only WaitKillable should act on that: applications break if file I/O returns EINTR for a mere
 // SIGCHLD. A request therefore ends early only if the mount goes away, if the thread is being
 // killed, or if the thread is asked to stop during an outage (interrupts.go). A killed thread never
-// sees the reply, so its request may stop waiting even if the operation still takes effect.
+// sees the reply, so its request may stop waiting even if the operation still takes effect. The
+// exception is waitLock, because any signal must interrupt F_SETLKW.
 //
 // A Caller is also the index.Scope of its request. Once a read has failed or a wait has been
 // interrupted, FS submits nothing more for the request. The code that replies must pass its result

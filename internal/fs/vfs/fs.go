@@ -137,8 +137,10 @@ type FS struct {
 	ruleChanges atomic.Uint64 // applied operations that changed inode flags, file capabilities or quotas
 }
 
-// New returns a filesystem that lives until ctx ends. Its user must pass the Store's events to
-// OnAcknowledge and OnApply, and then call ObserveLeases, Start and Run.
+// New returns a filesystem that lives until ctx ends. Before it serves requests, its user must
+// pass the Store's events to OnAcknowledge and OnApply, and call ObserveLeases. Otherwise the kernel
+// would keep its caches after a recall. The user then calls Start and Run, which may run concurrently.
+// After a live upgrade, Restore takes the place of Start, which would release the programs' locks.
 func New(ctx context.Context, cfg Config) *FS {
 	cfg.Root = cmp.Or(cfg.Root, ids.RootIno)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.Default())
