@@ -7,13 +7,15 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/kcache"
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/namespace"
 )
 
-// GetAttr is stat(2).
+// GetAttr is stat(2). The kernel also sends the request before it checks permissions.
 func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) (code fuse.Status) {
 	n, err := f.node(in.NodeId)
 	if err != nil {
@@ -21,6 +23,10 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
+	if a, ok := f.permissionAttr(ctx, n); ok {
+		f.fillAttr(n, &a, &out.Attr)
+		return fuse.OK // without a term
+	}
 	ctx.Impatient = f.cache.WritesBack(in.Pid) || f.cache.Revalidates(in.Pid)
 	before := f.fs.Changes.Current()
 	open := in.Flags()&fuse.FUSE_GETATTR_FH != 0 // sent before a read or a seek to the end
@@ -44,6 +50,26 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 		}
 	}
 	return fuse.OK
+}
+
+// permissionAttr answers a GETATTR without a round trip, if the kernel wants the attributes only for
+// a permission check. The times and the size in the result may be out of date.
+//
+// The kernel checks each directory on a path, and the request looks like that of stat(2). Only the
+// caller's system call tells the two apart. No permission depends on that guess: a directory's mode
+// and owner are current in any case, because the mount has a lease on them.
+func (f *filesystem) permissionAttr(ctx *vfs.Caller, n *node) (_ vfs.Attr, ok bool) {
+	if !n.live() {
+		return vfs.Attr{}, false
+	}
+	if a, ok := f.cache.CreatedAttr(&n.cached, ctx.Thread); ok {
+		return a, true
+	}
+	inode, ok := f.reads.DirPermissions(ctx, n.file(), func() bool { return proc.SyscallOf(ctx.Thread).HidesAttrs() })
+	if !ok {
+		return vfs.Attr{}, false
+	}
+	return f.fs.Merge(n.file(), &inode, contents.Attr{}), true
 }
 
 // Statx is statx(2). The kernel sends it only if the caller wants the birth time, and GETATTR
@@ -104,7 +130,7 @@ func (f *filesystem) attr(ctx *vfs.Caller, n *node, out *fuse.Attr) (a vfs.Attr,
 		return a, err
 	}
 	f.history.ApplySnapshotAttr(ctx, n.Node, &inode)
-	if a, err = f.cache.Attr(ctx, &n.cached, &inode, true); err != nil {
+	if a, err = f.cache.Attr(ctx, &n.cached, &inode, kcache.ForStat); err != nil {
 		a.Inode = inode
 	} else {
 		f.fillAttr(n, &a, out)

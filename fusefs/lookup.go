@@ -93,7 +93,7 @@ func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *
 	// The kernel locks the directory meanwhile, so waiting for a file whose group is down would block every
 	// create and remove there.
 	ctx.Impatient = true
-	a, err := f.cache.Attr(ctx, &n.cached, &inode, false)
+	a, err := f.cache.Attr(ctx, &n.cached, &inode, kcache.ForLookup)
 	ctx.Impatient = false
 	if err = index.Outcome(ctx, err); errors.Is(err, vfs.ErrGroupDown) {
 		a = f.cache.PartialAttr(&n.cached, &inode)
@@ -137,7 +137,7 @@ func (f *filesystem) createdEntry(made *namespace.CreateResult, at kcache.Dentry
 // readEntry fills the reply for a live node whose reference is already counted. On failure it drops the
 // reference.
 func (f *filesystem) readEntry(ctx *vfs.Caller, n *node, inode *namespace.Inode, out *fuse.EntryOut) error {
-	a, err := f.cache.Attr(ctx, &n.cached, inode, false)
+	a, err := f.cache.Attr(ctx, &n.cached, inode, kcache.ForEntry)
 	if err != nil {
 		f.Forget(uint64(n.id), 1)
 		return err

@@ -74,7 +74,7 @@ func (c *creation) fill(ctx context.Context, made namespace.CreateResult, err er
 		return err
 	}
 	h := &handle{n: c.f.createdEntry(&made, kcache.Dentry{}, &out.EntryOut)}
-	c.f.cache.OpenCreated(ctx, &h.cached, &h.n.cached, c.in.Flags, c.author, &made.Inode)
+	c.f.cache.OpenCreated(ctx, &h.cached, &h.n.cached, c.in.Flags, c.in.Pid, c.author, &made.Inode)
 	h.file = h.cached.Handle
 	h.file.NoteOpener(c.job)
 	c.f.addFile(h, false, &out.OpenOut)

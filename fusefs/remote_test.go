@@ -59,6 +59,7 @@ func cachePage(t testing.TB, f *os.File, off int64) {
 		must(t, err)
 		return cachedPageAt(t, f, off)
 	})
+	must(t, f.Sync()) // the first write to a new file may still be in a batch
 	page, err := unix.Mmap(int(f.Fd()), off, pageSize, unix.PROT_READ, unix.MAP_SHARED)
 	must(t, err)
 	t.Cleanup(func() { unix.Munmap(page) })
@@ -115,6 +116,22 @@ func TestLockRevalidatesNewFile(t *testing.T) {
 	if got := read(t, copied); got != "new" {
 		t.Errorf("the mapping shows %q", got)
 	}
+}
+
+// U28: a mount that loses its rights gives the kernel the size of a new file that it has never read.
+func TestLostRightsRevalidateNewFile(t *testing.T) {
+	m, s := mountRemote(t)
+	fd, err := unix.Open(filepath.Join(m.dir, "f"), unix.O_RDWR|unix.O_CREAT, 0o644)
+	must(t, err)
+	defer unix.Close(fd)
+	ino := m.store.InoAt(t, "f")
+	m.store.MustFrom(vfstest.Other, s.DataShard(ino), contents.Write{Ino: ino}.Encode(), []byte("new"))
+	m.f.cache.DropPages(ino)
+	eventually(t, "the kernel has the size", func() bool {
+		var st unix.Statx_t
+		must(t, unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &st))
+		return st.Size == 3
+	})
 }
 
 // U28: after a failover the mount invalidates open files, and learns of later changes again.

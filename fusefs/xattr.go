@@ -112,7 +112,7 @@ func (f *filesystem) GetXAttr(
 			return 0, f.toStatus("getxattr", err)
 		}
 	}
-	r, err := f.forTraversal(ctx, n)
+	r, err := f.xattrState(ctx, n, attr)
 	if err != nil {
 		return 0, f.toStatus("getxattr", err)
 	}
@@ -121,6 +121,17 @@ func (f *filesystem) GetXAttr(
 		return 0, f.toStatus("getxattr", err)
 	}
 	return copyXattr(dest, string(value))
+}
+
+// xattrState is forTraversal for a caller that reads one extended attribute. The kernel asks for a
+// directory's ACL within a permission check, and for a file's capabilities before a write.
+func (f *filesystem) xattrState(ctx index.Scope, n *node, name string) (index.Reader, error) {
+	if n.live() {
+		if r := f.reads.XattrState(ctx, n.file(), name); r != nil {
+			return r, nil
+		}
+	}
+	return f.forTraversal(ctx, n)
 }
 
 // readXattr is like namespace.GetXattr, but reads only the inode if that has no

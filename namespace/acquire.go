@@ -134,19 +134,24 @@ func (a *acquisition) grant(dir ids.Ino, needed bool) bool {
 }
 
 // isUnused reports whether no other mount has a lease or an intent on a directory. If ask is set,
-// isUnused also recalls the shared leases, and asks for the intents.
+// isUnused also asks for the intents, or recalls the shared leases if there is no intent.
+//
+// An intent shows that another mount is changing the directory too, so the exclusive lease is
+// unlikely to come. A recall would only cost both mounts the parts that they can share, such as
+// Permissions.
 func (a *acquisition) isUnused(dir ids.Ino, ask bool) bool {
-	unused := !a.isExclusive(dir, a.Holder.Node)
-	for _, t := range slices.Clone(a.tenures(dir)) {
-		if t.node == a.Holder.Node {
-			continue
-		}
-		if t.lease != 0 && ask {
+	others := slices.DeleteFunc(slices.Clone(a.tenures(dir)), func(t tenure) bool { return t.node == a.Holder.Node })
+	var intents, leases Parts
+	for _, t := range others {
+		intents |= a.contest(t, dir, ask)
+		leases |= t.lease
+	}
+	for _, t := range others {
+		if t.lease != 0 && intents == 0 && ask {
 			a.recall(t.node, dir, t.lease)
 		}
-		unused = a.contest(t, dir, ask)|t.lease == 0 && unused
 	}
-	return unused
+	return intents|leases == 0 && !a.isExclusive(dir, a.Holder.Node)
 }
 
 // inspectTree reports whether a directory is inside Acquire.Root, and whether the directory or an

@@ -118,7 +118,12 @@ func (o Create) apply(c *change) (errs.Kind, []byte) {
 	}
 	n := c.inherit(dir, inode, o.Umask)
 	c.link(dir, o.Name, n)
-	return errs.OK, CreateResult{Ino: n.ino, Inode: n.Inode}.encode()
+	result := CreateResult{Ino: n.ino, Inode: n.Inode}
+	if o.Sharer != 0 && n.Type() == Regular && c.called == 0 {
+		creator := Holder{Node: c.author.Node, Incarnation: o.Sharer}
+		result.Rights, result.Seq = c.grantToCreator(creator, FileRef{Home: n.Home, Ino: n.ino})
+	}
+	return errs.OK, result.encode()
 }
 
 // existing returns the outcome of a Create whose name already exists.

@@ -42,9 +42,12 @@ type loadedInode struct {
 	ino    ids.Ino
 	dirty  bool
 	stored charge // charge before the operation; zero for a new inode
+	before access // likewise
 
-	isNew      bool // the operation has created the inode
-	lostSubdir bool // the operation has removed or renamed a subdirectory, and so changed Paths
+	isNew           bool // the operation has created the inode
+	lostSubdir      bool // the operation has removed or renamed a subdirectory, and so changed Paths
+	changedXattr    bool // the operation has set or removed an extended attribute
+	gotCapabilities bool // the operation has set CapabilityXattr
 }
 
 // A write is a buffered put or delete.
@@ -83,6 +86,7 @@ func (c *change) inode(ino ids.Ino) *loadedInode {
 	}
 	n := &loadedInode{Inode: mustInode(ino, v), ino: ino}
 	n.stored = n.charge()
+	n.before = n.access()
 	c.inodes = append(c.inodes, n)
 	return n
 }

@@ -69,7 +69,7 @@ func (d *decoder) op() Op {
 	case opcode.Create:
 		return Create{Shards: d.shardSet(), Parent: d.ino(), Name: d.name(), Mode: d.Uint32(),
 			Umask: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Rdev: d.Uint32(), Target: d.name(),
-			Exclusive: d.Bool()}
+			Exclusive: d.Bool(), Sharer: d.Uint32()}
 	case opcode.Tmpfile:
 		return Tmpfile{Shards: d.shardSet(), Parent: d.ino(), Mode: d.Uint32(),
 			Umask: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Linkable: d.Bool()}

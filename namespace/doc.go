@@ -196,9 +196,9 @@
 //	     over the limit.
 //	T14  Purged contents never become readable again. The current contents of a file with links
 //	     are never purged.
-//	T15  While a mount has a lease, no operation of another mount changes the Paths or the
-//	     Listing that the lease covers. A lease that conflicts with another mount's intent is
-//	     older than the intent, and has been recalled.
+//	T15  While a mount has a lease, no operation of another mount changes the Paths, the Listing
+//	     or the Permissions that the lease covers. A lease that conflicts with another mount's
+//	     intent is older than the intent, and has been recalled.
 //	T16  While a mount has an exclusive lease, no other mount has a lease on the directory. If
 //	     another mount's change uses the directory or its files, the only possible outcome is
 //	     errs.Leased.

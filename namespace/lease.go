@@ -65,6 +65,15 @@ const (
 	Listing
 	// Contents is the data, sizes and times of the directory's files. The data shards store them.
 	Contents
+	// Permissions is the directory's mode, owner, flags and extended attributes, which decide who may
+	// use the directory. Listing covers those too, but no mount gets Listing while another mount is
+	// creating files in the directory. Permissions lets the kernel walk through such a directory without
+	// a round trip.
+	//
+	// Permissions also promises that none of the directory's files gets new flags, capabilities, or a
+	// set-user-ID or set-group-ID bit. The kernel asks for a file's capabilities before it first writes to
+	// the file, and the write must then find all that it has to clear or to respect.
+	Permissions
 
 	// Exclusive is the right to queue changes of the directory; see Acquire. Every intent conflicts
 	// with an exclusive lease. A reader records an intent on Exclusive alone, which recalls the
@@ -76,7 +85,7 @@ const (
 	ExclusiveBelow
 
 	// AllParts is what Lease can grant, and AllIntents what Intend can record.
-	AllParts   = Paths | Listing | Contents
+	AllParts   = Paths | Listing | Contents | Permissions
 	AllIntents = AllParts | Exclusive | ExclusiveBelow
 )
 
@@ -215,21 +224,40 @@ func MayBeLeased(op []byte) bool {
 // leased returns a claim for each inode that the operation has changed, and that a mount other than
 // the author may have cached under a lease (T15).
 func (c *change) leased() (conflicts []Claim) {
-	check := func(claim Claim) {
+	for _, n := range c.inodes {
+		if !n.dirty || n.isNew {
+			continue
+		}
+		claim := ClaimFor(n.ino, &n.Inode, Listing)
+		if n.lostSubdir {
+			claim.Parts |= Paths
+		}
+		if n.changesPermissions() {
+			claim.Parts |= Permissions
+		}
 		if IsLeased(c.r, claim, c.author.Node) {
 			conflicts = append(conflicts, claim)
 		}
 	}
-	for _, n := range c.inodes {
-		switch {
-		case !n.dirty || n.isNew:
-		case n.lostSubdir:
-			check(ClaimFor(n.ino, &n.Inode, Listing|Paths))
-		default:
-			check(ClaimFor(n.ino, &n.Inode, Listing))
-		}
-	}
 	return conflicts
+}
+
+// access holds the fields of an inode that the part Permissions is about.
+type access struct {
+	mode, uid, gid uint32
+	flags          FileFlags
+}
+
+func (n *Inode) access() access { return access{n.Mode, n.UID, n.GID, n.Flags} }
+
+// changesPermissions reports whether the operation breaks what the part Permissions promises about
+// the inode.
+func (n *loadedInode) changesPermissions() bool {
+	if n.IsDir() {
+		return n.access() != n.before || n.changedXattr
+	}
+	gained := n.Mode &^ n.before.mode
+	return gained&(ModeSetuid|ModeSetgid) != 0 || n.Flags&^n.before.flags != 0 || n.gotCapabilities
 }
 
 // ClaimsOf returns the intents that a mount needs so that op does not fail with errs.Leased. The
@@ -252,7 +280,11 @@ func ClaimsOf(r index.Reader, op Op) (claims []Claim) {
 	}
 	for _, ino := range changed {
 		if n, err := Stat(r, ino); err == nil {
-			claims = append(claims, ClaimFor(ino, &n, Listing))
+			claim := ClaimFor(ino, &n, Listing)
+			if slices.Contains(f.Attrs, ino) {
+				claim.Parts |= Permissions
+			}
+			claims = append(claims, claim)
 		}
 	}
 	// Near a limit, a change waits for all queues under the quota; see delegated. The quota may get

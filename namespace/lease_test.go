@@ -39,6 +39,7 @@ func TestLeaseConflicts(t *testing.T) {
 		h.create(Create{Parent: a, Name: "moved", Mode: Regular.Mode()})
 		h.must(Rename{OldParent: a, OldName: "moved", NewParent: b, NewName: "moved"})
 		h.must(SetXattr{Ino: file, Name: "user.a"})
+		h.must(SetXattr{Ino: b, Name: "user.a"})
 		return h
 	}
 	type conflicts map[ids.Ino]Parts
@@ -56,17 +57,26 @@ func TestLeaseConflicts(t *testing.T) {
 			Rename{OldParent: b, OldName: "moved", NewParent: a, NewName: "sub", Flags: RenameExchange},
 			conflicts{a: Listing | Paths, b: Listing, sub: Listing},
 		},
-		{SetAttr{Ino: sub, Valid: AttrMode}, conflicts{sub: Listing}},
-		{SetAttr{Ino: moved, Valid: AttrMode}, conflicts{a: Listing}},
+		{SetAttr{Ino: sub, Valid: AttrMode, Mode: 0o700}, conflicts{sub: Listing | Permissions}},
+		{SetAttr{Ino: sub, Valid: AttrUID, UID: 1}, conflicts{sub: Listing | Permissions}},
+		{SetAttr{Ino: sub, Valid: AttrGID, GID: 1}, conflicts{sub: Listing | Permissions}},
+		{SetAttr{Ino: sub, Valid: AttrMtimeNow}, conflicts{sub: Listing}},
+		{SetXattr{Ino: sub, Name: "security.label"}, conflicts{sub: Listing | Permissions}},
+		{RemoveXattr{Ino: b, Name: "user.a"}, conflicts{b: Listing | Permissions}},
+		{SetFlags{Ino: sub, Flags: Immutable}, conflicts{sub: Listing | Permissions}},
+		{SetAttr{Ino: moved, Valid: AttrMode, Mode: 0o777}, conflicts{a: Listing}},
+		{SetAttr{Ino: moved, Valid: AttrMode, Mode: ModeSetuid}, conflicts{a: Listing | Permissions}},
+		{SetAttr{Ino: moved, Valid: AttrMode, Mode: ModeSetgid}, conflicts{a: Listing | Permissions}},
 		{SetXattr{Ino: file, Name: "user.b"}, conflicts{a: Listing}},
+		{SetXattr{Ino: file, Name: CapabilityXattr}, conflicts{a: Listing | Permissions}},
 		{RemoveXattr{Ino: file, Name: "user.a"}, conflicts{a: Listing}},
-		{SetFlags{Ino: file, Flags: Immutable}, conflicts{a: Listing}},
+		{SetFlags{Ino: file, Flags: Immutable}, conflicts{a: Listing | Permissions}},
 		{Touch{[]Access{{Ino: file, At: 1 << 40}}}, nil},
 		{SetQuota{Dir: a, Limits: Limits{Files: 9}}, nil},
 		{retain.Snapshot{Dir: a, Name: "s"}, nil},
 	} {
 		for _, dir := range []ids.Ino{ids.RootIno, a, b, sub} {
-			for _, part := range []Parts{Paths, Listing, Contents} {
+			for _, part := range []Parts{Paths, Listing, Contents, Permissions} {
 				h := setUp()
 				h.lease(reader, Claim{Dir: dir, Parts: part})
 				before := Digest(h.r())
@@ -140,7 +150,7 @@ func TestIntentOutlastsRevocation(t *testing.T) {
 	h.lease(reader, claims...)
 	b := h.intend(claims)[0]
 	h.intend(claims, Blocker{b.Node, b.At, true})
-	if res := h.lease(writer, Claim{Dir: 8, Parts: AllParts}); res.Granted[0].Parts != Paths|Listing || !res.Retry {
+	if res := h.lease(writer, Claim{Dir: 8, Parts: AllParts}); res.Granted[0].Parts != AllParts&^Contents || !res.Retry {
 		t.Errorf("the result is %+v", res)
 	}
 	if h.now += hlc.Timestamp(lateAnswer); h.lease(writer, Claim{Dir: 8, Parts: AllParts}).Retry {
@@ -246,5 +256,23 @@ func TestConflictsUnderNestedQuotas(t *testing.T) {
 	h.must(Return{Holder: reader, Delegation: true})
 	if kind, _ := h.apply(create); kind != errs.OK {
 		t.Errorf("after the recall: %v", kind)
+	}
+}
+
+// A request for an exclusive lease recalls no lease while another mount is changing the directory.
+func TestAcquireSparesLeasesOfSharedDirectory(t *testing.T) {
+	h := newWithRoot(t)
+	changes := []Claim{{Dir: ids.RootIno, Parts: Listing}}
+	h.lease(writer, Claim{Dir: ids.RootIno, Parts: Permissions})
+	h.intend(changes)
+	acquire := Acquire{Holder: reader, Begin: true, Needed: []ids.Ino{ids.RootIno}}
+	h.must(acquire)
+	if holding := GetHolding(h.r(), writer.Node); len(holding.Recalls) != 0 || holding.Asked == 0 {
+		t.Errorf("with an intent, the other mount has %+v", holding)
+	}
+	h.must(Return{Holder: writer, Intents: changes, Answers: true})
+	h.must(acquire)
+	if holding := GetHolding(h.r(), writer.Node); len(holding.Recalls) != 1 {
+		t.Errorf("without an intent, the other mount has %+v", holding)
 	}
 }

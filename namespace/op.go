@@ -50,6 +50,9 @@ type Create struct {
 	// that already exists returns that file unchanged.
 	Exclusive bool
 	Shards    ShardSet // where the contents of a regular file should go
+	// Sharer is 0, or the Holder.Incarnation of the author's mount, which then may get the rights to
+	// a new regular file; see CreateResult.Rights.
+	Sharer uint32
 }
 
 // Tmpfile creates an unlinked regular file, which starts as an orphan. Result: CreateResult.
@@ -230,7 +233,8 @@ func (o Create) Encode() []byte {
 	b = o.Shards.append(append(b, byte(opcode.Create)))
 	b = codec.AppendBytes(binary.AppendUvarint(b, uint64(o.Parent)), o.Name)
 	b = codec.AppendUvarints(b, uint64(o.Mode), uint64(o.Umask), uint64(o.UID), uint64(o.GID), uint64(o.Rdev))
-	return codec.AppendBool(codec.AppendBytes(b, o.Target), o.Exclusive)
+	b = codec.AppendBool(codec.AppendBytes(b, o.Target), o.Exclusive)
+	return codec.AppendUvarints(b, uint64(o.Sharer))
 }
 
 // Encode implements Op.

@@ -20,6 +20,11 @@ type CreateResult struct {
 	Ino     ids.Ino
 	Inode   Inode
 	Existed bool // the regular file already existed
+
+	// Rights is what Create.Sharer has got for the new file, often nothing. Seq is then the Sharing.Seq
+	// of that mount, which tells the mount whether one of its Share operations has followed the grant.
+	Rights Rights
+	Seq    uint64
 }
 
 // UnlinkResult is the result of Unlink and Rmdir.
@@ -53,7 +58,8 @@ func (r InodeResult) encode() []byte {
 
 func (r CreateResult) encode() []byte {
 	b := codec.AppendBool(make([]byte, 0, 64), r.Existed)
-	return append(binary.AppendUvarint(b, uint64(r.Ino)), r.Inode.Encode()...)
+	b = codec.AppendUvarints(append(b, byte(r.Rights)), r.Seq, uint64(r.Ino))
+	return append(b, r.Inode.Encode()...)
 }
 
 func (r UnlinkResult) encode() []byte {
@@ -83,8 +89,7 @@ func DecodeInodeResult(b []byte) (InodeResult, error) {
 // DecodeCreateResult parses the result of Create and Tmpfile.
 func DecodeCreateResult(b []byte) (CreateResult, error) {
 	d := decoder{codec.NewDecoder(b)}
-	existed := d.Bool()
-	r := CreateResult{Ino: d.ino(), Inode: d.inode(), Existed: existed}
+	r := CreateResult{Existed: d.Bool(), Rights: Rights(d.Byte()), Seq: d.Uvarint(), Ino: d.ino(), Inode: d.inode()}
 	return r, d.resultErr("create", b)
 }
 

@@ -82,9 +82,10 @@ type FileRequest struct {
 	Outdated Rights
 	// Writes asks for the privileges that conflict with nothing.
 	Writes bool
-	// OnlyFile keeps the namespace from granting rights to the whole directory. The guard sets
-	// OnlyFile if a confined client can reach the file but not its Home. The client could otherwise
-	// delay the users of files outside of its root.
+	// OnlyFile keeps the namespace from granting rights to the whole directory. A mount sets OnlyFile
+	// in a directory that it shares with another mount. The guard sets OnlyFile if a confined client
+	// can reach the file but not its Home. The client could otherwise delay the users of files outside
+	// of its root.
 	OnlyFile bool
 }
 

@@ -140,6 +140,31 @@ func (t *rightsTable) grant(self ids.NodeID, q FileRequest) Grant {
 	return g
 }
 
+// grantToCreator gives a mount all rights to a file that the mount is creating, and returns them with
+// the mount's Sharing.Seq. It returns 0 if the mount gets nothing.
+//
+// Mounts that write in the same directory have rights to single files, so each would need a Share
+// for every new file. Only a mount that already has a privilege to a single file there gets the
+// grant. Such a mount is likely to write the new file too, and has shown that it may have rights: a
+// client whose guard allows no leases never gets the first privilege.
+func (c *change) grantToCreator(creator Holder, f FileRef) (_ Rights, seq uint64) {
+	t := newRightsTable(c)
+	self := creator.Node
+	if t.get(self, f.Dir())&writesSome == 0 {
+		return 0, 0
+	}
+	// A mount that is alone again should ask for the whole directory.
+	alone := rightsOfOthers(t.sharers(f.Dir()), self) == 0
+	conflicts := rightsOfOthers(t.covering(f), self).Excludes() != 0 // T18
+	s := t.sharing(self)
+	if alone || conflicts || s.Incarnation != creator.Incarnation || t.now < s.bannedUntil || s.grants >= MaxGrants {
+		return 0, 0
+	}
+	t.set(self, f, Uses|Privileges)
+	t.save()
+	return Uses | Privileges, s.Seq
+}
+
 // recallConflicts recalls the rights of other mounts that conflict with a request (T18).
 func (t *rightsTable) recallConflicts(self ids.NodeID, q FileRequest) {
 	holders := t.covering(q.File)

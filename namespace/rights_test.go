@@ -48,6 +48,44 @@ func TestRandomShares(t *testing.T) {
 	}
 }
 
+// T18: a mount gets the rights to a file that it creates only if it writes other files in a shared
+// directory, and no other mount's rights cover the new file.
+func TestRightsOfCreator(t *testing.T) {
+	creator := Holder{1, 1}
+	other := Holder{2, 1}
+	reads := FileRequest{File: FileRef{ids.RootIno, 50}, Uses: Uses}
+	writes := func(ino ids.Ino) FileRequest {
+		return FileRequest{File: FileRef{ids.RootIno, ino}, Uses: UsesFile, Writes: true, OnlyFile: true}
+	}
+	for name, c := range map[string]struct {
+		own, others FileRequest
+		noRights    bool
+		sharer      uint32
+		want        Rights
+	}{
+		"both write":           {own: writes(51), others: writes(50), sharer: 1, want: Uses | Privileges},
+		"not asked for":        {own: writes(51), others: writes(50)},
+		"earlier incarnation":  {own: writes(51), others: writes(50), sharer: 2},
+		"first file":           {others: writes(50), sharer: 1},
+		"without leases":       {own: writes(51), others: writes(50), noRights: true, sharer: 1},
+		"alone":                {own: writes(51), sharer: 1},
+		"other has the number": {own: writes(51), others: writes(ids.RootIno + 1), sharer: 1},
+		"other reads all":      {own: writes(51), others: reads, sharer: 1},
+	} {
+		h := newWithRoot(t)
+		h.must(Share{Holder: other, Seq: 1, Reset: true, Requests: []FileRequest{c.others}})
+		h.must(Share{Holder: creator, Seq: 7, Reset: true, NoRights: c.noRights, Requests: []FileRequest{c.own}})
+		op := Create{Parent: ids.RootIno, Name: "f", Mode: Regular.Mode(), Sharer: c.sharer}
+		_, body := h.apply(WithAuthor(op.Encode(), ids.Author{Node: creator.Node}))
+		made, err := DecodeCreateResult(body)
+		h.check()
+		recorded := newRightsTable(newChange(h.r(), 0)).get(creator.Node, FileRef{ids.RootIno, made.Ino})
+		if err != nil || made.Rights != c.want || recorded != c.want || c.want != 0 && made.Seq != 7 {
+			t.Errorf("%s: %+v, %v; the namespace has recorded %b", name, made, err, recorded)
+		}
+	}
+}
+
 // A snapshot stops waiting for a draining writer at a limit, and the writer keeps its rights.
 func TestDrainAllLimit(t *testing.T) {
 	writer := Holder{1, 1}

@@ -74,6 +74,8 @@ func (c *change) setXattr(n *loadedInode, name string, value []byte, exists bool
 	if !exists {
 		n.XattrBytes += uint32(len(name) + 1)
 	}
+	n.changedXattr = true
+	n.gotCapabilities = n.gotCapabilities || name == CapabilityXattr
 	c.put(XattrKey(n.ino, name), value)
 }
 
@@ -81,6 +83,7 @@ func (c *change) setXattr(n *loadedInode, name string, value []byte, exists bool
 func (c *change) dropXattr(n *loadedInode, name string) {
 	if c.hasXattr(n, name) {
 		n.XattrBytes -= uint32(len(name) + 1)
+		n.changedXattr = true
 		c.delete(XattrKey(n.ino, name))
 	}
 }

@@ -21,7 +21,7 @@ type Change struct {
 	Origin ids.NodeID
 	Op     []byte   // empty if any key of Sub may have changed
 	Keys   []uint64 // the Hash of each key that Op wrote, and of its index.Family
-	Rows   []Row    // the writes that Origin gets back, in order; see statemachine.CacheAdvisor
+	Rows   []Row    // the writes that routers may cache, in order; see statemachine.CacheAdvisor
 }
 
 func (c *Change) size() int {

@@ -93,10 +93,10 @@
 // changes on to its observer (SetObserver), so that the mount can invalidate its own caches and the
 // kernel's. A new session tracks no keys, so it invalidates all that was cached from its group.
 //
-// The changes of the router's own operations bring the new rows along, and Prefetch gets many rows
-// or whole directories at once. A caller may also know that no other router has changed some rows
-// since a Mark, because the caller has a lease on their directory. Such a caller can read the rows
-// from Applied without any round trip (current.go).
+// Most changes bring the new rows along, and Prefetch gets many rows or whole directories at once.
+// ReadLatestWith gets one row in the round trip of ReadLatest. A caller may also know that no other
+// router has changed some rows since a Mark, because the caller has a lease on their directory. Such
+// a caller can read the rows from Applied without any round trip (current.go).
 //
 // # Programs
 //

@@ -87,9 +87,9 @@ func (r *cachedRow) setMember(row group.Row) {
 const maxMembers = 4 * MaxFamilyRows
 
 // apply brings the cache up to date with a change. It drops the changed rows and their families. A
-// change that the router itself has made may carry the new rows. apply then caches those rows, and
-// updates their families instead of dropping them. So a mount that creates many files need not
-// fetch the directory again after each file.
+// change may carry the new rows; see tracker.echo. apply then caches those rows, and updates their
+// families instead of dropping them. So a mount that creates many files need not fetch the
+// directory again after each file.
 func (c *cache) apply(tag uint64, change *group.Change) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -26,6 +26,10 @@ type Guard interface {
 	// Redact returns the operation that the client hears of in place of c.Op. With nil, the client
 	// learns only that the subgroup has changed. Redact must not block.
 	Redact(c Change) []byte
+	// Readable returns those of the new rows of c that the client gets along with the change. The
+	// client has once read each key, but may have lost the right to read the key since. Readable may
+	// leave out any row, may modify its argument, and must not block.
+	Readable(c Change, rows []group.Row) []group.Row
 }
 
 // An Access is the kind of a Request.
@@ -65,7 +69,7 @@ type Permit struct {
 }
 
 // A Change is an operation of another origin that changed a key which the client has read. It is
-// valid only during the call of Guard.Redact.
+// valid only during the call of the Guard.
 type Change struct {
 	Sub     ids.Subgroup
 	Op      []byte

@@ -25,6 +25,8 @@ func (funcGuard) Mount() uint32               { return 1 }
 func (funcGuard) Incarnation() uint32         { return 1 }
 func (funcGuard) Redact(router.Change) []byte { return nil }
 
+func (funcGuard) Readable(router.Change, []group.Row) []group.Row { return nil }
+
 func (g funcGuard) Check(_ context.Context, q router.Request) (router.Permit, error) {
 	if q.Access == router.AccessBarrier {
 		return router.Permit{}, nil
@@ -126,6 +128,32 @@ func TestGuardedHistory(t *testing.T) {
 	})
 	if fmt.Sprint(sizes) != "[151 1]" {
 		t.Errorf("saw the sizes %v", sizes)
+	}
+}
+
+// RT7: a client that may no longer read a row does not get the row along with a change.
+func TestGuardedEcho(t *testing.T) {
+	c := newCluster(t, nil)
+	do(t, c.Router(1), 1, appendOp, []byte("shown"))
+	var withheld atomic.Bool
+	r, _ := connectClient(t, c, funcGuard(func(q router.Request) (router.Permit, error) {
+		if withheld.Load() && q.Access == router.AccessGet {
+			return router.Permit{}, errs.Stale
+		}
+		return router.Permit{}, nil
+	}))
+	read := func() bool {
+		key := contents.AttrKey(file)
+		_, ok := must(r.ReadLatestWith(index.NewScope(t.Context()), 1, key)).Get(key)
+		return ok
+	}
+	if !read() {
+		t.Fatal("the client cannot read the row")
+	}
+	withheld.Store(true)
+	do(t, c.Router(1), 1, appendOp, []byte("hidden"))
+	if read() || read() {
+		t.Error("the client has a row that the guard withholds")
 	}
 }
 

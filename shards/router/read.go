@@ -55,6 +55,28 @@ func (r *Router) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, er
 	return r.newReader(ctx, sub, p.at, flagTracked), nil
 }
 
+// ReadLatestWith is ReadLatest for a caller that goes on to read the row with a key. If that row is
+// not cached, the row comes in the same round trip.
+func (r *Router) ReadLatestWith(ctx index.Scope, sub ids.Subgroup, key []byte) (index.Reader, error) {
+	if _, local := r.Locate(sub); local || r.IsCached(sub, key) {
+		return r.ReadLatest(ctx, sub)
+	}
+	p, err := r.askIn(ctx, request{verb: verbFetch, sub: sub, spans: []Span{{Sub: sub, Key: key}}})
+	if err != nil {
+		return nil, err
+	}
+	if p.at == 0 { // the gateway could not make a linearizable read, and ReadLatest knows what to do then
+		return r.ReadLatest(ctx, sub)
+	}
+	return r.newReader(ctx, sub, p.at, flagTracked), nil
+}
+
+// IsCached reports whether Applied has a row of a remote subgroup, or knows that the row is absent,
+// without a request. IsCached does not block.
+func (r *Router) IsCached(sub ids.Subgroup, key []byte) bool {
+	return r.cache.has(r.table.Load().conns[sub].cacheTag.Load(), Span{Sub: sub, Key: key})
+}
+
 // askIn is like ask, but lets a Scope decide how long to wait.
 func (r *Router) askIn(s index.Scope, q request) (p *response, err error) {
 	err = s.Wait(func(ctx context.Context) error {

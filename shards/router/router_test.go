@@ -193,6 +193,22 @@ func TestCacheCoherence(t *testing.T) {
 	}
 }
 
+// A linearizable read of one row takes one request, whether the row is new to the router or another
+// router has changed the row.
+func TestRowComesWithBarrier(t *testing.T) {
+	c := newSplitCluster(t, nil)
+	r := c.Router(outsider)
+	must(0, r.AwaitLatest(t.Context(), 1)) // opens the session
+	for size := int64(1); size <= 3; size++ {
+		do(t, c.Router(2), 1, appendOp, []byte("x"))
+		before := r.Requests()
+		a, _ := contents.Stat(must(r.ReadLatestWith(index.NewScope(t.Context()), 1, contents.AttrKey(file))), file)
+		if sent := r.Requests() - before; a.Size != size || sent != 1 {
+			t.Errorf("the size is %d after %d appends, and that took %d requests", a.Size, size, sent)
+		}
+	}
+}
+
 // After its own writes, a router knows what a shard has charged to their quota without asking.
 func TestChargeIsEchoed(t *testing.T) {
 	const quota = 7

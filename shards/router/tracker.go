@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -83,50 +84,74 @@ func (t *tracker) tracks(hash uint64) bool {
 // maxEchoedRows keeps an operation on many files, such as a batch of access times, from filling a response.
 const maxEchoedRows = 1536
 
-// echo returns the new rows of a change that the peer itself has made, so that the peer can cache
-// them without a read. echo also tracks the rows. Otherwise they would stay in the peer's cache
-// after another mount has changed them.
+// echo returns the new rows of a change that the peer is to cache without a read.
+//
+// The peer gets all rows of its own changes. echo also tracks those rows. Otherwise they would stay
+// in the peer's cache after another mount has changed them.
 func (t *tracker) echo(c group.Change) []group.Row {
-	if c.Origin != t.origin || len(c.Rows) > maxEchoedRows {
+	if len(c.Rows) > maxEchoedRows {
 		return nil
+	}
+	if c.Origin != t.origin {
+		return t.trackedRows(c)
 	}
 	if len(t.keys) >= maxTracked {
 		t.startOver()
 	}
 	for _, row := range c.Rows {
 		t.keys[group.Hash(c.Sub, row.Key)] = struct{}{}
-		t.bytes += rowSize(row)
 	}
 	return c.Rows
+}
+
+// trackedRows returns the last value that a change has written to each tracked key. Two mounts that
+// work in one directory keep changing its inode, and each would otherwise read the inode again after
+// every call of the other.
+//
+// The rows of families are left out. The peer updates a cached family with the rows of a change, so
+// it must get either all rows of the family or none.
+func (t *tracker) trackedRows(c group.Change) (rows []group.Row) {
+	seen := map[string]bool{}
+	for _, row := range slices.Backward(c.Rows) {
+		if index.Family(row.Key) == nil && t.tracks(group.Hash(c.Sub, row.Key)) && !seen[string(row.Key)] {
+			seen[string(row.Key)] = true
+			rows = append(rows, row)
+		}
+	}
+	return rows
 }
 
 // queue adds a change to the next response, with the rows that the peer is to cache.
 func (t *tracker) queue(c group.Change, rows []group.Row) {
 	c.Rows = rows
 	if t.guard != nil && c.Op != nil && c.Origin != t.origin {
-		c.Op = t.redact(c)
+		c.Op, c.Rows = t.redact(c)
 		if c.Op == nil {
 			c.Origin = 0
 		}
 	}
 	c.Keys = slices.DeleteFunc(slices.Clone(c.Keys), func(hash uint64) bool { return !t.tracks(hash) })
 	t.changes = append(t.changes, c)
-	t.bytes = t.bytes + 32 + len(c.Op) + 10*len(c.Keys)
+	t.bytes += 32 + len(c.Op) + 10*len(c.Keys)
+	for _, row := range c.Rows {
+		t.bytes += rowSize(row)
+	}
 	if t.bytes > maxChangeBytes {
 		t.startOver()
 	}
 }
 
-// redact returns what a client may see of the operation of another origin.
-func (t *tracker) redact(c group.Change) []byte {
+// redact returns what a client may see of the operation and the rows of another origin's change.
+func (t *tracker) redact(c group.Change) (op []byte, rows []group.Row) {
 	if !t.replica.Acquire() {
-		return nil
+		return nil, nil
 	}
 	defer t.replica.Release()
-	return t.guard.Redact(Change{
+	change := Change{
 		Sub: c.Sub, Op: c.Op, Rows: t.replica.Index.At(c.Sub, hlc.Latest),
 		Tracked: func(key []byte) bool { return t.tracks(group.Hash(c.Sub, key)) },
-	})
+	}
+	return t.guard.Redact(change), t.guard.Readable(change, c.Rows)
 }
 
 // startOver makes the peer drop all that it has cached.

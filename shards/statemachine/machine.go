@@ -161,7 +161,8 @@ type Messenger interface {
 type CacheAdvisor interface {
 	// Echoes reports whether the origin of an operation gets the new value of a key that it has written, because
 	// it is likely to read that next. No Guard checks this, so the origin must be entitled to the row. The key must
-	// be versioned, and the result must be the same for all keys of an index.Family.
+	// be versioned, and the result must be the same for all keys of an index.Family. Other routers that have read
+	// the key may get the new value too, if their Guard agrees.
 	Echoes(sub ids.Subgroup, key []byte) bool
 	// IsUrgent reports whether the routers that have read a key which op changes must hear of it at once.
 	IsUrgent(sub ids.Subgroup, op []byte) bool

@@ -199,6 +199,18 @@ func (c *call) run(a *reply, held map[string]*os.File) error {
 		err := syscall.Stat(c.Path, &st)
 		a.Ino = st.Ino
 		return err
+	case "mtime", "size":
+		var st syscall.Stat_t
+		err := syscall.Stat(c.Path, &st)
+		a.Data = fmt.Sprint(map[string]int64{"mtime": st.Mtim.Nano(), "size": st.Size}[c.Op])
+		return err
+	case "addbyte":
+		f, err := os.OpenFile(c.Path, os.O_WRONLY|os.O_APPEND, 0)
+		if err != nil {
+			return err
+		}
+		_, err = f.Write([]byte{'.'})
+		return errors.Join(err, f.Close())
 	case "create":
 		f, err := os.OpenFile(c.Path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o644)
 		if err != nil {

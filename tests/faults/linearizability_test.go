@@ -44,6 +44,32 @@ func registerModel(state string, e event, a reply) (bool, string) {
 	return a.Data == state, state
 }
 
+// growingFile is the name of a file to which calls add single bytes.
+const growingFile = "g"
+
+// sizeModel is the step function for growingFile. The state has one byte for each byte of the file.
+func sizeModel(state string, e event, a reply) (bool, string) {
+	if e.Op == "addbyte" {
+		return true, state + "."
+	}
+	return a.Data == fmt.Sprint(len(state)), state
+}
+
+// A directory's model state has one of these pseudo-names once a call has shown the directory's mtime.
+const (
+	currentTime = "/mtime" // the directory has not changed since
+	formerTime  = "/was"   // it has, so the next mtime must be different
+)
+
+// changedDir returns the model state of a directory whose entries have just changed.
+func changedDir(m map[string]string) string {
+	if seen, ok := m[currentTime]; ok {
+		m[formerTime] = seen
+		delete(m, currentTime)
+	}
+	return formatDir(m)
+}
+
 // parseDir decodes a directory's model state, a sorted sequence of "name=inode;".
 func parseDir(state string) map[string]string {
 	m := map[string]string{}
@@ -78,7 +104,13 @@ func dirModel(state string, e event, a reply) (bool, string) {
 		if a.Unknown {
 			m[e.from] = "?" + e.Data
 		}
-		return want(0), formatDir(m)
+		return want(0), changedDir(m)
+	case "mtime":
+		current, unchanged := m[currentTime]
+		ok := a.Data != m[formerTime] && (!unchanged || a.Data == current)
+		m[currentTime] = a.Data
+		delete(m, formerTime)
+		return ok, formatDir(m)
 	case "stat":
 		if !exists || a.Errno != 0 {
 			return !exists && a.Errno == syscall.ENOENT, state
@@ -108,7 +140,7 @@ func dirModel(state string, e event, a reply) (bool, string) {
 	if !exists {
 		return want(syscall.ENOENT), state
 	}
-	return want(0), formatDir(m)
+	return want(0), changedDir(m)
 }
 
 var model = porcupine.Model{
@@ -125,6 +157,9 @@ var model = porcupine.Model{
 		e, a := input.(event), output.(reply)
 		if e.Op == "put" || e.Op == "get" {
 			return registerModel(state.(string), e, a)
+		}
+		if e.key == growingFile {
+			return sizeModel(state.(string), e, a)
 		}
 		return dirModel(state.(string), e, a)
 	},
@@ -151,6 +186,13 @@ type history struct {
 // draw picks a client's next call. unique must differ for every call.
 func (h *history) draw(rng *rand.Rand, node int, unique string) event {
 	path := func(name string) string { return h.c.path(node, h.dir, name) }
+	if rng.IntN(8) == 0 {
+		e := event{key: growingFile, call: call{Op: "size", Path: path(growingFile)}}
+		if rng.IntN(3) == 0 && !h.readsOnly.Load() {
+			e.Op = "addbyte"
+		}
+		return e
+	}
 	if rng.IntN(2) == 0 {
 		key := fmt.Sprint("r", rng.IntN(registers))
 		e := event{key: key, from: key, call: call{Op: "get", Path: path(key)}}
@@ -165,6 +207,10 @@ func (h *history) draw(rng *rand.Rand, node int, unique string) event {
 	e.Op = []string{"create", "create", "stat", "stat", "stat", "unlink", "move", "rename"}[rng.IntN(8)]
 	if h.readsOnly.Load() {
 		e.Op = "stat"
+	}
+	if e.Op == "stat" && rng.IntN(3) == 0 {
+		e.Op = "mtime"
+		e.Path = path(key)
 	}
 	if e.Op == "rename" || e.Op == "move" {
 		e.to = all[1]
@@ -195,7 +241,7 @@ func (h *history) client(id, node int, seed uint64) {
 		}
 		if a.Unknown {
 			op.Output, op.Return = a, math.MaxInt64
-			if e.Op == "get" || e.Op == "stat" {
+			if slices.Contains([]string{"get", "stat", "mtime", "size"}, e.Op) {
 				continue // a failed read constrains nothing
 			}
 		}
@@ -247,6 +293,7 @@ func (c *cluster) checkHistory(i, callers int, rng *rand.Rand, inject func(*hist
 	for r := range registers { // through different mounts, which prefer different groups
 		setup.must(t, call{Op: "create", Path: c.path(1+(i+3*r)%mounts, h.dir, fmt.Sprint("r", r))})
 	}
+	setup.must(t, call{Op: "create", Path: c.path(1+i%mounts, h.dir, growingFile)})
 	for d := range folders {
 		setup.must(t, call{Op: "mkdir", Path: c.path(1, h.dir, fmt.Sprint("d", d))})
 	}
@@ -328,6 +375,12 @@ func TestModel(t *testing.T) {
 		"write with unknown outcome is seen, then disappears": {false, []porcupine.Operation{
 			op(0, 1, math.MaxInt64, put("x"), reply{Unknown: true}),
 			op(1, 3, 4, does("get", ""), reply{Data: "x"}), op(1, 5, 6, does("get", ""), reply{})}},
+		"stale size": {false, []porcupine.Operation{
+			op(0, 1, 2, event{key: growingFile, call: call{Op: "addbyte"}}, reply{}),
+			op(1, 3, 4, event{key: growingFile, call: call{Op: "size"}}, reply{Data: "0"})}},
+		"stale mtime": {false, []porcupine.Operation{
+			op(1, 1, 2, does("mtime", ""), reply{Data: "7"}), op(0, 3, 4, does("create", "a"), reply{Ino: 5}),
+			op(1, 5, 6, does("mtime", ""), reply{Data: "7"})}},
 		"created twice": {false, []porcupine.Operation{
 			op(0, 1, 4, does("create", "a"), reply{Ino: 5}), op(1, 2, 3, does("create", "a"), reply{Ino: 6})}},
 		"visible after unlink": {false, []porcupine.Operation{

@@ -13,11 +13,12 @@ var nonMembers = []mutant{
 }
 
 const (
-	intentTest = "./internal/fs/vfs TestChangesHaveIntents"
-	holderTest = "./internal/fs/lease "
-	holderGo   = "internal/fs/lease/holder.go"
-	leasesGo   = "internal/fs/lease/leases.go"
-	intentsGo  = "internal/fs/lease/intents.go"
+	intentTest    = "./internal/fs/vfs TestChangesHaveIntents"
+	sharedDirTest = "./fusefs TestSharedDirectoryIsCurrent"
+	holderTest    = "./internal/fs/lease "
+	holderGo      = "internal/fs/lease/holder.go"
+	leasesGo      = "internal/fs/lease/leases.go"
+	intentsGo     = "internal/fs/lease/intents.go"
 )
 
 // directoryLeases holds a bug for each rule of leases and intents.
@@ -56,6 +57,24 @@ var directoryLeases = []mutant{
 	one("an intent in use is returned for a lease", holderTest+"TestRecall", intentsGo, "count > 0 {", "count < 0 {"),
 	one("a lease overtakes a write in flight", holderTest+"TestIntentCoversWriteInFlight", intentsGo,
 		"h.router.Foreground(), op, optional", "h.router.Leases(), op, optional"),
+
+	// Shared directories.
+	one("a directory gets a new owner under a lease on its permissions", tenants, "namespace/lease.go",
+		"n.access() != n.before || n.changedXattr", "n.changedXattr"),
+	one("a directory gets a new ACL under a lease on its permissions", sharedDirTest, "namespace/lease.go",
+		"n.access() != n.before || n.changedXattr", "n.access() != n.before"),
+	one("a file gets capabilities under a lease on its permissions", sharedDirTest, "namespace/lease.go",
+		" || n.gotCapabilities\n", "\n"),
+	one("stat shows the times of a directory from a permission check", sharedDirTest, "internal/fs/vfs/leases.go",
+		"!hidden() || ", ""),
+	one("the lease on paths covers the names of files", sharedDirTest, "internal/fs/vfs/leases.go",
+		"err == nil && t == namespace.Directory", "err == nil && t != 0"),
+	one("a change brings a row that the client may no longer read", "./shards/router TestGuardedEcho",
+		"shards/router/tracker.go", "t.guard.Readable(change, c.Rows)", "c.Rows"),
+	one("a confined client gets the inodes of all directories", "./internal/fs/guard TestReadable",
+		"internal/fs/guard/changes.go", "!v.contains(ids.Ino(keyNumber(row.Key)))", "v == nil"),
+	one("a change brings a row that nobody tracks", tenants, "shards/router/tracker.go",
+		"index.Family(row.Key) == nil && t.tracks(group.Hash(c.Sub, row.Key)) && ", "index.Family(row.Key) == nil && "),
 
 	// The router's cache.
 	one("a leased directory keeps its old entries", tenants, "shards/router/family_cache.go",

@@ -12,6 +12,10 @@ const (
 // fileRights holds a bug for each rule of the rights to files.
 var fileRights = []mutant{
 	// The namespace (T18).
+	one("rights: a creator uses a grant that it has since returned", sharers, rightsGo,
+		"if shared || recalled {", "if shared && recalled && false {"),
+	one("rights: a creator gets a file that another mount's rights cover", "./namespace TestRightsOfCreator",
+		rightsTableGo, "alone || conflicts || ", "alone || conflicts && false || "),
 	one("rights: a use recalls no privilege", sharers, rightsOpsGo, "q.Uses.Excludes() | q.Outdated", "q.Outdated"),
 	one("rights: a privilege is granted beside a use", sharers, rightsTableGo,
 		"Privileges &^ rightsOfOthers(t.covering(q.File), self).Excludes()", "Privileges"),

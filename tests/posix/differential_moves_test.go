@@ -26,6 +26,7 @@ var moves = map[string]func(*comparison){
 	"resume":    (*comparison).resumeListing,
 	"burst":     (*comparison).burst,
 	"alone":     (*comparison).leaveAlone,
+	"crowd":     (*comparison).crowd,
 	"stat":      func(c *comparison) { c.compare(c.twin(), request{Op: "stat", Path: c.path()}) },
 	"truncate":  func(c *comparison) { c.compare(c.twin(), request{Op: "truncate", Path: c.path(), A: c.offset()}) },
 	"ftruncate": func(c *comparison) { c.onAnyFile(request{Op: "ftruncate", A: c.offset()}) },
@@ -234,6 +235,37 @@ func (c *comparison) changeName() {
 	c.listing.touch(r.Path)
 	c.listing.touch(r.Path2)
 	c.compare(c.twin(), r)
+}
+
+// crowd lets the processes take turns at creating files. Their mounts then have no lease on the
+// directory's listing, but keep the lease on its permissions, and get the rights to each file with its
+// creation. Root closes the directory to others in between.
+func (c *comparison) crowd() {
+	if c.rng.IntN(6) != 0 {
+		return
+	}
+	path := filepath.Join(c.dir, "crowd")
+	c.listing.touch(path)
+	takeTurns := func(turns int) {
+		for range turns {
+			p := oneOf(c.rng, c.twins...)
+			d := c.open(p, path, unix.O_CREAT|unix.O_EXCL|oneOf[int64](c.rng, unix.O_WRONLY, unix.O_RDWR))
+			if d == nil {
+				continue
+			}
+			c.write(d, 0)
+			if c.rng.IntN(4) == 0 {
+				c.compareFile(oneOf(c.rng, c.twins...), path)
+			}
+			c.close(d)
+			c.compare(oneOf(c.rng, c.twins...), request{Op: "unlink", Path: path})
+			c.compare(p, request{Op: "unlink", Path: path})
+		}
+	}
+	takeTurns(8)
+	c.compare(c.twins[0], request{Op: "chmod", Path: c.dir, A: oneOf[int64](c.rng, 0o700, 0o755)})
+	takeTurns(4)
+	c.compare(c.twins[0], request{Op: "chmod", Path: c.dir, A: 0o777})
 }
 
 // leaveAlone closes the files of all mounts but one, which may then buffer again. That mount makes the

@@ -35,7 +35,7 @@ func TestAppendSurvivesStaleWriteback(t *testing.T) {
 		waits := make(chan struct{})
 		callers := &vfs.Callers{Store: k.store, WillWait: func(uint64) { close(waits) }}
 		go func() {
-			a, _ := k.Attr(callers.New(t.Context(), nil, vfs.Origin{}), n, &namespace.Inode{Mode: unix.S_IFREG}, true)
+			a, _ := k.Attr(callers.New(t.Context(), nil, vfs.Origin{}), n, &namespace.Inode{Mode: unix.S_IFREG}, ForStat)
 			asked <- a.Size
 		}()
 		select {

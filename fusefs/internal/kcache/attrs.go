@@ -5,25 +5,44 @@ import (
 	"slices"
 	"time"
 
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
-// Attr is vfs.FS.Attr for a reply to the kernel. reads means that the kernel may go on to read
-// cached pages, so that Attr must first invalidate the stale pages.
-func (c *Cache) Attr(ctx *vfs.Caller, n *Inode, inode *namespace.Inode, reads bool) (vfs.Attr, error) {
+// A Purpose says what the kernel may do with the attributes in a reply.
+type Purpose int
+
+const (
+	// ForLookup is for the reply to a LOOKUP by name. Unless EntryTTL gives the reply a term, the kernel
+	// fetches the attributes again before it relies on the size; see vfs.StateReader.EntryAttr.
+	ForLookup Purpose = iota
+	// ForEntry is for any other reply with a node. The kernel may open the file without another request.
+	ForEntry
+	// ForStat is for the reply to a GETATTR. The kernel may go on to read cached pages, so the stale pages
+	// must be invalidated first.
+	ForStat
+)
+
+// Attr is vfs.FS.Attr for a reply to the kernel.
+func (c *Cache) Attr(ctx *vfs.Caller, n *Inode, inode *namespace.Inode, purpose Purpose) (vfs.Attr, error) {
 	if inode.Type() != namespace.Regular || !n.Live() {
 		return c.fs.Attr(ctx, &n.File, inode)
 	}
 	if r := c.pages.revalidator.of(ctx.Thread); r != nil && r.n == n && r.isLocked() {
 		return c.revalidatedAttr(ctx, r, inode)
 	}
-	a, err := c.fs.Attr(ctx, &n.File, inode)
+	read := (*vfs.FS).Attr
+	if purpose == ForLookup {
+		read = (*vfs.FS).EntryAttr
+	}
+	a, err := read(c.fs, ctx, &n.File, inode)
 	if err != nil {
 		return a, err
 	}
+	reads := purpose == ForStat
 	if n.mayShowPadding() {
 		c.pages.awaitReports(ctx, n, a.Size)
 		c.pages.noteInode(n, inode)
@@ -64,9 +83,9 @@ func (p *pageInvalidator) beforeAttrReply(ctx *vfs.Caller, n *Inode, a *vfs.Attr
 	}
 }
 
-// PartialAttr returns a file's attributes without its size, for the reply to a LOOKUP that must not
-// wait for the file's shard. The reply must have no term, so that a caller who needs the size waits
-// in the GETATTR that follows.
+// PartialAttr returns a file's attributes without its size, for a reply that must not wait for the
+// file's shard. The reply must have no term, so that a caller who needs the size waits in the GETATTR
+// that follows.
 //
 // If the kernel already has the file, the wrong size would make the kernel drop even dirty pages.
 // So PartialAttr invalidates the attributes, which makes the kernel ignore those in the reply.
@@ -74,6 +93,41 @@ func (c *Cache) PartialAttr(n *Inode, inode *namespace.Inode) vfs.Attr {
 	n.NoteSize(0)
 	c.cfg.Kernel.InvalidateAttr(n.Node)
 	return c.fs.Merge(&n.File, inode, contents.Attr{})
+}
+
+// A creation is an open(2) that has created a file, and has not returned yet.
+type creation struct {
+	thread uint32
+	inode  namespace.Inode
+}
+
+// CreatedAttr returns the reply to the GETATTR with which the kernel finishes an open(2) that has
+// created a file. ok is false for any other GETATTR. The reply must have no term.
+//
+// The kernel passes every open through its permission check, which first fetches the expired
+// attributes. For the creator that check cannot fail, because it asks for no access (do_open in
+// Linux's fs/namei.c). So the reply need not be current, which saves up to four round trips.
+//
+// The request is recognized as the first about the file, from the thread that has created the file,
+// while that thread is in a call that shows no attributes. If another reply has given the kernel
+// attributes meanwhile, the kernel might skip this request, so NoteSize ends the creation.
+func (c *Cache) CreatedAttr(n *Inode, thread uint32) (_ vfs.Attr, ok bool) {
+	created := n.file().creation.Load()
+	if created == nil || created.thread != thread || !proc.SyscallOf(thread).HidesAttrs() {
+		return vfs.Attr{}, false
+	}
+	n.mutableFile().unread.Store(true)
+	return c.PartialAttr(n, &created.inode), true
+}
+
+// subscribeCreated schedules a refresh of a file whose data shard CreatedAttr has not read. The shard
+// reports no change of such a file (U28). That does no harm while the mount has its rights, because
+// each writer recalls them. The caller may have lost them.
+func (c *Cache) subscribeCreated(n *Inode) {
+	if s := n.file(); s.unread.Load() {
+		c.pages.markStale(n.Ino)
+		s.unread.Store(false)
+	}
 }
 
 // A Lookup describes the reply to a LOOKUP of a live inode.
@@ -112,7 +166,7 @@ func (c *Cache) EntryTTL(n *Inode, a *vfs.Attr, l Lookup) (name, attrs time.Dura
 		name = c.longNameTTL(l, namespace.Listing)
 	case c.ImplicitTTL() > 0 || c.names.long&namespace.Paths != 0:
 		name = c.longNameTTL(l, namespace.Paths)
-	case attrs > 0:
+	case l.Known:
 		name = c.names.grantShort(n, l.Name, l.Thread, func() time.Duration { return c.nameValidFor(l, namespace.Paths) })
 		if name > 0 {
 			attrs = 0 // so that a GETATTR confirms the reply

@@ -45,6 +45,12 @@
 // directories for 10 ms, and a call that removes such a name, on any mount, waits until that term
 // is over.
 //
+// The kernel fetches attributes again before it shows or checks them, unless they have a term. So a
+// reply without a term need not be current in every field, which saves round trips in a directory
+// that several mounts are changing. The reply to a LOOKUP may have an old size, or old times of a
+// directory (ForLookup). The mode and the owner are always current, because the kernel uses them
+// without asking again, for example to check the sticky bit.
+//
 // With Config.TTL, the user trades some of this strictness for speed. The kernel gets a long term,
 // also for the names of files, for absent names and for listings. A recall then invalidates the
 // names instead of waiting for their terms.

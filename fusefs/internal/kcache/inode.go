@@ -45,7 +45,9 @@ type fileState struct {
 	waiting waitingChanges
 	readers atomic.Int32 // handles that can read
 
-	directWriters atomic.Int32 // handles that write with O_DIRECT
+	directWriters atomic.Int32             // handles that write with O_DIRECT
+	creation      atomic.Pointer[creation] // see CreatedAttr
+	unread        atomic.Bool              // see subscribeCreated
 }
 
 // emptyFileState is shared by all files that have not been opened. It must not be modified.
@@ -70,6 +72,9 @@ func (n *Inode) mutableFile() *fileState {
 // NoteSize records that the kernel's cached file size may be size. Call it with the size in a
 // reply that has not come from Cache.Attr.
 func (n *Inode) NoteSize(size int64) {
+	if s := n.file(); s.creation.Load() != nil {
+		s.creation.Store(nil)
+	}
 	n.Size.Offered(size)
 	n.sentSize.Store(size)
 	for old := n.minSize.Load(); size < old && !n.minSize.CompareAndSwap(old, size); old = n.minSize.Load() {
@@ -197,20 +202,24 @@ func (h *Handle) noteDirectWriter() {
 	}
 }
 
-// OpenCreated is vfs.FS.OpenCreated. It initializes h.
+// OpenCreated is vfs.FS.OpenCreated for a file that a thread has created. It initializes h.
 //
 // A remote shard reports changes of a file only after the mount has read or written the file (U28),
 // and a CREATE does neither. No page can become stale meanwhile, because the kernel gets pages only
-// by a read or a write. The size cannot either: the reply to the CREATE has no term, so the kernel
-// fetches the attributes at once, which counts as a read.
+// by a read or a write. The size has no term, so the kernel fetches the size before it reads or shows
+// the size. sendfile(2) does not, but a handle that can read has the right to cache the size, and
+// the recall of that right reads the file (Refresh). For the loss of that right, see subscribeCreated.
 func (c *Cache) OpenCreated(
-	ctx context.Context, h *Handle, n *Inode, flags uint32, author ids.Author, inode *namespace.Inode,
+	ctx context.Context, h *Handle, n *Inode, flags, thread uint32, author ids.Author, inode *namespace.Inode,
 ) {
 	h.Handle = c.fs.NewHandle(&n.File, flags)
 	h.n = n
 	c.leases.revokeOnOpen(n.Ino)
 	c.fs.OpenCreated(ctx, h.Handle, author, inode)
 	c.finishOpen(h)
+	if !c.isColocated(n) && !c.fs.FillsQueuedFile(h.Handle) { // otherwise current attributes take no round trip
+		n.mutableFile().creation.Store(&creation{thread: thread, inode: *inode})
+	}
 }
 
 // finishOpen decides whether a new handle bypasses the page cache.

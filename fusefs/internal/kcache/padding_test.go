@@ -57,7 +57,7 @@ func TestChangedInodeIsRevalidated(t *testing.T) {
 	k, n := followedFile(t)
 	revalidates := func(ctime int64) bool {
 		n.file().remote.asked.Store(0)
-		_, err := k.Attr(k.store.Caller(t, 0), n, &namespace.Inode{Mode: unix.S_IFREG, Ctime: ctime}, false)
+		_, err := k.Attr(k.store.Caller(t, 0), n, &namespace.Inode{Mode: unix.S_IFREG, Ctime: ctime}, ForEntry)
 		must(t, err)
 		return n.SizeMayBeStale()
 	}
@@ -123,7 +123,7 @@ func TestGrowthWaitsForReaders(t *testing.T) {
 	var order []any
 	k.pages.awaitProgress = func(thread uint32, _ time.Time) { order = append(order, thread) }
 	k.extendSize = func(int64) { order = append(order, "grow") }
-	_, err := k.Attr(k.store.Caller(t, 1), n, &namespace.Inode{Mode: unix.S_IFREG}, true)
+	_, err := k.Attr(k.store.Caller(t, 1), n, &namespace.Inode{Mode: unix.S_IFREG}, ForStat)
 	must(t, err)
 	k.invalidatePages = func(uint64, int64) { read(2) }
 	for range 3 {

@@ -189,6 +189,7 @@ func (p *pageInvalidator) refreshAroundLocks(ctx context.Context, n *Inode, ende
 // their pages. If the mount has lost its rights meanwhile, Read repeats them once.
 func (c *Cache) DropPages(ino ids.Ino) {
 	if n := c.nodes.Inode(ino); n != nil {
+		c.subscribeCreated(n)
 		c.recalls.start(func() { c.pages.dropAroundRequests(c.ctx, n, true) })
 	}
 }

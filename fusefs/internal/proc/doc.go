@@ -30,6 +30,8 @@
 //     A write below the size that the kernel is known to have appends only if WritesPlainly says so.
 //   - Chowns finds a chown(2) to the user and group -1 while the file is open for writing. Otherwise
 //     that call leaves the ctime and the set-user-ID bit alone.
+//   - HidesAttrs lets the kernel check permissions against attributes whose times may be out of date.
+//     Otherwise the mount reads the current attributes, which may take a round trip.
 //   - HoldsInodeLock saves a wait for a lock that the caller holds itself. Otherwise the wait times out.
 //   - Reads makes a read fail with EINTR if it races with both a remote truncation and a local write.
 //     Otherwise the read may return zeros after the end of the file, as a mapping does.

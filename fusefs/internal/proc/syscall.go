@@ -65,11 +65,22 @@ func processorTime(thread uint32) time.Duration {
 // pwritev2Of32Bits has the number of pwritev2(2) for the 32-bit programs of each architecture.
 var pwritev2Of32Bits = map[string]int64{"amd64": 379, "arm64": 393}
 
-// amd64PathCalls maps open(2), access(2), rename(2), readlink(2), chown(2) and lchown(2), which newer
-// architectures lack, to the equivalents that take a directory descriptor first.
+// amd64PathCalls maps the calls that newer architectures lack to the equivalents that take a directory
+// descriptor first.
 var amd64PathCalls = map[int64]int64{
-	2: unix.SYS_OPENAT, 21: unix.SYS_FACCESSAT, 82: unix.SYS_RENAMEAT, 89: unix.SYS_READLINKAT,
-	92: unix.SYS_FCHOWNAT, 94: unix.SYS_FCHOWNAT,
+	2:  unix.SYS_OPENAT,     // open
+	21: unix.SYS_FACCESSAT,  // access
+	82: unix.SYS_RENAMEAT,   // rename
+	83: unix.SYS_MKDIRAT,    // mkdir
+	84: unix.SYS_UNLINKAT,   // rmdir
+	85: unix.SYS_OPENAT,     // creat, whose mode has none of the flags that EntersDirectory tests
+	86: unix.SYS_LINKAT,     // link
+	87: unix.SYS_UNLINKAT,   // unlink
+	88: unix.SYS_SYMLINKAT,  // symlink
+	89: unix.SYS_READLINKAT, // readlink
+	90: unix.SYS_FCHMODAT,   // chmod
+	92: unix.SYS_FCHOWNAT,   // chown
+	94: unix.SYS_FCHOWNAT,   // lchown
 }
 
 func parseSyscall(thread uint32, text string) Syscall {
@@ -184,6 +195,19 @@ func (in Syscall) Known() bool { return in.number >= 0 }
 // MayRename reports whether the call is rename(2), one of its variants, or unknown.
 func (in Syscall) MayRename() bool {
 	return !in.Known() || in.number == unix.SYS_RENAMEAT || in.number == unix.SYS_RENAMEAT2
+}
+
+// HidesAttrs reports whether the call is one of the common calls that walk a path, and return no
+// attributes to the program.
+func (in Syscall) HidesAttrs() bool {
+	switch in.number {
+	case unix.SYS_OPENAT, unix.SYS_OPENAT2, unix.SYS_FACCESSAT, unix.SYS_FACCESSAT2, unix.SYS_READLINKAT,
+		unix.SYS_RENAMEAT, unix.SYS_RENAMEAT2, unix.SYS_UNLINKAT, unix.SYS_MKDIRAT, unix.SYS_MKNODAT,
+		unix.SYS_LINKAT, unix.SYS_SYMLINKAT, unix.SYS_FCHMODAT, unix.SYS_FCHOWNAT, unix.SYS_UTIMENSAT,
+		unix.SYS_TRUNCATE, unix.SYS_CHDIR, unix.SYS_EXECVE:
+		return true
+	}
+	return false
 }
 
 // WaitsForOFDLock reports whether the call is fcntl(2) with F_OFD_SETLKW.

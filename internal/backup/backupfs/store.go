@@ -93,6 +93,14 @@ func (s *Store) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, err
 	return s.Applied(ctx, sub), nil
 }
 
+// ReadLatestWith is the same as Applied.
+func (s *Store) ReadLatestWith(ctx index.Scope, sub ids.Subgroup, _ []byte) (index.Reader, error) {
+	return s.Applied(ctx, sub), nil
+}
+
+// IsCached is true, because no subgroup is remote.
+func (s *Store) IsCached(ids.Subgroup, []byte) bool { return true }
+
 // ReadAt implements vfs.Reader.
 func (s *Store) ReadAt(_ index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
 	switch {

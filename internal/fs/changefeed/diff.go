@@ -127,10 +127,14 @@ func contentChanges(base change, op contents.Op, begins bool) []change {
 	case contents.Truncate:
 		return []change{one(mountcall.WatchTruncate, op.Ino)}
 	}
+	var all []change
 	if ino := op.Footprint().Written; begins && ino != 0 {
-		return []change{one(mountcall.WatchModify, ino)}
+		all = append(all, one(mountcall.WatchModify, ino))
 	}
-	return nil
+	if write, ok := op.(contents.Write); ok && write.Closes {
+		all = append(all, one(mountcall.WatchWrite, write.Ino))
+	}
+	return all
 }
 
 // namespaceDiff compares the namespace before and after one operation.

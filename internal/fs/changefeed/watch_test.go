@@ -80,6 +80,18 @@ func TestWatch(t *testing.T) {
 	check("confined", got, "create sub/inside", "truncate sub/file")
 }
 
+// A write that closes its file is reported as both.
+func TestWatchClosingWrite(t *testing.T) {
+	w := newWorld(t)
+	file := w.create(ids.RootIno, "file", namespace.Regular)
+	begin := w.resolve(mountcall.WatchRequest{})
+	w.do(1, contents.Begin(contents.Write{Ino: file, AloneUntil: begin, Closes: true}.Encode()))
+	got, _ := w.watch(ids.RootIno, 0, begin)
+	if want := []string{"modify file", "write file"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 // Events have the paths of their time, also within one page.
 func TestWatchPaths(t *testing.T) {
 	w := newWorld(t)

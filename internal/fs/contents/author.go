@@ -19,7 +19,7 @@ func TakesAuthor(op []byte) bool {
 	}
 	switch code(op[0]) &^ (flagBegin | flagQuota) {
 	case codeWrite, codeWriteMany, codeAppend, codeTruncate, codeSetTimes, codePunchHole, codeZeroRange, codeAllocate,
-		codeClone, codeCloneFrom, codeTruncateStep, codeFill, codeBufferedWrite, codeBufferedWriteMany:
+		codeClone, codeCloneFrom, codeTruncateStep, codeFill, codeBufferedWrite, codeBufferedWriteMany, codeClosingWrite:
 		return true
 	}
 	return false

@@ -32,6 +32,7 @@ var ops = []Op{
 	Charge{Quota: 5, Inos: []ids.Ino{2, 3}},
 	Write{Ino: 2, Off: 3},
 	Write{Ino: 2, Off: 3, Quota: 4, AloneUntil: 5},
+	Write{Ino: 2, Off: 3, Quota: 4, AloneUntil: 5, Closes: true},
 	WriteMany{Ino: 2, Parts: []Part{{Off: 3, Len: 4}}, Quota: 5, AloneUntil: 6},
 	Defragment{Ino: 2, Off: MaxSize, Extents: MaxUnmap, AsOf: 5},
 	WriteMany{Ino: 2, Parts: []Part{{Off: MaxSize, Len: 1}, {Off: 3, Len: MaxSize}}, Quota: 4},

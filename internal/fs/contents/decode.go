@@ -89,6 +89,8 @@ func (d *decoder) op() Op {
 		return WriteMany{Ino: d.ino(), Parts: d.parts(), Quota: d.quota()}
 	case codeBufferedWrite:
 		return Write{Ino: d.ino(), Off: d.size(), AloneUntil: d.aloneUntil(), Quota: d.quota()}
+	case codeClosingWrite:
+		return Write{Ino: d.ino(), Off: d.size(), AloneUntil: d.aloneUntil(), Closes: true, Quota: d.quota()}
 	case codeBufferedWriteMany:
 		return WriteMany{Ino: d.ino(), Parts: d.parts(), AloneUntil: d.aloneUntil(), Quota: d.quota()}
 	case codeAppend:

@@ -51,6 +51,7 @@ const (
 
 	codeBufferedWrite     code = 19 // Write with AloneUntil
 	codeBufferedWriteMany code = 20 // WriteMany with AloneUntil
+	codeClosingWrite      code = 21 // Write with AloneUntil and Closes
 
 	codeTruncateStep code = 24 // Truncate with a Limit
 
@@ -109,6 +110,8 @@ type Write struct {
 	// AloneUntil is set if write(2) may return before the operation is applied. The operation then fails with
 	// errs.Stale if it could undo a change that another mount has made after that time (O8).
 	AloneUntil hlc.Timestamp
+	// Closes says that the writer has closed the file, so that no Closed follows. It requires AloneUntil.
+	Closes bool
 }
 
 // WriteMany applies several writes to one file, in order. The log record's data must be exactly the
@@ -255,7 +258,11 @@ type Prune struct {
 // Encode implements Op.
 func (o Write) Encode() []byte {
 	b := codec.AppendUvarints(make([]byte, 0, 40), uint64(codeWrite), uint64(o.Ino), uint64(o.Off))
-	return appendQuota(appendAloneUntil(b, codeBufferedWrite, o.AloneUntil), o.Quota)
+	buffered := codeBufferedWrite
+	if o.Closes {
+		buffered = codeClosingWrite
+	}
+	return appendQuota(appendAloneUntil(b, buffered, o.AloneUntil), o.Quota)
 }
 
 // Encode implements Op.

@@ -9,6 +9,7 @@ import (
 	"dfs/namespace"
 	"dfs/namespace/locks"
 	"dfs/namespace/retain"
+	"dfs/shards/group"
 	"dfs/shards/router"
 )
 
@@ -108,4 +109,17 @@ func redactData(c router.Change) []byte {
 		return contents.Write{Ino: f.Written}.Encode()
 	}
 	return touch.Encode()
+}
+
+// Readable implements router.Guard. A confined client gets only the inodes of the directories that
+// it reaches (GD5). Whether it reaches a file would take more steps, and for a data shard a read of
+// another group. The client has to ask for such a row.
+func (g *Guard) Readable(c router.Change, rows []group.Row) []group.Row {
+	v := (&check{Guard: g, steps: maxRedactSteps}).newView(c.Rows, false)
+	return slices.DeleteFunc(rows, func(row group.Row) bool {
+		if !g.confined {
+			return classOf(c.Sub, row.Key) == private
+		}
+		return c.Sub != ids.Namespace || !namespace.IsInodeKey(row.Key) || !v.contains(ids.Ino(keyNumber(row.Key)))
+	})
 }

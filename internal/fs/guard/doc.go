@@ -35,7 +35,8 @@
 //	     It cannot remove or rename a protected snapshot of any directory. A manager can, and can set
 //	     quotas, but only in the directories below its root. A tenant cannot set keep rules.
 //	GD5  A confined client reads no attribute, name or content of an inode that it cannot reach, and
-//	     no client reads streams. Change notifications reveal no more than reads.
+//	     no client reads streams. Change notifications, and the rows that they bring, reveal no more
+//	     than reads.
 //	GD6  Any gateway admits the requests of an honest mount, also for files that were renamed or
 //	     unlinked within its root while they were open.
 //	GD7  No request makes a replica panic or violate an invariant of its state machines, and the

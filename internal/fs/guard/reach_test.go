@@ -330,6 +330,31 @@ func TestRedact(t *testing.T) {
 	}
 }
 
+// GD5: a change brings along only rows that the client may also read, even if the client once had
+// every key. Among them are the inodes of the client's directories.
+func TestReadable(t *testing.T) {
+	w := newWorld(t)
+	moved := w.create("/home/moved", namespace.Directory)
+	w.rename("/home/moved", "/secret/moved")
+	for _, g := range []*Guard{w.grant(0), w.grant(2)} {
+		shown := map[string]bool{}
+		w.rows(func(sub ids.Subgroup, key []byte) bool {
+			change := router.Change{Sub: sub, Rows: w.x.At(sub, w.now)}
+			if len(g.Readable(change, []group.Row{{Key: key}})) == 0 {
+				return false
+			}
+			shown[string(key)] = true
+			if _, err := w.check(g, router.Request{Access: router.AccessGet, Sub: sub, Key: key, At: hlc.Latest}); err != nil {
+				t.Errorf("the client gets the row %q of subgroup %d, but reading that row fails: %v", key, sub, err)
+			}
+			return false
+		})
+		if !shown[string(namespace.InodeKey(w.inos["/home/sub"]))] || shown[string(namespace.InodeKey(moved))] == g.confined {
+			t.Errorf("a client (confined: %v) gets the rows %#v", g.confined, shown)
+		}
+	}
+}
+
 // A decision that rests on a failed read makes the client try again. A refusal would hide a row from it.
 func TestFailedReadDecidesNothing(t *testing.T) {
 	w := newWorld(t)

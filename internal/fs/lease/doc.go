@@ -11,10 +11,12 @@
 //	rights           the mount may cache or buffer the contents of a file
 //
 // A claim (namespace.Claim) names a directory and some of its parts: the names of its
-// subdirectories (Paths), its entries and their inodes (Listing), or the data of its files
-// (Contents). A mount that needs what another mount holds is the waiter. The waiter recalls the
-// claim, and the holder answers by returning the claim. If the holder stays silent, the waiter
-// revokes the claim.
+// subdirectories (Paths), its entries and their inodes (Listing), the data of its files (Contents),
+// or who may use the directory (Permissions). Mounts that create files in one directory at the same
+// time can all keep Paths and Permissions.
+//
+// A mount that needs what another mount holds is the waiter. The waiter recalls the claim, and the
+// holder answers by returning the claim. If the holder stays silent, the waiter revokes the claim.
 //
 //	reader                      namespace                      writer
 //	  |-- Lease(dir) -------------->|                             |
@@ -131,8 +133,10 @@
 // so further overwrites need no recall until the reader reads again.
 //
 // A mount that is alone in a directory gets its rights for all files there with one request. The
-// first recall splits those rights into rights to the files that are open. Rights have a term and
-// are revoked as leases are, but separately: a mount that is banned from leases keeps its rights.
+// first recall splits those rights into rights to the files that are open. A mount that goes on
+// creating files in such a directory gets the rights to each file with its creation (Created).
+// Rights have a term and are revoked as leases are, but separately: a mount that is banned from
+// leases keeps its rights.
 //
 // A mount uses a right before the grant is durable, or else the first open in each directory would
 // wait for the disks. If the namespace loses a grant in a crash, the mount notices within a term.

@@ -3,6 +3,7 @@ package lease
 import (
 	"cmp"
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -92,6 +93,10 @@ type grantState struct {
 type dirRights struct {
 	grantState
 	files map[ids.Ino]*fileRights
+	// Until sharedUntil, a writer asks only for rights to single files, because another mount has
+	// recalled the privileges for the whole directory. Two mounts that take turns at writing a file
+	// would otherwise take the whole directory from each other for each file.
+	sharedUntil time.Duration
 }
 
 // fileRights is the state of a file that is open, or to which the mount has rights of its own.
@@ -178,6 +183,39 @@ func (s *Sharer) Open(f namespace.FileRef, reads bool) (closed func()) {
 		}
 		s.pruneLocked(f)
 	}
+}
+
+// Creator returns the value for namespace.Create.Sharer. The caller must pass the result of that
+// operation to Created.
+func (s *Sharer) Creator() uint32 { return s.h.cfg.Self.Incarnation }
+
+// Created adopts the rights that the namespace has granted along with a new file. It does not block.
+//
+// This is the one grant that does not come with a Share, so a Share can overtake its result. Suppose
+// that another mount finds the file and recalls the rights, and this mount answers before it has got
+// the result. The other mount then goes on, and this mount must not begin to buffer. So the mount uses
+// the rights only if it has made no Share since the grant, and has seen no recall of the file.
+// Otherwise the next Share returns them.
+func (s *Sharer) Created(result *namespace.CreateResult) {
+	if result.Rights == 0 {
+		return
+	}
+	s.h.mu.Lock()
+	defer s.h.mu.Unlock()
+	f := namespace.FileRef{Home: result.Inode.Home, Ino: result.Ino}
+	s.dirLocked(f.Home).recorded |= result.Rights.Marks()
+	file := s.fileLocked(f)
+	file.recorded |= result.Rights
+	shared := s.seq != result.Seq || s.inFlight != nil || !s.joined
+	recalled := slices.ContainsFunc(s.yields, func(y *yield) bool { return y.File == f })
+	if shared || recalled {
+		s.returnLocked(f.Home)
+		return
+	}
+	s.grants++
+	file.tenure = s.grants
+	file.usable |= result.Rights
+	file.used = s.h.cfg.Monotonic()
 }
 
 // CloseAll undoes all calls of Open. The kernel does not release the handles of a mount that ends.

@@ -76,7 +76,11 @@ func (s *Sharer) nextShareLocked() *namespace.Share {
 	for _, r := range s.requests {
 		if r.state == requestQueued && len(op.Requests) < namespace.MaxFileRequests && len(s.waits) < namespace.MaxWaits {
 			r.state = requestSent
-			op.Requests = append(op.Requests, r.FileRequest)
+			q := r.FileRequest
+			if dir := s.dirs[q.File.Home]; q.Writes && dir != nil {
+				q.OnlyFile = s.h.cfg.Monotonic() < dir.sharedUntil
+			}
+			op.Requests = append(op.Requests, q)
 		}
 	}
 	if !s.speak && len(op.Keep)+len(op.Answers)+len(op.Requests) == 0 {

@@ -47,6 +47,9 @@ func (s *Sharer) adoptRecallsLocked(recalls []namespace.FileRecall) {
 			s.addYieldLocked(r)
 			s.h.startLocked(&s.drainer)
 		} else {
+			if dir := s.dirLocked(r.File.Home); dir.usable&namespace.Privileges != 0 {
+				dir.sharedUntil = s.h.cfg.Monotonic() + fileIdleTime
+			}
 			s.splitLocked(r.File.Home)
 			s.yieldLocked(r)
 		}
@@ -95,6 +98,11 @@ func (s *Sharer) yieldLocked(r namespace.FileRecall) {
 	lost := r.Rights &^ namespace.CachesSize
 	file := s.fileLocked(r.File)
 	file.usable &^= lost
+	// The mount may have missed a grant, if the file's creator was killed before the Create had its
+	// result. Assume so, or else the namespace would keep the grant for as long as the mount runs.
+	if file.opens == 0 && file.recorded|file.inherited == 0 {
+		file.recorded = namespace.Uses | namespace.Privileges
+	}
 	for _, q := range s.requests {
 		if q.File == r.File {
 			q.granted &^= lost

@@ -130,7 +130,7 @@ func (s *Sharer) sweepDirLocked(home ids.Ino, dir *dirRights) {
 	if dir.usable != 0 && now-dir.used >= idle {
 		s.splitLocked(home)
 	}
-	if dir.recorded == 0 && len(dir.files) == 0 {
+	if dir.recorded == 0 && len(dir.files) == 0 && now >= dir.sharedUntil {
 		delete(s.dirs, home)
 	}
 }

@@ -57,7 +57,7 @@ func (h *Holder) startSurveyLocked(s *survey) *survey {
 func (h *Holder) survey(ctx index.Scope, s *survey) {
 	parts := namespace.Paths
 	if _, local := h.router.Locate(ids.Namespace); !local {
-		parts |= namespace.Listing
+		parts |= namespace.Listing | namespace.Permissions
 	}
 	if s.files {
 		parts |= namespace.Contents
@@ -73,7 +73,9 @@ func (h *Holder) survey(ctx index.Scope, s *survey) {
 		claims = append(claims, namespace.Claim{Dir: dir, Parts: parts})
 	}
 	h.take(ctx, claims)
-	dirs = slices.DeleteFunc(dirs, func(dir ids.Ino) bool { return h.held(dir).parts&^namespace.Paths == 0 })
+	dirs = slices.DeleteFunc(dirs, func(dir ids.Ino) bool {
+		return h.held(dir).parts&(namespace.Listing|namespace.Contents) == 0
+	})
 	dirs = h.fetchListings(ctx, dirs, new(surveyEntries))
 	if s.files {
 		h.fetchFiles(ctx, dirs, h.held)

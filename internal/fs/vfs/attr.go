@@ -29,11 +29,24 @@ type Attr struct {
 
 // Attr returns the attributes of a file whose inode has been read from the namespace.
 func (fs *FS) Attr(ctx index.Scope, f *File, inode *namespace.Inode) (Attr, error) {
+	return fs.attr(ctx, f, inode, (*StateReader).FileAttr)
+}
+
+// EntryAttr is like Attr for a live file, with the limits of StateReader.EntryAttr.
+func (fs *FS) EntryAttr(ctx index.Scope, f *File, inode *namespace.Inode) (Attr, error) {
+	return fs.attr(ctx, f, inode, (*StateReader).EntryAttr)
+}
+
+// attr is Attr. read returns the data shard's part of the attributes.
+func (fs *FS) attr(
+	ctx index.Scope, f *File, inode *namespace.Inode,
+	read func(*StateReader, context.Context, *File) (contents.Attr, error),
+) (Attr, error) {
 	if inode.Type() != namespace.Regular {
 		return fs.Merge(f, inode, contents.Attr{}), nil
 	}
 	f.noteInode(inode)
-	data, err := fs.Reads.FileAttr(ctx, f)
+	data, err := read(fs.Reads, ctx, f)
 	if err != nil {
 		return Attr{}, err
 	}

@@ -42,9 +42,14 @@ func newCloseReporter(store Store, ops *submitter, log *slog.Logger) *closeRepor
 }
 
 // closeRun ends h's write run if the run has reached the state least, and arranges for the report.
-// If the file's creation is still queued, the queue reports the close.
+// If the file's creation is still queued, the queue reports the close. If the run's writes are still
+// in a batch, the batch does.
 func (c *closeReporter) closeRun(h *Handle, least runState) {
-	if h.endRun(least) && !(h.fills.Swap(false) && c.store.Leases().Close(h.File.Ino)) {
+	if !h.endRun(least) {
+		return
+	}
+	queued := h.fills.Swap(false) && c.store.Leases().Close(h.File.Ino)
+	if !queued && !c.ops.coalescer.reportClose(h) {
 		c.add(h.File.Ino)
 	}
 }

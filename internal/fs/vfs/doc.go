@@ -55,11 +55,11 @@
 //     answer them before they are delivered (rights.go).
 //
 // A claim names what a lease or an intent covers: a directory and some of its parts. The parts are
-// the names of its subdirectories (Paths), its entries and their inodes (Listing), and the data of
-// its files (Contents). A file is always covered by its home, the directory in which it was
-// created. A mount that needs what another mount holds recalls it, and revokes it if the holder
-// does not answer. To settle a claim or a file is to wait until no mount has changes to it that are
-// only queued or buffered.
+// the names of its subdirectories (Paths), its entries and their inodes (Listing), the data of its
+// files (Contents), and who may use the directory (Permissions). A file is always covered by its
+// home, the directory in which it was created. A mount that needs what another mount holds recalls
+// it, and revokes it if the holder does not answer. To settle a claim or a file is to wait until no
+// mount has changes to it that are only queued or buffered.
 //
 // # Changes
 //

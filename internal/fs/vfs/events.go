@@ -97,6 +97,10 @@ func (fs *FS) onRemoteDataOp(sub ids.Subgroup, at hlc.Timestamp, encoded []byte)
 		for _, ino := range op.Inos {
 			fs.onOtherClose(ino)
 		}
+	case contents.Write:
+		if op.Closes {
+			fs.onOtherClose(op.Ino)
+		}
 	case contents.Truncate, contents.Drop:
 		fs.reaper.schedulePrune(sub)
 	}

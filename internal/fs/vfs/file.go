@@ -153,7 +153,26 @@ func (sr *StateReader) FileAttr(ctx context.Context, f *File) (a contents.Attr, 
 // ReportedAttr asks for no right and no lease. If it recalled the writer's right to buffer, a
 // writer could never buffer while any other kernel remembers the file. And a writer may be waiting
 // for this mount to refresh its kernel, so a request for a lease would delay that writer too.
-func (sr *StateReader) ReportedAttr(ctx context.Context, f *File) (a contents.Attr, err error) {
+func (sr *StateReader) ReportedAttr(ctx context.Context, f *File) (contents.Attr, error) {
+	return sr.reportedAttr(ctx, f, false)
+}
+
+// EntryAttr is like FileAttr for a live file, for the reply to a lookup. If the shard is remote and
+// no lease covers the file, the result is only that of ReportedAttr, which saves a round trip.
+//
+// No program sees that result. Without the lease the reply has no term, so the kernel fetches the
+// attributes again before it shows them, opens the file or reads from the file. sendfile(2) does use
+// the size of an open file without asking, but the mount has heard of every change of such a file
+// that has returned (U36).
+func (sr *StateReader) EntryAttr(ctx context.Context, f *File) (contents.Attr, error) {
+	if !IsRemote(sr.store, sr.store.DataShard(f.Ino)) {
+		return sr.FileAttr(ctx, f)
+	}
+	return sr.reportedAttr(ctx, f, true)
+}
+
+// reportedAttr is ReportedAttr. If wantsLease is set, a read without a lease counts as a miss.
+func (sr *StateReader) reportedAttr(ctx context.Context, f *File, wantsLease bool) (a contents.Attr, err error) {
 	if a, queued := sr.store.Leases().QueuedAttr(f.Ino); queued && f.Idle() {
 		return a, nil
 	}
@@ -161,6 +180,9 @@ func (sr *StateReader) ReportedAttr(ctx context.Context, f *File) (a contents.At
 	err = sr.readShard(ctx, sub, func(ctx index.Scope) (err error) {
 		if err := sr.awaitWrites(ctx, f); err != nil {
 			return err
+		}
+		if wantsLease {
+			sr.leased(ctx, sub, f.claim(namespace.Contents), 0)
 		}
 		var r index.Reader
 		if IsRemote(sr.store, sub) {

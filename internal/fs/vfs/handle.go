@@ -32,6 +32,7 @@ type Handle struct {
 	job         atomic.Pointer[losses.Job] // see FS.beginWrite; may be nil
 	accessed    atomic.Bool                // a read through this handle has been checked for an atime update
 	fills       atomic.Bool                // the file's creation was queued, and the queue may still take writes
+	created     atomic.Bool                // the handle has created its file, and its first write may wait; see writeCoalescer
 	unwritten   atomic.Bool                // the handle has created its file, and not written yet; see bulkFiles
 	intends     atomic.Bool                // see FS.intendToWrite
 	released    atomic.Bool                // FS.endIntent has been called

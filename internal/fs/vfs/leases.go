@@ -130,7 +130,63 @@ func (sr *StateReader) inode(ctx index.Scope, f *File) (index.Reader, namespace.
 	return sr.currentInode(ctx, f)
 }
 
-// ResolveName returns the inode with a name in a live directory. Inode.Quota may be out of date.
+// holds reports whether the mount has a lease on a part of a remote directory. Unlike leased, holds
+// does not ask for a missing lease. The mount gets Paths and Permissions whenever it asks for the
+// Listing, and keeps them when another mount recalls the Listing.
+func (sr *StateReader) holds(dir ids.Ino, part namespace.Parts) bool {
+	claim := namespace.Claim{Dir: dir, Parts: part}
+	return IsRemote(sr.store, ids.Namespace) && sr.store.Leases().Remaining(claim) > 0
+}
+
+// permitted returns the inode ino, whose claims name the directory dir, if the mount has the lease on the
+// Permissions of dir. The state is current only for what that lease covers, and is nil without the lease.
+func (sr *StateReader) permitted(ctx index.Scope, dir, ino ids.Ino) (index.Reader, namespace.Inode) {
+	if sr.holds(dir, namespace.Permissions) {
+		r := draft(ctx, sr.store)
+		if inode, err := namespace.Stat(r, ino); err == nil && inode.Nlink > 0 { // as in leasedInode
+			return r, inode
+		}
+	}
+	return nil, namespace.Inode{}
+}
+
+// DirPermissions returns the inode of a live directory without a round trip, although other mounts
+// may be adding and removing entries. The mode, the owner and the flags are current. The times and
+// the counts may be out of date, so no program may see them.
+//
+// ok is false unless the mount has the lease on the directory's Permissions, and lacks the lease on
+// its Listing. With the Listing, InodeState takes no round trip either. ok is also false if hidden
+// returns false. The caller passes a function that reports whether the times stay hidden, because
+// finding that out has a cost.
+func (sr *StateReader) DirPermissions(ctx index.Scope, f *File, hidden func() bool) (_ namespace.Inode, ok bool) {
+	if f.LeaseDir() != f.Ino || sr.holds(f.Ino, namespace.Listing) || !sr.holds(f.Ino, namespace.Permissions) {
+		return namespace.Inode{}, false
+	}
+	// The other mounts may have finished, so count the miss.
+	if !hidden() || sr.leased(ctx, ids.Namespace, listingOf(f.Ino), 0) {
+		return namespace.Inode{}, false
+	}
+	r, inode := sr.permitted(ctx, f.Ino, f.Ino)
+	return inode, r != nil
+}
+
+// XattrState returns a state that is current for one extended attribute of a live file, if the lease
+// on Permissions shows that without a round trip. Otherwise it returns nil. The lease covers all
+// extended attributes of a directory, and that a file has no capabilities.
+func (sr *StateReader) XattrState(ctx index.Scope, f *File, name string) index.Reader {
+	isDir := f.LeaseDir() == f.Ino
+	if !isDir && name != namespace.CapabilityXattr {
+		return nil
+	}
+	r, inode := sr.permitted(ctx, f.LeaseDir(), f.Ino)
+	if r != nil && !isDir && namespace.Privileged(r, f.Ino, inode, namespace.AttrKillCaps) {
+		return nil // another mount removes capabilities without a recall
+	}
+	return r
+}
+
+// ResolveName returns the inode with a name in a live directory. Inode.Quota may be out of date. So
+// may the times and counts of a directory, unless the mount has the lease on its Listing.
 func (sr *StateReader) ResolveName(ctx index.Scope, parent ids.Ino, name string) (ids.Ino, namespace.Inode, error) {
 	for attempts := 1; ; attempts++ {
 		ino, inode, err := sr.resolveOnce(ctx, parent, name)
@@ -149,9 +205,9 @@ func (sr *StateReader) ResolveName(ctx index.Scope, parent ids.Ino, name string)
 // then reads the inode again under the inode's own claim.
 func (sr *StateReader) resolveOnce(ctx index.Scope, parent ids.Ino, name string) (ino ids.Ino, inode namespace.Inode, err error) {
 	var r index.Reader
-	if sr.leased(ctx, ids.Namespace, listingOf(parent), 0) {
+	if sr.leased(ctx, ids.Namespace, listingOf(parent), 0) || sr.isLeasedSubdir(ctx, parent, name) {
 		ino, inode, err = resolve(draft(ctx, sr.store), parent, name)
-	} else if r, err = sr.settled(ctx, nil, listingOf(parent)); err == nil {
+	} else if r, err = sr.currentEntry(ctx, parent, name); err == nil {
 		ino, inode, err = resolve(r, parent, name)
 	}
 	claim := namespace.ClaimFor(ino, &inode, namespace.Listing)
@@ -167,10 +223,36 @@ func (sr *StateReader) resolveOnce(ctx index.Scope, parent ids.Ino, name string)
 			return ino, inode, nil
 		}
 	}
+	if r == nil && inode.IsDir() {
+		if permitted, inode := sr.permitted(ctx, ino, ino); permitted != nil {
+			return ino, inode, nil
+		}
+	}
 	if r, err = sr.settled(ctx, r, claim); err == nil {
 		inode, err = namespace.Stat(r, ino)
 	}
 	return ino, inode, err
+}
+
+// isLeasedSubdir reports whether the cache has a name as that of a subdirectory, and the lease on the
+// parent's Paths keeps the name from changing. It makes no request.
+func (sr *StateReader) isLeasedSubdir(ctx index.Scope, parent ids.Ino, name string) bool {
+	if !sr.holds(parent, namespace.Paths) || !sr.store.IsCached(ids.Namespace, namespace.DirentKey(parent, name)) {
+		return false
+	}
+	_, t, err := namespace.Lookup(draft(ctx, sr.store), parent, name)
+	return err == nil && t == namespace.Directory
+}
+
+// currentEntry returns a state of the namespace that is current for a directory without a lease. The
+// entry with a name comes along, so that a lookup of a new name takes a single round trip.
+func (sr *StateReader) currentEntry(ctx index.Scope, parent ids.Ino, name string) (index.Reader, error) {
+	r, err := sr.store.ReadLatestWith(ctx, ids.Namespace, namespace.DirentKey(parent, name))
+	if err != nil {
+		return nil, err
+	}
+	sr.noteNamespaceRead(ctx)
+	return sr.settled(ctx, r, listingOf(parent))
 }
 
 func resolve(r index.Reader, parent ids.Ino, name string) (ino ids.Ino, inode namespace.Inode, err error) {

@@ -8,7 +8,7 @@ import (
 
 // The kernel has checked the permissions for these changes, and the namespace checks the rest.
 
-// Create creates a named inode, or fails with errs.Exists. It sets op.Exclusive and op.Shards.
+// Create creates a named inode, or fails with errs.Exists. It sets op.Exclusive, op.Shards and op.Sharer.
 func (fs *FS) Create(ctx *Caller, op namespace.Create) Pending[namespace.CreateResult] {
 	op.Exclusive = true
 	if op.Mode&namespace.ModeType != namespace.Regular.Mode() {
@@ -18,6 +18,7 @@ func (fs *FS) Create(ctx *Caller, op namespace.Create) Pending[namespace.CreateR
 	if res, ok, err := fs.queue(ctx, lease.Change{Op: op, Opens: true}); ok {
 		return finished(decodeCreated(res, err))
 	}
+	op.Sharer = fs.rights.Creator()
 	return fs.createFile(ctx, op, namespace.Claim{Dir: op.Parent, Parts: namespace.Listing | namespace.Contents})
 }
 
@@ -29,7 +30,11 @@ func (fs *FS) createFile(ctx *Caller, op namespace.Op, claim namespace.Claim) Pe
 	}
 	return start(ctx, fs, ids.Namespace, op.Encode(), func(res Result, err error) (namespace.CreateResult, error) {
 		defer fs.ops.release(claim)
-		return decodeCreated(res, err)
+		made, err := decodeCreated(res, err)
+		if err == nil {
+			fs.rights.Created(&made)
+		}
+		return made, err
 	})
 }
 

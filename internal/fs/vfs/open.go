@@ -131,6 +131,7 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 	}
 	_ = fs.checkRules(h, changes, r, inode) // on failure, the first write checks again
 	h.fills.Store(inode.BtimeCalled != 0)
+	h.created.Store(inode.BtimeCalled == 0 && IsRemote(fs.store, fs.store.DataShard(h.File.Ino)))
 	fs.noteCreated(h)
 }
 

@@ -339,6 +339,12 @@ func (SoleRights) Observe(lease.FileObserver) {}
 // Open does nothing.
 func (SoleRights) Open(namespace.FileRef, bool) func() { return func() {} }
 
+// Creator returns 0, which asks for no rights.
+func (SoleRights) Creator() uint32 { return 0 }
+
+// Created does nothing.
+func (SoleRights) Created(*namespace.CreateResult) {}
+
 // CloseAll does nothing.
 func (SoleRights) CloseAll() {}
 

@@ -51,12 +51,17 @@ func (sr *StateReader) Latest(ctx index.Scope, sub ids.Subgroup) (index.Reader, 
 func (sr *StateReader) latest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
 	r, err := sr.store.ReadLatest(ctx, sub)
 	if err == nil && sub == ids.Namespace {
-		sr.MarkAvailable()
-		if c, ok := ctx.(*Caller); ok {
-			c.SawNamespace.Store(true)
-		}
+		sr.noteNamespaceRead(ctx)
 	}
 	return r, err
+}
+
+// noteNamespaceRead records that a linearizable read of the namespace has succeeded.
+func (sr *StateReader) noteNamespaceRead(ctx index.Scope) {
+	sr.MarkAvailable()
+	if c, ok := ctx.(*Caller); ok {
+		c.SawNamespace.Store(true)
+	}
 }
 
 // Newest is like Latest for the namespace, but the reader is not fixed at a timestamp.

@@ -64,6 +64,8 @@ type Leases interface {
 type Rights interface {
 	Observe(lease.FileObserver)
 	Open(f namespace.FileRef, reads bool) (closed func())
+	Creator() uint32
+	Created(*namespace.CreateResult)
 	CloseAll()
 	AnnouncePause()
 	Remaining(namespace.FileRef, namespace.Rights) time.Duration
@@ -146,6 +148,9 @@ type Reader interface {
 	// ReadLatest is a linearizable read: the state includes every operation of the subgroup that
 	// was acknowledged on any node before the call.
 	ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error)
+	// ReadLatestWith is ReadLatest for a caller that goes on to read the row with a key. For a remote
+	// subgroup, the two reads take one round trip.
+	ReadLatestWith(ctx index.Scope, sub ids.Subgroup, key []byte) (index.Reader, error)
 	// CanReadLatest reports whether ReadLatest would return immediately for the given subgroups, or
 	// for all subgroups if none is given. It is false for remote subgroups, and without
 	// arguments if the cluster has several groups.
@@ -177,6 +182,8 @@ type Replica interface {
 	Outage(sub ids.Subgroup) (time.Duration, error)
 	// Applied returns the newest local state of a subgroup, which may lag behind other nodes.
 	Applied(ctx index.Scope, sub ids.Subgroup) index.Reader
+	// IsCached reports whether Applied can read the row with a key of a remote subgroup without a request.
+	IsCached(sub ids.Subgroup, key []byte) bool
 	// DataShard returns the subgroup that stores a file's contents.
 	DataShard(ino ids.Ino) ids.Subgroup
 	// DataShards returns the number of data shards. They are numbered from 1.

@@ -18,6 +18,10 @@ import (
 // 896): the first write is submitted immediately, and later writes are batched until the first is
 // delivered. Otherwise every node would log and apply each line or page that an application writes.
 //
+// The first write to a new file in a remote shard is batched too. Most such files are small, and
+// are closed right after they were written. The batch then carries the whole file and the report of
+// its close. A separate report would cost a later rename an operation, and often a sync.
+//
 // Batched writes have already returned, so they must be flushed before the mount submits anything
 // else (U17). Suppose that a program writes a file and then renames it. If the rename overtook the
 // batch, a crash could leave an incomplete file under the new name.
@@ -44,7 +48,9 @@ type writeBatch struct {
 	quota     ids.Quota
 	parts     []contents.Part
 	atEnd     bool // an append; its only part starts at the kernel's end of file
-	prev      Call // the previous write, whose delivery triggers submission
+	prev      Call // the previous write, whose delivery triggers submission; nil if there is none
+	begins    bool // the batch begins the handle's write run
+	closes    bool // the batch also ends that run, and takes no further write
 
 	aloneUntil hlc.Timestamp // of the first write
 
@@ -61,17 +67,18 @@ const (
 	batchDelay = 4 * time.Millisecond
 )
 
-// add batches a write if it is small and an earlier write to the file is in flight. If taken is
-// false, the caller must submit the write.
+// add batches a write if it is small, and either follows a write that is in flight or is the first
+// to a new file. If taken is false, the caller must submit the write.
 func (c *writeCoalescer) add(ctx context.Context, w Write) (taken bool, err error) {
-	if len(w.Data) > maxCoalescedWrite || !w.Handle.continuesRun() {
+	first := w.Handle.created.Swap(false) && w.aloneUntil != 0 && !w.Append
+	if len(w.Data) > maxCoalescedWrite || !first && !w.Handle.continuesRun() {
 		return false, nil
 	}
 	if err := c.mu.Lock(ctx); err != nil {
 		return false, err
 	}
 	defer c.mu.Unlock()
-	if c.addLocked(w) {
+	if c.addLocked(w, first) {
 		return true, nil
 	}
 	if !c.trySubmitLocked() {
@@ -79,18 +86,21 @@ func (c *writeCoalescer) add(ctx context.Context, w Write) (taken bool, err erro
 			return false, err
 		}
 	}
-	return c.addLocked(w), nil
+	return c.addLocked(w, first), nil
 }
 
 // addLocked adds a write to the batch, or starts a batch if there is none. It reports whether it
-// has taken the write.
-func (c *writeCoalescer) addLocked(w Write) bool {
+// has taken the write. first says that the write is the first to a new file.
+func (c *writeCoalescer) addLocked(w Write, first bool) bool {
 	if !c.store.HasDiskSpace(c.store.DataShard(w.Handle.File.Ino)) {
 		return false // write(2) itself must fail with ENOSPC
 	}
 	part := contents.Part{Off: w.Off, Len: int64(len(w.Data))}
 	if b := c.batch.Load(); b != nil {
 		if b.h != w.Handle || b.quota != w.quota || b.atEnd != w.Append || (b.aloneUntil == 0) != (w.aloneUntil == 0) {
+			return false
+		}
+		if b.closes {
 			return false
 		}
 		if last := b.parts[len(b.parts)-1]; !b.atEnd && last.Off <= w.Off && w.end() <= last.Off+last.Len {
@@ -104,7 +114,7 @@ func (c *writeCoalescer) addLocked(w Write) bool {
 		return true
 	}
 	prev := w.Handle.File.mutableState().writes.newest()
-	if prev == nil {
+	if prev == nil && !first {
 		return false
 	}
 	if earlier, ok := prev.(*writeBatch); ok {
@@ -114,6 +124,7 @@ func (c *writeCoalescer) addLocked(w Write) bool {
 		coalescer: c, h: w.Handle, quota: w.quota, parts: []contents.Part{part}, atEnd: w.Append, prev: prev,
 		aloneUntil: w.aloneUntil, submitted: make(chan struct{}),
 	}
+	b.begins = first && w.Handle.beginRun(b)
 	c.data = append(slices.Grow(c.data[:0], maxBatchBytes), w.Data...)
 	c.batch.Store(b)
 	c.trackWrite(w, b)
@@ -135,7 +146,31 @@ func (b *writeBatch) addPart(p contents.Part) bool {
 	return true
 }
 
-func (b *writeBatch) encode() []byte { return contents.WithAuthor(b.op().Encode(), b.h.author) }
+// reportClose makes the batch report that a handle was closed, if the batch has the handle's whole
+// write run. It reports whether it could, and does not block.
+//
+// The batch must have the whole run because a write can fail. Watchers would then hear of the
+// earlier writes, and never of the close.
+func (c *writeCoalescer) reportClose(h *Handle) bool {
+	if c.batch.Load() == nil || !c.mu.TryLock() {
+		return false
+	}
+	defer c.mu.Unlock()
+	b := c.batch.Load()
+	if b == nil || b.h != h || !b.begins || len(b.parts) > 1 {
+		return false
+	}
+	b.closes = true
+	return true
+}
+
+func (b *writeBatch) encode() []byte {
+	op := contents.WithAuthor(b.op().Encode(), b.h.author)
+	if b.begins {
+		return contents.Begin(op)
+	}
+	return op
+}
 
 func (b *writeBatch) op() contents.Op {
 	ino := b.h.File.Ino
@@ -143,7 +178,7 @@ func (b *writeBatch) op() contents.Op {
 	case b.atEnd:
 		return contents.Append{Ino: ino, Quota: b.quota}
 	case len(b.parts) == 1:
-		return contents.Write{Ino: ino, Off: b.parts[0].Off, Quota: b.quota, AloneUntil: b.aloneUntil}
+		return contents.Write{Ino: ino, Off: b.parts[0].Off, Quota: b.quota, AloneUntil: b.aloneUntil, Closes: b.closes}
 	}
 	return contents.WriteMany{Ino: ino, Parts: b.parts, Quota: b.quota, AloneUntil: b.aloneUntil}
 }
@@ -238,7 +273,7 @@ func (c *writeCoalescer) run(ctx context.Context) {
 			return
 		}
 		b := c.batch.Load() // without the lock, for which a writer would have to wait
-		if b == nil || waitDelivered(ctx, b.prev) != nil || c.batch.Load() != b {
+		if b == nil || b.prev != nil && waitDelivered(ctx, b.prev) != nil || c.batch.Load() != b {
 			continue
 		}
 		if c.mu.Lock(ctx) != nil {

@@ -91,6 +91,22 @@ func (h *Handle) addToRun(op []byte) []byte {
 	return op
 }
 
+// beginRun is addToRun for a batch of writes that is not submitted yet. It reports whether the batch
+// begins the run, and so needs the tag.
+func (h *Handle) beginRun(batch Call) (begins bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	begins = h.runStateLocked() == runNone
+	if begins {
+		h.resetRunLocked()
+	}
+	h.advanceRunLocked(runWrote, hlc.Latest)
+	if begins {
+		h.run.first = batch
+	}
+	return begins
+}
+
 // submitted completes addToRun for an operation that was submitted.
 func (h *Handle) submitted(op []byte, call Call) {
 	if contents.Begins(op) {

@@ -49,7 +49,7 @@
 // other's leases, during the same faults and moves. In addition their monotonic clocks run at different rates, they
 // are slow to answer recalls, and clients hear nothing for longer than a term. These runs check GS22 and GS23 instead
 // of the history of operations. In TestWriteBack the mounts create files in bursts instead, and check GS24 and GS25.
-// In TestRights they buffer and cache the same files, some answer recalls late or never, and they check GS26 to GS28.
+// In TestRights they create, buffer and cache the same files, some answer recalls late or never, and they check GS26 to GS28.
 // In TestJobs, programs that outlive their mounts create the files, and check GS40 and GS41 (script.go).
 //
 //	go test ./tests/sim/groups -run TestLeases -args -seeds=2000

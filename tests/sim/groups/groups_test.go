@@ -57,20 +57,20 @@ func report(s *scenario, failed failure) string {
 
 // totals sums up what has happened in runs.
 type totals struct {
-	seeds, failed, operations, rejected, lost, reads, syncs int
-	moves, crashes, takeovers, truncations, fencings        int
-	updates, lostUpdates, panics, queries, restores, epochs int
-	digests                                                 int
-	reverts, losses, emptied, rewinds, beyondRepair         int
-	defragmented, outrun, fences, skips, loans              int
-	leasedReads, refusals, recalls, revocations             int
-	replaced, restored, relocated                           int
-	deadDisks, recoveries, turnedBack, rotations, handovers int
-	missedMoves                                             int
-	outlived, refusedScripts, cleanEnds                     int
-	queued, lostQueues                                      int
-	buffered, writtenThrough, cachedReads                   int
-	simulated                                               time.Duration
+	seeds, failed, operations, rejected, lost, reads, syncs  int
+	moves, crashes, takeovers, truncations, fencings         int
+	updates, lostUpdates, panics, queries, restores, epochs  int
+	digests                                                  int
+	reverts, losses, emptied, rewinds, beyondRepair          int
+	defragmented, outrun, fences, skips, loans               int
+	leasedReads, leasedWalks, refusals, recalls, revocations int
+	replaced, restored, relocated                            int
+	deadDisks, recoveries, turnedBack, rotations, handovers  int
+	missedMoves                                              int
+	outlived, refusedScripts, cleanEnds                      int
+	queued, lostQueues                                       int
+	buffered, writtenThrough, cachedReads, grantedAtCreate   int
+	simulated                                                time.Duration
 }
 
 func (t *totals) add(s *scenario) {
@@ -107,6 +107,7 @@ func (t *totals) add(s *scenario) {
 	}
 	if y := s.tenancy; y != nil {
 		t.leasedReads, t.refusals = t.leasedReads+y.leasedReads, t.refusals+y.refusals
+		t.leasedWalks += y.leasedWalks
 		t.lostQueues += count(y.lostQueues > 0)
 		if all := y.scripts; all != nil {
 			t.outlived += all.outlived
@@ -117,6 +118,7 @@ func (t *totals) add(s *scenario) {
 			t.buffered += g.buffered
 			t.writtenThrough += g.writtenThrough
 			t.cachedReads += g.cachedReads
+			t.grantedAtCreate += g.grantedAtCreate
 		}
 		for _, h := range y.holders {
 			t.queued += int(h.Stats().Queued)
@@ -165,7 +167,7 @@ func TestLeases(t *testing.T) {
 	total := runSeeds(t, newLeaseScenario)
 	t.Logf("%v; %d reads under a lease, %d refused operations, %d recalls answered, %d waited out",
 		total, total.leasedReads, total.refusals, total.recalls, total.revocations)
-	if total.seeds >= 20 && min(total.leasedReads, total.refusals, total.recalls, total.revocations) == 0 {
+	if total.seeds >= 20 && min(total.leasedReads, total.leasedWalks, total.refusals, total.recalls, total.revocations) == 0 {
 		t.Error("the runs have missed a part of the protocol")
 	}
 }
@@ -175,7 +177,9 @@ func TestRights(t *testing.T) {
 	total := runSeeds(t, newRightsScenario)
 	t.Logf("%v; %d buffered writes, %d others, %d reads of cached pages, %d recalls answered, %d waited out",
 		total, total.buffered, total.writtenThrough, total.cachedReads, total.recalls, total.revocations)
-	if total.seeds >= 20 && min(total.buffered, total.writtenThrough, total.cachedReads, total.revocations) == 0 {
+	t.Logf("%d files came with their rights", total.grantedAtCreate)
+	rarest := min(total.buffered, total.writtenThrough, total.cachedReads, total.revocations, total.grantedAtCreate)
+	if total.seeds >= 20 && rarest == 0 {
 		t.Error("the runs have missed a part of the protocol")
 	}
 }

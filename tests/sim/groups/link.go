@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/internal/leaf/ids"
+	"dfs/shards/group"
 	"dfs/shards/router"
 )
 
@@ -95,6 +96,8 @@ type allowAll struct{ incarnation uint32 }
 func (g allowAll) Mount() uint32               { return g.incarnation }
 func (g allowAll) Incarnation() uint32         { return g.incarnation }
 func (allowAll) Redact(c router.Change) []byte { return c.Op }
+
+func (allowAll) Readable(_ router.Change, rows []group.Row) []group.Row { return rows }
 
 func (allowAll) Check(context.Context, router.Request) (router.Permit, error) {
 	return router.Permit{}, nil

@@ -284,7 +284,13 @@ func (w *worker) sync(subs ...ids.Subgroup) {
 
 func (w *worker) readLatest(sub ids.Subgroup, withHead bool) {
 	r := &read{sub: sub, began: w.s.tick()}
-	state, err := w.router.ReadLatest(index.NewScope(context.Background()), sub)
+	read := w.router.ReadLatest
+	if withHead {
+		read = func(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
+			return w.router.ReadLatestWith(ctx, sub, headKey)
+		}
+	}
+	state, err := read(index.NewScope(context.Background()), sub)
 	w.check(err, "ReadLatest")
 	r.at = index.TimestampOf(state)
 	w.examine(r, state, withHead)

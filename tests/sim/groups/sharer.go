@@ -2,6 +2,8 @@ package groups
 
 import (
 	"context"
+	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -14,14 +16,16 @@ import (
 	"dfs/namespace"
 )
 
-// sharedFiles is the number of files that the mounts of TestRights share. Two have the same home.
+// sharedFiles is the number of files that the mounts of TestRights share at a time. The first two have the root as
+// their home, and are replaced by new files now and then.
 const sharedFiles = 3
 
 // A sharing makes the mounts of a run open, read and write the same files under the real lease.Sharer.
 // A model of the kernel keeps a page and a size for each open file, and serves them without asking.
 type sharing struct {
 	s        *scenario
-	returned [sharedFiles][]*sharedWrite
+	current  [sharedFiles]namespace.FileRef
+	returned map[ids.Ino][]*sharedWrite
 	writes   map[*operation]*sharedWrite
 	revoked  map[ids.NodeID]time.Duration // when each mount has last lost its rights
 
@@ -29,13 +33,13 @@ type sharing struct {
 	// calmFrom is a term after the latest crash. Until then, a mount may use rights that the crash has lost.
 	calmFrom time.Duration
 
-	buffered, writtenThrough, cachedReads int
+	buffered, writtenThrough, cachedReads, grantedAtCreate int
 }
 
 // A sharedWrite is one call of write(2).
 type sharedWrite struct {
 	pendingCall
-	file            int
+	file            ids.Ino
 	began, returned time.Duration
 	buffered        bool
 	overwrites      bool           // it writes the first byte; the others append
@@ -50,7 +54,7 @@ type sharer struct {
 	*sharing
 	m      *mount
 	rights *lease.Sharer
-	files  [sharedFiles]kernelFile
+	files  map[ids.Ino]*kernelFile
 	slow   bool // it takes its time with recalls, as a hostile mount would
 }
 
@@ -69,23 +73,27 @@ type kernelFile struct {
 func newRightsScenario(seed uint64) *scenario {
 	s := newLeaseScenario(seed)
 	s.duration = 6 * time.Second
-	s.tenancy.sharing = &sharing{s: s, writes: map[*operation]*sharedWrite{}, revoked: map[ids.NodeID]time.Duration{}}
+	g := &sharing{
+		s: s, returned: map[ids.Ino][]*sharedWrite{}, writes: map[*operation]*sharedWrite{},
+		revoked: map[ids.NodeID]time.Duration{},
+	}
+	for i := range sharedFiles {
+		g.current[i] = namespace.FileRef{Home: ids.RootIno + ids.Ino(i/2), Ino: leasedFiles + ids.Ino(i)}
+	}
+	s.tenancy.sharing = g
 	if seed%2 == 0 { // crashes excuse a lot, so half of the runs have none
 		s.faults = []func(){s.tenancy.strandHolder, s.tenancy.silenceLink, func() {}, func() {}}
 	}
 	return s
 }
 
-func sharedFile(i int) namespace.FileRef {
-	return namespace.FileRef{Home: ids.RootIno + ids.Ino(i/2), Ino: leasedFiles + ids.Ino(i)}
-}
-
 func (g *sharing) start(m *mount) {
 	t := &sharer{sharing: g, m: m, rights: m.holder.Sharer(), slow: g.s.rng.IntN(8) == 0}
+	t.files = map[ids.Ino]*kernelFile{}
 	t.rights.Observe(lease.FileObserver{
 		Drain:       t.drain,
 		Refresh:     t.refresh,
-		DropPages:   func(ino ids.Ino) { t.files[ino-leasedFiles].drop() },
+		DropPages:   func(ino ids.Ino) { t.file(ino).drop() },
 		ExpireAttrs: func([]ids.Ino) {},
 	})
 	pause := pick(g.s.rng, 300*time.Millisecond, 2*time.Second, 4*time.Second)
@@ -93,9 +101,51 @@ func (g *sharing) start(m *mount) {
 		m.addWorker(func(w *worker) {
 			w.await(w.connected)
 			for w.sleep(g.s.delay(pause)); g.s.phase == working; w.sleep(g.s.delay(pause)) {
-				t.use(w, i)
+				if g.current[i].Home == ids.RootIno && w.rng.IntN(3) == 0 {
+					t.create(w, i)
+				} else {
+					t.use(w, g.current[i], w.rng.IntN(2) == 0, w.rng.IntN(2) == 0)
+				}
 			}
 		})
+	}
+}
+
+// file returns what the mount has buffered and cached of a file.
+func (t *sharer) file(ino ids.Ino) *kernelFile {
+	if t.files[ino] == nil {
+		t.files[ino] = new(kernelFile)
+	}
+	return t.files[ino]
+}
+
+// create replaces the shared file with the index i by a new file, and writes to that file. The other mounts may
+// use the file before the mount has adopted its rights, as they can if the result is slow to arrive.
+func (t *sharer) create(w *worker, i int) {
+	op := namespace.Create{
+		Parent: ids.RootIno, Name: fmt.Sprint("shared", len(t.s.operations)), Mode: 0o100644, Sharer: t.rights.Creator(),
+	}
+	c := w.submit(ids.Namespace, namespace.WithAuthor(op.Encode(), ids.Author{Node: w.id}), nil, false)
+	res, err := c.call.Wait(context.Background())
+	w.check(err, "Create")
+	w.finish(c)
+	if res.Kind != errs.OK {
+		return
+	}
+	made, err := namespace.DecodeCreateResult(res.Body[tagLen:])
+	w.check(err, "DecodeCreateResult")
+	ref := namespace.FileRef{Home: made.Inode.Home, Ino: made.Ino}
+	unused := ref.Ino > lastFileOfWorkers() && ref.Ino < leasedFiles
+	if unused {
+		t.current[i] = ref
+	}
+	w.sleep(t.s.delay(pick(w.rng, 0, 10*time.Millisecond, time.Second)))
+	t.rights.Created(&made)
+	if made.Rights != 0 {
+		t.grantedAtCreate++
+	}
+	if unused {
+		t.use(w, ref, w.rng.IntN(2) == 0, true)
 	}
 }
 
@@ -104,7 +154,7 @@ func (f *kernelFile) drop() {
 }
 
 func (t *sharer) drain(ino ids.Ino) error {
-	f := &t.files[ino-leasedFiles]
+	f := t.file(ino)
 	if f.buffering {
 		t.m.await(func() bool { return !f.buffering })
 	}
@@ -121,7 +171,7 @@ func (t *sharer) refresh(ino ids.Ino, _ bool) error {
 	}
 	t.m.sleep(delay)
 	a, err := t.attr(ino)
-	f := &t.files[ino-leasedFiles]
+	f := t.file(ino)
 	t.m.await(func() bool { return !f.reading })
 	f.drop()
 	f.size = max(f.size, a.Size)
@@ -142,47 +192,49 @@ func (t *sharer) attr(ino ids.Ino) (contents.Attr, error) {
 }
 
 // use is stat(2) of a file, or a snapshot, or opens the file for a while.
-func (t *sharer) use(w *worker, i int) {
-	reads := w.rng.IntN(2) == 0
-	writes := w.rng.IntN(2) == 0
+func (t *sharer) use(w *worker, ref namespace.FileRef, reads, writes bool) {
 	if !reads && !writes {
-		pick(w.rng, t.stat, t.stat, t.snapshot)(w, i)
+		pick(w.rng, t.stat, t.stat, t.snapshot)(w, ref)
 		return
 	}
-	closed := t.rights.Open(sharedFile(i), reads)
-	if f := &t.files[i]; reads {
+	closed := t.rights.Open(ref, reads)
+	if f := t.file(ref.Ino); reads {
 		f.sizedAt = t.s.now()
 		f.drop()
-		size := t.fillPage(w, i)
+		size := t.fillPage(w, ref)
 		f.size = max(f.size, size)
 	}
 	pause := pick(w.rng, time.Millisecond, 20*time.Millisecond, 200*time.Millisecond)
 	for left := 1 + w.rng.IntN(30); left > 0 && t.s.phase == working; left-- {
 		if writes && (!reads || w.rng.IntN(2) == 0) {
-			t.write(w, i)
+			t.write(w, ref)
 		} else {
-			t.sendfile(w, i)
+			t.sendfile(w, ref)
 		}
 		w.sleep(t.s.delay(pause))
 	}
-	for _, write := range t.files[i].pending {
+	for _, write := range t.file(ref.Ino).pending {
 		w.finish(write.pendingCall)
 	}
-	t.files[i].pending = nil
+	t.file(ref.Ino).pending = nil
 	closed()
 }
 
-func (t *sharer) stat(w *worker, i int) {
-	earlier := t.returned[i]
-	w.check(t.rights.Settle(index.NewScope(context.Background()), sharedFile(i), false), "Settle")
-	a, err := t.attr(sharedFile(i).Ino)
+func (t *sharer) stat(w *worker, ref namespace.FileRef) {
+	earlier := t.returned[ref.Ino]
+	w.check(t.rights.Settle(index.NewScope(context.Background()), ref, false), "Settle")
+	a, err := t.attr(ref.Ino)
 	w.check(err, "stat")
 	t.checkSeen("GS26: stat on "+name(w.id), earlier, hlc.Timestamp(a.Ctime))
 }
 
 // snapshot checks that a snapshot would have all writes that have returned on other mounts.
-func (t *sharer) snapshot(w *worker, _ int) {
-	earlier := slices.DeleteFunc(slices.Concat(t.returned[:]...), func(write *sharedWrite) bool { return write.mount == t.m })
+func (t *sharer) snapshot(w *worker, _ namespace.FileRef) {
+	var earlier []*sharedWrite
+	for _, ino := range slices.Sorted(maps.Keys(t.returned)) {
+		earlier = append(earlier, t.returned[ino]...)
+	}
+	earlier = slices.DeleteFunc(earlier, func(write *sharedWrite) bool { return write.mount == t.m })
 	began := t.s.now()
 	w.check(t.rights.SettleAll(index.NewScope(context.Background())), "SettleAll")
 	if t.s.now()-began < namespace.SnapshotPatience {
@@ -191,19 +243,19 @@ func (t *sharer) snapshot(w *worker, _ int) {
 }
 
 // fillPage is a READ for the page cache. It returns the size of the file.
-func (t *sharer) fillPage(w *worker, i int) int64 {
-	f := &t.files[i]
-	earlier := t.returned[i]
+func (t *sharer) fillPage(w *worker, ref namespace.FileRef) int64 {
+	f := t.file(ref.Ino)
+	earlier := t.returned[ref.Ino]
 	f.reading = true
 	began := t.s.now()
 	losses := t.rights.Losses()
-	w.check(t.rights.Cache(index.NewScope(context.Background()), sharedFile(i)), "Cache")
-	covered := t.rights.Remaining(sharedFile(i), namespace.CachesSize) > 0
-	a, err := t.attr(sharedFile(i).Ino)
+	w.check(t.rights.Cache(index.NewScope(context.Background()), ref), "Cache")
+	covered := t.rights.Remaining(ref, namespace.CachesSize) > 0
+	a, err := t.attr(ref.Ino)
 	w.check(err, "read")
 	f.reading = false
 	took := t.s.now() - began
-	valid := t.rights.Fetched(sharedFile(i), losses, took)
+	valid := t.rights.Fetched(ref, losses, took)
 	f.sparedUntil = t.s.now() + 2*took + namespace.LeaseTerm/4
 	f.hasPage = covered && valid
 	f.page = hlc.Timestamp(a.Ctime)
@@ -215,47 +267,46 @@ func (t *sharer) fillPage(w *worker, i int) int64 {
 }
 
 // sendfile reads what the kernel has cached.
-func (t *sharer) sendfile(w *worker, i int) {
+func (t *sharer) sendfile(w *worker, ref namespace.FileRef) {
 	if w.pausedUntil > 0 && t.s.now() < w.pausedUntil+namespace.LeaseTerm/2 {
 		return // a mount that hangs cannot drop pages
 	}
-	f := &t.files[i]
-	spared := t.s.now() < f.sparedUntil && t.rights.Remaining(sharedFile(i), namespace.UsesFile) == 0
+	f := t.file(ref.Ino)
+	spared := t.s.now() < f.sparedUntil && t.rights.Remaining(ref, namespace.UsesFile) == 0
 	if f.hasPage && !spared {
 		t.cachedReads++
-		t.checkSeen("GS27: a cached page on "+name(w.id), t.returned[i], f.page)
+		t.checkSeen("GS27: a cached page on "+name(w.id), t.returned[ref.Ino], f.page)
 	}
-	for _, write := range t.returned[i] {
+	for _, write := range t.returned[ref.Ino] {
 		if t.counts(write) && f.sizedAt > max(t.revoked[w.id], t.calmFrom) && write.mount != t.m && f.size < write.size {
 			fail("GS27: %s caches the size %d after operation %d has returned with %d", name(w.id), f.size, write.id, write.size)
 		}
 	}
 	if !f.hasPage && w.rng.IntN(2) == 0 {
-		t.fillPage(w, i)
+		t.fillPage(w, ref)
 	}
 }
 
 // write is write(2) as package vfs makes it.
-func (t *sharer) write(w *worker, i int) {
+func (t *sharer) write(w *worker, ref namespace.FileRef) {
 	ctx := index.NewScope(context.Background())
-	ref := sharedFile(i)
 	t.noteCrashes()
-	write := &sharedWrite{file: i, began: t.s.now(), follows: t.returned[i]}
+	write := &sharedWrite{file: ref.Ino, began: t.s.now(), follows: t.returned[ref.Ino]}
 	write.operation = &operation{id: -1, mount: t.m} // until it is submitted
 	w.check(t.rights.BeforeChange(ctx, ref), "BeforeChange")
 	until := t.rights.AloneUntil(ref)
 	op := pick[contents.Op](w.rng, contents.Append{Ino: ref.Ino}, contents.Write{Ino: ref.Ino, AloneUntil: until})
 	_, write.overwrites = op.(contents.Write)
 	encoded := contents.WithAuthor(op.Encode(), ids.Author{Node: w.id})
-	t.files[i].buffering = until != 0
+	t.file(ref.Ino).buffering = until != 0
 	if until != 0 && w.rng.IntN(4) == 0 {
 		t.holdBack(w, write)
 	}
 	write.pendingCall = w.submit(ids.ShardOf(ref.Ino, dataShards), encoded, []byte{1}, false)
-	t.files[i].buffering = false
+	t.file(ref.Ino).buffering = false
 	t.writes[write.operation] = write
-	t.files[i].pending = append(t.files[i].pending, write)
-	t.files[i].drop()
+	t.file(ref.Ino).pending = append(t.file(ref.Ino).pending, write)
+	t.file(ref.Ino).drop()
 	if write.buffered {
 		return
 	}
@@ -276,7 +327,7 @@ func (t *sharer) write(w *worker, i int) {
 		}
 	}
 	write.returned = t.s.now()
-	t.returned[i] = append(t.returned[i], write)
+	t.returned[ref.Ino] = append(t.returned[ref.Ino], write)
 }
 
 // holdBack lets a write return before it is submitted, as one in a batch does. At times the mount is cut off
@@ -304,7 +355,7 @@ func (g *sharing) onEffect(r index.Reader, e *effect) {
 	if write.overwrites {
 		g.checkNotLate(write)
 	} else {
-		a, _ := contents.Stat(r, sharedFile(write.file).Ino)
+		a, _ := contents.Stat(r, write.file)
 		write.size = a.Size
 	}
 	g.checkSeen("GS26: a write on "+name(e.op.mount.id), write.follows, e.at)

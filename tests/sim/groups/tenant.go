@@ -30,14 +30,17 @@ type tenancy struct {
 	revoked    bool
 	lostQueues int // batches that came too late, once for each replica
 
-	leasedReads, refusals int
-	holders               []*lease.Holder // of all processes so far
+	leasedReads, leasedWalks, refusals int
+	holders                            []*lease.Holder // of all processes so far
 }
 
 // An item is an inode in the namespace, or a file in its data shard.
 type item struct {
 	sub ids.Subgroup
 	ino ids.Ino
+	// onlyOwner restricts the item to the owner of a directory, which the lease on Permissions covers.
+	// A reader of such an item may miss the changes of the directory's entries.
+	onlyOwner bool
 }
 
 // A floor is the latest ctime of an item that any mount has seen. A crash may take it back.
@@ -59,6 +62,7 @@ type tenant struct {
 type promise struct {
 	claim namespace.Claim
 	until time.Duration
+	owner uint32 // for item.onlyOwner
 }
 
 // leasedFiles is the first of some files that only tenants write. All have the root as their home.
@@ -129,9 +133,9 @@ func (t *tenant) onRecalled(claims []namespace.Claim) {
 
 func (t *tenant) anyItem(w *worker) item {
 	if ino := leasedFiles + ids.Ino(w.rng.IntN(2)); w.rng.IntN(2) == 0 {
-		return item{ids.ShardOf(ino, dataShards), ino}
+		return item{sub: ids.ShardOf(ino, dataShards), ino: ino}
 	}
-	return item{ids.Namespace, pick(w.rng, ids.RootIno, ids.RootIno, ids.RootIno+1, ids.RootIno+2)}
+	return item{sub: ids.Namespace, ino: pick(w.rng, ids.RootIno, ids.RootIno, ids.RootIno+1, ids.RootIno+2)}
 }
 
 func (i item) contentsClaim() namespace.Claim {
@@ -147,7 +151,30 @@ func (i item) ctime(r index.Reader) hlc.Timestamp {
 	return hlc.Timestamp(a.Ctime)
 }
 
-func (t *tenant) read(w *worker) { t.readItem(w, t.anyItem(w)) }
+func (t *tenant) read(w *worker) {
+	t.readItem(w, t.anyItem(w))
+	t.walkThroughRoot(w)
+}
+
+// walkThroughRoot reads the owner of the root under the lease on its Permissions, as the kernel's
+// permission check does. The mount gets that lease along with the lease on the Listing.
+func (t *tenant) walkThroughRoot(w *worker) {
+	i := item{sub: ids.Namespace, ino: ids.RootIno, onlyOwner: true}
+	claim := namespace.Claim{Dir: i.ino, Parts: namespace.Permissions}
+	want := t.floors[i]
+	left := t.holder.Remaining(claim)
+	ctx := index.NewScope(context.Background())
+	if _, local := w.router.Locate(i.sub); local || left == 0 || !w.router.IsCached(i.sub, namespace.InodeKey(i.ino)) {
+		return
+	}
+	inode, _ := namespace.Stat(w.router.Applied(ctx, i.sub), i.ino)
+	w.check(ctx.ReadErr(), "a walk under a lease")
+	t.cached[i] = promise{claim: claim, until: t.monotonic() + left, owner: inode.UID}
+	t.leasedWalks++
+	if got := hlc.Timestamp(inode.Ctime); got < want.ctime && want.crashes == len(t.s.crashes) {
+		fail("GS22: under a lease, %s reads the root's owner as of %d after a change at %d", name(w.id), got, want.ctime)
+	}
+}
 
 // readItem reads an item as package vfs does, and checks what it finds under a lease.
 func (t *tenant) readItem(w *worker, i item) {
@@ -172,7 +199,7 @@ func (t *tenant) readItem(w *worker, i item) {
 		t.raise(i, floor{i.ctime(state), crashes})
 		return
 	}
-	t.cached[i] = promise{claim, t.monotonic() + left}
+	t.cached[i] = promise{claim: claim, until: t.monotonic() + left}
 	state := w.router.Applied(ctx, i.sub)
 	got := i.ctime(state)
 	w.check(state.Err(), "a read under a lease")
@@ -203,10 +230,14 @@ func (y *tenancy) raise(i item, f floor) {
 	}
 }
 
+// firstOwner is above the user IDs that other workers give to inodes, so each chown of a tenant changes the owner.
+const firstOwner = 1000
+
 // change changes an item or a name, as package vfs does.
 func (t *tenant) change(w *worker) {
 	i, crashes := t.anyItem(w), len(t.s.crashes)
-	op, data := namespace.SetAttr{Ino: i.ino, Valid: namespace.AttrUID}.Encode(), []byte(nil)
+	owner := firstOwner + uint32(len(t.s.operations))
+	op, data := namespace.SetAttr{Ino: i.ino, Valid: namespace.AttrUID, UID: owner}.Encode(), []byte(nil)
 	var claims []namespace.Claim
 	switch {
 	case i.sub != ids.Namespace:
@@ -225,6 +256,7 @@ func (t *tenant) change(w *worker) {
 		res, err := c.call.Wait(context.Background())
 		if w.check(err, "an operation"); res.Kind == errs.OK && i.ino != 0 {
 			t.raise(i, floor{res.Timestamp, crashes})
+			t.raise(item{sub: i.sub, ino: i.ino, onlyOwner: true}, floor{res.Timestamp, crashes})
 		}
 		if w.finish(c); res.Kind != errs.Leased {
 			return
@@ -250,9 +282,16 @@ func (y *tenancy) checkPromises(r index.Reader, e *effect) {
 			continue
 		}
 		for i, p := range t.cached {
-			if i.sub == e.op.sub && t.monotonic() < p.until && i.ctime(r) == e.at {
+			if i.sub == e.op.sub && t.monotonic() < p.until && i.ctime(r) == e.at && (!i.onlyOwner || p.losesOwner(e)) {
 				fail("GS23: operation %d changes %+v while %s caches it", e.op.id, i, name(id))
 			}
 		}
 	}
+}
+
+// losesOwner reports whether an operation that has changed a directory has given it another owner than the promise has.
+func (p promise) losesOwner(e *effect) bool {
+	op, _ := namespace.Decode(e.op.op)
+	chown, ok := op.(namespace.SetAttr)
+	return ok && chown.UID != p.owner
 }

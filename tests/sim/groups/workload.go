@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 	"math/rand/v2"
+	"slices"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
@@ -24,6 +25,16 @@ const (
 func anyInode(rng *rand.Rand) ids.Ino { return ids.RootIno + ids.Ino(rng.IntN(inodes)) }
 
 func anyName(rng *rand.Rand) string { return pick(rng, "a", "b", "c", "d", "e") }
+
+// lastFileOfWorkers returns the highest result of fileIn.
+func lastFileOfWorkers() (ino ids.Ino) {
+	var found [dataShards + 1]int
+	for slices.Min(found[1:]) < 2 {
+		ino++
+		found[ids.ShardOf(ino, dataShards)]++
+	}
+	return ino
+}
 
 // fileIn returns one of the first two inodes of a data shard.
 func fileIn(rng *rand.Rand, sub ids.Subgroup) ids.Ino {

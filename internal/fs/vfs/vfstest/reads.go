@@ -43,6 +43,16 @@ func (s *Store) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, err
 	return s.hooked(ctx, sub, r), nil
 }
 
+// ReadLatestWith implements vfs.Reader.
+func (s *Store) ReadLatestWith(ctx index.Scope, sub ids.Subgroup, key []byte) (index.Reader, error) {
+	s.Accesses[sub].Add(1)
+	r, err := s.Store.ReadLatestWith(ctx, sub, key)
+	if err != nil {
+		return nil, err
+	}
+	return s.hooked(ctx, sub, r), nil
+}
+
 // ReadAt implements vfs.Reader.
 func (s *Store) ReadAt(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
 	if s.Faults.due() {
