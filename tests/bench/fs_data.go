@@ -66,11 +66,13 @@ func (r *run) read(name string) error {
 	})
 }
 
+// seqReadCold reads the large file through a mount that has not written it. The writer's mount may
+// keep the file in a cache of its own, which the kernel cannot drop.
 func seqReadCold(r *run) error {
-	if err := r.dropCache(r.bigPath(0)); err != nil {
+	if err := r.dropCache(r.bigPath(1)); err != nil {
 		return err
 	}
-	return r.read(r.bigPath(0))
+	return r.read(r.bigPath(1))
 }
 
 // seqReadWarm measures a cached read. It reads the file once beforehand, because the other target's
@@ -86,13 +88,6 @@ func seqReadWarm(r *run) error {
 	}
 	r.resetCPU()
 	return r.read(r.bigPath(0))
-}
-
-func seqReadOther(r *run) error {
-	if err := r.dropCache(r.bigPath(1)); err != nil {
-		return err
-	}
-	return r.read(r.bigPath(1))
 }
 
 // dropCache drops all kernel caches if FS.Drop is set and that is permitted, and otherwise the
@@ -184,11 +179,13 @@ func appendSync(r *run) error {
 	return errors.Join(err, f.Close())
 }
 
+// randomRead reads the large file through the last mount, which has not written it.
 func randomRead(r *run) error {
-	if err := r.dropCache(r.bigPath(0)); err != nil {
+	name := r.bigPath(len(r.mounts) - 1)
+	if err := r.dropCache(name); err != nil {
 		return err
 	}
-	f, err := os.Open(r.bigPath(0))
+	f, err := os.Open(name)
 	if err != nil {
 		return err
 	}

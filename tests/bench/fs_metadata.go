@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"time"
 )
 
 const (
@@ -44,6 +45,23 @@ func createSerial(r *run) error {
 	}
 	p := randomBytes(page)
 	return r.timeEach(r.scaled(smallFiles), func(i int) error { return writeFile(r.smallPath(0, "small", i), p) })
+}
+
+// createIsolated pauses before each file, for so long that no mount takes the files for a burst. The
+// pauses do not count.
+func createIsolated(r *run) error {
+	const pause = 30 * time.Millisecond
+	if err := r.makeSmallDirs("isolated"); err != nil {
+		return err
+	}
+	p := randomBytes(page)
+	for i := range r.scaled(smallFiles / 10) {
+		time.Sleep(pause)
+		if err := r.timeEach(1, func(int) error { return writeFile(r.smallPath(0, "isolated", i), p) }); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // inParallel calls fn(0) to fn(n-1) concurrently and joins their errors.
@@ -97,10 +115,10 @@ func statAll(r *run) error {
 	})
 }
 
-func (r *run) readAll(mount int) error {
+func (r *run) readAll(mount int, set string) error {
 	p := make([]byte, 2*page)
 	return r.timeEach(r.scaled(smallFiles), func(i int) error {
-		f, err := os.Open(r.smallPath(mount, "small", i))
+		f, err := os.Open(r.smallPath(mount, set, i))
 		if err != nil {
 			return err
 		}
@@ -112,15 +130,57 @@ func (r *run) readAll(mount int) error {
 	})
 }
 
-func readSmall(r *run) error { return r.readAll(0) }
+func readSmall(r *run) error { return r.readAll(0, "small") }
 
-func readSmallOther(r *run) error { return r.readAll(1) }
+// prepareSmall writes a set of small files through the first mount, outside of the measurement. It
+// syncs their directories, so that the mount has nothing left to send.
+func (r *run) prepareSmall(set string) error {
+	if err := r.makeSmallDirs(set); err != nil {
+		return err
+	}
+	p := randomBytes(page)
+	for i := range r.scaled(smallFiles) {
+		if err := writeFile(r.smallPath(0, set, i), p); err != nil {
+			return err
+		}
+	}
+	for i := range smallDirs {
+		if err := tool(r.scratch, "sync", filepath.Dir(r.smallPath(0, set, i))); err != nil {
+			return err
+		}
+	}
+	r.resetCPU()
+	return nil
+}
 
-func renameAll(r *run) error {
+// readSmallOther reads small files for the first time, through a mount that has not written them.
+func readSmallOther(r *run) error {
+	if err := r.prepareSmall("unread"); err != nil {
+		return err
+	}
+	return r.readAll(1, "unread")
+}
+
+func (r *run) renameAll(set string) error {
 	return r.timeEach(r.scaled(smallFiles), func(i int) error {
-		name := r.smallPath(0, "small", i)
+		name := r.smallPath(0, set, i)
 		return os.Rename(name, name+".new")
 	})
+}
+
+func renameSmall(r *run) error { return r.renameAll("small") }
+
+// renameAfterRead renames small files that another mount has just read. That mount is idle by then.
+func renameAfterRead(r *run) error {
+	if err := r.prepareSmall("read"); err != nil {
+		return err
+	}
+	unmeasured := run{target: r.target, scale: r.scale}
+	if err := unmeasured.readAll(1, "read"); err != nil {
+		return err
+	}
+	r.resetCPU()
+	return r.renameAll("read")
 }
 
 func unlinkAll(r *run) error {

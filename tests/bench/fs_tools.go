@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -64,15 +65,69 @@ func (r *run) timeTool(program string, args ...string) error {
 	return r.time(r.scaled(sourceEntries), func() error { return tool(r.dir(0), program, args...) })
 }
 
-func untar(r *run) error {
+// archive returns the path of a tar file of the source tree, on the local disk.
+func (r *run) archive() (string, error) {
 	source, err := r.source()
-	if err == nil {
-		err = tool(r.scratch, "tar", "-cf", "source.tar", "--exclude=.git", filepath.Base(source))
+	if err != nil {
+		return "", err
 	}
+	return source + ".tar", tool(r.scratch, "tar", "-cf", "source.tar", "--exclude=.git", filepath.Base(source))
+}
+
+func untar(r *run) error {
+	archive, err := r.archive()
 	if err != nil {
 		return err
 	}
-	return r.timeTool("tar", "-xf", source+".tar")
+	return r.timeTool("tar", "-xf", archive)
+}
+
+// firstGrep searches a new copy of the source tree, through a mount that has not written it.
+func firstGrep(r *run) error {
+	archive, err := r.archive()
+	if err != nil {
+		return err
+	}
+	const prepare = `mkdir searched && tar -xf "$0" -C searched && find searched -type d -exec sync {} +`
+	if err := tool(r.dir(0), "sh", "-c", prepare, archive); err != nil {
+		return err
+	}
+	// The status of grep is 1 if it has read all files and found nothing.
+	return r.timeTool("sh", "-c", `grep -r absent "$0"; test $? = 1`, filepath.Join(r.dir(1), "searched"))
+}
+
+// untarAndRemoveWhenBusy unpacks and removes the source tree while other processes want all
+// processors. It counts each entry once.
+func untarAndRemoveWhenBusy(r *run) error {
+	const busyLoops = 8
+	archive, err := r.archive()
+	if err != nil {
+		return err
+	}
+	for range busyLoops {
+		loop := exec.Command("sh", "-c", "while :; do :; done")
+		loop.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+		if err := loop.Start(); err != nil {
+			return err
+		}
+		defer func() {
+			_ = loop.Process.Kill()
+			_ = loop.Wait()
+		}()
+	}
+	return r.timeTool("sh", "-c", `mkdir busy && tar -xf "$0" -C busy && rm -rf busy`, archive)
+}
+
+// copyAndMove runs a script that starts cp and then mv for each file, so no process changes more
+// than one file. It counts files.
+func copyAndMove(r *run) error {
+	const script = `mkdir script; for i in $(seq $1); do cp "$0" script/$i.new; mv script/$i.new script/$i; done`
+	original := filepath.Join(r.scratch, "original")
+	if err := writeFile(original, randomBytes(page)); err != nil {
+		return err
+	}
+	files := r.scaled(smallFiles / 4)
+	return r.time(files, func() error { return tool(r.dir(0), "sh", "-ec", script, original, fmt.Sprint(files)) })
 }
 
 // syncAfterUntar measures only the sync(1) that follows each of several untars.

@@ -38,6 +38,7 @@ The nodes of --cluster are set up with dfs init and dfs join, and use TCP with T
 the baseline is a second such cluster that runs another dfs binary. The rates of untar, git
 and rm -rf are in entries of the tree. The dd workload bypasses the filesystem, and shows the most
 that three replicas on this disk could write. The workloads of a snapshot run only if --only names them.
+Cold reads and first reads use a mount that has not written the files, if there are several mounts.
 
 Workloads:
   ` + strings.Join(bench.WorkloadNames(), "\n  "),

@@ -11,6 +11,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -23,12 +24,17 @@ vary from day to day.
 
 The benchmarks that start a cluster run the binary that --dfs names. fs, failover and history compare it
 with a second one, given by --against. multicast, replication and objects measure the code that this
-program was built with.`
+program was built with.
+
+With --round-trip, a benchmark runs in a network namespace of its own, in which every packet is
+delayed, also between nodes and in the baseline. That needs root.`
 
 // env holds the flags that all commands share.
 type env struct {
 	dfs    string // the binary under test; empty means the one next to this program
 	asJSON bool
+
+	roundTrip time.Duration // added to each exchange over TCP
 }
 
 func main() {
@@ -66,12 +72,14 @@ func newRoot() *cobra.Command {
   dfs-bench idle                     # the CPU time of an idle node
   dfs-bench scrub                    # a client during a scrub
   dfs-bench scale                    # 12 nodes against 3`,
+		PersistentPreRunE: func(*cobra.Command, []string) error { return e.addRoundTrip() },
 		SilenceErrors:     true,
 		SilenceUsage:      true,
 		CompletionOptions: cobra.CompletionOptions{DisableDefaultCmd: true},
 	}
 	root.PersistentFlags().StringVar(&e.dfs, "dfs", "", "the dfs `binary` to measure (default: next to this program)")
 	root.PersistentFlags().BoolVar(&e.asJSON, "json", false, "print JSON")
+	root.PersistentFlags().DurationVar(&e.roundTrip, "round-trip", 0, "add this `time` to each round trip over TCP")
 	root.AddCommand(newFS(e), newFailover(e), newMulticast(e), newReplication(e), newObjects(e), newScale(e),
 		newAgeing(e), newHistory(e), newReplicate(e), newIdle(e), newScrub(e), newDisks(e), newRebuild(e),
 		newBackup(e), newMember(), newLoopback())

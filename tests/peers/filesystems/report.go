@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"dfs/tests/bench"
+	"dfs/tests/delay"
 )
 
 // A report is the result of a comparison. Its filesystems are dfs, then dfs without write-back and the
@@ -25,7 +26,7 @@ type report struct {
 }
 
 func (r *report) measure(ctx context.Context) (err error) {
-	if r.ping, err = measureRoundTrip(); err != nil {
+	if r.ping, err = delay.RoundTrip(); err != nil {
 		return err
 	}
 	stolen, total := cpuTicks()

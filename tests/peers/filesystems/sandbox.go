@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"dfs/tests/delay"
 )
 
 // The comparison runs in a sandbox: it is the first process of new PID, mount and network namespaces.
@@ -57,7 +59,7 @@ func setUpSandbox(dir string, roundTrip time.Duration) error {
 	s.run("ip", "link", "set", "lo", "up")
 	s.run("ip", "address", "add", address+"/24", "dev", "lo")
 	if roundTrip > 0 {
-		s.delayPackets(roundTrip)
+		s.do(func() error { return delay.Packets(roundTrip, address) })
 	}
 	return s.err
 }

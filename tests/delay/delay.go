@@ -1,4 +1,4 @@
-package main
+package delay
 
 import (
 	"bytes"
@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"os/exec"
 	"runtime"
 	"slices"
 	"strings"
@@ -14,37 +15,39 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Not every kernel has netem. So the sandbox routes its packets to a TUN device instead of the loopback
-// interface, and this program writes each one back later. That costs two more copies of each packet.
-
 const (
-	delayDevice = "delay"
-	delayMTU    = 65535 // about that of the loopback interface
+	device = "delay"
+	mtu    = 65535 // about that of the loopback interface
 )
 
-// delayPackets adds roundTrip to every exchange in the sandbox, also between servers.
-func (s *site) delayPackets(roundTrip time.Duration) {
-	s.do(func() error {
-		fd, err := openTUN(delayDevice)
-		if err == nil {
-			go echoPackets(fd, roundTrip/2)
-		}
+// Packets adds roundTrip to every exchange with 127.0.0.1 and with the other local addresses that
+// are given, for as long as this process runs. The process must have a network namespace of its own.
+func Packets(roundTrip time.Duration, addresses ...string) error {
+	fd, err := openTUN(device)
+	if err != nil {
 		return err
-	})
+	}
+	go echoPackets(fd, roundTrip/2)
 	for name, value := range map[string]string{"accept_local": "1", "route_localnet": "1", "rp_filter": "0"} {
-		for _, device := range []string{"all", delayDevice} {
-			s.do(func() error { return os.WriteFile("/proc/sys/net/ipv4/conf/"+device+"/"+name, []byte(value), 0) })
+		for _, dir := range []string{"all", device} {
+			if err := os.WriteFile("/proc/sys/net/ipv4/conf/"+dir+"/"+name, []byte(value), 0); err != nil {
+				return err
+			}
 		}
 	}
-	ip := func(format string, args ...any) { s.run("ip", strings.Fields(fmt.Sprintf(format, args...))...) }
-	ip("link set %s mtu %d txqueuelen 10000 up", delayDevice, delayMTU)
-	for _, host := range []string{address, "127.0.0.1"} {
-		ip("route add %s dev %s src %[1]s table 1", host, delayDevice)
+	commands := []string{"link set lo up", fmt.Sprintf("link set %s mtu %d txqueuelen 10000 up", device, mtu)}
+	for _, host := range append(addresses, "127.0.0.1") {
+		commands = append(commands, fmt.Sprintf("route add %s dev %s src %[1]s table 1", host, device))
 	}
 	// Packets from sockets take those routes. Those from the device go on to the table of local addresses.
-	ip("rule add priority 1 iif lo table 1")
-	ip("rule add priority 2 table local")
-	ip("rule delete priority 0")
+	commands = append(commands,
+		"rule add priority 1 iif lo table 1", "rule add priority 2 table local", "rule delete priority 0")
+	for _, command := range commands {
+		if out, err := exec.Command("ip", strings.Fields(command)...).CombinedOutput(); err != nil {
+			return fmt.Errorf("ip %s: %w: %s", command, err, bytes.TrimSpace(out))
+		}
+	}
+	return nil
 }
 
 // openTUN creates a TUN device that lasts as long as this process.
@@ -72,7 +75,7 @@ func echoPackets(fd int, delay time.Duration) {
 		data []byte
 	}
 	var queue []packet
-	for buf := make([]byte, delayMTU); ; {
+	for buf := make([]byte, mtu); ; {
 		for ; len(queue) > 0 && time.Until(queue[0].due) <= 0; queue = queue[1:] {
 			_, _ = unix.Write(fd, queue[0].data) // TCP repeats a lost packet
 		}
@@ -88,8 +91,8 @@ func echoPackets(fd int, delay time.Duration) {
 	}
 }
 
-// measureRoundTrip returns the median time in which a byte comes back over TCP.
-func measureRoundTrip() (time.Duration, error) {
+// RoundTrip returns the median time in which a byte comes back over TCP.
+func RoundTrip() (time.Duration, error) {
 	l, err := net.Listen("tcp", "localhost:0")
 	if err != nil {
 		return 0, err
