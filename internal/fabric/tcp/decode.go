@@ -99,7 +99,7 @@ func (d *decoder) consumeHeader(p []byte) ([]byte, error) {
 func (d *decoder) consumePayload(p []byte) {
 	d.remaining -= len(p)
 	if d.h.kind == frameMessage {
-		d.msg = append(d.msg, p...) // allocate for the bytes received, not the size claimed (K4)
+		d.appendToMessage(p)
 		return
 	}
 	mem := d.targetMemory()
@@ -111,6 +111,17 @@ func (d *decoder) consumePayload(p []byte) {
 		return
 	}
 	d.storeWords(mem, p)
+}
+
+// appendToMessage allocates in proportion to the bytes received, not for the size that the header
+// claims (K4). It grows the buffer in larger steps than append, which would copy a message of one MiB
+// five times over.
+func (d *decoder) appendToMessage(p []byte) {
+	const growth = 8
+	if size := len(d.msg) + len(p); size > cap(d.msg) {
+		d.msg = append(make([]byte, 0, min(growth*size, d.h.size)), d.msg...)
+	}
+	d.msg = append(d.msg, p...)
 }
 
 // targetMemory returns the memory of the current frame's region, or nil if it is unknown or has

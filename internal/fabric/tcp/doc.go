@@ -52,7 +52,7 @@
 //	    Readers store only under the registry's lock, and hold it only for copies and non-blocking
 //	    reads.
 //	K4  Bad input from a peer may close the connection or increment a counter. It cannot cause a
-//	    panic or an allocation larger than the input.
+//	    panic or an allocation out of proportion to the input.
 //	K5  Callbacks for a peer's connections never interleave: Up, messages, Down, then the next Up.
 //	K6  Unauthenticated connections are limited in number and cannot lock out a peer
 //	    (pendingHandshakes).
