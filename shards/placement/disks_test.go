@@ -51,7 +51,7 @@ func TestAllDisksAreUsed(t *testing.T) {
 		{[][]int64{fourDisks, {200, 200}, {400}}, 4, 400},
 		{[][]int64{slices.Repeat(fourDisks, 3), {1200}, {600, 600}}, 12, 1200},
 		{slices.Repeat([][]int64{fourDisks}, 5), 10, 666},
-		{slices.Repeat([][]int64{slices.Repeat(fourDisks, 3)}, 12), 48, 4800},
+		{slices.Repeat([][]int64{slices.Repeat(fourDisks, 3)}, 12), 49, 4800}, // one is for the namespace
 	} {
 		w := newShelves(t, 3, c.nodes...)
 		if w.checkDisks(); len(w.layout.Groups) > c.groups || w.space().Total < c.holds*gib*85/100 {

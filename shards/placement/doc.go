@@ -25,4 +25,6 @@
 //	PL9  No move waits for a group that has been removed, and no sealed source waits for a destination
 //	     that is down. A move is not reverted to a source that is down as well, unless the destination
 //	     has been removed.
+//	PL10 In a cluster of twelve nodes or more, the namespace has a group without data shards. It keeps
+//	     that group down to nine nodes. The group takes no disk away from the data groups.
 package placement

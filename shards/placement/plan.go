@@ -21,6 +21,11 @@ const (
 	// stay until they fall below poorShare.
 	goodShare = 0.85
 	poorShare = 0.8
+
+	// The namespace gets a group of its own from dedicateFrom nodes on, and keeps that group down to
+	// dedicateDownTo nodes. So the loss or the replacement of a few nodes does not move it back and forth.
+	dedicateFrom   = 12
+	dedicateDownTo = 9
 )
 
 // Plan returns the layout that follows l. The caller stores it, carries out its moves and replica
@@ -330,20 +335,26 @@ func (p *planner) protectNamespace() {
 }
 
 // planNamespaceGroup maintains a dedicated group for the namespace if the data groups do not have
-// the right size for it.
+// the right size for it, or if the cluster is large.
+//
+// Every mount uses the namespace. In a large cluster its group would otherwise serve all of them, and
+// also order, log and transfer the file data of a few. The dedicated group is a new one, so only the
+// namespace moves. Its disks stay in their data groups, so the cluster loses no capacity.
 func (p *planner) planNamespaceGroup() {
 	size := namespaceReplicas(p.c.Wanted(p.Layout))
 	disks := p.candidates(size)
-	size = min(size, countNodes(disks))
+	nodes := countNodes(disks)
+	size = min(size, nodes)
 	if roomy := slices.DeleteFunc(slices.Clone(disks), disk.nearlyFull); countNodes(roomy) >= size {
 		disks = roomy
 	}
 	t := newTopology(disks, size)
 	dedicated := func(g Group) bool { return g.Dedicated && !g.Retired && !p.stranded(g) }
-	if size != p.replicas {
+	existing := slices.IndexFunc(p.Groups, dedicated)
+	if size != p.replicas || nodes >= dedicateFrom || nodes >= dedicateDownTo && existing >= 0 {
 		var g Group
-		if i := slices.IndexFunc(p.Groups, dedicated); i >= 0 {
-			g = p.Groups[i]
+		if existing >= 0 {
+			g = p.Groups[existing]
 		}
 		t.include(g, p.bytes[g.ID])
 		t.repair()

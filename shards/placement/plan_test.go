@@ -352,7 +352,7 @@ func TestCopiesArriveInTurn(t *testing.T) {
 
 // PL4: a new cluster uses all its nodes and most of their space, in few groups.
 func TestNewCluster(t *testing.T) {
-	for _, c := range []struct{ nodes, groups int }{{4, 4}, {5, 3}, {6, 2}, {7, 3}, {12, 4}, {48, 16}, {128, 43}} {
+	for _, c := range []struct{ nodes, groups int }{{4, 4}, {5, 3}, {6, 2}, {7, 3}, {12, 5}, {48, 17}, {128, 44}} {
 		w := newWorld(t, c.nodes, 3, 128)
 		w.settle()
 		if used := w.checkSettled(); len(used) != c.nodes || len(w.layout.Groups) != c.groups {
@@ -389,6 +389,46 @@ func TestMovementIsSmall(t *testing.T) {
 			if count := w.checkSettled(); w.copied == 0 || w.copied > 4*3*gib || count[ids.NodeID(nodes+1)] == 0 {
 				t.Errorf("%d nodes: copied %d GiB to reach %+v", nodes, w.copied/gib, w.layout.Groups)
 			}
+		}
+	}
+}
+
+// PL10: the twelfth node gives the namespace a group of its own. That copies only the namespace, costs no
+// capacity, and is undone only when a third of the nodes have left.
+func TestLargeClusterDedicatesNamespace(t *testing.T) {
+	for _, replicas := range []int{3, 5} {
+		w := newWorld(t, dedicateFrom-1, replicas, 128)
+		w.Sizes[ids.Namespace] = gib
+		home := func() Group {
+			w.settle()
+			w.checkSettled()
+			g, _ := w.layout.Group(w.layout.OwnerOf(ids.Namespace))
+			return g
+		}
+		if home().Dedicated {
+			t.Fatalf("%d nodes have a dedicated group", len(w.Nodes))
+		}
+		w.copied = 0
+		w.join(100*gib, "")
+		g := home()
+		if !g.Dedicated || len(w.layout.Owned(g.ID)) != 1 || w.copied > 2*int64(replicas)*gib {
+			t.Fatalf("copied %d GiB to reach %+v", w.copied/gib, w.layout)
+		}
+		all := int64(dedicateFrom) * 100 * gib / int64(replicas)
+		if space := w.space(); space.Total < all*80/100 || space.Total-space.Free < gib {
+			t.Errorf("%d replicas: %+v of %d bytes", replicas, space, all)
+		}
+		for len(w.Nodes) >= dedicateDownTo {
+			if got := home(); got.ID != g.ID {
+				t.Fatalf("with %d nodes, the namespace has moved to %+v", len(w.Nodes), got)
+			}
+			last := &w.Nodes[len(w.Nodes)-1]
+			last.Leaving = true
+			w.settle()
+			w.Cluster = w.Without(last.ID)
+		}
+		if home().Dedicated {
+			t.Errorf("%d nodes still have a dedicated group", len(w.Nodes))
 		}
 	}
 }
