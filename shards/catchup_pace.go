@@ -30,14 +30,19 @@ type heldRequest struct {
 func (n *Node) pausesCatchUp() bool {
 	v := n.view
 	return v.isOpen() && v.table.Get(v.table.Layout().CatchUpBytes()) > paceAfterBytes &&
-		n.cfg.Monotonic() < n.syncer.eagerUntil && time.Duration(n.cfg.Physical())/pacePeriod%2 == 1
+		n.callersAwaitSyncs() && time.Duration(n.cfg.Physical())/pacePeriod%2 == 1
 }
 
-// holdCatchUp keeps a request for data until the pause is over, and reports whether it did.
+// callersAwaitSyncs reports whether a caller on any member has lately waited for a sync.
+func (n *Node) callersAwaitSyncs() bool { return n.cfg.Monotonic() < n.syncer.eagerUntil }
+
+// holdCatchUp keeps a request for data until the pause is over, and reports whether it did. The
+// requests of a state transfer must stay in order, so none overtakes those that are held.
 func (n *Node) holdCatchUp(from ids.NodeID, m wire.Message) bool {
 	switch m.(type) {
 	case wire.FetchReq, wire.StateReq, wire.BackfillReq:
-		if len(n.pacer.held) < maxHeldRequests && n.pausesCatchUp() && n.view.Rank(from) < 0 {
+		waits := len(n.pacer.held) > 0 || n.pausesCatchUp()
+		if waits && len(n.pacer.held) < maxHeldRequests && n.view.Rank(from) < 0 {
 			n.pacer.held = append(n.pacer.held, heldRequest{from, m})
 			return true
 		}
@@ -45,7 +50,7 @@ func (n *Node) holdCatchUp(from ids.NodeID, m wire.Message) bool {
 	return false
 }
 
-// maxHeldRequests is far more than nodes ask for, since each waits for its response.
+// maxHeldRequests is far more than nodes ask for, since each has at most wire.MaxPieces outstanding.
 const maxHeldRequests = 64
 
 // resumeCatchUp serves the held requests if the pause is over. If the callers have left, the next tick does that.

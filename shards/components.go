@@ -76,7 +76,10 @@ func (n *Node) assembleRecovery(replayed bool) {
 		},
 	})
 	n.stateReceiver = transfer.NewReceiver(n.loop, transfer.ReceiverConfig{
-		NewTarget: cfg.NewTransferTarget, ResumeFetch: func() { n.fetcher.resume() }, BaseID: baseID,
+		Staging: cfg.Staging, ResumeFetch: func() { n.fetcher.resume() }, BaseID: baseID,
+		InView:   func() bool { return n.view.isOpen() },
+		Damaged:  func() bool { return n.rebuilder.Damaged() },
+		DiskFull: func() bool { return cfg.Disk().Full() },
 	})
 	n.rebuilder = rebuild.New(n.loop, rebuild.Config{
 		Receiver: n.stateReceiver, LogSize: log.Size, Disk: cfg.Disk, CatchingUp: fetching.catchingUp,
@@ -96,6 +99,7 @@ func (n *Node) assembleRecovery(replayed bool) {
 		Log: log, Index: cfg.Index, Repair: n.repairer.RepairCause,
 		InDoubt: n.comparer.InDoubt, Damaged: n.rebuilder.Damaged,
 		Intact: func() bool { return n.view.isOpen() && n.isIntact() },
+		Busy:   n.callersAwaitSyncs,
 	})
 	n.collector = gc.New(n.loop, gc.Config{
 		Log: log, Index: cfg.Index, Machine: cfg.Machine, Shards: cfg.Shards, CatchUp: cfg.CatchUp,

@@ -139,8 +139,8 @@ type Config struct {
 	// CatchUp is how long the log keeps all operations for absent nodes; default one week. A node
 	// that returns later needs a state transfer.
 	CatchUp time.Duration
-	// NewTransferTarget creates empty storage for a state transfer. It runs in the background.
-	NewTransferTarget func() (transfer.Target, error)
+	// Staging is the storage into which the replica receives a state transfer.
+	Staging transfer.Staging
 	// Checkpoint makes a durable copy of the index, which can no longer be rebuilt from the log
 	// alone once compaction drops records. install makes that copy, which has no operation after
 	// upTo, replace the previous one. install is nil if no copy can be made now. Both run in the

@@ -54,6 +54,8 @@ type fetch struct {
 	timeout time.Duration // adaptive; applies if it exceeds the default
 	search  *tailSearch   // set once the log is known to have diverged
 
+	triedResuming bool // the source of an interrupted state transfer has been asked
+
 	rounds     int // completed catch-up rounds
 	roundStart time.Duration
 	resting    bool           // a learner on probation starts its next round on the next tick
@@ -266,7 +268,7 @@ func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
 	case wire.FetchTruncate, wire.FetchSourceEnds:
 		return l.onTruncate(from, m)
 	case wire.FetchCompacted:
-		l.transfer.StartCatchUp(from)
+		l.onCompacted(f, from)
 		return nil
 	case wire.FetchForgotten:
 		l.loop.Fail(&DivergenceError{Source: from, Missing: o.landmarks.get()})
@@ -298,6 +300,30 @@ func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
 	}
 	l.proceed(f)
 	return nil
+}
+
+// onCompacted starts a state transfer, because a source no longer has the records that follow the log.
+//
+// An interrupted transfer saves work only if it continues from the same node. So the fetcher turns to
+// that node, and waits for it while that is worthwhile. A fetch that a view change needs never waits.
+func (l *logFetcher) onCompacted(f *fetch, from ids.NodeID) {
+	earlier, worthWaiting := l.transfer.Resumable()
+	waits := worthWaiting && f.catchUp
+	if slices.Contains(l.loop.Peers(), earlier) {
+		l.onPeerUp(earlier) // the fetch may be younger than the link
+	}
+	i := slices.Index(f.sources, earlier)
+	switch {
+	case earlier != from && i >= 0 && (waits || !f.triedResuming):
+		f.triedResuming = true
+		f.sources[0], f.sources[i] = f.sources[i], f.sources[0]
+		l.request()
+	case earlier != from && waits:
+		l.transfer.Postpone()
+	default:
+		f.triedResuming = false // for the next interruption
+		l.transfer.StartCatchUp(from)
+	}
 }
 
 // store logs and applies fetched records, and reports whether it succeeded. On a full disk it drops

@@ -6,7 +6,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/shards/capacity"
-	"dfs/shards/transfer"
+	"dfs/shards/transfer/transfertest"
 )
 
 // A damaged replica that has no space for a second copy says so, keeps serving, and starts the copy
@@ -15,10 +15,10 @@ func TestRebuildNeedsSpace(t *testing.T) {
 	c := newSimCluster(t, 3)
 	r, disk, begun := c.replicas[1], capacity.Unlimited, false
 	r.cfg.Disk = func() Disk { return disk }
-	r.cfg.NewTransferTarget = func() (transfer.Target, error) {
+	r.cfg.Staging = &transfertest.Staging{OnOpen: func() error {
 		begun = true
-		return transfer.Target{}, errs.IO
-	}
+		return errs.IO
+	}}
 	c.start(1, 2, 3)
 	c.awaitView(1, 2, 3)
 	c.submit(1, "before")

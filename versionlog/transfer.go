@@ -1,9 +1,12 @@
 package versionlog
 
 import (
+	"cmp"
+	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"io"
+	"sync"
 
 	"dfs/internal/leaf/errs"
 	"dfs/nvm"
@@ -16,6 +19,18 @@ type Piece struct {
 	Size   int64  // size of the segment file in bytes
 	Off    int64
 	Data   []byte // contents at Off; the file is zero after its last piece
+	Kept   bool   // the importer has the whole file already, so this is its only piece, and has no data
+}
+
+// A Sum is the SHA-256 of a segment file. A CRC would not do, because users choose the contents of
+// records, and could make two different files agree.
+type Sum [sha256.Size]byte
+
+// sumOf returns the Sum and the size of a file, of which it reads at most limit bytes.
+func sumOf(f nvm.File, limit int64) (sum Sum, size int64, err error) {
+	h := sha256.New()
+	size, err = io.CopyBuffer(h, io.NewSectionReader(f, 0, limit), make([]byte, 256<<10))
+	return Sum(h.Sum(nil)), size, err
 }
 
 // Export reads the raw segment files of a log for a state transfer, so that the receiver gets the
@@ -51,19 +66,32 @@ func (e *Export) lastNumber() uint64 { return e.l.number(e.end - 1) }
 // End returns the LSN at which the exported log ends.
 func (e *Export) End() LSN { return e.end }
 
-// Next returns the next piece, of at most maxBytes, or io.EOF after the last one.
-func (e *Export) Next(maxBytes int) (Piece, error) {
+// Next reads the next piece into buf, or returns io.EOF after the last one.
+//
+// kept has the sums of the files that the importer has already, by segment number. Next omits the
+// data of a segment that has the same sum. It always sends the last segment, which may be growing.
+func (e *Export) Next(buf []byte, kept []Sum) (Piece, error) {
 	if e.l.start(e.number) >= e.end {
 		return Piece{}, io.EOF
 	}
 	if err := e.open(); err != nil {
 		return Piece{}, err
 	}
+	if e.off == 0 && e.number < min(uint64(len(kept)), e.lastNumber()) {
+		sum, _, err := sumOf(e.f, e.size)
+		if err != nil {
+			return Piece{}, err
+		}
+		if sum == kept[e.number] {
+			p := Piece{Number: e.number, Size: e.size, Kept: true}
+			return p, e.endSegment()
+		}
+	}
 	stop := e.size
 	if e.number == e.lastNumber() {
 		stop = int64(e.end - e.l.start(e.number))
 	}
-	p := Piece{Number: e.number, Size: e.size, Off: e.off, Data: make([]byte, min(int64(maxBytes), stop-e.off))}
+	p := Piece{Number: e.number, Size: e.size, Off: e.off, Data: buf[:min(int64(len(buf)), stop-e.off)]}
 	if n, err := e.f.ReadAt(p.Data, e.off); n < len(p.Data) {
 		if err == nil || err == io.EOF {
 			err = errs.New(errs.Corrupt, "%v is truncated at offset %d", e.f, e.off+int64(n))
@@ -72,13 +100,17 @@ func (e *Export) Next(maxBytes int) (Piece, error) {
 	}
 	e.off += int64(len(p.Data))
 	if e.off == stop {
-		err := e.f.Close()
-		e.f = nil
-		e.number++
-		e.off = 0
-		return p, err
+		return p, e.endSegment()
 	}
 	return p, nil
+}
+
+func (e *Export) endSegment() error {
+	err := e.f.Close()
+	e.f = nil
+	e.number++
+	e.off = 0
+	return err
 }
 
 // open opens the current segment. The handle is unaffected if compaction later replaces the file.
@@ -126,37 +158,56 @@ func (e *Export) Close() (err error) {
 	return err
 }
 
+// maxUnsynced is how many complete segments an Import leaves to a later Sync.
+const maxUnsynced = 2
+
 // Import builds a log from the pieces of an Export. It checks only their order and bounds;
-// verifying the contents is left to Open.
+// verifying the contents is left to Open. Only Sync may run concurrently with the other methods.
 type Import struct {
 	dir  nvm.Dir
-	next uint64   // number of the next segment
-	f    nvm.File // file of segment next-1; nil once it is finished
+	kept map[uint64]int64 // sizes of the files whose sums were taken, until the import reaches them
+	next uint64           // number of the next segment
+	f    nvm.File         // file of segment next-1; nil once it is complete
 	size int64
 	off  int64
+
+	unsynced chan nvm.File // complete segments
+
+	syncMu  sync.Mutex
+	syncErr error // the first failure of Sync
 }
 
-// NewImport starts an import into dir, which must be empty.
-func NewImport(dir nvm.Dir) *Import { return &Import{dir: dir} }
+// NewImport starts an import into dir. The directory may have the files of earlier imports, from any
+// log and in any condition. The import replaces or removes all that the export does not confirm.
+func NewImport(dir nvm.Dir) *Import {
+	return &Import{dir: dir, kept: map[uint64]int64{}, unsynced: make(chan nvm.File, maxUnsynced)}
+}
+
+// Sum reads the file that an earlier import has left for a segment, and returns its sum for
+// Export.Next. It fails with errs.NotFound if there is no such file. The import must not have reached
+// the segment.
+func (i *Import) Sum(number uint64) (Sum, error) {
+	f, err := i.dir.Open(segmentName(number))
+	if err != nil {
+		return Sum{}, err
+	}
+	sum, size, err := sumOf(f, 2*MaxSegmentSize)
+	if err := errors.Join(err, f.Close()); err != nil {
+		return Sum{}, err
+	}
+	i.kept[number] = size
+	return sum, nil
+}
 
 // Put writes the next piece. It fails with errs.Corrupt if p is out of order or out of bounds.
 func (i *Import) Put(p Piece) error {
 	if p.Off == 0 {
-		if err := i.endSegment(); err != nil {
+		if err := i.beginSegment(p); err != nil {
 			return err
 		}
-		if p.Number != i.next || p.Size > 2*MaxSegmentSize {
-			return errs.New(errs.Corrupt, "import: unexpected segment %d of %d bytes, want segment %d",
-				p.Number, p.Size, i.next)
-		}
-		f, err := i.dir.Create(segmentName(p.Number), p.Size)
-		if err != nil {
-			return err
-		}
-		i.f = f
-		i.next = p.Number + 1
-		i.size = p.Size
-		i.off = 0
+	}
+	if p.Kept {
+		return i.endSegment()
 	}
 	if i.f == nil || p.Number+1 != i.next || p.Off != i.off || int64(len(p.Data)) > i.size-i.off {
 		return errs.New(errs.Corrupt, "import: unexpected piece of %d bytes at offset %d of segment %d",
@@ -166,19 +217,70 @@ func (i *Import) Put(p Piece) error {
 	return i.f.WriteAt(p.Off, p.Data)
 }
 
-// endSegment syncs and closes the current segment.
-func (i *Import) endSegment() error {
+// beginSegment opens the file for the first piece of a segment.
+func (i *Import) beginSegment(p Piece) error {
+	if err := i.endSegment(); err != nil {
+		return err
+	}
+	keptSize, offered := i.kept[p.Number]
+	delete(i.kept, p.Number)
+	if p.Number != i.next || p.Size < 0 || p.Size > 2*MaxSegmentSize || p.Kept && (!offered || p.Size != keptSize) {
+		return errs.New(errs.Corrupt, "import: unexpected segment %d of %d bytes, want segment %d",
+			p.Number, p.Size, i.next)
+	}
+	f, err := i.openSegment(p)
+	if err != nil {
+		return err
+	}
+	i.f = f
+	i.next = p.Number + 1
+	i.size = p.Size
+	i.off = 0
+	return nil
+}
+
+func (i *Import) openSegment(p Piece) (nvm.File, error) {
+	name := segmentName(p.Number)
+	if p.Kept { // the process that wrote the file may have ended before its sync
+		return i.dir.OpenWrite(name, p.Size)
+	}
+	if err := i.dir.Remove(name); err != nil && errs.KindOf(err) != errs.NotFound {
+		return nil, err
+	}
+	return i.dir.Create(name, p.Size)
+}
+
+// endSegment leaves the current segment to Sync. It calls Sync itself if too many are waiting.
+func (i *Import) endSegment() (err error) {
 	if i.f == nil {
 		return nil
 	}
-	f := i.f
+	if len(i.unsynced) == maxUnsynced {
+		err = i.Sync()
+	}
+	i.unsynced <- i.f
 	i.f = nil
-	return errors.Join(f.Persist(), f.Close())
+	return err
+}
+
+// Sync makes the complete segments durable, and closes their files. A caller that runs it beside Put
+// keeps Put from waiting for the disk. After a failure, Sync, Finish and Close all fail.
+func (i *Import) Sync() error {
+	i.syncMu.Lock()
+	defer i.syncMu.Unlock()
+	for range len(i.unsynced) {
+		f := <-i.unsynced
+		i.syncErr = cmp.Or(i.syncErr, errors.Join(f.Persist(), f.Close(), i.dir.Sync()))
+	}
+	return i.syncErr
 }
 
 // Finish makes the imported log durable. end is the value of Export.End.
 func (i *Import) Finish(end LSN) error {
-	if err := i.endSegment(); err != nil {
+	if err := i.Close(); err != nil {
+		return err
+	}
+	if err := i.removeOthers(); err != nil {
 		return err
 	}
 	m, err := openWatermark(i.dir, 0)
@@ -188,12 +290,26 @@ func (i *Import) Finish(end LSN) error {
 	return errors.Join(m.write(end), m.f.Persist(), m.f.Close(), i.dir.Sync())
 }
 
-// Close abandons an unfinished import without removing its files.
-func (i *Import) Close() error {
-	if i.f == nil {
-		return nil
+// removeOthers removes the files that are not part of this import. An earlier import of a longer log
+// would otherwise continue this log, with records of another replica.
+func (i *Import) removeOthers() error {
+	files, err := i.dir.List()
+	if err != nil {
+		return err
 	}
-	f := i.f
-	i.f = nil
-	return f.Close()
+	for _, f := range files {
+		if number, ok := parseSegmentName(f.Name); ok && number < i.next {
+			continue
+		}
+		if err := i.dir.Remove(f.Name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Close syncs and closes the files of an import, so that a later import can keep them.
+func (i *Import) Close() error {
+	_ = i.endSegment() // Sync reports the failure again
+	return i.Sync()
 }

@@ -23,7 +23,7 @@ func copyLog(t testing.TB, l *Log, maxBytes int, meanwhile func()) *nvmtest.Cras
 		t.Fatal(err)
 	}
 	for {
-		p, err := from.Next(maxBytes)
+		p, err := from.Next(make([]byte, maxBytes), nil)
 		if err == io.EOF {
 			break
 		}
@@ -84,6 +84,7 @@ func TestImportRefuses(t *testing.T) {
 		"past the end":     {Number: 0, Size: 1 << 16, Off: 100, Data: make([]byte, 1<<16)},
 		"huge":             {Number: 1, Size: 1 << 50},
 		"repeated segment": good,
+		"kept, but absent": {Number: 1, Kept: true},
 	} {
 		i := NewImport(nvmtest.NewCrashableDir())
 		if what != "wrong segment" {

@@ -75,22 +75,34 @@ func (r *Rebuilder) retryNow() {
 	r.retryAt = 0
 }
 
-// askNextSource starts a transfer if one is due, or ends the pass.
+// askNextSource starts a transfer if one is due, or ends the pass. The source of an interrupted
+// transfer comes before its turn.
 func (r *Rebuilder) askNextSource() {
 	if !r.Damaged() || r.cfg.Receiver.Busy() || r.loop.Monotonic() < r.retryAt {
 		return
 	}
 	peers := r.loop.Peers()
+	earlier, worthWaiting := r.cfg.Receiver.Resumable()
+	resumes := slices.Contains(peers, earlier) && r.cfg.OpenWith(earlier)
 	i := slices.IndexFunc(peers, func(p ids.NodeID) bool { return p > r.source })
 	switch size, _ := r.cfg.LogSize(); {
-	case i < 0 || !r.cfg.Receiver.Enabled():
+	case worthWaiting && !resumes:
+	case i < 0 && !resumes || !r.cfg.Receiver.Enabled():
 		r.endPass(cmp.Or(r.lastErr, error(errNoSource)))
-	case r.cfg.Disk().Available < size:
+	case r.cfg.Disk().Available < size-r.cfg.Receiver.KeptBytes():
 		r.endPass(errs.New(errs.NoSpace, "the disk has no space for a second copy of %d MiB", size>>20))
+	case resumes:
+		r.ask(earlier)
 	default:
 		r.source = peers[i]
-		r.cfg.Receiver.StartRebuild(r.source, r.onFailed)
+		r.ask(r.source)
 	}
+}
+
+func (r *Rebuilder) ask(source ids.NodeID) {
+	r.cfg.Receiver.StartRebuild(source, func(err error) {
+		r.lastErr = errs.Wrap(errs.KindOf(err), err, "copy from node %d", source)
+	})
 }
 
 func (r *Rebuilder) endPass(err error) {
@@ -102,10 +114,6 @@ func (r *Rebuilder) endPass(err error) {
 		r.stuck.Store(&err)
 		r.loop.Logger.Error("cannot rebuild the damaged replica", "err", err, "retry in", r.backoff)
 	}
-}
-
-func (r *Rebuilder) onFailed(err error) {
-	r.lastErr = errs.Wrap(errs.KindOf(err), err, "copy from node %d", r.source)
 }
 
 // Tick advances the rebuild. Once the transfer is complete it stops the replica, provided

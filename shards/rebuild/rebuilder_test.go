@@ -4,15 +4,15 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"time"
 
-	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
-	"dfs/nvm/nvmtest"
 	"dfs/shards/capacity"
 	"dfs/shards/internal/loop/looptest"
 	"dfs/shards/internal/wire"
 	"dfs/shards/transfer"
+	"dfs/shards/transfer/transfertest"
 	"dfs/versionlog"
 )
 
@@ -22,21 +22,18 @@ type replica struct {
 	*Rebuilder
 	members    []ids.NodeID // of the open view
 	catchingUp bool
-	discarded  bool // a copy was deleted
+	staging    transfertest.Staging
+	available  int64 // on the disk
 }
 
 func newReplica() *replica {
 	r := &replica{Host: looptest.New(3)}
 	r.Peers = []ids.NodeID{2, 3}
-	receiver := transfer.NewReceiver(r.Loop, transfer.ReceiverConfig{NewTarget: func() (transfer.Target, error) {
-		return transfer.Target{
-			Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: index.NewMem(),
-			Discard: func() { r.discarded = true },
-		}, nil
-	}})
+	r.available = 1 << 40
+	receiver := transfer.NewReceiver(r.Loop, transfer.ReceiverConfig{Staging: &r.staging})
 	r.Rebuilder = New(r.Loop, Config{
 		Receiver: receiver, LogSize: func() (int64, int) { return 1, 1 },
-		Disk:       func() capacity.Disk { return capacity.Unlimited },
+		Disk:       func() capacity.Disk { return capacity.Disk{Total: 1 << 40, Available: r.available} },
 		OpenWith:   func(n ids.NodeID) bool { return slices.Contains(r.members, n) },
 		CatchingUp: func() bool { return r.catchingUp },
 	})
@@ -88,28 +85,43 @@ func TestReplacesOnlyWhenSafe(t *testing.T) {
 	} {
 		r := newReplica()
 		r.members, r.catchingUp = c.members, c.catchingUp
-		dir := nvmtest.NewCrashableDir()
-		log, err := versionlog.Open(versionlog.Config{Dir: dir, SegmentSize: versionlog.MinSegmentSize})
-		if err != nil {
-			t.Fatal(err)
-		}
-		files, err := log.Export()
-		if err != nil {
-			t.Fatal(err)
-		}
-		for segment, err := files.Next(wire.PieceBytes); err == nil; segment, err = files.Next(wire.PieceBytes) {
-			r.answer(t, 2, wire.Piece{Kind: wire.PieceSegment, Segment: segment})
-		}
-		r.answer(t, 2, wire.Piece{Kind: wire.PieceEnd, End: files.End()})
+		r.answer(t, 2, wire.Piece{Kind: wire.PieceEnd})
 		if errors.As(r.Loop.Err(), new(*transfer.ReceivedError)) != c.replaces || r.cfg.Receiver.Complete() != c.keeps {
 			t.Errorf("%+v: stopped with %v, has a copy: %t", c, r.Loop.Err(), r.cfg.Receiver.Complete())
 		}
 		if c.replaces {
 			r.cfg.Receiver.OnPeerDown(2)
 		}
-		// A copy that was given up would take the space of the next one.
-		if r.cfg.Receiver.Close(); r.discarded == c.keeps {
-			t.Errorf("%+v: the copy was deleted: %t", c, r.discarded)
+		if r.cfg.Receiver.Close(); (r.staging.Index != nil) != c.keeps {
+			t.Errorf("%+v: the copy is still complete: %t", c, !c.keeps)
 		}
+	}
+}
+
+// After an interruption, the replica waits for the same source, and counts the kept files as free
+// space. It turns to another source if the first one stays away, or refuses.
+func TestResumesFromSameSource(t *testing.T) {
+	for _, outcome := range []string{"returns", "stays away"} {
+		r := newReplica()
+		r.answer(t, 2, wire.Piece{Kind: wire.PieceSegment, Segment: versionlog.Piece{Size: 4096}})
+		r.Peers = []ids.NodeID{3}
+		r.members = []ids.NodeID{1, 3}
+		r.available = 0
+		r.cfg.Receiver.OnPeerDown(2)
+		r.Loop.RunEvents()
+		r.Tick()
+		if r.cfg.Receiver.Busy() {
+			t.Fatal("the replica did not wait for its source")
+		}
+		if outcome == "returns" {
+			r.Peers = []ids.NodeID{2, 3}
+			r.members = []ids.NodeID{1, 2, 3}
+			r.Tick()
+			r.answer(t, 2, wire.Piece{Kind: wire.PieceFailed})
+		} else {
+			r.Now += time.Minute
+			r.Tick()
+		}
+		r.answer(t, 3, wire.Piece{})
 	}
 }

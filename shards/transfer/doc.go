@@ -6,5 +6,40 @@
 // (G12 of package shards): it was absent for long, or is new to an older cluster. Package rebuild
 // uses one to replace a damaged replica.
 //
-// One request is outstanding at a time. An interrupted transfer starts again from the beginning.
+// # Pieces in flight
+//
+// The source sends pieces of about one MiB, and the receiver reports each piece that it has stored.
+// The source runs ahead of those reports by up to wire.MaxPieces, so the link and both disks work at
+// the same time. The receiver syncs a segment while it stores the next one.
+//
+// The same link carries the operations of all groups that the two nodes share, and they wait behind
+// the pieces. On a link of 100 Mbit/s, eight pieces would delay every write by 0.7 s. So the source
+// sends fewer pieces ahead, down to one, when the reports take long (see window).
+//
+// # Resuming
+//
+// When a link breaks or either node restarts, the receiver keeps the segment files that it has. The
+// next attempt is a new transfer, with a new snapshot of the index. The receiver reads each file that
+// it has kept, and sends its checksum. The source reads the file that it would send, and omits the
+// file if the checksums are equal.
+//
+// Nothing else is remembered or trusted. So it does not matter what has happened between the two
+// attempts: the source may have compacted, erased or repaired a segment, and a power failure may have
+// torn the receiver's copy. The checksums then differ, and the source sends that segment again.
+//
+// The logs of two replicas have the same operations, but seldom the same bytes. A transfer from
+// another source is therefore correct, but saves little. So the receiver remembers its source, and
+// waits for it for about as long as the kept files would take to copy again (Receiver.Resumable).
+//
+// The kept files take space, and may hold data that a purge has erased since. The receiver deletes
+// them when it cannot store a piece, when its disk is full, and when the replica is in a view and
+// needs no rebuild. A damaged replica in a view keeps them for maxPatience.
+//
+// Invariants
+//
+//	TR1  A complete transfer has exactly the rows and the segment files that its source has offered
+//	     in the last attempt, and all of them are durable.
+//	TR2  A source has at most wire.MaxPieces pieces in flight to a receiver.
+//	TR3  An attempt does not send again a segment that an earlier attempt has stored, unless the
+//	     segment has changed on either node or is the last one of the log.
 package transfer

@@ -7,23 +7,35 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/nvm"
 	"dfs/shards/internal/loop"
 	"dfs/shards/internal/wire"
-	"dfs/versionlog"
 )
 
-// retryDelay is the pause after a failed state transfer.
-const retryDelay = 10 * time.Second
+const (
+	// retryDelay is the pause after a failed state transfer.
+	retryDelay = 10 * time.Second
 
-// Target is the empty storage into which a state transfer is received.
-type Target struct {
-	Log   *versionlog.Import
-	Index index.KV
-	// Discard, if set, frees the space of an aborted transfer after Log and Index are closed.
-	Discard func()
+	// After an interruption, a receiver waits for its source for one second, and one more for each
+	// bytesPerPatience that it has kept, but at most for maxPatience.
+	bytesPerPatience = 64 << 20
+	maxPatience      = 5 * time.Minute
+)
+
+// Staging is the storage into which state transfers are received. It outlasts the replica's process.
+// Its methods may block, and are not called concurrently.
+type Staging interface {
+	// Open prepares for an attempt to copy from source. The directory of the log has the files of
+	// earlier attempts, in any condition. The index is empty.
+	Open(source ids.NodeID) (log nvm.Dir, kv index.KV, err error)
+	// Suspend deletes the index of an attempt that has ended. It returns the argument of the last
+	// Open, or 0 if that is unknown, and the size of the files that remain.
+	Suspend() (source ids.NodeID, bytes int64)
+	// Discard deletes everything.
+	Discard()
 }
 
-// ReceivedError stops a node whose Target is complete and durable. The owner must
+// ReceivedError stops a node whose Staging is complete and durable. The owner must
 // restart the node on that state with shards.Config.LogLost, since it may lack records that the node
 // acknowledged.
 type ReceivedError struct{}
@@ -35,9 +47,13 @@ func (*ReceivedError) Error() string {
 
 // ReceiverConfig is what a Receiver needs from its engine.
 type ReceiverConfig struct {
-	NewTarget   func() (Target, error) // runs in the background; nil if the node cannot receive a state
-	ResumeFetch func()                 // repeats the log fetch, whose response may start another transfer
-	BaseID      uint64                 // transfer IDs follow it, and must be unique across incarnations
+	Staging     Staging // nil if the node cannot receive a state
+	ResumeFetch func()  // repeats the log fetch, whose response may start another transfer
+	BaseID      uint64  // transfer IDs follow it, and must be unique across incarnations
+
+	InView   func() bool // a view is open here
+	Damaged  func() bool // the replica needs a rebuild
+	DiskFull func() bool
 }
 
 // A Receiver obtains one state transfer at a time, because all use the same storage. A transfer for
@@ -47,18 +63,58 @@ type Receiver struct {
 	loop *loop.Loop
 
 	active  *incoming
-	aborted *incoming // an aborted transfer whose target is still open
+	aborted *incoming // an aborted transfer that still uses the staging
+	kept    remains   // valid unless the receiver is Busy
 	lastID  uint64
 	retryAt time.Duration // earliest next attempt to catch up, by the monotonic clock, or 0
 }
 
+// remains describes the files that interrupted transfers have left in the staging.
+type remains struct {
+	source ids.NodeID // 0 if it is unknown, or has refused to continue
+	bytes  int64
+	since  time.Duration // by the monotonic clock
+}
+
 // NewReceiver returns an idle receiver.
 func NewReceiver(l *loop.Loop, cfg ReceiverConfig) *Receiver {
-	return &Receiver{cfg: cfg, loop: l, lastID: cfg.BaseID}
+	r := &Receiver{cfg: cfg, loop: l, lastID: cfg.BaseID}
+	if r.Enabled() {
+		source, bytes := cfg.Staging.Suspend()
+		r.keep(source, bytes)
+	}
+	return r
+}
+
+func (r *Receiver) keep(source ids.NodeID, bytes int64) {
+	r.kept = remains{}
+	if bytes > 0 {
+		r.kept = remains{source, bytes, r.loop.Monotonic()}
+	}
+}
+
+// Resumable returns the source from which an interrupted transfer could continue, or 0. If that node
+// is not available, worthWaiting says whether the caller should wait rather than ask another node.
+func (r *Receiver) Resumable() (source ids.NodeID, worthWaiting bool) {
+	if r.Busy() || r.kept.source == 0 {
+		return 0, false
+	}
+	patience := min(time.Duration(1+r.kept.bytes/bytesPerPatience)*time.Second, maxPatience)
+	return r.kept.source, r.loop.Monotonic() < r.kept.since+patience
+}
+
+// KeptBytes returns the space that the next transfer finds allocated. The receiver must not be Busy.
+func (r *Receiver) KeptBytes() int64 { return r.kept.bytes }
+
+// Postpone makes the receiver resume the log fetch in a second, unless it is pausing already.
+func (r *Receiver) Postpone() {
+	if r.retryAt == 0 {
+		r.retryAt = r.loop.Monotonic() + time.Second
+	}
 }
 
 // StartCatchUp begins a transfer from a peer, unless one is running or was aborted so recently that
-// it may still write to the same target. When it is complete, the replica stops with a
+// it may still write to the staging. When it is complete, the replica stops with a
 // ReceivedError.
 func (r *Receiver) StartCatchUp(from ids.NodeID) {
 	if !r.CatchingUp() {
@@ -76,7 +132,7 @@ func (r *Receiver) StartCatchUp(from ids.NodeID) {
 	r.begin(&incoming{from: from})
 }
 
-// Busy reports whether a transfer may still write to the target.
+// Busy reports whether a transfer may still write to the staging.
 func (r *Receiver) Busy() bool { return r.active != nil || r.aborted != nil }
 
 // StartRebuild begins a transfer that the source sends only after it has verified all of its state.
@@ -86,7 +142,7 @@ func (r *Receiver) StartRebuild(from ids.NodeID, onFailed func(error)) {
 }
 
 // Enabled reports whether the node can receive a state.
-func (r *Receiver) Enabled() bool { return r.cfg.NewTarget != nil }
+func (r *Receiver) Enabled() bool { return r.cfg.Staging != nil }
 
 // CatchingUp reports whether StartCatchUp began the active transfer.
 func (r *Receiver) CatchingUp() bool { return r.active != nil && !r.active.forRebuild }
@@ -94,7 +150,7 @@ func (r *Receiver) CatchingUp() bool { return r.active != nil && !r.active.forRe
 // Complete reports whether the active transfer is complete and durable.
 func (r *Receiver) Complete() bool { return r.active != nil && !r.active.storing && r.active.complete }
 
-// Progress returns the source of the active transfer and the bytes received, or zeros.
+// Progress returns the source of the active transfer and the bytes stored, or zeros.
 func (r *Receiver) Progress() (source ids.NodeID, bytes int64) {
 	if r.active == nil {
 		return 0, 0
@@ -106,33 +162,42 @@ func (r *Receiver) begin(t *incoming) {
 	r.lastID++
 	r.active = t
 	t.id = r.lastID
-	r.request(0)
+	r.loop.Send(t.from, wire.StateReq{ID: t.id, Intact: t.forRebuild})
 }
 
-func (r *Receiver) request(seq uint64) {
-	r.loop.Send(r.active.from, wire.StateReq{ID: r.active.id, Seq: seq, Intact: r.active.forRebuild})
-}
-
-// OnResponse stores a piece in the background, and then asks for the next.
+// OnResponse queues a piece, to be stored in the background.
 func (r *Receiver) OnResponse(from ids.NodeID, m wire.StateResp) {
 	t := r.active
-	if t == nil || t.from != from || t.storing || m.ID != t.id || m.Seq != t.seq {
+	if t == nil || t.from != from || m.ID != t.id || m.Seq != t.received || len(t.queue) >= wire.MaxPieces {
 		return
 	}
+	t.received++
+	t.queue = append(t.queue, m.Piece)
+	r.storeNext(t)
+}
+
+// storeNext starts to store the first piece in the queue, unless another is being stored.
+func (r *Receiver) storeNext(t *incoming) {
+	if t.storing || t.complete || len(t.queue) == 0 {
+		return
+	}
+	piece := t.queue[0]
+	t.queue[0] = nil
+	t.queue = t.queue[1:]
 	t.storing = true
-	t.seq++
-	t.bytes += int64(len(m.Piece))
 	r.loop.Work(func() {
-		err := t.store(m.Piece, r.cfg.NewTarget)
-		r.loop.Post(func() { r.onStored(t, err) })
+		stored, err := t.store(piece, r.cfg.Staging)
+		t.failure = err // not on the event loop, which may stop before it hears of the failure
+		r.loop.Post(func() { r.onStored(t, stored, err) })
 	})
 }
 
-func (r *Receiver) onStored(t *incoming, err error) {
+func (r *Receiver) onStored(t *incoming, stored receipt, err error) {
 	t.storing = false
+	t.bytes += stored.bytes
 	switch {
 	case r.active != t:
-		r.discardAborted()
+		r.closeAborted()
 	case err != nil && t.forRebuild:
 		t.onFailed(err)
 		r.Abort()
@@ -144,21 +209,27 @@ func (r *Receiver) onStored(t *incoming, err error) {
 	case t.complete:
 		r.loop.Restart(&ReceivedError{})
 	default:
-		r.request(t.seq)
+		r.loop.Send(t.from, stored.report)
+		r.storeNext(t)
+		if stored.unsynced != nil {
+			r.loop.Work(func() { _ = stored.unsynced.Sync() }) // the import reports a failure again
+		}
 	}
 }
 
-// Abort ends the active transfer, if there is one, and deletes what it has received. It does nothing
-// once the replica has stopped, because the owner may be about to install that.
+// Abort ends the active transfer, if there is one. The next transfer can use its segments. Abort does
+// nothing once the replica has stopped, because the owner may be about to install the transfer.
 func (r *Receiver) Abort() {
-	if r.active == nil || r.loop.Err() != nil {
+	t := r.active
+	if t == nil || r.loop.Err() != nil {
 		return
 	}
-	r.request(wire.AbortTransfer) // or the source would hold its snapshots until the link breaks
-	r.aborted = r.active
+	// The source would otherwise hold its snapshots until the link breaks.
+	r.loop.Send(t.from, wire.StateReq{ID: t.id, Seq: wire.AbortTransfer, Intact: t.forRebuild})
+	r.aborted = t
 	r.active = nil
-	if !r.aborted.storing {
-		r.discardAborted()
+	if !t.storing {
+		r.closeAborted()
 	}
 }
 
@@ -169,17 +240,37 @@ func (r *Receiver) AbortCatchUp() {
 	}
 }
 
-func (r *Receiver) discardAborted() {
+func (r *Receiver) closeAborted() {
 	t := r.aborted
 	r.loop.Work(func() {
-		t.discard()
+		source, bytes := r.release(t)
 		r.loop.Post(func() {
 			r.aborted = nil
+			if t.stored > 0 || bytes == 0 { // an attempt that had no answer does not renew the patience
+				r.keep(source, bytes)
+			}
+			if errors.Is(t.failure, errSourceFailed) && r.kept.source == t.from {
+				r.kept.source = 0
+			}
 			if !t.forRebuild {
 				r.cfg.ResumeFetch()
 			}
 		})
 	})
+}
+
+// release closes the files of a transfer that will not be installed, and returns what remains of them.
+//
+// Nothing remains after a failure of this node. Its disk may be full. Or a sync may have failed, and
+// the file would then pass its checksum from the page cache without being on the disk (N5 of package
+// nvm).
+func (r *Receiver) release(t *incoming) (source ids.NodeID, bytes int64) {
+	err := t.close()
+	if err != nil || t.failure != nil && !errors.Is(t.failure, errSourceFailed) {
+		r.cfg.Staging.Discard()
+		return 0, 0
+	}
+	return r.cfg.Staging.Suspend()
 }
 
 // OnPeerDown aborts a transfer from p.
@@ -189,79 +280,34 @@ func (r *Receiver) OnPeerDown(p ids.NodeID) {
 	}
 }
 
-// Tick resumes the log fetch when the pause after a failure has passed.
+// Tick resumes the log fetch when a pause has passed, and deletes kept files that should go.
 func (r *Receiver) Tick() {
+	if !r.Busy() && r.kept.bytes > 0 && !r.mayKeep() {
+		r.aborted = &incoming{failure: errNotKept}
+		r.closeAborted()
+	}
 	if r.retryAt > 0 && r.loop.Monotonic() >= r.retryAt {
 		r.retryAt = 0
 		r.cfg.ResumeFetch()
 	}
 }
 
-// Close discards an incomplete or aborted transfer. Background work must have stopped.
+var errNotKept = errors.New("the files of an interrupted transfer are not worth their space")
+
+// mayKeep reports whether the files of an interrupted transfer may stay.
+func (r *Receiver) mayKeep() bool {
+	if r.cfg.DiskFull() {
+		return false
+	}
+	return !r.cfg.InView() || r.cfg.Damaged() && r.loop.Monotonic() < r.kept.since+maxPatience
+}
+
+// Close closes the files of an incomplete or aborted transfer. Background work must have stopped.
 func (r *Receiver) Close() {
 	if t := r.active; t != nil && !t.complete {
-		t.discard()
+		r.release(t)
 	}
 	if r.aborted != nil {
-		r.aborted.discard()
-	}
-}
-
-// incoming is one attempt to receive a peer's state.
-type incoming struct {
-	from       ids.NodeID
-	forRebuild bool
-	onFailed   func(error) // set if forRebuild is
-
-	id      uint64
-	seq     uint64 // number of the next piece
-	bytes   int64  // bytes received
-	storing bool   // store is running in the background and owns the fields below
-
-	target   *Target // created for the first piece; nil again once closed
-	remove   func()  // its Discard, until that is called
-	complete bool
-}
-
-// store writes an encoded piece to the target.
-func (t *incoming) store(b []byte, newTarget func() (Target, error)) error {
-	if t.target == nil {
-		target, err := newTarget()
-		if err != nil {
-			return err
-		}
-		t.target = &target
-		t.remove = target.Discard
-	}
-	piece, err := wire.DecodePiece(b)
-	if err != nil {
-		return err
-	}
-	switch piece.Kind {
-	case wire.PieceRows:
-		return t.target.Index.Apply(piece.Rows)
-	case wire.PieceSegment:
-		return t.target.Log.Put(piece.Segment)
-	case wire.PieceEnd:
-		t.complete = true
-		return errors.Join(t.target.Log.Finish(piece.End), t.target.Index.Flush(), t.closeTarget())
-	}
-	return errs.New(errs.Unavailable, "the source has no intact state to send; see its log")
-}
-
-func (t *incoming) closeTarget() error {
-	target := t.target
-	t.target = nil
-	return errors.Join(target.Log.Close(), target.Index.Close())
-}
-
-// discard closes and deletes the target, if there is one.
-func (t *incoming) discard() {
-	if t.target != nil {
-		_ = t.closeTarget() // the next attempt starts from scratch
-	}
-	if t.remove != nil {
-		t.remove()
-		t.remove = nil
+		r.release(r.aborted)
 	}
 }

@@ -29,6 +29,7 @@ type SenderConfig struct {
 	InDoubt func() bool       // the state differed from that of the peers when they were last compared
 	Intact  func() bool       // the replica is in an open view, and knows of nothing damaged or missing
 	Damaged func() bool       // the replica needs a rebuild itself
+	Busy    func() bool       // callers are waiting for syncs of the group
 	Repair  func(cause error) // starts to repair the corruption that a read has found; runs in the background
 }
 
@@ -52,7 +53,7 @@ func NewSender(l *loop.Loop, cfg SenderConfig) *Sender {
 // the receiver needs those that follow the index snapshot.
 func (s *Sender) Sending() bool { return s.count.Load() > 0 }
 
-// OnRequest sends the next piece of a transfer. A request for piece 0 begins one.
+// OnRequest begins, continues or ends a transfer.
 func (s *Sender) OnRequest(from ids.NodeID, m wire.StateReq) {
 	t := s.active[from]
 	switch known := t != nil && t.id == m.ID; {
@@ -62,29 +63,60 @@ func (s *Sender) OnRequest(from ids.NodeID, m wire.StateReq) {
 	case !known && m.Seq != 0:
 		return // the transfer has ended
 	case !known && s.cfg.InDoubt(), // a copy would be a second vote for a state that may be wrong
-		m.Intact && (!known && !s.cfg.Intact() || s.cfg.Damaged()):
-		failed := wire.EncodePiece(wire.Piece{Kind: wire.PieceFailed})
-		s.loop.Send(from, wire.StateResp{ID: m.ID, Seq: m.Seq, Piece: failed})
+		!known && m.Intact && (!s.cfg.Intact() || s.cfg.Damaged()):
+		s.refuse(from, m.ID, 0)
 		return
 	case !known:
 		s.End(from)
-		t = &outgoing{id: m.ID, verifying: m.Intact}
+		t = &outgoing{id: m.ID, intact: m.Intact, verifying: m.Intact}
 		s.active[from] = t
 		s.count.Add(1)
 		s.loop.Logger.Info("sending state transfer", "peer", from)
 	}
-	s.loop.Respond(from, func() []byte {
-		piece, err := t.next(s.cfg.Index, s.cfg.Log, m.Seq)
-		if errs.KindOf(err) == errs.Interrupted {
-			return nil
-		}
-		if err != nil {
+	if m.KeptFrom == uint64(len(t.kept)) {
+		t.kept = append(t.kept, m.Kept...)
+	}
+	t.window.onReport(m.Seq, s.loop.Monotonic(), s.cfg.Busy())
+	s.readNext(from, t)
+}
+
+// refuse sends a failure in place of piece number seq.
+func (s *Sender) refuse(to ids.NodeID, id, seq uint64) {
+	s.loop.Send(to, wire.StateResp{ID: id, Seq: seq, Piece: wire.EncodePiece(wire.Piece{Kind: wire.PieceFailed})})
+}
+
+// readNext starts to read the next piece if the window has room. Pieces are read one at a time, so a
+// transfer leaves the other background workers to repairs and log fetches.
+func (s *Sender) readNext(to ids.NodeID, t *outgoing) {
+	if t.reading || t.sentAll || !t.window.hasRoom() {
+		return
+	}
+	t.reading = true
+	seq := t.window.sent
+	kept := t.kept
+	s.loop.Work(func() {
+		msg, last, err := t.next(s.cfg.Index, s.cfg.Log, seq, kept)
+		if err != nil && errs.KindOf(err) != errs.Interrupted {
 			s.cfg.Repair(err)
-			s.loop.Logger.Error("cannot send state transfer", "peer", from, "err", err)
-			piece = wire.EncodePiece(wire.Piece{Kind: wire.PieceFailed})
+			s.loop.Logger.Error("cannot send state transfer", "peer", to, "err", err)
 		}
-		return wire.StateResp{ID: m.ID, Seq: m.Seq, Piece: piece}.Encode()
+		s.loop.Post(func() { s.onRead(to, t, msg, last, err) })
 	})
+}
+
+func (s *Sender) onRead(to ids.NodeID, t *outgoing, msg []byte, last bool, err error) {
+	switch {
+	case s.active[to] != t:
+	case err != nil, t.intact && s.cfg.Damaged():
+		s.refuse(to, t.id, t.window.sent)
+		s.End(to)
+	default:
+		t.reading = false
+		t.sentAll = last
+		t.window.onSent(s.loop.Monotonic())
+		s.readNext(to, t)
+		s.loop.Fabric.Send(to, msg)
+	}
 }
 
 // End ends the transfer to p, if there is one.
@@ -92,6 +124,7 @@ func (s *Sender) End(p ids.NodeID) {
 	if t := s.active[p]; t != nil {
 		delete(s.active, p)
 		s.count.Add(-1)
+		t.kept = nil
 		s.ended = append(s.ended, t)
 		s.loop.Work(t.close)
 	}
@@ -107,53 +140,74 @@ func (s *Sender) Close() {
 	}
 }
 
-// outgoing reads the state for one peer. Its methods run in the background.
+// outgoing is the transfer to one peer. Its methods run in the background.
 type outgoing struct {
-	id uint64
+	id     uint64
+	intact bool // see wire.StateReq
+
+	// These fields belong to the event loop.
+	window  window
+	kept    []versionlog.Sum // of the receiver's files, by segment number
+	reading bool             // next is running
+	sentAll bool
 
 	mu     sync.Mutex
-	seq    uint64     // number of the next piece
 	rows   index.Iter // positioned at the next row; nil after the last
 	files  *versionlog.Export
 	closed bool
 
 	verifying bool           // the log is being verified, and nothing has been sent
 	verified  versionlog.LSN // how far that has come
+
+	data     []byte    // buffer for the contents of a segment
+	messages [2][]byte // used in turn: the event loop sends one while next fills the other
 }
 
-// next returns piece number seq, encoded. It fails with errs.Interrupted after close.
-func (t *outgoing) next(x *index.Index, log Log, seq uint64) ([]byte, error) {
+// next returns the encoded response with piece number seq, which is valid until the second call after
+// this one. It fails with errs.Interrupted after close.
+func (t *outgoing) next(x *index.Index, log Log, seq uint64, kept []versionlog.Sum) (msg []byte, last bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
-		return nil, errs.New(errs.Interrupted, "the transfer has ended")
+		return nil, false, errs.New(errs.Interrupted, "the transfer has ended")
 	}
-	if seq != t.seq {
-		return nil, errs.New(errs.Invalid, "request for piece %d, expected %d", seq, t.seq)
-	}
-	t.seq++
-	if t.verifying { // empty pieces keep the receiver asking
+	buffer := &t.messages[seq%2]
+	msg = append((*buffer)[:0], wire.StateResp{ID: t.id, Seq: seq}.Encode()...)
+	*buffer, last, err = t.appendPiece(msg, x, log, kept)
+	return *buffer, last, err
+}
+
+func (t *outgoing) appendPiece(
+	msg []byte, x *index.Index, log Log, kept []versionlog.Sum,
+) (_ []byte, last bool, err error) {
+	if t.verifying { // an empty piece for each batch lets the transfer end between two batches
 		s, err := repair.Verify(log, t.verified, repair.VerifyBatchBytes)
 		t.verifying = !s.Done
 		t.verified = s.Next
-		return wire.EncodePiece(wire.Piece{Kind: wire.PieceRows}), err
+		return wire.AppendPiece(msg, wire.Piece{Kind: wire.PieceRows}), false, err
 	}
 	if t.files == nil {
 		if err := t.open(x, log); err != nil {
-			return nil, err
+			return nil, false, err
 		}
 	}
 	if t.rows != nil {
-		return t.nextRows()
+		msg, err = t.appendRows(msg)
+		return msg, false, err
 	}
-	segment, err := t.files.Next(wire.PieceBytes)
+	if t.data == nil {
+		t.data = make([]byte, wire.PieceBytes)
+	}
+	segment, err := t.files.Next(t.data, kept)
 	switch {
 	case err == io.EOF:
-		return wire.EncodePiece(wire.Piece{Kind: wire.PieceEnd, End: t.files.End()}), nil
+		return wire.AppendPiece(msg, wire.Piece{Kind: wire.PieceEnd, End: t.files.End()}), true, nil
 	case err != nil:
-		return nil, err
+		return nil, false, err
+	case segment.Kept:
+		return wire.AppendPiece(msg, wire.Piece{Kind: wire.PieceKept, Segment: segment}), false, nil
 	}
-	return wire.EncodePiece(wire.Piece{Kind: wire.PieceSegment, Segment: segment}), nil
+	return wire.AppendPiece(msg, wire.Piece{Kind: wire.PieceSegment, Segment: segment}), false, nil
 }
 
 // open snapshots the index before the log, so that the log has every record that the index
@@ -171,8 +225,8 @@ func (t *outgoing) open(x *index.Index, log Log) (err error) {
 	return err
 }
 
-func (t *outgoing) nextRows() ([]byte, error) {
-	piece := wire.EncodePiece(wire.Piece{Kind: wire.PieceRows})
+func (t *outgoing) appendRows(msg []byte) ([]byte, error) {
+	piece := wire.AppendPiece(msg, wire.Piece{Kind: wire.PieceRows})
 	for more := t.rows.Valid(); more; more = t.rows.Next() {
 		if len(piece) >= wire.PieceBytes {
 			return piece, nil
@@ -196,5 +250,7 @@ func (t *outgoing) close() {
 	}
 	t.rows = nil
 	t.files = nil
+	t.data = nil
+	t.messages = [2][]byte{}
 	t.closed = true
 }

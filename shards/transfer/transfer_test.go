@@ -1,36 +1,37 @@
 package transfer
 
 import (
-	"slices"
+	"reflect"
 	"testing"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/nvm"
 	"dfs/nvm/nvmtest"
 	"dfs/shards/internal/loop/looptest"
 	"dfs/shards/internal/wire"
-	"dfs/versionlog"
+	"dfs/shards/transfer/transfertest"
 )
 
 // Invalid state transfer pieces are rejected.
 func FuzzState(f *testing.F) {
-	for kind := range byte(wire.PieceFailed + 2) {
+	for kind := range byte(wire.PieceKept + 2) {
 		f.Add(kind, []byte{1, 'k', 1, 'v', 0, 0})
 		f.Add(kind, make([]byte, 8))
+		f.Add(kind, make([]byte, 16))
 		f.Add(kind, make([]byte, 32))
-	}
-	newTarget := func() (Target, error) {
-		return Target{Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: index.NewMem()}, nil
 	}
 	f.Fuzz(func(t *testing.T, kind byte, b []byte) {
 		c := &incoming{}
-		err := c.store(append([]byte{kind}, b...), newTarget)
+		staging := &transfertest.Staging{Log: nvmtest.NewCrashableDir()}
+		staging.Log.SetCapacity(1 << 20)
+		_, err := c.store(append([]byte{kind}, b...), staging)
 		k := errs.KindOf(err)
-		if err != nil && k != errs.Corrupt && (k != errs.Unavailable || kind != byte(wire.PieceFailed)) {
+		if err != nil && k != errs.Corrupt && k != errs.NoSpace && (k != errs.Unavailable || kind != byte(wire.PieceFailed)) {
 			t.Fatalf("unexpected error kind: %v", err)
 		}
-		c.discard()
+		_ = c.close()
 	})
 }
 
@@ -42,20 +43,30 @@ type countedKV struct {
 
 func (p *countedKV) Close() error { *p.open--; return p.KV.Close() }
 
+// countedStaging counts the indexes that are open.
+type countedStaging struct {
+	transfertest.Staging
+	open *int
+}
+
+func (s *countedStaging) Open(source ids.NodeID) (nvm.Dir, index.KV, error) {
+	*s.open++
+	dir, kv, err := s.Staging.Open(source)
+	return dir, &countedKV{kv, s.open}, err
+}
+
 // A transfer does not start while an aborted one is still storing a piece: both use the same
-// target.
+// staging.
 func TestOneTransferAtATime(t *testing.T) {
 	h, open, resumed := looptest.New(3), 0, 0
-	r := NewReceiver(h.Loop, ReceiverConfig{ResumeFetch: func() { resumed++ }})
-	r.cfg.NewTarget = func() (Target, error) {
-		open++
+	staging := &countedStaging{open: &open}
+	staging.OnOpen = func() error {
 		if open > 1 {
 			t.Error("two transfer targets are open")
 		}
-		return Target{
-			Log: versionlog.NewImport(nvmtest.NewCrashableDir()), Index: &countedKV{index.NewMem(), &open},
-		}, nil
+		return nil
 	}
+	r := NewReceiver(h.Loop, ReceiverConfig{Staging: staging, ResumeFetch: func() { resumed++ }})
 	var jobs []func()
 	h.Loop.Work = func(fn func()) { jobs = append(jobs, fn) }
 	work := func(i int) {
@@ -67,7 +78,7 @@ func TestOneTransferAtATime(t *testing.T) {
 	sendPiece := func(from ids.NodeID) {
 		if c := r.active; c != nil && c.from == from {
 			piece := wire.EncodePiece(wire.Piece{Rows: []index.Change{{Key: []byte("k"), Value: []byte("v")}}})
-			r.OnResponse(from, wire.StateResp{ID: c.id, Seq: c.seq, Piece: piece})
+			r.OnResponse(from, wire.StateResp{ID: c.id, Seq: c.received, Piece: piece})
 		}
 	}
 	r.StartCatchUp(2)
@@ -144,14 +155,13 @@ func TestTransferEndsWithTheNode(t *testing.T) {
 // again.
 func TestAbortReleasesSource(t *testing.T) {
 	h := looptest.New(3)
-	r := NewReceiver(h.Loop, ReceiverConfig{})
+	full := &transfertest.Staging{OnOpen: func() error { return errs.New(errs.NoSpace, "disk full") }}
+	r := NewReceiver(h.Loop, ReceiverConfig{Staging: full, ResumeFetch: func() {}})
 	rows := &watchedRows{KV: index.NewMem()}
 	source := NewSender(looptest.New(3).Loop, SenderConfig{
 		Index: index.New(rows, index.Config{}), InDoubt: func() bool { return false },
+		Busy: func() bool { return false },
 	})
-	r.cfg.NewTarget = func() (Target, error) {
-		return Target{}, errs.New(errs.NoSpace, "disk full")
-	}
 	forward := func() {
 		for _, msg := range h.Take() {
 			source.OnRequest(1, msg.Body.(wire.StateReq))
@@ -168,7 +178,7 @@ func TestAbortReleasesSource(t *testing.T) {
 	}
 	source.active[1].rows = it
 	c := r.active
-	r.OnResponse(2, wire.StateResp{ID: c.id, Seq: c.seq, Piece: wire.EncodePiece(wire.Piece{})})
+	r.OnResponse(2, wire.StateResp{ID: c.id, Seq: c.received, Piece: wire.EncodePiece(wire.Piece{})})
 	h.Loop.RunEvents()
 	forward()
 	if r.active != nil || source.count.Load() != 0 || rows.open != 0 {
@@ -179,7 +189,7 @@ func TestAbortReleasesSource(t *testing.T) {
 // A rebuild outlasts a view change, but gives way to a node's need to catch up.
 func TestCatchUpDisplacesRebuild(t *testing.T) {
 	h := looptest.New(3)
-	r := NewReceiver(h.Loop, ReceiverConfig{NewTarget: func() (Target, error) { return Target{}, errs.IO }})
+	r := NewReceiver(h.Loop, ReceiverConfig{Staging: &transfertest.Staging{}})
 	r.StartRebuild(2, func(err error) { t.Error(err) })
 	r.AbortCatchUp()
 	if source, _ := r.Progress(); source != 2 || r.CatchingUp() {
@@ -195,7 +205,7 @@ func TestCatchUpDisplacesRebuild(t *testing.T) {
 		{To: 2, Body: wire.StateReq{ID: 1, Seq: wire.AbortTransfer, Intact: true}},
 		{To: 3, Body: wire.StateReq{ID: 2}},
 	}
-	if !slices.Equal(h.Sent, want) {
+	if !reflect.DeepEqual(h.Sent, want) {
 		t.Errorf("sent %+v, want %+v", h.Sent, want)
 	}
 }

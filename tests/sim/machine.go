@@ -19,6 +19,7 @@ import (
 	"dfs/shards"
 	"dfs/shards/gc"
 	"dfs/shards/transfer"
+	"dfs/shards/transfer/transfertest"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 	"dfs/views"
@@ -42,14 +43,11 @@ type machine struct {
 	checkpoint     *index.Mem  // last index checkpoint
 	checkpointUpTo ids.Version // upper bound of the versions in the checkpoint
 	logLost        bool        // the log was replaced since the node was last in a view
-	incoming       struct {    // target of a state transfer
-		disk *nvmtest.CrashableDir
-		kv   *index.Mem
-	}
-	offset time.Duration // wall clock offset
-	drift  float64       // relative rate error of the monotonic clock
-	costs  costs
-	rot    []flip // injected bit flips
+	staging        transfertest.Staging
+	offset         time.Duration // wall clock offset
+	drift          float64       // relative rate error of the monotonic clock
+	costs          costs
+	rot            []flip // injected bit flips
 
 	// Process state and injected faults. node is nil while the process is down.
 	node    *shards.Node
@@ -144,6 +142,12 @@ func (m *machine) start() {
 }
 
 func (m *machine) config() shards.Config {
+	m.staging.OnOpen = func() error {
+		for _, o := range m.w.present() { // race GC on the sender with the transfer
+			o.startGC()
+		}
+		return nil
+	}
 	return shards.Config{
 		Machine: fsmachine.Machine{},
 
@@ -157,14 +161,8 @@ func (m *machine) config() shards.Config {
 			kv := m.kv.Crash()
 			return func(upTo ids.Version) error { m.checkpoint, m.checkpointUpTo = kv, upTo; return nil }, err
 		},
-		NewTransferTarget: func() (transfer.Target, error) {
-			m.incoming.disk, m.incoming.kv = nvmtest.NewCrashableDir(), index.NewMem()
-			for _, o := range m.w.present() { // race GC on the sender with the transfer
-				o.startGC()
-			}
-			return transfer.Target{Log: versionlog.NewImport(m.incoming.disk), Index: m.incoming.kv}, nil
-		},
-		Disk: m.space, Physical: m.physical, Sync: m.startSync, Monotonic: m.monotonic,
+		Staging: &m.staging,
+		Disk:    m.space, Physical: m.physical, Sync: m.startSync, Monotonic: m.monotonic,
 		Work: m.work, Relay: m.w.relay, RelayFrom: m.w.relayFrom,
 		SuspectAfter: suspectAfter, Grace: heartbeat,
 		Logger: slog.New(&logHandler{m: m, incarnation: m.incarnation}), RingBytes: m.w.ringBytes,
@@ -251,6 +249,7 @@ func (m *machine) crash(power bool) {
 	if power {
 		m.w.count.powerFailures++
 		m.outages++
+		m.staging.Crash(m.w.rng)
 		m.disk = m.undoRot(m.disk.Crash(m.w.rng)) // the log does not tolerate bit rot plus torn writes
 		m.rot = nil
 		m.pos = m.recovered()
@@ -393,7 +392,7 @@ func (m *machine) failed(err error) {
 	var copied *transfer.ReceivedError
 	if errors.As(err, &copied) {
 		m.w.count.transfers++
-		m.replace(m.incoming.disk.Crash(m.w.rng), m.incoming.kv.Crash())
+		m.replace(m.staging.Install(m.w.rng))
 		return
 	}
 	m.w.note(m.id, "failed", uint64(errs.KindOf(err)), 0)

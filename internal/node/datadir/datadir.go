@@ -139,9 +139,8 @@ func (d *Dir) start(data string, floor uint32, now time.Time) (err error) {
 	if err := resumeInstall(d.Path); err != nil {
 		return err
 	}
-	// An incomplete state transfer restarts from the beginning, and may have filled the disk.
-	if err := os.RemoveAll(filepath.Join(d.Path, receivingName)); err != nil {
-		return errs.Wrap(errs.IO, err, "remove an incomplete state transfer")
+	if err := d.makeRoomForStart(newNodeSpace); err != nil {
+		return err
 	}
 	if err := makeDirs(data, d.Segments()); err != nil {
 		return errs.Wrap(errs.IO, err, "create %s", d.Segments())

@@ -96,7 +96,7 @@ func TestUnmountedDiskStaysEmpty(t *testing.T) {
 
 	_, _ = storage.CheckFiles(true)
 	_, _ = WriteCheckpoint(g.Path, storage.KV)
-	_, _ = d.BeginTransfer()
+	_, _, _ = d.Staging().Open(2)
 	_, _, _ = d.DistrustLog(), SetAside(g.Path), RestoreIndex(g.Path)
 	_, _ = g.Start()
 	_ = g.Adopt(2, func(s views.PersistentState) views.PersistentState { return s })

@@ -149,7 +149,7 @@ func (m *mirror) update(ctx context.Context, stopped bool) (bytes int64, _ error
 		}
 		switch {
 		case err != nil:
-		case name == receivingName: // the next start would remove it
+		case name == receivingName: // the replica can fetch that again
 			return fs.SkipDir
 		case info.IsDir() && !e.IsDir():
 			return errs.New(errs.NotSupported, "%s is a symbolic link", path)

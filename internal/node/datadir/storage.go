@@ -120,7 +120,7 @@ func (s *Storage) OpenFor(engine *shards.Config, d *Dir, disk *Disk, c StorageCo
 	engine.SaveState = s.View.Save
 	engine.Floor = s.SavedFloor
 	engine.SaveFloor = s.Floor.Save
-	engine.NewTransferTarget = d.BeginTransfer
+	engine.Staging = d.Staging()
 	engine.Checkpoint = func() (func(ids.Version) error, error) { return WriteCheckpoint(d.Path, s.KV) }
 	return nil
 }

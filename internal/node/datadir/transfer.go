@@ -2,44 +2,95 @@ package datadir
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strconv"
 
 	"dfs/internal/host/smallfile"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/ids"
 	"dfs/nvm"
 	"dfs/shards/transfer"
-	"dfs/versionlog"
 )
 
 // A state transfer is received into a staging directory, and replaces the log and the index once it
 // is complete.
 const (
-	receivingName = "coming" // transfer in progress
+	receivingName = "coming" // transfer in progress, or interrupted
 	receivedName  = "come"   // transfer complete, not yet installed
 )
 
-// BeginTransfer creates an empty staging directory for a state transfer.
-func (d *Dir) BeginTransfer() (transfer.Target, error) {
-	var c transfer.Target
-	staging := Dir{Path: filepath.Join(d.Path, receivingName)}
-	if err := os.RemoveAll(staging.Path); err != nil {
-		return c, errs.Wrap(errs.IO, err, "create the state transfer directory")
+// sourceName is a file in the staging directory with the ID of the node that sends the transfer. It only
+// says which node to ask first, so it is neither synced nor checked.
+const sourceName = "source"
+
+// Staging returns the staging directory for state transfers.
+func (d *Dir) Staging() transfer.Staging {
+	return staging{&Dir{Path: filepath.Join(d.Path, receivingName)}, d.Path}
+}
+
+type staging struct {
+	dir  *Dir
+	data string // the replica's directory
+}
+
+// Open implements transfer.Staging.
+func (s staging) Open(source ids.NodeID) (nvm.Dir, index.KV, error) {
+	err := os.Mkdir(s.dir.Path, 0o700)
+	if err == nil || errors.Is(err, fs.ErrExist) {
+		err = os.RemoveAll(s.dir.Index())
 	}
-	if err := os.Mkdir(staging.Path, 0o700); err != nil {
-		return c, errs.Wrap(errs.IO, err, "create the state transfer directory")
+	if err == nil {
+		err = os.WriteFile(filepath.Join(s.dir.Path, sourceName), fmt.Append(nil, uint32(source)), 0o600)
 	}
-	dir, err := nvm.OpenOS(staging.Segments())
 	if err != nil {
-		return c, err
+		return nil, nil, errs.Wrap(errs.IO, err, "create the state transfer directory")
 	}
-	c.Log = versionlog.NewImport(transferDir{dir, d.Path})
-	c.Discard = func() { _ = os.RemoveAll(staging.Path) } // the next attempt or start tries again
-	c.Index, err = index.OpenPebble(staging.Index(), index.PebbleConfig{})
-	return c, err
+	log, err := nvm.OpenOS(s.dir.Segments())
+	if err != nil {
+		return nil, nil, err
+	}
+	kv, err := index.OpenPebble(s.dir.Index(), index.PebbleConfig{})
+	if err != nil {
+		return nil, nil, err
+	}
+	return transferDir{log, s.data}, kv, nil
+}
+
+// Suspend implements transfer.Staging.
+func (s staging) Suspend() (source ids.NodeID, bytes int64) {
+	files, _ := os.ReadDir(s.dir.Segments())
+	for _, f := range files {
+		if info, err := f.Info(); err == nil {
+			bytes += info.Size()
+		}
+	}
+	if bytes == 0 {
+		s.Discard()
+		return 0, 0
+	}
+	_ = os.RemoveAll(s.dir.Index()) // Open tries again
+	text, _ := os.ReadFile(filepath.Join(s.dir.Path, sourceName))
+	id, _ := strconv.ParseUint(string(text), 10, 32)
+	return ids.NodeID(id), bytes
+}
+
+// Discard implements transfer.Staging. After a failure, the next start finds the rest.
+func (s staging) Discard() { _ = os.RemoveAll(s.dir.Path) }
+
+// makeRoomForStart removes an incomplete state transfer if the replica may need the space to start.
+func (d *Dir) makeRoomForStart(needed int64) error {
+	if NeedFree(d.Path, needed) == nil {
+		return nil
+	}
+	if err := os.RemoveAll(filepath.Join(d.Path, receivingName)); err != nil {
+		return errs.Wrap(errs.IO, err, "remove an incomplete state transfer")
+	}
+	return nil
 }
 
 // transferDir receives the log of another node. It rejects a segment that would use the space

@@ -2,9 +2,12 @@ package datadir
 
 import (
 	"errors"
+	"math"
 	"os"
 	"path/filepath"
 	"testing"
+
+	"dfs/internal/index"
 )
 
 // Installing a state transfer resumes after a crash at any step, and marks the node's own log as
@@ -58,18 +61,32 @@ func TestInstallTransfer(t *testing.T) {
 	}
 }
 
-// The next start removes an incomplete state transfer, which may have filled the disk.
-func TestPartialTransferIsRemoved(t *testing.T) {
+// The segments of an incomplete state transfer outlast a restart, unless the disk is nearly full. Its
+// index does not.
+func TestPartialTransfer(t *testing.T) {
 	c := testConfig(t)
 	d := mustOpen(t, c)
-	part, err := d.BeginTransfer()
-	if err != nil {
-		t.Fatal(err)
+	log, kv, err := d.Staging().Open(7)
+	must(t, err)
+	f, err := log.Create("segment-0000000000", 4096)
+	must(t, err)
+	must(t, kv.Apply([]index.Change{{Key: []byte("k"), Value: []byte("v")}}))
+	must(t, errors.Join(f.Close(), kv.Flush(), kv.Close(), d.Close()))
+
+	d = mustOpen(t, c)
+	defer d.Close()
+	_, kv, err = d.Staging().Open(7)
+	must(t, err)
+	rows, err := kv.Iter([]byte{0}, []byte{0xff})
+	must(t, err)
+	if rows.SeekGE(nil) {
+		t.Error("the index has a row of the first attempt")
 	}
-	if err := errors.Join(part.Index.Close(), d.Close()); err != nil {
-		t.Fatal(err)
+	must(t, errors.Join(rows.Close(), kv.Close()))
+	if source, bytes := d.Staging().Suspend(); source != 7 || bytes != 4096 {
+		t.Errorf("kept %d bytes from node %d, want 4096 from node 7", bytes, source)
 	}
-	defer mustOpen(t, c).Close()
+	must(t, d.makeRoomForStart(math.MaxInt64))
 	if _, err := os.Stat(filepath.Join(d.Path, receivingName)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the staging directory still exists: %v", err)
 	}

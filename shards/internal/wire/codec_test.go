@@ -34,7 +34,8 @@ var golden = []struct {
 	{RepairResp{1, payload}, "07 0100000000000000 aa"},
 	{BackfillReq{1, []ids.Version{2, 3}}, "08 a2 0101 02820203"},
 	{BackfillResp{1, payload}, "09 0100000000000000 aa"},
-	{StateReq{1, 2, true}, "0c a3 0101 0202 03f5"},
+	{StateReq{1, 2, true, 0, nil}, "0c a3 0101 0202 03f5"},
+	{StateReq{1, 2, false, 3, []versionlog.Sum{{0xaa}}}, "0c a4 0101 0202 0403 05815820aa" + strings.Repeat("00", 31)},
 	{StateResp{1, 2, payload}, "0d 0100000000000000 0200000000000000 aa"},
 	{SlowReport{slow.Report{
 		View: 1, Alert: true, Load: slow.Load{Sync: 2, Busy: 3, Logged: 4}, Cause: slow.Disk, Lag: 5, Backlog: 6,
@@ -55,6 +56,9 @@ var goldenPieces = map[string]Piece{
 	},
 	"02 0100000000000000": {Kind: PieceEnd, End: 1},
 	"03":                  {Kind: PieceFailed},
+	"04 0100000000000000 0200000000000000": {
+		Kind: PieceKept, Segment: versionlog.Piece{Number: 1, Size: 2, Kept: true},
+	},
 }
 
 func TestFormat(t *testing.T) {
@@ -74,6 +78,7 @@ func TestFieldsOutOfRange(t *testing.T) {
 		Compare{Suspects: tooMany},
 		Digest{Compare: Compare{Suspects: tooMany}},
 		BackfillReq{},
+		StateReq{Kept: make([]versionlog.Sum, MaxPieces+1)},
 		SlowReport{slow.Report{Lag: -1}},
 		SlowReport{slow.Report{Cause: slow.CPU + 1}},
 		SlowReport{slow.Report{Accused: tooMany}},

@@ -7,6 +7,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/slow"
+	"dfs/versionlog"
 )
 
 // A Message is one of the message types of this package.
@@ -146,19 +147,24 @@ type BackfillResp struct {
 	Records []byte
 }
 
-// StateReq asks for piece number Seq, counted from 0, of state transfer ID.
+// StateReq reports that the receiver has stored Seq pieces of state transfer ID, and asks for more. The
+// request with Seq 0 begins the transfer.
 type StateReq struct {
 	ID  uint64 `cbor:"1,keyasint,omitempty"`
 	Seq uint64 `cbor:"2,keyasint,omitempty"`
 	// Intact asks the source to verify its state first, and to send it only if nothing is damaged or
 	// missing.
 	Intact bool `cbor:"3,keyasint,omitempty"`
+	// Kept has the checksums of at most MaxPieces segment files that the receiver has kept from earlier
+	// transfers. They are consecutive, and KeptFrom is the number of the first.
+	KeptFrom uint64           `cbor:"4,keyasint,omitempty"`
+	Kept     []versionlog.Sum `cbor:"5,keyasint,omitempty"`
 }
 
 // AbortTransfer is the StateReq.Seq that cancels a transfer. It gets no response.
 const AbortTransfer = math.MaxUint64
 
-// StateResp answers a StateReq.
+// StateResp carries piece number Seq, counted from 0, of state transfer ID.
 type StateResp struct {
 	ID, Seq uint64
 	Piece   []byte // not empty; see DecodePiece

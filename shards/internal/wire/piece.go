@@ -12,9 +12,12 @@ import (
 type Piece struct {
 	Kind    PieceKind
 	Rows    []index.Change   // for PieceRows; keys and values have uvarint length prefixes
-	Segment versionlog.Piece // for PieceSegment
+	Segment versionlog.Piece // for PieceSegment and PieceKept
 	End     versionlog.LSN   // for PieceEnd
 }
+
+// MaxPieces is the greatest number of pieces that a source sends before the receiver has stored them.
+const MaxPieces = 8
 
 // PieceKind tells which field of a Piece is set.
 type PieceKind byte
@@ -25,11 +28,15 @@ const (
 	PieceSegment PieceKind = 1
 	PieceEnd     PieceKind = 2
 	PieceFailed  PieceKind = 3 // the source cannot continue
+	PieceKept    PieceKind = 4 // the receiver has this segment already
 )
 
 // EncodePiece returns p in a new buffer.
-func EncodePiece(p Piece) []byte {
-	e := encoder{byte(p.Kind)}
+func EncodePiece(p Piece) []byte { return AppendPiece(nil, p) }
+
+// AppendPiece appends the encoding of p to b.
+func AppendPiece(b []byte, p Piece) []byte {
+	e := encoder(append(b, byte(p.Kind)))
 	switch p.Kind {
 	case PieceRows:
 		for _, row := range p.Rows {
@@ -38,6 +45,8 @@ func EncodePiece(p Piece) []byte {
 	case PieceSegment:
 		s := p.Segment
 		e = e.u64(s.Number).u64(uint64(s.Size)).u64(uint64(s.Off)).rest(s.Data)
+	case PieceKept:
+		e = e.u64(p.Segment.Number).u64(uint64(p.Segment.Size))
 	case PieceEnd:
 		e = e.u64(uint64(p.End))
 	}
@@ -61,10 +70,12 @@ func DecodePiece(b []byte) (Piece, error) {
 		}
 	case PieceSegment:
 		p.Segment = versionlog.Piece{Number: d.u64(), Size: int64(d.u64()), Off: int64(d.u64()), Data: d.rest()}
+	case PieceKept:
+		p.Segment = versionlog.Piece{Number: d.u64(), Size: int64(d.u64()), Kept: true}
 	case PieceEnd:
 		p.End = versionlog.LSN(d.u64())
 	}
-	if p.Kind > PieceFailed || !d.Done() {
+	if p.Kind > PieceKept || !d.Done() {
 		return Piece{}, errs.New(errs.Corrupt, "malformed state transfer piece of kind %d, %d bytes", p.Kind, len(b))
 	}
 	return p, nil

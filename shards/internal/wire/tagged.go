@@ -65,7 +65,7 @@ func decodeTagged(kind byte, body []byte) (Message, error) {
 	case msgBackfillReq:
 		return decodeInRange[BackfillReq](body)
 	case msgStateReq:
-		return tagged.Unmarshal[StateReq](body)
+		return decodeInRange[StateReq](body)
 	case msgSlowReport:
 		return decodeInRange[SlowReport](body)
 	case msgDemote:
@@ -100,6 +100,10 @@ func (m Compare) inRange() bool {
 
 func (m BackfillReq) inRange() bool {
 	return len(m.Versions) > 0
+}
+
+func (m StateReq) inRange() bool {
+	return len(m.Kept) <= MaxPieces
 }
 
 func (m SlowReport) inRange() bool {

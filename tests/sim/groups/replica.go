@@ -8,11 +8,9 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/nvm/nvmtest"
 	"dfs/shards"
 	"dfs/shards/arbiter"
 	"dfs/shards/group"
-	"dfs/shards/transfer"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 	"dfs/views"
@@ -58,9 +56,6 @@ type replica struct {
 	stalled  bool // the engine takes no further step
 	sweeping bool
 	synced   versionlog.LSN
-
-	incomingDisk *nvmtest.CrashableDir // target of a state transfer
-	incomingKV   *index.Mem
 }
 
 // openReplica opens the log and the index of a group, and sets the fields of cfg that refer to them.
@@ -77,7 +72,8 @@ func (p *process) openReplica(g ids.Group, cfg *shards.Config) *replica {
 	cfg.ViewState, cfg.SaveState = s.state, func(state views.PersistentState) error { s.state = state; return nil }
 	cfg.Floor, cfg.SaveFloor = s.floor, func(t hlc.Timestamp) error { s.floor = t; return nil }
 	cfg.Work = func(fn func()) { r.after(p.c.delay(p.c.wakeup), fn) }
-	cfg.Sync, cfg.Disk, cfg.Checkpoint, cfg.NewTransferTarget = r.startSync, p.c.space, r.checkpoint, r.newTransferTarget
+	cfg.Sync, cfg.Disk, cfg.Checkpoint = r.startSync, p.c.space, r.checkpoint
+	cfg.Staging = &r.store.staging
 	return r
 }
 
@@ -165,11 +161,6 @@ func (r *replica) checkpoint() (install func(ids.Version) error, err error) {
 	r.flush()
 	kv := r.store.kv.Crash()
 	return func(upTo ids.Version) error { r.store.checkpoint, r.store.checkpointUpTo = kv, upTo; return nil }, nil
-}
-
-func (r *replica) newTransferTarget() (transfer.Target, error) {
-	r.incomingDisk, r.incomingKV = nvmtest.NewCrashableDir(), index.NewMem()
-	return transfer.Target{Log: versionlog.NewImport(r.incomingDisk), Index: r.incomingKV}, nil
 }
 
 // flush makes the log durable, and then the index.

@@ -11,6 +11,7 @@ import (
 	"dfs/nvm/nvmtest"
 	"dfs/shards"
 	"dfs/shards/arbiter"
+	"dfs/shards/transfer/transfertest"
 	"dfs/versionlog"
 	"dfs/views"
 )
@@ -26,6 +27,7 @@ type store struct {
 	checkpoint     *index.Mem
 	checkpointUpTo ids.Version
 	logLost        bool
+	staging        transfertest.Staging
 	distrusted     bool     // it is marked as an old copy
 	opened         *replica // the latest run
 }
@@ -46,6 +48,7 @@ func (s *store) replace(disk *nvmtest.CrashableDir, kv *index.Mem) {
 func (s *store) crash(rng *rand.Rand, power bool) {
 	if power {
 		s.disk = s.disk.Crash(rng)
+		s.staging.Crash(rng)
 	}
 	s.kv = s.kv.Crash()
 }
@@ -121,7 +124,7 @@ func (d *dir) TruncateLog(cut *shards.TruncateError) error {
 
 func (d *dir) InstallTransfer() error {
 	s := d.p.stores[d.g]
-	s.replace(s.opened.incomingDisk.Crash(nil), s.opened.incomingKV.Crash())
+	s.replace(s.staging.Install(nil))
 	return nil
 }
 

@@ -2,6 +2,7 @@
 package looptest
 
 import (
+	"bytes"
 	"log/slog"
 	"time"
 
@@ -56,7 +57,7 @@ type recorder struct {
 }
 
 func (r recorder) Send(to ids.NodeID, b []byte) {
-	m, err := wire.Decode(b)
+	m, err := wire.Decode(bytes.Clone(b)) // the caller may reuse b
 	if err != nil {
 		panic(err)
 	}

@@ -1,0 +1,2 @@
+// Package transfertest has a transfer.Staging in memory, for tests and simulators.
+package transfertest
