@@ -10,6 +10,7 @@
 //   - Failover measures how long a writer waits when one of three nodes is killed.
 //   - Idle measures the CPU time of an idle node, and Scrub how much a scrub slows a client.
 //   - Disks compares nodes with four disks and with one, and measures how much a rebuild slows a client.
+//   - Transfer measures the state transfer to a node that has been absent.
 //   - Scale deploys clusters of two sizes, and compares the cost of an operation.
 //   - History compares dfs diff and dfs restore with diff -rq and cp -a.
 //   - Backup compares dfs backup with restic, and measures what it costs a writer and a node.

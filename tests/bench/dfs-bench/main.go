@@ -22,9 +22,9 @@ import (
 const help = `Benchmark dfs on this machine. Each baseline is measured in the same run, because absolute results
 vary from day to day.
 
-The benchmarks that start a cluster run the binary that --dfs names. fs, failover and history compare it
-with a second one, given by --against. multicast, replication and objects measure the code that this
-program was built with.
+The benchmarks that start a cluster run the binary that --dfs names. fs, failover, history and transfer
+compare it with a second one, given by --against. multicast, replication and objects measure the code
+that this program was built with.
 
 With --round-trip, a benchmark runs in a network namespace of its own, in which every packet is
 delayed, also between nodes and in the baseline. That needs root.`
@@ -71,6 +71,7 @@ func newRoot() *cobra.Command {
   dfs-bench ageing                   # an old filesystem against a young one
   dfs-bench idle                     # the CPU time of an idle node
   dfs-bench scrub                    # a client during a scrub
+  dfs-bench transfer                 # the state transfer to a node that was absent
   dfs-bench scale                    # 12 nodes against 3`,
 		PersistentPreRunE: func(*cobra.Command, []string) error { return e.addRoundTrip() },
 		SilenceErrors:     true,
@@ -82,7 +83,7 @@ func newRoot() *cobra.Command {
 	root.PersistentFlags().DurationVar(&e.roundTrip, "round-trip", 0, "add this `time` to each round trip over TCP")
 	root.AddCommand(newFS(e), newFailover(e), newMulticast(e), newReplication(e), newObjects(e), newScale(e),
 		newAgeing(e), newHistory(e), newReplicate(e), newIdle(e), newScrub(e), newDisks(e), newRebuild(e),
-		newBackup(e), newMember(), newLoopback())
+		newTransfer(e), newBackup(e), newMember(), newLoopback())
 	return root
 }
 
