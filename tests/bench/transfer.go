@@ -121,9 +121,11 @@ func (b Transfer) once(ctx context.Context, c *devcluster.Cluster, binary string
 
 // dropRecords makes all nodes but the last drop records that the last one has missed.
 func dropRecords(ctx context.Context, c *devcluster.Cluster, binary string) error {
-	err := tool(c.Dir, binary, "retention", "set", "--all", "1s", "--hourly", "0s", "--daily", "0s", "--yes",
-		"--data", c.Nodes[0].Config.Data)
-	if err != nil {
+	retain := func(all string) error {
+		return tool(c.Dir, binary, "retention", "set", "--all", all, "--hourly", "0s", "--daily", "0s", "--yes",
+			"--data", c.Nodes[0].Config.Data)
+	}
+	if err := retain("1s"); err != nil {
 		return err
 	}
 	garbage := inMount(c, "garbage")
@@ -137,7 +139,7 @@ func dropRecords(ctx context.Context, c *devcluster.Cluster, binary string) erro
 			}
 		}
 	}
-	return nil
+	return retain("24h") // or garbage collection would keep running
 }
 
 // hasSparseSegment reports whether compaction has dropped records from the first segment of a log.
@@ -163,7 +165,7 @@ func awaitLines(ctx context.Context, log io.Reader, texts ...string) (times []ti
 	var seen bytes.Buffer
 	for _, text := range texts {
 		for !bytes.Contains(seen.Bytes(), []byte(text)) {
-			if !tasks.Sleep(ctx, 5*time.Millisecond) {
+			if !tasks.Sleep(ctx, 10*time.Millisecond) {
 				return nil, fmt.Errorf("the node has not logged %q: %w", text, ctx.Err())
 			}
 			if _, err := seen.ReadFrom(log); err != nil {

@@ -18,6 +18,8 @@ import (
 const (
 	device = "delay"
 	mtu    = 65535 // about that of the loopback interface
+	// headerBytes is the size of struct virtio_net_hdr, which precedes each packet.
+	headerBytes = 10
 )
 
 // Packets adds roundTrip to every exchange with 127.0.0.1 and with the other local addresses that
@@ -59,8 +61,13 @@ func openTUN(name string) (fd int, err error) {
 	if fd, err = unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err != nil {
 		return 0, fmt.Errorf("--round-trip needs /dev/net/tun: %w", err)
 	}
-	request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
-	return fd, os.NewSyscallError("TUNSETIFF", unix.IoctlIfreq(fd, unix.TUNSETIFF, request))
+	request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI | unix.IFF_VNET_HDR)
+	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, request); err != nil {
+		return 0, os.NewSyscallError("TUNSETIFF", err)
+	}
+	// A network adapter computes checksums at no cost to the processors. With this, the header of
+	// each packet says that its checksum is still to be computed, and the receiving side accepts that.
+	return fd, os.NewSyscallError("TUNSETOFFLOAD", unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, unix.TUN_F_CSUM))
 }
 
 // echoPackets writes each packet of a TUN device back after a delay. It waits in ppoll, because Go's
@@ -75,12 +82,19 @@ func echoPackets(fd int, delay time.Duration) {
 		data []byte
 	}
 	var queue []packet
-	for buf := make([]byte, mtu); ; {
+	var spare [][]byte
+	for {
 		for ; len(queue) > 0 && time.Until(queue[0].due) <= 0; queue = queue[1:] {
 			_, _ = unix.Write(fd, queue[0].data) // TCP repeats a lost packet
+			spare = append(spare, queue[0].data)
 		}
+		if len(spare) == 0 {
+			spare = append(spare, make([]byte, headerBytes+mtu))
+		}
+		buf := spare[len(spare)-1][:headerBytes+mtu]
 		if n, err := unix.Read(fd, buf); err == nil {
-			queue = append(queue, packet{time.Now().Add(delay), bytes.Clone(buf[:n])})
+			spare = spare[:len(spare)-1]
+			queue = append(queue, packet{time.Now().Add(delay), buf[:n]})
 			continue
 		}
 		var timeout *unix.Timespec
