@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"maps"
 	"math/bits"
 	"slices"
 	"sync"
@@ -459,6 +460,16 @@ func (t *nodeTable) References(ino ids.Ino) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.ContainsFunc(t.nodesOf(ino), func(n *node) bool { return n.lookups > 0 })
+}
+
+// Referenced implements vfs.Kernel.
+func (t *nodeTable) Referenced(limit int) (_ []ids.Ino, ok bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.live)+len(t.older) > limit {
+		return nil, false
+	}
+	return slices.AppendSeq(slices.Collect(maps.Keys(t.live)), maps.Keys(t.older)), true
 }
 
 func (t *nodeTable) dropIfUnused(n *node) bool {

@@ -343,10 +343,8 @@ func TestReadOfDroppedFile(t *testing.T) {
 	m.openFile(t, "f", os.O_RDONLY)
 	fh := openNode(t, m.f, m.f.nodes.findLive(ino), unix.O_RDONLY)
 	defer m.f.Release(nil, &fuse.ReleaseIn{Fh: fh})
-	others := []ids.NodeID{vfstest.Other}
 	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
-	m.store.MustFrom(vfstest.Other, ids.Namespace,
-		namespace.Release{Node: vfstest.Other, Members: others, Inos: []ids.Ino{ino}}.Encode())
+	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Reap{Inos: []ids.Ino{ino}}.Encode())
 	m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Drop{Inos: []ids.Ino{ino}}.Encode())
 	if _, status := m.f.Read(nil, &fuse.ReadIn{Fh: fh}, make([]byte, 4)); status != fuse.Status(unix.ESTALE) {
 		t.Errorf("read: %v, want ESTALE", status)

@@ -26,16 +26,12 @@ func TestReaperResumes(t *testing.T) {
 	for i := range 20 {
 		all = append(all, store.Orphan(t, fmt.Sprint(i)))
 	}
-	store.Must(ids.Namespace, namespace.Release{
-		Node: vfstest.Self, Members: []ids.NodeID{vfstest.Self, vfstest.Other}, Inos: all[:10],
-	}.Encode())
-	// Fully released, but the contents are not dropped yet.
-	store.Must(ids.Namespace, namespace.Release{
-		Node: vfstest.Self, Members: []ids.NodeID{vfstest.Self}, Inos: all[5:15],
-	}.Encode())
+	// An earlier process has kept some of the orphans, and has deleted others without dropping their contents.
+	announced := store.Must(ids.Namespace, namespace.Announce{}.Encode()).Timestamp
+	store.Must(ids.Namespace, namespace.Release{Node: vfstest.Self, Before: announced, Keep: all[:5]}.Encode())
+	store.Must(ids.Namespace, namespace.Reap{Members: store.Members(), Inos: all[:15]}.Encode())
+	all = append(all, store.Orphan(t, "not announced"))
 	m := remount(t, store)
-	eventually(t, "the first pass ends", func() bool { return len(store.Orphans()) <= 10 })
-	store.Mark() // orphans abandoned by another reaper are dropped on the second pass
 	m.awaitOrphans(t, 0)
 	for _, ino := range all {
 		if store.HasContents(ino) {

@@ -291,12 +291,13 @@ func TestRemoteReaper(t *testing.T) {
 func TestIdleClientUsesNoDataShard(t *testing.T) {
 	s := vfstest.New(t, vfstest.Config{Remote: true, Members: []ids.NodeID{0, vfstest.Self}})
 	m := remount(t, s)
-	ino := m.store.Orphan(t, "f")
-	m.store.Must(ids.Namespace, namespace.Release{Members: s.Members(), Inos: []ids.Ino{ino}}.Encode())
-	eventually(t, "the inode is deleted", func() bool {
-		_, err := namespace.Stat(m.store.Rows(ids.Namespace), ino)
-		return err != nil
-	})
+	for _, name := range []string{"f", "g"} { // the mount has cached the first announcement when the second comes
+		m.store.Orphan(t, name)
+		announced := m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Announce{}.Encode()).Timestamp
+		eventually(t, "the orphan is released", func() bool {
+			return namespace.ReleaseTime(m.store.Rows(ids.Namespace), vfstest.Self) == announced
+		})
+	}
 	s.FailIn[ids.Namespace].Store(1)
 	eventually(t, "the reaper is blocked", func() bool { return vfs.IsDown(s, ids.Namespace) })
 	m.unmount(t)

@@ -21,7 +21,7 @@ import (
 // HandoverFormat is the version of Handover.State. Increment it on any change to upgradeState and the types
 // in it, to Config.options, or to what the kernel may cache. A Server takes over only from a Server with the
 // same version.
-const HandoverFormat = 10
+const HandoverFormat = 11
 
 // upgradeState is the state that a Server passes to its successor in a live upgrade: the node IDs
 // and handles that the kernel holds, and the outstanding obligations to it. The successor reads

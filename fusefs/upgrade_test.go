@@ -23,6 +23,7 @@ import (
 	"dfs/fusefs/internal/kcache"
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/orphans"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
@@ -98,7 +99,7 @@ func sampleUpgradeState() upgradeState {
 	return upgradeState{
 		Mount: mountpoint.Mount{Path: "/m", Type: mountpoint.Type, Source: "s", ID: "9"},
 		Conn:  conn.Saved{Handshake: conn.Handshake{Request: []byte{1}, Reply: []byte{2}}, Requests: [][]byte{{3, 4}}},
-		FS:    vfs.Saved{Tickets: 11, Released: []ids.Ino{12}},
+		FS:    vfs.Saved{Tickets: 11, Orphans: orphans.Saved{Before: 10, Kept: []ids.Ino{12}}},
 		Cache: kcache.Saved{
 			Stale: []ids.Ino{9},
 			Names: []kcache.SavedName{{Name: kcache.Name{Dir: 1, Name: "is"}, Moved: true}},
@@ -195,7 +196,7 @@ func TestHandoverFormat(t *testing.T) {
 		all = binary.NativeEndian.AppendUint32(all, v)
 	}
 	_, reply := w.call(conn.OpInit, 0, append(all, make([]byte, 44)...))
-	const agreed = "10: 070000001c000000000010007ff45470800060000000100000000000000100001009000001" +
+	const agreed = "11: 070000001c000000000010007ff45470800060000000100000000000000100001009000001" +
 		"000000000000000000000000000000000000000000000000000000"
 	if got := fmt.Sprintf("%d: %x", HandoverFormat, reply); got != agreed {
 		t.Errorf("U19: INIT reply = %q, want %q", got, agreed)

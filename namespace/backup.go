@@ -46,7 +46,7 @@ func PutSnapshot(w index.Writer, s retain.SnapshotInfo) {
 // instead of loading the cluster's rows. These tables have the rows of PutSnapshot, and everything
 // that even a read-only mount changes: locks, leases, pins and orphans.
 func IsMountKey(key []byte) bool {
-	tables := []byte{table.Snapshot, table.Hold, table.Pin, table.Orphan}
+	tables := []byte{table.Snapshot, table.Hold, table.Pin, table.Orphan, table.Announcement}
 	return len(key) > 0 && (table.Unversioned(key) || bytes.Contains(tables, key[:1]))
 }
 

@@ -215,8 +215,14 @@ func TestBatchMatchesPreviews(t *testing.T) {
 	}
 }
 
-// asShown replaces the timestamps of an inode by the times that stat(2) shows.
+// asShown replaces the timestamps of an inode by the times that stat(2) shows. It omits the timestamp
+// of an orphan, which is that of the batch.
 func asShown(key, value []byte) []byte {
+	if IsOrphanKey(key) {
+		o := mustOrphan(0, value)
+		o.Since = 0
+		return o.encode()
+	}
 	if !IsInodeKey(key) {
 		return value
 	}

@@ -68,7 +68,7 @@ func BenchmarkCreateUnlink(b *testing.B) {
 			case 1:
 				return Unlink{Parent: 1, Name: fmt.Sprintf("file-%08d", i-1)}
 			default:
-				return Release{Node: 1, Members: []ids.NodeID{1}, Inos: []ids.Ino{ids.Ino(2 + i/3)}}
+				return Reap{Inos: []ids.Ino{ids.Ino(2 + i/3)}}
 			}
 		})
 	})

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace/internal/table"
 )
@@ -176,7 +177,8 @@ func (c *change) delete(key []byte)     { c.writes = append(c.writes, write{key:
 // orphan adds the orphan record of an inode that lost its last link in dir, or was created there
 // without one.
 func (c *change) orphan(ino, dir ids.Ino) {
-	c.writes = append(c.writes, write{key: orphanKey(ino), value: Orphan{Dir: dir}.encode(), isNew: true})
+	o := Orphan{Since: hlc.Timestamp(c.now), Dir: dir}
+	c.writes = append(c.writes, write{key: orphanKey(ino), value: o.encode(), isNew: true})
 }
 
 // counters loads the counters for modification.

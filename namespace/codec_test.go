@@ -46,7 +46,10 @@ var ops = []Op{
 	RemoveXattr{Ino: 1, Name: "user.a"},
 	SetFlags{Ino: 1, Flags: KnownFlags},
 	Touch{Inodes: []Access{{Ino: 1, OldAtime: math.MinInt64, At: math.MaxInt64}, {Ino: 2, OldAtime: 5, At: 4}}},
-	Release{Node: 1, Members: []ids.NodeID{1, 2}, Inos: []ids.Ino{3, 4, 5}},
+	Announce{Orphans: 7},
+	Release{Node: 1, Before: hlc.Latest, Keep: []ids.Ino{3, 5}, Free: []ids.Ino{4}},
+	Reap{Members: []ids.NodeID{1, 2}, Absent: []ids.NodeID{3}, Inos: []ids.Ino{3, 4, 5}},
+	Reap{Inos: []ids.Ino{5, 5}},
 	Dropped{Inos: []ids.Ino{3, 4}},
 	locks.SetLock{
 		Ino: 5, Wait: true, Ticket: 8, Detect: true,
@@ -174,7 +177,8 @@ func TestLengthsDoNotAllocate(t *testing.T) {
 	for _, b := range [][]byte{
 		append([]byte{byte(opcode.Dropped)}, huge...),
 		append([]byte{byte(opcode.Dropped)}, 0x80, 0x20), // a count of 4096 with no elements
-		append([]byte{byte(opcode.Release), 1}, huge...),
+		append([]byte{byte(opcode.Release), 1, 1}, huge...),
+		append([]byte{byte(opcode.Reap)}, huge...),
 		append([]byte{byte(opcode.Unlink), 1}, huge...),
 	} {
 		if allocs := testing.AllocsPerRun(10, func() { Decode(b) }); allocs > 5 {
@@ -217,7 +221,7 @@ func TestMalformedResultsAreRejected(t *testing.T) {
 		"create":  func(b []byte) error { _, err := DecodeCreateResult(b); return err },
 		"unlink":  func(b []byte) error { _, err := DecodeUnlinkResult(b); return err },
 		"rename":  func(b []byte) error { _, err := DecodeRenameResult(b); return err },
-		"release": func(b []byte) error { _, err := DecodeReleaseResult(b); return err },
+		"reap":    func(b []byte) error { _, err := DecodeReapResult(b); return err },
 		"dirent":  func(b []byte) error { _, _, err := DecodeDirent(b); return err },
 		"orphan":  func(b []byte) error { _, err := decodeOrphan(b); return err },
 		"quota":   func(b []byte) error { _, err := decodeQuota(b); return err },
@@ -256,7 +260,8 @@ func FuzzRecords(f *testing.F) {
 	f.Add((&Inode{Mode: 0o40755, Nlink: 2, Parent: 1}).Encode())
 	f.Add(encodeDirent(5, Regular))
 	f.Add(acl{{tagUserObj, 7, 0}, {tagGroupObj, 5, 0}, {tagOther, 0, 0}}.encode())
-	f.Add(ReleaseResult{Gone: []Gone{{1, Regular}}}.encode())
+	f.Add(ReapResult{Files: []ids.Ino{1}}.encode())
+	f.Add(Orphan{Since: 5, KeptBy: []ids.NodeID{1}, Dir: 1}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if n, err := DecodeInode(b); err == nil {
 			if again, err := DecodeInode(n.Encode()); err != nil || again != n {
@@ -277,7 +282,7 @@ func FuzzRecords(f *testing.F) {
 		DecodeCreateResult(b)
 		DecodeUnlinkResult(b)
 		DecodeRenameResult(b)
-		DecodeReleaseResult(b)
+		DecodeReapResult(b)
 		DecodeLeaseResult(b)
 		DecodeAcquireResult(b)
 		DecodeShareResult(b)

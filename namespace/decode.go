@@ -91,8 +91,12 @@ func (d *decoder) op() Op {
 		return RemoveXattr{Ino: d.ino(), Name: d.name()}
 	case opcode.Touch:
 		return Touch{Inodes: codec.List(d.Count(MaxBatch), d.access)}
+	case opcode.Announce:
+		return Announce{Orphans: d.Uvarint()}
 	case opcode.Release:
-		return Release{Node: d.node(), Members: d.nodes(), Inos: d.inos()}
+		return Release{Node: d.node(), Before: d.timestamp(), Keep: d.inos(), Free: d.inos()}
+	case opcode.Reap:
+		return Reap{Members: d.nodes(), Absent: d.nodes(), Inos: d.inos()}
 	case opcode.Dropped:
 		return Dropped{Inos: d.inos()}
 	case opcode.SetFlags:

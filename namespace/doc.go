@@ -41,6 +41,7 @@
 // The first byte of a key selects the table. Inode numbers in keys are 8 bytes, big-endian, so a
 // directory's entries are adjacent and sorted by name.
 //
+//	'G' node(4)      release time
 //	'H' dir file     rights to a file, or with file 0 to the directory: list of node and Rights
 //	'I' node(4)      Sharing: Incarnation, Seq, number of grants and of those with MayBuffer,
 //	                 five times about slow answers, Revoked, list of Recalls, list of Waits
@@ -65,9 +66,11 @@
 //	                 BtimeCalled relative to ctime and btime, if any
 //	'l' inode parent link, the reverse of an entry: the name ends the key or, for a directory,
 //	                 is the value
-//	'o' inode        orphan: Gone (0 or 1), list of nodes that released it, Dir, Reserved
+//	'o' inode        orphan: Gone (0 or 1), list of nodes that keep it, Dir, Reserved,
+//	                 Since unless it is 0
 //	'q' quota        quota: Pending (0 or 1), directory, byte limit, file limit, history budget,
 //	                 files used, metadata bytes, bytes logged and when, Outer, Inner, Remnant (0 or 1)
+//	'r'              Announcement: At, Orphans
 //	's'              next inode number (also used for quota IDs), number of inodes
 //	'v' dir          exclusion from the backup: Since, Ended
 //	'x' inode name   xattr value
@@ -103,7 +106,7 @@
 // intent on Contents before it writes. Leases do not conflict with each other, and neither do
 // intents. Package lease is the mount's side of this protocol. Like locks, leases have no history.
 //
-// No lease covers access times, Inode.Quota, or an inode without links: Touch, Inherit and Release
+// No lease covers access times, Inode.Quota, or an inode without links: Touch, Inherit and Reap
 // never wait.
 //
 // # Exclusive leases
@@ -151,9 +154,17 @@
 // # Orphans
 //
 // An inode that loses its last link becomes an orphan, because a program on any mount may still
-// have the file open. Each mount submits Release once it does not have the inode open. The mount
-// must refuse to open the inode afterwards, because the inode is deleted as soon as all mounts in
-// Release.Members have released it.
+// have the file open. The orphan's record says since when. Package orphans is the mounts' side of the
+// three steps that delete the inode:
+//
+//   - One node submits Announce, which asks the mounts to release the orphans that exist.
+//   - Each mount submits Release, which sets the mount's release time. The mount has then released
+//     all older orphans, except for those that it keeps, and must refuse to open them.
+//   - The node submits Reap, which deletes the orphans that all mounts have released.
+//
+// A release is one row, however many orphans it covers, so the cost of a removal does not grow with
+// the number of mounts. An exception is stored in the record of its orphan. So a mount can keep any
+// number of orphans for any time, and its row neither grows nor holds back other orphans.
 //
 // The contents of a regular file are in a data shard, and take a second operation to delete. A
 // crash in between must not leak them. So an orphan record marked Gone remains until Dropped
@@ -206,6 +217,9 @@
 //	     queued more than MaxQueued steps, or the holder has ignored a request to stop.
 //	T18  A privilege is granted only while no other mount has a conflicting use; see Rights. A
 //	     request recalls all conflicting rights of other mounts.
+//	T19  Reap deletes an orphan only if each member has a release time after the orphan's Since, and
+//	     does not keep the orphan. A mount cannot take a release back, and changes the record of an
+//	     orphan at most twice.
 //
 // Check verifies T2, T3, T6, T7, T9, T11, T13, T15 and T16 over an entire state. Of T9, Check verifies
 // only that each snapshot's directory exists and that its timestamp is retained.

@@ -1,6 +1,8 @@
 package namespace
 
 import (
+	"slices"
+
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
 )
@@ -57,7 +59,15 @@ func (o Touch) Footprint() footprint.Set {
 }
 
 // Footprint implements Op.
-func (o Release) Footprint() footprint.Set { return footprint.Set{Hidden: o.Inos} }
+func (Announce) Footprint() footprint.Set { return footprint.Set{} }
+
+// Footprint implements Op.
+func (o Release) Footprint() footprint.Set {
+	return footprint.Set{Hidden: slices.Concat(o.Keep, o.Free)}
+}
+
+// Footprint implements Op.
+func (o Reap) Footprint() footprint.Set { return footprint.Set{Hidden: o.Inos} }
 
 // Footprint implements Op.
 func (o Dropped) Footprint() footprint.Set { return footprint.Set{Hidden: o.Inos} }

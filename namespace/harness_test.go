@@ -112,7 +112,7 @@ func dump(r index.Reader) string {
 	}
 	visit(ids.RootIno)
 	Orphans(r, 0, func(ino ids.Ino, o Orphan) bool {
-		fmt.Fprintf(&b, "orphan %d: gone %v released %v\n", ino, o.Gone, o.Released)
+		fmt.Fprintf(&b, "orphan %d: gone %v since %d kept by %v\n", ino, o.Gone, o.Since, o.KeptBy)
 		if !o.Gone {
 			visit(ino)
 		}

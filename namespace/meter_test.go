@@ -60,7 +60,7 @@ func TestMetadataIsLimited(t *testing.T) {
 				return true
 			})
 			Orphans(h.r(), 0, func(ino ids.Ino, _ Orphan) bool {
-				h.must(Release{Node: 1, Members: []ids.NodeID{1}, Inos: []ids.Ino{ino}})
+				h.must(Reap{Inos: []ids.Ino{ino}})
 				return true
 			})
 			if q, _ := GetQuota(h.r(), id); q.Metadata != nameCost {

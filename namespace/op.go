@@ -5,6 +5,7 @@ import (
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/footprint"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace/internal/opcode"
 	"dfs/namespace/internal/table"
@@ -17,8 +18,8 @@ const (
 	MaxLinks     = 65000         // hard links to a non-directory
 	MaxXattrName = 255           // bytes in the name of an extended attribute
 	MaxXattr     = 64 << 10      // bytes in an xattr value, and in an inode's list of xattr names
-	MaxBatch     = 4096          // inodes in one Release, Dropped or Touch
-	MaxMembers   = 4096          // nodes in the member list of a Release
+	MaxBatch     = 4096          // inodes in one list of a Release, Reap, Dropped or Touch
+	MaxMembers   = 4096          // mounts in one list of a Reap
 )
 
 // Op is an operation of this package, of package locks or of package retain. Encode returns the
@@ -190,12 +191,26 @@ func (a Access) Applies(atime, ctime int64) bool {
 	return atime == a.OldAtime || atime < a.At && ctime < a.At
 }
 
-// Release declares that Node does not have the listed orphans open and will not open them again. It
-// deletes the orphans that all Members have released, and skips inodes that are not orphans.
-// Result: ReleaseResult.
+// Announce asks all mounts to release the orphans that exist now; see Announcement. Result: none.
+type Announce struct {
+	Orphans uint64 // about how many orphan records there are, which tells a mount what a scan would cost
+}
+
+// Release declares that Node does not use the orphans from before a timestamp, except for those that
+// it keeps, and will not open them again. It skips inodes that are not orphans. Result: none.
 type Release struct {
-	Node    ids.NodeID
-	Members []ids.NodeID // nodes that must release an orphan; need not include Node
+	Node   ids.NodeID
+	Before hlc.Timestamp // the new release time of Node, unless Node has a later one
+	Keep   []ids.Ino     // new exceptions; skipped if an earlier Release has released them
+	Free   []ids.Ino     // exceptions that end; skipped unless they are from before the release time
+}
+
+// Reap deletes the listed orphans that all awaited mounts have released; see Releases.Allow. It skips
+// other inodes, and forgets the release times of the mounts that are in neither list. Result:
+// ReapResult.
+type Reap struct {
+	Members []ids.NodeID // mounts that must have released each orphan
+	Absent  []ids.NodeID // mounts that must have released the orphans that they have unlinked
 	Inos    []ids.Ino
 }
 
@@ -299,13 +314,27 @@ func (o Touch) Encode() []byte {
 }
 
 // Encode implements Op.
+func (o Announce) Encode() []byte {
+	return codec.AppendUvarints([]byte{byte(opcode.Announce)}, o.Orphans)
+}
+
+// Encode implements Op.
 func (o Release) Encode() []byte {
-	b := codec.AppendUvarints([]byte{byte(opcode.Release)}, uint64(o.Node))
-	return codec.AppendList(codec.AppendList(b, o.Members), o.Inos)
+	b := codec.AppendUvarints([]byte{byte(opcode.Release)}, uint64(o.Node), uint64(o.Before))
+	return codec.AppendList(codec.AppendList(b, o.Keep), o.Free)
+}
+
+// Encode implements Op.
+func (o Reap) Encode() []byte {
+	b := codec.AppendList([]byte{byte(opcode.Reap)}, o.Members)
+	return codec.AppendList(codec.AppendList(b, o.Absent), o.Inos)
 }
 
 // Encode implements Op.
 func (o Dropped) Encode() []byte { return codec.AppendList([]byte{byte(opcode.Dropped)}, o.Inos) }
+
+// IsAnnounce reports whether an encoded operation is an Announce, without decoding it.
+func IsAnnounce(op []byte) bool { return opcode.Of(op) == opcode.Announce }
 
 // IsRename reports whether an encoded operation is a Rename, without decoding it.
 func IsRename(op []byte) bool { return len(op) > 0 && op[0] == byte(opcode.Rename) }

@@ -20,6 +20,9 @@ type oracle struct {
 	gone   map[ids.Ino]bool        // files deleted but not dropped
 	next   ids.Ino
 
+	releaseTimes map[ids.NodeID]int64
+	now          int64 // of the current operation
+
 	quotas    map[ids.Quota]*Quota // Used is computed on demand
 	policy    retention.Policy
 	retained  retention.Retained
@@ -38,12 +41,13 @@ type modelInode struct {
 	removed, linkable, orphan bool
 	flags                     FileFlags
 	quota                     ids.Quota
-	released                  map[ids.NodeID]bool
+	since                     int64 // when it became an orphan
+	keptBy                    map[ids.NodeID]bool
 }
 
 func newOracle() *oracle {
 	return &oracle{inodes: map[ids.Ino]*modelInode{}, gone: map[ids.Ino]bool{}, next: ids.RootIno,
-		quotas: map[ids.Quota]*Quota{},
+		quotas: map[ids.Quota]*Quota{}, releaseTimes: map[ids.NodeID]int64{},
 		policy: retention.Default(), snapshots: map[string]hlc.Timestamp{}}
 }
 
@@ -131,7 +135,7 @@ func (w *oracle) dropLink(o *modelInode, now int64) {
 		}
 	}
 	if w.nlink(o) == 0 {
-		o.orphan, o.released = true, map[ids.NodeID]bool{}
+		w.orphan(o)
 	}
 }
 
@@ -302,6 +306,7 @@ func badName(s string) bool { return s == "" || s == "." || s == ".." || strings
 
 // apply executes an operation, without checking size limits.
 func (w *oracle) apply(op Op, now int64) errs.Kind {
+	w.now = now
 	defer w.dropRemnants()
 	switch op := op.(type) {
 	case Init:
@@ -314,7 +319,8 @@ func (w *oracle) apply(op Op, now int64) errs.Kind {
 		dir, kind := w.writableDir(op.Parent)
 		if kind == errs.OK {
 			o := w.child(dir, op.Mode|0o100000, op.Umask, op.UID, op.GID, now)
-			o.linkable, o.orphan, o.released = op.Linkable, true, map[ids.NodeID]bool{}
+			o.linkable = op.Linkable
+			w.orphan(o)
 		}
 		return kind
 	case Link:
@@ -344,7 +350,9 @@ func (w *oracle) apply(op Op, now int64) errs.Kind {
 			}
 		}
 	case Release:
-		return w.release(op.Node, op.Members, op.Inos)
+		w.release(op)
+	case Reap:
+		w.reap(op)
 	case Dropped:
 		for _, ino := range op.Inos {
 			delete(w.gone, ino)
@@ -636,24 +644,46 @@ func (w *oracle) xattr(op Op, now int64) errs.Kind {
 	return errs.OK
 }
 
-func (w *oracle) release(node ids.NodeID, members []ids.NodeID, inos []ids.Ino) errs.Kind {
-	if len(members) == 0 {
-		return errs.Invalid
+func (w *oracle) orphan(o *modelInode) {
+	o.orphan = true
+	o.since = w.now
+	o.keptBy = map[ids.NodeID]bool{}
+}
+
+func (w *oracle) hasReleased(node ids.NodeID, o *modelInode) bool {
+	return o.since < w.releaseTimes[node] && !o.keptBy[node]
+}
+
+func (w *oracle) release(op Release) {
+	for _, ino := range op.Keep {
+		if o := w.inodes[ino]; o != nil && o.orphan && !w.hasReleased(op.Node, o) {
+			o.keptBy[op.Node] = true
+		}
 	}
-	for _, ino := range inos {
+	w.releaseTimes[op.Node] = max(w.releaseTimes[op.Node], int64(op.Before))
+	for _, ino := range op.Free {
+		if o := w.inodes[ino]; o != nil && o.since < w.releaseTimes[op.Node] && !slices.Contains(op.Keep, ino) {
+			delete(o.keptBy, op.Node)
+		}
+	}
+}
+
+// reap ignores op.Absent for the orphans, because the operations of random programs have no author.
+func (w *oracle) reap(op Reap) {
+	for _, ino := range op.Inos {
 		o := w.inodes[ino]
-		if o == nil || !o.orphan {
+		awaited := func(m ids.NodeID) bool { return !w.hasReleased(m, o) }
+		if o == nil || !o.orphan || slices.ContainsFunc(op.Members, awaited) {
 			continue
 		}
-		o.released[node] = true
-		if !slices.ContainsFunc(members, func(m ids.NodeID) bool { return !o.released[m] }) {
-			delete(w.inodes, ino)
-			if o.is(Regular) {
-				w.gone[ino] = true
-			}
+		delete(w.inodes, ino)
+		if o.is(Regular) {
+			w.gone[ino] = true
 		}
 	}
-	return errs.OK
+	maps.DeleteFunc(w.releaseTimes, func(node ids.NodeID, _ int64) bool {
+		return !slices.Contains(op.Members, node) && !slices.Contains(op.Absent, node)
+	})
 }
 
 // inode returns the expected result of Stat.
@@ -701,9 +731,9 @@ func (w *oracle) dump() string {
 	for ino := ids.Ino(1); ino < w.next; ino++ {
 		switch o := w.inodes[ino]; {
 		case w.gone[ino]:
-			fmt.Fprintf(&b, "orphan %d: gone true released []\n", ino)
+			fmt.Fprintf(&b, "orphan %d: gone true since 0 kept by []\n", ino)
 		case o != nil && o.orphan:
-			fmt.Fprintf(&b, "orphan %d: gone false released %v\n", ino, slices.Sorted(maps.Keys(o.released)))
+			fmt.Fprintf(&b, "orphan %d: gone false since %d kept by %v\n", ino, o.since, slices.Sorted(maps.Keys(o.keptBy)))
 			visit(o)
 		}
 	}

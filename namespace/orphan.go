@@ -1,89 +1,200 @@
 package namespace
 
 import (
+	"encoding/binary"
+	"maps"
 	"slices"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace/internal/table"
 )
 
 func (o Orphan) encode() []byte {
-	b := codec.AppendList(codec.AppendBool(make([]byte, 0, 8+2*len(o.Released)), o.Gone), o.Released)
-	return codec.AppendUvarints(b, uint64(o.Dir), uint64(o.Reserved))
+	b := codec.AppendList(codec.AppendBool(make([]byte, 0, 24), o.Gone), o.KeptBy)
+	b = codec.AppendUvarints(b, uint64(o.Dir), uint64(o.Reserved))
+	if o.Since != 0 {
+		b = binary.AppendUvarint(b, uint64(o.Since))
+	}
+	return b
 }
 
 func decodeOrphan(b []byte) (Orphan, error) {
 	d := decoder{codec.NewDecoder(b)}
-	// Clients come and go, so MaxMembers does not bound Released.
-	o := Orphan{Gone: d.Bool(), Released: codec.List(d.Count(d.Len()), d.node), Dir: d.ino(), Reserved: d.Uint32()}
+	// Clients come and go, so MaxMembers does not bound KeptBy.
+	o := Orphan{Gone: d.Bool(), KeptBy: codec.List(d.Count(d.Len()), d.node), Dir: d.ino(), Reserved: d.Uint32()}
+	if d.Len() > 0 {
+		o.Since = d.timestamp()
+	}
 	if !d.Done() {
 		return Orphan{}, errs.New(errs.Corrupt, "malformed orphan record %x", b)
 	}
 	return o, nil
 }
 
-// withRelease returns o with node added to Released, and whether node was new.
-func (o Orphan) withRelease(node ids.NodeID) (Orphan, bool) {
-	at, found := slices.BinarySearch(o.Released, node)
-	if found {
-		return o, false
-	}
-	o.Released = slices.Insert(o.Released, at, node)
-	return o, true
+// An Announcement asks all mounts to release the orphans from before a timestamp.
+type Announcement struct {
+	At      hlc.Timestamp // of the Announce; 0 if there has been none
+	Orphans uint64        // Announce.Orphans
 }
 
-// releasedBy reports whether all members have released the orphan.
-func (o Orphan) releasedBy(members []ids.NodeID) bool {
-	for _, m := range members {
-		if _, found := slices.BinarySearch(o.Released, m); !found {
-			return false
-		}
+func announcementKey() []byte { return []byte{table.Announcement} }
+
+// GetAnnouncement returns the latest announcement.
+func GetAnnouncement(r index.Reader) Announcement {
+	v, ok := r.Get(announcementKey())
+	if !ok {
+		return Announcement{}
 	}
-	return true
+	d := decoder{codec.NewDecoder(v)}
+	a := Announcement{At: d.timestamp(), Orphans: d.Uvarint()}
+	if !d.Done() {
+		panicf("T6: malformed announcement %x", v)
+	}
+	return a
+}
+
+func (o Announce) apply(c *change) (errs.Kind, []byte) {
+	c.put(announcementKey(), codec.AppendUvarints(nil, uint64(c.now), o.Orphans))
+	return errs.OK, nil
+}
+
+// ReleaseKey returns the key of a mount's release time.
+func ReleaseKey(node ids.NodeID) []byte {
+	return binary.BigEndian.AppendUint32([]byte{table.Release}, uint32(node))
+}
+
+// ReleaseTime returns the latest Release.Before of a mount, or 0. r must show the newest state.
+func ReleaseTime(r index.Reader, node ids.NodeID) hlc.Timestamp {
+	v, ok := r.Get(ReleaseKey(node))
+	if !ok {
+		return 0
+	}
+	return mustReleaseTime(v)
+}
+
+func mustReleaseTime(v []byte) hlc.Timestamp {
+	d := decoder{codec.NewDecoder(v)}
+	t := d.timestamp()
+	if !d.Done() {
+		panicf("T6: malformed release time %x", v)
+	}
+	return t
 }
 
 func (o Release) apply(c *change) (errs.Kind, []byte) {
-	if len(o.Members) == 0 {
-		return errs.Invalid, nil
+	earlier := ReleaseTime(c.r, o.Node)
+	before := max(earlier, o.Before)
+	if before > earlier {
+		c.put(ReleaseKey(o.Node), binary.AppendUvarint(nil, uint64(before)))
 	}
-	var res ReleaseResult
-	// An operation does not see its own writes, so an inode that is listed twice would be reaped
-	// twice, and the counters would be wrong.
-	inos := slices.Clone(o.Inos)
-	slices.Sort(inos)
-	for _, ino := range slices.Compact(inos) {
-		if v, ok := c.r.Get(orphanKey(ino)); ok {
-			c.release(ino, mustOrphan(ino, v), o.Node, o.Members, &res)
+	// A mount can keep only an orphan that it has not released, and ends the exception only by
+	// releasing the orphan. So even a hostile client changes an orphan's record at most twice (T19).
+	keep := distinct(o.Keep)
+	for _, ino := range distinct(slices.Concat(o.Keep, o.Free)) {
+		orphan, ok := GetOrphan(c.r, ino)
+		if !ok || orphan.Gone {
+			continue
 		}
+		_, keeps := slices.BinarySearch(keep, ino)
+		at, kept := slices.BinarySearch(orphan.KeptBy, o.Node)
+		switch {
+		case keeps && !kept && orphan.Since >= earlier:
+			orphan.KeptBy = slices.Insert(orphan.KeptBy, at, o.Node)
+		case !keeps && kept && orphan.Since < before:
+			orphan.KeptBy = slices.Delete(orphan.KeptBy, at, at+1)
+		default:
+			continue
+		}
+		c.put(orphanKey(ino), orphan.encode())
 	}
-	return errs.OK, res.encode()
+	return errs.OK, nil
 }
 
-// release records that node released an orphan, and deletes the inode once all members have.
-func (c *change) release(ino ids.Ino, o Orphan, node ids.NodeID, members []ids.NodeID, res *ReleaseResult) {
-	if o.Gone {
-		return
+// distinct returns inos in ascending order, without repetitions. An operation does not see its own
+// writes. It would reap an inode that is listed twice two times, and the counters would be wrong.
+func distinct(inos []ids.Ino) []ids.Ino { return slices.Compact(slices.Sorted(slices.Values(inos))) }
+
+// Releases tells which orphans a Reap may delete.
+type Releases struct {
+	r        index.Reader
+	times    map[ids.NodeID]hlc.Timestamp // the release times of all mounts that have one
+	isMember map[ids.NodeID]bool
+	isAbsent map[ids.NodeID]bool
+	least    hlc.Timestamp // of the members
+}
+
+// GetReleases reads the release times. members and absent are those of Reap, and may overlap. r must
+// show the newest state.
+func GetReleases(r index.Reader, members, absent []ids.NodeID) Releases {
+	all := Releases{
+		r: r, times: map[ids.NodeID]hlc.Timestamp{}, isMember: map[ids.NodeID]bool{},
+		isAbsent: map[ids.NodeID]bool{}, least: hlc.Latest,
 	}
-	// Forget the clients that have left, or else the record of a long-lived orphan would grow with
-	// every client that ever connects. A client that returns releases the orphan again.
-	o.Released = slices.DeleteFunc(o.Released, func(n ids.NodeID) bool {
-		return n.IsClient() && n != node && !slices.Contains(members, n)
+	from, to := table.Range(table.Release)
+	r.Scan(from, to, func(k, v []byte) bool {
+		all.times[ids.NodeID(binary.BigEndian.Uint32(k[1:]))] = mustReleaseTime(v)
+		return true
 	})
-	o, changed := o.withRelease(node)
-	switch {
-	case o.releasedBy(members):
+	for _, node := range members {
+		all.isMember[node] = true
+		all.least = min(all.least, all.times[node])
+	}
+	for _, node := range absent {
+		if !all.isMember[node] {
+			all.isAbsent[node] = true
+		}
+	}
+	return all
+}
+
+// Allow reports whether all mounts that are awaited for an orphan have released the orphan.
+//
+// Programs often unlink a temporary file and go on using it. If only the members had to release an
+// orphan, a short outage would delete such a file under the program. If all absent mounts had to, no
+// deletion would free space during an outage. So of the absent mounts, only the one that has
+// unlinked the orphan is awaited.
+func (all Releases) Allow(ino ids.Ino, o Orphan) bool {
+	isMember := func(node ids.NodeID) bool { return all.isMember[node] }
+	if o.Gone || o.Since >= all.least || slices.ContainsFunc(o.KeptBy, isMember) {
+		return false
+	}
+	if len(all.isAbsent) == 0 {
+		return true
+	}
+	inode, _ := Stat(all.r, ino)
+	unlinker := inode.Author.Node
+	return !all.isAbsent[unlinker] || o.Since < all.times[unlinker] && !slices.Contains(o.KeptBy, unlinker)
+}
+
+func (o Reap) apply(c *change) (errs.Kind, []byte) {
+	releases := GetReleases(c.r, o.Members, o.Absent)
+	var res ReapResult
+	for _, ino := range distinct(o.Inos) {
+		orphan, ok := GetOrphan(c.r, ino)
+		if !ok || !releases.Allow(ino, orphan) {
+			continue
+		}
 		inode, err := Stat(c.r, ino)
 		if err != nil {
 			panicf("T2: orphan %d has no inode", ino)
 		}
-		c.reap(ino, &inode, o.Dir)
-		res.Gone = append(res.Gone, Gone{ino, inode.Type()})
-	case changed:
-		c.put(orphanKey(ino), o.encode())
+		c.reap(ino, &inode, orphan.Dir)
+		if inode.Type() == Regular {
+			res.Files = append(res.Files, ino)
+		}
 	}
+	// Forget the mounts that have left, or else the table would grow with every client that ever
+	// connects. A mount that is forgotten by mistake finds its row missing, and releases again.
+	for _, node := range slices.Sorted(maps.Keys(releases.times)) {
+		if !releases.isMember[node] && !releases.isAbsent[node] {
+			c.delete(ReleaseKey(node))
+		}
+	}
+	return errs.OK, res.encode()
 }
 
 // reap deletes an orphan's records. A regular file keeps an orphan record marked Gone until its
@@ -116,39 +227,4 @@ func (o Dropped) apply(c *change) (errs.Kind, []byte) {
 		}
 	}
 	return errs.OK, nil
-}
-
-// absentUnlinker returns the mount that unlinked an orphan, if that mount is listed in absent and
-// has not released the orphan. Otherwise the result is 0.
-//
-// Programs often unlink a temporary file and go on using it. If only the reachable mounts had to
-// release an orphan, a short outage would delete such a file under the program. If all absent
-// mounts had to, no deletion would free space during an outage. So of the absent mounts, only the
-// unlinker joins Release.Members.
-func absentUnlinker(r index.Reader, ino ids.Ino, absent []ids.NodeID) ids.NodeID {
-	if len(absent) == 0 {
-		return 0
-	}
-	inode, err := Stat(r, ino)
-	if err != nil || !slices.Contains(absent, inode.Author.Node) {
-		return 0
-	}
-	if v, ok := r.Get(orphanKey(ino)); !ok || slices.Contains(mustOrphan(ino, v).Released, inode.Author.Node) {
-		return 0
-	}
-	return inode.Author.Node
-}
-
-// WithAbsentUnlinkers returns the union of members and the absentUnlinker of each orphan, in ascending order. absent
-// may overlap with members.
-func WithAbsentUnlinkers(r index.Reader, inos []ids.Ino, members, absent []ids.NodeID) []ids.NodeID {
-	absent = slices.DeleteFunc(slices.Clone(absent), func(n ids.NodeID) bool { return slices.Contains(members, n) })
-	all := slices.Clone(members)
-	for _, ino := range inos {
-		if node := absentUnlinker(r, ino, absent); node != 0 {
-			all = append(all, node)
-		}
-	}
-	slices.Sort(all)
-	return slices.Compact(all)
 }

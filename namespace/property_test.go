@@ -65,7 +65,7 @@ func (p *generator) op() Op {
 	xattrs := []string{"user.a", "user.b", CapabilityXattr}
 	xattr := xattrs[p.rng.IntN(len(xattrs))]
 	coin := p.rng.IntN(2) == 0
-	switch p.rng.IntN(27) {
+	switch p.rng.IntN(29) {
 	case 0, 1, 2, 3, 4:
 		return Create{Parent: p.dir(), Name: p.name(), Exclusive: coin, UID: p.pick(0, 5), GID: p.pick(0, 6),
 			Umask: p.pick(0, 0o22),
@@ -104,7 +104,7 @@ func (p *generator) op() Op {
 		if coin {
 			return Dropped{p.inos()}
 		}
-		return Release{Node: node, Members: p.members(), Inos: append(p.inos(), p.inos()...)}
+		return Announce{}
 	case 19, 20, 21, 22:
 		return p.retentionOp(coin)
 	case 23, 24:
@@ -117,7 +117,10 @@ func (p *generator) op() Op {
 		}
 		return Inherit{Dir: p.ino(), After: []string{"", "", "", "a"}[p.rng.IntN(4)]}
 	default:
-		return Release{Node: node, Members: p.members(), Inos: p.inos()}
+		if coin {
+			return Reap{Members: p.members(), Absent: p.members(), Inos: append(p.inos(), p.inos()...)}
+		}
+		return Release{Node: node, Before: hlc.Timestamp(p.timestamp()), Keep: p.inos(), Free: p.inos()}
 	}
 }
 
@@ -140,7 +143,7 @@ func (p *generator) retentionOp(coin bool) Op {
 }
 
 // TestRandomPrograms runs random operations against the oracle. After each one it compares the
-// error kind (T10) and the state, checks T2, T3, T6 and T11, and checks that a failure changed
+// error kind (T10) and the state (T19), checks T2, T3, T6 and T11, and checks that a failure changed
 // nothing (T5). At the end it rereads historical states (T4). A second replica that commits in
 // batches must produce the same results and digests (T1).
 func TestRandomPrograms(t *testing.T) {

@@ -42,15 +42,10 @@ type RenameResult struct {
 	Type     Type    // file type of Replaced
 }
 
-// Gone identifies a deleted inode. For a Regular file, the caller must drop the contents and then
-// submit Dropped.
-type Gone struct {
-	Ino  ids.Ino
-	Type Type
+// ReapResult is the result of Reap.
+type ReapResult struct {
+	Files []ids.Ino // the regular files that were deleted; the caller must drop their contents, and submit Dropped
 }
-
-// ReleaseResult is the result of Release.
-type ReleaseResult struct{ Gone []Gone }
 
 func (r InodeResult) encode() []byte {
 	return append(binary.AppendUvarint(nil, uint64(r.Ino)), r.Inode.Encode()...)
@@ -71,13 +66,7 @@ func (r RenameResult) encode() []byte {
 	return codec.AppendBool(append(b, byte(r.Type)), r.Orphan)
 }
 
-func (r ReleaseResult) encode() []byte {
-	b := codec.AppendUvarints(nil, uint64(len(r.Gone)))
-	for _, g := range r.Gone {
-		b = append(binary.AppendUvarint(b, uint64(g.Ino)), byte(g.Type))
-	}
-	return b
-}
+func (r ReapResult) encode() []byte { return codec.AppendList(nil, r.Files) }
 
 // DecodeInodeResult parses an InodeResult. Like all result decoders, it fails with errs.Corrupt.
 func DecodeInodeResult(b []byte) (InodeResult, error) {
@@ -107,13 +96,11 @@ func DecodeRenameResult(b []byte) (RenameResult, error) {
 	return r, d.resultErr("rename", b)
 }
 
-// DecodeReleaseResult parses the result of Release.
-func DecodeReleaseResult(b []byte) (ReleaseResult, error) {
+// DecodeReapResult parses the result of Reap.
+func DecodeReapResult(b []byte) (ReapResult, error) {
 	d := decoder{codec.NewDecoder(b)}
-	r := ReleaseResult{Gone: codec.List(d.Count(MaxBatch), func() Gone {
-		return Gone{Ino: d.ino(), Type: Type(d.Byte())}
-	})}
-	return r, d.resultErr("release", b)
+	r := ReapResult{Files: d.inos()}
+	return r, d.resultErr("reap", b)
 }
 
 func (d *decoder) resultErr(what string, b []byte) error {

@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
@@ -89,13 +90,14 @@ func (a args) time(name string) int64 {
 
 func (a args) has(name string) bool { return a.options[name] != "" }
 
-func (a args) members() (list []ids.NodeID) {
-	for _, w := range strings.Split(a.options["members"], ",") {
+// numbers parses an option that has numbers, separated by commas.
+func numbers[T ids.NodeID | ids.Ino](a args, name string) (all []T) {
+	for _, w := range strings.Split(a.options[name], ",") {
 		if v, err := strconv.Atoi(w); err == nil {
-			list = append(list, ids.NodeID(v))
+			all = append(all, T(v))
 		}
 	}
-	return list
+	return all
 }
 
 // expand turns WORD*N into N repetitions of WORD, <empty> into "", and \0 into a NUL byte.
@@ -182,7 +184,12 @@ func (h *harness) op(verb string, a args) Op {
 		}
 		return Touch{list}
 	case "release":
-		return Release{Node: ids.NodeID(a.num("node", 10)), Members: a.members(), Inos: h.inos(a)}
+		return Release{
+			Node: ids.NodeID(a.num("node", 10)), Before: hlc.Timestamp(a.time("before")),
+			Keep: numbers[ids.Ino](a, "keep"), Free: numbers[ids.Ino](a, "free"),
+		}
+	case "reap":
+		return Reap{Members: numbers[ids.NodeID](a, "members"), Absent: numbers[ids.NodeID](a, "absent"), Inos: h.inos(a)}
 	case "dropped":
 		return Dropped{h.inos(a)}
 	case "quota":
@@ -270,8 +277,8 @@ func result(op Op, body []byte) string {
 		res, err = DecodeUnlinkResult(body)
 	case Rename:
 		res, err = DecodeRenameResult(body)
-	case Release:
-		res, err = DecodeReleaseResult(body)
+	case Reap:
+		res, err = DecodeReapResult(body)
 	case Inherit:
 		next, err := DecodeNext(body)
 		return orError(fmt.Sprintf("next %q", next), err)

@@ -155,7 +155,7 @@ func (m *model) cloneRange(source file, at hlc.Timestamp, off, length int, name 
 func (m *model) remove(name string) {
 	inos := []ids.Ino{m.files()[name].ino}
 	m.set(m.do(namespace.Unlink{Parent: ids.RootIno, Name: name}).Timestamp, name, file{})
-	m.do(namespace.Release{Node: 1, Members: []ids.NodeID{1}, Inos: inos})
+	m.do(namespace.Reap{Inos: inos})
 	m.submit(shardOf(inos[0]), contents.Drop{Inos: inos}.Encode(), nil)
 	m.do(namespace.Dropped{Inos: inos})
 }

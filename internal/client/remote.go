@@ -128,7 +128,7 @@ func (r *remote) SpareShards() [][]ids.Subgroup { return r.layout.Load().spare }
 // PreferredShards returns the data shards for new files, or nil if any will do.
 func (r *remote) PreferredShards() []ids.Subgroup { return r.layout.Load().preferred }
 
-// Absent returns nil. The gateway adds the absent mounts to the releases of a client.
+// Absent returns nil. Only nodes delete orphans, and need to know the absent mounts.
 func (r *remote) Absent() []ids.NodeID { return nil }
 
 // Capacity returns the space of the cluster.

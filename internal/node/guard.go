@@ -16,7 +16,7 @@ func (n *instance) newGuard(client ids.NodeID, incarnation, mount uint32, grant 
 	return guard.New(guard.Config{
 		Client: client, Incarnation: incarnation, Mount: mount, ReadOnly: grant.ReadOnly, Root: grant.Root,
 		Manager: grant.Manager, Tenant: grant.IsTenant(),
-		State: n.router, Shards: n.data.Shards, Members: n.clients.Members, Absent: n.clients.Absent,
+		State: n.router, Shards: n.data.Shards,
 		Fence: func(ctx context.Context, holder ids.NodeID, incarnation uint32) error {
 			return n.clients.server.FenceSilent(ctx, client, holder, incarnation)
 		},

@@ -118,7 +118,7 @@ func (w *twins) changeFiles() {
 		namespace.Unlink{Parent: dir, Name: name},
 		namespace.Rename{OldParent: dir, OldName: name, NewParent: w.anyDir(), NewName: pick(w.rng, fewNames...)},
 		namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: w.rng.Uint32N(0o777)},
-		namespace.Release{Node: 1, Members: []ids.NodeID{1}, Inos: []ids.Ino{w.anyInode()}},
+		namespace.Reap{Inos: []ids.Ino{w.anyInode()}},
 	), 0)
 }
 

@@ -70,7 +70,6 @@ func FuzzGuardedGateway(f *testing.F) {
 		do(t, r, ids.ShardOf(2, 3), contents.Append{Ino: 2}.Encode(), []byte("data"))
 		peer := r.Accept(outsider, guard.New(guard.Config{
 			Client: outsider, Incarnation: 1, State: r, Shards: 3, Now: time.Now,
-			Members: func() []ids.NodeID { return []ids.NodeID{1} },
 		}), func([]byte) {})
 		defer peer.Close()
 		_, _ = peer.Handle(router.Seeds()[0]), peer.Handle(msg)

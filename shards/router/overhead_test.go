@@ -109,7 +109,7 @@ func TestHostileClient(t *testing.T) {
 			return retain.SetPins{Node: hostile, Pins: retention.Pins{{At: hlc.Latest, Inos: inos}}}
 		}},
 		"operations without effect": {false, 16 << 20, func(int) namespace.Op {
-			return namespace.Release{Node: hostile, Members: []ids.NodeID{1}, Inos: inos[:namespace.MaxBatch]}
+			return namespace.Release{Node: hostile, Keep: inos[:namespace.MaxBatch]}
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -2,8 +2,8 @@ package mutants
 
 // authorization holds the bugs that would let a client exceed its grant, or fail within it.
 var authorization = []mutant{
-	one("a client chooses the members of a release", "./internal/fs/guard TestOperations",
-		"internal/fs/guard/namespace_ops.go", "slices.Concat(members, op.Members)", "op.Members"),
+	one("a client releases orphans for another mount", "./internal/fs/guard TestOperations",
+		"internal/fs/guard/namespace_ops.go", "op.Node != c.cfg.Client", "false"),
 	one("a manager lifts its own quota", "./internal/fs/guard TestManager", "internal/fs/guard/namespace_ops.go",
 		"c.cfg.Manager && dir != c.cfg.Root", "c.cfg.Manager"),
 	one("a hard link may come from outside the root", "./internal/fs/guard TestOperations",
@@ -20,7 +20,7 @@ var authorization = []mutant{
 	one("a confined client chooses the end of a scan of links", "./internal/fs/guard TestReads",
 		"internal/fs/guard/reads.go", "!bytes.Equal(q.End, to)", "to == nil"),
 	one("an unlinked file forgets its directory", "./internal/fs/guard TestOpenFiles",
-		"namespace/change.go", "Orphan{Dir: dir}.encode(), isNew", "Orphan{}.encode(), isNew"),
+		"namespace/change.go", "hlc.Timestamp(c.now), Dir: dir}", "hlc.Timestamp(c.now)}"),
 	one("a discarded timestamp proves reachability", "./internal/fs/guard TestHistory",
 		"internal/fs/guard/pins.go", ".Preserves(t)", ".Preserves(hlc.Latest)"),
 	one("a confined client lists the snapshots of others", "./internal/fs/guard TestReads",

@@ -143,7 +143,7 @@ func (p *workload) namespaceOp(rng *rand.Rand) namespace.Op {
 		return namespace.SetXattr{Ino: p.any(rng), Name: pick(rng, "user.a", "user.b"), Value: p.data(rng)[:1]}
 	case 14:
 		if rng.IntN(2) == 0 {
-			return namespace.Release{Node: 1, Members: []ids.NodeID{1}, Inos: []ids.Ino{p.any(rng), p.any(rng)}}
+			return namespace.Reap{Inos: []ids.Ino{p.any(rng), p.any(rng)}}
 		}
 		return namespace.RemoveXattr{Ino: p.any(rng), Name: pick(rng, "user.a", "user.b")}
 	}

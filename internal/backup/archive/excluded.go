@@ -122,9 +122,9 @@ func (im *Image) emptyDir(ctx context.Context, dir ids.Ino) error {
 			inos = append(inos, e.Ino)
 			after = e.Name
 		}
-		// The removed inodes are orphans now. No mount has them open, so release them in the name
-		// of an arbitrary node. dropNameless deletes their contents.
-		err := im.repairNames(namespace.Release{Node: 1, Members: []ids.NodeID{1}, Inos: inos})
+		// The removed inodes are orphans now. No mount has them open, so the Reap awaits no
+		// member. dropNameless deletes their contents.
+		err := im.repairNames(namespace.Reap{Inos: inos})
 		if err == nil {
 			err = im.repairNames(namespace.Dropped{Inos: inos})
 		}

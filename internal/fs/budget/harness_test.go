@@ -95,7 +95,7 @@ func (w *world) reap() {
 		inos = append(inos, ino)
 		return true
 	})
-	w.must(namespace.Release{Node: 1, Members: []ids.NodeID{1}, Inos: inos})
+	w.must(namespace.Reap{Inos: inos})
 	w.data(contents.Drop{Inos: inos}, 0)
 	w.must(namespace.Dropped{Inos: inos})
 }

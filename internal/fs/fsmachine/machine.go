@@ -76,7 +76,7 @@ func (Machine) IsMessage(sub ids.Subgroup, op []byte) bool {
 // written to. A confined client can write only to its own files, so it learns only of the quotas that they are
 // charged to. For a moment after a quota is set on its root, that includes the quota above.
 //
-// The namespace's record of a quota must not be echoed: a confined client changes it by releasing a foreign orphan.
+// The namespace's record of a quota is not echoed: a confined client's change may reach quotas that it cannot read.
 func (Machine) Echoes(sub ids.Subgroup, key []byte) bool {
 	if sub == ids.Namespace {
 		return namespace.IsInodeKey(key) || index.Family(key) != nil
@@ -84,9 +84,10 @@ func (Machine) Echoes(sub ids.Subgroup, key []byte) bool {
 	return contents.Owner(key) != 0 && !contents.IsExtentKey(key) || contents.IsQuotaKey(key)
 }
 
-// IsUrgent selects the operations on leases and the notes on locks, since another mount waits for the answer.
+// IsUrgent selects the operations on leases, the notes on locks and the announcements of orphans, since
+// another mount waits for the answer.
 func (Machine) IsUrgent(sub ids.Subgroup, op []byte) bool {
-	return sub == ids.Namespace && (namespace.IsLeaseOp(op) || locks.IsLockNote(op))
+	return sub == ids.Namespace && (namespace.IsLeaseOp(op) || locks.IsLockNote(op) || namespace.IsAnnounce(op))
 }
 
 // IsVolatile reports whether op appends to a volatile stream.
@@ -208,7 +209,7 @@ func (Machine) Relocate(_ ids.Subgroup, key, value []byte, ref statemachine.Data
 	return contents.Relocate(value, contents.DataRef(ref))
 }
 
-// Unversioned reports whether a key belongs to a lock or a lease, or describes a stream.
+// Unversioned reports whether a key belongs to a lock, a lease or a release time, or describes a stream.
 func (Machine) Unversioned(sub ids.Subgroup, key []byte) bool {
 	if sub == ids.Namespace {
 		return namespace.Unversioned(key)
@@ -217,7 +218,7 @@ func (Machine) Unversioned(sub ids.Subgroup, key []byte) bool {
 }
 
 // Accounts selects the rows of files and directories, which quotas and history budgets limit. The record of an
-// orphan counts with its file: each mount changes it once, whoever has deleted the file.
+// orphan counts with its file: a mount changes it at most twice (T19), whoever has deleted the file.
 func (Machine) Accounts(sub ids.Subgroup, key []byte) bool {
 	if sub == ids.Namespace {
 		return namespace.Owner(key) != 0 || namespace.IsOrphanKey(key)

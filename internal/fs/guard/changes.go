@@ -32,13 +32,15 @@ func (g *Guard) redactNamespace(c router.Change) []byte {
 		return nil
 	case namespace.Batch:
 		return g.redactBatch(c, op)
+	case namespace.Announce:
+		return c.Op
 	case locks.LockNote:
 		if op.To == g.cfg.Client {
 			return c.Op
 		}
 		return locks.NoOp()
 	case locks.SetLock, locks.Unlock, locks.CancelLock, locks.ReleaseNode, namespace.Release,
-		retain.SetPins, namespace.Tmpfile:
+		namespace.Reap, retain.SetPins, namespace.Tmpfile:
 		return locks.NoOp() // it makes the waiters for locks look again
 	case namespace.Lease, namespace.Intend, namespace.Return, namespace.EndHolding, namespace.Acquire, namespace.Share:
 		return namespace.Return{Holder: g.holder()}.Encode() // it makes the client look for recalls

@@ -27,7 +27,7 @@
 //
 //	GD1  A client submits only the operations of a mount, in its own name. Those include keep rules,
 //	     snapshots and, unless it is confined, quotas. It releases the lock of another holder only
-//	     after that holder was fenced, and cannot release an orphan for another.
+//	     after that holder was fenced, and can neither release an orphan for another nor delete one.
 //	GD2  A client changes the contents only of regular files (see also GD9), in their own shard, and is
 //	     charged to their quota. The gateway refuses growth far beyond a quota's limit.
 //	GD3  A read-only client changes only its locks, its leases, its pins and its releases of orphans.

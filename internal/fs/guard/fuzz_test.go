@@ -50,7 +50,7 @@ func (w *world) watch(g *Guard) (check func()) {
 		case sub != ids.Namespace:
 			return g.cfg.ReadOnly
 		case g.cfg.ReadOnly:
-			return !strings.Contains("oyz", string(key[:1]))
+			return !strings.Contains("Goyz", string(key[:1]))
 		}
 		return strings.Contains("bfhknu", string(key[:1]))
 	}

@@ -41,10 +41,6 @@ type Config struct {
 
 	State  State
 	Shards int // number of data shards
-	// Members returns the nodes and clients that may have files open. It does not block.
-	Members func() []ids.NodeID
-	// Absent returns the mounts that may return with open files; see vfs.Membership.
-	Absent func() []ids.NodeID
 	// GroupDown reports whether any group lacks a quorum. It does not block.
 	GroupDown func() bool
 	// Stalled is router.Router.Stalled.

@@ -34,7 +34,7 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 		}
 		return nil, c.requireOwner(op.Node, op.Incarnation)
 	case namespace.Release:
-		return c.release(op)
+		return nil, c.release(op)
 	case retain.SetPins:
 		return c.setPins(op)
 	case namespace.Lease:
@@ -147,16 +147,11 @@ func keepReachable[T any](c *check, batch []T, inoOf func(T) ids.Ino) ([]T, erro
 	return kept, nil
 }
 
-// release checks a Release. Every client must release every orphan, reachable or not. The result
-// waits for the members that either side knows, so a forged list deletes nothing early (GD1).
-func (c *check) release(op namespace.Release) ([]byte, error) {
+// release checks a Release (GD1). Every client must release every orphan, reachable or not, and so may
+// keep any of them. A Release deletes nothing and has no result.
+func (c *check) release(op namespace.Release) error {
 	if op.Node != c.cfg.Client {
-		return nil, errForbidden
+		return errForbidden
 	}
-	members := c.cfg.Members()
-	if len(members) == 0 {
-		return nil, errs.New(errs.Unavailable, "the members are not known yet")
-	}
-	op.Members = namespace.WithAbsentUnlinkers(c.now.names, op.Inos, slices.Concat(members, op.Members), c.cfg.Absent())
-	return op.Encode(), nil
+	return nil
 }

@@ -93,7 +93,7 @@ func (w *world) namespaceCases() (all []opCase) {
 		retain.Missed{},
 		retain.SetBudget{}, retain.Refuse{}, retain.Expire{}, retain.SetPolicy{},
 		namespace.Inherit{Dir: w.inos["/home"]}, namespace.Inherited{Quota: 1},
-		namespace.Dropped{}, retain.SetScope{}, retain.DropScope{},
+		namespace.Announce{}, namespace.Reap{}, namespace.Dropped{}, retain.SetScope{}, retain.DropScope{},
 	} {
 		add("administration", op, nodesOnly)
 	}
@@ -114,8 +114,8 @@ func (w *world) namespaceCases() (all []opCase) {
 	add("release of a node's locks", locks.ReleaseNode{Node: silentNode, Incarnation: incarnation}, never)
 	add("no-op", locks.ReleaseNode{}, always)
 	orphans := []ids.Ino{w.inos["/home/orphan"], w.inos["/secret/orphan"]}
-	add("release", namespace.Release{Node: client, Members: []ids.NodeID{client}, Inos: orphans}, always)
-	add("release for another", namespace.Release{Node: liveNode, Members: []ids.NodeID{liveNode}, Inos: orphans}, never)
+	add("release", namespace.Release{Node: client, Before: hlc.Latest, Keep: orphans}, always)
+	add("release for another", namespace.Release{Node: liveNode, Before: hlc.Latest}, never)
 	return all
 }
 
@@ -287,26 +287,6 @@ func TestClock(t *testing.T) {
 		_, err := w.check(w.grant(1), router.Request{Clock: w.now + hlc.Timestamp(ahead)})
 		if errs.KindOf(err) != want {
 			t.Errorf("a clock that is %v ahead: %v", ahead, err)
-		}
-	}
-}
-
-// A client's release does not delete a file that an absent mount has unlinked, but deletes others.
-func TestReleaseAwaitsAbsentMount(t *testing.T) {
-	for author, kept := range map[ids.NodeID]bool{silentNode: true, liveNode: false} {
-		w := newWorld(t)
-		w.absent = []ids.NodeID{liveNode, silentNode}
-		inos := []ids.Ino{w.create("/home/temporary", namespace.Regular)}
-		unlink := namespace.Unlink{Parent: w.inos["/home"], Name: "temporary"}
-		w.apply(0, namespace.WithAuthor(unlink.Encode(), ids.Author{Node: author}), 0)
-		members := []ids.NodeID{liveNode, client}
-		w.do(0, namespace.Release{Node: liveNode, Members: members, Inos: inos}, 0)
-		release := namespace.Release{Node: client, Members: members, Inos: inos}
-		if kind := w.submit(w.guard(false, "/"), router.Request{Op: release.Encode()}); kind != errs.OK {
-			t.Fatal(kind)
-		}
-		if _, err := namespace.Stat(w.Applied(index.NewScope(t.Context()), 0), inos[0]); (err == nil) != kept {
-			t.Errorf("unlinked by node %d: %v", author, err)
 		}
 	}
 }

@@ -201,6 +201,7 @@ func (w *world) readCases() (all []readCase) {
 	scan("into the next table", []byte("s"), []byte("u"), neither)
 	scan("all locks", []byte("y"), []byte("z"), full)
 	scan("orphans", []byte("o"), []byte("p"), both)
+	scan("all release times", []byte("G"), []byte("H"), full)
 	scan("all snapshots", []byte("p"), []byte("q"), both) // see TestScanOfSnapshots
 	scan("snapshots from a guess", append(numbered('p', w.inos["/secret"]), 'm'), []byte("q"), full)
 	scan("snapshots up to a guess", []byte("p"), append(numbered('p', w.inos["/secret"]), 'm'), full)
@@ -358,14 +359,11 @@ func TestReadable(t *testing.T) {
 // A decision that rests on a failed read makes the client try again. A refusal would hide a row from it.
 func TestFailedReadDecidesNothing(t *testing.T) {
 	w := newWorld(t)
-	w.absent = []ids.NodeID{silentNode}
 	shared := w.inos["/home/shared"]
 	from, to := namespace.LinkRange(shared)
-	release := namespace.Release{Node: client, Inos: []ids.Ino{w.inos["/secret/orphan"]}}
 	for name, q := range map[string]router.Request{
-		"stat":    {Access: router.AccessGet, At: hlc.Latest, Key: namespace.InodeKey(w.inos["/home/sub/f"])},
-		"links":   {Access: router.AccessScan, At: hlc.Latest, Key: from, End: to},
-		"release": {Access: router.AccessSubmit, Op: release.Encode()},
+		"stat":  {Access: router.AccessGet, At: hlc.Latest, Key: namespace.InodeKey(w.inos["/home/sub/f"])},
+		"links": {Access: router.AccessScan, At: hlc.Latest, Key: from, End: to},
 	} {
 		for n, trial := range vfstest.EachRead(t) {
 			var err error

@@ -28,16 +28,17 @@ const (
 	perLink           // those in reachable directories
 	perLock           // those of the files that it may lock
 	perQuota          // those of the quotas that apply to its tree
-	perHolder         // its own pins, namespace.Holding and namespace.Sharing
+	perHolder         // its own pins, release time, namespace.Holding and namespace.Sharing
 )
 
 // The tables by the first byte of their keys; see packages namespace and contents.
 var (
 	namespaceTables = [256]class{
 		'i': perInode, 'd': perInode, 'x': perInode, 'v': perInode, 'l': perLink, 'y': perLock, 'q': perQuota,
-		'n': perHolder, 'M': perHolder, 'I': perHolder, 'J': pointwise, 'H': pointwise,
+		'n': perHolder, 'G': perHolder, 'M': perHolder, 'I': perHolder, 'J': pointwise, 'H': pointwise,
 		'u': pointwise, 'e': pointwise, 'f': pointwise, 'p': perSnapshot,
-		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'm': shared, 'o': shared, 's': shared, 't': shared,
+		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'm': shared, 'o': shared, 'r': shared,
+		's': shared, 't': shared,
 	}
 	dataTables = [256]class{'a': perInode, 'e': perInode, 'q': perQuota, 'L': shared, 's': shared}
 )
@@ -103,7 +104,7 @@ func (c *check) read(q router.Request) (rowFilter, error) {
 	case class == perHolder:
 		holder, _ := retain.PinHolder(q.Key)
 		if holder == c.cfg.Client || bytes.Equal(q.Key, namespace.HoldingKey(c.cfg.Client)) ||
-			bytes.Equal(q.Key, namespace.SharingKey(c.cfg.Client)) {
+			bytes.Equal(q.Key, namespace.SharingKey(c.cfg.Client)) || bytes.Equal(q.Key, namespace.ReleaseKey(c.cfg.Client)) {
 			return nil, nil
 		}
 	case class == perLock:

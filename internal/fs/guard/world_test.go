@@ -35,7 +35,6 @@ type encoder interface{ Encode() []byte }
 
 // A world is the state machines of a filesystem, and the State of the guards in front of them.
 type world struct {
-	absent []ids.NodeID
 	t      testing.TB
 	x      *index.Index
 	now    hlc.Timestamp
@@ -106,8 +105,6 @@ func (w *world) guard(readOnly bool, root string) *Guard {
 	return New(Config{
 		GroupDown: func() bool { return false }, Stalled: func(context.Context) []ids.Subgroup { return nil },
 		Client: client, Incarnation: incarnation, ReadOnly: readOnly, Root: w.inos[root], State: w, Shards: testShards,
-		Absent:  func() []ids.NodeID { return w.absent },
-		Members: func() []ids.NodeID { return []ids.NodeID{liveNode, client} },
 		Fence: func(_ context.Context, holder ids.NodeID, _ uint32) error {
 			if holder != silentNode {
 				return errs.NotPermitted
@@ -211,7 +208,7 @@ func (w *world) rename(from, to string) {
 
 // reap deletes orphans.
 func (w *world) reap(inos ...ids.Ino) {
-	w.do(0, namespace.Release{Node: liveNode, Members: []ids.NodeID{liveNode}, Inos: inos}, 0)
+	w.do(0, namespace.Reap{Inos: inos}, 0)
 	w.do(0, namespace.Dropped{Inos: inos}, 0)
 }
 

@@ -116,8 +116,8 @@
 //	      are bounded.
 //	U9    The mount releases an unlinked inode only when the inode is not open here, and never
 //	      opens the inode afterwards. The contents are deleted, despite any crashes, once all
-//	      nodes have released the inode. Nodes that have been absent for very long do not count
-//	      (Store.Members).
+//	      mounts have released the inode. Mounts that have been absent for very long do not count
+//	      (Store.Members). Package orphans has the protocol.
 //	U10   A granted lock is released when POSIX requires, at the latest when the handle that
 //	      requested the lock is closed or the node restarts. Until then no conflicting lock is
 //	      granted, unless the holder has long been unreachable (Store.Silent). In that case the

@@ -74,8 +74,10 @@ func (fs *FS) onNamespaceOp(op []byte, remote bool) {
 		fs.ruleChanges.Add(1)
 		fs.quotas.reset()
 	}
-	if !remote { // otherwise the reaper polls
-		fs.reaper.poke() // op may have created an orphan; a scan is cheaper than decoding every op
+	// op may have created or released an orphan, and a round is cheaper than decoding every op. A remote
+	// namespace reports too few operations for that, so the reaper polls.
+	if !remote || namespace.IsAnnounce(op) {
+		fs.reaper.poke()
 	}
 }
 

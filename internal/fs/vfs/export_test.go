@@ -18,7 +18,9 @@ const (
 func (fs *FS) IsBatching() bool { return fs.coalescer.batch.Load() != nil }
 
 // IsReleased reports whether an orphan can no longer be opened.
-func (fs *FS) IsReleased(ino ids.Ino) bool { return fs.files.isReleased(ino) }
+func (fs *FS) IsReleased(ino ids.Ino) bool {
+	return !fs.files.orphans.MayOpen(index.NewScope(fs.ctx), ino)
+}
 
 // LastTicket returns the ticket of the latest wait for a lock.
 func (fs *FS) LastTicket() uint64 { return fs.locks.tickets.Load() }

@@ -98,6 +98,9 @@ type Kernel interface {
 	BeforeRemoval(ctx context.Context, names []footprint.Name) (submitted func())
 	// References reports whether the kernel references a live inode.
 	References(ino ids.Ino) bool
+	// Referenced returns the live inodes that the kernel references, and perhaps others. It returns
+	// false instead if there may be more than limit.
+	Referenced(limit int) (_ []ids.Ino, ok bool)
 	// Evict asks the kernel to drop its references to inodes that it merely caches.
 	Evict(inos []ids.Ino)
 	// Closed reports that File.IsOpen has become false.
@@ -148,13 +151,12 @@ func New(ctx context.Context, cfg Config) *FS {
 	cfg.RootTimeout = cmp.Or(cfg.RootTimeout, defaultRootTimeout)
 	cfg.GroupTimeout = cmp.Or(cfg.GroupTimeout, defaultGroupTimeout)
 	store := cfg.Store
-	wakeReaper := make(chan struct{}, 1)
 	fs := &FS{
 		Callers: &Callers{Store: store, Threads: cfg.Threads, WillWait: cfg.WillWait},
 		Reads:   NewStateReader(store, cfg.Root, cfg.RootTimeout), Tasks: new(Tasks), Changes: new(ChangeCounter),
 
 		ctx: ctx, cfg: cfg, store: store, leases: store.Leases(), kernel: cfg.Kernel, log: lograte.Limit(cfg.Logger),
-		files: newOpenFiles(cfg.Kernel, wakeReaper), pause: pause{begun: make(chan struct{})},
+		files: &openFiles{kernel: cfg.Kernel, open: map[ids.Ino]openInode{}}, pause: pause{begun: make(chan struct{})},
 	}
 	fs.losses = store.Losses()
 	if cfg.Standalone {
@@ -173,7 +175,8 @@ func New(ctx context.Context, cfg Config) *FS {
 	fs.quotas = newQuotaEnforcer(store, fs.Reads, fs.ops, fs.files, cfg.Root)
 	fs.atimes = newAtimeTracker(store, cfg.NoAtime, cfg.StrictAtime)
 	fs.closes = newCloseReporter(store, fs.ops, fs.log)
-	fs.reaper = newReaper(&cfg, fs.ops, fs.files, wakeReaper, fs.log)
+	fs.reaper = newReaper(&cfg, fs.ops, fs.files, fs.log)
+	fs.files.orphans = fs.reaper.orphans
 	fs.locks = &lockTable{
 		ctx: ctx, store: store, kernel: cfg.Kernel, reads: fs.Reads, ops: fs.ops, files: fs.files, tasks: fs.Tasks,
 		log: fs.log, pause: &fs.pause, standalone: cfg.Standalone,

@@ -3,10 +3,9 @@ package vfs
 import (
 	"context"
 	"errors"
-	"maps"
-	"slices"
 	"sync"
 
+	"dfs/internal/fs/orphans"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -80,8 +79,8 @@ func (fs *FS) Quiesce(ctx context.Context) error {
 
 // Saved is the state of an FS, apart from its files and handles.
 type Saved struct {
-	Tickets  uint64
-	Released []ids.Ino // orphans that must not be opened
+	Tickets uint64
+	Orphans orphans.Saved
 }
 
 // SavedFile is the state of a File that has been opened.
@@ -109,17 +108,13 @@ type SavedHandle struct {
 
 // Save returns the state of a quiescent filesystem.
 func (fs *FS) Save() Saved {
-	fs.files.mu.Lock()
-	defer fs.files.mu.Unlock()
-	return Saved{Tickets: fs.locks.tickets.Load(), Released: slices.Collect(maps.Keys(fs.files.released))}
+	return Saved{Tickets: fs.locks.tickets.Load(), Orphans: fs.files.orphans.Save()}
 }
 
 // Restore is the inverse of Save. It takes the place of Start, so existing locks stay valid.
 func (fs *FS) Restore(s Saved) {
 	fs.locks.tickets.Store(s.Tickets)
-	for _, ino := range s.Released {
-		fs.files.released[ino] = struct{}{}
-	}
+	fs.files.orphans.Restore(s.Orphans)
 	close(fs.locks.ready)
 }
 

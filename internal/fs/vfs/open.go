@@ -94,7 +94,7 @@ func (fs *FS) checkOpen(ctx *Caller, h *Handle) error {
 	if err != nil {
 		return err
 	}
-	if inode.Nlink == 0 && fs.files.isReleased(f.Ino) {
+	if inode.Nlink == 0 && !fs.files.orphans.MayOpen(ctx, f.Ino) {
 		return errs.New(errs.Stale, "inode %d was removed", f.Ino)
 	}
 	if err := mayOpen(&inode, h.Flags); err != nil || !modifies {

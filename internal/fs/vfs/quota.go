@@ -40,8 +40,9 @@ const (
 	reclaimPollInterval = 20 * time.Millisecond  // how often to check whether removed files have freed space
 
 	// reclaimTimeout is how long a write waits for the space of removed files. The reapers may need
-	// three rounds: to evict a file from a kernel, to release the file, and to drop its contents.
-	reclaimTimeout = 3 * (reapPollInterval + reapMaxDelay)
+	// four rounds: to announce a file, to evict it from a kernel, to release it, and to delete it.
+	// The first member may have to poll for the first round and for the last.
+	reclaimTimeout = 4*reapMaxDelay + 2*reapPollInterval
 	// reclaimBackoff is how long writes fail without waiting after a reclaimTimeout. The removed
 	// files are probably still open somewhere, and each further write would wait in vain.
 	reclaimBackoff = 10 * time.Second

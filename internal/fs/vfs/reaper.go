@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/orphans"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -18,31 +19,27 @@ import (
 	"dfs/namespace"
 )
 
-// reaper deletes orphans: inodes that are unlinked but may still be open on some mount (U9). The
-// namespace lists the orphans, but does not know which files are open. So a deletion has three
-// steps:
+// reaper deletes orphans: inodes that are unlinked but may still be open on some mount (U9). Its rounds
+// drive the protocol of package orphans, by which each mount releases the orphans that it does not use,
+// and the first of Store.Members deletes their inodes. The first member is a node, because the IDs of
+// clients follow those of nodes. Its reaper does the rest of the work:
 //
-//   - Each mount's reaper releases the orphans that are not open on that mount. A release is a
-//     promise never to open the orphan again.
-//   - Once all of Store.Members have released an orphan, the first member drops the contents from
-//     the data shard. The first member is a node, because the IDs of clients follow those of nodes.
-//     A client could not finish the work: only nodes may submit namespace.Dropped.
-//   - That member then removes the orphan from the list. Until then, a later round finds any work
-//     that a crash has interrupted.
+//   - The reaper drops the contents of the deleted files from the data shards.
+//   - The reaper then removes the files from the list of orphans. Until then, a later round finds any
+//     work that a crash has interrupted.
 //
 // A node does this work even if its mount is read-only, or if it has no mount (RunUnmounted). The
 // other nodes leave the deletions to the first member, so the cluster would otherwise free no space.
 //
-// A mount that has long been absent must not keep all space from being freed. It is awaited only
-// for the files that it has unlinked itself, such as temporary files that it may still have open.
-//
-// A remote namespace does not report new orphans, so the reaper polls. The reaper also prunes
-// garbage, the index rows of truncated and dropped files, but only in local shards.
+// A remote namespace does not report new orphans, so the reaper polls. Only the first member's poll
+// takes a round trip: the other mounts read rows that they have cached. The reaper also prunes garbage,
+// the index rows of truncated and dropped files, but only in local shards.
 type reaper struct {
 	store        Store
 	groupTimeout time.Duration // Config.GroupTimeout
 	ops          *submitter
-	files        *openFiles
+	kernel       Kernel
+	orphans      *orphans.Mount
 	log          *slog.Logger
 
 	wake chan struct{}
@@ -50,15 +47,9 @@ type reaper struct {
 	mu     sync.Mutex
 	shards map[ids.Subgroup]struct{} // shards that may have garbage to prune
 
-	round     sync.Mutex // held during a round, and guards the fields below
-	firstSeen map[ids.Ino]sighting
-	postponed bool // the round has skipped an unavailable group
-}
-
-// sighting records when the reaper first saw an orphan.
-type sighting struct {
-	at         time.Time
-	lastCreate uint64 // openFiles.newestCreate at that time
+	round     sync.Mutex       // held during a round, and guards the fields below
+	ranges    map[ids.Ino]bool // the records of reserved ranges that the previous round has seen
+	postponed bool             // the round has skipped an unavailable group
 }
 
 const (
@@ -67,9 +58,6 @@ const (
 	reapBackoffFactor = 40                     // ratio of the delay after a round to its duration
 	reapPeriod        = 30 * time.Second       // periodic round, for work that other nodes left
 	reapPollInterval  = time.Second            // between rounds, for a remote namespace or postponed work
-	// maxKernelHold is how long a kernel reference alone, such as a shell's working directory,
-	// delays the release of an orphan.
-	maxKernelHold = time.Minute
 	// reapBatch is the number of inodes in one operation. It is small because all other operations
 	// wait while a replica applies the batch.
 	reapBatch = 256
@@ -82,11 +70,17 @@ const (
 	evictBatch = 256
 )
 
-func newReaper(cfg *Config, ops *submitter, files *openFiles, wake chan struct{}, log *slog.Logger) *reaper {
-	return &reaper{
-		store: cfg.Store, groupTimeout: cfg.GroupTimeout, ops: ops, files: files, log: log,
-		wake: wake, shards: map[ids.Subgroup]struct{}{}, firstSeen: map[ids.Ino]sighting{},
+func newReaper(cfg *Config, ops *submitter, files *openFiles, log *slog.Logger) *reaper {
+	r := &reaper{
+		store: cfg.Store, groupTimeout: cfg.GroupTimeout, ops: ops, kernel: cfg.Kernel, log: log,
+		wake: make(chan struct{}, 1), shards: map[ids.Subgroup]struct{}{},
 	}
+	began := time.Now()
+	r.orphans = orphans.New(orphans.Config{
+		Cluster: orphanCluster{cfg.Store, ops}, Users: files, Wake: r.poke, Batch: reapBatch,
+		Monotonic: func() time.Duration { return time.Since(began) },
+	})
+	return r
 }
 
 // poke schedules a round. It never blocks.
@@ -179,99 +173,43 @@ func (r *reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
 	}
 }
 
-// reap releases the orphans that are not open here, and drops those that all nodes have released.
+// reap releases the orphans that are not in use here. On the first member, it also deletes those that
+// all mounts have released.
 func (r *reaper) reap(ctx context.Context) error {
-	orphans, err := index.ReadValue(ctx, r.listOrphans)
+	gone, err := r.orphans.Round(ctx)
+	for batch := range slices.Chunk(r.orphans.Kept(), evictBatch) {
+		r.kernel.Evict(batch) // the kernel may merely cache them
+	}
 	if err != nil {
 		return err
 	}
-	// Take the number after the scan. A create that begins during the scan may have made one of
-	// these orphans.
-	lastCreate := r.files.newestCreate()
-	self := r.store.Self()
-	members := r.store.Members()
-	absent := slices.DeleteFunc(slices.Clone(r.store.Absent()), func(n ids.NodeID) bool {
-		return slices.Contains(members, n)
-	})
-	awaited := func(inos ...ids.Ino) ([]ids.NodeID, error) {
-		if len(absent) == 0 {
-			return members, nil
+	var files []ids.Ino
+	var ranges []orphans.Record
+	seen := map[ids.Ino]bool{}
+	for _, o := range gone {
+		if o.Reserved == 0 {
+			files = append(files, o.Ino)
+			continue
 		}
-		return index.ReadValue(ctx, func(ctx index.Scope) []ids.NodeID {
-			return namespace.WithAbsentUnlinkers(r.store.Applied(ctx, ids.Namespace), inos, members, absent)
-		})
-	}
-	first := len(members) > 0 && members[0] == self // the first member finishes abandoned work
-	seen := map[ids.Ino]sighting{}
-	var release, held []ids.Ino
-	var left []namespace.Gone
-	var ranges []orphan
-	for _, o := range orphans {
-		ino := o.ino
-		since, known := r.firstSeen[ino]
-		if !known {
-			since = sighting{at: time.Now(), lastCreate: lastCreate}
-		}
-		seen[ino] = since
-		old := time.Since(since.at) > maxKernelHold
-		switch {
-		case o.Reserved > 0 && known:
+		seen[o.Ino] = true
+		if r.ranges[o.Ino] {
 			ranges = append(ranges, o)
-		case o.Gone && first && known:
-			left = append(left, namespace.Gone{Ino: ino, Type: namespace.Regular})
-		case o.Gone:
-		case !slices.Contains(o.Released, self):
-			if r.files.release(ino, since.lastCreate, old) {
-				release = append(release, ino)
-			} else {
-				held = append(held, ino)
-			}
-		case first && containsAll(o.Released, members):
-			if all, err := awaited(ino); err == nil && containsAll(o.Released, all) {
-				// The orphan was waiting for a mount that is no longer a member. A new Release
-				// tells the namespace who the members are now.
-				release = append(release, ino)
-			}
 		}
 	}
-	r.firstSeen = seen
-	release = append(release, r.hold(held)...)
-	r.files.prune(func(ino ids.Ino) bool {
-		_, ok := seen[ino]
-		return ok
-	})
-	for batch := range slices.Chunk(release, reapBatch) {
-		all, err := awaited(batch...)
-		if err != nil {
-			return err
-		}
-		op := namespace.Release{Node: self, Members: all, Inos: batch}
-		res, err := r.ops.do(ctx, ids.Namespace, op.Encode())
-		if err != nil {
-			return err
-		}
-		released, err := namespace.DecodeReleaseResult(res.Body)
-		if err != nil {
-			return err
-		}
-		left = append(left, released.Gone...)
-	}
-	if !first {
-		return nil
-	}
-	return errors.Join(r.drop(ctx, left), r.dropUnused(ctx, ranges))
+	r.ranges = seen
+	return errors.Join(r.drop(ctx, files), r.dropUnused(ctx, ranges))
 }
 
 // dropUnused deletes contents that never got an inode. A mount that queues creations takes their
 // inode numbers from a reserved range, and stores the files' contents before their names. If the
 // mount dies in between, only the range leads to those contents.
-func (r *reaper) dropUnused(ctx context.Context, ranges []orphan) error {
+func (r *reaper) dropUnused(ctx context.Context, ranges []orphans.Record) error {
 	var unused, ends []ids.Ino
 	ranges = ranges[:min(len(ranges), rangeBatch)] // the operation of forget wakes the reaper for the rest
 	err := index.Read(ctx, func(ctx index.Scope) error {
 		for _, o := range ranges {
-			unused = append(unused, o.Unused(r.store.Applied(ctx, ids.Namespace), o.ino)...)
-			ends = append(ends, o.ino)
+			unused = append(unused, o.Unused(r.store.Applied(ctx, ids.Namespace), o.Ino)...)
+			ends = append(ends, o.Ino)
 		}
 		return nil
 	})
@@ -284,58 +222,8 @@ func (r *reaper) dropUnused(ctx context.Context, ranges []orphan) error {
 	return r.forget(ctx, ends)
 }
 
-// orphan is an entry in the list of orphans.
-type orphan struct {
-	ino ids.Ino
-	namespace.Orphan
-}
-
-// listOrphans returns the orphans in the applied state. That state may lag, but a later round finds
-// the newer orphans.
-func (r *reaper) listOrphans(ctx index.Scope) (all []orphan) {
-	namespace.Orphans(r.store.Applied(ctx, ids.Namespace), 0, func(ino ids.Ino, o namespace.Orphan) bool {
-		all = append(all, orphan{ino, o})
-		return true
-	})
-	return all
-}
-
-// hold records the orphans that are in use here, and asks the kernel to evict the orphans that it
-// merely caches. An orphan that was closed just before it was recorded has not woken the reaper. So
-// hold tries once more to release each orphan, and returns the orphans that it has released.
-func (r *reaper) hold(inos []ids.Ino) (closed []ids.Ino) {
-	r.files.hold(inos)
-	var inUse []ids.Ino
-	for _, ino := range inos {
-		if r.files.release(ino, r.firstSeen[ino].lastCreate, false) {
-			closed = append(closed, ino)
-		} else {
-			inUse = append(inUse, ino)
-		}
-	}
-	for batch := range slices.Chunk(inUse, evictBatch) {
-		r.files.kernel.Evict(batch)
-	}
-	return closed
-}
-
-func containsAll(released, members []ids.NodeID) bool {
-	for _, m := range members {
-		if !slices.Contains(released, m) {
-			return false
-		}
-	}
-	return true
-}
-
-// drop deletes the contents of fully released files, in the groups that are available.
-func (r *reaper) drop(ctx context.Context, all []namespace.Gone) error {
-	var files []ids.Ino
-	for _, g := range all {
-		if g.Type == namespace.Regular {
-			files = append(files, g.Ino)
-		}
-	}
+// drop deletes the contents of files whose inodes are gone, in the groups that are available.
+func (r *reaper) drop(ctx context.Context, files []ids.Ino) error {
 	dropped, err := r.dropContents(ctx, files)
 	return cmp.Or(r.forget(ctx, dropped), err)
 }

@@ -30,6 +30,7 @@ func (noKernel) WriteBack(context.Context) error              { return nil }
 func (noKernel) Revalidate(context.Context, *File)            {}
 func (noKernel) AwaitReleases(context.Context, ids.Ino) error { return nil }
 func (noKernel) References(ids.Ino) bool                      { return false }
+func (noKernel) Referenced(int) ([]ids.Ino, bool)             { return nil, true }
 func (noKernel) Evict([]ids.Ino)                              {}
 func (noKernel) Closed(*File)                                 {}
 func (noKernel) Recall([]namespace.Claim)                     {}

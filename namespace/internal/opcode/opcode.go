@@ -24,7 +24,9 @@ const (
 	RemoveXattr Code = 10
 	Touch       Code = 11
 	Release     Code = 12
+	Reap        Code = 13
 	Dropped     Code = 14
+	Announce    Code = 21
 	SetFlags    Code = 26
 	SetQuota    Code = 27
 	Inherit     Code = 28

@@ -58,6 +58,9 @@ func (k *Kernel) AwaitReleases(ctx context.Context, _ ids.Ino) error {
 // References implements vfs.Kernel.
 func (k *Kernel) References(ids.Ino) bool { return false }
 
+// Referenced implements vfs.Kernel.
+func (k *Kernel) Referenced(int) ([]ids.Ino, bool) { return nil, true }
+
 // Evict implements vfs.Kernel.
 func (k *Kernel) Evict([]ids.Ino) {}
 
