@@ -223,6 +223,7 @@ soak-leases: prepare
 	$(call soak_sim,./tests/sim/groups,TestWriteBack) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestJobs) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestRights) -failures=100
+	$(call soak_sim,./tests/sim/groups,TestOrphans) -failures=100
 
 soak-engine: prepare
 	$(call soak_sim,./tests/sim,TestSim)

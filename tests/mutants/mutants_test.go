@@ -151,6 +151,9 @@ func tests(by string) (pkg, pattern string) {
 	if by == sharers {
 		return "./tests/sim/groups", "TestRights$"
 	}
+	if by == reapers {
+		return "./tests/sim/groups", "TestOrphans$"
+	}
 	if by == objects {
 		return "./tests/sim/groups", "TestObjects$"
 	}
@@ -169,7 +172,7 @@ func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string
 		args = append(args, "-seeds="+seeds, "-stop")
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
-	case objects, tenants, sharers, chains, scripts, disks, formation, disasters, images:
+	case objects, tenants, sharers, chains, scripts, reapers, disks, formation, disasters, images:
 		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies

@@ -13,8 +13,8 @@ type mutant struct {
 type edit struct{ file, old, new string }
 
 // Values of mutant.by that select tests/sim: all seeds, or only those with state transfers; or
-// tests/sim/groups, alone, with replicated objects, with leases, with rights, with several disks, with nodes
-// that join, or with nodes and disks that are lost.
+// tests/sim/groups, alone, with replicated objects, with leases, with rights, with open files, with several
+// disks, with nodes that join, or with nodes and disks that are lost.
 const (
 	groups     = "groups"
 	objects    = "objects"
@@ -22,6 +22,7 @@ const (
 	sharers    = "sharers"
 	chains     = "chains"
 	scripts    = "scripts"
+	reapers    = "reapers"
 	disks      = "disks"
 	formation  = "formation"
 	disasters  = "disasters"
@@ -38,7 +39,7 @@ func one(name, by, file, old, new string) mutant {
 // table holds all mutants.
 var table = slices.Concat(
 	arbitration, authorization, reading, engine, membership, sweeping,
-	purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
+	orphanRules, purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
 	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, backups, historyCommands,
 	directoryLeases, fileRights, writeBack, lostCalls, worstDays, rollbacks, overheads, directRules,
 )

@@ -54,6 +54,12 @@
 //
 //	go test ./tests/sim/groups -run TestLeases -args -seeds=2000
 //
+// # Orphans
+//
+// TestOrphans gives each mount the real orphans.Mount, and programs that open files, also with O_TMPFILE, and link and
+// remove them (reaper.go). A mount is a member while its process runs. The files have no contents, and no kernel
+// references them.
+//
 // # Disks
 //
 // TestDisks puts the replicas on three disks of each node, and changes those (disks.go). The disk of one
@@ -155,6 +161,8 @@
 //	GS33 A client never reads an older state than it has synced, even after a rollback and its own restart.
 //	GS34 A node that was not rolled back keeps every operation that it knows to have been durable.
 //	GS35 A group that was rolled back does not serve under a registry that knows of its later state.
+//	GS36 No inode is deleted while a mount has it open.
+//	GS37 After the faults, and once all files are closed, all orphans are deleted.
 //	GS40 The files that a script creates between two errors are a prefix, however often its mount restarts.
 //	GS41 A mount that ends just after a sync causes no error.
 package groups

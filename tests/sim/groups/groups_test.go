@@ -43,6 +43,8 @@ func report(s *scenario, failed failure) string {
 		test = "TestMissedMoves"
 	} else if s.disaster != nil {
 		test = "TestDisasters"
+	} else if s.reaping != nil {
+		test = "TestOrphans"
 	} else if s.formation != nil {
 		test = "TestFormation"
 	} else if s.copies {
@@ -67,6 +69,7 @@ type totals struct {
 	replaced, restored, relocated                            int
 	deadDisks, recoveries, turnedBack, rotations, handovers  int
 	missedMoves                                              int
+	deleted, kept, reopened, refusedOpens                    int
 	outlived, refusedScripts, cleanEnds                      int
 	queued, lostQueues                                       int
 	buffered, writtenThrough, cachedReads, grantedAtCreate   int
@@ -98,6 +101,12 @@ func (t *totals) add(s *scenario) {
 		t.missedMoves += count(d.recovered && d.missedMove)
 		t.rotations += d.keys.generation - 1
 		t.handovers += d.keys.handovers
+	}
+	if y := s.reaping; y != nil {
+		t.deleted += y.deleted
+		t.kept += y.kept
+		t.reopened += y.reopened
+		t.refusedOpens += y.refused
 	}
 	for _, f := range s.fences {
 		t.fences, t.skips = t.fences+1, t.skips+count(f.skipped)
@@ -199,6 +208,16 @@ func TestJobs(t *testing.T) {
 	t.Logf("%v; scripts went on after %d mounts without an error, and got %d errors; %d mounts ended just after a sync",
 		total, total.outlived, total.refusedScripts, total.cleanEnds)
 	if total.seeds >= 20 && min(total.outlived, total.refusedScripts, total.cleanEnds) == 0 {
+		t.Error("the runs have missed a part of the protocol")
+	}
+}
+
+// GS36 GS37 OP1 OP2: TestOrphans is TestSim with mounts that use files while others remove them.
+func TestOrphans(t *testing.T) {
+	total := runSeeds(t, newOrphanScenario)
+	t.Logf("%v; %d files deleted, %d times kept, %d opens of orphans and %d more refused",
+		total, total.deleted, total.kept, total.reopened, total.refusedOpens)
+	if total.seeds >= 20 && min(total.deleted, total.kept, total.reopened, total.refusedOpens) == 0 {
 		t.Error("the runs have missed a part of the protocol")
 	}
 }

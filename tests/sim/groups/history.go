@@ -161,6 +161,9 @@ func (r recorder) record(
 	if r.s.tenancy != nil && kind == errs.OK && len(o.effects) > known {
 		r.s.tenancy.checkPromises(w, e)
 	}
+	if r.s.reaping != nil && kind == errs.OK && len(o.effects) > known {
+		r.s.reaping.checkOpenFiles(w, e)
+	}
 	if kind == errs.OK {
 		w.Put(headKey, tag(e.id))
 	}

@@ -61,6 +61,9 @@ func (s *scenario) startMount(p *process) {
 	if s.tenancy != nil {
 		s.tenancy.start(m)
 	}
+	if s.reaping != nil {
+		s.reaping.start(m)
+	}
 }
 
 func (m *mount) newWorker() *worker {

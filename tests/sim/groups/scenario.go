@@ -29,6 +29,7 @@ type scenario struct {
 	*history
 	world      *world   // nil unless the run has objects
 	tenancy    *tenancy // nil unless the run has leases
+	reaping    *reaping // nil unless the run has open files
 	seed       uint64
 	duration   time.Duration // of the first phase, as planned
 	end        time.Duration // of the first phase; removeQuorum or hideGroup may postpone it
@@ -204,7 +205,7 @@ func (s *scenario) unsettled(done func(*mount) bool) error {
 	if moves := registry.layout.Moves; len(moves) > 0 {
 		return fmt.Errorf("the moves %+v are not over", moves)
 	}
-	if err := errors.Join(s.unplanned(), s.disaster.unsettled()); err != nil {
+	if err := errors.Join(s.unplanned(), s.disaster.unsettled(), s.reaping.unsettled()); err != nil {
 		return err
 	}
 	if s.world != nil && s.world.unsettled() != nil {

@@ -1,0 +1,34 @@
+package mutants
+
+const (
+	releaseFile = "internal/fs/orphans/release.go"
+	orphanTests = "./internal/fs/orphans ."
+)
+
+// orphanRules holds the mutants of the protocol that deletes orphans.
+var orphanRules = []mutant{
+	one("orphans: an exception is ignored", reapers, "namespace/orphan.go",
+		"slices.ContainsFunc(o.KeptBy, isMember)", "isMember(0)"),
+	one("orphans: deletion waits for only one member", reapers, "namespace/orphan.go",
+		"min(all.least, all.times[node])", "all.times[node]"),
+	one("orphans: a release does not wait for creates", reapers, releaseFile,
+		"number <= c.lastCreate", "number == 0"),
+	one("orphans: a released orphan can be opened", reapers, "internal/fs/orphans/mount.go",
+		"o.Gone || m.hasReleasedLocked(ino, o.Since)", "o.Gone"),
+	one("orphans: the release time advances before all exceptions are made", reapers, releaseFile,
+		"Node: self, Keep: batch}", "Node: self, Before: s.before, Keep: batch}"),
+	one("orphans: the exceptions of a dead process stay", reapers, releaseFile,
+		"(f.used || f.excepted)", "(f.used || f.excepted && inSync)"),
+	one("orphans: a round overlooks a concurrent open", orphanTests, "internal/fs/orphans/mount.go",
+		"if m.reopened != nil {", "if false {"),
+	one("orphans: a round overtakes a release that is on its way", orphanTests, releaseFile,
+		"if !wasInSync {", "if false {"),
+	one("orphans: endless creates prevent all releases", orphanTests, releaseFile,
+		"max(m.before, ready.at)", "max(m.before, 0*ready.at)"),
+	one("orphans: an exception that is too new to be freed is forgotten", orphanTests, releaseFile,
+		"keeps = f.excepted", "keeps = false"),
+	one("orphans: an idle mount scans", orphanTests, releaseFile,
+		"!inSync || !few ||", "inSync || !inSync || !few ||"),
+	one("orphans: a mount takes a release back", "./namespace TestScripts", "namespace/orphan.go",
+		"!kept && orphan.Since >= earlier", "!kept"),
+}
