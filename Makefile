@@ -264,6 +264,7 @@ benchmarks: bench ## run the benchmarks of the packages, then those of a cluster
 	bin/dfs-bench fs --cluster
 	bin/dfs-bench failover
 	bin/dfs-bench scale
+	bin/dfs-bench removal
 
 peers: build ## benchmarks against other systems: PEERS="etcd filesystems zookeeper", with FLAGS for one
 	@scripts/prepare $(if $(filter-out filesystems,$(PEERS)),peers) $(if $(filter filesystems,$(PEERS)),fuse filesystems)

@@ -12,6 +12,7 @@
 //   - Disks compares nodes with four disks and with one, and measures how much a rebuild slows a client.
 //   - Transfer measures the state transfer to a node that has been absent.
 //   - Scale deploys clusters of two sizes, and compares the cost of an operation.
+//   - Removal compares the cost of removing a file with many idle clients and with one.
 //   - History compares dfs diff and dfs restore with diff -rq and cp -a.
 //   - Backup compares dfs backup with restic, and measures what it costs a writer and a node.
 //   - Ageing compares a mounted filesystem with many files, versions and extents with a young one.

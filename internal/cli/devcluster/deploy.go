@@ -48,7 +48,9 @@ func (c *Cluster) DeployClient(ctx context.Context, options ...string) error {
 		return err
 	}
 	first := c.Nodes[0]
-	cfg := c.Clients[len(c.Clients)-1].Config
+	client := c.Clients[len(c.Clients)-1]
+	client.deployed = first.deployed
+	cfg := client.Config
 	token, err := first.output(ctx, first.deployed, "token", "create", "--client", "--data", first.Config.Data)
 	if err = errors.Join(err, os.MkdirAll(cfg.Mount, 0o755)); err != nil {
 		return err

@@ -72,6 +72,7 @@ func newRoot() *cobra.Command {
   dfs-bench idle                     # the CPU time of an idle node
   dfs-bench scrub                    # a client during a scrub
   dfs-bench transfer                 # the state transfer to a node that was absent
+  dfs-bench removal                  # removing files with 50 idle clients against one
   dfs-bench scale                    # 12 nodes against 3`,
 		PersistentPreRunE: func(*cobra.Command, []string) error { return e.addRoundTrip() },
 		SilenceErrors:     true,
@@ -83,7 +84,7 @@ func newRoot() *cobra.Command {
 	root.PersistentFlags().DurationVar(&e.roundTrip, "round-trip", 0, "add this `time` to each round trip over TCP")
 	root.AddCommand(newFS(e), newFailover(e), newMulticast(e), newReplication(e), newObjects(e), newScale(e),
 		newAgeing(e), newHistory(e), newReplicate(e), newIdle(e), newScrub(e), newDisks(e), newRebuild(e),
-		newTransfer(e), newBackup(e), newMember(), newLoopback())
+		newTransfer(e), newBackup(e), newRemoval(e), newMember(), newLoopback())
 	return root
 }
 
