@@ -13,6 +13,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/sched"
 )
@@ -192,6 +193,7 @@ func (c *Conn) rejoin(unique uint64) *readerSlot {
 func (c *Conn) serve(slot *readerSlot) {
 	defer c.serving.Done()
 	var yielder sched.Rescheduler
+	var delays proc.DelayMeter
 	for slot != nil {
 		if c.quiescing.stopped.Load() {
 			c.vacate(slot)
@@ -199,6 +201,7 @@ func (c *Conn) serve(slot *readerSlot) {
 		}
 		c.publishIfIdle()
 		yielder.MaybeYield()
+		delays.BeforeRead()
 		n, errno := c.readRequest(slot)
 		switch errno {
 		case 0:
@@ -214,6 +217,7 @@ func (c *Conn) serve(slot *readerSlot) {
 		}
 		request := (*slot.buf)[:n]
 		h, ok := parseHeader(request)
+		delays.AfterRead(h.Thread)
 		c.handler.OnRequest(h)
 		switch {
 		case !ok:
@@ -223,7 +227,11 @@ func (c *Conn) serve(slot *readerSlot) {
 		case c.quiescing.postponing.Load() && c.postpone(h, request):
 		case h.Opcode == OpInterrupt && c.interruptAsync(request):
 		default:
+			detached := c.detachedCount.Load()
 			slot = c.dispatch(slot, h, n)
+			if c.detachedCount.Load() != detached {
+				delays.Reset()
+			}
 		}
 	}
 }

@@ -44,6 +44,8 @@
 //
 //   - AwaitProgress lets a preempted reader finish its copy before a file grows. Otherwise that read may
 //     return zeros at the end of the file.
+//   - RunDelay keeps a wait for a processor from ending a burst. Otherwise fewer changes are queued on a
+//     busy machine.
 //   - IsBlocked shows that a thread of the mount waits for a page that has no contents yet. If the thread
 //     waits for memory instead, sendfile(2) can see that one page, or the old size, until the thread goes on.
 package proc

@@ -28,6 +28,7 @@ const keepFor = 100 * time.Millisecond
 var (
 	syscallFile, statusFile = keptFile{name: "syscall"}, keptFile{name: "status"}
 	statFile, memoryFile    = keptFile{name: "stat"}, keptFile{name: "statm"}
+	schedulerFile           = keptFile{name: "schedstat"}
 )
 
 // read returns the file of a thread, or "" if it cannot be read.

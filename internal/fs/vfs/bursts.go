@@ -24,6 +24,10 @@ type burst struct {
 	changes  int
 	active   time.Time // of the latest change, plus the waits for the cluster since
 	children uint64    // Threads.Children
+	begun    bool      // the process has been in a burst, and has made only short pauses since
+
+	thread uint32        // of the latest change; 0 if delay is unknown
+	delay  time.Duration // Threads.RunDelay at that change
 }
 
 const (
@@ -52,14 +56,22 @@ func (bs *bursts) count(c *Caller) bool {
 	b, process := bs.of(c)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	gap := time.Since(b.active)
-	switch {
-	case process == 0:
+	if process == 0 {
 		return false
-	case process != b.process, gap > resumeGap, gap > burstGap && b.changes <= BurstChanges:
+	}
+	gap := time.Since(b.active)
+	pause := gap
+	if process == b.process {
+		pause -= b.delaySinceChange(c)
+	} else {
+		b.thread = 0
+	}
+	switch {
+	case process != b.process, pause > resumeGap, pause > burstGap && !b.begun:
 		b.process = process
 		b.changes = 0
-	case gap > burstGap:
+		b.begun = false
+	case pause > burstGap:
 		b.changes = BurstChanges - resumeChanges
 	}
 	// A process that runs other programs between its changes is a script, and one of them may be date(1).
@@ -69,11 +81,30 @@ func (bs *bursts) count(c *Caller) bool {
 		b.children = c.from.Threads.Children(c.Thread)
 		if b.changes > watchFrom && b.children != before {
 			b.changes = 0
+			b.begun = false
 		}
 	}
 	b.changes++
+	b.begun = b.begun || b.changes > BurstChanges
 	b.active = time.Now()
 	return b.changes > BurstChanges || lease.IsForced()
+}
+
+// delaySinceChange returns for how long a caller's thread has waited for a processor since the
+// previous change of its process, or 0 if another thread made that change.
+//
+// That wait is no pause of the program. Beside a few busy loops, tar often waits for longer than
+// burstGap, and would lose write-back when the machine can least afford direct changes. The delay
+// is read at every change, and not only after a long gap. Otherwise the short delays of a long
+// burst would add up, and hide a later sleep.
+func (b *burst) delaySinceChange(c *Caller) (delay time.Duration) {
+	total := c.from.Threads.RunDelay(c.Thread)
+	if c.Thread == b.thread {
+		delay = max(total-b.delay, 0)
+	}
+	b.thread = c.Thread
+	b.delay = total
+	return delay
 }
 
 // waiting is called when a caller begins to wait for the cluster, and done when the wait is over.

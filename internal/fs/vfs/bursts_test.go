@@ -10,10 +10,13 @@ import (
 type shell struct {
 	Threads
 	children uint64
+	delay    time.Duration
 }
 
 func (*shell) Process(thread uint32) uint32 { return thread }
 func (s *shell) Children(uint32) uint64     { return s.children }
+
+func (s *shell) RunDelay(uint32) time.Duration { return s.delay }
 
 // U32: only a process that does nothing but change files has a burst.
 func TestBursts(t *testing.T) {
@@ -21,12 +24,20 @@ func TestBursts(t *testing.T) {
 	for name, c := range map[string]struct {
 		thread        uint32
 		pause, waits  time.Duration // after each change
-		spawns, stall int           // it runs a program at every spawns-th change, and is preempted at change stall
+		starves       time.Duration // after each change, it waits for a processor
+		spawns, stall int           // it runs a program at every spawns-th change, and sleeps at change stall
 		want          int
 	}{
-		"tar":               {thread: 1, pause: time.Millisecond, want: changes - BurstChanges},
-		"a slow cluster":    {thread: 1, waits: time.Second, want: changes - BurstChanges},
-		"a busy machine":    {thread: 1, stall: 50, want: changes - BurstChanges - resumeChanges},
+		"tar":            {thread: 1, pause: time.Millisecond, want: changes - BurstChanges},
+		"a slow cluster": {thread: 1, waits: time.Second, want: changes - BurstChanges},
+		// The mount does not read the delay for the first change of a process, which is often its only one.
+		"a busy machine":                    {thread: 1, starves: 2 * resumeGap, want: changes - BurstChanges - 1},
+		"a paced program on a busy machine": {thread: 1, starves: time.Second, pause: burstGap + 1},
+		"a script on a busy machine":        {thread: 1, starves: time.Second, spawns: 10},
+		"a sleep on a busy machine": {
+			thread: 1, starves: burstGap / 2, stall: 50, want: changes - BurstChanges - resumeChanges,
+		},
+		"a short sleep":     {thread: 1, stall: 50, want: changes - BurstChanges - resumeChanges},
 		"a script":          {thread: 1, pause: time.Millisecond, spawns: 10},
 		"a loop, then date": {thread: 1, pause: time.Millisecond, spawns: 80, want: 80 - BurstChanges},
 		"a paced program":   {thread: 1, pause: burstGap + 1},
@@ -42,6 +53,8 @@ func TestBursts(t *testing.T) {
 				waited := bs.waiting(caller)
 				time.Sleep(c.waits)
 				waited()
+				time.Sleep(c.starves)
+				sh.delay += c.starves
 				if time.Sleep(c.pause); i == c.stall {
 					time.Sleep(5 * burstGap)
 				} else if c.spawns > 0 && i%c.spawns == 0 {

@@ -75,6 +75,9 @@ type Threads interface {
 	Process(thread uint32) uint32
 	// Children returns a number that changes whenever a thread's process has waited for a child.
 	Children(thread uint32) uint64
+	// RunDelay returns for how long in all a thread, or the mount on its way to the thread's
+	// requests, has waited for a processor, or 0 if that is unknown. It is cheap.
+	RunDelay(thread uint32) time.Duration
 	// Session returns the session ID of a thread. It is cheap.
 	Session(thread uint32) (id uint32, ok bool)
 	// Lineage returns a thread's process and then its ancestors, or nil if they cannot all be seen.

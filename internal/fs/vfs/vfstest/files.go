@@ -1,10 +1,12 @@
 package vfstest
 
 import (
+	"cmp"
 	"path"
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/losses"
@@ -18,10 +20,11 @@ import (
 // commands of the script are separated by semicolons, and their paths start at the root:
 //
 //	mkdir PATH | write PATH TEXT | symlink PATH TARGET | ln FROM TO | mv FROM TO | rm PATH
-//	chmod PATH OCTAL | chown PATH UID | swap PATH PATH | quota PATH FILES
+//	chmod PATH OCTAL | chown PATH UID | swap PATH PATH | quota PATH FILES | rmtree PATH
 //
 // write creates the file if necessary, and replaces its contents in one write run. New inodes belong to
 // root, and have the modes 0755 and 0644. A quota covers only the direct entries of its directory.
+// rmtree removes a directory and all below it in one batch, as rm -r does in a burst.
 func (s *Store) Run(t testing.TB, script string) hlc.Timestamp {
 	t.Helper()
 	return s.RunAs(t, ids.Author{}, script)
@@ -83,6 +86,8 @@ func (s *Store) run(t testing.TB, author ids.Author, verb, target, arg string) {
 		} else {
 			do(namespace.Unlink{Parent: dir, Name: name})
 		}
+	case "rmtree":
+		s.removeTree(author, dir, name)
 	case "chmod":
 		do(namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: number(8)})
 	case "chown":
@@ -90,6 +95,32 @@ func (s *Store) run(t testing.TB, author ids.Author, verb, target, arg string) {
 	default:
 		t.Fatalf("unknown command %q", verb)
 	}
+}
+
+// removeTree carries out the command rmtree. The holder is the author's node, or else Other.
+func (s *Store) removeTree(author ids.Author, parent ids.Ino, name string) {
+	author.Node = cmp.Or(author.Node, Other)
+	holder := namespace.Holder{Node: author.Node, Incarnation: 1}
+	batch := namespace.Batch{Holder: holder}
+	var dirs []ids.Ino
+	var remove func(parent ids.Ino, name string)
+	remove = func(parent ids.Ino, name string) {
+		var op namespace.Op = namespace.Unlink{Parent: parent, Name: name}
+		if ino, typ, _ := namespace.Lookup(s.Rows(ids.Namespace), parent, name); typ == namespace.Directory {
+			op = namespace.Rmdir{Parent: parent, Name: name}
+			dirs = append(dirs, ino)
+			namespace.List(s.Rows(ids.Namespace), ino, "", func(name string, _ ids.Ino, _ namespace.Type) bool {
+				remove(ino, name)
+				return true
+			})
+		}
+		step := namespace.Step{Op: namespace.WithAuthor(op.Encode(), author), Called: int64(s.Physical())}
+		batch.Steps = append(batch.Steps, step)
+	}
+	remove(parent, name)
+	s.Must(ids.Namespace, namespace.Acquire{Holder: holder, Begin: true, Needed: []ids.Ino{parent}, Likely: dirs}.Encode())
+	s.Must(ids.Namespace, batch.Encode())
+	s.Must(ids.Namespace, namespace.Return{Holder: holder, Delegation: true}.Encode())
 }
 
 // Users is a vfs.Threads in which the number of a thread is its user ID, and no thread gets a signal.
@@ -103,6 +134,9 @@ func (Users) AskedToStop(uint32) bool { return false }
 
 // Children returns 0.
 func (Users) Children(uint32) uint64 { return 0 }
+
+// RunDelay returns 0.
+func (Users) RunDelay(uint32) time.Duration { return 0 }
 
 // Session hides all sessions.
 func (Users) Session(uint32) (uint32, bool) { return 0, false }

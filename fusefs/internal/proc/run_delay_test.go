@@ -1,0 +1,27 @@
+package proc
+
+import (
+	"math"
+	"testing"
+	"time"
+)
+
+// The wait before a request without a thread counts for the next sender, and for no other thread.
+func TestDelayMeterCreditsSender(t *testing.T) {
+	const sender, other = math.MaxInt32, math.MaxInt32 - 1 // no such threads exist
+	before := Threads{}.RunDelay(sender)
+	var m DelayMeter
+	m.record(0, 5*time.Millisecond)
+	m.record(sender, 2*time.Millisecond)
+	m.record(other, 0)
+	got := Threads{}.RunDelay(sender) - before
+	if got != 7*time.Millisecond || (Threads{}).RunDelay(other) != 0 || m.skip != 0 {
+		t.Errorf("the sender has %v, and the meter skips %d requests", got, m.skip)
+	}
+	for range busyRequests {
+		m.record(other, 0)
+	}
+	if m.skip == 0 {
+		t.Error("the meter measures every request of an idle machine")
+	}
+}
