@@ -38,6 +38,9 @@ type AcquireResult struct {
 	Quota   ids.Quota // Delegation.Quota
 	Numbers Range     // may be empty
 	Holding Holding   // as in LeaseResult
+	// Retry means that only readers keep the holder from a Needed directory. The operation has
+	// asked them to give way, so a repetition is likely to succeed soon.
+	Retry bool
 }
 
 // An acquisition is an Acquire that is being applied.
@@ -46,6 +49,7 @@ type acquisition struct {
 	*leaseTable
 	delegation Delegation
 	trees      map[ids.Ino]treeState // results of inspectTree
+	retry      bool                  // AcquireResult.Retry
 }
 
 // A treeState says whether a directory and its ancestors allow an exclusive lease.
@@ -84,7 +88,7 @@ func (o Acquire) apply(c *change) (errs.Kind, []byte) {
 	a.save()
 	b := codec.AppendList(nil, granted)
 	b = numbers.append(codec.AppendUvarints(b, uint64(a.delegation.Quota)))
-	return errs.OK, append(b, h.encode()...)
+	return errs.OK, codec.AppendBool(append(b, h.encode()...), a.retry)
 }
 
 // reserve adds a Range to the delegation, unless the delegation already has maxRanges.
@@ -134,24 +138,29 @@ func (a *acquisition) grant(dir ids.Ino, needed bool) bool {
 }
 
 // isUnused reports whether no other mount has a lease or an intent on a directory. If ask is set,
-// isUnused also asks for the intents, or recalls the shared leases if there is no intent.
+// isUnused also asks for the intents, and recalls the shared leases if only readers are in the way.
 //
-// An intent shows that another mount is changing the directory too, so the exclusive lease is
-// unlikely to come. A recall would only cost both mounts the parts that they can share, such as
-// Permissions.
+// A directory that another mount changes is not worth waiting for, because that mount's next change
+// would recall the exclusive lease. A recall of the shared leases there would only cost both mounts
+// the parts that they can share, such as Permissions.
 func (a *acquisition) isUnused(dir ids.Ino, ask bool) bool {
 	others := slices.DeleteFunc(slices.Clone(a.tenures(dir)), func(t tenure) bool { return t.node == a.Holder.Node })
-	var intents, leases Parts
+	written := a.isExclusive(dir, a.Holder.Node)
+	read := false // a reader has a lease, or the intent with which it has recalled an exclusive lease
 	for _, t := range others {
-		intents |= a.contest(t, dir, ask)
-		leases |= t.lease
+		intents := a.contest(t, dir, ask)
+		written = written || intents&^Exclusive != 0
+		read = read || t.lease != 0 || intents&Exclusive != 0
 	}
-	for _, t := range others {
-		if t.lease != 0 && intents == 0 && ask {
-			a.recall(t.node, dir, t.lease)
+	if ask && read && !written {
+		a.retry = true
+		for _, t := range others {
+			if t.lease != 0 {
+				a.recall(t.node, dir, t.lease)
+			}
 		}
 	}
-	return intents|leases == 0 && !a.isExclusive(dir, a.Holder.Node)
+	return !written && !read
 }
 
 // inspectTree reports whether a directory is inside Acquire.Root, and whether the directory or an
@@ -319,6 +328,6 @@ func (d *decoder) acquire(h Holder) Acquire {
 // DecodeAcquireResult parses the result of Acquire.
 func DecodeAcquireResult(b []byte) (AcquireResult, error) {
 	d := decoder{codec.NewDecoder(b)}
-	r := AcquireResult{d.inos(), ids.Quota(d.Uvarint()), d.numbers(), d.holding()}
+	r := AcquireResult{d.inos(), ids.Quota(d.Uvarint()), d.numbers(), d.holding(), d.Bool()}
 	return r, d.resultErr("acquire", b)
 }

@@ -86,7 +86,9 @@ var writeBack = []mutant{
 	one("a queued empty file counts as lost", "./internal/fs/lease TestEmptyFileAfterLoss",
 		"internal/fs/lease/sender.go", "; a.Lost {", "; a.Lost && false {"),
 	one("a queued step hides a version", "./internal/fs/lease TestBatchesHideNoVersion",
-		"internal/fs/lease/queue.go", "} else if b.inodes[ino] {", "} else if false {"),
+		"internal/fs/lease/queue.go", "} else if b.targets[ino] || b.parents[ino] && !p.MovesDir {", "} else if false {"),
+	one("a queued rmdir hides a version of its directory", "./internal/fs/lease TestRmdirJoinsBatch",
+		"internal/fs/lease/queue.go", "b.targets[ino] || b.parents[ino] && !p.MovesDir", "(b.targets[ino] || b.parents[ino]) && !p.MovesDir"),
 	one("a queue goes on near a quota", "./internal/fs/lease TestWriteBackEnds",
 		"internal/fs/lease/sender.go", "stop || err != nil", "stop && err != nil"),
 

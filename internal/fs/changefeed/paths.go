@@ -24,6 +24,10 @@ type pathFinder struct {
 	top  ids.Ino // the watched directory
 	root ids.Ino // of a confined client, or 0
 	dirs map[ids.Ino]dentry
+
+	// before is the namespace just before the present change. A batch may remove a directory
+	// together with its entries, and only that state has the directory's name.
+	before index.Reader
 }
 
 // event returns the event for c, which has no names if it is outside. names is the namespace at c.At.
@@ -42,6 +46,9 @@ func (p *pathFinder) event(names index.Reader, c *change) mountcall.WatchEvent {
 	}
 	if e.Names == nil {
 		e.Names = p.paths(names, c.Ino)
+	}
+	if e.Names == nil && c.What == mountcall.WatchThinned {
+		e.Names = p.paths(p.before, c.Ino)
 	}
 	if c.What == mountcall.WatchThinned && len(e.Names) > 0 && c.Ino != p.top {
 		e.Names[0].Dirs = append(e.Names[0].Dirs, c.Ino) // it concerns the entries
@@ -88,11 +95,19 @@ func (p *pathFinder) path(names index.Reader, top ids.Ino, d dentry) mountcall.W
 func (p *pathFinder) entryOf(names index.Reader, dir ids.Ino) dentry {
 	d, known := p.dirs[dir]
 	if !known {
-		namespace.Links(names, dir, func(parent ids.Ino, name string) bool {
-			d = dentry{parent, name}
-			return false
-		})
+		d = linkOf(names, dir)
+		if d.parent == 0 {
+			d = linkOf(p.before, dir)
+		}
 		p.dirs[dir] = d
 	}
+	return d
+}
+
+func linkOf(names index.Reader, dir ids.Ino) (d dentry) {
+	namespace.Links(names, dir, func(parent ids.Ino, name string) bool {
+		d = dentry{parent, name}
+		return false
+	})
 	return d
 }

@@ -82,6 +82,7 @@ func serveDescribe(ctx context.Context, r *group.Replica, q describeRequest) (re
 			break
 		}
 		names := retain.HistoricalReader(r.Index, o.At)
+		paths.before = retain.HistoricalReader(r.Index, o.At-1)
 		for _, c := range changesOf(r.Index, o) {
 			if e := paths.event(names, &c); len(e.Names) > 0 {
 				reply.Events = append(reply.Events, e)

@@ -210,3 +210,20 @@ func TestWatchStopsAtGap(t *testing.T) {
 		}
 	}
 }
+
+// The entries that a batch removes together with their directory have their paths.
+func TestWatchRemovedTree(t *testing.T) {
+	w := newWorld(t)
+	dir := w.create(ids.RootIno, "d", namespace.Directory)
+	w.create(dir, "f", namespace.Regular)
+	begin := w.resolve(mountcall.WatchRequest{})
+	batch := namespace.Batch{Holder: namespace.Holder{Node: writer, Incarnation: 1}}
+	for _, op := range []namespace.Op{namespace.Unlink{Parent: dir, Name: "f"}, namespace.Rmdir{Parent: 1, Name: "d"}} {
+		batch.Steps = append(batch.Steps, namespace.Step{Op: namespace.WithAuthor(op.Encode(), ids.Author{Node: writer}), Called: 1})
+	}
+	w.do(ids.Namespace, namespace.Acquire{Holder: batch.Holder, Begin: true, Needed: []ids.Ino{ids.RootIno, dir}}.Encode())
+	w.do(ids.Namespace, batch.Encode())
+	if got, _ := w.watch(ids.RootIno, 0, begin); !slices.Equal(got, []string{"remove d/f", "remove d"}) {
+		t.Errorf("got %q", got)
+	}
+}

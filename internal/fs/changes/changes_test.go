@@ -71,6 +71,19 @@ func TestLog(t *testing.T) {
 }
 
 // What happens outside of an interval hides no event within it.
+// A batch that removes a tree shows each removal, and a directory after its entries.
+func TestLogOfRemovedTree(t *testing.T) {
+	s := vfstest.NewStore(t)
+	since := s.Run(t, "mkdir d; mkdir d/z; write d/a 1; write d/z/b 2")
+	s.Run(t, "rmtree d")
+	for _, deleted := range []bool{false, true} {
+		got := logText(commandtest.Call(t, s, 0), mountcall.LogRequest{Path: ".", Since: since + 1, Deleted: deleted})
+		if want := "removed d/z/b; removed d/a; removed d/z; removed d"; got != want {
+			t.Errorf("with Deleted %v: got %s, want %s", deleted, got, want)
+		}
+	}
+}
+
 func TestLogOfInterval(t *testing.T) {
 	s := vfstest.NewStore(t)
 	s.Run(t, "write f 1")

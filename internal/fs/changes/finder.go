@@ -35,6 +35,14 @@ func (l *logChange) visibleAt(retained retention.Retained) hlc.Timestamp {
 	return cmp.Or(l.new.at, retained.First(l.time))
 }
 
+// removedDir returns the directory that the change removes, or the highest inode number.
+func (l *logChange) removedDir() ids.Ino {
+	if l.new.at == 0 && l.old.Type == namespace.Directory {
+		return l.old.Ino
+	}
+	return ^ids.Ino(0)
+}
+
 // namedFile is a history.Binding with its name.
 type namedFile struct {
 	history.Binding
@@ -343,9 +351,10 @@ func (s *changeFinder) below(dir history.Binding, depth int) error {
 			if t.Since > end || t.Until <= after {
 				continue
 			}
-			// A directory that is renamed brings older entries along. A batch can create one together with its entries.
+			// A directory that is renamed brings older entries along. A batch can create or remove a directory
+			// together with its entries.
 			began := t.Since >= dir.Since
-			ended := t.Until < dir.Until
+			ended := t.Until < dir.Until || t.Until == dir.Until && s.endsAtMoment(dir)
 			t.Since = max(t.Since, dir.Since)
 			t.Until = min(t.Until, dir.Until)
 			if err := s.addBinding(namedFile{t, names[i]}, began, ended); err != nil {
@@ -363,6 +372,20 @@ func (s *changeFinder) below(dir history.Binding, depth int) error {
 		}
 	}
 	return err
+}
+
+// endsAtMoment reports whether a binding ends within the interval, at a timestamp that is retained.
+func (s *changeFinder) endsAtMoment(b history.Binding) bool {
+	return b.Until <= s.until && s.retained.Has(b.Until)
+}
+
+// isRemoved reports whether the binding of a directory ends at a moment that removes the directory.
+func (s *changeFinder) isRemoved(dir history.Binding) bool {
+	if !s.endsAtMoment(dir) {
+		return false
+	}
+	inode, _ := namespace.Stat(s.c.Store.Before(s.c.Ctx, ids.Namespace, dir.Until+1), dir.Ino)
+	return inode.Nlink == 0
 }
 
 // changedNames returns the names in a directory that were rebound in (after, end] or whose inode may
@@ -389,8 +412,9 @@ func (s *changeFinder) changedNames(
 	if err == nil && filtered {
 		err = s.changed.load(steady)
 	}
+	emptied := len(steady) > 0 && s.isRemoved(dir) // by the batch that has removed the directory
 	for _, e := range steady {
-		if !s.namesOnly && (!filtered || s.changed.has(e.Ino)) {
+		if emptied || !s.namesOnly && (!filtered || s.changed.has(e.Ino)) {
 			names = append(names, e.Name)
 		} else if e.Type == namespace.Directory {
 			subdirs = append(subdirs, history.Binding{

@@ -41,6 +41,8 @@ const (
 	// acquirePatience bounds the wait of a call for an exclusive lease. The call can be direct
 	// instead.
 	acquirePatience = 200 * time.Millisecond
+	// firstAcquirePause is about the time in which a mount on the same network answers a recall.
+	firstAcquirePause = time.Millisecond
 )
 
 // has reports whether the mount may use the exclusive lease on a directory. d may be nil.
@@ -99,26 +101,42 @@ func (h *Holder) startAcquireLocked(w wish) {
 	})
 }
 
-// acquire submits an Acquire, and begins to use the result once the operation is durable. The
-// reason for leases is in takeOnce. For inode numbers the danger is greater: a namespace that had
-// forgotten a reservation in a crash would give the same numbers to other files, whose shards
-// already have this mount's contents.
+// acquire asks for what a call needs. If other mounts have only read the directories, the first
+// Acquire recalls their leases, and acquire tries again until they have answered. Otherwise a burst
+// in a tree that another mount has just listed would back off in each directory. A holder that
+// stays silent is left to the direct operation, which can revoke its lease.
 func (h *Holder) acquire(ctx index.Scope, w wish) error {
 	op := namespace.Acquire{Holder: h.cfg.Self, Needed: w.dirs}
 	if len(w.dirs) > 0 {
 		op.Likely = h.likelyNext(ctx, w.dirs)
 	}
+	for pause := firstAcquirePause; ; pause *= 2 {
+		retry, err := h.acquireOnce(ctx, op, w)
+		if !retry || pause > acquirePatience/2 {
+			return err
+		}
+		if err := h.tasks.Sleep(ctx, pause); err != nil {
+			return err
+		}
+	}
+}
+
+// acquireOnce submits an Acquire, and begins to use the result once the operation is durable. The
+// reason for leases is in takeOnce. For inode numbers the danger is greater: a namespace that had
+// forgotten a reservation in a crash would give the same numbers to other files, whose shards
+// already have this mount's contents.
+func (h *Holder) acquireOnce(ctx index.Scope, op namespace.Acquire, w wish) (retry bool, err error) {
 	var g grant
-	err := h.exclusively(ctx, func() (err error) {
+	err = h.exclusively(ctx, func() (err error) {
 		g, err = h.requestExclusive(ctx, op, w.numbers)
 		return err
 	})
 	if err != nil || g.to == nil || len(g.Granted) == 0 && g.Numbers == (namespace.Range{}) {
-		return cmp.Or[error](err, errs.Busy)
+		return g.Retry, cmp.Or[error](err, errs.Busy)
 	}
 	mark := h.router.Mark()
 	if err := h.router.SyncOwner(ctx, ids.Namespace, g.version); err != nil {
-		return err
+		return false, err
 	}
 	if listed := h.fetchListings(ctx, g.Granted, new(surveyEntries)); w.walks {
 		h.fetchForRemoval(ctx, listed, mark)
@@ -136,7 +154,7 @@ func (h *Holder) acquire(ctx index.Scope, w wish) error {
 		}
 		h.queue.version++
 	}
-	return nil
+	return g.Retry, nil
 }
 
 // A grant is the result of an Acquire.

@@ -67,7 +67,8 @@ type batch struct {
 	dirs    []ids.Ino // see queue.dirs; with repetitions
 	created []*newInode
 	names   map[footprint.Name]bool // the names that the steps add or remove
-	inodes  map[ids.Ino]bool        // the inodes that the steps change
+	parents map[ids.Ino]bool        // the directories of those names
+	targets map[ids.Ino]bool        // the inodes that the steps change, other than in their entries
 	writers []*newInode             // the new files that are still open
 
 	author     ids.Author // of all changes of names in the batch; zero if there are several authors
@@ -307,13 +308,16 @@ func (h *Holder) awaitTurnLocked(ctx index.Scope, a *attempt) error {
 //   - The step changes an inode that b has changed. Of two calls of chmod, the first would leave
 //     no version. The first attributes of a new file are the exception, because tar sets them for
 //     each file.
-//   - The step moves a directory. After "touch d/f; mv d e" in one batch, no moment would show
+//   - The step renames a directory. After "touch d/f; mv d e" in one batch, no moment would show
 //     d/f.
 //   - The last step of b has renamed a directory. After "mv d e; rm e/f" in one batch, no moment
 //     would show e/f.
+//
+// An rmdir does fit behind the removals that have emptied its directory, so that rm -r needs no
+// batch for each directory. The moment before the batch has all of those names.
 func (q *queue) fits(b *batch, a *attempt, p *namespace.Preview) bool {
 	changed := func(at footprint.Name) bool { return b.names[at] }
-	if p.MovesDir || b.renamesDir || slices.ContainsFunc(a.Added, changed) || slices.ContainsFunc(a.Removed, changed) {
+	if a.renamesDir(p) || b.renamesDir || slices.ContainsFunc(a.Added, changed) || slices.ContainsFunc(a.Removed, changed) {
 		return false
 	}
 	// A directory records one author for each moment, and an undelete uses the authors to tell one
@@ -324,11 +328,16 @@ func (q *queue) fits(b *batch, a *attempt, p *namespace.Preview) bool {
 	for _, ino := range p.Targets {
 		if n := q.created[ino]; n != nil && n.batch == b {
 			return len(a.Added) == 0 && len(b.Steps) < namespace.MaxSteps // the first attributes of a new file
-		} else if b.inodes[ino] {
+		} else if b.targets[ino] || b.parents[ino] && !p.MovesDir {
 			return false
 		}
 	}
 	return len(b.Steps) < batchSteps
+}
+
+// renamesDir reports whether an attempt with a preview renames or replaces a directory.
+func (a *attempt) renamesDir(p *namespace.Preview) bool {
+	return p.MovesDir && namespace.IsRename(a.step.Op)
 }
 
 func (h *Holder) addStepLocked(a *attempt, p *namespace.Preview) {
@@ -337,7 +346,9 @@ func (h *Holder) addStepLocked(a *attempt, p *namespace.Preview) {
 	b := h.queue.open()
 	d.used = h.cfg.Monotonic()
 	if b == nil {
-		b = &batch{began: d.used, names: map[footprint.Name]bool{}, inodes: map[ids.Ino]bool{}}
+		b = &batch{
+			began: d.used, names: map[footprint.Name]bool{}, parents: map[ids.Ino]bool{}, targets: map[ids.Ino]bool{},
+		}
 		b.Holder = h.cfg.Self
 		b.Number = d.batches
 		q.batches = append(q.batches, b)
@@ -351,13 +362,13 @@ func (h *Holder) addStepLocked(a *attempt, p *namespace.Preview) {
 		b.author = ids.Author{}
 	}
 	b.removes = b.removes || len(a.Removed) > 0
-	b.renamesDir = p.MovesDir && namespace.IsRename(a.step.Op)
+	b.renamesDir = a.renamesDir(p)
 	for _, at := range slices.Concat(a.Added, a.Removed) {
 		b.names[at] = true
-		b.inodes[at.Dir] = true
+		b.parents[at.Dir] = true
 	}
 	for _, ino := range p.Targets {
-		b.inodes[ino] = true
+		b.targets[ino] = true
 	}
 	q.putRows(b, p.Rows)
 	if a.creates {

@@ -591,3 +591,52 @@ func TestWriteBackEnds(t *testing.T) {
 		})
 	}
 }
+
+// An rmdir shares a batch with the removals before it, but not with another change of its directory.
+func TestRmdirJoinsBatch(t *testing.T) {
+	for _, chmod := range []bool{false, true} {
+		run(t, func(t *testing.T, _ *routertest.Cluster, _, m *mount) {
+			dir := m.queueDir(ids.RootIno, "d")
+			file := m.queueFile(dir, "f")
+			m.drain()
+			if chmod {
+				m.queue(namespace.SetAttr{Ino: dir, Valid: namespace.AttrMode})
+			}
+			m.queue(namespace.Unlink{Parent: dir, Name: "f"})
+			m.queue(namespace.Rmdir{Parent: ids.RootIno, Name: "d"})
+			m.drain()
+			changed := func(ino ids.Ino) int64 { return must(namespace.Stat(m.applied(0), ino)).Ctime }
+			if joined := changed(dir) == changed(file); joined == chmod {
+				t.Errorf("with chmod %v, joined is %v", chmod, joined)
+			}
+		})
+	}
+}
+
+// The first change in a directory that another mount has only read is queued. A writer or a silent
+// reader makes it direct.
+func TestQueueAfterReader(t *testing.T) {
+	for _, other := range []string{"lease", "recall", "silent", "writer"} {
+		run(t, func(t *testing.T, c *routertest.Cluster, reader, m *mount) {
+			switch other {
+			case "lease":
+				reader.mustGet(root)
+			case "recall":
+				m.queueFile(ids.RootIno, "first")
+				reader.sees("first")
+				time.Sleep(time.Second) // m has backed off
+			case "silent":
+				reader.mustGet(root)
+				c.Hold(1, reader.id)
+			case "writer":
+				reader.intend(root)
+			}
+			began := time.Now()
+			_, queued := m.tryQueue(creation(ids.RootIno, "d", namespace.Directory))
+			took := time.Since(began)
+			if queued != (other == "lease" || other == "recall") || took > lease.MaxLag || other == "writer" && took > 0 {
+				t.Errorf("%s: queued is %v after %v", other, queued, took)
+			}
+		})
+	}
+}

@@ -124,6 +124,7 @@ func TestUndelete(t *testing.T) {
 			[]string{"chmod d 700", "write d/a-wal 5", "rm d/a-wal; rm d/a"}, "a=1 a-wal=5 log=3 sub sub/b=2",
 		},
 		"its own lock file": {[]string{"write d/index.lock; rm d/a; rm d/index.lock"}, whole},
+		"one batch":         {[]string{"rmtree d"}, whole},
 		"moved away":        {[]string{"mv d e"}, whole},
 	} {
 		w := newWorld(t)
