@@ -361,12 +361,18 @@ func (o Batch) Footprint() (all footprint.Set) {
 
 // StepsOf returns the steps of an encoded Batch, and nil for any other operation.
 func StepsOf(encoded []byte) []Step {
+	batch, _ := decodeBatch(encoded)
+	return batch.Steps
+}
+
+// decodeBatch returns false for an operation that is no Batch.
+func decodeBatch(encoded []byte) (_ Batch, ok bool) {
 	if opcode.Of(encoded) != opcode.Batch {
-		return nil
+		return Batch{}, false
 	}
 	op, _ := Decode(encoded)
-	batch, _ := op.(Batch)
-	return batch.Steps
+	batch, ok := op.(Batch)
+	return batch, ok
 }
 
 // DecodeStop parses the result of Batch. It returns true if a limit is near, so that the holder

@@ -97,6 +97,10 @@ const (
 	// shards count bytes, so the namespace cannot tell whether the tree fits. With this flag, the
 	// caller says that it has checked. Without the flag, such a move fails with CrossDevice.
 	RenameAdmitted RenameFlags = 64
+
+	// RenamedFiles appears only in a result of Report, and says that the rename has moved no
+	// directory. A Rename that is submitted with this flag fails with Invalid.
+	RenamedFiles RenameFlags = 128
 )
 
 // Rename moves a directory entry, replacing any entry at the new name. Result: RenameResult.

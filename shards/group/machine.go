@@ -106,6 +106,9 @@ func (m *Machine) apply(
 	case m.IsMessage(sub, op):
 		m.journal.markDirty(sub, at, recorder.keys)
 	default:
+		if recorder.advisor != nil {
+			op = recorder.advisor.Report(w, sub, op)
+		}
 		m.journal.add(Change{At: at, Sub: sub, Origin: origin, Op: op, Rows: recorder.echoed}, recorder.keys)
 	}
 	return kind, body

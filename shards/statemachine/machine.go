@@ -166,6 +166,9 @@ type CacheAdvisor interface {
 	Echoes(sub ids.Subgroup, key []byte) bool
 	// IsUrgent reports whether the routers that have read a key which op changes must hear of it at once.
 	IsUrgent(sub ids.Subgroup, op []byte) bool
+	// Report returns the operation that other routers hear of in place of op, which has just succeeded. r is the
+	// state after op. Report may add what those routers would otherwise have to read. It must not modify op.
+	Report(r index.Reader, sub ids.Subgroup, op []byte) []byte
 }
 
 // An Accountant is a Machine that limits the space of some versioned rows and their history itself, for

@@ -63,8 +63,8 @@ const (
 	moveTimeout = 100 * time.Millisecond
 )
 
-// onApply queues remote renames. The engine calls it for each operation of another mount, so it
-// must not block.
+// onApply queues the remote renames that may have moved a directory. The engine calls it for each
+// operation of another mount, so it must not block.
 func (w *renameFollower) onApply(sub ids.Subgroup, op []byte) {
 	if sub != ids.Namespace || !namespace.IsRename(op) {
 		return
@@ -78,7 +78,7 @@ func (w *renameFollower) onApply(sub ids.Subgroup, op []byte) {
 		}
 	}
 	decoded, _ := namespace.Decode(op)
-	if o, ok := decoded.(namespace.Rename); ok {
+	if o, ok := decoded.(namespace.Rename); ok && o.Flags&namespace.RenamedFiles == 0 {
 		enqueue(o.OldParent, Name{Dir: o.NewParent, Name: o.NewName})
 		if o.Flags&namespace.RenameExchange != 0 {
 			enqueue(o.NewParent, Name{Dir: o.OldParent, Name: o.OldName})

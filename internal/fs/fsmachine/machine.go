@@ -90,6 +90,14 @@ func (Machine) IsUrgent(sub ids.Subgroup, op []byte) bool {
 	return sub == ids.Namespace && (namespace.IsLeaseOp(op) || locks.IsLockNote(op) || namespace.IsAnnounce(op))
 }
 
+// Report is namespace.Report for the namespace, and leaves other operations as they are.
+func (Machine) Report(r index.Reader, sub ids.Subgroup, op []byte) []byte {
+	if sub != ids.Namespace {
+		return op
+	}
+	return namespace.Report(r, op)
+}
+
 // IsVolatile reports whether op appends to a volatile stream.
 func (Machine) IsVolatile(sub ids.Subgroup, op []byte) bool {
 	return sub != ids.Namespace && streams.IsVolatile(op)

@@ -36,8 +36,14 @@ type atimeTracker struct {
 	flushMu  Mutex
 	calls    []Call // of the batch in flight; guarded by flushMu
 	mu       sync.Mutex
-	pending  map[ids.Ino]namespace.Access
-	inFlight map[ids.Ino]namespace.Access // being submitted; changes also require flushMu
+	pending  map[ids.Ino]access
+	inFlight map[ids.Ino]access // being submitted; changes also require flushMu
+}
+
+// An access is a pending update of an atime.
+type access struct {
+	namespace.Access
+	regular bool // the inode is a regular file
 }
 
 const (
@@ -49,7 +55,7 @@ const (
 func newAtimeTracker(store Store, disabled, strict bool) *atimeTracker {
 	return &atimeTracker{
 		store: store, disabled: disabled, strict: strict,
-		wake: make(chan struct{}, 1), pending: map[ids.Ino]namespace.Access{},
+		wake: make(chan struct{}, 1), pending: map[ids.Ino]access{},
 	}
 }
 
@@ -61,7 +67,7 @@ func (a *atimeTracker) localAtime(ino ids.Ino, atime, ctime int64) int64 {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, batch := range [...]map[ids.Ino]namespace.Access{a.inFlight, a.pending} {
+	for _, batch := range [...]map[ids.Ino]access{a.inFlight, a.pending} {
 		if s, ok := batch[ino]; ok && s.Applies(atime, ctime) {
 			atime = s.At
 		}
@@ -72,7 +78,7 @@ func (a *atimeTracker) localAtime(ino ids.Ino, atime, ctime int64) int64 {
 // RecordRead records a read of a directory or symbolic link that was opened with these flags.
 func (fs *FS) RecordRead(f *File, flags uint32, inode *namespace.Inode) {
 	if a := fs.atimes; f.Live() && inode.Flags&namespace.NoAtime == 0 {
-		a.record(f.Ino, flags, a.localAtime(f.Ino, inode.Atime, inode.Ctime), inode.Mtime, inode.ChangeTime())
+		a.record(f.Ino, false, flags, a.localAtime(f.Ino, inode.Atime, inode.Ctime), inode.Mtime, inode.ChangeTime())
 	}
 }
 
@@ -83,12 +89,12 @@ func (fs *FS) RecordFileRead(h *Handle, a *Attr) (moved bool) {
 	if h.Flags&unix.O_ACCMODE == unix.O_WRONLY || a.Flags&namespace.NoAtime != 0 {
 		return false
 	}
-	return fs.atimes.record(h.File.Ino, h.Flags, a.Atime, a.Mtime, a.Ctime)
+	return fs.atimes.record(h.File.Ino, a.Type() == namespace.Regular, h.Flags, a.Atime, a.Mtime, a.Ctime)
 }
 
 // record queues an atime update if the relatime rule and the open(2) flags call for one. The times
 // are those visible on this node.
-func (a *atimeTracker) record(ino ids.Ino, flags uint32, atime, mtime, ctime int64) (recorded bool) {
+func (a *atimeTracker) record(ino ids.Ino, regular bool, flags uint32, atime, mtime, ctime int64) (recorded bool) {
 	now := int64(a.store.Physical())
 	if !a.needsUpdate(now, atime, mtime, ctime) || flags&unix.O_NOATIME != 0 {
 		return false
@@ -101,7 +107,7 @@ func (a *atimeTracker) record(ino ids.Ino, flags uint32, atime, mtime, ctime int
 	if s, ok := a.pending[ino]; ok && s.At == atime {
 		next.OldAtime = s.OldAtime
 	}
-	a.pending[ino] = next
+	a.pending[ino] = access{next, regular}
 	a.updateCountLocked()
 	tasks.Poke(a.wake)
 	return true
@@ -182,7 +188,7 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 	defer a.flushMu.Unlock()
 	a.mu.Lock()
 	a.inFlight = a.pending
-	a.pending = map[ids.Ino]namespace.Access{}
+	a.pending = map[ids.Ino]access{}
 	batch := slices.Collect(maps.Values(a.inFlight))
 	a.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, defaultGroupTimeout) // a group that goes down must not keep flushMu locked
@@ -215,28 +221,21 @@ type atimeUpdates struct {
 	files  map[ids.Subgroup][]contents.Access
 }
 
-func (a *atimeTracker) partition(ctx index.Scope, batch []namespace.Access) atimeUpdates {
+func (a *atimeTracker) partition(ctx index.Scope, batch []access) atimeUpdates {
 	u := atimeUpdates{files: map[ids.Subgroup][]contents.Access{}}
 	for _, s := range batch {
 		switch sub := a.store.DataShard(s.Ino); {
 		case IsDown(a.store, sub): // the update is dropped
-		case a.inDataShard(ctx, s.Ino, sub):
-			u.files[sub] = append(u.files[sub], contents.Access(s))
+		case s.regular && a.inDataShard(ctx, s.Ino, sub): // the search for a directory's row would be a round trip
+			u.files[sub] = append(u.files[sub], contents.Access(s.Access))
 		default:
-			u.inodes = append(u.inodes, s)
+			u.inodes = append(u.inodes, s.Access)
 		}
 	}
 	return u
 }
 
 func (a *atimeTracker) inDataShard(ctx index.Scope, ino ids.Ino, sub ids.Subgroup) bool {
-	// Only a regular file has a row in a data shard. Check the type in the cached inode first,
-	// because the search for a directory's missing row would cost a round trip.
-	if IsRemote(a.store, sub) {
-		if inode, _ := namespace.Stat(a.store.Applied(ctx, ids.Namespace), ino); inode.Type() != namespace.Regular {
-			return false
-		}
-	}
 	file, _ := contents.Stat(a.store.Applied(ctx, sub), ino)
 	return file.Set&contents.AtimeSet != 0
 }
