@@ -98,6 +98,10 @@
 // router has changed some rows since a Mark, because the caller has a lease on their directory. Such
 // a caller can read the rows from Applied without any round trip (current.go).
 //
+// Fetch also runs a query with each row, and so reads many small files in one request. The router
+// caches only the rows. The caller keeps the data, and can tell from the row whether the data is
+// still current.
+//
 // # Programs
 //
 // Programs that use replicated objects share the router with the mount. They have a lane of their

@@ -181,3 +181,22 @@ func TestGuardedPrefetch(t *testing.T) {
 		t.Errorf("a strict read of that row: %v", ctx.ReadErr())
 	}
 }
+
+// RT7: the guard checks the query of each span, and a refusal costs no other span its answer.
+func TestGuardedFetch(t *testing.T) {
+	c := newCluster(t, nil)
+	r, _ := connectClient(t, c, funcGuard(func(q router.Request) (router.Permit, error) {
+		if q.Access == router.AccessQuery && string(q.Key) == string(contents.ReadRequest(file, 1)) {
+			return router.Permit{}, errs.Stale
+		}
+		return router.Permit{}, nil
+	}))
+	do(t, r, 1, appendOp, []byte("data"))
+	span := func(off int64) router.Span {
+		return router.Span{Sub: 1, Key: contents.AttrKey(file), Query: contents.ReadRequest(file, off), Limit: 10}
+	}
+	got := r.Fetch(t.Context(), []router.Span{span(1), span(0)})
+	if got[0].Data != nil || string(got[1].Data) != "data" || got[1].Row == nil {
+		t.Errorf("got %q", got)
+	}
+}

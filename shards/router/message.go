@@ -44,7 +44,7 @@ const (
 	verbCall             // the Handler named key, with data as the request
 	verbControl          // submit key, an operation of package group, and data; nodes only
 	verbChangedKeys      // up to limit keys in [key, end) that changed in (after, at]
-	verbFetch            // the current rows of spans
+	verbFetch            // the current rows of spans, and the results of their queries
 	numVerbs
 )
 
@@ -89,7 +89,7 @@ type request struct {
 func (q *request) size() int {
 	size := 128 + len(q.key) + len(q.end) + len(q.envelope.Op) + len(q.data)
 	for _, s := range q.spans {
-		size += 32 + len(s.Key)
+		size += 64 + len(s.Key) + len(s.Query)
 	}
 	return size
 }
@@ -225,7 +225,11 @@ func (p *response) err() error {
 }
 
 func (p *response) encode() []byte {
-	b := append(buffers.Get(128 + len(p.body))[:0], byte(verbResponse))
+	size := 128 + len(p.body)
+	for _, f := range p.fetched {
+		size += 128 + len(f.data)
+	}
+	b := append(buffers.Get(size)[:0], byte(verbResponse))
 	b = codec.AppendUvarints(b, uint64(p.group), p.session, p.id, uint64(p.kind),
 		uint64(p.at), uint64(p.version), uint64(p.durable), uint64(p.skipped))
 	b = appendLandmark(b, p.landmark)
@@ -240,7 +244,7 @@ func (p *response) encode() []byte {
 	}
 	b = binary.AppendUvarint(b, uint64(len(p.fetched)))
 	for _, f := range p.fetched {
-		b = group.AppendRows(binary.AppendUvarint(b, uint64(f.at)), f.rows)
+		b = codec.AppendBytes(group.AppendRows(binary.AppendUvarint(b, uint64(f.at)), f.rows), f.data)
 	}
 	return b
 }
@@ -264,7 +268,9 @@ func decodeResponse(b []byte, maxSub int) (*response, error) {
 			Rows: group.ReadRows(&d.Decoder),
 		}
 	})
-	p.fetched = codec.List(d.Count(maxSpans), func() fetched { return fetched{d.time(), group.ReadRows(&d.Decoder)} })
+	p.fetched = codec.List(d.Count(maxSpans), func() fetched {
+		return fetched{d.time(), group.ReadRows(&d.Decoder), d.optional(MaxFetchBytes)}
+	})
 	d.Require(!p.more || len(p.rows) > 0)
 	if !d.Done() {
 		return nil, errs.New(errs.Corrupt, "malformed response of %d bytes", len(b))

@@ -1,11 +1,13 @@
 package router
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -18,6 +20,17 @@ import (
 type Span struct {
 	Sub ids.Subgroup
 	Key []byte
+
+	// Query and Limit are for Fetch. Query is a request for Config.Query, which may fill up to
+	// Limit bytes. Key must then select one row.
+	Query []byte
+	Limit int
+}
+
+// An Answer is the result of a Span with a Query. Both fields are from one state.
+type Answer struct {
+	Row  []byte // the value of Span.Key
+	Data []byte // the bytes that the query has filled
 }
 
 const (
@@ -27,12 +40,15 @@ const (
 	fetchTime = 250 * time.Millisecond
 	// MaxFamilyRows is the number of rows in the largest family that Prefetch fetches.
 	MaxFamilyRows = maxPageRows
+	// MaxFetchBytes limits the rows and the data in the answers to one Fetch.
+	MaxFetchBytes = 1 << 20
 )
 
 // fetched is the answer for one Span.
 type fetched struct {
 	at   hlc.Timestamp // the rows are current from then on; 0 if they must not be cached
 	rows []group.Row
+	data []byte // of Span.Query; empty if the query has failed
 }
 
 // Prefetch brings rows of remote subgroups into the cache, in one round trip for all groups. For
@@ -71,6 +87,35 @@ func (r *Router) Prefetch(ctx context.Context, spans []Span, since Mark) error {
 	return failed
 }
 
+// Fetch is like Prefetch for spans with a Query, and returns an Answer for each span. It makes one
+// request, to the remote group that owns the subgroup of the first span. An Answer is zero where
+// Prefetch would skip the row, if the row is absent, or if the query fails.
+func (r *Router) Fetch(ctx context.Context, spans []Span) []Answer {
+	answers := make([]Answer, len(spans))
+	c := r.table.Load().conns[spans[0].Sub]
+	if c.cacheTag.Load() == 0 || c.local.Load() != nil {
+		return answers
+	}
+	p, err := r.roundTrip(ctx, c.group, request{verb: verbFetch, spans: spans[:min(len(spans), maxSpans)]})
+	if err != nil {
+		return answers
+	}
+	for i, f := range p.fetched[:min(len(p.fetched), len(spans))] {
+		if len(f.rows) > 0 && len(f.data) > 0 { // a slice would keep the whole message in memory
+			answers[i] = Answer{bytes.Clone(f.rows[0].Value), bytes.Clone(f.data)}
+		}
+	}
+	return answers
+}
+
+// Cached returns the value that Applied shows for a key of a remote subgroup. ok is false if the
+// row is absent, or if reading it would take a request. Cached does not block.
+func (r *Router) Cached(sub ids.Subgroup, key []byte) (value []byte, ok bool) {
+	q := Span{Sub: sub, Key: key}.request(hlc.Latest)
+	row, ok := r.cache.get(r.table.Load().conns[sub].cacheTag.Load(), &q)
+	return row.value, ok && row.exists
+}
+
 // onFetchedLocked handles the response to verbFetch.
 func (c *conn) onFetchedLocked(q *request, p *response) {
 	r := c.router
@@ -96,7 +141,7 @@ func (s *session) fetch(q *request) {
 			current[span.Sub] = s.awaitLatest(ctx, span.Sub, p)
 		}
 		one := span.request(current[span.Sub])
-		if one.at == 0 || size >= pageBytes/2 || s.router.cfg.Monotonic() > deadline || !s.mayRead(ctx, &one) {
+		if one.at == 0 || !span.fitsAfter(size) || s.router.cfg.Monotonic() > deadline || !s.mayRead(ctx, &one) {
 			break
 		}
 		page, err := s.read(&one)
@@ -106,7 +151,12 @@ func (s *session) fetch(q *request) {
 		for _, row := range page.rows {
 			size += rowSize(row)
 		}
-		p.fetched = append(p.fetched, fetched{one.at, page.rows})
+		f := fetched{at: one.at, rows: page.rows}
+		if span.Query != nil {
+			f.data = s.querySpan(ctx, span, one.at)
+			size += len(f.data)
+		}
+		p.fetched = append(p.fetched, f)
 	}
 	// The rows become a dependency of the peer's foreground lane (RT2), although perhaps no
 	// application will read them. If this group went down before they are durable, the lane would
@@ -117,6 +167,29 @@ func (s *session) fetch(q *request) {
 		return
 	}
 	s.respond(q, p)
+}
+
+// fitsAfter reports whether a response that has size bytes takes the answer for a span.
+func (s Span) fitsAfter(size int) bool {
+	if s.Query != nil {
+		return size+s.Limit <= MaxFetchBytes
+	}
+	return size < pageBytes/2
+}
+
+// querySpan runs the query of a span, and returns nil if the Guard refuses it or if it fails. The
+// peer gets the error when it sends that query by itself.
+func (s *session) querySpan(ctx context.Context, span Span, at hlc.Timestamp) []byte {
+	q := request{verb: verbQuery, flags: flagTracked, sub: span.Sub, key: span.Query, limit: span.Limit, at: at}
+	if !s.mayRead(ctx, &q) {
+		return nil
+	}
+	p, err := s.read(&q)
+	if err != nil || p.kind != errs.OK {
+		return nil
+	}
+	defer buffers.Put(p.buffer)
+	return bytes.Clone(p.body)
 }
 
 // request returns the request that reads a span at a timestamp.
@@ -162,14 +235,18 @@ func appendSpans(b []byte, spans []Span) []byte {
 	b = codec.AppendUvarints(b, uint64(len(spans)))
 	for _, s := range spans {
 		b = codec.AppendBytes(codec.AppendUvarints(b, uint64(s.Sub)), s.Key)
+		b = codec.AppendUvarints(codec.AppendBytes(b, s.Query), uint64(s.Limit))
 	}
 	return b
 }
 
 func (d *decoder) spans(maxSub int) []Span {
 	return codec.List(d.Count(maxSpans), func() Span {
-		s := Span{ids.Subgroup(d.upTo(uint64(maxSub))), d.Bytes(record.MaxOp)}
-		d.Require(len(s.Key) > 0)
+		s := Span{
+			Sub: ids.Subgroup(d.upTo(uint64(maxSub))), Key: d.Bytes(record.MaxOp),
+			Query: d.optional(record.MaxOp), Limit: int(d.upTo(MaxFetchBytes)),
+		}
+		d.Require(len(s.Key) > 0 && (s.Query == nil || !s.isFamily()))
 		return s
 	})
 }

@@ -39,6 +39,14 @@ var directoryLeases = []mutant{
 	one("a silent holder gets leases again", holderTest+"TestSilentHolder", "namespace/lease_table.go",
 		"l.now + hlc.Timestamp(LeaseBan)", "l.now"),
 
+	// Small files (LE12).
+	one("a fetched file outlasts a change", tenants, "internal/fs/lease/small_files.go",
+		"current != file.version {", "current != file.version && false {"),
+	one("a fetched file outlasts the term", tenants, "internal/fs/lease/small_files.go",
+		"file == nil || h.Remaining(c) == 0", "file == nil"),
+	one("a fetched file escapes the guard", "./shards/router TestGuardedFetch", "shards/router/prefetch.go",
+		"if !s.mayRead(ctx, &q) {", "if false {"),
+
 	// The holder (LE1 to LE4).
 	one("a lease outlives its term", tenants, leasesGo, "began + namespace.LeaseTerm", "began + 2*namespace.LeaseTerm"),
 	one("a lease is revoked within its term", tenants, intentsGo,

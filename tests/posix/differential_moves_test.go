@@ -1,6 +1,7 @@
 package posix
 
 import (
+	"fmt"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -25,6 +26,7 @@ var moves = map[string]func(*comparison){
 	"list":      func(c *comparison) { c.compare(c.twin(), request{Op: "list", Path: c.dir}) },
 	"resume":    (*comparison).resumeListing,
 	"burst":     (*comparison).burst,
+	"sweep":     (*comparison).sweep,
 	"alone":     (*comparison).leaveAlone,
 	"crowd":     (*comparison).crowd,
 	"stat":      func(c *comparison) { c.compare(c.twin(), request{Op: "stat", Path: c.path()}) },
@@ -297,6 +299,35 @@ func (c *comparison) burst() {
 	want := c.locally(c.only, r) // first, because a pause ends a burst
 	c.expect(c.onMount(c.only, r), want)
 	c.openAnother(c.only, unix.O_RDWR)
+}
+
+// sweep reads small files in turn, so that a mount without their replicas fetches them ahead. Any
+// process may change a file just before its turn.
+func (c *comparison) sweep() {
+	if c.rng.IntN(12) != 0 {
+		return
+	}
+	dir := fmt.Sprint(c.dir, "/sweep", len(c.trace))
+	c.compare(c.twins[0], request{Op: "mkdir", Path: dir, A: 0o777})
+	put := func(p *twin, path string) {
+		if d := c.open(p, path, unix.O_WRONLY|unix.O_CREAT); d != nil {
+			data := c.data()
+			c.compare(p, request{Op: "put", Way: "plain", Data: data[:min(len(data), 5000)]}, d)
+			c.close(d)
+		}
+	}
+	var paths []string
+	for i := range 10 {
+		paths = append(paths, fmt.Sprint(dir, "/", i))
+		put(c.twins[0], paths[i])
+	}
+	reader := c.twin()
+	for i, path := range paths {
+		if i > len(paths)/2 && c.rng.IntN(2) == 0 {
+			put(oneOf(c.rng, reader, c.twin()), path)
+		}
+		c.compareFile(reader, path)
+	}
 }
 
 // A listing is read in parts, each by any process, as NFS servers do.

@@ -50,6 +50,7 @@ type allLeases struct{}
 func (allLeases) Observe(lease.Observer)                                     {}
 func (allLeases) Remaining(namespace.Claim) time.Duration                    { return time.Hour }
 func (allLeases) Missed(index.Scope, namespace.Claim, ids.Ino)               {}
+func (allLeases) SmallFile(index.Scope, namespace.Claim) ([]byte, bool)      { return nil, false }
 func (allLeases) Want(namespace.Claim, time.Duration)                        {}
 func (allLeases) Intend(context.Context, ...namespace.Claim) error           { return nil }
 func (allLeases) Recall(context.Context, ...namespace.Claim) error           { return nil }

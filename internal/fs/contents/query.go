@@ -99,6 +99,11 @@ func Read(r index.Reader, ino ids.Ino, off int64, p []byte, readData func([]Data
 	return int(n), nil
 }
 
+// ReadRequest encodes the arguments of a Read that a replica is to make.
+func ReadRequest(ino ids.Ino, off int64) []byte {
+	return codec.AppendUvarints(make([]byte, 0, 20), uint64(ino), uint64(off))
+}
+
 // mapping is the state of a call to Map.
 type mapping struct {
 	at, to  int64 // the range not yet emitted

@@ -13,10 +13,10 @@ import (
 
 // ReadFile reads a file's contents as r shows them, at a replica of its shard.
 func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
-	return s.Query(ctx, r, codec.AppendUvarints(make([]byte, 0, 20), uint64(ino), uint64(off)), p)
+	return s.Query(ctx, r, contents.ReadRequest(ino, off), p)
 }
 
-// DecodeQuery returns the file and the offset that a query reads. It fails with errs.Invalid.
+// DecodeQuery is the inverse of contents.ReadRequest. It fails with errs.Invalid.
 func DecodeQuery(request []byte) (ino ids.Ino, off int64, err error) {
 	d := codec.NewDecoder(request)
 	ino = ids.Ino(d.Uvarint())

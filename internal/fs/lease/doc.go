@@ -42,6 +42,17 @@
 // knows that the holder's last term is over, even if the holder is cut off, and revokes the leases.
 // The two machines compare no clocks. An idle mount renews nothing.
 //
+// # Small files
+//
+// A program that reads many small files would wait for a round trip for each. So on the second such
+// read in a directory with a lease on Contents, the mount fetches the files of up to 64 KiB that
+// are likely to follow, with one request for each group (small_files.go). It fetches further ahead
+// with each read, and keeps at most 8 MiB.
+//
+// Each file arrives with its attributes, which every change of the contents rewrites. The mount
+// uses the bytes only if the lease shows that the file still has those attributes. So no change has
+// to find the fetched bytes, not even a change through this mount.
+//
 // # Intents
 //
 // The namespace refuses a change that conflicts with a lease, and the writer repeats the change
@@ -81,8 +92,8 @@
 //
 //   - The mount writes back (Config.WriteBack), and is not stopping.
 //   - The calling process is in a burst: it has made 32 changes in quick succession, and has run
-//     no other program in between. Package vfs decides that. A script might read the clock after a
-//     call, and expect history to show the call at that time.
+//     no other program in between. Waiting for a processor is no pause. Package vfs decides that. A
+//     script might read the clock after a call, and expect history to show the call at that time.
 //   - The operation is of a kind that a batch can hold (namespace.PreviewStep), and the preview
 //     does not fail for a quota.
 //   - The namespace's group is up, has disk space and is not throttled (accepts). A queued call
@@ -91,7 +102,7 @@
 //     would have to wait behind those writes.
 //   - The mount has the exclusive lease on each directory of the change, and an inode number if
 //     the change needs one, or gets them after at most two waits of 200 ms. The mount does not ask
-//     for a directory that was just denied or recalled.
+//     for a directory that was just denied or recalled. It does wait for readers to give way.
 //   - The term is running, and the mount is not returning its exclusive leases.
 //   - No direct operation of the mount is under way, or all such operations end within 20 ms. The
 //     draft would lack their effects.
@@ -136,7 +147,8 @@
 // first recall splits those rights into rights to the files that are open. A mount that goes on
 // creating files in such a directory gets the rights to each file with its creation (Created).
 // Rights have a term and are revoked as leases are, but separately: a mount that is banned from
-// leases keeps its rights.
+// leases keeps its rights. A mount that reads a tree asks for its rights in many directories at once
+// (askAheadLocked).
 //
 // A mount uses a right before the grant is durable, or else the first open in each directory would
 // wait for the disks. If the namespace loses a grant in a crash, the mount notices within a term.
@@ -185,4 +197,5 @@
 //	      upgrade may take namespace.MaxPause.
 //	LE11  A write that a mount had buffered when it lost its rights undoes no later change of
 //	      another mount. The shard refuses the write instead; see AloneUntil.
+//	LE12  The bytes that SmallFile returns were the file's contents at some moment of the call.
 package lease

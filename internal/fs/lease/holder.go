@@ -53,6 +53,7 @@ type Stats struct {
 	Exclusive       int    // directories with an exclusive lease now
 	Queued          uint64 // changes of the namespace that have been queued
 	Drains          uint64 // calls that have waited until the queue was applied
+	FetchedAhead    int    // bytes that count towards the limit for small files at present
 }
 
 // A Holder has the leases and intents of one node or client. It is safe for concurrent use, and its goroutines end
@@ -76,6 +77,8 @@ type Holder struct {
 	surveys      []*survey         // that are under way
 	paths        []namespace.Claim // the claims that Want has collected
 	pathsAfter   time.Duration     // takePaths asks for no lease before this time
+
+	small smallFiles
 
 	intents map[ids.Ino]*intent
 	sharer  *Sharer
@@ -101,6 +104,9 @@ type lease struct {
 	// cached rows of a data shard count only once the router has read that shard after mark.
 	mark router.Mark
 	used time.Duration
+
+	sample ids.Ino // a regular file that a survey has found in the directory, or 0; see askAheadLocked
+	asks   int     // how often askAheadLocked has asked for the directory
 }
 
 // New returns a Holder. The caller must pass the router's events to OnApply.
@@ -119,6 +125,7 @@ func New(cfg Config) *Holder {
 	h.queue = queue{
 		rows: map[string]draftRow{}, created: map[ids.Ino]*newInode{}, window: 2 * batchSteps, maxBytes: firstQueuedBytes,
 	}
+	h.small.files = map[ids.Ino]*smallFile{}
 	h.sharer = newSharer(h)
 	return h
 }
@@ -139,6 +146,7 @@ func (h *Holder) Stats() Stats {
 	defer h.mu.Unlock()
 	h.stats.Leases = len(h.leases)
 	h.stats.Intents = len(h.intents)
+	h.stats.FetchedAhead = h.small.bytes
 	h.stats.Exclusive = 0
 	if h.delegation != nil {
 		h.stats.Exclusive = len(h.delegation.dirs)

@@ -11,6 +11,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/lease"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -51,7 +52,9 @@ type mount struct {
 func run(t *testing.T, test func(t *testing.T, c *routertest.Cluster, reader, writer *mount)) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // until the holders have noticed the end of their routers
-		c := routertest.New(t, routertest.Config{App: machine{}, Shards: shards, Groups: 2})
+		c := routertest.New(t, routertest.Config{
+			App: machine{}, Shards: shards, Groups: 2, Router: router.Config{Query: fsstore.Query},
+		})
 		c.Move(2, 1, 2)
 		reader, writer := newMount(t, c, 8, false), newMount(t, c, 9, false)
 		writer.do(ids.Namespace, namespace.Init{}.Encode())

@@ -309,6 +309,9 @@ func (h *Holder) stopUsing(claims []namespace.Claim) {
 				delete(h.leases, c.Dir)
 			}
 		}
+		if c.Parts&namespace.Contents != 0 {
+			h.small.forgetDir(c.Dir)
+		}
 	}
 	recalled := h.observer.Recalled
 	h.mu.Unlock()

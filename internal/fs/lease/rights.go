@@ -54,6 +54,9 @@ type Sharer struct {
 	readers  int              // handles that are open for reading
 	mount    int              // counts the calls of CloseAll
 
+	walked   []ids.Ino // up to walkSubdirs directories in which readers have lately asked for rights
+	walkedAt time.Duration
+
 	requests []*request
 	yields   []*yield
 	waits    []*pendingRecall
@@ -447,8 +450,48 @@ func (s *Sharer) request(ctx context.Context, q namespace.FileRequest) error {
 	s.h.mu.Lock()
 	defer s.h.mu.Unlock()
 	r := s.queueLocked(q)
+	if q.Uses == namespace.Uses && !s.isRefusedLocked() {
+		s.askAheadLocked(q.File.Home)
+	}
 	err := s.awaitLocked(ctx, func() bool { return r.state == requestDone || r.err != nil })
 	return cmp.Or(err, r.err)
+}
+
+// askAheadLocked is called when a reader has to ask for its rights in the directory home. Once
+// that has happened in several directories within a second, askAheadLocked adds requests for the
+// directories that follow. Otherwise grep -r would wait for an operation in each directory.
+//
+// It chooses only directories with a lease on Contents, in which no other mount is writing. An
+// earlier writer may still have its privileges there. The first request then only recalls those
+// privileges, so the mount asks up to twice.
+func (s *Sharer) askAheadLocked(home ids.Ino) {
+	now := s.h.cfg.Monotonic()
+	if now-s.walkedAt > demandWindow {
+		s.walked = nil
+	}
+	s.walkedAt = now
+	if len(s.walked) < walkSubdirs && !slices.Contains(s.walked, home) {
+		s.walked = append(s.walked, home)
+	}
+	if len(s.walked) < walkSubdirs {
+		return
+	}
+	var dirs []ids.Ino
+	for dir, l := range s.h.leases {
+		has := s.dirs[dir] != nil && s.dirs[dir].usable&namespace.Uses == namespace.Uses
+		if l.parts&namespace.Contents != 0 && l.sample != 0 && l.asks < 2 && !has && dir != home {
+			dirs = append(dirs, dir)
+		}
+	}
+	slices.SortFunc(dirs, func(a, b ids.Ino) int { return cmp.Compare(a-home, b-home) }) // the older ones wrap around
+	for _, dir := range dirs {
+		if len(s.requests) >= namespace.MaxFileRequests {
+			break
+		}
+		l := s.h.leases[dir]
+		l.asks++
+		s.queueLocked(namespace.FileRequest{File: namespace.FileRef{Home: dir, Ino: l.sample}, Uses: namespace.Uses})
+	}
 }
 
 // queueLocked adds a request to the next Share.

@@ -103,6 +103,15 @@ func (h *Holder) held(dir ids.Ino) lease {
 	return lease{}
 }
 
+// setSample sets lease.sample, if the directory has a lease.
+func (h *Holder) setSample(dir, file ids.Ino) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if l := h.leases[dir]; l != nil {
+		l.sample = file
+	}
+}
+
 // walk returns top and the nearest directories below it that the caller wants, as far as their entries fit into
 // surveyEntries. from decides which subdirectories of top come first.
 func (h *Holder) walk(ctx index.Scope, top ids.Ino, from trail, wantsLocked func(ids.Ino) bool) []ids.Ino {
@@ -114,7 +123,7 @@ func (h *Holder) walk(ctx index.Scope, top ids.Ino, from trail, wantsLocked func
 		dirs = append(dirs[:done], level...)
 		done = len(dirs)
 		for _, dir := range level {
-			subdirs := from.ahead(listSubdirs(names, dir))
+			subdirs := from.ahead(listEntries(names, dir, namespace.Directory))
 			h.mu.Lock()
 			for _, sub := range subdirs {
 				if len(dirs) < namespace.MaxClaims && wantsLocked(sub.ino) {
@@ -127,59 +136,60 @@ func (h *Holder) walk(ctx index.Scope, top ids.Ino, from trail, wantsLocked func
 	return dirs
 }
 
-// A trail has the last two subdirectories of one directory in which a program has missed a lease. The zero value
-// stands for a program that has not begun.
+// A trail has the last two entries of one directory that a program has visited: subdirectories in which it has missed
+// a lease, or files that it has read. The zero value stands for a program that has not begun.
 type trail struct{ previous, current ids.Ino }
 
-// A subdir is a directory that a program may visit.
-type subdir struct {
+// An entry is a directory or a file that a program may visit.
+type entry struct {
 	ino  ids.Ino
 	name string
 	hash uint64 // namespace.ListingHash
 }
 
-// visitOrders are the usual orders in which programs visit directories. Shells and git sort by name. rm -r and find
+// visitOrders are the usual orders in which programs visit entries. Shells and git sort by name. rm -r and find
 // follow the listing, but sort a very long listing by inode number.
-var visitOrders = []func(a, b subdir) int{
-	func(a, b subdir) int { return cmp.Compare(a.name, b.name) },
-	func(a, b subdir) int { return cmp.Compare(a.hash, b.hash) },
-	func(a, b subdir) int { return cmp.Compare(a.ino, b.ino) },
+var visitOrders = []func(a, b entry) int{
+	func(a, b entry) int { return cmp.Compare(a.name, b.name) },
+	func(a, b entry) int { return cmp.Compare(a.hash, b.hash) },
+	func(a, b entry) int { return cmp.Compare(a.ino, b.ino) },
 }
 
-func listSubdirs(names index.Reader, dir ids.Ino) (subdirs []subdir) {
+// listEntries returns the entries of a directory that have one type.
+func listEntries(names index.Reader, dir ids.Ino, wanted namespace.Type) (entries []entry) {
 	namespace.List(names, dir, "", func(name string, ino ids.Ino, t namespace.Type) bool {
-		if t == namespace.Directory {
-			subdirs = append(subdirs, subdir{ino, name, namespace.ListingHash(name)})
+		if t == wanted {
+			entries = append(entries, entry{ino, name, namespace.ListingHash(name)})
 		}
 		return true
 	})
-	return subdirs
+	return entries
 }
 
-// ahead returns subdirs in the order in which the program is likely to visit them, starting with
+// ahead returns entries in the order in which the program is likely to visit them, starting with
 // t.current. It may reorder its argument.
 //
 // A mount cannot lease thousands of directories at once, and after each wrong guess the mount lists
 // them all again. So ahead takes the order in which t.current follows t.previous most closely. If
 // that order is wrong, the program soon misses again, and a later trail shows the right order.
-func (t trail) ahead(subdirs []subdir) []subdir {
-	find := func(ino ids.Ino) int { return slices.IndexFunc(subdirs, func(s subdir) bool { return s.ino == ino }) }
+func (t trail) ahead(entries []entry) []entry {
+	find := func(ino ids.Ino) int { return slices.IndexFunc(entries, func(s entry) bool { return s.ino == ino }) }
 	if find(t.current) < 0 {
-		return subdirs
+		return entries
 	}
-	var best []subdir
+	var best []entry
 	shortest := math.MaxInt
 	for _, order := range visitOrders {
-		slices.SortFunc(subdirs, order)
+		slices.SortFunc(entries, order)
 		current := find(t.current)
 		// Under rm -r, t.previous is gone. Its index is then -1, just before all that are left.
 		step := current - find(t.previous)
 		if step < 0 {
-			step += len(subdirs)
+			step += len(entries)
 		}
 		if step < shortest {
 			shortest = step
-			best = slices.Concat(subdirs[current:], subdirs[:current])
+			best = slices.Concat(entries[current:], entries[:current])
 		}
 	}
 	return best
@@ -212,6 +222,7 @@ func (h *Holder) fetchFiles(ctx index.Scope, dirs []ids.Ino, held func(ids.Ino) 
 	var since router.Mark
 	for _, dir := range dirs {
 		l := held(dir)
+		var sample ids.Ino
 		namespace.List(h.router.Applied(ctx, ids.Namespace), dir, "", func(_ string, ino ids.Ino, t namespace.Type) bool {
 			if l.parts&namespace.Listing != 0 {
 				spans = append(spans, router.Span{Key: namespace.InodeKey(ino)})
@@ -219,9 +230,11 @@ func (h *Holder) fetchFiles(ctx index.Scope, dirs []ids.Ino, held func(ids.Ino) 
 			if l.parts&namespace.Contents != 0 && t == namespace.Regular {
 				spans = append(spans, router.Span{Sub: ids.ShardOf(ino, h.cfg.Shards), Key: contents.AttrKey(ino)})
 				since = max(since, l.mark)
+				sample = ino
 			}
 			return true
 		})
+		h.setSample(dir, sample)
 	}
 	seen := make([]bool, h.cfg.Shards+1)
 	// A file without attributes is empty, unless its shard has lost data. So stat(2) also reads the

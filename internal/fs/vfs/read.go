@@ -50,7 +50,7 @@ func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier 
 		return 0, err
 	}
 	sub := fs.store.DataShard(f.Ino)
-	length, err := fs.Reads.ReadFile(ctx, r, f.Ino, off, buf)
+	length, err := fs.readFrom(ctx, r, f, off, buf)
 	// The Store does not record a read under a lease as a cause of this mount's later operations.
 	// If the lease has ended during the read, the bytes may come from another mount's new write. A
 	// crash could then undo that write, and keep what this mount has derived from it. So read
@@ -77,6 +77,17 @@ func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier 
 		}
 	}
 	return length, cmp.Or(fs.Reads.CheckNotOvertaken(ctx, f, r, began), err)
+}
+
+// readFrom is StateReader.ReadFile for a result of leasedContents. It needs no request if the mount
+// has fetched the file along with other small files of its directory.
+func (fs *FS) readFrom(ctx index.Scope, r index.Reader, f *File, off int64, buf []byte) (int, error) {
+	if f.Live() && index.TimestampOf(r) == hlc.Latest {
+		if data, ok := fs.leases.SmallFile(ctx, f.claim(namespace.Contents)); ok {
+			return copy(buf, data[min(off, int64(len(data))):]), nil
+		}
+	}
+	return fs.Reads.ReadFile(ctx, r, f.Ino, off, buf)
 }
 
 // RetryOvertaken calls read, and for a live file repeats the call a few times while read fails with

@@ -50,6 +50,7 @@ type Leases interface {
 	Observe(lease.Observer)
 	Remaining(namespace.Claim) time.Duration
 	Missed(ctx index.Scope, c namespace.Claim, parent ids.Ino)
+	SmallFile(index.Scope, namespace.Claim) (data []byte, ok bool)
 	Want(c namespace.Claim, keep time.Duration)
 	Intend(context.Context, ...namespace.Claim) error
 	Recall(context.Context, ...namespace.Claim) error

@@ -142,7 +142,8 @@
 //	GS21 In the end each subgroup is owned by one group, which the layout names, and no other has a
 //	     copy. A subgroup starts empty only if all replicas of its owner are lost for good. If an
 //	     out-of-date replica takes over instead, the run still settles, and its replicas agree.
-//	GS22 A read under a lease shows every change that had completed or had been read anywhere before.
+//	GS22 A read under a lease shows every change that had completed or had been read anywhere before. That
+//	     includes a read of a small file that the mount has fetched ahead.
 //	GS23 No other mount changes what a mount caches under a lease, and no lease refuses an operation
 //	     that has its intents.
 //	GS24 A lookup on any mount, and a snapshot, have each queued change that had returned, unless it is lost.

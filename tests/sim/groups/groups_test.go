@@ -59,21 +59,22 @@ func report(s *scenario, failed failure) string {
 
 // totals sums up what has happened in runs.
 type totals struct {
-	seeds, failed, operations, rejected, lost, reads, syncs  int
-	moves, crashes, takeovers, truncations, fencings         int
-	updates, lostUpdates, panics, queries, restores, epochs  int
-	digests                                                  int
-	reverts, losses, emptied, rewinds, beyondRepair          int
-	defragmented, outrun, fences, skips, loans               int
-	leasedReads, leasedWalks, refusals, recalls, revocations int
-	replaced, restored, relocated                            int
-	deadDisks, recoveries, turnedBack, rotations, handovers  int
-	missedMoves                                              int
-	deleted, kept, reopened, refusedOpens                    int
-	outlived, refusedScripts, cleanEnds                      int
-	queued, lostQueues                                       int
-	buffered, writtenThrough, cachedReads, grantedAtCreate   int
-	simulated                                                time.Duration
+	seeds, failed, operations, rejected, lost, reads, syncs int
+	moves, crashes, takeovers, truncations, fencings        int
+	updates, lostUpdates, panics, queries, restores, epochs int
+	digests                                                 int
+	reverts, losses, emptied, rewinds, beyondRepair         int
+	defragmented, outrun, fences, skips, loans              int
+	leasedReads, leasedWalks, smallReads                    int
+	refusals, recalls, revocations                          int
+	replaced, restored, relocated                           int
+	deadDisks, recoveries, turnedBack, rotations, handovers int
+	missedMoves                                             int
+	deleted, kept, reopened, refusedOpens                   int
+	outlived, refusedScripts, cleanEnds                     int
+	queued, lostQueues                                      int
+	buffered, writtenThrough, cachedReads, grantedAtCreate  int
+	simulated                                               time.Duration
 }
 
 func (t *totals) add(s *scenario) {
@@ -117,6 +118,7 @@ func (t *totals) add(s *scenario) {
 	if y := s.tenancy; y != nil {
 		t.leasedReads, t.refusals = t.leasedReads+y.leasedReads, t.refusals+y.refusals
 		t.leasedWalks += y.leasedWalks
+		t.smallReads += y.smallReads
 		t.lostQueues += count(y.lostQueues > 0)
 		if all := y.scripts; all != nil {
 			t.outlived += all.outlived
@@ -174,9 +176,10 @@ func TestObjects(t *testing.T) {
 // GS22 GS23 LE1 LE2 LE3 RT8: TestLeases is TestSim with mounts that cache under leases.
 func TestLeases(t *testing.T) {
 	total := runSeeds(t, newLeaseScenario)
-	t.Logf("%v; %d reads under a lease, %d refused operations, %d recalls answered, %d waited out",
-		total, total.leasedReads, total.refusals, total.recalls, total.revocations)
-	if total.seeds >= 20 && min(total.leasedReads, total.leasedWalks, total.refusals, total.recalls, total.revocations) == 0 {
+	t.Logf("%v; %d reads under a lease, %d of fetched files, %d refused operations, %d recalls answered, %d waited out",
+		total, total.leasedReads, total.smallReads, total.refusals, total.recalls, total.revocations)
+	rarest := min(total.leasedReads, total.leasedWalks, total.smallReads, total.refusals, total.recalls, total.revocations)
+	if total.seeds >= 20 && rarest == 0 {
 		t.Error("the runs have missed a part of the protocol")
 	}
 }

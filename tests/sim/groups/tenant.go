@@ -30,8 +30,13 @@ type tenancy struct {
 	revoked    bool
 	lostQueues int // batches that came too late, once for each replica
 
-	leasedReads, leasedWalks, refusals int
-	holders                            []*lease.Holder // of all processes so far
+	hasSmall bool                     // a mount has begun to create the small files
+	small    []ids.Ino                // files in the root, which tenants overwrite and fetch ahead
+	written  map[string]hlc.Timestamp // when each contents of a small file were written
+
+	smallReads, leasedWalks int
+	leasedReads, refusals   int
+	holders                 []*lease.Holder // of all processes so far
 }
 
 // An item is an inode in the namespace, or a file in its data shard.
@@ -72,6 +77,7 @@ func newLeaseScenario(seed uint64) *scenario {
 	s := newScenario(seed)
 	s.defragments, s.loses, s.duration, s.think = false, false, 4*time.Second, 2*time.Second
 	s.tenancy = &tenancy{s: s, tenants: map[ids.NodeID]*tenant{}, floors: map[item]floor{}}
+	s.tenancy.written = map[string]hlc.Timestamp{}
 	s.faults = append(s.faults, s.tenancy.strandHolder, s.tenancy.strandHolder)
 	return s
 }
@@ -116,7 +122,13 @@ func (y *tenancy) start(m *mount) {
 	}
 	if m.id.IsClient() || y.s.rng.IntN(3) == 0 {
 		repeat(20*time.Millisecond, t.read)
+		repeat(100*time.Millisecond, t.readSmall)
 	}
+	if !y.hasSmall {
+		y.hasSmall = true
+		m.addWorker(t.createSmall)
+	}
+	repeat(pick(y.s.rng, 500*time.Millisecond, 4*time.Second), t.overwriteSmall)
 	repeat(pick(y.s.rng, 300*time.Millisecond, time.Second, 2*time.Second), t.change)
 }
 
@@ -235,7 +247,7 @@ const firstOwner = 1000
 
 // change changes an item or a name, as package vfs does.
 func (t *tenant) change(w *worker) {
-	i, crashes := t.anyItem(w), len(t.s.crashes)
+	i := t.anyItem(w)
 	owner := firstOwner + uint32(len(t.s.operations))
 	op, data := namespace.SetAttr{Ino: i.ino, Valid: namespace.AttrUID, UID: owner}.Encode(), []byte(nil)
 	var claims []namespace.Claim
@@ -245,6 +257,12 @@ func (t *tenant) change(w *worker) {
 	case w.rng.IntN(2) == 0:
 		op, i.ino = namespaceOperation(w.rng).Encode(), 0
 	}
+	t.apply(w, i, op, data, claims)
+}
+
+// apply submits an operation on an item under its intents, and returns the result if it succeeds.
+func (t *tenant) apply(w *worker, i item, op, data []byte, claims []namespace.Claim) (result []byte, ok bool) {
+	crashes := len(t.s.crashes)
 	if i.sub == ids.Namespace {
 		op = namespace.WithAuthor(op, ids.Author{Node: w.id})
 	}
@@ -258,8 +276,11 @@ func (t *tenant) change(w *worker) {
 			t.raise(i, floor{res.Timestamp, crashes})
 			t.raise(item{sub: i.sub, ino: i.ino, onlyOwner: true}, floor{res.Timestamp, crashes})
 		}
-		if w.finish(c); res.Kind != errs.Leased {
-			return
+		w.finish(c)
+		if res.Kind == errs.OK {
+			return res.Body[tagLen:], true
+		} else if res.Kind != errs.Leased {
+			return nil, false
 		}
 		t.refusals++
 		conflicts, err := namespace.DecodeConflicts(res.Body[tagLen:])
@@ -276,6 +297,9 @@ func (t *tenant) change(w *worker) {
 func (y *tenancy) checkPromises(r index.Reader, e *effect) {
 	if y.sharing != nil {
 		y.sharing.onEffect(r, e)
+	}
+	if len(e.op.data) == smallBytes {
+		y.written[string(e.op.data)] = max(y.written[string(e.op.data)], e.at)
 	}
 	for id, t := range y.tenants {
 		if t.m.dead || e.op.mount.dead || id == e.op.mount.id {

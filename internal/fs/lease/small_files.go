@@ -1,0 +1,373 @@
+package lease
+
+import (
+	"context"
+	"math/bits"
+	"slices"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+	"dfs/namespace"
+	"dfs/shards/router"
+)
+
+const (
+	// maxSmallFile is the size of the largest file that the mount fetches before it is read.
+	maxSmallFile = 64 << 10
+	// minCharge is what a smaller file counts towards the limits below. A replica needs about as
+	// long for one byte as for a page.
+	minCharge = 4 << 10
+	// maxSmallBytes bounds the files that the mount has fetched or asked for, and that no program
+	// has read yet. One directory may take half.
+	maxSmallBytes = 8 << 20
+	// aheadPerRead is by how much each file that is read raises the bytes that the mount fetches
+	// ahead in its directory. A program that reads only two files thus causes little work.
+	aheadPerRead = 128 << 10
+	// maxSweeps bounds the directories in which the mount follows the reads.
+	maxSweeps = 32
+	// fetchPatience bounds the wait of a read for a fetch. The fetch may be stuck on another file,
+	// such as a damaged one. The read then asks for its own file.
+	fetchPatience = 100 * time.Millisecond
+)
+
+// smallFiles holds the contents that the mount has fetched ahead of its programs. Holder.mu guards
+// it.
+type smallFiles struct {
+	files  map[ids.Ino]*smallFile
+	bytes  int      // the sum of the charges of files
+	sweeps []*sweep // least recently used first
+
+	eagerAfter time.Duration // see isEager
+}
+
+// A smallFile is a file that the mount has fetched, or is fetching.
+type smallFile struct {
+	sweep   *sweep
+	charge  int
+	arrived bool
+	version contents.Attr // of data; see versionOf
+	data    []byte
+}
+
+// A sweep follows the reads of small files in one directory, for as long as its lease lasts. It
+// fetches each file at most once, so no order of reads makes the mount fetch and drop the same
+// files again and again.
+type sweep struct {
+	dir    ids.Ino
+	trail  trail
+	reads  int
+	misses uint // reads of files that the sweep had not reached
+	used   time.Duration
+	bytes  int // the sweep's part of smallFiles.bytes
+
+	listing bool             // listSweep is running
+	order   []ids.Ino        // the files that the sweep has not reached, as the program is likely to read them
+	unread  map[ids.Ino]bool // the files that were neither read nor fetched; nil before the first listing
+}
+
+// SmallFile returns all contents of the file c.For, if the mount has fetched them ahead and a lease
+// shows that they are current (LE12). Otherwise the caller must read from a replica. c is the
+// file's claim on Contents.
+//
+// SmallFile also counts the read, and may fetch further files of c.Dir in the background. It waits
+// for up to 100 ms if the file is on its way. The mount gives out each file only once, because the
+// kernel keeps the pages.
+func (h *Holder) SmallFile(ctx index.Scope, c namespace.Claim) (data []byte, ok bool) {
+	if _, small := h.smallVersion(c.For); !small || !h.noteSmallRead(c) {
+		return nil, false
+	}
+	file := h.takeSmallFile(ctx, c)
+	// The lease and the version are checked only now. The file may have changed during the wait.
+	if file == nil || h.Remaining(c) == 0 {
+		return nil, false
+	}
+	if current, _ := h.smallVersion(c.For); current != file.version {
+		return nil, false
+	}
+	return file.data, true
+}
+
+// smallVersion returns the version of a remote file in the router's cache. small is false if the
+// file is not worth fetching, or if the cache lacks its attributes. smallVersion does not block.
+func (h *Holder) smallVersion(ino ids.Ino) (_ contents.Attr, small bool) {
+	row, cached := h.router.Cached(ids.ShardOf(ino, h.cfg.Shards), contents.AttrKey(ino))
+	if !cached {
+		return contents.Attr{}, false
+	}
+	return versionOf(row)
+}
+
+// versionOf returns a file's attributes without the access time, which a read changes. Every change
+// of the contents sets the ctime to the timestamp of its operation. So two states with the same
+// version have the same bytes.
+func versionOf(row []byte) (_ contents.Attr, small bool) {
+	a, err := contents.DecodeAttr(row)
+	a.Atime = 0
+	return a, err == nil && a.Size > 0 && a.Size <= maxSmallFile && !a.Lost && !a.Fragmented()
+}
+
+// noteSmallRead advances the sweep of a directory. It returns false if the directory has no lease.
+func (h *Holder) noteSmallRead(c namespace.Claim) (leased bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if l := h.leases[c.Dir]; l == nil || l.parts&namespace.Contents == 0 {
+		return false
+	}
+	now := h.cfg.Monotonic()
+	s := h.small.use(c.Dir, now)
+	if s.trail.current == c.For { // a file may take several reads
+		return true
+	}
+	s.trail = trail{previous: s.trail.current, current: c.For}
+	s.reads++
+	switch {
+	case s.unread != nil:
+		h.fetchAheadLocked(s)
+	case !s.listing && (s.reads > 1 || h.small.isEager(now)):
+		h.startListingLocked(s)
+	}
+	return true
+}
+
+// takeSmallFile removes a file from those that the mount has fetched, or returns nil.
+func (h *Holder) takeSmallFile(ctx index.Scope, c namespace.Claim) *smallFile {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s := h.small.find(c.Dir)
+	if s == nil {
+		return nil
+	}
+	settled := func() bool {
+		file := h.small.files[c.For]
+		return file == nil && !s.listing || file != nil && file.arrived
+	}
+	if !settled() {
+		tasks.Unlocked(&h.mu, func() {
+			_ = ctx.Wait(func(ctx context.Context) error { // after an interruption, the caller's own read fails
+				ctx, cancel := h.tasks.WithTimeout(ctx, fetchPatience)
+				defer cancel()
+				h.mu.Lock()
+				defer h.mu.Unlock()
+				_ = h.tasks.Until(ctx, &h.mu, &h.changed, settled)
+				return nil
+			})
+		})
+	}
+	file := h.small.files[c.For]
+	h.small.forget(c.For)
+	if s.unread[c.For] {
+		delete(s.unread, c.For)
+		// The guess at the order may be wrong: the files 0 and 1 also follow each other by name, but
+		// 10 comes next. The sweep guesses again ever more rarely, since reads may be random.
+		s.misses++
+		if bits.OnesCount(s.misses) == 1 && !s.listing {
+			h.startListingLocked(s)
+		}
+	}
+	if file == nil || !file.arrived {
+		return nil
+	}
+	return file
+}
+
+func (h *Holder) startListingLocked(s *sweep) {
+	s.listing = true
+	from := s.trail
+	h.tasks.Go(func() { h.listSweep(s, from) })
+}
+
+// listSweep orders the files of a directory, and starts the fetches that are due. Like a survey,
+// it leaves out a directory with more than surveyEntries, whose files have no attributes in the
+// router's cache.
+func (h *Holder) listSweep(s *sweep, from trail) {
+	limited, cancel := h.tasks.WithTimeout(context.Background(), surveyTimeout)
+	defer cancel()
+	ctx := index.NewScope(limited)
+	var order []ids.Ino
+	unread := map[ids.Ino]bool{}
+	for _, dir := range h.fetchListings(ctx, []ids.Ino{s.dir}, new(surveyEntries)) {
+		for _, e := range from.ahead(listEntries(h.router.Applied(ctx, ids.Namespace), dir, namespace.Regular)) {
+			order = append(order, e.ino)
+			unread[e.ino] = true
+		}
+	}
+	delete(unread, from.previous)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s.listing = false
+	s.order = order
+	if s.unread == nil {
+		s.unread = unread
+	}
+	if h.small.find(s.dir) == s {
+		h.fetchAheadLocked(s)
+	}
+	h.changed.Broadcast()
+}
+
+// window returns how many bytes a sweep may fetch ahead.
+func (s *sweep) window() int { return min(max(s.reads, 2)*aheadPerRead, maxSmallBytes/2) }
+
+// isDue reports whether a sweep should fetch more. It waits until half of its window is free, so
+// that many files share each request.
+func (s *sweep) isDue() bool { return len(s.order) > 0 && s.bytes <= s.window()/2 }
+
+// A fetch is one request for files of one group.
+type fetch struct {
+	group ids.Group
+	inos  []ids.Ino
+	files []*smallFile
+	spans []router.Span
+	bytes int
+}
+
+// fetchAheadLocked asks for the next files of a sweep, if that is due.
+func (h *Holder) fetchAheadLocked(s *sweep) {
+	if !s.isDue() {
+		return
+	}
+	h.small.makeRoom(s.window()-s.bytes, h.cfg.Monotonic())
+	if h.small.bytes > maxSmallBytes-aheadPerRead {
+		return
+	}
+	var fetches []*fetch
+	for len(s.order) > 0 && s.bytes < s.window() && h.small.bytes+maxSmallFile <= maxSmallBytes {
+		ino := s.order[0]
+		s.order = s.order[1:]
+		version, small := h.smallVersion(ino)
+		wanted := small && s.unread[ino] && h.small.files[ino] == nil
+		delete(s.unread, ino) // a file may have several names
+		if !wanted {
+			continue
+		}
+		file := &smallFile{sweep: s, charge: max(int(version.Size), minCharge)}
+		h.small.add(ino, file)
+		sub := ids.ShardOf(ino, h.cfg.Shards)
+		group, _ := h.router.Locate(sub)
+		// A quarter of each response is left for the attributes.
+		i := slices.IndexFunc(fetches, func(f *fetch) bool {
+			return f.group == group && f.bytes+file.charge <= router.MaxFetchBytes*3/4
+		})
+		if i < 0 {
+			i = len(fetches)
+			fetches = append(fetches, &fetch{group: group})
+		}
+		f := fetches[i]
+		f.inos = append(f.inos, ino)
+		f.files = append(f.files, file)
+		f.spans = append(f.spans, router.Span{
+			Sub: sub, Key: contents.AttrKey(ino), Query: contents.ReadRequest(ino, 0), Limit: int(version.Size),
+		})
+		f.bytes += file.charge
+	}
+	// Each request has its own goroutine, so that a group that hangs delays no file of another group.
+	for _, f := range fetches {
+		h.tasks.Go(func() { h.fetchSmallFiles(f) })
+	}
+}
+
+// fetchSmallFiles makes one request, and keeps the files that have arrived whole.
+func (h *Holder) fetchSmallFiles(f *fetch) {
+	ctx, cancel := h.tasks.WithTimeout(context.Background(), surveyTimeout)
+	defer cancel()
+	answers := h.router.Fetch(ctx, f.spans)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for i, answer := range answers {
+		file := f.files[i]
+		version, small := versionOf(answer.Row)
+		switch {
+		case h.small.files[f.inos[i]] != file: // the lease has ended, or the reader has not waited
+		case !small || version.Size != int64(len(answer.Data)):
+			h.small.forget(f.inos[i])
+		default:
+			file.arrived = true
+			file.version = version
+			file.data = answer.Data
+		}
+	}
+	h.changed.Broadcast()
+}
+
+// find returns the sweep of a directory, or nil.
+func (m *smallFiles) find(dir ids.Ino) *sweep {
+	for _, s := range m.sweeps {
+		if s.dir == dir {
+			return s
+		}
+	}
+	return nil
+}
+
+// use returns the sweep of a directory, which it adds if necessary, and marks the sweep as used.
+func (m *smallFiles) use(dir ids.Ino, now time.Duration) *sweep {
+	s := m.find(dir)
+	if s == nil {
+		s = &sweep{dir: dir}
+		if len(m.sweeps) == maxSweeps {
+			m.evict(now)
+		}
+	}
+	s.used = now
+	m.sweeps = append(slices.DeleteFunc(m.sweeps, func(o *sweep) bool { return o == s }), s)
+	return s
+}
+
+// makeRoom ends idle sweeps until there is room for some more bytes. A sweep that is in use keeps
+// its files. Otherwise several programs would each drop what the others are about to read.
+func (m *smallFiles) makeRoom(bytes int, now time.Duration) {
+	for m.bytes+bytes > maxSmallBytes && len(m.sweeps) > 1 && now-m.sweeps[0].used > demandWindow {
+		m.evict(now)
+	}
+}
+
+// evict ends the sweep that was used least recently.
+func (m *smallFiles) evict(now time.Duration) {
+	s := m.sweeps[0]
+	if s.reads == 1 && s.bytes > 0 && now-s.used < maxBackoff {
+		m.eagerAfter = now + maxBackoff
+	}
+	m.forgetDir(s.dir)
+}
+
+// isEager reports whether a sweep should begin with the first read in its directory instead of the
+// second. That saves grep -r a round trip in each directory. The mount is eager while programs read
+// in several directories, unless it has lately fetched files in vain for a program that reads only
+// one file in each.
+func (m *smallFiles) isEager(now time.Duration) bool {
+	n := len(m.sweeps)
+	return n >= walkSubdirs && now-m.sweeps[n-walkSubdirs].used < demandWindow && now >= m.eagerAfter
+}
+
+func (m *smallFiles) add(ino ids.Ino, file *smallFile) {
+	m.files[ino] = file
+	m.bytes += file.charge
+	file.sweep.bytes += file.charge
+}
+
+// forget drops a file, if the mount has fetched it or asked for it.
+func (m *smallFiles) forget(ino ids.Ino) {
+	if file := m.files[ino]; file != nil {
+		delete(m.files, ino)
+		m.bytes -= file.charge
+		file.sweep.bytes -= file.charge
+	}
+}
+
+// forgetDir ends the sweep of a directory, if it has one, and drops the sweep's files.
+func (m *smallFiles) forgetDir(dir ids.Ino) {
+	s := m.find(dir)
+	if s == nil {
+		return
+	}
+	m.sweeps = slices.DeleteFunc(m.sweeps, func(o *sweep) bool { return o == s })
+	s.order = nil
+	for ino, file := range m.files {
+		if file.sweep == s {
+			m.forget(ino)
+		}
+	}
+}
