@@ -42,7 +42,7 @@ var directoryLeases = []mutant{
 	// Small files (LE12).
 	one("a fetched file outlasts a change", tenants, "internal/fs/lease/small_files.go",
 		"current != file.version {", "current != file.version && false {"),
-	one("a fetched file outlasts the term", tenants, "internal/fs/lease/small_files.go",
+	one("a fetched file outlasts the term", holderTest+"TestSmallFileOfSilentHolder", "internal/fs/lease/small_files.go",
 		"file == nil || h.Remaining(c) == 0", "file == nil"),
 	one("a fetched file escapes the guard", "./shards/router TestGuardedFetch", "shards/router/prefetch.go",
 		"if !s.mayRead(ctx, &q) {", "if false {"),

@@ -125,3 +125,17 @@ func TestSmallFileDoesNotWaitForFetch(t *testing.T) {
 		}
 	})
 }
+
+// LE12: a holder that is cut off hears of no change, so it stops using its files with its term.
+func TestSmallFileOfSilentHolder(t *testing.T) {
+	run(t, func(t *testing.T, c *routertest.Cluster, reader, writer *mount) {
+		files := writer.fillDir("d", 3, 1)
+		reader.readAll(files[:2], 1)
+		c.Hold(1, reader.id)
+		c.Hold(2, reader.id)
+		writer.overwrite(files[2].Dir, files[2].For, []byte("n"))
+		if data, ok := reader.SmallFile(reader.scope(), files[2]); ok {
+			t.Errorf("the file has %q", data)
+		}
+	})
+}

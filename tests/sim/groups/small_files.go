@@ -31,11 +31,22 @@ func (t *tenant) createSmall(w *worker) {
 		}
 		made, err := namespace.DecodeCreateResult(body)
 		w.check(err, "DecodeCreateResult")
-		if made.Ino > inodes && made.Ino < leasedFiles {
+		if !isWorkloadFile(made.Ino) && made.Ino < leasedFiles {
 			t.overwrite(w, made.Ino)
 			t.small = append(t.small, made.Ino)
 		}
 	}
+}
+
+// isWorkloadFile reports whether fileIn may return an inode number.
+func isWorkloadFile(ino ids.Ino) bool {
+	earlier := 0
+	for other := ids.RootIno; other < ino; other++ {
+		if ids.ShardOf(other, dataShards) == ids.ShardOf(ino, dataShards) {
+			earlier++
+		}
+	}
+	return earlier < 2
 }
 
 func (t *tenant) overwriteSmall(w *worker) {
@@ -50,24 +61,35 @@ func (t *tenant) overwrite(w *worker, ino ids.Ino) {
 	t.apply(w, i, contents.Write{Ino: ino}.Encode(), data, []namespace.Claim{i.contentsClaim()})
 }
 
-// readSmall reads the attributes of a small file, as open(2) does, and then checks the contents
-// that the mount has fetched ahead.
+// readSmall reads a small file. If the mount had fetched it, readSmall at times changes a file
+// through this mount, which recalls none of its leases, and reads that file too.
 func (t *tenant) readSmall(w *worker) {
 	if len(t.small) == 0 {
 		return
 	}
-	i := smallItem(pick(w.rng, t.small...))
+	if t.checkSmall(w, pick(w.rng, t.small...)) && w.rng.IntN(2) == 0 {
+		ino := pick(w.rng, t.small...)
+		t.overwrite(w, ino)
+		t.checkSmall(w, ino)
+	}
+}
+
+// checkSmall reads the attributes of a small file, as open(2) does, and then checks the contents if
+// the mount has fetched them ahead.
+func (t *tenant) checkSmall(w *worker, ino ids.Ino) (fetched bool) {
+	i := smallItem(ino)
 	if w.rng.IntN(2) == 0 { // otherwise the file has been open for a while
 		t.readItem(w, i)
 	}
 	want := t.floors[i]
 	data, ok := t.holder.SmallFile(index.NewScope(context.Background()), i.contentsClaim())
 	if !ok {
-		return
+		return false
 	}
 	t.smallReads++
 	got, known := t.written[string(data)]
 	if !known || got < want.ctime && want.crashes == len(t.s.crashes) {
 		fail("GS22: %s has fetched file %d as of %d (%x), after %d was seen", name(w.id), i.ino, got, data, want.ctime)
 	}
+	return true
 }

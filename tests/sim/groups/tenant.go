@@ -122,7 +122,7 @@ func (y *tenancy) start(m *mount) {
 	}
 	if m.id.IsClient() || y.s.rng.IntN(3) == 0 {
 		repeat(20*time.Millisecond, t.read)
-		repeat(100*time.Millisecond, t.readSmall)
+		repeat(40*time.Millisecond, t.readSmall)
 	}
 	if !y.hasSmall {
 		y.hasSmall = true
