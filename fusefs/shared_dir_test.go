@@ -85,8 +85,9 @@ func TestRequestsInSharedDirectory(t *testing.T) {
 	}
 }
 
-// A file that is created, written and closed outside of a burst takes five requests: the lookup, the
-// creation, the write, and a sync before each of those two.
+// A file that is created, written and closed outside of a burst takes four requests: the creation,
+// the write, and a sync before each. The fifth is for the report of a close that has come too late for
+// the write.
 func TestRequestsOfIsolatedCreate(t *testing.T) {
 	const files, limit = 25, 5
 	m, store := mountRemote(t)
@@ -216,11 +217,13 @@ func TestWriteReportsClose(t *testing.T) {
 		f, err := os.CreateTemp(m.dir, "")
 		must(t, err)
 		sub := store.DataShard(ids.Ino(cachedIno(t, f)))
+		m.f.fs.FlushCloses(t.Context()) // of the previous attempt
+		store.Drain()
 		store.Hold(true)
 		_, err = f.WriteString("text")
 		must(t, err)
 		closed := inBackground(func() { err = f.Close() })
-		store.AwaitHeld(sub)
+		eventually(t, "the write is sent", func() bool { return store.Undelivered(sub) > 0 })
 		sent := store.Queued(sub)[0].Op
 		store.Hold(false)
 		<-closed

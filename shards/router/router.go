@@ -34,14 +34,15 @@ type Router struct {
 	wake    chan struct{} // makes Run tick; capacity 1
 	ticking atomic.Bool   // Run is using TickInterval
 
-	table    atomic.Pointer[table]
-	observer atomic.Pointer[group.Observer]
-	clock    atomic.Int64 // highest timestamp seen
-	mount    atomic.Uint32
-	eager    atomic.Int32  // active calls of DeliverEagerly
-	requests atomic.Uint64 // see Requests
-	cache    cache
-	fresh    []freshness // by subgroup
+	table      atomic.Pointer[table]
+	observer   atomic.Pointer[group.Observer]
+	clock      atomic.Int64 // highest timestamp seen
+	mount      atomic.Uint32
+	eager      atomic.Int32  // active calls of DeliverEagerly
+	requests   atomic.Uint64 // see Requests
+	rowFetches atomic.Int32  // calls of ReadLatestWith in progress
+	cache      cache
+	fresh      []freshness // by subgroup
 
 	mu         sync.Mutex
 	conns      []*conn

@@ -122,12 +122,18 @@ func (c *Cache) CreatedAttr(n *Inode, thread uint32) (_ vfs.Attr, ok bool) {
 
 // subscribeCreated schedules a refresh of a file whose data shard CreatedAttr has not read. The shard
 // reports no change of such a file (U28). That does no harm while the mount has its rights, because
-// each writer recalls them. The caller may have lost them.
-func (c *Cache) subscribeCreated(n *Inode) {
-	if s := n.file(); s.unread.Load() {
-		c.pages.markStale(n.Ino)
-		s.unread.Store(false)
+// each writer recalls them. written says that another mount has written to the file, or may do so
+// without a recall.
+func (c *Cache) subscribeCreated(n *Inode, written bool) {
+	s := n.file()
+	if !s.unread.Load() {
+		return
 	}
+	if written {
+		c.writeback.markShared(n) // as the report of the write would
+	}
+	c.pages.markStale(n.Ino)
+	s.unread.Store(false)
 }
 
 // A Lookup describes the reply to a LOOKUP of a live inode.

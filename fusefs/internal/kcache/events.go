@@ -146,7 +146,7 @@ func (c *Cache) Revalidate(ctx context.Context, locked *vfs.File) {
 	files := c.nodes.OpenFiles()
 	var subs []ids.Subgroup
 	for _, n := range files {
-		c.subscribeCreated(n)
+		c.subscribeCreated(n, false) // the previous holder may have written while this mount had no rights
 		// The file's writes have been applied before the lock. A read of any subgroup in that group
 		// waits until OnApply has reported them.
 		if c.isColocated(n) {

@@ -126,6 +126,7 @@ func (c *Cache) Refresh(ino ids.Ino, truncated bool) error {
 	if waiting, _, _ := n.mutableFile().waiting.state(); !waiting && n.IsOpen() && !c.cfg.Kernel.InvalidateAttr(n.Node) {
 		return errs.New(errs.Unavailable, "the file is being created")
 	}
+	c.subscribeCreated(n, true)
 	// A remote shard may not have reported the change yet. The pages must go even if this read fails.
 	_, _ = c.fs.Reads.Latest(index.NewScope(c.ctx), c.store.DataShard(ino))
 	c.pages.markStale(ino)
@@ -189,7 +190,7 @@ func (p *pageInvalidator) refreshAroundLocks(ctx context.Context, n *Inode, ende
 // their pages. If the mount has lost its rights meanwhile, Read repeats them once.
 func (c *Cache) DropPages(ino ids.Ino) {
 	if n := c.nodes.Inode(ino); n != nil {
-		c.subscribeCreated(n)
+		c.subscribeCreated(n, true)
 		c.recalls.start(func() { c.pages.dropAroundRequests(c.ctx, n, true) })
 	}
 }
