@@ -26,5 +26,6 @@
 //	     that is down. A move is not reverted to a source that is down as well, unless the destination
 //	     has been removed.
 //	PL10 In a cluster of twelve nodes or more, the namespace has a group without data shards. It keeps
-//	     that group down to nine nodes. The group takes no disk away from the data groups.
+//	     that group down to nine nodes, including lost ones. The group takes no disk away from the
+//	     data groups.
 package placement

@@ -23,7 +23,8 @@ const (
 	poorShare = 0.8
 
 	// The namespace gets a group of its own from dedicateFrom nodes on, and keeps that group down to
-	// dedicateDownTo nodes. So the loss or the replacement of a few nodes does not move it back and forth.
+	// dedicateDownTo nodes, including lost ones. So neither the replacement of a few nodes nor the outage
+	// of a zone moves the namespace back and forth.
 	dedicateFrom   = 12
 	dedicateDownTo = 9
 )
@@ -219,6 +220,17 @@ func countNodes(disks []disk) int {
 	return len(nodes)
 }
 
+// stayingNodes returns the number of nodes that are not leaving. Lost nodes count, since they may return.
+func (p *planner) stayingNodes() int {
+	var disks []disk
+	for _, d := range p.disks {
+		if !d.Leaving {
+			disks = append(disks, *d)
+		}
+	}
+	return countNodes(disks)
+}
+
 // stranded reports whether all replicas of a group are lost or removed (PL8).
 func (p *planner) stranded(g Group) bool {
 	replicas, started := p.c.Actual[g.ID]
@@ -351,7 +363,7 @@ func (p *planner) planNamespaceGroup() {
 	t := newTopology(disks, size)
 	dedicated := func(g Group) bool { return g.Dedicated && !g.Retired && !p.stranded(g) }
 	existing := slices.IndexFunc(p.Groups, dedicated)
-	if size != p.replicas || nodes >= dedicateFrom || nodes >= dedicateDownTo && existing >= 0 {
+	if size != p.replicas || nodes >= dedicateFrom || existing >= 0 && p.stayingNodes() >= dedicateDownTo {
 		var g Group
 		if existing >= 0 {
 			g = p.Groups[existing]

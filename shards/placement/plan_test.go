@@ -433,6 +433,25 @@ func TestLargeClusterDedicatesNamespace(t *testing.T) {
 	}
 }
 
+// PL10: the namespace stays in its group while one of three zones is lost, and when the zone returns.
+func TestZoneOutageKeepsNamespaceGroup(t *testing.T) {
+	w := newWorld(t, dedicateFrom, 3, 128)
+	for i := range w.Nodes {
+		w.Nodes[i].Zone = []string{"a", "b", "c"}[i%3]
+	}
+	w.settle()
+	home := w.layout.OwnerOf(ids.Namespace)
+	for _, lost := range []bool{true, false} {
+		for i := range w.Nodes {
+			w.Nodes[i].Lost = lost && w.Nodes[i].Zone == "c"
+		}
+		w.settle()
+		if g, _ := w.layout.Group(w.layout.OwnerOf(ids.Namespace)); g.ID != home || !g.Dedicated || g.Retired {
+			t.Fatalf("zone lost: %t: the namespace was in group %d, and is in %+v", lost, home, g)
+		}
+	}
+}
+
 // The namespace keeps three replicas at all times while the data goes down to one.
 func TestFewerReplicas(t *testing.T) {
 	w := newWorld(t, 9, 3, 128)
