@@ -161,17 +161,31 @@ func (e *Export) Close() (err error) {
 // maxUnsynced is how many complete segments an Import leaves to a later Sync.
 const maxUnsynced = 2
 
+// unsyncedName returns the name under which an Import writes a segment.
+//
+// The file gets the name of the segment only after a successful Persist. Suppose that Persist fails,
+// and the process is killed before it can react. The file then has the right sum in the page cache,
+// and a second Persist succeeds, but the data is not on the disk (N5 of package nvm). Under this
+// name, no later import takes the file for a segment.
+func unsyncedName(number uint64) string { return segmentName(number) + ".unsynced" }
+
+// An unsyncedSegment is a file that waits for Import.Sync.
+type unsyncedSegment struct {
+	number uint64
+	f      nvm.File
+}
+
 // Import builds a log from the pieces of an Export. It checks only their order and bounds;
 // verifying the contents is left to Open. Only Sync may run concurrently with the other methods.
 type Import struct {
 	dir  nvm.Dir
 	kept map[uint64]int64 // sizes of the files whose sums were taken, until the import reaches them
 	next uint64           // number of the next segment
-	f    nvm.File         // file of segment next-1; nil once it is complete
+	f    nvm.File         // file of segment next-1; nil once it is complete, or if it was kept
 	size int64
 	off  int64
 
-	unsynced chan nvm.File // complete segments
+	unsynced chan unsyncedSegment // complete segments
 
 	syncMu  sync.Mutex
 	syncErr error // the first failure of Sync
@@ -180,7 +194,7 @@ type Import struct {
 // NewImport starts an import into dir. The directory may have the files of earlier imports, from any
 // log and in any condition. The import replaces or removes all that the export does not confirm.
 func NewImport(dir nvm.Dir) *Import {
-	return &Import{dir: dir, kept: map[uint64]int64{}, unsynced: make(chan nvm.File, maxUnsynced)}
+	return &Import{dir: dir, kept: map[uint64]int64{}, unsynced: make(chan unsyncedSegment, maxUnsynced)}
 }
 
 // Sum reads the file that an earlier import has left for a segment, and returns its sum for
@@ -207,7 +221,7 @@ func (i *Import) Put(p Piece) error {
 		}
 	}
 	if p.Kept {
-		return i.endSegment()
+		return nil
 	}
 	if i.f == nil || p.Number+1 != i.next || p.Off != i.off || int64(len(p.Data)) > i.size-i.off {
 		return errs.New(errs.Corrupt, "import: unexpected piece of %d bytes at offset %d of segment %d",
@@ -228,22 +242,23 @@ func (i *Import) beginSegment(p Piece) error {
 		return errs.New(errs.Corrupt, "import: unexpected segment %d of %d bytes, want segment %d",
 			p.Number, p.Size, i.next)
 	}
-	f, err := i.openSegment(p)
-	if err != nil {
-		return err
+	if !p.Kept {
+		f, err := i.createSegment(p)
+		if err != nil {
+			return err
+		}
+		i.f = f
 	}
-	i.f = f
 	i.next = p.Number + 1
 	i.size = p.Size
 	i.off = 0
 	return nil
 }
 
-func (i *Import) openSegment(p Piece) (nvm.File, error) {
-	name := segmentName(p.Number)
-	if p.Kept { // the process that wrote the file may have ended before its sync
-		return i.dir.OpenWrite(name, p.Size)
-	}
+// createSegment creates the file for a segment. The file of an earlier import stays until Sync replaces
+// it, so a crash leaves no gap among the kept segments.
+func (i *Import) createSegment(p Piece) (nvm.File, error) {
+	name := unsyncedName(p.Number)
 	if err := i.dir.Remove(name); err != nil && errs.KindOf(err) != errs.NotFound {
 		return nil, err
 	}
@@ -258,7 +273,7 @@ func (i *Import) endSegment() (err error) {
 	if len(i.unsynced) == maxUnsynced {
 		err = i.Sync()
 	}
-	i.unsynced <- i.f
+	i.unsynced <- unsyncedSegment{i.next - 1, i.f}
 	i.f = nil
 	return err
 }
@@ -269,10 +284,20 @@ func (i *Import) Sync() error {
 	i.syncMu.Lock()
 	defer i.syncMu.Unlock()
 	for range len(i.unsynced) {
-		f := <-i.unsynced
-		i.syncErr = cmp.Or(i.syncErr, errors.Join(f.Persist(), f.Close(), i.dir.Sync()))
+		i.syncErr = cmp.Or(i.syncErr, i.syncSegment(<-i.unsynced))
 	}
 	return i.syncErr
+}
+
+// syncSegment makes a file durable, and then gives it the name of its segment.
+func (i *Import) syncSegment(s unsyncedSegment) error {
+	if err := errors.Join(s.f.Persist(), s.f.Close()); err != nil {
+		return err
+	}
+	if err := i.dir.Rename(unsyncedName(s.number), segmentName(s.number)); err != nil {
+		return err
+	}
+	return i.dir.Sync()
 }
 
 // Finish makes the imported log durable. end is the value of Export.End.

@@ -24,8 +24,11 @@
 // file if the checksums are equal.
 //
 // Nothing else is remembered or trusted. So it does not matter what has happened between the two
-// attempts: the source may have compacted, erased or repaired a segment, and a power failure may have
-// torn the receiver's copy. The checksums then differ, and the source sends that segment again.
+// attempts: the source may have compacted, erased or repaired a segment, and the receiver's copy may
+// have been damaged. The checksums then differ, and the source sends that segment again.
+//
+// A checksum does not show that a file is on the disk. So a file gets the name of its segment only
+// after a successful sync, and only files with such names are offered. A failed sync ends the attempt.
 //
 // The logs of two replicas have the same operations, but seldom the same bytes. A transfer from
 // another source is therefore correct, but saves little. So the receiver remembers its source, and
@@ -35,11 +38,12 @@
 // them when it cannot store a piece, when its disk is full, and when the replica is in a view and
 // needs no rebuild. A damaged replica in a view keeps them for maxPatience.
 //
-// Invariants
+// # Invariants
 //
 //	TR1  A complete transfer has exactly the rows and the segment files that its source has offered
 //	     in the last attempt, and all of them are durable.
 //	TR2  A source has at most wire.MaxPieces pieces in flight to a receiver.
-//	TR3  An attempt does not send again a segment that an earlier attempt has stored, unless the
-//	     segment has changed on either node or is the last one of the log.
+//	TR3  An attempt does not send again a segment that an earlier attempt has synced and the receiver
+//	     has kept, unless the segment has changed on either node, is the last one of the log, or
+//	     follows a segment whose file is missing.
 package transfer

@@ -10,6 +10,7 @@ import (
 	"dfs/nvm"
 	"dfs/shards/internal/loop"
 	"dfs/shards/internal/wire"
+	"dfs/versionlog"
 )
 
 const (
@@ -198,13 +199,8 @@ func (r *Receiver) onStored(t *incoming, stored receipt, err error) {
 	switch {
 	case r.active != t:
 		r.closeAborted()
-	case err != nil && t.forRebuild:
-		t.onFailed(err)
-		r.Abort()
 	case err != nil:
-		r.loop.Logger.Warn("state transfer failed; will retry", "source", t.from, "err", err)
-		r.retryAt = r.loop.Monotonic() + retryDelay
-		r.Abort()
+		r.fail(t, err)
 	case t.complete && t.forRebuild: // the rebuilder chooses when to restart
 	case t.complete:
 		r.loop.Restart(&ReceivedError{})
@@ -212,9 +208,33 @@ func (r *Receiver) onStored(t *incoming, stored receipt, err error) {
 		r.loop.Send(t.from, stored.report)
 		r.storeNext(t)
 		if stored.unsynced != nil {
-			r.loop.Work(func() { _ = stored.unsynced.Sync() }) // the import reports a failure again
+			r.startSync(t, stored.unsynced)
 		}
 	}
+}
+
+// startSync syncs the complete segments of t in the background. A failure ends the attempt. The import
+// reports the failure again when it is closed, so release discards the files.
+func (r *Receiver) startSync(t *incoming, log *versionlog.Import) {
+	r.loop.Work(func() {
+		if err := log.Sync(); err != nil {
+			r.loop.Post(func() { r.fail(t, err) })
+		}
+	})
+}
+
+// fail ends an attempt because of err, unless the attempt has ended already.
+func (r *Receiver) fail(t *incoming, err error) {
+	if r.active != t {
+		return
+	}
+	if t.forRebuild {
+		t.onFailed(err)
+	} else {
+		r.loop.Logger.Warn("state transfer failed; will retry", "source", t.from, "err", err)
+		r.retryAt = r.loop.Monotonic() + retryDelay
+	}
+	r.Abort()
 }
 
 // Abort ends the active transfer, if there is one. The next transfer can use its segments. Abort does
@@ -261,9 +281,7 @@ func (r *Receiver) closeAborted() {
 
 // release closes the files of a transfer that will not be installed, and returns what remains of them.
 //
-// Nothing remains after a failure of this node. Its disk may be full. Or a sync may have failed, and
-// the file would then pass its checksum from the page cache without being on the disk (N5 of package
-// nvm).
+// Nothing remains after a failure of this node, because its disk may be full or unreliable.
 func (r *Receiver) release(t *incoming) (source ids.NodeID, bytes int64) {
 	err := t.close()
 	if err != nil || t.failure != nil && !errors.Is(t.failure, errSourceFailed) {

@@ -250,7 +250,7 @@ func TestResume(t *testing.T) {
 		},
 		"crash": func(r *target, s *source) int {
 			r.restart()
-			return 0
+			return 1 // the segment that was being written
 		},
 		"power failure": func(r *target, s *source) int {
 			r.staging.Crash(rand.New(nvmtest.DurableOnly{}))
@@ -319,6 +319,50 @@ func TestReceiverDiskFails(t *testing.T) {
 		}
 		r.Now += retryDelay
 		r.finish(t, s)
+	}
+}
+
+func isPersist(op nvmtest.Op) bool { return op.Verb == nvmtest.Persist }
+
+// A failed sync ends the attempt at once, not when the last piece arrives.
+func TestFailedSyncEndsAttempt(t *testing.T) {
+	r := newTarget()
+	r.staging.Log = nvmtest.NewCrashableDir()
+	r.staging.Log.FailNth(0, errs.IO, false, isPersist)
+	r.copyFrom(t, newSource(t, 2, 12), 3)
+	if r.Busy() || r.staging.Log != nil {
+		t.Errorf("transferring: %t, has files: %t", r.Busy(), r.staging.Log != nil)
+	}
+}
+
+// TR1: a segment whose sync has failed is sent again, even if the process dies before it can react.
+func TestCrashAfterFailedSync(t *testing.T) {
+	s := newSource(t, 2, 4)
+	r := newTarget()
+	dir := nvmtest.NewCrashableDir()
+	r.staging.Log = dir
+	dir.FailNth(1, errs.IO, false, isPersist)
+	r.copyFrom(t, s, 4)
+	r.staging.Log = dir // as if the process had not lived to discard the files
+	r.restart()
+	r.finish(t, s)
+	if !slices.Equal(r.sent, numbers(1, 4)) {
+		t.Errorf("the source sent %v", r.sent)
+	}
+}
+
+// TR3: a crash while a segment is being replaced does not cost the segments that follow it.
+func TestCrashWhileReplacingSegment(t *testing.T) {
+	s := newSource(t, 2, 6)
+	r := newTarget()
+	r.copyFrom(t, s, 7)
+	r.breakLink(s)
+	s.erase(t, 1)
+	r.copyFrom(t, s, 3)
+	r.restart()
+	r.finish(t, s)
+	if want := []uint64{1, 5}; !slices.Equal(r.sent, want) {
+		t.Errorf("the source sent %v, want %v", r.sent, want)
 	}
 }
 

@@ -109,7 +109,7 @@ func interruptTransfer(t *testing.T, rebuild bool, interrupt func(receiver, sour
 	if !w.runUntil(w.now()+time.Minute, func() bool { return w.count.transfers > 0 }) {
 		t.Fatal("the transfer did not complete")
 	}
-	if len(again) != 1 || again[0] != segmentFile(2) {
+	if len(again) != 1 || again[0] != segmentFile(2)+".unsynced" {
 		t.Errorf("TR3: received %v again, want only the damaged segment", again)
 	}
 	for n := range 2 * halfway {
