@@ -305,7 +305,9 @@ func (l *logFetcher) onResponse(from ids.NodeID, m wire.FetchResp) error {
 // onCompacted starts a state transfer, because a source no longer has the records that follow the log.
 //
 // An interrupted transfer saves work only if it continues from the same node. So the fetcher turns to
-// that node, and waits for it while that is worthwhile. A fetch that a view change needs never waits.
+// that node, and waits for it while that is worthwhile. A fetch that a view change needs does not
+// wait for that node to return. It asks the node once if it is among the sources, which costs one fetch
+// timeout if the node is silent.
 func (l *logFetcher) onCompacted(f *fetch, from ids.NodeID) {
 	earlier, worthWaiting := l.transfer.Resumable()
 	waits := worthWaiting && f.catchUp

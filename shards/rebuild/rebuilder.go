@@ -92,6 +92,7 @@ func (r *Rebuilder) askNextSource() {
 	case r.cfg.Disk().Available < size-r.cfg.Receiver.KeptBytes():
 		r.endPass(errs.New(errs.NoSpace, "the disk has no space for a second copy of %d MiB", size>>20))
 	case resumes:
+		r.retryAt = r.loop.Monotonic() + minBackoff // in case the source refuses
 		r.ask(earlier)
 	default:
 		r.source = peers[i]

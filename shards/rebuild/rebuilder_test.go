@@ -99,7 +99,7 @@ func TestReplacesOnlyWhenSafe(t *testing.T) {
 }
 
 // After an interruption, the replica waits for the same source, and counts the kept files as free
-// space. It turns to another source if the first one stays away, or refuses.
+// space. It turns to another source if the first one stays away, or keeps refusing.
 func TestResumesFromSameSource(t *testing.T) {
 	for _, outcome := range []string{"returns", "stays away"} {
 		r := newReplica()
@@ -118,10 +118,35 @@ func TestResumesFromSameSource(t *testing.T) {
 			r.members = []ids.NodeID{1, 2, 3}
 			r.Tick()
 			r.answer(t, 2, wire.Piece{Kind: wire.PieceFailed})
+			if r.cfg.Receiver.Busy() {
+				t.Fatal("the replica did not pause after a refusal")
+			}
+			r.Now += minBackoff // which also ends the patience
+			r.Tick()
+			r.answer(t, 2, wire.Piece{Kind: wire.PieceFailed})
+			r.Now += minBackoff
+			r.Tick()
 		} else {
 			r.Now += time.Minute
 			r.Tick()
 		}
 		r.answer(t, 3, wire.Piece{})
 	}
+}
+
+// A source that dies in every attempt is asked again only while the attempts make progress.
+func TestSourceKeepsDying(t *testing.T) {
+	r := newReplica()
+	r.members = []ids.NodeID{1, 2, 3}
+	for _, segments := range []uint64{1, 0, 1, 2, 0, 2, 1} { // the fourth attempt gets further
+		r.answer(t, 2, wire.Piece{Kind: wire.PieceRows})
+		for n := range segments {
+			r.answer(t, 2, wire.Piece{Kind: wire.PieceSegment, Segment: versionlog.Piece{Number: n, Size: 4096}})
+		}
+		r.cfg.Receiver.OnPeerDown(2)
+		r.Loop.RunEvents()
+		r.Now += minBackoff
+		r.Tick()
+	}
+	r.answer(t, 3, wire.Piece{})
 }

@@ -33,6 +33,8 @@
 // The logs of two replicas have the same operations, but seldom the same bytes. A transfer from
 // another source is therefore correct, but saves little. So the receiver remembers its source, and
 // waits for it for about as long as the kept files would take to copy again (Receiver.Resumable).
+// A source that refuses is asked again during that time. Only progress renews the time, and a source
+// is given up after maxFruitless interruptions without progress.
 //
 // The kept files take space, and may hold data that a purge has erased since. The receiver deletes
 // them when it cannot store a piece, when its disk is full, and when the replica is in a view and

@@ -21,6 +21,10 @@ const (
 	// bytesPerPatience that it has kept, but at most for maxPatience.
 	bytesPerPatience = 64 << 20
 	maxPatience      = 5 * time.Minute
+
+	// maxFruitless is the number of interrupted attempts without progress after which a receiver stops
+	// preferring their source.
+	maxFruitless = 3
 )
 
 // Staging is the storage into which state transfers are received. It outlasts the replica's process.
@@ -72,9 +76,11 @@ type Receiver struct {
 
 // remains describes the files that interrupted transfers have left in the staging.
 type remains struct {
-	source ids.NodeID // 0 if it is unknown, or has refused to continue
-	bytes  int64
-	since  time.Duration // by the monotonic clock
+	source    ids.NodeID // 0 if it is unknown, or has been given up
+	bytes     int64
+	since     time.Duration // time of the last progress, by the monotonic clock
+	reached   uint64        // the highest incoming.reached of the attempts from source
+	fruitless int           // interrupted attempts since the last progress
 }
 
 // NewReceiver returns an idle receiver.
@@ -82,16 +88,49 @@ func NewReceiver(l *loop.Loop, cfg ReceiverConfig) *Receiver {
 	r := &Receiver{cfg: cfg, loop: l, lastID: cfg.BaseID}
 	if r.Enabled() {
 		source, bytes := cfg.Staging.Suspend()
-		r.keep(source, bytes)
+		r.keep(remains{source: source, bytes: bytes})
 	}
 	return r
 }
 
-func (r *Receiver) keep(source ids.NodeID, bytes int64) {
+// keep replaces what is known of the kept files, and renews the patience.
+func (r *Receiver) keep(files remains) {
 	r.kept = remains{}
-	if bytes > 0 {
-		r.kept = remains{source, bytes, r.loop.Monotonic()}
+	if files.bytes > 0 {
+		r.kept = files
+		r.kept.since = r.loop.Monotonic()
 	}
+}
+
+// onReleased notes what an attempt has left in the staging, and decides whether its source is still
+// the one to ask.
+//
+// Only an attempt that gets to a later segment than those before it has made progress. Stored pieces
+// prove nothing, because every attempt sends the index again. A refusal is not a fruitless attempt: a
+// source refuses during each view change, so the receiver asks again until its patience ends.
+func (r *Receiver) onReleased(t *incoming, source ids.NodeID, bytes int64) {
+	k := &r.kept
+	k.bytes = bytes
+	switch {
+	case bytes == 0, t.stored > 0 && (t.from != k.source || t.reached > k.reached):
+		r.keep(remains{source: source, bytes: bytes, reached: t.reached})
+	case t.from != k.source:
+	case errors.Is(t.failure, errSourceFailed):
+		if !r.isPatient() {
+			k.source = 0
+		}
+	default:
+		k.fruitless++
+		if k.fruitless == maxFruitless {
+			k.source = 0
+		}
+	}
+}
+
+// isPatient reports whether the kept files are still worth waiting for their source.
+func (r *Receiver) isPatient() bool {
+	patience := min(time.Duration(1+r.kept.bytes/bytesPerPatience)*time.Second, maxPatience)
+	return r.loop.Monotonic() < r.kept.since+patience
 }
 
 // Resumable returns the source from which an interrupted transfer could continue, or 0. If that node
@@ -100,8 +139,7 @@ func (r *Receiver) Resumable() (source ids.NodeID, worthWaiting bool) {
 	if r.Busy() || r.kept.source == 0 {
 		return 0, false
 	}
-	patience := min(time.Duration(1+r.kept.bytes/bytesPerPatience)*time.Second, maxPatience)
-	return r.kept.source, r.loop.Monotonic() < r.kept.since+patience
+	return r.kept.source, r.isPatient()
 }
 
 // KeptBytes returns the space that the next transfer finds allocated. The receiver must not be Busy.
@@ -266,12 +304,7 @@ func (r *Receiver) closeAborted() {
 		source, bytes := r.release(t)
 		r.loop.Post(func() {
 			r.aborted = nil
-			if t.stored > 0 || bytes == 0 { // an attempt that had no answer does not renew the patience
-				r.keep(source, bytes)
-			}
-			if errors.Is(t.failure, errSourceFailed) && r.kept.source == t.from {
-				r.kept.source = 0
-			}
+			r.onReleased(t, source, bytes)
 			if !t.forRebuild {
 				r.cfg.ResumeFetch()
 			}
