@@ -75,3 +75,10 @@ func (n *Node) BeginErasure(ctx context.Context, label []byte) (*gc.Erasure, err
 	}
 	return nil, errs.New(errs.Unavailable, "the replica is not up to date")
 }
+
+// HasStagedData reports whether Config.Staging may have file data. No erasure covers that data.
+func (n *Node) HasStagedData() bool { return n.stateReceiver.HasData() }
+
+// DiscardStagedData starts to delete the files of interrupted state transfers, unless a transfer is
+// using them.
+func (n *Node) DiscardStagedData() { n.loop.Post(n.stateReceiver.DiscardKept) }

@@ -36,9 +36,13 @@
 // A source that refuses is asked again during that time. Only progress renews the time, and a source
 // is given up after maxFruitless interruptions without progress.
 //
-// The kept files take space, and may hold data that a purge has erased since. The receiver deletes
-// them when it cannot store a piece, when its disk is full, and when the replica is in a view and
-// needs no rebuild. A damaged replica in a view keeps them for maxPatience.
+// The kept files take space. The receiver deletes them when it cannot store a piece, when its disk is
+// full, and when the replica is in a view and needs no rebuild. A damaged replica in a view keeps them
+// for maxPatience.
+//
+// The staging may also hold data that was purged since, or that the source has yet to erase. So a node
+// reports no purge as erased while Receiver.HasData is true, and the erasure for a purge deletes the
+// kept files. An attempt that is under way continues, since the next one could copy the same data.
 //
 // # Invariants
 //

@@ -2,6 +2,7 @@ package transfer
 
 import (
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"dfs/internal/index"
@@ -62,7 +63,7 @@ type ReceiverConfig struct {
 }
 
 // A Receiver obtains one state transfer at a time, because all use the same storage. A transfer for
-// catching up displaces one for a rebuild. The methods belong to the event loop.
+// catching up displaces one for a rebuild. The methods belong to the event loop, except for HasData.
 type Receiver struct {
 	cfg  ReceiverConfig
 	loop *loop.Loop
@@ -72,6 +73,8 @@ type Receiver struct {
 	kept    remains   // valid unless the receiver is Busy
 	lastID  uint64
 	retryAt time.Duration // earliest next attempt to catch up, by the monotonic clock, or 0
+
+	hasData atomic.Bool // see HasData
 }
 
 // remains describes the files that interrupted transfers have left in the staging.
@@ -95,6 +98,7 @@ func NewReceiver(l *loop.Loop, cfg ReceiverConfig) *Receiver {
 
 // keep replaces what is known of the kept files, and renews the patience.
 func (r *Receiver) keep(files remains) {
+	r.hasData.Store(files.bytes > 0)
 	r.kept = remains{}
 	if files.bytes > 0 {
 		r.kept = files
@@ -224,6 +228,7 @@ func (r *Receiver) storeNext(t *incoming) {
 	t.queue[0] = nil
 	t.queue = t.queue[1:]
 	t.storing = true
+	r.hasData.Store(true)
 	r.loop.Work(func() {
 		stored, err := t.store(piece, r.cfg.Staging)
 		t.failure = err // not on the event loop, which may stop before it hears of the failure
@@ -333,13 +338,24 @@ func (r *Receiver) OnPeerDown(p ids.NodeID) {
 
 // Tick resumes the log fetch when a pause has passed, and deletes kept files that should go.
 func (r *Receiver) Tick() {
-	if !r.Busy() && r.kept.bytes > 0 && !r.mayKeep() {
-		r.aborted = &incoming{failure: errNotKept}
-		r.closeAborted()
+	if r.kept.bytes > 0 && !r.mayKeep() {
+		r.DiscardKept()
 	}
 	if r.retryAt > 0 && r.loop.Monotonic() >= r.retryAt {
 		r.retryAt = 0
 		r.cfg.ResumeFetch()
+	}
+}
+
+// HasData reports whether the staging may have data, of the active transfer or of an earlier one. It
+// is safe for concurrent use.
+func (r *Receiver) HasData() bool { return r.hasData.Load() }
+
+// DiscardKept starts to delete the files of interrupted transfers, unless a transfer is using them.
+func (r *Receiver) DiscardKept() {
+	if !r.Busy() && r.kept.bytes > 0 {
+		r.aborted = &incoming{failure: errNotKept}
+		r.closeAborted()
 	}
 }
 

@@ -396,3 +396,26 @@ func TestKeptFiles(t *testing.T) {
 		}
 	}
 }
+
+// The receiver admits to having data from the first piece until the files are deleted.
+func TestHasData(t *testing.T) {
+	r := newTarget()
+	expect := func(when string, want bool) {
+		t.Helper()
+		drain(r.Host)
+		if r.HasData() != want || (r.staging.Log != nil) != want {
+			t.Fatalf("%s: HasData is %t, has files: %t", when, r.HasData(), r.staging.Log != nil)
+		}
+	}
+	s := newSource(t, 2, 4)
+	expect("at first", false)
+	r.copyFrom(t, s, 3)
+	r.DiscardKept()
+	expect("during an attempt", true)
+	r.breakLink(s)
+	expect("after an interruption", true)
+	r.restart()
+	expect("after a restart", true)
+	r.DiscardKept()
+	expect("after DiscardKept", false)
+}

@@ -25,7 +25,8 @@
 //	MT4  Defragmentation runs only while every disk of the group has a tenth free, and fills no
 //	     history budget beyond half.
 //	MT5  A node reports a purge as erased only if each of its replicas has completed an erasure that
-//	     began after the purge, and after the last move of any of its shards.
+//	     began after the purge, and after the last move of any of its shards, and if none of them has
+//	     files of a state transfer that is not installed.
 //	MT6  A backup delays neither the erasure of a purge nor, for long, the reuse of space on a disk
 //	     that is low.
 package maintenance

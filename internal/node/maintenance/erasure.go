@@ -49,6 +49,12 @@ func reachOf(p retention.Policy) time.Duration {
 	return all/4 + hourly/4 + daily/4 // each may be retention.Forever
 }
 
+// staging has the files of a replica's state transfers. It is implemented by shards.Node.
+type staging interface {
+	HasStagedData() bool
+	DiscardStagedData()
+}
+
 // eraser schedules the erasures of one replica (MT5). It is owned by runGC, except where noted.
 type eraser struct {
 	active    *gc.Erasure   // nil if none is in progress
@@ -59,6 +65,7 @@ type eraser struct {
 
 	defragmented sync.Map               // set of ids.Ino, filled by the event loop
 	erased       atomic.Pointer[uint64] // the number of purges that are erased; nil until it is known
+	staging      staging                // safe for concurrent use
 }
 
 // noteDefragment records the files whose data is copied to the end of the log. A copy that was in
@@ -132,6 +139,9 @@ func (w *worker) scheduleErasure(ctx context.Context, copied index.Reader, reste
 	ctx, cancel := context.WithTimeout(ctx, erasureBeginTimeout)
 	defer cancel()
 	e.active, _ = w.Engine.BeginErasure(ctx, next.encode()) // the next poll tries again
+	if next.purges > last.purges {
+		e.staging.DiscardStagedData()
+	}
 	e.scope = next
 	e.runs = 0
 	return e.active != nil
@@ -213,6 +223,9 @@ func (w *worker) erasedIn(groups []ids.Group) (least, most uint64, ok bool) {
 		}
 		least = min(least, *erased)
 		most = max(most, *erased)
+		if e.(*eraser).staging.HasStagedData() { // which may be older than any purge
+			least = 0
+		}
 	}
 	return least, most, true
 }

@@ -1,6 +1,7 @@
 package maintenance
 
 import (
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -92,12 +93,42 @@ func TestShorterPolicyIsErased(t *testing.T) {
 	})
 }
 
+type fakeStaging struct{ hasData atomic.Bool }
+
+func (s *fakeStaging) HasStagedData() bool { return s.hasData.Load() }
+func (s *fakeStaging) DiscardStagedData()  { s.hasData.Store(false) }
+
+// MT5: a purge deletes the files of an interrupted state transfer. Other erasures leave them.
+func TestPurgeDiscardsStagedData(t *testing.T) {
+	simulate(t, func(w *world) {
+		f := w.file(ids.RootIno, near)
+		f.write("secret")
+		w.pass(time.Second)
+		staged := &fakeStaging{}
+		staged.hasData.Store(true)
+		e, _ := w.nodes[near].erasers.Load(near)
+		e.(*eraser).staging = staged
+		w.keepAll(time.Second)
+		w.pass(time.Minute)
+		if !staged.HasStagedData() {
+			w.Fatal("the files were deleted without a purge")
+		}
+		f.purge()
+		f.awaitErased()
+		if staged.HasStagedData() {
+			w.Error("the files have outlasted the purge")
+		}
+	})
+}
+
 // MT5: a node reports no more than the replica that is furthest behind, and nothing while one is
 // stopped, or a disk may have other data.
 func TestErasedHere(t *testing.T) {
 	all := true
 	w := &worker{Tasks: &Tasks{cfg: Config{Stored: func() ([]ids.Group, bool) { return []ids.Group{5}, all }}}}
-	var root, five eraser
+	staged := &fakeStaging{}
+	root := eraser{staging: staged}
+	five := eraser{staging: &fakeStaging{}}
 	root.erased.Store(new(uint64(3)))
 	w.erasers.Store(ids.Group(0), &root)
 	if _, _, ok := w.erasedHere(); ok {
@@ -110,6 +141,10 @@ func TestErasedHere(t *testing.T) {
 	five.erased.Store(new(uint64(2)))
 	if least, most, ok := w.erasedHere(); !ok || least != 2 || most != 3 {
 		t.Errorf("got %d, %d, %v", least, most, ok)
+	}
+	staged.hasData.Store(true)
+	if least, most, ok := w.erasedHere(); !ok || least != 0 || most != 3 {
+		t.Errorf("with the files of a state transfer: got %d, %d, %v", least, most, ok)
 	}
 	all = false
 	if _, _, ok := w.erasedHere(); ok {

@@ -113,6 +113,7 @@ func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 	r.Engine.OnApply(w.activity.onApply)
 	r.Engine.OnApply(w.noteStreamTrim)
 	r.Engine.OnApply(w.noteDefragment)
+	w.eraser.staging = r.Engine
 	t.erasers.Store(r.ID, &w.eraser)
 	t.gauges.Store(r.Replica, &w.gauge)
 	return func(ctx context.Context) {
