@@ -2,6 +2,7 @@ package namespace
 
 import (
 	"slices"
+	"time"
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
@@ -125,7 +126,7 @@ func (a *acquisition) grant(dir ids.Ino, needed bool) bool {
 	if quota != nil && Refused(a.c.r, &inode) {
 		return false
 	}
-	if tree := a.inspectTree(dir, 0); !tree.inRoot || tree.barred || !a.isUnused(dir, needed) {
+	if tree := a.inspectTree(dir, 0); !tree.inRoot || tree.barred || !a.isUnused(dir, &inode, needed) {
 		return false
 	}
 	if len(d.dirs) == 0 {
@@ -137,19 +138,24 @@ func (a *acquisition) grant(dir ids.Ino, needed bool) bool {
 	return true
 }
 
+// recentChange is for how long after its latest change of a directory a mount counts as a writer there.
+const recentChange = 100 * time.Millisecond
+
 // isUnused reports whether no other mount has a lease or an intent on a directory. If ask is set,
 // isUnused also asks for the intents, and recalls the shared leases if only readers are in the way.
 //
 // A directory that another mount changes is not worth waiting for, because that mount's next change
 // would recall the exclusive lease. A recall of the shared leases there would only cost both mounts
-// the parts that they can share, such as Permissions.
-func (a *acquisition) isUnused(dir ids.Ino, ask bool) bool {
+// the parts that they can share, such as Permissions. A mount needs no intent to change names, so a
+// holder that has just changed the directory counts as a writer too.
+func (a *acquisition) isUnused(dir ids.Ino, inode *Inode, ask bool) bool {
 	others := slices.DeleteFunc(slices.Clone(a.tenures(dir)), func(t tenure) bool { return t.node == a.Holder.Node })
 	written := a.isExclusive(dir, a.Holder.Node)
 	read := false // a reader has a lease, or the intent with which it has recalled an exclusive lease
 	for _, t := range others {
 		intents := a.contest(t, dir, ask)
-		written = written || intents&^Exclusive != 0
+		justChanged := inode.Author.Node == t.node && a.now-hlc.Timestamp(inode.Ctime) < hlc.Timestamp(recentChange)
+		written = written || intents&^Exclusive != 0 || justChanged
 		read = read || t.lease != 0 || intents&Exclusive != 0
 	}
 	if ask && read && !written {

@@ -271,6 +271,13 @@ func TestAcquireSparesLeasesOfSharedDirectory(t *testing.T) {
 		t.Errorf("with an intent, the other mount has %+v", holding)
 	}
 	h.must(Return{Holder: writer, Intents: changes, Answers: true})
+	mkdir := Create{Parent: ids.RootIno, Name: "d", Mode: Directory.Mode()}
+	h.apply(WithAuthor(mkdir.Encode(), ids.Author{Node: writer.Node}))
+	h.must(acquire)
+	if holding := GetHolding(h.r(), writer.Node); len(holding.Recalls) != 0 {
+		t.Errorf("just after a change, the other mount has %+v", holding)
+	}
+	h.now += hlc.Timestamp(recentChange)
 	h.must(acquire)
 	if holding := GetHolding(h.r(), writer.Node); len(holding.Recalls) != 1 {
 		t.Errorf("without an intent, the other mount has %+v", holding)

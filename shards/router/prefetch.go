@@ -96,6 +96,13 @@ func (r *Router) Fetch(ctx context.Context, spans []Span) []Answer {
 	if c.cacheTag.Load() == 0 || c.local.Load() != nil {
 		return answers
 	}
+	r.cfg.Scheduler.Expect(ctx, func() bool { return len(r.fetchSlots) < cap(r.fetchSlots) })
+	select {
+	case r.fetchSlots <- struct{}{}:
+		defer func() { <-r.fetchSlots }()
+	case <-ctx.Done():
+		return answers
+	}
 	p, err := r.roundTrip(ctx, c.group, request{verb: verbFetch, spans: spans[:min(len(spans), maxSpans)]})
 	if err != nil {
 		return answers

@@ -55,15 +55,15 @@ func (r *Router) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, er
 	return r.newReader(ctx, sub, p.at, flagTracked), nil
 }
 
-// maxRowFetches limits the calls of ReadLatestWith that fetch their row at one time. Unlike a plain
-// ReadLatest, a fetch takes one of the clientSlots at its gateway while it waits for its group. During
-// a view change, the lookups of make -j32 would take all slots, and hold up the other groups too.
-const maxRowFetches = clientSlots / 4
+// maxFetches limits the concurrent fetches of ReadLatestWith, and likewise those of Fetch. Unlike a
+// plain ReadLatest, a fetch takes one of the clientSlots at its gateway while it waits for its group.
+// During a view change, the lookups of make -j32 would take all slots, and hold up the other groups too.
+const maxFetches = clientSlots / 4
 
 // ReadLatestWith is ReadLatest for a caller that goes on to read the row with a key. If that row is
 // not cached, the row comes in the same round trip.
 func (r *Router) ReadLatestWith(ctx index.Scope, sub ids.Subgroup, key []byte) (index.Reader, error) {
-	crowded := r.rowFetches.Add(1) > maxRowFetches
+	crowded := r.rowFetches.Add(1) > maxFetches
 	defer r.rowFetches.Add(-1)
 	if _, local := r.Locate(sub); local || crowded || r.IsCached(sub, key) {
 		return r.ReadLatest(ctx, sub)

@@ -41,6 +41,7 @@ type Router struct {
 	eager      atomic.Int32  // active calls of DeliverEagerly
 	requests   atomic.Uint64 // see Requests
 	rowFetches atomic.Int32  // calls of ReadLatestWith in progress
+	fetchSlots chan struct{} // has an element for each request of Fetch; see maxFetches
 	cache      cache
 	fresh      []freshness // by subgroup
 
@@ -73,6 +74,7 @@ func New(cfg Config) *Router {
 	r.nodeCalls.peers = map[ids.NodeID]*rpc.Calls[*nodeCall]{}
 	r.mount.Store(cfg.Incarnation)
 	r.fresh = make([]freshness, cfg.Shards+1)
+	r.fetchSlots = make(chan struct{}, maxFetches)
 	r.observer.Store(&group.Observer{
 		Applied:      func(ids.Subgroup, ids.NodeID, hlc.Timestamp, []byte) {},
 		Acknowledged: func(ids.Subgroup, []byte) {},

@@ -68,8 +68,12 @@ const (
 
 // BeforeRead must be called before each wait for a request.
 func (m *DelayMeter) BeforeRead() {
-	if m.skip == 0 && m.reader == 0 {
-		m.reader = uint32(unix.Gettid())
+	if m.skip > 0 {
+		return
+	}
+	// The goroutine may have moved, and the waits of its former thread are no longer its own.
+	if thread := uint32(unix.Gettid()); thread != m.reader {
+		m.reader = thread
 		m.before = runQueueTime(m.reader)
 	}
 }

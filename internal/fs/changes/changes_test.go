@@ -70,7 +70,6 @@ func TestLog(t *testing.T) {
 	}
 }
 
-// What happens outside of an interval hides no event within it.
 // A batch that removes a tree shows each removal, and a directory after its entries.
 func TestLogOfRemovedTree(t *testing.T) {
 	s := vfstest.NewStore(t)
@@ -84,6 +83,7 @@ func TestLogOfRemovedTree(t *testing.T) {
 	}
 }
 
+// What happens outside of an interval hides no event within it.
 func TestLogOfInterval(t *testing.T) {
 	s := vfstest.NewStore(t)
 	s.Run(t, "write f 1")

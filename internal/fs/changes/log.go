@@ -129,7 +129,8 @@ func (q *logQuery) find(follow bool) error {
 	}
 	slices.SortFunc(q.changes, func(a, b logChange) int {
 		return cmp.Or(cmp.Compare(b.time, a.time), cmp.Compare(b.new.at, a.new.at),
-			cmp.Compare(a.removedDir(), b.removedDir()),                                // a batch removes a directory after its younger entries
+			// A batch removes a directory after its entries, which are usually younger.
+			cmp.Compare(a.removedDir(), b.removedDir()),
 			strings.Compare(a.old.Name, b.old.Name), cmp.Compare(b.new.Ino, a.new.Ino), // a batch creates in that order
 			strings.Compare(a.new.Name, b.new.Name),
 			cmp.Compare(b.new.Dir, a.new.Dir), cmp.Compare(b.old.Dir, a.old.Dir), // hard links may have the same name

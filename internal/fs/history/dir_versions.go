@@ -77,7 +77,7 @@ func (h *History) collectChanges(
 		for _, child := range h.BindingsIn(ctx, retained, dirs, name) {
 			changes[child.Since] += 0
 			if child.Until < t.Until && child.Until > retained.From && child.Until != replaced {
-				changes[child.Until]--
+				changes[child.Until] -= 1 + h.entriesRemovedWith(ctx, child)
 			}
 			replaced = child.Since
 			if err := h.collectChanges(ctx, retained, child, changes); err != nil {
@@ -86,6 +86,22 @@ func (h *History) collectChanges(
 		}
 	}
 	return nil
+}
+
+// entriesRemovedWith returns how many entries a directory has lost at the moment at which its binding
+// ends. That is 0 unless one batch has emptied and removed the directory.
+func (h *History) entriesRemovedWith(ctx index.Scope, b Binding) int {
+	if b.Type != namespace.Directory {
+		return 0
+	}
+	before, _ := namespace.Stat(h.store.Before(ctx, ids.Namespace, b.Until), b.Ino)
+	if before.Entries == 0 {
+		return 0
+	}
+	if after, _ := namespace.Stat(h.store.Before(ctx, ids.Namespace, b.Until+1), b.Ino); after.Nlink > 0 {
+		return 0 // renamed
+	}
+	return int(before.Entries)
 }
 
 // versions returns the timestamps of a directory's versions, newest first (HI1). A version is a

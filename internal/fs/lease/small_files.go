@@ -53,8 +53,8 @@ type smallFile struct {
 }
 
 // A sweep follows the reads of small files in one directory, for as long as its lease lasts. It
-// fetches each file at most once, so no order of reads makes the mount fetch and drop the same
-// files again and again.
+// fetches each file at most once, whatever the order of the reads. The directory gets a new sweep if
+// programs have read in maxSweeps other directories meanwhile.
 type sweep struct {
 	dir    ids.Ino
 	trail  trail

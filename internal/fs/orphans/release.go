@@ -106,6 +106,10 @@ type finding struct {
 	excepted bool // the orphan's record names the mount
 }
 
+// maxLookups bounds the orphans that a survey looks up one by one. On a client each lookup may be a
+// round trip, and no file is deleted until the round is over.
+const maxLookups = 1024
+
 // survey fills s. Unless inSync is set, any orphan may have an exception of this mount.
 func (m *Mount) survey(ctx index.Scope, s *survey, inSync bool) error {
 	self := m.cfg.Cluster.Self()
@@ -126,7 +130,7 @@ func (m *Mount) survey(ctx index.Scope, s *survey, inSync bool) error {
 		}
 		return true
 	}
-	limit := max(minLookups, int(announced.Orphans/rowsPerLookup))
+	limit := min(max(minLookups, int(announced.Orphans/rowsPerLookup)), maxLookups)
 	inUse, few := m.cfg.Users.InUse(limit)
 	if !inSync || !few || len(kept) > limit {
 		namespace.Orphans(names, 0, examine)

@@ -41,8 +41,9 @@ const (
 
 	// reclaimTimeout is how long a write waits for the space of removed files. The reapers may need
 	// four rounds: to announce a file, to evict it from a kernel, to release it, and to delete it.
-	// The first member may have to poll for the first round and for the last.
-	reclaimTimeout = 4*reapMaxDelay + 2*reapPollInterval
+	// The first member may have to poll for the first round and for the last. A fifth round is
+	// the margin for a busy cluster.
+	reclaimTimeout = 5*reapMaxDelay + 2*reapPollInterval
 	// reclaimBackoff is how long writes fail without waiting after a reclaimTimeout. The removed
 	// files are probably still open somewhere, and each further write would wait in vain.
 	reclaimBackoff = 10 * time.Second
