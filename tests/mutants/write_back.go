@@ -14,7 +14,7 @@ var writeBack = []mutant{
 	one("a directory with a queue is leased to a reader", chains,
 		"namespace/lease_ops.go", "if l.isExclusive(claim.Dir, o.Holder.Node) {", "if false {"),
 	one("a queue starts in a directory that another mount uses", "./namespace TestAcquireRefusals",
-		"namespace/acquire.go", " || !a.isUnused(dir, needed)", ""),
+		"namespace/acquire.go", " || !a.isUnused(dir, &inode, needed)", ""),
 	one("a queue starts in a recalled tree", "./namespace TestExclusiveConflicts",
 		"namespace/acquire.go", "tree.barred = true", ""),
 	one("a queued directory is not exclusive", "./namespace TestBatchMatchesPreviews",
