@@ -88,7 +88,7 @@ var directoryLeases = []mutant{
 	one("a leased directory keeps its old entries", tenants, "shards/router/family_cache.go",
 		"c.deleteLocked(cacheKey{hash: hash, verb: verbScan})", ""),
 	one("an echoed row stays cached after its lease", groups, "shards/router/tracker.go",
-		"t.keys[group.Hash(c.Sub, row.Key)] = struct{}{}", ""),
+		"t.keys[group.Hash(c.Sub, row.Key)] = struct{}{}", "_ = row"),
 	one("the recall of a lease waits for a tick", holderTest+"TestRecall", "shards/router/tracker.go",
 		"t.eager || t.urgent", "t.eager"),
 
