@@ -16,7 +16,7 @@ import (
 // ones, so the bytes tell which write a reader has seen.
 const smallFiles, smallBytes = 4, 8
 
-func smallItem(ino ids.Ino) item { return item{ids.ShardOf(ino, dataShards), ino} }
+func smallItem(ino ids.Ino) item { return item{sub: ids.ShardOf(ino, dataShards), ino: ino} }
 
 // createSmall creates the small files. It skips the inode numbers that workers write to without an
 // intent.
