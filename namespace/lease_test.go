@@ -161,7 +161,7 @@ func TestIntentOutlastsRevocation(t *testing.T) {
 		t.Errorf("the result is %+v", res)
 	}
 	h.now += hlc.Timestamp(abandonedAfter)
-	if h.lease(writer, Claim{Dir: 9, Parts: AllParts}).Granted[0].Parts != Paths|Listing {
+	if h.lease(writer, Claim{Dir: 9, Parts: AllParts}).Granted[0].Parts != AllParts&^Contents {
 		t.Error("a dead mount must keep its intent on contents, and no other")
 	}
 }
