@@ -438,6 +438,34 @@ func (s *session) synced(q *request, fn func()) {
 // replicas. One check for losses at the start of a session is enough (RT5), because a later loss
 // would stop the replica, and so end the session.
 func (s *session) sync(q *request) {
+	if q.version.View() > s.replica.Engine.LastView() {
+		s.router.cfg.Scheduler.Go(func() { s.syncInLatestView(q) })
+	} else {
+		s.syncHere(q)
+	}
+}
+
+// syncInLatestView is sync for a version from a view that this replica has not installed.
+//
+// The group may have gone on without this replica, whose sessions last for another sessionGrace. The
+// replica would then not find the version, and would fence a router although nothing was lost. A
+// linearizable read succeeds only in the group's latest view, so the check waits for such a read.
+func (s *session) syncInLatestView(q *request) {
+	read, err := s.replica.Engine.ReadLatestAsync(q.sub)
+	if err == nil {
+		ctx := s.context()
+		s.router.cfg.Scheduler.Expect(ctx, read.Ready)
+		_, err = read.Wait(ctx)
+	}
+	if err != nil {
+		s.end()
+		return
+	}
+	s.syncHere(q)
+}
+
+// syncHere is sync in the view that the replica has now.
+func (s *session) syncHere(q *request) {
 	owned := s.replica.State(q.sub) == group.Owned
 	s.synced(q, func() {
 		switch {

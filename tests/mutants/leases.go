@@ -84,6 +84,9 @@ var directoryLeases = []mutant{
 	one("a change brings a row that nobody tracks", tenants, "shards/router/tracker.go",
 		"index.Family(row.Key) == nil && t.tracks(group.Hash(c.Sub, row.Key)) && ", "index.Family(row.Key) == nil && "),
 
+	one("a replica that has left its group reports a later version as lost", objects, "shards/router/session.go",
+		"q.version.View() > s.replica.Engine.LastView()", "false"),
+
 	// The router's cache.
 	one("a leased directory keeps its old entries", tenants, "shards/router/family_cache.go",
 		"c.deleteLocked(cacheKey{hash: hash, verb: verbScan})", ""),
