@@ -156,7 +156,10 @@ func TestFailoverInvalidatesPages(t *testing.T) {
 func TestLockRevalidatesRemoteFiles(t *testing.T) {
 	m, _ := mountRemote(t)
 	f, overwrite := m.cacheFile(t, "data")
-	lock := m.openFile(t, "lock", os.O_RDWR) // in another shard
+	lock := m.openFile(t, "lock", os.O_RDWR)          // in another shard
+	must(t, unix.Flock(int(lock.Fd()), unix.LOCK_EX)) // the first lock refreshes the new files in any case
+	must(t, unix.Flock(int(lock.Fd()), unix.LOCK_UN))
+	cachePage(t, f, 0)
 	overwrite()
 	must(t, unix.Flock(int(lock.Fd()), unix.LOCK_EX))
 	if cachedPage(t, f) {
