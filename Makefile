@@ -57,7 +57,7 @@ seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 .PHONY: help build package demo test long check race faults posix suites systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race prepare-tests precompile runner
 .PHONY: posix-three posix-five posix-clients
 .PHONY: image kubernetes kubernetes-cluster kubernetes-programs
-.PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-s3 soak-fuzz
+.PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-s3 soak-fuzz soak-mutants
 
 help: ## list the targets
 	@printf 'usage: make TARGET\n\n'
@@ -203,10 +203,10 @@ sim: runner ## simulate whole clusters: the seeds after those of test and long u
 	$(call simulate,./tests/sim/groups,Objects$(if $(SEED),,|LostViews|Copies|Disks),30,$(SEEDS) / 2)
 	$(call simulate,./tests/sim/groups,Leases|WriteBack|Jobs|Rights$(if $(SEED),,|Formation|Disasters|Images),30,$(SEEDS) / 5)
 
-SOAK ?= groups objects leases engine clusters s3 fuzz
+SOAK ?= groups objects leases engine clusters s3 fuzz mutants
 soak_sim = $(gotest) -v -timeout 0 $(1) -run '^$(2)$$' -args -first=$(FIRST) -seeds=$(SOAK_SEEDS)
 
-soak: $(addprefix soak-,$(SOAK)) ## hours of faults: SOAK="groups objects leases engine clusters s3 fuzz", SOAK_SEEDS=100000 from FIRST=1
+soak: $(addprefix soak-,$(SOAK)) ## hours of faults: SOAK="groups objects leases engine clusters s3 fuzz mutants", SOAK_SEEDS=100000 from FIRST=1
 
 soak-groups: prepare
 	$(call soak_sim,./tests/sim/groups,TestSim) -failures=100
@@ -242,6 +242,8 @@ soak-s3: prepare
 	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=minio
 	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=weed
 
+soak-mutants: mutants
+
 soak-fuzz:
 	$(MAKE) --no-print-directory fuzz FUZZTIME=30s
 
@@ -250,8 +252,9 @@ model: runner ## check the Promela models of view change, takeover and hand-over
 	@set -o pipefail; $(runner) -v ./tests/model | grep -a -v -e '^=== '
 
 # Some mutants are caught when a test gives up waiting, which leaves a core idle.
-mutants: prepare ## every seeded bug must be caught by a test
-	@set -o pipefail; $(gotest) -timeout 60m -parallel $$(($$(nproc) + 1)) -v ./tests/mutants -args -all | grep -a -v -e '^=== ' -e '--- PASS'
+mutants: prepare ## every seeded bug must be caught by a test; LONG= runs only those of the simulators
+	@set -o pipefail; $(gotest) -timeout 60m -parallel $$(($$(nproc) + 1)) -v ./tests/mutants -args -all $(if $(LONG),,-simulated) | \
+		grep -a -v -e '^=== ' -e '--- PASS'
 
 bench: build ## build bin/dfs-bench, which measures and compares dfs binaries
 	$(verbs_build) go build $(verbs_tags) -o bin/dfs-bench ./tests/bench/dfs-bench

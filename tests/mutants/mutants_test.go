@@ -20,6 +20,7 @@ import (
 
 var (
 	allFlag   = flag.Bool("all", false, "run the tests against every mutant, which takes minutes")
+	simFlag   = flag.Bool("simulated", false, "with -all, omit the mutants that unit tests must catch")
 	seedsFlag = flag.String("seeds", "400", "number of simulator seeds to try per mutant")
 )
 
@@ -387,6 +388,7 @@ func TestMutantsAreCaught(t *testing.T) {
 	var mu sync.Mutex
 	var lines []line
 	var escaped []string
+	selected := 0
 	t.Cleanup(func() {
 		if *updateFlag {
 			updateSeeds(t, lines)
@@ -396,11 +398,15 @@ func TestMutantsAreCaught(t *testing.T) {
 			fmt.Printf("%-66s %-18s %6.1fs  %s\n", l.name, l.by, l.took.Seconds(), l.caught)
 		}
 		fmt.Printf("%d of %d mutants caught in %v, %v of it to compile\n",
-			len(lines), len(table), time.Since(began).Round(time.Second), bins.compiling.Round(time.Second))
+			len(lines), selected, time.Since(began).Round(time.Second), bins.compiling.Round(time.Second))
 		fmt.Print(strings.Join(escaped, "")) // last, where a reader of a long log looks
 	})
 	for i, m := range table {
+		if *simFlag && !m.simulated() {
+			continue
+		}
 		t.Run(m.name, func(t *testing.T) {
+			selected++
 			t.Parallel()
 			l, problem := bins.catch(t, i+1, recorded[m.name])
 			mu.Lock()
