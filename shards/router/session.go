@@ -438,18 +438,23 @@ func (s *session) synced(q *request, fn func()) {
 // replicas. One check for losses at the start of a session is enough (RT5), because a later loss
 // would stop the replica, and so end the session.
 func (s *session) sync(q *request) {
-	if q.version.View() > s.replica.Engine.LastView() {
+	engine := s.replica.Engine
+	named := max(q.version, q.landmark.Version)
+	if named.View() > engine.LastView() || q.limit > 0 && engine.LeaseRemaining() == 0 {
 		s.router.cfg.Scheduler.Go(func() { s.syncInLatestView(q) })
 	} else {
 		s.syncHere(q)
 	}
 }
 
-// syncInLatestView is sync for a version from a view that this replica has not installed.
+// syncInLatestView is sync for a request that may concern a view which this replica has not
+// installed.
 //
 // The group may have gone on without this replica, whose sessions last for another sessionGrace. The
-// replica would then not find the version, and would fence a router although nothing was lost. A
-// linearizable read succeeds only in the group's latest view, so the check waits for such a read.
+// replica would then not find a later version or landmark, and would fence a router although
+// nothing was lost. The replica would also report a subgroup as durable, although the later view has
+// operations on it that no member has synced. A linearizable read succeeds only in the group's
+// latest view, so the sync waits for such a read.
 func (s *session) syncInLatestView(q *request) {
 	read, err := s.replica.Engine.ReadLatestAsync(q.sub)
 	if err == nil {

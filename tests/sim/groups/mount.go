@@ -283,6 +283,21 @@ func (w *worker) sync(subs ...ids.Subgroup) {
 	w.check(w.router.Sync(context.Background(), subs...), "Sync")
 	w.c.note(w.id, "has synced %v", subs)
 	w.syncs = append(w.syncs, syncCall{subs, began, w.s.tick()})
+	w.checkDurable(subs, began)
+}
+
+// checkDurable checks that some replica has synced each operation on subs that had finished before
+// a Sync began (GS6). checkSyncs notices such a fault only if a crash happens to follow at once.
+func (w *worker) checkDurable(subs []ids.Subgroup, began moment) {
+	for _, o := range w.s.operations {
+		e := o.result
+		if e == nil || e.kind != errs.OK || o.finished > began || !slices.Contains(subs, o.sub) {
+			continue
+		}
+		if e.at > w.c.synced[e.group] && !w.s.crashed(e.executed, w.s.clock) {
+			fail("GS6: no replica has synced %v, although %s has synced its subgroup", e, name(w.id))
+		}
+	}
 }
 
 func (w *worker) readLatest(sub ids.Subgroup, withHead bool) {
