@@ -162,9 +162,10 @@
 //     all older orphans, except for those that it keeps, and must refuse to open them.
 //   - The node submits Reap, which deletes the orphans that all mounts have released.
 //
-// A release is one row, however many orphans it covers, so the cost of a removal does not grow with
-// the number of mounts. An exception is stored in the record of its orphan. So a mount can keep any
-// number of orphans for any time, and its row neither grows nor holds back other orphans.
+// A release is one row, however many orphans it covers, so the operations for a removal do not grow
+// with the number of mounts. (A mount that uses many inodes still reads the list of orphans.) An
+// exception is stored in the record of its orphan. So a mount can keep any number of orphans for
+// any time, and its row neither grows nor holds back other orphans.
 //
 // The contents of a regular file are in a data shard, and take a second operation to delete. A
 // crash in between must not leak them. So an orphan record marked Gone remains until Dropped

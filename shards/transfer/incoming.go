@@ -27,7 +27,7 @@ type incoming struct {
 	log      *versionlog.Import // opened for the first piece; nil again once closed
 	index    index.KV
 	stored   uint64 // number of pieces
-	reached  uint64 // number of the last segment of which a piece has arrived
+	reached  uint64 // 1 + the number of the last segment of which a piece has arrived, or 0
 	offered  uint64 // number of segments whose checksums have been computed
 	complete bool
 	failure  error // of the last store
@@ -68,7 +68,7 @@ func (t *incoming) store(b []byte, staging Staging) (r receipt, err error) {
 		if piece.Segment.Off == 0 {
 			r.unsynced = t.log
 		}
-		t.reached = piece.Segment.Number
+		t.reached = piece.Segment.Number + 1
 		err = t.log.Put(piece.Segment)
 	case wire.PieceEnd:
 		err = errors.Join(t.log.Finish(piece.End), t.index.Flush(), t.close())

@@ -116,7 +116,7 @@ func (r *Receiver) onReleased(t *incoming, source ids.NodeID, bytes int64) {
 	k := &r.kept
 	k.bytes = bytes
 	switch {
-	case bytes == 0, t.stored > 0 && (t.from != k.source || t.reached > k.reached):
+	case bytes == 0, t.reached > 0 && (t.from != k.source || t.reached > k.reached):
 		r.keep(remains{source: source, bytes: bytes, reached: t.reached})
 	case t.from != k.source:
 	case errors.Is(t.failure, errSourceFailed):

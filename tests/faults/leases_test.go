@@ -78,8 +78,7 @@ func (c *cluster) checkWalksAreCheap() {
 		{1, `for d in $(seq 50); do mkdir d$d; for f in $(seq 20); do echo x > d$d/f$f; done; done
 			touch -d yesterday */*; git init -q; git add .`, `git --no-optional-locks status`, 50},
 		{1, `for f in $(seq 1000); do echo x > f$f; done`, `cat *`, 100},
-		// The files of each directory are in three groups here, so their contents alone take 60 requests.
-		{1, `for d in $(seq 20); do mkdir d$d; for f in $(seq 50); do echo x > d$d/f$f; done; done`, `grep -r x`, 120},
+		{1, `for d in $(seq 20); do mkdir d$d; for f in $(seq 50); do echo x > d$d/f$f; done; done`, `grep -r x`, 100},
 		// Reports of closes follow. A program for each file rules out a burst, whose queue would be sent during the count.
 		{firstClient, `for f in $(seq 200); do echo x | tee f$f; done; stat f?`, `stat *`, 10},
 	} {

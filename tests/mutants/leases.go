@@ -44,6 +44,8 @@ var directoryLeases = []mutant{
 		"current != file.version {", "current != file.version && false {"),
 	one("a fetched file outlasts the term", holderTest+"TestSmallFileOfSilentHolder", "internal/fs/lease/small_files.go",
 		"file == nil || h.Remaining(c) == 0", "file == nil"),
+	one("random reads fetch without a bound", holderTest+"TestRandomReadsFetchLittle", "internal/fs/lease/small_files.go",
+		"return m.waste > maxWaste", "return false"),
 	one("a fetched file escapes the guard", "./shards/router TestGuardedFetch", "shards/router/prefetch.go",
 		"if !s.mayRead(ctx, &q) {", "if false {"),
 
@@ -85,7 +87,10 @@ var directoryLeases = []mutant{
 		"index.Family(row.Key) == nil && t.tracks(group.Hash(c.Sub, row.Key)) && ", "index.Family(row.Key) == nil && "),
 
 	one("a replica that has left its group reports a later version as lost", objects, "shards/router/session.go",
-		"q.version.View() > s.replica.Engine.LastView()", "false"),
+		"named.View() > engine.LastView() || ", ""),
+	one("a replica that has left its group reports a subgroup as durable", "./tests/sim/groups TestSyncOnExcludedNode",
+		"shards/router/session.go",
+		" || q.limit > 0 && engine.LeaseRemaining() == 0", ""),
 
 	// The router's cache.
 	one("a leased directory keeps its old entries", tenants, "shards/router/family_cache.go",

@@ -47,7 +47,9 @@
 // A program that reads many small files would wait for a round trip for each. So on the second such
 // read in a directory with a lease on Contents, the mount fetches the files of up to 64 KiB that
 // are likely to follow, with one request for each group (small_files.go). It fetches further ahead
-// with each read, and keeps at most 8 MiB.
+// with each read, and keeps at most 8 MiB. Once programs have read in three directories within a
+// second, the requests also cover the directories that a walk of the tree would reach next. The
+// mount stops fetching ahead while programs leave too many of the files unread.
 //
 // Each file arrives with its attributes, which every change of the contents rewrites. The mount
 // uses the bytes only if the lease shows that the file still has those attributes. So no change has

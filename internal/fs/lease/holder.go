@@ -54,6 +54,7 @@ type Stats struct {
 	Queued          uint64 // changes of the namespace that have been queued
 	Drains          uint64 // calls that have waited until the queue was applied
 	FetchedAhead    int    // bytes that count towards the limit for small files at present
+	FetchedBytes    uint64 // bytes of small files that have been asked for ahead of their reads
 }
 
 // A Holder has the leases and intents of one node or client. It is safe for concurrent use, and its goroutines end
@@ -77,6 +78,9 @@ type Holder struct {
 	surveys      []*survey         // that are under way
 	paths        []namespace.Claim // the claims that Want has collected
 	pathsAfter   time.Duration     // takePaths asks for no lease before this time
+
+	recalled   []ids.Ino     // see isIdleAmidRecallsLocked
+	recalledAt time.Duration // of the latest answer to a recall
 
 	small smallFiles
 

@@ -397,3 +397,29 @@ func TestWantKeepsLease(t *testing.T) {
 		}
 	})
 }
+
+// A writer that works through a tree waits for three recalls if the reader is idle. A reader that is
+// still at work keeps its other leases.
+func TestIdleReaderGivesWay(t *testing.T) {
+	for _, idle := range []bool{true, false} {
+		run(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *mount) {
+			var dirs []namespace.Claim
+			for i := range 10 {
+				dirs = append(dirs, listingOf(writer.create(ids.RootIno, fmt.Sprint(i), namespace.Directory)))
+			}
+			for _, dir := range dirs {
+				reader.mustGet(dir)
+			}
+			for _, dir := range dirs[1:] {
+				time.Sleep(time.Millisecond)
+				if !idle && reader.Remaining(dirs[0]) == 0 {
+					t.Error("a reader has returned a lease that it keeps using")
+				}
+				writer.intend(dir)
+			}
+			if recalls := reader.Stats().Recalls; idle && recalls != 3 {
+				t.Errorf("%d recalls for %d directories", recalls, len(dirs)-1)
+			}
+		})
+	}
+}

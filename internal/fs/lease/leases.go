@@ -209,7 +209,8 @@ func (h *Holder) review(ctx context.Context) error {
 
 // answerRecalls returns the recalled leases. The mount may not know a recalled lease, if a crash
 // has lost an earlier Return. The answer also returns all leases that were not used for a term,
-// because a writer such as rm -r would go on to recall them one by one.
+// because a writer such as rm -r would go on to recall them one by one. For the same reason, a mount
+// whose programs are idle soon returns all of its leases; see isIdleAmidRecallsLocked.
 func (h *Holder) answerRecalls(ctx context.Context, recalls []namespace.Recall) error {
 	if len(recalls) == 0 {
 		return nil
@@ -228,13 +229,36 @@ func (h *Holder) answerRecalls(ctx context.Context, recalls []namespace.Recall) 
 			h.guessAfter = h.cfg.Monotonic() + demandWindow
 		}
 	}
+	idle := namespace.LeaseTerm
+	if h.isIdleAmidRecallsLocked(claims) {
+		idle = 0
+	}
 	h.mu.Unlock()
 	if parts&namespace.Exclusive != 0 {
 		if err := h.giveBack(ctx, namespace.Return{Delegation: true}); err != nil || claims == nil {
 			return err
 		}
 	}
-	return h.returnLeases(ctx, append(claims, h.idleLeases(namespace.LeaseTerm)...))
+	return h.returnLeases(ctx, append(claims, h.idleLeases(idle)...))
+}
+
+// isIdleAmidRecallsLocked notes recalled claims. It reports whether walkSubdirs directories have been
+// recalled since a program last used any lease. Another mount is then changing a tree that this
+// mount has finished reading, and would wait for a recall in each further directory.
+func (h *Holder) isIdleAmidRecallsLocked(recalled []namespace.Claim) bool {
+	for _, l := range h.leases {
+		if l.used > h.recalledAt {
+			h.recalled = nil
+			break
+		}
+	}
+	h.recalledAt = h.cfg.Monotonic()
+	for _, c := range recalled {
+		if len(h.recalled) < walkSubdirs && !slices.Contains(h.recalled, c.Dir) {
+			h.recalled = append(h.recalled, c.Dir)
+		}
+	}
+	return len(h.recalled) == walkSubdirs
 }
 
 func (h *Holder) returnIdleLeases(ctx context.Context, idle time.Duration) error {
@@ -310,7 +334,7 @@ func (h *Holder) stopUsing(claims []namespace.Claim) {
 			}
 		}
 		if c.Parts&namespace.Contents != 0 {
-			h.small.forgetDir(c.Dir)
+			h.small.forgetDir(c.Dir, h.cfg.Monotonic())
 		}
 	}
 	recalled := h.observer.Recalled

@@ -27,7 +27,16 @@ const (
 	// ahead in its directory. A program that reads only two files thus causes little work.
 	aheadPerRead = 128 << 10
 	// maxSweeps bounds the directories in which the mount follows the reads.
-	maxSweeps = 32
+	maxSweeps = 64
+	// maxDirsAhead bounds the directories whose first files the mount fetches before a program that
+	// walks a tree has reached them.
+	maxDirsAhead = 16
+
+	// The mount stops fetching ahead while smallFiles.waste exceeds maxWaste. The waste shrinks by
+	// each fetched file that is read, and by wastePerSecond. Without that bound, random reads in many
+	// directories would fetch dozens of files for each one that is read.
+	maxWaste       = maxSmallBytes / 2
+	wastePerSecond = 1 << 20
 	// fetchPatience bounds the wait of a read for a fetch. The fetch may be stuck on another file,
 	// such as a damaged one. The read then asks for its own file.
 	fetchPatience = 100 * time.Millisecond
@@ -40,7 +49,8 @@ type smallFiles struct {
 	bytes  int      // the sum of the charges of files
 	sweeps []*sweep // least recently used first
 
-	eagerAfter time.Duration // see isEager
+	waste   float64 // the charges of files that were dropped unread, as of wasteAt; see maxWaste
+	wasteAt time.Duration
 }
 
 // A smallFile is a file that the mount has fetched, or is fetching.
@@ -58,7 +68,7 @@ type smallFile struct {
 type sweep struct {
 	dir    ids.Ino
 	trail  trail
-	reads  int
+	reads  int  // 0 if the mount only expects a program to reach the directory
 	misses uint // reads of files that the sweep had not reached
 	used   time.Duration
 	bytes  int // the sweep's part of smallFiles.bytes
@@ -113,7 +123,7 @@ func versionOf(row []byte) (_ contents.Attr, small bool) {
 func (h *Holder) noteSmallRead(c namespace.Claim) (leased bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if l := h.leases[c.Dir]; l == nil || l.parts&namespace.Contents == 0 {
+	if !h.hasContentsLocked(c.Dir) {
 		return false
 	}
 	now := h.cfg.Monotonic()
@@ -124,10 +134,13 @@ func (h *Holder) noteSmallRead(c namespace.Claim) (leased bool) {
 	s.trail = trail{previous: s.trail.current, current: c.For}
 	s.reads++
 	switch {
-	case s.unread != nil:
-		h.fetchAheadLocked(s)
-	case !s.listing && (s.reads > 1 || h.small.isEager(now)):
+	case s.listing || h.small.isWasteful(now):
+	case s.unread == nil && (s.reads > 1 || h.small.isWalking(now)):
 		h.startListingLocked(s)
+	case s.reads == 1 && h.small.dirsAhead(now) > 0:
+		h.startListingLocked(s)
+	default:
+		h.fetchAheadLocked(s)
 	}
 	return true
 }
@@ -163,49 +176,119 @@ func (h *Holder) takeSmallFile(ctx index.Scope, c namespace.Claim) *smallFile {
 		// The guess at the order may be wrong: the files 0 and 1 also follow each other by name, but
 		// 10 comes next. The sweep guesses again ever more rarely, since reads may be random.
 		s.misses++
-		if bits.OnesCount(s.misses) == 1 && !s.listing {
+		if bits.OnesCount(s.misses) == 1 && !s.listing && !h.small.isWasteful(h.cfg.Monotonic()) {
 			h.startListingLocked(s)
 		}
 	}
 	if file == nil || !file.arrived {
 		return nil
 	}
+	h.small.addWaste(-file.charge, h.cfg.Monotonic())
 	return file
 }
 
 func (h *Holder) startListingLocked(s *sweep) {
 	s.listing = true
 	from := s.trail
-	h.tasks.Go(func() { h.listSweep(s, from) })
+	dirsAhead := h.small.dirsAhead(h.cfg.Monotonic())
+	h.tasks.Go(func() { h.listSweep(s, from, dirsAhead) })
 }
 
-// listSweep orders the files of a directory, and starts the fetches that are due. Like a survey,
-// it leaves out a directory with more than surveyEntries, whose files have no attributes in the
-// router's cache.
-func (h *Holder) listSweep(s *sweep, from trail) {
+// listSweep orders the files of a sweep's directory, and starts the fetches that are due. It also
+// begins sweeps in up to dirsAhead directories that are likely to follow, so that the files of
+// many small directories share each request.
+func (h *Holder) listSweep(s *sweep, from trail, dirsAhead int) {
 	limited, cancel := h.tasks.WithTimeout(context.Background(), surveyTimeout)
 	defer cancel()
 	ctx := index.NewScope(limited)
-	var order []ids.Ino
-	unread := map[ids.Ino]bool{}
-	for _, dir := range h.fetchListings(ctx, []ids.Ino{s.dir}, new(surveyEntries)) {
-		for _, e := range from.ahead(listEntries(h.router.Applied(ctx, ids.Namespace), dir, namespace.Regular)) {
-			order = append(order, e.ino)
-			unread[e.ino] = true
-		}
+	files, order := from.ahead(h.listLeased(ctx, s.dir, namespace.Regular))
+	dirs := h.dirsAfter(ctx, s.dir, order, dirsAhead)
+	filesAhead := make([][]entry, len(dirs))
+	for i, dir := range dirs {
+		filesAhead[i] = h.listLeased(ctx, dir, namespace.Regular)
+		slices.SortFunc(filesAhead[i], order)
 	}
-	delete(unread, from.previous)
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	defer h.changed.Broadcast()
 	s.listing = false
-	s.order = order
-	if s.unread == nil {
-		s.unread = unread
+	if h.small.find(s.dir) != s {
+		return
 	}
-	if h.small.find(s.dir) == s {
-		h.fetchAheadLocked(s)
+	s.setOrder(files)
+	delete(s.unread, from.previous)
+	due := []*sweep{s}
+	for i, dir := range dirs {
+		if len(filesAhead[i]) > 0 && h.small.find(dir) == nil && h.hasContentsLocked(dir) {
+			next := h.small.use(dir, h.cfg.Monotonic())
+			next.setOrder(filesAhead[i])
+			due = append(due, next)
+		}
 	}
-	h.changed.Broadcast()
+	h.fetchAheadLocked(due...)
+}
+
+func (h *Holder) hasContentsLocked(dir ids.Ino) bool {
+	l := h.leases[dir]
+	return l != nil && l.parts&namespace.Contents != 0
+}
+
+// listLeased returns the entries of one type in a directory with a lease on Contents. Like a
+// survey, listLeased leaves out a directory with more than surveyEntries, whose files have no
+// attributes in the router's cache.
+func (h *Holder) listLeased(ctx index.Scope, dir ids.Ino, wanted namespace.Type) []entry {
+	if h.held(dir).parts&namespace.Contents == 0 || len(h.fetchListings(ctx, []ids.Ino{dir}, new(surveyEntries))) == 0 {
+		return nil
+	}
+	return listEntries(h.router.Applied(ctx, ids.Namespace), dir, wanted)
+}
+
+// dirsAfter returns up to limit directories that follow dir in a depth-first walk with the given
+// order. It climbs and descends only through directories with a lease on Contents.
+func (h *Holder) dirsAfter(ctx index.Scope, dir ids.Ino, order visitOrder, limit int) (dirs []ids.Ino) {
+	// descend visits the subdirectories of parent that follow done, or all if done is 0.
+	var descend func(parent, done ids.Ino)
+	descend = func(parent, done ids.Ino) {
+		subdirs := h.listLeased(ctx, parent, namespace.Directory)
+		slices.SortFunc(subdirs, order)
+		for _, sub := range subdirs[indexOf(subdirs, done)+1:] {
+			if len(dirs) < limit {
+				dirs = append(dirs, sub.ino)
+				descend(sub.ino, 0)
+			}
+		}
+	}
+	// The climb is bounded too: rows that were cached at different times may show a cycle.
+	var done ids.Ino
+	for range limit {
+		if len(dirs) == limit || dir == done || h.held(dir).parts&namespace.Contents == 0 {
+			break
+		}
+		descend(dir, done)
+		inode, err := namespace.Stat(h.router.Applied(ctx, ids.Namespace), dir)
+		if err != nil {
+			break
+		}
+		done = dir
+		dir = inode.Parent
+	}
+	return dirs
+}
+
+// setOrder sets the order in which a sweep fetches its files. The first call also marks the files as unread.
+func (s *sweep) setOrder(files []entry) {
+	first := s.unread == nil
+	if first {
+		s.unread = map[ids.Ino]bool{}
+	}
+	s.order = nil
+	for _, file := range files {
+		s.order = append(s.order, file.ino)
+		if first {
+			s.unread[file.ino] = true
+		}
+	}
 }
 
 // window returns how many bytes a sweep may fetch ahead.
@@ -224,16 +307,26 @@ type fetch struct {
 	bytes int
 }
 
-// fetchAheadLocked asks for the next files of a sweep, if that is due.
-func (h *Holder) fetchAheadLocked(s *sweep) {
-	if !s.isDue() {
-		return
+// fetchAheadLocked asks for the next files of those sweeps that are due.
+func (h *Holder) fetchAheadLocked(sweeps ...*sweep) {
+	var fetches []*fetch
+	for _, s := range sweeps {
+		if s.isDue() {
+			fetches = h.planFetchesLocked(fetches, s)
+		}
 	}
+	// Each request has its own goroutine, so that a group that hangs delays no file of another group.
+	for _, f := range fetches {
+		h.tasks.Go(func() { h.fetchSmallFiles(f) })
+	}
+}
+
+// planFetchesLocked adds the next files of a sweep to fetches.
+func (h *Holder) planFetchesLocked(fetches []*fetch, s *sweep) []*fetch {
 	h.small.makeRoom(s.window()-s.bytes, h.cfg.Monotonic())
 	if h.small.bytes > maxSmallBytes-aheadPerRead {
-		return
+		return fetches
 	}
-	var fetches []*fetch
 	for len(s.order) > 0 && s.bytes < s.window() && h.small.bytes+maxSmallFile <= maxSmallBytes {
 		ino := s.order[0]
 		s.order = s.order[1:]
@@ -245,6 +338,7 @@ func (h *Holder) fetchAheadLocked(s *sweep) {
 		}
 		file := &smallFile{sweep: s, charge: max(int(version.Size), minCharge)}
 		h.small.add(ino, file)
+		h.stats.FetchedBytes += uint64(version.Size)
 		sub := ids.ShardOf(ino, h.cfg.Shards)
 		group, _ := h.router.Locate(sub)
 		// A quarter of each response is left for the attributes.
@@ -263,10 +357,7 @@ func (h *Holder) fetchAheadLocked(s *sweep) {
 		})
 		f.bytes += file.charge
 	}
-	// Each request has its own goroutine, so that a group that hangs delays no file of another group.
-	for _, f := range fetches {
-		h.tasks.Go(func() { h.fetchSmallFiles(f) })
-	}
+	return fetches
 }
 
 // fetchSmallFiles makes one request, and keeps the files that have arrived whole.
@@ -308,7 +399,7 @@ func (m *smallFiles) use(dir ids.Ino, now time.Duration) *sweep {
 	if s == nil {
 		s = &sweep{dir: dir}
 		if len(m.sweeps) == maxSweeps {
-			m.evict(now)
+			m.forgetDir(m.sweeps[0].dir, now)
 		}
 	}
 	s.used = now
@@ -320,26 +411,54 @@ func (m *smallFiles) use(dir ids.Ino, now time.Duration) *sweep {
 // its files. Otherwise several programs would each drop what the others are about to read.
 func (m *smallFiles) makeRoom(bytes int, now time.Duration) {
 	for m.bytes+bytes > maxSmallBytes && len(m.sweeps) > 1 && now-m.sweeps[0].used > demandWindow {
-		m.evict(now)
+		m.forgetDir(m.sweeps[0].dir, now)
 	}
 }
 
-// evict ends the sweep that was used least recently.
-func (m *smallFiles) evict(now time.Duration) {
-	s := m.sweeps[0]
-	if s.reads == 1 && s.bytes > 0 && now-s.used < maxBackoff {
-		m.eagerAfter = now + maxBackoff
+// count returns the number of directories in which programs have read within demandWindow, and of
+// those that the mount has lately expected them to reach.
+func (m *smallFiles) count(now time.Duration) (reached, expected int) {
+	for _, s := range m.sweeps {
+		switch {
+		case now-s.used > demandWindow:
+		case s.reads > 0:
+			reached++
+		default:
+			expected++
+		}
 	}
-	m.forgetDir(s.dir)
+	return reached, expected
 }
 
-// isEager reports whether a sweep should begin with the first read in its directory instead of the
-// second. That saves grep -r a round trip in each directory. The mount is eager while programs read
-// in several directories, unless it has lately fetched files in vain for a program that reads only
-// one file in each.
-func (m *smallFiles) isEager(now time.Duration) bool {
-	n := len(m.sweeps)
-	return n >= walkSubdirs && now-m.sweeps[n-walkSubdirs].used < demandWindow && now >= m.eagerAfter
+// isWalking reports whether programs are reading in several directories. A sweep then begins with
+// the first read in its directory instead of the second.
+func (m *smallFiles) isWalking(now time.Duration) bool {
+	reached, _ := m.count(now)
+	return reached >= walkSubdirs
+}
+
+// dirsAhead returns how many directories the mount should look ahead now, or 0. The number grows
+// with the walk. Like isDue, dirsAhead waits until programs have reached half of the expected
+// directories.
+func (m *smallFiles) dirsAhead(now time.Duration) int {
+	reached, expected := m.count(now)
+	wanted := min(2*reached, maxDirsAhead)
+	if reached < walkSubdirs || expected > wanted/2 {
+		return 0
+	}
+	return wanted
+}
+
+// addWaste brings m.waste up to date, and adds bytes, which may be negative.
+func (m *smallFiles) addWaste(bytes int, now time.Duration) {
+	left := max(m.waste-(now-m.wasteAt).Seconds()*wastePerSecond, 0)
+	m.waste = max(left+float64(bytes), 0)
+	m.wasteAt = now
+}
+
+func (m *smallFiles) isWasteful(now time.Duration) bool {
+	m.addWaste(0, now)
+	return m.waste > maxWaste
 }
 
 func (m *smallFiles) add(ino ids.Ino, file *smallFile) {
@@ -358,13 +477,14 @@ func (m *smallFiles) forget(ino ids.Ino) {
 }
 
 // forgetDir ends the sweep of a directory, if it has one, and drops the sweep's files.
-func (m *smallFiles) forgetDir(dir ids.Ino) {
+func (m *smallFiles) forgetDir(dir ids.Ino, now time.Duration) {
 	s := m.find(dir)
 	if s == nil {
 		return
 	}
 	m.sweeps = slices.DeleteFunc(m.sweeps, func(o *sweep) bool { return o == s })
 	s.order = nil
+	m.addWaste(s.bytes, now)
 	for ino, file := range m.files {
 		if file.sweep == s {
 			m.forget(ino)

@@ -64,7 +64,8 @@ func TestSmallFilesShareRequests(t *testing.T) {
 		limit             int
 	}{
 		{dirs: 1, files: 1000, size: 4096, limit: 30},
-		{dirs: 20, files: 50, size: 4096, limit: 70},
+		{dirs: 20, files: 50, size: 4096, limit: 50},
+		{dirs: 200, files: 5, size: 4096, limit: 120},
 		{dirs: 1, files: 300, size: 64 << 10, limit: 60}, // far more than the mount keeps
 		{dirs: 1, files: 300, size: 4096, shuffled: true, limit: 40},
 	} {
@@ -86,6 +87,23 @@ func TestSmallFilesShareRequests(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Random reads in many directories make the mount fetch only a bounded amount in vain.
+func TestRandomReadsFetchLittle(t *testing.T) {
+	run(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *mount) {
+		const size = 32 << 10
+		var files []namespace.Claim
+		for d := range 150 {
+			files = append(files, writer.fillDir(d, 20, size)...)
+		}
+		rand.New(rand.NewPCG(1, 2)).Shuffle(len(files), func(i, j int) { files[i], files[j] = files[j], files[i] })
+		files = files[:600]
+		reader.readAll(files, size)
+		if fetched, read := reader.Stats().FetchedBytes, uint64(len(files)*size); fetched > 2*read {
+			t.Errorf("the mount has fetched %d KiB for programs that read %d KiB", fetched>>10, read>>10)
+		}
+	})
 }
 
 // LE12: a fetched file shows no old bytes after a change through either mount. One read fetches

@@ -123,7 +123,7 @@ func (h *Holder) walk(ctx index.Scope, top ids.Ino, from trail, wantsLocked func
 		dirs = append(dirs[:done], level...)
 		done = len(dirs)
 		for _, dir := range level {
-			subdirs := from.ahead(listEntries(names, dir, namespace.Directory))
+			subdirs, _ := from.ahead(listEntries(names, dir, namespace.Directory))
 			h.mu.Lock()
 			for _, sub := range subdirs {
 				if len(dirs) < namespace.MaxClaims && wantsLocked(sub.ino) {
@@ -147,9 +147,12 @@ type entry struct {
 	hash uint64 // namespace.ListingHash
 }
 
+// A visitOrder compares two entries of a directory by when a program visits them.
+type visitOrder func(a, b entry) int
+
 // visitOrders are the usual orders in which programs visit entries. Shells and git sort by name. rm -r and find
 // follow the listing, but sort a very long listing by inode number.
-var visitOrders = []func(a, b entry) int{
+var visitOrders = []visitOrder{
 	func(a, b entry) int { return cmp.Compare(a.name, b.name) },
 	func(a, b entry) int { return cmp.Compare(a.hash, b.hash) },
 	func(a, b entry) int { return cmp.Compare(a.ino, b.ino) },
@@ -170,29 +173,34 @@ func listEntries(names index.Reader, dir ids.Ino, wanted namespace.Type) (entrie
 // t.current. It may reorder its argument.
 //
 // A mount cannot lease thousands of directories at once, and after each wrong guess the mount lists
-// them all again. So ahead takes the order in which t.current follows t.previous most closely. If
-// that order is wrong, the program soon misses again, and a later trail shows the right order.
-func (t trail) ahead(entries []entry) []entry {
-	find := func(ino ids.Ino) int { return slices.IndexFunc(entries, func(s entry) bool { return s.ino == ino }) }
-	if find(t.current) < 0 {
-		return entries
+// them all again. So ahead takes the order in which t.current follows t.previous most closely, and
+// returns that order too. If the order is wrong, the program soon misses again, and a later trail
+// shows the right order.
+func (t trail) ahead(entries []entry) (best []entry, bestOrder visitOrder) {
+	if indexOf(entries, t.current) < 0 {
+		return entries, visitOrders[0]
 	}
-	var best []entry
 	shortest := math.MaxInt
 	for _, order := range visitOrders {
 		slices.SortFunc(entries, order)
-		current := find(t.current)
+		current := indexOf(entries, t.current)
 		// Under rm -r, t.previous is gone. Its index is then -1, just before all that are left.
-		step := current - find(t.previous)
+		step := current - indexOf(entries, t.previous)
 		if step < 0 {
 			step += len(entries)
 		}
 		if step < shortest {
 			shortest = step
 			best = slices.Concat(entries[current:], entries[:current])
+			bestOrder = order
 		}
 	}
-	return best
+	return best, bestOrder
+}
+
+// indexOf returns the index of an inode's first entry, or -1.
+func indexOf(entries []entry, ino ids.Ino) int {
+	return slices.IndexFunc(entries, func(e entry) bool { return e.ino == ino })
 }
 
 // fetchListings fetches the inodes of directories. It also fetches the entries of as many

@@ -160,10 +160,11 @@ func (sr *StateReader) ReportedAttr(ctx context.Context, f *File) (contents.Attr
 // EntryAttr is like FileAttr for a live file, for the reply to a lookup. If the shard is remote and
 // no lease covers the file, the result is only that of ReportedAttr, which saves a round trip.
 //
-// No program sees that result. Without the lease the reply has no term, so the kernel fetches the
-// attributes again before it shows them, opens the file or reads from the file. sendfile(2) does use
-// the size of an open file without asking, but the mount has heard of every change of such a file
-// that has returned (U36).
+// Without the lease the reply has no term, so the kernel fetches the attributes again before it
+// shows them, opens the file or reads from the file. Only statx(2) with AT_STATX_DONT_SYNC shows
+// the result itself, and that flag asks for possibly old values. sendfile(2) does use the size of an
+// open file without asking, but the mount has heard of every change of such a file that has
+// returned (U36).
 func (sr *StateReader) EntryAttr(ctx context.Context, f *File) (contents.Attr, error) {
 	if !IsRemote(sr.store, sr.store.DataShard(f.Ino)) {
 		return sr.FileAttr(ctx, f)
