@@ -119,7 +119,10 @@ func startsReads(replica *group.Replica, sub ids.Subgroup) bool {
 // checkVersion fails the request with errs.Fenced if the group has lost q.version. A version whose
 // record has been compacted away (errs.Stale) does not count as lost.
 func (s *session) checkVersion(q *request) (*response, error) {
-	if q.version == 0 {
+	// The versions of a view have no gaps. So the log, whose search takes milliseconds, is needed only
+	// for a version from another view. Each grant of a lease waits for this check.
+	last := s.replica.Engine.Progress().Version
+	if q.version == 0 || q.version.View() == last.View() && q.version <= last {
 		return &response{}, nil
 	}
 	switch _, err := s.replica.Engine.TimeOf(q.version); errs.KindOf(err) {
