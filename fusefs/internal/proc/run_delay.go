@@ -16,8 +16,11 @@ func (Threads) RunDelay(thread uint32) time.Duration {
 }
 
 // runQueueTime returns the time that a thread has spent on run queues (Linux's sched-stats.rst), or 0.
-func runQueueTime(thread uint32) time.Duration {
-	_, rest, _ := strings.Cut(schedulerFile.read(thread), " ")
+func runQueueTime(thread uint32) time.Duration { return parseRunQueueTime(schedulerFile.read(thread)) }
+
+// parseRunQueueTime returns the second field of /proc/TID/schedstat, which is in nanoseconds.
+func parseRunQueueTime(schedstat string) time.Duration {
+	_, rest, _ := strings.Cut(schedstat, " ")
 	field, _, _ := strings.Cut(rest, " ")
 	ns, _ := strconv.ParseInt(field, 10, 64)
 	return time.Duration(ns)

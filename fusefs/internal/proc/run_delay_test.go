@@ -6,6 +6,15 @@ import (
 	"time"
 )
 
+// The fields are the time on a processor, the time on a run queue, and the number of time slices.
+func TestParseRunQueueTime(t *testing.T) {
+	for text, want := range map[string]time.Duration{"91000000 7000000 12\n": 7 * time.Millisecond, "": 0} {
+		if got := parseRunQueueTime(text); got != want {
+			t.Errorf("%q has a run queue time of %v, want %v", text, got, want)
+		}
+	}
+}
+
 // The wait before a request without a thread counts for the next sender, and for no other thread.
 func TestDelayMeterCreditsSender(t *testing.T) {
 	const sender, other = math.MaxInt32, math.MaxInt32 - 1 // no such threads exist

@@ -16,6 +16,9 @@ const (
 	// minLookups is the number of inodes in use up to which a mount never scans the orphans. A remote
 	// namespace answers the lookups from the cache after the first round.
 	minLookups = 64
+	// maxLookups bounds the orphans that a survey looks up one by one. On a client each lookup may be a
+	// round trip, and no file is deleted until the round is over.
+	maxLookups = 1024
 	// rowsPerLookup is about how many rows of a scan cost as much as one lookup.
 	rowsPerLookup = 16
 )
@@ -105,10 +108,6 @@ type finding struct {
 	used     bool
 	excepted bool // the orphan's record names the mount
 }
-
-// maxLookups bounds the orphans that a survey looks up one by one. On a client each lookup may be a
-// round trip, and no file is deleted until the round is over.
-const maxLookups = 1024
 
 // survey fills s. Unless inSync is set, any orphan may have an exception of this mount.
 func (m *Mount) survey(ctx index.Scope, s *survey, inSync bool) error {
