@@ -87,7 +87,11 @@ var directoryLeases = []mutant{
 		"index.Family(row.Key) == nil && t.tracks(group.Hash(c.Sub, row.Key)) && ", "index.Family(row.Key) == nil && "),
 
 	one("a replica that has left its group reports a later version as lost", objects, "shards/router/session.go",
-		"named.View() > engine.LastView() || ", ""),
+		"named.View() > engine.LastView()", "named != 0 && false"),
+	one("every version of the last operation's view exists", groups, "shards/router/serve.go",
+		" && q.version <= last", ""),
+	one("every version before the last operation exists", groups, "shards/router/serve.go",
+		"q.version.View() == last.View() && ", ""),
 	one("a replica that has left its group reports a subgroup as durable", "./tests/sim/groups TestSyncOnExcludedNode",
 		"shards/router/session.go",
 		" || q.limit > 0 && engine.LeaseRemaining() == 0", ""),

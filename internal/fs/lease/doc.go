@@ -40,8 +40,8 @@
 // recalls. If the row shows no recall, a new term runs from the start of the read. No term can
 // therefore begin after a recall. A waiter that has had no answer for 1.2 s (namespace.RevokeAfter)
 // knows that the holder's last term is over, even if the holder is cut off, and revokes the leases.
-// The two machines compare no clocks. An idle mount renews nothing, and returns all of its leases once
-// writers have recalled three directories.
+// The two machines compare no clocks. An idle mount renews nothing. It returns all of its leases after
+// recalls in three directories, unless its kernel is caching under them.
 //
 // # Small files
 //

@@ -79,7 +79,7 @@ type Holder struct {
 	paths        []namespace.Claim // the claims that Want has collected
 	pathsAfter   time.Duration     // takePaths asks for no lease before this time
 
-	recalled   []ids.Ino     // see isIdleAmidRecallsLocked
+	recalled   []ids.Ino     // directories that were recalled since the last use of any lease, up to walkSubdirs
 	recalledAt time.Duration // of the latest answer to a recall
 
 	small smallFiles

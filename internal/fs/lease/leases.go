@@ -242,9 +242,10 @@ func (h *Holder) answerRecalls(ctx context.Context, recalls []namespace.Recall) 
 	return h.returnLeases(ctx, append(claims, h.idleLeases(idle)...))
 }
 
-// isIdleAmidRecallsLocked notes recalled claims. It reports whether walkSubdirs directories have been
-// recalled since a program last used any lease. Another mount is then changing a tree that this
-// mount has finished reading, and would wait for a recall in each further directory.
+// isIdleAmidRecallsLocked notes the claims of one answer. It reports whether the mount has answered
+// for walkSubdirs directories, one after the other, since a program last used any lease. Another
+// mount is then changing a tree that this mount has finished reading, and would wait for a recall in
+// each further directory. Recalls that arrive together count once, since they show no idleness.
 func (h *Holder) isIdleAmidRecallsLocked(recalled []namespace.Claim) bool {
 	for _, l := range h.leases {
 		if l.used > h.recalledAt {
@@ -253,10 +254,8 @@ func (h *Holder) isIdleAmidRecallsLocked(recalled []namespace.Claim) bool {
 		}
 	}
 	h.recalledAt = h.cfg.Monotonic()
-	for _, c := range recalled {
-		if len(h.recalled) < walkSubdirs && !slices.Contains(h.recalled, c.Dir) {
-			h.recalled = append(h.recalled, c.Dir)
-		}
+	if len(recalled) > 0 && len(h.recalled) < walkSubdirs && !slices.Contains(h.recalled, recalled[0].Dir) {
+		h.recalled = append(h.recalled, recalled[0].Dir)
 	}
 	return len(h.recalled) == walkSubdirs
 }

@@ -33,8 +33,8 @@ const (
 	maxDirsAhead = 16
 
 	// The mount stops fetching ahead while smallFiles.waste exceeds maxWaste. The waste shrinks by
-	// each fetched file that is read, and by wastePerSecond. Without that bound, random reads in many
-	// directories would fetch dozens of files for each one that is read.
+	// the charge of each fetched file that is read, and by wastePerSecond. Without that bound, random
+	// reads in many directories would fetch dozens of files for each one that is read.
 	maxWaste       = maxSmallBytes / 2
 	wastePerSecond = 1 << 20
 	// fetchPatience bounds the wait of a read for a fetch. The fetch may be stuck on another file,
@@ -135,9 +135,9 @@ func (h *Holder) noteSmallRead(c namespace.Claim) (leased bool) {
 	s.reads++
 	switch {
 	case s.listing || h.small.isWasteful(now):
-	case s.unread == nil && (s.reads > 1 || h.small.isWalking(now)):
+	case s.unread == nil && (s.reads > 1 || h.small.isWalking(now)): // the sweep begins
 		h.startListingLocked(s)
-	case s.reads == 1 && h.small.dirsAhead(now) > 0:
+	case s.reads == 1 && h.small.dirsAhead(now) > 0: // the walk has used up many expected directories
 		h.startListingLocked(s)
 	default:
 		h.fetchAheadLocked(s)
@@ -220,13 +220,22 @@ func (h *Holder) listSweep(s *sweep, from trail, dirsAhead int) {
 	delete(s.unread, from.previous)
 	due := []*sweep{s}
 	for i, dir := range dirs {
-		if len(filesAhead[i]) > 0 && h.small.find(dir) == nil && h.hasContentsLocked(dir) {
+		if h.small.find(dir) == nil && h.hasContentsLocked(dir) && h.canFetchAny(filesAhead[i]) {
 			next := h.small.use(dir, h.cfg.Monotonic())
 			next.setOrder(filesAhead[i])
 			due = append(due, next)
 		}
 	}
 	h.fetchAheadLocked(due...)
+}
+
+// canFetchAny reports whether some file is small according to the router's cache. While a survey is
+// still fetching the attributes of a directory's files, a sweep would pass over all of them.
+func (h *Holder) canFetchAny(files []entry) bool {
+	return slices.ContainsFunc(files, func(file entry) bool {
+		_, small := h.smallVersion(file.ino)
+		return small
+	})
 }
 
 func (h *Holder) hasContentsLocked(dir ids.Ino) bool {
@@ -255,8 +264,11 @@ func (h *Holder) dirsAfter(ctx index.Scope, dir ids.Ino, order visitOrder, limit
 		for _, sub := range subdirs[indexOf(subdirs, done)+1:] {
 			if len(dirs) < limit {
 				dirs = append(dirs, sub.ino)
-				descend(sub.ino, 0)
 			}
+			if len(dirs) == limit {
+				return
+			}
+			descend(sub.ino, 0)
 		}
 	}
 	// The climb is bounded too: rows that were cached at different times may show a cycle.

@@ -152,7 +152,7 @@ func (sr *StateReader) permitted(ctx index.Scope, dir, ino ids.Ino) (index.Reade
 
 // DirPermissions returns the inode of a live directory without a round trip, although other mounts
 // may be adding and removing entries. The mode, the owner and the flags are current. The times and
-// the counts may be out of date, so no program may see them.
+// the counts may be out of date, so the caller must not answer a stat(2) with them.
 //
 // ok is false unless the mount has the lease on the directory's Permissions, and lacks the lease on
 // its Listing. With the Listing, InodeState takes no round trip either. ok is also false if hidden
