@@ -79,8 +79,7 @@ type Holder struct {
 	paths        []namespace.Claim // the claims that Want has collected
 	pathsAfter   time.Duration     // takePaths asks for no lease before this time
 
-	recalled   []ids.Ino     // directories that were recalled since the last use of any lease, up to walkSubdirs
-	recalledAt time.Duration // of the latest answer to a recall
+	recalled []ids.Ino // directories that were recalled since the last use of any lease, up to walkSubdirs
 
 	small smallFiles
 
@@ -197,6 +196,7 @@ func (h *Holder) Remaining(c namespace.Claim) time.Duration {
 	case l != nil && l.parts&^l.unsynced&c.Parts != 0:
 		mark = l.mark
 		l.used = max(l.used, h.cfg.Monotonic())
+		h.recalled = nil
 	default:
 		return 0
 	}

@@ -247,17 +247,20 @@ func (h *Holder) answerRecalls(ctx context.Context, recalls []namespace.Recall) 
 // mount is then changing a tree that this mount has finished reading, and would wait for a recall in
 // each further directory. Recalls that arrive together count once, since they show no idleness.
 func (h *Holder) isIdleAmidRecallsLocked(recalled []namespace.Claim) bool {
-	for _, l := range h.leases {
-		if l.used > h.recalledAt {
-			h.recalled = nil
-			break
-		}
-	}
-	h.recalledAt = h.cfg.Monotonic()
-	if len(recalled) > 0 && len(h.recalled) < walkSubdirs && !slices.Contains(h.recalled, recalled[0].Dir) {
+	if len(recalled) > 0 && !slices.Contains(h.recalled, recalled[0].Dir) {
 		h.recalled = append(h.recalled, recalled[0].Dir)
 	}
-	return len(h.recalled) == walkSubdirs
+	if len(h.recalled) < walkSubdirs {
+		return false
+	}
+	h.recalled = nil
+	now := h.cfg.Monotonic()
+	for _, l := range h.leases {
+		if l.used > now { // the kernel may be using the lease; see Want
+			return false
+		}
+	}
+	return true
 }
 
 func (h *Holder) returnIdleLeases(ctx context.Context, idle time.Duration) error {
