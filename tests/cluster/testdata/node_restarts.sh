@@ -1,5 +1,6 @@
 mount m
 mkdir -p node/volume/sub box; echo old > node/volume/data; sync node/volume/data
+touch node/busy; sync node # a kill may come before the first write of the load below
 
 # The container has a subdirectory of the node's mount, and learns of no later mount.
 unshare --mount --propagation private sh -c 'mount --bind node/volume box; umount -i -l node m; cd box/sub; exec sleep 1000' &
