@@ -24,6 +24,9 @@ func TestSambaPreviousVersions(t *testing.T) {
 	state := t.TempDir()
 	conf := "[global]\nmap to guest = Bad User\nguest account = root\ndisable spoolss = yes\nlog file = " + state +
 		"/log\n"
+	// Each smbd starts a notification daemon. Samba 4.17 answers a client that is faster than that
+	// daemon with NT_STATUS_NO_MEMORY.
+	conf += "change notify = no\n"
 	for _, dir := range []string{
 		"private dir", "lock directory", "state directory", "cache directory", "pid directory", "ncalrpc dir",
 	} {
