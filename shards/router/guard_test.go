@@ -152,8 +152,10 @@ func TestGuardedEcho(t *testing.T) {
 	}
 	withheld.Store(true)
 	do(t, c.Router(1), 1, appendOp, []byte("hidden"))
-	if read() || read() {
-		t.Error("the client has a row that the guard withholds")
+	for range 2 { // the second read would find what the first has cached
+		if read() {
+			t.Error("the client has a row that the guard withholds")
+		}
 	}
 }
 
