@@ -201,7 +201,7 @@ sim: runner ## simulate whole clusters: the seeds after those of test and long u
 	$(if $(SEED),,$(call simulate,./tests/sim,Sim,$(SEEDS),$(SEEDS) * 2) -with=copies)
 	$(call simulate,./tests/sim/groups,Sim,30,$(SEEDS) * 2)
 	$(call simulate,./tests/sim/groups,Objects$(if $(SEED),,|LostViews|Copies|Disks),30,$(SEEDS) / 2)
-	$(call simulate,./tests/sim/groups,Leases|WriteBack|Jobs|Rights$(if $(SEED),,|Formation|Disasters|Images),30,$(SEEDS) / 5)
+	$(call simulate,./tests/sim/groups,Leases|Walks|Confinement|WriteBack|Jobs|Rights$(if $(SEED),,|Formation|Disasters|Images),30,$(SEEDS) / 5)
 
 SOAK ?= groups objects leases engine clusters s3 fuzz mutants
 soak_sim = $(gotest) -v -timeout 0 $(1) -run '^$(2)$$' -args -first=$(FIRST) -seeds=$(SOAK_SEEDS)
@@ -220,6 +220,8 @@ soak-objects: prepare
 
 soak-leases: prepare
 	$(call soak_sim,./tests/sim/groups,TestLeases) -failures=100
+	$(call soak_sim,./tests/sim/groups,TestWalks) -failures=100
+	$(call soak_sim,./tests/sim/groups,TestConfinement) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestWriteBack) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestJobs) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestRights) -failures=100

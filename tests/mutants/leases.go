@@ -15,6 +15,7 @@ var nonMembers = []mutant{
 const (
 	intentTest    = "./internal/fs/vfs TestChangesHaveIntents"
 	sharedDirTest = "./fusefs TestSharedDirectoryIsCurrent"
+	leasedReadsGo = "internal/fs/vfs/leases.go"
 	holderTest    = "./internal/fs/lease "
 	holderGo      = "internal/fs/lease/holder.go"
 	leasesGo      = "internal/fs/lease/leases.go"
@@ -28,7 +29,7 @@ var directoryLeases = []mutant{
 	one("a lease is granted in spite of an intent", tenants, "namespace/lease_ops.go", "granted &^= l.contest", "l.contest"),
 	one("an intent recalls no lease on contents", tenants, "namespace/lease_ops.go",
 		"parts := t.lease & claim.Parts;", "parts := t.lease & claim.Parts &^ Contents;"),
-	one("a directory is renamed under a lease on its path", "./namespace TestLeaseConflicts", "namespace/links.go",
+	one("a directory is renamed under a lease on its path", walkers, "namespace/links.go",
 		"dir.lostSubdir || n.IsDir()", "false"),
 	one("an answered recall revokes a later lease", "./namespace TestEndOfRecall", "namespace/lease_ops.go",
 		"b.Overdue && h.RecalledAt(b.At)", "b.Overdue"),
@@ -69,20 +70,33 @@ var directoryLeases = []mutant{
 		"h.router.Foreground(), op, optional", "h.router.Leases(), op, optional"),
 
 	// Shared directories.
-	one("a directory gets a new owner under a lease on its permissions", tenants, "namespace/lease.go",
+	one("a directory gets a new owner under a lease on its permissions", walkers, "namespace/lease.go",
 		"n.access() != n.before || n.changedXattr", "n.changedXattr"),
-	one("a directory gets a new ACL under a lease on its permissions", sharedDirTest, "namespace/lease.go",
+	one("a directory gets a new ACL under a lease on its permissions", walkers, "namespace/lease.go",
 		"n.access() != n.before || n.changedXattr", "n.access() != n.before"),
-	one("a file gets capabilities under a lease on its permissions", sharedDirTest, "namespace/lease.go",
+	one("a file gets capabilities under a lease on its permissions", walkers, "namespace/lease.go",
 		" || n.gotCapabilities\n", "\n"),
-	one("stat shows the times of a directory from a permission check", sharedDirTest, "internal/fs/vfs/leases.go",
+	one("a directory loses its ACL under a lease on its permissions", walkers, "namespace/xattr.go",
+		"n.changedXattr = true\n\t\tc.delete", "c.delete"),
+	one("a file's capabilities are read under a lease that does not cover their removal", walkers, leasedReadsGo,
+		"r != nil && !isDir && namespace.Privileged(", "false && namespace.Privileged("),
+	one("a subdirectory is resolved without a lease", walkers, leasedReadsGo,
+		"!sr.holds(parent, namespace.Paths) || ", ""),
+	one("permissions are read without a lease", walkers, leasedReadsGo,
+		"if sr.holds(dir, namespace.Permissions) {", "if dir != 0 {"),
+	one("stat shows the times of a directory from a permission check", sharedDirTest, leasedReadsGo,
 		"!hidden() || ", ""),
-	one("the lease on paths covers the names of files", sharedDirTest, "internal/fs/vfs/leases.go",
+	one("the lease on paths covers the names of files", walkers, leasedReadsGo,
 		"err == nil && t == namespace.Directory", "err == nil && t != 0"),
-	one("a change brings a row that the client may no longer read", "./shards/router TestGuardedEcho",
+	one("a change brings a row that the client may no longer read", confined,
 		"shards/router/tracker.go", "t.guard.Readable(change, c.Rows)", "c.Rows"),
-	one("a confined client gets the inodes of all directories", "./internal/fs/guard TestReadable",
+	one("a confined client gets the inodes of all directories", confined,
 		"internal/fs/guard/changes.go", "!v.contains(ids.Ino(keyNumber(row.Key)))", "v == nil"),
+	one("a confined client gets the rows of files", confined, "internal/fs/guard/changes.go",
+		"c.Sub != ids.Namespace || !namespace.IsInodeKey(row.Key) || !v.contains(",
+		"c.Sub == ids.Namespace && namespace.IsInodeKey(row.Key) && !v.contains("),
+	one("a confined client hears of every operation in full", confined, "shards/router/tracker.go",
+		"t.guard.Redact(change),", "c.Op,"),
 	one("a change brings a row that nobody tracks", tenants, "shards/router/tracker.go",
 		"index.Family(row.Key) == nil && t.tracks(group.Hash(c.Sub, row.Key)) && ", "index.Family(row.Key) == nil && "),
 

@@ -120,43 +120,30 @@ func (b *binaries) build(t *testing.T, pkg string) string {
 	return name
 }
 
+// groupTests has the tests of tests/sim/groups, by a mutant's by field.
+var groupTests = map[string]string{
+	groups:    "TestSim",
+	objects:   "TestObjects",
+	tenants:   "TestLeases",
+	walkers:   "TestWalks",
+	confined:  "TestConfinement",
+	sharers:   "TestRights",
+	chains:    "TestWriteBack",
+	scripts:   "TestJobs",
+	reapers:   "TestOrphans",
+	disks:     "TestDisks",
+	formation: "TestFormation",
+	disasters: "TestDisasters",
+	images:    "TestImages",
+}
+
 // tests converts a mutant's by field to a package and a -run pattern.
 func tests(by string) (pkg, pattern string) {
 	if by == simulation || by == copies {
 		return "./tests/sim", "TestSim$"
 	}
-	if by == groups {
-		return "./tests/sim/groups", "TestSim$"
-	}
-	if by == disks {
-		return "./tests/sim/groups", "TestDisks$"
-	}
-	if by == formation {
-		return "./tests/sim/groups", "TestFormation$"
-	}
-	if by == disasters {
-		return "./tests/sim/groups", "TestDisasters$"
-	}
-	if by == images {
-		return "./tests/sim/groups", "TestImages$"
-	}
-	if by == chains {
-		return "./tests/sim/groups", "TestWriteBack$"
-	}
-	if by == scripts {
-		return "./tests/sim/groups", "TestJobs$"
-	}
-	if by == tenants {
-		return "./tests/sim/groups", "TestLeases$"
-	}
-	if by == sharers {
-		return "./tests/sim/groups", "TestRights$"
-	}
-	if by == reapers {
-		return "./tests/sim/groups", "TestOrphans$"
-	}
-	if by == objects {
-		return "./tests/sim/groups", "TestObjects$"
+	if test, ok := groupTests[by]; ok {
+		return "./tests/sim/groups", test + "$"
 	}
 	pkg, pattern, _ = strings.Cut(by, " ")
 	return pkg, pattern
@@ -173,7 +160,7 @@ func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string
 		args = append(args, "-seeds="+seeds, "-stop")
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
-	case objects, tenants, sharers, chains, scripts, reapers, disks, formation, disasters, images:
+	case objects, tenants, walkers, confined, sharers, chains, scripts, reapers, disks, formation, disasters, images:
 		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies

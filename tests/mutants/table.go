@@ -13,12 +13,14 @@ type mutant struct {
 type edit struct{ file, old, new string }
 
 // Values of mutant.by that select tests/sim: all seeds, or only those with state transfers; or
-// tests/sim/groups, alone, with replicated objects, with leases, with rights, with open files, with several
-// disks, with nodes that join, or with nodes and disks that are lost.
+// tests/sim/groups, alone, with replicated objects, with leases, with walks of paths, with confined
+// clients, with rights, with open files, with several disks, with nodes that join, or with nodes and disks that are lost.
 const (
 	groups     = "groups"
 	objects    = "objects"
 	tenants    = "tenants"
+	walkers    = "walkers"
+	confined   = "confined"
 	sharers    = "sharers"
 	chains     = "chains"
 	scripts    = "scripts"

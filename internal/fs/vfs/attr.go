@@ -45,7 +45,7 @@ func (fs *FS) attr(
 	if inode.Type() != namespace.Regular {
 		return fs.Merge(f, inode, contents.Attr{}), nil
 	}
-	f.noteInode(inode)
+	f.NoteInode(inode)
 	data, err := read(fs.Reads, ctx, f)
 	if err != nil {
 		return Attr{}, err
@@ -55,7 +55,7 @@ func (fs *FS) attr(
 
 // Merge combines the attributes from the namespace with those from the data shard. It does not block.
 func (fs *FS) Merge(f *File, inode *namespace.Inode, data contents.Attr) Attr {
-	f.noteInode(inode)
+	f.NoteInode(inode)
 	a := Attr{Inode: *inode}
 	a.Ctime = inode.ChangeTime()
 	a.Btime = inode.BirthTime()

@@ -240,7 +240,7 @@ func (sr *StateReader) currentInode(ctx index.Scope, f *File) (r index.Reader, i
 		return nil, inode, err
 	}
 	if inode, err = namespace.Stat(r, f.Ino); err == nil {
-		f.noteInode(&inode)
+		f.NoteInode(&inode)
 	}
 	return r, inode, f.StaleIfMissing(err)
 }

@@ -25,8 +25,8 @@ func (f *File) claim(part namespace.Parts) namespace.Claim {
 // LeaseDir returns the directory whose leases cover a live file, or 0 if the mount has not seen its inode.
 func (f *File) LeaseDir() ids.Ino { return ids.Ino(f.leaseDir.Load()) }
 
-// noteInode records the file's LeaseDir, which never changes.
-func (f *File) noteInode(inode *namespace.Inode) {
+// NoteInode records the file's LeaseDir, which never changes.
+func (f *File) NoteInode(inode *namespace.Inode) {
 	f.leaseDir.Store(uint64(namespace.ClaimFor(f.Ino, inode, 0).Dir))
 }
 

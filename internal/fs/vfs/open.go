@@ -117,7 +117,7 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 	s := h.File.mutableState()
 	names := fs.Changes.names.Load()
 	h.author = author
-	h.File.noteInode(inode)
+	h.File.NoteInode(inode)
 	fs.registerHandle(h)
 	h.intends.Store(IsWritable(h.Flags) && fs.ops.tryIntend(h.File.claim(namespace.Contents)))
 	changes := fs.ruleChanges.Load()

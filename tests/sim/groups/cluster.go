@@ -17,6 +17,7 @@ import (
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
+	"dfs/shards/router"
 )
 
 // epoch is virtual time 0: 2026-11-22T10:00:00Z.
@@ -70,6 +71,11 @@ type cluster struct {
 	onTakeover  func(g ids.Group, before, after arbiter.Record) // the registry has a new epoch of a group
 	onMilestone func(ids.NodeID, ids.Group, milestone)          // a view change, a takeover or a move has taken a step
 
+	// guardOf returns the guard for a new link of a client. The default is allowAll.
+	guardOf func(client *process) router.Guard
+	// onClientMessage sees each message that a client receives. The default does nothing.
+	onClientMessage func(client ids.NodeID, msg []byte)
+
 	takeovers, truncations int
 	rewound                bool // a replica that was out of date has tried to take over
 	namespaceLost          bool // and was older than the arrival of the namespace
@@ -86,6 +92,8 @@ func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients
 	c.onTakeover = func(ids.Group, arbiter.Record, arbiter.Record) {}
 	c.onMilestone = func(ids.NodeID, ids.Group, milestone) {}
 	c.onAdvance, c.onRecreated = func(*process, placement.Move) {}, func(placement.Move) {}
+	c.guardOf = func(client *process) router.Guard { return allowAll{client.incarnation} }
+	c.onClientMessage = func(ids.NodeID, []byte) {}
 	for i := range nodes {
 		c.nodes = append(c.nodes, ids.NodeID(i+1))
 		m := &machine{c: c, id: ids.NodeID(i + 1), stores: map[ids.Group]*store{}}

@@ -54,6 +54,11 @@
 //
 //	go test ./tests/sim/groups -run TestLeases -args -seeds=2000
 //
+// In TestWalks the mounts resolve paths with the real vfs.StateReader, while others change the owners, ACLs,
+// capabilities and subdirectories along those paths (walker.go). These runs check GS42. In TestConfinement the
+// real guard.Guard filters the changes that the clients hear of, and nodes move directories out of the
+// clients' reach (confinement.go). These runs search every message to a client for a breach of GD5.
+//
 // # Orphans
 //
 // TestOrphans gives each mount the real orphans.Mount, and programs that open files, also with O_TMPFILE, and link and
@@ -166,4 +171,6 @@
 //	GS37 After the faults, and once all files are closed, all orphans are deleted.
 //	GS40 The files that a script creates between two errors are a prefix, however often its mount restarts.
 //	GS41 A mount that ends just after a sync causes no error.
+//	GS42 A walk finds the subdirectories, owners, modes, ACLs and capabilities of a state that has every
+//	     change which had completed before, whichever leases answer it.
 package groups

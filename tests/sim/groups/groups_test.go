@@ -37,6 +37,10 @@ func report(s *scenario, failed failure) string {
 		test = "TestWriteBack"
 	} else if s.tenancy != nil && s.tenancy.sharing != nil {
 		test = "TestRights"
+	} else if s.tenancy != nil && s.tenancy.walking != nil {
+		test = "TestWalks"
+	} else if s.tenancy != nil && s.tenancy.confinement != nil {
+		test = "TestConfinement"
 	} else if s.tenancy != nil {
 		test = "TestLeases"
 	} else if s.disaster != nil && s.disaster.afterMoves {
@@ -65,7 +69,8 @@ type totals struct {
 	digests                                                 int
 	reverts, losses, emptied, rewinds, beyondRepair         int
 	defragmented, outrun, fences, skips, loans              int
-	leasedReads, leasedWalks, smallReads                    int
+	leasedReads, smallReads, echoed, withheld, secrets      int
+	subdirs, owners, acls, capabilities                     int
 	refusals, recalls, revocations                          int
 	replaced, restored, relocated                           int
 	deadDisks, recoveries, turnedBack, rotations, handovers int
@@ -117,13 +122,23 @@ func (t *totals) add(s *scenario) {
 	}
 	if y := s.tenancy; y != nil {
 		t.leasedReads, t.refusals = t.leasedReads+y.leasedReads, t.refusals+y.refusals
-		t.leasedWalks += y.leasedWalks
 		t.smallReads += y.smallReads
 		t.lostQueues += count(y.lostQueues > 0)
 		if all := y.scripts; all != nil {
 			t.outlived += all.outlived
 			t.refusedScripts += all.refused
 			t.cleanEnds += all.cleanEnds
+		}
+		if g := y.walking; g != nil {
+			t.subdirs += g.subdirs
+			t.owners += g.owners
+			t.acls += g.acls
+			t.capabilities += g.capabilities
+		}
+		if f := y.confinement; f != nil {
+			t.echoed += f.echoed
+			t.withheld += f.withheld
+			t.secrets += len(f.secrets)
 		}
 		if g := y.sharing; g != nil {
 			t.buffered += g.buffered
@@ -178,8 +193,27 @@ func TestLeases(t *testing.T) {
 	total := runSeeds(t, newLeaseScenario)
 	t.Logf("%v; %d reads under a lease, %d of fetched files, %d refused operations, %d recalls answered, %d waited out",
 		total, total.leasedReads, total.smallReads, total.refusals, total.recalls, total.revocations)
-	rarest := min(total.leasedReads, total.leasedWalks, total.smallReads, total.refusals, total.recalls, total.revocations)
+	rarest := min(total.leasedReads, total.smallReads, total.refusals, total.recalls, total.revocations)
 	if total.seeds >= 20 && rarest == 0 {
+		t.Error("the runs have missed a part of the protocol")
+	}
+}
+
+// GS42 T15: TestWalks is TestSim with mounts that walk paths through directories which others change.
+func TestWalks(t *testing.T) {
+	total := runSeeds(t, newWalkScenario)
+	t.Logf("%v; without the Listing, walkers knew %d subdirectories, %d owners, %d ACLs and %d capabilities",
+		total, total.subdirs, total.owners, total.acls, total.capabilities)
+	if total.seeds >= 20 && min(total.subdirs, total.owners, total.acls, total.capabilities, total.revocations) == 0 {
+		t.Error("the runs have missed a part of the protocol")
+	}
+}
+
+// GD5: TestConfinement is TestSim with clients that go on tracking rows which they may no longer read.
+func TestConfinement(t *testing.T) {
+	total := runSeeds(t, newConfinementScenario)
+	t.Logf("%v; %d rows echoed, %d withheld, %d secrets", total, total.echoed, total.withheld, total.secrets)
+	if total.seeds >= 20 && min(total.echoed, total.withheld, total.secrets) == 0 {
 		t.Error("the runs have missed a part of the protocol")
 	}
 }

@@ -116,12 +116,12 @@ func (r recorder) Apply(
 		defer r.s.tenancy.noteLeaseOp(w, op)
 		return r.Machine.Apply(w, sub, at, op, data)
 	}
-	if y := r.s.tenancy; y != nil && y.writesBack {
-		if isQueued(sub, op) {
-			return r.applyQueued(w, sub, at, op, data)
-		} else if sub == ids.Namespace && namespace.LastInode(w) == 0 {
-			defer namespace.SkipForgottenInodes(w, 0) // after Init: other workers write to the lowest numbers
-		}
+	y := r.s.tenancy
+	if y != nil && y.writesBack && isQueued(sub, op) {
+		return r.applyQueued(w, sub, at, op, data)
+	}
+	if y != nil && (y.writesBack || y.confinement != nil) && sub == ids.Namespace && namespace.LastInode(w) == 0 {
+		defer namespace.SkipForgottenInodes(w, 0) // after Init: other workers use the lowest numbers
 	}
 	if streams.IsOp(op) {
 		kind, body := r.Machine.Apply(w, sub, at, op, data)

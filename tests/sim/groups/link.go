@@ -48,8 +48,11 @@ func (p *process) dial(to ids.NodeID) {
 			return
 		}
 		l := &link{client: p, node: node, arrival: map[*process]time.Duration{}}
-		l.peer = node.router.Accept(p.id, allowAll{p.incarnation}, func(msg []byte) {
-			l.transmit(p, func() { p.router.OnMessage(to, msg) })
+		l.peer = node.router.Accept(p.id, p.c.guardOf(p), func(msg []byte) {
+			l.transmit(p, func() {
+				p.c.onClientMessage(p.id, msg)
+				p.router.OnMessage(to, msg)
+			})
 		})
 		p.links, node.links = append(p.links, l), append(node.links, l)
 		p.router.OnUp(to)

@@ -23,30 +23,14 @@ func smallItem(ino ids.Ino) item { return item{sub: ids.ShardOf(ino, dataShards)
 func (t *tenant) createSmall(w *worker) {
 	w.await(w.connected)
 	for n := 0; len(t.small) < smallFiles && t.s.phase == working; n++ {
-		op := namespace.Create{Parent: ids.RootIno, Name: fmt.Sprint("small", n), Mode: namespace.Regular.Mode()}
-		body, ok := t.apply(w, item{}, op.Encode(), nil, nil)
-		if !ok {
+		ino := t.makeInode(w, ids.RootIno, fmt.Sprint("small", n), namespace.Regular)
+		if ino == 0 {
 			w.sleep(10 * time.Millisecond) // the root does not exist yet
-			continue
-		}
-		made, err := namespace.DecodeCreateResult(body)
-		w.check(err, "DecodeCreateResult")
-		if !isWorkloadFile(made.Ino) && made.Ino < leasedFiles {
-			t.overwrite(w, made.Ino)
-			t.small = append(t.small, made.Ino)
+		} else if ino > lastFileOfWorkers() && ino < leasedFiles {
+			t.overwrite(w, ino)
+			t.small = append(t.small, ino)
 		}
 	}
-}
-
-// isWorkloadFile reports whether fileIn may return an inode number.
-func isWorkloadFile(ino ids.Ino) bool {
-	earlier := 0
-	for other := ids.RootIno; other < ino; other++ {
-		if ids.ShardOf(other, dataShards) == ids.ShardOf(ino, dataShards) {
-			earlier++
-		}
-	}
-	return earlier < 2
 }
 
 func (t *tenant) overwriteSmall(w *worker) {

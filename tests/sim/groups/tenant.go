@@ -22,7 +22,9 @@ type tenancy struct {
 	tenants map[ids.NodeID]*tenant
 	floors  map[item]floor
 
-	sharing *sharing // if set, the mounts share open files instead
+	sharing     *sharing     // if set, the mounts share open files instead
+	walking     *walking     // if set, the mounts walk paths instead
+	confinement *confinement // if set, the clients are confined instead
 
 	writesBack bool     // the mounts extend chains instead
 	scripts    *scripts // if set, programs that outlive their mounts extend the chains
@@ -34,18 +36,14 @@ type tenancy struct {
 	small    []ids.Ino                // files in the root, which tenants overwrite and fetch ahead
 	written  map[string]hlc.Timestamp // when each contents of a small file were written
 
-	smallReads, leasedWalks int
-	leasedReads, refusals   int
-	holders                 []*lease.Holder // of all processes so far
+	smallReads, leasedReads, refusals int
+	holders                           []*lease.Holder // of all processes so far
 }
 
 // An item is an inode in the namespace, or a file in its data shard.
 type item struct {
 	sub ids.Subgroup
 	ino ids.Ino
-	// onlyOwner restricts the item to the owner of a directory, which the lease on Permissions covers.
-	// A reader of such an item may miss the changes of the directory's entries.
-	onlyOwner bool
 }
 
 // A floor is the latest ctime of an item that any mount has seen. A crash may take it back.
@@ -67,7 +65,6 @@ type tenant struct {
 type promise struct {
 	claim namespace.Claim
 	until time.Duration
-	owner uint32 // for item.onlyOwner
 }
 
 // leasedFiles is the first of some files that only tenants write. All have the root as their home.
@@ -101,35 +98,44 @@ func (y *tenancy) start(m *mount) {
 	})
 	t.holder.Observe(lease.Observer{Granted: func() {}, Recalled: t.onRecalled})
 	y.tenants[m.id], y.holders, m.holder = t, append(y.holders, t.holder), t.holder
-	if y.sharing != nil {
+	switch {
+	case y.sharing != nil:
 		y.sharing.start(m)
-		return
-	}
-	if y.scripts != nil {
+	case y.walking != nil:
+		y.walking.start(t)
+	case y.confinement != nil:
+		y.confinement.start(t)
+	case y.scripts != nil:
 		y.scripts.start(t)
-		return
-	}
-	if y.writesBack {
+	case y.writesBack:
 		m.addWorker(t.extendChain)
-		return
+	default:
+		t.startReadsAndChanges()
 	}
-	repeat := func(pause time.Duration, act func(*worker)) {
-		m.addWorker(func(w *worker) {
-			for w.await(w.connected); y.s.phase == working; w.sleep(y.s.delay(pause)) {
-				act(w)
-			}
-		})
+}
+
+// startReadsAndChanges starts the programs of TestLeases.
+func (t *tenant) startReadsAndChanges() {
+	rng := t.s.rng
+	if t.m.id.IsClient() || rng.IntN(3) == 0 {
+		t.repeat(20*time.Millisecond, func(w *worker) { t.readItem(w, t.anyItem(w)) })
+		t.repeat(40*time.Millisecond, t.readSmall)
 	}
-	if m.id.IsClient() || y.s.rng.IntN(3) == 0 {
-		repeat(20*time.Millisecond, t.read)
-		repeat(40*time.Millisecond, t.readSmall)
+	if !t.hasSmall {
+		t.hasSmall = true
+		t.m.addWorker(t.createSmall)
 	}
-	if !y.hasSmall {
-		y.hasSmall = true
-		m.addWorker(t.createSmall)
-	}
-	repeat(pick(y.s.rng, 500*time.Millisecond, 4*time.Second), t.overwriteSmall)
-	repeat(pick(y.s.rng, 300*time.Millisecond, time.Second, 2*time.Second), t.change)
+	t.repeat(pick(rng, 500*time.Millisecond, 4*time.Second), t.overwriteSmall)
+	t.repeat(pick(rng, 300*time.Millisecond, time.Second, 2*time.Second), t.change)
+}
+
+// repeat starts a worker that calls act throughout the first phase. pause is the mean time between the calls.
+func (t *tenant) repeat(pause time.Duration, act func(*worker)) {
+	t.m.addWorker(func(w *worker) {
+		for w.await(w.connected); t.s.phase == working; w.sleep(t.s.delay(pause)) {
+			act(w)
+		}
+	})
 }
 
 func (t *tenant) monotonic() time.Duration { return time.Duration(float64(t.s.now()) * t.rate) }
@@ -161,31 +167,6 @@ func (i item) ctime(r index.Reader) hlc.Timestamp {
 	}
 	a, _ := contents.Stat(r, i.ino)
 	return hlc.Timestamp(a.Ctime)
-}
-
-func (t *tenant) read(w *worker) {
-	t.readItem(w, t.anyItem(w))
-	t.walkThroughRoot(w)
-}
-
-// walkThroughRoot reads the owner of the root under the lease on its Permissions, as the kernel's
-// permission check does. The mount gets that lease along with the lease on the Listing.
-func (t *tenant) walkThroughRoot(w *worker) {
-	i := item{sub: ids.Namespace, ino: ids.RootIno, onlyOwner: true}
-	claim := namespace.Claim{Dir: i.ino, Parts: namespace.Permissions}
-	want := t.floors[i]
-	left := t.holder.Remaining(claim)
-	ctx := index.NewScope(context.Background())
-	if _, local := w.router.Locate(i.sub); local || left == 0 || !w.router.IsCached(i.sub, namespace.InodeKey(i.ino)) {
-		return
-	}
-	inode, _ := namespace.Stat(w.router.Applied(ctx, i.sub), i.ino)
-	w.check(ctx.ReadErr(), "a walk under a lease")
-	t.cached[i] = promise{claim: claim, until: t.monotonic() + left, owner: inode.UID}
-	t.leasedWalks++
-	if got := hlc.Timestamp(inode.Ctime); got < want.ctime && want.crashes == len(t.s.crashes) {
-		fail("GS22: under a lease, %s reads the root's owner as of %d after a change at %d", name(w.id), got, want.ctime)
-	}
 }
 
 // readItem reads an item as package vfs does, and checks what it finds under a lease.
@@ -260,6 +241,18 @@ func (t *tenant) change(w *worker) {
 	t.apply(w, i, op, data, claims)
 }
 
+// makeInode creates an inode, and returns 0 if that fails.
+func (t *tenant) makeInode(w *worker, parent ids.Ino, entry string, typ namespace.Type) ids.Ino {
+	op := namespace.Create{Parent: parent, Name: entry, Mode: typ.Mode(), Exclusive: true}
+	body, ok := t.apply(w, item{}, op.Encode(), nil, nil)
+	if !ok {
+		return 0
+	}
+	made, err := namespace.DecodeCreateResult(body)
+	w.check(err, "DecodeCreateResult")
+	return made.Ino
+}
+
 // apply submits an operation on an item under its intents, and returns the result if it succeeds.
 func (t *tenant) apply(w *worker, i item, op, data []byte, claims []namespace.Claim) (result []byte, ok bool) {
 	crashes := len(t.s.crashes)
@@ -274,7 +267,6 @@ func (t *tenant) apply(w *worker, i item, op, data []byte, claims []namespace.Cl
 		res, err := c.call.Wait(context.Background())
 		if w.check(err, "an operation"); res.Kind == errs.OK && i.ino != 0 {
 			t.raise(i, floor{res.Timestamp, crashes})
-			t.raise(item{sub: i.sub, ino: i.ino, onlyOwner: true}, floor{res.Timestamp, crashes})
 		}
 		w.finish(c)
 		if res.Kind == errs.OK {
@@ -298,6 +290,12 @@ func (y *tenancy) checkPromises(r index.Reader, e *effect) {
 	if y.sharing != nil {
 		y.sharing.onEffect(r, e)
 	}
+	if y.walking != nil && e.op.sub == ids.Namespace {
+		y.walking.record(r, e.at)
+	}
+	if y.confinement != nil {
+		y.confinement.record(r, e.op.sub, e.at)
+	}
 	if len(e.op.data) == smallBytes {
 		y.written[string(e.op.data)] = max(y.written[string(e.op.data)], e.at)
 	}
@@ -306,16 +304,9 @@ func (y *tenancy) checkPromises(r index.Reader, e *effect) {
 			continue
 		}
 		for i, p := range t.cached {
-			if i.sub == e.op.sub && t.monotonic() < p.until && i.ctime(r) == e.at && (!i.onlyOwner || p.losesOwner(e)) {
+			if i.sub == e.op.sub && t.monotonic() < p.until && i.ctime(r) == e.at {
 				fail("GS23: operation %d changes %+v while %s caches it", e.op.id, i, name(id))
 			}
 		}
 	}
-}
-
-// losesOwner reports whether an operation that has changed a directory has given it another owner than the promise has.
-func (p promise) losesOwner(e *effect) bool {
-	op, _ := namespace.Decode(e.op.op)
-	chown, ok := op.(namespace.SetAttr)
-	return ok && chown.UID != p.owner
 }
