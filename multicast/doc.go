@@ -129,8 +129,9 @@
 // with the next heartbeat.
 //
 // To end a view, Wedge every group, set the table's Wedged column and push. Agree on the minimum of
-// Received over the surviving members, which must all be wedged. Call Trim, log and apply its
-// result, and call Logged. Resend the result of Unsent in the next view. That view's Config.After
+// Received over the surviving members, which must all be wedged, and on the PendingSlots of one of
+// them. Call Trim, log and apply its result, and call Logged.
+// Resend the result of Unsent in the next view. That view's Config.After
 // must be the same at all members, and at least the last delivered timestamp and every survivor's
 // Frontier.
 //
@@ -159,4 +160,6 @@
 //	     links read it in place.
 //	M15  A stable message is delivered immediately where a caller may be waiting for it, and
 //	     everywhere within a few times MaxDeliveryDelay even if nothing more is sent.
+//	M16  Any member that delivers a trim delivers every message that any member had delivered before
+//	     the wedge, even if it has not contributed to the trim.
 package multicast

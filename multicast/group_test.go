@@ -152,7 +152,7 @@ func TestFaultyPeer(t *testing.T) {
 			}
 			// The group can still be wedged and trimmed.
 			p.g.Wedge()
-			if _, err := p.g.Trim(p.g.ReceivedVector(nil)); err != nil {
+			if _, err := p.g.Trim(p.g.ReceivedVector(nil), nil); err != nil {
 				t.Errorf("trim: %v", err)
 			}
 		})
@@ -222,7 +222,7 @@ func TestTrimLeavesTheRingAlone(t *testing.T) {
 	own := p.rings[0]
 	before := slices.Clone(own)
 	p.g.Wedge()
-	ds, err := p.g.Trim(p.g.ReceivedVector(nil))
+	ds, err := p.g.Trim(p.g.ReceivedVector(nil), nil)
 	if err != nil || len(ds) != 2 {
 		t.Fatalf("%d deliveries, %v", len(ds), err)
 	}
@@ -320,7 +320,7 @@ func TestMisuse(t *testing.T) {
 	mustPanic(t, "M10", func() { p.g.Logged(1) })
 	mustPanic(t, "M10", func() { p.g.SetPersisted(1) })
 	p = newPair(t)
-	mustPanic(t, "M4", func() { _, _ = p.g.Trim([]uint64{0, 0}) })
+	mustPanic(t, "M4", func() { _, _ = p.g.Trim([]uint64{0, 0}, nil) })
 	mustPanic(t, "M9", func() { p.g.Unsent() })
 }
 
@@ -411,7 +411,7 @@ func FuzzPeer(f *testing.F) {
 			_ = p.g.TimeFrontier()
 		}
 		p.g.Wedge()
-		if _, err := p.g.Trim(p.g.ReceivedVector(nil)); err != nil {
+		if _, err := p.g.Trim(p.g.ReceivedVector(nil), nil); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -456,7 +456,7 @@ func (p *pair) fuzzAction(what byte, arg uint64, slot *uint64, rng *rand.Rand) {
 	}
 }
 
-// M6: a member that has missed a null can deliver past it, but not past a message that it has missed.
+// M6 M16: a member that has missed a null can deliver past it, but not past a message that it has missed.
 func TestTrimSkipsMissedNulls(t *testing.T) {
 	trim := []uint64{3, 2}
 	survivor := newPair(t)
@@ -467,17 +467,16 @@ func TestTrimSkipsMissedNulls(t *testing.T) {
 		t.Fatal(err)
 	}
 	survivor.g.Wedge()
-	pending := survivor.g.PendingSlots(trim)
 
-	p := newPair(t) // it has received nothing from the peer
-	p.publish(3)
-	p.g.Wedge()
-	first, err := p.g.Trim(trim)
-	if err != nil || len(first) != 1 {
-		t.Fatalf("Trim delivers %d messages, want 1: %v", len(first), err)
-	}
-	p.g.SkipNulls(trim, pending)
-	if rest, err := p.g.Trim(trim); err != nil || len(rest) != 1 || rest[0].Record.Position() != 2 {
-		t.Errorf("with the pending slots %v, Trim delivers %d more, want the one at position 2: %v", pending, len(rest), err)
+	for _, c := range []struct {
+		pending [][][2]uint64
+		want    int
+	}{{nil, 1}, {survivor.g.PendingSlots(), 2}} {
+		p := newPair(t) // it has received nothing from the peer
+		p.publish(3)
+		p.g.Wedge()
+		if got, err := p.g.Trim(trim, c.pending); err != nil || len(got) != c.want {
+			t.Errorf("with the pending slots %v, Trim delivers %d messages, want %d: %v", c.pending, len(got), c.want, err)
+		}
 	}
 }

@@ -200,8 +200,10 @@ func (w *cluster) trim(survivors []*testNode, unsent map[int][]record.Record) {
 			a.links[to].packets = nil // close the links before delivery modifies the rings
 		}
 	}
+	pending := survivors[w.rng.IntN(len(survivors))].g.PendingSlots()
+	delivered := len(w.order)
 	for _, a := range survivors {
-		deliveries, err := a.g.Trim(agreed)
+		deliveries, err := a.g.Trim(agreed, pending)
 		if err != nil {
 			w.t.Fatalf("node %d: %v", a.id, err)
 		}
@@ -210,7 +212,7 @@ func (w *cluster) trim(survivors []*testNode, unsent map[int][]record.Record) {
 		}
 		a.unlogged = append(a.unlogged, deliveries...)
 		w.log(a, len(a.unlogged))
-		if again, err := a.g.Trim(agreed); err != nil || len(again) != 0 {
+		if again, err := a.g.Trim(agreed, pending); err != nil || len(again) != 0 {
 			w.t.Fatalf("M12: second trim delivers %d, %v", len(again), err)
 		}
 		back, size := a.g.Unsent(), 0
@@ -226,6 +228,27 @@ func (w *cluster) trim(survivors []*testNode, unsent map[int][]record.Record) {
 		if a.seen != len(w.order) {
 			w.t.Fatalf("M12: node %d delivered %d messages, others %d", a.id, a.seen, len(w.order))
 		}
+	}
+	for _, a := range w.nodes {
+		if a.dead && w.rng.IntN(2) == 0 {
+			w.trimExcluded(a, agreed, pending, delivered)
+		}
+	}
+}
+
+// trimExcluded delivers a trim on a node that had no part in it. delivered is the highest number of
+// messages that any node had delivered before the trim.
+func (w *cluster) trimExcluded(a *testNode, trim []uint64, pending [][][2]uint64, delivered int) {
+	a.g.Wedge()
+	deliveries, err := a.g.Trim(trim, pending)
+	if err != nil {
+		w.t.Fatalf("node %d: %v", a.id, err)
+	}
+	for _, d := range deliveries {
+		w.checkDelivery(a, d, true)
+	}
+	if a.seen < delivered {
+		w.t.Fatalf("M16: node %d delivers %d messages, although another had delivered %d", a.id, a.seen, delivered)
 	}
 }
 

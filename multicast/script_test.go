@@ -358,7 +358,7 @@ func (p *scriptRunner) trimOne(a *testNode, words []string) {
 		}
 		trim = append(trim, v)
 	}
-	all, err := a.g.Trim(trim)
+	all, err := a.g.Trim(trim, nil)
 	if err != nil {
 		p.printf("%s: %v: %v", name(a.id), errs.KindOf(err), err)
 	}

@@ -33,13 +33,16 @@ func (g *Group) ReceivedVector(dst []uint64) []uint64 {
 // check stability, so the caller must first have agreed on the trim and persisted it. The
 // deliveries are valid until the next Step or Trim.
 //
-// A member that did not contribute to the trim may lack slots below it. It stops at the first
-// missing slot, and so delivers a prefix of the survivors' sequence.
+// A member that did not contribute to the trim may lack slots below it. pending is the result of
+// PendingSlots on a member that did contribute, and tells which of those slots hold messages. The
+// member stops at the first message that it lacks. So it delivers a prefix of the survivors' sequence,
+// and that prefix has all that any member delivered before the wedge (M16). If pending is nil, the
+// member stops at the first missing slot.
 //
-// Repeating a trim delivers nothing. Trim returns errs.Corrupt if trim has the wrong length,
-// differs from an earlier one, or excludes a delivered message (M12). It panics if the group is not
-// wedged.
-func (g *Group) Trim(trim []uint64) ([]Delivery, error) {
+// Repeating a trim delivers nothing. Trim returns errs.Corrupt if an argument has the wrong length,
+// or if trim differs from an earlier one or excludes a delivered message (M12). It panics if the group
+// is not wedged.
+func (g *Group) Trim(trim []uint64, pending [][][2]uint64) ([]Delivery, error) {
 	switch {
 	case !g.wedged:
 		panic("multicast: M4: trim of a group that is not wedged")
@@ -47,6 +50,8 @@ func (g *Group) Trim(trim []uint64) ([]Delivery, error) {
 		return nil, errs.New(errs.Corrupt, "trim %v after trim %v", trim, g.trimmed)
 	case len(trim) != len(g.members):
 		return nil, errs.New(errs.Corrupt, "trim %v for %d members", trim, len(g.members))
+	case pending != nil && len(pending) != len(g.members):
+		return nil, errs.New(errs.Corrupt, "pending slots of %d senders for %d members", len(pending), len(g.members))
 	}
 	for i := range g.members {
 		if m := &g.members[i]; trim[i] < m.done {
@@ -66,53 +71,55 @@ func (g *Group) Trim(trim []uint64) ([]Delivery, error) {
 		m.preTrimStable = m.stable
 		m.stable = trim[i]
 		m.limit = trim[i]
-		if m.received < trim[i] {
-			known = min(known, m.received*n+uint64(i)) // first missing position
+		missing := m.received
+		if pending != nil {
+			missing = firstPending(pending[i], m.received)
+		}
+		if missing < trim[i] {
+			known = min(known, missing*n+uint64(i))
 		}
 	}
 	g.deliver(known, math.MaxInt, math.MaxInt)
 	return g.effects.Deliveries, nil
 }
 
-// PendingSlots returns, by rank, the slots below trim that hold an undelivered message or that
-// this member has not received, as ascending ranges [from, to). Every other slot below trim holds a
-// null, or a message that all members have received (M3).
-func (g *Group) PendingSlots(trim []uint64) [][][2]uint64 {
+// maxPendingRanges bounds the result of PendingSlots, which must fit in a message and in an entry of
+// the registry.
+const maxPendingRanges = 1 << 14
+
+// PendingSlots returns, by rank, the received slots that hold an undelivered message, as ascending
+// ranges [from, to). Every other slot below ReceivedVector holds a null, or a message that all members
+// have received (M3). If there would be more than 16,384 ranges, the last range of a sender includes
+// the nulls between its remaining messages.
+//
+// Nothing waits for a null to be acknowledged (M6). Suppose that A sends a message, and B acknowledges
+// it and skips the slot before it, but that push reaches only C. B and C then deliver the message.
+// A has the message too, but must learn from B or C that the missing slot is a null.
+func (g *Group) PendingSlots() [][][2]uint64 {
 	pending := make([][][2]uint64, len(g.members))
-	for i := range min(len(g.members), len(trim)) {
+	limit := max(1, maxPendingRanges/len(g.members))
+	for i := range g.members {
 		m := &g.members[i]
-		add := func(from, to uint64) {
-			if n := len(pending[i]); n > 0 && pending[i][n-1][1] == from {
-				pending[i][n-1][1] = to
-			} else if from < to {
-				pending[i] = append(pending[i], [2]uint64{from, to})
+		for j := m.q.next; j < m.q.last && m.q.at(j).index < m.received; j++ {
+			slot := m.q.at(j).index
+			if n := len(pending[i]); n == limit || n > 0 && pending[i][n-1][1] == slot {
+				pending[i][n-1][1] = slot + 1
+			} else {
+				pending[i] = append(pending[i], [2]uint64{slot, slot + 1})
 			}
 		}
-		known := min(m.received, trim[i])
-		for j := m.q.next; j < m.q.last && m.q.at(j).index < known; j++ {
-			add(m.q.at(j).index, m.q.at(j).index+1)
-		}
-		add(known, trim[i])
 	}
 	return pending
 }
 
-// SkipNulls lets the next Trim of a wedged group pass the nulls that this member has missed. pending is
-// the result of PendingSlots on any member. Nothing waits for a null to be acknowledged (M6), so a
-// peer may have delivered messages that follow a slot which is missing here.
-func (g *Group) SkipNulls(trim []uint64, pending [][][2]uint64) {
-	if len(trim) != len(g.members) || len(pending) != len(g.members) {
-		return
-	}
-	for i := range g.members {
-		m := &g.members[i]
-		next := trim[i]
-		if j := slices.IndexFunc(pending[i], func(r [2]uint64) bool { return r[1] > m.received }); j >= 0 {
-			next = pending[i][j][0]
+// firstPending returns the first slot from start on that is in one of the ranges, or none.
+func firstPending(ranges [][2]uint64, start uint64) uint64 {
+	for _, r := range ranges {
+		if r[1] > start {
+			return max(r[0], start)
 		}
-		m.received = max(m.received, next)
 	}
-	g.trimmed = nil
+	return none
 }
 
 // Unsent returns the undelivered local messages in reservation order. They point into the ring, and

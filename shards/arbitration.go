@@ -117,10 +117,6 @@ func (n *Node) Salvage(registered *views.Trim) {
 			if trim == nil || trim.View != v.ID {
 				trim = &views.Trim{View: v.ID, Upto: n.order.mc.ReceivedVector(nil)}
 			}
-			if trim.Pending != nil {
-				n.order.mc.SkipNulls(trim.Upto, trim.Pending)
-				v.trimmed = false // an earlier delivery may have stopped at one of those nulls
-			}
 			n.endLease()
 			_ = n.deliverTrim(trim) && n.syncNow() // a failure loses only operations that no caller has synced
 		}
@@ -150,7 +146,7 @@ func (n *Node) reportStanding() {
 	}
 	if e := n.arbitration.heldTrim(); e != nil {
 		s.Phase = arbiter.Ending
-		s.Trim = &views.Trim{View: e.Trim.View, Upto: e.Trim.Upto, Pending: n.order.mc.PendingSlots(e.Trim.Upto)}
+		s.Trim = e.Trim
 	}
 	n.cfg.OnStanding(s)
 }

@@ -59,7 +59,7 @@ func TestHeartbeatsDuringTrim(t *testing.T) {
 	}
 	f.pings = 0
 	view := n.view.ID
-	if !n.deliverTrim(&views.Trim{View: view, Upto: n.wedge()}) {
+	if !n.deliverTrim(&views.Trim{View: view, Upto: n.wedge().Received}) {
 		t.Fatal("trim was not delivered")
 	}
 	if did := n.applier.subgroups[ids.Namespace].Applied - before; did != 4*maxApplyBatch-1 {

@@ -88,9 +88,9 @@ func (n *Node) canServeFetch(q wire.FetchReq) (now, later bool) {
 	return v.isOpen() && (after.View() < v.ID || after <= n.order.last || n.order.isFinal(q.After.Time)), true
 }
 
-// wedge stops publishing, receiving and acknowledging in the view (M4). It returns the receive
-// counts, indexed by sender.
-func (n *Node) wedge() []uint64 {
+// wedge stops publishing, receiving and acknowledging in the view (M4). It returns what the
+// rings hold.
+func (n *Node) wedge() views.Rings {
 	v := n.view
 	c := &n.callers
 	v.open = false
@@ -103,13 +103,13 @@ func (n *Node) wedge() []uint64 {
 		c.built.Wait()
 	}
 	n.order.mc.Wedge()
-	received := n.order.mc.ReceivedVector(nil)
+	rings := views.Rings{Received: n.order.mc.ReceivedVector(nil), Pending: n.order.mc.PendingSlots()}
 	c.mu.Unlock()
 	v.table.Set(v.table.Layout().Wedged(), 1)
 	v.pushRow(n.loop.Fabric)
 	n.syncer.request() // overlaps with the agreement on the trim
 	n.logger.Info("wedged", "view", v.ID)
-	return received
+	return rings
 }
 
 // deliverTrim delivers the final messages of the wedged view and reports whether it succeeded.
@@ -124,7 +124,7 @@ func (n *Node) deliverTrim(t *views.Trim) bool {
 		return false
 	}
 	o := n.order
-	ds, err := o.mc.Trim(t.Upto)
+	ds, err := o.mc.Trim(t.Upto, t.Pending)
 	if err != nil {
 		n.loop.Fail(errs.Wrap(errs.Corrupt, err, "ending view %d", v.ID))
 		return false

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/multicast"
+	"dfs/namespace"
 	"dfs/versionlog/record"
 	"dfs/views"
 )
@@ -19,7 +20,7 @@ func TestBetweenViews(t *testing.T) {
 	n, now := newManualNode(t, &silentFabric{}, 1)
 	stepUntilServing(t, n, now)
 	next := n.view.View
-	received := n.wedge()
+	received := n.wedge().Received
 	n.applyEffects([]views.Effect{{Kind: views.DeliverTrim, Trim: &views.Trim{View: next.ID, Upto: received}}})
 	if !n.view.trimmed {
 		t.Fatal("trim was not delivered")
@@ -61,7 +62,7 @@ func TestTrimSkipsFetchedRecords(t *testing.T) {
 	if !n.missing.wanted.nonEmpty {
 		t.Fatal("metadata-only record does not count as missing")
 	}
-	if !n.deliverTrim(&views.Trim{View: n.view.ID, Upto: n.wedge()}) {
+	if !n.deliverTrim(&views.Trim{View: n.view.ID, Upto: n.wedge().Received}) {
 		t.Fatal("trim was not delivered: ", n.Err())
 	}
 	var kinds []record.Kind
@@ -178,5 +179,45 @@ func TestQuorumTimeoutOfFirstView(t *testing.T) {
 		if n.Step(); n.callers.quorumLost != want {
 			t.Errorf("after %v, calls fail: %v", *now-time.Hour, !want)
 		}
+	}
+}
+
+// M16: a survivor that has missed a null keeps the operation after it, although the trim comes from a
+// ballot without that survivor. No node crashes, so node 1 must not have applied the operation in vain.
+func TestLateSurvivorPassesMissedNull(t *testing.T) {
+	const early, late, outsider = 1, 2, 3
+	c := newSimCluster(t, 3)
+	c.start(early, late, outsider)
+	c.awaitView(early, late, outsider)
+	c.net.Partition(outsider, early, 0)
+	c.net.Partition(outsider, late, 0)
+	c.awaitView(early, late)
+	view := c.replicas[late].view.ID
+	last := func(id ids.NodeID) ids.Version { return c.replicas[id].order.last }
+
+	// The early node skips its slot and delivers the operation. The sender hears of neither.
+	c.net.Clog(early, late)
+	before := last(early)
+	call, _, err := c.replicas[late].trySubmit(ids.Namespace, namespace.Init{}.Encode(), nil, SubmitOptions{})
+	if call == nil {
+		t.Fatal("submit failed:", err)
+	}
+	c.runUntil("the delivery", func() bool { return last(early) > before })
+	applied := last(early)
+
+	// The outsider accepts the early node's trim, and takes it to a ballot with the late node.
+	c.net.Partition(early, late, 0)
+	c.net.Heal(outsider, early)
+	c.runUntil("the first ballot", func() bool {
+		p := c.replicas[outsider].cfg.ViewState.Accepted
+		return p != nil && p.Base.ID == view
+	})
+	c.net.Partition(outsider, early, 0)
+	c.net.Heal(outsider, late)
+	c.awaitView(late, outsider)
+
+	c.runUntil("the result", call.Ready)
+	if res, err := call.Wait(t.Context()); err != nil || res.Version != applied {
+		t.Errorf("the operation has version %v (%v), but node %d has applied it as %v", res.Version, err, early, applied)
 	}
 }

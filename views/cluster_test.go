@@ -151,7 +151,7 @@ func (c *cluster) apply(n *node, effects []Effect) {
 			v := make([]uint64, len(n.view.Members))
 			v[0] = uint64(n.received)
 			c.left[memberOf{n.view.ID, Member{n.id, n.inc}}] = n.received
-			n.pending = append(n.pending, n.core.Wedged(v)...)
+			n.pending = append(n.pending, n.core.Wedged(Rings{Received: v})...)
 		case Persist:
 			b := e.State.Encode()
 			d, err := DecodePersistentState(b)

@@ -105,7 +105,7 @@ type Core struct {
 	ballot       Ballot     // ballot being followed; unused while seeking
 	opened       bool       // every member has activated the installed view
 	survivor     bool       // this node still holds the rings of durable.View
-	received     []uint64   // slots received in the wedged view, by rank
+	rings        Rings      // of the wedged view
 	caughtUpView ids.ViewID // view that this node has caught up with as a non-member
 	change       []Peer     // configuration requested for the successor of durable.View
 	exclude      ids.NodeID // member to leave out of the successor of durable.View, or 0
@@ -277,14 +277,14 @@ func (c *Core) wedge() {
 	}
 }
 
-// Wedged completes a Wedge effect. received holds the final number of slots received, by rank.
+// Wedged completes a Wedge effect. rings describes the final state of the view's rings.
 // Wedged panics if the node is in a view or follows a ballot.
-func (c *Core) Wedged(received []uint64) []Effect {
+func (c *Core) Wedged(rings Rings) []Effect {
 	if c.phase != seeking {
 		panic(fmt.Sprintf("views: V2: wedged in phase %d", c.phase))
 	}
 	c.survivor = true
-	c.received = received
+	c.rings = rings
 	c.newAttempt()
 	return c.takeEffects()
 }

@@ -17,7 +17,8 @@ func TestPersistentStateRoundTrip(t *testing.T) {
 	}
 	next := View{ID: 8, Floor: 99, Members: []Member{{1, 2}}, Nodes: []Peer{{1, "a:1", false}}, MinRings: []uint64{6}}
 	want := PersistentState{View: base, Promised: Ballot{5, 3}, Accepted: &Proposal{
-		Ballot: Ballot{4, 1}, View: next, Base: base, Trim: &Trim{View: 7, Upto: []uint64{1, 2}},
+		Ballot: Ballot{4, 1}, View: next, Base: base,
+		Trim: &Trim{View: 7, Upto: []uint64{1, 2}, Pending: [][][2]uint64{nil, {{1, 2}}}},
 	}}
 	got, err := DecodePersistentState(want.Encode())
 	if err != nil || !reflect.DeepEqual(got, want) {
@@ -54,7 +55,7 @@ func FuzzMessage(f *testing.F) {
 		{Kind: prepareMsg, Ballot: Ballot{7, 2}},
 		{
 			Kind: promiseMsg, Ballot: Ballot{1, 1},
-			Report: report{Member: Member{2, 1}, View: view, Received: []uint64{1, 2}},
+			Report: report{Member: Member{2, 1}, View: view, Rings: Rings{Received: []uint64{1, 2}}},
 		},
 		{
 			Kind:     proposeMsg,

@@ -17,7 +17,7 @@
 //	participant                             leader
 //	broadcast State on every change    ->
 //	                                   <-   Prepare{ballot}
-//	persist the promise                ->   Promise{installed view, received, accepted, log}
+//	persist the promise                ->   Promise{installed view, rings, accepted, log}
 //	                                   <-   Propose{next view, trim}, once all have promised
 //	persist the proposal               ->   Accepted
 //	                                   <-   Decided{sources}, once all have accepted
@@ -33,9 +33,10 @@
 //
 // A survivor is a member that still holds the rings of the last view. The trim gives, for each
 // sender, the number of slots to deliver: the minimum that any survivor received. A
-// message that was delivered anywhere had been received by all members, so it is within the trim. A
-// restarted member has only its log and fetches the rest from its peers. If there is no survivor,
-// the longest log wins.
+// message that was delivered anywhere had been received by all members, so it is within the trim. The
+// trim also says which of its slots hold messages, for a survivor that had no part in it and has
+// missed some nulls. A restarted member has only its log and fetches the rest from its peers. If
+// there is no survivor, the longest log wins.
 //
 // # Joining
 //

@@ -159,7 +159,7 @@ func (p *stateEncoder) report(r *report) {
 		p.attempt(r.Member.Node, r.Attempt)
 		p.view(&r.View)
 		p.flags(r.Survivor, r.Log.OldLeasesExpired)
-		p.vector(r.Received)
+		p.vector(r.Rings.Received)
 		p.proposal(r.Accepted)
 		p.u64(uint64(r.CaughtUpView))
 		p.u64(uint64(r.Log.End))
@@ -205,7 +205,7 @@ func (p *stateEncoder) node(n *node) {
 	p.flags(c.startedAt == p.now, c.caughtUpAt == p.now, c.opened, c.survivor)
 	p.attempt(n.id, c.attempt)
 	p.ballot(c.ballot)
-	p.vector(c.received)
+	p.vector(c.rings.Received)
 	p.numbers(uint64(c.phase), uint64(c.caughtUpView), uint64(c.source), uint64(c.sourceView))
 	p.joinAttempts(c.joinAttempts, &c.durable.View)
 	for id := ids.NodeID(1); id <= 3; id++ {

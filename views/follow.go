@@ -131,7 +131,7 @@ func (c *Core) onPrepare(from ids.NodeID, b Ballot) {
 		CaughtUpView: c.caughtUpView, Change: c.change, Exclude: c.exclude, Log: c.cfg.LogStatus(),
 	}
 	if c.survivor {
-		r.Received = c.received
+		r.Rings = c.rings
 	}
 	c.send(from, message{Kind: promiseMsg, Ballot: b, Report: r})
 }
@@ -205,7 +205,7 @@ func (c *Core) install(commit *message) {
 	c.emit(Effect{Kind: Truncate})
 	c.durable = PersistentState{View: p.View, Promised: c.durable.Promised}
 	c.survivor = false
-	c.received = nil
+	c.rings = Rings{}
 	c.caughtUpView = 0
 	c.change = nil
 	c.source = 0

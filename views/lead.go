@@ -231,16 +231,17 @@ func (l *leader) upToDate(node ids.NodeID) bool {
 func (l *leader) leastReceived(base *View) (least *Trim) {
 	for _, s := range l.participants {
 		if r := l.reports[s.Member.Node]; r.Survivor && r.View.ID == base.ID {
-			least = minTrim(least, base.ID, r.Received)
+			least = minTrim(least, base.ID, r.Rings)
 		}
 	}
 	return least
 }
 
-// minTrim lowers t to the element-wise minimum of t and received. It allocates t if it is nil.
-func minTrim(t *Trim, view ids.ViewID, received []uint64) *Trim {
+// minTrim lowers t to the element-wise minimum of t and rings.Received. It allocates t if it is nil.
+func minTrim(t *Trim, view ids.ViewID, rings Rings) *Trim {
+	received := rings.Received
 	if t == nil {
-		return &Trim{View: view, Upto: slices.Clone(received)}
+		return &Trim{View: view, Upto: slices.Clone(received), Pending: rings.Pending}
 	}
 	for r := range min(len(t.Upto), len(received)) {
 		t.Upto[r] = min(t.Upto[r], received[r])

@@ -66,5 +66,6 @@ func (s *state) wellFormed() bool {
 }
 
 func (r *report) wellFormed() bool {
-	return r.View.wellFormed() && r.Accepted.wellFormed() && len(r.Received) <= maxMembers && wellFormedPeers(r.Change)
+	return r.View.wellFormed() && r.Accepted.wellFormed() && len(r.Rings.Received) <= maxMembers &&
+		wellFormedPeers(r.Change)
 }

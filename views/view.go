@@ -79,9 +79,16 @@ type Trim struct {
 	View ids.ViewID `cbor:"1,keyasint,omitempty"`
 	Upto []uint64   `cbor:"2,keyasint,omitempty"`
 
-	// Pending is set only in the registry, for a member that takes the group over and has missed
-	// slots. It is the result of multicast.Group.PendingSlots. This package ignores it.
+	// Pending is Rings.Pending of a survivor that has all slots below Upto. A later ballot may adopt the
+	// trim, or a takeover may obey it, with a member that lacks some of those slots. Pending tells that
+	// member which of them are nulls.
 	Pending [][][2]uint64 `json:",omitempty" cbor:"3,keyasint,omitempty"`
+}
+
+// Rings describes what a wedged member holds of its view. Both fields are indexed by rank.
+type Rings struct {
+	Received []uint64      `cbor:"1,keyasint,omitempty"` // number of slots received
+	Pending  [][][2]uint64 `cbor:"2,keyasint,omitempty"` // see multicast.Group.PendingSlots
 }
 
 // Ballot is a Paxos ballot. It orders all leaders' attempts to get the next view accepted.
@@ -165,7 +172,7 @@ type report struct {
 	Attempt      uint64     `cbor:"2,keyasint,omitempty"`
 	View         View       `cbor:"3,keyasint,omitzero"`  // last installed view
 	Survivor     bool       `cbor:"4,keyasint,omitempty"` // the node still holds the rings of view
-	Received     []uint64   `cbor:"5,keyasint,omitempty"` // slots received in view, by rank
+	Rings        Rings      `cbor:"5,keyasint,omitzero"`  // of view, if Survivor
 	Accepted     *Proposal  `cbor:"6,keyasint,omitempty"`
 	CaughtUpView ids.ViewID `cbor:"7,keyasint,omitempty"`
 	Change       []Peer     `cbor:"8,keyasint,omitempty"` // requested configuration, or nil

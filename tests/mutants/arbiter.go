@@ -17,8 +17,6 @@ var arbitration = []mutant{
 		"need = len(v.Members) - 1", "need += 0"),
 	one("a takeover ignores old leases", arbitrated, "shards/read_lease.go",
 		"return l.started + l.grantDuration()", "return 0"),
-	one("a takeover skips a message that it has missed", "./multicast TestTrimSkipsMissedNulls", "multicast/wedge.go",
-		"next = pending[i][j][0]", "next = pending[i][j][1]"),
 	one("an excluded replica takes over", decisions, "shards/arbiter/core.go",
 		"upToDate := slices.Contains(r.Members, c.Self) && ", "upToDate := "),
 	one("a replica without its log takes over", decisions, "shards/arbiter/core.go", " && s.Intact", ""),

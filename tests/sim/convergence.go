@@ -86,7 +86,8 @@ func (w *world) probe(m *machine) {
 	} {
 		w.runUntil(w.now()+time.Duration(w.rng.Int64N(int64(heartbeat))), nil)
 		began, limit := w.now(), livenessTimeout
-		if w.delays.link <= 50*time.Microsecond {
+		// A read of rotten data asks the peers, and asks again later if they must first repair their own logs.
+		if w.delays.link <= 50*time.Microsecond && !w.rots {
 			limit = heartbeat / 10
 		}
 		ask.fn()

@@ -43,9 +43,8 @@
 //	     has acknowledged it.
 //	W4   Durability: an operation delivered in an open view is lost only if the view's witnesses are
 //	     not a quorum, or if no witness took part in the last ballot on the view's end. A witness
-//	     was a member in its current incarnation and has received everything that any accepted trim
-//	     of the view requires. Log truncation removes only such operations. Operations that a
-//	     completed Sync covers, or that precede a view that delivered anything, are never lost.
+//	     was a member in its current incarnation. Log truncation removes only such operations. Operations
+//	     that a completed Sync covers, or that precede a view that delivered anything, are never lost.
 //	W5   SST words never decrease, and Persisted never exceeds what is on the replica's disk.
 //	W6   Replica states and call results match a model that applies the total order.
 //	W7   A current read sees every operation that completed, or was seen by a read on any node,

@@ -114,11 +114,11 @@ func (w *world) has(names string) bool {
 func summary(seeds int, took time.Duration, c counters) string {
 	return fmt.Sprintf("%d seeds in %v: %.1f simulated hours, %d operations, %d completed calls, %d reads, "+
 		"%d historical reads (%d no longer retained), %d syncs, %d crashes (%d power failures), "+
-		"%d broken links, %d views (%d survivors short of the trim), %d log truncations, %d state transfers, "+
+		"%d broken links, %d views, %d log truncations, %d state transfers, "+
 		"%d steps; %d checks of stored data, %d failed reads; %d reconfigurations (%d disk replacements), "+
 		"%d bits flipped, %d repaired; %d GC runs deleted %d rows and freed %d MiB",
 		seeds, took.Round(time.Second), c.simulated.Hours(), c.ops, c.calls, c.reads, c.historical, c.stale, c.syncs,
-		c.crashes, c.powerFailures, c.breaks, c.views, c.shortened, c.truncations, c.transfers, c.steps,
+		c.crashes, c.powerFailures, c.breaks, c.views, c.truncations, c.transfers, c.steps,
 		c.dataChecks, c.failedReads, c.changed, c.replaced, c.flipped, c.repaired, c.gcRuns, c.rows, c.freed>>20)
 }
 

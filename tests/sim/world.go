@@ -26,7 +26,6 @@ type world struct {
 	machines       []*machine
 	nodes          []views.Peer
 	views          map[ids.ViewID]views.View     // installed views
-	trims          map[ids.ViewID][]*views.Trim  // accepted trims of each view
 	ballots        map[ids.ViewID]views.Ballot   // highest ballot accepted for ending each view
 	participants   map[views.Ballot][]ids.NodeID // leader and Prepare recipients of each ballot
 	serving        ids.ViewID                    // newest view to deliver or serve a current read
@@ -52,14 +51,14 @@ type world struct {
 
 // counters holds the statistics of a run.
 type counters struct {
-	steps, ops, calls, syncs                 int
-	reads, historical, stale, failedReads    int
-	crashes, powerFailures, breaks           int
-	views, shortened, truncations, transfers int
-	changed, replaced, dataChecks            int
-	flipped, repaired                        int
-	gcRuns, rows, freed                      int
-	simulated                                time.Duration
+	steps, ops, calls, syncs              int
+	reads, historical, stale, failedReads int
+	crashes, powerFailures, breaks        int
+	views, truncations, transfers         int
+	changed, replaced, dataChecks         int
+	flipped, repaired                     int
+	gcRuns, rows, freed                   int
+	simulated                             time.Duration
 }
 
 func (c *counters) add(o counters) {
@@ -81,7 +80,6 @@ func (c *counters) add(o counters) {
 	c.views += o.views
 	c.breaks += o.breaks
 	c.truncations += o.truncations
-	c.shortened += o.shortened
 	c.stale += o.stale
 	c.gcRuns += o.gcRuns
 	c.rows += o.rows
@@ -116,26 +114,12 @@ func (w *world) note(node ids.NodeID, what string, a, b uint64) {
 }
 
 // witnesses returns the nodes that can reconstruct the end of view v (W4). A witness was a member
-// in its current incarnation, so it has received everything that any member delivered. It must also
-// have received everything up to each accepted trim, which may not be so if a ballot consulted only
-// survivors that had received more.
+// in its current incarnation, so it has received everything that any member delivered. It may lack
+// slots below the trim, if the ballot that chose the trim has not consulted it (M16).
 func (w *world) witnesses(v ids.ViewID) (nodes []ids.NodeID) {
-	view, rows := w.views[v], w.rows.view(v)
-	for rank, member := range view.Members {
-		m := w.machines[member.Node-1]
-		if m.node == nil || m.incarnation != member.Incarnation {
-			continue
-		}
-		reaches := true
-		for _, trim := range w.trims[v] {
-			for r, upto := range trim.Upto {
-				reaches = reaches && rows.rows[rank][rows.layout.Received(ids.Rank(r))] >= upto
-			}
-		}
-		if reaches {
+	for _, member := range w.views[v].Members {
+		if m := w.machines[member.Node-1]; m.node != nil && m.incarnation == member.Incarnation {
 			nodes = append(nodes, m.id)
-		} else {
-			w.count.shortened++
 		}
 	}
 	return nodes
@@ -164,14 +148,11 @@ func (w *world) dataUnavailable(m *machine, v ids.ViewID, nodes []ids.NodeID) bo
 	return !slices.ContainsFunc(nodes, available)
 }
 
-// accepted records the trim and ballot of a proposal that a node has accepted.
+// accepted records the ballot of a proposal that a node has accepted.
 func (w *world) accepted(d views.PersistentState) {
 	p := d.Accepted
 	if p == nil {
 		return
-	}
-	if p.Trim != nil {
-		w.trims[p.Base.ID] = append(w.trims[p.Base.ID], p.Trim)
 	}
 	if p.Ballot.Compare(w.ballots[p.Base.ID]) > 0 {
 		w.ballots[p.Base.ID] = p.Ballot
@@ -185,7 +166,7 @@ func (w *world) fail(format string, args ...any) { panic(failure{fmt.Sprintf(for
 
 func newWorld(seed uint64) *world {
 	w := &world{
-		seed: seed, views: map[ids.ViewID]views.View{}, trims: map[ids.ViewID][]*views.Trim{},
+		seed: seed, views: map[ids.ViewID]views.View{},
 		ballots: map[ids.ViewID]views.Ballot{}, participants: map[views.Ballot][]ids.NodeID{},
 		rng: rand.New(rand.NewPCG(seed, 0xdf5)),
 	}

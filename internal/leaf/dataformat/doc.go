@@ -7,7 +7,7 @@ package dataformat
 
 // Current is the format of this binary. It increases with every change to a data directory or to a
 // protocol that an earlier binary would misread.
-const Current = 33
+const Current = 34
 
 // OldestRows is the oldest format whose rows of the index this binary understands. A backup has only rows and data,
 // so it outlasts changes to the log and the protocols.
