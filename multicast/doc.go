@@ -41,7 +41,8 @@
 // received by all members, so it and all earlier deliveries are below the trim. A slot past the
 // trim that some member had already skipped really was a null, and the survivors classify the slots
 // below it from identical records. Any member's deliveries are therefore a prefix of the
-// survivors'.
+// survivors'. A member that has not contributed to the trim may lack slots below it, and learns from
+// PendingSlots which of those are nulls.
 //
 // # Timestamps
 //
@@ -130,10 +131,9 @@
 //
 // To end a view, Wedge every group, set the table's Wedged column and push. Agree on the minimum of
 // Received over the surviving members, which must all be wedged, and on the PendingSlots of one of
-// them. Call Trim, log and apply its result, and call Logged.
-// Resend the result of Unsent in the next view. That view's Config.After
-// must be the same at all members, and at least the last delivered timestamp and every survivor's
-// Frontier.
+// them. Call Trim, log and apply its result, and call Logged. Resend the result of Unsent in the next
+// view. That view's Config.After must be the same at all members, and at least the last delivered
+// timestamp and every survivor's Frontier.
 //
 // # Invariants
 //
@@ -161,5 +161,6 @@
 //	M15  A stable message is delivered immediately where a caller may be waiting for it, and
 //	     everywhere within a few times MaxDeliveryDelay even if nothing more is sent.
 //	M16  Any member that delivers a trim delivers every message that any member had delivered before
-//	     the wedge, even if it has not contributed to the trim.
+//	     the wedge, even if it has not contributed to the trim. Such a member may stop earlier only at a
+//	     null that PendingSlots has covered to stay within MaxPendingRanges.
 package multicast

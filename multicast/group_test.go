@@ -152,7 +152,7 @@ func TestFaultyPeer(t *testing.T) {
 			}
 			// The group can still be wedged and trimmed.
 			p.g.Wedge()
-			if _, err := p.g.Trim(p.g.ReceivedVector(nil), nil); err != nil {
+			if _, err := p.g.Trim(p.g.ReceivedVector(nil), p.g.PendingSlots()); err != nil {
 				t.Errorf("trim: %v", err)
 			}
 		})
@@ -222,7 +222,7 @@ func TestTrimLeavesTheRingAlone(t *testing.T) {
 	own := p.rings[0]
 	before := slices.Clone(own)
 	p.g.Wedge()
-	ds, err := p.g.Trim(p.g.ReceivedVector(nil), nil)
+	ds, err := p.g.Trim(p.g.ReceivedVector(nil), p.g.PendingSlots())
 	if err != nil || len(ds) != 2 {
 		t.Fatalf("%d deliveries, %v", len(ds), err)
 	}
@@ -411,7 +411,7 @@ func FuzzPeer(f *testing.F) {
 			_ = p.g.TimeFrontier()
 		}
 		p.g.Wedge()
-		if _, err := p.g.Trim(p.g.ReceivedVector(nil), nil); err != nil {
+		if _, err := p.g.Trim(p.g.ReceivedVector(nil), p.g.PendingSlots()); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -471,12 +471,57 @@ func TestTrimSkipsMissedNulls(t *testing.T) {
 	for _, c := range []struct {
 		pending [][][2]uint64
 		want    int
-	}{{nil, 1}, {survivor.g.PendingSlots(), 2}} {
+	}{
+		{survivor.g.PendingSlots(), 2},
+		{[][][2]uint64{nil, {{0, 2}}}, 1}, // as if the peer's slot 0 held a message
+	} {
 		p := newPair(t) // it has received nothing from the peer
 		p.publish(3)
 		p.g.Wedge()
 		if got, err := p.g.Trim(trim, c.pending); err != nil || len(got) != c.want {
 			t.Errorf("with the pending slots %v, Trim delivers %d messages, want %d: %v", c.pending, len(got), c.want, err)
+		}
+	}
+}
+
+// M11: a trim from a peer or from the registry is validated.
+func TestTrimRejectsMalformedPendingSlots(t *testing.T) {
+	for _, pending := range [][][][2]uint64{
+		nil,
+		{nil},
+		{nil, {{1, 1}}},
+		{nil, {{4, 5}, {1, 2}}},
+	} {
+		p := newPair(t)
+		p.g.Wedge()
+		if _, err := p.g.Trim([]uint64{0, 6}, pending); errs.KindOf(err) != errs.Corrupt {
+			t.Errorf("Trim with the pending slots %v: %v, want a corruption", pending, err)
+		}
+	}
+}
+
+// M16: PendingSlots stays within its bound, covers every message that a member may lack, and spends no
+// range on the others.
+func TestPendingSlotsAreBounded(t *testing.T) {
+	const share = MaxPendingRanges / 2
+	const messages = share + 10
+	for _, acknowledged := range []uint64{0, 100} {
+		p := newPair(t)
+		g := p.g
+		own := &g.members[g.self]
+		for i := range uint64(messages) {
+			own.q.push(entry{index: 2 * i}) // a null follows each message
+		}
+		own.q.complete = own.q.last
+		own.stable = 2 * acknowledged
+
+		var want [][2]uint64
+		for i := acknowledged; i < messages && len(want) < share; i++ {
+			want = append(want, [2]uint64{2 * i, 2*i + 1})
+		}
+		want[len(want)-1][1] = 2*messages - 1
+		if got := g.PendingSlots()[g.self]; !slices.Equal(got, want) {
+			t.Errorf("with %d messages acknowledged, the pending slots are %v, want %v", acknowledged, got, want)
 		}
 	}
 }

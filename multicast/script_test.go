@@ -63,6 +63,7 @@ type scriptRunner struct {
 	pushed   map[int][]uint64 // last row pushed by each node
 	out      strings.Builder
 	reserved map[string]Reservation
+	pending  [][][2]uint64 // of the first trim
 }
 
 func newScriptRunner(t *testing.T, d *datadriven.TestData) *scriptRunner {
@@ -358,10 +359,24 @@ func (p *scriptRunner) trimOne(a *testNode, words []string) {
 		}
 		trim = append(trim, v)
 	}
-	all, err := a.g.Trim(trim, nil)
+	if p.pending == nil {
+		p.pending = p.pendingBelow(trim)
+	}
+	all, err := a.g.Trim(trim, p.pending)
 	if err != nil {
 		p.printf("%s: %v: %v", name(a.id), errs.KindOf(err), err)
 	}
 	p.deliveries(a, all)
 	p.log(a)
+}
+
+// pendingBelow returns the pending slots of a wedged node that could have contributed to a trim, or nil.
+func (p *scriptRunner) pendingBelow(trim []uint64) [][][2]uint64 {
+	for _, a := range p.nodes {
+		atLeast := func(received, trimmed uint64) bool { return received >= trimmed }
+		if a.g.Wedged() && slices.EqualFunc(a.g.ReceivedVector(nil), trim, atLeast) {
+			return a.g.PendingSlots()
+		}
+	}
+	return nil
 }

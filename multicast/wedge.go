@@ -36,12 +36,11 @@ func (g *Group) ReceivedVector(dst []uint64) []uint64 {
 // A member that did not contribute to the trim may lack slots below it. pending is the result of
 // PendingSlots on a member that did contribute, and tells which of those slots hold messages. The
 // member stops at the first message that it lacks. So it delivers a prefix of the survivors' sequence,
-// and that prefix has all that any member delivered before the wedge (M16). If pending is nil, the
-// member stops at the first missing slot.
+// and that prefix has all that any member delivered before the wedge (M16).
 //
-// Repeating a trim delivers nothing. Trim returns errs.Corrupt if an argument has the wrong length,
-// or if trim differs from an earlier one or excludes a delivered message (M12). It panics if the group
-// is not wedged.
+// Repeating a trim delivers nothing. Trim returns errs.Corrupt if an argument is malformed, or if trim
+// differs from an earlier one or excludes a delivered message (M12). It panics if the group is not
+// wedged.
 func (g *Group) Trim(trim []uint64, pending [][][2]uint64) ([]Delivery, error) {
 	switch {
 	case !g.wedged:
@@ -50,10 +49,13 @@ func (g *Group) Trim(trim []uint64, pending [][][2]uint64) ([]Delivery, error) {
 		return nil, errs.New(errs.Corrupt, "trim %v after trim %v", trim, g.trimmed)
 	case len(trim) != len(g.members):
 		return nil, errs.New(errs.Corrupt, "trim %v for %d members", trim, len(g.members))
-	case pending != nil && len(pending) != len(g.members):
+	case len(pending) != len(g.members):
 		return nil, errs.New(errs.Corrupt, "pending slots of %d senders for %d members", len(pending), len(g.members))
 	}
 	for i := range g.members {
+		if !isAscending(pending[i]) {
+			return nil, errs.New(errs.Corrupt, "the pending slots of member %d are out of order", i)
+		}
 		if m := &g.members[i]; trim[i] < m.done {
 			return nil, errs.New(errs.Corrupt, "trim %v has %d slots of member %d, but %d are already delivered",
 				trim, trim[i], m.rank, m.done)
@@ -71,11 +73,7 @@ func (g *Group) Trim(trim []uint64, pending [][][2]uint64) ([]Delivery, error) {
 		m.preTrimStable = m.stable
 		m.stable = trim[i]
 		m.limit = trim[i]
-		missing := m.received
-		if pending != nil {
-			missing = firstPending(pending[i], m.received)
-		}
-		if missing < trim[i] {
+		if missing := firstPending(pending[i], m.received); missing < trim[i] {
 			known = min(known, missing*n+uint64(i))
 		}
 	}
@@ -83,33 +81,52 @@ func (g *Group) Trim(trim []uint64, pending [][][2]uint64) ([]Delivery, error) {
 	return g.effects.Deliveries, nil
 }
 
-// maxPendingRanges bounds the result of PendingSlots, which must fit in a message and in an entry of
-// the registry.
-const maxPendingRanges = 1 << 14
+// MaxPendingRanges bounds the ranges in a result of PendingSlots. Each sender has an equal share. The
+// bound is low because a node persists up to four trims with its view state.
+const MaxPendingRanges = 1024
 
-// PendingSlots returns, by rank, the received slots that hold an undelivered message, as ascending
-// ranges [from, to). Every other slot below ReceivedVector holds a null, or a message that all members
-// have received (M3). If there would be more than 16,384 ranges, the last range of a sender includes
-// the nulls between its remaining messages.
+// PendingSlots returns, by rank, the received slots that hold a message which some member may lack, as
+// ascending ranges [from, to). Every other slot below ReceivedVector holds a null, or a message that
+// all members have received.
 //
-// Nothing waits for a null to be acknowledged (M6). Suppose that A sends a message, and B acknowledges
-// it and skips the slot before it, but that push reaches only C. B and C then deliver the message.
-// A has the message too, but must learn from B or C that the missing slot is a null.
+// Nothing waits for a null to be acknowledged (M6). Suppose that A sends a message. B acknowledges the
+// message and skips a slot of its own that precedes the message, but B's push reaches only C. B and C
+// then deliver the message. A has the message too, but must learn from B or C that B's slot is a null.
+//
+// If a sender's messages need more ranges than its share of MaxPendingRanges, its last range also covers
+// the nulls between the remaining messages. Those are the newest messages. They pile up when a member has
+// stopped acknowledging, and then no member can deliver them.
 func (g *Group) PendingSlots() [][][2]uint64 {
-	pending := make([][][2]uint64, len(g.members))
-	limit := max(1, maxPendingRanges/len(g.members))
+	n := uint64(len(g.members))
+	share := max(1, MaxPendingRanges/len(g.members))
+	pending := make([][][2]uint64, n)
 	for i := range g.members {
 		m := &g.members[i]
-		for j := m.q.next; j < m.q.last && m.q.at(j).index < m.received; j++ {
+		for j := m.q.next; j < m.q.complete; j++ {
 			slot := m.q.at(j).index
-			if n := len(pending[i]); n == limit || n > 0 && pending[i][n-1][1] == slot {
-				pending[i][n-1][1] = slot + 1
-			} else {
+			last := len(pending[i]) - 1
+			switch {
+			case slot < m.stable, slot*n+uint64(i) < g.maxPeerDelivered: // all members have the message (M3)
+			case last+1 == share, last >= 0 && pending[i][last][1] == slot:
+				pending[i][last][1] = slot + 1
+			default:
 				pending[i] = append(pending[i], [2]uint64{slot, slot + 1})
 			}
 		}
 	}
 	return pending
+}
+
+// isAscending reports whether each range has slots, and follows the one before it.
+func isAscending(ranges [][2]uint64) bool {
+	end := uint64(0)
+	for _, r := range ranges {
+		if r[0] < end || r[1] <= r[0] {
+			return false
+		}
+		end = r[1]
+	}
+	return true
 }
 
 // firstPending returns the first slot from start on that is in one of the ranges, or none.

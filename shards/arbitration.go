@@ -115,7 +115,7 @@ func (n *Node) Salvage(registered *views.Trim) {
 		if v := n.view; v != nil && n.Err() == nil {
 			trim := registered
 			if trim == nil || trim.View != v.ID {
-				trim = &views.Trim{View: v.ID, Upto: n.order.mc.ReceivedVector(nil)}
+				trim = &views.Trim{View: v.ID, Upto: n.order.mc.ReceivedVector(nil), Pending: n.order.mc.PendingSlots()}
 			}
 			n.endLease()
 			_ = n.deliverTrim(trim) && n.syncNow() // a failure loses only operations that no caller has synced

@@ -1,6 +1,7 @@
 package shards
 
 import (
+	"encoding/json"
 	"errors"
 	"testing"
 	"time"
@@ -73,7 +74,7 @@ func TestArbitratedSalvage(t *testing.T) {
 		n, _ := newManualNode(t, &rowFabric{}, 3)
 		n.activate(viewOf(n, 2, 3), false)
 		n.open()
-		trim := &views.Trim{View: n.view.ID, Upto: n.order.mc.ReceivedVector(nil)}
+		trim := &views.Trim{View: n.view.ID, Upto: n.order.mc.ReceivedVector(nil), Pending: n.order.mc.PendingSlots()}
 		if call, _, err := n.trySubmit(ids.Namespace, namespace.Init{}.Encode(), nil, SubmitOptions{}); call == nil {
 			t.Fatal("submit failed:", err)
 		}
@@ -87,6 +88,40 @@ func TestArbitratedSalvage(t *testing.T) {
 		applied := n.applier.subgroups[ids.Namespace].Applied
 		if !errors.Is(n.Err(), ErrSalvaged) || (applied == 0) != registered {
 			t.Errorf("with the trim %+v, %d operations are applied: %v", trim, applied, n.Err())
+		}
+	}
+}
+
+// M16: a replica that takes its group over passes the nulls that it has missed, but no missed message.
+func TestSalvagePassesMissedNulls(t *testing.T) {
+	for _, c := range []struct {
+		peer [][2]uint64 // the pending slots of the second member
+		want uint64      // operations that are applied
+	}{
+		{nil, 2},
+		{[][2]uint64{{0, 1}}, 1},
+	} {
+		n, _ := newManualNode(t, &rowFabric{}, 3)
+		n.activate(viewOf(n, 2, 3), false)
+		n.open()
+		for range 2 { // the first slots of the peers lie between these operations
+			if call, _, err := n.trySubmit(ids.Namespace, namespace.Init{}.Encode(), nil, SubmitOptions{}); call == nil {
+				t.Fatal("submit failed:", err)
+			}
+			n.Step()
+		}
+		own := n.wedge().Pending[0]
+		entry, err := json.Marshal(views.Trim{
+			View: n.view.ID, Upto: []uint64{2, 1, 1}, Pending: [][][2]uint64{own, c.peer, nil},
+		})
+		var registered views.Trim
+		if err := errors.Join(err, json.Unmarshal(entry, &registered)); err != nil {
+			t.Fatal(err)
+		}
+		n.Salvage(&registered)
+		n.Step()
+		if got := n.order.last.Seq(); !errors.Is(n.Err(), ErrSalvaged) || uint64(got) != c.want {
+			t.Errorf("with the trim %s, %d operations are applied, want %d: %v", entry, got, c.want, n.Err())
 		}
 	}
 }

@@ -6,7 +6,6 @@ import (
 
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
-	"dfs/views"
 )
 
 // A silent peer is disconnected, but time during which this node was paused does not count.
@@ -58,8 +57,7 @@ func TestHeartbeatsDuringTrim(t *testing.T) {
 		t.Errorf("a step applies %d operations", did)
 	}
 	f.pings = 0
-	view := n.view.ID
-	if !n.deliverTrim(&views.Trim{View: view, Upto: n.wedge().Received}) {
+	if !n.deliverTrim(wedgeAlone(n)) {
 		t.Fatal("trim was not delivered")
 	}
 	if did := n.applier.subgroups[ids.Namespace].Applied - before; did != 4*maxApplyBatch-1 {

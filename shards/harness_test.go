@@ -89,6 +89,12 @@ func viewOf(n *Node, id ids.ViewID, size ids.NodeID) views.View {
 	return v
 }
 
+// wedgeAlone wedges the view of n, and returns the trim for the case that n is the only survivor.
+func wedgeAlone(n *Node) *views.Trim {
+	rings := n.wedge()
+	return &views.Trim{View: n.view.ID, Upto: rings.Received, Pending: rings.Pending}
+}
+
 // connect brings up a link from peer and delivers its first message.
 func connect(n *Node, peer ids.NodeID) {
 	n.Events().Up(peer)

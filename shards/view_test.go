@@ -20,8 +20,7 @@ func TestBetweenViews(t *testing.T) {
 	n, now := newManualNode(t, &silentFabric{}, 1)
 	stepUntilServing(t, n, now)
 	next := n.view.View
-	received := n.wedge().Received
-	n.applyEffects([]views.Effect{{Kind: views.DeliverTrim, Trim: &views.Trim{View: next.ID, Upto: received}}})
+	n.applyEffects([]views.Effect{{Kind: views.DeliverTrim, Trim: wedgeAlone(n)}})
 	if !n.view.trimmed {
 		t.Fatal("trim was not delivered")
 	}
@@ -62,7 +61,7 @@ func TestTrimSkipsFetchedRecords(t *testing.T) {
 	if !n.missing.wanted.nonEmpty {
 		t.Fatal("metadata-only record does not count as missing")
 	}
-	if !n.deliverTrim(&views.Trim{View: n.view.ID, Upto: n.wedge().Received}) {
+	if !n.deliverTrim(wedgeAlone(n)) {
 		t.Fatal("trim was not delivered: ", n.Err())
 	}
 	var kinds []record.Kind

@@ -49,13 +49,14 @@ func TestMalformedMessages(t *testing.T) {
 }
 
 func FuzzMessage(f *testing.F) {
+	rings := Rings{Received: []uint64{1, 2}, Pending: [][][2]uint64{nil, {{1, 2}}}}
 	view := View{ID: 1, Members: []Member{{1, 1}}, Nodes: []Peer{{1, "a", true}, {2, "b", false}}}
 	for _, m := range []message{
 		{Kind: stateMsg, State: state{Member: Member{2, 1}, Attempt: 3, Links: []ids.NodeID{1, 2}}},
 		{Kind: prepareMsg, Ballot: Ballot{7, 2}},
 		{
 			Kind: promiseMsg, Ballot: Ballot{1, 1},
-			Report: report{Member: Member{2, 1}, View: view, Rings: Rings{Received: []uint64{1, 2}}},
+			Report: report{Member: Member{2, 1}, View: view, Rings: rings},
 		},
 		{
 			Kind:     proposeMsg,

@@ -34,9 +34,9 @@
 // A survivor is a member that still holds the rings of the last view. The trim gives, for each
 // sender, the number of slots to deliver: the minimum that any survivor received. A
 // message that was delivered anywhere had been received by all members, so it is within the trim. The
-// trim also says which of its slots hold messages, for a survivor that had no part in it and has
-// missed some nulls. A restarted member has only its log and fetches the rest from its peers. If
-// there is no survivor, the longest log wins.
+// trim also lists the slots that hold messages. A survivor that has not contributed to the trim needs
+// that list to pass the nulls that it has missed. A restarted member has only its log and fetches the
+// rest from its peers. If there is no survivor, the longest log wins.
 //
 // # Joining
 //

@@ -171,8 +171,8 @@ type report struct {
 	Member       Member     `cbor:"1,keyasint,omitzero"`
 	Attempt      uint64     `cbor:"2,keyasint,omitempty"`
 	View         View       `cbor:"3,keyasint,omitzero"`  // last installed view
-	Survivor     bool       `cbor:"4,keyasint,omitempty"` // the node still holds the rings of view
-	Rings        Rings      `cbor:"5,keyasint,omitzero"`  // of view, if Survivor
+	Survivor     bool       `cbor:"4,keyasint,omitempty"` // the node still holds the rings of View
+	Rings        Rings      `cbor:"5,keyasint,omitzero"`  // of View, if Survivor
 	Accepted     *Proposal  `cbor:"6,keyasint,omitempty"`
 	CaughtUpView ids.ViewID `cbor:"7,keyasint,omitempty"`
 	Change       []Peer     `cbor:"8,keyasint,omitempty"` // requested configuration, or nil

@@ -95,6 +95,8 @@ var directoryLeases = []mutant{
 	one("a confined client gets the rows of files", confined, "internal/fs/guard/changes.go",
 		"c.Sub != ids.Namespace || !namespace.IsInodeKey(row.Key) || !v.contains(",
 		"c.Sub == ids.Namespace && namespace.IsInodeKey(row.Key) && !v.contains("),
+	one("a confined client hears where a directory has been moved", confined, "internal/fs/guard/changes.go",
+		"len(slices.DeleteFunc(dirs, v.contains)) == 0", "slices.ContainsFunc(dirs, v.contains)"),
 	one("a confined client hears of every operation in full", confined, "shards/router/tracker.go",
 		"t.guard.Redact(change),", "c.Op,"),
 	one("a change brings a row that nobody tracks", tenants, "shards/router/tracker.go",

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"dfs/internal/fs/contents"
@@ -87,7 +88,8 @@ func (w *world) probe(m *machine) {
 		w.runUntil(w.now()+time.Duration(w.rng.Int64N(int64(heartbeat))), nil)
 		began, limit := w.now(), livenessTimeout
 		// A read of rotten data asks the peers, and asks again later if they must first repair their own logs.
-		if w.delays.link <= 50*time.Microsecond && !w.rots {
+		mayRepair := w.rots && strings.HasSuffix(ask.what, "read")
+		if w.delays.link <= 50*time.Microsecond && !mayRepair {
 			limit = heartbeat / 10
 		}
 		ask.fn()

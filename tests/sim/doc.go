@@ -53,7 +53,7 @@
 //	     Once T has been read, no operation gets a timestamp at or before T. The snapshot of a directory
 //	     retains T for its tree.
 //	W9   Liveness: after healing, the cluster serves within seconds and every call on a running node
-//	     completes. An idle cluster responds without waiting for a timer.
+//	     completes. An idle cluster responds without waiting for a timer, unless a read needs a repair.
 //	W10  The same seed gives the same run.
 //	W11  After healing, each node has all data and reads it as submitted. Corrupt data is never
 //	     served, and is repaired if another node has it. No read fails because nodes are down.

@@ -45,7 +45,7 @@ type ViewFile struct {
 }
 
 const (
-	viewCopySize   = 256 << 10 // enough for MaxNodes nodes
+	viewCopySize   = 256 << 10 // enough for config.MaxNodes nodes and multicast.MaxPendingRanges
 	viewHeaderSize = 4 + 8 + 4
 	viewFileSize   = 4 * viewCopySize
 )

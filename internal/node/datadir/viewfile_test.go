@@ -2,16 +2,47 @@ package datadir
 
 import (
 	"errors"
+	"math"
 	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 
+	"dfs/internal/host/config"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/multicast"
+	"dfs/sst"
 	"dfs/views"
 )
+
+// A state that does not fit would stop every member during a view change, and again after each restart.
+func TestLargestViewStateFits(t *testing.T) {
+	trim := &views.Trim{View: ids.MaxView - 3}
+	view := views.View{ID: ids.MaxView - 2, Floor: math.MaxInt64, Ended: trim}
+	ranges := slices.Repeat([][2]uint64{{sst.MaxSlots - 1, sst.MaxSlots}}, multicast.MaxPendingRanges/config.MaxNodes)
+	for i := range ids.NodeID(config.MaxNodes) {
+		node := ^ids.NodeID(0) - config.MaxNodes + i
+		view.Members = append(view.Members, views.Member{Node: node, Incarnation: math.MaxUint32})
+		view.Nodes = append(view.Nodes, views.Peer{Node: node, Addr: strings.Repeat("a", config.MaxAddressLen)})
+		view.MinRings = append(view.MinRings, math.MaxUint64)
+		trim.Upto = append(trim.Upto, sst.MaxSlots)
+		trim.Pending = append(trim.Pending, ranges)
+	}
+	d := mustOpen(t, testConfig(t))
+	defer d.Close()
+	f, _, err := d.OpenView()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	state := views.PersistentState{View: view, Accepted: &views.Proposal{View: view, Base: view, Trim: trim}}
+	if err := f.Save(state); err != nil {
+		t.Error(err)
+	}
+}
 
 // The view file survives torn writes and bit flips, and detects truncation.
 func TestViewState(t *testing.T) {

@@ -116,7 +116,9 @@ func (t *tenant) runProject(w *worker) {
 	for slices.ContainsFunc(p.readers, func(m *mount) bool { return !m.dead }) {
 		w.sleep(10 * time.Millisecond)
 	}
-	move := namespace.Rename{OldParent: f.home, OldName: entry, NewParent: ids.RootIno, NewName: entry}
+	outsideName := fmt.Sprint("moved", w.rng.Uint64())
+	f.secrets = append(f.secrets, []byte(outsideName))
+	move := namespace.Rename{OldParent: f.home, OldName: entry, NewParent: ids.RootIno, NewName: outsideName}
 	if _, moved := t.apply(w, item{}, move.Encode(), nil, nil); moved {
 		w.sync()
 		p.outside = true
@@ -147,10 +149,11 @@ func (t *tenant) changeProject(w *worker, p *project) {
 		w.sleep(t.s.delay(50 * time.Millisecond))
 		i := pick(w.rng, p.items()...)
 		random := binary.LittleEndian.AppendUint64(nil, w.rng.Uint64())
+		entry := fmt.Sprintf("%x", random)
 		op := pick[namespace.Op](w.rng,
 			namespace.SetAttr{Ino: i.ino, Valid: namespace.AttrUID, UID: w.rng.Uint32()},
 			namespace.SetXattr{Ino: i.ino, Name: projectXattr, Value: random},
-			namespace.Create{Parent: i.ino, Name: fmt.Sprintf("%x", random), Mode: namespace.Regular.Mode()},
+			namespace.Create{Parent: i.ino, Name: entry, Mode: namespace.Regular.Mode()},
 		).Encode()
 		var data []byte
 		if i.sub != ids.Namespace {
@@ -158,7 +161,7 @@ func (t *tenant) changeProject(w *worker, p *project) {
 			data = random
 		}
 		if p.outside {
-			t.confinement.secrets = append(t.confinement.secrets, op, random)
+			t.confinement.secrets = append(t.confinement.secrets, op, random, []byte(entry))
 		}
 		t.apply(w, i, op, data, nil)
 	}
@@ -189,8 +192,8 @@ func (t *tenant) readProject(w *worker) {
 	}
 }
 
-// record adds the rows that an operation has just written outside of home to the secrets. Each has the
-// operation's timestamp.
+// record adds the rows that an operation has just written outside of home to the secrets. Such a row has
+// the operation's timestamp as its ctime.
 func (f *confinement) record(r index.Reader, sub ids.Subgroup, at hlc.Timestamp) {
 	for _, p := range f.projects {
 		for _, i := range p.items() {

@@ -171,6 +171,6 @@
 //	GS37 After the faults, and once all files are closed, all orphans are deleted.
 //	GS40 The files that a script creates between two errors are a prefix, however often its mount restarts.
 //	GS41 A mount that ends just after a sync causes no error.
-//	GS42 A walk finds the subdirectories, owners, modes, ACLs and capabilities of a state that has every
-//	     change which had completed before, whichever leases answer it.
+//	GS42 Each subdirectory, owner, mode, ACL and capability that a walk finds is from a state that has
+//	     every change which had completed before, whichever leases answer the walk.
 package groups

@@ -23,7 +23,7 @@ type tenancy struct {
 	floors  map[item]floor
 
 	sharing     *sharing     // if set, the mounts share open files instead
-	walking     *walking     // if set, the mounts walk paths instead
+	walking     *walkRun     // if set, the mounts walk paths instead
 	confinement *confinement // if set, the clients are confined instead
 
 	writesBack bool     // the mounts extend chains instead

@@ -17,10 +17,10 @@ import (
 	"dfs/namespace"
 )
 
-// A walking makes the tenants walk paths through the real vfs.StateReader, as their kernels would.
-// Meanwhile other tenants keep creating files in the same directories. That takes the leases on the
-// Listings away, and leaves the walkers with those on Paths and Permissions.
-type walking struct {
+// walkRun is the state of a run in which tenants walk paths through the real vfs.StateReader, as their
+// kernels would. Meanwhile other tenants keep creating files in the same directories. The creations
+// recall the leases on the Listings, so the walkers have only the leases on Paths and Permissions.
+type walkRun struct {
 	// change is the only kind of change in this run that Paths or Permissions is about. With several
 	// kinds, the recall for one would hide that another has none.
 	change accessChange
@@ -73,12 +73,12 @@ var (
 func newWalkScenario(seed uint64) *scenario {
 	s := newLeaseScenario(seed)
 	s.thins = false // a current read may take longer than retainedFor
-	s.tenancy.walking = &walking{change: pick(s.rng, changeOwnerOrMode, changeACL, changeCapabilities, changeSubdirs)}
+	s.tenancy.walking = &walkRun{change: pick(s.rng, changeOwnerOrMode, changeACL, changeCapabilities, changeSubdirs)}
 	return s
 }
 
 // start gives a new mount the programs that walk paths, and those that change the tree.
-func (g *walking) start(t *tenant) {
+func (g *walkRun) start(t *tenant) {
 	store := walkerStore{Store: &fsstore.Store{Router: t.m.router}, holder: t.holder}
 	k := &walker{tenant: t, reads: vfs.NewStateReader(store, ids.RootIno, forever)}
 	if t.m.id.IsClient() || t.s.rng.IntN(3) == 0 {
@@ -200,16 +200,16 @@ func (k *walker) checkFact(want floor, f fact, value string) {
 	fail("GS42: %s finds %q for %+v, which no state from %d on has", name(k.m.id), value, f, want.ctime)
 }
 
-// describeAccess returns the fields of an inode that a permission check uses, or "" for the zero Inode.
+// describeAccess returns the mode, the owner and the group of an inode, or "" for the zero Inode.
 func describeAccess(inode namespace.Inode) string {
 	if inode.Mode == 0 {
 		return ""
 	}
-	return fmt.Sprintf("mode %o, owner %d", inode.Mode, inode.UID)
+	return fmt.Sprintf("mode %o, owner %d, group %d", inode.Mode, inode.UID, inode.GID)
 }
 
 // record adds the state after a successful operation on the namespace.
-func (g *walking) record(r index.Reader, at hlc.Timestamp) {
+func (g *walkRun) record(r index.Reader, at hlc.Timestamp) {
 	facts := map[fact]string{}
 	for ino, last := ids.RootIno, namespace.LastInode(r); ino <= last; ino++ {
 		inode, err := namespace.Stat(r, ino)
@@ -265,6 +265,7 @@ type accessChange func(rng *rand.Rand, state index.Reader, dir ids.Ino) namespac
 func changeOwnerOrMode(rng *rand.Rand, _ index.Reader, dir ids.Ino) namespace.Op {
 	return pick(rng,
 		namespace.SetAttr{Ino: dir, Valid: namespace.AttrUID, UID: rng.Uint32N(1 << 16)},
+		namespace.SetAttr{Ino: dir, Valid: namespace.AttrGID, GID: rng.Uint32N(1 << 16)},
 		namespace.SetAttr{Ino: dir, Valid: namespace.AttrMode, Mode: 0o700 | rng.Uint32N(0o100)},
 	)
 }
