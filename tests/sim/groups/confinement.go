@@ -116,9 +116,11 @@ func (t *tenant) runProject(w *worker) {
 	for slices.ContainsFunc(p.readers, func(m *mount) bool { return !m.dead }) {
 		w.sleep(10 * time.Millisecond)
 	}
+	// The other workers of a client list the root, so a secret name needs another directory.
+	elsewhere := t.makeInode(w, ids.RootIno, entry, namespace.Directory)
 	outsideName := fmt.Sprint("moved", w.rng.Uint64())
 	f.secrets = append(f.secrets, []byte(outsideName))
-	move := namespace.Rename{OldParent: f.home, OldName: entry, NewParent: ids.RootIno, NewName: outsideName}
+	move := namespace.Rename{OldParent: f.home, OldName: entry, NewParent: elsewhere, NewName: outsideName}
 	if _, moved := t.apply(w, item{}, move.Encode(), nil, nil); moved {
 		w.sync()
 		p.outside = true
