@@ -484,7 +484,7 @@ func TestTrimSkipsMissedNulls(t *testing.T) {
 	}
 }
 
-// M11: a trim from a peer or from the registry is validated.
+// A trim from a peer or from the registry is validated.
 func TestTrimRejectsMalformedPendingSlots(t *testing.T) {
 	for _, pending := range [][][][2]uint64{
 		nil,
@@ -503,25 +503,52 @@ func TestTrimRejectsMalformedPendingSlots(t *testing.T) {
 // M16: PendingSlots stays within its bound, covers every message that a member may lack, and spends no
 // range on the others.
 func TestPendingSlotsAreBounded(t *testing.T) {
-	const share = MaxPendingRanges / 2
-	const messages = share + 10
-	for _, acknowledged := range []uint64{0, 100} {
-		p := newPair(t)
-		g := p.g
-		own := &g.members[g.self]
+	const messages = MaxPendingRanges + 10
+	for _, c := range []struct {
+		name          string
+		stable        uint64 // slots of the peer
+		peerDelivered uint64 // a position
+		first, ranges uint64 // the first pending message, and the number of ranges
+	}{
+		{name: "too many", first: 0, ranges: MaxPendingRanges - 1},
+		{name: "stable", stable: 200, first: 100, ranges: messages - 100},
+		{name: "delivered by a peer", peerDelivered: 2*200 + 1, first: 100, ranges: messages - 100},
+	} {
+		g := newPair(t).g
+		peer := &g.members[1]
 		for i := range uint64(messages) {
-			own.q.push(entry{index: 2 * i}) // a null follows each message
+			peer.q.push(entry{index: 2 * i}) // a null follows each message
 		}
-		own.q.complete = own.q.last
-		own.stable = 2 * acknowledged
+		peer.q.complete = peer.q.last
+		peer.stable = c.stable
+		g.maxPeerDelivered = c.peerDelivered
 
 		var want [][2]uint64
-		for i := acknowledged; i < messages && len(want) < share; i++ {
+		for i := c.first; i < c.first+c.ranges; i++ {
 			want = append(want, [2]uint64{2 * i, 2*i + 1})
 		}
 		want[len(want)-1][1] = 2*messages - 1
-		if got := g.PendingSlots()[g.self]; !slices.Equal(got, want) {
-			t.Errorf("with %d messages acknowledged, the pending slots are %v, want %v", acknowledged, got, want)
+		if got := g.PendingSlots()[1]; !slices.Equal(got, want) {
+			t.Errorf("%s: the pending slots are %v, want %v", c.name, got, want)
+		}
+	}
+}
+
+// Senders that alternate share the bound, and each keeps its newest message covered.
+func TestMergeNewest(t *testing.T) {
+	const senders, slots = 3, 3 * MaxPendingRanges
+	pending := make([][][2]uint64, senders)
+	for slot := range uint64(slots) {
+		pending[slot%senders] = append(pending[slot%senders], [2]uint64{slot, slot + 1})
+	}
+	mergeNewest(pending)
+	if total := len(slices.Concat(pending...)); total != MaxPendingRanges {
+		t.Errorf("%d ranges remain, want %d", total, MaxPendingRanges)
+	}
+	for i, ranges := range pending {
+		last := ranges[len(ranges)-1]
+		if !isAscending(ranges) || last[0] < MaxPendingRanges-senders || last[1] != uint64(slots-senders+i+1) {
+			t.Errorf("sender %d has the ranges %v", i, ranges)
 		}
 	}
 }

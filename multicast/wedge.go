@@ -36,7 +36,7 @@ func (g *Group) ReceivedVector(dst []uint64) []uint64 {
 // A member that did not contribute to the trim may lack slots below it. pending is the result of
 // PendingSlots on a member that did contribute, and tells which of those slots hold messages. The
 // member stops at the first message that it lacks. So it delivers a prefix of the survivors' sequence,
-// and that prefix has all that any member delivered before the wedge (M16).
+// and within the limit that M16 states, that prefix has all that any member delivered before the wedge.
 //
 // Repeating a trim delivers nothing. Trim returns errs.Corrupt if an argument is malformed, or if trim
 // differs from an earlier one or excludes a delivered message (M12). It panics if the group is not
@@ -54,7 +54,7 @@ func (g *Group) Trim(trim []uint64, pending [][][2]uint64) ([]Delivery, error) {
 	}
 	for i := range g.members {
 		if !isAscending(pending[i]) {
-			return nil, errs.New(errs.Corrupt, "the pending slots of member %d are out of order", i)
+			return nil, errs.New(errs.Corrupt, "the pending slots of member %d are malformed", i)
 		}
 		if m := &g.members[i]; trim[i] < m.done {
 			return nil, errs.New(errs.Corrupt, "trim %v has %d slots of member %d, but %d are already delivered",
@@ -81,24 +81,23 @@ func (g *Group) Trim(trim []uint64, pending [][][2]uint64) ([]Delivery, error) {
 	return g.effects.Deliveries, nil
 }
 
-// MaxPendingRanges bounds the ranges in a result of PendingSlots. Each sender has an equal share. The
-// bound is low because a node persists up to four trims with its view state.
+// MaxPendingRanges bounds the ranges of all senders in a result of PendingSlots. The bound is low because
+// a node persists up to four trims with its view state.
 const MaxPendingRanges = 1024
 
 // PendingSlots returns, by rank, the received slots that hold a message which some member may lack, as
 // ascending ranges [from, to). Every other slot below ReceivedVector holds a null, or a message that
-// all members have received.
+// all members have received. The group must not have been trimmed, and no member may push its row once
+// it has delivered a trim: a trim delivers messages that some members lack.
 //
 // Nothing waits for a null to be acknowledged (M6). Suppose that A sends a message. B acknowledges the
 // message and skips a slot of its own that precedes the message, but B's push reaches only C. B and C
 // then deliver the message. A has the message too, but must learn from B or C that B's slot is a null.
 //
-// If a sender's messages need more ranges than its share of MaxPendingRanges, its last range also covers
-// the nulls between the remaining messages. Those are the newest messages. They pile up when a member has
-// stopped acknowledging, and then no member can deliver them.
+// If there would be more than MaxPendingRanges ranges, the last range of each sender also covers the
+// nulls between its newest messages. A member that has missed such a null stops there.
 func (g *Group) PendingSlots() [][][2]uint64 {
 	n := uint64(len(g.members))
-	share := max(1, MaxPendingRanges/len(g.members))
 	pending := make([][][2]uint64, n)
 	for i := range g.members {
 		m := &g.members[i]
@@ -107,14 +106,37 @@ func (g *Group) PendingSlots() [][][2]uint64 {
 			last := len(pending[i]) - 1
 			switch {
 			case slot < m.stable, slot*n+uint64(i) < g.maxPeerDelivered: // all members have the message (M3)
-			case last+1 == share, last >= 0 && pending[i][last][1] == slot:
+			case last >= 0 && pending[i][last][1] == slot:
 				pending[i][last][1] = slot + 1
 			default:
 				pending[i] = append(pending[i], [2]uint64{slot, slot + 1})
 			}
 		}
 	}
+	mergeNewest(pending)
 	return pending
+}
+
+// mergeNewest reduces the ranges to MaxPendingRanges. It keeps the oldest ranges exact, because members
+// deliver those messages first.
+func mergeNewest(pending [][][2]uint64) {
+	var starts []uint64
+	for _, ranges := range pending {
+		for _, r := range ranges {
+			starts = append(starts, r[0])
+		}
+	}
+	if len(starts) <= MaxPendingRanges {
+		return
+	}
+	slices.Sort(starts)
+	cutoff := starts[max(0, MaxPendingRanges-len(pending))] // leaves one merged range for each sender
+	for i, ranges := range pending {
+		if first := slices.IndexFunc(ranges, func(r [2]uint64) bool { return r[0] >= cutoff }); first >= 0 {
+			ranges[first][1] = ranges[len(ranges)-1][1]
+			pending[i] = ranges[:first+1]
+		}
+	}
 }
 
 // isAscending reports whether each range has slots, and follows the one before it.

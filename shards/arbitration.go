@@ -115,7 +115,8 @@ func (n *Node) Salvage(registered *views.Trim) {
 		if v := n.view; v != nil && n.Err() == nil {
 			trim := registered
 			if trim == nil || trim.View != v.ID {
-				trim = &views.Trim{View: v.ID, Upto: n.order.mc.ReceivedVector(nil), Pending: n.order.mc.PendingSlots()}
+				pending := make([][][2]uint64, len(v.Members)) // this replica lacks no slot below its own trim
+				trim = &views.Trim{View: v.ID, Upto: n.order.mc.ReceivedVector(nil), Pending: pending}
 			}
 			n.endLease()
 			_ = n.deliverTrim(trim) && n.syncNow() // a failure loses only operations that no caller has synced

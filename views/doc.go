@@ -34,9 +34,10 @@
 // A survivor is a member that still holds the rings of the last view. The trim gives, for each
 // sender, the number of slots to deliver: the minimum that any survivor received. A
 // message that was delivered anywhere had been received by all members, so it is within the trim. The
-// trim also lists the slots that hold messages. A survivor that has not contributed to the trim needs
-// that list to pass the nulls that it has missed. A restarted member has only its log and fetches the
-// rest from its peers. If there is no survivor, the longest log wins.
+// trim also lists the slots with messages that some member may lack. A survivor that has not contributed
+// to the trim needs that list to pass the nulls that it has missed (M16 of package multicast). A
+// restarted member has only its log and fetches the rest from its peers. If there is no survivor, the
+// longest log wins.
 //
 // # Joining
 //
