@@ -95,7 +95,7 @@ const MaxPendingRanges = 1024
 // then deliver the message. A has the message too, but must learn from B or C that B's slot is a null.
 //
 // If there would be more than MaxPendingRanges ranges, the last range of each sender also covers the
-// nulls between its newest messages. A member that has missed such a null stops there.
+// nulls between its newest messages. A member that has missed such a null may stop there.
 func (g *Group) PendingSlots() [][][2]uint64 {
 	n := uint64(len(g.members))
 	pending := make([][][2]uint64, n)
@@ -117,8 +117,8 @@ func (g *Group) PendingSlots() [][][2]uint64 {
 	return pending
 }
 
-// mergeNewest reduces the ranges to MaxPendingRanges. It keeps the oldest ranges exact, because members
-// deliver those messages first.
+// mergeNewest reduces the ranges to at most MaxPendingRanges, or to one for each sender if there are more
+// senders. It keeps the oldest ranges exact, because members deliver those messages first.
 func mergeNewest(pending [][][2]uint64) {
 	var starts []uint64
 	for _, ranges := range pending {
