@@ -68,7 +68,7 @@ help: ## list the targets
 
 build: shim ## build bin/dfs
 	@mkdir -p bin
-	$(verbs_build) go build $(verbs_tags) -ldflags '-X main.revision=$(REVISION)' -o bin/dfs ./cmd/dfs
+	$(verbs_build) go build $(verbs_tags) -ldflags '-X dfs/internal/leaf/dataformat.revision=$(REVISION)' -o bin/dfs ./cmd/dfs
 
 package: build ## build a Debian package: bin/dfs_*.deb
 	@scripts/package bin/dfs
@@ -82,7 +82,7 @@ image: shim ## build an OCI image for Kubernetes: bin/dfs-image.tar, named IMAGE
 	GOARCH= go -C scripts/image run . -name $(IMAGE) -arch $(shell go env GOARCH) -entrypoint /usr/bin/dfs-csi \
 		-o $(CURDIR)/bin/dfs-image.tar $(CURDIR)/bin/image
 
-image_build = CGO_ENABLED=0 go build -trimpath -buildvcs=false -ldflags '-s -w -X main.revision=$(REVISION)' \
+image_build = CGO_ENABLED=0 go build -trimpath -buildvcs=false -ldflags '-s -w -X dfs/internal/leaf/dataformat.revision=$(REVISION)' \
 	-o $(CURDIR)/bin/image/usr/bin/
 
 demo: build ## start three nodes, show the tour of the README, stop them
@@ -200,7 +200,7 @@ sim: runner ## simulate whole clusters: the seeds after those of test and long u
 	$(call simulate,./tests/sim,Sim,20,$(SEEDS))
 	$(if $(SEED),,$(call simulate,./tests/sim,Sim,$(SEEDS),$(SEEDS) * 2) -with=copies)
 	$(call simulate,./tests/sim/groups,Sim,30,$(SEEDS) * 2)
-	$(call simulate,./tests/sim/groups,Objects$(if $(SEED),,|LostViews|Copies|Disks),30,$(SEEDS) / 2)
+	$(call simulate,./tests/sim/groups,Objects|Upgrades$(if $(SEED),,|LostViews|Copies|Disks),30,$(SEEDS) / 2)
 	$(call simulate,./tests/sim/groups,Leases|Walks|Confinement|WriteBack|Jobs|Rights$(if $(SEED),,|Formation|Disasters|Images),30,$(SEEDS) / 5)
 
 SOAK ?= groups objects leases engine clusters s3 fuzz mutants
@@ -214,6 +214,7 @@ soak-groups: prepare
 	$(call soak_sim,./tests/sim/groups,TestDisasters) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestMissedMoves) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestFormation) -failures=100
+	$(call soak_sim,./tests/sim/groups,TestUpgrades) -failures=100
 
 soak-objects: prepare
 	$(call soak_sim,./tests/sim/groups,TestObjects) -failures=100

@@ -60,7 +60,7 @@ func Reserve(cfg Config) (Handover, error) {
 		unix.Close(fd)
 		return Handover{}, err
 	}
-	return Handover{Connection: fd, State: c.encode()}, nil
+	return Handover{Connection: fd, State: c.encode(HandoverFormat)}, nil
 }
 
 // Spare returns what a successor needs if this Server dies. The Server still owns the descriptor.
@@ -99,7 +99,7 @@ func (s *Server) Abandon() (Handover, error) {
 	c.Blank = true
 	c.Orphaned = true
 	c.Pruned = pruned
-	return Handover{Connection: fd, State: c.encode()}, nil
+	return Handover{Connection: fd, State: c.encode(HandoverFormat)}, nil
 }
 
 // Spare is like Server.Spare. h still owns the descriptor.
@@ -117,7 +117,7 @@ func (c *upgradeState) orphaned() []byte {
 		Mount: c.Mount, Origin: c.Origin, Epoch: c.Epoch, Conn: conn.Saved{Handshake: c.Conn.Handshake},
 		Blank: true, Orphaned: true,
 	}
-	return left.encode()
+	return left.encode(HandoverFormat)
 }
 
 // enterEpoch must be called before any other use of f.

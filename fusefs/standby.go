@@ -51,5 +51,5 @@ func takeOverClaimed(cfg Config, claimed watchdog.Claimed) (*Server, error) {
 		return nil, err
 	}
 	c.Pruned = claimed.Pruned
-	return TakeOver(cfg, Handover{Connection: claimed.Connection, State: c.encode()})
+	return TakeOver(cfg, Handover{Connection: claimed.Connection, State: c.encode(HandoverFormat)})
 }

@@ -24,7 +24,7 @@ import (
 // Handover is the state that a Server passes to its successor.
 type Handover struct {
 	Connection int    // descriptor of the FUSE connection; closing the last one ends the mount
-	State      []byte // encoded as HandoverFormat
+	State      []byte // in one of the encodings of Handovers
 
 	waiting  *conn.WaitingRoom  // set by Hold
 	watchdog *watchdog.Watchdog // set by Hold if the mount needs one; TakeOver passes it to the Server
@@ -123,15 +123,16 @@ func (s *Server) resumeLocked() {
 }
 
 // HandOver stops a paused Server but leaves the filesystem mounted. The Store must have stopped,
-// because later events would be lost. The caller owns the returned descriptor.
-func (s *Server) HandOver() (h Handover, err error) {
+// because later events would be lost. The caller owns the returned descriptor. format is one of
+// Handovers.
+func (s *Server) HandOver(format int) (h Handover, err error) {
 	c := s.f.save()
 	if c.Conn, h.Connection, err = s.conn.HandOver(); err != nil {
 		return h, err
 	}
 	c.Mount = s.mount
 	c.Origin = s.cfg.origin()
-	h.State = c.encode()
+	h.State = c.encode(format)
 	return h, s.Wait()
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"maps"
 	"math"
+	"slices"
 	"unique"
 
 	"github.com/fxamacker/cbor/v2"
@@ -18,14 +19,17 @@ import (
 	"dfs/internal/linux/mountpoint"
 )
 
-// HandoverFormat is the version of Handover.State. Increment it on any change to upgradeState and the types
-// in it, to Config.options, or to what the kernel may cache. A Server takes over only from a Server with the
-// same version.
+// HandoverFormat is the newest encoding of Handover.State. Increment it on any change to upgradeState and the
+// types in it, to Config.options, or to what the kernel may cache, unless an older Server may ignore the change.
 const HandoverFormat = 11
+
+// Handovers returns the encodings that a Server reads and writes, ascending. A release keeps those of the two
+// releases before it. It reads them to take over in an upgrade, and writes them for a downgrade.
+func Handovers() []int { return []int{HandoverFormat} }
 
 // upgradeState is the state that a Server passes to its successor in a live upgrade: the node IDs
 // and handles that the kernel holds, and the outstanding obligations to it. The successor reads
-// everything else from the Store. It is encoded as one byte with HandoverFormat, followed by CBOR.
+// everything else from the Store. It is encoded as one byte with one of Handovers, followed by CBOR.
 type upgradeState struct {
 	Mount  mountpoint.Mount
 	Origin origin
@@ -89,8 +93,8 @@ var upgradeDecoding, _ = cbor.DecOptions{
 	UTF8: cbor.UTF8DecodeInvalid, MaxArrayElements: math.MaxInt32, MaxMapPairs: math.MaxInt32,
 }.DecMode()
 
-func (c *upgradeState) encode() []byte {
-	b := bytes.NewBuffer([]byte{HandoverFormat})
+func (c *upgradeState) encode(format int) []byte {
+	b := bytes.NewBuffer([]byte{byte(format)})
 	if err := cbor.MarshalToBuffer(c, b); err != nil {
 		panic(err) // all its types can be encoded
 	}
@@ -98,9 +102,9 @@ func (c *upgradeState) encode() []byte {
 }
 
 func decodeUpgradeState(b []byte) (c upgradeState, err error) {
-	if len(b) == 0 || b[0] != HandoverFormat {
-		return c, errs.New(errs.NotSupported, "decode mount state from another version of dfs: want format %d",
-			HandoverFormat)
+	if len(b) == 0 || !slices.Contains(Handovers(), int(b[0])) {
+		return c, errs.New(errs.NotSupported, "decode mount state from another version of dfs: want one of the formats %d",
+			Handovers())
 	}
 	if err := upgradeDecoding.Unmarshal(b[1:], &c); err != nil {
 		return upgradeState{}, errs.Wrap(errs.Corrupt, err, "decode mount state")

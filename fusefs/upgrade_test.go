@@ -38,7 +38,7 @@ func (m *testMount) upgrade(t testing.TB) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	must(t, m.Pause(ctx))
-	h, err := m.HandOver()
+	h, err := m.HandOver(HandoverFormat)
 	must(t, err)
 	next, err := TakeOver(m.cfg, h)
 	must(t, err)
@@ -135,7 +135,7 @@ func TestUpgradeStateRoundTrip(t *testing.T) {
 	want.Epoch = 2
 	want.Pruned = true
 	want.Orphans = map[nodeID]bool{77: true}
-	c, err := decodeUpgradeState(want.encode())
+	c, err := decodeUpgradeState(want.encode(HandoverFormat))
 	if err != nil || !reflect.DeepEqual(c, want) {
 		t.Fatalf("decoded %+v, %v", c, err)
 	}
@@ -158,10 +158,10 @@ func TestUpgradeStateRoundTrip(t *testing.T) {
 // rejected without a panic.
 func FuzzUpgradeState(f *testing.F) {
 	sample := sampleUpgradeState()
-	if _, err := decodeUpgradeState(sample.encode()); err != nil {
+	if _, err := decodeUpgradeState(sample.encode(HandoverFormat)); err != nil {
 		f.Fatalf("U19: %v", err)
 	}
-	f.Add(sample.encode())
+	f.Add(sample.encode(HandoverFormat))
 	f.Add([]byte{HandoverFormat})
 	store := vfstest.NewStore(f)
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -169,7 +169,7 @@ func FuzzUpgradeState(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if again, err := decodeUpgradeState(c.encode()); err != nil || !reflect.DeepEqual(again, c) {
+		if again, err := decodeUpgradeState(c.encode(HandoverFormat)); err != nil || !reflect.DeepEqual(again, c) {
 			t.Fatalf("%+v, decoded again %+v, %v", c, again, err)
 		}
 		next := newUnmounted(t.Context(), Config{Store: store}.withDefaults())

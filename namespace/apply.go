@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -12,11 +13,11 @@ import (
 	"dfs/namespace/retain"
 )
 
-// Apply executes an encoded operation at timestamp now and returns the encoded result, which the
-// Decode functions parse. It is deterministic (T1). On any kind other than errs.OK, the state is
-// unchanged (T5) and the result is nil, except after errs.Leased; see DecodeConflicts.
-func Apply(w index.Writer, now hlc.Timestamp, op []byte) (errs.Kind, []byte) {
-	c := newChange(w, int64(now))
+// Apply executes an encoded operation at timestamp now, by the rules of format f. It returns the encoded
+// result, which the Decode functions parse. It is deterministic (T1). On any kind other than errs.OK, the
+// state is unchanged (T5) and the result is nil, except after errs.Leased; see DecodeConflicts.
+func Apply(f dataformat.Format, w index.Writer, now hlc.Timestamp, op []byte) (errs.Kind, []byte) {
+	c := newChange(f, w, int64(now))
 	kind, result := c.run(op)
 	var conflicts []Claim
 	// An exclusive lease holds up even an operation that has failed; see delegated. A shared lease

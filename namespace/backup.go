@@ -4,6 +4,7 @@ import (
 	"bytes"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace/internal/table"
@@ -37,7 +38,7 @@ func RootClaims(r index.Reader) (leased bool, writer ids.NodeID) {
 // PutSnapshot stores the rows by which a mount finds a snapshot, without the checks of the operation Snapshot. The
 // mount of a backup thus lists the snapshots that the cluster has removed. The caller must put older snapshots first.
 func PutSnapshot(w index.Writer, s retain.SnapshotInfo) {
-	c := newChange(w, int64(s.At))
+	c := newChange(dataformat.Current, w, int64(s.At))
 	s.Put(tx{c})
 	c.commit(w)
 }

@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
@@ -40,7 +41,20 @@ type Batch struct {
 	Holder Holder
 	Number uint64 // how many batches of the delegation precede this batch
 	Steps  []Step // at most MaxSteps
+
+	// Format is the format by whose rules the holder has previewed the steps. The steps are applied
+	// by the same rules, even if the cluster has activated a newer format since, or if the holder is
+	// a client of an earlier release. Otherwise a call that has returned could fail, or have another
+	// effect than the one that the program has seen.
+	Format dataformat.Format
 }
+
+// Since implements dataformat.Versioned.
+func (o Batch) Since() dataformat.Format { return o.Format }
+
+// rules returns the format for the steps, in a group of format f. A hostile holder gets no older rules
+// than an honest client may use.
+func (o Batch) rules(f dataformat.Format) dataformat.Format { return max(o.Format, f.OldestClient()) }
 
 // A Step is a queued operation.
 type Step struct {
@@ -77,15 +91,15 @@ type Preview struct {
 	MovesDir bool
 }
 
-// PreviewStep runs a step on a holder's copy of the state, and changes nothing. quota is the
-// Delegation.Quota of the holder. The caller must check r.Err.
+// PreviewStep runs a step on a holder's copy of the state, and changes nothing. f must become the
+// Batch.Format, and quota is the Delegation.Quota of the holder. The caller must check r.Err.
 //
 // If the holder has the exclusive leases on Preview.Dirs, no other mount can change what the step
 // has read, so the step has the same outcome in a Batch (T17). Without those leases, r may mix
 // cached rows of different states. Only Dirs is then valid, and tells the holder which leases to
 // acquire.
-func PreviewStep(r index.Reader, s Step, quota ids.Quota) (p Preview) {
-	c := newChange(&steadyReader{Reader: r}, s.Called)
+func PreviewStep(f dataformat.Format, r index.Reader, s Step, quota ids.Quota) (p Preview) {
+	c := newChange(f, &steadyReader{Reader: r}, s.Called)
 	op := c.loadStep(s, &p)
 	if op == nil {
 		return Preview{}
@@ -259,11 +273,11 @@ func (o Batch) apply(c *change) (errs.Kind, []byte) {
 		return errs.Stale, nil
 	}
 	for _, s := range o.Steps {
-		if kind := b.applyStep(s, c.now); kind != errs.OK {
+		if kind := b.applyStep(o.rules(c.format), s, c.now); kind != errs.OK {
 			return kind, nil
 		}
 	}
-	near := newChange(b, c.now).lacksRoom(d.Quota, GetDelegates(c.r), 0)
+	near := newChange(c.format, b, c.now).lacksRoom(d.Quota, GetDelegates(c.r), 0)
 	// Near a limit, the batch still succeeds, because its calls have already returned. The result
 	// tells the holder to stop. An honest holder has at most MaxQueued steps under way, so only
 	// steps beyond that number are refused.
@@ -287,9 +301,9 @@ func (o Batch) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, codec.AppendBool(nil, d.overdraft > 0)
 }
 
-func (b *batchRun) applyStep(s Step, now int64) errs.Kind {
+func (b *batchRun) applyStep(f dataformat.Format, s Step, now int64) errs.Kind {
 	var p Preview
-	c := newChange(b, now)
+	c := newChange(f, b, now)
 	d := &b.delegation
 	s.Called = min(s.Called, now+int64(maxCallLead))
 	op := c.loadStep(s, &p)
@@ -326,7 +340,7 @@ func (b *batchRun) applyStep(s Step, now int64) errs.Kind {
 
 // Encode implements Op.
 func (o Batch) Encode() []byte {
-	b := codec.AppendUvarints(o.Holder.begin(opcode.Batch), o.Number, uint64(len(o.Steps)))
+	b := codec.AppendUvarints(o.Holder.begin(opcode.Batch), o.Number, uint64(o.Format), uint64(len(o.Steps)))
 	last := int64(0)
 	for _, s := range o.Steps {
 		b = binary.AppendUvarint(binary.AppendVarint(codec.AppendBytes(b, s.Op), s.Called-last), uint64(s.Ino))
@@ -337,13 +351,15 @@ func (o Batch) Encode() []byte {
 }
 
 func (d *decoder) batch(h Holder) Batch {
+	o := Batch{Holder: h, Number: d.Uvarint(), Format: dataformat.Format(d.Uint32())}
 	last := int64(0)
-	return Batch{h, d.Uvarint(), codec.List(d.Count(MaxSteps), func() Step {
+	o.Steps = codec.List(d.Count(MaxSteps), func() Step {
 		s := Step{Op: d.Bytes(maxStep), Called: last + d.Varint(), Ino: d.ino(), Written: d.Bool(), Closed: d.Bool()}
 		last = s.Called
 		d.Require(s.Called > 0 && TakesAuthor(s.Op))
 		return s
-	})}
+	})
+	return o
 }
 
 // Footprint implements Op.

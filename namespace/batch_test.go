@@ -8,6 +8,7 @@ import (
 	"slices"
 	"testing"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace/retain"
@@ -39,7 +40,7 @@ func (q *queuer) step(op Op) Step {
 }
 
 func (q *queuer) send(steps ...Step) (kind errs.Kind, stop bool) {
-	kind, body := q.apply(Batch{reader, q.batches, steps}.Encode())
+	kind, body := q.apply(Batch{reader, q.batches, steps, dataformat.Current}.Encode())
 	if kind == errs.OK {
 		q.batches++
 		stop, _ = DecodeStop(body)
@@ -186,7 +187,7 @@ func TestBatchMatchesPreviews(t *testing.T) {
 				SetAttr{Ino: ino(), Valid: AttrMode, Mode: rng.Uint32()}, SetAttr{Ino: dir(), Valid: AttrMtimeNow},
 				SetXattr{Ino: ino(), Name: name()}, RemoveXattr{ino(), name()},
 			}[rng.IntN(10)])
-			p := PreviewStep(draft, s, 0)
+			p := PreviewStep(dataformat.Current, draft, s, 0)
 			if p.Dirs == nil || p.Kind != errs.OK {
 				continue
 			}

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -20,7 +21,7 @@ func (h *harness) run(b *testing.B, n int, op func(i int) Op) {
 			tx = h.x.Begin()
 		}
 		h.now++
-		if kind, _ := Apply(tx.Writer(ids.Namespace, h.now), h.now, op(i).Encode()); kind != errs.OK {
+		if kind, _ := Apply(dataformat.Current, tx.Writer(ids.Namespace, h.now), h.now, op(i).Encode()); kind != errs.OK {
 			b.Fatal(kind)
 		}
 		if i%batch == batch-1 || i == n-1 {

@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -16,6 +17,7 @@ import (
 // A change is the transaction of one operation. It buffers writes, which reach the index only if
 // the operation succeeds (T5). So r does not show the operation's own writes.
 type change struct {
+	format dataformat.Format // whose rules apply
 	r      index.Reader
 	now    int64
 	author ids.Author
@@ -64,8 +66,8 @@ type counters struct {
 	inodes uint64  // number of existing inodes
 }
 
-func newChange(r index.Reader, now int64) *change {
-	c := &change{r: r, now: now}
+func newChange(f dataformat.Format, r index.Reader, now int64) *change {
+	c := &change{format: f, r: r, now: now}
 	c.inodes = c.inodeBuf[:0]
 	c.writes = c.writeBuf[:0]
 	return c

@@ -36,7 +36,7 @@ var ops = []Op{
 		Requests: []FileRequest{{FileRef{4, 9}, UsesFile, CachesPages, true, false}},
 	},
 	Acquire{Holder{1, 2}, true, 3, []ids.Ino{4}, []ids.Ino{5, 6}, MaxReserved},
-	Batch{Holder{1, 2}, 3, []Step{{Unlink{1, "u"}.Encode(), 9, 5, true, true}, {Op: Rmdir{1, "d"}.Encode(), Called: 8}}},
+	Batch{Holder{1, 2}, 3, []Step{{Unlink{1, "u"}.Encode(), 9, 5, true, true}, {Op: Rmdir{1, "d"}.Encode(), Called: 8}}, 35},
 	EndHolding{Holder{1, 2}},
 	Unlink{Parent: 1, Name: "u"},
 	Rmdir{Parent: 1, Name: "d"},

@@ -2,6 +2,7 @@ package namespace
 
 import (
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -19,6 +20,22 @@ type decoder struct{ codec.Decoder }
 func Decode(b []byte) (Op, error) {
 	op, _, err := decode(b)
 	return op, err
+}
+
+// Validate fails with errs.Invalid unless b is an operation of format f, with all of its steps.
+func Validate(f dataformat.Format, b []byte) error {
+	op, err := Decode(b)
+	if err != nil {
+		return err
+	}
+	if batch, ok := op.(Batch); ok {
+		for _, s := range batch.Steps {
+			if err := Validate(batch.rules(f), s.Op); err != nil {
+				return err
+			}
+		}
+	}
+	return f.Allows(op)
 }
 
 func decode(b []byte) (_ Op, author ids.Author, err error) {

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -30,13 +31,14 @@ func (c *change) dispatch(op Op) (errs.Kind, []byte) {
 // tx is the part of a change that other packages may use. It implements locks.Tx and retain.Tx.
 type tx struct{ c *change }
 
-func (t tx) Before() index.Reader    { return t.c.r }
-func (t tx) Put(key, value []byte)   { t.c.put(key, value) }
-func (t tx) Delete(key []byte)       { t.c.delete(key) }
-func (t tx) Now() hlc.Timestamp      { return hlc.Timestamp(t.c.now) }
-func (t tx) Tree() retain.Tree       { return TreeOf(t.c.r) }
-func (t tx) AwaitQueues(dir ids.Ino) { t.c.trees = append(t.c.trees, dir) }
-func (t tx) SkipForgottenInodes()    { t.c.counters().skipForgotten() }
+func (t tx) Format() dataformat.Format { return t.c.format }
+func (t tx) Before() index.Reader      { return t.c.r }
+func (t tx) Put(key, value []byte)     { t.c.put(key, value) }
+func (t tx) Delete(key []byte)         { t.c.delete(key) }
+func (t tx) Now() hlc.Timestamp        { return hlc.Timestamp(t.c.now) }
+func (t tx) Tree() retain.Tree         { return TreeOf(t.c.r) }
+func (t tx) AwaitQueues(dir ids.Ino)   { t.c.trees = append(t.c.trees, dir) }
+func (t tx) SkipForgottenInodes()      { t.c.counters().skipForgotten() }
 
 // Notify writes the Holding of a mount back unchanged. A gateway reports the operations that write
 // a row which the mount has read, and a mount reads its Holding to learn of recalls.

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -39,7 +40,7 @@ func newWithRoot(t testing.TB) *harness {
 func (h *harness) apply(op []byte) (errs.Kind, []byte) {
 	h.now += 10
 	tx := h.x.Begin()
-	kind, body := Apply(h.withinFootprint(tx.Writer(ids.Namespace, h.now), op), h.now, op)
+	kind, body := Apply(dataformat.Current, h.withinFootprint(tx.Writer(ids.Namespace, h.now), op), h.now, op)
 	if err := tx.Commit(); err != nil {
 		h.t.Fatal(err)
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -220,7 +221,7 @@ func Bulky(op []byte) bool {
 
 // Try returns the kind that Apply would return in state r, and changes nothing. Try ignores leases,
 // and so never returns errs.Leased.
-func Try(r index.Reader, now hlc.Timestamp, op []byte) errs.Kind {
-	kind, _ := newChange(r, int64(now)).run(op)
+func Try(f dataformat.Format, r index.Reader, now hlc.Timestamp, op []byte) errs.Kind {
+	kind, _ := newChange(f, r, int64(now)).run(op)
 	return kind
 }

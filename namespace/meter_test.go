@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -76,7 +77,7 @@ func TestLargeOperationsAreRateLimited(t *testing.T) {
 	if got := h.untilRefused(100, rewrite); got != 16 {
 		t.Errorf("%d rewrites of 64 KiB fit a budget of 1 MiB", got)
 	}
-	if op := rewrite("").Encode(); !Bulky(op) || Try(h.r(), h.now, op) != errs.OverQuota {
+	if op := rewrite("").Encode(); !Bulky(op) || Try(dataformat.Current, h.r(), h.now, op) != errs.OverQuota {
 		t.Error("a refused operation would reach the log")
 	}
 	h.must(SetXattr{Ino: file, Name: "user.a", Value: []byte("short")})

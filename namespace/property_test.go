@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -217,7 +218,7 @@ func (r *replica) apply(t *testing.T, now hlc.Timestamp, op Op, kind errs.Kind, 
 	if r.tx == nil {
 		r.tx = r.x.Begin()
 	}
-	k, b := Apply(r.tx.Writer(ids.Namespace, now), now, op.Encode())
+	k, b := Apply(dataformat.Current, r.tx.Writer(ids.Namespace, now), now, op.Encode())
 	if k != kind || !bytes.Equal(b, body) {
 		t.Fatalf("T1: %+v: %v %x at one replica, %v %x at another", op, kind, body, k, b)
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace/internal/table"
@@ -79,7 +80,7 @@ func TestRightsOfCreator(t *testing.T) {
 		_, body := h.apply(WithAuthor(op.Encode(), ids.Author{Node: creator.Node}))
 		made, err := DecodeCreateResult(body)
 		h.check()
-		recorded := newRightsTable(newChange(h.r(), 0)).get(creator.Node, FileRef{ids.RootIno, made.Ino})
+		recorded := newRightsTable(newChange(dataformat.Current, h.r(), 0)).get(creator.Node, FileRef{ids.RootIno, made.Ino})
 		if err != nil || made.Rights != c.want || recorded != c.want || c.want != 0 && made.Seq != 7 {
 			t.Errorf("%s: %+v, %v; the namespace has recorded %b", name, made, err, recorded)
 		}

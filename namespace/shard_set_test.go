@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -15,7 +16,7 @@ func TestNewFilesGoToAcceptableShards(t *testing.T) {
 	tx, at := index.New(index.NewMem(), index.Config{}).Begin(), hlc.Timestamp(0)
 	create := func(op Op) ids.Ino {
 		at++
-		kind, body := Apply(tx.Writer(ids.Namespace, at), at, op.Encode())
+		kind, body := Apply(dataformat.Current, tx.Writer(ids.Namespace, at), at, op.Encode())
 		if kind != errs.OK {
 			t.Fatalf("%+v: %v", op, kind)
 		}

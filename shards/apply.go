@@ -2,11 +2,13 @@ package shards
 
 import (
 	"encoding/binary"
+	"fmt"
 	"slices"
 	"sync/atomic"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/checksum"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -95,7 +97,12 @@ func (a *applier) applyTx(
 	changedOrigins := map[ids.NodeID]bool{}
 	missingChanged := false
 	for i, r := range recs {
-		if a.readsUncommitted(tx, r) {
+		invalid := a.cfg.validate(r.Subgroup(), r.Op(), r.DataLen())
+		if invalid != nil && i == 0 { // G22
+			tx.Discard()
+			return 0, halt(fmt.Sprint("operation ", r.Header().Version), invalid)
+		}
+		if invalid != nil || a.readsUncommitted(tx, r) {
 			next = lsns[i]
 			break
 		}
@@ -153,10 +160,10 @@ func (a *applier) run(tx *index.Tx, h *record.Header, op []byte, data statemachi
 	if a.sharer != nil {
 		if source, ok := a.sharer.Source(h.Subgroup, op); ok {
 			w := tx.Writer(h.Subgroup, h.Timestamp)
-			return a.sharer.Share(w, h.Timestamp, op, source.In(tx, a.cfg.Machine), tx.Reader(0))
+			return a.sharer.Share(dataformat.Current, w, h.Timestamp, op, source.In(tx, a.cfg.Machine), tx.Reader(0))
 		}
 	}
-	return a.cfg.Machine.Apply(tx.Writer(h.Subgroup, h.Timestamp), h.Subgroup, h.Timestamp, op, data)
+	return a.cfg.Machine.Apply(dataformat.Current, tx.Writer(h.Subgroup, h.Timestamp), h.Subgroup, h.Timestamp, op, data)
 }
 
 // advance records the last applied operation.

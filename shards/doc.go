@@ -93,4 +93,6 @@
 //	    it, and while its source is in the open view or a view runs without the damaged replica.
 //	G21 A replica does not give up its landmark, an operation that all members have persisted, to follow a
 //	    peer that lacks it. That peer has been rolled back, and the replica may have the last copy.
+//	G22 A node sends no operation that it cannot decode. A replica whose log has such an operation applies
+//	    all earlier operations and then halts.
 package shards

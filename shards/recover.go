@@ -27,6 +27,9 @@ func (a *applier) recover() error {
 	if _, horizon := a.log.CompactionHorizon(); a.order.last < horizon {
 		return ErrLogCompacted
 	}
+	if err := a.cfg.loadMachine(); err != nil {
+		return err
+	}
 	a.missing.load()
 	if err := a.replay(); err != nil {
 		return err

@@ -40,6 +40,9 @@ type SubmitOptions struct {
 // is errs.Interrupted, errs.NoSpace, errs.TooLarge, errs.Unavailable, errs.Invalid or errs.IO, or
 // with NoWait errs.Busy.
 func (n *Node) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions) (*Call, error) {
+	if err := n.cfg.validate(sub, op, len(data)); err != nil { // G22
+		return nil, errs.Wrap(errs.Invalid, err, "refuse an operation")
+	}
 	for {
 		call, retry, err := n.trySubmit(sub, op, data, opts)
 		if retry == nil {

@@ -88,6 +88,10 @@ func (e *env) restoreBackup(cmd *cobra.Command, args []string, f archiveFlags, a
 	if err := im.CheckNotTorn(); err != nil && at == "" {
 		return to.withState(ctx, err)
 	}
+	if u := st.Upgrade; u == nil || u.Active < im.Format {
+		err := errs.New(errs.NotSupported, "the backup has data format %d, which is not active in this cluster", im.Format)
+		return to.withState(ctx, hint.Add(err, "upgrade all nodes, and run dfs upgrade finalize; see: dfs upgrade status"))
+	}
 	result, err := im.Restore(ctx, to)
 	r.bar.clear()
 	if err != nil {

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/client/dial"
 	"dfs/internal/host/mount"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
@@ -83,7 +84,7 @@ func newMount(e *env) *cobra.Command {
 			case err != nil || f.fake:
 				return err
 			case e.printFingerprint:
-				e.print("%s", client.UpgradeFingerprint())
+				e.print("%s", client.UpgradeFingerprint(c.Data).Encode())
 				return nil
 			case slices.Contains(strings.Split(f.list(), ","), "remount"):
 				return e.remount(cmd.Context(), c, f.list())
@@ -198,14 +199,16 @@ func (e *env) remount(ctx context.Context, c client.Config, options string) erro
 func (e *env) serveClient(ctx context.Context, c client.Config, upgrade *mount.Upgrade, keeper *watchdog.Keeper) error {
 	outliveTerminal()
 	watchdog.ReleaseGuard()
-	reload := e.reload(ctx, func() (string, error) { return client.UpgradeFingerprint(), nil }, "mount it again")
+	fingerprint := func() (mount.Fingerprint, error) { return client.UpgradeFingerprint(c.Data), nil }
+	reload := e.reload(ctx, fingerprint, "mount it again")
 	exec := reload.Exec
 	reload.Exec = func(u *mount.Upgrade) error {
 		return watchdog.GuardExec(ctx, c.Mount, c.Data, func() error { return exec(u) })
 	}
 	ready := false
 	err := client.Run(ctx, c, client.Options{
-		Program: binaryVersion(), Watchdog: true, LimitMemory: true, Upgrade: upgrade, Keeper: keeper, Reload: reload,
+		Program:  dataformat.Self().Version(),
+		Watchdog: true, LimitMemory: true, Upgrade: upgrade, Keeper: keeper, Reload: reload,
 		Logger: slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: c.Level()})),
 		Ready: func() {
 			ready = true

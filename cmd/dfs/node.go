@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"dfs/internal/backup/store"
+	"dfs/internal/host/mount"
 	"dfs/internal/host/mount/fusemount"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/linux/systemd"
 	"dfs/internal/linux/watchdog"
@@ -144,10 +146,10 @@ func (f *nodeFlags) apply(set *pflag.FlagSet, c *node.Config) {
 // serve runs a node until ctx is cancelled, which is a normal exit.
 func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error {
 	host := &fusemount.Host{Watchdog: true}
-	fingerprint := func() (string, error) { return node.UpgradeFingerprint(c, host) }
+	fingerprint := func() (mount.Fingerprint, error) { return node.UpgradeFingerprint(c, host) }
 	if e.printFingerprint {
-		text, err := fingerprint()
-		e.print("%s", text)
+		f, err := fingerprint()
+		e.print("%s", f.Encode())
 		return err
 	}
 	outliveTerminal()
@@ -159,7 +161,7 @@ func (e *env) serve(ctx context.Context, c node.Config, howToStop string) error 
 	ready := false
 	options := node.Options{
 		MountHost: host, Upgrade: state,
-		Program: binaryVersion(), Watchdog: true, OpenTarget: store.OpenIsolated,
+		Program: dataformat.Self().Version(), Watchdog: true, OpenTarget: store.OpenIsolated,
 		Reload: e.reload(ctx, fingerprint,
 			systemd.Local.Choose(c.Data, "run systemctl restart dfs", "restart the node")),
 		Logger: func(level slog.Level) *slog.Logger {

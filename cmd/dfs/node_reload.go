@@ -1,16 +1,12 @@
 package main
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -18,7 +14,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"dfs/internal/api/control"
-	"dfs/internal/cli/devcluster"
 	"dfs/internal/client"
 	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
@@ -131,27 +126,20 @@ func (e *env) registerFingerprintFlag(set *pflag.FlagSet) {
 
 // reload returns the hooks that check and execute a new binary. Exec fails once ctx is cancelled.
 // ours returns the upgrade fingerprint of this binary.
-func (e *env) reload(ctx context.Context, ours func() (string, error), restart string) *mount.Reload {
+func (e *env) reload(ctx context.Context, ours func() (mount.Fingerprint, error), restart string) *mount.Reload {
 	return &mount.Reload{
-		Check: func(ctx context.Context) error {
-			path, err := executable()
+		Check: func(ctx context.Context) (handover int, _ error) {
+			theirs, err := probe(ctx)
 			if err != nil {
-				return err
-			}
-			cmd := exec.CommandContext(ctx, path)
-			cmd.Args = append(slices.Clone(os.Args), "--"+fingerprintFlag)
-			var stderr bytes.Buffer
-			cmd.Stderr = &stderr
-			fingerprint, err := cmd.Output()
-			if err != nil {
-				why, _, _ := strings.Cut(strings.TrimPrefix(stderr.String(), devcluster.ErrorPrefix), "\n")
-				return hint.Add(errs.New(errs.NotSupported, "%s cannot take over: %v: %s", path, err, why),
-					"nothing has changed, but a restart would fail in the same way: "+
-						"correct the configuration, or install the running version again")
+				return 0, err
 			}
 			own, err := ours()
-			return cmp.Or(err, mount.CheckFingerprint(own, string(fingerprint), restart))
+			if err != nil {
+				return 0, err
+			}
+			return own.CheckTakeover(theirs, restart)
 		},
+		Installed: (&installation{ours: ours}).examine,
 		Exec: func(state *mount.Upgrade) error {
 			path, err := executable()
 			if err != nil {

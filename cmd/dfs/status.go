@@ -12,6 +12,7 @@ import (
 	"dfs/internal/api/health"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/cli/describe"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
@@ -158,6 +159,9 @@ func (errNotMounted) Unwrap() error { return control.ErrNotRunning }
 // is unavailable.
 func (e *env) status(ctx context.Context, source mountcall.Mount, asJSON, details bool) (control.Verdict, error) {
 	st, err := control.GetStatus(ctx, source.Source)
+	if err == nil && st.Build == (dataformat.Build{}) {
+		st.Health = health.WithUnreleased(st)
+	}
 	var shown any = st
 	if errors.Is(err, errs.RolledBack) {
 		st = &control.Status{Health: health.Halted(err.Error(), hint.Of(err))}

@@ -3,47 +3,42 @@ package main
 import (
 	"fmt"
 	"runtime"
-	"runtime/debug"
-
-	"dfs/internal/leaf/dataformat"
 
 	"github.com/spf13/cobra"
+
+	"dfs/internal/leaf/dataformat"
 )
-
-// revision is set by the build (see Makefile).
-var revision string
-
-// binaryVersion returns the source revision of this binary.
-func binaryVersion() string {
-	if revision != "" {
-		return revision
-	}
-	if info, ok := debug.ReadBuildInfo(); ok {
-		for _, s := range info.Settings {
-			if s.Key == "vcs.revision" {
-				return s.Value[:min(12, len(s.Value))]
-			}
-		}
-	}
-	return "unknown"
-}
 
 // versionLine is what dfs version and dfs --version print.
 func versionLine() string {
-	return fmt.Sprintf("dfs %s, data format %d, %s %s/%s\n",
-		binaryVersion(), dataformat.Current, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+	b := dataformat.Self()
+	return fmt.Sprintf("dfs %s, data %v, %s %s/%s\n", b.Version(), b.Formats, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+}
+
+// versionJSON is what dfs version --json prints.
+type versionJSON struct {
+	dataformat.Build
+	Go   string `json:"go"`
+	Arch string `json:"arch"`
 }
 
 func newVersion(e *env) *cobra.Command {
-	return &cobra.Command{
-		Use:     "version",
-		Short:   "Print the version",
-		Long:    "Print the source revision and the data format.",
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:   "version",
+		Short: "Print the version",
+		Long: `Print the release and the source revision of this binary, and the data formats that it supports.
+dfs upgrade status shows what the nodes and clients of a cluster run.`,
 		Example: "  dfs version",
 		Args:    needArgs(),
 		RunE: func(*cobra.Command, []string) error {
+			if asJSON {
+				return e.printJSON(versionJSON{dataformat.Self(), runtime.Version(), runtime.GOARCH})
+			}
 			e.print("%s", versionLine())
 			return nil
 		},
 	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
 }

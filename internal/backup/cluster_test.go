@@ -20,6 +20,7 @@ import (
 	"dfs/internal/backup/shipper"
 	"dfs/internal/backup/store"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -224,7 +225,8 @@ func (c *cluster) configure(change control.BackupChange) control.BackupChangeRep
 func (c *cluster) startShipper(g ids.Group) {
 	node, client := ids.NodeID(g), c.registry.NewClient()
 	s := shipper.New(shipper.Config{
-		Self: node, Shards: dataShards, Registry: client, Router: c.Router(node), Logger: slog.New(slog.DiscardHandler),
+		Promised: func() dataformat.Format { return dataformat.Current },
+		Self:     node, Shards: dataShards, Registry: client, Router: c.Router(node), Logger: slog.New(slog.DiscardHandler),
 		Cluster:  func() format.Descriptor { return format.Descriptor{Cluster: "test", Created: c.born} },
 		IsLeader: func() bool { return node == 1 }, Nodes: func() (all, running []ids.NodeID) { return nodes, nodes },
 		Stored: func() map[ids.Group]int64 { return map[ids.Group]int64{1: c.stored.Load(), 2: c.stored.Load()} },

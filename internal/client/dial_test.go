@@ -13,6 +13,7 @@ import (
 	"dfs/internal/api/clientlink"
 	"dfs/internal/client/dial"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -141,7 +142,7 @@ func TestNodeOfAnotherFormat(t *testing.T) {
 		if nc, err := listener.Accept(); err == nil {
 			defer nc.Close()
 			nc, _ = creds.Secure(t.Context(), nc, 0)
-			_, _ = clientlink.ReadHello(nc)
+			_, _ = clientlink.ReadHello(nc, dataformat.Current)
 			_ = clientlink.Write(nc, clientlink.KindWelcome, []byte(`{"failure": {}}`))
 		}
 	}()
@@ -155,14 +156,14 @@ func TestNodeOfAnotherFormat(t *testing.T) {
 	}
 }
 
-// An older and a newer client both report the two formats: a new mount by failing at once, and a
+// An older and a newer client both say why they are refused: a new mount by failing at once, and a
 // running one in its log.
 func TestClientOfAnotherFormat(t *testing.T) {
-	for _, format := range []int{clientlink.Format - 1, clientlink.Format + 1} {
+	for _, format := range []dataformat.Format{dataformat.Current.OldestClient() - 1, dataformat.Current + 1} {
 		simulate(t, 1, func(w *world) {
 			d := w.enroll(everything)
-			d.Hello.Format = format
-			want := fmt.Sprintf("the client uses data format %d, the cluster uses %d", format, clientlink.Format)
+			d.Hello.Build.Formats = dataformat.Range{Oldest: format, Newest: format}
+			want := fmt.Sprintf("the client runs %v, which is too", d.Hello.Build)
 			_, err := w.mountAny(d, time.Minute)
 			if !errors.As(err, new(dial.Refusal)) || !strings.Contains(err.Error(), want) || hint.Of(err) == "" {
 				w.Errorf("got %v, want %q", err, want)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"reflect"
 	"sync"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"dfs/fusefs"
 	"dfs/internal/api/control"
 	"dfs/internal/client/dial"
+	"dfs/internal/host/mount"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -43,9 +43,13 @@ func (p *process) saveOptions() {
 	}
 }
 
-// UpgradeFingerprint returns what must not change in a live upgrade; see mount.CheckFingerprint.
-func UpgradeFingerprint() string {
-	return fmt.Sprintf("estate=%d format=%d\n", fusefs.HandoverFormat, dataformat.Current)
+// UpgradeFingerprint returns the fingerprint of this binary. data is a client's data directory, or "".
+func UpgradeFingerprint(data string) mount.Fingerprint {
+	f := mount.Fingerprint{Build: dataformat.Self(), Handovers: fusefs.Handovers()}
+	if data != "" {
+		f.Format, _ = dial.ReadFormat(data)
+	}
+	return f
 }
 
 // A restartRequest asks for a new incarnation that keeps the mount.
@@ -53,6 +57,8 @@ type restartRequest struct {
 	ctx     context.Context
 	options *string // those of a remount, or nil for a live upgrade
 	done    chan error
+
+	handover int // see mount.Reload.Check
 }
 
 // pauseTimeout is for the requests in flight to finish and become durable.
@@ -60,7 +66,7 @@ const pauseTimeout = 20 * time.Second
 
 // requestRestart returns once the mount has paused. After an error it goes on as before.
 func (p *process) requestRestart(ctx context.Context, options *string) error {
-	r := restartRequest{ctx, options, make(chan error, 1)}
+	r := restartRequest{ctx: ctx, options: options, done: make(chan error, 1)}
 	select {
 	case p.restarts <- r:
 		return <-r.done
@@ -84,7 +90,7 @@ func (p *process) pause(r *restartRequest) (paused bool, err error) {
 	case p.opts.Reload == nil:
 		err = errs.New(errs.NotSupported, "this client does not support live upgrade")
 	default:
-		err = p.opts.Reload.Check(r.ctx)
+		r.handover, err = p.opts.Reload.Check(r.ctx)
 	}
 	before := p.cfg
 	if err == nil && r.options != nil {
@@ -119,7 +125,7 @@ func (p *process) restart(req *restartRequest, r *remote) error {
 	p.setPhase(control.Stopping)
 	r.close()
 	p.data.Seen.Save() // the open files depend on these landmarks, and the next binary must check them
-	u, err := p.host.HandOver()
+	u, err := p.host.HandOver(req.handover)
 	if err != nil {
 		return err
 	}

@@ -352,6 +352,7 @@ func (p *process) startIncarnation(ctx context.Context) (dial.Dialer, *dial.Gree
 	}
 	if err := p.save(func(s *dial.State) {
 		s.Incarnation = g.Incarnation
+		s.UseFormat(g.Format)
 		s.ReadOnly = g.Grant.ReadOnly
 	}); err != nil {
 		p.log.Warn("failed to record the mount; after a crash, the next one waits for a lease", "err", err)

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -97,7 +98,7 @@ func (p *process) status() *control.Status {
 	state := &p.data.State
 	st := &control.Status{
 		Cluster: state.Cluster, Phase: p.phase, PhaseSince: p.since, PID: os.Getpid(), Program: p.opts.Program,
-		Incarnation: state.Incarnation, Started: p.started, Now: p.clock.Time(), Mount: p.cfg.Mount, Data: p.cfg.Data,
+		Build: dataformat.Self(), Incarnation: state.Incarnation, Started: p.started, Now: p.clock.Time(), Mount: p.cfg.Mount, Data: p.cfg.Data,
 		Clock: p.clock.Status(), Links: control.LinksTLS, SyncIgnored: p.host.Stats().SyncIgnored,
 		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{},
 		Groups: []control.Group{},
@@ -137,8 +138,10 @@ const homeTimeout = 4 * time.Second
 func (p *process) assess(ctx context.Context) (*control.Status, *control.Overview) {
 	ctx, cancel := context.WithTimeout(ctx, homeTimeout)
 	defer cancel()
+	installed := p.opts.Reload.Examine(ctx)
 	for {
 		st := p.status()
+		st.Installed = installed
 		p.mu.Lock()
 		s := p.session
 		store := p.store
@@ -172,6 +175,7 @@ func addHome(st *control.Status, home *control.Overview, outages map[ids.Group]t
 			unreachable[g] = st.Now.Add(-outage)
 		}
 	}
+	st.Upgrade = home.Upgrade
 	st.Health = health.AssessClient(st, home, unreachable)
 	for i, n := range st.Nodes {
 		if j := slices.IndexFunc(home.Nodes, func(h control.Node) bool { return h.Node == n.Node }); j >= 0 {

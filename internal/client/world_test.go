@@ -20,6 +20,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/client/dial"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -120,6 +121,8 @@ func newWorld(t *testing.T, addresses []string) *world {
 		n.server = clients.New(clients.Config{
 			Self: n.id, Cluster: testCluster, Shards: testShards, MaxSkew: testSkew, Registry: store, Backend: n,
 			Root:        noHistory{},
+			Format:      func() dataformat.Format { return dataformat.Current },
+			Promised:    func() dataformat.Format { return dataformat.Current },
 			Clock:       func() time.Time { return time.Now().Add(time.Duration(n.skew.Load())) },
 			Trust:       func() identity.Trust { return identity.Trust{Authority: authority.Fingerprint()} },
 			ClockReport: func(bool) clock.Report { return clock.Report{} }, Logger: discard,

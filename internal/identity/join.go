@@ -12,7 +12,7 @@ import (
 
 // JoinRequest asks a member to admit a new node that listens at Address (host:port).
 type JoinRequest struct {
-	Format  int // the joiner's dataformat.Current; see rpc.CheckFormat
+	Build   dataformat.Build // see rpc.BuildOf
 	Token   string
 	CSR     []byte // PKCS #10: the public key and proof of possession
 	Address string
@@ -39,8 +39,9 @@ type JoinReply struct {
 	Nodes        []Peer // all configured nodes, including the joiner
 	Shards       int
 	Replicas     int
-	Insecure     bool // links are not encrypted
-	Reassembling bool // the cluster is being made from the disks of JoinRequest.Former's cluster
+	Format       dataformat.Format // for the identity of the joiner
+	Insecure     bool              // links are not encrypted
+	Reassembling bool              // the cluster is being made from the disks of JoinRequest.Former's cluster
 }
 
 // Peer is a configured node and its address (host:port).
@@ -57,7 +58,7 @@ func NewJoinRequest(t Token, key ed25519.PrivateKey, address string) (JoinReques
 	if err != nil {
 		return JoinRequest{}, errs.Wrap(errs.Invalid, err, "create certificate request")
 	}
-	return JoinRequest{Format: dataformat.Current, Token: t.Encode(), CSR: csr, Address: address}, nil
+	return JoinRequest{Build: dataformat.Self(), Token: t.Encode(), CSR: csr, Address: address}, nil
 }
 
 // Check parses the request and returns its token and the joiner's public key. It returns
@@ -105,7 +106,8 @@ func (a *JoinReply) Check(want Fingerprint, key ed25519.PrivateKey) (*Authority,
 	if err != nil {
 		return nil, err
 	}
-	if c.Name.Node != a.Node || c.Name.Cluster != a.Cluster || a.Shards < 1 || a.Replicas < 1 || len(a.Nodes) == 0 {
+	if c.Name.Node != a.Node || c.Name.Cluster != a.Cluster || a.Shards < 1 || a.Replicas < 1 || len(a.Nodes) == 0 ||
+		!dataformat.Supported().Contains(a.Format) {
 		return nil, errs.New(errs.Corrupt, "join response is inconsistent")
 	}
 	return authority, nil

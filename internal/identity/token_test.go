@@ -148,7 +148,7 @@ func FuzzRequest(f *testing.F) {
 	valid := must[JoinRequest](f)(NewJoinRequest(token, key, "h:1"))
 	f.Add(valid.Token, valid.CSR)
 	f.Fuzz(func(t *testing.T, token string, csr []byte) {
-		_, _, _ = (&JoinRequest{Format: valid.Format, Token: token, CSR: csr}).Check()
+		_, _, _ = (&JoinRequest{Build: valid.Build, Token: token, CSR: csr}).Check()
 	})
 }
 

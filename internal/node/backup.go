@@ -22,6 +22,7 @@ func (n *instance) openBackup() {
 		// After dfs node recover, a round must not complete before the namespace has recorded the loss.
 		IsLeader: func() bool { return n.members.IsLeader() && !n.api.recovering.Load() },
 		Nodes:    func() (all, running []ids.NodeID) { return n.engine.Members(), n.placement.Running() },
+		Promised: n.data.Promised,
 		Stored:   n.placement.Stored, Now: n.clock.Now, Expiry: n.clock.Expiry, Open: n.opts.OpenTarget,
 		Activity: func() (sum uint64) { // without the root group, in which the backup records its own progress
 			for _, r := range n.host.Replicas() {

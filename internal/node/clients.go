@@ -47,6 +47,7 @@ func (n *instance) openClients(c *cluster) {
 		Self: n.cfg.ID, Cluster: n.cfg.Cluster, Trust: n.members.Trust, Shards: n.data.Shards,
 		MaxSkew: time.Duration(n.cfg.MaxSkew), Registry: n.registry, Backend: n.clients,
 		Clock: n.clock.Time, ClockReport: n.clock.Report, Logger: n.log, ServeProgram: n.serveProgram, Root: n.engine,
+		Format: n.router.Format, Promised: n.data.Promised,
 		Lookup: func(ctx context.Context, key string) ([]byte, error) { return registry.Lookup(ctx, n.root, key) },
 	})
 	n.members.ServeClients(c.clients)

@@ -23,6 +23,7 @@ import (
 	"dfs/internal/node/reassembly"
 	"dfs/internal/node/rebalance"
 	"dfs/internal/node/replicas"
+	"dfs/internal/node/upgrade"
 	"dfs/internal/rpc"
 	"dfs/internal/streams/hub"
 	"dfs/shards"
@@ -66,6 +67,7 @@ type controlAPI struct {
 	shipper *shipper.Shipper
 	intake  *intake.Intake
 
+	finalizer     *upgrade.Finalizer
 	placement     *rebalance.Controller
 	clockRecorder *clockRecorder
 
@@ -141,6 +143,7 @@ func (c *controlAPI) commands() rpc.Mux {
 	})
 	c.addClientCommands(mux)
 	c.addBackupCommands(mux)
+	c.addUpgradeCommands(mux)
 	return mux
 }
 

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -11,6 +12,7 @@ import (
 	"dfs/internal/api/health"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/rebalance"
+	"dfs/shards"
 )
 
 // findFaults returns what is wrong with this node and only it can see, in a fixed order. It runs every
@@ -40,7 +42,11 @@ func (c *controlAPI) findFaults() (faults []control.Fault) {
 	}
 	failures := c.host.Failures()
 	for _, g := range slices.Sorted(maps.Keys(failures)) {
-		faults = append(faults, control.Fault{Kind: health.ReplicaFailed, Group: &g, Detail: failures[g].Error()})
+		kind := health.ReplicaFailed
+		if errors.Is(failures[g], shards.ErrUndecodable) {
+			kind = health.ReplicaHalted
+		}
+		faults = append(faults, control.Fault{Kind: kind, Group: &g, Detail: failures[g].Error()})
 	}
 	failures = c.host.MoveFailures()
 	for _, g := range slices.Sorted(maps.Keys(failures)) {

@@ -22,6 +22,7 @@ func (n *instance) newGuard(client ids.NodeID, incarnation, mount uint32, grant 
 		},
 		NoLeases:  n.cfg.Leases == config.NoLeases,
 		WriteBack: n.cfg.Leases == config.WriteBack,
+		Format:    n.router.Format,
 		Stalled:   n.router.Stalled,
 		GroupDown: func() bool {
 			m, _ := n.placement.Map()

@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"dfs/internal/api/control"
@@ -50,7 +51,8 @@ type instance struct {
 	isNew     bool  // the node started without a replica of any group but the root
 	served    bool  // set by serve
 	firstView sync.Once
-	repairs   repair.Counters // of all replicas
+	viewed    atomic.Pointer[[]views.Member] // the members of the root group's last view
+	repairs   repair.Counters                // of all replicas
 
 	data     *datadir.Dir
 	journal  *os.File                // see fsstore.OpenJournal
@@ -206,6 +208,7 @@ func (n *instance) engineConfig() shards.Config {
 func (n *instance) openRoot() (_ views.View, err error) {
 	c := n.engineConfig()
 	machine := group.NewMachine(fsmachine.Machine{}, group.Root)
+	machine.ValidateEntry = registry.Validate
 	n.storage = &storage{data: n.data, disks: n.disks, log: n.log}
 	n.cleanup.push("storage", n.storage.Close)
 	if err := n.storage.open(&c, datadir.StorageConfig{Unreplicated: n.alone(), Damaged: n.tolerated != nil}); err != nil {
@@ -250,8 +253,8 @@ func (n *instance) openRouter() {
 			n.mux.Messages().Flush()
 			buffers.Put(msg)
 		},
-		OnFenced: n.onRouterStopped,
-		Fences:   registry.Fences{Client: n.registry}, Seen: n.seen.Set, GivenUp: n.registry.GivenUp,
+		OnFenced: n.onRouterStopped, Promised: n.data.Promised,
+		Fences: registry.Fences{Client: n.registry}, Seen: n.seen.Set, GivenUp: n.registry.GivenUp,
 		Query: fsstore.Query, Timeout: time.Duration(n.cfg.Soft), Monotonic: sched.SinceBoot, Logger: n.log,
 	})
 	n.mux = mux.New(n.cfg.ID, n.data.Incarnation, n.engine.Events(), fabric.Events{
@@ -347,6 +350,7 @@ func (n *instance) attachComponents(lastView views.View) {
 	n.openTasks()
 	n.openBackup()
 	n.openHub()
+	n.openFinalizer()
 
 	n.upgrader = &upgrader{
 		reload: n.opts.Reload, engine: n.engine, index: n.storage.Index, dir: n.data.Path,
@@ -377,6 +381,7 @@ func (n *instance) connect(listener net.Listener) (err error) {
 func (n *instance) onView(v views.View) {
 	n.firstView.Do(func() { n.noteRecovery(v) })
 	n.storage.onView(&n.background, n.engine.Verify)
+	n.viewed.Store(&v.Members)
 	n.members.OnView(v)
 	n.registry.Notify()
 	n.placement.OnView(v)

@@ -241,10 +241,10 @@ func (k *nodeMount) stats() mount.Stats {
 }
 
 // export returns the state for the next incarnation. The mount must be paused, and the engines stopped.
-func (k *nodeMount) export(listener net.Listener) (s *mount.Upgrade, err error) {
+func (k *nodeMount) export(listener net.Listener, handover int) (s *mount.Upgrade, err error) {
 	s = new(mount.Upgrade)
 	if k.isMounted() {
-		if s, err = k.host.HandOver(); err != nil {
+		if s, err = k.host.HandOver(handover); err != nil {
 			return nil, err
 		}
 	}

@@ -117,10 +117,10 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 				o.MountHost.Orphan()
 			}
 		}
-		var upgrade *upgradeError
+		var upgraded *upgradeError
 		switch {
-		case errors.As(err, &upgrade):
-			o.Upgrade = upgrade.state
+		case errors.As(err, &upgraded):
+			o.Upgrade = upgraded.state
 			restarts = 0
 			o.Ready = onceReady(ready)
 			err := o.exec(ctx, c)
@@ -194,12 +194,12 @@ func runIncarnation(ctx context.Context, c Config, o Options, tolerated error) e
 	case errors.Is(err, errUpgrading):
 		n.log.Info("starting live upgrade", "mount", c.Mount)
 		failure = nil
-		paused, err = n.mount.export(listener)
+		paused, err = n.mount.export(listener, n.upgrader.handover)
 	case n.data != nil && (errors.Is(err, errs.RolledBack) || isRootFork(err)):
 		failure = nil
 		err = n.halt(err)
 	case failure != nil && n.mount.paused:
-		failure.state, err = n.mount.export(listener)
+		failure.state, err = n.mount.export(listener, mount.OwnHandover)
 		failure.Cause = errors.Join(failure.Cause, err)
 	case n.data != nil && errors.Is(err, errs.Corrupt):
 		err = cmp.Or(n.data.CheckInPlace(), n.withCorruptionHint(err, n.data)) // a sync may notice a move first

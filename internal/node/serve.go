@@ -56,6 +56,7 @@ func (n *instance) serve(ctx context.Context) error {
 	n.background.Go(func() { n.api.clockRecorder.run(engineCtx) })
 	n.background.Go(func() { n.api.shipper.Run(engineCtx) })
 	n.background.Go(func() { n.api.intake.Run(engineCtx) })
+	n.background.Go(func() { n.api.finalizer.Run(engineCtx) })
 	n.members.Start(engineCtx)
 	var hosting sync.WaitGroup
 	hosting.Go(func() { n.whenAssembled(engineCtx, n.host.Run) })

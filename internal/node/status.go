@@ -14,6 +14,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/health"
 	"dfs/internal/host/config"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -49,7 +50,7 @@ func (c *controlAPI) observe(ctx context.Context) *control.Status {
 	phase, lasted := c.gate.currentPhase()
 	st := &control.Status{
 		Node: c.cfg.ID, Cluster: c.cfg.Cluster, Phase: phase, PID: os.Getpid(), Program: c.program,
-		Incarnation: c.data.Incarnation, Started: c.started, Now: c.clock.Time(), Clock: c.clock.Status(),
+		Build: dataformat.Self(), Incarnation: c.data.Incarnation, Started: c.started, Now: c.clock.Time(), Clock: c.clock.Status(),
 		Mount: c.cfg.Mount, Data: c.data.Path, Listen: c.cfg.Listen,
 		Memory:  memoryUsage(),
 		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{},
@@ -74,6 +75,7 @@ func (c *controlAPI) observe(ctx context.Context) *control.Status {
 	c.members.AddLinks(st)
 	st.Clients = c.clients.server.Status()
 	c.members.AddClientsBehind(st.Keys)
+	st.Upgrade = c.finalizer.Status(ctx)
 	st.Leases = c.store.LeaseStats()
 	st.Losses = c.store.LossStats()
 	c.addLogs(st)

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"dfs/internal/api/control"
 	"dfs/internal/host/config"
 	"dfs/internal/host/mount"
 	"dfs/internal/index"
@@ -14,7 +16,10 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/node/datadir"
 	"dfs/internal/node/replicas"
+	"dfs/internal/node/upgrade"
+	"dfs/internal/rpc"
 	"dfs/shards"
+	"dfs/views"
 )
 
 // A live upgrade (dfs node reload) replaces the binary while applications keep using the mount
@@ -39,27 +44,73 @@ const (
 	pauseTimeout    = 5 * time.Second  // for requests in flight to finish and become durable
 )
 
-// UpgradeFingerprint returns one line for each mount.Upgrade format that this binary accepts under
-// configuration c. A line also lists the settings that must not change in a live upgrade, because a
-// failed start would break a mount that is in use.
-func UpgradeFingerprint(c Config, host mount.Host) (string, error) {
+// UpgradeFingerprint returns the fingerprint of this binary under configuration c. It fails if the binary
+// could not start with c, and the result then has only the Build.
+func UpgradeFingerprint(c Config, host mount.Host) (mount.Fingerprint, error) {
+	f := mount.Fingerprint{Build: dataformat.Self()}
 	c = c.WithDefaults()
 	if err := c.Validate(); err != nil {
-		return "", config.WithHint(err)
+		return f, config.WithHint(err)
 	}
 	id, err := datadir.ReadIdentity(c.Data)
 	if err == nil {
 		err = id.Check(c)
 	}
 	if err != nil && !errors.Is(err, errs.NotFound) {
-		return "", err
+		return f, err
 	}
-	mounted := fmt.Sprintf("mount=%q allow_other=%v suid=%v dev=%v atime=%q cache=%v",
-		c.Mount, *c.AllowOther, c.Suid, c.Dev, c.Atime, c.Cache > 0)
-	return fmt.Sprintf("estate=%d format=%d cluster=%q id=%d data=%q "+
-		"listen=%q metrics=%q fabric=%q rdma_device=%q %s\n",
-		host.Format(), dataformat.Current, c.Cluster, c.ID, c.Data,
-		c.Listen, c.Metrics, c.Fabric, c.Device, mounted), nil
+	f.Format = id.Format
+	f.Handovers = host.Handovers()
+	f.Settings = map[string]string{}
+	for name, value := range map[string]any{
+		"cluster": c.Cluster, "id": uint32(c.ID), "data": c.Data,
+		"listen": c.Listen, "metrics": c.Metrics, "fabric": c.Fabric, "rdma_device": c.Device,
+		"mount": c.Mount, "allow_other": *c.AllowOther, "suid": c.Suid, "dev": c.Dev, "atime": c.Atime, "cache": c.Cache > 0,
+	} {
+		f.Settings[name] = fmt.Sprint(value)
+	}
+	return f, nil
+}
+
+// openFinalizer creates the component that follows dfs upgrade finalize.
+func (n *instance) openFinalizer() {
+	n.api.finalizer = upgrade.New(upgrade.Config{
+		Self: views.Member{Node: n.cfg.ID, Incarnation: n.data.Incarnation}, Build: dataformat.Self(),
+		Identity: n.data, Registry: n.registry, Logger: n.log,
+		Cluster: n.upgradeCluster, Installed: n.opts.Reload.Examine, Activate: n.router.UseFormat,
+	})
+}
+
+// upgradeCluster implements upgrade.Config.Cluster.
+func (n *instance) upgradeCluster() upgrade.Cluster {
+	c := upgrade.Cluster{Clients: n.clients.server.Versions()}
+	var view views.View
+	if members := n.viewed.Load(); members != nil {
+		view.Members = *members
+	}
+	for _, node := range n.members.NodeIDs() {
+		m := views.Member{Node: node}
+		if rank := slices.IndexFunc(view.Members, func(m views.Member) bool { return m.Node == node }); rank >= 0 {
+			m = view.Members[rank]
+		}
+		c.Nodes = append(c.Nodes, m)
+	}
+	return c
+}
+
+// addUpgradeCommands adds the handlers of dfs upgrade.
+func (c *controlAPI) addUpgradeCommands(mux rpc.Mux) {
+	control.DescribeUpgrade.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.Upgrade, error) {
+		if u := c.finalizer.Status(ctx); u != nil {
+			return u, nil
+		}
+		return nil, hint.Add(errs.New(errs.Unavailable, "the node is starting: %s", c.members.WaitReason()),
+			"dfs version shows what this machine has; for the cluster, ask another node")
+	})
+	control.FinalizeUpgrade.Handle(mux, func(ctx context.Context, _ rpc.None) (control.FormatChange, error) {
+		change, err := c.finalizer.Finalize(ctx)
+		return change, c.members.WrapTimeout(ctx, err)
+	})
 }
 
 // upgrader brings a serving node to the point where it can export its state.
@@ -70,6 +121,8 @@ type upgrader struct {
 	host   *replicas.Host
 	disks  *datadir.Disks
 	dir    string // the data directory
+
+	handover int // the result of the last mount.Reload.Check
 }
 
 // pause checks that an upgrade is possible and pauses the mount, so that applications block until
@@ -78,7 +131,8 @@ func (u *upgrader) pause(ctx context.Context, k *nodeMount) error {
 	if u.reload == nil {
 		return errs.New(errs.NotSupported, "this node does not support live upgrade")
 	}
-	err := u.reload.Check(ctx)
+	var err error
+	u.handover, err = u.reload.Check(ctx)
 	if err == nil {
 		err = u.preflush(ctx)
 	}

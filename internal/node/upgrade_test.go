@@ -2,11 +2,9 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/control"
-	"dfs/internal/fabric/tcp"
 	"dfs/internal/host/mount"
 	"dfs/internal/host/mount/fusemount"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
@@ -37,7 +35,7 @@ func TestReloadWithoutExec(t *testing.T) {
 	c := mountConfig(t)
 	replaced := make(chan struct{}, 1)
 	l := startNodeWithReload(t, c, &mount.Reload{
-		Check: func(context.Context) error { return nil },
+		Check: func(context.Context) (int, error) { return mount.OwnHandover, nil },
 		Exec: func(e *mount.Upgrade) error {
 			_, undo, err := e.Pass()
 			undo()
@@ -78,7 +76,7 @@ func TestStopDuringReload(t *testing.T) {
 	c := mountConfig(t)
 	var l *testNode
 	l = startNodeWithReload(t, c, &mount.Reload{
-		Check: func(context.Context) error { return nil },
+		Check: func(context.Context) (int, error) { return mount.OwnHandover, nil },
 		Exec:  func(*mount.Upgrade) error { l.stop(); return context.Canceled },
 	})
 	if err := reload(t, c); err != nil {
@@ -93,8 +91,8 @@ func TestStopDuringReload(t *testing.T) {
 // ND8: a rejected upgrade has a reason and a hint, and the node keeps serving.
 func TestReloadIsRefused(t *testing.T) {
 	c := mountConfig(t)
-	l := startNodeWithReload(t, c, &mount.Reload{Check: func(context.Context) error {
-		return errs.New(errs.NotSupported, "it is too old")
+	l := startNodeWithReload(t, c, &mount.Reload{Check: func(context.Context) (int, error) {
+		return 0, errs.New(errs.NotSupported, "it is too old")
 	}})
 	if err := reload(t, c); errs.KindOf(err) != errs.NotSupported ||
 		!strings.Contains(hint.Of(err), "try again") {
@@ -125,7 +123,7 @@ func TestReloadWithFullDisk(t *testing.T) {
 	if err := os.Mkdir(c.Mount, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	l := startNodeWithReload(t, c, &mount.Reload{Check: func(context.Context) error { return nil }})
+	l := startNodeWithReload(t, c, &mount.Reload{Check: func(context.Context) (int, error) { return mount.OwnHandover, nil }})
 	var st unix.Statfs_t
 	if err := unix.Statfs(disk, &st); err != nil {
 		t.Fatal(err)
@@ -139,105 +137,51 @@ func TestReloadWithFullDisk(t *testing.T) {
 }
 
 func TestCheckUpgradeFingerprint(t *testing.T) {
-	c := Config{ID: 1, Data: "/data", Mount: "/mnt", Cluster: "c"}
-	fingerprint := func(change func(*Config)) string {
+	fingerprint := func(change func(*Config)) mount.Fingerprint {
 		t.Helper()
-		c := c
+		c := Config{ID: 1, Data: "/data", Mount: "/mnt", Cluster: "c"}
 		change(&c)
-		text, err := UpgradeFingerprint(c, new(fusemount.Host))
+		f, err := UpgradeFingerprint(c, new(fusemount.Host))
 		if err != nil {
 			t.Fatal(err)
 		}
-		return text
+		return mount.DecodeFingerprint(f.Encode())
 	}
-	for _, fits := range []string{
-		fingerprint(func(*Config) {}), fingerprint(func(c *Config) {
-			c.LogLevel = "debug"
-		}), "estate=99\n" + fingerprint(func(*Config) {}),
+	same := func(*Config) {}
+	ours := fingerprint(same)
+	ours.Format = dataformat.Current
+	ours.Handovers = []int{1, 2, 3}
+	for name, c := range map[string]struct {
+		config   func(*Config)
+		release  func(*mount.Fingerprint)
+		handover int
+		want     string // in the error or its hint
+	}{
+		"another log level": {func(c *Config) { c.LogLevel = "debug" }, func(*mount.Fingerprint) {}, 3, ""},
+		"another mount":     {func(c *Config) { c.Mount = "/m" }, func(*mount.Fingerprint) {}, 0, "then restart it"},
+		"a later release": {same, func(f *mount.Fingerprint) {
+			f.Build.Formats.Newest++
+			f.Handovers = []int{2, 3, 4}
+			f.Settings["new"] = "true"
+		}, 3, ""},
+		"an earlier release": {same, func(f *mount.Fingerprint) {
+			f.Handovers = []int{1, 2}
+			delete(f.Settings, "suid")
+		}, 2, ""},
+		"a much later release": {same, func(f *mount.Fingerprint) { f.Handovers = []int{4} }, 0, "then restart it"},
+		"another format": {same, func(f *mount.Fingerprint) {
+			f.Build.Formats = dataformat.Range{Oldest: dataformat.Current + 1, Newest: dataformat.Current + 1}
+		}, 0, "would not come back"},
+		"no release": {same, func(f *mount.Fingerprint) {
+			*f = mount.DecodeFingerprint([]byte("estate=11 format=34\n"))
+		}, 0, "would not come back"},
 	} {
-		if err := mount.CheckFingerprint(fingerprint(func(*Config) {}), fits, ""); err != nil {
-			t.Errorf("%s: %v", fits, err)
+		next := fingerprint(c.config)
+		next.Handovers = ours.Handovers
+		c.release(&next)
+		handover, err := ours.CheckTakeover(next, "restart it")
+		if handover != c.handover || (err == nil) != (c.want == "") || !strings.Contains(hint.Of(err), c.want) {
+			t.Errorf("%s: got %d, %v with the hint %q", name, handover, err, hint.Of(err))
 		}
-	}
-	if err := mount.CheckFingerprint(fingerprint(func(*Config) {}), fingerprint(func(c *Config) {
-		c.Mount = "/elsewhere"
-	}), "restart it"); errs.KindOf(err) != errs.NotSupported || !strings.Contains(err.Error(), "differs in mount") ||
-		!strings.Contains(hint.Of(err), "then restart it") {
-		t.Error(err, hint.Of(err))
-	}
-	// A binary of another format could not open the data directory.
-	other := strings.Replace(fingerprint(func(*Config) {}), "format=", "format=9", 1)
-	next := hint.Of(mount.CheckFingerprint(fingerprint(func(*Config) {}), other, "restart it"))
-	if !strings.Contains(next, "would not come back") {
-		t.Errorf("the hint is %q", next)
-	}
-}
-
-// dupDescriptors duplicates the descriptors in the result of Pass, so that both sides of an upgrade
-// can run in one process.
-func dupDescriptors(t *testing.T, text string) string {
-	t.Helper()
-	var p struct{ Life, Port, Mount, State int }
-	if err := json.Unmarshal([]byte(text), &p); err != nil {
-		t.Fatal(err)
-	}
-	for _, fd := range []*int{&p.Port, &p.Mount, &p.State} {
-		var err error
-		if *fd, err = unix.Dup(*fd); err != nil {
-			t.Fatal(err)
-		}
-	}
-	b, err := json.Marshal(p)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(b)
-}
-
-// Pass and Inherit preserve the incarnation, the mount state and the listening socket.
-func TestUpgradeStateRoundTrip(t *testing.T) {
-	listener, err := tcp.Listen("127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	address := listener.Addr().String()
-	e := &mount.Upgrade{Incarnation: 7, Mount: &mount.Handover{State: []byte("state")}}
-	if e.Port, err = tcp.DupListener(listener); err != nil {
-		t.Fatal(err)
-	}
-	if e.Mount.Connection, err = unix.Open("/dev/null", unix.O_RDWR|unix.O_CLOEXEC, 0); err != nil {
-		t.Fatal(err)
-	}
-	if err := listener.Close(); err != nil {
-		t.Fatal(err)
-	}
-	nc, err := net.Dial("tcp", address) // queued, not refused
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer nc.Close()
-	text, undo, err := e.Pass()
-	if err != nil {
-		t.Fatal(err)
-	}
-	got, err := mount.Inherit(dupDescriptors(t, text))
-	undo()
-	e.Close()
-	if err != nil || got.Incarnation != 7 || string(got.Mount.State) != "state" {
-		t.Fatalf("%s: %+v, %v", text, got, err)
-	}
-	again, err := listen("", got)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer again.Close()
-	if other, err := again.Accept(); err != nil {
-		t.Error(err)
-	} else {
-		_ = other.Close()
-	}
-	got.Close()
-	if _, err := mount.Inherit("nothing"); errs.KindOf(err) != errs.Corrupt {
-		t.Error(err)
 	}
 }

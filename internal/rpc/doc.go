@@ -36,7 +36,7 @@
 // part of what was asked. A caller ignores the unknown fields of a reply. So tag a new field of a
 // request with omitempty, and give a method a new name if its meaning changes.
 //
-// The first message of a client or a joining node has a field Format, which the server checks before it
-// decodes the rest (CheckFormat). That field, the framing of that message and the encoding of the refusal
+// The first message of a client or a joining node has a field Build, which the server checks before it
+// decodes the rest (BuildOf). That field, the framing of that message and the encoding of the refusal
 // must stay the same in all data formats, or the peer could not report why it was refused.
 package rpc

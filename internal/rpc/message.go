@@ -11,7 +11,7 @@ import (
 	"dfs/internal/leaf/hint"
 )
 
-const versionHint = "use the same version of dfs on both sides; see: dfs version"
+const versionHint = "the two sides run different releases of dfs; see: dfs version, and dfs upgrade status"
 
 var (
 	encoding = must(cbor.EncOptions{Time: cbor.TimeRFC3339Nano, OmitEmpty: cbor.OmitEmptyGoValue}.EncMode())
@@ -59,20 +59,14 @@ func malformed(err error) error {
 	return hint.Add(errs.Wrap(errs.Invalid, fmt.Errorf("%w: %w", ErrMalformed, err), "decode"), versionHint)
 }
 
-// CheckFormat fails with errs.NotSupported unless the field Format of a message is dataformat.Current.
-// It ignores the other fields, whose types may differ in another format. sender describes the peer in the
-// error, as in "the client".
-func CheckFormat(message []byte, sender string) error {
-	m, err := Unmarshal[struct{ Format int }](message)
-	switch {
-	case err != nil:
-		err = errs.New(errs.NotSupported, "%s uses an unknown data format, the cluster uses %d",
-			sender, dataformat.Current)
-	case m.Format != dataformat.Current:
-		err = errs.New(errs.NotSupported, "%s uses data format %d, the cluster uses %d",
-			sender, m.Format, dataformat.Current)
+// BuildOf returns the field Build of a peer's first message, or zero. It ignores the other fields, which
+// may differ between releases.
+func BuildOf(message []byte) dataformat.Build {
+	m, err := Unmarshal[struct{ Build dataformat.Build }](message)
+	if err != nil || m.Build.Validate() != nil {
+		return dataformat.Build{}
 	}
-	return hint.Add(err, versionHint)
+	return m.Build
 }
 
 // CheckSize fails with errs.TooLarge if a message has more than limit bytes. A sender checks first,

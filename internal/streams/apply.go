@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 )
@@ -13,13 +14,14 @@ import (
 // maxRows is the most rows that one operation deletes, and the most senders that it examines (ST6).
 const maxRows = 1024
 
-// Apply executes an operation with the timestamp at. If it succeeds, the reply is a Result.
-func Apply(w index.Writer, at hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte) {
+// Apply executes an operation with the timestamp at, by the rules of format f. If it succeeds, the reply is a
+// Result.
+func Apply(f dataformat.Format, w index.Writer, at hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte) {
 	o, err := DecodeOp(op)
 	if err != nil || data.Len > MaxData || data.Len > 0 && o.Code != Append && o.Code != Chunk {
 		return errs.Invalid, nil
 	}
-	c := change{w: w, at: at, op: &o, id: o.Stream, data: data, deletions: maxRows}
+	c := change{format: f, w: w, at: at, op: &o, id: o.Stream, data: data, deletions: maxRows}
 	c.head, c.exists = getHead(w, o.Stream)
 	c.result = Result{Position: c.head.last, Epoch: c.head.epoch}
 	before := c.head
@@ -34,11 +36,12 @@ func Apply(w index.Writer, at hlc.Timestamp, op []byte, data DataRef) (errs.Kind
 
 // A change is the execution of one operation. Its methods reject it before they write.
 type change struct {
-	w    index.Writer
-	at   hlc.Timestamp
-	op   *Op
-	id   ID
-	data DataRef
+	format dataformat.Format // whose rules apply
+	w      index.Writer
+	at     hlc.Timestamp
+	op     *Op
+	id     ID
+	data   DataRef
 
 	exists    bool
 	head      head

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 )
@@ -12,7 +13,7 @@ import (
 func TestAppendToReplacedStream(t *testing.T) {
 	tx, id := index.New(index.NewMem(), index.Config{}).Begin(), ID{Name: "s"}
 	apply := func(at hlc.Timestamp, op Op, size int) errs.Kind {
-		kind, _ := Apply(tx.Writer(1, at), at, op.Encode(), DataRef{Len: size})
+		kind, _ := Apply(dataformat.Current, tx.Writer(1, at), at, op.Encode(), DataRef{Len: size})
 		return kind
 	}
 	apply(10, Op{Code: Create, Stream: id}, 0)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 )
@@ -67,7 +68,7 @@ func (h *harness) apply(op, data []byte) (Result, errs.Kind) {
 	h.log[uint64(h.now)] = data
 	tx := h.x.Begin()
 	w := &countingWriter{Writer: tx.Writer(1, h.now)}
-	kind, reply := Apply(w, h.now, op, DataRef{LSN: uint64(h.now), Len: len(data)})
+	kind, reply := Apply(dataformat.Current, w, h.now, op, DataRef{LSN: uint64(h.now), Len: len(data)})
 	if err := tx.Commit(); err != nil {
 		h.t.Fatal(err)
 	}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 )
@@ -15,7 +16,7 @@ func TestLoss(t *testing.T) {
 	next := func() index.Writer { now++; return tx.Writer(1, now) }
 	expect := func(op Op, want errs.Kind) {
 		t.Helper()
-		if kind, _ := Apply(next(), now, op.Encode(), DataRef{}); kind != want {
+		if kind, _ := Apply(dataformat.Current, next(), now, op.Encode(), DataRef{}); kind != want {
 			t.Errorf("%v %v: %v, want %v", op.Code, op.Stream, kind, want)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"reflect"
 
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -186,6 +187,15 @@ func DecodeOp(op []byte) (o Op, err error) {
 	o.Volatile = volatile
 	o.Stream = stream
 	return o, nil
+}
+
+// Validate fails with errs.Invalid unless op is an operation of format f.
+func Validate(f dataformat.Format, op []byte) error {
+	o, err := DecodeOp(op)
+	if err != nil {
+		return err
+	}
+	return f.Allows(o)
 }
 
 // readTaggedFields reads the rest of a rare operation, and fails d if a field is out of range.

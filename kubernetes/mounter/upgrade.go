@@ -24,10 +24,13 @@ const (
 	upgradeVariable = "DFS_MOUNTER_UPGRADE"
 	// maxPause bounds the wait at the barrier. It is well within the lease after which clients may lose their locks.
 	maxPause = 5 * time.Second
+	// drain tells the operator how to restart a mounter.
+	drain = "drain the machine"
 )
 
 // A barrier collects the states of the clients.
 type barrier struct {
+	next     mount.Fingerprint // of the program that takes over
 	arrivals chan arrival
 	failed   chan struct{} // closed if the process goes on
 }
@@ -49,9 +52,12 @@ func (s *server) reload(name string) *mount.Reload {
 		return s.upgrading, nil
 	}
 	return &mount.Reload{
-		Check: func(context.Context) error {
-			_, err := current()
-			return err
+		Check: func(context.Context) (handover int, _ error) {
+			b, err := current()
+			if err != nil {
+				return 0, err
+			}
+			return client.UpgradeFingerprint(s.state.Data(name)).CheckTakeover(b.next, drain)
 		},
 		Exec: func(state *mount.Upgrade) error {
 			if b, err := current(); err == nil {
@@ -77,15 +83,17 @@ func (s *server) upgrade(ctx context.Context) error {
 	if err != nil {
 		return errs.Wrap(errs.IO, err, "run %s", program)
 	}
-	err = mount.CheckFingerprint(client.UpgradeFingerprint(), string(theirs), "drain the machine")
-	if err != nil {
-		return err
+	next := mount.DecodeFingerprint(theirs)
+	for _, c := range s.all() { // before any client pauses
+		if _, err := client.UpgradeFingerprint(s.state.Data(c.Name)).CheckTakeover(next, drain); err != nil {
+			return err
+		}
 	}
 	if !s.changing.TryLock() {
 		return errs.New(errs.Busy, "a volume is being mounted or unmounted")
 	}
 	defer s.changing.Unlock()
-	b := &barrier{make(chan arrival), make(chan struct{})}
+	b := &barrier{next, make(chan arrival), make(chan struct{})}
 	s.setBarrier(b)
 	defer close(b.failed)
 	defer s.setBarrier(nil)

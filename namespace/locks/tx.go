@@ -2,6 +2,7 @@ package locks
 
 import (
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/ids"
@@ -19,6 +20,8 @@ func Apply(tx Tx, op Op) (errs.Kind, []byte) { return op.apply(tx) }
 
 // A Tx is the transaction of one operation. Its writes take effect only if the operation succeeds.
 type Tx interface {
+	// Format returns the format whose rules apply.
+	Format() dataformat.Format
 	// Before returns the state before the operation, which does not show the operation's own writes.
 	Before() index.Reader
 	Put(key, value []byte)

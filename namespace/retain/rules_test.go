@@ -9,6 +9,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
@@ -99,7 +100,7 @@ func (w *twins) apply(sub ids.Subgroup, op interface{ Encode() []byte }, dataLen
 	w.now++
 	for _, x := range []*index.Index{w.collected, w.complete} {
 		tx := x.Begin()
-		w.Apply(tx.Writer(sub, w.now), sub, w.now, op.Encode(), statemachine.DataRef{LSN: uint64(w.now), Len: dataLen})
+		w.Apply(dataformat.Current, tx.Writer(sub, w.now), sub, w.now, op.Encode(), statemachine.DataRef{LSN: uint64(w.now), Len: dataLen})
 		w.commit(tx)
 	}
 }

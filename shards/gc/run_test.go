@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -224,7 +225,7 @@ func TestEarlyTruncation(t *testing.T) {
 	} {
 		tx := index.New(index.NewMem(), index.Config{}).Begin()
 		names := tx.Writer(ids.Namespace, 9)
-		namespace.Apply(names, 9, retain.Trim{Cutoff: c.cutoff}.Encode())
+		namespace.Apply(dataformat.Current, names, 9, retain.Trim{Cutoff: c.cutoff}.Encode())
 		gc := newCompactingRun(&churnLog{}, 0, 1, 2)
 		gc.loop.SetNodes([]views.Peer{{Node: 1}, {Node: 2}})
 		_, gc.cutoff = gc.cfg.Machine.Trims(names)

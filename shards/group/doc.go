@@ -57,6 +57,17 @@
 // The group then goes back in time while the other groups do not. Replica.Rewind reconciles the two
 // (rewind.go).
 //
+// # Formats
+//
+// The rules of the application change from one data format to the next, so all replicas must switch
+// at the same operation, and a replay must switch there again. Each envelope therefore names the
+// format that is active in the cluster, and the group stores the highest format that it has seen.
+// The operation that first names a new format is the first to be applied by the new rules.
+//
+// A separate operation could announce the format, but would have to reach every group before any
+// mount uses the format, including groups that are down or do not exist yet. With the format in the
+// envelope, no operation can overtake the announcement.
+//
 // # Registry
 //
 // The root group owns no subgroup. It holds the registry, a small key-value store with
@@ -75,6 +86,7 @@
 //	'p' sub(2) LSN(8)      during a move: where the data of a record of the source is here
 //	'r' key                registry entry: revision, value
 //	's' sub(2)             state, move ID, attempt, number of the next Import
+//	'v'                    the format, unless it is the first
 //	'w'                    timestamp of the last Rewind of an owned subgroup
 //	'x'                    has a version for each operation that was skipped
 //
@@ -88,7 +100,7 @@
 //	      incarnation, takes effect.
 //	GR4   A subgroup is activated only with all imports of one attempt, each applied once, in
 //	      order.
-//	GR5   A malformed operation fails and changes nothing.
+//	GR5   ValidateOp refuses a malformed operation, and an operation that its format does not have.
 //	GR6   The log also has operations that the application never saw: repetitions, operations that
 //	      were rejected for a move, and operations of a fenced mount. Skipped is true for exactly
 //	      those operations. A reader of the log, such as the change feed, must leave them out, and
@@ -100,4 +112,6 @@
 //	      and the application has heard of each subgroup that may have lost changes.
 //	GR9   A client is charged for all that its operations store beyond the rows that the
 //	      application accounts for, and the charges of all clients are bounded (overhead.go).
+//	GR10  An operation is applied by the rules of the highest format that it or an earlier operation
+//	      of the log names. The format of a subgroup does not decrease when the subgroup moves.
 package group

@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -26,9 +27,14 @@ type Machine struct {
 	journal    Journal
 	overhead   overhead
 
-	// These are owned by the event loop. They mirror the index, including uncommitted changes.
-	loaded bool
+	// Formats are the formats that the replica supports; default dataformat.Supported. ValidateEntry, if set,
+	// fails for a value that the readers of the registry cannot decode. Neither may change after shards.New.
+	Formats       dataformat.Range
+	ValidateEntry func(key string, value []byte) error
+
+	// These mirror the index, including uncommitted changes. Only the event loop changes them.
 	seals  uint64
+	format atomic.Uint32
 
 	// states has the ShardState of each subgroup, for readers outside the event loop. It is nil
 	// until NewReplica.
@@ -52,20 +58,20 @@ func NewMachine(app Application, id ids.Group) *Machine {
 	messenger, _ := app.(statemachine.Messenger)
 	sharer, _ := app.(statemachine.Sharer)
 	accountant, _ := app.(statemachine.Accountant)
-	return &Machine{Application: app, messenger: messenger, sharer: sharer, accountant: accountant, id: id}
+	return &Machine{
+		Application: app, messenger: messenger, sharer: sharer, accountant: accountant, id: id,
+		Formats: dataformat.Supported(),
+	}
 }
 
 // Dispatch implements statemachine.Dispatcher.
 func (m *Machine) Dispatch(
 	tx *index.Tx, sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
-	if !m.loaded {
-		m.loaded = true
-		m.seals = getNumber(tx.Writer(system, at), []byte{tableSeals})
-	}
 	switch {
 	case isEnvelope(op):
 		if e, ok := decodeEnvelope(op); ok {
+			m.raiseFormat(tx, at, e.Format)
 			kind, body := m.applyEnvelope(tx, sub, at, &e, data)
 			m.charge(sub, &e, kind, len(op), data.Len)
 			return kind, body
@@ -79,6 +85,7 @@ func (m *Machine) Dispatch(
 		return kind, nil
 	case isCode(op, codeStep):
 		if s, ok := decodeStep(op, data.Len); ok {
+			m.raiseFormat(tx, at, s.Format)
 			m.noteChange(sub, at)
 			return m.applyStep(tx, sub, at, &s, data)
 		}

@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -34,6 +35,8 @@ type Envelope struct {
 	Counter     uint64 // increases within an incarnation and lane
 	Oldest      uint64 // lowest counter whose result the origin has not received
 	Seals       uint64 // how many seals of the group the origin knows of
+	// Format is the active format, as far as the origin or the gateway knows (GR10).
+	Format dataformat.Format
 	// Refusal, unless it is errs.OK, takes the place of the operation and becomes its result. A
 	// gateway sets it when it refuses an operation, for example on a full disk. The refusal goes
 	// through the log, because another gateway may accept another copy of the same operation. The
@@ -48,7 +51,8 @@ const EnvelopeOverhead = 64
 
 // Encode returns the operation to submit.
 func (e *Envelope) Encode() []byte {
-	b := append(make([]byte, 0, EnvelopeOverhead+len(e.Op)), marker, codeEnvelope, e.Lane)
+	b := append(make([]byte, 0, EnvelopeOverhead+len(e.Op)), marker, codeEnvelope)
+	b = append(binary.AppendUvarint(b, uint64(e.Format)), e.Lane) // first, so that every release finds the format
 	b = codec.AppendUvarints(b, uint64(e.Origin), uint64(e.Incarnation), uint64(e.Incarnation-e.Mount),
 		e.Counter, e.Counter-e.Oldest, e.Seals, uint64(e.Refusal))
 	return append(b, e.Op...)
@@ -61,6 +65,7 @@ func decodeEnvelope(op []byte) (e Envelope, ok bool) {
 		return e, false
 	}
 	d := codec.NewDecoder(op[2:])
+	e.Format = dataformat.Format(d.Uint32())
 	e.Lane = d.Byte()
 	e.Origin = ids.NodeID(d.Uint32())
 	e.Incarnation = d.Uint32()
@@ -219,6 +224,8 @@ const (
 	// becomes the data of that row. Borrow leaves a piece out unless the group owns that subgroup
 	// and the row still has the same data. The mover finds out with Replica.Piece.
 	Borrow
+
+	lastAction = Borrow
 )
 
 // A Step is one operation of a move. Submit it to the subgroup that moves.
@@ -234,6 +241,10 @@ type Step struct {
 	// took over. Since is 0 if the group has lost nothing itself, and takes back a subgroup that a
 	// lost group has changed.
 	Since hlc.Timestamp `cbor:"4,keyasint,omitempty"`
+
+	// Format is like Envelope.Format. The mover has heard from the source, so with the format of Complete,
+	// a subgroup never arrives in a group that has older rules than its source.
+	Format dataformat.Format `cbor:"5,keyasint,omitempty"`
 
 	Pieces []Piece `cbor:"-"` // Import: the parts of the operation's data, in order
 	Rows   []Row   `cbor:"-"` // Import: versions in ascending order for each key

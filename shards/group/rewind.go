@@ -43,7 +43,7 @@ func (m *Machine) rewind(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step 
 	}
 	repeated := sub == 0 && loss > Unknown && getNumber(own, []byte{tableLoss}) == uint64(loss)
 	if app, ok := m.Application.(statemachine.Rewinder); ok && !repeated {
-		app.Rewind(tx, sub, since, at, step.Seq)
+		app.Rewind(m.Format(), tx, sub, since, at, step.Seq)
 	}
 	if sub == 0 {
 		putNumbers(own, []byte{tableLoss}, uint64(loss))
@@ -61,7 +61,7 @@ func (m *Machine) revive(tx *index.Tx, sub ids.Subgroup, at hlc.Timestamp, step 
 		return errs.Moved
 	}
 	if app, ok := m.Application.(statemachine.Rewinder); ok && sub != 0 {
-		app.Revive(tx.Writer(sub, at), at, step.Seq)
+		app.Revive(m.Format(), tx.Writer(sub, at), at, step.Seq)
 	}
 	if m.journal.begin(at) { // other routers must drop what they have cached
 		m.journal.add(Change{At: at, Sub: sub}, nil)

@@ -2,6 +2,7 @@ package group
 
 import (
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -18,8 +19,10 @@ func (m *Machine) Source(sub ids.Subgroup, op []byte) (statemachine.Source, bool
 }
 
 // Share implements statemachine.Sharer. Only Dispatch calls it.
-func (m *Machine) Share(w index.Writer, at hlc.Timestamp, op []byte, source, root index.Reader) (errs.Kind, []byte) {
-	return m.sharer.Share(w, at, op, source, root)
+func (m *Machine) Share(
+	f dataformat.Format, w index.Writer, at hlc.Timestamp, op []byte, source, root index.Reader,
+) (errs.Kind, []byte) {
+	return m.sharer.Share(f, w, at, op, source, root)
 }
 
 // run passes an operation to the application. An operation such as a copy also reads a source,
@@ -36,7 +39,7 @@ func (m *Machine) run(
 ) (errs.Kind, []byte) {
 	source, ok := m.Source(sub, op)
 	if !ok {
-		return m.Apply(w, sub, at, op, data)
+		return m.Apply(m.Format(), w, sub, at, op, data)
 	}
 	own := tx.Writer(system, at)
 	if getShard(own, m.id, source.Sub).state != Owned {
@@ -48,7 +51,7 @@ func (m *Machine) run(
 	} else if source.At != 0 && !checkedLately(own, source, at) {
 		return errs.Stale, nil
 	}
-	return m.Share(w, at, op, source.In(tx, m), root)
+	return m.Share(m.Format(), w, at, op, source.In(tx, m), root)
 }
 
 // checkedLately reports whether a group without subgroup 0 may trust that the source's moment is

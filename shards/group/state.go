@@ -33,6 +33,7 @@ const (
 	tablePiece    = 'p'
 	tableRegistry = 'r'
 	tableShard    = 's'
+	tableFormat   = 'v'
 	tableRewound  = 'w'
 	tableSkipped  = 'x'
 )

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/rewrite"
 	"dfs/internal/leaf/tasks"
 )
 
@@ -32,12 +34,15 @@ func (s Snapshot) Keys(prefix string) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(s)), func(k string) bool { return !strings.HasPrefix(k, prefix) })
 }
 
-// Get decodes the value of a key. It returns the zero value and false if the key is absent or its
-// value is not a T.
-func Get[T any](s Snapshot, key string) (T, bool) {
-	var v, zero T
-	if e, ok := s[key]; !ok || json.Unmarshal(e.Value, &v) != nil {
-		return zero, false
+// Get decodes the value of a key. It returns the zero value and false if the key is absent. T must be the
+// type that was declared for the key, which no value of a snapshot can fail to be (RG3). Get panics otherwise.
+func Get[T any](s Snapshot, key string) (v T, ok bool) {
+	e, ok := s[key]
+	if !ok {
+		return v, false
+	}
+	if err := json.Unmarshal(e.Value, &v); err != nil {
+		panic(fmt.Sprintf("registry: entry %q is no %T: %v", key, v, err))
 	}
 	return v, true
 }
@@ -121,8 +126,10 @@ func (c *Client) Refresh(ctx context.Context) (Snapshot, error) {
 // Update replaces the value of a key with the result of fn, and returns once the change is durable
 // and in the client's snapshot. fn receives a private copy of the present value, or nil if the key
 // is absent, and returns nil to delete the key. It is called again after a conflict. An unchanged
-// value is not written. Update fails with the error of fn, or with errs.Corrupt if the present
-// value is not a T.
+// value is not written. The new value keeps the fields that only a later release knows (RG4).
+//
+// Update fails with the error of fn, like rewrite.JSON, or with errs.Invalid if it would write a key that
+// was not declared.
 func Update[T any](ctx context.Context, c *Client, key string, fn func(old *T) (*T, error)) error {
 	for {
 		s, err := c.Refresh(ctx)
@@ -132,6 +139,9 @@ func Update[T any](ctx context.Context, c *Client, key string, fn func(old *T) (
 		value, err := apply(key, s[key].Value, fn)
 		if err != nil || bytes.Equal(value, s[key].Value) {
 			return err
+		}
+		if value != nil && decoders[declaration(key)] == nil {
+			return errs.New(errs.Invalid, "registry key %q was not declared", key)
 		}
 		if err = c.store.Put(ctx, key, s[key].Revision, value); err == nil {
 			_, err = c.Refresh(ctx)
@@ -154,5 +164,9 @@ func apply[T any](key string, value []byte, fn func(old *T) (*T, error)) ([]byte
 	if err != nil || next == nil {
 		return nil, err
 	}
-	return json.Marshal(next)
+	value, err = rewrite.JSON(value, next)
+	if err != nil {
+		return nil, errs.Wrap(errs.KindOf(err), err, "registry entry %q", key)
+	}
+	return value, nil
 }

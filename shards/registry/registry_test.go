@@ -9,6 +9,35 @@ import (
 	"dfs/internal/leaf/errs"
 )
 
+func init() {
+	Declare[int]("n")
+	Declare[pair]("pair/")
+}
+
+type pair struct{ A, B int }
+
+// RG3, RG4.
+func TestValuesOfLaterRelease(t *testing.T) {
+	var store Memory
+	c := store.NewClient()
+	if err := store.Put(t.Context(), "pair/1", 0, []byte(`{"A":1,"B":2,"C":3}`)); err != nil {
+		t.Fatal(err)
+	}
+	err := Update(t.Context(), c, "pair/1", func(p *pair) (*pair, error) { return &pair{p.B, p.A}, nil })
+	if s, _ := c.Snapshot(); err != nil || string(s["pair/1"].Value) != `{"A":2,"B":1,"C":3}` {
+		t.Errorf("the update has left %s: %v", s["pair/1"].Value, err)
+	}
+	if Validate("pair/1", []byte(`{"A":"one"}`)) == nil || Validate("later/1", []byte(`{"A":"one"}`)) != nil {
+		t.Error("Validate must refuse a value of another type, and only for a key that this binary reads")
+	}
+	if err := Update(t.Context(), c, "undeclared", increment); !errors.Is(err, errs.Invalid) {
+		t.Errorf("updating a key that Validate would not check: %v", err)
+	}
+	defer func() { _ = recover() }()
+	_, ok := Get[pair](Snapshot{"pair/1": {Value: []byte(`[]`)}}, "pair/1")
+	t.Errorf("Get has returned %t for a value that it cannot decode", ok)
+}
+
 func increment(old *int) (*int, error) {
 	next := 1
 	if old != nil {

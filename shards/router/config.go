@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/landmark"
@@ -45,6 +46,12 @@ type Config struct {
 	// it is registry.Client.GivenUp. It must not block.
 	GivenUp func() hlc.Timestamp
 
+	// Formats are the data formats of this binary; default dataformat.Supported.
+	Formats dataformat.Range
+	// Promised returns the newest format that the node has recorded in its identity; default
+	// Formats.Newest. The gateway serves no request of a newer format (RT12). Promised must not block.
+	Promised func() dataformat.Format
+
 	// Timeout makes calls and reads fail with errs.IO after their group has been unavailable for
 	// this long. With 0, they wait without limit.
 	Timeout time.Duration
@@ -64,6 +71,10 @@ type ReadData = func([]shards.DataRange) error
 
 func (c Config) withDefaults() Config {
 	c.ImportBytes = cmp.Or(c.ImportBytes, 1<<20)
+	c.Formats = cmp.Or(c.Formats, dataformat.Supported())
+	if c.Promised == nil {
+		c.Promised = func() dataformat.Format { return c.Formats.Newest }
+	}
 	if c.Dial == nil {
 		c.Dial = func(ids.NodeID) {}
 	}

@@ -332,6 +332,7 @@ func (c *conn) sendLocked(q request) {
 	q.clock = hlc.Timestamp(r.clock.Load())
 	q.envelope.Incarnation = r.cfg.Incarnation
 	q.skipped = r.skipped
+	q.format = r.Format()
 	if r.eager.Load() > 0 {
 		q.flags |= flagEager
 	}
@@ -410,6 +411,7 @@ func (r *Router) onResponse(p *response) {
 		c.durable = max(c.durable, p.durable)
 		r.cfg.Seen.Note(c.group, p.landmark)
 	}
+	r.UseFormat(p.format)
 	c.full.Store(p.full)
 	c.slowed.Store(p.slowed)
 	c.skipped = p.skipped

@@ -85,6 +85,13 @@
 // opens a new session, it gives its group the missing fences. The skipped group thus has the fence
 // before the new holder uses that group (RT10).
 //
+// # Formats
+//
+// The active data format travels like the clock. Every request and every response names the format that
+// its sender knows to be active, and the gateway puts the higher format into the envelope (GR10 in package
+// group). So once a router uses a new kind of operation, every group that gets the operation has the rules
+// for it.
+//
 // # Caching
 //
 // A router caches the rows that it reads from a gateway. The gateway tracks which keys the session
@@ -154,4 +161,7 @@
 //	RT11  A session opens only if the group still has the latest landmark that this node or client
 //	      has seen of the group, or if the operator has accepted the loss. Otherwise the router
 //	      stops with errs.RolledBack.
+//	RT12  A gateway serves no request of a format that its node has not promised to support. So a
+//	      client cannot activate a format before the operator has asked for it.
+//	RT13  A router hears only of operations that its own format has.
 package router

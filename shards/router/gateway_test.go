@@ -69,6 +69,7 @@ func FuzzGuardedGateway(f *testing.F) {
 		do(t, r, 0, namespace.Create{Parent: ids.RootIno, Name: "f", Mode: namespace.Regular.Mode()}.Encode())
 		do(t, r, ids.ShardOf(2, 3), contents.Append{Ino: 2}.Encode(), []byte("data"))
 		peer := r.Accept(outsider, guard.New(guard.Config{
+			Format: r.Format,
 			Client: outsider, Incarnation: 1, State: r, Shards: 3, Now: time.Now,
 		}), func([]byte) {})
 		defer peer.Close()

@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -66,7 +67,8 @@ type request struct {
 	session uint64 // increases with each session of a router
 	id      uint64
 	clock   hlc.Timestamp
-	skipped uint32 // the router's value of group.SkipCounter
+	skipped uint32            // the router's value of group.SkipCounter
+	format  dataformat.Format // see Router.Format
 
 	sub      ids.Subgroup
 	at       hlc.Timestamp
@@ -96,7 +98,7 @@ func (q *request) size() int {
 
 func (q *request) encode() []byte {
 	b := append(buffers.Get(q.size())[:0], byte(q.verb), byte(q.flags))
-	b = codec.AppendUvarints(b, uint64(q.group), q.session, q.id, uint64(q.clock), uint64(q.skipped),
+	b = codec.AppendUvarints(b, uint64(q.format), uint64(q.group), q.session, q.id, uint64(q.clock), uint64(q.skipped),
 		uint64(q.sub), uint64(q.at), uint64(q.version), uint64(q.limit), uint64(q.envelope.Incarnation))
 	b = codec.AppendBytes(codec.AppendBytes(b, q.key), q.end)
 	if q.verb == verbChangedKeys {
@@ -126,6 +128,8 @@ func (d *decoder) upTo(limit uint64) uint64 {
 
 func (d *decoder) time() hlc.Timestamp { return hlc.Timestamp(d.upTo(math.MaxInt64)) }
 
+func (d *decoder) format() dataformat.Format { return dataformat.Format(d.Uint32()) }
+
 func appendLandmark(b []byte, l landmark.Landmark) []byte {
 	return codec.AppendUvarints(b, uint64(l.Version), uint64(l.Time))
 }
@@ -150,7 +154,7 @@ const maxOp = record.MaxOp - group.EnvelopeOverhead
 func decodeRequest(b []byte, maxSub int) (*request, error) {
 	d := decoder{codec.NewDecoder(b)}
 	q := &request{
-		verb: verb(d.Byte()), flags: flags(d.Byte()), group: ids.Group(d.upTo(math.MaxUint16)),
+		verb: verb(d.Byte()), flags: flags(d.Byte()), format: d.format(), group: ids.Group(d.upTo(math.MaxUint16)),
 		session: d.Uvarint(), id: d.Uvarint(), clock: d.time(), skipped: d.Uint32(),
 		sub: ids.Subgroup(d.upTo(uint64(maxSub))),
 		at:  d.time(), version: ids.Version(d.Uvarint()), limit: int(d.upTo(shards.MaxData)),
@@ -185,6 +189,7 @@ func decodeRequest(b []byte, maxSub int) (*request, error) {
 
 // A response answers a request. With id 0 it only carries changes and progress, or ends the session.
 type response struct {
+	format  dataformat.Format // the active format, as far as the gateway knows
 	group   ids.Group
 	session uint64
 	id      uint64
@@ -230,7 +235,7 @@ func (p *response) encode() []byte {
 		size += 128 + len(f.data)
 	}
 	b := append(buffers.Get(size)[:0], byte(verbResponse))
-	b = codec.AppendUvarints(b, uint64(p.group), p.session, p.id, uint64(p.kind),
+	b = codec.AppendUvarints(b, uint64(p.format), uint64(p.group), p.session, p.id, uint64(p.kind),
 		uint64(p.at), uint64(p.version), uint64(p.durable), uint64(p.skipped))
 	b = appendLandmark(b, p.landmark)
 	for _, flag := range [...]bool{p.ended, p.full, p.slowed, p.more, p.cacheable, p.reset} {
@@ -254,7 +259,7 @@ func decodeResponse(b []byte, maxSub int) (*response, error) {
 	d := decoder{codec.NewDecoder(b)}
 	d.Require(verb(d.Byte()) == verbResponse)
 	p := &response{
-		group: ids.Group(d.upTo(math.MaxUint16)), session: d.Uvarint(), id: d.Uvarint(),
+		format: d.format(), group: ids.Group(d.upTo(math.MaxUint16)), session: d.Uvarint(), id: d.Uvarint(),
 		kind: errs.Kind(d.upTo(math.MaxUint16)), at: d.time(),
 		version: ids.Version(d.Uvarint()),
 		durable: ids.Version(d.Uvarint()), skipped: d.Uint32(), landmark: d.landmark(),

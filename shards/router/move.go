@@ -302,6 +302,7 @@ func (r *Router) stepAll(
 	r.mu.Lock()
 	for _, sub := range subs {
 		step := stepOf(sub)
+		step.Format = r.Format()
 		q := request{verb: verbControl, flags: flagAdmitted, sub: sub, key: step.Encode()}
 		replies = append(replies, r.connLocked(g).requestLocked(q, false))
 	}

@@ -36,7 +36,8 @@ type Router struct {
 
 	table      atomic.Pointer[table]
 	observer   atomic.Pointer[group.Observer]
-	clock      atomic.Int64 // highest timestamp seen
+	clock      atomic.Int64  // highest timestamp seen
+	format     atomic.Uint32 // the highest that is known to be active
 	mount      atomic.Uint32
 	eager      atomic.Int32  // active calls of DeliverEagerly
 	requests   atomic.Uint64 // see Requests

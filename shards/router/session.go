@@ -75,6 +75,7 @@ func (s *session) reserve(q *request) bool {
 	s.requests++
 	s.bytes += q.size()
 	s.tracker.eager = q.flags&flagEager != 0
+	s.tracker.format = q.format
 	return s.closed || s.requests <= maxRequests+1 && s.bytes <= sessionBytes
 }
 
@@ -153,6 +154,7 @@ func (s *session) respond(q *request, p *response) {
 
 func (s *session) fill(q *request, p *response) {
 	engine := s.replica.Engine
+	p.format = s.format()
 	p.group = s.replica.ID
 	p.session = s.id
 	p.durable = engine.Progress().Durable
@@ -205,6 +207,8 @@ func (s *session) handle(q *request) {
 	engine := s.replica.Engine
 	err := engine.Observe(q.clock) // RT2
 	switch {
+	case q.format > s.router.cfg.Promised(): // RT12
+		s.end()
 	case err != nil && (q.verb == verbSubmit || q.verb == verbControl || q.verb == verbOpen):
 		// The group cannot stamp an operation later than the router's clock, as RT2 demands. If the
 		// next verbOpen succeeded, the conn would repeat the operation in a tight loop. A refused
@@ -241,6 +245,7 @@ func (s *session) handle(q *request) {
 func (s *session) seal(q *request) []byte {
 	e := q.envelope
 	e.Origin = s.origin
+	e.Format = max(q.format, s.format())
 	err := q.refusal
 	if err == nil {
 		err = s.admit(q, e.Op)

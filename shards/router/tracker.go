@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -38,12 +39,13 @@ type tracker struct {
 	reset   bool // changes were lost
 	urgent  bool // another router waits for the peer's reaction to a queued change
 
-	eager    bool          // the peer is waiting for a change
-	sentAt   time.Duration // of the last response
-	reported ids.Version   // highest version in a response
-	durable  ids.Version   // as of the last response
-	slowed   bool          // as of the last response
-	full     bool          // as of the last response
+	format   dataformat.Format // of the peer's latest request
+	eager    bool              // the peer is waiting for a change
+	sentAt   time.Duration     // of the last response
+	reported ids.Version       // highest version in a response
+	durable  ids.Version       // as of the last response
+	slowed   bool              // as of the last response
+	full     bool              // as of the last response
 }
 
 func newTracker(replica *group.Replica, origin ids.NodeID, guard Guard) *tracker {
@@ -129,6 +131,10 @@ func (t *tracker) queue(c group.Change, rows []group.Row) {
 		if c.Op == nil {
 			c.Origin = 0
 		}
+	}
+	if c.Op != nil && !t.knows(c) {
+		c.Op = nil
+		c.Origin = 0
 	}
 	c.Keys = slices.DeleteFunc(slices.Clone(c.Keys), func(hash uint64) bool { return !t.tracks(hash) })
 	t.changes = append(t.changes, c)

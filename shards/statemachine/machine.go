@@ -3,6 +3,7 @@ package statemachine
 import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/checksum"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -15,7 +16,12 @@ type Machine interface {
 	// Apply executes an operation and returns its outcome and a reply for the submitter (SM1). It
 	// runs on the event loop of every node and must not block. It can store a reference to the
 	// operation's data but cannot read the data, which only some nodes have.
-	Apply(w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte)
+	//
+	// f is the format of the group at this point of its log. Apply must follow the rules of f, also
+	// if the binary has newer rules. Validate has accepted op.
+	Apply(
+		f dataformat.Format, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data DataRef,
+	) (errs.Kind, []byte)
 	// References calls fn for all data that a current or historical row of sub refers to, and
 	// returns fn's first error. The engine garbage-collects all other data (SM2). It may omit data that
 	// root, a state of subgroup 0, has made unreadable for good.
@@ -46,15 +52,21 @@ type Rewinder interface {
 	// Rewind records that a subgroup may lack the changes after since. mark is 0 if subgroup 0 has gone
 	// back to the same moment. For subgroup 0 itself, mark is the Mark after its last Rewind, which this
 	// replica may have missed. Only for that subgroup is a loss reported just once.
-	Rewind(tx *index.Tx, sub ids.Subgroup, since, at hlc.Timestamp, mark uint64)
+	Rewind(f dataformat.Format, tx *index.Tx, sub ids.Subgroup, since, at hlc.Timestamp, mark uint64)
 	// Revive tells a subgroup of another group that subgroup 0 has been rewound, and may refer again to
 	// what has been deleted or collected there. It may be repeated with the same mark.
-	Revive(w index.Writer, at hlc.Timestamp, mark uint64)
+	Revive(f dataformat.Format, w index.Writer, at hlc.Timestamp, mark uint64)
 }
 
 // A Dispatcher is a Machine whose operations span subgroups. The engine calls Dispatch in place of
-// Apply, with the transaction and the node that submitted the operation.
+// Apply, with the transaction and the node that submitted the operation. A Dispatcher keeps track of the
+// format itself. Any other machine always gets dataformat.Current.
 type Dispatcher interface {
+	// ValidateOp takes the place of Validate, for an operation with dataLen bytes of data.
+	ValidateOp(sub ids.Subgroup, op []byte, dataLen int) error
+	// Load reads the state that the engine starts with. Load fails if a newer binary has written a
+	// state that this binary does not understand.
+	Load(x *index.Index) error
 	Dispatch(
 		tx *index.Tx, sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte, data DataRef,
 	) (errs.Kind, []byte)
@@ -78,6 +90,10 @@ func (r DataRef) Summed() (from, to int) {
 
 // Admission tells the engine which operations it may send.
 type Admission interface {
+	// Validate fails unless op is an operation of format f. The engine refuses to send an invalid
+	// operation, and halts if its log has one. So Validate must not depend on any state, and a later
+	// format or release must accept all that an earlier one accepts.
+	Validate(f dataformat.Format, sub ids.Subgroup, op []byte) error
 	// Grows reports whether op adds state, and so must be refused while a disk is full.
 	Grows(sub ids.Subgroup, op []byte) bool
 	// Optional reports whether op may be refused to save a disk's last reserve for deletions.
@@ -111,6 +127,9 @@ type RowFilter func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bo
 
 // Defaults implements Admission and History for a machine that retains its entire history.
 type Defaults struct{}
+
+// Validate accepts every operation.
+func (Defaults) Validate(dataformat.Format, ids.Subgroup, []byte) error { return nil }
 
 // Grows returns true: no operation frees space.
 func (Defaults) Grows(ids.Subgroup, []byte) bool { return true }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -20,7 +21,7 @@ type Sharer interface {
 	Source(sub ids.Subgroup, op []byte) (s Source, ok bool)
 	// Share is Apply for an operation that has a Source. root is the current state of subgroup 0,
 	// or nil if the caller has made sure that source is retained.
-	Share(w index.Writer, at hlc.Timestamp, op []byte, source, root index.Reader) (errs.Kind, []byte)
+	Share(f dataformat.Format, w index.Writer, at hlc.Timestamp, op []byte, source, root index.Reader) (errs.Kind, []byte)
 }
 
 // ShareWindow is how much later than Source.Checked an operation may be stamped. A replica of a

@@ -138,7 +138,7 @@ func (h thief) accepted(n int, creds *identity.Credentials) bool {
 func (h thief) link(n int, creds *identity.Credentials) (net.Conn, error) {
 	id := must(datadir.ReadIdentity(h.c.Nodes[n-1].Config.Data))(h.c.t)
 	hello := must(json.Marshal(map[string]any{
-		"format": dataformat.Current, "cluster": id.Cluster, "shards": id.Shards, "replicas": id.Replicas,
+		"build": dataformat.Self(), "cluster": id.Cluster, "shards": id.Shards, "replicas": id.Replicas,
 		"authority": id.Authority, "clock": hlc.FromTime(time.Now()),
 	}))(h.c.t)
 	nc, order := h.dial(n, "dfs-link/1", creds), bytesorder.LittleEndian

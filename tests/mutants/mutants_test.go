@@ -135,6 +135,7 @@ var groupTests = map[string]string{
 	formation: "TestFormation",
 	disasters: "TestDisasters",
 	images:    "TestImages",
+	upgrades:  "TestUpgrades",
 }
 
 // tests converts a mutant's by field to a package and a -run pattern.
@@ -160,7 +161,8 @@ func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string
 		args = append(args, "-seeds="+seeds, "-stop")
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
-	case objects, tenants, walkers, confined, sharers, chains, scripts, reapers, disks, formation, disasters, images:
+	case objects, tenants, walkers, confined, sharers, chains, scripts, reapers, disks, formation, disasters, images,
+		upgrades:
 		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies

@@ -29,6 +29,7 @@ const (
 	formation  = "formation"
 	disasters  = "disasters"
 	images     = "images"
+	upgrades   = "upgrades"
 	simulation = "simulation"
 	copies     = "copies"
 )
@@ -43,7 +44,7 @@ var table = slices.Concat(
 	arbitration, authorization, reading, engine, membership, sweeping,
 	orphanRules, purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
 	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, backups, historyCommands,
-	directoryLeases, fileRights, writeBack, lostCalls, worstDays, rollbacks, overheads, directRules,
+	directoryLeases, fileRights, writeBack, lostCalls, worstDays, rollbacks, overheads, directRules, formatRules,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/sim"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -37,7 +38,7 @@ func kvDecode(row []byte) (revision, lsn uint64) {
 }
 
 func (kvMachine) Apply(
-	w index.Writer, _ ids.Subgroup, _ hlc.Timestamp, key []byte, value statemachine.DataRef,
+	f dataformat.Format, w index.Writer, _ ids.Subgroup, _ hlc.Timestamp, key []byte, value statemachine.DataRef,
 ) (errs.Kind, []byte) {
 	row, _ := w.Get(key)
 	revision, _ := kvDecode(row)

@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -194,12 +195,12 @@ func (o *order) run(pos int) {
 		e := &o.entries[o.modeled]
 		w := o.model.writer(e.sub, e.time)
 		if e.sub == ids.Namespace {
-			e.kind, e.body = namespace.Apply(w, e.time, e.op)
+			e.kind, e.body = namespace.Apply(dataformat.Current, w, e.time, e.op)
 		} else if source, ok := (fsmachine.Machine{}).Source(e.sub, e.op); ok {
 			rows, names := o.model.at(source.Sub, cmp.Or(source.At, hlc.Latest)), o.model.at(ids.Namespace, hlc.Latest)
-			e.kind, e.body = fsmachine.Machine{}.Share(w, e.time, e.op, rows, names)
+			e.kind, e.body = fsmachine.Machine{}.Share(dataformat.Current, w, e.time, e.op, rows, names)
 		} else {
-			e.kind, e.body = contents.Apply(w, e.time, e.op,
+			e.kind, e.body = contents.Apply(dataformat.Current, w, e.time, e.op,
 				contents.DataRef{LSN: uint64(o.modeled + 1), Len: len(e.data)})
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/rpc"
@@ -90,11 +91,11 @@ func TestSilence(t *testing.T) {
 
 // CL3.
 func FuzzRead(f *testing.F) {
-	f.Add(appendFrame(nil, KindHello, rpc.Marshal(Hello{Format: Format, Action: Enroll, Token: "dfsc_"})))
+	f.Add(appendFrame(nil, KindHello, rpc.Marshal(Hello{Build: dataformat.Self(), Action: Enroll, Token: "dfsc_"})))
 	f.Add(appendFrame(nil, KindWelcome, rpc.Reply(Welcome{Node: 1}, nil)))
 	f.Add([]byte{byte(KindHello), 255, 255, 255, 255})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if hello, err := ReadHello(bytes.NewReader(b)); err == nil {
+		if hello, err := ReadHello(bytes.NewReader(b), dataformat.Current); err == nil {
 			_ = hello.Check()
 		}
 		_, _ = Greet(struct {
@@ -181,9 +182,10 @@ func TestCloseEndsBusyServer(t *testing.T) {
 
 // Every version of dfs must understand these bytes, so they do not change with the data format.
 func TestRefusalOfAnotherFormatIsStable(t *testing.T) {
-	const hello = "C\x11\x00\x00\x00\xa2\x66Format\x01\x66Action\x07" // the Action has another type
-	_, err := ReadHello(strings.NewReader(hello))
-	if errs.KindOf(err) != errs.NotSupported || !strings.Contains(err.Error(), "the client uses data format 1,") {
+	const body = "\xa2\x65Build\xa2\x67release\x61r\x67formats\xa2\x66oldest\x01\x66newest\x02" +
+		"\x66Action\x07" // the Action has another type
+	_, err := ReadHello(strings.NewReader("C\x33\x00\x00\x00"+body), dataformat.Current)
+	if errs.KindOf(err) != errs.NotSupported || !strings.Contains(err.Error(), "runs dfs r (data formats 1 to 2)") {
 		t.Errorf("the node: %v", err)
 	}
 	const refusal = "W\x1c\x00\x00\x00\xa1\x65Error\xa3\x64Kind\x11\x64Text\x61t\x64Hint\x61h"

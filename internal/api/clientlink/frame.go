@@ -5,6 +5,7 @@ import (
 	"io"
 
 	"dfs/internal/leaf/buffers"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/rpc"
 	"dfs/shards/router"
@@ -103,11 +104,12 @@ func Greet(nc io.ReadWriter, h Hello) (Welcome, error) {
 	return rpc.ParseReply[Welcome](reply)
 }
 
-// ReadHello reads what Greet sends. It fails like Read and rpc.CheckFormat.
-func ReadHello(r io.Reader) (Hello, error) {
+// ReadHello reads what Greet sends. It fails like Read, and like dataformat.Build.CheckClient for a
+// cluster of format f.
+func ReadHello(r io.Reader, f dataformat.Format) (Hello, error) {
 	body, err := Read(r, KindHello)
 	if err == nil {
-		err = rpc.CheckFormat(body, "the client")
+		err = rpc.BuildOf(body).CheckClient("the client", f)
 	}
 	if err != nil {
 		return Hello{}, err

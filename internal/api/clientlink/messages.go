@@ -17,9 +17,6 @@ import (
 	"dfs/internal/rpc"
 )
 
-// Format is the version of the protocol, including the messages of package router.
-const Format = dataformat.Current
-
 // Action says what a Hello asks for.
 type Action string
 
@@ -78,7 +75,7 @@ type Holder struct {
 
 // Hello is the first message of a connection.
 type Hello struct {
-	Format  int
+	Build   dataformat.Build // see rpc.BuildOf
 	Action  Action
 	Cluster string
 	// To is the node that the client wants, or 0 for any. Another node must refuse, or the connection
@@ -131,7 +128,7 @@ func (h *Hello) Check() error {
 //	errs.Fenced        the incarnation has ended
 //	errs.RolledBack    the cluster lacks Hello.Landmark
 //	errs.Busy          another mount uses the same credentials
-//	errs.NotSupported  the node has another data format
+//	errs.NotSupported  the client's release is too old or too new for the cluster
 //	errs.Unavailable   this node cannot tell; try again or try another
 type Welcome struct {
 	Node        ids.NodeID
@@ -139,6 +136,7 @@ type Welcome struct {
 	ClockReport clock.Report
 	MaxSkew     time.Duration
 	Shards      int
+	Format      dataformat.Format // the active format, as far as the node knows
 	Client      ids.NodeID
 	Incarnation uint32
 	Mount       uint32 // the incarnation that made the mount, which owns its locks

@@ -62,6 +62,10 @@ var (
 	RotateKeys = Command[[]ids.NodeID, *Keys]{"rotate-keys", LongTimeout, true}
 	// TrustAuthority makes a node that has missed a rotation follow the authority with a fingerprint.
 	TrustAuthority = Command[identity.Fingerprint, rpc.None]{"trust-authority", Timeout, false}
+	// DescribeUpgrade returns the releases of the nodes and clients.
+	DescribeUpgrade = Command[rpc.None, *Upgrade]{"upgrade-status", Timeout, false}
+	// FinalizeUpgrade activates the newest data format that the nodes support.
+	FinalizeUpgrade = Command[rpc.None, FormatChange]{"finalize-upgrade", LongTimeout, true}
 	// SetReplicas sets the number of copies of data.
 	SetReplicas = Command[ReplicasRequest, ReplicasReply]{"replicas", LongTimeout, true}
 )

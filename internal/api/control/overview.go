@@ -20,7 +20,8 @@ type Overview struct {
 	Nodes       []Node       `json:"nodes"`
 	Groups      []Group      `json:"groups"`
 	Rebalancing *Rebalancing `json:"rebalancing,omitempty"`
-	Losses      Losses       `json:"losses,omitzero"` // of the mount that was asked
+	Upgrade     *Upgrade     `json:"upgrade,omitempty"` // without the clients and any errors
+	Losses      Losses       `json:"losses,omitzero"`   // of the mount that was asked
 
 	// Backup has no endpoint, recipients or errors, which may name accounts and keys. The target, like the
 	// paths of the disks, says where data is and gives no access to it.
@@ -46,7 +47,7 @@ func (s *Status) Overview() *Overview {
 		Health: health, Now: s.Now,
 		Cluster: s.Cluster, Node: s.Node, Phase: s.Phase, Reason: s.Reason, Replicas: s.Replicas,
 		Nodes: nodes, Groups: s.Groups, Rebalancing: s.Rebalancing, Backup: publicBackup(s.Backup),
-		Losses: s.Losses,
+		Losses: s.Losses, Upgrade: s.Upgrade.public(),
 	}
 }
 
@@ -77,6 +78,6 @@ func (o *Overview) Status() *Status {
 	return &Status{
 		Health: o.Health, Now: o.Now, Cluster: o.Cluster, Node: o.Node, Phase: o.Phase, Reason: o.Reason,
 		Replicas: o.Replicas, Nodes: o.Nodes, Groups: o.Groups, Rebalancing: o.Rebalancing, Backup: o.Backup,
-		Losses: o.Losses,
+		Losses: o.Losses, Upgrade: o.Upgrade,
 	}
 }

@@ -3,6 +3,7 @@ package control
 import (
 	"time"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
@@ -24,23 +25,28 @@ const (
 type Status struct {
 	Health Health `json:"health"`
 
-	Node        ids.NodeID   `json:"node"`
-	Cluster     string       `json:"cluster"`
-	Phase       Phase        `json:"phase"`
-	PhaseSince  time.Time    `json:"phase_since,omitzero"`
-	Reason      string       `json:"reason,omitempty"`
-	PID         int          `json:"pid"`
-	Program     string       `json:"program"` // version of the binary
-	Incarnation uint32       `json:"incarnation"`
-	Started     time.Time    `json:"started"`
-	Now         time.Time    `json:"now"`
-	Clock       clock.Status `json:"clock"`
-	Mount       string       `json:"mount,omitempty"`
-	Data        string       `json:"data"`
-	Listen      string       `json:"listen,omitempty"`
-	Links       string       `json:"links,omitempty"`       // LinksTLS or LinksPlain; empty if standalone
-	Certificate *time.Time   `json:"certificate,omitempty"` // expiry of the node's certificate, if any
-	Keys        *Keys        `json:"keys,omitempty"`        // nil without a certificate authority
+	Node        ids.NodeID       `json:"node"`
+	Cluster     string           `json:"cluster"`
+	Phase       Phase            `json:"phase"`
+	PhaseSince  time.Time        `json:"phase_since,omitzero"`
+	Reason      string           `json:"reason,omitempty"`
+	PID         int              `json:"pid"`
+	Program     string           `json:"program"` // version of the binary
+	Build       dataformat.Build `json:"build"`
+	Incarnation uint32           `json:"incarnation"`
+	Started     time.Time        `json:"started"`
+	Now         time.Time        `json:"now"`
+	Clock       clock.Status     `json:"clock"`
+	Mount       string           `json:"mount,omitempty"`
+	Data        string           `json:"data"`
+	Listen      string           `json:"listen,omitempty"`
+	Links       string           `json:"links,omitempty"`       // LinksTLS or LinksPlain; empty if standalone
+	Certificate *time.Time       `json:"certificate,omitempty"` // expiry of the node's certificate, if any
+	Keys        *Keys            `json:"keys,omitempty"`        // nil without a certificate authority
+
+	// Upgrade is nil while the node is starting. A client has the public part, and its own Installed.
+	Upgrade   *Upgrade  `json:"upgrade,omitempty"`
+	Installed Installed `json:"installed,omitzero"`
 
 	// MountProblem says why a node that serves has no working mount at Mount, and what to do. It keeps trying.
 	MountProblem string `json:"mount_problem,omitempty"`

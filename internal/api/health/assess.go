@@ -14,7 +14,7 @@ import (
 // Assess returns the health of the cluster according to the status of a node.
 func Assess(st *control.Status) control.Health {
 	c := cluster{st}
-	return c.judge(slices.Concat(c.ownFaults(), c.nodeFaults(), c.groupFaults(), c.backupFaults()), nil)
+	return c.judge(slices.Concat(c.ownFaults(), c.nodeFaults(), c.groupFaults(), c.backupFaults(), c.upgradeFaults()), nil)
 }
 
 // AssessClient returns the health of the cluster for the client whose status is st. home is the overview
@@ -25,6 +25,9 @@ func AssessClient(st *control.Status, home *control.Overview, unreachable map[id
 	faults := []control.Fault(nil)
 	if st.Clock.Problem != "" {
 		faults = append(faults, control.Fault{Kind: ClockWrong, Detail: st.Clock.Problem})
+	}
+	if st.Installed.Problem != "" {
+		faults = append(faults, control.Fault{Kind: BinaryUnusable, Detail: st.Installed.Problem})
 	}
 	if home == nil {
 		return c.judge(append(faults, control.Fault{Kind: NotServing, Since: st.PhaseSince}), nil)
@@ -152,7 +155,11 @@ func (c cluster) judge(faults []control.Fault, problems []control.Problem) contr
 		problems = append(problems, c.explain(f))
 	}
 	if len(problems) == 0 {
-		return control.Health{Verdict: control.OK, Summary: c.inventory(), Problems: []control.Problem{}}
+		summary := c.inventory()
+		if pending := PendingUpgrade(c.Upgrade); pending != "" {
+			summary += "; " + pending
+		}
+		return control.Health{Verdict: control.OK, Summary: summary, Problems: []control.Problem{}}
 	}
 	slices.SortStableFunc(problems, func(a, b control.Problem) int { return cmp.Compare(rank(a.Kind), rank(b.Kind)) })
 	h := control.Health{Verdict: problems[0].Verdict, Summary: problems[0].Summary, Problems: problems}

@@ -38,7 +38,11 @@ const (
 	MountFailed    control.Kind = "mount-failed"    // a node serves, but has no working mount
 	MountHides     control.Kind = "mount-hides"     // a node's mount covers files on its local disk
 	ClockWrong     control.Kind = "clock-wrong"     // the clock of a node or client is or was wrong
+	ReplicaHalted  control.Kind = "replica-halted"  // a replica has met an operation that its binary cannot decode
 	KeysWaiting    control.Kind = "keys-waiting"    // a rotation of the keys has not reached all nodes
+
+	BinaryUnusable  control.Kind = "binary-unusable"  // the installed binary of a node or client could not start
+	FinalizeWaiting control.Kind = "finalize-waiting" // dfs upgrade finalize has begun, and waits for a node
 
 	BackupHalted  control.Kind = "backup-halted"  // another cluster writes to the target of the backup
 	BackupDamaged control.Kind = "backup-damaged" // an object of the backup is missing or altered
@@ -80,6 +84,17 @@ var kinds = []kind{
 		summary: "the replica of {group} on {node} is damaged, and cannot be rebuilt",
 		next:    "The node keeps trying. Keep its files, and run dfs scrub there to see what it lacks.",
 	},
+	{
+		name: ReplicaHalted, verdict: control.Degraded,
+		summary: "the replica of {group} on {node} has halted before an operation that its binary cannot decode",
+		next:    "Its data is intact. Install the release that the other nodes run; see dfs upgrade status.",
+	},
+	{
+		name: BinaryUnusable, verdict: control.Degraded,
+		summary: "the binary that is installed for {node} could not start",
+		next: "Do not restart that machine, and upgrade no others. Install the running release again. " +
+			"dfs status -v there says why.",
+	},
 	{name: NodeDown, verdict: control.Degraded, explain: cluster.explainNodeDown},
 	{name: DiskDown, verdict: control.Degraded, explain: cluster.explainDiskDown},
 	{name: DiskFull, verdict: control.Degraded, explain: cluster.explainDiskFull},
@@ -113,6 +128,11 @@ var kinds = []kind{
 			"otherwise restart the first node that runs, which plans, and see its log.",
 	},
 	{name: KeysWaiting, verdict: control.Degraded, explain: cluster.explainKeysWaiting},
+	{
+		name: FinalizeWaiting, verdict: control.Degraded,
+		summary: "the finalization of an upgrade is half done",
+		next:    "It goes on by itself once every node runs the new release. dfs upgrade status says what is in the way.",
+	},
 	{
 		name: MoveFailed, verdict: control.Degraded,
 		summary: "the replica of {group} on {node} cannot be moved to another disk",

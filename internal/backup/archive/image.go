@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/backup/format"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -33,6 +34,8 @@ type Image struct {
 	At     hlc.Timestamp // the moment that was asked for
 	Born   hlc.Timestamp // the beginning of history
 	Shards int           // number of data shards
+	// Format is the oldest format of a cluster that can take the rows.
+	Format dataformat.Format
 	// Alternative is a later chain that also reaches At, or 0. That chain may have files that are
 	// damaged in the image's chain.
 	Alternative format.Chain

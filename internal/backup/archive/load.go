@@ -105,10 +105,11 @@ func (c *chain) load(ctx context.Context, at hlc.Timestamp) (_ *Image, err error
 	last := rounds[len(rounds)-1]
 	im := &Image{At: cmp.Or(at, last.Cut), Born: last.Born, Shards: last.Shards, chain: c, cut: last.Cut, clock: last.Cut}
 	for _, r := range rounds {
+		im.Format = max(im.Format, r.DataFormat, dataformat.First)
 		if r.DataFormat < dataformat.OldestRows || r.DataFormat > dataformat.Current {
 			return nil, hint.Add(errs.New(errs.NotSupported, "%s has data format %d, but this dfs reads formats %d to %d",
 				c.Store.Location().URL(c.id.String()), r.DataFormat, dataformat.OldestRows, dataformat.Current),
-				"use the version that made the backup")
+				"use the release that made the backup, or a later one")
 		}
 		if r.Cut < im.cut {
 			im.previous = r.Cut

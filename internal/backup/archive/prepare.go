@@ -43,7 +43,9 @@ func (im *Image) repair(sub ids.Subgroup, fn func(w index.Writer, at hlc.Timesta
 
 // repairContents applies an operation that cannot fail to a shard.
 func (im *Image) repairContents(sub ids.Subgroup, op contents.Op) error {
-	return im.repair(sub, func(w index.Writer, at hlc.Timestamp) { contents.Apply(w, at, op.Encode(), contents.DataRef{}) })
+	return im.repair(sub, func(w index.Writer, at hlc.Timestamp) {
+		contents.Apply(im.Format, w, at, op.Encode(), contents.DataRef{})
+	})
 }
 
 // prepare makes At the newest state. It fails with errs.Stale if the image does not have all of that state.

@@ -139,7 +139,7 @@ func (im *Image) dropPurged(r retain.Revert) (lost map[ids.Ino]bool, _ error) {
 func (im *Image) repairNames(op namespace.Op) error {
 	var kind errs.Kind
 	err := im.repair(ids.Namespace, func(w index.Writer, at hlc.Timestamp) {
-		kind, _ = namespace.Apply(w, at, op.Encode())
+		kind, _ = namespace.Apply(im.Format, w, at, op.Encode())
 	})
 	if err == nil && kind != errs.OK {
 		err = im.refuseAround(errs.Wrap(errs.Stale, kind, "cannot repeat the cluster's %T", op))

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/backup/archive"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -82,7 +83,7 @@ func (l *local) Submit(_ context.Context, sub ids.Subgroup, op, _ []byte, opts v
 	defer l.mu.Unlock()
 	tx := l.x.Begin()
 	w := tx.Writer(sub, l.at)
-	kind, body := namespace.Apply(overlayWriter{overlay{l.names.backup, w}, writer{w}}, l.at, op)
+	kind, body := namespace.Apply(dataformat.Current, overlayWriter{overlay{l.names.backup, w}, writer{w}}, l.at, op)
 	if err := tx.Commit(); err != nil {
 		return nil, err
 	}

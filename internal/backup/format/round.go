@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 )
@@ -68,9 +69,9 @@ type Round struct {
 	// authenticated the last round can thus check all earlier rounds without decrypting them.
 	Previous string `json:"previous,omitempty"`
 
-	Born       hlc.Timestamp `json:"born"`        // the beginning of the filesystem's history
-	Shards     int           `json:"shards"`      // the number of data shards
-	DataFormat int           `json:"data_format"` // dataformat.Current of the rows
+	Born       hlc.Timestamp     `json:"born"`        // the beginning of the filesystem's history
+	Shards     int               `json:"shards"`      // the number of data shards
+	DataFormat dataformat.Format `json:"data_format"` // no row is of a newer format
 }
 
 // Digest returns the SHA-256 of the round's JSON, in hexadecimal.

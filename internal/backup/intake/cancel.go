@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -49,7 +50,7 @@ func (in *Intake) Cancel(ctx context.Context) error {
 
 // empty gives all groups complete copies of the subgroups of a new filesystem. It may be repeated.
 func (in *Intake) empty(ctx context.Context, l placement.Layout) error {
-	rows, err := newNamespace(in.Root, l.Born)
+	rows, err := newNamespace(in.Router.Format(), in.Root, l.Born)
 	if err != nil {
 		return err
 	}
@@ -71,11 +72,11 @@ func (in *Intake) empty(ctx context.Context, l placement.Layout) error {
 }
 
 // newNamespace returns the rows of a namespace that has only its root directory.
-func newNamespace(root namespace.Init, born hlc.Timestamp) (rows []group.Row, _ error) {
+func newNamespace(f dataformat.Format, root namespace.Init, born hlc.Timestamp) (rows []group.Row, _ error) {
 	x := index.New(index.NewMem(), index.Config{})
 	defer x.Close()
 	tx := x.Begin()
-	namespace.Apply(tx.Writer(ids.Namespace, born), born, root.Encode()) // cannot fail
+	namespace.Apply(f, tx.Writer(ids.Namespace, born), born, root.Encode()) // cannot fail
 	err := tx.Commit()
 	x.At(ids.Namespace, hlc.Latest).Scan(nil, nil, func(key, value []byte) bool {
 		rows = append(rows, group.Row{Key: bytes.Clone(key), Value: bytes.Clone(value), Since: born})

@@ -15,6 +15,8 @@ import (
 // surveyKey is the registry key of the latest survey.
 const surveyKey = "restore-survey"
 
+func init() { registry.Declare[survey](surveyKey) }
+
 // A survey has the result of Intake.Room on each node. Storing an empty survey asks each node to
 // add its result.
 //

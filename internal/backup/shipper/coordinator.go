@@ -11,7 +11,6 @@ import (
 	"dfs/internal/backup/archive"
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
-	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/retention"
@@ -78,7 +77,7 @@ func (s *Shipper) advance(ctx context.Context, v *view, seen *Chain) error {
 	round.Previous = seen.Digest
 	round.Born = v.layout.Born
 	round.Shards = s.cfg.Shards
-	round.DataFormat = dataformat.Current
+	round.DataFormat = s.cfg.Promised()
 	idle := complete && seen.IsIdle(round)
 	var note Note
 	if failure == nil && idle {

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/placement"
@@ -30,6 +31,9 @@ type Config struct {
 	Cluster  func() format.Descriptor           // without an ID
 	IsLeader func() bool                        // reports whether this node leads the root group
 	Nodes    func() (all, running []ids.NodeID) // ascending
+	// Promised returns the format in the node's identity. No group has a newer format, even if the node has
+	// not heard yet that the promised format is active.
+	Promised func() dataformat.Format
 	// Stored returns the bytes in the log of one replica of each group that is known.
 	Stored func() map[ids.Group]int64
 

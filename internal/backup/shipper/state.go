@@ -12,10 +12,13 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/shards/registry"
 )
 
 // Key is the registry key of the State. It is absent unless the cluster has a backup.
 const Key = "backup"
+
+func init() { registry.Declare[State](Key) }
 
 const (
 	// A cut is announced ahead of time, because each worker must capture its replica before the cut

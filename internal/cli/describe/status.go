@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/api/health"
 	"dfs/internal/leaf/ids"
 )
 
@@ -64,6 +65,9 @@ func Status(st *control.Status, details bool) string {
 	}
 	if waiting := Rotation(st.Keys); waiting != "" {
 		line("keys\t%s", waiting)
+	}
+	if pending := health.PendingUpgrade(st.Upgrade); pending != "" && st.Health.Verdict != control.OK { // else the summary has it
+		line("upgrade\t%s", pending)
 	}
 	if st.Backup != nil {
 		line("backup\t%s", backupText(st.Backup))

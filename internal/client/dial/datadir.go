@@ -37,7 +37,7 @@ const unmountGrace = 7 * time.Second
 
 // State is the content of client.json.
 type State struct {
-	Format      int                  `json:"format"`
+	Format      dataformat.Format    `json:"format"` // the newest that the client has used
 	Cluster     string               `json:"cluster"`
 	Authority   identity.Fingerprint `json:"authority"` // of the token
 	Token       string               `json:"token"`     // digest of the token that admitted the client
@@ -107,18 +107,26 @@ func Open(ctx context.Context, path string, create bool) (*Dir, error) {
 	return d, nil
 }
 
-// checkFormat fails if a client of another data format has enrolled in the directory. It leaves a
-// missing or damaged state to load.
-func checkFormat(path string) error {
-	var s struct{ Format int }
+// ReadFormat returns the format of a client's data directory. ok is false if its state is missing or damaged.
+func ReadFormat(path string) (_ dataformat.Format, ok bool) {
+	var s struct{ Format dataformat.Format }
 	text, _ := os.ReadFile(filepath.Join(path, stateName))
-	if json.Unmarshal(text, &s) != nil || s.Format == dataformat.Current {
-		return nil
+	ok = json.Unmarshal(text, &s) == nil
+	return s.Format, ok
+}
+
+// checkFormat fails if this binary does not support the format of the directory. It leaves a missing or damaged
+// state to load.
+func checkFormat(path string) error {
+	if f, ok := ReadFormat(path); ok {
+		return dataformat.Self().CheckOpens("the client in "+path, f)
 	}
-	err := errs.New(errs.NotSupported, "the client in %s belongs to a filesystem of another data format than %d, "+
-		"which this version of dfs uses", path, dataformat.Current)
-	return hint.Add(err, "mount it with the version of dfs that made it, to copy the files into a new filesystem; "+
-		"mount that one with a new token and another --data")
+	return nil
+}
+
+// UseFormat notes that the client has joined a cluster whose active format is f.
+func (s *State) UseFormat(f dataformat.Format) {
+	s.Format = max(s.Format, min(f, dataformat.Current))
 }
 
 // lockData locks a data directory. It waits for a process that is no longer mounted to exit.
@@ -197,14 +205,10 @@ func (d *Dir) AcceptRollback() error {
 	return nil
 }
 
-// Save durably writes d.State.
+// Save durably writes d.State. It keeps the fields that a later release has added.
 func (d *Dir) Save() error {
-	d.State.Format = dataformat.Current
-	text, err := json.Marshal(d.State)
-	if err != nil {
-		return errs.Wrap(errs.Invalid, err, "encode %s", stateName)
-	}
-	return smallfile.Replace(filepath.Join(d.path, stateName), append(text, '\n'))
+	d.State.UseFormat(dataformat.Oldest)
+	return smallfile.ReplaceJSON(filepath.Join(d.path, stateName), &d.State)
 }
 
 // Instance returns a text that distinguishes this directory from its copies.

@@ -16,6 +16,7 @@ import (
 	"dfs/internal/api/clientlink"
 	"dfs/internal/fabric/tcp"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -58,7 +59,7 @@ func NewDialer(s State, key ed25519.PrivateKey, place string, clock *clock.Clock
 	name := strings.Join(strings.FieldsFunc(host+":"+place, unicode.IsControl), "?")
 	trust := &trustStore{trustFile: trustFile{Token: s.Token, Trust: identity.Trust{Authority: s.Authority}}}
 	return Dialer{trust: trust, Key: key, Clock: clock, Open: tcp.Dial, Hello: clientlink.Hello{
-		Format: clientlink.Format, Cluster: s.Cluster, Client: s.Client,
+		Build: dataformat.Self(), Cluster: s.Cluster, Client: s.Client,
 		Incarnation: s.Incarnation, Name: strings.ToValidUTF8(name[:min(len(name), clientlink.MaxName)], ""),
 	}}
 }

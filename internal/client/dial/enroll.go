@@ -49,6 +49,7 @@ func Enroll(ctx context.Context, e Enrolment) (*Dir, error) {
 	if err == nil {
 		g.Conn.Close()
 		data.Seen.Clear() // it may be another cluster
+		data.State.UseFormat(g.Format)
 		data.State.Client = g.Client
 		data.State.ReadOnly = g.Grant.ReadOnly
 		err = errors.Join(data.Save(), d.trust.saveIn(data))

@@ -58,11 +58,10 @@ func (k *trustStore) saveIn(d *Dir) error {
 }
 
 func (k *trustStore) write(f trustFile) error {
-	text, err := json.Marshal(f)
-	if err != nil || k.path == "" {
-		return err
+	if k.path == "" {
+		return nil
 	}
-	return smallfile.Replace(k.path, append(text, '\n'))
+	return smallfile.ReplaceJSON(k.path, &f)
 }
 
 // update replaces the trust with the result of fn, and saves that. If it fails, only the saving has: a

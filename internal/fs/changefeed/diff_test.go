@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -32,7 +33,7 @@ func TestOnlyEffectiveOperationsAreReported(t *testing.T) {
 	} {
 		at := hlc.Timestamp(10 * (i + 1))
 		tx := x.Begin()
-		namespace.Apply(tx.Writer(ids.Namespace, at), at, step.op.Encode())
+		namespace.Apply(dataformat.Current, tx.Writer(ids.Namespace, at), at, step.op.Encode())
 		if err := tx.Commit(); err != nil {
 			t.Fatal(err)
 		}

@@ -5,21 +5,22 @@ import (
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
-// Apply executes an encoded operation at timestamp now and returns the encoded result. data locates
-// the operation's payload in the log; only Write, WriteMany, Append, Fill and Defragment use it. Apart
-// from log positions, Apply is deterministic (O1). On any kind other than errs.OK, the state is
-// unchanged (O5) and the result is nil.
-func Apply(w index.Writer, now hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte) {
+// Apply executes an encoded operation at timestamp now, by the rules of format f, and returns the encoded
+// result. data locates the operation's payload in the log; only Write, WriteMany, Append, Fill and
+// Defragment use it. Apart from log positions, Apply is deterministic (O1). On any kind other than
+// errs.OK, the state is unchanged (O5) and the result is nil.
+func Apply(f dataformat.Format, w index.Writer, now hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte) {
 	o, author, err := decode(op)
 	if err != nil {
 		return errs.Invalid, nil
 	}
-	c := newChange(w, now, data)
+	c := newChange(f, w, now, data)
 	c.begins = Begins(op)
 	c.author = author
 	return o.apply(c)

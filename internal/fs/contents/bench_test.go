@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -28,7 +29,7 @@ func (h *bench) apply(n, length int, op func(i int) Op) {
 		}
 		h.now++
 		data := DataRef{LSN: uint64(h.now) * 4096, Off: 0, Len: length}
-		if kind, _ := Apply(tx.Writer(shard, h.now), h.now, op(i).Encode(), data); kind != errs.OK {
+		if kind, _ := Apply(dataformat.Current, tx.Writer(shard, h.now), h.now, op(i).Encode(), data); kind != errs.OK {
 			h.b.Fatal(kind)
 		}
 		if i%batch == batch-1 || i == n-1 {

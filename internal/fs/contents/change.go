@@ -8,6 +8,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
@@ -15,6 +16,7 @@ import (
 // A change is the context of one operation. Writes are not buffered, so operations must finish
 // validating before they write (O5).
 type change struct {
+	format dataformat.Format // whose rules apply
 	w      index.Writer
 	now    int64
 	data   DataRef
@@ -32,8 +34,8 @@ type DataRef struct {
 	Sum checksum.Sum
 }
 
-func newChange(w index.Writer, now hlc.Timestamp, data DataRef) *change {
-	return &change{w: w, now: int64(now), data: data}
+func newChange(f dataformat.Format, w index.Writer, now hlc.Timestamp, data DataRef) *change {
+	return &change{format: f, w: w, now: int64(now), data: data}
 }
 
 // origin returns the origin of the operation's data.

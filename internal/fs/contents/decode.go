@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -26,6 +27,15 @@ func (d *decoder) Done() bool { return !d.quotaPending && d.Decoder.Done() }
 func Decode(b []byte) (Op, error) {
 	op, _, err := decode(b)
 	return op, err
+}
+
+// Validate fails with errs.Invalid unless b is an operation of format f.
+func Validate(f dataformat.Format, b []byte) error {
+	op, err := Decode(b)
+	if err != nil {
+		return err
+	}
+	return f.Allows(op)
 }
 
 func decode(b []byte) (_ Op, author ids.Author, err error) {

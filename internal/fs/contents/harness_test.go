@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/checksum"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -41,7 +42,7 @@ func (h *harness) appendToLog(data []byte) DataRef {
 func (h *harness) apply(op, data []byte) (errs.Kind, []byte) {
 	h.now += 10
 	tx := h.x.Begin()
-	kind, body := Apply(h.withinFootprint(tx.Writer(shard, h.now), op), h.now, op, h.appendToLog(data))
+	kind, body := Apply(dataformat.Current, h.withinFootprint(tx.Writer(shard, h.now), op), h.now, op, h.appendToLog(data))
 	if err := tx.Commit(); err != nil {
 		h.t.Fatal(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -389,7 +390,7 @@ func (r *run) applyAndCompare(op Op, data []byte) {
 	if r.tx == nil {
 		r.tx = r.replica.x.Begin()
 	}
-	k, b := Apply(r.tx.Writer(shard, r.now), r.now, op.Encode(), r.replica.appendToLog(data))
+	k, b := Apply(dataformat.Current, r.tx.Writer(shard, r.now), r.now, op.Encode(), r.replica.appendToLog(data))
 	if k != kind || !bytes.Equal(b, body) {
 		r.t.Fatalf("O1: %s%v %x at one replica, %v %x at another", &r.trace, kind, body, k, b)
 	}

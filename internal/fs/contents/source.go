@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -40,12 +41,14 @@ func DecodeCloneFrom(encoded []byte) (op Clone, ok bool) {
 
 // ApplyFrom is Apply for a Clone with a Source, which Apply fails with errs.CrossDevice. source is
 // the state that the Source names. It must be the same on all replicas (O1).
-func ApplyFrom(w index.Writer, now hlc.Timestamp, encoded []byte, source index.Reader) (errs.Kind, []byte) {
+func ApplyFrom(
+	f dataformat.Format, w index.Writer, now hlc.Timestamp, encoded []byte, source index.Reader,
+) (errs.Kind, []byte) {
 	op, ok := DecodeCloneFrom(encoded)
 	if !ok {
 		return errs.Invalid, nil
 	}
-	c := newChange(w, now, DataRef{})
+	c := newChange(f, w, now, DataRef{})
 	c.begins = Begins(encoded)
 	c.author = AuthorOf(encoded)
 	c.source = source

@@ -6,6 +6,7 @@ import (
 	"dfs/internal/fs/budget"
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -22,15 +23,26 @@ type Machine struct{}
 
 // Apply executes an operation on the namespace, on a stream or on file contents.
 func (Machine) Apply(
-	w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
+	f dataformat.Format, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
 	if sub == ids.Namespace {
-		return namespace.Apply(w, at, op)
+		return namespace.Apply(f, w, at, op)
 	}
 	if streams.IsOp(op) {
-		return streams.Apply(w, at, op, streams.DataRef(data))
+		return streams.Apply(f, w, at, op, streams.DataRef(data))
 	}
-	return contents.Apply(w, at, op, contents.DataRef(data))
+	return contents.Apply(f, w, at, op, contents.DataRef(data))
+}
+
+// Validate fails unless op is an operation of format f for the namespace, a stream or file contents.
+func (Machine) Validate(f dataformat.Format, sub ids.Subgroup, op []byte) error {
+	if sub == ids.Namespace {
+		return namespace.Validate(f, op)
+	}
+	if streams.IsOp(op) {
+		return streams.Validate(f, op)
+	}
+	return contents.Validate(f, op)
 }
 
 // References reports the data of every extent and every stream in a data shard. It omits the
@@ -240,10 +252,10 @@ func (Machine) Mark(names index.Reader) uint64 { return uint64(namespace.LastIno
 // Rewind marks the history that a subgroup has missed, so that it does not show an older state there.
 // It also keeps the namespace from giving out numbers whose contents the shards may still have, and a
 // shard from showing the files and streams that it has forgotten as empty.
-func (Machine) Rewind(tx *index.Tx, sub ids.Subgroup, since, at hlc.Timestamp, mark uint64) {
+func (Machine) Rewind(f dataformat.Format, tx *index.Tx, sub ids.Subgroup, since, at hlc.Timestamp, mark uint64) {
 	if sub == ids.Namespace {
 		namespace.SkipForgottenInodes(tx.Writer(sub, at), ids.Ino(mark))
-		namespace.Apply(tx.Writer(sub, at), at, retain.Missed{Since: since}.Encode()) // cannot fail
+		namespace.Apply(f, tx.Writer(sub, at), at, retain.Missed{Since: since}.Encode()) // cannot fail
 		return
 	}
 	// A shard that goes back together with the namespace has no mark, but has missed history all the same.
@@ -253,6 +265,6 @@ func (Machine) Rewind(tx *index.Tx, sub ids.Subgroup, since, at hlc.Timestamp, m
 
 // Revive keeps a shard from showing what it has deleted or collected as empty or old, now that the
 // names, snapshots and retention rules of an earlier time are back.
-func (Machine) Revive(w index.Writer, at hlc.Timestamp, mark uint64) {
+func (Machine) Revive(_ dataformat.Format, w index.Writer, at hlc.Timestamp, mark uint64) {
 	contents.DeclareRevival(w, at, ids.Ino(mark))
 }

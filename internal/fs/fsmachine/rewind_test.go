@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -48,7 +49,7 @@ func (w *world) apply(sub ids.Subgroup, op interface{ Encode() []byte }, data st
 	w.log = append(w.log, []byte(data))
 	return w.do(func(tx *index.Tx) {
 		ref := statemachine.DataRef{LSN: uint64(len(w.log) - 1), Len: len(data)}
-		if kind, _ := w.Apply(tx.Writer(sub, w.now), sub, w.now, op.Encode(), ref); kind != errs.OK {
+		if kind, _ := w.Apply(dataformat.Current, tx.Writer(sub, w.now), sub, w.now, op.Encode(), ref); kind != errs.OK {
 			w.t.Fatalf("%+v: %v", op, kind)
 		}
 	})
@@ -59,11 +60,11 @@ func (w *world) write(ino ids.Ino, data string) hlc.Timestamp {
 }
 
 func (w *world) revive(mark uint64) {
-	w.do(func(tx *index.Tx) { w.Revive(tx.Writer(shard, w.now), w.now, mark) })
+	w.do(func(tx *index.Tx) { w.Revive(dataformat.Current, tx.Writer(shard, w.now), w.now, mark) })
 }
 
 func (w *world) rewind(since hlc.Timestamp) {
-	w.do(func(tx *index.Tx) { w.Rewind(tx, shard, since, w.now, mark) })
+	w.do(func(tx *index.Tx) { w.Rewind(dataformat.Current, tx, shard, since, w.now, mark) })
 }
 
 // collect deletes the rows of the shard that are invisible under the rules in names.
@@ -133,7 +134,7 @@ func TestRevivedSnapshot(t *testing.T) {
 			Src: overwritten, Dst: mark + 1, Len: 5, From: contents.Source{Shard: shard, At: snapshot},
 		}.Encode()
 		source, _ := w.Source(shard, op)
-		if kind, _ := w.Share(tx.Writer(shard, w.now), w.now, op, source.In(tx, w), nil); kind != errs.IO {
+		if kind, _ := w.Share(dataformat.Current, tx.Writer(shard, w.now), w.now, op, source.In(tx, w), nil); kind != errs.IO {
 			t.Errorf("a copy of a lost version: %v", kind)
 		}
 	})
@@ -177,7 +178,7 @@ func TestRewindWithNamespace(t *testing.T) {
 	w := newWorld(t)
 	last := w.write(1, "old")
 	missed := w.do(func(*index.Tx) {})
-	w.do(func(tx *index.Tx) { w.Rewind(tx, shard, last, w.now, 0) })
+	w.do(func(tx *index.Tx) { w.Rewind(dataformat.Current, tx, shard, last, w.now, 0) })
 	w.expect("before the gap", last, "old", "")
 	w.expect("in the gap", missed, lost)
 	w.expect("the present", w.now, "old", "")
@@ -187,7 +188,7 @@ func TestRewindWithNamespace(t *testing.T) {
 func TestRewoundNamespace(t *testing.T) {
 	w := newWorld(t)
 	last := w.apply(ids.Namespace, namespace.Init{}, "")
-	w.do(func(tx *index.Tx) { w.Rewind(tx, ids.Namespace, last, w.now, 0) })
+	w.do(func(tx *index.Tx) { w.Rewind(dataformat.Current, tx, ids.Namespace, last, w.now, 0) })
 	names := w.x.At(ids.Namespace, hlc.Latest)
 	if gap, _ := retain.RulesOf(names).GapAt(last + 1); gap != (hlc.Gap{After: last, Before: w.now}) {
 		t.Errorf("the gap is %+v, want from %d to %d", gap, last, w.now)

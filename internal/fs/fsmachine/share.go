@@ -3,6 +3,7 @@ package fsmachine
 import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -21,13 +22,15 @@ func (Machine) Source(sub ids.Subgroup, op []byte) (statemachine.Source, bool) {
 
 // Share executes such a copy. It fails with errs.Stale unless the source is current, or past and
 // retained. Pins do not count, because a copy would make expired data last for good.
-func (Machine) Share(w index.Writer, at hlc.Timestamp, op []byte, source, names index.Reader) (errs.Kind, []byte) {
+func (Machine) Share(
+	f dataformat.Format, w index.Writer, at hlc.Timestamp, op []byte, source, names index.Reader,
+) (errs.Kind, []byte) {
 	clone, _ := contents.DecodeCloneFrom(op)
 	then := clone.From.At
 	if then >= at || then != 0 && names != nil && !retain.RulesOf(names).Readable(clone.Src, then, retain.Contents) {
 		return errs.Stale, nil
 	}
-	return contents.ApplyFrom(w, at, op, source)
+	return contents.ApplyFrom(f, w, at, op, source)
 }
 
 // Identify returns the origin of the data of an extent.

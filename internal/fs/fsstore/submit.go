@@ -229,7 +229,7 @@ func (s *Store) admitBulky(ctx index.Scope, op []byte) error {
 	if err != nil {
 		return err
 	}
-	if kind := namespace.Try(r, s.Physical(), op); kind != errs.OK {
+	if kind := namespace.Try(s.Router.Format(), r, s.Physical(), op); kind != errs.OK {
 		return kind
 	}
 	return nil

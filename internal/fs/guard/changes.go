@@ -75,7 +75,7 @@ func (g *Guard) redactNamespace(c router.Change) []byte {
 
 // redactBatch redacts each step. It leaves out those that change only attributes which the client has not read.
 func (g *Guard) redactBatch(c router.Change, batch namespace.Batch) []byte {
-	shown := namespace.Batch{Holder: batch.Holder}
+	shown := namespace.Batch{Holder: batch.Holder, Format: batch.Format}
 	for _, step := range batch.Steps {
 		c.Op = step.Op
 		if op := g.redactNamespace(c); op != nil {

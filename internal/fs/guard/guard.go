@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -41,6 +42,8 @@ type Config struct {
 
 	State  State
 	Shards int // number of data shards
+	// Format is router.Router.Format.
+	Format func() dataformat.Format
 	// GroupDown reports whether any group lacks a quorum. It does not block.
 	GroupDown func() bool
 	// Stalled is router.Router.Stalled.

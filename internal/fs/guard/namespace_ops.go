@@ -114,7 +114,7 @@ func (c *check) checkSize(op []byte) error {
 	if !c.fresh { // Try needs a state that does not change
 		return errs.Stale
 	}
-	if kind := namespace.Try(c.now.names, hlc.FromTime(c.cfg.Now()), op); kind != errs.OK {
+	if kind := namespace.Try(c.cfg.Format(), c.now.names, hlc.FromTime(c.cfg.Now()), op); kind != errs.OK {
 		return kind
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -270,7 +271,7 @@ func TestLockLimit(t *testing.T) {
 	tx := w.x.Begin()
 	w.now++
 	for i := range ids.Ino(maxLockedFiles) {
-		namespace.Apply(tx.Writer(0, w.now), w.now, lockOf(locks.HistoricalLock|i, client).Encode())
+		namespace.Apply(dataformat.Current, tx.Writer(0, w.now), w.now, lockOf(locks.HistoricalLock|i, client).Encode())
 	}
 	if err := tx.Commit(); err != nil {
 		t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -277,7 +278,7 @@ func TestManyLinks(t *testing.T) {
 	tx := w.x.Begin()
 	for i := range namespace.MaxLinks - 2 {
 		op := namespace.Link{Ino: ino, Parent: w.inos["/secret"], Name: fmt.Sprint(i)}
-		if kind, _ := namespace.Apply(tx.Writer(0, w.now), w.now, op.Encode()); kind != ok {
+		if kind, _ := namespace.Apply(dataformat.Current, tx.Writer(0, w.now), w.now, op.Encode()); kind != ok {
 			t.Fatal(kind)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -103,6 +104,7 @@ func (w *world) History(s index.Scope, sub ids.Subgroup, key []byte, fn func(hlc
 // guard returns a new guard, as after a failover.
 func (w *world) guard(readOnly bool, root string) *Guard {
 	return New(Config{
+		Format:    func() dataformat.Format { return dataformat.Current },
 		GroupDown: func() bool { return false }, Stalled: func(context.Context) []ids.Subgroup { return nil },
 		Client: client, Incarnation: incarnation, ReadOnly: readOnly, Root: w.inos[root], State: w, Shards: testShards,
 		Fence: func(_ context.Context, holder ids.NodeID, _ uint32) error {
@@ -124,9 +126,9 @@ func (w *world) apply(sub ids.Subgroup, op []byte, size int) (errs.Kind, []byte)
 	var body []byte
 	if source, ok := (fsmachine.Machine{}).Source(sub, op); ok { // as in a group without the namespace
 		var m fsmachine.Machine
-		kind, body = m.Share(tx.Writer(sub, w.now), w.now, op, source.In(tx, m), nil)
+		kind, body = m.Share(dataformat.Current, tx.Writer(sub, w.now), w.now, op, source.In(tx, m), nil)
 	} else {
-		kind, body = fsmachine.Machine{}.Apply(tx.Writer(sub, w.now), sub, w.now, op, data)
+		kind, body = fsmachine.Machine{}.Apply(dataformat.Current, tx.Writer(sub, w.now), sub, w.now, op, data)
 	}
 	if err := tx.Commit(); err != nil {
 		w.t.Fatal(err)

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/lease"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -31,12 +32,12 @@ type machine struct{ fsmachine.Machine }
 
 const declareLoss = "declare a loss"
 
-func (m machine) Apply(w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef) (errs.Kind, []byte) {
+func (m machine) Apply(f dataformat.Format, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef) (errs.Kind, []byte) {
 	if string(op) == declareLoss {
 		contents.DeclareLoss(w, at-1, at, namespace.MaxReserved)
 		return errs.OK, nil
 	}
-	return m.Machine.Apply(w, sub, at, op, data)
+	return m.Machine.Apply(f, w, sub, at, op, data)
 }
 
 // A mount is a router without replicas, and its leases.

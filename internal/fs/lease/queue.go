@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/hlc"
@@ -119,6 +120,7 @@ type attempt struct {
 	Change
 	footprint.Set
 	step    namespace.Step
+	format  dataformat.Format // by whose rules the step was last previewed
 	creates bool
 	shards  namespace.ShardSet
 	asked   int // how often the call has waited for an Acquire
@@ -219,7 +221,8 @@ func (h *Holder) previewLocked(ctx index.Scope, a *attempt) (p namespace.Preview
 			a.step.Ino = d.numbers.First(a.shards)
 		}
 	}
-	tasks.Unlocked(&h.mu, func() { p = namespace.PreviewStep(h.Draft(ctx), a.step, quota) })
+	a.format = h.router.Format()
+	tasks.Unlocked(&h.mu, func() { p = namespace.PreviewStep(a.format, h.Draft(ctx), a.step, quota) })
 	return p
 }
 
@@ -313,9 +316,14 @@ func (h *Holder) awaitTurnLocked(ctx index.Scope, a *attempt) error {
 //   - The last step of b has renamed a directory. After "mv d e; rm e/f" in one batch, no moment
 //     would show e/f.
 //
+// Nor does a step fit that was previewed by the rules of another format than the steps of b.
+//
 // An rmdir does fit behind the removals that have emptied its directory, so that rm -r needs no
 // batch for each directory. The moment before the batch has all of those names.
 func (q *queue) fits(b *batch, a *attempt, p *namespace.Preview) bool {
+	if b.Format != a.format {
+		return false
+	}
 	changed := func(at footprint.Name) bool { return b.names[at] }
 	if a.renamesDir(p) || b.renamesDir || slices.ContainsFunc(a.Added, changed) || slices.ContainsFunc(a.Removed, changed) {
 		return false
@@ -351,6 +359,7 @@ func (h *Holder) addStepLocked(a *attempt, p *namespace.Preview) {
 		}
 		b.Holder = h.cfg.Self
 		b.Number = d.batches
+		b.Format = a.format
 		q.batches = append(q.batches, b)
 		q.started++
 		d.batches++

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -44,7 +45,7 @@ func (w *world) rows() index.Writer { return w.tx.Writer(ids.Namespace, w.now) }
 func (w *world) must(op namespace.Op) []byte {
 	w.t.Helper()
 	w.now++
-	kind, body := namespace.Apply(w.rows(), w.now, op.Encode())
+	kind, body := namespace.Apply(dataformat.Current, w.rows(), w.now, op.Encode())
 	if kind != errs.OK {
 		w.t.Fatalf("%+v: %v", op, kind)
 	}
@@ -165,7 +166,7 @@ func (m *testMount) Do(_ context.Context, op []byte) ([]byte, error) {
 	m.ops++
 	m.largest = max(m.largest, len(op))
 	spy := rowspy.Writer{Writer: w.rows(), OnRead: func([]byte) { w.read++ }, OnWrite: func(_, _ []byte) { w.written++ }}
-	kind, body := namespace.Apply(spy, w.now, op)
+	kind, body := namespace.Apply(dataformat.Current, spy, w.now, op)
 	if kind != errs.OK {
 		return nil, kind
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -19,7 +20,7 @@ func TestPlan(t *testing.T) {
 	do := func(op namespace.Op) {
 		now++
 		tx := x.Begin()
-		kind, _ := namespace.Apply(tx.Writer(ids.Namespace, now), now, op.Encode())
+		kind, _ := namespace.Apply(dataformat.Current, tx.Writer(ids.Namespace, now), now, op.Encode())
 		if kind != errs.OK || tx.Commit() != nil {
 			t.Fatalf("%+v: %v", op, kind)
 		}

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -74,7 +75,7 @@ func (w *world) shuffle(rng *rand.Rand, count int) (script []string) {
 			{"rm " + from, namespace.Unlink{Parent: a.Dir, Name: a.Name}},
 			{"rm " + from, namespace.Rmdir{Parent: a.Dir, Name: a.Name}},
 		}
-		if c := choices[rng.IntN(len(choices))]; namespace.Try(w.Rows(ids.Namespace), 1, c.op.Encode()) == errs.OK {
+		if c := choices[rng.IntN(len(choices))]; namespace.Try(dataformat.Current, w.Rows(ids.Namespace), 1, c.op.Encode()) == errs.OK {
 			w.run(c.command)
 			script = append(script, c.command)
 		}

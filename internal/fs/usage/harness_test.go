@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -50,7 +51,7 @@ func (w *world) apply(sub ids.Subgroup, fn func(index.Writer)) {
 }
 
 func (w *world) do(op namespace.Op) (kind errs.Kind, body []byte) {
-	w.apply(ids.Namespace, func(to index.Writer) { kind, body = namespace.Apply(to, w.now, op.Encode()) })
+	w.apply(ids.Namespace, func(to index.Writer) { kind, body = namespace.Apply(dataformat.Current, to, w.now, op.Encode()) })
 	return kind, body
 }
 
@@ -65,7 +66,7 @@ func (w *world) must(op namespace.Op) []byte {
 
 func (w *world) data(op contents.Op, size int) {
 	w.apply(shard, func(to index.Writer) {
-		contents.Apply(to, w.now, op.Encode(), contents.DataRef{LSN: uint64(w.now), Len: size})
+		contents.Apply(dataformat.Current, to, w.now, op.Encode(), contents.DataRef{LSN: uint64(w.now), Len: size})
 	})
 }
 

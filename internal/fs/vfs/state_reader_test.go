@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -47,8 +48,8 @@ func (s *unreachableStore) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.
 func TestRootOutlivesNamespace(t *testing.T) {
 	names := index.New(index.NewMem(), index.Config{})
 	tx := names.Begin()
-	namespace.Apply(tx.Writer(ids.Namespace, 1), 1, namespace.Init{UID: 7}.Encode())
-	namespace.Apply(tx.Writer(ids.Namespace, 2), 2,
+	namespace.Apply(dataformat.Current, tx.Writer(ids.Namespace, 1), 1, namespace.Init{UID: 7}.Encode())
+	namespace.Apply(dataformat.Current, tx.Writer(ids.Namespace, 2), 2,
 		namespace.SetXattr{Ino: ids.RootIno, Name: "user.a", Value: []byte("a")}.Encode())
 	tx.Writer(ids.Namespace, 3).Put(namespace.XattrKey(ids.RootIno, ACLAccess), []byte("acl"))
 	if err := tx.Commit(); err != nil {

@@ -42,8 +42,8 @@ type Host interface {
 	Done() <-chan struct{}
 	// Stats does not block. It returns the zero value unless the mount is served.
 	Stats() Stats
-	// Format identifies the encoding of Handover.State.
-	Format() int
+	// Handovers returns the encodings of Handover.State that the Host reads and writes, ascending.
+	Handovers() []int
 }
 
 // Served has the methods of a Host whose mount is served.
@@ -59,7 +59,8 @@ type Served interface {
 	// mount goes on serving.
 	Pause(ctx context.Context) error
 	// HandOver ends the service of a paused mount, and returns the argument for Hold. The Store must have stopped.
-	HandOver() (*Upgrade, error)
+	// handover is one of Handovers, or OwnHandover.
+	HandOver(handover int) (*Upgrade, error)
 	// Abandon holds the mount of a fenced incarnation, without its open files and locks. The Store must be closed.
 	// If Abandon returns false, it has logged the reason, and the caller must continue with Abort.
 	Abandon() bool

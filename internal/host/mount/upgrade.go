@@ -5,52 +5,34 @@ import (
 	"encoding/json"
 	"io"
 	"os"
-	"slices"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hint"
 )
 
 // Reload holds the callbacks that the live upgrade of a node or a client needs from the main program.
 type Reload struct {
-	// Check fails if the binary now installed at this one's path cannot take over.
-	Check func(ctx context.Context) error
+	// Check fails if the binary now installed at this one's path cannot take over. It returns the encoding
+	// for Host.HandOver.
+	Check func(ctx context.Context) (handover int, _ error)
+	// Installed describes that binary. It is cheap while the binary stays the same, and may be nil.
+	Installed func(ctx context.Context) control.Installed
 	// Exec executes the new binary. It returns only on failure.
 	Exec func(u *Upgrade) error
 }
 
-// CheckFingerprint fails with errs.NotSupported unless one of the lines in theirs, which a new binary has
-// printed, is ours. A line has the form "name=value ...", and lists what a live upgrade must not change.
-// restart tells the operator how to restart the process, which the hint advises only if it would come back.
-func CheckFingerprint(ours, theirs, restart string) error {
-	if slices.Contains(slices.Collect(strings.Lines(theirs)), ours) {
-		return nil
+// Examine calls r.Installed, if there is one. r may be nil.
+func (r *Reload) Examine(ctx context.Context) control.Installed {
+	if r == nil || r.Installed == nil {
+		return control.Installed{}
 	}
-	var differs []string
-	has := strings.Fields(theirs)
-	for _, word := range strings.Fields(ours) {
-		if name, _, ok := strings.Cut(word, "="); ok && !slices.Contains(has, word) {
-			differs = append(differs, name)
-		}
-	}
-	err := errs.New(errs.NotSupported, "the new binary or its configuration cannot take over: it differs in %s",
-		strings.Join(differs, ", "))
-	if slices.ContainsFunc(differs, func(name string) bool { return slices.Contains(storedSettings, name) }) {
-		return hint.Add(err, "nothing has changed, but the process would not come back from a restart: "+
-			"undo that change, or install the running version again")
-	}
-	if slices.Contains(differs, "listen") {
-		restart += "; if the other nodes must dial a new address, see dfs node move --help first"
-	}
-	return hint.Add(err, "nothing has changed. To apply the change, which invalidates open files, wait until "+
-		"dfs status says ok, and then %s", restart)
+	return r.Installed(ctx)
 }
 
-// storedSettings are the parts of a fingerprint that must match the data directory.
-var storedSettings = []string{"format", "cluster", "id", "data"}
+// OwnHandover is the encoding for Host.HandOver if the same binary continues.
+const OwnHandover = 0
 
 // An Upgrade is what a process passes to the next binary in a live upgrade.
 type Upgrade struct {

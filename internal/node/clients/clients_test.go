@@ -16,6 +16,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
@@ -98,6 +99,8 @@ func (c *cluster) node(id ids.NodeID) *Server {
 	s := New(Config{
 		Self: id, Cluster: "test", Registry: c.store.NewClient(), Backend: c, Logger: slog.New(slog.DiscardHandler),
 		Root:        new(history),
+		Format:      func() dataformat.Format { return dataformat.Current },
+		Promised:    func() dataformat.Format { return dataformat.Current },
 		Trust:       func() identity.Trust { return identity.Trust{} },
 		ClockReport: func(bool) clock.Report { return clock.Report{} },
 		Clock:       func() time.Time { return c.now },
@@ -122,7 +125,7 @@ func key(n byte) ed25519.PublicKey { return slices.Repeat([]byte{n}, ed25519.Pub
 func (c *cluster) dial(s *Server, h clientlink.Hello) (net.Conn, clientlink.Welcome, error) {
 	near, far := net.Pipe()
 	c.t.Cleanup(func() { near.Close() })
-	h.Format, h.Cluster, h.Client = clientlink.Format, "test", ids.ClientID(1)
+	h.Build, h.Cluster, h.Client = dataformat.Self(), "test", ids.ClientID(1)
 	if h.Key == nil {
 		h.Key = key(1)
 	}
@@ -328,7 +331,7 @@ func FuzzConnection(f *testing.F) {
 	frame := func(kind clientlink.Kind, body []byte) []byte {
 		return append([]byte{byte(kind), byte(len(body)), byte(len(body) >> 8), 0, 0}, body...)
 	}
-	hello := clientlink.Hello{Format: clientlink.Format, Cluster: "test", Key: key(1), Client: ids.ClientID(1)}
+	hello := clientlink.Hello{Build: dataformat.Self(), Cluster: "test", Key: key(1), Client: ids.ClientID(1)}
 	hello.Action, hello.Incarnation = clientlink.Link, 1
 	for _, request := range [][]byte{
 		clientlink.Attach.Request(rpc.None{}), clientlink.Detach.Request(rpc.None{}),

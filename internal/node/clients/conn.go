@@ -39,6 +39,7 @@ type conn struct {
 
 	// These are guarded by Server.mu.
 	home               bool           // the client was told that this node is its home
+	buildNoted         bool           // see noteConnectionLocked
 	cluster, placement []byte         // the last updates sent
 	landmark           []byte         // likewise
 	losses             control.Losses // the client's latest report
@@ -48,7 +49,7 @@ type conn struct {
 // returns, the caller must treat nc as unauthenticated and limit its lifetime. key is the key that the
 // client has proved to possess in the TLS handshake. It replaces any key that the Hello claims (CN2).
 func (s *Server) Greet(nc net.Conn, key ed25519.PublicKey) (serve func(context.Context)) {
-	h, err := clientlink.ReadHello(nc)
+	h, err := clientlink.ReadHello(nc, s.cfg.Promised())
 	h.Key = key
 	if err == nil {
 		err = h.Check()
@@ -74,7 +75,7 @@ func (s *Server) Greet(nc net.Conn, key ed25519.PublicKey) (serve func(context.C
 		}
 		c.generation = welcome.Trust.Generation
 		s.mu.Lock()
-		s.noteGenerationLocked(ctx, c)
+		s.noteConnectionLocked(ctx, c)
 		s.mu.Unlock()
 		c.Conn = clientlink.NewConn(nc)
 		c.incarnation = welcome.Incarnation
@@ -148,7 +149,7 @@ func (s *Server) admit(ctx context.Context, c *conn) (none clientlink.Welcome, e
 	return clientlink.Welcome{
 		Node: s.cfg.Self, Clock: hlc.FromTime(s.cfg.Clock()), MaxSkew: s.cfg.MaxSkew, Shards: s.cfg.Shards,
 		Client: r.ID, Incarnation: r.Incarnation, Mount: r.mount(), Grant: r.Grant, Trust: trust, Token: token,
-		ClockReport: s.cfg.ClockReport(s.cfg.Backend.View().Serving), Landmark: s.cfg.Root.Landmark(),
+		Format: s.cfg.Format(), ClockReport: s.cfg.ClockReport(s.cfg.Backend.View().Serving), Landmark: s.cfg.Root.Landmark(),
 	}, nil
 }
 

@@ -121,6 +121,7 @@ func (s *Server) mount(ctx context.Context, h *clientlink.Hello, address string)
 		r.Directory = h.Directory
 		r.Nonce = h.Nonce
 		r.Name = h.Name
+		r.Build = h.Build
 		r.Address = address
 		r.State = ""
 		r.enter(control.ClientMounted, s.cfg.Self, s.cfg.Clock())

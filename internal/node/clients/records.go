@@ -12,11 +12,14 @@ import (
 
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/registry"
 )
 
 const clientPrefix = "client/"
+
+func init() { registry.Declare[record](clientPrefix) }
 
 // A record is the registry entry of a client. That with the highest ID is never deleted, so IDs are not reused.
 type record struct {
@@ -26,6 +29,8 @@ type record struct {
 	Grant clientlink.Grant `json:"grant,omitzero"`
 	// Generation is that of the latest authority under which the client has connected.
 	Generation int `json:"generation,omitempty"`
+	// Build is what the client ran when it last connected.
+	Build dataformat.Build `json:"build,omitzero"`
 	// Revoked is final. The revocation is complete once State is control.ClientUnmounted.
 	Revoked bool `json:"revoked,omitempty"`
 

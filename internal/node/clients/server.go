@@ -12,6 +12,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/landmark"
@@ -82,6 +83,10 @@ type Config struct {
 	Backend  Backend
 	Clock    func() time.Time
 	Logger   *slog.Logger
+
+	// Format returns the active format, as far as the node knows. Promised returns the format in the node's
+	// identity, which decides whether a client is too old: a node that has just started knows only that format.
+	Format, Promised func() dataformat.Format
 
 	ClockReport func(serving bool) clock.Report
 	// Lookup returns the present value of one key in the registry, at far less cost than Registry.Refresh.
@@ -169,6 +174,17 @@ func (s *Server) Behind() (all []control.Client) {
 	for _, c := range l.describe() {
 		if r := l.records[ids.ClientID(c.Number)]; !r.Revoked && r.Generation < generation {
 			all = append(all, c)
+		}
+	}
+	return all
+}
+
+// Versions says what the clients that are not revoked have run last, as far as this node knows.
+func (s *Server) Versions() (all []control.ClientVersion) {
+	l := s.roll()
+	for _, c := range l.describe() {
+		if r := l.records[ids.ClientID(c.Number)]; !r.Revoked {
+			all = append(all, control.ClientVersion{Number: c.Number, Name: c.Name, State: c.State, Build: r.Build})
 		}
 	}
 	return all

@@ -26,6 +26,8 @@ const (
 	shortID = 12
 )
 
+func init() { registry.Declare[tokenRecord](tokenPrefix) }
+
 // A tokenRecord is the registry entry of a token, under its digest. A client token is valid only
 // with one. A join token is signed, and needs one only to be listed or revoked.
 type tokenRecord struct {

@@ -134,10 +134,10 @@ func (s *Server) tick(ctx context.Context) {
 	}
 	s.unserved = 0
 	for _, c := range s.conns {
-		s.noteGenerationLocked(ctx, c)
+		s.noteConnectionLocked(ctx, c)
 	}
 	for c := range s.programs {
-		s.noteGenerationLocked(ctx, c)
+		s.noteConnectionLocked(ctx, c)
 	}
 	leader := v.InView[0] == s.cfg.Self
 	before := s.silence
@@ -163,13 +163,25 @@ func (s *Server) tick(ctx context.Context) {
 	}
 }
 
-// noteGenerationLocked records that a client has followed a rotation of the keys. It does not wait, because
-// all clients reconnect at once then.
-func (s *Server) noteGenerationLocked(ctx context.Context, c *conn) {
-	if r := s.roll().records[c.hello.Client]; r != nil && r.Generation < c.generation {
+// noteConnectionLocked records that a client has followed a rotation of the keys, or that a program runs
+// another release. It does not wait, because all clients reconnect at once after a rotation.
+func (s *Server) noteConnectionLocked(ctx context.Context, c *conn) {
+	r := s.roll().records[c.hello.Client]
+	if r == nil {
+		return
+	}
+	upgraded := c.hello.Action == clientlink.Call && r.Build != c.hello.Build && !c.buildNoted
+	if upgraded {
+		c.buildNoted = true // once, because two processes of one program may run different releases
+		upgraded = s.charge(payer{client: r.ID}, requestCost) == nil
+	}
+	if upgraded || r.Generation < c.generation {
 		s.write(ctx, r.ID, func(ctx context.Context) error {
 			return s.update(ctx, r.ID, func(r *record) error {
 				r.Generation = max(r.Generation, c.generation)
+				if upgraded {
+					r.Build = c.hello.Build
+				}
 				return nil
 			})
 		})

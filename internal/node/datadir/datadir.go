@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"dfs/internal/api/control"
@@ -43,8 +44,9 @@ type Dir struct {
 	Group       ids.Group // 0 for the data directory itself; see GroupDir
 	Incarnation uint32    // identifies this start of the node (ND3)
 	lock        *control.Lock
-	opened      os.FileInfo // of the lock file, if this is the data directory itself
-	kept        *keptFiles  // nil unless the node or the replica runs
+	opened      os.FileInfo    // of the lock file, if this is the data directory itself
+	promised    *atomic.Uint32 // see Promised; nil unless the node runs
+	kept        *keptFiles     // nil unless the node or the replica runs
 }
 
 // Segments returns the directory of the log.
@@ -72,7 +74,7 @@ func Open(c config.Config) (*Dir, error) {
 	if err != nil {
 		return nil, WithDiskHint(err, c.Data)
 	}
-	d := &Dir{Path: c.Data, lock: lock, kept: newKeptFiles(c.Data)}
+	d := &Dir{Path: c.Data, lock: lock, kept: newKeptFiles(c.Data), promised: new(atomic.Uint32)}
 	if err := d.open(c); err != nil {
 		lock.Release()
 		return nil, WithDiskHint(err, c.Data)

@@ -200,15 +200,15 @@ func TestOtherFormat(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, format := range []int{dataformat.Current - 1, dataformat.Current + 1} {
+	for _, format := range []dataformat.Format{dataformat.Oldest - 1, dataformat.Current + 1} {
 		other := strings.Replace(string(text), fmt.Sprint("format = ", dataformat.Current), fmt.Sprint("format = ", format), 1)
 		unchecked, _ := smallfile.CheckedText([]byte(other))
 		if err := os.WriteFile(path, smallfile.WithChecksum(unchecked), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := Open(c); errs.KindOf(err) != errs.NotSupported ||
-			!strings.Contains(err.Error(), "this version of dfs uses format") ||
-			!strings.Contains(hint.Of(err), "version") {
+			!strings.Contains(err.Error(), "does not support") ||
+			!strings.Contains(hint.Of(err), "nothing has changed") {
 			t.Errorf("format %d: %v, hint %q", format, err, hint.Of(err))
 		}
 	}
@@ -264,5 +264,34 @@ func TestFloor(t *testing.T) {
 		t.Errorf("a torn floor is %d, %v", got, err)
 	} else {
 		f.Close()
+	}
+}
+
+// A promise survives a restart, keeps the rest of the identity, and is not undone by the check of the small files.
+func TestPromise(t *testing.T) {
+	c := config.Config{Data: t.TempDir()}.WithDefaults()
+	path := filepath.Join(c.Data, identityName)
+	if err := Commit(c.Data, NewIdentity(c)); err != nil {
+		t.Fatal(err)
+	}
+	file, _ := os.ReadFile(path)
+	text, _ := smallfile.CheckedText(file)
+	if err := os.WriteFile(path, smallfile.WithChecksum(append(text, "later = true\n"...)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	d, err := Open(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = errors.Join(d.Promise(dataformat.Current+1), d.Promise(dataformat.Current))
+	d.kept.mend(true, func(path string, _ error) { t.Errorf("%s was rewritten", path) })
+	if err := errors.Join(err, d.Close()); err != nil || d.Promised() != dataformat.Current+1 {
+		t.Fatalf("the node has promised format %d: %v", d.Promised(), err)
+	}
+	if file, _ := os.ReadFile(path); !strings.Contains(string(file), "later = true") {
+		t.Errorf("the identity has lost a setting:\n%s", file)
+	}
+	if _, err := Open(c); errs.KindOf(err) != errs.NotSupported || !strings.Contains(hint.Of(err), "no way back") {
+		t.Errorf("a start without that format: %v", err)
 	}
 }

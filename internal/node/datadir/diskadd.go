@@ -16,7 +16,6 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/host/smallfile"
-	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -35,7 +34,6 @@ const (
 
 // A Label says to which node a disk belongs. It holds no secret.
 type Label struct {
-	Format    int        `json:"format" cbor:"1,keyasint,omitempty"`
 	Cluster   string     `json:"cluster" cbor:"2,keyasint,omitempty"`
 	Authority string     `json:"authority,omitempty" cbor:"3,keyasint,omitempty"`
 	Node      ids.NodeID `json:"node" cbor:"4,keyasint,omitempty"`
@@ -47,7 +45,7 @@ func (l Label) String() string {
 }
 
 func (id Identity) label() Label {
-	return Label{dataformat.Current, id.Cluster, id.Authority, id.Node}
+	return Label{id.Cluster, id.Authority, id.Node}
 }
 
 // A NewDiskRequest names a directory to use as a disk.
@@ -319,7 +317,7 @@ func AddDisks(data string, disks []NewDiskRequest, exclusive bool) error {
 			return err
 		}
 	}
-	return smallfile.Replace(filepath.Join(data, disksName), t.encode())
+	return t.save(data, nil)
 }
 
 // CheckDisks fails if AddDisks would refuse a directory for a new node in data. It changes nothing, so it

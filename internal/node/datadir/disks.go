@@ -1,13 +1,13 @@
 package datadir
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -114,8 +114,8 @@ func (s *Disks) update(change func(*diskTable) error) error {
 	if err := change(t); err != nil {
 		return err
 	}
-	if text := t.encode(); !bytes.Equal(text, old.encode()) {
-		if err := s.dir.kept.replace(filepath.Join(s.dir.Path, disksName), text); err != nil {
+	if !reflect.DeepEqual(t.stored(), old.stored()) {
+		if err := t.save(s.dir.Path, s.dir.kept); err != nil {
 			return err
 		}
 	}

@@ -404,8 +404,8 @@ func FuzzDiskTable(f *testing.F) {
 		for _, g := range table.groups() {
 			table.path(g)
 		}
-		file := table.encode()
-		if again := decodeDiskTable(file); again == nil || !bytes.Equal(again.encode(), file) {
+		file := encodeTable(t, table)
+		if again := decodeDiskTable(file); again == nil || !bytes.Equal(encodeTable(t, again), file) {
 			t.Errorf("%s does not survive encoding", file)
 		}
 	})
@@ -494,4 +494,12 @@ func TestRemovalDuringProbes(t *testing.T) {
 			t.Fatalf("wiped: %v; left on the disk: %v", s.Wiped(disk.Number), left)
 		}
 	}
+}
+
+func encodeTable(t *testing.T, table *diskTable) []byte {
+	text, err := smallfile.CheckedJSON("", table.stored())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return text
 }

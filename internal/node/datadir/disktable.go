@@ -98,12 +98,22 @@ func decodeDiskTable(file []byte) *diskTable {
 	return t
 }
 
-func (t *diskTable) encode() []byte {
+// stored returns what the file has of t.
+func (t *diskTable) stored() *diskTable {
 	t = t.clone()
 	t.Disks[0].Path = "" // the data directory may be moved
 	maps.DeleteFunc(t.Replicas, func(_ ids.Group, number ids.Disk) bool { return number == 0 })
-	text, _ := json.MarshalIndent(t, "", "\t") // cannot fail for these types
-	return smallfile.WithChecksum(append(text, '\n'))
+	return t
+}
+
+// save durably writes t into a data directory. kept may be nil.
+func (t *diskTable) save(data string, kept *keptFiles) error {
+	path := filepath.Join(data, disksName)
+	text, err := smallfile.CheckedJSON(path, t.stored())
+	if err != nil {
+		return err
+	}
+	return kept.replace(path, text)
 }
 
 // clone returns a copy that can be modified.

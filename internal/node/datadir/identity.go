@@ -24,15 +24,15 @@ import (
 )
 
 // Identity is the content of the identity file, which ties a data directory to one node of one
-// cluster. It is written when the directory is created.
+// cluster. It is written when the directory is created. Later, only Dir.Promise changes it.
 type Identity struct {
-	Format   int          `toml:"format"`
-	Cluster  string       `toml:"cluster"`
-	Node     ids.NodeID   `toml:"node"`
-	Members  []ids.NodeID `toml:"members"` // when the directory was created
-	Shards   int          `toml:"shards"`
-	Replicas int          `toml:"replicas"`
-	Created  time.Time    `toml:"created"`
+	Format   dataformat.Format `toml:"format"` // see Dir.Promised
+	Cluster  string            `toml:"cluster"`
+	Node     ids.NodeID        `toml:"node"`
+	Members  []ids.NodeID      `toml:"members"` // when the directory was created
+	Shards   int               `toml:"shards"`
+	Replicas int               `toml:"replicas"`
+	Created  time.Time         `toml:"created"`
 
 	// The remaining fields are empty for a standalone node.
 	Authority string            `toml:"authority,omitempty"` // see identity.Authority.Origin
@@ -77,7 +77,7 @@ func writeIdentity(dir string, id Identity) error {
 }
 
 // ReadIdentity reads and verifies the identity file. It fails with errs.NotFound if dir is not a
-// data directory, and with errs.NotSupported if it has another format.
+// data directory, and with errs.NotSupported if this binary does not support its format.
 func ReadIdentity(dir string) (Identity, error) {
 	path := filepath.Join(dir, identityName)
 	text, err := os.ReadFile(path)
@@ -93,26 +93,17 @@ func ReadIdentity(dir string) (Identity, error) {
 	// that the number cannot be trusted.
 	_, intact := smallfile.CheckedText(text)
 	hasChecksum := bytes.HasPrefix(text, []byte(smallfile.ChecksumPrefix))
-	if id.Format > 0 && id.Format != dataformat.Current && (intact || !hasChecksum) {
-		return Identity{}, otherFormat(dir, id.Format)
+	unsupported := dataformat.Self().CheckOpens("data directory "+dir, id.Format)
+	if id.Format > 0 && unsupported != nil && (intact || !hasChecksum) {
+		return Identity{}, unsupported
 	}
-	if !intact || err != nil || id.Format != dataformat.Current {
+	if !intact || err != nil || unsupported != nil {
 		return Identity{}, damagedIdentity(dir, "is damaged")
 	}
 	if err := id.verify(dir); err != nil {
 		return Identity{}, err
 	}
 	return id, nil
-}
-
-func otherFormat(dir string, format int) error {
-	err := errs.New(errs.NotSupported, "data directory %s has format %d, but this version of dfs uses format %d",
-		dir, format, dataformat.Current)
-	if format > dataformat.Current {
-		return hint.Add(err, "use the dfs binary that wrote it; see: dfs version")
-	}
-	return hint.Add(err, "it is unchanged: mount it with the version of dfs that made it, and copy the files "+
-		"into a new filesystem, for example with rsync -aHAX")
 }
 
 // Check fails if the configuration contradicts the identity (ND2).

@@ -133,12 +133,12 @@ func readKeyFile(data string) (keyFile, error) {
 
 // write stores f, and then carries out f.Install. kept may be nil.
 func (f keyFile) write(data string, kept *keptFiles) error {
-	text, err := json.Marshal(f)
-	if err != nil {
-		return errs.Wrap(errs.Invalid, err, "encode the keys")
-	}
 	dir := filepath.Join(data, keysName)
-	if err := kept.replace(filepath.Join(dir, ringName), smallfile.WithChecksum(text)); err != nil || f.Install == nil {
+	text, err := smallfile.CheckedJSON(filepath.Join(dir, ringName), &f)
+	if err != nil {
+		return err
+	}
+	if err := kept.replace(filepath.Join(dir, ringName), text); err != nil || f.Install == nil {
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(f.Install)) {

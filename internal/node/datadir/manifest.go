@@ -27,11 +27,12 @@ const manifestName = "manifest"
 // (package reassembly). It follows the registry within seconds. Like the label, it holds no secret: no key, no
 // token and no credentials of a backup.
 type Manifest struct {
-	Owner       Label  `json:"owner"`
-	Shards      int    `json:"shards"`
-	Replicas    int    `json:"replicas"` // as in Identity
-	Insecure    bool   `json:"insecure,omitempty"`
-	Incarnation uint32 `json:"incarnation"`
+	Owner       Label             `json:"owner"`
+	Format      dataformat.Format `json:"format"` // see Dir.Promised
+	Shards      int               `json:"shards"`
+	Replicas    int               `json:"replicas"` // as in Identity
+	Insecure    bool              `json:"insecure,omitempty"`
+	Incarnation uint32            `json:"incarnation"`
 
 	Disks   []DiskEntry `json:"disks"`              // the further disks of the node
 	GivenUp []string    `json:"given_up,omitempty"` // the roots of those that it has abandoned
@@ -50,6 +51,7 @@ func (s *Disks) SetManifest(m Manifest) {
 	id := s.dir.Identity
 	t := s.table.Load()
 	m.Owner = id.label()
+	m.Format = s.dir.Promised()
 	m.Shards = id.Shards
 	m.Replicas = id.Replicas
 	m.Insecure = id.Insecure
@@ -141,10 +143,8 @@ func FindManifest(disks []NewDiskRequest) (FormerDisks, error) {
 			m := readManifest(root)
 			switch {
 			case m == nil:
-			case m.Owner.Format != dataformat.Current:
-				err := errs.New(errs.NotSupported, "%s has format %d, but this version of dfs uses format %d",
-					disk.Path, m.Owner.Format, dataformat.Current)
-				return f, hint.Add(err, "it is unchanged: use the version of dfs that wrote it")
+			case !dataformat.Supported().Contains(m.Format):
+				return f, dataformat.Self().CheckOpens(disk.Path, m.Format)
 			case f.Manifest != nil && m.Owner != f.Owner:
 				err := errs.New(errs.Invalid, "%s is not a disk of the same node as the others: it belongs to %v, not to %v",
 					disk.Path, m.Owner, f.Owner)

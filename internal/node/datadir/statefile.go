@@ -136,7 +136,9 @@ func replaceKeepingOwner(path string, text []byte) error {
 // encodeState returns the contents of a stateFile: a checksum, the data format and the value.
 func encodeState(value any) []byte { return smallfile.WithChecksum(tagged.Append(formatLine(), value)) }
 
-func formatLine() []byte { return fmt.Appendf(nil, "format %d\n", dataformat.Current) }
+// formatLine names the format that has introduced this layout of the files. It does not follow the active
+// format: the values are tagged, and an older binary notices by itself if a value has a newer field.
+func formatLine() []byte { return fmt.Appendf(nil, "format %d\n", dataformat.First) }
 
 // decodeState undoes encodeState. It fails with errs.NotSupported for an intact file of another version
 // of dfs, and otherwise with errs.Corrupt.

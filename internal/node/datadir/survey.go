@@ -105,7 +105,7 @@ func (d *Dir) Survey() (Survey, error) {
 			}
 		}
 	}
-	return s, smallfile.Replace(filepath.Join(d.Path, disksName), t.encode())
+	return s, t.save(d.Path, nil)
 }
 
 // surveyReplica returns the zero Copy for a replica that is empty, or knows that its log is incomplete.

@@ -2,7 +2,6 @@ package datadir
 
 import (
 	"errors"
-	"path/filepath"
 
 	"dfs/internal/api/control"
 	"dfs/internal/host/smallfile"
@@ -73,7 +72,7 @@ func leaveFork(data string) error {
 	}
 	if len(t.Durable) > 0 {
 		t.Durable = map[ids.Group]ids.Version{}
-		if err := smallfile.Replace(filepath.Join(data, disksName), t.encode()); err != nil {
+		if err := t.save(data, nil); err != nil {
 			return err
 		}
 	}

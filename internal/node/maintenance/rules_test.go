@@ -12,6 +12,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -40,7 +41,7 @@ func (s *state) apply(sub ids.Subgroup, op []byte, size int) []byte {
 	s.Helper()
 	s.now++
 	tx := s.x.Begin()
-	kind, body := fsmachine.Machine{}.Apply(tx.Writer(sub, s.now), sub, s.now, op,
+	kind, body := fsmachine.Machine{}.Apply(dataformat.Current, tx.Writer(sub, s.now), sub, s.now, op,
 		statemachine.DataRef{LSN: uint64(s.now), Len: size})
 	if err := tx.Commit(); err != nil || kind != errs.OK {
 		s.Fatal(kind, err)

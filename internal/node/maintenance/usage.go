@@ -63,7 +63,7 @@ func (t *Tasks) serveUsage(ctx context.Context, r *group.Replica, q usage.Query)
 		out.Retention = describeRetention(names)
 		out.History, err = t.describeHistory(ctx, r, finder, "")
 	case usage.TopicPreview:
-		if kind := namespace.Try(names, t.now(), q.Op().Encode()); kind != errs.OK {
+		if kind := namespace.Try(t.cfg.Router.Format(), names, t.now(), q.Op().Encode()); kind != errs.OK {
 			return out, kind
 		}
 		out.Preview, out.Tree, err = t.preview(ctx, r, q, finder.Keep())

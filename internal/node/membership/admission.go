@@ -12,6 +12,7 @@ import (
 
 	"dfs/internal/host/config"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -38,6 +39,7 @@ type admission struct {
 	creds       *identity.Credentials
 	ring        func() *identity.Ring // the latest that this node knows; it must not be modified
 	roster      *datadir.Roster
+	promised    func() dataformat.Format // see datadir.Dir.Promised
 	advertised  string
 	shards      int
 	replicas    int
@@ -101,7 +103,7 @@ func (a *admission) readJoin(nc net.Conn) (serve func(context.Context)) {
 	var req identity.JoinRequest
 	message, err := rpc.ReadRequest(nc, maxJoinRequest)
 	if err == nil {
-		err = rpc.CheckFormat(message.Body, "the joining node")
+		err = rpc.BuildOf(message.Body).CheckOpens("the cluster", a.promised())
 	}
 	if err == nil {
 		req, err = joinMethod.Argument(message)
@@ -221,6 +223,7 @@ func (a *admission) admit(ctx context.Context, req identity.JoinRequest) (identi
 		Nodes:        nodes,
 		Shards:       a.shards,
 		Replicas:     a.replicas,
+		Format:       a.promised(),
 		Insecure:     a.insecure,
 		Reassembling: a.reassembles(req.Former),
 	}, nil

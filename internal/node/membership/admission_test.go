@@ -198,7 +198,8 @@ func (d *joinServer) restart(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.admission = &admission{
-		creds: creds, roster: r, advertised: c.Listen, shards: 4, replicas: 3, clock: d.now,
+		promised: func() dataformat.Format { return dataformat.Current },
+		creds:    creds, roster: r, advertised: c.Listen, shards: 4, replicas: 3, clock: d.now,
 		log: slog.New(slog.NewTextHandler(d, nil)), registry: registry.New(&d.store, nil), claimTime: time.Now,
 		wrapTimeout: func(_ context.Context, err error) error { return err },
 		reconfigure: func(ctx context.Context, change func([]identity.Peer) []identity.Peer) error {
@@ -746,7 +747,8 @@ func TestTokenNeedsAuthorityKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &admission{creds: creds, ring: func() *identity.Ring { return new(identity.Ring) }, clock: time.Now, roster: &datadir.Roster{}}
+	a := &admission{promised: func() dataformat.Format { return dataformat.Current },
+		creds: creds, ring: func() *identity.Ring { return new(identity.Ring) }, clock: time.Now, roster: &datadir.Roster{}}
 	if _, err := a.newToken(time.Hour, 0); errs.KindOf(err) != errs.NotPermitted {
 		t.Errorf("a token without the key: %v", err)
 	}
@@ -755,12 +757,13 @@ func TestTokenNeedsAuthorityKey(t *testing.T) {
 // A node of another format learns both numbers, whatever else its request holds.
 func TestJoinWithAnotherFormat(t *testing.T) {
 	d := newJoinServer(t, "photos")
-	const join rpc.Method[map[string]int, rpc.None] = "join"
-	for _, format := range []int{dataformat.Current - 1, dataformat.Current + 1} {
+	const join rpc.Method[map[string]any, rpc.None] = "join"
+	for _, format := range []dataformat.Format{dataformat.Current - 1, dataformat.Current + 1} {
+		build := dataformat.Build{Release: "r", Formats: dataformat.Range{Oldest: format, Newest: format}}
 		near, far := net.Pipe()
 		go func() { d.readJoin(far)(t.Context()) }()
-		_, err := join.Call(t.Context(), rpc.Over(near, maxMessage), map[string]int{"Format": format, "New": 1})
-		want := fmt.Sprintf("the joining node uses data format %d, the cluster uses %d", format, dataformat.Current)
+		_, err := join.Call(t.Context(), rpc.Over(near, maxMessage), map[string]any{"Build": build, "New": 1})
+		want := fmt.Sprintf("the cluster has data format %d, which %v does not support", dataformat.Current, build)
 		if errs.KindOf(err) != errs.NotSupported || !strings.Contains(err.Error(), want) || hint.Of(err) == "" {
 			t.Errorf("got %v, want %q", err, want)
 		}

@@ -11,6 +11,7 @@ import (
 
 	"dfs/internal/host/config"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/mountpoint"
@@ -49,7 +50,7 @@ func Init(c config.Config) (*Created, error) {
 	if err := datadir.SetReassembly(c.Data, nil, nil); err != nil {
 		return nil, datadir.WithDiskHint(err, c.Data)
 	}
-	return found(c, standalone)
+	return found(c, standalone, dataformat.Current)
 }
 
 // InitStandalone creates the data directory of a standalone node. c must be valid and have its
@@ -67,8 +68,8 @@ func InitStandalone(c config.Config) error {
 }
 
 // found creates an authority and its first node, in a directory that the caller has locked. standalone is the identity
-// that the directory has, or nil.
-func found(c config.Config, standalone *datadir.Identity) (*Created, error) {
+// that the directory has, or nil. The cluster gets the format f, unless it keeps the format of standalone.
+func found(c config.Config, standalone *datadir.Identity, f dataformat.Format) (*Created, error) {
 	key, err := datadir.LoadNodeKey(c.Data)
 	if err != nil {
 		return nil, datadir.WithDiskHint(err, c.Data)
@@ -93,8 +94,10 @@ func found(c config.Config, standalone *datadir.Identity) (*Created, error) {
 		return nil, datadir.WithDiskHint(err, c.Data)
 	}
 	id := n.identity()
+	id.Format = f
 	n.KeptFiles = standalone != nil
 	if n.KeptFiles {
+		id.Format = standalone.Format
 		id.Shards = standalone.Shards
 		id.Created = standalone.Created
 	}
@@ -148,6 +151,10 @@ func Rejoin(ctx context.Context, text string, c config.Config, m *datadir.Manife
 	}
 	c.ID = resp.Node
 	c.Insecure = resp.Insecure
+	format := resp.Format
+	if m != nil { // the disks may be from the middle of a finalization
+		format = max(format, m.Format)
+	}
 	if !resp.Reassembling {
 		m = nil
 	}
@@ -158,6 +165,7 @@ func Rejoin(ctx context.Context, text string, c config.Config, m *datadir.Manife
 	}
 	n := &Created{Config: c, Authority: token.Authority, Nodes: resp.Nodes}
 	id := n.identity()
+	id.Format = format
 	id.Shards = resp.Shards
 	id.Replicas = resp.Replicas
 	id.Authority = authority.Origin()

@@ -20,6 +20,8 @@ const (
 	claimRetention = 30 * 24 * time.Hour
 )
 
+func init() { registry.Declare[claimTable](claimsKey) }
+
 // claimState is the progress of a joining node. It never decreases. The values are stored.
 type claimState int
 

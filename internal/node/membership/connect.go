@@ -60,8 +60,10 @@ func (m *Manager) Connect(listener net.Listener, events fabric.Events) (Network,
 
 // hello returns this node's handshake message, with the current time.
 func (m *Manager) hello() hello {
+	build := dataformat.Self()
+	build.Formats.Oldest = m.data.Promised()
 	return hello{
-		Format:      dataformat.Current,
+		Build:       build,
 		Cluster:     m.cfg.Cluster,
 		Shards:      m.data.Shards,
 		Replicas:    m.data.Replicas,

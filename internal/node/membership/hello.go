@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -15,7 +16,10 @@ import (
 
 // hello is the handshake message with which two nodes check that they are compatible.
 type hello struct {
-	Format   int    `json:"format"`
+	// Build has the formats in which the node can still run: from the format in its identity to the newest
+	// format of its binary.
+	Build dataformat.Build `json:"build"`
+
 	Cluster  string `json:"cluster"`
 	Shards   int    `json:"shards"`
 	Replicas int    `json:"replicas"`
@@ -40,7 +44,7 @@ func (h hello) encode() []byte {
 
 func decodeHello(b []byte) (hello, error) {
 	var h hello
-	if err := json.Unmarshal(b, &h); err != nil {
+	if err := json.Unmarshal(b, &h); err != nil || h.Build.Validate() != nil {
 		return hello{}, errs.New(errs.Corrupt, "malformed handshake message")
 	}
 	return h, nil
@@ -49,9 +53,9 @@ func decodeHello(b []byte) (hello, error) {
 // check fails if the peer is incompatible with this node. The error text is shown on both nodes.
 func (ours hello) check(peer ids.NodeID, theirs hello, skew time.Duration) error {
 	switch {
-	case theirs.Format != ours.Format:
-		return errs.New(errs.NotSupported, "node %d has data format %d, the others have %d",
-			peer, theirs.Format, ours.Format)
+	case !theirs.Build.Formats.Overlaps(ours.Build.Formats):
+		return errs.New(errs.NotSupported, "node %d runs %v, and the others need %v: install the release that they run",
+			peer, theirs.Build, ours.Build.Formats)
 	case theirs.Cluster != ours.Cluster:
 		return errs.New(errs.Invalid, "node %d belongs to cluster %q, not to %q", peer, theirs.Cluster, ours.Cluster)
 	case theirs.Authority != ours.Authority:

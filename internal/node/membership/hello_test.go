@@ -5,22 +5,25 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 )
 
 func sampleHello() hello {
-	return hello{Format: 1, Cluster: "c", Shards: 4, Clock: hlc.Timestamp(time.Hour)}
+	build := dataformat.Build{Formats: dataformat.Range{Oldest: 2, Newest: 3}}
+	return hello{Build: build, Cluster: "c", Shards: 4, Clock: hlc.Timestamp(time.Hour)}
 }
 
 // The handshake rejects incompatible peers with a reason.
 func TestHelloCheck(t *testing.T) {
 	for want, change := range map[string]func(h *hello){
-		"":                          func(h *hello) { h.Clock += hlc.Timestamp(499 * time.Millisecond) },
-		"data format 2":             func(h *hello) { h.Format = 2 },
-		`belongs to cluster "d"`:    func(h *hello) { h.Cluster = "d" },
-		"has 2 replicas of data":    func(h *hello) { h.Replicas = 2 },
-		"has 5 data shards":         func(h *hello) { h.Shards = 5 },
-		`another cluster named "c"`: func(h *hello) { h.Authority = "00" },
+		"":                           func(h *hello) { h.Clock += hlc.Timestamp(499 * time.Millisecond) },
+		"(data formats 4 to 5), and": func(h *hello) { h.Build.Formats = dataformat.Range{Oldest: 4, Newest: 5} },
+		"(data format 1), and":       func(h *hello) { h.Build.Formats = dataformat.Range{Oldest: 1, Newest: 1} },
+		`belongs to cluster "d"`:     func(h *hello) { h.Cluster = "d" },
+		"has 2 replicas of data":     func(h *hello) { h.Replicas = 2 },
+		"has 5 data shards":          func(h *hello) { h.Shards = 5 },
+		`another cluster named "c"`:  func(h *hello) { h.Authority = "00" },
 		"node 2 is 700ms behind, the limit is 500ms": func(h *hello) {
 			h.Clock -= hlc.Timestamp(700 * time.Millisecond)
 		},

@@ -41,7 +41,7 @@ const introduceMethod rpc.Method[introduction, standing] = "introduce"
 
 // An introduction comes from a program whose directory has no node.
 type introduction struct {
-	Format    int
+	Build     dataformat.Build // see rpc.BuildOf
 	Cluster   string
 	Addresses []string
 	From, To  string
@@ -199,7 +199,7 @@ func (l *List) survey(ctx context.Context, c config.Config) survey {
 			continue
 		}
 		asking.Go(func() {
-			answer, err := l.ask(ctx, introduction{dataformat.Current, c.Cluster, l.addresses, c.Advertised(), address})
+			answer, err := l.ask(ctx, introduction{dataformat.Self(), c.Cluster, l.addresses, c.Advertised(), address})
 			mu.Lock()
 			defer mu.Unlock()
 			switch kind := errs.KindOf(err); {
@@ -273,8 +273,8 @@ func (l *List) answer(nc net.Conn, c config.Config, anyList bool, decide func(fr
 	var q introduction
 	var answer standing
 	message, err := rpc.ReadRequest(nc, maxMessage)
-	if err == nil {
-		err = rpc.CheckFormat(message.Body, "this program")
+	if theirs := rpc.BuildOf(message.Body); err == nil && !theirs.Formats.Overlaps(dataformat.Supported()) {
+		err = errs.New(errs.NotSupported, "it runs %v, and this program runs %v", dataformat.Self(), theirs)
 	}
 	if err == nil {
 		q, err = introduceMethod.Argument(message)

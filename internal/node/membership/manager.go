@@ -94,6 +94,7 @@ func New(
 	m.admission = &admission{
 		creds: m.creds, roster: m.roster, advertised: cfg.Advertised(), shards: data.Shards, replicas: data.Replicas,
 		insecure: data.Identity.Insecure, clock: clock.Time, log: log, reconfigure: m.reconfigure,
+		promised:    data.Promised,
 		isRunning:   func(id ids.NodeID) bool { return id == cfg.ID || m.links.connected(id) },
 		claimTime:   func() time.Time { return max(hlc.FromTime(clock.Time()), m.engine.Progress().Time).Time() },
 		wrapTimeout: m.WrapTimeout,
@@ -132,6 +133,14 @@ func (m *Manager) Start(ctx context.Context) {
 	m.background.Go(func() { m.removeForced(ctx) })
 	m.background.Go(func() { m.mover.run(ctx) })
 	m.background.Go(func() { tasks.Every(ctx, drainAbandonedAfter, func() { m.cancelAbandonedDrain(ctx) }) })
+}
+
+// NodeIDs returns the nodes that are configured or joining, ascending.
+func (m *Manager) NodeIDs() []ids.NodeID {
+	if m.standalone() {
+		return []ids.NodeID{m.cfg.ID}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(m.admission.members())))
 }
 
 // IsLeader reports whether this node is the first member of the last installed view.

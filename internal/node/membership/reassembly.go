@@ -32,7 +32,7 @@ func Refound(c config.Config, m *datadir.Manifest, lost []ids.NodeID) (*Created,
 	if err := datadir.SetReassembly(c.Data, m, lost); err != nil {
 		return nil, datadir.WithDiskHint(err, c.Data)
 	}
-	return found(c, nil)
+	return found(c, nil, m.Format)
 }
 
 // Reassemble makes the node admit only the former nodes of a cluster, with their IDs, for as long as open returns

@@ -28,6 +28,11 @@ const (
 	surveyPrefix = "survey/" // followed by the ID of a node
 )
 
+func init() {
+	registry.Declare[state](stateKey)
+	registry.Declare[datadir.Survey](surveyPrefix)
+}
+
 // retryPeriod is the pause after a failed step, and between looks at the configuration.
 const retryPeriod = 250 * time.Millisecond
 

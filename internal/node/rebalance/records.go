@@ -15,9 +15,16 @@ import (
 
 // Prefixes of registry keys, which end in a decimal ID.
 const (
-	nodePrefix  = "node/"
-	groupPrefix = "group/"
+	nodePrefix      = "node/"
+	groupPrefix     = "group/"
+	inventoryPrefix = "inventory/"
 )
+
+func init() {
+	registry.Declare[NodeRecord](nodePrefix)
+	registry.Declare[postedInventory](inventoryPrefix)
+	registry.Declare[uint64](markKey)
+}
 
 // NodeKey returns the registry key of a node's NodeRecord.
 func NodeKey(node ids.NodeID) string { return nodePrefix + strconv.FormatUint(uint64(node), 10) }

@@ -34,7 +34,7 @@ type postedInventory struct {
 	View      ids.ViewID `json:"view"`
 }
 
-func inventoryKey(g ids.Group) string { return fmt.Sprint("inventory/", g) }
+func inventoryKey(g ids.Group) string { return fmt.Sprint(inventoryPrefix, g) }
 
 // Reconcile brings the layout up to date with the groups after a forced recovery (RB5). Until it has succeeded,
 // the node neither plans, nor moves a shard, nor rewinds a replica. It returns at once unless Config.Recovered is

@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"dfs/internal/fabric/mux"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/landmark"
 	"dfs/internal/leaf/tasks"
@@ -28,6 +29,7 @@ type Config struct {
 	Logger   *slog.Logger
 
 	Application group.Application
+	Formats     dataformat.Range // see group.Machine; only a simulator sets them
 	// Engine holds the clocks and timeouts of all engines. The host sets the other fields.
 	Engine shards.Config
 	// Address returns the address of a node.

@@ -1,6 +1,7 @@
 package replicas
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync"
@@ -62,6 +63,7 @@ func (r *Replica) open(h *Host, g ids.Group, epoch uint32, start arbiter.Action)
 	r.standing.Store(&arbiter.Standing{})
 	c := h.cfg.Engine
 	machine := group.NewMachine(h.cfg.Application, g)
+	machine.Formats = cmp.Or(h.cfg.Formats, machine.Formats)
 	c.Self.Node = h.cfg.Self
 	c.Nodes = h.peers(start.Record.Nodes)
 	c.Join = start.Join

@@ -23,6 +23,8 @@ import (
 // RingKey is the registry key of the identity.Ring.
 const RingKey = "keys"
 
+func init() { registry.Declare[identity.Ring](RingKey) }
+
 const (
 	// retryDelay is the pause before a node repeats a step that it could not finish.
 	retryDelay = 100 * time.Millisecond

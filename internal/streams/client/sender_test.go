@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/streams"
@@ -39,7 +40,7 @@ func newFakeNode(seed uint64, faulty bool) *fakeNode {
 
 func (n *fakeNode) apply(op *streams.Op, data []byte) (streams.Result, error) {
 	n.now++
-	kind, reply := streams.Apply(n.tx.Writer(1, n.now), n.now, op.Encode(), streams.DataRef{Len: len(data)})
+	kind, reply := streams.Apply(dataformat.Current, n.tx.Writer(1, n.now), n.now, op.Encode(), streams.DataRef{Len: len(data)})
 	if kind != errs.OK {
 		return streams.Result{}, kind
 	}

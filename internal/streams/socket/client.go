@@ -2,20 +2,20 @@ package socket
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"io"
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/rpc"
 	"dfs/internal/streams"
 	"dfs/internal/streams/session"
 )
 
 // Dialer returns a Dialer for the node that runs on a data directory. Besides the errors of the
-// node's own Dialer, it fails like control.Dial, and with errs.NotSupported if the node has another
-// protocol version.
+// node's own Dialer, it fails like control.Dial, and with errs.NotSupported if the release of this
+// program is too old or too new for the node.
 func Dialer(data string) session.Dialer {
 	return func(ctx context.Context, handler session.Handler) (session.Session, error) {
 		socket, err := control.Dial(ctx, data, Name)
@@ -30,7 +30,7 @@ func Dialer(data string) session.Dialer {
 func Open(ctx context.Context, socket io.ReadWriteCloser, handler session.Handler) (session.Session, error) {
 	c := newClient(socket, handler)
 	go c.run()
-	hello := codec.AppendBool(binary.AppendUvarint(nil, protocol), handler != nil)
+	hello := encodeHello(dataformat.Self(), handler != nil)
 	self, err := c.roundTrip(ctx, kindHello, hello, nil)
 	if err == nil {
 		c.self, err = rpc.Unmarshal[streams.MemberID](self)

@@ -9,7 +9,7 @@
 // a request (8 bytes) and the body. Submissions, entries and calls between programs are encoded by
 // package codec, and the other requests by package rpc. Each end numbers its own requests, and the other
 // ends each of them with one reply or failure, in any order. The client's first request is a hello with
-// its protocol version. The server's only requests are the calls to the client's Handler.
+// its release. The server's only requests are the calls to the client's Handler.
 //
 // # Cost
 //
@@ -25,7 +25,8 @@
 //	SK2  When either end of a session ends, so does the other, and every pending request completes.
 //	SK3  A client that stalls, exceeds its limits or sends invalid frames affects only its own
 //	     session, and the server queues a bounded amount for it.
-//	SK4  Ends with different protocol versions open no session, and the client learns why.
+//	SK4  A client may lag behind the node's binary by dataformat.ClientLag formats. If it is older, or
+//	     if it lacks the node's formats, the client gets no session, and learns why.
 //	SK5  The client buffers a bounded amount of entries, and stops following a stream that is no
 //	     longer read.
 package socket

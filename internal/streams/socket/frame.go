@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/rpc"
 )
@@ -14,8 +15,11 @@ import (
 // Name is the socket's name in the data directory.
 const Name = "streams.sock"
 
-// protocol is the version of the frames. The header, the start of a hello and a failure never change.
-const protocol = 3
+// encodeHello returns the first request of a program. The header of a frame, the Build at the start of a hello
+// and a failure never change, so that ends of any two releases can tell each other why they have no session.
+func encodeHello(b dataformat.Build, hasHandler bool) []byte {
+	return codec.AppendBool(codec.AppendBytes(nil, rpc.Marshal(struct{ Build dataformat.Build }{b})), hasHandler)
+}
 
 const (
 	headerSize = 4 + 1 + 8
@@ -27,7 +31,7 @@ type kind byte
 
 // The kinds, with their bodies. For a request, the body of the reply follows the arrow.
 const (
-	kindHello   kind = iota // protocol, whether there is a Handler -> member ID
+	kindHello   kind = iota // Build, whether there is a Handler -> member ID
 	kindFailure             // ends a request: an rpc.Reply with an error
 	kindReply               // ends a request
 	kindCancel              // ends the context of a request

@@ -12,6 +12,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/rpc"
@@ -126,10 +127,8 @@ func (a *agent) greet(dial session.Dialer) error {
 func (a *agent) open(hello frame, dial session.Dialer) (err error) {
 	d := codec.NewDecoder(hello.body)
 	d.Require(hello.kind == kindHello)
-	if version := d.Uvarint(); version != 0 && version != protocol {
-		err := errs.New(errs.NotSupported, "the program has version %d of the protocol for streams, and the node has %d",
-			version, protocol)
-		return hint.Add(err, "build the program with the version of dfs that the node runs")
+	if err := rpc.BuildOf(d.Bytes(d.Len())).CheckClient("the program", dataformat.Current); err != nil {
+		return hint.Add(err, "build the program with the release of dfs that the node runs")
 	}
 	var handler session.Handler
 	if d.Bool() {

@@ -15,6 +15,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/rpc"
@@ -228,7 +229,7 @@ func encode(k kind, id uint64, parts ...[]byte) []byte {
 	return appendFrame(nil, k, id, concat(parts...))
 }
 
-var hello = encode(kindHello, 1, []byte{protocol, 1})
+var hello = encode(kindHello, 1, encodeHello(dataformat.Self(), true))
 
 func (f *fixture) raw(t testing.TB) *net.UnixConn {
 	socket, err := control.Dial(t.Context(), f.data, Name)
@@ -241,7 +242,8 @@ func (f *fixture) raw(t testing.TB) *net.UnixConn {
 func TestHandshake(t *testing.T) {
 	f := newFixture(t)
 	socket := f.raw(t)
-	_, err := socket.Write(encode(kindHello, 1, []byte{protocol + 1, 9, 9, 9}))
+	later := dataformat.Build{Formats: dataformat.Range{Oldest: dataformat.Current + 1, Newest: dataformat.Current + 1}}
+	_, err := socket.Write(encode(kindHello, 1, append(encodeHello(later, true), 9, 9, 9)))
 	must(t, err)
 	reply, err := readFrame(bufio.NewReader(socket), nil)
 	must(t, err)

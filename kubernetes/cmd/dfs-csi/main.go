@@ -9,12 +9,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/linux/watchdog"
 )
 
-// revision is set by the Makefile.
-var revision = "unknown"
+// revision is the version of this program.
+var revision = dataformat.Self().Version()
 
 func main() {
 	if err := run(); err != nil {

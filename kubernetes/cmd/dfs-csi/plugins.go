@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"os"
 
@@ -98,7 +97,7 @@ func newMounter() *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			switch {
 			case fingerprint:
-				_, err := fmt.Print(client.UpgradeFingerprint())
+				_, err := os.Stdout.Write(client.UpgradeFingerprint("").Encode())
 				return err
 			case start:
 				return mounter.Start(cmd.Context(), mounter.State(state), onHost)

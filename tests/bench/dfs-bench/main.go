@@ -61,6 +61,7 @@ func newRoot() *cobra.Command {
 		Long: help,
 		Example: `  dfs-bench fs --cluster             # through the mounts of three nodes
   dfs-bench failover                 # how long a writer waits when a node dies
+  dfs-bench upgrade                  # what a rolling upgrade costs the writers of a client
   dfs-bench multicast                # messages between three processes
   dfs-bench multicast --in-process   # the cores alone
   dfs-bench replication              # with log and index
@@ -82,7 +83,8 @@ func newRoot() *cobra.Command {
 	root.PersistentFlags().StringVar(&e.dfs, "dfs", "", "the dfs `binary` to measure (default: next to this program)")
 	root.PersistentFlags().BoolVar(&e.asJSON, "json", false, "print JSON")
 	root.PersistentFlags().DurationVar(&e.roundTrip, "round-trip", 0, "add this `time` to each round trip over TCP")
-	root.AddCommand(newFS(e), newFailover(e), newMulticast(e), newReplication(e), newObjects(e), newScale(e),
+	root.AddCommand(newFS(e), newFailover(e), newUpgrade(e),
+		newMulticast(e), newReplication(e), newObjects(e), newScale(e),
 		newAgeing(e), newHistory(e), newReplicate(e), newIdle(e), newScrub(e), newDisks(e), newRebuild(e),
 		newTransfer(e), newBackup(e), newRemoval(e), newMember(), newLoopback())
 	return root

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/lease"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -56,9 +57,12 @@ func (y *tenancy) silenceLink() {
 
 // applyQueued applies the operations of a queue, which have no tags.
 func (r recorder) applyQueued(
-	w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
+	f dataformat.Format, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (kind errs.Kind, body []byte) {
-	kind, body = r.Machine.Apply(w, sub, at, op, data)
+	if batch, _ := namespace.Decode(op); sub == ids.Namespace && f.Allows(batch) != nil {
+		fail("GS44: a batch is applied in a group of format %d, which is older than its preview", f)
+	}
+	kind, body = r.Machine.Apply(f, w, sub, at, op, data)
 	if kind == errs.Stale && (r.s.tenancy.revoked || len(r.s.crashes) > 0) {
 		r.s.tenancy.lostQueues++
 	} else if kind != errs.OK {

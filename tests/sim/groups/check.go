@@ -13,6 +13,7 @@ import (
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -145,10 +146,10 @@ func (k *checker) buildModel() {
 		w := tx.Writer(e.op.sub, e.at)
 		k.checkDefragment(w, e)
 		if source, ok := machine.Source(e.op.sub, e.op.op); ok {
-			kind, _ = machine.Share(w, e.at, e.op.op, source.In(tx, machine), nil)
+			kind, _ = machine.Share(dataformat.Current, w, e.at, e.op.op, source.In(tx, machine), nil)
 		} else {
 			data := statemachine.DataRef{LSN: uint64(e.op.id), Len: len(e.op.data)}
-			kind, _ = machine.Apply(w, e.op.sub, e.at, e.op.op, data)
+			kind, _ = machine.Apply(dataformat.Current, w, e.op.sub, e.at, e.op.op, data)
 		}
 		if kind != errs.OK {
 			fail("GS5: %v fails in the model: %v", e, kind)

@@ -33,6 +33,7 @@ type parameters struct {
 	importBytes  int
 	rebuildAfter time.Duration // see rebalance.Settings
 	hubs         bool          // the nodes serve streams
+	finalizes    bool          // the nodes run an upgrade.Finalizer
 	lowDisk      bool          // the disks report little space, which makes GC eager
 	reportsDisks bool          // the nodes tell the planner about all their disks, and not just disk 0
 
@@ -105,6 +106,9 @@ func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients
 	}
 	for i := range clients {
 		c.machines = append(c.machines, &machine{c: c, id: ids.ClientID(uint32(i + 1))})
+	}
+	for _, m := range c.machines {
+		m.installation = installation{installed: oldRelease, promised: oldFormat}
 	}
 	return c
 }

@@ -93,6 +93,11 @@
 // TestImages restores all nodes, or a majority, from images of running or of stopped machines (rollback.go). The
 // clients and the other nodes return at once, or after the cluster has passed the versions that they know.
 //
+// # Upgrades
+//
+// In TestUpgrades the machines run one of two releases, and the operator upgrades, downgrades and finalizes during
+// the faults, with the real upgrade.Finalizer (upgrade.go). Some clients keep the old release to the end.
+//
 // # Limits
 //
 // The simulator has its own code for what package node does to start a node, for the data directory,
@@ -173,4 +178,9 @@
 //	GS41 A mount that ends just after a sync causes no error.
 //	GS42 Each subdirectory, owner, mode, ACL and capability that a walk finds is from a state that has
 //	     every change which had completed before, whichever leases answer the walk.
+//	GS43 No replica applies the rules of a format before every node has durably promised that format.
+//	GS44 An operation is applied by rules that are no older than those of its mount, and than those of the
+//	     previous operation of its subgroup, also across a move.
+//	GS45 A mount hears only of operations that its release can decode.
+//	GS46 Once all nodes run the next release, a finalization succeeds.
 package groups

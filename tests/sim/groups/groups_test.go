@@ -29,7 +29,9 @@ func TestMain(m *testing.M) {
 // report formats a failed run. tests/mutants parses its first two lines.
 func report(s *scenario, failed failure) string {
 	test := "TestSim"
-	if s.world != nil {
+	if s.upgrades != nil {
+		test = "TestUpgrades"
+	} else if s.world != nil {
 		test = "TestObjects"
 	} else if s.tenancy != nil && s.tenancy.scripts != nil {
 		test = "TestJobs"
@@ -63,23 +65,24 @@ func report(s *scenario, failed failure) string {
 
 // totals sums up what has happened in runs.
 type totals struct {
-	seeds, failed, operations, rejected, lost, reads, syncs int
-	moves, crashes, takeovers, truncations, fencings        int
-	updates, lostUpdates, panics, queries, restores, epochs int
-	digests                                                 int
-	reverts, losses, emptied, rewinds, beyondRepair         int
-	defragmented, outrun, fences, skips, loans              int
-	leasedReads, smallReads, echoed, withheld, secrets      int
-	subdirs, owners, acls, capabilities                     int
-	refusals, recalls, revocations                          int
-	replaced, restored, relocated                           int
-	deadDisks, recoveries, turnedBack, rotations, handovers int
-	missedMoves                                             int
-	deleted, kept, reopened, refusedOpens                   int
-	outlived, refusedScripts, cleanEnds                     int
-	queued, lostQueues                                      int
-	buffered, writtenThrough, cachedReads, grantedAtCreate  int
-	simulated                                               time.Duration
+	seeds, failed, operations, rejected, lost, reads, syncs    int
+	moves, crashes, takeovers, truncations, fencings           int
+	updates, lostUpdates, panics, queries, restores, epochs    int
+	digests                                                    int
+	reverts, losses, emptied, rewinds, beyondRepair            int
+	defragmented, outrun, fences, skips, loans                 int
+	leasedReads, smallReads, echoed, withheld, secrets         int
+	subdirs, owners, acls, capabilities                        int
+	refusals, recalls, revocations                             int
+	replaced, restored, relocated                              int
+	deadDisks, recoveries, turnedBack, rotations, handovers    int
+	downgrades, refusedStarts, refusedFinalizations, finalized int
+	missedMoves                                                int
+	deleted, kept, reopened, refusedOpens                      int
+	outlived, refusedScripts, cleanEnds                        int
+	queued, lostQueues                                         int
+	buffered, writtenThrough, cachedReads, grantedAtCreate     int
+	simulated                                                  time.Duration
 }
 
 func (t *totals) add(s *scenario) {
@@ -107,6 +110,12 @@ func (t *totals) add(s *scenario) {
 		t.missedMoves += count(d.recovered && d.missedMove)
 		t.rotations += d.keys.generation - 1
 		t.handovers += d.keys.handovers
+	}
+	if u := s.upgrades; u != nil {
+		t.downgrades += u.downgrades
+		t.refusedStarts += u.refusedStarts
+		t.refusedFinalizations += u.refusedFinalizations
+		t.finalized += count(u.finalizedEarly)
 	}
 	if y := s.reaping; y != nil {
 		t.deleted += y.deleted
@@ -255,6 +264,21 @@ func TestOrphans(t *testing.T) {
 	t.Logf("%v; %d files deleted, %d times kept, %d opens of orphans and %d more refused",
 		total, total.deleted, total.kept, total.reopened, total.refusedOpens)
 	if total.seeds >= 20 && min(total.deleted, total.kept, total.reopened, total.refusedOpens) == 0 {
+		t.Error("the runs have missed a part of the protocol")
+	}
+}
+
+// GS43 GS44 GS45 GS46 GR10 RT13 UP1 UP2 UP4: TestUpgrades mixes two releases in TestSim or TestWriteBack.
+func TestUpgrades(t *testing.T) {
+	total := runSeeds(t, func(seed uint64) *scenario {
+		if seed%4 == 0 {
+			return newWriteBackScenario(seed).useUpgrades()
+		}
+		return newScenario(seed).useUpgrades()
+	})
+	t.Logf("%v; %d downgrades and %d more refused, %d runs finalized during the faults, %d finalizations refused",
+		total, total.downgrades, total.refusedStarts, total.finalized, total.refusedFinalizations)
+	if total.seeds >= 20 && min(total.downgrades, total.refusedStarts, total.finalized, total.refusedFinalizations) == 0 {
 		t.Error("the runs have missed a part of the protocol")
 	}
 }

@@ -5,6 +5,7 @@ import (
 
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -47,6 +48,7 @@ type operation struct {
 	background bool
 	sub        ids.Subgroup
 	op, data   []byte
+	format     dataformat.Format // that its mount used
 
 	submitted, finished moment
 	// accepted is when the submitting call has returned. It is later than submitted for a parallel write, whose
@@ -73,7 +75,8 @@ type effect struct {
 	op       *operation
 	at       hlc.Timestamp
 	kind     errs.Kind
-	executed moment // first on any replica
+	format   dataformat.Format // by whose rules it was applied
+	executed moment            // first on any replica
 
 	survived bool   // it is in the final state, or failed in a state that is
 	visible  moment // when an application first saw it or one of its consequences
@@ -110,27 +113,28 @@ type recorder struct {
 
 // Apply implements statemachine.Machine.
 func (r recorder) Apply(
-	w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
+	f dataformat.Format, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
+	r.s.upgrades.checkFormat(f)
 	if sub == ids.Namespace && namespace.IsLeaseOp(op) { // it has no tag
 		defer r.s.tenancy.noteLeaseOp(w, op)
-		return r.Machine.Apply(w, sub, at, op, data)
+		return r.Machine.Apply(f, w, sub, at, op, data)
 	}
 	y := r.s.tenancy
 	if y != nil && y.writesBack && isQueued(sub, op) {
-		return r.applyQueued(w, sub, at, op, data)
+		return r.applyQueued(f, w, sub, at, op, data)
 	}
 	if y != nil && (y.writesBack || y.confinement != nil) && sub == ids.Namespace && namespace.LastInode(w) == 0 {
 		defer namespace.SkipForgottenInodes(w, 0) // after Init: other workers use the lowest numbers
 	}
 	if streams.IsOp(op) {
-		kind, body := r.Machine.Apply(w, sub, at, op, data)
+		kind, body := r.Machine.Apply(f, w, sub, at, op, data)
 		if kind == errs.OK && r.s.world.recordEntry(op, body) {
 			r.s.active = r.s.applying
 		}
 		return kind, body
 	}
-	return r.record(w, at, op, func(op []byte) (errs.Kind, []byte) { return r.Machine.Apply(w, sub, at, op, data) })
+	return r.record(f, w, at, op, func(op []byte) (errs.Kind, []byte) { return r.Machine.Apply(f, w, sub, at, op, data) })
 }
 
 // Source implements statemachine.Sharer.
@@ -139,8 +143,10 @@ func (r recorder) Source(sub ids.Subgroup, op []byte) (statemachine.Source, bool
 }
 
 // Share implements statemachine.Sharer.
-func (r recorder) Share(w index.Writer, at hlc.Timestamp, op []byte, source, root index.Reader) (errs.Kind, []byte) {
-	return r.record(w, at, op, func(op []byte) (errs.Kind, []byte) { return r.Machine.Share(w, at, op, source, root) })
+func (r recorder) Share(
+	f dataformat.Format, w index.Writer, at hlc.Timestamp, op []byte, source, root index.Reader,
+) (errs.Kind, []byte) {
+	return r.record(f, w, at, op, func(op []byte) (errs.Kind, []byte) { return r.Machine.Share(f, w, at, op, source, root) })
 }
 
 // ErasureKey implements statemachine.Lender. A move calls it once for each loan.
@@ -151,13 +157,14 @@ func (r recorder) ErasureKey(sub ids.Subgroup, key []byte) []byte {
 
 // record applies a tagged operation, and tags its result.
 func (r recorder) record(
-	w index.Writer, at hlc.Timestamp, op []byte, apply func([]byte) (errs.Kind, []byte),
+	f dataformat.Format, w index.Writer, at hlc.Timestamp, op []byte, apply func([]byte) (errs.Kind, []byte),
 ) (errs.Kind, []byte) {
 	o := r.s.operation(op)
 	prev := r.s.head(w, o.sub)
 	kind, body := apply(o.op)
 	known := len(o.effects)
-	e := r.execute(prev, o, at, kind)
+	e := r.execute(f, prev, o, at, kind)
+	e.checkRules(f)
 	if r.s.tenancy != nil && kind == errs.OK && len(o.effects) > known {
 		r.s.tenancy.checkPromises(w, e)
 	}
@@ -170,17 +177,18 @@ func (r recorder) record(
 	return kind, append(tag(e.id), body...)
 }
 
-// execute returns the effect of an execution, which is the same on all replicas.
-func (r recorder) execute(prev *effect, o *operation, at hlc.Timestamp, kind errs.Kind) *effect {
+// execute returns the effect of an execution, which is the same on all replicas. A replica that applied the
+// operation by other rules gets another effect, and so ends with other rows than its peers (GS19).
+func (r recorder) execute(f dataformat.Format, prev *effect, o *operation, at hlc.Timestamp, kind errs.Kind) *effect {
 	for _, e := range o.effects {
-		if e.prev == prev && e.at == at && e.kind == kind {
+		if e.prev == prev && e.at == at && e.kind == kind && e.format == f {
 			return e
 		}
 	}
 	h := r.s.history
 	e := &effect{
 		id: len(h.effects), group: r.s.applying, prev: prev, depth: prev.depth, op: o, at: at, kind: kind,
-		executed: h.tick(),
+		executed: h.tick(), format: f,
 	}
 	if kind == errs.OK {
 		e.depth++

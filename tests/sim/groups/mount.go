@@ -83,6 +83,7 @@ func (m *mount) addWorker(fn func(*worker)) {
 }
 
 func (m *mount) onApplied(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
+	m.checkReport(op)
 	if m.holder != nil {
 		m.holder.OnApply(sub, origin, at, op)
 	} else if op == nil {
@@ -224,6 +225,7 @@ func (w *worker) randomOperation(sub ids.Subgroup) (op, data []byte) {
 func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pendingCall {
 	h, lane := w.s.history, w.router.Foreground()
 	o := &operation{id: len(h.operations), mount: w.mount, background: background, sub: sub, op: op, data: data}
+	o.format = w.router.Format()
 	h.operations = append(h.operations, o)
 	if background {
 		lane = w.router.Background()
@@ -241,6 +243,7 @@ func (w *worker) writeInParallel() {
 	h, sub := w.s.history, ids.Subgroup(1+w.rng.IntN(dataShards))
 	op, data := w.randomOperation(sub)
 	o := &operation{id: len(h.operations), mount: w.mount, sub: sub, op: op, data: data, submitted: h.tick()}
+	o.format = w.router.Format()
 	h.operations = append(h.operations, o)
 	patience := pick(w.rng, forever/2, forever/2, w.c.delay(w.s.roundTrip()+w.c.sync))
 	ctx, cancel := w.scheduler().WithTimeout(context.Background(), patience)

@@ -2,6 +2,7 @@ package groups
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"dfs/internal/fabric"
@@ -50,7 +51,7 @@ func (p *process) startNode() {
 		Abandoned: rebalance.Abandoned,
 		Mark:      p.placement.Mark, Revive: p.placement.Revive, AwaitLayout: p.placement.AwaitLayout,
 		Stored: p.stored, OnRolledBack: func(err error) { p.fenced = err; p.wake() },
-		Scheduler: scheduler, RunEngine: p.runEngine,
+		Scheduler: scheduler, RunEngine: p.runEngine, Formats: p.installed,
 	})
 	if c.hubs {
 		p.hub = hub.New(hub.Config{
@@ -70,6 +71,9 @@ func (p *process) startNode() {
 	if p.keyFiles != nil {
 		p.startKeys()
 	}
+	if c.finalizes {
+		p.startFinalizer()
+	}
 	p.spawn(func() { p.registry.Run(ctx) })
 	p.spawn(func() { p.placement.Run(ctx) })
 	p.spawn(func() { host.Run(ctx) })
@@ -87,7 +91,7 @@ func (p *process) connect() {
 				p.endpoint.Disconnect(peer, errSkew)
 				return
 			}
-			if err := p.keys.shakeHands(peer); err != nil {
+			if err := errors.Join(p.checkRelease(p.c.node(peer)), p.keys.shakeHands(peer)); err != nil {
 				p.endpoint.Disconnect(peer, err)
 				return
 			}
@@ -127,6 +131,8 @@ func (p *process) openRoot() {
 	cfg, machine := p.engineConfig(), group.NewMachine(p.c.app, group.Root)
 	cfg.Self, cfg.Machine = views.Member{Node: p.id, Incarnation: p.incarnation}, machine
 	cfg.RingBytes, cfg.Logger = p.c.rootRing, p.logger()
+	machine.Formats = p.installed
+	machine.ValidateEntry = registry.Validate
 	cfg.Join = p.joins
 	if p.c.reportsDisks {
 		cfg.OtherDisks = p.otherDisks

@@ -18,6 +18,7 @@ import (
 	"dfs/internal/leaf/landmark"
 	"dfs/internal/linux/clock"
 	"dfs/internal/node/rebalance"
+	"dfs/internal/node/upgrade"
 	"dfs/internal/streams/hub"
 	"dfs/shards"
 	"dfs/shards/group"
@@ -32,6 +33,7 @@ type machine struct {
 	id     ids.NodeID
 	stores map[ids.Group]*store // nil on a client
 	shelf
+	installation
 	keyFiles    *keyFiles // nil unless the run rotates keys
 	joins       bool      // the node is not among those that form the root group
 	incarnation uint32
@@ -71,12 +73,13 @@ type process struct {
 	placement *rebalance.Controller
 	mux       *mux.Mux
 	root      *replica
-	replicas  []*replica // the running ones, including root
-	view      views.View // of the root group
-	editing   bool       // editLayout is under way
-	hub       *hub.Hub   // nil unless the node serves streams
-	keys      *keyHost   // nil unless the run rotates keys
-	skips     int        // calls of Fence that have skipped a group
+	replicas  []*replica         // the running ones, including root
+	view      views.View         // of the root group
+	editing   bool               // editLayout is under way
+	hub       *hub.Hub           // nil unless the node serves streams
+	keys      *keyHost           // nil unless the run rotates keys
+	finalizer *upgrade.Finalizer // nil unless the run has upgrades
+	skips     int                // calls of Fence that have skipped a group
 
 	held map[ids.NodeID][][]byte // see holdMessages
 
@@ -119,7 +122,7 @@ func (m *machine) start() {
 		OnFenced: func(err error) { p.fenced = err; p.wake() }, Query: fsstore.Query, Fences: fenceRegistry{p},
 		Logger: p.logger(), ImportBytes: c.importBytes,
 		Seen: m.seen, GivenUp: func() hlc.Timestamp { return p.registry.GivenUp() },
-		Monotonic: c.now, Scheduler: p.scheduler(),
+		Monotonic: c.now, Scheduler: p.scheduler(), Formats: m.installed, Promised: m.Promised,
 	})
 	if m.id.IsClient() {
 		known := c.registry

@@ -27,9 +27,10 @@ const settleTime = time.Minute
 type scenario struct {
 	*cluster
 	*history
-	world      *world   // nil unless the run has objects
-	tenancy    *tenancy // nil unless the run has leases
-	reaping    *reaping // nil unless the run has open files
+	world      *world    // nil unless the run has objects
+	tenancy    *tenancy  // nil unless the run has leases
+	reaping    *reaping  // nil unless the run has open files
+	upgrades   *upgrades // nil unless the machines change their releases
 	seed       uint64
 	duration   time.Duration // of the first phase, as planned
 	end        time.Duration // of the first phase; removeQuorum or hideGroup may postpone it
@@ -205,7 +206,7 @@ func (s *scenario) unsettled(done func(*mount) bool) error {
 	if moves := registry.layout.Moves; len(moves) > 0 {
 		return fmt.Errorf("the moves %+v are not over", moves)
 	}
-	if err := errors.Join(s.unplanned(), s.disaster.unsettled(), s.reaping.unsettled()); err != nil {
+	if err := errors.Join(s.unplanned(), s.disaster.unsettled(), s.reaping.unsettled(), s.upgrades.unsettled()); err != nil {
 		return err
 	}
 	if s.world != nil && s.world.unsettled() != nil {

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -238,21 +239,21 @@ type machine struct {
 }
 
 func (m machine) Apply(
-	w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
+	f dataformat.Format, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
 	if kind := m.store.delivery.refusal(sub, op); kind != errs.OK {
 		return kind, nil
 	}
 	m.store.StoredBytes.Add(int64(data.Len))
-	return m.Machine.Apply(w, sub, at, op, data)
+	return m.Machine.Apply(f, w, sub, at, op, data)
 }
 
-func (m machine) Share(w index.Writer, at hlc.Timestamp, op []byte, source, names index.Reader) (errs.Kind, []byte) {
+func (m machine) Share(f dataformat.Format, w index.Writer, at hlc.Timestamp, op []byte, source, names index.Reader) (errs.Kind, []byte) {
 	clone, _ := contents.DecodeCloneFrom(op)
 	if kind := m.store.delivery.refusal(m.store.DataShard(clone.Footprint().Written), op); kind != errs.OK {
 		return kind, nil
 	}
-	return m.Machine.Share(w, at, op, source, names)
+	return m.Machine.Share(f, w, at, op, source, names)
 }
 
 // Sync implements vfs.Writer.

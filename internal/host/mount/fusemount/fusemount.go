@@ -1,6 +1,7 @@
 package fusemount
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -239,8 +240,8 @@ func (h *Host) Mounted() bool { return h.server.Load().Mounted() }
 func (h *Host) Pause(ctx context.Context) error { return h.server.Load().Pause(ctx) }
 
 // HandOver implements mount.Host.
-func (h *Host) HandOver() (*mount.Upgrade, error) {
-	from, err := h.server.Swap(nil).HandOver()
+func (h *Host) HandOver(handover int) (*mount.Upgrade, error) {
+	from, err := h.server.Swap(nil).HandOver(cmp.Or(handover, fusefs.HandoverFormat))
 	if err != nil {
 		return nil, err
 	}
@@ -290,8 +291,8 @@ func (h *Host) UnmountIfIdle() error {
 	return nil
 }
 
-// Format implements mount.Host.
-func (*Host) Format() int { return fusefs.HandoverFormat }
+// Handovers implements mount.Host.
+func (*Host) Handovers() []int { return fusefs.Handovers() }
 
 // Stats implements mount.Host.
 func (h *Host) Stats() mount.Stats {

@@ -1,0 +1,32 @@
+package router
+
+import (
+	"dfs/internal/leaf/dataformat"
+	"dfs/shards/group"
+)
+
+// UseFormat tells the router that the cluster has activated a format. The router also learns of formats
+// from its gateways. UseFormat ignores an earlier format, and does not block.
+func (r *Router) UseFormat(f dataformat.Format) {
+	for known := r.format.Load(); uint32(f) > known && !r.format.CompareAndSwap(known, uint32(f)); {
+		known = r.format.Load()
+	}
+}
+
+// Format returns the newest format whose operations and rules the router's user may use. That is the
+// active format, or the newest format of this binary if the cluster is ahead, which only a client can
+// observe. The result never decreases. Format does not block.
+func (r *Router) Format() dataformat.Format {
+	formats := r.cfg.Formats
+	return min(max(dataformat.Format(r.format.Load()), formats.Oldest), formats.Newest)
+}
+
+// format returns the active format, as far as the gateway knows.
+func (s *session) format() dataformat.Format { return max(s.router.Format(), s.replica.Format()) }
+
+// knows reports whether the format of the peer has the operation of c (RT13). If not, the peer must assume
+// that anything in the subgroup has changed. A client of an earlier release could not decode the operation,
+// and would keep the pages and names that the operation has changed.
+func (t *tracker) knows(c group.Change) bool {
+	return t.format >= t.replica.Format() || t.replica.Application().Validate(t.format, c.Sub, c.Op) == nil
+}

@@ -1,0 +1,78 @@
+package router_test
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/dataformat"
+	"dfs/internal/leaf/errs"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/router"
+	"dfs/shards/router/routertest"
+)
+
+// RT12: a router that claims a format is not served until the gateway's node has promised that format.
+func TestFormatNeedsPromise(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const next = dataformat.Current + 1
+		formats := dataformat.Range{Oldest: dataformat.Oldest, Newest: next}
+		var promised atomic.Uint32
+		promised.Store(uint32(dataformat.Current))
+		c := routertest.New(t, routertest.Config{
+			App: fsmachine.Machine{}, Shards: 1, Groups: 1,
+			Router: router.Config{
+				Formats: formats, Promised: func() dataformat.Format { return dataformat.Format(promised.Load()) },
+			},
+			AdjustEngine: func(c *shards.Config) { c.Machine.(*group.Machine).Formats = formats },
+		})
+		early := c.Router(2)
+		early.UseFormat(next)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if _, err := early.Foreground().Submit(ctx, 1, appendOp, []byte("x"), plain); !errors.Is(err, errs.Interrupted) {
+			t.Errorf("an operation of a format that was not promised: %v", err)
+		}
+		if f := c.Replica(group.First).Format(); f != dataformat.Current {
+			t.Errorf("the group has format %d", f)
+		}
+		promised.Store(uint32(next))
+		do(t, early, 1, appendOp, []byte("x"))
+		do(t, c.Router(3), 1, appendOp, []byte("x"))
+		if own, other := c.Replica(group.First).Format(), c.Router(3).Format(); own != next || other != next {
+			t.Errorf("the group has format %d, and another router %d", own, other)
+		}
+	})
+}
+
+// G22: a malformed operation fails at the gateway, and costs neither the group nor the lane anything.
+func TestMalformedOperation(t *testing.T) {
+	c := newCluster(t, nil)
+	r, _ := connectClient(t, c, funcGuard(func(router.Request) (router.Permit, error) { return router.Permit{}, nil }))
+	bad := must(r.Foreground().Submit(t.Context(), 1, []byte{0x3f, 1, 2}, nil, plain))
+	do(t, r, 1, appendOp, []byte("data"))
+	if _, err := bad.Wait(t.Context()); errs.KindOf(err) != errs.Invalid {
+		t.Errorf("a malformed operation: %v", err)
+	}
+}
+
+// GR10: a subgroup keeps its rules in a move, although neither its new group nor that group's node has heard of them.
+func TestFormatFollowsMove(t *testing.T) {
+	const next = dataformat.Current + 1
+	formats := dataformat.Range{Oldest: dataformat.Oldest, Newest: next}
+	c := routertest.New(t, routertest.Config{
+		App: fsmachine.Machine{}, Shards: 1, Groups: 2, Router: router.Config{Formats: formats},
+		AdjustEngine: func(c *shards.Config) { c.Machine.(*group.Machine).Formats = formats },
+	})
+	c.Router(3).UseFormat(next)
+	do(t, c.Router(3), 1, appendOp, []byte("x"))
+	c.Move(2, 1)
+	if f := c.Replica(2).Format(); f != next {
+		t.Errorf("the destination has format %d", f)
+	}
+}
