@@ -41,7 +41,7 @@ type SubmitOptions struct {
 // with NoWait errs.Busy.
 func (n *Node) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions) (*Call, error) {
 	if err := n.cfg.validate(sub, op, len(data)); err != nil { // G22
-		return nil, errs.Wrap(errs.Invalid, err, "refuse an operation")
+		return nil, errs.Wrap(errs.Invalid, undecodable(err), "refuse an operation")
 	}
 	for {
 		call, retry, err := n.trySubmit(sub, op, data, opts)

@@ -12,17 +12,20 @@ import (
 )
 
 // ErrUndecodable is part of the error with which a replica halts before an operation or a state that it does
-// not understand (G22). The kind of that error is errs.NotSupported.
+// not understand (G22). The kind of that error is errs.NotSupported. Submit refuses such an operation with
+// ErrUndecodable too, and the kind errs.Invalid.
 //
 // Suppose that a newer release has added a way to delete files. If an older replica failed the new operation
 // and went on, that replica would list a file that its peers have deleted. So the replica stops with its log
 // intact, and applies the operation once a binary that knows the operation replays the log.
 var ErrUndecodable = errors.New("this binary cannot decode it")
 
+// undecodable returns ErrUndecodable with the text of cause. It drops the kind of cause, which might start a repair.
+func undecodable(cause error) error { return fmt.Errorf("%w: %v", ErrUndecodable, cause) }
+
 // halt returns the error for an operation or a state that the machine has refused with cause.
 func halt(what string, cause error) error {
-	why := fmt.Errorf("%w: %v", ErrUndecodable, cause) // the kind of cause must not start a repair
-	return hint.Add(errs.Wrap(errs.NotSupported, why, "the replica has halted at %s", what),
+	return hint.Add(errs.Wrap(errs.NotSupported, undecodable(cause), "the replica has halted at %s", what),
 		"its data is intact. Install the release that the other nodes run; dfs upgrade status there shows it")
 }
 

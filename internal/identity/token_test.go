@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 )
 
@@ -121,6 +122,7 @@ func TestJoin(t *testing.T) {
 		Cluster: "photos", Node: 4, Certificate: cert.Raw,
 		Authority: a.Cert.Raw, AuthorityKey: must[[]byte](t)(EncodeAuthorityKey(a)),
 		Nodes: []Peer{{1, "10.0.0.1:7940", false}, {4, "10.0.0.4:7940", true}}, Shards: 4, Replicas: 3,
+		Format: dataformat.Current,
 	}
 	got, err := reply.Check(a.Fingerprint(), priv)
 	if err != nil || !got.Key.Equal(a.Key) {

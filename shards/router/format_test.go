@@ -50,14 +50,14 @@ func TestFormatNeedsPromise(t *testing.T) {
 	})
 }
 
-// G22: a malformed operation fails at the gateway, and costs neither the group nor the lane anything.
+// G22: a malformed operation fails like any other refused operation, and the group goes on.
 func TestMalformedOperation(t *testing.T) {
 	c := newCluster(t, nil)
 	r, _ := connectClient(t, c, funcGuard(func(router.Request) (router.Permit, error) { return router.Permit{}, nil }))
 	bad := must(r.Foreground().Submit(t.Context(), 1, []byte{0x3f, 1, 2}, nil, plain))
 	do(t, r, 1, appendOp, []byte("data"))
-	if _, err := bad.Wait(t.Context()); errs.KindOf(err) != errs.Invalid {
-		t.Errorf("a malformed operation: %v", err)
+	if result := must(bad.Wait(t.Context())); result.Kind != errs.Invalid {
+		t.Errorf("a malformed operation: %v", result.Kind)
 	}
 }
 

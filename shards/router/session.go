@@ -2,6 +2,7 @@ package router
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -63,9 +64,9 @@ type backlog struct {
 
 // A submission is an operation on its way into the engine.
 type submission struct {
-	request *request
-	op      []byte
-	due     time.Duration // if not 0, op waits until Config.Monotonic reaches this time
+	request  *request
+	op, data []byte
+	due      time.Duration // if not 0, op waits until Config.Monotonic reaches this time
 }
 
 // reserve accounts for a request of the peer, and reports whether it is within the limits.
@@ -216,7 +217,7 @@ func (s *session) handle(q *request) {
 		s.router.cfg.Logger.Warn("the clock of a router is too far ahead", "origin", s.origin, "err", err)
 		s.end()
 	case q.verb == verbSubmit:
-		s.submit(q, s.seal(q))
+		s.submit(s.seal(q))
 	case q.verb == verbControl:
 		s.control(q)
 	case s.mayLackFences(q):
@@ -236,25 +237,37 @@ func (s *session) handle(q *request) {
 	}
 }
 
-// seal returns the encoded envelope of an operation. It has nothing to do with the seal of a move.
+// seal puts an operation into its envelope. It has nothing to do with the seal of a move.
 //
 // If the Guard or the check for disk space refuses the operation, the envelope carries the refusal
 // instead. The gateway must not answer by itself, because the request may be a repetition of an
 // operation that has taken effect through another gateway. Only the group can tell, and it then
 // returns the first result (RT1).
-func (s *session) seal(q *request) []byte {
+func (s *session) seal(q *request) submission {
+	err := q.refusal
+	if err == nil {
+		err = s.admit(q, q.envelope.Op)
+	}
+	if err != nil {
+		return submission{request: q, op: s.refusal(q, err)}
+	}
+	e := s.envelope(q)
+	return submission{request: q, op: e.Encode(), data: q.data}
+}
+
+// envelope completes the envelope of q with what only the gateway may decide.
+func (s *session) envelope(q *request) group.Envelope {
 	e := q.envelope
 	e.Origin = s.origin
 	e.Format = max(q.format, s.format())
-	err := q.refusal
-	if err == nil {
-		err = s.admit(q, e.Op)
-	}
-	if err != nil {
-		e.Refusal = errs.KindOf(err)
-		e.Op = nil
-		q.data = q.data[:0]
-	}
+	return e
+}
+
+// refusal returns the encoded envelope that makes the operation of q fail with the kind of err.
+func (s *session) refusal(q *request, err error) []byte {
+	e := s.envelope(q)
+	e.Refusal = errs.KindOf(err)
+	e.Op = nil
 	return e.Encode()
 }
 
@@ -274,12 +287,12 @@ func (s *session) control(q *request) {
 	if err := s.admit(q, q.key); err != nil {
 		s.respond(q, failure(err))
 	} else {
-		s.submit(q, q.key)
+		s.submit(submission{request: q, op: q.key, data: q.data})
 	}
 }
 
-func (s *session) submit(q *request, op []byte) {
-	next := submission{request: q, op: op}
+func (s *session) submit(next submission) {
+	q := next.request
 	if s.guard() != nil && s.replica.ShouldDelay(s.origin, q.sub, q.envelope.Op) {
 		s.warnOfOverhead("they have nearly used up its share of the disks")
 		next.due = s.router.cfg.Monotonic() + overheadDelay // from now, so that the delays in a lane do not add up
@@ -310,7 +323,10 @@ func (s *session) drain(b *backlog) {
 		}
 		q := next.request
 		opts := shards.SubmitOptions{Admitted: true, Corked: q.corked, NoWait: true}
-		call, err := s.replica.Engine.Submit(context.Background(), q.sub, next.op, q.data, opts)
+		call, err := s.replica.Engine.Submit(context.Background(), q.sub, next.op, next.data, opts)
+		if errors.Is(err, shards.ErrUndecodable) && q.verb == verbSubmit { // a refusal like any other; see seal
+			call, err = s.replica.Engine.Submit(context.Background(), q.sub, s.refusal(q, err), nil, opts)
+		}
 		if retry := shards.RetryAfter(err); retry != nil {
 			s.router.cfg.Scheduler.Go(func() {
 				if s.router.wait(s.context(), retry) == nil {

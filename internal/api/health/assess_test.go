@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
@@ -57,6 +58,19 @@ func breakDisk(st *control.Status, id ids.NodeID, state string, ago time.Duratio
 	for _, g := range groups {
 		st.Groups[g].Members = slices.DeleteFunc(st.Groups[g].Members, func(m ids.NodeID) bool { return m == id })
 	}
+}
+
+// upgrade gives the first nodes a release with a new format.
+func upgrade(st *control.Status, nodes ids.NodeID) *control.Upgrade {
+	st.Upgrade = &control.Upgrade{Active: 35, Newest: 36}
+	for _, n := range st.Nodes {
+		build := dataformat.Build{Release: "0.1.0", Revision: "a", Formats: dataformat.Range{Oldest: 35, Newest: 35}}
+		if n.Node <= nodes {
+			build = dataformat.Build{Release: "0.2.0", Revision: "b", Formats: dataformat.Range{Oldest: 35, Newest: 36}}
+		}
+		st.Upgrade.Nodes = append(st.Upgrade.Nodes, control.NodeVersion{Node: n.Node, Running: true, Build: build})
+	}
+	return st.Upgrade
 }
 
 // backUp gives a cluster a backup of some age, which is late after five minutes.
@@ -241,6 +255,20 @@ func TestAssess(t *testing.T) {
 			backUp(st, time.Hour)
 			st.Phase = control.Waiting
 		}, "unavailable not-serving", "node 1 (h1) is waiting", ""},
+		"a replica has halted": {func(st *control.Status) { report(st, 3, ReplicaHalted) }, "degraded 1h0m0s replica-halted",
+			"the replica of group 2 on node 3 (h3) has halted before an operation that its binary cannot decode", "intact"},
+		"two of five nodes are upgraded": {func(st *control.Status) { upgrade(st, 2) }, "ok",
+			fine + "; an upgrade is half done: 0.2.0 (b) on nodes 1 and 2, 0.1.0 (a) on nodes 3, 4 and 5", ""},
+		"all nodes are upgraded": {func(st *control.Status) { upgrade(st, 5) }, "ok",
+			fine + "; an upgrade is not finalized: dfs upgrade finalize activates format 36", ""},
+		"an upgrade is finalized": {func(st *control.Status) { upgrade(st, 5).Active = 36 }, "ok", fine, ""},
+		"a finalization waits": {func(st *control.Status) {
+			u := upgrade(st, 4)
+			u.Finalizing = 36
+			u.Obstacles = []string{"node 5 runs 0.1.0"}
+		}, "degraded finalize-waiting", "the finalization of an upgrade is half done", "by itself"},
+		"an installed binary is too old": {func(st *control.Status) { upgrade(st, 5).Nodes[1].Installed.Problem = "no" },
+			"degraded binary-unusable", "the binary that is installed for node 2 (h2) could not start", "Do not restart"},
 		"a restore": {restore, "unavailable restoring", restoring, "run dfs backup restore again"},
 		"a node waits for a restore": {func(st *control.Status) { restore(st); st.Phase = control.Waiting },
 			"unavailable restoring", restoring, ""},

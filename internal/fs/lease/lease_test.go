@@ -32,7 +32,16 @@ type machine struct{ fsmachine.Machine }
 
 const declareLoss = "declare a loss"
 
-func (m machine) Apply(f dataformat.Format, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef) (errs.Kind, []byte) {
+func (m machine) Validate(f dataformat.Format, sub ids.Subgroup, op []byte) error {
+	if string(op) == declareLoss {
+		return nil
+	}
+	return m.Machine.Validate(f, sub, op)
+}
+
+func (m machine) Apply(
+	f dataformat.Format, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
+) (errs.Kind, []byte) {
 	if string(op) == declareLoss {
 		contents.DeclareLoss(w, at-1, at, namespace.MaxReserved)
 		return errs.OK, nil

@@ -16,6 +16,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tagged"
 	"dfs/internal/linux/clock"
+	"dfs/shards/group"
 	"dfs/versionlog/record"
 )
 
@@ -182,12 +183,23 @@ func TestOpenWithoutIntactState(t *testing.T) {
 	}
 }
 
+// G22: a recovery from disks does not give up a replica that only another binary can read.
+func TestSurveyOfLaterRelease(t *testing.T) {
+	s := openShelf(t)
+	header := record.Header{Kind: record.Op, Version: 1, Timestamp: 1}
+	writeLog(t, &s.GroupDir(1).Dir, record.Build(make([]byte, record.Size(1, 0)), header, []byte{1}))
+	if survey, err := s.dir.Survey(); errs.KindOf(err) != errs.NotSupported {
+		t.Fatalf("the survey is %+v, %v", survey, err)
+	}
+}
+
 // A recovery from disks uses the log of a replica whose state is damaged.
 func TestSurveyWithoutIntactState(t *testing.T) {
 	s := openShelf(t)
 	g := s.GroupDir(1)
 	header := record.Header{Kind: record.Op, Version: 1, Timestamp: 1}
-	writeLog(t, &g.Dir, record.Build(make([]byte, record.Size(1, 0)), header, []byte{1}))
+	op := group.Fence{Origin: 1, Mount: 1}.Encode()
+	writeLog(t, &g.Dir, record.Build(make([]byte, record.Size(len(op), 0)), header, op))
 	damageBoth(t, g.replicaFile().path)
 	survey, err := s.dir.Survey()
 	if c := survey.Copies[1]; err != nil || c.Last != 1 || !c.StateDamaged {

@@ -16,6 +16,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/shards"
 	"dfs/shards/group"
 )
 
@@ -89,7 +90,9 @@ func (d *Dir) Survey() (Survey, error) {
 		}
 		for _, g := range groups {
 			c, err := d.surveyReplica(e, g)
-			if err != nil {
+			if errors.Is(err, shards.ErrUndecodable) { // another binary can use the replica, so it is no loss
+				return s, errs.Wrap(errs.NotSupported, err, "examine %s", groupPath(e.root(), g))
+			} else if err != nil {
 				s.Notes = append(s.Notes, groupPath(e.root(), g)+" is unusable: "+err.Error())
 			} else if c.Last > s.Copies[g].Last {
 				s.Copies[g] = c
