@@ -155,14 +155,14 @@ func (f *fleet) cutPower() {
 	awaitProgress(f.t, "to be running before the power cut", f.writers) // no reload has cost a writer its file
 	all := upTo(len(f.All()))
 	f.kill(all...)
-	if err := f.disk.Pull(); err != nil {
-		f.t.Fatal(err)
-	}
 	for _, l := range f.writers {
 		l.kill()
 		l.survived = false
 	}
 	f.stop(all...) // removes the stale mounts
+	if err := f.disk.Pull(); err != nil {
+		f.t.Fatal(err)
+	}
 	waitFor(f.t, "the disk to be unused", func() bool { return f.disk.Unmount() == nil })
 	if err := f.disk.Mount(); err != nil {
 		f.t.Fatal(err)
@@ -295,7 +295,7 @@ func (f *fleet) finalize(old dataformat.Format) {
 	f.run(3, 7, "status", "could not start")
 	f.awaitHealth(health.BinaryUnusable)
 	f.stop(3)
-	f.run(3, 1, "node", "no way back")
+	f.run(3, 3, "node", "no way back")
 	if !bytes.Equal(f.identities(), before) {
 		f.t.Error("the old release has changed an identity")
 	}

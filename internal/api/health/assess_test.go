@@ -258,7 +258,7 @@ func TestAssess(t *testing.T) {
 		"a replica has halted": {func(st *control.Status) { report(st, 3, ReplicaHalted) }, "degraded 1h0m0s replica-halted",
 			"the replica of group 2 on node 3 (h3) has halted before an operation that its binary cannot decode", "intact"},
 		"two of five nodes are upgraded": {func(st *control.Status) { upgrade(st, 2) }, "ok",
-			fine + "; an upgrade is half done: 0.2.0 (b) on nodes 1 and 2, 0.1.0 (a) on nodes 3, 4 and 5", ""},
+			fine + "; an upgrade is half done: 0.2.0 (b) on the nodes 1, 2, and 0.1.0 (a) on the nodes 3, 4, 5", ""},
 		"all nodes are upgraded": {func(st *control.Status) { upgrade(st, 5) }, "ok",
 			fine + "; an upgrade is not finalized: dfs upgrade finalize activates format 36", ""},
 		"an upgrade is finalized": {func(st *control.Status) { upgrade(st, 5).Active = 36 }, "ok", fine, ""},

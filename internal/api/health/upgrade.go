@@ -37,7 +37,7 @@ func PendingUpgrade(u *control.Upgrade) string {
 	for _, b := range builds {
 		parts = append(parts, fmt.Sprintf("%s on %s", b.Version(), ids.Names(runs[b])))
 	}
-	return "an upgrade is half done: " + strings.Join(parts, ", ")
+	return "an upgrade is half done: " + strings.Join(parts, ", and ")
 }
 
 func (c cluster) upgradeFaults() (faults []control.Fault) {

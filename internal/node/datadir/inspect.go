@@ -22,6 +22,7 @@ import (
 	"dfs/nvm"
 	"dfs/shards"
 	"dfs/shards/group"
+	"dfs/shards/registry"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
 	"dfs/views"
@@ -222,8 +223,10 @@ func (i *Inspection) replay(x *index.Index) error {
 	if err != nil {
 		return err
 	}
+	machine := group.NewMachine(fsmachine.Machine{}, d.Group)
+	machine.ValidateEntry = registry.Validate
 	engine, err := shards.New(shards.Config{
-		Machine:   group.NewMachine(fsmachine.Machine{}, d.Group),
+		Machine:   machine,
 		Self:      views.Member{Node: i.id.Node},
 		Nodes:     peersOf(i.id.Members),
 		Shards:    i.id.Shards,
