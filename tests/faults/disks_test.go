@@ -461,7 +461,7 @@ func TestLastCopyOnFailedDisk(t *testing.T) {
 	}
 	s.dfs(1, "disk", "remove", d.Path, "--force")
 	s.awaitDisks("the loss", func(o control.Disk) bool { return o.Path != d.Path })
-	s.must(errors.Join(d.Unmount(), d.Mount()))
+	s.must(errors.Join(d.Unmount(), d.Remount()))
 	if out, err := s.try(1, "disk", "add", d.Path); err == nil || !strings.Contains(out, "may have the last copy") {
 		t.Errorf("adding the disk again: %v: %s", err, out)
 	}

@@ -164,7 +164,7 @@ func (f *fleet) cutPower() {
 		f.t.Fatal(err)
 	}
 	waitFor(f.t, "the disk to be unused", func() bool { return f.disk.Unmount() == nil })
-	if err := f.disk.Mount(); err != nil {
+	if err := f.disk.Remount(); err != nil {
 		f.t.Fatal(err)
 	}
 	f.restart(all...)
@@ -283,9 +283,9 @@ func (f *fleet) finalize(old dataformat.Format) {
 	f.run(3, 0, "upgrade finalize", "active already")
 	f.expectMode(0o755, 2)
 	// The old client previews by the old rules, and its batches are applied by those rules.
-	if modes := f.link(laggingClient); f.StandIn && !slices.Contains(modes, 0o777) {
-		f.t.Errorf("the old client has made symlinks with the modes %v, so it has previewed none", modes)
-	}
+	waitFor(f.t, "the old client to preview a symlink", func() bool { // it does so only in a fast burst
+		return slices.Contains(f.link(laggingClient), 0o777) || !f.StandIn
+	})
 	f.checkFiles(f.path(4))
 	f.checkFiles(f.path(laggingClient))
 

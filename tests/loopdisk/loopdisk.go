@@ -47,6 +47,17 @@ func run(name string, args ...string) error {
 	return nil
 }
 
+// Remount mounts a disk afresh that Unmount has unmounted, as after a restart of the machine.
+//
+// A mount namespace that another test has created meanwhile has a copy of the old mount, and Mount would get the same
+// filesystem again, even after Pull. The removal of the mount point detaches such copies.
+func (d *Disk) Remount() error {
+	if err := errors.Join(os.Remove(d.Path), os.Mkdir(d.Path, 0o755)); err != nil {
+		return err
+	}
+	return d.Mount()
+}
+
 // Mount mounts the disk again.
 func (d *Disk) Mount() error {
 	err := run("mount", "-o", "loop", d.Path+".img", d.Path)
