@@ -29,7 +29,7 @@ SOAK_SEEDS ?= 100000
 SEED ?= $(DFS_SEED)
 BENCHTIME ?= 1s
 CUTS ?= 3
-JOBS ?= $(if $(LONG),,fabric cluster groups nvm power)
+JOBS ?= $(if $(LONG),,fabric cluster power)
 CYCLES ?= 50
 HISTORIES ?= 50
 ROUNDS ?= 6
@@ -107,7 +107,7 @@ long: build runner ## the long tests that no other target runs, SIDE_BY_SIDE=3 a
 check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, systemd, model, faults, fuzz, ui, csi and lab
 
 # The pure cores have nothing that could race.
-CONCURRENT = ./examples/... $(if $(LONG),./tests/bench/... ./cmd/... ./internal/backup/...) ./internal/api/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/lease/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./internal/fs/restore/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/host/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
+CONCURRENT = ./examples/... $(if $(LONG),./tests/bench/... ./cmd/... ./internal/backup/... ./internal/fs/restore/...) ./internal/api/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/lease/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/host/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
 
 # Nor have these tests, which take minutes under the race detector: each makes one call at a time,
 # on thousands of inputs or a huge one. The targets test and long run them.
@@ -117,7 +117,7 @@ SEQUENTIAL := CallsBoundLongPaths CrashAtEveryOperation CrashDuringCompaction Cr
 sequential_tests = ^Test($(shell tr ' ' '|' <<<'$(SEQUENTIAL)'))$$
 
 # By default the race detector delays every exit by a second, and the scripts run hundreds of commands.
-race: prepare-race build ## tests of the packages with goroutines under the race detector; LONG= omits the long ones, cmd and backup
+race: prepare-race build ## tests of the packages with goroutines under the race detector; LONG= omits the long ones, cmd, backup and restore
 	@scripts/prepare fuse programs servers $(if $(LONG),minio)
 	DFS_BINARY=$(CURDIR)/bin/dfs GORACE="atexit_sleep_ms=0 $$GORACE" CGO_ENABLED=1 \
 		$(gotest) -race -short -timeout 15m -skip '$(sequential_tests)$(if $(LONG),,|$(long_tests))' $(CONCURRENT)
@@ -276,7 +276,7 @@ peers: build ## benchmarks against other systems: PEERS="etcd filesystems zookee
 	@scripts/prepare $(if $(filter-out filesystems,$(PEERS)),peers) $(if $(filter filesystems,$(PEERS)),fuse filesystems)
 	set -e; for peer in $(PEERS); do go -C tests/peers run ./$$peer $(FLAGS); done
 
-lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster groups nvm power" CUTS=3; LONG= omits siw
+lab: ## RDMA and persistent memory, in a virtual machine: JOBS="fabric siw cluster groups nvm power" CUTS=3; LONG= omits siw, groups and nvm
 	@scripts/prepare go git cc lab
 	$(MAKE) --no-print-directory lab-programs
 	CUTS=$(CUTS) tests/lab/run $(JOBS)

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/backup/archive"
 	"dfs/internal/cli/describe"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -88,9 +89,8 @@ func (e *env) restoreBackup(cmd *cobra.Command, args []string, f archiveFlags, a
 	if err := im.CheckNotTorn(); err != nil && at == "" {
 		return to.withState(ctx, err)
 	}
-	if u := st.Upgrade; u == nil || u.Active < im.Format {
-		err := errs.New(errs.NotSupported, "the backup has data format %d, which is not active in this cluster", im.Format)
-		return to.withState(ctx, hint.Add(err, "upgrade all nodes, and run dfs upgrade finalize; see: dfs upgrade status"))
+	if err := checkRestorable(ctx, st.Data, im.Format); err != nil {
+		return to.withState(ctx, err)
 	}
 	result, err := im.Restore(ctx, to)
 	r.bar.clear()
@@ -99,6 +99,17 @@ func (e *env) restoreBackup(cmd *cobra.Command, args []string, f archiveFlags, a
 	}
 	return e.reportBackupResult(im, result, "restored", f.asJSON,
 		"the cluster serves all other files, and reading these fails; see: dfs lost")
+}
+
+// checkRestorable fails unless a backup's format is active in the cluster of a node. Otherwise a node that is
+// downgraded later would get rows that it does not understand.
+func checkRestorable(ctx context.Context, data string, f dataformat.Format) error {
+	u, err := control.DescribeUpgrade.Call(ctx, data, rpc.None{})
+	if err == nil && u.Active < f {
+		err = hint.Add(errs.New(errs.NotSupported, "the backup has data format %d, which is not active in this cluster", f),
+			"upgrade all nodes, and run dfs upgrade finalize; see: dfs upgrade status")
+	}
+	return err
 }
 
 func (e *env) cancelRestore(ctx context.Context, data string) error {
