@@ -50,6 +50,7 @@ Options for -o, separated by commas, are those that mount(8) has for every files
   fg                    fail if no node answers within timeout; the default for dfs mount
   timeout=30s           how long fg waits for the cluster; 0 waits forever
   soft=30s              fail with EIO after this long without a quorum; omit to wait
+  metrics=HOST:PORT     serve Prometheus metrics there, unencrypted
   remount               change the options of a mount; open files stay valid
   cache=, leases=, history=, log_level=                   as in dfs node --help`
 
@@ -228,7 +229,7 @@ func startClient(ctx context.Context, c client.Config, f *mountFlags) error {
 	if err != nil {
 		return err
 	}
-	log, err := os.OpenFile(filepath.Join(c.Data, client.LogName), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	log, err := os.OpenFile(filepath.Join(c.Data, control.ClientLogName), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return errs.Wrap(errs.IO, err, "open the log of the client")
 	}

@@ -47,6 +47,12 @@ func defaultNode() (string, error) {
 	if here, err := mountcall.ResolveDir("."); err == nil && filepath.IsAbs(here.Mount.Source) {
 		return here.Mount.Source, nil
 	}
+	return onlyNode()
+}
+
+// onlyNode returns the data directory of the only node mounted on this machine, or else of the only client. It never
+// blocks.
+func onlyNode() (string, error) {
 	nodes, err := mountedNodes()
 	if err != nil {
 		return "", err

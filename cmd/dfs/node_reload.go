@@ -14,7 +14,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"dfs/internal/api/control"
-	"dfs/internal/client"
 	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -100,7 +99,8 @@ func (e *env) awaitReload(ctx context.Context, data string, before *control.Stat
 		if err != nil && errors.Is(syscall.Kill(before.PID, 0), syscall.ESRCH) {
 			err := errs.New(errs.Unavailable, "the new binary exited, and the files that were open are invalid")
 			if before.Client != nil {
-				return nil, hint.Add(err, "its log says why: less %s", hint.Quote(filepath.Join(data, client.LogName)))
+				log := filepath.Join(data, control.ClientLogName)
+				return nil, hint.Add(err, "its log says why: less %s", hint.Quote(log))
 			}
 			return nil, hint.Add(err, "its log says why%s", systemd.Local.Choose(data, ": journalctl -u dfs", ""))
 		}

@@ -187,7 +187,7 @@ func newRoot(e *env) *cobra.Command {
 		newQuota(e), newCheck(e), newScrub(e), newWatch(e), newDump(e), newVersion(e), newManual())
 	root.AddCommand(newLog(e), newDiff(e), newRestore(e), newPurge(e), newBisect(e))
 	root.AddCommand(newMount(e), newClient(e), newKeys(e), newUpgrade(e), newReplicate(e), newUI(e))
-	root.AddCommand(newSnapshot(e), newDu(e), newLost(e), newBackup(e))
+	root.AddCommand(newSnapshot(e), newDu(e), newLost(e), newBackup(e), newDebug(e))
 	return root
 }
 

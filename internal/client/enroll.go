@@ -13,9 +13,6 @@ import (
 	"dfs/internal/leaf/hint"
 )
 
-// LogName is the file in the data directory that receives the output of a mount in the background.
-const LogName = "log"
-
 // DefaultData returns the default data directory of the client that mounts at an absolute path. The
 // names are distinct and need no quoting in /etc/fstab: /mnt/my-data becomes mnt-my%2Ddata.
 func DefaultData(mount string) (string, error) {

@@ -85,6 +85,7 @@ func (p *process) pause(r *restartRequest) (paused bool, err error) {
 			err = hint.Add(errs.New(errs.ReadOnly, "the client was admitted with a read-only token"), "add the option ro")
 		}
 		if err == nil && reflect.DeepEqual(next.Config, p.cfg.Config) && next.Flags == p.cfg.Flags {
+			p.resumeMetrics()
 			return false, nil
 		}
 	case p.opts.Reload == nil:
@@ -109,6 +110,12 @@ func (p *process) pause(r *restartRequest) (paused bool, err error) {
 
 // reconfigure gives the kernel the flags of c, and makes c the configuration of the next incarnation.
 func (p *process) reconfigure(c Config) error {
+	if c.Metrics != p.cfg.Metrics {
+		if err := p.serveMetrics(c.Metrics); err != nil {
+			return err
+		}
+	}
+	defer p.resumeMetrics() // at the address of whichever configuration then applies
 	if err := mountpoint.Remount(c.Mount, p.mountFlags(c)); err != nil {
 		return err
 	}

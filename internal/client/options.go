@@ -19,7 +19,7 @@ const DefaultTimeout = 30 * time.Second
 
 // Config configures a client mount.
 type Config struct {
-	// Config holds the settings that clients share with nodes: Data, Mount, Memory and those of the mount.
+	// Config holds the settings that clients share with nodes: Data, Mount, Memory, Metrics and those of the mount.
 	config.Config
 	// Flags are the options that every filesystem has. They take the place of Suid, Dev and Atime.
 	Flags mountpoint.Flags
@@ -117,6 +117,8 @@ func (c *Config) setValue(name, value string) (known bool, err error) {
 		c.Leases = value
 	case "history":
 		c.History = value
+	case "metrics":
+		c.Metrics = value
 	case "log_level":
 		c.LogLevel = value
 	case "cache":

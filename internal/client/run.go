@@ -17,6 +17,7 @@ import (
 	"dfs/internal/client/dial"
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/host/diagnostics"
 	"dfs/internal/host/mount"
 	"dfs/internal/host/mount/fusemount"
 	"dfs/internal/leaf/errs"
@@ -64,6 +65,7 @@ func (e RevokedError) Unwrap() error { return e.error }
 type process struct {
 	opts    Options
 	log     *slog.Logger
+	recent  *diagnostics.Log // the end of log
 	clock   *clock.Clock
 	started time.Time
 	stop    context.CancelFunc
@@ -72,7 +74,8 @@ type process struct {
 
 	restarts chan restartRequest
 	host     *fusemount.Host
-	ready    func() // calls opts.Ready once for each binary; only for the goroutine of Run
+	endpoint endpoint // only for the goroutine of Run
+	ready    func()   // calls opts.Ready once for each binary; only for the goroutine of Run
 
 	mu      sync.Mutex
 	cfg     Config // changes only on the goroutine of Run
@@ -106,14 +109,22 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	wall := clock.New(clock.Machine(time.Now), clock.State{})
+	recent := new(diagnostics.Log)
 	p := &process{
-		cfg: c, opts: o, log: lograte.Limit(o.Logger).With("client", data.State.Client.ClientNumber()),
+		cfg: c, opts: o, recent: recent,
+		log:   lograte.Limit(recent.Tee(o.Logger)).With("client", data.State.Client.ClientNumber()),
 		clock: wall, started: wall.Time(), host: &fusemount.Host{Watchdog: o.Watchdog, Keeper: o.Keeper},
 		stop: stop, data: data, journal: journal, phase: control.Starting, restarts: make(chan restartRequest),
 	}
 	p.ready = sync.OnceFunc(o.Ready)
 	inherited, err := p.inherit()
 	if err != nil {
+		return err
+	}
+	defer p.serveMetrics("")
+	if inherited {
+		p.resumeMetrics()
+	} else if err := p.serveMetrics(c.Metrics); err != nil {
 		return err
 	}
 	api, err := control.Serve(c.Data, p.handler())

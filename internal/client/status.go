@@ -16,6 +16,7 @@ import (
 	"dfs/internal/client/dial"
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/host/diagnostics"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -29,9 +30,16 @@ import (
 // its own process.
 func (p *process) handler() rpc.Handler {
 	mux := rpc.Mux{}
-	control.Describe.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.Status, error) {
+	status := func(ctx context.Context) (*control.Status, error) {
 		st, _ := p.assess(ctx)
 		return st, nil
+	}
+	control.Describe.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.Status, error) { return status(ctx) })
+	control.Diagnose.Handle(mux, func(ctx context.Context, req control.DiagnosisRequest) (control.Diagnosis, error) {
+		p.mu.Lock()
+		self := diagnostics.Process{Program: p.opts.Program, Config: p.cfg.Config, Status: status, Log: p.recent}
+		p.mu.Unlock()
+		return self.Diagnose(ctx, req)
 	})
 	control.Stop.Handle(mux, func(context.Context, rpc.None) (none rpc.None, _ error) {
 		p.stop()

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/backup/shipper"
 	"dfs/internal/fs/changefeed"
 	"dfs/internal/fs/fsstore"
+	"dfs/internal/host/diagnostics"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -42,6 +43,8 @@ type controlAPI struct {
 	mount   *nodeMount
 	gate    *requestGate
 	log     *slog.Logger
+
+	diagnostics diagnostics.Process
 
 	// recovering is set until the gap after dfs node recover is recorded. History would lack it before.
 	recovering atomic.Bool
@@ -82,6 +85,7 @@ func (c *controlAPI) handler() rpc.Handler {
 	control.Describe.Handle(always, func(ctx context.Context, _ rpc.None) (*control.Status, error) {
 		return c.status(ctx)
 	})
+	control.Diagnose.Handle(always, c.diagnostics.Diagnose)
 	control.Stop.Handle(always, func(context.Context, rpc.None) (none rpc.None, _ error) {
 		c.stop()
 		return none, nil

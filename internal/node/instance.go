@@ -19,6 +19,7 @@ import (
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/host/config"
+	"dfs/internal/host/diagnostics"
 	"dfs/internal/host/mount"
 	"dfs/internal/host/smallfile"
 	"dfs/internal/leaf/buffers"
@@ -134,6 +135,10 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		data: n.data, members: n.members, mount: n.mount, log: n.log, gate: newRequestGate(),
 		stop: stop, leaves: make(chan lifecycleRequest), reloads: make(chan lifecycleRequest),
 	}
+	n.api.diagnostics = diagnostics.Process{
+		Program: n.opts.Program, Config: n.cfg, Status: n.api.status, Log: n.opts.recent,
+	}
+	n.members.ServeDiagnosis(n.api.diagnostics.Diagnose)
 	server, err := control.Serve(n.data.Path, n.api.handler())
 	if err != nil {
 		return err
@@ -141,7 +146,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 	n.cleanup.push("control socket", server.Close)
 	if metrics != nil {
 		c := &collector{status: n.api.status, accounts: n.api.accounts, mount: n.mount.stats}
-		n.cleanup.push("metrics", serveMetrics(metrics, c))
+		n.cleanup.push("metrics", c.serve(metrics))
 	}
 
 	survey, err := n.surveyDisks()

@@ -3,41 +3,18 @@ package node
 import (
 	"context"
 	"net"
-	"net/http"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"dfs/internal/api/control"
+	"dfs/internal/host/metrics"
 	"dfs/internal/host/mount"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/maintenance"
 )
-
-// metricsTimeout is the read and write timeout of a scrape.
-const metricsTimeout = 10 * time.Second
-
-// serveMetrics serves the Prometheus endpoint on l until stop is called.
-func serveMetrics(l net.Listener, c *collector) (stop func() error) {
-	registry := prometheus.NewRegistry()
-	registry.MustRegister(c,
-		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
-	server := &http.Server{Handler: mux, ReadTimeout: metricsTimeout, WriteTimeout: metricsTimeout}
-	var serving sync.WaitGroup
-	serving.Go(func() { _ = server.Serve(l) }) // ends with Close
-	return func() error {
-		err := server.Close()
-		serving.Wait()
-		return err
-	}
-}
 
 // collector derives Prometheus metrics from the node's status.
 type collector struct {
@@ -46,23 +23,22 @@ type collector struct {
 	mount    func() mount.Stats
 }
 
-func metric(name, help string, labels ...string) *prometheus.Desc {
-	return prometheus.NewDesc("dfs_"+name, help, labels, nil)
-}
+// serve serves the Prometheus endpoint on l until stop is called.
+func (c *collector) serve(l net.Listener) (stop func() error) { return metrics.Serve(l, c) }
+
+var metric = metrics.New
 
 var (
 	metricInfo = metric("node_info", "Always 1; the labels give the node ID, the cluster and the dfs version.",
 		"node", "cluster", "version")
 	metricServing = metric("serving",
 		"1 while the node serves requests, 0 while they block, for example without a quorum.")
-	metricLeases      = metric("leases", "Directories that the mount caches under a lease.")
-	metricRevocations = metric("lease_revocations_total", "Calls that have waited for a lease whose holder did not answer.")
-	metricDamaged     = metric("replicas_damaged", "Replicas on this node that are damaged and await a rebuild.")
-	metricView        = metric("view", "ID of the root group's view. It increases when a node comes or goes.")
-	metricMembers     = metric("members", "Members of the root group's view that are connected: the nodes that are up.")
-	metricNodes       = metric("nodes", "Nodes that belong to the cluster.")
-	metricConnected   = metric("peer_connected", "1 if there is a connection to the node.", "peer")
-	metricSlow        = metric("peer_slow",
+	metricDamaged   = metric("replicas_damaged", "Replicas on this node that are damaged and await a rebuild.")
+	metricView      = metric("view", "ID of the root group's view. It increases when a node comes or goes.")
+	metricMembers   = metric("members", "Members of the root group's view that are connected: the nodes that are up.")
+	metricNodes     = metric("nodes", "Nodes that belong to the cluster.")
+	metricConnected = metric("peer_connected", "1 if there is a connection to the node.", "peer")
+	metricSlow      = metric("peer_slow",
 		"1 while the node's link, disk or cpu is far slower than its peers'.", "peer", "cause")
 	metricDemoted  = metric("peer_demoted", "1 if a slow node is a learner, 0 if it is still in the view.", "peer")
 	metricLag      = metric("peer_lag_seconds", "How far a member or a demoted node is behind.", "peer")
@@ -82,24 +58,17 @@ var (
 	metricSnapshots = metric("snapshots", "Number of snapshots.")
 	metricCert      = metric("certificate_expiry_timestamp_seconds",
 		"Expiry of the node's certificate, which is renewed automatically.")
-	metricClockJump = metric("clock_jump_seconds", "Size of a jump of the system clock that the node has not followed.")
-	metricClockLead = metric("clock_lead_seconds", "How far timestamps are ahead of the corrected system clock.")
-	metricRequests  = metric("request_duration_seconds", "Latency of FUSE requests, by type.", "request")
-	metricFailed    = metric("requests_failed_total",
-		"FUSE requests that have failed for a reason other than the state of the files, by error.", "error")
 	allNodeMetrics = []*prometheus.Desc{
-		metricLeases, metricRevocations,
 		metricInfo, metricServing, metricView, metricMembers, metricNodes, metricConnected, metricPending, metricRing,
 		metricEnd, metricUnsynced, metricDisk, metricFree, metricReadable, metricMoving, metricRetained,
-		metricSnapshots, metricCert, metricRequests, metricSlow, metricDemoted, metricLag, metricClockJump,
-		metricClockLead, metricDamaged, metricFailed,
+		metricSnapshots, metricCert, metricSlow, metricDemoted, metricLag, metricDamaged,
 	}
 )
 
 // Describe implements prometheus.Collector.
 func (c *collector) Describe(out chan<- *prometheus.Desc) {
 	for _, d := range slices.Concat(
-		allNodeMetrics, healthMetrics, storageMetrics, placementMetrics, programMetrics, backupMetrics,
+		metrics.Common, allNodeMetrics, healthMetrics, storageMetrics, placementMetrics, programMetrics, backupMetrics,
 	) {
 		out <- d
 	}
@@ -114,20 +83,14 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 		out <- prometheus.NewInvalidMetric(metricServing, err)
 		return
 	}
-	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
-		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
-	}
-	counter := func(d *prometheus.Desc, v float64, labels ...string) {
-		out <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, v, labels...)
-	}
+	scrape := metrics.Scrape(out)
+	gauge := scrape.Gauge
+	counter := scrape.Counter
+	scrape.Common(st, c.mount())
 	gauge(metricInfo, 1, nodeLabel(st.Node), st.Cluster, st.Program)
 	blocked := st.Restoring || slices.ContainsFunc(st.Groups, blocksAll)
 	gauge(metricServing, boolValue(st.Phase == control.Serving && !blocked))
-	gauge(metricClockJump, st.Clock.Jump.Seconds())
-	gauge(metricClockLead, st.Clock.Lead.Seconds())
 	gauge(metricDamaged, float64(len(st.Damaged)))
-	gauge(metricLeases, float64(st.Leases.Held))
-	counter(metricRevocations, float64(st.Leases.Revocations))
 	gauge(metricView, float64(st.View))
 	up := slices.DeleteFunc(slices.Clone(st.Members), func(m control.Member) bool { return !m.Connected })
 	gauge(metricMembers, float64(len(up)))
@@ -160,20 +123,13 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 	c.collectReplication(st, gauge)
 	collectHealth(st, gauge)
-	collectLosses(st, gauge, counter)
+	collectLosses(st, scrape)
 	collectPlacement(st, gauge)
 	collectPrograms(st, gauge)
 	collectBackup(st, gauge)
 	collectScrub(st.Scrub, gauge, counter)
 	if st.Phase == control.Serving {
 		collectAccounts(c.accounts(ctx), gauge)
-	}
-	stats := c.mount()
-	for name, count := range stats.Failures {
-		counter(metricFailed, float64(count), name)
-	}
-	for _, r := range stats.Requests {
-		out <- prometheus.MustNewConstHistogram(metricRequests, r.Count, r.Total.Seconds(), r.Buckets, r.Name)
 	}
 }
 

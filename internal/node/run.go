@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/backup/store"
 	"dfs/internal/host/config"
+	"dfs/internal/host/diagnostics"
 	"dfs/internal/host/memlimit"
 	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
@@ -60,6 +61,8 @@ type Options struct {
 	// Opened, if set, is called when an incarnation has recovered its storage, before it waits for a
 	// quorum.
 	Opened func()
+
+	recent *diagnostics.Log // set by Run; it outlasts the incarnations
 }
 
 // A node that keeps restarting pauses between incarnations, after the first few.
@@ -92,6 +95,7 @@ func Run(ctx context.Context, c Config, o Options) (err error) {
 	} else {
 		memlimit.Set(c.Memory, 0)
 	}
+	o.recent = new(diagnostics.Log)
 	ready := o.Ready
 	o.Ready = onceReady(ready)
 	var repairs rootRepairs
@@ -161,10 +165,11 @@ func onceReady(ready func(Config)) func(Config) {
 
 // logger returns the logger for the configured level.
 func (o *Options) logger(c Config) *slog.Logger {
-	if o.Logger == nil {
-		return slog.New(slog.DiscardHandler)
+	out := slog.New(slog.DiscardHandler)
+	if o.Logger != nil {
+		out = o.Logger(c.Level())
 	}
-	return lograte.Limit(o.Logger(c.Level()))
+	return lograte.Limit(o.recent.Tee(out))
 }
 
 // runIncarnation opens, serves and closes the node once. tolerated is as in replicas.Repairs.

@@ -226,8 +226,12 @@ func mountOptions(c *csi.VolumeCapability, history string, readOnly bool) (strin
 	if readOnly {
 		options += ",ro"
 	}
-	if _, err := client.NewConfig("/data", "/mount", options, false); err != nil {
+	config, err := client.NewConfig("/data", "/mount", options, false)
+	if err != nil {
 		return "", invalid(fix, "%v", err)
+	}
+	if config.Metrics != "" { // the second volume on a machine would find the port taken
+		return "", invalid(fix, "metrics is not a mount option of a volume")
 	}
 	return options, nil
 }

@@ -65,6 +65,15 @@ func TestTimeOfClaim(t *testing.T) {
 	}
 }
 
+// Volumes share a process, so they cannot each have a port for metrics.
+func TestMetricsOptionIsRefused(t *testing.T) {
+	mount := &csi.VolumeCapability_MountVolume{MountFlags: []string{"metrics=127.0.0.1:9741"}}
+	_, err := mountOptions(&csi.VolumeCapability{AccessType: &csi.VolumeCapability_Mount{Mount: mount}}, "", false)
+	if errs.KindOf(err) != errs.Invalid {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestChooseSize(t *testing.T) {
 	const refused = 0
 	for _, c := range []struct{ least, most, want int64 }{

@@ -72,6 +72,9 @@ func (e notRunning) Unwrap() error { return ErrNotRunning }
 // ClientStateName is the name of the file that marks the data directory of a client.
 const ClientStateName = "client.json"
 
+// ClientLogName is the file in the data directory of a client that receives the output of a mount in the background.
+const ClientLogName = "log"
+
 // clientNotRunning is notRunning for a client, with the command that replaces its dead mount.
 func clientNotRunning(data string) error {
 	path := "MOUNTPOINT"

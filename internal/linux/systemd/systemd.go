@@ -35,8 +35,8 @@ func (m Machine) Data() (data string) {
 	return filepath.Clean(cmp.Or(data, DefaultData))
 }
 
-// manages reports whether systemd is running, and has a service for the node in data.
-func (m Machine) manages(data string) bool {
+// Manages reports whether systemd is running, and has a service for the node in data.
+func (m Machine) Manages(data string) bool {
 	units := []string{
 		"etc/systemd/system/dfs.service", "lib/systemd/system/dfs.service", "usr/lib/systemd/system/dfs.service",
 	}
@@ -51,7 +51,7 @@ func (m Machine) manages(data string) bool {
 
 // Choose returns managed if systemd runs the node in data, and otherwise manual.
 func (m Machine) Choose(data, managed, manual string) string {
-	if m.manages(data) {
+	if m.Manages(data) {
 		return managed
 	}
 	return manual

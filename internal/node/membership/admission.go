@@ -59,6 +59,8 @@ type admission struct {
 	useToken func(context.Context, identity.Token, ed25519.PublicKey) error
 	// former, if set, returns the cluster from whose disks this one is being made, or nil; see Manager.Reassemble.
 	former func() *datadir.Label
+	// diagnose is set by Manager.ServeDiagnosis, or nil.
+	diagnose DiagnoseFunc
 }
 
 // newToken returns an encoded join token. replace is the ID of the node to replace, or 0 to add a

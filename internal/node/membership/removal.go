@@ -43,6 +43,7 @@ func (a *admission) requestsOf(id ids.NodeID) rpc.Mux {
 		}
 		return none, err
 	})
+	a.handleDiagnosis(mux, id)
 	bindingMethod.Handle(mux, func(context.Context, rpc.None) ([]byte, error) { return a.binding(id), nil })
 	leaveMethod.Handle(mux, func(ctx context.Context, none rpc.None) (rpc.None, error) {
 		ctx, cancel := context.WithTimeout(ctx, reconfigureTimeout)
