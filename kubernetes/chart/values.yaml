@@ -1,4 +1,4 @@
-# The image that `make image` builds, in a registry of yours. Both repository and tag are required.
+# The image of dfs, in a registry of yours. The repository is required. So is the tag, except in the chart of a release.
 image:
   repository: ""
   tag: "" # a string; use --set-string for one of digits

@@ -135,10 +135,10 @@ func (n *Node) repair(ctx context.Context, id string) error {
 // remount mounts a volume again, with new credentials if necessary, as long as it is attached to this machine.
 //
 // The saved ones are revoked if the volume was taken away and given back while the machine could not reach the nodes.
-// They are missing if an attempt to replace them has failed.
+// They are missing if an attempt to replace them has failed. They are of no use if this program lacks their format.
 func (n *Node) remount(ctx context.Context, m mounter.Mount) error {
 	err := n.cfg.Mounter.Mount(ctx, m, "")
-	if !errors.Is(err, errs.AccessDenied) && !errors.Is(err, errs.NotFound) {
+	if !errors.Is(err, errs.AccessDenied) && !errors.Is(err, errs.NotFound) && !errors.Is(err, errs.NotSupported) {
 		return err
 	}
 	pause := min(max(2*n.backoff(m.Name).pause, minRemountPause), maxRemountPause)

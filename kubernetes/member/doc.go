@@ -15,5 +15,8 @@
 // One running node keeps a Secret up to date. It has the issuer token with which the driver reaches the
 // cluster, and the addresses of the nodes, by which the chart refuses to drop a pod that is still a member.
 //
+// Each pod also records the format of its data in that Secret. Before Helm changes anything, a hook runs
+// [CheckFormats] in the new image.
+//
 // [Ready] and [Alive] are the probes.
 package member

@@ -160,6 +160,7 @@ func (p Pod) serve(ctx context.Context, plan plan) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	publishing.Go(func() { p.publish(ctx, list) })
+	publishing.Go(func() { p.publishFormat(ctx) })
 
 	return node.Run(ctx, c, node.Options{Program: p.Program, List: list, Logger: p.Logger})
 }

@@ -48,11 +48,13 @@ func (a *api) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer a.Unlock()
 	var o secret
 	if r.Method == http.MethodPatch {
-		if a.races > 0 {
+		err := json.NewDecoder(r.Body).Decode(&o)
+		conditional := o.Metadata.ResourceVersion != ""
+		if conditional && a.races > 0 {
 			a.races--
 			a.version++
 		}
-		if json.NewDecoder(r.Body).Decode(&o) != nil || o.Metadata.ResourceVersion != strconv.Itoa(a.version) {
+		if err != nil || conditional && o.Metadata.ResourceVersion != strconv.Itoa(a.version) {
 			http.Error(w, `{"message": "the object has been modified"}`, http.StatusConflict)
 			return
 		}

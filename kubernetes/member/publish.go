@@ -22,6 +22,8 @@ import (
 const (
 	tokenKey   = "token"   // the issuer token of the driver
 	membersKey = "members" // the addresses of the nodes, separated by spaces
+
+	formatPrefix = "format-" // see formatKey
 )
 
 const (
@@ -54,10 +56,10 @@ func isFirst(st *control.Status) bool {
 	return !slices.ContainsFunc(st.Members, func(m control.Member) bool { return m.Node < st.Node })
 }
 
-// A secret is a Secret of the Kubernetes API. As a patch, it fails unless ResourceVersion is current.
+// A secret is a Secret of the Kubernetes API. As a patch, it fails unless ResourceVersion is current or empty.
 type secret struct {
 	Metadata struct {
-		ResourceVersion string `json:"resourceVersion"`
+		ResourceVersion string `json:"resourceVersion,omitempty"`
 	} `json:"metadata"`
 	Data map[string][]byte `json:"data"`
 }

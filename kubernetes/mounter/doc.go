@@ -13,7 +13,12 @@
 //	resolv.conf    the plugin's name servers, for a mounter on the host
 //	clients/NAME   the data directory of a client, with its Mount in mount.json
 //
-// A plugin may be newer than the mounter that it finds, so the requests and these files must stay compatible.
+// # Versions
+//
+// A plugin upgrades the mounter that it finds. If that fails, the mounter keeps running, and may come to lag by
+// dataformat.ClientLag releases. After a rollback of the chart it is the newer one. So the requests, mount.json and
+// the state of an upgrade have no version, and never change incompatibly: a reader ignores the fields of a file that it
+// does not know, and the requests follow the rules of package rpc. TestFirstRelease has their first encodings.
 //
 // # Guarantees
 //

@@ -16,6 +16,7 @@ import (
 	"dfs/internal/client"
 	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/watchdog"
 	"dfs/internal/rpc"
@@ -231,6 +232,9 @@ func (s *server) release(name string, u *mount.Upgrade) {
 func (s *server) mount(ctx context.Context, req mountRequest) error {
 	s.changing.RLock()
 	defer s.changing.RUnlock()
+	if err := s.checkOptions(req.Mount); err != nil {
+		return err
+	}
 	c := s.start(req.Mount, req.Token, nil)
 	if c == nil {
 		return errStopping
@@ -245,6 +249,16 @@ func (s *server) mount(ctx context.Context, req mountRequest) error {
 	case <-ctx.Done():
 		return errStopping
 	}
+}
+
+// checkOptions refuses a new mount with an option that only a newer plugin knows. A client ignores such an option, so
+// that a volume which is in use outlasts a downgrade.
+func (s *server) checkOptions(m Mount) error {
+	if saved, err := s.state.Load(m.Name); err == nil && saved == m {
+		return nil
+	}
+	_, err := client.NewConfig(s.state.Data(m.Name), m.Path, m.Options, false)
+	return hint.Add(err, "the mounter on this machine runs dfs %s; the plugin's log says why it was not upgraded", s.version)
 }
 
 var errStopping = errs.New(errs.Unavailable, "the mounter is stopping")

@@ -6,8 +6,8 @@ app.kubernetes.io/component: {{ last . }}
 {{- end }}
 
 {{- define "dfs.image" -}}
-{{- $hint := "run make image, push bin/dfs-image.tar to your registry, and set image.repository and image.tag" -}}
-image: "{{ required $hint .Values.image.repository }}:{{ required $hint .Values.image.tag }}"
+{{- $hint := "push the image of dfs to your registry, and set image.repository and image.tag" -}}
+image: "{{ required $hint .Values.image.repository }}:{{ required $hint (.Values.image.tag | default .Chart.AppVersion) }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}

@@ -33,6 +33,7 @@ spec:
   serviceName: {{ $name }}
   # No node is ready without a quorum, so they must start together. An upgrade still takes one at a time.
   podManagementPolicy: Parallel
+  updateStrategy: {type: RollingUpdate} # the next pod stops only when the last one has been ready for:
   minReadySeconds: 5
   selector:
     matchLabels: {{- include "dfs.labels" (list $ "node") | nindent 6 }}

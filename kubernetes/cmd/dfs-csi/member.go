@@ -49,6 +49,12 @@ func newMember() *cobra.Command {
 		}
 	}
 	cmd.AddCommand(
+		&cobra.Command{
+			Use:   "check DIRECTORY",
+			Short: "Fail unless this program can open the data of the nodes, whose Secret is mounted at DIRECTORY",
+			Args:  cobra.ExactArgs(1),
+			RunE:  func(_ *cobra.Command, args []string) error { return member.CheckFormats(args[0]) },
+		},
 		probe("ready", "Fail unless the node serves and its copies are current", member.Ready),
 		probe("alive", "Fail if the node runs and does not answer", member.Alive))
 	return cmd
