@@ -11,8 +11,12 @@ export PATH := $(CURDIR)/bin/go/bin:$(PATH):/usr/local/go/bin:/usr/lib/go/bin:$(
 # the RDMA libraries at run time, if present. VERBS= disables that.
 export CGO_ENABLED ?= 0
 VERBS ?= $(if $(and $(wildcard /usr/include/rdma/rdma_cma.h),$(shell command -v cc)),1)
-verbs_build := $(if $(VERBS),CGO_ENABLED=1)
+verbs_build = $(if $(VERBS),CGO_ENABLED=1 $(cross_cc))
 verbs_tags := $(if $(VERBS),-tags "verbs netgo osusergo")
+
+# GOARCH=arm64 builds for that architecture, with Debian's cross compiler.
+cross = $(filter-out $(shell go env GOHOSTARCH),$(GOARCH))
+cross_cc = $(if $(cross),CC=$(subst amd64,x86_64,$(subst arm64,aarch64,$(cross)))-linux-gnu-gcc)
 
 # The checks compile the tree in several variants. Leaving out the tables for debuggers and giving the
 # compiler and the linker more memory saves a quarter of that time; stack traces and profiles are not
@@ -56,7 +60,7 @@ seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
 .PHONY: help build package demo test long check race faults posix suites systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race prepare-tests precompile runner
 .PHONY: posix-three posix-five posix-clients
-.PHONY: image kubernetes kubernetes-cluster kubernetes-programs
+.PHONY: dist soak-dist image kubernetes kubernetes-cluster kubernetes-programs
 .PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-s3 soak-fuzz soak-mutants
 
 help: ## list the targets
@@ -73,7 +77,10 @@ build: shim ## build bin/dfs
 package: build ## build a Debian package: bin/dfs_*.deb
 	@scripts/package bin/dfs
 
-# The same sources and the same Go give the same bytes. GOARCH=arm64 builds for that architecture.
+dist: prepare ## build the release of HEAD in bin/dist: packages, archives and images for ARCHS="amd64 arm64", and the chart
+	@scripts/dist bin/dist
+
+# The same sources and the same Go give the same bytes.
 image: shim ## build an OCI image for Kubernetes: bin/dfs-image.tar, named IMAGE=localhost/dfs:REVISION
 	@rm -rf bin/image && mkdir -p bin/image/usr/bin bin/image/etc/ssl/certs bin/image/mnt
 	$(image_build) ./cmd/dfs
@@ -203,10 +210,10 @@ sim: runner ## simulate whole clusters: the seeds after those of test and long u
 	$(call simulate,./tests/sim/groups,Objects|Upgrades$(if $(SEED),,|LostViews|Copies|Disks),30,$(SEEDS) / 2)
 	$(call simulate,./tests/sim/groups,Leases|Walks|Confinement|WriteBack|Jobs|Rights$(if $(SEED),,|Formation|Disasters|Images),30,$(SEEDS) / 5)
 
-SOAK ?= groups objects leases engine clusters s3 fuzz mutants
+SOAK ?= groups objects leases engine clusters s3 dist fuzz mutants
 soak_sim = $(gotest) -v -timeout 0 $(1) -run '^$(2)$$' -args -first=$(FIRST) -seeds=$(SOAK_SEEDS)
 
-soak: $(addprefix soak-,$(SOAK)) ## hours of faults: SOAK="groups objects leases engine clusters s3 fuzz mutants", SOAK_SEEDS=100000 from FIRST=1
+soak: $(addprefix soak-,$(SOAK)) ## hours of faults: SOAK="groups objects leases engine clusters s3 dist fuzz mutants", SOAK_SEEDS=100000 from FIRST=1
 
 soak-groups: prepare
 	$(call soak_sim,./tests/sim/groups,TestSim) -failures=100
@@ -244,6 +251,9 @@ soak-s3: prepare
 	$(gotest) -timeout 0 ./internal/backup -run '^TestRandomHistories$$' -args -seeds=2000
 	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=minio
 	$(gotest) ./internal/backup/store -run '^TestS3Server$$' -args -pages -server=weed
+
+soak-dist: dist
+	scripts/reproduce bin/dist
 
 soak-mutants: mutants
 
@@ -307,8 +317,8 @@ clean: ## remove build output
 	rm -rf bin internal/service/interpose/shim/*.so internal/service/interpose/shim/*.loader
 
 shim: prepare # the library that dfs embeds and preloads into replicated servers
-	@scripts/prepare cc
-	@internal/service/interpose/shim/build $$(go env GOHOSTARCH)
+	@scripts/prepare $(if $(cross),cross,cc)
+	@$(cross_cc) internal/service/interpose/shim/build $$(go env GOARCH)
 
 runner: prepare
 	@go build -buildvcs=false -o bin/runner ./tests/runner
