@@ -37,7 +37,7 @@ func (p *process) handler() rpc.Handler {
 	control.Describe.Handle(mux, func(ctx context.Context, _ rpc.None) (*control.Status, error) { return status(ctx) })
 	control.Diagnose.Handle(mux, func(ctx context.Context, req control.DiagnosisRequest) (control.Diagnosis, error) {
 		p.mu.Lock()
-		self := diagnostics.Process{Program: p.opts.Program, Config: p.cfg.Config, Status: status, Log: p.recent}
+		self := diagnostics.Process{Config: p.cfg.Config, Status: status, Log: p.recent}
 		p.mu.Unlock()
 		return self.Diagnose(ctx, req)
 	})

@@ -135,9 +135,7 @@ func (n *instance) open(listener, metrics net.Listener, stop context.CancelFunc)
 		data: n.data, members: n.members, mount: n.mount, log: n.log, gate: newRequestGate(),
 		stop: stop, leaves: make(chan lifecycleRequest), reloads: make(chan lifecycleRequest),
 	}
-	n.api.diagnostics = diagnostics.Process{
-		Program: n.opts.Program, Config: n.cfg, Status: n.api.status, Log: n.opts.recent,
-	}
+	n.api.diagnostics = diagnostics.Process{Config: n.cfg, Status: n.api.status, Log: n.opts.recent}
 	n.members.ServeDiagnosis(n.api.diagnostics.Diagnose)
 	server, err := control.Serve(n.data.Path, n.api.handler())
 	if err != nil {

@@ -84,18 +84,6 @@ func checkFormat(dir, key string) error {
 	if err != nil {
 		return errs.Wrap(errs.Corrupt, err, "read the key %s of the Secret", key)
 	}
-	format := dataformat.Format(number)
-	supported := dataformat.Supported()
-	if supported.Contains(format) {
-		return nil
-	}
 	pod, _, _ := strings.Cut(strings.TrimPrefix(key, formatPrefix), ".")
-	err = errs.New(errs.NotSupported, "the node of pod %s has data format %d, and dfs %s opens only %v",
-		pod, format, dataformat.Release, supported)
-	if format > supported.Newest {
-		return hint.Add(err, "nothing has changed; choose a release that has format %d, "+
-			"because there is no way back from dfs upgrade finalize", format)
-	}
-	return hint.Add(err, "nothing has changed; first upgrade to a release that has format %d and a later one, "+
-		"and run dfs upgrade finalize", format)
+	return dataformat.Self().CheckOpens("the node of pod "+pod, dataformat.Format(number))
 }

@@ -39,9 +39,9 @@ func TestCheckFormats(t *testing.T) {
 		"finalized on one node": {map[string]string{
 			"members": members, "format-dfs-0.dfs_7940": current, "format-dfs-1.dfs_7940": newer,
 		}, "pod dfs-1 has data format " + newer},
-		"a release was skipped": {map[string]string{"members": members, "format-dfs-0.dfs_7940": older}, "first upgrade to"},
-		"not formed yet":        {map[string]string{"format-dfs-0.dfs_7940": newer}, "no way back"},
-		"unknown":               {map[string]string{"members": members}, "no node has recorded"},
+		"too old":        {map[string]string{"members": members, "format-dfs-0.dfs_7940": older}, "has data format " + older},
+		"not formed yet": {map[string]string{"format-dfs-0.dfs_7940": newer}, "no way back"},
+		"unknown":        {map[string]string{"members": members}, "no node has recorded"},
 	} {
 		err := CheckFormats(mountSecret(t, c.secret))
 		if c.refusal == "" && err != nil ||

@@ -35,10 +35,9 @@ const (
 
 // A Process is a running node or client.
 type Process struct {
-	Program string // the version of the binary
-	Config  config.Config
-	Status  func(context.Context) (*control.Status, error)
-	Log     *Log
+	Config config.Config
+	Status func(context.Context) (*control.Status, error)
+	Log    *Log
 }
 
 // A source makes one file of a diagnosis. The file is left out if it is empty.
@@ -47,7 +46,7 @@ type source func(context.Context) ([]byte, error)
 // Diagnose handles control.Diagnose.
 func (p Process) Diagnose(ctx context.Context, req control.DiagnosisRequest) (control.Diagnosis, error) {
 	sources := map[string]source{
-		"version.txt":    p.version,
+		"version.txt":    version,
 		"settings.toml":  func(context.Context) ([]byte, error) { return toml.Marshal(p.Config) },
 		"status.json":    p.status,
 		"log.txt":        func(context.Context) ([]byte, error) { return p.Log.text(), nil },
@@ -124,11 +123,11 @@ func dropLargest(d control.Diagnosis) {
 	}
 }
 
-func (p Process) version(context.Context) ([]byte, error) {
+func version(context.Context) ([]byte, error) {
 	var system unix.Utsname
 	err := unix.Uname(&system)
-	return fmt.Appendf(nil, "release  %s\nprogram  %s\ndata     %v\ngo       %s %s\nkernel   %s\ncpus     %d\n",
-		dataformat.Release, p.Program, dataformat.Supported(), runtime.Version(), runtime.GOARCH,
+	return fmt.Appendf(nil, "dfs      %s\ndata     %v\ngo       %s %s\nkernel   %s\ncpus     %d\n",
+		dataformat.Self().Version(), dataformat.Supported(), runtime.Version(), runtime.GOARCH,
 		unix.ByteSliceToString(system.Release[:]), runtime.NumCPU()), err
 }
 
