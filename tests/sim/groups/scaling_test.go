@@ -2,6 +2,8 @@ package groups
 
 import (
 	"flag"
+	"os"
+	"path/filepath"
 	"runtime"
 	"runtime/debug"
 	"slices"
@@ -10,6 +12,7 @@ import (
 
 	"dfs/internal/host/config"
 	"dfs/internal/leaf/ids"
+	"dfs/tests/plot"
 )
 
 var plotsFlag = flag.String("plots", "",
@@ -41,16 +44,21 @@ func thousands(rates []float64) (sum float64) {
 	return sum
 }
 
-func (p *plot) add(y ...float64) {
-	for i := range y {
-		p.series[i].y = append(p.series[i].y, y[i])
-	}
-}
-
 // change returns the last value of a series relative to the first.
-func (p *plot) change(series int) float64 {
-	y := p.series[series].y
-	return y[len(y)-1] / y[0]
+func change(s plot.Series) float64 { return s.Y[len(s.Y)-1] / s.Y[0] }
+
+// save logs the figures and, with -plots, writes the chart.
+func save(t *testing.T, p *plot.Chart, name string) {
+	t.Logf("%s: %v", p.XLabel, p.X)
+	for _, s := range p.Series {
+		t.Logf("%s, %s: %.1f", s.Name, p.YLabel, s.Y)
+	}
+	if *plotsFlag == "" {
+		return
+	}
+	if err := os.WriteFile(filepath.Join(*plotsFlag, name+".svg"), []byte(p.SVG()), 0o644); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func heap() uint64 {
@@ -93,11 +101,11 @@ func TestIdleTraffic(t *testing.T) {
 
 // GS11: throughput grows with the nodes, and each node stays within the default memory limit.
 func TestScalingWithNodes(t *testing.T) {
-	p := plot{
-		title: "4 KiB writes on every node, three replicas", xLabel: "nodes", yLabel: perSecond, linear: true,
-		x: sizes(2, 3, 6, 12, 24, 48, 128), series: []series{{name: "write + fsync"}, {name: "write"}},
+	p := plot.Chart{
+		Title: "4 KiB writes on every node, three replicas", XLabel: "nodes", YLabel: perSecond, Linear: true,
+		X: sizes(2, 3, 6, 12, 24, 48, 128), Series: []plot.Series{{Name: "write + fsync"}, {Name: "write"}},
 	}
-	for _, x := range p.x {
+	for _, x := range p.X {
 		nodes, before := int(x), heap()
 		onTestbed(t, nodes, 3, func(b *testbed) {
 			shards := b.plan()
@@ -110,15 +118,15 @@ func TestScalingWithNodes(t *testing.T) {
 			if size > uint64(config.DefaultMemory) {
 				t.Errorf("GS11: a node needs %d MiB", size>>20)
 			}
-			p.add(thousands(b.measure(syncedWrites.to(shards))), thousands(b.measure(pipelinedWrites.to(shards))))
+			p.Add(thousands(b.measure(syncedWrites.to(shards))), thousands(b.measure(pipelinedWrites.to(shards))))
 		})
-		for i, s := range p.series {
-			if want := map[int]float64{12: 2.5, 48: 12}[nodes]; p.change(i) < want {
-				t.Errorf("GS11: %s scales by %.1f from 3 to %d nodes, want %v", s.name, p.change(i), nodes, want)
+		for _, s := range p.Series {
+			if want := map[int]float64{12: 2.5, 48: 12}[nodes]; change(s) < want {
+				t.Errorf("GS11: %s scales by %.1f from 3 to %d nodes, want %v", s.Name, change(s), nodes, want)
 			}
 		}
 	}
-	p.save(t, "nodes")
+	save(t, &p, "nodes")
 }
 
 // inThreeGroups runs a load on 9 nodes in disjoint groups, after impair has changed the first node.
@@ -136,75 +144,76 @@ func inThreeGroups(t *testing.T, l load, impair func(*testbed)) (affected, other
 	return thousands(rates[:3]), thousands(rates[3:]) / 2
 }
 
-func checkIsolated(t *testing.T, p *plot) {
-	if p.change(0) > 0.7 || p.change(1) < 0.85 {
-		t.Errorf("GS11: the node's group keeps %.2f of its throughput, and the others %.2f", p.change(0), p.change(1))
+func checkIsolated(t *testing.T, p *plot.Chart) {
+	if change(p.Series[0]) > 0.7 || change(p.Series[1]) < 0.85 {
+		t.Errorf("GS11: the node's group keeps %.2f of its throughput, and the others %.2f",
+			change(p.Series[0]), change(p.Series[1]))
 	}
 }
 
 // GS11: a congested link slows only the groups of its node.
 func TestScalingWithLinkContention(t *testing.T) {
-	p := plot{
-		title: "64 KiB writes while other traffic takes part of one node's link", linear: true,
-		xLabel: "share of the link that is taken, %", yLabel: "MB/s", x: sizes(3, 0, 25, 50, 75, 90),
-		series: []series{{name: "the group of that node"}, {name: "each other group"}},
+	p := plot.Chart{
+		Title: "64 KiB writes while other traffic takes part of one node's link", Linear: true,
+		XLabel: "share of the link that is taken, %", YLabel: "MB/s", X: sizes(3, 0, 25, 50, 75, 90),
+		Series: []plot.Series{{Name: "the group of that node"}, {Name: "each other group"}},
 	}
 	l := load{writers: 1, window: 8, bytes: 64 << 10, period: 20 * time.Millisecond}
-	for _, taken := range p.x {
+	for _, taken := range p.X {
 		affected, others := inThreeGroups(t, l, func(b *testbed) {
 			left := int64(linkRate * (100 - taken) / 100)
 			b.net.SetRate(1, left, left)
 		})
-		p.add(affected*float64(l.bytes)/1000, others*float64(l.bytes)/1000)
+		p.Add(affected*float64(l.bytes)/1000, others*float64(l.bytes)/1000)
 	}
 	checkIsolated(t, &p)
-	p.save(t, "contention")
+	save(t, &p, "contention")
 }
 
 // GS11: a slow processor slows only the groups of its node.
 func TestScalingWithSlowMember(t *testing.T) {
-	p := plot{
-		title: "4 KiB writes with one slow node, before it is demoted", xLabel: "slowdown of that node's processor",
-		yLabel: perSecond, x: sizes(2, 1, 2, 4, 8, 16),
-		series: []series{{name: "the group of that node"}, {name: "each other group"}},
+	p := plot.Chart{
+		Title: "4 KiB writes with one slow node, before it is demoted", XLabel: "slowdown of that node's processor",
+		YLabel: perSecond, X: sizes(2, 1, 2, 4, 8, 16),
+		Series: []plot.Series{{Name: "the group of that node"}, {Name: "each other group"}},
 	}
-	for _, factor := range p.x {
-		p.add(inThreeGroups(t, pipelinedWrites, func(b *testbed) { b.node(1).slowdown = factor - 1 }))
+	for _, factor := range p.X {
+		p.Add(inThreeGroups(t, pipelinedWrites, func(b *testbed) { b.node(1).slowdown = factor - 1 }))
 	}
 	checkIsolated(t, &p)
-	p.save(t, "slow-member")
+	save(t, &p, "slow-member")
 }
 
 // GS11: groups on the same nodes share their capacity.
 func TestScalingWithOverlap(t *testing.T) {
-	p := plot{
-		title: "4 KiB writes in groups that all have the same 6 members", xLabel: "groups", yLabel: perSecond,
-		x:      sizes(1, 1, 2, 3, 6),
-		series: []series{{name: "each node writes to one group"}, {name: "each write goes to the next group"}},
+	p := plot.Chart{
+		Title: "4 KiB writes in groups that all have the same 6 members", XLabel: "groups", YLabel: perSecond,
+		X:      sizes(1, 1, 2, 3, 6),
+		Series: []plot.Series{{Name: "each node writes to one group"}, {Name: "each write goes to the next group"}},
 	}
-	for _, x := range p.x {
+	for _, x := range p.X {
 		groups := int(x)
 		onTestbed(t, 6, 3, func(b *testbed) {
 			b.arrange(slices.Repeat([][]ids.NodeID{b.nodes}, groups)...)
 			one := func(id ids.NodeID) []ids.Subgroup { return []ids.Subgroup{ids.Subgroup(1 + int(id)%groups)} }
 			all := func(ids.NodeID) []ids.Subgroup { return []ids.Subgroup{1, 2, 3, 4, 5, 6}[:groups] }
-			p.add(thousands(b.measure(pipelinedWrites.to(one))), thousands(b.measure(pipelinedWrites.to(all))))
+			p.Add(thousands(b.measure(pipelinedWrites.to(one))), thousands(b.measure(pipelinedWrites.to(all))))
 		})
 	}
-	if p.change(0) < 0.5 {
-		t.Errorf("GS11: %v groups have %.2f of the throughput of one", p.x[len(p.x)-1], p.change(0))
+	if change(p.Series[0]) < 0.5 {
+		t.Errorf("GS11: %v groups have %.2f of the throughput of one", p.X[len(p.X)-1], change(p.Series[0]))
 	}
-	p.save(t, "overlap")
+	save(t, &p, "overlap")
 }
 
 // GS11: the throughput of one group falls slowly with its size.
 func TestScalingOfOneGroup(t *testing.T) {
-	p := plot{
-		title: "64-byte writes by all members of one group", xLabel: "members", yLabel: perSecond,
-		x:      sizes(2, 2, 4, 8, 16, 32, 64, 128),
-		series: []series{{name: "256 writes in flight in the group"}, {name: "1 write in flight on each member"}},
+	p := plot.Chart{
+		Title: "64-byte writes by all members of one group", XLabel: "members", YLabel: perSecond,
+		X:      sizes(2, 2, 4, 8, 16, 32, 64, 128),
+		Series: []plot.Series{{Name: "256 writes in flight in the group"}, {Name: "1 write in flight on each member"}},
 	}
-	for _, x := range p.x {
+	for _, x := range p.X {
 		members := int(x)
 		onTestbed(t, members, members, func(b *testbed) {
 			run := func(window int) float64 {
@@ -213,11 +222,11 @@ func TestScalingOfOneGroup(t *testing.T) {
 					bytes: 64, period: time.Duration(20+members/4) * time.Millisecond,
 				}))
 			}
-			p.add(run(256/members), run(1))
+			p.Add(run(256/members), run(1))
 		})
 	}
-	if p.change(0) < 0.2 {
-		t.Errorf("GS11: %v members have %.2f of the throughput of two", p.x[len(p.x)-1], p.change(0))
+	if change(p.Series[0]) < 0.2 {
+		t.Errorf("GS11: %v members have %.2f of the throughput of two", p.X[len(p.X)-1], change(p.Series[0]))
 	}
-	p.save(t, "group-size")
+	save(t, &p, "group-size")
 }
