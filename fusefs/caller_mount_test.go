@@ -18,8 +18,10 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/kernel"
 	"dfs/internal/linux/mountpoint"
 	"dfs/namespace"
+	"dfs/tests/testenv"
 )
 
 // idmappedView attaches an idmappedTree beside the mount, until the test ends.
@@ -136,6 +138,7 @@ func TestSnapshotsGoByCapabilities(t *testing.T) {
 
 // After a chroot into the filesystem, the caller's mount table does not show it.
 func TestCallerInChroot(t *testing.T) {
+	testenv.NeedKernel(t, kernel.ChrootMounts)
 	m := mount(t)
 	m.sh(t, "mkdir jail")
 	cmd := exec.Command("perl", "-e", `chroot $ARGV[0] or die; $> = 7; close STDOUT; <STDIN>`, m.dir+"/jail")

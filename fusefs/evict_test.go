@@ -1,22 +1,18 @@
 package fusefs
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
+
+	"dfs/internal/linux/kernel"
 )
 
 // A mount sheds live and historical inodes beyond its limit, and keeps those that are in use.
 func TestMaxInodes(t *testing.T) {
-	release, err := os.ReadFile("/proc/sys/kernel/osrelease")
-	must(t, err)
-	var major, minor int
-	if fmt.Sscanf(string(release), "%d.%d", &major, &minor); major*100+minor < 618 {
-		t.Skip("evicting inodes needs Linux 6.18")
-	}
 	const limit = 64
 	m := mount(t, func(c *Config) { c.MaxInodes = limit })
+	m.need(t, kernel.Prune)
 	m.sh(t, "mkdir d; for i in $(seq 300); do echo $i > d/$i; done; mkdir @snapshots/s")
 	open, err := os.Open(filepath.Join(m.dir, "d", "7"))
 	must(t, err)

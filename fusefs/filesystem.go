@@ -4,7 +4,6 @@ import (
 	"context"
 	"iter"
 	"log/slog"
-	"sync/atomic"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -47,8 +46,6 @@ type filesystem struct {
 	nodes   *nodeTable
 	handles *handleTable
 	lookups *recentLookups
-
-	askedForSyncfs atomic.Bool // INIT has negotiated conn.CapSyncfs
 }
 
 // connection is the part of *conn.Conn that the handlers use.
@@ -71,7 +68,7 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 		ctx: ctx, cfg: cfg, conn: c, store: cfg.Store, log: lograte.Limit(cfg.Logger),
 		nodes: newNodeTable(cfg.Root), handles: newHandleTable(), lookups: newRecentLookups(),
 	}
-	k := &kernel{nodeTable: f.nodes, handles: f.handles, conn: c}
+	k := &vfsKernel{nodeTable: f.nodes, handles: f.handles, conn: c}
 	f.fs = vfs.New(ctx, vfs.Config{
 		Store: cfg.Store, Kernel: k, Threads: proc.Threads{}, WillWait: c.Detach, OnNamespace: f.onNamespace,
 		Root: cfg.Root, NoAtime: cfg.NoAtime || cfg.ReadOnly, Standalone: cfg.Standalone,
@@ -104,8 +101,8 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 	return f
 }
 
-// kernel implements vfs.Kernel.
-type kernel struct {
+// vfsKernel implements vfs.Kernel.
+type vfsKernel struct {
 	*kcache.Cache
 	*nodeTable
 	handles *handleTable
@@ -113,7 +110,7 @@ type kernel struct {
 }
 
 // Evict asks the kernel to drop the nodes of inodes that it merely caches.
-func (k *kernel) Evict(inos []ids.Ino) {
+func (k *vfsKernel) Evict(inos []ids.Ino) {
 	var nodes []uint64
 	for _, ino := range inos {
 		nodes = append(nodes, k.IDs(ino)...)
@@ -122,7 +119,7 @@ func (k *kernel) Evict(inos []ids.Ino) {
 }
 
 // AwaitReleases implements vfs.Kernel. The number of a historical file is a hash, so it stands for all of them.
-func (k *kernel) AwaitReleases(ctx context.Context, number ids.Ino) error {
+func (k *vfsKernel) AwaitReleases(ctx context.Context, number ids.Ino) error {
 	return k.conn.AwaitReleases(ctx, k.handles.fileIDs, func(node uint64) bool {
 		if number&locks.HistoricalLock != 0 {
 			return node&historicalBit != 0
@@ -166,8 +163,11 @@ func (f *filesystem) String() string { return "dfs" }
 
 // OnInit records the capabilities that were negotiated.
 func (f *filesystem) OnInit(in *fuse.InitIn, out *fuse.InitOut) {
-	f.cache.SetProtocol(in.Minor, out.Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
-	f.askedForSyncfs.Store(out.Flags64()&conn.CapSyncfs != 0)
+	f.cache.SetProtocol(kcache.Protocol{
+		NoWriteInPlace: in.Minor < conn.WriteInPlaceMinor,
+		NoMapAppends:   out.Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP == 0,
+		NoExpireNames:  in.Minor < expireNamesMinor,
+	})
 }
 
 // OnRequest implements conn.Handler.

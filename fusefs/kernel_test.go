@@ -23,6 +23,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/kernel"
 	"dfs/internal/linux/mountpoint"
 	"dfs/namespace"
 	"dfs/tests/testenv"
@@ -381,13 +382,7 @@ func idmappedTree(t *testing.T, m *testMount) int {
 	if !proc.SeesAllThreads() {
 		testenv.Unavailable(t, "idmapped mounts need the initial PID namespace")
 	}
-	var kernel unix.Utsname
-	must(t, unix.Uname(&kernel))
-	var major, minor int
-	if _, err := fmt.Sscanf(unix.ByteSliceToString(kernel.Release[:]), "%d.%d", &major, &minor); err != nil ||
-		major < 6 || major == 6 && minor < 15 {
-		testenv.Unavailable(t, "kernels before 6.15 do not show the mappings of mounts")
-	}
+	testenv.NeedKernel(t, kernel.ReadIdmap)
 	users := exec.Command("cat")
 	numbers := []syscall.SysProcIDMap{{HostID: idShift, Size: idShift}}
 	users.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: numbers, GidMappings: numbers}

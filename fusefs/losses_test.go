@@ -5,13 +5,13 @@ import (
 	"os"
 	"os/exec"
 	"strings"
-	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/kernel"
 )
 
 // U38: after a loss, each kind of change or sync fails once, and changes nothing. Reads do not use up the error.
@@ -61,23 +61,11 @@ func TestFailedWriteStopsJob(t *testing.T) {
 
 // U38: a command that ignores its error and exits with status 0 does not use up the error of its script.
 func TestIgnoredLossStopsScript(t *testing.T) {
-	if !keepsExitStatus(t) {
-		t.Skip("the kernel keeps the exit status of a process since Linux 6.15")
-	}
 	m := mount(t)
+	m.need(t, kernel.ExitStatus)
 	m.sh(t, "echo data > file")
 	m.store.Losses().WriteFailed(nil, ids.RootIno, errs.IO)
 	m.sh(t, `perl -e 'open F, "+<file" and die'; if rm file; then exit 1; fi; mkdir dir; rm file`)
-}
-
-// keepsExitStatus reports whether the kernel has PIDFD_INFO_EXIT.
-func keepsExitStatus(t *testing.T) bool {
-	pidfd := -1
-	cmd := exec.Command("true")
-	cmd.SysProcAttr = &syscall.SysProcAttr{PidFD: &pidfd}
-	must(t, cmd.Run())
-	defer unix.Close(pidfd)
-	return unix.IoctlPidfdInfo(pidfd, &unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}) == nil
 }
 
 // U38: an fsync fails if a write to another file fails while it waits.

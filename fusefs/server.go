@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/lograte"
 	"dfs/internal/leaf/tasks"
+	"dfs/internal/linux/kernel"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
 )
@@ -33,6 +34,7 @@ type Server struct {
 	pauseMu     sync.Mutex // serializes pausing and resuming with the start of cleanup
 
 	watchdog *watchdog.Watchdog // or nil
+	limits   []kernel.Feature
 }
 
 const (
@@ -81,6 +83,7 @@ func Mount(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s.offer()
+	s.noteLimits()
 	s.tune()
 	return s, nil
 }
@@ -137,7 +140,7 @@ func newServer(cfg Config, fd int, mount mountpoint.Mount) (*Server, error) {
 // watch starts the watchdog of the connection fd, unless the mount has one or is to have none.
 func (s *Server) watch(fd int) {
 	if s.cfg.Watchdog && s.watchdog == nil {
-		s.watchdog = watchdog.Watch(fd, s.mount, s.cfg.Keep != nil || s.cfg.Identity != "", s.cfg.Logger)
+		s.watchdog = watchdog.Watch(fd, s.mount, s.cfg.outlivesProcess(), s.cfg.Logger)
 	}
 }
 
@@ -346,15 +349,12 @@ type Stats struct {
 	conn.Stats
 	Nodes, Past int // live and historical nodes that the kernel knows
 	Handles     int
-	SyncIgnored bool // the kernel does not pass sync(2) and syncfs(2) on to this mount
 }
 
 // Stats returns the current statistics.
 func (s *Server) Stats() Stats {
 	st := Stats{Stats: s.conn.Stats(), Handles: s.f.handles.count()}
 	st.Nodes, st.Past = s.f.nodes.counts()
-	_, isBlock := s.mount.BlockDevice()
-	st.SyncIgnored = !isBlock && !s.f.askedForSyncfs.Load()
 	return st
 }
 

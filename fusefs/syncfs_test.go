@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -11,8 +12,8 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/kernel"
 	"dfs/internal/linux/mountpoint"
-	"dfs/tests/testenv"
 )
 
 // These tests never call sync(2), which would wait for the mounts of all other tests.
@@ -20,9 +21,7 @@ import (
 // syncer returns a function that calls syncfs(2) on the mount.
 func (m *testMount) syncer(t *testing.T) func() error {
 	t.Helper()
-	if m.Stats().SyncIgnored {
-		testenv.Unavailable(t, "syncfs needs Linux 6.18 and loop devices")
-	}
+	m.need(t, kernel.Sync)
 	root, err := os.Open(m.dir)
 	must(t, err)
 	t.Cleanup(func() { root.Close() })
@@ -172,7 +171,7 @@ func TestMountWithoutLoopDevices(t *testing.T) {
 	}
 	m := mount(t, func(c *Config) { c.loopControl = "/dev/no-loop-control" })
 	m.sh(t, "echo data > file && sync file")
-	if !m.Stats().SyncIgnored || !strings.Contains(m.log.String(), "no-loop-control") {
-		t.Errorf("statistics %+v, log:\n%s", m.Stats(), m.log)
+	if !slices.Contains(m.Limits(), kernel.Sync) || !strings.Contains(m.log.String(), "no-loop-control") {
+		t.Errorf("limits %v, log:\n%s", m.Limits(), m.log)
 	}
 }

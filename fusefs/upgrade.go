@@ -172,6 +172,7 @@ func TakeOver(cfg Config, h Handover) (s *Server, err error) {
 		return nil, err
 	}
 	s.offer() // before any request, or the next Server could repeat this epoch
+	s.noteLimits()
 	s.f.subscribe()
 	for sub := range s.f.store.DataShards() + 1 { // the new Store does not know which keys the mount has read
 		s.f.onApply(ids.Subgroup(sub), 0, 0, nil)

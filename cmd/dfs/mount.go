@@ -174,7 +174,13 @@ func (e *env) mount(ctx context.Context, token string, c client.Config, f *mount
 	if err := startClient(ctx, c, f); err != nil {
 		return refused{err}
 	}
-	if st, err := control.GetStatus(ctx, c.Data); err == nil && st.Phase != control.Serving {
+	st, err := control.GetStatus(ctx, c.Data)
+	if err == nil {
+		for _, limit := range st.Limits {
+			e.say("warning: %s", limit.Text)
+		}
+	}
+	if err == nil && st.Phase != control.Serving {
 		e.say("%s is mounted, but calls wait until the cluster answers: %s", c.Mount, st.Reason)
 	} else if token != "" || f.verbose {
 		e.say("%s is mounted, credentials in %s", c.Mount, c.Data)

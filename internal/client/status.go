@@ -17,6 +17,7 @@ import (
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/host/diagnostics"
+	"dfs/internal/host/memlimit"
 	"dfs/internal/identity"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -106,8 +107,9 @@ func (p *process) status() *control.Status {
 	state := &p.data.State
 	st := &control.Status{
 		Cluster: state.Cluster, Phase: p.phase, PhaseSince: p.since, PID: os.Getpid(), Program: p.opts.Program,
-		Build: dataformat.Self(), Incarnation: state.Incarnation, Started: p.started, Now: p.clock.Time(), Mount: p.cfg.Mount, Data: p.cfg.Data,
-		Clock: p.clock.Status(), Links: control.LinksTLS, SyncIgnored: p.host.Stats().SyncIgnored,
+		Build: dataformat.Self(), Incarnation: state.Incarnation, Started: p.started, Now: p.clock.Time(),
+		Mount: p.cfg.Mount, Data: p.cfg.Data, Clock: p.clock.Status(), Links: control.LinksTLS,
+		Limits: p.host.Stats().Limits, Memory: memlimit.Usage(),
 		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{},
 		Groups: []control.Group{},
 		Client: &control.Client{

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/health"
 	"dfs/internal/host/config"
+	"dfs/internal/host/memlimit"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -52,12 +53,12 @@ func (c *controlAPI) observe(ctx context.Context) *control.Status {
 		Node: c.cfg.ID, Cluster: c.cfg.Cluster, Phase: phase, PID: os.Getpid(), Program: c.program,
 		Build: dataformat.Self(), Incarnation: c.data.Incarnation, Started: c.started, Now: c.clock.Time(), Clock: c.clock.Status(),
 		Mount: c.cfg.Mount, Data: c.data.Path, Listen: c.cfg.Listen,
-		Memory:  memoryUsage(),
+		Memory:  memlimit.Usage(),
 		Members: []control.Member{}, Nodes: []control.Node{}, Subgroups: []control.Subgroup{},
 		Groups: []control.Group{},
 	}
 	st.MountProblem, st.MountHides = c.mount.report()
-	st.SyncIgnored = c.mount.stats().SyncIgnored
+	st.Limits = c.mount.stats().Limits
 	st.PhaseSince = st.Now.Add(-lasted)
 	c.members.AddIdentity(st)
 	if !ready {

@@ -219,7 +219,7 @@ func bind(staged mountpoint.Mount, target string, readOnly bool) error {
 	}
 	if err != nil {
 		return hint.Add(errs.Wrap(errs.IO, err, "bind the volume at %s", target),
-			"the plugin needs a privileged container and Linux 5.12 or later")
+			"the plugin needs a privileged container and Linux 6.1 or later")
 	}
 	return nil
 }

@@ -12,6 +12,9 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"dfs/internal/linux/kernel"
+	"dfs/tests/testenv"
 )
 
 // appendedLine returns the i-th line of a writer. Lines are unique and up to three pages long.
@@ -87,10 +90,12 @@ func TestAppendFlags(t *testing.T) {
 			f.call(0, request{Op: "put", Way: name, Data: line, C: unix.RWF_APPEND})
 			want = append(want, line...)
 		}
-		log.call(0, request{Op: "put", Way: name, Data: []byte("HEAD"), C: unix.RWF_NOAPPEND})
-		copy(want, "HEAD")
-		log.call(0, request{Op: "put", Way: name, Data: []byte("TAIL"), A: int64(len(want) + 1), C: unix.RWF_NOAPPEND})
-		want = append(want, "\x00TAIL"...)
+		if !testenv.Predates(kernel.NoAppend) {
+			log.call(0, request{Op: "put", Way: name, Data: []byte("HEAD"), C: unix.RWF_NOAPPEND})
+			copy(want, "HEAD")
+			log.call(0, request{Op: "put", Way: name, Data: []byte("TAIL"), A: int64(len(want) + 1), C: unix.RWF_NOAPPEND})
+			want = append(want, "\x00TAIL"...)
+		}
 		got := w.at(0, root).open(name, unix.O_RDONLY, 0).call(0, request{Op: "pread", A: 1 << 16}).Data
 		if !bytes.Equal(got, want) {
 			t.Errorf("%s: got %q, want %q", name, got, want)
@@ -133,4 +138,28 @@ func TestMixedAppendFlags(t *testing.T) {
 	if got := other.call(0, request{Op: "pread", A: 100}).Data; string(got) != "other" {
 		t.Errorf("the file has %q", got)
 	}
+}
+
+// A mapping and a descriptor with O_APPEND, which bypasses the page cache, see each other's bytes on one mount.
+func TestAppendBesideMapping(t *testing.T) {
+	a := newWorkspace(t, false).at(0, root)
+	mapper := a.open("f", unix.O_CREAT|unix.O_RDWR, 0o666)
+	appender := a.open("f", unix.O_RDWR|unix.O_APPEND, 0)
+	expect := func(f *file, way, want string) {
+		t.Helper()
+		if got := f.call(0, request{Op: "get", Way: way, B: 100}).Data; string(got) != want {
+			t.Errorf("the way %s reads %q, want %q", way, got, want)
+		}
+	}
+	mapper.call(0, request{Op: "write", Data: []byte("old")})
+	mapper.call(0, request{Op: "store", Data: []byte("n")})
+	expect(appender, "plain", "nld")
+	mapper.call(0, request{Op: "unmap"})
+
+	mapper.call(0, request{Op: "store", A: 1, Data: []byte("e")})
+	appender.call(0, request{Op: "setfl"})
+	appender.call(0, request{Op: "put", Way: "plain", A: 2, Data: []byte("w")})
+	mapper.call(0, request{Op: "unmap"}) // the dirty page must not bring the old last byte back
+	expect(appender, "plain", "new")
+	expect(mapper, "mmap", "new")
 }

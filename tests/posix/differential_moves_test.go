@@ -138,6 +138,9 @@ func (c *comparison) write(d *descriptor, offset int64) {
 // transfer reads or writes in a random way.
 func (c *comparison) transfer(d *descriptor, r request) {
 	r.Way = oneOf(c.rng, c.ways...)
+	if r.Way == "mmap" && !d.canMap() {
+		r.Way = "plain"
+	}
 	// io_uring does not advance the file position in direct I/O; see exclusions.txt.
 	direct := d.flags&unix.O_DIRECT != 0 || d.openedToAppend
 	needsOffset := ways[r.Way].needsOffset || direct && strings.HasPrefix(r.Way, "uring")
@@ -220,6 +223,9 @@ func (c *comparison) checkHoles(d *descriptor) {
 // store looks at a file while a mapping has dirty pages. Only the same mount must see those.
 func (c *comparison) store() {
 	d := c.file(c.twin(), unix.O_RDWR)
+	if !d.canMap() {
+		return
+	}
 	if c.rng.IntN(2) == 0 {
 		c.compare(d.owner, request{Op: "ftruncate"}, d)
 		c.compare(d.owner, request{Op: "ftruncate", A: c.span}, d)

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/linux/kernel"
 	"dfs/tests/testenv"
 )
 
@@ -68,6 +69,9 @@ type descriptor struct {
 
 	openedToAppend bool
 }
+
+// canMap reports whether the kernel allows a shared mapping of the descriptor.
+func (d *descriptor) canMap() bool { return !d.openedToAppend || !testenv.Predates(kernel.MapAppends) }
 
 // A comparison is the run of one seed.
 type comparison struct {

@@ -5,6 +5,9 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"dfs/internal/linux/kernel"
+	"dfs/tests/testenv"
 )
 
 func nanos(t unix.StatxTimestamp) int64 { return t.Sec*1e9 + int64(t.Nsec) }
@@ -94,7 +97,7 @@ func TestTimes(t *testing.T) {
 				if want := [3]string{c.f, c.d, c.e}[i]; moved != want {
 					t.Errorf("%s updated %q of %s, want %q", c.name, moved, p, want)
 				}
-				if after.Btime != before[i].Btime || after.Mask&unix.STATX_BTIME == 0 {
+				if after.Btime != before[i].Btime || after.Mask&unix.STATX_BTIME == 0 && !testenv.Predates(kernel.BirthTime) {
 					t.Errorf("%s: btime of %s is %v, was %v", c.name, p, after.Btime, before[i].Btime)
 				}
 			}
@@ -110,8 +113,12 @@ func TestUtimens(t *testing.T) {
 		start := time.Now()
 		a.create("f", 0o644)
 		st := a.stat("f")
-		for _, at := range []unix.StatxTimestamp{st.Atime, st.Mtime, st.Ctime, st.Btime} {
-			if d := time.Unix(0, nanos(at)).Sub(start); d < -time.Second || d > 10*time.Second || at != st.Btime {
+		times := []unix.StatxTimestamp{st.Atime, st.Mtime, st.Ctime}
+		if !testenv.Predates(kernel.BirthTime) {
+			times = append(times, st.Btime)
+		}
+		for _, at := range times {
+			if d := time.Unix(0, nanos(at)).Sub(start); d < -time.Second || d > 10*time.Second || at != st.Ctime {
 				t.Errorf("a new file has the times %v", st)
 			}
 		}

@@ -6,8 +6,11 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"testing"
+
+	"dfs/internal/linux/kernel"
 )
 
 // Replay returns the seed in DFS_SEED and whether there is one. A malformed value fails the test.
@@ -73,6 +76,37 @@ func Unavailable(t testing.TB, format string, args ...any) {
 		t.Fatalf("%s (DFS_NO_SKIP forbids skipping)", fmt.Sprintf(format, args...))
 	}
 	t.Skipf(format, args...)
+}
+
+// Lacks ends a test that has found a feature of the kernel missing. If the kernel is older than the feature, the
+// test is skipped in spite of DFS_NO_SKIP, because docs/kernels.md lists that lack. Otherwise Lacks is Unavailable.
+func Lacks(t testing.TB, feature kernel.Feature) {
+	t.Helper()
+	if Predates(feature) {
+		t.Skipf("the kernel lacks %s, which came with Linux %s", feature.Name, feature.Since)
+	}
+	Unavailable(t, "%s is missing, although the kernel is new enough; see docs/kernels.md", feature.Name)
+}
+
+// NeedKernel skips a test if the running kernel is older than a feature that the test cannot detect.
+func NeedKernel(t testing.TB, feature kernel.Feature) {
+	t.Helper()
+	if Predates(feature) {
+		Lacks(t, feature)
+	}
+}
+
+// Predates reports whether the running kernel is older than the release that has added a feature.
+func Predates(feature kernel.Feature) bool {
+	release, _ := os.ReadFile("/proc/sys/kernel/osrelease")
+	return len(release) > 0 && slices.Compare(version(string(release)), version(feature.Since)) < 0
+}
+
+// version returns the first two numbers of a release of Linux.
+func version(release string) []int {
+	numbers := make([]int, 2)
+	_, _ = fmt.Sscanf(release, "%d.%d", &numbers[0], &numbers[1])
+	return numbers
 }
 
 // NeedPrograms calls Unavailable unless all the programs are on PATH.

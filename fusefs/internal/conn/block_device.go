@@ -8,7 +8,6 @@ import (
 	"runtime"
 	"strconv"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/leaf/errs"
@@ -42,8 +41,7 @@ func needsBlockDevice(cfg *MountOptions) (bool, error) {
 	if errno != 0 {
 		return false, errs.Wrap(errs.IO, errno, "read INIT")
 	}
-	var in fuse.InitIn
-	copy(BytesOf(&in), request)
+	in := Handshake{Request: request}.Offer()
 	switch {
 	case in.Flags64()&CapSyncfs != 0:
 		return false, nil

@@ -50,6 +50,12 @@ type Config struct {
 // Handshake is the raw INIT request and its reply.
 type Handshake struct{ Request, Reply []byte }
 
+// Offer returns the request, in which the kernel has said what it can do.
+func (h Handshake) Offer() (in fuse.InitIn) {
+	copy(BytesOf(&in), h.Request)
+	return in
+}
+
 // New returns a Conn that owns the descriptor fd, unless it fails. Call Start or Restore next.
 func New(fd int, cfg Config) (*Conn, error) {
 	mountpoint.PinNamespace() // the descriptor may come from another process
@@ -136,10 +142,10 @@ func (c *Conn) prepare() {
 // onInit records the handshake, and tells the handler of it.
 func (c *Conn) onInit(g Handshake) {
 	c.handshake = g
-	var in fuse.InitIn
+	in := g.Offer()
 	var out fuse.InitOut
-	copy(BytesOf(&in), g.Request)
 	copy(BytesOf(&out), g.Reply[min(outHeaderSize, len(g.Reply)):])
+	c.copiesPages.Store(in.Minor < WriteInPlaceMinor)
 	c.handler.OnInit(&in, &out)
 }
 
@@ -217,7 +223,7 @@ func MayAppendInPieces(in *fuse.WriteIn) bool {
 func (c *Conn) onReceived(request []byte) {
 	h, ok := parseHeader(request)
 	if ok && h.IsBackground() {
-		c.background.begin(h)
+		c.background.begin(h, request)
 	}
 	if !ok || h.Opcode != OpWrite {
 		return

@@ -36,15 +36,21 @@ func eventually(t testing.TB, what string, ok func() bool) {
 	}
 }
 
-// testHandler serves GETATTR by calling a function.
+// testHandler serves GETATTR and WRITE by calling functions.
 type testHandler struct {
 	fuse.RawFileSystem
 	getattr   func(signal <-chan struct{}, h *fuse.InHeader) fuse.Status
+	write     func(*fuse.WriteIn)
 	published atomic.Int32
 }
 
 func (h *testHandler) GetAttr(signal <-chan struct{}, in *fuse.GetAttrIn, _ *fuse.AttrOut) fuse.Status {
 	return h.getattr(signal, &in.InHeader)
+}
+
+func (h *testHandler) Write(_ <-chan struct{}, in *fuse.WriteIn, _ []byte) (uint32, fuse.Status) {
+	h.write(in)
+	return in.Size, fuse.OK
 }
 
 func (*testHandler) OnInit(*fuse.InitIn, *fuse.InitOut) {}

@@ -28,6 +28,7 @@ type Conn struct {
 	// users counts the notifications in progress, and one more until Close. The last user closes fd.
 	users         atomic.Int32
 	disconnecting atomic.Bool // no further notification starts
+	copiesPages   atomic.Bool // see copied_pages.go
 
 	large sync.Pool // *[]byte of MaxIO+headRoom
 	small sync.Pool // *[]byte of maxInlineReply

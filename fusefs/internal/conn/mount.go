@@ -99,8 +99,7 @@ func newSyncableFilesystem(cfg *MountOptions) (fd, tree int, _ error) {
 	}
 	fd, tree, err := newFilesystem(cfg, "fuse", unix.FsconfigCreate)
 	if err == nil && obstacle != nil {
-		cfg.Logger.Info("sync and sync -f will do nothing on this mount; use sync DIR",
-			"mount", cfg.MountPoint, "reason", obstacle)
+		cfg.Logger.Info("the kernel will not pass syncfs on", "mount", cfg.MountPoint, "reason", obstacle)
 	}
 	return fd, tree, err
 }

@@ -42,13 +42,16 @@ func (c *Conn) ExtendSize(node uint64, size int64) error {
 
 // InvalidatePages invalidates a file's attributes and length bytes of its pages from an offset on, or all
 // of them if length is 0. The caller must not hold a reader slot, because the kernel may wait for an
-// outstanding READ.
+// outstanding READ. The stores to those pages have been written back when InvalidatePages returns.
 func (c *Conn) InvalidatePages(node uint64, from, length int64) error {
 	msg := invalidation(node, from)
 	binary.NativeEndian.PutUint64(msg[outHeaderSize+16:], uint64(length))
 	err := c.notify(msg[:])
 	if err == unix.ENOENT || err == unix.ENODEV { // the inode is not cached, or the mount is gone
 		return nil
+	}
+	if err == nil && c.copiesPages.Load() {
+		c.awaitCopiedPages(node, from, length)
 	}
 	return err
 }

@@ -27,13 +27,14 @@ type backgroundRequests struct {
 
 type backgroundRequest struct {
 	Header
-	done chan struct{} // nil until somebody waits
+	writtenBack byteRange
+	done        chan struct{} // nil until somebody waits
 }
 
-func (b *backgroundRequests) begin(h Header) {
+func (b *backgroundRequests) begin(h Header, request []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.serving[h.Unique] = backgroundRequest{Header: h}
+	b.serving[h.Unique] = backgroundRequest{Header: h, writtenBack: writtenBack(h, request)}
 }
 
 func (b *backgroundRequests) finish(h Header) {
@@ -55,12 +56,12 @@ func (b *backgroundRequests) counts() (begun, finished, releases uint64) {
 	return b.finished + uint64(len(b.serving)), b.finished, b.releases
 }
 
-// await waits for the replies to the requests with an opcode that are being served for the nodes that match.
-func (b *backgroundRequests) await(ctx context.Context, opcode uint32, match func(node uint64) bool) error {
+// await waits for the replies to the matching requests that are being served.
+func (b *backgroundRequests) await(ctx context.Context, match func(backgroundRequest) bool) error {
 	var all []chan struct{}
 	b.mu.Lock()
 	for unique, r := range b.serving {
-		if r.Opcode != opcode || !match(r.Node) {
+		if !match(r) {
 			continue
 		}
 		if r.done == nil {
@@ -108,7 +109,8 @@ func (c *Conn) AwaitReleases(ctx context.Context, open iter.Seq[uint64], match f
 		if err := c.awaitHeldBack(ctx, open); err != nil {
 			return err
 		}
-		if err := c.background.await(ctx, opcode, match); err != nil {
+		matches := func(r backgroundRequest) bool { return r.Opcode == opcode && match(r.Node) }
+		if err := c.background.await(ctx, matches); err != nil {
 			return err
 		}
 	}

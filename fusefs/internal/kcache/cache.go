@@ -80,7 +80,7 @@ type Cache struct {
 	twins     twins
 	recalls   recallWorkers
 
-	directMmap bool // the kernel can map direct handles
+	bypassesBlindly bool // direct I/O ignores the cached pages; see bypass.go
 }
 
 // New returns a Cache that lives until ctx ends. The caller must pass the Store's events to
@@ -97,12 +97,16 @@ func New(ctx context.Context, cfg Config) *Cache {
 	return c
 }
 
-// SetProtocol records what INIT has negotiated: the kernel's minor version of FUSE, and whether it can map
-// a handle that bypasses the page cache.
-func (c *Cache) SetProtocol(minor uint32, directMmap bool) {
-	c.writeback.needsFsync = minor < directWritebackMinor
-	c.directMmap = directMmap
-	if minor < expireOnlyMinor {
+// A Protocol says what the kernel lacks, according to INIT. The zero value is a kernel that lacks nothing.
+type Protocol struct {
+	NoWriteInPlace, NoMapAppends, NoExpireNames bool // see package kernel
+}
+
+// SetProtocol must be called before the first request.
+func (c *Cache) SetProtocol(p Protocol) {
+	c.writeback.needsFsync = p.NoWriteInPlace
+	c.bypassesBlindly = p.NoMapAppends
+	if p.NoExpireNames { // an invalidation would detach the mounts below a directory, so those get no long terms
 		c.names.long &^= namespace.Paths
 	}
 }

@@ -227,13 +227,13 @@ func (c *Cache) OpenCreated(
 // A handle with O_APPEND bypasses the cache. The cache would split a write at a page boundary into
 // two requests, and another mount's append could land in the middle of the line.
 //
-// Kernels before 6.6 refuse a shared mapping of such a handle. On those kernels an O_RDWR handle
-// uses the cache, so that mmap(2) still works. A handle of an append-only file always bypasses the
-// cache, since a mapping could overwrite the file.
+// Kernels without kernel.MapAppends refuse a shared mapping of such a handle. That is the lesser evil:
+// the program gets an error from mmap(2), but nobody would report a torn line.
+//
+// A handle of an append-only file bypasses the cache too, since a mapping could overwrite the file.
 func (c *Cache) finishOpen(h *Handle) {
 	h.count()
-	appends := h.Flags&unix.O_APPEND != 0 && vfs.IsWritable(h.Flags)
-	h.Direct = appends && (c.directMmap || !h.mayMap()) || h.AppendOnly()
+	h.Direct = h.Flags&unix.O_APPEND != 0 && vfs.IsWritable(h.Flags) || h.AppendOnly()
 	c.writeback.opened(h)
 	if vfs.IsWritable(h.Flags) {
 		h.n.maxSize.Store(unknownSize)

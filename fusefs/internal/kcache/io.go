@@ -10,6 +10,7 @@ import (
 // Read is vfs.FS.Read for a live file. cached means that the bytes go to the page cache.
 func (c *Cache) Read(ctx index.Scope, h *Handle, off int64, buf []byte, cached bool) (int, error) {
 	if !cached {
+		c.beforeIO(ctx, h, off)
 		return c.read(ctx, h, off, buf, cached)
 	}
 	length, valid, err := c.readPages(ctx, h, off, buf)
@@ -80,6 +81,9 @@ func (c *Cache) Write(ctx *vfs.Caller, h *Handle, w vfs.Write, direct bool) (err
 	w.Handle = h.Handle
 	if direct {
 		h.noteDirectWriter()
+	}
+	if !w.Writeback {
+		c.beforeIO(ctx, h, w.Off)
 	}
 	if w.Writeback {
 		w.Data = w.Data[:n.file().eof.clampWriteback(w.Off, len(w.Data))]

@@ -88,10 +88,6 @@ const (
 	// kernel revalidates a name without the directory's lock. So if a thread consumes its reply
 	// after the invalidation, the name gets its whole term back.
 	repeatFor = 10 * maxReplyDelay
-	// expireOnlyMinor is the version of FUSE (Linux 6.2) from which an invalidation leaves the
-	// mounts and working directories below a name alone. On an older kernel, directories get no
-	// long terms.
-	expireOnlyMinor = 38
 )
 
 func newNameTable(cfg *Config) *nameTable {

@@ -56,8 +56,6 @@ const (
 	rootLinger = 50 * time.Millisecond
 	// maxWritebackFiles bounds the descriptors kept between flushes.
 	maxWritebackFiles = 2048
-	// directWritebackMinor is the FUSE version of Linux 6.16, which stopped copying dirty pages.
-	directWritebackMinor = 44
 )
 
 func newWriteback(cfg *Config, twins *twins, dropPages func(*Inode)) *writeback {

@@ -1,8 +1,6 @@
 package proc
 
 import (
-	"os"
-	"runtime"
 	"strings"
 	"time"
 
@@ -62,24 +60,4 @@ func readLineage(process uint32) (lineage []losses.Process) {
 func programOf(stat string) string {
 	_, rest, _ := strings.Cut(stat, "(")
 	return strings.Clone(rest[:max(strings.LastIndexByte(rest, ')'), 0)])
-}
-
-// Watch implements losses.Caller.Watch. The kernel keeps the exit status for a pidfd since Linux 6.15; see
-// PIDFD_INFO_EXIT. Linux 6.13 and 6.14 only show that the process is gone, which then counts as a failure.
-func (Threads) Watch(process uint32) (failed func() bool) {
-	fd, err := unix.PidfdOpen(int(process), 0)
-	if err != nil {
-		return nil
-	}
-	pidfd := os.NewFile(uintptr(fd), "pidfd") // the garbage collector closes it
-	if unix.IoctlPidfdInfo(fd, &unix.PidfdInfo{}) != nil {
-		_ = pidfd.Close() // nothing was written
-		return nil
-	}
-	return func() bool {
-		defer runtime.KeepAlive(pidfd)
-		info := unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}
-		err := unix.IoctlPidfdInfo(fd, &info)
-		return err != nil || info.Mask&unix.PIDFD_INFO_EXIT != 0 && info.Exit_code != 0
-	}
 }

@@ -24,12 +24,13 @@ var procIsOuter = sync.OnceValue(func() bool {
 	return len(parseIDs(statusField(string(status), "NSpid"))) > 1
 })
 
+const pidfdThread = unix.O_EXCL // PIDFD_THREAD; see kernel.ThreadPidfd
+
 // nameOf returns the name of a thread in /proc, or one that does not exist.
 func nameOf(thread uint32) string {
 	if thread == 0 || !procIsOuter() {
 		return strconv.FormatUint(uint64(thread), 10)
 	}
-	const pidfdThread = unix.O_EXCL // PIDFD_THREAD, since Linux 6.9
 	fd, err := unix.PidfdOpen(int(thread), pidfdThread)
 	if err != nil {
 		if fd, err = unix.PidfdOpen(int(thread), 0); err != nil {

@@ -52,8 +52,8 @@ type Status struct {
 	MountProblem string `json:"mount_problem,omitempty"`
 	// MountHides says that the mount hides files on the local disk, and how to reach them.
 	MountHides string `json:"mount_hides,omitempty"`
-	// SyncIgnored says that the kernel does not pass sync(2) and syncfs(2) on to the mount.
-	SyncIgnored bool `json:"sync_ignored,omitempty"`
+	// Limits lists the guarantees that do not hold on the mount, mostly because its kernel is old.
+	Limits []Limit `json:"limits,omitempty"`
 
 	// Reassembling says that, as far as the node knows, a recovery from disks is still collecting the disks.
 	Reassembling bool `json:"reassembling,omitempty"`
@@ -308,9 +308,18 @@ type Snapshot struct {
 	At   hlc.Timestamp `json:"at"`
 }
 
+// A Limit is a guarantee that does not hold on a mount.
+type Limit struct {
+	Lacks string `json:"lacks"` // the name of a feature in docs/kernels.md
+	Text  string `json:"text"`  // the consequence, and what to do
+}
+
 // Memory is what the process uses, in bytes.
 type Memory struct {
 	Heap     int64 `json:"heap"`
 	Resident int64 `json:"resident"`
 	Limit    int64 `json:"limit"` // soft limit of the Go runtime
+
+	Live       int64 `json:"live"` // the part of the heap that the latest run of the Go collector has found in use
+	Goroutines int   `json:"goroutines"`
 }

@@ -64,9 +64,7 @@ func writeClient(w *tabwriter.Writer, st *control.Status, details bool) {
 	if c := st.Client; c != nil {
 		home = c.Home
 		line("mount\t%s", st.Mount)
-		if details && st.SyncIgnored {
-			line("sync\t%s", syncIgnoredText)
-		}
+		writeLimits(w, st.Limits, details)
 		if details {
 			line("process\t%d, up %v, dfs %s", st.PID, st.Now.Sub(st.Started).Round(time.Second), st.Program)
 			line("data\t%s", st.Data)

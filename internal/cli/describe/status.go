@@ -3,6 +3,7 @@ package describe
 import (
 	"cmp"
 	"fmt"
+	"io"
 	"math"
 	"slices"
 	"strings"
@@ -54,9 +55,7 @@ func Status(st *control.Status, details bool) string {
 	if trouble := cmp.Or(st.MountProblem, st.MountHides); trouble != "" || details && st.PID != 0 {
 		line("mount\t%s", cmp.Or(trouble, orNone(st.Mount)))
 	}
-	if details && st.SyncIgnored {
-		line("sync\t%s", syncIgnoredText)
-	}
+	writeLimits(w, st.Limits, details)
 	if details && st.PID != 0 {
 		writeDetails(w, st)
 	}
@@ -382,6 +381,16 @@ func linkText(n control.Node, said string) string {
 	return n.Transport + ": " + n.Why
 }
 
-// syncIgnoredText explains control.Status.SyncIgnored.
-const syncIgnoredText = "sync and sync -f do nothing on this mount, so use sync DIR; " +
-	"they need root, Linux 6.18 and a loop device"
+// writeLimits writes the guarantees that do not hold on a mount. Without details, it only names what is missing.
+func writeLimits(w io.Writer, limits []control.Limit, details bool) {
+	var names []string
+	for _, limit := range limits {
+		names = append(names, limit.Lacks)
+		if details {
+			fmt.Fprintf(w, "lacks\t%s: %s\n", limit.Lacks, limit.Text)
+		}
+	}
+	if len(names) > 0 && !details {
+		fmt.Fprintf(w, "lacks\t%s; dfs status -v says what that means for this mount\n", strings.Join(names, ", "))
+	}
+}

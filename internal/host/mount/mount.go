@@ -113,7 +113,7 @@ type Stats struct {
 	Requests []Requests
 	Failures map[string]uint64 // requests that have failed, by the name of the error, such as EIO
 
-	SyncIgnored bool // see control.Status
+	Limits []control.Limit
 }
 
 // Requests is the latency histogram of one kind of request.

@@ -20,10 +20,10 @@ import (
 const Name = "fuse-watchdog"
 
 // The role of a helper is its first argument, and determines what targetFD is. The helper of Watch has one of the
-// first two roles for each mount, and two descriptors for each: that of the role, and the offer.
+// first two roles for each mount, and three descriptors for each: the connection, its abort file and the offer.
 const (
-	roleAbort  = "abort"  // the connection's abort file
-	roleReject = "reject" // the connection
+	roleAbort  = "abort"  // the connection is to end with the server
+	roleReject = "reject" // the connection is to survive the server
 	roleKeep   = "keep"   // none; see keeper.go
 	roleGuard  = "guard"  // a pidfd of the server
 )

@@ -43,7 +43,7 @@ type offer struct {
 // death. state must be smaller than 32 KiB, and replaces that of an earlier call. Offer does nothing if the watchdog
 // aborts the connection; see Watch.
 func (w *Watchdog) Offer(state []byte, delay time.Duration) {
-	if w == nil || w.role != roleReject || !kernelResends() {
+	if w == nil || w.role != roleReject {
 		return
 	}
 	text, _ := json.Marshal(offer{w.mount, state, delay}) // all its types can be encoded
@@ -114,6 +114,13 @@ func newStandby(conn, offerFD int) *standby {
 	return s
 }
 
+// cancel undoes newStandby. s may be nil.
+func (s *standby) cancel() {
+	if s != nil {
+		unix.Close(s.listener)
+	}
+}
+
 func (s *standby) isMounted() bool {
 	now, ok := s.Mount.Find()
 	return ok && now.Device == s.Mount.Device
@@ -147,7 +154,7 @@ func (s *standby) isSeenBy(process string) bool {
 func (s *standby) run(stop <-chan struct{}) {
 	defer unix.Close(s.conn)
 	defer unix.Close(s.listener)
-	sendHeader(s.conn, notifyResend, 0)
+	resend(s.conn)
 	buf := make([]byte, maxRequest)
 	s.due = time.Now().Add(s.Delay)
 	checked := time.Now()

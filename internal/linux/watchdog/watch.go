@@ -3,7 +3,6 @@ package watchdog
 import (
 	"context"
 	"encoding/binary"
-	"fmt"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -29,27 +28,28 @@ const respawnInterval = time.Second
 // A Watchdog is a server's handle on the helper that watches one mount. The methods of a nil Watchdog do nothing.
 type Watchdog struct {
 	role      string
-	fd        int      // see role
-	abortFile *os.File // owns fd for roleAbort
-	offerFD   int      // a memfd, or -1; see Offer
+	conn      int // or -1 if the helper has no use for it
+	abortFile *os.File
+	offerFD   int // a memfd, or -1; see Offer
 	mount     mountpoint.Mount
 	log       *slog.Logger
 	stopped   sync.Once
 }
 
 // Watch keeps a helper running that ends the FUSE connection conn of mount m if this process dies. If the
-// connection is to survive, through a [Keeper] or an offer, the helper only fails its requests. That needs Linux 6.9.
-// Watch returns after the first attempt to start the helper; failures are logged and retried.
+// connection is to survive, through a [Keeper] or an offer, the helper only fails its requests. That needs
+// kernel.Resend. Watch returns after the first attempt to start the helper; failures are logged and retried.
 //
 // All mounts of a process share one helper, which is replaced whenever a mount is added or removed.
 func Watch(conn int, m mountpoint.Mount, survive bool, log *slog.Logger) *Watchdog {
-	w := &Watchdog{role: roleReject, fd: conn, mount: m, log: log}
-	if !survive || !kernelResends() {
-		if f, err := m.OpenAbort(); err == nil {
-			w.abortFile = f
-			w.role = roleAbort
-			w.fd = int(f.Fd())
-		}
+	w := &Watchdog{role: roleReject, conn: conn, mount: m, log: log}
+	var err error
+	w.abortFile, err = m.OpenAbort()
+	if err != nil {
+		w.abortFile, _ = os.Open(os.DevNull) // it holds the place, and every write to it fails
+	} else if !survive {
+		w.role = roleAbort
+		w.conn = -1
 	}
 	w.offerFD, _ = unix.MemfdCreate("offer", unix.MFD_CLOEXEC) // Offer reports a failure
 	watched.change(func(all []*Watchdog) []*Watchdog { return append(all, w) })
@@ -66,18 +66,9 @@ func (w *Watchdog) Stop() {
 		watched.change(func(all []*Watchdog) []*Watchdog {
 			return slices.DeleteFunc(all, func(other *Watchdog) bool { return other == w })
 		})
-		w.abortFile.Close() // it may be nil
+		w.abortFile.Close()
 		unix.Close(w.offerFD)
 	})
-}
-
-// kernelResends reports whether reject can fail the requests that the server has read (Linux 6.9).
-func kernelResends() bool {
-	var system unix.Utsname
-	var major, minor int
-	_ = unix.Uname(&system)
-	_, _ = fmt.Sscanf(unix.ByteSliceToString(system.Release[:]), "%d.%d", &major, &minor)
-	return major > 6 || major == 6 && minor >= 9
 }
 
 // A supervisor keeps a helper running for as long as it has targets.
@@ -152,7 +143,7 @@ func startHelper(targets []*Watchdog) (stop func(), ended <-chan error) {
 	var fds []int
 	for _, t := range targets {
 		roles = append(roles, t.role)
-		fds = append(fds, t.fd, t.offerFD)
+		fds = append(fds, t.conn, int(t.abortFile.Fd()), t.offerFD)
 	}
 	why := make(chan error, 1)
 	h, err := spawn(fds, deathSignal, roles...)
@@ -195,14 +186,21 @@ func watch(roles []string) error {
 	}
 	var all errgroup.Group
 	for i, role := range roles {
-		fd := targetFD + 2*i
+		conn := targetFD + 3*i
+		abortFD := conn + 1
+		offerFD := conn + 2
 		all.Go(func() error {
 			if role == roleAbort {
-				return abort(fd)
+				return abort(abortFD)
 			}
-			s := newStandby(fd, fd+1)
-			if err := reject(fd, closed); err != nil || s == nil {
-				unix.Close(fd)
+			s := newStandby(conn, offerFD)
+			if !resend(conn) { // the requests that the server has read fail only with the connection
+				s.cancel()
+				s = nil
+				_ = abort(abortFD) // without the file, reject does what it can
+			}
+			if err := reject(conn, closed); err != nil || s == nil {
+				unix.Close(conn)
 				return err
 			}
 			// Whoever reads the server's output must see its end. The runtime has opened /dev/null as the input.
@@ -221,9 +219,12 @@ func abort(fd int) error {
 }
 
 const (
-	notifyResend = 7       // FUSE_NOTIFY_RESEND, since Linux 6.9: queue again what was read and not answered
+	notifyResend = 7       // FUSE_NOTIFY_RESEND
 	resentBit    = 1 << 63 // FUSE_UNIQUE_RESEND, in the number of such a request
 )
+
+// resend makes the kernel queue again the requests that were read and not answered. It fails without kernel.Resend.
+func resend(fd int) (ok bool) { return sendHeader(fd, notifyResend, 0) == nil }
 
 // reject answers all requests with ENOTCONN, until the server has closed its descriptors. It stands in for abort
 // when the connection is to survive, or the server is unprivileged and the control filesystem is not mounted.
@@ -234,7 +235,7 @@ func reject(fd int, closed <-chan struct{}) error {
 	}
 	buf := make([]byte, maxRequest)
 	for !tasks.Closed(closed) {
-		sendHeader(fd, notifyResend, 0)
+		resend(fd)
 		if hasEnded(rejectQueued(fd, buf)) {
 			break
 		}
@@ -268,7 +269,7 @@ func rejectQueued(fd int, buf []byte) error {
 			return err
 		}
 		unique := binary.NativeEndian.Uint64(buf[8:])
-		sendHeader(fd, -int32(unix.ENOTCONN), unique)
+		_ = sendHeader(fd, -int32(unix.ENOTCONN), unique) // fails for requests that take no reply
 		if unique&resentBit == 0 {
 			count++
 		}
@@ -277,10 +278,11 @@ func rejectQueued(fd int, buf []byte) error {
 }
 
 // sendHeader sends a reply or a notification that has no body.
-func sendHeader(fd int, code int32, unique uint64) {
+func sendHeader(fd int, code int32, unique uint64) error {
 	var out [16]byte // struct fuse_out_header
 	binary.NativeEndian.PutUint32(out[0:], uint32(len(out)))
 	binary.NativeEndian.PutUint32(out[4:], uint32(code))
 	binary.NativeEndian.PutUint64(out[8:], unique)
-	_, _ = unix.Write(fd, out[:]) // fails for requests that take no reply
+	_, err := unix.Write(fd, out[:])
+	return err
 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs"
+	"dfs/internal/api/control"
 	"dfs/internal/fs/purge"
 	"dfs/internal/host/config"
 	"dfs/internal/host/mount"
@@ -301,9 +302,9 @@ func (h *Host) Stats() mount.Stats {
 		return mount.Stats{}
 	}
 	tables := server.Stats()
-	stats := mount.Stats{
-		Inodes: tables.Nodes + tables.Past, Handles: tables.Handles,
-		Failures: server.Failures(), SyncIgnored: tables.SyncIgnored,
+	stats := mount.Stats{Inodes: tables.Nodes + tables.Past, Handles: tables.Handles, Failures: server.Failures()}
+	for _, feature := range server.Limits() {
+		stats.Limits = append(stats.Limits, control.Limit{Lacks: feature.Name, Text: feature.Limit})
 	}
 	for _, r := range server.Requests() {
 		buckets := map[float64]uint64{}
