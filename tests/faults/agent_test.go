@@ -24,6 +24,7 @@ const agentEnv = "DFS_TEST_AGENT"
 var agents = map[string]func(args []string) error{
 	"calls": serveCalls, "append": appendRecords, "create": createFiles,
 	"causal": writeCausally, "observe": observeCausally, "scribble": scribble, "describe": describeTrees,
+	"work": work,
 }
 
 // process is a running agent.

@@ -31,4 +31,6 @@
 //	FT11 After machines are restored from snapshots, no descriptor reaches another file, and no node drops a synced
 //	     change without the operator's word.
 //	FT12 The disks of the nodes are enough to get all files back, with their history, snapshots and quotas.
+//	FT13 Under steady work on a bounded set of files, with restarts, the memory, descriptors, goroutines, disk use
+//	     and latency level off.
 package faults
