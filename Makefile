@@ -61,7 +61,7 @@ seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 .PHONY: help build package demo test long check race faults posix suites systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race prepare-tests precompile runner
 .PHONY: posix-three posix-five posix-clients
 .PHONY: dist soak-dist image kubernetes kubernetes-cluster kubernetes-programs
-.PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-s3 soak-fuzz soak-mutants
+.PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-long soak-kernels soak-s3 soak-fuzz soak-mutants
 
 help: ## list the targets
 	@printf 'usage: make TARGET\n\n'
@@ -210,10 +210,10 @@ sim: runner ## simulate whole clusters: the seeds after those of test and long u
 	$(call simulate,./tests/sim/groups,Objects|Upgrades$(if $(SEED),,|LostViews|Copies|Disks),30,$(SEEDS) / 2)
 	$(call simulate,./tests/sim/groups,Leases|Walks|Confinement|WriteBack|Jobs|Rights$(if $(SEED),,|Formation|Disasters|Images),30,$(SEEDS) / 5)
 
-SOAK ?= groups objects leases engine clusters s3 dist fuzz mutants
+SOAK ?= groups objects leases engine clusters long kernels s3 dist fuzz mutants
 soak_sim = $(gotest) -v -timeout 0 $(1) -run '^$(2)$$' -args -first=$(FIRST) -seeds=$(SOAK_SEEDS)
 
-soak: $(addprefix soak-,$(SOAK)) ## hours of faults: SOAK="groups objects leases engine clusters s3 dist fuzz mutants", SOAK_SEEDS=100000 from FIRST=1
+soak: $(addprefix soak-,$(SOAK)) ## hours of faults: SOAK="groups objects leases engine clusters long kernels s3 dist fuzz mutants", SOAK_SEEDS=100000 from FIRST=1
 
 soak-groups: prepare
 	$(call soak_sim,./tests/sim/groups,TestSim) -failures=100
@@ -245,6 +245,20 @@ soak-clusters:
 	$(MAKE) --no-print-directory csi CRASHES=100
 	$(MAKE) --no-print-directory lab
 	$(gotest) -timeout 0 ./tests/cluster -run TestHistoryAgainstModel -args -model-first-seed=$(FIRST) -model-seeds=300
+
+DURATION ?= 1h
+
+soak-long: build
+	@scripts/prepare fuse
+	@mkdir -p bin/soak
+	DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) -v -timeout 0 ./tests/faults -run '^TestLongRun$$' \
+		-args -duration=$(DURATION) -results=$(CURDIR)/bin/soak
+
+soak-kernels: build
+	@scripts/prepare programs lab
+	install -D -t bin/lab bin/dfs
+	go test -c -vet=off -ldflags='-s -w' -o bin/lab/ ./tests/posix ./tests/cluster ./fusefs ./fusefs/internal/proc
+	LIMIT=21600 tests/lab/run kernel
 
 soak-s3: prepare
 	@scripts/prepare minio seaweedfs
