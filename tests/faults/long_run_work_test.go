@@ -128,7 +128,8 @@ const minContents = 32
 func (w *worker) newContents(size int) []byte { return contentsOf(w.rng.Uint64(), size) }
 
 func isIntact(contents []byte) bool {
-	return len(contents) >= minContents && bytes.Equal(contents, contentsOf(encoding.BigEndian.Uint64(contents), len(contents)))
+	return len(contents) >= minContents &&
+		bytes.Equal(contents, contentsOf(encoding.BigEndian.Uint64(contents), len(contents)))
 }
 
 func expectFile(path string, want []byte) error {

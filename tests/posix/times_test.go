@@ -97,7 +97,8 @@ func TestTimes(t *testing.T) {
 				if want := [3]string{c.f, c.d, c.e}[i]; moved != want {
 					t.Errorf("%s updated %q of %s, want %q", c.name, moved, p, want)
 				}
-				if after.Btime != before[i].Btime || after.Mask&unix.STATX_BTIME == 0 && !testenv.Predates(kernel.BirthTime) {
+				hasBtime := after.Mask&unix.STATX_BTIME != 0 || testenv.Predates(kernel.BirthTime)
+				if after.Btime != before[i].Btime || !hasBtime {
 					t.Errorf("%s: btime of %s is %v, was %v", c.name, p, after.Btime, before[i].Btime)
 				}
 			}
