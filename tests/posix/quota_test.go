@@ -5,6 +5,9 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"dfs/internal/linux/kernel"
+	"dfs/tests/testenv"
 )
 
 // A directory quota limits bytes and inodes across all mounts (EDQUOT). At the limit, files can
@@ -44,6 +47,9 @@ func TestQuota(t *testing.T) {
 		f.call(unix.EDQUOT, req("fallocate", "", 1<<20, 10, 0))
 		f.call(unix.EDQUOT, request{Op: "write", Data: make([]byte, 300*kib)}) // 100 KiB are new
 		f.close()
+		if w.spread { // another mount's kernel has the file cached, and must give it up
+			testenv.NeedKernel(w, kernel.Prune)
+		}
 		a.call(0, req("unlink", "d/b"))
 		write(0, "d/c", 0, 100*kib)
 
@@ -125,6 +131,9 @@ func TestNestedQuotas(t *testing.T) {
 		// A directory with a quota enters only if it fits.
 		r.call(unix.EDQUOT, request{Op: "rename", Path: "other", Path2: "team/files/other"})
 		r.call(0, req("unlink", "team/large/new"))
+		if w.spread { // as in TestQuota
+			testenv.NeedKernel(w, kernel.Prune)
+		}
 		r.call(0, request{Op: "rename", Path: "other", Path2: "team/files/other"})
 		write(unix.EDQUOT, "team/files/other/new", 101*kib)
 
