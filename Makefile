@@ -59,7 +59,7 @@ export DFS_SEED := $(SEED)
 seeded = DFS_SEED=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
 .PHONY: help build package demo test long check race faults posix suites systemd ui csi sim model soak mutants bench benchmarks peers lab lab-programs lint fuzz clean shim prepare prepare-race prepare-tests precompile runner
-.PHONY: posix-three posix-five posix-clients
+.PHONY: fixtures posix-three posix-five posix-clients
 .PHONY: dist soak-dist image kubernetes kubernetes-cluster kubernetes-programs
 .PHONY: soak-groups soak-objects soak-leases soak-engine soak-clusters soak-long soak-kernels soak-s3 soak-fuzz soak-mutants
 
@@ -325,6 +325,15 @@ comma := ,
 
 fuzz: prepare ## fuzz every decoder with FUZZTIME=5000x inputs, or for a time: FUZZTIME=1m; FUZZ=views,sst selects
 	scripts/fuzz $(FUZZTIME) $(addprefix ./,$(subst $(comma), ,$(FUZZ)))
+
+# The packages that call golden.Check.
+golden_packages = $(sort $(dir $(shell grep -rl --include='*_test.go' '"dfs/tests/golden"' . | grep -v '^./tests/')))
+
+fixtures: build ## record the fixtures of the tree's release; FINAL=1 then forbids any change to them
+	@scripts/prepare fuse programs
+	DFS_RECORD=1 $(gotest) -run '^TestGolden' $(golden_packages)
+	DFS_RECORD=1 DFS_BINARY=$(CURDIR)/bin/dfs $(gotest) ./tests/fixtures
+	$(if $(FINAL),DFS_RECORD=1 DFS_FINAL=1 $(gotest) -run '^TestFinalReleases$$' ./tests/fixtures)
 
 clean: ## remove build output
 	go clean -testcache

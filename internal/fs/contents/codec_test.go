@@ -1,6 +1,7 @@
 package contents
 
 import (
+	"errors"
 	"math"
 	"reflect"
 	"strings"
@@ -8,6 +9,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tagged"
 )
 
 // ops has one operation of each kind with every field set.
@@ -56,14 +58,13 @@ func TestOpsRoundTrip(t *testing.T) {
 			t.Errorf("%T with a trailing byte: %v", op, err)
 		}
 	}
-	for c := codeWrite; c <= codeDefragment; c++ {
-		if !seen[c] {
+	for c := range flagAuthor {
+		if _, err := Decode([]byte{byte(c)}); !errors.Is(err, tagged.ErrUnknown) && !seen[c] {
 			t.Errorf("opcode %d has no test case", c)
 		}
 	}
 }
 
-// Decode rejects out-of-range offsets, lengths and counts.
 func TestDecodeRejectsOutOfRange(t *testing.T) {
 	for _, op := range []Op{
 		Write{Ino: 1, Off: -1}, Truncate{Ino: 1, Size: -1}, Prune{Limit: MaxPrune + 1},

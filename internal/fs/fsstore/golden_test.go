@@ -1,0 +1,21 @@
+package fsstore
+
+import (
+	"testing"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/ids"
+	"dfs/tests/golden"
+)
+
+func TestGoldenQueries(t *testing.T) {
+	type query struct {
+		ino ids.Ino
+		off int64
+	}
+	golden.Check(t, "contents-queries", []query{{1, 2}}, func(q query) []byte { return contents.ReadRequest(q.ino, q.off) },
+		func(b []byte) (q query, err error) {
+			q.ino, q.off, err = DecodeQuery(b)
+			return q, err
+		})
+}
