@@ -176,8 +176,8 @@ func (m *machine) checkRelease(peer *machine) error {
 
 // Validate implements statemachine.Machine. Most operations end in a tag.
 func (r recorder) Validate(f dataformat.Format, sub ids.Subgroup, op []byte) error {
-	if r.Machine.Validate(f, sub, op) == nil {
-		return nil
+	if err := r.Machine.Validate(f, sub, op); err == nil || isQueued(sub, op) {
+		return err
 	}
 	if o := r.s.operation(op); o.format > f {
 		return errs.New(errs.Invalid, "operation %d needs format %d", o.id, o.format)
