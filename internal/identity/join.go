@@ -106,9 +106,11 @@ func (a *JoinReply) Check(want Fingerprint, key ed25519.PrivateKey) (*Authority,
 	if err != nil {
 		return nil, err
 	}
-	if c.Name.Node != a.Node || c.Name.Cluster != a.Cluster || a.Shards < 1 || a.Replicas < 1 || len(a.Nodes) == 0 ||
-		!dataformat.Supported().Contains(a.Format) {
+	if c.Name.Node != a.Node || c.Name.Cluster != a.Cluster || a.Shards < 1 || a.Replicas < 1 || len(a.Nodes) == 0 {
 		return nil, errs.New(errs.Corrupt, "join response is inconsistent")
+	}
+	if err := dataformat.Self().CheckOpens("the cluster", a.Format); err != nil { // it was finalized during the join
+		return nil, err
 	}
 	return authority, nil
 }

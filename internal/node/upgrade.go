@@ -41,6 +41,7 @@ var errUpgrading = errors.New("mount paused for a live upgrade")
 
 const (
 	preflushTimeout = 20 * time.Second // for the sync before the pause
+	finalizeTimeout = 30 * time.Second // for the wait of dfs upgrade finalize; the finalization itself goes on
 	pauseTimeout    = 5 * time.Second  // for requests in flight to finish and become durable
 )
 
@@ -77,7 +78,8 @@ func (n *instance) openFinalizer() {
 	n.api.finalizer = upgrade.New(upgrade.Config{
 		Self: views.Member{Node: n.cfg.ID, Incarnation: n.data.Incarnation}, Build: dataformat.Self(),
 		Identity: n.data, Registry: n.registry, Logger: n.log,
-		Cluster: n.upgradeCluster, Installed: n.opts.Reload.Examine, Activate: n.router.UseFormat,
+		Serving: n.engine.Serving, Cluster: n.upgradeCluster,
+		Installed: n.opts.Reload.Examine, Activate: n.router.UseFormat,
 	})
 }
 
@@ -108,8 +110,14 @@ func (c *controlAPI) addUpgradeCommands(mux rpc.Mux) {
 			"dfs version shows what this machine has; for the cluster, ask another node")
 	})
 	control.FinalizeUpgrade.Handle(mux, func(ctx context.Context, _ rpc.None) (control.FormatChange, error) {
+		ctx, cancel := context.WithTimeout(ctx, finalizeTimeout)
+		defer cancel()
+		c.awaitViewChange(ctx)
 		change, err := c.finalizer.Finalize(ctx)
-		return change, c.members.WrapTimeout(ctx, err)
+		if errs.KindOf(err) == errs.Interrupted {
+			err = c.members.WrapTimeout(ctx, err)
+		}
+		return change, err
 	})
 }
 

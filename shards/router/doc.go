@@ -161,7 +161,7 @@
 //	RT11  A session opens only if the group still has the latest landmark that this node or client
 //	      has seen of the group, or if the operator has accepted the loss. Otherwise the router
 //	      stops with errs.RolledBack.
-//	RT12  A gateway serves no request of a format that its node has not promised to support. So a
-//	      client cannot activate a format before the operator has asked for it.
+//	RT12  A gateway serves no request of a format that its node has not promised, and no request
+//	      of a client in a format that the gateway does not know to be active.
 //	RT13  A router hears only of operations that its own format has.
 package router

@@ -24,6 +24,17 @@ func (r *Router) Format() dataformat.Format {
 // format returns the active format, as far as the gateway knows.
 func (s *session) format() dataformat.Format { return max(s.router.Format(), s.replica.Format()) }
 
+// accepts reports whether the gateway serves a request of format f (RT12). Another node may have heard of an
+// activation first, and is believed if this node has promised the format. A client is never believed: a modified
+// client could otherwise activate a format while a finalization still waits for some node. An honest client
+// repeats its request in another session.
+func (s *session) accepts(f dataformat.Format) bool {
+	if s.guard() != nil {
+		return f <= s.format()
+	}
+	return f <= s.router.cfg.Promised()
+}
+
 // knows reports whether the format of the peer has the operation of c (RT13). If not, the peer must assume
 // that anything in the subgroup has changed. A client of an earlier release could not decode the operation,
 // and would keep the pages and names that the operation has changed.

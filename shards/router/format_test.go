@@ -76,3 +76,24 @@ func TestFormatFollowsMove(t *testing.T) {
 		t.Errorf("the destination has format %d", f)
 	}
 }
+
+// RT12: a node's promise is not enough for a client, because the finalization may wait for another node.
+func TestClientCannotActivateFormat(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const next = dataformat.Current + 1
+		formats := dataformat.Range{Oldest: dataformat.Oldest, Newest: next}
+		c := routertest.New(t, routertest.Config{
+			App: fsmachine.Machine{}, Shards: 3, Groups: 1, Router: router.Config{Formats: formats},
+			AdjustEngine: func(c *shards.Config) { c.Machine.(*group.Machine).Formats = formats },
+		})
+		r, _ := connectClient(t, c, funcGuard(func(router.Request) (router.Permit, error) { return router.Permit{}, nil }))
+		r.UseFormat(next)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if _, err := r.Foreground().Submit(ctx, 1, appendOp, []byte("x"), plain); !errors.Is(err, errs.Interrupted) {
+			t.Errorf("an operation of a format that is not active: %v", err)
+		}
+		c.Router(1).UseFormat(next)
+		do(t, r, 1, appendOp, []byte("x"))
+	})
+}

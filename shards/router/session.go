@@ -208,7 +208,7 @@ func (s *session) handle(q *request) {
 	engine := s.replica.Engine
 	err := engine.Observe(q.clock) // RT2
 	switch {
-	case q.format > s.router.cfg.Promised(): // RT12
+	case !s.accepts(q.format): // RT12
 		s.end()
 	case err != nil && (q.verb == verbSubmit || q.verb == verbControl || q.verb == verbOpen):
 		// The group cannot stamp an operation later than the router's clock, as RT2 demands. If the

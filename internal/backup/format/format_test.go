@@ -2,6 +2,7 @@ package format
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -12,7 +13,9 @@ import (
 	"filippo.io/age"
 	"github.com/klauspost/compress/zstd"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 )
 
 var (
@@ -140,6 +143,25 @@ func TestAlteredRoundIsRefused(t *testing.T) {
 	altered := reframe("name", bytes.Replace(object, []byte(`"parts":1`), []byte(`"parts":0`), 1))
 	if _, err := DecodeRound("name", altered, keys); errs.KindOf(err) != errs.Corrupt {
 		t.Errorf("DecodeRound: %v", err)
+	}
+}
+
+// A round of a later release is refused as such, and not as altered, although it has unknown fields.
+func TestRoundOfLaterRelease(t *testing.T) {
+	later := json.RawMessage(fmt.Sprintf(`{"cut":5,"shards":1,"data_format":%d,"stripes":4}`, dataformat.Current+1))
+	var w Writer
+	w.Begin("name", to, len(later))
+	w.Append(later)
+	encrypted, err := w.End()
+	if err != nil {
+		t.Fatal(err)
+	}
+	object := encodeJSON("name", map[string]any{"round": later, "encrypted": encrypted})
+	if _, err := DecodeRound("name", object, keys); errs.KindOf(err) != errs.NotSupported || hint.Of(err) == "" {
+		t.Errorf("with a key: %v", err)
+	}
+	if r, err := DecodeRound("name", object, nil); err != nil || r.Cut != 5 {
+		t.Errorf("without a key: %+v, %v", r, err)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 )
 
@@ -104,6 +105,9 @@ const maxObjects = 1 << 26
 
 // DecodeRound parses the object, and fails like Decrypt. If keys is nil, DecodeRound cannot notice
 // a deliberate change; see storedRound.
+//
+// With keys, DecodeRound fails with errs.NotSupported for an authentic round of a newer format. Without keys it
+// returns what it understands of such a round, so that a reader can find the rounds from before an upgrade.
 func DecodeRound(name string, object []byte, keys Identities) (Round, error) {
 	var stored storedRound
 	if err := decodeJSON(name, object, &stored); err != nil {
@@ -114,6 +118,12 @@ func DecodeRound(name string, object []byte, keys Identities) (Round, error) {
 		authentic, err := Decrypt(name, stored.Encrypted, keys)
 		if err != nil {
 			return Round{}, err
+		}
+		var vouched Round // it may lack fields of a newer format, so the comparison below would fail
+		if json.Unmarshal(authentic, &vouched) == nil && vouched.DataFormat > dataformat.Current {
+			return Round{}, hint.Add(
+				errs.New(errs.NotSupported, "it has data format %d, which %v does not support", vouched.DataFormat, dataformat.Self()),
+				"use the release that made the backup, or a later one; or pass --at with a time before dfs upgrade finalize")
 		}
 		if plain, _ := json.Marshal(r); string(plain) != string(authentic) {
 			return Round{}, errs.New(errs.Corrupt, "it was altered")

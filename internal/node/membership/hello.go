@@ -53,9 +53,12 @@ func decodeHello(b []byte) (hello, error) {
 // check fails if the peer is incompatible with this node. The error text is shown on both nodes.
 func (ours hello) check(peer ids.NodeID, theirs hello, skew time.Duration) error {
 	switch {
-	case !theirs.Build.Formats.Overlaps(ours.Build.Formats):
-		return errs.New(errs.NotSupported, "node %d runs %v, and the others need %v: install the release that they run",
-			peer, theirs.Build, ours.Build.Formats)
+	case theirs.Build.Formats.Newest < ours.Build.Formats.Oldest:
+		return errs.New(errs.NotSupported, "node %d runs %v, but the cluster needs format %d: upgrade that node",
+			peer, theirs.Build, ours.Build.Formats.Oldest)
+	case theirs.Build.Formats.Oldest > ours.Build.Formats.Newest:
+		return errs.New(errs.NotSupported, "node %d needs data format %d: upgrade the node that runs %v",
+			peer, theirs.Build.Formats.Oldest, ours.Build)
 	case theirs.Cluster != ours.Cluster:
 		return errs.New(errs.Invalid, "node %d belongs to cluster %q, not to %q", peer, theirs.Cluster, ours.Cluster)
 	case theirs.Authority != ours.Authority:

@@ -17,13 +17,13 @@ func sampleHello() hello {
 // The handshake rejects incompatible peers with a reason.
 func TestHelloCheck(t *testing.T) {
 	for want, change := range map[string]func(h *hello){
-		"":                           func(h *hello) { h.Clock += hlc.Timestamp(499 * time.Millisecond) },
-		"(data formats 4 to 5), and": func(h *hello) { h.Build.Formats = dataformat.Range{Oldest: 4, Newest: 5} },
-		"(data format 1), and":       func(h *hello) { h.Build.Formats = dataformat.Range{Oldest: 1, Newest: 1} },
-		`belongs to cluster "d"`:     func(h *hello) { h.Cluster = "d" },
-		"has 2 replicas of data":     func(h *hello) { h.Replicas = 2 },
-		"has 5 data shards":          func(h *hello) { h.Shards = 5 },
-		`another cluster named "c"`:  func(h *hello) { h.Authority = "00" },
+		"":                          func(h *hello) { h.Clock += hlc.Timestamp(499 * time.Millisecond) },
+		"needs data format 4":       func(h *hello) { h.Build.Formats = dataformat.Range{Oldest: 4, Newest: 5} },
+		"cluster needs format 2":    func(h *hello) { h.Build.Formats = dataformat.Range{Oldest: 1, Newest: 1} },
+		`belongs to cluster "d"`:    func(h *hello) { h.Cluster = "d" },
+		"has 2 replicas of data":    func(h *hello) { h.Replicas = 2 },
+		"has 5 data shards":         func(h *hello) { h.Shards = 5 },
+		`another cluster named "c"`: func(h *hello) { h.Authority = "00" },
 		"node 2 is 700ms behind, the limit is 500ms": func(h *hello) {
 			h.Clock -= hlc.Timestamp(700 * time.Millisecond)
 		},

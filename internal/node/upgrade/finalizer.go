@@ -21,8 +21,6 @@ const (
 	stepPeriod = 2 * time.Second
 	// updateTimeout limits a node's attempt to write its record.
 	updateTimeout = 5 * time.Second
-	// finalizeTimeout limits the wait of Finalize. The finalization itself goes on.
-	finalizeTimeout = 30 * time.Second
 )
 
 // An Identity is the durable promise of a node. *datadir.Dir implements it.
@@ -43,6 +41,8 @@ type Config struct {
 
 	// Cluster returns the nodes and the clients, as of the local replica of the root group. It must not block.
 	Cluster func() Cluster
+	// Serving reports whether the node is in an open view of the root group.
+	Serving func() bool
 	// Installed examines the binary that the node would execute after a restart.
 	Installed func(context.Context) control.Installed
 	// Activate is router.Router.UseFormat.
@@ -122,11 +122,14 @@ func (z *Finalizer) update(ctx context.Context, fn func(*State) error) error {
 // before and afterwards, which are the same if there was nothing to do.
 //
 // Finalize fails with errs.Busy if a node or a client is in the way, and has then changed nothing. It fails
-// with errs.Unavailable if the finalization has begun, but a node has not done its part in time.
+// with errs.Unavailable if ctx ends after the finalization has begun, or may have. That finalization goes on.
 func (z *Finalizer) Finalize(ctx context.Context) (change control.FormatChange, _ error) {
-	ctx, cancel := z.cfg.Scheduler.WithTimeout(ctx, finalizeTimeout)
-	defer cancel()
+	if !z.cfg.Serving() {
+		return change, hint.Add(errs.New(errs.Busy, "cannot finalize: this node has no quorum, and every node must run"),
+			"nothing has changed; see: dfs status")
+	}
 	own := z.record(ctx)
+	decided := false
 	err := z.update(ctx, func(s *State) error {
 		c := z.cfg.Cluster()
 		own.Promised = z.cfg.Identity.Promised() // Run may have promised a format since
@@ -134,9 +137,13 @@ func (z *Finalizer) Finalize(ctx context.Context) (change control.FormatChange, 
 		change.From = s.Active
 		err := s.begin(c)
 		change.To = s.Target
+		decided = err == nil
 		return err
 	})
-	if err != nil {
+	if err != nil && decided { // the write may be on its way
+		return change, hint.Add(errs.Wrap(errs.Unavailable, err, "the finalization may have begun"),
+			"downgrade no node before dfs upgrade status has shown that it has not")
+	} else if err != nil {
 		return change, err
 	}
 	for {

@@ -134,7 +134,7 @@ func TestFinalizeWaitsForPromise(t *testing.T) {
 			client := store.NewClient()
 			n.Finalizer = New(Config{
 				Self: m, Build: buildUpTo(first + 1), Identity: n, Registry: client, Logger: slog.New(slog.DiscardHandler),
-				Cluster: func() Cluster { return c }, Activate: n.activate,
+				Cluster: func() Cluster { return c }, Activate: n.activate, Serving: func() bool { return true },
 				Installed: func(context.Context) control.Installed { return control.Installed{} },
 			})
 			go client.Run(t.Context())
@@ -154,7 +154,15 @@ func TestFinalizeWaitsForPromise(t *testing.T) {
 		}
 		time.Sleep(stepPeriod)
 		expect(0, 0, 0, 0, 0, 0)
-		if _, err := nodes[0].Finalize(t.Context()); errs.KindOf(err) != errs.Unavailable {
+		cutOff := nodes[0].cfg
+		cutOff.Serving = func() bool { return false }
+		if _, err := New(cutOff).Finalize(t.Context()); errs.KindOf(err) != errs.Busy {
+			t.Errorf("Finalize without a quorum: %v", err)
+		}
+		expect(0, 0, 0, 0, 0, 0)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if _, err := nodes[0].Finalize(ctx); errs.KindOf(err) != errs.Unavailable {
 			t.Errorf("Finalize: %v", err)
 		}
 		expect(1, 0, 1, 0, 0, 0)

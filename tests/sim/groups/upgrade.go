@@ -161,7 +161,7 @@ func (p *process) startFinalizer() {
 		},
 		Installed: func(context.Context) control.Installed { return control.Installed{} },
 		Identity:  promiser{p}, Registry: p.registry, Logger: p.logger(), Activate: p.router.UseFormat,
-		Scheduler: p.scheduler(),
+		Serving: p.root.Engine.Serving, Scheduler: p.scheduler(),
 	})
 	p.spawn(func() { p.finalizer.Run(context.Background()) })
 }
