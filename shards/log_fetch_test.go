@@ -423,3 +423,36 @@ func TestSourceEndsInCopies(t *testing.T) {
 		t.Errorf("got %+v, %v; want FetchDone without records", resp, err)
 	}
 }
+
+// In an idle group, compaction can drop the last operation. A replica that has this operation needs nothing, and a
+// state transfer would only bring it to the same place, again and again.
+func TestCatchUpAtCompactionHorizon(t *testing.T) {
+	c := newSimCluster(t, 3)
+	c.start(1, 2, 3)
+	c.awaitView(1, 2, 3)
+	c.submit(1, "last")
+	last := c.replicas[1].order.last
+	c.runUntil("the delivery", func() bool { return c.replicas[2].order.last == last && c.replicas[3].order.last == last })
+	c.net.Crash(3)
+	c.replicas[3].Node = nil
+	c.awaitView(1, 2)
+	for _, r := range []*simReplica{c.replicas[1], c.replicas[2]} {
+		segment := r.log.Active()
+		err := r.log.Seal(segment)
+		if err == nil {
+			_, err = r.log.Sync()
+		}
+		if err == nil {
+			dead := func(versionlog.LSN) bool { return false }
+			_, _, err = r.log.Compact(segment, versionlog.CompactOptions{
+				Live: dead, Sparse: true, Force: true, Throttle: func(int) error { return nil },
+			})
+		}
+		if _, horizon := r.log.CompactionHorizon(); err != nil || horizon != last {
+			t.Fatalf("the horizon is %v, want %v: %v", horizon, last, err)
+		}
+	}
+	c.start(3) // it cannot receive a state transfer
+	c.awaitView(1, 2, 3)
+	c.submit(3, "next")
+}

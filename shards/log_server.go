@@ -91,6 +91,12 @@ func (s *logServer) serve(q fetchRequest) {
 			s.repairAndRetry(q, err)
 			return
 		}
+		// In an idle group, compaction may have dropped even the last operation. A peer that has the same
+		// log needs nothing. A state transfer would leave that peer at the same version, so it would never end.
+		hasAll := q.After == applied.Position && q.Hash == applied.Hash && applied.Version <= limit
+		if resp.Status == wire.FetchCompacted && q.Ballot != wire.ForGapRepair && hasAll {
+			resp.Status = wire.FetchDone
+		}
 		if cursor == nil && q.Ballot != wire.ForGapRepair && !s.compare(q.FetchReq, &resp, applied) {
 			next = nil
 		}
