@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -25,11 +26,13 @@ func formatKey(address string) string { return formatPrefix + strings.ReplaceAll
 // and needs no quorum for it, because a dfs upgrade finalize that was interrupted has changed only some directories.
 func (p Pod) publishFormat(ctx context.Context) {
 	published := ""
+	var publishedAt time.Time
 	failing := false
 	for pause := period; ctx.Err() == nil; tasks.Sleep(ctx, pause) {
 		id, err := datadir.ReadIdentity(p.Data)
 		format := strconv.Itoa(int(id.Format))
-		if err == nil && format != published {
+		if err == nil && (format != published || time.Since(publishedAt) > time.Minute) { // the Secret may be new
+			publishedAt = time.Now()
 			err = p.API.Patch(ctx, p.secretName(), secret{Data: map[string][]byte{formatKey(p.Address): []byte(format)}})
 		}
 		if err == nil {

@@ -61,8 +61,11 @@ func (u Upgrade) round(ctx context.Context) (r UpgradeResult, _ error) {
 		return r, err
 	}
 	defer os.RemoveAll(dir)
-	installed := filepath.Join(dir, "dfs") // the machines share one file, and each executes it on its reload
-	if err := installBinary(ctx, u.From, installed); err != nil {
+	installed, err := filepath.Abs(filepath.Join(dir, "dfs")) // the machines share it, and each executes it on its reload
+	if err == nil {
+		err = installBinary(ctx, u.From, installed)
+	}
+	if err != nil {
 		return r, err
 	}
 	err = onDeployed(ctx, installed, u.Dir, u.Nodes, func(c *devcluster.Cluster) error {

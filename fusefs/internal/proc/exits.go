@@ -11,8 +11,8 @@ import (
 
 // Watch implements losses.Caller.Watch.
 func (Threads) Watch(process uint32) (failed func() bool) {
-	if failed := watchPidfd(process); failed != nil {
-		return failed
+	if pidfdKeepsStatus() {
+		return watchPidfd(process)
 	}
 	return watchEvents(process)
 }
@@ -22,9 +22,6 @@ var SeesExits = sync.OnceValue(func() bool { return Threads{}.Watch(uint32(os.Ge
 
 // watchPidfd is Watch for kernels that keep the exit status for a pidfd; see PIDFD_INFO_EXIT.
 func watchPidfd(process uint32) (failed func() bool) {
-	if !pidfdKeepsStatus() {
-		return nil
-	}
 	fd, err := unix.PidfdOpen(int(process), 0)
 	if err != nil {
 		return nil

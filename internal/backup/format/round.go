@@ -121,8 +121,9 @@ func DecodeRound(name string, object []byte, keys Identities) (Round, error) {
 		}
 		var vouched Round // it may lack fields of a newer format, so the comparison below would fail
 		if json.Unmarshal(authentic, &vouched) == nil && vouched.DataFormat > dataformat.Current {
-			return Round{}, hint.Add(
-				errs.New(errs.NotSupported, "it has data format %d, which %v does not support", vouched.DataFormat, dataformat.Self()),
+			err := errs.New(errs.NotSupported, "it has data format %d, which %v does not support",
+				vouched.DataFormat, dataformat.Self())
+			return Round{}, hint.Add(err,
 				"use the release that made the backup, or a later one; or pass --at with a time before dfs upgrade finalize")
 		}
 		if plain, _ := json.Marshal(r); string(plain) != string(authentic) {

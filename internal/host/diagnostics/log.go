@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"syscall"
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
@@ -63,7 +64,8 @@ func storedLog(ctx context.Context, data string) ([]byte, error) {
 		}
 		return lastLines(text), nil
 	}
-	f, err := os.Open(filepath.Join(data, control.ClientLogName))
+	// The directory may belong to a user, who must not make root pack another file, or wait at a pipe.
+	f, err := os.OpenFile(filepath.Join(data, control.ClientLogName), os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
 	if os.IsNotExist(err) {
 		return nil, nil
 	} else if err != nil {

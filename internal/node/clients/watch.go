@@ -174,7 +174,8 @@ func (s *Server) noteConnectionLocked(ctx context.Context, c *conn) {
 	// connection reports a newer release only once, and an older format for as long as the connection lasts.
 	c.buildNoted = c.buildNoted || r.Build == c.hello.Build
 	due := !c.buildNoted || c.hello.Build.Formats.Newest < r.Build.Formats.Newest
-	upgraded := c.hello.Action == clientlink.Call && due && !s.busy[r.ID] && s.charge(payer{client: r.ID}, requestCost) == nil
+	upgraded := c.hello.Action == clientlink.Call && due && !s.busy[r.ID] &&
+		s.charge(payer{client: r.ID}, requestCost) == nil
 	if upgraded || r.Generation < c.generation {
 		s.write(ctx, r.ID, func(ctx context.Context) error {
 			return s.update(ctx, r.ID, func(r *record) error {

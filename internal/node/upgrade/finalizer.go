@@ -137,7 +137,7 @@ func (z *Finalizer) Finalize(ctx context.Context) (change control.FormatChange, 
 		change.From = s.Active
 		err := s.begin(c)
 		change.To = s.Target
-		decided = err == nil
+		decided = err == nil && s.Target > s.Active
 		return err
 	})
 	if err != nil && decided { // the write may be on its way

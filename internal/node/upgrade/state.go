@@ -114,7 +114,8 @@ func (r Record) obstacle(m views.Member, f dataformat.Format) string {
 	installed := r.Installed.Build
 	switch {
 	case m.Incarnation == 0:
-		return fmt.Sprintf("is down or catching up: wait for dfs status to say ok, or if it is lost, run dfs node remove %d", m.Node)
+		return fmt.Sprintf("is down or catching up: wait for dfs status to say ok, "+
+			"or if the node is lost, run dfs node remove %d", m.Node)
 	case m.Incarnation != r.Incarnation: // the record may describe a binary that has since been replaced
 		return "is starting: try again in a moment"
 	case !r.Build.Formats.Contains(f):
