@@ -10,7 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
-	"syscall"
+
+	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/control"
 	"dfs/internal/leaf/errs"
@@ -65,7 +66,7 @@ func storedLog(ctx context.Context, data string) ([]byte, error) {
 		return lastLines(text), nil
 	}
 	// The directory may belong to a user, who must not make root pack another file, or wait at a pipe.
-	f, err := os.OpenFile(filepath.Join(data, control.ClientLogName), os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
+	f, err := os.OpenFile(filepath.Join(data, control.ClientLogName), os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if os.IsNotExist(err) {
 		return nil, nil
 	} else if err != nil {
