@@ -31,13 +31,17 @@ type ledger struct {
 }
 
 // appendRecords is the "append" agent. It appends numbered records to a shared file until it is
-// asked to stop or its node dies.
+// asked to stop or its node dies. The arguments are the file, the node, and the pause after each fsync.
 func appendRecords(args []string) error {
 	f, err := os.OpenFile(args[0], os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
 		return err
 	}
 	node, err := strconv.Atoi(args[1])
+	if err != nil {
+		return err
+	}
+	pause, err := time.ParseDuration(args[2])
 	if err != nil {
 		return err
 	}
@@ -58,15 +62,22 @@ func appendRecords(args []string) error {
 		select {
 		case <-end:
 			return f.Close()
-		default:
+		case <-time.After(pause):
 		}
 	}
 }
 
-// startAppender starts an "append" agent on a node.
+// startAppender starts an "append" agent on a node. The agent writes as fast as it can.
 func (c *cluster) startAppender(node int, log string) *ledger {
 	c.t.Helper()
-	l := &ledger{process: spawn(c.t, "append", c.path(node, log), strconv.Itoa(node)), node: node, survived: true}
+	return c.startPacedAppender(node, log, 0)
+}
+
+// startPacedAppender is like startAppender, but the agent pauses after each fsync.
+func (c *cluster) startPacedAppender(node int, log string, pause time.Duration) *ledger {
+	c.t.Helper()
+	agent := spawn(c.t, "append", c.path(node, log), strconv.Itoa(node), pause.String())
+	l := &ledger{process: agent, node: node, survived: true}
 	l.follow(func(line string) {
 		var what string
 		var k int64

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"dfs/internal/api/control"
 	"dfs/internal/api/health"
@@ -113,7 +114,7 @@ func (f *fleet) logName() string { return fmt.Sprint("log", len(f.logs)) }
 func (f *fleet) startWriters() {
 	f.writers = nil
 	for _, n := range []int{1, fleetNodes, upgradedClient, laggingClient} {
-		f.writers = append(f.writers, f.startAppender(n, f.logName()))
+		f.writers = append(f.writers, f.startPacedAppender(n, f.logName(), 100*time.Millisecond))
 	}
 	awaitProgress(f.t, "to begin", f.writers)
 }
