@@ -119,6 +119,12 @@ func openSegment(dir nvm.Dir, number uint64, size int64, dec *zstd.Decoder) (nvm
 	return p, nil
 }
 
+// isEmpty reports whether compaction has left nothing of a segment that anybody needs.
+func isEmpty(f nvm.File) bool {
+	p, ok := f.(*compactedFile)
+	return ok && p.sparse && len(p.data) == 0
+}
+
 // firstFrom returns the offset of the first record at or after off, a current or former record
 // boundary. After compaction such a boundary may be in the middle of padding.
 func (l *Log) firstFrom(f nvm.File, number uint64, off int64) (int64, error) {

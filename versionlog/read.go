@@ -78,9 +78,12 @@ func (r *reader) acquire(number uint64) (*openFile, error) {
 		if err != nil {
 			return nil, err
 		}
-		f = &openFile{File: file}
-		r.files[number] = f
-		r.evictFile(number)
+		// Each pass of the scrubber opens all segments, and most of an old log are empty. Those would fill the cache.
+		f = &openFile{File: file, evicted: isEmpty(file)}
+		if !f.evicted {
+			r.files[number] = f
+			r.evictFile(number)
+		}
 	}
 	r.useCount++
 	f.users++

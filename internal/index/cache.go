@@ -3,6 +3,7 @@ package index
 import (
 	"encoding/binary"
 	"math/bits"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -159,7 +160,7 @@ func (s *cacheShard) rotate() {
 	}
 	oldest := s.chunks[0]
 	number := s.first
-	s.chunks = s.chunks[1:]
+	s.chunks = slices.Delete(s.chunks, 0, 1) // s.chunks[1:] would keep the chunk from the garbage collector
 	s.first = number + 1
 	for off, kept := 0, 0; off < len(oldest); {
 		e := entry(oldest[off:]).trim()

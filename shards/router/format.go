@@ -37,7 +37,7 @@ func (s *session) accepts(f dataformat.Format) bool {
 
 // knows reports whether the format of the peer has the operation of c (RT13). If not, the peer must assume
 // that anything in the subgroup has changed. A client of an earlier release could not decode the operation,
-// and would keep the pages and names that the operation has changed.
+// and would keep the pages and names that the operation has changed. Nor may the client get the operation's rows.
 func (t *tracker) knows(c group.Change) bool {
 	return t.format >= t.replica.Format() || t.replica.Application().Validate(t.format, c.Sub, c.Op) == nil
 }

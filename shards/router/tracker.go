@@ -134,6 +134,7 @@ func (t *tracker) queue(c group.Change, rows []group.Row) {
 	}
 	if c.Op != nil && !t.knows(c) {
 		c.Op = nil
+		c.Rows = nil
 		c.Origin = 0
 	}
 	c.Keys = slices.DeleteFunc(slices.Clone(c.Keys), func(hash uint64) bool { return !t.tracks(hash) })

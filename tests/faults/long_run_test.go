@@ -53,6 +53,7 @@ func TestLongRun(t *testing.T) {
 	}
 	r := startLongRun(t)
 	defer r.report() // also after a failure, which the samples may explain
+	r.fillCaches()
 	for _, n := range upTo(longRunMounts) {
 		r.startWorker(n)
 	}
@@ -135,6 +136,25 @@ func startLongRun(t *testing.T) *longRun {
 	return r
 }
 
+// fillCaches makes and removes many files on the steady mounts. The workers alone would take most of an hour to
+// fill the caches of the nodes, which looks like a leak.
+func (r *longRun) fillCaches() {
+	const trees = 200
+	var mounts sync.WaitGroup
+	for _, n := range steadyMounts {
+		w := &worker{rng: rand.New(rand.NewPCG(r.rng.Uint64(), 0)), home: r.path(n, fmt.Sprint(n))}
+		mounts.Go(func() {
+			for range trees {
+				if err := w.makeTree(); err != nil {
+					r.t.Error(err)
+					return
+				}
+			}
+		})
+	}
+	mounts.Wait()
+}
+
 func (r *longRun) newGauges() []*gauge {
 	const mib = 1 << 20
 	ofProcesses := func(title, unit string, tolerance trend.Tolerance, read func(*control.Status) float64) *gauge {
@@ -158,9 +178,10 @@ func (r *longRun) newGauges() []*gauge {
 			func(now *reading) []float64 { return now.latencies[from:to] })
 	}
 	return []*gauge{
-		ofProcesses("Live heap", "MiB", trend.Tolerance{Share: 0.05, Absolute: 1},
+		// A router empties its cache of remote rows when the cache is full, which takes the workers 45 minutes.
+		ofProcesses("Live heap", "MiB", trend.Tolerance{Share: 0.05, Absolute: 8},
 			func(st *control.Status) float64 { return float64(st.Memory.Live) / mib }),
-		ofProcesses("Resident memory", "MiB", trend.Tolerance{Share: 0.1},
+		ofProcesses("Resident memory", "MiB", trend.Tolerance{Share: 0.1, Absolute: 8},
 			func(st *control.Status) float64 { return float64(st.Memory.Resident) / mib }),
 		ofProcesses("Descriptors", "open", trend.Tolerance{Absolute: 6}, func(st *control.Status) float64 {
 			return float64(len(must(os.ReadDir(fmt.Sprintf("/proc/%d/fd", st.PID)))(r.t)))

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -12,8 +13,11 @@ import (
 	"strings"
 )
 
-// releaseFile has the constant dataformat.Release. The path is relative to the root of the repository.
-const releaseFile = "internal/leaf/dataformat/dataformat.go"
+// These paths are relative to the root of the repository.
+const (
+	releaseFile = "internal/leaf/dataformat/dataformat.go" // has the constant dataformat.Release
+	finalFile   = "tests/fixtures/testdata/final.txt"      // has a line for each release, which begins with its number
+)
 
 var releaseLine = regexp.MustCompile(`(?m)^const Release = "(.*)"$`)
 
@@ -23,47 +27,43 @@ type Pair struct {
 	StandIn  bool // New is the stand-in, and has its rules
 }
 
-// Build returns a Pair for the repository at root. own is the binary of the source tree, which is one of the two.
-// Build puts the other binary into the directory dir.
+// Build returns a Pair for the repository at root. own is the binary of the source tree. Build puts the
+// binaries that it makes into the directory dir.
 func Build(ctx context.Context, root, own, dir string) (Pair, error) {
-	other := filepath.Join(dir, "dfs")
-	commit, err := previous(ctx, root)
+	source, err := os.ReadFile(filepath.Join(root, releaseFile))
 	if err != nil {
 		return Pair{}, err
 	}
+	commit, release, err := latest(ctx, root)
+	if err != nil {
+		return Pair{}, err
+	}
+	pair := Pair{Old: own, New: own, StandIn: commit == "" || release == releaseOf(source)}
 	if commit != "" {
-		return Pair{Old: other, New: own}, buildCommit(ctx, root, commit, other)
+		pair.Old = filepath.Join(dir, "old")
+		err = buildCommit(ctx, root, commit, pair.Old)
 	}
-	overlay, err := patch(ctx, root, dir)
-	if err == nil {
-		_, err = run(ctx, root, "go", "build", "-overlay", overlay, "-ldflags=-s -w", "-o", other, "./cmd/dfs")
+	if err == nil && pair.StandIn {
+		pair.New = filepath.Join(dir, "new")
+		err = buildStandIn(ctx, root, pair.New)
 	}
-	return Pair{Old: own, New: other, StandIn: true}, err
+	return pair, err
 }
 
-// previous returns the last commit of the release before that of the source tree, or "" if there is no such
-// release. It reads the history of releaseFile, because a clone may lack the tags.
-func previous(ctx context.Context, root string) (commit string, _ error) {
-	text, err := os.ReadFile(filepath.Join(root, releaseFile))
-	if err != nil {
-		return "", err
+// latest returns the latest release and its commit, or empty strings before the first release. The commit
+// is the one that has made the fixtures of the release final. A clone may lack the tags.
+func latest(ctx context.Context, root string) (commit, release string, _ error) {
+	found, err := run(ctx, root, "git", "log", "-1", "--format=%H", "-G", "^[0-9]", "--", finalFile)
+	if err != nil || len(found) == 0 {
+		return "", "", err
 	}
-	own := releaseOf(text)
-	changes, err := run(ctx, root, "git", "log", "--first-parent", "--format=%H^", "--", releaseFile)
-	if err != nil {
-		return "", err
+	commit = strings.TrimSpace(string(found))
+	// The first commit of a shallow clone seems to add all lines of all files.
+	if _, err := run(ctx, root, "git", "rev-parse", "--verify", commit+"^"); err != nil {
+		return "", "", errors.New("the history lacks the latest release; run git fetch --unshallow")
 	}
-	// HEAD comes first, because the change of the release may not be committed yet.
-	for _, commit := range append([]string{"HEAD"}, strings.Fields(string(changes))...) {
-		text, _ := run(ctx, root, "git", "show", commit+":"+releaseFile) // it fails before the first release
-		if release := releaseOf(text); release != own && release != "" {
-			return commit, nil
-		}
-	}
-	if own != "0.1.0" {
-		return "", fmt.Errorf("the history of %s has no release before %s; is the clone shallow?", root, own)
-	}
-	return "", nil
+	source, err := run(ctx, root, "git", "show", commit+":"+releaseFile)
+	return commit, releaseOf(source), err
 }
 
 func releaseOf(source []byte) string {
@@ -87,6 +87,16 @@ func buildCommit(ctx context.Context, root, commit, binary string) error {
 		return err
 	}
 	_, err := run(ctx, source, "go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", binary, "./cmd/dfs")
+	return err
+}
+
+// buildStandIn builds the dfs of the source tree with next.patch. The patched files go beside the binary.
+func buildStandIn(ctx context.Context, root, binary string) error {
+	overlay, err := patch(ctx, root, filepath.Dir(binary))
+	if err != nil {
+		return err
+	}
+	_, err = run(ctx, root, "go", "build", "-overlay", overlay, "-ldflags=-s -w", "-o", binary, "./cmd/dfs")
 	return err
 }
 

@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -125,7 +126,7 @@ func key(n byte) ed25519.PublicKey { return slices.Repeat([]byte{n}, ed25519.Pub
 func (c *cluster) dial(s *Server, h clientlink.Hello) (net.Conn, clientlink.Welcome, error) {
 	near, far := net.Pipe()
 	c.t.Cleanup(func() { near.Close() })
-	h.Build, h.Cluster, h.Client = dataformat.Self(), "test", ids.ClientID(1)
+	h.Build, h.Cluster, h.Client = cmp.Or(h.Build, dataformat.Self()), "test", ids.ClientID(1)
 	if h.Key == nil {
 		h.Key = key(1)
 	}

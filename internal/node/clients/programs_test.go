@@ -4,11 +4,13 @@ import (
 	"context"
 	"io"
 	"net"
+	"runtime"
 	"testing"
 	"time"
 
 	"dfs/internal/api/clientlink"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -69,5 +71,54 @@ func TestProgramLeavesNodeWithoutQuorum(t *testing.T) {
 		if _, err := p.Stream.Write([]byte("x")); (err != nil) != (waited == maxUnserved) {
 			t.Errorf("after %v without a quorum: got %v", waited, err)
 		}
+	}
+}
+
+// In a rolling deployment, a process of a new release starts before the process of the old release ends.
+func TestProgramOfTwoReleases(t *testing.T) {
+	c := newCluster(t)
+	s := c.node(1)
+	expect := func(when string, want dataformat.Build) {
+		t.Helper()
+		for range 3 {
+			s.tick(t.Context())
+			awaitLocked(s, func() bool { return len(s.busy) == 0 })
+		}
+		if got := s.roll().records[ids.ClientID(1)].Build; got != want {
+			t.Errorf("%s, the record has %v, want %v", when, got, want)
+		}
+	}
+	first, _ := c.program(s)
+	go io.Copy(io.Discard, first)
+	expect("at first", dataformat.Self())
+
+	next := dataformat.Self()
+	next.Release = "99.0.0"
+	next.Formats.Newest++
+	started := make(chan struct{})
+	s.cfg.ServeProgram = func(_ context.Context, p Program) {
+		close(started)
+		_, _ = io.Copy(io.Discard, p.Stream)
+	}
+	second, _, err := c.dial(s, clientlink.Hello{Action: clientlink.Call, Build: next})
+	if err != nil {
+		t.Fatal(err)
+	}
+	go io.Copy(io.Discard, second)
+	<-started
+	expect("while both run", dataformat.Self())
+
+	first.Close()
+	awaitLocked(s, func() bool { return len(s.programs) == 1 })
+	c.now = c.now.Add(buildReportPeriod)
+	expect("after the old process has ended", next)
+}
+
+// awaitLocked waits for a condition, which it tests with s.mu held.
+func awaitLocked(s *Server, condition func() bool) {
+	for met := false; !met; runtime.Gosched() {
+		s.mu.Lock()
+		met = condition()
+		s.mu.Unlock()
 	}
 }

@@ -163,6 +163,9 @@ func (s *Server) tick(ctx context.Context) {
 	}
 }
 
+// buildReportPeriod is how often a connection may try to replace an older release in the record of its program.
+const buildReportPeriod = time.Minute
+
 // noteConnectionLocked records that a client has followed a rotation of the keys, or that a program runs
 // another release. It does not wait, because all clients reconnect at once after a rotation.
 func (s *Server) noteConnectionLocked(ctx context.Context, c *conn) {
@@ -170,12 +173,17 @@ func (s *Server) noteConnectionLocked(ctx context.Context, c *conn) {
 	if r == nil {
 		return
 	}
-	// Several processes of one program may run different releases. The record should have the oldest, so a
-	// connection reports a newer release only once, and an older format for as long as the connection lasts.
-	c.buildNoted = c.buildNoted || r.Build == c.hello.Build
-	due := !c.buildNoted || c.hello.Build.Formats.Newest < r.Build.Formats.Newest
+	// Several processes of one program may run different releases, and the record should have the oldest. So a
+	// connection reports an older format at once. It reports any other release only now and then, which changes
+	// the record for good once the older processes have ended.
+	now := s.cfg.Clock()
+	older := c.hello.Build.Formats.Newest < r.Build.Formats.Newest
+	due := r.Build != c.hello.Build && (older || !now.Before(c.reportBuildAt))
 	upgraded := c.hello.Action == clientlink.Call && due && !s.busy[r.ID] &&
 		s.charge(payer{client: r.ID}, requestCost) == nil
+	if upgraded {
+		c.reportBuildAt = now.Add(buildReportPeriod)
+	}
 	if upgraded || r.Generation < c.generation {
 		s.write(ctx, r.ID, func(ctx context.Context) error {
 			return s.update(ctx, r.ID, func(r *record) error {
