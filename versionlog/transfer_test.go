@@ -206,3 +206,17 @@ func (p *fixture) checkSparse(t *testing.T, l *Log, live func(LSN) bool, sparse 
 		}
 	}
 }
+
+// A scan of the whole log leaves only the segments open that still have something to read.
+func TestEmptySegmentsAreClosed(t *testing.T) {
+	p := newFixture(t, 1, 150)
+	defer p.Close()
+	empty := p.Compactable(^ids.Version(0))
+	compactAll(t, p.Log, CompactOptions{Live: func(LSN) bool { return false }, Throttle: noThrottle, Sparse: true})
+	if err := p.Scan(p.Start(), func(LSN, record.Record) error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+	if len(empty) == 0 || len(p.reader.files) != len(p.segs)-len(empty) {
+		t.Errorf("%d of %d segments are open, and %d are empty", len(p.reader.files), len(p.segs), len(empty))
+	}
+}

@@ -4,7 +4,10 @@ import (
 	"bytes"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
+	"slices"
 	"testing"
+	"weak"
 
 	"dfs/internal/leaf/hlc"
 )
@@ -96,4 +99,21 @@ func TestEvictedEntryStaysEvicted(t *testing.T) {
 	if r, since, ok := s.get(hash, key); ok {
 		t.Errorf("the cache has the row %x of time %d", r, since)
 	}
+}
+
+// The garbage collector can free a chunk as soon as the cache has evicted the chunk.
+func TestEvictedChunksAreFreed(t *testing.T) {
+	s := &newCache(1 << 20).shards[0]
+	var chunks []weak.Pointer[byte]
+	for range 4 * chunksPerShard {
+		s.rotate()
+		newest := s.chunks[len(s.chunks)-1]
+		chunks = append(chunks, weak.Make(&newest[:1][0]))
+		runtime.GC()
+		chunks = slices.DeleteFunc(chunks, func(p weak.Pointer[byte]) bool { return p.Value() == nil })
+		if len(chunks) > chunksPerShard {
+			t.Fatalf("%d chunks are in memory, want at most %d", len(chunks), chunksPerShard)
+		}
+	}
+	runtime.KeepAlive(s)
 }
