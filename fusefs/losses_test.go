@@ -3,7 +3,6 @@ package fusefs
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"strings"
 	"testing"
 
@@ -32,8 +31,7 @@ func TestLossRefusesEveryChange(t *testing.T) {
 	} {
 		m.store.Losses().WriteFailed(nil, ids.RootIno, errs.IO)
 		before := m.sh(t, look)
-		cmd := exec.Command("sh", "-c", change)
-		cmd.Dir = m.dir
+		cmd := m.command(change)
 		cmd.Env = append(os.Environ(), "LC_ALL=C",
 			fmt.Sprint("FALLOCATE=", unix.SYS_FALLOCATE), fmt.Sprint("COPY_FILE_RANGE=", unix.SYS_COPY_FILE_RANGE))
 		cmd.ExtraFiles = []*os.File{file}

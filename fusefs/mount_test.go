@@ -129,11 +129,16 @@ func (m *testMount) client(t *testing.T, pattern string) {
 	}
 }
 
-// run runs a shell script in the mount and returns its output. It uses cd rather than Cmd.Dir: the
+// command returns a command that runs a shell script in the mount. It uses cd rather than Cmd.Dir: the
 // Go runtime cannot preempt a forking thread, so stopping the world while the child's chdir waits
 // for this process would deadlock.
+func (m *testMount) command(script string) *exec.Cmd {
+	return exec.Command("sh", "-euc", "cd "+m.dir+"\n"+script)
+}
+
+// run runs a shell script in the mount and returns its output.
 func (m *testMount) run(script string) (string, error) {
-	out, err := exec.Command("sh", "-euc", "cd "+m.dir+"\n"+script).CombinedOutput()
+	out, err := m.command(script).CombinedOutput()
 	return strings.TrimRight(string(out), "\n"), err
 }
 

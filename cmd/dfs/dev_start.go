@@ -9,6 +9,7 @@ import (
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/execpath"
 	"dfs/internal/linux/mountpoint"
 
 	"github.com/spf13/cobra"
@@ -123,7 +124,7 @@ func openOrCreate(cmd *cobra.Command, dir string, o devcluster.Options) (c *devc
 // start runs the nodes with the current binary and returns those that were not already running.
 func start(ctx context.Context, c *devcluster.Cluster, nodes []*devcluster.Node,
 	timeout time.Duration) ([]*devcluster.Node, error) {
-	self, err := executable()
+	self, err := execpath.Get()
 	if err != nil {
 		return nil, err
 	}

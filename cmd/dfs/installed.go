@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"dfs/internal/host/mount"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/execpath"
 )
 
 const (
@@ -27,7 +29,7 @@ const (
 
 // probe runs the installed binary with the arguments of this process, and returns its fingerprint.
 func probe(ctx context.Context) (mount.Fingerprint, error) {
-	path, err := executable()
+	path, err := execpath.Get()
 	if err != nil {
 		return mount.Fingerprint{}, err
 	}
@@ -42,9 +44,12 @@ func probe(ctx context.Context) (mount.Fingerprint, error) {
 	}
 	why, rest, _ := strings.Cut(strings.TrimPrefix(stderr.String(), devcluster.ErrorPrefix), "\n")
 	_, next, _ := strings.Cut(strings.TrimSpace(rest), "dfs: hint: ")
-	return mount.DecodeFingerprint(text), hint.Add(errs.New(errs.NotSupported, "%s cannot take over: %v: %s", path, err, why),
+	if why != "" {
+		err = fmt.Errorf("%w: %s", err, why)
+	}
+	return mount.DecodeFingerprint(text), hint.Add(errs.New(errs.NotSupported, "%s cannot take over: %v", path, err),
 		"do not restart the process, because a restart would fail in the same way; %s",
-		cmp.Or(next, "nothing has changed. Correct the configuration, or install the running version again"))
+		cmp.Or(next, "nothing has changed. Install the running version again, or correct the configuration"))
 }
 
 // An installation watches the binary that this process would execute after a restart. A package manager
@@ -60,9 +65,30 @@ type installation struct {
 	err      error
 }
 
-// examine implements mount.Reload.Installed. It runs the installed binary only if that has changed.
+// check implements mount.Reload.Check. restart tells the operator how to restart the process.
+func (in *installation) check(ctx context.Context, restart string) (handover int, _ error) {
+	theirs, err := probe(ctx)
+	if ctx.Err() != nil {
+		return 0, ctx.Err() // the run says nothing about the binary
+	}
+	in.mu.Lock()
+	in.file = nil // examine runs the binary again
+	in.err = err
+	in.mu.Unlock()
+	if err != nil {
+		return 0, err
+	}
+	ours, err := in.ours()
+	if err != nil {
+		return 0, err
+	}
+	return ours.CheckTakeover(theirs, restart)
+}
+
+// examine implements mount.Reload.Installed. It runs the installed binary only if that has changed, or has failed.
+// The running binary can fail too, when a reload finds a fault in the configuration.
 func (in *installation) examine(ctx context.Context) control.Installed {
-	path, err := executable()
+	path, err := execpath.Get()
 	var file os.FileInfo
 	if err == nil {
 		file, err = os.Stat(path)
@@ -70,11 +96,12 @@ func (in *installation) examine(ctx context.Context) control.Installed {
 	if err != nil {
 		return control.Installed{Problem: err.Error()}
 	}
-	if running, err := os.Stat("/proc/self/exe"); err != nil || os.SameFile(file, running) {
-		return control.Installed{}
-	}
+	running, err := os.Stat("/proc/self/exe")
 	in.mu.Lock()
 	defer in.mu.Unlock()
+	if in.err == nil && (err != nil || os.SameFile(file, running)) {
+		return control.Installed{}
+	}
 	same := in.file != nil && os.SameFile(file, in.file) && file.ModTime().Equal(in.file.ModTime())
 	if !same || in.err != nil && time.Since(in.probedAt) > reprobeAfter {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTimeout) // the result outlasts the caller

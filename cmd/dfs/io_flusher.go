@@ -6,6 +6,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"dfs/internal/linux/execpath"
 )
 
 // becomeFlusher marks the process as part of the I/O path (PR_SET_IO_FLUSHER in prctl(2)), which
@@ -20,7 +22,7 @@ func becomeFlusher() {
 	if on, err := unix.PrctlRetInt(unix.PR_GET_IO_FLUSHER, 0, 0, 0, 0); err != nil || on != 0 {
 		return
 	}
-	path, err := os.Executable()
+	path, err := execpath.Get()
 	if err != nil || unix.Prctl(unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0) != nil {
 		return
 	}

@@ -20,6 +20,7 @@ import (
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/linux/execpath"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
 
@@ -231,7 +232,7 @@ func (e *env) serveClient(ctx context.Context, c client.Config, upgrade *mount.U
 
 // startClient runs dfs mount --foreground under a keeper, and waits until it has mounted.
 func startClient(ctx context.Context, c client.Config, f *mountFlags) error {
-	self, err := executable()
+	self, err := execpath.Get()
 	if err != nil {
 		return err
 	}

@@ -18,6 +18,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/tasks"
+	"dfs/internal/linux/execpath"
 	"dfs/internal/linux/systemd"
 	"dfs/internal/rpc"
 )
@@ -127,21 +128,12 @@ func (e *env) registerFingerprintFlag(set *pflag.FlagSet) {
 // reload returns the hooks that check and execute a new binary. Exec fails once ctx is cancelled.
 // ours returns the upgrade fingerprint of this binary.
 func (e *env) reload(ctx context.Context, ours func() (mount.Fingerprint, error), restart string) *mount.Reload {
+	installed := &installation{ours: ours}
 	return &mount.Reload{
-		Check: func(ctx context.Context) (handover int, _ error) {
-			theirs, err := probe(ctx)
-			if err != nil {
-				return 0, err
-			}
-			own, err := ours()
-			if err != nil {
-				return 0, err
-			}
-			return own.CheckTakeover(theirs, restart)
-		},
-		Installed: (&installation{ours: ours}).examine,
+		Check:     func(ctx context.Context) (int, error) { return installed.check(ctx, restart) },
+		Installed: installed.examine,
 		Exec: func(state *mount.Upgrade) error {
-			path, err := executable()
+			path, err := execpath.Get()
 			if err != nil {
 				return err
 			}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -277,13 +276,4 @@ func firstExample(cmd *cobra.Command) string {
 	line, _, _ := strings.Cut(strings.TrimSpace(cmd.Example), "\n")
 	line, _, _ = strings.Cut(line, "  #")
 	return strings.TrimSpace(line)
-}
-
-// executable returns the path of the running binary.
-func executable() (string, error) {
-	path, err := os.Executable()
-	if err != nil {
-		return "", errs.Wrap(errs.IO, err, "locate the dfs binary")
-	}
-	return path, nil
 }

@@ -215,7 +215,8 @@ func (c *controlAPI) reload(ctx context.Context, none rpc.None) (rpc.None, error
 	select {
 	case c.reloads <- r:
 	case <-ctx.Done():
-		return none, errs.New(errs.Unavailable, "the node is not serving yet: %s", c.members.WaitReason())
+		return none, hint.Add(errs.New(errs.Unavailable, "the node is not serving yet: %s", c.members.WaitReason()),
+			"try again when dfs status says ok; if the other nodes refuse this node's release, restart it instead")
 	}
 	return none, <-r.done
 }

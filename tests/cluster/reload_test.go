@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"dfs/internal/api/health"
 	"dfs/internal/leaf/ids"
 
 	"golang.org/x/sys/unix"
@@ -436,6 +437,33 @@ func TestReloadRefused(t *testing.T) {
 	if path := running(); path != own+" (deleted)" {
 		t.Errorf("%s runs after refusals", path)
 	}
+	c.dfs("node", "reload", "--data", c.data(1))
+	if path := running(); path != own {
+		t.Errorf("%s runs after a reload", path)
+	}
+
+	// The verdict warns of whatever would keep the node from starting again.
+	await := func(unusable bool) {
+		t.Helper()
+		waitFor(t, fmt.Sprint("the verdict to say unusable: ", unusable), func() bool {
+			outline, _ := c.verdict(binary, 0, c.path(1))
+			return strings.Contains(outline, string(health.BinaryUnusable)) == unusable
+		})
+	}
+	await(false)
+	if err := os.WriteFile(config, append([]byte("unknown = 1\n"), text...), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	refused("no setting")
+	await(true)
+	if err := errors.Join(os.WriteFile(config, text, 0o600), os.Rename(own, own+".old")); err != nil {
+		t.Fatal(err)
+	}
+	install([]byte("#!/bin/sh\nexit 2\n"))
+	refused("exit status 2")
+	await(true)
+	install(good)
+	await(false)
 	c.dfs("node", "reload", "--data", c.data(1))
 	if path := running(); path != own {
 		t.Errorf("%s runs after a reload", path)

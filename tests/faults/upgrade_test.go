@@ -275,6 +275,12 @@ func TestUpgrade(t *testing.T) {
 	f.checkFiles(f.path(1))
 	f.checkFiles(f.path(laggingClient))
 	f.checkBackup(target, key)
+	if changes { // the old release refuses the latest moment, and names one that it can read
+		f.shell(`get() { "$0" backup get "$target" /links0 --identity "$key" --to "$to" "$@"; }
+			target=$1 key=$2 to=$3
+			get --at "$(get 2>&1 | sed -n 's/.*can read up to --at //p' | grep . || echo 'no time')"`,
+			f.Old, target, key.file, t.TempDir())
+	}
 }
 
 // finalize activates the new format under load, and then tries to go back.

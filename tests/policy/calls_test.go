@@ -98,6 +98,7 @@ var restrictedImports = map[string][]string{
 	"unsafe": {
 		"internal/fabric", "internal/fabric/tcp", "internal/fabric/verbs", "nvm", "sst", "fusefs/internal/conn",
 		"internal/linux/sched", "internal/linux/watchdog", "internal/linux/mountpoint", "internal/api/mountcall",
+		"internal/linux/execpath",
 	},
 	"syscall": {
 		"internal/fabric/tcp", "internal/fabric/verbs", "nvm", "fusefs", "internal/node", "internal/cli/devcluster",

@@ -12,9 +12,10 @@ import (
 // MaxBackground is the number of background requests that the kernel has outstanding before it holds further ones back.
 const MaxBackground = 128
 
-// saturationLimit is how long AwaitReleases waits for a kernel that may be holding requests back, while no RELEASE
-// comes. Asynchronous I/O can keep the kernel at MaxBackground for ever.
-const saturationLimit = 200 * time.Millisecond
+// saturationRounds is how often AwaitReleases looks, a millisecond apart, at a kernel that may be holding requests
+// back, while no RELEASE comes. Asynchronous I/O can keep the kernel at MaxBackground for ever. A limit in time would
+// also expire while a busy machine keeps this process from serving the RELEASEs.
+const saturationRounds = 200
 
 // backgroundRequests tracks the requests for which Header.IsBackground holds, from their read to their reply.
 type backgroundRequests struct {
@@ -122,7 +123,7 @@ func (c *Conn) AwaitReleases(ctx context.Context, open iter.Seq[uint64], match f
 // the end. If fewer than MaxBackground requests fit that description, the kernel has held none back.
 func (c *Conn) awaitHeldBack(ctx context.Context, open iter.Seq[uint64]) error {
 	_, _, seen := c.background.counts()
-	for since := time.Now(); time.Since(since) < saturationLimit; {
+	for idle := 0; idle < saturationRounds; idle++ {
 		_, finished, _ := c.background.counts()
 		if err := c.awaitQueue(ctx, open); err != nil {
 			return err
@@ -133,7 +134,7 @@ func (c *Conn) awaitHeldBack(ctx context.Context, open iter.Seq[uint64]) error {
 		}
 		if releases != seen {
 			seen = releases
-			since = time.Now()
+			idle = 0
 		}
 		time.Sleep(time.Millisecond)
 	}

@@ -92,8 +92,8 @@ var kinds = []kind{
 	{
 		name: BinaryUnusable, verdict: control.Degraded,
 		summary: "the binary that is installed for {node} could not start",
-		next: "Do not restart that machine, and upgrade no others. Install the running release again. " +
-			"dfs status -v there says why.",
+		next: "Do not restart that machine, and upgrade no others. dfs status -v there says why. " +
+			"Install the running release again, or correct the configuration.",
 	},
 	{name: NodeDown, verdict: control.Degraded, explain: cluster.explainNodeDown},
 	{name: DiskDown, verdict: control.Degraded, explain: cluster.explainDiskDown},

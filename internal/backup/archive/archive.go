@@ -340,7 +340,11 @@ func (c *chain) storedRounds(ctx context.Context, t hlc.Timestamp) ([]format.Rou
 	if c.Keys == nil || len(rounds) == 0 || c.areAuthentic(ctx, rounds) {
 		return rounds, err
 	}
-	return collect(c.round)
+	rounds, err = collect(c.round)
+	if errors.Is(err, errs.NotSupported) && len(rounds) > 0 { // an upgrade was finalized
+		err = hint.Add(err, "%s; this release can read up to --at %v", hint.Of(err), cutBefore(rounds, len(rounds)))
+	}
+	return rounds, err
 }
 
 // areAuthentic reports whether the first rounds of a chain are those that the cluster has written.

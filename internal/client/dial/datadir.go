@@ -118,10 +118,16 @@ func ReadFormat(path string) (_ dataformat.Format, ok bool) {
 // checkFormat fails if this binary does not support the format of the directory. It leaves a missing or damaged
 // state to load.
 func checkFormat(path string) error {
-	if f, ok := ReadFormat(path); ok {
-		return dataformat.Self().CheckOpens("the client in "+path, f)
+	f, ok := ReadFormat(path)
+	if !ok {
+		return nil
 	}
-	return nil
+	err := dataformat.Self().CheckOpens("the client in "+path, f)
+	if f > dataformat.Current { // unlike a node, a client may lag behind its cluster
+		return hint.Add(err, "nothing has changed. Install a release that supports format %d, "+
+			"or mount with a new token and another data directory", f)
+	}
+	return err
 }
 
 // UseFormat notes that the client has joined a cluster whose active format is f.

@@ -146,7 +146,9 @@ func TestFinalizeWaitsForPromise(t *testing.T) {
 			synctest.Wait()
 			var got []dataformat.Format
 			for _, n := range nodes {
+				n.mu.Lock()
 				got = append(got, n.promised-first, n.active-first)
+				n.mu.Unlock()
 			}
 			if !reflect.DeepEqual(got, want) {
 				t.Fatalf("the nodes have promised and use %v, want %v", got, want)
