@@ -126,16 +126,16 @@ func (t *tracker) trackedRows(c group.Change) (rows []group.Row) {
 // queue adds a change to the next response, with the rows that the peer is to cache.
 func (t *tracker) queue(c group.Change, rows []group.Row) {
 	c.Rows = rows
+	if c.Op != nil && !t.knows(c) { // before redact, which may put an older operation in its place
+		c.Op = nil
+		c.Rows = nil
+		c.Origin = 0
+	}
 	if t.guard != nil && c.Op != nil && c.Origin != t.origin {
 		c.Op, c.Rows = t.redact(c)
 		if c.Op == nil {
 			c.Origin = 0
 		}
-	}
-	if c.Op != nil && !t.knows(c) {
-		c.Op = nil
-		c.Rows = nil
-		c.Origin = 0
 	}
 	c.Keys = slices.DeleteFunc(slices.Clone(c.Keys), func(hash uint64) bool { return !t.tracks(hash) })
 	t.changes = append(t.changes, c)

@@ -342,7 +342,8 @@ func (c *chain) storedRounds(ctx context.Context, t hlc.Timestamp) ([]format.Rou
 	}
 	rounds, err = collect(c.round)
 	if errors.Is(err, errs.NotSupported) && len(rounds) > 0 { // an upgrade was finalized
-		err = hint.Add(err, "%s; this release can read up to --at %v", hint.Of(err), cutBefore(rounds, len(rounds)))
+		err = hint.Add(err, "use the release that made the backup, or a later one; this release can read up to --at %v",
+			cutBefore(rounds, len(rounds)))
 	}
 	return rounds, err
 }

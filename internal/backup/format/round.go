@@ -123,7 +123,8 @@ func DecodeRound(name string, object []byte, keys Identities) (Round, error) {
 		if json.Unmarshal(authentic, &vouched) == nil && vouched.DataFormat > dataformat.Current {
 			err := errs.New(errs.NotSupported, "it has data format %d, which %v does not support",
 				vouched.DataFormat, dataformat.Self())
-			return Round{}, hint.Add(err, "use the release that made the backup, or a later one")
+			return Round{}, hint.Add(err,
+				"use the release that made the backup, or a later one; or pass --at with a time before dfs upgrade finalize")
 		}
 		if plain, _ := json.Marshal(r); string(plain) != string(authentic) {
 			return Round{}, errs.New(errs.Corrupt, "it was altered")

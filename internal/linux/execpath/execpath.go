@@ -27,11 +27,15 @@ func find() (string, error) {
 		dir, _ := unix.Getwd() // unlike os.Getwd, it does not look at $PWD, which may be in a paused mount
 		started = filepath.Join(dir, started)
 	}
-	if !strings.HasPrefix(started, "/proc/") && !strings.HasPrefix(started, "/dev/fd/") && isRunning(started) {
+	lasting := filepath.IsAbs(started) && !strings.HasPrefix(started, "/proc/") && !strings.HasPrefix(started, "/dev/fd/")
+	if lasting && isRunning(started) {
 		return started, nil
 	}
 	resolved, err := os.Executable()
-	return resolved, errs.Wrap(errs.IO, err, "locate the dfs binary")
+	if err != nil {
+		return "", errs.Wrap(errs.IO, err, "locate the dfs binary")
+	}
+	return resolved, nil
 }
 
 func isRunning(path string) bool {

@@ -39,7 +39,6 @@ type conn struct {
 
 	// These are guarded by Server.mu.
 	home               bool           // the client was told that this node is its home
-	reportBuildAt      time.Time      // see noteConnectionLocked
 	cluster, placement []byte         // the last updates sent
 	landmark           []byte         // likewise
 	losses             control.Losses // the client's latest report

@@ -83,9 +83,9 @@ func TestProgramOfTwoReleases(t *testing.T) {
 		for range 3 {
 			s.tick(t.Context())
 			awaitLocked(s, func() bool { return len(s.busy) == 0 })
-		}
-		if got := s.roll().records[ids.ClientID(1)].Build; got != want {
-			t.Errorf("%s, the record has %v, want %v", when, got, want)
+			if got := s.roll().records[ids.ClientID(1)].Build; got != want {
+				t.Errorf("%s, the record has %v, want %v", when, got, want)
+			}
 		}
 	}
 	first, _ := c.program(s)
@@ -107,6 +107,8 @@ func TestProgramOfTwoReleases(t *testing.T) {
 	go io.Copy(io.Discard, second)
 	<-started
 	expect("while both run", dataformat.Self())
+	c.now = c.now.Add(buildReportPeriod)
+	expect("while both still run", dataformat.Self())
 
 	first.Close()
 	awaitLocked(s, func() bool { return len(s.programs) == 1 })

@@ -113,6 +113,8 @@ type Server struct {
 	silence  map[ids.NodeID]time.Duration // of the clients that this node must expire
 	busy     map[ids.NodeID]bool          // clients whose expiry or revocation is being written
 	unserved time.Duration                // for how long this node has had no quorum
+
+	buildReported map[ids.NodeID]time.Time // by program, for buildReportPeriod; see buildIsDueLocked
 }
 
 // New returns a Server. The caller must call Run.
@@ -122,6 +124,7 @@ func New(cfg Config) *Server {
 		conns: map[ids.NodeID]*conn{}, programs: map[*conn]bool{}, busy: map[ids.NodeID]bool{},
 		requests:  ration.Pool[payer]{Lifetime: requestLifetime},
 		strangers: make(chan struct{}, maxStrangers), turn: make(chan struct{}, 1),
+		buildReported: map[ids.NodeID]time.Time{},
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/api/clientlink"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -136,6 +137,8 @@ func (s *Server) tick(ctx context.Context) {
 	for _, c := range s.conns {
 		s.noteConnectionLocked(ctx, c)
 	}
+	now := s.cfg.Clock()
+	maps.DeleteFunc(s.buildReported, func(_ ids.NodeID, at time.Time) bool { return now.Sub(at) >= buildReportPeriod })
 	for c := range s.programs {
 		s.noteConnectionLocked(ctx, c)
 	}
@@ -148,7 +151,7 @@ func (s *Server) tick(ctx context.Context) {
 		switch {
 		case r.Revoked && !r.ended() && leader:
 			s.write(ctx, id, func(ctx context.Context) error { return s.Revoke(ctx, id) })
-		case r.Revoked && mayForget && id != l.last && s.cfg.Clock().Sub(r.Since) > retention && len(s.busy) < maxForgotten:
+		case r.Revoked && mayForget && id != l.last && now.Sub(r.Since) > retention && len(s.busy) < maxForgotten:
 			s.write(ctx, id, func(ctx context.Context) error { return s.forget(ctx, r) })
 		case r.live() && (r.Home == s.cfg.Self || leader && !slices.Contains(v.InView, r.Home)):
 			silence, connected := heard[id]
@@ -163,7 +166,7 @@ func (s *Server) tick(ctx context.Context) {
 	}
 }
 
-// buildReportPeriod is how often a connection may try to replace an older release in the record of its program.
+// buildReportPeriod is how often a node may try to replace an older release in the record of its program.
 const buildReportPeriod = time.Minute
 
 // noteConnectionLocked records that a client has followed a rotation of the keys, or that a program runs
@@ -173,16 +176,10 @@ func (s *Server) noteConnectionLocked(ctx context.Context, c *conn) {
 	if r == nil {
 		return
 	}
-	// Several processes of one program may run different releases, and the record should have the oldest. So a
-	// connection reports an older format at once. It reports any other release only now and then, which changes
-	// the record for good once the older processes have ended.
-	now := s.cfg.Clock()
-	older := c.hello.Build.Formats.Newest < r.Build.Formats.Newest
-	due := r.Build != c.hello.Build && (older || !now.Before(c.reportBuildAt))
-	upgraded := c.hello.Action == clientlink.Call && due && !s.busy[r.ID] &&
-		s.charge(payer{client: r.ID}, requestCost) == nil
+	upgraded := c.hello.Action == clientlink.Call && !s.busy[r.ID] && s.buildIsDueLocked(r, c.hello.Build)
 	if upgraded {
-		c.reportBuildAt = now.Add(buildReportPeriod)
+		s.buildReported[r.ID] = s.cfg.Clock()
+		upgraded = s.charge(payer{client: r.ID}, requestCost) == nil
 	}
 	if upgraded || r.Generation < c.generation {
 		s.write(ctx, r.ID, func(ctx context.Context) error {
@@ -195,6 +192,27 @@ func (s *Server) noteConnectionLocked(ctx context.Context, c *conn) {
 			})
 		})
 	}
+}
+
+// buildIsDueLocked reports whether the node should now put a process's build into the record r of its program.
+//
+// Several processes of one program may run different releases, and the record should have the oldest. So the node
+// reports an older format at once. Any other release may replace the recorded one only if no process on this node
+// runs that. A process on another node would write it back, so the node tries only now and then: each write uses
+// up some of the ration that also admits the program's calls.
+func (s *Server) buildIsDueLocked(r *record, b dataformat.Build) bool {
+	if b.Formats.Newest < r.Build.Formats.Newest {
+		return true
+	}
+	if _, recently := s.buildReported[r.ID]; recently || b == r.Build {
+		return false
+	}
+	for c := range s.programs {
+		if c.hello.Client == r.ID && c.hello.Build == r.Build {
+			return false
+		}
+	}
+	return true
 }
 
 // write runs fn in the background, unless an earlier one for the same client is running. The next

@@ -121,7 +121,7 @@ func (r Record) obstacle(m views.Member, f dataformat.Format) string {
 	case !r.Build.Formats.Contains(f):
 		return fmt.Sprintf("runs %v, which lacks format %d: upgrade it", r.Build, f)
 	case r.Installed.Problem != "":
-		return "has an installed binary that could not start: install the running release again"
+		return "has an installed binary that could not start: install the running release again, or correct the configuration"
 	case installed != dataformat.Build{} && !installed.Formats.Contains(f):
 		return fmt.Sprintf("would run %v after a restart, which lacks format %d: install the running release again",
 			installed, f)
