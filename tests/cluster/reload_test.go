@@ -28,14 +28,16 @@ func hold(dir string) error {
 		return err
 	}
 	var files [4]*os.File
-	for i, name := range []string{"open", "gone", "mine", "turn"} {
+	for i, name := range []string{"open", "gone", "unlocked", "turn"} {
 		f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o644)
 		if err != nil {
 			return err
 		}
 		files[i] = f
 	}
-	if err := errors.Join(os.Remove("gone"), unix.Flock(int(files[2].Fd()), unix.LOCK_EX)); err != nil {
+	// intrude must not find the file before it is locked.
+	err := errors.Join(os.Remove("gone"), unix.Flock(int(files[2].Fd()), unix.LOCK_EX), os.Rename("unlocked", "mine"))
+	if err != nil {
 		return err
 	}
 	page, err := mapped("mapped")
@@ -163,10 +165,9 @@ func intrude(dir string) error {
 			theirs, _ = os.OpenFile(filepath.Join(dir, "mine"), os.O_RDWR, 0) // may not exist yet
 			continue
 		}
-		if err := unix.Flock(int(theirs.Fd()), unix.LOCK_EX|unix.LOCK_NB); k > 100 && err != unix.EWOULDBLOCK {
-			return fmt.Errorf("flock of a file locked on another node: %w, want EWOULDBLOCK", err)
+		if err := unix.Flock(int(theirs.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != unix.EWOULDBLOCK {
+			return fmt.Errorf("round %d: flock of a file locked on another node: %v, want EWOULDBLOCK", k, err)
 		}
-		_ = unix.Flock(int(theirs.Fd()), unix.LOCK_UN)
 	}
 	return nil
 }

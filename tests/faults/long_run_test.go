@@ -186,7 +186,8 @@ func (r *longRun) newGauges() []*gauge {
 		ofProcesses("Descriptors", "open", trend.Tolerance{Absolute: 6}, func(st *control.Status) float64 {
 			return float64(len(must(os.ReadDir(fmt.Sprintf("/proc/%d/fd", st.PID)))(r.t)))
 		}),
-		ofProcesses("Goroutines", "running", trend.Tolerance{Absolute: 8},
+		// A mount keeps up to 16 idle goroutines from its busiest moment.
+		ofProcesses("Goroutines", "running", trend.Tolerance{Absolute: 16},
 			func(st *control.Status) float64 { return float64(st.Memory.Goroutines) }),
 		newGauge("Data directories", "MiB", []string{"all nodes and clients"}, trend.Tolerance{Share: 0.1},
 			func(*reading) []float64 {
