@@ -18,7 +18,9 @@ import (
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/kernel"
 	"dfs/namespace"
+	"dfs/tests/testenv"
 )
 
 // cached enables kernel caching with a timeout that outlasts any test.
@@ -52,6 +54,7 @@ func TestCacheSavesRequests(t *testing.T) {
 
 // With Config.Cache, READDIRPLUS returns the attributes with the listing.
 func TestCachedListingSavesRequests(t *testing.T) {
+	testenv.NeedKernel(t, kernel.LongListings)
 	store := vfstest.NewStore(t)
 	const files = 300
 	for i := range files {

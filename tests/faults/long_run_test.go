@@ -178,10 +178,11 @@ func (r *longRun) newGauges() []*gauge {
 			func(now *reading) []float64 { return now.latencies[from:to] })
 	}
 	return []*gauge{
-		// A router empties its cache of remote rows when the cache is full, which takes the workers 45 minutes.
-		ofProcesses("Live heap", "MiB", trend.Tolerance{Share: 0.05, Absolute: 8},
+		// A router empties its cache of remote rows when the cache is full, which takes the workers about an hour.
+		// On the way, the cache's map doubles within minutes, by some 10 MiB.
+		ofProcesses("Live heap", "MiB", trend.Tolerance{Share: 0.05, Absolute: 16},
 			func(st *control.Status) float64 { return float64(st.Memory.Live) / mib }),
-		ofProcesses("Resident memory", "MiB", trend.Tolerance{Share: 0.1, Absolute: 8},
+		ofProcesses("Resident memory", "MiB", trend.Tolerance{Share: 0.1, Absolute: 16},
 			func(st *control.Status) float64 { return float64(st.Memory.Resident) / mib }),
 		ofProcesses("Descriptors", "open", trend.Tolerance{Absolute: 6}, func(st *control.Status) float64 {
 			return float64(len(must(os.ReadDir(fmt.Sprintf("/proc/%d/fd", st.PID)))(r.t)))

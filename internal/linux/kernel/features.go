@@ -32,6 +32,7 @@ var (
 			"to prevent that needs Linux 6.15, or root with CAP_NET_ADMIN outside of a container"}
 	WriteInPlace = Feature{"write-in-place", "6.16", ""}
 	DropNames    = Feature{"drop-names", "6.16", ""}
+	LongListings = Feature{"long-listings", "6.16", ""}
 	Prune        = Feature{"prune", "6.18",
 		"the memory limit does not bound the number of cached files; that needs Linux 6.18"}
 	Sync = Feature{"sync", "6.18",
@@ -41,5 +42,5 @@ var (
 // Features lists all features, oldest first.
 var Features = []Feature{
 	Baseline, ExpireNames, MountBeneath, MapAppends, BirthTime, NoAppend, Resend, ThreadPidfd, ChrootMounts, Idmap,
-	ReadIdmap, ExitStatus, WriteInPlace, DropNames, Prune, Sync,
+	ReadIdmap, ExitStatus, WriteInPlace, DropNames, LongListings, Prune, Sync,
 }
