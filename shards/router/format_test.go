@@ -52,13 +52,17 @@ func TestFormatNeedsPromise(t *testing.T) {
 
 // G22: a malformed operation fails like any other refused operation, and the group goes on.
 func TestMalformedOperation(t *testing.T) {
-	c := newCluster(t, nil)
-	r, _ := connectClient(t, c, funcGuard(func(router.Request) (router.Permit, error) { return router.Permit{}, nil }))
-	bad := must(r.Foreground().Submit(t.Context(), 1, []byte{0x3f, 1, 2}, nil, plain))
-	do(t, r, 1, appendOp, []byte("data"))
-	if result := must(bad.Wait(t.Context())); result.Kind != errs.Invalid {
-		t.Errorf("a malformed operation: %v", result.Kind)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, nil)
+		r, _ := connectClient(t, c, funcGuard(func(router.Request) (router.Permit, error) { return router.Permit{}, nil }))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // a group that has halted never answers
+		defer cancel()
+		bad := must(r.Foreground().Submit(ctx, 1, []byte{0x3f, 1, 2}, nil, plain))
+		if result, err := bad.Wait(ctx); err != nil || result.Kind != errs.Invalid {
+			t.Fatalf("a malformed operation: %v, %v", result.Kind, err)
+		}
+		do(t, r, 1, appendOp, []byte("data"))
+	})
 }
 
 // GR10: a subgroup keeps its rules in a move, although neither its new group nor that group's node has heard of them.
