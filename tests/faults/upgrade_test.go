@@ -15,6 +15,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/health"
 	"dfs/internal/cli/devcluster"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/node"
 	"dfs/tests/loopdisk"
@@ -126,13 +127,21 @@ func (f *fleet) link(n int) (modes []fs.FileMode) {
 	if err := os.Mkdir(f.path(n, dir), 0o755); err != nil {
 		f.t.Fatal(err)
 	}
-	for i := range 100 {
+	var unseen []string
+	for i := range 3 * vfs.BurstChanges {
 		name := filepath.Join(dir, fmt.Sprint(i))
 		if err := os.Symlink("target", f.path(n, name)); err != nil {
 			f.t.Fatal(err)
 		}
-		f.symlinks[name] = must(os.Lstat(f.path(n, name)))(f.t).Mode().Perm()
-		modes = append(modes, f.symlinks[name])
+		unseen = append(unseen, name)
+		if i < 2*vfs.BurstChanges { // on a busy machine, a stat is a pause that keeps the burst from beginning
+			continue
+		}
+		for _, name := range slices.Backward(unseen) {
+			f.symlinks[name] = must(os.Lstat(f.path(n, name)))(f.t).Mode().Perm()
+			modes = append(modes, f.symlinks[name])
+		}
+		unseen = nil
 	}
 	f.shell(`sync "$0"`, f.path(n, dir))
 	slices.Sort(modes)
