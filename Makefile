@@ -131,6 +131,7 @@ race: prepare-race build ## tests of the packages with goroutines under the race
 
 faults: build runner ## long fault tests: CYCLES=50 kills under load, HISTORIES=50 checked for linearizability, groups
 	@scripts/prepare fuse git net programs minio
+	@go run ./tests/releases/download
 	$(seeded) $(runner) -only=long -isolate -p=$(SIDE_BY_SIDE) -timeout=120m ./tests/faults -- \
 		-cycles=$(CYCLES) -histories=$(HISTORIES) -rounds=$(ROUNDS) -partitions=$(PARTITIONS) -backups=$(BACKUPS) \
 		-rebalance=7 -takeovers=$(if $(LONG),4,2) -moments=$(if $(LONG),1000,400)

@@ -1,6 +1,7 @@
 package router_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -8,9 +9,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/shards"
 	"dfs/shards/group"
 	"dfs/shards/router"
@@ -58,11 +62,70 @@ func TestMalformedOperation(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // a group that has halted never answers
 		defer cancel()
 		bad := must(r.Foreground().Submit(ctx, 1, []byte{0x3f, 1, 2}, nil, plain))
+		good := must(r.Foreground().Submit(ctx, 1, appendOp, []byte("data"), plain))
 		if result, err := bad.Wait(ctx); err != nil || result.Kind != errs.Invalid {
 			t.Fatalf("a malformed operation: %v, %v", result.Kind, err)
 		}
-		do(t, r, 1, appendOp, []byte("data"))
+		if result, err := good.Wait(ctx); err != nil || result.Kind != errs.OK {
+			t.Errorf("the operation behind a malformed one: %v, %v", result.Kind, err)
+		}
 	})
+}
+
+// futureFormat is beyond the formats of the router that connectClient returns.
+const futureFormat = dataformat.Current + 2
+
+var futureOp = contents.Append{Ino: file, Quota: 1}.Encode()
+
+// futureApp takes futureOp for an operation that futureFormat has introduced.
+type futureApp struct{ fsmachine.Machine }
+
+func (a futureApp) Validate(f dataformat.Format, sub ids.Subgroup, op []byte) error {
+	if f < futureFormat && bytes.Equal(op, futureOp) {
+		return errs.NotSupported
+	}
+	return a.Machine.Validate(f, sub, op)
+}
+
+// substitutingGuard puts appendOp in the place of each operation, and counts the changes that it lets through.
+type substitutingGuard struct {
+	funcGuard
+	changes *atomic.Int32
+}
+
+func (g substitutingGuard) Redact(router.Change) []byte {
+	g.changes.Add(1)
+	return appendOp
+}
+
+// RT13: a guard's substitute for a new operation must not bring the rows of that operation to an old client.
+func TestOldClientGetsNoSubstitute(t *testing.T) {
+	formats := dataformat.Range{Oldest: dataformat.Oldest, Newest: futureFormat}
+	c := routertest.New(t, routertest.Config{
+		App: futureApp{}, Shards: 3, Groups: 1, Router: router.Config{Formats: formats},
+		AdjustEngine: func(c *shards.Config) { c.Machine.(*group.Machine).Formats = formats },
+	})
+	guard := substitutingGuard{admitAll, new(atomic.Int32)}
+	client, _ := connectClient(t, c, guard)
+	writer := c.Router(2)
+	writer.UseFormat(futureFormat)
+	for i, step := range []struct {
+		op      []byte
+		changes int32 // so far
+	}{
+		{appendOp, 0}, // the client has not read the file yet
+		{appendOp, 1},
+		{futureOp, 1},
+	} {
+		do(t, writer, 1, step.op, []byte("x"))
+		row, _ := must(client.ReadLatest(index.NewScope(t.Context()), 1)).Get(contents.AttrKey(file))
+		if size := must(contents.DecodeAttr(row)).Size; size != int64(i+1) {
+			t.Errorf("after operation %d, the client sees the size %d", i, size)
+		}
+		if got := guard.changes.Load(); got != step.changes {
+			t.Errorf("after operation %d, the guard has let %d changes through, want %d", i, got, step.changes)
+		}
+	}
 }
 
 // GR10: a subgroup keeps its rules in a move, although neither its new group nor that group's node has heard of them.

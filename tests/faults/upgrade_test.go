@@ -137,7 +137,7 @@ func (f *fleet) link(n int) (modes []fs.FileMode) {
 		if i < 2*vfs.BurstChanges { // on a busy machine, a stat is a pause that keeps the burst from beginning
 			continue
 		}
-		for _, name := range slices.Backward(unseen) {
+		for _, name := range slices.Backward(unseen) { // the newest are most likely to be previews still
 			f.symlinks[name] = must(os.Lstat(f.path(n, name)))(f.t).Mode().Perm()
 			modes = append(modes, f.symlinks[name])
 		}

@@ -50,6 +50,26 @@ func Build(ctx context.Context, root, own, dir string) (Pair, error) {
 	return pair, err
 }
 
+// Download fills the module cache for the latest release of the repository at root, so that Build needs no network.
+// The release may use versions of modules that the source tree no longer has.
+func Download(ctx context.Context, root string) error {
+	commit, _, err := latest(ctx, root)
+	if err != nil || commit == "" {
+		return err
+	}
+	dir, err := os.MkdirTemp("", "release")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	source := filepath.Join(dir, "source")
+	if err := extract(ctx, root, commit, source); err != nil {
+		return err
+	}
+	_, err = run(ctx, source, "go", "list", "-buildvcs=false", "-deps", "./cmd/dfs")
+	return err
+}
+
 // latest returns the latest release and its commit, or empty strings before the first release. The commit
 // is the one that has made the fixtures of the release final. A clone may lack the tags.
 func latest(ctx context.Context, root string) (commit, release string, _ error) {
@@ -73,9 +93,8 @@ func releaseOf(source []byte) string {
 	return ""
 }
 
-// buildCommit builds the dfs of a commit. The source goes beside the binary.
-func buildCommit(ctx context.Context, root, commit, binary string) error {
-	source := binary + "-source"
+// extract writes the files of a commit into the new directory source. It leaves an archive beside that directory.
+func extract(ctx context.Context, root, commit, source string) error {
 	archive := source + ".tar"
 	if err := os.Mkdir(source, 0o755); err != nil {
 		return err
@@ -83,7 +102,14 @@ func buildCommit(ctx context.Context, root, commit, binary string) error {
 	if _, err := run(ctx, root, "git", "archive", "-o", archive, commit); err != nil {
 		return err
 	}
-	if _, err := run(ctx, source, "tar", "-xf", archive); err != nil {
+	_, err := run(ctx, source, "tar", "-xf", archive)
+	return err
+}
+
+// buildCommit builds the dfs of a commit. The source goes beside the binary.
+func buildCommit(ctx context.Context, root, commit, binary string) error {
+	source := binary + "-source"
+	if err := extract(ctx, root, commit, source); err != nil {
 		return err
 	}
 	_, err := run(ctx, source, "go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", binary, "./cmd/dfs")

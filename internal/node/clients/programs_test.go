@@ -78,20 +78,39 @@ func TestProgramLeavesNodeWithoutQuorum(t *testing.T) {
 func TestProgramOfTwoReleases(t *testing.T) {
 	c := newCluster(t)
 	s := c.node(1)
-	expect := func(when string, want dataformat.Build) {
-		t.Helper()
-		for range 3 {
-			s.tick(t.Context())
-			awaitLocked(s, func() bool { return len(s.busy) == 0 })
-			if got := s.roll().records[ids.ClientID(1)].Build; got != want {
-				t.Errorf("%s, the record has %v, want %v", when, got, want)
-			}
-		}
-	}
 	first, _ := c.program(s)
 	go io.Copy(io.Discard, first)
-	expect("at first", dataformat.Self())
+	c.expectBuild("at first", s, dataformat.Self())
 
+	next := c.programOfNextRelease(s)
+	c.expectBuild("while both run", s, dataformat.Self())
+	c.now = c.now.Add(buildReportPeriod)
+	c.expectBuild("while both still run", s, dataformat.Self())
+
+	first.Close()
+	awaitLocked(s, func() bool { return len(s.programs) == 1 })
+	c.now = c.now.Add(buildReportPeriod)
+	c.expectBuild("after the old process has ended", s, next)
+}
+
+// A node cannot see the processes on other nodes. Two nodes must not keep overwriting each other's report.
+func TestProgramOfTwoReleasesOnTwoNodes(t *testing.T) {
+	c := newCluster(t)
+	older := c.node(1)
+	newer := c.node(2)
+	first, _ := c.program(older)
+	go io.Copy(io.Discard, first)
+	next := c.programOfNextRelease(newer)
+	for range 2 {
+		c.expectBuild("after the report of the new process", newer, next)
+		c.expectBuild("after the report of the old process", older, dataformat.Self())
+		c.expectBuild("within the period", newer, dataformat.Self())
+		c.now = c.now.Add(buildReportPeriod)
+	}
+}
+
+// programOfNextRelease connects a further process of client 1, which c.program has enrolled. It returns its build.
+func (c *cluster) programOfNextRelease(s *Server) dataformat.Build {
 	next := dataformat.Self()
 	next.Release = "99.0.0"
 	next.Formats.Newest++
@@ -100,20 +119,28 @@ func TestProgramOfTwoReleases(t *testing.T) {
 		close(started)
 		_, _ = io.Copy(io.Discard, p.Stream)
 	}
-	second, _, err := c.dial(s, clientlink.Hello{Action: clientlink.Call, Build: next})
+	nc, _, err := c.dial(s, clientlink.Hello{Action: clientlink.Call, Build: next})
 	if err != nil {
-		t.Fatal(err)
+		c.t.Fatal(err)
 	}
-	go io.Copy(io.Discard, second)
+	go io.Copy(io.Discard, nc)
 	<-started
-	expect("while both run", dataformat.Self())
-	c.now = c.now.Add(buildReportPeriod)
-	expect("while both still run", dataformat.Self())
+	return next
+}
 
-	first.Close()
-	awaitLocked(s, func() bool { return len(s.programs) == 1 })
-	c.now = c.now.Add(buildReportPeriod)
-	expect("after the old process has ended", next)
+// expectBuild lets a node tick a few times, and checks the build in the record of client 1 after each tick.
+func (c *cluster) expectBuild(when string, s *Server, want dataformat.Build) {
+	c.t.Helper()
+	for range 3 {
+		if _, err := s.Clients(c.t.Context()); err != nil { // so that s has the writes of other nodes
+			c.t.Fatal(err)
+		}
+		s.tick(c.t.Context())
+		awaitLocked(s, func() bool { return len(s.busy) == 0 })
+		if got := s.roll().records[ids.ClientID(1)].Build; got != want {
+			c.t.Errorf("%s, the record has %v, want %v", when, got, want)
+		}
+	}
 }
 
 // awaitLocked waits for a condition, which it tests with s.mu held.
