@@ -23,6 +23,7 @@ func (s *Server) noteLimits() {
 	_, isBlock := s.mount.BlockDevice()
 	s.limits = s.cfg.limits(abilities{
 		init: handshake.Offer(), isBlock: isBlock, prunes: s.conn.Prune(nil), seesExits: proc.SeesExits(),
+		canAbort: s.watchdog.CanAbort(),
 	})
 	for _, feature := range s.limits {
 		s.cfg.Logger.Warn(feature.Limit, "mount", s.cfg.MountPoint, "lacks", feature.Name)
@@ -35,6 +36,7 @@ type abilities struct {
 	isBlock   bool // the mount has a loop device, so it gets SYNCFS
 	prunes    bool
 	seesExits bool
+	canAbort  bool
 }
 
 // limits returns the missing features that matter to a mount with this configuration.
@@ -50,6 +52,7 @@ func (c *Config) limits(a abilities) (missing []kernel.Feature) {
 	need(kernel.ExpireNames, c.Cache > 0 && !c.Standalone, a.init.Minor >= expireNamesMinor)
 	need(kernel.MapAppends, writable, offered(fuse.CAP_DIRECT_IO_ALLOW_MMAP))
 	need(kernel.Resend, c.Watchdog && c.outlivesProcess(), offered(fuse.CAP_HAS_RESEND))
+	need(kernel.Abort, c.Watchdog, a.canAbort || offered(fuse.CAP_HAS_RESEND))
 	need(kernel.ExitStatus, writable, a.seesExits)
 	need(kernel.Prune, c.MaxInodes > 0, a.prunes)
 	need(kernel.Sync, writable, a.isBlock || offered(conn.CapSyncfs))

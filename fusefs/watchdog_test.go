@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/linux/kernel"
 	"dfs/internal/linux/mountpoint"
 	"dfs/internal/linux/watchdog"
 	"dfs/tests/testenv"
@@ -35,6 +36,9 @@ func TestBlockedServerExits(t *testing.T) {
 	}
 	for _, how := range []string{"process group", "cgroup", "panic", "no abort file", "no watchdog"} {
 		t.Run(how, func(t *testing.T) {
+			if how == "no abort file" {
+				testenv.NeedKernel(t, kernel.Abort)
+			}
 			dir := t.TempDir()
 			cmd := exec.Command(os.Args[0], "-test.run", "^TestClientBlockedServer$")
 			cmd.Env = append(os.Environ(), "DFS_TEST_MOUNT="+dir, "DFS_TEST_HOW="+how)

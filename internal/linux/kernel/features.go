@@ -23,6 +23,9 @@ var (
 	NoAppend  = Feature{"no-append", "6.9", ""}
 	Resend    = Feature{"resend", "6.9",
 		"if the dfs process is killed, bind mounts and containers lose this mount; to keep it needs Linux 6.9"}
+	Abort = Feature{"abort", "6.9",
+		"if the dfs process is killed, it and its callers can hang until root ends the mount; " +
+			"to prevent that needs Linux 6.9, or fusectl mounted at /sys/fs/fuse/connections"}
 	ThreadPidfd  = Feature{"thread-pidfd", "6.9", ""}
 	ChrootMounts = Feature{"chroot-mounts", "6.11", ""}
 	Idmap        = Feature{"idmap", "6.12", ""}
@@ -41,6 +44,6 @@ var (
 
 // Features lists all features, oldest first.
 var Features = []Feature{
-	Baseline, ExpireNames, MountBeneath, MapAppends, BirthTime, NoAppend, Resend, ThreadPidfd, ChrootMounts, Idmap,
-	ReadIdmap, ExitStatus, WriteInPlace, DropNames, LongListings, Prune, Sync,
+	Baseline, ExpireNames, MountBeneath, MapAppends, BirthTime, NoAppend, Resend, Abort, ThreadPidfd, ChrootMounts,
+	Idmap, ReadIdmap, ExitStatus, WriteInPlace, DropNames, LongListings, Prune, Sync,
 }

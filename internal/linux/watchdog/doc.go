@@ -18,7 +18,8 @@
 //
 // # Guarantees
 //
-//   - once a watched server starts to exit, all its requests fail and the process ends.
+//   - once a watched server starts to exit, all its requests fail and the process ends. Before Linux 6.9 this
+//     needs the abort file; see [Watchdog.CanAbort].
 //   - a helper does nothing while its server is alive, even if stopped. It exits after the server, or, if
 //     it stands by, when the mount is claimed or unmounted.
 //   - a stop signal during a guarded exec stops the server and leaves no mount.

@@ -30,6 +30,7 @@ type Watchdog struct {
 	role      string
 	conn      int // or -1 if the helper has no use for it
 	abortFile *os.File
+	canAbort  bool
 	offerFD   int // a memfd, or -1; see Offer
 	mount     mountpoint.Mount
 	log       *slog.Logger
@@ -45,6 +46,7 @@ func Watch(conn int, m mountpoint.Mount, survive bool, log *slog.Logger) *Watchd
 	w := &Watchdog{role: roleReject, conn: conn, mount: m, log: log}
 	var err error
 	w.abortFile, err = m.OpenAbort()
+	w.canAbort = err == nil
 	if err != nil {
 		w.abortFile, _ = os.Open(os.DevNull) // it holds the place, and every write to it fails
 	} else if !survive {
@@ -55,6 +57,10 @@ func Watch(conn int, m mountpoint.Mount, survive bool, log *slog.Logger) *Watchd
 	watched.change(func(all []*Watchdog) []*Watchdog { return append(all, w) })
 	return w
 }
+
+// CanAbort reports whether the helper has the abort file of the connection. Without that file and without
+// kernel.Resend, the helper cannot fail a request that the server has read.
+func (w *Watchdog) CanAbort() bool { return w != nil && w.canAbort }
 
 // Stop ends the watch, and may be called again. The server must call Stop before it closes the connection, and before
 // execve(2), which looks like death.
