@@ -256,7 +256,7 @@ soak-long: build
 		-args -duration=$(DURATION) -results=$(CURDIR)/bin/soak
 
 soak-kernels: build
-	@scripts/prepare programs lab
+	@scripts/prepare fuse programs lab
 	install -D -t bin/lab bin/dfs
 	go test -c -vet=off -ldflags='-s -w' -o bin/lab/ ./tests/posix ./tests/cluster ./fusefs ./fusefs/internal/proc
 	LIMIT=21600 tests/lab/run kernel

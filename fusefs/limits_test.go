@@ -34,8 +34,10 @@ func TestLimits(t *testing.T) {
 		kernel abilities
 		want   string
 	}{
-		{"5.15", client, abilities{init: offer(34, 0)}, "baseline expire-names map-appends resend abort exit-status prune sync"},
-		{"6.1 as root", client, abilities{init: offer(38, 0), seesExits: true, canAbort: true}, "map-appends resend prune sync"},
+		{"5.15", client, abilities{init: offer(34, 0)},
+			"baseline expire-names map-appends resend abort exit-status prune sync"},
+		{"6.1 as root", client, abilities{init: offer(38, 0), seesExits: true, canAbort: true},
+			"map-appends resend prune sync"},
 		{"6.1, read-only", Config{ReadOnly: true, Watchdog: true}, abilities{init: offer(37, 0), canAbort: true}, ""},
 		{"6.1 without fusectl", Config{ReadOnly: true, Watchdog: true}, abilities{init: offer(37, 0)}, "abort"},
 		{"6.12 without root", Config{}, abilities{init: offer(41, since69)}, "exit-status sync"},
