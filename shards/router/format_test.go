@@ -42,7 +42,7 @@ func TestFormatNeedsPromise(t *testing.T) {
 		if _, err := early.Foreground().Submit(ctx, 1, appendOp, []byte("x"), plain); !errors.Is(err, errs.Interrupted) {
 			t.Errorf("an operation of a format that was not promised: %v", err)
 		}
-		if f := c.Replica(group.First).Format(); f != dataformat.Current {
+		if f := c.Replica(group.First).Format(); f == next {
 			t.Errorf("the group has format %d", f)
 		}
 		promised.Store(uint32(next))

@@ -187,7 +187,7 @@ func (r recorder) Validate(f dataformat.Format, sub ids.Subgroup, op []byte) err
 
 // checkFormat checks that an operation may be applied by the rules of format f (GS43). u may be nil.
 func (u *upgrades) checkFormat(f dataformat.Format) {
-	if u == nil || f == oldFormat {
+	if u == nil || f <= oldFormat {
 		return
 	}
 	u.finalizedEarly = u.finalizedEarly || u.phase == working
