@@ -12,6 +12,7 @@ import (
 	"dfs/internal/api/clientlink"
 	"dfs/internal/client/dial"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -109,12 +110,12 @@ func (s *session) Dial(node ids.NodeID) {
 }
 
 // Send sends a router message without blocking. It drops the message if there is no connection.
-func (s *session) Send(node ids.NodeID, msg []byte) {
+func (s *session) Send(node ids.NodeID, msg *buffers.Ref) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if l := s.links[node]; l != nil {
 		l.used = true
-		l.Send(clientlink.KindRouter, msg)
+		l.SendMessage(msg)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/client/dial"
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/rpc"
@@ -89,14 +90,14 @@ func TestRevocation(t *testing.T) {
 func TestConnections(t *testing.T) {
 	simulate(t, 3, func(w *world) {
 		m := w.mount(w.enroll(everything))
-		m.Send(2, []byte("lost"))
+		m.Send(2, buffers.Own([]byte("lost")))
 		w.expect(m, "up 1")
 		m.Dial(2)
 		w.expect(m, "up 2")
 		m.Dial(3)
 		m.Dial(2)
 		w.expect(m, "up 3")
-		m.Send(2, []byte("echo"))
+		m.Send(2, buffers.Own([]byte("echo")))
 		w.expect(m, "echo from 2")
 		w.pass(time.Minute)
 		w.expect(m, "down 3")

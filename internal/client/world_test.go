@@ -20,6 +20,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/client/dial"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -293,13 +294,13 @@ func (n *node) Watch(ctx context.Context, req mountcall.WatchRequest, root ids.I
 	return mountcall.WatchReply{}, errs.Interrupted
 }
 
-func (n *node) Accept(_ ids.NodeID, _, _ uint32, _ clientlink.Grant, send func([]byte)) clients.Gateway {
+func (n *node) Accept(_ ids.NodeID, _, _ uint32, _ clientlink.Grant, send func(*buffers.Ref)) clients.Gateway {
 	return echo(send)
 }
 
-type echo func([]byte)
+type echo func(*buffers.Ref)
 
-func (e echo) Handle(msg []byte) error { e(msg); return nil }
+func (e echo) Handle(msg []byte) error { e(buffers.Own(msg)); return nil }
 func (e echo) Close()                  {}
 
 // enroll returns the dialer of a new client.

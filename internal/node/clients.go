@@ -14,6 +14,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/identity"
 	"dfs/internal/index"
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -101,7 +102,7 @@ func (b *clientBackend) RefreshRoutes(ctx context.Context) error {
 
 // Accept implements clients.Backend.
 func (b *clientBackend) Accept(
-	client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant, send func([]byte),
+	client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant, send func(*buffers.Ref),
 ) clients.Gateway {
 	return b.router.Accept(client, b.guard(client, incarnation, mount, grant), send)
 }

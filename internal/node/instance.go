@@ -251,10 +251,10 @@ func (n *instance) openRouter() {
 	n.registry = registry.New(registry.NewStore(n.root, nil), nil)
 	n.router = router.New(router.Config{
 		Self: n.cfg.ID, Incarnation: n.data.Incarnation, Shards: n.data.Shards,
-		Send: func(to ids.NodeID, msg []byte) {
-			n.mux.Messages().Send(to, msg)
+		Send: func(to ids.NodeID, msg *buffers.Ref) {
+			n.mux.Messages().Send(to, msg.Bytes())
 			n.mux.Messages().Flush()
-			buffers.Put(msg)
+			msg.Release()
 		},
 		OnFenced: n.onRouterStopped, Promised: n.data.Promised,
 		Fences: registry.Fences{Client: n.registry}, Seen: n.seen.Set, GivenUp: n.registry.GivenUp,

@@ -3,6 +3,7 @@ package router
 import (
 	"context"
 
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/shards"
@@ -21,7 +22,8 @@ type Call struct {
 
 	// These are guarded by Router.mu.
 	sub      ids.Subgroup
-	op, data []byte
+	op       []byte
+	data     *buffers.Ref // nil if there is none
 	admitted bool
 	optional bool // see SubmitOptions
 	deferred bool // see SubmitOptions

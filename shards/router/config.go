@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -23,9 +24,9 @@ type Config struct {
 	Shards      int    // number of data shards
 
 	// Send sends a message of at most MaxMessage bytes to a node, in order, or drops the message if
-	// there is no link. Send owns msg. It must be safe for concurrent use, and must neither block
-	// nor call the router.
-	Send func(to ids.NodeID, msg []byte)
+	// there is no link. Send owns msg, but must not modify its bytes. It must be safe for concurrent
+	// use, and must neither block nor call the router.
+	Send func(to ids.NodeID, msg *buffers.Ref)
 	// Dial, if set, asks for a link to a node. It is called repeatedly, under the rules of Send.
 	Dial func(to ids.NodeID)
 	// OnFenced is called once if the router stops because its mount was fenced, or because a group

@@ -338,9 +338,10 @@ func (c *conn) sendLocked(q request) {
 	}
 	if c.session == nil {
 		r.requests.Add(1)
-		r.cfg.Send(c.gateway, q.encode())
+		r.cfg.Send(c.gateway, q.message())
 		return
 	}
+	q.buffer = q.buffer.Share() // the session may still be copying the data when another session has answered
 	c.outbox = append(c.outbox, &q)
 	if !c.draining {
 		c.draining = true

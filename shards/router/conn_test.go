@@ -3,6 +3,7 @@ package router
 import (
 	"testing"
 
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
@@ -29,7 +30,7 @@ func (r *Router) SetClock(t hlc.Timestamp) { r.clock.Store(int64(t)) }
 
 func TestPeerQueryCarriesNoDependencies(t *testing.T) {
 	r := new(Router)
-	r.cfg.Send = func(ids.NodeID, []byte) {}
+	r.cfg.Send = func(ids.NodeID, *buffers.Ref) {}
 	r.table.Store(&table{conns: []*conn{nil}})
 	lane := r.Programs()
 	lane.router = r

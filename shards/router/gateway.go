@@ -1,11 +1,13 @@
 package router
 
 import (
+	"bytes"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
@@ -71,14 +73,14 @@ type Peer struct {
 	gateway  *gateway
 	id       ids.NodeID
 	guard    Guard // nil for a node
-	send     func([]byte)
+	send     func(*buffers.Ref)
 	sessions map[ids.Group]*session
 	slots    chan struct{} // semaphore of size clientSlots
 }
 
 // Accept returns the Peer for a new connection from an authenticated client. guard must not be nil.
 // send is like Config.Send.
-func (r *Router) Accept(client ids.NodeID, guard Guard, send func([]byte)) *Peer {
+func (r *Router) Accept(client ids.NodeID, guard Guard, send func(*buffers.Ref)) *Peer {
 	return &Peer{
 		gateway: &r.gateway, id: client, guard: guard, send: send, sessions: map[ids.Group]*session{},
 		slots: make(chan struct{}, clientSlots),
@@ -90,7 +92,7 @@ func (g *gateway) peer(node ids.NodeID) *Peer {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.peers[node] == nil {
-		g.peers[node] = g.router.Accept(node, nil, func(msg []byte) { g.router.cfg.Send(node, msg) })
+		g.peers[node] = g.router.Accept(node, nil, func(msg *buffers.Ref) { g.router.cfg.Send(node, msg) })
 	}
 	return g.peers[node]
 }
@@ -122,6 +124,10 @@ func (p *Peer) Handle(msg []byte) error {
 			return errs.New(errs.AccessDenied, "request in the name of another incarnation")
 		}
 	}
+	if q.verb == verbSubmit && len(q.data) > 0 {
+		q.envelope.Op = bytes.Clone(q.envelope.Op) // the Guard may keep parts of the operation
+		q.buffer = buffers.Own(msg)
+	}
 	s := p.sessions[q.group]
 	if q.verb == verbOpen {
 		if s != nil {
@@ -130,7 +136,7 @@ func (p *Peer) Handle(msg []byte) error {
 		}
 		s = p.open(q)
 		if s == nil {
-			p.send((&response{group: q.group, session: q.session, ended: true}).encode())
+			p.send((&response{group: q.group, session: q.session, ended: true}).message())
 			return nil
 		}
 	}

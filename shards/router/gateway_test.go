@@ -1,6 +1,7 @@
 package router_test
 
 import (
+	"bytes"
 	"errors"
 	"sync/atomic"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/guard"
 	"dfs/internal/index"
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -35,12 +37,12 @@ func FuzzGateway(f *testing.F) {
 		r := c.Router(1)
 		do(t, r, 1, appendOp, []byte("data"))
 		before := contents.Digest(r.Applied(index.NewScope(t.Context()), 1))
-		peer := r.Accept(outsider, denyAll, func([]byte) {})
+		peer := r.Accept(outsider, denyAll, (*buffers.Ref).Release)
 		defer peer.Close()
 		if err := peer.Handle(router.Seeds()[0]); err != nil {
 			t.Fatal(err)
 		}
-		if err := peer.Handle(msg); err != nil && !errors.Is(err, errs.Corrupt) && !errors.Is(err, errs.AccessDenied) {
+		if err := peer.Handle(bytes.Clone(msg)); err != nil && !errors.Is(err, errs.Corrupt) && !errors.Is(err, errs.AccessDenied) {
 			t.Fatal(err)
 		}
 		do(t, r, 2, appendOp, []byte("after"))
@@ -71,9 +73,9 @@ func FuzzGuardedGateway(f *testing.F) {
 		peer := r.Accept(outsider, guard.New(guard.Config{
 			Format: r.Format,
 			Client: outsider, Incarnation: 1, State: r, Shards: 3, Now: time.Now,
-		}), func([]byte) {})
+		}), (*buffers.Ref).Release)
 		defer peer.Close()
-		_, _ = peer.Handle(router.Seeds()[0]), peer.Handle(msg)
+		_, _ = peer.Handle(router.Seeds()[0]), peer.Handle(bytes.Clone(msg))
 		for running.Load() > 0 {
 			time.Sleep(100 * time.Microsecond)
 		}

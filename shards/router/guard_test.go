@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -42,14 +43,14 @@ func connectClient(t *testing.T, c *routertest.Cluster, g router.Guard) (*router
 
 // connectAs is connectClient for any client.
 func connectAs(t *testing.T, c *routertest.Cluster, id ids.NodeID, g router.Guard) (*router.Router, <-chan error) {
-	requests, responses, failed := make(chan []byte, 4096), make(chan []byte, 4096), make(chan error, 1)
+	requests, responses, failed := make(chan *buffers.Ref, 4096), make(chan *buffers.Ref, 4096), make(chan error, 1)
 	r := router.New(router.Config{
-		Self: id, Incarnation: 1, Shards: 3, Send: func(_ ids.NodeID, msg []byte) { requests <- msg },
+		Self: id, Incarnation: 1, Shards: 3, Send: func(_ ids.NodeID, msg *buffers.Ref) { requests <- msg },
 		Formats: dataformat.Range{Oldest: dataformat.Oldest, Newest: dataformat.Current + 1},
 	})
 	r.SetRoutes(router.Routes{Nodes: map[ids.Group][]ids.NodeID{group.First: {1}}})
 	r.OnUp(1)
-	peer := c.Router(1).Accept(id, g, func(msg []byte) { responses <- msg })
+	peer := c.Router(1).Accept(id, g, func(msg *buffers.Ref) { responses <- msg })
 	var running sync.WaitGroup
 	running.Go(func() { r.Run(t.Context()) })
 	running.Go(func() {
@@ -57,9 +58,9 @@ func connectAs(t *testing.T, c *routertest.Cluster, id ids.NodeID, g router.Guar
 		for {
 			select {
 			case msg := <-responses:
-				r.OnMessage(1, msg)
+				r.OnMessage(1, routertest.Transmit(msg))
 			case msg := <-requests:
-				if err := peer.Handle(msg); err != nil {
+				if err := peer.Handle(routertest.Transmit(msg)); err != nil {
 					failed <- err
 					return
 				}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -32,7 +33,7 @@ type Lane struct {
 
 	// These are guarded by Router.mu.
 	queue   []*Call       // unfinished calls, in order
-	bytes   int           // of their operations and data
+	bytes   int           // of their operations and data, and what reserve has granted
 	freed   chan struct{} // closed and replaced when the queue shrinks
 	sent    int           // length of the prefix of queue that was sent, all of it to conn
 	conn    *conn
@@ -166,9 +167,17 @@ func (s *Lane) try(sub ids.Subgroup, op, data []byte, opts SubmitOptions) (_ *Ca
 	if err != nil {
 		return nil, nil, err
 	}
+	reserved, retry, err := s.reserve(c, len(op)+len(data))
+	if !reserved {
+		return nil, retry, err
+	}
 	call := &Call{
-		router: r, done: make(chan struct{}), sub: sub, op: bytes.Clone(op), data: bytes.Clone(data),
+		router: r, done: make(chan struct{}), sub: sub, op: bytes.Clone(op),
 		admitted: admitted, optional: opts.Optional, corked: opts.Corked, deferred: opts.Deferred,
+	}
+	if len(data) > 0 { // the only copy: the message is built around it, and Router.mu is not held
+		call.data = buffers.New(headRoom+len(op), len(data))
+		copy(call.data.Bytes(), data)
 	}
 	// IsSettled must be false before the observer drops its caches. Otherwise a reader could fill
 	// the caches again with the state from before this operation.
@@ -176,11 +185,12 @@ func (s *Lane) try(sub ids.Subgroup, op, data []byte, opts SubmitOptions) (_ *Ca
 	if c.local.Load() == nil && (s.id <= background || s.id >= parallel) && !call.deferred {
 		r.observer.Load().Acknowledged(sub, op)
 	}
-	queued, retry, err := s.enqueue(c, call)
-	if queued == nil {
-		s.countWriting(call, -1)
-	}
-	return queued, retry, err
+	r.mu.Lock()
+	defer r.unlock()
+	s.queue = append(s.queue, call)
+	r.window.inFlight.Add(int64(len(data)))
+	s.advanceWithLocked(call)
+	return call, nil, nil
 }
 
 // countWriting maintains the count for Router.IsSettled.
@@ -190,33 +200,31 @@ func (s *Lane) countWriting(call *Call, delta int32) {
 	}
 }
 
-// enqueue adds a call to the queue, and returns like try. A call for an unavailable group stays out
-// of the queue, because it would hold up all later calls, even those for healthy groups.
-func (s *Lane) enqueue(c *conn, call *Call) (_ *Call, retry <-chan struct{}, err error) {
+// reserve makes room for a call of size bytes, which the caller must then queue. If it cannot, retry
+// and err are those of try. A call for an unavailable group gets no room, because it would hold up
+// all later calls, even those for healthy groups.
+func (s *Lane) reserve(c *conn, size int) (ok bool, retry <-chan struct{}, err error) {
 	r := s.router
 	r.mu.Lock()
 	defer r.unlock()
 	if err := r.Err(); err != nil {
-		return nil, nil, err
+		return false, nil, err
 	}
 	if err := s.timeoutLocked(); err != nil {
-		return nil, nil, err
+		return false, nil, err
 	}
 	c.wantLocked()
 	if !tasks.Closed(c.opened) {
 		if r.cfg.Timeout > 0 {
-			return nil, nil, c.timeoutLocked()
+			return false, nil, c.timeoutLocked()
 		}
-		return nil, c.opened, nil
+		return false, c.opened, nil
 	}
 	if s.bytes >= laneBytes || len(s.queue) >= 4*group.MaxInFlight {
-		return nil, s.freed, nil
+		return false, s.freed, nil
 	}
-	s.queue = append(s.queue, call)
-	s.bytes = s.bytes + len(call.op) + len(call.data)
-	r.window.inFlight.Add(int64(len(call.data)))
-	s.advanceWithLocked(call)
-	return call, nil, nil
+	s.bytes += size
+	return true, nil, nil
 }
 
 // Backlog returns the bytes of the operations that have no result yet.
@@ -343,11 +351,13 @@ func (s *Lane) finishLocked() {
 	answered := 0
 	for ; answered < s.sent && s.queue[answered].state == callAnswered; answered++ {
 		c := s.queue[answered]
-		s.bytes -= len(c.op) + len(c.data)
-		if len(c.data) > 0 {
-			s.router.window.onAnswer(len(c.data), s.router.cfg.Monotonic())
+		size := len(c.data.Bytes())
+		s.bytes -= len(c.op) + size
+		if size > 0 {
+			s.router.window.onAnswer(size, s.router.cfg.Monotonic())
 		}
 		c.op = nil
+		c.data.Release() // the conn has forgotten the request, and a link or a session has its own Ref
 		c.data = nil
 		s.countWriting(c, -1)
 		c.finishLocked(c.answer, c.answerErr)
@@ -472,10 +482,11 @@ func (s *Lane) sendLocked(call *Call, fresh bool) {
 	s.probing = !slices.Contains(g.owned, call.sub)
 	call.state = callSent
 	call.counter = s.counter
-	q := request{verb: verbSubmit, sub: call.sub, data: call.data, corked: call.corked && fresh, envelope: group.Envelope{
+	q := request{verb: verbSubmit, sub: call.sub, data: call.data.Bytes(), buffer: call.data, corked: call.corked && fresh}
+	q.envelope = group.Envelope{
 		Lane: s.id, Mount: r.mount.Load(),
 		Counter: call.counter, Oldest: min(s.queue[0].counter, call.counter), Seals: g.seals, Op: call.op,
-	}}
+	}
 	if call.admitted {
 		q.flags = flagAdmitted
 	}

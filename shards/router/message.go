@@ -24,6 +24,10 @@ const MaxMessage = shards.MaxData + record.MaxOp + 4096
 // header.
 const MaxResponse = shards.MaxData + 4096
 
+// headRoom is enough for the bytes that precede the data of a request, apart from its operation, and
+// for those that precede the body of a successful response.
+const headRoom = 192
+
 // A verb is the first byte of a message. All but verbResponse are requests.
 type verb byte
 
@@ -81,6 +85,10 @@ type request struct {
 	spans    []Span            // verbFetch only
 	landmark landmark.Landmark // verbOpen only
 
+	// buffer, if it is set, holds data and no other field. A conn borrows the Ref of the lane, and a
+	// session has its own.
+	buffer *buffers.Ref
+
 	corked bool // not sent, so only a local replica corks
 	peeks  bool // see Router.PeekLatest; it is not encoded
 
@@ -96,8 +104,19 @@ func (q *request) size() int {
 	return size
 }
 
-func (q *request) encode() []byte {
-	b := append(buffers.Get(q.size())[:0], byte(q.verb), byte(q.flags))
+// message returns the encoding of a conn's request, without a copy of the data if it can.
+func (q *request) message() *buffers.Ref {
+	if q.buffer == nil {
+		return buffers.Own(q.encode())
+	}
+	return q.buffer.Enclose(q.appendHead(make([]byte, 0, 2*headRoom)), len(q.data), nil)
+}
+
+func (q *request) encode() []byte { return append(q.appendHead(buffers.Get(q.size())[:0]), q.data...) }
+
+// appendHead appends all that precedes the data.
+func (q *request) appendHead(b []byte) []byte {
+	b = append(b, byte(q.verb), byte(q.flags))
 	b = codec.AppendUvarints(b, uint64(q.format), uint64(q.group), q.session, q.id, uint64(q.clock), uint64(q.skipped),
 		uint64(q.sub), uint64(q.at), uint64(q.version), uint64(q.limit), uint64(q.envelope.Incarnation))
 	b = codec.AppendBytes(codec.AppendBytes(b, q.key), q.end)
@@ -114,7 +133,7 @@ func (q *request) encode() []byte {
 		b = codec.AppendUvarints(append(b, e.Lane), uint64(e.Mount), e.Counter, e.Oldest, e.Seals)
 		b = codec.AppendBytes(b, e.Op)
 	}
-	return codec.AppendBytes(b, q.data)
+	return binary.AppendUvarint(b, uint64(len(q.data)))
 }
 
 // decoder adds this protocol's field types.
@@ -215,7 +234,7 @@ type response struct {
 	reset   bool // changes were lost, so anything may have changed
 	changes []group.Change
 
-	buffer []byte // holds body, and may be recycled with it; not sent
+	buffer *buffers.Ref // holds body, if it is set; not sent
 }
 
 // failure returns the response for a request that failed with err.
@@ -229,19 +248,39 @@ func (p *response) err() error {
 	return errs.New(p.kind, "%s", cmp.Or(p.text, p.kind.Error()))
 }
 
+// message returns the encoding of a session's response, without a copy of the body if it can. It
+// releases p.buffer, whose bytes must begin with the body.
+func (p *response) message() *buffers.Ref {
+	if p.buffer == nil {
+		return buffers.Own(p.encode())
+	}
+	defer p.buffer.Release()
+	return p.buffer.Enclose(p.appendHead(make([]byte, 0, headRoom)), len(p.body), p.appendTail(nil))
+}
+
 func (p *response) encode() []byte {
 	size := 128 + len(p.body)
 	for _, f := range p.fetched {
 		size += 128 + len(f.data)
 	}
-	b := append(buffers.Get(size)[:0], byte(verbResponse))
+	return p.appendTail(append(p.appendHead(buffers.Get(size)[:0]), p.body...))
+}
+
+// appendHead appends all that precedes the body.
+func (p *response) appendHead(b []byte) []byte {
+	b = append(b, byte(verbResponse))
 	b = codec.AppendUvarints(b, uint64(p.format), uint64(p.group), p.session, p.id, uint64(p.kind),
 		uint64(p.at), uint64(p.version), uint64(p.durable), uint64(p.skipped))
 	b = appendLandmark(b, p.landmark)
 	for _, flag := range [...]bool{p.ended, p.full, p.slowed, p.more, p.cacheable, p.reset} {
 		b = codec.AppendBool(b, flag)
 	}
-	b = group.AppendRows(codec.AppendBytes(codec.AppendBytes(b, p.text), p.body), p.rows)
+	return binary.AppendUvarint(codec.AppendBytes(b, p.text), uint64(len(p.body)))
+}
+
+// appendTail appends all that follows the body.
+func (p *response) appendTail(b []byte) []byte {
+	b = group.AppendRows(b, p.rows)
 	b = binary.AppendUvarint(b, uint64(len(p.changes)))
 	for _, c := range p.changes {
 		b = codec.AppendUvarints(b, uint64(c.At), uint64(c.Sub), uint64(c.Origin))

@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -73,7 +74,7 @@ func (r *Router) callNode(ctx context.Context, node ids.NodeID, verb verb, reque
 		r.mu.Lock()
 		defer r.unlock()
 		r.nodeCalls.with(node).Finish(id)
-		r.cfg.Send(node, (&nodeMessage{verb: verbNodeCancel, id: id}).encode())
+		r.cfg.Send(node, buffers.Own((&nodeMessage{verb: verbNodeCancel, id: id}).encode()))
 		return nil, err
 	}
 	switch m := call.reply; {
@@ -99,7 +100,7 @@ func (r *Router) sendNodeLocked(to ids.NodeID, m *nodeMessage) {
 		m.depends = r.dependenciesLocked()
 	}
 	m.clock = hlc.Timestamp(r.clock.Load())
-	r.cfg.Send(to, m.encode())
+	r.cfg.Send(to, buffers.Own(m.encode()))
 }
 
 // dependenciesLocked returns the versions that the programs may depend on, and that are not known to be durable.

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"dfs/internal/index"
-	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -195,7 +194,7 @@ func (s *session) querySpan(ctx context.Context, span Span, at hlc.Timestamp) []
 	if err != nil || p.kind != errs.OK {
 		return nil
 	}
-	defer buffers.Put(p.buffer)
+	defer p.buffer.Release()
 	return bytes.Clone(p.body)
 }
 

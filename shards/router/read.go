@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"dfs/internal/index"
-	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -506,7 +505,7 @@ func (r *Router) Query(ctx context.Context, state index.Reader, request, p []byt
 	if err != nil {
 		return 0, err
 	}
-	defer buffers.Put(response.buffer)
+	defer response.buffer.Release()
 	return copy(p, response.body), nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -301,8 +302,8 @@ func (r *Router) OnMessage(from ids.NodeID, msg []byte) {
 		if p, err = decodeResponse(msg, r.cfg.Shards); err == nil {
 			// The observer may keep the operations of p.changes, which alias msg. So msg may be
 			// recycled only if there are no changes.
-			if len(p.changes) == 0 {
-				p.buffer = msg
+			if len(p.body) > 0 && len(p.changes) == 0 {
+				p.buffer = buffers.Own(msg)
 			}
 			r.onResponse(p)
 		}

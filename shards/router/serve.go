@@ -166,14 +166,14 @@ func (s *session) query(q *request) (*response, error) {
 		q.at = max(s.replica.Engine.Progress().Time, s.replica.Index.Newest(q.sub))
 	}
 	r := s.router
-	buf := buffers.Get(q.limit)
-	n, err := r.cfg.Query(rowsOf(s.replica, q.sub, q.at, q.flags), r.dataReader(s.context(), s.replica), q.key, buf)
-	buf = buf[:n]
+	buffer := buffers.New(headRoom, q.limit)
+	body := buffer.Bytes()
+	n, err := r.cfg.Query(rowsOf(s.replica, q.sub, q.at, q.flags), r.dataReader(s.context(), s.replica), q.key, body)
 	if errs.KindOf(err) == errs.Corrupt {
-		buf, err = r.queryPeers(s.context(), s.replica, *q, err)
-		return &response{body: buf}, err
+		body, err = r.queryPeers(s.context(), s.replica, *q, err)
+		return &response{body: body}, err
 	}
-	return &response{body: buf, buffer: buf}, err
+	return &response{body: body[:n], buffer: buffer}, err
 }
 
 // rows returns a page of the rows that q selects.

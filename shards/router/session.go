@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/shards"
@@ -149,8 +148,7 @@ func (s *session) respond(q *request, p *response) {
 		s.bytes -= q.size()
 	}
 	s.tracker.attach(q, p, s.router.cfg.Monotonic())
-	s.peer.send(p.encode())
-	buffers.Put(p.buffer)
+	s.peer.send(p.message())
 }
 
 func (s *session) fill(q *request, p *response) {
@@ -336,6 +334,7 @@ func (s *session) drain(b *backlog) {
 			return
 		}
 		s.pop(b)
+		q.buffer.Release() // the ring has the data, and only its length is used from here on
 		if err != nil {
 			s.fail(q, err)
 		} else {

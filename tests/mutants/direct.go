@@ -3,7 +3,13 @@ package mutants
 // directRules holds mutants of router, vfs and kcache that a direct test of one rule catches.
 var directRules = []mutant{
 	one("a lane keeps the caller's buffer", "./shards/router TestRepetitionHasTheOriginalData",
-		"shards/router/lane.go", "bytes.Clone(data)", "data"),
+		"shards/router/lane.go", "copy(call.data.Bytes(), data)", "call.data = buffers.Own(data)"),
+	one("a repetition changes the message of a stalled link", "./shards/router TestStalledLinkKeepsItsMessage",
+		"internal/leaf/buffers/ref.go", " || r.holders != nil && r.holders.Load() > 1", ""),
+	one("a gateway releases data that waits for the ring", "./shards/router TestBacklogKeepsItsData",
+		"shards/router/session.go", "retry != nil {", "retry != nil {\nq.buffer.Release()\nq.buffer = nil"),
+	one("a gateway recycles no request", "./shards/router TestStreamsRecycleBuffers",
+		"shards/router/session.go", "q.buffer.Release()", ""),
 	one("a lane takes any amount of data", "./shards/router TestLaneIsBounded",
 		"shards/router/lane.go", "s.bytes >= laneBytes || ", ""),
 	one("a deferred operation times out", "./shards/router TestDeferredOperationOutlastsTimeout",

@@ -45,7 +45,7 @@ type Conn struct {
 
 	mu      sync.Mutex
 	changed sync.Cond // signals a shorter queue or err
-	queue   [][]byte  // batches of frames that the writer has not taken yet
+	queue   []batch   // what the writer has not taken yet
 	queued  int       // bytes not yet written, including those that the writer has taken
 	scratch []byte    // buffer of direct writes
 	err     error     // why the connection ended
@@ -53,6 +53,12 @@ type Conn struct {
 	ended   chan struct{} // closed once err is set
 
 	calls rpc.Calls[chan<- []byte] // a channel gets the reply, or is closed when the connection ends
+}
+
+// A batch is some frames. If body is set, the last frame ends with it.
+type batch struct {
+	frames []byte
+	body   *buffers.Ref
 }
 
 // NewConn takes ownership of nc. The caller must call Close.
@@ -102,13 +108,25 @@ func (c *Conn) Receive() (kind Kind, body []byte, err error) {
 }
 
 // Send passes a frame to the socket or the queue, without blocking (CL1). It drops the frame if the
-// connection has ended. It owns a body of KindRouter, like router.Config.Send, and copies any other.
+// connection has ended. The caller may reuse body at once.
 func (c *Conn) Send(kind Kind, body []byte) {
 	c.sent.Store(true)
-	c.send(kind, body)
+	c.send(kind, body, nil)
 }
 
-func (c *Conn) send(kind Kind, body []byte) {
+// SendMessage is Send for a frame of KindRouter. It owns msg, and does not copy a large one.
+func (c *Conn) SendMessage(msg *buffers.Ref) {
+	c.sent.Store(true)
+	if len(msg.Bytes()) > batchSize {
+		c.send(KindRouter, msg.Bytes(), msg)
+		return
+	}
+	c.send(KindRouter, msg.Bytes(), nil)
+	msg.Release()
+}
+
+// send copies body, unless ref holds it.
+func (c *Conn) send(kind Kind, body []byte, ref *buffers.Ref) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	size := headerSize + len(body)
@@ -119,6 +137,8 @@ func (c *Conn) send(kind Kind, body []byte) {
 	case c.queued+size > c.limit:
 		c.closeLocked(errs.New(errs.Unavailable, "the peer does not read: %d bytes are queued", c.queued))
 		return
+	case ref != nil:
+		c.queue = append(c.queue, batch{appendHeader(nil, kind, len(body)), ref})
 	case c.queued == 0 && c.socket != nil && size <= batchSize: // saves waking the writer
 		c.scratch = appendFrame(c.scratch[:0], kind, body)
 		rest := c.scratch[c.tryWrite(c.scratch):]
@@ -126,14 +146,12 @@ func (c *Conn) send(kind Kind, body []byte) {
 		if size == 0 {
 			return
 		}
-		c.queue = append(c.queue, rest)
+		c.queue = append(c.queue, batch{frames: rest})
 		c.scratch = nil
-	case last >= 0 && len(c.queue[last])+size <= batchSize:
-		c.queue[last] = appendFrame(c.queue[last], kind, body)
-	case kind == KindRouter && len(body) > batchSize:
-		c.queue = append(c.queue, appendHeader(nil, kind, len(body)), body)
+	case last >= 0 && c.queue[last].body == nil && len(c.queue[last].frames)+size <= batchSize:
+		c.queue[last].frames = appendFrame(c.queue[last].frames, kind, body)
 	default:
-		c.queue = append(c.queue, appendFrame(make([]byte, 0, size), kind, body))
+		c.queue = append(c.queue, batch{frames: appendFrame(make([]byte, 0, size), kind, body)})
 	}
 	c.queued += size
 	tasks.Poke(c.wake)
@@ -153,12 +171,16 @@ func (c *Conn) writeLoop() {
 		c.queue = nil
 		c.mu.Unlock()
 		for i, b := range batches {
-			batches[i] = nil
-			if err := c.write(b); err != nil {
+			batches[i] = batch{}
+			err := c.write(b.frames)
+			if err == nil {
+				err = c.write(b.body.Bytes())
+			}
+			if err != nil {
 				c.Close(errs.Wrap(errs.Unavailable, err, "write to the connection"))
 				return
 			}
-			buffers.Put(b)
+			b.body.Release()
 		}
 	}
 }
@@ -196,7 +218,7 @@ func (c *Conn) AwaitRoom() {
 // count.
 func (c *Conn) Tick() (silence time.Duration) {
 	if !c.sent.Swap(false) {
-		c.send(KindHeartbeat, nil)
+		c.send(KindHeartbeat, nil, nil)
 	}
 	if !c.waiting.Load() {
 		return 0

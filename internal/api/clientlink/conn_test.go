@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -43,13 +44,19 @@ func pair(t *testing.T, wrapped bool) (*Conn, *Conn) {
 }
 
 // CL2: frames of all sizes keep their order across direct writes, partial writes and the queue.
+// A message is released only when it has been written or copied.
 func TestOrder(t *testing.T) {
+	buffers.Poison()
 	const frames = 600
 	body := func(i int) []byte { return bytes.Repeat([]byte{byte(i)}, i*i*7919%(batchSize+20000)) }
 	for _, wrapped := range []bool{false, true} {
 		a, b := pair(t, wrapped)
 		for i := range frames {
-			a.Send(KindRouter, body(i))
+			if i%3 == 0 {
+				a.Send(KindRouter, body(i))
+			} else {
+				a.SendMessage(buffers.Own(body(i)))
+			}
 			a.Tick()
 			a.Tick()
 		}

@@ -1,6 +1,9 @@
 package buffers
 
-import "sync"
+import (
+	"sync"
+	"sync/atomic"
+)
 
 const (
 	step     = 64 << 10 // between the capacities of two pools
@@ -31,7 +34,22 @@ func Get(n int) []byte {
 
 // Put offers b for reuse. b need not come from Get, but nothing may refer to b[:cap(b)] any more.
 func Put(b []byte) {
+	if poisons.Load() {
+		poison(b[:cap(b)])
+	}
 	if pool, capacity := poolFor(cap(b)); pool != nil && capacity == cap(b) {
 		pool.Put(new(b))
+	}
+}
+
+var poisons atomic.Bool
+
+// Poison makes the process overwrite each buffer that is put or finally released from now on,
+// whatever its size. It is for tests.
+func Poison() { poisons.Store(true) }
+
+func poison(b []byte) {
+	for n := copy(b, "\xdb"); n < len(b); n *= 2 {
+		copy(b[n:], b[:n])
 	}
 }

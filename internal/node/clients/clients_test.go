@@ -17,6 +17,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -86,8 +87,8 @@ func (c *cluster) CheckNode(node ids.NodeID, _ ed25519.PublicKey, _ []byte) erro
 func (c *cluster) View() View                           { return c.view }
 func (c *cluster) Placement() ([]byte, <-chan struct{}) { return []byte("{}"), nil }
 
-func (c *cluster) Accept(_ ids.NodeID, _, _ uint32, grant clientlink.Grant, send func([]byte)) Gateway {
-	return echo(func([]byte) { send([]byte(grant.Path)) })
+func (c *cluster) Accept(_ ids.NodeID, _, _ uint32, grant clientlink.Grant, send func(*buffers.Ref)) Gateway {
+	return echo(func([]byte) { send(buffers.Own([]byte(grant.Path))) })
 }
 
 // echo is a Gateway that answers each message with the path of its grant.

@@ -250,9 +250,7 @@ func (s *Server) serve(ctx context.Context, c *conn, grant clientlink.Grant) err
 		return errStopping
 	}
 	defer s.remove(c)
-	gateway := s.cfg.Backend.Accept(c.hello.Client, c.incarnation, c.mount, grant, func(msg []byte) {
-		c.Send(clientlink.KindRouter, msg)
-	})
+	gateway := s.cfg.Backend.Accept(c.hello.Client, c.incarnation, c.mount, grant, c.SendMessage)
 	defer gateway.Close()
 	return c.Serve(ctx, s.handler(c, grant), gateway.Handle)
 }

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
 	"dfs/internal/identity"
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -24,7 +25,7 @@ import (
 // Backend is the rest of the node. Its methods must be safe for concurrent use.
 type Backend interface {
 	// Accept returns the gateway for one connection of a mount. send does not block.
-	Accept(client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant, send func(msg []byte)) Gateway
+	Accept(client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant, send func(*buffers.Ref)) Gateway
 	// Fence returns once no later operation of a mount can take effect.
 	Fence(ctx context.Context, holder ids.NodeID, incarnation uint32) error
 	// ReleaseLocks durably releases the locks and leases of a client's mounts up to incarnation.

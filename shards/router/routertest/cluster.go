@@ -12,6 +12,7 @@ import (
 
 	"dfs/internal/fabric"
 	"dfs/internal/index"
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -68,6 +69,9 @@ type replica struct {
 
 // New starts a cluster in which group.First owns everything.
 func New(t testing.TB, cfg Config) *Cluster {
+	if _, measures := t.(*testing.B); !measures {
+		buffers.Poison()
+	}
 	c := &Cluster{t: t, cfg: cfg, routers: map[ids.NodeID]*router.Router{}, links: map[[2]ids.NodeID]*link{}}
 	if cfg.Router.Fences == nil {
 		c.cfg.Router.Fences = &c.fences
@@ -107,7 +111,7 @@ func (c *Cluster) Router(node ids.NodeID) *router.Router {
 	cfg.Self = node
 	cfg.Incarnation = 2
 	cfg.Shards = c.cfg.Shards
-	cfg.Send = func(to ids.NodeID, msg []byte) { c.link(node, to).send(msg) }
+	cfg.Send = func(to ids.NodeID, msg *buffers.Ref) { c.link(node, to).send(msg) }
 	if c.cfg.AdjustRouter != nil {
 		c.cfg.AdjustRouter(&cfg)
 	}

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/ids"
 )
 
@@ -13,7 +14,7 @@ type link struct {
 
 	delivering sync.Mutex // held while a message is delivered
 	mu         sync.Mutex
-	queue      [][]byte
+	queue      []*buffers.Ref
 	held       bool
 	arrived    chan struct{} // closed when a message is held
 	draining   bool
@@ -30,7 +31,7 @@ func (c *Cluster) link(from, to ids.NodeID) *link {
 	return c.links[key]
 }
 
-func (l *link) send(msg []byte) {
+func (l *link) send(msg *buffers.Ref) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.queue = append(l.queue, msg)
@@ -61,8 +62,15 @@ func (l *link) deliverNext() bool {
 	msg := l.queue[0]
 	l.queue = l.queue[1:]
 	l.mu.Unlock()
-	l.deliver(msg)
+	l.deliver(Transmit(msg))
 	return true
+}
+
+// Transmit releases a message that a router has sent, and returns a copy for the receiver. A test's
+// link calls it as late as possible, to notice if the sender has reused the buffer.
+func Transmit(msg *buffers.Ref) []byte {
+	defer msg.Release()
+	return append(buffers.Get(len(msg.Bytes()))[:0], msg.Bytes()...)
 }
 
 // Delay makes each burst of messages from one node to another arrive late.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/fabric/sim"
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/node/rebalance"
@@ -84,6 +85,7 @@ type cluster struct {
 }
 
 func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients int) *cluster {
+	buffers.Poison()
 	c := &cluster{parameters: p, rng: rng, net: sim.New(network)}
 	c.registry = &snapshot{entries: registry.Snapshot{}, records: map[ids.Group]arbiter.Record{}}
 	c.planner = func(l placement.Layout, _ placement.Cluster) placement.Layout { return l }

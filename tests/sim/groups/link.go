@@ -5,9 +5,11 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
 	"dfs/shards/router"
+	"dfs/shards/router/routertest"
 )
 
 // A link is the connection of a client to a node. Each direction keeps its order.
@@ -48,8 +50,9 @@ func (p *process) dial(to ids.NodeID) {
 			return
 		}
 		l := &link{client: p, node: node, arrival: map[*process]time.Duration{}}
-		l.peer = node.router.Accept(p.id, p.c.guardOf(p), func(msg []byte) {
+		l.peer = node.router.Accept(p.id, p.c.guardOf(p), func(sent *buffers.Ref) {
 			l.transmit(p, func() {
+				msg := routertest.Transmit(sent)
 				p.c.onClientMessage(p.id, msg)
 				p.router.OnMessage(to, msg)
 			})
@@ -59,11 +62,11 @@ func (p *process) dial(to ids.NodeID) {
 	})
 }
 
-func (p *process) sendToNode(to ids.NodeID, msg []byte) {
+func (p *process) sendToNode(to ids.NodeID, msg *buffers.Ref) {
 	for _, l := range p.links {
 		if l.node.id == to {
 			l.transmit(l.node, func() {
-				if err := l.peer.Handle(msg); err != nil {
+				if err := l.peer.Handle(routertest.Transmit(msg)); err != nil {
 					fail("%s refused a message of %s: %v", name(to), name(p.id), err)
 				}
 			})

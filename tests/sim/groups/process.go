@@ -12,6 +12,7 @@ import (
 	"dfs/internal/fabric"
 	"dfs/internal/fabric/mux"
 	"dfs/internal/fs/fsstore"
+	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -81,7 +82,7 @@ type process struct {
 	finalizer *upgrade.Finalizer // nil unless the run has upgrades
 	skips     int                // calls of Fence that have skipped a group
 
-	held map[ids.NodeID][][]byte // see holdMessages
+	held map[ids.NodeID][]*buffers.Ref // see holdMessages
 
 	tasks       []*task
 	inbox       []func()
@@ -114,7 +115,7 @@ func (m *machine) start() {
 	}
 	m.incarnation++
 	c.note(m.id, "starts incarnation %d", m.incarnation)
-	p := &process{machine: m, dialing: map[ids.NodeID]bool{}, held: map[ids.NodeID][][]byte{}}
+	p := &process{machine: m, dialing: map[ids.NodeID]bool{}, held: map[ids.NodeID][]*buffers.Ref{}}
 	m.process = p
 	p.startClock()
 	p.router = router.New(router.Config{
@@ -134,7 +135,7 @@ func (m *machine) start() {
 	c.onStart(p)
 }
 
-func (p *process) send(to ids.NodeID, msg []byte) {
+func (p *process) send(to ids.NodeID, msg *buffers.Ref) {
 	switch {
 	case p.dead:
 	case p.id.IsClient():
@@ -142,8 +143,9 @@ func (p *process) send(to ids.NodeID, msg []byte) {
 	case p.held[to] != nil:
 		p.held[to] = append(p.held[to], msg)
 	default:
-		p.mux.Messages().Send(to, msg)
+		p.mux.Messages().Send(to, msg.Bytes())
 		p.mux.Messages().Flush()
+		msg.Release()
 	}
 }
 
@@ -153,7 +155,7 @@ func (p *process) holdMessages(to ids.NodeID, d time.Duration) {
 	if p.held[to] != nil {
 		return
 	}
-	p.held[to] = [][]byte{}
+	p.held[to] = []*buffers.Ref{}
 	p.after(d, func() {
 		held := p.held[to]
 		delete(p.held, to)
