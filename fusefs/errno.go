@@ -45,6 +45,7 @@ var errnos = map[errs.Kind]syscall.Errno{
 	errs.Leased:       syscall.EIO,
 	errs.Lost:         syscall.EIO,
 	errs.RolledBack:   syscall.EIO,
+	errs.Expired:      syscall.EIO,
 	// Timestamps are requested by name, so an unavailable one is a missing file. The reason is
 	// logged.
 	errs.Future:          syscall.ENOENT,

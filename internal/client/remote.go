@@ -37,7 +37,7 @@ type remote struct {
 type layout struct {
 	space     placement.Space
 	preferred []ids.Subgroup
-	spare     [][]ids.Subgroup
+	roomy     [][]ids.Subgroup
 }
 
 // newRemote creates the router and the store, and starts s. The caller must call close.
@@ -102,7 +102,7 @@ func (r *remote) setPlacement(body []byte) error {
 	}
 	r.router.SetRoutes(router.Routes{Owner: m.Owner, Nodes: m.Nodes, Full: m.Full(), Born: m.Born, Undone: m.Undone})
 	preferred := m.Preferred(r.first.Client, r.PreferredShards())
-	r.layout.Store(&layout{m.Space(), preferred, m.Spare(r.first.Client, preferred)})
+	r.layout.Store(&layout{m.Space(), preferred, m.Roomy()})
 	r.setRouted()
 	return nil
 }
@@ -122,8 +122,8 @@ func (r *remote) awaitRoutes(ctx context.Context) error {
 	}
 }
 
-// SpareShards returns those of further groups; see placement.Map.Spare.
-func (r *remote) SpareShards() [][]ids.Subgroup { return r.layout.Load().spare }
+// RoomyShards returns the data shards for the bytes of large files; see placement.Map.Roomy.
+func (r *remote) RoomyShards() [][]ids.Subgroup { return r.layout.Load().roomy }
 
 // PreferredShards returns the data shards for new files, or nil if any will do.
 func (r *remote) PreferredShards() []ids.Subgroup { return r.layout.Load().preferred }

@@ -49,8 +49,8 @@ func (c *cluster) nodes() []ids.NodeID {
 // PreferredShards returns the shards for new files.
 func (c *cluster) PreferredShards() []ids.Subgroup { return c.placement.PreferredShards() }
 
-// SpareShards returns those of further groups.
-func (c *cluster) SpareShards() [][]ids.Subgroup { return c.placement.SpareShards() }
+// RoomyShards returns the shards for the bytes of large files.
+func (c *cluster) RoomyShards() [][]ids.Subgroup { return c.placement.RoomyShards() }
 
 // Capacity returns the space of the cluster.
 func (c *cluster) Capacity() shards.Capacity { return c.placement.Capacity() }

@@ -175,7 +175,7 @@ func (m Map) Preferred(self ids.NodeID, previous []ids.Subgroup) []ids.Subgroup 
 	if len(groups) == 0 {
 		return nil
 	}
-	if shards := m.shardsOf(groups[scatter(self)%uint64(len(groups))]); len(shards) < len(m.Owner)-1 {
+	if shards := m.shardsOf(groups[ids.Scatter(uint64(self)<<16)%uint64(len(groups))]); len(shards) < len(m.Owner)-1 {
 		return shards
 	}
 	return nil
@@ -191,42 +191,21 @@ func (m Map) shardsOf(id ids.Group) (shards []ids.Subgroup) {
 	return shards
 }
 
-// Spare returns the data shards of each further group in which a mount may create files that it writes at the same
-// time. preferred is the result of Preferred. No two of these groups share a disk. There are none unless some node has
-// files on several disks: where disks and nodes are the same, the mounts on different nodes keep them busy.
-func (m Map) Spare(self ids.NodeID, preferred []ids.Subgroup) (spare [][]ids.Subgroup) {
-	used := map[ids.NodeID]bool{}
-	several := false
-	for _, d := range m.Disks {
-		if len(d.Groups) > 0 {
-			several = several || used[d.Node]
-			used[d.Node] = true
+// Roomy returns the data shards of each group that should get the bytes of large files, in ascending
+// order of the groups. Those are the running groups that take new files, and have at least a quarter of
+// the free space of the emptiest one. So the groups fill up together, even if their disks differ.
+func (m Map) Roomy() (shards [][]ids.Subgroup) {
+	groups := slices.DeleteFunc(m.open(), func(id ids.Group) bool {
+		return 2*len(m.running(id)) <= len(m.Nodes[id]) || m.Free(id) == 0
+	})
+	var most int64
+	for _, id := range groups {
+		most = max(most, m.Free(id))
+	}
+	for _, id := range groups {
+		if m.Free(id) >= most/4 {
+			shards = append(shards, m.shardsOf(id))
 		}
 	}
-	if !several || len(preferred) == 0 {
-		return nil
-	}
-	home := m.Owner[preferred[0]]
-	groups := m.open()
-	// mounts begin with different ones
-	taken := m.running(home)
-	first := int(scatter(self) % uint64(len(groups)))
-	for _, id := range slices.Concat(groups[first:], groups[:first]) {
-		disks := m.running(id)
-		shared := slices.ContainsFunc(disks, func(d *DiskSpace) bool { return slices.Contains(taken, d) })
-		if !shared && 2*len(disks) > len(m.Nodes[id]) && m.Free(id) > m.Free(home)/4 {
-			taken = append(taken, disks...)
-			spare = append(spare, m.shardsOf(id))
-		}
-	}
-	return spare
-}
-
-// scatter hashes a node with the finalizer of SplitMix64 (Steele, Lea and Flood, Fast Splittable
-// Pseudorandom Number Generators, 2014).
-func scatter(node ids.NodeID) uint64 {
-	x := uint64(node)<<16 + 0x9e3779b97f4a7c15
-	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
-	x = (x ^ x>>27) * 0x94d049bb133111eb
-	return x ^ x>>31
+	return shards
 }

@@ -73,6 +73,22 @@ func (c *Call) Then(fn func()) {
 	}
 }
 
+// Sync blocks until an optional operation is durable. Wait must have succeeded. Sync fails with
+// errs.Fenced if a crash has undone the operation, but the router does not stop. Like the operation,
+// Sync fails with errs.Unavailable if the group is down for a second.
+//
+// Sync asks the group that has applied the operation, even if the subgroup has moved since. Another
+// group would know nothing of the operation's version.
+func (c *Call) Sync(ctx context.Context) error {
+	r := c.router
+	r.mu.Lock()
+	synced := c.answeredBy.requestLocked(request{verb: verbSync, version: c.result.Version}, false)
+	synced.pending.optional = true
+	r.unlock()
+	_, err := synced.wait(ctx)
+	return err
+}
+
 // finishLocked completes the call, unless it has already failed.
 func (c *Call) finishLocked(result shards.Result, err error) {
 	if c.Ready() {

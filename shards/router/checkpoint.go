@@ -6,8 +6,8 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// Checkpoint notes the operations of the foreground lane whose Submit has returned, including
-// parallel operations but not optional operations. It returns a function that reports whether each
+// Checkpoint notes the operations of the foreground lane whose Submit has returned, except for
+// optional operations. It returns a function that reports whether each
 // of those operations is durable or has failed. The function returns false once the router has
 // stopped.
 //
@@ -17,7 +17,7 @@ import (
 func (r *Router) Checkpoint() (isDurable func() bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	c := &checkpoint{router: r, stragglers: slices.Clone(r.stragglers)}
+	c := &checkpoint{router: r}
 	for _, call := range slices.Backward(r.Foreground().queue) {
 		if !call.optional {
 			c.last = call
@@ -29,9 +29,8 @@ func (r *Router) Checkpoint() (isDurable func() bool) {
 
 // A checkpoint first waits for the results of the operations, and then until their versions are durable.
 type checkpoint struct {
-	router     *Router
-	last       *Call // of the foreground lane, or nil
-	stragglers []*Call
+	router *Router
+	last   *Call // of the foreground lane, or nil
 
 	answered bool
 	wrote    []position // set with answered
@@ -51,8 +50,7 @@ func (c *checkpoint) isDurable() bool {
 		return false
 	}
 	if !c.answered {
-		isStraggler := func(call *Call) bool { return slices.Contains(r.stragglers, call) }
-		if slices.Contains(r.Foreground().queue, c.last) || slices.ContainsFunc(c.stragglers, isStraggler) {
+		if slices.Contains(r.Foreground().queue, c.last) {
 			return false
 		}
 		c.answered = true

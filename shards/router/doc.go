@@ -55,9 +55,8 @@
 // durable. Two rules make such stalls rare. A remote read of a data shard is no dependency if all
 // changes of that shard are durable. Nor is an operation with SubmitOptions.Optional.
 //
-// A lane also keeps only one group busy. Callers that write to several groups at once use
-// SubmitOptions.Parallel, which keeps the same order by returning only when the operation is
-// durable.
+// A lane also keeps only one group busy. Data that nobody can see yet needs no order, so a caller
+// can write such data to several groups at once through the side lanes (Router.SideLane).
 //
 // # Losses
 //

@@ -19,9 +19,12 @@ const (
 	background
 	programs
 	leases
-	parallel // the first lane for SubmitOptions.Parallel
-	numLanes = parallel + parallelLanes
+	firstSide // see Router.SideLane
+	numLanes  = firstSide + sideLanes
 )
+
+// sideLanes is the number of groups that the side lanes can keep busy at the same time.
+const sideLanes = 12
 
 // laneBytes bounds the data that a lane holds for operations in flight.
 const laneBytes = 8 << 20
@@ -66,6 +69,14 @@ func (r *Router) Background() *Lane { return &r.lanes[background] }
 // of a lease, so these operations must not queue behind writes. They follow only each other.
 func (r *Router) Leases() *Lane { return &r.lanes[leases] }
 
+// SideLane returns a lane for operations on sub that need no order, and that the caller submits with
+// SubmitOptions.Optional. Each group has its own side lane, as far as there are enough, so a caller can
+// keep several groups busy. The data in a side lane counts for Congested only through InFlight.
+func (r *Router) SideLane(sub ids.Subgroup) *Lane {
+	t := r.table.Load()
+	return &r.lanes[firstSide+slices.Index(t.owners, t.conns[sub])%sideLanes]
+}
+
 func (s *Lane) groupLocked(c *conn) *laneGroup {
 	for _, g := range s.groups {
 		if g.conn == c {
@@ -103,19 +114,6 @@ type SubmitOptions struct {
 	// as a queued create. The operation does not count for IsSettled. Its Call ignores
 	// Config.Timeout, because the system call has returned and nobody could be told of a timeout.
 	Deferred bool
-	// Parallel is for callers that write much data to different groups at the same time. The lane
-	// would serve one group at a time, and sync that group at every switch.
-	//
-	// With Parallel, Submit instead waits until all earlier operations are durable, sends the
-	// operation past the lane, and returns when the operation is durable too. The operation is thus
-	// ordered with every Submit that does not overlap this Submit, and callers can observe no other
-	// order. For a single caller, Parallel is slower.
-	//
-	// If ctx ends or Config.Timeout passes once the operation is on its way, Submit returns the
-	// unfinished Call, and the lane waits for that Call before it sends anything else.
-	//
-	// Parallel is valid only on the foreground lane, and without other options.
-	Parallel bool
 }
 
 // Submit copies an operation and its data, and sends them to the group that owns sub. It blocks
@@ -127,12 +125,6 @@ func (s *Lane) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, op
 	}
 	if len(data) > shards.MaxData || len(op) > maxOp {
 		return nil, errs.New(errs.TooLarge, "operation of %d bytes with %d bytes of data", len(op), len(data))
-	}
-	if opts.Parallel {
-		if s.id != foreground || opts != (SubmitOptions{Parallel: true}) {
-			return nil, errs.New(errs.Invalid, "a parallel operation needs the foreground lane and no other option")
-		}
-		return s.router.submitParallel(ctx, sub, op, data)
 	}
 	for {
 		call, retry, err := s.try(sub, op, data, opts)
@@ -182,20 +174,22 @@ func (s *Lane) try(sub ids.Subgroup, op, data []byte, opts SubmitOptions) (_ *Ca
 	// IsSettled must be false before the observer drops its caches. Otherwise a reader could fill
 	// the caches again with the state from before this operation.
 	s.countWriting(call, 1)
-	if c.local.Load() == nil && (s.id <= background || s.id >= parallel) && !call.deferred {
+	if c.local.Load() == nil && s.id <= background && !call.deferred {
 		r.observer.Load().Acknowledged(sub, op)
 	}
 	r.mu.Lock()
 	defer r.unlock()
 	s.queue = append(s.queue, call)
-	r.window.inFlight.Add(int64(len(data)))
+	if s.id < firstSide {
+		r.window.inFlight.Add(int64(len(data)))
+	}
 	s.advanceWithLocked(call)
 	return call, nil, nil
 }
 
 // countWriting maintains the count for Router.IsSettled.
 func (s *Lane) countWriting(call *Call, delta int32) {
-	if (s.id == foreground || s.id >= parallel) && !call.optional && !call.deferred {
+	if s.id == foreground && !call.optional && !call.deferred {
 		s.router.fresh[call.sub].writing.Add(delta)
 	}
 }
@@ -275,9 +269,6 @@ func (s *Lane) timeoutLocked() error {
 	if len(s.queue) == 0 || s.router.cfg.Timeout == 0 {
 		return nil
 	}
-	if err := s.router.stragglersTimedOutLocked(); err != nil && s.id == foreground {
-		return err
-	}
 	target := s.conn
 	// With nothing in flight, s.conn may be just the group that the lane has used last. An outage
 	// of that group need not delay the next call.
@@ -353,7 +344,7 @@ func (s *Lane) finishLocked() {
 		c := s.queue[answered]
 		size := len(c.data.Bytes())
 		s.bytes -= len(c.op) + size
-		if size > 0 {
+		if size > 0 && s.id < firstSide {
 			s.router.window.onAnswer(size, s.router.cfg.Monotonic())
 		}
 		c.op = nil
@@ -399,9 +390,6 @@ func (s *Lane) requeueLocked() {
 // maySendLocked starts making them durable (RT2).
 func (s *Lane) maySendLocked(call *Call) bool {
 	c := s.router.table.Load().conns[call.sub]
-	if s.id == foreground && len(s.router.stragglers) > 0 {
-		return false
-	}
 	// A call may follow calls in flight only if it cannot overtake them (RT1). So all must go to
 	// one group, and the group must be known to own their subgroups. Suppose that call A is for a
 	// subgroup that the group has yet to activate. The group could reject A, and accept the next

@@ -47,18 +47,17 @@ type Router struct {
 	cache      cache
 	fresh      []freshness // by subgroup
 
-	mu         sync.Mutex
-	conns      []*conn
-	up         map[ids.NodeID]bool
-	lanes      [numLanes]Lane
-	window     window
-	stragglers []*Call // calls that submitParallel has returned before they were durable
-	nodeCalls  nodeCalls
-	skipped    uint32 // highest value of group.SkipCounter seen
-	lastID     uint64 // of sessions and requests
-	sleepers   []sleeper
-	movers     []*mover
-	deferred   []func() // run by unlock
+	mu        sync.Mutex
+	conns     []*conn
+	up        map[ids.NodeID]bool
+	lanes     [numLanes]Lane
+	window    window
+	nodeCalls nodeCalls
+	skipped   uint32 // highest value of group.SkipCounter seen
+	lastID    uint64 // of sessions and requests
+	sleepers  []sleeper
+	movers    []*mover
+	deferred  []func() // run by unlock
 }
 
 // table is an immutable snapshot of the routes.
@@ -96,13 +95,16 @@ func New(cfg Config) *Router {
 //
 // For a local replica, the engine makes the calls. For a remote group, Acknowledged is called only
 // for the router's own operations, before they are sent. It is not called for deferred operations,
-// nor for the lanes of programs and leases. Applied reports the router's own operations, and the
-// operations that change a key which was read with Get from ReadLatest or Router.Applied (RT4). In
+// nor for the side lanes and those of programs and leases. Applied reports the router's own operations,
+// and the operations that change a key which was read with Get from ReadLatest or Router.Applied (RT4). In
 // rare cases, Applied reports an operation twice or out of order.
 func (r *Router) SetObserver(o group.Observer) { r.observer.Store(&o) }
 
 // Incarnation returns Config.Incarnation.
 func (r *Router) Incarnation() uint32 { return r.cfg.Incarnation }
+
+// DataShards returns Config.Shards.
+func (r *Router) DataShards() int { return r.cfg.Shards }
 
 // Requests returns how many requests the router has sent to other nodes.
 func (r *Router) Requests() uint64 { return r.requests.Load() }

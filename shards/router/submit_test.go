@@ -53,7 +53,6 @@ func TestSubmitRefusesInvalidOperations(t *testing.T) {
 			"no operation":     {1, nil, nil, plain, errs.Invalid},
 			"namespace data":   {0, appendOp, []byte("x"), plain, errs.Invalid},
 			"too much data":    {1, appendOp, make([]byte, shards.MaxData+1), plain, errs.TooLarge},
-			"Parallel, NoWait": {1, appendOp, nil, router.SubmitOptions{Parallel: true, NoWait: true}, errs.Invalid},
 		} {
 			_, err := r.Foreground().Submit(t.Context(), c.sub, c.op, c.data, c.opts)
 			if errs.KindOf(err) != c.want {
@@ -147,17 +146,26 @@ func TestDeferredOperationOutlastsTimeout(t *testing.T) {
 	})
 }
 
-// RT2: a parallel write returns only when it and all earlier operations are durable. No lane orders
-// it, so a power cut could otherwise keep a later write and lose this write.
-func TestParallelWriteIsDurable(t *testing.T) {
+// Call.Sync makes an operation of a side lane durable, and tells whether a crash has undone it.
+func TestSyncOfSideLane(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
-		time.Sleep(time.Second) // an engine syncs by itself for a moment after a Sync
-		submitText(t, r.Foreground(), 1, "earlier", plain)
-		must(submitText(t, r.Foreground(), 2, "parallel", router.SubmitOptions{Parallel: true}).Wait(t.Context()))
+		write := func(text string) *router.Call {
+			time.Sleep(time.Second) // an engine syncs by itself for a moment after a Sync
+			call := submitText(t, r.SideLane(2), 2, text, router.SubmitOptions{Optional: true})
+			must(call.Wait(t.Context()))
+			return call
+		}
+		if err := write("synced").Sync(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		undone := write("undone")
 		c.PowerCycle(2)
 		c.PowerCycle(3)
-		if got := readAll(t, c.Router(1), 1) + " " + readAll(t, c.Router(1), 2); got != "earlier parallel" {
-			t.Errorf("after a power cut, the files have %q", got)
+		if got := readAll(t, c.Router(1), 2); got != "synced" {
+			t.Errorf("after a power cut, the file has %q", got)
+		}
+		if err := undone.Sync(t.Context()); errs.KindOf(err) != errs.Fenced || r.Err() != nil {
+			t.Errorf("the sync of a lost operation returns %v, and the router has the error %v", err, r.Err())
 		}
 	})
 }

@@ -50,7 +50,7 @@ func (r *Router) trySync(subs []ids.Subgroup, done func(complete bool)) bool {
 	}
 	conns = slices.Compact(conns)
 	if len(conns) != 1 || len(subs) > 1 || s.sent < len(s.queue) ||
-		len(r.stragglers) > 0 || !tasks.Closed(conns[0].opened) || last != nil && last.optional {
+		!tasks.Closed(conns[0].opened) || last != nil && last.optional {
 		return false
 	}
 	conns[0].enqueueLocked(&pending{request: q, done: func(p *response) {
@@ -132,9 +132,6 @@ func (r *Router) SyncThen(fn func(error), subs ...ids.Subgroup) bool {
 
 // awaitSubmitted waits for the calls that the foreground lane has now.
 func (r *Router) awaitSubmitted(ctx context.Context) error {
-	if err := r.awaitStragglers(ctx); err != nil {
-		return err
-	}
 	s := r.Foreground()
 	last := (*Call)(nil)
 	r.mu.Lock()

@@ -16,7 +16,7 @@ const (
 // A window estimates how much data may be in flight on all lanes: as much as the groups have
 // answered in the current and the previous period. As in the slow start of TCP, that amount doubles
 // with each round trip until the link is full, provided that a round trip is shorter than a period.
-// Router.mu guards all changes.
+// Router.mu guards period, current and previous.
 type window struct {
 	inFlight atomic.Int64 // bytes
 
@@ -46,6 +46,17 @@ func (w *window) onAnswer(bytes int, now time.Duration) {
 func (w *window) isFull(now time.Duration) bool {
 	w.advance(now)
 	return w.inFlight.Load() > max(minWindow, w.current+w.previous)
+}
+
+// InFlight counts data for Congested that the caller holds for the foreground lane, until the caller
+// calls answered. Neither function blocks.
+func (r *Router) InFlight(bytes int) (answered func()) {
+	r.window.inFlight.Add(int64(bytes))
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.window.onAnswer(bytes, r.cfg.Monotonic())
+	}
 }
 
 // Congested reports whether the data in flight may need over half a second at the recent rate. The

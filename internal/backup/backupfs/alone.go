@@ -39,7 +39,6 @@ func (alone) DeliverEagerly() func()                     { return func() {} }
 func (alone) Publish()                                                   {}
 func (alone) HasDiskSpace(ids.Subgroup) bool                             { return true }
 func (alone) PreferredShards() []ids.Subgroup                            { return nil }
-func (alone) SpareShards() [][]ids.Subgroup                              { return nil }
 func (alone) Sync(context.Context, ...ids.Subgroup) error                { return nil }
 func (alone) SyncOwner(context.Context, ids.Subgroup, ids.Version) error { return nil }
 func (alone) SyncThen(func(error), ...ids.Subgroup) bool                 { return false }

@@ -12,8 +12,8 @@ import (
 )
 
 // Apply executes an encoded operation at timestamp now, by the rules of format f, and returns the encoded
-// result. data locates the operation's payload in the log; only Write, WriteMany, Append, Fill and
-// Defragment use it. Apart from log positions, Apply is deterministic (O1). On any kind other than
+// result. data locates the operation's payload in the log; only Write, WriteMany, Append, Fill, WriteChunk
+// and Defragment use it. Apart from log positions, Apply is deterministic (O1). On any kind other than
 // errs.OK, the state is unchanged (O5) and the result is nil.
 func Apply(f dataformat.Format, w index.Writer, now hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte) {
 	o, author, err := decode(op)
@@ -23,6 +23,9 @@ func Apply(f dataformat.Format, w index.Writer, now hlc.Timestamp, op []byte, da
 	c := newChange(f, w, now, data)
 	c.begins = Begins(op)
 	c.author = author
+	if a := AttachmentOf(o); a.Len > 0 {
+		return c.applyAttached(o, a)
+	}
 	return o.apply(c)
 }
 
@@ -120,7 +123,7 @@ func (o Truncate) apply(c *change) (errs.Kind, []byte) {
 	f.Lost = false
 	if o.Size == 0 && f.Extents > maxInlineDelete {
 		c.discard(f.ino, f.Generation)
-		f.Generation++
+		f.Generation = f.Generation.next()
 		f.Extents = 0
 		f.Bytes = 0
 	}
@@ -203,6 +206,7 @@ func (c *change) deleteInline(ino ids.Ino, a *Attr) int {
 	case a.Extents == 1:
 		if e, ok := extentAt(c.w, ino, a.Generation, 0); ok {
 			c.w.Delete(e.Key())
+			c.detach(e)
 			return 1
 		}
 	}
@@ -213,16 +217,17 @@ func (c *change) deleteInline(ino ids.Ino, a *Attr) int {
 // deleteExtents deletes up to limit extents of a generation, beginning at file offset from. It returns
 // their number and the end of the last one.
 func (c *change) deleteExtents(ino ids.Ino, generation Generation, from int64, limit int) (n int, end int64) {
-	var keys [][]byte
+	var extents []Extent
 	scanExtents(c.w, ino, generation, from, MaxSize, func(e Extent) bool {
-		keys = append(keys, e.Key())
+		extents = append(extents, e)
 		end = e.end()
-		return len(keys) < limit
+		return len(extents) < limit
 	})
-	for _, k := range keys {
-		c.w.Delete(k)
+	for _, e := range extents {
+		c.w.Delete(e.Key())
+		c.detach(e)
 	}
-	return len(keys), end
+	return len(extents), end
 }
 
 // checkRange validates the range [off, off+length).
@@ -294,10 +299,18 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 		return errs.IO, nil
 	}
 	var pieces []Piece
-	copied := mapFile(source, o.Src, &src, o.SrcOff, o.Len, func(p Piece) bool {
+	var copied int64
+	mapped := mapFile(source, o.Src, &src, o.SrcOff, o.Len, func(p Piece) bool {
+		if p.IsRemote() {
+			return false
+		}
 		pieces = append(pieces, p)
+		copied += p.Len
 		return len(pieces) < MaxPieces
 	})
+	if copied == 0 && mapped > 0 {
+		return errs.CrossDevice, nil
+	}
 	if copied == 0 {
 		return errs.OK, encodeSize(0)
 	}
@@ -340,5 +353,6 @@ func (o Prune) apply(c *change) (errs.Kind, []byte) {
 		}
 		left -= n
 	}
+	c.addUsage(0, 0)
 	return errs.OK, codec.AppendBool(nil, counts.garbage > 0)
 }

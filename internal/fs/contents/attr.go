@@ -19,7 +19,18 @@ const MaxExtent = 1 << 20
 
 // Generation numbers the successive sets of a file's extents. Truncating a file with many extents to zero
 // starts a new generation, and Prune deletes the old one incrementally.
-type Generation uint32
+//
+// The extents of a chunk are a further generation of the chunk's file; see Chunk.Generation. All
+// other generations have 32 bits.
+type Generation uint64
+
+const chunkBit Generation = 1 << 63
+
+// IsChunk reports whether the generation is that of a chunk.
+func (g Generation) IsChunk() bool { return g&chunkBit != 0 }
+
+// next returns the generation of a file that follows g.
+func (g Generation) next() Generation { return Generation(uint32(g + 1)) }
 
 // Attr holds a file's attributes. Times are nanoseconds since the Unix epoch; Set tells which of
 // Atime, Mtime and Ctime are valid.
@@ -173,25 +184,46 @@ func DecodeAttr(b []byte) (Attr, error) {
 	return a, nil
 }
 
-// An Extent maps a byte range of a file to contiguous data in one log record.
+// An Extent maps a byte range of a file, or of a chunk, to contiguous data in one log record. A remote
+// extent instead maps a range of a file to a range of one of the file's chunks, and has no LSN or Sum.
 type Extent struct {
 	Ino        ids.Ino
 	Generation Generation
-	FileOff    int64
+	FileOff    int64 // or the offset in the chunk, if Generation.IsChunk
 	Len        int64
 	LSN        uint64 // log record that holds the data
-	Off        int64  // offset within the record's data
+	Off        int64  // offset within the record's data, or within Chunk
 	Origin     Origin // of the first byte
 	Sum        checksum.Sum
+	Chunk      Chunk // zero unless the extent is remote
 }
 
+// IsRemote reports whether the extent refers to a chunk.
+func (e *Extent) IsRemote() bool { return e.Chunk != Chunk{} }
+
+// Remote returns the range that a remote extent refers to.
+func (e *Extent) Remote() ChunkRange { return ChunkRange{Chunk: e.Chunk, Off: e.Off, Len: e.Len} }
+
 // An Origin identifies a byte in all its copies, whichever logs they are in. Bytes with the same origin
-// are equal, because no two operations on a file have the same timestamp.
+// are equal, because no two operations of a shard have the same timestamp.
+//
+// A byte in a chunk has two origins. The chunk's extent has that of the WriteChunk, and the remote
+// extent has that of the write which attached the byte.
 type Origin struct {
-	Ino ids.Ino // the file to which the byte was written
+	Ino ids.Ino // the file to which the byte was written; for a chunk, see chunkWriter
 	At  int64   // the timestamp of that operation
 	Off int64   // the offset within its data
 }
+
+// inoBits is the width of an inode number.
+const inoBits = 48
+
+// chunkWriter returns the Origin.Ino of a WriteChunk. The shard is part of the result, because two
+// groups may give the same timestamp to writes for one file.
+func chunkWriter(ino ids.Ino, shard ids.Subgroup) ids.Ino { return ino | ids.Ino(shard)<<inoBits }
+
+// File returns the file to which the byte was written.
+func (o Origin) File() ids.Ino { return o.Ino & (1<<inoBits - 1) }
 
 // Add returns the origin of the byte that is n bytes further on.
 func (o Origin) Add(n int64) Origin { return Origin{o.Ino, o.At, o.Off + n} }
@@ -221,23 +253,39 @@ func (e *Extent) Encode() []byte {
 	b = binary.AppendUvarint(b, uint64(e.Len))
 	b = binary.AppendUvarint(b, e.LSN)
 	b = e.Origin.append(binary.AppendUvarint(b, uint64(e.Off)))
+	if e.IsRemote() {
+		return e.Chunk.append(checksum.Sum{}.Append(b))
+	}
 	return e.Sum.Append(b)
 }
 
 // DecodeExtent parses an extent from its key and value. It fails with errs.Corrupt.
 func DecodeExtent(key, value []byte) (Extent, error) {
-	if len(key) != extentKeySize || key[0] != tableExtent {
+	var e Extent
+	if !e.decodeKey(key) {
 		return Extent{}, errs.New(errs.Corrupt, "malformed extent key %x", key)
 	}
-	be := binary.BigEndian
-	e := Extent{
-		Ino: ids.Ino(be.Uint64(key[1:])), Generation: Generation(be.Uint32(key[9:])),
-		FileOff: int64(be.Uint64(key[13:])),
-	}
-	if !e.decodeValue(value) || e.FileOff < 0 || e.Len == 0 || e.Len > MaxExtent || e.FileOff > MaxSize-e.Len {
+	if !e.decodeValue(value) || e.FileOff < 0 || e.Len == 0 || e.Len > MaxExtent || e.FileOff > MaxSize-e.Len ||
+		e.IsRemote() && e.Generation.IsChunk() {
 		return Extent{}, errs.New(errs.Corrupt, "malformed extent %x of %x", value, key)
 	}
 	return e, nil
+}
+
+// decodeKey sets the fields that are in an extent's key, and reports whether it was well-formed.
+func (e *Extent) decodeKey(key []byte) bool {
+	be := binary.BigEndian
+	switch len(key) {
+	case extentKeySize:
+		e.Generation = Generation(be.Uint32(key[9:]))
+	case chunkKeySize:
+		e.Generation = Generation(be.Uint64(key[9:]))
+	default:
+		return false
+	}
+	e.Ino = ids.Ino(be.Uint64(key[1:]))
+	e.FileOff = int64(be.Uint64(key[len(key)-8:]))
+	return key[0] == tableExtent && e.Generation.IsChunk() == (len(key) == chunkKeySize)
 }
 
 // decodeValue sets the fields that are in an extent's value, and reports whether it was well-formed.
@@ -248,5 +296,9 @@ func (e *Extent) decodeValue(value []byte) bool {
 	e.Off = d.size()
 	e.Origin = Origin{Ino: ids.Ino(d.Uvarint()), At: int64(d.Uvarint()), Off: d.size()}
 	e.Sum = checksum.Read(&d.Decoder)
+	if d.Len() > 0 {
+		e.Chunk = d.chunk()
+		d.Require(e.LSN == 0 && e.Sum == checksum.Sum{} && e.Remote().valid())
+	}
 	return d.Done()
 }

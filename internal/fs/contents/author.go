@@ -19,7 +19,8 @@ func TakesAuthor(op []byte) bool {
 	}
 	switch code(op[0]) &^ (flagBegin | flagQuota) {
 	case codeWrite, codeWriteMany, codeAppend, codeTruncate, codeSetTimes, codePunchHole, codeZeroRange, codeAllocate,
-		codeClone, codeCloneFrom, codeTruncateStep, codeFill, codeBufferedWrite, codeBufferedWriteMany, codeClosingWrite:
+		codeClone, codeCloneFrom, codeTruncateStep, codeFill, codeBufferedWrite, codeBufferedWriteMany, codeClosingWrite,
+		codeAttach:
 		return true
 	}
 	return false

@@ -23,6 +23,10 @@ type change struct {
 	source index.Reader // the state that Clone.From names; see ApplyFrom
 	author ids.Author
 	begins bool // the operation was marked by Begin
+
+	attached Chunk // if not zero, data is a range of this chunk
+	remote   int64 // the change of counters.remote that addUsage has yet to store
+	removed  int   // extents that unmap has deleted
 }
 
 // DataRef locates an operation's payload: Len bytes at offset Off in the data of the log record at
@@ -96,25 +100,34 @@ func (f *file) save() {
 	f.c.addUsage(f.Bytes-f.oldBytes, f.Quota)
 }
 
-// addUsage adds delta bytes to the usage of the shard and of quota q.
+// addUsage adds delta bytes to the usage of the shard and of quota q. It also counts the remote
+// extents that the operation has added or deleted so far.
 func (c *change) addUsage(delta int64, q ids.Quota) {
-	if delta != 0 {
+	if delta != 0 || c.remote != 0 {
 		n := loadCounters(c.w)
 		n.bytes += delta
+		n.remote += c.remote
+		c.remote = 0
 		c.w.Put(counterKey(), n.encode())
+	}
+	if delta != 0 {
 		c.charge(q, delta)
 	}
 }
 
 // charge adds delta bytes to a quota's usage.
 func (c *change) charge(q ids.Quota, delta int64) {
-	if q == 0 {
-		return
+	if q != 0 {
+		c.putCount(quotaKey(q), Charged(c.w, q)+delta)
 	}
-	if n := Charged(c.w, q) + delta; n != 0 {
-		c.w.Put(quotaKey(q), binary.AppendUvarint(nil, uint64(n)))
+}
+
+// putCount stores a number of bytes, or deletes the key if the number is 0.
+func (c *change) putCount(key []byte, n int64) {
+	if n != 0 {
+		c.w.Put(key, binary.AppendUvarint(nil, uint64(n)))
 	} else {
-		c.w.Delete(quotaKey(q))
+		c.w.Delete(key)
 	}
 }
 
@@ -129,12 +142,18 @@ func (c *change) discard(ino ids.Ino, generation Generation) {
 
 // counters is the record of shard-wide totals.
 type counters struct {
-	bytes   int64  // total length of all live extents
+	bytes   int64  // total length of the live extents of the shard's own files
 	garbage uint64 // number of generations that await Prune
+	remote  int64  // total length of all remote extents, including those that await Prune
+	chunks  int64  // total length of the extents of chunks
 }
 
 func (n *counters) encode() []byte {
-	return binary.AppendUvarint(binary.AppendUvarint(nil, uint64(n.bytes)), n.garbage)
+	b := codec.AppendUvarints(nil, uint64(n.bytes), n.garbage)
+	if n.remote == 0 && n.chunks == 0 {
+		return b
+	}
+	return codec.AppendUvarints(b, uint64(n.remote), uint64(n.chunks))
 }
 
 func loadCounters(r index.Reader) counters {
@@ -144,6 +163,10 @@ func loadCounters(r index.Reader) counters {
 	}
 	d := decoder{Decoder: codec.NewDecoder(v)}
 	n := counters{bytes: d.size(), garbage: d.Uvarint()}
+	if d.Len() > 0 {
+		n.remote = d.size()
+		n.chunks = d.size()
+	}
 	if !d.Done() {
 		panicf("O6: malformed counters %x", v)
 	}
@@ -155,6 +178,14 @@ func (f *file) put(e Extent) {
 	f.c.w.Add(e.Key(), e.Encode())
 	f.Bytes += e.Len
 	f.Extents++
+}
+
+// putAll is like put for data of any length.
+func (f *file) putAll(e Extent) {
+	for ; e.Len > MaxExtent; e = e.from(e.FileOff + MaxExtent) {
+		f.put(e.first(MaxExtent))
+	}
+	f.put(e)
 }
 
 // replace overwrites old with an extent at the same file offset.
@@ -173,6 +204,7 @@ func (f *file) remove(e Extent) {
 	f.c.w.Delete(e.Key())
 	f.Bytes -= e.Len
 	f.Extents--
+	f.c.removed++
 }
 
 // from returns the part of the extent that starts at file offset off.
@@ -203,6 +235,7 @@ func (f *file) unmap(from, to int64, limit int) int64 {
 	}
 	if e, ok := extentAcross(f.c.w, f.ino, f.Generation, from); ok {
 		f.shorten(e, from-e.FileOff)
+		f.c.detach(e.from(from).first(to - from))
 		if e.end() > to {
 			f.put(e.from(to))
 		}
@@ -221,6 +254,7 @@ func (f *file) unmap(from, to int64, limit int) int64 {
 	})
 	for _, e := range inside {
 		f.remove(e)
+		f.c.detach(e.first(to - e.FileOff))
 		if e.end() > to {
 			f.put(e.from(to))
 		}
@@ -242,25 +276,27 @@ func (f *file) truncateStep(from int64, limit int) int64 {
 	return at
 }
 
-// write maps [off, off+length) to the given log data. The caller must have validated the range.
+// write maps [off, off+length) to the operation's data from dataOff on. The caller must have validated the range.
 func (f *file) write(off, length int64, lsn uint64, dataOff int64) {
 	e := Extent{Ino: f.ino, Generation: f.Generation, FileOff: off, Len: length, LSN: lsn, Off: dataOff}
 	skip := dataOff - int64(f.c.data.Off)
 	e.Origin = f.c.origin(f.ino).Add(skip)
 	e.Sum = f.c.data.Sum.Trim(skip, int64(f.c.data.Len)-skip-length)
+	e.Chunk = f.c.attached
+	if e.IsRemote() {
+		f.c.remote += length
+	}
 	if old, ok := f.covering(off, e.end()); ok {
 		if old.end() > e.end() {
 			f.put(old.from(e.end()))
 		}
 		f.replace(old, e)
+		f.c.detach(old.first(length))
 		return
 	}
 	f.unmap(off, e.end(), math.MaxInt)
 	f.Size = max(f.Size, e.end())
-	for ; e.Len > MaxExtent; e = e.from(e.FileOff + MaxExtent) {
-		f.put(e.first(MaxExtent))
-	}
-	f.put(e)
+	f.putAll(e)
 }
 
 // covering returns the extent that starts at from and covers [from, to), if any. This is the fast

@@ -11,11 +11,11 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// Check scans all records and calls report for each violation of O2, O3 and O6.
+// Check scans all records and calls report for each violation of O2, O3, O6 and O10.
 func Check(r index.Reader, report func(problem string)) {
 	c := checker{
 		r: r, totals: map[fileGeneration]*extentTotals{}, isGarbage: map[fileGeneration]bool{},
-		charged: map[ids.Quota]int64{},
+		charged: map[ids.Quota]int64{}, reserved: map[ids.Quota]int64{},
 	}
 	c.report = func(format string, args ...any) { report(fmt.Sprintf(format, args...)) }
 	c.checkExtents()
@@ -24,10 +24,17 @@ func Check(r index.Reader, report func(problem string)) {
 	for _, b := range slices.SortedFunc(maps.Keys(c.totals), fileGeneration.compare) {
 		c.report("O6: extents of file %d, generation %d are neither live nor garbage", b.ino, b.generation)
 	}
-	c.checkQuotas()
-	if n := loadCounters(r); n.bytes != c.bytes || n.garbage != c.garbageCount {
+	c.checkChunkRanges()
+	c.checkQuotas(tableQuota, "charged to", c.charged)
+	c.checkQuotas(tableReserved, "reserved for", c.reserved)
+	n := loadCounters(r)
+	if n.bytes != c.bytes || n.garbage != c.garbageCount {
 		c.report("O3: counters say %d bytes, %d garbage records, counted %d and %d",
 			n.bytes, n.garbage, c.bytes, c.garbageCount)
+	}
+	if n.remote != c.remoteBytes || n.chunks != c.chunkBytes {
+		c.report("O3: counters say %d remote bytes, %d bytes in chunks, counted %d and %d",
+			n.remote, n.chunks, c.remoteBytes, c.chunkBytes)
 	}
 }
 
@@ -54,6 +61,10 @@ type checker struct {
 	garbageCount uint64                  // number of garbage records
 	isGarbage    map[fileGeneration]bool // generations that have a garbage record
 	charged      map[ids.Quota]int64     // bytes by quota
+	reserved     map[ids.Quota]int64     // likewise
+
+	remoteBytes, chunkBytes int64
+	ranges                  []FileRange // those of remote extents, and the unattached ones
 }
 
 func (c *checker) scan(table byte, fn func(k, v []byte)) {
@@ -83,7 +94,39 @@ func (c *checker) checkExtents() {
 		s.bytes += e.Len
 		s.extents++
 		s.end = e.end()
+		if e.IsRemote() {
+			c.remoteBytes += e.Len
+			c.ranges = append(c.ranges, FileRange{e.Ino, e.Remote()})
+		}
 	})
+	maps.DeleteFunc(c.totals, func(b fileGeneration, s *extentTotals) bool {
+		if b.generation.IsChunk() {
+			c.chunkBytes += s.bytes
+		}
+		return b.generation.IsChunk()
+	})
+}
+
+// checkChunkRanges checks that the ranges of each chunk are disjoint.
+func (c *checker) checkChunkRanges() {
+	c.scan(tableUnattached, func(k, v []byte) {
+		u, ok := decodeUnattached(k, v)
+		if !ok {
+			c.report("O6: malformed unattached range %x of %x", v, k)
+			return
+		}
+		c.ranges = append(c.ranges, u.FileRange)
+		if u.quota != 0 {
+			c.reserved[u.quota] += u.Len
+		}
+	})
+	slices.SortFunc(c.ranges, FileRange.Compare)
+	for i := 1; i < len(c.ranges); i++ {
+		previous := c.ranges[i-1]
+		if r := c.ranges[i]; r.Ino == previous.Ino && r.Chunk == previous.Chunk && r.Off < previous.End() {
+			c.report("O10: file %d uses offset %d of its chunk %v twice", r.Ino, r.Off, r.Chunk)
+		}
+	}
 }
 
 func (c *checker) loadGarbage() {
@@ -126,15 +169,16 @@ func (c *checker) checkAttrs() {
 	})
 }
 
-func (c *checker) checkQuotas() {
-	c.scan(tableQuota, func(k, _ []byte) {
+// checkQuotas compares a table of bytes by quota with what was counted.
+func (c *checker) checkQuotas(table byte, relation string, counted map[ids.Quota]int64) {
+	c.scan(table, func(k, v []byte) {
 		q := ids.Quota(binary.BigEndian.Uint64(k[1:]))
-		if n := Charged(c.r, q); n != c.charged[q] || n == 0 {
-			c.report("O3: %d bytes charged to quota %d, counted %d", n, q, c.charged[q])
+		if n := mustCharged(q, v); n != counted[q] || n == 0 {
+			c.report("O3: %d bytes %s quota %d, counted %d", n, relation, q, counted[q])
 		}
-		delete(c.charged, q)
+		delete(counted, q)
 	})
-	for _, q := range slices.Sorted(maps.Keys(c.charged)) {
-		c.report("O3: no usage record for quota %d, counted %d bytes", q, c.charged[q])
+	for _, q := range slices.Sorted(maps.Keys(counted)) {
+		c.report("O3: no usage record for quota %d, counted %d bytes", q, counted[q])
 	}
 }

@@ -4,10 +4,12 @@ import (
 	"errors"
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tagged"
 )
@@ -38,7 +40,16 @@ var ops = []Op{
 	WriteMany{Ino: 2, Parts: []Part{{Off: 3, Len: 4}}, Quota: 5, AloneUntil: 6},
 	Defragment{Ino: 2, Off: MaxSize, Extents: MaxUnmap, AsOf: 5},
 	WriteMany{Ino: 2, Parts: []Part{{Off: MaxSize, Len: 1}, {Off: 3, Len: MaxSize}}, Quota: 4},
+	OpenChunk{Ino: 2, Shard: 3, Size: MaxChunk, Quota: 4},
+	WriteChunk{Ino: 2, Chunk: someRange.Chunk, Off: 3},
+	PunchChunks{Ranges: []FileRange{{2, someRange}}},
+	ForgetRanges{Ranges: []FileRange{{2, someRange}}},
+	Write{Ino: 2, Off: 3, Quota: 4, AloneUntil: 5, Closes: true, Attached: Attachment{someRange, 10}},
+	WriteMany{Ino: 2, Parts: []Part{{Off: 3, Len: 9}}, Attached: Attachment{someRange, 10}},
+	Append{Ino: 2, Quota: 3, Attached: Attachment{someRange, someRange.Chunk.Expires()}},
 }
+
+var someRange = ChunkRange{Chunk: Chunk{Shard: 6, Opened: 7}, Off: 8, Len: 9}
 
 func TestOpsRoundTrip(t *testing.T) {
 	seen := map[code]bool{}
@@ -72,6 +83,13 @@ func TestDecodeRejectsOutOfRange(t *testing.T) {
 		SetTimes{Ino: 1, Atime: Time{Kind: 3}}, Clone{Len: -5}, Drop{Inos: make([]ids.Ino, MaxBatch+1)},
 		Defragment{Extents: MaxUnmap + 1}, Defragment{AsOf: -1}, Defragment{Off: -1}, Defragment{Extents: -1},
 		Prune{Limit: -1}, MarkLost{Inos: make([]ids.Ino, MaxBatch+1)}, Charge{Inos: make([]ids.Ino, MaxBatch+1)},
+		OpenChunk{Size: 1}, OpenChunk{Shard: 1}, OpenChunk{Shard: 1, Size: MaxChunk + 1},
+		WriteChunk{Chunk: Chunk{Shard: 1}}, WriteChunk{Chunk: Chunk{Shard: 1, Opened: hlc.Latest}},
+		Append{Attached: Attachment{someRange, someRange.Chunk.Expires() + 1}},
+		Append{Attached: Attachment{ChunkRange{someRange.Chunk, 0, MaxAttachment + 1}, 1}},
+		Append{Attached: Attachment{ChunkRange{someRange.Chunk, MaxChunk, 1}, 1}},
+		PunchChunks{Ranges: []FileRange{{2, ChunkRange{someRange.Chunk, -1, 1}}}},
+		ForgetRanges{Ranges: slices.Repeat([]FileRange{{2, someRange}}, MaxRanges+1)},
 	} {
 		if got, err := Decode(op.Encode()); errs.KindOf(err) != errs.Invalid {
 			t.Errorf("%T: %+v, %v", op, got, err)

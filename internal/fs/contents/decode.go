@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/dataformat"
@@ -75,6 +76,10 @@ func decodeRare(b []byte) (Op, error) {
 		return decodeFields[Defragment](b[1:])
 	case codeCharge:
 		return decodeFields[Charge](b[1:])
+	case codePunchChunks:
+		return decodeFields[PunchChunks](b[1:])
+	case codeForgetRanges:
+		return decodeFields[ForgetRanges](b[1:])
 	}
 	return nil, errUnknownCode
 }
@@ -93,18 +98,12 @@ func (d *decoder) op() Op {
 	c := code(d.Byte()) &^ (flagBegin | flagAuthor)
 	d.quotaPending = c&flagQuota != 0
 	switch c &^ flagQuota {
-	case codeWrite:
-		return Write{Ino: d.ino(), Off: d.size(), Quota: d.quota()}
-	case codeWriteMany:
-		return WriteMany{Ino: d.ino(), Parts: d.parts(), Quota: d.quota()}
-	case codeBufferedWrite:
-		return Write{Ino: d.ino(), Off: d.size(), AloneUntil: d.aloneUntil(), Quota: d.quota()}
-	case codeClosingWrite:
-		return Write{Ino: d.ino(), Off: d.size(), AloneUntil: d.aloneUntil(), Closes: true, Quota: d.quota()}
-	case codeBufferedWriteMany:
-		return WriteMany{Ino: d.ino(), Parts: d.parts(), AloneUntil: d.aloneUntil(), Quota: d.quota()}
-	case codeAppend:
-		return Append{Ino: d.ino(), Quota: d.quota()}
+	case codeAttach:
+		return d.attachedWrite()
+	case codeOpenChunk:
+		return d.openChunk()
+	case codeWriteChunk:
+		return WriteChunk{Ino: d.ino(), Chunk: d.chunk(), Off: d.size()}
 	case codeTruncate:
 		return Truncate{Ino: d.ino(), Size: d.size()}
 	case codeTruncateStep:
@@ -130,10 +129,32 @@ func (d *decoder) op() Op {
 	case codeClosed:
 		return Closed{Inos: d.inos()}
 	}
+	return d.write(c&^flagQuota, Attachment{})
+}
+
+// write decodes the fields of a Write, WriteMany or Append, and returns nil for any other opcode.
+func (d *decoder) write(c code, a Attachment) Op {
+	switch c {
+	case codeWrite:
+		return Write{Ino: d.ino(), Off: d.size(), Quota: d.quota(), Attached: a}
+	case codeWriteMany:
+		return WriteMany{Ino: d.ino(), Parts: d.parts(), Quota: d.quota(), Attached: a}
+	case codeBufferedWrite:
+		return Write{Ino: d.ino(), Off: d.size(), AloneUntil: d.aloneUntil(), Quota: d.quota(), Attached: a}
+	case codeClosingWrite:
+		return Write{Ino: d.ino(), Off: d.size(), AloneUntil: d.aloneUntil(), Closes: true, Quota: d.quota(), Attached: a}
+	case codeBufferedWriteMany:
+		return WriteMany{Ino: d.ino(), Parts: d.parts(), AloneUntil: d.aloneUntil(), Quota: d.quota(), Attached: a}
+	case codeAppend:
+		return Append{Ino: d.ino(), Quota: d.quota(), Attached: a}
+	}
 	return nil
 }
 
 func (d *decoder) ino() ids.Ino { return ids.Ino(d.Uvarint()) }
+
+// shard decodes the number of a data shard.
+func (d *decoder) shard() ids.Subgroup { return ids.Subgroup(d.limit(math.MaxUint16 - 1)) }
 
 // size decodes an offset or a length.
 func (d *decoder) size() int64 {
@@ -151,7 +172,7 @@ func (d *decoder) aloneUntil() hlc.Timestamp {
 	return hlc.Timestamp(t)
 }
 
-// limit decodes a number of extents from 1 to most.
+// limit decodes a number from 1 to most.
 func (d *decoder) limit(most uint64) int {
 	v := d.Uvarint()
 	d.Require(v > 0 && v <= most)

@@ -78,7 +78,7 @@ func (o Defragment) replaced(w index.Writer, end int64) (old []Extent, ok bool) 
 	}
 	at := o.Off
 	scanExtents(w, o.Ino, a.Generation, o.Off, end, func(e Extent) bool {
-		if e.FileOff != at {
+		if e.FileOff != at || e.IsRemote() {
 			return false
 		}
 		old = append(old, e)
@@ -110,6 +110,9 @@ func FragmentedFiles(r index.Reader, after hlc.Timestamp, fn func(ids.Ino)) {
 // small reports whether an extent may be part of a run. Of a run that Defragment has cut at a stride,
 // the greater part is not, so that the same run is not found again.
 func (e *Extent) small() bool {
+	if e.IsRemote() {
+		return false
+	}
 	if e.FileOff%stride == 0 || e.end()%stride == 0 {
 		return e.Len < largeExtent/2
 	}

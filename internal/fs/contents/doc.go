@@ -8,10 +8,13 @@
 // merge a file's times with its inode's using Attr.Times. This package does not know which inodes
 // exist, so callers must not write to a file after its Drop: the data would leak.
 //
+// The bytes of a large file may lie in chunks in other shards; see Chunks below.
+//
 // # Encoding
 //
 // The first byte of a key selects the table. Inode numbers, generations and offsets in keys are
-// big-endian and 8, 4 and 8 bytes long, so a file's extents are adjacent and sorted by offset.
+// big-endian and 8, 4 and 8 bytes long, so a file's extents are adjacent and sorted by offset. The
+// generation of a chunk has 8 bytes.
 //
 //	'L'                     losses: inode number, timestamp; timestamp and inode number of the last
 //	                        revival; list of gaps, each two timestamps
@@ -23,11 +26,14 @@
 //	'e' inode generation offset
 //	                        extent: length, LSN, offset within the log record's data;
 //	                        origin: inode number, timestamp, offset; checksum.Sum: CRC, the margins
-//	                        before and after
+//	                        before and after; for a remote extent, the chunk: shard, timestamp
 //	'g' inode generation    marks the generation's extents as garbage; the offset that Prune has
 //	                        reached, or empty
 //	'q' quota               bytes charged to the quota
-//	's'                     bytes in all live extents, number of 'g' records
+//	'r' quota               bytes reserved for the quota
+//	's'                     bytes in the live extents of the shard's files, number of 'g' records;
+//	                        unless both are 0, bytes in remote extents and bytes in chunks
+//	'u' inode opened(8) end unattached range of a chunk: shard, length, quota
 //
 // The format and flags are single bytes, times are signed varints, and other numbers are unsigned
 // varints. An operation is an opcode byte followed by its struct fields in declaration order, with
@@ -53,6 +59,14 @@
 // When shards move to other groups, each group stores the shared data in its own log. Extents keep their
 // Origin, by which a later move finds the data that is there already, dfs purge finds the copies, and
 // defragmentation knows to leave them alone.
+//
+// # Chunks
+//
+// The shard that a file's inode number selects is its home shard. A chunk is a sequence of bytes that
+// any shard stores for the file, as extents under the file's inode number (chunk.go). The home shard
+// refers to ranges of chunks by remote extents, and records the other ranges as unattached (attach.go).
+// This package keeps each shard consistent in itself. Package stripe has the protocol between the
+// shards, and the invariants whose names begin with SP.
 //
 // # Lost files
 //
@@ -81,12 +95,15 @@
 //	O4  Later operations never change the result of a read at a timestamp, except that
 //	    DeclareLoss and DeclareRevival can make it fail.
 //	O5  A failed operation changes nothing.
-//	O6  Every record decodes. Every extent belongs either to its file's current generation or to a
-//	    garbage generation, never both. The count of garbage records is exact.
+//	O6  Every record decodes. Every extent belongs to exactly one of these: its file's current generation,
+//	    a garbage generation, or a chunk. The count of garbage records is exact.
 //	O7  Defragment changes neither the bytes nor the holes of any file, whatever was applied since
 //	    its data was read, and no record other than the extents of its range.
 //	O8  A write with AloneUntil undoes no change that another mount has made after that time.
-//	O9  The checksum of an extent is that of its data with the margins, however the extent was cut or copied.
+//	O9  The checksum of an extent that is not remote is that of its data with the margins, however the
+//	    extent was cut or copied.
+//	O10 The remote extents and the unattached ranges of a file refer to disjoint ranges of its chunks. Only
+//	    OpenChunk adds to the bytes that they cover, and only ForgetRanges takes away.
 //
-// Check verifies O2, O3 and O6 over an entire state.
+// Check verifies O2, O3, O6 and the first half of O10 over an entire state.
 package contents

@@ -3,20 +3,27 @@ package contents
 import (
 	"encoding/binary"
 
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
 // The first byte of a key selects its table.
 const (
-	tableLoss    = 'L' // sorts first, so that a move copies it before the rows that it keeps from collection
-	tableAttr    = 'a'
-	tableExtent  = 'e'
-	tableGarbage = 'g'
-	tableQuota   = 'q'
-	tableCounter = 's'
+	tableLoss       = 'L' // sorts first, so that a move copies it before the rows that it keeps from collection
+	tableAttr       = 'a'
+	tableExtent     = 'e'
+	tableGarbage    = 'g'
+	tableQuota      = 'q'
+	tableReserved   = 'r'
+	tableCounter    = 's'
+	tableUnattached = 'u'
 )
 
-const extentKeySize = 1 + 8 + 4 + 8
+const (
+	extentKeySize     = 1 + 8 + 4 + 8
+	chunkKeySize      = 1 + 8 + 8 + 8 // of an extent of a chunk
+	unattachedKeySize = 1 + 8 + 8 + 8
+)
 
 // AttrKey returns the key of a file's attributes; DecodeAttr parses its value. Every change to the
 // file writes a new version of this key.
@@ -27,11 +34,17 @@ func AttrKey(ino ids.Ino) []byte {
 // ExtentKey returns the key of the extent that begins at an offset; DecodeExtent parses key and
 // value.
 func ExtentKey(ino ids.Ino, generation Generation, off int64) []byte {
-	k := append(make([]byte, 0, extentKeySize), tableExtent)
+	k := append(make([]byte, 0, chunkKeySize), tableExtent)
 	k = binary.BigEndian.AppendUint64(k, uint64(ino))
+	if generation.IsChunk() {
+		k = binary.BigEndian.AppendUint32(k, uint32(generation>>32))
+	}
 	k = binary.BigEndian.AppendUint32(k, uint32(generation))
 	return binary.BigEndian.AppendUint64(k, uint64(off))
 }
+
+// IsAttrKey reports whether a key was made by AttrKey.
+func IsAttrKey(key []byte) bool { return key[0] == tableAttr }
 
 // IsExtentKey reports whether a key was made by ExtentKey.
 func IsExtentKey(key []byte) bool { return key[0] == tableExtent }
@@ -51,15 +64,27 @@ func quotaKey(q ids.Quota) []byte {
 	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), tableQuota), uint64(q))
 }
 
+func reservedKey(q ids.Quota) []byte {
+	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), tableReserved), uint64(q))
+}
+
+func unattachedKey(ino ids.Ino, opened hlc.Timestamp, end int64) []byte {
+	k := append(make([]byte, 0, unattachedKeySize), tableUnattached)
+	k = binary.BigEndian.AppendUint64(k, uint64(ino))
+	k = binary.BigEndian.AppendUint64(k, uint64(opened))
+	return binary.BigEndian.AppendUint64(k, uint64(end))
+}
+
 // IsQuotaKey reports whether a key is that of the bytes charged to a quota; see Charged.
 func IsQuotaKey(key []byte) bool { return key[0] == tableQuota }
 
 // tableRange returns the bounds of a table.
 func tableRange(table byte) (from, to []byte) { return []byte{table}, []byte{table + 1} }
 
-// Owner returns the file whose attributes or extent is stored under key, and 0 for any other key.
+// Owner returns the file whose attributes, extent or unattached range is stored under key, and 0 for
+// any other key.
 func Owner(key []byte) ids.Ino {
-	if key[0] != tableAttr && key[0] != tableExtent {
+	if key[0] != tableAttr && key[0] != tableExtent && key[0] != tableUnattached {
 		return 0
 	}
 	return ids.Ino(binary.BigEndian.Uint64(key[1:]))

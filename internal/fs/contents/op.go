@@ -53,7 +53,12 @@ const (
 	codeBufferedWriteMany code = 20 // WriteMany with AloneUntil
 	codeClosingWrite      code = 21 // Write with AloneUntil and Closes
 
+	codeAttach       code = 22 // an Attachment, and then the opcode and the fields of a write
+	codeOpenChunk    code = 23
 	codeTruncateStep code = 24 // Truncate with a Limit
+	codeWriteChunk   code = 25
+	codePunchChunks  code = 26
+	codeForgetRanges code = 27
 
 	flagBegin  code = 0x80 // set by Begin
 	flagQuota  code = 0x40 // the operation ends with a quota
@@ -75,12 +80,12 @@ func Begins(op []byte) bool { return len(op) > 0 && code(op[0])&flagBegin != 0 }
 func Optional(encoded []byte) bool {
 	op, _ := Decode(encoded)
 	switch op := op.(type) {
-	case SetTimes, Touch, Allocate, Clone, PunchHole, ZeroRange, Fill:
+	case SetTimes, Touch, Allocate, Clone, PunchHole, ZeroRange, Fill, OpenChunk:
 		return true
 	case Truncate:
 		return op.Size > 0
 	}
-	return false
+	return AttachmentOf(op).Len > 0
 }
 
 // appendQuota adds the optional quota field to an encoded operation, unless q is 0.
@@ -112,6 +117,8 @@ type Write struct {
 	AloneUntil hlc.Timestamp
 	// Closes says that the writer has closed the file, so that no Closed follows. It requires AloneUntil.
 	Closes bool
+
+	Attached Attachment // zero if the log record has the data
 }
 
 // WriteMany applies several writes to one file, in order. The log record's data must be exactly the
@@ -122,6 +129,7 @@ type WriteMany struct {
 	Quota ids.Quota // as in Write
 
 	AloneUntil hlc.Timestamp // as in Write
+	Attached   Attachment    // as in Write
 }
 
 // Part is a range of a file.
@@ -130,8 +138,9 @@ type Part struct{ Off, Len int64 }
 // Append writes the log record's data at the end of a file. Result: the offset written at; see
 // DecodeOffset.
 type Append struct {
-	Ino   ids.Ino
-	Quota ids.Quota // as in Write
+	Ino      ids.Ino
+	Quota    ids.Quota  // as in Write
+	Attached Attachment // as in Write
 }
 
 // Truncate sets a file's size, deleting a limited number of extents from its end. Result: the new
@@ -262,7 +271,7 @@ func (o Write) Encode() []byte {
 	if o.Closes {
 		buffered = codeClosingWrite
 	}
-	return appendQuota(appendAloneUntil(b, buffered, o.AloneUntil), o.Quota)
+	return o.Attached.appendTo(appendQuota(appendAloneUntil(b, buffered, o.AloneUntil), o.Quota))
 }
 
 // Encode implements Op.
@@ -272,7 +281,7 @@ func (o WriteMany) Encode() []byte {
 	for _, p := range o.Parts {
 		b = codec.AppendUvarints(b, uint64(p.Off), uint64(p.Len))
 	}
-	return appendQuota(appendAloneUntil(b, codeBufferedWriteMany, o.AloneUntil), o.Quota)
+	return o.Attached.appendTo(appendQuota(appendAloneUntil(b, codeBufferedWriteMany, o.AloneUntil), o.Quota))
 }
 
 // appendAloneUntil adds that field to an encoded write and changes the opcode, unless the field is 0.
@@ -286,7 +295,7 @@ func appendAloneUntil(op []byte, buffered code, t hlc.Timestamp) []byte {
 
 // Encode implements Op.
 func (o Append) Encode() []byte {
-	return appendQuota(codec.AppendUvarints([]byte{byte(codeAppend)}, uint64(o.Ino)), o.Quota)
+	return o.Attached.appendTo(appendQuota(codec.AppendUvarints([]byte{byte(codeAppend)}, uint64(o.Ino)), o.Quota))
 }
 
 // Encode implements Op.

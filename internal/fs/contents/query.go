@@ -3,7 +3,6 @@ package contents
 import (
 	"crypto/sha256"
 	"encoding/binary"
-	"slices"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/checksum"
@@ -25,16 +24,24 @@ func Stat(r index.Reader, ino ids.Ino) (a Attr, ok bool) {
 	return a, true
 }
 
-// A Piece is a range of a file that is either a hole or contiguous data in the log.
+// A Piece is a range of a file that is either a hole or a part of one extent. The other fields are
+// those of Extent.
 type Piece struct {
 	FileOff int64
 	Len     int64
 	Hole    bool
-	LSN     uint64 // log record that holds the data
-	Off     int64  // offset within the record's data
+	LSN     uint64
+	Off     int64
 	Origin  Origin
 	Sum     checksum.Sum
+	Chunk   Chunk
 }
+
+// IsRemote reports whether the bytes of the piece are in a chunk.
+func (p *Piece) IsRemote() bool { return p.Chunk != Chunk{} }
+
+// Remote returns where the bytes of a remote piece are.
+func (p *Piece) Remote() ChunkRange { return ChunkRange{Chunk: p.Chunk, Off: p.Off, Len: p.Len} }
 
 // Map calls fn for consecutive pieces of [off, off+length) until fn returns false or the file ends.
 // It returns the total length of the pieces passed to fn.
@@ -55,53 +62,6 @@ func mapFile(r index.Reader, ino ids.Ino, a *Attr, off, length int64, fn func(Pi
 		m.emit(Piece{FileOff: m.at, Len: m.to - m.at, Hole: true})
 	}
 	return m.at - off
-}
-
-// A DataRange asks for len(P) bytes at offset Off in the data of the log record at LSN.
-type DataRange = struct {
-	LSN uint64
-	Off int
-	P   []byte
-}
-
-// Read fills p with a file's contents from offset off and returns the number of bytes, which is
-// less than len(p) only at the end of the file. readData must fill all of its ranges, and may
-// reorder them. It is called at most once, and not during a scan of r, so it may block. Read fails
-// with ErrLost for a lost file.
-func Read(r index.Reader, ino ids.Ino, off int64, p []byte, readData func([]DataRange) error) (int, error) {
-	a, _ := Stat(r, ino)
-	if a.Lost {
-		return 0, ErrLost
-	}
-	var ranges []DataRange
-	var prev Piece
-	n := mapFile(r, ino, &a, off, int64(len(p)), func(piece Piece) bool {
-		switch part := p[piece.FileOff-off:][:piece.Len]; {
-		case piece.Hole:
-			clear(part)
-		case len(ranges) > 0 && !prev.Hole && piece.LSN == prev.LSN && piece.Off == prev.Off+prev.Len:
-			last := &ranges[len(ranges)-1]
-			last.P = last.P[:len(last.P)+len(part)]
-		default:
-			if len(ranges) == cap(ranges) { // append grows a long slice too slowly
-				ranges = slices.Grow(ranges, 3*len(ranges))
-			}
-			ranges = append(ranges, DataRange{LSN: piece.LSN, Off: int(piece.Off), P: part})
-		}
-		prev = piece
-		return true
-	})
-	if len(ranges) > 0 {
-		if err := readData(ranges); err != nil {
-			return 0, err
-		}
-	}
-	return int(n), nil
-}
-
-// ReadRequest encodes the arguments of a Read that a replica is to make.
-func ReadRequest(ino ids.Ino, off int64) []byte {
-	return codec.AppendUvarints(make([]byte, 0, 20), uint64(ino), uint64(off))
 }
 
 // mapping is the state of a call to Map.
@@ -128,7 +88,7 @@ func (m *mapping) emitExtent(e Extent) bool {
 		return false
 	}
 	e = e.from(m.at).first(m.to - m.at)
-	m.emit(Piece{FileOff: e.FileOff, Len: e.Len, LSN: e.LSN, Off: e.Off, Origin: e.Origin, Sum: e.Sum})
+	m.emit(Piece{FileOff: e.FileOff, Len: e.Len, LSN: e.LSN, Off: e.Off, Origin: e.Origin, Sum: e.Sum, Chunk: e.Chunk})
 	return !m.stopped
 }
 
@@ -200,8 +160,12 @@ func SeekHole(r index.Reader, ino ids.Ino, off int64) (at int64, ok bool) {
 	return at, ok
 }
 
-// Usage returns the total bytes in live extents. Shared data counts once per file.
-func Usage(r index.Reader) int64 { return loadCounters(r).bytes }
+// Usage returns the bytes of live data that a shard stores, for its own files and in chunks. Shared
+// data counts once per file. The result is too low while remote extents await Prune.
+func Usage(r index.Reader) int64 {
+	n := loadCounters(r)
+	return max(n.bytes-n.remote, 0) + n.chunks
+}
 
 // Charged returns the bytes that this shard charges to a quota.
 func Charged(r index.Reader, q ids.Quota) int64 {
@@ -272,7 +236,7 @@ func freshGeneration(r index.Reader, ino ids.Ino) Generation {
 		return 0
 	}
 	_, generation := parseGarbageKey(k)
-	return generation + 1
+	return generation.next()
 }
 
 // Digest hashes all records, for comparing replicas. It ignores log positions, which differ between
@@ -285,6 +249,9 @@ func Digest(r index.Reader) uint64 {
 		if k[0] == tableExtent {
 			e := mustExtent(k, v)
 			v = e.Origin.append(binary.AppendUvarint(nil, uint64(e.Len)))
+			if e.IsRemote() {
+				v = e.Remote().append(v)
+			}
 		}
 		buf = binary.BigEndian.AppendUint32(buf[:0], uint32(len(k)))
 		buf = binary.BigEndian.AppendUint32(buf, uint32(len(v)))

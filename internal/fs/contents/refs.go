@@ -7,7 +7,8 @@ import (
 )
 
 // References calls fn for every current or historical extent of a file, or of all files in the
-// subgroup if ino is 0, until fn returns an error. It leaves Generation and FileOff unset.
+// subgroup if ino is 0, until fn returns an error. It leaves Generation and FileOff unset. It includes
+// the extents of chunks, and skips remote extents, which refer to no log data.
 //
 // It visits every record that stays referenced throughout the call. A concurrent Clone cannot hide a
 // record, because the source extent is visited either as a current or as a historical version. It
@@ -22,7 +23,7 @@ func References(x *index.Index, sub ids.Subgroup, ino ids.Ino, fn func(Extent) e
 		e := Extent{Ino: Owner(key)}
 		if !e.decodeValue(value) {
 			err = errs.New(errs.Corrupt, "malformed extent %x in subgroup %d", value, sub)
-		} else {
+		} else if !e.IsRemote() {
 			err = fn(e)
 		}
 		return err == nil
@@ -30,10 +31,11 @@ func References(x *index.Index, sub ids.Subgroup, ino ids.Ino, fn func(Extent) e
 	return err
 }
 
-// Reference returns the log data that a record refers to. ok is false unless it is an extent.
+// Reference returns the log data that a record refers to. ok is false unless the record is an
+// extent that is not remote.
 func Reference(key, value []byte) (ref DataRef, ok bool) {
 	var e Extent
-	if !IsExtentKey(key) || !e.decodeValue(value) {
+	if !IsExtentKey(key) || !e.decodeValue(value) || e.IsRemote() {
 		return DataRef{}, false
 	}
 	return e.Data(), true
@@ -51,7 +53,8 @@ func Relocate(value []byte, ref DataRef) []byte {
 }
 
 // Extents calls fn for the extents of the files in [first, end) in a state of a shard, by file, until fn
-// returns false. current is false for an extent that awaits Prune.
+// returns false. current is false for an extent that awaits Prune. Remote extents and those of chunks
+// are included.
 func Extents(r index.Reader, first, end ids.Ino, fn func(e Extent, current bool) bool) {
 	var ino ids.Ino
 	var attr Attr
@@ -62,6 +65,6 @@ func Extents(r index.Reader, first, end ids.Ino, fn func(e Extent, current bool)
 			ino = e.Ino
 			attr, exists = Stat(r, ino)
 		}
-		return fn(e, exists && attr.Generation == e.Generation)
+		return fn(e, e.Generation.IsChunk() || exists && attr.Generation == e.Generation)
 	})
 }

@@ -1,8 +1,6 @@
 package contents
 
 import (
-	"math"
-
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -21,9 +19,7 @@ type Source struct {
 
 func (d *decoder) cloneFrom() Clone {
 	o := Clone{Src: d.ino(), SrcOff: d.size(), Dst: d.ino(), DstOff: d.size(), Len: d.size()}
-	shard := d.Uvarint()
-	d.Require(shard > 0 && shard < math.MaxUint16)
-	o.From = Source{Shard: ids.Subgroup(shard), At: hlc.Timestamp(d.size()), Checked: hlc.Timestamp(d.size())}
+	o.From = Source{Shard: d.shard(), At: hlc.Timestamp(d.size()), Checked: hlc.Timestamp(d.size())}
 	o.Quota = d.quota()
 	return o
 }

@@ -93,7 +93,7 @@ func (Machine) Echoes(sub ids.Subgroup, key []byte) bool {
 	if sub == ids.Namespace {
 		return namespace.IsInodeKey(key) || index.Family(key) != nil
 	}
-	return contents.Owner(key) != 0 && !contents.IsExtentKey(key) || contents.IsQuotaKey(key)
+	return contents.IsAttrKey(key) || contents.IsQuotaKey(key)
 }
 
 // IsUrgent selects the operations on leases, the notes on locks and the announcements of orphans, since

@@ -41,8 +41,8 @@ func (Machine) Identify(sub ids.Subgroup, key, value []byte) (statemachine.DataI
 	e, err := contents.DecodeExtent(key, value)
 	return statemachine.DataID{
 		Write: statemachine.WriteID{uint64(e.Origin.Ino), uint64(e.Origin.At)},
-		Off:   int(e.Origin.Off), Len: int(e.Len), Copied: e.Origin.Ino != e.Ino,
-	}, err == nil
+		Off:   int(e.Origin.Off), Len: int(e.Len), Copied: e.Origin.File() != e.Ino,
+	}, err == nil && !e.IsRemote()
 }
 
 // ErasureKey returns the key that marks the file of an extent as purged.

@@ -15,7 +15,7 @@ func TestGoldenQueries(t *testing.T) {
 	}
 	golden.Check(t, "contents-queries", []query{{1, 2}}, func(q query) []byte { return contents.ReadRequest(q.ino, q.off) },
 		func(b []byte) (q query, err error) {
-			q.ino, q.off, err = DecodeQuery(b)
-			return q, err
+			request, err := contents.DecodeRequest(b)
+			return query{request.Ino, request.Off}, err
 		})
 }

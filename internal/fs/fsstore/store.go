@@ -11,6 +11,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/fs/lease"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/stripe"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -32,7 +33,7 @@ type Cluster interface {
 	Absent() []ids.NodeID            // see vfs.Membership
 	Silent(node ids.NodeID) bool     // see vfs.Membership
 	PreferredShards() []ids.Subgroup // see vfs.Writer
-	SpareShards() [][]ids.Subgroup   // see vfs.Writer
+	RoomyShards() [][]ids.Subgroup   // see stripe.Config
 	Capacity() shards.Capacity
 	// Fence stops a node's or a client's mounts, up to an incarnation, in all present and future
 	// groups; see router.Router.Fence.
@@ -63,6 +64,8 @@ type Store struct {
 	cfg    Config
 	leases *lease.Holder
 	losses *losses.Ledger
+	writer *stripe.Writer
+	reader *stripe.Reader
 
 	incarnation atomic.Uint32
 	applied     atomic.Pointer[func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte)]
@@ -85,6 +88,8 @@ func New(cfg Config) *Store {
 		Shards: cfg.Shards, Disabled: cfg.NoLeases, Monotonic: cfg.Monotonic, Logger: cfg.Logger,
 		WriteBack: cfg.WriteBack, Physical: s.Physical,
 	})
+	s.writer = stripe.NewWriter(stripe.Config{Router: cfg.Router, Roomy: cfg.Cluster.RoomyShards, Geometry: geometry()})
+	s.reader = stripe.NewReader(cfg.Router, vfs.WillWait)
 	s.openLosses()
 	s.Watch(s.leases.OnApply)
 	s.SetIncarnation(cfg.Incarnation)
@@ -94,6 +99,16 @@ func New(cfg Config) *Store {
 		}
 	}})
 	return s
+}
+
+// TinyChunksEnv is the environment variable by which a test makes a process stripe even small files.
+const TinyChunksEnv = "DFS_TEST_TINY_CHUNKS"
+
+func geometry() stripe.Geometry {
+	if os.Getenv(TinyChunksEnv) != "" {
+		return stripe.TinyGeometry
+	}
+	return stripe.DefaultGeometry
 }
 
 // Close stops the router, and leaves Config.Journal to the next Store. It is idempotent.
@@ -199,7 +214,7 @@ func (s *Store) Space() vfs.Space {
 	c := s.Capacity()
 	freeFiles := uint64(c.FileFree) / bytesPerFile
 	return vfs.Space{
-		TotalBytes: uint64(c.Total), FreeBytes: uint64(c.Free), FileFreeBytes: uint64(c.FileFree),
+		TotalBytes: uint64(c.Total), FreeBytes: uint64(c.Free),
 		Files: s.countFiles() + freeFiles, FreeFiles: freeFiles,
 	}
 }

@@ -116,12 +116,3 @@ func TestSnapshotSpansGroups(t *testing.T) {
 		}
 	}
 }
-
-func FuzzDecodeQuery(f *testing.F) {
-	f.Add([]byte{2, 0})
-	f.Fuzz(func(t *testing.T, request []byte) {
-		if _, off, err := DecodeQuery(request); err == nil && off < 0 {
-			t.Fatalf("offset %d", off)
-		}
-	})
-}

@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/fs/budget"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/stripe"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -28,7 +29,7 @@ func (s *Store) GroupOutages() map[ids.Group]time.Duration {
 }
 
 // call adapts an operation in flight to vfs.Call.
-type call struct{ *router.Call }
+type call struct{ stripe.Call }
 
 // Wait returns the result of the operation.
 func (c call) Wait(ctx context.Context) (vfs.Result, error) {
@@ -36,7 +37,7 @@ func (c call) Wait(ctx context.Context) (vfs.Result, error) {
 	return vfs.Result(r), err
 }
 
-func wrap(c *router.Call, err error) (vfs.Call, error) {
+func wrap(c stripe.Call, err error) (vfs.Call, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -67,25 +68,42 @@ func (s *Store) Submit(
 		}
 	}
 	s.throttle(sub, op, data)
+	routing := router.SubmitOptions{Admitted: opts.Admitted}
 	lane := s.Foreground()
 	if background {
 		lane = s.Background()
 	}
-	routing := router.SubmitOptions{Admitted: opts.Admitted}
 	switch {
 	case reportsClose || background && sub != ids.Namespace:
 		routing.Optional = true
 	case sub == ids.Namespace && locks.IsLockNote(op):
 		lane = s.Router.Leases()
 		routing.Optional = true
-	case len(data) > 0:
-		routing.Parallel = opts.Parallel
 	}
-	c, err := lane.Submit(ctx, sub, op, data, routing)
+	var c stripe.Call
+	var err error
+	if lane == s.Foreground() {
+		c, err = s.submitForeground(ctx, sub, op, data, opts, routing)
+	} else {
+		c, err = lane.Submit(ctx, sub, op, data, routing)
+	}
 	if err == nil && sub == ids.Namespace && s.spansGroups(op) {
 		s.settleSnapshot(ctx, c)
 	}
 	return wrap(c, err)
+}
+
+// submitForeground submits an operation to the foreground lane, through the stripe.Writer. For an
+// operation with data, the caller must be between BeginDirect and EndDirect.
+func (s *Store) submitForeground(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions, routing router.SubmitOptions,
+) (stripe.Call, error) {
+	striping := stripe.Options{SubmitOptions: routing, Off: opts.Off, Buffered: opts.Buffered}
+	c, queued, err := s.writer.Submit(ctx, sub, op, data, striping)
+	if queued { // write-back sends its changes past the Writer, so it must not begin before this write is delivered
+		c.Then(s.leases.ExtendDirect())
+	}
+	return c, err
 }
 
 // submitNow implements vfs.SubmitOptions.NoWait. It refuses each operation for which Submit would
@@ -102,13 +120,17 @@ func (s *Store) submitNow(
 		return nil, errs.Busy
 	}
 	defer s.leases.EndDirect()
-	routing := router.SubmitOptions{NoWait: true, Corked: true, Admitted: opts.Admitted, Parallel: opts.Parallel}
-	return wrap(s.Foreground().Submit(ctx, sub, op, data, routing))
+	routing := router.SubmitOptions{NoWait: true, Corked: true, Admitted: opts.Admitted}
+	return wrap(s.submitForeground(ctx, sub, op, data, opts, routing))
 }
 
 // Sync implements vfs.Writer.
 func (s *Store) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 	if err := s.leases.Drain(ctx); err != nil {
+		return err
+	}
+	s.writer.EndRuns(subs)
+	if err := s.writer.Drain(ctx); err != nil {
 		return err
 	}
 	err := s.Router.Sync(ctx, subs...)
@@ -118,7 +140,13 @@ func (s *Store) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 
 // SyncThen implements vfs.Writer.
 func (s *Store) SyncThen(fn func(error), subs ...ids.Subgroup) bool {
-	return s.leases.IsDrained() && s.Router.SyncThen(fn, subs...)
+	s.writer.EndRuns(subs)
+	return s.leases.IsDrained() && s.writer.IsDrained() && s.Router.SyncThen(fn, subs...)
+}
+
+// HasDiskSpace implements vfs.Writer.
+func (s *Store) HasDiskSpace(sub ids.Subgroup) bool {
+	return s.Router.HasDiskSpace(sub) || sub != ids.Namespace && s.writer.HasRoom()
 }
 
 // delay returns how long the history throttle delays an operation, unless released is closed first.
@@ -198,7 +226,7 @@ func (s *Store) spansGroups(op []byte) bool {
 }
 
 // settleSnapshot makes all groups stamp their later operations after a snapshot.
-func (s *Store) settleSnapshot(ctx context.Context, c *router.Call) {
+func (s *Store) settleSnapshot(ctx context.Context, c stripe.Call) {
 	if res, err := c.Wait(ctx); err == nil && res.Kind == errs.OK {
 		s.eachGroup(ctx, func(ctx context.Context, sub ids.Subgroup) { _ = s.AwaitAt(ctx, sub, res.Timestamp) })
 	}

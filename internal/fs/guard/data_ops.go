@@ -41,6 +41,10 @@ func (c *check) dataOp(q router.Request) ([]byte, error) {
 	case contents.SetTimes:
 		_, err = c.unleasedFile(q.Sub, op.Ino)
 		return nil, err
+	case contents.OpenChunk:
+		return c.openChunk(q, op)
+	case contents.WriteChunk:
+		return nil, c.writeChunk(q, op)
 	case contents.Clone:
 		if err := c.cloneSource(q.Sub, op); err != nil {
 			return nil, err
@@ -81,8 +85,8 @@ func (c *check) cloneSource(sub ids.Subgroup, op contents.Clone) error {
 
 func takesData(op contents.Op) bool {
 	switch op.(type) {
-	case contents.Write, contents.WriteMany, contents.Append, contents.Fill:
-		return true
+	case contents.Write, contents.WriteMany, contents.Append, contents.Fill, contents.WriteChunk:
+		return contents.AttachmentOf(op).Len == 0
 	}
 	return false
 }
@@ -174,10 +178,10 @@ func (c *check) checkBytes(q router.Request, op contents.Op, id ids.Quota) error
 
 // checkLimit is checkBytes for one quota.
 func (c *check) checkLimit(q router.Request, op contents.Op, id ids.Quota, quota *namespace.Quota) error {
-	if quota.Bytes == 0 || quota.Bytes > retain.Unlimited/2 {
+	if !limitsBytes(quota) {
 		return nil
 	}
-	size := int64(q.Size)
+	size := int64(q.Size) + contents.AttachmentOf(op).Len
 	if clone, ok := op.(contents.Clone); ok {
 		size = min(clone.Len, contents.MaxPieces*contents.MaxExtent)
 	}
@@ -188,16 +192,8 @@ func (c *check) checkLimit(q router.Request, op contents.Op, id ids.Quota, quota
 	if err != nil {
 		return err
 	}
-	tree := []ids.Quota{id}
-	if quota.Inner > 0 {
-		tree = namespace.QuotaTrees(c.now.names)[id]
-	}
-	left := int64(quota.Bytes+quota.Bytes/quotaSlackDivisor+quotaSlack) - chargedIn(rows, tree)
-	for sub := ids.Subgroup(1); int(sub) <= c.cfg.Shards; sub++ {
-		if sub != q.Sub {
-			left -= c.charged(sub, tree)
-		}
-	}
+	tree := c.treeOf(id, quota)
+	left := allowedBytes(quota) - c.sumOverShards(q.Sub, rows, func(r index.Reader) int64 { return chargedIn(r, tree) })
 	if size > left {
 		size = c.growth(rows, op, size)
 		if size > max(left, 0) {
@@ -210,6 +206,23 @@ func (c *check) checkLimit(q router.Request, op contents.Op, id ids.Quota, quota
 	return nil
 }
 
+func limitsBytes(quota *namespace.Quota) bool {
+	return quota.Bytes != 0 && quota.Bytes <= retain.Unlimited/2
+}
+
+// allowedBytes returns the limit of a quota, with the slack.
+func allowedBytes(quota *namespace.Quota) int64 {
+	return int64(quota.Bytes + quota.Bytes/quotaSlackDivisor + quotaSlack)
+}
+
+// treeOf returns a quota and the quotas inside it.
+func (c *check) treeOf(id ids.Quota, quota *namespace.Quota) []ids.Quota {
+	if quota.Inner > 0 {
+		return namespace.QuotaTrees(c.now.names)[id]
+	}
+	return []ids.Quota{id}
+}
+
 // chargedIn returns the bytes that the rows of a shard charge to some quotas.
 func chargedIn(rows index.Reader, quotas []ids.Quota) (sum int64) {
 	for _, bytes := range contents.ChargedEach(rows, quotas) {
@@ -218,16 +231,23 @@ func chargedIn(rows index.Reader, quotas []ids.Quota) (sum int64) {
 	return sum
 }
 
-// charged is chargedIn for a shard, or 0 if its group is down.
-func (c *check) charged(sub ids.Subgroup, quotas []ids.Quota) (bytes int64) {
-	_ = vfs.Until(c.ctx, func() error { return vfs.CheckUp(c.cfg.State, sub) }, func(ctx index.Scope) error {
-		r, err := c.shard(ctx, sub)
-		if err == nil {
-			bytes = chargedIn(r, quotas)
+// sumOverShards adds up what count finds in each data shard, except in those whose group is down. The
+// caller has the rows of one shard already.
+func (c *check) sumOverShards(known ids.Subgroup, rows index.Reader, count func(index.Reader) int64) int64 {
+	sum := count(rows)
+	for sub := ids.Subgroup(1); int(sub) <= c.cfg.Shards; sub++ {
+		if sub == known {
+			continue
 		}
-		return err
-	})
-	return bytes
+		_ = vfs.Until(c.ctx, func() error { return vfs.CheckUp(c.cfg.State, sub) }, func(ctx index.Scope) error {
+			r, err := c.shard(ctx, sub)
+			if err == nil {
+				sum += count(r)
+			}
+			return err
+		})
+	}
+	return sum
 }
 
 func (c *check) shard(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {

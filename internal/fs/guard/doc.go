@@ -48,4 +48,6 @@
 //	     only under numbers that it has reserved, and is charged to the quota of its exclusive leases.
 //	GD10 A confined client gets and recalls rights only to files that it reaches, or whose home it reaches.
 //	     It may make all mounts drain their writes for a snapshot. No client revokes rights before their term has ended.
+//	GD11 A client stores bytes outside of a file's home shard only in chunks that the home shard has recorded.
+//	     Until the bytes are attached, the size of their chunk counts against the file's quota.
 package guard

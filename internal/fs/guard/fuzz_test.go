@@ -113,7 +113,8 @@ func (w *world) read(g *Guard, q router.Request) (rows []group.Row) {
 	case router.AccessHistoryKeys:
 		w.x.HistoryKeys(q.Sub, q.Key, q.End, func(key []byte) bool { return add(group.Row{Key: key}) })
 	case router.AccessQuery:
-		ino, _, _ := fsstore.DecodeQuery(q.Key)
+		request, _ := contents.DecodeRequest(q.Key)
+		ino := request.Ino
 		_, _ = fsstore.Query(r, func([]contents.DataRange) error { return nil }, q.Key, make([]byte, 64))
 		add(group.Row{Key: contents.AttrKey(ino)})
 	}

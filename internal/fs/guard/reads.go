@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 
-	"dfs/internal/fs/fsstore"
+	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -245,12 +245,12 @@ func (c *check) requireQuota(id ids.Quota) error {
 
 // query checks a read of file contents.
 func (c *check) query(q router.Request) error {
-	ino, _, err := fsstore.DecodeQuery(q.Key)
+	request, err := contents.DecodeRequest(q.Key)
 	if err != nil {
 		return err
 	}
-	if q.Sub != ids.ShardOf(ino, c.cfg.Shards) {
+	if request.Kind != contents.ForChunks && q.Sub != ids.ShardOf(request.Ino, c.cfg.Shards) {
 		return errWrongShard
 	}
-	return c.requireAt(ino, q.At)
+	return c.requireAt(request.Ino, q.At)
 }

@@ -525,6 +525,15 @@ func (h *Holder) TryBeginDirect() bool {
 	return h.queue.isEmpty()
 }
 
+// ExtendDirect is for a caller between BeginDirect and EndDirect whose operation reaches the lane only
+// later. No change is queued until end is called too. Neither function blocks.
+func (h *Holder) ExtendDirect() (end func()) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.queue.direct++
+	return h.EndDirect
+}
+
 // EndDirect undoes BeginDirect. It does not block.
 func (h *Holder) EndDirect() {
 	h.mu.Lock()

@@ -122,7 +122,7 @@ func (fs *FS) shardsFor(ctx *Caller) namespace.ShardSet {
 	if last != nil && last.thread == thread && slot.CompareAndSwap(last, nil) && !last.h.accessed.Load() {
 		return fs.ShardsNear(last.h.File.Ino)
 	}
-	return namespace.NewShardSet(fs.store.DataShards(), fs.spreadShards(ctx))
+	return namespace.NewShardSet(fs.store.DataShards(), fs.store.PreferredShards())
 }
 
 // Clone is copy_file_range(2), and returns the number of bytes copied. The copy shares the stored

@@ -127,15 +127,15 @@ type FS struct {
 	ops       *submitter
 	coalescer *writeCoalescer
 	cloner    cloner
-	bulkFiles bulkFiles
-	bursts    *bursts     // nil without write-back
-	stopping  atomic.Bool // see StopQueueing
-	locks     *lockTable
-	quotas    *quotaEnforcer
-	atimes    *atimeTracker
-	closes    *closeReporter
-	reaper    *reaper
-	pause     pause
+
+	bursts   *bursts     // nil without write-back
+	stopping atomic.Bool // see StopQueueing
+	locks    *lockTable
+	quotas   *quotaEnforcer
+	atimes   *atimeTracker
+	closes   *closeReporter
+	reaper   *reaper
+	pause    pause
 
 	ruleChanges atomic.Uint64 // applied operations that changed inode flags, file capabilities or quotas
 }

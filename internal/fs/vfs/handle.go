@@ -29,16 +29,16 @@ type Handle struct {
 	unregister func() // see FS.registerHandle; may be nil
 	losses     *losses.Ledger
 
-	job         atomic.Pointer[losses.Job] // see FS.beginWrite; may be nil
-	accessed    atomic.Bool                // a read through this handle has been checked for an atime update
-	fills       atomic.Bool                // the file's creation was queued, and the queue may still take writes
-	created     atomic.Bool                // the handle has created its file, and its first write may wait; see writeCoalescer
-	unwritten   atomic.Bool                // the handle has created its file, and not written yet; see bulkFiles
-	intends     atomic.Bool                // see FS.intendToWrite
-	released    atomic.Bool                // FS.endIntent has been called
-	lost        atomic.Bool                // the file was lost when it was opened, and no write has found it truncated since
-	ruleChanges atomic.Uint64              // FS.ruleChanges when mayChange last passed
-	mayHaveCaps atomic.Bool                // see FS.killCapabilities
+	job      atomic.Pointer[losses.Job] // see FS.beginWrite; may be nil
+	accessed atomic.Bool                // a read through this handle has been checked for an atime update
+	fills    atomic.Bool                // the file's creation was queued, and the queue may still take writes
+	created  atomic.Bool                // the handle has created its file, and its first write may wait; see writeCoalescer
+
+	intends     atomic.Bool   // see FS.intendToWrite
+	released    atomic.Bool   // FS.endIntent has been called
+	lost        atomic.Bool   // the file was lost when it was opened, and no write has found it truncated since
+	ruleChanges atomic.Uint64 // FS.ruleChanges when mayChange last passed
+	mayHaveCaps atomic.Bool   // see FS.killCapabilities
 
 	mu           sync.Mutex
 	failed       errs.Kind // first unreported write error (U7)

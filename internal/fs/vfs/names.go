@@ -40,7 +40,7 @@ func (fs *FS) createFile(ctx *Caller, op namespace.Op, claim namespace.Claim) Pe
 
 // Tmpfile creates a regular file without a name. It sets op.Shards.
 func (fs *FS) Tmpfile(ctx *Caller, op namespace.Tmpfile) Pending[namespace.CreateResult] {
-	op.Shards = namespace.NewShardSet(fs.store.DataShards(), fs.spreadShards(ctx))
+	op.Shards = namespace.NewShardSet(fs.store.DataShards(), fs.store.PreferredShards())
 	return fs.createFile(ctx, op, namespace.Claim{Dir: op.Parent, Parts: namespace.Contents})
 }
 

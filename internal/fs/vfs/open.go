@@ -132,7 +132,6 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 	_ = fs.checkRules(h, changes, r, inode) // on failure, the first write checks again
 	h.fills.Store(inode.BtimeCalled != 0)
 	h.created.Store(inode.BtimeCalled == 0 && IsRemote(fs.store, fs.store.DataShard(h.File.Ino)))
-	fs.noteCreated(h)
 }
 
 // OpenHistorical opens a regular file in history for reading. Its locks are taken under the number lockIno.
@@ -163,9 +162,6 @@ func needsContents(flags uint32) bool {
 func (fs *FS) Flush(ctx context.Context, h *Handle, lockOwner uint64) Pending[struct{}] {
 	s := h.File.state()
 	fs.closes.closeRun(h, runWrote)
-	if IsWritable(h.Flags) {
-		fs.bulkFiles.noteClose(h)
-	}
 	p := fs.awaitWrites(ctx, h, false)
 	if s.lockOwners.count.Load() == 0 {
 		return p
@@ -271,7 +267,6 @@ func (b *writeBarrier) Then(fn func()) {
 func (fs *FS) Release(h *Handle, willWait func()) {
 	f := h.File
 	h.accessed.Store(true) // a closed file is not the source of a copy; see shardsFor
-	fs.noteGrowth(h, 0, false)
 	fs.closes.closeRun(h, runTruncated)
 	if h.fills.Swap(false) {
 		fs.leases.Close(f.Ino)

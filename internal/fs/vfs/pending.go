@@ -39,7 +39,7 @@ func start[T any](
 	ctx context.Context, fs *FS, sub ids.Subgroup, op []byte, finish func(Result, error) (T, error),
 ) Pending[T] {
 	waited := fs.bursts.waiting(ctx)
-	call, err := fs.ops.submitCorked(ctx, sub, op, nil)
+	call, err := fs.ops.submitCorked(ctx, sub, op, nil, SubmitOptions{})
 	if err != nil {
 		return finished(finish(Result{}, err))
 	}

@@ -37,8 +37,8 @@ func (fs *FS) Read(
 		// instead of a false end of file.
 		_, _, err = fs.Reads.inode(ctx, f)
 	}
-	if err == nil {
-		err = fs.Reads.checkContents(ctx, f)
+	if err == nil || KindOf(err) == errs.Lost { // a chunk lacks bytes also if they have expired
+		err = cmp.Or(fs.Reads.checkContents(ctx, f), err)
 	}
 	return length, err
 }

@@ -110,14 +110,11 @@ type Writer interface {
 	Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions) (Call, error)
 	// Publish sends the corked operations, without blocking.
 	Publish()
-	// HasDiskSpace reports whether there is disk space for new data in a subgroup.
+	// HasDiskSpace reports whether there is disk space for new data of the files in a subgroup.
 	HasDiskSpace(sub ids.Subgroup) bool
 	// PreferredShards returns, without blocking, the data shards in which new regular files should
 	// be created, or nil for any shard. The caller must not modify the result.
 	PreferredShards() []ids.Subgroup
-	// SpareShards is like PreferredShards, with one list for each further group that is on other
-	// disks. The result is empty unless nodes have several disks.
-	SpareShards() [][]ids.Subgroup
 	// Sync waits until everything that this mount has submitted or read, and every operation on
 	// subs that has completed on any node, is durable on every replica.
 	Sync(ctx context.Context, subs ...ids.Subgroup) error
@@ -139,9 +136,11 @@ type SubmitOptions struct {
 	// Admitted skips the check for disk space. It is for data that the mount accepted while
 	// HasDiskSpace was true.
 	Admitted bool
-	// Parallel is for the write of a bulk file, and excludes the other options. See
-	// router.SubmitOptions.Parallel.
-	Parallel bool
+	// Off is where a write begins in its file. For an append, an estimate will do. The Store decides by
+	// Off and Buffered whether the data goes to another group than the file's; see package stripe.
+	Off int64
+	// Buffered says that write(2) returns before the write is delivered.
+	Buffered bool
 }
 
 // Reader provides consistent reads, which may wait for other nodes.
@@ -162,7 +161,8 @@ type Reader interface {
 	// ReadFile fills p with a file's contents from offset off, as r shows them, and returns the
 	// number of bytes, which is less than len(p) only at the end of the file. r must be a reader of
 	// the file's shard from this Store. ReadFile blocks while the replicas that may have the data
-	// are unreachable.
+	// are unreachable. It fails with errs.Lost if another group lacks a part of the data, which is
+	// also the case if r is no longer retained.
 	ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (n int, err error)
 	// LeaseRemaining returns the time left on the node's read lease for a subgroup. Until then, the
 	// subgroup does not change on any node without an OnAcknowledge callback here. It is 0 for
@@ -306,7 +306,6 @@ type Result struct {
 // Space is the total and free capacity, as statfs(2) reports it.
 type Space struct {
 	TotalBytes, FreeBytes uint64
-	FileFreeBytes         uint64 // the part of FreeBytes that any single file can use
 	UnavailableBytes      uint64 // neither used nor free: the part of a quota for which there is no room around it
 	Files, FreeFiles      uint64
 }

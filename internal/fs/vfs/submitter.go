@@ -83,7 +83,9 @@ func (s *submitter) send(
 
 // trySubmit is like submit, but returns false instead of waiting for an intent or for the Store to take the
 // operation. The Store may cork the operation; see SubmitOptions.NoWait.
-func (s *submitter) trySubmit(ctx context.Context, sub ids.Subgroup, op, data []byte) (call Call, ok bool) {
+func (s *submitter) trySubmit(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions,
+) (call Call, ok bool) {
 	if readErr(ctx) != nil || !s.coalescer.tryFlush() {
 		return nil, false
 	}
@@ -94,7 +96,8 @@ func (s *submitter) trySubmit(ctx context.Context, sub ids.Subgroup, op, data []
 	defer s.release(claims...)
 	op = s.withAuthor(ctx, sub, op)
 	defer s.beforeRemoval(ctx, sub, op)()
-	call, err = s.store.Submit(ctx, sub, op, data, SubmitOptions{NoWait: true})
+	opts.NoWait = true
+	call, err = s.store.Submit(ctx, sub, op, data, opts)
 	if err != nil {
 		return nil, false
 	}
@@ -103,11 +106,13 @@ func (s *submitter) trySubmit(ctx context.Context, sub ids.Subgroup, op, data []
 }
 
 // submitCorked is like submit, but blocks only if it must, and may leave the operation corked.
-func (s *submitter) submitCorked(ctx context.Context, sub ids.Subgroup, op, data []byte) (Call, error) {
-	if call, ok := s.trySubmit(ctx, sub, op, data); ok {
+func (s *submitter) submitCorked(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions,
+) (Call, error) {
+	if call, ok := s.trySubmit(ctx, sub, op, data, opts); ok {
 		return call, nil
 	}
-	return s.submit(ctx, sub, op, data, SubmitOptions{})
+	return s.submit(ctx, sub, op, data, opts)
 }
 
 // submitted records that a request has changed something. The request must no longer fail with

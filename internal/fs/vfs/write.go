@@ -28,12 +28,14 @@ type Write struct {
 
 	job        *losses.Job
 	quota      ids.Quota
-	parallel   bool          // see bulkFiles
 	aloneUntil hlc.Timestamp // see beginBuffering
 }
 
 // end returns the offset after the write's last byte.
 func (w *Write) end() int64 { return w.Off + int64(len(w.Data)) }
+
+// returnsFirst reports whether the program goes on before the write is delivered.
+func (w *Write) returnsFirst() bool { return w.aloneUntil != 0 || w.Writeback }
 
 // Write submits a write, or adds the write to a batch. Write waits for the delivery only if the
 // write is synchronous, another mount uses the file (U36), or too much data is in flight. Otherwise
@@ -42,7 +44,6 @@ func (w *Write) end() int64 { return w.Off + int64(len(w.Data)) }
 // If around is not nil, Write calls around once the write has passed its checks and is next in
 // order. around must call either submit or WriteParts.
 func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error) (err error) {
-	h := w.Handle
 	f := w.Handle.File
 	if w.Append {
 		defer func() {
@@ -63,7 +64,6 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 			}
 		}()
 	}
-	w.parallel = fs.noteGrowth(h, int64(len(w.Data)), len(w.Data) >= bulkWrite && !w.Writeback)
 	if err := fs.checkWrite(ctx, &w); err != nil {
 		return err
 	}
@@ -245,10 +245,11 @@ func (fs *FS) submitInRun(ctx context.Context, w Write, op, data []byte) (err er
 	var call Call
 	sub := fs.store.DataShard(w.Handle.File.Ino)
 	op = w.Handle.addToRun(op)
+	opts := SubmitOptions{Off: w.Off, Buffered: w.returnsFirst()}
 	if len(data) <= maxCoalescedWrite {
-		call, err = fs.ops.submitCorked(ctx, sub, op, data)
+		call, err = fs.ops.submitCorked(ctx, sub, op, data, opts)
 	} else {
-		call, err = fs.ops.submit(ctx, sub, op, data, SubmitOptions{Parallel: w.parallel})
+		call, err = fs.ops.submit(ctx, sub, op, data, opts)
 	}
 	if err != nil {
 		w.Handle.withdraw(op)
@@ -261,7 +262,7 @@ func (fs *FS) submitInRun(ctx context.Context, w Write, op, data []byte) (err er
 
 // trackWrite adds a submitted write to its file's pending writes.
 func (fs *FS) trackWrite(w Write, call Call) {
-	p := pendingWrite{call: call, h: w.Handle, job: w.job, returnsFirst: w.aloneUntil != 0 || w.Writeback}
+	p := pendingWrite{call: call, h: w.Handle, job: w.job, returnsFirst: w.returnsFirst()}
 	if ino, assumed := w.Handle.File.Ino, w.Off; w.Append {
 		// The kernel has cached the bytes at the offset that it assumed, so its pages are stale if
 		// another node had extended the file.
@@ -295,7 +296,6 @@ func (fs *FS) Fallocate(ctx *Caller, h *Handle, mode uint32, off, length int64) 
 		if err := fs.checkSpace(ctx, h.File, off, length); err != nil {
 			return err
 		}
-		fs.noteGrowth(h, length, length >= largeFile)
 		op = func() contents.Op { return contents.Allocate{Ino: ino, Off: off, Len: length, KeepSize: keep} }
 	case unix.FALLOC_FL_PUNCH_HOLE:
 		op = func() contents.Op { return contents.PunchHole{Ino: ino, Off: off, Len: length} }
@@ -329,7 +329,7 @@ func (fs *FS) checkSpace(ctx index.Scope, f *File, off, length int64) error {
 	if err != nil {
 		return err
 	}
-	if length > a.Bytes && uint64(length-a.Bytes) > fs.store.Space().FileFreeBytes {
+	if length > a.Bytes && uint64(length-a.Bytes) > fs.store.Space().FreeBytes {
 		return errs.NoSpace
 	}
 	return fs.quotas.checkQuota(ctx, f, length, off, length, func() error { return nil })

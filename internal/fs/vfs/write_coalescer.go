@@ -53,6 +53,7 @@ type writeBatch struct {
 	closes    bool // the batch also ends that run, and takes no further write
 
 	aloneUntil hlc.Timestamp // of the first write
+	buffered   bool          // likewise
 
 	submitted chan struct{} // closed once call or err is set
 	call      Call
@@ -122,7 +123,7 @@ func (c *writeCoalescer) addLocked(w Write, first bool) bool {
 	}
 	b := &writeBatch{
 		coalescer: c, h: w.Handle, quota: w.quota, parts: []contents.Part{part}, atEnd: w.Append, prev: prev,
-		aloneUntil: w.aloneUntil, submitted: make(chan struct{}),
+		aloneUntil: w.aloneUntil, buffered: w.returnsFirst(), submitted: make(chan struct{}),
 	}
 	b.begins = first && w.Handle.beginRun(b)
 	c.data = append(slices.Grow(c.data[:0], maxBatchBytes), w.Data...)
@@ -172,6 +173,10 @@ func (b *writeBatch) encode() []byte {
 	return op
 }
 
+func (b *writeBatch) options() SubmitOptions {
+	return SubmitOptions{Off: b.parts[0].Off, Buffered: b.buffered}
+}
+
 func (b *writeBatch) op() contents.Op {
 	ino := b.h.File.Ino
 	switch {
@@ -214,7 +219,9 @@ func (c *writeCoalescer) trySubmitLocked() bool {
 		return true
 	}
 	sub := c.store.DataShard(b.h.File.Ino)
-	call, err := c.store.Submit(context.Background(), sub, b.encode(), c.data, SubmitOptions{NoWait: true})
+	opts := b.options()
+	opts.NoWait = true
+	call, err := c.store.Submit(context.Background(), sub, b.encode(), c.data, opts)
 	if err != nil {
 		return false
 	}
@@ -229,7 +236,8 @@ func (c *writeCoalescer) submitLocked(ctx context.Context) error {
 	}
 	var call Call
 	err := WaitKillable(ctx, func(ctx context.Context) (err error) {
-		opts := SubmitOptions{Admitted: true}
+		opts := b.options()
+		opts.Admitted = true
 		call, err = c.store.Submit(ctx, c.store.DataShard(b.h.File.Ino), b.encode(), c.data, opts)
 		return err
 	})

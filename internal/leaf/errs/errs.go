@@ -49,7 +49,8 @@ const (
 	Lost            Kind = 35 // the object may have been given up with its last replica
 	Leased          Kind = 36 // another mount has a lease on what the operation would change
 	RolledBack      Kind = 37 // the cluster lacks changes that the caller knows to have been durable
-	numKinds        Kind = 38
+	Expired         Kind = 38 // the operation has come after its deadline
+	numKinds        Kind = 39
 )
 
 var names = [numKinds]string{
@@ -59,7 +60,7 @@ var names = [numKinds]string{
 	"busy", "cross-device", "stale", "interrupted", "unavailable", "corrupt", "would create a loop",
 	"in the future", "before the beginning", "locked by another owner",
 	"would deadlock", "too many locks", "quota exceeded", "text file busy", "moved to another group",
-	"duplicate operation", "fenced", "lost", "leased to another mount", "rolled back",
+	"duplicate operation", "fenced", "lost", "leased to another mount", "rolled back", "expired",
 }
 
 // Kinds returns every Kind except OK, for checking that a table covers them all.

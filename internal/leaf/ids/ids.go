@@ -73,6 +73,15 @@ func ShardOf(ino Ino, n int) Subgroup {
 	return Subgroup(1 + (uint64(ino)*0x9e3779b97f4a7c15>>32)%uint64(n))
 }
 
+// Scatter hashes a number with the finalizer of SplitMix64 (Steele, Lea and Flood, Fast Splittable
+// Pseudorandom Number Generators, 2014).
+func Scatter(x uint64) uint64 {
+	x += 0x9e3779b97f4a7c15
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
+}
+
 // Quota identifies a quota on a directory tree. Zero means none.
 type Quota uint64
 

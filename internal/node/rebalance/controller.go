@@ -70,7 +70,7 @@ type Controller struct {
 	viewed    chan struct{} // wakes the loop that feeds the router; capacity 1
 	replan    chan struct{} // the same for the loop that plans
 	preferred atomic.Pointer[[]ids.Subgroup]
-	spare     atomic.Pointer[[][]ids.Subgroup]
+	roomy     atomic.Pointer[[][]ids.Subgroup]
 	mover     mover
 	measuring sync.Map // has each *group.Replica that measureSoon is reading
 
@@ -225,7 +225,7 @@ func (c *Controller) route() {
 	}
 	preferred := m.Preferred(s.Self, c.PreferredShards())
 	c.preferred.Store(&preferred)
-	c.spare.Store(new(m.Spare(s.Self, preferred)))
+	c.roomy.Store(new(m.Roomy()))
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -267,9 +267,10 @@ func (c *Controller) PreferredShards() []ids.Subgroup {
 	return nil
 }
 
-// SpareShards is like PreferredShards for further groups; see placement.Map.Spare.
-func (c *Controller) SpareShards() [][]ids.Subgroup {
-	if p := c.spare.Load(); p != nil {
+// RoomyShards returns the data shards for the bytes of large files; see placement.Map.Roomy. The
+// caller must not modify them.
+func (c *Controller) RoomyShards() [][]ids.Subgroup {
+	if p := c.roomy.Load(); p != nil {
 		return *p
 	}
 	return nil

@@ -186,7 +186,7 @@ func (k *checker) markVisible() {
 	for _, e := range newestFirst {
 		see(e.prev, e.visible)
 		for _, cause := range earlier[e] {
-			if cause.op.accepted < e.op.submitted {
+			if cause.op.submitted < e.op.submitted {
 				see(cause, e.visible)
 			}
 		}
@@ -201,7 +201,7 @@ func (k *checker) checkOrder(m *mount) {
 			continue
 		}
 		for _, earlier := range m.operations[:i] {
-			if earlier.accepted > o.submitted {
+			if earlier.submitted > o.submitted {
 				continue
 			} else if cause := earlier.outcome(); earlier.background != o.background || cause == nil && earlier.refusable() {
 				continue
@@ -233,7 +233,7 @@ func (s *scenario) checkCauses(e *effect) {
 		}
 	}
 	for _, earlier := range o.mount.operations {
-		if earlier.accepted < o.submitted && earlier.background == o.background {
+		if earlier.submitted < o.submitted && earlier.background == o.background {
 			check(earlier.result)
 		}
 	}
@@ -248,7 +248,7 @@ func (s *scenario) checkCauses(e *effect) {
 func (k *checker) checkSyncs(m *mount) {
 	for _, call := range m.syncs {
 		for _, o := range m.operations {
-			if !o.background && o.accepted < call.began && o.outcome() == nil && !o.refusable() {
+			if !o.background && o.submitted < call.began && o.outcome() == nil && !o.refusable() {
 				fail("GS6: operation %d was lost although %s has synced", o.id, name(m.id))
 			}
 		}

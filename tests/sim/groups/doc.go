@@ -69,8 +69,7 @@
 //
 // TestDisks puts the replicas on three disks of each node, and changes those (disks.go). The disk of one
 // replica or of all hangs, may lose what it has not synced, and returns before or after its replicas have been
-// replaced. In the end each replica must be on its wanted disk, without leftovers. The mounts also use
-// router.SubmitOptions.Parallel.
+// replaced. In the end each replica must be on its wanted disk, without leftovers.
 //
 // # Formation
 //

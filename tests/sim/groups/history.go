@@ -51,11 +51,8 @@ type operation struct {
 	format     dataformat.Format // that its mount used
 
 	submitted, finished moment
-	// accepted is when the submitting call has returned. It is later than submitted for a parallel write, whose
-	// operation has no order with those in between.
-	accepted moment
-	effects  []*effect // more than one only if a crash has lost some
-	result   *effect   // as reported to the application, or nil
+	effects             []*effect // more than one only if a crash has lost some
+	result              *effect   // as reported to the application, or nil
 }
 
 // refusable reports whether a group may refuse the operation without an effect, because it does not

@@ -157,8 +157,6 @@ func (w *worker) act() {
 		return
 	}
 	switch n := w.rng.IntN(20); {
-	case n < 3 && w.s.severalDisks:
-		w.writeInParallel()
 	case n < 7:
 		w.write()
 	case n < 14:
@@ -234,32 +232,7 @@ func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pend
 	w.check(err, "Submit")
 	w.c.note(w.id, "submits operation %d to subgroup %d (background: %v)", o.id, sub, background)
 	o.submitted, w.operations = h.tick(), append(w.operations, o)
-	o.accepted = o.submitted
 	return pendingCall{o, call}
-}
-
-// writeInParallel writes to a file with the option Parallel. At times it does not wait for the end of that.
-func (w *worker) writeInParallel() {
-	h, sub := w.s.history, ids.Subgroup(1+w.rng.IntN(dataShards))
-	op, data := w.randomOperation(sub)
-	o := &operation{id: len(h.operations), mount: w.mount, sub: sub, op: op, data: data, submitted: h.tick()}
-	o.format = w.router.Format()
-	h.operations = append(h.operations, o)
-	patience := pick(w.rng, forever/2, forever/2, w.c.delay(w.s.roundTrip()+w.c.sync))
-	ctx, cancel := w.scheduler().WithTimeout(context.Background(), patience)
-	defer cancel()
-	w.c.note(w.id, "submits operation %d to subgroup %d in parallel", o.id, sub)
-	opts := router.SubmitOptions{Parallel: true}
-	call, err := w.router.Foreground().Submit(ctx, sub, slices.Concat(op, tag(o.id)), data, opts)
-	if err != nil && ctx.Err() != nil {
-		return
-	}
-	w.check(err, "parallel Submit")
-	o.accepted, w.operations = h.tick(), append(w.operations, o)
-	if w.rng.IntN(2) == 0 {
-		w.write()
-	}
-	w.finish(pendingCall{o, call})
 }
 
 func (w *worker) finish(c pendingCall) {

@@ -221,7 +221,7 @@ func (p peers) Members() []ids.NodeID         { return p.s.cfg.Members }
 func (p peers) Absent() []ids.NodeID          { return p.s.cfg.Absent }
 func (p peers) Silent(node ids.NodeID) bool   { return node == Other && p.s.OtherSilent.Load() }
 func (peers) PreferredShards() []ids.Subgroup { return nil }
-func (peers) SpareShards() [][]ids.Subgroup   { return nil }
+func (peers) RoomyShards() [][]ids.Subgroup   { return nil }
 
 func (peers) Capacity() shards.Capacity {
 	return shards.Capacity{Total: 1 << 40, Free: 1 << 39, FileFree: 1 << 39}

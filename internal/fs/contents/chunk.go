@@ -1,0 +1,243 @@
+package contents
+
+import (
+	"cmp"
+	"encoding/binary"
+	"time"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/footprint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+)
+
+// This file has the operations of the shard that stores a chunk. attach.go has those of the file's
+// home shard.
+
+const (
+	// MaxChunk is the largest size of a chunk, in bytes.
+	MaxChunk = 1 << 30
+	// ChunkTerm is how long after its opening a chunk can be written and attached.
+	ChunkTerm = 15 * time.Second
+	// MaxRanges is the largest number of ranges in one operation or request.
+	MaxRanges = 256
+)
+
+// A Chunk is a sequence of bytes that one shard stores for one file. The file is known from the
+// context. The zero value is no chunk.
+type Chunk struct {
+	Shard ids.Subgroup `cbor:"1,keyasint,omitempty"`
+	// Opened is the timestamp of the OpenChunk in the file's home shard. A counter would not do: it
+	// would go back when a group is rewound, and a later chunk could then pass for a lost one.
+	Opened hlc.Timestamp `cbor:"2,keyasint,omitempty"`
+}
+
+// Expires returns the last timestamp at which the chunk can be written or attached.
+func (c Chunk) Expires() hlc.Timestamp { return c.Opened + hlc.Timestamp(ChunkTerm) }
+
+// Generation returns the generation of the extents that hold the chunk's bytes.
+func (c Chunk) Generation() Generation { return chunkBit | Generation(c.Opened) }
+
+func (c Chunk) valid() bool {
+	return c.Shard != ids.Namespace && c.Opened > 0 && c.Opened < hlc.Latest-hlc.Timestamp(ChunkTerm)
+}
+
+func (c Chunk) append(b []byte) []byte {
+	return codec.AppendUvarints(b, uint64(c.Shard), uint64(c.Opened))
+}
+
+func (d *decoder) chunk() Chunk {
+	c := Chunk{Shard: d.shard(), Opened: hlc.Timestamp(d.size())}
+	d.Require(c.valid())
+	return c
+}
+
+// A ChunkRange is Len bytes at offset Off in a chunk.
+type ChunkRange struct {
+	Chunk Chunk `cbor:"1,keyasint,omitzero"`
+	Off   int64 `cbor:"2,keyasint,omitempty"`
+	Len   int64 `cbor:"3,keyasint,omitempty"`
+}
+
+// End returns the offset after the last byte.
+func (r ChunkRange) End() int64 { return r.Off + r.Len }
+
+func (r ChunkRange) valid() bool {
+	return r.Chunk.valid() && r.Off >= 0 && r.Len > 0 && r.Len <= MaxChunk && r.Off <= MaxChunk-r.Len
+}
+
+func (r ChunkRange) append(b []byte) []byte {
+	return codec.AppendUvarints(r.Chunk.append(b), uint64(r.Off), uint64(r.Len))
+}
+
+func (d *decoder) chunkRange() ChunkRange {
+	r := ChunkRange{Chunk: d.chunk(), Off: d.size(), Len: d.size()}
+	d.Require(r.valid())
+	return r
+}
+
+// A FileRange is a range of a chunk together with the file that the chunk belongs to.
+type FileRange struct {
+	Ino        ids.Ino `cbor:"1,keyasint,omitempty"`
+	ChunkRange `cbor:"2,keyasint,omitzero"`
+}
+
+func validRanges(ranges []FileRange) bool {
+	for _, r := range ranges {
+		if !r.valid() {
+			return false
+		}
+	}
+	return len(ranges) <= MaxRanges
+}
+
+func filesOf(ranges []FileRange) footprint.Set {
+	return footprint.Set{Hidden: footprint.InodesOf(ranges, func(r FileRange) ids.Ino { return r.Ino })}
+}
+
+// WriteChunk stores the log record's data at offset Off in a chunk. It must go to Chunk.Shard, and
+// the chunk's OpenChunk must be durable. No reader of the file sees the data until a write attaches
+// it. Result: none. Errors: Expired after Chunk.Expires, and Exists if the range has bytes already.
+type WriteChunk struct {
+	Ino   ids.Ino
+	Chunk Chunk
+	Off   int64
+}
+
+// Encode implements Op.
+func (o WriteChunk) Encode() []byte {
+	b := codec.AppendUvarints(make([]byte, 0, 32), uint64(codeWriteChunk), uint64(o.Ino))
+	return binary.AppendUvarint(o.Chunk.append(b), uint64(o.Off))
+}
+
+// Footprint implements Op.
+func (o WriteChunk) Footprint() footprint.Set { return footprint.Set{Hidden: []ids.Ino{o.Ino}} }
+
+// Since implements dataformat.Versioned.
+func (WriteChunk) Since() dataformat.Format { return dataformat.Striping }
+
+func (o WriteChunk) apply(c *change) (errs.Kind, []byte) {
+	r := ChunkRange{Chunk: o.Chunk, Off: o.Off, Len: int64(c.data.Len)}
+	if !r.valid() {
+		return errs.Invalid, nil
+	}
+	f := c.chunk(o.Ino, o.Chunk)
+	if kind := f.checkUnwritten(r); kind != errs.OK {
+		return kind, nil
+	}
+	f.putAll(Extent{
+		Ino: o.Ino, Generation: f.Generation, FileOff: r.Off, Len: r.Len,
+		LSN: c.data.LSN, Off: int64(c.data.Off), Origin: c.origin(chunkWriter(o.Ino, o.Chunk.Shard)), Sum: c.data.Sum,
+	})
+	f.save()
+	return errs.OK, nil
+}
+
+// A storedChunk is a chunk that is being modified. Its extents are like those of a file that has no
+// attribute record.
+type storedChunk struct{ file }
+
+func (c *change) chunk(ino ids.Ino, chunk Chunk) *storedChunk {
+	return &storedChunk{file{Attr: chunkAttr(chunk), c: c, ino: ino}}
+}
+
+// chunkAttr returns the attributes by which the functions for files find the extents of a chunk.
+func chunkAttr(c Chunk) Attr { return Attr{Size: MaxChunk, Extents: 1, Generation: c.Generation()} }
+
+// checkUnwritten returns why a range cannot be written (SP3), or errs.OK.
+func (f *storedChunk) checkUnwritten(r ChunkRange) errs.Kind {
+	if f.c.now > int64(r.Chunk.Expires()) {
+		return errs.Expired
+	}
+	kind := errs.OK
+	mapFile(f.c.w, f.ino, &f.Attr, r.Off, r.Len, func(p Piece) bool {
+		if !p.Hole {
+			kind = errs.Exists
+		}
+		return p.Hole
+	})
+	return kind
+}
+
+// save updates the usage of the shard.
+func (f *storedChunk) save() {
+	if f.Bytes != 0 {
+		n := loadCounters(f.c.w)
+		n.chunks += f.Bytes
+		f.c.w.Put(counterKey(), n.encode())
+	}
+}
+
+// PunchChunks deletes ranges of chunks that their files no longer use. It must go to the shard of
+// all those chunks, and stops after StepLimit extents. Result: the number of ranges that it has
+// finished; see DecodeLength. It fails with errs.Future unless all the chunks have expired, because a
+// WriteChunk could otherwise fill a range again.
+type PunchChunks struct {
+	Ranges []FileRange `cbor:"1,keyasint,omitempty"` // at most MaxRanges
+}
+
+// Encode implements Op.
+func (o PunchChunks) Encode() []byte { return encodeRare(codePunchChunks, o) }
+
+func (o PunchChunks) inRange() bool { return validRanges(o.Ranges) }
+
+// Footprint implements Op.
+func (o PunchChunks) Footprint() footprint.Set { return filesOf(o.Ranges) }
+
+// Since implements dataformat.Versioned.
+func (PunchChunks) Since() dataformat.Format { return dataformat.Striping }
+
+func (o PunchChunks) apply(c *change) (errs.Kind, []byte) {
+	for _, r := range o.Ranges {
+		if c.now <= int64(r.Chunk.Expires()) {
+			return errs.Future, nil
+		}
+	}
+	finished := 0
+	for _, r := range o.Ranges {
+		f := c.chunk(r.Ino, r.Chunk)
+		reached := f.unmap(r.Off, r.End(), StepLimit-c.removed)
+		f.save()
+		if reached < r.End() {
+			break
+		}
+		finished++
+	}
+	return errs.OK, encodeSize(int64(finished))
+}
+
+// ErrMissing, of kind errs.Lost, is the error of a read of chunk bytes that a shard does not have.
+var ErrMissing = errs.New(errs.Lost, "a part of the file was lost with the last replica of its group")
+
+// MapChunk calls fn for the consecutive pieces of a range until fn returns false. r is a state of the
+// chunk's shard, and Piece.FileOff is an offset in the chunk. A hole is not zeros, but bytes that
+// are missing.
+func MapChunk(r index.Reader, ino ids.Ino, span ChunkRange, fn func(Piece) bool) {
+	a := chunkAttr(span.Chunk)
+	mapFile(r, ino, &a, span.Off, span.Len, fn)
+}
+
+// ChunkRanges calls fn for the extents of the chunks of the files in [first, end), ordered by file,
+// chunk and offset, until fn returns false. r is a state of the shard sub.
+func ChunkRanges(r index.Reader, sub ids.Subgroup, first, end ids.Ino, fn func(FileRange) bool) {
+	r.Scan(ExtentKey(first, 0, 0), ExtentKey(end, 0, 0), func(k, v []byte) bool {
+		if len(k) != chunkKeySize {
+			return true
+		}
+		e := mustExtent(k, v)
+		chunk := Chunk{Shard: sub, Opened: hlc.Timestamp(e.Generation &^ chunkBit)}
+		return fn(FileRange{Ino: e.Ino, ChunkRange: ChunkRange{Chunk: chunk, Off: e.FileOff, Len: e.Len}})
+	})
+}
+
+// Compare orders ranges by file, chunk and offset.
+func (r FileRange) Compare(other FileRange) int {
+	return cmp.Or(
+		cmp.Compare(r.Ino, other.Ino),
+		cmp.Compare(r.Chunk.Opened, other.Chunk.Opened),
+		cmp.Compare(r.Off, other.Off),
+	)
+}

@@ -1,0 +1,123 @@
+package guard
+
+import (
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/shards/router"
+)
+
+// The bytes of a chunk are charged to a quota when a write attaches them. A modified client could
+// store bytes and never attach them. So the size of a chunk is reserved when the chunk is opened, and
+// the client can write only what it has reserved (GD11). A refusal costs an honest client nothing but
+// speed: it then sends its data to the home shard, where reservations do not count.
+
+var errUnknownChunk = errs.New(errs.Stale, "the file is not known to have a chunk with that range")
+
+type fileChunk struct {
+	ino   ids.Ino
+	chunk contents.Chunk
+}
+
+// openChunk checks an OpenChunk, and corrects its quota.
+func (c *check) openChunk(q router.Request, op contents.OpenChunk) ([]byte, error) {
+	if int(op.Shard) > c.cfg.Shards {
+		return nil, errWrongShard
+	}
+	inode, err := c.file(q.Sub, op.Ino)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.checkReservations(q.Sub, &inode, op.Size); err != nil {
+		return nil, err
+	}
+	op.Quota = inode.Quota
+	return op.Encode(), nil
+}
+
+// checkReservations fails with errs.OverQuota unless the quotas of a file have room for all their open
+// chunks, and for some more bytes. sub is a shard that is up.
+func (c *check) checkReservations(sub ids.Subgroup, inode *namespace.Inode, more int64) error {
+	if namespace.Refused(c.now.names, inode) {
+		return errs.OverQuota
+	}
+	for id, quota := range namespace.Enclosing(c.now.names, inode.Quota) {
+		if !limitsBytes(&quota) {
+			continue
+		}
+		rows, err := c.shard(c.ctx, sub)
+		if err != nil {
+			return err
+		}
+		tree := c.treeOf(id, &quota)
+		used := c.sumOverShards(sub, rows, func(r index.Reader) int64 { return chargedIn(r, tree) + reservedIn(r, tree) })
+		if used+more > allowedBytes(&quota) {
+			return errs.OverQuota
+		}
+	}
+	return nil
+}
+
+func reservedIn(rows index.Reader, quotas []ids.Quota) (sum int64) {
+	for _, id := range quotas {
+		sum += contents.Reserved(rows, id)
+	}
+	return sum
+}
+
+// writeChunk checks a WriteChunk.
+//
+// It checks the reservations again from time to time. A client could otherwise open many chunks at
+// once, all of which pass the check before the first one counts.
+func (c *check) writeChunk(q router.Request, op contents.WriteChunk) error {
+	if q.Sub != op.Chunk.Shard {
+		return errWrongShard
+	}
+	inode, err := c.file(ids.ShardOf(op.Ino, c.cfg.Shards), op.Ino)
+	if err != nil {
+		return err
+	}
+	size := int64(q.Size)
+	if err := c.requireRecorded(op, size); err != nil {
+		return err
+	}
+	if c.chunkCredit.update(inode.Quota, func(left int64) int64 { return max(left-size, -1) }) >= 0 {
+		return nil
+	}
+	err = c.checkReservations(q.Sub, &inode, 0)
+	if err == nil && c.ctx.ReadErr() == nil {
+		c.chunkCredit.put(inode.Quota, maxCredit)
+	}
+	return err
+}
+
+// requireRecorded fails unless the home shard knows of the range of a WriteChunk, so that the bytes are
+// deleted in the end (SP2 in package stripe). It does not wait for a home shard that is down, because the
+// client's other requests to the chunk's group would wait too.
+func (c *check) requireRecorded(op contents.WriteChunk, size int64) error {
+	key := fileChunk{op.Ino, op.Chunk}
+	if op.Off <= c.chunks.get(key)-size {
+		return nil
+	}
+	home := ids.ShardOf(op.Ino, c.cfg.Shards)
+	var end int64
+	err := vfs.Until(c.ctx, func() error { return vfs.CheckUp(c.cfg.State, home) }, func(ctx index.Scope) error {
+		// The state at the opening is final only once no crash can undo the OpenChunk.
+		if _, err := c.cfg.State.ReadAt(ctx, home, op.Chunk.Opened); err != nil {
+			return err
+		}
+		rows, err := c.shard(ctx, home)
+		if err == nil {
+			end = contents.UnattachedEnd(rows, op.Ino, op.Chunk)
+		}
+		return err
+	})
+	if err != nil || op.Off > end-size {
+		return errUnknownChunk
+	}
+	c.chunks.put(key, end)
+	return nil
+}

@@ -1,0 +1,129 @@
+package stripe
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"math"
+	"slices"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+	"dfs/shards/router"
+)
+
+// roundRanges bounds the ranges that one round of Collect frees.
+const roundRanges = 16 * contents.MaxRanges
+
+// A Collector frees the ranges of chunks that no file uses. It has no state, and any number of
+// collectors may work on a shard at the same time.
+type Collector struct {
+	Router    *router.Router       // of a node
+	Physical  func() hlc.Timestamp // the node's clock
+	Scheduler *tasks.Scheduler     // nil for the Go runtime
+}
+
+// Collect frees the unattached ranges of the files of a home shard, as far as their chunks have expired
+// and their groups are up. remaining reports whether the shard has further ranges. If not, the caller
+// need not call again until the shard changes.
+func (c Collector) Collect(ctx context.Context, home ids.Subgroup) (remaining bool, err error) {
+	for {
+		due, remaining, err := c.findDue(ctx, home, hlc.Latest, c.Physical())
+		if err != nil || len(due) == 0 {
+			return remaining || err != nil, err
+		}
+		freed, err := c.round(ctx, home)
+		if err != nil || freed == 0 {
+			return true, err
+		}
+	}
+}
+
+// findDue returns some ranges that are unattached at a timestamp, and whose chunks expire before now.
+// found reports whether there is any unattached range.
+func (c Collector) findDue(
+	ctx context.Context, home ids.Subgroup, at, now hlc.Timestamp,
+) (due []contents.FileRange, found bool, err error) {
+	err = index.Read(ctx, func(ctx index.Scope) error {
+		contents.Unattached(c.Router.At(ctx, home, at), 0, math.MaxUint64, func(r contents.FileRange) bool {
+			found = true
+			if r.Chunk.Expires() < now && !isDown(c.Router, r.Chunk.Shard) {
+				due = append(due, r)
+			}
+			return len(due) < roundRanges
+		})
+		return nil
+	})
+	return due, found, err
+}
+
+// round frees some ranges, and returns their number.
+//
+// A range may be deleted only if no crash and no later write can attach it again (SP1). So round first
+// makes an empty operation durable in the home shard, and takes the ranges as of that operation. What
+// has detached those ranges is then durable. And every later write has a later timestamp, even if a
+// clock goes back, so a chunk that has expired by then stays expired.
+func (c Collector) round(ctx context.Context, home ids.Subgroup) (freed int, err error) {
+	side := sideLanes{c.Router, c.Scheduler}
+	barrier, err := side.applyDurably(ctx, home, contents.ForgetRanges{}.Encode(), nil)
+	if err != nil {
+		return 0, err
+	}
+	due, _, err := c.findDue(ctx, home, barrier.Timestamp, barrier.Timestamp)
+	if err != nil {
+		return 0, err
+	}
+	punched, err := c.Punch(ctx, due)
+	for batch := range slices.Chunk(punched, contents.MaxRanges) {
+		if _, _, err := side.apply(ctx, home, contents.ForgetRanges{Ranges: batch}.Encode(), nil); err != nil {
+			return freed, err
+		}
+		freed += len(batch)
+	}
+	return freed, err
+}
+
+// Punch deletes ranges of expired chunks, and returns those whose deletion is durable. If a shard
+// fails, Punch goes on with the other shards, and also returns the error.
+func (c Collector) Punch(ctx context.Context, ranges []contents.FileRange) (punched []contents.FileRange, err error) {
+	byShard := map[ids.Subgroup][]contents.FileRange{}
+	for _, r := range ranges {
+		byShard[r.Chunk.Shard] = append(byShard[r.Chunk.Shard], r)
+	}
+	for _, sub := range slices.Sorted(maps.Keys(byShard)) {
+		failure := c.punchIn(ctx, sub, byShard[sub])
+		if failure == nil {
+			punched = append(punched, byShard[sub]...)
+		}
+		err = cmp.Or(err, failure)
+	}
+	return punched, err
+}
+
+// punchIn is Punch for one shard.
+func (c Collector) punchIn(ctx context.Context, sub ids.Subgroup, ranges []contents.FileRange) error {
+	var calls []*router.Call
+	for len(ranges) > 0 {
+		op := contents.PunchChunks{Ranges: ranges[:min(len(ranges), contents.MaxRanges)]}
+		call, result, err := sideLanes{c.Router, c.Scheduler}.apply(ctx, sub, op.Encode(), nil)
+		if err != nil {
+			return err
+		}
+		finished, err := contents.DecodeLength(result.Body)
+		if err != nil {
+			return err
+		}
+		ranges = ranges[finished:]
+		calls = append(calls, call)
+	}
+	// A crash may undo one of the operations and keep a later one, so each must be confirmed (SP2).
+	for _, call := range calls {
+		if err := call.Sync(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}

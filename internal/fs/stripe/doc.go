@@ -1,0 +1,62 @@
+// Package stripe spreads the bytes of a large file over several groups, so that the file can be larger
+// and faster than one disk.
+//
+// A file's inode number selects its home shard, which has the file's size, times and extents. Every
+// change of the file is one operation of the home shard, so appends, truncations and history have one
+// order however the bytes are spread. Only the bytes go elsewhere: into chunks, which any shard can
+// store. A remote extent in the home shard refers to a range of a chunk. Package contents has the
+// rows and the operations, and this package has the three parties that use them.
+//
+// # Writing
+//
+// A Writer turns a large write into three operations:
+//
+//	mount                 home shard              the chunk's shard
+//	  |-- OpenChunk, sync -->|                           |      once for many writes
+//	  |-- WriteChunk, sync ----------------------------->|      several groups at once
+//	  |-- the write, with an Attachment -->|             |      in the order of the calls
+//
+// No reader can see a chunk's bytes before they are attached. So WriteChunk need not follow anything
+// that the mount has done, and goes through a side lane of the router. Only the last step takes the
+// write's place in the foreground lane.
+//
+// The Writer keeps the data until the last step has succeeded. If a group is full or down, the Writer
+// stores the data in another group, and as the last resort sends it to the home shard as an ordinary
+// write.
+//
+// # Reading
+//
+// A Reader asks the home shard for the layout of a range, and then the chunks' shards for the bytes.
+// Attached bytes never change (SP3), so any state of a chunk's shard that has the bytes is as good as any
+// other, and the read needs no barrier there. A missing range of a chunk is never taken for a hole.
+//
+// # Freeing
+//
+// The home shard records each range of a chunk that no extent refers to. Such an unattached range is
+// either the part of a chunk that its writer has not used, or has been overwritten, truncated or
+// deleted. Collect deletes the range in the chunk's shard, and then the record. The deleted rows are
+// ordinary history under the file's inode number, so each replica applies retention, snapshots and
+// budgets to them without asking the home shard.
+//
+// A chunk can be written and attached only for contents.ChunkTerm after its opening, by the timestamps
+// of the operations. Collect leaves a chunk alone until then. Nobody thus has to find out whether the
+// writer is dead: a late WriteChunk cannot leave bytes behind, and a late write cannot attach bytes that
+// are gone. A writer that was merely slow gets errs.Expired, and stores its data again.
+//
+// # Concurrency
+//
+// The package starts goroutines and blocks only through its Scheduler and the router, so a simulator
+// can run it.
+//
+// # Invariants
+//
+// SP1 and SP2 hold unless a group is rewound, which loses even durable operations.
+//
+//	SP1  If a remote extent is visible at a timestamp, the chunk's shard has its bytes at that
+//	     timestamp, after any crash.
+//	SP2  Each byte that a shard stores in a chunk belongs to a remote extent or to an unattached range
+//	     of the file's home shard.
+//	SP3  A byte of a chunk is written at most once.
+//	SP4  The operations that a Writer is given take effect in order, as those of the foreground lane
+//	     do (RT1 and RT2 in package router).
+package stripe

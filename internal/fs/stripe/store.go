@@ -1,0 +1,170 @@
+package stripe
+
+import (
+	"context"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+	"dfs/shards"
+	"dfs/shards/router"
+)
+
+const (
+	// chunkUse is how long a Writer adds data to a chunk. The rest of the chunk's term is for the last of
+	// that data to become durable and to be attached.
+	chunkUse = contents.ChunkTerm / 3
+	// maxAttempts is how often a Writer tries to store a write in a chunk, before it sends the data to
+	// the home shard.
+	maxAttempts = 3
+	// refusalPause is how long a file gets no chunk after its home shard or its quota has refused one.
+	refusalPause = time.Second
+	// downAfter is the outage from which a group counts as down.
+	downAfter = time.Second
+)
+
+// A chunk is a chunk that a Writer has opened or is opening.
+type chunk struct {
+	size   int64
+	began  time.Duration
+	opened chan struct{}  // closed once id or err is set
+	id     contents.Chunk // its Shard is known from the start
+	err    error
+
+	// These are guarded by Writer.mu.
+	used   int64
+	failed bool
+}
+
+// storeLocked begins an attempt to store the data of a write in a chunk. If no further attempt is
+// worth making, it leaves the data to go to the home shard.
+func (w *Writer) storeLocked(next *write) {
+	next.stored = contents.ChunkRange{}
+	next.storing = false
+	next.attempts++
+	if next.attempts > maxAttempts || w.router.Err() != nil {
+		return
+	}
+	to, ok := w.chooseTarget(next)
+	if !ok {
+		return
+	}
+	c, off := w.allocateLocked(next, to)
+	next.storing = true
+	w.cfg.Scheduler.Go(func() {
+		err := w.writeChunk(next, c, off)
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		defer w.changed.Broadcast()
+		if err == nil {
+			next.stored = contents.ChunkRange{Chunk: c.id, Off: off, Len: int64(len(next.data))}
+			next.storing = false
+			return
+		}
+		c.failed = true
+		switch {
+		case c.err != nil || errs.KindOf(err) == errs.OverQuota: // another group would not help
+			next.attempts = maxAttempts
+			next.stream.refusedUntil = w.cfg.Scheduler.Now() + refusalPause
+		case errs.KindOf(err) != errs.Expired:
+			next.avoided = to.group
+		}
+		w.storeLocked(next)
+	})
+}
+
+// allocateLocked returns a place for the data of a write. It begins to open a chunk if the file has
+// none with room in the group.
+func (w *Writer) allocateLocked(next *write, to target) (_ *chunk, off int64) {
+	s := next.stream
+	length := int64(len(next.data))
+	now := w.cfg.Scheduler.Now()
+	c := s.chunks[to.group]
+	if c == nil || c.failed || c.used+length > c.size || now-c.began > chunkUse {
+		size := max(w.cfg.Geometry.MinChunk, length)
+		if c != nil && !c.failed {
+			size = max(size, min(2*c.used, w.cfg.Geometry.MaxChunk))
+		}
+		c = &chunk{size: size, began: now, opened: make(chan struct{}), id: contents.Chunk{Shard: to.shard}}
+		s.chunks[to.group] = c
+		op := contents.OpenChunk{Ino: s.ino, Shard: to.shard, Size: size, Quota: s.quota}
+		w.cfg.Scheduler.Go(func() { w.openChunk(next.home, c, op) })
+	}
+	off = c.used
+	c.used += length
+	return c, off
+}
+
+// openChunk makes the home shard record a chunk. The record must be durable before the chunk gets any
+// bytes: if a crash undid the record, nothing would ever delete those bytes (SP2).
+func (w *Writer) openChunk(home ids.Subgroup, c *chunk, op contents.OpenChunk) {
+	defer close(c.opened)
+	result, err := w.side().applyDurably(context.Background(), home, op.Encode(), nil)
+	c.id.Opened = result.Timestamp
+	c.err = err
+}
+
+// writeChunk returns once the data of a write is durable in a chunk (SP1).
+func (w *Writer) writeChunk(next *write, c *chunk, off int64) error {
+	ctx := context.Background()
+	_ = w.cfg.Scheduler.Wait(ctx, c.opened) // cannot fail
+	if c.err != nil {
+		return c.err
+	}
+	op := contents.WriteChunk{Ino: next.stream.ino, Chunk: c.id, Off: off}
+	_, err := w.side().applyDurably(ctx, c.id.Shard, op.Encode(), next.data)
+	return err
+}
+
+func (w *Writer) side() sideLanes { return sideLanes{w.router, w.cfg.Scheduler} }
+
+func isDown(r *router.Router, sub ids.Subgroup) bool {
+	outage, err := r.Outage(sub)
+	return outage >= downAfter || err != nil
+}
+
+// sideLanes submits the operations that no program can see, and that need not follow any other.
+type sideLanes struct {
+	router    *router.Router
+	scheduler *tasks.Scheduler
+}
+
+// apply submits an operation and waits for its success. It fails soon if the group is down. The
+// operation may take effect even after an error.
+func (s sideLanes) apply(ctx context.Context, sub ids.Subgroup, op, data []byte) (*router.Call, shards.Result, error) {
+	call, err := s.submit(ctx, sub, op, data)
+	if err != nil {
+		return nil, shards.Result{}, err
+	}
+	result, err := call.Wait(ctx)
+	if err == nil && result.Kind != errs.OK {
+		err = result.Kind
+	}
+	return call, result, err
+}
+
+func (s sideLanes) submit(ctx context.Context, sub ids.Subgroup, op, data []byte) (*router.Call, error) {
+	for !isDown(s.router, sub) {
+		limited, cancel := s.scheduler.WithTimeout(ctx, downAfter)
+		call, err := s.router.SideLane(sub).Submit(limited, sub, op, data, router.SubmitOptions{Optional: true})
+		cancel()
+		if errs.KindOf(err) != errs.Interrupted || ctx.Err() != nil {
+			return call, err
+		}
+	}
+	return nil, errs.New(errs.Unavailable, "the group of shard %d is down", sub)
+}
+
+// applyDurably is like apply, and also waits until the operation is durable. It gives up after the
+// term of a chunk.
+func (s sideLanes) applyDurably(ctx context.Context, sub ids.Subgroup, op, data []byte) (shards.Result, error) {
+	ctx, cancel := s.scheduler.WithTimeout(ctx, contents.ChunkTerm)
+	defer cancel()
+	call, result, err := s.apply(ctx, sub, op, data)
+	if err != nil {
+		return result, err
+	}
+	return result, call.Sync(ctx)
+}
