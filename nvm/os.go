@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -22,6 +23,12 @@ const maxParts = 1024
 // largest free blocks are the ones that the host has reclaimed, which makes writes of 2 MiB and
 // more ten times as expensive.
 const maxWriteBytes = 512 << 10
+
+// UncachedBytes is the size from which a write to a regular file leaves no pages in the kernel's
+// cache, if the filesystem has kernel.UncachedWrites. A stream then reuses a few pages instead of
+// claiming ever new ones, and its writeback starts at once instead of at the next Persist. The price
+// is that the first read of such data needs the disk.
+const UncachedBytes = 512 << 10
 
 // osDir implements Dir with a directory of regular files.
 type osDir struct {
@@ -86,7 +93,7 @@ func (d *osDir) Create(name string, size int64) (File, error) {
 		_ = os.Remove(path)
 		return nil, wrapOSError(err, "reserve space for", path)
 	}
-	return &osFile{File: f, info: info, size: size, sync: d.sync, writable: true}, nil
+	return &osFile{File: f, info: info, size: size, sync: d.sync, pwritev2: unix.Pwritev2, writable: true}, nil
 }
 
 // reserve extends f to size bytes and allocates its blocks if the filesystem supports that.
@@ -148,7 +155,9 @@ func (d *osDir) open(name string, flag int, size int64) (*osFile, error) {
 		_ = f.Close()
 		return nil, wrapOSError(err, "open", path)
 	}
-	return &osFile{File: f, info: info, size: max(info.Size(), size), sync: d.sync, writable: flag == os.O_RDWR}, nil
+	return &osFile{
+		File: f, info: info, size: max(info.Size(), size), sync: d.sync, pwritev2: unix.Pwritev2, writable: flag == os.O_RDWR,
+	}, nil
 }
 
 func (d *osDir) List() ([]Entry, error) {
@@ -214,8 +223,11 @@ type osFile struct {
 	size int64
 	sync func(fd int) error
 
+	pwritev2 func(fd int, parts [][]byte, off int64, flags int) (int, error) // replaced in tests
+
 	writable   bool
 	prefetcher prefetcher
+	cachesAll  atomic.Bool // the kernel or the filesystem lacks kernel.UncachedWrites
 }
 
 func (f *osFile) String() string { return f.Name() }
@@ -232,13 +244,19 @@ func (f *osFile) ReadAt(p []byte, off int64) (int, error) {
 }
 
 func (f *osFile) WriteAt(off int64, parts ...[]byte) error {
-	if n := totalLen(parts); off < 0 || off+n > f.size {
+	size := totalLen(parts)
+	if off < 0 || off+size > f.size {
 		return errs.New(errs.Invalid, "write %s: %d bytes at offset %d do not fit the file size %d",
-			f.Name(), n, off, f.size)
+			f.Name(), size, off, f.size)
+	}
+	// The last page stays cached. The next append would otherwise have to read that page from the disk.
+	uncachedEnd := off
+	if size >= UncachedBytes {
+		uncachedEnd = (off + size) &^ int64(os.Getpagesize()-1)
 	}
 	err := withFD(f.File, func(fd int) error {
 		for len(parts) > 0 {
-			n, err := unix.Pwritev(fd, nextBatch(parts), off)
+			n, err := f.write(fd, nextBatch(parts), off, uncachedEnd)
 			if err != nil {
 				return err
 			}
@@ -253,6 +271,29 @@ func (f *osFile) WriteAt(off int64, parts ...[]byte) error {
 	return nil
 }
 
+// write is like pwritev(2), and may write fewer bytes too. It caches no pages before uncachedEnd.
+func (f *osFile) write(fd int, parts [][]byte, off, uncachedEnd int64) (int, error) {
+	if off < uncachedEnd && !f.cachesAll.Load() {
+		n, err := f.pwritev2(fd, take(parts, int(uncachedEnd-off)), off, unix.RWF_DONTCACHE)
+		if !errors.Is(err, unix.EOPNOTSUPP) {
+			return n, err
+		}
+		f.cachesAll.Store(true)
+	}
+	return f.pwritev2(fd, parts, off, 0)
+}
+
+// take returns the first n bytes of parts, or all of them.
+func take(parts [][]byte, n int) [][]byte {
+	for i, p := range parts {
+		if len(p) > n {
+			return append(parts[:i:i], p[:n])
+		}
+		n -= len(p)
+	}
+	return parts
+}
+
 // nextBatch returns the prefix of parts for one pwritev: at most maxParts buffers and about
 // maxWriteBytes bytes.
 func nextBatch(parts [][]byte) [][]byte {
@@ -263,9 +304,8 @@ func nextBatch(parts [][]byte) [][]byte {
 		}
 		size += len(p)
 		if size > maxWriteBytes {
-			if over := size - maxWriteBytes; over > maxWriteBytes/4 {
-				last := p[: len(p)-over : len(p)-over]
-				return append(parts[:i:i], last)
+			if size-maxWriteBytes > maxWriteBytes/4 {
+				return take(parts, maxWriteBytes)
 			}
 			return parts[:i+1]
 		}

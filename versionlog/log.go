@@ -162,7 +162,7 @@ func (l *Log) fail(err error) error {
 // past the end. The first write to a preallocated block changes file system metadata, which a sync
 // must also wait for. Syncing a block that was already zero-filled takes a single disk write.
 const (
-	zeroAhead       = 256 << 10
+	zeroAhead       = nvm.UncachedBytes / 2 // an append must find the zeros in the page cache
 	smallSyncBytes  = 64 << 10
 	smallSyncStreak = 4
 )

@@ -33,10 +33,11 @@ var (
 	ExitStatus   = Feature{"exit-status", "6.15",
 		"a program that ignores an error can hide a lost call from its script, so prove a copy with sync DIR; " +
 			"to prevent that needs Linux 6.15, or root with CAP_NET_ADMIN outside of a container"}
-	WriteInPlace = Feature{"write-in-place", "6.16", ""}
-	DropNames    = Feature{"drop-names", "6.16", ""}
-	LongListings = Feature{"long-listings", "6.16", ""}
-	Prune        = Feature{"prune", "6.18",
+	WriteInPlace   = Feature{"write-in-place", "6.16", ""}
+	DropNames      = Feature{"drop-names", "6.16", ""}
+	LongListings   = Feature{"long-listings", "6.16", ""}
+	UncachedWrites = Feature{"uncached-writes", "6.17", ""}
+	Prune          = Feature{"prune", "6.18",
 		"the memory limit does not bound the number of cached files; that needs Linux 6.18"}
 	Sync = Feature{"sync", "6.18",
 		"sync and sync -f do nothing on this mount, so use sync DIR; they need root, Linux 6.18 and a loop device"}
@@ -45,5 +46,5 @@ var (
 // Features lists all features, oldest first.
 var Features = []Feature{
 	Baseline, ExpireNames, MountBeneath, MapAppends, BirthTime, NoAppend, Resend, Abort, ThreadPidfd, ChrootMounts,
-	Idmap, ReadIdmap, ExitStatus, WriteInPlace, DropNames, LongListings, Prune, Sync,
+	Idmap, ReadIdmap, ExitStatus, WriteInPlace, DropNames, LongListings, UncachedWrites, Prune, Sync,
 }
