@@ -9,9 +9,11 @@ import (
 )
 
 const (
-	// encryptBytes is how much of a batch is encrypted for one system call. Flush itself sends a batch up to
-	// this size. A larger one is worth waking the writer goroutine, which encrypts in parallel.
-	encryptBytes = 64 << 10
+	// flushBytes is the largest batch that Flush itself sends. A larger one is worth waking the writer
+	// goroutine, which encrypts in parallel.
+	flushBytes = 64 << 10
+	// encryptBytes is how much of a batch is encrypted for one system call.
+	encryptBytes = 256 << 10
 	// readBudget is how much a poller reads from one secured connection before it turns to the others.
 	readBudget = 256 << 10
 )
@@ -81,7 +83,7 @@ func newSecured(tls net.Conn, w *wire, s *socket) *secured {
 
 // write is like socket.write. It reports whether all of b has reached the socket.
 func (s *secured) write(b *batch, wait bool) (done bool, err error) {
-	if !wait && b.size > encryptBytes {
+	if !wait && b.size > flushBytes {
 		return false, nil
 	}
 	for {
