@@ -70,7 +70,7 @@ func TestRestoreCopiesBetweenGroups(t *testing.T) {
 	want, at := m.sh(t, summary), m.moment(t)
 	m.sh(t, "cd d; umask 0; for f in a b c d; do seq 100000 >$f; done")
 	m.store.FailWith(func(sub ids.Subgroup, op []byte) errs.Kind {
-		if _, isClone := contents.DecodeCloneFrom(op); sub != ids.Namespace && isClone {
+		if _, _, isClone := contents.SourceOf(op); sub != ids.Namespace && isClone {
 			return errs.CrossDevice
 		}
 		return errs.OK

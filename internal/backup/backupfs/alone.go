@@ -8,6 +8,7 @@ import (
 	"dfs/internal/fs/lease"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -35,6 +36,10 @@ func (alone) CanReadLatest(...ids.Subgroup) bool         { return true }
 func (alone) LeaseRemaining(ids.Subgroup) time.Duration  { return time.Hour }
 func (alone) OnAcknowledge(func(ids.Subgroup, []byte))   {}
 func (alone) DeliverEagerly() func()                     { return func() {} }
+
+func (alone) PrepareClone(context.Context, index.Reader, contents.Clone, contents.Source) ([]contents.ChunkCopy, error) {
+	return nil, errs.ReadOnly
+}
 
 func (alone) Publish()                                                   {}
 func (alone) HasDiskSpace(ids.Subgroup) bool                             { return true }

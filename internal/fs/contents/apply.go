@@ -16,11 +16,14 @@ import (
 // and Defragment use it. Apart from log positions, Apply is deterministic (O1). On any kind other than
 // errs.OK, the state is unchanged (O5) and the result is nil.
 func Apply(f dataformat.Format, w index.Writer, now hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte) {
+	return newChange(f, w, now, data).apply(op)
+}
+
+func (c *change) apply(op []byte) (errs.Kind, []byte) {
 	o, author, err := decode(op)
 	if err != nil {
 		return errs.Invalid, nil
 	}
-	c := newChange(f, w, now, data)
 	c.begins = Begins(op)
 	c.author = author
 	if a := AttachmentOf(o); a.Len > 0 {
@@ -282,10 +285,7 @@ func (o Allocate) apply(c *change) (errs.Kind, []byte) {
 }
 
 func (o Clone) apply(c *change) (errs.Kind, []byte) {
-	source := c.source
-	if o.From == (Source{}) {
-		source = c.w
-	}
+	source := c.sourceOf(o.From)
 	switch {
 	case source == nil:
 		return errs.CrossDevice, nil
@@ -299,20 +299,23 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 		return errs.IO, nil
 	}
 	var pieces []Piece
-	var copied int64
-	mapped := mapFile(source, o.Src, &src, o.SrcOff, o.Len, func(p Piece) bool {
-		if p.IsRemote() {
-			return false
-		}
+	mapFile(source, o.Src, &src, o.SrcOff, o.Len, func(p Piece) bool {
 		pieces = append(pieces, p)
-		copied += p.Len
 		return len(pieces) < MaxPieces
 	})
-	if copied == 0 && mapped > 0 {
-		return errs.CrossDevice, nil
-	}
-	if copied == 0 {
+	if len(pieces) == 0 {
 		return errs.OK, encodeSize(0)
+	}
+	var copied int64
+	for i := range pieces {
+		if pieces[i].IsRemote() && !o.translate(c.w, c.now, &pieces[i]) {
+			pieces = pieces[:i]
+			break
+		}
+		copied += pieces[i].Len
+	}
+	if copied == 0 || !areDisjoint(pieces) {
+		return errs.CrossDevice, nil
 	}
 	f := c.file(o.Dst)
 	if f.Lost {
@@ -323,10 +326,12 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 	f.Remapped = c.now
 	for _, p := range pieces {
 		if left := o.SrcOff + copied - p.FileOff; !p.Hole && left > 0 {
-			f.put(Extent{
-				Ino: f.ino, Generation: f.Generation, FileOff: o.DstOff + p.FileOff - o.SrcOff, Len: p.Len,
-				LSN: p.LSN, Off: p.Off, Origin: p.Origin, Sum: p.Sum,
-			}.first(left))
+			e := f.extentOf(p, o.DstOff+p.FileOff-o.SrcOff).first(left)
+			f.put(e)
+			if e.IsRemote() {
+				c.remote += e.Len
+				c.claim(FileRange{f.ino, e.Remote()})
+			}
 		}
 	}
 	f.Size = max(f.Size, o.DstOff+copied)

@@ -20,7 +20,7 @@ func TakesAuthor(op []byte) bool {
 	switch code(op[0]) &^ (flagBegin | flagQuota) {
 	case codeWrite, codeWriteMany, codeAppend, codeTruncate, codeSetTimes, codePunchHole, codeZeroRange, codeAllocate,
 		codeClone, codeCloneFrom, codeTruncateStep, codeFill, codeBufferedWrite, codeBufferedWriteMany, codeClosingWrite,
-		codeAttach:
+		codeAttach, codeCloneChunks:
 		return true
 	}
 	return false

@@ -20,7 +20,7 @@ type change struct {
 	w      index.Writer
 	now    int64
 	data   DataRef
-	source index.Reader // the state that Clone.From names; see ApplyFrom
+	source index.Reader // the state that a Source names; see ApplyFrom
 	author ids.Author
 	begins bool // the operation was marked by Begin
 
@@ -178,6 +178,14 @@ func (f *file) put(e Extent) {
 	f.c.w.Add(e.Key(), e.Encode())
 	f.Bytes += e.Len
 	f.Extents++
+}
+
+// extentOf returns an extent of the file that has the data of a piece at offset off.
+func (f *file) extentOf(p Piece, off int64) Extent {
+	return Extent{
+		Ino: f.ino, Generation: f.Generation, FileOff: off, Len: p.Len,
+		LSN: p.LSN, Off: p.Off, Origin: p.Origin, Sum: p.Sum, Chunk: p.Chunk,
+	}
 }
 
 // putAll is like put for data of any length.

@@ -233,11 +233,12 @@ func ChunkRanges(r index.Reader, sub ids.Subgroup, first, end ids.Ino, fn func(F
 	})
 }
 
+// Compare orders the ranges of one file by chunk and offset.
+func (r ChunkRange) Compare(other ChunkRange) int {
+	return cmp.Or(cmp.Compare(r.Chunk.Opened, other.Chunk.Opened), cmp.Compare(r.Off, other.Off))
+}
+
 // Compare orders ranges by file, chunk and offset.
 func (r FileRange) Compare(other FileRange) int {
-	return cmp.Or(
-		cmp.Compare(r.Ino, other.Ino),
-		cmp.Compare(r.Chunk.Opened, other.Chunk.Opened),
-		cmp.Compare(r.Off, other.Off),
-	)
+	return cmp.Or(cmp.Compare(r.Ino, other.Ino), r.ChunkRange.Compare(other.ChunkRange))
 }

@@ -41,6 +41,8 @@ var ops = []Op{
 	Defragment{Ino: 2, Off: MaxSize, Extents: MaxUnmap, AsOf: 5},
 	WriteMany{Ino: 2, Parts: []Part{{Off: MaxSize, Len: 1}, {Off: 3, Len: MaxSize}}, Quota: 4},
 	OpenChunk{Ino: 2, Shard: 3, Size: MaxChunk, Quota: 4},
+	CopyChunks{Src: 2, Ranges: []ChunkRange{someRange}, To: FileRange{3, someRange}, From: Source{6, 4, 5}},
+	Clone{Src: 2, Dst: 4, Len: 6, Quota: 7, From: Source{Shard: 8}, Copies: []ChunkCopy{{someRange, someRange}}},
 	WriteChunk{Ino: 2, Chunk: someRange.Chunk, Off: 3},
 	PunchChunks{Ranges: []FileRange{{2, someRange}}},
 	ForgetRanges{Ranges: []FileRange{{2, someRange}}},

@@ -78,6 +78,8 @@ func decodeRare(b []byte) (Op, error) {
 		return decodeFields[Charge](b[1:])
 	case codePunchChunks:
 		return decodeFields[PunchChunks](b[1:])
+	case codeCopyChunks:
+		return decodeFields[CopyChunks](b[1:])
 	case codeForgetRanges:
 		return decodeFields[ForgetRanges](b[1:])
 	}
@@ -123,7 +125,9 @@ func (d *decoder) op() Op {
 	case codeClone:
 		return Clone{Src: d.ino(), SrcOff: d.size(), Dst: d.ino(), DstOff: d.size(), Len: d.size(), Quota: d.quota()}
 	case codeCloneFrom:
-		return d.cloneFrom()
+		return d.cloneFrom(false)
+	case codeCloneChunks:
+		return d.cloneFrom(true)
 	case codeTouch:
 		return Touch{Files: codec.List(d.Count(MaxBatch), d.access)}
 	case codeClosed:

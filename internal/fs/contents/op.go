@@ -59,6 +59,8 @@ const (
 	codeWriteChunk   code = 25
 	codePunchChunks  code = 26
 	codeForgetRanges code = 27
+	codeCopyChunks   code = 28
+	codeCloneChunks  code = 29 // Clone with a Source and Copies
 
 	flagBegin  code = 0x80 // set by Begin
 	flagQuota  code = 0x40 // the operation ends with a quota
@@ -80,7 +82,7 @@ func Begins(op []byte) bool { return len(op) > 0 && code(op[0])&flagBegin != 0 }
 func Optional(encoded []byte) bool {
 	op, _ := Decode(encoded)
 	switch op := op.(type) {
-	case SetTimes, Touch, Allocate, Clone, PunchHole, ZeroRange, Fill, OpenChunk:
+	case SetTimes, Touch, Allocate, Clone, PunchHole, ZeroRange, Fill, OpenChunk, CopyChunks:
 		return true
 	case Truncate:
 		return op.Size > 0
@@ -241,6 +243,9 @@ type Allocate struct {
 // Clone copies a range from Src to Dst by sharing the data in the log (a reflink). It stops at the
 // end of Src, after copying MaxPieces extents, or after deleting MaxUnmap extents of Dst. Ranges
 // within one current file must not overlap. Result: the number of bytes copied; see DecodeLength.
+//
+// Clone also stops at a remote extent for which Copies has no range that can be attached. If it has
+// copied nothing by then, it fails with errs.CrossDevice.
 type Clone struct {
 	Src    ids.Ino
 	SrcOff int64
@@ -249,6 +254,8 @@ type Clone struct {
 	Len    int64
 	Quota  ids.Quota // as in Write, for Dst
 	From   Source    // zero for the current contents of a file in Dst's shard
+	// Copies requires From. It has at most MaxCopies elements, ordered by their From.
+	Copies []ChunkCopy
 }
 
 // Charge moves the usage of files to another quota. It skips files without data, whose next write
@@ -367,6 +374,13 @@ func (o Clone) Encode() []byte {
 	if o.From != (Source{}) {
 		b[0] = byte(codeCloneFrom)
 		b = codec.AppendUvarints(b, uint64(o.From.Shard), uint64(o.From.At), uint64(o.From.Checked))
+	}
+	if len(o.Copies) > 0 {
+		b[0] = byte(codeCloneChunks)
+		b = binary.AppendUvarint(b, uint64(len(o.Copies)))
+		for _, c := range o.Copies {
+			b = c.To.append(c.From.append(b))
+		}
 	}
 	return appendQuota(b, o.Quota)
 }

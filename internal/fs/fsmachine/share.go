@@ -16,8 +16,8 @@ func (Machine) Source(sub ids.Subgroup, op []byte) (statemachine.Source, bool) {
 	if sub == ids.Namespace {
 		return statemachine.Source{}, false
 	}
-	clone, ok := contents.DecodeCloneFrom(op)
-	return statemachine.Source{Sub: clone.From.Shard, At: clone.From.At, Checked: clone.From.Checked}, ok
+	from, _, ok := contents.SourceOf(op)
+	return statemachine.Source{Sub: from.Shard, At: from.At, Checked: from.Checked}, ok
 }
 
 // Share executes such a copy. It fails with errs.Stale unless the source is current, or past and
@@ -25,9 +25,9 @@ func (Machine) Source(sub ids.Subgroup, op []byte) (statemachine.Source, bool) {
 func (Machine) Share(
 	f dataformat.Format, w index.Writer, at hlc.Timestamp, op []byte, source, names index.Reader,
 ) (errs.Kind, []byte) {
-	clone, _ := contents.DecodeCloneFrom(op)
-	then := clone.From.At
-	if then >= at || then != 0 && names != nil && !retain.RulesOf(names).Readable(clone.Src, then, retain.Contents) {
+	from, src, _ := contents.SourceOf(op)
+	then := from.At
+	if then >= at || then != 0 && names != nil && !retain.RulesOf(names).Readable(src, then, retain.Contents) {
 		return errs.Stale, nil
 	}
 	return contents.ApplyFrom(f, w, at, op, source)

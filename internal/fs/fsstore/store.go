@@ -1,6 +1,7 @@
 package fsstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -53,6 +54,8 @@ type Config struct {
 	Journal     *os.File     // from OpenJournal; one Store at a time uses it; nil in tests
 	Logger      *slog.Logger // may be nil
 
+	// Geometry is zero except in tests; see also TinyChunksEnv.
+	Geometry stripe.Geometry
 	// Monotonic is the clock of the leases; default sched.SinceBoot.
 	Monotonic func() time.Duration
 }
@@ -88,7 +91,9 @@ func New(cfg Config) *Store {
 		Shards: cfg.Shards, Disabled: cfg.NoLeases, Monotonic: cfg.Monotonic, Logger: cfg.Logger,
 		WriteBack: cfg.WriteBack, Physical: s.Physical,
 	})
-	s.writer = stripe.NewWriter(stripe.Config{Router: cfg.Router, Roomy: cfg.Cluster.RoomyShards, Geometry: geometry()})
+	s.writer = stripe.NewWriter(stripe.Config{
+		Router: cfg.Router, Roomy: cfg.Cluster.RoomyShards, Geometry: cmp.Or(cfg.Geometry, defaultGeometry()),
+	})
 	s.reader = stripe.NewReader(cfg.Router, vfs.WillWait)
 	s.openLosses()
 	s.Watch(s.leases.OnApply)
@@ -104,7 +109,7 @@ func New(cfg Config) *Store {
 // TinyChunksEnv is the environment variable by which a test makes a process stripe even small files.
 const TinyChunksEnv = "DFS_TEST_TINY_CHUNKS"
 
-func geometry() stripe.Geometry {
+func defaultGeometry() stripe.Geometry {
 	if os.Getenv(TinyChunksEnv) != "" {
 		return stripe.TinyGeometry
 	}

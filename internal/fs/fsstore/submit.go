@@ -124,6 +124,16 @@ func (s *Store) submitNow(
 	return wrap(s.submitForeground(ctx, sub, op, data, opts, routing))
 }
 
+// PrepareClone implements vfs.Writer.
+func (s *Store) PrepareClone(
+	ctx context.Context, rows index.Reader, op contents.Clone, past contents.Source,
+) ([]contents.ChunkCopy, error) {
+	if err := s.leases.Drain(ctx); err != nil { // a gateway must know the destination's inode
+		return nil, err
+	}
+	return s.writer.PrepareClone(ctx, rows, op, past)
+}
+
 // Sync implements vfs.Writer.
 func (s *Store) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 	if err := s.leases.Drain(ctx); err != nil {

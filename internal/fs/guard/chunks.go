@@ -68,54 +68,53 @@ func reservedIn(rows index.Reader, quotas []ids.Quota) (sum int64) {
 	return sum
 }
 
-// writeChunk checks a WriteChunk.
+// fillChunk checks a WriteChunk or a CopyChunks for the shard sub.
 //
 // It checks the reservations again from time to time. A client could otherwise open many chunks at
 // once, all of which pass the check before the first one counts.
-func (c *check) writeChunk(q router.Request, op contents.WriteChunk) error {
-	if q.Sub != op.Chunk.Shard {
+func (c *check) fillChunk(sub ids.Subgroup, r contents.FileRange) error {
+	if sub != r.Chunk.Shard {
 		return errWrongShard
 	}
-	inode, err := c.file(ids.ShardOf(op.Ino, c.cfg.Shards), op.Ino)
+	inode, err := c.file(ids.ShardOf(r.Ino, c.cfg.Shards), r.Ino)
 	if err != nil {
 		return err
 	}
-	size := int64(q.Size)
-	if err := c.requireRecorded(op, size); err != nil {
+	if err := c.requireRecorded(r); err != nil {
 		return err
 	}
-	if c.chunkCredit.update(inode.Quota, func(left int64) int64 { return max(left-size, -1) }) >= 0 {
+	if c.chunkCredit.update(inode.Quota, func(left int64) int64 { return max(left-r.Len, -1) }) >= 0 {
 		return nil
 	}
-	err = c.checkReservations(q.Sub, &inode, 0)
+	err = c.checkReservations(sub, &inode, 0)
 	if err == nil && c.ctx.ReadErr() == nil {
 		c.chunkCredit.put(inode.Quota, maxCredit)
 	}
 	return err
 }
 
-// requireRecorded fails unless the home shard knows of the range of a WriteChunk, so that the bytes are
+// requireRecorded fails unless the home shard knows of a range of a chunk, so that the bytes are
 // deleted in the end (SP2 in package stripe). It does not wait for a home shard that is down, because the
 // client's other requests to the chunk's group would wait too.
-func (c *check) requireRecorded(op contents.WriteChunk, size int64) error {
-	key := fileChunk{op.Ino, op.Chunk}
-	if op.Off <= c.chunks.get(key)-size {
+func (c *check) requireRecorded(r contents.FileRange) error {
+	key := fileChunk{r.Ino, r.Chunk}
+	if r.Off <= c.chunks.get(key)-r.Len {
 		return nil
 	}
-	home := ids.ShardOf(op.Ino, c.cfg.Shards)
+	home := ids.ShardOf(r.Ino, c.cfg.Shards)
 	var end int64
 	err := vfs.Until(c.ctx, func() error { return vfs.CheckUp(c.cfg.State, home) }, func(ctx index.Scope) error {
 		// The state at the opening is final only once no crash can undo the OpenChunk.
-		if _, err := c.cfg.State.ReadAt(ctx, home, op.Chunk.Opened); err != nil {
+		if _, err := c.cfg.State.ReadAt(ctx, home, r.Chunk.Opened); err != nil {
 			return err
 		}
 		rows, err := c.shard(ctx, home)
 		if err == nil {
-			end = contents.UnattachedEnd(rows, op.Ino, op.Chunk)
+			end = contents.UnattachedEnd(rows, r.Ino, r.Chunk)
 		}
 		return err
 	})
-	if err != nil || op.Off > end-size {
+	if err != nil || r.Off > end-r.Len {
 		return errUnknownChunk
 	}
 	c.chunks.put(key, end)

@@ -1,6 +1,8 @@
 package guard
 
 import (
+	"cmp"
+
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
@@ -44,7 +46,13 @@ func (c *check) dataOp(q router.Request) ([]byte, error) {
 	case contents.OpenChunk:
 		return c.openChunk(q, op)
 	case contents.WriteChunk:
-		return nil, c.writeChunk(q, op)
+		written := contents.ChunkRange{Chunk: op.Chunk, Off: op.Off, Len: int64(q.Size)}
+		return nil, c.fillChunk(q.Sub, contents.FileRange{Ino: op.Ino, ChunkRange: written})
+	case contents.CopyChunks:
+		if err := c.readableSource(op.Src, op.From); err != nil {
+			return nil, err
+		}
+		return nil, c.fillChunk(q.Sub, op.To)
 	case contents.Clone:
 		if err := c.cloneSource(q.Sub, op); err != nil {
 			return nil, err
@@ -53,18 +61,19 @@ func (c *check) dataOp(q router.Request) ([]byte, error) {
 	return c.write(q, op)
 }
 
-// cloneSource checks that the client may read what a Clone copies. It also repeats the client's check
-// that the history is retained, on which the replicas rely to stay equal (GD7).
+// cloneSource checks that a Clone reads its source in the right shard, and that the client may read it.
 func (c *check) cloneSource(sub ids.Subgroup, op contents.Clone) error {
-	from := op.From
-	if from.Shard != 0 {
-		sub = from.Shard
-		if sub != ids.ShardOf(op.Src, c.cfg.Shards) {
-			return errWrongShard
-		}
+	if cmp.Or(op.From.Shard, sub) != ids.ShardOf(op.Src, c.cfg.Shards) {
+		return errWrongShard
 	}
+	return c.readableSource(op.Src, op.From)
+}
+
+// readableSource checks that the client may read what an operation copies. It also repeats the client's
+// check that the history is retained, on which the replicas rely to stay equal (GD7).
+func (c *check) readableSource(src ids.Ino, from contents.Source) error {
 	if from.At == 0 {
-		if _, err := c.file(sub, op.Src); err != nil && c.confined {
+		if _, err := c.file(ids.ShardOf(src, c.cfg.Shards), src); err != nil && c.confined {
 			return err
 		}
 		return nil
@@ -76,11 +85,11 @@ func (c *check) cloneSource(sub ids.Subgroup, op contents.Clone) error {
 		if err := c.refresh(); err != nil {
 			return err
 		}
-		if !retain.RulesOf(c.now.names).Readable(op.Src, from.At, retain.Contents) {
+		if !retain.RulesOf(c.now.names).Readable(src, from.At, retain.Contents) {
 			return errs.Stale
 		}
 	}
-	return c.requireAt(op.Src, from.At)
+	return c.requireAt(src, from.At)
 }
 
 func takesData(op contents.Op) bool {

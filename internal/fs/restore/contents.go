@@ -15,9 +15,9 @@ import (
 
 const (
 	chunkSize = 128 << 10 // bytes in one read or write of contents that cannot be shared
-	// maxCloneAttempts bounds how often a copy is sent because its check of retention came too
-	// early.
-	maxCloneAttempts = 3
+	// maxCloneAttempts bounds how often a copy is sent in vain, because its check of retention or its
+	// copies of chunks came too early.
+	maxCloneAttempts = 4
 )
 
 // samePiece reports whether two pieces are copies of the same bytes. It ignores their positions in the log,
@@ -93,6 +93,9 @@ type contentCopy struct {
 	size     int64 // of the live file
 	attempts int   // consecutive copies that were refused
 	begun    bool
+
+	blocked bool // the last copy has met a remote extent, and needs other copies of chunks
+	copies  []contents.ChunkCopy
 }
 
 func (c *contentCopy) done() bool { return c.off == c.old.contents.Size && c.size == c.off }
@@ -164,7 +167,8 @@ func (r *runner) share(c *contentCopy, check *vfs.RetentionCheck) {
 			c.off += length
 			c.attempts = 0
 		case errs.CrossDevice:
-			c.attempts = maxCloneAttempts
+			c.attempts++
+			c.blocked = true
 			c.begun = !first
 			err = nil
 		case errs.Stale:
@@ -174,16 +178,31 @@ func (r *runner) share(c *contentCopy, check *vfs.RetentionCheck) {
 		}
 		return pathError(c.path, err)
 	}
-	from, err := r.fs.CloneSource(r.c.Ctx, c.old.ino, c.old.at, c.ino, check)
+	op, err := r.nextClone(c, check)
+	if vfs.KindOf(err) == errs.CrossDevice {
+		c.attempts = maxCloneAttempts
+		return
+	}
 	if err != nil {
 		r.ops.err = cmp.Or(r.ops.err, finish(vfs.Result{}, err))
 		return
 	}
-	op := contents.Clone{
-		Src: c.old.ino, SrcOff: c.off, Dst: c.ino, DstOff: c.off, Len: c.old.contents.Size - c.off,
-		Quota: c.want.quota, From: from,
-	}
 	r.ops.submit(r.store.DataShard(c.ino), c.tag(op), nil, finish)
+}
+
+// nextClone returns the Clone of the rest of a file. It fails with errs.CrossDevice if the data cannot be shared.
+func (r *runner) nextClone(c *contentCopy, check *vfs.RetentionCheck) (op contents.Clone, err error) {
+	op = contents.Clone{
+		Src: c.old.ino, SrcOff: c.off, Dst: c.ino, DstOff: c.off, Len: c.old.contents.Size - c.off,
+		Quota: c.want.quota, Copies: c.copies,
+	}
+	op.From, err = r.fs.CloneSource(r.c.Ctx, c.old.ino, c.old.at, c.ino, check)
+	if err == nil && c.blocked {
+		err = r.fs.PrepareClone(r.c.Ctx, c.old.rows, &op, check)
+		c.copies = op.Copies
+		c.blocked = false
+	}
+	return op, err
 }
 
 // copyBytes copies a file whose data cannot be shared. It writes nothing that it has not found to

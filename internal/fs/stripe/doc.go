@@ -24,6 +24,8 @@
 // stores the data in another group, and as the last resort sends it to the home shard as an ordinary
 // write.
 //
+// A copy of a file shares the data of its chunks too; see Writer.PrepareClone.
+//
 // # Reading
 //
 // A Reader asks the home shard for the layout of a range, and then the chunks' shards for the bytes.

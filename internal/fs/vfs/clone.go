@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"context"
 	"sync/atomic"
 	"time"
 
@@ -62,15 +63,50 @@ func (fs *FS) CloneSource(
 	case at == 0 || names == group: // the state machine checks retention
 		return contents.Source{Shard: shard, At: at}, nil
 	}
+	from, err = fs.checkedSource(ctx, src, at, check)
+	from.Shard = shard
+	return from, err
+}
+
+// checkedSource returns the At and the Checked of a Source in history, and fails like CloneSource.
+func (fs *FS) checkedSource(
+	ctx index.Scope, src ids.Ino, at hlc.Timestamp, check *RetentionCheck,
+) (from contents.Source, err error) {
 	if now := fs.store.Physical(); time.Duration(now-check.at) > checkReuse {
-		if *check, err = fs.checkRetention(ctx, now); err != nil {
+		*check, err = fs.checkRetention(ctx, now)
+		if err != nil {
 			return from, err
 		}
 	}
 	if !retain.RulesOf(check.names).Readable(src, at, retain.Contents) {
 		return from, errs.CrossDevice
 	}
-	return contents.Source{Shard: shard, At: at, Checked: check.at}, check.names.Err()
+	return contents.Source{At: at, Checked: check.at}, check.names.Err()
+}
+
+// PrepareClone sets op.Copies, for a Clone that has stopped at a remote extent. rows is the state of
+// the source's shard, and check is as for CloneSource. PrepareClone fails with errs.CrossDevice if the
+// bytes have to be copied.
+func (fs *FS) PrepareClone(ctx index.Scope, rows index.Reader, op *contents.Clone, check *RetentionCheck) (err error) {
+	var past contents.Source
+	if op.From.At != 0 {
+		past, err = fs.checkedSource(ctx, op.Src, op.From.At, check)
+		if err != nil {
+			return err
+		}
+	}
+	err = WaitKillable(ctx, func(ctx context.Context) (err error) {
+		op.Copies, err = fs.store.PrepareClone(ctx, rows, *op, past)
+		return err
+	})
+	if KindOf(err) == errs.Interrupted {
+		return err
+	}
+	if err != nil || len(op.Copies) == 0 { // reads and writes either succeed, or have a better error to report
+		return errs.CrossDevice
+	}
+	op.From.Shard = fs.store.DataShard(op.Src)
+	return nil
 }
 
 // checkRetention makes a new RetentionCheck.
@@ -132,7 +168,8 @@ func (fs *FS) Clone(ctx *Caller, src *File, srcOff int64, dst *Handle, dstOff, l
 	if err := fs.Reads.checkPurged(ctx, src); err != nil {
 		return 0, err
 	}
-	from, err := fs.CloneSource(ctx, src.Ino, src.At, dst.File.Ino, new(RetentionCheck))
+	var check RetentionCheck
+	from, err := fs.CloneSource(ctx, src.Ino, src.At, dst.File.Ino, &check)
 	if err == nil {
 		err = fs.Reads.settle(ctx, src, false)
 	}
@@ -149,8 +186,36 @@ func (fs *FS) Clone(ctx *Caller, src *File, srcOff int64, dst *Handle, dstOff, l
 		Src: src.Ino, SrcOff: srcOff, Dst: dst.File.Ino, DstOff: dstOff, Len: length, Quota: dst.File.quota(),
 		From: from,
 	}
+	copied, err := fs.submitClone(ctx, src, dst, op)
+	if KindOf(err) != errs.CrossDevice {
+		return copied, err
+	}
+	rows, err := fs.Reads.Contents(ctx, src)
+	if err == nil {
+		err = fs.PrepareClone(ctx, rows, &op, &check)
+	}
+	// The Copies cover a long range, of which one operation may finish little if it replaces many extents.
+	for err == nil && op.Len > 0 {
+		var more int64
+		more, err = fs.submitClone(ctx, src, dst, op)
+		if more == 0 {
+			break
+		}
+		copied += more
+		op.SrcOff += more
+		op.DstOff += more
+		op.Len -= more
+	}
+	if copied > 0 { // as in write(2), the next call reports an error that lasts
+		return copied, nil
+	}
+	return 0, err
+}
+
+// submitClone makes one Clone if the quota allows it, and returns the number of bytes copied.
+func (fs *FS) submitClone(ctx *Caller, src *File, dst *Handle, op contents.Clone) (int64, error) {
 	var res Result
-	err = fs.quotas.checkCopyQuota(ctx, src, dst.File, &op, func() (err error) {
+	err := fs.quotas.checkCopyQuota(ctx, src, dst.File, &op, func() (err error) {
 		if err := fs.killUnlessRoot(ctx, dst); err != nil {
 			return err
 		}

@@ -108,6 +108,10 @@ type Writer interface {
 	// the exception. If the group of a contents.Closed goes down, that report's Call fails, so that
 	// later operations need not wait.
 	Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions) (Call, error)
+	// PrepareClone returns the Copies for a Clone of remote extents; see stripe.Writer.PrepareClone.
+	PrepareClone(
+		ctx context.Context, rows index.Reader, op contents.Clone, past contents.Source,
+	) ([]contents.ChunkCopy, error)
 	// Publish sends the corked operations, without blocking.
 	Publish()
 	// HasDiskSpace reports whether there is disk space for new data of the files in a subgroup.

@@ -197,7 +197,13 @@ func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte) (Ca
 	if err := fs.ops.beforeChange(ctx, claims); err != nil {
 		return nil, err
 	}
-	call, err := fs.ops.submit(ctx, sub, op, data, SubmitOptions{})
+	opts := SubmitOptions{Buffered: true}
+	if len(data) > 0 {
+		decoded, _ := contents.Decode(op)
+		write, _ := decoded.(contents.Write)
+		opts.Off = write.Off
+	}
+	call, err := fs.ops.submit(ctx, sub, op, data, opts)
 	return inOrder(call), err
 }
 

@@ -249,7 +249,7 @@ func (m machine) Apply(
 }
 
 func (m machine) Share(f dataformat.Format, w index.Writer, at hlc.Timestamp, op []byte, source, names index.Reader) (errs.Kind, []byte) {
-	clone, _ := contents.DecodeCloneFrom(op)
+	clone, _ := contents.Decode(op)
 	if kind := m.store.delivery.refusal(m.store.DataShard(clone.Footprint().Written), op); kind != errs.OK {
 		return kind, nil
 	}

@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/lease"
+	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -38,6 +39,8 @@ type Config struct {
 	// Remote puts each subgroup into a group of its own on another node. A gateway reports changes
 	// that are not urgent as late as it may: only with its next response, or after ReportAll.
 	Remote bool
+	// Striped makes the mount stripe even small files over all shards.
+	Striped bool
 	// NoLeases and WriteBack are those of fsstore.Config.
 	NoLeases, WriteBack bool
 	// Members and Absent are the results of the Store's methods. Members defaults to Self.
@@ -118,10 +121,14 @@ func New(t testing.TB, cfg Config) *Store {
 func (s *Store) NewPeer() *fsstore.Store { return s.open(peer) }
 
 func (s *Store) open(node ids.NodeID) *fsstore.Store {
+	var geometry stripe.Geometry
+	if s.cfg.Striped {
+		geometry = stripe.TinyGeometry
+	}
 	store := fsstore.New(fsstore.Config{
 		Router: s.cluster.Router(node), Cluster: peers{s}, Self: node, Incarnation: 1, Shards: s.cfg.Shards,
 		Clock: clock.New(clock.Machine(time.Now), clock.State{}), Monotonic: s.leaseClock.now,
-		NoLeases: s.cfg.NoLeases, WriteBack: s.cfg.WriteBack,
+		NoLeases: s.cfg.NoLeases, WriteBack: s.cfg.WriteBack, Geometry: geometry,
 	})
 	s.t.Cleanup(store.Close)
 	return store
@@ -221,7 +228,13 @@ func (p peers) Members() []ids.NodeID         { return p.s.cfg.Members }
 func (p peers) Absent() []ids.NodeID          { return p.s.cfg.Absent }
 func (p peers) Silent(node ids.NodeID) bool   { return node == Other && p.s.OtherSilent.Load() }
 func (peers) PreferredShards() []ids.Subgroup { return nil }
-func (peers) RoomyShards() [][]ids.Subgroup   { return nil }
+
+func (p peers) RoomyShards() (shards [][]ids.Subgroup) {
+	for sub := 1; sub <= p.s.cfg.Shards && p.s.cfg.Striped; sub++ {
+		shards = append(shards, []ids.Subgroup{ids.Subgroup(sub)})
+	}
+	return shards
+}
 
 func (peers) Capacity() shards.Capacity {
 	return shards.Capacity{Total: 1 << 40, Free: 1 << 39, FileFree: 1 << 39}
