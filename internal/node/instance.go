@@ -258,7 +258,8 @@ func (n *instance) openRouter() {
 		},
 		OnFenced: n.onRouterStopped, Promised: n.data.Promised,
 		Fences: registry.Fences{Client: n.registry}, Seen: n.seen.Set, GivenUp: n.registry.GivenUp,
-		Query: fsstore.Query, Timeout: time.Duration(n.cfg.Soft), Monotonic: sched.SinceBoot, Logger: n.log,
+		Query: fsstore.Query, Translator: new(fsstore.Translator),
+		Timeout: time.Duration(n.cfg.Soft), Monotonic: sched.SinceBoot, Logger: n.log,
 	})
 	n.mux = mux.New(n.cfg.ID, n.data.Incarnation, n.engine.Events(), fabric.Events{
 		Up: n.router.OnUp, Down: func(p ids.NodeID, _ error) { n.router.OnDown(p) }, Message: n.router.OnMessage,

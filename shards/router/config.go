@@ -36,6 +36,8 @@ type Config struct {
 	// Query answers Router.Query on a replica. It fills p, which is not zeroed, and returns the
 	// number of bytes used. request comes unchecked from the network. Query may block.
 	Query func(r index.Reader, readData ReadData, request, p []byte) (int, error)
+	// Translator is for a node whose clients may be of an earlier release. It may be nil.
+	Translator Translator
 	// Fences is required on a node. A gateway finds there the fences that its group has missed
 	// while the group was unavailable.
 	Fences FenceRegistry

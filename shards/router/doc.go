@@ -163,4 +163,5 @@
 //	RT12  A gateway serves no request of a format that its node has not promised, and no request
 //	      of a client in a format that the gateway does not know to be active.
 //	RT13  A router hears only of operations that its own format has.
+//	RT14  A client of an older format gets rows that it can decode, and the same data as any other router.
 package router

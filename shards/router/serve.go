@@ -57,6 +57,9 @@ func (s *session) serve(q *request) {
 	if err == nil && q.filter != nil {
 		p, err = s.filterPages(*q, p)
 	}
+	if t := s.translator(q); t != nil && q.verb == verbQuery && errs.KindOf(err) == errs.CrossDevice {
+		p, err = s.relay(q, t)
+	}
 	if err != nil {
 		s.fail(q, err)
 	} else {
@@ -186,6 +189,7 @@ func (s *session) rows(q *request) (*response, error) {
 	eachRow(s.replica, rowsOf(s.replica, q.sub, q.at, q.flags), q, func(row group.Row) bool {
 		return p.addRow(row, q.limit, &size)
 	})
+	s.translateRows(q, p.rows)
 	return p, nil
 }
 

@@ -2,6 +2,7 @@ package contents
 
 import (
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -67,4 +68,16 @@ func Extents(r index.Reader, first, end ids.Ino, fn func(e Extent, current bool)
 		}
 		return fn(e, e.Generation.IsChunk() || exists && attr.Generation == e.Generation)
 	})
+}
+
+// RowFor returns the value of a row for a reader of format f. To a reader that knows no chunks, a remote
+// extent looks like any other. Such a reader takes only offsets and origins from an extent, and leaves
+// the bytes to a replica.
+func RowFor(f dataformat.Format, key, value []byte) []byte {
+	var e Extent
+	if f >= dataformat.Striping || !IsExtentKey(key) || !e.decodeValue(value) {
+		return value
+	}
+	e.Chunk = Chunk{}
+	return e.Encode()
 }

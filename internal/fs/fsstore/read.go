@@ -2,9 +2,12 @@ package fsstore
 
 import (
 	"context"
+	"sync"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/router"
 )
@@ -22,4 +25,28 @@ func Query(r index.Reader, readData router.ReadData, request, p []byte) (int, er
 		return 0, err
 	}
 	return q.Serve(r, p, readData)
+}
+
+// Translator is the router.Translator of the filesystem. The zero value is ready for use with one router.
+type Translator struct {
+	once   sync.Once
+	reader *stripe.Reader
+}
+
+// Row implements router.Translator.
+func (*Translator) Row(f dataformat.Format, sub ids.Subgroup, key, value []byte) []byte {
+	if sub == ids.Namespace {
+		return value
+	}
+	return contents.RowFor(f, key, value)
+}
+
+// Query implements router.Translator. It reads a file that has remote extents.
+func (t *Translator) Query(ctx context.Context, r *router.Router, state index.Reader, request, p []byte) (int, error) {
+	t.once.Do(func() { t.reader = stripe.NewReader(r, func(context.Context) {}) })
+	q, err := contents.DecodeRequest(request)
+	if err != nil {
+		return 0, err
+	}
+	return t.reader.Read(ctx, state, q.Ino, q.Off, p)
 }
