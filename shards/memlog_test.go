@@ -226,6 +226,16 @@ func (l *memLog) MetadataBytes(uint64) int64 { return 0 }
 
 func (l *memLog) HasDeadData(uint64, versionlog.CompactOptions) (bool, error) { return false, nil }
 
+func (l *memLog) Compacted(uint64) bool { return false }
+
+func (l *memLog) CompressionPays(uint64) (bool, error) { return false, nil }
+
+func (l *memLog) Compress(uint64, func(int) error) error { return nil }
+
+func (l *memLog) CompressedLen(versionlog.LSN) (int64, bool) { return 0, false }
+
+func (l *memLog) TakeSmallReads() map[uint64]bool { return nil }
+
 func (l *memLog) Active() uint64 { return 0 }
 
 func (l *memLog) Seal(uint64) error { return nil }

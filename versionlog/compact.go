@@ -26,6 +26,9 @@ const (
 	minGainOfSegment = 1 << 14
 )
 
+// metadataRatio is the factor by which record metadata is expected to compress.
+const metadataRatio = 4
+
 // CompactOptions controls Compact, which requires Live and Throttle.
 type CompactOptions struct {
 	// Live reports whether the data of the record at an LSN is still needed. For a Copy it is
@@ -133,6 +136,7 @@ func (l *Log) EstimateCompaction(number uint64, opts CompactOptions) (Compaction
 	p, _ := f.File.(*compactedFile)
 	w := CompactionEstimate{Size: l.size}
 	var metaBytes, keptMeta int64
+	var data dataEstimate
 	stop := min(l.size, int64(l.End()-l.start(number)))
 	err = l.metadataWindow(f.File, number).scanMetadata(headerSize, stop, func(off int64, r record.Record, _ int) bool {
 		if r.Kind() == record.Pad {
@@ -145,13 +149,13 @@ func (l *Log) EstimateCompaction(number uint64, opts CompactOptions) (Compaction
 		}
 		if !r.MetadataOnly() {
 			w.Copies = w.Copies || r.Kind() == record.Copy
-			stored, kept := opts.estimateData(p, off, r, live)
-			w.Compacted += kept
-			w.Dead = w.Dead + stored - kept
+			data.add(opts, p, off, r, live)
 		}
 		return true
 	})
-	metadata := metaBytes / 4 // estimated compressed size
+	w.Compacted = data.kept(p)
+	w.Dead = data.stored - w.Compacted
+	metadata := metaBytes / metadataRatio
 	if p != nil {
 		metadata = 0
 		for _, q := range p.metadata {
@@ -187,9 +191,18 @@ func (l *Log) MetadataBytes(number uint64) (bytes int64) {
 	return bytes
 }
 
-// estimateData returns the disk usage of the data of the record at off, and an estimate of what
-// remains after compaction. p is nil unless the segment is compacted.
-func (opts CompactOptions) estimateData(p *compactedFile, off int64, r record.Record, live bool) (stored, kept int64) {
+// A dataEstimate adds up the data of a segment, in bytes.
+type dataEstimate struct {
+	stored int64 // on the disk now
+	live   int64 // before compression
+
+	// The chunk table does not say whether the dead blocks of a chunk have been erased already. least
+	// remains on the disk if they have not, and most if they have.
+	least, most int64
+}
+
+// add counts the record at off. p is nil unless the segment is compacted.
+func (e *dataEstimate) add(opts CompactOptions, p *compactedFile, off int64, r record.Record, live bool) {
 	for at := 0; at < r.DataLen(); at += dataChunkSize {
 		size := min(dataChunkSize, r.DataLen()-at)
 		now := size
@@ -198,18 +211,31 @@ func (opts CompactOptions) estimateData(p *compactedFile, off int64, r record.Re
 				now = int(p.data[i].storedSize)
 			}
 		}
-		stored += int64(now)
+		e.stored += int64(now)
 		if !live {
 			continue
 		}
-		// A smaller difference is what remains of blocks that were erased before.
 		liveBytes := size - len(opts.deadBlocks(r, at, size))*record.BlockSize
+		e.live += int64(liveBytes)
+		e.least += int64(now * liveBytes / size)
+		// A smaller difference is what remains of blocks that were erased before.
 		if now-liveBytes > record.BlockSize*3/4 {
 			now = liveBytes
 		}
-		kept += int64(now)
+		e.most += int64(now)
 	}
-	return stored, kept
+}
+
+// kept estimates what remains on the disk after a compaction.
+//
+// Suppose that a segment has shrunk to a third, and that half of the blocks in each chunk die. Every chunk is
+// still smaller than its live blocks, so the chunks alone show no gain. But the header says how much data
+// the segment had.
+func (e *dataEstimate) kept(p *compactedFile) int64 {
+	if p == nil || p.sizes.data == 0 {
+		return e.most
+	}
+	return min(e.most, max(e.least, prorate(e.stored, e.live, p.sizes.data)))
 }
 
 // deadBlocks returns the offsets of the dead whole blocks in [from, from+size) of a live record's
@@ -273,6 +299,9 @@ func (l *Log) replace(f nvm.File, number uint64, opts CompactOptions, fix *patch
 	l.mu.Unlock()
 	s.compacted = true
 	s.sparse = s.sparse || opts.Sparse
+	if from, compacted := f.(*compactedFile); compacted && fix != nil {
+		p.sizes.data = from.sizes.data // copyChunks cannot tell what was erased
+	}
 	if err == nil {
 		err = p.finish(s.encode(l.size))
 	}
@@ -295,7 +324,7 @@ func (l *Log) replace(f nvm.File, number uint64, opts CompactOptions, fix *patch
 	l.finder.mu.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.compacted[number] = p.size
+	l.compacted[number] = compactedSizes{file: p.size, dataSizes: p.sizes}
 	l.segs = slices.Clone(l.segs) // readers use the old slice without the lock
 	l.segs[number-l.segs[0].number] = s
 	return p.size, nil
@@ -315,6 +344,7 @@ type compactor struct {
 	first nvm.File // first handle of the output; its Persist reports all writeback errors
 	size  int64    // bytes written to the output
 	buf   []byte   // output that is not written yet
+	sizes dataSizes
 
 	metadata    []byte // contents of the next metadata chunk
 	metadataOff int64
@@ -383,6 +413,10 @@ func (p *compactor) addData(off int64, meta record.Record, read func(b []byte, a
 				tombstone.EraseRange(b[from:to])
 			}
 		}
+		p.sizes.data += int64(len(b))
+		for _, erased := range tombstone.Ranges(b) {
+			p.sizes.data -= int64(erased.To - erased.From)
+		}
 		if err := p.compress(dataChunk, off+int64(at), b); err != nil {
 			return err
 		}
@@ -395,10 +429,12 @@ func (p *compactor) addData(off int64, meta record.Record, read func(b []byte, a
 // other's repair.
 func (p *compactor) copyChunks(from *compactedFile, off int64, meta record.Record, repairing bool) error {
 	for i := from.dataAt(off); i < len(from.data) && int64(from.data[i].off) < off+int64(meta.DataLen()); i++ {
-		b, err := from.stored(from.data[i])
+		b := make([]byte, from.data[i].storedSize)
+		err := from.readChunk(from.data[i], b)
 		if err != nil && !repairing {
 			return p.corruption(meta, int64(from.data[i].off), err)
 		}
+		p.sizes.data += int64(from.data[i].size)
 		if err := p.put(dataChunk, from.data[i], b); err != nil {
 			return err
 		}
@@ -438,6 +474,9 @@ func (p *compactor) put(kind int, q chunk, b []byte) error {
 	q.fileOff = uint32(p.size + int64(len(p.buf)))
 	q.storedSize = uint32(len(b))
 	p.table[kind] = append(p.table[kind], q)
+	if kind == dataChunk {
+		p.sizes.stored += int64(len(b))
+	}
 	p.buf = append(p.buf, b...)
 	if len(p.buf) < scanAhead {
 		return nil
@@ -491,6 +530,8 @@ func (p *compactor) finish(header []byte) error {
 	le.PutUint32(b[8:], uint32(len(p.table[metadataChunk])))
 	le.PutUint32(b[12:], uint32(len(p.table[dataChunk])))
 	le.PutUint64(b[16:], uint64(at))
+	le.PutUint32(b[24:], uint32(p.sizes.data))
+	le.PutUint32(b[28:], uint32(p.sizes.stored))
 	le.PutUint32(b, crc32.Checksum(b[4:], castagnoli))
 	f, err := p.dir.OpenWrite(compactTempName, p.size)
 	if err != nil {

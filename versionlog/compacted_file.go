@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 	"io"
+	"slices"
 	"sort"
 	"sync"
 
@@ -22,7 +23,9 @@ import (
 //	 72   4  number of metadata chunks
 //	 76   4  number of data chunks
 //	 80   8  file offset of the chunk table
-//	 88  40  zero
+//	 88   4  bytes of data before compression, without the erased ones
+//	 92   4  bytes in the data chunks
+//	 96  32  zero
 //	128      chunks
 //	         chunk table: metadata chunks, then data chunks, each sorted by segment offset
 //
@@ -30,12 +33,36 @@ import (
 // bytes. A data chunk holds up to dataChunkSize bytes of one record's data, so corrupt data never
 // affects metadata and can be repaired record by record. A chunk that is stored in fewer bytes than
 // its length is a zstd frame. In a sparse segment (format 3), dropped records read as padding.
+//
+// The two counts of bytes serve only reports and estimates. Release 0.1.0 ignores them, and writes zeros.
 const (
 	compactedHeaderSize = 64       // follows the segment header
 	dataChunkSize       = 32 << 10 // bounds the decompression work of a small read
 	metadataChunkSize   = 32 << 10 // approximate
 	entrySize           = 20
 )
+
+// dataSizes has the counts of bytes in the header of a compacted segment.
+type dataSizes struct{ data, stored int64 }
+
+// decodeDataSizes reads the bytes after the segment header. It returns zeros if they are corrupt.
+func decodeDataSizes(b []byte) dataSizes {
+	if !isCompactedHeader(b) {
+		return dataSizes{}
+	}
+	le := binary.LittleEndian
+	return dataSizes{data: int64(le.Uint32(b[24:])), stored: int64(le.Uint32(b[28:]))}
+}
+
+func isCompactedHeader(b []byte) bool {
+	return len(b) == compactedHeaderSize && binary.LittleEndian.Uint32(b) == crc32.Checksum(b[4:], castagnoli)
+}
+
+// compactedSizes is what a Log remembers of each compacted segment.
+type compactedSizes struct {
+	file int64 // bytes
+	dataSizes
+}
 
 // chunk is an entry of the chunk table. It is encoded as five little-endian uint32s.
 type chunk struct {
@@ -70,6 +97,7 @@ type compactedFile struct {
 	start          LSN
 	size           int64 // uncompacted segment size
 	sparse         bool  // some records were dropped entirely
+	sizes          dataSizes
 	zstd           *zstd.Decoder
 	metadata, data []chunk
 
@@ -165,9 +193,10 @@ func checkNotDropped(f nvm.File, lsn LSN) error {
 // load reads and verifies the chunk table. b holds the bytes after the segment header.
 func (p *compactedFile) load(b []byte) error {
 	le := binary.LittleEndian
-	if len(b) < compactedHeaderSize || le.Uint32(b) != crc32.Checksum(b[4:], castagnoli) {
+	if !isCompactedHeader(b) {
 		return errs.New(errs.Corrupt, "compacted segment header fails its checksum")
 	}
+	p.sizes = decodeDataSizes(b)
 	metadata := int64(le.Uint32(b[8:]))
 	data := int64(le.Uint32(b[12:]))
 	at := int64(le.Uint64(b[16:]))
@@ -247,6 +276,8 @@ func (p *compactedFile) read(b []byte, off int64) (int, error) {
 			b = b[:min(int64(len(b)), -at)]
 		case q.storedSize == q.size:
 			return p.readStored(q, b[:min(len(b), int(int64(q.size)-at))], at)
+		case at == 0 && len(b) >= int(q.size):
+			return int(q.size), p.decompress(q, b[:q.size:q.size])
 		default:
 			piece, err := p.loadData(i)
 			if err != nil {
@@ -289,39 +320,51 @@ func (p *compactedFile) loadData(i int) ([]byte, error) {
 	return piece, nil
 }
 
-// stored returns the stored bytes of a chunk. If they are corrupt, it returns them along with the
-// error.
-func (p *compactedFile) stored(q chunk) ([]byte, error) {
-	b := make([]byte, q.storedSize)
+// readChunk reads and verifies the stored bytes of a chunk. If they are corrupt, b has them nonetheless.
+func (p *compactedFile) readChunk(q chunk, b []byte) error {
 	if n, err := p.File.ReadAt(b, int64(q.fileOff)); n < len(b) {
 		if err == nil || err == io.EOF {
 			err = errs.New(errs.Corrupt, "%v is truncated at offset %d, inside a chunk",
 				p.File, int64(q.fileOff)+int64(n))
 		}
-		return b, err
+		return err
 	}
 	if got := crc32.Checksum(b, castagnoli); got != q.sum {
-		return b, errs.New(errs.Corrupt, "%v at offset %d: %d bytes have checksum %08x, want %08x",
+		return errs.New(errs.Corrupt, "%v at offset %d: %d bytes have checksum %08x, want %08x",
 			p.File, q.fileOff, q.storedSize, got, q.sum)
 	}
-	return b, nil
+	return nil
 }
 
 // content returns the verified, decompressed contents of a chunk.
 func (p *compactedFile) content(q chunk) ([]byte, error) {
-	b, err := p.stored(q)
-	if err != nil {
-		return nil, err
-	}
+	b := make([]byte, q.size)
 	if q.storedSize == q.size {
-		return b, nil
+		return b, p.readChunk(q, b)
 	}
-	out, err := p.zstd.DecodeAll(b, make([]byte, 0, q.size))
-	if err != nil || len(out) != int(q.size) {
-		return nil, errs.New(errs.Corrupt, "%v at offset %d: %d bytes do not decompress to %d: %v",
+	return b, p.decompress(q, b)
+}
+
+var chunkBufs = sync.Pool{New: func() any { return new([]byte) }}
+
+// decompress fills b with the verified contents of a compressed chunk. The length and the capacity of b
+// must be the size of the chunk.
+func (p *compactedFile) decompress(q chunk, b []byte) error {
+	stored := chunkBufs.Get().(*[]byte)
+	defer chunkBufs.Put(stored)
+	*stored = slices.Grow((*stored)[:0], int(q.storedSize))[:q.storedSize]
+	if err := p.readChunk(q, *stored); err != nil {
+		return err
+	}
+	out, err := p.zstd.DecodeAll(*stored, b[:0])
+	if err != nil || len(out) != len(b) {
+		return errs.New(errs.Corrupt, "%v at offset %d: %d bytes do not decompress to %d: %v",
 			p.File, q.fileOff, q.storedSize, q.size, err)
 	}
-	return out, nil
+	if &out[0] != &b[0] {
+		copy(b, out)
+	}
+	return nil
 }
 
 // readMetadata fills b with the record metadata and Pad headers at off, and zeros in between.

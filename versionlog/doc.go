@@ -46,6 +46,9 @@
 // ends the active segment early so that it can be compacted too. To remove data for good, the caller
 // names the live bytes exactly (CompactOptions.LiveRanges), and asks HasDeadData what is left.
 //
+// Compress writes the same kind of copy with all data, if a sample shows that this pays
+// (CompressionPays). The caller decides which segments are cold enough.
+//
 // Once no node is expected to replay a segment, Compact may also drop whole records, which makes
 // the segment sparse. A node that needs operations from before Log.CompactionHorizon gets a state
 // transfer instead: the segment files (see Export) and the index that was built from them.

@@ -36,13 +36,13 @@ type Log struct {
 	detached atomic.Pointer[error] // see Detached
 
 	mu         sync.Mutex
-	segs       []segment        // consecutive segments; the last is the active one
-	compacted  map[uint64]int64 // file sizes of compacted segments, by number
-	active     nvm.File         // file of the last segment; nil if there is none
-	full       []nvm.File       // earlier segments with unsynced bytes
-	spares     []nvm.File       // preallocated empty segments after the active one
-	dirDirty   bool             // the directory has unsynced changes
-	noSpace    bool             // the last allocation of a spare ran out of space
+	segs       []segment                 // consecutive segments; the last is the active one
+	compacted  map[uint64]compactedSizes // by segment number
+	active     nvm.File                  // file of the last segment; nil if there is none
+	full       []nvm.File                // earlier segments with unsynced bytes
+	spares     []nvm.File                // preallocated empty segments after the active one
+	dirDirty   bool                      // the directory has unsynced changes
+	noSpace    bool                      // the last allocation of a spare ran out of space
 	end        LSN
 	durable    LSN
 	last       segment // header of a segment that would start at end
@@ -101,8 +101,8 @@ func (l *Log) Size() (bytes int64, segments int) {
 	defer l.mu.Unlock()
 	segments = len(l.segs) + len(l.spares)
 	bytes = int64(segments-len(l.compacted)) * l.size
-	for _, n := range l.compacted {
-		bytes += n
+	for _, s := range l.compacted {
+		bytes += s.file
 	}
 	return bytes, segments
 }
@@ -111,8 +111,8 @@ func (l *Log) Size() (bytes int64, segments int) {
 func (l *Log) compactedSize(number uint64) (size int64, compacted bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	size, compacted = l.compacted[number]
-	return size, compacted
+	s, compacted := l.compacted[number]
+	return s.file, compacted
 }
 
 // LowOnSpace reports whether the disk is too full for another segment. Append still accepts records
@@ -469,7 +469,7 @@ func (l *Log) Reserved() bool {
 // outpace syncs, because so busy a disk cannot allocate a segment in time. l.mu must be held.
 func (l *Log) wantedSpares() int {
 	if sealed := l.space.sealed; sealed > 0 && l.end < l.start(l.number(sealed)+1)+LSN(l.size)/2 {
-		return 0 // the disk is nearly full, and the active segment has just begun
+		return 0 // the disk is nearly full or the log is quiet, and the active segment has just begun
 	}
 	if l.end-l.durable > LSN(l.size)/2 {
 		return 2

@@ -30,7 +30,7 @@ func openLog(cfg Config) (*Log, error) {
 	}
 	r := recovery{
 		dir: cfg.Dir, size: cfg.SegmentSize, verifyAll: cfg.VerifyAll, unreplicated: cfg.Unreplicated,
-		zstd: dec, compacted: map[uint64]int64{},
+		zstd: dec, compacted: map[uint64]compactedSizes{},
 	}
 	if err := r.run(); err != nil {
 		return nil, err

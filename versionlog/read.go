@@ -33,6 +33,8 @@ type reader struct {
 	order    list.List             // second-chance eviction queue of *recordInfo
 	bytes    int
 	maxBytes int
+
+	smallReads map[uint64]bool // see Log.TakeSmallReads
 }
 
 // openFile is a segment that is open for reading. It is closed once it is evicted and has no users.
@@ -63,6 +65,7 @@ func (r *reader) init(dir nvm.Dir, size int64, dec *zstd.Decoder, cfg Config) {
 	r.maxFiles = cfg.MaxOpenFiles
 	r.infos = make(map[LSN]*list.Element)
 	r.maxBytes = cfg.MetadataCacheBytes
+	r.smallReads = make(map[uint64]bool)
 }
 
 // acquire opens a segment for reading. The caller must release it.
@@ -291,6 +294,9 @@ func (l *Log) ReadData(lsn LSN, off int, p []byte) error {
 		return &MetadataOnlyError{LSN: lsn}
 	}
 	_, compacted := f.File.(*compactedFile)
+	if !compacted {
+		l.reader.noteRead(h, len(p))
+	}
 	return l.reader.data(f, h, off, p, !compacted && uint64(lsn) >= l.intactFrom.Load())
 }
 

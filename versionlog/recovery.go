@@ -32,7 +32,7 @@ type recovery struct {
 
 	files     []nvm.Entry // segment files, sorted by number
 	chain     []segment
-	compacted map[uint64]int64 // see Log.compacted
+	compacted map[uint64]compactedSizes // see Log.compacted
 	end       LSN
 	cause     error   // verification error at end
 	last      segment // see Log.last
@@ -95,6 +95,7 @@ func (r *recovery) findChain() error {
 	type result struct {
 		segment
 		size int64
+		data dataSizes
 		err  error
 	}
 	var found []result
@@ -104,12 +105,12 @@ func (r *recovery) findChain() error {
 		if err != nil {
 			return err
 		}
-		b := make([]byte, headerSize)
+		b := make([]byte, headerSize+compactedHeaderSize)
 		n, err := f.ReadAt(b, 0)
 		if err := errors.Join(ignoreEOF(err), f.Close()); err != nil {
 			return err
 		}
-		var h result
+		h := result{data: decodeDataSizes(b[min(n, headerSize):n])}
 		h.segment, h.size, h.err = decodeSegment(b[:n])
 		if h.err == nil && h.number != r.number(i) {
 			h.err = errs.New(errs.Corrupt, "segment header has number %d", h.number)
@@ -138,7 +139,7 @@ func (r *recovery) findChain() error {
 		r.chain = append(r.chain, h.segment)
 		if h.compacted {
 			// A segment is compacted only after it and the next segment's header are durable.
-			r.compacted[next] = r.files[i].Size
+			r.compacted[next] = compactedSizes{file: r.files[i].Size, dataSizes: h.data}
 			r.watermark = max(r.watermark, r.start(next+1)+headerSize)
 		}
 	}

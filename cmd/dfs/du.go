@@ -44,6 +44,7 @@ directory. Sizes are bytes of one replica, before compression.
   LIVE       the data of the current files, without holes
   HISTORY    replaced and deleted data and metadata that is still retained
   SNAPSHOTS  the part of HISTORY that snapshots hold
+  SAVED      the part of LIVE and HISTORY that takes no space, because cold data is compressed
 
 A deleted file counts for the directory that it was last in, and a deleted directory has a line of
 its own. Data that copies, restores or hard links share counts once for each PATH, and is not history
@@ -113,6 +114,7 @@ func (e *env) du(ctx context.Context, paths []string, f duFlags) error {
 		sum.Live += top.Live
 		sum.History += top.History
 		sum.Snapshots += top.Snapshots
+		sum.Saved += top.Saved
 		lines = append(lines, some...)
 		hidden += closed
 	}
@@ -166,10 +168,10 @@ func duText(lines []history.Space, exact bool) string {
 		width = 14
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "%*s  %*s  %*s  PATH\n", width, "LIVE", width, "HISTORY", width, "SNAPSHOTS")
+	fmt.Fprintf(&b, "%*s  %*s  %*s  %*s  PATH\n", width, "LIVE", width, "HISTORY", width, "SNAPSHOTS", width, "SAVED")
 	for _, s := range lines {
-		fmt.Fprintf(&b, "%*s  %*s  %*s  %s\n", width, text(s.Live), width, text(s.History), width, text(s.Snapshots),
-			markDeleted(s.Path, s.Deleted))
+		fmt.Fprintf(&b, "%*s  %*s  %*s  %*s  %s\n", width, text(s.Live), width, text(s.History),
+			width, text(s.Snapshots), width, text(s.Saved), markDeleted(s.Path, s.Deleted))
 	}
 	return b.String()
 }

@@ -47,6 +47,7 @@ var (
 	metricEnd      = metric("log_written_bytes_total", "Total bytes appended to the log.")
 	metricUnsynced = metric("log_unsynced_bytes", "Bytes at the end of the log that are not synced yet.")
 	metricDisk     = metric("log_disk_bytes", "Disk space used by the log.")
+	metricSaved    = metric("log_saved_bytes", "Disk space that the compression of the log saves.")
 	metricFree     = metric("disk_free_bytes",
 		"Space that a disk has left for new data. At 0 writes fail with ENOSPC. "+
 			`The label of the data directory is empty, or "system" if that stores no files.`, "disk")
@@ -60,8 +61,8 @@ var (
 		"Expiry of the node's certificate, which is renewed automatically.")
 	allNodeMetrics = []*prometheus.Desc{
 		metricInfo, metricServing, metricView, metricMembers, metricNodes, metricConnected, metricPending, metricRing,
-		metricEnd, metricUnsynced, metricDisk, metricFree, metricReadable, metricMoving, metricRetained,
-		metricSnapshots, metricCert, metricSlow, metricDemoted, metricLag, metricDamaged,
+		metricEnd, metricUnsynced, metricDisk, metricSaved, metricFree, metricReadable, metricMoving,
+		metricRetained, metricSnapshots, metricCert, metricSlow, metricDemoted, metricLag, metricDamaged,
 	}
 )
 
@@ -111,6 +112,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	counter(metricEnd, float64(st.Log.End))
 	gauge(metricUnsynced, float64(st.Log.End-min(st.Log.End, st.Log.Durable)))
 	gauge(metricDisk, float64(st.Log.Bytes))
+	gauge(metricSaved, float64(st.Log.Saved))
 	if len(st.Groups) > 0 { // a starting node has not measured it
 		gauge(metricFree, float64(st.Log.Free), dataDirLabel(st))
 	}

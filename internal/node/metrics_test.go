@@ -63,6 +63,7 @@ func TestMetrics(t *testing.T) {
 		dfs_disk_free_bytes{disk=""} 1.073741824e+09
 		dfs_history_timestamp_seconds 5
 		dfs_log_disk_bytes 1.048576e+06
+		dfs_log_saved_bytes 0
 		dfs_log_unsynced_bytes 1000
 		dfs_log_written_bytes_total 5000
 		dfs_members 2

@@ -136,6 +136,7 @@ func (c *controlAPI) addLogs(st *control.Status) {
 		c.withReplica(g, func(r localReplica) {
 			bytes, segments := r.storage.Log.Size()
 			st.Log.Bytes += bytes
+			st.Log.Saved += r.storage.Log.Saved()
 			st.Log.Segments += segments
 			st.Log.Syncs += r.storage.Log.Syncs()
 			st.Log.End += uint64(r.storage.Log.End())

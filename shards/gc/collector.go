@@ -23,6 +23,10 @@ type Log interface {
 	Compact(segment uint64, how versionlog.CompactOptions) (freed int64, settled bool, err error)
 	EstimateCompaction(segment uint64, how versionlog.CompactOptions) (versionlog.CompactionEstimate, error)
 	HasDeadData(segment uint64, how versionlog.CompactOptions) (bool, error)
+	Compacted(segment uint64) bool
+	CompressionPays(segment uint64) (bool, error)
+	Compress(segment uint64, throttle func(bytes int) error) error
+	TakeSmallReads() (segments map[uint64]bool)
 	MetadataBytes(segment uint64) int64
 	Active() uint64
 	Seal(segment uint64) error
@@ -59,10 +63,12 @@ type Collector struct {
 	adopted        atomic.Pointer[wire.Position] // see AdoptDurable
 	checkpointLost atomic.Bool                   // see ForgetCheckpoint
 
-	// Owned by the goroutine that drives the Run.
+	// Owned by the goroutine that drives the Run and the Compression.
 	compacted  map[uint64]*compactedSegment
 	checkpoint checkpoint
 	expiry     earlyExpiry
+
+	endAtCompression versionlog.LSN // of the log, when the latest Compression began
 }
 
 // New returns a collector, which does nothing until its owner begins a Run.

@@ -63,21 +63,25 @@ func (g *Run) compact(segment uint64, force bool) error {
 		isLive := func(row []byte) bool { return g.live.records.has(logmeta.OriginalOf(row)) }
 		g.deadCopies = slices.DeleteFunc(g.copies.Rows(from, to), isLive)
 	}
-	if versionlog.CorruptionOf(err) != nil {
-		g.loop.Logger.Warn("compaction found a corrupt record; repairing it from another node", "err", err)
-		g.cfg.Repair(err)
-		return nil
-	}
-	switch errs.KindOf(err) {
-	case errs.NoSpace: // compacting other segments may free enough
+	if errs.KindOf(err) == errs.NoSpace { // compacting other segments may free enough
 		g.Unfinished = true
 		return nil
-	case errs.Corrupt, errs.IO: // beyond repair in place
-		g.cfg.Repair(err)
-		g.loop.Logger.Error("cannot compact a log segment; skipping it", "err", err)
-		return nil
 	}
-	return err
+	return g.repairOrReturn(err)
+}
+
+// repairOrReturn starts a repair if err reports damage in a segment. It returns any other error.
+func (c *Collector) repairOrReturn(err error) error {
+	switch kind := errs.KindOf(err); {
+	case versionlog.CorruptionOf(err) != nil:
+		c.loop.Logger.Warn("compaction found a corrupt record; repairing it from another node", "err", err)
+	case kind == errs.Corrupt || kind == errs.IO: // beyond repair in place
+		c.loop.Logger.Error("cannot compact a log segment; skipping it", "err", err)
+	default:
+		return err
+	}
+	c.cfg.Repair(err)
+	return nil
 }
 
 // expired reports whether a segment's dead records are needed neither by a node that catches up nor

@@ -17,4 +17,6 @@
 // without this node's latest operations needs nothing that was deleted (G11).
 //
 // If a crash loses some of the index deletions, the next run repeats them.
+//
+// Between runs, a Compression compacts the cold segments without regard to what is live.
 package gc

@@ -108,10 +108,12 @@ func (g *Run) sealActive(disk capacity.Disk) {
 
 // seal ends a segment if it is still the active one.
 func (g *Run) seal(segment uint64) {
-	g.onLoop(func() error {
-		if err := g.cfg.Log.Seal(segment); err != nil && errs.KindOf(err) != errs.NoSpace {
-			return errs.Wrap(errs.KindOf(err), err, "sealing a segment of the log")
-		}
-		return nil
-	})
+	g.onLoop(func() error { return g.sealOnLoop(segment) })
+}
+
+func (c *Collector) sealOnLoop(segment uint64) error {
+	if err := c.cfg.Log.Seal(segment); err != nil && errs.KindOf(err) != errs.NoSpace {
+		return errs.Wrap(errs.KindOf(err), err, "sealing a segment of the log")
+	}
+	return nil
 }

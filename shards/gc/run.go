@@ -133,12 +133,12 @@ func (g *Run) Next(ctx context.Context) (more bool, err error) {
 func (g *Run) onLoop(fn func() error) {
 	done := make(chan struct{})
 	g.loopDone = done
-	g.loop.Post(func() {
-		if err := fn(); err != nil {
-			g.loop.Fail(err)
-			return
+	g.post(func() error {
+		err := fn()
+		if err == nil {
+			close(done)
 		}
-		close(done)
+		return err
 	})
 }
 

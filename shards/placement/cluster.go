@@ -20,8 +20,10 @@ type Cluster struct {
 	// Sizes estimates each subgroup with its history. A missing subgroup is empty.
 	Sizes map[ids.Subgroup]int64
 	// Stored has the size of each group's log, if known. It is less than the sum of the group's Sizes if
-	// its files share much data.
+	// its files share much data, or are compressed.
 	Stored map[ids.Group]int64
+	// Saved has what compression saves in each group's log. A move carries the data uncompressed.
+	Saved map[ids.Group]int64
 	// Actual lists the configured replicas of each group that has started.
 	Actual map[ids.Group][]ids.NodeID
 	// Members lists those of Actual that are in the group's view, and so have all its data.

@@ -117,13 +117,13 @@ func (m *mover) postponeReplicas(old Layout) {
 }
 
 // cost returns how much a subgroup adds to what this plan moves from its owner to a group. One move
-// never copies more than its source stores.
+// never copies more than its source stores, counted before compression.
 func (m *mover) cost(sub ids.Subgroup, to ids.Group) int64 {
 	from := m.Owner[sub]
 	if !m.sharing[from] {
 		return m.c.Sizes[sub]
 	}
-	left := m.c.Stored[from]
+	left := m.c.Stored[from] + m.c.Saved[from]
 	for _, move := range m.out.Moves[m.firstNew:] {
 		if move.From == from && move.To == to {
 			left -= move.Bytes

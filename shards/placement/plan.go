@@ -82,9 +82,10 @@ func newPlanner(l Layout, c Cluster) *planner {
 	}
 	p.sharing = map[ids.Group]bool{}
 	for id, stored := range c.Stored {
-		if stored > 0 && p.bytes[id] > stored+stored/4 {
+		exceeds := func(log int64) bool { return stored > 0 && p.bytes[id] > log+log/4 }
+		p.sharing[id] = exceeds(stored + c.Saved[id])
+		if exceeds(stored) {
 			p.bytes[id] = stored
-			p.sharing[id] = true
 		}
 	}
 	incoming := map[ids.Group]int64{}

@@ -331,6 +331,27 @@ func TestCopiesMoveTogether(t *testing.T) {
 	}
 }
 
+// Compressed data arrives uncompressed, so a move counts at its full size. The shards share nothing, and move in turn.
+func TestCompressedDataMoves(t *testing.T) {
+	w := newWorld(t, 3, 3, 16)
+	w.settle()
+	w.join(100*gib, "")
+	w.write(16 * gib)
+	w.Stored = map[ids.Group]int64{first: gib}
+	w.Saved = map[ids.Group]int64{first: 15 * gib}
+	for i := range w.Nodes {
+		w.Nodes[i].Disks[0].Free = w.Nodes[i].Disks[0].Capacity - gib
+	}
+	l := Plan(w.layout, w.Cluster)
+	for _, g := range l.Groups {
+		w.Actual[g.ID] = g.Nodes
+	}
+	l = Plan(l, w.Cluster)
+	if data, _ := w.Usage(l); len(l.Moves) != 1 || len(l.Moves[0].Shards) != 1 || l.Moves[0].Bytes != gib || data != gib {
+		t.Errorf("got the moves %+v", l.Moves)
+	}
+}
+
 // Shared data reaches a group from one source at a time, so that the later moves can borrow it.
 func TestCopiesArriveInTurn(t *testing.T) {
 	w := newWorld(t, 6, 3, 24)

@@ -19,6 +19,7 @@ type Log interface {
 	Record(lsn versionlog.LSN) (record.Record, error)
 	ReadData(lsn versionlog.LSN, off int, p []byte) error
 	DataInfo(lsn versionlog.LSN) (record.DataInfo, error)
+	CompressedLen(lsn versionlog.LSN) (bytes int64, ok bool)
 	ReadMany(ranges []versionlog.DataRange) (rest []versionlog.DataRange)
 	Repair(lsn versionlog.LSN, rec record.Record) error
 	Gap(lsn versionlog.LSN) (versionlog.Gap, error)

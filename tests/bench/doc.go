@@ -15,6 +15,7 @@
 //   - Removal compares the cost of removing a file with many idle clients and with one.
 //   - History compares dfs diff and dfs restore with diff -rq and cp -a.
 //   - Backup compares dfs backup with restic, and measures what it costs a writer and a node.
+//   - Compression compares the space and the reads of a cold tree with those of a fresh one.
 //   - Ageing compares a mounted filesystem with many files, versions and extents with a young one.
 //
 // Absolute numbers vary from day to day even on one machine, so each benchmark alternates with a

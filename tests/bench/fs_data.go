@@ -93,17 +93,19 @@ func seqReadWarm(r *run) error {
 // dropCache drops all kernel caches if FS.Drop is set and that is permitted, and otherwise the
 // cached pages of the named file.
 func (r *run) dropCache(name string) error {
-	if r.drop {
-		unix.Sync()
-		if os.WriteFile("/proc/sys/vm/drop_caches", []byte("3"), 0) == nil {
-			return nil
-		}
+	if r.drop && dropKernelCaches() == nil {
+		return nil
 	}
 	f, err := os.Open(name)
 	if err != nil {
 		return err
 	}
 	return errors.Join(unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED), f.Close())
+}
+
+func dropKernelCaches() error {
+	unix.Sync()
+	return os.WriteFile("/proc/sys/vm/drop_caches", []byte("3"), 0)
 }
 
 // writeRandomPages overwrites n random pages of the large file. The callback runs after each write

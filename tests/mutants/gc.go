@@ -38,6 +38,14 @@ var sweeping = []mutant{
 	one("the log takes the space reserved for compaction", "./versionlog TestCompactOnFullDisk", "versionlog/space.go",
 		"< l.rewriteBytes()+l.cfg.KeepFree {", "< 0 {"),
 
+	// Compression.
+	one("a segment is compressed before all nodes have persisted it", "./shards/gc TestCompressionWaitsForAllMembers",
+		"shards/gc/compression.go", "p.isCompactable(segment); !ready {", "p.isCompactable(0); !ready {"),
+	one("a segment that does not compress is sampled again", "./shards/gc TestEachColdSegmentIsSampledOnce",
+		"shards/gc/compression.go", "logmeta.SetSampled(tx, segment, cold)", "_ = cold"),
+	one("compression hides dead blocks", "./versionlog TestDeadBlocksOfCompressedSegment", "versionlog/compact.go",
+		"p == nil || p.sizes.data == 0", "p == nil || p.sizes.data >= 0"),
+
 	// Log compaction and state transfer.
 	one("a replica is rebuilt from a source that has not verified itself", "./tests/sim TestRebuild",
 		"shards/transfer/sender.go", "verifying: m.Intact}", "verifying: false}"),

@@ -46,7 +46,22 @@ func (m *machine) continueGC(s *gc.Run) {
 		m.w.count.rows += int(s.Rows)
 		m.w.count.freed += int(s.Freed)
 		m.w.note(m.id, "swept", uint64(s.Rows), uint64(s.Freed))
+		if m.w.workload.thins && m.w.count.gcRuns%4 == 1 {
+			m.compress()
+		}
 	})
+}
+
+// compress makes a pass of compression, which may leave the node to seal a segment.
+func (m *machine) compress() {
+	p := m.node.GC().BeginCompression()
+	for worked := true; worked && !m.dying; {
+		var err error
+		if worked, err = p.Next(func(int) error { return nil }); err != nil && !m.diskFaulty {
+			m.w.fail("compression on node %d failed: %v", m.id, err)
+		}
+	}
+	m.wake()
 }
 
 // gcAll runs a garbage collection to completion on every node.

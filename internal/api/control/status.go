@@ -265,6 +265,7 @@ type Ring struct {
 // Log is the state of the node's log on disk.
 type Log struct {
 	Bytes    int64  `json:"bytes"`
+	Saved    int64  `json:"saved_bytes"` // how many more bytes the data would take without compression
 	Segments int    `json:"segments"`
 	End      uint64 `json:"end"`     // LSN after the last record
 	Durable  uint64 `json:"durable"` // LSN up to which the log is synced

@@ -71,6 +71,9 @@ func Status(st *control.Status, details bool) string {
 	if st.Backup != nil {
 		line("backup\t%s", backupText(st.Backup))
 	}
+	if st.Log.Saved >= 1<<20 {
+		line("compression\tsaves %s on this node", Bytes(st.Log.Saved))
+	}
 	if s := st.Scrub; s != nil && (details || s.Running || s.Corrupt+s.Rebuilds > 0) {
 		line("scrub\t%s", scrubText(s, st.Now))
 	}

@@ -22,6 +22,7 @@ type Space struct {
 	Live      int64  `json:"live_bytes"`     // data of current files, without holes
 	History   int64  `json:"history_bytes"`  // retained data and metadata that no current file has
 	Snapshots int64  `json:"snapshot_bytes"` // the part of History that snapshots show
+	Saved     int64  `json:"saved_bytes"`    // the part of Live and History that compression saves
 }
 
 // DuOptions selects the paths that Du lists. It counts everything below them regardless.
@@ -82,7 +83,7 @@ func flattenTree(top string, tree *usage.Tree) (all []Space) {
 			visit(child, path.Join(name, string(tree.Entries[child].Name)), depth+1)
 		}
 		e := tree.Entries[i]
-		all = append(all, Space{name, depth, e.File, e.Deleted, e.Live, e.History, e.Snapshots})
+		all = append(all, Space{name, depth, e.File, e.Deleted, e.Live, e.History, e.Snapshots, e.Saved})
 	}
 	visit(0, top, 0)
 	return all

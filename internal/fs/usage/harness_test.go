@@ -28,6 +28,13 @@ type world struct {
 	*testing.T
 	x   *index.Index
 	now hlc.Timestamp
+
+	compressed map[uint64]int64 // by LSN
+}
+
+func (w *world) CompressedLen(lsn uint64) (bytes int64, ok bool) {
+	bytes, ok = w.compressed[lsn]
+	return bytes, ok
 }
 
 func newWorld(t *testing.T) *world {
@@ -142,7 +149,7 @@ func (w *world) graph(caller Caller, before hlc.Timestamp) *Graph {
 func (w *world) graphOf(only *Subtree, caller Caller, before hlc.Timestamp) *Graph {
 	s := NewSurvey(w.x, before)
 	s.Shards, s.Only = []ids.Subgroup{shard}, only
-	part := check(s.measure(w.Context(), w.x, w.names(), 8))
+	part := check(s.measure(w.Context(), w.x, w.names(), w, 8))
 	return check(NewGraph(w.Context(), w.x, caller, s, []Part{part}))
 }
 

@@ -108,6 +108,7 @@ type Entry struct {
 	Live      int64  `json:",omitempty"` // data of current files, without holes
 	History   int64  `json:",omitempty"` // retained data and metadata that no current file has
 	Snapshots int64  `json:",omitempty"` // the part of History that snapshots show
+	Saved     int64  `json:",omitempty"` // the part of Live and History that compression saves
 }
 
 // Snapshot describes a snapshot.

@@ -66,6 +66,7 @@ func (s Span) union(t Span) Span {
 // A Share is an amount of stored bytes that the same inodes hold for the same reasons.
 type Share struct {
 	Bytes    int64         `json:"b"`
+	Saved    int64         `json:"z,omitempty"` // the part of Bytes that compression saves
 	Holders  []holder      `json:"h"`           // by inode; if any is live, all are
 	Snapshot hlc.Timestamp `json:"s,omitempty"` // of the one snapshot that shows the bytes, 0, or several
 }
@@ -97,6 +98,12 @@ type claim struct {
 
 func newClaim(ino ids.Ino, why reason, snapshot hlc.Timestamp) claim {
 	return claim{holder(ino)<<2 | holder(why), snapshot}
+}
+
+// A Store has the data to which extents refer.
+type Store interface {
+	// CompressedLen returns how many bytes the data of a log record takes, if the record is compressed.
+	CompressedLen(lsn uint64) (bytes int64, ok bool)
 }
 
 // A meter classifies the versions in one index, and adds up their bytes.
@@ -153,21 +160,22 @@ func (m *meter) countRow(ino ids.Ino, v index.Version) (c claim, retained bool) 
 	}
 	m.spans[ino] = m.spans[ino].union(span)
 	if retained && m.Bytes {
-		m.add(budget.RowCost(v), []holder{c.holder}, c.snapshot)
+		m.add(Share{Bytes: budget.RowCost(v), Holders: []holder{c.holder}, Snapshot: c.snapshot})
 	}
 	return c, retained
 }
 
-// add counts bytes for sorted holders.
-func (m *meter) add(bytes int64, holders []holder, snapshot hlc.Timestamp) {
-	m.key = binary.AppendVarint(m.key[:0], int64(snapshot))
-	for _, h := range holders {
+// add counts a share, whose holders must be sorted. It may keep them.
+func (m *meter) add(more Share) {
+	m.key = binary.AppendVarint(m.key[:0], int64(more.Snapshot))
+	for _, h := range more.Holders {
 		m.key = binary.AppendUvarint(m.key, uint64(h))
 	}
 	if s := m.shares[string(m.key)]; s != nil {
-		s.Bytes += bytes
+		s.Bytes += more.Bytes
+		s.Saved += more.Saved
 	} else {
-		m.shares[string(m.key)] = &Share{bytes, slices.Clone(holders), snapshot}
+		m.shares[string(m.key)] = new(more)
 	}
 }
 
@@ -185,11 +193,11 @@ const maxReferences = 2 << 20
 // Measure returns the part that s asks for. x is the index of the replica. names is a fixed state
 // of the namespace, of which only retain.RetentionRows and retain.HorizonRows are used.
 // Measure may run while operations are applied. It fails if ctx ends or the index fails.
-func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader) (Part, error) {
-	return s.measure(ctx, x, names, maxReferences)
+func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader, store Store) (Part, error) {
+	return s.measure(ctx, x, names, store, maxReferences)
 }
 
-func (s Survey) measure(ctx context.Context, x *index.Index, names index.Reader, limit int) (Part, error) {
+func (s Survey) measure(ctx context.Context, x *index.Index, names index.Reader, store Store, limit int) (Part, error) {
 	m := newMeter(s, names)
 	for _, sub := range s.Shards {
 		for _, table := range []func(ids.Ino) []byte{contents.AttrKey, firstExtentKey} {
@@ -205,7 +213,13 @@ func (s Survey) measure(ctx context.Context, x *index.Index, names index.Reader,
 			for n < len(refs) && refs[n].lsn == refs[0].lsn {
 				n++
 			}
-			m.divide(refs[:n])
+			shares := divide(refs[:n])
+			if stored, ok := store.CompressedLen(refs[0].lsn); ok {
+				divideSaving(shares, stored)
+			}
+			for _, share := range shares {
+				m.add(share)
+			}
 			refs = refs[n:]
 		}
 	}
@@ -299,8 +313,8 @@ func (m *meter) extents(
 	})
 }
 
-// divide counts each byte of one log record for the references that cover it.
-func (m *meter) divide(refs []reference) {
+// divide assigns each byte of one log record to the references that cover it.
+func divide(refs []reference) (shares []Share) {
 	type boundary struct {
 		claim
 		off, step int32
@@ -315,13 +329,26 @@ func (m *meter) divide(refs []reference) {
 	for _, b := range boundaries {
 		if b.off > at && len(covering) > 0 {
 			holders, snapshot := merge(slices.Collect(maps.Keys(covering)))
-			m.add(int64(b.off-at), holders, snapshot)
+			shares = append(shares, Share{Bytes: int64(b.off - at), Holders: holders, Snapshot: snapshot})
 		}
 		at = b.off
 		covering[b.claim] += b.step
 		if covering[b.claim] == 0 {
 			delete(covering, b.claim)
 		}
+	}
+	return shares
+}
+
+// divideSaving sets Saved in the shares of one log record, whose data takes stored bytes. It compares
+// stored with the shares and not with the record's length, because the log may have erased the rest.
+func divideSaving(shares []Share, stored int64) {
+	var held int64
+	for _, s := range shares {
+		held += s.Bytes
+	}
+	for i := range shares {
+		shares[i].Saved = max(0, held-stored) * shares[i].Bytes / held
 	}
 }
 

@@ -165,6 +165,7 @@ func (b *treeBuilder) sum() *Tree {
 		p.Live += e.Live
 		p.History += e.History
 		p.Snapshots += e.Snapshots
+		p.Saved += e.Saved
 	}
 	return &b.Tree
 }
@@ -178,8 +179,11 @@ func (g *Graph) Tree(ctx context.Context, q Query) (*Tree, error) {
 	}
 	for _, s := range g.shares {
 		entry := b.placeShare(s)
+		if entry == nowhere {
+			continue
+		}
+		b.Entries[entry].Saved += s.Saved
 		switch {
-		case entry == nowhere:
 		case s.Holders[0].reason() == live:
 			b.Entries[entry].Live += s.Bytes
 		case s.Snapshot != 0:

@@ -56,6 +56,21 @@ func TestTree(t *testing.T) {
 	}
 }
 
+// The saving is what the retained bytes of a record would take, less what the record takes.
+func TestTreeSaves(t *testing.T) {
+	w := newWorld(t)
+	w.write(ann, "/text", 4*mib)
+	w.compressed = map[uint64]int64{uint64(w.now): mib}
+	w.write(ann, "/text", mib)
+	w.write(ann, "/noise", 8*mib)
+	w.compressed[uint64(w.now)] = 8 * mib
+	w.data(contents.Clone{Src: w.ino("/text"), Dst: w.ino("/noise"), Len: 4 * mib}, 0)
+	top := check(w.graph(Root, 0).Tree(t.Context(), w.query(Root, "/"))).Entries[0]
+	if top.Saved != 3*mib {
+		t.Errorf("got %+v", top)
+	}
+}
+
 func TestTreeHides(t *testing.T) {
 	w := newWorld(t)
 	w.mkdir(ann, "/closed", "/opened", "/opened/secret", "/public", "/public/gone", "/public/in")
@@ -128,7 +143,9 @@ func testBytesCountOnce(t *testing.T, rng *rand.Rand) {
 		byRecord[r.lsn] = append(byRecord[r.lsn], r)
 	}
 	for _, refs := range byRecord {
-		m.divide(refs)
+		for _, s := range divide(refs) {
+			m.add(s)
+		}
 	}
 	var total int64
 	for _, s := range m.shares {

@@ -38,11 +38,13 @@ type surveyRequest struct {
 	Names hlc.Timestamp // of the namespace when the census began
 }
 
-// logStore is the budget.Store of a replica.
+// logStore is the budget.Store and the usage.Store of a replica.
 type logStore struct{ engine *shards.Node }
 
 func (s logStore) DataShard(ino ids.Ino) ids.Subgroup { return s.engine.DataShard(ino) }
 func (s logStore) DataLen(lsn uint64) int64           { return s.engine.Data().DataLen(lsn) }
+
+func (s logStore) CompressedLen(lsn uint64) (int64, bool) { return s.engine.Data().CompressedLen(lsn) }
 
 func (t *Tasks) serveSurvey(ctx context.Context, r *group.Replica, q surveyRequest) (budget.Part, error) {
 	names, err := t.rules.since(ctx, q.Names)

@@ -9,6 +9,8 @@
 // namespace learns what to retain from the node's copy of the namespace's retention records
 // (rules.go).
 //
+// Between its garbage collections, each replica compresses the cold part of its log (compress.go).
+//
 // The leader of each group defragments the files in its shards (defragment.go).
 //
 // Each replica erases all dead data from its log after a purge, after retention is shortened, and

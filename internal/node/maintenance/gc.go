@@ -125,11 +125,12 @@ func (w *worker) hasDropped() bool {
 }
 
 // runGC schedules and throttles the engine's garbage collection, which frees the space of expired
-// history, of trimmed streams and of dropped shards by log compaction, until ctx ends.
+// history, of trimmed streams and of dropped shards by log compaction, until ctx ends. After each
+// check or run, it gives compression a turn.
 func (w *worker) runGC(ctx context.Context) {
 	last := lastRun{thorough: w.hasDropped()}
 	var deadRows int64 // bytes deleted from the index since it was compacted
-	for period, applied := gcPollPeriod, int64(0); tasks.Sleep(ctx, tasks.Aligned(period)); {
+	for period, applied := gcPollPeriod, int64(0); tasks.Sleep(ctx, tasks.Aligned(period)); w.compress(ctx) {
 		period = gcPollPeriod
 		current, copied := w.roots(ctx)
 		began := time.Now()

@@ -48,6 +48,8 @@ type Tasks struct {
 	scans    atomic.Int32  // see maxScans
 	scanning chan struct{} // holds a value while one of them runs
 
+	compressionTurns compressionTurns
+
 	lastGC        atomic.Pointer[control.GC]
 	lastRetention atomic.Pointer[control.Retention]
 }
@@ -96,6 +98,7 @@ type worker struct {
 	Replica
 	gauge        gauge
 	eraser       eraser
+	compressor   compressor
 	activity     activity
 	reconfigured atomic.Bool   // budgets changed since the last census
 	drops        atomic.Uint64 // number of applied operations that delete a shard

@@ -142,7 +142,7 @@ func (t *Tasks) serveUsageSurvey(ctx context.Context, r *group.Replica, q usageS
 	if err != nil {
 		return usage.Part{}, err
 	}
-	return q.Measure(ctx, r.Index, names)
+	return q.Measure(ctx, r.Index, names, logStore{r.Engine})
 }
 
 // surveyUsage measures the data shards of the groups that include accepts. r must own the namespace.
@@ -159,7 +159,7 @@ func (t *Tasks) surveyUsage(
 		if g != r.ID {
 			return usageSurveyMethod.Call(ctx, t.cfg.Router, g, usageSurveyRequest{s, at}, s.Shards...)
 		}
-		part, err := s.Measure(ctx, r.Index, r.Index.At(ids.Namespace, r.Index.Newest(ids.Namespace)))
+		part, err := s.Measure(ctx, r.Index, r.Index.At(ids.Namespace, r.Index.Newest(ids.Namespace)), logStore{r.Engine})
 		if !remote.Owns(r, s.Shards...) {
 			err = errs.Moved
 		}

@@ -35,6 +35,7 @@ const (
 type Local struct {
 	*group.Replica
 	LogBytes int64 // disk space of the log
+	Saved    int64 // see versionlog.Log.Saved
 	Logged   int64 // bytes ever appended to the log
 }
 
@@ -296,7 +297,8 @@ func (c *Controller) updateRecord(ctx context.Context) error {
 	s, _ := c.current()
 	now := NodeRecord{
 		Zone: s.Zone, Machine: s.Machine, Disks: c.cfg.Disks(), Sizes: map[ids.Subgroup]int64{},
-		Stored: map[ids.Group]int64{}, Stale: map[ids.Group]hlc.Timestamp{}, Report: c.report(s),
+		Stored: map[ids.Group]int64{}, Saved: map[ids.Group]int64{}, Stale: map[ids.Group]hlc.Timestamp{},
+		Report: c.report(s),
 	}
 	used := map[ids.Group]int64{}
 	for _, l := range c.cfg.Locals() {
@@ -304,6 +306,7 @@ func (c *Controller) updateRecord(ctx context.Context) error {
 		if l.ID != group.Root && s.Leads(l.ID) {
 			maps.Copy(now.Sizes, c.measureSoon(ctx, l, s))
 			now.Stored[l.ID] = l.used()
+			now.Saved[l.ID] = l.Saved
 		}
 		// How far a replacement has come says nothing about the original, from which the group would continue.
 		replaces := slices.ContainsFunc(now.Disks, func(d DiskRecord) bool { return slices.Contains(d.Replaced, l.ID) })
@@ -378,7 +381,7 @@ func measure(l Local, s *State) map[ids.Subgroup]int64 {
 	if s.hasGarbage(l.ID) {
 		return estimateSizes(current, 0)
 	}
-	return estimateSizes(current, l.used())
+	return estimateSizes(current, l.used()+l.Saved)
 }
 
 // plan stores the next layout and deletes obsolete records.

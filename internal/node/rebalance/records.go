@@ -40,7 +40,10 @@ type NodeRecord struct {
 	Sizes  map[ids.Subgroup]int64 `json:"sizes,omitempty"`  // of the subgroups that are not empty
 	Copied map[uint64]int64       `json:"copied,omitempty"` // progress of each move
 	Stored map[ids.Group]int64    `json:"stored,omitempty"` // size of each log
-	Failed map[uint64]string      `json:"failed,omitempty"` // error of each move whose last attempt has failed
+	// Saved has what compression saves in each log. If a downgrade leaves a stale value behind, the
+	// planner may overestimate a move, but never beyond the Sizes of its shards.
+	Saved  map[ids.Group]int64 `json:"saved,omitempty"`
+	Failed map[uint64]string   `json:"failed,omitempty"` // error of each move whose last attempt has failed
 
 	// Stale has the time of the last change, or 0, of each replica that is out of date and cannot
 	// catch up, because the current ones are down.
@@ -89,7 +92,7 @@ func (r NodeRecord) update(now NodeRecord) (NodeRecord, bool) {
 	changed := r.Zone != now.Zone || r.Machine != now.Machine || !maps.Equal(r.Copied, now.Copied) ||
 		!maps.Equal(r.Stale, now.Stale) || !maps.Equal(r.Failed, now.Failed) || !r.Report.sameAs(now.Report)
 	for id, stored := range now.Stored {
-		changed = changed || differs(r.Stored[id], stored, 16<<20)
+		changed = changed || differs(r.Stored[id], stored, 16<<20) || differs(r.Saved[id], now.Saved[id], 16<<20)
 	}
 	now.Disks = slices.Clone(now.Disks)
 	for i := range now.Disks {

@@ -80,7 +80,7 @@ func (s *State) Cluster() placement.Cluster {
 	c := placement.Cluster{
 		Now: s.Now, Born: s.Born, Shards: s.Shards, Replicas: s.Replicas,
 		Sizes: map[ids.Subgroup]int64{}, Actual: map[ids.Group][]ids.NodeID{}, Former: map[ids.Group][]ids.NodeID{},
-		Stored: map[ids.Group]int64{}, Members: map[ids.Group][]ids.NodeID{},
+		Stored: map[ids.Group]int64{}, Saved: map[ids.Group]int64{}, Members: map[ids.Group][]ids.NodeID{},
 	}
 	for _, p := range s.view.Nodes {
 		r := s.Nodes[p.Node]
@@ -89,6 +89,7 @@ func (s *State) Cluster() placement.Cluster {
 		for id, stored := range r.Stored {
 			if !down || c.Stored[id] == 0 {
 				c.Stored[id] = stored
+				c.Saved[id] = r.Saved[id]
 			}
 		}
 		for sub, size := range r.Sizes {

@@ -11,22 +11,40 @@ import (
 
 // The meta keys. Integers are little-endian in values and big-endian in keys.
 const (
-	KeyApplied = "applied" // next LSN u64, timestamp of the first operation u64
-	KeyOrigins = "origins" // node u32, for each node that has an OriginKey
-	keyOrigin  = "origin." // + node u32: incarnation u64, counter u64
-	KeyOrder   = "order"   // last version u64, its timestamp u64, durable time u64
-	KeyHash    = "hash"    // running hash u64 of the log up to the last version
-	keyHashAt  = "hash."   // + version u64 that precedes a segment: running hash u64 up to it
-	keyBegan   = "began."  // + view u64: timestamp u64 of its first operation
-	keyEnded   = "ended."  // + view u64: version u64 and timestamp u64 of its last one, once a later view has one
-	KeyMissing = "lacks"   // LSN u64, version u64 from which records may lack their data
-	KeyErased  = "erased"  // label of the last erasure
-	keyCopy    = "copy."   // + LSN u64 of a metadata-only record: LSN u64 of its copy
+	KeyApplied = "applied"  // next LSN u64, timestamp of the first operation u64
+	KeyOrigins = "origins"  // node u32, for each node that has an OriginKey
+	keyOrigin  = "origin."  // + node u32: incarnation u64, counter u64
+	KeyOrder   = "order"    // last version u64, its timestamp u64, durable time u64
+	KeyHash    = "hash"     // running hash u64 of the log up to the last version
+	keyHashAt  = "hash."    // + version u64 that precedes a segment: running hash u64 up to it
+	keyBegan   = "began."   // + view u64: timestamp u64 of its first operation
+	keyEnded   = "ended."   // + view u64: version u64 and timestamp u64 of its last one, once a later view has one
+	KeyMissing = "lacks"    // LSN u64, version u64 from which records may lack their data
+	KeyErased  = "erased"   // label of the last erasure
+	keyCopy    = "copy."    // + LSN u64 of a metadata-only record: LSN u64 of its copy
+	keySampled = "sampled." // + segment u64: bytes u64 at its start that do not compress well
 )
 
 // OriginKey returns the key under which a node's last applied operation is stored.
 func OriginKey(node ids.NodeID) string {
 	return keyOrigin + string(binary.BigEndian.AppendUint32(nil, uint32(node)))
+}
+
+func sampledKey(segment uint64) string {
+	return keySampled + string(binary.BigEndian.AppendUint64(nil, segment))
+}
+
+// SetSampled records that so many bytes at the start of a log segment do not compress well.
+func SetSampled(tx *index.Tx, segment uint64, bytes int64) {
+	Set(tx, sampledKey(segment), uint64(bytes))
+}
+
+// Sampled returns what SetSampled has recorded, or 0.
+func Sampled(x *index.Index, segment uint64) (bytes int64) {
+	if w := Get(x, sampledKey(segment), 1); w != nil {
+		return int64(w[0])
+	}
+	return 0
 }
 
 // Set stores words under a meta key.

@@ -22,9 +22,9 @@ import (
 const help = `Benchmark dfs on this machine. Each baseline is measured in the same run, because absolute results
 vary from day to day.
 
-The benchmarks that start a cluster run the binary that --dfs names. fs, failover, history and transfer
-compare it with a second one, given by --against. multicast, replication and objects measure the code
-that this program was built with.
+The benchmarks that start a cluster run the binary that --dfs names. Those that have the flag --against
+compare it with a second one. multicast, replication and objects measure the code that this program
+was built with.
 
 With --round-trip, a benchmark runs in a network namespace of its own, in which every packet is
 delayed, also between nodes and in the baseline. That needs root.`
@@ -70,6 +70,7 @@ func newRoot() *cobra.Command {
   dfs-bench history                  # dfs diff and dfs restore against diff and cp
   dfs-bench backup                   # dfs backup against restic
   dfs-bench ageing                   # an old filesystem against a young one
+  dfs-bench compression DIR          # a cold copy of a tree against a fresh one
   dfs-bench idle                     # the CPU time of an idle node
   dfs-bench scrub                    # a client during a scrub
   dfs-bench transfer                 # the state transfer to a node that was absent
@@ -86,7 +87,7 @@ func newRoot() *cobra.Command {
 	root.AddCommand(newFS(e), newFailover(e), newUpgrade(e),
 		newMulticast(e), newReplication(e), newObjects(e), newScale(e),
 		newAgeing(e), newHistory(e), newReplicate(e), newIdle(e), newScrub(e), newDisks(e), newRebuild(e),
-		newTransfer(e), newBackup(e), newRemoval(e), newMember(), newLoopback())
+		newTransfer(e), newBackup(e), newRemoval(e), newCompression(e), newMember(), newLoopback())
 	return root
 }
 
@@ -114,6 +115,14 @@ func findBinary(name string) (string, error) {
 		return "", usageError("give the path of a dfs binary", "%v", err)
 	}
 	return filepath.Abs(path)
+}
+
+// findBaseline is findBinary for the value of --against, which may be empty.
+func findBaseline(name string) (string, error) {
+	if name == "" {
+		return "", nil
+	}
+	return findBinary(name)
 }
 
 // self returns a command that runs this program again.

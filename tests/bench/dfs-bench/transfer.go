@@ -23,10 +23,8 @@ transfer until the state is durable on its disk. Each round deploys a new cluste
 			if c.Binary, err = e.binary(); err != nil {
 				return err
 			}
-			if c.Against != "" {
-				if c.Against, err = findBinary(c.Against); err != nil {
-					return err
-				}
+			if c.Against, err = findBaseline(c.Against); err != nil {
+				return err
 			}
 			c.Progress = e.progress
 			r, err := c.Run(cmd.Context())
