@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -39,43 +40,62 @@ type CompressionResult struct {
 	Ratio    float64 `json:"ratio"`
 }
 
-// A treeCopy is the tree in the mount of a client.
-type treeCopy struct {
-	path  string
-	bytes int64 // that the first node used for it before any compression
-}
-
 // Run copies the tree, waits until the nodes have compressed it, and then alternates with the baseline.
 func (b Compression) Run(ctx context.Context) (rows []CompressionResult, err error) {
-	err = b.withCopy(ctx, b.Binary, func(c *devcluster.Cluster, cold treeCopy) error {
-		if err := b.awaitCompression(ctx, c); err != nil {
-			return err
-		}
-		used, err := writtenBytes(c.Nodes[0].Config.Data)
+	err = onDeployed(ctx, b.Binary, b.Dir, ScaleNodes, func(c *devcluster.Cluster) error {
+		before, err := b.addCopy(ctx, c, b.Binary, "cold")
 		if err != nil {
 			return err
 		}
-		compare := func(_ *devcluster.Cluster, fresh treeCopy) error {
-			space := CompressionResult{Name: "space on a node", Unit: "MiB"}
-			space.set(float64(used)/mib, float64(fresh.bytes)/mib)
-			whole, err := b.alternate("read the tree", mebibytes, readWhole, cold.path, fresh.path)
+		if err := b.awaitCompression(ctx, c); err != nil {
+			return err
+		}
+		after, err := writtenBytes(c.Nodes[0].Config.Data)
+		if err != nil {
+			return err
+		}
+		if b.Against == "" {
+			if _, err := b.addCopy(ctx, c, b.Binary, "fresh"); err != nil {
+				return err
+			}
+			rows, err = b.compare(ctx, c, c, after, before)
+			return err
+		}
+		return onDeployed(ctx, b.Against, b.Dir, ScaleNodes, func(base *devcluster.Cluster) error {
+			fresh, err := b.addCopy(ctx, base, b.Against, "fresh")
 			if err != nil {
 				return err
 			}
-			pages, err := b.alternate("4 KiB random read", perSecond, readPages, cold.path, fresh.path)
-			rows = []CompressionResult{space, whole, pages}
+			if err := restartNodes(ctx, c, b.Binary); err != nil { // so that neither has an index in memory
+				return err
+			}
+			rows, err = b.compare(ctx, c, base, after, fresh)
 			return err
-		}
-		if b.Against != "" {
-			return b.withCopy(ctx, b.Against, compare)
-		}
-		fresh := treeCopy{path: cold.path + "-fresh", bytes: cold.bytes}
-		if err := b.copyTree(fresh.path); err != nil {
-			return err
-		}
-		return compare(c, fresh)
+		})
 	})
 	return rows, err
+}
+
+// compare reads the copies in two clusters, which may be the same, through new clients.
+func (b Compression) compare(
+	ctx context.Context, cold, fresh *devcluster.Cluster, coldBytes, freshBytes int64,
+) ([]CompressionResult, error) {
+	for _, c := range slices.Compact([]*devcluster.Cluster{cold, fresh}) {
+		if err := c.DeployClient(ctx); err != nil {
+			return nil, err
+		}
+	}
+	trees := []string{
+		filepath.Join(cold.Clients[0].Config.Mount, "cold"), filepath.Join(fresh.Clients[0].Config.Mount, "fresh"),
+	}
+	space := CompressionResult{Name: "space on a node", Unit: "MiB"}
+	space.set(float64(coldBytes)/mib, float64(freshBytes)/mib)
+	whole, err := b.alternate("read the tree", mebibytes, readWhole, trees)
+	if err != nil {
+		return nil, err
+	}
+	pages, err := b.alternate("4 KiB random read", perSecond, readPages, trees)
+	return []CompressionResult{space, whole, pages}, err
 }
 
 func (r *CompressionResult) set(cold, baseline float64) {
@@ -84,32 +104,23 @@ func (r *CompressionResult) set(cold, baseline float64) {
 	r.Ratio = cold / baseline
 }
 
-// withCopy calls fn with three nodes and a client that have the tree, and have been restarted since. A restart
-// writes the index to the disk, and begins a period of compression.
-func (b Compression) withCopy(ctx context.Context, binary string, fn func(*devcluster.Cluster, treeCopy) error) error {
-	return onDeployed(ctx, binary, b.Dir, ScaleNodes, func(c *devcluster.Cluster) error {
-		if err := b.copyTree(inMount(c, "tree")); err != nil {
-			return err
-		}
-		if _, err := c.Stop(c.Nodes); err != nil {
-			return err
-		}
-		used, err := writtenBytes(c.Nodes[0].Config.Data)
-		if err != nil {
-			return err
-		}
-		if _, err := c.Start(ctx, binary, c.Nodes); err != nil {
-			return err
-		}
-		if err := c.DeployClient(ctx); err != nil {
-			return err
-		}
-		return fn(c, treeCopy{path: filepath.Join(c.Clients[0].Config.Mount, "tree"), bytes: used})
-	})
+// addCopy copies the tree into a cluster, restarts the nodes, and returns the bytes that the first one then uses.
+// The restart writes the indexes to the disk, and begins a period of compression.
+func (b Compression) addCopy(ctx context.Context, c *devcluster.Cluster, binary, name string) (int64, error) {
+	to := inMount(c, name)
+	err := errors.Join(tool(b.Dir, "cp", "-rH", b.Tree, to), tool(b.Dir, "sync", "-f", to))
+	if err := errors.Join(err, restartNodes(ctx, c, binary)); err != nil {
+		return 0, err
+	}
+	return writtenBytes(c.Nodes[0].Config.Data)
 }
 
-func (b Compression) copyTree(to string) error {
-	return errors.Join(tool(b.Dir, "cp", "-rH", b.Tree, to), tool(b.Dir, "sync", "-f", to))
+func restartNodes(ctx context.Context, c *devcluster.Cluster, binary string) error {
+	if _, err := c.Stop(c.Nodes); err != nil {
+		return err
+	}
+	_, err := c.Start(ctx, binary, c.Nodes)
+	return err
 }
 
 // awaitCompression returns once every node has saved space, and none has saved more for a while.
@@ -148,6 +159,9 @@ func writtenBytes(data string) (total int64, err error) {
 			contents = bytes.TrimRight(contents, "\x00")
 		}
 		total += int64(len(contents))
+		if errors.Is(err, fs.ErrNotExist) { // the index has replaced a table
+			return nil
+		}
 		return err
 	})
 	return total, err
@@ -155,7 +169,7 @@ func writtenBytes(data string) (total int64, err error) {
 
 // alternate reads both trees in turn with empty caches, and returns the round with the median ratio.
 func (b Compression) alternate(
-	name, unit string, read func(tree string) (float64, error), trees ...string,
+	name, unit string, read func(tree string) (float64, error), trees []string,
 ) (CompressionResult, error) {
 	var rounds []CompressionResult
 	for round := range max(b.Rounds, 1) {

@@ -18,10 +18,11 @@ import (
 
 // Disks configures the benchmarks of nodes with several disks. The disks are loop devices, so it needs root.
 type Disks struct {
-	Binary string // the dfs binary to measure
-	Dir    string // for the temporary clusters and the images of their disks
-	Rate   int64  // bytes per second that a node can read from each disk, and write to it; 0 for no limit
-	Rounds int    // repetitions; the median ratio is reported
+	Binary  string // the dfs binary to measure
+	Against string // for Sequential: the binary of the baseline, or empty
+	Dir     string // for the temporary clusters and the images of their disks
+	Rate    int64  // bytes per second that a node can read from each disk, and write to it; 0 for no limit
+	Rounds  int    // repetitions; the median ratio is reported
 
 	Files     int   // that Sequential writes at the same time
 	FileBytes int64 // of each of them
@@ -41,34 +42,59 @@ type DisksResult struct {
 
 const manyDisks = 4
 
-// Sequential compares the bytes per second that a client writes to several files on three nodes with four disks each,
-// and on three with one.
-func (b Disks) Sequential(ctx context.Context) (r DisksResult, _ error) {
-	err := b.onShelves(ctx, manyDisks, func(many *devcluster.Cluster, _ []*loopdisk.Disk) error {
-		return b.onShelves(ctx, 1, func(one *devcluster.Cluster, _ []*loopdisk.Disk) error {
-			var rounds []DisksResult
+// SequentialResult has the bytes per second of writing files, and of reading them with empty caches.
+type SequentialResult struct {
+	Write DisksResult `json:"write"`
+	Read  DisksResult `json:"read"`
+}
+
+// Sequential measures a client of three nodes with four disks each. The baseline has one disk a node, or runs
+// the binary Against on four.
+func (b Disks) Sequential(ctx context.Context) (r SequentialResult, _ error) {
+	base := b
+	baseDisks := 1
+	if b.Against != "" {
+		base.Binary = b.Against
+		baseDisks = manyDisks
+	}
+	err := b.onShelves(ctx, manyDisks, func(measured *devcluster.Cluster, _ []*loopdisk.Disk) error {
+		return base.onShelves(ctx, baseDisks, func(baseline *devcluster.Cluster, _ []*loopdisk.Disk) error {
+			var writes, reads []DisksResult
 			for range max(b.Rounds, 1) {
-				rate, err := b.writeFiles(ctx, many.Clients[0].Config.Mount)
-				baseline, baselineErr := b.writeFiles(ctx, one.Clients[0].Config.Mount)
-				if err := errors.Join(err, baselineErr); err != nil {
+				write, read, err := b.writeAndRead(ctx, measured.Clients[0].Config.Mount)
+				baseWrite, baseRead, baseErr := b.writeAndRead(ctx, baseline.Clients[0].Config.Mount)
+				if err := errors.Join(err, baseErr); err != nil {
 					return err
 				}
-				rounds = append(rounds, DisksResult{Rate: rate, Baseline: baseline, Ratio: rate / baseline})
+				writes = append(writes, DisksResult{Rate: write, Baseline: baseWrite, Ratio: write / baseWrite})
+				reads = append(reads, DisksResult{Rate: read, Baseline: baseRead, Ratio: read / baseRead})
 			}
-			r = medianBy(rounds, func(r DisksResult) float64 { return r.Ratio })
+			ratio := func(r DisksResult) float64 { return r.Ratio }
+			r = SequentialResult{Write: medianBy(writes, ratio), Read: medianBy(reads, ratio)}
 			return nil
 		})
 	})
 	return r, err
 }
 
-// writeFiles starts a dd for each file, and returns their bytes per second until all have synced.
-func (b Disks) writeFiles(ctx context.Context, mount string) (float64, error) {
+// writeAndRead writes and syncs new files, and then reads them with empty caches. It returns the bytes per
+// second of both.
+func (b Disks) writeAndRead(ctx context.Context, mount string) (write, read float64, _ error) {
 	dir, err := os.MkdirTemp(mount, "")
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
-	script := `for i in $(seq $1); do dd if=/dev/zero of="$0/$i" bs=$2 count=$3 conv=fsync status=none || echo failed & done; wait`
+	write, err = b.dd(ctx, dir, `if=/dev/zero of="$0/$i" conv=fsync`)
+	if err := errors.Join(err, dropKernelCaches()); err != nil {
+		return 0, 0, err
+	}
+	read, err = b.dd(ctx, dir, `if="$0/$i" of=/dev/null iflag=fullblock`)
+	return write, read, err
+}
+
+// dd starts a dd for each file, and returns their bytes per second until all have ended.
+func (b Disks) dd(ctx context.Context, dir, operands string) (float64, error) {
+	script := `for i in $(seq $1); do dd ` + operands + ` bs=$2 count=$3 status=none || echo failed & done; wait`
 	blocks, began := b.FileBytes/int64(b.Block), time.Now()
 	out, err := exec.CommandContext(ctx, "sh", "-c", script, dir, fmt.Sprint(b.Files), fmt.Sprint(b.Block), fmt.Sprint(blocks)).
 		CombinedOutput()

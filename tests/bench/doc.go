@@ -9,7 +9,8 @@
 //     filesystems (FS.Compare).
 //   - Failover measures how long a writer waits when one of three nodes is killed.
 //   - Idle measures the CPU time of an idle node, and Scrub how much a scrub slows a client.
-//   - Disks compares nodes with four disks and with one, and measures how much a rebuild slows a client.
+//   - Disks compares nodes with four disks and with one, or two binaries on four disks, and
+//     it measures how much a rebuild slows a client.
 //   - Transfer measures the state transfer to a node that has been absent.
 //   - Scale deploys clusters of two sizes, and compares the cost of an operation.
 //   - Removal compares the cost of removing a file with many idle clients and with one.

@@ -24,15 +24,19 @@ func newDisks(e *env) *cobra.Command {
 	var block int
 	cmd := &cobra.Command{
 		Use:   "disks",
-		Short: "Compare writes to four disks a node with writes to one",
+		Short: "Compare the writes and reads of four disks a node with those of one",
 		Long: `Deploy two clusters of three nodes and a client with TCP and TLS, on loop devices
-that a cgroup throttles. The nodes of one have four disks each, and those of the other one. Each
-client writes several files at the same time with dd. Version 1 of cgroups does not throttle the
+that a cgroup throttles. The nodes of one have four disks each, and those of the other one. With
+--against, both have four, and the baseline runs that binary. Each client writes its files at the
+same time with dd, and then reads them with empty caches. Version 1 of cgroups does not throttle the
 kernel's own writeback, so a long round may overstate the rate of one disk. Needs root.`,
-		Example: "  dfs-bench disks\n  dfs-bench disks --files 8 --block 128",
+		Example: "  dfs-bench disks\n  dfs-bench disks --files 1 --mib 256 --against /usr/bin/dfs",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if c.Binary, err = e.binary(); err != nil {
+				return err
+			}
+			if c.Against, err = findBaseline(c.Against); err != nil {
 				return err
 			}
 			c.Rate, c.FileBytes, c.Block = rate*mib, size*mib, block<<10
@@ -43,11 +47,14 @@ kernel's own writeback, so a long round may overstate the rate of one disk. Need
 			case e.asJSON:
 				return printJSON(r)
 			}
-			fmt.Printf("%.0f MiB/s with four disks, %.0f with one, ratio %.2f\n", r.Rate/mib, r.Baseline/mib, r.Ratio)
+			const row = "%s: %.0f MiB/s, baseline %.0f MiB/s, ratio %.2f\n"
+			fmt.Printf(row, "write + fsync", r.Write.Rate/mib, r.Write.Baseline/mib, r.Write.Ratio)
+			fmt.Printf(row, "cold read", r.Read.Rate/mib, r.Read.Baseline/mib, r.Read.Ratio)
 			return nil
 		},
 	}
 	diskFlags(cmd, &c, &rate, 10)
+	cmd.Flags().StringVar(&c.Against, "against", "", "use a cluster of this dfs `binary` as the baseline")
 	cmd.Flags().IntVar(&c.Files, "files", 4, "number of files")
 	cmd.Flags().Int64Var(&size, "mib", 32, "size of each file")
 	cmd.Flags().IntVar(&block, "block", 1024, "KiB in each write")
