@@ -10,12 +10,14 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
-// A sharedDir is a directory in which two mounts without replicas create files. Each data shard is in
-// another group than the namespace, and a gateway reports a change only with its next response.
+// A sharedDir is a directory in which two mounts without replicas create files. A gateway reports a
+// change only with its next response.
 type sharedDir struct {
 	t           *testing.T
 	here, there *testMount
@@ -24,9 +26,10 @@ type sharedDir struct {
 	files       int
 }
 
-func newSharedDir(t *testing.T) *sharedDir {
-	here, store := mountRemote(t)
+func newSharedDir(t *testing.T, store *vfstest.Store) *sharedDir {
+	here := remount(t, store)
 	peer := store.NewPeer()
+	peer.UseFormat(store.Format())
 	there := remount(t, store, func(cfg *Config) { cfg.Store = peer })
 	requests := func() uint64 { return store.Requests() + peer.Requests() }
 	return &sharedDir{t: t, here: here, there: there, requests: requests}
@@ -72,43 +75,67 @@ func (d *sharedDir) takeTurns(turns int) {
 	}
 }
 
-func TestRequestsInSharedDirectory(t *testing.T) {
-	const turns, limit = 25, 15
-	d := newSharedDir(t)
-	d.enter(t, "shared")
-	before := d.requests()
-	d.takeTurns(turns)
-	each := float64(d.requests()-before) / (2 * turns)
-	t.Logf("%.1f requests for each file", each)
-	if each > limit {
-		t.Errorf("a file takes %.1f requests, want at most %d", each, limit)
+// A cost is the requests of the mounts and the syncs of the logs, for each file.
+type cost struct{ requests, syncs float64 }
+
+// checkCosts runs a test on a cluster whose namespace's group takes no files, and on one where it does. prepare
+// returns a function that makes some files and returns their number, and one that counts the requests.
+func checkCosts(t *testing.T, apart, beside cost, prepare func(*testing.T, *vfstest.Store) (func() int, func() uint64)) {
+	for _, besideNames := range []bool{false, true} {
+		t.Run(fmt.Sprint("beside the names=", besideNames), func(t *testing.T) {
+			limit := apart
+			if besideNames {
+				limit = beside
+			}
+			store := vfstest.New(t, vfstest.Config{Remote: true, BesideNames: besideNames, SyncOnRequest: true})
+			store.UseFormat(dataformat.Current)
+			work, requests := prepare(t, store)
+			work() // the mounts get their leases, and their first session with each group
+			sent := requests()
+			synced := store.LogSyncs()
+			files := float64(work())
+			got := cost{float64(requests()-sent) / files, float64(store.LogSyncs()-synced) / files}
+			t.Logf("%+v", got)
+			if got.requests > limit.requests || got.syncs > limit.syncs {
+				t.Errorf("a file costs %+v, want at most %+v", got, limit)
+			}
+		})
 	}
 }
 
-// A file that is created, written and closed outside of a burst takes four requests: the creation,
-// the write, and a sync before each. The fifth is for the report of a close that has come too late for
-// the write.
-func TestRequestsOfIsolatedCreate(t *testing.T) {
-	const files, limit = 25, 5
-	m, store := mountRemote(t)
-	create := func(i int) { must(t, os.WriteFile(filepath.Join(m.dir, fmt.Sprint(i)), []byte("text"), 0o644)) }
-	for i := range files { // the mount gets its leases, and its first session with each group
-		create(i)
-	}
-	before := store.Requests()
-	for i := range files {
-		create(files + i)
-	}
-	each := float64(store.Requests()-before) / files
-	t.Logf("%.1f requests for each file", each)
-	if each > limit {
-		t.Errorf("a file takes %.1f requests, want at most %d", each, limit)
-	}
+func TestCostInSharedDirectory(t *testing.T) {
+	const turns = 25
+	checkCosts(t, cost{15, 3.5}, cost{13, 0.5}, func(t *testing.T, store *vfstest.Store) (func() int, func() uint64) {
+		d := newSharedDir(t, store)
+		d.enter(t, "shared")
+		return func() int {
+			d.takeTurns(turns)
+			return 2 * turns
+		}, d.requests
+	})
+}
+
+// A file that is created, written and closed outside of a burst takes two requests: the creation and the
+// write. If they go to different groups, a sync precedes each. One more request is for the report of a close
+// that has come too late for the write.
+func TestCostOfIsolatedCreate(t *testing.T) {
+	const files = 25
+	checkCosts(t, cost{5, 2.5}, cost{3, 0.5}, func(t *testing.T, store *vfstest.Store) (func() int, func() uint64) {
+		m := remount(t, store)
+		made := 0
+		return func() int {
+			for range files {
+				made++
+				must(t, os.WriteFile(filepath.Join(m.dir, fmt.Sprint(made)), []byte("text"), 0o644))
+			}
+			return files
+		}, store.Requests
+	})
 }
 
 // U2: the calls in a shared directory that take no round trip still see each change of another mount.
 func TestSharedDirectoryIsCurrent(t *testing.T) {
-	d := newSharedDir(t)
+	d := newSharedDir(t, vfstest.New(t, vfstest.Config{Remote: true}))
 	// refusesUser checks a change that closes the directory to a user.
 	refusesUser := func(t *testing.T, change func(dir string) error) {
 		dir, err := os.Open(d.path(d.here))

@@ -36,6 +36,7 @@ type remote struct {
 // layout is what the client derives from a placement.Map.
 type layout struct {
 	space     placement.Space
+	namespace []ids.Subgroup
 	preferred []ids.Subgroup
 	roomy     [][]ids.Subgroup
 }
@@ -102,7 +103,7 @@ func (r *remote) setPlacement(body []byte) error {
 	}
 	r.router.SetRoutes(router.Routes{Owner: m.Owner, Nodes: m.Nodes, Full: m.Full(), Born: m.Born, Undone: m.Undone})
 	preferred := m.Preferred(r.first.Client, r.PreferredShards())
-	r.layout.Store(&layout{m.Space(), preferred, m.Roomy()})
+	r.layout.Store(&layout{m.Space(), m.NamespaceShards(), preferred, m.Roomy()})
 	r.setRouted()
 	return nil
 }
@@ -127,6 +128,9 @@ func (r *remote) RoomyShards() [][]ids.Subgroup { return r.layout.Load().roomy }
 
 // PreferredShards returns the data shards for new files, or nil if any will do.
 func (r *remote) PreferredShards() []ids.Subgroup { return r.layout.Load().preferred }
+
+// NamespaceShards returns those for single small files; see placement.Map.NamespaceShards.
+func (r *remote) NamespaceShards() []ids.Subgroup { return r.layout.Load().namespace }
 
 // Absent returns nil. Only nodes delete orphans, and need to know the absent mounts.
 func (r *remote) Absent() []ids.NodeID { return nil }

@@ -46,6 +46,9 @@ func (c *cluster) nodes() []ids.NodeID {
 	})
 }
 
+// NamespaceShards returns the shards for single small files.
+func (c *cluster) NamespaceShards() []ids.Subgroup { return c.placement.NamespaceShards() }
+
 // PreferredShards returns the shards for new files.
 func (c *cluster) PreferredShards() []ids.Subgroup { return c.placement.PreferredShards() }
 

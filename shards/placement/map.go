@@ -144,38 +144,70 @@ func (m Map) Space() (s Space) {
 	return s
 }
 
+// A choice is the groups in which a mount may still create its files.
+type choice struct{ groups []ids.Group }
+
+// narrow drops the groups that keep does not accept, unless none would be left.
+func (c *choice) narrow(keep func(ids.Group) bool) {
+	if slices.ContainsFunc(c.groups, keep) {
+		c.groups = slices.DeleteFunc(c.groups, func(id ids.Group) bool { return !keep(id) })
+	}
+}
+
+// keepRoomy keeps the groups that have at least a share of the space of the emptiest one.
+func (c *choice) keepRoomy(space func(ids.Group) int64, share float64) {
+	var most int64
+	for _, id := range c.groups {
+		most = max(most, space(id))
+	}
+	c.narrow(func(id ids.Group) bool { return float64(space(id)) >= share*float64(most) })
+}
+
+// withRoom returns the open groups that work and have room for new files. It takes those that have at
+// least a quarter of the free space of the emptiest one, and of those the ones that favor accepts, if any.
+// To fill disks evenly, it then skips groups whose nodes have clearly less space on average.
+func (m Map) withRoom(favor func(ids.Group) bool) *choice {
+	c := &choice{m.open()}
+	c.narrow(func(id ids.Group) bool { return len(m.running(id)) > len(m.Nodes[id])/2 && m.Free(id) > 0 })
+	c.keepRoomy(m.Free, 0.25)
+	c.narrow(favor)
+	c.keepRoomy(m.meanFree, 0.85)
+	return c
+}
+
+// NamespaceShards returns the data shards of the namespace's group, in which any mount may create single small
+// files. It returns nil unless the group can take more than its share of files:
+//
+//   - The group has room, by the rule for all new files. It therefore fills no sooner than the others.
+//   - The group is not overloaded. The planner has not dedicated it to the namespace, and no replica is down,
+//     which would later have to catch up with all those files.
+func (m Map) NamespaceShards() []ids.Subgroup {
+	if len(m.open()) < 2 { // there is nothing to choose
+		return nil
+	}
+	id := m.Owner[ids.Namespace]
+	roomy := m.withRoom(func(ids.Group) bool { return true })
+	if !slices.Contains(roomy.groups, id) || len(m.running(id)) < len(m.Nodes[id]) {
+		return nil
+	}
+	return m.shardsOf(id)
+}
+
 // Preferred returns the data shards of the one group in which a mount should create files, or nil
 // if any shard will do. self is the node or client, and previous the last result.
 //
-// It considers the groups that have at least a quarter of the free space of the emptiest one, and
-// of those the ones that include self, if any. To fill disks evenly, it then skips groups whose
-// nodes have clearly less space on average. It takes the namespace's group if self is a replica of
-// it, because changing groups costs a sync, and otherwise keeps the previous group.
+// It considers the groups that have room, and favors those that include self. It takes the namespace's
+// group if self is a replica of it, because changing groups costs a sync, and otherwise keeps the
+// previous group.
 func (m Map) Preferred(self ids.NodeID, previous []ids.Subgroup) []ids.Subgroup {
-	groups := m.open()
-	narrow := func(keep func(ids.Group) bool) {
-		if slices.ContainsFunc(groups, keep) {
-			groups = slices.DeleteFunc(groups, func(id ids.Group) bool { return !keep(id) })
-		}
-	}
-	narrow(func(id ids.Group) bool { return len(m.running(id)) > len(m.Nodes[id])/2 && m.Free(id) > 0 })
-	roomy := func(space func(ids.Group) int64, share float64) {
-		var most int64
-		for _, id := range groups {
-			most = max(most, space(id))
-		}
-		narrow(func(id ids.Group) bool { return float64(space(id)) >= share*float64(most) })
-	}
 	local := func(id ids.Group) bool { return slices.Contains(m.Nodes[id], self) }
-	roomy(m.Free, 0.25)
-	narrow(local)
-	roomy(m.meanFree, 0.85)
-	narrow(func(id ids.Group) bool { return local(id) && id == m.Owner[ids.Namespace] })
-	narrow(func(id ids.Group) bool { return len(previous) > 0 && id == m.Owner[previous[0]] })
-	if len(groups) == 0 {
+	c := m.withRoom(local)
+	c.narrow(func(id ids.Group) bool { return local(id) && id == m.Owner[ids.Namespace] })
+	c.narrow(func(id ids.Group) bool { return len(previous) > 0 && id == m.Owner[previous[0]] })
+	if len(c.groups) == 0 {
 		return nil
 	}
-	if shards := m.shardsOf(groups[ids.Scatter(uint64(self)<<16)%uint64(len(groups))]); len(shards) < len(m.Owner)-1 {
+	if shards := m.shardsOf(c.groups[ids.Scatter(uint64(self)<<16)%uint64(len(c.groups))]); len(shards) < len(m.Owner)-1 {
 		return shards
 	}
 	return nil

@@ -714,18 +714,50 @@ func TestJoinDuringMove(t *testing.T) {
 
 // One writer can use about the space that was promised, even if no shard moves meanwhile.
 func TestOneWriterFillsTheCluster(t *testing.T) {
-	for nodes := 4; nodes <= 9; nodes++ {
+	for i := range 12 {
+		nodes, singleFiles := 4+i/2, i%2 == 1
 		w := newWorld(t, nodes, 3, 16)
 		w.settle()
 		promised, written := w.space().Free, int64(0)
 		var shards []ids.Subgroup
 		for m := w.routes(); m.Space().Free > 0; m = w.routes() {
 			shards = m.Preferred(1, shards)
-			w.write(gib, shards[0])
+			if beside := m.NamespaceShards(); singleFiles && beside != nil {
+				w.write(gib, beside[0])
+			} else {
+				w.write(gib, shards[0])
+			}
 			written += gib
 		}
 		if written < promised*85/100 {
-			t.Errorf("%d nodes: %d GiB fitted, %d were promised", nodes, written/gib, promised/gib)
+			t.Errorf("%d nodes, single files %v: %d GiB fitted, %d were promised", nodes, singleFiles, written/gib, promised/gib)
+		}
+	}
+}
+
+func TestNamespaceShards(t *testing.T) {
+	for what, c := range map[string]struct {
+		change func(*Map)
+		want   []ids.Subgroup
+	}{
+		"even disks":         {func(*Map) {}, []ids.Subgroup{1, 3}},
+		"a fuller disk":      {func(m *Map) { m.Disks[1].Free = 80 }, []ids.Subgroup{1, 3}},
+		"a much fuller disk": {func(m *Map) { m.Disks[1].Free = 50 }, nil},
+		"a full disk":        {func(m *Map) { m.Disks[1].Free = 0 }, nil},
+		"a replica is down":  {func(m *Map) { m.Disks = m.Disks[1:] }, nil},
+		"it is dedicated":    {func(m *Map) { m.Closed = []ids.Group{1} }, nil},
+	} {
+		m := Map{
+			Owner: []ids.Group{1, 1, 2, 1, 3},
+			Nodes: map[ids.Group][]ids.NodeID{1: {1, 2}, 2: {3}, 3: {4}},
+			Disks: []DiskSpace{
+				{1, []ids.Group{1}, 100, 100}, {2, []ids.Group{1}, 100, 100},
+				{3, []ids.Group{2}, 100, 100}, {4, []ids.Group{3}, 100, 100},
+			},
+		}
+		c.change(&m)
+		if got := m.NamespaceShards(); !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %v, want %v", what, got, c.want)
 		}
 	}
 }

@@ -33,6 +33,7 @@ type Cluster interface {
 	Members() []ids.NodeID           // see vfs.Membership
 	Absent() []ids.NodeID            // see vfs.Membership
 	Silent(node ids.NodeID) bool     // see vfs.Membership
+	NamespaceShards() []ids.Subgroup // see placement.Map.NamespaceShards
 	PreferredShards() []ids.Subgroup // see vfs.Writer
 	RoomyShards() [][]ids.Subgroup   // see stripe.Config
 	Capacity() shards.Capacity

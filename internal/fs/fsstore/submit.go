@@ -10,6 +10,7 @@ import (
 	"dfs/internal/fs/stripe"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -271,4 +272,13 @@ func (s *Store) admitBulky(ctx index.Scope, op []byte) error {
 		return kind
 	}
 	return nil
+}
+
+// NamespaceShards implements vfs.Writer. Before the format Striping, a file that turns out to be large would
+// put all of its bytes into the namespace's group.
+func (s *Store) NamespaceShards() []ids.Subgroup {
+	if s.Router.Format() < dataformat.Striping {
+		return nil
+	}
+	return s.Cluster.NamespaceShards()
 }

@@ -150,15 +150,15 @@ func (fs *FS) noteSource(thread uint32, h *Handle) {
 // A copy can share data only within a group, but the new file's group is fixed before
 // copy_file_range(2) names the source. So the mount guesses. cp opens its source and then creates
 // the copy. A thread that has just opened a file, and has not read it, therefore gets the shards of
-// that file's group.
-func (fs *FS) shardsFor(ctx *Caller) namespace.ShardSet {
+// that file's group, and isCopy is true.
+func (fs *FS) shardsFor(ctx *Caller) (_ namespace.ShardSet, isCopy bool) {
 	thread := ctx.Thread
 	slot := &fs.cloner.unread[int(thread)%len(fs.cloner.unread)]
 	last := slot.Load()
 	if last != nil && last.thread == thread && slot.CompareAndSwap(last, nil) && !last.h.accessed.Load() {
-		return fs.ShardsNear(last.h.File.Ino)
+		return fs.ShardsNear(last.h.File.Ino), true
 	}
-	return namespace.NewShardSet(fs.store.DataShards(), fs.store.PreferredShards())
+	return namespace.NewShardSet(fs.store.DataShards(), fs.store.PreferredShards()), false
 }
 
 // Clone is copy_file_range(2), and returns the number of bytes copied. The copy shares the stored

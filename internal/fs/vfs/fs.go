@@ -127,6 +127,7 @@ type FS struct {
 	ops       *submitter
 	coalescer *writeCoalescer
 	cloner    cloner
+	singles   singleFiles
 
 	bursts   *bursts     // nil without write-back
 	stopping atomic.Bool // see StopQueueing

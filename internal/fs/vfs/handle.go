@@ -40,6 +40,9 @@ type Handle struct {
 	ruleChanges atomic.Uint64 // FS.ruleChanges when mayChange last passed
 	mayHaveCaps atomic.Bool   // see FS.killCapabilities
 
+	mayEarn atomic.Bool  // the handle has created its file, which is still small and open; see singleFiles
+	written atomic.Int64 // bytes, while mayEarn is set
+
 	mu           sync.Mutex
 	failed       errs.Kind // first unreported write error (U7)
 	lossReported func()    // the result of losses.Ledger.WriteFailed for that error, or nil

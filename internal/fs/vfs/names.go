@@ -14,9 +14,13 @@ func (fs *FS) Create(ctx *Caller, op namespace.Create) Pending[namespace.CreateR
 	if op.Mode&namespace.ModeType != namespace.Regular.Mode() {
 		return change(ctx, fs, op, decodeCreated)
 	}
-	op.Shards = fs.shardsFor(ctx)
+	shards, isCopy := fs.shardsFor(ctx)
+	op.Shards = shards
 	if res, ok, err := fs.queue(ctx, lease.Change{Op: op, Opens: true}); ok {
 		return finished(decodeCreated(res, err))
+	}
+	if !isCopy {
+		op.Shards = fs.singleShards(shards)
 	}
 	op.Sharer = fs.rights.Creator()
 	return fs.createFile(ctx, op, namespace.Claim{Dir: op.Parent, Parts: namespace.Listing | namespace.Contents})
@@ -40,7 +44,7 @@ func (fs *FS) createFile(ctx *Caller, op namespace.Op, claim namespace.Claim) Pe
 
 // Tmpfile creates a regular file without a name. It sets op.Shards.
 func (fs *FS) Tmpfile(ctx *Caller, op namespace.Tmpfile) Pending[namespace.CreateResult] {
-	op.Shards = namespace.NewShardSet(fs.store.DataShards(), fs.store.PreferredShards())
+	op.Shards = fs.singleShards(namespace.NewShardSet(fs.store.DataShards(), fs.store.PreferredShards()))
 	return fs.createFile(ctx, op, namespace.Claim{Dir: op.Parent, Parts: namespace.Contents})
 }
 

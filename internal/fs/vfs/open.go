@@ -130,6 +130,7 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 		s.unprivilegedAt.Store(names + 1)
 	}
 	_ = fs.checkRules(h, changes, r, inode) // on failure, the first write checks again
+	h.mayEarn.Store(true)
 	h.fills.Store(inode.BtimeCalled != 0)
 	h.created.Store(inode.BtimeCalled == 0 && IsRemote(fs.store, fs.store.DataShard(h.File.Ino)))
 }
@@ -161,6 +162,7 @@ func needsContents(flags uint32) bool {
 // writes through the handle are delivered, except for writes that are queued (U32).
 func (fs *FS) Flush(ctx context.Context, h *Handle, lockOwner uint64) Pending[struct{}] {
 	s := h.File.state()
+	fs.singles.noteClose(h)
 	fs.closes.closeRun(h, runWrote)
 	p := fs.awaitWrites(ctx, h, false)
 	if s.lockOwners.count.Load() == 0 {

@@ -55,6 +55,7 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 	if err := fs.beginWrite(ctx, &w); err != nil {
 		return err
 	}
+	fs.singles.noteWrite(w.Handle, len(w.Data))
 	if w.Writeback { // the program's store is long past, so a failure is a loss
 		defer func() {
 			// Two failures need no record. After a fence, the next mount reports all that was

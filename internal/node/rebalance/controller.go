@@ -70,6 +70,7 @@ type Controller struct {
 	cfg       Config
 	viewed    chan struct{} // wakes the loop that feeds the router; capacity 1
 	replan    chan struct{} // the same for the loop that plans
+	namespace atomic.Pointer[[]ids.Subgroup]
 	preferred atomic.Pointer[[]ids.Subgroup]
 	roomy     atomic.Pointer[[][]ids.Subgroup]
 	mover     mover
@@ -224,6 +225,7 @@ func (c *Controller) route() {
 		c.routes = routes
 		c.cfg.Router.SetRoutes(routes)
 	}
+	c.namespace.Store(new(m.NamespaceShards()))
 	preferred := m.Preferred(s.Self, c.PreferredShards())
 	c.preferred.Store(&preferred)
 	c.roomy.Store(new(m.Roomy()))
@@ -257,6 +259,14 @@ func (c *Controller) Map() (placement.Map, <-chan struct{}) {
 func (c *Controller) Capacity() shards.Capacity {
 	m, _ := c.Map()
 	return shards.Capacity(m.Space())
+}
+
+// NamespaceShards is placement.Map.NamespaceShards of the latest map. The caller must not modify the result.
+func (c *Controller) NamespaceShards() []ids.Subgroup {
+	if p := c.namespace.Load(); p != nil {
+		return *p
+	}
+	return nil
 }
 
 // PreferredShards returns the data shards for this node's new files, or nil if any will do. The

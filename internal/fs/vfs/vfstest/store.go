@@ -41,6 +41,10 @@ type Config struct {
 	Remote bool
 	// Striped makes the mount stripe even small files over all shards.
 	Striped bool
+	// BesideNames, with Remote, leaves data shard 1 in the namespace's group. The mounts prefer shard 2.
+	BesideNames bool
+	// SyncOnRequest keeps the replicas from syncing in the background, so that LogSyncs does not depend on time.
+	SyncOnRequest bool
 	// NoLeases and WriteBack are those of fsstore.Config.
 	NoLeases, WriteBack bool
 	// Members and Absent are the results of the Store's methods. Members defaults to Self.
@@ -77,6 +81,7 @@ type Store struct {
 	intents  intentCounter
 	delivery delivery
 	diskFull atomic.Bool
+	logs     sync.Map // *versionlog.Log by ids.Group
 
 	leaseClock   stopwatch // of the lease.Holder of Self
 	routerClock  stopwatch // of the router of Self
@@ -142,7 +147,9 @@ func (s *Store) startCluster() {
 		Node: s.nodeOf, Disk: s.disk, Router: router.Config{Query: s.query},
 		AdjustEngine: func(cfg *shards.Config) {
 			cfg.HoldDelivery = s.delivery.holds
-			cfg.SyncAfter = 0 // the default
+			if !s.cfg.SyncOnRequest {
+				cfg.SyncAfter = 0 // the default
+			}
 			cfg.LeaseFor = time.Hour
 		},
 		AdjustRouter: func(cfg *router.Config) {
@@ -153,7 +160,10 @@ func (s *Store) startCluster() {
 				cfg.Monotonic = s.gatewayClock.now
 			}
 		},
-		OnStart: func(_ *router.Router, r *group.Replica, _ *versionlog.Log) { r.Engine.OnDeliver(s.onDeliver) },
+		OnStart: func(_ *router.Router, r *group.Replica, log *versionlog.Log) {
+			r.Engine.OnDeliver(s.onDeliver)
+			s.logs.Store(r.ID, log)
+		},
 	})
 	for sub := range s.subgroups() {
 		s.check(s.replica(sub).Engine.Sync(context.Background())) // waits for the first view
@@ -175,7 +185,7 @@ func (s *Store) check(err error) {
 func (s *Store) subgroups() ids.Subgroup { return ids.Subgroup(1 + s.cfg.Shards) }
 
 func (s *Store) groupOf(sub ids.Subgroup) ids.Group {
-	if s.cfg.Remote {
+	if s.cfg.Remote && !(s.cfg.BesideNames && sub == 1) {
 		return group.First + ids.Group(sub)
 	}
 	return group.First
@@ -195,6 +205,14 @@ func (s *Store) Index(sub ids.Subgroup) *index.Index { return s.replica(sub).Ind
 
 // Rows returns the newest state of a subgroup, for a test to inspect.
 func (s *Store) Rows(sub ids.Subgroup) index.Reader { return s.Index(sub).At(sub, hlc.Latest) }
+
+// LogSyncs returns how often the replicas together have synced their logs.
+func (s *Store) LogSyncs() (syncs uint64) {
+	for _, log := range s.logs.Range {
+		syncs += log.(*versionlog.Log).Syncs()
+	}
+	return syncs
+}
 
 // FillDisk makes all disks full, and returns once the Store knows.
 func (s *Store) FillDisk() {
@@ -224,10 +242,19 @@ func (s *Store) await(what string, done func() bool) {
 // peers is the fsstore.Cluster of a Store.
 type peers struct{ s *Store }
 
-func (p peers) Members() []ids.NodeID         { return p.s.cfg.Members }
-func (p peers) Absent() []ids.NodeID          { return p.s.cfg.Absent }
-func (p peers) Silent(node ids.NodeID) bool   { return node == Other && p.s.OtherSilent.Load() }
-func (peers) PreferredShards() []ids.Subgroup { return nil }
+func (p peers) Members() []ids.NodeID       { return p.s.cfg.Members }
+func (p peers) Absent() []ids.NodeID        { return p.s.cfg.Absent }
+func (p peers) Silent(node ids.NodeID) bool { return node == Other && p.s.OtherSilent.Load() }
+
+func (p peers) NamespaceShards() []ids.Subgroup { return p.ifBesideNames(1) }
+func (p peers) PreferredShards() []ids.Subgroup { return p.ifBesideNames(2) }
+
+func (p peers) ifBesideNames(sub ids.Subgroup) []ids.Subgroup {
+	if !p.s.cfg.BesideNames {
+		return nil
+	}
+	return []ids.Subgroup{sub}
+}
 
 func (p peers) RoomyShards() (shards [][]ids.Subgroup) {
 	for sub := 1; sub <= p.s.cfg.Shards && p.s.cfg.Striped; sub++ {
