@@ -219,6 +219,7 @@ soak: $(addprefix soak-,$(SOAK)) ## hours of faults: SOAK="groups objects leases
 soak-groups: prepare
 	$(call soak_sim,./tests/sim/groups,TestSim) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestDisks) -failures=100
+	$(call soak_sim,./tests/sim/groups,TestReadAhead) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestDisasters) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestMissedMoves) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestFormation) -failures=100

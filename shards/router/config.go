@@ -63,6 +63,9 @@ type Config struct {
 	// ImportBytes is how much data a move sends in one operation; default 1 MiB. A larger record of
 	// the source is sent alone. The operation also has up to about ImportBytes/8 bytes of rows.
 	ImportBytes int
+	// SpreadBytes is the size from which Router.Query may use another replica than the gateway; default
+	// 512 KiB. Such a query takes three round trips instead of one.
+	SpreadBytes int
 
 	// A simulator sets these.
 	Monotonic func() time.Duration // default the Go runtime's clock
@@ -74,6 +77,7 @@ type ReadData = func([]shards.DataRange) error
 
 func (c Config) withDefaults() Config {
 	c.ImportBytes = cmp.Or(c.ImportBytes, 1<<20)
+	c.SpreadBytes = cmp.Or(c.SpreadBytes, 512<<10)
 	c.Formats = cmp.Or(c.Formats, dataformat.Supported())
 	if c.Promised == nil {
 		c.Promised = func() dataformat.Format { return c.Formats.Newest }

@@ -64,6 +64,9 @@ type conn struct {
 	outbox   []*request // for the local session
 	draining bool       // a goroutine is emptying outbox
 
+	queries int // large queries in flight at the gateway
+	helpers []*helper
+
 	skipped uint32         // the group's value of group.SkipCounter
 	seen    ids.Version    // highest version written or read
 	adopted ids.Version    // highest version that the other end of a CallNode had written or read
@@ -227,6 +230,7 @@ func (c *conn) nextGatewayLocked() ids.NodeID {
 func (c *conn) endLocked() {
 	r := c.router
 	c.noteReadsLocked()
+	c.dropHelpersLocked(func(*helper) bool { return true })
 	if s := c.session; s != nil {
 		r.deferLocked(s.close)
 	} else {
@@ -325,10 +329,11 @@ func (c *conn) cancelLocked(p *pending) {
 	}
 }
 
-func (c *conn) sendLocked(q request) {
+// stampLocked fills in the fields that all requests of a session have.
+func (c *conn) stampLocked(q *request, session uint64) {
 	r := c.router
 	q.group = c.group
-	q.session = c.sessionID
+	q.session = session
 	q.clock = hlc.Timestamp(r.clock.Load())
 	q.envelope.Incarnation = r.cfg.Incarnation
 	q.skipped = r.skipped
@@ -336,9 +341,18 @@ func (c *conn) sendLocked(q request) {
 	if r.eager.Load() > 0 {
 		q.flags |= flagEager
 	}
+}
+
+func (r *Router) sendLocked(to ids.NodeID, q *request) {
+	r.requests.Add(1)
+	r.cfg.Send(to, q.message())
+}
+
+func (c *conn) sendLocked(q request) {
+	r := c.router
+	c.stampLocked(&q, c.sessionID)
 	if c.session == nil {
-		r.requests.Add(1)
-		r.cfg.Send(c.gateway, q.message())
+		r.sendLocked(c.gateway, &q)
 		return
 	}
 	q.buffer = q.buffer.Share() // the session may still be copying the data when another session has answered
@@ -400,11 +414,19 @@ func (c *conn) noteReadsLocked() {
 func (r *Router) onResponse(p *response) {
 	r.mu.Lock()
 	defer r.unlock()
-	i := slices.IndexFunc(r.conns, func(c *conn) bool { return c.group == p.group && c.sessionID == p.session })
+	i := slices.IndexFunc(r.conns, func(c *conn) bool { return c.group == p.group })
 	if i < 0 || p.session == 0 || r.Err() != nil {
 		return
 	}
 	c := r.conns[i]
+	if p.session != c.sessionID {
+		for _, h := range c.helpers {
+			if h.sessionID == p.session {
+				h.onResponseLocked(p)
+			}
+		}
+		return
+	}
 	// Believe p.durable only once the session has passed the check for losses (RT5). A group that
 	// has lost c.seen in a crash soon has higher durable versions, and c.seen would then pass for
 	// durable.

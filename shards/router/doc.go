@@ -108,6 +108,9 @@
 // caches only the rows. The caller keeps the data, and can tell from the row whether the data is
 // still current.
 //
+// While the gateway is busy with large queries, as during read-ahead, further large queries go to the
+// group's other replicas, the helpers (spread.go). Nothing but the result of a query comes from a helper.
+//
 // # Programs
 //
 // Programs that use replicated objects share the router with the mount. They have a lane of their
@@ -164,4 +167,6 @@
 //	      of a client in a format that the gateway does not know to be active.
 //	RT13  A router hears only of operations that its own format has.
 //	RT14  A client of an older format gets rows that it can decode, and the same data as any other router.
+//	RT15  The result of a query is one that the gateway could have given during the call, whichever
+//	      replica has served the query.
 package router

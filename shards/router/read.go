@@ -483,7 +483,8 @@ func eachRow(replica *group.Replica, rows index.Reader, q *request, fn func(grou
 // shards.MaxData bytes.
 //
 // Queries are the way to read file data. A row refers to its data by a position in the log, and
-// positions differ between replicas. So one replica must read both the row and the data.
+// positions differ between replicas. So one replica must read both the row and the data. Concurrent
+// large queries for a remote group are spread over its replicas (RT15).
 func (r *Router) Query(ctx context.Context, state index.Reader, request, p []byte) (int, error) {
 	v := state.(*reader)
 	if v.acquire() {
@@ -501,7 +502,7 @@ func (r *Router) Query(ctx context.Context, state index.Reader, request, p []byt
 	if len(p) > shards.MaxData {
 		return 0, errs.New(errs.TooLarge, "query for %d bytes", len(p))
 	}
-	response, err := r.ask(ctx, v.query(request, len(p)), false)
+	response, err := r.askAnyReplica(ctx, v.query(request, len(p)))
 	if err != nil {
 		return 0, err
 	}

@@ -288,6 +288,7 @@ func (r *Router) OnDown(node ids.NodeID) {
 	delete(r.up, node)
 	r.nodeCalls.onDownLocked(node)
 	for _, c := range r.conns {
+		c.dropHelpersLocked(func(h *helper) bool { return h.node == node })
 		if c.sessionID != 0 && c.gateway == node {
 			c.endLocked()
 		}
@@ -379,6 +380,9 @@ func (r *Router) Tick() (busy bool) {
 		}
 		return now >= s.until
 	})
+	for _, c := range r.conns {
+		c.dropHelpersLocked(func(h *helper) bool { return h.isIdle(now) })
+	}
 	r.retireLocked() // a replica may have been detached, or a caller may have named a deleted group
 	return r.advanceLocked() || len(r.sleepers) > 0
 }

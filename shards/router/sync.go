@@ -187,12 +187,14 @@ type reply struct {
 
 func (c *conn) requestLocked(q request, patient bool) *reply {
 	f := &reply{conn: c, arrived: make(chan struct{})}
-	f.pending = pending{request: q, patient: patient, done: func(p *response) {
-		f.response = p
-		close(f.arrived)
-	}}
+	f.pending = pending{request: q, patient: patient, done: f.complete}
 	c.enqueueLocked(&f.pending)
 	return f
+}
+
+func (f *reply) complete(p *response) {
+	f.response = p
+	close(f.arrived)
 }
 
 // wait returns the response, which is nil if there is none, and its error.

@@ -29,6 +29,12 @@ var routing = []mutant{
 	// Reads (RT3, RT4, RT8).
 	one("a gateway serves current reads of a sealed subgroup", groups, "shards/router/serve.go",
 		"s.replica.State(q.sub) != group.Owned:", "!s.replica.State(q.sub).Readable():"),
+	one("a helper serves a query before it has caught up", "./tests/sim/groups TestReadAhead", "shards/router/spread.go",
+		"_, err := h.ask(ctx, session, barrier); err != nil", "err := error(nil); err != nil"),
+	one("the gateway does not confirm a helper", "./shards/router TestGatewayConfirmsHelper", "shards/router/spread.go",
+		"_, err := r.roundTrip(ctx, h.conn.group, barrier); err != nil", "err := error(nil); err != nil"),
+	one("a helper outlasts the session of its conn", "./shards/router TestHelperBecomesGateway", "shards/router/conn.go",
+		"c.dropHelpersLocked(func(*helper) bool { return true })", ""),
 	one("a change leaves its row in the cache", groups, "shards/router/conn.go",
 		"r.cache.apply(c.cacheTag.Load(), &change)", ""),
 	one("a row is cached although it has changed since the read", groups, "shards/router/tracker.go",

@@ -32,6 +32,7 @@ type parameters struct {
 	rootRing     int           // overrides engine.RingBytes in the root group
 	segmentSize  int64
 	importBytes  int
+	spreadBytes  int
 	rebuildAfter time.Duration // see rebalance.Settings
 	hubs         bool          // the nodes serve streams
 	finalizes    bool          // the nodes run an upgrade.Finalizer

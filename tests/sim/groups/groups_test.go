@@ -53,6 +53,8 @@ func report(s *scenario, failed failure) string {
 		test = "TestOrphans"
 	} else if s.formation != nil {
 		test = "TestFormation"
+	} else if s.spreadBytes > 0 {
+		test = "TestReadAhead"
 	} else if s.copies {
 		test = "TestCopies"
 	} else if s.severalDisks {
@@ -305,6 +307,16 @@ func TestCopies(t *testing.T) {
 	if t.Logf("%v, %d loans", total, total.loans); total.seeds > 1 && total.loans == 0 {
 		t.Error("no move borrowed any data")
 	}
+}
+
+// RT15: TestReadAhead is TestSim with concurrent queries, which routers spread over the replicas.
+func TestReadAhead(t *testing.T) {
+	t.Log(runSeeds(t, func(seed uint64) *scenario {
+		return newScenarioWith(seed, func(s *scenario, p *parameters, _ *int) {
+			p.spreadBytes = 1
+			s.think = s.duration / 32
+		})
+	}))
 }
 
 func runSeeds(t *testing.T, newScenario func(seed uint64) *scenario) totals {

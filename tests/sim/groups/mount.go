@@ -156,6 +156,11 @@ func (w *worker) act() {
 		w.defragment()
 		return
 	}
+	if w.c.spreadBytes > 0 && w.rng.IntN(2) == 0 { // some replica has yet to apply the write
+		w.write()
+		w.readLatest(w.sub, false)
+		return
+	}
 	switch n := w.rng.IntN(20); {
 	case n < 7:
 		w.write()
@@ -320,9 +325,26 @@ func (w *worker) examine(r *read, state index.Reader, withHead bool) {
 	for range 1 + w.rng.IntN(2) {
 		w.sample(r, state)
 	}
+	if w.c.spreadBytes > 0 && r.sub != ids.Namespace {
+		w.readAhead(r, state)
+	}
 	if w.rng.IntN(4) == 0 {
 		w.old, w.state = r, state
 	}
+}
+
+// readAhead reads several files of a state at once, which makes the router spread the queries (RT15).
+func (w *worker) readAhead(r *read, state index.Reader) {
+	const queries = 4
+	left := queries
+	for range queries {
+		other := w.newWorker()
+		w.spawn(func() {
+			other.take(probe{file: fileIn(other.rng, r.sub)}, r, state)
+			left--
+		})
+	}
+	w.await(func() bool { return left == 0 })
 }
 
 func (w *worker) sample(r *read, state index.Reader) { w.take(randomProbe(w.rng, r.sub), r, state) }

@@ -1,0 +1,209 @@
+package router
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
+)
+
+const (
+	// helperIdle is how long a helper keeps a session that no query wants. The replica spends work on
+	// every session, because it reports the router's own changes there.
+	helperIdle = time.Second
+	// helperRetry is the pause before the router asks a replica again that has ended its session.
+	helperRetry = time.Second
+	// maxHelperRequests limits the unanswered requests of a helper, far below maxRequests.
+	maxHelperRequests = clientSlots / 2
+)
+
+// A helper is a further replica of a group, which takes large queries off a busy gateway. A stream
+// of reads can thus use the disks of all replicas. The helper's session is an ordinary one, but the
+// router takes only the results of queries from it. A helper lasts at most as long as the session
+// of its conn, because a node keeps only one session for each group and link.
+//
+// Its fields are guarded by Router.mu.
+type helper struct {
+	conn      *conn
+	node      ids.NodeID
+	sessionID uint64 // 0 between sessions
+	isOpen    bool
+	replies   []*reply      // of the unanswered requests
+	queries   int           // calls of query in progress
+	wantedAt  time.Duration // when a query last found the gateway busy
+	retryAt   time.Duration // when to open a session
+}
+
+// askAnyReplica is ask for a verbQuery. If the query is large, and the gateway has more such
+// queries in flight than a helper, the helper serves it.
+func (r *Router) askAnyReplica(ctx context.Context, q request) (*response, error) {
+	if q.limit < r.cfg.SpreadBytes {
+		return r.ask(ctx, q, false)
+	}
+	r.mu.Lock()
+	c := r.table.Load().conns[q.sub]
+	h := c.chooseHelperLocked()
+	inFlight := &c.queries
+	if h != nil {
+		inFlight = &h.queries
+	}
+	*inFlight++
+	r.unlock()
+	defer func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		*inFlight--
+	}()
+	if h != nil {
+		if p, err := h.query(ctx, q); err == nil {
+			return p, nil
+		}
+	}
+	return r.ask(ctx, q, false) // only the gateway's errors count
+}
+
+// chooseHelperLocked returns the helper that has the fewest queries in flight, or nil if the gateway
+// has as few. It also opens the sessions from which the next queries may choose.
+func (c *conn) chooseHelperLocked() (best *helper) {
+	if c.queries == 0 || c.session != nil || !tasks.Closed(c.opened) || c.retired {
+		return nil
+	}
+	r := c.router
+	fewest := c.queries
+	for _, node := range r.table.Load().Nodes[c.group] {
+		if node == c.gateway || node == r.cfg.Self {
+			continue
+		}
+		h := c.helperLocked(node)
+		h.wantLocked()
+		if h.isOpen && h.queries < fewest && h.queries+len(h.replies) < maxHelperRequests {
+			best = h
+			fewest = h.queries
+		}
+	}
+	return best
+}
+
+func (c *conn) helperLocked(node ids.NodeID) *helper {
+	for _, h := range c.helpers {
+		if h.node == node {
+			return h
+		}
+	}
+	h := &helper{conn: c, node: node}
+	c.helpers = append(c.helpers, h)
+	return h
+}
+
+// wantLocked makes the helper open a session, or keep it.
+func (h *helper) wantLocked() {
+	r := h.conn.router
+	h.wantedAt = r.cfg.Monotonic()
+	switch {
+	case h.sessionID != 0 || h.wantedAt < h.retryAt:
+	case !r.up[h.node]:
+		r.cfg.Dial(h.node)
+	default:
+		r.lastID++
+		h.sessionID = r.lastID
+		h.sendLocked(request{verb: verbOpen, id: h.sessionID, landmark: r.cfg.Seen.Get(h.conn.group)})
+	}
+}
+
+// query runs a verbQuery at the helper, with a result that the gateway could have given (RT15).
+//
+// The helper may lag behind the gateway, and would then show holes in place of recent writes. So a
+// linearizable read at the helper comes first.
+//
+// The helper may also be ahead of the gateway, or have restarted after a crash in which the group
+// lost the state that q names. So a linearizable read at the gateway comes last. After that read, the
+// gateway has applied all that the helper has shown, or the router has noticed the loss (RT5).
+func (h *helper) query(ctx context.Context, q request) (*response, error) {
+	r := h.conn.router
+	r.mu.Lock()
+	session := h.sessionID
+	r.mu.Unlock()
+	barrier := request{verb: verbReadLatest, sub: q.sub, peeks: true}
+	if _, err := h.ask(ctx, session, barrier); err != nil {
+		return nil, err
+	}
+	p, err := h.ask(ctx, session, q)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := r.roundTrip(ctx, h.conn.group, barrier); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+var errHelperEnded = errs.New(errs.Unavailable, "the session has ended")
+
+// ask sends a request in a session of the helper, and waits for the response. It fails if that
+// session ends.
+func (h *helper) ask(ctx context.Context, session uint64, q request) (*response, error) {
+	r := h.conn.router
+	r.mu.Lock()
+	if !h.isOpen || h.sessionID != session {
+		r.mu.Unlock()
+		return nil, errHelperEnded
+	}
+	r.lastID++
+	q.id = r.lastID
+	f := &reply{pending: pending{request: q}, arrived: make(chan struct{})}
+	h.replies = append(h.replies, f)
+	h.sendLocked(q)
+	r.mu.Unlock()
+	if err := r.wait(ctx, f.arrived); err != nil {
+		return nil, err
+	}
+	return f.response, f.response.err()
+}
+
+func (h *helper) sendLocked(q request) {
+	h.conn.stampLocked(&q, h.sessionID)
+	h.conn.router.sendLocked(h.node, &q)
+}
+
+// onResponseLocked handles a response in the helper's session.
+func (h *helper) onResponseLocked(p *response) {
+	switch i := slices.IndexFunc(h.replies, func(f *reply) bool { return f.pending.id == p.id }); {
+	case p.ended, p.id == h.sessionID && p.kind != errs.OK:
+		h.endLocked()
+	case p.id == h.sessionID:
+		h.isOpen = true
+	case i >= 0:
+		h.replies[i].complete(p)
+		h.replies = slices.Delete(h.replies, i, i+1)
+	}
+}
+
+// endLocked ends the helper's session, if it has one. The queries in flight go to the gateway.
+func (h *helper) endLocked() {
+	if h.sessionID != 0 {
+		h.sendLocked(request{verb: verbClose})
+	}
+	for _, f := range h.replies {
+		f.complete(failure(errHelperEnded))
+	}
+	h.replies = nil
+	h.sessionID = 0
+	h.isOpen = false
+	h.retryAt = h.conn.router.cfg.Monotonic() + helperRetry
+}
+
+// dropHelpersLocked ends and forgets the helpers that match.
+func (c *conn) dropHelpersLocked(match func(*helper) bool) {
+	c.helpers = slices.DeleteFunc(c.helpers, func(h *helper) bool {
+		drops := match(h)
+		if drops {
+			h.endLocked()
+		}
+		return drops
+	})
+}
+
+func (h *helper) isIdle(now time.Duration) bool { return h.queries == 0 && now-h.wantedAt > helperIdle }
