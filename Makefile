@@ -209,7 +209,7 @@ sim: runner ## simulate whole clusters: the seeds after those of test and long u
 	$(if $(SEED),,$(call simulate,./tests/sim,Sim,$(SEEDS),$(SEEDS) * 2) -with=copies)
 	$(call simulate,./tests/sim/groups,Sim,30,$(SEEDS) * 2)
 	$(call simulate,./tests/sim/groups,Objects|Upgrades$(if $(SEED),,|LostViews|Copies|Disks),30,$(SEEDS) / 2)
-	$(call simulate,./tests/sim/groups,Leases|Walks|Confinement|WriteBack|Jobs|Rights$(if $(SEED),,|Formation|Disasters|Images),30,$(SEEDS) / 5)
+	$(call simulate,./tests/sim/groups,Leases|Walks|Confinement|WriteBack|Jobs|Rights|Striping$(if $(SEED),,|Formation|Disasters|Images),30,$(SEEDS) / 5)
 
 SOAK ?= groups objects leases engine clusters long kernels s3 dist fuzz mutants
 soak_sim = $(gotest) -v -timeout 0 $(1) -run '^$(2)$$' -args -first=$(FIRST) -seeds=$(SOAK_SEEDS)
@@ -224,6 +224,7 @@ soak-groups: prepare
 	$(call soak_sim,./tests/sim/groups,TestMissedMoves) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestFormation) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestUpgrades) -failures=100
+	$(call soak_sim,./tests/sim/groups,TestStriping) -failures=100
 
 soak-objects: prepare
 	$(call soak_sim,./tests/sim/groups,TestObjects) -failures=100

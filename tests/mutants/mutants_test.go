@@ -136,6 +136,7 @@ var groupTests = map[string]string{
 	disasters: "TestDisasters",
 	images:    "TestImages",
 	upgrades:  "TestUpgrades",
+	striping:  "TestStriping",
 }
 
 // tests converts a mutant's by field to a package and a -run pattern.
@@ -162,7 +163,7 @@ func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
 	case objects, tenants, walkers, confined, sharers, chains, scripts, reapers, disks, formation, disasters, images,
-		upgrades:
+		upgrades, striping:
 		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies

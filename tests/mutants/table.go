@@ -14,7 +14,8 @@ type edit struct{ file, old, new string }
 
 // Values of mutant.by that select tests/sim: all seeds, or only those with state transfers; or
 // tests/sim/groups, alone, with replicated objects, with leases, with walks of paths, with confined
-// clients, with rights, with open files, with several disks, with nodes that join, or with nodes and disks that are lost.
+// clients, with rights, with open files, with several disks, with nodes that join, with nodes and disks that are lost,
+// or with striped files.
 const (
 	groups     = "groups"
 	objects    = "objects"
@@ -30,6 +31,7 @@ const (
 	disasters  = "disasters"
 	images     = "images"
 	upgrades   = "upgrades"
+	striping   = "striping"
 	simulation = "simulation"
 	copies     = "copies"
 )
@@ -45,7 +47,7 @@ var table = slices.Concat(
 	orphanRules, purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
 	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, backups, historyCommands,
 	directoryLeases, fileRights, writeBack, lostCalls, worstDays, rollbacks, overheads, directRules, formatRules,
-	releasedRules,
+	releasedRules, stripedFiles,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

@@ -58,7 +58,9 @@ func (s *scenario) check() {
 	}
 	for sub := range ids.Subgroup(dataShards + 1) {
 		for _, r := range k.holders(sub) {
-			k.compareReplica(r, sub)
+			if !s.isStriped(sub) {
+				k.compareReplica(r, sub)
+			}
 		}
 	}
 	if s.world != nil {
@@ -137,8 +139,10 @@ func (o *operation) outcome() (outcome *effect) {
 // buildModel applies the surviving effects by time, because a copy may read another subgroup.
 func (k *checker) buildModel() {
 	var all []*effect
-	for _, chain := range k.chains {
-		all = append(all, chain[1:]...)
+	for sub, chain := range k.chains {
+		if !k.isStriped(ids.Subgroup(sub)) {
+			all = append(all, chain[1:]...)
+		}
 	}
 	slices.SortStableFunc(all, func(a, b *effect) int { return cmp.Compare(a.at, b.at) })
 	for _, e := range all {
@@ -186,7 +190,7 @@ func (k *checker) markVisible() {
 	for _, e := range newestFirst {
 		see(e.prev, e.visible)
 		for _, cause := range earlier[e] {
-			if cause.op.submitted < e.op.submitted {
+			if cause.op.submitted < e.op.called {
 				see(cause, e.visible)
 			}
 		}
@@ -201,7 +205,7 @@ func (k *checker) checkOrder(m *mount) {
 			continue
 		}
 		for _, earlier := range m.operations[:i] {
-			if earlier.submitted > o.submitted {
+			if earlier.submitted > o.called {
 				continue
 			} else if cause := earlier.outcome(); earlier.background != o.background || cause == nil && earlier.refusable() {
 				continue
@@ -233,7 +237,7 @@ func (s *scenario) checkCauses(e *effect) {
 		}
 	}
 	for _, earlier := range o.mount.operations {
-		if earlier.submitted < o.submitted && earlier.background == o.background {
+		if earlier.submitted < o.called && earlier.background == o.background {
 			check(earlier.result)
 		}
 	}

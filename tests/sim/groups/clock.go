@@ -11,8 +11,11 @@ import (
 	"dfs/internal/linux/clock"
 )
 
+// elapsed returns the time that has passed for the clocks of the machines.
+func (c *cluster) elapsed() time.Duration { return c.now() + c.skipped }
+
 // system reads the machine's system clock.
-func (m *machine) system() hlc.Timestamp { return epoch + hlc.Timestamp(m.c.now()+m.offset+m.step) }
+func (m *machine) system() hlc.Timestamp { return epoch + hlc.Timestamp(m.c.elapsed()+m.offset+m.step) }
 
 // physical returns the time for the timestamps of a node or a client.
 func (p *process) physical() hlc.Timestamp { return p.clock.Now() }
@@ -23,7 +26,7 @@ func (p *process) startClock() {
 		p.clockState = clock.State{}
 	}
 	p.clock = clock.New(clock.Config{
-		System: func() time.Time { return p.system().Time() }, SinceBoot: p.c.now, Boot: strconv.Itoa(p.boots),
+		System: func() time.Time { return p.system().Time() }, SinceBoot: p.c.elapsed, Boot: strconv.Itoa(p.boots),
 	}, p.clockState)
 	p.pollClock()
 }
@@ -91,7 +94,7 @@ func (s *scenario) stepClocks() {
 // refusesClock reports whether a message says that an engine has rightly ended a view because of the
 // timestamps of a member.
 func (c *cluster) refusesClock(message string) bool {
-	return c.stepped && strings.Contains(message, "is too far ahead of")
+	return (c.stepped || c.skipped > 0) && strings.Contains(message, "is too far ahead of")
 }
 
 func (s *scenario) randomOffset() time.Duration {

@@ -50,20 +50,22 @@ type parameters struct {
 // A cluster is a set of simulated machines with their network. It runs on one goroutine at a time.
 type cluster struct {
 	parameters
-	rng      *rand.Rand
-	net      *sim.Network
-	machines []*machine        // the nodes by ascending ID, and then the clients
-	programs func() []*process // the running ones of a world
-	nodes    []ids.NodeID
-	registry *snapshot
-	planner  rebalance.Planner // by default it changes nothing
-	applying ids.Group         // whose engine is running
-	current  *task             // the running task, or nil
-	trace    trace
-	synced   map[ids.Group]hlc.Timestamp // the latest operation that any replica has synced
-	adjusted bool                        // a clock has been set, within the skew that the cluster allows
-	stepped  bool                        // a clock has left the skew that the cluster allows
-	charging bool                        // the machines pay their costs
+	rng       *rand.Rand
+	net       *sim.Network
+	machines  []*machine        // the nodes by ascending ID, and then the clients
+	programs  func() []*process // the running ones of a world
+	nodes     []ids.NodeID
+	registry  *snapshot
+	planner   rebalance.Planner // by default it changes nothing
+	applying  ids.Group         // whose engine is running
+	current   *task             // the running task, or nil
+	trace     trace
+	synced    map[ids.Group]hlc.Timestamp // the latest operation that any replica has synced
+	adjusted  bool                        // a clock has been set, within the skew that the cluster allows
+	stepped   bool                        // a clock has left the skew that the cluster allows
+	skipped   time.Duration               // has passed on all clocks, but not in virtual time
+	fullUntil map[ids.Group]time.Duration // the disks of a group have no space before this time
+	charging  bool                        // the machines pay their costs
 
 	// These do nothing by default.
 	onStart     func(*process) // starts the applications of a process
@@ -91,6 +93,7 @@ func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients
 	c.registry = &snapshot{entries: registry.Snapshot{}, records: map[ids.Group]arbiter.Record{}}
 	c.planner = func(l placement.Layout, _ placement.Cluster) placement.Layout { return l }
 	c.programs = func() []*process { return nil }
+	c.fullUntil = map[ids.Group]time.Duration{}
 	c.synced = map[ids.Group]hlc.Timestamp{}
 	c.onStart, c.onKill, c.onFenced = func(*process) {}, func(*process) {}, func(*process, error) {}
 	c.onTakeover = func(ids.Group, arbiter.Record, arbiter.Record) {}
@@ -111,7 +114,7 @@ func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients
 		c.machines = append(c.machines, &machine{c: c, id: ids.ClientID(uint32(i + 1))})
 	}
 	for _, m := range c.machines {
-		m.installation = installation{installed: oldRelease, promised: oldFormat}
+		m.installation = installation{installed: nextRelease, promised: nextFormat}
 	}
 	return c
 }

@@ -62,7 +62,7 @@ func (w *worker) defragment() {
 	w.sleep(w.c.delay(pick(w.rng, w.c.link, 4*w.s.think)))
 	op := contents.Defragment{Ino: run[0].Ino, Off: run[0].FileOff, Extents: len(run), AsOf: asOf}
 	call := w.submit(sub, op.Encode(), data, true)
-	if w.finish(call); call.result.kind == errs.OK {
+	if w.finish(call); call.result != nil && call.result.kind == errs.OK {
 		w.s.defragmented++
 	} else {
 		w.s.outrun++
@@ -75,6 +75,9 @@ func anyRun(x *index.Index, sub ids.Subgroup, ino ids.Ino, from int64, limit int
 	lo, hi := contents.ExtentKey(ino, a.Generation, from), contents.ExtentKey(ino, a.Generation, a.Size)
 	x.Live(sub, lo, hi, func(key, value []byte, _ hlc.Timestamp) bool {
 		e, _ := contents.DecodeExtent(key, value)
+		if e.IsRemote() {
+			return len(run) == 0
+		}
 		if len(run) > 0 && e.FileOff != run[0].FileOff+run.Len() {
 			if len(run) > 1 {
 				return false

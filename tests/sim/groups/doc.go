@@ -65,6 +65,20 @@
 // remove them (reaper.go). A mount is a member while its process runs. The files have no contents, and no kernel
 // references them.
 //
+// # Striping
+//
+// TestStriping gives each mount the real stripe.Writer and stripe.Reader with tiny chunks, and each node a
+// stripe.Collector for all shards (striping.go). The mounts write, append, truncate, punch, copy, delete and read six
+// files, between their operations on the namespace. Further faults are aimed at the steps of a chunk: the home
+// group or the chunk's group loses power, the writer is killed, fenced or paused, or the chunk expires. Groups fill
+// up, and one run in eight has a disaster. So that a chunk can expire in a short run, the clocks of all machines skip
+// ahead together.
+//
+// The model of a data shard is then the bytes of its files after each operation (striping_check.go). GS2 checks
+// the order of the operations that pass through a Writer (SP4). An eighth of the runs of TestUpgrades stripe too.
+//
+//	go test ./tests/sim/groups -run TestStriping -args -seeds=2000
+//
 // # Disks
 //
 // TestDisks puts the replicas on three disks of each node, and changes those (disks.go). The disk of one
@@ -102,7 +116,7 @@
 // The simulator has its own code for what package node does to start a node, for the data directory,
 // and for the handshakes and the links of clients. Only the namespace's group discards history. Of a forced
 // recovery it runs the check and the change of the view state, but does not record the gap in history. Clients have
-// no keys. Full disks, corruption, timeouts of calls, optional operations, and
+// no keys. Only TestStriping has full groups and optional operations. Corruption, timeouts of calls, and
 // races between goroutines are not covered. Neither are the deletion of objects, snapshots of several
 // chunks, and the limits of the hub's memory. Runs with objects have no losses, and their clocks stay
 // within the allowed skew.
@@ -178,8 +192,16 @@
 //	GS42 Each subdirectory, owner, mode, ACL and capability that a walk finds is from a state that has
 //	     every change which had completed before, whichever leases answer the walk.
 //	GS43 No replica applies the rules of a format before every node has durably promised that format.
+//	     No mount opens a chunk before then.
 //	GS44 An operation is applied by rules that are no older than those of its mount, and than those of the
 //	     previous operation of its subgroup, also across a move.
 //	GS45 A mount hears only of operations that its release can decode.
 //	GS46 Once all nodes run the next release, a finalization succeeds.
+//	GS47 A read of a striped file, current or at a timestamp, has the bytes of the model. It fails only if replicas
+//	     are lost for good or its state is no longer retained, and has no wrong bytes after such a loss.
+//	GS48 Unless replicas are lost for good, the chunks have the bytes of every retained state (SP1), and the home
+//	     shards know of all bytes in chunks (SP2).
+//	GS49 No Writer uses a byte of a chunk twice (SP3), and each data shard passes contents.Check.
+//	GS50 After the deletion of all files and the expiry of their chunks, no extent, unattached range or
+//	     reservation is left.
 package groups

@@ -33,7 +33,11 @@ type fenceCall struct {
 
 // fence makes a node fence a mount, as it does before it revokes that mount's locks.
 func (s *scenario) fence() {
-	p, victim := s.node(pick(s.rng, s.nodes...)).process, s.running[pick(s.rng, s.machines...).id]
+	s.fenceMount(s.node(pick(s.rng, s.nodes...)).process, s.running[pick(s.rng, s.machines...).id])
+}
+
+// fenceMount makes p, which may be nil, fence a mount.
+func (s *scenario) fenceMount(p *process, victim *mount) {
 	if p == nil || victim.dead || victim.id == p.id {
 		return
 	}

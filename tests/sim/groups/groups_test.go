@@ -31,6 +31,8 @@ func report(s *scenario, failed failure) string {
 	test := "TestSim"
 	if s.upgrades != nil {
 		test = "TestUpgrades"
+	} else if s.striping != nil {
+		test = "TestStriping"
 	} else if s.world != nil {
 		test = "TestObjects"
 	} else if s.tenancy != nil && s.tenancy.scripts != nil {
@@ -85,6 +87,7 @@ type totals struct {
 	queued, lostQueues                                         int
 	buffered, writtenThrough, cachedReads, grantedAtCreate     int
 	simulated                                                  time.Duration
+	stripingCounts
 }
 
 func (t *totals) add(s *scenario) {
@@ -118,6 +121,9 @@ func (t *totals) add(s *scenario) {
 		t.refusedStarts += u.refusedStarts
 		t.refusedFinalizations += u.refusedFinalizations
 		t.finalized += count(u.finalizedEarly)
+	}
+	if y := s.striping; y != nil {
+		t.stripingCounts.add(y.stripingCounts)
 	}
 	if y := s.reaping; y != nil {
 		t.deleted += y.deleted
@@ -270,11 +276,15 @@ func TestOrphans(t *testing.T) {
 	}
 }
 
-// GS43 GS44 GS45 GS46 GR10 RT13 UP1 UP2 UP4: TestUpgrades mixes two releases in TestSim or TestWriteBack.
+// GS43 GS44 GS45 GS46 GR10 RT13 UP1 UP2 UP4: TestUpgrades mixes two releases in TestSim, TestStriping
+// or TestWriteBack.
 func TestUpgrades(t *testing.T) {
 	total := runSeeds(t, func(seed uint64) *scenario {
 		if seed%4 == 0 {
 			return newWriteBackScenario(seed).useUpgrades()
+		}
+		if seed%8 == 7 {
+			return newScenario(seed).useStriping().useUpgrades()
 		}
 		return newScenario(seed).useUpgrades()
 	})

@@ -3,6 +3,7 @@ package groups
 import (
 	"encoding/binary"
 
+	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
@@ -50,16 +51,17 @@ type operation struct {
 	op, data   []byte
 	format     dataformat.Format // that its mount used
 
-	submitted, finished moment
-	effects             []*effect // more than one only if a crash has lost some
-	result              *effect   // as reported to the application, or nil
+	called, submitted moment // the beginning and the end of Submit; only a stripe.Writer tells them apart
+	finished          moment
+	effects           []*effect // more than one only if a crash has lost some
+	result            *effect   // as reported to the application, or nil
 }
 
 // refusable reports whether a group may refuse the operation without an effect, because it does not
-// own the source of a copy or cannot tell that it is retained.
+// own the source of a copy or cannot tell that it is retained, or because it is full.
 func (o *operation) refusable() bool {
 	source, ok := fsmachine.Machine{}.Source(o.sub, o.op)
-	return ok && (source.Sub != o.sub || source.At != 0 && source.Checked == 0)
+	return ok && (source.Sub != o.sub || source.At != 0 && source.Checked == 0) || o.mount.s.striping.mayLackSpace()
 }
 
 // An effect is one execution of an operation. Those of a subgroup form a tree, which branches only
@@ -74,6 +76,7 @@ type effect struct {
 	kind     errs.Kind
 	format   dataformat.Format // by whose rules it was applied
 	executed moment            // first on any replica
+	files    files             // the model of the shard afterwards, in a run with striping
 
 	survived bool   // it is in the final state, or failed in a state that is
 	visible  moment // when an application first saw it or one of its consequences
@@ -87,8 +90,12 @@ const tagLen = 4
 
 func tag(id int) []byte { return binary.LittleEndian.AppendUint32(nil, uint32(id)) }
 
-func (h *history) operation(op []byte) *operation {
-	return h.operations[binary.LittleEndian.Uint32(op[len(op)-tagLen:])]
+// operation returns the operation that a tag names, or else the author; see striping.label.
+func (s *scenario) operation(sub ids.Subgroup, op []byte) *operation {
+	if s.striping.isPlain(sub, op) {
+		return s.operations[contents.AuthorOf(op).UID]
+	}
+	return s.operations[binary.LittleEndian.Uint32(op[len(op)-tagLen:])]
 }
 
 func (h *history) effect(b []byte) *effect { return h.effects[binary.LittleEndian.Uint32(b)] }
@@ -131,11 +138,19 @@ func (r recorder) Apply(
 		}
 		return kind, body
 	}
-	return r.record(f, w, at, op, func(op []byte) (errs.Kind, []byte) { return r.Machine.Apply(f, w, sub, at, op, data) })
+	apply := func(op []byte) (errs.Kind, []byte) { return r.Machine.Apply(f, w, sub, at, op, data) }
+	if r.s.striping.isOnChunks(sub, op) {
+		r.s.striping.noteChunkOp(op, at, data)
+		return apply(op)
+	}
+	return r.record(f, w, sub, at, op, nil, apply)
 }
 
 // Source implements statemachine.Sharer.
 func (r recorder) Source(sub ids.Subgroup, op []byte) (statemachine.Source, bool) {
+	if r.s.striping.isPlain(sub, op) {
+		return r.Machine.Source(sub, op)
+	}
 	return r.Machine.Source(sub, op[:max(0, len(op)-tagLen)])
 }
 
@@ -143,7 +158,13 @@ func (r recorder) Source(sub ids.Subgroup, op []byte) (statemachine.Source, bool
 func (r recorder) Share(
 	f dataformat.Format, w index.Writer, at hlc.Timestamp, op []byte, source, root index.Reader,
 ) (errs.Kind, []byte) {
-	return r.record(f, w, at, op, func(op []byte) (errs.Kind, []byte) { return r.Machine.Share(f, w, at, op, source, root) })
+	const sub = 1 // any data shard
+	apply := func(op []byte) (errs.Kind, []byte) { return r.Machine.Share(f, w, at, op, source, root) }
+	if r.s.striping.isOnChunks(sub, op) {
+		r.s.striping.noteChunkOp(op, at, statemachine.DataRef{})
+		return apply(op)
+	}
+	return r.record(f, w, sub, at, op, source, apply)
 }
 
 // ErasureKey implements statemachine.Lender. A move calls it once for each loan.
@@ -152,13 +173,21 @@ func (r recorder) ErasureKey(sub ids.Subgroup, key []byte) []byte {
 	return r.Machine.ErasureKey(sub, key)
 }
 
-// record applies a tagged operation, and tags its result.
+// record applies a tagged operation, and tags its result. source is nil unless the operation is a copy.
 func (r recorder) record(
-	f dataformat.Format, w index.Writer, at hlc.Timestamp, op []byte, apply func([]byte) (errs.Kind, []byte),
+	f dataformat.Format, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, source index.Reader,
+	apply func([]byte) (errs.Kind, []byte),
 ) (errs.Kind, []byte) {
-	o := r.s.operation(op)
+	o := r.s.operation(sub, op)
 	prev := r.s.head(w, o.sub)
-	kind, body := apply(o.op)
+	if !r.s.striping.isPlain(sub, op) {
+		op = o.op
+	}
+	kind, body := apply(op)
+	if kind == errs.Expired && r.s.striping != nil { // no execution, since the Writer must repeat the write
+		r.s.striping.expired++
+		return kind, body
+	}
 	known := len(o.effects)
 	e := r.execute(f, prev, o, at, kind)
 	e.checkRules(f)
@@ -167,6 +196,9 @@ func (r recorder) record(
 	}
 	if r.s.reaping != nil && kind == errs.OK && len(o.effects) > known {
 		r.s.reaping.checkOpenFiles(w, e)
+	}
+	if r.s.striping != nil && len(o.effects) > known {
+		r.s.striping.noteEffect(e, op, body, source)
 	}
 	if kind == errs.OK {
 		w.Put(headKey, tag(e.id))

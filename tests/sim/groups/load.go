@@ -9,6 +9,7 @@ import (
 	"dfs/internal/fabric/sim"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/stripe"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/shards"
@@ -145,29 +146,72 @@ func (b *testbed) measure(l load) []float64 {
 // write is one writer, whose inode numbers begin at first.
 func (b *testbed) write(p *process, l load, first ids.Ino) {
 	ctx, subs, data := context.Background(), l.shards(p.id), make([]byte, l.bytes)
-	check := func(err error) {
-		if err != nil {
-			fail("GS7: a write on %s failed: %v", name(p.id), err)
-		}
-	}
 	var calls []*router.Call
 	for i := 0; !b.stopping; i++ {
 		sub := subs[i%len(subs)]
 		p.spend(p.requestCost)
 		encoded := contents.Write{Ino: first + ids.Ino(sub)}.Encode()
 		call, err := p.router.Foreground().Submit(ctx, sub, encoded, data, router.SubmitOptions{})
-		check(err)
+		p.checkWrite(shards.Result{}, err)
 		calls = append(calls, call)
 		if l.fsync {
-			check(p.router.Sync(ctx, sub))
+			p.checkWrite(shards.Result{}, p.router.Sync(ctx, sub))
 		}
 		if len(calls) == l.window {
-			result, err := calls[0].Wait(ctx)
-			if check(err); result.Kind != errs.OK {
-				check(result.Kind)
-			}
+			p.checkWrite(calls[0].Wait(ctx))
 			calls = calls[1:]
 			b.written[p.id-1]++
 		}
+	}
+}
+
+// sharedFile is the file of writeSharedFile.
+const sharedFile ids.Ino = 1 << 16
+
+// writeSharedFile makes each node write its own part of one file in pieces, and sync it. It returns the bytes
+// per second of all nodes together, from the first write until the last sync.
+func (b *testbed) writeSharedFile(part, piece int) float64 {
+	b.runFor(60*time.Millisecond, nil) // until earlier writes are durable
+	b.charging = true
+	began := b.now()
+	var ended time.Duration
+	writing := len(b.machines)
+	for i, m := range b.machines {
+		m.process.spawn(func() {
+			m.process.writePart(stripe.DefaultGeometry.Head+int64(i*part), part, piece)
+			ended = b.now()
+			writing--
+		})
+	}
+	b.runUntil("the writers", func() bool { return writing == 0 })
+	b.charging = false
+	return float64(part*len(b.machines)) / (ended - began).Seconds()
+}
+
+// writePart writes length bytes of sharedFile from an offset on, as fast as a stripe.Writer takes them, and syncs.
+func (p *process) writePart(from int64, length, piece int) {
+	ctx := context.Background()
+	sub := ids.ShardOf(sharedFile, p.c.engine.Shards)
+	writer := stripe.NewWriter(stripe.Config{
+		Router: p.router, Roomy: p.placement.RoomyShards, Geometry: stripe.DefaultGeometry, Scheduler: p.scheduler(),
+	})
+	data := make([]byte, piece)
+	var calls []stripe.Call
+	for off := from; off < from+int64(length); off += int64(piece) {
+		p.spend(p.requestCost)
+		op := contents.Write{Ino: sharedFile, Off: off}.Encode()
+		call, _, err := writer.Submit(ctx, sub, op, data, stripe.Options{Off: off, Buffered: true})
+		p.checkWrite(shards.Result{}, err)
+		calls = append(calls, call)
+	}
+	for _, call := range calls {
+		p.checkWrite(call.Wait(ctx))
+	}
+	p.checkWrite(shards.Result{}, p.router.Sync(ctx, sub))
+}
+
+func (p *process) checkWrite(result shards.Result, err error) {
+	if err != nil || result.Kind != errs.OK {
+		fail("GS7: a write on %s failed: %v, %v", name(p.id), result.Kind, err)
 	}
 }

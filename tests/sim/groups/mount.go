@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"slices"
@@ -8,6 +9,7 @@ import (
 
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/fs/lease"
+	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -24,7 +26,9 @@ import (
 type mount struct {
 	*process
 	s      *scenario
-	holder *lease.Holder // nil unless the run has leases
+	holder *lease.Holder  // nil unless the run has leases
+	writer *stripe.Writer // nil unless the run has striping
+	reader *stripe.Reader // likewise
 
 	operations []*operation // in the order of submission
 	reads      []*read      // in the order of their ends
@@ -64,6 +68,9 @@ func (s *scenario) startMount(p *process) {
 	if s.reaping != nil {
 		s.reaping.start(m)
 	}
+	if s.striping != nil {
+		s.striping.start(m)
+	}
 }
 
 func (m *mount) newWorker() *worker {
@@ -83,12 +90,14 @@ func (m *mount) addWorker(fn func(*worker)) {
 }
 
 func (m *mount) onApplied(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
-	m.checkReport(op)
+	m.checkReport(sub, op)
 	if m.holder != nil {
 		m.holder.OnApply(sub, origin, at, op)
 	} else if op == nil {
 		m.resets[sub] = append(m.resets[sub], m.s.tick())
-	} else if o := m.s.operation(op); m.reported[o] == 0 {
+	} else if m.s.isStriped(sub) { // no probe reads its keys
+		return
+	} else if o := m.s.operation(sub, op); m.reported[o] == 0 {
 		m.reported[o] = m.s.tick()
 	}
 }
@@ -161,6 +170,9 @@ func (w *worker) act() {
 		w.readLatest(w.sub, false)
 		return
 	}
+	if w.s.striping != nil && w.s.striping.act(w) {
+		return
+	}
 	switch n := w.rng.IntN(20); {
 	case n < 7:
 		w.write()
@@ -180,7 +192,7 @@ func (w *worker) act() {
 // A pendingCall is an operation in flight.
 type pendingCall struct {
 	*operation
-	call *router.Call
+	call stripe.Call // nil if Submit has refused the operation for lack of space
 }
 
 // write submits some operations without waiting, and then waits for all of them.
@@ -211,6 +223,9 @@ func (w *worker) writeOne(sub ids.Subgroup) {
 // randomOperation returns an operation on a subgroup, and its data. If a subgroup may be emptied,
 // the others do not copy from it.
 func (w *worker) randomOperation(sub ids.Subgroup) (op, data []byte) {
+	if w.s.isStriped(sub) {
+		return stripedOperation(w.rng, fileIn(w.rng, sub))
+	}
 	checked := hlc.Latest // all history is retained
 	if w.s.thins {
 		checked = 0 // only the group of the namespace can tell, and the others must refuse
@@ -226,22 +241,40 @@ func (w *worker) randomOperation(sub ids.Subgroup) (op, data []byte) {
 }
 
 func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pendingCall {
-	h, lane := w.s.history, w.router.Foreground()
+	h := w.s.history
 	o := &operation{id: len(h.operations), mount: w.mount, background: background, sub: sub, op: op, data: data}
 	o.format = w.router.Format()
 	h.operations = append(h.operations, o)
-	if background {
-		lane = w.router.Background()
+	call, err := w.route(o)
+	if errs.KindOf(err) == errs.NoSpace && w.s.striping.mayLackSpace() {
+		return pendingCall{operation: o}
 	}
-	call, err := lane.Submit(context.Background(), sub, slices.Concat(op, tag(o.id)), data, router.SubmitOptions{})
 	w.check(err, "Submit")
 	w.c.note(w.id, "submits operation %d to subgroup %d (background: %v)", o.id, sub, background)
 	o.submitted, w.operations = h.tick(), append(w.operations, o)
+	o.called = cmp.Or(o.called, o.submitted)
 	return pendingCall{o, call}
 }
 
+// route passes an operation to its lane, or to the Writer in front of the lane.
+func (w *worker) route(o *operation) (stripe.Call, error) {
+	lane := w.router.Foreground()
+	if o.background {
+		lane = w.router.Background()
+	} else if w.writer != nil {
+		return w.s.striping.submit(w, o)
+	}
+	return lane.Submit(context.Background(), o.sub, w.s.striping.label(o), o.data, router.SubmitOptions{})
+}
+
 func (w *worker) finish(c pendingCall) {
+	if c.call == nil {
+		return
+	}
 	result, err := c.call.Wait(context.Background())
+	if errs.KindOf(err) == errs.NoSpace && w.s.striping.mayLackSpace() {
+		return
+	}
 	w.check(err, "an operation")
 	w.past = result.Timestamp
 	if result.Kind != errs.OK && len(result.Body) == 0 && c.refusable() {
@@ -261,6 +294,10 @@ func (w *worker) finish(c pendingCall) {
 func (w *worker) sync(subs ...ids.Subgroup) {
 	began := w.s.tick()
 	w.c.note(w.id, "begins to sync %v", subs)
+	if w.writer != nil {
+		w.writer.EndRuns(subs)
+		w.check(w.writer.Drain(context.Background()), "Drain")
+	}
 	w.check(w.router.Sync(context.Background(), subs...), "Sync")
 	w.c.note(w.id, "has synced %v", subs)
 	w.syncs = append(w.syncs, syncCall{subs, began, w.s.tick()})
@@ -350,6 +387,10 @@ func (w *worker) readAhead(r *read, state index.Reader) {
 func (w *worker) sample(r *read, state index.Reader) { w.take(randomProbe(w.rng, r.sub), r, state) }
 
 func (w *worker) take(p probe, r *read, state index.Reader) {
+	if w.s.isStriped(r.sub) {
+		w.s.striping.sample(w, r, state)
+		return
+	}
 	found := p.apply(state, w.buf, func(request, buf []byte) (int, error) {
 		n, err := w.router.Query(context.Background(), state, request, buf)
 		if err != nil {

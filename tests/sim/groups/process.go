@@ -124,7 +124,11 @@ func (m *machine) start() {
 		Logger: p.logger(), ImportBytes: c.importBytes, SpreadBytes: c.spreadBytes,
 		Seen: m.seen, GivenUp: func() hlc.Timestamp { return p.registry.GivenUp() },
 		Monotonic: c.now, Scheduler: p.scheduler(), Formats: m.installed, Promised: m.Promised,
+		Translator: &fsstore.Translator{},
 	})
+	if !c.finalizes {
+		p.router.UseFormat(nextFormat)
+	}
 	if m.id.IsClient() {
 		known := c.registry
 		p.setRoutes(known) // they come with the handshake

@@ -72,7 +72,7 @@ func (p *process) openReplica(g ids.Group, cfg *shards.Config) *replica {
 	cfg.ViewState, cfg.SaveState = s.state, func(state views.PersistentState) error { s.state = state; return nil }
 	cfg.Floor, cfg.SaveFloor = s.floor, func(t hlc.Timestamp) error { s.floor = t; return nil }
 	cfg.Work = func(fn func()) { r.after(p.c.delay(p.c.wakeup), fn) }
-	cfg.Sync, cfg.Disk, cfg.Checkpoint = r.startSync, p.c.space, r.checkpoint
+	cfg.Sync, cfg.Disk, cfg.Checkpoint = r.startSync, r.space, r.checkpoint
 	cfg.Staging = &r.store.staging
 	return r
 }
@@ -155,6 +155,15 @@ func (c *cluster) space() shards.Disk {
 		return shards.Disk{Total: 1 << 30, Available: 8 << 20}
 	}
 	return shards.Disk{Total: 1 << 40, Available: 1 << 39}
+}
+
+// space returns the size and the free space of the replica's disk.
+func (r *replica) space() shards.Disk {
+	space := r.p.c.space()
+	if r.p.c.now() < r.p.c.fullUntil[r.log.group] {
+		space.Available = 0
+	}
+	return space
 }
 
 func (r *replica) checkpoint() (install func(ids.Version) error, err error) {

@@ -129,6 +129,28 @@ func TestScalingWithNodes(t *testing.T) {
 	save(t, &p, "nodes")
 }
 
+// GS11: the writers of one file use the disks of all groups.
+func TestScalingOfOneFile(t *testing.T) {
+	p := plot.Chart{
+		Title: "Every node writes its part of one file, and syncs", XLabel: "nodes", YLabel: "MB/s", Linear: true,
+		X: sizes(2, 3, 6, 12, 24, 48), Series: []plot.Series{{Name: "all nodes together"}},
+	}
+	part := 8 << 20
+	if *plotsFlag != "" {
+		part *= 2
+	}
+	for _, x := range p.X {
+		onTestbed(t, int(x), 3, func(b *testbed) {
+			b.plan()
+			p.Add(b.writeSharedFile(part, 1<<20) / 1e6)
+		})
+		if x == 12 && change(p.Series[0]) < 3 {
+			t.Errorf("GS11: one file scales by %.1f from 3 to 12 nodes, want 3", change(p.Series[0]))
+		}
+	}
+	save(t, &p, "one-file")
+}
+
 // inThreeGroups runs a load on 9 nodes in disjoint groups, after impair has changed the first node.
 // It returns the throughput of that node's group, and the mean of the others.
 func inThreeGroups(t *testing.T, l load, impair func(*testbed)) (affected, others float64) {

@@ -30,6 +30,7 @@ type scenario struct {
 	world      *world    // nil unless the run has objects
 	tenancy    *tenancy  // nil unless the run has leases
 	reaping    *reaping  // nil unless the run has open files
+	striping   *striping // nil unless the files have chunks
 	upgrades   *upgrades // nil unless the machines change their releases
 	seed       uint64
 	duration   time.Duration // of the first phase, as planned
@@ -150,6 +151,7 @@ func (s *scenario) run() failure {
 		if s.compareGroups(); !s.rewound && s.tenancy == nil {
 			s.check()
 		}
+		s.striping.finish()
 	})
 }
 

@@ -14,12 +14,12 @@ import (
 	"dfs/views"
 )
 
-// The two releases of a run with upgrades. The next format has the same rules as the old one, but the recorder
-// notes by which rules each operation is applied. And it treats every operation that a mount submits under the
-// next format as a new kind of operation, which the old release cannot decode.
+// The two releases of a run with upgrades. All other runs have only the next one. The two formats have the same
+// rules for most operations, but the recorder notes by which rules each operation is applied. And it treats every
+// operation that a mount submits under the next format as a new kind of operation, which the old release cannot decode.
 const (
-	oldFormat  = dataformat.Current
-	nextFormat = dataformat.Current + 1
+	oldFormat  = dataformat.Current - 1
+	nextFormat = dataformat.Current
 )
 
 var (
@@ -60,6 +60,7 @@ func (s *scenario) useUpgrades() *scenario {
 	s.upgrades = u
 	s.finalizes = true
 	for _, m := range s.machines {
+		m.installation = installation{installed: oldRelease, promised: oldFormat}
 		if s.rng.IntN(4) > 0 { // the run is too short for the whole of a rolling upgrade
 			m.installed = nextRelease
 		}
@@ -176,11 +177,20 @@ func (m *machine) checkRelease(peer *machine) error {
 
 // Validate implements statemachine.Machine. Most operations end in a tag.
 func (r recorder) Validate(f dataformat.Format, sub ids.Subgroup, op []byte) error {
-	if err := r.Machine.Validate(f, sub, op); err == nil || isQueued(sub, op) {
+	err := r.Machine.Validate(f, sub, op)
+	if r.s.striping.isOnChunks(sub, op) {
+		r.s.upgrades.checkFormat(dataformat.Striping) // a Writer would hide a refusal
 		return err
 	}
-	if o := r.s.operation(op); o.format > f {
+	plain := r.s.striping.isPlain(sub, op)
+	if err == nil && !plain || isQueued(sub, op) {
+		return err
+	}
+	if o := r.s.operation(sub, op); o.format > f {
 		return errs.New(errs.Invalid, "operation %d needs format %d", o.id, o.format)
+	}
+	if plain {
+		return err
 	}
 	return r.Machine.Validate(f, sub, op[:len(op)-tagLen])
 }
@@ -207,11 +217,15 @@ func (e *effect) checkRules(f dataformat.Format) {
 }
 
 // checkReport checks that a mount can decode an operation that it hears of (GS45).
-func (m *mount) checkReport(op []byte) {
+func (m *mount) checkReport(sub ids.Subgroup, op []byte) {
 	if m.s.upgrades == nil || op == nil {
 		return
 	}
-	if m.holder == nil && m.s.operation(op).format > m.installed.Newest {
-		fail("GS45: %s hears of operation %d, which its release cannot decode", name(m.id), m.s.operation(op).id)
+	if m.s.striping.isOnChunks(sub, op) {
+		if m.installed.Newest < dataformat.Striping {
+			fail("GS45: %s hears of an operation on chunks, which its release cannot decode", name(m.id))
+		}
+	} else if m.holder == nil && m.s.operation(sub, op).format > m.installed.Newest {
+		fail("GS45: %s hears of operation %d, which its release cannot decode", name(m.id), m.s.operation(sub, op).id)
 	}
 }

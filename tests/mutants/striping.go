@@ -1,0 +1,60 @@
+package mutants
+
+const (
+	stripeWriter    = "internal/fs/stripe/writer.go"
+	stripeStore     = "internal/fs/stripe/store.go"
+	stripeCollector = "internal/fs/stripe/collect.go"
+	stripeReader    = "internal/fs/stripe/reader.go"
+)
+
+// stripedFiles are bugs in the protocol between a file's home shard and the shards of its chunks.
+var stripedFiles = []mutant{
+	// SP1: a remote extent has its bytes.
+	one("attach bytes before they are durable", striping, stripeStore,
+		"_, err := w.side().applyDurably(ctx, c.id.Shard,", "_, _, err := w.side().apply(ctx, c.id.Shard,"),
+	one("attach a copy before it is durable", striping, "internal/fs/stripe/copy.go",
+		"_, err := w.side().applyDurably(ctx, shard, fill", "_, _, err := w.side().apply(ctx, shard, fill"),
+	one("punch a range before its detachment is durable", striping, stripeCollector,
+		"barrier, err := side.applyDurably(ctx, home,", "_, barrier, err := side.apply(ctx, home,"),
+	one("punch ranges that were detached after the barrier", striping, stripeCollector,
+		"c.findDue(ctx, home, barrier.Timestamp, barrier.Timestamp)", "c.findDue(ctx, home, hlc.Latest, barrier.Timestamp)"),
+	one("attach a range after its expiry", striping, "internal/fs/contents/attach.go",
+		"if c.now > int64(a.Expires) {", "if c.now < 0 {"),
+	one("attach a copy after its expiry", striping, "internal/fs/contents/chunk_copy.go",
+		"return unattached && now <= int64(p.Chunk.Expires())", "return unattached"),
+
+	// SP2: the home shard knows of all bytes.
+	one("write to a chunk before its opening is durable", striping, stripeStore,
+		"result, err := w.side().applyDurably(context.Background(), home,",
+		"_, result, err := w.side().apply(context.Background(), home,"),
+	one("write to a chunk after its expiry", striping, "internal/fs/contents/chunk.go",
+		"if f.c.now > int64(r.Chunk.Expires()) {", "if f.c.now < 0 {"),
+	one("forget a range before its deletion is durable", striping, stripeCollector,
+		"calls = append(calls, call)", "_ = call"),
+	one("forget a range that has grown since it was punched", striping, "internal/fs/contents/attach.go",
+		"ok && u.FileRange == r {", "ok {"),
+	one("an overwrite of a whole extent leaks its range", striping, "internal/fs/contents/change.go",
+		"f.c.detach(old.first(length))", ""),
+
+	// SP4: the order of a mount's operations.
+	one("each attachment of a flight has its own expiry", striping, stripeWriter,
+		"Expires: expires}", "Expires: next.stored.Chunk.Expires()}"),
+	one("a write with its own data follows an attachment in a flight", striping, stripeWriter,
+		"if next.storing || !next.isStored() && expires != hlc.Latest {", "if next.storing {"),
+	one("an operation overtakes the queued writes", striping, stripeWriter,
+		"if err := w.Drain(ctx); err != nil {", "if err := ctx.Err(); err != nil {"),
+
+	// Reads.
+	one("a missing range of a chunk is read as a hole", striping, "internal/fs/contents/read.go",
+		"missing = piece.Hole\n\t\t\tlist.add(piece, p[n:][:piece.Len])",
+		"clear(p[n:][:piece.Len])\nlist.adjacent = false\nif !piece.Hole {\nlist.add(piece, p[n:][:piece.Len])\n}"),
+	one("a cached layout outlasts a change of its file", striping, stripeReader,
+		"c.layout.Ctime == attr.Ctime && c.layout.From", "c.layout.From"),
+	one("history is read only from the newest state of a chunk", striping, stripeReader,
+		"kind != errs.Stale || at == hlc.Latest {", "kind != errs.Stale || at > 0 {"),
+
+	{"files are striped before the format is active", upgrades, []edit{
+		{"internal/fs/stripe/plan.go", "if w.router.Format() < dataformat.Striping || next.off", "if next.off"},
+		{"internal/fs/stripe/plan.go", "return w.router.Format() >= dataformat.Striping &&", "return true &&"},
+	}},
+}
