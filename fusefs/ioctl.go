@@ -25,8 +25,8 @@ const (
 	xflagsShifted = uint32(namespace.Immutable|namespace.AppendOnly) >> 1
 )
 
-// Ioctl is ioctl(2). It carries calls (call.go), and gets and sets inode flags, for which the
-// kernel has already checked the caller's permission.
+// Ioctl is ioctl(2). It carries calls (call.go), lists lost ranges, and gets and sets inode flags, for
+// which the kernel has already checked the caller's permission.
 func (f *filesystem) Ioctl(
 	cancel <-chan struct{}, in *fuse.IoctlIn, arg []byte, out *fuse.IoctlOut, reply []byte,
 ) (code fuse.Status) {
@@ -44,6 +44,14 @@ func (f *filesystem) Ioctl(
 		n, errno := f.calls.receiveCall(in, reply)
 		*out = fuse.IoctlOut{Result: int32(n)}
 		return fuse.Status(errno)
+	case in.Cmd == mountcall.IoctlLostRanges && len(arg) == mountcall.PageSize && len(reply) == mountcall.PageSize:
+		h := f.handles.file(in.Fh)
+		if h == nil {
+			return fuse.Status(syscall.ENOTTY)
+		}
+		count, err := f.lostRanges(ctx, h, int64(binary.LittleEndian.Uint64(arg)), reply)
+		*out = fuse.IoctlOut{Result: int32(count)}
+		return f.toStatus("ioctl", err)
 	case in.Cmd == iocGetFlags && len(reply) >= 4, in.Cmd == iocGetXFlags && len(reply) >= fsxattrSize:
 		n, err := f.node(in.NodeId)
 		if err != nil {
@@ -71,6 +79,24 @@ func (f *filesystem) Ioctl(
 		return f.toStatus("ioctl", f.setFlags(ctx, in.NodeId, uint32(flags)))
 	}
 	return fuse.Status(syscall.ENOTTY)
+}
+
+// lostRanges serves mountcall.IoctlLostRanges, and returns the number of ranges in page.
+func (f *filesystem) lostRanges(ctx *vfs.Caller, h *handle, off int64, page []byte) (int, error) {
+	lost, next, err := f.fs.LostRanges(ctx, h.n.file(), off)
+	if err := f.history.CheckContentsRetained(ctx, h.n.Node, err); err != nil {
+		return 0, err
+	}
+	var ranges []mountcall.Range
+	for _, part := range lost {
+		if len(ranges) == mountcall.MaxLostRanges {
+			next = part.Off
+			break
+		}
+		ranges = append(ranges, mountcall.Range(part))
+	}
+	mountcall.PutLostRanges(page, ranges, next)
+	return len(ranges), nil
 }
 
 func (f *filesystem) setFlags(ctx *vfs.Caller, id uint64, flags uint32) error {

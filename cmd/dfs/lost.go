@@ -19,7 +19,7 @@ import (
 )
 
 func newLost(e *env) *cobra.Command {
-	var null bool
+	var null, all bool
 	cmd := &cobra.Command{
 		Use:   "lost [PATH]",
 		Short: "List the files whose contents are lost",
@@ -28,6 +28,10 @@ current directory by default, and may be in history.
 
 Such a file keeps its name, owner and permissions. It shows a size of 1 byte and the year 1970,
 and opening it for reading fails with "Input/output error". Delete it, or overwrite it from a backup.
+
+A large file may have lost only the parts that one group stored. The lost ranges then follow its
+path, as offsets of their first and last bytes. Reading those bytes fails with "Input/output error",
+and the other bytes are intact. Overwriting a range repairs it.
 
 The exit code is 1 if a directory or a file could not be checked.`,
 		Example: `  dfs lost /mnt/dfs
@@ -38,12 +42,13 @@ The exit code is 1 if a directory or a file could not be checked.`,
 			top := append(args, ".")[0]
 			_, err := await(ctx, e, guessNode(top), func() (any, error) { return nil, checkKnown(ctx, top) })
 			if err == nil { // a long walk is no sign of an outage
-				_, err = abandon(ctx, func() (any, error) { return nil, e.lost(ctx, top, null) })
+				_, err = abandon(ctx, func() (any, error) { return nil, e.lost(ctx, top, null, all) })
 			}
 			return err
 		},
 	}
-	cmd.Flags().BoolVarP(&null, "null", "0", false, "end each path with a NUL byte, and do not quote it")
+	cmd.Flags().BoolVarP(&null, "null", "0", false, "end each path with a NUL byte, do not quote it, and list no ranges")
+	cmd.Flags().BoolVar(&all, "all-ranges", false, "list every lost range of a file, and not only the first ones")
 	return cmd
 }
 
@@ -58,14 +63,15 @@ func checkKnown(ctx context.Context, path string) error {
 	return err
 }
 
-func (e *env) lost(ctx context.Context, top string, null bool) (failure error) {
+func (e *env) lost(ctx context.Context, top string, null, all bool) (failure error) {
 	if info, err := os.Stat(top); err == nil && info.IsDir() && !os.IsPathSeparator(top[len(top)-1]) {
 		top += "/" // follows a symbolic link
 	}
 	err := filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {
 		lost := false
+		var ranges []mountcall.Range
 		if err == nil && entry.Type().IsRegular() {
-			lost, err = isLost(path, entry)
+			lost, ranges, err = findLoss(path, entry)
 		}
 		switch {
 		case errors.Is(err, fs.ErrNotExist) && path != top: // it was removed meanwhile
@@ -76,24 +82,57 @@ func (e *env) lost(ctx context.Context, top string, null bool) (failure error) {
 			e.print("%s\x00", path)
 		case lost:
 			e.print("%s\n", describe.Path(path))
+			e.printRanges(ranges, all)
 		}
 		return ctx.Err()
 	})
 	return cmp.Or(err, failure)
 }
 
-// isLost reports whether a regular file is lost. It opens only files that have the size of one.
-func isLost(path string, entry fs.DirEntry) (bool, error) {
+// shownRanges is the number of lost ranges of a file that dfs lost lists by default. The loss of a group
+// leaves a large file with a gap every few MiB.
+const shownRanges = 10
+
+func (e *env) printRanges(ranges []mountcall.Range, all bool) {
+	var total int64
+	for i, r := range ranges {
+		total += r.Len
+		if all || i < shownRanges {
+			e.print("    bytes %d-%d\n", r.Off, r.Off+r.Len-1)
+		}
+	}
+	if !all && len(ranges) > shownRanges {
+		e.print("    ... %d ranges and %s in all; see --all-ranges\n", len(ranges), describe.Bytes(total))
+	}
+}
+
+// findLoss reports whether a regular file has lost any contents. ranges is nil if it has lost them all.
+// findLoss opens only the files that have data, or the size of a lost file.
+func findLoss(path string, entry fs.DirEntry) (lost bool, ranges []mountcall.Range, _ error) {
 	info, err := entry.Info()
-	if err != nil || info.Size() != fusefs.LostSize || info.Sys().(*syscall.Stat_t).Blocks != 0 {
-		return false, err
+	if err != nil {
+		return false, nil, err
+	}
+	hasData := info.Sys().(*syscall.Stat_t).Blocks != 0
+	if !hasData && info.Size() != fusefs.LostSize {
+		return false, nil, nil
 	}
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
-	if err == nil {
-		return false, f.Close()
+	if !hasData && errors.Is(err, syscall.EIO) {
+		return true, nil, nil
 	}
-	if errors.Is(err, syscall.EIO) {
-		return true, nil
+	if err != nil {
+		return false, nil, err
 	}
-	return false, err
+	defer f.Close()
+	ranges, err = mountcall.LostRanges(f)
+	if errors.Is(err, syscall.ENOTTY) && !isInDFS(path) { // another filesystem is mounted below PATH
+		return false, nil, nil
+	}
+	return len(ranges) > 0, ranges, err
+}
+
+func isInDFS(path string) bool {
+	_, err := mountcall.Resolve(path)
+	return err == nil
 }

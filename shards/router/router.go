@@ -419,6 +419,9 @@ func (r *Router) wait(ctx context.Context, done <-chan struct{}) error {
 	}
 }
 
+// Observe makes the router's later operations get later timestamps than t, which must be from a group.
+func (r *Router) Observe(t hlc.Timestamp) { r.observe(t) }
+
 // observe advances the router's clock.
 func (r *Router) observe(t hlc.Timestamp) {
 	for seen := r.clock.Load(); int64(t) > seen && !r.clock.CompareAndSwap(seen, int64(t)); {

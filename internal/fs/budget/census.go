@@ -66,7 +66,8 @@ type scanner struct {
 type inodeHistory struct {
 	Usage
 	ino      ids.Ino
-	inShard  int64 // the part of Total that is in the data shard
+	inShard  int64                  // the part of Total that is in the data shards
+	inChunks map[ids.Subgroup]int64 // the part of inShard that is in chunks, by their shards
 	quota    ids.Quota
 	uid      uint32
 	owned    bool // quota and uid are known
@@ -163,21 +164,57 @@ func (c *Census) charge(n *inodeHistory) {
 	c.counted = append(c.counted, n)
 }
 
-// ByGroup divides a finished census among the groups. Each inode counts in full for the group that
-// stores most of its history. owners is indexed by subgroup.
+// ByGroup divides a finished census among the groups. The history in chunks counts for the groups of
+// the chunks. The other history of an inode counts in full for the group that stores most of it. owners
+// is indexed by subgroup.
 func (c *Census) ByGroup(owners []ids.Group) map[ids.Group]*Census {
 	parts := map[ids.Group]*Census{}
-	for _, n := range c.counted {
-		g := owners[ids.Namespace]
-		if 2*n.inShard >= n.Total() {
-			g = owners[ids.ShardOf(n.ino, len(owners)-1)]
-		}
+	charge := func(g ids.Group, n *inodeHistory) {
 		if parts[g] == nil {
 			parts[g] = &Census{Producers: map[retain.Producer]Usage{}, scanner: c.scanner, names: c.names}
 		}
 		parts[g].charge(n)
 	}
+	for _, n := range c.counted {
+		g := owners[ids.Namespace]
+		if 2*n.inShard >= n.Total() {
+			g = owners[ids.ShardOf(n.ino, len(owners)-1)]
+		}
+		if len(n.inChunks) == 0 {
+			charge(g, n)
+			continue
+		}
+		shares := map[ids.Group]int64{g: n.Total()}
+		for sub, bytes := range n.inChunks {
+			shares[g] -= bytes
+			shares[owners[sub]] += bytes
+		}
+		for g, bytes := range shares {
+			charge(g, n.scaled(float64(bytes)/float64(n.Total())))
+		}
+	}
 	return parts
+}
+
+// scaled returns a fraction of the history of an inode. Striping spreads each version evenly, so every
+// step has that fraction.
+func (n *inodeHistory) scaled(fraction float64) *inodeHistory {
+	part := *n
+	part.Thinnable = int64(float64(n.Thinnable) * fraction)
+	part.Snapshots = int64(float64(n.Snapshots) * fraction)
+	part.steps = make([]step, len(n.steps))
+	for i, s := range n.steps {
+		part.steps[i] = step{s.until, int64(float64(s.bytes) * fraction)}
+	}
+	return &part
+}
+
+// addChunks records that some bytes of an inode's history are in the chunks of a shard.
+func (n *inodeHistory) addChunks(sub ids.Subgroup, bytes int64) {
+	if n.inChunks == nil {
+		n.inChunks = map[ids.Subgroup]int64{}
+	}
+	n.inChunks[sub] += bytes
 }
 
 func (c *scanner) inode(ino ids.Ino) *inodeHistory {
@@ -232,12 +269,19 @@ func (c *scanner) scanShard(ctx context.Context, sub ids.Subgroup, from []byte, 
 		until          hlc.Timestamp
 	}
 	records := map[uint64]record{}
+	before := int64(-1) // the inode's Total before the present run of versions, if the run has chunks
 	return c.scan(ctx, sub, from, contents.Owner, func(n *inodeHistory, v index.Version) {
+		if before < 0 && contents.IsChunkKey(v.Key) {
+			before = n.Total()
+		}
 		retained, inSnapshot := c.count(n, v)
 		if !retained || !contents.IsExtentKey(v.Key) {
 			return
 		}
 		e, _ := contents.DecodeExtent(v.Key, v.Value) // a corrupt extent counts as empty
+		if e.IsRemote() {
+			return
+		}
 		r := records[e.LSN]
 		r.all.add(e.Off, e.Len)
 		if inSnapshot {
@@ -248,24 +292,40 @@ func (c *scanner) scanShard(ctx context.Context, sub ids.Subgroup, from []byte, 
 		records[e.LSN] = r
 	}, func(n *inodeHistory) bool {
 		*room -= 1 + min(len(n.steps)+len(records), 2*resolution)
-		if len(records) == 0 {
-			return *room > 0
+		if len(records) > 0 {
+			eachCurrent(c.x.At(sub, c.x.Newest(sub)), n.ino, func(e contents.Extent) {
+				if r, ok := records[e.LSN]; ok {
+					r.all.exclude(e.Off, e.Len)
+					r.snapshots.exclude(e.Off, e.Len)
+					records[e.LSN] = r
+				}
+			})
 		}
-		contents.Map(c.x.At(sub, c.x.Newest(sub)), n.ino, 0, contents.MaxSize, func(p contents.Piece) bool {
-			if r, ok := records[p.LSN]; ok && !p.Hole {
-				r.all.exclude(p.Off, p.Len)
-				r.snapshots.exclude(p.Off, p.Len)
-				records[p.LSN] = r
-			}
-			return true
-		})
 		for _, r := range records {
 			n.Snapshots += r.snapshots.bytes()
 			c.addThinnable(n, step{r.until, r.all.bytes() - r.snapshots.bytes()})
 		}
-		records = map[uint64]record{}
+		if len(records) > 0 {
+			records = map[uint64]record{}
+		}
+		if before >= 0 {
+			n.addChunks(sub, n.Total()-before)
+			before = -1
+		}
 		return *room > 0
 	})
+}
+
+// eachCurrent calls fn for the extents by which a file or its chunks now refer to the log of a shard.
+func eachCurrent(r index.Reader, ino ids.Ino, fn func(contents.Extent)) {
+	visit := func(e contents.Extent, current bool) bool {
+		if current && !e.IsRemote() {
+			fn(e)
+		}
+		return true
+	}
+	contents.ChunkExtents(r, ino, ino+1, visit)
+	contents.Extents(r, ino, ino+1, visit)
 }
 
 // scan calls visit for each superseded version in a subgroup that belongs to an inode, starting at

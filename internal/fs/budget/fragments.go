@@ -30,7 +30,7 @@ func (c *scanner) countFragments(store Store, subs []ids.Subgroup) map[ids.Quota
 		}
 		pieces := map[uint64][]contents.Piece{}
 		contents.Map(r, ino, 0, a.Size, func(p contents.Piece) bool {
-			if !p.Hole {
+			if !p.Hole && !p.IsRemote() {
 				pieces[p.LSN] = append(pieces[p.LSN], p)
 			}
 			return true

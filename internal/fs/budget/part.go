@@ -33,7 +33,8 @@ type InodePart struct {
 	Ino                  ids.Ino
 	Thinnable, Snapshots int64
 	Changed              hlc.Timestamp
-	Steps                [][2]int64 // timestamp and bytes
+	Steps                [][2]int64             // timestamp and bytes
+	Chunks               map[ids.Subgroup]int64 // the bytes that are in chunks, by their shards
 }
 
 // Measure returns the part that s asks for. x is the index of the replica. names is a fixed state
@@ -54,7 +55,7 @@ func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader,
 		part = Part{Fragments: c.countFragments(store, s.Shards)}
 	}
 	for _, n := range c.inodes {
-		p := InodePart{Ino: n.ino, Thinnable: n.Thinnable, Snapshots: n.Snapshots, Changed: n.changed}
+		p := InodePart{Ino: n.ino, Thinnable: n.Thinnable, Snapshots: n.Snapshots, Changed: n.changed, Chunks: n.inChunks}
 		for _, s := range n.steps {
 			p.Steps = append(p.Steps, [2]int64{int64(s.until), s.bytes})
 		}
@@ -69,6 +70,9 @@ func (c *Census) Add(part Part) {
 		n := c.inode(p.Ino)
 		n.Usage = n.plus(Usage{Thinnable: p.Thinnable, Snapshots: p.Snapshots})
 		n.inShard = n.Total()
+		for sub, bytes := range p.Chunks {
+			n.addChunks(sub, bytes)
+		}
 		n.changed = max(n.changed, p.Changed)
 		for _, s := range p.Steps {
 			n.steps = append(n.steps, step{hlc.Timestamp(s[0]), s[1]})

@@ -48,7 +48,7 @@ func (OpenChunk) Since() dataformat.Format { return dataformat.Striping }
 
 func (o OpenChunk) apply(c *change) (errs.Kind, []byte) {
 	chunk := Chunk{Shard: o.Shard, Opened: hlc.Timestamp(c.now)}
-	c.putUnattached(unattached{FileRange{o.Ino, ChunkRange{Chunk: chunk, Len: o.Size}}, o.Quota})
+	c.putUnattached(unattached{FileRange: FileRange{o.Ino, ChunkRange{Chunk: chunk, Len: o.Size}}, quota: o.Quota})
 	c.reserve(o.Quota, o.Size)
 	return errs.OK, nil
 }
@@ -170,18 +170,20 @@ func (o ForgetRanges) apply(c *change) (errs.Kind, []byte) {
 // unattached is the record of a range of a chunk that no extent of its file refers to.
 type unattached struct {
 	FileRange
-	quota ids.Quota // that of the OpenChunk, or 0 if the range has been attached before
+	detached bool      // the range has been attached before
+	quota    ids.Quota // that of the OpenChunk; 0 if detached is set
 }
 
 // key has the end of the range, so that a writer who attaches the front of the range keeps the key.
 func (u unattached) key() []byte { return unattachedKey(u.Ino, u.Chunk.Opened, u.End()) }
 
 func (c *change) putUnattached(u unattached) {
-	c.w.Put(u.key(), codec.AppendUvarints(nil, uint64(u.Chunk.Shard), uint64(u.Len), uint64(u.quota)))
+	b := codec.AppendUvarints(nil, uint64(u.Chunk.Shard), uint64(u.Len), uint64(u.quota))
+	c.w.Put(u.key(), codec.AppendBool(b, u.detached))
 }
 
 func decodeUnattached(key, value []byte) (u unattached, ok bool) {
-	if len(key) != unattachedKeySize {
+	if len(key) != chunkKeySize {
 		return u, false
 	}
 	d := decoder{Decoder: codec.NewDecoder(value)}
@@ -190,6 +192,7 @@ func decodeUnattached(key, value []byte) (u unattached, ok bool) {
 	u.Len = d.size()
 	u.Off = int64(binary.BigEndian.Uint64(key[17:])) - u.Len
 	u.quota = ids.Quota(d.Uvarint())
+	u.detached = d.Bool()
 	return u, d.Done() && u.valid()
 }
 
@@ -248,9 +251,9 @@ func (c *change) detach(e Extent) {
 		return
 	}
 	c.remote -= e.Len
-	u := unattached{FileRange: FileRange{e.Ino, e.Remote()}}
+	u := unattached{FileRange: FileRange{e.Ino, e.Remote()}, detached: true}
 	// The deletion of a file detaches its chunks in order, and so leaves one range for each chunk.
-	if before, ok := unattachedEndingAt(c.w, e.Ino, e.Chunk, u.Off); ok && before.quota == 0 {
+	if before, ok := unattachedEndingAt(c.w, e.Ino, e.Chunk, u.Off); ok && before.detached {
 		c.w.Delete(before.key())
 		u.Off = before.Off
 		u.Len += before.Len

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
@@ -28,6 +29,9 @@ const chunkBit Generation = 1 << 63
 
 // IsChunk reports whether the generation is that of a chunk.
 func (g Generation) IsChunk() bool { return g&chunkBit != 0 }
+
+// opened returns the Chunk.Opened of a chunk's generation.
+func (g Generation) opened() hlc.Timestamp { return hlc.Timestamp(g &^ chunkBit) }
 
 // next returns the generation of a file that follows g.
 func (g Generation) next() Generation { return Generation(uint32(g + 1)) }
@@ -275,17 +279,17 @@ func DecodeExtent(key, value []byte) (Extent, error) {
 // decodeKey sets the fields that are in an extent's key, and reports whether it was well-formed.
 func (e *Extent) decodeKey(key []byte) bool {
 	be := binary.BigEndian
-	switch len(key) {
-	case extentKeySize:
+	switch {
+	case len(key) == extentKeySize && key[0] == tableExtent:
 		e.Generation = Generation(be.Uint32(key[9:]))
-	case chunkKeySize:
-		e.Generation = Generation(be.Uint64(key[9:]))
+	case len(key) == chunkKeySize && key[0] == tableChunk && Generation(be.Uint64(key[9:])) < chunkBit:
+		e.Generation = chunkBit | Generation(be.Uint64(key[9:]))
 	default:
 		return false
 	}
 	e.Ino = ids.Ino(be.Uint64(key[1:]))
 	e.FileOff = int64(be.Uint64(key[len(key)-8:]))
-	return key[0] == tableExtent && e.Generation.IsChunk() == (len(key) == chunkKeySize)
+	return true
 }
 
 // decodeValue sets the fields that are in an extent's value, and reports whether it was well-formed.

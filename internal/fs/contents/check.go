@@ -18,7 +18,12 @@ func Check(r index.Reader, report func(problem string)) {
 		charged: map[ids.Quota]int64{}, reserved: map[ids.Quota]int64{},
 	}
 	c.report = func(format string, args ...any) { report(fmt.Sprintf(format, args...)) }
-	c.checkExtents()
+	c.checkExtents(tableChunk)
+	for _, totals := range c.totals {
+		c.chunkBytes += totals.bytes
+	}
+	clear(c.totals)
+	c.checkExtents(tableExtent)
 	c.loadGarbage()
 	c.checkAttrs()
 	for _, b := range slices.SortedFunc(maps.Keys(c.totals), fileGeneration.compare) {
@@ -75,8 +80,8 @@ func (c *checker) scan(table byte, fn func(k, v []byte)) {
 	})
 }
 
-func (c *checker) checkExtents() {
-	c.scan(tableExtent, func(k, v []byte) {
+func (c *checker) checkExtents(table byte) {
+	c.scan(table, func(k, v []byte) {
 		e, err := DecodeExtent(k, v)
 		if err != nil {
 			c.report("O6: %v", err)
@@ -98,12 +103,6 @@ func (c *checker) checkExtents() {
 			c.remoteBytes += e.Len
 			c.ranges = append(c.ranges, FileRange{e.Ino, e.Remote()})
 		}
-	})
-	maps.DeleteFunc(c.totals, func(b fileGeneration, s *extentTotals) bool {
-		if b.generation.IsChunk() {
-			c.chunkBytes += s.bytes
-		}
-		return b.generation.IsChunk()
 	})
 }
 

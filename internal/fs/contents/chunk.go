@@ -223,12 +223,9 @@ func MapChunk(r index.Reader, ino ids.Ino, span ChunkRange, fn func(Piece) bool)
 // ChunkRanges calls fn for the extents of the chunks of the files in [first, end), ordered by file,
 // chunk and offset, until fn returns false. r is a state of the shard sub.
 func ChunkRanges(r index.Reader, sub ids.Subgroup, first, end ids.Ino, fn func(FileRange) bool) {
-	r.Scan(ExtentKey(first, 0, 0), ExtentKey(end, 0, 0), func(k, v []byte) bool {
-		if len(k) != chunkKeySize {
-			return true
-		}
+	r.Scan(FirstChunkKey(first), FirstChunkKey(end), func(k, v []byte) bool {
 		e := mustExtent(k, v)
-		chunk := Chunk{Shard: sub, Opened: hlc.Timestamp(e.Generation &^ chunkBit)}
+		chunk := Chunk{Shard: sub, Opened: e.Generation.opened()}
 		return fn(FileRange{Ino: e.Ino, ChunkRange: ChunkRange{Chunk: chunk, Off: e.FileOff, Len: e.Len}})
 	})
 }

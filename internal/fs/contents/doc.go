@@ -13,8 +13,7 @@
 // # Encoding
 //
 // The first byte of a key selects the table. Inode numbers, generations and offsets in keys are
-// big-endian and 8, 4 and 8 bytes long, so a file's extents are adjacent and sorted by offset. The
-// generation of a chunk has 8 bytes.
+// big-endian and 8, 4 and 8 bytes long, so a file's extents are adjacent and sorted by offset.
 //
 //	'L'                     losses: inode number, timestamp; timestamp and inode number of the last
 //	                        revival; list of gaps, each two timestamps
@@ -23,6 +22,8 @@
 //	                        if any; Written relative to ctime, unless it equals mtime; last,
 //	                        Called, OtherCtime and Remapped relative to ctime, if 128, 64 and 32
 //	                        are added to the format
+//	'c' inode opened(8) offset
+//	                        extent of a chunk, as below
 //	'e' inode generation offset
 //	                        extent: length, LSN, offset within the log record's data;
 //	                        origin: inode number, timestamp, offset; checksum.Sum: CRC, the margins
@@ -33,7 +34,7 @@
 //	'r' quota               bytes reserved for the quota
 //	's'                     bytes in the live extents of the shard's files, number of 'g' records;
 //	                        unless both are 0, bytes in remote extents and bytes in chunks
-//	'u' inode opened(8) end unattached range of a chunk: shard, length, quota
+//	'u' inode opened(8) end unattached range of a chunk: shard, length, quota, whether it was attached
 //
 // The format and flags are single bytes, times are signed varints, and other numbers are unsigned
 // varints. An operation is an opcode byte followed by its struct fields in declaration order, with

@@ -11,6 +11,7 @@ import (
 const (
 	tableLoss       = 'L' // sorts first, so that a move copies it before the rows that it keeps from collection
 	tableAttr       = 'a'
+	tableChunk      = 'c'
 	tableExtent     = 'e'
 	tableGarbage    = 'g'
 	tableQuota      = 'q'
@@ -20,9 +21,8 @@ const (
 )
 
 const (
-	extentKeySize     = 1 + 8 + 4 + 8
-	chunkKeySize      = 1 + 8 + 8 + 8 // of an extent of a chunk
-	unattachedKeySize = 1 + 8 + 8 + 8
+	extentKeySize = 1 + 8 + 4 + 8
+	chunkKeySize  = 1 + 8 + 8 + 8
 )
 
 // AttrKey returns the key of a file's attributes; DecodeAttr parses its value. Every change to the
@@ -34,11 +34,11 @@ func AttrKey(ino ids.Ino) []byte {
 // ExtentKey returns the key of the extent that begins at an offset; DecodeExtent parses key and
 // value.
 func ExtentKey(ino ids.Ino, generation Generation, off int64) []byte {
-	k := append(make([]byte, 0, chunkKeySize), tableExtent)
-	k = binary.BigEndian.AppendUint64(k, uint64(ino))
 	if generation.IsChunk() {
-		k = binary.BigEndian.AppendUint32(k, uint32(generation>>32))
+		return chunkKey(tableChunk, ino, generation.opened(), off)
 	}
+	k := append(make([]byte, 0, extentKeySize), tableExtent)
+	k = binary.BigEndian.AppendUint64(k, uint64(ino))
 	k = binary.BigEndian.AppendUint32(k, uint32(generation))
 	return binary.BigEndian.AppendUint64(k, uint64(off))
 }
@@ -46,8 +46,20 @@ func ExtentKey(ino ids.Ino, generation Generation, off int64) []byte {
 // IsAttrKey reports whether a key was made by AttrKey.
 func IsAttrKey(key []byte) bool { return key[0] == tableAttr }
 
-// IsExtentKey reports whether a key was made by ExtentKey.
-func IsExtentKey(key []byte) bool { return key[0] == tableExtent }
+// IsExtentKey reports whether a key was made by ExtentKey, for a file or for a chunk.
+func IsExtentKey(key []byte) bool { return key[0] == tableExtent || IsChunkKey(key) }
+
+// IsChunkKey reports whether a key is that of an extent of a chunk. Such a row may be in any shard.
+func IsChunkKey(key []byte) bool { return key[0] == tableChunk }
+
+// FirstExtentKey returns the lower bound of the keys of a file's own extents.
+func FirstExtentKey(ino ids.Ino) []byte { return ExtentKey(ino, 0, 0) }
+
+// FirstChunkKey returns the lower bound of the keys of the extents of a file's chunks.
+func FirstChunkKey(ino ids.Ino) []byte { return chunkKey(tableChunk, ino, 0, 0) }
+
+// FirstUnattachedKey returns the lower bound of the keys of a file's unattached ranges.
+func FirstUnattachedKey(ino ids.Ino) []byte { return unattachedKey(ino, 0, 0) }
 
 func garbageKey(ino ids.Ino, generation Generation) []byte {
 	k := binary.BigEndian.AppendUint64(append(make([]byte, 0, 13), tableGarbage), uint64(ino))
@@ -69,10 +81,15 @@ func reservedKey(q ids.Quota) []byte {
 }
 
 func unattachedKey(ino ids.Ino, opened hlc.Timestamp, end int64) []byte {
-	k := append(make([]byte, 0, unattachedKeySize), tableUnattached)
+	return chunkKey(tableUnattached, ino, opened, end)
+}
+
+// chunkKey returns the key for an offset in a chunk.
+func chunkKey(table byte, ino ids.Ino, opened hlc.Timestamp, off int64) []byte {
+	k := append(make([]byte, 0, chunkKeySize), table)
 	k = binary.BigEndian.AppendUint64(k, uint64(ino))
 	k = binary.BigEndian.AppendUint64(k, uint64(opened))
-	return binary.BigEndian.AppendUint64(k, uint64(end))
+	return binary.BigEndian.AppendUint64(k, uint64(off))
 }
 
 // IsQuotaKey reports whether a key is that of the bytes charged to a quota; see Charged.
@@ -84,7 +101,7 @@ func tableRange(table byte) (from, to []byte) { return []byte{table}, []byte{tab
 // Owner returns the file whose attributes, extent or unattached range is stored under key, and 0 for
 // any other key.
 func Owner(key []byte) ids.Ino {
-	if key[0] != tableAttr && key[0] != tableExtent && key[0] != tableUnattached {
+	if !IsAttrKey(key) && !IsExtentKey(key) && key[0] != tableUnattached {
 		return 0
 	}
 	return ids.Ino(binary.BigEndian.Uint64(key[1:]))

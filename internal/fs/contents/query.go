@@ -246,7 +246,7 @@ func Digest(r index.Reader) uint64 {
 	h := sha256.New()
 	var buf []byte
 	r.Scan([]byte{0}, []byte{0xff}, func(k, v []byte) bool {
-		if k[0] == tableExtent {
+		if IsExtentKey(k) {
 			e := mustExtent(k, v)
 			v = e.Origin.append(binary.AppendUvarint(nil, uint64(e.Len)))
 			if e.IsRemote() {

@@ -14,11 +14,26 @@ import (
 // It visits every record that stays referenced throughout the call. A concurrent Clone cannot hide a
 // record, because the source extent is visited either as a current or as a historical version. It
 // fails with errs.Corrupt or fn's error.
-func References(x *index.Index, sub ids.Subgroup, ino ids.Ino, fn func(Extent) error) (err error) {
-	from, to := tableRange(tableExtent)
-	if ino != 0 {
-		from = ExtentKey(ino, 0, 0)
-		to = ExtentKey(ino+1, 0, 0)
+func References(x *index.Index, sub ids.Subgroup, ino ids.Ino, fn func(Extent) error) error {
+	if err := referencesIn(x, sub, FirstChunkKey, ino, fn); err != nil {
+		return err
+	}
+	return referencesIn(x, sub, FirstExtentKey, ino, fn)
+}
+
+// ChunkReferences is References for only the chunks of all files.
+func ChunkReferences(x *index.Index, sub ids.Subgroup, fn func(Extent) error) error {
+	return referencesIn(x, sub, FirstChunkKey, 0, fn)
+}
+
+// referencesIn is References for one table, in which firstKey returns the first key of a file.
+func referencesIn(
+	x *index.Index, sub ids.Subgroup, firstKey func(ids.Ino) []byte, ino ids.Ino, fn func(Extent) error,
+) (err error) {
+	from := firstKey(ino)
+	to := firstKey(ino + 1)
+	if ino == 0 {
+		from, to = tableRange(from[0])
 	}
 	x.Values(sub, from, to, func(key, value []byte) bool {
 		e := Extent{Ino: Owner(key)}
@@ -54,8 +69,8 @@ func Relocate(value []byte, ref DataRef) []byte {
 }
 
 // Extents calls fn for the extents of the files in [first, end) in a state of a shard, by file, until fn
-// returns false. current is false for an extent that awaits Prune. Remote extents and those of chunks
-// are included.
+// returns false. current is false for an extent that awaits Prune. Remote extents are included,
+// and those of chunks are not.
 func Extents(r index.Reader, first, end ids.Ino, fn func(e Extent, current bool) bool) {
 	var ino ids.Ino
 	var attr Attr
@@ -66,7 +81,21 @@ func Extents(r index.Reader, first, end ids.Ino, fn func(e Extent, current bool)
 			ino = e.Ino
 			attr, exists = Stat(r, ino)
 		}
-		return fn(e, e.Generation.IsChunk() || exists && attr.Generation == e.Generation)
+		return fn(e, exists && attr.Generation == e.Generation)
+	})
+}
+
+// ChunkExtents is like Extents for the extents of chunks, all of which are current.
+func ChunkExtents(r index.Reader, first, end ids.Ino, fn func(e Extent, current bool) bool) {
+	r.Scan(FirstChunkKey(first), FirstChunkKey(end), func(k, v []byte) bool { return fn(mustExtent(k, v), true) })
+}
+
+// RemoteRanges calls fn for the ranges of chunks that the extents of a file refer to, including the extents
+// that await Prune, until fn returns false.
+func RemoteRanges(r index.Reader, ino ids.Ino, fn func(ChunkRange) bool) {
+	r.Scan(FirstExtentKey(ino), FirstExtentKey(ino+1), func(k, v []byte) bool {
+		e := mustExtent(k, v)
+		return !e.IsRemote() || fn(e.Remote())
 	})
 }
 

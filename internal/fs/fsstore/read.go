@@ -17,6 +17,11 @@ func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off i
 	return s.reader.Read(ctx, r, ino, off, p)
 }
 
+// MissingRanges implements vfs.Reader.
+func (s *Store) MissingRanges(ctx index.Scope, r index.Reader, ino ids.Ino, off int64) ([]contents.Part, int64, error) {
+	return s.reader.Missing(ctx, r, ino, off)
+}
+
 // Query is the router.Config.Query that serves ReadFile. r must be a state of a data shard, and request
 // an encoded contents.Request.
 func Query(r index.Reader, readData router.ReadData, request, p []byte) (int, error) {

@@ -40,7 +40,7 @@ var (
 		'b': shared, 'g': shared, 'h': shared, 'k': shared, 'm': shared, 'o': shared, 'r': shared,
 		's': shared, 't': shared,
 	}
-	dataTables = [256]class{'a': perInode, 'e': perInode, 'q': perQuota, 'L': shared, 's': shared}
+	dataTables = [256]class{'a': perInode, 'c': perInode, 'e': perInode, 'q': perQuota, 'L': shared, 's': shared}
 )
 
 func classOf(sub ids.Subgroup, key []byte) class {

@@ -8,4 +8,6 @@
 //	PG1  A purge covers every regular file that stored history shows at or below the path, also in a
 //	     directory before that was moved there.
 //	PG2  A purge changes no current file outside the path.
+//	PG3  A purge covers the bytes that the purged versions had in chunks, although a chunk gives its bytes
+//	     up later than its file does.
 package purge

@@ -65,6 +65,7 @@ func (s Service) Register() {
 	ListMethod.Handle(s.Router, s.list)
 	originsMethod.Handle(s.Router, serveOrigins)
 	sharingMethod.Handle(s.Router, serveSharing)
+	freedMethod.Handle(s.Router, serveFreed)
 }
 
 func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply mountcall.PurgeReply, err error) {
@@ -118,7 +119,11 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	if !remote.Owns(r, ids.Namespace) { // the plan may be incomplete
 		return reply, errs.Moved
 	}
-	return reply, s.commit(ctx, q.PurgeRequest, p.purged())
+	files := p.purged()
+	if err := coverChunks(ctx, s.Router, names, files); err != nil {
+		return reply, err
+	}
+	return reply, s.commit(ctx, q.PurgeRequest, files)
 }
 
 // commit replicates a purge, and waits until it is durable.

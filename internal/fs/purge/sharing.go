@@ -28,7 +28,7 @@ type span struct{ From, To contents.Origin }
 // An originsRequest asks for the first sharingBatch spans that Files have or have had.
 type originsRequest struct {
 	Subs  []ids.Subgroup  // the group's data shards
-	Files []ids.Ino       // those in other shards are ignored
+	Files []ids.Ino       // ascending; of those in other shards, only the chunks count
 	After contents.Origin // the To of the last span of the previous response
 }
 
@@ -44,10 +44,7 @@ type sharingRequest struct {
 func findSharing(ctx context.Context, r *router.Router, files []ids.Ino) (all map[ids.Ino]bool, err error) {
 	err = remote.Retry(ctx, func() error {
 		all = map[ids.Ino]bool{}
-		groups, subs := r.Owners()
-		for g := range subs {
-			subs[g] = slices.DeleteFunc(slices.Clone(subs[g]), func(s ids.Subgroup) bool { return s == ids.Namespace })
-		}
+		groups, subs := dataOwners(r)
 		origins, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]span, error) {
 			return paged(files, func(batch []ids.Ino, last span) ([]span, error) {
 				return originsMethod.Call(ctx, r, g, originsRequest{subs[g], batch, last.To}, subs[g]...)
@@ -68,6 +65,15 @@ func findSharing(ctx context.Context, r *router.Router, files []ids.Ino) (all ma
 		return err
 	})
 	return all, err
+}
+
+// dataOwners is router.Router.Owners, with only the data shards of each group.
+func dataOwners(r *router.Router) ([]ids.Group, map[ids.Group][]ids.Subgroup) {
+	groups, subs := r.Owners()
+	for g := range subs {
+		subs[g] = slices.DeleteFunc(subs[g], func(s ids.Subgroup) bool { return s == ids.Namespace })
+	}
+	return groups, subs
 }
 
 // paged returns all pages of the answers to each batch of questions. ask returns the page that follows
@@ -111,15 +117,24 @@ func catchUp(ctx context.Context, r *group.Replica, subs []ids.Subgroup) (err er
 
 func serveOrigins(ctx context.Context, r *group.Replica, q originsRequest) (spans []span, _ error) {
 	err := catchUp(ctx, r, q.Subs)
+	add := func(e contents.Extent) error {
+		if s := (span{e.Origin, e.Origin.Add(e.Len)}); s.To.Compare(q.After) > 0 {
+			spans = append(spans, s)
+		}
+		return ctx.Err()
+	}
 	for _, ino := range q.Files {
 		if sub := ids.ShardOf(ino, r.Engine.DataShards()); err == nil && slices.Contains(q.Subs, sub) {
-			err = contents.References(r.Index, sub, ino, func(e contents.Extent) error {
-				if s := (span{e.Origin, e.Origin.Add(e.Len)}); s.To.Compare(q.After) > 0 {
-					spans = append(spans, s)
-				}
-				return ctx.Err()
-			})
+			err = contents.References(r.Index, sub, ino, add)
 		}
+	}
+	for i := 0; i < len(q.Subs) && err == nil; i++ { // a file may have chunks in any shard
+		err = contents.ChunkReferences(r.Index, q.Subs[i], func(e contents.Extent) error {
+			if _, found := slices.BinarySearch(q.Files, e.Ino); found {
+				return add(e)
+			}
+			return ctx.Err()
+		})
 	}
 	spans = merge(spans)
 	return spans[:min(len(spans), sharingBatch)], cmp.Or(err, r.Index.Err())

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"time"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
@@ -15,8 +16,12 @@ import (
 	"dfs/shards/router"
 )
 
-// roundRanges bounds the ranges that one round of Collect frees.
-const roundRanges = 16 * contents.MaxRanges
+const (
+	// roundRanges bounds the ranges that one round of Collect frees.
+	roundRanges = 16 * contents.MaxRanges
+	// auditTimeout bounds the audit of one file, whose home shard may go down meanwhile.
+	auditTimeout = 10 * time.Minute
+)
 
 // A Collector frees the ranges of chunks that no file uses. It has no state, and any number of
 // collectors may work on a shard at the same time.
@@ -60,25 +65,32 @@ func (c Collector) findDue(
 	return due, found, err
 }
 
-// round frees some ranges, and returns their number.
+// barrier returns a timestamp as of which the caller may delete the ranges that a home shard does not use.
 //
-// A range may be deleted only if no crash and no later write can attach it again (SP1). So round first
-// makes an empty operation durable in the home shard, and takes the ranges as of that operation. What
-// has detached those ranges is then durable. And every later write has a later timestamp, even if a
-// clock goes back, so a chunk that has expired by then stays expired.
+// A range may be deleted only if no crash and no later write can attach it again (SP1). So barrier
+// makes an empty operation durable in the home shard, and returns its timestamp. What has detached a
+// range by then is durable too. And every later write has a later timestamp, even if a clock goes back,
+// so a chunk that has expired by then stays expired.
+func (c Collector) barrier(ctx context.Context, home ids.Subgroup) (hlc.Timestamp, error) {
+	result, err := c.side().applyDurably(ctx, home, contents.ForgetRanges{}.Encode(), nil)
+	return result.Timestamp, err
+}
+
+func (c Collector) side() sideLanes { return sideLanes{c.Router, c.Scheduler} }
+
+// round frees some ranges, and returns their number.
 func (c Collector) round(ctx context.Context, home ids.Subgroup) (freed int, err error) {
-	side := sideLanes{c.Router, c.Scheduler}
-	barrier, err := side.applyDurably(ctx, home, contents.ForgetRanges{}.Encode(), nil)
+	at, err := c.barrier(ctx, home)
 	if err != nil {
 		return 0, err
 	}
-	due, _, err := c.findDue(ctx, home, barrier.Timestamp, barrier.Timestamp)
+	due, _, err := c.findDue(ctx, home, at, at)
 	if err != nil {
 		return 0, err
 	}
-	punched, err := c.Punch(ctx, due)
+	punched, err := c.punch(ctx, due)
 	for batch := range slices.Chunk(punched, contents.MaxRanges) {
-		if _, _, err := side.apply(ctx, home, contents.ForgetRanges{Ranges: batch}.Encode(), nil); err != nil {
+		if _, _, err := c.side().apply(ctx, home, contents.ForgetRanges{Ranges: batch}.Encode(), nil); err != nil {
 			return freed, err
 		}
 		freed += len(batch)
@@ -86,9 +98,9 @@ func (c Collector) round(ctx context.Context, home ids.Subgroup) (freed int, err
 	return freed, err
 }
 
-// Punch deletes ranges of expired chunks, and returns those whose deletion is durable. If a shard
-// fails, Punch goes on with the other shards, and also returns the error.
-func (c Collector) Punch(ctx context.Context, ranges []contents.FileRange) (punched []contents.FileRange, err error) {
+// punch deletes ranges of expired chunks, and returns those whose deletion is durable. If a shard
+// fails, punch goes on with the other shards, and also returns the error.
+func (c Collector) punch(ctx context.Context, ranges []contents.FileRange) (punched []contents.FileRange, err error) {
 	byShard := map[ids.Subgroup][]contents.FileRange{}
 	for _, r := range ranges {
 		byShard[r.Chunk.Shard] = append(byShard[r.Chunk.Shard], r)
@@ -103,12 +115,12 @@ func (c Collector) Punch(ctx context.Context, ranges []contents.FileRange) (punc
 	return punched, err
 }
 
-// punchIn is Punch for one shard.
+// punchIn is punch for one shard.
 func (c Collector) punchIn(ctx context.Context, sub ids.Subgroup, ranges []contents.FileRange) error {
 	var calls []*router.Call
 	for len(ranges) > 0 {
 		op := contents.PunchChunks{Ranges: ranges[:min(len(ranges), contents.MaxRanges)]}
-		call, result, err := sideLanes{c.Router, c.Scheduler}.apply(ctx, sub, op.Encode(), nil)
+		call, result, err := c.side().apply(ctx, sub, op.Encode(), nil)
 		if err != nil {
 			return err
 		}

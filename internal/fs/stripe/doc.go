@@ -52,7 +52,8 @@
 //
 // # Invariants
 //
-// SP1 and SP2 hold unless a group is rewound, which loses even durable operations.
+// SP1 and SP2 hold unless a group is rewound, which loses even durable operations. Collector.Audit
+// then restores SP2, and Reader.Missing lists what SP1 no longer covers.
 //
 //	SP1  If a remote extent is visible at a timestamp, the chunk's shard has its bytes at that
 //	     timestamp, after any crash.

@@ -125,6 +125,10 @@ func isDown(r *router.Router, sub ids.Subgroup) bool {
 	return outage >= downAfter || err != nil
 }
 
+func errDown(sub ids.Subgroup) error {
+	return errs.New(errs.Unavailable, "the group of shard %d is down", sub)
+}
+
 // sideLanes submits the operations that no program can see, and that need not follow any other.
 type sideLanes struct {
 	router    *router.Router
@@ -154,7 +158,7 @@ func (s sideLanes) submit(ctx context.Context, sub ids.Subgroup, op, data []byte
 			return call, err
 		}
 	}
-	return nil, errs.New(errs.Unavailable, "the group of shard %d is down", sub)
+	return nil, errDown(sub)
 }
 
 // applyDurably is like apply, and also waits until the operation is durable. It gives up after the

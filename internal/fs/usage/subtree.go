@@ -72,9 +72,9 @@ func (t *Subtree) has(ino ids.Ino) bool {
 	return found
 }
 
-// in returns the inodes of t that have rows in a subgroup, ascending.
-func (t *Subtree) in(sub ids.Subgroup) []ids.Ino {
-	if sub == ids.Namespace {
+// in returns the inodes of t that may have rows in a table of a subgroup, ascending. key is a key of the table.
+func (t *Subtree) in(sub ids.Subgroup, key []byte) []ids.Ino {
+	if sub == ids.Namespace || contents.IsChunkKey(key) {
 		return t.Inodes
 	}
 	t.split.Do(func() {
@@ -89,13 +89,15 @@ func (t *Subtree) in(sub ids.Subgroup) []ids.Ino {
 
 // skipScan reads the rows of t's inodes in one table, and seeks past those of other inodes. scan must read
 // the rows of the inodes in [first, end) in order, and stop at the first whose inode is not wanted. skipScan
-// then calls it again, from the next inode of t.
-func (t *Subtree) skipScan(sub ids.Subgroup, scan func(first, end ids.Ino, wanted func(ids.Ino) bool)) {
+// then calls it again, from the next inode of t. key returns the first key of an inode in the table.
+func (t *Subtree) skipScan(
+	sub ids.Subgroup, key func(ids.Ino) []byte, scan func(first, end ids.Ino, wanted func(ids.Ino) bool),
+) {
 	if t == nil {
 		scan(0, ^ids.Ino(0), t.has)
 		return
 	}
-	for rest, stopped := t.in(sub), true; stopped && len(rest) > 0; {
+	for rest, stopped := t.in(sub, key(0)), true; stopped && len(rest) > 0; {
 		stopped = false
 		scan(rest[0], rest[len(rest)-1]+1, func(ino ids.Ino) bool {
 			next, found := slices.BinarySearch(rest, ino)
@@ -107,7 +109,7 @@ func (t *Subtree) skipScan(sub ids.Subgroup, scan func(first, end ids.Ino, wante
 }
 
 // superseded calls fn for the replaced and deleted rows of t's inodes in one table, until ctx ends. key
-// returns the first key of an inode there.
+// is as for skipScan.
 func (t *Subtree) superseded(
 	ctx context.Context, x *index.Index, sub ids.Subgroup, key func(ids.Ino) []byte, fn func(index.Version),
 ) {
@@ -115,7 +117,7 @@ func (t *Subtree) superseded(
 	if sub == ids.Namespace {
 		owner = namespace.Owner
 	}
-	t.skipScan(sub, func(first, end ids.Ino, wanted func(ids.Ino) bool) {
+	t.skipScan(sub, key, func(first, end ids.Ino, wanted func(ids.Ino) bool) {
 		x.Superseded(sub, key(first), key(end), func(v index.Version) bool {
 			if ctx.Err() != nil || !wanted(owner(v.Key)) {
 				return false

@@ -200,7 +200,7 @@ func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader,
 func (s Survey) measure(ctx context.Context, x *index.Index, names index.Reader, store Store, limit int) (Part, error) {
 	m := newMeter(s, names)
 	for _, sub := range s.Shards {
-		for _, table := range []func(ids.Ino) []byte{contents.AttrKey, firstExtentKey} {
+		for _, table := range contentsTables {
 			s.Only.superseded(ctx, x, sub, table, func(v index.Version) { m.countRow(contents.Owner(v.Key), v) })
 		}
 	}
@@ -226,7 +226,11 @@ func (s Survey) measure(ctx context.Context, x *index.Index, names index.Reader,
 	return m.part(), cmp.Or(ctx.Err(), x.Err())
 }
 
-func firstExtentKey(ino ids.Ino) []byte { return contents.ExtentKey(ino, 0, 0) }
+// contentsTables has the tables of a data shard whose rows belong to files, each as the function that
+// returns the first key of a file.
+var contentsTables = []func(ids.Ino) []byte{
+	contents.AttrKey, contents.FirstChunkKey, contents.FirstExtentKey, contents.FirstUnattachedKey,
+}
 
 // A reference is the claim of an extent on a range of a log record's data.
 type reference struct {
@@ -248,7 +252,7 @@ func (w *window) sort() {
 }
 
 func (w *window) add(e contents.Extent, c claim) {
-	if e.LSN < w.first || e.LSN >= w.end {
+	if e.IsRemote() || e.LSN < w.first || e.LSN >= w.end {
 		return
 	}
 	w.refs = append(w.refs, reference{c, e.LSN, int32(e.Off), int32(e.Off + e.Len)})
@@ -267,8 +271,8 @@ func (m *meter) collect(ctx context.Context, x *index.Index, w *window) {
 	for _, sub := range m.Shards {
 		m.extents(ctx, x, sub, m.Only, func(e contents.Extent, c claim) {
 			w.add(e, c)
-			if c.reason() != live && !m.Only.has(e.Origin.Ino) {
-				outside[e.Origin.Ino] = true
+			if c.reason() != live && !m.Only.has(e.Origin.File()) {
+				outside[e.Origin.File()] = true
 			}
 		})
 	}
@@ -300,17 +304,22 @@ func (m *meter) extents(
 		fn(e, c)
 		return ctx.Err() == nil
 	}
-	files.skipScan(sub, func(first, end ids.Ino, wanted func(ids.Ino) bool) {
-		contents.Extents(x.At(sub, x.Newest(sub)), first, end, func(e contents.Extent, current bool) bool {
-			return wanted(e.Ino) && add(e, current)
+	for _, table := range []struct {
+		firstKey func(ids.Ino) []byte
+		current  func(r index.Reader, first, end ids.Ino, fn func(contents.Extent, bool) bool)
+	}{{contents.FirstChunkKey, contents.ChunkExtents}, {contents.FirstExtentKey, contents.Extents}} {
+		files.skipScan(sub, table.firstKey, func(first, end ids.Ino, wanted func(ids.Ino) bool) {
+			table.current(x.At(sub, x.Newest(sub)), first, end, func(e contents.Extent, current bool) bool {
+				return wanted(e.Ino) && add(e, current)
+			})
 		})
-	})
-	files.superseded(ctx, x, sub, firstExtentKey, func(v index.Version) {
-		e, _ := contents.DecodeExtent(v.Key, v.Value) // a corrupt extent counts as empty
-		if c, retained := m.classify(e.Ino, v); retained {
-			fn(e, c)
-		}
-	})
+		files.superseded(ctx, x, sub, table.firstKey, func(v index.Version) {
+			e, _ := contents.DecodeExtent(v.Key, v.Value) // a corrupt extent counts as empty
+			if c, retained := m.classify(e.Ino, v); retained {
+				fn(e, c)
+			}
+		})
+	}
 }
 
 // divide assigns each byte of one log record to the references that cover it.

@@ -157,6 +157,24 @@ func (fs *FS) seekOnce(ctx index.Scope, f *File, off int64, hole bool) (int64, e
 	return at, cmp.Or(r.Err(), fs.Reads.CheckNotOvertaken(ctx, f, r, start))
 }
 
+// LostRanges returns ranges of a file whose bytes were lost with the group of their chunk, from offset
+// off on, in ascending order. next is the offset at which to continue, or 0 at the end of the file.
+func (fs *FS) LostRanges(ctx index.Scope, f *File, off int64) (lost []contents.Part, next int64, err error) {
+	err = RetryOvertaken(f, func() error {
+		began := fs.store.Physical()
+		r, err := fs.Reads.Contents(ctx, f)
+		if err != nil {
+			return err
+		}
+		lost, next, err = fs.store.MissingRanges(ctx, r, f.Ino, off)
+		return cmp.Or(fs.Reads.CheckNotOvertaken(ctx, f, r, began), err)
+	})
+	if err != nil {
+		return nil, 0, err
+	}
+	return lost, next, fs.Reads.checkContents(ctx, f)
+}
+
 // seekBlock is the granularity of SEEK_DATA and SEEK_HOLE. Extents are byte-granular, but
 // applications expect holes to be block-aligned.
 const seekBlock = 4096

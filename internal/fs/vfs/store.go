@@ -171,6 +171,8 @@ type Reader interface {
 	// are unreachable. It fails with errs.Lost if another group lacks a part of the data, which is
 	// also the case if r is no longer retained.
 	ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (n int, err error)
+	// MissingRanges returns where ReadFile fails with errs.Lost; see stripe.Reader.Missing.
+	MissingRanges(ctx index.Scope, r index.Reader, ino ids.Ino, off int64) (_ []contents.Part, next int64, _ error)
 	// LeaseRemaining returns the time left on the node's read lease for a subgroup. Until then, the
 	// subgroup does not change on any node without an OnAcknowledge callback here. It is 0 for
 	// remote subgroups.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"dfs/internal/fs/contents"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
@@ -12,16 +13,54 @@ import (
 	"dfs/shards/group"
 )
 
-// chunkPeriod is the pause between two searches for unused ranges of chunks.
-const chunkPeriod = time.Second
+const (
+	// chunkPeriod is the pause between two searches for unused ranges of chunks.
+	chunkPeriod = time.Second
+	// firstAuditDelay is the time from the start of a replica to its first audit of chunks. After a
+	// rewind, the chunks of the forgotten operations have expired by then.
+	firstAuditDelay = 2 * contents.ChunkTerm
+	// The pause after an audit is auditIdleFactor times its duration, within these limits.
+	auditIdleFactor = 1000
+	minAuditPause   = time.Minute
+	maxAuditPause   = 24 * time.Hour
+)
+
+func (w *worker) chunkCollector() stripe.Collector {
+	return stripe.Collector{Router: w.cfg.Router, Physical: w.Engine.Physical}
+}
+
+// collectsChunks reports whether this node looks after the chunks of the replica's shards.
+func (w *worker) collectsChunks() bool {
+	return w.IsLeader() && w.cfg.Router.Format() >= dataformat.Striping
+}
+
+// runChunkAudits deletes the bytes of chunks that a rewind has left without an owner, until ctx ends.
+// The rewind may have been that of any group, so the audits do not wait to hear of one.
+func (w *worker) runChunkAudits(ctx context.Context) {
+	for pause := firstAuditDelay; tasks.Sleep(ctx, pause); {
+		began := time.Now()
+		for sub := ids.Subgroup(1); int(sub) <= w.cfg.Shards && w.collectsChunks(); sub++ {
+			if w.State(sub) != group.Owned {
+				continue
+			}
+			deleted, err := w.chunkCollector().Audit(ctx, sub)
+			if deleted > 0 {
+				w.Logger.Info("deleted data that no file refers to since a loss", "shard", sub, "bytes", deleted)
+			}
+			if err != nil {
+				w.Logger.Debug("the audit of chunks will continue later", "shard", sub, "reason", err)
+			}
+		}
+		pause = min(max(auditIdleFactor*time.Since(began), minAuditPause), maxAuditPause)
+	}
+}
 
 // runChunkCollector frees the unused ranges of chunks until ctx ends. It does so for the files of the
 // shards that this node leads.
 func (w *worker) runChunkCollector(ctx context.Context) {
-	collector := stripe.Collector{Router: w.cfg.Router, Physical: w.Engine.Physical}
 	clean := map[ids.Subgroup]hlc.Timestamp{} // the newest operation when a shard was last found without ranges
 	tasks.Every(ctx, chunkPeriod, func() {
-		if !w.IsLeader() || w.cfg.Router.Format() < dataformat.Striping {
+		if !w.collectsChunks() {
 			return
 		}
 		for sub := ids.Subgroup(1); int(sub) <= w.cfg.Shards && ctx.Err() == nil; sub++ {
@@ -29,7 +68,7 @@ func (w *worker) runChunkCollector(ctx context.Context) {
 			if w.State(sub) != group.Owned || newest == clean[sub] {
 				continue
 			}
-			remaining, err := collector.Collect(ctx, sub)
+			remaining, err := w.chunkCollector().Collect(ctx, sub)
 			if err != nil {
 				w.Logger.Debug("chunks will be freed later", "shard", sub, "reason", err)
 			}

@@ -124,7 +124,7 @@ func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 		defer t.erasers.CompareAndDelete(r.ID, &w.eraser)
 		all := []func(context.Context){
 			w.runGC, w.runRetention, w.runScopes, w.runGauge, w.runBudgets, w.runExpiry, w.runQuotas, w.runDefragmenter,
-			w.runChunkCollector,
+			w.runChunkCollector, w.runChunkAudits,
 		}
 		if r.ID == group.Root { // it has no files, and there is one on each node
 			all = []func(context.Context){w.runGC, w.reportErasures}
