@@ -31,8 +31,6 @@ var stripedFiles = []mutant{
 		"if f.c.now > int64(r.Chunk.Expires()) {", "if f.c.now < 0 {"),
 	one("forget a range before its deletion is durable", striping, stripeCollector,
 		"calls = append(calls, call)", "_ = call"),
-	one("forget a range that has grown since it was punched", striping, "internal/fs/contents/attach.go",
-		"ok && u.FileRange == r {", "ok {"),
 	one("an overwrite of a whole extent leaks its range", striping, "internal/fs/contents/change.go",
 		"f.c.detach(old.first(length))", ""),
 

@@ -74,9 +74,10 @@ type effect struct {
 	op       *operation
 	at       hlc.Timestamp
 	kind     errs.Kind
-	format   dataformat.Format // by whose rules it was applied
-	executed moment            // first on any replica
-	files    files             // the model of the shard afterwards, in a run with striping
+	format   dataformat.Format    // by whose rules it was applied
+	executed moment               // first on any replica
+	files    files                // the model of the shard afterwards, in a run with striping
+	remote   []contents.FileRange // the shard's remote extents afterwards, likewise
 
 	survived bool   // it is in the final state, or failed in a state that is
 	visible  moment // when an application first saw it or one of its consequences
@@ -198,7 +199,7 @@ func (r recorder) record(
 		r.s.reaping.checkOpenFiles(w, e)
 	}
 	if r.s.striping != nil && len(o.effects) > known {
-		r.s.striping.noteEffect(e, op, body, source)
+		r.s.striping.noteEffect(e, op, body, w, source)
 	}
 	if kind == errs.OK {
 		w.Put(headKey, tag(e.id))

@@ -21,13 +21,13 @@ const (
 )
 
 // A striping gives each mount the real stripe.Writer and stripe.Reader, and each node a stripe.Collector.
-// This file has the workload and the faults, and striping_check.go has the checkers.
+// This file has the workload and the faults, and striping_check.go and striping_order.go have the checkers.
 type striping struct {
 	*scenario
-	written    map[chunkOf][]chunkWrite
+	chunks     map[chunkOf]*chunkHistory
 	lastWriter map[ids.Ino]*mount
 	thinned    hlc.Timestamp     // history before this may have been discarded
-	aims       []func(chunkStep) // the kinds of aimed faults in this run
+	aims       []func(rangeStep) // the kinds of aimed faults in this run
 	aimedAt    int               // how many of those the run has had
 	alarms     int               // calls of alarmCollectors
 	filled     bool              // some group has been full
@@ -56,15 +56,16 @@ func newStripingScenario(seed uint64) *scenario {
 
 // useStriping makes the mounts of a run stripe their files.
 func (s *scenario) useStriping() *scenario {
-	y := &striping{scenario: s, written: map[chunkOf][]chunkWrite{}, lastWriter: map[ids.Ino]*mount{}}
+	y := &striping{scenario: s, chunks: map[chunkOf]*chunkHistory{}, lastWriter: map[ids.Ino]*mount{}}
 	s.striping = y
 	s.think /= 2
+	s.spreadBytes = pick(s.rng, 0, 0, 1) // a helper may lag behind the gateway
 	s.faults = append(s.faults, y.ageChunks, y.ageChunks)
 	if s.disaster == nil && s.rng.IntN(4) == 0 {
 		s.faults = append(s.faults, y.fillGroup)
 	}
-	y.aims = []func(chunkStep){y.expireChunk}
-	for _, aim := range []func(chunkStep){y.cutHomePower, y.cutChunkPower, y.stopWriter, y.delayWriter} {
+	y.aims = []func(rangeStep){y.expireChunk}
+	for _, aim := range []func(rangeStep){y.cutHomePower, y.cutChunkPower, y.stopWriter, y.delayWriter} {
 		if s.rng.IntN(2) == 0 {
 			y.aims = append(y.aims, aim)
 		}
@@ -130,11 +131,11 @@ func (y *striping) act(w *worker) bool {
 	switch w.rng.IntN(12) {
 	case 0, 1, 2:
 		y.stream(w, sub)
-	case 3:
+	case 3, 4:
 		y.copy(w, sub)
-	case 4:
-		y.readApplied(w, sub)
 	case 5:
+		y.readApplied(w, sub)
+	case 6:
 		if at := pick(w.rng, y.effects...).at; at > 0 {
 			w.readAt(sub, min(at, w.physical()))
 		}
@@ -244,10 +245,14 @@ func (y *striping) copy(w *worker, sub ids.Subgroup) {
 		from = sub
 	}
 	op := contents.Clone{
-		Src: fileIn(w.rng, from), SrcOff: w.rng.Int64N(stripedBytes / 2), Len: 1 + w.rng.Int64N(stripedBytes/2),
-		Dst: fileIn(w.rng, sub), DstOff: w.rng.Int64N(stripedBytes), From: contents.Source{Shard: from},
+		Src: fileIn(w.rng, from), SrcOff: w.rng.Int64N(stripedBytes / 2), Len: 1 + w.rng.Int64N(stripedBytes),
+		Dst: fileIn(w.rng, sub), DstOff: w.rng.Int64N(stripedBytes / 2), From: contents.Source{Shard: from},
 	}
 	op.Quota = quotaOf(op.Dst)
+	for range w.rng.IntN(3) { // so that there is something to copy
+		write, data := stripedOperation(w.rng, op.Src)
+		w.finish(w.submit(from, write, data, false))
+	}
 	scope := index.NewScope(context.Background())
 	var past contents.Source
 	var rows index.Reader
@@ -274,21 +279,16 @@ func (y *striping) copy(w *worker, sub ids.Subgroup) {
 	w.finish(w.submit(sub, op.Encode(), nil, false))
 }
 
-// A chunkStep is an operation of the protocol that a group has just applied.
-type chunkStep struct {
-	contents.FileRange // the first one that the operation concerns
-	at                 hlc.Timestamp
-}
-
-// disturb may aim a fault at the moment after a step, or after the sync that follows the step.
-func (y *striping) disturb(at chunkStep, oneIn int) {
+// disturb may aim a fault at the moment after a step on a range, or after the sync that follows the step. It
+// does so once in oneIn calls.
+func (y *striping) disturb(r contents.FileRange, at hlc.Timestamp, oneIn int) {
 	if y.phase != working || y.now() < y.quietUntil || y.aimedAt == maxAimed || y.rng.IntN(oneIn) > 0 {
 		return
 	}
 	y.aimedAt++
 	y.after(y.delay(pick(y.rng, y.link, y.roundTrip()+y.sync, 2*(y.roundTrip()+y.sync))), func() {
 		if y.phase == working {
-			pick(y.rng, y.aims...)(at)
+			pick(y.rng, y.aims...)(rangeStep{FileRange: r, at: at})
 		}
 	})
 }
@@ -304,18 +304,18 @@ func (y *striping) skip(d time.Duration) {
 func (y *striping) ageChunks() { y.skip(pick(y.rng, contents.ChunkTerm/3, contents.ChunkTerm)) }
 
 // expireChunk ends the term of a chunk, and only just, so that later chunks stay in use.
-func (y *striping) expireChunk(at chunkStep) { y.skip(time.Duration(at.Chunk.Expires() - at.at)) }
+func (y *striping) expireChunk(step rangeStep) { y.skip(time.Duration(step.Chunk.Expires() - step.at)) }
 
-func (y *striping) cutHomePower(at chunkStep)  { y.cutPowerOf(ids.ShardOf(at.Ino, dataShards)) }
-func (y *striping) cutChunkPower(at chunkStep) { y.cutPowerOf(at.Chunk.Shard) }
+func (y *striping) cutHomePower(step rangeStep)  { y.cutPowerOf(ids.ShardOf(step.Ino, dataShards)) }
+func (y *striping) cutChunkPower(step rangeStep) { y.cutPowerOf(step.Chunk.Shard) }
 
 func (y *striping) cutPowerOf(sub ids.Subgroup) {
 	y.crashAll(y.replicasOf(y.registry.layout.OwnerOf(sub)), true)
 }
 
 // stopWriter kills or fences the mount that has last written to a file.
-func (y *striping) stopWriter(at chunkStep) {
-	switch m := y.lastWriter[at.Ino]; {
+func (y *striping) stopWriter(step rangeStep) {
+	switch m := y.lastWriter[step.Ino]; {
 	case m == nil || m.dead:
 	case y.rng.IntN(2) == 0:
 		y.crash(m.machine, false, y.outage())
@@ -326,8 +326,8 @@ func (y *striping) stopWriter(at chunkStep) {
 
 // delayWriter pauses the mount that has last written to a file, while the chunk expires and is freed. A
 // few pauses really last for a term, so that the Writer's own timeouts end too.
-func (y *striping) delayWriter(at chunkStep) {
-	m := y.lastWriter[at.Ino]
+func (y *striping) delayWriter(step rangeStep) {
+	m := y.lastWriter[step.Ino]
 	if m == nil || m.dead {
 		return
 	}
@@ -335,7 +335,7 @@ func (y *striping) delayWriter(at chunkStep) {
 	if y.rng.IntN(16) == 0 {
 		d = contents.ChunkTerm + y.delay(time.Second)
 	} else {
-		y.expireChunk(at)
+		y.expireChunk(step)
 	}
 	y.note(m.id, "is paused for %v", d)
 	m.pause(d)

@@ -17,7 +17,6 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/namespace/retain"
-	"dfs/shards/statemachine"
 )
 
 // files is the model of a shard: the bytes of each file. It knows nothing of extents and chunks. Neither
@@ -84,9 +83,9 @@ func (f files) apply(o *operation, result []byte, source files) files {
 	return f
 }
 
-// noteEffect is called for the first execution of an operation. op is what the group has got, and source is
-// nil unless the operation is a copy.
-func (y *striping) noteEffect(e *effect, op, result []byte, source index.Reader) {
+// noteEffect is called for the first execution of an operation. op is what the group has got, state
+// is the shard afterwards, and source is nil unless the operation is a copy.
+func (y *striping) noteEffect(e *effect, op, result []byte, state, source index.Reader) {
 	if e.op.sub == ids.Namespace {
 		decoded, _ := namespace.Decode(e.op.op)
 		if _, thins := decoded.(retain.Thin); thins {
@@ -104,67 +103,16 @@ func (y *striping) noteEffect(e *effect, op, result []byte, source index.Reader)
 	var copied files
 	if clone, ok := decoded.(contents.Clone); ok {
 		copied = y.head(source, clone.From.Shard).files
-		y.copied += len(clone.Copies)
 	}
 	e.files = e.prev.files.apply(e.op, result, copied)
+	y.noteAttachments(e, state)
 	if a := contents.AttachmentOf(decoded); a.Len > 0 {
-		y.attached++
-		y.disturb(chunkStep{contents.FileRange{Ino: decoded.Footprint().Written, ChunkRange: a.ChunkRange}, e.at}, 16)
+		y.disturb(contents.FileRange{Ino: decoded.Footprint().Written, ChunkRange: a.ChunkRange}, e.at, 16)
 	}
 }
 
 // hasLostData reports whether a group may have lost operations that were durable.
 func (y *striping) hasLostData() bool { return y.loss.forGood() }
-
-// chunkOf names a chunk.
-type chunkOf struct {
-	ino   ids.Ino
-	chunk contents.Chunk
-}
-
-// A chunkWrite is what a WriteChunk stores. Each replica applies it, and so may a group that has lost it.
-type chunkWrite struct {
-	off  int64
-	data statemachine.DataRef // without a position
-}
-
-// noteChunkOp is called whenever a replica applies an operation on chunks.
-func (y *striping) noteChunkOp(encoded []byte, at hlc.Timestamp, data statemachine.DataRef) {
-	switch op, _ := contents.Decode(encoded); op := op.(type) {
-	case contents.OpenChunk:
-		y.disturb(stepOn(op.Ino, contents.Chunk{Shard: op.Shard, Opened: at}, at), 32)
-	case contents.WriteChunk:
-		if y.checkWrittenOnce(op, data) {
-			y.disturb(stepOn(op.Ino, op.Chunk, at), 8)
-		}
-	case contents.CopyChunks:
-		y.disturb(chunkStep{op.To, at}, 4)
-	case contents.PunchChunks:
-		y.punched++
-		y.disturb(chunkStep{op.Ranges[0], at}, 16)
-	}
-}
-
-func stepOn(ino ids.Ino, chunk contents.Chunk, at hlc.Timestamp) chunkStep {
-	return chunkStep{contents.FileRange{Ino: ino, ChunkRange: contents.ChunkRange{Chunk: chunk}}, at}
-}
-
-// checkWrittenOnce checks that no other data was meant for the same bytes of a chunk (SP3). It reports
-// whether the write is new.
-func (y *striping) checkWrittenOnce(op contents.WriteChunk, data statemachine.DataRef) bool {
-	name := chunkOf{op.Ino, op.Chunk}
-	write := chunkWrite{op.Off, statemachine.DataRef{Len: data.Len, Sum: data.Sum}}
-	for _, other := range y.written[name] {
-		if other == write {
-			return false
-		}
-		if other.off < op.Off+int64(data.Len) && op.Off < other.off+int64(other.data.Len) {
-			fail("GS49: SP3: offset %d of chunk %v is written twice", max(op.Off, other.off), name)
-		}
-	}
-	y.written[name] = append(y.written[name], write)
-	return true
-}
 
 // A fileRead is a call of stripe.Reader.Read.
 type fileRead struct {
@@ -349,17 +297,10 @@ func checkChunks(all shardIndexes) {
 			return true
 		})
 	}
-	slices.SortFunc(known, contents.FileRange.Compare)
 	for sub := ids.Subgroup(1); sub <= dataShards; sub++ {
 		contents.ChunkRanges(all[sub].At(sub, hlc.Latest), sub, 0, math.MaxUint64, func(r contents.FileRange) bool {
-			covered := r.Off
-			for _, k := range known {
-				if k.Ino == r.Ino && k.Chunk == r.Chunk && k.Off <= covered {
-					covered = max(covered, k.End())
-				}
-			}
-			if covered < r.End() {
-				fail("GS48: SP2: shard %d stores %+v, but the home shard does not know of offset %d", sub, r, covered)
+			if unknown := subtract([]contents.FileRange{r}, known); len(unknown) > 0 {
+				fail("GS48: SP2: shard %d stores %+v, of which the home shard does not know", sub, unknown)
 			}
 			return true
 		})
