@@ -15,9 +15,9 @@ var stripedFiles = []mutant{
 	one("attach a copy before it is durable", striping, "internal/fs/stripe/copy.go",
 		"_, err := w.side().applyDurably(ctx, shard, fill", "_, _, err := w.side().apply(ctx, shard, fill"),
 	one("punch a range before its detachment is durable", striping, stripeCollector,
-		"barrier, err := side.applyDurably(ctx, home,", "_, barrier, err := side.apply(ctx, home,"),
+		"result, err := c.side().applyDurably(ctx, home,", "_, result, err := c.side().apply(ctx, home,"),
 	one("punch ranges that were detached after the barrier", striping, stripeCollector,
-		"c.findDue(ctx, home, barrier.Timestamp, barrier.Timestamp)", "c.findDue(ctx, home, hlc.Latest, barrier.Timestamp)"),
+		"c.findDue(ctx, home, at, at)", "c.findDue(ctx, home, hlc.Latest, at)"),
 	one("attach a range after its expiry", striping, "internal/fs/contents/attach.go",
 		"if c.now > int64(a.Expires) {", "if c.now < 0 {"),
 	one("attach a copy after its expiry", striping, "internal/fs/contents/chunk_copy.go",
@@ -33,6 +33,8 @@ var stripedFiles = []mutant{
 		"calls = append(calls, call)", "_ = call"),
 	one("an overwrite of a whole extent leaks its range", striping, "internal/fs/contents/change.go",
 		"f.c.detach(old.first(length))", ""),
+	one("an audit deletes no bytes that a rewind has orphaned", striping, "internal/fs/stripe/audit.go",
+		"if err != nil || len(suspects) == 0 {", "if err != nil || len(suspects) >= 0 {"),
 
 	// SP4: the order of a mount's operations.
 	one("each attachment of a flight has its own expiry", striping, stripeWriter,

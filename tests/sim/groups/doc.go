@@ -203,7 +203,7 @@
 //	     shards know of all bytes in chunks (SP2).
 //	GS49 No Writer uses a byte of a chunk twice (SP3), and each data shard passes contents.Check.
 //	GS50 After the deletion of all files and the expiry of their chunks, no extent, unattached range or
-//	     reservation is left.
+//	     reservation is left, even after a rewind.
 //	GS51 A range of a chunk is written, attached, deleted or forgotten only when the previous step is durable. It is
 //	     not attached after its chunk has expired.
 package groups

@@ -30,6 +30,7 @@ type striping struct {
 	aims       []func(rangeStep) // the kinds of aimed faults in this run
 	aimedAt    int               // how many of those the run has had
 	alarms     int               // calls of alarmCollectors
+	audits     bool              // the collectors audit even without a loss, which would hide a breach of SP2
 	filled     bool              // some group has been full
 	stripingCounts
 }
@@ -58,6 +59,7 @@ func newStripingScenario(seed uint64) *scenario {
 func (s *scenario) useStriping() *scenario {
 	y := &striping{scenario: s, chunks: map[chunkOf]*chunkHistory{}, lastWriter: map[ids.Ino]*mount{}}
 	s.striping = y
+	y.audits = s.rng.IntN(4) == 0
 	s.think /= 2
 	s.spreadBytes = pick(s.rng, 0, 0, 1) // a helper may lag behind the gateway
 	s.faults = append(s.faults, y.ageChunks, y.ageChunks)
@@ -112,8 +114,13 @@ func (y *striping) collect(p *process) {
 		p.awaitFor(y.delay(y.duration/2), func() bool { return y.alarms != alarms })
 		p.sleep(y.delay(y.roundTrip()))
 		for _, i := range y.rng.Perm(dataShards) {
-			if _, err := collector.Collect(context.Background(), ids.Subgroup(1+i)); err != nil {
-				y.note(p.id, "fails to collect in shard %d: %v", 1+i, err)
+			sub := ids.Subgroup(1 + i)
+			_, err := collector.Collect(context.Background(), sub)
+			if err == nil && (y.audits || y.hasLostData()) {
+				_, err = collector.Audit(context.Background(), sub)
+			}
+			if err != nil {
+				y.note(p.id, "fails to collect in shard %d: %v", sub, err)
 			}
 		}
 	}

@@ -340,10 +340,8 @@ func (y *striping) leftover(all shardIndexes) (err error) {
 	for sub := ids.Subgroup(1); sub <= dataShards; sub++ {
 		state := all[sub].At(sub, hlc.Latest)
 		contents.Extents(state, 0, math.MaxUint64, func(x contents.Extent, _ bool) bool {
-			if !x.Generation.IsChunk() || !y.hasLostData() {
-				err = cmp.Or(err, fmt.Errorf("shard %d has the extent %+v", sub, x))
-			}
-			return err == nil
+			err = cmp.Or(err, fmt.Errorf("shard %d has the extent %+v", sub, x))
+			return false
 		})
 		contents.Unattached(state, 0, math.MaxUint64, func(r contents.FileRange) bool {
 			err = cmp.Or(err, fmt.Errorf("shard %d has the unattached range %+v", sub, r))
