@@ -88,7 +88,12 @@ func now() hlc.Timestamp { return hlc.FromTime(time.Now()) }
 // newCluster starts an empty cluster, in which group 2 owns some shards. It must run in virtual time.
 func newCluster(t *testing.T, second ...ids.Subgroup) *cluster {
 	c := &cluster{T: t, born: now(), shippers: map[ids.Group]*shipper.Shipper{}, stops: map[ids.Group]func(){}}
-	c.Cluster = routertest.New(t, routertest.Config{App: &c.machine, Shards: dataShards, Groups: len(groups), Disk: c.disk})
+	c.Cluster = routertest.New(t, routertest.Config{
+		App: &c.machine, Shards: dataShards, Groups: len(groups), Disk: c.disk, Router: router.Config{Query: query},
+	})
+	for _, node := range nodes {
+		c.Router(node).UseFormat(dataformat.Current)
+	}
 	c.room.Store(1 << 40)
 	c.client = c.registry.NewClient()
 	go c.client.Run(t.Context())

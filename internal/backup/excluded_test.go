@@ -83,7 +83,7 @@ func (f *forest) addFile(dir ids.Ino, size int) namespace.Entry {
 }
 
 func (f *forest) overwrite(ino ids.Ino, off int64, size int) {
-	f.note(f.submit(shardOf(ino), contents.Write{Ino: ino, Off: off}.Encode(), f.random(size)).Timestamp)
+	f.note(f.submitWrite(contents.Write{Ino: ino, Off: off}, f.random(size)).Timestamp)
 }
 
 func (f *forest) rename(e namespace.Entry, to ids.Ino) {
@@ -96,7 +96,7 @@ func (f *forest) share(from, to ids.Ino) {
 	attr, _ := contents.Stat(f.latest(shardOf(from)), from)
 	if from != to && f.owner(shardOf(from)) == f.owner(shardOf(to)) {
 		op := contents.Clone{Src: from, Dst: to, Len: attr.Size, From: contents.Source{Shard: shardOf(from), Checked: now()}}
-		f.note(f.submit(shardOf(to), op.Encode(), nil).Timestamp)
+		f.note(f.submitClone(op).Timestamp)
 	}
 }
 
@@ -337,6 +337,7 @@ func TestRandomExclusions(t *testing.T) {
 func testRandomExclusions(t *testing.T, seed uint64) {
 	f := newForest(newModel(newCluster(t, 2), seed))
 	f.partBytes = []int{400, 2000, 0}[seed%3]
+	f.stripes = stripes(seed)
 	discards := seed%2 == 0
 	for range 30 {
 		f.grow(discards)

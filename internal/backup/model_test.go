@@ -26,6 +26,7 @@ import (
 type model struct {
 	*cluster
 	rng     *rand.Rand
+	stripes bool     // see submitWrite
 	moments []moment // ascending
 	names   int      // used so far
 	purged  []file   // entirely, but still open
@@ -106,7 +107,7 @@ func overwritten(old []byte, off int, data []byte) []byte {
 
 func (m *model) write(name string, off int, data []byte) {
 	f := m.files()[name]
-	r := m.submit(shardOf(f.ino), contents.Write{Ino: f.ino, Off: int64(off)}.Encode(), data)
+	r := m.submitWrite(contents.Write{Ino: f.ino, Off: int64(off)}, data)
 	m.set(r.Timestamp, name, file{f.ino, overwritten(f.data, off, data)})
 }
 
@@ -122,7 +123,7 @@ func (m *model) writeMany(name string) {
 		f.data = overwritten(f.data, off, data)
 		all = append(all, data...)
 	}
-	m.set(m.submit(shardOf(f.ino), op.Encode(), all).Timestamp, name, f)
+	m.set(m.submitWrite(op, all).Timestamp, name, f)
 }
 
 func (m *model) truncate(name string, size int) {
@@ -148,7 +149,7 @@ func (m *model) cloneRange(source file, at hlc.Timestamp, off, length int, name 
 	}
 	op := contents.Clone{Src: source.ino, SrcOff: int64(off), Dst: f.ino, Len: int64(len(source.data))}
 	op.From = contents.Source{Shard: shardOf(source.ino), At: at, Checked: now()}
-	r := m.submit(shardOf(f.ino), op.Encode(), nil)
+	r := m.submitClone(op)
 	m.set(r.Timestamp, name, file{f.ino, overwritten(f.data, 0, source.data)})
 }
 
@@ -299,6 +300,9 @@ func (c *cluster) read(ino ids.Ino, at hlc.Timestamp) ([]byte, error) {
 	_, err := contents.Read(shard, ino, 0, data, func(ranges []contents.DataRange) error {
 		return r.Engine.Data().ReadRanges(c.Context(), ranges)
 	})
+	if err == contents.ErrRemote {
+		err = c.readStriped(ino, at, data)
+	}
 	return data, err
 }
 

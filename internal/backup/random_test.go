@@ -15,7 +15,10 @@ import (
 	"dfs/namespace/retain"
 )
 
-var seeds = flag.Int("seeds", 4, "how many random histories to back up")
+var seeds = flag.Int("seeds", 6, "how many random histories to back up")
+
+// stripes reports whether the files of a random history have chunks.
+func stripes(seed uint64) bool { return seed/4%2 == 1 }
 
 // A cluster changes files and discards history, while its uploads are held up and fail, its nodes restart and its
 // shards move. The site is then lost at an arbitrary point. Whatever the backup offers is right, and it offers all
@@ -32,6 +35,7 @@ func TestRandomHistories(t *testing.T) {
 func testRandomHistory(t *testing.T, seed uint64) {
 	m := newModel(newCluster(t, 2), seed)
 	m.partBytes = []int{200, 2000, 0}[seed%3]
+	m.stripes = stripes(seed)
 	discardOneIn := []int{1, 4, 1, 1 << 30}[seed%4]
 	for range 30 {
 		m.change(discardOneIn)

@@ -36,7 +36,13 @@ import (
 // BF1, BA1, BA2: whichever object is damaged in whichever way, Verify names it, and a restore loses at most the
 // files of one pack.
 func TestDamagedObject(t *testing.T) {
+	t.Run("plain", func(t *testing.T) { testDamagedObject(t, false) })
+	t.Run("striped", func(t *testing.T) { testDamagedObject(t, true) })
+}
+
+func testDamagedObject(t *testing.T, stripes bool) {
 	simulate(t, func(t *testing.T, m *model) {
+		m.stripes = stripes
 		m.startBackup(settings)
 		for range 3 {
 			for range 12 {

@@ -18,7 +18,8 @@
 //   - A subgroup is the namespace or a data shard, and is owned by one group of replicas. Its
 //     state is rows with timestamped versions. A moment is the filesystem at one timestamp.
 //   - An extent is a row that maps a range of a file to data. A range without an extent is a hole,
-//     and reads as zeros. A stream is the message log of a replicated object or server.
+//     and reads as zeros. A large file has remote extents, which refer to the extents of its
+//     chunks in other shards. A stream is the message log of a replicated object or server.
 //   - A chain is a full backup and the increments after it, the rounds. A round takes the chain up
 //     to a timestamp, its cut. An idle note says that nothing has changed since the last round.
 //   - A run is what one replica has uploaded for a round: rows in parts, and data in packs. A blob

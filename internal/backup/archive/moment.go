@@ -42,6 +42,7 @@ func (im *Image) readAt(sub ids.Subgroup, at hlc.Timestamp) index.Reader {
 type file struct {
 	contents.Attr
 	ino   ids.Ino
+	at    hlc.Timestamp
 	shard index.Reader
 }
 
@@ -50,7 +51,7 @@ var errDiscarded = errs.New(errs.Stale, "the cluster had discarded or purged tha
 // openFile fails with errDiscarded or contents.ErrLost if the backup lacks the extents of a file at a moment. The missing
 // extents would otherwise read as holes (BA1).
 func (im *Image) openFile(ino ids.Ino, at hlc.Timestamp) (file, error) {
-	f := file{ino: ino, shard: im.readAt(ids.ShardOf(ino, im.Shards), at)}
+	f := file{ino: ino, at: at, shard: im.readAt(ids.ShardOf(ino, im.Shards), at)}
 	if !retain.RulesOf(im.rulesAt(at)).Readable(ino, at, retain.Contents) {
 		return f, errDiscarded
 	}
@@ -94,14 +95,22 @@ func decodeFragment(d *codec.Decoder) fragment {
 // eachFragment calls fn for the data in a range of a file, in ascending order. It skips holes. It also skips data that
 // is in no blob, and then fails with errNoData.
 func (im *Image) eachFragment(f file, off, length int64, fn func(fragment)) (err error) {
-	contents.Map(f.shard, f.ino, off, length, func(p contents.Piece) bool {
-		if p.Hole {
-			return true
+	emit := func(p contents.Piece) {
+		var spans []span
+		if !p.Hole {
+			spans = im.locate(dataOfPiece(p))
 		}
-		if spans := im.locate(dataOfPiece(p)); len(spans) > 0 {
-			fn(fragment{fileOff: p.FileOff, skip: int(p.Sum.Before), len: int(p.Len), spans: spans})
-		} else {
+		if len(spans) == 0 {
 			err = errNoData
+			return
+		}
+		fn(fragment{fileOff: p.FileOff, skip: int(p.Sum.Before), len: int(p.Len), spans: spans})
+	}
+	contents.Map(f.shard, f.ino, off, length, func(p contents.Piece) bool {
+		if p.IsRemote() {
+			im.eachLocalPiece(f, p, emit)
+		} else if !p.Hole {
+			emit(p)
 		}
 		return true
 	})

@@ -2,6 +2,7 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"iter"
 	"math"
@@ -78,7 +79,7 @@ func (im *Image) prepare(ctx context.Context) error {
 			return err
 		}
 	}
-	return im.x.Err()
+	return cmp.Or(im.settleChunks(), im.x.Err())
 }
 
 // dropNameless deletes the contents of files that have no inode. A mount that queues its changes
@@ -110,9 +111,13 @@ func (im *Image) dropStrayExtents(sub ids.Subgroup) error {
 		}
 		return true
 	})
-	for keys := range slices.Chunk(stray, txRows) {
+	return im.deleteRows(sub, stray)
+}
+
+func (im *Image) deleteRows(sub ids.Subgroup, keys [][]byte) error {
+	for batch := range slices.Chunk(keys, txRows) {
 		err := im.repair(sub, func(w index.Writer, _ hlc.Timestamp) {
-			for _, key := range keys {
+			for _, key := range batch {
 				w.Delete(key)
 			}
 		})
@@ -156,10 +161,13 @@ type version struct {
 // versions yields the rows of a subgroup that the restored cluster retains, by key and oldest
 // first. A chain has many more rows, because it keeps what the cluster has discarded since the
 // upload. Importing those rows would only fill the new cluster's disks with garbage.
-func (im *Image) versions(sub ids.Subgroup) iter.Seq[version] {
+func (im *Image) versions(sub ids.Subgroup) iter.Seq[version] { return im.versionsIn(sub, nil, nil) }
+
+// versionsIn is versions for the keys in [from, to). A nil to means no bound.
+func (im *Image) versionsIn(sub ids.Subgroup, from, to []byte) iter.Seq[version] {
 	return func(yield func(version) bool) {
 		visible := fsmachine.Machine{}.Visible(im.x, im.names())
-		for key := range group.AllKeys(im.x, sub, nil, nil) {
+		for key := range group.AllKeys(im.x, sub, from, to) {
 			if isStreamKey(sub, key) {
 				value, exists := im.x.At(sub, hlc.Latest).Get(key)
 				since, _ := im.x.Since(sub, key, hlc.Latest)

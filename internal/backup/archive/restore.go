@@ -98,7 +98,7 @@ func (im *Image) Restore(ctx context.Context, to Cluster) (*Result, error) {
 	r := &restore{
 		Image: im, to: to, imports: make([]uint64, im.Shards+1), result: &Result{At: im.At},
 		damaged: map[int]bool{}, rejected: map[span]bool{},
-		lost: map[ids.Subgroup]map[ids.Ino][]lostExtent{},
+		lost: map[ids.Subgroup]map[ids.Ino][]lostExtent{}, damagedFiles: map[ids.Ino]bool{},
 	}
 	r.result.LeftOut = im.exclusions(im.At).Paths(im.names())
 	return r.result, r.run(ctx)
@@ -120,6 +120,8 @@ type restore struct {
 	unlocated bool          // some data is in no intact blob
 	// lost has, for each file, its extents that have no data.
 	lost map[ids.Subgroup]map[ids.Ino][]lostExtent
+	// damagedFiles has the files for the result. The value is false if only their history lacks data.
+	damagedFiles map[ids.Ino]bool
 }
 
 type lostExtent struct {
@@ -138,10 +140,8 @@ func (r *restore) run(ctx context.Context) error {
 	if err == nil {
 		err = r.importData(ctx, packs)
 	}
-	for sub := range r.shards() {
-		if err == nil && r.unlocated {
-			err = r.giveUpMissing(sub)
-		}
+	if err == nil && r.unlocated {
+		err = r.giveUp()
 	}
 	if err == nil {
 		err = r.importRows(ctx)
@@ -323,6 +323,26 @@ func (r *restore) place(d rowData) (ref statemachine.DataRef, ok bool) {
 	return statemachine.DataRef{LSN: s.blob.piece(), Off: s.off, Len: s.len, Sum: checksum.Sum{CRC: d.crc}}, ok
 }
 
+// giveUp deals with the data that is in no intact blob, and adds its cost to the result.
+func (r *restore) giveUp() error {
+	for sub := range r.shards() {
+		if err := r.giveUpMissing(sub); err != nil {
+			return err
+		}
+	}
+	if err := r.giveUpChunks(); err != nil {
+		return err
+	}
+	for _, ino := range slices.Sorted(maps.Keys(r.damagedFiles)) {
+		r.noteLoss(ino, r.damagedFiles[ino])
+	}
+	result := r.result
+	if len(result.Damage) == 0 && len(result.LostFiles)+result.LostHistory+len(result.LostPrograms) > 0 {
+		result.addDamage(errNoData)
+	}
+	return nil
+}
+
 // giveUpMissing marks the files and streams of a shard as lost if some of their data is missing.
 // Merely dropping the extents would leave holes, and applications would read zeros without an error
 // (BA1).
@@ -333,7 +353,7 @@ func (r *restore) giveUpMissing(sub ids.Subgroup) error {
 	missed := map[ids.Ino]bool{} // the files that lack data for another reason than an exclusion
 	for v := range r.versions(sub) {
 		id, hasData := dataOfRow(sub, v.Row)
-		if _, ok := r.place(id); ok || !hasData {
+		if _, ok := r.place(id); ok || !hasData || contents.IsChunkKey(v.Key) {
 			continue
 		}
 		if streams.IsKey(v.Key) {
@@ -356,7 +376,7 @@ func (r *restore) giveUpMissing(sub ids.Subgroup) error {
 		attr, exists := contents.Stat(r.x.At(sub, hlc.Latest), ino)
 		isCurrent := exists && overlapsLost(files[ino], attr.Generation, r.clock, hlc.Latest)
 		if missed[ino] {
-			r.noteLoss(ino, isCurrent)
+			r.damagedFiles[ino] = isCurrent
 		}
 		if isCurrent {
 			current = append(current, ino)
@@ -372,11 +392,7 @@ func (r *restore) giveUpMissing(sub ids.Subgroup) error {
 		}
 	}
 	r.lost[sub] = files
-	err := r.markLost(sub, current)
-	if len(r.result.Damage) == 0 && len(r.result.LostFiles)+r.result.LostHistory+len(lostStreams) > 0 {
-		r.result.addDamage(errNoData)
-	}
-	return err
+	return r.markLost(sub, current)
 }
 
 func overlapsLost(extents []lostExtent, generation contents.Generation, since, until hlc.Timestamp) bool {
@@ -433,6 +449,9 @@ func (r *restore) importRows(ctx context.Context) (err error) {
 // of the file's attributes that overlaps such an extent is marked as lost, and reads of that
 // version fail (BA1).
 func (r *restore) importable(b *batch, v version) group.Row {
+	if b.sub == ids.Namespace {
+		return v.Row
+	}
 	if id, hasData := dataOfRow(b.sub, v.Row); hasData {
 		ref, ok := r.place(id)
 		if !ok {
@@ -444,7 +463,8 @@ func (r *restore) importable(b *batch, v version) group.Row {
 			b.pieces = append(b.pieces, shared)
 		}
 	} else if lost := r.lost[b.sub][contents.Owner(v.Key)]; len(lost) > 0 && !v.Deleted && v.until != hlc.Latest {
-		if a, err := contents.DecodeAttr(v.Value); err == nil && overlapsLost(lost, a.Generation, v.Since, v.until) {
+		a, err := contents.DecodeAttr(v.Value)
+		if contents.IsAttrKey(v.Key) && err == nil && overlapsLost(lost, a.Generation, v.Since, v.until) {
 			a.Lost = true
 			a.Size = contents.LostSize
 			a.Bytes = 0

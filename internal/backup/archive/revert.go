@@ -53,17 +53,22 @@ func (im *Image) revert(ctx context.Context) error {
 	return im.repair(ids.Namespace, func(w index.Writer, _ hlc.Timestamp) { retain.NarrowRetained(w, retained, im.At) })
 }
 
-// contentsChanged reports whether a file has been written or defragmented between At and the cut.
+// contentsChanged reports whether a file has been written or defragmented between At and the cut, or has
+// given up a part of a chunk.
 func (im *Image) contentsChanged(ino ids.Ino) bool {
-	for _, keys := range [][2][]byte{
-		{contents.AttrKey(ino), contents.AttrKey(ino + 1)},
-		{contents.ExtentKey(ino, 0, 0), contents.ExtentKey(ino+1, 0, 0)},
-	} {
-		for range group.ChangedKeys(im.x, ids.ShardOf(ino, im.Shards), keys[0], keys[1], im.At, im.cut) {
+	changed := func(sub ids.Subgroup, firstKey func(ids.Ino) []byte) bool {
+		for range group.ChangedKeys(im.x, sub, firstKey(ino), firstKey(ino+1), im.At, im.cut) {
+			return true
+		}
+		return false
+	}
+	for sub := range im.shards() {
+		if changed(sub, contents.FirstChunkKey) {
 			return true
 		}
 	}
-	return false
+	home := ids.ShardOf(ino, im.Shards)
+	return changed(home, contents.AttrKey) || changed(home, contents.FirstExtentKey)
 }
 
 // undo gives each row that has changed after At its value at At. It leaves the rows of streams,

@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/backup/format"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/rpc"
@@ -164,6 +165,8 @@ type scopeReply struct {
 	Selective bool // some directory had been excluded up to the cut; otherwise the run needs no standings
 	Standings []standing
 	Arrivals  map[ids.Subgroup][]ids.Ino // ascending
+	// Everywhere has the arrivals of all shards, ascending, if their files may have chunks in any shard.
+	Everywhere []ids.Ino `cbor:",omitempty"`
 }
 
 func (s *Shipper) serveScope(ctx context.Context, r *group.Replica, q scopeRequest) (reply scopeReply, _ error) {
@@ -182,7 +185,11 @@ func (s *Shipper) serveScope(ctx context.Context, r *group.Replica, q scopeReque
 	}
 	if reply.Selective && len(q.ArrivalsIn) > 0 && q.Period.After != 0 {
 		reply.Arrivals = map[ids.Subgroup][]ids.Ino{}
-		for _, ino := range scope.arrivals(ctx) {
+		arrivals := scope.arrivals(ctx)
+		if s.cfg.Router.Format() >= dataformat.Striping {
+			reply.Everywhere = arrivals
+		}
+		for _, ino := range arrivals {
 			if sub := ids.ShardOf(ino, s.cfg.Shards); slices.Contains(q.ArrivalsIn, sub) {
 				reply.Arrivals[sub] = append(reply.Arrivals[sub], ino)
 			}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"iter"
+	"math"
 	"slices"
 
 	"dfs/internal/backup/format"
@@ -76,7 +77,10 @@ func (s *selection) eachKey(
 		s.scopes[span.UpTo] = scope
 	}
 	if arrivals := scope.Arrivals[sub]; len(arrivals) > 0 {
-		changed = union(changed, s.extentKeys(sub, span, arrivals))
+		changed = union(changed, s.keysOf(sub, span, contents.FirstExtentKey, arrivals))
+	}
+	if sub != ids.Namespace && len(scope.Everywhere) > 0 {
+		changed = union(changed, s.keysOf(sub, span, contents.FirstChunkKey, s.withChunks(sub, span, scope.Everywhere)))
 	}
 	for keys := range batches(changed, standingKeys) {
 		var files []ids.Ino
@@ -102,12 +106,33 @@ func (s *selection) selects(sub ids.Subgroup, key []byte) bool {
 	return sub != ids.Namespace && contents.IsExtentKey(key) && s.scopes[s.period.After].Selective
 }
 
-// extentKeys yields the keys of the present and past extents of files, as far as those keys are in a span.
-func (s *selection) extentKeys(sub ids.Subgroup, span Span, files []ids.Ino) iter.Seq[[]byte] {
+// withChunks returns those of some ascending files that have or have had chunks in a shard. Few files do,
+// so it goes from one such file to the next.
+func (s *selection) withChunks(sub ids.Subgroup, span Span, files []ids.Ino) (found []ids.Ino) {
+	end := contents.FirstChunkKey(math.MaxUint64)
+	for len(files) > 0 {
+		next := ids.Ino(math.MaxUint64)
+		for key := range group.ChangedKeys(s.replica.Index, sub, contents.FirstChunkKey(files[0]), end, 0, span.UpTo) {
+			next = contents.Owner(key)
+			break
+		}
+		i, has := slices.BinarySearch(files, next)
+		if has {
+			found = append(found, next)
+			i++
+		}
+		files = files[i:]
+	}
+	return found
+}
+
+// keysOf yields the keys of the present and past rows that some files have in a table, as far as those
+// keys are in a span. firstKey returns the first key of a file in the table.
+func (s *selection) keysOf(sub ids.Subgroup, span Span, firstKey func(ids.Ino) []byte, files []ids.Ino) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		for _, ino := range files {
-			from := slices.MaxFunc([][]byte{contents.ExtentKey(ino, 0, 0), span.From}, bytes.Compare)
-			for key := range group.ChangedKeys(s.replica.Index, sub, from, contents.ExtentKey(ino+1, 0, 0), 0, span.UpTo) {
+			from := slices.MaxFunc([][]byte{firstKey(ino), span.From}, bytes.Compare)
+			for key := range group.ChangedKeys(s.replica.Index, sub, from, firstKey(ino+1), 0, span.UpTo) {
 				if span.To != nil && bytes.Compare(key, span.To) >= 0 || !yield(key) {
 					return
 				}
@@ -144,13 +169,21 @@ func (s *selection) wants(ctx context.Context, sub ids.Subgroup, row group.Row, 
 	if isNew {
 		return true, nil
 	}
-	attr, exists := contents.Stat(s.replica.Index.At(sub, s.period.Cut), ino)
-	hasNoNewCopy := exists && hlc.Timestamp(attr.Remapped) <= s.period.After
-	if s.standings[ino].Settled && hasNoNewCopy {
+	if s.standings[ino].Settled && s.hasNoNewCopy(sub, row) {
 		return false, nil
 	}
 	has, err := s.hasOriginal(ctx, row)
 	return !has, err
+}
+
+// hasNoNewCopy reports whether the file or the chunk of an extent has certainly got no reflink copy in the period.
+func (s *selection) hasNoNewCopy(sub ids.Subgroup, row group.Row) bool {
+	if contents.IsChunkKey(row.Key) {
+		e, err := contents.DecodeExtent(row.Key, row.Value)
+		return err == nil && e.Generation.Chunk(sub).Expires() <= s.period.After
+	}
+	attr, exists := contents.Stat(s.replica.Index.At(sub, s.period.Cut), contents.Owner(row.Key))
+	return exists && hlc.Timestamp(attr.Remapped) <= s.period.After
 }
 
 // hasOriginal reports whether the chain certainly has the data of an extent, because at the last
@@ -159,7 +192,7 @@ func (s *selection) wants(ctx context.Context, sub ids.Subgroup, row group.Row, 
 // merely uploads it again.
 func (s *selection) hasOriginal(ctx context.Context, row group.Row) (bool, error) {
 	e, err := contents.DecodeExtent(row.Key, row.Value)
-	if err != nil {
+	if err != nil || e.Generation.IsChunk() { // a copy has its own offsets in its chunks
 		return false, err
 	}
 	ino := e.Origin.Ino
@@ -176,7 +209,7 @@ func (s *selection) hasOriginal(ctx context.Context, row group.Row) (bool, error
 	}
 	old, err := contents.DecodeExtent(key, value)
 	sameWrite := old.Origin.Ino == ino && old.Origin.At == e.Origin.At
-	if err != nil || !sameWrite || old.Origin.Off > e.Origin.Off || old.Origin.Off+old.Len < e.Origin.Off+e.Len {
+	if err != nil || !sameWrite || old.IsRemote() || old.Origin.Off > e.Origin.Off || old.Origin.Off+old.Len < e.Origin.Off+e.Len {
 		return false, err
 	}
 	if _, known := s.standings[ino]; !known {

@@ -30,7 +30,9 @@ const chunkBit Generation = 1 << 63
 // IsChunk reports whether the generation is that of a chunk.
 func (g Generation) IsChunk() bool { return g&chunkBit != 0 }
 
-// opened returns the Chunk.Opened of a chunk's generation.
+// Chunk returns the chunk that has the generation in a shard. IsChunk must hold.
+func (g Generation) Chunk(shard ids.Subgroup) Chunk { return Chunk{Shard: shard, Opened: g.opened()} }
+
 func (g Generation) opened() hlc.Timestamp { return hlc.Timestamp(g &^ chunkBit) }
 
 // next returns the generation of a file that follows g.

@@ -106,7 +106,7 @@ func (c *change) addUsage(delta int64, q ids.Quota) {
 	if delta != 0 || c.remote != 0 {
 		n := loadCounters(c.w)
 		n.bytes += delta
-		n.remote += c.remote
+		n.remote = max(n.remote+c.remote, 0) // the rows of a backup may have extents that the counters do not
 		c.remote = 0
 		c.w.Put(counterKey(), n.encode())
 	}

@@ -72,16 +72,17 @@ type checker struct {
 	ranges                  []FileRange // those of remote extents, and the unattached ones
 }
 
-func (c *checker) scan(table byte, fn func(k, v []byte)) {
+// scanTable calls fn for all rows of a table.
+func scanTable(r index.Reader, table byte, fn func(k, v []byte)) {
 	from, to := tableRange(table)
-	c.r.Scan(from, to, func(k, v []byte) bool {
+	r.Scan(from, to, func(k, v []byte) bool {
 		fn(k, v)
 		return true
 	})
 }
 
 func (c *checker) checkExtents(table byte) {
-	c.scan(table, func(k, v []byte) {
+	scanTable(c.r, table, func(k, v []byte) {
 		e, err := DecodeExtent(k, v)
 		if err != nil {
 			c.report("O6: %v", err)
@@ -108,7 +109,7 @@ func (c *checker) checkExtents(table byte) {
 
 // checkChunkRanges checks that the ranges of each chunk are disjoint.
 func (c *checker) checkChunkRanges() {
-	c.scan(tableUnattached, func(k, v []byte) {
+	scanTable(c.r, tableUnattached, func(k, v []byte) {
 		u, ok := decodeUnattached(k, v)
 		if !ok {
 			c.report("O6: malformed unattached range %x of %x", v, k)
@@ -129,7 +130,7 @@ func (c *checker) checkChunkRanges() {
 }
 
 func (c *checker) loadGarbage() {
-	c.scan(tableGarbage, func(k, _ []byte) {
+	scanTable(c.r, tableGarbage, func(k, _ []byte) {
 		ino, generation := parseGarbageKey(k)
 		c.garbageCount++
 		c.isGarbage[fileGeneration{ino, generation}] = true
@@ -138,7 +139,7 @@ func (c *checker) loadGarbage() {
 }
 
 func (c *checker) checkAttrs() {
-	c.scan(tableAttr, func(k, v []byte) {
+	scanTable(c.r, tableAttr, func(k, v []byte) {
 		ino := ids.Ino(binary.BigEndian.Uint64(k[1:]))
 		a, err := DecodeAttr(v)
 		if err != nil {
@@ -170,7 +171,7 @@ func (c *checker) checkAttrs() {
 
 // checkQuotas compares a table of bytes by quota with what was counted.
 func (c *checker) checkQuotas(table byte, relation string, counted map[ids.Quota]int64) {
-	c.scan(table, func(k, v []byte) {
+	scanTable(c.r, table, func(k, v []byte) {
 		q := ids.Quota(binary.BigEndian.Uint64(k[1:]))
 		if n := mustCharged(q, v); n != counted[q] || n == 0 {
 			c.report("O3: %d bytes %s quota %d, counted %d", n, relation, q, counted[q])

@@ -1,8 +1,10 @@
 package contents
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
+	"iter"
 	"time"
 
 	"dfs/internal/index"
@@ -225,9 +227,46 @@ func MapChunk(r index.Reader, ino ids.Ino, span ChunkRange, fn func(Piece) bool)
 func ChunkRanges(r index.Reader, sub ids.Subgroup, first, end ids.Ino, fn func(FileRange) bool) {
 	r.Scan(FirstChunkKey(first), FirstChunkKey(end), func(k, v []byte) bool {
 		e := mustExtent(k, v)
-		chunk := Chunk{Shard: sub, Opened: e.Generation.opened()}
-		return fn(FileRange{Ino: e.Ino, ChunkRange: ChunkRange{Chunk: chunk, Off: e.FileOff, Len: e.Len}})
+		return fn(FileRange{Ino: e.Ino, ChunkRange: ChunkRange{Chunk: e.Generation.Chunk(sub), Off: e.FileOff, Len: e.Len}})
 	})
+}
+
+// ChunkOwners yields the files that have chunks in a state of a shard, in ascending order.
+func ChunkOwners(r index.Reader) iter.Seq[ids.Ino] {
+	return func(yield func(ids.Ino) bool) {
+		_, end := tableRange(tableChunk)
+		for ino, found := ids.Ino(0), true; found; ino++ {
+			found = false
+			r.Scan(FirstChunkKey(ino), end, func(k, _ []byte) bool {
+				ino = Owner(k)
+				found = true
+				return false
+			})
+			found = found && yield(ino)
+		}
+	}
+}
+
+// ResetChunks is for a shard whose rows come from a backup, and have been edited. It deletes all
+// unattached ranges with their reservations, and counts the bytes of remote extents and of chunks again.
+func ResetChunks(w index.Writer) {
+	var keys [][]byte
+	scanTable(w, tableUnattached, func(k, _ []byte) { keys = append(keys, bytes.Clone(k)) })
+	scanTable(w, tableReserved, func(k, _ []byte) { keys = append(keys, bytes.Clone(k)) })
+	for _, k := range keys {
+		w.Delete(k)
+	}
+	old := loadCounters(w)
+	n := counters{bytes: old.bytes, garbage: old.garbage}
+	scanTable(w, tableChunk, func(k, v []byte) { n.chunks += mustExtent(k, v).Len })
+	scanTable(w, tableExtent, func(k, v []byte) {
+		if e := mustExtent(k, v); e.IsRemote() {
+			n.remote += e.Len
+		}
+	})
+	if n != old {
+		w.Put(counterKey(), n.encode())
+	}
 }
 
 // Compare orders the ranges of one file by chunk and offset.

@@ -284,6 +284,9 @@ func FuzzRecords(f *testing.F) {
 	e := Extent{Ino: 2, FileOff: 3, Len: 4, LSN: 5, Off: 6}
 	f.Add(e.Key(), e.Encode())
 	f.Add(AttrKey(2), a.Encode())
+	remote := Extent{Ino: 2, Len: 4, Chunk: someRange.Chunk}
+	f.Add(remote.Key(), remote.Encode())
+	f.Add(ExtentKey(2, someRange.Chunk.Generation(), 3), e.Encode())
 	f.Fuzz(func(t *testing.T, k, v []byte) {
 		if a, err := DecodeAttr(v); err == nil {
 			if again, err := DecodeAttr(a.Encode()); err != nil || again != a {
@@ -295,6 +298,7 @@ func FuzzRecords(f *testing.F) {
 				t.Fatalf("%+v became %+v, %v", e, again, err)
 			}
 		}
+		decodeUnattached(k, v)
 		DecodeOffset(v)
 		DecodeMore(v)
 	})
@@ -314,6 +318,7 @@ func FuzzApply(f *testing.F) {
 		h.must(Write{Ino: 2, Off: MaxSize - 5}, []byte("last"))
 		h.must(Clone{Src: 1, Dst: 3, Len: 100}, nil)
 		h.must(WriteMany{Ino: 1, Parts: []Part{{5, 2}, {30, 2}}, Quota: 7}, []byte("many"))
+		h.must(Write{Ino: 1, Off: 12, Attached: h.store(1, h.open(1, 20, 7), 2, "chunk")}, nil)
 		before := Digest(h.r())
 		kind, _ := h.apply(b, data)
 		h.check()

@@ -21,6 +21,9 @@ func (h *harness) withinFootprint(w index.Writer, encoded []byte) index.Writer {
 		if ok || Owner(key) == 0 {
 			return
 		}
+		if _, prunes := op.(Prune); prunes && key[0] == tableUnattached {
+			return
+		}
 		if IsExtentKey(key) {
 			if _, garbage := before.Get(append([]byte{tableGarbage}, key[1:extentKeySize-8]...)); garbage {
 				return

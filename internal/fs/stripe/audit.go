@@ -3,7 +3,7 @@ package stripe
 import (
 	"cmp"
 	"context"
-	"math"
+	"maps"
 	"slices"
 
 	"dfs/internal/fs/contents"
@@ -94,17 +94,8 @@ func sortByChunk(pieces []contents.RemotePiece) {
 	slices.SortFunc(pieces, func(a, b contents.RemotePiece) int { return a.Compare(b.ChunkRange) })
 }
 
-// storedRanges returns the ranges of a file's chunks that a shard has, ordered by chunk and offset.
-func storedRanges(state index.Reader, sub ids.Subgroup, ino ids.Ino) (stored []contents.RemotePiece) {
-	contents.ChunkRanges(state, sub, ino, ino+1, func(r contents.FileRange) bool {
-		stored = append(stored, contents.RemotePiece{ChunkRange: r.ChunkRange})
-		return true
-	})
-	return stored
-}
-
-// subtract returns the parts of pieces that others do not cover. Both lists are of one file and one
-// shard, and are ordered by chunk and offset. Only the ranges of others count, and not their FileOff.
+// subtract returns the parts of pieces that others do not cover. Both lists are of one file,
+// and are ordered by chunk and offset. Only the ranges of others count, and not their FileOff.
 func subtract(pieces, others []contents.RemotePiece) (rest []contents.RemotePiece) {
 	for _, piece := range pieces {
 		for piece.Len > 0 {
@@ -134,34 +125,51 @@ func endsBefore(a, b contents.ChunkRange) bool {
 	return a.Chunk.Opened < b.Chunk.Opened || a.Chunk.Opened == b.Chunk.Opened && a.End() <= b.Off
 }
 
-// Audit deletes the bytes of a shard's expired chunks that their files neither use nor have recorded as
-// unattached, and returns their number. It finds none unless a group has been rewound. If a file cannot
-// be checked, Audit goes on with the others, and also returns the error.
+// Audit deletes the bytes of the expired chunks in some shards that their files neither use nor have
+// recorded as unattached, and returns their number. It finds none unless a group has been rewound, or the
+// cluster has been restored from a backup. If a file cannot be checked, Audit goes on with the others,
+// and also returns the error.
 //
-// Audit reads all extents of the files that have chunks in the shard, so it should run rarely.
-func (c Collector) Audit(ctx context.Context, sub ids.Subgroup) (deleted int64, err error) {
-	for ino := ids.Ino(1); ctx.Err() == nil; ino++ {
-		var stored []contents.RemotePiece
-		failure := index.Read(ctx, func(ctx index.Scope) error {
-			rows := c.Router.At(ctx, sub, hlc.Latest)
-			contents.ChunkRanges(rows, sub, ino, math.MaxUint64, func(r contents.FileRange) bool {
-				ino = r.Ino
-				return false
-			})
-			stored = storedRanges(rows, sub, ino)
-			return nil
-		})
-		if failure != nil || len(stored) == 0 {
-			return deleted, cmp.Or(failure, err)
+// Audit reads all extents of the files that have chunks in the shards, so it should run rarely.
+func (c Collector) Audit(ctx context.Context, subs ...ids.Subgroup) (deleted int64, _ error) {
+	shardsOf := map[ids.Ino][]ids.Subgroup{}
+	err := index.Read(ctx, func(ctx index.Scope) error {
+		for _, sub := range subs {
+			for ino := range contents.ChunkOwners(c.Router.At(ctx, sub, hlc.Latest)) {
+				shardsOf[ino] = append(shardsOf[ino], sub)
+			}
 		}
-		bytes, failure := c.auditFile(ctx, ino, stored)
-		deleted += bytes
-		err = cmp.Or(err, failure)
+		return nil
+	})
+	for _, ino := range slices.Sorted(maps.Keys(shardsOf)) {
+		stored, failure := c.storedRanges(ctx, ino, shardsOf[ino])
+		if len(stored) > 0 && failure == nil {
+			var bytes int64
+			bytes, failure = c.auditFile(ctx, ino, stored)
+			deleted += bytes
+		}
+		err = cmp.Or(err, failure, ctx.Err())
 	}
-	return deleted, ctx.Err()
+	return deleted, err
 }
 
-// auditFile is Audit for the ranges that one shard stores for one file. Most files need no operation.
+// storedRanges returns the ranges of a file's chunks that some shards have, ordered by chunk and offset.
+func (c Collector) storedRanges(
+	ctx context.Context, ino ids.Ino, subs []ids.Subgroup,
+) ([]contents.RemotePiece, error) {
+	return index.ReadValue(ctx, func(ctx index.Scope) (stored []contents.RemotePiece) {
+		for _, sub := range subs {
+			contents.ChunkRanges(c.Router.At(ctx, sub, hlc.Latest), sub, ino, ino+1, func(r contents.FileRange) bool {
+				stored = append(stored, contents.RemotePiece{ChunkRange: r.ChunkRange})
+				return true
+			})
+		}
+		sortByChunk(stored)
+		return stored
+	})
+}
+
+// auditFile is Audit for the stored ranges of one file. Most files need no operation.
 func (c Collector) auditFile(ctx context.Context, ino ids.Ino, stored []contents.RemotePiece) (deleted int64, _ error) {
 	home := ids.ShardOf(ino, c.Router.DataShards())
 	if isDown(c.Router, home) {
@@ -197,12 +205,9 @@ func (c Collector) auditFile(ctx context.Context, ino ids.Ino, stored []contents
 func (c Collector) findStray(
 	ctx context.Context, ino ids.Ino, stored []contents.RemotePiece, at, now hlc.Timestamp,
 ) (stray []contents.RemotePiece, err error) {
-	sub := stored[0].Chunk.Shard
 	var known []contents.RemotePiece
 	add := func(r contents.ChunkRange) bool {
-		if r.Chunk.Shard == sub {
-			known = append(known, contents.RemotePiece{ChunkRange: r})
-		}
+		known = append(known, contents.RemotePiece{ChunkRange: r})
 		return true
 	}
 	err = index.Read(ctx, func(ctx index.Scope) error {

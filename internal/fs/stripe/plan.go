@@ -65,13 +65,14 @@ type streams struct {
 func (s *streams) get(ino ids.Ino, now time.Duration) *stream {
 	if s.byFile == nil {
 		s.byFile = map[ids.Ino]*stream{}
+		s.swept = now
 	}
 	if now-s.swept > chunkUse {
 		s.swept = now
 		maps.DeleteFunc(s.byFile, func(_ ids.Ino, old *stream) bool { return now-old.used > chunkUse })
 	}
 	if s.byFile[ino] == nil {
-		s.byFile[ino] = &stream{ino: ino, chunks: map[ids.Group]*chunk{}}
+		s.byFile[ino] = &stream{ino: ino, chunks: map[ids.Group]*chunk{}, refusedUntil: now}
 	}
 	s.byFile[ino].used = now
 	return s.byFile[ino]

@@ -39,17 +39,18 @@ func (w *worker) collectsChunks() bool {
 func (w *worker) runChunkAudits(ctx context.Context) {
 	for pause := firstAuditDelay; tasks.Sleep(ctx, pause); {
 		began := time.Now()
+		var owned []ids.Subgroup
 		for sub := ids.Subgroup(1); int(sub) <= w.cfg.Shards && w.collectsChunks(); sub++ {
-			if w.State(sub) != group.Owned {
-				continue
+			if w.State(sub) == group.Owned {
+				owned = append(owned, sub)
 			}
-			deleted, err := w.chunkCollector().Audit(ctx, sub)
-			if deleted > 0 {
-				w.Logger.Info("deleted data that no file refers to since a loss", "shard", sub, "bytes", deleted)
-			}
-			if err != nil {
-				w.Logger.Debug("the audit of chunks will continue later", "shard", sub, "reason", err)
-			}
+		}
+		deleted, err := w.chunkCollector().Audit(ctx, owned...)
+		if deleted > 0 {
+			w.Logger.Info("deleted data that no file has used since a loss or a restore", "bytes", deleted)
+		}
+		if err != nil {
+			w.Logger.Debug("the audit of chunks will continue later", "reason", err)
 		}
 		pause = min(max(auditIdleFactor*time.Since(began), minAuditPause), maxAuditPause)
 	}

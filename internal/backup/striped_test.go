@@ -1,0 +1,78 @@
+package backup
+
+import (
+	"context"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/stripe"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/shards"
+	"dfs/shards/router"
+)
+
+// submitWrite applies a write. If the model stripes, most writes go through a chunk in some shard.
+func (m *model) submitWrite(op contents.Op, data []byte) shards.Result {
+	ino := op.Footprint().Written
+	if !m.stripes || m.rng.IntN(4) == 0 {
+		return m.submit(shardOf(ino), op.Encode(), data)
+	}
+	r := contents.ChunkRange{Off: m.rng.Int64N(100), Len: int64(len(data))}
+	r.Chunk.Shard = ids.Subgroup(1 + m.rng.IntN(dataShards))
+	open := contents.OpenChunk{Ino: ino, Shard: r.Chunk.Shard, Size: r.End() + m.rng.Int64N(100)}
+	r.Chunk.Opened = m.submit(shardOf(ino), open.Encode(), nil).Timestamp
+	m.submit(r.Chunk.Shard, contents.WriteChunk{Ino: ino, Chunk: r.Chunk, Off: r.Off}.Encode(), data)
+	if m.rng.IntN(4) == 0 {
+		m.freeChunks()
+	}
+	return m.submit(shardOf(ino), contents.Attach(op.Encode(), contents.Attachment{ChunkRange: r, Expires: r.Chunk.Expires()}), nil)
+}
+
+// submitClone applies a copy, with the chunks that it needs.
+func (m *model) submitClone(op contents.Clone) shards.Result {
+	if m.stripes {
+		r := m.Router(1)
+		rows := m.owner(op.From.Shard).Index.At(op.From.Shard, hlc.Latest)
+		var past contents.Source
+		if op.From.At != 0 {
+			rows = m.owner(op.From.Shard).Index.At(op.From.Shard, op.From.At)
+			past = op.From
+		}
+		var err error
+		op.Copies, err = stripe.NewWriter(stripe.Config{Router: r}).PrepareClone(m.Context(), rows, op, past)
+		m.must(err)
+	}
+	return m.submit(shardOf(op.Dst), op.Encode(), nil)
+}
+
+// freeChunks frees the unused ranges of the chunks that have expired.
+func (c *cluster) freeChunks() {
+	time.Sleep(time.Millisecond)
+	for sub := ids.Subgroup(1); sub <= dataShards; sub++ {
+		_, err := stripe.Collector{Router: c.Router(1), Physical: now}.Collect(c.Context(), sub)
+		c.must(err)
+	}
+}
+
+// readStriped fills data with the contents of a file that has remote extents.
+func (c *cluster) readStriped(ino ids.Ino, at hlc.Timestamp, data []byte) error {
+	r := c.Router(ids.NodeID(c.owner(shardOf(ino)).ID))
+	return index.Read(c.Context(), func(ctx index.Scope) error {
+		_, err := stripe.NewReader(r, func(context.Context) {}).Read(ctx, r.At(ctx, shardOf(ino), at), ino, 0, data)
+		if errs.KindOf(err) == errs.Lost {
+			return contents.ErrLost
+		}
+		return err
+	})
+}
+
+func query(r index.Reader, readData router.ReadData, request, p []byte) (int, error) {
+	q, err := contents.DecodeRequest(request)
+	if err != nil {
+		return 0, err
+	}
+	return q.Serve(r, p, readData)
+}
