@@ -78,9 +78,12 @@ func (d *sharedDir) takeTurns(turns int) {
 // A cost is the requests of the mounts and the syncs of the logs, for each file.
 type cost struct{ requests, syncs float64 }
 
-// checkCosts runs a test on a cluster whose namespace's group takes no files, and on one where it does. prepare
-// returns a function that makes some files and returns their number, and one that counts the requests.
-func checkCosts(t *testing.T, apart, beside cost, prepare func(*testing.T, *vfstest.Store) (func() int, func() uint64)) {
+// checkCosts runs a test on a cluster whose namespace's group takes no files, and on one where it
+// does. prepare returns a function that makes some files and returns their number, and one that
+// counts the requests.
+func checkCosts(
+	t *testing.T, apart, beside cost, prepare func(*testing.T, *vfstest.Store) (func() int, func() uint64),
+) {
 	for _, besideNames := range []bool{false, true} {
 		t.Run(fmt.Sprint("beside the names=", besideNames), func(t *testing.T) {
 			limit := apart
@@ -115,9 +118,9 @@ func TestCostInSharedDirectory(t *testing.T) {
 	})
 }
 
-// A file that is created, written and closed outside of a burst takes two requests: the creation and the
-// write. If they go to different groups, a sync precedes each. One more request is for the report of a close
-// that has come too late for the write.
+// A file that is created, written and closed outside of a burst takes two requests: the creation
+// and the write. If they go to different groups, a sync precedes each. One more request is for the
+// report of a close that has come too late for the write.
 func TestCostOfIsolatedCreate(t *testing.T) {
 	const files = 25
 	checkCosts(t, cost{5, 2.5}, cost{3, 0.5}, func(t *testing.T, store *vfstest.Store) (func() int, func() uint64) {

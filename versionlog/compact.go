@@ -196,8 +196,8 @@ type dataEstimate struct {
 	stored int64 // on the disk now
 	live   int64 // before compression
 
-	// The chunk table does not say whether the dead blocks of a chunk have been erased already. least
-	// remains on the disk if they have not, and most if they have.
+	// The chunk table does not say whether the dead blocks of a chunk have been erased already.
+	// least remains on the disk if they have not, and most if they have.
 	least, most int64
 }
 
@@ -228,9 +228,9 @@ func (e *dataEstimate) add(opts CompactOptions, p *compactedFile, off int64, r r
 
 // kept estimates what remains on the disk after a compaction.
 //
-// Suppose that a segment has shrunk to a third, and that half of the blocks in each chunk die. Every chunk is
-// still smaller than its live blocks, so the chunks alone show no gain. But the header says how much data
-// the segment had.
+// Suppose that a segment has shrunk to a third, and that half of the blocks in each chunk die.
+// Every chunk is still smaller than its live blocks, so the chunks alone show no gain. But the
+// header says how much data the segment had.
 func (e *dataEstimate) kept(p *compactedFile) int64 {
 	if p == nil || p.sizes.data == 0 {
 		return e.most

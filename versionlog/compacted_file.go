@@ -34,7 +34,8 @@ import (
 // affects metadata and can be repaired record by record. A chunk that is stored in fewer bytes than
 // its length is a zstd frame. In a sparse segment (format 3), dropped records read as padding.
 //
-// The two counts of bytes serve only reports and estimates. Release 0.1.0 ignores them, and writes zeros.
+// The two counts of bytes serve only reports and estimates. Release 0.1.0 ignores them, and writes
+// zeros.
 const (
 	compactedHeaderSize = 64       // follows the segment header
 	dataChunkSize       = 32 << 10 // bounds the decompression work of a small read
@@ -320,7 +321,8 @@ func (p *compactedFile) loadData(i int) ([]byte, error) {
 	return piece, nil
 }
 
-// readChunk reads and verifies the stored bytes of a chunk. If they are corrupt, b has them nonetheless.
+// readChunk reads and verifies the stored bytes of a chunk. If they are corrupt, b has them
+// nonetheless.
 func (p *compactedFile) readChunk(q chunk, b []byte) error {
 	if n, err := p.File.ReadAt(b, int64(q.fileOff)); n < len(b) {
 		if err == nil || err == io.EOF {
@@ -347,8 +349,8 @@ func (p *compactedFile) content(q chunk) ([]byte, error) {
 
 var chunkBufs = sync.Pool{New: func() any { return new([]byte) }}
 
-// decompress fills b with the verified contents of a compressed chunk. The length and the capacity of b
-// must be the size of the chunk.
+// decompress fills b with the verified contents of a compressed chunk. The length and the capacity
+// of b must be the size of the chunk.
 func (p *compactedFile) decompress(q chunk, b []byte) error {
 	stored := chunkBufs.Get().(*[]byte)
 	defer chunkBufs.Put(stored)

@@ -13,9 +13,9 @@ func (l *Log) Compacted(number uint64) bool {
 	return compacted
 }
 
-// CompressionPays reports whether Compress would save a quarter of what has been written to a segment.
-// The segment may be the active one. CompressionPays scans the metadata, and compresses the chunks at
-// evenly spread places. It fails with errs.Corrupt if it cannot read them.
+// CompressionPays reports whether Compress would save a quarter of what has been written to a
+// segment. The segment may be the active one. CompressionPays scans the metadata, and compresses
+// the chunks at evenly spread places. It fails with errs.Corrupt if it cannot read them.
 func (l *Log) CompressionPays(number uint64) (bool, error) {
 	f, err := l.reader.acquire(number)
 	if err != nil {
@@ -27,8 +27,8 @@ func (l *Log) CompressionPays(number uint64) (bool, error) {
 		return false, err
 	}
 	stop := min(l.size, int64(l.End()-l.start(number)))
-	// Each place lies a little further into its part of the segment. Otherwise records of a round size
-	// would all be sampled at the same offset.
+	// Each place lies a little further into its part of the segment. Otherwise records of a round
+	// size would all be sampled at the same offset.
 	part := stop / samples
 	place := func(i int64) int64 { return i*part + part/4 + i*part/(2*samples) }
 	var taken int64
@@ -64,11 +64,11 @@ func (l *Log) CompressionPays(number uint64) (bool, error) {
 	return err == nil && samples-kept >= samples/minGainOfFile, err
 }
 
-// Compress compacts a segment that Compactable has returned, and keeps all of its data. It does nothing
-// if the segment is compacted already. throttle and the errors are as for Compact.
+// Compress compacts a segment that Compactable has returned, and keeps all of its data. It does
+// nothing if the segment is compacted already. throttle and the errors are as for Compact.
 //
-// Unlike Compact, Compress can wait. So it fails with errs.NoSpace unless the disk has room for a copy
-// that does not shrink at all.
+// Unlike Compact, Compress can wait. So it fails with errs.NoSpace unless the disk has room for a
+// copy that does not shrink at all.
 func (l *Log) Compress(number uint64, throttle func(bytes int) error) error {
 	l.compactMu.Lock()
 	defer l.compactMu.Unlock()
@@ -80,8 +80,8 @@ func (l *Log) Compress(number uint64, throttle func(bytes int) error) error {
 	return err
 }
 
-// Saved returns how many more bytes the data in the log would take without compression. It leaves out
-// the segments that release 0.1.0 has compacted, because they do not record that.
+// Saved returns how many more bytes the data in the log would take without compression. It leaves
+// out the segments that release 0.1.0 has compacted, because they do not record that.
 func (l *Log) Saved() (bytes int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -91,8 +91,8 @@ func (l *Log) Saved() (bytes int64) {
 	return bytes
 }
 
-// CompressedLen returns how many bytes the data of the record at lsn takes in a compacted segment. ok is
-// false if the record is in another segment, has no data there, or cannot be read.
+// CompressedLen returns how many bytes the data of the record at lsn takes in a compacted segment.
+// ok is false if the record is in another segment, has no data there, or cannot be read.
 func (l *Log) CompressedLen(lsn LSN) (bytes int64, ok bool) {
 	if !l.Compacted(l.number(lsn)) {
 		return 0, false
@@ -112,8 +112,9 @@ func (l *Log) CompressedLen(lsn LSN) (bytes int64, ok bool) {
 	return bytes, true
 }
 
-// TakeSmallReads returns the segments that have had a small read since the last call. A read is small if
-// compression would make it decompress four times as much as it asks for, as with the pages of a database.
+// TakeSmallReads returns the segments that have had a small read since the last call. A read is
+// small if compression would make it decompress four times as much as it asks for, as with the
+// pages of a database.
 func (l *Log) TakeSmallReads() (segments map[uint64]bool) {
 	l.reader.mu.Lock()
 	defer l.reader.mu.Unlock()

@@ -91,7 +91,8 @@ func TestCompress(t *testing.T) {
 	}
 }
 
-// Dead blocks are reclaimed although each compressed chunk is smaller than its live blocks, and only once.
+// Dead blocks are reclaimed although each compressed chunk is smaller than its live blocks, and
+// only once.
 func TestDeadBlocksOfCompressedSegment(t *testing.T) {
 	l := open(t, nvmtest.NewCrashableDir())
 	l.mustAppend(t, words(1, 15*record.BlockSize), noise(2, 30_000))
@@ -142,7 +143,9 @@ func TestSmallReads(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if first, second := l.TakeSmallReads(), l.TakeSmallReads(); !maps.Equal(first, map[uint64]bool{1: true}) || len(second) > 0 {
+	first := l.TakeSmallReads()
+	second := l.TakeSmallReads()
+	if !maps.Equal(first, map[uint64]bool{1: true}) || len(second) > 0 {
 		t.Errorf("got %v, and then %v", first, second)
 	}
 }

@@ -37,7 +37,9 @@ func (n *instance) locals() (all []rebalance.Local) {
 		if r.Acquire() {
 			defer r.Release()
 			bytes, _ := log.Size()
-			all = append(all, rebalance.Local{Replica: r, LogBytes: bytes, Saved: log.Saved(), Logged: int64(log.End())})
+			all = append(all, rebalance.Local{
+				Replica: r, LogBytes: bytes, Saved: log.Saved(), Logged: int64(log.End()),
+			})
 		}
 	}
 	add(n.root, n.storage.Log)

@@ -10,17 +10,19 @@ import (
 // sampled again: an eighth. That also limits how many more files a quiet log has than a busy one.
 const sampleShare = 8
 
-// A Compression is one pass over the log that compresses the cold segments. The caller drives it with
-// Next, off the event loop. It may pause a Compression for a Run, but must not drive both at once.
+// A Compression is one pass over the log that compresses the cold segments. The caller drives it
+// with Next, off the event loop. It may pause a Compression for a Run, but must not drive both at
+// once.
 //
-// A segment is cold if it was written before the previous pass began, and has had no small read since
-// then (versionlog.Log.TakeSmallReads). The first pass after a start therefore finds nothing.
+// A segment is cold if it was written before the previous pass began, and has had no small read
+// since then (versionlog.Log.TakeSmallReads). The first pass after a start therefore finds nothing.
 //
-// The log of a quiet cluster may take months to fill its active segment. So a pass seals that segment
-// if enough of it is cold and compresses well.
+// The log of a quiet cluster may take months to fill its active segment. So a pass seals that
+// segment if enough of it is cold and compresses well.
 //
-// A compressed segment shows in its header that it is done. For a segment that does not compress well,
-// the index records how much of it the sample has covered. So neither is read again after a restart.
+// A compressed segment shows in its header that it is done. For a segment that does not compress
+// well, the index records how much of it the sample has covered. So neither is read again after a
+// restart.
 type Compression struct {
 	*Collector
 	coldEnd   versionlog.LSN  // the log was written up to here when the previous pass began
@@ -37,11 +39,12 @@ func (c *Collector) BeginCompression() *Compression {
 	return p
 }
 
-// Next samples at most one segment, and compresses it if that pays. It returns false if it has nothing
-// to do for now. A later call may find more, because a segment must first be durable on all members.
+// Next samples at most one segment, and compresses it if that pays. It returns false if it has
+// nothing to do for now. A later call may find more, because a segment must first be durable on all
+// members.
 //
-// pace is as for Begin. Next returns the error of pace, and one that has stopped the log. It leaves a
-// segment to the next pass if the disk lacks the space, or if the segment must be repaired first.
+// pace is as for Begin. Next returns the error of pace, and one that has stopped the log. It leaves
+// a segment to the next pass if the disk lacks the space, or if the segment must be repaired first.
 func (p *Compression) Next(pace func(bytes int) error) (worked bool, err error) {
 	log := p.cfg.Log
 	cold, found := p.findCold()
@@ -54,7 +57,8 @@ func (p *Compression) Next(pace func(bytes int) error) (worked bool, err error) 
 		return false, nil
 	}
 	if !isActive {
-		if ready, err := p.isCompactable(segment); !ready {
+		ready, err := p.isCompactable(segment)
+		if !ready {
 			return false, err
 		}
 	}
@@ -82,11 +86,13 @@ func (p *Compression) Next(pace func(bytes int) error) (worked bool, err error) 
 	return true, p.repairOrReturn(err)
 }
 
-// findCold advances p.next to a segment that should be sampled, and returns how many of its bytes are cold.
+// findCold advances p.next to a segment that should be sampled, and returns how many of its bytes
+// are cold.
 func (p *Compression) findCold() (cold int64, found bool) {
 	for ; ; p.next++ {
 		from, to := p.cfg.Log.SegmentBounds(p.next)
-		// A segment that has ended since the previous pass began has newer data, unless this pass has sealed it.
+		// A segment that has ended since the previous pass began has newer data, unless this pass
+		// has sealed it.
 		if from >= p.coldEnd || to > p.coldEnd && p.next != p.cfg.Log.Active() && !p.hasSealed {
 			return 0, false
 		}

@@ -34,7 +34,8 @@ type coldLog struct {
 const quarterSegment = versionlog.MinSegmentSize/4 - 256
 
 func newColdLog(t *testing.T) *coldLog {
-	log, err := versionlog.Open(versionlog.Config{Dir: nvmtest.NewCrashableDir(), SegmentSize: versionlog.MinSegmentSize})
+	dir := nvmtest.NewCrashableDir()
+	log, err := versionlog.Open(versionlog.Config{Dir: dir, SegmentSize: versionlog.MinSegmentSize})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -163,9 +163,10 @@ func (c *choice) keepRoomy(space func(ids.Group) int64, share float64) {
 	c.narrow(func(id ids.Group) bool { return float64(space(id)) >= share*float64(most) })
 }
 
-// withRoom returns the open groups that work and have room for new files. It takes those that have at
-// least a quarter of the free space of the emptiest one, and of those the ones that favor accepts, if any.
-// To fill disks evenly, it then skips groups whose nodes have clearly less space on average.
+// withRoom returns the open groups that work and have room for new files. It takes those that have
+// at least a quarter of the free space of the emptiest one, and of those the ones that favor
+// accepts, if any. To fill disks evenly, it then skips groups whose nodes have clearly less space
+// on average.
 func (m Map) withRoom(favor func(ids.Group) bool) *choice {
 	c := &choice{m.open()}
 	c.narrow(func(id ids.Group) bool { return len(m.running(id)) > len(m.Nodes[id])/2 && m.Free(id) > 0 })
@@ -175,12 +176,13 @@ func (m Map) withRoom(favor func(ids.Group) bool) *choice {
 	return c
 }
 
-// NamespaceShards returns the data shards of the namespace's group, in which any mount may create single small
-// files. It returns nil unless the group can take more than its share of files:
+// NamespaceShards returns the data shards of the namespace's group, in which any mount may create
+// single small files. It returns nil unless the group can take more than its share of files:
 //
-//   - The group has room, by the rule for all new files. It therefore fills no sooner than the others.
-//   - The group is not overloaded. The planner has not dedicated it to the namespace, and no replica is down,
-//     which would later have to catch up with all those files.
+//   - The group has room, by the rule for all new files. It therefore fills no sooner than the
+//     others.
+//   - The group is not overloaded. The planner has not dedicated it to the namespace, and no
+//     replica is down, which would later have to catch up with all those files.
 func (m Map) NamespaceShards() []ids.Subgroup {
 	if len(m.open()) < 2 { // there is nothing to choose
 		return nil
@@ -196,9 +198,9 @@ func (m Map) NamespaceShards() []ids.Subgroup {
 // Preferred returns the data shards of the one group in which a mount should create files, or nil
 // if any shard will do. self is the node or client, and previous the last result.
 //
-// It considers the groups that have room, and favors those that include self. It takes the namespace's
-// group if self is a replica of it, because changing groups costs a sync, and otherwise keeps the
-// previous group.
+// It considers the groups that have room, and favors those that include self. It takes the
+// namespace's group if self is a replica of it, because changing groups costs a sync, and otherwise
+// keeps the previous group.
 func (m Map) Preferred(self ids.NodeID, previous []ids.Subgroup) []ids.Subgroup {
 	local := func(id ids.Group) bool { return slices.Contains(m.Nodes[id], self) }
 	c := m.withRoom(local)
@@ -207,7 +209,8 @@ func (m Map) Preferred(self ids.NodeID, previous []ids.Subgroup) []ids.Subgroup 
 	if len(c.groups) == 0 {
 		return nil
 	}
-	if shards := m.shardsOf(c.groups[ids.Scatter(uint64(self)<<16)%uint64(len(c.groups))]); len(shards) < len(m.Owner)-1 {
+	shards := m.shardsOf(c.groups[ids.Scatter(uint64(self)<<16)%uint64(len(c.groups))])
+	if len(shards) < len(m.Owner)-1 {
 		return shards
 	}
 	return nil

@@ -331,7 +331,8 @@ func TestCopiesMoveTogether(t *testing.T) {
 	}
 }
 
-// Compressed data arrives uncompressed, so a move counts at its full size. The shards share nothing, and move in turn.
+// Compressed data arrives uncompressed, so a move counts at its full size. The shards share
+// nothing, and move in turn.
 func TestCompressedDataMoves(t *testing.T) {
 	w := newWorld(t, 3, 3, 16)
 	w.settle()
@@ -347,7 +348,8 @@ func TestCompressedDataMoves(t *testing.T) {
 		w.Actual[g.ID] = g.Nodes
 	}
 	l = Plan(l, w.Cluster)
-	if data, _ := w.Usage(l); len(l.Moves) != 1 || len(l.Moves[0].Shards) != 1 || l.Moves[0].Bytes != gib || data != gib {
+	data, _ := w.Usage(l)
+	if len(l.Moves) != 1 || len(l.Moves[0].Shards) != 1 || l.Moves[0].Bytes != gib || data != gib {
 		t.Errorf("got the moves %+v", l.Moves)
 	}
 }
@@ -730,7 +732,8 @@ func TestOneWriterFillsTheCluster(t *testing.T) {
 			written += gib
 		}
 		if written < promised*85/100 {
-			t.Errorf("%d nodes, single files %v: %d GiB fitted, %d were promised", nodes, singleFiles, written/gib, promised/gib)
+			t.Errorf("%d nodes, single files %v: %d GiB fitted, %d were promised",
+				nodes, singleFiles, written/gib, promised/gib)
 		}
 	}
 }

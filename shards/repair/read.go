@@ -56,8 +56,8 @@ func (r *Repairer) DataLen(lsn uint64) int64 {
 	return int64(meta.DataLen())
 }
 
-// CompressedLen is versionlog.Log.CompressedLen. It does not look for a copy of a record that was logged
-// without its data, because that would cost every record a read of the index.
+// CompressedLen is versionlog.Log.CompressedLen. It does not look for a copy of a record that was
+// logged without its data, because that would cost every record a read of the index.
 func (r *Repairer) CompressedLen(lsn uint64) (bytes int64, ok bool) {
 	return r.cfg.Log.CompressedLen(versionlog.LSN(lsn))
 }

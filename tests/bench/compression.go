@@ -20,8 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Compression configures the benchmark of a tree that has become cold. It drops the kernel's caches, so it
-// needs root.
+// Compression configures the benchmark of a tree that has become cold. It drops the kernel's
+// caches, so it needs root.
 type Compression struct {
 	Binary   string // the dfs binary to measure
 	Against  string // the binary of the baseline; empty means a fresh copy of the tree in the same cluster
@@ -40,7 +40,8 @@ type CompressionResult struct {
 	Ratio    float64 `json:"ratio"`
 }
 
-// Run copies the tree, waits until the nodes have compressed it, and then alternates with the baseline.
+// Run copies the tree, waits until the nodes have compressed it, and then alternates with the
+// baseline.
 func (b Compression) Run(ctx context.Context) (rows []CompressionResult, err error) {
 	err = onDeployed(ctx, b.Binary, b.Dir, ScaleNodes, func(c *devcluster.Cluster) error {
 		before, err := b.addCopy(ctx, c, b.Binary, "cold")
@@ -90,11 +91,11 @@ func (b Compression) compare(
 	}
 	space := CompressionResult{Name: "space on a node", Unit: "MiB"}
 	space.set(float64(coldBytes)/mib, float64(freshBytes)/mib)
-	whole, err := b.alternate("read the tree", mebibytes, readWhole, trees)
+	whole, err := b.alternate(ctx, "read the tree", mebibytes, readWhole, trees)
 	if err != nil {
 		return nil, err
 	}
-	pages, err := b.alternate("4 KiB random read", perSecond, readPages, trees)
+	pages, err := b.alternate(ctx, "4 KiB random read", perSecond, readPages, trees)
 	return []CompressionResult{space, whole, pages}, err
 }
 
@@ -104,8 +105,8 @@ func (r *CompressionResult) set(cold, baseline float64) {
 	r.Ratio = cold / baseline
 }
 
-// addCopy copies the tree into a cluster, restarts the nodes, and returns the bytes that the first one then uses.
-// The restart writes the indexes to the disk, and begins a period of compression.
+// addCopy copies the tree into a cluster, restarts the nodes, and returns the bytes that the first
+// one then uses. The restart writes the indexes to the disk, and begins a period of compression.
 func (b Compression) addCopy(ctx context.Context, c *devcluster.Cluster, binary, name string) (int64, error) {
 	to := inMount(c, name)
 	err := errors.Join(tool(b.Dir, "cp", "-rH", b.Tree, to), tool(b.Dir, "sync", "-f", to))
@@ -147,8 +148,8 @@ func (b Compression) awaitCompression(ctx context.Context, c *devcluster.Cluster
 	return fmt.Errorf("the nodes have not compressed the tree: %w", ctx.Err())
 }
 
-// writtenBytes returns the size of the logs and indexes in a data directory, without the space that the logs
-// have only reserved.
+// writtenBytes returns the size of the logs and indexes in a data directory, without the space that
+// the logs have only reserved.
 func writtenBytes(data string) (total int64, err error) {
 	err = filepath.WalkDir(filepath.Join(data, "groups"), func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.Type().IsRegular() || d.Name() == "ballast" {
@@ -167,16 +168,17 @@ func writtenBytes(data string) (total int64, err error) {
 	return total, err
 }
 
-// alternate reads both trees in turn with empty caches, and returns the round with the median ratio.
+// alternate reads both trees in turn with empty caches, and returns the round with the median
+// ratio.
 func (b Compression) alternate(
-	name, unit string, read func(tree string) (float64, error), trees []string,
+	ctx context.Context, name, unit string, read func(tree string) (float64, error), trees []string,
 ) (CompressionResult, error) {
 	var rounds []CompressionResult
 	for round := range max(b.Rounds, 1) {
 		var rates [2]float64
 		for k := range rates {
 			k = (k + round) % len(rates)
-			err := dropKernelCaches()
+			err := errors.Join(ctx.Err(), dropKernelCaches())
 			if err == nil {
 				rates[k], err = read(trees[k])
 			}
@@ -206,7 +208,8 @@ func readWhole(tree string) (float64, error) {
 	return float64(total) / mib / time.Since(began).Seconds(), err
 }
 
-// readPages reads a tenth of the pages in the large files of a tree at random, and returns the reads per second.
+// readPages reads a tenth of the pages in the large files of a tree at random, and returns the
+// reads per second.
 func readPages(tree string) (float64, error) {
 	const largeFile = 256 << 10
 	type place struct {

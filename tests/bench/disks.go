@@ -42,14 +42,15 @@ type DisksResult struct {
 
 const manyDisks = 4
 
-// SequentialResult has the bytes per second of writing files, and of reading them with empty caches.
+// SequentialResult has the bytes per second of writing files, and of reading them with empty
+// caches.
 type SequentialResult struct {
 	Write DisksResult `json:"write"`
 	Read  DisksResult `json:"read"`
 }
 
-// Sequential measures a client of three nodes with four disks each. The baseline has one disk a node, or runs
-// the binary Against on four.
+// Sequential measures a client of three nodes with four disks each. The baseline has one disk a
+// node, or runs the binary Against on four.
 func (b Disks) Sequential(ctx context.Context) (r SequentialResult, _ error) {
 	base := b
 	baseDisks := 1
@@ -77,8 +78,8 @@ func (b Disks) Sequential(ctx context.Context) (r SequentialResult, _ error) {
 	return r, err
 }
 
-// writeAndRead writes and syncs new files, and then reads them with empty caches. It returns the bytes per
-// second of both.
+// writeAndRead writes and syncs new files, and then reads them with empty caches. It returns the
+// bytes per second of both.
 func (b Disks) writeAndRead(ctx context.Context, mount string) (write, read float64, _ error) {
 	dir, err := os.MkdirTemp(mount, "")
 	if err != nil {

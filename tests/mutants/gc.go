@@ -40,7 +40,7 @@ var sweeping = []mutant{
 
 	// Compression.
 	one("a segment is compressed before all nodes have persisted it", "./shards/gc TestCompressionWaitsForAllMembers",
-		"shards/gc/compression.go", "p.isCompactable(segment); !ready {", "p.isCompactable(0); !ready {"),
+		"shards/gc/compression.go", "p.isCompactable(segment)", "p.isCompactable(0)"),
 	one("a segment that does not compress is sampled again", "./shards/gc TestEachColdSegmentIsSampledOnce",
 		"shards/gc/compression.go", "logmeta.SetSampled(tx, segment, cold)", "_ = cold"),
 	one("compression hides dead blocks", "./versionlog TestDeadBlocksOfCompressedSegment", "versionlog/compact.go",

@@ -274,8 +274,8 @@ func (s *Store) admitBulky(ctx index.Scope, op []byte) error {
 	return nil
 }
 
-// NamespaceShards implements vfs.Writer. Before the format Striping, a file that turns out to be large would
-// put all of its bytes into the namespace's group.
+// NamespaceShards implements vfs.Writer. Before the format Striping, a file that turns out to be
+// large would put all of its bytes into the namespace's group.
 func (s *Store) NamespaceShards() []ids.Subgroup {
 	if s.Router.Format() < dataformat.Striping {
 		return nil

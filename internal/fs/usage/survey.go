@@ -102,7 +102,8 @@ func newClaim(ino ids.Ino, why reason, snapshot hlc.Timestamp) claim {
 
 // A Store has the data to which extents refer.
 type Store interface {
-	// CompressedLen returns how many bytes the data of a log record takes, if the record is compressed.
+	// CompressedLen returns how many bytes the data of a log record takes, if the record is
+	// compressed.
 	CompressedLen(lsn uint64) (bytes int64, ok bool)
 }
 
@@ -349,8 +350,9 @@ func divide(refs []reference) (shares []Share) {
 	return shares
 }
 
-// divideSaving sets Saved in the shares of one log record, whose data takes stored bytes. It compares
-// stored with the shares and not with the record's length, because the log may have erased the rest.
+// divideSaving sets Saved in the shares of one log record, whose data takes stored bytes. It
+// compares stored with the shares and not with the record's length, because the log may have erased
+// the rest.
 func divideSaving(shares []Share, stored int64) {
 	var held int64
 	for _, s := range shares {

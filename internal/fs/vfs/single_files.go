@@ -6,16 +6,16 @@ import (
 	"dfs/namespace"
 )
 
-// A file that is created outside of a burst changes the namespace and then its data shard. If those are in
-// different groups, the mount waits for a sync before each step. So it creates single small files in the
-// namespace's group (Writer.NamespaceShards). The write of such a file costs that group about as much as the
-// sync that it replaces.
+// A file that is created outside of a burst changes the namespace and then its data shard. If those
+// are in different groups, the mount waits for a sync before each step. So it creates single small
+// files in the namespace's group (Writer.NamespaceShards). The write of such a file costs that
+// group about as much as the sync that it replaces.
 //
-// But a file's shard is fixed before its first write. Suppose that all mounts put all new files there, and
-// then use them as databases. One group would do the work of all, and a measurement of its load at the time
-// of the creations would have shown nothing. So a mount must earn each place in the namespace's group, by
-// writing and closing a new file that has stayed small. Of the files that it creates in a row and then keeps
-// open or fills, at most maxPlaces get there.
+// But a file's shard is fixed before its first write. Suppose that all mounts put all new files
+// there, and then use them as databases. One group would do the work of all, and a measurement of
+// its load at the time of the creations would have shown nothing. So a mount must earn each place
+// in the namespace's group, by writing and closing a new file that has stayed small. Of the files
+// that it creates in a row and then keeps open or fills, at most maxPlaces get there.
 const (
 	smallFileBytes = 256 << 10
 	minWriteBytes  = 4 << 10 // a smaller write counts as this much
@@ -45,16 +45,16 @@ func (s *singleFiles) noteWrite(h *Handle, bytes int) {
 	}
 }
 
-// noteClose earns a place if the handle has created and written a small file. A close before the first write
-// says nothing: a shell closes one descriptor of each file to which it redirects.
+// noteClose earns a place if the handle has created and written a small file. A close before the
+// first write says nothing: a shell closes one descriptor of each file to which it redirects.
 func (s *singleFiles) noteClose(h *Handle) {
 	if h.written.Load() > 0 && h.mayEarn.Swap(false) {
 		s.add(1)
 	}
 }
 
-// singleShards returns the data shards for a file that is created outside of a burst: those of the namespace's
-// group if the mount has a place there, and otherwise usual.
+// singleShards returns the data shards for a file that is created outside of a burst: those of the
+// namespace's group if the mount has a place there, and otherwise usual.
 func (fs *FS) singleShards(usual namespace.ShardSet) namespace.ShardSet {
 	shards := fs.store.NamespaceShards()
 	if len(shards) == 0 || !fs.singles.add(-1) {

@@ -12,7 +12,8 @@ import (
 	"dfs/internal/leaf/dataformat"
 )
 
-// A mount puts a file into the namespace's group only for a small file that it has written and closed before.
+// A mount puts a file into the namespace's group only for a small file that it has written and
+// closed before.
 func TestSingleFilesEarnTheirPlaces(t *testing.T) {
 	store := vfstest.New(t, vfstest.Config{Remote: true, BesideNames: true})
 	fs := newFSOn(t, store)

@@ -116,8 +116,8 @@ type Writer interface {
 	Publish()
 	// HasDiskSpace reports whether there is disk space for new data of the files in a subgroup.
 	HasDiskSpace(sub ids.Subgroup) bool
-	// NamespaceShards is like PreferredShards for single small files. It returns the data shards of the
-	// namespace's group, or nil if that group should get no more than its share of files.
+	// NamespaceShards is like PreferredShards for single small files. It returns the data shards of
+	// the namespace's group, or nil if that group should get no more than its share of files.
 	NamespaceShards() []ids.Subgroup
 	// PreferredShards returns, without blocking, the data shards in which new regular files should
 	// be created, or nil for any shard. The caller must not modify the result.

@@ -10,17 +10,19 @@ import (
 )
 
 const (
-	// CompressionPeriod is the time between the passes that compress a log. Data is cold once it has lain
-	// through one period.
+	// CompressionPeriod is the time between the passes that compress a log. Data is cold once it
+	// has lain through one period.
 	CompressionPeriod = 10 * time.Minute
-	// lowCompressionPeriod replaces CompressionPeriod on a disk that is low. A replica that catches up
-	// receives its data uncompressed, and may have no room for the rest until it has compressed a part.
+	// lowCompressionPeriod replaces CompressionPeriod on a disk that is low. A replica that catches
+	// up receives its data uncompressed, and may have no room for the rest until it has compressed
+	// a part.
 	lowCompressionPeriod = time.Minute
 
-	// compressionSlice is the time after which a replica begins no further segment, and first checks
-	// whether a garbage collection is due.
+	// compressionSlice is the time after which a replica begins no further segment, and first
+	// checks whether a garbage collection is due.
 	compressionSlice = 250 * time.Millisecond
-	// compressionIdleFactor is the pause after a slice, as a multiple of its duration, unless the disk is low.
+	// compressionIdleFactor is the pause after a slice, as a multiple of its duration, unless the
+	// disk is low.
 	compressionIdleFactor = 3
 )
 

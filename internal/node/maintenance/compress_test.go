@@ -11,7 +11,8 @@ import (
 	"dfs/namespace"
 )
 
-// A quiet cluster compresses files and their history, first on a disk that is low. dfs du shows the saving.
+// A quiet cluster compresses files and their history, first on a disk that is low. dfs du shows the
+// saving.
 func TestColdDataIsCompressed(t *testing.T) {
 	simulate(t, func(w *world) {
 		dir := w.create(ids.RootIno, namespace.Directory)

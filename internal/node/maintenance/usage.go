@@ -159,7 +159,8 @@ func (t *Tasks) surveyUsage(
 		if g != r.ID {
 			return usageSurveyMethod.Call(ctx, t.cfg.Router, g, usageSurveyRequest{s, at}, s.Shards...)
 		}
-		part, err := s.Measure(ctx, r.Index, r.Index.At(ids.Namespace, r.Index.Newest(ids.Namespace)), logStore{r.Engine})
+		names := r.Index.At(ids.Namespace, r.Index.Newest(ids.Namespace))
+		part, err := s.Measure(ctx, r.Index, names, logStore{r.Engine})
 		if !remote.Owns(r, s.Shards...) {
 			err = errs.Moved
 		}

@@ -261,7 +261,8 @@ func (c *Controller) Capacity() shards.Capacity {
 	return shards.Capacity(m.Space())
 }
 
-// NamespaceShards is placement.Map.NamespaceShards of the latest map. The caller must not modify the result.
+// NamespaceShards is placement.Map.NamespaceShards of the latest map. The caller must not modify
+// the result.
 func (c *Controller) NamespaceShards() []ids.Subgroup {
 	if p := c.namespace.Load(); p != nil {
 		return *p

@@ -41,9 +41,11 @@ type Config struct {
 	Remote bool
 	// Striped makes the mount stripe even small files over all shards.
 	Striped bool
-	// BesideNames, with Remote, leaves data shard 1 in the namespace's group. The mounts prefer shard 2.
+	// BesideNames, with Remote, leaves data shard 1 in the namespace's group. The mounts prefer
+	// shard 2.
 	BesideNames bool
-	// SyncOnRequest keeps the replicas from syncing in the background, so that LogSyncs does not depend on time.
+	// SyncOnRequest keeps the replicas from syncing in the background, so that LogSyncs does not
+	// depend on time.
 	SyncOnRequest bool
 	// NoLeases and WriteBack are those of fsstore.Config.
 	NoLeases, WriteBack bool
