@@ -71,8 +71,8 @@
 // stripe.Collector for all shards (striping.go). The mounts write, append, truncate, punch, copy, delete and read six
 // files, between their operations on the namespace. Further faults are aimed at the steps of a chunk: the home
 // group or the chunk's group loses power, the writer is killed, fenced or paused, or the chunk expires. Groups fill
-// up, and one run in eight has a disaster. So that a chunk can expire in a short run, the clocks of all machines skip
-// ahead together.
+// up. One run in eight has a disaster, and another rewinds a group. So that a chunk can expire in a short run,
+// the clocks of all machines skip ahead together.
 //
 // The model of a data shard is then the bytes of its files after each operation (striping_check.go). GS2 checks
 // the order of the operations that pass through a Writer (SP4). An eighth of the runs of TestUpgrades stripe too.

@@ -12,6 +12,8 @@ import (
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/group"
+	"dfs/shards/placement"
 )
 
 const (
@@ -47,12 +49,57 @@ func (c *stripingCounts) add(other stripingCounts) {
 	c.lostReads += other.lostReads
 }
 
-// newStripingScenario returns a run of TestSim or, for every eighth seed, of TestDisasters, with striped files.
+// newStripingScenario returns a run with striped files. Of eight runs, one has a disaster and one a rewind.
 func newStripingScenario(seed uint64) *scenario {
-	if seed%8 == 0 {
+	switch seed % 8 {
+	case 0:
 		return newDisasterScenario(seed).useStriping()
+	case 3:
+		return newRewindScenario(seed)
 	}
 	return newScenario(seed).useStriping()
+}
+
+// newRewindScenario returns a run in which a group goes back to a replica that is out of date. The shards of that
+// group are home to some files, and have chunks of others. Another group has the namespace and the other shards.
+func newRewindScenario(seed uint64) *scenario {
+	s := newScenarioWith(seed, func(s *scenario, p *parameters, nodes *int) {
+		s.stormy = false
+		s.loses = false
+		*nodes = 5
+		p.replicas = 7
+	}).useStriping()
+	s.aimed = false
+	const victim = group.First + 1
+	subs := pick(s.rng, []ids.Subgroup{1}, []ids.Subgroup{2, 3})
+	s.planner = func(l placement.Layout, _ placement.Cluster) placement.Layout {
+		if !l.Planned() {
+			l.Owner = slices.Repeat([]ids.Group{group.First}, dataShards+1)
+			for _, nodes := range [][]ids.NodeID{{1, 2}, {3, 4}} {
+				l.LastGroup++
+				l.Groups = append(l.Groups, placement.Group{ID: l.LastGroup, Nodes: nodes, Founders: nodes})
+			}
+			l.LastMove++
+			l.Moves = []placement.Move{{ID: l.LastMove, From: group.First, To: victim, Shards: subs, Phase: placement.Copying}}
+		}
+		return l
+	}
+	s.quietUntil = forever // no other fault and no other move
+	var rewind func()
+	rewind = func() {
+		const retry = 20 * time.Millisecond
+		if l := s.registry.layout; l.Planned() && len(l.Moves) == 0 && len(s.registry.records[victim].Members) == 2 {
+			const alone = 2500 * time.Millisecond // a takeover needs half of this
+			s.crash(s.node(pick(s.rng, s.replicasOf(victim)...)), true, alone)
+			s.end = max(s.end, s.now()+alone)
+			s.after(alone-time.Millisecond, func() { s.loseSide(placement.Move{From: victim, To: victim, Shards: subs}) })
+		} else if s.now() < settleTime {
+			s.end = max(s.end, s.now()+2*retry)
+			s.after(retry, rewind)
+		}
+	}
+	s.after(s.duration/2, rewind)
+	return s
 }
 
 // useStriping makes the mounts of a run stripe their files.

@@ -339,10 +339,12 @@ func (w *worker) deleteFiles() {
 func (y *striping) leftover(all shardIndexes) (err error) {
 	for sub := ids.Subgroup(1); sub <= dataShards; sub++ {
 		state := all[sub].At(sub, hlc.Latest)
-		contents.Extents(state, 0, math.MaxUint64, func(x contents.Extent, _ bool) bool {
+		found := func(x contents.Extent, _ bool) bool {
 			err = cmp.Or(err, fmt.Errorf("shard %d has the extent %+v", sub, x))
 			return false
-		})
+		}
+		contents.Extents(state, 0, math.MaxUint64, found)
+		contents.ChunkExtents(state, 0, math.MaxUint64, found)
 		contents.Unattached(state, 0, math.MaxUint64, func(r contents.FileRange) bool {
 			err = cmp.Or(err, fmt.Errorf("shard %d has the unattached range %+v", sub, r))
 			return false
