@@ -13,3 +13,11 @@ func TestStriping(t *testing.T) {
 		t.Error("the runs have missed a part of the protocol")
 	}
 }
+
+// GS10: package stripe depends on neither the order of a map nor the Go runtime.
+func TestSameSeedSameStripes(t *testing.T) {
+	first, second := newStripingScenario(1), newStripingScenario(1)
+	if failed := first.run() + second.run(); failed != "" || first.trace.hash != second.trace.hash {
+		t.Errorf("GS10: the seed gave %x, then %x; %s", first.trace.hash, second.trace.hash, failed)
+	}
+}
