@@ -154,7 +154,7 @@ posix-five:
 	$(runner) -timeout=25m ./tests/posix -- -nodes=5 $(FEWER)
 
 posix-clients:
-	$(runner) -timeout=25m ./tests/posix -- -nodes=5 -clients $(FEWER)
+	$(runner) -timeout=25m ./tests/posix -- -nodes=5 -clients -tiny $(FEWER)
 
 # The third-party suites whose directories are given, and how to run them; see docs/posix.md.
 suite_dirs = $(strip $(if $(PJDFSTEST),-pjdfstest=$(abspath $(PJDFSTEST))) $(if $(LTP),-ltp=$(abspath $(LTP))) \

@@ -27,6 +27,9 @@ type shelves struct {
 	disks map[string]*loopdisk.Disk // by path
 	sums  string                    // of the files in the directory "kept"
 	round int
+
+	dir       string // has the disks
+	diskBytes int64
 }
 
 // diskRebuildAfter shortens the time for which a disk may be out of order.
@@ -35,6 +38,25 @@ const diskRebuildAfter = 3 * time.Second
 // startShelves starts a cluster with a client, writes some files, and then moves them to new disks. Its links
 // are Unix sockets unless overTCP is set.
 func startShelves(t *testing.T, nodes, disks int, overTCP bool) *shelves {
+	return startShelvesOf(t, nodes, disks, overTCP, 1<<30)
+}
+
+// startShelvesOf is startShelves with a size for the disks.
+func startShelvesOf(t *testing.T, nodes, disks int, overTCP bool, diskBytes int64) *shelves {
+	s := startWithoutDisks(t, nodes, overTCP, diskBytes)
+	s.writeKept()
+	s.moveToDisks(disks)
+	return s
+}
+
+// startEmptyShelves is startShelvesOf without the files.
+func startEmptyShelves(t *testing.T, nodes, disks int, diskBytes int64) *shelves {
+	s := startWithoutDisks(t, nodes, false, diskBytes)
+	s.moveToDisks(disks)
+	return s
+}
+
+func startWithoutDisks(t *testing.T, nodes int, overTCP bool, diskBytes int64) *shelves {
 	testenv.NeedPrograms(t, "mkfs.ext4")
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
@@ -48,6 +70,8 @@ func startShelves(t *testing.T, nodes, disks int, overTCP bool) *shelves {
 		t.Fatal(err)
 	}
 	s := &shelves{cluster: &cluster{t: t, Cluster: dev, program: binary}, disks: map[string]*loopdisk.Disk{}}
+	s.dir = dir
+	s.diskBytes = diskBytes
 	s.expected = []string{"a disk does not work", filepath.Join(dir, "disk")}
 	s.registerCleanup()
 	if overTCP {
@@ -56,6 +80,10 @@ func startShelves(t *testing.T, nodes, disks int, overTCP bool) *shelves {
 		s.must(dev.AddClients(1))
 		s.restart(upTo(nodes + 1)...)
 	}
+	return s
+}
+
+func (s *shelves) writeKept() {
 	s.must(os.Mkdir(s.path(1, "kept"), 0o755))
 	for i := range 48 {
 		data := make([]byte, 600<<10)
@@ -64,16 +92,19 @@ func startShelves(t *testing.T, nodes, disks int, overTCP bool) *shelves {
 	}
 	s.sums = s.shell(`cd "$0" && sync . && md5sum *`, s.path(1, "kept"))
 	if strings.Count(s.sums, "\n") != 48 {
-		t.Fatalf("the sums are %s", s.sums)
+		s.t.Fatalf("the sums are %s", s.sums)
 	}
-	for n := 1; n <= nodes; n++ {
+}
+
+// moveToDisks gives each node a number of disks in place of its data directory.
+func (s *shelves) moveToDisks(disks int) {
+	for n := 1; n <= len(s.Nodes); n++ {
 		for i := range disks {
-			s.addDisk(n, filepath.Join(dir, fmt.Sprintf("disk%d-%d", n, i+1)))
+			s.addDisk(n, filepath.Join(s.dir, fmt.Sprintf("disk%d-%d", n, i+1)))
 		}
 		s.dfs(n, "disk", "remove", "0")
 	}
 	s.awaitDisks("all disks to be used", func(d control.Disk) bool { return (len(d.Groups) > 0) == (d.Number > 0) })
-	return s
 }
 
 func (s *shelves) must(err error) {
@@ -84,7 +115,7 @@ func (s *shelves) must(err error) {
 }
 
 func (s *shelves) addDisk(n int, path string) {
-	d, err := loopdisk.New(path, 1<<30)
+	d, err := loopdisk.New(path, s.diskBytes)
 	if err != nil {
 		testenv.Unavailable(s.t, "no loop device: %v", err)
 	}

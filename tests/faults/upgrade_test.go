@@ -2,7 +2,9 @@ package faults
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -34,6 +36,7 @@ type fleet struct {
 	writers  []*ledger
 	logs     []verifiedLog          // that earlier writers have left
 	symlinks map[string]fs.FileMode // as the mount that made each has shown it
+	large    int64                  // the size of the file "large"
 }
 
 const (
@@ -195,11 +198,39 @@ func (f *fleet) checkFiles(root string) {
 			f.t.Errorf("%s has changed in %s", l.log, root)
 		}
 	}
+	checkNoise(f.t, filepath.Join(root, "large"), 1, f.large)
 	for name, want := range f.symlinks {
 		if got := must(os.Lstat(filepath.Join(root, name)))(f.t).Mode().Perm(); got != want {
 			f.t.Fatalf("%s has the mode %v in %s, but its maker has seen %v", name, got, root, want)
 		}
 	}
+}
+
+// growLarge appends some MiB to the file "large" through a mount.
+func (f *fleet) growLarge(n int, mebibytes int64) {
+	f.t.Helper()
+	source := noise(1, f.large+mebibytes<<20)
+	must(io.CopyN(io.Discard, source, f.large))(f.t)
+	file := must(os.OpenFile(f.path(n, "large"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644))(f.t)
+	f.large += must(io.Copy(file, source))(f.t)
+	if err := errors.Join(file.Sync(), file.Close()); err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+// hasChunks reports whether a log of a stopped node has data of a chunk.
+func (f *fleet) hasChunks(n int) bool {
+	return strings.Contains(f.shell(`for g in $(ls "$1/groups"); do "$0" dump log --data "$1" --group $g; done`,
+		f.New, f.Nodes[n-1].Config.Data), "writechunk")
+}
+
+// shareLarge stripes the file "large". The old client then reads it, seeks in it, copies it and overwrites a part.
+func (f *fleet) shareLarge() {
+	f.t.Helper()
+	f.growLarge(upgradedClient, 12)
+	f.shell(`cd "$0"; cp --sparse=always large large.copy; cmp large large.copy
+		dd if=large.copy of=large bs=64k skip=300 seek=300 count=1 conv=notrunc,fsync status=none`, f.path(laggingClient))
+	f.growLarge(laggingClient, 1)
 }
 
 func (f *fleet) upgrade() *control.Upgrade { return f.wholeStatus().Upgrade }
@@ -243,6 +274,7 @@ func TestUpgrade(t *testing.T) {
 	old := f.upgrade().Active
 	f.startWriters()
 	f.expectMode(0o777, 1, upgradedClient)
+	f.growLarge(1, 9)
 	f.shell(`"$0" snapshot create first "$1"`, f.Old, f.path(1))
 
 	t.Log("forward")
@@ -256,6 +288,7 @@ func TestUpgrade(t *testing.T) {
 	f.cutPower()
 	f.roll(f.New, 3, 4, 5)
 	f.expectMode(0o777, 3)
+	f.growLarge(upgradedClient, 4)
 	f.cutPower()
 
 	t.Log("back")
@@ -269,6 +302,9 @@ func TestUpgrade(t *testing.T) {
 	if changes {
 		f.awaitUpgrade("an upgrade is not finalized")
 		f.stop(4)
+		if old < dataformat.Striping && f.hasChunks(4) {
+			t.Error("a file was striped before the finalization")
+		}
 		f.awaitMembers(1, fleetNodes-1)
 		f.refuseFinalize("node 4 is down")
 		f.restart(4)
@@ -302,6 +338,7 @@ func (f *fleet) finalize(old dataformat.Format) {
 	waitFor(f.t, "the old client to preview a symlink", func() bool { // it does so only in a fast burst
 		return slices.Contains(f.link(laggingClient), 0o777) || !f.StandIn
 	})
+	f.shareLarge()
 	f.checkFiles(f.path(4))
 	f.checkFiles(f.path(laggingClient))
 
@@ -311,6 +348,9 @@ func (f *fleet) finalize(old dataformat.Format) {
 	f.run(3, 7, "status", "could not start")
 	f.awaitHealth(health.BinaryUnusable)
 	f.stop(3)
+	if !f.hasChunks(3) {
+		f.t.Error("no file was striped after the finalization")
+	}
 	f.run(3, 3, "node", "no way back")
 	if !bytes.Equal(f.identities(), before) {
 		f.t.Error("the old release has changed an identity")

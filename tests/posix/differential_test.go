@@ -30,6 +30,7 @@ const movesPerSeed = 250
 // test orders their calls through pipes, so the filesystem does not see them synchronize.
 func TestDifferential(t *testing.T) {
 	w := newWorkspace(t, true)
+	crashIfTiny(t)
 	local := filepath.Join(cluster.dir, w.dir)
 	if err := os.Mkdir(local, 0o755); err != nil {
 		t.Fatal(err)

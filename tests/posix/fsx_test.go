@@ -21,6 +21,8 @@ var fsxFlag = flag.Int("fsx", 2_000, "number of operations per subtest of TestFs
 // TestFsx applies random operations to one file and checks it against an in-memory copy, in the
 // style of fsx. It runs on one mount with and without mmap, and across mounts without mmap.
 func TestFsx(t *testing.T) {
+	cluster.start(t)
+	crashIfTiny(t)
 	for _, c := range []struct {
 		name   string
 		spread bool

@@ -193,6 +193,13 @@ func startCrashLoop(t *testing.T) (stop func()) {
 	return func() { close(ended); <-done }
 }
 
+// crashIfTiny runs a crash loop until the test ends, if files are striped.
+func crashIfTiny(t *testing.T) {
+	if *tinyFlag && *nodesFlag > mounts {
+		t.Cleanup(startCrashLoop(t))
+	}
+}
+
 // TestRegressionPrograms replays programs that once exposed bugs.
 func TestRegressionPrograms(t *testing.T) {
 	files, err := filepath.Glob("testdata/programs/*.txt")

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/fs/fsstore"
 	"dfs/internal/leaf/ids"
 	"dfs/tests/program"
 	"dfs/tests/reboot"
@@ -61,6 +62,7 @@ const mounts = 3
 var (
 	nodesFlag    = flag.Int("nodes", mounts, "cluster size; the tests use three of the mounts")
 	clientsFlag  = flag.Bool("clients", false, "use three client mounts instead of those of nodes")
+	tinyFlag     = flag.Bool("tiny", false, "stripe even small files, and kill nodes during TestFsx and TestDifferential")
 	replicasFlag = flag.Int("replicas", 3, "number of replicas of file data")
 )
 
@@ -106,6 +108,9 @@ func (c *testCluster) begin() error {
 		return err
 	}
 	c.dir = dir
+	if *tinyFlag {
+		os.Setenv(fsstore.TinyChunksEnv, "1")
+	}
 	if err := os.Chmod(dir, 0o755); err != nil {
 		return err
 	}

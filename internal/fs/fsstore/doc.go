@@ -1,5 +1,5 @@
 // Package fsstore implements vfs.Store on top of a router, for nodes and for client mounts. It
-// adds the rules of the filesystem that span groups.
+// adds the rules of the filesystem that span groups, and passes the data of files through package stripe.
 //
 // # Guarantees
 //
