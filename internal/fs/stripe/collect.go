@@ -41,7 +41,8 @@ func (c Collector) Collect(ctx context.Context, home ids.Subgroup) (remaining bo
 			return remaining || err != nil, err
 		}
 		freed, err := c.round(ctx, home)
-		if err != nil || freed == 0 {
+		// A shard that is written all the time always has some range, and must not keep the caller here.
+		if err != nil || freed < roundRanges {
 			return true, err
 		}
 	}

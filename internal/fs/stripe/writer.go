@@ -121,17 +121,18 @@ func (w *Writer) enqueue(ctx context.Context, sub ids.Subgroup, op, data []byte,
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	next := &write{writer: w, home: sub, off: opts.Off, admitted: opts.Admitted}
-	diverted := w.planLocked(next, op, len(data), opts.Buffered)
-	if !diverted && (len(w.queue) == 0 || !opts.Admitted && !w.router.HasDiskSpace(sub)) {
-		return nil, nil // on a full disk, the lane refuses the write before write(2) returns
-	}
+	// The wait comes first, because planLocked must see each write once, and a caller repeats a Busy one.
 	hasRoom := func() bool { return w.bytes < maxQueuedBytes && len(w.queue) < maxQueuedWrites }
 	if opts.NoWait && !hasRoom() {
 		return nil, errs.Busy
 	}
 	if err := w.cfg.Scheduler.Until(ctx, &w.mu, &w.changed, hasRoom); err != nil {
 		return nil, err
+	}
+	next := &write{writer: w, home: sub, off: opts.Off, admitted: opts.Admitted}
+	diverted := w.planLocked(next, op, len(data), opts.Buffered)
+	if !diverted && (len(w.queue) == 0 || !opts.Admitted && !w.router.HasDiskSpace(sub)) {
+		return nil, nil // on a full disk, the lane refuses the write before write(2) returns
 	}
 	w.bytes += len(data)
 	tasks.Unlocked(&w.mu, func() { next.fill(op, data) })
