@@ -765,6 +765,32 @@ func TestNamespaceShards(t *testing.T) {
 	}
 }
 
+func TestRoomyShards(t *testing.T) {
+	m := Map{
+		Owner: []ids.Group{1, 1, 2, 2, 3},
+		Nodes: map[ids.Group][]ids.NodeID{1: {1}, 2: {2}, 3: {3, 4}},
+		Disks: []DiskSpace{
+			{1, []ids.Group{1}, 100, 100}, {2, []ids.Group{2}, 100, 25}, {3, []ids.Group{3}, 100, 100},
+			{4, []ids.Group{3}, 100, 100},
+		},
+	}
+	check := func(why, want string) {
+		t.Helper()
+		if got := fmt.Sprint(m.Roomy()); got != want {
+			t.Errorf("%s: got %s, want %s", why, got, want)
+		}
+	}
+	check("all have room", "[[1] [2 3] [4]]")
+	m.Disks[1].Free--
+	check("one is much fuller than the others", "[[1] [4]]")
+	m.Disks = m.Disks[:3]
+	check("one has no majority", "[[1]]")
+	m.Closed = []ids.Group{1}
+	check("one is being emptied", "[[2 3]]")
+	m.Disks[1].Free = 0
+	check("the last one is full", "[]")
+}
+
 func TestPreferredShards(t *testing.T) {
 	m := Map{
 		Owner: []ids.Group{1, 1, 2, 2, 3},

@@ -128,6 +128,47 @@ func TestOldClientGetsNoSubstitute(t *testing.T) {
 	}
 }
 
+// stubTranslator marks the rows and the answers that pass through it.
+type stubTranslator struct{}
+
+func (stubTranslator) Row(dataformat.Format, ids.Subgroup, []byte, []byte) []byte { return []byte("translated") }
+
+func (stubTranslator) Query(_ context.Context, _ *router.Router, _ index.Reader, request, p []byte) (int, error) {
+	return copy(p, "relayed "+string(request)), nil
+}
+
+// RT14: a gateway translates for a client exactly while the client's format is older than the active one.
+func TestOldClientIsTranslated(t *testing.T) {
+	formats := dataformat.Range{Oldest: dataformat.Oldest, Newest: futureFormat}
+	elsewhere := func(index.Reader, router.ReadData, []byte, []byte) (int, error) { return 0, errs.CrossDevice }
+	for _, active := range []dataformat.Format{futureFormat - 1, futureFormat} {
+		c := routertest.New(t, routertest.Config{
+			App: fsmachine.Machine{}, Shards: 3, Groups: 1,
+			Router:       router.Config{Formats: formats, Query: elsewhere, Translator: stubTranslator{}},
+			AdjustEngine: func(c *shards.Config) { c.Machine.(*group.Machine).Formats = formats },
+		})
+		c.Router(1).UseFormat(active)
+		do(t, c.Router(1), 1, appendOp, []byte("x"))
+		client, _ := connectClient(t, c, admitAll)
+		state := must(client.ReadLatest(index.NewScope(t.Context()), 1))
+		var scanned []byte
+		state.Scan(contents.AttrKey(file), contents.AttrKey(file+1), func(_, value []byte) bool {
+			scanned = bytes.Clone(value)
+			return false
+		})
+		got, _ := state.Get(contents.AttrKey(file))
+		p := make([]byte, 100)
+		n, err := client.Query(t.Context(), state, []byte("query"), p)
+		isOld := active == futureFormat
+		if (string(scanned) == "translated") != isOld || !bytes.Equal(got, scanned) {
+			t.Errorf("format %d: the rows are %q and %q", active, scanned, got)
+		}
+		if isOld && string(p[:n]) != "relayed query" || !isOld && !errors.Is(err, errs.CrossDevice) {
+			t.Errorf("format %d: the query returns %q, %v", active, p[:n], err)
+		}
+	}
+}
+
 // GR10: a subgroup keeps its rules in a move, although neither its new group nor that group's node has heard of them.
 func TestFormatFollowsMove(t *testing.T) {
 	const next = dataformat.Current + 1

@@ -63,6 +63,15 @@ func TestHistoryPurge(t *testing.T) {
 		c.shell(`cd $0; [ "$(cat stays/* | sort)" = "$(seq -f 'stays %g' 200 | sort)" ]
 			for f in key keys/1 keys/200; do [ -e @t=s/$f ]; if cat @t=s/$f; then exit 1; fi; done`, c.path(n))
 	}
+
+	// PG3: the secret is in a chunk, and is replaced just before the purge. The file keeps a name outside.
+	striped := rand.Text()
+	c.shell(`cd $0; mkdir images; { head -c 9M /dev/zero; yes $1 | head -c 4M; } | dd of=images/f bs=1M iflag=fullblock conv=fsync
+		dd if=/dev/zero of=images/f bs=1M count=13 conv=notrunc,fsync; mv images/f moved; $2 purge --yes images`,
+		c.path(1), striped, binary)
+	c.awaitErasure()
+	c.checkErased(striped, 1, 2, 3, 4)
+	c.shell(`head -c 13M /dev/zero | cmp - $0`, c.path(4, "moved"))
 }
 
 // MT5: a node that returns after the others have dropped the records it missed gets a state transfer,

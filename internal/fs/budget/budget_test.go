@@ -42,6 +42,43 @@ var churns = map[string]func(w *world, dir, f ids.Ino, i int){
 	},
 }
 
+// The history of a chunk counts once, and the rest of a chunk's record does not count while it is in use.
+func TestCensusFollowsChunks(t *testing.T) {
+	w := newWorld(t)
+	ino := w.create(ids.RootIno, "f", namespace.Regular, 0)
+	w.data(contents.OpenChunk{Ino: ino, Shard: shard, Size: 8 * mib}, 0)
+	stored := contents.ChunkRange{Chunk: contents.Chunk{Shard: shard, Opened: w.now}, Len: 2 * mib}
+	w.data(contents.WriteChunk{Ino: ino, Chunk: stored.Chunk}, 2*mib)
+	w.data(contents.Write{Ino: ino, Attached: contents.Attachment{ChunkRange: stored, Expires: stored.Chunk.Expires()}}, 0)
+	stored.Len = mib
+	w.data(contents.PunchHole{Ino: ino, Len: mib}, 0)
+	w.now += hlc.Timestamp(contents.ChunkTerm)
+	w.data(contents.PunchChunks{Ranges: []contents.FileRange{{Ino: ino, ChunkRange: stored}}}, 0)
+	census := w.census(0)
+	if census.Total()/mib != 1 || census.counted[0].inChunks[shard]/mib != 1 {
+		t.Errorf("the census has %+v, and %v in chunks", census.Usage, census.counted[0].inChunks)
+	}
+}
+
+// Each group answers for the history that its chunks hold, so that a full disk thins the files that fill it.
+func TestChunksCountForTheirGroups(t *testing.T) {
+	w := newWorld(t)
+	ino := w.create(ids.RootIno, "f", namespace.Regular, 0)
+	home := ids.ShardOf(ino, 2)
+	census := NewCensus(w.x, 0)
+	census.Add(Part{Inodes: []InodePart{{
+		Ino: ino, Thinnable: 8 * mib, Steps: [][2]int64{{int64(w.now), 8 * mib}},
+		Chunks: map[ids.Subgroup]int64{3 - home: 6 * mib},
+	}}})
+	if err := census.Finish(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	parts := census.ByGroup([]ids.Group{3, 1, 2})
+	if own, other := parts[ids.Group(home)].Total(), parts[ids.Group(3-home)].Total(); own/mib != 2 || other/mib != 6 {
+		t.Errorf("the home group has %d bytes, and the other group %d", own, other)
+	}
+}
+
 // BU1: churn is bounded, and a quiet file of the same user in the same directory keeps its history.
 func TestChurnIsBounded(t *testing.T) {
 	const budget = 24 << 10

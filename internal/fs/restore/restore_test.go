@@ -1,7 +1,9 @@
 package restore
 
 import (
+	"bytes"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"path"
@@ -63,8 +65,10 @@ func (w *world) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off i
 	return w.Store.ReadFile(ctx, r, ino, off, p)
 }
 
-func newWorld(t *testing.T) *world {
-	w := &world{Store: vfstest.NewStore(t), t: t}
+func newWorld(t *testing.T) *world { return newWorldOn(t, vfstest.NewStore(t)) }
+
+func newWorldOn(t *testing.T, store *vfstest.Store) *world {
+	w := &world{Store: store, t: t}
 	w.fs = vfstest.NewFS(t, vfs.Config{Store: w.Store, Kernel: &w.kernel})
 	w.fs.Start(t.Context())
 	return w
@@ -134,6 +138,45 @@ func TestRestoreInPlace(t *testing.T) {
 }
 
 // Without a time, a restore finds the moment before rm -r began.
+// A striped file is restored without a copy of its data, both in place and after its removal.
+func TestRestoreOfStripedFile(t *testing.T) {
+	const block, blocks = 8 << 10, 20
+	for _, damage := range []string{"write f changed", "rm f"} {
+		w := newWorldOn(t, vfstest.New(t, vfstest.Config{Striped: true}))
+		w.run("write f x")
+		ino := w.InoAt(t, "f")
+		want := make([]byte, block*blocks)
+		rand.Read(want)
+		for off := int64(0); off < block*blocks; off += block {
+			op := contents.Write{Ino: ino, Off: off}.Encode()
+			if _, err := w.Submit(t.Context(), w.DataShard(ino), op, want[off:][:block], vfs.SubmitOptions{Off: off}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := w.Sync(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		at := w.Mark()
+		w.run(damage)
+		stored := w.StoredBytes.Load()
+		if err := w.restore(0, request{Path: "f", At: at}, nil); err != nil {
+			t.Fatalf("after %s: %v", damage, err)
+		}
+		ino = w.InoAt(t, "f")
+		state, err := w.ReadLatest(index.NewScope(t.Context()), w.DataShard(ino))
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := make([]byte, 2*len(want))
+		if n, err := w.Store.ReadFile(t.Context(), state, ino, 0, got); err != nil || !bytes.Equal(got[:n], want) {
+			t.Errorf("after %s: the file has %d bytes, which differ: %v", damage, n, err)
+		}
+		if more := w.StoredBytes.Load() - stored; more != 0 || !w.IsStriped(ino) {
+			t.Errorf("after %s: the restore has stored %d bytes", damage, more)
+		}
+	}
+}
+
 func TestRestoreOfRemovedTree(t *testing.T) {
 	w := newWorld(t)
 	w.run(sample)

@@ -35,14 +35,15 @@ type Collector struct {
 // and their groups are up. remaining reports whether the shard has further ranges. If not, the caller
 // need not call again until the shard changes.
 func (c Collector) Collect(ctx context.Context, home ids.Subgroup) (remaining bool, err error) {
-	for {
+	// Only a full round is followed by another. A shard that is overwritten all the time always has
+	// some range that is due, and must not keep the caller from other shards.
+	for freed := roundRanges; ; {
 		due, remaining, err := c.findDue(ctx, home, hlc.Latest, c.Physical())
-		if err != nil || len(due) == 0 {
+		if err != nil || len(due) == 0 || freed < roundRanges {
 			return remaining || err != nil, err
 		}
-		freed, err := c.round(ctx, home)
-		// A shard that is written all the time always has some range, and must not keep the caller here.
-		if err != nil || freed < roundRanges {
+		freed, err = c.round(ctx, home)
+		if err != nil {
 			return true, err
 		}
 	}

@@ -56,6 +56,25 @@ func TestTree(t *testing.T) {
 	}
 }
 
+// The bytes of a chunk count once, for the chunk's file. They are live until the chunk has lost them.
+func TestTreeFollowsChunks(t *testing.T) {
+	w := newWorld(t)
+	w.mkdir(ann, "/a", "/b")
+	w.write(ann, "/a/f", mib)
+	ino := w.ino("/a/f")
+	w.data(contents.OpenChunk{Ino: ino, Shard: shard, Size: 8 * mib}, 0)
+	stored := contents.ChunkRange{Chunk: contents.Chunk{Shard: shard, Opened: w.now}, Len: 2 * mib}
+	w.data(contents.WriteChunk{Ino: ino, Chunk: stored.Chunk}, 2*mib)
+	w.data(contents.Write{Ino: ino, Off: mib, Attached: contents.Attachment{ChunkRange: stored, Expires: stored.Chunk.Expires()}}, 0)
+	w.wantDu("attached", w.query(Root, "/"), map[string]size{".": {3, 0}, "a": {3, 0}, "b": {}})
+
+	stored.Len = mib
+	w.data(contents.PunchHole{Ino: ino, Off: mib, Len: mib}, 0)
+	w.now += hlc.Timestamp(contents.ChunkTerm)
+	w.data(contents.PunchChunks{Ranges: []contents.FileRange{{Ino: ino, ChunkRange: stored}}}, 0)
+	w.wantDu("freed", w.query(Root, "/a"), map[string]size{".": {2, 1}})
+}
+
 // The saving is what the retained bytes of a record would take, less what the record takes.
 func TestTreeSaves(t *testing.T) {
 	w := newWorld(t)

@@ -71,6 +71,15 @@ func (s *Store) Text(ino ids.Ino) string {
 	return string(buf[:n])
 }
 
+// IsStriped reports whether a file has a remote extent.
+func (s *Store) IsStriped(ino ids.Ino) (striped bool) {
+	contents.RemoteRanges(s.Rows(s.DataShard(ino)), ino, func(contents.ChunkRange) bool {
+		striped = true
+		return false
+	})
+	return striped
+}
+
 // InoAt returns the inode number at a path from the root of the filesystem.
 func (s *Store) InoAt(t testing.TB, path string) ids.Ino {
 	t.Helper()
