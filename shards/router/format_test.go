@@ -131,7 +131,9 @@ func TestOldClientGetsNoSubstitute(t *testing.T) {
 // stubTranslator marks the rows and the answers that pass through it.
 type stubTranslator struct{}
 
-func (stubTranslator) Row(dataformat.Format, ids.Subgroup, []byte, []byte) []byte { return []byte("translated") }
+func (stubTranslator) Row(dataformat.Format, ids.Subgroup, []byte, []byte) []byte {
+	return []byte("translated")
+}
 
 func (stubTranslator) Query(_ context.Context, _ *router.Router, _ index.Reader, request, p []byte) (int, error) {
 	return copy(p, "relayed "+string(request)), nil

@@ -21,7 +21,7 @@ func TestCloneOfStripedFile(t *testing.T) {
 			must(t, fs.write(source, int64(len(text)), part))
 			text += part
 		}
-		must(t, fs.store.Sync(t.Context()))
+		wait(fs, fs.Fsync(fs.caller(), source))
 		return text
 	}
 	old := fill('a')

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/fs/lease"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
@@ -131,6 +132,7 @@ func (s *Store) open(node ids.NodeID) *fsstore.Store {
 	var geometry stripe.Geometry
 	if s.cfg.Striped {
 		geometry = stripe.TinyGeometry
+		s.cluster.Router(node).UseFormat(dataformat.Striping)
 	}
 	store := fsstore.New(fsstore.Config{
 		Router: s.cluster.Router(node), Cluster: peers{s}, Self: node, Incarnation: 1, Shards: s.cfg.Shards,
