@@ -2,6 +2,7 @@ package faults
 
 import (
 	"crypto/rand"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -66,12 +67,14 @@ func TestHistoryPurge(t *testing.T) {
 
 	// PG3: the secret is in a chunk, and is replaced just before the purge. The file keeps a name outside.
 	striped := rand.Text()
-	c.shell(`cd $0; mkdir images; { head -c 9M /dev/zero; yes $1 | head -c 4M; } | dd of=images/f bs=1M iflag=fullblock conv=fsync
-		dd if=/dev/zero of=images/f bs=1M count=13 conv=notrunc,fsync; mv images/f moved; $2 purge --yes images`,
-		c.path(1), striped, binary)
+	harmless := filepath.Join(t.TempDir(), "harmless")
+	c.shell(`cd $0; mkdir images; head -c 10M /dev/urandom >$2
+		{ cat $2; echo $1; cat $2; } | dd of=images/f bs=1M count=11 iflag=fullblock conv=fsync
+		dd if=$2 of=images/f bs=1M seek=10 count=1 conv=notrunc,fsync; mv images/f moved; $3 purge --yes images`,
+		c.path(1), striped, harmless, binary)
 	c.awaitErasure()
 	c.checkErased(striped, 1, 2, 3, 4)
-	c.shell(`head -c 13M /dev/zero | cmp - $0`, c.path(4, "moved"))
+	c.shell(`cat $0 $0 | head -c 11M | cmp - $1`, harmless, c.path(4, "moved"))
 }
 
 // MT5: a node that returns after the others have dropped the records it missed gets a state transfer,

@@ -19,7 +19,7 @@ func Check(r index.Reader, report func(problem string)) {
 	}
 	c.report = func(format string, args ...any) { report(fmt.Sprintf(format, args...)) }
 	c.checkExtents(tableChunk)
-	for _, totals := range c.totals {
+	for _, totals := range c.totals { // in any order
 		c.chunkBytes += totals.bytes
 	}
 	clear(c.totals)
