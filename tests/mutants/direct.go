@@ -10,6 +10,8 @@ var directRules = []mutant{
 		"shards/router/session.go", "retry != nil {", "retry != nil {\nq.buffer.Release()\nq.buffer = nil"),
 	one("a gateway recycles no request", "./shards/router TestStreamsRecycleBuffers",
 		"shards/router/session.go", "q.buffer.Release()", ""),
+	one("a write past the cache leaves a mapped page", "./fusefs/internal/kcache TestWritePastMapping",
+		"fusefs/internal/kcache/bypass.go", "s.bypass.pageRead.Swap(false)", "false"),
 	one("a lane takes any amount of data", "./shards/router TestLaneIsBounded",
 		"shards/router/lane.go", "s.bytes >= laneBytes || ", ""),
 	one("a deferred operation times out", "./shards/router TestDeferredOperationOutlastsTimeout",

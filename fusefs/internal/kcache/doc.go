@@ -105,6 +105,8 @@
 //	      were modified here.
 //	U26   The kernel moves a directory that another node has renamed, with the working directories
 //	      and mounts below that directory.
+//	U39   A mapping shows an overwrite that has bypassed the page cache once the write has returned,
+//	      and a store to the same page does not undo the write.
 //
 // # Locking
 //
@@ -115,5 +117,6 @@
 // A vfs.Mutex such as Inode.invalidateMu may be held while waiting for the kernel. The kernel may
 // in turn be waiting for the reply to a READ or a WRITE that has locked a page. If the handler of
 // that request waited for invalidateMu, the two would deadlock. So those handlers never take
-// invalidateMu, except for a direct append, for which the kernel has locked no page.
+// invalidateMu, except for a direct append, for which the kernel has locked no page. READs do wait for
+// bypassState.submitting, whose holder therefore drops pages only around the READs in progress.
 package kcache

@@ -43,6 +43,7 @@ type fileState struct {
 	eof     eofState
 	remote  remoteChanges
 	waiting waitingChanges
+	bypass  bypassState
 	readers atomic.Int32 // handles that can read
 
 	directWriters atomic.Int32             // handles that write with O_DIRECT
@@ -265,6 +266,7 @@ func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
 	h.count()
 	c.pages.askForRevalidation(n) // another node may have truncated the file during the pause
 	n.mutableFile().eof.everRead.Store(true)
+	n.mutableFile().bypass.pageRead.Store(true)
 	c.writeback.opened(h)
 	if saved.Maps {
 		n.mutableFile().eof.onPageRead(h)

@@ -54,6 +54,9 @@ func (c *Cache) read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 			return 0, err
 		}
 		n.mutableFile().eof.onPageRead(h)
+		if err := n.mutableFile().bypass.beforePageRead(ctx); err != nil {
+			return 0, err
+		}
 	}
 	var earlier func() index.Reader
 	if !h.Direct { // direct reads do not depend on the kernel's file size
@@ -102,6 +105,8 @@ func (c *Cache) Write(ctx *vfs.Caller, h *Handle, w vfs.Write, direct bool) (err
 	switch {
 	case w.Append && h.Direct:
 		err = c.fs.Write(ctx, w, func(submit func() error) error { return c.pages.append(ctx, n, &w, submit) })
+	case h.Direct && !w.Writeback:
+		err = c.fs.Write(ctx, w, func(submit func() error) error { return c.pages.writePastCache(ctx, n, submit) })
 	case w.Writeback && c.mayBeShared(n):
 		err = c.fs.Write(ctx, w, func(submit func() error) error { return c.submitPages(ctx, n, &w, submit) })
 	default:
