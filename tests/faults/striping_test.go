@@ -93,7 +93,7 @@ func TestFileLargerThanDisk(t *testing.T) {
 	key := newBackupKey(t)
 	s.dfs(1, "backup", "init", target, "--recipient", key.recipient)
 	s.command(1, 0, "backup", "sync")
-	restored := startEmptyShelves(t, 1, 4, smallDisk)
+	restored := startEmptyShelves(t, 1, 5, smallDisk)
 	restored.command(1, 0, "backup", "restore", target, "--identity", key.file)
 	checkNoise(t, restored.path(1, "copy"), 1, size)
 

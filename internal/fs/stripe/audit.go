@@ -8,7 +8,6 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
-	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace/retain"
@@ -66,8 +65,8 @@ func (r *Reader) missingInChunk(
 ) ([]contents.RemotePiece, error) {
 	span := pieces[0].ChunkRange
 	span.Len = pieces[len(pieces)-1].End() - span.Off
-	storedAt := func(at hlc.Timestamp) (stored []contents.RemotePiece) {
-		contents.MapChunk(r.router.At(ctx, span.Chunk.Shard, at), ino, span, func(p contents.Piece) bool {
+	storedIn := func(state index.Reader) (stored []contents.RemotePiece) {
+		contents.MapChunk(state, ino, span, func(p contents.Piece) bool {
 			if !p.Hole {
 				found := contents.ChunkRange{Chunk: span.Chunk, Off: p.FileOff, Len: p.Len}
 				stored = append(stored, contents.RemotePiece{ChunkRange: found})
@@ -76,18 +75,15 @@ func (r *Reader) missingInChunk(
 		})
 		return stored
 	}
-	absent := subtract(pieces, storedAt(hlc.Latest))
+	absent := subtract(pieces, storedIn(r.router.At(ctx, span.Chunk.Shard, hlc.Latest)))
 	if len(absent) == 0 {
 		return nil, nil
 	}
-	switch _, err := r.router.ReadAt(ctx, span.Chunk.Shard, at); errs.KindOf(err) {
-	case errs.OK:
-		return subtract(absent, storedAt(at)), nil
-	case errs.Future:
-		return absent, nil
-	default:
+	state, err := r.stateAt(ctx, span.Chunk.Shard, at)
+	if err != nil {
 		return nil, err
 	}
+	return subtract(absent, storedIn(state)), nil
 }
 
 func sortByChunk(pieces []contents.RemotePiece) {
@@ -142,42 +138,22 @@ func (c Collector) Audit(ctx context.Context, subs ...ids.Subgroup) (deleted int
 		return nil
 	})
 	for _, ino := range slices.Sorted(maps.Keys(shardsOf)) {
-		stored, failure := c.storedRanges(ctx, ino, shardsOf[ino])
-		if len(stored) > 0 && failure == nil {
-			var bytes int64
-			bytes, failure = c.auditFile(ctx, ino, stored)
-			deleted += bytes
-		}
+		bytes, failure := c.auditFile(ctx, ino, shardsOf[ino])
+		deleted += bytes
 		err = cmp.Or(err, failure, ctx.Err())
 	}
 	return deleted, err
 }
 
-// storedRanges returns the ranges of a file's chunks that some shards have, ordered by chunk and offset.
-func (c Collector) storedRanges(
-	ctx context.Context, ino ids.Ino, subs []ids.Subgroup,
-) ([]contents.RemotePiece, error) {
-	return index.ReadValue(ctx, func(ctx index.Scope) (stored []contents.RemotePiece) {
-		for _, sub := range subs {
-			contents.ChunkRanges(c.Router.At(ctx, sub, hlc.Latest), sub, ino, ino+1, func(r contents.FileRange) bool {
-				stored = append(stored, contents.RemotePiece{ChunkRange: r.ChunkRange})
-				return true
-			})
-		}
-		sortByChunk(stored)
-		return stored
-	})
-}
-
-// auditFile is Audit for the stored ranges of one file. Most files need no operation.
-func (c Collector) auditFile(ctx context.Context, ino ids.Ino, stored []contents.RemotePiece) (deleted int64, _ error) {
+// auditFile is Audit for the chunks of one file. Most files need no operation.
+func (c Collector) auditFile(ctx context.Context, ino ids.Ino, subs []ids.Subgroup) (deleted int64, _ error) {
 	home := ids.ShardOf(ino, c.Router.DataShards())
 	if isDown(c.Router, home) {
 		return 0, errDown(home)
 	}
 	ctx, cancel := c.Scheduler.WithTimeout(ctx, auditTimeout)
 	defer cancel()
-	suspects, err := c.findStray(ctx, ino, stored, hlc.Latest, c.Physical())
+	suspects, err := c.findStray(ctx, ino, subs, hlc.Latest, c.Physical())
 	if err != nil || len(suspects) == 0 {
 		return 0, err
 	}
@@ -185,7 +161,7 @@ func (c Collector) auditFile(ctx context.Context, ino ids.Ino, stored []contents
 	if err != nil {
 		return 0, err
 	}
-	stray, err := c.findStray(ctx, ino, suspects, at, at)
+	stray, err := c.findStray(ctx, ino, subs, at, at)
 	if err != nil {
 		return 0, err
 	}
@@ -200,17 +176,23 @@ func (c Collector) auditFile(ctx context.Context, ino ids.Ino, stored []contents
 	return deleted, err
 }
 
-// findStray returns the parts of stored that a file's home shard does not know at a timestamp, and
-// whose chunks expire before now.
+// findStray returns the ranges of a file's chunks in some shards that the home shard does not know at a
+// timestamp, and whose chunks expire before now.
 func (c Collector) findStray(
-	ctx context.Context, ino ids.Ino, stored []contents.RemotePiece, at, now hlc.Timestamp,
+	ctx context.Context, ino ids.Ino, subs []ids.Subgroup, at, now hlc.Timestamp,
 ) (stray []contents.RemotePiece, err error) {
-	var known []contents.RemotePiece
+	var stored, known []contents.RemotePiece
 	add := func(r contents.ChunkRange) bool {
 		known = append(known, contents.RemotePiece{ChunkRange: r})
 		return true
 	}
 	err = index.Read(ctx, func(ctx index.Scope) error {
+		for _, sub := range subs {
+			contents.ChunkRanges(c.Router.At(ctx, sub, hlc.Latest), sub, ino, ino+1, func(r contents.FileRange) bool {
+				stored = append(stored, contents.RemotePiece{ChunkRange: r.ChunkRange})
+				return true
+			})
+		}
 		rows := c.Router.At(ctx, ids.ShardOf(ino, c.Router.DataShards()), at)
 		contents.RemoteRanges(rows, ino, add)
 		contents.Unattached(rows, ino, ino+1, func(r contents.FileRange) bool { return add(r.ChunkRange) })
@@ -226,6 +208,7 @@ func (c Collector) findStray(
 		}
 		return nil
 	})
+	sortByChunk(stored)
 	sortByChunk(known)
 	stray = subtract(stored, known)
 	return slices.DeleteFunc(stray, func(p contents.RemotePiece) bool { return p.Chunk.Expires() >= now }), err

@@ -34,14 +34,9 @@ var (
 	TinyGeometry = Geometry{Head: 1 << 10, Large: 2 << 10, Unit: 8 << 10, MinChunk: 16 << 10, MaxChunk: 128 << 10}
 )
 
-const (
-	// maxWidth is the number of groups that one file uses at a time. The loss of a group damages every
-	// file that has a chunk there, so a file should use no more groups than make it faster.
-	maxWidth = 8
-	// unitsPerShard is the number of consecutive units for which a file uses the same shard of each group.
-	// A shard is moved as a whole, so the shards of a group should share a huge file.
-	unitsPerShard = 1024
-)
+// maxWidth is the number of groups that one file uses at a time. The loss of a group damages every
+// file that has a chunk there, so a file should use no more groups than make it faster.
+const maxWidth = 8
 
 // A stream is what a Writer knows about the recent writes to a file. It is guarded by Writer.mu.
 type stream struct {
@@ -151,7 +146,7 @@ func (w *Writer) accepts(sub ids.Subgroup) bool {
 	return !isDown(w.router, sub) && !throttled && w.router.HasDiskSpace(sub)
 }
 
-// A target is a group, and the shard in it that is to store a chunk.
+// A target is a group, and the shard in it that is to store the next chunk.
 type target struct {
 	group ids.Group
 	shard ids.Subgroup
@@ -168,7 +163,8 @@ func (w *Writer) chooseTarget(next *write) (_ target, ok bool) {
 	unit := uint64(next.off / w.cfg.Geometry.Unit)
 	var targets []target
 	for _, subs := range w.cfg.Roomy() {
-		shard := subs[ids.Scatter(ino+unit/unitsPerShard)%uint64(len(subs))]
+		// A shard is moved and restored as a whole, so the chunks should not make one shard huge.
+		shard := subs[ids.Scatter(ino<<32+unit)%uint64(len(subs))]
 		if group, _ := w.router.Locate(shard); group != next.avoided && w.accepts(shard) {
 			targets = append(targets, target{group, shard, ids.Scatter(ino<<16 | uint64(group))})
 		}

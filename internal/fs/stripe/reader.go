@@ -242,14 +242,20 @@ func (f fileRead) readChunks(request contents.Request, p []byte) error {
 	if kind := errs.KindOf(err); kind != errs.Lost && kind != errs.Stale || at == hlc.Latest {
 		return err
 	}
-	switch late := f.router.AwaitAt(f.ctx, shard, at); errs.KindOf(late) {
-	case errs.OK:
-		return f.query(f.router.At(f.ctx, shard, at), request, p)
-	case errs.Future: // the shard has deleted nothing since
+	state, err := f.stateAt(f.ctx, shard, at)
+	if err != nil {
 		return err
-	default:
-		return late
 	}
+	return f.query(state, request, p)
+}
+
+// stateAt returns a state of a shard that has the bytes to which a home shard refers at a timestamp (SP1).
+func (r *Reader) stateAt(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp) (index.Reader, error) {
+	state, err := r.router.ReadAt(ctx, sub, at)
+	if errs.KindOf(err) == errs.Future { // the shard's clock is behind, so the shard has deleted nothing since
+		return r.router.ReadLatest(ctx, sub)
+	}
+	return state, err
 }
 
 // query serves a request that must fill all of p.

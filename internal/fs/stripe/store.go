@@ -52,6 +52,7 @@ func (w *Writer) storeLocked(next *write) {
 		return
 	}
 	c, off := w.allocateLocked(next, to)
+	next.chunk = c
 	next.storing = true
 	w.cfg.Scheduler.Go(func() {
 		err := w.writeChunk(next, c, off)

@@ -164,6 +164,7 @@ func (w *Writer) send() {
 		tasks.Unlocked(&w.mu, func() { w.fly(flight, expires) })
 		for _, sent := range flight {
 			if sent.result.Kind == errs.Expired {
+				sent.chunk.failed = true
 				w.storeLocked(sent)
 			} else {
 				w.finishLocked(sent)
@@ -241,6 +242,7 @@ type write struct {
 	// These are guarded by Writer.mu.
 	storing   bool                // the data is on its way to a chunk
 	stored    contents.ChunkRange // zero if the data is to go to the home shard
+	chunk     *chunk              // of the last attempt
 	attempts  int                 // to store the data
 	avoided   ids.Group           // where the last attempt has failed
 	callbacks []func()
