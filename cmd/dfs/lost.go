@@ -18,8 +18,10 @@ import (
 	"github.com/spf13/cobra"
 )
 
+type lostFlags struct{ null, partlyLost, allRanges bool }
+
 func newLost(e *env) *cobra.Command {
-	var null, all bool
+	var f lostFlags
 	cmd := &cobra.Command{
 		Use:   "lost [PATH]",
 		Short: "List the files whose contents are lost",
@@ -31,7 +33,8 @@ and opening it for reading fails with "Input/output error". Delete it, or overwr
 
 A large file may have lost only the parts that one group stored. The lost ranges then follow its
 path, as offsets of their first and last bytes. Reading those bytes fails with "Input/output error",
-and the other bytes are intact. Overwriting a range repairs it.
+and the other bytes are intact. Overwriting a range repairs it. --null leaves such files out unless
+you add --partly-lost, so that a script does not delete what remains of them.
 
 The exit code is 1 if a directory or a file could not be checked.`,
 		Example: `  dfs lost /mnt/dfs
@@ -42,13 +45,14 @@ The exit code is 1 if a directory or a file could not be checked.`,
 			top := append(args, ".")[0]
 			_, err := await(ctx, e, guessNode(top), func() (any, error) { return nil, checkKnown(ctx, top) })
 			if err == nil { // a long walk is no sign of an outage
-				_, err = abandon(ctx, func() (any, error) { return nil, e.lost(ctx, top, null, all) })
+				_, err = abandon(ctx, func() (any, error) { return nil, e.lost(ctx, top, f) })
 			}
 			return err
 		},
 	}
-	cmd.Flags().BoolVarP(&null, "null", "0", false, "end each path with a NUL byte, do not quote it, and list no ranges")
-	cmd.Flags().BoolVar(&all, "all-ranges", false, "list every lost range of a file, and not only the first ones")
+	cmd.Flags().BoolVarP(&f.null, "null", "0", false, "end each path with a NUL byte, do not quote it, and list no ranges")
+	cmd.Flags().BoolVar(&f.partlyLost, "partly-lost", false, "with --null, also list the files that have lost only ranges")
+	cmd.Flags().BoolVar(&f.allRanges, "all-ranges", false, "list every lost range of a file, and not only the first ones")
 	return cmd
 }
 
@@ -63,10 +67,11 @@ func checkKnown(ctx context.Context, path string) error {
 	return err
 }
 
-func (e *env) lost(ctx context.Context, top string, null, all bool) (failure error) {
+func (e *env) lost(ctx context.Context, top string, f lostFlags) (failure error) {
 	if info, err := os.Stat(top); err == nil && info.IsDir() && !os.IsPathSeparator(top[len(top)-1]) {
 		top += "/" // follows a symbolic link
 	}
+	leftOut := 0
 	err := filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {
 		lost := false
 		var ranges []mountcall.Range
@@ -78,14 +83,19 @@ func (e *env) lost(ctx context.Context, top string, null, all bool) (failure err
 		case err != nil:
 			e.say("%v", err)
 			failure = hint.Add(errs.New(errs.IO, "the list is incomplete"), "run dfs lost as root, with all groups up")
-		case lost && null:
+		case len(ranges) > 0 && f.null && !f.partlyLost:
+			leftOut++
+		case lost && f.null:
 			e.print("%s\x00", path)
 		case lost:
 			e.print("%s\n", describe.Path(path))
-			e.printRanges(ranges, all)
+			e.printRanges(ranges, f.allRanges)
 		}
 		return ctx.Err()
 	})
+	if leftOut > 0 {
+		e.say("left out %s with only some lost ranges; see --partly-lost", describe.Count(leftOut, "file"))
+	}
 	return cmp.Or(err, failure)
 }
 
@@ -126,10 +136,14 @@ func findLoss(path string, entry fs.DirEntry) (lost bool, ranges []mountcall.Ran
 	}
 	defer f.Close()
 	ranges, err = mountcall.LostRanges(f)
-	if errors.Is(err, syscall.ENOTTY) && !isInDFS(path) { // another filesystem is mounted below PATH
-		return false, nil, nil
+	switch {
+	case !errors.Is(err, syscall.ENOTTY):
+		return len(ranges) > 0, ranges, err
+	case isInDFS(path):
+		return false, nil, errs.New(errs.NotSupported,
+			"%s: the mount is too old to list lost ranges; upgrade it, or use another mount", describe.Path(path))
 	}
-	return len(ranges) > 0, ranges, err
+	return false, nil, nil // another filesystem is mounted below PATH
 }
 
 func isInDFS(path string) bool {

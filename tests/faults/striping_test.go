@@ -125,6 +125,12 @@ func (s *shelves) checkLostRanges(path string, seed byte, size int64) {
 		listing, err = exec.Command(binary, "lost", "--all-ranges", path).Output()
 		return err == nil && len(listing) > 0
 	})
+	if got := must(exec.Command(binary, "lost", "--null", path).Output())(t); len(got) > 0 {
+		t.Errorf("dfs lost --null has printed %q, which a script would delete with its intact bytes", got)
+	}
+	if got := must(exec.Command(binary, "lost", "--null", "--partly-lost", path).Output())(t); string(got) != path+"\x00" {
+		t.Errorf("dfs lost --null --partly-lost has printed %q", got)
+	}
 	const block = 128 << 10
 	lost := map[int64]bool{}
 	for line := range strings.Lines(strings.TrimPrefix(string(listing), path+"\n")) {
