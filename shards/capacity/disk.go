@@ -41,6 +41,6 @@ type Space struct {
 	// Total and Free of a group are those of the member that fills up first, because one full disk
 	// stops all writes. Those of several groups assume that data spreads evenly over the shards.
 	Total, Free int64
-	// FileFree is what a single file can grow by, whichever group stores it.
+	// FileFree is the free space of the emptiest group, and so what a file can grow by without striping.
 	FileFree int64
 }

@@ -30,7 +30,7 @@ type DiskSpace struct {
 // Space is the space of the cluster, in bytes of file contents.
 type Space struct {
 	Total, Free int64
-	FileFree    int64 // what one file can grow by in the emptiest group
+	FileFree    int64 // the free space of the emptiest group
 }
 
 // NewMap returns the map of a layout. sizes has the size in bytes of each disk that has reported its space.
@@ -144,7 +144,7 @@ func (m Map) Space() (s Space) {
 	return s
 }
 
-// A choice is the groups in which a mount may still create its files.
+// A choice is the groups that are still candidates for a mount's new data.
 type choice struct{ groups []ids.Group }
 
 // narrow drops the groups that keep does not accept, unless none would be left.
@@ -163,14 +163,22 @@ func (c *choice) keepRoomy(space func(ids.Group) int64, share float64) {
 	c.narrow(func(id ids.Group) bool { return float64(space(id)) >= share*float64(most) })
 }
 
+// roomyShare is the part of the emptiest group's free space that a group needs in order to get new data.
+const roomyShare = 0.25
+
+// takesData reports whether a majority of a group's replicas run, and none of their disks is full.
+func (m Map) takesData(id ids.Group) bool {
+	return len(m.running(id)) > len(m.Nodes[id])/2 && m.Free(id) > 0
+}
+
 // withRoom returns the open groups that work and have room for new files. It takes those that have
 // at least a quarter of the free space of the emptiest one, and of those the ones that favor
 // accepts, if any. To fill disks evenly, it then skips groups whose nodes have clearly less space
 // on average.
 func (m Map) withRoom(favor func(ids.Group) bool) *choice {
 	c := &choice{m.open()}
-	c.narrow(func(id ids.Group) bool { return len(m.running(id)) > len(m.Nodes[id])/2 && m.Free(id) > 0 })
-	c.keepRoomy(m.Free, 0.25)
+	c.narrow(m.takesData)
+	c.keepRoomy(m.Free, roomyShare)
 	c.narrow(favor)
 	c.keepRoomy(m.meanFree, 0.85)
 	return c
@@ -230,17 +238,10 @@ func (m Map) shardsOf(id ids.Group) (shards []ids.Subgroup) {
 // order of the groups. Those are the running groups that take new files, and have at least a quarter of
 // the free space of the emptiest one. So the groups fill up together, even if their disks differ.
 func (m Map) Roomy() (shards [][]ids.Subgroup) {
-	groups := slices.DeleteFunc(m.open(), func(id ids.Group) bool {
-		return 2*len(m.running(id)) <= len(m.Nodes[id]) || m.Free(id) == 0
-	})
-	var most int64
-	for _, id := range groups {
-		most = max(most, m.Free(id))
-	}
-	for _, id := range groups {
-		if m.Free(id) >= most/4 {
-			shards = append(shards, m.shardsOf(id))
-		}
+	c := &choice{slices.DeleteFunc(m.open(), func(id ids.Group) bool { return !m.takesData(id) })}
+	c.keepRoomy(m.Free, roomyShare)
+	for _, id := range c.groups {
+		shards = append(shards, m.shardsOf(id))
 	}
 	return shards
 }

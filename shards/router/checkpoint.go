@@ -7,9 +7,8 @@ import (
 )
 
 // Checkpoint notes the operations of the foreground lane whose Submit has returned, except for
-// optional operations. It returns a function that reports whether each
-// of those operations is durable or has failed. The function returns false once the router has
-// stopped.
+// optional operations. It returns a function that reports whether each of those operations is
+// durable or has failed. The function returns false once the router has stopped.
 //
 // Unlike Sync, Checkpoint sends no request: a group confirms an operation unasked within about a
 // quarter of a second. Neither Checkpoint nor the function blocks. Calls of the function must not
