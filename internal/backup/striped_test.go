@@ -2,8 +2,13 @@ package backup
 
 import (
 	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
 	"time"
 
+	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
@@ -28,7 +33,8 @@ func (m *model) submitWrite(op contents.Op, data []byte) shards.Result {
 	if m.rng.IntN(4) == 0 {
 		m.freeChunks()
 	}
-	return m.submit(shardOf(ino), contents.Attach(op.Encode(), contents.Attachment{ChunkRange: r, Expires: r.Chunk.Expires()}), nil)
+	attached := contents.Attachment{ChunkRange: r, Expires: r.Chunk.Expires()}
+	return m.submit(shardOf(ino), contents.Attach(op.Encode(), attached), nil)
 }
 
 // submitClone applies a copy, with the chunks that it needs.
@@ -75,4 +81,31 @@ func query(r index.Reader, readData router.ReadData, request, p []byte) (int, er
 		return 0, err
 	}
 	return q.Serve(r, p, readData)
+}
+
+// BA1: a mount of a backup lists the ranges that the cluster had lost with the group of their chunk.
+func TestMountListsLostRanges(t *testing.T) {
+	var m *model
+	var name string
+	simulate(t, func(t *testing.T, simulated *model) {
+		m = simulated
+		name = m.create()
+		ino := m.files()[name].ino
+		open := contents.OpenChunk{Ino: ino, Shard: 1, Size: 10}
+		chunk := contents.Chunk{Shard: 1, Opened: m.submit(shardOf(ino), open.Encode(), nil).Timestamp}
+		m.submit(chunk.Shard, contents.WriteChunk{Ino: ino, Chunk: chunk}.Encode(), []byte("kept"))
+		attached := contents.Attachment{ChunkRange: contents.ChunkRange{Chunk: chunk, Len: 10}, Expires: chunk.Expires()}
+		m.submit(shardOf(ino), contents.Write{Ino: ino, Off: 100, Attached: attached}.Encode(), nil)
+		m.startBackup(settings)
+		m.sync(false)
+	})
+	f, err := os.Open(filepath.Join(mountBackup(t, m.store, 0), name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	want := []mountcall.Range{{Off: 104, Len: 6}}
+	if got, err := mountcall.LostRanges(f); err != nil || !slices.Equal(got, want) {
+		t.Errorf("the lost ranges are %v, %v; want %v", got, err, want)
+	}
 }

@@ -235,13 +235,21 @@ func (m Map) shardsOf(id ids.Group) (shards []ids.Subgroup) {
 }
 
 // Roomy returns the data shards of each group that should get the bytes of large files, in ascending
-// order of the groups. Those are the running groups that take new files, and have at least a quarter of
-// the free space of the emptiest one. So the groups fill up together, even if their disks differ.
+// order of the groups. Those are the running groups that take new files, and are not short of space.
+//
+// A group is short of space if it has less than a quarter of its own space free, and also less than a
+// quarter of what the emptiest group has. So the groups fill up together, even if their disks differ.
 func (m Map) Roomy() (shards [][]ids.Subgroup) {
-	c := &choice{slices.DeleteFunc(m.open(), func(id ids.Group) bool { return !m.takesData(id) })}
-	c.keepRoomy(m.Free, roomyShare)
-	for _, id := range c.groups {
-		shards = append(shards, m.shardsOf(id))
+	groups := slices.DeleteFunc(m.open(), func(id ids.Group) bool { return !m.takesData(id) })
+	var most int64
+	for _, id := range groups {
+		most = max(most, m.Free(id))
+	}
+	isShort := func(d *DiskSpace) bool { return float64(d.Free) < roomyShare*float64(min(d.Total, most)) }
+	for _, id := range groups {
+		if !slices.ContainsFunc(m.running(id), isShort) {
+			shards = append(shards, m.shardsOf(id))
+		}
 	}
 	return shards
 }

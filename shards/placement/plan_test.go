@@ -783,6 +783,9 @@ func TestRoomyShards(t *testing.T) {
 	check("all have room", "[[1] [2 3] [4]]")
 	m.Disks[1].Free--
 	check("one is much fuller than the others", "[[1] [4]]")
+	m.Disks[1].Total = 4 * m.Disks[1].Free
+	check("one is small, but not filling up", "[[1] [2 3] [4]]")
+	m.Disks[1].Total = 100
 	m.Disks = m.Disks[:3]
 	check("one has no majority", "[[1]]")
 	m.Closed = []ids.Group{1}

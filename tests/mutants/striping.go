@@ -53,8 +53,6 @@ var stripedFiles = []mutant{
 	one("history is read only from the newest state of a chunk", striping, stripeReader,
 		"kind != errs.Stale || at == hlc.Latest {", "kind != errs.Stale || at > 0 {"),
 
-	{"files are striped before the format is active", upgrades, []edit{
-		{"internal/fs/stripe/plan.go", "if w.router.Format() < dataformat.Striping || next.off", "if next.off"},
-		{"internal/fs/stripe/plan.go", "return w.router.Format() >= dataformat.Striping &&", "return true &&"},
-	}},
+	one("files are striped before the format is active", upgrades, "internal/fs/stripe/plan.go",
+		"w.router.Format() < dataformat.Striping ||", "w.router.Format() < dataformat.First ||"),
 }

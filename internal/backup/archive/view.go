@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"dfs/internal/backup/format"
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -138,6 +139,34 @@ func (v *View) CheckChain(at hlc.Timestamp) error {
 	}
 	err := errs.New(errs.BeforeBeginning, "%v is not in the mounted chain, but may be in an earlier one", at)
 	return hint.Add(err, "mount the backup with --at %v", at)
+}
+
+// missingPerCall is about the number of ranges that one call of MissingRanges returns.
+const missingPerCall = 1024
+
+// MissingRanges returns ranges of a file whose bytes the cluster itself had lost at a moment, with the group of their
+// chunk. It begins at offset off. next is the offset at which to continue, or 0 at the end of the file.
+//
+// MissingRanges reads no data. Archive.Verify finds the damage of the target.
+func (v *View) MissingRanges(ino ids.Ino, at hlc.Timestamp, off int64) (missing []contents.Part, next int64, _ error) {
+	f, err := v.im.openFile(ino, at)
+	if err != nil {
+		return nil, 0, err
+	}
+	addIfMissing := func(p contents.Piece) {
+		if p.Hole {
+			missing = append(missing, contents.Part{Off: p.FileOff, Len: p.Len})
+		}
+	}
+	contents.Map(f.shard, ino, off, contents.MaxSize, func(p contents.Piece) bool {
+		if len(missing) >= missingPerCall {
+			next = p.FileOff
+		} else if p.IsRemote() {
+			v.im.eachLocalPiece(f, p, addIfMissing)
+		}
+		return next == 0
+	})
+	return missing, next, v.Index.Err()
 }
 
 // ReadFile fills p with the contents that a regular file had at a moment, from offset off. It returns the number of

@@ -37,11 +37,6 @@ func (alone) LeaseRemaining(ids.Subgroup) time.Duration  { return time.Hour }
 func (alone) OnAcknowledge(func(ids.Subgroup, []byte))   {}
 func (alone) DeliverEagerly() func()                     { return func() {} }
 
-// MissingRanges finds none, because dfs backup verify is the command that finds the damage of a backup.
-func (alone) MissingRanges(index.Scope, index.Reader, ids.Ino, int64) ([]contents.Part, int64, error) {
-	return nil, 0, nil
-}
-
 func (alone) PrepareClone(context.Context, index.Reader, contents.Clone, contents.Source) ([]contents.ChunkCopy, error) {
 	return nil, errs.ReadOnly
 }

@@ -120,6 +120,11 @@ func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off i
 	return s.view.ReadFile(ctx, ino, index.TimestampOf(r), off, p)
 }
 
+// MissingRanges implements vfs.Reader.
+func (s *Store) MissingRanges(_ index.Scope, r index.Reader, ino ids.Ino, off int64) ([]contents.Part, int64, error) {
+	return s.view.MissingRanges(ino, index.TimestampOf(r), off)
+}
+
 // Before implements vfs.Archive.
 func (s *Store) Before(_ index.Scope, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
 	return s.view.Index.At(sub, min(t-1, s.view.At))

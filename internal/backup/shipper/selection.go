@@ -209,7 +209,8 @@ func (s *selection) hasOriginal(ctx context.Context, row group.Row) (bool, error
 	}
 	old, err := contents.DecodeExtent(key, value)
 	sameWrite := old.Origin.Ino == ino && old.Origin.At == e.Origin.At
-	if err != nil || !sameWrite || old.IsRemote() || old.Origin.Off > e.Origin.Off || old.Origin.Off+old.Len < e.Origin.Off+e.Len {
+	covers := old.Origin.Off <= e.Origin.Off && old.Origin.Off+old.Len >= e.Origin.Off+e.Len
+	if err != nil || !sameWrite || !covers || old.IsRemote() {
 		return false, err
 	}
 	if _, known := s.standings[ino]; !known {

@@ -193,6 +193,44 @@ func TestFragments(t *testing.T) {
 	}
 }
 
+// BU3: the same holds for chunks, in however many files they are. A part of the census has room for 8 files.
+func TestFragmentsInChunks(t *testing.T) {
+	const files, blocks = 20, 10
+	for size, want := range map[int]int64{4096: files * blocks * 4095, 1: 0} {
+		w := newWorld(t)
+		w.must(namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{History: 8 << 10}})
+		var inode namespace.Inode
+		var unused []contents.FileRange
+		for i := range files {
+			f := w.create(ids.RootIno, fmt.Sprint(i), namespace.Regular, 0)
+			inode, _ = namespace.Stat(w.names(), f)
+			w.data(contents.OpenChunk{Ino: f, Shard: shard, Size: blocks * 4096}, 0)
+			chunk := contents.Chunk{Shard: shard, Opened: w.now}
+			for block := range int64(blocks) {
+				used := contents.ChunkRange{Chunk: chunk, Off: block * 4096, Len: 1}
+				w.data(contents.WriteChunk{Ino: f, Chunk: chunk, Off: used.Off}, size)
+				attached := contents.Attachment{ChunkRange: used, Expires: chunk.Expires()}
+				w.data(contents.Append{Ino: f, Quota: inode.Quota, Attached: attached}, 0)
+			}
+		}
+		contents.Unattached(w.x.At(shard, w.now), 0, math.MaxUint64, func(r contents.FileRange) bool {
+			unused = append(unused, r)
+			return true
+		})
+		w.now += hlc.Timestamp(contents.ChunkTerm)
+		w.data(contents.PunchChunks{Ranges: unused}, 0)
+		w.data(contents.ForgetRanges{Ranges: unused}, 0)
+		w.enforce(unlimited, w.now)
+		w.enforce(unlimited, w.now)
+		if got := w.census(w.now).Producers[retain.Producer{Quota: inode.Quota}].Fragments; got != want {
+			t.Errorf("writes of %d bytes leave %d bytes of fragments, want %d", size, got, want)
+		}
+		if refused := namespace.Refused(w.names(), &inode); refused != (want > 0) {
+			t.Errorf("writes of %d bytes: refused is %t", size, refused)
+		}
+	}
+}
+
 // BU2, BU4, T12: after any mix of thinning, expiry and partial garbage collection, a read is either
 // correct or refused.
 func TestThinnedIsNeverWrong(t *testing.T) {

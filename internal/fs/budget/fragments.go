@@ -13,9 +13,11 @@ import (
 // sampledRecords is how many log records of a file are looked up to estimate its fragments.
 const sampledRecords = 16
 
-// countFragments measures the fragments in the thinned files of quota directories. Compaction frees
-// whole blocks, so writes that each leave one byte of a block in use would store thousands of times
-// their quota.
+// Compaction frees whole blocks, so writes that each leave one byte of a block in use would store
+// thousands of times their quota. The rest of such a block is a fragment. This file measures the
+// fragments of thinned files. In other files, the overwritten bytes still count as history.
+
+// countFragments measures the fragments in the home shards of the files of quota directories.
 func (c *scanner) countFragments(store Store, subs []ids.Subgroup) map[ids.Quota]int64 {
 	fragments := map[ids.Quota]int64{}
 	retain.Trimmed(c.rules, func(ino ids.Ino) {
@@ -25,7 +27,7 @@ func (c *scanner) countFragments(store Store, subs []ids.Subgroup) map[ids.Quota
 		}
 		r := c.x.At(sub, c.x.Newest(sub))
 		a, _ := contents.Stat(r, ino)
-		if a.Quota == 0 || int64(a.Extents)*record.BlockSize < 2*a.Bytes {
+		if a.Quota == 0 || !isFragmented(int64(a.Extents), a.Bytes) {
 			return
 		}
 		pieces := map[uint64][]contents.Piece{}
@@ -35,12 +37,55 @@ func (c *scanner) countFragments(store Store, subs []ids.Subgroup) map[ids.Quota
 			}
 			return true
 		})
-		records := slices.Sorted(maps.Keys(pieces))
-		for group := range slices.Chunk(records, len(records)/sampledRecords+1) {
-			fragments[a.Quota] += unusedBytes(pieces[group[0]], store.DataLen(group[0])) * int64(len(group))
-		}
+		fragments[a.Quota] += estimateFragments(store, pieces)
 	})
 	return fragments
+}
+
+// scanChunks measures the fragments in the chunks of a shard. Only that shard can: the home shard does
+// not know the blocks, and one remote extent may stand for any number of extents of its chunk.
+//
+// scanChunks starts at the file first, and returns the file at which to continue once it has spent room,
+// or 0 at the end.
+func (c *scanner) scanChunks(store Store, sub ids.Subgroup, first ids.Ino, room *int) (next ids.Ino) {
+	r := c.x.At(sub, c.x.Newest(sub))
+	for ino := range contents.ChunkOwners(r) {
+		if ino < first || retain.HorizonOf(c.rules, ino) == (retain.Horizon{}) {
+			continue
+		}
+		if *room <= 0 {
+			return ino
+		}
+		var extents, bytes int64
+		contents.ChunkExtents(r, ino, ino+1, func(e contents.Extent, _ bool) bool {
+			extents++
+			bytes += e.Len
+			return true
+		})
+		if !isFragmented(extents, bytes) {
+			continue
+		}
+		pieces := map[uint64][]contents.Piece{}
+		contents.ChunkExtents(r, ino, ino+1, func(e contents.Extent, _ bool) bool {
+			pieces[e.LSN] = append(pieces[e.LSN], contents.Piece{Off: e.Off, Len: e.Len})
+			return true
+		})
+		c.inode(ino).Fragments += estimateFragments(store, pieces)
+		*room--
+	}
+	return 0
+}
+
+// isFragmented reports whether the extents of a file are so short that their fragments may exceed their bytes.
+func isFragmented(extents, bytes int64) bool { return extents*record.BlockSize >= 2*bytes }
+
+// estimateFragments returns about the sum of unusedBytes for some pieces, which are keyed by LSN.
+func estimateFragments(store Store, pieces map[uint64][]contents.Piece) (bytes int64) {
+	records := slices.Sorted(maps.Keys(pieces))
+	for group := range slices.Chunk(records, len(records)/sampledRecords+1) {
+		bytes += unusedBytes(pieces[group[0]], store.DataLen(group[0])) * int64(len(group))
+	}
+	return bytes
 }
 
 // unusedBytes returns how much of the blocks that pieces touch they do not use, in a record with

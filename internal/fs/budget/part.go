@@ -17,14 +17,15 @@ type Survey struct {
 	Limit  int            // roughly the most inodes and steps in a part; at least 1
 
 	// Where the previous part ended; zero at first.
-	Done int    // number of finished shards
-	Key  []byte // in the next one
+	Done int     // number of finished shards
+	Key  []byte  // in the history of the next one
+	File ids.Ino // among the chunks of that shard, which come after its history
 }
 
 // A Part is some of the history in data shards. Nodes send it to each other.
 type Part struct {
 	Inodes    []InodePart
-	Fragments map[ids.Quota]int64 // only in the last part
+	Fragments map[ids.Quota]int64 // in the home shards; only in the last part
 	Next      *Survey             // nil in the last part
 }
 
@@ -35,6 +36,7 @@ type InodePart struct {
 	Changed              hlc.Timestamp
 	Steps                [][2]int64             // timestamp and bytes
 	Chunks               map[ids.Subgroup]int64 // the bytes that are in chunks, by their shards
+	Fragments            int64                  // in chunks, whose shards do not know the file's quota
 }
 
 // Measure returns the part that s asks for. x is the index of the replica. names is a fixed state
@@ -45,8 +47,15 @@ func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader,
 	c := newScanner(x, names, s.Cutoff)
 	room := s.Limit
 	for s.Done < len(s.Shards) && room > 0 {
-		s.Key = c.scanShard(ctx, s.Shards[s.Done], s.Key, &room)
-		if s.Key == nil {
+		sub := s.Shards[s.Done]
+		if s.File == 0 {
+			s.Key = c.scanShard(ctx, sub, s.Key, &room)
+		}
+		if s.Key != nil {
+			break
+		}
+		s.File = c.scanChunks(store, sub, s.File, &room)
+		if s.File == 0 {
 			s.Done++
 		}
 	}
@@ -55,7 +64,10 @@ func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader,
 		part = Part{Fragments: c.countFragments(store, s.Shards)}
 	}
 	for _, n := range c.inodes {
-		p := InodePart{Ino: n.ino, Thinnable: n.Thinnable, Snapshots: n.Snapshots, Changed: n.changed, Chunks: n.inChunks}
+		p := InodePart{
+			Ino: n.ino, Thinnable: n.Thinnable, Snapshots: n.Snapshots, Changed: n.changed,
+			Chunks: n.inChunks, Fragments: n.Fragments,
+		}
 		for _, s := range n.steps {
 			p.Steps = append(p.Steps, [2]int64{int64(s.until), s.bytes})
 		}
@@ -78,10 +90,18 @@ func (c *Census) Add(part Part) {
 			n.steps = append(n.steps, step{hlc.Timestamp(s[0]), s[1]})
 		}
 		n.steps = coarsen(n.steps, n.Thinnable/resolution)
+		if p.Fragments > 0 {
+			inode, _ := namespace.Stat(c.names, p.Ino)
+			c.addFragments(inode.Quota, p.Fragments)
+		}
 	}
 	for quota, bytes := range part.Fragments {
-		if p := namespace.ProducerOf(c.names, quota, 0); p.Quota != 0 {
-			c.Producers[p] = c.Producers[p].plus(Usage{Fragments: bytes})
-		}
+		c.addFragments(quota, bytes)
+	}
+}
+
+func (c *Census) addFragments(quota ids.Quota, bytes int64) {
+	if p := namespace.ProducerOf(c.names, quota, 0); p.Quota != 0 {
+		c.Producers[p] = c.Producers[p].plus(Usage{Fragments: bytes})
 	}
 }

@@ -161,6 +161,10 @@ func loadCounters(r index.Reader) counters {
 	if !ok {
 		return counters{}
 	}
+	return mustCounters(v)
+}
+
+func mustCounters(v []byte) counters {
 	d := decoder{Decoder: codec.NewDecoder(v)}
 	n := counters{bytes: d.size(), garbage: d.Uvarint()}
 	if d.Len() > 0 {

@@ -267,6 +267,18 @@ func TestRemoteBytesAreNoHole(t *testing.T) {
 	}
 }
 
+// The work for a layout is bounded, even if the request covers all of a file without remote extents.
+func TestLayoutIsBounded(t *testing.T) {
+	h := newHarness(t)
+	for i := range int64(layoutPieces) {
+		h.must(Write{Ino: 2, Off: 2 * i}, []byte("x"))
+	}
+	b, err := h.serve(h.r(), Request{Kind: ForLayout, Ino: 2, Len: MaxSize}, MaxLayout)
+	if layout, _ := DecodeLayout(b); err != nil || layout.To != layoutPieces {
+		t.Errorf("the layout ends at %d, %v; want %d", layout.To, err, layoutPieces)
+	}
+}
+
 // The work of a punch is bounded, and the deletion of a file leaves one range for each chunk.
 func TestPunchInSteps(t *testing.T) {
 	h := newHarness(t)
@@ -301,10 +313,10 @@ func TestPunchInSteps(t *testing.T) {
 	}
 }
 
-// FreedBy follows a range into the longer range that replaces it, and ignores the bytes that were never attached.
+// FreedBy follows a range into the longer range that replaces it.
 func TestFreedBy(t *testing.T) {
 	h := newHarness(t)
-	h.must(Append{Ino: 2, Attached: h.store(2, h.open(2, 10, 0), 0, "abcd")}, nil)
+	h.must(Append{Ino: 2, Attached: h.store(2, h.open(2, 4, 0), 0, "abcd")}, nil)
 	if at, ok := FreedBy(h.x, shard, 2, h.now); !ok || at != h.now {
 		t.Errorf("nothing was replaced, but the result is %d, %v", at, ok)
 	}
@@ -320,6 +332,22 @@ func TestFreedBy(t *testing.T) {
 	}
 }
 
+// FreedBy waits for bytes that were stored and never attached, even if a write attaches the bytes after them.
+func TestFreedByCoversAbandonedBytes(t *testing.T) {
+	h := newHarness(t)
+	chunk := h.open(2, 4, 0)
+	h.store(2, chunk, 0, "ab")
+	abandoned := h.now
+	h.must(Append{Ino: 2, Attached: h.store(2, chunk, 2, "cd")}, nil)
+	if _, ok := FreedBy(h.x, shard, 2, abandoned); ok {
+		t.Error("the abandoned bytes count as freed")
+	}
+	h.collect()
+	if at, ok := FreedBy(h.x, shard, 2, abandoned); !ok || at != h.now {
+		t.Errorf("the bytes were freed at %d, %v; want %d", at, ok, h.now)
+	}
+}
+
 // A client of the first release decodes a remote extent as an ordinary one.
 func TestRowForFirstFormat(t *testing.T) {
 	remote := Extent{Ino: 2, FileOff: 3, Len: 4, Off: 5, Origin: Origin{2, 6, 7}, Chunk: someRange.Chunk}
@@ -330,6 +358,10 @@ func TestRowForFirstFormat(t *testing.T) {
 	}
 	if got := RowFor(dataformat.Striping, remote.Key(), remote.Encode()); !bytes.Equal(got, remote.Encode()) {
 		t.Errorf("the format Striping gets %x", got)
+	}
+	all := counters{bytes: 1, garbage: 2, remote: 3, chunks: 4}
+	if got := RowFor(dataformat.First, counterKey(), all.encode()); !bytes.Equal(got, []byte{1, 2}) {
+		t.Errorf("the first format gets the counters %x", got)
 	}
 }
 

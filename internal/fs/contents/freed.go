@@ -6,9 +6,9 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// FreedBy returns a timestamp by which the chunks of a file had lost all bytes that the file had
-// replaced by the timestamp at. The result is at if no such bytes were left. ok is false if some are
-// still left now. x has the file's home shard sub.
+// FreedBy returns a timestamp by which the chunks of a file had lost all bytes that the file did not
+// use at the timestamp at, and has not attached since. The result is at if no such bytes were left. ok is
+// false if some are still left now. x has the file's home shard sub.
 //
 // A chunk keeps replaced bytes for a moment, until their range is punched. So the rows of those bytes
 // end later than the version of the file that has used them, and a purge of that version must reach so far.
@@ -26,20 +26,19 @@ func FreedBy(x *index.Index, sub ids.Subgroup, ino ids.Ino, at hlc.Timestamp) (_
 	if at == hlc.Latest {
 		return 0, false
 	}
+	// A range that was never attached counts too. A writer that has given up on a chunk has stored
+	// the same data again elsewhere.
 	var ranges []FileRange
-	x.At(sub, at).Scan(FirstUnattachedKey(ino), FirstUnattachedKey(ino+1), func(k, v []byte) bool {
-		if u := mustUnattached(k, v); u.detached {
-			ranges = append(ranges, u.FileRange)
-		}
+	Unattached(x.At(sub, at), ino, ino+1, func(r FileRange) bool {
+		ranges = append(ranges, r)
 		return true
 	})
-	// The record of a range also ends when the range becomes part of a longer one.
+	// The record of a range also ends when the range becomes part of a longer one, or when a write
+	// attaches its end.
 	for at != hlc.Latest {
 		var keys [][]byte
 		for _, r := range ranges {
-			if u, ok := findUnattached(x.At(sub, at), r); ok {
-				keys = append(keys, u.key())
-			}
+			keys = append(keys, overlappingKeys(x.At(sub, at), r)...)
 		}
 		if len(keys) == 0 {
 			return at, true
@@ -47,6 +46,19 @@ func FreedBy(x *index.Index, sub ids.Subgroup, ino ids.Ino, at hlc.Timestamp) (_
 		at = lastDeletion(x, sub, keys, at)
 	}
 	return 0, false
+}
+
+// overlappingKeys returns the keys of the unattached ranges that overlap want.
+func overlappingKeys(r index.Reader, want FileRange) (keys [][]byte) {
+	opened := want.Chunk.Opened
+	r.Scan(unattachedKey(want.Ino, opened, want.Off+1), unattachedKey(want.Ino, opened+1, 0), func(k, v []byte) bool {
+		u := mustUnattached(k, v)
+		if u.Off < want.End() {
+			keys = append(keys, u.key())
+		}
+		return u.End() < want.End()
+	})
+	return keys
 }
 
 func hasRemoteExtent(r index.Reader, ino ids.Ino, generation Generation) (found bool) {

@@ -208,12 +208,16 @@ const (
 	MaxLayout = 64 + 40*MaxRanges
 	// layoutAhead is the number of pieces by which a Layout goes beyond the request, for the reads that follow.
 	layoutAhead = 32
+	// layoutPieces bounds the work for one Layout, in pieces of any kind.
+	layoutPieces = 16 * MaxRanges
 )
 
-// serveLayout covers less than the request if that has more than MaxRanges remote pieces.
+// serveLayout covers less than the request if that has more than MaxRanges remote pieces, or more than
+// layoutPieces in all.
 func (q Request) serveLayout(r index.Reader, a *Attr, p []byte) (int, error) {
 	l := Layout{Ctime: a.Ctime, Size: a.Size, From: q.Off}
 	ahead := 0
+	pieces := 0
 	l.To = q.Off + mapFile(r, q.Ino, a, q.Off, MaxSize, func(piece Piece) bool {
 		if piece.IsRemote() {
 			l.Remote = append(l.Remote, RemotePiece{piece.FileOff, piece.Remote()})
@@ -221,7 +225,8 @@ func (q Request) serveLayout(r index.Reader, a *Attr, p []byte) (int, error) {
 		if piece.FileOff-q.Off >= q.Len {
 			ahead++
 		}
-		return len(l.Remote) < MaxRanges && ahead < layoutAhead
+		pieces++
+		return len(l.Remote) < MaxRanges && ahead < layoutAhead && pieces < layoutPieces
 	})
 	if l.To >= a.Size {
 		l.To = MaxSize

@@ -104,9 +104,14 @@ func RemoteRanges(r index.Reader, ino ids.Ino, fn func(ChunkRange) bool) {
 // the bytes to a replica.
 func RowFor(f dataformat.Format, key, value []byte) []byte {
 	var e Extent
-	if f >= dataformat.Striping || !IsExtentKey(key) || !e.decodeValue(value) {
-		return value
+	switch {
+	case f >= dataformat.Striping || len(value) == 0:
+	case key[0] == tableCounter:
+		n := mustCounters(value)
+		return (&counters{bytes: n.bytes, garbage: n.garbage}).encode()
+	case IsExtentKey(key) && e.decodeValue(value):
+		e.Chunk = Chunk{}
+		return e.Encode()
 	}
-	e.Chunk = Chunk{}
-	return e.Encode()
+	return value
 }

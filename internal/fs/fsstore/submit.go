@@ -155,11 +155,6 @@ func (s *Store) SyncThen(fn func(error), subs ...ids.Subgroup) bool {
 	return s.leases.IsDrained() && s.writer.IsDrained() && s.Router.SyncThen(fn, subs...)
 }
 
-// HasDiskSpace implements vfs.Writer.
-func (s *Store) HasDiskSpace(sub ids.Subgroup) bool {
-	return s.Router.HasDiskSpace(sub) || sub != ids.Namespace && s.writer.HasRoom()
-}
-
 // delay returns how long the history throttle delays an operation, unless released is closed first.
 func (s *Store) delay(sub ids.Subgroup, op, data []byte) (d time.Duration, released <-chan struct{}) {
 	engaged, released := s.Throttled(sub)

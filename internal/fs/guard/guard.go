@@ -68,7 +68,7 @@ type Guard struct {
 
 	fileRecalls cache[namespace.FileRecall, time.Time] // like recalls
 	chunkCredit cache[ids.Quota, int64]                // like credit, for the reservations of chunks
-	chunks      cache[fileChunk, int64]                // the bytes of a chunk that its file's home shard is known to have recorded
+	chunks      cache[fileChunk, int64]                // the size that the home shard is known to have recorded
 
 	mu         sync.Mutex
 	lockCredit int // lock requests before the client's locks are counted again

@@ -18,7 +18,7 @@ import (
 // that a file refers to and no chunk has (SP1). Collector.Audit deletes the bytes that a chunk has and
 // nothing refers to (SP2).
 
-// missingPieces is the number of remote extents that one call of Missing examines.
+// missingPieces is the number of extents and holes that one call of Missing examines.
 const missingPieces = 1024
 
 // Missing returns the ranges of a file whose bytes their chunks lack, in ascending order. It examines a
@@ -30,13 +30,15 @@ func (r *Reader) Missing(
 	ctx index.Scope, state index.Reader, ino ids.Ino, off int64,
 ) (missing []contents.Part, next int64, _ error) {
 	var pieces []contents.RemotePiece
+	left := missingPieces
 	examined := contents.Map(state, ino, off, contents.MaxSize, func(p contents.Piece) bool {
 		if p.IsRemote() {
 			pieces = append(pieces, contents.RemotePiece{FileOff: p.FileOff, ChunkRange: p.Remote()})
 		}
-		return len(pieces) < missingPieces
+		left--
+		return left > 0
 	})
-	if len(pieces) == missingPieces {
+	if left == 0 {
 		next = off + examined
 	}
 	sortByChunk(pieces)

@@ -46,11 +46,15 @@ func (w *Writer) PrepareClone(
 // ranges of a shard are sorted, and adjacent ones are joined.
 func remoteRanges(rows index.Reader, op contents.Clone) map[ids.Subgroup][]contents.ChunkRange {
 	var all []contents.ChunkRange
+	extents := 0
 	contents.Map(rows, op.Src, op.SrcOff, op.Len, func(p contents.Piece) bool {
 		if p.IsRemote() {
 			all = append(all, p.Remote())
 		}
-		return len(all) < contents.MaxCopies
+		if !p.Hole {
+			extents++
+		}
+		return len(all) < contents.MaxCopies && extents < contents.MaxPieces
 	})
 	slices.SortFunc(all, contents.ChunkRange.Compare)
 	byShard := map[ids.Subgroup][]contents.ChunkRange{}

@@ -113,7 +113,8 @@ func (w *Writer) planLocked(next *write, encoded []byte, length int, buffered bo
 	if s.run < geometry.Large && homeIsRoomy && !full {
 		return false
 	}
-	if s.used < s.refusedUntil || !w.HasRoom() {
+	accepted := slices.ContainsFunc(roomy, func(subs []ids.Subgroup) bool { return w.accepts(subs[0]) })
+	if s.used < s.refusedUntil || !accepted {
 		return false
 	}
 	next.stream = s
@@ -132,12 +133,6 @@ func targetOf(encoded []byte) (_ ids.Ino, _ ids.Quota, ok bool) {
 		return op.Ino, op.Quota, true
 	}
 	return 0, 0, false
-}
-
-// HasRoom reports whether some group can take the data of a write whose home shard is full. It does not block.
-func (w *Writer) HasRoom() bool {
-	return w.router.Format() >= dataformat.Striping &&
-		slices.ContainsFunc(w.cfg.Roomy(), func(subs []ids.Subgroup) bool { return w.accepts(subs[0]) })
 }
 
 // accepts reports whether the group of a shard is likely to store data at once.

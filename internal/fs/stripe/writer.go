@@ -107,7 +107,8 @@ func (w *Writer) Drain(ctx context.Context) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	last := w.last
-	return w.cfg.Scheduler.Until(ctx, &w.mu, &w.changed, func() bool { return len(w.queue) == 0 || w.queue[0].number > last })
+	drained := func() bool { return len(w.queue) == 0 || w.queue[0].number > last }
+	return w.cfg.Scheduler.Until(ctx, &w.mu, &w.changed, drained)
 }
 
 // enqueue adds an operation to the queue. It returns nil if the operation should go to the lane instead.

@@ -114,7 +114,8 @@ type Writer interface {
 	) ([]contents.ChunkCopy, error)
 	// Publish sends the corked operations, without blocking.
 	Publish()
-	// HasDiskSpace reports whether there is disk space for new data of the files in a subgroup.
+	// HasDiskSpace reports whether the group of a subgroup has disk space for new data. If not, a
+	// write may still succeed, because its data can go to a chunk in another group.
 	HasDiskSpace(sub ids.Subgroup) bool
 	// NamespaceShards is like PreferredShards for single small files. It returns the data shards of
 	// the namespace's group, or nil if that group should get no more than its share of files.

@@ -193,8 +193,9 @@ func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte) (Ca
 	if err != nil {
 		return nil, err
 	}
-	defer fs.ops.release(claims...)
+	release := func() { fs.ops.release(claims...) }
 	if err := fs.ops.beforeChange(ctx, claims); err != nil {
+		release()
 		return nil, err
 	}
 	opts := SubmitOptions{Buffered: true}
@@ -204,7 +205,14 @@ func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte) (Ca
 		opts.Off = write.Off
 	}
 	call, err := fs.ops.submit(ctx, sub, op, data, opts)
-	return inOrder(call), err
+	call = inOrder(call)
+	if err == nil && len(data) > 0 {
+		// A write may wait for its chunk for longer than an unused intent is kept.
+		call.Then(func() { go release() })
+	} else {
+		release()
+	}
+	return call, err
 }
 
 // Do is like Submit, and waits for the result. It fails if the state machine refuses the operation.

@@ -94,7 +94,7 @@ func (c *writeCoalescer) add(ctx context.Context, w Write) (taken bool, err erro
 // has taken the write. first says that the write is the first to a new file.
 func (c *writeCoalescer) addLocked(w Write, first bool) bool {
 	if !c.store.HasDiskSpace(c.store.DataShard(w.Handle.File.Ino)) {
-		return false // write(2) itself must fail with ENOSPC
+		return false // a batch is Admitted, so nothing would refuse its data if no chunk takes it
 	}
 	part := contents.Part{Off: w.Off, Len: int64(len(w.Data))}
 	if b := c.batch.Load(); b != nil {

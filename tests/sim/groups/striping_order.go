@@ -139,7 +139,9 @@ func (y *striping) noteAttachments(e *effect, state index.Reader) {
 			fail("GS51: %v attaches %+v, which a collector may be deleting", e, r)
 		}
 		y.attached++
-		y.copied += count(len(e.op.data) == 0)
+		if len(e.op.data) == 0 {
+			y.copied++
+		}
 	}
 }
 
