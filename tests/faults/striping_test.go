@@ -193,3 +193,18 @@ func TestChunksAreFreed(t *testing.T) {
 	s.inMount(2, `rm large/*`)
 	s.awaitLive(dir, 0)
 }
+
+// The space of a large file comes back even if the file's history is erased before its chunks have expired.
+func TestShortLivedFileIsFreed(t *testing.T) {
+	const size = 120 << 20
+	s := startShelvesOf(t, 1, 4, false, smallDisk)
+	s.inMount(1, `mkdir brief`)
+	dir := s.path(1, "brief")
+	s.command(1, 0, "retention", "set", "--all", "forever", "--yes") // so expiry causes no collection
+	must(tryShell(`"$0" retention set "$1" --keep none --yes`, binary, dir))(t)
+	before := available(t, dir)
+	s.must(writeNoise(s.path(1, "brief", "file"), 1, size))
+	s.inMount(1, `rm brief/file`)
+	waitFor(t, "df to show the file", func() bool { return available(t, dir) < before-size/2 })
+	waitFor(t, "the space to come back", func() bool { return available(t, dir) > before-size/2 })
+}

@@ -258,6 +258,37 @@ func TestPostponedRequestIsReplayed(t *testing.T) {
 	k.want(4, fuse.OK)
 }
 
+// U19: a pause leaves no notification waiting for the page of a postponed WRITE, and begins no further one.
+func TestQuiesceEndsNotifications(t *testing.T) {
+	k := newTestKernel(t, nil)
+	unlocked := make(chan struct{})
+	k.handler.write = func(*fuse.WriteIn) { close(unlocked) }
+	var in fuse.WriteIn
+	in.InHeader = fuse.InHeader{Length: uint32(len(BytesOf(&in))), Opcode: OpWrite, Unique: 2, NodeId: 1}
+	k.quiescing.postponing.Store(true)
+	_, err := unix.Write(k.socket, BytesOf(&in))
+	must(t, err)
+	eventually(t, "the WRITE is postponed", func() bool { return k.isPostponed(in.Unique) })
+	blocked := make(chan struct{})
+	go k.lockingPages(func() error {
+		close(blocked)
+		<-unlocked
+		return nil
+	})
+	<-blocked
+	must(t, k.Quiesce(t.Context()))
+	k.want(in.Unique, fuse.OK)
+
+	sent := make(chan error)
+	go func() { sent <- k.InvalidatePages(1, 0, 0) }()
+	time.Sleep(quiesceAttempt)
+	if isReadable(k.socket) {
+		t.Error("a quiescent Conn has sent a notification")
+	}
+	must(t, k.Resume())
+	must(t, <-sent)
+}
+
 // A thread may have moved on while the kernel sends these requests, so they confirm no earlier reply (U15).
 func TestBackgroundRequests(t *testing.T) {
 	for opcode, want := range map[uint32]bool{

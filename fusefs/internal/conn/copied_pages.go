@@ -40,7 +40,7 @@ func (c *Conn) awaitCopiedPages(node uint64, from, length int64) {
 	go func() {
 		defer cancel()
 		for tasks.Sleep(ctx, quiesceAttempt) {
-			if tasks.Closed(c.done) || c.isQuiescent() {
+			if tasks.Closed(c.done) || c.isIdle() {
 				return
 			}
 		}

@@ -23,6 +23,10 @@ func (c *Conn) notify(msg []byte) error {
 // kernel updates the size first, then faults and leaves the page alone (fuse_notify_store in
 // Linux's fs/fuse/dev.c).
 func (c *Conn) ExtendSize(node uint64, size int64) error {
+	return c.lockingPages(func() error { return c.storeNothing(node, size) })
+}
+
+func (c *Conn) storeNothing(node uint64, size int64) error {
 	if !c.acquire() {
 		return unix.ENODEV
 	}
@@ -46,7 +50,7 @@ func (c *Conn) ExtendSize(node uint64, size int64) error {
 func (c *Conn) InvalidatePages(node uint64, from, length int64) error {
 	msg := invalidation(node, from)
 	binary.NativeEndian.PutUint64(msg[outHeaderSize+16:], uint64(length))
-	err := c.notify(msg[:])
+	err := c.lockingPages(func() error { return c.notify(msg[:]) })
 	if err == unix.ENOENT || err == unix.ENODEV { // the inode is not cached, or the mount is gone
 		return nil
 	}

@@ -19,12 +19,20 @@ import (
 // A Conn is quiescent when it is neither reading nor serving requests; applications see a pause.
 // Requests that arrive while it quiesces, or that are only waiting, are postponed: saved verbatim
 // and replayed by the Conn that serves the mount next.
+//
+// A quiescent Conn has no notification in progress that locks pages, and begins none. The kernel keeps a
+// page locked until its READ or WRITE is answered, and no signal ends the wait for that lock. execve(2)
+// waits for all threads, so a live upgrade would hang for ever.
 
 // quiesceState is the state for quiescing.
 type quiesceState struct {
 	postponing atomic.Bool // postpone all requests that others cannot depend on; cleared under Conn.mu
 	stopped    atomic.Bool // readers must exit; changed under Conn.mu
 	postponed  [][]byte    // raw requests; guarded by Conn.mu
+
+	// These are guarded by Conn.mu.
+	notifying int           // calls of lockingPages in progress
+	resumed   chan struct{} // closed by Resume; nil unless Quiesce has succeeded
 }
 
 // StatusPostponed is returned by a handler to postpone its request. It is not a valid errno and
@@ -48,7 +56,7 @@ func (c *Conn) Quiesce(ctx context.Context) error {
 			return err
 		}
 		for tried := time.Now(); time.Since(tried) < quiesceAttempt; {
-			if c.isQuiescent() {
+			if c.becomeQuiescent() {
 				return nil
 			}
 			wakeReaders()
@@ -61,7 +69,64 @@ func (c *Conn) Quiesce(ctx context.Context) error {
 		if err := c.startReading(); err != nil {
 			return err
 		}
+		c.unlockPages()
 		tasks.Sleep(ctx, quiesceAttempt)
+	}
+}
+
+// becomeQuiescent reports whether the Conn is quiescent. If so, lockingPages waits from now on.
+func (c *Conn) becomeQuiescent() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.isIdleLocked() || c.quiescing.notifying > 0 {
+		return false
+	}
+	if c.quiescing.resumed == nil {
+		c.quiescing.resumed = make(chan struct{})
+	}
+	return true
+}
+
+// lockingPages calls notify, which sends a notification that locks pages. If the Conn is quiescent,
+// lockingPages first waits for Resume, and fails with ENODEV if the Conn ends instead.
+func (c *Conn) lockingPages(notify func() error) error {
+	c.mu.Lock()
+	for c.quiescing.resumed != nil {
+		resumed := c.quiescing.resumed
+		c.mu.Unlock()
+		select {
+		case <-resumed:
+		case <-c.done:
+			return unix.ENODEV
+		}
+		c.mu.Lock()
+	}
+	c.quiescing.notifying++
+	c.mu.Unlock()
+	defer func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.quiescing.notifying--
+	}()
+	return notify()
+}
+
+// unlockPages serves the postponed WRITEs if a notification may be waiting for one of their pages.
+func (c *Conn) unlockPages() {
+	var writes [][]byte
+	c.mu.Lock()
+	if c.quiescing.notifying > 0 {
+		c.quiescing.postponed = slices.DeleteFunc(c.quiescing.postponed, func(request []byte) bool {
+			h, _ := parseHeader(request)
+			if h.Opcode == OpWrite {
+				writes = append(writes, request)
+			}
+			return h.Opcode == OpWrite
+		})
+	}
+	c.mu.Unlock()
+	for _, request := range writes {
+		c.replay(request)
 	}
 }
 
@@ -96,17 +161,21 @@ func wakeReaders() {
 	}
 }
 
-// isQuiescent reports whether there are no readers and no requests in flight.
-func (c *Conn) isQuiescent() bool {
+// isIdle reports whether there are no readers and no requests in flight.
+func (c *Conn) isIdle() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	return c.isIdleLocked()
+}
+
+func (c *Conn) isIdleLocked() bool {
 	return c.reading == 0 && len(c.detachedReqs) == 0 && c.async.count.Load() == 0
 }
 
 func (c *Conn) inFlight() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return len(c.detachedReqs) + int(c.async.count.Load())
+	return len(c.detachedReqs) + int(c.async.count.Load()) + c.quiescing.notifying
 }
 
 // vacate gives up the slot of a reader that has been stopped. If reading has resumed meanwhile,
@@ -161,6 +230,10 @@ func (c *Conn) Resume() error {
 	c.quiescing.postponing.Store(false)
 	requests := c.quiescing.postponed
 	c.quiescing.postponed = nil
+	if c.quiescing.resumed != nil {
+		close(c.quiescing.resumed)
+		c.quiescing.resumed = nil
+	}
 	c.mu.Unlock()
 	for _, request := range requests {
 		c.replay(request)

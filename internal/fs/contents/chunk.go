@@ -211,6 +211,16 @@ func (o PunchChunks) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, encodeSize(int64(finished))
 }
 
+// Punched returns the ranges of an encoded PunchChunks, and nil for any other operation.
+func Punched(encoded []byte) []FileRange {
+	if len(encoded) == 0 || code(encoded[0]) != codePunchChunks {
+		return nil
+	}
+	op, _ := Decode(encoded)
+	punch, _ := op.(PunchChunks)
+	return punch.Ranges
+}
+
 // ErrMissing, of kind errs.Lost, is the error of a read of chunk bytes that a shard does not have.
 var ErrMissing = errs.New(errs.Lost, "a part of the file was lost with the last replica of its group")
 

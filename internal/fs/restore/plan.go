@@ -98,6 +98,30 @@ type planner struct {
 	// spare has the names of RestoreRequest.Spare, by the path of their directory. The planner leaves
 	// them out of both trees.
 	spare map[string]map[string]bool
+	// damaged has the versions that are known to have lost ranges. The planner treats them like lost files.
+	damaged map[versionID]bool
+}
+
+// makePlan returns a planner that has made a plan for the current state of the live tree.
+func (j *job) makePlan() (*planner, error) {
+	damaged := map[versionID]bool{}
+	for {
+		p, err := j.newPlanner()
+		if err != nil {
+			return nil, err
+		}
+		p.damaged = damaged
+		if err := p.make(j.source); err != nil {
+			return nil, err
+		}
+		found, err := p.findDamaged()
+		if err != nil || len(found) == 0 {
+			return p, err
+		}
+		for _, version := range found {
+			damaged[version] = true
+		}
+	}
 }
 
 // newPlanner returns a planner for the current state of the live tree.

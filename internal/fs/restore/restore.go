@@ -198,11 +198,8 @@ func (j *job) prepare() (err error) {
 
 // attempt makes a plan and carries it out.
 func (j *job) attempt() error {
-	planner, err := j.newPlanner()
+	planner, err := j.makePlan()
 	if err != nil {
-		return err
-	}
-	if err := planner.make(j.source); err != nil {
 		return err
 	}
 	p := &planner.plan

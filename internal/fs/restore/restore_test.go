@@ -137,7 +137,6 @@ func TestRestoreInPlace(t *testing.T) {
 	}
 }
 
-// Without a time, a restore finds the moment before rm -r began.
 // A striped file is restored without a copy of its data, both in place and after its removal.
 func TestRestoreOfStripedFile(t *testing.T) {
 	const block, blocks = 8 << 10, 20
@@ -149,7 +148,8 @@ func TestRestoreOfStripedFile(t *testing.T) {
 		rand.Read(want)
 		for off := int64(0); off < block*blocks; off += block {
 			op := contents.Write{Ino: ino, Off: off}.Encode()
-			if _, err := w.Submit(t.Context(), w.DataShard(ino), op, want[off:][:block], vfs.SubmitOptions{Off: off}); err != nil {
+			_, err := w.Submit(t.Context(), w.DataShard(ino), op, want[off:][:block], vfs.SubmitOptions{Off: off})
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -177,6 +177,39 @@ func TestRestoreOfStripedFile(t *testing.T) {
 	}
 }
 
+// A version that has lost a range is refused before anything changes, and Partial restores the other files.
+func TestRestoreOfLostRange(t *testing.T) {
+	w := newWorldOn(t, vfstest.New(t, vfstest.Config{Striped: true}))
+	w.run("mkdir d; write d/f x; write d/g old")
+	ino := w.InoAt(t, "d/f")
+	home := w.DataShard(ino)
+	opened := w.MustFrom(vfstest.Other, home, contents.OpenChunk{Ino: ino, Shard: home, Size: 9}.Encode())
+	chunk := contents.Chunk{Shard: home, Opened: opened.Timestamp}
+	unwritten := contents.Attachment{ChunkRange: contents.ChunkRange{Chunk: chunk, Len: 9}, Expires: chunk.Expires()}
+	w.MustFrom(vfstest.Other, home, contents.Append{Ino: ino, Attached: unwritten}.Encode())
+	at := w.Mark()
+	if err := w.restore(0, request{Path: "d", At: at}, nil); err != nil {
+		t.Errorf("the file has not changed, but the restore fails: %v", err)
+	}
+	w.run("write d/f repaired")
+	want := w.tree("d")
+	w.run("write d/g new")
+	before := w.tree("d")
+	for _, dryRun := range []bool{true, false} {
+		err := w.restore(0, request{Path: "d", At: at, DryRun: dryRun}, nil)
+		if !errors.Is(err, contents.ErrLost) || w.tree("d") != before {
+			t.Fatalf("got %v, and the tree is %s", err, w.tree("d"))
+		}
+	}
+	if err := w.restore(0, request{Path: "d", At: at, Partial: true}, nil); err != nil || w.last.Lost != 1 {
+		t.Fatalf("a partial restore leaves out %d lost files: %v", w.last.Lost, err)
+	}
+	if got := w.tree("d"); got != want {
+		t.Errorf("\n got %s\nwant %s", got, want)
+	}
+}
+
+// Without a time, a restore finds the moment before rm -r began.
 func TestRestoreOfRemovedTree(t *testing.T) {
 	w := newWorld(t)
 	w.run(sample)

@@ -113,15 +113,16 @@ func (p *planner) readItem(it *item) error {
 		return p.mayOmitExpired(it)
 	}
 	old, err := p.load(src.Ino, src.at)
+	isLost := err == nil && (old.contents.Lost || p.damaged[versionID{src.Ino, src.at}])
 	switch {
 	case vfs.KindOf(err) == errs.NotFound:
 		return p.sourceError(it, retain.ErrNotRetained(src.at))
 	case err != nil:
 		return p.sourceError(it, err)
-	case old.contents.Lost && p.req.Partial && (!named || it == p.top && !p.isNew):
+	case isLost && p.req.Partial && (!named || it == p.top && !p.isNew):
 		it.omitted = lost
 		return nil
-	case old.contents.Lost:
+	case isLost:
 		return hint.Add(p.sourceError(it, contents.ErrLost),
 			"dfs lost lists such files; --partial restores the rest of a directory")
 	}
@@ -203,6 +204,36 @@ func (p *planner) checkReadable(it *item) error {
 		})
 	}
 	return p.c.Viewer.CheckSearch(src.Dir, src.at)
+}
+
+// A versionID identifies the contents of a file at a moment.
+type versionID struct {
+	ino ids.Ino
+	at  hlc.Timestamp
+}
+
+// findDamaged returns the versions that the plan would copy, and that have lost some ranges. The copy would
+// fail at the first such range, after it has replaced the live file's contents.
+//
+// Only a scan of a file's extents finds those ranges. So findDamaged follows the matching, and need not look
+// at the files that stay as they are.
+func (p *planner) findDamaged() (damaged []versionID, _ error) {
+	isDamaged := make([]bool, len(p.inodes))
+	err := p.each(len(p.inodes), func(i int) (err error) {
+		if it := p.inodes[i]; it.write && it.old.contents.Bytes > 0 {
+			isDamaged[i], err = p.c.Reads.HasLostRanges(p.c.Ctx, it.old.rows, it.old.ino)
+		}
+		return p.sourceError(p.inodes[i], err)
+	})
+	for i, it := range p.inodes {
+		if isDamaged[i] {
+			damaged = append(damaged, versionID{it.src.Ino, it.src.at})
+		}
+	}
+	if err == nil && len(damaged) > 0 { // the chunks of a version that has just expired are missing too
+		err = p.checkRetained()
+	}
+	return damaged, err
 }
 
 // checkRetained fails if garbage collection may have removed something that the plan has read.

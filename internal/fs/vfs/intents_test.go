@@ -54,9 +54,8 @@ func TestChangesHaveIntents(t *testing.T) {
 	_, err := fs.Submit(fs.caller(), fs.store.DataShard(f.Ino), contents.Write{Ino: f.Ino}.Encode(), []byte("x"))
 	must(t, err)
 	_, err = fs.Submit(fs.caller(), ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode(), nil)
-	if must(t, err); fs.store.Intents(ids.RootIno) != 0 {
-		t.Error("an intent was not released")
-	}
+	must(t, err)
+	eventually(t, "all intents are released", func() bool { return fs.store.Intents(ids.RootIno) == 0 })
 }
 
 // lostIntents keeps the mount's intents from the namespace, as if other mounts had revoked each at once.

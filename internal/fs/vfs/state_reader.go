@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -255,6 +256,21 @@ func (sr *StateReader) ReadFile(
 		return 0, errs.Wrap(KindOf(err), err, "read inode %d at %d", ino, off)
 	}
 	return length, nil
+}
+
+// HasLostRanges reports whether a file in r refers to bytes that were lost with the group of their chunk.
+// As after ReadFile, the caller must check that r is still retained.
+func (sr *StateReader) HasLostRanges(ctx index.Scope, r index.Reader, ino ids.Ino) (bool, error) {
+	if !contents.HasRemoteExtents(r) {
+		return false, nil
+	}
+	for off := int64(0); ; {
+		lost, next, err := sr.store.MissingRanges(ctx, r, ino, off)
+		if err != nil || len(lost) > 0 || next == 0 {
+			return len(lost) > 0, err
+		}
+		off = next
+	}
 }
 
 // CheckReadable fails unless history still has an inode at a timestamp (retain.Rules.Check). It is

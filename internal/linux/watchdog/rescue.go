@@ -52,6 +52,9 @@ func dying(pid int) bool {
 	if strings.HasPrefix(field["State"], "Z") { // the main thread is a zombie
 		return field["Threads"] != "1"
 	}
-	pending, _ := strconv.ParseUint(field["SigPnd"], 16, 64)
-	return pending&(1<<(unix.SIGKILL-1)) != 0
+	// The main thread takes its own SIGKILL a while before it becomes a zombie. The signal that kill(2)
+	// has sent to the whole process stays pending.
+	own, _ := strconv.ParseUint(field["SigPnd"], 16, 64)
+	shared, _ := strconv.ParseUint(field["ShdPnd"], 16, 64)
+	return (own|shared)&(1<<(unix.SIGKILL-1)) != 0
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/fs/contents"
 	"dfs/internal/host/config"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -38,14 +39,47 @@ type gcRoots struct {
 	stamp    uint64        // of the node's copy of the rules, if the run uses it
 	drops    uint64        // see worker.drops
 
-	streamTrim hlc.Timestamp // see worker.streamTrim
+	garbageAt hlc.Timestamp // see worker.garbageAt
 }
 
 // noteStreamTrim makes a run due if an operation has trimmed a stream, or has imported one that was.
 func (w *worker) noteStreamTrim(sub ids.Subgroup, _ ids.NodeID, at hlc.Timestamp, op []byte) {
 	inner, _, ok := group.Unwrap(op)
 	if (!ok || streams.Shrinks(inner)) && sub != ids.Namespace && streams.HasGarbage(w.Index, sub) {
-		w.streamTrim.Store(int64(at))
+		w.noteGarbage(at)
+	}
+}
+
+// noteGarbage makes a run due that covers the operation at a timestamp.
+func (w *worker) noteGarbage(at hlc.Timestamp) {
+	for {
+		old := w.garbageAt.Load()
+		if old >= int64(at) || w.garbageAt.CompareAndSwap(old, int64(at)) {
+			return
+		}
+	}
+}
+
+// notePunch records the files that have given up ranges of chunks, for checkPunched.
+func (w *worker) notePunch(sub ids.Subgroup, _ ids.NodeID, at hlc.Timestamp, op []byte) {
+	if inner, _, ok := group.Unwrap(op); ok && sub != ids.Namespace {
+		for _, r := range contents.Punched(inner) {
+			w.punched.Store(r.Ino, at)
+		}
+	}
+}
+
+// checkPunched makes a run due if a file has given up a range of a chunk after its history was erased.
+//
+// Suppose that a large file is written and removed at once, in a directory that keeps no history. The run
+// that follows the erasure finds the file's chunks in use, because they have not expired yet. Nothing else
+// would call for another run, so the disks could stay full for a day.
+func (w *worker) checkPunched(names index.Reader) {
+	for key := range w.punched.Range {
+		at, _ := w.punched.LoadAndDelete(key)
+		if retain.HorizonOf(names, key.(ids.Ino)) == retain.Erased {
+			w.noteGarbage(at.(hlc.Timestamp))
+		}
 	}
 }
 
@@ -85,7 +119,7 @@ func (t *Tasks) LastGC() *control.GC { return t.lastGC.Load() }
 
 // roots returns what a run would have to preserve. copied is nil if the replica has the namespace.
 func (w *worker) roots(ctx context.Context) (current gcRoots, copied index.Reader) {
-	current = gcRoots{drops: w.drops.Load(), streamTrim: hlc.Timestamp(w.streamTrim.Load())}
+	current = gcRoots{drops: w.drops.Load()}
 	names := w.Engine.Applied(ids.Namespace)
 	if !w.State(ids.Namespace).Readable() {
 		rules := w.settledRules(ctx)
@@ -93,6 +127,8 @@ func (w *worker) roots(ctx context.Context) (current gcRoots, copied index.Reade
 		copied = rules
 		current.stamp = rules.stamp
 	}
+	w.checkPunched(names)
+	current.garbageAt = hlc.Timestamp(w.garbageAt.Load())
 	_, current.retained = retain.Retained(names)
 	current.pins = retain.ExpiredPins(names)
 	current.trims = retain.GetBudget(names).Trims
@@ -181,7 +217,7 @@ func (w *worker) runGC(ctx context.Context) {
 			free:       max(disk.Available, w.Disk().Available),
 			captured:   captured,
 			overhead:   overhead,
-			unfinished: s.Unfinished || err != nil || s.Durable < current.streamTrim,
+			unfinished: s.Unfinished || err != nil || s.Durable < current.garbageAt,
 		}
 		last.thorough = s.Thorough && last.unfinished
 	}

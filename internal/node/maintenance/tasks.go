@@ -102,7 +102,8 @@ type worker struct {
 	activity     activity
 	reconfigured atomic.Bool   // budgets changed since the last census
 	drops        atomic.Uint64 // number of applied operations that delete a shard
-	streamTrim   atomic.Int64  // timestamp of the last operation that left garbage of a stream
+	garbageAt    atomic.Int64  // timestamp of the last operation that left garbage whatever is retained
+	punched      sync.Map      // from ids.Ino to the timestamp of its last PunchChunks; see checkPunched
 	background   sync.WaitGroup
 	settled      rules // see settledRules; owned by runGC
 }
@@ -115,6 +116,7 @@ func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 	r.Engine.OnApply(w.applyHook(enforcements))
 	r.Engine.OnApply(w.activity.onApply)
 	r.Engine.OnApply(w.noteStreamTrim)
+	r.Engine.OnApply(w.notePunch)
 	r.Engine.OnApply(w.noteDefragment)
 	w.eraser.staging = r.Engine
 	t.erasers.Store(r.ID, &w.eraser)
