@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/stripe"
@@ -99,10 +101,12 @@ func TestMountListsLostRanges(t *testing.T) {
 		m.startBackup(settings)
 		m.sync(false)
 	})
-	f, err := os.Open(filepath.Join(mountBackup(t, m.store, 0), name))
+	// os.Open would poll the file, and the Go runtime cannot serve that request while it waits in epoll_ctl.
+	fd, err := unix.Open(filepath.Join(mountBackup(t, m.store, 0), name), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
+	f := os.NewFile(uintptr(fd), name)
 	defer f.Close()
 	want := []mountcall.Range{{Off: 104, Len: 6}}
 	if got, err := mountcall.LostRanges(f); err != nil || !slices.Equal(got, want) {

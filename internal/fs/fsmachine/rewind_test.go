@@ -194,3 +194,17 @@ func TestRewoundNamespace(t *testing.T) {
 		t.Errorf("the gap is %+v, want from %d to %d", gap, last, w.now)
 	}
 }
+
+// The namespace refers to no data, although its table of erasures has the letter of a data shard's extents.
+func TestNamespaceHasNoReferences(t *testing.T) {
+	w := newWorld(t)
+	w.apply(ids.Namespace, namespace.Init{}, "")
+	w.apply(ids.Namespace, retain.ReportErasure{Node: 1, Nodes: []ids.NodeID{1}}, "")
+	err := w.References(w.x, w.x.At(ids.Namespace, hlc.Latest), ids.Namespace, func(ref statemachine.DataRef) error {
+		t.Errorf("the namespace refers to %+v", ref)
+		return nil
+	})
+	if err != nil {
+		t.Error(err)
+	}
+}
