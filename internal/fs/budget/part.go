@@ -19,7 +19,7 @@ type Survey struct {
 	// Where the previous part ended; zero at first.
 	Done int     // number of finished shards
 	Key  []byte  // in the history of the next one
-	File ids.Ino // among the chunks of that shard, which come after its history
+	File ids.Ino `cbor:",omitempty"` // among the chunks of that shard, which come after its history
 }
 
 // A Part is some of the history in data shards. Nodes send it to each other.
