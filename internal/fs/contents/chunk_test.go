@@ -348,6 +348,27 @@ func TestFreedByCoversAbandonedBytes(t *testing.T) {
 	}
 }
 
+// FreedBy does not wait for bytes that a later write attaches, even if another write then replaces them.
+func TestFreedByIgnoresLaterWrites(t *testing.T) {
+	h := newHarness(t)
+	chunk := h.open(2, 4, 0)
+	opened := h.now
+	h.must(Append{Ino: 2, Attached: h.store(2, chunk, 0, "ab")}, nil)
+	h.must(Write{Ino: 2}, []byte("AB"))
+	h.now += hlc.Timestamp(ChunkTerm)
+	tail := []FileRange{{2, ChunkRange{chunk, 2, 2}}}
+	h.must(PunchChunks{tail}, nil)
+	h.must(ForgetRanges{tail}, nil)
+	want := h.now
+	if at, ok := FreedBy(h.x, shard, 2, opened); !ok || at != want {
+		t.Errorf("before the replaced bytes are freed, the result is %d, %v; want %d", at, ok, want)
+	}
+	h.collect()
+	if at, ok := FreedBy(h.x, shard, 2, opened); !ok || at != want {
+		t.Errorf("after the replaced bytes are freed, the result is %d, %v; want %d", at, ok, want)
+	}
+}
+
 // A client of the first release decodes a remote extent as an ordinary one.
 func TestRowForFirstFormat(t *testing.T) {
 	remote := Extent{Ino: 2, FileOff: 3, Len: 4, Off: 5, Origin: Origin{2, 6, 7}, Chunk: someRange.Chunk}

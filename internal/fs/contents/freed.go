@@ -28,9 +28,9 @@ func FreedBy(x *index.Index, sub ids.Subgroup, ino ids.Ino, at hlc.Timestamp) (_
 	}
 	// A range that was never attached counts too. A writer that has given up on a chunk has stored
 	// the same data again elsewhere.
-	var ranges []FileRange
-	Unattached(x.At(sub, at), ino, ino+1, func(r FileRange) bool {
-		ranges = append(ranges, r)
+	var ranges []unattached
+	x.At(sub, at).Scan(FirstUnattachedKey(ino), FirstUnattachedKey(ino+1), func(k, v []byte) bool {
+		ranges = append(ranges, mustUnattached(k, v))
 		return true
 	})
 	// The record of a range also ends when the range becomes part of a longer one, or when a write
@@ -48,12 +48,13 @@ func FreedBy(x *index.Index, sub ids.Subgroup, ino ids.Ino, at hlc.Timestamp) (_
 	return 0, false
 }
 
-// overlappingKeys returns the keys of the unattached ranges that overlap want.
-func overlappingKeys(r index.Reader, want FileRange) (keys [][]byte) {
+// overlappingKeys returns the keys of the unattached ranges that overlap want, which is from an earlier state.
+// If want had never been attached, a detached range within it has the bytes of a later write, and is left out.
+func overlappingKeys(r index.Reader, want unattached) (keys [][]byte) {
 	opened := want.Chunk.Opened
 	r.Scan(unattachedKey(want.Ino, opened, want.Off+1), unattachedKey(want.Ino, opened+1, 0), func(k, v []byte) bool {
 		u := mustUnattached(k, v)
-		if u.Off < want.End() {
+		if u.Off < want.End() && u.detached == want.detached {
 			keys = append(keys, u.key())
 		}
 		return u.End() < want.End()
