@@ -90,9 +90,6 @@ func ChunkExtents(r index.Reader, first, end ids.Ino, fn func(e Extent, current 
 	r.Scan(FirstChunkKey(first), FirstChunkKey(end), func(k, v []byte) bool { return fn(mustExtent(k, v), true) })
 }
 
-// HasRemoteExtents reports whether any file of a shard has a remote extent.
-func HasRemoteExtents(r index.Reader) bool { return loadCounters(r).remote > 0 }
-
 // RemoteRanges calls fn for the ranges of chunks that the extents of a file refer to, including the extents
 // that await Prune, until fn returns false.
 func RemoteRanges(r index.Reader, ino ids.Ino, fn func(ChunkRange) bool) {

@@ -177,16 +177,21 @@ func TestRestoreOfStripedFile(t *testing.T) {
 	}
 }
 
-// A version that has lost a range is refused before anything changes, and Partial restores the other files.
-func TestRestoreOfLostRange(t *testing.T) {
-	w := newWorldOn(t, vfstest.New(t, vfstest.Config{Striped: true}))
-	w.run("mkdir d; write d/f x; write d/g old")
-	ino := w.InoAt(t, "d/f")
+// appendLostRange extends a file by a range that its chunk does not have.
+func (w *world) appendLostRange(name string) {
+	ino := w.InoAt(w.t, name)
 	home := w.DataShard(ino)
 	opened := w.MustFrom(vfstest.Other, home, contents.OpenChunk{Ino: ino, Shard: home, Size: 9}.Encode())
 	chunk := contents.Chunk{Shard: home, Opened: opened.Timestamp}
 	unwritten := contents.Attachment{ChunkRange: contents.ChunkRange{Chunk: chunk, Len: 9}, Expires: chunk.Expires()}
 	w.MustFrom(vfstest.Other, home, contents.Append{Ino: ino, Attached: unwritten}.Encode())
+}
+
+// A version that has lost a range is refused before anything changes, and Partial restores the other files.
+func TestRestoreOfLostRange(t *testing.T) {
+	w := newWorldOn(t, vfstest.New(t, vfstest.Config{Striped: true}))
+	w.run("mkdir d; write d/f x; write d/g old")
+	w.appendLostRange("d/f")
 	at := w.Mark()
 	if err := w.restore(0, request{Path: "d", At: at}, nil); err != nil {
 		t.Errorf("the file has not changed, but the restore fails: %v", err)
@@ -206,6 +211,21 @@ func TestRestoreOfLostRange(t *testing.T) {
 	}
 	if got := w.tree("d"); got != want {
 		t.Errorf("\n got %s\nwant %s", got, want)
+	}
+}
+
+// A trim of any file lets garbage collection discard the old counters of all shards.
+func TestRestoreOfLostRangeAfterTrim(t *testing.T) {
+	w := newWorldOn(t, vfstest.New(t, vfstest.Config{Striped: true}))
+	w.run("mkdir d; write d/f x; write other x")
+	w.appendLostRange("d/f")
+	at := w.Mark()
+	w.run("write d/f repaired")
+	w.Trim("other", w.Mark())
+	w.GC()
+	err := w.restore(0, request{Path: "d", At: at}, nil)
+	if !errors.Is(err, contents.ErrLost) || w.kernel.Bypasses.Load() > 0 {
+		t.Errorf("got %v after %d operations", err, w.kernel.Bypasses.Load())
 	}
 }
 

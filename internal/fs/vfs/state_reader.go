@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/fs/contents"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -261,9 +260,6 @@ func (sr *StateReader) ReadFile(
 // HasLostRanges reports whether a file in r refers to bytes that were lost with the group of their chunk.
 // As after ReadFile, the caller must check that r is still retained.
 func (sr *StateReader) HasLostRanges(ctx index.Scope, r index.Reader, ino ids.Ino) (bool, error) {
-	if !contents.HasRemoteExtents(r) {
-		return false, nil
-	}
 	for off := int64(0); ; {
 		lost, next, err := sr.store.MissingRanges(ctx, r, ino, off)
 		if err != nil || len(lost) > 0 || next == 0 {
