@@ -43,6 +43,7 @@ func (alone) PrepareClone(context.Context, index.Reader, contents.Clone, content
 
 func (alone) Publish()                                                   {}
 func (alone) HasDiskSpace(ids.Subgroup) bool                             { return true }
+func (alone) HasRoomForChunks() bool                                     { return false }
 func (alone) NamespaceShards() []ids.Subgroup                            { return nil }
 func (alone) PreferredShards() []ids.Subgroup                            { return nil }
 func (alone) Sync(context.Context, ...ids.Subgroup) error                { return nil }

@@ -155,6 +155,9 @@ func (s *Store) SyncThen(fn func(error), subs ...ids.Subgroup) bool {
 	return s.leases.IsDrained() && s.writer.IsDrained() && s.Router.SyncThen(fn, subs...)
 }
 
+// HasRoomForChunks implements vfs.Writer.
+func (s *Store) HasRoomForChunks() bool { return s.writer.HasRoom() }
+
 // delay returns how long the history throttle delays an operation, unless released is closed first.
 func (s *Store) delay(sub ids.Subgroup, op, data []byte) (d time.Duration, released <-chan struct{}) {
 	engaged, released := s.Throttled(sub)

@@ -165,7 +165,8 @@ func (p *planner) checkAccepted(it *item) error {
 	if namespace.Refused(p.now, &namespace.Inode{UID: want.uid, Quota: want.quota}) {
 		return hint.Add(errs.New(errs.OverQuota, "the history budget is exceeded"), "see dfs retention")
 	}
-	if !store.HasDiskSpace(ids.Namespace) || it.write && !store.HasDiskSpace(store.DataShard(it.old.ino)) {
+	dataFits := !it.write || store.HasDiskSpace(store.DataShard(it.old.ino)) || store.HasRoomForChunks()
+	if !store.HasDiskSpace(ids.Namespace) || !dataFits {
 		return hint.Add(errs.New(errs.NoSpace, "a disk of the cluster is full"), "see dfs status")
 	}
 	return nil

@@ -229,6 +229,24 @@ func TestRestoreOfLostRangeAfterTrim(t *testing.T) {
 	}
 }
 
+// Like write(2), a restore needs room in the file's home group, or in a group that takes chunks.
+func TestRestoreWithFullHomeGroup(t *testing.T) {
+	w := newWorldOn(t, vfstest.New(t, vfstest.Config{Remote: true, Striped: true}))
+	first := w.run("write f first")
+	second := w.run("write f second")
+	ino := w.InoAt(t, "f")
+	w.FillDiskOf(w.DataShard(ino))
+	if err := w.restore(0, request{Path: "f", At: first}, nil); err != nil || w.Text(ino) != "first" {
+		t.Fatalf("got %v, and the file has %q", err, w.Text(ino))
+	}
+	for _, sub := range vfs.DataShards(w) {
+		w.FillDiskOf(sub)
+	}
+	if err := w.restore(0, request{Path: "f", At: second}, nil); vfs.KindOf(err) != errs.NoSpace {
+		t.Errorf("all data groups are full, but got %v", err)
+	}
+}
+
 // Without a time, a restore finds the moment before rm -r began.
 func TestRestoreOfRemovedTree(t *testing.T) {
 	w := newWorld(t)

@@ -113,8 +113,7 @@ func (w *Writer) planLocked(next *write, encoded []byte, length int, buffered bo
 	if s.run < geometry.Large && homeIsRoomy && !full {
 		return false
 	}
-	accepted := slices.ContainsFunc(roomy, func(subs []ids.Subgroup) bool { return w.accepts(subs[0]) })
-	if s.used < s.refusedUntil || !accepted {
+	if s.used < s.refusedUntil || !w.anyAccepts(roomy) {
 		return false
 	}
 	next.stream = s
@@ -133,6 +132,16 @@ func targetOf(encoded []byte) (_ ids.Ino, _ ids.Quota, ok bool) {
 		return op.Ino, op.Quota, true
 	}
 	return 0, 0, false
+}
+
+// HasRoom reports whether some group can take the data of a write whose home shard is full. It does not block.
+func (w *Writer) HasRoom() bool {
+	return w.router.Format() >= dataformat.Striping && w.anyAccepts(w.cfg.Roomy())
+}
+
+// anyAccepts is accepts for any of some groups, each of which is given by its shards.
+func (w *Writer) anyAccepts(groups [][]ids.Subgroup) bool {
+	return slices.ContainsFunc(groups, func(subs []ids.Subgroup) bool { return w.accepts(subs[0]) })
 }
 
 // accepts reports whether the group of a shard is likely to store data at once.

@@ -117,6 +117,8 @@ type Writer interface {
 	// HasDiskSpace reports whether the group of a subgroup has disk space for new data. If not, a
 	// write may still succeed, because its data can go to a chunk in another group.
 	HasDiskSpace(sub ids.Subgroup) bool
+	// HasRoomForChunks reports whether some group can take the data of a write whose own group is full.
+	HasRoomForChunks() bool
 	// NamespaceShards is like PreferredShards for single small files. It returns the data shards of
 	// the namespace's group, or nil if that group should get no more than its share of files.
 	NamespaceShards() []ids.Subgroup

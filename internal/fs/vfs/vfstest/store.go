@@ -83,7 +83,7 @@ type Store struct {
 	other    *lease.Holder // of Other
 	intents  intentCounter
 	delivery delivery
-	diskFull atomic.Bool
+	diskFull sync.Map // has the ids.NodeID of each node whose disk is full
 	logs     sync.Map // *versionlog.Log by ids.Group
 
 	leaseClock   stopwatch // of the lease.Holder of Self
@@ -148,8 +148,9 @@ func (s *Store) startCluster() {
 	s.gatewayClock.start()
 	s.cluster = routertest.New(s.t, routertest.Config{
 		App: machine{store: s}, Shards: s.cfg.Shards, Groups: int(s.groupOf(ids.Subgroup(s.cfg.Shards))),
-		Node: s.nodeOf, Disk: s.disk, Router: router.Config{Query: s.query},
+		Node: s.nodeOf, Router: router.Config{Query: s.query},
 		AdjustEngine: func(cfg *shards.Config) {
+			cfg.Disk = func() shards.Disk { return s.disk(cfg.Self.Node) }
 			cfg.HoldDelivery = s.delivery.holds
 			if !s.cfg.SyncOnRequest {
 				cfg.SyncAfter = 0 // the default
@@ -220,15 +221,20 @@ func (s *Store) LogSyncs() (syncs uint64) {
 
 // FillDisk makes all disks full, and returns once the Store knows.
 func (s *Store) FillDisk() {
-	s.diskFull.Store(true)
-	s.stepEngines()
 	for sub := range s.subgroups() {
-		s.await("the disk is full", func() bool { return !s.HasDiskSpace(sub) })
+		s.FillDiskOf(sub)
 	}
 }
 
-func (s *Store) disk() shards.Disk {
-	if s.diskFull.Load() {
+// FillDiskOf is FillDisk for the node that has a subgroup.
+func (s *Store) FillDiskOf(sub ids.Subgroup) {
+	s.diskFull.Store(s.nodeOf(s.groupOf(sub)), true)
+	s.stepEngines()
+	s.await("the disk is full", func() bool { return !s.HasDiskSpace(sub) })
+}
+
+func (s *Store) disk(node ids.NodeID) shards.Disk {
+	if _, isFull := s.diskFull.Load(node); isFull {
 		return shards.Disk{Total: capacity.Unlimited.Total}
 	}
 	return capacity.Unlimited
