@@ -93,9 +93,7 @@ func (p *planner) addDatabases(dir *entry, names ...string) error {
 
 // findBinaries sets p.binaries.
 func (p *planner) findBinaries() error {
-	changed := slices.DeleteFunc(slices.Clone(p.entries), func(e *entry) bool {
-		return e.Type() != namespace.Regular || !e.surplus() && (e.item == nil || !e.item.write)
-	})
+	changed := p.losingContents()
 	binary := make([]bool, len(changed))
 	err := p.each(len(changed), func(i int) error {
 		head, err := p.readHead(changed[i].inodeState)

@@ -2,6 +2,7 @@ package restore
 
 import (
 	"path"
+	"slices"
 
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/vfs"
@@ -87,6 +88,25 @@ func (p *planner) addEntry(e *entry) error {
 	p.live[e.ino] = append(p.live[e.ino], e)
 	p.lostNow = p.lostNow || e.contents.Lost
 	return nil
+}
+
+// losingContents returns the live files that the plan removes or overwrites.
+func (p *plan) losingContents() []*entry {
+	return slices.DeleteFunc(slices.Clone(p.entries), func(e *entry) bool {
+		return e.Type() != namespace.Regular || !e.surplus() && (e.item == nil || !e.item.write)
+	})
+}
+
+// findDamagedNow sets p.lostNow if the plan removes or overwrites a file with lost ranges, which an undo cannot copy.
+func (p *planner) findDamagedNow() error {
+	files := p.losingContents()
+	isDamaged := make([]bool, len(files))
+	err := p.each(len(files), func(i int) (err error) {
+		isDamaged[i], err = p.c.Reads.HasLostRanges(p.c.Ctx, files[i].rows, files[i].ino)
+		return pathError(files[i].path, err)
+	})
+	p.lostNow = p.lostNow || slices.Contains(isDamaged, true)
+	return err
 }
 
 // moveTo gives an entry a name in a directory.

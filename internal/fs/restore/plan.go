@@ -84,7 +84,7 @@ type plan struct {
 	bytes   int64 // of the contents to copy
 	reduced int   // inodes that do not get all of their old attributes
 	split   int   // inodes that are copies where there was a hard link
-	lostNow bool  // the live tree has a lost file
+	lostNow bool  // the live tree has a lost file, or the plan discards a file with lost ranges
 }
 
 // A planner makes a plan.
@@ -115,8 +115,11 @@ func (j *job) makePlan() (*planner, error) {
 			return nil, err
 		}
 		found, err := p.findDamaged()
-		if err != nil || len(found) == 0 {
-			return p, err
+		if err != nil {
+			return nil, err
+		}
+		if len(found) == 0 {
+			return p, p.findDamagedNow()
 		}
 		for _, version := range found {
 			damaged[version] = true

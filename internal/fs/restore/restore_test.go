@@ -247,6 +247,27 @@ func TestRestoreWithFullHomeGroup(t *testing.T) {
 	}
 }
 
+// The undo of a restore must be Partial if the restore has overwritten or removed a file with a lost range.
+func TestRestoreOverLostRange(t *testing.T) {
+	for _, c := range []struct{ path, damaged string }{{"d", "d/old"}, {"d", "d/new"}, {"d/new", "d/new"}, {"d", ""}} {
+		w := newWorldOn(t, vfstest.New(t, vfstest.Config{Striped: true}))
+		at := w.run("mkdir d; write d/old x; write d/other x")
+		w.run("write d/new x; write d/other y")
+		if c.damaged != "" {
+			w.appendLostRange(c.damaged)
+		}
+		err := w.restore(0, request{Path: c.path, At: at, Remove: true}, nil)
+		if err != nil || w.last.LostNow != (c.damaged != "") {
+			t.Errorf("%+v: LostNow is %t, %v", c, w.last.LostNow, err)
+			continue
+		}
+		undo := request{Path: "d", At: w.last.Before, Partial: w.last.LostNow}
+		if err := w.restore(0, undo, nil); err != nil {
+			t.Errorf("%+v: the undo fails: %v", c, err)
+		}
+	}
+}
+
 // Without a time, a restore finds the moment before rm -r began.
 func TestRestoreOfRemovedTree(t *testing.T) {
 	w := newWorld(t)
