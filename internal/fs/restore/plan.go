@@ -124,6 +124,7 @@ func (j *job) makePlan() (*planner, error) {
 		for _, version := range found {
 			damaged[version] = true
 		}
+		j.c.Release()
 	}
 }
 
