@@ -37,7 +37,7 @@ func (im *Image) settleChunks() error {
 	}
 	shardsOf := map[ids.Ino][]ids.Subgroup{}
 	for sub := range im.shards() {
-		for ino := range contents.ChunkOwners(im.x.At(sub, hlc.Latest)) {
+		for ino := range contents.ChunkOwners(im.x.At(sub, hlc.Latest), 0) {
 			shardsOf[ino] = append(shardsOf[ino], sub)
 		}
 	}

@@ -1,6 +1,7 @@
 package budget
 
 import (
+	"context"
 	"maps"
 	"slices"
 
@@ -45,16 +46,17 @@ func (c *scanner) countFragments(store Store, subs []ids.Subgroup) map[ids.Quota
 // scanChunks measures the fragments in the chunks of a shard. Only that shard can: the home shard does
 // not know the blocks, and one remote extent may stand for any number of extents of its chunk.
 //
-// scanChunks starts at the file first, and returns the file at which to continue once it has spent room,
-// or 0 at the end.
-func (c *scanner) scanChunks(store Store, sub ids.Subgroup, first ids.Ino, room *int) (next ids.Ino) {
+// scanChunks starts at the file first, and spends room on each file. Once the room is spent or ctx has ended,
+// scanChunks returns the file at which to continue. It returns 0 at the end.
+func (c *scanner) scanChunks(ctx context.Context, store Store, sub ids.Subgroup, first ids.Ino, room *int) ids.Ino {
 	r := c.x.At(sub, c.x.Newest(sub))
-	for ino := range contents.ChunkOwners(r) {
-		if ino < first || retain.HorizonOf(c.rules, ino) == (retain.Horizon{}) {
-			continue
-		}
-		if *room <= 0 {
+	for ino := range contents.ChunkOwners(r, first) {
+		if *room <= 0 || ctx.Err() != nil {
 			return ino
+		}
+		*room--
+		if retain.HorizonOf(c.rules, ino) == (retain.Horizon{}) {
+			continue
 		}
 		var extents, bytes int64
 		contents.ChunkExtents(r, ino, ino+1, func(e contents.Extent, _ bool) bool {
@@ -71,7 +73,6 @@ func (c *scanner) scanChunks(store Store, sub ids.Subgroup, first ids.Ino, room 
 			return true
 		})
 		c.inode(ino).Fragments += estimateFragments(store, pieces)
-		*room--
 	}
 	return 0
 }

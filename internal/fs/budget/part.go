@@ -46,7 +46,7 @@ type InodePart struct {
 func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader, store Store) (Part, error) {
 	c := newScanner(x, names, s.Cutoff)
 	room := s.Limit
-	for s.Done < len(s.Shards) && room > 0 {
+	for s.Done < len(s.Shards) && room > 0 && ctx.Err() == nil {
 		sub := s.Shards[s.Done]
 		if s.File == 0 {
 			s.Key = c.scanShard(ctx, sub, s.Key, &room)
@@ -54,7 +54,7 @@ func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader,
 		if s.Key != nil {
 			break
 		}
-		s.File = c.scanChunks(store, sub, s.File, &room)
+		s.File = c.scanChunks(ctx, store, sub, s.File, &room)
 		if s.File == 0 {
 			s.Done++
 		}

@@ -241,11 +241,11 @@ func ChunkRanges(r index.Reader, sub ids.Subgroup, first, end ids.Ino, fn func(F
 	})
 }
 
-// ChunkOwners yields the files that have chunks in a state of a shard, in ascending order.
-func ChunkOwners(r index.Reader) iter.Seq[ids.Ino] {
+// ChunkOwners yields the files that have chunks in a state of a shard, in ascending order from first on.
+func ChunkOwners(r index.Reader, first ids.Ino) iter.Seq[ids.Ino] {
 	return func(yield func(ids.Ino) bool) {
 		_, end := tableRange(tableChunk)
-		for ino, found := ids.Ino(0), true; found; ino++ {
+		for ino, found := first, true; found; ino++ {
 			found = false
 			r.Scan(FirstChunkKey(ino), end, func(k, _ []byte) bool {
 				ino = Owner(k)

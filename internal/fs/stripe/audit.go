@@ -133,7 +133,7 @@ func (c Collector) Audit(ctx context.Context, subs ...ids.Subgroup) (deleted int
 	shardsOf := map[ids.Ino][]ids.Subgroup{}
 	err := index.Read(ctx, func(ctx index.Scope) error {
 		for _, sub := range subs {
-			for ino := range contents.ChunkOwners(c.Router.At(ctx, sub, hlc.Latest)) {
+			for ino := range contents.ChunkOwners(c.Router.At(ctx, sub, hlc.Latest), 0) {
 				shardsOf[ino] = append(shardsOf[ino], sub)
 			}
 		}
