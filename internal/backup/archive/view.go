@@ -141,8 +141,8 @@ func (v *View) CheckChain(at hlc.Timestamp) error {
 	return hint.Add(err, "mount the backup with --at %v", at)
 }
 
-// missingPerCall is about the number of ranges that one call of MissingRanges returns.
-const missingPerCall = 1024
+// missingPieces is about the number of extents and holes that one call of MissingRanges examines.
+const missingPieces = 1024
 
 // MissingRanges returns ranges of a file whose bytes the cluster itself had lost at a moment, with the group of their
 // chunk. It begins at offset off. next is the offset at which to continue, or 0 at the end of the file.
@@ -153,16 +153,21 @@ func (v *View) MissingRanges(ino ids.Ino, at hlc.Timestamp, off int64) (missing 
 	if err != nil {
 		return nil, 0, err
 	}
+	left := missingPieces
 	addIfMissing := func(p contents.Piece) {
+		left--
 		if p.Hole {
 			missing = append(missing, contents.Part{Off: p.FileOff, Len: p.Len})
 		}
 	}
 	contents.Map(f.shard, ino, off, contents.MaxSize, func(p contents.Piece) bool {
-		if len(missing) >= missingPerCall {
+		switch {
+		case left <= 0:
 			next = p.FileOff
-		} else if p.IsRemote() {
+		case p.IsRemote():
 			v.im.eachLocalPiece(f, p, addIfMissing)
+		default:
+			left--
 		}
 		return next == 0
 	})
