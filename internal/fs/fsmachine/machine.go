@@ -50,7 +50,7 @@ func (Machine) Validate(f dataformat.Format, sub ids.Subgroup, op []byte) error 
 func (Machine) References(
 	x *index.Index, names index.Reader, sub ids.Subgroup, fn func(statemachine.DataRef) error,
 ) error {
-	if sub == ids.Namespace { // its tables have the same letters as those of a data shard
+	if sub == ids.Namespace { // its keys have the same prefixes as extents and streams, but refer to no data
 		return nil
 	}
 	err := streams.References(x, sub, func(ref streams.DataRef) error { return fn(statemachine.DataRef(ref)) })

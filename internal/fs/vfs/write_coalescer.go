@@ -93,8 +93,10 @@ func (c *writeCoalescer) add(ctx context.Context, w Write) (taken bool, err erro
 // addLocked adds a write to the batch, or starts a batch if there is none. It reports whether it
 // has taken the write. first says that the write is the first to a new file.
 func (c *writeCoalescer) addLocked(w Write, first bool) bool {
+	// A batch skips the check for disk space (SubmitOptions.Admitted). So a write for a full group must go
+	// alone. The Store then sends its data to another group, or fails write(2) with ENOSPC.
 	if !c.store.HasDiskSpace(c.store.DataShard(w.Handle.File.Ino)) {
-		return false // a batch is Admitted, so nothing would refuse its data if no chunk takes it
+		return false
 	}
 	part := contents.Part{Off: w.Off, Len: int64(len(w.Data))}
 	if b := c.batch.Load(); b != nil {

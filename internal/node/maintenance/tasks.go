@@ -102,7 +102,7 @@ type worker struct {
 	activity     activity
 	reconfigured atomic.Bool   // budgets changed since the last census
 	drops        atomic.Uint64 // number of applied operations that delete a shard
-	garbageAt    atomic.Int64  // timestamp of the last operation that left garbage whatever is retained
+	garbageAt    atomic.Int64  // timestamp of the last operation whose garbage needs no history to expire
 	punched      sync.Map      // from ids.Ino to the timestamp of its last PunchChunks; see checkPunched
 	background   sync.WaitGroup
 	settled      rules // see settledRules; owned by runGC
