@@ -486,7 +486,16 @@ func eachRow(replica *group.Replica, rows index.Reader, q *request, fn func(grou
 // positions differ between replicas. So one replica must read both the row and the data. Concurrent
 // large queries for a remote group are spread over its replicas (RT15).
 func (r *Router) Query(ctx context.Context, state index.Reader, request, p []byte) (int, error) {
-	v := state.(*reader)
+	return r.query(ctx, state.(*reader), request, p, (*helper).query)
+}
+
+// QueryImmutable is Query for a request that has the same result in all states of a subgroup in which the
+// request succeeds. It reads the newest state that a replica has, so a helper needs no barriers to serve it.
+func (r *Router) QueryImmutable(ctx index.Scope, sub ids.Subgroup, request, p []byte) (int, error) {
+	return r.query(ctx, r.At(ctx, sub, hlc.Latest).(*reader), request, p, (*helper).queryImmutable)
+}
+
+func (r *Router) query(ctx context.Context, v *reader, request, p []byte, atHelper helperQuery) (int, error) {
 	if v.acquire() {
 		n, err := r.cfg.Query(v.rows, r.dataReader(ctx, v.replica), request, p)
 		if errs.KindOf(err) == errs.Corrupt {
@@ -502,7 +511,7 @@ func (r *Router) Query(ctx context.Context, state index.Reader, request, p []byt
 	if len(p) > shards.MaxData {
 		return 0, errs.New(errs.TooLarge, "query for %d bytes", len(p))
 	}
-	response, err := r.askAnyReplica(ctx, v.query(request, len(p)))
+	response, err := r.askAnyReplica(ctx, v.query(request, len(p)), atHelper)
 	if err != nil {
 		return 0, err
 	}

@@ -37,9 +37,12 @@ type helper struct {
 	retryAt   time.Duration // when to open a session
 }
 
+// A helperQuery is a method by which a helper serves a verbQuery.
+type helperQuery func(*helper, context.Context, request) (*response, error)
+
 // askAnyReplica is ask for a verbQuery. If the query is large, and the gateway has more such
 // queries in flight than a helper, the helper serves it.
-func (r *Router) askAnyReplica(ctx context.Context, q request) (*response, error) {
+func (r *Router) askAnyReplica(ctx context.Context, q request, atHelper helperQuery) (*response, error) {
 	if q.limit < r.cfg.SpreadBytes {
 		return r.ask(ctx, q, false)
 	}
@@ -58,7 +61,7 @@ func (r *Router) askAnyReplica(ctx context.Context, q request) (*response, error
 		*inFlight--
 	}()
 	if h != nil {
-		if p, err := h.query(ctx, q); err == nil {
+		if p, err := atHelper(h, ctx, q); err == nil {
 			return p, nil
 		}
 	}
@@ -123,9 +126,7 @@ func (h *helper) wantLocked() {
 // gateway has applied all that the helper has shown, or the router has noticed the loss (RT5).
 func (h *helper) query(ctx context.Context, q request) (*response, error) {
 	r := h.conn.router
-	r.mu.Lock()
-	session := h.sessionID
-	r.mu.Unlock()
+	session := h.session()
 	barrier := request{verb: verbReadLatest, sub: q.sub, peeks: true}
 	if _, err := h.ask(ctx, session, barrier); err != nil {
 		return nil, err
@@ -138,6 +139,18 @@ func (h *helper) query(ctx context.Context, q request) (*response, error) {
 		return nil, err
 	}
 	return p, nil
+}
+
+// queryImmutable runs a verbQuery at the helper, in whatever state the helper has; see Router.QueryImmutable.
+func (h *helper) queryImmutable(ctx context.Context, q request) (*response, error) {
+	return h.ask(ctx, h.session(), q)
+}
+
+// session returns the ID of the helper's current session.
+func (h *helper) session() uint64 {
+	h.conn.router.mu.Lock()
+	defer h.conn.router.mu.Unlock()
+	return h.sessionID
 }
 
 var errHelperEnded = errs.New(errs.Unavailable, "the session has ended")

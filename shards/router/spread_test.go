@@ -130,6 +130,30 @@ func TestGatewayConfirmsHelper(t *testing.T) {
 	})
 }
 
+// RT15: an immutable query takes one request at a helper. The gateway repeats it if the helper lacks the bytes.
+func TestImmutableQueryNeedsNoBarrier(t *testing.T) {
+	inSpreadCluster(t, func(t *testing.T, c *spreadCluster) {
+		requestsOfQuery := func() uint64 {
+			busy := c.start(1)
+			defer c.finish(busy)
+			before := c.r.Requests()
+			p := make([]byte, 1<<20)
+			n := must(c.r.QueryImmutable(index.NewScope(t.Context()), 1, []byte{byte(file)}, p))
+			if string(p[:n]) != spreadText {
+				t.Error("the query has returned wrong bytes")
+			}
+			return c.r.Requests() - before
+		}
+		if n := requestsOfQuery(); n != 1 {
+			t.Errorf("the query has taken %d requests", n)
+		}
+		c.expect("beside another query", 1, 1)
+		c.broken[c.helper].Store(true)
+		requestsOfQuery()
+		c.expect("with a helper that fails", 2, 1)
+	})
+}
+
 // The gateway takes over the queries of a helper that fails.
 func TestHelperFails(t *testing.T) {
 	inSpreadCluster(t, func(t *testing.T, c *spreadCluster) {

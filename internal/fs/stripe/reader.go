@@ -237,7 +237,8 @@ func (f fileRead) readPieces(pieces []contents.RemotePiece, off int64, p []byte)
 // state (SP1).
 func (f fileRead) readChunks(request contents.Request, p []byte) error {
 	shard := request.Ranges[0].Chunk.Shard
-	err := f.query(f.router.At(f.ctx, shard, hlc.Latest), request, p)
+	n, err := f.router.QueryImmutable(f.ctx, shard, request.Encode(), p)
+	err = f.checkFilled(p, n, err)
 	at := index.TimestampOf(f.state)
 	if kind := errs.KindOf(err); kind != errs.Lost && kind != errs.Stale || at == hlc.Latest {
 		return err
@@ -261,6 +262,11 @@ func (r *Reader) stateAt(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp) (i
 // query serves a request that must fill all of p.
 func (f fileRead) query(state index.Reader, request contents.Request, p []byte) error {
 	n, err := f.router.Query(f.ctx, state, request.Encode(), p)
+	return f.checkFilled(p, n, err)
+}
+
+// checkFilled returns the error of a query that has filled n bytes of p.
+func (f fileRead) checkFilled(p []byte, n int, err error) error {
 	if err == nil && n < len(p) {
 		return errs.New(errs.Stale, "file %d has become shorter during the read", f.ino)
 	}
