@@ -21,8 +21,9 @@ const (
 
 // A Disk is a filesystem in the file Path+".img".
 type Disk struct {
-	Path    string // its mount point
-	mounted bool
+	Path      string // its mount point
+	mounted   bool
+	throttled string // "major:minor" of the device, if the root cgroup has a limit for it
 }
 
 // New creates a sparse image of size bytes, and mounts it at path, which it creates.
@@ -115,38 +116,55 @@ func (d *Disk) ioctl(request uint, arg int) error {
 // The roots of the controllers for block I/O, in versions 1 and 2 of cgroups(7).
 const blkio, unified = "/sys/fs/cgroup/blkio", "/sys/fs/cgroup"
 
-// Throttle moves a process into a cgroup, and limits the bytes per second that this can read from the disk, and
-// write to it. It creates the cgroup if necessary.
+// Throttle limits the bytes per second that a process can read from the disk, and write to it, until Close.
+// It moves the process into a cgroup, which it creates if necessary.
+//
+// Version 1 of cgroups charges the kernel's writeback to the root cgroup, so a limit on any other cgroup
+// would miss most buffered writes. Throttle then uses the root cgroup instead of the named one.
 func (d *Disk) Throttle(cgroup string, pid int, rate int64) error {
 	var st unix.Stat_t
 	if err := unix.Stat(d.Path, &st); err != nil {
 		return err
 	}
 	device := fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev))
-	dir, limit := filepath.Join(blkio, cgroup), fmt.Sprint(device, " ", rate)
-	settings := map[string]string{"blkio.throttle.read_bps_device": limit, "blkio.throttle.write_bps_device": limit}
-	if _, err := os.Stat(blkio); err != nil {
-		dir = filepath.Join(unified, cgroup)
-		settings = map[string]string{"io.max": fmt.Sprintf("%s rbps=%d wbps=%[2]d", device, rate)}
+	if _, err := os.Stat(blkio); err == nil {
+		d.throttled = device
+		return errors.Join(limitInRoot(device, rate), setControl(blkio, "cgroup.procs", fmt.Sprint(pid)))
 	}
-	settings["cgroup.procs"] = fmt.Sprint(pid)
-	err := os.MkdirAll(dir, 0o755)
-	for name, value := range settings {
-		err = errors.Join(err, os.WriteFile(filepath.Join(dir, name), []byte(value), 0))
-	}
-	return err
+	dir := filepath.Join(unified, cgroup)
+	return errors.Join(
+		os.MkdirAll(dir, 0o755),
+		setControl(dir, "io.max", fmt.Sprintf("%s rbps=%d wbps=%[2]d", device, rate)),
+		setControl(dir, "cgroup.procs", fmt.Sprint(pid)),
+	)
+}
+
+// limitInRoot sets the rate of a device in the root cgroup of version 1. A rate of 0 removes the limit.
+func limitInRoot(device string, rate int64) error {
+	limit := fmt.Sprint(device, " ", rate)
+	return errors.Join(
+		setControl(blkio, "blkio.throttle.read_bps_device", limit),
+		setControl(blkio, "blkio.throttle.write_bps_device", limit),
+	)
+}
+
+func setControl(cgroupDir, name, value string) error {
+	return os.WriteFile(filepath.Join(cgroupDir, name), []byte(value), 0)
 }
 
 // RemoveCgroup removes a cgroup that Throttle has made, if it exists and has no processes.
-func RemoveCgroup(cgroup string) {
-	_, _ = os.Remove(filepath.Join(blkio, cgroup)), os.Remove(filepath.Join(unified, cgroup))
-}
+func RemoveCgroup(cgroup string) { _ = os.Remove(filepath.Join(unified, cgroup)) }
 
 // Close detaches the disk. Its loop device goes away with its last user.
 func (d *Disk) Close() error {
+	var err error
+	if d.throttled != "" { // the next user of the loop device would inherit the limit
+		err = limitInRoot(d.throttled, 0)
+		d.throttled = ""
+	}
 	if !d.mounted {
-		return nil
+		return err
 	}
 	_ = d.Thaw() // it may not be frozen
-	return d.Detach()
+	return errors.Join(err, d.Detach())
 }

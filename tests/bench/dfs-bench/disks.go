@@ -28,8 +28,7 @@ func newDisks(e *env) *cobra.Command {
 		Long: `Deploy two clusters of three nodes and a client with TCP and TLS, on loop devices
 that a cgroup throttles. The nodes of one have four disks each, and those of the other one. With
 --against, both have four, and the baseline runs that binary. Each client writes its files at the
-same time with dd, and then reads them with empty caches. Version 1 of cgroups does not throttle the
-kernel's own writeback, so a long round may overstate the rate of one disk. Needs root.`,
+same time with dd, and then reads them with empty caches. Needs root.`,
 		Example: "  dfs-bench disks\n  dfs-bench disks --files 1 --mib 256 --against /usr/bin/dfs",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
