@@ -71,7 +71,7 @@ type RestoreReply struct {
 	Purged  int             // files whose old contents are purged, and whose names are left alone
 	Lost    int             // the same for contents that are lost; see RestoreRequest.Partial
 	Closed  int             // the same for paths that the caller may not read
-	LostNow bool            // the path had lost files at Before, so a restore of that moment must be Partial
+	LostNow bool            // the path may have had lost files at Before, so a restore of that moment must be Partial
 	Expired []string        // paths that are left alone; see RestoreRequest.Partial
 
 	Done, Total int   // steps, about one for each name

@@ -1,11 +1,15 @@
 package restore
 
 import (
+	"context"
 	"path"
 	"slices"
+	"sync/atomic"
+	"time"
 
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -97,16 +101,34 @@ func (p *plan) losingContents() []*entry {
 	})
 }
 
+// damageCheckTimeout bounds the wait for the groups of one file that a plan discards.
+const damageCheckTimeout = 3 * time.Second
+
 // findDamagedNow sets p.lostNow if the plan removes or overwrites a file with lost ranges, which an undo cannot copy.
+//
+// The restore itself does not need the groups of the bytes that it discards, and so must not wait for a group that
+// is down. A file that cannot be checked counts as damaged, which only makes the undo Partial.
 func (p *planner) findDamagedNow() error {
 	files := p.losingContents()
-	isDamaged := make([]bool, len(files))
-	err := p.each(len(files), func(i int) (err error) {
-		isDamaged[i], err = p.c.Reads.HasLostRanges(p.c.Ctx, files[i].rows, files[i].ino)
-		return pathError(files[i].path, err)
+	var found atomic.Bool
+	err := p.each(len(files), func(i int) error {
+		if !found.Load() && p.mayBeDamaged(files[i]) {
+			found.Store(true)
+		}
+		return nil
 	})
-	p.lostNow = p.lostNow || slices.Contains(isDamaged, true)
+	p.lostNow = p.lostNow || found.Load()
 	return err
+}
+
+func (p *planner) mayBeDamaged(file *entry) (isDamaged bool) {
+	ctx, cancel := context.WithTimeout(p.c.Ctx, damageCheckTimeout)
+	defer cancel()
+	err := index.Read(ctx, func(scope index.Scope) (err error) {
+		isDamaged, err = p.c.Reads.HasLostRanges(scope, file.rows, file.ino)
+		return err
+	})
+	return isDamaged || err != nil
 }
 
 // moveTo gives an entry a name in a directory.

@@ -84,7 +84,7 @@ type plan struct {
 	bytes   int64 // of the contents to copy
 	reduced int   // inodes that do not get all of their old attributes
 	split   int   // inodes that are copies where there was a hard link
-	lostNow bool  // the live tree has a lost file, or the plan discards a file with lost ranges
+	lostNow bool  // the live tree has a lost file, or the plan discards a file that may have lost ranges
 }
 
 // A planner makes a plan.

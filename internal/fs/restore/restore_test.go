@@ -179,10 +179,15 @@ func TestRestoreOfStripedFile(t *testing.T) {
 
 // appendLostRange extends a file by a range that its chunk does not have.
 func (w *world) appendLostRange(name string) {
+	w.appendUnwrittenRange(name, w.DataShard(w.InoAt(w.t, name)))
+}
+
+// appendUnwrittenRange is appendLostRange with a chunk in the given shard.
+func (w *world) appendUnwrittenRange(name string, shard ids.Subgroup) {
 	ino := w.InoAt(w.t, name)
 	home := w.DataShard(ino)
-	opened := w.MustFrom(vfstest.Other, home, contents.OpenChunk{Ino: ino, Shard: home, Size: 9}.Encode())
-	chunk := contents.Chunk{Shard: home, Opened: opened.Timestamp}
+	opened := w.MustFrom(vfstest.Other, home, contents.OpenChunk{Ino: ino, Shard: shard, Size: 9}.Encode())
+	chunk := contents.Chunk{Shard: shard, Opened: opened.Timestamp}
 	unwritten := contents.Attachment{ChunkRange: contents.ChunkRange{Chunk: chunk, Len: 9}, Expires: chunk.Expires()}
 	w.MustFrom(vfstest.Other, home, contents.Append{Ino: ino, Attached: unwritten}.Encode())
 }
@@ -261,10 +266,27 @@ func TestRestoreOverLostRange(t *testing.T) {
 			t.Errorf("%+v: LostNow is %t, %v", c, w.last.LostNow, err)
 			continue
 		}
-		undo := request{Path: "d", At: w.last.Before, Partial: w.last.LostNow}
+		undo := request{Path: c.path, At: w.last.Before, UnchangedSince: w.last.After, Partial: w.last.LostNow}
 		if err := w.restore(0, undo, nil); err != nil {
 			t.Errorf("%+v: the undo fails: %v", c, err)
 		}
+	}
+}
+
+// A restore does not need the group of a chunk that it discards.
+func TestRestoreOverChunkInDownGroup(t *testing.T) {
+	w := newWorldOn(t, vfstest.New(t, vfstest.Config{Remote: true, Striped: true}))
+	at := w.run("mkdir d")
+	w.run("write d/f x")
+	ino := w.InoAt(t, "d/f")
+	w.TruncateRemotely(ino, 1<<20) // the planner reads the head of a file, which is in the home shard
+	other := w.DataShard(ino)%ids.Subgroup(len(vfs.DataShards(w))) + 1
+	w.appendUnwrittenRange("d/f", other)
+	w.Cut(other)
+	defer w.Heal()
+	err := w.restore(0, request{Path: "d", At: at, Remove: true}, nil)
+	if err != nil || w.tree("d") != "" || !w.last.LostNow {
+		t.Errorf("got %v, the directory has %q, and LostNow is %t", err, w.tree("d"), w.last.LostNow)
 	}
 }
 

@@ -114,12 +114,13 @@ func (p *planner) readItem(it *item) error {
 	}
 	old, err := p.load(src.Ino, src.at)
 	isLost := err == nil && (old.contents.Lost || p.damaged[versionID{src.Ino, src.at}])
+	isUndo := p.req.UnchangedSince != 0 // its request names a path that the user has not chosen
 	switch {
 	case vfs.KindOf(err) == errs.NotFound:
 		return p.sourceError(it, retain.ErrNotRetained(src.at))
 	case err != nil:
 		return p.sourceError(it, err)
-	case isLost && p.req.Partial && (!named || it == p.top && !p.isNew):
+	case isLost && p.req.Partial && (!named || it == p.top && (!p.isNew || isUndo)):
 		it.omitted = lost
 		return nil
 	case isLost:
