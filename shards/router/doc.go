@@ -168,5 +168,5 @@
 //	RT13  A router hears only of operations that its own format has.
 //	RT14  A client of an older format gets rows that it can decode, and the same data as any other router.
 //	RT15  The result of a query is one that the gateway could have given during the call, whichever
-//	      replica has served the query. For QueryImmutable, any replica's state counts as the gateway's.
+//	      replica has served the query. The result of QueryImmutable may come from any state of any replica.
 package router
