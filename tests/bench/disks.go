@@ -194,9 +194,13 @@ func (b Disks) onShelves(ctx context.Context, count int, fn func(*devcluster.Clu
 					return err
 				}
 				disks = append(disks, d)
-			}
-			if err := b.run(ctx, n, "disk", "remove", "0"); err != nil {
-				return err
+				if i > 0 {
+					continue
+				}
+				// If the node had count+1 disks for a while, the cluster would keep a group more than it has disks.
+				if err := b.run(ctx, n, "disk", "remove", "0"); err != nil {
+					return err
+				}
 			}
 		}
 		for used := false; !used; tasks.Sleep(ctx, time.Second) {
