@@ -34,9 +34,9 @@ import (
 // mount waits that long for the lock of the data directory; see dial.Open.
 const finalTimeout = 3 * time.Second
 
-// readAhead keeps several reads in flight, since each takes two round trips. More would slow random
+// readAhead keeps enough reads in flight for the disks of a striped file. More would slow random
 // access to mappings, for which the kernel reads as much around a fault.
-const readAhead = 4 << 20
+const readAhead = 6 << 20
 
 // Options holds the parameters of Run that are not mount options.
 type Options struct {

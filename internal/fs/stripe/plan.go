@@ -152,9 +152,10 @@ func (w *Writer) accepts(sub ids.Subgroup) bool {
 
 // A target is a group, and the shard in it that is to store the next chunk.
 type target struct {
-	group ids.Group
-	shard ids.Subgroup
-	rank  uint64
+	group  ids.Group
+	shard  ids.Subgroup
+	rank   uint64
+	weight int // the number of the group's shards
 }
 
 // chooseTarget returns where the data of a write should go. ok is false if no group accepts it.
@@ -170,12 +171,35 @@ func (w *Writer) chooseTarget(next *write) (_ target, ok bool) {
 		// A shard is moved and restored as a whole, so the chunks should not make one shard huge.
 		shard := subs[ids.Scatter(ino<<32+unit)%uint64(len(subs))]
 		if group, _ := w.router.Locate(shard); group != next.avoided && w.accepts(shard) {
-			targets = append(targets, target{group, shard, ids.Scatter(ino<<16 | uint64(group))})
+			targets = append(targets, target{group, shard, ids.Scatter(ino<<16 | uint64(group)), len(subs)})
 		}
 	}
 	if len(targets) == 0 {
 		return target{}, false
 	}
 	slices.SortFunc(targets, func(a, b target) int { return cmp.Compare(a.rank, b.rank) })
-	return targets[unit%uint64(min(len(targets), maxWidth))], true
+	return targetOfTurn(targets[:min(len(targets), maxWidth)], unit), true
+}
+
+// targetOfTurn returns the target that has the given turn in a weighted round robin. The turns of each
+// target are spread evenly, so that a read-ahead of a few units reaches several groups.
+//
+// The planner gives a group shards in proportion to its share of the disks. Five groups on four disks a
+// node thus have different weights. With equal turns, the disk that two groups share would get twice the
+// bytes of the others, and would limit the rate of the whole file.
+func targetOfTurn(targets []target, turn uint64) target {
+	total := 0
+	for _, t := range targets {
+		total += t.weight
+	}
+	var credits [maxWidth]int
+	chosen := 0
+	for range turn%uint64(total) + 1 {
+		for i, t := range targets {
+			credits[i] += t.weight
+		}
+		chosen = slices.Index(credits[:], slices.Max(credits[:]))
+		credits[chosen] -= total
+	}
+	return targets[chosen]
 }

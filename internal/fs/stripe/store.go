@@ -34,8 +34,9 @@ type chunk struct {
 	err    error
 
 	// These are guarded by Writer.mu.
-	used   int64
-	failed bool
+	used      int64
+	failed    bool
+	successor *chunk // has been opened ahead of need, or nil
 }
 
 // storeLocked begins an attempt to store the data of a write in a chunk. If no further attempt is
@@ -78,24 +79,42 @@ func (w *Writer) storeLocked(next *write) {
 
 // allocateLocked returns a place for the data of a write. It begins to open a chunk if the file has
 // none with room in the group.
+//
+// The opening of a chunk waits for a sync of the home shard, whose disk may have a long queue of the
+// same file's data. All other disks would be idle meanwhile. So a chunk that is half used, or in the
+// second half of its time, gets its successor ahead of need.
 func (w *Writer) allocateLocked(next *write, to target) (_ *chunk, off int64) {
-	s := next.stream
+	geometry := &w.cfg.Geometry
 	length := int64(len(next.data))
 	now := w.cfg.Scheduler.Now()
-	c := s.chunks[to.group]
-	if c == nil || c.failed || c.used+length > c.size || now-c.began > chunkUse {
-		size := max(w.cfg.Geometry.MinChunk, length)
-		if c != nil && !c.failed {
-			size = max(size, min(2*c.used, w.cfg.Geometry.MaxChunk))
-		}
-		c = &chunk{size: size, began: now, opened: make(chan struct{}), id: contents.Chunk{Shard: to.shard}}
-		s.chunks[to.group] = c
-		op := contents.OpenChunk{Ino: s.ino, Shard: to.shard, Size: size, Quota: s.quota}
-		w.cfg.Scheduler.Go(func() { w.openChunk(next.home, c, op) })
+	c := next.stream.chunks[to.group]
+	if c != nil && !c.failed && !c.takes(length, now) {
+		c = c.successor
 	}
+	if c == nil || !c.takes(length, now) {
+		c = w.beginChunkLocked(next, to, max(geometry.MinChunk, length))
+	}
+	next.stream.chunks[to.group] = c
 	off = c.used
 	c.used += length
+	isStreaming := c.used > geometry.MinChunk/2
+	if c.successor == nil && isStreaming && (c.used > c.size/2 || now-c.began > chunkUse/2) {
+		c.successor = w.beginChunkLocked(next, to, max(min(4*c.used, 2*c.size, geometry.MaxChunk), length))
+	}
 	return c, off
+}
+
+// takes reports whether a chunk should get further data of a length.
+func (c *chunk) takes(length int64, now time.Duration) bool {
+	return !c.failed && c.used+length <= c.size && now-c.began <= chunkUse
+}
+
+// beginChunkLocked begins to open a chunk for the file of a write.
+func (w *Writer) beginChunkLocked(next *write, to target, size int64) *chunk {
+	c := &chunk{size: size, began: w.cfg.Scheduler.Now(), opened: make(chan struct{}), id: contents.Chunk{Shard: to.shard}}
+	op := contents.OpenChunk{Ino: next.stream.ino, Shard: to.shard, Size: size, Quota: next.stream.quota}
+	w.cfg.Scheduler.Go(func() { w.openChunk(next.home, c, op) })
+	return c
 }
 
 // openChunk makes the home shard record a chunk. The record must be durable before the chunk gets any
