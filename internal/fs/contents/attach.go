@@ -261,6 +261,15 @@ func (c *change) detach(e Extent) {
 	c.putUnattached(u)
 }
 
+// detachTail is detach for bytes whose predecessors in the chunk stay attached. No range can end where they
+// begin, so detachTail saves a small write into a large file the lookup, which would miss all caches.
+func (c *change) detachTail(e Extent) {
+	if e.IsRemote() {
+		c.remote -= e.Len
+		c.putUnattached(unattached{FileRange: FileRange{e.Ino, e.Remote()}, detached: true})
+	}
+}
+
 // reserve adds delta bytes to what a quota has Reserved.
 func (c *change) reserve(q ids.Quota, delta int64) {
 	if q != 0 {

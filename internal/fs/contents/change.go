@@ -247,7 +247,7 @@ func (f *file) unmap(from, to int64, limit int) int64 {
 	}
 	if e, ok := extentAcross(f.c.w, f.ino, f.Generation, from); ok {
 		f.shorten(e, from-e.FileOff)
-		f.c.detach(e.from(from).first(to - from))
+		f.c.detachTail(e.from(from).first(to - from))
 		if e.end() > to {
 			f.put(e.from(to))
 		}

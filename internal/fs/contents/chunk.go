@@ -154,14 +154,10 @@ func (f *storedChunk) checkUnwritten(r ChunkRange) errs.Kind {
 	if f.c.now > int64(r.Chunk.Expires()) {
 		return errs.Expired
 	}
-	kind := errs.OK
-	mapFile(f.c.w, f.ino, &f.Attr, r.Off, r.Len, func(p Piece) bool {
-		if !p.Hole {
-			kind = errs.Exists
-		}
-		return p.Hole
-	})
-	return kind
+	if last, ok := lastBefore(f.c.w, f.ino, f.Generation, r.End()); ok && last.end() > r.Off {
+		return errs.Exists
+	}
+	return errs.OK
 }
 
 // save updates the usage of the shard.

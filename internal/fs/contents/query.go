@@ -291,6 +291,9 @@ func lastBefore(r index.Reader, ino ids.Ino, generation Generation, off int64) (
 // extentAcross returns the extent that begins before off and ends after it. It looks back no
 // further than an extent can reach (O2), because deleted rows cost time too.
 func extentAcross(r index.Reader, ino ids.Ino, generation Generation, off int64) (Extent, bool) {
+	if off == 0 {
+		return Extent{}, false
+	}
 	k, v, ok := r.Last(ExtentKey(ino, generation, max(0, off-MaxExtent)), ExtentKey(ino, generation, off))
 	if !ok {
 		return Extent{}, false
