@@ -125,7 +125,6 @@ func (h *helper) wantLocked() {
 // lost the state that q names. So a linearizable read at the gateway comes last. After that read, the
 // gateway has applied all that the helper has shown, or the router has noticed the loss (RT5).
 func (h *helper) query(ctx context.Context, q request) (*response, error) {
-	r := h.conn.router
 	session := h.session()
 	barrier := request{verb: verbReadLatest, sub: q.sub, peeks: true}
 	if _, err := h.ask(ctx, session, barrier); err != nil {
@@ -135,7 +134,7 @@ func (h *helper) query(ctx context.Context, q request) (*response, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := r.roundTrip(ctx, h.conn.group, barrier); err != nil {
+	if _, err := h.conn.router.roundTrip(ctx, h.conn.group, barrier); err != nil {
 		return nil, err
 	}
 	return p, nil

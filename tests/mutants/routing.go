@@ -32,7 +32,7 @@ var routing = []mutant{
 	one("a helper serves a query before it has caught up", "./tests/sim/groups TestReadAhead", "shards/router/spread.go",
 		"_, err := h.ask(ctx, session, barrier); err != nil", "err := error(nil); err != nil"),
 	one("the gateway does not confirm a helper", "./shards/router TestGatewayConfirmsHelper", "shards/router/spread.go",
-		"_, err := r.roundTrip(ctx, h.conn.group, barrier); err != nil", "err := error(nil); err != nil"),
+		"_, err := h.conn.router.roundTrip(ctx, h.conn.group, barrier); err != nil", "err := error(nil); err != nil"),
 	one("a helper outlasts the session of its conn", "./shards/router TestHelperBecomesGateway", "shards/router/conn.go",
 		"c.dropHelpersLocked(func(*helper) bool { return true })", ""),
 	one("a change leaves its row in the cache", groups, "shards/router/conn.go",

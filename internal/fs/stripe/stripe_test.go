@@ -166,6 +166,44 @@ func TestLifeOfAFile(t *testing.T) {
 	})
 }
 
+// A group gets bytes in proportion to its shards, and never two units in turn unless it has most shards.
+func TestWeightedTurns(t *testing.T) {
+	targets := []target{{group: 1, weight: 19}, {group: 2, weight: 37}, {group: 3, weight: 36}, {group: 4, weight: 18}}
+	turns := map[ids.Group]int{}
+	for turn := range uint64(2 * 110) {
+		turns[targetOfTurn(targets, turn).group]++
+		if turn%110 < 109 && targetOfTurn(targets, turn) == targetOfTurn(targets, turn+1) {
+			t.Errorf("turns %d and %d go to the same group", turn, turn+1)
+		}
+	}
+	for _, target := range targets {
+		if turns[target.group] != 2*target.weight {
+			t.Errorf("%+v gets %d turns", target, turns[target.group])
+		}
+	}
+}
+
+// A stream does not wait for the opening of its next chunk, whether the last one is full or too old.
+func TestChunksAreOpenedAhead(t *testing.T) {
+	const delay = 100 * time.Millisecond
+	for _, pause := range []time.Duration{2 * delay, chunkUse / 4} {
+		inWorld(t, dataformat.Striping, func(w *world) {
+			w.roomy.Store(&[][]ids.Subgroup{{home%dataShards + 1}})
+			w.stream(3)
+			w.Delay(9, ids.NodeID(home), delay)
+			for i := range 40 {
+				time.Sleep(pause)
+				began := time.Now()
+				w.stream(1)
+				if took := time.Since(began); took >= 2*delay { // the attachment takes one delay
+					w.Fatalf("with pauses of %v, write %d has taken %v", pause, i, took)
+				}
+			}
+			w.checkContents()
+		})
+	}
+}
+
 func TestWhatIsStriped(t *testing.T) {
 	const small = 100
 	head := int(TinyGeometry.Head)
