@@ -106,8 +106,8 @@ const damageCheckTimeout = 3 * time.Second
 
 // findDamagedNow sets p.lostNow if the plan removes or overwrites a file with lost ranges, which an undo cannot copy.
 //
-// The restore itself does not need the groups of the bytes that it discards, and so must not wait for a group that
-// is down. A file that cannot be checked counts as damaged, which only makes the undo Partial.
+// Only the undo needs the answer, so the check does not wait for a group that is down. A file that cannot be checked
+// in time counts as damaged, which only makes the undo Partial.
 func (p *planner) findDamagedNow() error {
 	files := p.losingContents()
 	var found atomic.Bool
@@ -125,6 +125,7 @@ func (p *planner) mayBeDamaged(file *entry) (isDamaged bool) {
 	ctx, cancel := context.WithTimeout(p.c.Ctx, damageCheckTimeout)
 	defer cancel()
 	err := index.Read(ctx, func(scope index.Scope) (err error) {
+		// The rows stay in the scope of the call, because the restore does need the home shard.
 		isDamaged, err = p.c.Reads.HasLostRanges(scope, file.rows, file.ino)
 		return err
 	})

@@ -120,7 +120,7 @@ func (p *planner) readItem(it *item) error {
 		return p.sourceError(it, retain.ErrNotRetained(src.at))
 	case err != nil:
 		return p.sourceError(it, err)
-	case isLost && p.req.Partial && (!named || it == p.top && (!p.isNew || isUndo)):
+	case isLost && p.req.Partial && (!named || isUndo || it == p.top && !p.isNew):
 		it.omitted = lost
 		return nil
 	case isLost:
