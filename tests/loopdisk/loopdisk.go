@@ -38,7 +38,14 @@ func New(path string, size int64) (*Disk, error) {
 	if err := run("mkfs.ext4", "-q", "-m0", "-Tlargefile", "-Jsize=4", "-b4096", path+".img"); err != nil {
 		return nil, err
 	}
-	return d, d.Mount()
+	if err := d.Mount(); err != nil {
+		return d, err
+	}
+	device, err := d.device()
+	if err == nil {
+		_ = limitInRoot(device, 0) // a process that was killed may have left a limit; see Throttle
+	}
+	return d, err
 }
 
 func run(name string, args ...string) error {
@@ -122,11 +129,10 @@ const blkio, unified = "/sys/fs/cgroup/blkio", "/sys/fs/cgroup"
 // Version 1 of cgroups charges the kernel's writeback to the root cgroup, so a limit on any other cgroup
 // would miss most buffered writes. Throttle then uses the root cgroup instead of the named one.
 func (d *Disk) Throttle(cgroup string, pid int, rate int64) error {
-	var st unix.Stat_t
-	if err := unix.Stat(d.Path, &st); err != nil {
+	device, err := d.device()
+	if err != nil {
 		return err
 	}
-	device := fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev))
 	if _, err := os.Stat(blkio); err == nil {
 		d.throttled = device
 		return errors.Join(limitInRoot(device, rate), setControl(blkio, "cgroup.procs", fmt.Sprint(pid)))
@@ -137,6 +143,13 @@ func (d *Disk) Throttle(cgroup string, pid int, rate int64) error {
 		setControl(dir, "io.max", fmt.Sprintf("%s rbps=%d wbps=%[2]d", device, rate)),
 		setControl(dir, "cgroup.procs", fmt.Sprint(pid)),
 	)
+}
+
+// device returns "major:minor" of a mounted disk.
+func (d *Disk) device() (string, error) {
+	var st unix.Stat_t
+	err := unix.Stat(d.Path, &st)
+	return fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev)), err
 }
 
 // limitInRoot sets the rate of a device in the root cgroup of version 1. A rate of 0 removes the limit.
