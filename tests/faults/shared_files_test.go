@@ -77,7 +77,7 @@ func (c *cluster) spliced(f *os.File) []byte {
 
 // A file that only one mount uses causes no recall, and no message but those of its writes.
 func (c *cluster) checkUnsharedFiles() {
-	const writes = 200
+	const writes = 120 // within the file's head; a striped write takes further requests, which package stripe counts
 	c.shell(`mkdir "$0"`, c.path(firstClient, "alone"))
 	f := c.openShared(firstClient, "alone/f")
 	block := make([]byte, 64<<10) // too large to be merged
