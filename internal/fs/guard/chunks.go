@@ -12,8 +12,8 @@ import (
 
 // The bytes of a chunk are charged to a quota when a write attaches them. A modified client could
 // store bytes and never attach them. So the size of a chunk is reserved when the chunk is opened, and
-// the client can write only what it has reserved (GD11). A refusal costs an honest client nothing but
-// speed: it then sends its data to the home shard, where reservations do not count.
+// the client can write only what it has reserved (GD11). After a refusal, an honest client sends its
+// data to the home shard, where reservations do not count. That costs only speed, unless that shard's group is full.
 
 var errUnknownChunk = errs.New(errs.Stale, "the file is not known to have a chunk with that range")
 

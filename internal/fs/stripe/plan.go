@@ -184,9 +184,9 @@ func (w *Writer) chooseTarget(next *write) (_ target, ok bool) {
 // targetOfTurn returns the target that has the given turn in a weighted round robin. The turns of each
 // target are spread evenly, so that a read-ahead of a few units reaches several groups.
 //
-// The planner gives a group shards in proportion to its share of the disks. Five groups on four disks a
-// node thus have different weights. With equal turns, the disk that two groups share would get twice the
-// bytes of the others, and would limit the rate of the whole file.
+// The planner gives a group shards in proportion to its share of the disks. If five groups share the
+// four disks of each node, their weights differ. With equal turns, the disk that has two groups would get
+// twice the bytes of the others, and would limit the rate of the whole file.
 func targetOfTurn(targets []target, turn uint64) target {
 	total := 0
 	for _, t := range targets {

@@ -82,35 +82,40 @@ func (w *Writer) storeLocked(next *write) {
 //
 // The opening of a chunk waits for a sync of the home shard, whose disk may have a long queue of the
 // same file's data. All other disks would be idle meanwhile. So a chunk that is half used, or in the
-// second half of its time, gets its successor ahead of need.
+// second half of its time, gets its successor ahead of need. A chunk of the smallest size gets none,
+// because most files end there, and an unused chunk counts against the quota for a while.
 func (w *Writer) allocateLocked(next *write, to target) (_ *chunk, off int64) {
-	geometry := &w.cfg.Geometry
 	length := int64(len(next.data))
 	now := w.cfg.Scheduler.Now()
 	c := next.stream.chunks[to.group]
-	if c != nil && !c.failed && !c.takes(length, now) {
+	switch {
+	case c == nil || c.failed:
+		c = w.beginChunkLocked(next, to, 0)
+	case c.takes(length, now):
+	case c.successor != nil && c.successor.takes(length, now):
 		c = c.successor
-	}
-	if c == nil || !c.takes(length, now) {
-		c = w.beginChunkLocked(next, to, max(geometry.MinChunk, length))
+	default:
+		c = w.beginChunkLocked(next, to, 2*c.used)
 	}
 	next.stream.chunks[to.group] = c
 	off = c.used
 	c.used += length
-	isStreaming := c.used > geometry.MinChunk/2
-	if c.successor == nil && isStreaming && (c.used > c.size/2 || now-c.began > chunkUse/2) {
-		c.successor = w.beginChunkLocked(next, to, max(min(4*c.used, 2*c.size, geometry.MaxChunk), length))
+	isHalfOver := c.used > c.size/2 || now-c.began > chunkUse/2
+	if isHalfOver && c.successor == nil && c.size > w.cfg.Geometry.MinChunk {
+		c.successor = w.beginChunkLocked(next, to, min(4*c.used, 2*c.size))
 	}
 	return c, off
 }
 
 // takes reports whether a chunk should get further data of a length.
 func (c *chunk) takes(length int64, now time.Duration) bool {
-	return !c.failed && c.used+length <= c.size && now-c.began <= chunkUse
+	isRefused := tasks.Closed(c.opened) && c.err != nil // the reason may have passed by now
+	return !isRefused && c.used+length <= c.size && now-c.began <= chunkUse
 }
 
-// beginChunkLocked begins to open a chunk for the file of a write.
+// beginChunkLocked begins to open a chunk for a write. The chunk has the given size as far as the Geometry allows.
 func (w *Writer) beginChunkLocked(next *write, to target, size int64) *chunk {
+	size = max(min(size, w.cfg.Geometry.MaxChunk), w.cfg.Geometry.MinChunk, int64(len(next.data)))
 	c := &chunk{size: size, began: w.cfg.Scheduler.Now(), opened: make(chan struct{}), id: contents.Chunk{Shard: to.shard}}
 	op := contents.OpenChunk{Ino: next.stream.ino, Shard: to.shard, Size: size, Quota: next.stream.quota}
 	w.cfg.Scheduler.Go(func() { w.openChunk(next.home, c, op) })

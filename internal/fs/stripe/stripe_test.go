@@ -189,7 +189,7 @@ func TestChunksAreOpenedAhead(t *testing.T) {
 	for _, pause := range []time.Duration{2 * delay, chunkUse / 4} {
 		inWorld(t, dataformat.Striping, func(w *world) {
 			w.roomy.Store(&[][]ids.Subgroup{{home%dataShards + 1}})
-			w.stream(3)
+			w.stream(4) // beyond the first chunk
 			w.Delay(9, ids.NodeID(home), delay)
 			for i := range 40 {
 				time.Sleep(pause)
@@ -202,6 +202,21 @@ func TestChunksAreOpenedAhead(t *testing.T) {
 			w.checkContents()
 		})
 	}
+}
+
+// A chunk whose opening ahead of need has failed is replaced, and sends no write to the home shard.
+func TestSuccessorWasRefused(t *testing.T) {
+	inWorld(t, dataformat.Striping, func(w *world) {
+		other := home%dataShards + 1
+		w.roomy.Store(&[][]ids.Subgroup{{other}})
+		w.stream(6)
+		synctest.Wait()
+		w.writer.streams.byFile[file].chunks[ids.Group(other)].successor.err = errs.OverQuota
+		w.stream(6)
+		if got := w.inChunks(other); got != 11*unit {
+			w.Errorf("%d bytes are in chunks", got)
+		}
+	})
 }
 
 func TestWhatIsStriped(t *testing.T) {
