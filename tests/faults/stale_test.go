@@ -35,17 +35,19 @@ func testStaleReplica(t *testing.T, way string) {
 		c.grow()
 	}
 	c.awaitLayout("all nodes to hold data", 3, func(holders []ids.NodeID) bool { return len(holders) == 5 })
-	// Each file holds its name. A node creates files in its own groups.
+	// Each file holds its name. A node creates files in its own groups, if the handles that create them write
+	// nothing. Other small files go to the namespace's group, and so cannot be lost apart from their names.
 	create := func(prefix string, nodes ...int) {
+		const script = `cd $0; for i in $(seq 12); do : >>$1-$i; echo $1-$i >>$1-$i; sync $1-$i; done`
 		for _, n := range nodes {
-			c.shell(`cd $0; for i in $(seq 12); do echo $1-$i >$1-$i; sync $1-$i; done`, c.path(n), fmt.Sprint(prefix, n))
+			c.shell(script, c.path(n), fmt.Sprint(prefix, n))
 		}
 	}
 	begin := strings.TrimSpace(c.shell(`date +%s.%N`))
 	create("kept", upTo(5)...)
 	create("deleted", upTo(5)...)
 	overwrite := func(node int, text string) { // the checks of the live files skip these names
-		c.shell(`cd $0; for i in $(seq 12); do echo $1 >.version$i; sync .version$i; done`, c.path(node), text)
+		c.shell(`cd $0; for i in $(seq 12); do : >>.version$i; echo $1 >.version$i; sync .version$i; done`, c.path(node), text)
 	}
 
 	// One run rewinds the namespace, and the other a group in which node a creates its files.
