@@ -302,6 +302,22 @@ func TestGroupGoesDown(t *testing.T) {
 	})
 }
 
+// A striped write that waits alone takes three requests: for its bytes, for their sync and for the attachment.
+func TestRequestsOfAWrite(t *testing.T) {
+	inWorld(t, dataformat.Striping, func(w *world) {
+		const length = unit / 4
+		w.roomy.Store(&[][]ids.Subgroup{{home%dataShards + 1}})
+		w.stream(2) // opens a chunk, and fills half of it
+		before := w.router.Requests()
+		for range 4 {
+			w.await(w.write(len(w.want), length))
+		}
+		if got := w.router.Requests() - before; got > 3*4 {
+			w.Errorf("4 writes have taken %d requests", got)
+		}
+	})
+}
+
 // A sequential read takes one request for each unit, and one for the layout of many units.
 func TestRequestsOfARead(t *testing.T) {
 	inWorld(t, dataformat.Striping, func(w *world) {
