@@ -29,7 +29,7 @@ func newDisks(e *env) *cobra.Command {
 that a cgroup throttles. The nodes of one have four disks each, and those of the other one. With
 --against, both have four, and the baseline runs that binary. Each client writes its files at the
 same time with dd, and then reads them with empty caches. Needs root.`,
-		Example: "  dfs-bench disks\n  dfs-bench disks --files 1 --mib 512 --against /usr/bin/dfs",
+		Example: "  dfs-bench disks\n  dfs-bench disks --files 1 --mib 256 --against /usr/bin/dfs",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if c.Binary, err = e.binary(); err != nil {
