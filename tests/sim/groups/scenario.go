@@ -190,9 +190,13 @@ func (s *scenario) repeat(mean time.Duration, fn func()) {
 func (s *scenario) settle(phase int, done func(*mount) bool) {
 	s.phase = phase
 	s.wakeAll()
-	for end := s.now() + settleTime; s.unsettled(done) != nil && !s.beyondRepair(); s.runFor(20*time.Millisecond, nil) {
+	limit := settleTime
+	if s.striping != nil { // a run without faults writes megabytes, which a move may copy 512 bytes at a time
+		limit *= 60
+	}
+	for end := s.now() + limit; s.unsettled(done) != nil && !s.beyondRepair(); s.runFor(20*time.Millisecond, nil) {
 		if s.now() > end {
-			fail("GS7: %v after the faults have ended, %v", settleTime, s.unsettled(done))
+			fail("GS7: %v after the faults have ended, %v", limit, s.unsettled(done))
 		}
 	}
 }
