@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -140,6 +141,25 @@ func TestPeers(t *testing.T) {
 	l.wantWaiting("refused", 0, 1)
 	l.start(2)
 	l.wantWaiting("no quorum", 0, 1)
+}
+
+// ND3: a program returns without its directory, in which the incarnations were an hour ahead of the clock.
+func TestPeerWithEarlierClock(t *testing.T) {
+	t.Parallel()
+	l := newListed(t, 3)
+	l.start(0, 1, 2)
+	l.stop(2)
+	ahead := uint32(time.Now().Add(time.Hour).Unix())
+	check(datadir.SkipIncarnations(l.configs[2].Dir, ahead))
+	check(datadir.SkipIncarnations(filepath.Join(l.configs[2].Dir, "groups", "1"), ahead))
+	l.start(2)
+	l.write(2)
+
+	l.wipe(2)
+	l.start(2)
+	if n := l.write(2); n != 2 {
+		t.Errorf("there are %d lines after two writes", n)
+	}
 }
 
 func TestPeersGrow(t *testing.T) {

@@ -57,7 +57,8 @@
 //	G3  A read at T returns only when no operation at or before T can be delivered, in this or a
 //	    later incarnation, and every member has persisted the state that it shows.
 //	G4  An operation is applied exactly once. It carries its origin, incarnation and counter, and
-//	    undelivered operations are resent in the next view.
+//	    undelivered operations are resent in the next view. A node submits nothing under an
+//	    incarnation that a predecessor has reached; see IncarnationError.
 //	G5  An operation is logged before it is applied, and applied before any caller is notified.
 //	G6  A record counts as persisted only after a sync that began after its append has succeeded.
 //	    A failed sync stops the replica.

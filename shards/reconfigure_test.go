@@ -3,6 +3,7 @@ package shards
 import (
 	"bytes"
 	"context"
+	"errors"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -103,4 +104,39 @@ func TestRemoveAndAddNode(t *testing.T) {
 	c.awaitFullView(by, 1, 2, 3, 4)
 	left = []ids.NodeID{1, 2, 3, 4}
 	check()
+}
+
+// G4: a node that has lost its state and repeats an incarnation of its predecessor stops before its
+// first operation, which the replicas would drop as a duplicate.
+func TestIncarnationOfPredecessor(t *testing.T) {
+	for _, repeated := range []uint32{1, 3} {
+		c := newTestCluster(t, 3)
+		m := c.members[2]
+		c.kill(2)
+		m.inc = 2
+		c.start(2)
+		c.do(2, ids.Namespace, namespace.Init{}.Encode())
+		c.kill(2)
+		c.reconfigure(0, 1, 2)
+
+		m.log = &memLog{}
+		m.durable = views.PersistentState{}
+		m.inc = repeated - 1
+		c.start(2)
+		c.reconfigure(0, 1, 2, 3)
+		_, err := m.node.Submit(t.Context(), ids.Namespace, createExclusive("file"), nil, SubmitOptions{})
+		if err == nil {
+			t.Fatalf("incarnation %d has submitted an operation after incarnation 3", repeated)
+		}
+		var reused *IncarnationError
+		if err := <-m.ended; !errors.As(err, &reused) || reused.Last != 3 {
+			t.Fatalf("incarnation %d has stopped with %v", repeated, err)
+		}
+		m.ended <- nil // for kill
+		c.kill(2)
+
+		m.inc = reused.Last
+		c.start(2)
+		c.do(2, ids.Namespace, createExclusive("file"))
+	}
 }

@@ -1,6 +1,7 @@
 package shards
 
 import (
+	"fmt"
 	"slices"
 
 	"dfs/internal/fabric"
@@ -260,12 +261,32 @@ func (n *Node) openWhenDue() {
 	}
 }
 
+// An IncarnationError stops a node before its first operation, because the log has operations of that
+// node with the same incarnation or a later one. The replicas would drop the new operations as
+// duplicates (G4). The owner must start the node again with an incarnation above Last.
+//
+// This happens to a node that has lost its data directory and takes its incarnation from the clock:
+// for example, if the former machine's clock was ahead, or if both started within the same second.
+type IncarnationError struct {
+	Last uint32 // the node's latest incarnation in the log
+}
+
+// Error names the incarnation to exceed.
+func (e *IncarnationError) Error() string {
+	return fmt.Sprintf("a predecessor of this node has used the incarnations up to %d", e.Last)
+}
+
 // open lets operations flow, starting with those that earlier views did not deliver.
 func (n *Node) open() {
 	v := n.view
 	c := &n.callers
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// All operations of earlier views are applied by now, so the table knows every predecessor.
+	if last := n.applier.origins[n.cfg.Self.Node].incarnation; n.order.counter == 0 && last >= n.cfg.Self.Incarnation {
+		n.loop.Restart(&IncarnationError{Last: last})
+		return
+	}
 	c.members = v.memberIDs()
 	c.quorumLost = false
 	c.ring.base = n.cfg.baseRing(len(v.Members))

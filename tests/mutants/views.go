@@ -74,6 +74,8 @@ var membership = []mutant{
 		"multicast/wedge.go", "< g.maxPeerDelivered:", "<= g.maxPeerDelivered:"),
 	one("stalled deliveries carry over to the next view", "./shards TestBetweenViews", "shards/view.go",
 		"o.stalled = nil // these", "// these"),
+	one("a node repeats the incarnation of its predecessor", "./shards TestIncarnationOfPredecessor", "shards/view.go",
+		"last >= n.cfg.Self.Incarnation", "last > n.cfg.Self.Incarnation"),
 	one("stalled local operations are not resent", "./shards TestStalledOperationIsResent", "shards/view.go",
 		"if d.Sender == v.rank {", "if d.Sender < 0 {"),
 

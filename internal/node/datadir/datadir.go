@@ -270,7 +270,7 @@ func checkEmpty(dir string, allowed ...string) error {
 
 // nextIncarnation chooses and persists the incarnation of this start. It must be called before the
 // node sends any message (ND3). The result is at least the Unix time in seconds, so a node that
-// lost its data directory does not reuse an incarnation.
+// lost its data directory rarely needs SkipIncarnations.
 func (d *Dir) nextIncarnation(now time.Time) (uint32, error) {
 	file := d.replicaFile()
 	last, err := file.read()
@@ -282,6 +282,12 @@ func (d *Dir) nextIncarnation(now time.Time) (uint32, error) {
 	}
 	next := max(last.Incarnation+1, uint32(min(max(now.Unix(), 0), math.MaxUint32/2)))
 	return next, file.update(func(s *replicaState) { s.Incarnation = next })
+}
+
+// SkipIncarnations makes the replica in a directory start with an incarnation above last (ND3). The
+// replica must not be running.
+func SkipIncarnations(dir string, last uint32) error {
+	return dirAt(dir).replicaFile().update(func(s *replicaState) { s.Incarnation = max(s.Incarnation, last) })
 }
 
 // MarkLeft records that the node has left its cluster, which prevents further starts.

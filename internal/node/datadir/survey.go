@@ -35,7 +35,7 @@ func SetReassembly(data string, m *Manifest, lost []ids.NodeID) error {
 	if m == nil { // an interrupted attempt may have set it
 		return d.clearReassembly()
 	}
-	if err := d.replicaFile().update(func(s *replicaState) { s.Incarnation = m.Incarnation + 1 }); err != nil { // ND3
+	if err := SkipIncarnations(data, m.Incarnation+1); err != nil {
 		return err
 	}
 	return d.nodeFile().update(func(s *nodeState) { s.Reassembly = &Reassembly{m.Owner, lost, m.GivenUp} })

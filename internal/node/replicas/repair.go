@@ -21,6 +21,7 @@ type Files interface {
 	RemoveIndex(keep ids.Version) error
 	DiscardIndex() error // with all checkpoints
 	Discard() error      // see datadir.SetAside
+	SkipIncarnations(last uint32) error
 }
 
 // FilesAt is the Files in a directory.
@@ -33,6 +34,9 @@ func (f FilesAt) InstallTransfer() error             { return datadir.InstallTra
 func (f FilesAt) RemoveIndex(keep ids.Version) error { return datadir.RemoveIndex(string(f), keep) }
 func (f FilesAt) DiscardIndex() error                { return datadir.DiscardIndex(string(f), 0) }
 func (f FilesAt) Discard() error                     { return datadir.SetAside(string(f)) }
+func (f FilesAt) SkipIncarnations(last uint32) error {
+	return datadir.SkipIncarnations(string(f), last)
+}
 
 // A Failure says why and how a run of an engine has ended.
 type Failure struct {
@@ -44,7 +48,8 @@ type Failure struct {
 
 // Repairable reports whether Repairs.Repair may have a remedy.
 func (f Failure) Repairable() bool {
-	return f.IndexDamaged || f.adoptsPeer() || errors.As(f.Cause, new(*compare.StateError))
+	return f.IndexDamaged || f.adoptsPeer() || errors.As(f.Cause, new(*compare.StateError)) ||
+		errors.As(f.Cause, new(*shards.IncarnationError))
 }
 
 // adoptsPeer reports whether the remedy gives up a part of the log in favor of a peer's.
@@ -66,7 +71,10 @@ type Repairs struct {
 func (r *Repairs) Repair(files Files, f Failure, log *slog.Logger) error {
 	var cut *shards.TruncateError
 	var differs *compare.StateError
+	var reused *shards.IncarnationError
 	switch {
+	case errors.As(f.Cause, &reused):
+		return files.SkipIncarnations(reused.Last)
 	case errors.As(f.Cause, &cut):
 		if err := files.TruncateLog(cut); err != nil {
 			return errs.Wrap(errs.KindOf(err), err, "truncate the log after version %v", cut.After)

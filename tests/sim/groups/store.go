@@ -122,6 +122,11 @@ func (d *dir) TruncateLog(cut *shards.TruncateError) error {
 	return versionlog.TruncateAfter(d.p.logConfig(d.g), cut.After)
 }
 
+func (d *dir) SkipIncarnations(last uint32) error {
+	d.p.engines = max(d.p.engines, last)
+	return nil
+}
+
 func (d *dir) InstallTransfer() error {
 	s := d.p.stores[d.g]
 	s.replace(s.staging.Install(nil))
