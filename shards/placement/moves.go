@@ -181,6 +181,18 @@ func (g Group) Resting(now hlc.Timestamp) bool {
 	return g.Refused != 0 && time.Duration(now-g.Refused) < restFor
 }
 
+// receiving reports whether a move into a group is making progress.
+//
+// A group takes data shards from one source at a time, so that a move can borrow the shared data that
+// earlier moves have brought. Two concurrent moves would each bring a copy. The sizes cannot tell which
+// moves share data: they lag behind, and shards that have just arrived from elsewhere look empty.
+func (m *mover) receiving(to ids.Group) bool {
+	return slices.ContainsFunc(m.out.Moves, func(move Move) bool {
+		running, _ := m.running(move.From)
+		return move.Active() && move.To == to && running > 0 && !m.c.Failing[move.ID]
+	})
+}
+
 // propose moves a subgroup if both groups are ready for it. Otherwise a later plan does.
 func (m *mover) propose(sub ids.Subgroup, to Group) {
 	from := m.Owner[sub]
@@ -206,8 +218,8 @@ func (m *mover) propose(sub ids.Subgroup, to Group) {
 	if inFlight := max(leaving, arriving); size > 0 && inFlight > 0 && !m.sharing[from] && inFlight+size > batchBytes {
 		return
 	}
-	if m.sharing[from] && size > 0 && arriving > 0 && (batch < 0 || arriving > m.out.Moves[batch].Bytes) {
-		return // another move may be bringing the same data, which this one can then borrow
+	if batch < 0 && sub != ids.Namespace && !m.givenUp(from, sub) && m.receiving(to.ID) {
+		return
 	}
 	if batch < 0 {
 		m.out.LastMove++

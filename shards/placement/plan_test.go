@@ -354,22 +354,39 @@ func TestCompressedDataMoves(t *testing.T) {
 	}
 }
 
-// Shared data reaches a group from one source at a time, so that the later moves can borrow it.
+// Shards reach a group from one source at a time, so that the later moves can borrow shared data. That
+// holds whatever the sizes say, but a move that cannot go on holds up no other.
 func TestCopiesArriveInTurn(t *testing.T) {
-	w := newWorld(t, 6, 3, 24)
-	w.settle()
-	for range 3 {
-		w.join(100*gib, "")
-	}
-	w.write(24 * gib)
-	w.Stored = map[ids.Group]int64{first: gib, first + 1: gib}
-	w.measure()
-	l := Plan(w.layout, w.Cluster)
-	for _, g := range l.Groups {
-		w.Actual[g.ID] = g.Nodes
-	}
-	if l = Plan(Plan(l, w.Cluster), w.Cluster); len(l.Groups) != 3 || len(l.Moves) != 1 || len(l.Moves[0].Shards) < 3 {
-		t.Errorf("%d groups have the moves %+v", len(l.Groups), l.Moves)
+	for _, written := range []int64{0, 24 << 20, 24 * gib} {
+		w := newWorld(t, 6, 3, 24)
+		w.settle()
+		for range 3 {
+			w.join(100*gib, "")
+		}
+		w.write(written)
+		w.Stored = map[ids.Group]int64{first: written / 24, first + 1: written / 24}
+		w.measure()
+		l := Plan(w.layout, w.Cluster)
+		for _, g := range l.Groups {
+			w.Actual[g.ID] = g.Nodes
+		}
+		l = Plan(Plan(l, w.Cluster), w.Cluster)
+		if len(l.Groups) != 3 || len(l.Moves) != 1 || len(l.Moves[0].Shards) < 3 {
+			t.Fatalf("%d bytes: %d groups have the moves %+v", written, len(l.Groups), l.Moves)
+		}
+
+		w.Failing = map[uint64]bool{l.Moves[0].ID: true}
+		if moves := Plan(l, w.Cluster).Moves; len(moves) != 2 {
+			t.Errorf("%d bytes: beside a failing move, the moves are %+v", written, moves)
+		}
+		w.Failing = nil
+		source, _ := l.Group(l.Moves[0].From)
+		for _, node := range source.Nodes {
+			w.Nodes[node-1].Down = true
+		}
+		if moves := Plan(l, w.Cluster).Moves; len(moves) != 2 {
+			t.Errorf("%d bytes: beside a move whose source is down, the moves are %+v", written, moves)
+		}
 	}
 }
 

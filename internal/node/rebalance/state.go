@@ -81,6 +81,7 @@ func (s *State) Cluster() placement.Cluster {
 		Now: s.Now, Born: s.Born, Shards: s.Shards, Replicas: s.Replicas,
 		Sizes: map[ids.Subgroup]int64{}, Actual: map[ids.Group][]ids.NodeID{}, Former: map[ids.Group][]ids.NodeID{},
 		Stored: map[ids.Group]int64{}, Saved: map[ids.Group]int64{}, Members: map[ids.Group][]ids.NodeID{},
+		Failing: map[uint64]bool{},
 	}
 	for _, p := range s.view.Nodes {
 		r := s.Nodes[p.Node]
@@ -96,6 +97,9 @@ func (s *State) Cluster() placement.Cluster {
 			if !down || c.Sizes[sub] == 0 {
 				c.Sizes[sub] = size
 			}
+		}
+		for id := range r.Failed {
+			c.Failing[id] = c.Failing[id] || !down
 		}
 	}
 	for id, r := range s.Groups {
