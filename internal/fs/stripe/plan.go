@@ -22,8 +22,8 @@ type Geometry struct {
 	// Unit is the length of the ranges of a file that go to the groups in turn. It is small, so that
 	// the kernel's read-ahead reaches several groups.
 	Unit int64
-	// The size of a file's chunks doubles from MinChunk to MaxChunk. Unused space costs nothing, but
-	// counts against a client's quota for a while.
+	// The size of a file's chunks follows the rate of its writes, from MinChunk to MaxChunk. Unused space
+	// costs nothing, but counts against a client's quota for a while.
 	MinChunk, MaxChunk int64
 }
 

@@ -84,6 +84,10 @@ func (w *Writer) storeLocked(next *write) {
 // same file's data. All other disks would be idle meanwhile. So a chunk that is half used, or in the
 // second half of its time, gets its successor ahead of need. A chunk of the smallest size gets none,
 // because most files end there, and an unused chunk counts against the quota for a while.
+//
+// A successor ages from its opening, so half of its time may be over at its first write. The next
+// successor therefore waits for enough data to judge the stream's rate. Otherwise that successor
+// would have the smallest size, and the stream would wait for the chunk after it.
 func (w *Writer) allocateLocked(next *write, to target) (_ *chunk, off int64) {
 	length := int64(len(next.data))
 	now := w.cfg.Scheduler.Now()
@@ -101,7 +105,8 @@ func (w *Writer) allocateLocked(next *write, to target) (_ *chunk, off int64) {
 	off = c.used
 	c.used += length
 	isHalfOver := c.used > c.size/2 || now-c.began > chunkUse/2
-	if isHalfOver && c.successor == nil && c.size > w.cfg.Geometry.MinChunk {
+	smallest := w.cfg.Geometry.MinChunk
+	if isHalfOver && c.successor == nil && c.size > smallest && c.used > smallest/2 {
 		c.successor = w.beginChunkLocked(next, to, min(4*c.used, 2*c.size))
 	}
 	return c, off

@@ -204,6 +204,33 @@ func TestChunksAreOpenedAhead(t *testing.T) {
 	}
 }
 
+// With the proportions of DefaultGeometry, a steady stream waits for no opening, whatever its rate.
+func TestSteadyStreamNeverWaits(t *testing.T) {
+	const delay = 10 * time.Millisecond
+	const scale = 1 << 10
+	g := DefaultGeometry
+	g = Geometry{g.Head / scale, g.Large / scale, g.Unit / scale, g.MinChunk / scale, g.MaxChunk / scale}
+	for _, unitsPerSecond := range []int{2, 8, 15, 25} {
+		inWorld(t, dataformat.Striping, func(w *world) {
+			w.writer.cfg.Geometry = g
+			w.roomy.Store(&[][]ids.Subgroup{{home%dataShards + 1}})
+			for int64(len(w.want)) <= g.Head+g.MinChunk { // beyond the first chunk
+				w.await(w.write(len(w.want), int(g.Unit)))
+			}
+			w.Delay(9, ids.NodeID(home), delay)
+			for i := range 30 * unitsPerSecond {
+				began := time.Now()
+				w.await(w.write(len(w.want), int(g.Unit)))
+				took := time.Since(began)
+				if took >= 2*delay { // the attachment takes one delay
+					w.Fatalf("at %d units a second, write %d has taken %v", unitsPerSecond, i, took)
+				}
+				time.Sleep(time.Second/time.Duration(unitsPerSecond) - took)
+			}
+		})
+	}
+}
+
 // A chunk whose opening ahead of need has failed is replaced, and sends no write to the home shard.
 func TestSuccessorWasRefused(t *testing.T) {
 	inWorld(t, dataformat.Striping, func(w *world) {
