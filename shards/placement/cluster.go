@@ -31,7 +31,7 @@ type Cluster struct {
 	// Former lists the nodes that a takeover has dropped from Actual, and that still have an
 	// out-of-date replica from which the group can continue.
 	Former map[ids.Group][]ids.NodeID
-	// Failing has the IDs of the moves whose last attempt has failed. Other moves do not wait for those.
+	// Failing has the IDs of the moves whose last attempt has failed.
 	Failing map[uint64]bool
 }
 

@@ -181,15 +181,20 @@ func (g Group) Resting(now hlc.Timestamp) bool {
 	return g.Refused != 0 && time.Duration(now-g.Refused) < restFor
 }
 
-// receiving reports whether a move into a group is making progress.
+// receiving reports whether a move into a group can go on: a current replica of its source runs, and
+// its last attempt has not failed.
 //
 // A group takes data shards from one source at a time, so that a move can borrow the shared data that
 // earlier moves have brought. Two concurrent moves would each bring a copy. The sizes cannot tell which
 // moves share data: they lag behind, and shards that have just arrived from elsewhere look empty.
 func (m *mover) receiving(to ids.Group) bool {
 	return slices.ContainsFunc(m.out.Moves, func(move Move) bool {
-		running, _ := m.running(move.From)
-		return move.Active() && move.To == to && running > 0 && !m.c.Failing[move.ID]
+		from, _ := m.Group(move.From)
+		runs := func(n ids.NodeID) bool {
+			d := m.locate(from, n)
+			return d != nil && !d.Down
+		}
+		return move.Active() && move.To == to && !m.c.Failing[move.ID] && slices.ContainsFunc(m.c.Members[from.ID], runs)
 	})
 }
 

@@ -355,7 +355,7 @@ func TestCompressedDataMoves(t *testing.T) {
 }
 
 // Shards reach a group from one source at a time, so that the later moves can borrow shared data. That
-// holds whatever the sizes say, but a move that cannot go on holds up no other.
+// holds whatever the sizes say, but a move that cannot go on loses its turn.
 func TestCopiesArriveInTurn(t *testing.T) {
 	for _, written := range []int64{0, 24 << 20, 24 * gib} {
 		w := newWorld(t, 6, 3, 24)
@@ -381,7 +381,8 @@ func TestCopiesArriveInTurn(t *testing.T) {
 		}
 		w.Failing = nil
 		source, _ := l.Group(l.Moves[0].From)
-		for _, node := range source.Nodes {
+		w.Members[source.ID] = source.Nodes[:2] // the third replica runs, but is out of date
+		for _, node := range w.Members[source.ID] {
 			w.Nodes[node-1].Down = true
 		}
 		if moves := Plan(l, w.Cluster).Moves; len(moves) != 2 {
