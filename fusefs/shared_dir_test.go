@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -94,6 +95,8 @@ func checkCosts(
 			store.UseFormat(dataformat.Current)
 			work, requests := prepare(t, store)
 			work() // the mounts get their leases, and their first session with each group
+			// Those steps wait for syncs, after which a replica syncs every operation for 20 ms.
+			time.Sleep(100 * time.Millisecond)
 			sent := requests()
 			synced := store.LogSyncs()
 			files := float64(work())
