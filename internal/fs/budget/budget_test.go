@@ -55,8 +55,8 @@ func TestCensusFollowsChunks(t *testing.T) {
 	w.now += hlc.Timestamp(contents.ChunkTerm)
 	w.data(contents.PunchChunks{Ranges: []contents.FileRange{{Ino: ino, ChunkRange: stored}}}, 0)
 	census := w.census(0)
-	if census.Total()/mib != 1 || census.counted[0].inChunks[shard]/mib != 1 {
-		t.Errorf("the census has %+v, and %v in chunks", census.Usage, census.counted[0].inChunks)
+	if census.Total()/mib != 1 || census.inodes[ino].inChunks[shard]/mib != 1 {
+		t.Errorf("the census has %+v, and %v in chunks", census.Usage, census.inodes[ino].inChunks)
 	}
 }
 
