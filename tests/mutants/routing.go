@@ -90,7 +90,7 @@ var routing = []mutant{
 		"erased[string(key)] = len(p.rows) > 0", "erased[string(key)] = len(p.rows) > 1"),
 	one("a move borrows corrupt data", "./shards/router TestMoveBorrowsNoCorruptData", "shards/router/borrow.go",
 		" && readable[i] == 1", ""),
-	one("a move misplaces borrowed data", "./tests/sim/groups TestCopies", "shards/router/borrow.go",
+	one("a move misplaces borrowed data", "./shards/router TestMoveBorrows", "shards/router/borrow.go",
 		"Off: id.Off - l.Off,", "Off: 0,"),
 	one("a move misplaces data", groups, "shards/group/move.go",
 		"ref.LSN = piece.LSN\n\t\tref.Off = piece.Off + ref.Off",
