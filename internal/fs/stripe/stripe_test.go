@@ -204,7 +204,7 @@ func TestChunksAreOpenedAhead(t *testing.T) {
 	}
 }
 
-// With the proportions of DefaultGeometry, a steady stream waits for no opening, whatever its rate.
+// With the proportions of DefaultGeometry, a steady stream of at least two units a second waits for no opening.
 func TestSteadyStreamNeverWaits(t *testing.T) {
 	const delay = 10 * time.Millisecond
 	const scale = 1 << 10
