@@ -358,9 +358,14 @@ func TestCrashes(t *testing.T) {
 	w.write(w.top+"/deleted/gone/data/file", "")
 	w.must(os.Mkdir(w.dataOf(source)+"/@snapshots/clone-half", 0o755))
 	w.controller.start()
-	w.must(w.delete(source))
 	w.await("the sweep", func() error {
-		w.must(w.delete(source)) // the snapshot may have kept it
+		// The snapshot may keep the source at first. And if an earlier round has killed the mounter, the
+		// first calls of a new controller may report that loss once more.
+		err := w.delete(source)
+		if status.Code(err) == codes.Unavailable {
+			return err
+		}
+		w.must(err)
 		return unless(len(w.leftovers()) == 0, "%q", w.leftovers())
 	})
 }
