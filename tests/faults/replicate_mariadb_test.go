@@ -62,7 +62,16 @@ func TestServiceOfMariaDB(t *testing.T) {
 		return out
 	}
 
-	s.awaitTrim(1, func() { sql(s, 1, "DO '"+strings.Repeat("x", 100_000)+"'", "") })
+	// Any snapshot will do. A slow digest may have caused one already, and the next is then due only
+	// after some hundred MiB of log.
+	waitFor(t, "a snapshot to replace the log", func() bool {
+		if !strings.Contains(s.log(1)+s.log(2), "stored a snapshot") {
+			sql(s, 1, "DO '"+strings.Repeat("x", 100_000)+"'", "")
+			return false
+		}
+		state := s.state(1)
+		return len(state.Snapshots) > 0 && state.Start.Version >= state.Snapshots[len(state.Snapshots)-1].Version
+	})
 	s.start(3)
 	sql(s, 3, "INSERT INTO t VALUES (0, UUID()); SELECT CONCAT('flush:', @@innodb_flush_log_at_trx_commit)", "flush:0")
 	want := dump(s, 1)
