@@ -94,7 +94,11 @@ func (fs *stoppableFS) open(name, verb string, open func() (vfs.File, error)) (f
 		return nil, err
 	case fs.Err() == nil:
 		return &stoppableFile{File: f, fs: fs, name: name}, nil
-	case fs.closing.Load() && strings.HasSuffix(name, tableSuffix):
+	case f != nil:
+		// The file system has stopped during the call. An open file would keep the disk from being unmounted.
+		_ = f.Close() // nothing was written
+	}
+	if fs.closing.Load() && strings.HasSuffix(name, tableSuffix) {
 		return nil, fs.Err()
 	}
 	if err := fs.memory.MkdirAll(path.Dir(name), 0o700); err != nil {
