@@ -319,6 +319,7 @@ func (kv *pebbleKV) Close() error {
 	failed := kv.fs.Err()
 	kv.fs.closing.Store(true)
 	kv.fs.stop(errs.New(errs.Unavailable, "the index is closed"))
+	defer kv.fs.closeAbandoned()
 	if err := kv.db.Close(); err != nil {
 		return wrapPebbleError(err, "close index")
 	}

@@ -24,6 +24,7 @@ type stoppableFS struct {
 	memory      *vfs.MemFS  // holds files created after the failure
 	closing     atomic.Bool // refuse new sstables, so that compactions abort
 	appending   sync.Mutex  // held while a file other than a table is written; see checkManifest
+	unclosed    sync.Map    // has each *stoppableFile from open as a key, until that file is closed
 }
 
 const tableSuffix = ".sst"
@@ -93,7 +94,9 @@ func (fs *stoppableFS) open(name, verb string, open func() (vfs.File, error)) (f
 	case err != nil:
 		return nil, err
 	case fs.Err() == nil:
-		return &stoppableFile{File: f, fs: fs, name: name}, nil
+		file := &stoppableFile{File: f, fs: fs, name: name}
+		fs.unclosed.Store(file, nil)
+		return file, nil
 	case f != nil:
 		// The file system has stopped during the call. An open file would keep the disk from being unmounted.
 		_ = f.Close() // nothing was written
@@ -105,6 +108,14 @@ func (fs *stoppableFS) open(name, verb string, open func() (vfs.File, error)) (f
 		return nil, err
 	}
 	return fs.memory.Create(name, vfs.WriteCategoryUnspecified)
+}
+
+// closeAbandoned closes the files that Pebble has left open. Pebble syncs a table before it closes the
+// table, and omits the close if that sync fails, as it does once the file system has stopped.
+func (fs *stoppableFS) closeAbandoned() {
+	for file := range fs.unclosed.Range {
+		_ = file.(*stoppableFile).Close() // the table is incomplete anyway
+	}
 }
 
 // Open opens a file for reading.
@@ -223,6 +234,7 @@ func (f *stoppableFile) flush() error {
 }
 
 func (f *stoppableFile) Close() error {
+	f.fs.unclosed.Delete(f)
 	err := f.flush()
 	return errors.Join(err, f.File.Close())
 }

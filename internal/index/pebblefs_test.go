@@ -27,6 +27,22 @@ func TestStopDuringCreate(t *testing.T) {
 	}
 }
 
+// A table whose last sync fails does not stay open.
+func TestAbandonedTableIsClosed(t *testing.T) {
+	fs := newStoppableFS(vfs.NewMem(), nil)
+	open := 1
+	_, err := fs.open("1.sst", "create ", func() (vfs.File, error) {
+		f, err := fs.FS.Create("1.sst", vfs.WriteCategoryUnspecified)
+		return countedFile{f, &open}, err
+	})
+	fs.stop(errs.IO)
+	fs.closeAbandoned()
+	fs.closeAbandoned()
+	if err != nil || open != 0 {
+		t.Errorf("%d files are open, and the error is %v", open, err)
+	}
+}
+
 // A countedFile decrements a counter when it is closed.
 type countedFile struct {
 	vfs.File
