@@ -114,7 +114,7 @@ long: build runner ## the long tests that no other target runs, SIDE_BY_SIDE=3 a
 check: test long sim lint race demo mutants ## the checks before a commit; .ci/run adds posix, systemd, model, faults, fuzz, ui, csi and lab
 
 # The pure cores have nothing that could race.
-CONCURRENT = ./examples/... $(if $(LONG),./tests/bench/... ./cmd/... ./internal/backup/... ./internal/fs/restore/...) ./internal/api/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/lease/... ./internal/fs/vfs/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/host/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
+CONCURRENT = ./examples/... $(if $(LONG),./tests/bench/... ./cmd/... ./internal/backup/... ./internal/fs/restore/...) ./internal/api/... ./internal/cli/devcluster/... ./internal/fabric/... ./internal/fs/fsstore/... ./internal/fs/lease/... ./internal/fs/vfs/... ./internal/fs/state/... ./internal/fs/filelocks/... ./internal/fs/quota/... ./internal/fs/orphans/... ./internal/client/... ./internal/fs/guard/... ./internal/fs/changes/... ./internal/fs/history/... ./shards/registry/... ./fusefs/... ./internal/index/... ./internal/host/... ./internal/node/... ./internal/service/... ./internal/streams/... ./nvm/... ./replicated/... ./shards/... ./versionlog/... ./internal/leaf/tasks/...
 
 # Nor have these tests, which take minutes under the race detector: each makes one call at a time,
 # on thousands of inputs or a huge one. The targets test and long run them.

@@ -8,7 +8,7 @@ import (
 
 	"dfs/fusefs/internal/conn"
 	"dfs/fusefs/internal/proc"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 )
 
@@ -21,7 +21,7 @@ import (
 // Two rules decide most writes. An append never starts below the kernel's size. And if the kernel knows
 // the end of a file that no other mount uses, its offset is right whatever the flags are. Only for the
 // remaining writes does isAppend look at the caller's system call.
-func (f *filesystem) isAppend(ctx *vfs.Caller, h *handle, in *fuse.WriteIn) (bool, error) {
+func (f *filesystem) isAppend(ctx *state.Caller, h *handle, in *fuse.WriteIn) (bool, error) {
 	if in.WriteFlags&fuse.WRITE_CACHE != 0 {
 		return false, nil
 	}
@@ -66,7 +66,7 @@ func (f *filesystem) kernelKnowsEnd(h *handle) bool {
 }
 
 // checkEnd compares the kernel's size with the file's, and returns kernelKnowsEnd.
-func (f *filesystem) checkEnd(ctx *vfs.Caller, h *handle) bool {
+func (f *filesystem) checkEnd(ctx *state.Caller, h *handle) bool {
 	tenure := f.fs.Tenure(h.n.file())
 	if tenure == 0 {
 		return false

@@ -10,6 +10,7 @@ import (
 	"dfs/fusefs/internal/kcache"
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/namespace"
@@ -58,14 +59,15 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 // The kernel checks each directory on a path, and the request looks like that of stat(2). Only the
 // caller's system call tells the two apart. No permission depends on that guess: a directory's mode
 // and owner are current in any case, because the mount has a lease on them.
-func (f *filesystem) permissionAttr(ctx *vfs.Caller, n *node) (_ vfs.Attr, ok bool) {
+func (f *filesystem) permissionAttr(ctx *state.Caller, n *node) (_ vfs.Attr, ok bool) {
 	if !n.live() {
 		return vfs.Attr{}, false
 	}
 	if a, ok := f.cache.CreatedAttr(&n.cached, ctx.Thread); ok {
 		return a, true
 	}
-	inode, ok := f.reads.DirPermissions(ctx, n.file(), func() bool { return proc.SyscallOf(ctx.Thread).HidesAttrs() })
+	hidden := func() bool { return proc.SyscallOf(ctx.Thread).HidesAttrs() }
+	inode, ok := f.reads.DirPermissions(ctx, n.file().LeaseDir(), n.file().Ino, hidden)
 	if !ok {
 		return vfs.Attr{}, false
 	}
@@ -120,8 +122,8 @@ func fillStatx(a *fuse.Attr, out *fuse.Statx) {
 }
 
 // attr reads the attributes of any kind of node, and fills out with them. Those of a virtual node are only
-// in out. After vfs.ErrGroupDown, the result has the inode.
-func (f *filesystem) attr(ctx *vfs.Caller, n *node, out *fuse.Attr) (a vfs.Attr, err error) {
+// in out. After state.ErrGroupDown, the result has the inode.
+func (f *filesystem) attr(ctx *state.Caller, n *node, out *fuse.Attr) (a vfs.Attr, err error) {
 	if n.virtual() {
 		return a, f.virtualAttr(ctx, n, out)
 	}
@@ -150,7 +152,7 @@ func (f *filesystem) attr(ctx *vfs.Caller, n *node, out *fuse.Attr) (a vfs.Attr,
 }
 
 // inodeOf returns the inode of a live or historical node.
-func (f *filesystem) inodeOf(ctx *vfs.Caller, n *node) (inode namespace.Inode, _ error) {
+func (f *filesystem) inodeOf(ctx *state.Caller, n *node) (inode namespace.Inode, _ error) {
 	if known := n.inode.Load(); known != nil {
 		return *known, nil
 	}
@@ -262,7 +264,7 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 			n.cached.Owner.Accepted(a.UID, a.GID)
 			return nil
 		},
-		retry: func(ctx *vfs.Caller, out *fuse.AttrOut) error {
+		retry: func(ctx *state.Caller, out *fuse.AttrOut) error {
 			out.Size = uint64(f.cache.SizeForReply(ctx, &n.cached, int64(out.Size)))
 			if ctx.ReadErr() == nil {
 				n.cached.Owner.Accepted(out.Uid, out.Gid)
@@ -303,7 +305,7 @@ func (f *filesystem) attrChange(in *fuse.SetAttrIn) vfs.AttrChange {
 }
 
 // revalidateSize serves the SETATTR by which kcache tells the kernel a file's size. It changes nothing.
-func (f *filesystem) revalidateSize(ctx *vfs.Caller, id uint64, out *fuse.Attr) error {
+func (f *filesystem) revalidateSize(ctx *state.Caller, id uint64, out *fuse.Attr) error {
 	n, err := f.node(id)
 	if err == nil {
 		err = f.cache.BeginRevalidation(ctx)

@@ -13,6 +13,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/restore"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -158,7 +159,7 @@ func (t *callTable) setPaused(paused bool) {
 
 // lockNew returns the call on the handle h, which is nil if it is unknown, if its handler has not started.
 // The caller must unlock it.
-func (cs *callServer) lockNew(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle) (*callState, syscall.Errno) {
+func (cs *callServer) lockNew(ctx *state.Caller, in *fuse.IoctlIn, h *handle) (*callState, syscall.Errno) {
 	switch {
 	case h == nil || h.dir == nil:
 		return nil, syscall.ENOTTY
@@ -181,7 +182,7 @@ func (cs *callServer) lockNew(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle) (*ca
 }
 
 // challenge serves mountcall.IoctlChallenge, and returns the number of bytes in page.
-func (cs *callServer) challenge(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle, page []byte) (int, syscall.Errno) {
+func (cs *callServer) challenge(ctx *state.Caller, in *fuse.IoctlIn, h *handle, page []byte) (int, syscall.Errno) {
 	s, errno := cs.lockNew(ctx, in, h)
 	if s == nil {
 		return 0, errno
@@ -197,7 +198,7 @@ func (cs *callServer) challenge(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle, pa
 }
 
 // sendCall serves mountcall.IoctlSend.
-func (cs *callServer) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle, page []byte) syscall.Errno {
+func (cs *callServer) sendCall(ctx *state.Caller, in *fuse.IoctlIn, h *handle, page []byte) syscall.Errno {
 	s, errno := cs.lockNew(ctx, in, h)
 	if s == nil {
 		return errno
@@ -213,7 +214,7 @@ func (cs *callServer) sendCall(ctx *vfs.Caller, in *fuse.IoctlIn, h *handle, pag
 	if s.proof != nil {
 		s.proof.complete(&caller)
 	}
-	origin := vfs.Origin{UID: caller.UID, Process: ctx.Author().Process}
+	origin := state.Origin{UID: caller.UID, Process: ctx.Author().Process}
 	c := cs.commands.NewCall(cs.fs.Callers.New(s.ctx, s.ctx.Done(), origin), caller, s.send)
 	s.running.Add(1)
 	cs.fs.Tasks.Start(func() {

@@ -5,7 +5,7 @@ import (
 
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/command"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -18,7 +18,7 @@ var errIdmapped = hint.Add(errs.New(errs.NotPermitted, "dfs cannot read the mapp
 var errUnmapped = errs.New(errs.NotPermitted, "this idmapped mount does not map the caller's user and group")
 
 // credentialsOf returns the credentials of a thread that may have used any of the mounts that it sees.
-func (c *Config) credentialsOf(thread uint32) vfs.Credentials {
+func (c *Config) credentialsOf(thread uint32) state.Credentials {
 	return proc.CredentialsOn(thread, func(uid uint32) []mountpoint.Mount {
 		return c.recentMounts.Of(thread, uid, c.mountDevice)
 	})

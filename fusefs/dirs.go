@@ -8,7 +8,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -83,7 +83,7 @@ func (f *filesystem) dots(ctx index.Scope, n *node) ([2]uint64, error) {
 }
 
 // readEntries calls add for each entry of an open directory that follows an offset, until add returns false.
-func (f *filesystem) readEntries(ctx *vfs.Caller, h *handle, offset uint64, add func(fuse.DirEntry) bool) error {
+func (f *filesystem) readEntries(ctx *state.Caller, h *handle, offset uint64, add func(fuse.DirEntry) bool) error {
 	l := h.dir.listing.Load()
 	if l == nil || offset == 0 {
 		var err error
@@ -171,7 +171,7 @@ func (f *filesystem) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.
 	if n := f.nodes.find(h.NodeId); n != nil && n.live() {
 		ino = n.Ino
 	}
-	space := f.fs.Space(ctx, ino)
+	space := f.fs.Quotas.Space(ctx, ino)
 	*out = fuse.StatfsOut{
 		Bsize: block, Frsize: block, NameLen: namespace.MaxName,
 		Blocks: space.TotalBytes / block, Bfree: (space.FreeBytes + space.UnavailableBytes) / block,

@@ -19,7 +19,7 @@
 //
 // Each request has one handler, a method of filesystem. It starts on the goroutine that has read the
 // request, and most finish there. Whatever is about to wait for another node or for the kernel says so
-// through the request's vfs.Caller, and conn then lets another goroutine read.
+// through the request's state.Caller, and conn then lets another goroutine read.
 //
 // A handler that changes something gets a vfs.Pending from package vfs, and describes the reply as an
 // answer (request.go). If the request has not waited so far, the reply is sent from a callback when the

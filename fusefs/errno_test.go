@@ -7,7 +7,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 )
 
@@ -24,7 +24,7 @@ func TestEveryKindHasAnErrno(t *testing.T) {
 	if status(errs.OK) != fuse.OK || status(errs.Kind(60000)) != fuse.EIO {
 		t.Error("U1: OK must map to success and an unknown kind to EIO")
 	}
-	if got := vfs.KindOf(fmt.Errorf("waiting: %w", context.Canceled)); got != errs.Interrupted {
+	if got := state.KindOf(fmt.Errorf("waiting: %w", context.Canceled)); got != errs.Interrupted {
 		t.Errorf("kind of a cancelled wait = %v, want Interrupted", got)
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -30,13 +30,13 @@ import (
 // finds the lower file of each changed file by a handle, and revalidates that dentry at every use. The changed file
 // would fail with ESTALE from its second use on. The kernel prefers a dentry that it has, so the mount looks up the
 // file by its path before it answers. The kernel finds the path of a directory by itself.
-func (f *filesystem) lookupHandle(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) error {
+func (f *filesystem) lookupHandle(ctx *state.Caller, id uint64, out *fuse.EntryOut) error {
 	if err := f.lookupSelf(ctx, id, out); err != nil || out.IsDir() {
 		return err
 	}
 	key := f.nodes.find(out.NodeId).Node
 	// The handle is valid even if the file has no path.
-	_ = vfs.WaitKillable(ctx, func(ctx context.Context) error {
+	_ = state.WaitKillable(ctx, func(ctx context.Context) error {
 		path, err := index.ReadValue(ctx, func(ctx index.Scope) []string { return f.pathOf(ctx, key) })
 		if err != nil || path == nil {
 			return err
@@ -83,13 +83,13 @@ func (f *filesystem) pathBelow(r index.Reader, dir ids.Ino, names ...string) (pa
 }
 
 // lookupSelf looks up ".". The ID must belong to a known node, a node in a snapshot or a linked live inode.
-func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) error {
+func (f *filesystem) lookupSelf(ctx *state.Caller, id uint64, out *fuse.EntryOut) error {
 	n := f.nodes.find(id)
 	if n != nil && !n.live() {
 		return f.historicalEntry(ctx, f.history.Viewer(ctx), nil, n.Node, out)
 	}
 	if id := nodeID(id); id.isLasting() {
-		vfs.WillWait(ctx)
+		state.WillWait(ctx)
 		v := f.history.Viewer(ctx)
 		key, err := id.recall(v)
 		if err != nil {
@@ -129,7 +129,7 @@ func (f *filesystem) lookupSelf(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) 
 }
 
 // lookupParent looks up "..". It may return any of the parent's node IDs.
-func (f *filesystem) lookupParent(ctx *vfs.Caller, id uint64, out *fuse.EntryOut) error {
+func (f *filesystem) lookupParent(ctx *state.Caller, id uint64, out *fuse.EntryOut) error {
 	n, err := f.node(id)
 	if err != nil {
 		return err
@@ -152,7 +152,7 @@ func (f *filesystem) lookupParent(ctx *vfs.Caller, id uint64, out *fuse.EntryOut
 }
 
 // parentEntry fills the reply for a live directory that the kernel has reached from below.
-func (f *filesystem) parentEntry(ctx *vfs.Caller, parent ids.Ino, out *fuse.EntryOut) error {
+func (f *filesystem) parentEntry(ctx *state.Caller, parent ids.Ino, out *fuse.EntryOut) error {
 	r, err := f.reads.LatestFor(ctx, parent)
 	if err != nil {
 		return err
@@ -168,7 +168,7 @@ func (f *filesystem) parentEntry(ctx *vfs.Caller, parent ids.Ino, out *fuse.Entr
 }
 
 // lookupHistoricalParent is lookupParent for a directory that is not live.
-func (f *filesystem) lookupHistoricalParent(ctx *vfs.Caller, n *node, out *fuse.EntryOut) error {
+func (f *filesystem) lookupHistoricalParent(ctx *state.Caller, n *node, out *fuse.EntryOut) error {
 	if !n.id.isLasting() {
 		return errs.New(errs.Stale, "stale file handle for a historical directory")
 	}

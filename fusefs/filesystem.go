@@ -14,6 +14,7 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/restore"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -34,7 +35,7 @@ type filesystem struct {
 	log  *slog.Logger
 
 	store   vfs.Store
-	reads   *vfs.StateReader
+	reads   *vfs.FileReader
 	fs      *vfs.FS
 	cache   *kcache.Cache
 	history *history.History
@@ -82,7 +83,7 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 	})
 	k.Cache = f.cache
 	f.history = history.New(history.Config{
-		Store: f.store, Reads: f.reads, Root: cfg.Root, Access: cfg.History, Zone: cfg.Zone,
+		Store: f.store, Reads: f.reads.Reader, Root: cfg.Root, Access: cfg.History, Zone: cfg.Zone,
 		Kernel: historyKernel{f}, Logger: f.log,
 	})
 	f.snapshots = snapshotEditor{cfg: &f.cfg, fs: f.fs, cache: f.cache, history: f.history}
@@ -92,7 +93,7 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 	f.calls = &callServer{
 		ctx: ctx, cfg: &f.cfg, fs: f.fs, purges: f.purges,
 		commands: &command.Mount{
-			Store: f.store, Reads: f.reads, History: f.history, Root: cfg.Root, Manager: cfg.Manager, Tenant: cfg.Tenant,
+			Store: f.store, Reads: f.reads.Reader, History: f.history, Root: cfg.Root, Manager: cfg.Manager, Tenant: cfg.Tenant,
 		},
 	}
 	f.calls.restorer = restore.New(ctx, restore.Config{
@@ -182,4 +183,4 @@ func (f *filesystem) OnRequest(h conn.Header) {
 func (f *filesystem) Publish() { f.store.Publish() }
 
 // HasOutage implements conn.Handler.
-func (f *filesystem) HasOutage() bool { return vfs.HasOutage(f.store) }
+func (f *filesystem) HasOutage() bool { return state.HasOutage(f.store) }

@@ -9,7 +9,7 @@ import (
 
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -28,7 +28,7 @@ import (
 // historyKernel implements history.Kernel.
 type historyKernel struct{ f *filesystem }
 
-func (k historyKernel) Credentials(thread uint32) vfs.Credentials {
+func (k historyKernel) Credentials(thread uint32) state.Credentials {
 	return k.f.cfg.credentialsOf(thread)
 }
 
@@ -49,7 +49,7 @@ func (k historyKernel) Knows(n history.Node) bool { return k.f.nodes.has(n) }
 // lookupTimeTravel looks up a name that leads from a live directory into history. done is false for
 // other names. A name that cannot be resolved does not exist, and the reason is logged.
 func (f *filesystem) lookupTimeTravel(
-	ctx *vfs.Caller, parent *node, name string, out *fuse.EntryOut,
+	ctx *state.Caller, parent *node, name string, out *fuse.EntryOut,
 ) (done bool, err error) {
 	if !f.history.Recognizes(name) {
 		return false, nil
@@ -64,7 +64,7 @@ func (f *filesystem) lookupTimeTravel(
 	if err = index.Outcome(ctx, err); err == history.ErrOrdinaryName || history.IsVirtual(name) {
 		return true, err
 	}
-	switch k := vfs.KindOf(err); k {
+	switch k := state.KindOf(err); k {
 	case errs.OK, errs.Interrupted, errs.AccessDenied, errs.ReadOnly:
 	default:
 		f.log.Warn("failed to resolve time travel name", "name", name, "directory", parent.Ino, "reason", err)
@@ -76,9 +76,9 @@ func (f *filesystem) lookupTimeTravel(
 }
 
 // lookupHistorical looks up a name in a directory that is not live.
-func (f *filesystem) lookupHistorical(ctx *vfs.Caller, dir *node, name string, out *fuse.EntryOut) error {
+func (f *filesystem) lookupHistorical(ctx *state.Caller, dir *node, name string, out *fuse.EntryOut) error {
 	if dir.virtual() { // the search of versions can take long
-		vfs.WillWait(ctx)
+		state.WillWait(ctx)
 	}
 	v := f.history.Viewer(ctx)
 	n, err := findHistorical(v, dir, name)
@@ -103,14 +103,14 @@ func findHistorical(v *history.Viewer, dir *node, name string) (history.Node, er
 // historicalEntry authorizes the lookup of a node that is not live, fills the reply, and counts the
 // kernel's reference. parent is the directory of the lookup if that is not live, and otherwise nil.
 func (f *filesystem) historicalEntry(
-	ctx *vfs.Caller, v *history.Viewer, parent *node, key history.Node, out *fuse.EntryOut,
+	ctx *state.Caller, v *history.Viewer, parent *node, key history.Node, out *fuse.EntryOut,
 ) error {
 	known := f.nodes.has(key)
 	n := f.nodes.ref(key)
 	ctx.Impatient = true // as in liveEntry
 	a, err := f.attr(ctx, n, &out.Attr)
 	ctx.Impatient = false
-	partial := errors.Is(err, vfs.ErrGroupDown)
+	partial := errors.Is(err, state.ErrGroupDown)
 	if partial {
 		a = f.cache.PartialAttr(&n.cached, &a.Inode)
 		f.fillAttr(n, &a, &out.Attr)
@@ -162,13 +162,13 @@ func (f *filesystem) renumberOpenFiles(dir ids.Ino) {
 
 // authorizeStat authorizes GETATTR and STATX of a node that is not live, and returns how long the
 // kernel may cache the reply. Files were authorized when they were looked up.
-func (f *filesystem) authorizeStat(ctx *vfs.Caller, n *node, attr *fuse.Attr) (valid time.Duration, err error) {
+func (f *filesystem) authorizeStat(ctx *state.Caller, n *node, attr *fuse.Attr) (valid time.Duration, err error) {
 	if !attr.IsDir() {
 		return historicalTTL, nil
 	}
 	v := f.history.Viewer(ctx)
 	// An open directory can outlive the history of its ancestors.
-	if err := v.Authorize(n.Node, 0); err != nil && vfs.KindOf(err) != errs.Stale {
+	if err := v.Authorize(n.Node, 0); err != nil && state.KindOf(err) != errs.Stale {
 		return 0, err
 	}
 	in := proc.SyscallOf(ctx.Thread)

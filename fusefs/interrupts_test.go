@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 )
 
 // catcher is a program that catches signals, and makes one call when it is told to.
@@ -97,7 +97,7 @@ func TestStopSignalsInterrupt(t *testing.T) {
 			c.want(t, c.call, interruptedText)
 		}
 	}
-	time.Sleep(vfs.DownAfter / 2) // the other calls got their signals a little later
+	time.Sleep(state.DownAfter / 2) // the other calls got their signals a little later
 	s.Heal()
 	for _, c := range calls {
 		if !c.interrupted {
@@ -134,13 +134,13 @@ func interruptSyncAndTruncate(t *testing.T, m *testMount) {
 	})
 	must(t, sync.Process.Signal(unix.SIGINT))
 	must(t, truncate.Process.Signal(unix.SIGINT))
-	time.Sleep(vfs.DownAfter * 3 / 2)
+	time.Sleep(state.DownAfter * 3 / 2)
 	if len(sync.result) > 0 {
 		t.Fatalf("U34: a slow fsync: %s", <-sync.result)
 	}
 	m.store.NoReadLease.Store(true)
 	sync.want(t, "fsync", interruptedText)
-	time.Sleep(vfs.DownAfter) // in which the truncation must not fail
+	time.Sleep(state.DownAfter) // in which the truncation must not fail
 	m.store.Hold(false)
 	truncate.want(t, "truncate", "OK")
 }

@@ -8,6 +8,7 @@ import (
 
 	"dfs/fusefs/internal/conn"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 )
@@ -35,7 +36,7 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (
 	return inPlaceResult(length), fuse.OK
 }
 
-func (f *filesystem) read(ctx *vfs.Caller, h *handle, in *fuse.ReadIn, buf []byte) (int, error) {
+func (f *filesystem) read(ctx *state.Caller, h *handle, in *fuse.ReadIn, buf []byte) (int, error) {
 	if h.isLiveFile() {
 		direct := in.ReadFlags&fuse.READ_LOCKOWNER != 0 // only direct reads carry a lock owner
 		ctx.SetInterruptible(direct)
@@ -115,7 +116,7 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) (co
 
 // syncIfAsked makes a change durable if its handle has O_SYNC or O_DSYNC. The kernel sends no FSYNC after
 // fallocate(2) and copy_file_range(2).
-func (f *filesystem) syncIfAsked(ctx *vfs.Caller, h *handle) error {
+func (f *filesystem) syncIfAsked(ctx *state.Caller, h *handle) error {
 	if h.file.Flags&(unix.O_SYNC|unix.O_DSYNC) == 0 {
 		return nil
 	}
@@ -142,7 +143,7 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 	const maxLen = 1<<32 - 4096 // the reply has 32 bits
 	copied, err := f.fs.Clone(ctx, src.n.file(), int64(in.OffIn), dst.file, int64(in.OffOut),
 		int64(min(in.Len, maxLen)))
-	if vfs.KindOf(err) == errs.Stale && !src.n.live() { // a pin may still let this node read it
+	if state.KindOf(err) == errs.Stale && !src.n.live() { // a pin may still let this node read it
 		err = errs.CrossDevice
 	}
 	if err == nil {

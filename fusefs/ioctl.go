@@ -7,7 +7,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/api/mountcall"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -32,7 +32,7 @@ func (f *filesystem) Ioctl(
 ) (code fuse.Status) {
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
-	vfs.WillWait(ctx) // a call reads /proc, and waits for its handler
+	state.WillWait(ctx) // a call reads /proc, and waits for its handler
 	switch {
 	case in.Cmd == mountcall.IoctlChallenge:
 		n, errno := f.calls.challenge(ctx, in, f.handles.get(in.Fh), reply)
@@ -82,7 +82,7 @@ func (f *filesystem) Ioctl(
 }
 
 // lostRanges serves mountcall.IoctlLostRanges, and returns the number of ranges in page.
-func (f *filesystem) lostRanges(ctx *vfs.Caller, h *handle, off int64, page []byte) (int, error) {
+func (f *filesystem) lostRanges(ctx *state.Caller, h *handle, off int64, page []byte) (int, error) {
 	lost, next, err := f.fs.LostRanges(ctx, h.n.file(), off)
 	if err := f.history.CheckContentsRetained(ctx, h.n.Node, err); err != nil {
 		return 0, err
@@ -99,7 +99,7 @@ func (f *filesystem) lostRanges(ctx *vfs.Caller, h *handle, off int64, page []by
 	return len(ranges), nil
 }
 
-func (f *filesystem) setFlags(ctx *vfs.Caller, id uint64, flags uint32) error {
+func (f *filesystem) setFlags(ctx *state.Caller, id uint64, flags uint32) error {
 	if flags&^uint32(namespace.KnownFlags) != 0 {
 		return errs.NotSupported
 	}

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"weak"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -99,7 +99,7 @@ func (l *listing) catchUp(other *listing) {
 }
 
 // list returns the current listing of an open directory.
-func (f *filesystem) list(ctx *vfs.Caller, h *handle) (*listing, error) {
+func (f *filesystem) list(ctx *state.Caller, h *handle) (*listing, error) {
 	if h.n.virtual() {
 		return f.listVirtual(ctx, h.n)
 	}
@@ -111,8 +111,8 @@ func (f *filesystem) list(ctx *vfs.Caller, h *handle) (*listing, error) {
 }
 
 // listVirtual lists a directory such as @history. The result depends on the caller.
-func (f *filesystem) listVirtual(ctx *vfs.Caller, dir *node) (*listing, error) {
-	vfs.WillWait(ctx)
+func (f *filesystem) listVirtual(ctx *state.Caller, dir *node) (*listing, error) {
+	state.WillWait(ctx)
 	entries, err := f.history.Viewer(ctx).List(dir.Node)
 	if err != nil {
 		return nil, err
@@ -126,7 +126,7 @@ func (f *filesystem) listVirtual(ctx *vfs.Caller, dir *node) (*listing, error) {
 }
 
 // listStored lists a live or historical directory that was opened with flags.
-func (f *filesystem) listStored(ctx *vfs.Caller, dir *node, flags uint32) (*listing, error) {
+func (f *filesystem) listStored(ctx *state.Caller, dir *node, flags uint32) (*listing, error) {
 	if dir.live() {
 		l := new(listing)
 		if inode, ok := f.reads.LeasedListing(ctx, dir.Ino, l.collect); ok {
@@ -150,7 +150,7 @@ func (f *filesystem) listStored(ctx *vfs.Caller, dir *node, flags uint32) (*list
 	}
 	large := inode.Entries >= largeDirectory
 	if large {
-		vfs.WillWait(ctx)
+		state.WillWait(ctx)
 	}
 	l := &listing{entries: make([]dirEntry, 0, inode.Entries), changed: inode.Ctime}
 	namespace.List(r, dir.Ino, "", l.collect)

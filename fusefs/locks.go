@@ -6,15 +6,15 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/fusefs/internal/proc"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/filelocks"
 	"dfs/namespace/locks"
 )
 
 // lockRequest checks a request to lock or unlock, and converts it.
-func (f *filesystem) lockRequest(in *fuse.LkIn) (vfs.LockRequest, fuse.Status) {
+func (f *filesystem) lockRequest(in *fuse.LkIn) (filelocks.Request, fuse.Status) {
 	h := f.handles.file(in.Fh)
 	if h == nil {
-		return vfs.LockRequest{}, f.handles.refuse(in.Fh)
+		return filelocks.Request{}, f.handles.refuse(in.Fh)
 	}
 	l := locks.Lock{
 		Owner: locks.Owner{ID: in.Owner}, Exclusive: in.Lk.Typ == syscall.F_WRLCK,
@@ -26,9 +26,9 @@ func (f *filesystem) lockRequest(in *fuse.LkIn) (vfs.LockRequest, fuse.Status) {
 		l.End = locks.MaxEnd
 	}
 	if l.Start > l.End || l.End > locks.MaxEnd || in.Lk.Typ > syscall.F_UNLCK {
-		return vfs.LockRequest{}, fuse.EINVAL
+		return filelocks.Request{}, fuse.EINVAL
 	}
-	return vfs.LockRequest{Handle: h.file, Lock: l}, fuse.OK
+	return filelocks.Request{Handle: &h.file.Locks, Lock: l}, fuse.OK
 }
 
 // GetLk is fcntl(2) with F_GETLK: it returns a conflicting lock, if any. A holder on another node
@@ -40,7 +40,7 @@ func (f *filesystem) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOu
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
-	holder, found, err := f.fs.TestLock(ctx, req)
+	holder, found, err := f.fs.Locks.TestLock(ctx, req)
 	if !found {
 		out.Lk = in.Lk
 		out.Lk.Typ = syscall.F_UNLCK
@@ -76,12 +76,12 @@ func (f *filesystem) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) (
 	defer f.end(ctx, &code)
 	switch {
 	case in.Lk.Typ == syscall.F_UNLCK:
-		return f.toStatus("unlock", f.fs.Unlock(ctx, req))
+		return f.toStatus("unlock", f.fs.Locks.Unlock(ctx, req))
 	case !wait:
-		return f.toStatus("lock", f.fs.TryLock(ctx, req))
+		return f.toStatus("lock", f.fs.Locks.TryLock(ctx, req))
 	}
 	// OFD locks are exempt from deadlock detection, because another thread may release them. FUSE does
 	// not pass the command of fcntl(2).
 	detect := func() bool { return !req.Flock && !proc.SyscallOf(in.Pid).WaitsForOFDLock() }
-	return f.toStatus("lock", f.fs.Lock(ctx, req, detect))
+	return f.toStatus("lock", f.fs.Locks.Lock(ctx, req, detect))
 }

@@ -10,6 +10,7 @@ import (
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -29,9 +30,9 @@ func (f *filesystem) Lookup(
 	return f.toStatus("lookup", f.lookup(ctx, h, name, out))
 }
 
-func (f *filesystem) lookup(ctx *vfs.Caller, h *fuse.InHeader, name string, out *fuse.EntryOut) error {
+func (f *filesystem) lookup(ctx *state.Caller, h *fuse.InHeader, name string, out *fuse.EntryOut) error {
 	if strings.Contains(name, "@") { // it may lead into history
-		vfs.WillWait(ctx)
+		state.WillWait(ctx)
 	}
 	if id, own := f.cache.NodeOfName(h.Pid, name); own {
 		ctx.Impatient = true
@@ -72,7 +73,7 @@ func (f *filesystem) lookup(ctx *vfs.Caller, h *fuse.InHeader, name string, out 
 }
 
 // liveEntry looks up a name in a live directory, fills the reply, and counts the kernel's reference.
-func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *fuse.EntryOut) error {
+func (f *filesystem) liveEntry(ctx *state.Caller, parent *node, name string, out *fuse.EntryOut) error {
 	before := f.fs.Changes.Current()
 	ino, inode, err := f.reads.ResolveName(ctx, parent.Ino, name)
 	if err != nil {
@@ -95,7 +96,7 @@ func (f *filesystem) liveEntry(ctx *vfs.Caller, parent *node, name string, out *
 	ctx.Impatient = true
 	a, err := f.cache.Attr(ctx, &n.cached, &inode, kcache.ForLookup)
 	ctx.Impatient = false
-	if err = index.Outcome(ctx, err); errors.Is(err, vfs.ErrGroupDown) {
+	if err = index.Outcome(ctx, err); errors.Is(err, state.ErrGroupDown) {
 		a = f.cache.PartialAttr(&n.cached, &inode)
 		f.fillEntry(n, &a, out)
 		return nil
@@ -136,7 +137,7 @@ func (f *filesystem) createdEntry(made *namespace.CreateResult, at kcache.Dentry
 
 // readEntry fills the reply for a live node whose reference is already counted. On failure it drops the
 // reference.
-func (f *filesystem) readEntry(ctx *vfs.Caller, n *node, inode *namespace.Inode, out *fuse.EntryOut) error {
+func (f *filesystem) readEntry(ctx *state.Caller, n *node, inode *namespace.Inode, out *fuse.EntryOut) error {
 	a, err := f.cache.Attr(ctx, &n.cached, inode, kcache.ForEntry)
 	if err != nil {
 		f.Forget(uint64(n.id), 1)
@@ -161,7 +162,7 @@ func (f *filesystem) namespaceOf(ctx index.Scope, n *node) (index.Reader, error)
 	return f.reads.StateOf(ctx, n.file(), ids.Namespace)
 }
 
-// forTraversal is vfs.StateReader.InodeState, for the attributes that the kernel needs to walk a path through n.
+// forTraversal is vfs.FileReader.InodeState, for the attributes that the kernel needs to walk a path through n.
 // Those of the root need no quorum.
 func (f *filesystem) forTraversal(ctx index.Scope, n *node) (index.Reader, error) {
 	switch isRoot := n.Ino == f.cfg.Root && n.file().Live(); {
@@ -178,7 +179,7 @@ func (f *filesystem) forTraversal(ctx index.Scope, n *node) (index.Reader, error
 // Forget drops count of the kernel's references to a node.
 func (f *filesystem) Forget(id, count uint64) {
 	if ino, gone := f.nodes.forget(id, count); gone {
-		f.fs.Forgotten(ino)
+		f.fs.Reaper.Mount.Unused(ino)
 	}
 }
 

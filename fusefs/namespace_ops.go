@@ -8,6 +8,7 @@ import (
 
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -18,7 +19,7 @@ import (
 // time travel names, but the kernel has looked them up, so they are reported as read-only rather
 // than missing.
 func nameError(name string, err error) error {
-	if k := vfs.KindOf(err); k != errs.NotFound && k != errs.OK {
+	if k := state.KindOf(err); k != errs.NotFound && k != errs.OK {
 		return err
 	}
 	if history.IsVirtual(name) || err != nil && history.HasTime(name) {
@@ -29,7 +30,7 @@ func nameError(name string, err error) error {
 
 // startCreate starts to create a named inode. It takes the parent and the owner from the request's header.
 func (f *filesystem) startCreate(
-	ctx *vfs.Caller, h *fuse.InHeader, op namespace.Create,
+	ctx *state.Caller, h *fuse.InHeader, op namespace.Create,
 ) vfs.Pending[namespace.CreateResult] {
 	parent, err := f.mutableNode(ctx, h.NodeId)
 	if err == nil {
@@ -111,7 +112,7 @@ func (f *filesystem) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 	return f.toStatus("link", f.link(ctx, in, name, out))
 }
 
-func (f *filesystem) link(ctx *vfs.Caller, in *fuse.LinkIn, name string, out *fuse.EntryOut) error {
+func (f *filesystem) link(ctx *state.Caller, in *fuse.LinkIn, name string, out *fuse.EntryOut) error {
 	parent, err := f.mutableNode(ctx, in.NodeId)
 	if err != nil {
 		return err
@@ -207,19 +208,19 @@ func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 	return answer[namespace.RenameResult, none]{
 		what: "rename",
 		fill: func(_ context.Context, renamed namespace.RenameResult, err error, _ *none) error {
-			if vfs.KindOf(err) == errs.CrossDevice {
+			if state.KindOf(err) == errs.CrossDevice {
 				return errRetry
 			}
 			return record(renamed, err)
 		},
-		retry: func(ctx *vfs.Caller, _ *none) error { return record(f.fs.RenameQuota(ctx, op)) },
+		retry: func(ctx *state.Caller, _ *none) error { return record(f.fs.RenameQuota(ctx, op)) },
 		undo:  func(namespace.RenameResult, *none) { f.moveNodes(done, to, from, exchange) },
 	}.send(f, ctx, &in.InHeader, f.fs.Rename(ctx, op), nil)
 }
 
 // renameOp checks a RENAME request and converts it.
 func (f *filesystem) renameOp(
-	ctx *vfs.Caller, in *fuse.RenameIn, oldName, newName string,
+	ctx *state.Caller, in *fuse.RenameIn, oldName, newName string,
 ) (op namespace.Rename, _ error) {
 	from, err := f.mutableNode(ctx, in.NodeId)
 	if err != nil {
@@ -253,7 +254,7 @@ func (f *filesystem) moveNodes(renamed namespace.RenameResult, from, to kcache.D
 }
 
 // changeInode starts an operation on the live inode with a node ID.
-func (f *filesystem) changeInode(ctx *vfs.Caller, id uint64, op func(ino ids.Ino) namespace.Op) vfs.Pending[none] {
+func (f *filesystem) changeInode(ctx *state.Caller, id uint64, op func(ino ids.Ino) namespace.Op) vfs.Pending[none] {
 	n, err := f.mutableNode(ctx, id)
 	if err != nil {
 		return vfs.Failed[none](err)

@@ -10,6 +10,7 @@ import (
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -34,7 +35,7 @@ func (f *filesystem) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fus
 	if err != nil {
 		return f.toStatus("tmpfile", err)
 	}
-	c := &creation{f: f, in: *in, author: ctx.Author(), job: ctx.Job(), done: f.fs.TrackCreate()}
+	c := &creation{f: f, in: *in, author: ctx.Author(), job: ctx.Job(), done: f.fs.Reaper.Mount.TrackCreate()}
 	return c.answer("tmpfile").send(f, ctx, &in.InHeader, f.fs.Tmpfile(ctx, namespace.Tmpfile{
 		Parent: parent.Ino, Mode: in.Mode & namespace.ModePerm, Umask: in.Umask, UID: in.Uid, GID: in.Gid,
 		Linkable: in.Flags&syscall.O_EXCL == 0,
@@ -53,8 +54,8 @@ type creation struct {
 }
 
 // start submits the creation of a named file. fill must follow.
-func (c *creation) start(ctx *vfs.Caller) vfs.Pending[namespace.CreateResult] {
-	c.done = c.f.fs.TrackCreate()
+func (c *creation) start(ctx *state.Caller) vfs.Pending[namespace.CreateResult] {
+	c.done = c.f.fs.Reaper.Mount.TrackCreate()
 	op := namespace.Create{Name: c.name, Mode: c.in.Mode&namespace.ModePerm | syscall.S_IFREG, Umask: c.in.Umask}
 	p := c.f.startCreate(ctx, &c.in.InHeader, op)
 	c.job = ctx.Job()
@@ -87,7 +88,7 @@ func (c *creation) fill(ctx context.Context, made namespace.CreateResult, err er
 
 // retry opens the file that has the name, or creates it if that has been removed again. For a new
 // file that fill has opened, retry gets the right to cache it.
-func (c *creation) retry(ctx *vfs.Caller, out *fuse.CreateOut) (err error) {
+func (c *creation) retry(ctx *state.Caller, out *fuse.CreateOut) (err error) {
 	for err = errRetry; err == errRetry; {
 		if c.opened != nil {
 			c.f.fs.CacheCreated(ctx, c.opened.file)
@@ -114,7 +115,7 @@ func (c *creation) undo(_ namespace.CreateResult, out *fuse.CreateOut) {
 // kernel's to check, and ESTALE makes it repeat the lookup. But it retries only once, and
 // applications do not expect that error, so an owner with read and write permission gets the file
 // directly.
-func (f *filesystem) openExisting(ctx *vfs.Caller, in *fuse.CreateIn, name string, out *fuse.CreateOut) error {
+func (f *filesystem) openExisting(ctx *state.Caller, in *fuse.CreateIn, name string, out *fuse.CreateOut) error {
 	parent, err := f.node(in.NodeId)
 	if err != nil {
 		return err
@@ -124,7 +125,7 @@ func (f *filesystem) openExisting(ctx *vfs.Caller, in *fuse.CreateIn, name strin
 		return err
 	}
 	if inode.Type() != namespace.Regular || inode.UID != in.Uid || inode.Mode&0o600 != 0o600 ||
-		vfs.IsDown(f.store, f.store.DataShard(ino)) { // the caller must not wait with the directory locked
+		state.IsDown(f.store, f.store.DataShard(ino)) { // the caller must not wait with the directory locked
 		return errs.New(errs.Stale, "%q was created concurrently", name)
 	}
 	if n := f.nodes.findLive(ino); n != nil && n.cached.SizeMayBeStale() {
@@ -196,7 +197,7 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 // mayModify reports whether open(2) flags can lead to a change of the file.
 func mayModify(flags uint32) bool { return vfs.IsWritable(flags) || flags&syscall.O_TRUNC != 0 }
 
-func (f *filesystem) open(ctx *vfs.Caller, n *node, flags uint32, killPrivileges bool, out *fuse.OpenOut) error {
+func (f *filesystem) open(ctx *state.Caller, n *node, flags uint32, killPrivileges bool, out *fuse.OpenOut) error {
 	if mayModify(flags) { // even without O_TRUNC: a store into a mapping sends no request that could be refused
 		if _, err := f.mutableNode(ctx, uint64(n.id)); err != nil {
 			return err
@@ -213,7 +214,7 @@ func (f *filesystem) open(ctx *vfs.Caller, n *node, flags uint32, killPrivileges
 	return nil
 }
 
-func (f *filesystem) openHistorical(ctx *vfs.Caller, n *node, flags uint32, out *fuse.OpenOut) error {
+func (f *filesystem) openHistorical(ctx *state.Caller, n *node, flags uint32, out *fuse.OpenOut) error {
 	if mayModify(flags) {
 		return errs.New(errs.ReadOnly, "history is read-only")
 	}
@@ -270,7 +271,7 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.
 			}
 			return err
 		},
-		retry: func(ctx *vfs.Caller, _ *none) error { return f.fs.CheckFsync(ctx, h.file) },
+		retry: func(ctx *state.Caller, _ *none) error { return f.fs.CheckFsync(ctx, h.file) },
 	}.send(f, ctx, &in.InHeader, f.fs.Fsync(ctx, h.file), nil)
 }
 

@@ -12,7 +12,7 @@ import (
 	"dfs/fusefs/internal/conn"
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -250,8 +250,8 @@ func (f *filesystem) adopt(id nodeID) (*node, error) {
 // adoptLasting checks no permission. The kernel shares its inodes between all users, so each request
 // on a node in history does that.
 func (f *filesystem) adoptLasting(ctx context.Context, id nodeID) (*node, error) {
-	callers := vfs.Callers{Store: f.store, Threads: proc.Threads{}}
-	nobody := callers.New(ctx, ctx.Done(), vfs.Origin{})
+	callers := state.Callers{Store: f.store, Threads: proc.Threads{}}
+	nobody := callers.New(ctx, ctx.Done(), state.Origin{})
 	defer nobody.End()
 	key, err := id.recall(f.history.Viewer(nobody))
 	if err := index.Outcome(nobody, err); err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -22,7 +23,7 @@ var errOwnerChanged = errs.New(errs.Stale, "the file's owner has changed, and th
 // recheckOwner fails if the caller may not make a change to an inode, which was read from r. It also reports
 // whether the new mode must lose the set-group-ID bit.
 func (f *filesystem) recheckOwner(
-	ctx *vfs.Caller, n *node, c *vfs.AttrChange, r index.Reader, inode namespace.Inode,
+	ctx *state.Caller, n *node, c *vfs.AttrChange, r index.Reader, inode namespace.Inode,
 ) (killSetgid bool, err error) {
 	probably, certainly := n.cached.Owner.Matches(&inode)
 	if certainly {
@@ -44,7 +45,7 @@ func (f *filesystem) recheckOwner(
 }
 
 // recheckAsChmod is recheckOwner for a change of an ACL or of inode flags, which follows the rules of chmod(2).
-func (f *filesystem) recheckAsChmod(ctx *vfs.Caller, id uint64) (killSetgid bool, _ error) {
+func (f *filesystem) recheckAsChmod(ctx *state.Caller, id uint64) (killSetgid bool, _ error) {
 	n, err := f.mutableNode(ctx, id)
 	if err != nil {
 		return false, err
@@ -76,7 +77,7 @@ func (f *filesystem) isEmptyChown(in *fuse.SetAttrIn, n *node) bool {
 
 // authorizeEmptyChown fails if an empty chown would change the mode of another user's file. On FUSE the
 // kernel omits this check, because the kernel leaves the mode to the server.
-func (f *filesystem) authorizeEmptyChown(ctx *vfs.Caller, inode *namespace.Inode) error {
+func (f *filesystem) authorizeEmptyChown(ctx *state.Caller, inode *namespace.Inode) error {
 	if inode.IsDir() || inode.Mode&(namespace.ModeSetuid|namespace.ModeSetgid) == 0 {
 		return nil
 	}
@@ -95,7 +96,7 @@ func (f *filesystem) authorizeEmptyChown(ctx *vfs.Caller, inode *namespace.Inode
 }
 
 // mayChangeAttrs has the rules of may_setattr and setattr_prepare in Linux's fs/attr.c.
-func mayChangeAttrs(who *vfs.Credentials, c *vfs.AttrChange, p namespace.Permission) (killSetgid bool, _ error) {
+func mayChangeAttrs(who *state.Credentials, c *vfs.AttrChange, p namespace.Permission) (killSetgid bool, _ error) {
 	capable := func(capability int) bool { return who.CapableOver(capability, p.UID, p.GID) }
 	gid := p.GID
 	if c.SetGID {

@@ -7,7 +7,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -39,8 +38,8 @@ func TestDescriptorAfterRemoteChown(t *testing.T) {
 		{"chgrp", unix.EPERM, 0, func(fd int) error { return unix.Fchown(fd, -1, 0) }},
 		{"utimes", unix.EPERM, 0o2644, func(fd int) error { return times(fd, make([]unix.Timespec, 2)) }},
 		{"touch", unix.EACCES, 0o2644, func(fd int) error { return times(fd, nil) }},
-		{"setacl", unix.EPERM, 0o644, func(fd int) error { return unix.Fsetxattr(fd, vfs.ACLAccess, list, 0) }},
-		{"rmacl", unix.EPERM, 0o2644, func(fd int) error { return unix.Fremovexattr(fd, vfs.ACLAccess) }},
+		{"setacl", unix.EPERM, 0o644, func(fd int) error { return unix.Fsetxattr(fd, namespace.ACLAccess, list, 0) }},
+		{"rmacl", unix.EPERM, 0o2644, func(fd int) error { return unix.Fremovexattr(fd, namespace.ACLAccess) }},
 		{"chattr", unix.EPERM, 0o2644, func(fd int) error {
 			return unix.IoctlSetPointerInt(fd, iocSetFlags, int(namespace.NoDump))
 		}},

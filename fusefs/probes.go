@@ -14,7 +14,7 @@ import (
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/ids"
 )
 
@@ -27,7 +27,7 @@ type proof struct {
 	call   context.Context
 	dir    nodeID // of the call
 	owner  fuse.Owner
-	sender vfs.Credentials
+	sender state.Credentials
 
 	mu       sync.Mutex
 	probes   int
@@ -55,7 +55,7 @@ type proofTable struct {
 }
 
 // begin starts a proof, which lasts until call ends.
-func (t *proofTable) begin(call context.Context, caller *vfs.Caller, dir nodeID) *proof {
+func (t *proofTable) begin(call context.Context, caller *state.Caller, dir nodeID) *proof {
 	p := &proof{token: mountcall.ProbePrefix + crand.Text(), call: call, dir: dir, sender: caller.Sender()}
 	p.owner.Uid, p.owner.Gid = caller.Owner()
 	t.byToken.Store(p.token, p)

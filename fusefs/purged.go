@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"dfs/fusefs/internal/kcache"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
@@ -16,7 +17,7 @@ import (
 // purgeWatcher keeps the kernel from serving contents that dfs purge has erased.
 type purgeWatcher struct {
 	ctx     context.Context // ends with the mount
-	reads   *vfs.StateReader
+	reads   *vfs.FileReader
 	handles *handleTable
 	kernel  kcache.Kernel
 	log     *slog.Logger
@@ -46,7 +47,7 @@ func (w *purgeWatcher) dropPages(ctx context.Context) {
 		return purged
 	})
 	if err != nil && ctx.Err() == nil {
-		time.AfterFunc(vfs.DownAfter, func() { tasks.Poke(w.wake) })
+		time.AfterFunc(state.DownAfter, func() { tasks.Poke(w.wake) })
 	}
 	for _, n := range purged {
 		if err := w.kernel.InvalidatePages(uint64(n.id), 0, 0); err != nil && w.ctx.Err() == nil {

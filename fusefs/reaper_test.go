@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -47,8 +47,8 @@ type slowReleaseStore struct {
 }
 
 func (s *slowReleaseStore) Submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
-) (vfs.Call, error) {
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+) (state.Call, error) {
 	if o, err := namespace.Decode(op); sub == ids.Namespace && err == nil {
 		switch o.(type) {
 		case namespace.Release:
@@ -84,7 +84,7 @@ func TestReaperWaitsForHandles(t *testing.T) {
 	must(t, err)
 	ino := ids.Ino(cachedIno(t, f))
 	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
-	must(t, m.f.fs.Reap(t.Context()))
+	must(t, m.f.fs.Reaper.Reap(t.Context()))
 	buf := make([]byte, 4)
 	if _, err := f.ReadAt(buf, 0); err != nil || string(buf) != "open" {
 		t.Errorf("U9: an open file holds %q, %v", buf, err)
@@ -136,7 +136,7 @@ func TestReaperRacesWithCreate(t *testing.T) {
 	all.Go(func() {
 		for !stop.Load() {
 			m.store.DoFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
-			if err := m.f.fs.Reap(t.Context()); err != nil {
+			if err := m.f.fs.Reaper.Reap(t.Context()); err != nil {
 				t.Error(err)
 			}
 		}

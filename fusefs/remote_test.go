@@ -19,7 +19,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
@@ -302,7 +302,7 @@ func TestIdleClientUsesNoDataShard(t *testing.T) {
 		})
 	}
 	s.FailIn[ids.Namespace].Store(1)
-	eventually(t, "the reaper is blocked", func() bool { return vfs.IsDown(s, ids.Namespace) })
+	eventually(t, "the reaper is blocked", func() bool { return state.IsDown(s, ids.Namespace) })
 	m.unmount(t)
 	if !isDone(m.Done()) {
 		t.Error("the mount's goroutines are still running")

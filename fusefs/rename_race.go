@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"dfs/fusefs/internal/conn"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -128,7 +128,7 @@ func (r *recentLookups) newStandIn(ino ids.Ino) uint64 {
 // movedBetweenLookups reports whether the inode that a caller has found has lost the name under which the caller's
 // previous lookup found it.
 func (f *filesystem) movedBetweenLookups(
-	ctx *vfs.Caller, dir *node, name string, ino ids.Ino, inode *namespace.Inode,
+	ctx *state.Caller, dir *node, name string, ino ids.Ino, inode *namespace.Inode,
 ) bool {
 	source, ok := f.lookups.source(ctx.Thread, dir, name, ino)
 	if !ok || inode.IsDir() || inode.Nlink <= 1 {

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/conn"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -15,13 +16,13 @@ import (
 )
 
 // caller returns the context of a request. The handler must defer end.
-func (f *filesystem) caller(signal <-chan struct{}, h *fuse.InHeader) *vfs.Caller {
+func (f *filesystem) caller(signal <-chan struct{}, h *fuse.InHeader) *state.Caller {
 	return f.callerWithin(f.ctx, signal, h)
 }
 
 // callerWithin is like caller, but mount takes the place of the mount's context.
-func (f *filesystem) callerWithin(mount context.Context, signal <-chan struct{}, h *fuse.InHeader) *vfs.Caller {
-	c := f.fs.Callers.New(mount, signal, vfs.Origin{Request: h.Unique, Thread: h.Pid, UID: h.Uid, GID: h.Gid})
+func (f *filesystem) callerWithin(mount context.Context, signal <-chan struct{}, h *fuse.InHeader) *state.Caller {
+	c := f.fs.Callers.New(mount, signal, state.Origin{Request: h.Unique, Thread: h.Pid, UID: h.Uid, GID: h.Gid})
 	c.SetInterruptible(conn.IsInterruptible(h.Opcode))
 	return c
 }
@@ -29,8 +30,8 @@ func (f *filesystem) callerWithin(mount context.Context, signal <-chan struct{},
 // end finishes a request that is about to be answered with a status. If one of its reads has failed, the
 // handler may have taken a row for absent, so end replaces the status with that error. A handler that hands
 // out a node or a handle must check ctx.ReadErr before it does so.
-func (f *filesystem) end(ctx *vfs.Caller, code *fuse.Status) {
-	if err := ctx.ReadErr(); err != nil && *code != conn.StatusLater && *code != status(vfs.KindOf(err)) {
+func (f *filesystem) end(ctx *state.Caller, code *fuse.Status) {
+	if err := ctx.ReadErr(); err != nil && *code != conn.StatusLater && *code != status(state.KindOf(err)) {
 		*code = f.toStatus("read", err)
 	}
 	ctx.End()
@@ -48,12 +49,12 @@ var errReadOnlyMount = errs.New(errs.ReadOnly, "the mount is read-only")
 
 // mutableNode returns the node that a request is about to modify. It fails with errs.ReadOnly
 // unless the node is live (U4) and the mount is writable, and like vfs.FS.BeginChange.
-func (f *filesystem) mutableNode(ctx *vfs.Caller, id uint64) (*node, error) {
+func (f *filesystem) mutableNode(ctx *state.Caller, id uint64) (*node, error) {
 	return f.mutableParent(ctx, id, "")
 }
 
 // mutableParent is mutableNode for a request that unlinks a name, unless that is "".
-func (f *filesystem) mutableParent(ctx *vfs.Caller, id uint64, removed string) (*node, error) {
+func (f *filesystem) mutableParent(ctx *state.Caller, id uint64, removed string) (*node, error) {
 	if f.cfg.ReadOnly {
 		return nil, errReadOnlyMount
 	}
@@ -73,10 +74,10 @@ func (f *filesystem) toStatus(what string, err error) fuse.Status {
 	if err == nil {
 		return fuse.OK
 	}
-	if err == vfs.ErrPostponed {
+	if err == state.ErrPostponed {
 		return conn.StatusPostponed
 	}
-	k := vfs.KindOf(err)
+	k := state.KindOf(err)
 	if k == errs.IO || k == errs.Corrupt || k == errs.Unavailable {
 		f.log.Warn("request failed", "request", what, "error", err)
 	}
@@ -90,7 +91,7 @@ type answer[T, Out any] struct {
 	// fill gets the outcome, and returns the error for the application. It must not block.
 	fill func(ctx context.Context, outcome T, err error, out *Out) error
 	// retry is called if fill returns errRetry, and may block.
-	retry func(ctx *vfs.Caller, out *Out) error
+	retry func(ctx *state.Caller, out *Out) error
 	// undo is called if the request has succeeded but the kernel does not learn of that, because the
 	// caller was killed. It must not block.
 	undo func(outcome T, out *Out)
@@ -103,7 +104,7 @@ type none = struct{}
 
 // send finishes the handler of a request that has started the change p. If the request still occupies a
 // reader, the reply is sent from a callback. Otherwise send waits, and fills out.
-func (a answer[T, Out]) send(f *filesystem, ctx *vfs.Caller, h *fuse.InHeader, p vfs.Pending[T], out *Out) fuse.Status {
+func (a answer[T, Out]) send(f *filesystem, ctx *state.Caller, h *fuse.InHeader, p vfs.Pending[T], out *Out) fuse.Status {
 	durable := f.syncsChanges() && h.Opcode != conn.OpFlush && h.Opcode != conn.OpFsync
 	if !durable && !p.Done() && f.conn.ReplyLater(h, ctx.Done()) {
 		a.sendLater(f, *h, p, ctx.KeepChanges())
@@ -131,7 +132,7 @@ func (f *filesystem) syncsChanges() bool {
 }
 
 // syncChange waits until the change that a request has made is durable.
-func (f *filesystem) syncChange(ctx *vfs.Caller) error {
+func (f *filesystem) syncChange(ctx *state.Caller) error {
 	ctx.SetInterruptible(false)
 	return f.fs.Sync(ctx, ids.Namespace)
 }
@@ -167,6 +168,6 @@ func (a answer[T, Out]) reply(f *filesystem, unique uint64, outcome T, err error
 }
 
 // sendStatus is answer.send for a reply without a body.
-func (f *filesystem) sendStatus(what string, ctx *vfs.Caller, h *fuse.InHeader, p vfs.Pending[none]) fuse.Status {
+func (f *filesystem) sendStatus(what string, ctx *state.Caller, h *fuse.InHeader, p vfs.Pending[none]) fuse.Status {
 	return answer[none, none]{what: what}.send(f, ctx, h, p, nil)
 }

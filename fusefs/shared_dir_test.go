@@ -10,7 +10,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/ids"
@@ -174,7 +173,7 @@ func TestSharedDirectoryIsCurrent(t *testing.T) {
 		"ACL": func(t *testing.T) {
 			const owner, user, group, mask, others = 1, 2, 4, 16, 32
 			denied := acl([][3]uint32{{owner, 7}, {user, 0, 1000}, {group, 5}, {mask, 5}, {others, 5}}...)
-			refusesUser(t, func(dir string) error { return unix.Setxattr(dir, vfs.ACLAccess, denied, 0) })
+			refusesUser(t, func(dir string) error { return unix.Setxattr(dir, namespace.ACLAccess, denied, 0) })
 		},
 		"times and links": func(t *testing.T) {
 			must(t, os.Mkdir(d.path(d.there, "second"), 0o755))

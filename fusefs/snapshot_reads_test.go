@@ -9,7 +9,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace/retain"
@@ -39,7 +39,7 @@ type countingKernel struct {
 	reads *atomic.Int64
 }
 
-func (k countingKernel) Credentials(thread uint32) vfs.Credentials {
+func (k countingKernel) Credentials(thread uint32) state.Credentials {
 	k.reads.Add(1)
 	return k.Kernel.Credentials(thread)
 }
@@ -55,7 +55,7 @@ func TestLookupsInSnapshotAreCheap(t *testing.T) {
 	var reads, detached atomic.Int64
 	f.fs.Callers.WillWait = func(uint64) { detached.Add(1) }
 	f.history = history.New(history.Config{
-		Store: store, Reads: f.reads, Root: ids.RootIno, Zone: time.UTC, Logger: f.log,
+		Store: store, Reads: f.reads.Reader, Root: ids.RootIno, Zone: time.UTC, Logger: f.log,
 		Kernel: countingKernel{historyKernel{f}, &reads},
 	})
 	lookup := func(dir uint64, name string) uint64 {

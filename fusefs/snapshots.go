@@ -8,6 +8,7 @@ import (
 
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -24,7 +25,7 @@ type snapshotEditor struct {
 }
 
 // mayChange fails unless the caller's mount and job may change the snapshots of a directory.
-func (e *snapshotEditor) mayChange(ctx *vfs.Caller, dir ids.Ino) error {
+func (e *snapshotEditor) mayChange(ctx *state.Caller, dir ids.Ino) error {
 	if e.cfg.ReadOnly {
 		return errReadOnlyMount
 	}
@@ -32,7 +33,7 @@ func (e *snapshotEditor) mayChange(ctx *vfs.Caller, dir ids.Ino) error {
 }
 
 // create is mkdir(2) in dir/@snapshots.
-func (e *snapshotEditor) create(ctx *vfs.Caller, dir ids.Ino, in *fuse.MkdirIn, name string) error {
+func (e *snapshotEditor) create(ctx *state.Caller, dir ids.Ino, in *fuse.MkdirIn, name string) error {
 	if err := cmp.Or(e.mayChange(ctx, dir), e.history.CheckSnapshotName(name)); err != nil {
 		return err
 	}
@@ -52,7 +53,7 @@ func (e *snapshotEditor) create(ctx *vfs.Caller, dir ids.Ino, in *fuse.MkdirIn, 
 }
 
 // rename is rename(2) within dir/@snapshots. It never replaces a snapshot.
-func (e *snapshotEditor) rename(ctx *vfs.Caller, dir ids.Ino, in *fuse.RenameIn, oldName, newName string) error {
+func (e *snapshotEditor) rename(ctx *state.Caller, dir ids.Ino, in *fuse.RenameIn, oldName, newName string) error {
 	if namespace.RenameFlags(in.Flags)&^namespace.RenameNoReplace != 0 {
 		return errs.New(errs.Invalid, "rename a snapshot with flags %#x", in.Flags)
 	}
@@ -68,7 +69,7 @@ func (e *snapshotEditor) rename(ctx *vfs.Caller, dir ids.Ino, in *fuse.RenameIn,
 }
 
 // remove is rmdir(2) in dir/@snapshots.
-func (e *snapshotEditor) remove(ctx *vfs.Caller, dir ids.Ino, name string) error {
+func (e *snapshotEditor) remove(ctx *state.Caller, dir ids.Ino, name string) error {
 	if err := e.mayChange(ctx, dir); err != nil {
 		return err
 	}
@@ -80,13 +81,13 @@ func (e *snapshotEditor) remove(ctx *vfs.Caller, dir ids.Ino, name string) error
 }
 
 // checkOwner fails unless the caller may remove or rename a snapshot.
-func (e *snapshotEditor) checkOwner(ctx *vfs.Caller, dir ids.Ino, name string) error {
+func (e *snapshotEditor) checkOwner(ctx *state.Caller, dir ids.Ino, name string) error {
 	return e.history.CheckSnapshotOwner(ctx, e.credentials(ctx), dir, name)
 }
 
 // credentials returns the caller's. If only its user is known, root is taken to have CAP_FOWNER: the kernel has
 // let it write to the directory.
-func (e *snapshotEditor) credentials(ctx *vfs.Caller) *vfs.Credentials {
+func (e *snapshotEditor) credentials(ctx *state.Caller) *state.Credentials {
 	c := e.cfg.credentialsOf(ctx.Thread)
 	if !c.Identified {
 		c = ctx.Sender()

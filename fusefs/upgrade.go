@@ -63,7 +63,7 @@ func (h *Handover) Close() {
 // on all replicas. Follow it with HandOver or Resume. If it fails, for example because ctx ends,
 // the mount resumes by itself.
 func (s *Server) Pause(ctx context.Context) error {
-	if err := s.f.fs.AwaitStart(ctx); err != nil {
+	if err := s.f.fs.Locks.AwaitStart(ctx); err != nil {
 		return err
 	}
 	s.f.fs.AnnouncePause()
@@ -79,7 +79,7 @@ func (s *Server) pause(quiesce func() error) error {
 	if s.ctx.Err() != nil {
 		return errUnmounted
 	}
-	s.f.fs.SetPaused(true)
+	s.f.fs.Pause.Set(true)
 	s.f.calls.setPaused(true)
 	err := quiesce()
 	if err != nil {
@@ -114,7 +114,7 @@ func (s *Server) Resume() {
 }
 
 func (s *Server) resumeLocked() {
-	s.f.fs.SetPaused(false)
+	s.f.fs.Pause.Set(false)
 	s.f.calls.setPaused(false)
 	s.startWorkers()
 	if err := s.conn.Resume(); err != nil {

@@ -10,7 +10,6 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -55,7 +54,7 @@ func knownXattr(name string) bool {
 	return isACL(name)
 }
 
-func isACL(name string) bool { return name == vfs.ACLAccess || name == vfs.ACLDefault }
+func isACL(name string) bool { return name == namespace.ACLAccess || name == namespace.ACLDefault }
 
 // RemoveXAttr is removexattr(2).
 func (f *filesystem) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, attr string) (code fuse.Status) {
@@ -98,11 +97,11 @@ func (f *filesystem) GetXAttr(
 		return 0, f.toStatus("getxattr", errs.NotSupported)
 	}
 	// The kernel asks for the ACL of a historical directory whenever somebody other than its owner uses it.
-	if inode := n.inode.Load(); inode != nil && inode.XattrBytes == 0 && attr == vfs.ACLAccess {
+	if inode := n.inode.Load(); inode != nil && inode.XattrBytes == 0 && attr == namespace.ACLAccess {
 		return 0, status(errs.NoAttribute)
 	}
 	// @history shows its directory's access ACL, because the mode bits alone would grant too much.
-	if n.virtual() && attr != vfs.ACLAccess || n.IsSnapshotDir() && attr == vfs.ACLAccess {
+	if n.virtual() && attr != namespace.ACLAccess || n.IsSnapshotDir() && attr == namespace.ACLAccess {
 		return 0, f.toStatus("getxattr", errs.NoAttribute)
 	}
 	ctx := f.caller(cancel, h)
@@ -127,7 +126,7 @@ func (f *filesystem) GetXAttr(
 // directory's ACL within a permission check, and for a file's capabilities before a write.
 func (f *filesystem) xattrState(ctx index.Scope, n *node, name string) (index.Reader, error) {
 	if n.live() {
-		if r := f.reads.XattrState(ctx, n.file(), name); r != nil {
+		if r := f.reads.XattrState(ctx, n.file().LeaseDir(), n.file().Ino, name); r != nil {
 			return r, nil
 		}
 	}
@@ -164,7 +163,7 @@ func (f *filesystem) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []
 		return 0, f.toStatus("listxattr", err)
 	}
 	if n.IsSnapshotDir() {
-		names = slices.DeleteFunc(names, func(name string) bool { return name == vfs.ACLAccess })
+		names = slices.DeleteFunc(names, func(name string) bool { return name == namespace.ACLAccess })
 	}
 	isTrusted := func(name string) bool { return strings.HasPrefix(name, "trusted.") }
 	if slices.ContainsFunc(names, isTrusted) {

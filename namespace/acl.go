@@ -10,8 +10,8 @@ import (
 // POSIX ACLs (acl(5)) are stored in the kernel's format, in two extended attributes. The kernel
 // enforces them; this package implements inheritance and keeps them consistent with the mode.
 const (
-	aclAccess  = "system.posix_acl_access"
-	aclDefault = "system.posix_acl_default"
+	ACLAccess  = "system.posix_acl_access"
+	ACLDefault = "system.posix_acl_default"
 )
 
 // An encoded ACL is a version followed by {tag, permissions, id} entries sorted by tag. All fields
@@ -141,9 +141,9 @@ func (c *change) acl(n *loadedInode, name string) (acl, bool) {
 
 // chmodACL updates the inode's access ACL, if any, to match its mode.
 func (c *change) chmodACL(n *loadedInode) {
-	if a, ok := c.acl(n, aclAccess); ok {
+	if a, ok := c.acl(n, ACLAccess); ok {
 		a.chmod(n.Mode)
-		c.setXattr(n, aclAccess, a.encode(), true)
+		c.setXattr(n, ACLAccess, a.encode(), true)
 	}
 }
 
@@ -155,13 +155,13 @@ func (o SetXattr) setACL(c *change, n *loadedInode, exists bool) errs.Kind {
 		return errs.Invalid
 	case n.Type() == Symlink:
 		return errs.NotSupported
-	case o.Name == aclDefault && !n.IsDir():
+	case o.Name == ACLDefault && !n.IsDir():
 		return errs.AccessDenied // as on Linux
 	case len(a) == 0:
 		c.dropXattr(n, o.Name)
 		return errs.OK
 	}
-	if o.Name == aclAccess {
+	if o.Name == ACLAccess {
 		perm, minimal := a.bits()
 		n.Mode = n.Mode&^0o777 | perm
 		if o.Flags&XattrKillSetgid != 0 {

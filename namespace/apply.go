@@ -174,7 +174,7 @@ func (c *change) inherit(dir *loadedInode, inode Inode, umask uint32) *loadedIno
 		inode.Mode |= 0o777
 		return c.add(inode)
 	}
-	defaultACL, ok := c.acl(dir, aclDefault)
+	defaultACL, ok := c.acl(dir, ACLDefault)
 	if !ok {
 		inode.Mode &^= umask & ModePerm
 		return c.add(inode)
@@ -182,10 +182,10 @@ func (c *change) inherit(dir *loadedInode, inode Inode, umask uint32) *loadedIno
 	access, minimal := defaultACL.create(&inode.Mode)
 	n := c.add(inode)
 	if !minimal {
-		c.setXattr(n, aclAccess, access.encode(), false)
+		c.setXattr(n, ACLAccess, access.encode(), false)
 	}
 	if n.IsDir() {
-		c.setXattr(n, aclDefault, defaultACL.encode(), false)
+		c.setXattr(n, ACLDefault, defaultACL.encode(), false)
 	}
 	return n
 }

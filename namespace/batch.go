@@ -233,7 +233,7 @@ func (c *change) loadStep(s Step, p *Preview) (op Op) {
 
 // inheritsLongACL reports whether a new inode in dir might add more than maxStep to a Meter.
 func (c *change) inheritsLongACL(dir *loadedInode) bool {
-	return dir.XattrBytes > 0 && len(get(c.r, XattrKey(dir.ino, aclDefault))) > maxStep/4
+	return dir.XattrBytes > 0 && len(get(c.r, XattrKey(dir.ino, ACLDefault))) > maxStep/4
 }
 
 // A batchRun is a Batch that is being applied. As an index.Reader, it shows each step the writes of

@@ -307,7 +307,7 @@ func FuzzApply(f *testing.F) {
 		h.create(Create{Parent: 4, Name: "l", Mode: 0o120777, Target: "x"}) // inode 6
 		h.must(Link{Ino: 2, Parent: 4, Name: "a"})
 		h.must(SetXattr{Ino: 2, Name: "user.a", Value: []byte("1")})
-		h.must(SetXattr{Ino: 3, Name: aclDefault, Value: xattrValue("acl:u7,g5,o0")})
+		h.must(SetXattr{Ino: 3, Name: ACLDefault, Value: xattrValue("acl:u7,g5,o0")})
 		h.must(Unlink{Parent: 3, Name: "d"})               // orphans inode 5
 		h.must(SetQuota{Dir: 3, Limits: Limits{Files: 3}}) // quota 7
 		h.must(retain.Snapshot{Name: "s"})

@@ -29,7 +29,7 @@ type Permission struct {
 func PermissionOf(r index.Reader, ino ids.Ino, n *Inode) Permission {
 	p := Permission{UID: n.UID, GID: n.GID, bits: n.Mode & 0o777}
 	if n.XattrBytes != 0 && p.bits&0o070 != 0 { // Linux ignores an ACL whose mask is empty
-		v, _ := r.Get(XattrKey(ino, aclAccess))
+		v, _ := r.Get(XattrKey(ino, ACLAccess))
 		p.acl = string(v)
 	}
 	return p
@@ -90,7 +90,7 @@ func (p Permission) Allows(uid uint32, groups []uint32, want Right) bool {
 // such a row as long as any timestamp since the creation is readable, even if the row itself was
 // current at no retained timestamp.
 func IsLastPermission(x *index.Index, key []byte, until hlc.Timestamp) (created hlc.Timestamp, ok bool) {
-	if key[0] != table.Inode && (key[0] != table.Xattr || table.KeyName(key) != aclAccess) {
+	if key[0] != table.Inode && (key[0] != table.Xattr || table.KeyName(key) != ACLAccess) {
 		return 0, false
 	}
 	for _, at := range []hlc.Timestamp{hlc.Latest, until} { // the first lookup is the cheap one

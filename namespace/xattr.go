@@ -32,7 +32,7 @@ func (o SetXattr) apply(c *change) (errs.Kind, []byte) {
 	case !exists && int(n.XattrBytes)+len(o.Name)+1 > MaxXattr:
 		return errs.NoSpace, nil // the names would exceed the limit of listxattr(2)
 	}
-	if o.Name == aclAccess || o.Name == aclDefault {
+	if o.Name == ACLAccess || o.Name == ACLDefault {
 		if kind := o.setACL(c, n, exists); kind != errs.OK {
 			return kind, nil
 		}

@@ -20,7 +20,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/backup/archive"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -78,12 +77,12 @@ func aclFor(uid uint32) []byte {
 func TestExtractIgnoresDefaultACL(t *testing.T) {
 	to := mountTemp(t, "tmpfs", "")
 	simulate(t, func(t *testing.T, m *model) {
-		m.must(unix.Setxattr(to, vfs.ACLDefault, aclFor(1002), 0))
+		m.must(unix.Setxattr(to, namespace.ACLDefault, aclFor(1002), 0))
 		m.makeInode(m.makeInode(ids.RootIno, "dir", unix.S_IFDIR|0o750), "file", unix.S_IFREG|0o640)
 		m.makeInode(ids.RootIno, "fifo", unix.S_IFIFO|0o660)
 		m.extractAll(to)
 		for _, name := range []string{"dir", "dir/file", "fifo"} {
-			for _, acl := range []string{vfs.ACLAccess, vfs.ACLDefault} {
+			for _, acl := range []string{namespace.ACLAccess, namespace.ACLDefault} {
 				if _, err := unix.Getxattr(filepath.Join(to, name), acl, nil); err != unix.ENODATA {
 					t.Errorf("%s has %s: %v", name, acl, err)
 				}
@@ -97,7 +96,7 @@ func TestExtractWithoutACLs(t *testing.T) {
 	to := mountTemp(t, "ramfs", "")
 	simulate(t, func(t *testing.T, m *model) {
 		ino := m.makeInode(ids.RootIno, "file", unix.S_IFREG|0o760)
-		m.do(namespace.SetXattr{Ino: ino, Name: vfs.ACLAccess, Value: aclFor(1002)})
+		m.do(namespace.SetXattr{Ino: ino, Name: namespace.ACLAccess, Value: aclFor(1002)})
 		result := m.extractAll(to)
 		info, err := os.Stat(filepath.Join(to, "file"))
 		m.must(err)
@@ -411,14 +410,14 @@ func TestExtractWithoutOwners(t *testing.T) {
 		create("program", 0o6755)
 		create("for-group", 0o664)
 		create("not-for-group", 0o604)
-		m.do(namespace.SetXattr{Ino: create("with-acl", 0o760), Name: vfs.ACLAccess, Value: aclFor(1002)})
+		m.do(namespace.SetXattr{Ino: create("with-acl", 0o760), Name: namespace.ACLAccess, Value: aclFor(1002)})
 		m.must(forbidChown())
 		result := m.extractAll(to)
 		want := map[string]os.FileMode{"program": 0o755, "for-group": 0o644, "not-for-group": 0o600, "with-acl": 0o700}
 		for name, mode := range want {
 			info, err := os.Stat(filepath.Join(to, name))
 			m.must(err)
-			_, err = unix.Getxattr(filepath.Join(to, name), vfs.ACLAccess, nil)
+			_, err = unix.Getxattr(filepath.Join(to, name), namespace.ACLAccess, nil)
 			if info.Mode() != mode || err != unix.ENODATA {
 				t.Errorf("%s has the mode %v, want %v and no ACL (%v)", name, info.Mode(), mode, err)
 			}

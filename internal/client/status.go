@@ -15,7 +15,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/client/dial"
 	"dfs/internal/fs/fsstore"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/host/diagnostics"
 	"dfs/internal/host/memlimit"
 	"dfs/internal/identity"
@@ -181,7 +181,7 @@ func (p *process) assess(ctx context.Context) (*control.Status, *control.Overvie
 func addHome(st *control.Status, home *control.Overview, outages map[ids.Group]time.Duration) {
 	unreachable := map[ids.Group]time.Time{}
 	for g, outage := range outages {
-		if outage > vfs.DownAfter {
+		if outage > state.DownAfter {
 			unreachable[g] = st.Now.Add(-outage)
 		}
 	}

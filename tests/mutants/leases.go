@@ -15,7 +15,7 @@ var nonMembers = []mutant{
 const (
 	intentTest    = "./internal/fs/vfs TestChangesHaveIntents"
 	sharedDirTest = "./fusefs TestSharedDirectoryIsCurrent"
-	leasedReadsGo = "internal/fs/vfs/leases.go"
+	leasedReadsGo = "internal/fs/state/leases.go"
 	holderTest    = "./internal/fs/lease "
 	holderGo      = "internal/fs/lease/holder.go"
 	leasesGo      = "internal/fs/lease/leases.go"

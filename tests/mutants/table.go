@@ -353,7 +353,7 @@ var engine = []mutant{
 	one("a read after an O_NOATIME read does not update the atime", "./fusefs TestReadingShowsAtime",
 		"fusefs/internal/kcache/attrs.go", "a.Nlink == 0 || c.fs.ReadUpdatesAtime(a) {", "a.Nlink == 0 {"),
 	one("releasing an old handle frees a newer lock", "./fusefs TestReleaseFreesNoNewLock",
-		"internal/fs/vfs/lock_owners.go", "return last == released", "return last != nil"),
+		"internal/fs/filelocks/owners.go", "return last == released", "return last != nil"),
 	one("open does not revoke the attribute lease", "./fusefs TestOpenRevokesAttrLease",
 		"fusefs/internal/kcache/inode.go", "\t\tc.leases.revokeOnOpen(n.Ino)\n", ""),
 

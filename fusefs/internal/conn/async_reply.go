@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/proc"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 )
 
 // A request that waits only for other nodes, and whose reply needs only the operation's result,
@@ -34,7 +34,7 @@ type asyncReplies struct {
 type asyncReply struct {
 	h         Header
 	began     time.Time
-	stopWatch context.CancelFunc // stops vfs.WatchCaller; nil until the caller gets a signal
+	stopWatch context.CancelFunc // stops state.WatchCaller; nil until the caller gets a signal
 }
 
 // StatusLater is returned by a handler after ReplyLater. It is not a valid errno and never reaches the
@@ -157,10 +157,10 @@ func (c *Conn) watchCaller(unique uint64) bool {
 		var ctx context.Context
 		ctx, p.stopWatch = context.WithCancel(context.Background())
 		op := p.h.Opcode
-		interrupted := vfs.InterruptCheck(proc.Threads{}, p.h.Thread, c.handler.HasOutage)
+		interrupted := state.InterruptCheck(proc.Threads{}, p.h.Thread, c.handler.HasOutage)
 		interruptible := op == OpFsync || op == OpFlush // the rest have submitted
 		gone := func() bool { return (proc.Threads{}).Killed(p.h.Thread) || interruptible && interrupted() }
-		go vfs.WatchCaller(ctx, gone, func() {
+		go state.WatchCaller(ctx, gone, func() {
 			c.Reply(unique, fuse.Status(unix.EINTR))
 		})
 	}

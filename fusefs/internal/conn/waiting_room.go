@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/linux/mountpoint"
 )
@@ -33,7 +34,7 @@ type WaitingRoom struct {
 type waitingRequest struct {
 	Header
 	raw         []byte
-	interrupted func() bool // see vfs.InterruptCheck; nil until the kernel sends an INTERRUPT
+	interrupted func() bool // see state.InterruptCheck; nil until the kernel sends an INTERRUPT
 }
 
 // NewWaitingRoom looks after the requests of a connection that was handed over, until Leave. A caller that
@@ -69,7 +70,7 @@ func (w *WaitingRoom) Leave() (requests [][]byte) {
 func (w *WaitingRoom) run() {
 	defer close(w.done)
 	buf := make([]byte, MaxIO+headRoom)
-	tick := time.NewTicker(vfs.KillPollInterval)
+	tick := time.NewTicker(state.KillPollInterval)
 	defer tick.Stop()
 	for {
 		for { // each caller has one request at a time, so this ends
@@ -108,7 +109,7 @@ func (w *WaitingRoom) admit(request []byte) {
 		target := binary.NativeEndian.Uint64(request[InHeaderSize:])
 		if i := slices.IndexFunc(w.requests, func(r waitingRequest) bool { return r.Unique == target }); i >= 0 {
 			always := func() bool { return true }
-			w.requests[i].interrupted = vfs.InterruptCheck(proc.Threads{}, w.requests[i].Thread, always)
+			w.requests[i].interrupted = state.InterruptCheck(proc.Threads{}, w.requests[i].Thread, always)
 		}
 	}
 }

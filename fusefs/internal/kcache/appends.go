@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 )
 
@@ -87,13 +88,13 @@ func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, su
 	}
 	// The reply raises the kernel's size, and a reader must not find the old, padded page then.
 	if e.readSinceAppend.Swap(false) {
-		vfs.WillWait(ctx)
+		state.WillWait(ctx)
 		p.dropPadding(ctx, n, w.Off)
 	}
 	if e.mappers.Load() == 0 {
 		return nil
 	}
-	vfs.WillWait(ctx)
+	state.WillWait(ctx)
 	if err := p.kernel.ExtendSize(n.Node, w.Off+int64(len(w.Data))); err != nil && p.ctx.Err() == nil {
 		p.log.Warn("failed to update the kernel's file size", "inode", n.Ino, "error", err)
 	}

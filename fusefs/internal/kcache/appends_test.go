@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/namespace"
@@ -33,9 +34,9 @@ func TestAppendSurvivesStaleWriteback(t *testing.T) {
 		write(mapped, 0, "OLD \x00\x00\x00")
 		eventually(t, "the writes are delivered", n.Idle)
 		waits := make(chan struct{})
-		callers := &vfs.Callers{Store: k.store, WillWait: func(uint64) { close(waits) }}
+		callers := &state.Callers{Store: k.store, WillWait: func(uint64) { close(waits) }}
 		go func() {
-			a, _ := k.Attr(callers.New(t.Context(), nil, vfs.Origin{}), n, &namespace.Inode{Mode: unix.S_IFREG}, ForStat)
+			a, _ := k.Attr(callers.New(t.Context(), nil, state.Origin{}), n, &namespace.Inode{Mode: unix.S_IFREG}, ForStat)
 			asked <- a.Size
 		}()
 		select {

@@ -7,6 +7,7 @@ import (
 
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -17,7 +18,7 @@ type Purpose int
 
 const (
 	// ForLookup is for the reply to a LOOKUP by name. Unless EntryTTL gives the reply a term, the kernel
-	// fetches the attributes again before it relies on the size; see vfs.StateReader.EntryAttr.
+	// fetches the attributes again before it relies on the size; see vfs.FileReader.EntryAttr.
 	ForLookup Purpose = iota
 	// ForEntry is for any other reply with a node. The kernel may open the file without another request.
 	ForEntry
@@ -27,7 +28,7 @@ const (
 )
 
 // Attr is vfs.FS.Attr for a reply to the kernel.
-func (c *Cache) Attr(ctx *vfs.Caller, n *Inode, inode *namespace.Inode, purpose Purpose) (vfs.Attr, error) {
+func (c *Cache) Attr(ctx *state.Caller, n *Inode, inode *namespace.Inode, purpose Purpose) (vfs.Attr, error) {
 	if inode.Type() != namespace.Regular || !n.Live() {
 		return c.fs.Attr(ctx, &n.File, inode)
 	}
@@ -66,7 +67,7 @@ func (p *pageInvalidator) noteInode(n *Inode, inode *namespace.Inode) {
 }
 
 // beforeAttrReply is called with the attributes that are about to be sent to the kernel.
-func (p *pageInvalidator) beforeAttrReply(ctx *vfs.Caller, n *Inode, a *vfs.Attr, reads bool) {
+func (p *pageInvalidator) beforeAttrReply(ctx *state.Caller, n *Inode, a *vfs.Attr, reads bool) {
 	if n.file().eof.appending.Load() > 0 && n.invalidateMu.Lock(ctx) == nil { // see append
 		n.invalidateMu.Unlock()
 	}
@@ -298,6 +299,6 @@ func (c *Cache) Recall(claims []namespace.Claim) {
 // BeforeLookupReply must be called before a LOOKUP returns a directory. If the kernel has the
 // directory under another name and can move it, BeforeLookupReply calls Nodes.Moved. justSeen means
 // that the caller's previous lookup found the directory under that other name.
-func (c *Cache) BeforeLookupReply(ctx *vfs.Caller, dir ids.Ino, at Dentry, justSeen bool) {
+func (c *Cache) BeforeLookupReply(ctx *state.Caller, dir ids.Ino, at Dentry, justSeen bool) {
 	c.follower.onLookup(ctx, dir, at, justSeen)
 }

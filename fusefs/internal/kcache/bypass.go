@@ -4,14 +4,14 @@ import (
 	"context"
 	"sync/atomic"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 )
 
 // bypassState coordinates a file's mappings with the overwrites through a handle that bypasses the page
 // cache. Such a handle was opened with O_APPEND, but a program may clear that flag, or use RWF_NOAPPEND.
 type bypassState struct {
 	pageRead   atomic.Bool // a READ into the page cache has begun since the last writePastCache
-	submitting vfs.Mutex   // held by writePastCache
+	submitting state.Mutex // held by writePastCache
 }
 
 // writePastCache submits a write other than an append that has bypassed the cache, and leaves no cached
@@ -61,7 +61,7 @@ func (c *Cache) beforeIO(ctx context.Context, h *Handle, off int64) {
 	case !h.Direct:
 		h.n.mutableFile().eof.everWritten.Store(true)
 	case h.n.mayHavePages():
-		vfs.WillWait(ctx)
+		state.WillWait(ctx)
 		c.pages.dropPages(h.n, off)
 	}
 }

@@ -82,7 +82,7 @@
 //	U2    A remote change is visible to every call that starts after the change was acknowledged.
 //	      A mapping shows the change once a program fetches the file's attributes or locks the
 //	      file, or after the background refresh. Without a quorum, a node serves no current state
-//	      except the root's attributes (vfs.StateReader.ForRoot).
+//	      except the root's attributes (state.Reader.ForRoot).
 //	U13   The kernel never uses attributes that are older than those visible on any node. The
 //	      mount invalidates the attributes before this node acknowledges or sends a change to
 //	      them, and before it returns the lease on their directory. No term outlasts that lease or
@@ -114,7 +114,7 @@
 // waitingChanges.mu until its ExtendSize has returned or blocked. writeback.mu may be held around
 // twins.mu, and attrLeases.mu is held during the invalidation of attributes, which never blocks.
 //
-// A vfs.Mutex such as Inode.invalidateMu may be held while waiting for the kernel. The kernel may
+// A state.Mutex such as Inode.invalidateMu may be held while waiting for the kernel. The kernel may
 // in turn be waiting for the reply to a READ or a WRITE that has locked a page. If the handler of
 // that request waited for invalidateMu, the two would deadlock. So those handlers never take
 // invalidateMu, except for a direct append, for which the kernel has locked no page. READs do wait for

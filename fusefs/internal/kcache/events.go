@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -142,7 +143,7 @@ func (c *Cache) ExpireAttrs(f *vfs.File) {
 // If a file's group is down, the mount cannot learn whether the file has changed. The lock must not
 // wait for that group, so Revalidate drops the file's pages, and the next page fault waits instead.
 func (c *Cache) Revalidate(ctx context.Context, locked *vfs.File) {
-	vfs.WillWait(ctx)
+	state.WillWait(ctx)
 	files := c.nodes.OpenFiles()
 	var subs []ids.Subgroup
 	for _, n := range files {
@@ -174,7 +175,7 @@ func (c *Cache) Revalidate(ctx context.Context, locked *vfs.File) {
 // block in the kernel, on a page whose READ is waiting for that group.
 func (c *Cache) unlessDown(ctx context.Context, n *Inode, do func(context.Context, *Inode)) bool {
 	sub := c.store.DataShard(n.Ino)
-	return vfs.UnlessDown(ctx, c.store, sub, func(s index.Scope) error {
+	return state.UnlessDown(ctx, c.store, sub, func(s index.Scope) error {
 		if c.store.Colocated(sub) || c.store.CanReadLatest(sub) {
 			do(s, n)
 			return nil
@@ -193,7 +194,7 @@ func awaitKernel(ctx context.Context, call func()) error {
 		defer close(done)
 		call()
 	}()
-	return vfs.WaitKillable(ctx, func(ctx context.Context) error {
+	return state.WaitKillable(ctx, func(ctx context.Context) error {
 		select {
 		case <-done:
 			return nil

@@ -1,6 +1,7 @@
 package kcache
 
 import (
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 )
@@ -34,7 +35,7 @@ func (c *Cache) recheckHole(ctx index.Scope, n *Inode, start, end int64) (int64,
 	if start == end {
 		return end, nil
 	}
-	vfs.WillWait(ctx)
+	state.WillWait(ctx)
 	if err := c.cfg.Kernel.InvalidatePages(n.Node, start, max(end-start, 0)); err != nil {
 		return 0, err
 	}
@@ -44,14 +45,14 @@ func (c *Cache) recheckHole(ctx index.Scope, n *Inode, start, end int64) (int64,
 // FillHoles writes back a sparse file that may have dirty pages, before a reader opens the file. The reader
 // then sees the exact st_blocks. If Seek wrote the pages back, the file's times would change during the
 // copy, and tar would fail. The kernel must hold no lock for the caller's request.
-func (c *Cache) FillHoles(ctx *vfs.Caller, n *Inode) error {
+func (c *Cache) FillHoles(ctx *state.Caller, n *Inode) error {
 	if !n.file().eof.everRead.Load() || !n.sparse.Load() || !c.writeback.mayBeDirty(n) {
 		return nil
 	}
-	vfs.WillWait(ctx)
+	state.WillWait(ctx)
 	// The flush may queue behind another flush that is waiting for a group that is down. Giving up
 	// is safe, because Seek finds the stores in any case.
-	return vfs.UntilOutage(ctx, c.store, func(ctx index.Scope) error { return c.writeback.flushFiles(ctx, []*Inode{n}) })
+	return state.UntilOutage(ctx, c.store, func(ctx index.Scope) error { return c.writeback.flushFiles(ctx, []*Inode{n}) })
 }
 
 // Blocks returns the st_blocks of a regular file, for a reply.

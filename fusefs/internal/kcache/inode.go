@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -31,7 +32,7 @@ type Inode struct {
 	// invalidateMu is held while the file's pages are invalidated. The kernel may block the holder
 	// until a READ or a WRITE has its reply. So the handlers of those requests must not wait for
 	// invalidateMu, and neither must a goroutine that reads requests from the kernel.
-	invalidateMu vfs.Mutex
+	invalidateMu state.Mutex
 
 	lookupRate *lookupRate // directories only; guarded by nameTable.mu
 	opened     atomic.Pointer[fileState]
@@ -115,7 +116,7 @@ func (h *Handle) mayMap() bool { return h.Flags&unix.O_ACCMODE == unix.O_RDWR }
 
 // Open is vfs.FS.Open. It initializes h, and reports whether the kernel may keep the file's pages.
 // The result matters for mappings. read(2) would find stale pages anyway, through its GETATTR.
-func (c *Cache) Open(ctx *vfs.Caller, h *Handle, n *Inode, flags uint32, killPrivileges bool) (keep bool, err error) {
+func (c *Cache) Open(ctx *state.Caller, h *Handle, n *Inode, flags uint32, killPrivileges bool) (keep bool, err error) {
 	// The handle comes first. From here on, recordRemoteChange tracks the file, and leaseAttrs
 	// grants no lease.
 	h.Handle = c.fs.NewHandle(&n.File, flags)
@@ -168,7 +169,7 @@ func (c *Cache) Open(ctx *vfs.Caller, h *Handle, n *Inode, flags uint32, killPri
 // The kernel may have the old size even if the latest reply had the new size, because the
 // invalidation for the change makes the kernel ignore a reply that is on its way. So catchUpSize
 // also consults the lower bound.
-func (c *Cache) catchUpSize(ctx *vfs.Caller, h *Handle) {
+func (c *Cache) catchUpSize(ctx *state.Caller, h *Handle) {
 	n := h.n
 	if c.cfg.Standalone || !vfs.IsReadable(h.Flags) || h.Flags&unix.O_TRUNC != 0 {
 		return

@@ -3,6 +3,7 @@ package kcache
 import (
 	"time"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 )
@@ -79,7 +80,7 @@ func (c *Cache) read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 }
 
 // Write is vfs.FS.Write through h. direct means that the file has O_DIRECT set at present.
-func (c *Cache) Write(ctx *vfs.Caller, h *Handle, w vfs.Write, direct bool) (err error) {
+func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (err error) {
 	n := h.n
 	w.Handle = h.Handle
 	if direct {

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/proc"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
 )
@@ -95,7 +95,7 @@ func (l *lockedPages) count() uint64 {
 
 // dropAllPages drops the cached pages of a file, whether or not its group is down.
 func (p *pageInvalidator) dropAllPages(n *Inode) {
-	if vfs.IsDown(p.store, p.store.DataShard(n.Ino)) {
+	if state.IsDown(p.store, p.store.DataShard(n.Ino)) {
 		p.dropDuringOutage(p.ctx, n)
 	} else {
 		p.dropPages(n, 0)
@@ -121,8 +121,8 @@ func (p *pageInvalidator) dropAroundRequests(ctx context.Context, n *Inode, read
 	}
 	known := locked.count()
 	go attempt()
-	_ = vfs.WaitKillable(ctx, func(ctx context.Context) error {
-		for pause := time.Millisecond; ; pause = min(2*pause, vfs.OutagePollInterval) {
+	_ = state.WaitKillable(ctx, func(ctx context.Context) error {
+		for pause := time.Millisecond; ; pause = min(2*pause, state.OutagePollInterval) {
 			select {
 			case <-done:
 				return nil

@@ -6,11 +6,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 
 	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/state"
 )
 
 // nameTable records the names that the kernel may cache under the mount's directory leases. The
@@ -37,7 +38,7 @@ type nameTable struct {
 	removals atomic.Int32    // operations of this mount between their wait and their submission
 	count    atomic.Int32    // len(unconfirmed)
 	wake     chan struct{}
-	flushMu  vfs.Mutex // held while invalidations are sent
+	flushMu  state.Mutex // held while invalidations are sent
 
 	mu           sync.Mutex                               // not held while sleeping
 	given        map[namespace.Claim]map[string]time.Time // when the kernel last got each name
@@ -212,7 +213,7 @@ func (l *nameTable) awaitExpiry(ctx context.Context, match func(Name) bool) {
 	began := time.Now()
 	now := began
 	for left := l.remaining(match, now); left > 0; left = l.remaining(match, now) {
-		vfs.WillWait(ctx)
+		state.WillWait(ctx)
 		time.Sleep(min(left, l.tick)) // a confirmation may shorten the wait
 		now = time.Now()
 	}

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/namespace"
 )
 
@@ -68,8 +68,8 @@ func TestAwaitLeaseExpiry(t *testing.T) {
 				c.before(l, n)
 				began := time.Now()
 				held := 0
-				callers := vfs.Callers{WillWait: func(uint64) { held++ }}
-				l.awaitExpiry(callers.New(t.Context(), nil, vfs.Origin{}), func(at Name) bool {
+				callers := state.Callers{WillWait: func(uint64) { held++ }}
+				l.awaitExpiry(callers.New(t.Context(), nil, state.Origin{}), func(at Name) bool {
 					return c.all || slices.Contains(c.names, at)
 				})
 				paused := time.Since(began)

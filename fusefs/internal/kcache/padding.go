@@ -9,7 +9,7 @@ import (
 
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 )
 
@@ -36,7 +36,7 @@ func (n *Inode) mayShowPadding() bool { return n.file().eof.everRead.Load() && n
 func (p *pageInvalidator) awaitReports(ctx context.Context, n *Inode, size int64) {
 	e := &n.mutableFile().eof
 	sub := p.store.DataShard(n.Ino)
-	if e.reportedSize.Load() != size && !p.store.CanReadLatest(sub) && !vfs.IsRemote(p.store, sub) {
+	if e.reportedSize.Load() != size && !p.store.CanReadLatest(sub) && !state.IsRemote(p.store, sub) {
 		_, _ = p.reads.ReportedAttr(ctx, &n.File) // the next read reports any error
 	}
 	e.reportedSize.Store(size)
@@ -63,7 +63,7 @@ func (n *Inode) SizeReplyMayWait() bool {
 // SizeForReply returns the size for the reply to a SETATTR or LINK, given the size that the handler
 // has read. It must not be called for a truncation. SizeForReply may wait for the kernel to write
 // dirty pages back, and the kernel holds those writes back until a truncation has its reply.
-func (c *Cache) SizeForReply(ctx *vfs.Caller, n *Inode, size int64) int64 {
+func (c *Cache) SizeForReply(ctx *state.Caller, n *Inode, size int64) int64 {
 	if n.SizeReplyMayWait() {
 		var given atomic.Int64
 		given.Store(size)
@@ -104,7 +104,7 @@ func (p *pageInvalidator) giveSize(ctx context.Context, n *Inode, a contents.Att
 		c.largestGiven = a.Size
 		c.largestGivenAt.Store(a.Ctime)
 	}
-	vfs.WillWait(ctx)
+	state.WillWait(ctx)
 	p.dropPadding(ctx, n, 0)
 	if a.Size > 0 {
 		n.NoteSize(a.Size)
@@ -167,7 +167,7 @@ func (p *pageInvalidator) letReadersRun(ctx context.Context, n *Inode, drop func
 	for _, thread := range concurrent {
 		n.mutableFile().eof.readers.add(thread)
 	}
-	caller, _ := ctx.(*vfs.Caller)
+	caller, _ := ctx.(*state.Caller)
 	deadline := time.Now().Add(maxPreemption)
 	for _, thread := range append(earlier, concurrent...) {
 		if caller == nil || thread != caller.Thread {
@@ -183,7 +183,7 @@ func (p *pageInvalidator) letReadersRun(ctx context.Context, n *Inode, drop func
 // had, so preTruncateState cannot help, and read(2) could return the padding. onShortRead fails the
 // read with EINTR instead. When the program repeats the read, its GETATTR waits for the right size.
 func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode) error {
-	caller, ok := ctx.(*vfs.Caller)
+	caller, ok := ctx.(*state.Caller)
 	if !ok {
 		return nil
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -33,7 +34,7 @@ import (
 type pageInvalidator struct {
 	ctx    context.Context // ends with the mount
 	store  vfs.Store
-	reads  *vfs.StateReader
+	reads  *vfs.FileReader
 	nodes  Nodes
 	log    *slog.Logger
 	kernel Kernel
@@ -152,7 +153,7 @@ func (p *pageInvalidator) due(now time.Time) (due []ids.Ino, next time.Duration)
 
 // refresh brings the kernel's pages and size of a file up to date with the changes reported so far.
 func (p *pageInvalidator) refresh(ctx context.Context, n *Inode) {
-	vfs.WillWait(ctx)
+	state.WillWait(ctx)
 	p.invalidateIfStale(ctx, n)
 	if n.SizeMayBeStale() {
 		p.revalidateSize(ctx, n)
@@ -182,7 +183,7 @@ func (p *pageInvalidator) invalidateIfStale(ctx context.Context, n *Inode) {
 // new size would cover that page's padding. For the same reason it leaves the size to
 // revalidateSize while READs return the state from before a truncation.
 func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
-	if vfs.IsRemote(p.store, p.store.DataShard(n.Ino)) && !n.IsOpen() {
+	if state.IsRemote(p.store, p.store.DataShard(n.Ino)) && !n.IsOpen() {
 		p.dropPages(n, 0)
 		return // the kernel fetches the size after the next open
 	}

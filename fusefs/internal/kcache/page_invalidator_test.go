@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 )
@@ -186,14 +187,14 @@ func TestTruncationDuringExtension(t *testing.T) {
 // U6: a request gives up its reader before it waits for the kernel, and only then.
 func TestInvalidationAnnouncesItsWait(t *testing.T) {
 	l, waits := watchFile(t), 0
-	callers := &vfs.Callers{Store: l.store, WillWait: func(uint64) { waits++ }}
+	callers := &state.Callers{Store: l.store, WillWait: func(uint64) { waits++ }}
 	l.invalidatePages = func(uint64, int64) {
 		if waits != 1 {
 			t.Error("a reader waits for the kernel")
 		}
 	}
 	for want := range 2 {
-		l.pages.beforeAttrReply(callers.New(t.Context(), nil, vfs.Origin{}), l.n, new(vfs.Attr), true)
+		l.pages.beforeAttrReply(callers.New(t.Context(), nil, state.Origin{}), l.n, new(vfs.Attr), true)
 		if waits != want {
 			t.Errorf("%d waits, want %d", waits, want)
 		}

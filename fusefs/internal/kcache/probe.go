@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/ids"
 )
 
@@ -48,7 +48,7 @@ func (p Probe) HasLockedPages(n *Inode) bool {
 }
 
 // InvalidateMu returns the mutex that is held while a file's pages are invalidated.
-func (p Probe) InvalidateMu(n *Inode) *vfs.Mutex { return &n.invalidateMu }
+func (p Probe) InvalidateMu(n *Inode) *state.Mutex { return &n.invalidateMu }
 
 // IdleRevalidator returns the ID of a thread that waits for a size to revalidate, or 0. usable is false if
 // there will never be one.

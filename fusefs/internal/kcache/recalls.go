@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -207,8 +208,8 @@ func (c *Cache) ExpireAttrsIn(homes []ids.Ino) {
 // dropWritten drops the pages that a write to a shared file has left in the kernel. A mount that
 // only writes then needs no right to cache pages, so the other writers need not recall that right
 // after each of their writes.
-func (c *Cache) dropWritten(ctx *vfs.Caller, n *Inode, w *vfs.Write) {
-	vfs.WillWait(ctx)
+func (c *Cache) dropWritten(ctx *state.Caller, n *Inode, w *vfs.Write) {
+	state.WillWait(ctx)
 	end := w.Off + int64(len(w.Data))
 	last := (end - 1) &^ int64(pageSize-1)
 	if w.Off <= last && end-last == int64(pageSize) {
@@ -226,13 +227,13 @@ func (c *Cache) dropWritten(ctx *vfs.Caller, n *Inode, w *vfs.Write) {
 // afterSharedWrite corrects the kernel before the reply to a write to a shared file that is open
 // for reading. The kernel assumes that nothing else has changed. But another mount's write may have
 // been ordered first, and the recall for that write may still be on its way.
-func (c *Cache) afterSharedWrite(ctx *vfs.Caller, n *Inode, w *vfs.Write, direct bool) {
+func (c *Cache) afterSharedWrite(ctx *state.Caller, n *Inode, w *vfs.Write, direct bool) {
 	_, overtaken := c.pages.findMark(n.Ino)
 	switch {
 	// The kernel would add this write's length to the size from before both writes, and end the
 	// file in the middle of a record.
 	case overtaken && w.Append:
-		vfs.WillWait(ctx)
+		state.WillWait(ctx)
 		_, ended, _ := n.mutableFile().waiting.state()
 		c.unlessDown(ctx, n, func(ctx context.Context, n *Inode) { c.pages.refreshAroundLocks(ctx, n, ended) })
 	// The reply may raise the size, and a cached page would then show its padding in place of the

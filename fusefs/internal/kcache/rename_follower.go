@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
@@ -206,13 +207,13 @@ func (c *Cache) Visit(ctx context.Context, names []string) error {
 // onLookup is called before a thread's lookup returns a directory. If the kernel has the directory
 // under another name and can move it, onLookup records the move, so that the directory keeps its
 // node ID.
-func (w *renameFollower) onLookup(ctx *vfs.Caller, ino ids.Ino, at Dentry, justSeen bool) {
+func (w *renameFollower) onLookup(ctx *state.Caller, ino ids.Ino, at Dentry, justSeen bool) {
 	thread := ctx.Thread
 	own := w.thread.sent(thread)
 	if m := w.moving.Load(); m != nil && own {
 		w.finish(m, false) // the kernel is retrying
 	} else if m != nil && m.ino == ino {
-		vfs.WillWait(ctx)
+		state.WillWait(ctx)
 		select {
 		case <-m.done:
 		case <-time.After(moveTimeout):

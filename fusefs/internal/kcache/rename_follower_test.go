@@ -4,6 +4,7 @@ import (
 	"math"
 	"testing"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
@@ -28,7 +29,7 @@ func TestUnknownCallerMovesNoDirectory(t *testing.T) {
 	dir := &oneDirectory{at: Dentry{Parent: 1, Name: "old"}}
 	k.Nodes = dir
 	for _, thread := range []uint32{0, math.MaxInt32} {
-		ctx := (&vfs.Callers{Store: k.store}).New(t.Context(), nil, vfs.Origin{Thread: thread})
+		ctx := (&state.Callers{Store: k.store}).New(t.Context(), nil, state.Origin{Thread: thread})
 		k.BeforeLookupReply(ctx, 2, Dentry{Parent: 1, Name: "new"}, false)
 		if dir.at.Name != "old" {
 			t.Fatalf("the lookup by thread %d has moved the directory", thread)

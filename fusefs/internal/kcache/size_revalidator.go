@@ -13,6 +13,7 @@ import (
 
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -294,7 +295,7 @@ func (r *revalidation) isLocked() bool {
 }
 
 // revalidatedAttr is Attr for a request that r has caused.
-func (c *Cache) revalidatedAttr(ctx *vfs.Caller, r *revalidation, inode *namespace.Inode) (vfs.Attr, error) {
+func (c *Cache) revalidatedAttr(ctx *state.Caller, r *revalidation, inode *namespace.Inode) (vfs.Attr, error) {
 	a, err := c.fs.Attr(ctx, &r.n.File, inode)
 	if err != nil {
 		return a, err
@@ -319,7 +320,7 @@ func (c *Cache) revalidatedAttr(ctx *vfs.Caller, r *revalidation, inode *namespa
 func (r *revalidation) wait(ctx context.Context, limit time.Duration) (over bool) {
 	timer := time.NewTimer(limit)
 	defer timer.Stop()
-	return vfs.WaitKillable(ctx, func(ctx context.Context) error {
+	return state.WaitKillable(ctx, func(ctx context.Context) error {
 		select {
 		case <-r.done:
 			return nil
@@ -358,7 +359,7 @@ func (r *revalidation) end(ok bool) {
 func (c *Cache) Revalidates(thread uint32) bool { return c.pages.revalidator.of(thread) != nil }
 
 // BeginRevalidation must be called for a SETATTR from a thread for which Revalidates is true.
-func (c *Cache) BeginRevalidation(ctx *vfs.Caller) error {
+func (c *Cache) BeginRevalidation(ctx *state.Caller) error {
 	r := c.pages.revalidator.of(ctx.Thread)
 	if r == nil {
 		return errs.Interrupted
@@ -523,7 +524,7 @@ func (p *pageInvalidator) revalidateSize(ctx context.Context, n *Inode) {
 // the list of system calls that hold the lock may be incomplete. A wrong guess then costs a delay,
 // and no deadlock.
 func inodeLockUse(ctx context.Context) (patience time.Duration, mayHold bool) {
-	c, ok := ctx.(*vfs.Caller)
+	c, ok := ctx.(*state.Caller)
 	if !ok {
 		return revalidateTimeout, false
 	}
@@ -549,7 +550,7 @@ func (p *pageInvalidator) preTruncateState(ctx index.Scope, n *Inode) index.Read
 	if !u.remote.isTruncated() {
 		return nil
 	}
-	vfs.WillWait(ctx) // the namespace, which says what is retained, may be remote
+	state.WillWait(ctx) // the namespace, which says what is retained, may be remote
 	// A revalidation may end at any point, so the order of the next three statements matters.
 	//
 	// The mark comes before the load of known. If the revalidation ends after the mark is set,

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
@@ -28,9 +28,9 @@ import (
 // invalidates the file's pages instead. That also writes the dirty pages back, but empties the
 // file's cache.
 type writeback struct {
-	store     vfs.Replica
+	store     state.Replica
 	twins     *twins
-	tasks     *vfs.Tasks
+	tasks     *state.Tasks
 	dropPages func(*Inode) // invalidates a file's cached pages
 
 	openRoot func() (int, error) // Config.OpenRoot
@@ -44,9 +44,9 @@ type writeback struct {
 	handles map[*Inode]int // number of O_RDWR handles
 	holding bool           // root is open
 
-	busy    vfs.Mutex // guards the fields below; held while waiting for the kernel
-	running bool      // descriptors may be opened
-	root    int       // -1 if closed
+	busy    state.Mutex // guards the fields below; held while waiting for the kernel
+	running bool        // descriptors may be opened
+	root    int         // -1 if closed
 	files   map[*Inode]int
 }
 
@@ -137,7 +137,7 @@ func (w *writeback) await(ctx context.Context, calls func()) error {
 		defer close(done)
 		calls()
 	})
-	return vfs.WaitKillable(ctx, func(ctx context.Context) error {
+	return state.WaitKillable(ctx, func(ctx context.Context) error {
 		select {
 		case <-done:
 			return nil
@@ -154,7 +154,7 @@ func (w *writeback) flushFile(n *Inode) {
 		if w.empty(n) { // as most lock files are
 			return
 		}
-		if !vfs.IsDown(w.store, w.store.DataShard(n.Ino)) { // or the open would fail
+		if !state.IsDown(w.store, w.store.DataShard(n.Ino)) { // or the open would fail
 			fd, ok = w.open(n)
 		}
 		if !ok {
@@ -176,7 +176,7 @@ func (w *writeback) flushFile(n *Inode) {
 }
 
 func (w *writeback) empty(n *Inode) bool {
-	if !n.Idle() || vfs.IsRemote(w.store, w.store.DataShard(n.Ino)) {
+	if !n.Idle() || state.IsRemote(w.store, w.store.DataShard(n.Ino)) {
 		return false // a cached size may be out of date
 	}
 	r := w.store.Applied(index.NewScope(context.Background()), w.store.DataShard(n.Ino))

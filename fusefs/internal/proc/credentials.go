@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/ids"
 )
 
@@ -16,7 +16,7 @@ var ownUIDMap = sync.OnceValue(func() string { return procFile(uint32(os.Getpid(
 
 // CredentialsOf returns the credentials of a thread, from proc_pid_status(5). They are zero if the
 // thread cannot be identified.
-func CredentialsOf(thread uint32) vfs.Credentials {
+func CredentialsOf(thread uint32) state.Credentials {
 	c := parseCredentials(statusFile.read(thread))
 	if c.Caps != 0 {
 		if uidMap := procFile(thread, "uid_map"); uidMap != ownUIDMap() {
@@ -27,17 +27,17 @@ func CredentialsOf(thread uint32) vfs.Credentials {
 	return c
 }
 
-func parseCredentials(status string) vfs.Credentials {
+func parseCredentials(status string) state.Credentials {
 	field := func(name string) string { return statusField(status, name) }
 	const filesystemID = 3 // follows the real, effective and saved IDs
 	uids := parseIDs(field("Uid"))
 	gids := parseIDs(field("Gid"))
 	// A kernel thread, which has no memory, appears as root whichever user it acts for.
 	if len(uids) <= filesystemID || len(gids) <= filesystemID || field("VmSize") == "" || field("Kthread") == "1" {
-		return vfs.Credentials{}
+		return state.Credentials{}
 	}
 	caps, _ := strconv.ParseUint(field("CapEff"), 16, 64)
-	return vfs.Credentials{
+	return state.Credentials{
 		Identified: true,
 		UID:        uids[filesystemID],
 		Groups:     append(parseIDs(field("Groups")), gids[filesystemID]),

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/mountpoint"
 )
@@ -66,7 +66,7 @@ func isPlain(mounts []mountpoint.Mount) bool {
 // CredentialsOn returns the credentials of a thread whose request has come through one of some mounts. They
 // are zero unless all of those are known to map IDs in the same way. The exception is root with CAP_SYS_ADMIN,
 // which could make any mount.
-func CredentialsOn(thread uint32, mounts func(uid uint32) []mountpoint.Mount) vfs.Credentials {
+func CredentialsOn(thread uint32, mounts func(uid uint32) []mountpoint.Mount) state.Credentials {
 	c := CredentialsOf(thread)
 	if !c.Identified || c.IsRoot() && c.Capable(unix.CAP_SYS_ADMIN) {
 		return c
@@ -77,7 +77,7 @@ func CredentialsOn(thread uint32, mounts func(uid uint32) []mountpoint.Mount) vf
 	}
 	mapping, err := mountpoint.CommonMapping(nameOf(thread), all)
 	if err != nil {
-		return vfs.Credentials{}
+		return state.Credentials{}
 	}
 	return c.Through(mapping)
 }

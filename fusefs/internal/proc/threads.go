@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/ids"
 )
 
@@ -130,7 +130,7 @@ func statusField(status, name string) string {
 
 var stopSignals = []unix.Signal{unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM}
 
-// Threads implements vfs.Threads.
+// Threads implements state.Threads.
 type Threads struct{}
 
 // AskedToStop reports whether SIGHUP, SIGINT, SIGQUIT or SIGTERM is pending for a thread.
@@ -158,7 +158,7 @@ func statField(stat string, number int) (value uint64) {
 }
 
 // Credentials returns the credentials of a thread.
-func (Threads) Credentials(thread uint32) vfs.Credentials { return CredentialsOf(thread) }
+func (Threads) Credentials(thread uint32) state.Credentials { return CredentialsOf(thread) }
 
 // UID returns the effective user ID of a thread, or ids.UnknownUID. That is the owner of its directory
 // in /proc, which is far cheaper to read than its status. A kernel thread appears as root whichever

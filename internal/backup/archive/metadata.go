@@ -9,7 +9,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/namespace"
 )
@@ -37,10 +36,10 @@ func (e *extraction) setMetadata(path string, n *entry, inode node) error {
 	for _, xattr := range slices.Backward(xattrs) {
 		value, _ := namespace.GetXattr(e.then, n.ino, xattr)
 		err := errs.Wrap(errs.NotPermitted, unix.EPERM, "set the group that the ACL is for")
-		if xattr != vfs.ACLAccess || hasGroup {
+		if xattr != namespace.ACLAccess || hasGroup {
 			err = os.NewSyscallError("set "+xattr, unix.Lsetxattr(path, xattr, value, 0))
 		}
-		if err != nil && xattr == vfs.ACLAccess {
+		if err != nil && xattr == namespace.ACLAccess {
 			mode &^= unix.S_IRWXG | unix.S_IRWXO
 		}
 		if errors.Is(err, unix.EPERM) && os.Geteuid() != 0 {

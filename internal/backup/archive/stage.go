@@ -13,7 +13,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
@@ -77,11 +76,11 @@ func newStage(parent string) (*stage, error) {
 // extracted file would inherit the ACL in turn, and be open to users who could not read the
 // original (BA4). The final rename into the destination adds no ACL.
 func (s *stage) dropDefaultACL() error {
-	_, err := unix.Fgetxattr(int(s.dir.Fd()), vfs.ACLDefault, nil)
+	_, err := unix.Fgetxattr(int(s.dir.Fd()), namespace.ACLDefault, nil)
 	if err == unix.ENODATA || err == unix.EOPNOTSUPP {
 		return nil
 	}
-	return pathError("remove the default ACL of", s.dir.Name(), unix.Fremovexattr(int(s.dir.Fd()), vfs.ACLDefault))
+	return pathError("remove the default ACL of", s.dir.Name(), unix.Fremovexattr(int(s.dir.Fd()), namespace.ACLDefault))
 }
 
 // checkPrivate fails if another user can write to the stage. That user may have replaced the

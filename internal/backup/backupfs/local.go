@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"dfs/internal/backup/archive"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -72,7 +72,7 @@ func (l *local) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Time
 }
 
 // Submit applies an operation at once.
-func (l *local) Submit(_ context.Context, sub ids.Subgroup, op, _ []byte, opts vfs.SubmitOptions) (vfs.Call, error) {
+func (l *local) Submit(_ context.Context, sub ids.Subgroup, op, _ []byte, opts state.SubmitOptions) (state.Call, error) {
 	if opts.NoWait { // the operation may have to read rows from the backup
 		return nil, errs.Busy
 	}
@@ -93,12 +93,12 @@ func (l *local) Submit(_ context.Context, sub ids.Subgroup, op, _ []byte, opts v
 	return done{Kind: kind, Body: body, Timestamp: l.at}, nil
 }
 
-// done is a vfs.Call that has its result.
-type done vfs.Result
+// done is a state.Call that has its result.
+type done state.Result
 
-func (done) Ready() bool                                { return true }
-func (done) Then(fn func())                             { fn() }
-func (d done) Wait(context.Context) (vfs.Result, error) { return vfs.Result(d), nil }
+func (done) Ready() bool                                  { return true }
+func (done) Then(fn func())                               { fn() }
+func (d done) Wait(context.Context) (state.Result, error) { return state.Result(d), nil }
 
 // An overlay is an index.Reader of the namespace that takes each table either from the backup or
 // from the local rows. The first key of a range selects the source, so a range must lie within one

@@ -7,6 +7,7 @@ import (
 	"dfs/internal/backup/archive"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/usage"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
@@ -25,12 +26,12 @@ type Store struct {
 	*local
 	view   *archive.View
 	ledger *losses.Ledger
-	space  vfs.Space
+	space  state.Space
 }
 
 var (
-	_ vfs.Store  = (*Store)(nil)
-	_ vfs.Backup = (*Store)(nil)
+	_ vfs.Store    = (*Store)(nil)
+	_ state.Backup = (*Store)(nil)
 )
 
 // New returns the Store of a view. The caller must close the Store, and then the view.
@@ -40,8 +41,8 @@ func New(view *archive.View) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{local: local, view: view, space: vfs.Space{Files: namespace.Count(names)}}
-	for _, sub := range vfs.DataShards(s) {
+	s := &Store{local: local, view: view, space: state.Space{Files: namespace.Count(names)}}
+	for _, sub := range state.DataShards(s) {
 		s.space.TotalBytes += uint64(contents.Usage(view.Index.At(sub, view.At)))
 	}
 	s.ledger = losses.New(losses.Config{
@@ -60,7 +61,7 @@ func (s *Store) Close() { s.ledger.Close(false) }
 func (s *Store) Losses() *losses.Ledger { return s.ledger }
 
 // Space returns the size of the files, and no free space.
-func (s *Store) Space() vfs.Space { return s.space }
+func (s *Store) Space() state.Space { return s.space }
 
 // Usage lists snapshots. It refuses the other topics, because a backup has no disks and enforces no limits.
 func (s *Store) Usage(_ context.Context, q usage.Query) (usage.Report, error) {
@@ -74,10 +75,10 @@ func (s *Store) Usage(_ context.Context, q usage.Query) (usage.Report, error) {
 	return usage.Report{Snapshots: finder.Snapshots()}, s.local.names.Err()
 }
 
-// DataShard implements vfs.Replica.
+// DataShard implements state.Replica.
 func (s *Store) DataShard(ino ids.Ino) ids.Subgroup { return ids.ShardOf(ino, s.view.Shards) }
 
-// DataShards implements vfs.Replica.
+// DataShards implements state.Replica.
 func (s *Store) DataShards() int { return s.view.Shards }
 
 // Applied returns the state at the moment of the view.
@@ -101,7 +102,7 @@ func (s *Store) ReadLatestWith(ctx index.Scope, sub ids.Subgroup, _ []byte) (ind
 // IsCached is true, because no subgroup is remote.
 func (s *Store) IsCached(ids.Subgroup, []byte) bool { return true }
 
-// ReadAt implements vfs.Reader.
+// ReadAt implements state.Source.
 func (s *Store) ReadAt(_ index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
 	switch {
 	case t > s.view.At:
@@ -112,25 +113,25 @@ func (s *Store) ReadAt(_ index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.
 	return s.view.ReadAt(sub, t), nil
 }
 
-// ReadFile implements vfs.Reader.
+// ReadFile implements state.Source.
 func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
 	// Tell the mount that this request may block, so that a target which hangs does not delay the
 	// requests for names.
-	vfs.WillWait(ctx)
+	state.WillWait(ctx)
 	return s.view.ReadFile(ctx, ino, index.TimestampOf(r), off, p)
 }
 
-// MissingRanges implements vfs.Reader.
+// MissingRanges implements state.Source.
 func (s *Store) MissingRanges(_ index.Scope, r index.Reader, ino ids.Ino, off int64) ([]contents.Part, int64, error) {
 	return s.view.MissingRanges(ino, index.TimestampOf(r), off)
 }
 
-// Before implements vfs.Archive.
+// Before implements state.Archive.
 func (s *Store) Before(_ index.Scope, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
 	return s.view.Index.At(sub, min(t-1, s.view.At))
 }
 
-// History implements vfs.Archive. The index has the whole round that contains the view's moment.
+// History implements state.Archive. The index has the whole round that contains the view's moment.
 // History leaves out the versions after that moment, which are in the mount's future.
 func (s *Store) History(_ index.Scope, sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool) {
 	s.view.Index.History(sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
@@ -138,25 +139,25 @@ func (s *Store) History(_ index.Scope, sub ids.Subgroup, key []byte, fn func(hlc
 	})
 }
 
-// HistoryKeys implements vfs.Archive.
+// HistoryKeys implements state.Archive.
 func (s *Store) HistoryKeys(_ index.Scope, sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
 	s.view.Index.HistoryKeys(sub, from, to, fn)
 }
 
-// ChangedKeys implements vfs.Archive.
+// ChangedKeys implements state.Archive.
 func (s *Store) ChangedKeys(
 	_ index.Scope, sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func(key []byte) bool,
 ) {
 	s.view.Index.ChangedKeys(sub, from, to, after, min(until, s.view.At), fn)
 }
 
-// Retained implements vfs.Archive.
+// Retained implements state.Archive.
 func (s *Store) Retained(index.Scope) retention.Retained { return s.view.Retained }
 
-// RulesAt implements vfs.Backup.
+// RulesAt implements state.Backup.
 func (s *Store) RulesAt(at hlc.Timestamp) index.Reader { return s.view.RulesAt(at) }
 
-// RetainedForEntry implements vfs.Backup.
+// RetainedForEntry implements state.Backup.
 func (s *Store) RetainedForEntry(k retention.Retained, dir, ino ids.Ino, until hlc.Timestamp) retention.Retained {
 	return s.view.RetainedForEntry(k, dir, ino, until)
 }

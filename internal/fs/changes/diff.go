@@ -9,7 +9,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -135,7 +135,7 @@ func (d *treeDiff) top(s *diffSide, path string) (_ *diffEntry, err error) {
 		return nil, err
 	}
 	e, err := d.c.LookupAt(path, d.followed, s.at)
-	if vfs.KindOf(err) == errs.NotFound {
+	if state.KindOf(err) == errs.NotFound {
 		return nil, nil
 	}
 	if err != nil {
@@ -362,7 +362,7 @@ func (d *treeDiff) compare(a, b *diffEntry) (err error) {
 		}
 	}
 	switch {
-	case vfs.KindOf(err) == errs.Stale:
+	case state.KindOf(err) == errs.Stale:
 		d.result.Expired = append(d.result.Expired, cmp.Or(b, a).path)
 		d.c.Hold(len(cmp.Or(b, a).path))
 		return d.checkSize()

@@ -9,7 +9,7 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
@@ -343,7 +343,7 @@ func (s *changeFinder) below(dir history.Binding, depth int) error {
 		return err
 	}
 	found := make([][]history.Binding, len(names))
-	err = vfs.InParallel(len(names), func(i int) error {
+	err = state.InParallel(len(names), func(i int) error {
 		if err := s.check(); err != nil {
 			return err
 		}

@@ -6,7 +6,7 @@ import (
 
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -59,7 +59,7 @@ func (s *inodeFilter) load(entries []command.Entry) error {
 		}
 	}
 	found := make([][]ids.Ino, len(blocks))
-	err := vfs.InParallel(len(blocks), func(i int) (err error) {
+	err := state.InParallel(len(blocks), func(i int) (err error) {
 		found[i], err = s.scan(s.c.Ctx, blocks[i])
 		return err
 	})

@@ -10,7 +10,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -204,9 +204,9 @@ func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
 	count := 0
 	listed := map[string]bool{}
 	staged := stagedPaths{}
-	for first := 0; first < len(q.changes); first += vfs.MaxParallelReads {
-		batch := make([]*mountcall.Event, min(vfs.MaxParallelReads, len(q.changes)-first))
-		err := vfs.InParallel(len(batch), func(i int) (err error) {
+	for first := 0; first < len(q.changes); first += state.MaxParallelReads {
+		batch := make([]*mountcall.Event, min(state.MaxParallelReads, len(q.changes)-first))
+		err := state.InParallel(len(batch), func(i int) (err error) {
 			batch[i], err = q.describe(first + i)
 			if e := batch[i]; e != nil && q.namesOnly && q.existsNow(q.changes[first+i].old.Entry, e.Old.Path) {
 				batch[i] = nil
@@ -289,7 +289,7 @@ func (q *logQuery) state(e entryAt) (*fileAt, *mountcall.State, error) {
 	if err == nil {
 		file, err = readFileAt(q.c, then, e.Ino, e.at)
 	}
-	switch k := vfs.KindOf(err); {
+	switch k := state.KindOf(err); {
 	case k == errs.Stale || k == errs.BeforeBeginning:
 		return nil, nil, nil
 	case err != nil:

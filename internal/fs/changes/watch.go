@@ -6,7 +6,7 @@ import (
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -98,12 +98,12 @@ func mayWatch(c *command.Call, dirs []ids.Ino, at hlc.Timestamp) (bool, error) {
 		return nil
 	}
 	err := check(at)
-	if vfs.KindOf(err) == errs.Stale {
+	if state.KindOf(err) == errs.Stale {
 		if now, failed := c.History.Present(c.Ctx); failed == nil && check(now) != nil {
 			return false, nil
 		}
 	}
-	if vfs.KindOf(err) == errs.AccessDenied {
+	if state.KindOf(err) == errs.AccessDenied {
 		return false, nil
 	}
 	return err == nil, err

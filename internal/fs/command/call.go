@@ -1,22 +1,36 @@
 package command
 
 import (
+	"context"
 	"os"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
+	"dfs/internal/fs/usage"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
+// Store is what the commands need of the cluster. vfs.Store documents the methods.
+type Store interface {
+	state.Replica
+	state.Archive
+	Self() ids.NodeID
+	Physical() hlc.Timestamp
+	ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (n int, err error)
+	Usage(ctx context.Context, q usage.Query) (usage.Report, error)
+}
+
 // A Mount is what the calls to one mount share.
 type Mount struct {
-	Store   vfs.Store
-	Reads   *vfs.StateReader
+	Store   Store
+	Reads   *state.Reader
 	History *history.History
 	Root    ids.Ino // the directory that the mount shows
 	Manager bool    // see fusefs.Config
@@ -27,11 +41,11 @@ type Mount struct {
 
 // A Caller describes who makes a call, and from where.
 type Caller struct {
-	Dir      ids.Ino         // the live directory to which paths are relative
-	UID      uint32          // the filesystem user ID, as it is stored
-	Creds    vfs.Credentials // as of the end of the request
-	ReadOnly error           // why the call may change nothing, or nil
-	Covered  []string        // the paths from Root, with a leading slash, that other mounts hide from the caller
+	Dir      ids.Ino           // the live directory to which paths are relative
+	UID      uint32            // the filesystem user ID, as it is stored
+	Creds    state.Credentials // as of the end of the request
+	ReadOnly error             // why the call may change nothing, or nil
+	Covered  []string          // the paths from Root, with a leading slash, that other mounts hide from the caller
 }
 
 // ErrUnknownMount is the Caller.ReadOnly of a caller that may have come through a read-only mount.
@@ -44,7 +58,7 @@ type Call struct {
 	*Mount
 	Caller
 	// Ctx ends when the command goes away, and when the mount pauses or ends. The handler must then return soon.
-	Ctx    *vfs.Caller
+	Ctx    *state.Caller
 	Viewer *history.Viewer
 	// Send passes a reply that is not the last one, of the call's reply type. It blocks until the
 	// command has started to read the previous one, and fails once a read of Ctx has failed.
@@ -56,7 +70,7 @@ type Call struct {
 }
 
 // NewCall begins a call. The caller must call End, and pass the result through index.Outcome.
-func (m *Mount) NewCall(ctx *vfs.Caller, caller Caller, send func(reply any) error) *Call {
+func (m *Mount) NewCall(ctx *state.Caller, caller Caller, send func(reply any) error) *Call {
 	m.Reads.Refresh(ctx)
 	c := &Call{Mount: m, Caller: caller, Ctx: ctx}
 	c.Send = func(reply any) error {

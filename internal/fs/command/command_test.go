@@ -9,7 +9,7 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/command/commandtest"
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -128,7 +128,7 @@ func TestMemoryOfTenants(t *testing.T) {
 // writer applies operations directly.
 type writer struct{ *vfstest.Store }
 
-func (w writer) Do(_ context.Context, sub ids.Subgroup, op []byte) (vfs.Result, error) {
+func (w writer) Do(_ context.Context, sub ids.Subgroup, op []byte) (state.Result, error) {
 	return w.Must(sub, op), nil
 }
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -102,11 +102,11 @@ func (c *Call) LookupAt(path string, depth int, at hlc.Timestamp) (Entry, error)
 	partial := snapshotOf != 0 && !c.Store.Retained(c.Ctx).Has(at)
 	for i := first; i < len(live) && live[i].Type == namespace.Directory; i++ {
 		e, err := c.walkHistory(then, at, live[i].Ino, names[i:])
-		if partial && (vfs.KindOf(err) == errs.Stale || err == nil && !c.Reads.Readable(c.Ctx, e.Ino, at, retain.Metadata)) {
+		if partial && (state.KindOf(err) == errs.Stale || err == nil && !c.Reads.Readable(c.Ctx, e.Ino, at, retain.Metadata)) {
 			return e, hint.Add(errs.New(errs.Stale, "%s is not retained at %v", path, at),
 				"a snapshot retains that moment for one directory only: see dfs snapshot list --recursive")
 		}
-		switch vfs.KindOf(err) {
+		switch state.KindOf(err) {
 		case errs.NotFound:
 		case errs.AccessDenied:
 			return e, ErrDenied(path)

@@ -9,8 +9,8 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/usage"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -99,7 +99,7 @@ func (c *Call) measure(q usage.Query) (report usage.Report, err error) {
 	}
 	var subs []ids.Subgroup
 	if q.Measures() { // the node that answers waits for all groups
-		for _, group := range vfs.ByGroup(c.Store, vfs.DataShards(c.Store)) {
+		for _, group := range state.ByGroup(c.Store, state.DataShards(c.Store)) {
 			subs = append(subs, group[0])
 		}
 		if _, err := c.Reads.CatchUp(c.Ctx, subs); err != nil { // from now on, the Store notices their outages
@@ -114,7 +114,7 @@ func (c *Call) measure(q usage.Query) (report usage.Report, err error) {
 		}
 		return nil
 	}
-	err = vfs.Until(c.Ctx, overdue, func(s index.Scope) error {
+	err = state.Until(c.Ctx, overdue, func(s index.Scope) error {
 		return s.Wait(func(ctx context.Context) (err error) {
 			report, err = c.Store.Usage(ctx, q)
 			return err
@@ -129,7 +129,7 @@ func (c *Call) measure(q usage.Query) (report usage.Report, err error) {
 // A Writer submits the operations of a mount.
 type Writer interface {
 	// Do submits an operation and waits for it. It fails if the operation does.
-	Do(ctx context.Context, sub ids.Subgroup, op []byte) (vfs.Result, error)
+	Do(ctx context.Context, sub ids.Subgroup, op []byte) (state.Result, error)
 	// Sync waits until the operations on subs are durable.
 	Sync(ctx context.Context, subs ...ids.Subgroup) error
 }

@@ -12,12 +12,12 @@ import (
 	"dfs/shards/router"
 )
 
-// ReadFile implements vfs.Reader.
+// ReadFile implements state.Source.
 func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
 	return s.reader.Read(ctx, r, ino, off, p)
 }
 
-// MissingRanges implements vfs.Reader.
+// MissingRanges implements state.Source.
 func (s *Store) MissingRanges(ctx index.Scope, r index.Reader, ino ids.Ino, off int64) ([]contents.Part, int64, error) {
 	return s.reader.Missing(ctx, r, ino, off)
 }

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/fs/lease"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
@@ -95,7 +96,7 @@ func New(cfg Config) *Store {
 	s.writer = stripe.NewWriter(stripe.Config{
 		Router: cfg.Router, Roomy: cfg.Cluster.RoomyShards, Geometry: cmp.Or(cfg.Geometry, defaultGeometry()),
 	})
-	s.reader = stripe.NewReader(cfg.Router, vfs.WillWait)
+	s.reader = stripe.NewReader(cfg.Router, state.WillWait)
 	s.openLosses()
 	s.Watch(s.leases.OnApply)
 	s.SetIncarnation(cfg.Incarnation)
@@ -216,10 +217,10 @@ func (s *Store) Retained(ctx index.Scope) retention.Retained {
 const bytesPerFile = 512
 
 // Space returns the cluster's capacity and file count, for statfs(2).
-func (s *Store) Space() vfs.Space {
+func (s *Store) Space() state.Space {
 	c := s.Capacity()
 	freeFiles := uint64(c.FileFree) / bytesPerFile
-	return vfs.Space{
+	return state.Space{
 		TotalBytes: uint64(c.Total), FreeBytes: uint64(c.Free),
 		Files: s.countFiles() + freeFiles, FreeFiles: freeFiles,
 	}

@@ -9,7 +9,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -56,15 +56,15 @@ func newStore(c *routertest.Cluster, node ids.NodeID) *Store {
 	})
 }
 
-func try(t *testing.T, s *Store, sub ids.Subgroup, op []byte, data ...[]byte) (vfs.Result, error) {
-	call, err := s.Submit(t.Context(), sub, op, slices.Concat(data...), vfs.SubmitOptions{})
+func try(t *testing.T, s *Store, sub ids.Subgroup, op []byte, data ...[]byte) (state.Result, error) {
+	call, err := s.Submit(t.Context(), sub, op, slices.Concat(data...), state.SubmitOptions{})
 	if err != nil {
-		return vfs.Result{}, err
+		return state.Result{}, err
 	}
 	return call.Wait(t.Context())
 }
 
-func do(t *testing.T, s *Store, sub ids.Subgroup, op []byte, data ...[]byte) vfs.Result {
+func do(t *testing.T, s *Store, sub ids.Subgroup, op []byte, data ...[]byte) state.Result {
 	t.Helper()
 	res, err := try(t, s, sub, op, data...)
 	if err != nil || res.Kind != errs.OK {
@@ -86,7 +86,7 @@ func TestRevocationFences(t *testing.T) {
 		do(t, taker, 0, revoke.Encode())
 		do(t, holder, 0, locks.SetLock{Ino: file, Lock: locks.Lock{Owner: owner, End: 9}}.Encode())
 		do(t, holder, 1, write, []byte("under the lock"))
-		if _, err := taker.Submit(t.Context(), 0, revoke.Encode(), nil, vfs.SubmitOptions{NoWait: true}); err == nil {
+		if _, err := taker.Submit(t.Context(), 0, revoke.Encode(), nil, state.SubmitOptions{NoWait: true}); err == nil {
 			t.Errorf("%T was submitted without a fence", revoke)
 		}
 		do(t, taker, 0, revoke.Encode())

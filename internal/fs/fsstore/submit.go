@@ -7,8 +7,8 @@ import (
 
 	"dfs/internal/fs/budget"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/stripe"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -29,16 +29,16 @@ func (s *Store) GroupOutages() map[ids.Group]time.Duration {
 	return outages
 }
 
-// call adapts an operation in flight to vfs.Call.
+// call adapts an operation in flight to state.Call.
 type call struct{ stripe.Call }
 
 // Wait returns the result of the operation.
-func (c call) Wait(ctx context.Context) (vfs.Result, error) {
+func (c call) Wait(ctx context.Context) (state.Result, error) {
 	r, err := c.Call.Wait(ctx)
-	return vfs.Result(r), err
+	return state.Result(r), err
 }
 
-func wrap(c stripe.Call, err error) (vfs.Call, error) {
+func wrap(c stripe.Call, err error) (state.Call, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -48,14 +48,14 @@ func wrap(c stripe.Call, err error) (vfs.Call, error) {
 // Submit implements vfs.Writer. The operation is subject to admission control and the history
 // throttle.
 func (s *Store) Submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
-) (vfs.Call, error) {
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+) (state.Call, error) {
 	if opts.NoWait {
 		return s.submitNow(ctx, sub, op, data, opts)
 	}
 	// Admitted data comes from writes that have returned. It keeps its place in the order of the
 	// mount even if housekeeping happens to flush it.
-	background := !opts.Admitted && vfs.IsBackground(ctx)
+	background := !opts.Admitted && state.IsBackground(ctx)
 	reportsClose := sub != ids.Namespace && contents.IsClosed(op)
 	if !background && !reportsClose {
 		if err := s.leases.BeginDirect(ctx); err != nil {
@@ -97,7 +97,7 @@ func (s *Store) Submit(
 // submitForeground submits an operation to the foreground lane, through the stripe.Writer. For an
 // operation with data, the caller must be between BeginDirect and EndDirect.
 func (s *Store) submitForeground(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions, routing router.SubmitOptions,
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions, routing router.SubmitOptions,
 ) (stripe.Call, error) {
 	striping := stripe.Options{SubmitOptions: routing, Off: opts.Off, Buffered: opts.Buffered}
 	c, queued, err := s.writer.Submit(ctx, sub, op, data, striping)
@@ -107,11 +107,11 @@ func (s *Store) submitForeground(
 	return c, err
 }
 
-// submitNow implements vfs.SubmitOptions.NoWait. It refuses each operation for which Submit would
+// submitNow implements state.SubmitOptions.NoWait. It refuses each operation for which Submit would
 // have to do more than pass it to the router.
 func (s *Store) submitNow(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
-) (vfs.Call, error) {
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+) (state.Call, error) {
 	if sub == ids.Namespace {
 		if _, _, fences := s.mustFence(op); fences || namespace.Bulky(op) || s.spansGroups(op) {
 			return nil, errs.Busy

@@ -2,7 +2,7 @@ package guard
 
 import (
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -103,7 +103,7 @@ func (c *check) requireRecorded(r contents.FileRange) error {
 	}
 	home := ids.ShardOf(r.Ino, c.cfg.Shards)
 	var end int64
-	err := vfs.Until(c.ctx, func() error { return vfs.CheckUp(c.cfg.State, home) }, func(ctx index.Scope) error {
+	err := state.Until(c.ctx, func() error { return state.CheckUp(c.cfg.State, home) }, func(ctx index.Scope) error {
 		// The state at the opening is final only once no crash can undo the OpenChunk.
 		if _, err := c.cfg.State.ReadAt(ctx, home, r.Chunk.Opened); err != nil {
 			return err

@@ -4,7 +4,7 @@ import (
 	"cmp"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -248,7 +248,7 @@ func (c *check) sumOverShards(known ids.Subgroup, rows index.Reader, count func(
 		if sub == known {
 			continue
 		}
-		_ = vfs.Until(c.ctx, func() error { return vfs.CheckUp(c.cfg.State, sub) }, func(ctx index.Scope) error {
+		_ = state.Until(c.ctx, func() error { return state.CheckUp(c.cfg.State, sub) }, func(ctx index.Scope) error {
 			r, err := c.shard(ctx, sub)
 			if err == nil {
 				sum += count(r)

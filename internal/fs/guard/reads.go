@@ -211,7 +211,7 @@ func (c *check) isLastPermission(q router.Request, ino ids.Ino) bool {
 		return false
 	}
 	inode := q.Access == router.AccessHistory && namespace.IsInodeKey(q.Key)
-	acl := q.Access == router.AccessGet && bytes.Equal(q.Key, namespace.XattrKey(ino, "system.posix_acl_access"))
+	acl := q.Access == router.AccessGet && bytes.Equal(q.Key, namespace.XattrKey(ino, namespace.ACLAccess))
 	if !inode && !acl {
 		return false
 	}

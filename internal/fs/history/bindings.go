@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -133,8 +133,8 @@ func (h *History) entries(ctx index.Scope, retained retention.Retained, dir ids.
 
 // Readable narrows the retained timestamps to those at which history budgets have left a binding
 // readable.
-func (t Binding) Readable(ctx index.Scope, store vfs.Replica, retained retention.Retained) retention.Retained {
-	if backup, ok := store.(vfs.Backup); ok {
+func (t Binding) Readable(ctx index.Scope, store state.Replica, retained retention.Retained) retention.Retained {
+	if backup, ok := store.(state.Backup); ok {
 		return backup.RetainedForEntry(retained, t.Dir, t.Ino, t.Until)
 	}
 	return retain.RulesOf(store.Applied(ctx, ids.Namespace)).RetainedForEntry(retained, t.Dir, t.Ino, t.Until)

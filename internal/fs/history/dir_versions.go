@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -28,7 +28,7 @@ type treeChanges map[hlc.Timestamp]int
 func (h *History) changesBelow(
 	ctx context.Context, retained retention.Retained, t Binding,
 ) (changes treeChanges, err error) {
-	err = vfs.WaitKillable(ctx, func(ctx context.Context) error {
+	err = state.WaitKillable(ctx, func(ctx context.Context) error {
 		changes = treeChanges{t.Since: 0}
 		return index.Read(ctx, func(ctx index.Scope) error { return h.collectChanges(ctx, retained, t, changes) })
 	})

@@ -3,7 +3,7 @@ package history
 import (
 	"strings"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -35,7 +35,7 @@ func (v *Viewer) Enter(dir ids.Ino, name string) (Node, error) {
 	tree := Tree{LiveDir: dir, Route: name}
 	p, _, err := parseTimeTravelName(name, h.zone)
 	if err != nil || h.hasSnapshot(v.ctx, p.text) {
-		if s, unknown := h.findSnapshot(v.ctx, dir, p.base, p.text); vfs.KindOf(unknown) != errs.NotFound {
+		if s, unknown := h.findSnapshot(v.ctx, dir, p.base, p.text); state.KindOf(unknown) != errs.NotFound {
 			p.spec = Spec{At: s.At}
 			p.anchored = false
 			err = unknown
@@ -70,7 +70,7 @@ func (h *History) treeTop(v *Viewer, tree Tree, base string, at hlc.Timestamp) (
 	}
 	dir, err := v.HistoricalDir(r, tree.LiveDir)
 	if err != nil {
-		return Node{}, errs.Wrap(vfs.KindOf(err), err, "the directory did not exist at %v", at)
+		return Node{}, errs.Wrap(state.KindOf(err), err, "the directory did not exist at %v", at)
 	}
 	if base == "" {
 		tree.Top = dir
@@ -83,7 +83,7 @@ func (h *History) treeTop(v *Viewer, tree Tree, base string, at hlc.Timestamp) (
 		if denied := v.CheckSearch(dir, at); denied != nil {
 			return Node{}, denied
 		}
-		return Node{}, errs.Wrap(vfs.KindOf(err), err, "%q did not exist at %v", base, at)
+		return Node{}, errs.Wrap(state.KindOf(err), err, "%q did not exist at %v", base, at)
 	}
 	return tree.node(at, dir, base), nil
 }
@@ -123,7 +123,7 @@ func (h *History) resolveTime(v *Viewer, tree Tree, p timeTravelName) (at hlc.Ti
 	}
 	key := resolutionKey{process: h.kernel.Process(v.ctx.Thread), dir: tree.LiveDir, name: tree.Route}
 	retained := h.store.Retained(v.ctx)
-	if tree.SnapshotOf != 0 || vfs.RulesAt(v.ctx, h.store, requested).Preserves(requested) {
+	if tree.SnapshotOf != 0 || state.RulesAt(v.ctx, h.store, requested).Preserves(requested) {
 		retained = retained.With(requested) // outside of a snapshot's tree, reads fail rather than show another moment
 	} else {
 		retained = retained.With(h.snapshotsOver(v.ctx, tree.LiveDir, p.base)...)

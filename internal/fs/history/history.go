@@ -1,18 +1,33 @@
 package history
 
 import (
+	"context"
 	"log/slog"
 	"sync"
 	"time"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
+// Store is what a History needs of the cluster. vfs.Store documents the methods.
+type Store interface {
+	state.Replica
+	state.Archive
+	Self() ids.NodeID
+	Space() state.Space
+	Physical() hlc.Timestamp
+	Time() time.Time
+	CheckTime(t hlc.Timestamp, relative bool) error
+	CanReadLatest(subs ...ids.Subgroup) bool
+	Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions) (state.Call, error)
+}
+
 // Config describes the mount whose history is shown. All fields are required, except for Access.
 type Config struct {
-	Store  vfs.Store
-	Reads  *vfs.StateReader
+	Store  Store
+	Reads  *state.Reader
 	Root   ids.Ino // no path leads out of this directory
 	Access Access
 	Zone   *time.Location // of the times that have none
@@ -24,7 +39,7 @@ type Config struct {
 // cached. Thread 0 stands for one that cannot be seen.
 type Kernel interface {
 	// Credentials returns a thread's credentials, which are zero if they or the mapping of its IDs are unknown.
-	Credentials(thread uint32) vfs.Credentials
+	Credentials(thread uint32) state.Credentials
 	// Process returns the process of a thread, or 0.
 	Process(thread uint32) uint32
 	// WorkingDir returns the path of a thread's working directory, or "".
@@ -44,8 +59,8 @@ type Kernel interface {
 type History struct {
 	Pins *Pins
 
-	store  vfs.Store
-	reads  *vfs.StateReader
+	store  Store
+	reads  *state.Reader
 	root   ids.Ino
 	access Access
 	zone   *time.Location

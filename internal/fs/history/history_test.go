@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
@@ -39,7 +40,7 @@ func newHistory(s vfs.Store) *History { return newHistoryAt(s, ids.RootIno, On) 
 
 func newHistoryAt(s vfs.Store, root ids.Ino, access Access) *History {
 	return New(Config{
-		Store: s, Reads: vfs.NewStateReader(s, root, time.Minute), Root: root, Access: access, Zone: time.UTC,
+		Store: s, Reads: state.NewReader(s, s.Leases(), root, time.Minute), Root: root, Access: access, Zone: time.UTC,
 		Kernel: kernel{}, Logger: slog.New(slog.DiscardHandler),
 	})
 }

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"time"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -38,7 +38,7 @@ func (h *History) Earliest(ctx index.Scope, retained retention.Retained) hlc.Tim
 func (h *History) ParseTime(
 	ctx index.Scope, dir ids.Ino, text string, zone *time.Location, now hlc.Timestamp,
 ) (hlc.Timestamp, error) {
-	if s, err := h.findSnapshot(ctx, dir, "", text); text != "" && vfs.KindOf(err) != errs.NotFound {
+	if s, err := h.findSnapshot(ctx, dir, "", text); text != "" && state.KindOf(err) != errs.NotFound {
 		return s.At, err
 	}
 	if text == "" || text == "now" {
@@ -60,19 +60,19 @@ func (h *History) ParseTime(
 
 // CheckMoment fails with errs.Future, errs.BeforeBeginning or errs.IO unless the mount can show a
 // timestamp. Call it again after reading, because garbage collection may have run meanwhile. The
-// caller must also check each inode (vfs.StateReader.CheckReadable): a snapshot may retain just one tree.
+// caller must also check each inode (state.Reader.CheckReadable): a snapshot may retain just one tree.
 func (h *History) CheckMoment(ctx index.Scope, at hlc.Timestamp) error {
 	now, err := h.Present(ctx)
 	if err != nil {
 		return err
 	}
 	if at > now { // a node with a faster clock may have stamped it
-		if _, err := h.reads.AsOf(ctx, ids.Namespace, at); vfs.KindOf(err) == errs.Future {
+		if _, err := h.reads.AsOf(ctx, ids.Namespace, at); state.KindOf(err) == errs.Future {
 			return hint.Add(errs.New(errs.Future, "%v is in the future", at), "it is now %v", now)
 		}
 	}
 	retained := h.store.Retained(ctx)
-	if vfs.RulesAt(ctx, h.store, at).Preserves(at) {
+	if state.RulesAt(ctx, h.store, at).Preserves(at) {
 		retained = retained.With(at)
 	}
 	earliest := h.Earliest(ctx, retained)

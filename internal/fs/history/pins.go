@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -32,8 +32,8 @@ import (
 // The pins are stored in the namespace (retain.SetPins), so that every replica of every group obeys
 // them. The first use of a timestamp pins all of it, and Run shrinks the pin once it has expired.
 type Pins struct {
-	store   vfs.Store
-	storing vfs.Mutex     // held by flush
+	store   Store
+	storing state.Mutex   // held by flush
 	renewed hlc.Timestamp // when flush last renewed the lease; guarded by storing
 
 	mu       sync.Mutex
@@ -97,7 +97,7 @@ const (
 	updatePeriod = time.Second
 )
 
-func newPins(store vfs.Store) *Pins {
+func newPins(store Store) *Pins {
 	return &Pins{store: store, resolved: map[resolutionKey]resolvedTime{}, uses: map[hlc.Timestamp]*timestampUse{}}
 }
 
@@ -132,7 +132,7 @@ func (m *Pins) awaitPin(request context.Context, at hlc.Timestamp) {
 	pending := u != nil && !u.stored && u.pin.All && time.Now().Before(u.patience)
 	m.mu.Unlock()
 	if outage, _ := m.store.Outage(ids.Namespace); pending && outage == 0 {
-		vfs.WillWait(request)
+		state.WillWait(request)
 		ctx, cancel := context.WithDeadline(context.Background(), u.patience)
 		defer cancel()
 		_ = m.flush(ctx, m.store.Physical()) // Run tries again
@@ -157,7 +157,7 @@ func (u *timestampUse) progress(now hlc.Timestamp) {
 
 // rules returns the rules by which this mount reads a timestamp.
 func (m *Pins) rules(ctx index.Scope, at hlc.Timestamp) retain.Rules {
-	return vfs.RulesAt(ctx, m.store, at).WithPinsOf(m.store.Self())
+	return state.RulesAt(ctx, m.store, at).WithPinsOf(m.store.Self())
 }
 
 // has reports whether this mount can still reach an inode at a timestamp.
@@ -171,7 +171,7 @@ func (m *Pins) Opened(ctx index.Scope, n Node, visits *Visits, dir bool) error {
 	if n.Kind != Historical {
 		return ctx.ReadErr()
 	}
-	expired := !vfs.RulesAt(ctx, m.store, n.At).Preserves(n.At)
+	expired := !state.RulesAt(ctx, m.store, n.At).Preserves(n.At)
 	if expired && !m.has(ctx, n.At, n.Ino) || ctx.ReadErr() != nil {
 		return index.Outcome(ctx, retain.ErrNotRetained(n.At))
 	}
@@ -283,7 +283,7 @@ func (m *Pins) preserved(ctx index.Scope) retention.Retained {
 	used := slices.Collect(maps.Keys(m.uses))
 	m.mu.Unlock()
 	used = slices.DeleteFunc(used, func(at hlc.Timestamp) bool {
-		return !vfs.RulesAt(ctx, m.store, at).Preserves(at)
+		return !state.RulesAt(ctx, m.store, at).Preserves(at)
 	})
 	return m.store.Retained(ctx).With(used...)
 }
@@ -334,7 +334,7 @@ func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 		if len(op.Pins) == 0 && (!held || time.Duration(now-m.renewed) < retain.PinLease/5) {
 			return nil
 		}
-		call, err := m.store.Submit(vfs.AsBackground(ctx), ids.Namespace, op.Encode(), nil, vfs.SubmitOptions{})
+		call, err := m.store.Submit(state.AsBackground(ctx), ids.Namespace, op.Encode(), nil, state.SubmitOptions{})
 		if err == nil {
 			_, err = call.Wait(ctx)
 		}

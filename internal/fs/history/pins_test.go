@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
@@ -112,7 +113,7 @@ func pin(t *testing.T, m *Pins, at hlc.Timestamp) {
 	must(t, m.flush(t.Context(), m.store.Physical()))
 }
 
-func isPinned(s vfs.Store, at hlc.Timestamp) bool {
+func isPinned(s Store, at hlc.Timestamp) bool {
 	return retain.Pinned(s.Applied(index.NewScope(context.Background()), ids.Namespace), s.Self(), at, 0)
 }
 
@@ -204,8 +205,8 @@ type interceptedStore struct {
 }
 
 func (s *interceptedStore) Submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
-) (vfs.Call, error) {
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+) (state.Call, error) {
 	if before := s.beforeNext; before != nil {
 		s.beforeNext = nil
 		if err := before(); err != nil {

@@ -3,7 +3,7 @@ package history
 import (
 	"cmp"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -52,7 +52,7 @@ func (h *History) checkApplied(ctx index.Scope, n Node, need retain.Need) error 
 // CheckEntriesRetained is CheckRetained for results that depend on all entries of a directory: a
 // listing, or that a name did not exist.
 func (h *History) CheckEntriesRetained(ctx index.Scope, n Node, err error) error {
-	if err == nil || vfs.KindOf(err) == errs.NotFound {
+	if err == nil || state.KindOf(err) == errs.NotFound {
 		return h.check(ctx, n, retain.Metadata, err)
 	}
 	return h.CheckRetained(ctx, n, err)
@@ -62,7 +62,7 @@ func (h *History) CheckEntriesRetained(ctx index.Scope, n Node, err error) error
 func (h *History) ErrDiscarded(ctx index.Scope, path string, ino ids.Ino, at hlc.Timestamp) error {
 	err := errs.New(errs.Stale, "%q is no longer retained at %v: a retention rule or a budget has discarded it",
 		path, at)
-	retained := vfs.RulesAt(ctx, h.store, at).RetainedFor(h.store.Retained(ctx), ino)
+	retained := state.RulesAt(ctx, h.store, at).RetainedFor(h.store.Retained(ctx), ino)
 	nearest := retained.First(at)
 	if before, ok := retained.Resolve(at); ok && at-before < nearest-at {
 		nearest = before

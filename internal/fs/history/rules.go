@@ -5,7 +5,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -36,7 +35,7 @@ func (rs rules) with(r rule) rules {
 // timestamp and the latest permissions, of the inode and of all its ancestors. Rules do not depend
 // on the caller, and are cached until the namespace changes.
 type ruleTable struct {
-	store   vfs.Store
+	store   Store
 	root    ids.Ino       // Config.Root
 	changes atomic.Uint64 // counts applied namespace operations
 

@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -25,7 +25,7 @@ func (h *History) findSnapshot(ctx index.Scope, dir ids.Ino, entry, name string)
 	if name != "" && h.CheckSnapshotName(name) == nil { // a hostile client may have named one like a time
 		path, _ := namespace.Path(r, h.root, subdirOr(r, dir, entry))
 		for _, step := range slices.Backward(path) {
-			if s, err := retain.FindSnapshot(r, step.Ino, name); vfs.KindOf(err) != errs.NotFound {
+			if s, err := retain.FindSnapshot(r, step.Ino, name); state.KindOf(err) != errs.NotFound {
 				return s, err
 			}
 		}
@@ -63,7 +63,7 @@ func (h *History) snapshotsOver(ctx index.Scope, dir ids.Ino, entry string) (tim
 				last--
 			}
 			// A directory that has moved into the tree since is not part of the snapshot.
-			if s.At < from && vfs.RulesAt(ctx, h.store, s.At).Readable(path[last].Ino, s.At, retain.Metadata) {
+			if s.At < from && state.RulesAt(ctx, h.store, s.At).Readable(path[last].Ino, s.At, retain.Metadata) {
 				times = append(times, s.At)
 			}
 		}
@@ -170,7 +170,7 @@ func (h *History) listSnapshots(ctx index.Scope, dir Node) ([]Entry, error) {
 	}
 	var entries []Entry
 	for _, s := range namespace.ListedSnapshots(r, h.root, dir.Ino) {
-		switch n, err := h.snapshotNode(ctx, dir.Ino, s); vfs.KindOf(err) {
+		switch n, err := h.snapshotNode(ctx, dir.Ino, s); state.KindOf(err) {
 		case errs.OK:
 			entries = append(entries, Entry{s.Name, n, namespace.Directory})
 		case errs.NotFound: // it has just been removed
@@ -184,7 +184,7 @@ func (h *History) listSnapshots(ctx index.Scope, dir Node) ([]Entry, error) {
 // CheckSnapshotTaker fails with errs.NotPermitted unless a user may take a snapshot of a directory. That is
 // for root and its owner to do: in a directory like /tmp, one user could otherwise fill the history budgets
 // of all others. The root of the filesystem goes by its write permission, which the kernel has checked.
-func (h *History) CheckSnapshotTaker(ctx index.Scope, c *vfs.Credentials, dir ids.Ino) error {
+func (h *History) CheckSnapshotTaker(ctx index.Scope, c *state.Credentials, dir ids.Ino) error {
 	if dir == ids.RootIno {
 		return nil
 	}
@@ -194,7 +194,7 @@ func (h *History) CheckSnapshotTaker(ctx index.Scope, c *vfs.Credentials, dir id
 // CheckSnapshotOwner applies the rule of a sticky directory, whatever the mode of dir: a snapshot is for
 // root, its owner and the owner of dir to remove or rename. The owner of a subdirectory cannot change a
 // protected snapshot.
-func (h *History) CheckSnapshotOwner(ctx index.Scope, c *vfs.Credentials, dir ids.Ino, name string) error {
+func (h *History) CheckSnapshotOwner(ctx index.Scope, c *state.Credentials, dir ids.Ino, name string) error {
 	switch s, err := h.listedSnapshot(ctx, dir, name); {
 	case err != nil:
 		return err
@@ -209,7 +209,7 @@ func (h *History) CheckSnapshotOwner(ctx index.Scope, c *vfs.Credentials, dir id
 }
 
 // checkOwner fails with errs.NotPermitted unless a user owns a directory or has CAP_FOWNER for it.
-func (h *History) checkOwner(ctx index.Scope, c *vfs.Credentials, dir ids.Ino) error {
+func (h *History) checkOwner(ctx index.Scope, c *state.Credentials, dir ids.Ino) error {
 	r, err := h.reads.Latest(ctx, ids.Namespace)
 	if err != nil {
 		return err

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -49,7 +49,7 @@ func (v *Viewer) LinkTarget(n Node, then index.Reader, target string) (string, e
 	}
 	w := linkWalk{r: then, path: path, rest: words, shortest: len(path)}
 	switch err := w.run(func(dir ids.Ino) error { return v.CheckSearch(dir, n.At) }); {
-	case !isTop && w.shortest > top && vfs.KindOf(err) != errs.AccessDenied:
+	case !isTop && w.shortest > top && state.KindOf(err) != errs.AccessDenied:
 		return target, nil
 	case err != nil:
 		return "", err
@@ -64,7 +64,7 @@ func (v *Viewer) LinkTarget(n Node, then index.Reader, target string) (string, e
 // history at the nearest live ancestor that contained the destination.
 func (v *Viewer) reenter(n Node, w *linkWalk) (string, error) {
 	t := n.Tree.Value()
-	if !vfs.RulesAt(v.ctx, v.history.store, n.At).Preserves(n.At) {
+	if !state.RulesAt(v.ctx, v.history.store, n.At).Preserves(n.At) {
 		return "", retain.ErrNotRetained(n.At)
 	}
 	live, err := v.livePath(t.LiveDir)

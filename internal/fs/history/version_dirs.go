@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -32,7 +32,7 @@ func (v *Viewer) Occupants(retained retention.Retained, dir ids.Ino) ([]Binding,
 // findVisible fails with errs.NotFound unless o allows one of the bindings at some timestamp.
 func findVisible(o *accessFinder, bindings []Binding) error {
 	for _, t := range bindings {
-		if _, err := o.first(t, t.Since, t.Until); vfs.KindOf(err) != errs.AccessDenied {
+		if _, err := o.first(t, t.Since, t.Until); state.KindOf(err) != errs.AccessDenied {
 			return err
 		}
 	}
@@ -81,7 +81,7 @@ func (v *Viewer) lookupVersion(versionDir Node, name string) (Node, error) {
 		if err == nil {
 			err = h.checkUnchanged(v.ctx, t, requested, at)
 		}
-		if vfs.KindOf(err) == errs.AccessDenied {
+		if state.KindOf(err) == errs.AccessDenied {
 			break
 		}
 		if err != nil {
@@ -173,7 +173,7 @@ func (h *History) listHistory(v *Viewer, n Node) ([]Entry, error) {
 	o := v.accessFinder(v.CheckList)
 	var entries []Entry
 	for name := range h.AllNames(v.ctx, dirs, "") {
-		switch err := findVisible(o, h.BindingsIn(v.ctx, retained, dirs, name)); vfs.KindOf(err) {
+		switch err := findVisible(o, h.BindingsIn(v.ctx, retained, dirs, name)); state.KindOf(err) {
 		case errs.OK:
 			key := Node{Kind: VersionDir, Ino: n.Ino, Name: name}
 			entries = append(entries, Entry{name, key, namespace.Directory})
@@ -204,7 +204,7 @@ func (h *History) listVersionDir(v *Viewer, n Node) ([]Entry, error) {
 		if err == nil && at != retained.First(ver.at) {
 			err = h.checkUnchanged(v.ctx, ver.Binding, ver.at, at)
 		}
-		switch vfs.KindOf(err) {
+		switch state.KindOf(err) {
 		case errs.OK:
 			entries = append(entries, Entry{VersionName(ver.at), versionNode(n, ver, at), ver.Type})
 		case errs.AccessDenied, errs.NotFound, errs.Stale:

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -27,20 +27,20 @@ const (
 // for concurrent use once it has its credentials and Latest has returned.
 type Viewer struct {
 	history   *History
-	ctx       *vfs.Caller
-	creds     *vfs.Credentials // nil until needed
-	snapshots []hlc.Timestamp  // see Focus
+	ctx       *state.Caller
+	creds     *state.Credentials // nil until needed
+	snapshots []hlc.Timestamp    // see Focus
 }
 
 // Viewer returns the Viewer for a request. It reads the caller's credentials only if a rule needs them.
-func (h *History) Viewer(ctx *vfs.Caller) *Viewer { return &Viewer{history: h, ctx: ctx} }
+func (h *History) Viewer(ctx *state.Caller) *Viewer { return &Viewer{history: h, ctx: ctx} }
 
 // ViewerAs returns a Viewer for a caller whose credentials are known.
-func (h *History) ViewerAs(ctx *vfs.Caller, creds *vfs.Credentials) *Viewer {
+func (h *History) ViewerAs(ctx *state.Caller, creds *state.Credentials) *Viewer {
 	return &Viewer{history: h, ctx: ctx, creds: creds}
 }
 
-func (v *Viewer) credentials() *vfs.Credentials {
+func (v *Viewer) credentials() *state.Credentials {
 	if v.creds == nil {
 		c := v.history.kernel.Credentials(v.ctx.Thread)
 		if !c.Identified {
@@ -73,10 +73,10 @@ func (v *Viewer) Latest() (index.Reader, error) {
 func (h *History) awaitNamespace(ctx index.Scope) (err error) {
 	if h.store.CanReadLatest(ids.Namespace) {
 		h.reads.MarkAvailable()
-	} else if !h.reads.QuorumLost() || vfs.IsRemote(h.store, ids.Namespace) {
+	} else if !h.reads.QuorumLost() || state.IsRemote(h.store, ids.Namespace) {
 		_, err = h.reads.ForRoot(ctx)
 	}
-	if c, ok := ctx.(*vfs.Caller); ok && err == nil {
+	if c, ok := ctx.(*state.Caller); ok && err == nil {
 		c.SawNamespace.Store(true)
 	}
 	return err
@@ -85,7 +85,7 @@ func (h *History) awaitNamespace(ctx index.Scope) (err error) {
 // isLeased reports whether the cached rules for searching a directory are current without a read of the namespace. On a
 // client, that read would be a round trip for each component of each path.
 func (h *History) isLeased(ctx index.Scope, key searchKey) bool {
-	if !vfs.IsRemote(h.store, ids.Namespace) {
+	if !state.IsRemote(h.store, ids.Namespace) {
 		return false
 	}
 	before, ok := h.rules.cached(key)
@@ -255,7 +255,7 @@ func (v *Viewer) FirstReachable(t Binding) (hlc.Timestamp, error) {
 // accessFinder finds the timestamps at which a caller could use a directory.
 type accessFinder struct {
 	ctx      index.Scope
-	store    vfs.Store
+	store    Store
 	root     ids.Ino
 	retained func() retention.Retained
 	check    func(dir ids.Ino, at hlc.Timestamp) error // Viewer.CheckSearch or Viewer.CheckList
@@ -273,7 +273,7 @@ func (o *accessFinder) first(t Binding, since, until hlc.Timestamp) (hlc.Timesta
 	retained := t.Readable(o.ctx, o.store, o.retained())
 	for at := retained.First(since); at < until; {
 		// Stale means that an ancestor was thinned, which a later timestamp may not be.
-		if err := o.check(dir, at); vfs.KindOf(err) != errs.AccessDenied && vfs.KindOf(err) != errs.Stale {
+		if err := o.check(dir, at); state.KindOf(err) != errs.AccessDenied && state.KindOf(err) != errs.Stale {
 			return at, err
 		}
 		if o.changes[dir] == nil {
@@ -287,7 +287,7 @@ func (o *accessFinder) first(t Binding, since, until hlc.Timestamp) (hlc.Timesta
 
 // permissionChanges returns, in ascending order, the timestamps at which dir or any directory that
 // was ever above it, up to root, may have moved or got other permissions.
-func permissionChanges(ctx index.Scope, store vfs.Store, root, dir ids.Ino) (all []hlc.Timestamp) {
+func permissionChanges(ctx index.Scope, store Store, root, dir ids.Ino) (all []hlc.Timestamp) {
 	from := store.Retained(ctx).From
 	for dirs, i := []ids.Ino{dir}, 0; i < len(dirs); i++ {
 		key := namespace.InodeKey(dirs[i])

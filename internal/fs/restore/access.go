@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/command"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -31,7 +31,7 @@ var (
 
 // user is the caller of a restore.
 type user struct {
-	*vfs.Credentials
+	*state.Credentials
 	// privileged means that the capabilities override all checks of ownership and modes.
 	privileged bool
 }
@@ -122,7 +122,7 @@ func (u user) mayCreate(old *inodeState) error {
 // owns.
 func (u user) maySet(name string) bool {
 	switch {
-	case name == vfs.ACLAccess || name == vfs.ACLDefault || strings.HasPrefix(name, "user."):
+	case name == namespace.ACLAccess || name == namespace.ACLDefault || strings.HasPrefix(name, "user."):
 		return true
 	case name == capabilityXattr:
 		return u.privileged && u.Capable(unix.CAP_SETFCAP)

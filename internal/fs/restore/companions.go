@@ -8,7 +8,7 @@ import (
 
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -193,7 +193,7 @@ func (p *planner) loadFile(dir ids.Ino, name string, at hlc.Timestamp) (*inodeSt
 		return new(inodeState), nil
 	}
 	s, err := p.read(ino, at)
-	if vfs.KindOf(err) == errs.NotFound {
+	if state.KindOf(err) == errs.NotFound {
 		return new(inodeState), nil
 	}
 	return s, err

@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/namespace"
@@ -145,7 +146,7 @@ func (r *runner) restoreContents(items []*item) error {
 
 func (r *runner) truncate(c *contentCopy, size int64) {
 	sub := r.store.DataShard(c.ino)
-	r.ops.submit(sub, c.tag(contents.Truncate{Ino: c.ino, Size: size}), nil, func(res vfs.Result, err error) error {
+	r.ops.submit(sub, c.tag(contents.Truncate{Ino: c.ino, Size: size}), nil, func(res state.Result, err error) error {
 		if err == nil {
 			c.size, err = contents.DecodeOffset(res.Body)
 		}
@@ -156,9 +157,9 @@ func (r *runner) truncate(c *contentCopy, size int64) {
 // share submits a Clone of the rest of a file.
 func (r *runner) share(c *contentCopy, check *vfs.RetentionCheck) {
 	first := !c.begun
-	finish := func(res vfs.Result, err error) error {
+	finish := func(res state.Result, err error) error {
 		var length int64
-		switch vfs.KindOf(err) {
+		switch state.KindOf(err) {
 		case errs.OK:
 			if length, err = contents.DecodeLength(res.Body); err == nil && length == 0 {
 				err = retain.ErrNotRetained(c.old.at)
@@ -179,12 +180,12 @@ func (r *runner) share(c *contentCopy, check *vfs.RetentionCheck) {
 		return pathError(c.path, err)
 	}
 	op, err := r.nextClone(c, check)
-	if vfs.KindOf(err) == errs.CrossDevice {
+	if state.KindOf(err) == errs.CrossDevice {
 		c.attempts = maxCloneAttempts
 		return
 	}
 	if err != nil {
-		r.ops.err = cmp.Or(r.ops.err, finish(vfs.Result{}, err))
+		r.ops.err = cmp.Or(r.ops.err, finish(state.Result{}, err))
 		return
 	}
 	r.ops.submit(r.store.DataShard(c.ino), c.tag(op), nil, finish)

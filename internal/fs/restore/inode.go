@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
@@ -26,7 +27,8 @@ type inodeState struct {
 
 // A loader reads inodes, live or historical. It is safe for concurrent use.
 type loader struct {
-	c *command.Call
+	files *vfs.FileReader
+	c     *command.Call
 	// now is not fixed at a timestamp, which garbage collection might discard during a long plan.
 	now     index.Reader
 	readers sync.Map // from a readerKey to a function that returns the reader
@@ -100,14 +102,14 @@ func (l *loader) read(ino ids.Ino, at hlc.Timestamp) (*inodeState, error) {
 func (l *loader) contentsOf(s *inodeState) (index.Reader, error) {
 	file := namespace.FileRef{Home: s.Home, Ino: s.ino}
 	if s.at == hlc.Latest && namespace.OthersHave(l.now, file, namespace.MayBuffer, l.c.Store.Self()) {
-		return l.c.Reads.Contents(l.c.Ctx, &vfs.File{Ino: s.ino})
+		return l.files.Contents(l.c.Ctx, &vfs.File{Ino: s.ino})
 	}
 	return l.reader(l.c.Store.DataShard(s.ino), s.at)
 }
 
 // each calls read for each index below count. The calls are concurrent, because they may wait for other nodes.
 func (l *loader) each(count int, read func(i int) error) error {
-	return cmp.Or(vfs.InParallel(count, read), l.c.Ctx.Err())
+	return cmp.Or(state.InParallel(count, read), l.c.Ctx.Err())
 }
 
 // quotaOf returns the quota that a live inode is charged to, or 0. An inode may refer to one that was removed.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -53,7 +54,7 @@ func (p *planner) checkLimits() error {
 			err = p.quotaError(id, cmp.Or(p.checkFiles(&q, need), q.Admit(need.Demand, p.c.Store.Physical())))
 		}
 	}
-	if vfs.KindOf(err) == errs.OverQuota {
+	if state.KindOf(err) == errs.OverQuota {
 		return hint.Add(err, "free some space or raise the limit; see dfs quota")
 	}
 	return err
@@ -161,7 +162,7 @@ func (p *planner) checkAccepted(it *item) error {
 		return nil
 	}
 	want := cmp.Or(it.linkTo, it).want
-	store := p.c.Store
+	store := p.fs.Store()
 	if namespace.Refused(p.now, &namespace.Inode{UID: want.uid, Quota: want.quota}) {
 		return hint.Add(errs.New(errs.OverQuota, "the history budget is exceeded"), "see dfs retention")
 	}
@@ -185,7 +186,7 @@ func (p *plan) checkBytes(ctx index.Scope, fs *vfs.FS, items []*item) error {
 		}
 	}
 	for id, need := range bytes {
-		if err := fs.CheckQuota(ctx, id, need-p.needs[id].freedBytes); err != nil {
+		if err := fs.Quotas.CheckRoom(ctx, id, need-p.needs[id].freedBytes); err != nil {
 			return p.quotaError(id, err)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/command"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -48,7 +48,7 @@ func (e *entry) child(name string) *entry {
 // readEntry reads a name in a live directory. It returns nil if the name does not exist, or no longer does.
 func (p *planner) readEntry(dir *entry, name string) (*entry, error) {
 	ino, _, err := namespace.Lookup(p.now, dir.ino, name)
-	if vfs.KindOf(err) == errs.NotFound {
+	if state.KindOf(err) == errs.NotFound {
 		return nil, nil
 	} else if err != nil {
 		return nil, err
@@ -58,7 +58,7 @@ func (p *planner) readEntry(dir *entry, name string) (*entry, error) {
 
 func (p *planner) readListed(dir *entry, listed command.Entry) (*entry, error) {
 	s, err := p.load(listed.Ino, hlc.Latest)
-	if vfs.KindOf(err) == errs.NotFound || err == nil && s.Nlink == 0 {
+	if state.KindOf(err) == errs.NotFound || err == nil && s.Nlink == 0 {
 		return nil, nil
 	} else if err != nil {
 		return nil, err

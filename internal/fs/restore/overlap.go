@@ -9,7 +9,7 @@ import (
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -167,7 +167,7 @@ func (j *job) settle(dir ids.Ino, paths []string) error {
 	if err != nil {
 		return err
 	}
-	current := &loader{c: j.c, now: now}
+	current := &loader{files: j.reads, c: j.c, now: now}
 	return current.each(len(paths), func(i int) error {
 		for _, e := range j.footprint.liveAt(paths[i]) {
 			if e.Type() != namespace.Regular {
@@ -217,7 +217,7 @@ func (j *job) findOverlaps() ([]overlap, error) {
 		}
 	}
 	subs := slices.Collect(maps.Keys(used))
-	err := vfs.InParallel(len(subs), func(i int) error {
+	err := state.InParallel(len(subs), func(i int) error {
 		_, err := j.reads.AsOf(ctx, subs[i], j.reply.After) // waits until no earlier operation can arrive
 		return err
 	})
@@ -249,7 +249,7 @@ func (j *job) newSearch(ctx index.Scope, after, until hlc.Timestamp) *overlapSea
 // find returns the overlaps in those paths that another program has changed.
 func (s *overlapSearch) find(paths []string) ([]overlap, error) {
 	found := make([]overlap, len(paths))
-	err := vfs.InParallel(len(paths), func(i int) error {
+	err := state.InParallel(len(paths), func(i int) error {
 		found[i] = s.inPath(paths[i])
 		return s.ctx.Err()
 	})

@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -27,18 +27,18 @@ type pipeline struct {
 type pendingOp struct {
 	sub  ids.Subgroup
 	op   []byte
-	call vfs.Call
-	then func(vfs.Result, error) error
+	call state.Call
+	then func(state.Result, error) error
 }
 
 // submit submits an operation. wait passes its outcome to then, which returns any failure.
-func (p *pipeline) submit(sub ids.Subgroup, op, data []byte, then func(vfs.Result, error) error) {
+func (p *pipeline) submit(sub ids.Subgroup, op, data []byte, then func(state.Result, error) error) {
 	if p.err != nil {
 		return
 	}
 	call, err := p.rs.fs.Submit(p.ctx, sub, op, data)
 	if err != nil {
-		p.err = cmp.Or(then(vfs.Result{}, err), err)
+		p.err = cmp.Or(then(state.Result{}, err), err)
 		return
 	}
 	p.pending = append(p.pending, pendingOp{sub, op, call, then})
@@ -52,7 +52,7 @@ func (p *pipeline) wait() error {
 	defer cancel()
 	for _, o := range pending {
 		res, err := o.call.Wait(ctx)
-		if vfs.KindOf(err) == errs.Interrupted {
+		if state.KindOf(err) == errs.Interrupted {
 			p.rs.fs.Tasks.Start(func() {
 				if res, err := o.call.Wait(p.rs.ctx); err == nil {
 					p.rs.fs.Bypassed(o.sub, res.Timestamp, o.op)
@@ -87,8 +87,8 @@ func (p *pipeline) remove(path string, dir ids.Ino, name string, isDir bool) {
 	if isDir {
 		op = namespace.Rmdir{Parent: dir, Name: name}.Encode()
 	}
-	p.submit(ids.Namespace, op, nil, func(_ vfs.Result, err error) error {
-		if vfs.KindOf(err) == errs.NotFound {
+	p.submit(ids.Namespace, op, nil, func(_ state.Result, err error) error {
+		if state.KindOf(err) == errs.NotFound {
 			return nil
 		}
 		return stepError(path, err)

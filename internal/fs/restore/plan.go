@@ -8,6 +8,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -149,7 +150,7 @@ func (j *job) newPlanner() (*planner, error) {
 	}
 	return &planner{
 		plan:   plan{req: j.req, user: j.user, at: j.reply.At, lastInode: namespace.LastInode(now)},
-		loader: loader{c: j.c, now: now}, fs: j.fs,
+		loader: loader{files: j.reads, c: j.c, now: now}, fs: j.fs,
 		wanted: map[ids.Ino]*item{}, live: map[ids.Ino][]*entry{}, spare: spare,
 	}, nil
 }
@@ -294,5 +295,5 @@ func pathError(path string, err error) error {
 	if err == nil {
 		return nil
 	}
-	return errs.Wrap(vfs.KindOf(err), err, "%q", path)
+	return errs.Wrap(state.KindOf(err), err, "%q", path)
 }

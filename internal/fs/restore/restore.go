@@ -9,10 +9,13 @@ import (
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
+	"dfs/internal/fs/filelocks"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/namespace/locks"
@@ -34,12 +37,21 @@ type Config struct {
 	Paused func() bool
 }
 
+// Store is what a Restorer needs of the cluster. vfs.Store documents the methods.
+type Store interface {
+	state.Replica
+	state.Archive
+	Self() ids.NodeID
+	Silent(node ids.NodeID) bool
+	Physical() hlc.Timestamp
+}
+
 // A Restorer serves the restores of one mount. It is safe for concurrent use.
 type Restorer struct {
 	ctx        context.Context // ends with the mount
 	fs         *vfs.FS
-	store      vfs.Store
-	reads      *vfs.StateReader
+	store      Store
+	reads      *vfs.FileReader
 	history    *history.History
 	flushNames func()
 	paused     func() bool
@@ -87,7 +99,7 @@ type job struct {
 	req    mountcall.RestoreRequest
 	user   user
 	source *source // nil if the target is to be removed
-	locks  *vfs.LockSet
+	locks  *filelocks.Set
 
 	reply    mountcall.RestoreReply
 	reported map[string]bool // the paths whose changes have been sent; nil before the first plan
@@ -103,7 +115,7 @@ func (rs *Restorer) Restore(c *command.Call, req mountcall.RestoreRequest) (moun
 		return mountcall.RestoreReply{}, err
 	}
 	defer release()
-	j := &job{Restorer: rs, c: c, req: req, locks: rs.fs.NewLockSet(c.Ctx.Author().Process), applied: map[opID]bool{}}
+	j := &job{Restorer: rs, c: c, req: req, locks: rs.fs.Locks.NewSet(c.Ctx.Author().Process), applied: map[opID]bool{}}
 	defer func() {
 		ctx, cancel := context.WithTimeout(rs.ctx, linger)
 		defer cancel()
@@ -183,8 +195,8 @@ func (j *job) prepare() (err error) {
 	}
 	j.reply.At = req.At
 	switch e, err := c.LookupAt(cmp.Or(req.From, req.Path), req.Followed, req.At); {
-	case vfs.KindOf(err) == errs.NotFound && req.Remove && req.To == "" && req.Path != ".":
-	case vfs.KindOf(err) == errs.NotFound:
+	case state.KindOf(err) == errs.NotFound && req.Remove && req.To == "" && req.Path != ".":
+	case state.KindOf(err) == errs.NotFound:
 		return hint.Add(err, "dfs log shows when it existed")
 	case err != nil:
 		return err

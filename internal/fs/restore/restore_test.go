@@ -15,6 +15,7 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/command/commandtest"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
@@ -53,7 +54,7 @@ func (k *kernel) Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
 	}
 }
 
-// ReadFile implements vfs.Reader.
+// ReadFile implements state.Source.
 func (w *world) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
 	if ino == w.unreadable {
 		then, _ := contents.Stat(r, ino)
@@ -79,7 +80,7 @@ func (w *world) run(script string) hlc.Timestamp { return w.Run(w.t, script) }
 // restore makes a call as a user. It passes each reply but the last to progress, unless that is nil.
 func (w *world) restore(uid uint32, req request, progress func(mountcall.RestoreReply) error) error {
 	c := commandtest.Call(w.t, w.Store, uid)
-	c.Reads = vfs.NewStateReader(w, ids.RootIno, time.Minute)
+	c.Reads = state.NewReader(w, w.Leases(), ids.RootIno, time.Minute)
 	if progress != nil {
 		c.Send = func(reply any) error { return progress(reply.(mountcall.RestoreReply)) }
 	}
@@ -148,7 +149,7 @@ func TestRestoreOfStripedFile(t *testing.T) {
 		rand.Read(want)
 		for off := int64(0); off < block*blocks; off += block {
 			op := contents.Write{Ino: ino, Off: off}.Encode()
-			_, err := w.Submit(t.Context(), w.DataShard(ino), op, want[off:][:block], vfs.SubmitOptions{Off: off})
+			_, err := w.Submit(t.Context(), w.DataShard(ino), op, want[off:][:block], state.SubmitOptions{Off: off})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -244,10 +245,10 @@ func TestRestoreWithFullHomeGroup(t *testing.T) {
 	if err := w.restore(0, request{Path: "f", At: first}, nil); err != nil || w.Text(ino) != "first" {
 		t.Fatalf("got %v, and the file has %q", err, w.Text(ino))
 	}
-	for _, sub := range vfs.DataShards(w) {
+	for _, sub := range state.DataShards(w) {
 		w.FillDiskOf(sub)
 	}
-	if err := w.restore(0, request{Path: "f", At: second}, nil); vfs.KindOf(err) != errs.NoSpace {
+	if err := w.restore(0, request{Path: "f", At: second}, nil); state.KindOf(err) != errs.NoSpace {
 		t.Errorf("all data groups are full, but got %v", err)
 	}
 }
@@ -280,7 +281,7 @@ func TestRestoreOverChunkInDownGroup(t *testing.T) {
 	w.run("write d/f x")
 	ino := w.InoAt(t, "d/f")
 	w.TruncateRemotely(ino, 1<<20) // the planner reads the head of a file, which is in the home shard
-	other := w.DataShard(ino)%ids.Subgroup(len(vfs.DataShards(w))) + 1
+	other := w.DataShard(ino)%ids.Subgroup(len(state.DataShards(w))) + 1
 	w.appendUnwrittenRange("d/f", other)
 	w.Cut(other)
 	defer w.Heal()

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -99,13 +99,13 @@ func (r *runner) submit(path string, op namespace.Op) {
 }
 
 // failure returns the callback for an operation whose result does not matter.
-func failure(path string) func(vfs.Result, error) error {
-	return func(_ vfs.Result, err error) error { return stepError(path, err) }
+func failure(path string) func(state.Result, error) error {
+	return func(_ state.Result, err error) error { return stepError(path, err) }
 }
 
 // stepError is pathError for the outcome of an operation. The plan rules out some, unless the tree has changed.
 func stepError(path string, err error) error {
-	switch vfs.KindOf(err) {
+	switch state.KindOf(err) {
 	case errs.NotFound, errs.Exists, errs.NotEmpty, errs.IsDirectory, errs.NotDirectory, errs.CrossDevice:
 		return conflictAt(path)
 	}
@@ -285,8 +285,8 @@ func (r *runner) publish(items []*item) error {
 	for i, it := range items {
 		dir := it.parent.ino
 		op := namespace.Rename{OldParent: dir, OldName: it.staging, NewParent: dir, NewName: it.name, Flags: flags[i]}
-		r.ops.submit(ids.Namespace, op.Encode(), nil, func(_ vfs.Result, err error) error {
-			if err == nil || vfs.KindOf(err) == errs.Interrupted { // which may yet take effect
+		r.ops.submit(ids.Namespace, op.Encode(), nil, func(_ state.Result, err error) error {
+			if err == nil || state.KindOf(err) == errs.Interrupted { // which may yet take effect
 				it.staging = ""
 			}
 			return stepError(it.path, err)
@@ -349,10 +349,10 @@ func (r *runner) create(it *item, has *attrs) {
 	}
 	parent := it.parent.want
 	otherGroup := parent.mode&namespace.ModeSetgid != 0 && parent.gid != op.GID
-	if it.early || otherGroup || it.want.xattrs[vfs.ACLAccess] != "" || parent.xattrs[vfs.ACLDefault] != "" {
+	if it.early || otherGroup || it.want.xattrs[namespace.ACLAccess] != "" || parent.xattrs[namespace.ACLDefault] != "" {
 		op.Mode &^= 0o077 // until setAttributes, these bits would apply to other users
 	}
-	r.ops.submit(ids.Namespace, op.Encode(), nil, func(res vfs.Result, err error) error {
+	r.ops.submit(ids.Namespace, op.Encode(), nil, func(res state.Result, err error) error {
 		if err != nil {
 			return stepError(it.path, err)
 		}
@@ -360,7 +360,7 @@ func (r *runner) create(it *item, has *attrs) {
 		it.ino = created.Ino
 		*has = attributesOf(&inodeState{Inode: created.Inode})
 		if created.Inode.XattrBytes > 0 { // inherited, with values that differ from any wanted one
-			has.xattrs = map[string]string{vfs.ACLAccess: "", vfs.ACLDefault: ""}
+			has.xattrs = map[string]string{namespace.ACLAccess: "", namespace.ACLDefault: ""}
 		}
 		return err
 	})
@@ -375,8 +375,8 @@ func (r *runner) setAttributes(it *item, has *attrs, want attrs) {
 	for _, name := range slices.Sorted(maps.Keys(has.xattrs)) {
 		if _, ok := want.xattrs[name]; !ok {
 			op := namespace.RemoveXattr{Ino: it.ino, Name: name}
-			r.ops.submit(ids.Namespace, op.Encode(), nil, func(_ vfs.Result, err error) error {
-				if vfs.KindOf(err) == errs.NoAttribute {
+			r.ops.submit(ids.Namespace, op.Encode(), nil, func(_ state.Result, err error) error {
+				if state.KindOf(err) == errs.NoAttribute {
 					return nil
 				}
 				return stepError(it.path, err)

@@ -9,7 +9,7 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -116,7 +116,7 @@ func (p *planner) readItem(it *item) error {
 	isLost := err == nil && (old.contents.Lost || p.damaged[versionID{src.Ino, src.at}])
 	isUndo := p.req.UnchangedSince != 0 // its request names a path that the user has not chosen
 	switch {
-	case vfs.KindOf(err) == errs.NotFound:
+	case state.KindOf(err) == errs.NotFound:
 		return p.sourceError(it, retain.ErrNotRetained(src.at))
 	case err != nil:
 		return p.sourceError(it, err)
@@ -193,7 +193,7 @@ func (p *planner) checkReadable(it *item) error {
 		At: src.at, Dir: src.Dir, Name: src.Name, Ino: src.Ino, Want: namespace.MayRead,
 	})
 	switch {
-	case vfs.KindOf(err) != errs.AccessDenied:
+	case state.KindOf(err) != errs.AccessDenied:
 		return err
 	case src.Type == namespace.Regular:
 		it.unreadable = true
@@ -201,7 +201,7 @@ func (p *planner) checkReadable(it *item) error {
 		return errUnreadable
 	default: // keep what stat(2) and getfacl(1) show
 		maps.DeleteFunc(it.old.xattrs, func(name, _ string) bool {
-			return name != vfs.ACLAccess && name != vfs.ACLDefault
+			return name != namespace.ACLAccess && name != namespace.ACLDefault
 		})
 	}
 	return p.c.Viewer.CheckSearch(src.Dir, src.at)

@@ -8,7 +8,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -119,7 +119,7 @@ func (s *search) traceTop(path string) (*trace, error) {
 	}
 	top := s.traceEnd(names[len(names)-1], found)
 	err = s.c.Viewer.CheckSearch(top.Dir, top.at)
-	if vfs.KindOf(err) == errs.AccessDenied {
+	if state.KindOf(err) == errs.AccessDenied {
 		return nil, missing // the names in that directory were private
 	}
 	return top, err
@@ -200,7 +200,7 @@ func (s *search) descend(t *trace, depth int) error {
 		}
 	}
 	children := make([]*trace, len(names))
-	err := vfs.InParallel(len(names), func(i int) (err error) {
+	err := state.InParallel(len(names), func(i int) (err error) {
 		children[i], err = s.traceName(t, names[i])
 		return err
 	})
@@ -240,7 +240,7 @@ func (s *search) traceName(dir *trace, name string) (t *trace, _ error) {
 	}
 	// The plan refuses a removed directory that is closed to the caller, so that it does not come back empty.
 	if dir.exists || t.Dir != dir.Ino {
-		if err := s.c.Viewer.CheckList(t.Dir, t.at); vfs.KindOf(err) == errs.AccessDenied {
+		if err := s.c.Viewer.CheckList(t.Dir, t.at); state.KindOf(err) == errs.AccessDenied {
 			return nil, nil
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -38,7 +38,7 @@ func (r *runner) verify(count int, holds func(v *verifier, i int) (path string, 
 	}
 	v := &verifier{plan: r.plan, now: now}
 	paths := make([]string, count)
-	err = vfs.InParallel(count, func(i int) error {
+	err = state.InParallel(count, func(i int) error {
 		path, ok := holds(v, i)
 		if !ok {
 			return conflictAt(path)

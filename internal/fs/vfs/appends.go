@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"sync"
+
+	"dfs/internal/fs/state"
 )
 
 // appendQueue orders the appends to one file that have been received but not yet submitted (U17).
@@ -61,13 +63,13 @@ func (h *Handle) CancelAppend(off int64) { h.File.mutableState().appends.remove(
 // awaitTurn waits until no queued append precedes offset at. It returns ErrPostponed if the mount
 // is pausing. An earlier append may have been postponed until after the pause, and the pause would
 // in turn wait for this request.
-func (p *appendQueue) awaitTurn(ctx context.Context, at int64, pause *pause) error {
+func (p *appendQueue) awaitTurn(ctx context.Context, at int64, pause *state.Pause) error {
 	for removed := p.waitChan(at); removed != nil; removed = p.waitChan(at) {
-		WillWait(ctx)
+		state.WillWait(ctx)
 		select {
 		case <-removed:
-		case <-pause.started():
-			return ErrPostponed
+		case <-pause.Started():
+			return state.ErrPostponed
 		}
 	}
 	return nil

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -33,8 +34,8 @@ type atimeTracker struct {
 
 	// flushMu is held from taking a batch until it is submitted, so that an explicit change of the
 	// atime is ordered before or after the whole batch.
-	flushMu  Mutex
-	calls    []Call // of the batch in flight; guarded by flushMu
+	flushMu  state.Mutex
+	calls    []state.Call // of the batch in flight; guarded by flushMu
 	mu       sync.Mutex
 	pending  map[ids.Ino]access
 	inFlight map[ids.Ino]access // being submitted; changes also require flushMu
@@ -161,12 +162,12 @@ func (a *atimeTracker) discard(ctx context.Context, ino ids.Ino) error {
 
 // run flushes updates until ctx ends, and once more after that.
 func (a *atimeTracker) run(ctx context.Context) {
-	RunBatched(ctx, a.wake, atimeFlushDelay, atimeFinalTimeout, a.flush)
+	state.RunBatched(ctx, a.wake, atimeFlushDelay, atimeFinalTimeout, a.flush)
 }
 
 // flush submits the pending updates and waits for their delivery. Updates that fail are dropped.
 func (a *atimeTracker) flush(ctx context.Context) {
-	for _, call := range a.submit(AsBackground(ctx)) {
+	for _, call := range a.submit(state.AsBackground(ctx)) {
 		_, _ = call.Wait(ctx)
 	}
 	if a.flushMu.Lock(ctx) != nil {
@@ -181,7 +182,7 @@ func (a *atimeTracker) flush(ctx context.Context) {
 }
 
 // submit submits the pending updates, batched by subgroup.
-func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
+func (a *atimeTracker) submit(ctx context.Context) (calls []state.Call) {
 	if a.flushMu.Lock(ctx) != nil {
 		return nil
 	}
@@ -198,14 +199,14 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []Call) {
 	}
 	updates, _ := index.ReadValue(ctx, func(ctx index.Scope) atimeUpdates { return a.partition(ctx, batch) })
 	submit := func(sub ids.Subgroup, op []byte) {
-		if call, err := a.store.Submit(ctx, sub, op, nil, SubmitOptions{}); err == nil {
+		if call, err := a.store.Submit(ctx, sub, op, nil, state.SubmitOptions{}); err == nil {
 			calls = append(calls, call)
 		}
 	}
 	for batch := range slices.Chunk(updates.inodes, namespace.MaxBatch) {
 		submit(ids.Namespace, namespace.Touch{Inodes: batch}.Encode())
 	}
-	for _, sub := range slices.Concat(ByGroup(a.store, slices.Collect(maps.Keys(updates.files)))...) {
+	for _, sub := range slices.Concat(state.ByGroup(a.store, slices.Collect(maps.Keys(updates.files)))...) {
 		for batch := range slices.Chunk(updates.files[sub], contents.MaxBatch) {
 			submit(sub, contents.Touch{Files: batch}.Encode())
 		}
@@ -225,7 +226,7 @@ func (a *atimeTracker) partition(ctx index.Scope, batch []access) atimeUpdates {
 	u := atimeUpdates{files: map[ids.Subgroup][]contents.Access{}}
 	for _, s := range batch {
 		switch sub := a.store.DataShard(s.Ino); {
-		case IsDown(a.store, sub): // the update is dropped
+		case state.IsDown(a.store, sub): // the update is dropped
 		case s.regular && a.inDataShard(ctx, s.Ino, sub): // the search for a directory's row would be a round trip
 			u.files[sub] = append(u.files[sub], contents.Access(s.Access))
 		default:

@@ -5,6 +5,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/lease"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -29,18 +30,18 @@ type Attr struct {
 
 // Attr returns the attributes of a file whose inode has been read from the namespace.
 func (fs *FS) Attr(ctx index.Scope, f *File, inode *namespace.Inode) (Attr, error) {
-	return fs.attr(ctx, f, inode, (*StateReader).FileAttr)
+	return fs.attr(ctx, f, inode, (*FileReader).FileAttr)
 }
 
 // EntryAttr is like Attr for a live file, with the limits of StateReader.EntryAttr.
 func (fs *FS) EntryAttr(ctx index.Scope, f *File, inode *namespace.Inode) (Attr, error) {
-	return fs.attr(ctx, f, inode, (*StateReader).EntryAttr)
+	return fs.attr(ctx, f, inode, (*FileReader).EntryAttr)
 }
 
 // attr is Attr. read returns the data shard's part of the attributes.
 func (fs *FS) attr(
 	ctx index.Scope, f *File, inode *namespace.Inode,
-	read func(*StateReader, context.Context, *File) (contents.Attr, error),
+	read func(*FileReader, context.Context, *File) (contents.Attr, error),
 ) (Attr, error) {
 	if inode.Type() != namespace.Regular {
 		return fs.Merge(f, inode, contents.Attr{}), nil
@@ -98,7 +99,7 @@ func (c *AttrChange) setsTimes() bool {
 // The namespace stores the mode and the owner, and the data shard stores a regular file's size and
 // times. So a change has up to three steps: the inode, the size and the times. SetAttr waits for
 // each step itself, except that it may leave the last step pending.
-func (fs *FS) SetAttr(ctx *Caller, f *File, c AttrChange) Pending[Attr] {
+func (fs *FS) SetAttr(ctx *state.Caller, f *File, c AttrChange) Pending[Attr] {
 	inode, names, err := fs.prepareAttrChange(ctx, f, &c)
 	if err != nil {
 		return Failed[Attr](err)
@@ -149,7 +150,7 @@ func (fs *FS) SetAttr(ctx *Caller, f *File, c AttrChange) Pending[Attr] {
 // prepareAttrChange checks a change. It returns the inode, and the operation for the attributes that the
 // namespace stores.
 func (fs *FS) prepareAttrChange(
-	ctx *Caller, f *File, c *AttrChange,
+	ctx *state.Caller, f *File, c *AttrChange,
 ) (inode namespace.Inode, op namespace.SetAttr, err error) {
 	read := fs.Reads.inode
 	if c.SetSize {
@@ -174,7 +175,7 @@ func (fs *FS) prepareAttrChange(
 		}
 	}
 	if err == nil && c.SetSize && c.Handle == nil {
-		err = fs.checkNotRunning(ctx, f)
+		err = fs.Locks.CheckNotRunning(ctx, f.Ino)
 	}
 	if err == nil && c.Atime.Kind != contents.TimeOmit {
 		err = fs.atimes.discard(ctx, f.Ino)
@@ -236,7 +237,7 @@ func (fs *FS) changeAttrs(
 func (fs *FS) startAttrChange(
 	ctx context.Context, f *File, before namespace.Inode, sub ids.Subgroup, op []byte,
 ) Pending[Attr] {
-	return start(ctx, fs, sub, op, func(res Result, err error) (Attr, error) {
+	return start(ctx, fs, sub, op, func(res state.Result, err error) (Attr, error) {
 		ctx := index.NewScope(fs.ctx) // the handler of the request may have returned
 		inode, err := fs.inodeAfter(f, before, sub, op, res, err)
 		if err != nil {
@@ -252,7 +253,7 @@ func (fs *FS) startAttrChange(
 
 // inodeAfter returns a file's inode, given the outcome of an operation that changes its attributes.
 func (fs *FS) inodeAfter(
-	f *File, inode namespace.Inode, sub ids.Subgroup, op []byte, res Result, err error,
+	f *File, inode namespace.Inode, sub ids.Subgroup, op []byte, res state.Result, err error,
 ) (namespace.Inode, error) {
 	if sub == ids.Namespace {
 		fs.onOwnInodeChange(op)
@@ -285,6 +286,6 @@ func (fs *FS) truncate(ctx context.Context, f *File, h *Handle, to int64) error 
 			return err
 		}
 	}
-	fs.reaper.schedulePrune(sub)
+	fs.Reaper.SchedulePrune(sub)
 	return nil
 }

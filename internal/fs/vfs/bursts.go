@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/lease"
+	"dfs/internal/fs/state"
 )
 
 // bursts decides which processes may have their changes queued (U32). The zero value is ready to
@@ -45,14 +46,14 @@ const (
 )
 
 // of returns the slot of a caller's process.
-func (bs *bursts) of(c *Caller) (b *burst, process uint32) {
-	process = c.from.Threads.Process(c.Thread)
+func (bs *bursts) of(c *state.Caller) (b *burst, process uint32) {
+	process = c.Threads().Process(c.Thread)
 	return &bs.slots[int(process)%len(bs.slots)], process
 }
 
 // count counts a change, and reports whether the change is part of a burst. A thread that the mount
 // cannot see, as in another PID namespace, is never in a burst.
-func (bs *bursts) count(c *Caller) bool {
+func (bs *bursts) count(c *state.Caller) bool {
 	b, process := bs.of(c)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -78,7 +79,7 @@ func (bs *bursts) count(c *Caller) bool {
 	const watchFrom = BurstChanges / 2
 	if b.changes == watchFrom || b.changes > watchFrom && gap > spawnTime {
 		before := b.children
-		b.children = c.from.Threads.Children(c.Thread)
+		b.children = c.Threads().Children(c.Thread)
 		if b.changes > watchFrom && b.children != before {
 			b.changes = 0
 			b.begun = false
@@ -97,8 +98,8 @@ func (bs *bursts) count(c *Caller) bool {
 // burstGap, and would lose write-back when the machine can least afford direct changes. The delay
 // is read at every change, and not only after a long gap. Otherwise the short delays of a long
 // burst would add up, and hide a later sleep.
-func (b *burst) delaySinceChange(c *Caller) (delay time.Duration) {
-	total := c.from.Threads.RunDelay(c.Thread)
+func (b *burst) delaySinceChange(c *state.Caller) (delay time.Duration) {
+	total := c.Threads().RunDelay(c.Thread)
 	if c.Thread == b.thread {
 		delay = max(total-b.delay, 0)
 	}
@@ -111,7 +112,7 @@ func (b *burst) delaySinceChange(c *Caller) (delay time.Duration) {
 // The wait does not count as a pause of the process. Otherwise no burst could begin on a link whose
 // round trip exceeds burstGap. bs may be nil.
 func (bs *bursts) waiting(ctx context.Context) (done func()) {
-	c, ok := ctx.(*Caller)
+	c, ok := ctx.(*state.Caller)
 	if !ok || bs == nil {
 		return func() {}
 	}

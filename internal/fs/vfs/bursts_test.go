@@ -4,11 +4,13 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"dfs/internal/fs/state"
 )
 
 // shell is a process that runs programs when it is told to.
 type shell struct {
-	Threads
+	state.Threads
 	children uint64
 	delay    time.Duration
 }
@@ -45,7 +47,7 @@ func TestBursts(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			sh, bs, queued := &shell{}, &bursts{}, 0
-			caller := (&Callers{Threads: sh}).New(t.Context(), nil, Origin{Thread: c.thread})
+			caller := (&state.Callers{Threads: sh}).New(t.Context(), nil, state.Origin{Thread: c.thread})
 			for i := 1; i <= changes; i++ {
 				if bs.count(caller) {
 					queued++

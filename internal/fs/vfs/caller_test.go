@@ -1,7 +1,6 @@
 package vfs_test
 
 import (
-	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -9,37 +8,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
-
-// An interrupted context stays cancelled, as derived contexts require, even though the wait resumes
-// after a non-fatal signal.
-func TestInterruptedContextStaysCancelled(t *testing.T) {
-	c := newFS(t).signaled(0)
-	tries := 0
-	err := vfs.WaitKillable(c, func(ctx context.Context) error {
-		tries++
-		return errs.Wrap(errs.Interrupted, ctx.Err(), "try %d", tries)
-	})
-	if tries != 2 || vfs.KindOf(err) != errs.Interrupted {
-		t.Errorf("%d tries, then %v", tries, err)
-	}
-	select {
-	case <-c.Done():
-	default:
-		t.Error("Done is no longer closed")
-	}
-	if c.Err() == nil {
-		t.Error("Err returned nil after cancellation")
-	}
-	err = vfs.WaitKillable(c, func(ctx context.Context) error { tries++; return ctx.Err() })
-	if tries != 3 || err != nil {
-		t.Errorf("%d tries, then %v: a signal counts once", tries, err)
-	}
-}
 
 // A killed caller does not block on a mutex whose holder may be waiting for quorum.
 func TestKilledCallerAbandonsMutex(t *testing.T) {
@@ -51,14 +25,13 @@ func TestKilledCallerAbandonsMutex(t *testing.T) {
 		"atimes": func() {
 			fs.SetAttr(fs.signaled(killedUser), h.File, vfs.AttrChange{Atime: contents.Time{Kind: contents.TimeNow}})
 		},
-		"locks": func() { _ = fs.TryLock(fs.signaled(killedUser), lockOf(h, 5)) },
 	}
 	fs.store.AlwaysReady.Store(true)
 	fs.store.Hold(true)
 	fs.RecordFileRead(h, new(vfs.Attr))
 	go fs.FlushAtimes(t.Context())
 	eventually(t, "the atime is in flight", func() bool { return fs.store.Undelivered() > 0 })
-	for name, held := range fs.Mutexes(h.File) {
+	for name, held := range fs.Mutexes() {
 		must(t, fs.write(h, 0, "x"))
 		must(t, fs.write(h, 1, "x")) // a batch
 		fs.ReportClosed(h.File.Ino)
@@ -129,7 +102,7 @@ func TestInterruptionDuringOutage(t *testing.T) {
 		reader.SetInterruptible(true)
 		p := fs.Create(writer, namespace.Create{Parent: ids.RootIno, Name: "d", Mode: unix.S_IFDIR})
 		fs.store.AwaitHeld(ids.Namespace)
-		if _, err := fs.Reads.Latest(reader, ids.Namespace); vfs.KindOf(err) != errs.Interrupted {
+		if _, err := fs.Reads.Latest(reader, ids.Namespace); state.KindOf(err) != errs.Interrupted {
 			t.Errorf("a read returned %v", err)
 		}
 		time.AfterFunc(time.Minute, func() { fs.store.Hold(false) })

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -95,11 +96,11 @@ func (fs *FS) PrepareClone(ctx index.Scope, rows index.Reader, op *contents.Clon
 			return err
 		}
 	}
-	err = WaitKillable(ctx, func(ctx context.Context) (err error) {
+	err = state.WaitKillable(ctx, func(ctx context.Context) (err error) {
 		op.Copies, err = fs.store.PrepareClone(ctx, rows, *op, past)
 		return err
 	})
-	if KindOf(err) == errs.Interrupted {
+	if state.KindOf(err) == errs.Interrupted {
 		return err
 	}
 	if err != nil || len(op.Copies) == 0 { // reads and writes either succeed, or have a better error to report
@@ -113,7 +114,7 @@ func (fs *FS) PrepareClone(ctx index.Scope, rows index.Reader, op *contents.Clon
 func (fs *FS) checkRetention(ctx index.Scope, now hlc.Timestamp) (check RetentionCheck, err error) {
 	check.at = hlc.Timestamp(fs.cloner.checked.Load())
 	if time.Duration(now-check.at) > checkReuse {
-		if _, err := fs.Reads.AsOf(ctx, ids.Namespace, now); KindOf(err) == errs.Future {
+		if _, err := fs.Reads.AsOf(ctx, ids.Namespace, now); state.KindOf(err) == errs.Future {
 			return RetentionCheck{}, errs.CrossDevice // the mount's clock is ahead of the namespace's
 		} else if err != nil {
 			return RetentionCheck{}, err
@@ -129,7 +130,7 @@ func (fs *FS) checkRetention(ctx index.Scope, now hlc.Timestamp) (check Retentio
 func (fs *FS) ShardsNear(src ids.Ino) namespace.ShardSet {
 	var subs []ids.Subgroup
 	want := fs.GroupOf(src)
-	for _, sub := range DataShards(fs.store) {
+	for _, sub := range state.DataShards(fs.store) {
 		if g, _ := fs.store.Locate(sub); g == want {
 			subs = append(subs, sub)
 		}
@@ -151,7 +152,7 @@ func (fs *FS) noteSource(thread uint32, h *Handle) {
 // copy_file_range(2) names the source. So the mount guesses. cp opens its source and then creates
 // the copy. A thread that has just opened a file, and has not read it, therefore gets the shards of
 // that file's group, and isCopy is true.
-func (fs *FS) shardsFor(ctx *Caller) (_ namespace.ShardSet, isCopy bool) {
+func (fs *FS) shardsFor(ctx *state.Caller) (_ namespace.ShardSet, isCopy bool) {
 	thread := ctx.Thread
 	slot := &fs.cloner.unread[int(thread)%len(fs.cloner.unread)]
 	last := slot.Load()
@@ -164,7 +165,7 @@ func (fs *FS) shardsFor(ctx *Caller) (_ namespace.ShardSet, isCopy bool) {
 // Clone is copy_file_range(2), and returns the number of bytes copied. The copy shares the stored
 // data of src, which may be a file in history. If the data cannot be shared, Clone fails with
 // errs.CrossDevice.
-func (fs *FS) Clone(ctx *Caller, src *File, srcOff int64, dst *Handle, dstOff, length int64) (int64, error) {
+func (fs *FS) Clone(ctx *state.Caller, src *File, srcOff int64, dst *Handle, dstOff, length int64) (int64, error) {
 	if err := fs.Reads.checkPurged(ctx, src); err != nil {
 		return 0, err
 	}
@@ -187,7 +188,7 @@ func (fs *FS) Clone(ctx *Caller, src *File, srcOff int64, dst *Handle, dstOff, l
 		From: from,
 	}
 	copied, err := fs.submitClone(ctx, src, dst, op)
-	if KindOf(err) != errs.CrossDevice {
+	if state.KindOf(err) != errs.CrossDevice {
 		return copied, err
 	}
 	rows, err := fs.Reads.Contents(ctx, src)
@@ -213,9 +214,9 @@ func (fs *FS) Clone(ctx *Caller, src *File, srcOff int64, dst *Handle, dstOff, l
 }
 
 // submitClone makes one Clone if the quota allows it, and returns the number of bytes copied.
-func (fs *FS) submitClone(ctx *Caller, src *File, dst *Handle, op contents.Clone) (int64, error) {
-	var res Result
-	err := fs.quotas.checkCopyQuota(ctx, src, dst.File, &op, func() (err error) {
+func (fs *FS) submitClone(ctx *state.Caller, src *File, dst *Handle, op contents.Clone) (int64, error) {
+	var res state.Result
+	err := fs.checkCopyQuota(ctx, src, dst.File, &op, func() (err error) {
 		if err := fs.killUnlessRoot(ctx, dst); err != nil {
 			return err
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -27,7 +28,7 @@ type closeReporter struct {
 	wake  chan struct{}
 	count atomic.Int32 // len(inos) plus the reports that flush has taken, for a lock-free fast path
 
-	flushMu Mutex // held from taking a batch until it is submitted
+	flushMu state.Mutex // held from taking a batch until it is submitted
 	mu      sync.Mutex
 	inos    []ids.Ino
 }
@@ -96,9 +97,9 @@ func (c *closeReporter) flush(ctx context.Context) {
 func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 	for batch := range slices.Chunk(inos, contents.MaxBatch) {
 		sub := c.store.DataShard(batch[0])
-		var call Call
-		err := UnlessDown(ctx, c.store, sub, func(ctx index.Scope) (err error) {
-			call, err = c.ops.submit(ctx, sub, contents.Closed{Inos: batch}.Encode(), nil, SubmitOptions{})
+		var call state.Call
+		err := state.UnlessDown(ctx, c.store, sub, func(ctx index.Scope) (err error) {
+			call, err = c.ops.submit(ctx, sub, contents.Closed{Inos: batch}.Encode(), nil, state.SubmitOptions{})
 			return err
 		})
 		repeat := func() {
@@ -108,11 +109,11 @@ func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 		}
 		if err == nil {
 			call.Then(func() {
-				if _, err := call.Wait(context.Background()); KindOf(err) == errs.Unavailable {
+				if _, err := call.Wait(context.Background()); state.KindOf(err) == errs.Unavailable {
 					repeat()
 				}
 			})
-		} else if errors.Is(err, ErrGroupDown) {
+		} else if errors.Is(err, state.ErrGroupDown) {
 			repeat()
 		} else if err != nil {
 			c.log.Warn("failed to report closed files; watchers will miss them", "files", len(batch), "error", err)
@@ -122,7 +123,7 @@ func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 
 // run flushes reports until ctx ends, and once more after that.
 func (c *closeReporter) run(ctx context.Context) {
-	RunBatched(ctx, c.wake, closeFlushDelay, closeFinalTimeout, c.flush)
+	state.RunBatched(ctx, c.wake, closeFlushDelay, closeFinalTimeout, c.flush)
 }
 
 // ReportClosed ends the version of a file that was changed through Submit, and tells watchers that

@@ -8,16 +8,17 @@
 //
 // An FS consists of these parts:
 //
-//	StateReader, submitter  killable reads from and submissions to the Store
-//	File, Handle            what the kernel knows, and what is open
-//	writeRun                the writes that form one version of a file
-//	pendingWrites           writes that have returned but are not delivered
-//	writeCoalescer          merges small writes into one operation
-//	lockTable               cluster-wide fcntl and flock locks
-//	quotaEnforcer           byte quotas
-//	atimeTracker            batched access time updates
-//	closeReporter           batched reports of files closed after writing
-//	openFiles, reaper       delete unlinked files (orphans) after their last close
+//	FileReader, submitter  killable reads from and submissions to the Store
+//	File, Handle           what the kernel knows, and what is open
+//	writeRun               the writes that form one version of a file
+//	pendingWrites          writes that have returned but are not delivered
+//	writeCoalescer         merges small writes into one operation
+//	atimeTracker           batched access time updates
+//	closeReporter          batched reports of files closed after writing
+//	openFiles              counts the users of each inode
+//
+// It also has a filelocks.Table, a quota.Enforcer and an orphans.Reaper. Package state says how a
+// call waits.
 //
 // # Terms
 //
@@ -46,7 +47,7 @@
 // A call sees every change that has returned on any mount. To keep that promise without a round
 // trip for each call, a mount holds four things (package lease):
 //
-//   - A lease on a directory lets the mount answer from its caches (leases.go).
+//   - A lease on a directory lets the mount answer from its caches (validity.go).
 //   - An intent says that the mount is changing a directory or its files, and keeps other mounts
 //     from having leases there (intents.go).
 //   - An exclusive lease lets the mount queue its changes of a directory, and submit them later
@@ -76,20 +77,6 @@
 // changes learn within 100 ms that a written file was closed. File locks and their wait queues are
 // part of the namespace, so they are cluster-wide.
 //
-// # Waiting
-//
-// The context of a call is usually a Caller. A harmless signal does not end the call's waits, but
-// the death of the calling thread does (WaitKillable).
-//
-// Before a call first waits for anything but the local disk, it calls WillWait. So the goroutine
-// that has received a request can begin to serve the request itself, and needs a substitute only
-// after WillWait. Nothing has to predict which calls will need another node.
-//
-// A read that fails finds no rows, which looks like a missing file or a hole. So the read also
-// records its error in the reader's index.Scope, the context of one piece of work. The Scope of a
-// request is its Caller. After a failed read, the mount submits nothing more for the request, and
-// the reply is the read's error.
-//
 // # Remote subgroups
 //
 // A subgroup is remote if this machine has no replica of it. The Store reads a remote subgroup over
@@ -97,17 +84,13 @@
 // therefore reads some keys just to subscribe to them. For example, a waiter that had not read its
 // lock record would not be told that the lock was granted.
 //
-// Background work uses one group after another, and skips the groups that are unavailable. A call
-// that waits for an unavailable group ends if its caller is killed or asked to stop, or if the
-// Store gives up (remote.go, interrupts.go).
-//
 // A write does not read its inode each time. Suppose that the namespace is remote, and another
 // mount changes a file's set-user-ID bit, flags or quota. Writes through existing handles respect
 // that change only once the Store has reported it.
 //
 // # Invariants
 //
-// The numbers are shared with package fusefs.
+// The numbers are shared with packages filelocks and fusefs.
 //
 //	U7    A write that has returned successfully is delivered, or else a later write, fsync or
 //	      close returns its error. close waits for the delivery, unless the write is queued. An
@@ -118,17 +101,10 @@
 //	      opens the inode afterwards. The contents are deleted, despite any crashes, once all
 //	      mounts have released the inode. Mounts that have been absent for very long do not count
 //	      (Store.Members). Package orphans has the protocol.
-//	U10   A granted lock is released when POSIX requires, at the latest when the handle that
-//	      requested the lock is closed or the node restarts. Until then no conflicting lock is
-//	      granted, unless the holder has long been unreachable (Store.Silent). In that case the
-//	      holder's mount is aborted before it makes another change. No call that starts after the
-//	      close is refused because of the lock, unless the holder's mount does not answer
-//	      (lock_questions.go).
 //	U14   An explicitly set atime is never overwritten because of an earlier read.
 //	U17   The mount submits operations in the order of its replies: coalesced writes precede every
 //	      later request. One append stays in order even if the kernel splits it into concurrent
 //	      WRITEs.
-//	U27   A file that another node executes cannot be opened for writing or truncated (ETXTBSY).
 //	U28   The mount has read or written every remote key on whose changes it depends, and reads
 //	      the key again after the Store reports that anything may have changed. So the rules for
 //	      caches, locks, mappings and renamed directories (U2, U10, U24, U26) also hold for remote
@@ -151,8 +127,8 @@
 //
 // Ordinary mutexes are neither nested nor held while waiting for the Store or the kernel, with
 // these exceptions: pendingWrites.mu may be held around Handle.mu and Kernel.MarkStale, and
-// Handle.Save nests several mutexes while nothing else runs. fileState.buffering and reaper.round
-// are held while waiting.
+// Handle.Save nests several mutexes while nothing else runs. fileState.buffering
+// is held while waiting.
 //
-// This package's Mutex may be held while waiting, and around other mutexes.
+// A state.Mutex may be held while waiting, and around other mutexes.
 package vfs

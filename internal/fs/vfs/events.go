@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -43,13 +44,13 @@ func (fs *FS) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op 
 		fs.onMissedOps(sub)
 		return
 	}
-	remote := IsRemote(fs.store, sub)
+	remote := state.IsRemote(fs.store, sub)
 	own := origin == fs.store.Self()
 	if sub == ids.Namespace && namespace.IsLeaseOp(op) {
 		return
 	}
 	if sub == ids.Namespace && locks.IsLockNote(op) {
-		fs.locks.onNote(op)
+		fs.Locks.OnNote(op)
 		return
 	}
 	if remote {
@@ -69,15 +70,15 @@ func (fs *FS) onNamespaceOp(op []byte, remote bool) {
 	if fs.cfg.OnNamespace != nil {
 		fs.cfg.OnNamespace(op)
 	}
-	fs.locks.onApply(op)
+	fs.Locks.OnApply(op)
 	if namespace.ChangesFlags(op) || namespace.ChangesQuotas(op) || namespace.GrantsCapabilities(op) {
 		fs.ruleChanges.Add(1)
-		fs.quotas.reset()
+		fs.Quotas.Reset()
 	}
 	// op may have created or released an orphan, and a round is cheaper than decoding every op. A remote
 	// namespace reports too few operations for that, so the reaper polls.
 	if !remote || namespace.IsAnnounce(op) {
-		fs.reaper.poke()
+		fs.Reaper.Poke()
 	}
 }
 
@@ -90,7 +91,7 @@ func (fs *FS) onRemoteDataOp(sub ids.Subgroup, at hlc.Timestamp, encoded []byte)
 	if f := fs.files.find(op.Footprint().Written); f != nil {
 		runs := &f.mutableState().runs
 		runs.onOtherWrite(at)
-		if IsRemote(fs.store, sub) { // a remote shard reports no closes, so any write may be a run's last
+		if state.IsRemote(fs.store, sub) { // a remote shard reports no closes, so any write may be a run's last
 			runs.onOtherClose()
 		}
 	}
@@ -104,7 +105,7 @@ func (fs *FS) onRemoteDataOp(sub ids.Subgroup, at hlc.Timestamp, encoded []byte)
 			fs.onOtherClose(op.Ino)
 		}
 	case contents.Truncate, contents.Drop:
-		fs.reaper.schedulePrune(sub)
+		fs.Reaper.SchedulePrune(sub)
 	}
 }
 
@@ -133,17 +134,16 @@ func (fs *FS) onMissedOps(sub ids.Subgroup) {
 		fs.cfg.OnNamespace(nil)
 	}
 	fs.ruleChanges.Add(1)
-	fs.quotas.reset()
-	fs.locks.wakeWaiters()
-	fs.locks.resubscribe()
-	fs.reaper.poke()
+	fs.Quotas.Reset()
+	fs.Locks.OnMissedOps()
+	fs.Reaper.Poke()
 }
 
 // onOwnInodeChange makes this mount's next write respect the mount's own change of an inode. For
 // example, a write just after chattr +i must fail. A remote namespace may report the operation only
 // after that write has begun.
 func (fs *FS) onOwnInodeChange(op []byte) {
-	if IsRemote(fs.store, ids.Namespace) {
+	if state.IsRemote(fs.store, ids.Namespace) {
 		fs.Changes.Advance(ids.Namespace)
 		fs.onNamespaceOp(op, true)
 	}

@@ -8,7 +8,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/fs/filelocks"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/orphans"
+	"dfs/internal/fs/quota"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/footprint"
 	"dfs/internal/leaf/hlc"
@@ -21,7 +25,7 @@ import (
 type Config struct {
 	Store   Store
 	Kernel  Kernel
-	Threads Threads
+	Threads state.Threads
 	// WillWait is Callers.WillWait.
 	WillWait func(request uint64)
 	// OnNamespace, if set, is called with each operation on the namespace that the mount learns of, or
@@ -39,7 +43,7 @@ type Config struct {
 	// MaxPending bounds, per file, the writes that have returned but are not yet delivered. 0 means 256.
 	MaxPending int
 	// RootTimeout is how long to wait for a quorum before serving the root from local state; see
-	// StateReader.ForRoot. 0 means five seconds, which exceeds a view change after a node failure.
+	// state.Reader.ForRoot. 0 means five seconds, which exceeds a view change after a node failure.
 	RootTimeout time.Duration
 	// GroupTimeout is how long the reaper waits for a group before it skips it for one round. 0 means two
 	// seconds.
@@ -109,9 +113,13 @@ type Kernel interface {
 
 // FS is the filesystem of one mount. Its methods are safe for concurrent use.
 type FS struct {
-	Callers *Callers
-	Reads   *StateReader
-	Tasks   *Tasks
+	Callers *state.Callers
+	Reads   *FileReader
+	Locks   *filelocks.Table
+	Quotas  *quota.Enforcer
+	Reaper  *orphans.Reaper
+	Pause   *state.Pause
+	Tasks   *state.Tasks
 	Changes *ChangeCounter
 
 	ctx    context.Context // ends with the mount
@@ -131,12 +139,8 @@ type FS struct {
 
 	bursts   *bursts     // nil without write-back
 	stopping atomic.Bool // see StopQueueing
-	locks    *lockTable
-	quotas   *quotaEnforcer
 	atimes   *atimeTracker
 	closes   *closeReporter
-	reaper   *reaper
-	pause    pause
 
 	ruleChanges atomic.Uint64 // applied operations that changed inode flags, file capabilities or quotas
 }
@@ -153,11 +157,11 @@ func New(ctx context.Context, cfg Config) *FS {
 	cfg.GroupTimeout = cmp.Or(cfg.GroupTimeout, defaultGroupTimeout)
 	store := cfg.Store
 	fs := &FS{
-		Callers: &Callers{Store: store, Threads: cfg.Threads, WillWait: cfg.WillWait},
-		Reads:   NewStateReader(store, cfg.Root, cfg.RootTimeout), Tasks: new(Tasks), Changes: new(ChangeCounter),
+		Callers: &state.Callers{Store: store, Threads: cfg.Threads, WillWait: cfg.WillWait},
+		Reads:   NewFileReader(store, cfg.Root, cfg.RootTimeout), Tasks: new(state.Tasks), Changes: new(ChangeCounter),
 
 		ctx: ctx, cfg: cfg, store: store, leases: store.Leases(), kernel: cfg.Kernel, log: lograte.Limit(cfg.Logger),
-		files: &openFiles{kernel: cfg.Kernel, open: map[ids.Ino]openInode{}}, pause: pause{begun: make(chan struct{})},
+		files: &openFiles{kernel: cfg.Kernel, open: map[ids.Ino]openInode{}}, Pause: state.NewPause(),
 	}
 	fs.losses = store.Losses()
 	if cfg.Standalone {
@@ -166,23 +170,27 @@ func New(ctx context.Context, cfg Config) *FS {
 	fs.rights = fs.Reads.rights
 	if fs.leases.WritesBack() {
 		fs.bursts = new(bursts)
-		fs.Callers.bursts = fs.bursts
+		fs.Callers.Waiting = func(c *state.Caller) func() { return fs.bursts.waiting(c) }
 	}
 	fs.coalescer = newWriteCoalescer(store, fs.trackWrite, cfg.Logger)
 	fs.ops = &submitter{
 		ctx: ctx, store: store, leases: fs.leases, kernel: cfg.Kernel, threads: cfg.Threads, files: fs.files,
 		coalescer: fs.coalescer, tasks: fs.Tasks, rights: fs.rights, bypassed: fs.Bypassed, standalone: cfg.Standalone,
 	}
-	fs.quotas = newQuotaEnforcer(store, fs.Reads, fs.ops, fs.files, cfg.Root)
+	fs.Quotas = quota.New(quota.Config{
+		Store: store, Reads: fs.Reads.Reader, Root: cfg.Root, Do: fs.ops.do, IsOpen: fs.files.IsOpen,
+	})
 	fs.atimes = newAtimeTracker(store, cfg.NoAtime, cfg.StrictAtime)
 	fs.closes = newCloseReporter(store, fs.ops, fs.log)
-	fs.reaper = newReaper(&cfg, fs.ops, fs.files, fs.log)
-	fs.files.orphans = fs.reaper.orphans
-	fs.locks = &lockTable{
-		ctx: ctx, store: store, kernel: cfg.Kernel, reads: fs.Reads, ops: fs.ops, files: fs.files, tasks: fs.Tasks,
-		log: fs.log, pause: &fs.pause, standalone: cfg.Standalone,
-		ready: make(chan struct{}), wake: make(chan struct{}), questions: newLockQuestions(),
-	}
+	fs.Reaper = orphans.NewReaper(orphans.ReaperConfig{
+		Store: store, Leases: fs.leases, Users: fs.files, Logger: fs.log, GroupTimeout: cfg.GroupTimeout,
+		Submit: fs.ops.submit, Do: fs.ops.do, Evict: cfg.Kernel.Evict,
+	})
+	fs.files.orphans = fs.Reaper.Mount
+	fs.Locks = filelocks.New(ctx, filelocks.Config{
+		Store: store, Kernel: cfg.Kernel, Reads: fs.Reads.Reader, Tasks: fs.Tasks, Pause: fs.Pause, Logger: fs.log,
+		Submit: fs.ops.submit, Do: fs.ops.do, Standalone: cfg.Standalone,
+	})
 	fs.ruleChanges.Store(1) // a new handle has checked no rule
 	return fs
 }
@@ -193,12 +201,12 @@ func (fs *FS) Store() Store { return fs.store }
 // Start releases the locks of this node's earlier mounts. It returns once the release is submitted,
 // or ctx has ended. An FS that takes over from another process must keep the locks, and calls
 // Restore instead.
-func (fs *FS) Start(ctx context.Context) { fs.locks.run(ctx) }
+func (fs *FS) Start(ctx context.Context) { fs.Locks.Start(ctx) }
 
 // Run does the background work until ctx ends. It may be called again afterwards.
 func (fs *FS) Run(ctx context.Context) {
 	var all sync.WaitGroup
-	for _, run := range []func(context.Context){fs.reaper.run, fs.atimes.run, fs.closes.run, fs.coalescer.run} {
+	for _, run := range []func(context.Context){fs.Reaper.Run, fs.atimes.run, fs.closes.run, fs.coalescer.run} {
 		all.Go(func() { run(ctx) })
 	}
 	all.Wait()

@@ -2,12 +2,13 @@ package vfs
 
 import (
 	"cmp"
-	"slices"
+	"context"
 	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/filelocks"
 	"dfs/internal/fs/losses"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -19,12 +20,14 @@ type Handle struct {
 	Flags uint32 // of open(2)
 	// SizeAtOpen is the size that Open has read, or 0.
 	SizeAtOpen int64
+	// Locks stands for the handle in calls of FS.Locks.
+	Locks filelocks.Handle
+
+	fs *FS
 
 	// author is the author of the writes: the caller that has opened the handle. The caller of a
 	// write would not do, because any thread may write back another thread's pages.
 	author     ids.Author
-	lockIno    ids.Ino // the number under which the file is locked
-	execOwner  uint64  // the owner of the lock of a running program, or 0; see exec.go
 	appendOnly bool
 	unregister func() // see FS.registerHandle; may be nil
 	losses     *losses.Ledger
@@ -47,7 +50,6 @@ type Handle struct {
 	failed       errs.Kind // first unreported write error (U7)
 	lossReported func()    // the result of losses.Ledger.WriteFailed for that error, or nil
 	run          writeRun
-	lockOwners   []uint64 // owners that requested locks through this handle
 
 	errorsSeen uint64 // writeErrors.failures already seen; guarded by pendingWrites.mu
 }
@@ -115,20 +117,23 @@ func (h *Handle) takeError() errs.Kind {
 	return k
 }
 
-// addLockOwner records that owner requested a lock through h.
-func (h *Handle) addLockOwner(owner uint64) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if !slices.Contains(h.lockOwners, owner) {
-		h.lockOwners = append(h.lockOwners, owner)
-	}
+// OpenForExec is the kernel's __FMODE_EXEC in the flags of OPEN.
+const OpenForExec = 0x20
+
+// lockedFile implements filelocks.File for the file of a handle.
+type lockedFile struct{ h *Handle }
+
+func (l lockedFile) Owners() *filelocks.Owners        { return &l.h.File.state().lockOwners }
+func (l lockedFile) MutableOwners() *filelocks.Owners { return &l.h.File.mutableState().lockOwners }
+
+func (l lockedFile) AwaitWrites(ctx context.Context) error { return l.h.File.state().writes.drain(ctx) }
+
+func (l lockedFile) Keep() (release func()) {
+	l.h.fs.files.add(l.h.File)
+	return func() { l.h.fs.files.remove(l.h.File) }
 }
 
-// takeLockOwners returns and clears the owners that requested locks through h.
-func (h *Handle) takeLockOwners() []uint64 {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	all := h.lockOwners
-	h.lockOwners = nil
-	return all
+func (l lockedFile) Revalidate(ctx context.Context) {
+	l.h.fs.kernel.ExpireAttrs(l.h.File)
+	l.h.fs.kernel.Revalidate(ctx, l.h.File)
 }

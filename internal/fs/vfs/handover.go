@@ -2,9 +2,8 @@ package vfs
 
 import (
 	"context"
-	"errors"
-	"sync"
 
+	"dfs/internal/fs/filelocks"
 	"dfs/internal/fs/orphans"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -14,48 +13,8 @@ import (
 // In a live upgrade, a new process takes over the mount while files stay open and locked. The old
 // FS pauses, and passes its state to the new FS:
 //
-//	old:  AwaitStart --> SetPaused --> requests end --> Quiesce --> Save, File.Save, Handle.Save
+//	old:  Locks.AwaitStart --> Pause.Set --> requests end --> Quiesce --> Save, File.Save, Handle.Save
 //	new:  New --> Restore, File.Restore, RestoreHandle
-
-// ErrPostponed means that a request has changed nothing, and must be repeated after the pause.
-var ErrPostponed = errors.New("the mount is pausing")
-
-// pause tells the requests that wait for other applications to give up. A hand-over needs all
-// requests to end, and a wait for a lock, for example, could last forever.
-type pause struct {
-	mu    sync.Mutex
-	begun chan struct{} // closed during a pause
-}
-
-// started returns a channel that is closed when the mount pauses.
-func (p *pause) started() <-chan struct{} {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.begun
-}
-
-// AwaitStart waits until Start has done its work.
-func (fs *FS) AwaitStart(ctx context.Context) error {
-	select {
-	case <-fs.locks.ready:
-		return nil
-	case <-ctx.Done():
-		return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting for old locks to be released")
-	}
-}
-
-// SetPaused starts or ends a pause, during which waits for locks and for earlier appends fail with
-// ErrPostponed.
-func (fs *FS) SetPaused(paused bool) {
-	p := &fs.pause
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if paused {
-		close(p.begun)
-	} else {
-		p.begun = make(chan struct{})
-	}
-}
 
 // Quiesce makes all buffered work durable, and waits for the work that requests have left behind.
 func (fs *FS) Quiesce(ctx context.Context) error {
@@ -108,14 +67,13 @@ type SavedHandle struct {
 
 // Save returns the state of a quiescent filesystem.
 func (fs *FS) Save() Saved {
-	return Saved{Tickets: fs.locks.tickets.Load(), Orphans: fs.files.orphans.Save()}
+	return Saved{Tickets: fs.Locks.Save(), Orphans: fs.Reaper.Mount.Save()}
 }
 
 // Restore is the inverse of Save. It takes the place of Start, so existing locks stay valid.
 func (fs *FS) Restore(s Saved) {
-	fs.locks.tickets.Store(s.Tickets)
-	fs.files.orphans.Restore(s.Orphans)
-	close(fs.locks.ready)
+	fs.Reaper.Mount.Restore(s.Orphans)
+	fs.Locks.Restore(s.Tickets)
 }
 
 // Save returns the state of a file in a quiescent filesystem, or nil if there is nothing to save.
@@ -136,7 +94,7 @@ func (f *File) Restore(saved *SavedFile) {
 	}
 	s := f.mutableState()
 	s.quota.Store(uint64(saved.Quota))
-	s.lockOwners.used.Store(saved.WasLocked)
+	s.lockOwners.SetUsed(saved.WasLocked)
 	s.writes.writeErrors = writeErrors{failures: saved.Failures, lastError: saved.LastError, reported: saved.Reported}
 }
 
@@ -144,21 +102,16 @@ func (f *File) Restore(saved *SavedFile) {
 func (h *Handle) Save() SavedHandle {
 	s := h.File.state()
 	s.writes.idle() // collects the results
+	locks := h.Locks.Save()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	saved := SavedHandle{
-		Flags: h.Flags, LockIno: h.lockIno, ExecOwner: h.execOwner, AppendOnly: h.appendOnly, Failed: h.failed,
-		ErrorsSeen: h.errorsSeen, LockOwners: h.lockOwners, Lost: h.lost.Load(), Run: int(h.runStateLocked()),
+		Flags: h.Flags, AppendOnly: h.appendOnly, Failed: h.failed,
+		ErrorsSeen: h.errorsSeen, Lost: h.lost.Load(), Run: int(h.runStateLocked()),
+		LockIno: locks.Ino, ExecOwner: locks.ExecOwner, LockOwners: locks.Owners, Latest: locks.Latest,
 	}
 	if h.unregister != nil {
 		saved.Home = h.File.LeaseDir()
-	}
-	s.lockOwners.mu.Lock()
-	defer s.lockOwners.mu.Unlock()
-	for owner, latest := range s.lockOwners.all {
-		if latest == h {
-			saved.Latest = append(saved.Latest, owner)
-		}
 	}
 	return saved
 }
@@ -171,12 +124,9 @@ func (fs *FS) RestoreHandle(f *File, saved SavedHandle) (*Handle, error) {
 	}
 	h := fs.NewHandle(f, saved.Flags)
 	h.author = ids.Author{Node: fs.store.Self(), UID: ids.UnknownUID}
-	h.lockIno = saved.LockIno
-	h.execOwner = saved.ExecOwner
 	h.appendOnly = saved.AppendOnly
 	h.failed = saved.Failed
 	h.errorsSeen = saved.ErrorsSeen
-	h.lockOwners = saved.LockOwners
 	h.lost.Store(saved.Lost)
 	if saved.Home != 0 {
 		f.leaseDir.Store(uint64(saved.Home))
@@ -185,12 +135,9 @@ func (fs *FS) RestoreHandle(f *File, saved SavedHandle) (*Handle, error) {
 	if run != runNone {
 		h.advanceRun(run, 0)
 	}
-	if len(saved.Latest) > 0 || saved.ExecOwner != 0 {
-		fs.locks.listen()
-	}
-	for _, owner := range saved.Latest {
-		f.mutableState().lockOwners.add(fs.ctx, owner, h)
-	}
+	fs.Locks.RestoreHandle(&h.Locks, filelocks.SavedHandle{
+		Ino: saved.LockIno, ExecOwner: saved.ExecOwner, Owners: saved.LockOwners, Latest: saved.Latest,
+	})
 	if IsWritable(h.Flags) && saved.Home != 0 {
 		go func() { _ = fs.intendToWrite(index.NewScope(fs.ctx), h) }() // on failure, the next write tries again
 	}

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
@@ -78,16 +79,16 @@ func newFSOn(t *testing.T, store *vfstest.Store, change ...func(*vfs.Config)) *t
 }
 
 // caller returns the context of a request by root.
-func (fs *testFS) caller() *vfs.Caller { return fs.callerAs(0, nil) }
+func (fs *testFS) caller() *state.Caller { return fs.callerAs(0, nil) }
 
-func (fs *testFS) callerAs(uid uint32, signal <-chan struct{}) *vfs.Caller {
-	c := fs.Callers.New(fs.t.Context(), signal, vfs.Origin{Thread: uid, UID: uid, GID: uid})
+func (fs *testFS) callerAs(uid uint32, signal <-chan struct{}) *state.Caller {
+	c := fs.Callers.New(fs.t.Context(), signal, state.Origin{Thread: uid, UID: uid, GID: uid})
 	fs.t.Cleanup(c.End)
 	return c
 }
 
 // signaled returns the context of a request whose thread has got a signal.
-func (fs *testFS) signaled(uid uint32) *vfs.Caller {
+func (fs *testFS) signaled(uid uint32) *state.Caller {
 	signal := make(chan struct{})
 	close(signal)
 	return fs.callerAs(uid, signal)
@@ -96,7 +97,7 @@ func (fs *testFS) signaled(uid uint32) *vfs.Caller {
 // create creates a file in the root, and returns the handle that has created it.
 func (fs *testFS) create(name string, flags uint32) *vfs.Handle {
 	fs.t.Helper()
-	defer fs.TrackCreate()()
+	defer fs.Reaper.Mount.TrackCreate()()
 	ctx := fs.caller()
 	made := wait(fs, fs.Create(ctx, namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFREG | 0o644}))
 	h := fs.NewHandle(&vfs.File{Ino: made.Ino}, flags)

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -27,7 +28,7 @@ func (s *submitter) intend(ctx context.Context, claims ...namespace.Claim) error
 	if s.tryIntend(claims...) {
 		return nil
 	}
-	return WaitKillable(ctx, func(ctx context.Context) error { return s.leases.Intend(ctx, claims...) })
+	return state.WaitKillable(ctx, func(ctx context.Context) error { return s.leases.Intend(ctx, claims...) })
 }
 
 func (s *submitter) tryIntend(claims ...namespace.Claim) bool {
@@ -91,7 +92,7 @@ func (s *submitter) contentsClaims(ctx context.Context, encoded []byte) ([]names
 		return []namespace.Claim{f.claim(namespace.Contents)}, nil
 	}
 	return index.ReadValue(ctx, func(ctx index.Scope) []namespace.Claim {
-		inode, err := namespace.Stat(draft(ctx, s.store), ino)
+		inode, err := namespace.Stat(state.Draft(ctx, s.store, s.leases), ino)
 		if err != nil {
 			return nil // nobody caches a deleted file
 		}
@@ -126,24 +127,24 @@ func (s *submitter) allClaims(ctx context.Context, sub ids.Subgroup, encoded []b
 
 // A repeatable is the Call of an operation that a lease may refuse.
 type repeatable struct {
-	first  Call
+	first  state.Call
 	ops    *submitter
 	op     []byte
 	thread uint32 // of the caller
 
 	once     sync.Once
 	repeated chan struct{} // nil if first is final; otherwise closed once result and err are set
-	result   Result
+	result   state.Result
 	err      error
 }
 
 // repeatIfLeased returns a Call for op that never fails with errs.Leased.
-func (s *submitter) repeatIfLeased(ctx context.Context, first Call, sub ids.Subgroup, op []byte) Call {
+func (s *submitter) repeatIfLeased(ctx context.Context, first state.Call, sub ids.Subgroup, op []byte) state.Call {
 	if sub != ids.Namespace || !namespace.MayBeLeased(op) {
 		return first
 	}
 	r := &repeatable{first: first, ops: s, op: op}
-	if c, ok := ctx.(*Caller); ok {
+	if c, ok := ctx.(*state.Caller); ok {
 		r.thread = c.Thread
 	}
 	return r
@@ -153,7 +154,7 @@ func (s *submitter) repeatIfLeased(ctx context.Context, first Call, sub ids.Subg
 // repetition would take effect after those operations. The caller's intents keep leases away,
 // unless the mount stalls for many seconds and loses the intents. The operation then fails with
 // errs.Leased.
-func inOrder(call Call) Call {
+func inOrder(call state.Call) state.Call {
 	if r, ok := call.(*repeatable); ok {
 		return r.first
 	}
@@ -181,11 +182,11 @@ func (r *repeatable) refused() bool {
 const maxAttempts = 100
 
 // repeat recalls the leases that have refused the operation, and submits it again.
-func (r *repeatable) repeat(res Result) (Result, error) {
+func (r *repeatable) repeat(res state.Result) (state.Result, error) {
 	s := r.ops
 	for attempts := 0; res.Kind == errs.Leased; attempts++ {
 		if attempts == maxAttempts {
-			return Result{}, errs.New(errs.IO, "leases have refused an operation %d times", attempts)
+			return state.Result{}, errs.New(errs.IO, "leases have refused an operation %d times", attempts)
 		}
 		claims, err := namespace.DecodeConflicts(res.Body)
 		if err == nil {
@@ -193,21 +194,21 @@ func (r *repeatable) repeat(res Result) (Result, error) {
 		}
 		if err == nil {
 			defer s.leases.Release(claims...) // kept for all attempts, so that each gets further
-		} else if KindOf(err) != errs.Stale { // errs.Stale: a file is gone, which the next attempt will find
-			return Result{}, err
+		} else if state.KindOf(err) != errs.Stale { // errs.Stale: a file is gone, which the next attempt will find
+			return state.Result{}, err
 		}
 		// A killed caller's request has been answered, and the kernel has unlocked the directory.
 		// Later calls may have changed the directory since, and this operation must not take effect
 		// after them.
 		if s.threads.Killed(r.thread) {
-			return Result{}, errs.New(errs.Interrupted, "the caller was killed during the recall of a lease")
+			return state.Result{}, errs.New(errs.Interrupted, "the caller was killed during the recall of a lease")
 		}
-		call, err := s.send(s.ctx, ids.Namespace, r.op, nil, SubmitOptions{})
+		call, err := s.send(s.ctx, ids.Namespace, r.op, nil, state.SubmitOptions{})
 		if err == nil {
 			res, err = call.Wait(s.ctx)
 		}
 		if err != nil {
-			return Result{}, err
+			return state.Result{}, err
 		}
 	}
 	return res, nil
@@ -219,15 +220,15 @@ func (r *repeatable) Ready() bool {
 }
 
 // Wait implements Call.
-func (r *repeatable) Wait(ctx context.Context) (Result, error) {
+func (r *repeatable) Wait(ctx context.Context) (state.Result, error) {
 	if _, err := r.first.Wait(ctx); err != nil {
-		return Result{}, err
+		return state.Result{}, err
 	}
 	if r.refused() {
 		select {
 		case <-r.repeated:
 		case <-ctx.Done():
-			return Result{}, tasks.Interrupted(ctx)
+			return state.Result{}, tasks.Interrupted(ctx)
 		}
 	}
 	return r.result, r.err

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
@@ -24,8 +25,8 @@ type intentChecker struct {
 }
 
 func (s intentChecker) Submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
-) (vfs.Call, error) {
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+) (state.Call, error) {
 	if s.Intents(ids.RootIno) == 0 {
 		s.t.Errorf("operation %x on subgroup %d has no intent", op, sub)
 	}
@@ -154,7 +155,7 @@ func TestUnnamedContentsAreDropped(t *testing.T) {
 	step := namespace.Step{Op: namespace.WithAuthor(create.Encode(), ids.Author{Node: holder.Node}), Called: 1, Ino: got.Numbers.First + 1}
 	fs.store.Must(ids.Namespace, namespace.Batch{Holder: holder, Steps: []namespace.Step{step}}.Encode())
 	fs.store.Must(ids.Namespace, namespace.EndHolding{Holder: holder}.Encode())
-	if err := errors.Join(fs.Reap(t.Context()), fs.Reap(t.Context())); err != nil {
+	if err := errors.Join(fs.Reaper.Reap(t.Context()), fs.Reaper.Reap(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	for ino := got.Numbers.First; ino < got.Numbers.End; ino++ {

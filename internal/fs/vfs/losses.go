@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -17,20 +18,20 @@ import (
 // the Ledger (U38).
 
 // lossCaller implements losses.Caller.
-type lossCaller struct{ *Caller }
+type lossCaller struct{ *state.Caller }
 
 // ThreadID implements losses.Caller. A command has only a process, whose ID is also that of its first thread.
 func (c lossCaller) ThreadID() uint32                 { return cmp.Or(c.Thread, c.Process) }
 func (c lossCaller) User() uint32                     { return c.Author().UID }
-func (c lossCaller) Session() (uint32, bool)          { return c.from.Threads.Session(c.ThreadID()) }
-func (c lossCaller) Lineage() []losses.Process        { return c.from.Threads.Lineage(c.ThreadID()) }
-func (c lossCaller) Watch(process uint32) func() bool { return c.from.Threads.Watch(process) }
+func (c lossCaller) Session() (uint32, bool)          { return c.Threads().Session(c.ThreadID()) }
+func (c lossCaller) Lineage() []losses.Process        { return c.Threads().Lineage(c.ThreadID()) }
+func (c lossCaller) Watch(process uint32) func() bool { return c.Threads().Watch(process) }
 
 // BeginChange must be called before a request changes a file, or the entries of a directory. It
 // fails with errs.IO if the caller's job has to learn that earlier calls were lost. Otherwise it
 // records the change as under way until ctx.End, so that a loss of this change can be reported too.
 // removed is the name that the request unlinks, or "".
-func (fs *FS) BeginChange(ctx *Caller, ino ids.Ino, removed string) error {
+func (fs *FS) BeginChange(ctx *state.Caller, ino ids.Ino, removed string) error {
 	var removal losses.Removal
 	if removed != "" {
 		removal = losses.Removal{Dir: ino, Name: removed}
@@ -38,10 +39,10 @@ func (fs *FS) BeginChange(ctx *Caller, ino ids.Ino, removed string) error {
 	if err := fs.losses.Admit(lossCaller{ctx}, removal); err != nil {
 		return err
 	}
-	if ctx.job == nil {
-		ctx.job = fs.losses.JobOf(lossCaller{ctx})
+	if ctx.Job() == nil {
+		ctx.SetJob(fs.losses.JobOf(lossCaller{ctx}))
 	}
-	ctx.changes = append(ctx.changes, fs.losses.Begin(ctx.job, ino))
+	ctx.Track(fs.losses.Begin(ctx.Job(), ino))
 	return nil
 }
 
@@ -50,24 +51,24 @@ func (fs *FS) BeginChange(ctx *Caller, ino ids.Ino, removed string) error {
 // The kernel writes back mapped pages on its own behalf, so such a request does not identify a job.
 // The pages count as written by the last job that has opened the handle or written through it.
 // beginWrite never refuses a writeback, because the refusal would lose the pages.
-func (fs *FS) beginWrite(ctx *Caller, w *Write) error {
+func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 	h := w.Handle
 	if w.Writeback {
 		w.job = h.job.Load()
-		ctx.changes = append(ctx.changes, fs.losses.Begin(w.job, h.File.Ino))
+		ctx.Track(fs.losses.Begin(w.job, h.File.Ino))
 		return nil
 	}
 	if err := fs.BeginChange(ctx, h.File.Ino, ""); err != nil {
 		return cmp.Or(h.writeError(false), err) // the file's own error, such as ENOSPC, says more
 	}
-	w.job = ctx.job
+	w.job = ctx.Job()
 	h.job.Store(w.job)
 	return nil
 }
 
 // CheckFsync must be called before Fsync for an application, and again if the mount has noticed a loss
 // meanwhile. It fails like BeginChange.
-func (fs *FS) CheckFsync(ctx *Caller, h *Handle) error {
+func (fs *FS) CheckFsync(ctx *state.Caller, h *Handle) error {
 	if err := fs.losses.Admit(lossCaller{ctx}, losses.Removal{}); err != nil {
 		return cmp.Or(h.writeError(true), err) // as in beginWrite
 	}
@@ -76,9 +77,6 @@ func (fs *FS) CheckFsync(ctx *Caller, h *Handle) error {
 
 // NoteOpener records who has opened a handle for writing, after BeginChange. See beginWrite.
 func (h *Handle) NoteOpener(job *losses.Job) { h.job.Store(job) }
-
-// Job returns the caller's job if BeginChange has succeeded, and otherwise nil.
-func (c *Caller) Job() *losses.Job { return c.job }
 
 // noteLoss records that a write through h has failed after it had returned. Further failures count as the same loss
 // until a call on h has returned the error.
@@ -90,19 +88,6 @@ func (h *Handle) noteLoss(job *losses.Job, k errs.Kind) {
 	defer h.mu.Unlock()
 	if h.lossReported == nil {
 		h.lossReported = h.losses.WriteFailed(job, h.File.Ino, k)
-	}
-}
-
-// KeepChanges is for a request that is answered after End. The request's changes stay under way in
-// the Ledger until end is called. The mount may have to submit an operation again, for example
-// after it has recalled a lease, and the Ledger must not take the change for durable before then.
-func (c *Caller) KeepChanges() (end func()) {
-	changes := c.changes
-	c.changes = nil
-	return func() {
-		for _, change := range changes {
-			change.End()
-		}
 	}
 }
 
@@ -143,7 +128,7 @@ func (fs *FS) holdWrites(f *File, job *losses.Job) {
 
 // CheckDir must be called when the sync of a live directory has otherwise succeeded. It fails if the caller has to
 // learn of a loss; see losses.Ledger.CheckDir.
-func (fs *FS) CheckDir(ctx *Caller, dir ids.Ino) error {
+func (fs *FS) CheckDir(ctx *state.Caller, dir ids.Ino) error {
 	current := false
 	return fs.losses.CheckDir(lossCaller{ctx}, dir, func(ino ids.Ino) ([]ids.Ino, bool, error) {
 		if !current {
@@ -158,7 +143,7 @@ func (fs *FS) CheckDir(ctx *Caller, dir ids.Ino) error {
 
 // parentsOf is a losses.Tree. An inode that has no name in the mount counts as an entry of the root, so that a sync
 // of the whole mount reports every loss.
-func (fs *FS) parentsOf(caller *Caller, ino ids.Ino) (parents []ids.Ino, isDir bool, _ error) {
+func (fs *FS) parentsOf(caller *state.Caller, ino ids.Ino) (parents []ids.Ino, isDir bool, _ error) {
 	if ino == fs.cfg.Root {
 		return nil, true, nil
 	}

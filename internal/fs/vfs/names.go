@@ -2,6 +2,7 @@ package vfs
 
 import (
 	"dfs/internal/fs/lease"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -9,7 +10,7 @@ import (
 // The kernel has checked the permissions for these changes, and the namespace checks the rest.
 
 // Create creates a named inode, or fails with errs.Exists. It sets op.Exclusive, op.Shards and op.Sharer.
-func (fs *FS) Create(ctx *Caller, op namespace.Create) Pending[namespace.CreateResult] {
+func (fs *FS) Create(ctx *state.Caller, op namespace.Create) Pending[namespace.CreateResult] {
 	op.Exclusive = true
 	if op.Mode&namespace.ModeType != namespace.Regular.Mode() {
 		return change(ctx, fs, op, decodeCreated)
@@ -28,11 +29,11 @@ func (fs *FS) Create(ctx *Caller, op namespace.Create) Pending[namespace.CreateR
 
 // createFile starts the creation of a regular file. It first takes the intent for the writes that
 // usually follow, because OpenCreated cannot wait for an intent.
-func (fs *FS) createFile(ctx *Caller, op namespace.Op, claim namespace.Claim) Pending[namespace.CreateResult] {
+func (fs *FS) createFile(ctx *state.Caller, op namespace.Op, claim namespace.Claim) Pending[namespace.CreateResult] {
 	if err := fs.ops.intend(ctx, claim); err != nil {
 		return Failed[namespace.CreateResult](err)
 	}
-	return start(ctx, fs, ids.Namespace, op.Encode(), func(res Result, err error) (namespace.CreateResult, error) {
+	return start(ctx, fs, ids.Namespace, op.Encode(), func(res state.Result, err error) (namespace.CreateResult, error) {
 		defer fs.ops.release(claim)
 		made, err := decodeCreated(res, err)
 		if err == nil {
@@ -43,34 +44,34 @@ func (fs *FS) createFile(ctx *Caller, op namespace.Op, claim namespace.Claim) Pe
 }
 
 // Tmpfile creates a regular file without a name. It sets op.Shards.
-func (fs *FS) Tmpfile(ctx *Caller, op namespace.Tmpfile) Pending[namespace.CreateResult] {
+func (fs *FS) Tmpfile(ctx *state.Caller, op namespace.Tmpfile) Pending[namespace.CreateResult] {
 	op.Shards = fs.singleShards(namespace.NewShardSet(fs.store.DataShards(), fs.store.PreferredShards()))
 	return fs.createFile(ctx, op, namespace.Claim{Dir: op.Parent, Parts: namespace.Contents})
 }
 
 // Link is link(2).
-func (fs *FS) Link(ctx *Caller, op namespace.Link) Pending[namespace.InodeResult] {
+func (fs *FS) Link(ctx *state.Caller, op namespace.Link) Pending[namespace.InodeResult] {
 	return change(ctx, fs, op, decodeLinked)
 }
 
 // Remove applies a namespace.Unlink or namespace.Rmdir.
-func (fs *FS) Remove(ctx *Caller, op namespace.Op) Pending[struct{}] {
+func (fs *FS) Remove(ctx *state.Caller, op namespace.Op) Pending[struct{}] {
 	fs.closes.flush(ctx) // watchers must see the close under the old name
-	return change(ctx, fs, op, func(_ Result, err error) (none struct{}, _ error) {
+	return change(ctx, fs, op, func(_ state.Result, err error) (none struct{}, _ error) {
 		return none, err
 	})
 }
 
 // Rename is renameat2(2). After errs.CrossDevice, continue with RenameQuota.
-func (fs *FS) Rename(ctx *Caller, op namespace.Rename) Pending[namespace.RenameResult] {
+func (fs *FS) Rename(ctx *state.Caller, op namespace.Rename) Pending[namespace.RenameResult] {
 	fs.closes.flush(ctx) // as in Remove
 	return change(ctx, fs, op, decodeRenamed)
 }
 
 // ChangeInode applies a namespace.SetXattr, namespace.RemoveXattr or namespace.SetFlags to a live file.
-func (fs *FS) ChangeInode(ctx *Caller, f *File, op namespace.Op) Pending[struct{}] {
+func (fs *FS) ChangeInode(ctx *state.Caller, f *File, op namespace.Op) Pending[struct{}] {
 	encoded := op.Encode()
-	return change(ctx, fs, op, func(_ Result, err error) (none struct{}, _ error) {
+	return change(ctx, fs, op, func(_ state.Result, err error) (none struct{}, _ error) {
 		fs.onOwnInodeChange(encoded)
 		return none, f.StaleIfMissing(err)
 	})
@@ -83,8 +84,8 @@ var (
 )
 
 // decoder returns the last step of a change whose outcome is its decoded result.
-func decoder[T any](decode func(body []byte) (T, error)) func(Result, error) (T, error) {
-	return func(res Result, err error) (none T, _ error) {
+func decoder[T any](decode func(body []byte) (T, error)) func(state.Result, error) (T, error) {
+	return func(res state.Result, err error) (none T, _ error) {
 		if err != nil {
 			return none, err
 		}

@@ -8,7 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/filelocks"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -20,13 +22,15 @@ import (
 // OpenCreated or OpenHistorical. If that method fails, it releases the handle.
 func (fs *FS) NewHandle(f *File, flags uint32) *Handle {
 	fs.files.add(f)
-	return &Handle{File: f, Flags: flags, lockIno: f.Ino, losses: fs.losses}
+	h := &Handle{File: f, Flags: flags, fs: fs, losses: fs.losses}
+	h.Locks = filelocks.Handle{File: lockedFile{h}, Ino: f.Ino}
+	return h
 }
 
 // Open is open(2) of a live regular file. killPrivileges applies to O_TRUNC; see AttrChange. Open
 // reports whether the contents are unchanged since the File was last opened, so that the kernel may keep
 // its pages.
-func (fs *FS) Open(ctx *Caller, h *Handle, killPrivileges bool) (unchanged bool, err error) {
+func (fs *FS) Open(ctx *state.Caller, h *Handle, killPrivileges bool) (unchanged bool, err error) {
 	f := h.File
 	defer func() {
 		if err != nil {
@@ -57,16 +61,18 @@ func (fs *FS) Open(ctx *Caller, h *Handle, killPrivileges bool) (unchanged bool,
 			return false, err
 		}
 		h.advanceRun(runTruncated, res.Timestamp)
-		fs.reaper.schedulePrune(sub)
+		fs.Reaper.SchedulePrune(sub)
 	}
-	if IsRemote(fs.store, sub) {
+	if state.IsRemote(fs.store, sub) {
 		_ = fs.Reads.Subscribe(ctx, f.Ino) // on failure, the next call fails too
 	}
 	a, err := fs.Reads.FileAttr(ctx, f) // after an error, the first read or write fails instead
 	if a.Lost && needsContents(h.Flags) {
 		return false, contents.ErrLost
 	}
-	fs.beginExec(ctx, h) // takes no lock if a read of ctx has failed
+	if h.Flags&OpenForExec != 0 {
+		fs.Locks.BeginExec(ctx, &h.Locks) // takes no lock if a read of ctx has failed
+	}
 	if err := ctx.ReadErr(); err != nil {
 		return false, err
 	}
@@ -82,7 +88,7 @@ func (fs *FS) Open(ctx *Caller, h *Handle, killPrivileges bool) (unchanged bool,
 
 // checkOpen fails for a deleted inode, a released orphan, and access that the inode flags or a remote
 // execution forbid.
-func (fs *FS) checkOpen(ctx *Caller, h *Handle) error {
+func (fs *FS) checkOpen(ctx *state.Caller, h *Handle) error {
 	f := h.File
 	changes := fs.ruleChanges.Load()
 	modifies := IsWritable(h.Flags) || h.Flags&unix.O_TRUNC != 0
@@ -94,13 +100,13 @@ func (fs *FS) checkOpen(ctx *Caller, h *Handle) error {
 	if err != nil {
 		return err
 	}
-	if inode.Nlink == 0 && !fs.files.orphans.MayOpen(ctx, f.Ino) {
+	if inode.Nlink == 0 && !fs.Reaper.Mount.MayOpen(ctx, f.Ino) {
 		return errs.New(errs.Stale, "inode %d was removed", f.Ino)
 	}
 	if err := mayOpen(&inode, h.Flags); err != nil || !modifies {
 		return err
 	}
-	if err := fs.checkNotRunning(ctx, f); err != nil || !IsWritable(h.Flags) {
+	if err := fs.Locks.CheckNotRunning(ctx, f.Ino); err != nil || !IsWritable(h.Flags) {
 		return err
 	}
 	h.author = ctx.Author()
@@ -121,22 +127,22 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 	fs.registerHandle(h)
 	h.intends.Store(IsWritable(h.Flags) && fs.ops.tryIntend(h.File.claim(namespace.Contents)))
 	changes := fs.ruleChanges.Load()
-	r := draft(index.NewScope(ctx), fs.store)
+	r := state.Draft(index.NewScope(ctx), fs.store, fs.leases)
 	if now, err := namespace.Stat(r, h.File.Ino); err == nil {
 		inode = &now // this inode reflects all changes that were counted above
 	}
-	if IsRemote(fs.store, ids.Namespace) && inode.Ctime == inode.Btime &&
+	if state.IsRemote(fs.store, ids.Namespace) && inode.Ctime == inode.Btime &&
 		inode.Mode&(namespace.ModeSetuid|namespace.ModeSetgid) == 0 {
 		s.unprivilegedAt.Store(names + 1)
 	}
 	_ = fs.checkRules(h, changes, r, inode) // on failure, the first write checks again
 	h.mayEarn.Store(true)
 	h.fills.Store(inode.BtimeCalled != 0)
-	h.created.Store(inode.BtimeCalled == 0 && IsRemote(fs.store, fs.store.DataShard(h.File.Ino)))
+	h.created.Store(inode.BtimeCalled == 0 && state.IsRemote(fs.store, fs.store.DataShard(h.File.Ino)))
 }
 
 // OpenHistorical opens a regular file in history for reading. Its locks are taken under the number lockIno.
-func (fs *FS) OpenHistorical(ctx *Caller, h *Handle, lockIno ids.Ino) error {
+func (fs *FS) OpenHistorical(ctx *state.Caller, h *Handle, lockIno ids.Ino) error {
 	err := fs.Reads.checkPurged(ctx, h.File)
 	if err == nil {
 		err = fs.Reads.checkNotLost(ctx, h.File)
@@ -145,7 +151,7 @@ func (fs *FS) OpenHistorical(ctx *Caller, h *Handle, lockIno ids.Ino) error {
 		fs.files.remove(h.File)
 		return err
 	}
-	h.lockIno = lockIno
+	h.Locks.Ino = lockIno
 	fs.noteSource(ctx.Thread, h)
 	return nil
 }
@@ -165,11 +171,11 @@ func (fs *FS) Flush(ctx context.Context, h *Handle, lockOwner uint64) Pending[st
 	fs.singles.noteClose(h)
 	fs.closes.closeRun(h, runWrote)
 	p := fs.awaitWrites(ctx, h, false)
-	if s.lockOwners.count.Load() == 0 {
+	if s.lockOwners.IsEmpty() {
 		return p
 	}
 	_, err := p.Wait(ctx)
-	return finished(struct{}{}, errors.Join(err, fs.locks.onFlush(ctx, h, lockOwner)))
+	return finished(struct{}{}, errors.Join(err, fs.Locks.Flush(ctx, &h.Locks, lockOwner)))
 }
 
 // Fsync is fsync(2) of a live file. When it has succeeded, all earlier operations are durable on every
@@ -203,7 +209,7 @@ func (fs *FS) awaitWrites(ctx context.Context, h *Handle, synced bool) Pending[s
 	waited := fs.bursts.waiting(ctx)
 	return Pending[struct{}]{
 		call: &writeBarrier{fs: fs, file: h.File, upTo: writes.lastSeq(), synced: synced}, handle: h,
-		finish: func(_ Result, err error) (none struct{}, _ error) {
+		finish: func(_ state.Result, err error) (none struct{}, _ error) {
 			waited()
 			if err != nil {
 				return none, err
@@ -232,15 +238,15 @@ type writeBarrier struct {
 func (b *writeBarrier) Ready() bool { return b.done }
 
 // Wait waits for the writes, unless Then has done so.
-func (b *writeBarrier) Wait(ctx context.Context) (Result, error) {
+func (b *writeBarrier) Wait(ctx context.Context) (state.Result, error) {
 	if b.done {
-		return Result{}, b.err
+		return state.Result{}, b.err
 	}
 	err := b.file.state().writes.drain(ctx)
 	if err == nil && b.synced {
 		err = b.fs.store.Sync(ctx, b.fs.store.DataShard(b.file.Ino))
 	}
-	return Result{}, err
+	return state.Result{}, err
 }
 
 // Then calls fn after the writes.
@@ -281,8 +287,7 @@ func (fs *FS) Release(h *Handle, willWait func()) {
 			fs.log.Warn("a write failed after its file was closed", "inode", f.Ino, "error", err)
 		}
 	}
-	fs.locks.onRelease(h, willWait)
-	fs.endExec(h)
+	fs.Locks.Release(&h.Locks, willWait)
 	fs.endIntent(h)
 	fs.unregisterHandle(h)
 	fs.files.remove(f)

@@ -1,13 +1,11 @@
 package vfs
 
 import (
-	"context"
 	"maps"
 	"slices"
 	"sync"
 
 	"dfs/internal/fs/orphans"
-	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 )
 
@@ -92,24 +90,4 @@ func (fs *FS) IsOpen(ino ids.Ino) bool { return fs.files.IsOpen(ino) }
 func (fs *FS) IsBeingWritten(ino ids.Ino) bool {
 	f := fs.files.find(ino)
 	return f != nil && f.InRun()
-}
-
-// Forgotten tells the filesystem that the kernel no longer references an inode.
-func (fs *FS) Forgotten(ino ids.Ino) { fs.files.orphans.Unused(ino) }
-
-// TrackCreate registers a request that creates and opens a file. The request must call done once it
-// has its handle, or has failed; see orphans.Mount.TrackCreate.
-func (fs *FS) TrackCreate() (done func()) { return fs.files.orphans.TrackCreate() }
-
-// orphanCluster implements orphans.Cluster.
-type orphanCluster struct {
-	Store
-	ops *submitter
-}
-
-func (c orphanCluster) Draft(ctx index.Scope) index.Reader { return draft(ctx, c.Store) }
-
-func (c orphanCluster) Do(ctx context.Context, op []byte) ([]byte, error) {
-	res, err := c.ops.do(ctx, ids.Namespace, op)
-	return res.Body, err
 }

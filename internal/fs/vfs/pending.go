@@ -3,6 +3,7 @@ package vfs
 import (
 	"context"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/ids"
 )
 
@@ -13,8 +14,8 @@ import (
 
 // Pending is a change that has been started, with an outcome of type T. Call Wait or Then once.
 type Pending[T any] struct {
-	call   Call // nil if the outcome is known
-	finish func(Result, error) (T, error)
+	call   state.Call // nil if the outcome is known
+	finish func(state.Result, error) (T, error)
 
 	// ops, sub and op are set if call is an operation.
 	ops *submitter
@@ -36,14 +37,14 @@ func Failed[T any](err error) Pending[T] { return Pending[T]{err: err} }
 
 // start submits an operation. finish gets the operation's result or error, and must not block.
 func start[T any](
-	ctx context.Context, fs *FS, sub ids.Subgroup, op []byte, finish func(Result, error) (T, error),
+	ctx context.Context, fs *FS, sub ids.Subgroup, op []byte, finish func(state.Result, error) (T, error),
 ) Pending[T] {
 	waited := fs.bursts.waiting(ctx)
-	call, err := fs.ops.submitCorked(ctx, sub, op, nil, SubmitOptions{})
+	call, err := fs.ops.submitCorked(ctx, sub, op, nil, state.SubmitOptions{})
 	if err != nil {
-		return finished(finish(Result{}, err))
+		return finished(finish(state.Result{}, err))
 	}
-	return Pending[T]{call: call, ops: fs.ops, sub: sub, op: op, finish: func(res Result, err error) (T, error) {
+	return Pending[T]{call: call, ops: fs.ops, sub: sub, op: op, finish: func(res state.Result, err error) (T, error) {
 		waited()
 		return finish(res, err)
 	}}
@@ -58,7 +59,7 @@ func (p *Pending[T]) Wait(ctx context.Context) (T, error) {
 	case p.call == nil:
 		return p.value, p.err
 	case p.op == nil:
-		return p.finish(Await(ctx, p.call))
+		return p.finish(state.Await(ctx, p.call))
 	}
 	return p.finish(p.ops.await(ctx, p.call, p.sub, p.op))
 }
@@ -80,7 +81,7 @@ func (p *Pending[T]) Then(fn func(T, error) (reported bool)) {
 	call.Then(func() {
 		res, err := call.Wait(context.Background()) // already complete
 		if op != nil {
-			err = failureOf(res, err)
+			err = state.FailureOf(res, err)
 		}
 		value, failure := finish(res, err)
 		switch {
@@ -88,7 +89,7 @@ func (p *Pending[T]) Then(fn func(T, error) (reported bool)) {
 		case op != nil: // the operation has succeeded, but the kernel assumes a failure
 			ops.bypassed(sub, res.Timestamp, op)
 		case failure != nil: // U7
-			h.fail(KindOf(failure))
+			h.fail(state.KindOf(failure))
 		}
 	})
 }

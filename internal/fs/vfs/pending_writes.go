@@ -7,15 +7,16 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 )
 
 // pendingWrite is a write that has returned to the application but may not be delivered yet.
 type pendingWrite struct {
-	call Call
+	call state.Call
 	seq  uint64
 	h    *Handle
-	done func(Result) // called after successful delivery; may be nil
+	done func(state.Result) // called after successful delivery; may be nil
 
 	job          *losses.Job
 	returnsFirst bool // write(2) does not wait for the delivery, so a failure is a loss
@@ -71,7 +72,7 @@ func (w *pendingWrites) add(p pendingWrite) {
 }
 
 // newest returns the newest write if it is still undelivered, and otherwise nil.
-func (w *pendingWrites) newest() Call {
+func (w *pendingWrites) newest() state.Call {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(w.queue) == 0 || w.queue[len(w.queue)-1].call.Ready() {
@@ -81,7 +82,7 @@ func (w *pendingWrites) newest() Call {
 }
 
 // oldest returns the oldest undelivered write among those numbered up to upTo, or nil.
-func (w *pendingWrites) oldest(upTo uint64) Call {
+func (w *pendingWrites) oldest(upTo uint64) state.Call {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.reapLocked()
@@ -170,8 +171,8 @@ func (w *pendingWrites) drain(ctx context.Context) error {
 }
 
 // waitDelivered waits for a call and ignores its result. It fails only if ctx ends.
-func waitDelivered(ctx context.Context, c Call) error {
-	if _, err := Await(ctx, c); err != nil && !c.Ready() {
+func waitDelivered(ctx context.Context, c state.Call) error {
+	if _, err := state.Await(ctx, c); err != nil && !c.Ready() {
 		return errs.Wrap(errs.Interrupted, err, "waiting for earlier writes")
 	}
 	return nil
@@ -202,7 +203,7 @@ func (w *pendingWrites) finish(p *pendingWrite) errs.Kind {
 	res, err := p.call.Wait(context.Background())
 	switch {
 	case err != nil:
-		return KindOf(err)
+		return state.KindOf(err)
 	case res.Kind == errs.OK && p.done != nil:
 		p.done(res)
 	}

@@ -1,412 +1,66 @@
 package vfs
 
 import (
-	"cmp"
-	"context"
-	"errors"
-	"math"
-	"sync"
-	"sync/atomic"
-	"time"
-
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/usage"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
-	"dfs/namespace/locks"
 )
-
-// The namespace enforces the file count of a quota. No state machine can enforce the byte limit:
-// each data shard knows only its own files, and a buffered write(2) returns before the shard sees
-// it. So the mount enforces the byte limit.
-//
-// To add up all shards for each write would be too slow. So each mount periodically computes the
-// remaining space, and takes a small share of that space for its own writes. A write that fits into
-// the share needs no further check. Near the limit there are no shares, and each write is checked
-// against the actual usage. Mounts do not coordinate, so concurrent writes on several mounts may
-// overshoot the limit.
-//
-// Quotas can be nested. A write must fit into each quota around its file, and the mount has a share
-// of each quota.
-
-const (
-	quotaShareTTL       = 100 * time.Millisecond // lifetime of a share
-	maxQuotaShareTTL    = time.Second            // the longest lifetime, if the usage took long to add up
-	quotaShareDivisor   = 8                      // all nodes' shares total at most 1/8 of the remaining space
-	minQuotaShare       = 64 << 10               // bytes; below this, every write is checked
-	reclaimPollInterval = 20 * time.Millisecond  // how often to check whether removed files have freed space
-
-	// reclaimTimeout is how long a write waits for the space of removed files. The reapers may need
-	// four rounds: to announce a file, to evict it from a kernel, to release it, and to delete it.
-	// The first member may have to poll for the first round and for the last. A fifth round is
-	// the margin for a busy cluster.
-	reclaimTimeout = 5*reapMaxDelay + 2*reapPollInterval
-	// reclaimBackoff is how long writes fail without waiting after a reclaimTimeout. The removed
-	// files are probably still open somewhere, and each further write would wait in vain.
-	reclaimBackoff = 10 * time.Second
-)
-
-// quotaEnforcer admits writes against the byte limits of directory quotas.
-type quotaEnforcer struct {
-	store Store
-	reads *StateReader
-	ops   *submitter
-	files *openFiles
-	root  ids.Ino // Config.Root
-
-	mu       sync.Mutex
-	limits   map[ids.Quota]limitList // by the innermost quota of a file
-	shares   map[ids.Quota]share
-	timedOut map[ids.Quota]time.Time // when awaitReclaim last timed out
-	flows    map[ids.Quota]flow
-	charges  map[groupCharge]uint64 // the latest results, for groups that are down
-	sums     map[ids.Quota]uint64   // the latest results of chargedInTree, likewise
-}
-
-// A limitList has the quotas around a file that limit its bytes, innermost first.
-type limitList struct {
-	quotas []ids.Quota
-	until  time.Time
-}
-
-// groupCharge identifies the bytes that one group charges to a quota.
-type groupCharge struct {
-	id    ids.Quota
-	group ids.Group
-}
-
-func newQuotaEnforcer(store Store, reads *StateReader, ops *submitter, files *openFiles, root ids.Ino) *quotaEnforcer {
-	q := &quotaEnforcer{
-		store: store, reads: reads, ops: ops, files: files, root: root, flows: map[ids.Quota]flow{},
-		charges: map[groupCharge]uint64{}, sums: map[ids.Quota]uint64{},
-	}
-	q.reset()
-	return q
-}
-
-// flow tracks the writes that this mount has admitted and that the shards may not count yet.
-// Without it, many writes in flight could each be admitted into the same free space. All fields are
-// running totals of bytes, with admitted >= submitted >= applied.
-type flow struct{ admitted, submitted, applied int64 }
-
-type share struct {
-	bytes int64
-	until time.Time
-}
-
-// take deducts bytes from a quota's share, and reports whether the share was large enough. If so,
-// the caller must call submitted.
-func (q *quotaEnforcer) take(id ids.Quota, bytes int64) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	s := q.shares[id]
-	if s.bytes < bytes || time.Now().After(s.until) {
-		return false
-	}
-	s.bytes -= bytes
-	q.shares[id] = s
-	fl := q.flows[id]
-	fl.admitted += bytes
-	q.flows[id] = fl
-	return true
-}
-
-// update changes the flow of a quota atomically.
-func (q *quotaEnforcer) update(id ids.Quota, fn func(*flow)) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	fl := q.flows[id]
-	fn(&fl)
-	q.flows[id] = fl
-}
-
-// submitted records that admitted bytes were submitted, or never will be.
-func (q *quotaEnforcer) submitted(id ids.Quota, bytes int64) {
-	q.update(id, func(fl *flow) { fl.submitted += bytes })
-}
-
-func (q *quotaEnforcer) flow(id ids.Quota) flow {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return q.flows[id]
-}
-
-// setShare replaces the share of a quota.
-func (q *quotaEnforcer) setShare(id ids.Quota, bytes int64, lifetime time.Duration) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.shares[id] = share{bytes, time.Now().Add(lifetime)}
-}
-
-// limiting returns the quotas that limit the bytes of a file whose innermost quota is id, innermost first.
-func (q *quotaEnforcer) limiting(ctx index.Scope, id ids.Quota) ([]ids.Quota, error) {
-	if id == 0 {
-		return nil, nil
-	}
-	q.mu.Lock()
-	known := q.limits // if reset replaces the map during the read, the result is forgotten too
-	list := known[id]
-	q.mu.Unlock()
-	if time.Now().Before(list.until) {
-		return list.quotas, nil
-	}
-	WillWait(ctx)
-	list = limitList{until: time.Now().Add(quotaShareTTL)}
-	for outer, quota := range namespace.Enclosing(q.store.Applied(ctx, ids.Namespace), id) {
-		if quota.Bytes > 0 {
-			list.quotas = append(list.quotas, outer)
-		}
-	}
-	if err := ctx.ReadErr(); err != nil {
-		return nil, err
-	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	known[id] = list
-	return list.quotas, nil
-}
-
-// inBackoff reports whether awaitReclaim timed out recently.
-func (q *quotaEnforcer) inBackoff(id ids.Quota) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return time.Since(q.timedOut[id]) < reclaimBackoff
-}
-
-func (q *quotaEnforcer) startBackoff(id ids.Quota) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.timedOut[id] = time.Now()
-}
-
-// reset discards all shares and backoffs. It is called when limits change.
-func (q *quotaEnforcer) reset() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.shares = map[ids.Quota]share{}
-	q.timedOut = map[ids.Quota]time.Time{}
-	q.limits = map[ids.Quota]limitList{}
-}
-
-// chargedInTree implements charged for a quota that has other quotas inside it. There may be
-// thousands of inner quotas, which a confined client must not see. So the mount asks a node for the
-// sum.
-func (q *quotaEnforcer) chargedInTree(ctx index.Scope, id ids.Quota) uint64 {
-	var report usage.Report
-	err := UnlessDown(ctx, q.store, ids.Namespace, func(ctx index.Scope) error {
-		return ctx.Wait(func(ctx context.Context) (err error) {
-			report, err = q.store.Usage(ctx, usage.Query{Topic: usage.TopicCharged, Root: q.root, Quota: id})
-			return err
-		})
-	})
-	if err != nil && !errors.Is(err, ErrGroupDown) && !IsDown(q.store, ids.Namespace) {
-		ctx.Fail(err)
-	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	for _, sum := range report.Quotas {
-		if !sum.Partial || sum.Bytes > q.sums[id] {
-			q.sums[id] = sum.Bytes
-		}
-	}
-	return q.sums[id]
-}
-
-// charged returns the bytes charged to a quota and to the quotas inside it, across all shards. For
-// a group that is down, charged uses the last sum that this mount has seen, so that writes to the
-// other groups can go on.
-func (q *quotaEnforcer) charged(ctx index.Scope, id ids.Quota) (bytes uint64) {
-	if quota, _ := namespace.GetQuota(q.store.Applied(ctx, ids.Namespace), id); quota.Inner > 0 {
-		return q.chargedInTree(ctx, id)
-	}
-	groups := ByGroup(q.store, DataShards(q.store))
-	_ = InParallel(len(groups), func(g int) error {
-		subs := groups[g]
-		var charge atomic.Int64
-		err := UnlessDown(ctx, q.store, subs[0], func(ctx index.Scope) error {
-			return InParallel(len(subs), func(i int) error {
-				charge.Add(contents.Charged(q.store.Applied(ctx, subs[i]), id))
-				return nil
-			})
-		})
-		if err != nil && !errors.Is(err, ErrGroupDown) && !IsDown(q.store, subs[0]) {
-			ctx.Fail(err)
-		}
-		group, _ := q.store.Locate(subs[0])
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		if err == nil {
-			q.charges[groupCharge{id, group}] = uint64(charge.Load())
-		}
-		bytes += q.charges[groupCharge{id, group}]
-		return nil
-	})
-	return bytes
-}
-
-// available returns how many bytes are left under a limit, or 0 if a read has failed.
-func (q *quotaEnforcer) available(ctx index.Scope, id ids.Quota, limit uint64) int64 {
-	charged := q.charged(ctx, id)
-	if ctx.ReadErr() != nil {
-		return 0
-	}
-	return int64(limit - min(limit, charged))
-}
-
-// refresh is a cheaper catchUp that reads only one shard of each remote group. The response updates
-// the cached rows of all shards of that group. So charged is then as recent as it would be on the
-// replica that has answered.
-func (q *quotaEnforcer) refresh(ctx context.Context) error {
-	var remote []ids.Subgroup
-	for _, subs := range ByGroup(q.store, DataShards(q.store)) {
-		if IsRemote(q.store, subs[0]) {
-			remote = append(remote, subs[0])
-		}
-	}
-	_, err := q.reads.CatchUp(ctx, remote)
-	return err
-}
-
-// catchUp makes charged reflect all completed operations, which other groups may report late.
-func (q *quotaEnforcer) catchUp(ctx context.Context) error {
-	_, err := q.reads.CatchUp(ctx, DataShards(q.store))
-	return err
-}
 
 // checkQuota calls submit if the file's quotas allow writing the given number of bytes within [off,
-// off+length), and otherwise returns errs.OverQuota. Overwritten bytes are free.
-func (q *quotaEnforcer) checkQuota(ctx index.Scope, f *File, bytes, off, length int64, submit func() error) error {
-	quotas, err := q.limiting(ctx, f.quota())
-	if err != nil {
-		return err
+// off+length), and otherwise returns errs.OverQuota.
+func (fs *FS) checkQuota(ctx index.Scope, f *File, bytes, off, length int64, submit func() error) error {
+	overwritten := func() (int64, error) {
+		size, err := fs.Reads.measure(ctx, f, off, length)
+		return size.data, err
 	}
-	for _, id := range quotas {
-		admitted := bytes
-		if !q.take(id, bytes) {
-			if admitted, err = q.admit(ctx, f, id, bytes, off, length); err != nil {
-				return err
-			}
-		}
-		defer q.submitted(id, admitted)
-	}
-	return submit()
-}
-
-// admit is the slow path of checkQuota. It returns how many bytes it has added to the quota's flow.
-//
-// Far from the limit, admit takes a new share. Otherwise it counts only the bytes that the write
-// adds to the file. If only the writes in flight keep those bytes from fitting, admit waits for
-// those writes, which may have been mere overwrites. Before admit refuses a write, it waits for the
-// space of removed files.
-func (q *quotaEnforcer) admit(ctx index.Scope, f *File, id ids.Quota, bytes, off, length int64) (int64, error) {
-	WillWait(ctx)
-	limits, _ := namespace.GetQuota(q.store.Applied(ctx, ids.Namespace), id)
-	if err := ctx.ReadErr(); err != nil {
-		return 0, err
-	}
-	if limits.Bytes == 0 { // the limit has just been lifted
-		return 0, nil
-	}
-	available := func() int64 { return q.available(ctx, id, limits.Bytes) }
-	fl := q.flow(id)
-	began := time.Now()
-	left := available()
-	parts := quotaShareDivisor * int64(len(q.store.Members())+1)
-	if left/parts >= max(minQuotaShare, bytes) {
-		if fl.admitted-fl.applied > left/2 {
-			if err := q.drain(ctx, id); err != nil {
-				return 0, err
-			}
-		} else {
-			lifetime := quotaShareTTL
-			if limits.Inner > 0 { // leave the node that adds up the usage idle for most of the time
-				lifetime = min(max(lifetime, 20*time.Since(began)), maxQuotaShareTTL)
-			}
-			q.setShare(id, left/parts, lifetime)
-			if q.take(id, bytes) {
-				return bytes, nil
-			}
-		}
-	}
-	overwritten, err := q.measure(ctx, f, off, length)
-	if err != nil {
-		return 0, err
-	}
-	bytes -= overwritten.data
-	if bytes <= 0 {
-		return 0, nil
-	}
-	q.setShare(id, 0, 0) // the share did not allow for this write
-	if err := q.refresh(ctx); err != nil {
-		return 0, err
-	}
-	for fits := func() bool { return bytes <= available() }; ; {
-		applied := q.flow(id).applied // read first, so that available reflects at least these
-		left := available()
-		ok := false
-		q.update(id, func(fl *flow) {
-			ok = bytes <= left-(fl.admitted-applied)
-			if ok {
-				fl.admitted += bytes
-			}
-		})
-		switch {
-		case ok:
-			return bytes, nil
-		case bytes <= left:
-			if err := q.drain(ctx, id); err != nil {
-				return 0, err
-			}
-		default:
-			if !q.inBackoff(id) {
-				if freed, err := q.awaitReclaim(ctx, id, fits); err != nil {
-					return 0, err
-				} else if freed {
-					continue
-				}
-			}
-			return 0, errs.New(errs.OverQuota, "quota of directory %d exceeded", limits.Dir)
-		}
-	}
-}
-
-// drain waits until the shards count all writes that this mount has submitted for a quota. The
-// mount's operations are delivered in order, so the result of a no-op shows that the earlier writes
-// are delivered.
-func (q *quotaEnforcer) drain(ctx context.Context, id ids.Quota) error {
-	submitted := q.flow(id).submitted
-	if _, err := q.ops.do(ctx, ids.Namespace, locks.NoOp()); err != nil {
-		return err
-	}
-	if err := q.catchUp(ctx); err != nil {
-		return err
-	}
-	q.update(id, func(fl *flow) { fl.applied = max(fl.applied, submitted) })
-	return nil
+	return fs.Quotas.Admit(ctx, f.quota(), bytes, overwritten, submit)
 }
 
 // checkCopyQuota is checkQuota for a range copied from another file.
-func (q *quotaEnforcer) checkCopyQuota(
+func (fs *FS) checkCopyQuota(
 	ctx index.Scope, src, dst *File, op *contents.Clone, submit func() error,
 ) error {
 	if op.Quota == 0 {
 		return submit()
 	}
-	copied, err := q.measure(ctx, src, op.SrcOff, op.Len)
+	copied, err := fs.Reads.measure(ctx, src, op.SrcOff, op.Len)
 	if err != nil {
 		return err
 	}
-	return q.checkQuota(ctx, dst, copied.data, op.DstOff, copied.length, submit)
+	return fs.checkQuota(ctx, dst, copied.data, op.DstOff, copied.length, submit)
+}
+
+// RenameQuota continues a rename that has failed with errs.CrossDevice. The namespace refuses to
+// move a directory with its own quota into other quotas, because the namespace cannot check their
+// byte limits. RenameQuota checks the limits, and repeats the rename with namespace.RenameAdmitted.
+// It fails with errs.OverQuota if the directory does not fit, and with errs.CrossDevice if the
+// first failure had another reason.
+func (fs *FS) RenameQuota(ctx *state.Caller, op namespace.Rename) (res namespace.RenameResult, _ error) {
+	enters, err := fs.Quotas.AdmitMove(ctx, op.OldParent, op.OldName, op.NewParent)
+	if err == nil && op.Flags&namespace.RenameExchange != 0 {
+		var otherEnters bool
+		otherEnters, err = fs.Quotas.AdmitMove(ctx, op.NewParent, op.NewName, op.OldParent)
+		enters = enters || otherEnters
+	}
+	if err != nil {
+		return res, err
+	}
+	if !enters {
+		return res, errs.CrossDevice
+	}
+	op.Flags |= namespace.RenameAdmitted
+	defer fs.Quotas.Reset()
+	renamed := fs.Rename(ctx, op)
+	return renamed.Wait(ctx)
 }
 
 // rangeSize is the size of a range of a file, in bytes: up to the end of the file, and without holes.
 type rangeSize struct{ length, data int64 }
 
-func (q *quotaEnforcer) measure(ctx index.Scope, f *File, off, length int64) (rangeSize, error) {
-	r, err := q.reads.Contents(ctx, f)
+func (sr *FileReader) measure(ctx index.Scope, f *File, off, length int64) (rangeSize, error) {
+	r, err := sr.Contents(ctx, f)
 	if err != nil {
 		return rangeSize{}, err
 	}
@@ -418,186 +72,4 @@ func (q *quotaEnforcer) measure(ctx index.Scope, f *File, off, length int64) (ra
 		return true
 	})
 	return size, r.Err()
-}
-
-// awaitReclaim waits for removed files to free enough of a quota, and reports whether they did.
-// Applications expect the space to be free as soon as unlink(2) returns, but the reaper deletes the
-// contents later. Without the wait, "rm big && cp other big" could fail with EDQUOT.
-func (q *quotaEnforcer) awaitReclaim(ctx index.Scope, id ids.Quota, fits func() bool) (available bool, _ error) {
-	pause := func(ctx context.Context) error {
-		if !tasks.Sleep(ctx, reclaimPollInterval) {
-			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for quota to be freed")
-		}
-		return nil
-	}
-	limits, _ := namespace.GetQuota(q.store.Applied(ctx, ids.Namespace), id)
-	if limits.Dir != 0 { // any mount may have queued removals
-		if err := q.reads.Settle(ctx, limits.Dir); err != nil {
-			return false, err
-		}
-	}
-	for began := time.Now(); q.hasReclaimable(ctx, id); {
-		if time.Since(began) > reclaimTimeout {
-			q.startBackoff(id)
-			return false, nil
-		}
-		if err := index.Outcome(ctx, ctx.Wait(pause)); err != nil {
-			return false, err
-		}
-		if fits() {
-			return true, nil
-		}
-	}
-	if err := q.catchUp(ctx); err != nil {
-		return false, err
-	}
-	return fits(), ctx.ReadErr() // the last file may have just been reclaimed
-}
-
-// hasReclaimable reports whether a quota is still charged for removed files that are not open here.
-func (q *quotaEnforcer) hasReclaimable(ctx index.Scope, id ids.Quota) (found bool) {
-	names := q.store.Applied(ctx, ids.Namespace)
-	namespace.Orphans(names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
-		sub := q.store.DataShard(ino)
-		_ = UnlessDown(ctx, q.store, sub, func(ctx index.Scope) error { // a group that is down frees nothing
-			a, _ := contents.Stat(q.store.Applied(ctx, sub), ino)
-			found = a.Bytes > 0 && q.files.find(ino) == nil &&
-				(a.Quota == id || namespace.Encloses(q.store.Applied(ctx, ids.Namespace), id, a.Quota))
-			return nil
-		})
-		return !found
-	})
-	return found
-}
-
-// Space returns the result of statfs(2), limited to the quotas around an inode. The total is the
-// smallest limit, and the free space is the least that the cluster or any of the quotas has left.
-// Space ignores quotas if ino is 0, or if it cannot read them before ctx ends.
-func (fs *FS) Space(ctx context.Context, ino ids.Ino) Space {
-	total := fs.store.Space()
-	space, err := index.ReadValue(ctx, func(ctx index.Scope) Space { return fs.quotas.capSpace(ctx, ino, total) })
-	if err != nil {
-		return total
-	}
-	return space
-}
-
-func (q *quotaEnforcer) capSpace(ctx index.Scope, ino ids.Ino, space Space) Space {
-	if ino == 0 {
-		return space
-	}
-	q.reads.Refresh(ctx)
-	names := q.store.Applied(ctx, ids.Namespace)
-	inode, err := namespace.Stat(names, ino)
-	if err != nil {
-		return space
-	}
-	var smallest, fewest namespace.Quota // the quotas that give the totals of bytes and of files
-	var unusedOfSmallest uint64
-	for id, quota := range namespace.Enclosing(names, inode.Quota) {
-		if quota.Bytes > 0 {
-			unused := quota.Bytes - min(quota.Bytes, q.charged(ctx, id))
-			space.FreeBytes = min(space.FreeBytes, unused)
-			if smallest.Bytes == 0 || quota.Bytes < smallest.Bytes {
-				smallest = quota
-				unusedOfSmallest = unused
-			}
-		}
-		if quota.Files > 0 {
-			space.FreeFiles = min(space.FreeFiles, quota.Files-min(quota.Files, quota.Used))
-			if fewest.Files == 0 || quota.Files < fewest.Files {
-				fewest = quota
-			}
-		}
-	}
-	if smallest.Bytes > 0 {
-		space.TotalBytes = smallest.Bytes
-		space.UnavailableBytes = unusedOfSmallest - space.FreeBytes
-	}
-	if counted := cmp.Or(fewest, smallest); counted.Dir != 0 {
-		// df computes the used files as the total minus the free files. If an outer quota leaves
-		// less room than this quota does, the limit as the total would overstate the usage.
-		space.Files = min(counted.Used+space.FreeFiles, cmp.Or(counted.Files, math.MaxUint64))
-	}
-	return space
-}
-
-// RenameQuota continues a rename that has failed with errs.CrossDevice. The namespace refuses to
-// move a directory with its own quota into other quotas, because the namespace cannot check their
-// byte limits. RenameQuota checks the limits, and repeats the rename with namespace.RenameAdmitted.
-// It fails with errs.OverQuota if the directory does not fit, and with errs.CrossDevice if the
-// first failure had another reason.
-func (fs *FS) RenameQuota(ctx *Caller, op namespace.Rename) (res namespace.RenameResult, _ error) {
-	enters, err := fs.admitQuota(ctx, op.OldParent, op.OldName, op.NewParent)
-	if err == nil && op.Flags&namespace.RenameExchange != 0 {
-		var otherEnters bool
-		otherEnters, err = fs.admitQuota(ctx, op.NewParent, op.NewName, op.OldParent)
-		enters = enters || otherEnters
-	}
-	if err != nil {
-		return res, err
-	}
-	if !enters {
-		return res, errs.CrossDevice
-	}
-	op.Flags |= namespace.RenameAdmitted
-	defer fs.quotas.reset()
-	renamed := fs.Rename(ctx, op)
-	return renamed.Wait(ctx)
-}
-
-// admitQuota reports whether the entry name of dir is a directory with its own quota, which would
-// enter other quotas by a move to the directory to. If so, admitQuota fails unless those quotas
-// have room for the directory's bytes.
-func (fs *FS) admitQuota(ctx *Caller, dir ids.Ino, name string, to ids.Ino) (enters bool, _ error) {
-	r, err := fs.Reads.Latest(ctx, ids.Namespace)
-	if err != nil {
-		return false, err
-	}
-	ino, _, _ := namespace.Lookup(r, dir, name)
-	if ino == 0 {
-		return false, r.Err()
-	}
-	moved, _ := namespace.Stat(r, ino)
-	target, _ := namespace.Stat(r, to)
-	if own, _ := namespace.GetQuota(r, moved.Quota); own.Dir != ino {
-		return false, r.Err()
-	}
-	entered := namespace.Entered(r, moved.Quota, target.Quota)
-	if len(entered) == 0 {
-		return false, r.Err()
-	}
-	if err := fs.quotas.catchUp(ctx); err != nil {
-		return false, err
-	}
-	bytes := fs.quotas.charged(ctx, moved.Quota)
-	for _, id := range entered {
-		if err := fs.CheckQuota(ctx, id, int64(bytes)); err != nil {
-			return false, err
-		}
-	}
-	return true, ctx.ReadErr()
-}
-
-// CheckQuota fails with errs.OverQuota unless a quota has room for more bytes, which the caller will
-// add through Submit. It waits for the space of files that have just been removed.
-func (fs *FS) CheckQuota(ctx index.Scope, id ids.Quota, need int64) error {
-	q := fs.quotas
-	limits, _ := namespace.GetQuota(fs.store.Applied(ctx, ids.Namespace), id)
-	if limits.Bytes == 0 || need <= 0 {
-		return nil
-	}
-	if err := q.catchUp(ctx); err != nil {
-		return err
-	}
-	q.setShare(id, 0, 0) // the share does not allow for these bytes
-	fits := func() bool { return need <= q.available(ctx, id, limits.Bytes) }
-	if fits() {
-		return nil
-	}
-	if freed, err := q.awaitReclaim(ctx, id, fits); freed || err != nil {
-		return err
-	}
-	return errs.New(errs.OverQuota, "quota exceeded: %d more bytes are needed, and %d are left",
-		need, q.available(ctx, id, limits.Bytes))
 }

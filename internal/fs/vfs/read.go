@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -37,7 +38,7 @@ func (fs *FS) Read(
 		// instead of a false end of file.
 		_, _, err = fs.Reads.inode(ctx, f)
 	}
-	if err == nil || KindOf(err) == errs.Lost { // a chunk lacks bytes also if they have expired
+	if err == nil || state.KindOf(err) == errs.Lost { // a chunk lacks bytes also if they have expired
 		err = cmp.Or(fs.Reads.checkContents(ctx, f), err)
 	}
 	return length, err
@@ -56,14 +57,14 @@ func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier 
 	// crash could then undo that write, and keep what this mount has derived from it. So read
 	// again, linearizably.
 	if err == nil && index.TimestampOf(r) == hlc.Latest &&
-		(!IsRemote(fs.store, sub) || fs.leases.Remaining(f.claim(namespace.Contents)) == 0) {
+		(!state.IsRemote(fs.store, sub) || fs.leases.Remaining(f.claim(namespace.Contents)) == 0) {
 		if r, err = fs.Reads.Contents(ctx, f); err != nil {
 			return 0, err
 		}
 		length, err = fs.Reads.ReadFile(ctx, r, f.Ino, off, buf)
 	}
 	if earlier != nil {
-		if length < len(buf) && !IsRemote(fs.store, sub) {
+		if length < len(buf) && !state.IsRemote(fs.store, sub) {
 			// Another mount's truncation may have made this read short. A local replica's state is
 			// readable before OnApply has reported the truncation, and until that report, earlier
 			// returns nil. The kernel would then pad the short read with zeros, up to its old size.
@@ -79,7 +80,7 @@ func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier 
 	return length, cmp.Or(fs.Reads.CheckNotOvertaken(ctx, f, r, began), err)
 }
 
-// readFrom is StateReader.ReadFile for a result of leasedContents. It needs no request if the mount
+// readFrom is state.Reader.ReadFile for a result of leasedContents. It needs no request if the mount
 // has fetched the file along with other small files of its directory.
 func (fs *FS) readFrom(ctx index.Scope, r index.Reader, f *File, off int64, buf []byte) (int, error) {
 	if f.Live() && index.TimestampOf(r) == hlc.Latest {
@@ -95,7 +96,7 @@ func (fs *FS) readFrom(ctx index.Scope, r index.Reader, f *File, off int64, buf 
 func RetryOvertaken(f *File, read func() error) (err error) {
 	for range 3 {
 		err = read()
-		if !f.Live() || KindOf(err) != errs.Stale {
+		if !f.Live() || state.KindOf(err) != errs.Stale {
 			break
 		}
 	}
@@ -104,7 +105,7 @@ func RetryOvertaken(f *File, read func() error) (err error) {
 
 // CheckNotOvertaken fails with errs.Stale if f is live, and garbage collection may have deleted extents of f
 // in the state r. Such extents look like holes. Call CheckNotOvertaken after reading. began is as in Overtaken.
-func (sr *StateReader) CheckNotOvertaken(ctx index.Scope, f *File, r index.Reader, began hlc.Timestamp) error {
+func (sr *FileReader) CheckNotOvertaken(ctx index.Scope, f *File, r index.Reader, began hlc.Timestamp) error {
 	at := index.TimestampOf(r)
 	// Garbage collection never deletes the current state, even if an idle group's latest timestamp
 	// lies before the file's horizon.

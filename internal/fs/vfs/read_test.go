@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
@@ -21,26 +22,26 @@ import (
 // hole or an unlimited quota. The next call is not misled either.
 func TestEveryReadMayFail(t *testing.T) {
 	for name, c := range map[string]struct {
-		call func(*testFS, *vfs.Caller, *vfs.Handle) (any, error)
+		call func(*testFS, *state.Caller, *vfs.Handle) (any, error)
 		want any
 	}{
-		"lookup": {func(fs *testFS, ctx *vfs.Caller, _ *vfs.Handle) (any, error) {
+		"lookup": {func(fs *testFS, ctx *state.Caller, _ *vfs.Handle) (any, error) {
 			_, inode, err := fs.Reads.ResolveName(ctx, ids.RootIno, "f")
 			return inode.Nlink, err
 		}, uint32(1)},
-		"size": {func(fs *testFS, ctx *vfs.Caller, h *vfs.Handle) (any, error) {
+		"size": {func(fs *testFS, ctx *state.Caller, h *vfs.Handle) (any, error) {
 			a, err := fs.Reads.FileAttr(ctx, h.File)
 			return a.Size, err
 		}, int64(4)},
-		"read": {func(fs *testFS, ctx *vfs.Caller, h *vfs.Handle) (any, error) {
+		"read": {func(fs *testFS, ctx *state.Caller, h *vfs.Handle) (any, error) {
 			buf := make([]byte, 10)
 			n, err := fs.Read(ctx, h, 1, buf, nil)
 			return string(buf[:n]), err
 		}, "ext"},
-		"seek": {func(fs *testFS, ctx *vfs.Caller, h *vfs.Handle) (any, error) {
+		"seek": {func(fs *testFS, ctx *state.Caller, h *vfs.Handle) (any, error) {
 			return fs.Seek(ctx, h.File, 1, false)
 		}, int64(1)},
-		"write beyond the quota": {func(fs *testFS, ctx *vfs.Caller, h *vfs.Handle) (any, error) {
+		"write beyond the quota": {func(fs *testFS, ctx *state.Caller, h *vfs.Handle) (any, error) {
 			_, err := fs.Open(ctx, h, false)
 			if err == nil {
 				err = fs.Write(ctx, vfs.Write{Handle: h, Data: make([]byte, 9000)}, nil)

@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/lease"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -48,12 +49,12 @@ func scopeOf(ctx context.Context) index.Scope {
 
 // sawNamespace returns the Caller.SawNamespace of the request that ctx belongs to.
 func sawNamespace(ctx context.Context) bool {
-	c, ok := ctx.(*Caller)
+	c, ok := ctx.(*state.Caller)
 	return ok && c.SawNamespace.Load()
 }
 
 // settle returns once a file's data shard has the writes that have returned on other mounts.
-func (sr *StateReader) settle(ctx index.Scope, f *File, current bool) error {
+func (sr *FileReader) settle(ctx index.Scope, f *File, current bool) error {
 	if !f.Live() {
 		return nil
 	}
@@ -108,7 +109,7 @@ func (fs *FS) CacheCreated(ctx context.Context, h *Handle) {
 		_ = fs.rights.BeforeChange(index.NewScope(ctx), f.ref())
 	}
 	_ = fs.CacheFile(index.NewScope(ctx), f)
-	_ = UnlessDown(ctx, fs.store, fs.store.DataShard(f.Ino), func(ctx index.Scope) error {
+	_ = state.UnlessDown(ctx, fs.store, fs.store.DataShard(f.Ino), func(ctx index.Scope) error {
 		r, err := fs.Reads.Contents(ctx, f)
 		if err == nil {
 			a, _ := contents.Stat(r, f.Ino)
@@ -168,7 +169,7 @@ func (f *File) endBuffering() { f.mutableState().buffering.RUnlock() }
 // limitBuffered waits until the mount is not congested, or until a file's writes so far are
 // delivered. On a slow link, the answer to a recall waits behind the buffered writes. If the mount
 // buffered too much, the other mount would take it for dead, and go on without those writes.
-func (fs *FS) limitBuffered(ctx *Caller, f *File) error {
+func (fs *FS) limitBuffered(ctx *state.Caller, f *File) error {
 	if !fs.rights.Congested() {
 		return nil
 	}
@@ -234,7 +235,7 @@ func (s *submitter) afterChange(ctx context.Context, f namespace.FileRef, resize
 	if s.rights.Remaining(f, lease.PrivilegeFor(resized)) > 0 {
 		return nil
 	}
-	WillWait(ctx)
+	state.WillWait(ctx)
 	defer s.kernel.AwaitsOthers(f.Ino, false)()
 	return s.rights.AfterChange(scopeOf(ctx), f, resized)
 }
@@ -252,7 +253,7 @@ func (s *submitter) afterOp(ctx context.Context, sub ids.Subgroup, encoded []byt
 	if !isTruncate(encoded) || s.rights.Remaining(f, namespace.MayResize) > 0 {
 		return s.afterChange(ctx, f, true)
 	}
-	WillWait(ctx)
+	state.WillWait(ctx)
 	defer s.kernel.AwaitsOthers(f.Ino, true)()
 	return s.rights.AfterTruncate(scopeOf(ctx), f)
 }
@@ -322,7 +323,7 @@ func (fs *FS) observeRights() {
 		Refresh:   fs.kernel.Refresh,
 		DropPages: fs.kernel.DropPages,
 		ExpireAttrs: func(homes []ids.Ino) {
-			if IsRemote(fs.store, ids.Namespace) { // see AttrsValidFor
+			if state.IsRemote(fs.store, ids.Namespace) { // see AttrsValidFor
 				fs.Changes.data.Add(1)
 				fs.kernel.ExpireAttrsIn(homes)
 			}

@@ -6,6 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -99,7 +100,7 @@ func (fs *FS) checkRules(h *Handle, changes uint64, r index.Reader, inode *names
 // The kernel clears capabilities itself only for writes through its cache, which appends and
 // O_DIRECT bypass. The kernel also remembers that a file has no capabilities, although another
 // mount may add some.
-func (fs *FS) killCapabilities(ctx *Caller, h *Handle) error {
+func (fs *FS) killCapabilities(ctx *state.Caller, h *Handle) error {
 	if !h.mayHaveCaps.Load() {
 		return nil
 	}
@@ -121,7 +122,7 @@ func (fs *FS) killCapabilities(ctx *Caller, h *Handle) error {
 
 // killPrivileges clears the setuid and setgid bits and the capabilities of a file that an
 // unprivileged caller modifies. If it fails, the file must not be modified.
-func (fs *FS) killPrivileges(ctx *Caller, f *File) error {
+func (fs *FS) killPrivileges(ctx *state.Caller, f *File) error {
 	if fs.unprivileged(ctx, f) {
 		return nil // avoids waiting for the delivery of earlier writes
 	}
@@ -157,7 +158,7 @@ func (fs *FS) unprivileged(ctx index.Scope, f *File) bool {
 	if !fs.store.CanReadLatest(ids.Namespace) {
 		return false
 	}
-	r := draft(ctx, fs.store)
+	r := state.Draft(ctx, fs.store, fs.leases)
 	inode, err := namespace.Stat(r, f.Ino)
 	if err != nil || namespace.Privileged(r, f.Ino, inode, namespace.AttrKillPriv|namespace.AttrKillSetgid) ||
 		r.Err() != nil {
@@ -171,7 +172,7 @@ func (fs *FS) unprivileged(ctx index.Scope, f *File) bool {
 // or 0 if it has none. Root and members of the group preserve a setgid bit that confers no
 // privilege, as in setattr_should_drop_sgid in Linux's fs/attr.c.
 func (fs *FS) privilegesToKill(
-	ctx *Caller, r index.Reader, ino ids.Ino, inode namespace.Inode,
+	ctx *state.Caller, r index.Reader, ino ids.Ino, inode namespace.Inode,
 ) (namespace.AttrMask, error) {
 	how := namespace.AttrKillPriv
 	if inode.Mode&namespace.ModeSetgid != 0 {
@@ -188,7 +189,7 @@ func (fs *FS) privilegesToKill(
 
 // killUnlessRoot is killPrivileges for requests that do not say whether the caller has CAP_FSETID.
 // It assumes that only root has CAP_FSETID. A change by root still clears the file's capabilities.
-func (fs *FS) killUnlessRoot(ctx *Caller, h *Handle) error {
+func (fs *FS) killUnlessRoot(ctx *state.Caller, h *Handle) error {
 	f := h.File
 	if fs.unprivileged(ctx, f) {
 		return nil

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -18,10 +19,10 @@ type submitter struct {
 	leases    Leases
 	rights    Rights
 	kernel    Kernel
-	threads   Threads
+	threads   state.Threads
 	files     *openFiles
 	coalescer *writeCoalescer
-	tasks     *Tasks
+	tasks     *state.Tasks
 	bypassed  func(sub ids.Subgroup, at hlc.Timestamp, op []byte) // FS.Bypassed
 
 	standalone bool // Config.Standalone
@@ -29,9 +30,9 @@ type submitter struct {
 
 // submit submits an operation without waiting for its delivery.
 func (s *submitter) submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions,
-) (call Call, err error) {
-	if err := readErr(ctx); err != nil { // op may rest on rows that seemed absent
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+) (call state.Call, err error) {
+	if err := state.ReadErr(ctx); err != nil { // op may rest on rows that seemed absent
 		return nil, err
 	}
 	claims, err := s.requiredClaims(ctx, sub, op, data)
@@ -45,7 +46,7 @@ func (s *submitter) submit(
 	if err := s.beforeChange(ctx, claims); err != nil {
 		return nil, err
 	}
-	if !IsBackground(ctx) {
+	if !state.IsBackground(ctx) {
 		if err := s.coalescer.flush(ctx); err != nil {
 			return nil, err
 		}
@@ -71,10 +72,10 @@ func (s *submitter) beforeRemoval(ctx context.Context, sub ids.Subgroup, op []by
 
 // send passes an operation to the Store.
 func (s *submitter) send(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions,
-) (call Call, err error) {
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+) (call state.Call, err error) {
 	defer s.beforeRemoval(ctx, sub, op)()
-	err = WaitKillable(ctx, func(ctx context.Context) error {
+	err = state.WaitKillable(ctx, func(ctx context.Context) error {
 		call, err = s.store.Submit(ctx, sub, op, data, opts)
 		return err
 	})
@@ -84,9 +85,9 @@ func (s *submitter) send(
 // trySubmit is like submit, but returns false instead of waiting for an intent or for the Store to take the
 // operation. The Store may cork the operation; see SubmitOptions.NoWait.
 func (s *submitter) trySubmit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions,
-) (call Call, ok bool) {
-	if readErr(ctx) != nil || !s.coalescer.tryFlush() {
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+) (call state.Call, ok bool) {
+	if state.ReadErr(ctx) != nil || !s.coalescer.tryFlush() {
 		return nil, false
 	}
 	claims, err := s.requiredClaims(ctx, sub, op, data)
@@ -107,8 +108,8 @@ func (s *submitter) trySubmit(
 
 // submitCorked is like submit, but blocks only if it must, and may leave the operation corked.
 func (s *submitter) submitCorked(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts SubmitOptions,
-) (Call, error) {
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+) (state.Call, error) {
 	if call, ok := s.trySubmit(ctx, sub, op, data, opts); ok {
 		return call, nil
 	}
@@ -118,7 +119,7 @@ func (s *submitter) submitCorked(
 // submitted records that a request has changed something. The request must no longer fail with
 // EINTR, after which the program might make the change a second time (U34).
 func submitted(ctx context.Context) {
-	if c, ok := ctx.(*Caller); ok {
+	if c, ok := ctx.(*state.Caller); ok {
 		c.SetInterruptible(false)
 	}
 }
@@ -126,7 +127,7 @@ func submitted(ctx context.Context) {
 // withAuthor adds the caller of a request to an operation that takes an author and has none. It does not
 // modify op.
 func (s *submitter) withAuthor(ctx context.Context, sub ids.Subgroup, op []byte) []byte {
-	switch c, ok := ctx.(*Caller); {
+	switch c, ok := ctx.(*state.Caller); {
 	// The namespace tells by the author which mount makes a change. Without an author, the mount's
 	// own leases would refuse the operation.
 	case !ok && sub == ids.Namespace && namespace.AuthorOf(op).Node == 0:
@@ -142,10 +143,10 @@ func (s *submitter) withAuthor(ctx context.Context, sub ids.Subgroup, op []byte)
 
 // do submits an operation and waits for its result. If the operation changes a file's contents, do
 // also waits until other kernels have dropped the old contents.
-func (s *submitter) do(ctx context.Context, sub ids.Subgroup, op []byte) (Result, error) {
-	call, err := s.submit(ctx, sub, op, nil, SubmitOptions{})
+func (s *submitter) do(ctx context.Context, sub ids.Subgroup, op []byte) (state.Result, error) {
+	call, err := s.submit(ctx, sub, op, nil, state.SubmitOptions{})
 	if err != nil {
-		return Result{}, err
+		return state.Result{}, err
 	}
 	res, err := s.await(ctx, call, sub, op)
 	if err != nil {
@@ -159,33 +160,25 @@ func (s *submitter) do(ctx context.Context, sub ids.Subgroup, op []byte) (Result
 }
 
 // await waits for the result of an operation.
-func (s *submitter) await(ctx context.Context, call Call, sub ids.Subgroup, op []byte) (Result, error) {
-	res, err := Await(ctx, call)
+func (s *submitter) await(ctx context.Context, call state.Call, sub ids.Subgroup, op []byte) (state.Result, error) {
+	res, err := state.Await(ctx, call)
 	// The request will fail, so the kernel assumes that nothing has changed. If the operation takes
 	// effect all the same, the kernel's caches must be told.
-	if errs.KindOf(err) == errs.Interrupted && !IsBackground(ctx) {
+	if errs.KindOf(err) == errs.Interrupted && !state.IsBackground(ctx) {
 		s.tasks.Start(func() {
 			if res, err := call.Wait(s.ctx); err == nil && res.Kind == errs.OK {
 				s.bypassed(sub, res.Timestamp, op)
 			}
 		})
 	}
-	return res, failureOf(res, err)
-}
-
-// failureOf returns why an operation failed, or nil.
-func failureOf(res Result, err error) error {
-	if err == nil && res.Kind != errs.OK {
-		return res.Kind
-	}
-	return err
+	return res, state.FailureOf(res, err)
 }
 
 // Submit submits an operation for which the kernel has sent no request, and does not wait for its
 // delivery. The operation follows all calls that this mount has answered. If ctx is a Caller, that
 // caller is the author. Once the operation has taken effect, call Bypassed and Announce, unless the
 // operation changes nothing that a kernel caches.
-func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte) (Call, error) {
+func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte) (state.Call, error) {
 	claims, err := fs.ops.allClaims(ctx, sub, op)
 	if err == nil {
 		err = fs.ops.intend(ctx, claims...)
@@ -198,7 +191,7 @@ func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte) (Ca
 		release()
 		return nil, err
 	}
-	opts := SubmitOptions{Buffered: true}
+	opts := state.SubmitOptions{Buffered: true}
 	if len(data) > 0 {
 		decoded, _ := contents.Decode(op)
 		write, _ := decoded.(contents.Write)
@@ -216,7 +209,7 @@ func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte) (Ca
 }
 
 // Do is like Submit, and waits for the result. It fails if the state machine refuses the operation.
-func (fs *FS) Do(ctx context.Context, sub ids.Subgroup, op []byte) (Result, error) {
+func (fs *FS) Do(ctx context.Context, sub ids.Subgroup, op []byte) (state.Result, error) {
 	return fs.ops.do(ctx, sub, op)
 }
 
@@ -227,7 +220,7 @@ func (fs *FS) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 	if err := fs.coalescer.flush(ctx); err != nil {
 		return err
 	}
-	if err := WaitKillable(ctx, func(ctx context.Context) error { return fs.store.Sync(ctx, subs...) }); err != nil {
+	if err := state.WaitKillable(ctx, func(ctx context.Context) error { return fs.store.Sync(ctx, subs...) }); err != nil {
 		return err
 	}
 	fs.losses.Synced(mark)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/ids"
 )
 
@@ -33,7 +34,7 @@ const SyncTimeout = 10 * time.Second
 func SyncTimeoutCheck(store Store) func() bool {
 	since := time.Now()
 	return func() bool {
-		if !HasOutage(store) {
+		if !state.HasOutage(store) {
 			since = time.Now()
 		}
 		outage, _ := store.Outage(ids.Namespace)

@@ -16,7 +16,7 @@ import (
 func RunUnmounted(ctx context.Context, store Store, logger *slog.Logger) {
 	fs := New(ctx, Config{Store: store, Kernel: noKernel{}, Logger: logger})
 	store.OnApply(fs.OnApply)
-	fs.reaper.run(ctx)
+	fs.Reaper.Run(ctx)
 }
 
 // noKernel is a Kernel that caches nothing.

@@ -9,6 +9,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -43,11 +44,11 @@ func (w *Write) returnsFirst() bool { return w.aloneUntil != 0 || w.Writeback }
 //
 // If around is not nil, Write calls around once the write has passed its checks and is next in
 // order. around must call either submit or WriteParts.
-func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error) (err error) {
+func (fs *FS) Write(ctx *state.Caller, w Write, around func(submit func() error) error) (err error) {
 	f := w.Handle.File
 	if w.Append {
 		defer func() {
-			if !errors.Is(err, ErrPostponed) {
+			if !errors.Is(err, state.ErrPostponed) {
 				f.mutableState().appends.remove(w.Off) // on success and on failure
 			}
 		}()
@@ -60,8 +61,8 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 		defer func() {
 			// Two failures need no record. After a fence, the next mount reports all that was
 			// pending. And a store into an append-only file was never allowed.
-			if err != nil && KindOf(err) != errs.Fenced && err != errAppendOnly {
-				fs.losses.WritebackFailed(w.job, f.Ino, KindOf(err))
+			if err != nil && state.KindOf(err) != errs.Fenced && err != errAppendOnly {
+				fs.losses.WritebackFailed(w.job, f.Ino, state.KindOf(err))
 			}
 		}()
 	}
@@ -69,7 +70,7 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 		return err
 	}
 	if w.Append {
-		if err := f.mutableState().appends.awaitTurn(ctx, w.Off, &fs.pause); err != nil {
+		if err := f.mutableState().appends.awaitTurn(ctx, w.Off, fs.Pause); err != nil {
 			return err
 		}
 	}
@@ -89,7 +90,7 @@ func (fs *FS) Write(ctx *Caller, w Write, around func(submit func() error) error
 
 // finishWrite waits for what must happen before a submitted write returns. growths is the value of
 // pendingWrites.growths from before the write.
-func (fs *FS) finishWrite(ctx *Caller, w *Write, growths uint64) error {
+func (fs *FS) finishWrite(ctx *state.Caller, w *Write, growths uint64) error {
 	h := w.Handle
 	f := h.File
 	if w.Writeback {
@@ -131,7 +132,7 @@ func (fs *FS) finishWrite(ctx *Caller, w *Write, growths uint64) error {
 
 // checkWrite fails if a write must not be made. It also waits until the file has room for another
 // pending write.
-func (fs *FS) checkWrite(ctx *Caller, w *Write) error {
+func (fs *FS) checkWrite(ctx *state.Caller, w *Write) error {
 	h := w.Handle
 	f := w.Handle.File
 	if !w.Writeback { // failing a writeback for another write's error would lose the page
@@ -150,7 +151,7 @@ func (fs *FS) checkWrite(ctx *Caller, w *Write) error {
 	if w.Writeback {
 		rules = index.NewScope(ctx)
 	}
-	if err := fs.mayChange(rules, h); err != nil && (!w.Writeback || KindOf(err) == errs.OverQuota) {
+	if err := fs.mayChange(rules, h); err != nil && (!w.Writeback || state.KindOf(err) == errs.OverQuota) {
 		return err
 	}
 	if !h.fills.Load() || w.Writeback { // a queued write needs no intent
@@ -187,7 +188,7 @@ func (fs *FS) submitWrite(ctx index.Scope, w *Write) error {
 	if w.Append {
 		overwritten = 0
 	}
-	return fs.quotas.checkQuota(ctx, f, int64(len(w.Data)), w.Off, overwritten, func() (err error) {
+	return fs.checkQuota(ctx, f, int64(len(w.Data)), w.Off, overwritten, func() (err error) {
 		if fs.queueWrite(ctx, *w) {
 			return nil
 		}
@@ -243,10 +244,10 @@ func (fs *FS) WriteParts(ctx context.Context, w Write, parts []contents.Part) er
 // submitInRun submits an operation of w as part of the handle's write run. A small write may be
 // corked, so that it is sent together with the next operations.
 func (fs *FS) submitInRun(ctx context.Context, w Write, op, data []byte) (err error) {
-	var call Call
+	var call state.Call
 	sub := fs.store.DataShard(w.Handle.File.Ino)
 	op = w.Handle.addToRun(op)
-	opts := SubmitOptions{Off: w.Off, Buffered: w.returnsFirst()}
+	opts := state.SubmitOptions{Off: w.Off, Buffered: w.returnsFirst()}
 	if len(data) <= maxCoalescedWrite {
 		call, err = fs.ops.submitCorked(ctx, sub, op, data, opts)
 	} else {
@@ -262,12 +263,12 @@ func (fs *FS) submitInRun(ctx context.Context, w Write, op, data []byte) (err er
 }
 
 // trackWrite adds a submitted write to its file's pending writes.
-func (fs *FS) trackWrite(w Write, call Call) {
+func (fs *FS) trackWrite(w Write, call state.Call) {
 	p := pendingWrite{call: call, h: w.Handle, job: w.job, returnsFirst: w.returnsFirst()}
 	if ino, assumed := w.Handle.File.Ino, w.Off; w.Append {
 		// The kernel has cached the bytes at the offset that it assumed, so its pages are stale if
 		// another node had extended the file.
-		p.done = func(res Result) {
+		p.done = func(res state.Result) {
 			if at, err := contents.DecodeOffset(res.Body); err != nil || at != assumed {
 				fs.kernel.MarkStale(ino)
 			}
@@ -278,11 +279,11 @@ func (fs *FS) trackWrite(w Write, call Call) {
 }
 
 // Fallocate is fallocate(2). It supports allocating, punching holes and zeroing ranges.
-func (fs *FS) Fallocate(ctx *Caller, h *Handle, mode uint32, off, length int64) error {
+func (fs *FS) Fallocate(ctx *state.Caller, h *Handle, mode uint32, off, length int64) error {
 	ino := h.File.Ino
 	keep := mode&unix.FALLOC_FL_KEEP_SIZE != 0
 	deletes := mode&unix.FALLOC_FL_PUNCH_HOLE != 0
-	if err := fs.mayChange(ctx, h); err != nil && !(deletes && KindOf(err) == errs.OverQuota) {
+	if err := fs.mayChange(ctx, h); err != nil && !(deletes && state.KindOf(err) == errs.OverQuota) {
 		return err
 	}
 	mode &^= unix.FALLOC_FL_KEEP_SIZE
@@ -333,5 +334,5 @@ func (fs *FS) checkSpace(ctx index.Scope, f *File, off, length int64) error {
 	if length > a.Bytes && uint64(length-a.Bytes) > fs.store.Space().FreeBytes {
 		return errs.NoSpace
 	}
-	return fs.quotas.checkQuota(ctx, f, length, off, length, func() error { return nil })
+	return fs.checkQuota(ctx, f, length, off, length, func() error { return nil })
 }

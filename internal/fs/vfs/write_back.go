@@ -2,10 +2,10 @@ package vfs
 
 import (
 	"context"
-	"errors"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/lease"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -15,16 +15,16 @@ import (
 // Within a burst, the mount queues changes under exclusive leases instead of waiting for their
 // delivery; see package lease. The Store drains the queue before a sync and before an operation
 // that is not queued, so those paths need no special care. Only reads have to know of the queue
-// (leases.go).
+// (state.Draft).
 
 // queue queues a change if the change is part of a burst and the leases allow it. If ok is false,
 // the caller must submit the change.
-func (fs *FS) queue(ctx *Caller, c lease.Change) (_ Result, ok bool, err error) {
+func (fs *FS) queue(ctx *state.Caller, c lease.Change) (_ state.Result, ok bool, err error) {
 	if fs.bursts == nil || fs.stopping.Load() || ctx.ReadErr() != nil || !fs.bursts.count(ctx) {
-		return Result{}, false, nil
+		return state.Result{}, false, nil
 	}
 	if err := fs.coalescer.flush(ctx); err != nil { // U17
-		return Result{}, true, err
+		return state.Result{}, true, err
 	}
 	switch c.Op.(type) {
 	case namespace.Rename, namespace.Rmdir:
@@ -44,8 +44,8 @@ func (fs *FS) queue(ctx *Caller, c lease.Change) (_ Result, ok bool, err error) 
 			err = fs.leases.Drain(ctx)
 		}
 	}
-	res := Result{Kind: outcome.Kind, Body: outcome.Body}
-	return res, ok || err != nil, failureOf(res, err)
+	res := state.Result{Kind: outcome.Kind, Body: outcome.Body}
+	return res, ok || err != nil, state.FailureOf(res, err)
 }
 
 // onQueued invalidates the caches for a queued operation, as the Store's events do for a submitted
@@ -57,7 +57,7 @@ func (fs *FS) onQueued(ctx context.Context, thread uint32, sub ids.Subgroup, op 
 }
 
 // change queues or submits an operation on the namespace. finish is as for start.
-func change[T any](ctx *Caller, fs *FS, op namespace.Op, finish func(Result, error) (T, error)) Pending[T] {
+func change[T any](ctx *state.Caller, fs *FS, op namespace.Op, finish func(state.Result, error) (T, error)) Pending[T] {
 	if res, ok, err := fs.queue(ctx, lease.Change{Op: op}); ok {
 		return finished(finish(res, err))
 	}
@@ -80,38 +80,11 @@ func (fs *FS) queueWrite(ctx index.Scope, w Write) bool {
 }
 
 // queueTimes queues a change of a regular file's times, and reports whether it could.
-func (fs *FS) queueTimes(ctx *Caller, f *File, c *AttrChange) bool {
+func (fs *FS) queueTimes(ctx *state.Caller, f *File, c *AttrChange) bool {
 	if _, queued := fs.leases.QueuedAttr(f.Ino); !queued || ctx.ReadErr() != nil || !fs.bursts.count(ctx) ||
 		!fs.coalescer.tryFlush() || !fs.leases.SetTimes(f.Ino, c.Atime, c.Mtime) {
 		return false
 	}
 	fs.onQueued(ctx, 0, fs.store.DataShard(f.Ino), timesOp(f, c))
 	return true
-}
-
-// Settle returns once the namespace has all changes below a directory that any mount has queued. It gives up without an
-// error during an outage, so that history stays readable.
-func (sr *StateReader) Settle(ctx index.Scope, dir ids.Ino) error {
-	if _, err := sr.ForRoot(ctx); err != nil || sr.QuorumLost() {
-		return err
-	}
-	return UntilOutage(ctx, sr.store, func(ctx index.Scope) error {
-		_, err := sr.store.Leases().Settle(ctx, namespace.Claim{Dir: dir, Parts: namespace.ExclusiveBelow})
-		return err
-	})
-}
-
-// UntilOutage is Until for optional work. It gives up without an error once any group is down.
-func UntilOutage(ctx context.Context, store Store, work func(index.Scope) error) error {
-	checkAllUp := func() error {
-		if HasOutage(store) {
-			return ErrGroupDown
-		}
-		return nil
-	}
-	err := Until(ctx, checkAllUp, work)
-	if errors.Is(err, ErrGroupDown) {
-		return nil
-	}
-	return err
 }

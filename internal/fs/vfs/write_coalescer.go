@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -27,17 +28,17 @@ import (
 // batch, a crash could leave an incomplete file under the new name.
 type writeCoalescer struct {
 	store      Store
-	trackWrite func(Write, Call) // adds a batch to its file's pending writes
+	trackWrite func(Write, state.Call) // adds a batch to its file's pending writes
 	log        *slog.Logger
 
 	wake chan struct{}
 
-	mu    Mutex                      // guards the fields below; held while submitting
+	mu    state.Mutex                // guards the fields below; held while submitting
 	batch atomic.Pointer[writeBatch] // the unsubmitted batch, or nil; may be loaded without mu
 	data  []byte                     // payload of batch
 }
 
-func newWriteCoalescer(store Store, trackWrite func(Write, Call), log *slog.Logger) *writeCoalescer {
+func newWriteCoalescer(store Store, trackWrite func(Write, state.Call), log *slog.Logger) *writeCoalescer {
 	return &writeCoalescer{store: store, trackWrite: trackWrite, log: log, wake: make(chan struct{}, 1)}
 }
 
@@ -47,16 +48,16 @@ type writeBatch struct {
 	h         *Handle
 	quota     ids.Quota
 	parts     []contents.Part
-	atEnd     bool // an append; its only part starts at the kernel's end of file
-	prev      Call // the previous write, whose delivery triggers submission; nil if there is none
-	begins    bool // the batch begins the handle's write run
-	closes    bool // the batch also ends that run, and takes no further write
+	atEnd     bool       // an append; its only part starts at the kernel's end of file
+	prev      state.Call // the previous write, whose delivery triggers submission; nil if there is none
+	begins    bool       // the batch begins the handle's write run
+	closes    bool       // the batch also ends that run, and takes no further write
 
 	aloneUntil hlc.Timestamp // of the first write
 	buffered   bool          // likewise
 
 	submitted chan struct{} // closed once call or err is set
-	call      Call
+	call      state.Call
 	err       error
 }
 
@@ -175,8 +176,8 @@ func (b *writeBatch) encode() []byte {
 	return op
 }
 
-func (b *writeBatch) options() SubmitOptions {
-	return SubmitOptions{Off: b.parts[0].Off, Buffered: b.buffered}
+func (b *writeBatch) options() state.SubmitOptions {
+	return state.SubmitOptions{Off: b.parts[0].Off, Buffered: b.buffered}
 }
 
 func (b *writeBatch) op() contents.Op {
@@ -236,14 +237,14 @@ func (c *writeCoalescer) submitLocked(ctx context.Context) error {
 	if b == nil {
 		return nil
 	}
-	var call Call
-	err := WaitKillable(ctx, func(ctx context.Context) (err error) {
+	var call state.Call
+	err := state.WaitKillable(ctx, func(ctx context.Context) (err error) {
 		opts := b.options()
 		opts.Admitted = true
 		call, err = c.store.Submit(ctx, c.store.DataShard(b.h.File.Ino), b.encode(), c.data, opts)
 		return err
 	})
-	if KindOf(err) == errs.Interrupted {
+	if state.KindOf(err) == errs.Interrupted {
 		return err
 	}
 	c.finishLocked(call, err)
@@ -251,7 +252,7 @@ func (c *writeCoalescer) submitLocked(ctx context.Context) error {
 }
 
 // finishLocked records the outcome of submitting the batch.
-func (c *writeCoalescer) finishLocked(call Call, err error) {
+func (c *writeCoalescer) finishLocked(call state.Call, err error) {
 	b := c.batch.Load()
 	b.call = call
 	b.err = err
@@ -320,16 +321,16 @@ func (b *writeBatch) Ready() bool {
 }
 
 // Wait submits the batch if necessary and waits for its result.
-func (b *writeBatch) Wait(ctx context.Context) (Result, error) {
+func (b *writeBatch) Wait(ctx context.Context) (state.Result, error) {
 	select {
 	case <-b.submitted:
 	default:
 		if err := b.coalescer.flush(ctx); err != nil {
-			return Result{}, err
+			return state.Result{}, err
 		}
 	}
 	if b.err != nil {
-		return Result{}, b.err
+		return state.Result{}, b.err
 	}
 	return b.call.Wait(ctx)
 }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/hlc"
 )
 
@@ -24,7 +25,7 @@ type writeRun struct {
 	// has not yielded its result, began is hlc.Latest. began is 0 if every write of another writer
 	// that may still be reported is newer than the run.
 	began hlc.Timestamp
-	first Call
+	first state.Call
 }
 
 type runState int
@@ -93,7 +94,7 @@ func (h *Handle) addToRun(op []byte) []byte {
 
 // beginRun is addToRun for a batch of writes that is not submitted yet. It reports whether the batch
 // begins the run, and so needs the tag.
-func (h *Handle) beginRun(batch Call) (begins bool) {
+func (h *Handle) beginRun(batch state.Call) (begins bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	begins = h.runStateLocked() == runNone
@@ -108,7 +109,7 @@ func (h *Handle) beginRun(batch Call) (begins bool) {
 }
 
 // submitted completes addToRun for an operation that was submitted.
-func (h *Handle) submitted(op []byte, call Call) {
+func (h *Handle) submitted(op []byte, call state.Call) {
 	if contents.Begins(op) {
 		h.mu.Lock()
 		defer h.mu.Unlock()

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/hlc"
 )
 
@@ -23,13 +24,15 @@ func TestWriteWhileFirstMayFail(t *testing.T) {
 
 // orderedCall is a Call that is ready once it has a timestamp.
 type orderedCall struct {
-	Call
+	state.Call
 	at hlc.Timestamp
 }
 
 func (c *orderedCall) Ready() bool { return c.at != 0 }
 
-func (c *orderedCall) Wait(context.Context) (Result, error) { return Result{Timestamp: c.at}, nil }
+func (c *orderedCall) Wait(context.Context) (state.Result, error) {
+	return state.Result{Timestamp: c.at}, nil
+}
 
 // HI1: another machine's close may be reported while the first write of a run is in flight. The order in which
 // the shard has put the two writes then decides whether the run ends.

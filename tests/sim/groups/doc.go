@@ -54,7 +54,7 @@
 //
 //	go test ./tests/sim/groups -run TestLeases -args -seeds=2000
 //
-// In TestWalks the mounts resolve paths with the real vfs.StateReader, while others change the owners, ACLs,
+// In TestWalks the mounts resolve paths with the real vfs.FileReader, while others change the owners, ACLs,
 // capabilities and subdirectories along those paths (walker.go). These runs check GS42. In TestConfinement the
 // real guard.Guard filters the changes that the clients hear of, and nodes move directories out of the
 // clients' reach (confinement.go). These runs search every message to a client for a breach of GD5.

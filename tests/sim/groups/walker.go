@@ -17,7 +17,7 @@ import (
 	"dfs/namespace"
 )
 
-// walkRun is the state of a run in which tenants walk paths through the real vfs.StateReader, as their
+// walkRun is the state of a run in which tenants walk paths through the real vfs.FileReader, as their
 // kernels would. Meanwhile other tenants keep creating files in the same directories. The creations
 // recall the leases on the Listings, so the walkers have only the leases on Paths and Permissions.
 type walkRun struct {
@@ -47,10 +47,10 @@ type walkedState struct {
 // A walker is a tenant with the part of a mount that resolves paths.
 type walker struct {
 	*tenant
-	reads *vfs.StateReader
+	reads *vfs.FileReader
 }
 
-// walkerStore is as much of a vfs.Store as a vfs.StateReader needs for the namespace.
+// walkerStore is as much of a vfs.Store as a vfs.FileReader needs for the namespace.
 type walkerStore struct {
 	*fsstore.Store
 	holder *lease.Holder
@@ -67,7 +67,7 @@ const lastingFile, briefFile = "file", "temporary"
 
 var (
 	walkedDirs   = []string{"home", "work"}
-	walkedXattrs = []string{vfs.ACLAccess, namespace.CapabilityXattr}
+	walkedXattrs = []string{namespace.ACLAccess, namespace.CapabilityXattr}
 )
 
 func newWalkScenario(seed uint64) *scenario {
@@ -80,7 +80,7 @@ func newWalkScenario(seed uint64) *scenario {
 // start gives a new mount the programs that walk paths, and those that change the tree.
 func (g *walkRun) start(t *tenant) {
 	store := walkerStore{Store: &fsstore.Store{Router: t.m.router}, holder: t.holder}
-	k := &walker{tenant: t, reads: vfs.NewStateReader(store, ids.RootIno, forever)}
+	k := &walker{tenant: t, reads: vfs.NewFileReader(store, ids.RootIno, forever)}
 	if t.m.id.IsClient() || t.s.rng.IntN(3) == 0 {
 		t.repeat(20*time.Millisecond, func(w *worker) { k.walk(w) })
 		t.repeat(100*time.Millisecond, k.keepOpen)
@@ -97,7 +97,7 @@ func (k *walker) walk(w *worker) (dir, file *vfs.File) {
 	dir.NoteInode(&namespace.Inode{Mode: namespace.Directory.Mode()})
 	for depth := pick(w.rng, 0, 0, 1, 2); ; depth-- {
 		k.checkPermissions(w, dir)
-		k.checkXattr(w, dir, vfs.ACLAccess)
+		k.checkXattr(w, dir, namespace.ACLAccess)
 		if depth == 0 {
 			break
 		}
@@ -115,7 +115,7 @@ func (k *walker) walk(w *worker) (dir, file *vfs.File) {
 func (k *walker) keepOpen(w *worker) {
 	dir, file := k.walk(w)
 	for n := w.rng.IntN(50); n > 0 && file != nil; n-- {
-		k.checkXattr(w, dir, vfs.ACLAccess)
+		k.checkXattr(w, dir, namespace.ACLAccess)
 		k.checkXattr(w, file, namespace.CapabilityXattr)
 		w.sleep(20 * time.Millisecond)
 	}
@@ -154,7 +154,7 @@ func (k *walker) resolve(w *worker, dir *vfs.File, entry string) *vfs.File {
 func (k *walker) checkPermissions(w *worker, dir *vfs.File) {
 	ctx := index.NewScope(context.Background())
 	want := k.floors[wholeNamespace]
-	inode, ok := k.reads.DirPermissions(ctx, dir, func() bool { return true })
+	inode, ok := k.reads.DirPermissions(ctx, dir.LeaseDir(), dir.Ino, func() bool { return true })
 	if ok {
 		k.walking.owners++
 	} else {
@@ -170,11 +170,11 @@ func (k *walker) checkPermissions(w *worker, dir *vfs.File) {
 func (k *walker) checkXattr(w *worker, f *vfs.File, xattr string) {
 	ctx := index.NewScope(context.Background())
 	want := k.floors[wholeNamespace]
-	r := k.reads.XattrState(ctx, f, xattr)
+	r := k.reads.XattrState(ctx, f.LeaseDir(), f.Ino, xattr)
 	if r == nil {
 		return
 	}
-	if k.lacksListing(f.LeaseDir()) && xattr == vfs.ACLAccess {
+	if k.lacksListing(f.LeaseDir()) && xattr == namespace.ACLAccess {
 		k.walking.acls++
 	} else if k.lacksListing(f.LeaseDir()) {
 		k.walking.capabilities++
@@ -271,7 +271,7 @@ func changeOwnerOrMode(rng *rand.Rand, _ index.Reader, dir ids.Ino) namespace.Op
 }
 
 func changeACL(rng *rand.Rand, state index.Reader, dir ids.Ino) namespace.Op {
-	return toggleXattr(state, dir, vfs.ACLAccess, randomACL(rng))
+	return toggleXattr(state, dir, namespace.ACLAccess, randomACL(rng))
 }
 
 func changeCapabilities(rng *rand.Rand, state index.Reader, dir ids.Ino) namespace.Op {

@@ -6,7 +6,7 @@ import (
 
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
 )
@@ -14,7 +14,7 @@ import (
 // Call returns a user's call in the root of a new mount. It discards all replies but the last, unless
 // the test replaces Send.
 func Call(t testing.TB, s *vfstest.Store, uid uint32) *command.Call {
-	reads := vfs.NewStateReader(s, ids.RootIno, time.Minute)
+	reads := state.NewReader(s, s.Leases(), ids.RootIno, time.Minute)
 	m := &command.Mount{
 		Store: s, Reads: reads, Root: ids.RootIno,
 		History: history.New(history.Config{Store: s, Reads: reads, Root: ids.RootIno, Zone: time.UTC}),

@@ -8,7 +8,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -110,8 +110,8 @@ func (s *Store) Drain(subs ...ids.Subgroup) {
 
 // Submit implements vfs.Writer.
 func (s *Store) Submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts vfs.SubmitOptions,
-) (vfs.Call, error) {
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+) (state.Call, error) {
 	s.Accesses[sub].Add(1)
 	if s.NoQuorum.Load() {
 		s.Refused.Add(1)
@@ -150,7 +150,7 @@ func (s *Store) SubmitFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data 
 //
 // DoFrom ignores the mount's rights to a file, like a writer that has revoked them. So the mount
 // learns of a write only from the shard's report.
-func (s *Store) DoFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) vfs.Result {
+func (s *Store) DoFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) state.Result {
 	for _, earlier := range s.Queued(sub) {
 		s.Publish()
 		s.await("the earlier operations are delivered", func() bool {
@@ -162,7 +162,7 @@ func (s *Store) DoFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[
 	res, err := s.SubmitFrom(origin, sub, op, data...).Wait(ctx)
 	s.check(err)
 	if res.Kind != errs.Leased {
-		return vfs.Result(res)
+		return state.Result(res)
 	}
 	claims, err := namespace.DecodeConflicts(res.Body)
 	s.check(err)
@@ -174,7 +174,7 @@ func (s *Store) DoFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[
 }
 
 // MustFrom is like DoFrom, and panics if the operation fails.
-func (s *Store) MustFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) vfs.Result {
+func (s *Store) MustFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[]byte) state.Result {
 	res := s.DoFrom(origin, sub, op, data...)
 	if res.Kind != errs.OK {
 		s.check(errs.Wrap(res.Kind, res.Kind, "operation %x on subgroup %d", op, sub))
@@ -183,7 +183,7 @@ func (s *Store) MustFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ..
 }
 
 // Must is MustFrom for Self. With Config.Remote it is for Other, whose links are never cut.
-func (s *Store) Must(sub ids.Subgroup, op []byte, data ...[]byte) vfs.Result {
+func (s *Store) Must(sub ids.Subgroup, op []byte, data ...[]byte) state.Result {
 	if s.cfg.Remote {
 		return s.MustFrom(Other, sub, op, data...)
 	}

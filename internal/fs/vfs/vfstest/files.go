@@ -10,7 +10,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/losses"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -123,13 +123,13 @@ func (s *Store) removeTree(author ids.Author, parent ids.Ino, name string) {
 	s.Must(ids.Namespace, namespace.Return{Holder: holder, Delegation: true}.Encode())
 }
 
-// Users is a vfs.Threads in which the number of a thread is its user ID, and no thread gets a signal.
+// Users is a state.Threads in which the number of a thread is its user ID, and no thread gets a signal.
 type Users struct{}
 
-// Killed implements vfs.Threads.
+// Killed implements state.Threads.
 func (Users) Killed(uint32) bool { return false }
 
-// AskedToStop implements vfs.Threads.
+// AskedToStop implements state.Threads.
 func (Users) AskedToStop(uint32) bool { return false }
 
 // Children returns 0.
@@ -147,15 +147,15 @@ func (Users) Lineage(uint32) []losses.Process { return nil }
 // Watch hides how processes end.
 func (Users) Watch(uint32) func() bool { return nil }
 
-// Process implements vfs.Threads.
+// Process implements state.Threads.
 func (Users) Process(uint32) uint32 { return 0 }
 
-// UID implements vfs.Threads.
+// UID implements state.Threads.
 func (Users) UID(thread uint32) uint32 { return thread }
 
-// Credentials implements vfs.Threads. User 0 has all capabilities.
-func (Users) Credentials(thread uint32) vfs.Credentials {
-	c := vfs.Credentials{Identified: true, UID: thread, Groups: []uint32{thread}}
+// Credentials implements state.Threads. User 0 has all capabilities.
+func (Users) Credentials(thread uint32) state.Credentials {
+	c := state.Credentials{Identified: true, UID: thread, Groups: []uint32{thread}}
 	if thread == 0 {
 		c.Caps = 1<<64 - 1
 		c.Override = true
@@ -164,7 +164,7 @@ func (Users) Credentials(thread uint32) vfs.Credentials {
 }
 
 // Caller returns the context of a request by a user.
-func (s *Store) Caller(t testing.TB, uid uint32) *vfs.Caller {
-	callers := &vfs.Callers{Store: s, Threads: Users{}}
-	return callers.New(t.Context(), t.Context().Done(), vfs.Origin{Thread: uid, UID: uid})
+func (s *Store) Caller(t testing.TB, uid uint32) *state.Caller {
+	callers := &state.Callers{Store: s, Threads: Users{}}
+	return callers.New(t.Context(), t.Context().Done(), state.Origin{Thread: uid, UID: uid})
 }

@@ -11,7 +11,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
-	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -32,7 +32,7 @@ func (s *Store) LoseEmptyFiles(t testing.TB, last string) {
 // the change.
 func (s *Store) Declare(fn func(index.Writer, hlc.Timestamp)) (declared hlc.Timestamp) {
 	s.edit(ids.Namespace, func(tx *index.Tx, at hlc.Timestamp) {
-		for _, sub := range vfs.DataShards(s) {
+		for _, sub := range state.DataShards(s) {
 			fn(tx.Writer(sub, at), at)
 		}
 		declared = at

@@ -6,8 +6,8 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsstore"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/usage"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -33,7 +33,7 @@ func (s *Store) countRead(sub ids.Subgroup) {
 	}
 }
 
-// ReadLatest implements vfs.Reader.
+// ReadLatest implements state.Source.
 func (s *Store) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
 	s.Accesses[sub].Add(1)
 	r, err := s.Store.ReadLatest(ctx, sub)
@@ -43,7 +43,7 @@ func (s *Store) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, err
 	return s.hooked(ctx, sub, r), nil
 }
 
-// ReadLatestWith implements vfs.Reader.
+// ReadLatestWith implements state.Source.
 func (s *Store) ReadLatestWith(ctx index.Scope, sub ids.Subgroup, key []byte) (index.Reader, error) {
 	s.Accesses[sub].Add(1)
 	r, err := s.Store.ReadLatestWith(ctx, sub, key)
@@ -53,7 +53,7 @@ func (s *Store) ReadLatestWith(ctx index.Scope, sub ids.Subgroup, key []byte) (i
 	return s.hooked(ctx, sub, r), nil
 }
 
-// ReadAt implements vfs.Reader.
+// ReadAt implements state.Source.
 func (s *Store) ReadAt(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) (index.Reader, error) {
 	if s.Faults.due() {
 		return nil, ErrInjected
@@ -65,22 +65,22 @@ func (s *Store) ReadAt(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) (inde
 	return s.hooked(ctx, sub, r), nil
 }
 
-// Applied implements vfs.Replica.
+// Applied implements state.Replica.
 func (s *Store) Applied(ctx index.Scope, sub ids.Subgroup) index.Reader {
 	return s.hooked(ctx, sub, s.Store.Applied(ctx, sub))
 }
 
-// Before implements vfs.Archive.
+// Before implements state.Archive.
 func (s *Store) Before(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
 	return s.hooked(ctx, sub, s.Store.Before(ctx, sub, t))
 }
 
-// CanReadLatest implements vfs.Reader.
+// CanReadLatest implements state.Source.
 func (s *Store) CanReadLatest(subs ...ids.Subgroup) bool {
 	return s.AlwaysReady.Load() || s.Store.CanReadLatest(subs...)
 }
 
-// LeaseRemaining implements vfs.Reader.
+// LeaseRemaining implements state.Source.
 func (s *Store) LeaseRemaining(sub ids.Subgroup) time.Duration {
 	if s.NoReadLease.Load() {
 		return 0
@@ -88,7 +88,7 @@ func (s *Store) LeaseRemaining(sub ids.Subgroup) time.Duration {
 	return s.Store.LeaseRemaining(sub)
 }
 
-// ReadFile implements vfs.Reader.
+// ReadFile implements state.Source.
 func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
 	if s.ReplicasDown.Load() {
 		s.BlockedReads.Add(1)
@@ -112,14 +112,14 @@ func (s *Store) query(r index.Reader, readData router.ReadData, request, p []byt
 	}, request, p)
 }
 
-// History implements vfs.Archive.
+// History implements state.Archive.
 func (s *Store) History(ctx index.Scope, sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool) {
 	if s.Faults.Allow(ctx) {
 		s.Store.History(ctx, sub, key, fn)
 	}
 }
 
-// ChangedKeys implements vfs.Archive.
+// ChangedKeys implements state.Archive.
 func (s *Store) ChangedKeys(
 	ctx index.Scope, sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func([]byte) bool,
 ) {
@@ -128,12 +128,12 @@ func (s *Store) ChangedKeys(
 	}
 }
 
-// HistoryKeys implements vfs.Archive.
+// HistoryKeys implements state.Archive.
 func (s *Store) HistoryKeys(ctx index.Scope, sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
 	s.Store.HistoryKeys(ctx, sub, from, to, func(key []byte) bool { return s.Faults.Allow(ctx) && fn(key) })
 }
 
-// Retained implements vfs.Archive.
+// Retained implements state.Archive.
 func (s *Store) Retained(ctx index.Scope) retention.Retained {
 	s.countRead(ids.Namespace)
 	if !s.Faults.Allow(ctx) {
@@ -149,7 +149,7 @@ func (s *Store) Usage(_ context.Context, q usage.Query) (usage.Report, error) {
 	}
 	sum := usage.Quota{ID: q.Quota}
 	tree := namespace.QuotaTrees(s.Rows(ids.Namespace))[q.Quota]
-	for _, sub := range vfs.DataShards(s) {
+	for _, sub := range state.DataShards(s) {
 		for _, bytes := range contents.ChargedEach(s.Rows(sub), tree) {
 			sum.Bytes += uint64(bytes)
 		}

@@ -1,4 +1,4 @@
-package vfs
+package orphans
 
 import (
 	"testing"
@@ -15,11 +15,11 @@ func TestReaperWaitsForIdle(t *testing.T) {
 		{time.Minute, reapDelay, reapMaxDelay},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			r, began := &reaper{wake: make(chan struct{}, 1)}, time.Now()
+			r, began := &Reaper{wake: make(chan struct{}, 1)}, time.Now()
 			stop := make(chan struct{})
 			go func() {
 				for time.Since(began) < c.busy {
-					r.poke()
+					r.Poke()
 					select {
 					case <-stop:
 						return

@@ -1,4 +1,4 @@
-package vfs
+package state
 
 import (
 	"context"
@@ -20,7 +20,6 @@ type unreachableStore struct {
 	replica, down bool // replica means that it uses a local replica while it is up
 }
 
-func (s *unreachableStore) Rights() Rights                     { return SoleRights{} }
 func (s *unreachableStore) Colocated(ids.Subgroup) bool        { return false }
 func (s *unreachableStore) CanReadLatest(...ids.Subgroup) bool { return s.replica && !s.down }
 
@@ -51,7 +50,7 @@ func TestRootOutlivesNamespace(t *testing.T) {
 	namespace.Apply(dataformat.Current, tx.Writer(ids.Namespace, 1), 1, namespace.Init{UID: 7}.Encode())
 	namespace.Apply(dataformat.Current, tx.Writer(ids.Namespace, 2), 2,
 		namespace.SetXattr{Ino: ids.RootIno, Name: "user.a", Value: []byte("a")}.Encode())
-	tx.Writer(ids.Namespace, 3).Put(namespace.XattrKey(ids.RootIno, ACLAccess), []byte("acl"))
+	tx.Writer(ids.Namespace, 3).Put(namespace.XattrKey(ids.RootIno, namespace.ACLAccess), []byte("acl"))
 	if err := tx.Commit(); err != nil {
 		t.Fatal(err)
 	}
@@ -63,7 +62,7 @@ func TestRootOutlivesNamespace(t *testing.T) {
 		signal  chan struct{}
 	}{{"client", false, nil}, {"replica", true, nil}, {"signal", false, signal}} {
 		store := &unreachableStore{names: names, replica: c.replica}
-		reads := NewStateReader(store, ids.RootIno, time.Minute)
+		reads := NewReader(store, noLeases{}, ids.RootIno, time.Minute)
 		_, err := reads.ForRoot(index.NewScope(t.Context()))
 		if err != nil {
 			t.Fatal(err)
@@ -75,7 +74,7 @@ func TestRootOutlivesNamespace(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", c.name, err)
 		}
-		acl, _ := namespace.GetXattr(r, ids.RootIno, ACLAccess)
+		acl, _ := namespace.GetXattr(r, ids.RootIno, namespace.ACLAccess)
 		if root, err := namespace.Stat(r, ids.RootIno); err != nil || root.UID != 7 || string(acl) != "acl" {
 			t.Errorf("%s: the root is %+v with the ACL %q: %v", c.name, root, acl, err)
 		}
@@ -90,5 +89,4 @@ func (liveThreads) Killed(uint32) bool { return false }
 // noLeases is the Leases of a cluster without exclusive leases.
 type noLeases struct{ Leases }
 
-func (*unreachableStore) Leases() Leases                                    { return noLeases{} }
 func (noLeases) Settle(index.Scope, namespace.Claim) (hlc.Timestamp, error) { return 0, nil }

@@ -1,4 +1,4 @@
-package vfs
+package state
 
 import (
 	"dfs/internal/leaf/ids"

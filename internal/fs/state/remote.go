@@ -1,8 +1,9 @@
-package vfs
+package state
 
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"runtime/debug"
@@ -20,8 +21,6 @@ func IsRemote(store Replica, sub ids.Subgroup) bool {
 	_, local := store.Locate(sub)
 	return !local
 }
-
-func (fs *FS) isColocated(f *File) bool { return fs.store.Colocated(fs.store.DataShard(f.Ino)) }
 
 // ByGroup splits subgroups by their group. An operation waits until the mount's earlier operations
 // in other groups are durable, so background work finishes one group before it starts the next.
@@ -146,4 +145,19 @@ func InParallel(count int, do func(i int) error) error {
 		panic(<-panics) // the handler of the request recovers
 	}
 	return cmp.Or(failures...)
+}
+
+// UntilOutage is Until for optional work. It gives up without an error once any group is down.
+func UntilOutage(ctx context.Context, store Store, work func(index.Scope) error) error {
+	checkAllUp := func() error {
+		if HasOutage(store) {
+			return ErrGroupDown
+		}
+		return nil
+	}
+	err := Until(ctx, checkAllUp, work)
+	if errors.Is(err, ErrGroupDown) {
+		return nil
+	}
+	return err
 }

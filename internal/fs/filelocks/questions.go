@@ -1,4 +1,4 @@
-package vfs
+package filelocks
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -50,7 +51,7 @@ const (
 	maxAnswering = 1024
 )
 
-// lockQuestions is the state of a lockTable for notes.
+// lockQuestions is the state of a Table for notes.
 type lockQuestions struct {
 	listening atomic.Bool // the mount may hold locks, and so must get questions
 	answering atomic.Int32
@@ -77,7 +78,7 @@ type question struct {
 // confirm calls try, which requests or tests a lock. If try meets a conflict, confirm settles the
 // file with the holder's mount, and calls try again. A conflict is final if confirm has already
 // settled with that holder's mount.
-func (t *lockTable) confirm(
+func (t *Table) confirm(
 	ctx context.Context, ino ids.Ino, try func() (locks.Result, error),
 ) (locks.Result, error) {
 	settled := map[ids.NodeID]bool{}
@@ -96,15 +97,15 @@ func (t *lockTable) confirm(
 
 // settle waits until the holder's mount has released those of its locks on ino whose descriptors
 // are closed, or has failed to do so in time. It returns ErrPostponed if this mount pauses.
-func (t *lockTable) settle(ctx context.Context, ino ids.Ino, holder locks.Owner) error {
-	paused := t.pause.started()
-	return WaitKillable(ctx, func(ctx context.Context) (err error) {
+func (t *Table) settle(ctx context.Context, ino ids.Ino, holder locks.Owner) error {
+	paused := t.cfg.Pause.Started()
+	return state.WaitKillable(ctx, func(ctx context.Context) (err error) {
 		limited, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		go func() {
 			select {
 			case <-paused:
-				cancel(ErrPostponed)
+				cancel(state.ErrPostponed)
 			case <-limited.Done():
 			}
 		}()
@@ -121,7 +122,7 @@ func (t *lockTable) settle(ctx context.Context, ino ids.Ino, holder locks.Owner)
 }
 
 // ask is settle for another mount.
-func (t *lockTable) ask(ctx context.Context, ino ids.Ino, holder locks.Owner) error {
+func (t *Table) ask(ctx context.Context, ino ids.Ino, holder locks.Owner) error {
 	note := locks.LockNote{Ino: ino, From: t.store.Self(), To: holder.Node, Ticket: rand.Uint64()}
 	q := t.questions.add(note)
 	defer t.questions.remove(note)
@@ -129,7 +130,7 @@ func (t *lockTable) ask(ctx context.Context, ino ids.Ino, holder locks.Owner) er
 		if err := t.subscribe(ctx); err != nil {
 			return err
 		}
-		switch err := t.sendNote(ctx, note); KindOf(err) {
+		switch err := t.sendNote(ctx, note); state.KindOf(err) {
 		case errs.OK, errs.Unavailable: // a note does not wait for a group that is down
 		case errs.NotFound:
 			return nil
@@ -150,22 +151,22 @@ func (t *lockTable) ask(ctx context.Context, ino ids.Ino, holder locks.Owner) er
 			break
 		}
 	}
-	t.log.Warn("lock holder has not confirmed its lock; taking the lock for held", "holder", holder.Node, "inode", ino)
+	t.cfg.Logger.Warn("lock holder has not confirmed its lock; taking the lock for held", "holder", holder.Node, "inode", ino)
 	t.questions.markMute(holder, q.unanswered.Load() < maxUnanswered)
 	return nil
 }
 
 // sendNote submits a note and waits for its delivery. The note does not wait for the mount's writes.
-func (t *lockTable) sendNote(ctx context.Context, note locks.LockNote) error {
-	call, err := t.store.Submit(AsBackground(ctx), ids.Namespace, note.Encode(), nil, SubmitOptions{})
+func (t *Table) sendNote(ctx context.Context, note locks.LockNote) error {
+	call, err := t.store.Submit(state.AsBackground(ctx), ids.Namespace, note.Encode(), nil, state.SubmitOptions{})
 	if err != nil {
 		return err
 	}
-	return failureOf(call.Wait(ctx))
+	return state.FailureOf(call.Wait(ctx))
 }
 
 // subscribe makes a remote namespace report the notes for this mount (U28).
-func (t *lockTable) subscribe(ctx context.Context) error {
+func (t *Table) subscribe(ctx context.Context) error {
 	return index.Read(ctx, func(ctx index.Scope) error {
 		namespace.GetHolding(t.store.Applied(ctx, ids.Namespace), t.store.Self())
 		return nil
@@ -174,21 +175,21 @@ func (t *lockTable) subscribe(ctx context.Context) error {
 
 // listen subscribes to the questions of other mounts. It must be called before the mount takes a
 // lock, and does not block.
-func (t *lockTable) listen() {
+func (t *Table) listen() {
 	if !t.questions.listening.Swap(true) {
 		t.resubscribe()
 	}
 }
 
 // resubscribe calls subscribe in the background if the mount may hold locks.
-func (t *lockTable) resubscribe() {
-	if t.questions.listening.Load() && IsRemote(t.store, ids.Namespace) {
+func (t *Table) resubscribe() {
+	if t.questions.listening.Load() && state.IsRemote(t.store, ids.Namespace) {
 		go retry(t.ctx, func() error { return t.subscribe(t.ctx) })
 	}
 }
 
-// onNote handles an encoded locks.LockNote. It does not block.
-func (t *lockTable) onNote(encoded []byte) {
+// OnNote handles an encoded locks.LockNote. It does not block.
+func (t *Table) OnNote(encoded []byte) {
 	op, _ := namespace.Decode(encoded)
 	note, ok := op.(locks.LockNote)
 	if !ok || note.To != t.store.Self() {
@@ -201,7 +202,7 @@ func (t *lockTable) onNote(encoded []byte) {
 	}
 }
 
-func (t *lockTable) answer(q locks.LockNote) {
+func (t *Table) answer(q locks.LockNote) {
 	defer t.questions.answering.Add(-1)
 	note := locks.LockNote{Kind: locks.NoteBusy, Ino: q.Ino, From: q.To, To: q.From, Ticket: q.Ticket}
 	if t.awaitCloses(t.ctx, q.Ino, answerWithin) {
@@ -212,13 +213,13 @@ func (t *lockTable) answer(q locks.LockNote) {
 
 // awaitCloses waits until this mount has released those of its locks on ino whose descriptors were
 // closed before the call. It returns false if the timeout passes first.
-func (t *lockTable) awaitCloses(ctx context.Context, ino ids.Ino, timeout time.Duration) bool {
+func (t *Table) awaitCloses(ctx context.Context, ino ids.Ino, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if ino&locks.HistoricalLock == 0 {
 		ino &^= locks.ExecLock
 	}
-	if t.kernel.AwaitReleases(ctx, ino) != nil {
+	if t.cfg.Kernel.AwaitReleases(ctx, ino) != nil {
 		return false
 	}
 	for _, done := range t.questions.retriesOf(ino) {

@@ -1,4 +1,4 @@
-package vfs_test
+package quota_test
 
 import (
 	"context"
@@ -10,6 +10,8 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -17,15 +19,15 @@ import (
 
 // newQuotaFile returns a filesystem with a quota of limit bytes on the root, and an open file of used
 // bytes.
-func newQuotaFile(t *testing.T, limit, used int) (*testFS, *vfs.Handle) {
-	fs := newFS(t)
-	fs.store.Must(ids.Namespace,
+func newQuotaFile(t *testing.T, limit, used int) (*vfstest.Mount, *vfs.Handle) {
+	fs := vfstest.NewMount(t)
+	fs.Cluster.Must(ids.Namespace,
 		namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: uint64(limit)}}.Encode())
-	h := fs.create("f", unix.O_RDWR)
-	inode, err := namespace.Stat(fs.store.Rows(ids.Namespace), h.File.Ino)
+	h := fs.CreateFile("f", unix.O_RDWR)
+	inode, err := namespace.Stat(fs.Cluster.Rows(ids.Namespace), h.File.Ino)
 	must(t, err)
 	op := contents.Write{Ino: h.File.Ino, Quota: inode.Quota}
-	fs.store.Must(fs.store.DataShard(op.Ino), op.Encode(), make([]byte, used))
+	fs.Cluster.Must(fs.Cluster.DataShard(op.Ino), op.Encode(), make([]byte, used))
 	return fs, h
 }
 
@@ -33,8 +35,8 @@ func newQuotaFile(t *testing.T, limit, used int) (*testFS, *vfs.Handle) {
 func TestAppendIsCharged(t *testing.T) {
 	fs, h := newQuotaFile(t, 100, 90)
 	text := strings.Repeat("x", 20)
-	must(t, fs.write(h, 0, text))
-	if err := fs.write(fs.open(h.File, unix.O_RDWR|unix.O_APPEND), 0, text); errs.KindOf(err) != errs.OverQuota {
+	must(t, fs.WriteText(h, 0, text))
+	if err := fs.WriteText(fs.OpenFile(h.File, unix.O_RDWR|unix.O_APPEND), 0, text); errs.KindOf(err) != errs.OverQuota {
 		t.Errorf("appending 20 bytes to 90 of 100: %v", err)
 	}
 }
@@ -42,10 +44,10 @@ func TestAppendIsCharged(t *testing.T) {
 // A non-fatal signal does not interrupt the wait for deleted files to free quota.
 func TestSignalDuringQuotaWait(t *testing.T) {
 	fs, h := newQuotaFile(t, 100, 100)
-	fs.release(h)
-	fs.store.Run(t, "rm f")
+	fs.CloseFile(h)
+	fs.Cluster.Run(t, "rm f")
 	looks := 0
-	if freed, err := fs.AwaitReclaim(fs.signaled(0), h.File, func() bool { looks++; return looks == 2 }); !freed {
+	if freed, err := fs.Quotas.AwaitReclaim(index.NewScope(fs.Signaled(0)), quotaOf(fs), func() bool { looks++; return looks == 2 }); !freed {
 		t.Errorf("gave up before the quota was freed: %v", err)
 	}
 }
@@ -55,13 +57,13 @@ func TestSignalDuringQuotaWait(t *testing.T) {
 func TestWritesInFlightAreCharged(t *testing.T) {
 	const piece = 128 << 10
 	for _, fit := range []int{2, 32} { // too small and large enough for a local share of the quota
-		fs, h := newQuotaFile(t, fit*piece, 0)
+		fs, _ := newQuotaFile(t, fit*piece, 0)
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-		fs.store.Hold(true)
+		fs.Cluster.Hold(true)
 		admitted := 0
 		var next func() error
 		next = func() error {
-			return fs.AdmitWrite(ctx, h.File, piece, func() error {
+			return fs.Quotas.Admit(index.NewScope(ctx), quotaOf(fs), piece, func() (int64, error) { return 0, nil }, func() error {
 				admitted++
 				if admitted > fit {
 					return nil
@@ -73,7 +75,7 @@ func TestWritesInFlightAreCharged(t *testing.T) {
 			t.Errorf("%d pieces were admitted where %d fit: %v", admitted, fit, err)
 		}
 		cancel()
-		fs.store.Hold(false)
+		fs.Cluster.Hold(false)
 	}
 }
 
@@ -89,22 +91,36 @@ func TestRenameIntoQuota(t *testing.T) {
 		{10, "inner", false, errs.OK}, {9, "inner", false, errs.OverQuota}, {9, "inner", true, errs.OverQuota},
 		{10, "plain", false, errs.CrossDevice},
 	} {
-		fs := newFS(t)
-		fs.store.Run(t, "mkdir inner; mkdir plain; mkdir outer; quota outer 99; quota inner 9; mkdir outer/old; quota outer/old 9")
-		outer := fs.store.InoAt(t, "outer")
-		fs.store.Must(ids.Namespace, namespace.SetQuota{Dir: outer, Limits: namespace.Limits{Bytes: c.limit}}.Encode())
-		create := namespace.Create{Parent: fs.store.InoAt(t, "inner"), Name: "f", Mode: unix.S_IFREG}
-		made := wait(fs, fs.Create(fs.caller(), create))
+		fs := vfstest.NewMount(t)
+		fs.Cluster.Run(t, "mkdir inner; mkdir plain; mkdir outer; quota outer 99; quota inner 9; mkdir outer/old; quota outer/old 9")
+		outer := fs.Cluster.InoAt(t, "outer")
+		fs.Cluster.Must(ids.Namespace, namespace.SetQuota{Dir: outer, Limits: namespace.Limits{Bytes: c.limit}}.Encode())
+		create := namespace.Create{Parent: fs.Cluster.InoAt(t, "inner"), Name: "f", Mode: unix.S_IFREG}
+		made := vfstest.Wait(fs, fs.Create(fs.Caller(), create))
 		write := contents.Write{Ino: made.Ino, Quota: made.Inode.Quota}
-		fs.store.Must(fs.store.DataShard(made.Ino), write.Encode(), make([]byte, 10))
+		fs.Cluster.Must(fs.Cluster.DataShard(made.Ino), write.Encode(), make([]byte, 10))
 		op := namespace.Rename{OldParent: ids.RootIno, OldName: c.name, NewParent: outer, NewName: "new"}
 		if c.swap {
 			op = namespace.Rename{
 				OldParent: outer, OldName: "old", NewParent: ids.RootIno, NewName: c.name, Flags: namespace.RenameExchange,
 			}
 		}
-		if _, err := fs.RenameQuota(fs.caller(), op); errs.KindOf(err) != c.want {
+		if _, err := fs.RenameQuota(fs.Caller(), op); errs.KindOf(err) != c.want {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// quotaOf returns the quota of the root.
+func quotaOf(fs *vfstest.Mount) ids.Quota {
+	root, err := namespace.Stat(fs.Cluster.Rows(ids.Namespace), ids.RootIno)
+	must(fs.T, err)
+	return root.Quota
 }

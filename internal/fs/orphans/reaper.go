@@ -1,4 +1,4 @@
-package vfs
+package orphans
 
 import (
 	"cmp"
@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/orphans"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -19,28 +19,53 @@ import (
 	"dfs/namespace"
 )
 
-// reaper deletes orphans: inodes that are unlinked but may still be open on some mount (U9). Its rounds
-// drive the protocol of package orphans, by which each mount releases the orphans that it does not use,
+// Store is what a Reaper needs of the cluster. vfs.Store documents the methods.
+type Store interface {
+	state.Replica
+	Self() ids.NodeID
+	Members() []ids.NodeID
+	Absent() []ids.NodeID
+	ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error)
+	SyncOwner(ctx context.Context, sub ids.Subgroup, v ids.Version) error
+}
+
+// ReaperConfig describes a Reaper. All fields are required.
+type ReaperConfig struct {
+	Store  Store
+	Leases state.Leases
+	Users  Users
+	Logger *slog.Logger
+	// GroupTimeout is how long the Reaper waits for a group before it skips the group for one round.
+	GroupTimeout time.Duration
+
+	// Submit submits an operation.
+	Submit func(ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions) (state.Call, error)
+	// Do is like Submit, and waits for the result. It fails if the operation is refused.
+	Do func(ctx context.Context, sub ids.Subgroup, op []byte) (state.Result, error)
+	// Evict asks the kernel to drop its references to inodes that it merely caches.
+	Evict func([]ids.Ino)
+}
+
+// A Reaper deletes orphans (U9 in package vfs). Its rounds
+// drive a Mount, by which each mount releases the orphans that it does not use,
 // and the first of Store.Members deletes their inodes. The first member is a node, because the IDs of
-// clients follow those of nodes. Its reaper does the rest of the work:
+// clients follow those of nodes. Its Reaper does the rest of the work:
 //
 //   - The reaper drops the contents of the deleted files from the data shards.
 //   - The reaper then removes the files from the list of orphans. Until then, a later round finds any
 //     work that a crash has interrupted.
 //
-// A node does this work even if its mount is read-only, or if it has no mount (RunUnmounted). The
+// A node does this work even if its mount is read-only, or if it has no mount (vfs.RunUnmounted). The
 // other nodes leave the deletions to the first member, so the cluster would otherwise free no space.
 //
 // A remote namespace does not report new orphans, so the reaper polls. Only the first member's poll
 // takes a round trip: the other mounts read rows that they have cached. The reaper also prunes garbage,
 // the index rows of truncated and dropped files, but only in local shards.
-type reaper struct {
-	store        Store
-	groupTimeout time.Duration // Config.GroupTimeout
-	ops          *submitter
-	kernel       Kernel
-	orphans      *orphans.Mount
-	log          *slog.Logger
+type Reaper struct {
+	Mount *Mount
+
+	cfg   ReaperConfig
+	store Store
 
 	wake chan struct{}
 
@@ -70,47 +95,66 @@ const (
 	evictBatch = 256
 )
 
-func newReaper(cfg *Config, ops *submitter, files *openFiles, log *slog.Logger) *reaper {
-	r := &reaper{
-		store: cfg.Store, groupTimeout: cfg.GroupTimeout, ops: ops, kernel: cfg.Kernel, log: log,
-		wake: make(chan struct{}, 1), shards: map[ids.Subgroup]struct{}{},
-	}
+// ReapTime is the time within which a removed file that nobody uses is normally deleted. The reapers
+// may need four rounds: to announce a file, to evict it from a kernel, to release it, and to delete
+// it. The first member may have to poll for the first round and for the last. A fifth round is the
+// margin for a busy cluster.
+const ReapTime = 5*reapMaxDelay + 2*reapPollInterval
+
+// NewReaper returns a Reaper with a new Mount.
+func NewReaper(cfg ReaperConfig) *Reaper {
+	r := &Reaper{cfg: cfg, store: cfg.Store, wake: make(chan struct{}, 1), shards: map[ids.Subgroup]struct{}{}}
 	began := time.Now()
-	r.orphans = orphans.New(orphans.Config{
-		Cluster: orphanCluster{cfg.Store, ops}, Users: files, Wake: r.poke, Batch: reapBatch,
+	r.Mount = New(Config{
+		Cluster: reaperCluster{cfg.Store, &r.cfg}, Users: cfg.Users, Wake: r.Poke, Batch: reapBatch,
 		Monotonic: func() time.Duration { return time.Since(began) },
 	})
 	return r
 }
 
-// poke schedules a round. It never blocks.
-func (r *reaper) poke() {
+// reaperCluster implements Cluster.
+type reaperCluster struct {
+	Store
+	cfg *ReaperConfig
+}
+
+func (c reaperCluster) Draft(ctx index.Scope) index.Reader {
+	return state.Draft(ctx, c.Store, c.cfg.Leases)
+}
+
+func (c reaperCluster) Do(ctx context.Context, op []byte) ([]byte, error) {
+	res, err := c.cfg.Do(ctx, ids.Namespace, op)
+	return res.Body, err
+}
+
+// Poke schedules a round. It never blocks.
+func (r *Reaper) Poke() {
 	tasks.Poke(r.wake)
 }
 
-// schedulePrune schedules the deletion of a shard's garbage, unless the shard is remote.
-func (r *reaper) schedulePrune(sub ids.Subgroup) {
-	if IsRemote(r.store, sub) {
+// SchedulePrune schedules the deletion of a shard's garbage, unless the shard is remote.
+func (r *Reaper) SchedulePrune(sub ids.Subgroup) {
+	if state.IsRemote(r.store, sub) {
 		return
 	}
 	r.mu.Lock()
 	r.shards[sub] = struct{}{}
 	r.mu.Unlock()
-	r.poke()
+	r.Poke()
 }
 
-// run performs rounds until ctx ends.
-func (r *reaper) run(ctx context.Context) {
-	ctx = AsBackground(ctx)
+// Run performs rounds until ctx ends.
+func (r *Reaper) Run(ctx context.Context) {
+	ctx = state.AsBackground(ctx)
 	r.pruneLocalShards()
-	r.poke()
+	r.Poke()
 	tick := time.NewTicker(reapPeriod)
 	defer tick.Stop()
 	delay := reapDelay
 	postponed := false
 	for {
 		var poll <-chan time.Time
-		if postponed || IsRemote(r.store, ids.Namespace) {
+		if postponed || state.IsRemote(r.store, ids.Namespace) {
 			poll = time.After(tasks.Aligned(reapPollInterval))
 		}
 		select {
@@ -131,12 +175,12 @@ func (r *reaper) run(ctx context.Context) {
 }
 
 // runRound does one round, and reports whether it has skipped an unavailable group.
-func (r *reaper) runRound(ctx context.Context) (postponed bool) {
+func (r *Reaper) runRound(ctx context.Context) (postponed bool) {
 	r.round.Lock()
 	defer r.round.Unlock()
 	r.postponed = false
 	if err := r.reap(ctx); err != nil && ctx.Err() == nil {
-		r.log.Warn("failed to delete removed files; will retry", "error", err)
+		r.cfg.Logger.Warn("failed to delete removed files; will retry", "error", err)
 	}
 	r.pruneGarbage(ctx)
 	return r.postponed
@@ -144,15 +188,15 @@ func (r *reaper) runRound(ctx context.Context) (postponed bool) {
 
 // pruneLocalShards schedules the deletion of garbage that a crashed mount has left in the shards of
 // which this node has a replica.
-func (r *reaper) pruneLocalShards() {
-	for _, sub := range DataShards(r.store) {
-		r.schedulePrune(sub)
+func (r *Reaper) pruneLocalShards() {
+	for _, sub := range state.DataShards(r.store) {
+		r.SchedulePrune(sub)
 	}
 }
 
 // awaitIdle waits until the reaper has not been poked for reapDelay, or reapMaxDelay has passed,
 // but no less than least. It returns false if ctx ends first.
-func (r *reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
+func (r *Reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
 	tick := time.NewTicker(reapDelay)
 	defer tick.Stop()
 	for waited := reapDelay; ; waited += reapDelay {
@@ -175,16 +219,16 @@ func (r *reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
 
 // reap releases the orphans that are not in use here. On the first member, it also deletes those that
 // all mounts have released.
-func (r *reaper) reap(ctx context.Context) error {
-	gone, err := r.orphans.Round(ctx)
-	for batch := range slices.Chunk(r.orphans.Kept(), evictBatch) {
-		r.kernel.Evict(batch) // the kernel may merely cache them
+func (r *Reaper) reap(ctx context.Context) error {
+	gone, err := r.Mount.Round(ctx)
+	for batch := range slices.Chunk(r.Mount.Kept(), evictBatch) {
+		r.cfg.Evict(batch) // the kernel may merely cache them
 	}
 	if err != nil {
 		return err
 	}
 	var files []ids.Ino
-	var ranges []orphans.Record
+	var ranges []Record
 	seen := map[ids.Ino]bool{}
 	for _, o := range gone {
 		if o.Reserved == 0 {
@@ -203,7 +247,7 @@ func (r *reaper) reap(ctx context.Context) error {
 // dropUnused deletes contents that never got an inode. A mount that queues creations takes their
 // inode numbers from a reserved range, and stores the files' contents before their names. If the
 // mount dies in between, only the range leads to those contents.
-func (r *reaper) dropUnused(ctx context.Context, ranges []orphans.Record) error {
+func (r *Reaper) dropUnused(ctx context.Context, ranges []Record) error {
 	var unused, ends []ids.Ino
 	ranges = ranges[:min(len(ranges), rangeBatch)] // the operation of forget wakes the reaper for the rest
 	err := index.Read(ctx, func(ctx index.Scope) error {
@@ -223,7 +267,7 @@ func (r *reaper) dropUnused(ctx context.Context, ranges []orphans.Record) error 
 }
 
 // drop deletes the contents of files whose inodes are gone, in the groups that are available.
-func (r *reaper) drop(ctx context.Context, files []ids.Ino) error {
+func (r *Reaper) drop(ctx context.Context, files []ids.Ino) error {
 	dropped, err := r.dropContents(ctx, files)
 	return cmp.Or(r.forget(ctx, dropped), err)
 }
@@ -231,13 +275,13 @@ func (r *reaper) drop(ctx context.Context, files []ids.Ino) error {
 // dropContents deletes the contents of files, group by group, and returns the files for which it
 // has succeeded. If a group fails, dropContents goes on with the other groups, and also returns the
 // error.
-func (r *reaper) dropContents(ctx context.Context, files []ids.Ino) (dropped []ids.Ino, err error) {
+func (r *Reaper) dropContents(ctx context.Context, files []ids.Ino) (dropped []ids.Ino, err error) {
 	shards := map[ids.Subgroup][]ids.Ino{}
 	for _, ino := range files {
 		sub := r.store.DataShard(ino)
 		shards[sub] = append(shards[sub], ino)
 	}
-	for _, subs := range ByGroup(r.store, slices.Collect(maps.Keys(shards))) {
+	for _, subs := range state.ByGroup(r.store, slices.Collect(maps.Keys(shards))) {
 		if failure := r.dropIn(ctx, subs, shards); failure != nil {
 			err = failure
 			r.postponed = true
@@ -245,16 +289,16 @@ func (r *reaper) dropContents(ctx context.Context, files []ids.Ino) (dropped []i
 		}
 		for _, sub := range subs {
 			dropped = append(dropped, shards[sub]...)
-			r.schedulePrune(sub)
+			r.SchedulePrune(sub)
 		}
 	}
 	return dropped, err
 }
 
 // forget removes the orphan records of dropped files.
-func (r *reaper) forget(ctx context.Context, dropped []ids.Ino) error {
+func (r *Reaper) forget(ctx context.Context, dropped []ids.Ino) error {
 	for batch := range slices.Chunk(dropped, reapBatch) {
-		if _, err := r.ops.do(ctx, ids.Namespace, namespace.Dropped{Inos: batch}.Encode()); err != nil {
+		if _, err := r.cfg.Do(ctx, ids.Namespace, namespace.Dropped{Inos: batch}.Encode()); err != nil {
 			return err
 		}
 	}
@@ -264,10 +308,10 @@ func (r *reaper) forget(ctx context.Context, dropped []ids.Ino) error {
 // dropIn deletes the contents of files in some shards. That takes many small operations, so it runs
 // a bounded number concurrently: one at a time is slow, and all at once would delay other
 // operations.
-func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.Subgroup][]ids.Ino) error {
+func (r *Reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.Subgroup][]ids.Ino) error {
 	type drop struct {
 		sub     ids.Subgroup
-		call    Call
+		call    state.Call
 		version ids.Version
 	}
 	var drops []drop
@@ -283,7 +327,7 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 			}
 		}
 		for i := first; i < len(drops); i++ {
-			res, err := Await(ctx, drops[i].call)
+			res, err := state.Await(ctx, drops[i].call)
 			if err != nil {
 				return err
 			} else if res.Kind != errs.OK {
@@ -299,8 +343,8 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 		if r.store.Colocated(d.sub) {
 			continue
 		}
-		limited, cancel := context.WithTimeout(ctx, r.groupTimeout)
-		err := r.ops.store.SyncOwner(limited, d.sub, d.version)
+		limited, cancel := context.WithTimeout(ctx, r.cfg.GroupTimeout)
+		err := r.store.SyncOwner(limited, d.sub, d.version)
 		cancel()
 		if err != nil {
 			return err
@@ -311,16 +355,16 @@ func (r *reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 
 // submit submits an operation to a data shard. If the shard's group is unavailable, it fails after
 // a timeout and schedules another round, so that the other groups get their turn.
-func (r *reaper) submit(ctx context.Context, sub ids.Subgroup, op []byte) (Call, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.groupTimeout)
+func (r *Reaper) submit(ctx context.Context, sub ids.Subgroup, op []byte) (state.Call, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.GroupTimeout)
 	defer cancel()
-	call, err := r.ops.submit(ctx, sub, op, nil, SubmitOptions{})
+	call, err := r.cfg.Submit(ctx, sub, op, nil, state.SubmitOptions{})
 	r.postponed = r.postponed || err != nil
 	return call, err
 }
 
 // pruneGarbage deletes the index rows left by large files that were truncated or dropped.
-func (r *reaper) pruneGarbage(ctx context.Context) {
+func (r *Reaper) pruneGarbage(ctx context.Context) {
 	r.mu.Lock()
 	shards := r.shards
 	r.shards = map[ids.Subgroup]struct{}{}
@@ -329,7 +373,7 @@ func (r *reaper) pruneGarbage(ctx context.Context) {
 	if !slices.Contains(r.store.Members(), r.store.Self()) {
 		return
 	}
-	for _, subs := range ByGroup(r.store, slices.Collect(maps.Keys(shards))) {
+	for _, subs := range state.ByGroup(r.store, slices.Collect(maps.Keys(shards))) {
 		for len(subs) > 0 && r.prune(ctx, subs[0]) {
 			subs = subs[1:]
 		}
@@ -342,8 +386,8 @@ func (r *reaper) pruneGarbage(ctx context.Context) {
 }
 
 // prune deletes the garbage of a local shard, and reports whether it could.
-func (r *reaper) prune(ctx context.Context, sub ids.Subgroup) bool {
-	if IsRemote(r.store, sub) {
+func (r *Reaper) prune(ctx context.Context, sub ids.Subgroup) bool {
+	if state.IsRemote(r.store, sub) {
 		return true
 	}
 	more, err := index.ReadValue(ctx, func(ctx index.Scope) bool {
@@ -354,7 +398,7 @@ func (r *reaper) prune(ctx context.Context, sub ids.Subgroup) bool {
 		if err != nil {
 			return false
 		}
-		res, err := Await(ctx, call)
+		res, err := state.Await(ctx, call)
 		if err != nil || res.Kind != errs.OK {
 			return false
 		}
@@ -365,8 +409,8 @@ func (r *reaper) prune(ctx context.Context, sub ids.Subgroup) bool {
 
 // Reap does now what Run does shortly after files are removed: it releases the orphans that are not open
 // here, and deletes those that all nodes have released.
-func (fs *FS) Reap(ctx context.Context) error {
-	fs.reaper.round.Lock()
-	defer fs.reaper.round.Unlock()
-	return fs.reaper.reap(ctx)
+func (r *Reaper) Reap(ctx context.Context) error {
+	r.round.Lock()
+	defer r.round.Unlock()
+	return r.reap(ctx)
 }

@@ -1,4 +1,4 @@
-package vfs
+package filelocks
 
 import (
 	"context"
@@ -7,15 +7,16 @@ import (
 	"slices"
 	"sync"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace/locks"
 )
 
-// A LockSet holds write locks on whole files, for a command that changes files without opening
+// A Set holds write locks on whole files, for a command that changes files without opening
 // them. fcntl(2) and flock(2) locks do not conflict with each other, so the set takes one lock of
-// each kind on a file. A LockSet is safe for concurrent use.
-type LockSet struct {
-	table *lockTable
+// each kind on a file. A Set is safe for concurrent use.
+type Set struct {
+	table *Table
 	owner locks.Owner
 	pid   uint32
 
@@ -23,18 +24,18 @@ type LockSet struct {
 	files map[ids.Ino]bool // the files with a request; true if both locks were granted
 }
 
-// NewLockSet returns an empty set. F_GETLK reports pid as the holder of its locks. The caller must call Close.
-func (fs *FS) NewLockSet(pid uint32) *LockSet {
-	return &LockSet{table: fs.locks, owner: fs.locks.lockOwner(rand.Uint64()), pid: pid, files: map[ids.Ino]bool{}}
+// NewSet returns an empty set. F_GETLK reports pid as the holder of its locks. The caller must call Close.
+func (t *Table) NewSet(pid uint32) *Set {
+	return &Set{table: t, owner: t.lockOwner(rand.Uint64()), pid: pid, files: map[ids.Ino]bool{}}
 }
 
 // TryLock locks a file, or returns a lock that conflicts. It does not wait for the holder.
 //
-// Unlike FS.TryLock, TryLock does not confirm a conflict with the holder's mount, so the lock may belong to
+// Unlike Table.TryLock, TryLock does not confirm a conflict with the holder's mount, so the lock may belong to
 // a file that has just been closed. That is safe: confirm only turns a refusal into a grant, and a command
 // that is refused leaves the file alone. The caller should repeat TryLock for a moment before it gives up.
 // Nor could a command handle the ErrPostponed that confirm returns while the mount pauses.
-func (s *LockSet) TryLock(ctx context.Context, ino ids.Ino) (holder *locks.Lock, _ error) {
+func (s *Set) TryLock(ctx context.Context, ino ids.Ino) (holder *locks.Lock, _ error) {
 	if err := s.table.awaitReady(ctx); err != nil {
 		return nil, err
 	}
@@ -51,26 +52,26 @@ func (s *LockSet) TryLock(ctx context.Context, ino ids.Ino) (holder *locks.Lock,
 	return nil, nil
 }
 
-func (s *LockSet) set(ino ids.Ino, granted bool) {
+func (s *Set) set(ino ids.Ino, granted bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.files[ino] = granted
 }
 
 // Has reports whether a file is locked by the set.
-func (s *LockSet) Has(ino ids.Ino) bool {
+func (s *Set) Has(ino ids.Ino) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.files[ino]
 }
 
 // Owns reports whether a lock belongs to the set.
-func (s *LockSet) Owns(l locks.Lock) bool { return l.Owner == s.owner }
+func (s *Set) Owns(l locks.Lock) bool { return l.Owner == s.owner }
 
 // Unlock releases the locks on some files, and waits until the release is delivered. After an error
 // the files stay in the set, so that Close tries again.
-func (s *LockSet) Unlock(ctx context.Context, inos []ids.Ino) (err error) {
-	var last Call
+func (s *Set) Unlock(ctx context.Context, inos []ids.Ino) (err error) {
+	var last state.Call
 	for _, ino := range inos {
 		s.set(ino, false)
 		if last, err = s.table.submitUnlock(ctx, ino, s.owner); err != nil {
@@ -92,10 +93,10 @@ func (s *LockSet) Unlock(ctx context.Context, inos []ids.Ino) (err error) {
 
 // Close releases all locks. If the release fails or ctx ends first, Close keeps trying in the
 // background. No other call may be in progress.
-func (s *LockSet) Close(ctx context.Context) {
+func (s *Set) Close(ctx context.Context) {
 	t := s.table
 	inos := slices.Collect(maps.Keys(s.files))
 	if s.Unlock(ctx, inos) != nil {
-		t.tasks.Start(func() { retry(t.ctx, func() error { return s.Unlock(t.ctx, inos) }) })
+		t.cfg.Tasks.Start(func() { retry(t.ctx, func() error { return s.Unlock(t.ctx, inos) }) })
 	}
 }

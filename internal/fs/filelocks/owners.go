@@ -1,13 +1,16 @@
-package vfs
+package filelocks
 
 import (
 	"context"
 	"sync"
 	"sync/atomic"
+
+	"dfs/internal/fs/state"
 )
 
-// lockOwners is the set of owners that may hold locks on a file through this mount.
-type lockOwners struct {
+// Owners is the set of owners that may hold locks on a file through this mount. The zero value is
+// an empty set.
+type Owners struct {
 	count atomic.Int32 // len(all), for a lock-free fast path
 	used  atomic.Bool  // the file has been locked since the kernel looked it up
 
@@ -15,13 +18,34 @@ type lockOwners struct {
 	// kernel derives an owner ID from the address of the open file, and reuses addresses. So a new
 	// open file may request a lock under the same ID meanwhile. That request must wait, or the late
 	// unlock would release the new lock.
-	releaseMu Mutex
+	releaseMu state.Mutex
 
 	mu  sync.Mutex
 	all map[uint64]*Handle // the handle of each owner's latest request
 }
 
-func (l *lockOwners) add(ctx context.Context, owner uint64, h *Handle) {
+// IsEmpty reports whether no owner may hold a lock. It takes no mutex.
+func (l *Owners) IsEmpty() bool { return l.count.Load() == 0 }
+
+// WasUsed reports whether the set has ever had an owner.
+func (l *Owners) WasUsed() bool { return l.used.Load() }
+
+// SetUsed restores the result of WasUsed after a live upgrade.
+func (l *Owners) SetUsed(used bool) { l.used.Store(used) }
+
+// lastUsing returns the owners whose latest request used h.
+func (l *Owners) lastUsing(h *Handle) (owners []uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for owner, last := range l.all {
+		if last == h {
+			owners = append(owners, owner)
+		}
+	}
+	return owners
+}
+
+func (l *Owners) add(ctx context.Context, owner uint64, h *Handle) {
 	l.used.Store(true)
 	if l.releaseMu.Lock(ctx) == nil { // fails only for a caller that will not get the lock
 		defer l.releaseMu.Unlock()
@@ -36,13 +60,13 @@ func (l *lockOwners) add(ctx context.Context, owner uint64, h *Handle) {
 }
 
 // remove removes an owner and reports whether it was present.
-func (l *lockOwners) remove(owner uint64) bool {
+func (l *Owners) remove(owner uint64) bool {
 	return l.removeIf(owner, func(*Handle) bool { return true })
 }
 
 // restore puts back an owner whose unlock has failed, unless the owner has made a new request
 // since.
-func (l *lockOwners) restore(owner uint64, released *Handle) {
+func (l *Owners) restore(owner uint64, released *Handle) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if _, ok := l.all[owner]; !ok {
@@ -52,7 +76,7 @@ func (l *lockOwners) restore(owner uint64, released *Handle) {
 }
 
 // has reports whether owner is in the set.
-func (l *lockOwners) has(owner uint64) bool {
+func (l *Owners) has(owner uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	_, ok := l.all[owner]
@@ -60,7 +84,7 @@ func (l *lockOwners) has(owner uint64) bool {
 }
 
 // usedOther reports whether owner is in the set, and its latest request used another handle than h.
-func (l *lockOwners) usedOther(owner uint64, h *Handle) bool {
+func (l *Owners) usedOther(owner uint64, h *Handle) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	last, ok := l.all[owner]
@@ -69,12 +93,12 @@ func (l *lockOwners) usedOther(owner uint64, h *Handle) bool {
 
 // removeLast removes an owner only if its latest request used the released handle. RELEASE arrives
 // after close(2) has returned, so the process may already have reopened and relocked the file.
-func (l *lockOwners) removeLast(owner uint64, released *Handle) bool {
+func (l *Owners) removeLast(owner uint64, released *Handle) bool {
 	return l.removeIf(owner, func(last *Handle) bool { return last == released })
 }
 
-func (l *lockOwners) removeIf(owner uint64, match func(last *Handle) bool) bool {
-	if l.count.Load() == 0 {
+func (l *Owners) removeIf(owner uint64, match func(last *Handle) bool) bool {
+	if l.IsEmpty() {
 		return false
 	}
 	l.mu.Lock()

@@ -1,4 +1,4 @@
-package vfs_test
+package orphans_test
 
 import (
 	"sync"
@@ -38,40 +38,40 @@ func (r scanReader) Scan(from, to []byte, fn func(key, value []byte) bool) {
 // U9: the applied state advances during a scan, which may therefore find an orphan whose creation
 // started after the reaper's pass did.
 func TestCreateDuringReaperScan(t *testing.T) {
-	fs := newFS(t)
+	fs := vfstest.NewMount(t)
 	var ino ids.Ino
-	fs.proxy.Store = scanStore{fs.store, sync.OnceFunc(func() {
-		fs.TrackCreate()
-		ino = wait(fs, fs.Tmpfile(fs.caller(), namespace.Tmpfile{Parent: ids.RootIno, Mode: 0o600})).Ino
+	fs.Proxy.Store = scanStore{fs.Cluster, sync.OnceFunc(func() {
+		fs.Reaper.Mount.TrackCreate()
+		ino = vfstest.Wait(fs, fs.Tmpfile(fs.Caller(), namespace.Tmpfile{Parent: ids.RootIno, Mode: 0o600})).Ino
 	})}
-	must(t, fs.Reap(t.Context()))
-	if ino == 0 || fs.IsReleased(ino) {
+	must(t, fs.Reaper.Reap(t.Context()))
+	if ino == 0 || isReleased(fs, ino) {
 		t.Errorf("U9: inode %d was released before it was opened", ino)
 	}
 }
 
 // U9: an orphan is not released while it is open here, and can be opened until then but not afterwards.
 func TestOrphanLivesWhileOpen(t *testing.T) {
-	fs := newFS(t)
-	h := fs.create("f", unix.O_RDWR)
-	must(t, fs.write(h, 0, "open"))
-	fs.store.Run(t, "rm f")
-	must(t, fs.Reap(t.Context()))
-	again := fs.open(h.File, unix.O_RDONLY)
-	fs.release(h)
-	must(t, fs.Reap(t.Context()))
-	if got := fs.contents(again); got != "open" || fs.IsReleased(h.File.Ino) {
+	fs := vfstest.NewMount(t)
+	h := fs.CreateFile("f", unix.O_RDWR)
+	must(t, fs.WriteText(h, 0, "open"))
+	fs.Cluster.Run(t, "rm f")
+	must(t, fs.Reaper.Reap(t.Context()))
+	again := fs.OpenFile(h.File, unix.O_RDONLY)
+	fs.CloseFile(h)
+	must(t, fs.Reaper.Reap(t.Context()))
+	if got := fs.Text(again); got != "open" || isReleased(fs, h.File.Ino) {
 		t.Errorf("an open file holds %q, or was released", got)
 	}
-	fs.release(again)
-	fs.proxy.Store = twoMembers{fs.store} // so that the inode stays
-	must(t, fs.Reap(t.Context()))
-	if _, err := fs.Open(fs.caller(), fs.NewHandle(h.File, unix.O_RDONLY), false); errs.KindOf(err) != errs.Stale {
+	fs.CloseFile(again)
+	fs.Proxy.Store = twoMembers{fs.Cluster} // so that the inode stays
+	must(t, fs.Reaper.Reap(t.Context()))
+	if _, err := fs.Open(fs.Caller(), fs.NewHandle(h.File, unix.O_RDONLY), false); errs.KindOf(err) != errs.Stale {
 		t.Errorf("opening a released orphan: %v", err)
 	}
-	fs.proxy.Store = fs.store
-	must(t, fs.Reap(t.Context()))
-	if h.File.IsOpen() || fs.store.HasContents(h.File.Ino) {
+	fs.Proxy.Store = fs.Cluster
+	must(t, fs.Reaper.Reap(t.Context()))
+	if h.File.IsOpen() || fs.Cluster.HasContents(h.File.Ino) {
 		t.Error("the file is still open, or has contents")
 	}
 }
@@ -87,7 +87,7 @@ func TestNodeWithoutMountFreesSpace(t *testing.T) {
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
 	running.Go(func() { vfs.RunUnmounted(t.Context(), store, nil) })
-	eventually(t, "the file is deleted", func() bool { return !store.HasContents(ino) && len(store.Orphans()) == 0 })
+	vfstest.Eventually(t, "the file is deleted", func() bool { return !store.HasContents(ino) && len(store.Orphans()) == 0 })
 }
 
 type noMembers struct{ *vfstest.Store }
@@ -96,20 +96,32 @@ func (noMembers) Members() []ids.NodeID { return nil }
 
 // A member prunes the rows that a truncation has left. The mount of a backup is no member, and must not try.
 func TestOnlyMembersPrune(t *testing.T) {
-	fs := newFS(t)
-	ino := fs.create("f", unix.O_RDWR).File.Ino
-	sub := fs.store.DataShard(ino)
+	fs := vfstest.NewMount(t)
+	ino := fs.CreateFile("f", unix.O_RDWR).File.Ino
+	sub := fs.Cluster.DataShard(ino)
 	for i := range int64(2 * contents.StepLimit) {
-		fs.store.Must(sub, contents.Write{Ino: ino, Off: 2 * i}.Encode(), []byte("x"))
+		fs.Cluster.Must(sub, contents.Write{Ino: ino, Off: 2 * i}.Encode(), []byte("x"))
 	}
-	fs.store.Must(sub, contents.Truncate{Ino: ino}.Encode())
-	for _, store := range []vfs.Store{noMembers{fs.store}, fs.store} {
-		fs.store.Drain()
-		fs.proxy.Store = store
-		fs.ReapAndPrune(t.Context())
-		fs.store.Drain()
-		if left := contents.HasGarbage(fs.store.Rows(sub)); left != (store.Members() == nil) {
+	fs.Cluster.Must(sub, contents.Truncate{Ino: ino}.Encode())
+	for _, store := range []vfs.Store{noMembers{fs.Cluster}, fs.Cluster} {
+		fs.Cluster.Drain()
+		fs.Proxy.Store = store
+		fs.Reaper.ReapAndPrune(t.Context())
+		fs.Cluster.Drain()
+		if left := contents.HasGarbage(fs.Cluster.Rows(sub)); left != (store.Members() == nil) {
 			t.Errorf("with the members %v, garbage is left: %v", store.Members(), left)
 		}
 	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// isReleased reports whether an orphan can no longer be opened.
+func isReleased(fs *vfstest.Mount, ino ids.Ino) bool {
+	return !fs.Reaper.Mount.MayOpen(index.NewScope(fs.T.Context()), ino)
 }

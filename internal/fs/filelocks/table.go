@@ -1,4 +1,4 @@
-package vfs
+package filelocks
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -14,25 +15,47 @@ import (
 	"dfs/namespace/locks"
 )
 
-// lockTable is this mount's client for cluster-wide file locks (U10). The locks themselves are in
-// the namespace; lockTable wakes local waiters and releases locks when files are closed.
-//
-// A classic fcntl(2) lock belongs to a process. The kernel names that owner in the FLUSH that it
-// sends for every close. flock(2) and open file description (OFD) locks belong to the handle and
-// end at RELEASE, without an unlock request. FUSE does not identify OFD locks, so RELEASE frees all
-// locks of the owners whose latest request used that handle.
-type lockTable struct {
-	ctx        context.Context // ends with the mount
-	store      Store
-	kernel     Kernel
-	reads      *StateReader
-	ops        *submitter
-	files      *openFiles
-	tasks      *Tasks
-	log        *slog.Logger
-	pause      *pause
-	questions  *lockQuestions
-	standalone bool // Config.Standalone
+// Store is what a Table needs of the cluster. vfs.Store documents the methods.
+type Store interface {
+	state.Replica
+	Self() ids.NodeID
+	Incarnation() uint32
+	Silent(node ids.NodeID) bool
+	DeliverEagerly() (done func())
+	// Submit does not wait for the mount's writes, unlike Config.Submit.
+	Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions) (state.Call, error)
+}
+
+// Kernel is the part of a vfs.Kernel that a Table uses.
+type Kernel interface {
+	WriteBack(ctx context.Context) error
+	AwaitReleases(ctx context.Context, number ids.Ino) error
+}
+
+// Config configures a Table. All fields but Standalone are required.
+type Config struct {
+	Store  Store
+	Kernel Kernel
+	Reads  *state.Reader
+	Tasks  *state.Tasks
+	Pause  *state.Pause
+	Logger *slog.Logger
+
+	// Submit submits an operation after all changes that have returned on the mount.
+	Submit func(ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions) (state.Call, error)
+	// Do is like Submit, and waits for the result. It fails if the operation is refused.
+	Do func(ctx context.Context, sub ids.Subgroup, op []byte) (state.Result, error)
+
+	// Standalone means that there is no other node.
+	Standalone bool
+}
+
+// A Table is one mount's side of the cluster's file locks. It is safe for concurrent use.
+type Table struct {
+	ctx       context.Context // ends with the mount
+	cfg       Config
+	store     Store
+	questions *lockQuestions
 
 	tickets atomic.Uint64
 	waiting atomic.Int32
@@ -40,6 +63,14 @@ type lockTable struct {
 
 	mu   sync.Mutex
 	wake chan struct{} // closed and replaced when any lock changes
+}
+
+// New returns a Table that lives until ctx ends. It grants no lock before Start or Restore.
+func New(ctx context.Context, cfg Config) *Table {
+	return &Table{
+		ctx: ctx, cfg: cfg, store: cfg.Store, questions: newLockQuestions(),
+		ready: make(chan struct{}), wake: make(chan struct{}),
+	}
 }
 
 // holderCheckInterval is how often a waiter repeats its request, in case the holder's node has
@@ -59,12 +90,12 @@ func retry(ctx context.Context, do func() error) {
 	}
 }
 
-// run releases the locks of this node's earlier incarnations and mounts. New lock requests wait
+// Start releases the locks of this node's earlier incarnations and mounts. New lock requests wait
 // until the release is submitted, because the release could otherwise take the new locks too.
-func (t *lockTable) run(ctx context.Context) {
+func (t *Table) Start(ctx context.Context) {
 	op := locks.ReleaseNode{Node: t.store.Self(), Incarnation: t.store.Incarnation()}
 	retry(ctx, func() error {
-		_, err := t.store.Submit(ctx, ids.Namespace, op.Encode(), nil, SubmitOptions{})
+		_, err := t.store.Submit(ctx, ids.Namespace, op.Encode(), nil, state.SubmitOptions{})
 		if err == nil {
 			close(t.ready)
 		}
@@ -72,15 +103,41 @@ func (t *lockTable) run(ctx context.Context) {
 	})
 }
 
-// onApply wakes the waiters if a namespace operation changed locks.
-func (t *lockTable) onApply(op []byte) {
+// AwaitStart waits until Start has done its work.
+func (t *Table) AwaitStart(ctx context.Context) error {
+	select {
+	case <-t.ready:
+		return nil
+	case <-ctx.Done():
+		return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting for old locks to be released")
+	}
+}
+
+// Save returns the latest ticket, which the next process needs after a live upgrade.
+func (t *Table) Save() (ticket uint64) { return t.tickets.Load() }
+
+// Restore is the inverse of Save. It takes the place of Start, so existing locks stay valid.
+func (t *Table) Restore(ticket uint64) {
+	t.tickets.Store(ticket)
+	close(t.ready)
+}
+
+// OnMissedOps must be called when anything in the namespace may have changed. The Store has then
+// forgotten which keys the mount has read, so the waiters and the listener read theirs again (U28).
+func (t *Table) OnMissedOps() {
+	t.wakeWaiters()
+	t.resubscribe()
+}
+
+// OnApply wakes the waiters if a namespace operation changed locks. It does not block.
+func (t *Table) OnApply(op []byte) {
 	if t.waiting.Load() > 0 && locks.ChangesLocks(op) {
 		t.wakeWaiters()
 	}
 }
 
 // wakeWaiters makes every waiter check whether it is still queued.
-func (t *lockTable) wakeWaiters() {
+func (t *Table) wakeWaiters() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	close(t.wake)
@@ -88,37 +145,37 @@ func (t *lockTable) wakeWaiters() {
 }
 
 // changed returns a channel that is closed at the next change of locks.
-func (t *lockTable) changed() <-chan struct{} {
+func (t *Table) changed() <-chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.wake
 }
 
-func (t *lockTable) lockOwner(id uint64) locks.Owner {
+func (t *Table) lockOwner(id uint64) locks.Owner {
 	return locks.Owner{Node: t.store.Self(), Incarnation: t.store.Incarnation(), ID: id}
 }
 
 // beforeRelease submits what was written through mappings, before a lock can pass to another node
 // (U24). It covers all files, because a program may lock one file to guard another file that it has
 // mapped.
-func (t *lockTable) beforeRelease(ctx context.Context) error {
-	if t.standalone {
+func (t *Table) beforeRelease(ctx context.Context) error {
+	if t.cfg.Standalone {
 		return nil
 	}
-	return t.kernel.WriteBack(ctx)
+	return t.cfg.Kernel.WriteBack(ctx)
 }
 
-func (t *lockTable) lockResult(ctx context.Context, op []byte) (locks.Result, error) {
-	res, err := t.ops.do(ctx, ids.Namespace, op)
+func (t *Table) lockResult(ctx context.Context, op []byte) (locks.Result, error) {
+	res, err := t.cfg.Do(ctx, ids.Namespace, op)
 	if err != nil {
 		return locks.Result{}, err
 	}
 	return locks.DecodeResult(res.Body)
 }
 
-// awaitReady waits until run lets new lock requests go ahead.
-func (t *lockTable) awaitReady(ctx context.Context) error {
-	return WaitKillable(ctx, func(ctx context.Context) error {
+// awaitReady waits until Start lets new lock requests go ahead.
+func (t *Table) awaitReady(ctx context.Context) error {
+	return state.WaitKillable(ctx, func(ctx context.Context) error {
 		select {
 		case <-t.ready:
 			return nil
@@ -129,13 +186,13 @@ func (t *lockTable) awaitReady(ctx context.Context) error {
 }
 
 // tryLock acquires a lock unless it conflicts with another.
-func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (locks.Result, error) {
+func (t *Table) tryLock(ctx context.Context, req *Request) (locks.Result, error) {
 	err := t.awaitReady(ctx)
-	if err == nil && req.Handle.File.state().lockOwners.usedOther(req.Owner.ID, req.Handle) {
+	if err == nil && req.Handle.File.Owners().usedOther(req.Owner.ID, req.Handle) {
 		// The owner ID may be that of a closed file whose RELEASE is still to come, which the
 		// kernel has reused for a new open file. Let the RELEASE finish first, or the new file
 		// would inherit the old locks.
-		err = t.settle(ctx, req.Handle.lockIno, req.Owner)
+		err = t.settle(ctx, req.Handle.Ino, req.Owner)
 	}
 	if err == nil && req.mayRelease() {
 		err = t.beforeRelease(ctx)
@@ -144,7 +201,7 @@ func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (locks.Result
 		return locks.Result{}, err
 	}
 	req.registerOwner(ctx) // first, so that a concurrent close releases the lock
-	res, err := t.requestLock(ctx, locks.SetLock{Ino: req.Handle.lockIno, Lock: req.Lock})
+	res, err := t.requestLock(ctx, locks.SetLock{Ino: req.Handle.Ino, Lock: req.Lock})
 	if res.Granted {
 		t.finishAcquire(ctx, req)
 	}
@@ -154,7 +211,7 @@ func (t *lockTable) tryLock(ctx context.Context, req *LockRequest) (locks.Result
 // requestLock submits a lock request and returns its result. If the conflicting lock belongs to a
 // node that has long been unreachable, requestLock revokes that lock and tries again. The node's
 // other locks stay, so its applications keep their uncontended locks if the node returns.
-func (t *lockTable) requestLock(ctx context.Context, op locks.SetLock) (locks.Result, error) {
+func (t *Table) requestLock(ctx context.Context, op locks.SetLock) (locks.Result, error) {
 	t.listen()
 	for {
 		res, err := t.lockResult(ctx, op.Encode())
@@ -162,30 +219,29 @@ func (t *lockTable) requestLock(ctx context.Context, op locks.SetLock) (locks.Re
 		if err != nil || res.Granted || !t.store.Silent(l.Owner.Node) {
 			return res, err
 		}
-		t.log.Warn("lock holder is unreachable; revoking its lock", "holder", l.Owner.Node, "inode", op.Ino)
+		t.cfg.Logger.Warn("lock holder is unreachable; revoking its lock", "holder", l.Owner.Node, "inode", op.Ino)
 		free := locks.Unlock{Ino: op.Ino, Owner: l.Owner, Flock: l.Flock, Start: l.Start, End: l.End}
-		if _, err := t.ops.do(ctx, ids.Namespace, free.Encode()); err != nil {
+		if _, err := t.cfg.Do(ctx, ids.Namespace, free.Encode()); err != nil {
 			return res, err
 		}
 	}
 }
 
 // finishAcquire is called after a lock is granted. It makes the writes of previous holders visible.
-func (t *lockTable) finishAcquire(ctx context.Context, req *LockRequest) {
+func (t *Table) finishAcquire(ctx context.Context, req *Request) {
 	req.registerOwner(ctx) // again: another thread may have closed the file meanwhile
-	t.kernel.ExpireAttrs(req.Handle.File)
-	t.kernel.Revalidate(ctx, req.Handle.File)
+	req.Handle.File.Revalidate(ctx)
 }
 
 // waitLock queues for a lock until it is granted or the caller gets any signal. detect enables deadlock
 // detection. It returns ErrPostponed if the mount pauses.
-func (t *lockTable) waitLock(ctx index.Scope, req *LockRequest, detect bool) error {
+func (t *Table) waitLock(ctx index.Scope, req *Request, detect bool) error {
 	op := locks.SetLock{
-		Ino: req.Handle.lockIno, Lock: req.Lock, Wait: true, Ticket: t.tickets.Add(1), Detect: detect,
+		Ino: req.Handle.Ino, Lock: req.Lock, Wait: true, Ticket: t.tickets.Add(1), Detect: detect,
 	}
 	recheck := time.NewTicker(holderCheckInterval)
 	defer recheck.Stop()
-	paused := t.pause.started()
+	paused := t.cfg.Pause.Started()
 	for {
 		res, err := t.requestLock(ctx, op)
 		if err != nil {
@@ -197,12 +253,12 @@ func (t *lockTable) waitLock(ctx index.Scope, req *LockRequest, detect bool) err
 		}
 		for waits := true; waits; {
 			changed := t.changed()
-			r, err := t.reads.Newest(ctx)
+			r, err := t.cfg.Reads.Newest(ctx)
 			if err != nil {
 				return t.abandonWait(req, &op, err)
 			}
 			// Read before waiting: a remote namespace reports changes only to records that were read.
-			queued := locks.IsWaiting(r, req.Handle.lockIno, req.Lock.Owner, op.Ticket)
+			queued := locks.IsWaiting(r, req.Handle.Ino, req.Lock.Owner, op.Ticket)
 			if err := r.Err(); err != nil {
 				return t.abandonWait(req, &op, err)
 			}
@@ -218,7 +274,7 @@ func (t *lockTable) waitLock(ctx index.Scope, req *LockRequest, detect bool) err
 			case <-paused:
 				err := t.cancelWait(ctx, req, &op)
 				if ctx.Err() == nil && errs.KindOf(err) == errs.Interrupted {
-					return ErrPostponed
+					return state.ErrPostponed
 				}
 				return err
 			}
@@ -227,7 +283,7 @@ func (t *lockTable) waitLock(ctx index.Scope, req *LockRequest, detect bool) err
 }
 
 // cancelWait leaves the queue. It returns nil if the lock was granted first.
-func (t *lockTable) cancelWait(ctx context.Context, req *LockRequest, op *locks.SetLock) error {
+func (t *Table) cancelWait(ctx context.Context, req *Request, op *locks.SetLock) error {
 	res, err := t.lockResult(ctx, locks.CancelLock{Ino: op.Ino, Owner: op.Lock.Owner, Ticket: op.Ticket}.Encode())
 	switch {
 	case err != nil:
@@ -246,17 +302,17 @@ func (t *lockTable) cancelWait(ctx context.Context, req *LockRequest, op *locks.
 // releases. So abandonWait cancels the request in the background. The lock may be granted before
 // the cancellation. If the owner has closed the file by then, no further close will release the
 // lock, so abandonWait does.
-func (t *lockTable) abandonWait(req *LockRequest, op *locks.SetLock, cause error) error {
+func (t *Table) abandonWait(req *Request, op *locks.SetLock, cause error) error {
 	h := req.Handle
 	owner := op.Lock.Owner
 	t.retryInBackground(h, func() error {
-		l := &h.File.mutableState().lockOwners
+		l := h.File.MutableOwners()
 		if err := l.releaseMu.Lock(t.ctx); err != nil {
 			return err
 		}
 		defer l.releaseMu.Unlock()
 		cancel := locks.CancelLock{Ino: op.Ino, Owner: owner, Ticket: op.Ticket}
-		_, err := t.ops.submit(t.ctx, ids.Namespace, cancel.Encode(), nil, SubmitOptions{})
+		_, err := t.cfg.Submit(t.ctx, ids.Namespace, cancel.Encode(), nil, state.SubmitOptions{})
 		if err == nil && !l.has(owner.ID) {
 			_, err = t.unlockAll(t.ctx, h, owner.ID)
 		}
@@ -266,29 +322,29 @@ func (t *lockTable) abandonWait(req *LockRequest, op *locks.SetLock, cause error
 }
 
 // retryInBackground retries an operation on a file's locks until it succeeds or the mount ends.
-func (t *lockTable) retryInBackground(h *Handle, do func() error) {
-	t.files.add(h.File) // keeps the File, and thus its lockOwners, in use
-	end := t.questions.beginRetry(h.lockIno)
-	t.tasks.Start(func() {
+func (t *Table) retryInBackground(h *Handle, do func() error) {
+	release := h.File.Keep()
+	end := t.questions.beginRetry(h.Ino)
+	t.cfg.Tasks.Start(func() {
 		retry(t.ctx, do)
 		end()
-		t.files.remove(h.File)
+		release()
 	})
 }
 
 // unlockAll submits the release of all of an owner's locks on a file, without waiting for delivery.
-func (t *lockTable) unlockAll(ctx context.Context, h *Handle, owner uint64) (last Call, err error) {
+func (t *Table) unlockAll(ctx context.Context, h *Handle, owner uint64) (last state.Call, err error) {
 	if err := t.beforeRelease(ctx); err != nil {
 		return nil, err
 	}
-	return t.submitUnlock(ctx, h.lockIno, t.lockOwner(owner))
+	return t.submitUnlock(ctx, h.Ino, t.lockOwner(owner))
 }
 
 // submitUnlock is unlockAll for an owner that has written nothing through a mapping.
-func (t *lockTable) submitUnlock(ctx context.Context, ino ids.Ino, owner locks.Owner) (last Call, _ error) {
+func (t *Table) submitUnlock(ctx context.Context, ino ids.Ino, owner locks.Owner) (last state.Call, _ error) {
 	for _, whole := range []bool{false, true} {
 		op := locks.Unlock{Ino: ino, Owner: owner, Flock: whole, End: locks.MaxEnd}
-		call, err := t.ops.submit(ctx, ids.Namespace, op.Encode(), nil, SubmitOptions{})
+		call, err := t.cfg.Submit(ctx, ids.Namespace, op.Encode(), nil, state.SubmitOptions{})
 		if err != nil {
 			return nil, err
 		}
@@ -297,32 +353,34 @@ func (t *lockTable) submitUnlock(ctx context.Context, ino ids.Ino, owner locks.O
 	return last, nil
 }
 
-// onFlush releases the locks of a process that closes a descriptor of the file. The release may
+// Flush releases the locks of a process that closes a descriptor of the file. The release may
 // fail because the process is killed or there is no quorum. The kernel does not repeat FLUSH, so
-// onFlush then retries in the background.
-func (t *lockTable) onFlush(ctx context.Context, h *Handle, owner uint64) error {
-	l := &h.File.state().lockOwners
+// Flush then retries in the background.
+func (t *Table) Flush(ctx context.Context, h *Handle, owner uint64) error {
+	l := h.File.Owners()
 	if !l.remove(owner) {
 		return nil
 	}
 	call, err := t.unlockAll(ctx, h, owner)
 	if err == nil {
-		_, err = Await(ctx, call)
+		_, err = state.Await(ctx, call)
 	}
 	if err != nil {
 		// Retry under a stand-in for h. The process may lock the file again through h, and the
 		// retry must be able to notice that request and leave the new lock alone.
-		released := &Handle{File: h.File, lockIno: h.lockIno}
+		released := &Handle{File: h.File, Ino: h.Ino}
 		l.restore(owner, released)
 		t.retryInBackground(h, func() error { return t.releaseOwner(owner, released) })
 	}
 	return err
 }
 
-// onRelease releases the locks that were requested through a handle, after its last close.
-func (t *lockTable) onRelease(h *Handle, willWait func()) {
+// Release releases the locks that were requested through a handle, after its last close. It
+// calls willWait before it blocks.
+func (t *Table) Release(h *Handle, willWait func()) {
+	defer t.endExec(h)
 	owners := h.takeLockOwners()
-	if h.File.state().lockOwners.count.Load() == 0 {
+	if h.File.Owners().IsEmpty() {
 		return
 	}
 	willWait()
@@ -335,9 +393,8 @@ func (t *lockTable) onRelease(h *Handle, willWait func()) {
 
 // releaseOwner releases an owner's locks if the owner's latest request has used the released
 // handle. It waits until the release is delivered.
-func (t *lockTable) releaseOwner(owner uint64, released *Handle) error {
-	f := released.File
-	l := &f.mutableState().lockOwners
+func (t *Table) releaseOwner(owner uint64, released *Handle) error {
+	l := released.File.MutableOwners()
 	if err := l.releaseMu.Lock(t.ctx); err != nil {
 		return err
 	}
@@ -351,7 +408,7 @@ func (t *lockTable) releaseOwner(owner uint64, released *Handle) error {
 		_, err = call.Wait(t.ctx)
 	}
 	if err != nil {
-		t.log.Warn("failed to release the locks of a closed file; retrying", "inode", f.Ino, "error", err)
+		t.cfg.Logger.Warn("failed to release the locks of a closed file; retrying", "inode", released.Ino, "error", err)
 		l.restore(owner, released)
 	}
 	return err

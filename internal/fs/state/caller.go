@@ -1,4 +1,4 @@
-package vfs
+package state
 
 import (
 	"cmp"
@@ -20,10 +20,10 @@ import (
 // SIGCHLD. A request therefore ends early only if the mount goes away, if the thread is being
 // killed, or if the thread is asked to stop during an outage (interrupts.go). A killed thread never
 // sees the reply, so its request may stop waiting even if the operation still takes effect. The
-// exception is waitLock, because any signal must interrupt F_SETLKW.
+// exception is the wait for a file lock, because any signal must interrupt F_SETLKW.
 //
 // A Caller is also the index.Scope of its request. Once a read has failed or a wait has been
-// interrupted, FS submits nothing more for the request. The code that replies must pass its result
+// interrupted, the mount submits nothing more for the request. The code that replies must pass its result
 // through index.Outcome, because the result may rest on rows that only seemed absent.
 type Caller struct {
 	index.Failure
@@ -41,12 +41,12 @@ type Caller struct {
 	SawNamespace atomic.Bool
 
 	waits         atomic.Bool            // WillWait has been called
-	waited        atomic.Pointer[func()] // see bursts.waiting
+	waited        atomic.Pointer[func()] // see Callers.Waiting
 	author        atomic.Uint64          // 1 + the user ID that Author has found
 	interruptible atomic.Bool            // see SetInterruptible
 
-	job     *losses.Job     // set by FS.BeginChange
-	changes []losses.Change // likewise
+	job     *losses.Job     // see SetJob
+	changes []losses.Change // see Track
 }
 
 // Origin says where a request comes from.
@@ -95,8 +95,8 @@ type Callers struct {
 	// WillWait, if set, is called before a request first waits for anything but the local disk. Until
 	// then, the goroutine that has read the request can serve it without delaying others.
 	WillWait func(request uint64)
-
-	bursts *bursts // may be nil
+	// Waiting, if set, is called at the same moment. Caller.End calls done.
+	Waiting func(*Caller) (done func())
 }
 
 // New returns the context of a request. signal must be closed on the first signal to the calling
@@ -138,8 +138,8 @@ func WillWait(ctx context.Context) {
 		if c.waits.Swap(true) {
 			return
 		}
-		if c.from.bursts != nil {
-			c.waited.Store(new(c.from.bursts.waiting(c)))
+		if c.from.Waiting != nil {
+			c.waited.Store(new(c.from.Waiting(c)))
 		}
 		if c.from.WillWait != nil {
 			c.from.WillWait(c.Request)
@@ -148,6 +148,9 @@ func WillWait(ctx context.Context) {
 		_ = c.Wait(func(context.Context) error { return nil })
 	}
 }
+
+// Threads returns Callers.Threads.
+func (c *Caller) Threads() Threads { return c.from.Threads }
 
 // Credentials reads the caller's credentials, which takes several system calls.
 func (c *Caller) Credentials() Credentials { return c.from.Threads.Credentials(c.Thread) }
@@ -199,8 +202,8 @@ func (c *Caller) Value(any) any { return nil }
 // Wait implements index.Scope with WaitKillable.
 func (c *Caller) Wait(step func(context.Context) error) error { return WaitKillable(c, step) }
 
-// readErr returns the ReadErr of ctx if it is an index.Scope, and otherwise nil.
-func readErr(ctx context.Context) error {
+// ReadErr returns the ReadErr of ctx if it is an index.Scope, and otherwise nil.
+func ReadErr(ctx context.Context) error {
 	if s, ok := ctx.(index.Scope); ok {
 		return s.ReadErr()
 	}
@@ -265,28 +268,32 @@ func WatchCaller(ctx context.Context, givesUp func() bool, stop func()) {
 	stop()
 }
 
-// Await is a killable call.Wait.
-func Await(ctx context.Context, call Call) (Result, error) {
-	if call.Ready() {
-		return call.Wait(context.Background())
-	}
-	return awaitLater(ctx, call)
-}
-
-// awaitLater is the slow path of Await. It is a separate function so that the results of the fast
-// path do not escape to the heap.
-func awaitLater(ctx context.Context, call Call) (res Result, err error) {
-	err = WaitKillable(ctx, func(ctx context.Context) error {
-		res, err = call.Wait(ctx)
-		return err
-	})
-	return res, err
-}
-
 // KindOf is errs.KindOf, except that it maps context errors to errs.Interrupted.
 func KindOf(err error) errs.Kind {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return errs.Interrupted
 	}
 	return errs.KindOf(err)
+}
+
+// Job returns the caller's job if vfs.FS.BeginChange has succeeded, and otherwise nil.
+func (c *Caller) Job() *losses.Job { return c.job }
+
+// SetJob records the caller's job.
+func (c *Caller) SetJob(job *losses.Job) { c.job = job }
+
+// Track makes End end a change that the request has begun in the losses.Ledger.
+func (c *Caller) Track(change losses.Change) { c.changes = append(c.changes, change) }
+
+// KeepChanges is for a request that is answered after End. The request's changes stay under way in
+// the Ledger until end is called. The mount may have to submit an operation again, for example
+// after it has recalled a lease, and the Ledger must not take the change for durable before then.
+func (c *Caller) KeepChanges() (end func()) {
+	changes := c.changes
+	c.changes = nil
+	return func() {
+		for _, change := range changes {
+			change.End()
+		}
+	}
 }

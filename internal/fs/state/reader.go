@@ -1,4 +1,4 @@
-package vfs
+package state
 
 import (
 	"bytes"
@@ -17,10 +17,10 @@ import (
 	"dfs/namespace/retain"
 )
 
-// StateReader reads the replicated state on behalf of requests.
-type StateReader struct {
+// Reader reads the replicated state on behalf of requests.
+type Reader struct {
 	store       Store
-	rights      Rights
+	leases      Leases
 	root        ids.Ino
 	rootTimeout time.Duration
 	// unavailableSince is when ForRoot first had to wait for the current state. It is nil
@@ -31,24 +31,25 @@ type StateReader struct {
 	lastRoot atomic.Pointer[[]knownRow]
 }
 
-// NewStateReader returns a reader for a mount of the directory root; see ForRoot for rootTimeout.
-func NewStateReader(store Store, root ids.Ino, rootTimeout time.Duration) *StateReader {
-	return &StateReader{store: store, rights: store.Rights(), root: root, rootTimeout: rootTimeout}
+// NewReader returns a reader for a mount of the directory root; see ForRoot for rootTimeout.
+func NewReader(store Store, leases Leases, root ids.Ino, rootTimeout time.Duration) *Reader {
+	return &Reader{store: store, leases: leases, root: root, rootTimeout: rootTimeout}
 }
 
 // Latest returns a subgroup's current state (a linearizable read). The state of the namespace
 // includes the changes that this mount has queued, but not the queues of other mounts; for those,
-// see StateOf and Settle.
-func (sr *StateReader) Latest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
-	if leases := sr.store.Leases(); sub == ids.Namespace && !leases.IsDrained() { // Drain may wait for the local disk
-		if err := leases.Drain(ctx); err != nil {
+// see Settled and Settle.
+func (sr *Reader) Latest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
+	if sub == ids.Namespace && !sr.leases.IsDrained() { // Drain may wait for the local disk
+		if err := sr.leases.Drain(ctx); err != nil {
 			return nil, err
 		}
 	}
-	return sr.latest(ctx, sub)
+	return sr.Delivered(ctx, sub)
 }
 
-func (sr *StateReader) latest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
+// Delivered is like Latest, but does not wait for the changes that this mount has queued.
+func (sr *Reader) Delivered(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
 	r, err := sr.store.ReadLatest(ctx, sub)
 	if err == nil && sub == ids.Namespace {
 		sr.noteNamespaceRead(ctx)
@@ -57,7 +58,7 @@ func (sr *StateReader) latest(ctx index.Scope, sub ids.Subgroup) (index.Reader, 
 }
 
 // noteNamespaceRead records that a linearizable read of the namespace has succeeded.
-func (sr *StateReader) noteNamespaceRead(ctx index.Scope) {
+func (sr *Reader) noteNamespaceRead(ctx index.Scope) {
 	sr.MarkAvailable()
 	if c, ok := ctx.(*Caller); ok {
 		c.SawNamespace.Store(true)
@@ -69,7 +70,7 @@ func (sr *StateReader) noteNamespaceRead(ctx index.Scope) {
 // Use Newest for lock records. They have no history, so a fixed reader does not find a record that
 // has changed since its timestamp. Also use Newest for results that are kept until OnApply reports
 // a change: a fixed reader could return a row whose change has been reported already.
-func (sr *StateReader) Newest(ctx index.Scope) (index.Reader, error) {
+func (sr *Reader) Newest(ctx index.Scope) (index.Reader, error) {
 	if _, err := sr.Latest(ctx, ids.Namespace); err != nil {
 		return nil, err
 	}
@@ -77,7 +78,7 @@ func (sr *StateReader) Newest(ctx index.Scope) (index.Reader, error) {
 }
 
 // IsCurrent reports whether at is still the timestamp of a subgroup's current state.
-func (sr *StateReader) IsCurrent(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp) bool {
+func (sr *Reader) IsCurrent(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp) bool {
 	r, err := sr.Latest(ctx, sub)
 	return err == nil && index.TimestampOf(r) == at
 }
@@ -85,7 +86,7 @@ func (sr *StateReader) IsCurrent(ctx index.Scope, sub ids.Subgroup, at hlc.Times
 // AsOf returns a subgroup's state at a timestamp. An error that is not about the timestamp also
 // fails ctx. Searches of history skip the timestamps that they cannot read, and would otherwise
 // return an incomplete result during an outage.
-func (sr *StateReader) AsOf(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp) (index.Reader, error) {
+func (sr *Reader) AsOf(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp) (index.Reader, error) {
 	r, err := sr.store.ReadAt(ctx, sub, at)
 	switch KindOf(err) {
 	case errs.OK, errs.Future, errs.BeforeBeginning, errs.Stale:
@@ -96,7 +97,7 @@ func (sr *StateReader) AsOf(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp)
 }
 
 // NamespaceAt returns the namespace at a retained timestamp. Errors mention the timestamp.
-func (sr *StateReader) NamespaceAt(ctx index.Scope, t hlc.Timestamp) (index.Reader, error) {
+func (sr *Reader) NamespaceAt(ctx index.Scope, t hlc.Timestamp) (index.Reader, error) {
 	r, err := sr.AsOf(ctx, ids.Namespace, t)
 	if err != nil {
 		return nil, errs.Wrap(KindOf(err), err, "as of %v", t)
@@ -109,12 +110,12 @@ func (sr *StateReader) NamespaceAt(ctx index.Scope, t hlc.Timestamp) (index.Read
 // the live root. So after rootTimeout, ForRoot serves the root from local state, which may be out
 // of date. The timeout runs once for an outage and not once for each call: later callers wait only
 // for the remainder.
-func (sr *StateReader) ForRoot(ctx index.Scope) (index.Reader, error) { return sr.forRoot(ctx, false) }
+func (sr *Reader) ForRoot(ctx index.Scope) (index.Reader, error) { return sr.forRoot(ctx, false) }
 
-// RootState is like ForRoot, with the limits of InodeState.
-func (sr *StateReader) RootState(ctx index.Scope) (index.Reader, error) { return sr.forRoot(ctx, true) }
+// RootState is like ForRoot, with the limits of LeasedInode.
+func (sr *Reader) RootState(ctx index.Scope) (index.Reader, error) { return sr.forRoot(ctx, true) }
 
-func (sr *StateReader) forRoot(ctx index.Scope, onlyInode bool) (index.Reader, error) {
+func (sr *Reader) forRoot(ctx index.Scope, onlyInode bool) (index.Reader, error) {
 	if sr.store.CanReadLatest(ids.Namespace) {
 		sr.MarkAvailable()
 		r, err := sr.rootState(ctx, sr.store.Applied(ctx, ids.Namespace), onlyInode)
@@ -140,7 +141,7 @@ func (sr *StateReader) forRoot(ctx index.Scope, onlyInode bool) (index.Reader, e
 }
 
 // awaitRoot is the part of ForRoot that waits. It returns no reader if the namespace is unavailable.
-func (sr *StateReader) awaitRoot(ctx context.Context, onlyInode bool) (r index.Reader, err error) {
+func (sr *Reader) awaitRoot(ctx context.Context, onlyInode bool) (r index.Reader, err error) {
 	now := time.Now()
 	sr.unavailableSince.CompareAndSwap(nil, &now)
 	timeout := sr.rootTimeout
@@ -162,23 +163,23 @@ func (sr *StateReader) awaitRoot(ctx context.Context, onlyInode bool) (r index.R
 	return nil, nil
 }
 
-// rootState is ForRoot or RootState without the timeout. r is as for settled.
-func (sr *StateReader) rootState(ctx index.Scope, r index.Reader, onlyInode bool) (index.Reader, error) {
+// rootState is ForRoot or RootState without the timeout. r is as for Settled.
+func (sr *Reader) rootState(ctx index.Scope, r index.Reader, onlyInode bool) (index.Reader, error) {
 	if onlyInode {
-		if leased, _ := sr.leasedInode(ctx, listingOf(sr.root), 0); leased != nil {
+		if leased, _ := sr.LeasedInode(ctx, ListingOf(sr.root), 0); leased != nil {
 			return leased, nil
 		}
 	}
-	return sr.settled(ctx, r, listingOf(sr.root))
+	return sr.Settled(ctx, r, ListingOf(sr.root))
 }
 
 // AwaitQueue returns once history has the changes that this mount has queued, or there seems to be no quorum.
-func (sr *StateReader) AwaitQueue(ctx index.Scope) {
-	if leases := sr.store.Leases(); !leases.IsDrained() && !sr.QuorumLost() {
+func (sr *Reader) AwaitQueue(ctx index.Scope) {
+	if !sr.leases.IsDrained() && !sr.QuorumLost() {
 		_ = ctx.Wait(func(ctx context.Context) error {
 			limited, stop := context.WithTimeout(ctx, sr.rootTimeout)
 			defer stop()
-			_ = leases.Drain(limited)
+			_ = sr.leases.Drain(limited)
 			return ctx.Err()
 		})
 	}
@@ -186,7 +187,7 @@ func (sr *StateReader) AwaitQueue(ctx index.Scope) {
 
 // rememberRoot reads the rows by which the kernel checks access to the root: the inode and its ACL.
 // It returns a reader that has those rows even if the namespace goes down next.
-func (sr *StateReader) rememberRoot(r index.Reader) (index.Reader, error) {
+func (sr *Reader) rememberRoot(r index.Reader) (index.Reader, error) {
 	read := func(key []byte) knownRow {
 		value, exists := r.Get(key)
 		return knownRow{key, bytes.Clone(value), exists}
@@ -194,7 +195,7 @@ func (sr *StateReader) rememberRoot(r index.Reader) (index.Reader, error) {
 	rows := []knownRow{read(namespace.InodeKey(sr.root))}
 	inode, err := namespace.DecodeInode(rows[0].value)
 	if err == nil && inode.XattrBytes != 0 {
-		rows = append(rows, read(namespace.XattrKey(sr.root, ACLAccess)))
+		rows = append(rows, read(namespace.XattrKey(sr.root, namespace.ACLAccess)))
 	}
 	if err != nil || r.Err() != nil {
 		return r, r.Err()
@@ -228,20 +229,20 @@ func (r withRows) Get(key []byte) ([]byte, bool) {
 }
 
 // QuorumLost reports whether the root is being served from local state.
-func (sr *StateReader) QuorumLost() bool {
+func (sr *Reader) QuorumLost() bool {
 	since := sr.unavailableSince.Load()
 	return since != nil && time.Since(*since) >= sr.rootTimeout
 }
 
 // MarkAvailable records that the current state is readable.
-func (sr *StateReader) MarkAvailable() {
+func (sr *Reader) MarkAvailable() {
 	if sr.unavailableSince.Load() != nil {
 		sr.unavailableSince.Store(nil)
 	}
 }
 
 // ReadFile fills buf with a file's contents in r, from offset off, and returns the number of bytes.
-func (sr *StateReader) ReadFile(
+func (sr *Reader) ReadFile(
 	ctx context.Context, r index.Reader, ino ids.Ino, off int64, buf []byte,
 ) (length int, err error) {
 	if IsRemote(sr.store, sr.store.DataShard(ino)) {
@@ -259,7 +260,7 @@ func (sr *StateReader) ReadFile(
 
 // HasLostRanges reports whether a file in r refers to bytes that were lost with the group of their chunk.
 // As after ReadFile, the caller must check that r is still retained.
-func (sr *StateReader) HasLostRanges(ctx index.Scope, r index.Reader, ino ids.Ino) (bool, error) {
+func (sr *Reader) HasLostRanges(ctx index.Scope, r index.Reader, ino ids.Ino) (bool, error) {
 	for off := int64(0); ; {
 		lost, next, err := sr.store.MissingRanges(ctx, r, ino, off)
 		if err != nil || len(lost) > 0 || next == 0 {
@@ -275,23 +276,23 @@ func (sr *StateReader) HasLostRanges(ctx index.Scope, r index.Reader, ino ids.In
 //
 // Call CheckReadable after reading. Garbage collection runs concurrently, and could delete the rows
 // between an earlier check and the read.
-func (sr *StateReader) CheckReadable(ctx index.Scope, ino ids.Ino, at hlc.Timestamp, need retain.Need) error {
+func (sr *Reader) CheckReadable(ctx index.Scope, ino ids.Ino, at hlc.Timestamp, need retain.Need) error {
 	return cmp.Or(RulesAt(ctx, sr.store, at).Check(ino, at, need), ctx.ReadErr())
 }
 
 // Readable reports whether CheckReadable succeeds.
-func (sr *StateReader) Readable(ctx index.Scope, ino ids.Ino, at hlc.Timestamp, need retain.Need) bool {
+func (sr *Reader) Readable(ctx index.Scope, ino ids.Ino, at hlc.Timestamp, need retain.Need) bool {
 	return sr.CheckReadable(ctx, ino, at, need) == nil
 }
 
 // Overtaken is retain.Rules.Overtaken, for a read of the live filesystem. It is also true if a read
 // of ctx has failed.
-func (sr *StateReader) Overtaken(ctx index.Scope, ino ids.Ino, at, began hlc.Timestamp) bool {
+func (sr *Reader) Overtaken(ctx index.Scope, ino ids.Ino, at, began hlc.Timestamp) bool {
 	return RulesAt(ctx, sr.store, at).Overtaken(ino, at, began) || ctx.ReadErr() != nil
 }
 
 // IsPurged is retain.Rules.Purged, by what this mount knows of the namespace.
-func (sr *StateReader) IsPurged(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) bool {
+func (sr *Reader) IsPurged(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) bool {
 	if _, isBackup := sr.store.(Backup); isBackup { // the present of a backup may precede a purge in the same upload
 		at = min(at, sr.store.Physical())
 	}
@@ -300,7 +301,7 @@ func (sr *StateReader) IsPurged(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) 
 
 // CatchUp returns once OnApply and Applied reflect every operation on subs that was acknowledged
 // before the call. It skips the subgroups whose group is down, and returns the skipped subgroups.
-func (sr *StateReader) CatchUp(ctx context.Context, subs []ids.Subgroup) (down []ids.Subgroup, err error) {
+func (sr *Reader) CatchUp(ctx context.Context, subs []ids.Subgroup) (down []ids.Subgroup, err error) {
 	var mu sync.Mutex
 	err = WaitKillable(ctx, func(ctx context.Context) error {
 		down = nil
@@ -320,9 +321,3 @@ func (sr *StateReader) CatchUp(ctx context.Context, subs []ids.Subgroup) (down [
 	})
 	return down, err
 }
-
-// The extended attributes that hold POSIX ACLs.
-const (
-	ACLAccess  = "system.posix_acl_access"
-	ACLDefault = "system.posix_acl_default"
-)
