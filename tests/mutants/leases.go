@@ -17,6 +17,7 @@ const (
 	sharedDirTest = "./fusefs TestSharedDirectoryIsCurrent"
 	leasedReadsGo = "internal/fs/state/leases.go"
 	holderTest    = "./internal/fs/lease "
+	prefetchTest  = "./internal/fs/prefetch "
 	holderGo      = "internal/fs/lease/holder.go"
 	leasesGo      = "internal/fs/lease/leases.go"
 	intentsGo     = "internal/fs/lease/intents.go"
@@ -41,17 +42,17 @@ var directoryLeases = []mutant{
 		"l.now + hlc.Timestamp(LeaseBan)", "l.now"),
 
 	// Small files (LE12).
-	one("a fetched file outlasts a change", tenants, "internal/fs/lease/small_files.go",
-		"current != file.version {", "current != file.version && false {"),
-	one("a fetched file outlasts the term", holderTest+"TestSmallFileOfSilentHolder", "internal/fs/lease/small_files.go",
-		"file == nil || h.Remaining(c) == 0", "file == nil"),
-	one("random reads fetch without a bound", holderTest+"TestRandomReadsFetchLittle", "internal/fs/lease/small_files.go",
+	one("a fetched file outlasts a change", tenants, "internal/fs/lease/demand.go",
+		"current != version {", "current != version && false {"),
+	one("a fetched file outlasts the term", prefetchTest+"TestSmallFileOfSilentHolder", "internal/fs/lease/demand.go",
+		"!ok || h.Remaining(c) == 0", "!ok"),
+	one("random reads fetch without a bound", prefetchTest+"TestRandomReadsFetchLittle", "internal/fs/prefetch/small_files.go",
 		"return m.waste > maxWaste", "return false"),
 	one("a fetched file escapes the guard", "./shards/router TestGuardedFetch", "shards/router/prefetch.go",
 		"if !s.mayRead(ctx, &q) {", "if false {"),
 
 	// The holder (LE1 to LE4).
-	one("a lease outlives its term", tenants, leasesGo, "began + namespace.LeaseTerm", "began + 2*namespace.LeaseTerm"),
+	one("a lease outlives its term", tenants, leasesGo, "TermFrom(began)", "TermFrom(began + namespace.LeaseTerm)"),
 	one("a lease is revoked within its term", tenants, intentsGo,
 		"op.Waited[i].Overdue = age >= namespace.RevokeAfter\n\t\t\twaited = max(waited, age)",
 		"op.Waited[i].Overdue, waited = age >= namespace.LeaseTerm/2, max(waited, age)"),
@@ -67,7 +68,7 @@ var directoryLeases = []mutant{
 		"mark: h.router.Mark(), ", ""),
 	one("an intent in use is returned for a lease", holderTest+"TestRecall", intentsGo, "count > 0 {", "count < 0 {"),
 	one("a lease overtakes a write in flight", holderTest+"TestIntentCoversWriteInFlight", intentsGo,
-		"h.router.Foreground(), op, optional", "h.router.Leases(), op, optional"),
+		"h.router.Foreground(), op, recall.Optional", "h.router.Leases(), op, recall.Optional"),
 
 	// Shared directories.
 	one("a directory gets a new owner under a lease on its permissions", walkers, "namespace/lease.go",

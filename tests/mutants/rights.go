@@ -1,10 +1,11 @@
 package mutants
 
 const (
-	rightsGo         = "internal/fs/lease/rights.go"
-	rightsExchangeGo = "internal/fs/lease/rights_exchange.go"
-	rightsRecallsGo  = "internal/fs/lease/rights_recalls.go"
-	rightsUpkeepGo   = "internal/fs/lease/rights_upkeep.go"
+	rightsTest       = "./internal/fs/rights "
+	rightsGo         = "internal/fs/rights/sharer.go"
+	rightsExchangeGo = "internal/fs/rights/exchange.go"
+	rightsRecallsGo  = "internal/fs/rights/recalls.go"
+	rightsUpkeepGo   = "internal/fs/rights/upkeep.go"
 	rightsTableGo    = "namespace/rights_table.go"
 	rightsOpsGo      = "namespace/rights_ops.go"
 )
@@ -25,18 +26,18 @@ var fileRights = []mutant{
 		"inDir&(Privileges|writesSome) == 0", "inDir&Privileges == 0"),
 	one("rights: a file grows behind a cached size", sharers, "namespace/rights.go",
 		"return MayResize | MayBuffer", "return MayBuffer"),
-	one("rights: stat overlooks the writer of a single file", holderTest+"TestStatRecallsSingleFile", "namespace/rights.go",
+	one("rights: stat overlooks the writer of a single file", rightsTest+"TestStatRecallsSingleFile", "namespace/rights.go",
 		"others&mark != 0", "others&mark == 0"),
-	one("rights: a hostile reader is never banned", holderTest+"TestHostileReader", rightsTableGo,
+	one("rights: a hostile reader is never banned", rightsTest+"TestHostileReader", rightsTableGo,
 		"t.now + hlc.Timestamp(LeaseBan)", "t.now"),
-	one("rights: a slow writer is revoked", holderTest+"TestDrainingWriter", rightsOpsGo, "recent || o.Stalled", "o.Stalled"),
-	one("rights: a slow writer is never banned", holderTest+"TestDrainingWriter", rightsOpsGo, "t.charge(r)", ""),
-	one("rights: a pausing reader is revoked", holderTest+"TestPausingReader", rightsOpsGo, "s.pausedAt = t.now", ""),
-	one("rights: a reader may say that it is draining", holderTest+"TestHostileReader", rightsOpsGo,
+	one("rights: a slow writer is revoked", rightsTest+"TestDrainingWriter", rightsOpsGo, "recent || o.Stalled", "o.Stalled"),
+	one("rights: a slow writer is never banned", rightsTest+"TestDrainingWriter", rightsOpsGo, "t.charge(r)", ""),
+	one("rights: a pausing reader is revoked", rightsTest+"TestPausingReader", rightsOpsGo, "s.pausedAt = t.now", ""),
+	one("rights: a reader may say that it is draining", rightsTest+"TestHostileReader", rightsOpsGo,
 		"recent && o.Stalled", "recent"),
-	one("rights: a dead mount keeps a writer from buffering", holderTest+"TestDeadUserIsForgotten", rightsTableGo,
+	one("rights: a dead mount keeps a writer from buffering", rightsTest+"TestDeadUserIsForgotten", rightsTableGo,
 		"t.askForUnused(self, q.File)", ""),
-	one("rights: a loss in a crash goes unnoticed", holderTest+"TestRightsAfterPowerCut", rightsOpsGo,
+	one("rights: a loss in a crash goes unnoticed", rightsTest+"TestRightsAfterPowerCut", rightsOpsGo,
 		", o.Seq > s.Seq+1", ""),
 
 	// The mount (LE8 to LE10).
@@ -51,24 +52,24 @@ var fileRights = []mutant{
 		"return slices.Contains(sharing.Waits, w)", "return false"),
 	one("rights: open files lose the rights of their directory", sharers, rightsRecallsGo, "file.inherited |= dir.usable", ""),
 	one("rights: they are returned while a recall is in progress", sharers, rightsExchangeGo, "busy[y.File] |= y.Rights", ""),
-	one("rights: pages outlive the term", holderTest+"TestSilentReader", rightsUpkeepGo, "now >= s.termEndLocked()", "false"),
-	one("rights: a slow read loses its pages at once", holderTest+"TestPagesOfSlowRead", rightsUpkeepGo, "2*file.fetchTook", "0"),
-	one("rights: an answer waits for the split of a directory", holderTest+"TestRecallAmongManyOpenFiles",
+	one("rights: pages outlive the term", rightsTest+"TestSilentReader", rightsUpkeepGo, "s.safeTermLocked().Left(now) == 0", "false"),
+	one("rights: a slow read loses its pages at once", rightsTest+"TestPagesOfSlowRead", rightsUpkeepGo, "2*file.fetchTook", "0"),
+	one("rights: an answer waits for the split of a directory", rightsTest+"TestRecallAmongManyOpenFiles",
 		rightsExchangeGo, "if y.done && len(op.Answers)", "if y.done && len(s.dirty) == 0 && len(op.Answers)"),
-	one("rights: a read outlives their revocation", holderTest+"TestReadDuringRevocation", rightsExchangeGo,
+	one("rights: a read outlives their revocation", rightsTest+"TestReadDuringRevocation", rightsExchangeGo,
 		"s.losses.Add(1)", ""),
 	one("rights: they are revoked within their term", sharers, rightsRecallsGo,
 		"now-w.since >= namespace.RevokeAfter", "now-w.since >= namespace.StallTime"),
-	one("rights: they are renewed during a recall", holderTest+"TestNoRightsDuringLateAnswer", rightsGo,
-		"min(start, y.madeAfter)", "max(start, y.madeAfter)"),
+	one("rights: they are renewed during a recall", rightsTest+"TestNoRightsDuringLateAnswer", rightsGo,
+		"term = term.Earlier(y.term)", "_ = y"),
 	one("rights: a truncation recalls only pages", sharers, rightsGo,
 		"Outdated: truncation", "Outdated: namespace.CachesPages"),
 
 	// Snapshots (LE8).
 	one("rights: a snapshot overlooks buffered writes", sharers, rightsRecallsGo, "held&namespace.MayBuffer != 0", "held == 0"),
-	one("rights: a snapshot shares a drain that began before it", holderTest+"TestOverlappingSnapshots", rightsRecallsGo,
+	one("rights: a snapshot shares a drain that began before it", rightsTest+"TestOverlappingSnapshots", rightsRecallsGo,
 		"range answered", "range append(answered, s.yields...)"),
-	one("rights: snapshots get a slow writer banned", holderTest+"TestSettleAll", rightsTableGo, "r.File == AllFiles", "false"),
+	one("rights: snapshots get a slow writer banned", rightsTest+"TestSettleAll", rightsTableGo, "r.File == AllFiles", "false"),
 
 	// Late writes (LE11, O8).
 	one("rights: a late write lands on top of a later one", sharers, rightsGo,

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"dfs/internal/fs/recall"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -41,6 +42,10 @@ const (
 	// acquirePatience bounds the wait of a call for an exclusive lease. The call can be direct
 	// instead.
 	acquirePatience = 200 * time.Millisecond
+	// acquireTimeout ends a request for exclusive leases that waits for a group.
+	acquireTimeout = 5 * time.Second
+	// guessPause is for how long the mount asks for no Likely directories after a recall.
+	guessPause = time.Second
 	// firstAcquirePause is about the time in which a mount on the same network answers a recall.
 	firstAcquirePause = time.Millisecond
 )
@@ -83,7 +88,7 @@ func (h *Holder) startAcquireLocked(w wish) {
 	}
 	h.acquiring = true
 	h.tasks.Go(func() {
-		ctx, cancel := h.tasks.WithTimeout(context.Background(), surveyTimeout)
+		ctx, cancel := h.tasks.WithTimeout(context.Background(), acquireTimeout)
 		defer cancel()
 		err := h.acquire(index.NewScope(ctx), w)
 		h.mu.Lock()
@@ -138,8 +143,8 @@ func (h *Holder) acquireOnce(ctx index.Scope, op namespace.Acquire, w wish) (ret
 	if err := h.router.SyncOwner(ctx, ids.Namespace, g.version); err != nil {
 		return false, err
 	}
-	if listed := h.fetchListings(ctx, g.Granted, new(surveyEntries)); w.walks {
-		h.fetchForRemoval(ctx, listed, mark)
+	if listed := h.prefetch.FetchListings(ctx, g.Granted); w.walks {
+		h.prefetch.FetchForRemoval(ctx, listed, mark)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -181,7 +186,7 @@ func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, num
 
 	began := h.cfg.Monotonic()
 	before := h.cfg.Physical()
-	res, err := do(ctx, h.router.Leases(), op, optional)
+	res, err := recall.Do(ctx, h.router.Leases(), op, recall.Optional)
 	if err == nil {
 		g.AcquireResult, err = namespace.DecodeAcquireResult(res.Body)
 	}
@@ -200,10 +205,10 @@ func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, num
 		// timestamp lies outside that interval, the local clock is wrong by at least the
 		// difference.
 		d.skew = res.Timestamp - min(max(res.Timestamp, before), h.cfg.Physical())
-		h.startLocked(&h.sweeper)
+		h.jobs.StartLocked(&h.sweeper)
 	}
 	if g.Holding.Asked != 0 { // an intent of the mount itself may be in the way
-		h.startLocked(&h.answerer)
+		h.jobs.StartLocked(&h.answerer)
 	}
 	h.renewLocked(&g.Holding, began)
 	g.to = h.delegation
@@ -215,21 +220,21 @@ func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, num
 // for an Acquire and a sync in each directory. Once the burst has needed two subdirectories of one
 // parent, the guess is the tree below that parent.
 func (h *Holder) likelyNext(ctx index.Scope, needed []ids.Ino) []ids.Ino {
-	dir := needed[0]
-	parent, err := namespace.Parent(h.router.Applied(ctx, ids.Namespace), dir)
+	burst, walks := h.prefetch.NoteBurst(ctx, needed[0])
 	h.mu.Lock()
-	above := h.demandLocked(parent)
-	top := ids.Ino(0)
-	if above.walked != 0 && above.walked != dir && dir != parent && h.cfg.Monotonic() >= h.guessAfter {
-		top = parent
-	}
-	from := trail{previous: above.walked, current: dir}
-	above.walked = dir
+	walks = walks && h.cfg.Monotonic() >= h.guessAfter
 	h.mu.Unlock()
-	if err != nil || top == 0 {
+	if !walks {
 		return nil
 	}
-	likely := h.walk(ctx, top, from, func(ino ids.Ino) bool { return h.wantedLocked(exclusive(ino)) != 0 })
+	guess := func(withHeld bool) []ids.Ino {
+		return h.prefetch.DirsAhead(ctx, burst, func(dir ids.Ino) bool {
+			h.mu.Lock()
+			defer h.mu.Unlock()
+			return withHeld && h.delegation.has(dir) || h.wantedLocked(exclusive(dir)) != 0
+		})
+	}
+	likely := guess(false)
 	h.mu.Lock()
 	fits := h.delegation.hasRoomFor(len(needed) + len(likely))
 	h.mu.Unlock()
@@ -238,21 +243,7 @@ func (h *Holder) likelyNext(ctx index.Scope, needed []ids.Ino) []ids.Ino {
 	}
 	// The guess does not fit, so requestExclusive will give the present delegation back and begin a
 	// new delegation. The guess must therefore include the directories that the mount has now.
-	return h.walk(ctx, top, from, func(ino ids.Ino) bool {
-		return h.delegation.has(ino) || h.wantedLocked(exclusive(ino)) != 0
-	})
-}
-
-// fetchForRemoval fetches what the lookup and the removal of each entry in some directories will read.
-func (h *Holder) fetchForRemoval(ctx index.Scope, dirs []ids.Ino, mark router.Mark) {
-	if h.router.CanReadLatest() {
-		return
-	}
-	var spans []router.Span
-	for _, dir := range dirs {
-		spans = append(spans, router.Span{Key: namespace.RemovalKey(dir)})
-	}
-	h.fetchFiles(ctx, dirs, func(ids.Ino) lease { return lease{parts: namespace.AllParts, mark: mark} }, spans...)
+	return guess(true)
 }
 
 // returnDelegationIf gives the delegation back if the mount has a delegation that matches. The
@@ -315,14 +306,16 @@ func (h *Holder) endDelegation(ctx context.Context) error {
 				// The mount answers no further recall until the queue is empty, so it stops using
 				// its other leases.
 				h.stopUsing(h.idleLeases(0))
-				_, err = do(ctx, h.router.Leases(), op, optional)
+				_, err = recall.Do(ctx, h.router.Leases(), op, recall.Optional)
 			})
 		}
 		if err != nil {
 			return err
 		}
 	}
-	if err := h.sharer.recordReadersLocked(ctx); err != nil {
+	var err error
+	tasks.Unlocked(&h.mu, func() { err = h.sharer.RecordReaders(ctx) })
+	if err != nil {
 		return err
 	}
 	h.delegation = nil

@@ -5,45 +5,25 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/fs/prefetch"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
-// A demand counts the misses in one directory. A miss is a read that went to a replica because the
-// mount had no lease.
-type demand struct {
-	since   time.Duration // the start of the window
-	misses  int
-	files   bool      // one of the misses was for a file
-	subdirs []ids.Ino // the subdirectories that had misses too, up to walkSubdirs
-	walked  ids.Ino   // the latest subdirectory that a burst has needed
-
-	// The contended parts were denied or recalled. The mount does not ask for them again before
-	// retryAt.
-	contended namespace.Parts
-	retryAt   time.Duration
-	backoff   time.Duration
+// A contention has the parts of a directory that were denied or recalled. The mount does not ask for
+// them again before retryAt.
+type contention struct {
+	parts   namespace.Parts
+	retryAt time.Duration
+	backoff time.Duration
 }
 
 const (
-	demandWindow = time.Second
-	// hotMisses is the number of misses in a window that earns a lease. Taking a lease costs about
-	// as many round trips, so a directory that is read only once or twice is cheaper without a
-	// lease.
-	hotMisses = 4
-	// walkSubdirs is the number of a directory's subdirectories with misses in one window, from which the mount
-	// assumes that a program such as git status or du walks the whole tree.
-	walkSubdirs = 3
-
 	// The time for which a contended directory gets no lease doubles with each conflict.
 	minBackoff, maxBackoff = 125 * time.Millisecond, 16 * time.Second
-	maxDemands             = 1 << 14
+	maxContentions         = 1 << 14
 
-	// surveyPatience bounds the wait of a call for a survey. For example, a lookup needs only the
-	// namespace, but its survey also fetches sizes from a data group that may be down. Meanwhile
-	// the lookup holds the kernel's lock on the directory.
-	surveyPatience = 500 * time.Millisecond
 	// pathsDelay is how long Want collects directories, so that the directories share one Lease and
 	// one sync.
 	pathsDelay = 10 * time.Millisecond
@@ -54,89 +34,74 @@ const (
 )
 
 // Missed reports that a read has no lease for the claim c. parent is the directory that has c.Dir
-// as an entry, or 0 if the caller does not know it. If c.Dir is worth a lease, Missed starts a
-// survey and waits for it for up to 500 ms. Missed reports no error: the caller asks Remaining
-// again, and otherwise reads from a replica.
+// as an entry, or 0 if the caller does not know it. If c.Dir is worth a lease, Missed asks for the
+// lease and waits for up to prefetch.SurveyPatience. Missed reports no error: the caller asks
+// Remaining again, and otherwise reads from a replica.
 func (h *Holder) Missed(ctx index.Scope, c namespace.Claim, parent ids.Ino) {
-	if s := h.countMiss(c, parent); s != nil {
-		_ = ctx.Wait(func(ctx context.Context) error {
-			if left := s.began + surveyPatience - h.cfg.Monotonic(); left > 0 {
-				h.tasks.Select(ctx, left, s.done, nil, nil)
-			}
-			return nil
-		})
-	}
-}
-
-// countMiss returns the survey that is likely to bring the lease, or nil.
-func (h *Holder) countMiss(c namespace.Claim, parent ids.Ino) *survey {
 	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.wantedLocked(c) == 0 && h.leases[c.Dir] == nil {
-		return nil
+	hopeless := h.wantedLocked(c) == 0 && h.leases[c.Dir] == nil
+	h.mu.Unlock()
+	if !hopeless {
+		h.prefetch.Missed(ctx, c, parent)
 	}
-	for _, s := range h.surveys {
-		if s.top == c.Dir || s.tree && s.top == parent {
-			return s
-		}
-	}
-	if h.wantedLocked(c) == 0 {
-		return nil
-	}
-	if parent != 0 && parent != c.Dir {
-		if above := h.demandLocked(parent); len(above.subdirs) < walkSubdirs && !slices.Contains(above.subdirs, c.Dir) {
-			above.subdirs = append(above.subdirs, c.Dir)
-			if len(above.subdirs) == walkSubdirs {
-				from := trail{previous: above.subdirs[walkSubdirs-2], current: c.Dir}
-				return h.startSurveyLocked(&survey{top: parent, tree: true, from: from, files: true})
-			}
-		}
-	}
-	d := h.demandLocked(c.Dir)
-	d.files = d.files || c.For != c.Dir
-	d.misses++
-	if d.misses < hotMisses {
-		return nil
-	}
-	d.misses = 0
-	return h.startSurveyLocked(&survey{top: c.Dir, files: d.files})
 }
 
-// demandLocked returns the demand for a directory in the current window.
-func (h *Holder) demandLocked(dir ids.Ino) *demand {
-	d := h.demands[dir]
-	now := h.cfg.Monotonic()
-	if d == nil {
-		if len(h.demands) >= maxDemands {
-			clear(h.demands)
-		}
-		d = &demand{since: now}
-		h.demands[dir] = d
+// SmallFile returns all contents of the file c.For, if the mount has fetched them ahead and a lease
+// shows that they are current (LE12). Otherwise the caller must read from a replica. c is the
+// file's claim on Contents. SmallFile waits like prefetch.Prefetcher.TakeFile.
+func (h *Holder) SmallFile(ctx index.Scope, c namespace.Claim) (data []byte, ok bool) {
+	data, version, ok := h.prefetch.TakeFile(ctx, c)
+	// The lease and the version are checked only now. The file may have changed during the wait.
+	if !ok || h.Remaining(c) == 0 {
+		return nil, false
 	}
-	if now-d.since > demandWindow {
-		d.since = now
-		d.misses = 0
-		d.files = false
-		d.subdirs = nil
-		d.walked = 0
+	if current, _ := h.prefetch.CachedVersion(c.For); current != version {
+		return nil, false
 	}
-	return d
+	return data, true
+}
+
+// prefetchLeases implements prefetch.Leases.
+type prefetchLeases struct{ h *Holder }
+
+func (l prefetchLeases) Take(ctx context.Context, claims []namespace.Claim) { l.h.take(ctx, claims) }
+
+func (l prefetchLeases) Wants(c namespace.Claim) bool {
+	l.h.mu.Lock()
+	defer l.h.mu.Unlock()
+	return l.h.wantedLocked(c) != 0
+}
+
+func (l prefetchLeases) Held(dir ids.Ino) prefetch.Lease {
+	l.h.mu.Lock()
+	defer l.h.mu.Unlock()
+	if held := l.h.leases[dir]; held != nil {
+		return prefetch.Lease{Parts: held.parts, Mark: held.mark}
+	}
+	return prefetch.Lease{}
 }
 
 // backOffLocked keeps the mount from asking for a claim again soon. Without the pause, a reader of
 // a directory that another mount keeps changing would make each change pay for a recall.
 func (h *Holder) backOffLocked(c namespace.Claim) {
-	d := h.demandLocked(c.Dir)
+	d := h.contentions[c.Dir]
+	if d == nil {
+		if len(h.contentions) >= maxContentions {
+			clear(h.contentions)
+		}
+		d = new(contention)
+		h.contentions[c.Dir] = d
+	}
 	now := h.cfg.Monotonic()
 	if now-d.retryAt > maxBackoff {
 		d.backoff = 0
 	}
 	if now >= d.retryAt {
 		d.backoff = min(max(2*d.backoff, minBackoff), maxBackoff)
-		d.contended = 0
+		d.parts = 0
 		d.retryAt = now + d.backoff
 	}
-	d.contended |= c.Parts
+	d.parts |= c.Parts
 }
 
 // wantedLocked returns the parts of a claim that the mount lacks and may ask for.
@@ -147,8 +112,8 @@ func (h *Holder) wantedLocked(c namespace.Claim) namespace.Parts {
 	if l := h.leases[c.Dir]; l != nil {
 		c.Parts &^= l.parts
 	}
-	if d := h.demands[c.Dir]; d != nil && h.cfg.Monotonic() < d.retryAt {
-		c.Parts &^= d.contended
+	if d := h.contentions[c.Dir]; d != nil && h.cfg.Monotonic() < d.retryAt {
+		c.Parts &^= d.parts
 	}
 	return c.Parts
 }
@@ -186,7 +151,7 @@ func (h *Holder) Want(c namespace.Claim, keep time.Duration) {
 	if h.wantedLocked(c) != 0 && len(h.paths) < namespace.MaxClaims && !slices.Contains(h.paths, c) {
 		h.paths = append(h.paths, c)
 		if len(h.paths) == 1 {
-			h.startLocked(&h.pathTaker)
+			h.jobs.StartLocked(&h.pathTaker)
 		}
 	}
 }

@@ -8,7 +8,7 @@
 //	lease            the mount may cache a directory
 //	intent           the mount is changing a directory, so no other mount gets a lease there
 //	exclusive lease  the mount may queue changes of a directory (write-back)
-//	rights           the mount may cache or buffer the contents of a file
+//	rights           the mount may cache or buffer the contents of a file (package rights)
 //
 // A claim (namespace.Claim) names a directory and some of its parts: the names of its
 // subdirectories (Paths), its entries and their inodes (Listing), the data of its files (Contents),
@@ -30,10 +30,9 @@
 //
 // # Leases
 //
-// A mount asks for the lease on a directory after four reads there within a second have had to go
-// to a replica (demand.go). The mount then fetches the directory's rows into the router's cache, in
-// a few round trips (survey.go). A mount with local replicas reads the replicas instead, and needs
-// leases only to let its kernel cache names.
+// Package prefetch decides which leases are worth asking for, and fetches the rows and the small
+// files that they cover. A mount with local replicas reads the replicas instead, and needs leases
+// only to let its kernel cache names.
 //
 // A lease is valid for a term of one second (namespace.LeaseTerm). To renew all of its leases, the
 // mount makes one linearizable read of its Holding, the row of the namespace that lists its
@@ -42,19 +41,6 @@
 // knows that the holder's last term is over, even if the holder is cut off, and revokes the leases.
 // The two machines compare no clocks. An idle mount renews nothing. It returns all of its leases after
 // recalls in three directories, unless its kernel is caching under them.
-//
-// # Small files
-//
-// A program that reads many small files would wait for a round trip for each. So on the second such
-// read in a directory with a lease on Contents, the mount fetches the files of up to 64 KiB that
-// are likely to follow, with one request for each group (small_files.go). It fetches further ahead
-// with each read, and keeps at most 8 MiB. Once programs have read in three directories within a
-// second, the requests also cover the directories that a walk of the tree would reach next. The
-// mount stops fetching ahead while programs leave too many of the files unread.
-//
-// Each file arrives with its attributes, which every change of the contents rewrites. The mount
-// uses the bytes only if the lease shows that the file still has those attributes. So no change has
-// to find the fetched bytes, not even a change through this mount.
 //
 // # Intents
 //
@@ -118,54 +104,17 @@
 // before the creator closes the file. The write must not be synchronous, the file must stay within
 // 512 KiB and fit into the queue, and the file's data shard must pass accepts.
 //
-// # Rights to files
-//
-// Leases and intents keep the rows of a directory current. They do not suit the contents of an open
-// file: a writer keeps its intent for as long as the file is open, and a reader that is denied a
-// lease cannot keep its kernel from caching pages. So a Sharer also holds namespace.Rights, and a
-// mount buffers or caches a file only while no other mount can notice. See Nelson, Welch and
-// Ousterhout, Caching in the Sprite Network File System (1988).
-//
-// There are two kinds of rights. A use lets a mount access a file (UsesFile), or lets its kernel
-// cache the pages or the size. A privilege lets a write return early: before the shard has ordered
-// the write (MayBuffer), or without a recall of other kernels' caches (MayOverwrite, MayResize).
-//
-//	reader                      namespace                      writer
-//	  |                             |<---- asks for privileges ---|  buffers its writes
-//	  |-- asks for uses ----------->|---------- recall ---------->|  drains them
-//	  |<----------------------------|<--------- answer -----------|
-//	  |   fills the kernel's cache  |                             |  writes, and waits for the shard
-//	  |<--------- recall -----------|<---- caches are outdated ---|
-//	  |   refreshes the kernel      |                             |
-//	  |---------- answer ---------->|---------------------------->|  the write returns
-//
-// The writer recalls the caches after its change, not before. Suppose that the writer appends to a
-// file that the reader serves with sendfile(2). That call stops at the size that the kernel has
-// cached, and sends no request. So the reader must give its kernel the new size, and the new size
-// is known only once the shard has ordered the append. For the same reason the reader keeps the
-// right to cache the size until it closes the file. The reader does lose the right to cache pages,
-// so further overwrites need no recall until the reader reads again.
-//
-// A mount that is alone in a directory gets its rights for all files there with one request. The
-// first recall splits those rights into rights to the files that are open. A mount that goes on
-// creating files in such a directory gets the rights to each file with its creation (Created).
-// Rights have a term and are revoked as leases are, but separately: a mount that is banned from
-// leases keeps its rights. A mount that reads a tree asks for its rights in many directories at once
-// (askAheadLocked).
-//
-// A mount uses a right before the grant is durable, or else the first open in each directory would
-// wait for the disks. If the namespace loses a grant in a crash, the mount notices within a term.
-//
 // # Concurrency
 //
-// Holder.mu guards the state of both the Holder and its Sharer. The package starts goroutines and
-// blocks only through Config.Scheduler, and sorts what it takes from maps where the order matters.
-// A simulator can therefore run the package deterministically.
+// A Holder makes the mount's rights.Sharer and prefetch.Prefetcher. Their mutexes are taken in this
+// order: the Sharer's, the Prefetcher's, the Holder's. All three start goroutines and block only
+// through Config.Scheduler, and sort what they take from maps where the order matters. A simulator
+// can therefore run them deterministically.
 //
 // # Invariants
 //
 // A mount that is fenced fails all further calls on its open files, and starts again as after a
-// crash.
+// crash. Package rights has LE8 to LE11.
 //
 //	LE1   While Remaining is positive for a claim, Draft is linearizable for the rows that the
 //	      claim covers. So is Router.Applied for the contents of a file whose creation is not
@@ -187,18 +136,5 @@
 //	LE7   Once the oldest queued change has waited for half of MaxLag, a further call waits,
 //	      unless the call completes a new file that is already queued. Otherwise tar could outrun
 //	      the cluster, and its files would appear in history long after their calls had returned.
-//	LE8   After Sharer.Settle, Cache or BeforeChange, a file's shard has every write that had
-//	      returned on another mount, unless that mount has lost its rights while the write was
-//	      buffered. After SettleAll the same holds for every file, except for writes that take
-//	      longer than namespace.SnapshotPatience.
-//	LE9   When a change returns, no other mount that still has its rights caches older pages or an
-//	      older size. A mount starts to drop its pages before its rights can be revoked, except
-//	      just after a slow read; see isFetchingLocked.
-//	LE10  A mount that does not answer a recall of rights delays a call by about
-//	      namespace.RevokeAfter. A writer that says that it is draining may take
-//	      namespace.MaxStall, and longer while a group is down. A mount that has announced a live
-//	      upgrade may take namespace.MaxPause.
-//	LE11  A write that a mount had buffered when it lost its rights undoes no later change of
-//	      another mount. The shard refuses the write instead; see AloneUntil.
 //	LE12  The bytes that SmallFile returns were the file's contents at some moment of the call.
 package lease

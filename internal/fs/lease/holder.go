@@ -7,12 +7,13 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/leaf/errs"
+	"dfs/internal/fs/prefetch"
+	"dfs/internal/fs/recall"
+	"dfs/internal/fs/rights"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
-	"dfs/shards"
 	"dfs/shards/router"
 )
 
@@ -28,8 +29,7 @@ type Config struct {
 	// calls their times.
 	WriteBack bool
 	Physical  func() hlc.Timestamp
-	// Monotonic must go on while the machine is suspended. Otherwise a laptop would wake up with
-	// the rest of its term, long after another mount has revoked its leases.
+	// Monotonic must go on while the machine is suspended; see package recall.
 	Monotonic func() time.Duration
 	Logger    *slog.Logger     // may be nil
 	Scheduler *tasks.Scheduler // nil for the Go runtime
@@ -63,6 +63,10 @@ type Holder struct {
 	cfg    Config
 	router *router.Router
 	tasks  *tasks.Scheduler
+	jobs   recall.Jobs
+
+	sharer   *rights.Sharer
+	prefetch *prefetch.Prefetcher
 
 	mu       sync.Mutex // not held while blocking, or around calls that take a lock of the router
 	changed  tasks.Signal
@@ -70,30 +74,26 @@ type Holder struct {
 	stats    Stats
 
 	leases       map[ids.Ino]*lease
-	until        time.Duration // the end of the term
+	term         recall.Term
 	busy         bool          // a goroutine is in exclusively
 	taking       bool          // a goroutine is in takeOnce
 	refusedUntil time.Duration // the mount asks for no lease before this time
-	demands      map[ids.Ino]*demand
-	surveys      []*survey         // that are under way
+	contentions  map[ids.Ino]*contention
 	paths        []namespace.Claim // the claims that Want has collected
 	pathsAfter   time.Duration     // takePaths asks for no lease before this time
 
-	recalled []ids.Ino // directories that were recalled since the last use of any lease, up to walkSubdirs
-
-	small smallFiles
+	recalled []ids.Ino // directories that were recalled since the last use of any lease, up to idleRecalls
 
 	intents map[ids.Ino]*intent
-	sharer  *Sharer
 
 	delegation   *delegation // may be nil, but not while anything is queued
 	acquiring    bool
 	acquireAfter time.Duration // the mount submits no Acquire before this time
 	guessAfter   time.Duration // no Acquire has Likely directories before this time, since others want them
 	queue        queue
-	sender       job
+	sender       recall.Job
 
-	reviewer, answerer, sweeper, pathTaker job
+	reviewer, answerer, sweeper, pathTaker recall.Job
 	renewalDue                             bool
 }
 
@@ -107,9 +107,6 @@ type lease struct {
 	// cached rows of a data shard count only once the router has read that shard after mark.
 	mark router.Mark
 	used time.Duration
-
-	sample ids.Ino // a regular file that a survey has found in the directory, or 0; see askAheadLocked
-	asks   int     // how often askAheadLocked has asked for the directory
 }
 
 // New returns a Holder. The caller must pass the router's events to OnApply.
@@ -118,23 +115,37 @@ func New(cfg Config) *Holder {
 	h := &Holder{
 		cfg: cfg, router: cfg.Router, tasks: cfg.Scheduler,
 		observer: Observer{Granted: func() {}, Recalled: func([]namespace.Claim) {}},
-		leases:   map[ids.Ino]*lease{}, demands: map[ids.Ino]*demand{}, intents: map[ids.Ino]*intent{},
+		leases:   map[ids.Ino]*lease{}, contentions: map[ids.Ino]*contention{}, intents: map[ids.Ino]*intent{},
 	}
-	h.reviewer.run = h.review
-	h.answerer.run = h.answerAsk
-	h.sweeper.run = h.sweep
-	h.pathTaker.run = h.takePaths
-	h.sender.run = h.sendRounds
+	h.reviewer.Run = h.review
+	h.answerer.Run = h.answerAsk
+	h.sweeper.Run = h.sweep
+	h.pathTaker.Run = h.takePaths
+	h.sender.Run = h.sendRounds
 	h.queue = queue{
 		rows: map[string]draftRow{}, created: map[ids.Ino]*newInode{}, window: 2 * batchSteps, maxBytes: firstQueuedBytes,
 	}
-	h.small.files = map[ids.Ino]*smallFile{}
-	h.sharer = newSharer(h)
+	h.jobs = recall.Jobs{Mu: &h.mu, Router: cfg.Router, Scheduler: cfg.Scheduler}
+	h.prefetch = prefetch.New(prefetch.Config{
+		Router: cfg.Router, Leases: prefetchLeases{h}, Shards: cfg.Shards, Monotonic: cfg.Monotonic,
+		Scheduler: cfg.Scheduler,
+	})
+	h.sharer = rights.New(rights.Config{
+		Router: cfg.Router, Self: cfg.Self, Disabled: cfg.Disabled, Monotonic: cfg.Monotonic, Logger: cfg.Logger,
+		Scheduler: cfg.Scheduler, IsQueued: h.isQueued, AwaitCreated: h.AwaitCreated, FilesAhead: h.prefetch.FilesAhead,
+	})
 	return h
 }
 
+// isQueued reports whether the creation of an inode is queued.
+func (h *Holder) isQueued(ino ids.Ino) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.queue.created[ino] != nil
+}
+
 // Sharer returns the mount's rights to the contents of files.
-func (h *Holder) Sharer() *Sharer { return h.sharer }
+func (h *Holder) Sharer() *rights.Sharer { return h.sharer }
 
 // Observe replaces the Observer.
 func (h *Holder) Observe(o Observer) {
@@ -145,30 +156,34 @@ func (h *Holder) Observe(o Observer) {
 
 // Stats returns the current statistics.
 func (h *Holder) Stats() Stats {
+	shared := h.sharer.Stats()
+	kept, fetched := h.prefetch.Stats()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.stats.Leases = len(h.leases)
-	h.stats.Intents = len(h.intents)
-	h.stats.FetchedAhead = h.small.bytes
-	h.stats.Exclusive = 0
+	s := h.stats
+	s.Leases = len(h.leases)
+	s.Intents = len(h.intents)
+	s.Recalls += shared.Recalls
+	s.Revocations += shared.Revocations
+	s.FetchedAhead = kept
+	s.FetchedBytes = fetched
 	if h.delegation != nil {
-		h.stats.Exclusive = len(h.delegation.dirs)
+		s.Exclusive = len(h.delegation.dirs)
 	}
-	return h.stats
+	return s
 }
 
 // OnApply must be called from group.Observer.Applied. It is how the mount hears of recalls. A nil
 // op means that anything in the subgroup may have changed. OnApply does not block.
 func (h *Holder) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 	if sub != ids.Namespace && op != nil && origin != h.cfg.Self.Node {
-		h.sharer.onRemoteChange(at)
+		h.sharer.OnRemoteChange(at)
 	}
 	if sub == ids.Namespace && (op == nil || origin != h.cfg.Self.Node && namespace.IsLeaseOp(op)) {
 		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.startLocked(&h.reviewer)
-		h.sharer.look = true
-		h.startLocked(&h.sharer.exchanger)
+		h.jobs.StartLocked(&h.reviewer)
+		h.mu.Unlock()
+		h.sharer.OnLeaseOp()
 	}
 }
 
@@ -216,10 +231,10 @@ func (h *Holder) Remaining(c namespace.Claim) time.Duration {
 
 // termLocked returns the rest of the term, and starts a renewal in time.
 func (h *Holder) termLocked() time.Duration {
-	left := max(h.until-h.cfg.Monotonic(), 0)
+	left := h.term.Left(h.cfg.Monotonic())
 	if left < renewBelow && !h.renewalDue {
 		h.renewalDue = true
-		h.startLocked(&h.reviewer)
+		h.jobs.StartLocked(&h.reviewer)
 	}
 	return left
 }
@@ -228,7 +243,7 @@ func (h *Holder) termLocked() time.Duration {
 // before it stops, or else the next writer would wait 1.2 s for an answer. The caller must call
 // Drain first. The Holder stays usable.
 func (h *Holder) ReturnAll(ctx context.Context) error {
-	if err := cmp.Or(h.returnIdleDelegation(ctx, 0), h.returnIdleLeases(ctx, 0), h.sharer.returnAll(ctx)); err != nil {
+	if err := cmp.Or(h.returnIdleDelegation(ctx, 0), h.returnIdleLeases(ctx, 0), h.sharer.ReturnAll(ctx)); err != nil {
 		return err
 	}
 	return h.returnIntents(ctx, false, func(*intent) bool { return true })
@@ -242,7 +257,7 @@ const (
 	intentIdleTime = 5 * time.Second
 
 	sweepInterval = time.Second
-	retryInterval = 100 * time.Millisecond
+	retryInterval = recall.RetryInterval
 )
 
 // sweep returns the leases and intents that have not been used for a while. Near
@@ -254,7 +269,7 @@ func (h *Holder) sweep(ctx context.Context) error {
 	now := h.cfg.Monotonic()
 	h.mu.Lock()
 	if held := len(h.leases) + len(h.intents); held > 0 || h.delegation != nil {
-		h.startLocked(&h.sweeper)
+		h.jobs.StartLocked(&h.sweeper)
 		if held > namespace.MaxLeases*3/4 {
 			idle = namespace.LeaseTerm
 		}
@@ -264,51 +279,4 @@ func (h *Holder) sweep(ctx context.Context) error {
 		return err
 	}
 	return h.returnIntents(ctx, false, func(i *intent) bool { return now >= max(i.used+intentIdleTime, i.keepUntil) })
-}
-
-// A job is background work that has a goroutine only while there is something to do.
-type job struct {
-	run          func(context.Context) error
-	due, running bool
-}
-
-// startLocked makes a job run at least once more. The job is repeated until it succeeds or the router stops.
-func (h *Holder) startLocked(j *job) {
-	j.due = true
-	if j.running {
-		return
-	}
-	j.running = true
-	h.tasks.Go(func() {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		for ctx := context.Background(); j.due && h.router.Err() == nil; {
-			j.due = false
-			tasks.Unlocked(&h.mu, func() {
-				for j.run(ctx) != nil && h.router.Err() == nil {
-					_ = h.tasks.Sleep(ctx, retryInterval)
-				}
-			})
-		}
-		j.running = false
-	})
-}
-
-// optional marks an operation that a crash may lose without harm. The router fences a mount that
-// loses any other operation, which would be out of proportion for a mount that has only read. A
-// lost Return leaves a lease in the namespace, and the mount returns that lease again at the next
-// recall.
-var optional = router.SubmitOptions{Optional: true}
-
-// do submits an operation to the namespace and waits for the result. A refusal is an error.
-func do(ctx context.Context, lane *router.Lane, op namespace.Op, opts router.SubmitOptions) (shards.Result, error) {
-	call, err := lane.Submit(ctx, ids.Namespace, op.Encode(), nil, opts)
-	if err != nil {
-		return shards.Result{}, err
-	}
-	res, err := call.Wait(ctx)
-	if err == nil && res.Kind != errs.OK {
-		err = res.Kind
-	}
-	return res, err
 }

@@ -3,10 +3,10 @@ package lease
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
+	"dfs/internal/fs/recall"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -127,7 +127,7 @@ func (h *Holder) recallToRead(ctx context.Context, c namespace.Claim) error {
 		// the intent would stay recorded. So an empty operation flushes this lane before the
 		// release.
 		h.tasks.Go(func() {
-			_, _ = do(context.Background(), h.router.Leases(), namespace.Return{Holder: h.cfg.Self}, optional)
+			_, _ = recall.Do(context.Background(), h.router.Leases(), namespace.Return{Holder: h.cfg.Self}, recall.Optional)
 			h.Release(c)
 		})
 		return err
@@ -174,7 +174,7 @@ func (h *Holder) addUserLocked(claims ...namespace.Claim) {
 		h.intents[c.Dir].users[c.Parts]++
 		h.intents[c.Dir].recorded |= c.Parts
 	}
-	h.startLocked(&h.sweeper)
+	h.jobs.StartLocked(&h.sweeper)
 }
 
 // announce records intents, and waits until the conflicting leases are returned or revoked. It
@@ -190,7 +190,7 @@ func (h *Holder) announce(ctx context.Context, lane *router.Lane, claims []names
 	w := wait{first: h.cfg.Monotonic()}
 	for pause := firstPoll; ; pause = min(2*pause, longestPoll) {
 		w.latest = h.cfg.Monotonic()
-		res, err := do(ctx, lane, op, router.SubmitOptions{})
+		res, err := recall.Do(ctx, lane, op, router.SubmitOptions{})
 		last := op.Waited
 		if err == nil {
 			op.Waited, err = namespace.DecodeBlockers(res.Body)
@@ -228,25 +228,19 @@ func (h *Holder) announce(ctx context.Context, lane *router.Lane, claims []names
 // A wait is the progress of one call of announce, in the times of Config.Monotonic.
 type wait struct {
 	first, latest time.Duration // when announce began its first and its latest Intend
-	excusedUntil  time.Duration // FailoverPatience after the waiter last saw a group stall
+	patience      recall.Patience
 	spent         time.Duration // the part of the wait that counts towards MaxStall
 }
 
-// heldUp reports whether a waiter must start its 1.2 s (RevokeAfter) again. now is the timestamp of
+// heldUp reports whether a waiter must start its 1.2 s (RevokeAfter) again. at is the timestamp of
 // the latest Intend. The durations below are constants of package namespace.
 //
-// Suppose that the holder has queued changes, and cannot send them because a group is stalled. A
-// revocation would lose those changes. So the holder says that it is draining, and the waiter
-// starts again for as long as the waiter sees the stall itself. The holder's word alone is not
-// enough, because a hostile holder could always say that it is draining. The holder gets 2 s more
-// after the stall (FailoverPatience), since it may have sent its queue to the node that has failed.
-//
-// A hostile holder could also hide behind a disk that is always slow. So the waiter gives up after
-// 25 s of stalls (MaxStall). Time during which a group is down does not count towards that limit.
+// A holder whose queue is late says that it is draining. The waiter then starts again for as long as
+// its recall.Patience lasts. Time during which a group is down does not count towards MaxStall.
 //
 // If the namespace itself stalls, the holder cannot even say that it is draining. Such a stall
 // excuses a silent holder during the first 5 s of the wait (SilencePatience).
-func (h *Holder) heldUp(ctx context.Context, w *wait, blockers []namespace.Blocker, now hlc.Timestamp) (bool, error) {
+func (h *Holder) heldUp(ctx context.Context, w *wait, blockers []namespace.Blocker, at hlc.Timestamp) (bool, error) {
 	if h.cfg.Monotonic()-w.first < namespace.StallTime {
 		return false, nil
 	}
@@ -256,34 +250,25 @@ func (h *Holder) heldUp(ctx context.Context, w *wait, blockers []namespace.Block
 	var queues, draining bool
 	for _, b := range blockers {
 		queues = queues || delegates.Has(b.Node)
-		draining = draining || delegates.IsDraining(b.Node, now)
+		draining = draining || delegates.IsDraining(b.Node, at)
 	}
 	if !queues || !draining && w.latest-w.first > namespace.SilencePatience {
 		return false, err
 	}
-	// A slow Intend means that the namespace has stalled.
-	stalled := h.cfg.Monotonic()-w.latest > namespace.StallTime
-	down := false
+	slow := h.cfg.Monotonic()-w.latest > namespace.StallTime // the namespace has stalled
+	var stall recall.Stall
 	if draining {
-		ctx, cancel := h.tasks.WithTimeout(ctx, namespace.StallTime)
-		defer cancel()
-		for _, sub := range h.router.Stalled(ctx) {
-			outage, timedOut := h.router.Outage(sub)
-			stalled = true
-			down = down || outage > 0
-			err = cmp.Or(err, timedOut)
-		}
+		stall = recall.FindStall(ctx, h.router, h.tasks)
 	}
+	stall.Seen = stall.Seen || slow
+	now := h.cfg.Monotonic()
 	// An Intend that took longer than a term has probably waited out an outage of the namespace, so
 	// at most a term of it counts.
-	if !down {
-		w.spent += min(h.cfg.Monotonic()-w.latest, namespace.LeaseTerm)
+	if !stall.Down {
+		w.spent += min(now-w.latest, namespace.LeaseTerm)
 	}
-	stalled = stalled && (down || w.spent < namespace.MaxStall)
-	if stalled {
-		w.excusedUntil = h.cfg.Monotonic() + namespace.FailoverPatience
-	}
-	return stalled || draining && h.cfg.Monotonic() < w.excusedUntil, err
+	excused := w.patience.Note(stall, w.spent, now)
+	return excused || draining && w.patience.Lasts(now), cmp.Or(err, stall.Err)
 }
 
 // reportOverdue tells the operator which holder has made a call wait.
@@ -294,19 +279,8 @@ func (h *Holder) reportOverdue(blockers []namespace.Blocker) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.reportSilentLocked(blockers[i].Node)
-}
-
-func (h *Holder) reportSilentLocked(id ids.NodeID) {
-	h.cfg.Logger.Warn("a call has waited for a mount that did not return its lease", "holder", mountName(id))
+	recall.ReportSilent(h.cfg.Logger, blockers[i].Node)
 	h.stats.Revocations++
-}
-
-func mountName(id ids.NodeID) string {
-	if id.IsClient() {
-		return fmt.Sprint("client ", id.ClientNumber())
-	}
-	return fmt.Sprint("node ", uint32(id))
 }
 
 // answerAsk returns the intents that are not in use, because another mount wants a lease.
@@ -325,7 +299,7 @@ func (h *Holder) returnIntents(ctx context.Context, answers bool, match func(*in
 			return nil
 		}
 		op := namespace.Return{Holder: h.cfg.Self, Intents: claims, Answers: answers && last}
-		_, err := do(ctx, h.router.Foreground(), op, optional)
+		_, err := recall.Do(ctx, h.router.Foreground(), op, recall.Optional)
 		h.endReturn(claims, err)
 		if err != nil || last {
 			return err

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/fs/prefetch"
+	"dfs/internal/fs/recall"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -42,7 +44,7 @@ func (h *Holder) alone(ctx context.Context, flag *bool, step func() error) error
 func (h *Holder) take(ctx context.Context, claims []namespace.Claim) {
 	op := namespace.Lease{Holder: h.cfg.Self, Claims: h.wanted(claims), Ask: true}
 	retry := true
-	for pause := 2 * time.Millisecond; len(op.Claims) > 0 && retry && pause < surveyPatience/2; pause *= 3 {
+	for pause := 2 * time.Millisecond; len(op.Claims) > 0 && retry && pause < prefetch.SurveyPatience/2; pause *= 3 {
 		if !op.Ask {
 			_ = h.tasks.Sleep(ctx, pause)
 		}
@@ -94,7 +96,7 @@ func (h *Holder) takeOnce(ctx context.Context, op namespace.Lease) (retry bool, 
 // request submits a Lease, and records the granted leases as unsynced.
 func (h *Holder) request(ctx context.Context, op namespace.Lease) (answer namespace.LeaseResult, _ ids.Version, _ error) {
 	began := h.cfg.Monotonic()
-	res, err := do(ctx, h.router.Leases(), op, optional)
+	res, err := recall.Do(ctx, h.router.Leases(), op, recall.Optional)
 	if err == nil {
 		answer, err = namespace.DecodeLeaseResult(res.Body)
 	}
@@ -128,7 +130,7 @@ func (h *Holder) addLocked(granted []namespace.Claim, fresh lease) {
 		l.unsynced |= c.Parts &^ l.parts
 		l.parts |= c.Parts
 	}
-	h.startLocked(&h.sweeper)
+	h.jobs.StartLocked(&h.sweeper)
 }
 
 // readHolding returns the mount's Holding, and the time at which the read began. The read also
@@ -148,14 +150,13 @@ func (h *Holder) readHolding(
 	return holding, began, err
 }
 
-// renewLocked starts a term after a linearizable read of the Holding. The term counts from the
-// start of the read, because a recall may have been made while the response was on its way. A
-// single recall prevents the renewal of all leases, because its waiter may revoke all of them.
+// renewLocked starts a term after a linearizable read of the Holding. A single recall prevents
+// the renewal of all leases, because its waiter may revoke all of them.
 func (h *Holder) renewLocked(holding *namespace.Holding, began time.Duration) {
 	if len(holding.Recalls) == 0 {
-		h.until = began + namespace.LeaseTerm
+		h.term = recall.TermFrom(began)
 	} else {
-		h.startLocked(&h.reviewer)
+		h.jobs.StartLocked(&h.reviewer)
 	}
 	h.renewalDue = false
 }
@@ -173,7 +174,7 @@ func (h *Holder) dropRevoked(holding *namespace.Holding) {
 	defer h.mu.Unlock()
 	if d := h.delegation; d != nil && !d.ending && !h.isCurrent(holding, d.granted) {
 		d.ending = true
-		h.startLocked(&h.reviewer)
+		h.jobs.StartLocked(&h.reviewer)
 	}
 }
 
@@ -197,7 +198,7 @@ func (h *Holder) review(ctx context.Context) error {
 		// clears it.
 		inherited := holding.Incarnation < h.cfg.Self.Incarnation && holding.Dirs > 0
 		if holding.Asked != 0 || inherited {
-			h.startLocked(&h.answerer)
+			h.jobs.StartLocked(&h.answerer)
 		}
 		h.mu.Unlock()
 		if err := h.answerRecalls(ctx, holding.Recalls); err != nil {
@@ -226,7 +227,7 @@ func (h *Holder) answerRecalls(ctx context.Context, recalls []namespace.Recall) 
 		}
 		h.stats.Recalls++
 		if r.Parts&namespace.Exclusive != 0 {
-			h.guessAfter = h.cfg.Monotonic() + demandWindow
+			h.guessAfter = h.cfg.Monotonic() + guessPause
 		}
 	}
 	idle := namespace.LeaseTerm
@@ -242,15 +243,18 @@ func (h *Holder) answerRecalls(ctx context.Context, recalls []namespace.Recall) 
 	return h.returnLeases(ctx, append(claims, h.idleLeases(idle)...))
 }
 
+// idleRecalls is the number of directories whose recalls show that the mount's programs are idle.
+const idleRecalls = 3
+
 // isIdleAmidRecallsLocked notes the claims of one answer. It reports whether the mount has answered
-// for walkSubdirs directories, one after the other, since a program last used any lease. Another
+// for idleRecalls directories, one after the other, since a program last used any lease. Another
 // mount is then changing a tree that this mount has finished reading, and would wait for a recall in
 // each further directory. Recalls that arrive together count once, since they show no idleness.
 func (h *Holder) isIdleAmidRecallsLocked(recalled []namespace.Claim) bool {
 	if len(recalled) > 0 && !slices.Contains(h.recalled, recalled[0].Dir) {
 		h.recalled = append(h.recalled, recalled[0].Dir)
 	}
-	if len(h.recalled) < walkSubdirs {
+	if len(h.recalled) < idleRecalls {
 		return false
 	}
 	h.recalled = nil
@@ -313,7 +317,7 @@ func (h *Holder) giveBack(ctx context.Context, op namespace.Return) error {
 	if op.AllLeases {
 		h.stopUsing(h.idleLeases(0))
 	}
-	_, err := do(ctx, h.router.Leases(), op, optional)
+	_, err := recall.Do(ctx, h.router.Leases(), op, recall.Optional)
 	// The namespace accepts a late answer only if the mount gives up all of its leases.
 	if errs.KindOf(err) == errs.Busy && !op.AllLeases {
 		h.cfg.Logger.Warn("this mount has answered recalls slowly, and gets no leases for a while", "for", namespace.LeaseBan)
@@ -335,11 +339,9 @@ func (h *Holder) stopUsing(claims []namespace.Claim) {
 				delete(h.leases, c.Dir)
 			}
 		}
-		if c.Parts&namespace.Contents != 0 {
-			h.small.forgetDir(c.Dir, h.cfg.Monotonic())
-		}
 	}
 	recalled := h.observer.Recalled
 	h.mu.Unlock()
+	h.prefetch.Forget(claims)
 	recalled(claims)
 }

@@ -363,7 +363,7 @@ func (h *Holder) addStepLocked(a *attempt, p *namespace.Preview) {
 		q.batches = append(q.batches, b)
 		q.started++
 		d.batches++
-		h.startLocked(&h.sender)
+		h.jobs.StartLocked(&h.sender)
 	}
 	if len(b.names) == 0 {
 		b.author = a.Author

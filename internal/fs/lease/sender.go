@@ -223,7 +223,7 @@ func (h *Holder) finishRoundLocked(round []*batch, last shards.Result, took time
 
 	if stop, err := namespace.DecodeStop(last.Body); stop || err != nil {
 		d.ending = true
-		h.startLocked(&h.reviewer)
+		h.jobs.StartLocked(&h.reviewer)
 	}
 	if len(parents) == 0 || q.isEmpty() || d.ending {
 		return
@@ -233,7 +233,7 @@ func (h *Holder) finishRoundLocked(round []*batch, last shards.Result, took time
 	}
 	// If the router's cache has dropped the entries of the directory in use, each new name would cost a round trip.
 	h.tasks.Go(func() {
-		h.fetchListings(index.NewScope(context.Background()), parents[len(parents)-1:], new(surveyEntries))
+		h.prefetch.FetchListings(index.NewScope(context.Background()), parents[len(parents)-1:])
 	})
 }
 

@@ -118,7 +118,7 @@
 //	      repeated.
 //	U36   A change of a file's contents that has returned is seen by every later call on every
 //	      mount. The exceptions concern mounts that have lost their rights; see LE8 and LE9 in
-//	      package lease.
+//	      package rights.
 //	U38   Every change is recorded in the losses.Ledger from before the change returns until it is
 //	      durable. The mount asks the Ledger before every change and every sync of an application,
 //	      so a program whose earlier call was lost gets an error (losses.go).

@@ -80,7 +80,7 @@ type Kernel interface {
 	Revalidate(ctx context.Context, locked *File)
 
 	// Refresh, DropPages and ExpireAttrsIn update the kernel's caches when this mount's rights are
-	// recalled or lost; see lease.FileObserver.
+	// recalled or lost; see rights.Observer.
 	Refresh(ino ids.Ino, truncated bool) error
 	DropPages(ino ids.Ino)
 	ExpireAttrsIn(homes []ids.Ino)

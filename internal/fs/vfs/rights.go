@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/lease"
+	"dfs/internal/fs/rights"
 	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
@@ -21,7 +21,7 @@ import (
 // So B recalls A's right to buffer before B reads. From then on, each write on A waits for its
 // delivery, and recalls what B's kernel has cached.
 //
-// Package lease keeps the rights. Each kind of call has one duty:
+// Package rights keeps them. Each kind of call has one duty:
 //
 //	a read of the data shard      settle first
 //	a snapshot                    SettleAll first
@@ -67,7 +67,7 @@ func (sr *FileReader) settle(ctx index.Scope, f *File, current bool) error {
 }
 
 // SettleAll waits for the writes that other mounts are buffering, so that a snapshot includes them.
-// See lease.Sharer.SettleAll for its limits.
+// See rights.Sharer.SettleAll for its limits.
 func (fs *FS) SettleAll(ctx index.Scope) error { return fs.rights.SettleAll(ctx) }
 
 // registerHandle tells Rights that a live regular file is open, until unregisterHandle.
@@ -129,7 +129,7 @@ func (fs *FS) RightsLosses() uint64 { return fs.rights.Losses() }
 
 // Fetched reports whether the kernel may keep the pages of a read. losses is the result of
 // RightsLosses from before CacheFile. If the mount has lost its rights since then, another mount
-// may have overwritten the pages without a recall. See lease.Sharer.Fetched.
+// may have overwritten the pages without a recall. See rights.Sharer.Fetched.
 func (fs *FS) Fetched(f *File, losses uint64, took time.Duration) (valid bool) {
 	return fs.rights.Fetched(f.ref(), losses, took)
 }
@@ -152,7 +152,7 @@ func (fs *FS) mayBuffer(f *File) bool { return fs.rights.Remaining(f.ref(), name
 //
 // The result is a timestamp for the write to carry. Suppose that this mount hangs, and another
 // mount revokes its rights and overwrites the same bytes. The timestamp lets the shard refuse the
-// late write; see lease.Sharer.AloneUntil.
+// late write; see rights.Sharer.AloneUntil.
 func (fs *FS) beginBuffering(f *File) hlc.Timestamp {
 	if !f.mutableState().buffering.TryRLock() { // a recall is waiting
 		return 0
@@ -232,7 +232,7 @@ func (s *submitter) isSettled(claims []namespace.Claim) bool {
 // afterChange is called once a change of a file is delivered. It returns when no other kernel has
 // the old pages nor, if resized is set, the old size.
 func (s *submitter) afterChange(ctx context.Context, f namespace.FileRef, resized bool) error {
-	if s.rights.Remaining(f, lease.PrivilegeFor(resized)) > 0 {
+	if s.rights.Remaining(f, rights.PrivilegeFor(resized)) > 0 {
 		return nil
 	}
 	state.WillWait(ctx)
@@ -313,7 +313,7 @@ func (fs *FS) announceWriteback(ctx context.Context, f *File) error {
 
 // observeRights carries out the recalls of rights.
 func (fs *FS) observeRights() {
-	fs.rights.Observe(lease.FileObserver{
+	fs.rights.Observe(rights.Observer{
 		Drain: func(ino ids.Ino) error {
 			if f := fs.files.find(ino); f != nil {
 				return f.drainBuffered()
@@ -335,7 +335,7 @@ func (fs *FS) observeRights() {
 type SoleRights struct{}
 
 // Observe does nothing.
-func (SoleRights) Observe(lease.FileObserver) {}
+func (SoleRights) Observe(rights.Observer) {}
 
 // Open does nothing.
 func (SoleRights) Open(namespace.FileRef, bool) func() { return func() {} }

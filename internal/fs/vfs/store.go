@@ -7,6 +7,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/lease"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/rights"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/usage"
 	"dfs/internal/index"
@@ -51,9 +52,9 @@ type Leases interface {
 	Queue
 }
 
-// Rights is a *lease.Sharer, which documents the methods.
+// Rights is a *rights.Sharer, which documents the methods.
 type Rights interface {
-	Observe(lease.FileObserver)
+	Observe(rights.Observer)
 	Open(f namespace.FileRef, reads bool) (closed func())
 	Creator() uint32
 	Created(*namespace.CreateResult)

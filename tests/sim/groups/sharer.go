@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/lease"
+	"dfs/internal/fs/rights"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -20,7 +20,7 @@ import (
 // their home, and are replaced by new files now and then.
 const sharedFiles = 3
 
-// A sharing makes the mounts of a run open, read and write the same files under the real lease.Sharer.
+// A sharing makes the mounts of a run open, read and write the same files under the real rights.Sharer.
 // A model of the kernel keeps a page and a size for each open file, and serves them without asking.
 type sharing struct {
 	s        *scenario
@@ -53,7 +53,7 @@ type sharedWrite struct {
 type sharer struct {
 	*sharing
 	m      *mount
-	rights *lease.Sharer
+	rights *rights.Sharer
 	files  map[ids.Ino]*kernelFile
 	slow   bool // it takes its time with recalls, as a hostile mount would
 }
@@ -90,7 +90,7 @@ func newRightsScenario(seed uint64) *scenario {
 func (g *sharing) start(m *mount) {
 	t := &sharer{sharing: g, m: m, rights: m.holder.Sharer(), slow: g.s.rng.IntN(8) == 0}
 	t.files = map[ids.Ino]*kernelFile{}
-	t.rights.Observe(lease.FileObserver{
+	t.rights.Observe(rights.Observer{
 		Drain:       t.drain,
 		Refresh:     t.refresh,
 		DropPages:   func(ino ids.Ino) { t.file(ino).drop() },

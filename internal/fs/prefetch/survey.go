@@ -1,4 +1,4 @@
-package lease
+package prefetch
 
 import (
 	"cmp"
@@ -35,28 +35,28 @@ const (
 )
 
 // startSurveyLocked starts s and returns it, or returns nil if too many are under way.
-func (h *Holder) startSurveyLocked(s *survey) *survey {
-	if len(h.surveys) >= maxSurveys {
+func (p *Prefetcher) startSurveyLocked(s *survey) *survey {
+	if len(p.surveys) >= maxSurveys {
 		return nil
 	}
-	s.began = h.cfg.Monotonic()
+	s.began = p.cfg.Monotonic()
 	s.done = make(chan struct{})
-	h.surveys = append(h.surveys, s)
-	h.tasks.Go(func() {
-		ctx, cancel := h.tasks.WithTimeout(context.Background(), surveyTimeout)
+	p.surveys = append(p.surveys, s)
+	p.tasks.Go(func() {
+		ctx, cancel := p.tasks.WithTimeout(context.Background(), surveyTimeout)
 		defer cancel()
-		h.survey(index.NewScope(ctx), s)
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.surveys = slices.DeleteFunc(h.surveys, func(o *survey) bool { return o == s })
+		p.survey(index.NewScope(ctx), s)
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.surveys = slices.DeleteFunc(p.surveys, func(o *survey) bool { return o == s })
 		close(s.done)
 	})
 	return s
 }
 
-func (h *Holder) survey(ctx index.Scope, s *survey) {
+func (p *Prefetcher) survey(ctx index.Scope, s *survey) {
 	parts := namespace.Paths
-	if _, local := h.router.Locate(ids.Namespace); !local {
+	if _, local := p.router.Locate(ids.Namespace); !local {
 		parts |= namespace.Listing | namespace.Permissions
 	}
 	if s.files {
@@ -64,73 +64,52 @@ func (h *Holder) survey(ctx index.Scope, s *survey) {
 	}
 	dirs := []ids.Ino{s.top}
 	if s.tree {
-		dirs = h.walk(ctx, s.top, s.from, func(dir ids.Ino) bool {
-			return h.wantedLocked(namespace.Claim{Dir: dir, Parts: parts}) != 0
+		dirs = p.walk(ctx, s.top, s.from, func(dir ids.Ino) bool {
+			return p.leases.Wants(namespace.Claim{Dir: dir, Parts: parts})
 		})
 	}
 	var claims []namespace.Claim
 	for _, dir := range dirs {
 		claims = append(claims, namespace.Claim{Dir: dir, Parts: parts})
 	}
-	h.take(ctx, claims)
+	p.leases.Take(ctx, claims)
 	dirs = slices.DeleteFunc(dirs, func(dir ids.Ino) bool {
-		return h.held(dir).parts&(namespace.Listing|namespace.Contents) == 0
+		return p.leases.Held(dir).Parts&(namespace.Listing|namespace.Contents) == 0
 	})
-	dirs = h.fetchListings(ctx, dirs, new(surveyEntries))
+	dirs = p.FetchListings(ctx, dirs)
 	if s.files {
-		h.fetchFiles(ctx, dirs, h.held)
+		p.fetchFiles(ctx, dirs, p.leases.Held)
 	}
-	if !s.tree && len(dirs) > 0 && h.isWorkTree(ctx, s.top) {
-		h.survey(ctx, &survey{top: s.top, tree: true, files: true})
+	if !s.tree && len(dirs) > 0 && p.isWorkTree(ctx, s.top) {
+		p.survey(ctx, &survey{top: s.top, tree: true, files: true})
 	}
 }
 
 // isWorkTree reports whether a directory is the top of a git repository. Before git walks a
 // repository, it reads a few files in each of many directories. None of those directories would
 // earn a lease by itself, so the survey takes the whole tree.
-func (h *Holder) isWorkTree(ctx index.Scope, dir ids.Ino) bool {
-	_, _, err := namespace.Lookup(h.router.Applied(ctx, ids.Namespace), dir, ".git")
+func (p *Prefetcher) isWorkTree(ctx index.Scope, dir ids.Ino) bool {
+	_, _, err := namespace.Lookup(p.router.Applied(ctx, ids.Namespace), dir, ".git")
 	return err == nil
-}
-
-// held returns the lease on a directory, or the zero lease.
-func (h *Holder) held(dir ids.Ino) lease {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if l := h.leases[dir]; l != nil {
-		return *l
-	}
-	return lease{}
-}
-
-// setSample sets lease.sample, if the directory has a lease.
-func (h *Holder) setSample(dir, file ids.Ino) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if l := h.leases[dir]; l != nil {
-		l.sample = file
-	}
 }
 
 // walk returns top and the nearest directories below it that the caller wants, as far as their entries fit into
 // surveyEntries. from decides which subdirectories of top come first.
-func (h *Holder) walk(ctx index.Scope, top ids.Ino, from trail, wantsLocked func(ids.Ino) bool) []ids.Ino {
-	names := h.router.Applied(ctx, ids.Namespace)
+func (p *Prefetcher) walk(ctx index.Scope, top ids.Ino, from trail, wants func(ids.Ino) bool) []ids.Ino {
+	names := p.router.Applied(ctx, ids.Namespace)
 	dirs := []ids.Ino{top}
 	budget := surveyEntries
 	for done := 0; done < len(dirs); {
-		level := h.fetchListings(ctx, dirs[done:], &budget)
+		level := p.fetchListings(ctx, dirs[done:], &budget)
 		dirs = append(dirs[:done], level...)
 		done = len(dirs)
 		for _, dir := range level {
 			subdirs, _ := from.ahead(listEntries(names, dir, namespace.Directory))
-			h.mu.Lock()
 			for _, sub := range subdirs {
-				if len(dirs) < namespace.MaxClaims && wantsLocked(sub.ino) {
+				if len(dirs) < namespace.MaxClaims && wants(sub.ino) {
 					dirs = append(dirs, sub.ino)
 				}
 			}
-			h.mu.Unlock()
 		}
 	}
 	return dirs
@@ -206,45 +185,45 @@ func indexOf(entries []entry, ino ids.Ino) int {
 // fetchListings fetches the inodes of directories. It also fetches the entries of as many
 // directories as fit into *budget, subtracts those entries from *budget, and returns those
 // directories.
-func (h *Holder) fetchListings(ctx index.Scope, dirs []ids.Ino, budget *int) (listed []ids.Ino) {
+func (p *Prefetcher) fetchListings(ctx index.Scope, dirs []ids.Ino, budget *int) (listed []ids.Ino) {
 	var inodes, listings []router.Span
 	for _, dir := range dirs {
 		inodes = append(inodes, router.Span{Key: namespace.InodeKey(dir)})
 	}
-	h.prefetch(ctx, inodes, 0)
+	p.prefetch(ctx, inodes, 0)
 	for _, dir := range dirs {
-		inode, err := namespace.Stat(h.router.Applied(ctx, ids.Namespace), dir)
+		inode, err := namespace.Stat(p.router.Applied(ctx, ids.Namespace), dir)
 		if err == nil && inode.Entries <= uint64(*budget) {
 			*budget -= int(inode.Entries)
 			listed = append(listed, dir)
 			listings = append(listings, router.Span{Key: namespace.DirentKey(dir, "")})
 		}
 	}
-	h.prefetch(ctx, listings, 0)
+	p.prefetch(ctx, listings, 0)
 	return listed
 }
 
 // fetchFiles fetches the given spans, and the rows that stat(2) needs for the entries of dirs. It
 // leaves out the rows that no lease covers.
-func (h *Holder) fetchFiles(ctx index.Scope, dirs []ids.Ino, held func(ids.Ino) lease, spans ...router.Span) {
+func (p *Prefetcher) fetchFiles(ctx index.Scope, dirs []ids.Ino, held func(ids.Ino) Lease, spans ...router.Span) {
 	var since router.Mark
 	for _, dir := range dirs {
 		l := held(dir)
 		var sample ids.Ino
-		namespace.List(h.router.Applied(ctx, ids.Namespace), dir, "", func(_ string, ino ids.Ino, t namespace.Type) bool {
-			if l.parts&namespace.Listing != 0 {
+		namespace.List(p.router.Applied(ctx, ids.Namespace), dir, "", func(_ string, ino ids.Ino, t namespace.Type) bool {
+			if l.Parts&namespace.Listing != 0 {
 				spans = append(spans, router.Span{Key: namespace.InodeKey(ino)})
 			}
-			if l.parts&namespace.Contents != 0 && t == namespace.Regular {
-				spans = append(spans, router.Span{Sub: ids.ShardOf(ino, h.cfg.Shards), Key: contents.AttrKey(ino)})
-				since = max(since, l.mark)
+			if l.Parts&namespace.Contents != 0 && t == namespace.Regular {
+				spans = append(spans, router.Span{Sub: ids.ShardOf(ino, p.cfg.Shards), Key: contents.AttrKey(ino)})
+				since = max(since, l.Mark)
 				sample = ino
 			}
 			return true
 		})
-		h.setSample(dir, sample)
+		p.setSample(dir, sample)
 	}
-	seen := make([]bool, h.cfg.Shards+1)
+	seen := make([]bool, p.cfg.Shards+1)
 	// A file without attributes is empty, unless its shard has lost data. So stat(2) also reads the
 	// row in which each shard records a loss.
 	for _, s := range spans {
@@ -253,11 +232,11 @@ func (h *Holder) fetchFiles(ctx index.Scope, dirs []ids.Ino, held func(ids.Ino) 
 			spans = append(spans, router.Span{Sub: s.Sub, Key: contents.LossKey()})
 		}
 	}
-	h.prefetch(ctx, spans, since)
+	p.prefetch(ctx, spans, since)
 }
 
-func (h *Holder) prefetch(ctx index.Scope, spans []router.Span, since router.Mark) {
-	if err := h.router.Prefetch(ctx, spans, since); err != nil {
+func (p *Prefetcher) prefetch(ctx index.Scope, spans []router.Span, since router.Mark) {
+	if err := p.router.Prefetch(ctx, spans, since); err != nil {
 		ctx.Fail(err)
 	}
 }

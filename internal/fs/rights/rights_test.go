@@ -1,4 +1,4 @@
-package lease_test
+package rights_test
 
 import (
 	"sync"
@@ -7,7 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"dfs/internal/fs/lease"
+	"dfs/internal/fs/lease/leasetest"
+	"dfs/internal/fs/rights"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -16,14 +17,14 @@ import (
 
 // A user is a mount that shares files, with an observer that counts its calls.
 type user struct {
-	*lease.Sharer
-	m *mount
+	*rights.Sharer
+	m *leasetest.Mount
 
 	drains, refreshes, drops atomic.Int32
 	delay                    atomic.Int64 // of Drain and Refresh, as a time.Duration
 }
 
-func newUser(m *mount) *user {
+func newUser(m *leasetest.Mount) *user {
 	u := &user{Sharer: m.Sharer(), m: m}
 	slowly := func(count *atomic.Int32) func(ids.Ino) error {
 		return func(ids.Ino) error {
@@ -32,7 +33,7 @@ func newUser(m *mount) *user {
 			return nil
 		}
 	}
-	u.Observe(lease.FileObserver{
+	u.Observe(rights.Observer{
 		Drain:       slowly(&u.drains),
 		Refresh:     func(ino ids.Ino, _ bool) error { return slowly(&u.refreshes)(ino) },
 		DropPages:   func(ids.Ino) { u.drops.Add(1) },
@@ -42,7 +43,7 @@ func newUser(m *mount) *user {
 }
 
 func runUsers(t *testing.T, test func(t *testing.T, c *routertest.Cluster, reader, writer *user)) {
-	run(t, func(t *testing.T, c *routertest.Cluster, reader, writer *mount) {
+	leasetest.Run(t, func(t *testing.T, c *routertest.Cluster, reader, writer *leasetest.Mount) {
 		test(t, c, newUser(reader), newUser(writer))
 	})
 }
@@ -51,7 +52,7 @@ func fileRef(ino ids.Ino) namespace.FileRef { return namespace.FileRef{Home: ids
 
 var shared = fileRef(100)
 
-func (u *user) scope() index.Scope { return index.NewScope(u.m.t.Context()) }
+func (u *user) scope() index.Scope { return index.NewScope(u.m.T.Context()) }
 
 func (u *user) openToRead(f namespace.FileRef) (closed func()) {
 	closed = u.Open(f, true)
@@ -74,10 +75,10 @@ func (u *user) stat(f namespace.FileRef) { must(0, u.Settle(u.scope(), f, false)
 // requests returns the number of messages that the mount sends during work.
 func (u *user) requests(work func()) uint64 {
 	synctest.Wait()
-	before := u.m.router.Requests()
+	before := u.m.Router.Requests()
 	work()
 	synctest.Wait()
-	return u.m.router.Requests() - before
+	return u.m.Router.Requests() - before
 }
 
 func timed(work func()) time.Duration {
@@ -175,7 +176,7 @@ func TestSilentReader(t *testing.T) {
 		if reader.drops.Load() != 0 {
 			t.Error("an idle reader has lost its pages")
 		}
-		c.Hold(1, reader.m.id)
+		c.Hold(1, reader.m.ID)
 		took := timed(func() { writer.write(shared, true) })
 		if took < namespace.RevokeAfter || took > namespace.RevokeAfter+250*time.Millisecond {
 			t.Errorf("the writer waited for %v", took)
@@ -186,7 +187,7 @@ func TestSilentReader(t *testing.T) {
 		if took := timed(func() { writer.write(shared, true) }); took > 0 {
 			t.Errorf("the writer waited again, for %v", took)
 		}
-		c.Reconnect(1, reader.m.id)
+		c.Reconnect(1, reader.m.ID)
 		time.Sleep(3 * time.Second)
 		reader.refreshes.Store(0)
 		writer.write(shared, true)
@@ -212,12 +213,12 @@ func TestPagesOfSlowRead(t *testing.T) {
 		reader.Fetched(fileRef(101), 0, time.Minute)
 		time.Sleep(2 * namespace.LeaseTerm) // the link is free again
 		reader.Fetched(shared, 0, took)
-		c.Hold(1, reader.m.id)
+		c.Hold(1, reader.m.ID)
 		expect(took, 1)
 		expect(took+time.Second, 2)
 		reader.Fetched(shared, 0, 0) // this read was in progress during the drop
 		expect(time.Second, 3)
-		c.Reconnect(1, reader.m.id)
+		c.Reconnect(1, reader.m.ID)
 	})
 }
 
@@ -227,20 +228,20 @@ func TestReadDuringRevocation(t *testing.T) {
 		reader.openToRead(shared)
 		time.Sleep(time.Second)
 		losses := reader.Losses()
-		c.Hold(1, reader.m.id)
+		c.Hold(1, reader.m.ID)
 		writer.write(shared, true)
-		c.Reconnect(1, reader.m.id)
+		c.Reconnect(1, reader.m.ID)
 		time.Sleep(3 * time.Second)
 		if !reader.Fetched(shared, reader.Losses(), 0) || reader.Fetched(shared, losses, time.Minute) {
 			t.Error("exactly the read from before the revocation must be repeated")
 		}
 		drops := reader.drops.Load()
-		c.Hold(1, reader.m.id)
+		c.Hold(1, reader.m.ID)
 		time.Sleep(2 * namespace.LeaseTerm)
 		if reader.drops.Load() == drops {
 			t.Error("the rejected read has made the pages outlive the term")
 		}
-		c.Reconnect(1, reader.m.id)
+		c.Reconnect(1, reader.m.ID)
 	})
 }
 
@@ -252,7 +253,7 @@ func TestRecallAmongManyOpenFiles(t *testing.T) {
 		for i := range ids.Ino(files) {
 			reader.openToRead(fileRef(shared.Ino + i))
 		}
-		c.Delay(1, reader.m.id, namespace.RevokeAfter/8)
+		c.Delay(1, reader.m.ID, namespace.RevokeAfter/8)
 		for i, ino := range []ids.Ino{shared.Ino + files - 1, shared.Ino + files - 2, shared.Ino} {
 			if writer.write(fileRef(ino), true) || int(reader.refreshes.Load()) != i+1 {
 				t.Errorf("the write to file %d has returned without a refresh", ino)
@@ -275,7 +276,7 @@ func TestDrainAmongManyOpenFiles(t *testing.T) {
 		}
 		writer.write(shared, true)
 		writer.delay.Store(int64(namespace.RevokeAfter / 2))
-		c.Delay(1, writer.m.id, namespace.RevokeAfter/8)
+		c.Delay(1, writer.m.ID, namespace.RevokeAfter/8)
 		for i := range 2 {
 			f := fileRef(shared.Ino + files - 1 - ids.Ino(i))
 			other.stat(f)
@@ -398,7 +399,7 @@ func TestSettleAllWithDeadWriter(t *testing.T) {
 	runUsers(t, func(t *testing.T, _ *routertest.Cluster, taker, dead *user) {
 		dead.Open(shared, false)
 		dead.write(shared, true)
-		dead.m.router.Close()
+		dead.m.Router.Close()
 		for _, want := range []time.Duration{namespace.RevokeAfter, 0} {
 			if took := timed(func() { must(0, taker.SettleAll(taker.scope())) }); took < want || took > want+time.Second/2 {
 				t.Errorf("the snapshot has waited for %v, want %v", took, want)
@@ -413,7 +414,7 @@ func TestDeadUserIsForgotten(t *testing.T) {
 		writer.Open(shared, false)
 		writer.write(shared, true)
 		dead.stat(shared)
-		dead.m.router.Close()
+		dead.m.Router.Close()
 		for range 5 {
 			time.Sleep(time.Second)
 			writer.write(shared, true)
@@ -443,7 +444,7 @@ func TestSplitOfManyFiles(t *testing.T) {
 // LE8 LE9: a mount without leases respects the rights of others, and delays nobody.
 func TestMountWithoutRights(t *testing.T) {
 	runUsers(t, func(t *testing.T, c *routertest.Cluster, _, other *user) {
-		u := newUser(newMount(t, c, 10, true))
+		u := newUser(leasetest.NewMount(t, c, 10, true))
 		other.openToRead(shared)
 		other.write(shared, true)
 		synctest.Wait()
@@ -500,4 +501,11 @@ func TestPausingReader(t *testing.T) {
 			time.Sleep(2 * time.Second)
 		}
 	})
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
 }

@@ -1,4 +1,4 @@
-package lease_test
+package prefetch_test
 
 import (
 	"bytes"
@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/lease/leasetest"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/router/routertest"
@@ -16,41 +17,41 @@ import (
 
 func textOf(file ids.Ino, size int) []byte { return bytes.Repeat([]byte{byte(file)}, size) }
 
-func (m *mount) overwrite(dir, file ids.Ino, data []byte) {
-	m.intend(contentsOf(dir, file))
-	defer m.Release(contentsOf(dir, file))
-	m.do(ids.ShardOf(file, shards), contents.Write{Ino: file}.Encode(), data)
+func overwrite(m *leasetest.Mount, dir, file ids.Ino, data []byte) {
+	m.TimeIntent(leasetest.ContentsOf(dir, file))
+	defer m.Release(leasetest.ContentsOf(dir, file))
+	m.Do(ids.ShardOf(file, leasetest.Shards), contents.Write{Ino: file}.Encode(), data)
 }
 
 // fillDir creates a directory with files of one size.
-func (m *mount) fillDir(name any, count, size int) (files []namespace.Claim) {
-	dir := m.create(ids.RootIno, fmt.Sprint(name), namespace.Directory)
+func fillDir(m *leasetest.Mount, name any, count, size int) (files []namespace.Claim) {
+	dir := m.Create(ids.RootIno, fmt.Sprint(name), namespace.Directory)
 	for i := range count {
-		files = append(files, contentsOf(dir, m.create(dir, fmt.Sprint(i), namespace.Regular)))
+		files = append(files, leasetest.ContentsOf(dir, m.Create(dir, fmt.Sprint(i), namespace.Regular)))
 	}
 	for _, c := range files {
-		m.overwrite(dir, c.For, textOf(c.For, size))
+		overwrite(m, dir, c.For, textOf(c.For, size))
 	}
 	return files
 }
 
 // readAll opens and reads files of one size, and returns how many the mount had not fetched.
-func (m *mount) readAll(files []namespace.Claim, size int) (missed int) {
-	m.t.Helper()
+func readAll(m *leasetest.Mount, files []namespace.Claim, size int) (missed int) {
+	m.T.Helper()
 	for _, c := range files {
 		if m.Remaining(c) == 0 {
-			m.Missed(m.scope(), listingOf(c.Dir), ids.RootIno)
-			m.mustGet(c)
+			m.Missed(m.Scope(), leasetest.ListingOf(c.Dir), ids.RootIno)
+			m.MustGet(c)
 		}
-		must(0, m.Sharer().Cache(m.scope(), namespace.FileRef{Home: c.Dir, Ino: c.For}))
-		data, ok := m.SmallFile(m.scope(), c)
+		must(0, m.Sharer().Cache(m.Scope(), namespace.FileRef{Home: c.Dir, Ino: c.For}))
+		data, ok := m.SmallFile(m.Scope(), c)
 		if !ok {
 			missed++
 		} else if !bytes.Equal(data, textOf(c.For, size)) {
-			m.t.Fatalf("file %d has %d bytes: %.8x", c.For, len(data), data)
+			m.T.Fatalf("file %d has %d bytes: %.8x", c.For, len(data), data)
 		}
 		if kept := m.Stats().FetchedAhead; kept > 8<<20 {
-			m.t.Fatalf("the mount keeps %d bytes", kept)
+			m.T.Fatalf("the mount keeps %d bytes", kept)
 		}
 	}
 	return missed
@@ -69,18 +70,18 @@ func TestSmallFilesShareRequests(t *testing.T) {
 		{dirs: 1, files: 300, size: 64 << 10, limit: 60}, // far more than the mount keeps
 		{dirs: 1, files: 300, size: 4096, shuffled: true, limit: 40},
 	} {
-		run(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *mount) {
+		leasetest.Run(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *leasetest.Mount) {
 			var files []namespace.Claim
 			for d := range c.dirs {
-				files = append(files, writer.fillDir(d, c.files, c.size)...)
+				files = append(files, fillDir(writer, d, c.files, c.size)...)
 			}
 			if c.shuffled {
 				rand.New(rand.NewPCG(1, 2)).Shuffle(len(files), func(i, j int) {
 					files[i], files[j] = files[j], files[i]
 				})
 			}
-			missed := reader.readAll(files, c.size)
-			requests := missed + int(reader.router.Requests())
+			missed := readAll(reader, files, c.size)
+			requests := missed + int(reader.Router.Requests())
 			t.Logf("%+v: %d requests, %d misses", c, requests, missed)
 			if requests > c.limit {
 				t.Errorf("%+v: %d requests", c, requests)
@@ -91,15 +92,15 @@ func TestSmallFilesShareRequests(t *testing.T) {
 
 // Random reads in many directories make the mount fetch only a bounded amount in vain.
 func TestRandomReadsFetchLittle(t *testing.T) {
-	run(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *mount) {
+	leasetest.Run(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *leasetest.Mount) {
 		const size = 32 << 10
 		var files []namespace.Claim
 		for d := range 150 {
-			files = append(files, writer.fillDir(d, 20, size)...)
+			files = append(files, fillDir(writer, d, 20, size)...)
 		}
 		rand.New(rand.NewPCG(1, 2)).Shuffle(len(files), func(i, j int) { files[i], files[j] = files[j], files[i] })
 		files = files[:600]
-		reader.readAll(files, size)
+		readAll(reader, files, size)
 		if fetched, read := reader.Stats().FetchedBytes, uint64(len(files)*size); fetched > 2*read {
 			t.Errorf("the mount has fetched %d KiB for programs that read %d KiB", fetched>>10, read>>10)
 		}
@@ -109,20 +110,20 @@ func TestRandomReadsFetchLittle(t *testing.T) {
 // LE12: a fetched file shows no old bytes after a change through either mount. One read fetches
 // nothing, and two fetch little.
 func TestSmallFileChanges(t *testing.T) {
-	run(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *mount) {
-		files := writer.fillDir("d", 100, 4096)
+	leasetest.Run(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *leasetest.Mount) {
+		files := fillDir(writer, "d", 100, 4096)
 		for i, most := range []int{0, 256 << 10} {
-			reader.readAll(files[i:i+1], 4096)
+			readAll(reader, files[i:i+1], 4096)
 			synctest.Wait()
 			if kept := reader.Stats().FetchedAhead; kept > most || kept < most/2 {
 				t.Errorf("after read %d, the mount keeps %d bytes", i+1, kept)
 			}
 		}
-		for i, m := range []*mount{reader, writer} {
+		for i, m := range []*leasetest.Mount{reader, writer} {
 			c := files[2+i]
-			m.overwrite(c.Dir, c.For, []byte("new"))
-			if data, ok := reader.SmallFile(reader.scope(), c); ok && !bytes.HasPrefix(data, []byte("new")) {
-				t.Errorf("after a write by mount %d, the file begins with %.3x", m.id, data)
+			overwrite(m, c.Dir, c.For, []byte("new"))
+			if data, ok := reader.SmallFile(reader.Scope(), c); ok && !bytes.HasPrefix(data, []byte("new")) {
+				t.Errorf("after a write by mount %d, the file begins with %.3x", m.ID, data)
 			}
 		}
 		if kept := reader.Stats().FetchedAhead; kept > 0 {
@@ -133,12 +134,12 @@ func TestSmallFileChanges(t *testing.T) {
 
 // A fetch that hangs delays a read only briefly.
 func TestSmallFileDoesNotWaitForFetch(t *testing.T) {
-	run(t, func(t *testing.T, c *routertest.Cluster, reader, writer *mount) {
-		files := writer.fillDir("d", 10, 1)
-		reader.readAll(files[:1], 1)
-		c.Hold(reader.id, 2)
+	leasetest.Run(t, func(t *testing.T, c *routertest.Cluster, reader, writer *leasetest.Mount) {
+		files := fillDir(writer, "d", 10, 1)
+		readAll(reader, files[:1], 1)
+		c.Hold(reader.ID, 2)
 		began := time.Now()
-		if missed := reader.readAll(files[1:2], 1); missed != 1 || time.Since(began) > 100*time.Millisecond {
+		if missed := readAll(reader, files[1:2], 1); missed != 1 || time.Since(began) > 100*time.Millisecond {
 			t.Errorf("%d misses in %v", missed, time.Since(began))
 		}
 	})
@@ -146,14 +147,21 @@ func TestSmallFileDoesNotWaitForFetch(t *testing.T) {
 
 // LE12: a holder that is cut off hears of no change, so it stops using its files with its term.
 func TestSmallFileOfSilentHolder(t *testing.T) {
-	run(t, func(t *testing.T, c *routertest.Cluster, reader, writer *mount) {
-		files := writer.fillDir("d", 3, 1)
-		reader.readAll(files[:2], 1)
-		c.Hold(1, reader.id)
-		c.Hold(2, reader.id)
-		writer.overwrite(files[2].Dir, files[2].For, []byte("n"))
-		if data, ok := reader.SmallFile(reader.scope(), files[2]); ok {
+	leasetest.Run(t, func(t *testing.T, c *routertest.Cluster, reader, writer *leasetest.Mount) {
+		files := fillDir(writer, "d", 3, 1)
+		readAll(reader, files[:2], 1)
+		c.Hold(1, reader.ID)
+		c.Hold(2, reader.ID)
+		overwrite(writer, files[2].Dir, files[2].For, []byte("n"))
+		if data, ok := reader.SmallFile(reader.Scope(), files[2]); ok {
 			t.Errorf("the file has %q", data)
 		}
 	})
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
 }

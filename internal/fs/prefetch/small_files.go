@@ -1,4 +1,4 @@
-package lease
+package prefetch
 
 import (
 	"context"
@@ -42,8 +42,8 @@ const (
 	fetchPatience = 100 * time.Millisecond
 )
 
-// smallFiles holds the contents that the mount has fetched ahead of its programs. Holder.mu guards
-// it.
+// smallFiles holds the contents that the mount has fetched ahead of its programs. Prefetcher.mu
+// guards it.
 type smallFiles struct {
 	files  map[ids.Ino]*smallFile
 	bytes  int      // the sum of the charges of files
@@ -78,32 +78,28 @@ type sweep struct {
 	unread  map[ids.Ino]bool // the files that were neither read nor fetched; nil before the first listing
 }
 
-// SmallFile returns all contents of the file c.For, if the mount has fetched them ahead and a lease
-// shows that they are current (LE12). Otherwise the caller must read from a replica. c is the
-// file's claim on Contents.
+// TakeFile returns all contents of the file c.For if the mount has fetched them ahead, and their
+// version. The contents may be out of date: the caller must compare the version with CachedVersion,
+// under a lease. c is the file's claim on Contents.
 //
-// SmallFile also counts the read, and may fetch further files of c.Dir in the background. It waits
+// TakeFile also counts the read, and may fetch further files of c.Dir in the background. It waits
 // for up to 100 ms if the file is on its way. The mount gives out each file only once, because the
 // kernel keeps the pages.
-func (h *Holder) SmallFile(ctx index.Scope, c namespace.Claim) (data []byte, ok bool) {
-	if _, small := h.smallVersion(c.For); !small || !h.noteSmallRead(c) {
-		return nil, false
+func (p *Prefetcher) TakeFile(ctx index.Scope, c namespace.Claim) (data []byte, version contents.Attr, ok bool) {
+	if _, small := p.CachedVersion(c.For); !small || !p.noteSmallRead(c) {
+		return nil, version, false
 	}
-	file := h.takeSmallFile(ctx, c)
-	// The lease and the version are checked only now. The file may have changed during the wait.
-	if file == nil || h.Remaining(c) == 0 {
-		return nil, false
+	file := p.takeSmallFile(ctx, c)
+	if file == nil {
+		return nil, version, false
 	}
-	if current, _ := h.smallVersion(c.For); current != file.version {
-		return nil, false
-	}
-	return file.data, true
+	return file.data, file.version, true
 }
 
-// smallVersion returns the version of a remote file in the router's cache. small is false if the
-// file is not worth fetching, or if the cache lacks its attributes. smallVersion does not block.
-func (h *Holder) smallVersion(ino ids.Ino) (_ contents.Attr, small bool) {
-	row, cached := h.router.Cached(ids.ShardOf(ino, h.cfg.Shards), contents.AttrKey(ino))
+// CachedVersion returns the version of a remote file in the router's cache. small is false if the
+// file is not worth fetching, or if the cache lacks its attributes. CachedVersion does not block.
+func (p *Prefetcher) CachedVersion(ino ids.Ino) (_ contents.Attr, small bool) {
+	row, cached := p.router.Cached(ids.ShardOf(ino, p.cfg.Shards), contents.AttrKey(ino))
 	if !cached {
 		return contents.Attr{}, false
 	}
@@ -120,146 +116,145 @@ func versionOf(row []byte) (_ contents.Attr, small bool) {
 }
 
 // noteSmallRead advances the sweep of a directory. It returns false if the directory has no lease.
-func (h *Holder) noteSmallRead(c namespace.Claim) (leased bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if !h.hasContentsLocked(c.Dir) {
+func (p *Prefetcher) noteSmallRead(c namespace.Claim) (leased bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.hasContents(c.Dir) {
 		return false
 	}
-	now := h.cfg.Monotonic()
-	s := h.small.use(c.Dir, now)
+	now := p.cfg.Monotonic()
+	s := p.small.use(c.Dir, now)
 	if s.trail.current == c.For { // a file may take several reads
 		return true
 	}
 	s.trail = trail{previous: s.trail.current, current: c.For}
 	s.reads++
 	switch {
-	case s.listing || h.small.isWasteful(now):
-	case s.unread == nil && (s.reads > 1 || h.small.isWalking(now)): // the sweep begins
-		h.startListingLocked(s)
-	case s.reads == 1 && h.small.dirsAhead(now) > 0: // the walk has used up many expected directories
-		h.startListingLocked(s)
+	case s.listing || p.small.isWasteful(now):
+	case s.unread == nil && (s.reads > 1 || p.small.isWalking(now)): // the sweep begins
+		p.startListingLocked(s)
+	case s.reads == 1 && p.small.dirsAhead(now) > 0: // the walk has used up many expected directories
+		p.startListingLocked(s)
 	default:
-		h.fetchAheadLocked(s)
+		p.fetchAheadLocked(s)
 	}
 	return true
 }
 
 // takeSmallFile removes a file from those that the mount has fetched, or returns nil.
-func (h *Holder) takeSmallFile(ctx index.Scope, c namespace.Claim) *smallFile {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	s := h.small.find(c.Dir)
+func (p *Prefetcher) takeSmallFile(ctx index.Scope, c namespace.Claim) *smallFile {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s := p.small.find(c.Dir)
 	if s == nil {
 		return nil
 	}
 	settled := func() bool {
-		file := h.small.files[c.For]
+		file := p.small.files[c.For]
 		return file == nil && !s.listing || file != nil && file.arrived
 	}
 	if !settled() {
-		tasks.Unlocked(&h.mu, func() {
+		tasks.Unlocked(&p.mu, func() {
 			_ = ctx.Wait(func(ctx context.Context) error { // after an interruption, the caller's own read fails
-				ctx, cancel := h.tasks.WithTimeout(ctx, fetchPatience)
+				ctx, cancel := p.tasks.WithTimeout(ctx, fetchPatience)
 				defer cancel()
-				h.mu.Lock()
-				defer h.mu.Unlock()
-				_ = h.tasks.Until(ctx, &h.mu, &h.changed, settled)
+				p.mu.Lock()
+				defer p.mu.Unlock()
+				_ = p.tasks.Until(ctx, &p.mu, &p.changed, settled)
 				return nil
 			})
 		})
 	}
-	file := h.small.files[c.For]
-	h.small.forget(c.For)
+	file := p.small.files[c.For]
+	p.small.forget(c.For)
 	if s.unread[c.For] {
 		delete(s.unread, c.For)
 		// The guess at the order may be wrong: the files 0 and 1 also follow each other by name, but
 		// 10 comes next. The sweep guesses again ever more rarely, since reads may be random.
 		s.misses++
-		if bits.OnesCount(s.misses) == 1 && !s.listing && !h.small.isWasteful(h.cfg.Monotonic()) {
-			h.startListingLocked(s)
+		if bits.OnesCount(s.misses) == 1 && !s.listing && !p.small.isWasteful(p.cfg.Monotonic()) {
+			p.startListingLocked(s)
 		}
 	}
 	if file == nil || !file.arrived {
 		return nil
 	}
-	h.small.addWaste(-file.charge, h.cfg.Monotonic())
+	p.small.addWaste(-file.charge, p.cfg.Monotonic())
 	return file
 }
 
-func (h *Holder) startListingLocked(s *sweep) {
+func (p *Prefetcher) startListingLocked(s *sweep) {
 	s.listing = true
 	from := s.trail
-	dirsAhead := h.small.dirsAhead(h.cfg.Monotonic())
-	h.tasks.Go(func() { h.listSweep(s, from, dirsAhead) })
+	dirsAhead := p.small.dirsAhead(p.cfg.Monotonic())
+	p.tasks.Go(func() { p.listSweep(s, from, dirsAhead) })
 }
 
 // listSweep orders the files of a sweep's directory, and starts the fetches that are due. It also
 // begins sweeps in up to dirsAhead directories that are likely to follow, so that the files of
 // many small directories share each request.
-func (h *Holder) listSweep(s *sweep, from trail, dirsAhead int) {
-	limited, cancel := h.tasks.WithTimeout(context.Background(), surveyTimeout)
+func (p *Prefetcher) listSweep(s *sweep, from trail, dirsAhead int) {
+	limited, cancel := p.tasks.WithTimeout(context.Background(), surveyTimeout)
 	defer cancel()
 	ctx := index.NewScope(limited)
-	files, order := from.ahead(h.listLeased(ctx, s.dir, namespace.Regular))
-	dirs := h.dirsAfter(ctx, s.dir, order, dirsAhead)
+	files, order := from.ahead(p.listLeased(ctx, s.dir, namespace.Regular))
+	dirs := p.dirsAfter(ctx, s.dir, order, dirsAhead)
 	filesAhead := make([][]entry, len(dirs))
 	for i, dir := range dirs {
-		filesAhead[i] = h.listLeased(ctx, dir, namespace.Regular)
+		filesAhead[i] = p.listLeased(ctx, dir, namespace.Regular)
 		slices.SortFunc(filesAhead[i], order)
 	}
 
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	defer h.changed.Broadcast()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	defer p.changed.Broadcast()
 	s.listing = false
-	if h.small.find(s.dir) != s {
+	if p.small.find(s.dir) != s {
 		return
 	}
 	s.setOrder(files)
 	delete(s.unread, from.previous)
 	due := []*sweep{s}
 	for i, dir := range dirs {
-		if h.small.find(dir) == nil && h.hasContentsLocked(dir) && h.canFetchAny(filesAhead[i]) {
-			next := h.small.use(dir, h.cfg.Monotonic())
+		if p.small.find(dir) == nil && p.hasContents(dir) && p.canFetchAny(filesAhead[i]) {
+			next := p.small.use(dir, p.cfg.Monotonic())
 			next.setOrder(filesAhead[i])
 			due = append(due, next)
 		}
 	}
-	h.fetchAheadLocked(due...)
+	p.fetchAheadLocked(due...)
 }
 
 // canFetchAny reports whether some file is small according to the router's cache. While a survey is
 // still fetching the attributes of a directory's files, a sweep would pass over all of them.
-func (h *Holder) canFetchAny(files []entry) bool {
+func (p *Prefetcher) canFetchAny(files []entry) bool {
 	return slices.ContainsFunc(files, func(file entry) bool {
-		_, small := h.smallVersion(file.ino)
+		_, small := p.CachedVersion(file.ino)
 		return small
 	})
 }
 
-func (h *Holder) hasContentsLocked(dir ids.Ino) bool {
-	l := h.leases[dir]
-	return l != nil && l.parts&namespace.Contents != 0
+func (p *Prefetcher) hasContents(dir ids.Ino) bool {
+	return p.leases.Held(dir).Parts&namespace.Contents != 0
 }
 
 // listLeased returns the entries of one type in a directory with a lease on Contents. Like a
 // survey, listLeased leaves out a directory with more than surveyEntries, whose files have no
 // attributes in the router's cache.
-func (h *Holder) listLeased(ctx index.Scope, dir ids.Ino, wanted namespace.Type) []entry {
-	if h.held(dir).parts&namespace.Contents == 0 || len(h.fetchListings(ctx, []ids.Ino{dir}, new(surveyEntries))) == 0 {
+func (p *Prefetcher) listLeased(ctx index.Scope, dir ids.Ino, wanted namespace.Type) []entry {
+	if !p.hasContents(dir) || len(p.FetchListings(ctx, []ids.Ino{dir})) == 0 {
 		return nil
 	}
-	return listEntries(h.router.Applied(ctx, ids.Namespace), dir, wanted)
+	return listEntries(p.router.Applied(ctx, ids.Namespace), dir, wanted)
 }
 
 // dirsAfter returns up to limit directories that follow dir in a depth-first walk with the given
 // order. It climbs and descends only through directories with a lease on Contents.
-func (h *Holder) dirsAfter(ctx index.Scope, dir ids.Ino, order visitOrder, limit int) (dirs []ids.Ino) {
+func (p *Prefetcher) dirsAfter(ctx index.Scope, dir ids.Ino, order visitOrder, limit int) (dirs []ids.Ino) {
 	// descend visits the subdirectories of parent that follow done, or all if done is 0.
 	var descend func(parent, done ids.Ino)
 	descend = func(parent, done ids.Ino) {
-		subdirs := h.listLeased(ctx, parent, namespace.Directory)
+		subdirs := p.listLeased(ctx, parent, namespace.Directory)
 		slices.SortFunc(subdirs, order)
 		for _, sub := range subdirs[indexOf(subdirs, done)+1:] {
 			if len(dirs) < limit {
@@ -274,11 +269,11 @@ func (h *Holder) dirsAfter(ctx index.Scope, dir ids.Ino, order visitOrder, limit
 	// The climb is bounded too: rows that were cached at different times may show a cycle.
 	var done ids.Ino
 	for range limit {
-		if len(dirs) == limit || dir == done || h.held(dir).parts&namespace.Contents == 0 {
+		if len(dirs) == limit || dir == done || !p.hasContents(dir) {
 			break
 		}
 		descend(dir, done)
-		inode, err := namespace.Stat(h.router.Applied(ctx, ids.Namespace), dir)
+		inode, err := namespace.Stat(p.router.Applied(ctx, ids.Namespace), dir)
 		if err != nil {
 			break
 		}
@@ -320,39 +315,39 @@ type fetch struct {
 }
 
 // fetchAheadLocked asks for the next files of those sweeps that are due.
-func (h *Holder) fetchAheadLocked(sweeps ...*sweep) {
+func (p *Prefetcher) fetchAheadLocked(sweeps ...*sweep) {
 	var fetches []*fetch
 	for _, s := range sweeps {
 		if s.isDue() {
-			fetches = h.planFetchesLocked(fetches, s)
+			fetches = p.planFetchesLocked(fetches, s)
 		}
 	}
 	// Each request has its own goroutine, so that a group that hangs delays no file of another group.
 	for _, f := range fetches {
-		h.tasks.Go(func() { h.fetchSmallFiles(f) })
+		p.tasks.Go(func() { p.fetchSmallFiles(f) })
 	}
 }
 
 // planFetchesLocked adds the next files of a sweep to fetches.
-func (h *Holder) planFetchesLocked(fetches []*fetch, s *sweep) []*fetch {
-	h.small.makeRoom(s.window()-s.bytes, h.cfg.Monotonic())
-	if h.small.bytes > maxSmallBytes-aheadPerRead {
+func (p *Prefetcher) planFetchesLocked(fetches []*fetch, s *sweep) []*fetch {
+	p.small.makeRoom(s.window()-s.bytes, p.cfg.Monotonic())
+	if p.small.bytes > maxSmallBytes-aheadPerRead {
 		return fetches
 	}
-	for len(s.order) > 0 && s.bytes < s.window() && h.small.bytes+maxSmallFile <= maxSmallBytes {
+	for len(s.order) > 0 && s.bytes < s.window() && p.small.bytes+maxSmallFile <= maxSmallBytes {
 		ino := s.order[0]
 		s.order = s.order[1:]
-		version, small := h.smallVersion(ino)
-		wanted := small && s.unread[ino] && h.small.files[ino] == nil
+		version, small := p.CachedVersion(ino)
+		wanted := small && s.unread[ino] && p.small.files[ino] == nil
 		delete(s.unread, ino) // a file may have several names
 		if !wanted {
 			continue
 		}
 		file := &smallFile{sweep: s, charge: max(int(version.Size), minCharge)}
-		h.small.add(ino, file)
-		h.stats.FetchedBytes += uint64(version.Size)
-		sub := ids.ShardOf(ino, h.cfg.Shards)
-		group, _ := h.router.Locate(sub)
+		p.small.add(ino, file)
+		p.fetchedBytes += uint64(version.Size)
+		sub := ids.ShardOf(ino, p.cfg.Shards)
+		group, _ := p.router.Locate(sub)
 		// A quarter of each response is left for the attributes.
 		i := slices.IndexFunc(fetches, func(f *fetch) bool {
 			return f.group == group && f.bytes+file.charge <= router.MaxFetchBytes*3/4
@@ -373,26 +368,26 @@ func (h *Holder) planFetchesLocked(fetches []*fetch, s *sweep) []*fetch {
 }
 
 // fetchSmallFiles makes one request, and keeps the files that have arrived whole.
-func (h *Holder) fetchSmallFiles(f *fetch) {
-	ctx, cancel := h.tasks.WithTimeout(context.Background(), surveyTimeout)
+func (p *Prefetcher) fetchSmallFiles(f *fetch) {
+	ctx, cancel := p.tasks.WithTimeout(context.Background(), surveyTimeout)
 	defer cancel()
-	answers := h.router.Fetch(ctx, f.spans)
-	h.mu.Lock()
-	defer h.mu.Unlock()
+	answers := p.router.Fetch(ctx, f.spans)
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for i, answer := range answers {
 		file := f.files[i]
 		version, small := versionOf(answer.Row)
 		switch {
-		case h.small.files[f.inos[i]] != file: // the lease has ended, or the reader has not waited
+		case p.small.files[f.inos[i]] != file: // the lease has ended, or the reader has not waited
 		case !small || version.Size != int64(len(answer.Data)):
-			h.small.forget(f.inos[i])
+			p.small.forget(f.inos[i])
 		default:
 			file.arrived = true
 			file.version = version
 			file.data = answer.Data
 		}
 	}
-	h.changed.Broadcast()
+	p.changed.Broadcast()
 }
 
 // find returns the sweep of a directory, or nil.

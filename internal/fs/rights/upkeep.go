@@ -1,4 +1,4 @@
-package lease
+package rights
 
 import (
 	"context"
@@ -17,6 +17,11 @@ const (
 	// fileIdleTime is how long the mount keeps unused rights to a single file. The time is short,
 	// because one stat(2) here keeps the file's writer from buffering for that long.
 	fileIdleTime = time.Second
+	// The mount keeps the unused rights to a directory for these times. Privileges go sooner, because
+	// every reader must recall them.
+	usesIdleTime, privilegesIdleTime = time.Minute, 5 * time.Second
+
+	sweepInterval = time.Second
 )
 
 // keepRenewed renews the term for as long as a file is open for reading. The kernel serves
@@ -24,27 +29,27 @@ const (
 // use. If the term ends, a writer may revoke the rights and change the file, so keepRenewed drops
 // the pages (LE9).
 func (s *Sharer) keepRenewed(ctx context.Context) error {
-	s.h.mu.Lock()
-	pause := s.h.tasks.Aligned(namespace.LeaseTerm / 4)
-	if left := s.termEndLocked() - s.h.cfg.Monotonic(); left > 0 {
+	s.mu.Lock()
+	pause := s.tasks.Aligned(namespace.LeaseTerm / 4)
+	if left := s.safeTermLocked().Left(s.cfg.Monotonic()); left > 0 {
 		pause = min(pause, left+time.Millisecond)
 	}
-	s.h.mu.Unlock()
-	_ = s.h.tasks.Sleep(ctx, pause)
+	s.mu.Unlock()
+	_ = s.tasks.Sleep(ctx, pause)
 
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
-	if s.readers == 0 || s.h.cfg.Disabled {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.readers == 0 || s.cfg.Disabled {
 		return nil
 	}
-	now := s.h.cfg.Monotonic()
-	if now-s.confirmedAt > renewAfter {
+	now := s.cfg.Monotonic()
+	if s.term.Age(now) > renewAfter {
 		s.renewLocked()
 	}
-	if now >= s.termEndLocked() {
+	if s.safeTermLocked().Left(now) == 0 {
 		s.dropPagesLocked()
 	}
-	s.h.startLocked(&s.renewer)
+	s.jobs.StartLocked(&s.renewer)
 	return nil
 }
 
@@ -60,14 +65,14 @@ func (s *Sharer) Losses() uint64 { return s.losses.Load() }
 // answered the read. This mount has dropped its pages for the loss, but the pages of this read were
 // not in the kernel yet.
 func (s *Sharer) Fetched(f namespace.FileRef, losses uint64, took time.Duration) (valid bool) {
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	file := s.fileLocked(f)
 	file.cached = true // even if dropPagesLocked has run during the read
 	if losses != s.Losses() {
 		return false
 	}
-	file.fetchedAt = s.h.cfg.Monotonic()
+	file.fetchedAt = s.cfg.Monotonic()
 	file.fetchTook = took
 	return true
 }
@@ -79,7 +84,7 @@ func (s *Sharer) Fetched(f namespace.FileRef, losses uint64, took time.Duration)
 // So the pages stay for twice as long as the latest read took, unless a prompt renewal a term later shows that the
 // link is free. Meanwhile sendfile(2) sees a remote write only when the data shard's report gets through.
 func (s *Sharer) isFetchingLocked(file *fileRights) bool {
-	recent := s.h.cfg.Monotonic()-file.fetchedAt < min(2*file.fetchTook, namespace.MaxStall)
+	recent := s.cfg.Monotonic()-file.fetchedAt < min(2*file.fetchTook, namespace.MaxStall)
 	return recent && s.promptAt < file.fetchedAt+namespace.LeaseTerm
 }
 
@@ -89,7 +94,7 @@ func (s *Sharer) dropPagesLocked() {
 	for f, file := range s.allFilesLocked() {
 		if file.cached && file.readers > 0 && !s.isFetchingLocked(file) {
 			file.cached = false
-			s.h.tasks.Go(func() { drop(f.Ino) })
+			s.tasks.Go(func() { drop(f.Ino) })
 		}
 	}
 }
@@ -97,21 +102,21 @@ func (s *Sharer) dropPagesLocked() {
 // sweep gives up the rights that have not been used for a while. It starts itself again for as long
 // as anything is left.
 func (s *Sharer) sweep(ctx context.Context) error {
-	_ = s.h.tasks.Sleep(ctx, s.h.tasks.Aligned(sweepInterval))
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+	_ = s.tasks.Sleep(ctx, s.tasks.Aligned(sweepInterval))
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	for home, dir := range s.dirs {
 		s.sweepDirLocked(home, dir)
 	}
 	s.coverReadersLocked()
 	if len(s.dirs) > 0 {
-		s.h.startLocked(&s.sweeper)
+		s.jobs.StartLocked(&s.sweeper)
 	}
 	return nil
 }
 
 func (s *Sharer) sweepDirLocked(home ids.Ino, dir *dirRights) {
-	now := s.h.cfg.Monotonic()
+	now := s.cfg.Monotonic()
 	for ino, file := range dir.files {
 		before := file.usable
 		buffers := file.opens > 0 && file.usable&namespace.MayBuffer != 0
@@ -123,9 +128,9 @@ func (s *Sharer) sweepDirLocked(home ids.Ino, dir *dirRights) {
 		}
 		s.pruneLocked(namespace.FileRef{Home: home, Ino: ino})
 	}
-	idle := leaseIdleTime
+	idle := usesIdleTime
 	if dir.usable&namespace.Privileges != 0 || len(s.dirs) > namespace.MaxLeases {
-		idle = intentIdleTime
+		idle = privilegesIdleTime
 	}
 	if dir.usable != 0 && now-dir.used >= idle {
 		s.splitLocked(home)
@@ -144,7 +149,7 @@ func (s *Sharer) coverReadersLocked() (made []*request) {
 	}
 	for f, file := range s.allFilesLocked() {
 		covered := (s.dirs[f.Home].usable|file.usable)&namespace.CachesSize != 0
-		if file.readers == 0 || covered || s.h.queue.created[f.Ino] != nil {
+		if file.readers == 0 || covered || s.cfg.IsQueued(f.Ino) {
 			continue
 		}
 		q := namespace.FileRequest{File: f, Uses: namespace.Uses}
@@ -157,11 +162,13 @@ func (s *Sharer) coverReadersLocked() (made []*request) {
 	return made
 }
 
-// recordReadersLocked returns once the namespace knows of all files that are open for reading. No
+// RecordReaders returns once the namespace knows of all files that are open for reading. No
 // other mount can reach a queued file, so the creator opens the file without rights. The creator
 // must have the rights before its exclusive lease ends, or the next writer would not refresh the
 // creator's kernel.
-func (s *Sharer) recordReadersLocked(ctx context.Context) error {
+func (s *Sharer) RecordReaders(ctx context.Context) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	made := s.coverReadersLocked()
 	return s.awaitLocked(ctx, func() bool {
 		return !slices.ContainsFunc(made, func(r *request) bool { return r.state < requestWaiting })
@@ -170,22 +177,22 @@ func (s *Sharer) recordReadersLocked(ctx context.Context) error {
 
 // AnnouncePause tells the namespace that the mount is about to be upgraded; see
 // namespace.Share.Pausing. The kernel keeps its pages while no process answers recalls, so writers
-// must wait for the new process instead of revoking. AnnouncePause does not block. Holder.ReturnAll
+// must wait for the new process instead of revoking. AnnouncePause does not block. ReturnAll
 // waits until the namespace knows.
 func (s *Sharer) AnnouncePause() {
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if s.readers > 0 {
 		s.pausing = true
 		s.speak = true
-		s.h.startLocked(&s.exchanger)
+		s.jobs.StartLocked(&s.exchanger)
 	}
 }
 
-// returnAll gives up all rights but the uses of the open files.
-func (s *Sharer) returnAll(ctx context.Context) error {
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+// ReturnAll gives up all rights but the uses of the open files.
+func (s *Sharer) ReturnAll(ctx context.Context) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.yieldPrivilegesLocked()
 	return s.awaitLocked(ctx, func() bool {
 		return len(s.dirty) == 0 && !s.pausing && s.inFlight == nil && !s.isDrainingLocked()

@@ -1,10 +1,11 @@
-package lease
+package rights
 
 import (
 	"context"
 	"slices"
 	"time"
 
+	"dfs/internal/fs/recall"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -15,10 +16,10 @@ import (
 // the mount gives up of its own accord.
 type yield struct {
 	namespace.FileRecall
-	madeAfter time.Duration // the recall did not exist at this time
-	began     time.Duration
-	rerouted  bool
-	done      bool // the FileObserver has done its part
+	term     recall.Term // the recall did not exist when this term began
+	began    time.Duration
+	rerouted bool
+	done     bool // the Observer has done its part
 }
 
 // A pendingRecall is a recall by this mount that has no answer yet.
@@ -42,13 +43,13 @@ func (s *Sharer) adoptRecallsLocked(recalls []namespace.FileRecall) {
 		if slices.ContainsFunc(s.yields, func(y *yield) bool { return y.FileRecall == r }) {
 			continue
 		}
-		s.h.stats.Recalls++
+		s.stats.Recalls++
 		if r.File == namespace.AllFiles {
 			s.addYieldLocked(r)
-			s.h.startLocked(&s.drainer)
+			s.jobs.StartLocked(&s.drainer)
 		} else {
 			if dir := s.dirLocked(r.File.Home); dir.usable&namespace.Privileges != 0 {
-				dir.sharedUntil = s.h.cfg.Monotonic() + fileIdleTime
+				dir.sharedUntil = s.cfg.Monotonic() + fileIdleTime
 			}
 			s.splitLocked(r.File.Home)
 			s.yieldLocked(r)
@@ -84,10 +85,10 @@ func (file *fileRights) dropUnneeded() {
 // returnLocked makes the next Share give up the rights in a directory that are no longer usable.
 func (s *Sharer) returnLocked(home ids.Ino) {
 	s.dirty[home] = true
-	s.h.startLocked(&s.exchanger)
+	s.jobs.StartLocked(&s.exchanger)
 }
 
-// yieldLocked stops the use of the rights that a recall names, and has the FileObserver drain or
+// yieldLocked stops the use of the rights that a recall names, and has the Observer drain or
 // refresh the file. The caller must have split the rights to the directory.
 //
 // Each recall has its own goroutine, because answering in order could deadlock. To drop the pages
@@ -130,8 +131,8 @@ func (s *Sharer) yieldLocked(r namespace.FileRecall) {
 // more writes may have returned since this run began. All such recalls share that run, so a flood
 // of snapshots does not multiply the work.
 func (s *Sharer) drainAll(ctx context.Context) error {
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	answered := slices.DeleteFunc(slices.Clone(s.yields), func(y *yield) bool { return y.File != namespace.AllFiles })
 	left := 0
 	drained := make(chan struct{})
@@ -148,31 +149,31 @@ func (s *Sharer) drainAll(ctx context.Context) error {
 		}
 	}
 	if left > 0 {
-		tasks.Unlocked(&s.h.mu, func() { _ = s.h.tasks.Wait(ctx, drained) }) // the ctx of a job never ends
+		tasks.Unlocked(&s.mu, func() { _ = s.tasks.Wait(ctx, drained) }) // the ctx of a job never ends
 	}
 	for _, y := range answered {
 		y.done = true
 	}
-	s.h.startLocked(&s.exchanger)
+	s.jobs.StartLocked(&s.exchanger)
 	return nil
 }
 
 func (s *Sharer) addYieldLocked(r namespace.FileRecall) *yield {
-	y := &yield{FileRecall: r, madeAfter: s.confirmedAt, began: s.h.cfg.Monotonic()}
+	y := &yield{FileRecall: r, term: s.term, began: s.cfg.Monotonic()}
 	s.yields = append(s.yields, y)
 	return y
 }
 
-// complyThen starts a goroutine that repeats a call of the FileObserver until the call succeeds.
+// complyThen starts a goroutine that repeats a call of the Observer until the call succeeds.
 func (s *Sharer) complyThen(comply func(ids.Ino) error, ino ids.Ino, doneLocked func()) {
-	s.h.tasks.Go(func() {
+	s.tasks.Go(func() {
 		pause := time.Millisecond
-		for comply(ino) != nil && s.h.router.Err() == nil {
-			_ = s.h.tasks.Sleep(context.Background(), pause)
-			pause = min(2*pause, retryInterval)
+		for comply(ino) != nil && s.router.Err() == nil {
+			_ = s.tasks.Sleep(context.Background(), pause)
+			pause = min(2*pause, recall.RetryInterval)
 		}
-		s.h.mu.Lock()
-		defer s.h.mu.Unlock()
+		s.mu.Lock()
+		defer s.mu.Unlock()
 		doneLocked()
 	})
 }
@@ -203,14 +204,15 @@ func (s *Sharer) adoptWaitsLocked(waits []namespace.FileRecall) {
 		if w.overdue && w.Rights != 0 && !slices.Contains(waits, w.FileRecall) {
 			silent = w.Holder
 			if w.File == namespace.AllFiles {
-				s.h.cfg.Logger.Warn("a snapshot may lack the last writes of a slow mount", "holder", mountName(w.Holder))
+				s.cfg.Logger.Warn("a snapshot may lack the last writes of a slow mount", "holder", recall.MountName(w.Holder))
 			}
 		}
 	}
 	if silent != 0 {
-		s.h.reportSilentLocked(silent)
+		recall.ReportSilent(s.cfg.Logger, silent)
+		s.stats.Revocations++
 	}
-	now := s.h.cfg.Monotonic()
+	now := s.cfg.Monotonic()
 	s.waits = nil
 	for _, r := range waits {
 		if known[r] == nil {
@@ -229,24 +231,28 @@ const maxRestarts = 3
 // group stall. The namespace then decides whether to revoke. The job starts itself again for as
 // long as any recall is unanswered.
 func (s *Sharer) watchRecalls(ctx context.Context) error {
-	_ = s.h.tasks.Sleep(ctx, retryInterval)
+	_ = s.tasks.Sleep(ctx, recall.RetryInterval)
 	longest, reroute := s.reviewRecalls()
-	if reroute { // see endDelegation
-		s.h.router.Foreground().Reroute()
+	if reroute { // see endDelegation in package lease
+		s.router.Foreground().Reroute()
 	}
 	if longest < namespace.StallTime {
 		return nil
 	}
-	began := s.h.cfg.Monotonic()
-	err := s.h.router.PeekLatest(index.NewScope(ctx), ids.Namespace)
-	namespaceStalled := err != nil || s.h.cfg.Monotonic()-began > namespace.StallTime
-	groupStalled := s.seesStall(ctx, longest)
+	began := s.cfg.Monotonic()
+	err := s.router.PeekLatest(index.NewScope(ctx), ids.Namespace)
+	namespaceStalled := err != nil || s.cfg.Monotonic()-began > namespace.StallTime
+	stall := recall.FindStall(ctx, s.router, s.tasks)
 
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
-	now := s.h.cfg.Monotonic()
-	if groupStalled || namespaceStalled {
-		s.excusedUntil = now + namespace.FailoverPatience
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := s.cfg.Monotonic()
+	if stall.Err != nil {
+		s.failOverdueLocked(stall.Err)
+	}
+	s.patience.Note(stall, longest, now)
+	if namespaceStalled {
+		s.patience.Excuse(now)
 	}
 	for _, w := range s.waits {
 		if namespaceStalled && w.restarts < maxRestarts { // the holder could not have answered
@@ -256,7 +262,7 @@ func (s *Sharer) watchRecalls(ctx context.Context) error {
 		w.overdue = now-w.since >= namespace.RevokeAfter
 		s.speak = s.speak || w.overdue
 	}
-	s.h.startLocked(&s.exchanger)
+	s.jobs.StartLocked(&s.exchanger)
 	return nil
 }
 
@@ -264,48 +270,32 @@ func (s *Sharer) watchRecalls(ctx context.Context) error {
 // does not take it for dead. reviewRecalls returns the age of the oldest recall for which this
 // mount is waiting, and whether the mount's writes should try another gateway.
 func (s *Sharer) reviewRecalls() (longest time.Duration, reroute bool) {
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
-	now := s.h.cfg.Monotonic()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := s.cfg.Monotonic()
 	for _, y := range s.yields {
 		if y.done || now-y.began < namespace.StallTime {
 			continue
 		}
 		if !y.rerouted || now-s.spokeAt > namespace.LeaseTerm {
 			s.speak = true
-			s.h.startLocked(&s.exchanger)
+			s.jobs.StartLocked(&s.exchanger)
 		}
 		reroute = reroute || !y.rerouted
 		y.rerouted = true
 	}
 	for _, w := range s.waits {
 		longest = max(longest, now-w.learned)
-		if !w.timed && now-w.learned > retryInterval/2 {
+		if !w.timed && now-w.learned > recall.RetryInterval/2 {
 			w.timed = true
 			s.speak = true
-			s.h.startLocked(&s.exchanger)
+			s.jobs.StartLocked(&s.exchanger)
 		}
 	}
 	if len(s.yields)+len(s.waits) > 0 {
-		s.h.startLocked(&s.monitor)
+		s.jobs.StartLocked(&s.monitor)
 	}
 	return longest, reroute
-}
-
-// seesStall reports whether a stalled group may be keeping a holder from draining its writes. The
-// waiter looks at the groups itself, because a hostile holder could always say that it is draining.
-func (s *Sharer) seesStall(ctx context.Context, waited time.Duration) bool {
-	ctx, cancel := s.h.tasks.WithTimeout(ctx, namespace.StallTime)
-	defer cancel()
-	return slices.ContainsFunc(s.h.router.Stalled(ctx), func(sub ids.Subgroup) bool {
-		outage, timedOut := s.h.router.Outage(sub)
-		if timedOut != nil { // the mount is soft, so its calls fail instead of waiting for the group
-			s.h.mu.Lock()
-			defer s.h.mu.Unlock()
-			s.failOverdueLocked(timedOut)
-		}
-		return outage > 0 || waited < namespace.MaxStall
-	})
 }
 
 // failOverdueLocked fails the calls that are waiting for an overdue holder. It spares SettleAll,

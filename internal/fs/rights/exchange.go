@@ -1,4 +1,4 @@
-package lease
+package rights
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/fs/recall"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -17,8 +18,8 @@ import (
 // exchange makes one round trip to the namespace. It submits a Share if the mount has anything to
 // say, and otherwise reads the mount's Sharing.
 func (s *Sharer) exchange(ctx context.Context) (err error) {
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	defer s.changed.Broadcast()
 	if s.inFlight == nil {
 		s.inFlight = s.nextShareLocked()
@@ -38,24 +39,24 @@ func (s *Sharer) exchange(ctx context.Context) (err error) {
 		s.failed = s.rounds
 		s.err = err
 	}
-	s.h.startLocked(&s.exchanger) // the exchange may have left something to say
+	s.jobs.StartLocked(&s.exchanger) // the exchange may have left something to say
 	return err
 }
 
 // nextShareLocked returns all that the mount has to say, or nil.
 func (s *Sharer) nextShareLocked() *namespace.Share {
-	if !s.joined && s.isDrainingLocked() && s.h.cfg.Monotonic() < s.resetAt {
+	if !s.joined && s.isDrainingLocked() && s.cfg.Monotonic() < s.resetAt {
 		// The next Share is a Reset, which gives up all rights and lets the waiters go on. The
 		// buffered writes get up to a term to arrive first.
 		return nil
 	}
 	op := &namespace.Share{
-		Holder:   s.h.cfg.Self,
+		Holder:   s.cfg.Self,
 		Seq:      s.seq + 1,
 		Reset:    !s.joined,
-		NoRights: s.h.cfg.Disabled,
+		NoRights: s.cfg.Disabled,
 		Pausing:  s.pausing,
-		Stalled:  s.h.cfg.Monotonic() < s.excusedUntil,
+		Stalled:  s.patience.Lasts(s.cfg.Monotonic()),
 		Keep:     s.returnsLocked(),
 	}
 	for _, y := range s.yields {
@@ -78,7 +79,7 @@ func (s *Sharer) nextShareLocked() *namespace.Share {
 			r.state = requestSent
 			q := r.FileRequest
 			if dir := s.dirs[q.File.Home]; q.Writes && dir != nil {
-				q.OnlyFile = s.h.cfg.Monotonic() < dir.sharedUntil
+				q.OnlyFile = s.cfg.Monotonic() < dir.sharedUntil
 			}
 			op.Requests = append(op.Requests, q)
 		}
@@ -95,7 +96,7 @@ func (s *Sharer) nextShareLocked() *namespace.Share {
 // returnsLocked returns the Share.Keep that gives up the rights on which nothing relies any more.
 // Each element says which rights the mount keeps.
 //
-// A recalled right stays recorded until the FileObserver has done its part. Otherwise a third mount
+// A recalled right stays recorded until the Observer has done its part. Otherwise a third mount
 // would find no conflict, and would read the file while the buffered writes are still on their way.
 // The files of a directory come before the directory, so an open file is never without a record.
 func (s *Sharer) returnsLocked() (keep []namespace.Grant) {
@@ -151,12 +152,12 @@ func (s *Sharer) returnsLocked() (keep []namespace.Grant) {
 // longer has the rights that the mount believes it has.
 func (s *Sharer) shareLocked(ctx context.Context) (err error) {
 	op := *s.inFlight
-	began := s.h.cfg.Monotonic()
+	began := s.cfg.Monotonic()
 	s.spokeAt = began
 	s.renew = false
 	var result namespace.ShareResult
 	var at hlc.Timestamp
-	tasks.Unlocked(&s.h.mu, func() { result, at, err = s.submit(ctx, op) })
+	tasks.Unlocked(&s.mu, func() { result, at, err = s.submit(ctx, op) })
 	if errs.KindOf(err) == errs.Busy {
 		s.inFlight = nil
 		s.pausing = s.pausing || op.Pausing
@@ -190,7 +191,7 @@ const refusalTime = 5 * time.Second
 
 func (s *Sharer) submit(ctx context.Context, op namespace.Share) (namespace.ShareResult, hlc.Timestamp, error) {
 	s.expireAttrs(op.Keep)
-	res, err := do(ctx, s.h.router.Leases(), op, optional)
+	res, err := recall.Do(ctx, s.router.Leases(), op, recall.Optional)
 	if err != nil {
 		return namespace.ShareResult{}, 0, err
 	}
@@ -201,7 +202,7 @@ func (s *Sharer) submit(ctx context.Context, op namespace.Share) (namespace.Shar
 	return result, res.Timestamp, err
 }
 
-// expireAttrs calls FileObserver.ExpireAttrs for the directories in which a Share gives up
+// expireAttrs calls Observer.ExpireAttrs for the directories in which a Share gives up
 // namespace.UsesFile. The call must precede the Share. Once the namespace has applied the Share,
 // another mount may buffer an append without a recall, and stat(2) here would still show the cached
 // size after that append has returned.
@@ -212,9 +213,9 @@ func (s *Sharer) expireAttrs(keep []namespace.Grant) {
 			homes = append(homes, g.File.Home)
 		}
 	}
-	s.h.mu.Lock()
+	s.mu.Lock()
 	expire := s.observer.ExpireAttrs
-	s.h.mu.Unlock()
+	s.mu.Unlock()
 	if len(homes) > 0 {
 		expire(homes)
 	}
@@ -229,7 +230,7 @@ func (s *Sharer) onGrantLocked(r *request, g namespace.Grant) {
 		return
 	}
 	dir := s.dirLocked(r.File.Home)
-	dir.used = s.h.cfg.Monotonic()
+	dir.used = s.cfg.Monotonic()
 	s.grants++
 	if g.File.Ino == 0 {
 		dir.tenure = s.grants
@@ -248,19 +249,19 @@ func (s *Sharer) onGrantLocked(r *request, g namespace.Grant) {
 
 // readLocked reads the mount's Sharing. The read also subscribes the router to changes of that row.
 func (s *Sharer) readLocked(ctx context.Context) (err error) {
-	began := s.h.cfg.Monotonic()
+	began := s.cfg.Monotonic()
 	renews := s.renew
 	s.renew = false
 	s.look = false
 	var sharing namespace.Sharing
-	tasks.Unlocked(&s.h.mu, func() {
+	tasks.Unlocked(&s.mu, func() {
 		err = index.Read(ctx, func(ctx index.Scope) error {
 			if renews {
-				if err := s.h.router.PeekLatest(ctx, ids.Namespace); err != nil {
+				if err := s.router.PeekLatest(ctx, ids.Namespace); err != nil {
 					return err
 				}
 			}
-			sharing = namespace.GetSharing(s.h.router.Applied(ctx, ids.Namespace), s.h.cfg.Self.Node)
+			sharing = namespace.GetSharing(s.router.Applied(ctx, ids.Namespace), s.cfg.Self.Node)
 			return nil
 		})
 	})
@@ -272,10 +273,10 @@ func (s *Sharer) readLocked(ctx context.Context) (err error) {
 	case !s.joined:
 		// Other mounts may be waiting for this mount's previous process, and a Reset lets them go
 		// on. But after a live upgrade, the kernel still caches the files that were open. The mount
-		// can refresh those files only once it has a FileObserver, so in that case Observe causes
+		// can refresh those files only once it has a Observer, so in that case Observe causes
 		// the first Share.
 		s.speak = s.speak || len(sharing.Recalls) > 0 && !slices.ContainsFunc(sharing.Recalls, sharing.PausedFor)
-	case sharing.Incarnation != s.h.cfg.Self.Incarnation || sharing.Seq != s.seq || sharing.Revoked:
+	case sharing.Incarnation != s.cfg.Self.Incarnation || sharing.Seq != s.seq || sharing.Revoked:
 		// The rights seem to be lost, but the row may be an old copy. The result of a Share will
 		// tell.
 		s.speak = true
@@ -290,11 +291,11 @@ func (s *Sharer) readLocked(ctx context.Context) (err error) {
 }
 
 // confirmLocked starts a term after a linearizable exchange. The caller must first adopt the
-// recalls that the exchange has shown, because they limit the term; see termEndLocked.
+// recalls that the exchange has shown, because they limit the term; see safeTermLocked.
 func (s *Sharer) confirmLocked(began time.Duration) {
-	s.confirmedAt = began
+	s.term = recall.TermFrom(began)
 	s.confirmed = s.rounds
-	if s.h.cfg.Monotonic()-began < renewAfter {
+	if s.cfg.Monotonic()-began < renewAfter {
 		s.promptAt = began
 	}
 }
@@ -314,7 +315,7 @@ func (s *Sharer) adoptLocked(sharing *namespace.Sharing) {
 	}
 	s.requests = slices.DeleteFunc(s.requests, func(r *request) bool { return r.state == requestDone })
 	if len(s.yields)+len(s.waits) > 0 {
-		s.h.startLocked(&s.monitor)
+		s.jobs.StartLocked(&s.monitor)
 	}
 }
 
@@ -334,7 +335,7 @@ func (s *Sharer) startOverLocked() {
 	// A client that unmounts returns its rights before the namespace forgets the client. That
 	// deserves no warning.
 	if s.hasRightsLocked() {
-		s.h.cfg.Logger.Warn("this mount has lost its rights to cache and buffer files, " +
+		s.cfg.Logger.Warn("this mount has lost its rights to cache and buffer files, " +
 			"probably because it was slow to answer")
 	}
 	s.joined = false
@@ -354,7 +355,7 @@ func (s *Sharer) startOverLocked() {
 	for _, dir := range s.dirs {
 		dir.grantState = grantState{}
 	}
-	s.resetAt = s.h.cfg.Monotonic() + namespace.LeaseTerm
-	s.h.startLocked(&s.monitor)
+	s.resetAt = s.cfg.Monotonic() + namespace.LeaseTerm
+	s.jobs.StartLocked(&s.monitor)
 	s.coverReadersLocked()
 }

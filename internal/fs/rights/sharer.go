@@ -1,22 +1,26 @@
-package lease
+package rights
 
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/fs/recall"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
+	"dfs/shards/router"
 )
 
-// A FileObserver keeps the buffers and the kernel of a mount within the mount's rights. Calls may
+// A Observer keeps the buffers and the kernel of a mount within the mount's rights. Calls may
 // block, and may overlap. The Sharer repeats a call that fails.
-type FileObserver struct {
+type Observer struct {
 	// Drain returns once the shard has ordered all writes to a file that have returned to programs.
 	Drain func(ids.Ino) error
 	// Refresh returns once the kernel has the current size of a file, and no older page. truncated says
@@ -31,6 +35,31 @@ type FileObserver struct {
 	ExpireAttrs func(homes []ids.Ino)
 }
 
+// Config configures a Sharer. All fields but Disabled and Scheduler are required.
+type Config struct {
+	Router *router.Router
+	Self   namespace.Holder // with the incarnation of Router
+	// Disabled keeps the mount from taking rights. The mount still recalls those of other mounts.
+	Disabled  bool
+	Monotonic func() time.Duration // see package recall
+	Logger    *slog.Logger
+	Scheduler *tasks.Scheduler // nil for the Go runtime
+
+	// IsQueued reports whether the creation of a file is queued, so that the namespace does not know
+	// the file. It must not block or call the Sharer.
+	IsQueued func(ids.Ino) bool
+	// AwaitCreated returns once IsQueued is false.
+	AwaitCreated func(context.Context, ids.Ino) error
+	// FilesAhead is prefetch.Prefetcher.FilesAhead. It must not block or call the Sharer.
+	FilesAhead func(home ids.Ino, limit int, covered func(dir ids.Ino) bool) []namespace.FileRef
+}
+
+// Stats counts the recalls of rights.
+type Stats struct {
+	Recalls     uint64 // recalls that this mount has answered
+	Revocations uint64 // waits of this mount for a holder that did not answer
+}
+
 // A Sharer has the rights of one mount to the contents of files. It is safe for concurrent use.
 //
 // The calls of programs only read the Sharer's state and queue requests. One background job,
@@ -42,20 +71,22 @@ type FileObserver struct {
 //
 // The namespace's side is the row namespace.Sharing, which lists the recalls of and by this mount.
 type Sharer struct {
-	reported atomic.Int64  // an hlc.Timestamp; see onRemoteChange
+	reported atomic.Int64  // an hlc.Timestamp; see OnRemoteChange
 	losses   atomic.Uint64 // see Losses
 
-	h *Holder // its mutex guards the fields below
+	cfg    Config
+	router *router.Router
+	tasks  *tasks.Scheduler
+	jobs   recall.Jobs
 
-	observer FileObserver
+	mu       sync.Mutex // not held while blocking
+	stats    Stats
+	observer Observer
 	changed  tasks.Signal
 	dirs     map[ids.Ino]*dirRights
 	dirty    map[ids.Ino]bool // directories in which the mount may have rights to give up
 	readers  int              // handles that are open for reading
 	mount    int              // counts the calls of CloseAll
-
-	walked   []ids.Ino // up to walkSubdirs directories in which readers have lately asked for rights
-	walkedAt time.Duration
 
 	requests []*request
 	yields   []*yield
@@ -70,18 +101,18 @@ type Sharer struct {
 	speak    bool             // the next exchange must be a Share, even if that is empty
 	pausing  bool             // for the next Share
 
-	confirmedAt  time.Duration // when the latest successful linearizable exchange began
-	promptAt     time.Duration // the same, among the exchanges that took less than renewAfter
+	term         recall.Term   // of the latest successful linearizable exchange
+	promptAt     time.Duration // when the latest such exchange began that took less than renewAfter
 	rounds       uint64        // how many exchanges have begun
-	confirmed    uint64        // the number of the exchange that has set confirmedAt
+	confirmed    uint64        // the number of the exchange that has set term
 	failed       uint64        // the number of the latest exchange that has failed, with err
 	err          error
-	spokeAt      time.Duration // when the latest Share began
-	resetAt      time.Duration // a Reset waits for the buffered writes until this time
-	refusedUntil time.Duration // the mount expects no rights before this time
-	excusedUntil time.Duration // see namespace.Share.Stalled
+	spokeAt      time.Duration   // when the latest Share began
+	resetAt      time.Duration   // a Reset waits for the buffered writes until this time
+	refusedUntil time.Duration   // the mount expects no rights before this time
+	patience     recall.Patience // see namespace.Share.Stalled
 
-	exchanger, renewer, monitor, sweeper, drainer job
+	exchanger, renewer, monitor, sweeper, drainer recall.Job
 }
 
 // grantState is the mount's side of one namespace.Grant.
@@ -135,26 +166,48 @@ const (
 // askInterval is how often the writer of a shared file asks whether it may buffer again.
 const askInterval = time.Second
 
-func newSharer(h *Holder) *Sharer {
-	s := &Sharer{h: h, dirs: map[ids.Ino]*dirRights{}, dirty: map[ids.Ino]bool{}, look: true}
-	s.observer = FileObserver{
+// New returns a Sharer without any rights. The caller must pass the router's events to OnRemoteChange
+// and OnLeaseOp.
+func New(cfg Config) *Sharer {
+	s := &Sharer{
+		cfg: cfg, router: cfg.Router, tasks: cfg.Scheduler,
+		dirs: map[ids.Ino]*dirRights{}, dirty: map[ids.Ino]bool{}, look: true,
+	}
+	s.jobs = recall.Jobs{Mu: &s.mu, Router: cfg.Router, Scheduler: cfg.Scheduler}
+	s.observer = Observer{
 		Drain:       func(ids.Ino) error { return nil },
 		Refresh:     func(ids.Ino, bool) error { return nil },
 		DropPages:   func(ids.Ino) {},
 		ExpireAttrs: func([]ids.Ino) {},
 	}
-	s.exchanger.run = s.exchange
-	s.renewer.run = s.keepRenewed
-	s.monitor.run = s.watchRecalls
-	s.drainer.run = s.drainAll
-	s.sweeper.run = s.sweep
+	s.exchanger.Run = s.exchange
+	s.renewer.Run = s.keepRenewed
+	s.monitor.Run = s.watchRecalls
+	s.drainer.Run = s.drainAll
+	s.sweeper.Run = s.sweep
 	return s
 }
 
-// Observe replaces the FileObserver.
-func (s *Sharer) Observe(o FileObserver) {
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+// Stats returns the current statistics.
+func (s *Sharer) Stats() Stats {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.stats
+}
+
+// OnLeaseOp must be called when another mount may have changed this mount's namespace.Sharing. It is how
+// the mount hears of recalls. It does not block.
+func (s *Sharer) OnLeaseOp() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.look = true
+	s.jobs.StartLocked(&s.exchanger)
+}
+
+// Observe replaces the Observer.
+func (s *Sharer) Observe(o Observer) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.observer = o
 	s.coverReadersLocked() // after a live upgrade
 }
@@ -163,19 +216,19 @@ func (s *Sharer) Observe(o FileObserver) {
 // the handle's writes by then, because a recall drains only the files that are open. reads says
 // whether the handle can read. Open does not block.
 func (s *Sharer) Open(f namespace.FileRef, reads bool) (closed func()) {
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	file := s.fileLocked(f)
 	file.opens++
 	if reads {
 		file.readers++
 		s.readers++
-		s.h.startLocked(&s.renewer)
+		s.jobs.StartLocked(&s.renewer)
 	}
 	mount := s.mount
 	return func() {
-		s.h.mu.Lock()
-		defer s.h.mu.Unlock()
+		s.mu.Lock()
+		defer s.mu.Unlock()
 		if mount != s.mount {
 			return
 		}
@@ -190,7 +243,7 @@ func (s *Sharer) Open(f namespace.FileRef, reads bool) (closed func()) {
 
 // Creator returns the value for namespace.Create.Sharer. The caller must pass the result of that
 // operation to Created.
-func (s *Sharer) Creator() uint32 { return s.h.cfg.Self.Incarnation }
+func (s *Sharer) Creator() uint32 { return s.cfg.Self.Incarnation }
 
 // Created adopts the rights that the namespace has granted along with a new file. It does not block.
 //
@@ -203,8 +256,8 @@ func (s *Sharer) Created(result *namespace.CreateResult) {
 	if result.Rights == 0 {
 		return
 	}
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	f := namespace.FileRef{Home: result.Inode.Home, Ino: result.Ino}
 	s.dirLocked(f.Home).recorded |= result.Rights.Marks()
 	file := s.fileLocked(f)
@@ -218,13 +271,13 @@ func (s *Sharer) Created(result *namespace.CreateResult) {
 	s.grants++
 	file.tenure = s.grants
 	file.usable |= result.Rights
-	file.used = s.h.cfg.Monotonic()
+	file.used = s.cfg.Monotonic()
 }
 
 // CloseAll undoes all calls of Open. The kernel does not release the handles of a mount that ends.
 func (s *Sharer) CloseAll() {
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.mount++
 	s.readers = 0
 	for _, file := range s.allFilesLocked() {
@@ -236,8 +289,8 @@ func (s *Sharer) CloseAll() {
 // Remaining returns for how much longer the mount has all of some rights to a file, or 0. It does not
 // block.
 func (s *Sharer) Remaining(f namespace.FileRef, rights namespace.Rights) time.Duration {
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if !s.useLocked(f, rights) {
 		return 0
 	}
@@ -255,12 +308,12 @@ func (s *Sharer) Remaining(f namespace.FileRef, rights namespace.Rights) time.Du
 // left as a margin for the clocks of the groups.
 //
 // The caller must keep this order, or a recall could slip in and miss the write. It makes the write
-// known to FileObserver.Drain, calls AloneUntil, and submits the write. The write may then return
+// known to Observer.Drain, calls AloneUntil, and submits the write. The write may then return
 // early if Remaining is still positive for namespace.MayBuffer.
 func (s *Sharer) AloneUntil(f namespace.FileRef) hlc.Timestamp {
 	// Read the clock first. If the goroutine were paused after Remaining, a later reading could
 	// include changes that follow a revocation.
-	seen := max(s.h.router.Clock(), hlc.Timestamp(s.reported.Load()))
+	seen := max(s.router.Clock(), hlc.Timestamp(s.reported.Load()))
 	left := s.Remaining(f, namespace.MayBuffer)
 	if left == 0 {
 		return 0
@@ -274,12 +327,12 @@ func (s *Sharer) AloneUntil(f namespace.FileRef) hlc.Timestamp {
 // A mount that needs long to drain tells the namespace so. But on a slow link that message waits
 // behind the buffered writes themselves. The waiter then takes the mount for dead, and goes on
 // without those writes. So a mount buffers only what it can send in half a term.
-func (s *Sharer) Congested() bool { return s.h.router.Congested() }
+func (s *Sharer) Congested() bool { return s.router.Congested() }
 
-// onRemoteChange notes the timestamp of another mount's change to a data shard. The router's clock
+// OnRemoteChange notes the timestamp of another mount's change to a data shard. The router's clock
 // may be behind that timestamp, and the shard would then take this mount's next write for a late
 // write; see AloneUntil.
-func (s *Sharer) onRemoteChange(at hlc.Timestamp) {
+func (s *Sharer) OnRemoteChange(at hlc.Timestamp) {
 	for old := s.reported.Load(); int64(at) > old && !s.reported.CompareAndSwap(old, int64(at)); {
 		old = s.reported.Load()
 	}
@@ -288,8 +341,8 @@ func (s *Sharer) onRemoteChange(at hlc.Timestamp) {
 // Tenure returns 0 unless the mount may buffer an open file. If two calls return the same nonzero
 // number, no other mount has changed the file in between. Tenure does not block.
 func (s *Sharer) Tenure(f namespace.FileRef) uint64 {
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if !s.useLocked(f, namespace.MayBuffer) || s.termLocked() == 0 {
 		return 0
 	}
@@ -307,7 +360,7 @@ func (s *Sharer) Settle(ctx index.Scope, f namespace.FileRef, current bool) erro
 	}
 	q := namespace.FileRequest{File: f, Uses: namespace.UsesFile}
 	err := s.recallIfHeld(ctx, q, current)
-	if _, local := s.h.router.Locate(ids.Namespace); err == nil && !current && !local {
+	if _, local := s.router.Locate(ids.Namespace); err == nil && !current && !local {
 		s.wantDir(ctx, q)
 	}
 	return err
@@ -322,11 +375,11 @@ func (s *Sharer) SettleAll(ctx index.Scope) error {
 // wantDir asks in the background for the uses of a directory in which nobody else writes. A program such
 // as ls -l would otherwise read the remote namespace once for each file, even under a lease on the names.
 func (s *Sharer) wantDir(ctx index.Scope, q namespace.FileRequest) {
-	if namespace.OthersWriteIn(s.h.router.Applied(ctx, ids.Namespace), q.File.Home, s.h.cfg.Self.Node) {
+	if namespace.OthersWriteIn(s.router.Applied(ctx, ids.Namespace), q.File.Home, s.cfg.Self.Node) {
 		return
 	}
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	switch {
 	case s.useLocked(q.File, q.Uses):
 		s.renewLocked()
@@ -336,7 +389,7 @@ func (s *Sharer) wantDir(ctx index.Scope, q namespace.FileRequest) {
 }
 
 // Cache is Settle for a file that is open for reading, before the kernel gets its size or pages. From
-// then on, a change by another mount returns only after FileObserver.Refresh (LE9).
+// then on, a change by another mount returns only after Observer.Refresh (LE9).
 //
 // Cache waits while the namespace is unavailable, and for about namespace.RevokeAfter if a writer does
 // not answer (LE10). It fails like router.Lane.Submit.
@@ -349,13 +402,13 @@ func (s *Sharer) Cache(ctx index.Scope, f namespace.FileRef) error {
 // BeforeChange also asks for privileges, but does not wait for them.
 func (s *Sharer) BeforeChange(ctx index.Scope, f namespace.FileRef) error {
 	q := namespace.FileRequest{File: f, Uses: namespace.UsesFile, Writes: true}
-	s.h.mu.Lock()
+	s.mu.Lock()
 	if s.useLocked(f, namespace.UsesFile) && !s.useLocked(f, namespace.MayBuffer) {
-		if s.h.cfg.Monotonic() >= s.fileLocked(f).askAfter {
+		if s.cfg.Monotonic() >= s.fileLocked(f).askAfter {
 			s.queueLocked(q)
 		}
 	}
-	s.h.mu.Unlock()
+	s.mu.Unlock()
 	return s.need(ctx, namespace.UsesFile, q)
 }
 
@@ -394,11 +447,11 @@ func PrivilegeFor(resized bool) namespace.Rights {
 // buffered writes, and its writes would leave old pages in their kernels. So need then looks for a
 // conflicting right on each call.
 func (s *Sharer) need(ctx index.Scope, rights namespace.Rights, q namespace.FileRequest) error {
-	s.h.mu.Lock()
+	s.mu.Lock()
 	has := s.useLocked(q.File, rights)
 	valid := has && s.termLocked() > 0
 	refused := s.isRefusedLocked()
-	s.h.mu.Unlock()
+	s.mu.Unlock()
 	if valid {
 		return nil
 	}
@@ -418,8 +471,8 @@ func (s *Sharer) need(ctx index.Scope, rights namespace.Rights, q namespace.File
 
 // confirm renews a term that has ended, and reports whether the mount still has the rights.
 func (s *Sharer) confirm(ctx context.Context, f namespace.FileRef, rights namespace.Rights) (bool, error) {
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	begun := s.rounds
 	s.renewLocked()
 	err := s.awaitLocked(ctx, func() bool { return s.confirmed > begun })
@@ -430,12 +483,12 @@ func (s *Sharer) confirm(ctx context.Context, f namespace.FileRef, rights namesp
 // takes a read, which is cheaper than an operation. current is as for Settle.
 func (s *Sharer) recallIfHeld(ctx index.Scope, q namespace.FileRequest, current bool) error {
 	if !current {
-		if err := s.h.router.PeekLatest(ctx, ids.Namespace); err != nil {
+		if err := s.router.PeekLatest(ctx, ids.Namespace); err != nil {
 			return err
 		}
 	}
-	newest := s.h.router.Applied(ctx, ids.Namespace)
-	if !namespace.OthersHave(newest, q.File, q.Conflicts(), s.h.cfg.Self.Node) {
+	newest := s.router.Applied(ctx, ids.Namespace)
+	if !namespace.OthersHave(newest, q.File, q.Conflicts(), s.cfg.Self.Node) {
 		return newest.Err()
 	}
 	return ctx.Wait(func(ctx context.Context) error { return s.request(ctx, q) })
@@ -444,11 +497,11 @@ func (s *Sharer) recallIfHeld(ctx index.Scope, q namespace.FileRequest, current 
 // request queues a request, and waits for the answers to its recalls. If the wait fails, the
 // request still goes on in the background.
 func (s *Sharer) request(ctx context.Context, q namespace.FileRequest) error {
-	if err := s.h.AwaitCreated(ctx, q.File.Ino); err != nil { // as in Holder.Recall
+	if err := s.cfg.AwaitCreated(ctx, q.File.Ino); err != nil { // as in lease.Holder.Recall
 		return err
 	}
-	s.h.mu.Lock()
-	defer s.h.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	r := s.queueLocked(q)
 	if q.Uses == namespace.Uses && !s.isRefusedLocked() {
 		s.askAheadLocked(q.File.Home)
@@ -457,47 +510,22 @@ func (s *Sharer) request(ctx context.Context, q namespace.FileRequest) error {
 	return cmp.Or(err, r.err)
 }
 
-// askAheadLocked is called when a reader has to ask for its rights in the directory home. Once
-// that has happened in several directories within a second, askAheadLocked adds requests for the
-// directories that follow. Otherwise grep -r would wait for an operation in each directory.
-//
-// It chooses only directories with a lease on Contents, in which no other mount is writing. An
-// earlier writer may still have its privileges there. The first request then only recalls those
-// privileges, so the mount asks up to twice.
+// askAheadLocked is called when a reader has to ask for its rights in the directory home. It adds
+// requests for the directories that are likely to follow. Otherwise grep -r would wait for an
+// operation in each directory.
 func (s *Sharer) askAheadLocked(home ids.Ino) {
-	now := s.h.cfg.Monotonic()
-	if now-s.walkedAt > demandWindow {
-		s.walked = nil
+	covered := func(dir ids.Ino) bool {
+		return s.dirs[dir] != nil && s.dirs[dir].usable&namespace.Uses == namespace.Uses
 	}
-	s.walkedAt = now
-	if len(s.walked) < walkSubdirs && !slices.Contains(s.walked, home) {
-		s.walked = append(s.walked, home)
-	}
-	if len(s.walked) < walkSubdirs {
-		return
-	}
-	var dirs []ids.Ino
-	for dir, l := range s.h.leases {
-		has := s.dirs[dir] != nil && s.dirs[dir].usable&namespace.Uses == namespace.Uses
-		if l.parts&namespace.Contents != 0 && l.sample != 0 && l.asks < 2 && !has && dir != home {
-			dirs = append(dirs, dir)
-		}
-	}
-	slices.SortFunc(dirs, func(a, b ids.Ino) int { return cmp.Compare(a-home, b-home) }) // the older ones wrap around
-	for _, dir := range dirs {
-		if len(s.requests) >= namespace.MaxFileRequests {
-			break
-		}
-		l := s.h.leases[dir]
-		l.asks++
-		s.queueLocked(namespace.FileRequest{File: namespace.FileRef{Home: dir, Ino: l.sample}, Uses: namespace.Uses})
+	for _, f := range s.cfg.FilesAhead(home, namespace.MaxFileRequests-len(s.requests), covered) {
+		s.queueLocked(namespace.FileRequest{File: f, Uses: namespace.Uses})
 	}
 }
 
 // queueLocked adds a request to the next Share.
 func (s *Sharer) queueLocked(q namespace.FileRequest) *request {
 	if q.Writes && q.Outdated == 0 {
-		s.fileLocked(q.File).askAfter = s.h.cfg.Monotonic() + askInterval
+		s.fileLocked(q.File).askAfter = s.cfg.Monotonic() + askInterval
 	}
 	for _, r := range s.requests {
 		if r.state == requestQueued && r.FileRequest == q {
@@ -506,7 +534,7 @@ func (s *Sharer) queueLocked(q namespace.FileRequest) *request {
 	}
 	r := &request{FileRequest: q}
 	s.requests = append(s.requests, r)
-	s.h.startLocked(&s.exchanger)
+	s.jobs.StartLocked(&s.exchanger)
 	return r
 }
 
@@ -515,20 +543,20 @@ func (s *Sharer) queueLocked(q namespace.FileRequest) *request {
 func (s *Sharer) awaitLocked(ctx context.Context, done func() bool) (err error) {
 	failed := s.failed
 	for err == nil && !done() {
-		if err := s.h.router.Err(); err != nil {
+		if err := s.router.Err(); err != nil {
 			return err
 		}
 		if s.failed != failed {
 			return s.err
 		}
 		next := s.changed.Next()
-		tasks.Unlocked(&s.h.mu, func() { err = s.h.tasks.WaitEither(ctx, next, s.h.router.Done()) })
+		tasks.Unlocked(&s.mu, func() { err = s.tasks.WaitEither(ctx, next, s.router.Done()) })
 	}
 	return err
 }
 
 func (s *Sharer) isRefusedLocked() bool {
-	return s.h.cfg.Disabled || s.h.cfg.Monotonic() < s.refusedUntil
+	return s.cfg.Disabled || s.cfg.Monotonic() < s.refusedUntil
 }
 
 // useLocked reports whether all of the given rights to a file are usable, whether or not the term
@@ -550,34 +578,34 @@ func (s *Sharer) useLocked(f namespace.FileRef, rights namespace.Rights) bool {
 	if rights&^usable != 0 {
 		return false
 	}
-	dir.used = s.h.cfg.Monotonic()
+	dir.used = s.cfg.Monotonic()
 	file.used = dir.used
 	file.cached = file.cached || rights&namespace.CachesPages != 0
 	return true
 }
 
-// termEndLocked returns the time before which no other mount can have revoked the rights.
+// safeTermLocked returns the term during which no other mount can have revoked the rights.
 //
 // A waiter revokes no earlier than RevokeAfter after its recall. A recall that this mount does not
-// know yet was made after confirmedAt. A recall that the mount is still answering may be older, and
-// its waiter's time is running. So renewals do not extend the term beyond that recall's madeAfter
-// plus a term.
-func (s *Sharer) termEndLocked() time.Duration {
-	start := s.confirmedAt
+// know yet was made after s.term began. A recall that the mount is still answering may be older, and
+// its waiter's time is running. So renewals do not extend the term beyond the one that
+// the mount had before it heard of that recall.
+func (s *Sharer) safeTermLocked() recall.Term {
+	term := s.term
 	for _, y := range s.yields {
-		start = min(start, y.madeAfter)
+		term = term.Earlier(y.term)
 	}
-	return start + namespace.LeaseTerm
+	return term
 }
 
 // termLocked returns the rest of the term, and starts a renewal in time.
 func (s *Sharer) termLocked() time.Duration {
-	if s.h.router.Err() != nil {
+	if s.router.Err() != nil {
 		return 0
 	}
-	now := s.h.cfg.Monotonic()
-	left := max(s.termEndLocked()-now, 0)
-	if left > 0 && now-s.confirmedAt > renewAfter && !s.exchanger.running {
+	now := s.cfg.Monotonic()
+	left := s.safeTermLocked().Left(now)
+	if left > 0 && s.term.Age(now) > renewAfter && !s.exchanger.IsRunningLocked() {
 		s.renewLocked()
 	}
 	return left
@@ -585,14 +613,14 @@ func (s *Sharer) termLocked() time.Duration {
 
 func (s *Sharer) renewLocked() {
 	s.renew = true
-	s.h.startLocked(&s.exchanger)
+	s.jobs.StartLocked(&s.exchanger)
 }
 
 // dirLocked returns the state of a directory, and adds it if necessary.
 func (s *Sharer) dirLocked(home ids.Ino) *dirRights {
 	if s.dirs[home] == nil {
 		s.dirs[home] = &dirRights{files: map[ids.Ino]*fileRights{}}
-		s.h.startLocked(&s.sweeper)
+		s.jobs.StartLocked(&s.sweeper)
 	}
 	return s.dirs[home]
 }
