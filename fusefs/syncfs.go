@@ -26,7 +26,7 @@ func (f *filesystem) syncFilesystem(h *fuse.InHeader) (code fuse.Status) {
 	f.conn.Detach(h.Unique)
 	limited, stop := context.WithCancelCause(f.ctx)
 	defer stop(nil)
-	go state.WatchCaller(limited, vfs.SyncTimeoutCheck(f.store), func() { stop(errSyncTimeout) })
+	go state.WatchCaller(limited, nil, vfs.SyncTimeoutCheck(f.store), func() { stop(errSyncTimeout) })
 	signal := make(chan struct{})
 	close(signal) // only after a signal do the waits of a caller end with its mount's context
 	ctx := f.callerWithin(limited, signal, h)

@@ -79,7 +79,7 @@ var fileRights = []mutant{
 
 	// The guard (GD10).
 	one("rights: a client revokes them early", "./internal/fs/guard TestEarlyRevocationOfRights",
-		"internal/fs/guard/rights.go", " || time.Since(seen) < namespace.RevokeAfter", ""),
+		"internal/fs/guard/rights.go", "c.since(c.fileRecalls.get(r)) < namespace.RevokeAfter", "!c.fileRecalls.get(r).valid"),
 	one("rights: a hard link gives a client a foreign directory", "./internal/fs/guard TestShareOperations",
 		"internal/fs/guard/rights.go", "OnlyFile = true", "OnlyFile = false"),
 }

@@ -160,7 +160,7 @@ func (c *Conn) watchCaller(unique uint64) bool {
 		interrupted := state.InterruptCheck(proc.Threads{}, p.h.Thread, c.handler.HasOutage)
 		interruptible := op == OpFsync || op == OpFlush // the rest have submitted
 		gone := func() bool { return (proc.Threads{}).Killed(p.h.Thread) || interruptible && interrupted() }
-		go state.WatchCaller(ctx, gone, func() {
+		go state.WatchCaller(ctx, nil, gone, func() {
 			c.Reply(unique, fuse.Status(unix.EINTR))
 		})
 	}

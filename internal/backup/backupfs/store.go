@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/sched"
 	"dfs/namespace"
 )
@@ -169,6 +170,9 @@ func (s *Store) TimeOf(_ index.Scope, v ids.Version) (hlc.Timestamp, error) {
 
 // Physical returns the moment of the view, which commands such as dfs diff take for the present.
 func (s *Store) Physical() hlc.Timestamp { return s.view.At }
+
+// Scheduler returns nil, the Go runtime.
+func (s *Store) Scheduler() *tasks.Scheduler { return nil }
 
 // Time returns the system clock, so that @t=-3d means the same as --at -3d.
 func (s *Store) Time() time.Time { return time.Now() }

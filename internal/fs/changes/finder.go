@@ -343,7 +343,7 @@ func (s *changeFinder) below(dir history.Binding, depth int) error {
 		return err
 	}
 	found := make([][]history.Binding, len(names))
-	err = state.InParallel(len(names), func(i int) error {
+	err = state.InParallel(nil, len(names), func(i int) error {
 		if err := s.check(); err != nil {
 			return err
 		}

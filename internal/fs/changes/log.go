@@ -206,7 +206,7 @@ func (q *logQuery) events(limit int, fn func(mountcall.Event) error) error {
 	staged := stagedPaths{}
 	for first := 0; first < len(q.changes); first += state.MaxParallelReads {
 		batch := make([]*mountcall.Event, min(state.MaxParallelReads, len(q.changes)-first))
-		err := state.InParallel(len(batch), func(i int) (err error) {
+		err := state.InParallel(nil, len(batch), func(i int) (err error) {
 			batch[i], err = q.describe(first + i)
 			if e := batch[i]; e != nil && q.namesOnly && q.existsNow(q.changes[first+i].old.Entry, e.Old.Path) {
 				batch[i] = nil

@@ -114,7 +114,7 @@ func (c *Call) measure(q usage.Query) (report usage.Report, err error) {
 		}
 		return nil
 	}
-	err = state.Until(c.Ctx, overdue, func(s index.Scope) error {
+	err = state.Until(c.Ctx, nil, overdue, func(s index.Scope) error {
 		return s.Wait(func(ctx context.Context) (err error) {
 			report, err = c.Store.Usage(ctx, q)
 			return err

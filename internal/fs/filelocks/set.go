@@ -97,6 +97,6 @@ func (s *Set) Close(ctx context.Context) {
 	t := s.table
 	inos := slices.Collect(maps.Keys(s.files))
 	if s.Unlock(ctx, inos) != nil {
-		t.cfg.Tasks.Start(func() { retry(t.ctx, func() error { return s.Unlock(t.ctx, inos) }) })
+		t.cfg.Tasks.Start(func() { t.retry(t.ctx, func() error { return s.Unlock(t.ctx, inos) }) })
 	}
 }

@@ -11,7 +11,6 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/namespace/locks"
 )
 
@@ -82,9 +81,9 @@ const holderCheckInterval = 5 * time.Second
 const lockRetryInterval = time.Second
 
 // retry calls do until it succeeds or ctx ends.
-func retry(ctx context.Context, do func() error) {
+func (t *Table) retry(ctx context.Context, do func() error) {
 	for do() != nil {
-		if !tasks.Sleep(ctx, lockRetryInterval) {
+		if t.store.Scheduler().Sleep(ctx, lockRetryInterval) != nil {
 			return
 		}
 	}
@@ -94,7 +93,7 @@ func retry(ctx context.Context, do func() error) {
 // until the release is submitted, because the release could otherwise take the new locks too.
 func (t *Table) Start(ctx context.Context) {
 	op := locks.ReleaseNode{Node: t.store.Self(), Incarnation: t.store.Incarnation()}
-	retry(ctx, func() error {
+	t.retry(ctx, func() error {
 		_, err := t.store.Submit(ctx, ids.Namespace, op.Encode(), nil, state.SubmitOptions{})
 		if err == nil {
 			close(t.ready)
@@ -326,7 +325,7 @@ func (t *Table) retryInBackground(h *Handle, do func() error) {
 	release := h.File.Keep()
 	end := t.questions.beginRetry(h.Ino)
 	t.cfg.Tasks.Start(func() {
-		retry(t.ctx, do)
+		t.retry(t.ctx, do)
 		end()
 		release()
 	})

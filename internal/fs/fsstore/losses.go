@@ -46,16 +46,28 @@ func createJournal(path string) (*os.File, error) {
 
 // openLosses continues the Ledger of the previous Store.
 func (s *Store) openLosses() {
+	cfg := s.machineLosses()
+	cfg.Checkpoint = s.leases.Checkpoint
+	cfg.Time = s.Time
+	cfg.Logger = s.cfg.Logger
+	cfg.Scheduler = s.cfg.Scheduler
+	s.losses = losses.New(cfg)
+}
+
+// machineLosses returns the part of the Ledger's configuration that describes this machine.
+func (s *Store) machineLosses() losses.Config {
+	if s.cfg.Losses != nil {
+		return *s.cfg.Losses
+	}
 	pidNamespace, _ := os.Readlink("/proc/self/ns/pid") // without /proc, the mount cannot see any caller either
 	cfg := losses.Config{
-		Boot: clock.Machine(nil).Boot, PIDNamespace: pidNamespace, LastProcess: lastProcess,
-		Checkpoint: s.leases.Checkpoint, SinceBoot: sched.SinceBoot, Time: s.Time, Logger: s.cfg.Logger,
+		Boot: clock.Machine(nil).Boot, PIDNamespace: pidNamespace, LastProcess: lastProcess, SinceBoot: sched.SinceBoot,
 	}
 	if f := s.cfg.Journal; f != nil {
 		cfg.File = f
 		cfg.Saved, _ = io.ReadAll(io.NewSectionReader(f, 0, math.MaxInt64)) // a part of a journal counts as damaged
 	}
-	s.losses = losses.New(cfg)
+	return cfg
 }
 
 // lastProcess returns the ID of the newest process or thread in this PID namespace, or 0 if /proc is not mounted. See

@@ -20,6 +20,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/internal/leaf/tasks"
 	"dfs/internal/linux/clock"
 	"dfs/internal/linux/sched"
 	"dfs/namespace"
@@ -60,6 +61,10 @@ type Config struct {
 	Geometry stripe.Geometry
 	// Monotonic is the clock of the leases; default sched.SinceBoot.
 	Monotonic func() time.Duration
+	// Scheduler and Losses are nil except in a simulator. Losses then takes the place of Journal, and
+	// of what the Ledger must know about this machine.
+	Scheduler *tasks.Scheduler
+	Losses    *losses.Config
 }
 
 // A Store is a vfs.Store.
@@ -91,10 +96,11 @@ func New(cfg Config) *Store {
 	s.leases = lease.New(lease.Config{
 		Router: cfg.Router, Self: namespace.Holder{Node: cfg.Self, Incarnation: cfg.Router.Incarnation()},
 		Shards: cfg.Shards, Disabled: cfg.NoLeases, Monotonic: cfg.Monotonic, Logger: cfg.Logger,
-		WriteBack: cfg.WriteBack, Physical: s.Physical,
+		WriteBack: cfg.WriteBack, Physical: s.Physical, Scheduler: cfg.Scheduler,
 	})
 	s.writer = stripe.NewWriter(stripe.Config{
 		Router: cfg.Router, Roomy: cfg.Cluster.RoomyShards, Geometry: cmp.Or(cfg.Geometry, defaultGeometry()),
+		Scheduler: cfg.Scheduler,
 	})
 	s.reader = stripe.NewReader(cfg.Router, state.WillWait)
 	s.openLosses()
@@ -157,6 +163,9 @@ func (s *Store) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Time
 
 // OnAcknowledge sets the mount's callback for operations that are about to be acknowledged.
 func (s *Store) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) { s.acked.Store(&fn) }
+
+// Scheduler implements state.Replica.
+func (s *Store) Scheduler() *tasks.Scheduler { return s.cfg.Scheduler }
 
 // Leases implements vfs.Store.
 func (s *Store) Leases() vfs.Leases { return s.leases }
@@ -236,7 +245,7 @@ func (s *Store) countFiles() uint64 {
 	if outage, _ := s.Outage(ids.Namespace); outage > 0 {
 		timeout = 0
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	ctx, cancel := s.cfg.Scheduler.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	count := func(ctx index.Scope) uint64 { return namespace.Count(s.At(ctx, ids.Namespace, hlc.Latest)) }
 	if files, err := index.ReadValue(ctx, count); err == nil {

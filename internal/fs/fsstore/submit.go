@@ -2,7 +2,6 @@ package fsstore
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"dfs/internal/fs/budget"
@@ -13,6 +12,7 @@ import (
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/namespace/locks"
 	"dfs/namespace/retain"
@@ -172,10 +172,7 @@ func (s *Store) delay(sub ids.Subgroup, op, data []byte) (d time.Duration, relea
 // it.
 func (s *Store) throttle(sub ids.Subgroup, op, data []byte) {
 	if d, released := s.delay(sub, op, data); d > 0 {
-		select {
-		case <-released:
-		case <-time.After(d):
-		}
+		s.cfg.Scheduler.Select(context.Background(), d, released, nil, nil)
 	}
 }
 
@@ -244,9 +241,9 @@ func (s *Store) settleSnapshot(ctx context.Context, c stripe.Call) {
 // eachGroup calls fn concurrently with one subgroup of each group, unless that has been down for
 // namespace.SnapshotPatience already.
 func (s *Store) eachGroup(ctx context.Context, fn func(context.Context, ids.Subgroup)) {
-	ctx, cancel := context.WithTimeout(ctx, namespace.SnapshotPatience)
+	ctx, cancel := s.cfg.Scheduler.WithTimeout(ctx, namespace.SnapshotPatience)
 	defer cancel()
-	var wg sync.WaitGroup
+	wg := tasks.Group{Scheduler: s.cfg.Scheduler}
 	groups, subs := s.Owners()
 	for _, g := range groups {
 		if outage, _ := s.Outage(subs[g][0]); outage < namespace.SnapshotPatience {

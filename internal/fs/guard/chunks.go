@@ -103,7 +103,8 @@ func (c *check) requireRecorded(r contents.FileRange) error {
 	}
 	home := ids.ShardOf(r.Ino, c.cfg.Shards)
 	var end int64
-	err := state.Until(c.ctx, func() error { return state.CheckUp(c.cfg.State, home) }, func(ctx index.Scope) error {
+	checkUp := func() error { return state.CheckUp(c.cfg.State, home) }
+	err := state.Until(c.ctx, c.cfg.Scheduler, checkUp, func(ctx index.Scope) error {
 		// The state at the opening is final only once no crash can undo the OpenChunk.
 		if _, err := c.cfg.State.ReadAt(ctx, home, r.Chunk.Opened); err != nil {
 			return err

@@ -248,7 +248,8 @@ func (c *check) sumOverShards(known ids.Subgroup, rows index.Reader, count func(
 		if sub == known {
 			continue
 		}
-		_ = state.Until(c.ctx, func() error { return state.CheckUp(c.cfg.State, sub) }, func(ctx index.Scope) error {
+		checkUp := func() error { return state.CheckUp(c.cfg.State, sub) }
+		_ = state.Until(c.ctx, c.cfg.Scheduler, checkUp, func(ctx index.Scope) error {
 			r, err := c.shard(ctx, sub)
 			if err == nil {
 				sum += count(r)

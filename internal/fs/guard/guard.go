@@ -54,6 +54,8 @@ type Config struct {
 	// Now returns the wall clock, and MaxSkew by how much that of another node may be ahead.
 	Now     func() time.Time
 	MaxSkew time.Duration
+
+	Scheduler *tasks.Scheduler // nil for the Go runtime
 }
 
 // A Guard is the router.Guard of one client connection.
@@ -61,14 +63,14 @@ type Guard struct {
 	cfg      Config
 	confined bool
 
-	linked  cache[ids.Ino, link]                // the link through which a file was last reached
-	until   cache[ids.Ino, hlc.Timestamp]       // the latest past timestamp at which an inode was found reachable
-	credit  cache[ids.Quota, int64]             // bytes that may be written before a quota is checked again
-	recalls cache[namespace.Blocker, time.Time] // when the guard first saw a recall that the client waits for
+	linked  cache[ids.Ino, link]              // the link through which a file was last reached
+	until   cache[ids.Ino, hlc.Timestamp]     // the latest past timestamp at which an inode was found reachable
+	credit  cache[ids.Quota, int64]           // bytes that may be written before a quota is checked again
+	recalls cache[namespace.Blocker, instant] // when the guard first saw a recall that the client waits for
 
-	fileRecalls cache[namespace.FileRecall, time.Time] // like recalls
-	chunkCredit cache[ids.Quota, int64]                // like credit, for the reservations of chunks
-	chunks      cache[fileChunk, int64]                // the size that the home shard is known to have recorded
+	fileRecalls cache[namespace.FileRecall, instant] // like recalls
+	chunkCredit cache[ids.Quota, int64]              // like credit, for the reservations of chunks
+	chunks      cache[fileChunk, int64]              // the size that the home shard is known to have recorded
 
 	mu         sync.Mutex
 	lockCredit int // lock requests before the client's locks are counted again
@@ -144,7 +146,7 @@ func (g *Guard) awaitClock(ctx context.Context, clock hlc.Timestamp) error {
 	if ahead > maxClockWait {
 		return errs.New(errs.Unavailable, "the client's clock is %v too far ahead", ahead)
 	}
-	if !tasks.Sleep(ctx, ahead) {
+	if g.cfg.Scheduler.Sleep(ctx, ahead) != nil {
 		return unavailable(ctx.Err())
 	}
 	return nil
@@ -201,6 +203,22 @@ func (c *check) mayAuthor(q router.Request) bool {
 	}
 	node := authorOf(q.Op).Node
 	return node == 0 || node == c.cfg.Client
+}
+
+// An instant is a reading of the monotonic clock. The zero value stands for never.
+type instant struct {
+	at    time.Duration
+	valid bool
+}
+
+func (g *Guard) instant() instant { return instant{g.cfg.Scheduler.Now(), true} }
+
+// since returns the time that has passed since an instant, or 0 for never.
+func (g *Guard) since(i instant) time.Duration {
+	if !i.valid {
+		return 0
+	}
+	return g.cfg.Scheduler.Now() - i.at
 }
 
 // cacheEntries bounds each cache of a connection.

@@ -2,7 +2,6 @@ package guard
 
 import (
 	"cmp"
-	"context"
 	"slices"
 	"time"
 
@@ -139,7 +138,7 @@ func (c *check) mayRevoke(b namespace.Blocker) bool {
 	}
 	now := hlc.FromTime(c.cfg.Now())
 	if namespace.GetDelegates(c.now.names).IsDraining(b.Node, now) && c.stallExcuses(b.At) {
-		c.recalls.put(recall, time.Now())
+		c.recalls.put(recall, c.instant())
 		return false
 	}
 	return true
@@ -151,7 +150,7 @@ func (c *check) stallExcuses(recalled hlc.Timestamp) bool {
 		return false
 	}
 	if c.groupStalls == nil { // one wait is enough for all blockers (GD7)
-		ctx, cancel := context.WithTimeout(c.ctx, namespace.StallTime)
+		ctx, cancel := c.cfg.Scheduler.WithTimeout(c.ctx, namespace.StallTime)
 		defer cancel()
 		c.groupStalls = new(len(c.cfg.Stalled(ctx)) > 0)
 	}
@@ -161,14 +160,14 @@ func (c *check) stallExcuses(recalled hlc.Timestamp) bool {
 // ageOfRecall returns for how long the guard has known of a recall. It keeps that time itself, because a client that
 // revoked a lease early would make its holder serve stale data (GD8).
 func (c *check) ageOfRecall(b namespace.Blocker) time.Duration {
-	if seen := c.recalls.get(b); !seen.IsZero() {
-		return time.Since(seen)
+	if seen := c.recalls.get(b); seen.valid {
+		return c.since(seen)
 	}
 	if c.steps > 0 {
 		holding := namespace.GetHolding(c.now.names, b.Node)
 		c.steps -= 1 + len(holding.Recalls)
 		if holding.RecalledAt(b.At) {
-			c.recalls.put(b, time.Now())
+			c.recalls.put(b, c.instant())
 		}
 	}
 	return 0

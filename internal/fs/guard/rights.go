@@ -2,7 +2,6 @@ package guard
 
 import (
 	"slices"
-	"time"
 
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -39,13 +38,12 @@ func (c *check) share(op namespace.Share) ([]byte, error) {
 func (c *check) timeFileRecalls(op *namespace.Share) {
 	newest := c.cfg.State.Applied(c.ctx, ids.Namespace) // rights are unversioned
 	for _, r := range namespace.GetSharing(newest, c.cfg.Client).Waits {
-		if c.fileRecalls.get(r).IsZero() {
-			c.fileRecalls.put(r, time.Now())
+		if !c.fileRecalls.get(r).valid {
+			c.fileRecalls.put(r, c.instant())
 		}
 	}
 	op.Overdue = slices.DeleteFunc(op.Overdue, func(r namespace.FileRecall) bool {
-		seen := c.fileRecalls.get(r)
-		return seen.IsZero() || time.Since(seen) < namespace.RevokeAfter
+		return c.since(c.fileRecalls.get(r)) < namespace.RevokeAfter
 	})
 	now := hlc.FromTime(c.cfg.Now())
 	for _, r := range op.Overdue {

@@ -67,7 +67,8 @@ type Reaper struct {
 	cfg   ReaperConfig
 	store Store
 
-	wake chan struct{}
+	scheduler *tasks.Scheduler
+	wake      chan struct{}
 
 	mu     sync.Mutex
 	shards map[ids.Subgroup]struct{} // shards that may have garbage to prune
@@ -103,11 +104,13 @@ const ReapTime = 5*reapMaxDelay + 2*reapPollInterval
 
 // NewReaper returns a Reaper with a new Mount.
 func NewReaper(cfg ReaperConfig) *Reaper {
-	r := &Reaper{cfg: cfg, store: cfg.Store, wake: make(chan struct{}, 1), shards: map[ids.Subgroup]struct{}{}}
-	began := time.Now()
+	r := &Reaper{
+		cfg: cfg, store: cfg.Store, scheduler: cfg.Store.Scheduler(),
+		wake: make(chan struct{}, 1), shards: map[ids.Subgroup]struct{}{},
+	}
 	r.Mount = New(Config{
 		Cluster: reaperCluster{cfg.Store, &r.cfg}, Users: cfg.Users, Wake: r.Poke, Batch: reapBatch,
-		Monotonic: func() time.Duration { return time.Since(began) },
+		Monotonic: r.scheduler.Now,
 	})
 	return r
 }
@@ -148,29 +151,25 @@ func (r *Reaper) Run(ctx context.Context) {
 	ctx = state.AsBackground(ctx)
 	r.pruneLocalShards()
 	r.Poke()
-	tick := time.NewTicker(reapPeriod)
-	defer tick.Stop()
+	nextPeriod := r.scheduler.Now() + reapPeriod
 	delay := reapDelay
 	postponed := false
 	for {
-		var poll <-chan time.Time
+		wait := max(nextPeriod-r.scheduler.Now(), time.Nanosecond)
 		if postponed || state.IsRemote(r.store, ids.Namespace) {
-			poll = time.After(tasks.Aligned(reapPollInterval))
+			wait = min(wait, r.scheduler.Aligned(reapPollInterval))
 		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-r.wake:
-		case <-poll:
-		case <-tick.C:
+		r.scheduler.Select(ctx, wait, r.wake, nil, nil)
+		if now := r.scheduler.Now(); now >= nextPeriod {
+			nextPeriod = now + reapPeriod
 			r.pruneLocalShards()
 		}
 		if !r.awaitIdle(ctx, delay) {
 			return
 		}
-		began := time.Now()
+		began := r.scheduler.Now()
 		postponed = r.runRound(ctx)
-		delay = min(max(reapDelay, reapBackoffFactor*time.Since(began)), reapMaxDelay)
+		delay = min(max(reapDelay, reapBackoffFactor*(r.scheduler.Now()-began)), reapMaxDelay)
 	}
 }
 
@@ -197,13 +196,9 @@ func (r *Reaper) pruneLocalShards() {
 // awaitIdle waits until the reaper has not been poked for reapDelay, or reapMaxDelay has passed,
 // but no less than least. It returns false if ctx ends first.
 func (r *Reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
-	tick := time.NewTicker(reapDelay)
-	defer tick.Stop()
 	for waited := reapDelay; ; waited += reapDelay {
-		select {
-		case <-ctx.Done():
+		if r.scheduler.Sleep(ctx, reapDelay) != nil {
 			return false
-		case <-tick.C:
 		}
 		busy := false
 		select {
@@ -281,7 +276,7 @@ func (r *Reaper) dropContents(ctx context.Context, files []ids.Ino) (dropped []i
 		sub := r.store.DataShard(ino)
 		shards[sub] = append(shards[sub], ino)
 	}
-	for _, subs := range state.ByGroup(r.store, slices.Collect(maps.Keys(shards))) {
+	for _, subs := range state.ByGroup(r.store, slices.Sorted(maps.Keys(shards))) {
 		if failure := r.dropIn(ctx, subs, shards); failure != nil {
 			err = failure
 			r.postponed = true
@@ -343,7 +338,7 @@ func (r *Reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 		if r.store.Colocated(d.sub) {
 			continue
 		}
-		limited, cancel := context.WithTimeout(ctx, r.cfg.GroupTimeout)
+		limited, cancel := r.scheduler.WithTimeout(ctx, r.cfg.GroupTimeout)
 		err := r.store.SyncOwner(limited, d.sub, d.version)
 		cancel()
 		if err != nil {
@@ -356,7 +351,7 @@ func (r *Reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 // submit submits an operation to a data shard. If the shard's group is unavailable, it fails after
 // a timeout and schedules another round, so that the other groups get their turn.
 func (r *Reaper) submit(ctx context.Context, sub ids.Subgroup, op []byte) (state.Call, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.cfg.GroupTimeout)
+	ctx, cancel := r.scheduler.WithTimeout(ctx, r.cfg.GroupTimeout)
 	defer cancel()
 	call, err := r.cfg.Submit(ctx, sub, op, nil, state.SubmitOptions{})
 	r.postponed = r.postponed || err != nil
@@ -373,7 +368,7 @@ func (r *Reaper) pruneGarbage(ctx context.Context) {
 	if !slices.Contains(r.store.Members(), r.store.Self()) {
 		return
 	}
-	for _, subs := range state.ByGroup(r.store, slices.Collect(maps.Keys(shards))) {
+	for _, subs := range state.ByGroup(r.store, slices.Sorted(maps.Keys(shards))) {
 		for len(subs) > 0 && r.prune(ctx, subs[0]) {
 			subs = subs[1:]
 		}

@@ -16,7 +16,6 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/namespace/locks"
 )
@@ -64,7 +63,7 @@ type Enforcer struct {
 	mu       sync.Mutex
 	limits   map[ids.Quota]limitList // by the innermost quota of a file
 	shares   map[ids.Quota]share
-	timedOut map[ids.Quota]time.Time // when awaitReclaim last timed out
+	backoffs map[ids.Quota]time.Duration // until when writes do not call awaitReclaim
 	flows    map[ids.Quota]flow
 	charges  map[groupCharge]uint64 // the latest results, for groups that are down
 	sums     map[ids.Quota]uint64   // the latest results of chargedInTree, likewise
@@ -83,7 +82,7 @@ func New(cfg Config) *Enforcer {
 // A limitList has the quotas around a file that limit its bytes, innermost first.
 type limitList struct {
 	quotas []ids.Quota
-	until  time.Time
+	until  time.Duration
 }
 
 // groupCharge identifies the bytes that one group charges to a quota.
@@ -99,8 +98,10 @@ type flow struct{ admitted, submitted, applied int64 }
 
 type share struct {
 	bytes int64
-	until time.Time
+	until time.Duration
 }
+
+func (q *Enforcer) now() time.Duration { return q.store.Scheduler().Now() }
 
 // take deducts bytes from a quota's share, and reports whether the share was large enough. If so,
 // the caller must call submitted.
@@ -108,7 +109,7 @@ func (q *Enforcer) take(id ids.Quota, bytes int64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	s := q.shares[id]
-	if s.bytes < bytes || time.Now().After(s.until) {
+	if s.bytes < bytes || q.now() > s.until {
 		return false
 	}
 	s.bytes -= bytes
@@ -143,7 +144,7 @@ func (q *Enforcer) flow(id ids.Quota) flow {
 func (q *Enforcer) setShare(id ids.Quota, bytes int64, lifetime time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.shares[id] = share{bytes, time.Now().Add(lifetime)}
+	q.shares[id] = share{bytes, q.now() + lifetime}
 }
 
 // limiting returns the quotas that limit the bytes of a file whose innermost quota is id, innermost first.
@@ -155,11 +156,11 @@ func (q *Enforcer) limiting(ctx index.Scope, id ids.Quota) ([]ids.Quota, error) 
 	known := q.limits // if Reset replaces the map during the read, the result is forgotten too
 	list := known[id]
 	q.mu.Unlock()
-	if time.Now().Before(list.until) {
+	if q.now() < list.until {
 		return list.quotas, nil
 	}
 	state.WillWait(ctx)
-	list = limitList{until: time.Now().Add(quotaShareTTL)}
+	list = limitList{until: q.now() + quotaShareTTL}
 	for outer, quota := range namespace.Enclosing(q.store.Applied(ctx, ids.Namespace), id) {
 		if quota.Bytes > 0 {
 			list.quotas = append(list.quotas, outer)
@@ -178,13 +179,13 @@ func (q *Enforcer) limiting(ctx index.Scope, id ids.Quota) ([]ids.Quota, error) 
 func (q *Enforcer) inBackoff(id ids.Quota) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return time.Since(q.timedOut[id]) < reclaimBackoff
+	return q.now() < q.backoffs[id]
 }
 
 func (q *Enforcer) startBackoff(id ids.Quota) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.timedOut[id] = time.Now()
+	q.backoffs[id] = q.now() + reclaimBackoff
 }
 
 // Reset discards all shares and backoffs. It must be called when limits change.
@@ -192,7 +193,7 @@ func (q *Enforcer) Reset() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.shares = map[ids.Quota]share{}
-	q.timedOut = map[ids.Quota]time.Time{}
+	q.backoffs = map[ids.Quota]time.Duration{}
 	q.limits = map[ids.Quota]limitList{}
 }
 
@@ -228,11 +229,11 @@ func (q *Enforcer) charged(ctx index.Scope, id ids.Quota) (bytes uint64) {
 		return q.chargedInTree(ctx, id)
 	}
 	groups := state.ByGroup(q.store, state.DataShards(q.store))
-	_ = state.InParallel(len(groups), func(g int) error {
+	_ = state.InParallel(q.store.Scheduler(), len(groups), func(g int) error {
 		subs := groups[g]
 		var charge atomic.Int64
 		err := state.UnlessDown(ctx, q.store, subs[0], func(ctx index.Scope) error {
-			return state.InParallel(len(subs), func(i int) error {
+			return state.InParallel(q.store.Scheduler(), len(subs), func(i int) error {
 				charge.Add(contents.Charged(q.store.Applied(ctx, subs[i]), id))
 				return nil
 			})
@@ -322,7 +323,7 @@ func (q *Enforcer) admit(ctx index.Scope, id ids.Quota, bytes int64, overwritten
 	}
 	available := func() int64 { return q.available(ctx, id, limits.Bytes) }
 	fl := q.flow(id)
-	began := time.Now()
+	began := q.now()
 	left := available()
 	parts := quotaShareDivisor * int64(len(q.store.Members())+1)
 	if left/parts >= max(minQuotaShare, bytes) {
@@ -333,7 +334,7 @@ func (q *Enforcer) admit(ctx index.Scope, id ids.Quota, bytes int64, overwritten
 		} else {
 			lifetime := quotaShareTTL
 			if limits.Inner > 0 { // leave the node that adds up the usage idle for most of the time
-				lifetime = min(max(lifetime, 20*time.Since(began)), maxQuotaShareTTL)
+				lifetime = min(max(lifetime, 20*(q.now()-began)), maxQuotaShareTTL)
 			}
 			q.setShare(id, left/parts, lifetime)
 			if q.take(id, bytes) {
@@ -403,7 +404,7 @@ func (q *Enforcer) drain(ctx context.Context, id ids.Quota) error {
 // contents later. Without the wait, "rm big && cp other big" could fail with EDQUOT.
 func (q *Enforcer) awaitReclaim(ctx index.Scope, id ids.Quota, fits func() bool) (available bool, _ error) {
 	pause := func(ctx context.Context) error {
-		if !tasks.Sleep(ctx, reclaimPollInterval) {
+		if q.store.Scheduler().Sleep(ctx, reclaimPollInterval) != nil {
 			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for quota to be freed")
 		}
 		return nil
@@ -414,8 +415,8 @@ func (q *Enforcer) awaitReclaim(ctx index.Scope, id ids.Quota, fits func() bool)
 			return false, err
 		}
 	}
-	for began := time.Now(); q.hasReclaimable(ctx, id); {
-		if time.Since(began) > reclaimTimeout {
+	for began := q.now(); q.hasReclaimable(ctx, id); {
+		if q.now()-began > reclaimTimeout {
 			q.startBackoff(id)
 			return false, nil
 		}

@@ -109,7 +109,7 @@ func (l *loader) contentsOf(s *inodeState) (index.Reader, error) {
 
 // each calls read for each index below count. The calls are concurrent, because they may wait for other nodes.
 func (l *loader) each(count int, read func(i int) error) error {
-	return cmp.Or(state.InParallel(count, read), l.c.Ctx.Err())
+	return cmp.Or(state.InParallel(nil, count, read), l.c.Ctx.Err())
 }
 
 // quotaOf returns the quota that a live inode is charged to, or 0. An inode may refer to one that was removed.

@@ -119,7 +119,7 @@ func (j *job) lock(files []*entry) (added []ids.Ino, _ error) {
 // a restore on another mount would take them for the remains of a crash, and empty them.
 func (j *job) lockStagedDirs(batch []*item) error {
 	dirs := slices.DeleteFunc(slices.Clone(batch), func(it *item) bool { return !it.hidden || it.staging == "" })
-	return state.InParallel(len(dirs), func(i int) error {
+	return state.InParallel(nil, len(dirs), func(i int) error {
 		_, err := j.locks.TryLock(j.c.Ctx, dirs[i].ino) // another holder's lock would serve as well
 		return stepError(dirs[i].path, err)
 	})
@@ -132,7 +132,7 @@ func (j *job) awaitUnlocked(files []*entry, probe func(*entry) (*locks.Lock, err
 			return err
 		}
 		holders := make([]*locks.Lock, len(files))
-		err := state.InParallel(len(files), func(i int) (err error) {
+		err := state.InParallel(nil, len(files), func(i int) (err error) {
 			holders[i], err = probe(files[i])
 			return err
 		})

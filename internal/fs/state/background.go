@@ -11,15 +11,19 @@ import (
 
 // Tasks counts the goroutines that finish work after a request has returned. A live
 // upgrade waits for them. The zero value is ready to use.
-type Tasks struct{ running atomic.Int64 }
+type Tasks struct {
+	Scheduler *tasks.Scheduler
+
+	running atomic.Int64
+}
 
 // Start runs task in a new goroutine.
 func (b *Tasks) Start(task func()) {
 	b.running.Add(1)
-	go func() {
+	b.Scheduler.Go(func() {
 		defer b.running.Add(-1)
 		task()
-	}()
+	})
 }
 
 type backgroundKey struct{}
@@ -38,22 +42,13 @@ func IsBackground(ctx context.Context) bool { return ctx.Value(backgroundKey{}) 
 // RunBatched calls flush one delay after each poke of wake, until ctx ends. It then calls flush a
 // last time, limited to finalTimeout.
 func RunBatched(
-	ctx context.Context, wake <-chan struct{}, delay, finalTimeout time.Duration, flush func(context.Context),
+	ctx context.Context, s *tasks.Scheduler, wake <-chan struct{}, delay, finalTimeout time.Duration,
+	flush func(context.Context),
 ) {
-	for ctx.Err() == nil {
-		select {
-		case <-ctx.Done():
-		case <-wake:
-			timer := time.NewTimer(delay)
-			select {
-			case <-ctx.Done():
-			case <-timer.C:
-				flush(ctx)
-			}
-			timer.Stop()
-		}
+	for s.Select(ctx, 0, wake, nil, nil) && s.Sleep(ctx, delay) == nil {
+		flush(ctx)
 	}
-	final, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalTimeout)
+	final, cancel := s.WithTimeout(context.WithoutCancel(ctx), finalTimeout)
 	defer cancel()
 	flush(final)
 }
@@ -61,7 +56,7 @@ func RunBatched(
 // Wait waits until no task is running.
 func (b *Tasks) Wait(ctx context.Context) error {
 	for b.running.Load() > 0 {
-		if !tasks.Sleep(ctx, time.Millisecond) {
+		if b.Scheduler.Sleep(ctx, time.Millisecond) != nil {
 			return errs.Wrap(errs.Unavailable, ctx.Err(), "waiting until files are closed")
 		}
 	}

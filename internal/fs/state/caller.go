@@ -246,7 +246,7 @@ func killable(ctx context.Context, do func(context.Context) error) error {
 		p := &killContext{}
 		p.Context, p.stop = context.WithCancel(c.mount)
 		c.killCtx.Store(p)
-		go WatchCaller(p, func() bool { return c.from.Threads.Killed(c.Thread) }, p.stop)
+		go WatchCaller(p, nil, func() bool { return c.from.Threads.Killed(c.Thread) }, p.stop)
 	})
 	p := c.killCtx.Load()
 	if c.interruptible.Load() {
@@ -259,9 +259,9 @@ func killable(ctx context.Context, do func(context.Context) error) error {
 const KillPollInterval = 50 * time.Millisecond
 
 // WatchCaller calls stop once givesUp returns true, unless ctx ends first.
-func WatchCaller(ctx context.Context, givesUp func() bool, stop func()) {
+func WatchCaller(ctx context.Context, scheduler *tasks.Scheduler, givesUp func() bool, stop func()) {
 	for !givesUp() {
-		if !tasks.Sleep(ctx, KillPollInterval) {
+		if scheduler.Sleep(ctx, KillPollInterval) != nil {
 			return
 		}
 	}

@@ -26,7 +26,8 @@ func (c *Caller) waitInterruptible(ctx context.Context, do func(context.Context)
 	}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	go WatchCaller(ctx, InterruptCheck(c.from.Threads, c.Thread, func() bool { return HasOutage(c.from.Store) }), stop)
+	hasOutage := func() bool { return HasOutage(c.from.Store) }
+	go WatchCaller(ctx, nil, InterruptCheck(c.from.Threads, c.Thread, hasOutage), stop)
 	err := do(ctx)
 	if err != nil && ctx.Err() != nil {
 		// Fail the whole request, in case the code that waited ignores err. Unlike a killed thread,

@@ -5,12 +5,15 @@ import (
 	"sync"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/tasks"
 )
 
 // A Mutex may be held across calls to the Store or the kernel, which can block until a quorum
 // returns. A process that waited for a sync.Mutex meanwhile could not even be killed. A waiter for
 // a Mutex gives up as in WaitKillable. The zero value is unlocked.
 type Mutex struct {
+	Scheduler *tasks.Scheduler // nil for the Go runtime
+
 	mu     sync.Mutex
 	locked bool
 	free   chan struct{} // closed on unlock; nil if there are no waiters
@@ -27,9 +30,7 @@ func (t *Mutex) Lock(ctx context.Context) error {
 			if free == nil {
 				return nil
 			}
-			select {
-			case <-free:
-			case <-ctx.Done():
+			if t.Scheduler.Wait(ctx, free) != nil {
 				return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for another call")
 			}
 		}

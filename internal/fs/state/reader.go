@@ -25,7 +25,7 @@ type Reader struct {
 	rootTimeout time.Duration
 	// unavailableSince is when ForRoot first had to wait for the current state. It is nil
 	// while that state is readable.
-	unavailableSince atomic.Pointer[time.Time]
+	unavailableSince atomic.Pointer[time.Duration]
 	// lastRoot has the root's rows as ForRoot last read them. They stand in for a local replica,
 	// so that df(1), umount(8) and the overview of the cluster work while the namespace is down.
 	lastRoot atomic.Pointer[[]knownRow]
@@ -142,13 +142,13 @@ func (sr *Reader) forRoot(ctx index.Scope, onlyInode bool) (index.Reader, error)
 
 // awaitRoot is the part of ForRoot that waits. It returns no reader if the namespace is unavailable.
 func (sr *Reader) awaitRoot(ctx context.Context, onlyInode bool) (r index.Reader, err error) {
-	now := time.Now()
+	now := sr.store.Scheduler().Now()
 	sr.unavailableSince.CompareAndSwap(nil, &now)
 	timeout := sr.rootTimeout
 	if since := sr.unavailableSince.Load(); since != nil {
-		timeout = max(timeout-now.Sub(*since), timeout/100)
+		timeout = max(timeout-(now-*since), timeout/100)
 	}
-	limited, stop := context.WithTimeout(ctx, timeout)
+	limited, stop := sr.store.Scheduler().WithTimeout(ctx, timeout)
 	defer stop()
 	if r, err = sr.rootState(index.NewScope(limited), nil, onlyInode); err == nil {
 		r, err = sr.rememberRoot(r)
@@ -177,7 +177,7 @@ func (sr *Reader) rootState(ctx index.Scope, r index.Reader, onlyInode bool) (in
 func (sr *Reader) AwaitQueue(ctx index.Scope) {
 	if !sr.leases.IsDrained() && !sr.QuorumLost() {
 		_ = ctx.Wait(func(ctx context.Context) error {
-			limited, stop := context.WithTimeout(ctx, sr.rootTimeout)
+			limited, stop := sr.store.Scheduler().WithTimeout(ctx, sr.rootTimeout)
 			defer stop()
 			_ = sr.leases.Drain(limited)
 			return ctx.Err()
@@ -231,7 +231,7 @@ func (r withRows) Get(key []byte) ([]byte, bool) {
 // QuorumLost reports whether the root is being served from local state.
 func (sr *Reader) QuorumLost() bool {
 	since := sr.unavailableSince.Load()
-	return since != nil && time.Since(*since) >= sr.rootTimeout
+	return since != nil && sr.store.Scheduler().Now()-*since >= sr.rootTimeout
 }
 
 // MarkAvailable records that the current state is readable.
@@ -305,7 +305,7 @@ func (sr *Reader) CatchUp(ctx context.Context, subs []ids.Subgroup) (down []ids.
 	var mu sync.Mutex
 	err = WaitKillable(ctx, func(ctx context.Context) error {
 		down = nil
-		return InParallel(len(subs), func(i int) error {
+		return InParallel(sr.store.Scheduler(), len(subs), func(i int) error {
 			err := UnlessDown(ctx, sr.store, subs[i], func(ctx index.Scope) error {
 				_, err := sr.store.ReadLatest(ctx, subs[i])
 				return err

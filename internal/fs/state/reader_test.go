@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -20,6 +21,7 @@ type unreachableStore struct {
 	replica, down bool // replica means that it uses a local replica while it is up
 }
 
+func (s *unreachableStore) Scheduler() *tasks.Scheduler        { return nil }
 func (s *unreachableStore) Colocated(ids.Subgroup) bool        { return false }
 func (s *unreachableStore) CanReadLatest(...ids.Subgroup) bool { return s.replica && !s.down }
 

@@ -8,12 +8,12 @@ import (
 	"maps"
 	"runtime/debug"
 	"slices"
-	"sync"
 	"time"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 )
 
 // IsRemote reports whether this node has no replica of a subgroup.
@@ -30,7 +30,11 @@ func ByGroup(store Replica, subs []ids.Subgroup) [][]ids.Subgroup {
 		group, _ := store.Locate(sub)
 		groups[group] = append(groups[group], sub)
 	}
-	return slices.Collect(maps.Values(groups))
+	var split [][]ids.Subgroup
+	for _, group := range slices.Sorted(maps.Keys(groups)) {
+		split = append(split, groups[group])
+	}
+	return split
 }
 
 // DataShards returns the numbers of all data shards.
@@ -79,36 +83,37 @@ func UnlessDown(ctx context.Context, store Replica, sub ids.Subgroup, work func(
 	if store.Colocated(sub) {
 		return index.Read(ctx, work)
 	}
-	return Until(ctx, func() error { return CheckUp(store, sub) }, work)
+	return Until(ctx, store.Scheduler(), func() error { return CheckUp(store, sub) }, work)
 }
 
 // Until is like index.Read, but calls check at the start and periodically during waits. If check
 // returns an error, the wait fails with that error.
-func Until(ctx context.Context, check func() error, work func(index.Scope) error) error {
+func Until(ctx context.Context, scheduler *tasks.Scheduler, check func() error, work func(index.Scope) error) error {
 	if err := check(); err != nil {
 		return err
 	}
-	s := &checkedScope{Context: ctx, check: check}
+	s := &checkedScope{Context: ctx, scheduler: scheduler, check: check}
 	return index.Outcome(s, work(s))
 }
 
 type checkedScope struct {
 	context.Context
 	index.Failure
-	check func() error
+	scheduler *tasks.Scheduler
+	check     func() error
 }
 
 func (s *checkedScope) Wait(step func(context.Context) error) error {
 	return WaitKillable(s.Context, func(ctx context.Context) error {
 		limited, stop := context.WithCancelCause(ctx)
 		defer stop(nil)
-		defer time.AfterFunc(OutagePollInterval, func() { // most waits end sooner
+		defer s.scheduler.AfterFunc(OutagePollInterval, func() { // most waits end sooner
 			var err error
-			WatchCaller(limited, func() bool {
+			WatchCaller(limited, s.scheduler, func() bool {
 				err = s.check()
 				return err != nil
 			}, func() { stop(err) })
-		}).Stop()
+		})()
 		err := step(limited)
 		if err != nil && limited.Err() != nil && ctx.Err() == nil {
 			return context.Cause(limited)
@@ -120,12 +125,13 @@ func (s *checkedScope) Wait(step func(context.Context) error) error {
 // MaxParallelReads bounds the concurrent reads of InParallel.
 const MaxParallelReads = 16
 
-// InParallel calls do for each index below count, and returns one of the errors.
-func InParallel(count int, do func(i int) error) error {
+// InParallel calls do for each index below count, and returns one of the errors. scheduler is nil for
+// the Go runtime.
+func InParallel(scheduler *tasks.Scheduler, count int, do func(i int) error) error {
 	if count == 1 {
 		return do(0)
 	}
-	var all sync.WaitGroup
+	all := tasks.Group{Scheduler: scheduler}
 	failures := make([]error, min(count, MaxParallelReads))
 	panics := make(chan string, len(failures))
 	for first := range failures {
@@ -155,7 +161,7 @@ func UntilOutage(ctx context.Context, store Store, work func(index.Scope) error)
 		}
 		return nil
 	}
-	err := Until(ctx, checkAllUp, work)
+	err := Until(ctx, store.Scheduler(), checkAllUp, work)
 	if errors.Is(err, ErrGroupDown) {
 		return nil
 	}

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/namespace/retain"
 )
@@ -80,6 +81,8 @@ type Replica interface {
 	// Outage returns for how long a subgroup's group has been unavailable, or 0. It fails with errs.IO
 	// if calls should no longer wait for that group.
 	Outage(sub ids.Subgroup) (time.Duration, error)
+	// Scheduler runs the goroutines, waits and timers of the mount. It is nil except in a simulator.
+	Scheduler() *tasks.Scheduler
 	// Applied returns the newest local state of a subgroup, which may lag behind other nodes.
 	Applied(ctx index.Scope, sub ids.Subgroup) index.Reader
 	// IsCached reports whether Applied can read the row with a key of a remote subgroup without a request.

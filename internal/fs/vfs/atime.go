@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -57,6 +58,7 @@ func newAtimeTracker(store Store, disabled, strict bool) *atimeTracker {
 	return &atimeTracker{
 		store: store, disabled: disabled, strict: strict,
 		wake: make(chan struct{}, 1), pending: map[ids.Ino]access{},
+		flushMu: state.Mutex{Scheduler: store.Scheduler()},
 	}
 }
 
@@ -162,7 +164,7 @@ func (a *atimeTracker) discard(ctx context.Context, ino ids.Ino) error {
 
 // run flushes updates until ctx ends, and once more after that.
 func (a *atimeTracker) run(ctx context.Context) {
-	state.RunBatched(ctx, a.wake, atimeFlushDelay, atimeFinalTimeout, a.flush)
+	state.RunBatched(ctx, a.store.Scheduler(), a.wake, atimeFlushDelay, atimeFinalTimeout, a.flush)
 }
 
 // flush submits the pending updates and waits for their delivery. Updates that fail are dropped.
@@ -192,7 +194,9 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []state.Call) {
 	a.pending = map[ids.Ino]access{}
 	batch := slices.Collect(maps.Values(a.inFlight))
 	a.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, defaultGroupTimeout) // a group that goes down must not keep flushMu locked
+	slices.SortFunc(batch, func(a, b access) int { return cmp.Compare(a.Ino, b.Ino) })
+	// A group that goes down must not keep flushMu locked.
+	ctx, cancel := a.store.Scheduler().WithTimeout(ctx, defaultGroupTimeout)
 	defer cancel()
 	for _, s := range batch {
 		_ = a.store.Leases().AwaitCreated(ctx, s.Ino) // on failure, the update is dropped
@@ -206,7 +210,7 @@ func (a *atimeTracker) submit(ctx context.Context) (calls []state.Call) {
 	for batch := range slices.Chunk(updates.inodes, namespace.MaxBatch) {
 		submit(ids.Namespace, namespace.Touch{Inodes: batch}.Encode())
 	}
-	for _, sub := range slices.Concat(state.ByGroup(a.store, slices.Collect(maps.Keys(updates.files)))...) {
+	for _, sub := range slices.Concat(state.ByGroup(a.store, slices.Sorted(maps.Keys(updates.files)))...) {
 		for batch := range slices.Chunk(updates.files[sub], contents.MaxBatch) {
 			submit(sub, contents.Touch{Files: batch}.Encode())
 		}

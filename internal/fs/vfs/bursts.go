@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/fs/lease"
 	"dfs/internal/fs/state"
+	"dfs/internal/leaf/tasks"
 )
 
 // bursts decides which processes may have their changes queued (U32). The zero value is ready to
@@ -16,16 +17,19 @@ import (
 // returned. A script might create a file, run date(1), and later expect to find the file in history
 // at that time. So the mount queues only for programs such as tar and rm -r, which make many
 // changes in quick succession and run no other program in between.
-type bursts struct{ slots [64]burst } // by process; a collision starts the count again
+type bursts struct {
+	scheduler *tasks.Scheduler
+	slots     [64]burst // by process; a collision starts the count again
+}
 
 // A burst is the latest changes of one process.
 type burst struct {
 	mu       sync.Mutex
 	process  uint32
 	changes  int
-	active   time.Time // of the latest change, plus the waits for the cluster since
-	children uint64    // Threads.Children
-	begun    bool      // the process has been in a burst, and has made only short pauses since
+	active   time.Duration // of the latest change, plus the waits for the cluster since
+	children uint64        // Threads.Children
+	begun    bool          // the process has been in a burst, and has made only short pauses since
 
 	thread uint32        // of the latest change; 0 if delay is unknown
 	delay  time.Duration // Threads.RunDelay at that change
@@ -60,7 +64,7 @@ func (bs *bursts) count(c *state.Caller) bool {
 	if process == 0 {
 		return false
 	}
-	gap := time.Since(b.active)
+	gap := bs.scheduler.Now() - b.active
 	pause := gap
 	if process == b.process {
 		pause -= b.delaySinceChange(c)
@@ -87,7 +91,7 @@ func (bs *bursts) count(c *state.Caller) bool {
 	}
 	b.changes++
 	b.begun = b.begun || b.changes > BurstChanges
-	b.active = time.Now()
+	b.active = bs.scheduler.Now()
 	return b.changes > BurstChanges || lease.IsForced()
 }
 
@@ -117,15 +121,15 @@ func (bs *bursts) waiting(ctx context.Context) (done func()) {
 		return func() {}
 	}
 	b, process := bs.of(c)
-	began := time.Now()
+	began := bs.scheduler.Now()
 	return func() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		if b.process != process {
 			return
 		}
-		if now := time.Now(); b.active.Before(began) {
-			b.active = b.active.Add(now.Sub(began))
+		if now := bs.scheduler.Now(); b.active < began {
+			b.active += now - began
 		} else {
 			b.active = now
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -39,7 +40,10 @@ const (
 )
 
 func newCloseReporter(store Store, ops *submitter, log *slog.Logger) *closeReporter {
-	return &closeReporter{store: store, ops: ops, log: log, wake: make(chan struct{}, 1)}
+	return &closeReporter{
+		store: store, ops: ops, log: log, wake: make(chan struct{}, 1),
+		flushMu: state.Mutex{Scheduler: store.Scheduler()},
+	}
 }
 
 // closeRun ends h's write run if the run has reached the state least, and arranges for the report.
@@ -86,8 +90,8 @@ func (c *closeReporter) flush(ctx context.Context) {
 		group, _ := c.store.Locate(c.store.DataShard(ino))
 		groups[group] = append(groups[group], ino)
 	}
-	for _, inos := range groups {
-		c.submit(ctx, inos)
+	for _, group := range slices.Sorted(maps.Keys(groups)) {
+		c.submit(ctx, groups[group])
 	}
 }
 
@@ -123,7 +127,7 @@ func (c *closeReporter) submit(ctx context.Context, inos []ids.Ino) {
 
 // run flushes reports until ctx ends, and once more after that.
 func (c *closeReporter) run(ctx context.Context) {
-	state.RunBatched(ctx, c.wake, closeFlushDelay, closeFinalTimeout, c.flush)
+	state.RunBatched(ctx, c.store.Scheduler(), c.wake, closeFlushDelay, closeFinalTimeout, c.flush)
 }
 
 // ReportClosed ends the version of a file that was changed through Submit, and tells watchers that

@@ -123,12 +123,17 @@
 //	      durable. The mount asks the Ledger before every change and every sync of an application,
 //	      so a program whose earlier call was lost gets an error (losses.go).
 //
+// # Simulation
+//
+// The package starts goroutines, waits and reads the monotonic clock only through
+// Store.Scheduler, and sorts what it takes from maps. So tests/sim/groups can run whole mounts
+// deterministically. Signals, contended locks and live upgrades are the exceptions.
+//
 // # Locking
 //
 // Ordinary mutexes are neither nested nor held while waiting for the Store or the kernel, with
 // these exceptions: pendingWrites.mu may be held around Handle.mu and Kernel.MarkStale, and
-// Handle.Save nests several mutexes while nothing else runs. fileState.buffering
-// is held while waiting.
+// Handle.Save nests several mutexes while nothing else runs.
 //
 // A state.Mutex may be held while waiting, and around other mutexes.
 package vfs

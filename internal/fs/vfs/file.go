@@ -1,7 +1,6 @@
 package vfs
 
 import (
-	"sync"
 	"sync/atomic"
 
 	"dfs/internal/fs/filelocks"
@@ -29,7 +28,7 @@ type File struct {
 type fileState struct {
 	quota      atomic.Uint64 // the ids.Quota to charge
 	writes     pendingWrites
-	buffering  sync.RWMutex // see beginBuffering
+	buffering  bufferingGate // see beginBuffering
 	appends    appendQueue
 	lastOpen   lastOpenAttr
 	lockOwners filelocks.Owners

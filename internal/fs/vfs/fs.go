@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -18,6 +17,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/lograte"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -158,7 +158,8 @@ func New(ctx context.Context, cfg Config) *FS {
 	store := cfg.Store
 	fs := &FS{
 		Callers: &state.Callers{Store: store, Threads: cfg.Threads, WillWait: cfg.WillWait},
-		Reads:   NewFileReader(store, cfg.Root, cfg.RootTimeout), Tasks: new(state.Tasks), Changes: new(ChangeCounter),
+		Reads:   NewFileReader(store, cfg.Root, cfg.RootTimeout), Changes: new(ChangeCounter),
+		Tasks: &state.Tasks{Scheduler: store.Scheduler()},
 
 		ctx: ctx, cfg: cfg, store: store, leases: store.Leases(), kernel: cfg.Kernel, log: lograte.Limit(cfg.Logger),
 		files: &openFiles{kernel: cfg.Kernel, open: map[ids.Ino]openInode{}}, Pause: state.NewPause(),
@@ -169,7 +170,7 @@ func New(ctx context.Context, cfg Config) *FS {
 	}
 	fs.rights = fs.Reads.rights
 	if fs.leases.WritesBack() {
-		fs.bursts = new(bursts)
+		fs.bursts = &bursts{scheduler: store.Scheduler()}
 		fs.Callers.Waiting = func(c *state.Caller) func() { return fs.bursts.waiting(c) }
 	}
 	fs.coalescer = newWriteCoalescer(store, fs.trackWrite, cfg.Logger)
@@ -205,7 +206,7 @@ func (fs *FS) Start(ctx context.Context) { fs.Locks.Start(ctx) }
 
 // Run does the background work until ctx ends. It may be called again afterwards.
 func (fs *FS) Run(ctx context.Context) {
-	var all sync.WaitGroup
+	all := tasks.Group{Scheduler: fs.store.Scheduler()}
 	for _, run := range []func(context.Context){fs.Reaper.Run, fs.atimes.run, fs.closes.run, fs.coalescer.run} {
 		all.Go(func() { run(ctx) })
 	}
@@ -223,13 +224,13 @@ func (fs *FS) StopQueueing() { fs.stopping.Store(true) }
 // the mount, so FinalFlush first stops the queueing of further changes.
 func (fs *FS) FinalFlush() error {
 	fs.StopQueueing()
-	draining, stop := context.WithTimeout(context.Background(), finalDrainTimeout)
+	draining, stop := fs.store.Scheduler().WithTimeout(context.Background(), finalDrainTimeout)
 	defer stop()
 	if err := fs.leases.Drain(draining); err != nil {
 		return errs.Wrap(errs.IO, err, "the last changes through the mount may be lost")
 	}
 	fs.coalescer.finalFlush()
-	ctx, cancel := context.WithTimeout(context.Background(), namespace.LeaseTerm)
+	ctx, cancel := fs.store.Scheduler().WithTimeout(context.Background(), namespace.LeaseTerm)
 	defer cancel()
 	fs.closeAll(ctx)
 	if outage, _ := fs.store.Outage(ids.Namespace); outage == 0 {

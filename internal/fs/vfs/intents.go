@@ -225,10 +225,8 @@ func (r *repeatable) Wait(ctx context.Context) (state.Result, error) {
 		return state.Result{}, err
 	}
 	if r.refused() {
-		select {
-		case <-r.repeated:
-		case <-ctx.Done():
-			return state.Result{}, tasks.Interrupted(ctx)
+		if err := r.ops.store.Scheduler().Wait(ctx, r.repeated); err != nil {
+			return state.Result{}, err
 		}
 	}
 	return r.result, r.err
@@ -242,7 +240,7 @@ func (r *repeatable) Then(fn func()) {
 			return
 		}
 		r.ops.tasks.Start(func() {
-			<-r.repeated
+			_ = r.ops.store.Scheduler().Wait(context.Background(), r.repeated) // cannot fail
 			fn()
 		})
 	})

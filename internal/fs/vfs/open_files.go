@@ -60,8 +60,8 @@ func (t *openFiles) find(ino ids.Ino) *File {
 func (t *openFiles) files() (all []*File) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, o := range t.open {
-		all = append(all, o.file)
+	for _, ino := range slices.Sorted(maps.Keys(t.open)) {
+		all = append(all, t.open[ino].file)
 	}
 	return all
 }

@@ -2,6 +2,7 @@ package vfs
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -12,6 +13,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
@@ -154,7 +156,7 @@ func (fs *FS) mayBuffer(f *File) bool { return fs.rights.Remaining(f.ref(), name
 // mount revokes its rights and overwrites the same bytes. The timestamp lets the shard refuse the
 // late write; see rights.Sharer.AloneUntil.
 func (fs *FS) beginBuffering(f *File) hlc.Timestamp {
-	if !f.mutableState().buffering.TryRLock() { // a recall is waiting
+	if !f.mutableState().buffering.tryEnter() { // a recall is waiting
 		return 0
 	}
 	until := fs.rights.AloneUntil(f.ref())
@@ -164,7 +166,43 @@ func (fs *FS) beginBuffering(f *File) hlc.Timestamp {
 	return until
 }
 
-func (f *File) endBuffering() { f.mutableState().buffering.RUnlock() }
+func (f *File) endBuffering() { f.mutableState().buffering.leave() }
+
+// A bufferingGate lets a recall wait for the writes between beginBuffering and endBuffering, and
+// keeps further writes out meanwhile.
+type bufferingGate struct {
+	mu      sync.Mutex
+	writes  int
+	recalls int
+	empty   tasks.Signal
+}
+
+func (g *bufferingGate) tryEnter() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.recalls > 0 {
+		return false
+	}
+	g.writes++
+	return true
+}
+
+func (g *bufferingGate) leave() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.writes--
+	g.empty.Broadcast()
+}
+
+// whileClosed calls fn once no write is inside the gate.
+func (g *bufferingGate) whileClosed(scheduler *tasks.Scheduler, fn func()) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.recalls++
+	_ = scheduler.Until(context.Background(), &g.mu, &g.empty, func() bool { return g.writes == 0 }) // cannot fail
+	tasks.Unlocked(&g.mu, fn)
+	g.recalls--
+}
 
 // limitBuffered waits until the mount is not congested, or until a file's writes so far are
 // delivered. On a slow link, the answer to a recall waits behind the buffered writes. If the mount
@@ -190,11 +228,12 @@ func (fs *FS) limitBuffered(ctx *state.Caller, f *File) error {
 // drainBuffered answers a recall of the right to buffer. It returns once all writes that have
 // passed beginBuffering are delivered, including a write that is still waiting to be submitted. If
 // the other mount wrote first, the shard would refuse that write.
-func (f *File) drainBuffered() error {
+func (f *File) drainBuffered(scheduler *tasks.Scheduler) (err error) {
 	s := f.mutableState()
-	s.buffering.Lock()
-	defer s.buffering.Unlock()
-	return s.writes.drain(context.Background()) // also while the mount ends
+	s.buffering.whileClosed(scheduler, func() {
+		err = s.writes.drain(context.Background()) // also while the mount ends
+	})
+	return err
 }
 
 // AnnouncePause must be called before the pause of a live upgrade. It makes other mounts wait for up
@@ -316,7 +355,7 @@ func (fs *FS) observeRights() {
 	fs.rights.Observe(rights.Observer{
 		Drain: func(ino ids.Ino) error {
 			if f := fs.files.find(ino); f != nil {
-				return f.drainBuffered()
+				return f.drainBuffered(fs.store.Scheduler())
 			}
 			return nil
 		},

@@ -201,7 +201,7 @@ func (fs *FS) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte) (st
 	call = inOrder(call)
 	if err == nil && len(data) > 0 {
 		// A write may wait for its chunk for longer than an unused intent is kept.
-		call.Then(func() { go release() })
+		call.Then(func() { fs.store.Scheduler().Go(release) })
 	} else {
 		release()
 	}

@@ -39,7 +39,10 @@ type writeCoalescer struct {
 }
 
 func newWriteCoalescer(store Store, trackWrite func(Write, state.Call), log *slog.Logger) *writeCoalescer {
-	return &writeCoalescer{store: store, trackWrite: trackWrite, log: log, wake: make(chan struct{}, 1)}
+	return &writeCoalescer{
+		store: store, trackWrite: trackWrite, log: log, wake: make(chan struct{}, 1),
+		mu: state.Mutex{Scheduler: store.Scheduler()},
+	}
 }
 
 // writeBatch is a group of coalesced writes. It implements Call, even before it is submitted.
@@ -275,12 +278,7 @@ func (c *writeCoalescer) finalFlush() {
 // run submits each batch after batchDelay, once its previous write is delivered, until ctx ends.
 func (c *writeCoalescer) run(ctx context.Context) {
 	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-c.wake:
-		}
-		if !tasks.Sleep(ctx, batchDelay) {
+		if s := c.store.Scheduler(); !s.Select(ctx, 0, c.wake, nil, nil) || s.Sleep(ctx, batchDelay) != nil {
 			return
 		}
 		b := c.batch.Load() // without the lock, for which a writer would have to wait
@@ -302,10 +300,11 @@ func (b *writeBatch) Then(fn func()) {
 	select {
 	case <-b.submitted:
 	default:
-		go func() {
-			<-b.submitted
+		s := b.coalescer.store.Scheduler()
+		s.Go(func() {
+			_ = s.Wait(context.Background(), b.submitted) // cannot fail
 			b.Then(fn)
-		}()
+		})
 		return
 	}
 	if b.err != nil {

@@ -29,6 +29,26 @@ func (s *Scheduler) Go(fn func()) {
 	s.Spawn(fn)
 }
 
+// AfterFunc runs fn in a new goroutine after d, unless the caller has called stop by then. stop
+// reports whether it has kept fn from running.
+func (s *Scheduler) AfterFunc(d time.Duration, fn func()) (stop func() bool) {
+	if s == nil {
+		return time.AfterFunc(d, fn).Stop
+	}
+	pending := true
+	stop = func() bool {
+		was := pending
+		pending = false
+		return was
+	}
+	s.After(d, func() {
+		if stop() {
+			s.Spawn(fn)
+		}
+	})
+	return stop
+}
+
 // Now reads the monotonic clock.
 func (s *Scheduler) Now() time.Duration {
 	if s == nil {

@@ -92,6 +92,24 @@ func TestSleep(t *testing.T) {
 	})
 }
 
+func TestAfterFunc(t *testing.T) {
+	withEachScheduler(t, func(t *testing.T, s *Scheduler) {
+		ran := make(chan struct{})
+		stop := s.AfterFunc(time.Millisecond, func() { close(ran) })
+		<-ran
+		if stop() {
+			t.Error("stop claims to have stopped a function that has run")
+		}
+	})
+	var expire func()
+	s := &Scheduler{After: func(_ time.Duration, fn func()) { expire = fn }, Spawn: func(fn func()) { fn() }}
+	stop := s.AfterFunc(time.Second, func() { t.Error("a stopped function has run") })
+	if !stop() {
+		t.Error("stop has not stopped a pending function")
+	}
+	expire()
+}
+
 // Until misses no change, and Wait of a Group returns after its last goroutine.
 func TestUntil(t *testing.T) {
 	withEachScheduler(t, func(t *testing.T, s *Scheduler) {
