@@ -47,7 +47,7 @@ var fileRights = []mutant{
 		"refresh := s.observer.Refresh", "refresh := func(ids.Ino, bool) error { return nil }"),
 	one("rights: an append recalls only pages", sharers, rightsGo, "q.Outdated = namespace.Caches\n", "\n"),
 	one("rights: a write overtakes a buffered one", sharers, rightsGo,
-		"return s.need(ctx, namespace.UsesFile, q)", "s.h.tasks.Go(func() { _ = s.need(ctx, namespace.UsesFile, q) })\n\treturn nil"),
+		"return s.need(ctx, namespace.UsesFile, q)", "s.tasks.Go(func() { _ = s.need(ctx, namespace.UsesFile, q) })\n\treturn nil"),
 	one("rights: a request does not wait for its answers", sharers, rightsExchangeGo,
 		"return slices.Contains(sharing.Waits, w)", "return false"),
 	one("rights: open files lose the rights of their directory", sharers, rightsRecallsGo, "file.inherited |= dir.usable", ""),
