@@ -46,6 +46,7 @@ var errnos = map[errs.Kind]syscall.Errno{
 	errs.Lost:         syscall.EIO,
 	errs.RolledBack:   syscall.EIO,
 	errs.Expired:      syscall.EIO,
+	errs.Canceled:     syscall.EIO,
 	// Timestamps are requested by name, so an unavailable one is a missing file. The reason is
 	// logged.
 	errs.Future:          syscall.ENOENT,

@@ -45,6 +45,14 @@
 // and the results that the router has not received yet. These are the client sessions of Raft
 // (Ongaro, Consensus: Bridging Theory and Practice, 2014, section 6.3).
 //
+// # Conditions
+//
+// A mount sends the writes to a file without waiting for their results. Suppose that a full disk
+// refuses the first write, and has space again for the second. The file would then have a hole
+// that no program has made. The mount cannot withdraw the second write, because that write is on its
+// way already. So an envelope can name earlier operations of its lane (Envelope.After), and the group
+// cancels the operation unless all of those have succeeded.
+//
 // # Fences
 //
 // When the cluster takes a lock away from a mount that hangs, writes of that mount may still be on
@@ -102,9 +110,9 @@
 //	      order.
 //	GR5   ValidateOp refuses a malformed operation, and an operation that its format does not have.
 //	GR6   The log also has operations that the application never saw: repetitions, operations that
-//	      were rejected for a move, and operations of a fenced mount. Skipped is true for exactly
-//	      those operations. A reader of the log, such as the change feed, must leave them out, and
-//	      also the refusals and this package's own operations, which Unwrap recognizes.
+//	      were rejected for a move or canceled, and operations of a fenced mount. Skipped is true
+//	      for exactly those operations. A reader of the log, such as the change feed, must leave
+//	      them out, and also the refusals and this package's own operations, which Unwrap recognizes.
 //	GR7   An operation reads another subgroup only if the group owns that subgroup, and reads
 //	      history only if no replica can have collected that history. Otherwise the replicas could
 //	      compute different results.
@@ -114,4 +122,6 @@
 //	      application accounts for, and the charges of all clients are bounded (overhead.go).
 //	GR10  An operation is applied by the rules of the highest format that it or an earlier operation
 //	      of the log names. The format of a subgroup does not decrease when the subgroup moves.
+//	GR11  An operation takes effect only if each operation that its Envelope.After names has
+//	      succeeded. Otherwise its result is errs.Canceled.
 package group

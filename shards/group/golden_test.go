@@ -13,6 +13,7 @@ func TestGoldenOperations(t *testing.T) {
 	envelopes := []Envelope{
 		{Origin: 1, Lane: 2, Incarnation: 9, Mount: 4, Counter: 20, Oldest: 13, Seals: 6, Format: 35, Op: []byte("op")},
 		{Origin: 1, Refusal: errs.NoSpace},
+		{Origin: 1, Counter: 20, Oldest: 13, Format: 37, After: 5, Op: []byte("op")},
 	}
 	golden.Check(t, "group-envelopes", envelopes, func(e Envelope) []byte { return e.Encode() }, failing(decodeEnvelope))
 	golden.Check(t, "group-puts", []Put{{Key: "key", Revision: 1, Value: []byte("value")}}, Put.Encode, failing(decodePut))

@@ -154,7 +154,10 @@ func (m *Machine) applyEnvelope(
 		return skip(w, errs.Moved, m.ownership(w))
 	}
 	out := Outcome{Kind: e.Refusal, Timestamp: at}
-	if out.Kind == errs.OK {
+	switch {
+	case !s.allSucceeded(e): // GR11
+		out.Kind, _ = skip(w, errs.Canceled, nil)
+	case out.Kind == errs.OK:
 		out.Kind, out.Body = m.apply(tx, sub, e.Origin, at, e.Op, data)
 	}
 	s.add(e, out)

@@ -37,6 +37,9 @@ type Envelope struct {
 	Seals       uint64 // how many seals of the group the origin knows of
 	// Format is the active format, as far as the origin or the gateway knows (GR10).
 	Format dataformat.Format
+	// After names earlier operations of the lane that must have succeeded (GR11). Bit i stands for
+	// the counter Counter-1-i. An envelope of a format before dataformat.Conditions has no such field.
+	After uint32
 	// Refusal, unless it is errs.OK, takes the place of the operation and becomes its result. A
 	// gateway sets it when it refuses an operation, for example on a full disk. The refusal goes
 	// through the log, because another gateway may accept another copy of the same operation. The
@@ -45,6 +48,9 @@ type Envelope struct {
 	Refusal errs.Kind
 	Op      []byte
 }
+
+// MaxAfter is the greatest difference of counters that Envelope.After can express.
+const MaxAfter = 32
 
 // EnvelopeOverhead bounds the bytes that an Envelope adds to its operation.
 const EnvelopeOverhead = 64
@@ -55,6 +61,9 @@ func (e *Envelope) Encode() []byte {
 	b = append(binary.AppendUvarint(b, uint64(e.Format)), e.Lane) // first, so that every release finds the format
 	b = codec.AppendUvarints(b, uint64(e.Origin), uint64(e.Incarnation), uint64(e.Incarnation-e.Mount),
 		e.Counter, e.Counter-e.Oldest, e.Seals, uint64(e.Refusal))
+	if e.Format >= dataformat.Conditions {
+		b = binary.AppendUvarint(b, uint64(e.After))
+	}
 	return append(b, e.Op...)
 }
 
@@ -74,6 +83,9 @@ func decodeEnvelope(op []byte) (e Envelope, ok bool) {
 	e.Oldest = e.Counter - d.Uvarint()
 	e.Seals = d.Uvarint()
 	e.Refusal = errs.Kind(d.Uint32())
+	if e.Format >= dataformat.Conditions {
+		e.After = d.Uint32()
+	}
 	e.Op = d.Take(d.Len())
 	return e, d.Done()
 }

@@ -150,7 +150,7 @@ func (m *Machine) charge(sub ids.Subgroup, e *Envelope, kind errs.Kind, size, da
 			o.total.Add(records)
 		}
 		return
-	case kind == errs.Fenced || kind == errs.Duplicate || kind == errs.Moved:
+	case kind == errs.Fenced || kind == errs.Duplicate || kind == errs.Moved || kind == errs.Canceled:
 		used.unaccounted += rowOverhead // see skip
 	}
 	records = max(records-recordsPerRow*used.accounted, 0)

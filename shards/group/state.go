@@ -176,9 +176,9 @@ func skip(w index.Writer, kind errs.Kind, body []byte) (errs.Kind, []byte) {
 	return kind, body
 }
 
-// Skipped reports whether the logged operation with a retained timestamp was a repetition, or was
-// rejected because of a move or a fence (GR6). x is the index of a replica that has applied the
-// operation.
+// Skipped reports whether the logged operation with a retained timestamp was a repetition, was
+// rejected because of a move or a fence, or was canceled (GR6). x is the index of a replica that has
+// applied the operation.
 func Skipped(x *index.Index, at hlc.Timestamp) bool { return SkippedIn(x, at-1, at) }
 
 // SkippedIn reports whether Skipped holds for any timestamp in (after, upTo].
@@ -246,6 +246,18 @@ func (s *laneState) advance(e *Envelope) {
 	}
 	s.incarnation = e.Incarnation
 	s.counter = e.Counter
+}
+
+// allSucceeded reports whether each operation that e.After names is known to have succeeded. The
+// router names only operations whose results it has not received, so the group still has those results.
+func (s *laneState) allSucceeded(e *Envelope) bool {
+	missing := e.After
+	for _, r := range s.results {
+		if r.Kind == errs.OK && e.Incarnation == s.incarnation {
+			missing &^= 1 << (e.Counter - 1 - r.counter)
+		}
+	}
+	return missing == 0
 }
 
 // add records the result of e, and forgets the results that the router has received.

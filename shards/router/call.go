@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"dfs/internal/leaf/buffers"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/shards"
@@ -25,8 +26,9 @@ type Call struct {
 	op       []byte
 	data     *buffers.Ref // nil if there is none
 	admitted bool
-	optional bool // see SubmitOptions
-	deferred bool // see SubmitOptions
+	optional bool    // see SubmitOptions
+	deferred bool    // see SubmitOptions
+	after    []*Call // see SubmitOptions
 	state    callState
 	counter  uint64
 	cleared  bool // the lane has collected the dependencies since the call was submitted
@@ -48,6 +50,10 @@ const (
 
 // Ready reports whether Wait would return without blocking.
 func (c *Call) Ready() bool { return tasks.Closed(c.done) }
+
+// Done returns a channel that is closed once Ready is true. Unlike Wait, a receive does not send a
+// corked operation.
+func (c *Call) Done() <-chan struct{} { return c.done }
 
 // Wait blocks until every replica has received the operation, and fails like shards.Call.Wait.
 func (c *Call) Wait(ctx context.Context) (shards.Result, error) {
@@ -89,6 +95,11 @@ func (c *Call) Sync(ctx context.Context) error {
 	return err
 }
 
+// hasFailedLocked reports whether the group has not confirmed the operation, and never will.
+func (c *Call) hasFailedLocked() bool {
+	return c.state == callAnswered && (c.answerErr != nil || c.answer.Kind != errs.OK)
+}
+
 // finishLocked completes the call, unless it has already failed.
 func (c *Call) finishLocked(result shards.Result, err error) {
 	if c.Ready() {
@@ -105,7 +116,7 @@ func (c *Call) finishLocked(result shards.Result, err error) {
 
 // durableLocked reports whether the call has succeeded and is known to be durable.
 func (c *Call) durableLocked() bool {
-	return c.Ready() && c.err == nil && c.result.Version <= c.answeredBy.durable
+	return c.Ready() && c.result.Version != 0 && c.result.Version <= c.answeredBy.durable
 }
 
 // runCallback runs fn on the calling goroutine if one local replica owns all subgroups, which saves

@@ -169,4 +169,6 @@
 //	RT14  A client of an older format gets rows that it can decode, and the same data as any other router.
 //	RT15  The result of a query is one that the gateway could have given during the call, whichever
 //	      replica has served the query. The result of QueryImmutable may come from any state of any replica.
+//	RT16  An operation takes effect only if all calls in its SubmitOptions.After have succeeded. From
+//	      dataformat.Conditions on, the lane need not wait for their results, because the group checks them.
 package router

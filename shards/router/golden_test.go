@@ -30,6 +30,10 @@ func TestGoldenMessages(t *testing.T) {
 		}
 		requests = append(requests, q)
 	}
+	requests = append(requests, &request{
+		verb: verbSubmit, format: dataformat.Conditions,
+		envelope: group.Envelope{Incarnation: 11, Counter: 14, Oldest: 13, After: 1, Op: []byte("op")},
+	})
 	golden.Check(t, "router-requests", requests, (*request).encode,
 		func(b []byte) (*request, error) { return decodeRequest(b, maxSub) })
 

@@ -2,11 +2,14 @@ package router
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
 	"time"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/buffers"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
@@ -114,6 +117,9 @@ type SubmitOptions struct {
 	// as a queued create. The operation does not count for IsSettled. Its Call ignores
 	// Config.Timeout, because the system call has returned and nobody could be told of a timeout.
 	Deferred bool
+	// After has earlier calls of the same lane. Unless all of them succeed, the operation changes
+	// nothing, and its result is errs.Canceled (RT16). The lane keeps the slice.
+	After []*Call
 }
 
 // Submit copies an operation and its data, and sends them to the group that owns sub. It blocks
@@ -133,15 +139,19 @@ func (s *Lane) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, op
 			return call, err
 		case opts.NoWait:
 			return nil, errs.Busy
-		case retry != nil:
-			err = s.router.wait(ctx, retry)
-		default:
-			err = s.router.pause(ctx)
 		}
-		if err != nil {
+		if err := s.router.awaitRetry(ctx, retry); err != nil {
 			return nil, err
 		}
 	}
+}
+
+// awaitRetry waits until retry is closed, or for a pause if retry is nil.
+func (r *Router) awaitRetry(ctx context.Context, retry <-chan struct{}) error {
+	if retry == nil {
+		return r.pause(ctx)
+	}
+	return r.wait(ctx, retry)
 }
 
 // try submits without blocking. If it returns neither a call nor an error, the caller should try
@@ -166,6 +176,7 @@ func (s *Lane) try(sub ids.Subgroup, op, data []byte, opts SubmitOptions) (_ *Ca
 	call := &Call{
 		router: r, done: make(chan struct{}), sub: sub, op: bytes.Clone(op),
 		admitted: admitted, optional: opts.Optional, corked: opts.Corked, deferred: opts.Deferred,
+		after: opts.After,
 	}
 	if len(data) > 0 { // the only copy: the message is built around it, and Router.mu is not held
 		call.data = buffers.New(headRoom+len(op), len(data))
@@ -201,24 +212,49 @@ func (s *Lane) reserve(c *conn, size int) (ok bool, retry <-chan struct{}, err e
 	r := s.router
 	r.mu.Lock()
 	defer r.unlock()
-	if err := r.Err(); err != nil {
-		return false, nil, err
-	}
-	if err := s.timeoutLocked(); err != nil {
-		return false, nil, err
-	}
-	c.wantLocked()
-	if !tasks.Closed(c.opened) {
-		if r.cfg.Timeout > 0 {
-			return false, nil, c.timeoutLocked()
-		}
-		return false, c.opened, nil
+	if ok, retry, err := s.isAvailableLocked(c); !ok {
+		return false, retry, err
 	}
 	if s.bytes >= laneBytes || len(s.queue) >= 4*group.MaxInFlight {
 		return false, s.freed, nil
 	}
 	s.bytes += size
 	return true, nil, nil
+}
+
+// isAvailableLocked reports whether the lane takes calls for a group. If not, retry and err are those of try.
+func (s *Lane) isAvailableLocked(c *conn) (ok bool, retry <-chan struct{}, err error) {
+	r := s.router
+	if err := cmp.Or(r.Err(), s.timeoutLocked()); err != nil {
+		return false, nil, err
+	}
+	c.wantLocked()
+	switch {
+	case tasks.Closed(c.opened):
+		return true, nil, nil
+	case r.cfg.Timeout > 0:
+		return false, nil, c.timeoutLocked()
+	}
+	return false, c.opened, nil
+}
+
+// AwaitGroup waits and fails as Submit does while the group of sub is unavailable. It is for a caller
+// that must know before it promises to submit an operation. If ctx is an index.Scope, AwaitGroup
+// blocks only inside the scope's Wait.
+func (s *Lane) AwaitGroup(ctx context.Context, sub ids.Subgroup) error {
+	r := s.router
+	for {
+		r.mu.Lock()
+		ok, retry, err := s.isAvailableLocked(r.table.Load().conns[sub])
+		r.unlock()
+		if ok || err != nil {
+			return err
+		}
+		err = index.NewScope(ctx).Wait(func(ctx context.Context) error { return r.awaitRetry(ctx, retry) })
+		if err != nil {
+			return err
+		}
+	}
 }
 
 // Backlog returns the bytes of the operations that have no result yet.
@@ -327,6 +363,9 @@ func (s *Lane) advanceWithLocked(fresh *Call) {
 	s.finishLocked()
 	for s.sent < min(len(s.queue), group.MaxInFlight) && s.maySendLocked(s.queue[s.sent]) {
 		s.sendLocked(s.queue[s.sent], s.queue[s.sent] == fresh)
+		if s.queue[0].state == callAnswered { // it was canceled, and no response will come
+			s.finishLocked()
+		}
 	}
 	if s.stalledLocked() {
 		r.poke()
@@ -348,6 +387,7 @@ func (s *Lane) finishLocked() {
 			s.router.window.onAnswer(size, s.router.cfg.Monotonic())
 		}
 		c.op = nil
+		c.after = nil
 		c.data.Release() // the conn has forgotten the request, and a link or a session has its own Ref
 		c.data = nil
 		s.countWriting(c, -1)
@@ -398,6 +438,9 @@ func (s *Lane) maySendLocked(call *Call) bool {
 	if s.sent > 0 && (c != s.conn || s.probing || !slices.Contains(s.groupLocked(c).owned, call.sub)) {
 		return false
 	}
+	if slices.ContainsFunc(call.after, s.mustAwaitLocked) {
+		return false
+	}
 	if s.syncing > 0 || s.retryAt > 0 && c == s.conn && s.router.cfg.Monotonic() < s.retryAt {
 		return false
 	}
@@ -412,6 +455,16 @@ func (s *Lane) maySendLocked(call *Call) bool {
 		s.syncDependenciesLocked()
 	}
 	return s.syncing == 0
+}
+
+// mustAwaitLocked reports whether the next call has to wait for the result of a call in its
+// SubmitOptions.After, because the group could not check that result for the lane.
+func (s *Lane) mustAwaitLocked(earlier *Call) bool {
+	if earlier.state == callAnswered {
+		return false
+	}
+	return earlier.state == callRejected || s.router.Format() < dataformat.Conditions ||
+		s.counter-earlier.counter >= group.MaxAfter
 }
 
 // syncDependenciesLocked syncs the other groups in which the lane depends on operations that may
@@ -463,6 +516,11 @@ func (s *Lane) sendLocked(call *Call, fresh bool) {
 	if call.state == callAnswered { // the call failed for good while an earlier call was rejected
 		return
 	}
+	if slices.ContainsFunc(call.after, (*Call).hasFailedLocked) {
+		call.state = callAnswered
+		call.answer = shards.Result{Kind: errs.Canceled}
+		return
+	}
 	r := s.router
 	c := s.conn
 	g := s.groupLocked(s.conn)
@@ -474,6 +532,11 @@ func (s *Lane) sendLocked(call *Call, fresh bool) {
 	q.envelope = group.Envelope{
 		Lane: s.id, Mount: r.mount.Load(),
 		Counter: call.counter, Oldest: min(s.queue[0].counter, call.counter), Seals: g.seals, Op: call.op,
+	}
+	for _, earlier := range call.after {
+		if earlier.state != callAnswered {
+			q.envelope.After |= 1 << (call.counter - 1 - earlier.counter)
+		}
 	}
 	if call.admitted {
 		q.flags = flagAdmitted

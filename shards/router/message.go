@@ -131,6 +131,9 @@ func (q *request) appendHead(b []byte) []byte {
 	}
 	if e := &q.envelope; q.verb == verbSubmit {
 		b = codec.AppendUvarints(append(b, e.Lane), uint64(e.Mount), e.Counter, e.Oldest, e.Seals)
+		if q.format >= dataformat.Conditions {
+			b = codec.AppendUvarints(b, uint64(e.After))
+		}
 		b = codec.AppendBytes(b, e.Op)
 	}
 	return binary.AppendUvarint(b, uint64(len(q.data)))
@@ -192,8 +195,12 @@ func decodeRequest(b []byte, maxSub int) (*request, error) {
 	if q.verb == verbSubmit {
 		q.envelope = group.Envelope{
 			Lane: d.Byte(), Incarnation: q.envelope.Incarnation, Mount: d.Uint32(),
-			Counter: d.Uvarint(), Oldest: d.Uvarint(), Seals: d.Uvarint(), Op: d.Bytes(maxOp),
+			Counter: d.Uvarint(), Oldest: d.Uvarint(), Seals: d.Uvarint(),
 		}
+		if q.format >= dataformat.Conditions {
+			q.envelope.After = d.Uint32()
+		}
+		q.envelope.Op = d.Bytes(maxOp)
 		d.Require(q.envelope.Lane < numLanes && len(q.envelope.Op) > 0)
 	}
 	q.data = d.optional(shards.MaxData)

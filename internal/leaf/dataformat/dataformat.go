@@ -7,7 +7,7 @@ import (
 )
 
 // Release is the version of dfs that this source tree builds.
-const Release = "0.2.0"
+const Release = "0.3.0"
 
 // A Format is the number of a data format. A release adds at most one format.
 type Format uint32
@@ -19,11 +19,14 @@ const (
 	// Striping lets the bytes of a file lie in chunks in other shards.
 	Striping Format = 36
 
+	// Conditions lets an operation depend on the success of earlier operations that are still in flight.
+	Conditions Format = 37
+
 	// Oldest is the oldest format in which this binary can run a node or a client.
 	Oldest = First
 
 	// Current is the newest format that this binary supports. A new cluster begins with Current.
-	Current = Striping
+	Current = Conditions
 
 	// OldestRows is the oldest format whose rows of the index this binary understands. A backup has
 	// only rows and data, so a backup outlasts changes to the log and the protocols.

@@ -50,7 +50,8 @@ const (
 	Leased          Kind = 36 // another mount has a lease on what the operation would change
 	RolledBack      Kind = 37 // the cluster lacks changes that the caller knows to have been durable
 	Expired         Kind = 38 // the operation has come after its deadline
-	numKinds        Kind = 39
+	Canceled        Kind = 39 // an earlier operation has failed, on whose success this one depends
+	numKinds        Kind = 40
 )
 
 var names = [numKinds]string{
@@ -61,6 +62,7 @@ var names = [numKinds]string{
 	"in the future", "before the beginning", "locked by another owner",
 	"would deadlock", "too many locks", "quota exceeded", "text file busy", "moved to another group",
 	"duplicate operation", "fenced", "lost", "leased to another mount", "rolled back", "expired",
+	"canceled after an earlier failure",
 }
 
 // Kinds returns every Kind except OK, for checking that a table covers them all.

@@ -29,7 +29,7 @@ func TestNumbersAreFixed(t *testing.T) {
 		NotSupported, Busy, CrossDevice,
 		// 20-29
 		Stale, Interrupted, Unavailable, Corrupt, WouldLoop, Future, BeforeBeginning, WouldBlock, Deadlock, NoLocks,
-		OverQuota, TextBusy, Moved, Duplicate, Fenced, Lost, Leased, RolledBack, Expired,
+		OverQuota, TextBusy, Moved, Duplicate, Fenced, Lost, Leased, RolledBack, Expired, Canceled,
 	}
 	for n, k := range fixed {
 		if int(k) != n {

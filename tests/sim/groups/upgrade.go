@@ -18,7 +18,7 @@ import (
 // rules for most operations, but the recorder notes by which rules each operation is applied. And it treats every
 // operation that a mount submits under the next format as a new kind of operation, which the old release cannot decode.
 const (
-	oldFormat  = dataformat.Current - 1
+	oldFormat  = dataformat.First
 	nextFormat = dataformat.Current
 )
 
