@@ -513,6 +513,7 @@ func (c *conn) applyChangesLocked(p *response) {
 			c.cacheTag.Store(r.lastID)
 		}
 		r.cache.apply(c.cacheTag.Load(), &change)
+		r.fresh[change.Sub].see(change.At)
 		r.observer.Load().Applied(change.Sub, change.Origin, change.At, change.Op)
 	}
 }
@@ -528,6 +529,10 @@ func (c *conn) completeLocked(p *response) {
 	r := c.router
 	c.pending = slices.Delete(c.pending, i, i+1)
 	c.sent--
+	// A result such as errs.Moved comes from a group that does not own the subgroup.
+	if (q.verb == verbSubmit || q.verb == verbReadLatest) && (p.kind == errs.OK || p.kind == errs.Stale) {
+		r.fresh[q.sub].see(p.at)
+	}
 	switch q.verb {
 	case verbSubmit, verbControl:
 		r.observe(p.at)

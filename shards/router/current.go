@@ -3,6 +3,7 @@ package router
 import (
 	"sync/atomic"
 
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 )
 
@@ -16,7 +17,18 @@ type freshness struct {
 	read atomic.Uint64
 	// writing counts the operations of the foreground lane that may have taken effect without the router's knowledge.
 	writing atomic.Int32
+	// seen is the hlc.Timestamp for Router.Seen.
+	seen atomic.Int64
 }
+
+// see records that the subgroup's owner has applied the operations up to a timestamp.
+func (f *freshness) see(t hlc.Timestamp) { raise(&f.seen, t) }
+
+// Seen returns the latest timestamp that the router has got from a subgroup itself, or 0. Every
+// operation that the subgroup has yet to apply gets a later timestamp, unless the group loses its
+// last operations. That is not true of Clock, which may come from a group that is ahead. Seen does
+// not block.
+func (r *Router) Seen(sub ids.Subgroup) hlc.Timestamp { return hlc.Timestamp(r.fresh[sub].seen.Load()) }
 
 // noteReadLocked records the response to a linearizable request.
 func (r *Router) noteReadLocked(sub ids.Subgroup, request uint64) {

@@ -100,10 +100,11 @@ func (r *Router) AwaitLatest(ctx context.Context, sub ids.Subgroup) error {
 
 // PeekLatest is like AwaitLatest, for a caller that shows nothing of what it reads to applications.
 // The state does not become a dependency: later operations do not wait until the state is durable,
-// and a loss of the state does not fence the router.
+// and a loss of the state does not fence the router. They do get later timestamps.
 func (r *Router) PeekLatest(ctx index.Scope, sub ids.Subgroup) error {
 	_, local := r.localOwner(sub)
 	if local != nil && local.Engine.CanReadLatest(sub) && local.State(sub) == group.Owned {
+		r.observe(local.Engine.Progress().Time)
 		return nil
 	}
 	_, err := r.askIn(ctx, request{verb: verbReadLatest, sub: sub, peeks: true})

@@ -104,3 +104,16 @@ func TestPrefetchAddsNoDependency(t *testing.T) {
 		t.Error("Sync needs the group")
 	}
 }
+
+// RT2: an operation is stamped later than a state that its router has peeked at, also in a local replica.
+func TestPeekAdvancesClock(t *testing.T) {
+	c := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 3, Groups: 1})
+	for _, peeker := range []*router.Router{c.Router(1), c.Router(outsider)} {
+		do(t, peeker, 1, appendOp, []byte("opens the session"))
+		writer := c.Router(outsider + 1)
+		do(t, writer, 1, appendOp, []byte("data"))
+		if err := peeker.PeekLatest(index.NewScope(t.Context()), 1); err != nil || peeker.Clock() < writer.Seen(1) {
+			t.Errorf("the clock is at %v after a peek at %v: %v", peeker.Clock(), writer.Seen(1), err)
+		}
+	}
+}

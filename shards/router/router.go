@@ -217,6 +217,7 @@ func (r *Router) Attach(replica *group.Replica) {
 	replica.SetObserver(&group.Observer{
 		Applied: func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 			if c.observed.Load() == replica {
+				r.fresh[sub].see(at)
 				r.observer.Load().Applied(sub, origin, at, op)
 			}
 			if r.gateway.remote.Load() > 0 {
@@ -423,9 +424,12 @@ func (r *Router) wait(ctx context.Context, done <-chan struct{}) error {
 func (r *Router) Observe(t hlc.Timestamp) { r.observe(t) }
 
 // observe advances the router's clock.
-func (r *Router) observe(t hlc.Timestamp) {
-	for seen := r.clock.Load(); int64(t) > seen && !r.clock.CompareAndSwap(seen, int64(t)); {
-		seen = r.clock.Load()
+func (r *Router) observe(t hlc.Timestamp) { raise(&r.clock, t) }
+
+// raise sets a timestamp to t, unless that would lower it.
+func raise(clock *atomic.Int64, t hlc.Timestamp) {
+	for seen := clock.Load(); int64(t) > seen && !clock.CompareAndSwap(seen, int64(t)); {
+		seen = clock.Load()
 	}
 }
 

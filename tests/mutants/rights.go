@@ -73,7 +73,17 @@ var fileRights = []mutant{
 
 	// Late writes (LE11, O8).
 	one("rights: a late write lands on top of a later one", sharers, rightsGo,
-		"max(left-namespace.LeaseTerm/2, 0)", "left+time.Hour"),
+		"max(s.sharedAt, ", "max(s.sharedAt+hlc.Timestamp(time.Hour), "),
+	one("rights: a write relies on timestamps to advance", rightsTest+"TestAloneUntilPrecedesLaterChanges", rightsGo,
+		"max(s.sharedAt, ", "max(s.sharedAt+hlc.Timestamp(namespace.LeaseTerm/2), "),
+	one("rights: a write relies on the groups' clocks to agree", rightsTest+"TestAloneUntilPrecedesLaterChanges", rightsGo,
+		"max(s.sharedAt, ", "max(s.router.Clock(), "),
+	one("rights: a write takes an earlier change for a later one", rightsTest+"TestAloneUntilFollowsEarlierChanges",
+		rightsExchangeGo, "s.sharedAt = at", "s.sharedAt = min(at, 1)"),
+	one("rights: a mount learns nothing from its results", rightsTest+"TestAloneUntilFollowsEarlierChanges",
+		"shards/router/conn.go", "r.fresh[q.sub].see(p.at)", ""),
+	one("rights: a mount without any writes before what it has peeked at", "./shards/router TestPeekAdvancesClock",
+		"shards/router/read.go", "r.observe(local.Engine.Progress().Time)", ""),
 	one("rights: a late write undoes a truncation", "./internal/fs/contents TestLateWrite", "internal/fs/contents/late.go",
 		"f.Remapped > since", "false"),
 

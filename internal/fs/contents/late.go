@@ -10,7 +10,7 @@ import (
 // other mounts take its right to buffer away and go on. They may write the same bytes and sync them. The
 // buffered write is older, so it must not replace those bytes when it finally arrives (O8).
 //
-// A buffered write therefore carries the time until which its mount was alone with the file. The shard
+// A buffered write therefore carries a timestamp up to which its mount was alone with the file. The shard
 // accepts the write if no other mount has changed the file since, or if the order cannot matter, as
 // when two ranks of a job fill separate ranges. An extent does not record its author, so in doubt the shard
 // refuses: for bytes that the mount itself has written late, except in the last operation, and for bytes

@@ -175,10 +175,7 @@ func (h *Holder) Stats() Stats {
 
 // OnApply must be called from group.Observer.Applied. It is how the mount hears of recalls. A nil
 // op means that anything in the subgroup may have changed. OnApply does not block.
-func (h *Holder) OnApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
-	if sub != ids.Namespace && op != nil && origin != h.cfg.Self.Node {
-		h.sharer.OnRemoteChange(at)
-	}
+func (h *Holder) OnApply(sub ids.Subgroup, origin ids.NodeID, _ hlc.Timestamp, op []byte) {
 	if sub == ids.Namespace && (op == nil || origin != h.cfg.Self.Node && namespace.IsLeaseOp(op)) {
 		h.mu.Lock()
 		h.jobs.StartLocked(&h.reviewer)

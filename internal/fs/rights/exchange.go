@@ -169,6 +169,7 @@ func (s *Sharer) shareLocked(ctx context.Context) (err error) {
 	}
 	s.inFlight = nil
 	s.joined = true
+	s.sharedAt = at
 	if result.Refused {
 		s.refusedUntil = began + refusalTime
 	}

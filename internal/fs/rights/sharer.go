@@ -71,8 +71,7 @@ type Stats struct {
 //
 // The namespace's side is the row namespace.Sharing, which lists the recalls of and by this mount.
 type Sharer struct {
-	reported atomic.Int64  // an hlc.Timestamp; see OnRemoteChange
-	losses   atomic.Uint64 // see Losses
+	losses atomic.Uint64 // see Losses
 
 	cfg    Config
 	router *router.Router
@@ -94,6 +93,7 @@ type Sharer struct {
 
 	grants   uint64 // counts the grants; see Tenure
 	seq      uint64
+	sharedAt hlc.Timestamp    // of the latest Share that has succeeded
 	joined   bool             // the namespace has the mount's Sharing; otherwise a Reset is due
 	inFlight *namespace.Share // repeated until its outcome is known
 	look     bool             // another mount may have changed the Sharing
@@ -166,8 +166,7 @@ const (
 // askInterval is how often the writer of a shared file asks whether it may buffer again.
 const askInterval = time.Second
 
-// New returns a Sharer without any rights. The caller must pass the router's events to OnRemoteChange
-// and OnLeaseOp.
+// New returns a Sharer without any rights. The caller must pass the router's events to OnLeaseOp.
 func New(cfg Config) *Sharer {
 	s := &Sharer{
 		cfg: cfg, router: cfg.Router, tasks: cfg.Scheduler,
@@ -303,22 +302,26 @@ func (s *Sharer) Remaining(f namespace.FileRef, rights namespace.Rights) time.Du
 // Suppose that this mount buffers a write and then hangs. Another mount revokes the rights, and
 // overwrites the same bytes. When this mount wakes up, its old write must not replace the newer
 // bytes (LE11). So the write carries a timestamp, and the shard refuses the write if another mount
-// may have changed the bytes after that timestamp. The timestamp is later than every change that
-// this mount has seen, and earlier than any change that follows a revocation. Half of the term is
-// left as a margin for the clocks of the groups.
+// may have changed the bytes after that timestamp.
+//
+// Every change that begins after this write must get a later timestamp, whatever the clocks do.
+// That holds for two timestamps. One is that of the mount's latest Share: another mount changes the
+// file only after it has seen a later state of the namespace. The other is the latest that the mount
+// has seen in the file's own shard. The first covers the changes from before the grant, and the
+// second covers a late write of another mount that has arrived since. The router's clock would not
+// do, because it may come from a third group that is ahead. Nor would a margin for the rest of the
+// term, because timestamps stand still after the clocks are set back.
 //
 // The caller must keep this order, or a recall could slip in and miss the write. It makes the write
 // known to Observer.Drain, calls AloneUntil, and submits the write. The write may then return
 // early if Remaining is still positive for namespace.MayBuffer.
 func (s *Sharer) AloneUntil(f namespace.FileRef) hlc.Timestamp {
-	// Read the clock first. If the goroutine were paused after Remaining, a later reading could
-	// include changes that follow a revocation.
-	seen := max(s.router.Clock(), hlc.Timestamp(s.reported.Load()))
-	left := s.Remaining(f, namespace.MayBuffer)
-	if left == 0 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.useLocked(f, namespace.MayBuffer) || s.termLocked() == 0 {
 		return 0
 	}
-	return seen + hlc.Timestamp(max(left-namespace.LeaseTerm/2, 0))
+	return max(s.sharedAt, s.router.Seen(ids.ShardOf(f.Ino, s.router.DataShards())))
 }
 
 // Congested reports whether too much data is in flight for a write to return early. It does not
@@ -328,15 +331,6 @@ func (s *Sharer) AloneUntil(f namespace.FileRef) hlc.Timestamp {
 // behind the buffered writes themselves. The waiter then takes the mount for dead, and goes on
 // without those writes. So a mount buffers only what it can send in half a term.
 func (s *Sharer) Congested() bool { return s.router.Congested() }
-
-// OnRemoteChange notes the timestamp of another mount's change to a data shard. The router's clock
-// may be behind that timestamp, and the shard would then take this mount's next write for a late
-// write; see AloneUntil.
-func (s *Sharer) OnRemoteChange(at hlc.Timestamp) {
-	for old := s.reported.Load(); int64(at) > old && !s.reported.CompareAndSwap(old, int64(at)); {
-		old = s.reported.Load()
-	}
-}
 
 // Tenure returns 0 unless the mount may buffer an open file. If two calls return the same nonzero
 // number, no other mount has changed the file in between. Tenure does not block.
