@@ -135,7 +135,7 @@ func (f *filesystem) listStored(ctx *state.Caller, dir *node, flags uint32) (*li
 			return l, nil
 		}
 	}
-	began := f.store.Physical()
+	began := f.reads.WindowStart(ctx)
 	r, err := f.namespaceOf(ctx, dir)
 	if err != nil {
 		return nil, err

@@ -178,7 +178,13 @@ func (m *mover) accepts(to Group, sub ids.Subgroup) bool {
 
 // Resting reports whether a group takes no shards for now, because a move into it was canceled.
 func (g Group) Resting(now hlc.Timestamp) bool {
-	return g.Refused != 0 && time.Duration(now-g.Refused) < restFor
+	return IsRecent(g.Refused, now, restFor)
+}
+
+// IsRecent reports whether t is set, and is less than d away from now. A time far in the future is
+// not recent. It was recorded while the clocks were ahead, and a wait for it could take weeks.
+func IsRecent(t, now hlc.Timestamp, d time.Duration) bool {
+	return t != 0 && time.Duration(now-t).Abs() < d
 }
 
 // receiving reports whether a move into a group can go on: a current replica of its source runs, and

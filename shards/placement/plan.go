@@ -521,7 +521,7 @@ func (p *planner) located(g Group, nodes []ids.NodeID) (disks []DiskID) {
 	return disks
 }
 
-// within reports whether t is set and less than d ago.
+// within is IsRecent at the time of the plan.
 func (p *planner) within(t hlc.Timestamp, d time.Duration) bool {
-	return t != 0 && time.Duration(p.c.Now-t) < d
+	return IsRecent(t, p.c.Now, d)
 }

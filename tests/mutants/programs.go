@@ -51,6 +51,8 @@ var programs = []mutant{
 		"s.sent, s.failure, s.id, s.counter = 0, nil, s.id+2, 0"),
 	one("a batch that may be in the stream is reported as refused", senderTests, "internal/streams/client/sender.go",
 		"if !first.doubtful {", "if true {"),
+	one("a sender repeats a batch that the stream has forgotten", "./internal/streams/client TestSenderAfterClockJump",
+		"internal/streams/client/sender.go", "if s.mayBeForgottenLocked() {", "if false {"),
 	one("a lost batch is durable once the stream is trimmed", senderTests, "internal/streams/client/sender.go",
 		"if c != b.session {", "if false {"),
 	one("a batch does not wait for the callers of the last", batchCosts, "internal/streams/client/sender.go",

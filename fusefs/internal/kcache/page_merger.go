@@ -75,7 +75,7 @@ func (c *Cache) submitDiff(ctx index.Scope, n *Inode, w *vfs.Write) error {
 // If garbage collection overtakes the read, rebuildTwin fails with errs.Stale, and the caller tries
 // again. Collected bytes read as zeros, so the diff would leave out the zeros that a program has stored.
 func (c *Cache) rebuildTwin(ctx index.Scope, n *Inode, off int64, page []byte) error {
-	began := c.store.Physical()
+	began := c.fs.Reads.WindowStart(ctx)
 	r, err := c.fs.Reads.Contents(ctx, &n.File)
 	if err != nil {
 		return err

@@ -45,7 +45,7 @@ func (fs *FS) Read(
 }
 
 func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier func() index.Reader) (int, error) {
-	began := fs.store.Physical()
+	began := fs.Reads.WindowStart(ctx)
 	r, err := fs.Reads.leasedContents(ctx, f, sawNamespace(ctx))
 	if err != nil {
 		return 0, err
@@ -139,7 +139,7 @@ func (fs *FS) Seek(ctx index.Scope, f *File, off int64, hole bool) (at int64, er
 }
 
 func (fs *FS) seekOnce(ctx index.Scope, f *File, off int64, hole bool) (int64, error) {
-	start := fs.store.Physical()
+	start := fs.Reads.WindowStart(ctx)
 	r, err := fs.Reads.Contents(ctx, f)
 	if err != nil {
 		return 0, err
@@ -162,7 +162,7 @@ func (fs *FS) seekOnce(ctx index.Scope, f *File, off int64, hole bool) (int64, e
 // off on, in ascending order. next is the offset at which to continue, or 0 at the end of the file.
 func (fs *FS) LostRanges(ctx index.Scope, f *File, off int64) (lost []contents.Part, next int64, err error) {
 	err = RetryOvertaken(f, func() error {
-		began := fs.store.Physical()
+		began := fs.Reads.WindowStart(ctx)
 		r, err := fs.Reads.Contents(ctx, f)
 		if err != nil {
 			return err

@@ -14,7 +14,9 @@ import (
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/clock"
 	"dfs/namespace"
 )
 
@@ -109,6 +111,9 @@ func (s slowStore) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, of
 	s.meanwhile()
 	return s.Store.ReadFile(ctx, r, ino, off, p)
 }
+
+// Physical is a clock that has been set forward.
+func (s slowStore) Physical() hlc.Timestamp { return s.Store.Physical() + hlc.Timestamp(clock.MaxStep) }
 
 // A live read starts again if its state has been replaced, has expired and has been collected.
 func TestCollectionOvertakesLiveRead(t *testing.T) {

@@ -117,9 +117,14 @@ func (s *State) free(node ids.NodeID, d DiskRecord) int64 {
 	return max(free, 0)
 }
 
-// rebuildAt returns when other disks take the replicas of one that does not work.
+// rebuildAt returns when other disks take the replicas of one that does not work. If the disk has failed while
+// the clocks were far ahead, nobody knows how long ago that was, and the rebuild is due.
 func (s *State) rebuildAt(d DiskRecord) hlc.Timestamp {
-	return d.Since + hlc.Timestamp(min(s.RebuildAfter, DiskGrace))
+	grace := hlc.Timestamp(min(s.RebuildAfter, DiskGrace))
+	if d.Since > s.Now+grace {
+		return s.Now
+	}
+	return d.Since + grace
 }
 
 // measured reports whether the heartbeats of a node have brought the space on all those of its disks that work.

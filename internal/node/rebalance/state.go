@@ -180,7 +180,7 @@ func (s *State) Obsolete() (keys []string) {
 // hasGarbage reports whether a group's log may still hold subgroups that have moved away.
 func (s *State) hasGarbage(id ids.Group) bool {
 	g, _ := s.Layout.Group(id)
-	return g.Gave != 0 && time.Duration(s.Now-g.Gave) < 10*time.Minute
+	return placement.IsRecent(g.Gave, s.Now, 10*time.Minute)
 }
 
 // Tasks returns the moves whose next step is up to this node.

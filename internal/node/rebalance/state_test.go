@@ -295,3 +295,19 @@ func TestNotSettledBetweenPlans(t *testing.T) {
 		t.Errorf("settled, although the new node has the shards %v", moved)
 	}
 }
+
+// What was recorded while the clocks were ahead delays neither a rebuild nor a move once they are corrected.
+func TestClocksAreSetBack(t *testing.T) {
+	s := newState(3, 3)
+	s.Now = hlc.Timestamp(time.Hour)
+	for ahead, wantOver := range map[time.Duration]bool{0: false, time.Second: false, 24 * time.Hour: true} {
+		then := s.Now + hlc.Timestamp(ahead)
+		s.Nodes[1] = NodeRecord{Disks: []DiskRecord{{Fault: "failed", Since: then}}}
+		if lost := s.node(views.Peer{Node: 1}).Disks[0].Lost; lost != wantOver {
+			t.Errorf("a disk that failed %v from now is lost: %v", ahead, lost)
+		}
+		if resting := (placement.Group{Refused: then}).Resting(s.Now); resting == wantOver {
+			t.Errorf("a group that refused a move %v from now rests: %v", ahead, resting)
+		}
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -28,6 +29,8 @@ type SenderConfig struct {
 	// CreatedBy, unless it is 0, keeps the messages out of a stream that replaces the intended one:
 	// they fail with errs.NotFound if the stream was created after this time.
 	CreatedBy hlc.Timestamp
+	// Physical is the system clock; see mayBeForgottenLocked. If it is nil, a batch is repeated at any age.
+	Physical func() hlc.Timestamp
 
 	// BatchBytes is the size at which a batch is full. A full batch is sent if the window allows it,
 	// and any other one only when no batch is outstanding or being synced (group commit), and the
@@ -77,8 +80,9 @@ type Batch struct {
 	// These are guarded by Sender.mu until done is closed.
 	data        []byte
 	count       int
-	doubtful    bool // an attempt has ended without a result
-	appended    bool // position is valid
+	doubtful    bool          // an attempt has ended without a result
+	ended       hlc.Timestamp // SenderConfig.Physical before the first attempt
+	appended    bool          // position is valid
 	position    streams.Position
 	session     session.Session // of the last attempt
 	id, counter uint64          // of the last attempt
@@ -205,6 +209,9 @@ func (s *Sender) round(session session.Session) {
 			b.doubtful = true
 		}
 	}
+	if s.mayBeForgottenLocked() {
+		s.failLocked(errs.New(errs.IO, "the update may or may not have been executed, and is too old to be repeated"))
+	}
 	for s.sched.Until(s.ctx, &s.mu, &s.work, s.hasWorkLocked) == nil && s.failure == nil {
 		if s.sent == len(s.unknown) {
 			s.endBatchLocked()
@@ -216,7 +223,19 @@ func (s *Sender) round(session session.Session) {
 	}
 }
 
+// mayBeForgottenLocked reports whether the stream may have appended a batch, and may have forgotten
+// this sender since. A repetition would then append the batch again (SC1). That takes
+// streams.SenderLifetime by the timestamps, which pass at once if the clocks are set forward.
+func (s *Sender) mayBeForgottenLocked() bool {
+	return s.cfg.Physical != nil && slices.ContainsFunc(s.unknown, func(b *Batch) bool {
+		return b.doubtful && time.Duration(s.cfg.Physical()-b.ended) > streams.SenderLifetime/2
+	})
+}
+
 func (s *Sender) endBatchLocked() {
+	if s.cfg.Physical != nil {
+		s.open.ended = s.cfg.Physical()
+	}
 	s.unknown = append(s.unknown, s.open)
 	s.lastWaiters = s.open.waiters
 	s.open = nil

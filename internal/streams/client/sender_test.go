@@ -207,3 +207,39 @@ func TestBatchFollowsLastCaller(t *testing.T) {
 		}
 	})
 }
+
+// jumpingSession loses the answer to a batch. The clocks then jump, and a Trim forgets the sender.
+type jumpingSession struct {
+	*fakeSession
+	jump func()
+}
+
+func (s jumpingSession) Submit(_ context.Context, op *streams.Op, data []byte, done func(streams.Result, error)) error {
+	result, err := s.node.apply(op, data)
+	if len(s.node.messages) == 1 {
+		s.jump()
+		s.node.apply(&streams.Op{Code: streams.Trim, Stream: testStream}, nil)
+		err = errs.Unavailable
+	}
+	done(result, err)
+	return nil
+}
+
+// SC1 holds if the clocks are set forward while the outcome of a batch is unknown.
+func TestSenderAfterClockJump(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node := newFakeNode(0, false)
+		jump := func() { node.now += hlc.Timestamp(2 * streams.SenderLifetime) }
+		c := New(Config{Dial: func(ctx context.Context, h session.Handler) (session.Session, error) {
+			s, err := node.dial(ctx, h)
+			return jumpingSession{s.(*fakeSession), jump}, err
+		}})
+		defer c.Close()
+		s := c.NewSender(SenderConfig{Stream: testStream, Physical: func() hlc.Timestamp { return node.now }})
+		defer s.Close()
+		b, _, _ := s.Send(t.Context(), []byte("once"))
+		if _, err := b.Wait(t.Context()); errs.KindOf(err) != errs.IO || len(node.messages) != 1 {
+			t.Errorf("the stream has %q, and the sender has got %v", node.messages, err)
+		}
+	})
+}

@@ -122,6 +122,7 @@ func (s *Shard) openSender() (*client.Sender, error) {
 	if s.sender.Load() == nil && o.Err() == nil {
 		s.sender.Store(o.node.client.NewSender(client.SenderConfig{
 			Stream: s.id, Volatile: o.spec.Volatile, CreatedBy: o.created, Finish: s.collect,
+			Physical: o.node.cfg.Physical,
 		}))
 	}
 	return s.sender.Load(), o.Err()
