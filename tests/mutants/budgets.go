@@ -12,7 +12,7 @@ var budgets = []mutant{
 	one("a live read goes by the mount's clock", "./internal/fs/vfs TestCollectionOvertakesLiveRead",
 		"internal/fs/state/reader.go", "RulesAt(ctx, sr.store, sr.store.Physical()).WindowStart()", "sr.store.Physical()"),
 	one("a live seek ignores the policy", "./internal/fs/vfs TestCollectionOvertakesLiveSeek",
-		"internal/fs/vfs/read.go", "start := fs.store.Physical()", "start := hlc.Latest"),
+		"internal/fs/vfs/read.go", "start := fs.Reads.WindowStart(ctx)", "start := hlc.Latest"),
 	one("a twin is built from collected extents", "./fusefs/internal/kcache TestCollectionOvertakesTwin",
 		"fusefs/internal/kcache/page_merger.go", "began = 0", "began = 1 << 62"),
 	one("a pin makes all inodes readable", "./namespace/retain TestReadableIsKept", "namespace/retain/rules.go",
