@@ -18,7 +18,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 // submitWrite applies a write. If the model stripes, most writes go through a chunk in some shard.
@@ -77,7 +77,7 @@ func (c *cluster) readStriped(ino ids.Ino, at hlc.Timestamp, data []byte) error 
 	})
 }
 
-func query(r index.Reader, readData router.ReadData, request, p []byte) (int, error) {
+func query(r index.Reader, readData gateway.ReadData, request, p []byte) (int, error) {
 	q, err := contents.DecodeRequest(request)
 	if err != nil {
 		return 0, err

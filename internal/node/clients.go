@@ -25,6 +25,7 @@ import (
 	"dfs/internal/streams/object"
 	"dfs/namespace"
 	"dfs/namespace/locks"
+	"dfs/shards/gateway"
 	"dfs/shards/registry"
 	"dfs/shards/router"
 	"dfs/views"
@@ -37,7 +38,7 @@ type clientBackend struct {
 	members *membership.Manager
 	holders *lockHolders
 	api     *controlAPI
-	guard   func(client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant) router.Guard
+	guard   func(client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant) gateway.Guard
 	inView  atomic.Pointer[[]ids.NodeID] // nil before the first view
 }
 
@@ -104,7 +105,7 @@ func (b *clientBackend) RefreshRoutes(ctx context.Context) error {
 func (b *clientBackend) Accept(
 	client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant, send func(*buffers.Ref),
 ) clients.Gateway {
-	return b.router.Accept(client, b.guard(client, incarnation, mount, grant), send)
+	return b.router.Gateway().Accept(client, b.guard(client, incarnation, mount, grant), send)
 }
 
 // ReleaseLocks implements clients.Backend. It bypasses the mount's store, which would fence the

@@ -8,11 +8,11 @@ import (
 	"dfs/internal/fs/guard"
 	"dfs/internal/host/config"
 	"dfs/internal/leaf/ids"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 // newGuard returns the authorization of one connection of a client.
-func (n *instance) newGuard(client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant) router.Guard {
+func (n *instance) newGuard(client ids.NodeID, incarnation, mount uint32, grant clientlink.Grant) gateway.Guard {
 	return guard.New(guard.Config{
 		Client: client, Incarnation: incarnation, Mount: mount, ReadOnly: grant.ReadOnly, Root: grant.Root,
 		Manager: grant.Manager, Tenant: grant.IsTenant(),

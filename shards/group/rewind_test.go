@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
+	"dfs/shards/move"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
 )
@@ -84,10 +85,10 @@ func TestRewindAfterAMissedEnd(t *testing.T) {
 		if err == nil {
 			_, err = call.Wait(ctx)
 		}
-		r, m := cluster.Replica(c.group), router.Move{ID: 2, From: 2, To: 3, Shards: []ids.Subgroup{1}}
+		r, m := cluster.Replica(c.group), move.Spec{ID: 2, From: 2, To: 3, Shards: []ids.Subgroup{1}}
 		assigned := func(sub ids.Subgroup) group.Assignment { return []group.Assignment{{}, c.assigned}[sub] }
 		if err := errors.Join(err,
-			cluster.Router(2).Move(ctx, cluster.Replica(2), m, func(int64) {}, func(context.Context) error { return nil }),
+			move.Mover{Router: cluster.Router(2)}.Move(ctx, cluster.Replica(2), m, func(int64) {}, func(context.Context) error { return nil }),
 			r.Rewind(ctx, nil, group.Unknown, assigned, func(context.Context) (uint64, error) { return 1, nil }),
 		); err != nil {
 			t.Fatal(err)

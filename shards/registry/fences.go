@@ -16,10 +16,10 @@ const fencePrefix = "fence/"
 // FenceKey returns the key of the highest fenced mount incarnation of a node or a client, a number.
 func FenceKey(node ids.NodeID) string { return fmt.Sprint(fencePrefix, uint32(node)) }
 
-// Fences implements router.FenceRegistry.
+// Fences implements gateway.FenceRegistry.
 type Fences struct{ *Client }
 
-// List implements router.FenceRegistry.
+// List implements gateway.FenceRegistry.
 func (f Fences) List(ctx context.Context, current bool) (all []group.Fence, err error) {
 	s, _ := f.Snapshot()
 	if current {
@@ -36,7 +36,7 @@ func (f Fences) List(ctx context.Context, current bool) (all []group.Fence, err 
 	return all, nil
 }
 
-// Skip implements router.FenceRegistry.
+// Skip implements gateway.FenceRegistry.
 func (f Fences) Skip(ctx context.Context) (count uint32, err error) {
 	err = Update(ctx, f.Client, FenceKey(group.SkipCounter), func(old *uint32) (*uint32, error) {
 		count = 1

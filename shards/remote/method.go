@@ -35,7 +35,7 @@ type request[T any] struct {
 // Handle registers the method's handler. Every node must do the same.
 func (m Method[Req, Reply]) Handle(r *router.Router, fn Handler[Req, Reply]) {
 	var long pager
-	r.Handle(string(m), func(ctx context.Context, replica *group.Replica, b []byte) ([]byte, error) {
+	r.Gateway().Handle(string(m), func(ctx context.Context, replica *group.Replica, b []byte) ([]byte, error) {
 		q, err := rpc.UnmarshalStrict[request[Req]](b)
 		if err != nil {
 			return nil, err

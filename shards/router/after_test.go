@@ -12,6 +12,7 @@ import (
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
+	"dfs/tests/filecluster"
 )
 
 // refusedOp fails when its shard applies it.
@@ -24,7 +25,7 @@ func after(calls ...*router.Call) router.SubmitOptions { return router.SubmitOpt
 func TestFailureCancelsDependents(t *testing.T) {
 	for _, format := range []dataformat.Format{dataformat.Striping, dataformat.Conditions} {
 		for _, distance := range []int{0, group.MaxAfter - 2, group.MaxAfter} {
-			for _, lostLink := range [][2]ids.NodeID{{outsider, 2}, {2, outsider}} {
+			for _, lostLink := range [][2]ids.NodeID{{filecluster.Outsider, 2}, {2, filecluster.Outsider}} {
 				inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
 					r.UseFormat(format)
 					lane := r.Foreground()
@@ -41,7 +42,7 @@ func TestFailureCancelsDependents(t *testing.T) {
 						submitText(t, lane, 1, "c", after(good)), submitText(t, lane, 2, "x", after(follower)),
 					}
 					synctest.Wait()
-					c.Reconnect(outsider, 2)
+					c.Reconnect(filecluster.Outsider, 2)
 					var got []errs.Kind
 					for _, call := range calls {
 						got = append(got, must(call.Wait(t.Context())).Kind)
@@ -64,7 +65,7 @@ func TestConditionsKeepPipelining(t *testing.T) {
 			r.UseFormat(format)
 			last := submitText(t, r.Foreground(), 1, "a", plain)
 			must(last.Wait(t.Context()))
-			c.Hold(outsider, 2)
+			c.Hold(filecluster.Outsider, 2)
 			before := r.Requests()
 			for range 10 {
 				last = submitText(t, r.Foreground(), 1, "b", after(last))

@@ -19,6 +19,7 @@ import (
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
+	"dfs/tests/filecluster"
 )
 
 // allocatedBy returns about how many bytes routers and buffers allocate during work. The log of a
@@ -52,17 +53,17 @@ func allocatedBy(work func()) int64 {
 // cost as many bytes as the stream has. With the race detector, pools drop a quarter of the buffers at each end.
 func TestStreamsRecycleBuffers(t *testing.T) {
 	const size, count = 128 << 10, 256
-	r := newCluster(t, nil).Router(outsider)
+	r := filecluster.New(t, nil).Router(filecluster.Outsider)
 	data := make([]byte, size)
 	for name, step := range map[string]func(){
 		"write": func() {
-			must(must(r.Foreground().Submit(t.Context(), 1, appendOp, data, plain)).Wait(t.Context()))
+			must(must(r.Foreground().Submit(t.Context(), 1, filecluster.AppendOp, data, plain)).Wait(t.Context()))
 		},
 		"read": func() {
-			must(r.Query(t.Context(), r.Applied(index.NewScope(t.Context()), 1), []byte{byte(file)}, data))
+			must(r.Query(t.Context(), r.Applied(index.NewScope(t.Context()), 1), []byte{byte(filecluster.File)}, data))
 		},
 	} {
-		do(t, r, 1, appendOp, data)
+		filecluster.Do(t, r, 1, filecluster.AppendOp, data)
 		allocated := allocatedBy(func() {
 			for range count {
 				step()
@@ -77,10 +78,10 @@ func TestStreamsRecycleBuffers(t *testing.T) {
 // A lane without room refuses an operation before it copies the data.
 func TestFullLaneCopiesNothing(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
-		c.Hold(outsider, 2)
+		c.Hold(filecluster.Outsider, 2)
 		data := make([]byte, 1<<20)
 		refused := func() bool {
-			_, err := r.Foreground().Submit(t.Context(), 1, appendOp, data, corked)
+			_, err := r.Foreground().Submit(t.Context(), 1, filecluster.AppendOp, data, corked)
 			return errors.Is(err, errs.Busy)
 		}
 		for !refused() {
@@ -99,7 +100,7 @@ func TestStalledLinkKeepsItsMessage(t *testing.T) {
 		var stalled atomic.Pointer[buffers.Ref]
 		var sent []byte
 		c := routertest.New(t, routertest.Config{
-			App: fsmachine.Machine{}, Shards: 3, Groups: 1, Router: router.Config{Query: readFile, Timeout: timeout},
+			App: fsmachine.Machine{}, Shards: 3, Groups: 1, Router: router.Config{Query: filecluster.ReadFile, Timeout: timeout},
 			AdjustRouter: func(cfg *router.Config) {
 				send := cfg.Send
 				cfg.Send = func(to ids.NodeID, msg *buffers.Ref) {
@@ -111,17 +112,17 @@ func TestStalledLinkKeepsItsMessage(t *testing.T) {
 				}
 			},
 		})
-		r := c.Router(outsider)
+		r := c.Router(filecluster.Outsider)
 		call := submitText(t, r.Foreground(), 1, text, plain)
-		c.Disconnect(outsider, 1)
+		c.Disconnect(filecluster.Outsider, 1)
 		if _, err := call.Wait(t.Context()); errs.KindOf(err) != errs.IO {
 			t.Fatalf("the call ended with %v, want a timeout", err)
 		}
-		c.Reconnect(outsider, 1)
+		c.Reconnect(filecluster.Outsider, 1)
 		time.Sleep(time.Second)
 		next := strings.ToUpper(text)
-		do(t, r, 1, appendOp, []byte(next))
-		if readAll(t, r, 1) != text+next {
+		filecluster.Do(t, r, 1, filecluster.AppendOp, []byte(next))
+		if filecluster.ReadAll(t, r, 1) != text+next {
 			t.Error("the file has wrong bytes")
 		}
 		if !bytes.Equal(stalled.Load().Bytes(), sent) {
@@ -132,20 +133,20 @@ func TestStalledLinkKeepsItsMessage(t *testing.T) {
 
 // A session whose ring is full keeps the data of its backlog, on a member and at a gateway.
 func TestBacklogKeepsItsData(t *testing.T) {
-	for _, node := range []ids.NodeID{1, outsider} {
+	for _, node := range []ids.NodeID{1, filecluster.Outsider} {
 		synctest.Test(t, func(t *testing.T) {
 			c := routertest.New(t, routertest.Config{
-				App: fsmachine.Machine{}, Shards: 3, Groups: 1, RingBytes: 512 << 10, Router: router.Config{Query: readFile},
+				App: fsmachine.Machine{}, Shards: 3, Groups: 1, RingBytes: 512 << 10, Router: router.Config{Query: filecluster.ReadFile},
 			})
 			r := c.Router(node)
 			want := "first"
-			do(t, r, 1, appendOp, []byte(want))
+			filecluster.Do(t, r, 1, filecluster.AppendOp, []byte(want))
 			resume := make(chan struct{})
 			c.Replica(1).SetObserver(&group.Observer{ // stops the engine
 				Applied:      func(ids.Subgroup, ids.NodeID, hlc.Timestamp, []byte) { <-resume },
 				Acknowledged: func(ids.Subgroup, []byte) {},
 			})
-			submitText(t, c.Router(outsider+1).Foreground(), 2, "other", plain)
+			submitText(t, c.Router(filecluster.Outsider+1).Foreground(), 2, "other", plain)
 			synctest.Wait()
 			var last *router.Call
 			for i := range 24 {
@@ -156,7 +157,7 @@ func TestBacklogKeepsItsData(t *testing.T) {
 			synctest.Wait()
 			close(resume)
 			must(last.Wait(t.Context()))
-			if readAll(t, r, 1) != want {
+			if filecluster.ReadAll(t, r, 1) != want {
 				t.Errorf("node %d has written wrong bytes", node)
 			}
 		})

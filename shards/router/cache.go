@@ -7,6 +7,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
+	"dfs/shards/wire"
 )
 
 // cacheBytes bounds the memory of the cache, which is emptied when it is full.
@@ -26,7 +27,7 @@ type cache struct {
 type cacheKey struct {
 	hash uint64        // group.Hash
 	at   hlc.Timestamp // of a historical read; 0 for the current row
-	verb verb          // verbGet, verbReadAt or, for a family, verbScan
+	verb wire.Verb     // wire.VerbGet, wire.VerbReadAt or, for a family, wire.VerbScan
 }
 
 type cachedRow struct {
@@ -42,29 +43,29 @@ type cachedRow struct {
 
 func (r *cachedRow) size() int { return 160 + len(r.key) + len(r.value) + r.memberBytes }
 
-func cacheKeyOf(q *request) cacheKey {
-	k := cacheKey{hash: group.Hash(q.sub, q.key), verb: q.verb}
-	if q.flags&flagHistorical != 0 || q.verb == verbReadAt {
-		k.at = q.at
+func cacheKeyOf(q *wire.Request) cacheKey {
+	k := cacheKey{hash: group.Hash(q.Sub, q.Key), verb: q.Verb}
+	if q.Flags&wire.FlagHistorical != 0 || q.Verb == wire.VerbReadAt {
+		k.at = q.At
 	}
 	return k
 }
 
-func (c *cache) get(tag uint64, q *request) (row cachedRow, ok bool) {
+func (c *cache) get(tag uint64, q *wire.Request) (row cachedRow, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if family, ok := c.familyLocked(tag, q); ok {
-		row.value, row.exists = family.members[string(q.key)]
+		row.value, row.exists = family.members[string(q.Key)]
 		return row, true
 	}
 	row, ok = c.rows[cacheKeyOf(q)]
-	return row, ok && row.tag == tag && row.from <= q.at && row.sub == q.sub && bytes.Equal(row.key, q.key)
+	return row, ok && row.tag == tag && row.from <= q.At && row.sub == q.Sub && bytes.Equal(row.key, q.Key)
 }
 
-func (c *cache) put(tag uint64, q *request, p *response) {
-	row := cachedRow{tag: tag, sub: q.sub, key: bytes.Clone(q.key), exists: len(p.rows) > 0, from: p.at}
+func (c *cache) put(tag uint64, q *wire.Request, p *wire.Response) {
+	row := cachedRow{tag: tag, sub: q.Sub, key: bytes.Clone(q.Key), exists: len(p.Rows) > 0, from: p.At}
 	if row.exists {
-		row.value = bytes.Clone(p.rows[0].Value) // a slice would keep the whole message in memory
+		row.value = bytes.Clone(p.Rows[0].Value) // a slice would keep the whole message in memory
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

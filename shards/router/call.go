@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/shards"
+	"dfs/shards/wire"
 )
 
 // A Call is a submitted operation.
@@ -88,7 +89,7 @@ func (c *Call) Then(fn func()) {
 func (c *Call) Sync(ctx context.Context) error {
 	r := c.router
 	r.mu.Lock()
-	synced := c.answeredBy.requestLocked(request{verb: verbSync, version: c.result.Version}, false)
+	synced := c.answeredBy.requestLocked(wire.Request{Verb: wire.VerbSync, Version: c.result.Version}, false)
 	synced.pending.optional = true
 	r.unlock()
 	_, err := synced.wait(ctx)

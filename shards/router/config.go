@@ -2,7 +2,6 @@ package router
 
 import (
 	"cmp"
-	"context"
 	"log/slog"
 	"time"
 
@@ -13,7 +12,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/landmark"
 	"dfs/internal/leaf/tasks"
-	"dfs/shards"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
 )
 
@@ -23,7 +22,7 @@ type Config struct {
 	Incarnation uint32 // at least 1, and higher with each router of this node or client
 	Shards      int    // number of data shards
 
-	// Send sends a message of at most MaxMessage bytes to a node, in order, or drops the message if
+	// Send sends a message of at most wire.MaxMessage bytes to a node, in order, or drops the message if
 	// there is no link. Send owns msg, but must not modify its bytes. It must be safe for concurrent
 	// use, and must neither block nor call the router.
 	Send func(to ids.NodeID, msg *buffers.Ref)
@@ -35,12 +34,12 @@ type Config struct {
 	OnFenced func(error)
 	// Query answers Router.Query on a replica. It fills p, which is not zeroed, and returns the
 	// number of bytes used. request comes unchecked from the network. Query may block.
-	Query func(r index.Reader, readData ReadData, request, p []byte) (int, error)
+	Query func(r index.Reader, readData gateway.ReadData, request, p []byte) (int, error)
 	// Translator is for a node whose clients may be of an earlier release. It may be nil.
 	Translator Translator
 	// Fences is required on a node. A gateway finds there the fences that its group has missed
 	// while the group was unavailable.
-	Fences FenceRegistry
+	Fences gateway.FenceRegistry
 	// Seen, if set, has the landmarks that earlier routers of this node or client have seen. The
 	// router checks that the groups still have those landmarks, and records newer landmarks in Seen
 	// (RT11).
@@ -60,9 +59,6 @@ type Config struct {
 	Timeout time.Duration
 	Logger  *slog.Logger
 
-	// ImportBytes is how much data a move sends in one operation; default 1 MiB. A larger record of
-	// the source is sent alone. The operation also has up to about ImportBytes/8 bytes of rows.
-	ImportBytes int
 	// SpreadBytes is the size from which Router.Query may use another replica than the gateway; default
 	// 512 KiB. Such a query takes three round trips instead of one.
 	SpreadBytes int
@@ -72,11 +68,7 @@ type Config struct {
 	Scheduler *tasks.Scheduler     // starts goroutines and blocks them; nil for the Go runtime
 }
 
-// ReadData fills ranges from a replica's log; see repair.Repairer.ReadRanges.
-type ReadData = func([]shards.DataRange) error
-
 func (c Config) withDefaults() Config {
-	c.ImportBytes = cmp.Or(c.ImportBytes, 1<<20)
 	c.SpreadBytes = cmp.Or(c.SpreadBytes, 512<<10)
 	c.Formats = cmp.Or(c.Formats, dataformat.Supported())
 	if c.Promised == nil {
@@ -127,8 +119,3 @@ func (t *Routes) owner(sub ids.Subgroup) ids.Group {
 	}
 	return t.Owner[sub]
 }
-
-// A Handler serves Router.Call on a replica, which stays open until the handler returns. The
-// handler may block. It may run more than once for one call, because a new session repeats the
-// request. The response is limited to MaxResponse bytes.
-type Handler func(ctx context.Context, replica *group.Replica, request []byte) ([]byte, error)

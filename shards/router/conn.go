@@ -10,12 +10,12 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
+	"dfs/shards/wire"
 )
 
 const (
-	// maxRequests limits the unanswered requests of a session, including those of the lanes.
-	maxRequests = 512
 	// reopenDelay is the pause after a replica has refused a session.
 	reopenDelay = 20 * time.Millisecond
 	// openTimeout is how long a conn waits for a session before it tries another replica.
@@ -49,20 +49,20 @@ type conn struct {
 	replica *group.Replica // the attached replica, or nil
 	retired bool           // the group no longer exists
 
-	sessionID uint64        // 0 between sessions
-	session   *session      // the session, if it is local
-	gateway   ids.NodeID    // the node of the session
-	opened    chan struct{} // closed once the session is open
-	wanted    bool          // the conn has been used, and keeps a session from then on
-	rotation  int           // selects the next gateway
-	retryAt   time.Duration // when to open a session, or to give up on a verbOpen
-	downSince time.Duration // when the conn began to wait for a session
-	leaveBy   time.Duration // until then, the conn changes its gateway if it can; see Reroute
+	sessionID uint64           // 0 between sessions
+	session   *gateway.Session // the session, if it is local
+	gateway   ids.NodeID       // the node of the session
+	opened    chan struct{}    // closed once the session is open
+	wanted    bool             // the conn has been used, and keeps a session from then on
+	rotation  int              // selects the next gateway
+	retryAt   time.Duration    // when to open a session, or to give up on a wire.VerbOpen
+	downSince time.Duration    // when the conn began to wait for a session
+	leaveBy   time.Duration    // until then, the conn changes its gateway if it can; see Reroute
 
-	pending  []*pending // unanswered requests, in order
-	sent     int        // length of the prefix of pending that the session has
-	outbox   []*request // for the local session
-	draining bool       // a goroutine is emptying outbox
+	pending  []*pending      // unanswered requests, in order
+	sent     int             // length of the prefix of pending that the session has
+	outbox   []*wire.Request // for the local session
+	draining bool            // a goroutine is emptying outbox
 
 	queries int // large queries in flight at the gateway
 	helpers []*helper
@@ -81,21 +81,21 @@ type conn struct {
 
 // A pending is a request that awaits its response.
 type pending struct {
-	request
+	wire.Request
 	patient  bool // exempt from Config.Timeout
 	optional bool // fails after optionalTimeout, and nothing depends on it
 	// done is called once, without Router.mu.
-	done func(*response)
+	done func(*wire.Response)
 }
 
-func (c *conn) startLocked(gateway ids.NodeID) {
+func (c *conn) startLocked(node ids.NodeID) {
 	r := c.router
 	r.lastID++
 	c.sessionID = r.lastID
-	c.gateway = gateway
+	c.gateway = node
 	c.retryAt = r.cfg.Monotonic() + openTimeout
-	if gateway == r.cfg.Self {
-		c.session = &session{router: r, replica: c.replica, id: c.sessionID, origin: r.cfg.Self}
+	if node == r.cfg.Self {
+		c.session = r.gateway.OpenLocal(c.replica, c.sessionID, r.onResponse)
 	}
 }
 
@@ -110,7 +110,7 @@ func (c *conn) advanceLocked() (waiting bool) {
 	if c.sessionID != 0 {
 		timedOut := !tasks.Closed(c.opened) && now >= c.retryAt
 		leaves := now < c.leaveBy && c.nextGatewayLocked() != 0
-		if timedOut || leaves || c.session == nil && c.servingLocally() || c.session != nil && c.session.expired(now) {
+		if timedOut || leaves || c.session == nil && c.servingLocally() || c.session != nil && c.session.Expired(now) {
 			c.endLocked()
 		}
 	}
@@ -128,8 +128,8 @@ func (c *conn) advanceLocked() (waiting bool) {
 		r.poke()
 		return true
 	}
-	for ; c.sent < min(len(c.pending), maxRequests); c.sent++ {
-		c.sendLocked(c.pending[c.sent].request)
+	for ; c.sent < min(len(c.pending), wire.MaxRequests); c.sent++ {
+		c.sendLocked(c.pending[c.sent].Request)
 	}
 	return false
 }
@@ -184,8 +184,8 @@ func (c *conn) openLocked() {
 	}
 	c.leaveBy = 0 // if the new gateway refuses, the conn may return to the old gateway
 	c.startLocked(gateway)
-	c.sendLocked(request{
-		verb: verbOpen, id: c.sessionID, version: c.unconfirmedLocked(), landmark: r.cfg.Seen.Get(c.group),
+	c.sendLocked(wire.Request{
+		Verb: wire.VerbOpen, ID: c.sessionID, Version: c.unconfirmedLocked(), Landmark: r.cfg.Seen.Get(c.group),
 	})
 }
 
@@ -232,9 +232,9 @@ func (c *conn) endLocked() {
 	c.noteReadsLocked()
 	c.dropHelpersLocked(func(*helper) bool { return true })
 	if s := c.session; s != nil {
-		r.deferLocked(s.close)
+		r.deferLocked(s.Close)
 	} else {
-		c.sendLocked(request{verb: verbClose})
+		c.sendLocked(wire.Request{Verb: wire.VerbClose})
 	}
 	if c.local.Swap(nil) != nil {
 		subs := c.subgroups()
@@ -268,7 +268,7 @@ func (c *conn) retireLocked() {
 	if c.sessionID != 0 {
 		c.endLocked()
 	}
-	if c.seen > c.durable || slices.ContainsFunc(c.pending, func(p *pending) bool { return p.verb == verbSubmit }) {
+	if c.seen > c.durable || slices.ContainsFunc(c.pending, func(p *pending) bool { return p.Verb == wire.VerbSubmit }) {
 		c.router.fenceLocked(errs.New(errs.Fenced,
 			"group %d was deleted before it confirmed what this mount had written or read", c.group))
 	}
@@ -281,7 +281,7 @@ func (c *conn) retireLocked() {
 func (c *conn) failLocked(err error, match func(*pending) bool) {
 	c.pending = slices.DeleteFunc(c.pending, func(p *pending) bool {
 		if match(p) {
-			c.router.deferLocked(func() { p.done(failure(err)) })
+			c.router.deferLocked(func() { p.done(wire.Failure(err)) })
 		}
 		return match(p)
 	})
@@ -312,7 +312,7 @@ func (c *conn) enqueueLocked(p *pending) {
 	r := c.router
 	r.lastID++
 	c.pending = append(c.pending, p)
-	p.id = r.lastID
+	p.ID = r.lastID
 	if err := r.Err(); err != nil {
 		c.failLocked(err, func(*pending) bool { return true })
 	} else if c.retired {
@@ -322,7 +322,7 @@ func (c *conn) enqueueLocked(p *pending) {
 }
 
 // cancelLocked forgets a request whose caller has given up. A request that has been sent stays
-// until its response arrives, because the session still counts it towards maxRequests.
+// until its response arrives, because the session still counts it towards wire.MaxRequests.
 func (c *conn) cancelLocked(p *pending) {
 	if i := slices.Index(c.pending, p); i >= c.sent {
 		c.pending = slices.Delete(c.pending, i, i+1)
@@ -330,32 +330,32 @@ func (c *conn) cancelLocked(p *pending) {
 }
 
 // stampLocked fills in the fields that all requests of a session have.
-func (c *conn) stampLocked(q *request, session uint64) {
+func (c *conn) stampLocked(q *wire.Request, session uint64) {
 	r := c.router
-	q.group = c.group
-	q.session = session
-	q.clock = hlc.Timestamp(r.clock.Load())
-	q.envelope.Incarnation = r.cfg.Incarnation
-	q.skipped = r.skipped
-	q.format = r.Format()
+	q.Group = c.group
+	q.Session = session
+	q.Clock = hlc.Timestamp(r.clock.Load())
+	q.Envelope.Incarnation = r.cfg.Incarnation
+	q.Skipped = r.skipped
+	q.Format = r.Format()
 	if r.eager.Load() > 0 {
-		q.flags |= flagEager
+		q.Flags |= wire.FlagEager
 	}
 }
 
-func (r *Router) sendLocked(to ids.NodeID, q *request) {
+func (r *Router) sendLocked(to ids.NodeID, q *wire.Request) {
 	r.requests.Add(1)
-	r.cfg.Send(to, q.message())
+	r.cfg.Send(to, q.Message())
 }
 
-func (c *conn) sendLocked(q request) {
+func (c *conn) sendLocked(q wire.Request) {
 	r := c.router
 	c.stampLocked(&q, c.sessionID)
 	if c.session == nil {
 		r.sendLocked(c.gateway, &q)
 		return
 	}
-	q.buffer = q.buffer.Share() // the session may still be copying the data when another session has answered
+	q.Buffer = q.Buffer.Share() // the session may still be copying the data when another session has answered
 	c.outbox = append(c.outbox, &q)
 	if !c.draining {
 		c.draining = true
@@ -374,7 +374,7 @@ func (c *conn) drain() {
 	c.outbox = nil
 	r.mu.Unlock()
 	for _, q := range batch {
-		s.handle(q)
+		s.Handle(q)
 	}
 	r.mu.Lock()
 	defer r.unlock()
@@ -405,23 +405,23 @@ func (c *conn) noteReadsLocked() {
 	c.durable = max(c.durable, p.Durable)
 	c.router.cfg.Seen.Note(c.group, replica.Engine.Landmark())
 	if read {
-		c.router.observe(p.Time)
+		c.router.Observe(p.Time)
 		c.router.Foreground().dependLocked(c, p.Visible)
 	}
 }
 
 // onResponse handles a response of any session.
-func (r *Router) onResponse(p *response) {
+func (r *Router) onResponse(p *wire.Response) {
 	r.mu.Lock()
 	defer r.unlock()
-	i := slices.IndexFunc(r.conns, func(c *conn) bool { return c.group == p.group })
-	if i < 0 || p.session == 0 || r.Err() != nil {
+	i := slices.IndexFunc(r.conns, func(c *conn) bool { return c.group == p.Group })
+	if i < 0 || p.Session == 0 || r.Err() != nil {
 		return
 	}
 	c := r.conns[i]
-	if p.session != c.sessionID {
+	if p.Session != c.sessionID {
 		for _, h := range c.helpers {
-			if h.sessionID == p.session {
+			if h.sessionID == p.Session {
 				h.onResponseLocked(p)
 			}
 		}
@@ -431,18 +431,18 @@ func (r *Router) onResponse(p *response) {
 	// has lost c.seen in a crash soon has higher durable versions, and c.seen would then pass for
 	// durable.
 	if tasks.Closed(c.opened) {
-		c.durable = max(c.durable, p.durable)
-		r.cfg.Seen.Note(c.group, p.landmark)
+		c.durable = max(c.durable, p.Durable)
+		r.cfg.Seen.Note(c.group, p.Landmark)
 	}
-	r.UseFormat(p.format)
-	c.full.Store(p.full)
-	c.slowed.Store(p.slowed)
-	c.skipped = p.skipped
-	r.expectFencesLocked(p.skipped)
+	r.UseFormat(p.Format)
+	c.full.Store(p.Full)
+	c.slowed.Store(p.Slowed)
+	c.skipped = p.Skipped
+	r.expectFencesLocked(p.Skipped)
 	switch {
-	case p.ended:
+	case p.Ended:
 		c.endLocked()
-	case p.id == c.sessionID:
+	case p.ID == c.sessionID:
 		c.onOpenLocked(p)
 	default:
 		c.applyChangesLocked(p)
@@ -451,31 +451,31 @@ func (r *Router) onResponse(p *response) {
 	c.advanceLocked()
 }
 
-// onOpenLocked handles the response to verbOpen.
-func (c *conn) onOpenLocked(p *response) {
+// onOpenLocked handles the response to wire.VerbOpen.
+func (c *conn) onOpenLocked(p *wire.Response) {
 	r := c.router
-	if p.kind == errs.Fenced { // RT5
-		r.fenceLocked(p.err())
+	if p.Kind == errs.Fenced { // RT5
+		r.fenceLocked(p.Err())
 		return
 	}
-	if p.kind == errs.RolledBack || p.kind == errs.Lost { // RT11
+	if p.Kind == errs.RolledBack || p.Kind == errs.Lost { // RT11
 		c.onLandmarkMissingLocked(p)
 		return
 	}
-	if p.kind != errs.OK || tasks.Closed(c.opened) || c.skipped < r.skipped {
+	if p.Kind != errs.OK || tasks.Closed(c.opened) || c.skipped < r.skipped {
 		c.endLocked()
 		return
 	}
-	// For verbOpen, p.at is the time of the group's last rewind. If that time has changed since the
+	// For wire.VerbOpen, p.at is the time of the group's last rewind. If that time has changed since the
 	// first session, even durable versions may be gone.
-	c.rewound = cmp.Or(c.rewound, &p.at)
-	if *c.rewound != p.at {
+	c.rewound = cmp.Or(c.rewound, &p.At)
+	if *c.rewound != p.At {
 		r.fenceLocked(errs.Wrap(errs.Fenced, ErrRewound, "group %d has continued from a replica that was out of date", c.group))
 		return
 	}
-	c.durable = max(c.durable, p.durable)
-	r.cfg.Seen.Note(c.group, p.landmark)
-	c.view = p.version.View()
+	c.durable = max(c.durable, p.Durable)
+	r.cfg.Seen.Note(c.group, p.Landmark)
+	c.view = p.Version.View()
 	if c.session != nil {
 		c.observed.Store(c.replica)
 	}
@@ -501,12 +501,12 @@ func (c *conn) resetLocked() {
 }
 
 // applyChangesLocked updates the cache and the observer, before any caller sees p (RT4).
-func (c *conn) applyChangesLocked(p *response) {
+func (c *conn) applyChangesLocked(p *wire.Response) {
 	r := c.router
-	if p.reset {
+	if p.Reset {
 		c.resetLocked()
 	}
-	for _, change := range p.changes {
+	for _, change := range p.Changes {
 		// A change with neither keys nor an operation means that any row may have changed.
 		if len(change.Keys) == 0 && change.Op == nil {
 			r.lastID++
@@ -520,8 +520,8 @@ func (c *conn) applyChangesLocked(p *response) {
 
 // completeLocked finishes the request that p answers. It updates the clock, the dependencies and
 // the cache before the caller can act on the response.
-func (c *conn) completeLocked(p *response) {
-	i := slices.IndexFunc(c.pending[:c.sent], func(q *pending) bool { return q.id == p.id })
+func (c *conn) completeLocked(p *wire.Response) {
+	i := slices.IndexFunc(c.pending[:c.sent], func(q *pending) bool { return q.ID == p.ID })
 	if i < 0 {
 		return
 	}
@@ -530,38 +530,38 @@ func (c *conn) completeLocked(p *response) {
 	c.pending = slices.Delete(c.pending, i, i+1)
 	c.sent--
 	// A result such as errs.Moved comes from a group that does not own the subgroup.
-	if (q.verb == verbSubmit || q.verb == verbReadLatest) && (p.kind == errs.OK || p.kind == errs.Stale) {
-		r.fresh[q.sub].see(p.at)
+	if (q.Verb == wire.VerbSubmit || q.Verb == wire.VerbReadLatest) && (p.Kind == errs.OK || p.Kind == errs.Stale) {
+		r.fresh[q.Sub].see(p.At)
 	}
-	switch q.verb {
-	case verbSubmit, verbControl:
-		r.observe(p.at)
-	case verbReadAt:
-		r.observe(p.at)
-		if tag := c.cacheTag.Load(); p.kind == errs.OK && c.session == nil && tag != 0 {
-			r.cache.put(tag, &q.request, p)
+	switch q.Verb {
+	case wire.VerbSubmit, wire.VerbControl:
+		r.Observe(p.At)
+	case wire.VerbReadAt:
+		r.Observe(p.At)
+		if tag := c.cacheTag.Load(); p.Kind == errs.OK && c.session == nil && tag != 0 {
+			r.cache.put(tag, &q.Request, p)
 		}
-	case verbReadLatest:
-		r.observe(p.at)
-		if !q.optional && !q.peeks {
-			r.Foreground().dependLocked(c, p.version)
+	case wire.VerbReadLatest:
+		r.Observe(p.At)
+		if !q.optional && !q.Peeks {
+			r.Foreground().dependLocked(c, p.Version)
 		}
-	case verbFetch:
-		c.onFetchedLocked(&q.request, p)
-	case verbCall:
-		r.observe(p.at)
-		r.Programs().dependLocked(c, p.version) // 0 unless the request came from Ask
-	case verbGet:
-		if p.cacheable && c.session == nil {
-			r.cache.put(c.cacheTag.Load(), &q.request, p)
+	case wire.VerbFetch:
+		c.onFetchedLocked(&q.Request, p)
+	case wire.VerbCall:
+		r.Observe(p.At)
+		r.Programs().dependLocked(c, p.Version) // 0 unless the request came from Ask
+	case wire.VerbGet:
+		if p.Cacheable && c.session == nil {
+			r.cache.put(c.cacheTag.Load(), &q.Request, p)
 		}
 	}
-	if wrote := q.verb == verbSubmit && q.envelope.Lane == foreground; p.kind == errs.OK && !q.optional &&
-		(wrote || q.verb == verbReadLatest && !q.peeks) {
-		r.noteReadLocked(q.sub, q.id)
+	if wrote := q.Verb == wire.VerbSubmit && q.Envelope.Lane == wire.ForegroundLane; p.Kind == errs.OK && !q.optional &&
+		(wrote || q.Verb == wire.VerbReadLatest && !q.Peeks) {
+		r.fresh[q.Sub].noteReadLocked(q.ID)
 	}
-	if q.verb == verbSubmit && !q.optional {
-		c.seen = max(c.seen, p.version)
+	if q.Verb == wire.VerbSubmit && !q.optional {
+		c.seen = max(c.seen, p.Version)
 	}
 	r.deferLocked(func() { q.done(p) })
 }

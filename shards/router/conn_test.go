@@ -6,6 +6,7 @@ import (
 	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/wire"
 )
 
 // RT5: what another node has seen of a later view does not hide a version that a crash may have lost.
@@ -34,13 +35,13 @@ func TestPeerQueryCarriesNoDependencies(t *testing.T) {
 	r.table.Store(&table{conns: []*conn{nil}})
 	lane := r.Programs()
 	lane.router = r
-	lane.id = programs
+	lane.id = wire.ProgramsLane
 	lane.dependLocked(new(conn), 1)
-	for verb, want := range map[verb]int{verbNodeCall: 1, verbNodeQuery: 0} {
-		m := &nodeMessage{verb: verb}
-		r.sendNodeLocked(2, m)
-		if len(m.depends) != want {
-			t.Errorf("verb %d carries %v", verb, m.depends)
+	for verb, want := range map[wire.Verb]int{wire.VerbNodeCall: 1, wire.VerbNodeQuery: 0} {
+		m := &wire.NodeMessage{Verb: verb}
+		(&nodeCalls{router: r}).sendLocked(2, m)
+		if len(m.Depends) != want {
+			t.Errorf("verb %d carries %v", verb, m.Depends)
 		}
 	}
 }

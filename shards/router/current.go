@@ -30,11 +30,8 @@ func (f *freshness) see(t hlc.Timestamp) { raise(&f.seen, t) }
 // not block.
 func (r *Router) Seen(sub ids.Subgroup) hlc.Timestamp { return hlc.Timestamp(r.fresh[sub].seen.Load()) }
 
-// noteReadLocked records the response to a linearizable request.
-func (r *Router) noteReadLocked(sub ids.Subgroup, request uint64) {
-	read := &r.fresh[sub].read
-	read.Store(max(read.Load(), request))
-}
+// noteReadLocked records the response to a linearizable request. The caller holds Router.mu.
+func (f *freshness) noteReadLocked(request uint64) { f.read.Store(max(f.read.Load(), request)) }
 
 // Mark returns the present point, for HasReadSince.
 func (r *Router) Mark() Mark {

@@ -34,6 +34,9 @@
 // counter (see package group). A local session takes the same requests without encoding them, and
 // readers use the local replica directly.
 //
+// Package gateway serves the sessions, and package wire has their messages. Package move takes a
+// subgroup to another group.
+//
 // A router has several lanes, so that unrelated work does not wait in one queue. The foreground
 // lane carries the changes of the mount's programs. All that ReadLatest and Prefetch return counts
 // as read by the foreground lane.
@@ -119,27 +122,17 @@
 // it has read, so a call and its reply carry the sender's clock and the dependencies of the
 // programs' lane.
 //
-// # Moving subgroups
-//
-// Move copies a subgroup with its history to another group while the subgroup is in use. Further
-// rounds copy the keys that have changed meanwhile. Only for the last round does Move seal the
-// source, which then rejects the subgroup's operations with errs.Moved. The caller decides the
-// outcome: Activate passes the subgroup to the destination, and Unseal gives it back to the source.
-//
-// A row does not contain file data, but refers to the log record that has the data. The
-// destination's copy of a record's data is called a piece. Data that several subgroups share is
-// copied once, and not at all if the destination has the data already (borrow.go).
-//
 // # Concurrency
 //
 // The package starts goroutines and blocks only through Config.Scheduler, so a simulator can run it
-// deterministically. Router.mu and session.mu are never held across a call into an engine or a
+// deterministically. Router.mu is never held across a call into an engine or a
 // callback, except for calls that must not block, such as Config.Send, Config.Dial and the
 // observer's Applied.
 //
 // # Invariants
 //
-// An optional operation takes effect at most once, and does not count as written.
+// An optional operation takes effect at most once, and does not count as written. Packages
+// gateway and move have the missing numbers.
 //
 //	RT1   An operation takes effect exactly once. The operations of one lane take effect in the
 //	      order of their submission.
@@ -150,9 +143,6 @@
 //	      observer has heard of the change before ReadLatest returns.
 //	RT5   Sync succeeds only if all that the foreground lane has written or read is durable. If a
 //	      group has lost an operation that any lane has written or read, the router is fenced.
-//	RT6   A move preserves the result of every read at a timestamp whose history is retained.
-//	RT7   A malformed or unauthorized request changes nothing, and a peer's requests take bounded
-//	      memory.
 //	RT8   If HasReadSince and IsSettled hold, Applied is linearizable for the rows that only the
 //	      foreground lane has changed since the mark.
 //	RT9   CallNode runs the handler at most once. If the link breaks, CallNode returns and the
@@ -163,10 +153,6 @@
 //	RT11  A session opens only if the group still has the latest landmark that this node or client
 //	      has seen of the group, or if the operator has accepted the loss. Otherwise the router
 //	      stops with errs.RolledBack.
-//	RT12  A gateway serves no request of a format that its node has not promised, and no request
-//	      of a client in a format that the gateway does not know to be active.
-//	RT13  A router hears only of operations that its own format has.
-//	RT14  A client of an older format gets rows that it can decode, and the same data as any other router.
 //	RT15  The result of a query is one that the gateway could have given during the call, whichever
 //	      replica has served the query. The result of QueryImmutable may come from any state of any replica.
 //	RT16  An operation takes effect only if all calls in its SubmitOptions.After have succeeded. From

@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
+	"dfs/shards/wire"
 )
 
 // A family is a set of rows whose keys share a prefix (index.Family), such as the entries of a
@@ -19,32 +20,32 @@ import (
 func memberSize(key string, value []byte) int { return 80 + len(key) + len(value) }
 
 func familyKey(sub ids.Subgroup, prefix []byte) cacheKey {
-	return cacheKey{hash: group.Hash(sub, prefix), verb: verbScan}
+	return cacheKey{hash: group.Hash(sub, prefix), verb: wire.VerbScan}
 }
 
 // familyLocked returns the cached family of q.key, if the family is valid for the read q.
-func (c *cache) familyLocked(tag uint64, q *request) (family cachedRow, ok bool) {
-	prefix := index.Family(q.key)
-	if prefix == nil || q.flags&flagTracked == 0 {
+func (c *cache) familyLocked(tag uint64, q *wire.Request) (family cachedRow, ok bool) {
+	prefix := index.Family(q.Key)
+	if prefix == nil || q.Flags&wire.FlagTracked == 0 {
 		return family, false
 	}
-	family, ok = c.rows[familyKey(q.sub, prefix)]
-	return family, ok && family.tag == tag && family.from <= q.at && family.sub == q.sub && bytes.Equal(family.key, prefix)
+	family, ok = c.rows[familyKey(q.Sub, prefix)]
+	return family, ok && family.tag == tag && family.from <= q.At && family.sub == q.Sub && bytes.Equal(family.key, prefix)
 }
 
 // has reports whether the current rows of a span are cached.
-func (c *cache) has(tag uint64, s Span) bool {
-	_, ok := c.get(tag, new(s.request(hlc.Latest)))
+func (c *cache) has(tag uint64, s wire.Span) bool {
+	_, ok := c.get(tag, new(s.Request(hlc.Latest)))
 	return ok
 }
 
-// scan returns the rows that a verbScan selects, if they are all in one cached family.
-func (c *cache) scan(tag uint64, q *request) (rows []group.Row, ok bool) {
+// scan returns the rows that a wire.VerbScan selects, if they are all in one cached family.
+func (c *cache) scan(tag uint64, q *wire.Request) (rows []group.Row, ok bool) {
 	c.mu.Lock()
 	family, ok := c.familyLocked(tag, q)
-	if ok = ok && q.end != nil && bytes.Compare(q.end, index.FamilyEnd(family.key)) <= 0; ok {
+	if ok = ok && q.End != nil && bytes.Compare(q.End, index.FamilyEnd(family.key)) <= 0; ok {
 		for key, value := range family.members {
-			if string(q.key) <= key && key < string(q.end) {
+			if string(q.Key) <= key && key < string(q.End) {
 				rows = append(rows, group.Row{Key: []byte(key), Value: value})
 			}
 		}
@@ -55,13 +56,13 @@ func (c *cache) scan(tag uint64, q *request) (rows []group.Row, ok bool) {
 }
 
 // putSpan caches the result of a Prefetch.
-func (c *cache) putSpan(tag uint64, s Span, f fetched) {
-	if !s.isFamily() {
-		c.put(tag, new(s.request(f.at)), &response{at: f.at, rows: f.rows})
+func (c *cache) putSpan(tag uint64, s wire.Span, f wire.Fetched) {
+	if !s.IsFamily() {
+		c.put(tag, new(s.Request(f.At)), &wire.Response{At: f.At, Rows: f.Rows})
 		return
 	}
-	family := cachedRow{tag: tag, sub: s.Sub, key: s.Key, from: f.at, members: make(map[string][]byte, len(f.rows))}
-	for _, row := range f.rows {
+	family := cachedRow{tag: tag, sub: s.Sub, key: s.Key, from: f.At, members: make(map[string][]byte, len(f.Rows))}
+	for _, row := range f.Rows {
 		family.setMember(row)
 	}
 	c.mu.Lock()
@@ -84,7 +85,7 @@ func (r *cachedRow) setMember(row group.Row) {
 
 // maxMembers is the number of rows at which a growing family leaves the cache, because each scan
 // has to sort the rows.
-const maxMembers = 4 * MaxFamilyRows
+const maxMembers = 4 * wire.MaxFamilyRows
 
 // apply brings the cache up to date with a change. It drops the changed rows and their families. A
 // change may carry the new rows; see tracker.echo. apply then caches those rows, and updates their
@@ -95,14 +96,14 @@ func (c *cache) apply(tag uint64, change *group.Change) {
 	defer c.mu.Unlock()
 	kept := map[cacheKey]cachedRow{}
 	for _, row := range change.Rows {
-		before := request{flags: flagTracked, sub: change.Sub, key: row.Key, at: change.At - 1}
+		before := wire.Request{Flags: wire.FlagTracked, Sub: change.Sub, Key: row.Key, At: change.At - 1}
 		if family, ok := c.familyLocked(tag, &before); ok && len(family.members) < maxMembers {
 			kept[familyKey(family.sub, family.key)] = family
 		}
 	}
 	for _, hash := range change.Keys {
-		c.deleteLocked(cacheKey{hash: hash, verb: verbGet})
-		c.deleteLocked(cacheKey{hash: hash, verb: verbScan})
+		c.deleteLocked(cacheKey{hash: hash, verb: wire.VerbGet})
+		c.deleteLocked(cacheKey{hash: hash, verb: wire.VerbScan})
 	}
 	for _, row := range change.Rows {
 		k := familyKey(change.Sub, index.Family(row.Key))
@@ -117,7 +118,7 @@ func (c *cache) apply(tag uint64, change *group.Change) {
 			c.putLocked(k, family)
 			continue
 		}
-		c.putLocked(cacheKey{hash: group.Hash(change.Sub, row.Key), verb: verbGet}, cachedRow{
+		c.putLocked(cacheKey{hash: group.Hash(change.Sub, row.Key), verb: wire.VerbGet}, cachedRow{
 			tag: tag, sub: change.Sub, key: bytes.Clone(row.Key), value: bytes.Clone(row.Value), exists: !row.Deleted,
 			from: change.At,
 		})

@@ -10,19 +10,9 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
-	"dfs/shards"
 	"dfs/shards/group"
+	"dfs/shards/wire"
 )
-
-// A FenceRegistry has the fences of the cluster.
-type FenceRegistry interface {
-	// List returns the fences. The entry for group.SkipCounter comes last, so that a group gets the
-	// new count only after the fences that the count stands for. If current is set, List waits
-	// until it has all fences that were recorded before the call.
-	List(ctx context.Context, current bool) ([]group.Fence, error)
-	// Skip raises the value of group.SkipCounter, and returns it.
-	Skip(ctx context.Context) (uint32, error)
-}
 
 // fencePatience is how long Fence waits before it skips the groups that have not answered.
 const fencePatience = time.Second
@@ -36,7 +26,9 @@ const fencePatience = time.Second
 func (r *Router) Fence(ctx context.Context, origin ids.NodeID, mount uint32) error {
 	op := group.Fence{Origin: origin, Mount: mount}.Encode()
 	fence := func(ctx context.Context, g ids.Group) error {
-		err := r.durably(ctx, g, func() (*response, error) { return r.control(ctx, g, 0, op, nil, true) })
+		err := r.Direct(g).Durably(ctx, func() (*wire.Response, error) {
+			return r.Direct(g).Control(ctx, 0, op, nil, true)
+		})
 		if err == nil || errs.KindOf(err) == errs.Moved { // a deleted group needs no fence
 			return nil
 		}
@@ -95,40 +87,4 @@ func (r *Router) expectFencesLocked(skipped uint32) {
 			r.poke()
 		}
 	}
-}
-
-// mayLackFences reports whether the group's fences must be compared with the registry before q is
-// served. Every new session compares them, even if its router knows of no skip. A fenced mount is
-// thus stopped as soon as a skipped group is back.
-func (s *session) mayLackFences(q *request) bool {
-	return q.verb == verbOpen || q.verb == verbSync && q.skipped > s.replica.SkippedFences()
-}
-
-// syncFenced submits the fences that the group lacks, and then calls sync.
-func (s *session) syncFenced(q *request) {
-	if err := s.applyFences(q.skipped > s.replica.SkippedFences()); err != nil {
-		s.fail(q, err)
-	} else {
-		s.sync(q)
-	}
-}
-
-func (s *session) applyFences(current bool) error {
-	ctx := s.context()
-	fences, err := s.router.cfg.Fences.List(ctx, current)
-	if err != nil {
-		return errs.Wrap(errs.Unavailable, err, "list the fences")
-	}
-	if !s.replica.Acquire() {
-		return errClosed
-	}
-	fences = slices.DeleteFunc(fences, s.replica.HasFence)
-	s.replica.Release()
-	opts := shards.SubmitOptions{Admitted: true, Scheduler: s.router.cfg.Scheduler}
-	for _, fence := range fences { // sync waits until they are applied
-		if _, err := s.replica.Engine.Submit(ctx, 0, fence.Encode(), nil, opts); err != nil {
-			return err
-		}
-	}
-	return nil
 }

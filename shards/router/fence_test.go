@@ -13,6 +13,7 @@ import (
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
+	"dfs/tests/filecluster"
 )
 
 // staleFences is a registry that fences the outsider, and whose local copies never hear of that.
@@ -22,7 +23,7 @@ func (f *staleFences) List(_ context.Context, current bool) ([]group.Fence, erro
 	if !current {
 		return nil, nil
 	}
-	return []group.Fence{{Origin: outsider, Mount: 2}, {Origin: group.SkipCounter, Mount: f.skipped.Load()}}, nil
+	return []group.Fence{{Origin: filecluster.Outsider, Mount: 2}, {Origin: group.SkipCounter, Mount: f.skipped.Load()}}, nil
 }
 
 func (f *staleFences) Skip(context.Context) (uint32, error) { return f.skipped.Add(1), nil }
@@ -32,22 +33,22 @@ func (f *staleFences) Skip(context.Context) (uint32, error) { return f.skipped.A
 func TestFenceSkipsGroup(t *testing.T) {
 	c := routertest.New(t, routertest.Config{
 		App: fsmachine.Machine{}, Shards: 1, Groups: 3,
-		Router: router.Config{Query: readFile, Fences: &staleFences{}},
+		Router: router.Config{Query: filecluster.ReadFile, Fences: &staleFences{}},
 	})
 	c.Move(2, 0)
 	c.Move(3, 1)
-	old, next := c.Router(outsider), c.Router(outsider+1)
-	do(t, old, 1, appendOp, []byte("old "))
-	do(t, next, 1, appendOp, []byte("before "))
+	old, next := c.Router(filecluster.Outsider), c.Router(filecluster.Outsider+1)
+	filecluster.Do(t, old, 1, filecluster.AppendOp, []byte("old "))
+	filecluster.Do(t, next, 1, filecluster.AppendOp, []byte("before "))
 
 	c.Hold(1, 3)
-	if err := c.Router(1).Fence(t.Context(), outsider, 2); err != nil {
+	if err := c.Router(1).Fence(t.Context(), filecluster.Outsider, 2); err != nil {
 		t.Fatal(err)
 	}
-	do(t, next, ids.Namespace, locks.NoOp()) // in place of a lock
-	do(t, next, 1, appendOp, []byte("next"))
-	_, err := must(old.Foreground().Submit(t.Context(), 1, appendOp, []byte("late"), plain)).Wait(t.Context())
-	if got := readAll(t, next, 1); !errors.Is(err, errs.Fenced) || got != "old before next" {
+	filecluster.Do(t, next, ids.Namespace, locks.NoOp()) // in place of a lock
+	filecluster.Do(t, next, 1, filecluster.AppendOp, []byte("next"))
+	_, err := must(old.Foreground().Submit(t.Context(), 1, filecluster.AppendOp, []byte("late"), plain)).Wait(t.Context())
+	if got := filecluster.ReadAll(t, next, 1); !errors.Is(err, errs.Fenced) || got != "old before next" {
 		t.Errorf("append after the fence: %v, and the file has %q", err, got)
 	}
 }

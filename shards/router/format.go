@@ -1,8 +1,11 @@
 package router
 
 import (
+	"context"
+
+	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
-	"dfs/shards/group"
+	"dfs/internal/leaf/ids"
 )
 
 // UseFormat tells the router that the cluster has activated a format. The router also learns of formats
@@ -21,23 +24,12 @@ func (r *Router) Format() dataformat.Format {
 	return min(max(dataformat.Format(r.format.Load()), formats.Oldest), formats.Newest)
 }
 
-// format returns the active format, as far as the gateway knows.
-func (s *session) format() dataformat.Format { return max(s.router.Format(), s.replica.Format()) }
-
-// accepts reports whether the gateway serves a request of format f (RT12). Another node may have heard of an
-// activation first, and is believed if this node has promised the format. A client is never believed: a modified
-// client could otherwise activate a format while a finalization still waits for some node. An honest client
-// repeats its request in another session.
-func (s *session) accepts(f dataformat.Format) bool {
-	if s.guard() != nil {
-		return f <= s.format()
-	}
-	return f <= s.router.cfg.Promised()
-}
-
-// knows reports whether the format of the peer has the operation of c (RT13). If not, the peer must assume
-// that anything in the subgroup has changed. A client of an earlier release could not decode the operation,
-// and would keep the pages and names that the operation has changed. Nor may the client get the operation's rows.
-func (t *tracker) knows(c group.Change) bool {
-	return t.format >= t.replica.Format() || t.replica.Application().Validate(t.format, c.Sub, c.Op) == nil
+// A Translator lets a gateway serve the clients whose format is older than the active format (RT14).
+type Translator interface {
+	// Row returns the value of a row as a client of format f can decode it. Row does not block, and
+	// does not modify value.
+	Row(f dataformat.Format, sub ids.Subgroup, key, value []byte) []byte
+	// Query answers a query for which Config.Query has failed with errs.CrossDevice, because the data
+	// is in other subgroups. A newer client would ask those subgroups itself. state is a reader of r.
+	Query(ctx context.Context, r *Router, state index.Reader, request, p []byte) (int, error)
 }

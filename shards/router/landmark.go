@@ -2,22 +2,8 @@ package router
 
 import (
 	"dfs/internal/leaf/errs"
+	"dfs/shards/wire"
 )
-
-// checkLandmark returns nil if the group has the landmark of a verbOpen (RT11). Otherwise it
-// returns the refusal. The kind is errs.Lost if the operator has accepted a loss since the time of
-// the landmark, which explains why the landmark is missing. Without such an explanation, the kind
-// is errs.RolledBack.
-func (s *session) checkLandmark(q *request) *response {
-	if !s.replica.Engine.Lacks(q.landmark) {
-		return nil
-	}
-	if q.landmark.Time < max(s.replica.Rewound(), s.router.cfg.GivenUp()) {
-		return &response{kind: errs.Lost}
-	}
-	return failure(errs.New(errs.RolledBack, "group %d lacks %v, which this mount has seen on all replicas",
-		s.replica.ID, q.landmark))
-}
 
 // onLandmarkMissingLocked handles a refusal by checkLandmark.
 //
@@ -26,14 +12,14 @@ func (s *session) checkLandmark(q *request) *response {
 // survived a restart and may have seen the changes through an earlier router. A new mount has
 // merely loaded the landmark from Config.Seen. Its router forgets the landmark, and opens another
 // session.
-func (c *conn) onLandmarkMissingLocked(p *response) {
+func (c *conn) onLandmarkMissingLocked(p *wire.Response) {
 	r := c.router
 	hadSession := c.rewound != nil
 	// The gateway compares times from different clocks, and may take a rewind for a rollback. A new
 	// value of group.Replica.Rewound proves a rewind whatever the clocks say.
-	rewound := hadSession && p.at > *c.rewound
-	if p.kind == errs.RolledBack && !rewound {
-		r.fenceLocked(p.err())
+	rewound := hadSession && p.At > *c.rewound
+	if p.Kind == errs.RolledBack && !rewound {
+		r.fenceLocked(p.Err())
 		return
 	}
 	r.cfg.Seen.Forget(c.group)

@@ -15,22 +15,8 @@ import (
 	"dfs/internal/leaf/tasks"
 	"dfs/shards"
 	"dfs/shards/group"
+	"dfs/shards/wire"
 )
-
-const (
-	foreground = iota
-	background
-	programs
-	leases
-	firstSide // see Router.SideLane
-	numLanes  = firstSide + sideLanes
-)
-
-// sideLanes is the number of groups that the side lanes can keep busy at the same time.
-const sideLanes = 12
-
-// laneBytes bounds the data that a lane holds for operations in flight.
-const laneBytes = 8 << 20
 
 // A Lane submits operations that take effect in order (RT1), even across a crash (RT2).
 type Lane struct {
@@ -62,22 +48,22 @@ type laneGroup struct {
 func (s *Lane) init(r *Router, id byte) { *s = Lane{router: r, id: id, freed: make(chan struct{})} }
 
 // Foreground returns the lane whose operations also follow everything that the router has read.
-func (r *Router) Foreground() *Lane { return &r.lanes[foreground] }
+func (r *Router) Foreground() *Lane { return &r.lanes[wire.ForegroundLane] }
 
 // Background returns the lane for housekeeping, which must not delay the foreground lane. The
 // operations of this lane follow each other, and the completed operations of subgroup 0.
-func (r *Router) Background() *Lane { return &r.lanes[background] }
+func (r *Router) Background() *Lane { return &r.lanes[wire.BackgroundLane] }
 
 // Leases returns the lane for the operations on leases. Another mount may be waiting for the return
 // of a lease, so these operations must not queue behind writes. They follow only each other.
-func (r *Router) Leases() *Lane { return &r.lanes[leases] }
+func (r *Router) Leases() *Lane { return &r.lanes[wire.LeasesLane] }
 
 // SideLane returns a lane for operations on sub that need no order, and that the caller submits with
 // SubmitOptions.Optional. Each group has its own side lane, as far as there are enough, so a caller can
 // keep several groups busy. The data in a side lane counts for Congested only through InFlight.
 func (r *Router) SideLane(sub ids.Subgroup) *Lane {
 	t := r.table.Load()
-	return &r.lanes[firstSide+slices.Index(t.owners, t.conns[sub])%sideLanes]
+	return &r.lanes[wire.FirstSideLane+slices.Index(t.owners, t.conns[sub])%wire.SideLanes]
 }
 
 func (s *Lane) groupLocked(c *conn) *laneGroup {
@@ -129,7 +115,7 @@ func (s *Lane) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, op
 	if int(sub) > s.router.cfg.Shards || len(op) == 0 || len(data) > 0 && sub == ids.Namespace {
 		return nil, errs.New(errs.Invalid, "invalid operation for subgroup %d", sub)
 	}
-	if len(data) > shards.MaxData || len(op) > maxOp {
+	if len(data) > shards.MaxData || len(op) > wire.MaxOp {
 		return nil, errs.New(errs.TooLarge, "operation of %d bytes with %d bytes of data", len(op), len(data))
 	}
 	for {
@@ -179,19 +165,19 @@ func (s *Lane) try(sub ids.Subgroup, op, data []byte, opts SubmitOptions) (_ *Ca
 		after: opts.After,
 	}
 	if len(data) > 0 { // the only copy: the message is built around it, and Router.mu is not held
-		call.data = buffers.New(headRoom+len(op), len(data))
+		call.data = buffers.New(wire.HeadRoom+len(op), len(data))
 		copy(call.data.Bytes(), data)
 	}
 	// IsSettled must be false before the observer drops its caches. Otherwise a reader could fill
 	// the caches again with the state from before this operation.
 	s.countWriting(call, 1)
-	if c.local.Load() == nil && s.id <= background && !call.deferred {
+	if c.local.Load() == nil && s.id <= wire.BackgroundLane && !call.deferred {
 		r.observer.Load().Acknowledged(sub, op)
 	}
 	r.mu.Lock()
 	defer r.unlock()
 	s.queue = append(s.queue, call)
-	if s.id < firstSide {
+	if s.id < wire.FirstSideLane {
 		r.window.inFlight.Add(int64(len(data)))
 	}
 	s.advanceWithLocked(call)
@@ -200,7 +186,7 @@ func (s *Lane) try(sub ids.Subgroup, op, data []byte, opts SubmitOptions) (_ *Ca
 
 // countWriting maintains the count for Router.IsSettled.
 func (s *Lane) countWriting(call *Call, delta int32) {
-	if s.id == foreground && !call.optional && !call.deferred {
+	if s.id == wire.ForegroundLane && !call.optional && !call.deferred {
 		s.router.fresh[call.sub].writing.Add(delta)
 	}
 }
@@ -215,7 +201,7 @@ func (s *Lane) reserve(c *conn, size int) (ok bool, retry <-chan struct{}, err e
 	if ok, retry, err := s.isAvailableLocked(c); !ok {
 		return false, retry, err
 	}
-	if s.bytes >= laneBytes || len(s.queue) >= 4*group.MaxInFlight {
+	if s.bytes >= wire.LaneBytes || len(s.queue) >= 4*group.MaxInFlight {
 		return false, s.freed, nil
 	}
 	s.bytes += size
@@ -313,7 +299,7 @@ func (s *Lane) timeoutLocked() error {
 	}
 	for _, g := range s.groups {
 		waiting := g.conn == target || s.syncing > 0 && g.depends > g.conn.durable ||
-			s.id == programs && len(g.conn.checking) > 0
+			s.id == wire.ProgramsLane && len(g.conn.checking) > 0
 		if err := g.conn.timeoutLocked(); waiting && err != nil {
 			return err
 		}
@@ -383,7 +369,7 @@ func (s *Lane) finishLocked() {
 		c := s.queue[answered]
 		size := len(c.data.Bytes())
 		s.bytes -= len(c.op) + size
-		if size > 0 && s.id < firstSide {
+		if size > 0 && s.id < wire.FirstSideLane {
 			s.router.window.onAnswer(size, s.router.cfg.Monotonic())
 		}
 		c.op = nil
@@ -476,11 +462,11 @@ func (s *Lane) syncDependenciesLocked() {
 			continue
 		}
 		s.syncing++
-		c.enqueueLocked(&pending{request: request{verb: verbSync}, patient: true, done: func(p *response) {
+		c.enqueueLocked(&pending{Request: wire.Request{Verb: wire.VerbSync}, patient: true, done: func(p *wire.Response) {
 			r.mu.Lock()
 			defer r.unlock()
 			s.syncing--
-			if p.kind != errs.OK && p.kind != errs.Moved {
+			if p.Kind != errs.OK && p.Kind != errs.Moved {
 				// collect the dependencies again, on the next tick
 				s.conn = nil
 				s.retryAt = 0
@@ -505,7 +491,7 @@ func (s *Lane) undurableLocked() (conns []*conn) {
 		}
 	}
 	// A background operation follows all completed operations of subgroup 0; see Background.
-	if names := r.table.Load().conns[ids.Namespace]; s.id == background && !slices.Contains(conns, names) {
+	if names := r.table.Load().conns[ids.Namespace]; s.id == wire.BackgroundLane && !slices.Contains(conns, names) {
 		conns = append(conns, names)
 	}
 	return conns
@@ -528,44 +514,44 @@ func (s *Lane) sendLocked(call *Call, fresh bool) {
 	s.probing = !slices.Contains(g.owned, call.sub)
 	call.state = callSent
 	call.counter = s.counter
-	q := request{verb: verbSubmit, sub: call.sub, data: call.data.Bytes(), buffer: call.data, corked: call.corked && fresh}
-	q.envelope = group.Envelope{
+	q := wire.Request{Verb: wire.VerbSubmit, Sub: call.sub, Data: call.data.Bytes(), Buffer: call.data, Corked: call.corked && fresh}
+	q.Envelope = group.Envelope{
 		Lane: s.id, Mount: r.mount.Load(),
 		Counter: call.counter, Oldest: min(s.queue[0].counter, call.counter), Seals: g.seals, Op: call.op,
 	}
 	for _, earlier := range call.after {
 		if earlier.state != callAnswered {
-			q.envelope.After |= 1 << (call.counter - 1 - earlier.counter)
+			q.Envelope.After |= 1 << (call.counter - 1 - earlier.counter)
 		}
 	}
 	if call.admitted {
-		q.flags = flagAdmitted
+		q.Flags = wire.FlagAdmitted
 	}
 	c.enqueueLocked(&pending{
-		request: q, patient: true, optional: call.optional, done: func(p *response) { s.onResult(c, call, p) },
+		Request: q, patient: true, optional: call.optional, done: func(p *wire.Response) { s.onResult(c, call, p) },
 	})
 }
 
-func (s *Lane) onResult(c *conn, call *Call, p *response) {
+func (s *Lane) onResult(c *conn, call *Call, p *wire.Response) {
 	r := s.router
-	if p.kind == errs.Fenced {
+	if p.Kind == errs.Fenced {
 		r.fence(errRevoked)
 	}
 	r.mu.Lock()
 	defer r.unlock()
 	call.state = callAnswered
 	call.answeredBy = c
-	call.answer = shards.Result{Kind: p.kind, Body: p.body, Timestamp: p.at, Version: p.version}
+	call.answer = shards.Result{Kind: p.Kind, Body: p.Body, Timestamp: p.At, Version: p.Version}
 	switch g := s.groupLocked(c); {
-	case p.kind == errs.Moved:
+	case p.Kind == errs.Moved:
 		call.state = callRejected
-	case p.version == 0: // the operation never reached the group, or its outcome is unknown
+	case p.Version == 0: // the operation never reached the group, or its outcome is unknown
 		call.answer = shards.Result{}
-		call.answerErr = p.err()
+		call.answerErr = p.Err()
 	default:
 		if !call.optional {
-			s.dependLocked(c, p.version)
-			g.wrote = max(g.wrote, p.version)
+			s.dependLocked(c, p.Version)
+			g.wrote = max(g.wrote, p.Version)
 		}
 		if !slices.Contains(g.owned, call.sub) {
 			g.owned = append(g.owned, call.sub)

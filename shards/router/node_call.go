@@ -2,25 +2,24 @@ package router
 
 import (
 	"context"
-	"encoding/binary"
-	"math"
 	"slices"
 
 	"dfs/internal/leaf/buffers"
-	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
+	"dfs/shards/wire"
 )
 
 // A NodeHandler serves Router.CallNode. It may block until ctx ends. ctx ends when the caller has
-// given up or is unreachable. The response is limited to MaxResponse bytes.
+// given up or is unreachable. The response is limited to wire.MaxResponse bytes.
 type NodeHandler func(ctx context.Context, request []byte) ([]byte, error)
 
 // nodeCalls is the state of CallNode at both ends. It is guarded by Router.mu.
 type nodeCalls struct {
+	router  *Router
 	handler NodeHandler
 	peers   map[ids.NodeID]*rpc.Calls[*nodeCall]
 }
@@ -35,7 +34,7 @@ func (n *nodeCalls) with(node ids.NodeID) *rpc.Calls[*nodeCall] {
 
 type nodeCall struct {
 	done  chan struct{}
-	reply *nodeMessage // nil if the link broke
+	reply *wire.NodeMessage // nil if the link broke
 }
 
 // HandleNode sets the handler for CallNode.
@@ -47,14 +46,15 @@ func (r *Router) HandleNode(fn NodeHandler) {
 
 // CallNode runs the NodeHandler of another node, at most once (RT9), and returns its result. It
 // fails with errs.Moved if there is no link to that node or the link breaks, with errs.TooLarge if
-// the request exceeds MaxResponse, and with errs.Interrupted if ctx ends first. A fenced router sends
+// the request exceeds wire.MaxResponse, and with errs.Interrupted if ctx ends first. A fenced router sends
 // nothing, and returns Router.Err.
 func (r *Router) CallNode(ctx context.Context, node ids.NodeID, request []byte) ([]byte, error) {
-	return r.callNode(ctx, node, verbNodeCall, request)
+	return r.nodeCalls.call(ctx, node, wire.VerbNodeCall, request)
 }
 
-func (r *Router) callNode(ctx context.Context, node ids.NodeID, verb verb, request []byte) ([]byte, error) {
-	if len(request) > MaxResponse {
+func (n *nodeCalls) call(ctx context.Context, node ids.NodeID, verb wire.Verb, request []byte) ([]byte, error) {
+	r := n.router
+	if len(request) > wire.MaxResponse {
 		return nil, errs.New(errs.TooLarge, "request of %d bytes for node %d", len(request), node)
 	}
 	r.mu.Lock()
@@ -67,23 +67,23 @@ func (r *Router) callNode(ctx context.Context, node ids.NodeID, verb verb, reque
 		return nil, unreachableError(node)
 	}
 	call := &nodeCall{done: make(chan struct{})}
-	id := r.nodeCalls.with(node).Begin(call)
-	r.sendNodeLocked(node, &nodeMessage{verb: verb, id: id, body: request})
+	id := n.with(node).Begin(call)
+	n.sendLocked(node, &wire.NodeMessage{Verb: verb, ID: id, Body: request})
 	r.unlock()
 	if err := r.wait(ctx, call.done); err != nil {
 		r.mu.Lock()
 		defer r.unlock()
-		r.nodeCalls.with(node).Finish(id)
-		r.cfg.Send(node, buffers.Own((&nodeMessage{verb: verbNodeCancel, id: id}).encode()))
+		n.with(node).Finish(id)
+		r.cfg.Send(node, buffers.Own((&wire.NodeMessage{Verb: wire.VerbNodeCancel, ID: id}).Encode()))
 		return nil, err
 	}
 	switch m := call.reply; {
 	case m == nil:
 		return nil, unreachableError(node)
-	case m.failed:
-		return nil, rpc.ParseError(m.body)
+	case m.Failed:
+		return nil, rpc.ParseError(m.Body)
 	default:
-		return m.body, nil
+		return m.Body, nil
 	}
 }
 
@@ -91,16 +91,17 @@ func unreachableError(node ids.NodeID) error {
 	return errs.New(errs.Moved, "node %d is unreachable", node)
 }
 
-// sendNodeLocked sends m with the clock and the dependencies of the programs (RT2).
+// sendLocked sends m with the clock and the dependencies of the programs (RT2).
 //
-// A verbNodeQuery carries no dependencies, because its handler changes nothing and tells no program.
+// A wire.VerbNodeQuery carries no dependencies, because its handler changes nothing and tells no program.
 // A lost version would fence the receiver for no reason.
-func (r *Router) sendNodeLocked(to ids.NodeID, m *nodeMessage) {
-	if m.verb != verbNodeQuery {
-		m.depends = r.dependenciesLocked()
+func (n *nodeCalls) sendLocked(to ids.NodeID, m *wire.NodeMessage) {
+	r := n.router
+	if m.Verb != wire.VerbNodeQuery {
+		m.Depends = n.dependenciesLocked()
 	}
-	m.clock = hlc.Timestamp(r.clock.Load())
-	r.cfg.Send(to, buffers.Own(m.encode()))
+	m.Clock = hlc.Timestamp(r.clock.Load())
+	r.cfg.Send(to, buffers.Own(m.Encode()))
 }
 
 // dependenciesLocked returns the versions that the programs may depend on, and that are not known to be durable.
@@ -108,18 +109,19 @@ func (r *Router) sendNodeLocked(to ids.NodeID, m *nodeMessage) {
 // A group can have several, because a version covers only its own view. Suppose that this router writes
 // 3.9, the group loses that write, and a call brings 4.2 before this router has noticed the loss. The
 // reply may derive from 3.9, so the reply must carry both versions.
-func (r *Router) dependenciesLocked() (depends []dependency) {
+func (n *nodeCalls) dependenciesLocked() (depends []wire.Dependency) {
+	r := n.router
 	s := r.Programs()
 	for _, c := range s.undurableLocked() {
 		newest := s.groupLocked(c).depends
-		depends = append(depends, dependency{c.group, newest})
+		depends = append(depends, wire.Dependency{c.group, newest})
 		if c.seen > c.durable && c.seen.View() < newest.View() {
-			depends = append(depends, dependency{c.group, c.seen})
+			depends = append(depends, wire.Dependency{c.group, c.seen})
 		}
 	}
 	for _, c := range r.conns {
 		for _, v := range c.checking {
-			depends = append(depends, dependency{c.group, v})
+			depends = append(depends, wire.Dependency{c.group, v})
 		}
 	}
 	return depends
@@ -129,14 +131,15 @@ func (r *Router) dependenciesLocked() (depends []dependency) {
 // written or read. The receiver may act on the message, and a crash must not keep that effect
 // without its cause (RT2). A group that has left the routes is ignored, because its subgroups have
 // moved, and are durable in other groups.
-func (r *Router) adoptLocked(m *nodeMessage) {
-	r.observe(m.clock)
-	for _, d := range m.depends {
-		if _, exists := r.table.Load().Nodes[d.group]; exists {
-			c := r.connLocked(d.group)
+func (n *nodeCalls) adoptLocked(m *wire.NodeMessage) {
+	r := n.router
+	r.Observe(m.Clock)
+	for _, d := range m.Depends {
+		if _, exists := r.table.Load().Nodes[d.Group]; exists {
+			c := r.connLocked(d.Group)
 			g := r.Programs().groupLocked(c)
-			g.depends = max(g.depends, d.version)
-			c.adoptLocked(d.version)
+			g.depends = max(g.depends, d.Version)
+			c.adoptLocked(d.Version)
 		}
 	}
 }
@@ -173,15 +176,15 @@ func (c *conn) checkAdoptedLocked(v ids.Version) {
 	lane := r.Programs()
 	lane.syncing++
 	c.checking = append(c.checking, v)
-	c.enqueueLocked(&pending{request: request{verb: verbSync, version: v}, patient: true, done: func(p *response) {
+	c.enqueueLocked(&pending{Request: wire.Request{Verb: wire.VerbSync, Version: v}, patient: true, done: func(p *wire.Response) {
 		r.mu.Lock()
 		defer r.unlock()
-		switch p.kind {
+		switch p.Kind {
 		case errs.OK:
 			c.checked = v
-		case errs.Moved: // the group has left the routes; see Router.adoptLocked
+		case errs.Moved: // the group has left the routes; see nodeCalls.adoptLocked
 		default:
-			r.fenceLocked(errs.Wrap(errs.Fenced, p.err(), "confirm what another node has seen of group %d", c.group))
+			r.fenceLocked(errs.Wrap(errs.Fenced, p.Err(), "confirm what another node has seen of group %d", c.group))
 		}
 		c.checking = slices.DeleteFunc(c.checking, func(other ids.Version) bool { return other == v })
 		lane.syncing--
@@ -189,42 +192,44 @@ func (c *conn) checkAdoptedLocked(v ids.Version) {
 	}})
 }
 
-func (r *Router) onNodeMessage(from ids.NodeID, m *nodeMessage) {
+func (n *nodeCalls) onMessage(from ids.NodeID, m *wire.NodeMessage) {
+	r := n.router
 	r.mu.Lock()
 	defer r.unlock()
-	calls := r.nodeCalls.with(from)
-	switch m.verb {
-	case verbNodeCall, verbNodeQuery:
-		call, ok := calls.Accept(r.ctx, m.id)
+	calls := n.with(from)
+	switch m.Verb {
+	case wire.VerbNodeCall, wire.VerbNodeQuery:
+		call, ok := calls.Accept(r.ctx, m.ID)
 		if !ok {
 			return
 		}
-		r.adoptLocked(m)
-		handler := r.nodeCalls.handler
-		if m.verb == verbNodeQuery {
-			handler = r.servePeerQuery
+		n.adoptLocked(m)
+		handler := n.handler
+		if m.Verb == wire.VerbNodeQuery {
+			handler = r.gateway.ServePeerQuery
 		}
-		r.deferLocked(func() { r.cfg.Scheduler.Go(func() { r.serveNode(from, call, handler, m.body) }) })
-	case verbNodeReply:
-		call, ok := calls.Finish(m.id)
+		r.deferLocked(func() { r.cfg.Scheduler.Go(func() { n.serve(from, call, handler, m.Body) }) })
+	case wire.VerbNodeReply:
+		call, ok := calls.Finish(m.ID)
 		if !ok {
 			return
 		}
-		r.adoptLocked(m)
+		n.adoptLocked(m)
 		call.reply = m
 		close(call.done)
-	case verbNodeCancel:
-		calls.Cancel(m.id)
+	case wire.VerbNodeCancel:
+		calls.Cancel(m.ID)
 	}
 }
 
-func (r *Router) serveNode(from ids.NodeID, call *rpc.Incoming, handler NodeHandler, request []byte) {
+func (n *nodeCalls) serve(from ids.NodeID, call *rpc.Incoming, handler NodeHandler, request []byte) {
+	r := n.router
 	body := []byte(nil)
 	err := errs.New(errs.NotSupported, "node %d serves no calls", r.cfg.Self)
 	if handler != nil {
 		body, err = handler(call.Context, request)
 	}
-	if err == nil && len(body) > MaxResponse {
+	if err == nil && len(body) > wire.MaxResponse {
 		err = errs.New(errs.TooLarge, "the response has %d bytes", len(body))
 	}
 	if err != nil {
@@ -233,9 +238,9 @@ func (r *Router) serveNode(from ids.NodeID, call *rpc.Incoming, handler NodeHand
 	r.mu.Lock()
 	defer r.unlock()
 	awaited := call.Context.Err() == nil
-	current := r.nodeCalls.with(from).Answer(call)
+	current := n.with(from).Answer(call)
 	if awaited && current {
-		r.sendNodeLocked(from, &nodeMessage{verb: verbNodeReply, id: call.ID, failed: err != nil, body: body})
+		n.sendLocked(from, &wire.NodeMessage{Verb: wire.VerbNodeReply, ID: call.ID, Failed: err != nil, Body: body})
 	}
 }
 
@@ -244,52 +249,4 @@ func (n *nodeCalls) onDownLocked(node ids.NodeID) {
 	for _, call := range n.with(node).Reset() {
 		close(call.done)
 	}
-}
-
-// The messages between two nodes belong to no session.
-const (
-	verbNodeCall verb = 0x80 + iota
-	verbNodeReply
-	verbNodeCancel
-	verbNodeQuery // like verbNodeCall, for queryPeers
-)
-
-// A nodeMessage is a request, a reply or a cancellation of CallNode.
-type nodeMessage struct {
-	verb    verb
-	id      uint64
-	failed  bool // of a reply: body is an rpc.Reply with an error
-	clock   hlc.Timestamp
-	depends []dependency
-	body    []byte
-}
-
-// A dependency is a version of a group that may not be durable yet.
-type dependency struct {
-	group   ids.Group
-	version ids.Version
-}
-
-func (m *nodeMessage) encode() []byte {
-	b := codec.AppendBool(append(make([]byte, 0, 64+len(m.body)), byte(m.verb)), m.failed)
-	b = codec.AppendUvarints(b, m.id, uint64(m.clock), uint64(len(m.depends)))
-	for _, d := range m.depends {
-		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(d.group)), uint64(d.version))
-	}
-	return codec.AppendBytes(b, m.body)
-}
-
-// decodeNodeMessage is like decodeRequest.
-func decodeNodeMessage(b []byte) (*nodeMessage, error) {
-	d := decoder{codec.NewDecoder(b)}
-	m := &nodeMessage{verb: verb(d.Byte()), failed: d.Bool(), id: d.Uvarint(), clock: d.time()}
-	m.depends = codec.List(d.Count(math.MaxUint16), func() dependency {
-		return dependency{ids.Group(d.upTo(math.MaxUint16)), ids.Version(d.Uvarint())}
-	})
-	m.body = d.optional(MaxResponse)
-	d.Require(m.verb >= verbNodeCall && m.verb <= verbNodeQuery)
-	if !d.Done() {
-		return nil, errs.New(errs.Corrupt, "malformed call of %d bytes", len(b))
-	}
-	return m, nil
 }

@@ -7,8 +7,8 @@ import (
 
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/leaf/errs"
-	"dfs/shards/router"
 	"dfs/shards/router/routertest"
+	"dfs/shards/wire"
 )
 
 // RT9: a call whose response is lost fails, and is not repeated.
@@ -34,10 +34,10 @@ func TestCallNode(t *testing.T) {
 	if kind := <-failed; kind != errs.Moved {
 		t.Errorf("when the link breaks: %v", kind)
 	}
-	if kind := call(router.MaxResponse - 1); kind != errs.OK || runs.Load() != 2 {
+	if kind := call(wire.MaxResponse - 1); kind != errs.OK || runs.Load() != 2 {
 		t.Errorf("on the next link: %v, and the handler has run %d times", kind, runs.Load())
 	}
-	response, request := call(router.MaxResponse), call(router.MaxResponse+1)
+	response, request := call(wire.MaxResponse), call(wire.MaxResponse+1)
 	if response != errs.TooLarge || request != response {
 		t.Errorf("a large response yields %v, and a large request %v", response, request)
 	}

@@ -18,6 +18,7 @@ import (
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
+	"dfs/tests/filecluster"
 )
 
 // onEveryPath runs a test of shard 1, which group g owns, with each kind of router.
@@ -30,11 +31,11 @@ func onEveryPath(t *testing.T, test func(t *testing.T, c *routertest.Cluster, r 
 		{"member of the only group", 1, 1},
 		{"member of a later group", 2, 2},
 		{"member of another group", 1, 2},
-		{"no replica", outsider, 1},
+		{"no replica", filecluster.Outsider, 1},
 	} {
 		t.Run(path.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newCluster(t, nil)
+				c := filecluster.New(t, nil)
 				if path.owner != group.First {
 					c.Move(path.owner, 1)
 				}
@@ -47,11 +48,11 @@ func onEveryPath(t *testing.T, test func(t *testing.T, c *routertest.Cluster, r 
 // RT5: a sync covers the operations that are still corked or in flight, and waits for no timer.
 func TestSyncCoversCallsInFlight(t *testing.T) {
 	onEveryPath(t, func(t *testing.T, c *routertest.Cluster, r *router.Router, g ids.Group) {
-		do(t, r, 1, appendOp, []byte("a"))
+		filecluster.Do(t, r, 1, filecluster.AppendOp, []byte("a"))
 		c.Calm(g)
 		began, synced := time.Now(), make(chan error, 1)
 		for _, text := range []string{"b", "c"} {
-			if _, err := r.Foreground().Submit(t.Context(), 1, appendOp, []byte(text), corked); err != nil {
+			if _, err := r.Foreground().Submit(t.Context(), 1, filecluster.AppendOp, []byte(text), corked); err != nil {
 				t.Fatal("an idle lane refuses an operation")
 			}
 		}
@@ -62,7 +63,7 @@ func TestSyncCoversCallsInFlight(t *testing.T) {
 			t.Fatalf("after %v of virtual time: %v", time.Since(began), err)
 		}
 		c.PowerCycle(g)
-		if got := readAll(t, r, 1); got != "abc" {
+		if got := filecluster.ReadAll(t, r, 1); got != "abc" {
 			t.Errorf("after a power failure the file has %q", got)
 		}
 	})
@@ -71,11 +72,11 @@ func TestSyncCoversCallsInFlight(t *testing.T) {
 // A local replica corks an operation in whichever group it is, until Publish or for MaxCorkDelay.
 func TestCorking(t *testing.T) {
 	onEveryPath(t, func(t *testing.T, _ *routertest.Cluster, r *router.Router, _ ids.Group) {
-		do(t, r, 1, appendOp, []byte("a"))
+		filecluster.Do(t, r, 1, filecluster.AppendOp, []byte("a"))
 		_, local := r.Locate(1)
 		for _, release := range []func(){r.Publish, func() { time.Sleep(shards.MaxCorkDelay) }} {
 			synctest.Wait()
-			call := must(r.Foreground().Submit(t.Context(), 1, appendOp, []byte("b"), corked))
+			call := must(r.Foreground().Submit(t.Context(), 1, filecluster.AppendOp, []byte("b"), corked))
 			time.Sleep(shards.MaxCorkDelay * 3 / 4) // the second time, beyond the deadline of the first
 			if synctest.Wait(); call.Ready() == local {
 				t.Fatalf("local: %v, done: %v", local, call.Ready())
@@ -92,7 +93,7 @@ func TestCorking(t *testing.T) {
 func TestReadsOnEveryPath(t *testing.T) {
 	onEveryPath(t, func(t *testing.T, _ *routertest.Cluster, r *router.Router, _ ids.Group) {
 		resize := func(ino ids.Ino, size int64) hlc.Timestamp {
-			return do(t, r, 1, contents.Truncate{Ino: ino, Size: size}.Encode()).Timestamp
+			return filecluster.Do(t, r, 1, contents.Truncate{Ino: ino, Size: size}.Encode()).Timestamp
 		}
 		_, first, second, _ := resize(5, 1), resize(6, 1), resize(6, 2), resize(7, 1)
 		scope, from, to := index.NewScope(t.Context()), contents.AttrKey(1), contents.AttrKey(9)
@@ -124,7 +125,7 @@ func TestReadsOnEveryPath(t *testing.T) {
 func TestAskAndVisit(t *testing.T) {
 	onEveryPath(t, func(t *testing.T, c *routertest.Cluster, r *router.Router, g ids.Group) {
 		for node := ids.NodeID(1); node <= 3; node++ {
-			c.Router(node).Handle("group", func(_ context.Context, replica *group.Replica, _ []byte) ([]byte, error) {
+			c.Router(node).Gateway().Handle("group", func(_ context.Context, replica *group.Replica, _ []byte) ([]byte, error) {
 				return fmt.Append(nil, replica.ID), nil
 			})
 		}
@@ -152,21 +153,21 @@ func TestTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const timeout = 5 * time.Second
 		c := routertest.New(t, routertest.Config{
-			App: fsmachine.Machine{}, Shards: 2, Groups: 2, Router: router.Config{Query: readFile, Timeout: timeout},
+			App: fsmachine.Machine{}, Shards: 2, Groups: 2, Router: router.Config{Query: filecluster.ReadFile, Timeout: timeout},
 		})
 		c.Move(2, 1)
-		r := c.Router(outsider)
-		do(t, r, 1, appendOp, []byte("a"))
+		r := c.Router(filecluster.Outsider)
+		filecluster.Do(t, r, 1, filecluster.AppendOp, []byte("a"))
 		must(0, r.Sync(t.Context()))
 		r.OnDown(2)
-		_, err := r.Foreground().Submit(t.Context(), 1, appendOp, []byte("b"), plain)
+		_, err := r.Foreground().Submit(t.Context(), 1, filecluster.AppendOp, []byte("b"), plain)
 		if waited, overdue := r.Outage(1); errs.KindOf(err) != errs.IO || waited < timeout || overdue == nil {
 			t.Fatalf("after an outage of %v (%v): %v", waited, overdue, err)
 		}
-		do(t, r, 2, appendOp, []byte("elsewhere"))
-		c.Reconnect(2, outsider)
+		filecluster.Do(t, r, 2, filecluster.AppendOp, []byte("elsewhere"))
+		c.Reconnect(2, filecluster.Outsider)
 		synctest.Wait()
-		if waited, err := r.Outage(1); waited != 0 || err != nil || readAll(t, r, 1) != "a" {
+		if waited, err := r.Outage(1); waited != 0 || err != nil || filecluster.ReadAll(t, r, 1) != "a" {
 			t.Errorf("the outage goes on (%v, %v), or the refused write has taken effect", waited, err)
 		}
 	})
@@ -176,50 +177,33 @@ func TestTimeout(t *testing.T) {
 func TestDeletedGroup(t *testing.T) {
 	for synced, want := range map[bool]errs.Kind{true: errs.OK, false: errs.Fenced} {
 		synctest.Test(t, func(t *testing.T) {
-			c := newSplitCluster(t, nil)
-			r := c.Router(outsider)
-			readAll(t, r, 1)
+			c := filecluster.NewSplit(t, nil)
+			r := c.Router(filecluster.Outsider)
+			filecluster.ReadAll(t, r, 1)
 			time.Sleep(time.Second) // a new session syncs, and so makes the replica sync eagerly for a while
-			if do(t, r, 1, appendOp, []byte("a")); synced {
+			if filecluster.Do(t, r, 1, filecluster.AppendOp, []byte("a")); synced {
 				must(0, r.Sync(t.Context()))
 			}
-			c.Hold(2, outsider)
+			c.Hold(2, filecluster.Outsider)
 			c.Move(3, 1)
 			r.SetRoutes(router.Routes{Owner: r.Routes().Owner, Nodes: map[ids.Group][]ids.NodeID{1: {1}, 3: {3}}})
-			if errs.KindOf(r.Err()) != want || synced && readAll(t, r, 1) != "a" {
+			if errs.KindOf(r.Err()) != want || synced && filecluster.ReadAll(t, r, 1) != "a" {
 				t.Errorf("synced: %v; the router's error is %v", synced, r.Err())
 			}
 		})
 	}
 }
 
-// A shard whose group is lost starts again elsewhere, with its files lost instead of empty.
-func TestRecreateDeclaresTheLoss(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, mark := newCluster(t, nil), func(context.Context) (uint64, error) { return uint64(file), nil }
-		r, m := c.Router(2), router.Move{ID: 1, From: 1, To: 2, Shards: []ids.Subgroup{1}}
-		must(0, r.Recreate(t.Context(), m, mark))
-		must(0, r.Activate(t.Context(), m))
-		r.SetRoutes(router.Routes{Owner: []ids.Group{1, 2, 1, 1}, Nodes: r.Routes().Nodes})
-		state := must(r.ReadLatest(index.NewScope(t.Context()), 1))
-		for ino, want := range map[ids.Ino]errs.Kind{file: errs.IO, file + 1: errs.OK} {
-			if _, err := r.Query(t.Context(), state, []byte{byte(ino)}, make([]byte, 1)); errs.KindOf(err) != want {
-				t.Errorf("a read of file %d: %v, want %v", ino, err, want)
-			}
-		}
-	})
-}
-
 // RT2: what a router has read is durable before it writes to another group.
 func TestWriteFollowsRead(t *testing.T) {
 	onEveryPath(t, func(t *testing.T, c *routertest.Cluster, r *router.Router, g ids.Group) {
 		c.Move(3, 2)
-		writer := c.Router(outsider + 1)
-		readAll(t, r, 1)
-		readAll(t, writer, 1)
+		writer := c.Router(filecluster.Outsider + 1)
+		filecluster.ReadAll(t, r, 1)
+		filecluster.ReadAll(t, writer, 1)
 		time.Sleep(time.Second) // as in TestDeletedGroup
-		cause := do(t, writer, 1, appendOp, []byte("cause"))
-		do(t, r, 2, appendOp, []byte(readAll(t, r, 1)))
+		cause := filecluster.Do(t, writer, 1, filecluster.AppendOp, []byte("cause"))
+		filecluster.Do(t, r, 2, filecluster.AppendOp, []byte(filecluster.ReadAll(t, r, 1)))
 		if durable := c.Replica(g).Engine.Progress().Durable; durable < cause.Version {
 			t.Errorf("the cause has version %v, but only %v is durable", cause.Version, durable)
 		}

@@ -5,11 +5,12 @@ import (
 
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
+	"dfs/shards/wire"
 )
 
 // Programs returns the lane for the programs that use the node. The lane's operations also follow
 // what Visit and Ask have read, and what the other end of a CallNode had written or read.
-func (r *Router) Programs() *Lane { return &r.lanes[programs] }
+func (r *Router) Programs() *Lane { return &r.lanes[wire.ProgramsLane] }
 
 // Visit runs fn on the local replica of the group that owns sub. The replica stays open meanwhile,
 // so fn must return soon after ended is closed. What fn has read becomes a dependency of the
@@ -26,14 +27,14 @@ func (r *Router) Visit(sub ids.Subgroup, fn func(replica *group.Replica, ended <
 		return false
 	}
 	defer local.Release()
-	fn(local, s.context().Done())
+	fn(local, s.Context().Done())
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if c.session != s || r.Err() != nil {
 		return false
 	}
 	p := local.Engine.Progress()
-	r.observe(p.Time)
+	r.Observe(p.Time)
 	r.Programs().dependLocked(c, p.Visible)
 	c.durable = max(c.durable, p.Durable)
 	return true
@@ -46,9 +47,9 @@ func (r *Router) Visit(sub ids.Subgroup, fn func(replica *group.Replica, ended <
 // the handler must reveal no later operation. An empty response reveals nothing, and adds no
 // dependency. The errors errs.NotFound and errs.Stale do add a dependency.
 func (r *Router) Ask(ctx context.Context, sub ids.Subgroup, method string, req []byte) ([]byte, error) {
-	p, err := r.ask(ctx, request{verb: verbCall, flags: flagTracked, sub: sub, key: []byte(method), data: req}, true)
+	p, err := r.ask(ctx, wire.Request{Verb: wire.VerbCall, Flags: wire.FlagTracked, Sub: sub, Key: []byte(method), Data: req}, true)
 	if err != nil {
 		return nil, err
 	}
-	return p.body, nil
+	return p.Body, nil
 }

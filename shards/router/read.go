@@ -10,7 +10,9 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
+	"dfs/shards/wire"
 )
 
 // localOwner returns the conn of a subgroup. It also returns the local replica, if the conn's
@@ -41,23 +43,23 @@ func (r *Router) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, er
 				if c.local.Load() == local {
 					at := index.TimestampOf(state)
 					return &reader{
-						scope: ctx, router: r, sub: sub, at: at, flags: flagTracked, replica: local, rows: state,
+						scope: ctx, router: r, sub: sub, at: at, flags: wire.FlagTracked, replica: local, rows: state,
 					}, nil
 				}
 			}
 		}
 	}
-	p, err := r.askIn(ctx, request{verb: verbReadLatest, sub: sub})
+	p, err := r.askIn(ctx, wire.Request{Verb: wire.VerbReadLatest, Sub: sub})
 	if err != nil {
 		return nil, err
 	}
-	return r.newReader(ctx, sub, p.at, flagTracked), nil
+	return r.newReader(ctx, sub, p.At, wire.FlagTracked), nil
 }
 
 // maxFetches limits the concurrent fetches of ReadLatestWith, and likewise those of Fetch. Unlike a
-// plain ReadLatest, a fetch takes one of the clientSlots at its gateway while it waits for its group.
+// plain ReadLatest, a fetch takes one of the gateway.ClientSlots at its gateway while it waits for its group.
 // During a view change, the lookups of make -j32 would take all slots, and hold up the other groups too.
-const maxFetches = clientSlots / 4
+const maxFetches = gateway.ClientSlots / 4
 
 // ReadLatestWith is ReadLatest for a caller that goes on to read the row with a key. If that row is
 // not cached, the row comes in the same round trip.
@@ -67,24 +69,24 @@ func (r *Router) ReadLatestWith(ctx index.Scope, sub ids.Subgroup, key []byte) (
 	if _, local := r.Locate(sub); local || crowded || r.IsCached(sub, key) {
 		return r.ReadLatest(ctx, sub)
 	}
-	p, err := r.askIn(ctx, request{verb: verbFetch, sub: sub, spans: []Span{{Sub: sub, Key: key}}})
+	p, err := r.askIn(ctx, wire.Request{Verb: wire.VerbFetch, Sub: sub, Spans: []wire.Span{{Sub: sub, Key: key}}})
 	if err != nil {
 		return nil, err
 	}
-	if p.at == 0 { // the gateway could not make a linearizable read, and ReadLatest knows what to do then
+	if p.At == 0 { // the gateway could not make a linearizable read, and ReadLatest knows what to do then
 		return r.ReadLatest(ctx, sub)
 	}
-	return r.newReader(ctx, sub, p.at, flagTracked), nil
+	return r.newReader(ctx, sub, p.At, wire.FlagTracked), nil
 }
 
 // IsCached reports whether Applied has a row of a remote subgroup, or knows that the row is absent,
 // without a request. IsCached does not block.
 func (r *Router) IsCached(sub ids.Subgroup, key []byte) bool {
-	return r.cache.has(r.table.Load().conns[sub].cacheTag.Load(), Span{Sub: sub, Key: key})
+	return r.cache.has(r.table.Load().conns[sub].cacheTag.Load(), wire.Span{Sub: sub, Key: key})
 }
 
 // askIn is like ask, but lets a Scope decide how long to wait.
-func (r *Router) askIn(s index.Scope, q request) (p *response, err error) {
+func (r *Router) askIn(s index.Scope, q wire.Request) (p *wire.Response, err error) {
 	err = s.Wait(func(ctx context.Context) error {
 		p, err = r.ask(ctx, q, false)
 		return err
@@ -104,10 +106,10 @@ func (r *Router) AwaitLatest(ctx context.Context, sub ids.Subgroup) error {
 func (r *Router) PeekLatest(ctx index.Scope, sub ids.Subgroup) error {
 	_, local := r.localOwner(sub)
 	if local != nil && local.Engine.CanReadLatest(sub) && local.State(sub) == group.Owned {
-		r.observe(local.Engine.Progress().Time)
+		r.Observe(local.Engine.Progress().Time)
 		return nil
 	}
-	_, err := r.askIn(ctx, request{verb: verbReadLatest, sub: sub, peeks: true})
+	_, err := r.askIn(ctx, wire.Request{Verb: wire.VerbReadLatest, Sub: sub, Peeks: true})
 	return err
 }
 
@@ -171,25 +173,25 @@ func (r *Router) ReadAt(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) (ind
 		return nil, errs.New(errs.BeforeBeginning, "history begins at %v", born)
 	}
 	// A final state needs no session, so history stays readable on a node that has lost its quorum.
-	if local := r.table.Load().conns[sub].latest.Load(); local != nil && startsReads(local, sub) {
+	if local := r.table.Load().conns[sub].latest.Load(); local != nil && gateway.StartsReads(local, sub) {
 		if p, err := local.Engine.ReadAtAsync(sub, t); err == nil && p.Ready() {
 			if state, err := p.Wait(ctx); err == nil && local.State(sub) == group.Owned {
-				r.observe(t)
+				r.Observe(t)
 				return &reader{
-					scope: ctx, router: r, sub: sub, at: t, flags: flagHistorical, replica: local, rows: state,
+					scope: ctx, router: r, sub: sub, at: t, flags: wire.FlagHistorical, replica: local, rows: state,
 				}, nil
 			}
 		}
 	}
 	// A state stays final, so the gateway need not be asked again.
-	q := request{verb: verbReadAt, sub: sub, at: t}
+	q := wire.Request{Verb: wire.VerbReadAt, Sub: sub, At: t}
 	if _, final := r.cache.get(r.table.Load().conns[sub].cacheTag.Load(), &q); final && r.Err() == nil {
-		return &reader{scope: ctx, router: r, sub: sub, at: t, flags: flagHistorical}, nil
+		return &reader{scope: ctx, router: r, sub: sub, at: t, flags: wire.FlagHistorical}, nil
 	}
 	if err := ctx.Wait(func(ctx context.Context) error { return r.awaitFinal(ctx, sub, t) }); err != nil {
 		return nil, err
 	}
-	return r.newReader(ctx, sub, t, flagHistorical), nil
+	return r.newReader(ctx, sub, t, wire.FlagHistorical), nil
 }
 
 // maxSkew is how far the clock of a replica may be behind that of the caller.
@@ -200,8 +202,8 @@ const maxSkew = hlc.Timestamp(500 * time.Millisecond)
 // again as long as t is at most maxSkew ahead of the replica's clock.
 func (r *Router) awaitFinal(ctx context.Context, sub ids.Subgroup, t hlc.Timestamp) error {
 	for {
-		p, err := r.ask(ctx, request{verb: verbReadAt, sub: sub, at: t}, false)
-		if errs.KindOf(err) != errs.Future || t-p.at > maxSkew {
+		p, err := r.ask(ctx, wire.Request{Verb: wire.VerbReadAt, Sub: sub, At: t}, false)
+		if errs.KindOf(err) != errs.Future || t-p.At > maxSkew {
 			return err
 		}
 		if err := r.pause(ctx); err != nil {
@@ -213,7 +215,7 @@ func (r *Router) awaitFinal(ctx context.Context, sub ids.Subgroup, t hlc.Timesta
 // Applied returns the newest state of a subgroup that the router knows. It includes the results of
 // finished calls and of earlier reads, but may lack other changes.
 func (r *Router) Applied(ctx index.Scope, sub ids.Subgroup) index.Reader {
-	return r.newReader(ctx, sub, hlc.Latest, flagTracked)
+	return r.newReader(ctx, sub, hlc.Latest, wire.FlagTracked)
 }
 
 // At returns the rows of a subgroup at t, without the filter that the state machine's ReadAt
@@ -243,27 +245,20 @@ type reader struct {
 	router  *Router
 	at      hlc.Timestamp
 	sub     ids.Subgroup
-	flags   flags
+	flags   wire.Flags
 	strict  bool           // see index.Strict
 	replica *group.Replica // may be nil
 	rows    index.Reader   // of replica
 }
 
-func (r *Router) newReader(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp, f flags) *reader {
+func (r *Router) newReader(ctx index.Scope, sub ids.Subgroup, at hlc.Timestamp, f wire.Flags) *reader {
 	v := &reader{scope: ctx, router: r, sub: sub, at: at, flags: f, replica: r.table.Load().conns[sub].latest.Load()}
-	if v.replica != nil && startsReads(v.replica, sub) {
-		v.rows = rowsOf(v.replica, sub, at, f)
+	if v.replica != nil && gateway.StartsReads(v.replica, sub) {
+		v.rows = gateway.RowsOf(v.replica, sub, at, f)
 	} else {
 		v.replica = nil
 	}
 	return v
-}
-
-func rowsOf(replica *group.Replica, sub ids.Subgroup, at hlc.Timestamp, f flags) index.Reader {
-	if f&flagHistorical != 0 {
-		return replica.Application().ReadAt(replica.Index, sub, at)
-	}
-	return replica.Index.At(sub, at)
 }
 
 // Timestamp implements the method that index.TimestampOf uses.
@@ -299,21 +294,10 @@ func (v *reader) release() bool {
 	return v.valid()
 }
 
-func (v *reader) valid() bool { return isReadable(v.replica, v.sub) }
+func (v *reader) valid() bool { return gateway.IsReadable(v.replica, v.sub) }
 
-// isReadable reports whether the rows of a subgroup that were just read from a replica are valid. A
-// failed index reports rows as absent, which a caller would take for a missing file or a hole. So
-// isReadable also stops a replica whose index has failed.
-func isReadable(replica *group.Replica, sub ids.Subgroup) bool {
-	if err := replica.Index.Err(); err != nil {
-		replica.Engine.Abandon(err)
-		return false
-	}
-	return replica.State(sub).Readable()
-}
-
-func (v *reader) request(verb verb, key, end []byte) request {
-	return request{verb: verb, flags: v.flags, sub: v.sub, at: v.at, key: key, end: end}
+func (v *reader) request(verb wire.Verb, key, end []byte) wire.Request {
+	return wire.Request{Verb: verb, Flags: v.flags, Sub: v.sub, At: v.at, Key: key, End: end}
 }
 
 // Get implements index.Reader.
@@ -324,7 +308,7 @@ func (v *reader) Get(key []byte) ([]byte, bool) {
 		}
 	}
 	r := v.router
-	q := v.request(verbGet, bytes.Clone(key), nil)
+	q := v.request(wire.VerbGet, bytes.Clone(key), nil)
 	if row, ok := r.cache.get(r.table.Load().conns[v.sub].cacheTag.Load(), &q); ok && v.flags != 0 {
 		return row.value, row.exists
 	}
@@ -333,9 +317,9 @@ func (v *reader) Get(key []byte) ([]byte, bool) {
 }
 
 // fetch asks a replica for rows. If that fails, the response has none.
-func (v *reader) fetch(q request) *response {
+func (v *reader) fetch(q wire.Request) *wire.Response {
 	if v.Err() != nil { // the outcome of the work will be discarded
-		return &response{}
+		return &wire.Response{}
 	}
 	switch p, err := v.router.askIn(v.scope, q); errs.KindOf(err) {
 	case errs.OK:
@@ -348,16 +332,16 @@ func (v *reader) fetch(q request) *response {
 	default:
 		v.scope.Fail(err)
 	}
-	return &response{}
+	return &wire.Response{}
 }
 
 // first returns the row in the response to q.
-func (v *reader) first(q request) (key, value []byte, ok bool) {
+func (v *reader) first(q wire.Request) (key, value []byte, ok bool) {
 	p := v.fetch(q)
-	if len(p.rows) == 0 {
+	if len(p.Rows) == 0 {
 		return nil, nil, false
 	}
-	return p.rows[0].Key, p.rows[0].Value, true
+	return p.Rows[0].Key, p.Rows[0].Value, true
 }
 
 // Last implements index.Reader.
@@ -368,12 +352,12 @@ func (v *reader) Last(from, to []byte) (key, value []byte, ok bool) {
 			return key, value, ok
 		}
 	}
-	return v.first(v.request(verbLast, from, to))
+	return v.first(v.request(wire.VerbLast, from, to))
 }
 
 // Scan implements index.Reader.
 func (v *reader) Scan(from, to []byte, fn func(key, value []byte) bool) {
-	v.scan(v.request(verbScan, from, to), func(row group.Row) bool { return fn(row.Key, row.Value) })
+	v.scan(v.request(wire.VerbScan, from, to), func(row group.Row) bool { return fn(row.Key, row.Value) })
 }
 
 // History calls fn with every stored version of a key, newest first, until fn returns false.
@@ -381,13 +365,13 @@ func (r *Router) History(
 	ctx index.Scope, sub ids.Subgroup, key []byte, fn func(since hlc.Timestamp, value []byte, deleted bool) bool,
 ) {
 	v := r.newReader(ctx, sub, hlc.Latest, 0)
-	v.scan(v.request(verbHistory, key, nil), func(row group.Row) bool { return fn(row.Since, row.Value, row.Deleted) })
+	v.scan(v.request(wire.VerbHistory, key, nil), func(row group.Row) bool { return fn(row.Since, row.Value, row.Deleted) })
 }
 
 // HistoryKeys calls fn for the keys in [from, to) that have older versions, until fn returns false.
 func (r *Router) HistoryKeys(ctx index.Scope, sub ids.Subgroup, from, to []byte, fn func(key []byte) bool) {
 	v := r.newReader(ctx, sub, hlc.Latest, 0)
-	v.scan(v.request(verbHistoryKeys, from, to), func(row group.Row) bool { return fn(row.Key) })
+	v.scan(v.request(wire.VerbHistoryKeys, from, to), func(row group.Row) bool { return fn(row.Key) })
 }
 
 // ChangedKeys calls fn for the keys in [from, to) that were set or deleted in (after, until], until
@@ -396,87 +380,51 @@ func (r *Router) ChangedKeys(
 	ctx index.Scope, sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func(key []byte) bool,
 ) {
 	v := r.newReader(ctx, sub, until, 0)
-	q := v.request(verbChangedKeys, from, to)
-	q.after = max(after, 0)
+	q := v.request(wire.VerbChangedKeys, from, to)
+	q.After = max(after, 0)
 	v.scan(q, func(row group.Row) bool { return fn(row.Key) })
 }
 
 // The pages of a scan grow, since many callers stop early.
-const firstLocalPageRows, firstPageRows, maxPageRows = 8, 128, 8192
+const firstLocalPageRows, firstPageRows = 8, 128
 
 // scan calls fn for the rows that q selects, until fn returns false.
 //
 // Even from a local replica, scan copies a page of rows and releases the replica before it calls
 // fn. Otherwise there could be a deadlock: fn may wait for a group, the group may wait for this
 // replica to restart, and the replica cannot close while it is acquired.
-func (v *reader) scan(q request, fn func(group.Row) bool) {
-	for q.limit = firstLocalPageRows; ; q.limit = min(4*q.limit, maxPageRows) {
+func (v *reader) scan(q wire.Request, fn func(group.Row) bool) {
+	for q.Limit = firstLocalPageRows; ; q.Limit = min(4*q.Limit, wire.MaxPageRows) {
 		p := v.page(&q)
-		for _, row := range p.rows {
+		for _, row := range p.Rows {
 			if !fn(row) {
 				return
 			}
 		}
-		if !p.more {
+		if !p.More {
 			return
 		}
-		q.continueAfter(p.rows[len(p.rows)-1])
+		q.ContinueAfter(p.Rows[len(p.Rows)-1])
 	}
 }
 
 // page returns the first rows that q selects.
-func (v *reader) page(q *request) *response {
+func (v *reader) page(q *wire.Request) *wire.Response {
 	if v.acquire() {
-		p := &response{}
+		p := &wire.Response{}
 		size := 0
-		eachRow(v.replica, v.rows, q, func(row group.Row) bool { return p.addRow(row, q.limit, &size) })
+		gateway.EachRow(v.replica, v.rows, q, func(row group.Row) bool { return p.AddRow(row, q.Limit, &size) })
 		if v.release() {
 			return p
 		}
 	}
-	if r := v.router; q.verb == verbScan {
+	if r := v.router; q.Verb == wire.VerbScan {
 		if rows, ok := r.cache.scan(r.table.Load().conns[v.sub].cacheTag.Load(), q); ok {
-			return &response{rows: rows}
+			return &wire.Response{Rows: rows}
 		}
 	}
-	q.limit = max(q.limit, firstPageRows)
+	q.Limit = max(q.Limit, firstPageRows)
 	return v.fetch(*q)
-}
-
-// continueAfter makes a scan skip the rows up to and including row.
-func (q *request) continueAfter(row group.Row) {
-	if q.verb == verbHistory {
-		q.at = row.Since - 1
-	} else {
-		q.key = append(bytes.Clone(row.Key), 0)
-	}
-}
-
-// eachRow calls fn for the rows of a replica that q selects, until fn returns false. rows is the
-// state that q reads. A row is valid only during the call.
-func eachRow(replica *group.Replica, rows index.Reader, q *request, fn func(group.Row) bool) {
-	switch q.verb {
-	case verbGet:
-		if value, ok := rows.Get(q.key); ok {
-			fn(group.Row{Key: q.key, Value: value})
-		}
-	case verbLast:
-		if key, value, ok := rows.Last(q.key, q.end); ok {
-			fn(group.Row{Key: key, Value: value})
-		}
-	case verbScan:
-		rows.Scan(q.key, q.end, func(key, value []byte) bool { return fn(group.Row{Key: key, Value: value}) })
-	case verbHistory:
-		replica.Index.History(q.sub, q.key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
-			return since > q.at || fn(group.Row{Key: q.key, Value: value, Since: since, Deleted: deleted})
-		})
-	case verbChangedKeys:
-		replica.Index.ChangedKeys(q.sub, q.key, q.end, q.after, q.at, func(key []byte) bool {
-			return fn(group.Row{Key: key})
-		})
-	case verbHistoryKeys:
-		replica.Index.HistoryKeys(q.sub, q.key, q.end, func(key []byte) bool { return fn(group.Row{Key: key}) })
-	}
 }
 
 // Query runs Config.Query on a replica, with the subgroup and the timestamp of state, and returns
@@ -487,21 +435,22 @@ func eachRow(replica *group.Replica, rows index.Reader, q *request, fn func(grou
 // positions differ between replicas. So one replica must read both the row and the data. Concurrent
 // large queries for a remote group are spread over its replicas (RT15).
 func (r *Router) Query(ctx context.Context, state index.Reader, request, p []byte) (int, error) {
-	return r.query(ctx, state.(*reader), request, p, (*helper).query)
+	return state.(*reader).runQuery(ctx, request, p, (*helper).query)
 }
 
 // QueryImmutable is Query for a request that has the same result in all states of a subgroup in which the
 // request succeeds. It reads the newest state that a replica has, so a helper needs no barriers to serve it.
 func (r *Router) QueryImmutable(ctx index.Scope, sub ids.Subgroup, request, p []byte) (int, error) {
-	return r.query(ctx, r.At(ctx, sub, hlc.Latest).(*reader), request, p, (*helper).queryImmutable)
+	return r.newReader(ctx, sub, hlc.Latest, 0).runQuery(ctx, request, p, (*helper).queryImmutable)
 }
 
-func (r *Router) query(ctx context.Context, v *reader, request, p []byte, atHelper helperQuery) (int, error) {
+func (v *reader) runQuery(ctx context.Context, request, p []byte, atHelper helperQuery) (int, error) {
+	r := v.router
 	if v.acquire() {
-		n, err := r.cfg.Query(v.rows, r.dataReader(ctx, v.replica), request, p)
+		n, err := r.cfg.Query(v.rows, r.gateway.DataReader(ctx, v.replica), request, p)
 		if errs.KindOf(err) == errs.Corrupt {
 			var body []byte
-			body, err = r.queryPeers(ctx, v.replica, v.query(request, len(p)), err)
+			body, err = r.gateway.QueryPeers(ctx, v.replica, v.query(request, len(p)), err)
 			n = copy(p, body)
 		}
 		// A replica that has stopped or left its view may fail where another succeeds.
@@ -516,40 +465,24 @@ func (r *Router) query(ctx context.Context, v *reader, request, p []byte, atHelp
 	if err != nil {
 		return 0, err
 	}
-	defer response.buffer.Release()
-	return copy(p, response.body), nil
+	defer response.Buffer.Release()
+	return copy(p, response.Body), nil
 }
 
-func (v *reader) query(body []byte, limit int) request {
-	q := v.request(verbQuery, bytes.Clone(body), nil)
-	q.limit = limit
+func (v *reader) query(body []byte, limit int) wire.Request {
+	q := v.request(wire.VerbQuery, bytes.Clone(body), nil)
+	q.Limit = limit
 	return q
-}
-
-func (r *Router) dataReader(ctx context.Context, replica *group.Replica) ReadData {
-	if r.cfg.Scheduler == nil {
-		return func(ranges []shards.DataRange) error { return replica.Engine.Data().ReadRanges(ctx, ranges) }
-	}
-	return func(ranges []shards.DataRange) error {
-		for _, rest := range replica.Engine.Data().ReadNearby(ranges) {
-			read := replica.Engine.Data().ReadDataAsync(rest.LSN, rest.Off, rest.P)
-			r.cfg.Scheduler.Expect(ctx, read.Ready)
-			if err := read.Wait(ctx); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
 }
 
 // TimeOf returns the timestamp of a version of the group that owns subgroup 0, and fails like
 // shards.Node.TimeOf.
 func (r *Router) TimeOf(ctx index.Scope, v ids.Version) (hlc.Timestamp, error) {
-	p, err := r.askIn(ctx, request{verb: verbTimeOf, version: v})
+	p, err := r.askIn(ctx, wire.Request{Verb: wire.VerbTimeOf, Version: v})
 	if err != nil {
 		return 0, err
 	}
-	return p.at, nil
+	return p.At, nil
 }
 
 // Call runs the Handler for method on a serving replica of a group, and returns its result. It
@@ -559,11 +492,11 @@ func (r *Router) Call(ctx context.Context, g ids.Group, method string, req []byt
 	if len(req) > shards.MaxData {
 		return nil, errs.New(errs.TooLarge, "request of %d bytes for %s", len(req), method)
 	}
-	p, err := r.roundTrip(ctx, g, request{verb: verbCall, key: []byte(method), data: req})
+	p, err := r.Direct(g).Ask(ctx, wire.Request{Verb: wire.VerbCall, Key: []byte(method), Data: req})
 	if err != nil {
 		return nil, err
 	}
-	return p.body, nil
+	return p.Body, nil
 }
 
 // Routes returns the current routes, which the caller must not modify.
@@ -590,4 +523,16 @@ func (r *Router) Throttled(sub ids.Subgroup) (engaged bool, released <-chan stru
 		return local.Throttled()
 	}
 	return c.slowed.Load(), nil
+}
+
+// ReadDurable is like ReadLatest, for a state that no crash can take back.
+func (r *Router) ReadDurable(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
+	state, err := r.ReadLatest(ctx, sub)
+	if err != nil {
+		return nil, err
+	}
+	if at := index.TimestampOf(state); at > 0 {
+		_, err = r.ReadAt(ctx, sub, at)
+	}
+	return state, err
 }

@@ -8,13 +8,16 @@ import (
 	"sync/atomic"
 	"time"
 
+	"dfs/internal/index"
 	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
+	"dfs/shards/wire"
 )
 
 const (
@@ -22,14 +25,14 @@ const (
 	TickInterval = 10 * time.Millisecond
 	// idleInterval is how often Tick runs while the router is idle. It also bounds the delay of
 	// pushed changes.
-	idleInterval = 250 * time.Millisecond
+	idleInterval = 2 * gateway.PushInterval
 )
 
-// A Router gives one node or client access to all groups, and serves as the gateway to the node's
+// A Router gives one node or client access to all groups, and runs the gateway to the node's
 // replicas. It is safe for concurrent use.
 type Router struct {
 	cfg     Config
-	gateway gateway
+	gateway *gateway.Gateway
 	ctx     context.Context // ends with Close; its cause is the error of later calls
 	cancel  context.CancelCauseFunc
 	wake    chan struct{} // makes Run tick; capacity 1
@@ -50,13 +53,13 @@ type Router struct {
 	mu        sync.Mutex
 	conns     []*conn
 	up        map[ids.NodeID]bool
-	lanes     [numLanes]Lane
+	lanes     [wire.NumLanes]Lane
 	window    window
 	nodeCalls nodeCalls
 	skipped   uint32 // highest value of group.SkipCounter seen
 	lastID    uint64 // of sessions and requests
 	sleepers  []sleeper
-	movers    []*mover
+	holds     []*hold
 	deferred  []func() // run by unlock
 }
 
@@ -71,7 +74,8 @@ type table struct {
 func New(cfg Config) *Router {
 	r := &Router{cfg: cfg.withDefaults(), wake: make(chan struct{}, 1), up: map[ids.NodeID]bool{}}
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
-	r.gateway = gateway{router: r, handlers: map[string]Handler{}, peers: map[ids.NodeID]*Peer{}}
+	r.gateway = newGateway(r)
+	r.nodeCalls.router = r
 	r.nodeCalls.peers = map[ids.NodeID]*rpc.Calls[*nodeCall]{}
 	r.mount.Store(cfg.Incarnation)
 	r.fresh = make([]freshness, cfg.Shards+1)
@@ -83,10 +87,32 @@ func New(cfg Config) *Router {
 	for i := range r.lanes {
 		r.lanes[i].init(r, byte(i))
 	}
-	r.Handle(checkLoansMethod, checkLoans)
 	r.SetRoutes(Routes{})
 	return r
 }
+
+// newGateway returns the gateway of a router.
+func newGateway(r *Router) *gateway.Gateway {
+	c := r.cfg
+	cfg := gateway.Config{
+		Self: c.Self, Shards: c.Shards, Send: c.Send, Query: c.Query, Fences: c.Fences, GivenUp: c.GivenUp,
+		Promised: c.Promised, Logger: c.Logger, Monotonic: c.Monotonic, Scheduler: c.Scheduler,
+		Replica: r.replica, Format: r.Format,
+		AskPeer: func(ctx context.Context, node ids.NodeID, request []byte) ([]byte, error) {
+			return r.nodeCalls.call(ctx, node, wire.VerbNodeQuery, request)
+		},
+	}
+	if t := c.Translator; t != nil {
+		cfg.TranslateRow = t.Row
+		cfg.Relay = func(ctx context.Context, q *wire.Request, p []byte) (int, error) {
+			return t.Query(ctx, r, r.newReader(index.NewScope(ctx), q.Sub, q.At, q.Flags), q.Key, p)
+		}
+	}
+	return gateway.New(r.ctx, cfg)
+}
+
+// Gateway returns the gateway to the attached replicas.
+func (r *Router) Gateway() *gateway.Gateway { return r.gateway }
 
 // SetObserver registers the callbacks with which the router's user invalidates its caches.
 // Acknowledged announces an operation that may soon take effect, and Applied reports an operation
@@ -220,10 +246,10 @@ func (r *Router) Attach(replica *group.Replica) {
 				r.fresh[sub].see(at)
 				r.observer.Load().Applied(sub, origin, at, op)
 			}
-			if r.gateway.remote.Load() > 0 {
+			if r.gateway.HasSessions() {
 				r.poke()
-				if isUrgent(replica, sub, op) {
-					r.gateway.pushSoon()
+				if gateway.IsUrgent(replica, sub, op) {
+					r.gateway.PushSoon()
 				}
 			}
 		},
@@ -231,15 +257,15 @@ func (r *Router) Attach(replica *group.Replica) {
 			if r.table.Load().conns[sub] == c {
 				r.observer.Load().Acknowledged(sub, op)
 			}
-			if isUrgent(replica, sub, op) {
+			if gateway.IsUrgent(replica, sub, op) {
 				replica.Engine.DeliverNow()
 			}
 		},
 	})
 }
 
-// Detach removes a local replica. Requests continue at other members of the group. Moves that copy
-// from the replica fail.
+// Detach removes a local replica. Requests continue at other members of the group. Detach also
+// cancels the work that holds the replica; see Hold.
 func (r *Router) Detach(replica *group.Replica) {
 	r.mu.Lock()
 	c := r.connLocked(replica.ID)
@@ -250,14 +276,42 @@ func (r *Router) Detach(replica *group.Replica) {
 			c.endLocked()
 		}
 	}
-	for _, m := range r.movers {
-		if m.source == replica {
-			m.cancel()
+	for _, h := range r.holds {
+		if h.replica == replica {
+			h.cancel()
 		}
 	}
 	r.unlock()
-	r.gateway.endSessions(func(s *session) bool { return s.replica == replica })
+	r.gateway.EndSessions(replica)
 	r.poke()
+}
+
+// A hold is a call of Hold that has not been released.
+type hold struct {
+	replica *group.Replica
+	cancel  func()
+}
+
+// Hold acquires an attached replica for work that may wait for a group, such as a move. It returns false
+// if the replica has stopped. Otherwise the caller must call release.
+//
+// Detach calls cancel, which must not block. Without the cancellation there could be a deadlock: the
+// work waits for the replica's group, the group waits for this replica to restart, and the replica
+// cannot close while the work has acquired it.
+func (r *Router) Hold(replica *group.Replica, cancel func()) (release func(), ok bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.connLocked(replica.ID).replica != replica || !replica.Acquire() {
+		return nil, false
+	}
+	h := &hold{replica, cancel}
+	r.holds = append(r.holds, h)
+	return func() {
+		replica.Release()
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.holds = slices.DeleteFunc(r.holds, func(o *hold) bool { return o == h })
+	}, true
 }
 
 // replica returns the local replica of a group, or nil.
@@ -283,7 +337,7 @@ func (r *Router) OnUp(node ids.NodeID) {
 // OnDown reports that the link to a node broke. Calls of OnUp, OnMessage and OnDown for one node
 // must not overlap.
 func (r *Router) OnDown(node ids.NodeID) {
-	r.gateway.dropPeer(node)
+	r.gateway.DropPeer(node)
 	r.mu.Lock()
 	defer r.unlock()
 	delete(r.up, node)
@@ -301,23 +355,23 @@ func (r *Router) OnDown(node ids.NodeID) {
 func (r *Router) OnMessage(from ids.NodeID, msg []byte) {
 	var err error
 	switch {
-	case len(msg) > 0 && verb(msg[0]) == verbResponse:
-		var p *response
-		if p, err = decodeResponse(msg, r.cfg.Shards); err == nil {
+	case len(msg) > 0 && wire.Verb(msg[0]) == wire.VerbResponse:
+		var p *wire.Response
+		if p, err = wire.DecodeResponse(msg, r.cfg.Shards); err == nil {
 			// The observer may keep the operations of p.changes, which alias msg. So msg may be
 			// recycled only if there are no changes.
-			if len(p.body) > 0 && len(p.changes) == 0 {
-				p.buffer = buffers.Own(msg)
+			if len(p.Body) > 0 && len(p.Changes) == 0 {
+				p.Buffer = buffers.Own(msg)
 			}
 			r.onResponse(p)
 		}
-	case len(msg) > 0 && verb(msg[0]) >= verbNodeCall:
-		var m *nodeMessage
-		if m, err = decodeNodeMessage(msg); err == nil {
-			r.onNodeMessage(from, m)
+	case len(msg) > 0 && wire.Verb(msg[0]) >= wire.VerbNodeCall:
+		var m *wire.NodeMessage
+		if m, err = wire.DecodeNodeMessage(msg); err == nil {
+			r.nodeCalls.onMessage(from, m)
 		}
 	default:
-		err = r.gateway.peer(from).Handle(msg)
+		err = r.gateway.Peer(from).Handle(msg)
 	}
 	if err != nil {
 		r.cfg.Logger.Error("router message refused", "peer", from, "err", err)
@@ -372,7 +426,7 @@ func (r *Router) Run(ctx context.Context) {
 // more to do within TickInterval. Calls must not overlap.
 func (r *Router) Tick() (busy bool) {
 	now := r.cfg.Monotonic()
-	r.gateway.tick(now)
+	r.gateway.Tick(now)
 	r.mu.Lock()
 	defer r.unlock()
 	r.sleepers = slices.DeleteFunc(r.sleepers, func(s sleeper) bool {
@@ -421,10 +475,7 @@ func (r *Router) wait(ctx context.Context, done <-chan struct{}) error {
 }
 
 // Observe makes the router's later operations get later timestamps than t, which must be from a group.
-func (r *Router) Observe(t hlc.Timestamp) { r.observe(t) }
-
-// observe advances the router's clock.
-func (r *Router) observe(t hlc.Timestamp) { raise(&r.clock, t) }
+func (r *Router) Observe(t hlc.Timestamp) { raise(&r.clock, t) }
 
 // raise sets a timestamp to t, unless that would lower it.
 func raise(clock *atomic.Int64, t hlc.Timestamp) {
@@ -487,7 +538,7 @@ func (r *Router) Close() { r.stop(errClosed) }
 
 func (r *Router) stop(reason error) {
 	r.cancel(reason)
-	r.gateway.endSessions(func(*session) bool { return true })
+	r.gateway.EndSessions(nil)
 	r.mu.Lock()
 	defer r.unlock()
 	for i := range r.lanes {

@@ -8,6 +8,8 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
+	"dfs/shards/gateway"
+	"dfs/shards/wire"
 )
 
 const (
@@ -16,8 +18,8 @@ const (
 	helperIdle = time.Second
 	// helperRetry is the pause before the router asks a replica again that has ended its session.
 	helperRetry = time.Second
-	// maxHelperRequests limits the unanswered requests of a helper, far below maxRequests.
-	maxHelperRequests = clientSlots / 2
+	// maxHelperRequests limits the unanswered requests of a helper, far below wire.MaxRequests.
+	maxHelperRequests = gateway.ClientSlots / 2
 )
 
 // A helper is a further replica of a group, which takes large queries off a busy gateway. A stream
@@ -37,17 +39,17 @@ type helper struct {
 	retryAt   time.Duration // when to open a session
 }
 
-// A helperQuery is a method by which a helper serves a verbQuery.
-type helperQuery func(*helper, context.Context, request) (*response, error)
+// A helperQuery is a method by which a helper serves a wire.VerbQuery.
+type helperQuery func(*helper, context.Context, wire.Request) (*wire.Response, error)
 
-// askAnyReplica is ask for a verbQuery. If the query is large, and the gateway has more such
+// askAnyReplica is ask for a wire.VerbQuery. If the query is large, and the gateway has more such
 // queries in flight than a helper, the helper serves it.
-func (r *Router) askAnyReplica(ctx context.Context, q request, atHelper helperQuery) (*response, error) {
-	if q.limit < r.cfg.SpreadBytes {
+func (r *Router) askAnyReplica(ctx context.Context, q wire.Request, atHelper helperQuery) (*wire.Response, error) {
+	if q.Limit < r.cfg.SpreadBytes {
 		return r.ask(ctx, q, false)
 	}
 	r.mu.Lock()
-	c := r.table.Load().conns[q.sub]
+	c := r.table.Load().conns[q.Sub]
 	h := c.chooseHelperLocked()
 	inFlight := &c.queries
 	if h != nil {
@@ -112,11 +114,11 @@ func (h *helper) wantLocked() {
 	default:
 		r.lastID++
 		h.sessionID = r.lastID
-		h.sendLocked(request{verb: verbOpen, id: h.sessionID, landmark: r.cfg.Seen.Get(h.conn.group)})
+		h.sendLocked(wire.Request{Verb: wire.VerbOpen, ID: h.sessionID, Landmark: r.cfg.Seen.Get(h.conn.group)})
 	}
 }
 
-// query runs a verbQuery at the helper, with a result that the gateway could have given (RT15).
+// query runs a wire.VerbQuery at the helper, with a result that the gateway could have given (RT15).
 //
 // The helper may lag behind the gateway, and would then show holes in place of recent writes. So a
 // linearizable read at the helper comes first.
@@ -124,9 +126,9 @@ func (h *helper) wantLocked() {
 // The helper may also be ahead of the gateway, or have restarted after a crash in which the group
 // lost the state that q names. So a linearizable read at the gateway comes last. After that read, the
 // gateway has applied all that the helper has shown, or the router has noticed the loss (RT5).
-func (h *helper) query(ctx context.Context, q request) (*response, error) {
+func (h *helper) query(ctx context.Context, q wire.Request) (*wire.Response, error) {
 	session := h.session()
-	barrier := request{verb: verbReadLatest, sub: q.sub, peeks: true}
+	barrier := wire.Request{Verb: wire.VerbReadLatest, Sub: q.Sub, Peeks: true}
 	if _, err := h.ask(ctx, session, barrier); err != nil {
 		return nil, err
 	}
@@ -134,14 +136,14 @@ func (h *helper) query(ctx context.Context, q request) (*response, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := h.conn.router.roundTrip(ctx, h.conn.group, barrier); err != nil {
+	if _, err := h.conn.router.Direct(h.conn.group).Ask(ctx, barrier); err != nil {
 		return nil, err
 	}
 	return p, nil
 }
 
-// queryImmutable runs a verbQuery at the helper, in whatever state the helper has; see Router.QueryImmutable.
-func (h *helper) queryImmutable(ctx context.Context, q request) (*response, error) {
+// queryImmutable runs a wire.VerbQuery at the helper, in whatever state the helper has; see Router.QueryImmutable.
+func (h *helper) queryImmutable(ctx context.Context, q wire.Request) (*wire.Response, error) {
 	return h.ask(ctx, h.session(), q)
 }
 
@@ -156,7 +158,7 @@ var errHelperEnded = errs.New(errs.Unavailable, "the session has ended")
 
 // ask sends a request in a session of the helper, and waits for the response. It fails if that
 // session ends.
-func (h *helper) ask(ctx context.Context, session uint64, q request) (*response, error) {
+func (h *helper) ask(ctx context.Context, session uint64, q wire.Request) (*wire.Response, error) {
 	r := h.conn.router
 	r.mu.Lock()
 	if !h.isOpen || h.sessionID != session {
@@ -164,28 +166,28 @@ func (h *helper) ask(ctx context.Context, session uint64, q request) (*response,
 		return nil, errHelperEnded
 	}
 	r.lastID++
-	q.id = r.lastID
-	f := &reply{pending: pending{request: q}, arrived: make(chan struct{})}
+	q.ID = r.lastID
+	f := &reply{pending: pending{Request: q}, arrived: make(chan struct{})}
 	h.replies = append(h.replies, f)
 	h.sendLocked(q)
 	r.mu.Unlock()
 	if err := r.wait(ctx, f.arrived); err != nil {
 		return nil, err
 	}
-	return f.response, f.response.err()
+	return f.response, f.response.Err()
 }
 
-func (h *helper) sendLocked(q request) {
+func (h *helper) sendLocked(q wire.Request) {
 	h.conn.stampLocked(&q, h.sessionID)
 	h.conn.router.sendLocked(h.node, &q)
 }
 
 // onResponseLocked handles a response in the helper's session.
-func (h *helper) onResponseLocked(p *response) {
-	switch i := slices.IndexFunc(h.replies, func(f *reply) bool { return f.pending.id == p.id }); {
-	case p.ended, p.id == h.sessionID && p.kind != errs.OK:
+func (h *helper) onResponseLocked(p *wire.Response) {
+	switch i := slices.IndexFunc(h.replies, func(f *reply) bool { return f.pending.ID == p.ID }); {
+	case p.Ended, p.ID == h.sessionID && p.Kind != errs.OK:
 		h.endLocked()
-	case p.id == h.sessionID:
+	case p.ID == h.sessionID:
 		h.isOpen = true
 	case i >= 0:
 		h.replies[i].complete(p)
@@ -196,10 +198,10 @@ func (h *helper) onResponseLocked(p *response) {
 // endLocked ends the helper's session, if it has one. The queries in flight go to the gateway.
 func (h *helper) endLocked() {
 	if h.sessionID != 0 {
-		h.sendLocked(request{verb: verbClose})
+		h.sendLocked(wire.Request{Verb: wire.VerbClose})
 	}
 	for _, f := range h.replies {
-		f.complete(failure(errHelperEnded))
+		f.complete(wire.Failure(errHelperEnded))
 	}
 	h.replies = nil
 	h.sessionID = 0

@@ -12,8 +12,10 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/gateway"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
+	"dfs/tests/filecluster"
 )
 
 // A spreadCluster has a group that nodes 1 and 2 serve. Each of their queries takes queryTime.
@@ -36,19 +38,19 @@ func inSpreadCluster(t *testing.T, test func(t *testing.T, c *spreadCluster)) {
 		c := &spreadCluster{t: t}
 		c.Cluster = routertest.New(t, routertest.Config{
 			App: fsmachine.Machine{}, Shards: 3, Groups: 1, AdjustRouter: func(cfg *router.Config) {
-				cfg.Query = func(r index.Reader, read router.ReadData, request, p []byte) (int, error) {
+				cfg.Query = func(r index.Reader, read gateway.ReadData, request, p []byte) (int, error) {
 					c.served[cfg.Self].Add(1)
 					time.Sleep(queryTime)
 					if c.broken[cfg.Self].Load() {
 						return 0, errs.IO
 					}
-					return readFile(r, read, request, p)
+					return filecluster.ReadFile(r, read, request, p)
 				}
 			},
 		})
 		c.AddGateway(1, 2)
-		c.r = c.Router(outsider)
-		do(t, c.r, 1, appendOp, []byte(spreadText))
+		c.r = c.Router(filecluster.Outsider)
+		filecluster.Do(t, c.r, 1, filecluster.AppendOp, []byte(spreadText))
 		c.finish(c.start(1))
 		c.gateway, c.helper = 1, 2
 		if c.served[1].Load() == 0 {
@@ -65,7 +67,9 @@ func (c *spreadCluster) start(n int) (results []chan string) {
 	for range n {
 		result := make(chan string, 1)
 		results = append(results, result)
-		go func() { result <- contentsOf(c.t, c.r, c.r.Applied(index.NewScope(c.t.Context()), 1), file) }()
+		go func() {
+			result <- filecluster.ContentsOf(c.t, c.r, c.r.Applied(index.NewScope(c.t.Context()), 1), filecluster.File)
+		}()
 		synctest.Wait()
 	}
 	return results
@@ -102,7 +106,7 @@ func TestQueriesAreSpread(t *testing.T) {
 		before := c.r.Requests()
 		c.finish(c.start(1))
 		busy := c.start(1)
-		must(c.r.Query(t.Context(), c.r.Applied(index.NewScope(t.Context()), 1), []byte{byte(file)}, make([]byte, 4096)))
+		must(c.r.Query(t.Context(), c.r.Applied(index.NewScope(t.Context()), 1), []byte{byte(filecluster.File)}, make([]byte, 4096)))
 		c.finish(busy)
 		c.expect("alone, or small", 3, 0)
 		if n := c.r.Requests() - before; n != 3 {
@@ -118,14 +122,14 @@ func TestQueriesAreSpread(t *testing.T) {
 // RT15: the result of a helper counts only when the gateway has caught up with the helper.
 func TestGatewayConfirmsHelper(t *testing.T) {
 	inSpreadCluster(t, func(t *testing.T, c *spreadCluster) {
-		c.Hold(outsider, c.gateway)
+		c.Hold(filecluster.Outsider, c.gateway)
 		results := c.start(2)
 		time.Sleep(2 * queryTime)
 		c.expect("with a silent gateway", 0, 1)
 		if len(results[1]) > 0 {
 			t.Error("the query has returned")
 		}
-		c.Reconnect(outsider, c.gateway) // the helper becomes the gateway
+		c.Reconnect(filecluster.Outsider, c.gateway) // the helper becomes the gateway
 		c.finish(results)
 	})
 }
@@ -138,7 +142,7 @@ func TestImmutableQueryNeedsNoBarrier(t *testing.T) {
 			defer c.finish(busy)
 			before := c.r.Requests()
 			p := make([]byte, 1<<20)
-			n := must(c.r.QueryImmutable(index.NewScope(t.Context()), 1, []byte{byte(file)}, p))
+			n := must(c.r.QueryImmutable(index.NewScope(t.Context()), 1, []byte{byte(filecluster.File)}, p))
 			if string(p[:n]) != spreadText {
 				t.Error("the query has returned wrong bytes")
 			}
@@ -161,9 +165,9 @@ func TestHelperFails(t *testing.T) {
 		c.finish(c.start(2))
 		c.expect("after an error", 2, 1)
 
-		c.Hold(c.helper, outsider)
+		c.Hold(c.helper, filecluster.Outsider)
 		results := c.start(2)
-		c.Disconnect(c.helper, outsider)
+		c.Disconnect(c.helper, filecluster.Outsider)
 		c.finish(results)
 		c.expect("after the loss of the link", 2, 0)
 	})
@@ -175,7 +179,7 @@ func TestHelperBecomesGateway(t *testing.T) {
 	inSpreadCluster(t, func(t *testing.T, c *spreadCluster) {
 		results := c.start(2)
 		c.expect("at first", 1, 1)
-		c.Disconnect(c.gateway, outsider)
+		c.Disconnect(c.gateway, filecluster.Outsider)
 		time.Sleep(time.Minute)
 		for _, result := range results {
 			if len(result) == 0 {
@@ -190,12 +194,12 @@ func TestHelperBecomesGateway(t *testing.T) {
 // the link for exceeding its limits.
 func TestSilentHelperIsSpared(t *testing.T) {
 	inSpreadCluster(t, func(t *testing.T, c *spreadCluster) {
-		c.Hold(outsider, c.helper)
+		c.Hold(filecluster.Outsider, c.helper)
 		abandoned := 0
 		for range 40 {
 			busy := c.start(1)
 			ctx, cancel := context.WithTimeout(t.Context(), 2*queryTime)
-			_, err := c.r.Query(ctx, c.r.Applied(index.NewScope(ctx), 1), []byte{byte(file)}, make([]byte, 1<<20))
+			_, err := c.r.Query(ctx, c.r.Applied(index.NewScope(ctx), 1), []byte{byte(filecluster.File)}, make([]byte, 1<<20))
 			cancel()
 			if err != nil {
 				abandoned++

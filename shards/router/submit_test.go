@@ -12,17 +12,18 @@ import (
 	"dfs/shards"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
+	"dfs/tests/filecluster"
 )
 
 // inBubble runs a test in virtual time. synctest.Wait then shows that a call is blocked, not just slow.
 func inBubble(t *testing.T, test func(t *testing.T, c *routertest.Cluster, r *router.Router)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := routertest.New(t, routertest.Config{
-			App: fsmachine.Machine{}, Shards: 3, Groups: 3, Router: router.Config{Query: readFile, Timeout: timeout},
+			App: fsmachine.Machine{}, Shards: 3, Groups: 3, Router: router.Config{Query: filecluster.ReadFile, Timeout: timeout},
 		})
 		c.Move(2, 1)
 		c.Move(3, 2)
-		r := c.Router(outsider)
+		r := c.Router(filecluster.Outsider)
 		for sub := range ids.Subgroup(3) { // opens the sessions
 			if err := r.Sync(t.Context(), sub); err != nil {
 				t.Fatal(err)
@@ -36,7 +37,7 @@ func inBubble(t *testing.T, test func(t *testing.T, c *routertest.Cluster, r *ro
 const timeout = 5 * time.Second
 
 func submitText(t *testing.T, l *router.Lane, sub ids.Subgroup, text string, opts router.SubmitOptions) *router.Call {
-	return must(l.Submit(t.Context(), sub, appendOp, []byte(text), opts))
+	return must(l.Submit(t.Context(), sub, filecluster.AppendOp, []byte(text), opts))
 }
 
 // Submit refuses what a gateway would not accept. The lane would otherwise repeat the request forever,
@@ -49,10 +50,10 @@ func TestSubmitRefusesInvalidOperations(t *testing.T) {
 			opts     router.SubmitOptions
 			want     errs.Kind
 		}{
-			"unknown subgroup": {4, appendOp, nil, plain, errs.Invalid},
+			"unknown subgroup": {4, filecluster.AppendOp, nil, plain, errs.Invalid},
 			"no operation":     {1, nil, nil, plain, errs.Invalid},
-			"namespace data":   {0, appendOp, []byte("x"), plain, errs.Invalid},
-			"too much data":    {1, appendOp, make([]byte, shards.MaxData+1), plain, errs.TooLarge},
+			"namespace data":   {0, filecluster.AppendOp, []byte("x"), plain, errs.Invalid},
+			"too much data":    {1, filecluster.AppendOp, make([]byte, shards.MaxData+1), plain, errs.TooLarge},
 		} {
 			_, err := r.Foreground().Submit(t.Context(), c.sub, c.op, c.data, c.opts)
 			if errs.KindOf(err) != c.want {
@@ -66,13 +67,13 @@ func TestSubmitRefusesInvalidOperations(t *testing.T) {
 // failover would otherwise write the bytes of another request.
 func TestRepetitionHasTheOriginalData(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
-		c.Hold(outsider, 2)
+		c.Hold(filecluster.Outsider, 2)
 		buffer := []byte("mine")
-		call := must(r.Foreground().Submit(t.Context(), 1, appendOp, buffer, plain))
+		call := must(r.Foreground().Submit(t.Context(), 1, filecluster.AppendOp, buffer, plain))
 		copy(buffer, "next")
-		c.Reconnect(outsider, 2)
+		c.Reconnect(filecluster.Outsider, 2)
 		must(call.Wait(t.Context()))
-		if got := readAll(t, r, 1); got != "mine" {
+		if got := filecluster.ReadAll(t, r, 1); got != "mine" {
 			t.Errorf("the file has %q", got)
 		}
 	})
@@ -81,17 +82,17 @@ func TestRepetitionHasTheOriginalData(t *testing.T) {
 // A Submit that fails has queued nothing. The caller may try again, and would otherwise append twice.
 func TestFailedSubmitHasNoEffect(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
-		c.Disconnect(outsider, 2)
+		c.Disconnect(filecluster.Outsider, 2)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, busy := r.Foreground().Submit(ctx, 1, appendOp, []byte("a"), corked)
-		_, interrupted := r.Foreground().Submit(ctx, 1, appendOp, []byte("b"), plain)
+		_, busy := r.Foreground().Submit(ctx, 1, filecluster.AppendOp, []byte("a"), corked)
+		_, interrupted := r.Foreground().Submit(ctx, 1, filecluster.AppendOp, []byte("b"), plain)
 		if errs.KindOf(busy) != errs.Busy || errs.KindOf(interrupted) != errs.Interrupted {
 			t.Errorf("with NoWait: %v; with a deadline: %v", busy, interrupted)
 		}
-		c.Reconnect(outsider, 2)
-		do(t, r, 1, appendOp, []byte("c"))
-		if got := readAll(t, r, 1); got != "c" || !r.IsSettled(1) {
+		c.Reconnect(filecluster.Outsider, 2)
+		filecluster.Do(t, r, 1, filecluster.AppendOp, []byte("c"))
+		if got := filecluster.ReadAll(t, r, 1); got != "c" || !r.IsSettled(1) {
 			t.Errorf("the file has %q; settled: %v", got, r.IsSettled(1))
 		}
 	})
@@ -100,10 +101,10 @@ func TestFailedSubmitHasNoEffect(t *testing.T) {
 // A lane holds a bounded amount of data. A writer would otherwise fill the memory while a gateway is silent.
 func TestLaneIsBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
-		c.Hold(outsider, 2)
+		c.Hold(filecluster.Outsider, 2)
 		data := make([]byte, 1<<20)
 		for range 16 {
-			_, err := r.Foreground().Submit(t.Context(), 1, appendOp, data, corked)
+			_, err := r.Foreground().Submit(t.Context(), 1, filecluster.AppendOp, data, corked)
 			if errs.KindOf(err) == errs.Busy {
 				return
 			}
@@ -117,12 +118,12 @@ func TestLaneIsBounded(t *testing.T) {
 // leases would be revoked.
 func TestOnlyTheSameLaneWaits(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
-		c.Hold(outsider, 2)
+		c.Hold(filecluster.Outsider, 2)
 		submitText(t, r.Foreground(), 1, "stuck", plain)
 		submitText(t, r.Foreground(), 2, "same lane", plain)
 		submitText(t, r.Leases(), 2, "other lane", optional)
 		time.Sleep(time.Second)
-		if got := readAll(t, c.Router(3), 2); got != "other lane" {
+		if got := filecluster.ReadAll(t, c.Router(3), 2); got != "other lane" {
 			t.Errorf("the file has %q", got)
 		}
 	})
@@ -132,14 +133,14 @@ func TestOnlyTheSameLaneWaits(t *testing.T) {
 // lose a change that a program has seen succeed.
 func TestDeferredOperationOutlastsTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
-		c.Hold(outsider, 2)
+		c.Hold(filecluster.Outsider, 2)
 		deferred := submitText(t, r.Foreground(), 1, "a", router.SubmitOptions{Deferred: true})
 		direct := submitText(t, r.Foreground(), 1, "b", plain)
-		c.Disconnect(outsider, 2)
+		c.Disconnect(filecluster.Outsider, 2)
 		if _, err := direct.Wait(t.Context()); errs.KindOf(err) != errs.IO {
 			t.Errorf("the direct operation: %v", err)
 		}
-		c.Reconnect(outsider, 2)
+		c.Reconnect(filecluster.Outsider, 2)
 		if _, err := deferred.Wait(t.Context()); err != nil {
 			t.Errorf("the deferred operation: %v", err)
 		}
@@ -161,7 +162,7 @@ func TestSyncOfSideLane(t *testing.T) {
 		undone := write("undone")
 		c.PowerCycle(2)
 		c.PowerCycle(3)
-		if got := readAll(t, c.Router(1), 2); got != "synced" {
+		if got := filecluster.ReadAll(t, c.Router(1), 2); got != "synced" {
 			t.Errorf("after a power cut, the file has %q", got)
 		}
 		if err := undone.Sync(t.Context()); errs.KindOf(err) != errs.Fenced || r.Err() != nil {
@@ -174,13 +175,13 @@ func TestSyncOfSideLane(t *testing.T) {
 // write by then, so a read from the cache would go back in time.
 func TestUnansweredWriteUnsettles(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *routertest.Cluster, r *router.Router) {
-		c.Hold(2, outsider)
+		c.Hold(2, filecluster.Outsider)
 		call := submitText(t, r.Foreground(), 1, "a", plain)
 		synctest.Wait()
 		if r.IsSettled(1) || !r.IsSettled(2) {
 			t.Errorf("settled: the written shard %v, another shard %v", r.IsSettled(1), r.IsSettled(2))
 		}
-		c.Reconnect(2, outsider)
+		c.Reconnect(2, filecluster.Outsider)
 		must(call.Wait(t.Context()))
 		if !r.IsSettled(1) {
 			t.Error("the shard is not settled after the result")
@@ -193,7 +194,7 @@ func TestUnansweredWriteUnsettles(t *testing.T) {
 func TestCheckpointAwaitsDurability(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *routertest.Cluster, r *router.Router) {
 		time.Sleep(time.Second) // an engine syncs by itself for a moment after a Sync
-		do(t, r, 1, appendOp, []byte("a"))
+		filecluster.Do(t, r, 1, filecluster.AppendOp, []byte("a"))
 		isDurable := r.Checkpoint()
 		if isDurable() {
 			t.Error("the checkpoint holds before any sync")
@@ -224,7 +225,7 @@ func TestAbandonedHandlerEnds(t *testing.T) {
 		if first.Err() == nil || second.Err() != nil {
 			t.Errorf("after the first caller has given up: %v and %v", first.Err(), second.Err())
 		}
-		c.Disconnect(outsider, 2)
+		c.Disconnect(filecluster.Outsider, 2)
 		if second.Err() == nil {
 			t.Error("a handler outlives its link")
 		}
@@ -243,7 +244,7 @@ func TestAdoptedVersionOfEarlierView(t *testing.T) {
 				must(submitText(t, c.Router(node).Programs(), 1, "cause", plain).Wait(t.Context()))
 			}
 			tell := func(node ids.NodeID) {
-				go c.Router(node).CallNode(t.Context(), outsider, nil)
+				go c.Router(node).CallNode(t.Context(), filecluster.Outsider, nil)
 				synctest.Wait()
 			}
 			write(before)
@@ -251,7 +252,7 @@ func TestAdoptedVersionOfEarlierView(t *testing.T) {
 				tell(before)
 			}
 			c.Disconnect(before, 2)
-			c.Disconnect(outsider, 2)
+			c.Disconnect(filecluster.Outsider, 2)
 			if test.lost {
 				c.LoseTail(2)
 			} else {
@@ -260,12 +261,12 @@ func TestAdoptedVersionOfEarlierView(t *testing.T) {
 			}
 			write(after)
 			tell(after)
-			c.Reconnect(outsider, 2)
+			c.Reconnect(filecluster.Outsider, 2)
 			if test.late {
 				must(0, r.Sync(t.Context(), 1))
 				tell(before)
 			}
-			effect, err := r.Programs().Submit(t.Context(), 2, appendOp, []byte("effect"), plain)
+			effect, err := r.Programs().Submit(t.Context(), 2, filecluster.AppendOp, []byte("effect"), plain)
 			if err == nil {
 				_, err = effect.Wait(t.Context())
 			}
@@ -296,7 +297,7 @@ func TestReplyCarriesVersionOfEarlierView(t *testing.T) {
 			}
 			write(r)
 			_, _ = r.CallNode(t.Context(), callee, nil) // a refusal carries dependencies too
-			effect, err := r.Programs().Submit(t.Context(), 2, appendOp, []byte("effect"), plain)
+			effect, err := r.Programs().Submit(t.Context(), 2, filecluster.AppendOp, []byte("effect"), plain)
 			if err == nil {
 				_, err = effect.Wait(t.Context())
 			}

@@ -7,6 +7,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
+	"dfs/shards/wire"
 )
 
 // Sync blocks until these operations are durable (RT5): all that the foreground lane was given, all
@@ -14,7 +15,7 @@ import (
 // fails like Lane.Submit.
 func (r *Router) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 	var complete bool
-	if done := make(chan struct{}); r.trySync(subs, func(ok bool) {
+	if done := make(chan struct{}); r.Foreground().trySync(subs, func(ok bool) {
 		complete = ok
 		close(done)
 	}) {
@@ -22,7 +23,7 @@ func (r *Router) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 			return err
 		}
 	}
-	return r.syncInTurn(ctx, subs)
+	return r.Foreground().syncInTurn(ctx, subs)
 }
 
 // trySync starts a Sync that needs just one request to one group, and reports whether it could. The
@@ -32,11 +33,11 @@ func (r *Router) Sync(ctx context.Context, subs ...ids.Subgroup) error {
 // done learns whether the request has covered all those calls. For example, the group may have
 // rejected a call, which the lane then sends again after the sync. The caller must then fall back
 // on syncInTurn.
-func (r *Router) trySync(subs []ids.Subgroup, done func(complete bool)) bool {
+func (s *Lane) trySync(subs []ids.Subgroup, done func(complete bool)) bool {
+	r := s.router
 	r.mu.Lock()
 	defer r.unlock()
-	s := r.Foreground()
-	q := request{verb: verbSync}
+	q := wire.Request{Verb: wire.VerbSync}
 	conns := s.undurableLocked()
 	last := (*Call)(nil)
 	if len(s.queue) > 0 {
@@ -45,17 +46,17 @@ func (r *Router) trySync(subs []ids.Subgroup, done func(complete bool)) bool {
 	}
 	if len(subs) > 0 {
 		conns = append(conns, r.table.Load().conns[subs[0]])
-		q.sub = subs[0]
-		q.limit = 1
+		q.Sub = subs[0]
+		q.Limit = 1
 	}
 	conns = slices.Compact(conns)
 	if len(conns) != 1 || len(subs) > 1 || s.sent < len(s.queue) ||
 		!tasks.Closed(conns[0].opened) || last != nil && last.optional {
 		return false
 	}
-	conns[0].enqueueLocked(&pending{request: q, done: func(p *response) {
+	conns[0].enqueueLocked(&pending{Request: q, done: func(p *wire.Response) {
 		r.mu.Lock()
-		complete := p.kind == errs.OK && (last == nil || last.durableLocked())
+		complete := p.Kind == errs.OK && (last == nil || last.durableLocked())
 		r.mu.Unlock()
 		done(complete)
 	}})
@@ -63,12 +64,13 @@ func (r *Router) trySync(subs []ids.Subgroup, done func(complete bool)) bool {
 }
 
 // syncInTurn is Sync for all cases: it waits for the calls in flight, and then syncs the groups.
-func (r *Router) syncInTurn(ctx context.Context, subs []ids.Subgroup) error {
-	if err := r.awaitSubmitted(ctx); err != nil {
+func (s *Lane) syncInTurn(ctx context.Context, subs []ids.Subgroup) error {
+	r := s.router
+	if err := s.awaitSubmitted(ctx); err != nil {
 		return err
 	}
 	for {
-		err := r.syncGroups(ctx, subs)
+		err := s.syncGroups(ctx, subs)
 		if errs.KindOf(err) != errs.Moved {
 			return err
 		}
@@ -84,7 +86,7 @@ func (r *Router) syncInTurn(ctx context.Context, subs []ids.Subgroup) error {
 // v is 0, or the version of an optional operation on sub. If a crash has undone that operation,
 // SyncOwner fails with errs.Fenced, but the router does not stop.
 func (r *Router) SyncOwner(ctx context.Context, sub ids.Subgroup, v ids.Version) error {
-	_, err := r.ask(ctx, request{verb: verbSync, sub: sub, limit: 1, version: v}, false)
+	_, err := r.ask(ctx, wire.Request{Verb: wire.VerbSync, Sub: sub, Limit: 1, Version: v}, false)
 	return err
 }
 
@@ -98,14 +100,14 @@ func (r *Router) Stalled(ctx context.Context) (stalled []ids.Subgroup) {
 	r.mu.Lock()
 	for _, g := range groups {
 		c := r.table.Load().conns[subs[g][0]]
-		read := c.requestLocked(request{verb: verbReadLatest, sub: subs[g][0]}, false)
+		read := c.requestLocked(wire.Request{Verb: wire.VerbReadLatest, Sub: subs[g][0]}, false)
 		read.pending.optional = true
-		replies = append(replies, read, c.requestLocked(request{verb: verbSync, sub: subs[g][0], limit: 1}, false))
+		replies = append(replies, read, c.requestLocked(wire.Request{Verb: wire.VerbSync, Sub: subs[g][0], Limit: 1}, false))
 	}
 	r.unlock()
 	for _, reply := range replies {
 		if _, err := reply.wait(ctx); err != nil { // a move counts too, because it seals the subgroup
-			stalled = append(stalled, reply.pending.sub)
+			stalled = append(stalled, reply.pending.Sub)
 		}
 	}
 	return slices.Compact(stalled)
@@ -121,18 +123,18 @@ func (r *Router) SyncThen(fn func(error), subs ...ids.Subgroup) bool {
 		if complete {
 			r.runCallback(func() { fn(nil) })
 		} else {
-			r.cfg.Scheduler.Go(func() { fn(r.syncInTurn(context.Background(), subs)) })
+			r.cfg.Scheduler.Go(func() { fn(r.Foreground().syncInTurn(context.Background(), subs)) })
 		}
 	}
-	if !r.trySync(subs, finish) {
+	if !r.Foreground().trySync(subs, finish) {
 		finish(false)
 	}
 	return true
 }
 
-// awaitSubmitted waits for the calls that the foreground lane has now.
-func (r *Router) awaitSubmitted(ctx context.Context) error {
-	s := r.Foreground()
+// awaitSubmitted waits for the calls that the lane has now.
+func (s *Lane) awaitSubmitted(ctx context.Context) error {
+	r := s.router
 	last := (*Call)(nil)
 	r.mu.Lock()
 	s.advanceLocked()
@@ -153,20 +155,21 @@ func (r *Router) awaitSubmitted(ctx context.Context) error {
 	return err
 }
 
-// syncGroups syncs the owners of subs and the groups on which the foreground lane depends, all at
+// syncGroups syncs the owners of subs and the groups on which the lane depends, all at
 // once. It fails with errs.Moved if the routes of subs are out of date.
-func (r *Router) syncGroups(ctx context.Context, subs []ids.Subgroup) error {
+func (s *Lane) syncGroups(ctx context.Context, subs []ids.Subgroup) error {
+	r := s.router
 	var replies []*reply
 	r.mu.Lock()
 	t := r.table.Load()
-	conns := r.Foreground().undurableLocked()
+	conns := s.undurableLocked()
 	for _, sub := range subs {
 		c := t.conns[sub]
 		conns = slices.DeleteFunc(conns, func(o *conn) bool { return o == c })
-		replies = append(replies, c.requestLocked(request{verb: verbSync, sub: sub, limit: 1}, false))
+		replies = append(replies, c.requestLocked(wire.Request{Verb: wire.VerbSync, Sub: sub, Limit: 1}, false))
 	}
 	for _, c := range conns {
-		replies = append(replies, c.requestLocked(request{verb: verbSync}, false))
+		replies = append(replies, c.requestLocked(wire.Request{Verb: wire.VerbSync}, false))
 	}
 	r.unlock()
 	for _, reply := range replies {
@@ -182,23 +185,23 @@ type reply struct {
 	conn     *conn
 	pending  pending
 	arrived  chan struct{}
-	response *response
+	response *wire.Response
 }
 
-func (c *conn) requestLocked(q request, patient bool) *reply {
+func (c *conn) requestLocked(q wire.Request, patient bool) *reply {
 	f := &reply{conn: c, arrived: make(chan struct{})}
-	f.pending = pending{request: q, patient: patient, done: f.complete}
+	f.pending = pending{Request: q, patient: patient, done: f.complete}
 	c.enqueueLocked(&f.pending)
 	return f
 }
 
-func (f *reply) complete(p *response) {
+func (f *reply) complete(p *wire.Response) {
 	f.response = p
 	close(f.arrived)
 }
 
 // wait returns the response, which is nil if there is none, and its error.
-func (f *reply) wait(ctx context.Context) (*response, error) {
+func (f *reply) wait(ctx context.Context) (*wire.Response, error) {
 	r := f.conn.router
 	if err := r.wait(ctx, f.arrived); err != nil {
 		r.mu.Lock()
@@ -206,31 +209,23 @@ func (f *reply) wait(ctx context.Context) (*response, error) {
 		f.conn.cancelLocked(&f.pending)
 		return nil, err
 	}
-	return f.response, f.response.err()
-}
-
-// roundTrip sends a request to a group and waits for the response.
-func (r *Router) roundTrip(ctx context.Context, g ids.Group, q request) (*response, error) {
-	r.mu.Lock()
-	f := r.connLocked(g).requestLocked(q, false)
-	r.unlock()
-	return f.wait(ctx)
+	return f.response, f.response.Err()
 }
 
 // ask sends a request to the owner of q.sub, and waits for the response. While the subgroup is
 // moving, ask repeats the request under the latest routes. A patient request ignores
 // Config.Timeout.
-func (r *Router) ask(ctx context.Context, q request, patient bool) (*response, error) {
+func (r *Router) ask(ctx context.Context, q wire.Request, patient bool) (*wire.Response, error) {
 	for began := r.cfg.Monotonic(); ; {
 		r.mu.Lock()
-		f := r.table.Load().conns[q.sub].requestLocked(q, patient)
+		f := r.table.Load().conns[q.Sub].requestLocked(q, patient)
 		r.unlock()
 		p, err := f.wait(ctx)
 		if errs.KindOf(err) != errs.Moved {
 			return p, err
 		}
 		if timeout := r.cfg.Timeout; !patient && timeout > 0 && r.cfg.Monotonic()-began > timeout {
-			return nil, errs.New(errs.IO, "subgroup %d has been moving for more than %v", q.sub, timeout)
+			return nil, errs.New(errs.IO, "subgroup %d has been moving for more than %v", q.Sub, timeout)
 		}
 		if err := r.pause(ctx); err != nil {
 			return nil, err

@@ -43,8 +43,8 @@ var arbitration = []mutant{
 
 // rollbacks holds the mutants of the checks of landmarks.
 var rollbacks = []mutant{
-	one("a session opens without a check of its landmark", images, "shards/router/landmark.go",
-		"if !s.replica.Engine.Lacks(q.landmark) {", "if q.verb != verbClose {"),
+	one("a session opens without a check of its landmark", images, "shards/gateway/serve.go",
+		"if !s.replica.Engine.Lacks(q.Landmark) {", "if q.Verb != wire.VerbClose {"),
 	one("a landmark is only a version", images, "shards/internal/logmeta/landmarks.go",
 		"return at != l.Time", "return at == 0"),
 	one("a replica drops its landmark to follow a peer", images, "shards/divergence.go",

@@ -31,6 +31,6 @@ var authorization = []mutant{
 		"internal/fs/guard/pins.go", "return op.Encode(), nil", "return nil, nil"),
 	one("a lagging gateway refuses for good", "./internal/fs/guard TestLaggingGateway",
 		"internal/fs/guard/guard.go", "kind == errs.Stale || kind == errs.OverQuota", "kind == errs.OverQuota"),
-	one("a client chooses the incarnation that a fence checks", "./shards/router TestGuardedOperations",
-		"shards/router/gateway.go", "q.verb == verbSubmit && e.Mount != p.guard.Mount()", "false"),
+	one("a client chooses the incarnation that a fence checks", "./shards/gateway TestGuardedOperations",
+		"shards/gateway/gateway.go", "q.Verb == wire.VerbSubmit && e.Mount != p.guard.Mount()", "false"),
 }

@@ -7,7 +7,7 @@ const (
 
 // overheads holds the bugs that let a client fill the disks, or that slow an honest one.
 var overheads = []mutant{
-	one("overhead: a gateway holds no client back", hostileTests, "shards/router/session.go",
+	one("overhead: a gateway holds no client back", hostileTests, "shards/gateway/session.go",
 		"if s.holdBack(b) {", "if false {"),
 	one("overhead: the history of pins is free", hostileTests, "internal/fs/fsmachine/machine.go",
 		"return namespace.Owner(key) != 0 || namespace.IsOrphanKey(key)", "return true"),

@@ -81,9 +81,9 @@ var fileRights = []mutant{
 	one("rights: a write takes an earlier change for a later one", rightsTest+"TestAloneUntilFollowsEarlierChanges",
 		rightsExchangeGo, "s.sharedAt = at", "s.sharedAt = min(at, 1)"),
 	one("rights: a mount learns nothing from its results", rightsTest+"TestAloneUntilFollowsEarlierChanges",
-		"shards/router/conn.go", "r.fresh[q.sub].see(p.at)", ""),
+		"shards/router/conn.go", "r.fresh[q.Sub].see(p.At)", ""),
 	one("rights: a mount without any writes before what it has peeked at", "./shards/router TestPeekAdvancesClock",
-		"shards/router/read.go", "r.observe(local.Engine.Progress().Time)", ""),
+		"shards/router/read.go", "r.Observe(local.Engine.Progress().Time)", ""),
 	one("rights: a late write undoes a truncation", "./internal/fs/contents TestLateWrite", "internal/fs/contents/late.go",
 		"f.Remapped > since", "false"),
 

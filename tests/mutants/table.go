@@ -163,7 +163,7 @@ var engine = []mutant{
 
 	// Reads and waiting.
 	one("a router takes a refused timestamp for final", "./shards/router TestFinalStateIsRemembered",
-		"shards/router/conn.go", "p.kind == errs.OK && c.session == nil && tag != 0", "c.session == nil && tag != 0"),
+		"shards/router/conn.go", "p.Kind == errs.OK && c.session == nil && tag != 0", "c.session == nil && tag != 0"),
 	one("current reads do not wait", simulation, "shards/read.go",
 		"o.applied.Load() < acked {", "acked < 0+0*acked {"),
 	one("reads ignore acknowledgements in this view", simulation, "shards/announce.go",

@@ -8,7 +8,7 @@ import (
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/rpc"
-	"dfs/shards/router"
+	"dfs/shards/wire"
 )
 
 // Kind is the type of a frame.
@@ -35,7 +35,7 @@ const headerSize = 5
 
 // bodyLimits holds the maximum body size of each kind of frame, in bytes (CL3).
 var bodyLimits = map[Kind]int{
-	KindHello: 16 << 10, KindWelcome: 64 << 10, KindHeartbeat: 0, KindRouter: router.MaxMessage,
+	KindHello: 16 << 10, KindWelcome: 64 << 10, KindHeartbeat: 0, KindRouter: wire.MaxMessage,
 	KindRequest: 1 << 10, KindReply: 4 << 20, KindCancel: idSize,
 	KindCluster: 1 << 20, KindPlacement: 1 << 20, KindDisown: 0, KindStream: writeChunk, KindLandmark: 128,
 }

@@ -22,8 +22,8 @@ import (
 	"dfs/namespace"
 	"dfs/namespace/retain"
 	"dfs/shards/group"
+	"dfs/shards/move"
 	"dfs/shards/placement"
-	"dfs/shards/router"
 	"dfs/shards/statemachine"
 	"dfs/versionlog/record"
 )
@@ -535,7 +535,7 @@ func (s *sender) send(b *batch) error {
 		return nil
 	}
 	step := group.Step{
-		Action: group.Import, Move: s.move, Attempt: router.ImportAttempt, Seq: s.imports[b.sub],
+		Action: group.Import, Move: s.move, Attempt: move.ImportAttempt, Seq: s.imports[b.sub],
 		Pieces: b.pieces, Rows: b.rows,
 	}
 	req := control.ImportRequest{Group: s.owner[b.sub], Sub: b.sub, Step: step.Encode(), Data: b.data}

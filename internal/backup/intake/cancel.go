@@ -12,8 +12,8 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/group"
+	"dfs/shards/move"
 	"dfs/shards/placement"
-	"dfs/shards/router"
 )
 
 // Cancel calls off a restore, and returns when the cluster serves an empty filesystem (control.CancelRestore). It
@@ -54,15 +54,15 @@ func (in *Intake) empty(ctx context.Context, l placement.Layout) error {
 	if err != nil {
 		return err
 	}
-	return eachGroup(l, func(m router.Move) error {
-		err := in.Router.BeginImports(ctx, m)
+	return eachGroup(l, func(m move.Spec) error {
+		err := in.mover().BeginImports(ctx, m)
 		if err == nil && slices.Contains(m.Shards, ids.Namespace) {
-			err = in.Router.ImportSeed(ctx, m, ids.Namespace, rows)
+			err = in.mover().ImportSeed(ctx, m, ids.Namespace, rows)
 		}
 		if err != nil {
 			return err
 		}
-		return in.Router.CompleteImports(ctx, m, func(sub ids.Subgroup) uint64 {
+		return in.mover().CompleteImports(ctx, m, func(sub ids.Subgroup) uint64 {
 			if sub == ids.Namespace {
 				return 1
 			}

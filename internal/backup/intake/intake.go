@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
+	"dfs/shards/move"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
 	"dfs/shards/router"
@@ -44,6 +45,8 @@ type Intake struct {
 	// empty. The result must not be nil, which a survey would take for a missing answer.
 	Room func() map[ids.Disk]int64
 }
+
+func (in *Intake) mover() move.Mover { return move.Mover{Router: in.Router} }
 
 var (
 	errNotEmpty = hint.Add(errs.New(errs.NotEmpty, "the cluster is not empty: it has or had files, snapshots or objects"),
@@ -104,10 +107,10 @@ func (in *Intake) await(ctx context.Context, what string, ok func(placement.Layo
 }
 
 // eachGroup calls fn for the move that replaces the subgroups of each group.
-func eachGroup(l placement.Layout, fn func(router.Move) error) error {
+func eachGroup(l placement.Layout, fn func(move.Spec) error) error {
 	for _, g := range l.Groups {
 		if subs := l.Owned(g.ID); len(subs) > 0 {
-			if err := fn(router.Move{ID: l.Restore.Move, From: g.ID, To: g.ID, Shards: subs}); err != nil {
+			if err := fn(move.Spec{ID: l.Restore.Move, From: g.ID, To: g.ID, Shards: subs}); err != nil {
 				return err
 			}
 		}
@@ -142,7 +145,7 @@ func (in *Intake) Check(ctx context.Context, shards int) (hlc.Timestamp, error) 
 		return 0, hint.Add(errs.New(errs.NotEmpty, "the cluster writes a backup of its own"),
 			"end that with dfs backup stop, and start it again after the restore")
 	}
-	return in.Router.Stamp(ctx, l.OwnerOf(ids.Namespace))
+	return in.mover().Stamp(ctx, l.OwnerOf(ids.Namespace))
 }
 
 // supersede gives the restore a new move number, so that the groups refuse the remaining steps of
@@ -156,7 +159,7 @@ func supersede(l *placement.Layout, phase placement.Phase) {
 // Begin makes the cluster stop serving, gives each subgroup to the group owner[subgroup], and
 // prepares the owners for imports (control.BeginRestore). It returns the move that the imports must
 // name. Begin supersedes an earlier restore that has not finished.
-func (in *Intake) Begin(ctx context.Context, owner []ids.Group) (move uint64, _ error) {
+func (in *Intake) Begin(ctx context.Context, owner []ids.Group) (moveID uint64, _ error) {
 	if _, err := in.Check(ctx, len(owner)-1); err != nil {
 		return 0, err
 	}
@@ -180,7 +183,7 @@ func (in *Intake) Begin(ctx context.Context, owner []ids.Group) (move uint64, _ 
 	if err != nil {
 		return 0, err
 	}
-	err = eachGroup(l, func(m router.Move) error { return in.Router.BeginImports(ctx, m) })
+	err = eachGroup(l, func(m move.Spec) error { return in.mover().BeginImports(ctx, m) })
 	if errs.KindOf(err) == errs.Stale {
 		err = hint.Add(err, "unless another restore is running, a group has lost its replicas: create the cluster again")
 	}
@@ -248,14 +251,14 @@ func (in *Intake) clear(ctx context.Context) (placement.Restore, error) {
 	if err != nil {
 		return l.Restore, err
 	}
-	return l.Restore, eachGroup(l, func(m router.Move) error { return in.Router.DiscardAll(ctx, m) })
+	return l.Restore, eachGroup(l, func(m move.Spec) error { return in.mover().DiscardAll(ctx, m) })
 }
 
 // Import adds rows and data to a subgroup (control.Import).
 func (in *Intake) Import(ctx context.Context, req control.ImportRequest) error {
 	deadline := time.Now().Add(spacePatience)
 	for {
-		err := in.Router.Import(ctx, req.Group, req.Sub, req.Step, req.Data)
+		err := in.mover().Import(ctx, req.Group, req.Sub, req.Step, req.Data)
 		switch {
 		case errs.KindOf(err) == errs.Stale:
 			return errs.New(errs.Stale, "%v, or group %d has lost a part of it in a crash", errSuperseded, req.Group)
@@ -280,8 +283,8 @@ func (in *Intake) Finish(ctx context.Context, req control.FinishRestoreRequest) 
 		err = errSuperseded
 	}
 	if err == nil {
-		err = eachGroup(l, func(m router.Move) error {
-			return in.Router.CompleteImports(ctx, m, func(sub ids.Subgroup) uint64 { return req.Imports[sub] })
+		err = eachGroup(l, func(m move.Spec) error {
+			return in.mover().CompleteImports(ctx, m, func(sub ids.Subgroup) uint64 { return req.Imports[sub] })
 		})
 	}
 	if err == nil {
@@ -340,16 +343,16 @@ func (in *Intake) step(ctx context.Context, l placement.Layout) (err error) {
 		next = placement.Restore{Move: l.Restore.Move, Phase: placement.Activating}
 		err = in.empty(ctx, l)
 	case placement.Reverting:
-		err = eachGroup(l, func(m router.Move) error { return in.Router.Unseal(ctx, m) })
+		err = eachGroup(l, func(m move.Spec) error { return in.mover().Unseal(ctx, m) })
 	case placement.Activating:
 		// Activate the namespace last. Until then, no program can reach a file whose shard is not
 		// serving yet, and no garbage collector can get the restored retention rules.
-		err = eachGroup(l, func(m router.Move) error {
+		err = eachGroup(l, func(m move.Spec) error {
 			m.Shards = slices.DeleteFunc(m.Shards, func(sub ids.Subgroup) bool { return sub == ids.Namespace })
-			return in.Router.Activate(ctx, m)
+			return in.mover().Activate(ctx, m)
 		})
 		if err == nil {
-			err = in.Router.Activate(ctx, router.Move{
+			err = in.mover().Activate(ctx, move.Spec{
 				ID: l.Restore.Move, To: l.OwnerOf(ids.Namespace), Shards: []ids.Subgroup{ids.Namespace},
 			})
 		}

@@ -12,9 +12,9 @@ import (
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/shards/group"
+	"dfs/shards/move"
 	"dfs/shards/placement"
 	"dfs/shards/remote"
-	"dfs/shards/router"
 )
 
 // A restore replaces the namespace while the mounts keep running, and the restored namespace knows
@@ -79,7 +79,7 @@ func (in *Intake) awaitUnused(ctx context.Context, l placement.Layout) error {
 
 // seal stops all subgroups, and returns the next phase (BI1, BI5).
 func (in *Intake) seal(ctx context.Context, l placement.Layout) (placement.Phase, error) {
-	if err := eachGroup(l, func(m router.Move) error { return in.Router.Seal(ctx, m) }); err != nil {
+	if err := eachGroup(l, func(m move.Spec) error { return in.mover().Seal(ctx, m) }); err != nil {
 		return "", err
 	}
 	u, err := in.findUse(ctx, l, group.Sealed)
@@ -100,7 +100,7 @@ func (in *Intake) seal(ctx context.Context, l placement.Layout) (placement.Phase
 // findUse asks each group about its subgroups. It fails with errs.Busy unless all are in the given
 // state. After an error, the result covers the groups that have answered.
 func (in *Intake) findUse(ctx context.Context, l placement.Layout, state group.ShardState) (all use, _ error) {
-	err := eachGroup(l, func(m router.Move) error {
+	err := eachGroup(l, func(m move.Spec) error {
 		u, err := useMethod.Call(ctx, in.Router, m.From, useRequest{m.Shards, state})
 		all.Used = all.Used || u.Used
 		all.Leased = all.Leased || u.Leased

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/gateway"
 	"dfs/shards/router"
 )
 
@@ -24,7 +25,7 @@ func (s *Store) MissingRanges(ctx index.Scope, r index.Reader, ino ids.Ino, off 
 
 // Query is the router.Config.Query that serves ReadFile. r must be a state of a data shard, and request
 // an encoded contents.Request.
-func Query(r index.Reader, readData router.ReadData, request, p []byte) (int, error) {
+func Query(r index.Reader, readData gateway.ReadData, request, p []byte) (int, error) {
 	q, err := contents.DecodeRequest(request)
 	if err != nil {
 		return 0, err

@@ -7,15 +7,15 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 // GD1: a client names only itself as the author, which survives where the guard rewrites an operation.
 func TestAuthors(t *testing.T) {
 	w := newWorld(t)
 	g, home, file := w.guard(false, "/home"), w.inos["/home"], w.inos["/home/f"]
-	requests := func(a ids.Author) []router.Request {
-		return []router.Request{
+	requests := func(a ids.Author) []gateway.Request {
+		return []gateway.Request{
 			{Sub: shardOf(file), Op: contents.WithAuthor(contents.Write{Ino: file, Quota: 99}.Encode(), a), Size: 1},
 			{Op: namespace.WithAuthor(namespace.Unlink{Parent: home, Name: "f"}.Encode(), a)},
 		}

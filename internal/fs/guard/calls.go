@@ -7,12 +7,12 @@ import (
 	"dfs/internal/fs/purge"
 	"dfs/internal/fs/usage"
 	"dfs/internal/leaf/ids"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 // call checks a call of a method. A report on usage stays below the root that its query names (GD5).
 // A purge names paths anywhere and overrides snapshots, so it takes the grant that may delete those.
-func (c *check) call(q router.Request) error {
+func (c *check) call(q gateway.Request) error {
 	switch method := string(q.Key); {
 	case method == string(purge.RunMethod) && c.cfg.ReadOnly: // GD3
 		return errReadOnly

@@ -7,7 +7,7 @@ import (
 	"dfs/internal/fs/usage"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 // GD5, GD7: a client may ask about usage, within its root.
@@ -27,7 +27,7 @@ func TestCalls(t *testing.T) {
 		{"/", "usage", string(fsstore.UsageMethod.Encode(usage.Query{Root: 1}, 60000)), errs.AccessDenied},
 		{"/", "usage", "{", errs.AccessDenied},
 	} {
-		q := router.Request{Access: router.AccessCall, Key: []byte(c.method), Op: []byte(c.request)}
+		q := gateway.Request{Access: gateway.AccessCall, Key: []byte(c.method), Op: []byte(c.request)}
 		if _, err := w.guard(true, c.root).Check(t.Context(), q); errs.KindOf(err) != c.want {
 			t.Errorf("%+v: %v", c, err)
 		}

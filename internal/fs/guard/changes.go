@@ -9,13 +9,13 @@ import (
 	"dfs/namespace"
 	"dfs/namespace/locks"
 	"dfs/namespace/retain"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
-	"dfs/shards/router"
 )
 
-// Redact implements router.Guard. A confined client hears of names only within its root, and
+// Redact implements gateway.Guard. A confined client hears of names only within its root, and
 // otherwise just which of the inodes that it has read have changed (GD5).
-func (g *Guard) Redact(c router.Change) []byte {
+func (g *Guard) Redact(c gateway.Change) []byte {
 	switch {
 	case !g.confined:
 		return c.Op
@@ -25,7 +25,7 @@ func (g *Guard) Redact(c router.Change) []byte {
 	return redactData(c)
 }
 
-func (g *Guard) redactNamespace(c router.Change) []byte {
+func (g *Guard) redactNamespace(c gateway.Change) []byte {
 	op, _ := namespace.Decode(c.Op)
 	switch op := op.(type) {
 	case nil:
@@ -74,7 +74,7 @@ func (g *Guard) redactNamespace(c router.Change) []byte {
 }
 
 // redactBatch redacts each step. It leaves out those that change only attributes which the client has not read.
-func (g *Guard) redactBatch(c router.Change, batch namespace.Batch) []byte {
+func (g *Guard) redactBatch(c gateway.Change, batch namespace.Batch) []byte {
 	shown := namespace.Batch{Holder: batch.Holder, Format: batch.Format}
 	for _, step := range batch.Steps {
 		c.Op = step.Op
@@ -90,7 +90,7 @@ func (g *Guard) redactBatch(c router.Change, batch namespace.Batch) []byte {
 // maxRedactSteps is lower than maxSteps, because Redact may run on the event loop of a replica.
 const maxRedactSteps = 256
 
-func redactData(c router.Change) []byte {
+func redactData(c gateway.Change) []byte {
 	var f footprint.Set
 	op, err := contents.Decode(c.Op)
 	if err == nil {
@@ -113,10 +113,10 @@ func redactData(c router.Change) []byte {
 	return touch.Encode()
 }
 
-// Readable implements router.Guard. A confined client gets only the inodes of the directories that
+// Readable implements gateway.Guard. A confined client gets only the inodes of the directories that
 // it reaches (GD5). Whether it reaches a file would take more steps, and for a data shard a read of
 // another group. The client has to ask for such a row.
-func (g *Guard) Readable(c router.Change, rows []group.Row) []group.Row {
+func (g *Guard) Readable(c gateway.Change, rows []group.Row) []group.Row {
 	v := (&check{Guard: g, steps: maxRedactSteps}).newView(c.Rows, false)
 	return slices.DeleteFunc(rows, func(row group.Row) bool {
 		if !g.confined {

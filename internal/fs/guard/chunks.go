@@ -7,7 +7,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 // The bytes of a chunk are charged to a quota when a write attaches them. A modified client could
@@ -23,7 +23,7 @@ type fileChunk struct {
 }
 
 // openChunk checks an OpenChunk, and corrects its quota.
-func (c *check) openChunk(q router.Request, op contents.OpenChunk) ([]byte, error) {
+func (c *check) openChunk(q gateway.Request, op contents.OpenChunk) ([]byte, error) {
 	if int(op.Shard) > c.cfg.Shards {
 		return nil, errWrongShard
 	}

@@ -7,19 +7,19 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 // open submits an OpenChunk for the shard that is not the file's home.
 func (w *world) open(g *Guard, ino ids.Ino, size int64) (contents.Chunk, errs.Kind) {
 	op := contents.OpenChunk{Ino: ino, Shard: 3 - shardOf(ino), Size: size}
-	kind := w.submit(g, router.Request{Sub: shardOf(ino), Op: op.Encode()})
+	kind := w.submit(g, gateway.Request{Sub: shardOf(ino), Op: op.Encode()})
 	return contents.Chunk{Shard: op.Shard, Opened: w.now}, kind
 }
 
 func (w *world) writeChunk(g *Guard, ino ids.Ino, chunk contents.Chunk, off int64, size int) errs.Kind {
 	op := contents.WriteChunk{Ino: ino, Chunk: chunk, Off: off}
-	return w.submit(g, router.Request{Sub: chunk.Shard, Op: op.Encode(), Size: size})
+	return w.submit(g, gateway.Request{Sub: chunk.Shard, Op: op.Encode(), Size: size})
 }
 
 // GD4, GD5, GD11: a client fills only the recorded chunks of the files that it may write, and frees none.
@@ -56,14 +56,14 @@ func TestChunksMustBeRecorded(t *testing.T) {
 		"punching":                {chunk.Shard, contents.PunchChunks{Ranges: []contents.FileRange{rest}}, 0, errs.AccessDenied},
 		"forgetting":              {shardOf(file), contents.ForgetRanges{Ranges: []contents.FileRange{rest}}, 0, errs.AccessDenied},
 	} {
-		q := router.Request{Access: router.AccessSubmit, Sub: test.sub, Op: test.op.Encode(), Size: test.size}
+		q := gateway.Request{Access: gateway.AccessSubmit, Sub: test.sub, Op: test.op.Encode(), Size: test.size}
 		if _, err := w.check(g, q); errs.KindOf(err) != test.want {
 			t.Errorf("%s: got %v, want %v", name, err, test.want)
 		}
 	}
 	for ino, want := range map[ids.Ino]errs.Kind{file: errs.OK, secret: errs.Stale} {
 		request := contents.Request{Kind: contents.ForChunks, Ino: ino, Ranges: hidden}
-		q := router.Request{Access: router.AccessQuery, Sub: 3 - shardOf(ino), At: hlc.Latest, Key: request.Encode()}
+		q := gateway.Request{Access: gateway.AccessQuery, Sub: 3 - shardOf(ino), At: hlc.Latest, Key: request.Encode()}
 		if _, err := w.check(g, q); errs.KindOf(err) != want {
 			t.Errorf("a read of a chunk of inode %d: got %v, want %v", ino, err, want)
 		}

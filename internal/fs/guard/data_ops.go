@@ -10,7 +10,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/namespace/retain"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 var (
@@ -19,7 +19,7 @@ var (
 )
 
 // dataOp checks an operation on a data shard, and returns its replacement or nil (GD2).
-func (c *check) dataOp(q router.Request) ([]byte, error) {
+func (c *check) dataOp(q gateway.Request) ([]byte, error) {
 	op, err := contents.Decode(q.Op)
 	switch {
 	case err != nil:
@@ -113,7 +113,7 @@ func (c *check) file(sub ids.Subgroup, ino ids.Ino) (namespace.Inode, error) {
 }
 
 // write checks an operation that changes the contents of a file, and corrects its quota.
-func (c *check) write(q router.Request, op contents.Op) ([]byte, error) {
+func (c *check) write(q gateway.Request, op contents.Op) ([]byte, error) {
 	ino := op.Footprint().Written
 	if ino == 0 {
 		return nil, errForbidden
@@ -168,7 +168,7 @@ const (
 
 // checkQuota fails with errs.OverQuota if op would take a file's quota far beyond its limit, or if a
 // history budget refuses the file's writes.
-func (c *check) checkQuota(q router.Request, op contents.Op, inode *namespace.Inode) error {
+func (c *check) checkQuota(q gateway.Request, op contents.Op, inode *namespace.Inode) error {
 	if namespace.Refused(c.now.names, inode) {
 		return errs.OverQuota
 	}
@@ -176,7 +176,7 @@ func (c *check) checkQuota(q router.Request, op contents.Op, inode *namespace.In
 }
 
 // checkBytes is the part of checkQuota for the limits. id is the file's innermost quota.
-func (c *check) checkBytes(q router.Request, op contents.Op, id ids.Quota) error {
+func (c *check) checkBytes(q gateway.Request, op contents.Op, id ids.Quota) error {
 	for id, quota := range namespace.Enclosing(c.now.names, id) {
 		if err := c.checkLimit(q, op, id, &quota); err != nil {
 			return err
@@ -186,7 +186,7 @@ func (c *check) checkBytes(q router.Request, op contents.Op, id ids.Quota) error
 }
 
 // checkLimit is checkBytes for one quota.
-func (c *check) checkLimit(q router.Request, op contents.Op, id ids.Quota, quota *namespace.Quota) error {
+func (c *check) checkLimit(q gateway.Request, op contents.Op, id ids.Quota, quota *namespace.Quota) error {
 	if !limitsBytes(quota) {
 		return nil
 	}

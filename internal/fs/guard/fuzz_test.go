@@ -12,8 +12,8 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/namespace/locks"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
-	"dfs/shards/router"
 )
 
 // isOutside reports whether a key belongs to an inode that /home does not reach.
@@ -89,7 +89,7 @@ func (w *world) checkContents() {
 }
 
 // read returns the rows that a gateway would send for q.
-func (w *world) read(g *Guard, q router.Request) (rows []group.Row) {
+func (w *world) read(g *Guard, q gateway.Request) (rows []group.Row) {
 	permit, err := w.check(g, q)
 	if err != nil {
 		return nil
@@ -100,19 +100,19 @@ func (w *world) read(g *Guard, q router.Request) (rows []group.Row) {
 		return true
 	}
 	switch r := w.x.At(q.Sub, q.At); q.Access {
-	case router.AccessGet:
+	case gateway.AccessGet:
 		if value, ok := r.Get(q.Key); ok {
 			add(group.Row{Key: q.Key, Value: value})
 		}
-	case router.AccessScan:
+	case gateway.AccessScan:
 		r.Scan(q.Key, q.End, func(key, value []byte) bool { return add(group.Row{Key: key, Value: value}) })
-	case router.AccessHistory:
+	case gateway.AccessHistory:
 		w.x.History(q.Sub, q.Key, func(since hlc.Timestamp, value []byte, _ bool) bool {
 			return add(group.Row{Key: q.Key, Value: value, Since: since})
 		})
-	case router.AccessHistoryKeys:
+	case gateway.AccessHistoryKeys:
 		w.x.HistoryKeys(q.Sub, q.Key, q.End, func(key []byte) bool { return add(group.Row{Key: key}) })
-	case router.AccessQuery:
+	case gateway.AccessQuery:
 		request, _ := contents.DecodeRequest(q.Key)
 		ino := request.Ino
 		_, _ = fsstore.Query(r, func([]contents.DataRange) error { return nil }, q.Key, make([]byte, 64))
@@ -141,7 +141,7 @@ func FuzzOperations(f *testing.F) {
 		g := w.grant(int(grant))
 		defer w.watch(g)()
 		for i := range 6 {
-			q := router.Request{
+			q := gateway.Request{
 				Sub: ids.Subgroup([]byte{sub1, sub2, sub3}[i%3] % (testShards + 1)), Op: [][]byte{op1, op2, op3}[i%3],
 			}
 			if op, _ := contents.Decode(q.Op); q.Sub != ids.Namespace && takesData(op) {
@@ -161,10 +161,10 @@ func FuzzReads(f *testing.F) {
 	f.Fuzz(func(t *testing.T, grant, sub byte, key, end []byte, at int64) {
 		w.t = t
 		g := w.grant(int(grant))
-		q := router.Request{
+		q := gateway.Request{
 			Sub: ids.Subgroup(sub % (testShards + 1)), At: hlc.Timestamp(max(at, 0)), Key: key, End: end,
 		}
-		for q.Access = router.AccessGet; q.Access <= router.AccessQuery; q.Access++ {
+		for q.Access = gateway.AccessGet; q.Access <= gateway.AccessQuery; q.Access++ {
 			for _, row := range w.read(g, q) {
 				if g.confined && w.isOutside(q.Sub, row.Key) {
 					t.Errorf("%+v shows %q", q, row.Key)

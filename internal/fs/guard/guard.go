@@ -14,8 +14,8 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
-	"dfs/shards/router"
 )
 
 // State is the node's access to all subgroups, in production its router.Router.
@@ -58,7 +58,7 @@ type Config struct {
 	Scheduler *tasks.Scheduler // nil for the Go runtime
 }
 
-// A Guard is the router.Guard of one client connection.
+// A Guard is the gateway.Guard of one client connection.
 type Guard struct {
 	cfg      Config
 	confined bool
@@ -76,15 +76,15 @@ type Guard struct {
 	lockCredit int // lock requests before the client's locks are counted again
 }
 
-var _ router.Guard = (*Guard)(nil)
+var _ gateway.Guard = (*Guard)(nil)
 
 // New returns the Guard for a connection.
 func New(cfg Config) *Guard { return &Guard{cfg: cfg, confined: cfg.Root > ids.RootIno} }
 
-// Incarnation implements router.Guard.
+// Incarnation implements gateway.Guard.
 func (g *Guard) Incarnation() uint32 { return g.cfg.Incarnation }
 
-// Mount implements router.Guard.
+// Mount implements gateway.Guard.
 func (g *Guard) Mount() uint32 { return cmp.Or(g.cfg.Mount, g.cfg.Incarnation) }
 
 var (
@@ -95,10 +95,10 @@ var (
 	errUnreachable = errs.New(errs.Stale, "the inode does not exist or is outside of the client's directory")
 )
 
-// Check implements router.Guard.
-func (g *Guard) Check(ctx context.Context, q router.Request) (router.Permit, error) {
-	if err := g.awaitClock(ctx, q.Clock); err != nil || q.Access == router.AccessBarrier {
-		return router.Permit{}, err
+// Check implements gateway.Guard.
+func (g *Guard) Check(ctx context.Context, q gateway.Request) (gateway.Permit, error) {
+	if err := g.awaitClock(ctx, q.Clock); err != nil || q.Access == gateway.AccessBarrier {
+		return gateway.Permit{}, err
 	}
 	c := &check{Guard: g, ctx: index.NewScope(ctx), steps: maxSteps}
 	c.now = c.newView(g.cfg.State.Applied(c.ctx, ids.Namespace), true)
@@ -176,13 +176,13 @@ func (c *check) refresh() error {
 }
 
 // decide fails with errs.Stale or errs.OverQuota if a fresh state might change the outcome.
-func (c *check) decide(q router.Request) (permit router.Permit, err error) {
+func (c *check) decide(q gateway.Request) (permit gateway.Permit, err error) {
 	switch {
-	case q.Access == router.AccessQuery:
+	case q.Access == gateway.AccessQuery:
 		err = c.query(q)
-	case q.Access == router.AccessCall:
+	case q.Access == gateway.AccessCall:
 		err = c.call(q)
-	case q.Access != router.AccessSubmit:
+	case q.Access != gateway.AccessSubmit:
 		permit.Filter, err = c.read(q)
 	case !c.mayAuthor(q):
 		err = errForbidden
@@ -196,7 +196,7 @@ func (c *check) decide(q router.Request) (permit router.Permit, err error) {
 }
 
 // mayAuthor reports whether an operation names no other author than the client (GD1).
-func (c *check) mayAuthor(q router.Request) bool {
+func (c *check) mayAuthor(q gateway.Request) bool {
 	authorOf := contents.AuthorOf
 	if q.Sub == ids.Namespace {
 		authorOf = namespace.AuthorOf

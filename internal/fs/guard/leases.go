@@ -10,7 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 // requireHolder fails unless a holder of leases is this mount of the client.
@@ -112,7 +112,7 @@ func (c *check) batch(op namespace.Batch) ([]byte, error) {
 }
 
 // fill checks the contents of a file that has no inode yet (GD9).
-func (c *check) fill(q router.Request, op contents.Fill) error {
+func (c *check) fill(q gateway.Request, op contents.Fill) error {
 	d := c.delegation()
 	switch {
 	case q.Sub != ids.ShardOf(op.Ino, c.cfg.Shards):

@@ -13,7 +13,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 var (
@@ -74,7 +74,7 @@ func TestLeaseOperations(t *testing.T) {
 		{without, namespace.Lease{Holder: clientHolder}, errs.AccessDenied},
 		{without, namespace.Intend{Holder: clientHolder}, errs.OK},
 	} {
-		if got := w.submit(c.g, router.Request{Op: c.op.Encode()}); got != c.want {
+		if got := w.submit(c.g, gateway.Request{Op: c.op.Encode()}); got != c.want {
 			t.Errorf("%#v: %v, want %v", c.op, got, c.want)
 		}
 	}
@@ -82,7 +82,7 @@ func TestLeaseOperations(t *testing.T) {
 		t.Error("the client has other leases than the one on its root")
 	}
 	for node, want := range map[ids.NodeID]int{client: 1, liveNode: 0} {
-		q := router.Request{Access: router.AccessGet, Key: namespace.HoldingKey(node), At: hlc.Latest}
+		q := gateway.Request{Access: gateway.AccessGet, Key: namespace.HoldingKey(node), At: hlc.Latest}
 		if rows := w.read(confined, q); len(rows) != want {
 			t.Errorf("the client reads %d rows of holder %d", len(rows), node)
 		}
@@ -97,14 +97,14 @@ func TestEarlyRevocation(t *testing.T) {
 		w.do(0, namespace.Lease{Holder: nodeHolder, Claims: w.claims("/home")}, 0)
 		guess := namespace.Blocker{Node: liveNode, At: w.now + hlc.Timestamp(time.Second), Overdue: true}
 		op := namespace.Intend{Holder: clientHolder, Claims: w.claims("/home"), Waited: []namespace.Blocker{guess}}
-		_, _ = w.check(g, router.Request{Access: router.AccessSubmit, Op: op.Encode()})
+		_, _ = w.check(g, gateway.Request{Access: gateway.AccessSubmit, Op: op.Encode()})
 		for i, pause := range []time.Duration{time.Hour, 0, namespace.RevokeAfter - 1, 1} {
 			time.Sleep(pause)
-			w.submit(g, router.Request{Op: op.Encode()})
+			w.submit(g, gateway.Request{Op: op.Encode()})
 			if revoked := w.holding(liveNode).Dirs == 0; revoked != (i == 3) {
 				t.Errorf("attempt %d has revoked the lease: %v", i, revoked)
 			}
-			truncate := router.Request{Sub: shardOf(w.inos["/home/f"]), Op: contents.Truncate{Ino: w.inos["/home/f"]}.Encode()}
+			truncate := gateway.Request{Sub: shardOf(w.inos["/home/f"]), Op: contents.Truncate{Ino: w.inos["/home/f"]}.Encode()}
 			if kind := w.submit(g, truncate); (kind == errs.OK) != (i == 3) {
 				t.Errorf("a write after attempt %d: %v", i, kind)
 			}
@@ -127,7 +127,7 @@ func TestRevocationOfDrainingHolder(t *testing.T) {
 				time.Sleep(pause)
 				stalls = stalls && i < 2
 				w.do(0, namespace.Return{Holder: nodeHolder, Draining: home}, 0)
-				w.submit(g, router.Request{Op: op.Encode()})
+				w.submit(g, gateway.Request{Op: op.Encode()})
 				if revoked := len(w.holding(liveNode).Recalls) == 0; revoked != (i >= revokedAt) {
 					t.Errorf("attempt %d has revoked the lease: %v; want attempt %d to", i, revoked, revokedAt)
 				}
@@ -159,10 +159,10 @@ func FuzzHostileHolder(f *testing.F) {
 			for ; len(script) >= 4; script = script[4:] {
 				if op := w.hostileOp(script); op != nil {
 					if batch, ok := op.(namespace.Batch); ok { // one number is the right one
-						for ; batch.Number < 16 && w.submit(g, router.Request{Op: batch.Encode()}) == errs.Stale; batch.Number++ {
+						for ; batch.Number < 16 && w.submit(g, gateway.Request{Op: batch.Encode()}) == errs.Stale; batch.Number++ {
 						}
 					}
-					w.submit(g, router.Request{Op: op.Encode()})
+					w.submit(g, gateway.Request{Op: op.Encode()})
 				} else {
 					w.blockers(inside[:1])
 				}
@@ -177,7 +177,7 @@ func FuzzHostileHolder(f *testing.F) {
 			}
 			if blockers := w.blockers(inside); len(blockers) > 0 {
 				blockers[0].Overdue = true
-				again := router.Request{Op: namespace.Lease{Holder: clientHolder}.Encode()}
+				again := gateway.Request{Op: namespace.Lease{Holder: clientHolder}.Encode()}
 				if len(w.blockers(inside, blockers[0])) > 0 || w.submit(g, again) != errs.Busy {
 					t.Error("the client can delay a writer again")
 				}
@@ -227,7 +227,7 @@ func TestBackdatedStep(t *testing.T) {
 	w.now += hlc.Timestamp(time.Hour)
 	earliest := int64(w.now) - int64(maxCallAge)
 	batch := namespace.Batch{Holder: clientHolder, Steps: []namespace.Step{w.hostileStep(1, 0, home)}}
-	kind := w.submit(g, router.Request{Op: batch.Encode()})
+	kind := w.submit(g, gateway.Request{Op: batch.Encode()})
 	if inode, _ := namespace.Stat(w.x.At(0, hlc.Latest), home); kind != errs.OK || inode.ChangeTime() != earliest {
 		t.Errorf("%v, with the ctime %d; want %d", kind, inode.ChangeTime(), earliest)
 	}
@@ -248,17 +248,17 @@ func TestFill(t *testing.T) {
 		{got.Numbers.Next, got.Quota + 1, errs.Stale}, {got.Numbers.Next, got.Quota, errs.OK},
 	} {
 		op := contents.Fill{Ino: c.ino, Called: 1, Quota: c.quota}
-		if kind := w.submit(g, router.Request{Sub: shardOf(c.ino), Op: op.Encode(), Size: 1}); kind != c.want {
+		if kind := w.submit(g, gateway.Request{Sub: shardOf(c.ino), Op: op.Encode(), Size: 1}); kind != c.want {
 			t.Errorf("%+v: %v, want %v", op, kind, c.want)
 		}
 	}
 	for path, allowed := range map[string]bool{"/home/f": true, "/home/shared": false, "/secret/f": false} {
 		empty := contents.Fill{Ino: w.inos[path], Called: 1, Quota: got.Quota}
-		if _, err := w.check(g, router.Request{Access: router.AccessSubmit, Sub: shardOf(empty.Ino), Op: empty.Encode()}); (err == nil) != allowed {
+		if _, err := w.check(g, gateway.Request{Access: gateway.AccessSubmit, Sub: shardOf(empty.Ino), Op: empty.Encode()}); (err == nil) != allowed {
 			t.Errorf("no contents for %s: %v", path, err)
 		}
 	}
-	w.submit(g, router.Request{Op: namespace.Return{Holder: clientHolder, Delegation: true}.Encode()})
+	w.submit(g, gateway.Request{Op: namespace.Return{Holder: clientHolder, Delegation: true}.Encode()})
 	if o, _ := namespace.GetOrphan(w.x.At(0, hlc.Latest), got.Numbers.End); o.Reserved != 1 {
 		t.Error("nobody will drop the contents")
 	}

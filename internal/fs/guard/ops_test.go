@@ -18,7 +18,7 @@ import (
 	"dfs/namespace"
 	"dfs/namespace/locks"
 	"dfs/namespace/retain"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 // outcomes are the results for a client with full access, a read-only one, and one confined to /home.
@@ -44,13 +44,13 @@ func (w *world) grant(i int) *Guard { return w.guard(i%2 == 1, []string{"/", "/h
 
 type opCase struct {
 	name string
-	q    router.Request
+	q    gateway.Request
 	want outcomes
 }
 
 func (w *world) namespaceCases() (all []opCase) {
 	add := func(name string, op encoder, want outcomes) {
-		all = append(all, opCase{name, router.Request{Op: op.Encode()}, want})
+		all = append(all, opCase{name, gateway.Request{Op: op.Encode()}, want})
 	}
 	for dir, want := range map[string]outcomes{"/home": inside, "/secret": outside} {
 		parent, file := w.inos[dir], w.inos[dir+"/f"]
@@ -122,7 +122,7 @@ func (w *world) namespaceCases() (all []opCase) {
 
 func (w *world) dataCases() (all []opCase) {
 	add := func(name string, sub ids.Subgroup, op encoder, size int, want outcomes) {
-		all = append(all, opCase{name, router.Request{Sub: sub, Op: op.Encode(), Size: size}, want})
+		all = append(all, opCase{name, gateway.Request{Sub: sub, Op: op.Encode(), Size: size}, want})
 	}
 	for p, want := range map[string]outcomes{
 		"/home/f": inside, "/home/sub/f": inside, "/home/orphan": inside, "/home/shared": inside,
@@ -198,7 +198,7 @@ func TestCloneFromExpiredHistory(t *testing.T) {
 	w.do(0, retain.Thin{Now: hlc.Latest}, 0)
 	clone := contents.Clone{Src: ino, Dst: ino, Len: 5}
 	clone.From = contents.Source{Shard: shardOf(ino), At: expired, Checked: w.now}
-	if kind := w.submit(w.grant(0), router.Request{Sub: shardOf(ino), Op: clone.Encode()}); kind != stale {
+	if kind := w.submit(w.grant(0), gateway.Request{Sub: shardOf(ino), Op: clone.Encode()}); kind != stale {
 		t.Errorf("got %v", kind)
 	}
 }
@@ -209,10 +209,10 @@ func TestRevocationFences(t *testing.T) {
 	g, op := w.grant(0), unlockOf(w.lock("/home/f", silentNode))
 	later := op
 	later.Owner.Incarnation++
-	if kind := w.submit(g, router.Request{Op: later.Encode()}); kind != ok || len(w.fenced) > 0 {
+	if kind := w.submit(g, gateway.Request{Op: later.Encode()}); kind != ok || len(w.fenced) > 0 {
 		t.Errorf("revoking a lock that does not exist: %v, fenced %v", kind, w.fenced)
 	}
-	if kind := w.submit(g, router.Request{Op: op.Encode()}); kind != ok || len(w.fenced) != 1 {
+	if kind := w.submit(g, gateway.Request{Op: op.Encode()}); kind != ok || len(w.fenced) != 1 {
 		t.Errorf("revoking a lock: %v, fenced %v", kind, w.fenced)
 	}
 }
@@ -222,7 +222,7 @@ func TestQuota(t *testing.T) {
 	w := newWorld(t)
 	g, ino := w.grant(2), w.create("/home/sub/new", namespace.Regular)
 	write := func(op []byte) errs.Kind {
-		return w.submit(g, router.Request{Sub: shardOf(ino), Op: op, Size: 1 << 20})
+		return w.submit(g, gateway.Request{Sub: shardOf(ino), Op: op, Size: 1 << 20})
 	}
 	written := 0
 	for ; write(contents.Begin(contents.Append{Ino: ino}.Encode())) == ok && written < 100; written++ {
@@ -235,7 +235,7 @@ func TestQuota(t *testing.T) {
 		t.Errorf("overwriting: %v", kind)
 	}
 	clone := contents.Clone{Src: ino, Dst: ino, DstOff: 1 << 40, Len: 1 << 30}
-	if kind := w.submit(g, router.Request{Sub: shardOf(ino), Op: clone.Encode()}); kind != errs.OverQuota {
+	if kind := w.submit(g, gateway.Request{Sub: shardOf(ino), Op: clone.Encode()}); kind != errs.OverQuota {
 		t.Errorf("cloning: %v", kind)
 	}
 	w.do(0, retain.Refuse{Producer: retain.Producer{Quota: a.Quota}, Refused: true}, 0)
@@ -256,7 +256,7 @@ func TestOuterQuota(t *testing.T) {
 	written := 0
 	for ; written < 100; written++ {
 		ino := files[written%len(files)]
-		if w.submit(g, router.Request{Sub: shardOf(ino), Op: contents.Append{Ino: ino}.Encode(), Size: 1 << 20}) != ok {
+		if w.submit(g, gateway.Request{Sub: shardOf(ino), Op: contents.Append{Ino: ino}.Encode(), Size: 1 << 20}) != ok {
 			break
 		}
 	}
@@ -276,7 +276,7 @@ func TestLockLimit(t *testing.T) {
 	if err := tx.Commit(); err != nil {
 		t.Fatal(err)
 	}
-	if kind := w.submit(w.grant(1), router.Request{Op: w.lock("/home/f", client).Encode()}); kind != errs.NoLocks {
+	if kind := w.submit(w.grant(1), gateway.Request{Op: w.lock("/home/f", client).Encode()}); kind != errs.NoLocks {
 		t.Errorf("one more lock: %v", kind)
 	}
 }
@@ -285,7 +285,7 @@ func TestLockLimit(t *testing.T) {
 func TestClock(t *testing.T) {
 	w := newWorld(t)
 	for ahead, want := range map[time.Duration]errs.Kind{0: ok, time.Millisecond: ok, time.Hour: errs.Unavailable} {
-		_, err := w.check(w.grant(1), router.Request{Clock: w.now + hlc.Timestamp(ahead)})
+		_, err := w.check(w.grant(1), gateway.Request{Clock: w.now + hlc.Timestamp(ahead)})
 		if errs.KindOf(err) != want {
 			t.Errorf("a clock that is %v ahead: %v", ahead, err)
 		}
@@ -301,7 +301,7 @@ func TestSnapshotLimit(t *testing.T) {
 	take := func(dir string, i int) errs.Kind {
 		attr := takenBy(uint32(i / retain.MaxUserSnapshots))
 		op := retain.Snapshot{Dir: w.inos[dir], Name: fmt.Sprint("n", i), Attr: attr}
-		return w.submit(g, router.Request{Op: op.Encode()})
+		return w.submit(g, gateway.Request{Op: op.Encode()})
 	}
 	for i := range retain.MaxClientSnapshots {
 		if got := take("/home/sub", i); got != ok {
@@ -332,7 +332,7 @@ func TestProtectedSnapshot(t *testing.T) {
 		{"/home", retain.RemoveSnapshot{Dir: home, Name: "n"}, ok},
 		{"/", retain.RemoveSnapshot{Dir: home, Name: "nightly"}, ok},
 	} {
-		if got := w.submit(w.guard(false, step.root), router.Request{Op: step.op.Encode()}); got != step.want {
+		if got := w.submit(w.guard(false, step.root), gateway.Request{Op: step.op.Encode()}); got != step.want {
 			t.Errorf("%#v by a client of %s: %v, want %v", step.op, step.root, got, step.want)
 		}
 	}
@@ -367,7 +367,7 @@ func TestManager(t *testing.T) {
 		{manager, retain.RemoveSnapshot{Name: "first"}, errs.Stale},
 		{manager, retain.Snapshot{Dir: outside, Name: "s"}, errs.Stale},
 	} {
-		if got := w.submit(step.by, router.Request{Op: step.op.Encode()}); got != step.want {
+		if got := w.submit(step.by, gateway.Request{Op: step.op.Encode()}); got != step.want {
 			t.Errorf("step %d, %#v: %v, want %v", i, step.op, got, step.want)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/namespace/locks"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 // GD5, GD6: a confined client learns what it needs to release orphans, and not which inodes other mounts
@@ -23,7 +23,7 @@ func TestConfinedClientReleases(t *testing.T) {
 	for key, want := range map[string]int{
 		"r": 1, string(namespace.ReleaseKey(client)): 1, string(namespace.ReleaseKey(liveNode)): 0,
 	} {
-		if rows := w.read(g, router.Request{Access: router.AccessGet, Key: []byte(key), At: hlc.Latest}); len(rows) != want {
+		if rows := w.read(g, gateway.Request{Access: gateway.AccessGet, Key: []byte(key), At: hlc.Latest}); len(rows) != want {
 			t.Errorf("the client reads %d rows at %q", len(rows), key)
 		}
 	}
@@ -36,7 +36,7 @@ func TestConfinedClientReleases(t *testing.T) {
 		{namespace.Release{Node: liveNode, Keep: secret}, locks.NoOp()},
 		{namespace.Reap{Inos: secret}, locks.NoOp()},
 	} {
-		if got := g.Redact(router.Change{Sub: ids.Namespace, Op: c.op.Encode()}); !bytes.Equal(got, c.shown) {
+		if got := g.Redact(gateway.Change{Sub: ids.Namespace, Op: c.op.Encode()}); !bytes.Equal(got, c.shown) {
 			t.Errorf("%T is shown as %x", c.op, got)
 		}
 	}

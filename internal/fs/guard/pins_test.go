@@ -11,7 +11,7 @@ import (
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/namespace/retain"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 // GD5, GD6: at any gateway, a pin keeps a deleted file readable, and gives no access to a file outside.
@@ -23,7 +23,7 @@ func TestPins(t *testing.T) {
 		slices.Sort(both)
 		pin := func(p retention.Pin) {
 			op := retain.SetPins{Node: client, Pins: retention.Pins{p}}
-			if kind := w.submit(w.grant(2), router.Request{Op: op.Encode()}); kind != ok {
+			if kind := w.submit(w.grant(2), gateway.Request{Op: op.Encode()}); kind != ok {
 				t.Fatalf("%+v: %v", p, kind)
 			}
 		}

@@ -7,7 +7,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace/retain"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 // GD3, GD5: a client purges only with an unrestricted grant.
@@ -20,7 +20,7 @@ func TestPurgeCalls(t *testing.T) {
 	cases := map[string]outcomes{purgeMethod: {ok, readOnly, denied}, purgeListMethod: {ok, ok, denied}}
 	for method, want := range cases {
 		for i := range want {
-			q := router.Request{Access: router.AccessCall, Key: []byte(method), Op: from(1)}
+			q := gateway.Request{Access: gateway.AccessCall, Key: []byte(method), Op: from(1)}
 			if _, err := w.check(w.grant(i), q); err == nil && method == purgeMethod {
 				t.Errorf("grant %d may purge in the name of a node", i)
 			}

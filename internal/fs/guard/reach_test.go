@@ -18,8 +18,8 @@ import (
 	"dfs/namespace"
 	"dfs/namespace/locks"
 	"dfs/namespace/retain"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
-	"dfs/shards/router"
 )
 
 // GD6: what a new gateway says about an open file after another mount has done something to it.
@@ -66,7 +66,7 @@ func TestOpenFiles(t *testing.T) {
 		}
 		tc.change(w)
 		for _, g := range []*Guard{old, w.grant(2)} {
-			kind := w.submit(g, router.Request{Sub: shardOf(ino), Op: contents.Append{Ino: ino}.Encode(), Size: 1})
+			kind := w.submit(g, gateway.Request{Sub: shardOf(ino), Op: contents.Append{Ino: ino}.Encode(), Size: 1})
 			if (kind == ok) != tc.want || w.mayRead(g, ino, w.now) != tc.want ||
 				w.mayRead(g, ino, hlc.Latest) != tc.want {
 				t.Errorf("%s: write: %v, read: %t", name, kind, w.mayRead(g, ino, w.now))
@@ -83,12 +83,12 @@ func TestLaggingGateway(t *testing.T) {
 	w := newWorld(t)
 	g := w.grant(2)
 	w.lagsAt = w.now
-	if kind := w.submit(g, router.Request{Op: namespace.Tmpfile{Parent: w.inos["/home"]}.Encode()}); kind != ok {
+	if kind := w.submit(g, gateway.Request{Op: namespace.Tmpfile{Parent: w.inos["/home"]}.Encode()}); kind != ok {
 		t.Fatal(kind)
 	}
 	file := w.create("/home/new", namespace.Regular)
 	for _, ino := range []ids.Ino{file, file - 1} {
-		kind := w.submit(g, router.Request{Sub: shardOf(ino), Op: contents.Append{Ino: ino}.Encode(), Size: 1})
+		kind := w.submit(g, gateway.Request{Sub: shardOf(ino), Op: contents.Append{Ino: ino}.Encode(), Size: 1})
 		if kind != ok || !w.mayRead(g, ino, w.now) {
 			t.Errorf("new file %d: %v", ino, kind)
 		}
@@ -115,15 +115,15 @@ func TestHistory(t *testing.T) {
 	w.unlink("/secret/d/late")
 
 	g := w.grant(2)
-	for _, row := range w.read(g, router.Request{
-		Access: router.AccessHistory, Sub: shardOf(file), Key: contents.AttrKey(file),
+	for _, row := range w.read(g, gateway.Request{
+		Access: gateway.AccessHistory, Sub: shardOf(file), Key: contents.AttrKey(file),
 	}) {
 		if insideAt -= row.Since; insideAt != 0 {
 			t.Errorf("saw the version from %v", row.Since)
 		}
 	}
-	keys := w.read(g, router.Request{
-		Access: router.AccessHistoryKeys, Key: namespace.DirentKey(dir, ""), End: namespace.DirentKey(dir+1, ""),
+	keys := w.read(g, gateway.Request{
+		Access: gateway.AccessHistoryKeys, Key: namespace.DirentKey(dir, ""), End: namespace.DirentKey(dir+1, ""),
 	})
 	if insideAt != 0 || len(keys) > 0 && bytes.HasSuffix(keys[len(keys)-1].Key, []byte("late")) {
 		t.Errorf("missed the version from the inside, or saw the names %v", keys)
@@ -142,16 +142,16 @@ func TestHistory(t *testing.T) {
 
 type readCase struct {
 	name string
-	q    router.Request
+	q    gateway.Request
 	want [2]bool // with full access, and confined to /home
 }
 
 func (w *world) readCases() (all []readCase) {
 	get := func(name string, sub ids.Subgroup, key []byte, want [2]bool) {
-		all = append(all, readCase{name, router.Request{Access: router.AccessGet, Sub: sub, Key: key}, want})
+		all = append(all, readCase{name, gateway.Request{Access: gateway.AccessGet, Sub: sub, Key: key}, want})
 	}
 	scan := func(name string, from, to []byte, want [2]bool) {
-		all = append(all, readCase{name, router.Request{Access: router.AccessScan, Key: from, End: to}, want})
+		all = append(all, readCase{name, gateway.Request{Access: gateway.AccessScan, Key: from, End: to}, want})
 	}
 	numbered := func(table byte, n ids.Ino) []byte { return append([]byte{table}, namespace.InodeKey(n)[1:]...) }
 	both, full, neither := [2]bool{true, true}, [2]bool{true, false}, [2]bool{}
@@ -187,11 +187,11 @@ func (w *world) readCases() (all []readCase) {
 	scan("all pins", []byte("n"), []byte("o"), full)
 	stream := []byte("t\x01a\x00\x00p")
 	get("the specification of a stream", 1, stream, neither)
-	for _, access := range []router.Access{router.AccessScan, router.AccessHistory, router.AccessHistoryKeys} {
-		q := router.Request{Access: access, Sub: 1, Key: stream, End: []byte("u")}
+	for _, access := range []gateway.Access{gateway.AccessScan, gateway.AccessHistory, gateway.AccessHistoryKeys} {
+		q := gateway.Request{Access: access, Sub: 1, Key: stream, End: []byte("u")}
 		all = append(all, readCase{"streams", q, neither})
 	}
-	into := router.Request{Access: router.AccessScan, Sub: 1, Key: []byte("s"), End: []byte("u")}
+	into := gateway.Request{Access: gateway.AccessScan, Sub: 1, Key: []byte("s"), End: []byte("u")}
 	all = append(all, readCase{"into the streams", into, neither})
 	get("short key", 0, []byte("i"), full)
 	scan("into the next directory", home, namespace.DirentKey(w.inos["/home"]+1, "z"), full)
@@ -224,7 +224,7 @@ func TestReads(t *testing.T) {
 	}
 	file := w.inos["/home/f"]
 	for _, sub := range []ids.Subgroup{0, 3 - shardOf(file)} {
-		q := router.Request{Access: router.AccessQuery, Sub: sub, Key: []byte{byte(file), 0}}
+		q := gateway.Request{Access: gateway.AccessQuery, Sub: sub, Key: []byte{byte(file), 0}}
 		if _, err := w.check(w.grant(0), q); errs.KindOf(err) != invalid {
 			t.Errorf("reading a file from subgroup %d: %v", sub, err)
 		}
@@ -239,7 +239,7 @@ func TestScopeHidesNames(t *testing.T) {
 	w.do(0, ops[0], 0)
 	hidden := 0
 	names.Scan([]byte("f"), []byte("g"), func(key, value []byte) bool {
-		shown := len(w.read(w.grant(2), router.Request{Access: router.AccessGet, Key: key, At: w.now})) > 0
+		shown := len(w.read(w.grant(2), gateway.Request{Access: gateway.AccessGet, Key: key, At: w.now})) > 0
 		if shown == bytes.Contains(value, []byte("secret")) {
 			t.Errorf("record %q is shown: %v", value, shown)
 		}
@@ -260,7 +260,7 @@ func TestScanOfSnapshots(t *testing.T) {
 		w.do(0, retain.Snapshot{Dir: w.inos[dir], Name: "scanned"}, 0)
 	}
 	seen := map[ids.Ino]bool{}
-	q := router.Request{Access: router.AccessScan, Key: []byte("p"), End: []byte("q"), At: w.now}
+	q := gateway.Request{Access: gateway.AccessScan, Key: []byte("p"), End: []byte("q"), At: w.now}
 	for _, row := range w.read(w.grant(2), q) {
 		seen[ids.Ino(keyNumber(row.Key))] = true
 	}
@@ -290,7 +290,7 @@ func TestManyLinks(t *testing.T) {
 	}
 	w.do(0, namespace.Link{Ino: ino, Parent: dir, Name: "inside"}, 0)
 	from, to := namespace.LinkRange(ino)
-	rows := w.read(w.grant(2), router.Request{Access: router.AccessScan, Key: from, End: to, At: w.now})
+	rows := w.read(w.grant(2), gateway.Request{Access: gateway.AccessScan, Key: from, End: to, At: w.now})
 	if len(rows) != 1 || !bytes.Equal(rows[0].Key, namespace.LinkKey(ino, dir, "inside")) {
 		t.Errorf("saw %d links, want the one inside", len(rows))
 	}
@@ -319,7 +319,7 @@ func TestRedact(t *testing.T) {
 		{1, contents.MarkLost{Inos: []ids.Ino{9}}, contents.Touch{Files: []contents.Access{{Ino: 9}}}},
 		{1, contents.Drop{Inos: []ids.Ino{9}}, contents.Closed{}},
 	} {
-		c := router.Change{
+		c := gateway.Change{
 			Sub: tc.sub, Op: tc.op.Encode(), Rows: w.x.At(tc.sub, w.now), Tracked: func([]byte) bool { return true },
 		}
 		var want []byte
@@ -341,12 +341,12 @@ func TestReadable(t *testing.T) {
 	for _, g := range []*Guard{w.grant(0), w.grant(2)} {
 		shown := map[string]bool{}
 		w.rows(func(sub ids.Subgroup, key []byte) bool {
-			change := router.Change{Sub: sub, Rows: w.x.At(sub, w.now)}
+			change := gateway.Change{Sub: sub, Rows: w.x.At(sub, w.now)}
 			if len(g.Readable(change, []group.Row{{Key: key}})) == 0 {
 				return false
 			}
 			shown[string(key)] = true
-			if _, err := w.check(g, router.Request{Access: router.AccessGet, Sub: sub, Key: key, At: hlc.Latest}); err != nil {
+			if _, err := w.check(g, gateway.Request{Access: gateway.AccessGet, Sub: sub, Key: key, At: hlc.Latest}); err != nil {
 				t.Errorf("the client gets the row %q of subgroup %d, but reading that row fails: %v", key, sub, err)
 			}
 			return false
@@ -362,14 +362,14 @@ func TestFailedReadDecidesNothing(t *testing.T) {
 	w := newWorld(t)
 	shared := w.inos["/home/shared"]
 	from, to := namespace.LinkRange(shared)
-	for name, q := range map[string]router.Request{
-		"stat":  {Access: router.AccessGet, At: hlc.Latest, Key: namespace.InodeKey(w.inos["/home/sub/f"])},
-		"links": {Access: router.AccessScan, At: hlc.Latest, Key: from, End: to},
+	for name, q := range map[string]gateway.Request{
+		"stat":  {Access: gateway.AccessGet, At: hlc.Latest, Key: namespace.InodeKey(w.inos["/home/sub/f"])},
+		"links": {Access: gateway.AccessScan, At: hlc.Latest, Key: from, End: to},
 	} {
 		for n, trial := range vfstest.EachRead(t) {
 			var err error
 			failed := trial(&w.faults, func() {
-				var permit router.Permit
+				var permit gateway.Permit
 				if permit, err = w.check(w.guard(false, "/home"), q); err == nil && permit.Filter != nil {
 					_, err = permit.Filter(group.Row{Key: namespace.LinkKey(shared, w.inos["/home"], "shared")})
 				}

@@ -11,8 +11,8 @@ import (
 	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/namespace/retain"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
-	"dfs/shards/router"
 )
 
 // A class says which rows of a table a confined client may read. Other clients may read all rows of
@@ -65,11 +65,11 @@ func keyNumber(key []byte) uint64 {
 }
 
 // staysWithin reports whether all keys that q reads share their first n bytes.
-func staysWithin(q router.Request, n int) bool {
+func staysWithin(q gateway.Request, n int) bool {
 	if len(q.Key) < n {
 		return false
 	}
-	if q.Access == router.AccessGet || q.Access == router.AccessHistory {
+	if q.Access == gateway.AccessGet || q.Access == gateway.AccessHistory {
 		return true
 	}
 	next := bytes.Clone(q.Key[:n])
@@ -84,7 +84,7 @@ func staysWithin(q router.Request, n int) bool {
 type rowFilter = func(group.Row) (bool, error)
 
 // read checks a read of rows (GD5).
-func (c *check) read(q router.Request) (rowFilter, error) {
+func (c *check) read(q gateway.Request) (rowFilter, error) {
 	class := classOf(q.Sub, q.Key)
 	number := keyNumber(q.Key)
 	switch {
@@ -98,7 +98,7 @@ func (c *check) read(q router.Request) (rowFilter, error) {
 		return c.readSnapshots(q)
 	case class == perLink:
 		return c.readLinks(q, ids.Ino(number))
-	case q.Access != router.AccessGet:
+	case q.Access != gateway.AccessGet:
 	case class == pointwise:
 		return nil, nil
 	case class == perHolder:
@@ -116,11 +116,11 @@ func (c *check) read(q router.Request) (rowFilter, error) {
 }
 
 // readInode checks a read of an inode's rows by a confined client.
-func (c *check) readInode(q router.Request, ino ids.Ino) (rowFilter, error) {
+func (c *check) readInode(q gateway.Request, ino ids.Ino) (rowFilter, error) {
 	if c.isLastPermission(q, ino) {
 		return nil, nil
 	}
-	if q.Access == router.AccessGet || q.Access == router.AccessScan {
+	if q.Access == gateway.AccessGet || q.Access == gateway.AccessScan {
 		return nil, c.requireAt(ino, q.At)
 	}
 	if err := c.require(ino); err == nil || !c.fresh {
@@ -128,7 +128,7 @@ func (c *check) readInode(q router.Request, ino ids.Ino) (rowFilter, error) {
 	}
 	retained := c.retainedFor(ino)
 	return func(row group.Row) (bool, error) {
-		if q.Access == router.AccessHistoryKeys {
+		if q.Access == gateway.AccessHistoryKeys {
 			row.Since = c.firstVersion(q.Sub, row.Key)
 		}
 		err := c.requirePast(ino, retained.First(row.Since))
@@ -155,7 +155,7 @@ func (c *check) retainedFor(ino ids.Ino) retention.Retained {
 
 // readSnapshots checks a read of snapshots by a confined client. It sees those of the whole filesystem, and
 // those of the directories that it reaches.
-func (c *check) readSnapshots(q router.Request) (rowFilter, error) {
+func (c *check) readSnapshots(q gateway.Request) (rowFilter, error) {
 	visible := func(key []byte) error {
 		if dir := ids.Ino(keyNumber(key)); dir != ids.RootIno {
 			return c.require(dir)
@@ -165,7 +165,7 @@ func (c *check) readSnapshots(q router.Request) (rowFilter, error) {
 	switch {
 	case staysWithin(q, numberedPrefix):
 		return nil, visible(q.Key)
-	case q.Access != router.AccessScan || len(q.End) != 1: // as in readLinks, the client may not choose the bounds
+	case q.Access != gateway.AccessScan || len(q.End) != 1: // as in readLinks, the client may not choose the bounds
 		return nil, errForbidden
 	case !c.fresh, len(q.Key) > 1 && visible(q.Key) != nil:
 		return nil, errUnreachable
@@ -175,16 +175,16 @@ func (c *check) readSnapshots(q router.Request) (rowFilter, error) {
 
 // readLinks checks a read of an inode's links by a confined client. It may see a link if it may list
 // the directory, so a file with hard links on both sides shows only those inside.
-func (c *check) readLinks(q router.Request, ino ids.Ino) (rowFilter, error) {
+func (c *check) readLinks(q gateway.Request, ino ids.Ino) (rowFilter, error) {
 	listable := func(key []byte) error { return c.requireAt(namespace.Owner(key), q.At) }
-	if q.Access == router.AccessGet && namespace.IsLinkKey(q.Key) {
+	if q.Access == gateway.AccessGet && namespace.IsLinkKey(q.Key) {
 		return nil, listable(q.Key)
 	}
 	// Hidden rows count towards the size of a page. If the client could choose the bounds of a scan, it
 	// would learn whether a hidden name is between them, and so find the name by bisection.
 	from, to := namespace.LinkRange(ino)
 	resumes := namespace.IsLinkKey(q.Key)
-	if q.Access != router.AccessScan || !bytes.Equal(q.End, to) || !resumes && !bytes.Equal(q.Key, from) {
+	if q.Access != gateway.AccessScan || !bytes.Equal(q.End, to) || !resumes && !bytes.Equal(q.Key, from) {
 		return nil, errForbidden
 	}
 	if !c.fresh { // the filter's decisions are final
@@ -206,12 +206,12 @@ func (c *check) readLinks(q router.Request, ino ids.Ino) (rowFilter, error) {
 // isLastPermission reports whether q reads the owner, mode or ACL of a deleted inode whose history
 // the client has read. The mount guards that history with them, even if they are from a discarded
 // timestamp.
-func (c *check) isLastPermission(q router.Request, ino ids.Ino) bool {
+func (c *check) isLastPermission(q gateway.Request, ino ids.Ino) bool {
 	if q.Sub != ids.Namespace || c.until.get(ino) == 0 {
 		return false
 	}
-	inode := q.Access == router.AccessHistory && namespace.IsInodeKey(q.Key)
-	acl := q.Access == router.AccessGet && bytes.Equal(q.Key, namespace.XattrKey(ino, namespace.ACLAccess))
+	inode := q.Access == gateway.AccessHistory && namespace.IsInodeKey(q.Key)
+	acl := q.Access == gateway.AccessGet && bytes.Equal(q.Key, namespace.XattrKey(ino, namespace.ACLAccess))
 	if !inode && !acl {
 		return false
 	}
@@ -244,7 +244,7 @@ func (c *check) requireQuota(id ids.Quota) error {
 }
 
 // query checks a read of file contents.
-func (c *check) query(q router.Request) error {
+func (c *check) query(q gateway.Request) error {
 	request, err := contents.DecodeRequest(q.Key)
 	if err != nil {
 		return err

@@ -9,7 +9,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 func (w *world) sharing(node ids.NodeID) namespace.Sharing {
@@ -54,14 +54,14 @@ func TestShareOperations(t *testing.T) {
 		{confined, clientHolder, secret, true, errs.OK, false},
 	} {
 		op := firstShare(c.who, namespace.FileRequest{File: c.file, Uses: namespace.Uses, Writes: c.writes})
-		got := w.submit(c.g, router.Request{Op: op.Encode()})
+		got := w.submit(c.g, gateway.Request{Op: op.Encode()})
 		if got != c.want || has(c.file) != c.granted || has(secret) {
 			t.Errorf("case %d: %v, want %v; rights: %v, to the secret file: %v", i, got, c.want, has(c.file), has(secret))
 		}
 	}
 	w.do(0, firstShare(nodeHolder, namespace.FileRequest{}), 0)
 	for node, want := range map[ids.NodeID]int{client: 1, liveNode: 0} {
-		q := router.Request{Access: router.AccessGet, Key: namespace.SharingKey(node), At: hlc.Latest}
+		q := gateway.Request{Access: gateway.AccessGet, Key: namespace.SharingKey(node), At: hlc.Latest}
 		if rows := w.read(confined, q); len(rows) != want {
 			t.Errorf("the client reads %d rows of mount %d", len(rows), node)
 		}
@@ -75,11 +75,11 @@ func TestEarlyRevocationOfRights(t *testing.T) {
 		g := w.guard(true, "/home")
 		f := w.fileRef("/home", "/home/f")
 		w.do(0, firstShare(nodeHolder, namespace.FileRequest{File: f, Writes: true}), 0)
-		w.submit(g, router.Request{Op: firstShare(clientHolder, namespace.FileRequest{File: f, Uses: namespace.Uses}).Encode()})
+		w.submit(g, gateway.Request{Op: firstShare(clientHolder, namespace.FileRequest{File: f, Uses: namespace.Uses}).Encode()})
 		op := namespace.Share{Holder: clientHolder, Overdue: w.sharing(client).Waits}
 		for i, pause := range []time.Duration{time.Hour, namespace.RevokeAfter - 1, 1} {
 			time.Sleep(pause)
-			w.submit(g, router.Request{Op: op.Encode()})
+			w.submit(g, gateway.Request{Op: op.Encode()})
 			if revoked := w.sharing(liveNode).Revoked; revoked != (i == 2) {
 				t.Errorf("attempt %d has revoked the rights: %v", i, revoked)
 			}
@@ -92,7 +92,7 @@ func TestDrainAll(t *testing.T) {
 	for readOnly, recalls := range map[bool]int{true: 0, false: 1} {
 		w := newWorld(t)
 		w.do(0, firstShare(nodeHolder, namespace.FileRequest{File: w.fileRef("/secret", "/home/shared"), Writes: true}), 0)
-		w.submit(w.guard(readOnly, "/home"), router.Request{Op: firstShare(clientHolder, namespace.DrainAll).Encode()})
+		w.submit(w.guard(readOnly, "/home"), gateway.Request{Op: firstShare(clientHolder, namespace.DrainAll).Encode()})
 		if got := w.sharing(liveNode).Recalls; len(got) != recalls {
 			t.Errorf("read-only: %v; the writer has the recalls %+v, want %d", readOnly, got, recalls)
 		}

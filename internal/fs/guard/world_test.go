@@ -19,7 +19,7 @@ import (
 	"dfs/namespace"
 	"dfs/namespace/locks"
 	"dfs/namespace/retain"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 	"dfs/shards/statemachine"
 )
 
@@ -147,8 +147,8 @@ func (w *world) do(sub ids.Subgroup, op encoder, size int) []byte {
 }
 
 // submit applies an operation of the client if g admits it, and returns the outcome.
-func (w *world) submit(g *Guard, q router.Request) errs.Kind {
-	q.Access = router.AccessSubmit
+func (w *world) submit(g *Guard, q gateway.Request) errs.Kind {
+	q.Access = gateway.AccessSubmit
 	permit, err := w.check(g, q)
 	if err != nil {
 		return errs.KindOf(err)
@@ -160,14 +160,14 @@ func (w *world) submit(g *Guard, q router.Request) errs.Kind {
 	return kind
 }
 
-func (w *world) check(g *Guard, q router.Request) (router.Permit, error) {
+func (w *world) check(g *Guard, q gateway.Request) (gateway.Permit, error) {
 	return g.Check(context.Background(), q)
 }
 
 // mayRead reports whether g admits a read of a file's contents at t.
 func (w *world) mayRead(g *Guard, ino ids.Ino, t hlc.Timestamp) bool {
-	_, err := w.check(g, router.Request{
-		Access: router.AccessQuery, Sub: shardOf(ino), At: t, Key: codec.AppendUvarints(nil, uint64(ino), 0),
+	_, err := w.check(g, gateway.Request{
+		Access: gateway.AccessQuery, Sub: shardOf(ino), At: t, Key: codec.AppendUvarints(nil, uint64(ino), 0),
 	})
 	return err == nil
 }

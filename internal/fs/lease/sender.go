@@ -14,6 +14,7 @@ import (
 	"dfs/namespace"
 	"dfs/shards"
 	"dfs/shards/router"
+	"dfs/shards/wire"
 )
 
 const (
@@ -140,11 +141,11 @@ func (h *Holder) sendRound(ctx context.Context, round []*batch) (shards.Result, 
 func (h *Holder) readEmpty(ctx context.Context, files []*newInode) {
 	ctx, cancel := h.tasks.WithTimeout(ctx, namespace.StallTime)
 	defer cancel()
-	var spans []router.Span
+	var spans []wire.Span
 	for _, n := range files {
 		sub := ids.ShardOf(n.fill.Ino, h.cfg.Shards)
-		spans = append(spans, router.Span{Sub: sub, Key: contents.AttrKey(n.fill.Ino)},
-			router.Span{Sub: sub, Key: contents.LossKey()})
+		spans = append(spans, wire.Span{Sub: sub, Key: contents.AttrKey(n.fill.Ino)},
+			wire.Span{Sub: sub, Key: contents.LossKey()})
 	}
 	if h.router.Prefetch(ctx, spans, h.router.Mark()) != nil {
 		return

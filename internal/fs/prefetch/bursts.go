@@ -5,6 +5,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/router"
+	"dfs/shards/wire"
 )
 
 // A Burst is the position of a program that changes one subdirectory of a directory after the other.
@@ -44,9 +45,9 @@ func (p *Prefetcher) FetchForRemoval(ctx index.Scope, dirs []ids.Ino, mark route
 	if p.router.CanReadLatest() {
 		return
 	}
-	var spans []router.Span
+	var spans []wire.Span
 	for _, dir := range dirs {
-		spans = append(spans, router.Span{Key: namespace.RemovalKey(dir)})
+		spans = append(spans, wire.Span{Key: namespace.RemovalKey(dir)})
 	}
 	p.fetchFiles(ctx, dirs, func(ids.Ino) Lease { return Lease{Parts: namespace.AllParts, Mark: mark} }, spans...)
 }

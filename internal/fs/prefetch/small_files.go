@@ -11,7 +11,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
-	"dfs/shards/router"
+	"dfs/shards/wire"
 )
 
 const (
@@ -310,7 +310,7 @@ type fetch struct {
 	group ids.Group
 	inos  []ids.Ino
 	files []*smallFile
-	spans []router.Span
+	spans []wire.Span
 	bytes int
 }
 
@@ -350,7 +350,7 @@ func (p *Prefetcher) planFetchesLocked(fetches []*fetch, s *sweep) []*fetch {
 		group, _ := p.router.Locate(sub)
 		// A quarter of each response is left for the attributes.
 		i := slices.IndexFunc(fetches, func(f *fetch) bool {
-			return f.group == group && f.bytes+file.charge <= router.MaxFetchBytes*3/4
+			return f.group == group && f.bytes+file.charge <= wire.MaxFetchBytes*3/4
 		})
 		if i < 0 {
 			i = len(fetches)
@@ -359,7 +359,7 @@ func (p *Prefetcher) planFetchesLocked(fetches []*fetch, s *sweep) []*fetch {
 		f := fetches[i]
 		f.inos = append(f.inos, ino)
 		f.files = append(f.files, file)
-		f.spans = append(f.spans, router.Span{
+		f.spans = append(f.spans, wire.Span{
 			Sub: sub, Key: contents.AttrKey(ino), Query: contents.ReadRequest(ino, 0), Limit: int(version.Size),
 		})
 		f.bytes += file.charge

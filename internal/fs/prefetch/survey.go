@@ -12,6 +12,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/router"
+	"dfs/shards/wire"
 )
 
 // A survey takes the leases on a directory or a tree, and brings their rows into the router's cache. It needs about
@@ -29,7 +30,7 @@ type survey struct {
 const (
 	maxSurveys = 4
 	// surveyEntries bounds the directory entries that one survey fetches.
-	surveyEntries = router.MaxFamilyRows
+	surveyEntries = wire.MaxFamilyRows
 	// surveyTimeout ends a survey that waits for a group.
 	surveyTimeout = 5 * time.Second
 )
@@ -186,9 +187,9 @@ func indexOf(entries []entry, ino ids.Ino) int {
 // directories as fit into *budget, subtracts those entries from *budget, and returns those
 // directories.
 func (p *Prefetcher) fetchListings(ctx index.Scope, dirs []ids.Ino, budget *int) (listed []ids.Ino) {
-	var inodes, listings []router.Span
+	var inodes, listings []wire.Span
 	for _, dir := range dirs {
-		inodes = append(inodes, router.Span{Key: namespace.InodeKey(dir)})
+		inodes = append(inodes, wire.Span{Key: namespace.InodeKey(dir)})
 	}
 	p.prefetch(ctx, inodes, 0)
 	for _, dir := range dirs {
@@ -196,7 +197,7 @@ func (p *Prefetcher) fetchListings(ctx index.Scope, dirs []ids.Ino, budget *int)
 		if err == nil && inode.Entries <= uint64(*budget) {
 			*budget -= int(inode.Entries)
 			listed = append(listed, dir)
-			listings = append(listings, router.Span{Key: namespace.DirentKey(dir, "")})
+			listings = append(listings, wire.Span{Key: namespace.DirentKey(dir, "")})
 		}
 	}
 	p.prefetch(ctx, listings, 0)
@@ -205,17 +206,17 @@ func (p *Prefetcher) fetchListings(ctx index.Scope, dirs []ids.Ino, budget *int)
 
 // fetchFiles fetches the given spans, and the rows that stat(2) needs for the entries of dirs. It
 // leaves out the rows that no lease covers.
-func (p *Prefetcher) fetchFiles(ctx index.Scope, dirs []ids.Ino, held func(ids.Ino) Lease, spans ...router.Span) {
+func (p *Prefetcher) fetchFiles(ctx index.Scope, dirs []ids.Ino, held func(ids.Ino) Lease, spans ...wire.Span) {
 	var since router.Mark
 	for _, dir := range dirs {
 		l := held(dir)
 		var sample ids.Ino
 		namespace.List(p.router.Applied(ctx, ids.Namespace), dir, "", func(_ string, ino ids.Ino, t namespace.Type) bool {
 			if l.Parts&namespace.Listing != 0 {
-				spans = append(spans, router.Span{Key: namespace.InodeKey(ino)})
+				spans = append(spans, wire.Span{Key: namespace.InodeKey(ino)})
 			}
 			if l.Parts&namespace.Contents != 0 && t == namespace.Regular {
-				spans = append(spans, router.Span{Sub: ids.ShardOf(ino, p.cfg.Shards), Key: contents.AttrKey(ino)})
+				spans = append(spans, wire.Span{Sub: ids.ShardOf(ino, p.cfg.Shards), Key: contents.AttrKey(ino)})
 				since = max(since, l.Mark)
 				sample = ino
 			}
@@ -229,13 +230,13 @@ func (p *Prefetcher) fetchFiles(ctx index.Scope, dirs []ids.Ino, held func(ids.I
 	for _, s := range spans {
 		if s.Sub != ids.Namespace && !seen[s.Sub] {
 			seen[s.Sub] = true
-			spans = append(spans, router.Span{Sub: s.Sub, Key: contents.LossKey()})
+			spans = append(spans, wire.Span{Sub: s.Sub, Key: contents.LossKey()})
 		}
 	}
 	p.prefetch(ctx, spans, since)
 }
 
-func (p *Prefetcher) prefetch(ctx index.Scope, spans []router.Span, since router.Mark) {
+func (p *Prefetcher) prefetch(ctx index.Scope, spans []wire.Span, since router.Mark) {
 	if err := p.router.Prefetch(ctx, spans, since); err != nil {
 		ctx.Fail(err)
 	}

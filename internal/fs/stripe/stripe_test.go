@@ -18,6 +18,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
@@ -47,7 +48,7 @@ type world struct {
 
 func inWorld(t *testing.T, format dataformat.Format, test func(*world)) {
 	synctest.Test(t, func(t *testing.T) {
-		query := func(r index.Reader, readData router.ReadData, request, p []byte) (int, error) {
+		query := func(r index.Reader, readData gateway.ReadData, request, p []byte) (int, error) {
 			q, _ := contents.DecodeRequest(request)
 			return q.Serve(r, p, readData)
 		}

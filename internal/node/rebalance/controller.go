@@ -17,6 +17,7 @@ import (
 	"dfs/internal/streams"
 	"dfs/shards"
 	"dfs/shards/group"
+	"dfs/shards/move"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
 	"dfs/shards/router"
@@ -61,12 +62,14 @@ type Config struct {
 	Recovered bool
 
 	// A simulator sets these.
-	Scheduler *tasks.Scheduler
-	Planner   Planner // default placement.Plan
+	Scheduler   *tasks.Scheduler
+	ImportBytes int     // see move.Mover
+	Planner     Planner // default placement.Plan
 }
 
 // A Controller runs the placement of one node. It is safe for concurrent use.
 type Controller struct {
+	moves     move.Mover
 	cfg       Config
 	viewed    chan struct{} // wakes the loop that feeds the router; capacity 1
 	replan    chan struct{} // the same for the loop that plans
@@ -108,6 +111,7 @@ func New(cfg Config) *Controller {
 	if !cfg.Recovered {
 		close(c.reconciled)
 	}
+	c.moves = move.Mover{Router: cfg.Router, ImportBytes: cfg.ImportBytes, Scheduler: cfg.Scheduler}
 	c.mover = mover{
 		c: c, running: tasks.Group{Scheduler: cfg.Scheduler},
 		jobs: map[uint64]*job{}, failed: map[uint64]string{}, weighed: map[ids.Subgroup]weight{},

@@ -14,8 +14,8 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/shards/group"
+	"dfs/shards/move"
 	"dfs/shards/placement"
-	"dfs/shards/router"
 	"dfs/shards/statemachine"
 )
 
@@ -109,31 +109,31 @@ func (m *mover) start(ctx context.Context, task placement.Move) {
 // perform takes the next step of a move, on a replica of the group whose turn it is (RB4).
 func (m *mover) perform(ctx context.Context, local *group.Replica, j *job) (err error) {
 	task := j.task
-	r := m.c.cfg.Router
-	move := router.Move{ID: task.ID, From: task.From, To: task.To, Shards: task.Shards}
+	r := m.c.moves
+	spec := move.Spec{ID: task.ID, From: task.From, To: task.To, Shards: task.Shards}
 	var next placement.Phase
 	switch {
 	case task.Transferring() && task.Lost:
 		next = placement.Activating
-		err = m.recreate(ctx, local, task, move)
+		err = m.recreate(ctx, local, task, spec)
 	case task.Phase == placement.Copying && m.tooLarge(ctx, local, task):
 		return m.withdraw(ctx, task)
 	case task.Transferring():
 		next = placement.Activating
-		err = r.Move(ctx, local, move, j.copied.Store, func(ctx context.Context) error {
+		err = r.Move(ctx, local, spec, j.copied.Store, func(ctx context.Context) error {
 			return m.advance(ctx, task, placement.Sealing)
 		})
 	case task.Phase == placement.Activating:
 		next = placement.Done
-		err = r.Activate(ctx, move)
+		err = r.Activate(ctx, spec)
 	case task.Phase == placement.Reverting:
 		if task.Served {
-			if err := m.c.rewindSource(ctx, local, move); err != nil {
+			if err := m.c.rewindSource(ctx, local, spec); err != nil {
 				return err
 			}
 		}
 		next = placement.Reverted
-		err = r.Unseal(ctx, move)
+		err = r.Unseal(ctx, spec)
 	default:
 		return m.drop(ctx, local, task)
 	}
@@ -142,7 +142,7 @@ func (m *mover) perform(ctx context.Context, local *group.Replica, j *job) (err 
 	case errors.Is(err, errs.NoSpace) && m.advance(ctx, task, placement.Canceled) == nil:
 		logger.Warn("canceled a move into a full group", "move", task.ID, "to", task.To)
 		return nil
-	case errors.Is(err, router.ErrMustRevert):
+	case errors.Is(err, move.ErrMustRevert):
 		return errors.Join(err, m.revert(ctx, task))
 	case err != nil:
 		return err
@@ -219,10 +219,10 @@ func (m *mover) revert(ctx context.Context, task placement.Move) error {
 }
 
 // recreate starts the shards of a group that no longer exists, empty, in the destination.
-func (m *mover) recreate(ctx context.Context, to *group.Replica, task placement.Move, move router.Move) error {
+func (m *mover) recreate(ctx context.Context, to *group.Replica, task placement.Move, spec move.Spec) error {
 	err := m.advance(ctx, task, placement.Sealing)
 	if err == nil {
-		err = m.c.cfg.Router.Recreate(ctx, move, func(ctx context.Context) (uint64, error) { return m.c.Mark(ctx, to) })
+		err = m.c.moves.Recreate(ctx, spec, func(ctx context.Context) (uint64, error) { return m.c.Mark(ctx, to) })
 	}
 	if err == nil {
 		m.c.cfg.Logger.Warn("all replicas of a group were removed; the files in its shards are lost; see dfs lost",
@@ -235,7 +235,7 @@ func (m *mover) recreate(ctx context.Context, to *group.Replica, task placement.
 func (m *mover) drop(ctx context.Context, holder *group.Replica, task placement.Move) error {
 	for _, sub := range task.Shards {
 		// Stale means that a later move has replaced the copy.
-		if err := m.c.cfg.Router.Discard(ctx, holder, sub, task.ID); err != nil && !errors.Is(err, errs.Stale) {
+		if err := m.c.moves.Discard(ctx, holder, sub, task.ID); err != nil && !errors.Is(err, errs.Stale) {
 			return err
 		}
 	}

@@ -13,10 +13,10 @@ import (
 	"dfs/internal/leaf/tasks"
 	"dfs/internal/rpc"
 	"dfs/shards/group"
+	"dfs/shards/move"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
 	"dfs/shards/remote"
-	"dfs/shards/router"
 )
 
 const inventoryMethod remote.Method[rpc.None, inventory] = "inventory"
@@ -110,14 +110,14 @@ func (c *Controller) tryReconcile(ctx context.Context) error {
 func (c *Controller) serveClaim(ctx context.Context, sub ids.Subgroup, claim claim) error {
 	ctx, cancel := c.cfg.Scheduler.WithTimeout(ctx, claimTimeout)
 	defer cancel()
-	move := router.Move{ID: claim.Move, From: claim.owner, To: claim.owner, Shards: []ids.Subgroup{sub}}
+	spec := move.Spec{ID: claim.Move, From: claim.owner, To: claim.owner, Shards: []ids.Subgroup{sub}}
 	switch {
 	case claim.Move == 0: // the subgroup has never left the first group
 		return nil
 	case claim.State == group.Sealed:
-		return c.cfg.Router.Unseal(ctx, move)
+		return c.moves.Unseal(ctx, spec)
 	}
-	return c.cfg.Router.Activate(ctx, move) // an owner may still have the table of imported pieces
+	return c.moves.Activate(ctx, spec) // an owner may still have the table of imported pieces
 }
 
 // takeInventories returns the inventory of each group that can have a copy of a subgroup.

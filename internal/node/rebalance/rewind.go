@@ -11,9 +11,9 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/shards/group"
+	"dfs/shards/move"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
-	"dfs/shards/router"
 )
 
 // markKey holds group.Replica.Mark of a namespace that is being rewound. Such a namespace cannot be
@@ -70,7 +70,7 @@ func (c *Controller) Revive(ctx context.Context, others []ids.Subgroup, mark uin
 	return publish(nil)
 }
 
-// reviveOwners is Router.Revive. It starts over when a shard changes its owner, because a group that
+// reviveOwners is move.Mover.Revive. It starts over when a shard changes its owner, because a group that
 // has been given up never answers.
 func (c *Controller) reviveOwners(ctx context.Context, subs []ids.Subgroup, mark uint64) error {
 	owners := func() (all []ids.Group) {
@@ -89,7 +89,7 @@ func (c *Controller) reviveOwners(ctx context.Context, subs []ids.Subgroup, mark
 			}
 			cancel()
 		})
-		err := c.cfg.Router.Revive(attempt, subs, mark)
+		err := c.moves.Revive(attempt, subs, mark)
 		moved := attempt.Err() != nil && ctx.Err() == nil
 		cancel()
 		watcher.Wait()
@@ -101,12 +101,12 @@ func (c *Controller) reviveOwners(ctx context.Context, subs []ids.Subgroup, mark
 
 // rewindSource prepares the source of a move to serve again, although the destination may have
 // accepted changes that are now lost. It skips the subgroups that an earlier attempt has unsealed.
-func (c *Controller) rewindSource(ctx context.Context, source *group.Replica, move router.Move) (err error) {
-	all := move.Shards
-	move.Shards = slices.DeleteFunc(slices.Clone(all), func(sub ids.Subgroup) bool {
+func (c *Controller) rewindSource(ctx context.Context, source *group.Replica, spec move.Spec) (err error) {
+	all := spec.Shards
+	spec.Shards = slices.DeleteFunc(slices.Clone(all), func(sub ids.Subgroup) bool {
 		return source.State(sub) != group.Sealed
 	})
-	if len(move.Shards) == 0 {
+	if len(spec.Shards) == 0 {
 		return nil
 	}
 	s, _ := c.current()
@@ -117,13 +117,13 @@ func (c *Controller) rewindSource(ctx context.Context, source *group.Replica, mo
 		}
 		revived = s.Layout.Mark // a later Revive waits for the source
 	}
-	err = c.cfg.Router.Rewind(ctx, move, func(sub ids.Subgroup) uint64 {
+	err = c.moves.Rewind(ctx, spec, func(sub ids.Subgroup) uint64 {
 		if sub == ids.Namespace {
 			return s.Layout.Mark
 		}
 		return mark
 	}, revived)
-	if err != nil || move.Shards[0] != ids.Namespace {
+	if err != nil || spec.Shards[0] != ids.Namespace {
 		return err
 	}
 	var others []ids.Subgroup

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/shards/group"
+	"dfs/shards/move"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
 	"dfs/shards/router"
@@ -45,7 +46,7 @@ func TestRevertRewindsTheSource(t *testing.T) {
 		_, err = call.Wait(ctx)
 		check(err)
 		unsealed := source.Engine.Progress().Time
-		check(r.Move(ctx, source, router.Move{ID: 1, From: 1, To: 2, Shards: c.moved}, func(int64) {},
+		check((move.Mover{Router: r}).Move(ctx, source, move.Spec{ID: 1, From: 1, To: 2, Shards: c.moved}, func(int64) {},
 			func(context.Context) error { return nil }))
 
 		controller := New(Config{

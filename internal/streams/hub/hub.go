@@ -67,7 +67,7 @@ func New(cfg Config) *Hub {
 		sweeper: sweeper{evicting: map[eviction]bool{}},
 	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
-	h.router.Handle(queryMethod, h.serveQuery)
+	h.router.Gateway().Handle(queryMethod, h.serveQuery)
 	listMethod.Handle(h.router, h.serveList)
 	h.router.HandleNode(h.serveNode)
 	return h

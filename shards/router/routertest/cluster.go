@@ -19,6 +19,7 @@ import (
 	"dfs/nvm/nvmtest"
 	"dfs/shards"
 	"dfs/shards/group"
+	"dfs/shards/move"
 	"dfs/shards/router"
 	"dfs/versionlog"
 	"dfs/views"
@@ -239,8 +240,8 @@ func (c *Cluster) Move(to ids.Group, subs ...ids.Subgroup) {
 	c.t.Helper()
 	c.lastMove++
 	ctx := c.t.Context()
-	m := router.Move{ID: c.lastMove, From: c.routes.Owner[subs[0]], To: to, Shards: subs}
-	r := c.Router(c.cfg.Node(m.From))
+	m := move.Spec{ID: c.lastMove, From: c.routes.Owner[subs[0]], To: to, Shards: subs}
+	r := move.Mover{Router: c.Router(c.cfg.Node(m.From))}
 	source := c.Replica(m.From)
 	if err := r.Move(ctx, source, m, func(int64) {}, func(context.Context) error { return nil }); err != nil {
 		c.t.Fatal(err)

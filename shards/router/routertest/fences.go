@@ -9,7 +9,7 @@ import (
 	"dfs/shards/group"
 )
 
-// fences is a router.FenceRegistry in memory.
+// fences is a gateway.FenceRegistry in memory.
 type fences struct {
 	mu      sync.Mutex
 	all     []group.Fence

@@ -15,10 +15,10 @@ import (
 	"dfs/internal/node/rebalance"
 	"dfs/shards"
 	"dfs/shards/arbiter"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
 	"dfs/shards/placement"
 	"dfs/shards/registry"
-	"dfs/shards/router"
 )
 
 // epoch is virtual time 0: 2026-11-22T10:00:00Z.
@@ -77,7 +77,7 @@ type cluster struct {
 	onMilestone func(ids.NodeID, ids.Group, milestone)          // a view change, a takeover or a move has taken a step
 
 	// guardOf returns the guard for a new link of a client. The default is allowAll.
-	guardOf func(client *process) router.Guard
+	guardOf func(client *process) gateway.Guard
 	// onClientMessage sees each message that a client receives. The default does nothing.
 	onClientMessage func(client ids.NodeID, msg []byte)
 
@@ -99,7 +99,7 @@ func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients
 	c.onTakeover = func(ids.Group, arbiter.Record, arbiter.Record) {}
 	c.onMilestone = func(ids.NodeID, ids.Group, milestone) {}
 	c.onAdvance, c.onRecreated = func(*process, placement.Move) {}, func(placement.Move) {}
-	c.guardOf = func(client *process) router.Guard { return allowAll{client.incarnation} }
+	c.guardOf = func(client *process) gateway.Guard { return allowAll{client.incarnation} }
 	c.onClientMessage = func(ids.NodeID, []byte) {}
 	for i := range nodes {
 		c.nodes = append(c.nodes, ids.NodeID(i+1))

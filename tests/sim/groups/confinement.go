@@ -14,8 +14,8 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
-	"dfs/shards/router"
 )
 
 // A confinement confines the clients of a run to the directory home. The nodes create projects in home,
@@ -45,7 +45,7 @@ func newConfinementScenario(seed uint64) *scenario {
 	s.thins = false // as in newWalkScenario
 	f := &confinement{}
 	s.tenancy.confinement = f
-	s.guardOf = func(client *process) router.Guard {
+	s.guardOf = func(client *process) gateway.Guard {
 		return confinedGuard{allowAll{client.incarnation}, f, client.id}
 	}
 	s.onClientMessage = f.checkMessage
@@ -65,14 +65,14 @@ func (g confinedGuard) guard() *guard.Guard {
 	return guard.New(guard.Config{Client: g.client, Incarnation: g.incarnation, Root: g.home})
 }
 
-func (g confinedGuard) Redact(c router.Change) []byte {
+func (g confinedGuard) Redact(c gateway.Change) []byte {
 	if c.Sub != ids.Namespace || !namespace.IsLeaseOp(c.Op) {
 		c.Op = c.Op[:len(c.Op)-tagLen]
 	}
 	return g.guard().Redact(c)
 }
 
-func (g confinedGuard) Readable(c router.Change, rows []group.Row) []group.Row {
+func (g confinedGuard) Readable(c gateway.Change, rows []group.Row) []group.Row {
 	offered := len(rows)
 	rows = g.guard().Readable(c, rows)
 	if g.home != 0 {

@@ -7,15 +7,15 @@ import (
 
 	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
-	"dfs/shards/router"
 	"dfs/shards/router/routertest"
 )
 
 // A link is the connection of a client to a node. Each direction keeps its order.
 type link struct {
 	client, node *process
-	peer         *router.Peer
+	peer         *gateway.Peer
 	arrival      map[*process]time.Duration // of the last event for each end
 	broken       bool
 	silent       bool // it loses all messages, and neither end has noticed
@@ -50,7 +50,7 @@ func (p *process) dial(to ids.NodeID) {
 			return
 		}
 		l := &link{client: p, node: node, arrival: map[*process]time.Duration{}}
-		l.peer = node.router.Accept(p.id, p.c.guardOf(p), func(sent *buffers.Ref) {
+		l.peer = node.router.Gateway().Accept(p.id, p.c.guardOf(p), func(sent *buffers.Ref) {
 			l.transmit(p, func() {
 				msg := routertest.Transmit(sent)
 				p.c.onClientMessage(p.id, msg)
@@ -96,15 +96,15 @@ func (l *link) close() {
 	})
 }
 
-// allowAll is the router.Guard of a client without restrictions.
+// allowAll is the gateway.Guard of a client without restrictions.
 type allowAll struct{ incarnation uint32 }
 
-func (g allowAll) Mount() uint32               { return g.incarnation }
-func (g allowAll) Incarnation() uint32         { return g.incarnation }
-func (allowAll) Redact(c router.Change) []byte { return c.Op }
+func (g allowAll) Mount() uint32                { return g.incarnation }
+func (g allowAll) Incarnation() uint32          { return g.incarnation }
+func (allowAll) Redact(c gateway.Change) []byte { return c.Op }
 
-func (allowAll) Readable(_ router.Change, rows []group.Row) []group.Row { return rows }
+func (allowAll) Readable(_ gateway.Change, rows []group.Row) []group.Row { return rows }
 
-func (allowAll) Check(context.Context, router.Request) (router.Permit, error) {
-	return router.Permit{}, nil
+func (allowAll) Check(context.Context, gateway.Request) (gateway.Permit, error) {
+	return gateway.Permit{}, nil
 }

@@ -37,6 +37,7 @@ func (p *process) startNode() {
 		}
 	})
 	p.placement = rebalance.New(rebalance.Config{
+		ImportBytes: p.c.importBytes,
 		Settings: rebalance.Settings{
 			Self: p.id, Shards: c.engine.Shards, Replicas: c.replicas, RebuildAfter: c.rebuildAfter,
 		},

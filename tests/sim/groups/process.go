@@ -121,7 +121,7 @@ func (m *machine) start() {
 	p.router = router.New(router.Config{
 		Self: m.id, Incarnation: m.incarnation, Shards: c.engine.Shards, Send: p.send, Dial: p.dial,
 		OnFenced: func(err error) { p.fenced = err; p.wake() }, Query: fsstore.Query, Fences: fenceRegistry{p},
-		Logger: p.logger(), ImportBytes: c.importBytes, SpreadBytes: c.spreadBytes,
+		Logger: p.logger(), SpreadBytes: c.spreadBytes,
 		Seen: m.seen, GivenUp: func() hlc.Timestamp { return p.registry.GivenUp() },
 		Monotonic: c.now, Scheduler: p.scheduler(), Formats: m.installed, Promised: m.Promised,
 		Translator: &fsstore.Translator{},

@@ -16,7 +16,7 @@ import (
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/shards"
-	"dfs/shards/router"
+	"dfs/shards/gateway"
 )
 
 // The methods in this file put the hooks of a Store in front of its reads.
@@ -103,7 +103,7 @@ func (s *Store) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off i
 }
 
 // query is the replica's side of ReadFile.
-func (s *Store) query(r index.Reader, readData router.ReadData, request, p []byte) (int, error) {
+func (s *Store) query(r index.Reader, readData gateway.ReadData, request, p []byte) (int, error) {
 	return fsstore.Query(r, func(ranges []shards.DataRange) error {
 		if hook := s.OnRead.Load(); hook != nil && len(ranges) > 0 {
 			(*hook)()

@@ -1,4 +1,4 @@
-package router_test
+package gateway_test
 
 import (
 	"bytes"
@@ -16,9 +16,11 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/shards"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
+	"dfs/tests/filecluster"
 )
 
 // RT12: a router that claims a format is not served until the gateway's node has promised that format.
@@ -39,15 +41,15 @@ func TestFormatNeedsPromise(t *testing.T) {
 		early.UseFormat(next)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if _, err := early.Foreground().Submit(ctx, 1, appendOp, []byte("x"), plain); !errors.Is(err, errs.Interrupted) {
+		if _, err := early.Foreground().Submit(ctx, 1, filecluster.AppendOp, []byte("x"), plain); !errors.Is(err, errs.Interrupted) {
 			t.Errorf("an operation of a format that was not promised: %v", err)
 		}
 		if f := c.Replica(group.First).Format(); f == next {
 			t.Errorf("the group has format %d", f)
 		}
 		promised.Store(uint32(next))
-		do(t, early, 1, appendOp, []byte("x"))
-		do(t, c.Router(3), 1, appendOp, []byte("x"))
+		filecluster.Do(t, early, 1, filecluster.AppendOp, []byte("x"))
+		filecluster.Do(t, c.Router(3), 1, filecluster.AppendOp, []byte("x"))
 		if own, other := c.Replica(group.First).Format(), c.Router(3).Format(); own != next || other != next {
 			t.Errorf("the group has format %d, and another router %d", own, other)
 		}
@@ -57,12 +59,12 @@ func TestFormatNeedsPromise(t *testing.T) {
 // G22: a malformed operation fails like any other refused operation, and the group goes on.
 func TestMalformedOperation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, nil)
-		r, _ := connectClient(t, c, funcGuard(func(router.Request) (router.Permit, error) { return router.Permit{}, nil }))
+		c := filecluster.New(t, nil)
+		r, _ := connectClient(t, c, funcGuard(func(gateway.Request) (gateway.Permit, error) { return gateway.Permit{}, nil }))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // a group that has halted never answers
 		defer cancel()
 		bad := must(r.Foreground().Submit(ctx, 1, []byte{0x3f, 1, 2}, nil, plain))
-		good := must(r.Foreground().Submit(ctx, 1, appendOp, []byte("data"), plain))
+		good := must(r.Foreground().Submit(ctx, 1, filecluster.AppendOp, []byte("data"), plain))
 		if result, err := bad.Wait(ctx); err != nil || result.Kind != errs.Invalid {
 			t.Fatalf("a malformed operation: %v, %v", result.Kind, err)
 		}
@@ -75,7 +77,7 @@ func TestMalformedOperation(t *testing.T) {
 // futureFormat is beyond the formats of the router that connectClient returns.
 const futureFormat = dataformat.Current + 2
 
-var futureOp = contents.Append{Ino: file, Quota: 1}.Encode()
+var futureOp = contents.Append{Ino: filecluster.File, Quota: 1}.Encode()
 
 // futureApp takes futureOp for an operation that futureFormat has introduced.
 type futureApp struct{ fsmachine.Machine }
@@ -93,9 +95,9 @@ type substitutingGuard struct {
 	changes *atomic.Int32
 }
 
-func (g substitutingGuard) Redact(router.Change) []byte {
+func (g substitutingGuard) Redact(gateway.Change) []byte {
 	g.changes.Add(1)
-	return appendOp
+	return filecluster.AppendOp
 }
 
 // RT13: a guard's substitute for a new operation must not bring the rows of that operation to an old client.
@@ -113,12 +115,12 @@ func TestOldClientGetsNoSubstitute(t *testing.T) {
 		op      []byte
 		changes int32 // so far
 	}{
-		{appendOp, 0}, // the client has not read the file yet
-		{appendOp, 1},
+		{filecluster.AppendOp, 0}, // the client has not read the file yet
+		{filecluster.AppendOp, 1},
 		{futureOp, 1},
 	} {
-		do(t, writer, 1, step.op, []byte("x"))
-		row, _ := must(client.ReadLatest(index.NewScope(t.Context()), 1)).Get(contents.AttrKey(file))
+		filecluster.Do(t, writer, 1, step.op, []byte("x"))
+		row, _ := must(client.ReadLatest(index.NewScope(t.Context()), 1)).Get(contents.AttrKey(filecluster.File))
 		if size := must(contents.DecodeAttr(row)).Size; size != int64(i+1) {
 			t.Errorf("after operation %d, the client sees the size %d", i, size)
 		}
@@ -142,7 +144,7 @@ func (stubTranslator) Query(_ context.Context, _ *router.Router, _ index.Reader,
 // RT14: a gateway translates for a client exactly while the client's format is older than the active one.
 func TestOldClientIsTranslated(t *testing.T) {
 	formats := dataformat.Range{Oldest: dataformat.Oldest, Newest: futureFormat}
-	elsewhere := func(index.Reader, router.ReadData, []byte, []byte) (int, error) { return 0, errs.CrossDevice }
+	elsewhere := func(index.Reader, gateway.ReadData, []byte, []byte) (int, error) { return 0, errs.CrossDevice }
 	for _, active := range []dataformat.Format{futureFormat - 1, futureFormat} {
 		c := routertest.New(t, routertest.Config{
 			App: fsmachine.Machine{}, Shards: 3, Groups: 1,
@@ -150,15 +152,15 @@ func TestOldClientIsTranslated(t *testing.T) {
 			AdjustEngine: func(c *shards.Config) { c.Machine.(*group.Machine).Formats = formats },
 		})
 		c.Router(1).UseFormat(active)
-		do(t, c.Router(1), 1, appendOp, []byte("x"))
+		filecluster.Do(t, c.Router(1), 1, filecluster.AppendOp, []byte("x"))
 		client, _ := connectClient(t, c, admitAll)
 		state := must(client.ReadLatest(index.NewScope(t.Context()), 1))
 		var scanned []byte
-		state.Scan(contents.AttrKey(file), contents.AttrKey(file+1), func(_, value []byte) bool {
+		state.Scan(contents.AttrKey(filecluster.File), contents.AttrKey(filecluster.File+1), func(_, value []byte) bool {
 			scanned = bytes.Clone(value)
 			return false
 		})
-		got, _ := state.Get(contents.AttrKey(file))
+		got, _ := state.Get(contents.AttrKey(filecluster.File))
 		p := make([]byte, 100)
 		n, err := client.Query(t.Context(), state, []byte("query"), p)
 		isOld := active == futureFormat
@@ -180,7 +182,7 @@ func TestFormatFollowsMove(t *testing.T) {
 		AdjustEngine: func(c *shards.Config) { c.Machine.(*group.Machine).Formats = formats },
 	})
 	c.Router(3).UseFormat(next)
-	do(t, c.Router(3), 1, appendOp, []byte("x"))
+	filecluster.Do(t, c.Router(3), 1, filecluster.AppendOp, []byte("x"))
 	c.Move(2, 1)
 	if f := c.Replica(2).Format(); f != next {
 		t.Errorf("the destination has format %d", f)
@@ -196,14 +198,14 @@ func TestClientCannotActivateFormat(t *testing.T) {
 			App: fsmachine.Machine{}, Shards: 3, Groups: 1, Router: router.Config{Formats: formats},
 			AdjustEngine: func(c *shards.Config) { c.Machine.(*group.Machine).Formats = formats },
 		})
-		r, _ := connectClient(t, c, funcGuard(func(router.Request) (router.Permit, error) { return router.Permit{}, nil }))
+		r, _ := connectClient(t, c, funcGuard(func(gateway.Request) (gateway.Permit, error) { return gateway.Permit{}, nil }))
 		r.UseFormat(next)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if _, err := r.Foreground().Submit(ctx, 1, appendOp, []byte("x"), plain); !errors.Is(err, errs.Interrupted) {
+		if _, err := r.Foreground().Submit(ctx, 1, filecluster.AppendOp, []byte("x"), plain); !errors.Is(err, errs.Interrupted) {
 			t.Errorf("an operation of a format that is not active: %v", err)
 		}
 		c.Router(1).UseFormat(next)
-		do(t, r, 1, appendOp, []byte("x"))
+		filecluster.Do(t, r, 1, filecluster.AppendOp, []byte("x"))
 	})
 }

@@ -1,7 +1,8 @@
-package router
+package move
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -9,12 +10,26 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards/group"
+	"dfs/shards/router"
+	"dfs/shards/wire"
 	"dfs/versionlog/record"
 )
 
-// A Move takes subgroups from one group to another.
-type Move struct {
+// A Mover takes the steps of moves through a node's router. Only Router is required.
+type Mover struct {
+	Router *router.Router
+	// ImportBytes is how much data a move sends in one operation; default 1 MiB. A larger record of
+	// the source is sent alone. The operation also has up to about ImportBytes/8 bytes of rows.
+	ImportBytes int
+	Scheduler   *tasks.Scheduler // nil for the Go runtime
+}
+
+func (mv Mover) importBytes() int { return cmp.Or(mv.ImportBytes, 1<<20) }
+
+// A Spec says which subgroups a move takes from one group to another.
+type Spec struct {
 	ID       uint64 // at least 1, and higher than that of every earlier move of these subgroups
 	From, To ids.Group
 	Shards   []ids.Subgroup
@@ -22,7 +37,7 @@ type Move struct {
 
 const (
 	// A move seals the source once a round has copied less than finalRoundImports times
-	// Config.ImportBytes, or after maxRounds.
+	// Mover.ImportBytes, or after maxRounds.
 	finalRoundImports = 4
 	maxRounds         = 8
 )
@@ -40,8 +55,8 @@ var ErrMustRevert = errors.New("the move must be reverted")
 // errs.NoSpace. From then on, perhaps no group serves the subgroups, so some member of m.From must
 // either repeat Move or call Unseal. Before Unseal, that member must ensure that nobody will call
 // Activate. Otherwise both groups would own the subgroups.
-func (r *Router) Move(
-	ctx context.Context, source *group.Replica, m Move, progress func(bytes int64), sealing func(context.Context) error,
+func (mv Mover) Move(
+	ctx context.Context, source *group.Replica, m Spec, progress func(bytes int64), sealing func(context.Context) error,
 ) (err error) {
 	stopped := errs.New(errs.Unavailable, "the replica of group %d has stopped", source.ID)
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -51,39 +66,40 @@ func (r *Router) Move(
 			err = stopped // dfs status shows this error, and "context canceled" would explain nothing
 		}
 	}()
-	mv := &mover{router: r, source: source, Move: m, progress: progress, cancel: func() { cancel(stopped) }}
-	if !mv.open() {
+	release, ok := mv.Router.Hold(source, func() { cancel(stopped) })
+	if !ok {
 		return stopped
 	}
-	defer mv.close()
-	if err := mv.begin(ctx); err != nil {
+	defer release()
+	t := &transfer{Spec: m, mover: mv, source: source, progress: progress}
+	defer t.close()
+	if err := t.begin(ctx); err != nil {
 		return err
 	}
-	if err := mv.borrow(ctx); err != nil {
+	if err := t.borrow(ctx); err != nil {
 		return errs.Wrap(errs.KindOf(err), err, "find the data that group %d stores already", m.To)
 	}
 	for round := 0; round < maxRounds; round++ {
-		before := mv.copied
-		if err := mv.copyRound(ctx, false); err != nil {
+		before := t.copied
+		if err := t.copyRound(ctx, false); err != nil {
 			return err
 		}
-		if mv.copied-before < finalRoundImports*int64(r.cfg.ImportBytes) {
+		if t.copied-before < finalRoundImports*int64(mv.importBytes()) {
 			break
 		}
 	}
 	if err := sealing(ctx); err != nil {
 		return err
 	}
-	return mv.finish(ctx)
+	return t.finish(ctx)
 }
 
-// mover is one attempt of a move.
-type mover struct {
-	Move
-	router   *Router
+// A transfer is one attempt of a move.
+type transfer struct {
+	Spec
+	mover    Mover
 	source   *group.Replica
 	progress func(bytes int64)
-	cancel   context.CancelFunc
 
 	attempt uint64
 	exports []*export // the subgroups of which the destination has no complete copy
@@ -95,40 +111,21 @@ type mover struct {
 	loans     loans
 }
 
-// open acquires the source replica, and registers the move so that Detach can cancel it. Without
-// the cancellation there could be a deadlock: the move waits for the source's group, the group
-// waits for this replica to restart, and the replica cannot close while the move has acquired it.
-func (m *mover) open() bool {
-	r := m.router
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.connLocked(m.source.ID).replica != m.source || !m.source.Acquire() {
-		return false
-	}
-	r.movers = append(r.movers, m)
-	return true
-}
-
-func (m *mover) close() {
+func (m *transfer) close() {
 	for _, e := range m.exports {
 		e.dirty.Close()
 	}
-	m.source.Release()
-	r := m.router
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.movers = slices.DeleteFunc(r.movers, func(o *mover) bool { return o == m })
 }
 
 // begin prepares the destination.
-func (m *mover) begin(ctx context.Context) (err error) {
-	if m.attempt, err = m.router.newAttempt(ctx, m.From); err != nil {
+func (m *transfer) begin(ctx context.Context) (err error) {
+	if m.attempt, err = m.mover.newAttempt(ctx, m.From); err != nil {
 		return err
 	}
 	m.importers = map[uint64]ids.Subgroup{}
 	m.erased = map[uint64][]record.Range{}
 	for _, sub := range m.Shards {
-		complete, err := m.router.begin(ctx, m.Move, sub, m.attempt)
+		complete, err := m.mover.begin(ctx, m.Spec, sub, m.attempt)
 		if err == nil && complete {
 			err = m.checkSealed(ctx, sub)
 		}
@@ -138,7 +135,7 @@ func (m *mover) begin(ctx context.Context) (err error) {
 		if !complete {
 			m.sealed = m.sealed || m.source.State(sub) == group.Sealed
 			m.exports = append(m.exports, &export{
-				mover: m, sub: sub, dirty: m.source.Journal().Track(sub, math.MaxInt),
+				transfer: m, sub: sub, dirty: m.source.Journal().Track(sub, math.MaxInt),
 				records: map[uint64]bool{}, unversioned: map[string]bool{},
 			})
 		}
@@ -150,7 +147,7 @@ func (m *mover) begin(ctx context.Context) (err error) {
 // destination. That attempt has sealed the source. If the source owns the subgroup nevertheless,
 // its group has continued from an outdated replica that lacks the seal. The source may since have
 // accepted writes that the copy lacks, so checkSealed fails with ErrMustRevert.
-func (m *mover) checkSealed(ctx context.Context, sub ids.Subgroup) error {
+func (m *transfer) checkSealed(ctx context.Context, sub ids.Subgroup) error {
 	err := m.syncSource(ctx)
 	if err == nil && m.source.State(sub) == group.Owned {
 		err = errs.Wrap(errs.Stale, ErrMustRevert, "group %d owns subgroup %d again", m.From, sub)
@@ -160,19 +157,19 @@ func (m *mover) checkSealed(ctx context.Context, sub ids.Subgroup) error {
 
 // newAttempt returns the number of a new attempt. The number is a new timestamp of g, so it exceeds
 // the numbers that other members have got from g before.
-func (r *Router) newAttempt(ctx context.Context, g ids.Group) (uint64, error) {
-	at, err := r.Stamp(ctx, g)
+func (mv Mover) newAttempt(ctx context.Context, g ids.Group) (uint64, error) {
+	at, err := mv.Stamp(ctx, g)
 	return uint64(at), err
 }
 
 // begin starts an attempt in the destination, and first deletes any rows that are left there. If an
 // earlier attempt has completed its copy, begin only reports that.
-func (r *Router) begin(ctx context.Context, m Move, sub ids.Subgroup, attempt uint64) (complete bool, err error) {
+func (mv Mover) begin(ctx context.Context, m Spec, sub ids.Subgroup, attempt uint64) (complete bool, err error) {
 	step := group.Step{Action: group.Begin, Move: m.ID, Attempt: attempt}
-	_, err = r.control(ctx, m.To, sub, step.Encode(), nil, true)
+	_, err = mv.Router.Direct(m.To).Control(ctx, sub, step.Encode(), nil, true)
 	if errs.KindOf(err) == errs.NotEmpty {
-		if _, err = r.drop(ctx, m.To, sub, group.Step{Action: group.Drop, Move: m.ID, Attempt: attempt}); err == nil {
-			_, err = r.control(ctx, m.To, sub, step.Encode(), nil, true)
+		if _, err = mv.drop(ctx, m.To, sub, group.Step{Action: group.Drop, Move: m.ID, Attempt: attempt}); err == nil {
+			_, err = mv.Router.Direct(m.To).Control(ctx, sub, step.Encode(), nil, true)
 		}
 	}
 	if err != nil && errs.KindOf(err) != errs.Exists {
@@ -183,17 +180,17 @@ func (r *Router) begin(ctx context.Context, m Move, sub ids.Subgroup, attempt ui
 
 // syncSource waits until the local replica has applied all completed operations, and they are
 // durable.
-func (m *mover) syncSource(ctx context.Context) error {
+func (m *transfer) syncSource(ctx context.Context) error {
 	p, err := m.source.Engine.SyncAsync()
 	if err == nil {
-		m.router.cfg.Scheduler.Expect(ctx, p.Ready)
+		m.mover.Scheduler.Expect(ctx, p.Ready)
 		_, err = p.Wait(ctx)
 	}
 	return err
 }
 
 // copyRound copies what the destination lacks of the operations completed so far.
-func (m *mover) copyRound(ctx context.Context, last bool) error {
+func (m *transfer) copyRound(ctx context.Context, last bool) error {
 	if err := m.syncSource(ctx); err != nil {
 		return err
 	}
@@ -216,7 +213,7 @@ func (m *mover) copyRound(ctx context.Context, last bool) error {
 // finish seals the source, copies the rest and completes the copy. The router's clock carries the
 // timestamps of the seals to the destination, which therefore stamps its own operations later than
 // all imported versions.
-func (m *mover) finish(ctx context.Context) error {
+func (m *transfer) finish(ctx context.Context) error {
 	m.sealed = true
 	var subs []ids.Subgroup
 	for _, e := range m.exports {
@@ -226,13 +223,13 @@ func (m *mover) finish(ctx context.Context) error {
 	// the source could accept a write that the round misses. To check the seal after the round
 	// would not be enough, because a delayed Seal of an earlier attempt may have sealed the source
 	// again.
-	if err := m.router.Seal(ctx, Move{ID: m.ID, From: m.From, Shards: subs}); err != nil {
+	if err := m.mover.Seal(ctx, Spec{ID: m.ID, From: m.From, Shards: subs}); err != nil {
 		return err
 	}
 	if err := m.copyRound(ctx, true); err != nil {
 		return err
 	}
-	return m.router.stepDurably(ctx, m.To, m.Shards, func(sub ids.Subgroup) group.Step {
+	return m.mover.stepDurably(ctx, m.To, m.Shards, func(sub ids.Subgroup) group.Step {
 		if i := slices.Index(subs, sub); i >= 0 {
 			return m.exports[i].step(group.Complete)
 		}
@@ -242,17 +239,17 @@ func (m *mover) finish(ctx context.Context) error {
 }
 
 // stepFor returns the steps for an action that belongs to no attempt.
-func (m Move) stepFor(action group.Action) func(ids.Subgroup) group.Step {
+func (m Spec) stepFor(action group.Action) func(ids.Subgroup) group.Step {
 	return func(ids.Subgroup) group.Step { return group.Step{Action: action, Move: m.ID} }
 }
 
 // Activate makes m.To serve the copy that Move or Recreate has completed, and waits until that is
 // durable. It may be repeated.
-func (r *Router) Activate(ctx context.Context, m Move) error {
+func (mv Mover) Activate(ctx context.Context, m Spec) error {
 	if len(m.Shards) == 0 {
 		return nil
 	}
-	err := r.stepDurably(ctx, m.To, m.Shards, m.stepFor(group.Activate))
+	err := mv.stepDurably(ctx, m.To, m.Shards, m.stepFor(group.Activate))
 	if errs.KindOf(err) == errs.Stale {
 		return errs.Wrap(errs.Stale, ErrMustRevert, "group %d has no complete copy", m.To)
 	}
@@ -261,9 +258,9 @@ func (r *Router) Activate(ctx context.Context, m Move) error {
 	}
 	// Drop the destination's table of imported pieces, which keeps their data from being erased.
 	// The Drop must be durable, because nobody would repeat it after a crash.
-	return r.durably(ctx, m.To, func() (last *response, err error) {
+	return mv.Router.Direct(m.To).Durably(ctx, func() (last *wire.Response, err error) {
 		for i := 0; i < len(m.Shards) && err == nil; i++ {
-			last, err = r.drop(ctx, m.To, m.Shards[i], group.Step{Action: group.Drop, Move: m.ID})
+			last, err = mv.drop(ctx, m.To, m.Shards[i], group.Step{Action: group.Drop, Move: m.ID})
 		}
 		return last, err
 	})
@@ -271,8 +268,8 @@ func (r *Router) Activate(ctx context.Context, m Move) error {
 
 // Unseal makes m.From serve the subgroups again, and waits until that is durable. It does not need
 // m.To, and may be repeated.
-func (r *Router) Unseal(ctx context.Context, m Move) error {
-	return r.stepDurably(ctx, m.From, m.Shards, m.stepFor(group.Unseal))
+func (mv Mover) Unseal(ctx context.Context, m Spec) error {
+	return mv.stepDurably(ctx, m.From, m.Shards, m.stepFor(group.Unseal))
 }
 
 // stepDurably is like stepAll, and waits until the steps are durable. It fails with errs.Fenced if
@@ -280,91 +277,63 @@ func (r *Router) Unseal(ctx context.Context, m Move) error {
 //
 // A crash cuts off the end of a view, and later steps may succeed in the next view. So stepDurably
 // checks the last version of each view, and not just the highest version.
-func (r *Router) stepDurably(
+func (mv Mover) stepDurably(
 	ctx context.Context, g ids.Group, subs []ids.Subgroup, stepOf func(ids.Subgroup) group.Step,
 ) error {
-	versions, err := r.stepAll(ctx, g, subs, stepOf)
+	versions, err := mv.stepAll(ctx, g, subs, stepOf)
 	slices.Sort(versions)
 	for i, v := range versions {
 		lastOfView := i+1 == len(versions) || versions[i+1].View() != v.View()
 		if err == nil && lastOfView {
-			_, err = r.roundTrip(ctx, g, request{verb: verbSync, version: v})
+			err = mv.Router.Direct(g).Sync(ctx, v)
 		}
 	}
 	return err
 }
 
 // stepAll submits a step for each of subs at once, waits for all of them, and returns their versions.
-func (r *Router) stepAll(
+func (mv Mover) stepAll(
 	ctx context.Context, g ids.Group, subs []ids.Subgroup, stepOf func(ids.Subgroup) group.Step,
 ) (versions []ids.Version, err error) {
-	var replies []*reply
-	r.mu.Lock()
+	var requests []wire.Request
 	for _, sub := range subs {
 		step := stepOf(sub)
-		step.Format = r.Format()
-		q := request{verb: verbControl, flags: flagAdmitted, sub: sub, key: step.Encode()}
-		replies = append(replies, r.connLocked(g).requestLocked(q, false))
+		step.Format = mv.Router.Format()
+		requests = append(requests, wire.Request{
+			Verb: wire.VerbControl, Flags: wire.FlagAdmitted, Sub: sub, Key: step.Encode(),
+		})
 	}
-	r.unlock()
-	for i, reply := range replies {
-		p, err := reply.wait(ctx)
-		if err != nil {
-			return nil, errs.Wrap(errs.KindOf(err), err, "hand over subgroup %d in group %d", subs[i], g)
-		}
-		versions = append(versions, p.version)
+	responses, err := mv.Router.Direct(g).AskAll(ctx, requests)
+	if err != nil {
+		return nil, errs.Wrap(errs.KindOf(err), err, "hand over subgroup %d in group %d", subs[len(responses)], g)
+	}
+	for _, p := range responses {
+		versions = append(versions, p.Version)
 	}
 	return versions, nil
-}
-
-// control submits an operation of package group, and waits for its result. The operation belongs to
-// no lane, so the group may apply it more than once.
-func (r *Router) control(
-	ctx context.Context, g ids.Group, sub ids.Subgroup, op, data []byte, admitted bool,
-) (*response, error) {
-	q := request{verb: verbControl, sub: sub, key: op, data: data}
-	if admitted {
-		q.flags = flagAdmitted
-	}
-	return r.roundTrip(ctx, g, q)
 }
 
 // Discard deletes the copy of a subgroup that a move has left in the group of replica: the source's
 // after Activate, or the destination's once the move was abandoned. moveID is that of the move (see
 // group.Replica.LastMove). Discard fails with errs.Stale if a later move has begun.
-func (r *Router) Discard(ctx context.Context, replica *group.Replica, sub ids.Subgroup, moveID uint64) error {
-	return r.durably(ctx, replica.ID, func() (*response, error) {
+func (mv Mover) Discard(ctx context.Context, replica *group.Replica, sub ids.Subgroup, moveID uint64) error {
+	return mv.Router.Direct(replica.ID).Durably(ctx, func() (*wire.Response, error) {
 		// The source may have continued from an outdated replica that lacks the seal.
 		if replica.State(sub) == group.Owned {
 			seal := group.Step{Action: group.Seal, Move: moveID}
-			if _, err := r.control(ctx, replica.ID, sub, seal.Encode(), nil, true); err != nil {
+			if _, err := mv.Router.Direct(replica.ID).Control(ctx, sub, seal.Encode(), nil, true); err != nil {
 				return nil, err
 			}
 		}
-		return r.drop(ctx, replica.ID, sub, group.Step{Action: group.Discard, Move: moveID})
+		return mv.drop(ctx, replica.ID, sub, group.Step{Action: group.Discard, Move: moveID})
 	})
 }
 
-// durably calls submit, and waits until the operation whose response submit returns is durable in
-// g. If a crash undoes the operation, durably calls submit again.
-func (r *Router) durably(ctx context.Context, g ids.Group, submit func() (*response, error)) error {
-	for {
-		p, err := submit()
-		if err != nil {
-			return err
-		}
-		_, err = r.roundTrip(ctx, g, request{verb: verbSync, version: p.version})
-		if errs.KindOf(err) != errs.Fenced || r.Err() != nil {
-			return err
-		}
-	}
-}
-
 // drop repeats a Drop or a Discard until nothing is left.
-func (r *Router) drop(ctx context.Context, g ids.Group, sub ids.Subgroup, step group.Step) (*response, error) {
+func (mv Mover) drop(ctx context.Context, g ids.Group, sub ids.Subgroup, step group.Step) (*wire.Response, error) {
 	for {
-		p, err := r.control(ctx, g, sub, step.Encode(), nil, true)
-		if err != nil || !bytes.Equal(p.body, []byte{1}) {
+		p, err := mv.Router.Direct(g).Control(ctx, sub, step.Encode(), nil, true)
+		if err != nil || !bytes.Equal(p.Body, []byte{1}) {
 			return p, err
 		}
 	}

@@ -1,4 +1,4 @@
-package router_test
+package gateway_test
 
 import (
 	"context"
@@ -20,9 +20,11 @@ import (
 	"dfs/namespace/locks"
 	"dfs/namespace/retain"
 	"dfs/shards"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
+	"dfs/tests/filecluster"
 	"dfs/versionlog"
 )
 
@@ -56,11 +58,11 @@ func newVictim(t *testing.T) *victim {
 			return shards.Disk{Total: 256 << 20, Available: 128 << 20}
 		},
 	})
-	do(t, v.Router(1), ids.Namespace, namespace.Init{}.Encode(), nil)
+	filecluster.Do(t, v.Router(1), ids.Namespace, namespace.Init{}.Encode(), nil)
 	return v
 }
 
-var admitAll = funcGuard(func(router.Request) (router.Permit, error) { return router.Permit{}, nil })
+var admitAll = funcGuard(func(gateway.Request) (gateway.Permit, error) { return gateway.Permit{}, nil })
 
 // flood submits operations until the gateway holds the client back, or the log has grown by most bytes.
 func (v *victim) flood(t *testing.T, r *router.Router, most int, op func(i int) namespace.Op) {
@@ -121,7 +123,7 @@ func TestHostileClient(t *testing.T) {
 
 			other, _ := connectAs(t, v.Cluster, ids.ClientID(2), admitAll)
 			for range 100 {
-				do(t, other, ids.Namespace, locks.NoOp(), nil)
+				filecluster.Do(t, other, ids.Namespace, locks.NoOp(), nil)
 			}
 			if stored := int(v.log.End()); stored < c.limit/2 || stored >= c.limit+inFlight {
 				t.Errorf("the log has %d bytes, and the limit is %d", stored, c.limit)
@@ -138,10 +140,10 @@ func TestHonestClientIsSlowedFirst(t *testing.T) {
 	lease := namespace.Lease{Holder: holder, Claims: claims}
 	v := newVictim(t)
 	r, _ := connectAs(t, v.Cluster, client, admitAll)
-	do(t, r, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "a", Mode: 0o100644}.Encode(), nil)
+	filecluster.Do(t, r, ids.Namespace, namespace.Create{Parent: ids.RootIno, Name: "a", Mode: 0o100644}.Encode(), nil)
 	v.full.Store(true)
 	v.flood(t, r, 10<<20, func(int) namespace.Op { return lease })
-	do(t, r, ids.Namespace, lease.Encode(), nil)
+	filecluster.Do(t, r, ids.Namespace, lease.Encode(), nil)
 	if why := v.Replica(1).Overdrawn(client); why != "" || !v.Replica(1).ShouldDelay(client, ids.Namespace, lease.Encode()) {
 		t.Fatalf("the client is not merely slowed: %q", why)
 	}
@@ -152,7 +154,7 @@ func TestHonestClientIsSlowedFirst(t *testing.T) {
 		if v.Replica(1).ShouldDelay(client, ids.Namespace, op.Encode()) {
 			t.Errorf("%T is delayed", op)
 		}
-		do(t, r, ids.Namespace, op.Encode(), nil)
+		filecluster.Do(t, r, ids.Namespace, op.Encode(), nil)
 	}
 }
 
@@ -160,7 +162,7 @@ func TestHonestClientIsSlowedFirst(t *testing.T) {
 func TestHostileClientLeavesGarbage(t *testing.T) {
 	v := newVictim(t)
 	r, _ := connectAs(t, v.Cluster, ids.ClientID(1), admitAll)
-	beyondEnd := contents.Write{Ino: file, Off: contents.MaxSize}.Encode()
+	beyondEnd := contents.Write{Ino: filecluster.File, Off: contents.MaxSize}.Encode()
 	call := must(r.Foreground().Submit(t.Context(), 1, beyondEnd, make([]byte, 100<<10), plain))
 	if result := must(call.Wait(t.Context())); result.Kind == errs.OK || v.Replica(1).Overhead() < 100<<10 {
 		t.Errorf("after a write with the result %v, the overhead is %d", result.Kind, v.Replica(1).Overhead())
@@ -179,10 +181,10 @@ func TestHonestClientIsNotCharged(t *testing.T) {
 			namespace.Rename{OldParent: ids.RootIno, OldName: name, NewParent: ids.RootIno, NewName: name + "x"},
 			namespace.Unlink{Parent: ids.RootIno, Name: name + "x"},
 		} {
-			do(t, r, ids.Namespace, op.Encode(), nil)
+			filecluster.Do(t, r, ids.Namespace, op.Encode(), nil)
 		}
-		do(t, r, 1, appendOp, make([]byte, 1+5000*i))
-		do(t, r, 1, contents.Truncate{Ino: file, Size: int64(i)}.Encode(), nil)
+		filecluster.Do(t, r, 1, filecluster.AppendOp, make([]byte, 1+5000*i))
+		filecluster.Do(t, r, 1, contents.Truncate{Ino: filecluster.File, Size: int64(i)}.Encode(), nil)
 	}
 	if overhead := v.Replica(1).Overhead(); overhead != 0 {
 		t.Errorf("the overhead is %d bytes", overhead)

@@ -1,12 +1,13 @@
-package router
+package move
 
 import (
 	"context"
 
-	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
+	"dfs/shards/router"
+	"dfs/shards/wire"
 )
 
 // Recreate stands in for Move if the source is lost for good. m.To keeps each complete copy that an
@@ -17,14 +18,14 @@ import (
 // The caller must be certain that no replica of m.From will ever serve again, because the source is
 // not sealed. Recreate fails with ErrMustRevert rather than start subgroup 0 empty: without
 // subgroup 0, the other subgroups have no meaning.
-func (r *Router) Recreate(ctx context.Context, m Move, mark func(context.Context) (uint64, error)) error {
-	attempt, err := r.newAttempt(ctx, m.To)
+func (mv Mover) Recreate(ctx context.Context, m Spec, mark func(context.Context) (uint64, error)) error {
+	attempt, err := mv.newAttempt(ctx, m.To)
 	if err != nil {
 		return err
 	}
 	var empty []ids.Subgroup
 	for _, sub := range m.Shards {
-		complete, err := r.begin(ctx, m, sub, attempt)
+		complete, err := mv.begin(ctx, m, sub, attempt)
 		switch {
 		case err != nil:
 			return err
@@ -40,11 +41,11 @@ func (r *Router) Recreate(ctx context.Context, m Move, mark func(context.Context
 			return err
 		}
 		rewind := group.Step{Action: group.Rewind, Move: m.ID, Attempt: attempt, Seq: seq}
-		if err := r.stepDurably(ctx, m.To, empty, func(ids.Subgroup) group.Step { return rewind }); err != nil {
+		if err := mv.stepDurably(ctx, m.To, empty, func(ids.Subgroup) group.Step { return rewind }); err != nil {
 			return err
 		}
 	}
-	return r.stepDurably(ctx, m.To, m.Shards, func(ids.Subgroup) group.Step {
+	return mv.stepDurably(ctx, m.To, m.Shards, func(ids.Subgroup) group.Step {
 		return group.Step{Action: group.Complete, Move: m.ID, Attempt: attempt}
 	})
 }
@@ -56,46 +57,37 @@ func (r *Router) Recreate(ctx context.Context, m Move, mark func(context.Context
 //
 // revived is the mark of the last Revive, or 0. That Revive may have reached only m.To, so Rewind
 // repeats it in m.From. Rewind fails with errs.Stale after Unseal.
-func (r *Router) Rewind(ctx context.Context, m Move, marks func(ids.Subgroup) uint64, revived uint64) error {
-	err := r.stepDurably(ctx, m.From, m.Shards, func(sub ids.Subgroup) group.Step {
+func (mv Mover) Rewind(ctx context.Context, m Spec, marks func(ids.Subgroup) uint64, revived uint64) error {
+	err := mv.stepDurably(ctx, m.From, m.Shards, func(sub ids.Subgroup) group.Step {
 		return group.Step{Action: group.Rewind, Move: m.ID, Attempt: 1, Seq: marks(sub)}
 	})
 	if err != nil || revived == 0 {
 		return err
 	}
-	return r.stepDurably(ctx, m.From, m.Shards, func(ids.Subgroup) group.Step {
+	return mv.stepDurably(ctx, m.From, m.Shards, func(ids.Subgroup) group.Step {
 		return group.Step{Action: group.Revive, Move: m.ID, Seq: revived}
 	})
 }
 
 // Revive tells the application in each of subs that subgroup 0 has been rewound (group.Revive), and
-// waits until the steps are durable. Revive keeps trying beyond Config.Timeout.
-func (r *Router) Revive(ctx context.Context, subs []ids.Subgroup, mark uint64) error {
+// waits until the steps are durable. Revive keeps trying beyond router.Config.Timeout.
+func (mv Mover) Revive(ctx context.Context, subs []ids.Subgroup, mark uint64) error {
 	step := group.Step{Action: group.Revive, Seq: mark}
 	for len(subs) > 0 {
-		g, _ := r.Locate(subs[0])
-		err := r.durably(ctx, g, func() (*response, error) { return r.control(ctx, g, subs[0], step.Encode(), nil, true) })
+		g, _ := mv.Router.Locate(subs[0])
+		owner := mv.Router.Direct(g)
+		err := owner.Durably(ctx, func() (*wire.Response, error) {
+			return owner.Control(ctx, subs[0], step.Encode(), nil, true)
+		})
 		switch errs.KindOf(err) {
 		case errs.OK:
 			subs = subs[1:]
 		case errs.Moved, errs.IO:
-			err = r.pause(ctx)
+			err = mv.Scheduler.Sleep(ctx, router.TickInterval)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// ReadDurable is like ReadLatest, for a state that no crash can take back.
-func (r *Router) ReadDurable(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
-	state, err := r.ReadLatest(ctx, sub)
-	if err != nil {
-		return nil, err
-	}
-	if at := index.TimestampOf(state); at > 0 {
-		_, err = r.ReadAt(ctx, sub, at)
-	}
-	return state, err
 }

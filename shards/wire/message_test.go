@@ -1,4 +1,4 @@
-package router
+package wire
 
 import (
 	"bytes"
@@ -30,21 +30,21 @@ func TestDataIsNotCopied(t *testing.T) {
 	}
 
 	op := make([]byte, 5000)
-	buffer := filled(headRoom + len(op))
-	q := &request{
-		verb: verbSubmit, group: math.MaxUint16, session: long, id: long, clock: long, skipped: math.MaxUint32,
-		format: math.MaxUint32, sub: 128, data: buffer.Bytes(), buffer: buffer, envelope: group.Envelope{
+	buffer := filled(HeadRoom + len(op))
+	q := &Request{
+		Verb: VerbSubmit, Group: math.MaxUint16, Session: long, ID: long, Clock: long, Skipped: math.MaxUint32,
+		Format: math.MaxUint32, Sub: 128, Data: buffer.Bytes(), Buffer: buffer, Envelope: group.Envelope{
 			Incarnation: math.MaxUint32, Mount: math.MaxUint32, Counter: long, Oldest: long, Seals: long, Op: op,
 		},
 	}
-	check("request", q.message(), q.encode(), q.data)
+	check("request", q.Message(), q.Encode(), q.Data)
 
-	buffer = filled(headRoom)
-	p := &response{
-		format: math.MaxUint32, group: math.MaxUint16, session: long, id: long, at: long, version: long, durable: long,
-		skipped: math.MaxUint32, landmark: landmark.Landmark{Version: long, Time: long},
-		body: buffer.Bytes(), buffer: buffer, changes: []group.Change{{At: long, Op: []byte("op")}},
+	buffer = filled(HeadRoom)
+	p := &Response{
+		Format: math.MaxUint32, Group: math.MaxUint16, Session: long, ID: long, At: long, Version: long, Durable: long,
+		Skipped: math.MaxUint32, Landmark: landmark.Landmark{Version: long, Time: long},
+		Body: buffer.Bytes(), Buffer: buffer, Changes: []group.Change{{At: long, Op: []byte("op")}},
 	}
-	want := p.encode()
-	check("response", p.message(), want, p.body)
+	want := p.Encode()
+	check("response", p.Message(), want, p.Body)
 }

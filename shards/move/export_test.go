@@ -1,6 +1,4 @@
-package router
+package move
 
 // For the tests that need package routertest, which imports this one.
 const FirstLoan = firstLoan
-
-var CheckLoans = checkLoans

@@ -1,4 +1,4 @@
-package router
+package move
 
 import (
 	"context"
@@ -21,7 +21,7 @@ import (
 // collection may continue meanwhile, because it removes only versions that no read at a retained
 // timestamp can see (RT6).
 type export struct {
-	*mover
+	*transfer
 	sub   ids.Subgroup
 	dirty *group.DirtySet
 
@@ -106,7 +106,7 @@ func (e *export) addRow(ctx context.Context, row group.Row) error {
 	}
 	e.rows = append(e.rows, row)
 	e.rowBytes = e.rowBytes + 16 + len(row.Key) + len(row.Value)
-	if e.rowBytes >= e.router.cfg.ImportBytes/8 {
+	if e.rowBytes >= e.mover.importBytes()/8 {
 		return e.flush(ctx)
 	}
 	return nil
@@ -130,7 +130,7 @@ func asErased(err error) error {
 // ref. It fails with errErased if the source has erased any of that data.
 func (e *export) addData(ctx context.Context, row group.Row, ref statemachine.DataRef) (statemachine.DataRef, error) {
 	read := func(lsn uint64, off int, p []byte) error {
-		return e.router.dataReader(ctx, e.source)([]shards.DataRange{{LSN: lsn, Off: off, P: p}})
+		return e.mover.Router.Gateway().DataReader(ctx, e.source)([]shards.DataRange{{LSN: lsn, Off: off, P: p}})
 	}
 	moved, isBorrowed := e.loans.find(e.sub, row)
 	if !isBorrowed {
@@ -179,7 +179,7 @@ func (e *export) addRecord(ctx context.Context, ref statemachine.DataRef, read g
 	if err != nil {
 		return asErased(err)
 	}
-	if len(e.data)+info.Len > e.router.cfg.ImportBytes {
+	if len(e.data)+info.Len > e.mover.importBytes() {
 		if err := e.flush(ctx); err != nil {
 			return err
 		}
@@ -220,7 +220,7 @@ func (e *export) flush(ctx context.Context) error {
 	step := e.step(group.Import)
 	step.Pieces = e.pieces
 	step.Rows = e.rows
-	if _, err := e.router.control(ctx, e.To, e.sub, step.Encode(), e.data, e.sealed); err != nil {
+	if _, err := e.mover.Router.Direct(e.To).Control(ctx, e.sub, step.Encode(), e.data, e.sealed); err != nil {
 		return err
 	}
 	e.seq++

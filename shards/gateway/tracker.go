@@ -1,4 +1,4 @@
-package router
+package gateway
 
 import (
 	"slices"
@@ -10,9 +10,12 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
+	"dfs/shards/wire"
 )
 
 const (
+	// PushInterval is the least time between a response and an unsolicited one that is not urgent.
+	PushInterval = 125 * time.Millisecond
 	// maxTracked limits the keys that a session tracks. At the limit, the session forgets all keys
 	// and the peer drops its cache.
 	maxTracked = 1 << 18
@@ -72,7 +75,7 @@ func (t *tracker) collect() {
 			break
 		}
 		if c.Op == nil || c.Origin == t.origin || slices.ContainsFunc(c.Keys, t.tracks) {
-			t.urgent = t.urgent || c.Origin != t.origin && isUrgent(t.replica, c.Sub, c.Op)
+			t.urgent = t.urgent || c.Origin != t.origin && IsUrgent(t.replica, c.Sub, c.Op)
 			t.queue(c, t.echo(c))
 		}
 	}
@@ -141,7 +144,7 @@ func (t *tracker) queue(c group.Change, rows []group.Row) {
 	t.changes = append(t.changes, c)
 	t.bytes += 32 + len(c.Op) + 10*len(c.Keys)
 	for _, row := range c.Rows {
-		t.bytes += rowSize(row)
+		t.bytes += wire.RowSize(row)
 	}
 	if t.bytes > maxChangeBytes {
 		t.startOver()
@@ -194,32 +197,32 @@ func (t *tracker) track(hash uint64, at hlc.Timestamp) (unchanged bool) {
 }
 
 // attach adds the queued changes to p, the response to q. q may be nil.
-func (t *tracker) attach(q *request, p *response, now time.Duration) {
+func (t *tracker) attach(q *wire.Request, p *wire.Response, now time.Duration) {
 	t.collect()
-	if q != nil && q.verb == verbGet && q.flags&flagTracked != 0 && p.kind == errs.OK {
-		p.cacheable = t.track(group.Hash(q.sub, q.key), p.at)
+	if q != nil && q.Verb == wire.VerbGet && q.Flags&wire.FlagTracked != 0 && p.Kind == errs.OK {
+		p.Cacheable = t.track(group.Hash(q.Sub, q.Key), p.At)
 	}
-	for i, f := range p.fetched {
-		if !t.track(group.Hash(q.spans[i].Sub, q.spans[i].Key), f.at) {
-			p.fetched[i] = fetched{}
+	for i, f := range p.Fetched {
+		if !t.track(group.Hash(q.Spans[i].Sub, q.Spans[i].Key), f.At) {
+			p.Fetched[i] = wire.Fetched{}
 		}
 	}
 	// A startOver in the loop above forgets the keys of the earlier spans. The peer must not cache
 	// rows whose changes nobody would report.
 	if t.reset {
-		clear(p.fetched)
+		clear(p.Fetched)
 	}
-	p.changes = t.changes
-	p.reset = t.reset
+	p.Changes = t.changes
+	p.Reset = t.reset
 	t.changes = nil
 	t.bytes = 0
 	t.reset = false
 	t.urgent = false
 	t.sentAt = now
-	t.reported = max(t.reported, p.version)
-	t.durable = p.durable
-	t.full = p.full
-	t.slowed = p.slowed
+	t.reported = max(t.reported, p.Version)
+	t.durable = p.Durable
+	t.full = p.Full
+	t.slowed = p.Slowed
 }
 
 // due reports whether the session should send a response that the peer has not asked for. Such a
@@ -237,5 +240,12 @@ func (t *tracker) due(now time.Duration) bool {
 		return true
 	}
 	settled := t.reported > t.durable && engine.Progress().Durable >= t.reported
-	return (changed || settled) && now-t.sentAt >= idleInterval/2
+	return (changed || settled) && now-t.sentAt >= PushInterval
+}
+
+// knows reports whether the format of the peer has the operation of c (RT13). If not, the peer must assume
+// that anything in the subgroup has changed. A client of an earlier release could not decode the operation,
+// and would keep the pages and names that the operation has changed. Nor may the client get the operation's rows.
+func (t *tracker) knows(c group.Change) bool {
+	return t.format >= t.replica.Format() || t.replica.Application().Validate(t.format, c.Sub, c.Op) == nil
 }

@@ -1,4 +1,4 @@
-package router
+package gateway
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/shards/group"
+	"dfs/shards/wire"
 )
 
 // A Guard authorizes the requests of one client connection. It must be safe for concurrent use. The
@@ -77,36 +78,31 @@ type Change struct {
 	Tracked func(key []byte) bool // reports whether the client has read a key of Sub
 }
 
-var accessOf = [numVerbs]Access{
-	verbSubmit: AccessSubmit, verbGet: AccessGet, verbScan: AccessScan, verbLast: AccessScan,
-	verbHistory: AccessHistory, verbHistoryKeys: AccessHistoryKeys, verbQuery: AccessQuery, verbChangedKeys: AccessScan,
-	verbCall: AccessCall,
+var accessOf = [wire.NumVerbs]Access{
+	wire.VerbSubmit: AccessSubmit, wire.VerbGet: AccessGet, wire.VerbScan: AccessScan, wire.VerbLast: AccessScan,
+	wire.VerbHistory: AccessHistory, wire.VerbHistoryKeys: AccessHistoryKeys, wire.VerbQuery: AccessQuery, wire.VerbChangedKeys: AccessScan,
+	wire.VerbCall: AccessCall,
 }
 
-func (q *request) public() Request {
-	op := q.envelope.Op
-	if q.verb == verbCall {
-		op = q.data
+// public returns what a Guard sees of a request.
+func public(q *wire.Request) Request {
+	op := q.Envelope.Op
+	if q.Verb == wire.VerbCall {
+		op = q.Data
 	}
 	return Request{
-		Access: accessOf[q.verb], Sub: q.sub, Clock: q.clock, At: q.at, Key: q.key, End: q.end,
-		Op: op, Size: len(q.data),
+		Access: accessOf[q.Verb], Sub: q.Sub, Clock: q.Clock, At: q.At, Key: q.Key, End: q.End,
+		Op: op, Size: len(q.Data),
 	}
 }
 
-// A verdict is what the Guard has said about a request.
-type verdict struct {
-	refusal error // of an operation
-	filter  func(group.Row) (bool, error)
-}
-
-// clientSlots limits how many requests of one client connection are being checked or read at a
+// ClientSlots limits how many requests of one client connection are being checked or read at a
 // time. All sessions of the connection share the slots. Otherwise a client could start any amount
 // of work by replacing its session again and again (RT7).
-const clientSlots = 32
+const ClientSlots = 32
 
 // enqueue queues a client's request for the Guard, which may have to wait for another group.
-func (s *session) enqueue(q *request) {
+func (s *Session) enqueue(q *wire.Request) {
 	s.mu.Lock()
 	idle := !s.checking && !s.closed
 	if !s.closed {
@@ -115,30 +111,30 @@ func (s *session) enqueue(q *request) {
 	}
 	s.mu.Unlock()
 	if idle {
-		s.router.cfg.Scheduler.Go(s.checkAll)
+		s.gateway.cfg.Scheduler.Go(s.checkAll)
 	}
 }
 
 // checkAll checks and handles the queued requests in order.
-func (s *session) checkAll() {
-	ctx := s.context()
+func (s *Session) checkAll() {
+	ctx := s.Context()
 	slots := s.peer.slots
 	for q := s.nextUnchecked(); q != nil; q = s.nextUnchecked() {
-		s.router.cfg.Scheduler.Expect(ctx, func() bool { return len(slots) < cap(slots) })
+		s.gateway.cfg.Scheduler.Expect(ctx, func() bool { return len(slots) < cap(slots) })
 		select {
 		case slots <- struct{}{}:
 		case <-ctx.Done():
 			return
 		}
 		serve := func() {
-			s.handle(q)
+			s.Handle(q)
 			<-slots
 		}
 		switch {
 		case !s.check(ctx, q):
 			<-slots
-		case q.verb > verbGet: // these reads and calls may take long, and need no order
-			s.router.cfg.Scheduler.Go(serve)
+		case q.Verb > wire.VerbGet: // these reads and calls may take long, and need no order
+			s.gateway.cfg.Scheduler.Go(serve)
 		default:
 			serve()
 		}
@@ -146,7 +142,7 @@ func (s *session) checkAll() {
 }
 
 // nextUnchecked removes the first queued request. If there is none, the caller must stop checking.
-func (s *session) nextUnchecked() *request {
+func (s *Session) nextUnchecked() *wire.Request {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.checking = len(s.unchecked) > 0
@@ -164,45 +160,46 @@ var errNodesOnly = errs.New(errs.AccessDenied, "only nodes may administer a grou
 // check asks the Guard, and reports whether the session should handle q. If not, q needs no further
 // response. A refused operation is still handled, because its refusal must go through the group;
 // see seal.
-func (s *session) check(ctx context.Context, q *request) bool {
-	if q.verb == verbControl {
-		s.respond(q, failure(errNodesOnly))
+func (s *Session) check(ctx context.Context, q *wire.Request) bool {
+	if q.Verb == wire.VerbControl {
+		s.respond(q, wire.Failure(errNodesOnly))
 		return false
 	}
-	permit, err := s.peer.guard.Check(ctx, q.public())
+	permit, err := s.peer.guard.Check(ctx, public(q))
 	switch {
 	case ctx.Err() != nil:
 		return false
 	case errs.KindOf(err) == errs.Unavailable:
 		s.end()
 		return false
-	case err != nil && q.verb != verbSubmit:
-		s.respond(q, failure(err))
+	case err != nil && q.Verb != wire.VerbSubmit:
+		s.respond(q, wire.Failure(err))
 		return false
 	case permit.Op != nil:
 		s.replaceOp(q, permit.Op)
 	}
-	q.verdict = verdict{refusal: err, filter: permit.Filter}
+	q.Refusal = err
+	q.Filter = permit.Filter
 	return true
 }
 
 // replaceOp changes the operation of q, and the memory that is reserved for it.
-func (s *session) replaceOp(q *request, op []byte) {
+func (s *Session) replaceOp(q *wire.Request, op []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.bytes = s.bytes + len(op) - len(q.envelope.Op)
-	q.envelope.Op = op
+	s.bytes = s.bytes + len(op) - len(q.Envelope.Op)
+	q.Envelope.Op = op
 }
 
 // filterPages applies q.filter to p, the first page of q. If the filter leaves no row, filterPages
 // goes on to the next page. The client continues a scan after the last row that it has received, so
 // only the final page may be empty.
-func (s *session) filterPages(q request, p *response) (_ *response, err error) {
-	for q.limit = maxPageRows; err == nil && len(p.rows) > 0; {
-		q.continueAfter(p.rows[len(p.rows)-1])
-		shown := p.rows[:0]
-		for _, row := range p.rows {
-			ok, err := q.filter(row)
+func (s *Session) filterPages(q wire.Request, p *wire.Response) (_ *wire.Response, err error) {
+	for q.Limit = wire.MaxPageRows; err == nil && len(p.Rows) > 0; {
+		q.ContinueAfter(p.Rows[len(p.Rows)-1])
+		shown := p.Rows[:0]
+		for _, row := range p.Rows {
+			ok, err := q.Filter(row)
 			if err != nil {
 				return nil, err
 			}
@@ -210,8 +207,8 @@ func (s *session) filterPages(q request, p *response) (_ *response, err error) {
 				shown = append(shown, row)
 			}
 		}
-		p.rows = shown
-		if len(shown) > 0 || !p.more {
+		p.Rows = shown
+		if len(shown) > 0 || !p.More {
 			break
 		}
 		p, err = s.read(&q)

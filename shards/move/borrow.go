@@ -1,29 +1,27 @@
-package router
+package move
 
 import (
 	"bytes"
 	"context"
 	"slices"
 
-	"dfs/internal/leaf/checksum"
-	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/shards/gateway"
 	"dfs/shards/group"
 	"dfs/shards/statemachine"
+	"dfs/shards/wire"
 )
 
 // Suppose that thirty files share one disk image, and that their shards reach a group in five moves. If
 // each move brought the image along, the group would store it five times, and a cluster that keeps growing
 // would end up with thirty. So before a move copies anything, it looks for the shared data in the
 // destination, and borrows what it finds. The moved rows then refer to the borrowed data as if the move had
-// imported that data.
+// imported that data. A move has at most wire.MaxLoans loans, which take some tens of MiB, and copies
+// the other data.
 
 const (
-	// maxLoans bounds the memory of a move to some tens of MiB. The move copies the data for which
-	// it has no loan.
-	maxLoans = 1 << 17
 	// firstLoan is the number of the first borrowed piece. An imported piece is numbered by the
 	// position of its record in the source's log (LSN), which is always lower.
 	firstLoan = 1 << 62
@@ -77,7 +75,7 @@ func (ls *loans) offer(sub ids.Subgroup, row group.Row) *loan {
 
 // borrow fills m.loans. It sends no request unless a row of the moving subgroups shares its data as
 // the result of a copy.
-func (m *mover) borrow(ctx context.Context) error {
+func (m *transfer) borrow(ctx context.Context) error {
 	lender, ok := m.source.Application().(statemachine.Lender)
 	// Borrowing needs the owner of subgroup 0 (dropErased). If an earlier attempt has sealed the
 	// source, callers are waiting, and the move must not also wait for that third group.
@@ -92,7 +90,7 @@ func (m *mover) borrow(ctx context.Context) error {
 				m.loans.byWrite[id.Write] = nil
 				borrower = e
 			}
-			return len(m.loans.byWrite) < maxLoans && ctx.Err() == nil
+			return len(m.loans.byWrite) < wire.MaxLoans && ctx.Err() == nil
 		})
 	}
 	if borrower == nil {
@@ -102,7 +100,7 @@ func (m *mover) borrow(ctx context.Context) error {
 	if err != nil || len(offered) == 0 {
 		return err
 	}
-	for batch := range slices.Chunk(offered, 1+m.router.cfg.ImportBytes/8/loanBytes) {
+	for batch := range slices.Chunk(offered, 1+m.mover.importBytes()/8/loanBytes) {
 		if err := borrower.take(ctx, batch); err != nil {
 			return err
 		}
@@ -117,24 +115,24 @@ func (m *mover) borrow(ctx context.Context) error {
 }
 
 // scanDestination offers the current rows of the destination's shards to m.loans.
-func (m *mover) scanDestination(ctx context.Context) (offered []*loan, _ error) {
-	for sub := ids.Subgroup(1); int(sub) <= m.router.cfg.Shards; sub++ {
-		for q := (request{verb: verbScan, sub: sub, at: hlc.Latest, limit: scanPageRows}); len(offered) < maxLoans; {
-			p, err := m.router.roundTrip(ctx, m.To, q)
+func (m *transfer) scanDestination(ctx context.Context) (offered []*loan, _ error) {
+	for sub := ids.Subgroup(1); int(sub) <= m.mover.Router.DataShards(); sub++ {
+		for q := (wire.Request{Verb: wire.VerbScan, Sub: sub, At: hlc.Latest, Limit: scanPageRows}); len(offered) < wire.MaxLoans; {
+			p, err := m.mover.Router.Direct(m.To).Ask(ctx, q)
 			if errs.KindOf(err) == errs.Moved {
 				break // another group has this shard
 			} else if err != nil {
 				return nil, err
 			}
-			for _, row := range p.rows {
+			for _, row := range p.Rows {
 				if l := m.loans.offer(sub, row); l != nil {
 					offered = append(offered, l)
 				}
 			}
-			if !p.more || len(p.rows) == 0 {
+			if !p.More || len(p.Rows) == 0 {
 				break
 			}
-			q.key = append(bytes.Clone(p.rows[len(p.rows)-1].Key), 0)
+			q.Key = append(bytes.Clone(p.Rows[len(p.Rows)-1].Key), 0)
 		}
 	}
 	return offered, nil
@@ -145,27 +143,27 @@ func (m *mover) scanDestination(ctx context.Context) (offered []*loan, _ error) 
 func (e *export) take(ctx context.Context, batch []*loan) error {
 	step := e.step(group.Borrow)
 	for i, l := range batch {
-		step.Pieces = append(step.Pieces, group.Piece{LSN: firstLoan + e.seq*2*maxLoans + uint64(i), With: l.sub})
+		step.Pieces = append(step.Pieces, group.Piece{LSN: firstLoan + e.seq*2*wire.MaxLoans + uint64(i), With: l.sub})
 		step.Rows = append(step.Rows, l.row)
 	}
-	p, err := e.router.control(ctx, e.To, e.sub, step.Encode(), nil, false)
+	p, err := e.mover.Router.Direct(e.To).Control(ctx, e.sub, step.Encode(), nil, false)
 	if err != nil {
 		return err
 	}
 	e.seq++
 	// The Borrow must be durable before dropErased looks for erasures. Otherwise a crash could undo
 	// the Borrow, and a delayed repetition could take effect after that check.
-	if _, err := e.router.roundTrip(ctx, e.To, request{verb: verbSync, version: p.version}); err != nil {
+	if err := e.mover.Router.Direct(e.To).Sync(ctx, p.Version); err != nil {
 		return err
 	}
-	pieces := codec.AppendUvarints(nil, uint64(e.sub), step.Pieces[0].LSN, uint64(len(batch)))
+	check := wire.LoanCheck{Sub: e.sub, First: step.Pieces[0].LSN}
 	for _, l := range batch {
 		ref, _ := e.source.Application().Reference(l.sub, l.row.Key, l.row.Value)
-		pieces = ref.Sum.Append(pieces)
+		check.Sums = append(check.Sums, ref.Sum)
 	}
-	readable, err := e.router.Call(ctx, e.To, checkLoansMethod, pieces)
+	readable, err := e.mover.Router.Call(ctx, e.To, gateway.CheckLoansMethod, check.Encode())
 	for i, l := range batch {
-		if i < len(readable) && readable[i] == 1 {
+		if i < len(readable) && readable[i] == wire.LoanIntact {
 			l.piece = step.Pieces[i].LSN
 			e.importers[l.piece] = e.sub
 		}
@@ -173,42 +171,13 @@ func (e *export) take(ctx context.Context, batch []*loan) error {
 	return err
 }
 
-const checkLoansMethod = "router.checkLoans"
-
-// checkLoans is the Handler that reads borrowed pieces in the destination. Otherwise a move could give up a
-// good copy for one that has decayed unnoticed. The request has a subgroup, its first piece and a list of the
-// pieces' checksums. The reply has a byte for each piece, which is 1 if the piece exists and is intact.
-func checkLoans(ctx context.Context, replica *group.Replica, request []byte) (reply []byte, _ error) {
-	d := codec.NewDecoder(request)
-	sub := ids.Subgroup(d.Uint32())
-	first := d.Uvarint()
-	sums := codec.List(d.Count(maxLoans), func() checksum.Sum { return checksum.Read(&d) })
-	if !d.Done() {
-		return nil, errs.New(errs.Invalid, "malformed list of borrowed pieces")
-	}
-	// Do not wait for the repair of a damaged piece. A repair may wait without limit for an absent
-	// replica, and the move can copy the source's data instead.
-	noWait, cancel := context.WithCancel(ctx)
-	cancel()
-	var buf []byte
-	read := func(lsn uint64, off int, p []byte) error { return replica.Engine.Data().ReadData(noWait, lsn, off, p) }
-	for i := 0; i < len(sums) && ctx.Err() == nil; i++ {
-		ref, exists := replica.Piece(sub, first+uint64(i))
-		ref.Sum = sums[i]
-		buf = slices.Grow(buf[:0], ref.Len)[:ref.Len]
-		intact := exists && read(ref.LSN, ref.Off, buf) == nil && replica.CheckData(ref, buf, read) == nil
-		reply = codec.AppendBool(reply, intact)
-	}
-	return reply, nil
-}
-
 // dropErased gives up the loans whose data a replica may have erased although their rows exist. For
 // example, a purge destroys the data of a file, but the rows remain while the file is open. A row
 // of subgroup 0 records such a decision (ErasureKey). An erasure that is decided after this check
 // is harmless: it finds the borrowed pieces, and spares them.
-func (m *mover) dropErased(ctx context.Context, taken []*loan) error {
-	root, _ := m.router.Locate(ids.Namespace)
-	latest, err := m.router.roundTrip(ctx, root, request{verb: verbReadLatest, sub: ids.Namespace})
+func (m *transfer) dropErased(ctx context.Context, taken []*loan) error {
+	root, _ := m.mover.Router.Locate(ids.Namespace)
+	latest, err := m.mover.Router.Direct(root).Ask(ctx, wire.Request{Verb: wire.VerbReadLatest, Sub: ids.Namespace})
 	if err != nil {
 		return err
 	}
@@ -216,11 +185,11 @@ func (m *mover) dropErased(ctx context.Context, taken []*loan) error {
 	for _, l := range taken {
 		key := m.loans.lender.ErasureKey(l.sub, l.row.Key)
 		if _, known := erased[string(key)]; !known {
-			p, err := m.router.roundTrip(ctx, root, request{verb: verbGet, sub: ids.Namespace, at: latest.at, key: key})
+			p, err := m.mover.Router.Direct(root).Ask(ctx, wire.Request{Verb: wire.VerbGet, Sub: ids.Namespace, At: latest.At, Key: key})
 			if err != nil {
 				return err
 			}
-			erased[string(key)] = len(p.rows) > 0
+			erased[string(key)] = len(p.Rows) > 0
 		}
 		if erased[string(key)] {
 			l.piece = 0
