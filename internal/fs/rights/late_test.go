@@ -34,7 +34,7 @@ func TestAloneUntilPrecedesLaterChanges(t *testing.T) {
 }
 
 // LE11: the shard has no reason to refuse a write for a change from before the grant, or for one that the writer
-// has followed with a change of its own.
+// has followed with a read or a change of its own.
 func TestAloneUntilFollowsEarlierChanges(t *testing.T) {
 	runUsers(t, func(t *testing.T, _ *routertest.Cluster, other, writer *user) {
 		before := other.change()
@@ -44,11 +44,14 @@ func TestAloneUntilFollowsEarlierChanges(t *testing.T) {
 		if until := writer.AloneUntil(shared); until < before {
 			t.Errorf("the writer is alone until %v, although its grant follows a change at %v", until, before)
 		}
-		time.Sleep(time.Millisecond)
-		late := other.change()
-		writer.change()
-		if until := writer.AloneUntil(shared); until < late {
-			t.Errorf("the writer is alone until %v, although it has written after a change at %v", until, late)
+		read := func() { must(0, writer.m.Router.AwaitLatest(t.Context(), ids.ShardOf(shared.Ino, leasetest.Shards))) }
+		for _, follow := range []func(){read, func() { writer.change() }} {
+			time.Sleep(time.Millisecond)
+			late := other.change()
+			follow()
+			if until := writer.AloneUntil(shared); until < late {
+				t.Errorf("the writer is alone until %v, although it has seen a change at %v", until, late)
+			}
 		}
 	})
 }
