@@ -46,7 +46,7 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 	}
 	out.SetTimeout(f.cache.AttrTTL(&n.cached, &a, open, ctx.Thread, before))
 	if open {
-		if h := f.handles.get(in.Fh()); h != nil && f.fs.RecordFileRead(h.file, &a) {
+		if h := f.handles.get(in.Fh()); h != nil && f.fs.Atimes.RecordFileRead(h.file, &a) {
 			out.SetTimeout(0)
 		}
 	}

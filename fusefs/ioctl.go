@@ -83,7 +83,7 @@ func (f *filesystem) Ioctl(
 
 // lostRanges serves mountcall.IoctlLostRanges, and returns the number of ranges in page.
 func (f *filesystem) lostRanges(ctx *state.Caller, h *handle, off int64, page []byte) (int, error) {
-	lost, next, err := f.fs.LostRanges(ctx, h.n.file(), off)
+	lost, next, err := f.fs.Reads.LostRanges(ctx, h.n.file(), off)
 	if err := f.history.CheckContentsRetained(ctx, h.n.Node, err); err != nil {
 		return 0, err
 	}

@@ -130,7 +130,7 @@ func (f *filesystem) listStored(ctx *state.Caller, dir *node, flags uint32) (*li
 	if dir.live() {
 		l := new(listing)
 		if inode, ok := f.reads.LeasedListing(ctx, dir.Ino, l.collect); ok {
-			f.fs.RecordRead(dir.file(), flags, &inode)
+			f.fs.Atimes.RecordRead(dir.file(), flags, &inode)
 			l.sort()
 			return l, nil
 		}
@@ -144,7 +144,7 @@ func (f *filesystem) listStored(ctx *state.Caller, dir *node, flags uint32) (*li
 	if err != nil {
 		return nil, err
 	}
-	f.fs.RecordRead(dir.file(), flags, &inode)
+	f.fs.Atimes.RecordRead(dir.file(), flags, &inode)
 	if l := dir.sharedListing(); l != nil && l.isFrom(inode.Ctime) {
 		return l, nil
 	}

@@ -213,6 +213,6 @@ func (f *filesystem) Readlink(cancel <-chan struct{}, h *fuse.InHeader) (_ []byt
 		target, err := f.history.Viewer(ctx).LinkTarget(n.Node, r, inode.Target)
 		return []byte(target), f.toStatus("readlink", err)
 	}
-	f.fs.RecordRead(n.file(), 0, &inode)
+	f.fs.Atimes.RecordRead(n.file(), 0, &inode)
 	return []byte(inode.Target), fuse.OK
 }

@@ -43,7 +43,7 @@ func (e *snapshotEditor) create(ctx *state.Caller, dir ids.Ino, in *fuse.MkdirIn
 	if err := e.cache.WriteBack(ctx); err != nil {
 		return err
 	}
-	if err := e.fs.SettleAll(ctx); err != nil {
+	if err := e.fs.Reads.SettleAll(ctx); err != nil {
 		return err
 	}
 	mode := namespace.Directory.Mode() | in.Mode&^in.Umask&namespace.ModePerm

@@ -351,7 +351,7 @@ var engine = []mutant{
 		"fusefs/internal/kcache/attr_leases.go", "for ino := range l.unnamed {",
 		"for ino := range map[ids.Ino]struct{}(nil) {"),
 	one("a read after an O_NOATIME read does not update the atime", "./fusefs TestReadingShowsAtime",
-		"fusefs/internal/kcache/attrs.go", "a.Nlink == 0 || c.fs.ReadUpdatesAtime(a) {", "a.Nlink == 0 {"),
+		"fusefs/internal/kcache/attrs.go", "a.Nlink == 0 || c.fs.Atimes.ReadUpdatesAtime(a) {", "a.Nlink == 0 {"),
 	one("releasing an old handle frees a newer lock", "./fusefs TestReleaseFreesNoNewLock",
 		"internal/fs/filelocks/owners.go", "return last == released", "return last != nil"),
 	one("open does not revoke the attribute lease", "./fusefs TestOpenRevokesAttrLease",

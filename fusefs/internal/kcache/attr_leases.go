@@ -33,7 +33,7 @@ import (
 // pages is stale, and open(2) revokes an earlier attribute lease unless the open drops all pages.
 // After a change, the next read must send a GETATTR, which waits until the stale pages are gone.
 type attrLeases struct {
-	readLease func(f *vfs.File, regular bool) time.Duration // vfs.FS.AttrsValidFor
+	readLease func(f *vfs.File, regular bool) time.Duration // vfs.FileReader.AttrsValidFor
 	counter   *vfs.ChangeCounter
 	kernel    Kernel
 	onUnknown func(ino ids.Ino) // called if the kernel lacks an inode, which the kernel may be just adding

@@ -159,7 +159,7 @@ func (c *Cache) ImplicitTTL() time.Duration {
 
 // CachesListing reports whether the kernel may cache the listing of a live directory, and the names in it.
 func (c *Cache) CachesListing(dir ids.Ino) bool {
-	return c.cfg.TTL > 0 && (c.cfg.Standalone || c.fs.NamesValidFor(dir, namespace.Listing, c.cfg.TTL) > 0)
+	return c.cfg.TTL > 0 && (c.cfg.Standalone || c.fs.Reads.NamesValidFor(dir, namespace.Listing, c.cfg.TTL) > 0)
 }
 
 // EntryTTL returns how long the kernel may cache the name and the attributes in the reply to a LOOKUP.
@@ -194,7 +194,7 @@ func (c *Cache) longNameTTL(l Lookup, part namespace.Parts) time.Duration {
 
 // nameValidFor returns for how long a lease covers what a lookup has read.
 func (c *Cache) nameValidFor(l Lookup, part namespace.Parts) time.Duration {
-	if left := c.fs.NamesValidFor(l.Name.Dir, part, c.cfg.TTL); c.fs.Changes.Current().Names == l.Before.Names {
+	if left := c.fs.Reads.NamesValidFor(l.Name.Dir, part, c.cfg.TTL); c.fs.Changes.Current().Names == l.Before.Names {
 		return left
 	}
 	return 0
@@ -221,7 +221,7 @@ func (c *Cache) longAttrTTL(n *Inode, a *vfs.Attr, at Name, before vfs.ChangeCou
 	switch {
 	case c.cfg.TTL == 0:
 		return 0, false
-	case a.Type() == namespace.Regular && n.IsOpen() && c.fs.ReadUpdatesAtime(a):
+	case a.Type() == namespace.Regular && n.IsOpen() && c.fs.Atimes.ReadUpdatesAtime(a):
 		// A read of cached pages sends no READ. Its GETATTR is the mount's only chance to update
 		// the atime.
 		return 0, true
@@ -260,7 +260,7 @@ func (c *Cache) leaseAttrs(n *Inode, a *vfs.Attr, l Lookup) time.Duration {
 // its cached pages without a request. A file whose next read must update the atime gets no term.
 // Otherwise, after a read with O_NOATIME, the mount would not hear of an ordinary read.
 func (c *Cache) leaseOpenFileAttrs(n *Inode, a *vfs.Attr, before vfs.ChangeCount) time.Duration {
-	if a.Type() != namespace.Regular || a.Nlink == 0 || c.fs.ReadUpdatesAtime(a) {
+	if a.Type() != namespace.Regular || a.Nlink == 0 || c.fs.Atimes.ReadUpdatesAtime(a) {
 		return 0
 	}
 	// The caller has already read the attributes. If they include a remote change, the file stays

@@ -90,7 +90,7 @@ func New(ctx context.Context, cfg Config) *Cache {
 	store := cfg.FS.Store()
 	c := &Cache{ctx: ctx, cfg: cfg, fs: fs, store: store, nodes: cfg.Nodes}
 	c.pages = newPageInvalidator(ctx, &c.cfg)
-	c.leases = newAttrLeases(fs.Changes, fs.AttrsValidFor, cfg.Kernel, c.pages.markStale)
+	c.leases = newAttrLeases(fs.Changes, fs.Reads.AttrsValidFor, cfg.Kernel, c.pages.markStale)
 	c.names = newNameTable(&c.cfg)
 	c.follower = newRenameFollower(&c.cfg)
 	c.writeback = newWriteback(&c.cfg, &c.twins, c.pages.dropAllPages)

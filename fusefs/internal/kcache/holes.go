@@ -9,12 +9,12 @@ import (
 // A store through a mapping can fill a hole, and the mount learns of the store only when the kernel writes
 // the page back. cp and tar do not read what they take for a hole, so they would copy zeros.
 
-// Seek is vfs.FS.Seek. Before Seek reports a hole in a file that may be mapped, it invalidates the
+// Seek is vfs.FileReader.Seek. Before Seek reports a hole in a file that may be mapped, it invalidates the
 // hole's pages, which makes the kernel write back any dirty page there. The pages outside the hole
 // stay cached.
 func (c *Cache) Seek(ctx index.Scope, n *Inode, off int64, hole bool) (int64, error) {
 	for mapped := c.writeback.mayBeDirty(n); ; {
-		at, err := c.fs.Seek(ctx, &n.File, off, hole)
+		at, err := c.fs.Reads.Seek(ctx, &n.File, off, hole)
 		if err != nil || !mapped || hole && at < 0 {
 			return at, err
 		}
@@ -39,7 +39,7 @@ func (c *Cache) recheckHole(ctx index.Scope, n *Inode, start, end int64) (int64,
 	if err := c.cfg.Kernel.InvalidatePages(n.Node, start, max(end-start, 0)); err != nil {
 		return 0, err
 	}
-	return c.fs.Seek(ctx, &n.File, start, false)
+	return c.fs.Reads.Seek(ctx, &n.File, start, false)
 }
 
 // FillHoles writes back a sparse file that may have dirty pages, before a reader opens the file. The reader

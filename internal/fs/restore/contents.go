@@ -121,7 +121,9 @@ func (r *runner) restoreContents(items []*item) error {
 			c.size = contents.MaxSize // a writer may have extended it since the plan
 		}
 	}
-	byGroup := func(a, b *contentCopy) int { return cmp.Compare(r.fs.GroupOf(a.ino), r.fs.GroupOf(b.ino)) }
+	byGroup := func(a, b *contentCopy) int {
+		return cmp.Compare(r.fs.Placer.GroupOf(a.ino), r.fs.Placer.GroupOf(b.ino))
+	}
 	slices.SortStableFunc(left, byGroup)
 	for len(left) > 0 && r.ops.err == nil {
 		var check vfs.RetentionCheck
@@ -197,9 +199,9 @@ func (r *runner) nextClone(c *contentCopy, check *vfs.RetentionCheck) (op conten
 		Src: c.old.ino, SrcOff: c.off, Dst: c.ino, DstOff: c.off, Len: c.old.contents.Size - c.off,
 		Quota: c.want.quota, Copies: c.copies,
 	}
-	op.From, err = r.fs.CloneSource(r.c.Ctx, c.old.ino, c.old.at, c.ino, check)
+	op.From, err = r.fs.Cloner.Source(r.c.Ctx, c.old.ino, c.old.at, c.ino, check)
 	if err == nil && c.blocked {
-		err = r.fs.PrepareClone(r.c.Ctx, c.old.rows, &op, check)
+		err = r.fs.Cloner.Prepare(r.c.Ctx, c.old.rows, &op, check)
 		c.copies = op.Copies
 		c.blocked = false
 	}

@@ -345,7 +345,7 @@ func (r *runner) create(it *item, has *attrs) {
 		UID: it.want.uid, GID: it.want.gid, Rdev: it.old.Rdev, Target: it.old.Target, Exclusive: true,
 	}
 	if it.old.Type() == namespace.Regular {
-		op.Shards = r.fs.ShardsNear(it.old.ino)
+		op.Shards = r.fs.Placer.ShardsNear(it.old.ino)
 	}
 	parent := it.parent.want
 	otherGroup := parent.mode&namespace.ModeSetgid != 0 && parent.gid != op.GID

@@ -19,13 +19,13 @@ import (
 	"dfs/namespace"
 )
 
-// atimeTracker maintains access times by the relatime rule: a read updates the atime if the inode
+// Atimes maintains access times by the relatime rule: a read updates the atime if the inode
 // has changed since the last read, or if the atime is a day old. Reads never wait for the update.
 // Updates are submitted in batches once a second; until then they are visible only on this node,
 // and a crash loses them.
 //
 // An atime that is set explicitly in the meantime overrides the pending update (U14).
-type atimeTracker struct {
+type Atimes struct {
 	store    Store
 	disabled bool // Config.NoAtime
 	strict   bool // Config.StrictAtime
@@ -54,8 +54,8 @@ const (
 	relatimeMaxAge    = 24 * time.Hour // age at which an unchanged file's atime is updated
 )
 
-func newAtimeTracker(store Store, disabled, strict bool) *atimeTracker {
-	return &atimeTracker{
+func newAtimes(store Store, disabled, strict bool) *Atimes {
+	return &Atimes{
 		store: store, disabled: disabled, strict: strict,
 		wake: make(chan struct{}, 1), pending: map[ids.Ino]access{},
 		flushMu: state.Mutex{Scheduler: store.Scheduler()},
@@ -64,7 +64,7 @@ func newAtimeTracker(store Store, disabled, strict bool) *atimeTracker {
 
 // localAtime returns an inode's atime including this node's pending updates, given its replicated
 // atime and ctime.
-func (a *atimeTracker) localAtime(ino ids.Ino, atime, ctime int64) int64 {
+func (a *Atimes) localAtime(ino ids.Ino, atime, ctime int64) int64 {
 	if a.count.Load() == 0 {
 		return atime
 	}
@@ -79,25 +79,25 @@ func (a *atimeTracker) localAtime(ino ids.Ino, atime, ctime int64) int64 {
 }
 
 // RecordRead records a read of a directory or symbolic link that was opened with these flags.
-func (fs *FS) RecordRead(f *File, flags uint32, inode *namespace.Inode) {
-	if a := fs.atimes; f.Live() && inode.Flags&namespace.NoAtime == 0 {
+func (a *Atimes) RecordRead(f *File, flags uint32, inode *namespace.Inode) {
+	if f.Live() && inode.Flags&namespace.NoAtime == 0 {
 		a.record(f.Ino, false, flags, a.localAtime(f.Ino, inode.Atime, inode.Ctime), inode.Mtime, inode.ChangeTime())
 	}
 }
 
 // RecordFileRead records that the kernel is about to read a live file through h, and reports
 // whether the read has changed the atime.
-func (fs *FS) RecordFileRead(h *Handle, a *Attr) (moved bool) {
+func (a *Atimes) RecordFileRead(h *Handle, attr *Attr) (moved bool) {
 	h.accessed.Store(true)
-	if h.Flags&unix.O_ACCMODE == unix.O_WRONLY || a.Flags&namespace.NoAtime != 0 {
+	if h.Flags&unix.O_ACCMODE == unix.O_WRONLY || attr.Flags&namespace.NoAtime != 0 {
 		return false
 	}
-	return fs.atimes.record(h.File.Ino, a.Type() == namespace.Regular, h.Flags, a.Atime, a.Mtime, a.Ctime)
+	return a.record(h.File.Ino, attr.Type() == namespace.Regular, h.Flags, attr.Atime, attr.Mtime, attr.Ctime)
 }
 
 // record queues an atime update if the relatime rule and the open(2) flags call for one. The times
 // are those visible on this node.
-func (a *atimeTracker) record(ino ids.Ino, regular bool, flags uint32, atime, mtime, ctime int64) (recorded bool) {
+func (a *Atimes) record(ino ids.Ino, regular bool, flags uint32, atime, mtime, ctime int64) (recorded bool) {
 	now := int64(a.store.Physical())
 	if !a.needsUpdate(now, atime, mtime, ctime) || flags&unix.O_NOATIME != 0 {
 		return false
@@ -117,23 +117,23 @@ func (a *atimeTracker) record(ino ids.Ino, regular bool, flags uint32, atime, mt
 }
 
 // needsUpdate reports whether a read would update the atime.
-func (a *atimeTracker) needsUpdate(now, atime, mtime, ctime int64) bool {
+func (a *Atimes) needsUpdate(now, atime, mtime, ctime int64) bool {
 	recent := atime > mtime && atime > ctime && now-atime < int64(relatimeMaxAge)
 	return (a.strict || !recent) && !a.disabled
 }
 
 // ReadUpdatesAtime reports whether a read of a file with these attributes would update its atime.
-func (fs *FS) ReadUpdatesAtime(a *Attr) bool {
-	return a.Flags&namespace.NoAtime == 0 &&
-		fs.atimes.needsUpdate(int64(fs.store.Physical()), a.Atime, a.Mtime, a.Ctime)
+func (a *Atimes) ReadUpdatesAtime(attr *Attr) bool {
+	return attr.Flags&namespace.NoAtime == 0 &&
+		a.needsUpdate(int64(a.store.Physical()), attr.Atime, attr.Mtime, attr.Ctime)
 }
 
-func (a *atimeTracker) updateCountLocked() { a.count.Store(int32(len(a.pending) + len(a.inFlight))) }
+func (a *Atimes) updateCountLocked() { a.count.Store(int32(len(a.pending) + len(a.inFlight))) }
 
 // discard drops an inode's pending updates, and waits for an update that is in flight. It is called
 // before the atime is set explicitly. Otherwise, after "cat f; touch -a -d yesterday f", the late
 // update for cat could replace the time that touch has set (U14).
-func (a *atimeTracker) discard(ctx context.Context, ino ids.Ino) error {
+func (a *Atimes) discard(ctx context.Context, ino ids.Ino) error {
 	if a.count.Load() == 0 {
 		return nil
 	}
@@ -163,12 +163,12 @@ func (a *atimeTracker) discard(ctx context.Context, ino ids.Ino) error {
 }
 
 // run flushes updates until ctx ends, and once more after that.
-func (a *atimeTracker) run(ctx context.Context) {
+func (a *Atimes) run(ctx context.Context) {
 	state.RunBatched(ctx, a.store.Scheduler(), a.wake, atimeFlushDelay, atimeFinalTimeout, a.flush)
 }
 
 // flush submits the pending updates and waits for their delivery. Updates that fail are dropped.
-func (a *atimeTracker) flush(ctx context.Context) {
+func (a *Atimes) flush(ctx context.Context) {
 	for _, call := range a.submit(state.AsBackground(ctx)) {
 		_, _ = call.Wait(ctx)
 	}
@@ -184,7 +184,7 @@ func (a *atimeTracker) flush(ctx context.Context) {
 }
 
 // submit submits the pending updates, batched by subgroup.
-func (a *atimeTracker) submit(ctx context.Context) (calls []state.Call) {
+func (a *Atimes) submit(ctx context.Context) (calls []state.Call) {
 	if a.flushMu.Lock(ctx) != nil {
 		return nil
 	}
@@ -226,7 +226,7 @@ type atimeUpdates struct {
 	files  map[ids.Subgroup][]contents.Access
 }
 
-func (a *atimeTracker) partition(ctx index.Scope, batch []access) atimeUpdates {
+func (a *Atimes) partition(ctx index.Scope, batch []access) atimeUpdates {
 	u := atimeUpdates{files: map[ids.Subgroup][]contents.Access{}}
 	for _, s := range batch {
 		switch sub := a.store.DataShard(s.Ino); {
@@ -240,7 +240,7 @@ func (a *atimeTracker) partition(ctx index.Scope, batch []access) atimeUpdates {
 	return u
 }
 
-func (a *atimeTracker) inDataShard(ctx index.Scope, ino ids.Ino, sub ids.Subgroup) bool {
+func (a *Atimes) inDataShard(ctx index.Scope, ino ids.Ino, sub ids.Subgroup) bool {
 	file, _ := contents.Stat(a.store.Applied(ctx, sub), ino)
 	return file.Set&contents.AtimeSet != 0
 }

@@ -33,7 +33,7 @@ func (fs *FS) Attr(ctx index.Scope, f *File, inode *namespace.Inode) (Attr, erro
 	return fs.attr(ctx, f, inode, (*FileReader).FileAttr)
 }
 
-// EntryAttr is like Attr for a live file, with the limits of StateReader.EntryAttr.
+// EntryAttr is like Attr for a live file, with the limits of FileReader.EntryAttr.
 func (fs *FS) EntryAttr(ctx index.Scope, f *File, inode *namespace.Inode) (Attr, error) {
 	return fs.attr(ctx, f, inode, (*FileReader).EntryAttr)
 }
@@ -68,7 +68,7 @@ func (fs *FS) Merge(f *File, inode *namespace.Inode, data contents.Attr) Attr {
 		a.Atime, a.Mtime, a.Ctime = data.Times(a.Atime, a.Mtime, a.Ctime)
 	}
 	if f.Live() {
-		a.Atime = fs.atimes.localAtime(f.Ino, a.Atime, a.Ctime)
+		a.Atime = fs.Atimes.localAtime(f.Ino, a.Atime, a.Ctime)
 	}
 	return a
 }
@@ -178,7 +178,7 @@ func (fs *FS) prepareAttrChange(
 		err = fs.Locks.CheckNotRunning(ctx, f.Ino)
 	}
 	if err == nil && c.Atime.Kind != contents.TimeOmit {
-		err = fs.atimes.discard(ctx, f.Ino)
+		err = fs.Atimes.discard(ctx, f.Ino)
 	}
 	op = c.namespaceOp(f.Ino, regular)
 	if err == nil && c.SetSize && namespace.Privileged(r, f.Ino, inode, namespace.AttrKillCaps) {

@@ -28,7 +28,7 @@ func TestKilledCallerAbandonsMutex(t *testing.T) {
 	}
 	fs.store.AlwaysReady.Store(true)
 	fs.store.Hold(true)
-	fs.RecordFileRead(h, new(vfs.Attr))
+	fs.Atimes.RecordFileRead(h, new(vfs.Attr))
 	go fs.FlushAtimes(t.Context())
 	eventually(t, "the atime is in flight", func() bool { return fs.store.Undelivered() > 0 })
 	for name, held := range fs.Mutexes() {

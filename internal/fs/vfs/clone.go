@@ -11,25 +11,12 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/namespace"
 	"dfs/namespace/retain"
 )
 
 // checkReuse is how long one RetentionCheck serves further copies. A data shard refuses a copy
 // whose check is too old, and checkReuse is a small part of that limit.
 const checkReuse = 250 * time.Millisecond
-
-// cloner holds the state for copies that share stored data, which is possible within one group.
-type cloner struct {
-	checked atomic.Int64 // a timestamp that the namespace has reached
-	// unread has, by thread, the latest file that was opened for reading and not read yet.
-	unread [64]atomic.Pointer[unreadFile]
-}
-
-type unreadFile struct {
-	thread uint32
-	h      *Handle
-}
 
 // A RetentionCheck is a state of the namespace that is no older than the timestamp at.
 //
@@ -42,39 +29,41 @@ type RetentionCheck struct {
 	at    hlc.Timestamp
 }
 
-// GroupOf returns the group that stores a file's contents.
-func (fs *FS) GroupOf(ino ids.Ino) ids.Group {
-	g, _ := fs.store.Locate(fs.store.DataShard(ino))
-	return g
+// A Cloner prepares copies that share stored data, which is possible within one group.
+type Cloner struct {
+	store   Store
+	reads   *FileReader
+	placer  *Placer
+	checked atomic.Int64 // a timestamp that the namespace has reached
 }
 
-// CloneSource returns the Clone.From for a copy of src at a timestamp, which is 0 for the current state.
+// Source returns the Clone.From for a copy of src at a timestamp, which is 0 for the current state.
 // It fails with errs.CrossDevice if the bytes have to be copied. check caches the state of the
 // namespace between calls in one Scope, and starts as the zero value.
-func (fs *FS) CloneSource(
+func (c *Cloner) Source(
 	ctx index.Scope, src ids.Ino, at hlc.Timestamp, dst ids.Ino, check *RetentionCheck,
 ) (from contents.Source, err error) {
-	shard := fs.store.DataShard(src)
-	group := fs.GroupOf(src)
-	switch names, _ := fs.store.Locate(ids.Namespace); {
-	case group != fs.GroupOf(dst):
+	shard := c.store.DataShard(src)
+	group := c.placer.GroupOf(src)
+	switch names, _ := c.store.Locate(ids.Namespace); {
+	case group != c.placer.GroupOf(dst):
 		return from, errs.CrossDevice
-	case at == 0 && shard == fs.store.DataShard(dst):
+	case at == 0 && shard == c.store.DataShard(dst):
 		return from, nil
 	case at == 0 || names == group: // the state machine checks retention
 		return contents.Source{Shard: shard, At: at}, nil
 	}
-	from, err = fs.checkedSource(ctx, src, at, check)
+	from, err = c.checkedSource(ctx, src, at, check)
 	from.Shard = shard
 	return from, err
 }
 
-// checkedSource returns the At and the Checked of a Source in history, and fails like CloneSource.
-func (fs *FS) checkedSource(
+// checkedSource returns the At and the Checked of a Source in history, and fails like Source.
+func (c *Cloner) checkedSource(
 	ctx index.Scope, src ids.Ino, at hlc.Timestamp, check *RetentionCheck,
 ) (from contents.Source, err error) {
-	if now := fs.store.Physical(); time.Duration(now-check.at) > checkReuse {
-		*check, err = fs.checkRetention(ctx, now)
+	if now := c.store.Physical(); time.Duration(now-check.at) > checkReuse {
+		*check, err = c.checkRetention(ctx, now)
 		if err != nil {
 			return from, err
 		}
@@ -85,19 +74,19 @@ func (fs *FS) checkedSource(
 	return contents.Source{At: at, Checked: check.at}, check.names.Err()
 }
 
-// PrepareClone sets op.Copies, for a Clone that has stopped at a remote extent. rows is the state of
-// the source's shard, and check is as for CloneSource. PrepareClone fails with errs.CrossDevice if the
+// Prepare sets op.Copies, for a Clone that has stopped at a remote extent. rows is the state of
+// the source's shard, and check is as for Source. Prepare fails with errs.CrossDevice if the
 // bytes have to be copied.
-func (fs *FS) PrepareClone(ctx index.Scope, rows index.Reader, op *contents.Clone, check *RetentionCheck) (err error) {
+func (c *Cloner) Prepare(ctx index.Scope, rows index.Reader, op *contents.Clone, check *RetentionCheck) (err error) {
 	var past contents.Source
 	if op.From.At != 0 {
-		past, err = fs.checkedSource(ctx, op.Src, op.From.At, check)
+		past, err = c.checkedSource(ctx, op.Src, op.From.At, check)
 		if err != nil {
 			return err
 		}
 	}
 	err = state.WaitKillable(ctx, func(ctx context.Context) (err error) {
-		op.Copies, err = fs.store.PrepareClone(ctx, rows, *op, past)
+		op.Copies, err = c.store.PrepareClone(ctx, rows, *op, past)
 		return err
 	})
 	if state.KindOf(err) == errs.Interrupted {
@@ -106,60 +95,24 @@ func (fs *FS) PrepareClone(ctx index.Scope, rows index.Reader, op *contents.Clon
 	if err != nil || len(op.Copies) == 0 { // reads and writes either succeed, or have a better error to report
 		return errs.CrossDevice
 	}
-	op.From.Shard = fs.store.DataShard(op.Src)
+	op.From.Shard = c.store.DataShard(op.Src)
 	return nil
 }
 
 // checkRetention makes a new RetentionCheck.
-func (fs *FS) checkRetention(ctx index.Scope, now hlc.Timestamp) (check RetentionCheck, err error) {
-	check.at = hlc.Timestamp(fs.cloner.checked.Load())
+func (c *Cloner) checkRetention(ctx index.Scope, now hlc.Timestamp) (check RetentionCheck, err error) {
+	check.at = hlc.Timestamp(c.checked.Load())
 	if time.Duration(now-check.at) > checkReuse {
-		if _, err := fs.Reads.AsOf(ctx, ids.Namespace, now); state.KindOf(err) == errs.Future {
+		if _, err := c.reads.AsOf(ctx, ids.Namespace, now); state.KindOf(err) == errs.Future {
 			return RetentionCheck{}, errs.CrossDevice // the mount's clock is ahead of the namespace's
 		} else if err != nil {
 			return RetentionCheck{}, err
 		}
 		check.at = now
-		fs.cloner.checked.Store(int64(now))
+		c.checked.Store(int64(now))
 	}
-	check.names, err = fs.Reads.Latest(ctx, ids.Namespace)
+	check.names, err = c.reads.Latest(ctx, ids.Namespace)
 	return check, err
-}
-
-// ShardsNear returns the data shards in which a new file can share the data of src.
-func (fs *FS) ShardsNear(src ids.Ino) namespace.ShardSet {
-	var subs []ids.Subgroup
-	want := fs.GroupOf(src)
-	for _, sub := range state.DataShards(fs.store) {
-		if g, _ := fs.store.Locate(sub); g == want {
-			subs = append(subs, sub)
-		}
-	}
-	return namespace.NewShardSet(fs.store.DataShards(), subs)
-}
-
-// noteSource records that a thread has opened a file, if the file may be the source of a copy; see
-// shardsFor.
-func (fs *FS) noteSource(thread uint32, h *Handle) {
-	if !IsWritable(h.Flags) && h.Flags&OpenForExec == 0 {
-		fs.cloner.unread[int(thread)%len(fs.cloner.unread)].Store(&unreadFile{thread, h})
-	}
-}
-
-// shardsFor returns the data shards that are acceptable for a regular file that a thread creates.
-//
-// A copy can share data only within a group, but the new file's group is fixed before
-// copy_file_range(2) names the source. So the mount guesses. cp opens its source and then creates
-// the copy. A thread that has just opened a file, and has not read it, therefore gets the shards of
-// that file's group, and isCopy is true.
-func (fs *FS) shardsFor(ctx *state.Caller) (_ namespace.ShardSet, isCopy bool) {
-	thread := ctx.Thread
-	slot := &fs.cloner.unread[int(thread)%len(fs.cloner.unread)]
-	last := slot.Load()
-	if last != nil && last.thread == thread && slot.CompareAndSwap(last, nil) && !last.h.accessed.Load() {
-		return fs.ShardsNear(last.h.File.Ino), true
-	}
-	return namespace.NewShardSet(fs.store.DataShards(), fs.store.PreferredShards()), false
 }
 
 // Clone is copy_file_range(2), and returns the number of bytes copied. The copy shares the stored
@@ -170,7 +123,7 @@ func (fs *FS) Clone(ctx *state.Caller, src *File, srcOff int64, dst *Handle, dst
 		return 0, err
 	}
 	var check RetentionCheck
-	from, err := fs.CloneSource(ctx, src.Ino, src.At, dst.File.Ino, &check)
+	from, err := fs.Cloner.Source(ctx, src.Ino, src.At, dst.File.Ino, &check)
 	if err == nil {
 		err = fs.Reads.settle(ctx, src, false)
 	}
@@ -193,7 +146,7 @@ func (fs *FS) Clone(ctx *state.Caller, src *File, srcOff int64, dst *Handle, dst
 	}
 	rows, err := fs.Reads.Contents(ctx, src)
 	if err == nil {
-		err = fs.PrepareClone(ctx, rows, &op, &check)
+		err = fs.Cloner.Prepare(ctx, rows, &op, &check)
 	}
 	// The Copies cover a long range, of which one operation may finish little if it replaces many extents.
 	for err == nil && op.Len > 0 {

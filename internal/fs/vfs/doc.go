@@ -13,7 +13,8 @@
 //	writeRun               the writes that form one version of a file
 //	pendingWrites          writes that have returned but are not delivered
 //	writeCoalescer         merges small writes into one operation
-//	atimeTracker           batched access time updates
+//	Atimes                 batched access time updates
+//	Placer, Cloner         the shards of new files, and copies that share data
 //	closeReporter          batched reports of files closed after writing
 //	openFiles              counts the users of each inode
 //

@@ -19,9 +19,9 @@ func (fs *FS) IsBatching() bool { return fs.coalescer.batch.Load() != nil }
 // Mutexes returns the mutexes that are held while waiting for the Store, by what they guard.
 func (fs *FS) Mutexes() map[string]*state.Mutex {
 	return map[string]*state.Mutex{
-		"batch": &fs.coalescer.mu, "closes": &fs.closes.flushMu, "atimes": &fs.atimes.flushMu,
+		"batch": &fs.coalescer.mu, "closes": &fs.closes.flushMu, "atimes": &fs.Atimes.flushMu,
 	}
 }
 
 // FlushAtimes submits the pending access times, and waits for them.
-func (fs *FS) FlushAtimes(ctx context.Context) { fs.atimes.flush(ctx) }
+func (fs *FS) FlushAtimes(ctx context.Context) { fs.Atimes.flush(ctx) }

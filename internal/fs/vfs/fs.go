@@ -115,6 +115,9 @@ type Kernel interface {
 type FS struct {
 	Callers *state.Callers
 	Reads   *FileReader
+	Placer  *Placer
+	Cloner  *Cloner
+	Atimes  *Atimes
 	Locks   *filelocks.Table
 	Quotas  *quota.Enforcer
 	Reaper  *orphans.Reaper
@@ -134,12 +137,10 @@ type FS struct {
 	files     *openFiles
 	ops       *submitter
 	coalescer *writeCoalescer
-	cloner    cloner
 	singles   singleFiles
 
 	bursts   *bursts     // nil without write-back
 	stopping atomic.Bool // see StopQueueing
-	atimes   *atimeTracker
 	closes   *closeReporter
 
 	ruleChanges atomic.Uint64 // applied operations that changed inode flags, file capabilities or quotas
@@ -181,7 +182,9 @@ func New(ctx context.Context, cfg Config) *FS {
 	fs.Quotas = quota.New(quota.Config{
 		Store: store, Reads: fs.Reads.Reader, Root: cfg.Root, Do: fs.ops.do, IsOpen: fs.files.IsOpen,
 	})
-	fs.atimes = newAtimeTracker(store, cfg.NoAtime, cfg.StrictAtime)
+	fs.Placer = &Placer{store: store, singles: &fs.singles}
+	fs.Cloner = &Cloner{store: store, reads: fs.Reads, placer: fs.Placer}
+	fs.Atimes = newAtimes(store, cfg.NoAtime, cfg.StrictAtime)
 	fs.closes = newCloseReporter(store, fs.ops, fs.log)
 	fs.Reaper = orphans.NewReaper(orphans.ReaperConfig{
 		Store: store, Leases: fs.leases, Users: fs.files, Logger: fs.log, GroupTimeout: cfg.GroupTimeout,
@@ -207,7 +210,7 @@ func (fs *FS) Start(ctx context.Context) { fs.Locks.Start(ctx) }
 // Run does the background work until ctx ends. It may be called again afterwards.
 func (fs *FS) Run(ctx context.Context) {
 	all := tasks.Group{Scheduler: fs.store.Scheduler()}
-	for _, run := range []func(context.Context){fs.Reaper.Run, fs.atimes.run, fs.closes.run, fs.coalescer.run} {
+	for _, run := range []func(context.Context){fs.Reaper.Run, fs.Atimes.run, fs.closes.run, fs.coalescer.run} {
 		all.Go(func() { run(ctx) })
 	}
 	all.Wait()

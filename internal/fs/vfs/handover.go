@@ -18,7 +18,7 @@ import (
 
 // Quiesce makes all buffered work durable, and waits for the work that requests have left behind.
 func (fs *FS) Quiesce(ctx context.Context) error {
-	fs.atimes.flush(ctx)
+	fs.Atimes.flush(ctx)
 	fs.closes.flush(ctx)
 	if err := fs.coalescer.flush(ctx); err != nil {
 		return err

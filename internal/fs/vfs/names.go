@@ -15,13 +15,13 @@ func (fs *FS) Create(ctx *state.Caller, op namespace.Create) Pending[namespace.C
 	if op.Mode&namespace.ModeType != namespace.Regular.Mode() {
 		return change(ctx, fs, op, decodeCreated)
 	}
-	shards, isCopy := fs.shardsFor(ctx)
+	shards, isCopy := fs.Placer.shardsFor(ctx)
 	op.Shards = shards
 	if res, ok, err := fs.queue(ctx, lease.Change{Op: op, Opens: true}); ok {
 		return finished(decodeCreated(res, err))
 	}
 	if !isCopy {
-		op.Shards = fs.singleShards(shards)
+		op.Shards = fs.Placer.singleShards(shards)
 	}
 	op.Sharer = fs.rights.Creator()
 	return fs.createFile(ctx, op, namespace.Claim{Dir: op.Parent, Parts: namespace.Listing | namespace.Contents})
@@ -45,7 +45,7 @@ func (fs *FS) createFile(ctx *state.Caller, op namespace.Op, claim namespace.Cla
 
 // Tmpfile creates a regular file without a name. It sets op.Shards.
 func (fs *FS) Tmpfile(ctx *state.Caller, op namespace.Tmpfile) Pending[namespace.CreateResult] {
-	op.Shards = fs.singleShards(namespace.NewShardSet(fs.store.DataShards(), fs.store.PreferredShards()))
+	op.Shards = fs.Placer.singleShards(namespace.NewShardSet(fs.store.DataShards(), fs.store.PreferredShards()))
 	return fs.createFile(ctx, op, namespace.Claim{Dir: op.Parent, Parts: namespace.Contents})
 }
 

@@ -82,7 +82,7 @@ func (fs *FS) Open(ctx *state.Caller, h *Handle, killPrivileges bool) (unchanged
 	h.SizeAtOpen = a.Size
 	h.lost.Store(a.Lost)
 	f.state().writes.opened(h)
-	fs.noteSource(ctx.Thread, h)
+	fs.Placer.noteSource(ctx.Thread, h)
 	return unchanged, nil
 }
 
@@ -152,7 +152,7 @@ func (fs *FS) OpenHistorical(ctx *state.Caller, h *Handle, lockIno ids.Ino) erro
 		return err
 	}
 	h.Locks.Ino = lockIno
-	fs.noteSource(ctx.Thread, h)
+	fs.Placer.noteSource(ctx.Thread, h)
 	return nil
 }
 

@@ -23,13 +23,13 @@ func (fs *FS) Read(
 	ctx index.Scope, h *Handle, off int64, buf []byte, earlier func() index.Reader,
 ) (length int, err error) {
 	f := h.File
-	if !h.accessed.Load() && f.Live() && !fs.atimes.disabled {
+	if !h.accessed.Load() && f.Live() && !fs.Atimes.disabled {
 		fs.recordDirectRead(ctx, h)
 	} else {
 		h.accessed.Store(true)
 	}
 	err = RetryOvertaken(f, func() error {
-		length, err = fs.readOnce(ctx, f, off, buf, earlier)
+		length, err = fs.Reads.readOnce(ctx, f, off, buf, earlier)
 		return err
 	})
 	if err == nil && length == 0 && f.Live() {
@@ -44,51 +44,51 @@ func (fs *FS) Read(
 	return length, err
 }
 
-func (fs *FS) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier func() index.Reader) (int, error) {
-	began := fs.Reads.WindowStart(ctx)
-	r, err := fs.Reads.leasedContents(ctx, f, sawNamespace(ctx))
+func (sr *FileReader) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier func() index.Reader) (int, error) {
+	began := sr.WindowStart(ctx)
+	r, err := sr.leasedContents(ctx, f, sawNamespace(ctx))
 	if err != nil {
 		return 0, err
 	}
-	sub := fs.store.DataShard(f.Ino)
-	length, err := fs.readFrom(ctx, r, f, off, buf)
+	sub := sr.store.DataShard(f.Ino)
+	length, err := sr.readFrom(ctx, r, f, off, buf)
 	// The Store does not record a read under a lease as a cause of this mount's later operations.
 	// If the lease has ended during the read, the bytes may come from another mount's new write. A
 	// crash could then undo that write, and keep what this mount has derived from it. So read
 	// again, linearizably.
 	if err == nil && index.TimestampOf(r) == hlc.Latest &&
-		(!state.IsRemote(fs.store, sub) || fs.leases.Remaining(f.claim(namespace.Contents)) == 0) {
-		if r, err = fs.Reads.Contents(ctx, f); err != nil {
+		(!state.IsRemote(sr.store, sub) || sr.leases.Remaining(f.claim(namespace.Contents)) == 0) {
+		if r, err = sr.Contents(ctx, f); err != nil {
 			return 0, err
 		}
-		length, err = fs.Reads.ReadFile(ctx, r, f.Ino, off, buf)
+		length, err = sr.ReadFile(ctx, r, f.Ino, off, buf)
 	}
 	if earlier != nil {
-		if length < len(buf) && !state.IsRemote(fs.store, sub) {
+		if length < len(buf) && !state.IsRemote(sr.store, sub) {
 			// Another mount's truncation may have made this read short. A local replica's state is
 			// readable before OnApply has reported the truncation, and until that report, earlier
 			// returns nil. The kernel would then pad the short read with zeros, up to its old size.
 			// Latest waits for the report.
-			_, _ = fs.Reads.Latest(ctx, sub)
+			_, _ = sr.Latest(ctx, sub)
 		}
 		if old := earlier(); old != nil {
 			r = old
 			began = 0 // the old state may have been replaced at any time
-			length, err = fs.Reads.ReadFile(ctx, r, f.Ino, off, buf)
+			length, err = sr.ReadFile(ctx, r, f.Ino, off, buf)
 		}
 	}
-	return length, cmp.Or(fs.Reads.CheckNotOvertaken(ctx, f, r, began), err)
+	return length, cmp.Or(sr.CheckNotOvertaken(ctx, f, r, began), err)
 }
 
 // readFrom is state.Reader.ReadFile for a result of leasedContents. It needs no request if the mount
 // has fetched the file along with other small files of its directory.
-func (fs *FS) readFrom(ctx index.Scope, r index.Reader, f *File, off int64, buf []byte) (int, error) {
+func (sr *FileReader) readFrom(ctx index.Scope, r index.Reader, f *File, off int64, buf []byte) (int, error) {
 	if f.Live() && index.TimestampOf(r) == hlc.Latest {
-		if data, ok := fs.leases.SmallFile(ctx, f.claim(namespace.Contents)); ok {
+		if data, ok := sr.leases.SmallFile(ctx, f.claim(namespace.Contents)); ok {
 			return copy(buf, data[min(off, int64(len(data))):]), nil
 		}
 	}
-	return fs.Reads.ReadFile(ctx, r, f.Ino, off, buf)
+	return sr.ReadFile(ctx, r, f.Ino, off, buf)
 }
 
 // RetryOvertaken calls read, and for a live file repeats the call a few times while read fails with
@@ -120,27 +120,27 @@ func (sr *FileReader) CheckNotOvertaken(ctx index.Scope, f *File, r index.Reader
 func (fs *FS) recordDirectRead(ctx index.Scope, h *Handle) {
 	if _, inode, err := fs.Reads.inode(ctx, h.File); err == nil {
 		if a, err := fs.Attr(ctx, h.File, &inode); err == nil {
-			fs.RecordFileRead(h, &a)
+			fs.Atimes.RecordFileRead(h, &a)
 		}
 	}
 }
 
 // Seek is lseek(2) with SEEK_DATA, or with SEEK_HOLE if hole is set. It returns -1 if there is no
 // data, or no hole, at or after offset off.
-func (fs *FS) Seek(ctx index.Scope, f *File, off int64, hole bool) (at int64, err error) {
+func (sr *FileReader) Seek(ctx index.Scope, f *File, off int64, hole bool) (at int64, err error) {
 	err = RetryOvertaken(f, func() error {
-		at, err = fs.seekOnce(ctx, f, off, hole)
+		at, err = sr.seekOnce(ctx, f, off, hole)
 		return err
 	})
 	if err != nil {
 		return 0, err
 	}
-	return at, fs.Reads.checkContents(ctx, f) // a purged version has no extents, but is no hole
+	return at, sr.checkContents(ctx, f) // a purged version has no extents, but is no hole
 }
 
-func (fs *FS) seekOnce(ctx index.Scope, f *File, off int64, hole bool) (int64, error) {
-	start := fs.Reads.WindowStart(ctx)
-	r, err := fs.Reads.Contents(ctx, f)
+func (sr *FileReader) seekOnce(ctx index.Scope, f *File, off int64, hole bool) (int64, error) {
+	start := sr.WindowStart(ctx)
+	r, err := sr.Contents(ctx, f)
 	if err != nil {
 		return 0, err
 	}
@@ -155,25 +155,25 @@ func (fs *FS) seekOnce(ctx index.Scope, f *File, off int64, hole bool) (int64, e
 	if !ok {
 		at = -1
 	}
-	return at, cmp.Or(r.Err(), fs.Reads.CheckNotOvertaken(ctx, f, r, start))
+	return at, cmp.Or(r.Err(), sr.CheckNotOvertaken(ctx, f, r, start))
 }
 
 // LostRanges returns ranges of a file whose bytes were lost with the group of their chunk, from offset
 // off on, in ascending order. next is the offset at which to continue, or 0 at the end of the file.
-func (fs *FS) LostRanges(ctx index.Scope, f *File, off int64) (lost []contents.Part, next int64, err error) {
+func (sr *FileReader) LostRanges(ctx index.Scope, f *File, off int64) (lost []contents.Part, next int64, err error) {
 	err = RetryOvertaken(f, func() error {
-		began := fs.Reads.WindowStart(ctx)
-		r, err := fs.Reads.Contents(ctx, f)
+		began := sr.WindowStart(ctx)
+		r, err := sr.Contents(ctx, f)
 		if err != nil {
 			return err
 		}
-		lost, next, err = fs.store.MissingRanges(ctx, r, f.Ino, off)
-		return cmp.Or(fs.Reads.CheckNotOvertaken(ctx, f, r, began), err)
+		lost, next, err = sr.store.MissingRanges(ctx, r, f.Ino, off)
+		return cmp.Or(sr.CheckNotOvertaken(ctx, f, r, began), err)
 	})
 	if err != nil {
 		return nil, 0, err
 	}
-	return lost, next, fs.Reads.checkContents(ctx, f)
+	return lost, next, sr.checkContents(ctx, f)
 }
 
 // seekBlock is the granularity of SEEK_DATA and SEEK_HOLE. Extents are byte-granular, but

@@ -41,7 +41,7 @@ func TestEveryReadMayFail(t *testing.T) {
 			return string(buf[:n]), err
 		}, "ext"},
 		"seek": {func(fs *testFS, ctx *state.Caller, h *vfs.Handle) (any, error) {
-			return fs.Seek(ctx, h.File, 1, false)
+			return fs.Reads.Seek(ctx, h.File, 1, false)
 		}, int64(1)},
 		"write beyond the quota": {func(fs *testFS, ctx *state.Caller, h *vfs.Handle) (any, error) {
 			_, err := fs.Open(ctx, h, false)
@@ -157,7 +157,7 @@ func TestCollectionOvertakesLiveSeek(t *testing.T) {
 		store.GC()
 	})
 	fs := newFSOn(t, store, func(c *vfs.Config) { c.Store = slowShards{store, overtake} })
-	at, err := fs.Seek(fs.caller(), &vfs.File{Ino: store.InoAt(t, "f")}, 0, false)
+	at, err := fs.Reads.Seek(fs.caller(), &vfs.File{Ino: store.InoAt(t, "f")}, 0, false)
 	if at != 0 || err != nil {
 		t.Errorf("the data begins at %d, %v", at, err)
 	}
@@ -175,7 +175,7 @@ func TestSeekHole(t *testing.T) {
 		0: 2 * block, 1: 2 * block, 2*block + 7: 2*block + 7, 3 * block: 4 * block, 3*block + 200: 4 * block,
 		5 * block: size, size: -1,
 	} {
-		got, err := fs.Seek(fs.caller(), h.File, from, true)
+		got, err := fs.Reads.Seek(fs.caller(), h.File, from, true)
 		if got != want || err != nil {
 			t.Errorf("the first hole from %d is at %d, want %d; error %v", from, got, want, err)
 		}

@@ -70,7 +70,7 @@ func (sr *FileReader) settle(ctx index.Scope, f *File, current bool) error {
 
 // SettleAll waits for the writes that other mounts are buffering, so that a snapshot includes them.
 // See rights.Sharer.SettleAll for its limits.
-func (fs *FS) SettleAll(ctx index.Scope) error { return fs.rights.SettleAll(ctx) }
+func (sr *FileReader) SettleAll(ctx index.Scope) error { return sr.rights.SettleAll(ctx) }
 
 // registerHandle tells Rights that a live regular file is open, until unregisterHandle.
 func (fs *FS) registerHandle(h *Handle) {

@@ -2,8 +2,6 @@ package vfs
 
 import (
 	"sync/atomic"
-
-	"dfs/namespace"
 )
 
 // A file that is created outside of a burst changes the namespace and then its data shard. If those
@@ -51,14 +49,4 @@ func (s *singleFiles) noteClose(h *Handle) {
 	if h.written.Load() > 0 && h.mayEarn.Swap(false) {
 		s.add(1)
 	}
-}
-
-// singleShards returns the data shards for a file that is created outside of a burst: those of the
-// namespace's group if the mount has a place there, and otherwise usual.
-func (fs *FS) singleShards(usual namespace.ShardSet) namespace.ShardSet {
-	shards := fs.store.NamespaceShards()
-	if len(shards) == 0 || !fs.singles.add(-1) {
-		return usual
-	}
-	return namespace.NewShardSet(fs.store.DataShards(), shards)
 }
