@@ -28,7 +28,7 @@ func TestReaperResumes(t *testing.T) {
 	}
 	// An earlier process has kept some of the orphans, and has deleted others without dropping their contents.
 	announced := store.Must(ids.Namespace, namespace.Announce{}.Encode()).Timestamp
-	store.Must(ids.Namespace, namespace.Release{Node: vfstest.Self, Before: announced, Keep: all[:5]}.Encode())
+	store.Must(ids.Namespace, namespace.Waive{Node: vfstest.Self, Before: announced, Keep: all[:5]}.Encode())
 	store.Must(ids.Namespace, namespace.Reap{Members: store.Members(), Inos: all[:15]}.Encode())
 	all = append(all, store.Orphan(t, "not announced"))
 	m := remount(t, store)
@@ -40,18 +40,18 @@ func TestReaperResumes(t *testing.T) {
 	}
 }
 
-// slowReleaseStore blocks Release operations until free is closed.
-type slowReleaseStore struct {
+// slowWaiverStore blocks Waive operations until free is closed.
+type slowWaiverStore struct {
 	*vfstest.Store
 	free chan struct{}
 }
 
-func (s *slowReleaseStore) Submit(
+func (s *slowWaiverStore) Submit(
 	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
 ) (state.Call, error) {
 	if o, err := namespace.Decode(op); sub == ids.Namespace && err == nil {
 		switch o.(type) {
-		case namespace.Release:
+		case namespace.Waive:
 			<-s.free
 		}
 	}
@@ -60,7 +60,7 @@ func (s *slowReleaseStore) Submit(
 
 // U9: reaping the orphans of an earlier mount spares a file that is opened and unlinked meanwhile.
 func TestReaperSparesNewOrphans(t *testing.T) {
-	store := &slowReleaseStore{vfstest.NewStore(t), make(chan struct{})}
+	store := &slowWaiverStore{vfstest.NewStore(t), make(chan struct{})}
 	store.Orphan(t, "old")
 	m := remount(t, store.Store, func(cfg *Config) { cfg.Store = store })
 	f := m.openFile(t, "f", os.O_RDWR)
@@ -74,7 +74,7 @@ func TestReaperSparesNewOrphans(t *testing.T) {
 	}
 }
 
-// U9: a remotely unlinked file is not released while it is open here, and can be reopened until
+// U9: a remotely unlinked file is not waived while it is open here, and can be reopened until
 // then.
 func TestReaperWaitsForHandles(t *testing.T) {
 	m := mount(t)
@@ -90,7 +90,7 @@ func TestReaperWaitsForHandles(t *testing.T) {
 		t.Errorf("U9: an open file holds %q, %v", buf, err)
 	}
 	again, err := os.Open(fmt.Sprintf("/proc/self/fd/%d", f.Fd()))
-	must(t, err) // it is not released yet
+	must(t, err) // it is not waived yet
 	must(t, again.Close())
 	must(t, f.Close())
 	m.awaitOrphans(t, 0)
@@ -128,7 +128,7 @@ func TestGarbageOfClientIsPurged(t *testing.T) {
 	eventually(t, "the garbage is purged", func() bool { return !contents.HasGarbage(m.store.Rows(sub)) })
 }
 
-// U9: an orphan is not released between its creation and its first open.
+// U9: an orphan is not waived between its creation and its first open.
 func TestReaperRacesWithCreate(t *testing.T) {
 	m := mount(t)
 	var stop atomic.Bool

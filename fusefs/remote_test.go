@@ -289,7 +289,7 @@ func TestRemoteReaper(t *testing.T) {
 	}
 }
 
-// A mount that is not the first member releases orphans without touching a data shard. Its blocked
+// A mount that is not the first member waives orphans without touching a data shard. Its blocked
 // background reads do not delay unmounting (U28).
 func TestIdleClientUsesNoDataShard(t *testing.T) {
 	s := vfstest.New(t, vfstest.Config{Remote: true, Members: []ids.NodeID{0, vfstest.Self}})
@@ -297,8 +297,8 @@ func TestIdleClientUsesNoDataShard(t *testing.T) {
 	for _, name := range []string{"f", "g"} { // the mount has cached the first announcement when the second comes
 		m.store.Orphan(t, name)
 		announced := m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Announce{}.Encode()).Timestamp
-		eventually(t, "the orphan is released", func() bool {
-			return namespace.ReleaseTime(m.store.Rows(ids.Namespace), vfstest.Self) == announced
+		eventually(t, "the orphan is waived", func() bool {
+			return namespace.WaiverTime(m.store.Rows(ids.Namespace), vfstest.Self) == announced
 		})
 	}
 	s.FailIn[ids.Namespace].Store(1)

@@ -284,7 +284,7 @@ func testKilledCaller(t *testing.T, m *testMount) {
 	}{
 		{"mkdir", "d", true},
 		{"ln -s nowhere", "l", true},
-		{"unlink", "f", false}, // last, or a LOOKUP could wait behind the held release of the orphan
+		{"unlink", "f", false}, // last, or a LOOKUP could wait behind the held waiver of the orphan
 	} {
 		m.store.Hold(true)
 		args := append(strings.Fields(c.program), filepath.Join(m.dir, c.name))

@@ -47,7 +47,7 @@ var ops = []Op{
 	SetFlags{Ino: 1, Flags: KnownFlags},
 	Touch{Inodes: []Access{{Ino: 1, OldAtime: math.MinInt64, At: math.MaxInt64}, {Ino: 2, OldAtime: 5, At: 4}}},
 	Announce{Orphans: 7},
-	Release{Node: 1, Before: hlc.Latest, Keep: []ids.Ino{3, 5}, Free: []ids.Ino{4}},
+	Waive{Node: 1, Before: hlc.Latest, Keep: []ids.Ino{3, 5}, Free: []ids.Ino{4}},
 	Reap{Members: []ids.NodeID{1, 2}, Absent: []ids.NodeID{3}, Inos: []ids.Ino{3, 4, 5}},
 	Reap{Inos: []ids.Ino{5, 5}},
 	Dropped{Inos: []ids.Ino{3, 4}},
@@ -177,7 +177,7 @@ func TestLengthsDoNotAllocate(t *testing.T) {
 	for _, b := range [][]byte{
 		append([]byte{byte(opcode.Dropped)}, huge...),
 		append([]byte{byte(opcode.Dropped)}, 0x80, 0x20), // a count of 4096 with no elements
-		append([]byte{byte(opcode.Release), 1, 1}, huge...),
+		append([]byte{byte(opcode.Waive), 1, 1}, huge...),
 		append([]byte{byte(opcode.Reap)}, huge...),
 		append([]byte{byte(opcode.Unlink), 1}, huge...),
 	} {

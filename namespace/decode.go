@@ -110,8 +110,8 @@ func (d *decoder) op() Op {
 		return Touch{Inodes: codec.List(d.Count(MaxBatch), d.access)}
 	case opcode.Announce:
 		return Announce{Orphans: d.Uvarint()}
-	case opcode.Release:
-		return Release{Node: d.node(), Before: d.timestamp(), Keep: d.inos(), Free: d.inos()}
+	case opcode.Waive:
+		return Waive{Node: d.node(), Before: d.timestamp(), Keep: d.inos(), Free: d.inos()}
 	case opcode.Reap:
 		return Reap{Members: d.nodes(), Absent: d.nodes(), Inos: d.inos()}
 	case opcode.Dropped:

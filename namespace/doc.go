@@ -41,7 +41,7 @@
 // The first byte of a key selects the table. Inode numbers in keys are 8 bytes, big-endian, so a
 // directory's entries are adjacent and sorted by name.
 //
-//	'G' node(4)      release time
+//	'G' node(4)      waiver time
 //	'H' dir file     rights to a file, or with file 0 to the directory: list of node and Rights
 //	'I' node(4)      Sharing: Incarnation, Seq, number of grants and of those with MayBuffer,
 //	                 five times about slow answers, Revoked, list of Recalls, list of Waits
@@ -157,12 +157,12 @@
 // have the file open. The orphan's record says since when. Package orphans is the mounts' side of the
 // three steps that delete the inode:
 //
-//   - One node submits Announce, which asks the mounts to release the orphans that exist.
-//   - Each mount submits Release, which sets the mount's release time. The mount has then released
+//   - One node submits Announce, which asks the mounts to waive the orphans that exist.
+//   - Each mount submits Waive, which sets the mount's waiver time. The mount has then waived
 //     all older orphans, except for those that it keeps, and must refuse to open them.
-//   - The node submits Reap, which deletes the orphans that all mounts have released.
+//   - The node submits Reap, which deletes the orphans that all mounts have waived.
 //
-// A release is one row, however many orphans it covers, so the operations for a removal do not grow
+// A waiver is one row, however many orphans it covers, so the operations for a removal do not grow
 // with the number of mounts. (A mount that uses many inodes still reads the list of orphans.) An
 // exception is stored in the record of its orphan. So a mount can keep any number of orphans for
 // any time, and its row neither grows nor holds back other orphans.
@@ -218,8 +218,8 @@
 //	     queued more than MaxQueued steps, or the holder has ignored a request to stop.
 //	T18  A privilege is granted only while no other mount has a conflicting use; see Rights. A
 //	     request recalls all conflicting rights of other mounts.
-//	T19  Reap deletes an orphan only if each member has a release time after the orphan's Since, and
-//	     does not keep the orphan. A mount cannot take a release back, and changes the record of an
+//	T19  Reap deletes an orphan only if each member has a waiver time after the orphan's Since, and
+//	     does not keep the orphan. A mount cannot take a waiver back, and changes the record of an
 //	     orphan at most twice.
 //
 // Check verifies T2, T3, T6, T7, T9, T11, T13, T15 and T16 over an entire state. Of T9, Check verifies

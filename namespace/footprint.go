@@ -62,7 +62,7 @@ func (o Touch) Footprint() footprint.Set {
 func (Announce) Footprint() footprint.Set { return footprint.Set{} }
 
 // Footprint implements Op.
-func (o Release) Footprint() footprint.Set {
+func (o Waive) Footprint() footprint.Set {
 	return footprint.Set{Hidden: slices.Concat(o.Keep, o.Free)}
 }
 

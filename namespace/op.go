@@ -18,7 +18,7 @@ const (
 	MaxLinks     = 65000         // hard links to a non-directory
 	MaxXattrName = 255           // bytes in the name of an extended attribute
 	MaxXattr     = 64 << 10      // bytes in an xattr value, and in an inode's list of xattr names
-	MaxBatch     = 4096          // inodes in one list of a Release, Reap, Dropped or Touch
+	MaxBatch     = 4096          // inodes in one list of a Waive, Reap, Dropped or Touch
 	MaxMembers   = 4096          // mounts in one list of a Reap
 )
 
@@ -195,26 +195,26 @@ func (a Access) Applies(atime, ctime int64) bool {
 	return atime == a.OldAtime || atime < a.At && ctime < a.At
 }
 
-// Announce asks all mounts to release the orphans that exist now; see Announcement. Result: none.
+// Announce asks all mounts to waive the orphans that exist now; see Announcement. Result: none.
 type Announce struct {
 	Orphans uint64 // about how many orphan records there are, which tells a mount what a scan would cost
 }
 
-// Release declares that Node does not use the orphans from before a timestamp, except for those that
+// Waive declares that Node does not use the orphans from before a timestamp, except for those that
 // it keeps, and will not open them again. It skips inodes that are not orphans. Result: none.
-type Release struct {
+type Waive struct {
 	Node   ids.NodeID
-	Before hlc.Timestamp // the new release time of Node, unless Node has a later one
-	Keep   []ids.Ino     // new exceptions; skipped if an earlier Release has released them
-	Free   []ids.Ino     // exceptions that end; skipped unless they are from before the release time
+	Before hlc.Timestamp // the new waiver time of Node, unless Node has a later one
+	Keep   []ids.Ino     // new exceptions; skipped if an earlier Waive has waived them
+	Free   []ids.Ino     // exceptions that end; skipped unless they are from before the waiver time
 }
 
-// Reap deletes the listed orphans that all awaited mounts have released; see Releases.Allow. It skips
-// other inodes, and forgets the release times of the mounts that are in neither list. Result:
+// Reap deletes the listed orphans that all awaited mounts have waived; see Waivers.Allow. It skips
+// other inodes, and forgets the waiver times of the mounts that are in neither list. Result:
 // ReapResult.
 type Reap struct {
-	Members []ids.NodeID // mounts that must have released each orphan
-	Absent  []ids.NodeID // mounts that must have released the orphans that they have unlinked
+	Members []ids.NodeID // mounts that must have waived each orphan
+	Absent  []ids.NodeID // mounts that must have waived the orphans that they have unlinked
 	Inos    []ids.Ino
 }
 
@@ -323,8 +323,8 @@ func (o Announce) Encode() []byte {
 }
 
 // Encode implements Op.
-func (o Release) Encode() []byte {
-	b := codec.AppendUvarints([]byte{byte(opcode.Release)}, uint64(o.Node), uint64(o.Before))
+func (o Waive) Encode() []byte {
+	b := codec.AppendUvarints([]byte{byte(opcode.Waive)}, uint64(o.Node), uint64(o.Before))
 	return codec.AppendList(codec.AppendList(b, o.Keep), o.Free)
 }
 

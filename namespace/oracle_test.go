@@ -20,8 +20,8 @@ type oracle struct {
 	gone   map[ids.Ino]bool        // files deleted but not dropped
 	next   ids.Ino
 
-	releaseTimes map[ids.NodeID]int64
-	now          int64 // of the current operation
+	waiverTimes map[ids.NodeID]int64
+	now         int64 // of the current operation
 
 	quotas    map[ids.Quota]*Quota // Used is computed on demand
 	policy    retention.Policy
@@ -47,7 +47,7 @@ type modelInode struct {
 
 func newOracle() *oracle {
 	return &oracle{inodes: map[ids.Ino]*modelInode{}, gone: map[ids.Ino]bool{}, next: ids.RootIno,
-		quotas: map[ids.Quota]*Quota{}, releaseTimes: map[ids.NodeID]int64{},
+		quotas: map[ids.Quota]*Quota{}, waiverTimes: map[ids.NodeID]int64{},
 		policy: retention.Default(), snapshots: map[string]hlc.Timestamp{}}
 }
 
@@ -349,8 +349,8 @@ func (w *oracle) apply(op Op, now int64) errs.Kind {
 				o.a = a.At
 			}
 		}
-	case Release:
-		w.release(op)
+	case Waive:
+		w.waive(op)
 	case Reap:
 		w.reap(op)
 	case Dropped:
@@ -650,19 +650,19 @@ func (w *oracle) orphan(o *modelInode) {
 	o.keptBy = map[ids.NodeID]bool{}
 }
 
-func (w *oracle) hasReleased(node ids.NodeID, o *modelInode) bool {
-	return o.since < w.releaseTimes[node] && !o.keptBy[node]
+func (w *oracle) hasWaived(node ids.NodeID, o *modelInode) bool {
+	return o.since < w.waiverTimes[node] && !o.keptBy[node]
 }
 
-func (w *oracle) release(op Release) {
+func (w *oracle) waive(op Waive) {
 	for _, ino := range op.Keep {
-		if o := w.inodes[ino]; o != nil && o.orphan && !w.hasReleased(op.Node, o) {
+		if o := w.inodes[ino]; o != nil && o.orphan && !w.hasWaived(op.Node, o) {
 			o.keptBy[op.Node] = true
 		}
 	}
-	w.releaseTimes[op.Node] = max(w.releaseTimes[op.Node], int64(op.Before))
+	w.waiverTimes[op.Node] = max(w.waiverTimes[op.Node], int64(op.Before))
 	for _, ino := range op.Free {
-		if o := w.inodes[ino]; o != nil && o.since < w.releaseTimes[op.Node] && !slices.Contains(op.Keep, ino) {
+		if o := w.inodes[ino]; o != nil && o.since < w.waiverTimes[op.Node] && !slices.Contains(op.Keep, ino) {
 			delete(o.keptBy, op.Node)
 		}
 	}
@@ -672,7 +672,7 @@ func (w *oracle) release(op Release) {
 func (w *oracle) reap(op Reap) {
 	for _, ino := range op.Inos {
 		o := w.inodes[ino]
-		awaited := func(m ids.NodeID) bool { return !w.hasReleased(m, o) }
+		awaited := func(m ids.NodeID) bool { return !w.hasWaived(m, o) }
 		if o == nil || !o.orphan || slices.ContainsFunc(op.Members, awaited) {
 			continue
 		}
@@ -681,7 +681,7 @@ func (w *oracle) reap(op Reap) {
 			w.gone[ino] = true
 		}
 	}
-	maps.DeleteFunc(w.releaseTimes, func(node ids.NodeID, _ int64) bool {
+	maps.DeleteFunc(w.waiverTimes, func(node ids.NodeID, _ int64) bool {
 		return !slices.Contains(op.Members, node) && !slices.Contains(op.Absent, node)
 	})
 }

@@ -35,7 +35,7 @@ func decodeOrphan(b []byte) (Orphan, error) {
 	return o, nil
 }
 
-// An Announcement asks all mounts to release the orphans from before a timestamp.
+// An Announcement asks all mounts to waive the orphans from before a timestamp.
 type Announcement struct {
 	At      hlc.Timestamp // of the Announce; 0 if there has been none
 	Orphans uint64        // Announce.Orphans
@@ -62,37 +62,37 @@ func (o Announce) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, nil
 }
 
-// ReleaseKey returns the key of a mount's release time.
-func ReleaseKey(node ids.NodeID) []byte {
-	return binary.BigEndian.AppendUint32([]byte{table.Release}, uint32(node))
+// WaiverKey returns the key of a mount's waiver time.
+func WaiverKey(node ids.NodeID) []byte {
+	return binary.BigEndian.AppendUint32([]byte{table.Waiver}, uint32(node))
 }
 
-// ReleaseTime returns the latest Release.Before of a mount, or 0. r must show the newest state.
-func ReleaseTime(r index.Reader, node ids.NodeID) hlc.Timestamp {
-	v, ok := r.Get(ReleaseKey(node))
+// WaiverTime returns the latest Waive.Before of a mount, or 0. r must show the newest state.
+func WaiverTime(r index.Reader, node ids.NodeID) hlc.Timestamp {
+	v, ok := r.Get(WaiverKey(node))
 	if !ok {
 		return 0
 	}
-	return mustReleaseTime(v)
+	return mustWaiverTime(v)
 }
 
-func mustReleaseTime(v []byte) hlc.Timestamp {
+func mustWaiverTime(v []byte) hlc.Timestamp {
 	d := decoder{codec.NewDecoder(v)}
 	t := d.timestamp()
 	if !d.Done() {
-		panicf("T6: malformed release time %x", v)
+		panicf("T6: malformed waiver time %x", v)
 	}
 	return t
 }
 
-func (o Release) apply(c *change) (errs.Kind, []byte) {
-	earlier := ReleaseTime(c.r, o.Node)
+func (o Waive) apply(c *change) (errs.Kind, []byte) {
+	earlier := WaiverTime(c.r, o.Node)
 	before := max(earlier, o.Before)
 	if before > earlier {
-		c.put(ReleaseKey(o.Node), binary.AppendUvarint(nil, uint64(before)))
+		c.put(WaiverKey(o.Node), binary.AppendUvarint(nil, uint64(before)))
 	}
-	// A mount can keep only an orphan that it has not released, and ends the exception only by
-	// releasing the orphan. So even a hostile client changes an orphan's record at most twice (T19).
+	// A mount can keep only an orphan that it has not waived, and ends the exception only by
+	// waiving the orphan. So even a hostile client changes an orphan's record at most twice (T19).
 	keep := distinct(o.Keep)
 	for _, ino := range distinct(slices.Concat(o.Keep, o.Free)) {
 		orphan, ok := GetOrphan(c.r, ino)
@@ -118,25 +118,25 @@ func (o Release) apply(c *change) (errs.Kind, []byte) {
 // writes. It would reap an inode that is listed twice two times, and the counters would be wrong.
 func distinct(inos []ids.Ino) []ids.Ino { return slices.Compact(slices.Sorted(slices.Values(inos))) }
 
-// Releases tells which orphans a Reap may delete.
-type Releases struct {
+// Waivers tells which orphans a Reap may delete.
+type Waivers struct {
 	r        index.Reader
-	times    map[ids.NodeID]hlc.Timestamp // the release times of all mounts that have one
+	times    map[ids.NodeID]hlc.Timestamp // the waiver times of all mounts that have one
 	isMember map[ids.NodeID]bool
 	isAbsent map[ids.NodeID]bool
 	least    hlc.Timestamp // of the members
 }
 
-// GetReleases reads the release times. members and absent are those of Reap, and may overlap. r must
+// GetWaivers reads the waiver times. members and absent are those of Reap, and may overlap. r must
 // show the newest state.
-func GetReleases(r index.Reader, members, absent []ids.NodeID) Releases {
-	all := Releases{
+func GetWaivers(r index.Reader, members, absent []ids.NodeID) Waivers {
+	all := Waivers{
 		r: r, times: map[ids.NodeID]hlc.Timestamp{}, isMember: map[ids.NodeID]bool{},
 		isAbsent: map[ids.NodeID]bool{}, least: hlc.Latest,
 	}
-	from, to := table.Range(table.Release)
+	from, to := table.Range(table.Waiver)
 	r.Scan(from, to, func(k, v []byte) bool {
-		all.times[ids.NodeID(binary.BigEndian.Uint32(k[1:]))] = mustReleaseTime(v)
+		all.times[ids.NodeID(binary.BigEndian.Uint32(k[1:]))] = mustWaiverTime(v)
 		return true
 	})
 	for _, node := range members {
@@ -151,13 +151,13 @@ func GetReleases(r index.Reader, members, absent []ids.NodeID) Releases {
 	return all
 }
 
-// Allow reports whether all mounts that are awaited for an orphan have released the orphan.
+// Allow reports whether all mounts that are awaited for an orphan have waived the orphan.
 //
-// Programs often unlink a temporary file and go on using it. If only the members had to release an
+// Programs often unlink a temporary file and go on using it. If only the members had to waive an
 // orphan, a short outage would delete such a file under the program. If all absent mounts had to, no
 // deletion would free space during an outage. So of the absent mounts, only the one that has
 // unlinked the orphan is awaited.
-func (all Releases) Allow(ino ids.Ino, o Orphan) bool {
+func (all Waivers) Allow(ino ids.Ino, o Orphan) bool {
 	isMember := func(node ids.NodeID) bool { return all.isMember[node] }
 	if o.Gone || o.Since >= all.least || slices.ContainsFunc(o.KeptBy, isMember) {
 		return false
@@ -171,11 +171,11 @@ func (all Releases) Allow(ino ids.Ino, o Orphan) bool {
 }
 
 func (o Reap) apply(c *change) (errs.Kind, []byte) {
-	releases := GetReleases(c.r, o.Members, o.Absent)
+	waives := GetWaivers(c.r, o.Members, o.Absent)
 	var res ReapResult
 	for _, ino := range distinct(o.Inos) {
 		orphan, ok := GetOrphan(c.r, ino)
-		if !ok || !releases.Allow(ino, orphan) {
+		if !ok || !waives.Allow(ino, orphan) {
 			continue
 		}
 		inode, err := Stat(c.r, ino)
@@ -188,10 +188,10 @@ func (o Reap) apply(c *change) (errs.Kind, []byte) {
 		}
 	}
 	// Forget the mounts that have left, or else the table would grow with every client that ever
-	// connects. A mount that is forgotten by mistake finds its row missing, and releases again.
-	for _, node := range slices.Sorted(maps.Keys(releases.times)) {
-		if !releases.isMember[node] && !releases.isAbsent[node] {
-			c.delete(ReleaseKey(node))
+	// connects. A mount that is forgotten by mistake finds its row missing, and waives again.
+	for _, node := range slices.Sorted(maps.Keys(waives.times)) {
+		if !waives.isMember[node] && !waives.isAbsent[node] {
+			c.delete(WaiverKey(node))
 		}
 	}
 	return errs.OK, res.encode()

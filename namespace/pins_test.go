@@ -10,7 +10,7 @@ import (
 	"dfs/namespace/retain"
 )
 
-// A pin on an expired timestamp can only shrink, belongs to one mount, and lasts as long as its lease.
+// A pin on an expired timestamp can only shrink, belongs to one mount, and lasts as long as its term.
 func TestPins(t *testing.T) {
 	h := newHarness(t)
 	h.now += 1000
@@ -41,16 +41,16 @@ func TestPins(t *testing.T) {
 	}
 
 	for range 3 {
-		h.now += hlc.Timestamp(retain.PinLease / 2)
+		h.now += hlc.Timestamp(retain.PinTerm / 2)
 		h.must(retain.SetPins{Node: 1})
 		h.must(retain.Thin{Now: hlc.Latest})
 	}
-	expect("with a lease that is renewed", retention.Pin{At: early, Inos: []ids.Ino{5}})
-	h.now += hlc.Timestamp(retain.PinLease)
+	expect("with a term that is renewed", retention.Pin{At: early, Inos: []ids.Ino{5}})
+	h.now += hlc.Timestamp(retain.PinTerm)
 	h.must(retain.Thin{Now: hlc.Latest})
-	expect("after the lease")
+	expect("after the term")
 	if count := retain.PinCount(h.r(), 1); count != 0 {
-		t.Errorf("the lease still counts %d pins", count)
+		t.Errorf("the term still counts %d pins", count)
 	}
 }
 
@@ -65,8 +65,8 @@ func TestPinLimit(t *testing.T) {
 	}
 }
 
-// The lease counts a pin once, however often an operation names its timestamp. With a wrong count, pins would
-// outlive the lease, or new ones would be ignored.
+// The term counts a pin once, however often an operation names its timestamp. With a wrong count, pins would
+// outlive the term, or new ones would be ignored.
 func TestRepeatedPin(t *testing.T) {
 	other, hold, release := retention.Pin{At: 1, All: true}, retention.Pin{At: 2, All: true}, retention.Pin{At: 2}
 	for _, before := range []retention.Pin{hold, release} {

@@ -121,7 +121,7 @@ func (p *generator) op() Op {
 		if coin {
 			return Reap{Members: p.members(), Absent: p.members(), Inos: append(p.inos(), p.inos()...)}
 		}
-		return Release{Node: node, Before: hlc.Timestamp(p.timestamp()), Keep: p.inos(), Free: p.inos()}
+		return Waive{Node: node, Before: hlc.Timestamp(p.timestamp()), Keep: p.inos(), Free: p.inos()}
 	}
 }
 

@@ -133,9 +133,9 @@ func ListXattr(r index.Reader, ino ids.Ino) ([]string, error) {
 type Orphan struct {
 	// Since is the timestamp at which the inode became an orphan. It is 0 if the record is Gone.
 	Since hlc.Timestamp
-	// KeptBy has the mounts that have made an exception for the inode, in ascending order; see Release.
+	// KeptBy has the mounts that have made an exception for the inode, in ascending order; see Waive.
 	KeptBy []ids.NodeID
-	// Gone means that all members released the inode and it is deleted, but its contents may
+	// Gone means that all members waived the inode and it is deleted, but its contents may
 	// remain: contents.Drop and then Dropped must follow. Only regular files enter this state.
 	Gone bool
 	// Dir is the directory of the last link or of the Tmpfile. An orphan has no path, so the guard
@@ -204,11 +204,11 @@ func FilesCreatedIn(r index.Reader, interval hlc.Gap) (files []ids.Ino) {
 // Count returns the number of inodes, orphans included.
 func Count(r index.Reader) uint64 { return loadCounters(r).inodes }
 
-// Digest hashes all records except locks, leases and release times, for comparing replicas. It is
+// Digest hashes all records except locks, leases and waiver times, for comparing replicas. It is
 // independent of the storage layout and of older versions.
 func Digest(r index.Reader) uint64 { return digest(r, []byte{table.Holding + 1}, []byte{table.Lock}) }
 
-// LockDigest hashes the records of locks, leases and release times. They are unversioned, so only
+// LockDigest hashes the records of locks, leases and waiver times. They are unversioned, so only
 // digests of the newest state are comparable.
 func LockDigest(r index.Reader) uint64 {
 	return digest(r, []byte{table.Lock}, []byte{table.Wait + 1}) + digest(r, []byte{0}, []byte{table.Holding + 1})

@@ -183,8 +183,8 @@ func (h *harness) op(verb string, a args) Op {
 			list = append(list, Access{Ino: h.ino(w), OldAtime: a.time("was"), At: a.time("at")})
 		}
 		return Touch{list}
-	case "release":
-		return Release{
+	case "waive":
+		return Waive{
 			Node: ids.NodeID(a.num("node", 10)), Before: hlc.Timestamp(a.time("before")),
 			Keep: numbers[ids.Ino](a, "keep"), Free: numbers[ids.Ino](a, "free"),
 		}

@@ -38,9 +38,9 @@ var (
 	})
 )
 
-// OB8: concurrent snapshots of one version do not mix their chunks.
+// OB8: concurrent snapshots of one version do not mix their sections.
 func testConcurrentSnapshots(f *fixture) {
-	const size = 1<<20 + 1 // two chunks
+	const size = 1<<20 + 1 // two sections
 	for round := range 8 {
 		obj := ok(replicated.Open(f.ctx, f.cluster.Node(0), shuffles, f.name, replicated.Options{}))
 		if old := ok(resize.Call(f.ctx, obj.Shard(0), size)); round > 0 && old != size {

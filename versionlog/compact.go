@@ -44,7 +44,7 @@ type CompactOptions struct {
 	Force bool
 	// Sparse also drops the metadata of records without live data. See Log.CompactionHorizon.
 	Sparse bool
-	// Throttle is called with the size of each chunk that is copied, and may block. An error aborts
+	// Throttle is called with the size of each frame that is copied, and may block. An error aborts
 	// the compaction.
 	Throttle func(bytes int) error
 }
@@ -196,15 +196,15 @@ type dataEstimate struct {
 	stored int64 // on the disk now
 	live   int64 // before compression
 
-	// The chunk table does not say whether the dead blocks of a chunk have been erased already.
+	// The frame table does not say whether the dead blocks of a frame have been erased already.
 	// least remains on the disk if they have not, and most if they have.
 	least, most int64
 }
 
 // add counts the record at off. p is nil unless the segment is compacted.
 func (e *dataEstimate) add(opts CompactOptions, p *compactedFile, off int64, r record.Record, live bool) {
-	for at := 0; at < r.DataLen(); at += dataChunkSize {
-		size := min(dataChunkSize, r.DataLen()-at)
+	for at := 0; at < r.DataLen(); at += dataFrameSize {
+		size := min(dataFrameSize, r.DataLen()-at)
 		now := size
 		if p != nil {
 			if i := p.dataAt(off + int64(r.DataOffset()+at)); i < len(p.data) {
@@ -228,8 +228,8 @@ func (e *dataEstimate) add(opts CompactOptions, p *compactedFile, off int64, r r
 
 // kept estimates what remains on the disk after a compaction.
 //
-// Suppose that a segment has shrunk to a third, and that half of the blocks in each chunk die.
-// Every chunk is still smaller than its live blocks, so the chunks alone show no gain. But the
+// Suppose that a segment has shrunk to a third, and that half of the blocks in each frame die.
+// Every frame is still smaller than its live blocks, so the frames alone show no gain. But the
 // header says how much data the segment had.
 func (e *dataEstimate) kept(p *compactedFile) int64 {
 	if p == nil || p.sizes.data == 0 {
@@ -300,7 +300,7 @@ func (l *Log) replace(f nvm.File, number uint64, opts CompactOptions, fix *patch
 	s.compacted = true
 	s.sparse = s.sparse || opts.Sparse
 	if from, compacted := f.(*compactedFile); compacted && fix != nil {
-		p.sizes.data = from.sizes.data // copyChunks cannot tell what was erased
+		p.sizes.data = from.sizes.data // copyFrames cannot tell what was erased
 	}
 	if err == nil {
 		err = p.finish(s.encode(l.size))
@@ -332,7 +332,7 @@ func (l *Log) replace(f nvm.File, number uint64, opts CompactOptions, fix *patch
 
 func newEncoder() (*zstd.Encoder, error) {
 	return zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest),
-		zstd.WithWindowSize(dataChunkSize), zstd.WithEncoderCRC(false), zstd.WithLowerEncoderMem(true))
+		zstd.WithWindowSize(dataFrameSize), zstd.WithEncoderCRC(false), zstd.WithLowerEncoderMem(true))
 }
 
 // compactor writes a compacted segment.
@@ -346,19 +346,19 @@ type compactor struct {
 	buf   []byte   // output that is not written yet
 	sizes dataSizes
 
-	metadata    []byte // contents of the next metadata chunk
+	metadata    []byte // contents of the next metadata frame
 	metadataOff int64
-	table       [2][]chunk // indexed by metadataChunk and dataChunk
+	table       [2][]frame // indexed by metadataFrame and dataFrame
 }
 
 const (
-	metadataChunk = 0
-	dataChunk     = 1
+	metadataFrame = 0
+	dataFrame     = 1
 )
 
 // add copies the record at off to the output, without its data unless it is live.
 func (p *compactor) add(off int64, meta record.Record, live bool, fix *patch) error {
-	// the first record stays, so that a metadata chunk covers the start of the segment
+	// the first record stays, so that a metadata frame covers the start of the segment
 	if p.opts.Sparse && !live && off > headerSize {
 		return nil
 	}
@@ -373,7 +373,7 @@ func (p *compactor) add(off int64, meta record.Record, live bool, fix *patch) er
 	at := meta.DataOffset()
 	p.metadata = append(p.metadata, meta[:min(len(meta), at)]...)
 	p.metadata = append(p.metadata, make([]byte, at-min(len(meta), at))...)
-	if len(p.metadata) >= metadataChunkSize {
+	if len(p.metadata) >= metadataFrameSize {
 		if err := p.flushMetadata(); err != nil {
 			return err
 		}
@@ -387,7 +387,7 @@ func (p *compactor) add(off int64, meta record.Record, live bool, fix *patch) er
 			return nil
 		})
 	case compacted && len(p.opts.deadRanges(meta)) == 0:
-		return p.copyChunks(from, off+int64(at), meta, fix != nil)
+		return p.copyFrames(from, off+int64(at), meta, fix != nil)
 	}
 	return p.addData(off+int64(at), meta, func(b []byte, at int) error {
 		_, err := p.src.ReadAt(b, off+int64(meta.DataOffset()+at))
@@ -399,8 +399,8 @@ func (p *compactor) add(off int64, meta record.Record, live bool, fix *patch) er
 func (p *compactor) addData(off int64, meta record.Record, read func(b []byte, at int) error) error {
 	tombstone := meta.Tombstone()
 	dead := p.opts.deadRanges(meta)
-	for at := 0; at < meta.DataLen(); at += dataChunkSize {
-		b := make([]byte, min(dataChunkSize, meta.DataLen()-at))
+	for at := 0; at < meta.DataLen(); at += dataFrameSize {
+		b := make([]byte, min(dataFrameSize, meta.DataLen()-at))
 		err := read(b, at)
 		if err == nil && !meta.VerifyPart(at, b) {
 			err = errs.New(errs.Corrupt, "checksum mismatch")
@@ -417,25 +417,25 @@ func (p *compactor) addData(off int64, meta record.Record, read func(b []byte, a
 		for _, erased := range tombstone.Ranges(b) {
 			p.sizes.data -= int64(erased.To - erased.From)
 		}
-		if err := p.compress(dataChunk, off+int64(at), b); err != nil {
+		if err := p.compress(dataFrame, off+int64(at), b); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// copyChunks copies a record's data chunks without recompressing them. While another record is
-// being repaired, it copies corrupt chunks too, so that two corrupt records cannot block each
+// copyFrames copies a record's data frames without recompressing them. While another record is
+// being repaired, it copies corrupt frames too, so that two corrupt records cannot block each
 // other's repair.
-func (p *compactor) copyChunks(from *compactedFile, off int64, meta record.Record, repairing bool) error {
+func (p *compactor) copyFrames(from *compactedFile, off int64, meta record.Record, repairing bool) error {
 	for i := from.dataAt(off); i < len(from.data) && int64(from.data[i].off) < off+int64(meta.DataLen()); i++ {
 		b := make([]byte, from.data[i].storedSize)
-		err := from.readChunk(from.data[i], b)
+		err := from.readFrame(from.data[i], b)
 		if err != nil && !repairing {
 			return p.corruption(meta, int64(from.data[i].off), err)
 		}
 		p.sizes.data += int64(from.data[i].size)
-		if err := p.put(dataChunk, from.data[i], b); err != nil {
+		if err := p.put(dataFrame, from.data[i], b); err != nil {
 			return err
 		}
 	}
@@ -452,29 +452,29 @@ func (p *compactor) flushMetadata() error {
 	if len(p.metadata) == 0 {
 		return nil
 	}
-	err := p.compress(metadataChunk, p.metadataOff, p.metadata)
+	err := p.compress(metadataFrame, p.metadataOff, p.metadata)
 	p.metadata = p.metadata[:0]
 	return err
 }
 
-// compress writes a chunk, compressed if that makes it smaller.
+// compress writes a frame, compressed if that makes it smaller.
 func (p *compactor) compress(kind int, off int64, b []byte) error {
 	small := p.zstd.EncodeAll(b, nil)
 	if len(small) >= len(b) {
 		small = b
 	}
-	return p.put(kind, chunk{off: uint32(off), size: uint32(len(b)), sum: crc32.Checksum(small, castagnoli)}, small)
+	return p.put(kind, frame{off: uint32(off), size: uint32(len(b)), sum: crc32.Checksum(small, castagnoli)}, small)
 }
 
-// put writes the stored form of a chunk and adds it to the table.
-func (p *compactor) put(kind int, q chunk, b []byte) error {
+// put writes the stored form of a frame and adds it to the table.
+func (p *compactor) put(kind int, q frame, b []byte) error {
 	if err := p.opts.Throttle(int(q.size)); err != nil {
 		return err
 	}
 	q.fileOff = uint32(p.size + int64(len(p.buf)))
 	q.storedSize = uint32(len(b))
 	p.table[kind] = append(p.table[kind], q)
-	if kind == dataChunk {
+	if kind == dataFrame {
 		p.sizes.stored += int64(len(b))
 	}
 	p.buf = append(p.buf, b...)
@@ -515,8 +515,8 @@ func (p *compactor) finish(header []byte) error {
 	}
 	at := p.size + int64(len(p.buf))
 	var table []byte
-	for _, chunks := range p.table {
-		for _, q := range chunks {
+	for _, frames := range p.table {
+		for _, q := range frames {
 			table = q.encode(table)
 		}
 	}
@@ -527,8 +527,8 @@ func (p *compactor) finish(header []byte) error {
 	le := binary.LittleEndian
 	b := make([]byte, compactedHeaderSize)
 	le.PutUint32(b[4:], crc32.Checksum(table, castagnoli))
-	le.PutUint32(b[8:], uint32(len(p.table[metadataChunk])))
-	le.PutUint32(b[12:], uint32(len(p.table[dataChunk])))
+	le.PutUint32(b[8:], uint32(len(p.table[metadataFrame])))
+	le.PutUint32(b[12:], uint32(len(p.table[dataFrame])))
 	le.PutUint64(b[16:], uint64(at))
 	le.PutUint32(b[24:], uint32(p.sizes.data))
 	le.PutUint32(b[28:], uint32(p.sizes.stored))

@@ -15,31 +15,31 @@ import (
 	"dfs/versionlog/record"
 )
 
-// A compacted segment is stored as independently compressed chunks, without its dead data:
+// A compacted segment is stored as independently compressed frames, without its dead data:
 //
 //	  0  64  segment header, with format 2 or 3
 //	 64   4  CRC-32C of bytes 68 to 128
-//	 68   4  CRC-32C of the chunk table
-//	 72   4  number of metadata chunks
-//	 76   4  number of data chunks
-//	 80   8  file offset of the chunk table
+//	 68   4  CRC-32C of the frame table
+//	 72   4  number of metadata frames
+//	 76   4  number of data frames
+//	 80   8  file offset of the frame table
 //	 88   4  bytes of data before compression, without the erased ones
-//	 92   4  bytes in the data chunks
+//	 92   4  bytes in the data frames
 //	 96  32  zero
-//	128      chunks
-//	         chunk table: metadata chunks, then data chunks, each sorted by segment offset
+//	128      frames
+//	         frame table: metadata frames, then data frames, each sorted by segment offset
 //
-// A metadata chunk holds the metadata of consecutive records, each padded to a multiple of 64
-// bytes. A data chunk holds up to dataChunkSize bytes of one record's data, so corrupt data never
-// affects metadata and can be repaired record by record. A chunk that is stored in fewer bytes than
-// its length is a zstd frame. In a sparse segment (format 3), dropped records read as padding.
+// A metadata frame holds the metadata of consecutive records, each padded to a multiple of 64
+// bytes. A data frame holds up to dataFrameSize bytes of one record's data, so corrupt data never
+// affects metadata and can be repaired record by record. A frame that is stored in fewer bytes than
+// its length is compressed with zstd. In a sparse segment (format 3), dropped records read as padding.
 //
 // The two counts of bytes serve only reports and estimates. Release 0.1.0 ignores them, and writes
 // zeros.
 const (
 	compactedHeaderSize = 64       // follows the segment header
-	dataChunkSize       = 32 << 10 // bounds the decompression work of a small read
-	metadataChunkSize   = 32 << 10 // approximate
+	dataFrameSize       = 32 << 10 // bounds the decompression work of a small read
+	metadataFrameSize   = 32 << 10 // approximate
 	entrySize           = 20
 )
 
@@ -65,8 +65,8 @@ type compactedSizes struct {
 	dataSizes
 }
 
-// chunk is an entry of the chunk table. It is encoded as five little-endian uint32s.
-type chunk struct {
+// frame is an entry of the frame table. It is encoded as five little-endian uint32s.
+type frame struct {
 	off        uint32 // offset in the uncompacted segment
 	size       uint32
 	fileOff    uint32 // offset in the file
@@ -74,18 +74,18 @@ type chunk struct {
 	sum        uint32
 }
 
-func (p chunk) encode(b []byte) []byte {
+func (p frame) encode(b []byte) []byte {
 	for _, v := range [...]uint32{p.off, p.size, p.fileOff, p.storedSize, p.sum} {
 		b = binary.LittleEndian.AppendUint32(b, v)
 	}
 	return b
 }
 
-func (q chunk) end() int64 { return int64(q.off) + int64(q.size) }
+func (q frame) end() int64 { return int64(q.off) + int64(q.size) }
 
-func decodeChunk(b []byte) chunk {
+func decodeFrame(b []byte) frame {
 	le := binary.LittleEndian
-	return chunk{
+	return frame{
 		off: le.Uint32(b), size: le.Uint32(b[4:]), fileOff: le.Uint32(b[8:]),
 		storedSize: le.Uint32(b[12:]), sum: le.Uint32(b[16:]),
 	}
@@ -100,9 +100,9 @@ type compactedFile struct {
 	sparse         bool  // some records were dropped entirely
 	sizes          dataSizes
 	zstd           *zstd.Decoder
-	metadata, data []chunk
+	metadata, data []frame
 
-	mu           sync.Mutex // guards the fields below, which cache the last chunk of each kind
+	mu           sync.Mutex // guards the fields below, which cache the last frame of each kind
 	runs         []run
 	lastMetadata int
 	last         []byte
@@ -118,7 +118,7 @@ type run struct {
 // newDecoder returns a decoder whose output is limited to the capacity of the destination buffer.
 func newDecoder() (*zstd.Decoder, error) {
 	return zstd.NewReader(nil, zstd.WithDecoderLowmem(true), zstd.WithDecodeAllCapLimit(true),
-		zstd.WithDecoderMaxWindow(maxChunkSize))
+		zstd.WithDecoderMaxWindow(maxFrameSize))
 }
 
 // openSegment opens a plain or compacted segment for reading.
@@ -164,7 +164,7 @@ func (l *Log) firstFrom(f nvm.File, number uint64, off int64) (int64, error) {
 	begin := int64(headerSize)
 	first := l.size
 	if i := p.metadataAfter(off); i > 0 {
-		begin = int64(p.metadata[i-1].off) // skip earlier chunks, which may be corrupt
+		begin = int64(p.metadata[i-1].off) // skip earlier frames, which may be corrupt
 	}
 	err := l.metadataWindow(f, number).scanMetadata(begin, l.size, func(at int64, _ record.Record, _ int) bool {
 		if at >= off {
@@ -191,7 +191,7 @@ func checkNotDropped(f nvm.File, lsn LSN) error {
 	return nil
 }
 
-// load reads and verifies the chunk table. b holds the bytes after the segment header.
+// load reads and verifies the frame table. b holds the bytes after the segment header.
 func (p *compactedFile) load(b []byte) error {
 	le := binary.LittleEndian
 	if !isCompactedHeader(b) {
@@ -202,7 +202,7 @@ func (p *compactedFile) load(b []byte) error {
 	data := int64(le.Uint32(b[12:]))
 	at := int64(le.Uint64(b[16:]))
 	if maxBytes := p.size / record.Align; metadata > maxBytes || data > maxBytes || at < 0 || at > 2*p.size {
-		return errs.New(errs.Corrupt, "invalid compacted segment header: %d metadata and %d data chunks",
+		return errs.New(errs.Corrupt, "invalid compacted segment header: %d metadata and %d data frames",
 			metadata, data)
 	}
 	table := make([]byte, (metadata+data)*entrySize)
@@ -210,25 +210,25 @@ func (p *compactedFile) load(b []byte) error {
 		return err
 	}
 	if le.Uint32(b[4:]) != crc32.Checksum(table, castagnoli) {
-		return errs.New(errs.Corrupt, "chunk table at offset %d fails its checksum", at)
+		return errs.New(errs.Corrupt, "frame table at offset %d fails its checksum", at)
 	}
-	all := make([]chunk, metadata+data)
+	all := make([]frame, metadata+data)
 	for i := range all {
-		all[i] = decodeChunk(table[i*entrySize:])
+		all[i] = decodeFrame(table[i*entrySize:])
 	}
 	p.metadata = all[:metadata:metadata]
 	p.data = all[metadata:]
 	return p.check()
 }
 
-// check verifies that the chunks are sorted, aligned and in bounds, as readers assume.
+// check verifies that the frames are sorted, aligned and in bounds, as readers assume.
 func (p *compactedFile) check() error {
-	for _, chunks := range [][]chunk{p.metadata, p.data} {
+	for _, frames := range [][]frame{p.metadata, p.data} {
 		end := int64(headerSize)
-		for _, q := range chunks {
+		for _, q := range frames {
 			if int64(q.off) < end || q.off%record.Align != 0 || q.size == 0 || q.end() > p.size ||
-				q.storedSize > q.size || q.size > maxChunkSize {
-				return errs.New(errs.Corrupt, "invalid chunk of %d bytes (%d stored) for offset %d",
+				q.storedSize > q.size || q.size > maxFrameSize {
+				return errs.New(errs.Corrupt, "invalid frame of %d bytes (%d stored) for offset %d",
 					q.size, q.storedSize, q.off)
 			}
 			end = q.end()
@@ -237,9 +237,9 @@ func (p *compactedFile) check() error {
 	return nil
 }
 
-// maxChunkSize bounds the length of a chunk. A metadata chunk can exceed metadataChunkSize by the
+// maxFrameSize bounds the length of a frame. A metadata frame can exceed metadataFrameSize by the
 // metadata of its last record.
-const maxChunkSize = metadataChunkSize + record.HeaderSize + record.MaxOp +
+const maxFrameSize = metadataFrameSize + record.HeaderSize + record.MaxOp +
 	4*(record.MaxData/record.BlockSize) + record.Align
 
 // ReadAt reads from the uncompacted layout.
@@ -258,17 +258,17 @@ func (p *compactedFile) ReadAt(b []byte, off int64) (int, error) {
 	return n, nil
 }
 
-// dataAt returns the index of the first data chunk that ends after off.
+// dataAt returns the index of the first data frame that ends after off.
 func (p *compactedFile) dataAt(off int64) int {
 	return sort.Search(len(p.data), func(i int) bool { return p.data[i].end() > off })
 }
 
-// metadataAfter returns the index of the first metadata chunk that starts after off.
+// metadataAfter returns the index of the first metadata frame that starts after off.
 func (p *compactedFile) metadataAfter(off int64) int {
 	return sort.Search(len(p.metadata), func(i int) bool { return int64(p.metadata[i].off) > off })
 }
 
-// read reads from off up to the next start or end of a data chunk.
+// read reads from off up to the next start or end of a data frame.
 func (p *compactedFile) read(b []byte, off int64) (int, error) {
 	if i := p.dataAt(off); i < len(p.data) {
 		q := p.data[i]
@@ -290,18 +290,18 @@ func (p *compactedFile) read(b []byte, off int64) (int, error) {
 	return len(b), p.readMetadata(b, off)
 }
 
-// readStored reads from an uncompressed data chunk without verifying it. Callers verify data
+// readStored reads from an uncompressed data frame without verifying it. Callers verify data
 // against the record's block checksums.
-func (p *compactedFile) readStored(q chunk, b []byte, at int64) (int, error) {
+func (p *compactedFile) readStored(q frame, b []byte, at int64) (int, error) {
 	n, err := p.File.ReadAt(b, int64(q.fileOff)+at)
 	if err == io.EOF {
-		err = errs.New(errs.Corrupt, "%v is truncated at offset %d, inside a chunk",
+		err = errs.New(errs.Corrupt, "%v is truncated at offset %d, inside a frame",
 			p.File, int64(q.fileOff)+at+int64(n))
 	}
 	return n, err
 }
 
-// loadData returns the decompressed contents of data chunk i, and caches them.
+// loadData returns the decompressed contents of data frame i, and caches them.
 func (p *compactedFile) loadData(i int) ([]byte, error) {
 	p.mu.Lock()
 	piece := p.last
@@ -321,12 +321,12 @@ func (p *compactedFile) loadData(i int) ([]byte, error) {
 	return piece, nil
 }
 
-// readChunk reads and verifies the stored bytes of a chunk. If they are corrupt, b has them
+// readFrame reads and verifies the stored bytes of a frame. If they are corrupt, b has them
 // nonetheless.
-func (p *compactedFile) readChunk(q chunk, b []byte) error {
+func (p *compactedFile) readFrame(q frame, b []byte) error {
 	if n, err := p.File.ReadAt(b, int64(q.fileOff)); n < len(b) {
 		if err == nil || err == io.EOF {
-			err = errs.New(errs.Corrupt, "%v is truncated at offset %d, inside a chunk",
+			err = errs.New(errs.Corrupt, "%v is truncated at offset %d, inside a frame",
 				p.File, int64(q.fileOff)+int64(n))
 		}
 		return err
@@ -338,24 +338,24 @@ func (p *compactedFile) readChunk(q chunk, b []byte) error {
 	return nil
 }
 
-// content returns the verified, decompressed contents of a chunk.
-func (p *compactedFile) content(q chunk) ([]byte, error) {
+// content returns the verified, decompressed contents of a frame.
+func (p *compactedFile) content(q frame) ([]byte, error) {
 	b := make([]byte, q.size)
 	if q.storedSize == q.size {
-		return b, p.readChunk(q, b)
+		return b, p.readFrame(q, b)
 	}
 	return b, p.decompress(q, b)
 }
 
-var chunkBufs = sync.Pool{New: func() any { return new([]byte) }}
+var frameBufs = sync.Pool{New: func() any { return new([]byte) }}
 
-// decompress fills b with the verified contents of a compressed chunk. The length and the capacity
-// of b must be the size of the chunk.
-func (p *compactedFile) decompress(q chunk, b []byte) error {
-	stored := chunkBufs.Get().(*[]byte)
-	defer chunkBufs.Put(stored)
+// decompress fills b with the verified contents of a compressed frame. The length and the capacity
+// of b must be the size of the frame.
+func (p *compactedFile) decompress(q frame, b []byte) error {
+	stored := frameBufs.Get().(*[]byte)
+	defer frameBufs.Put(stored)
 	*stored = slices.Grow((*stored)[:0], int(q.storedSize))[:q.storedSize]
-	if err := p.readChunk(q, *stored); err != nil {
+	if err := p.readFrame(q, *stored); err != nil {
 		return err
 	}
 	out, err := p.zstd.DecodeAll(*stored, b[:0])
@@ -393,7 +393,7 @@ func (p *compactedFile) readMetadata(b []byte, off int64) error {
 	return nil
 }
 
-// runsOf returns the runs of metadata chunk i, and caches them.
+// runsOf returns the runs of metadata frame i, and caches them.
 func (p *compactedFile) runsOf(i int) ([]run, error) {
 	p.mu.Lock()
 	runs := p.runs
@@ -450,7 +450,7 @@ func (p *compactedFile) expand(b []byte, at, end int64) ([]run, error) {
 	return runs, nil
 }
 
-// metadataOf wraps a compacted segment so that reads skip its data chunks. It returns a plain
+// metadataOf wraps a compacted segment so that reads skip its data frames. It returns a plain
 // segment unchanged.
 func metadataOf(f nvm.File) nvm.File {
 	if p, ok := f.(*compactedFile); ok {

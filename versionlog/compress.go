@@ -15,7 +15,7 @@ func (l *Log) Compacted(number uint64) bool {
 
 // CompressionPays reports whether Compress would save a quarter of what has been written to a
 // segment. The segment may be the active one. CompressionPays scans the metadata, and compresses
-// the chunks at evenly spread places. It fails with errs.Corrupt if it cannot read them.
+// the frames at evenly spread places. It fails with errs.Corrupt if it cannot read them.
 func (l *Log) CompressionPays(number uint64) (bool, error) {
 	f, err := l.reader.acquire(number)
 	if err != nil {
@@ -34,7 +34,7 @@ func (l *Log) CompressionPays(number uint64) (bool, error) {
 	var taken int64
 	var kept float64 // sum of the shares that remain at each place
 	var readErr error
-	buf := make([]byte, dataChunkSize)
+	buf := make([]byte, dataFrameSize)
 	w := l.metadataWindow(f.File, number)
 	err = w.scanMetadata(headerSize, stop, func(off int64, r record.Record, size int) bool {
 		for ; taken < samples && place(taken) < off+int64(size); taken++ {
@@ -46,8 +46,8 @@ func (l *Log) CompressionPays(number uint64) (bool, error) {
 				kept += 1.0 / metadataRatio
 				continue
 			}
-			at -= at % dataChunkSize
-			b := buf[:min(dataChunkSize, r.DataLen()-at)]
+			at -= at % dataFrameSize
+			b := buf[:min(dataFrameSize, r.DataLen()-at)]
 			from := off + int64(r.DataOffset()+at)
 			if _, err := f.ReadAt(b, from); ignoreEOF(err) != nil {
 				lsn := w.start + LSN(off)
@@ -125,7 +125,7 @@ func (l *Log) TakeSmallReads() (segments map[uint64]bool) {
 
 // noteRead records a read of length bytes from a record for TakeSmallReads.
 func (r *reader) noteRead(h *recordInfo, length int) {
-	if 4*length > min(h.data.Len, dataChunkSize) {
+	if 4*length > min(h.data.Len, dataFrameSize) {
 		return
 	}
 	r.mu.Lock()

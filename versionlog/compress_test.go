@@ -83,7 +83,7 @@ func TestCompress(t *testing.T) {
 		}
 		part := make([]byte, 5000)
 		if err := l.ReadData(lsn, 30_000, part); err != nil || !bytes.HasPrefix(pattern(1, size)[30_000:], part) {
-			t.Errorf("%s: a read across two chunks: %v", name, err)
+			t.Errorf("%s: a read across two frames: %v", name, err)
 		}
 		if err := l.Close(); err != nil {
 			t.Fatal(err)
@@ -91,7 +91,7 @@ func TestCompress(t *testing.T) {
 	}
 }
 
-// Dead blocks are reclaimed although each compressed chunk is smaller than its live blocks, and
+// Dead blocks are reclaimed although each compressed frame is smaller than its live blocks, and
 // only once.
 func TestDeadBlocksOfCompressedSegment(t *testing.T) {
 	l := open(t, nvmtest.NewCrashableDir())

@@ -402,17 +402,17 @@ func (l *Log) DiscardFailedAppend() error {
 	return nil
 }
 
-// wipe durably zeroes the non-zero chunks in [from, to) of a segment file. It first overwrites them
+// wipe durably zeroes the non-zero portions in [from, to) of a segment file. It first overwrites them
 // with 0xff, which is not a valid record. If it wrote zeros directly and the sync failed, the page
 // cache could show zeros while the disk still held the records (N5 in package nvm), and a retry
 // would skip them.
 func wipe(f nvm.File, size, from, to int64) error {
-	const chunk = 64 << 10
-	for _, pattern := range [][]byte{bytes.Repeat([]byte{0xff}, chunk), bytes.Repeat([]byte{0}, chunk)} {
-		w := window{f: f, size: size, ahead: chunk}
+	const portion = 64 << 10
+	for _, pattern := range [][]byte{bytes.Repeat([]byte{0xff}, portion), bytes.Repeat([]byte{0}, portion)} {
+		w := window{f: f, size: size, ahead: portion}
 		clean := true
-		for off := from; off < to; off += chunk {
-			n := int(min(chunk, to-off))
+		for off := from; off < to; off += portion {
+			n := int(min(portion, to-off))
 			b, err := w.view(off, n)
 			if err != nil {
 				return err

@@ -115,7 +115,7 @@ func (w *window) nextValid(f nvm.File, off, stop int64) (int64, bool) {
 // sector is the granularity of disk read errors, in bytes.
 const sector = 4096
 
-// skipUnreadable returns the offset of the next sector or metadata chunk after the unreadable
+// skipUnreadable returns the offset of the next sector or metadata frame after the unreadable
 // offset off.
 func skipUnreadable(f nvm.File, off int64) int64 {
 	p, ok := f.(*compactedFile)

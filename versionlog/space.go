@@ -25,7 +25,7 @@ type space struct {
 	padding int64 // bytes of padding after sealed, until that segment is compacted
 }
 
-// rewriteBytes returns the maximum size of a compacted segment, including its chunk table.
+// rewriteBytes returns the maximum size of a compacted segment, including its frame table.
 func (l *Log) rewriteBytes() int64 { return l.size + l.size/32 }
 
 // Available returns the unused bytes of the disk: the free space as of the last Measure, plus what

@@ -141,7 +141,7 @@ func (e *Export) open() error {
 	return nil
 }
 
-// compactedEnd returns the file size of a compacted segment, which ends with its chunk table.
+// compactedEnd returns the file size of a compacted segment, which ends with its frame table.
 func compactedEnd(b []byte) int64 {
 	le := binary.LittleEndian
 	return int64(le.Uint64(b[16:])) + (int64(le.Uint32(b[8:]))+int64(le.Uint32(b[12:])))*entrySize

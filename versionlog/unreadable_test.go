@@ -92,7 +92,7 @@ func TestScanUnreadableMetadata(t *testing.T) {
 }
 
 // L5: corrupt metadata causes exactly one error, even if its length field is wrong. Scan resumes at
-// the next record or, in a compacted segment, at the next metadata chunk.
+// the next record or, in a compacted segment, at the next metadata frame.
 func TestScanCorruptMetadata(t *testing.T) {
 	for _, compacted := range []bool{false, true} {
 		p := &fixture{dir: nvmtest.NewCrashableDir(), original: map[LSN]record.Record{}}
@@ -112,7 +112,7 @@ func TestScanCorruptMetadata(t *testing.T) {
 			p.reader.release(f)
 			at = int64(metadata[0].fileOff) + 10
 			if len(metadata) != 2 {
-				t.Fatalf("%d metadata chunks, want 2", len(metadata))
+				t.Fatalf("%d metadata frames, want 2", len(metadata))
 			}
 			lost = p.lsns[:slices.Index(p.lsns, LSN(metadata[1].off))]
 		}

@@ -52,7 +52,7 @@ func (l *Log) CheckNames() error {
 }
 
 // VerifyFiles checks what Scan takes for granted: that every segment has a file of the right length,
-// with a valid header and, if it is compacted, a valid chunk table. It opens the files anew, because
+// with a valid header and, if it is compacted, a valid frame table. It opens the files anew, because
 // an open file outlives its removal and keeps its table in memory. Damage is errs.Corrupt.
 func (l *Log) VerifyFiles() error {
 	for number, end := uint64(0), l.End(); l.start(number) < end; number++ {

@@ -229,7 +229,7 @@ func (m *model) appendBatch() {
 // trimStream stores all batches so far as a snapshot, and trims them.
 func (m *model) trimStream() {
 	m.appendBatch()
-	m.onStream(streams.Op{Code: streams.Chunk, Member: streams.MemberID{Node: 1, Incarnation: 1, Session: 1}, At: m.head, Last: true}, m.streamAt(hlc.Latest))
+	m.onStream(streams.Op{Code: streams.Section, Member: streams.MemberID{Node: 1, Incarnation: 1, Session: 1}, At: m.head, Last: true}, m.streamAt(hlc.Latest))
 	m.onStream(streams.Op{Code: streams.Trim, At: m.head}, nil)
 }
 
@@ -369,7 +369,7 @@ func (c *cluster) readStream() (all []byte, err error) {
 	}
 	if err == nil && state.Start.Version > 0 {
 		var ref streams.DataRef
-		ref, err = streams.GetChunk(shard, stream, state.Start.Time, 0)
+		ref, err = streams.GetSection(shard, stream, state.Start.Time, 0)
 		add(ref)
 	}
 	streams.ScanEntries(shard, stream, state.Start.Time, func(_ streams.Entry, ref streams.DataRef) bool {

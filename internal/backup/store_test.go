@@ -85,9 +85,9 @@ func (s *memStore) Location() store.Location {
 }
 
 func (s *memStore) Create(ctx context.Context, name string, data []byte, pace store.Pace) error {
-	for chunk := range slices.Chunk(data, 32<<10) {
+	for portion := range slices.Chunk(data, 32<<10) {
 		if pace != nil {
-			if err := pace(ctx, len(chunk)); err != nil {
+			if err := pace(ctx, len(portion)); err != nil {
 				return err
 			}
 		}

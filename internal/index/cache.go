@@ -16,15 +16,15 @@ const cacheShards = 1 << cacheShardBits
 
 const (
 	cacheShardBits = 6
-	chunksPerShard = 8
+	slabsPerShard  = 8
 )
 
 // cache holds the newest row of recently used keys. A negative entry records that a key has been
 // absent since a timestamp.
 //
 // The cache is most of a node's heap, so it avoids pointers, which the Go garbage collector would
-// have to scan. Entries are appended to byte chunks and located by key hash. Readers retain rows,
-// so an update appends a new entry instead of modifying the old one. When the oldest chunk is
+// have to scan. Entries are appended to byte slabs and located by key hash. Readers retain rows,
+// so an update appends a new entry instead of modifying the old one. When the oldest slab is
 // evicted, its entries that were read get a second chance.
 type cache struct {
 	shards [cacheShards]cacheShard
@@ -33,13 +33,13 @@ type cache struct {
 type cacheShard struct {
 	mu        sync.Mutex
 	locations map[uint64]location // by key hash; on a collision the last entry wins
-	chunks    [][]byte            // oldest first
-	first     uint32              // sequence number of chunks[0]
-	chunkSize int                 // capacity of a chunk in bytes
+	slabs     [][]byte            // oldest first
+	first     uint32              // sequence number of slabs[0]
+	slabSize  int                 // capacity of a slab in bytes
 	seq       atomic.Uint64       // incremented under mu by each publish
 }
 
-// location addresses an entry: chunk sequence number in the high 32 bits, offset in the low 32.
+// location addresses an entry: slab sequence number in the high 32 bits, offset in the low 32.
 type location uint64
 
 // An entry consists of a flags byte, the key and row lengths (little-endian uint16), the key and
@@ -54,7 +54,7 @@ func newCache(limit int) *cache {
 	c := &cache{}
 	for i := range c.shards {
 		c.shards[i].locations = map[uint64]location{}
-		c.shards[i].chunkSize = limit / cacheShards / chunksPerShard
+		c.shards[i].slabSize = limit / cacheShards / slabsPerShard
 	}
 	return c
 }
@@ -130,11 +130,11 @@ func (s *cacheShard) put(hash uint64, live []byte, r row, since hlc.Timestamp) {
 		r = binary.LittleEndian.AppendUint64(nil, uint64(since))
 	}
 	size := entryHeaderSize + len(live) + len(r)
-	if size > min(s.chunkSize/chunksPerShard, 1<<16) {
+	if size > min(s.slabSize/slabsPerShard, 1<<16) {
 		delete(s.locations, hash)
 		return
 	}
-	if n := len(s.chunks); n == 0 || len(s.chunks[n-1])+size > s.chunkSize {
+	if n := len(s.slabs); n == 0 || len(s.slabs[n-1])+size > s.slabSize {
 		s.rotate()
 	}
 	binary.LittleEndian.PutUint16(head[1:], uint16(len(live)))
@@ -142,31 +142,31 @@ func (s *cacheShard) put(hash uint64, live []byte, r row, since hlc.Timestamp) {
 	s.add(hash, head[:], live, r)
 }
 
-// add appends an entry to the last chunk, which must have space for it.
+// add appends an entry to the last slab, which must have space for it.
 func (s *cacheShard) add(hash uint64, parts ...[]byte) {
-	last := len(s.chunks) - 1
-	s.locations[hash] = location(uint64(s.first+uint32(last))<<32 | uint64(len(s.chunks[last])))
+	last := len(s.slabs) - 1
+	s.locations[hash] = location(uint64(s.first+uint32(last))<<32 | uint64(len(s.slabs[last])))
 	for _, p := range parts {
-		s.chunks[last] = append(s.chunks[last], p...)
+		s.slabs[last] = append(s.slabs[last], p...)
 	}
 }
 
-// rotate starts a new chunk and evicts the oldest one if there are too many. Evicted entries that
-// were read move to the new chunk, up to half its size.
+// rotate starts a new slab and evicts the oldest one if there are too many. Evicted entries that
+// were read move to the new slab, up to half its size.
 func (s *cacheShard) rotate() {
-	s.chunks = append(s.chunks, make([]byte, 0, s.chunkSize))
-	if len(s.chunks) <= chunksPerShard {
+	s.slabs = append(s.slabs, make([]byte, 0, s.slabSize))
+	if len(s.slabs) <= slabsPerShard {
 		return
 	}
-	oldest := s.chunks[0]
+	oldest := s.slabs[0]
 	number := s.first
-	s.chunks = slices.Delete(s.chunks, 0, 1) // s.chunks[1:] would keep the chunk from the garbage collector
+	s.slabs = slices.Delete(s.slabs, 0, 1) // s.slabs[1:] would keep the slab from the garbage collector
 	s.first = number + 1
 	for off, kept := 0, 0; off < len(oldest); {
 		e := entry(oldest[off:]).trim()
 		hash := hashKey(e.key())
 		if at, ok := s.locations[hash]; ok && at == location(uint64(number)<<32|uint64(off)) {
-			if e[0]&entryUsed != 0 && kept+len(e) <= s.chunkSize/2 {
+			if e[0]&entryUsed != 0 && kept+len(e) <= s.slabSize/2 {
 				kept += len(e)
 				s.add(hash, []byte{e[0] &^ entryUsed}, e[1:])
 			} else {
@@ -180,7 +180,7 @@ func (s *cacheShard) rotate() {
 type entry []byte
 
 func (s *cacheShard) entry(at location) entry {
-	return entry(s.chunks[uint32(at>>32)-s.first][uint32(at):]).trim()
+	return entry(s.slabs[uint32(at>>32)-s.first][uint32(at):]).trim()
 }
 
 // trim drops the bytes that follow the entry.

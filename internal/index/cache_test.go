@@ -62,12 +62,12 @@ func TestCacheReturnsLatest(t *testing.T) {
 	}
 	size := 0
 	for i := range c.shards {
-		for _, chunk := range c.shards[i].chunks {
-			size += cap(chunk)
+		for _, slab := range c.shards[i].slabs {
+			size += cap(slab)
 		}
 	}
-	if size > 1<<20+cacheShards*(1<<20/cacheShards/chunksPerShard) {
-		t.Errorf("cache uses %d bytes, want at most 1 MiB plus one chunk per shard", size)
+	if size > 1<<20+cacheShards*(1<<20/cacheShards/slabsPerShard) {
+		t.Errorf("cache uses %d bytes, want at most 1 MiB plus one slab per shard", size)
 	}
 }
 
@@ -88,12 +88,12 @@ func TestCacheRetainsHotEntries(t *testing.T) {
 
 // The first entry of a shard has location 0. It must not return after a large row has evicted its key.
 func TestEvictedEntryStaysEvicted(t *testing.T) {
-	c, key := newCache(cacheShards*chunksPerShard*512), []byte("key")
+	c, key := newCache(cacheShards*slabsPerShard*512), []byte("key")
 	s, hash := c.shardFor(key)
 	c.publish(key, nil, 1)
 	s.get(hash, key)
 	c.publish(key, appendRow(nil, 2, make([]byte, 512)), 2)
-	for range chunksPerShard {
+	for range slabsPerShard {
 		s.rotate()
 	}
 	if r, since, ok := s.get(hash, key); ok {
@@ -101,18 +101,18 @@ func TestEvictedEntryStaysEvicted(t *testing.T) {
 	}
 }
 
-// The garbage collector can free a chunk as soon as the cache has evicted the chunk.
-func TestEvictedChunksAreFreed(t *testing.T) {
+// The garbage collector can free a slab as soon as the cache has evicted the slab.
+func TestEvictedSlabsAreFreed(t *testing.T) {
 	s := &newCache(1 << 20).shards[0]
-	var chunks []weak.Pointer[byte]
-	for range 4 * chunksPerShard {
+	var slabs []weak.Pointer[byte]
+	for range 4 * slabsPerShard {
 		s.rotate()
-		newest := s.chunks[len(s.chunks)-1]
-		chunks = append(chunks, weak.Make(&newest[:1][0]))
+		newest := s.slabs[len(s.slabs)-1]
+		slabs = append(slabs, weak.Make(&newest[:1][0]))
 		runtime.GC()
-		chunks = slices.DeleteFunc(chunks, func(p weak.Pointer[byte]) bool { return p.Value() == nil })
-		if len(chunks) > chunksPerShard {
-			t.Fatalf("%d chunks are in memory, want at most %d", len(chunks), chunksPerShard)
+		slabs = slices.DeleteFunc(slabs, func(p weak.Pointer[byte]) bool { return p.Value() == nil })
+		if len(slabs) > slabsPerShard {
+			t.Fatalf("%d slabs are in memory, want at most %d", len(slabs), slabsPerShard)
 		}
 	}
 	runtime.KeepAlive(s)

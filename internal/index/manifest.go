@@ -52,31 +52,31 @@ func checkManifest(fs vfs.FS, dir string) error {
 	return nil
 }
 
-// A manifest is a sequence of chunks, none of which crosses the end of a block. The header of a chunk has a
+// A manifest is a sequence of pieces, none of which crosses the end of a block. The header of a piece has a
 // checksum of 4 bytes, a length of 2 and a type of 1. Pebble's package record describes the format.
 const (
 	manifestBlock = 32 << 10
-	chunkHeader   = 7
-	wholeChunk    = 1 // the type of a chunk that is a whole record
-	firstChunk    = 2 // the type of the first of several chunks
+	pieceHeader   = 7
+	wholePiece    = 1 // the type of a piece that is a whole record
+	firstPiece    = 2 // the type of the first of several pieces
 )
 
-// findDamage returns the offset of the first invalid chunk in a manifest, if another record begins after it.
+// findDamage returns the offset of the first invalid piece in a manifest, if another record begins after it.
 // Pebble syncs each record before it writes the next, so a crash can tear only the last.
 func findDamage(manifest []byte) (at int, damaged bool) {
 	for {
-		if left := manifestBlock - at%manifestBlock; left < chunkHeader {
+		if left := manifestBlock - at%manifestBlock; left < pieceHeader {
 			at += left // padding
 		}
-		length := validChunk(manifest, at)
+		length := validPiece(manifest, at)
 		if length == 0 {
 			break
 		}
 		at += length
 	}
-	for later := at + 1; later+chunkHeader <= len(manifest); later++ {
-		kind := manifest[later+chunkHeader-1]
-		if (kind == wholeChunk || kind == firstChunk) && validChunk(manifest, later) > 0 {
+	for later := at + 1; later+pieceHeader <= len(manifest); later++ {
+		kind := manifest[later+pieceHeader-1]
+		if (kind == wholePiece || kind == firstPiece) && validPiece(manifest, later) > 0 {
 			return at, true
 		}
 	}
@@ -85,17 +85,17 @@ func findDamage(manifest []byte) (at int, damaged bool) {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// validChunk returns the length of the chunk at an offset, with its header, or 0 if there is no intact one.
-func validChunk(manifest []byte, at int) int {
-	if at+chunkHeader > len(manifest) {
+// validPiece returns the length of the piece at an offset, with its header, or 0 if there is no intact one.
+func validPiece(manifest []byte, at int) int {
+	if at+pieceHeader > len(manifest) {
 		return 0
 	}
-	length := chunkHeader + int(binary.LittleEndian.Uint16(manifest[at+4:]))
+	length := pieceHeader + int(binary.LittleEndian.Uint16(manifest[at+4:]))
 	if at+length > len(manifest) || at%manifestBlock+length > manifestBlock {
 		return 0
 	}
 	const maskDelta = 0xa282ead8 // the stored checksum is rotated, and increased by this
-	sum := crc32.Checksum(manifest[at+chunkHeader-1:at+length], castagnoli)
+	sum := crc32.Checksum(manifest[at+pieceHeader-1:at+length], castagnoli)
 	if (sum>>15|sum<<17)+maskDelta != binary.LittleEndian.Uint32(manifest[at:]) {
 		return 0
 	}

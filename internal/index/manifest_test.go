@@ -25,7 +25,7 @@ func writeManifest(t testing.TB, sizes ...int) (manifest []byte, lastStart int) 
 // Damage before the last record of a manifest is found. What a crash leaves of the last record is no damage.
 func TestFindDamage(t *testing.T) {
 	const padding = 3 // at the end of the first block
-	manifest, last := writeManifest(t, 100, manifestBlock-100-2*chunkHeader-padding, 1, 50, 2*manifestBlock, 20, 40000)
+	manifest, last := writeManifest(t, 100, manifestBlock-100-2*pieceHeader-padding, 1, 50, 2*manifestBlock, 20, 40000)
 	if at, damaged := findDamage(manifest); damaged {
 		t.Fatalf("an intact manifest is damaged at %d", at)
 	}

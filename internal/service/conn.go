@@ -18,8 +18,8 @@ const (
 	lingerTime = 2 * time.Second
 	// keepBuffer is the largest buffer that an idle connection keeps.
 	keepBuffer = 16 << 10
-	// writeChunk is how much a closed connection's client must read within Config.Timeout.
-	writeChunk = 64 << 10
+	// writePortion is how much a closed connection's client must read within Config.Timeout.
+	writePortion = 64 << 10
 )
 
 // A conn is a client's connection. front.mu guards it.
@@ -233,8 +233,8 @@ func (f *front) drain(c *conn, w *os.File) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for len(c.queue) > 0 {
-		chunk := c.queue[0][:min(len(c.queue[0]), writeChunk)]
-		c.queue[0] = c.queue[0][len(chunk):]
+		portion := c.queue[0][:min(len(c.queue[0]), writePortion)]
+		c.queue[0] = c.queue[0][len(portion):]
 		if len(c.queue[0]) == 0 {
 			c.queue[0] = nil
 			c.queue = c.queue[1:]
@@ -243,13 +243,13 @@ func (f *front) drain(c *conn, w *os.File) bool {
 			w.SetWriteDeadline(time.Now().Add(f.timeout))
 		}
 		f.mu.Unlock()
-		_, err := w.Write(chunk)
+		_, err := w.Write(portion)
 		f.mu.Lock()
 		if err != nil {
 			f.drop(c)
 			return false
 		}
-		f.took(c, len(chunk))
+		f.took(c, len(portion))
 	}
 	c.writer = nil
 	return c.gone

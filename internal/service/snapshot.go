@@ -25,7 +25,7 @@ import (
 // finish it and answer their clients.
 const trimDelay = 5 * time.Second
 
-// A base is where a new machine begins. At the beginning of the stream, it has no chunks.
+// A base is where a new machine begins. At the beginning of the stream, it has no sections.
 type base struct {
 	streams.Snapshot
 	header order.Header

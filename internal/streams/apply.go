@@ -18,7 +18,7 @@ const maxRows = 1024
 // Result.
 func Apply(f dataformat.Format, w index.Writer, at hlc.Timestamp, op []byte, data DataRef) (errs.Kind, []byte) {
 	o, err := DecodeOp(op)
-	if err != nil || data.Len > MaxData || data.Len > 0 && o.Code != Append && o.Code != Chunk {
+	if err != nil || data.Len > MaxData || data.Len > 0 && o.Code != Append && o.Code != Section {
 		return errs.Invalid, nil
 	}
 	c := change{format: f, w: w, at: at, op: &o, id: o.Stream, data: data, deletions: maxRows}
@@ -66,8 +66,8 @@ func (c *change) run() errs.Kind {
 	case code == Now:
 		c.result.Time = c.at
 		return errs.OK
-	case code == Chunk:
-		return c.chunk()
+	case code == Section:
+		return c.section()
 	case code == Trim:
 		c.trim()
 		return errs.OK
@@ -182,7 +182,7 @@ func (c *change) changeMembers() errs.Kind {
 	return errs.OK
 }
 
-func (c *change) chunk() errs.Kind {
+func (c *change) section() errs.Kind {
 	o := c.op
 	h := &c.head
 	if h.volatile {
@@ -194,14 +194,14 @@ func (c *change) chunk() errs.Kind {
 			return errs.Stale
 		}
 		for i := range min(h.upload.Chunks, maxRows) { // trim deletes the rest
-			c.w.Delete(c.id.chunkKey(h.upload.Time, uint32(i)))
+			c.w.Delete(c.id.sectionKey(h.upload.Time, uint32(i)))
 		}
 		h.uploader = o.Member
 		h.upload = Snapshot{Position: o.At}
 	} else if o.Member != h.uploader || o.At != h.upload.Position || int(o.Index) != h.upload.Chunks { // ST3
 		return errs.Stale
 	}
-	c.w.Put(c.id.chunkKey(o.At.Time, o.Index), appendRef(nil, c.data))
+	c.w.Put(c.id.sectionKey(o.At.Time, o.Index), appendRef(nil, c.data))
 	h.upload.Chunks++
 	h.upload.Size += int64(c.data.Len)
 	if o.Last {
@@ -229,7 +229,7 @@ func (c *change) trim() {
 		remaining = h.appended - s.Appended + stored
 		stored -= uint64(s.Size)
 	}
-	for _, table := range []byte{tableSnapshot, tableChunk} {
+	for _, table := range []byte{tableSnapshot, tableSection} {
 		c.deleteRows(c.id.key(table), c.id.key(table, uint64(h.start.Time)))
 	}
 	c.deleteRows(c.id.key(tableEntry), c.id.key(tableEntry, uint64(h.start.Time)+1))

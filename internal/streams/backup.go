@@ -53,7 +53,7 @@ func (c *change) noteForgotten() {
 }
 
 // Restore takes a copy of the streams of a subgroup back to t, and ends each persistent one with a view without
-// members at now. The copy has the Descriptions and the entries and chunks of some time between t and now, and
+// members at now. The copy has the Descriptions and the entries and sections of some time between t and now, and
 // may have others that were trimmed by then. Restore fails with errs.Stale if a stream was trimmed beyond t,
 // or was deleted or changed after t.
 func Restore(w index.Writer, t, now hlc.Timestamp) error {
@@ -91,7 +91,7 @@ func (c *change) restore(t hlc.Timestamp) {
 	deleteTable(tableEntry, func(key []byte) bool { return timeOf(key) <= h.start.Time || timeOf(key) > t })
 	deleteTable(tableSnapshot, func(key []byte) bool { return timeOf(key) < h.start.Time || timeOf(key) > t })
 	snapshots := getSnapshots(w, id, 0)
-	deleteTable(tableChunk, func(key []byte) bool {
+	deleteTable(tableSection, func(key []byte) bool {
 		number := int(binary.BigEndian.Uint32(key[len(key)-4:]))
 		return !slices.ContainsFunc(snapshots, func(s Snapshot) bool { return s.Time == timeOf(key) && number < s.Chunks })
 	})

@@ -25,7 +25,7 @@ func Usage(r index.Reader) (bytes int64) {
 	return bytes
 }
 
-// HasGarbage reports whether a subgroup has deleted entries or chunks that await garbage
+// HasGarbage reports whether a subgroup has deleted entries or sections that await garbage
 // collection.
 func HasGarbage(x *index.Index, sub ids.Subgroup) (found bool) {
 	x.HistoryKeys(sub, []byte{keyPrefix}, []byte{keyPrefix + 1}, func([]byte) bool {
@@ -56,7 +56,7 @@ func Check(r index.Reader, report func(problem string)) {
 		for _, snapshot := range s.Snapshots {
 			var size int64
 			for i := range uint32(snapshot.Chunks) {
-				ref, _ := GetChunk(r, id, snapshot.Time, i)
+				ref, _ := GetSection(r, id, snapshot.Time, i)
 				size += int64(ref.Len)
 			}
 			if size != snapshot.Size {

@@ -6,14 +6,14 @@ import (
 	"testing"
 )
 
-// ST1 ST3 ST4: Check notices each missing entry or chunk.
+// ST1 ST3 ST4: Check notices each missing entry or section.
 func TestCheck(t *testing.T) {
 	state, _ := GetState(populated(t).r(), testID)
 	first := state.Snapshots[0].Time
 	for want, key := range map[string][]byte{
 		"":    nil,
 		"ST1": testID.key(tableEntry, uint64(first)),
-		"ST3": testID.chunkKey(first, 0),
+		"ST3": testID.sectionKey(first, 0),
 		"ST4": testID.key(tableEntry, uint64(state.Head.Time)),
 	} {
 		h := populated(t)
@@ -39,7 +39,7 @@ func TestTrimmedData(t *testing.T) {
 	h.apply(other.Encode(), nil)
 	h.must(Op{Code: Create}, "")
 	at := h.must(Op{Code: Append, Sender: 1, Counter: 1, Count: 1}, "\x04data").Position
-	h.must(Op{Code: Chunk, Member: member(1), At: at, Last: true}, "snapshot")
+	h.must(Op{Code: Section, Member: member(1), At: at, Last: true}, "snapshot")
 	if got := List(h.r()); !slices.Equal(got, []ID{testID, other.Stream}) {
 		t.Errorf("the streams are %v", got)
 	}

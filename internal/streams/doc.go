@@ -15,13 +15,13 @@
 //
 // # Encoding
 //
-// Only chunks and entries are versioned rows. A move can therefore copy them while the stream is in
+// Only sections and entries are versioned rows. A move can therefore copy them while the stream is in
 // use, and their data outlives a Trim until that is durable. No reader needs their history.
 //
 // Operations begin with the byte 0xfe. Keys begin with 't', the stream's name with its length, and
 // its shard (2 bytes, big-endian), and continue with:
 //
-//	'c' time(8) index(4)  a chunk of the snapshot at that time: its data
+//	'c' time(8) index(4)  a section of the snapshot at that time: its data
 //	'd'                   when it was deleted, if the data shard had a loss before
 //	'e' time(8)           an entry: its data, and the other fields of Entry
 //	'h'                   the head: position, trim point, epoch, the upload in progress
@@ -38,7 +38,7 @@
 //	ST1  Entries form a chain: each names the position of its predecessor, and has a later time.
 //	ST2  A sender's batches are appended at most once, in the order of their counters and without gaps.
 //	     A repetition of one of the last Window batches yields its position.
-//	ST3  A snapshot is listed only when one member has stored all of its chunks.
+//	ST3  A snapshot is listed only when one member has stored all of its sections.
 //	ST4  The entries after State.Start are readable, and Start is the beginning or a listed snapshot.
 //	ST5  The ready members of a volatile stream descend from the member that began its epoch.
 //	ST6  A malformed or rejected operation changes nothing, and none deletes more than 1024 rows.

@@ -14,8 +14,8 @@ func populated(t testing.TB) *harness {
 	first := h.must(Op{Code: Append, Sender: 1, Counter: 1, Count: 1}, "\x01a")
 	second := h.must(Op{Code: Append, Sender: 1, Counter: 2, Count: 1}, "\x01b")
 	h.must(Op{Code: Join, Member: member(1), Info: []byte("information about the first member")}, "")
-	h.must(Op{Code: Chunk, Member: member(1), At: first.Position, Last: true}, "whole")
-	h.must(Op{Code: Chunk, Member: member(1), At: second.Position}, "part")
+	h.must(Op{Code: Section, Member: member(1), At: first.Position, Last: true}, "whole")
+	h.must(Op{Code: Section, Member: member(1), At: second.Position}, "part")
 	return h
 }
 
@@ -26,7 +26,7 @@ var sampleOps = []Op{
 	{Code: Join, Stream: testID, Member: member(2), Info: []byte("info")},
 	{Code: Update, Stream: testID, Member: member(1), Ready: true, Info: []byte("info")},
 	{Code: Leave, Stream: testID, Member: member(1)},
-	{Code: Chunk, Stream: testID, Member: member(1), At: Position{2, 30}, Index: 1, Last: true},
+	{Code: Section, Stream: testID, Member: member(1), At: Position{2, 30}, Index: 1, Last: true},
 	{Code: Trim, Stream: testID, At: Position{Time: 30}, Keep: 100},
 	{Code: Confirm, Stream: testID, Sender: 1, Counter: 2},
 	{Code: Delete, Stream: testID},
@@ -144,7 +144,7 @@ func FuzzRows(f *testing.F) {
 		_, _ = GetState(h.r(), testID)
 		ScanEntries(h.r(), testID, 0, func(Entry, DataRef) bool { return true })
 		for _, o := range sampleOps {
-			h.apply(o.Encode(), []byte(map[Code]string{Append: "data", Chunk: "data"}[o.Code]))
+			h.apply(o.Encode(), []byte(map[Code]string{Append: "data", Section: "data"}[o.Code]))
 		}
 	})
 }

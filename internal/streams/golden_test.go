@@ -18,7 +18,7 @@ func TestGoldenEncodings(t *testing.T) {
 		{Code: Join, Stream: id, Member: m, Info: []byte("info")},
 		{Code: Update, Stream: id, Member: m, Ready: true, Epoch: 5},
 		{Code: Leave, Stream: id, Member: m},
-		{Code: Chunk, Stream: id, Member: m, At: Position{5, 6}, Index: 7, Last: true},
+		{Code: Section, Stream: id, Member: m, At: Position{5, 6}, Index: 7, Last: true},
 		{Code: Trim, Stream: id, At: Position{Time: 5}, Keep: 6},
 		{Code: Delete, Stream: id, Old: []byte("old")},
 		{Code: Confirm, Stream: id, Sender: 5, Counter: 6},

@@ -107,9 +107,9 @@ func (h *harness) entries(id ID, after hlc.Timestamp) (all []Entry) {
 func (h *harness) snapshot(id ID, s Snapshot) (contents []byte) {
 	h.t.Helper()
 	for i := range uint32(s.Chunks) {
-		ref, err := GetChunk(h.r(), id, s.Time, i)
+		ref, err := GetSection(h.r(), id, s.Time, i)
 		if err != nil {
-			h.t.Fatalf("ST3: chunk %d of %+v: %v", i, s, err)
+			h.t.Fatalf("ST3: section %d of %+v: %v", i, s, err)
 		}
 		contents = append(contents, h.data(ref)...)
 	}

@@ -23,8 +23,8 @@ type model struct {
 	epoch   uint64
 	began   map[MemberID]uint64 // the epoch whose state a member holds
 
-	upload    Op     // the last chunk
-	uploaded  []byte // the chunks up to that one
+	upload    Op     // the last section
+	uploaded  []byte // the sections up to that one
 	snapshots map[Position][]byte
 }
 
@@ -33,7 +33,7 @@ func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))]
 // randomOp returns an operation that is valid more often than not.
 func (m *model) randomOp(rng *rand.Rand) (o Op, data []byte) {
 	o = Op{Stream: m.id, Volatile: m.kind != (rng.IntN(20) == 0), Member: member(1 + rng.IntN(3))}
-	o.Code = pick(rng, Create, Append, Append, Append, Append, Join, Update, Leave, Leave, Chunk, Chunk, Trim, Delete)
+	o.Code = pick(rng, Create, Append, Append, Append, Append, Join, Update, Leave, Leave, Section, Section, Trim, Delete)
 	if n := len(m.entries); n > 0 {
 		o.At = m.entries[max(0, n-1-rng.IntN(4))].Position
 	}
@@ -46,8 +46,8 @@ func (m *model) randomOp(rng *rand.Rand) (o Op, data []byte) {
 		}
 	case Update:
 		o.Ready, o.Epoch, o.Info = rng.IntN(4) > 0, m.began[o.Member], []byte{byte(rng.Uint32())}
-	case Chunk:
-		if m.upload.Code == Chunk && rng.IntN(4) > 0 {
+	case Section:
+		if m.upload.Code == Section && rng.IntN(4) > 0 {
 			o.At, o.Index = m.upload.At, m.upload.Index+pick[uint32](rng, 1, 1, 1, 2)
 			o.Member = pick(rng, m.upload.Member, m.upload.Member, o.Member)
 		}
@@ -73,9 +73,9 @@ func (m *model) accepts(o *Op) bool {
 		return o.Volatile == m.kind && (next || o.Counter <= sent && o.Counter+Window > sent) // ST2
 	case o.Code == Update:
 		return m.members.Index(o.Member) >= 0 && o.Epoch == m.epoch // ST5
-	case o.Code == Chunk && o.Index > 0:
+	case o.Code == Section && o.Index > 0:
 		return o.Member == m.upload.Member && o.At == m.upload.At && o.Index == m.upload.Index+1 // ST3
-	case o.Code == Chunk:
+	case o.Code == Section:
 		for p := range m.snapshots {
 			if p.Time >= o.At.Time {
 				return false
@@ -108,7 +108,7 @@ func (m *model) execute(o *Op, data []byte, at hlc.Timestamp) Position {
 		m.changeMembers(o)
 		e.Members, e.Epoch = m.members, m.epoch
 		m.entries, m.head = append(m.entries, e), e.Position
-	case o.Code == Chunk:
+	case o.Code == Section:
 		if o.Index == 0 {
 			m.uploaded = nil
 		}
@@ -197,7 +197,7 @@ func TestMaxMembers(t *testing.T) {
 	}
 }
 
-// ST3 ST4: garbage collection and moves find the data of entries and chunks, and nothing else.
+// ST3 ST4: garbage collection and moves find the data of entries and sections, and nothing else.
 func TestReferences(t *testing.T) {
 	h := populated(t)
 	var found []string

@@ -46,10 +46,10 @@ const (
 	// Leave (Member, Ready) removes a member, if it is one. If Ready is set, it fails with errs.Busy
 	// rather than remove the last ready member.
 	Leave
-	// Chunk (Member, At, Index, Last; data) stores a part of the snapshot at a position. Index 0
-	// replaces any unfinished upload, and the chunk with Last set lists the snapshot (ST3). Chunk fails
+	// Section (Member, At, Index, Last; data) stores a part of the snapshot at a position. Index 0
+	// replaces any unfinished upload, and the section with Last set lists the snapshot (ST3). Section fails
 	// with errs.Stale if it does not continue the upload, or At is no entry after the last snapshot.
-	Chunk
+	Section
 	// Trim (At.Time, Keep) discards what precedes the last snapshot at or before a time. If Keep is not
 	// 0, it also discards what precedes a later snapshot while more than Keep bytes would remain.
 	// It also forgets expired senders, so volatile streams need it too.
@@ -66,7 +66,7 @@ const (
 )
 
 var codeNames = [...]string{
-	Create: "create", Append: "append", Join: "join", Update: "update", Leave: "leave", Chunk: "chunk",
+	Create: "create", Append: "append", Join: "join", Update: "update", Leave: "leave", Section: "section",
 	Trim: "trim", Delete: "delete", Confirm: "confirm", Now: "now",
 }
 
@@ -117,7 +117,7 @@ func IsVolatile(op []byte) bool {
 
 // Grows reports whether op adds state that a full disk should refuse.
 func Grows(op []byte) bool {
-	return len(op) > 1 && op[0] == opPrefix && (Code(op[1]) == Create || Code(op[1]) == Append || Code(op[1]) == Chunk)
+	return len(op) > 1 && op[0] == opPrefix && (Code(op[1]) == Create || Code(op[1]) == Append || Code(op[1]) == Section)
 }
 
 // Shrinks reports whether op is a Trim or a Delete.
@@ -151,7 +151,7 @@ func (o *Op) taggedFields(code Code) Op {
 		return Op{Spec: o.Spec, Since: o.Since, Replace: true, Old: o.Old}
 	case Join, Update, Leave:
 		return Op{Member: o.Member, Ready: o.Ready, Info: o.Info, Epoch: o.Epoch}
-	case Chunk:
+	case Section:
 		return Op{Member: o.Member, At: o.At, Index: o.Index, Last: o.Last}
 	case Trim:
 		return Op{At: o.At, Keep: o.Keep}
@@ -208,7 +208,7 @@ func readTaggedFields(d *codec.Decoder, code Code) (Op, error) {
 	d.Require(len(o.Spec) <= MaxSpec && len(o.Old) <= MaxSpec && len(o.Info) <= MaxInfo)
 	d.Require(o.Since >= 0 && o.At.Time >= 0)
 	switch code {
-	case Join, Update, Leave, Chunk:
+	case Join, Update, Leave, Section:
 		d.Require(o.Member != MemberID{})
 	}
 	return o, err
@@ -226,7 +226,7 @@ func Describe(op []byte, dataLen int) string {
 		text += fmt.Sprintf(" %d messages, %d bytes", o.Count, dataLen)
 	case Join, Update, Leave:
 		text += fmt.Sprintf(" member %v", o.Member)
-	case Chunk:
+	case Section:
 		text += fmt.Sprintf(" %d of version %d, %d bytes", o.Index, o.At.Version, dataLen)
 	}
 	return text

@@ -17,7 +17,7 @@ const keyPrefix = 't'
 
 // The tables of a stream; see the package comment.
 const (
-	tableChunk    = 'c'
+	tableSection  = 'c'
 	tableDeleted  = 'd'
 	tableEntry    = 'e'
 	tableHead     = 'h'
@@ -35,7 +35,7 @@ type DataRef struct {
 	Sum checksum.Sum // exact, because a row has all data of its operation
 }
 
-// refSize is the length of an encoded DataRef, with which the values of chunks and entries begin.
+// refSize is the length of an encoded DataRef, with which the values of sections and entries begin.
 const refSize = 20
 
 // appendRef stores no position for empty data. Nothing reads it, and a move does not copy the record.
@@ -70,8 +70,8 @@ func (id ID) key(table byte, number ...uint64) []byte {
 	return b
 }
 
-func (id ID) chunkKey(at hlc.Timestamp, i uint32) []byte {
-	return binary.BigEndian.AppendUint32(id.key(tableChunk, uint64(at)), i)
+func (id ID) sectionKey(at hlc.Timestamp, i uint32) []byte {
+	return binary.BigEndian.AppendUint32(id.key(tableSection, uint64(at)), i)
 }
 
 // IsKey reports whether a key of a data shard belongs to this package.
@@ -85,8 +85,8 @@ func tableOf(key []byte) byte {
 	return key[int(key[1])+4]
 }
 
-// hasData reports whether a key is that of a chunk or an entry.
-func hasData(key []byte) bool { return tableOf(key) == tableChunk || tableOf(key) == tableEntry }
+// hasData reports whether a key is that of a section or an entry.
+func hasData(key []byte) bool { return tableOf(key) == tableSection || tableOf(key) == tableEntry }
 
 // Unversioned reports whether a key belongs to this package and has no history.
 func Unversioned(key []byte) bool { return IsKey(key) && !hasData(key) }
@@ -150,7 +150,7 @@ type head struct {
 	nextSender uint64 // the first one that the next Trim examines
 
 	uploader MemberID // zero unless an upload is in progress
-	upload   Snapshot // the chunks so far
+	upload   Snapshot // the sections so far
 }
 
 func (h *head) encode() []byte {
@@ -266,9 +266,9 @@ func isEntry(r index.Reader, id ID, p Position) bool {
 	return len(value) > refSize && ReadPosition(&d) == p
 }
 
-// GetChunk returns a chunk of the snapshot at a time. It fails with errs.Stale if there is none.
-func GetChunk(r index.Reader, id ID, at hlc.Timestamp, i uint32) (DataRef, error) {
-	value, ok := r.Get(id.chunkKey(at, i))
+// GetSection returns a section of the snapshot at a time. It fails with errs.Stale if there is none.
+func GetSection(r index.Reader, id ID, at hlc.Timestamp, i uint32) (DataRef, error) {
+	value, ok := r.Get(id.sectionKey(at, i))
 	if !ok {
 		return DataRef{}, errs.New(errs.Stale, "the snapshot of stream %v has been trimmed", id)
 	}

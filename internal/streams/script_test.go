@@ -82,7 +82,7 @@ func parseOp(verb string, f args) (o Op, data []byte) {
 		o.Member, o.Ready = f.member(0), f.has("ready")
 	case Update: // MEMBER EPOCH INFO
 		o.Member, o.Epoch, o.Info, o.Ready = f.member(0), f.num(1), []byte(f[2]), f.has("ready")
-	case Chunk: // MEMBER POSITION INDEX DATA
+	case Section: // MEMBER POSITION INDEX DATA
 		o.Member, o.At, o.Index = f.member(0), f.position(1), uint32(f.num(2))
 		o.Last, data = f.has("last"), []byte(f[3])
 	case Trim: // TIME KEEP
@@ -152,9 +152,9 @@ func (h *harness) query(verb string, f args) (text string) {
 		}
 		head, _ := GetHead(h.r(), testID)
 		return formatPosition(head)
-	case "chunks": // MEMBER POSITION COUNT: an unfinished upload
+	case "sections": // MEMBER POSITION COUNT: an unfinished upload
 		for i := range uint32(f.num(2)) {
-			h.must(Op{Code: Chunk, Member: f.member(0), At: f.position(1), Index: i}, "x")
+			h.must(Op{Code: Section, Member: f.member(0), At: f.position(1), Index: i}, "x")
 		}
 		return "ok"
 	case "expire":

@@ -18,7 +18,7 @@ const (
 	MaxInfo    = 4 << 10
 	MaxMembers = 128
 	MaxShard   = 1024    // the highest ID.Shard that programs use
-	MaxData    = 2 << 20 // of a batch or a chunk
+	MaxData    = 2 << 20 // of a batch or a section
 
 	// Window is the most batches of one sender whose outcome it may not know yet.
 	Window = 8
@@ -130,8 +130,8 @@ const entryOverhead = 256
 // A Snapshot describes a stored copy of the members' state.
 type Snapshot struct {
 	Position        // of the last entry that it includes
-	Chunks   int    // numbered from 0
-	Size     int64  // bytes in all chunks
+	Chunks   int    // the number of sections, which are numbered from 0; the field's name is encoded
+	Size     int64  // bytes in all sections
 	Appended uint64 // State.Appended when it was stored
 }
 

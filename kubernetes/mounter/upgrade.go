@@ -22,7 +22,7 @@ import (
 const (
 	// upgradeVariable passes the states across execve(2), as a JSON object with a text for each client.
 	upgradeVariable = "DFS_MOUNTER_UPGRADE"
-	// maxPause bounds the wait at the barrier. It is well within the lease after which clients may lose their locks.
+	// maxPause bounds the wait at the barrier. It is well within the grace after which clients may lose their locks.
 	maxPause = 5 * time.Second
 	// drain tells the operator how to restart a mounter.
 	drain = "drain the machine"

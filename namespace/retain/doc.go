@@ -87,7 +87,7 @@
 //	'k'              retention: Policy.All, list of tiers (period, duration), From,
 //	                 list of delta-encoded retention points
 //	'm'              gaps in history (see Missed): the two bounds of each
-//	'n' node(4)      lease on pins: when it was renewed, number of pins
+//	'n' node(4)      term of pins: when it was renewed, number of pins
 //	'n' node(4) at   pin: all (0 or 1), then inodes of 8 bytes each, ascending
 //	'p' dir          number of the directory's snapshots, time of their last change
 //	'p' dir name     snapshot: timestamp, then optionally mode, uid, gid and ClientRoot

@@ -17,8 +17,8 @@ import (
 	"dfs/namespace/internal/table"
 )
 
-// SetPins changes the pins of one node or client, and renews the lease that all of its pins share
-// (PinLease). Every replica keeps what a pin covers, even once the pin's timestamp is no longer
+// SetPins changes the pins of one node or client, and renews the term that all of its pins share
+// (PinTerm). Every replica keeps what a pin covers, even once the pin's timestamp is no longer
 // retained. Result: none.
 //
 // Each of Pins replaces the stored pin with the same timestamp. A pin that covers nothing removes
@@ -32,16 +32,16 @@ type SetPins struct {
 	Node ids.NodeID
 	Pins retention.Pins
 	// Only removes the node's pins that Pins does not list. A new mount sets Only. All pins of a
-	// node share one lease, so the new mount would otherwise keep renewing the pins that its
+	// node share one term, so the new mount would otherwise keep renewing the pins that its
 	// predecessor left behind.
 	Only bool
 }
 
 // The limits of pins.
 const (
-	// PinLease is how long pins last after the latest SetPins. The next Thin then removes the pins,
+	// PinTerm is how long pins last after the latest SetPins. The next Thin then removes the pins,
 	// so a mount that has died does not keep history for ever.
-	PinLease = 5 * time.Minute
+	PinTerm = 5 * time.Minute
 	// MaxPins is the most pins that one node or client has, and that one operation changes.
 	MaxPins = 1024
 	// MaxPinned is the most inodes that one operation lists, in all of its pins.
@@ -147,7 +147,7 @@ func (o SetPins) apply(tx Tx) (errs.Kind, []byte) {
 			count++
 		}
 	}
-	if key := pinLeaseKey(o.Node); count > 0 {
+	if key := pinTermKey(o.Node); count > 0 {
 		tx.Put(key, codec.AppendUvarints(nil, uint64(tx.Now()), count))
 	} else if _, exists := tx.Before().Get(key); exists {
 		tx.Delete(key)
@@ -179,15 +179,15 @@ func shrinkPin(p retention.Pin, stored []byte) retention.Pin {
 	return p
 }
 
-// expirePins removes the pins whose lease has ended at now.
+// expirePins removes the pins whose term has ended at now.
 func expirePins(tx Tx, now hlc.Timestamp) {
 	var keys [][]byte
 	expired := false
 	from, to := table.Range(table.Pin)
 	tx.Before().Scan(from, to, func(key, value []byte) bool {
-		if len(key) == pinLeaseKeyLen { // a node's lease sorts directly before its pins
+		if len(key) == pinTermKeyLen { // a node's term sorts directly before its pins
 			renewed, _ := binary.Uvarint(value)
-			expired = time.Duration(now-hlc.Timestamp(renewed)) > PinLease
+			expired = time.Duration(now-hlc.Timestamp(renewed)) > PinTerm
 		}
 		if expired {
 			keys = append(keys, slices.Clone(key))
@@ -227,7 +227,7 @@ func expiredPinRows(r index.Reader, fn func(key, value []byte)) {
 	_, retained := Retained(r)
 	from, to := table.Range(table.Pin)
 	r.Scan(from, to, func(key, value []byte) bool {
-		if len(key) > pinLeaseKeyLen && !retained.Has(pinTime(key)) && SnapshotAt(r, pinTime(key)) == 0 {
+		if len(key) > pinTermKeyLen && !retained.Has(pinTime(key)) && SnapshotAt(r, pinTime(key)) == 0 {
 			fn(key, value)
 		}
 		return true
@@ -239,7 +239,7 @@ func PinnedTimes(r index.Reader) map[hlc.Timestamp]bool {
 	times := map[hlc.Timestamp]bool{}
 	from, to := table.Range(table.Pin)
 	r.Scan(from, to, func(key, _ []byte) bool {
-		if len(key) > pinLeaseKeyLen {
+		if len(key) > pinTermKeyLen {
 			times[pinTime(key)] = true
 		}
 		return true
@@ -247,33 +247,33 @@ func PinnedTimes(r index.Reader) map[hlc.Timestamp]bool {
 	return times
 }
 
-// PinHolder returns the node or client whose pins or lease a key stores. ok is false for other keys.
+// PinHolder returns the node or client whose pins or term a key stores. ok is false for other keys.
 func PinHolder(key []byte) (node ids.NodeID, ok bool) {
-	if len(key) < pinLeaseKeyLen || key[0] != table.Pin {
+	if len(key) < pinTermKeyLen || key[0] != table.Pin {
 		return 0, false
 	}
 	return ids.NodeID(binary.BigEndian.Uint32(key[1:])), true
 }
 
-const pinLeaseKeyLen = 5
+const pinTermKeyLen = 5
 
-func pinLeaseKey(node ids.NodeID) []byte {
+func pinTermKey(node ids.NodeID) []byte {
 	return binary.BigEndian.AppendUint32([]byte{table.Pin}, uint32(node))
 }
 
 func pinKey(node ids.NodeID, at hlc.Timestamp) []byte {
-	return binary.BigEndian.AppendUint64(pinLeaseKey(node), uint64(at))
+	return binary.BigEndian.AppendUint64(pinTermKey(node), uint64(at))
 }
 
 func pinTime(key []byte) hlc.Timestamp {
-	return hlc.Timestamp(binary.BigEndian.Uint64(key[pinLeaseKeyLen:]))
+	return hlc.Timestamp(binary.BigEndian.Uint64(key[pinTermKeyLen:]))
 }
 
 // PinCount returns the number of pins that a node or client has.
 func PinCount(r index.Reader, node ids.NodeID) uint64 {
-	value, _ := r.Get(pinLeaseKey(node))
+	value, _ := r.Get(pinTermKey(node))
 	d := codec.NewDecoder(value)
-	d.Uvarint() // when the lease was renewed
+	d.Uvarint() // when the term was renewed
 	return d.Uvarint()
 }
 

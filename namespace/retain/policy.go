@@ -20,7 +20,7 @@ type SetPolicy struct {
 	Policy retention.Policy `cbor:"1,keyasint,omitzero"`
 }
 
-// Thin expires the timestamps that the policy no longer retains, and the pins whose lease has
+// Thin expires the timestamps that the policy no longer retains, and the pins whose term has
 // ended. Result: none.
 //
 // Now is the proposer's wall clock. Age is measured from the earlier of Now and the operation's

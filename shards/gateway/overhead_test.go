@@ -111,7 +111,7 @@ func TestHostileClient(t *testing.T) {
 			return retain.SetPins{Node: hostile, Pins: retention.Pins{{At: hlc.Latest, Inos: inos}}}
 		}},
 		"operations without effect": {false, 16 << 20, func(int) namespace.Op {
-			return namespace.Release{Node: hostile, Keep: inos[:namespace.MaxBatch]}
+			return namespace.Waive{Node: hostile, Keep: inos[:namespace.MaxBatch]}
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {

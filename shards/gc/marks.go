@@ -11,19 +11,19 @@ import (
 // marks is a set of log positions in bounded memory. Its granularity grows with the log, so it may
 // report a position because a nearby one was added.
 type marks struct {
-	shift  uint // a position's bit number is position >> shift
-	chunks map[uint64]*[chunkBits / 64]uint64
+	shift uint // a position's bit number is position >> shift
+	pages map[uint64]*[pageBits / 64]uint64
 }
 
 const (
-	chunkBits = 1 << 17
-	maxBits   = 1 << 29
+	pageBits = 1 << 17
+	maxBits  = 1 << 29
 )
 
 // newMarks returns an empty set for positions before end that are at least grain bytes apart. grain
 // must be a power of two.
 func newMarks(end versionlog.LSN, grain uint) marks {
-	m := marks{shift: uint(bits.TrailingZeros(grain)), chunks: map[uint64]*[chunkBits / 64]uint64{}}
+	m := marks{shift: uint(bits.TrailingZeros(grain)), pages: map[uint64]*[pageBits / 64]uint64{}}
 	for uint64(end)>>m.shift > maxBits {
 		m.shift++
 	}
@@ -32,19 +32,19 @@ func newMarks(end versionlog.LSN, grain uint) marks {
 
 func (m *marks) add(lsn versionlog.LSN) {
 	bit := uint64(lsn) >> m.shift
-	c := m.chunks[bit/chunkBits]
+	c := m.pages[bit/pageBits]
 	if c == nil {
-		c = new([chunkBits / 64]uint64)
-		m.chunks[bit/chunkBits] = c
+		c = new([pageBits / 64]uint64)
+		m.pages[bit/pageBits] = c
 	}
-	c[bit%chunkBits/64] |= 1 << (bit % 64)
+	c[bit%pageBits/64] |= 1 << (bit % 64)
 }
 
 // count returns the number of bits set in the words that cover [from, to).
 func (m *marks) count(from, to versionlog.LSN) (n int) {
 	for bit := uint64(from) >> m.shift &^ 63; bit < uint64(to)>>m.shift; bit += 64 {
-		if c := m.chunks[bit/chunkBits]; c != nil {
-			n += bits.OnesCount64(c[bit%chunkBits/64])
+		if c := m.pages[bit/pageBits]; c != nil {
+			n += bits.OnesCount64(c[bit%pageBits/64])
 		}
 	}
 	return n
@@ -52,8 +52,8 @@ func (m *marks) count(from, to versionlog.LSN) (n int) {
 
 func (m *marks) has(lsn versionlog.LSN) bool {
 	bit := uint64(lsn) >> m.shift
-	c := m.chunks[bit/chunkBits]
-	return c != nil && c[bit%chunkBits/64]&(1<<(bit%64)) != 0
+	c := m.pages[bit/pageBits]
+	return c != nil && c[bit%pageBits/64]&(1<<(bit%64)) != 0
 }
 
 // liveData is the data in the log that the index refers to. It errs on the side of keeping.

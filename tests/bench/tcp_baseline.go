@@ -36,8 +36,8 @@ type tcpBaseline struct {
 // ackSize is the length of an acknowledgement in bytes.
 const ackSize = 8
 
-// maxChunk is the maximum size of one socket read or write in bytes.
-const maxChunk = 1 << 20
+// maxPortion is the maximum size of one socket read or write in bytes.
+const maxPortion = 1 << 20
 
 // splitAddr splits a worker's address into those of its fabric and its TCP baseline.
 func splitAddr(s string) (fabric, raw string) {
@@ -200,8 +200,8 @@ func (s *syncedFile) add(p []byte) error {
 
 func (b *tcpBaseline) write(c net.Conn) {
 	ring := make([]byte, b.load.Ring)
-	for at := 0; ; at = (at + maxChunk) % len(ring) {
-		if _, err := c.Write(ring[at:min(at+maxChunk, len(ring))]); err != nil {
+	for at := 0; ; at = (at + maxPortion) % len(ring) {
+		if _, err := c.Write(ring[at:min(at+maxPortion, len(ring))]); err != nil {
 			return
 		}
 	}
@@ -210,7 +210,7 @@ func (b *tcpBaseline) write(c net.Conn) {
 func (b *tcpBaseline) read(c net.Conn) {
 	ring := make([]byte, b.load.Ring)
 	for at := 0; ; {
-		n, err := c.Read(ring[at:min(at+maxChunk, len(ring))])
+		n, err := c.Read(ring[at:min(at+maxPortion, len(ring))])
 		b.transferred.Add(uint64(n))
 		if err != nil {
 			return

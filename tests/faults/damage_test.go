@@ -53,8 +53,8 @@ func flipAt(where func(contents []byte) int) harm {
 
 func flipByte(at int) harm { return flipAt(func(b []byte) int { return (at + len(b)) % len(b) }) }
 
-// flipChunk flips a bit in the first metadata chunk of a compacted segment, or in its first data chunk.
-func flipChunk(data bool) harm {
+// flipFrame flips a bit in the first metadata frame of a compacted segment, or in its first data frame.
+func flipFrame(data bool) harm {
 	return flipAt(func(b []byte) int {
 		entry := int(encoding.LittleEndian.Uint64(b[80:]))
 		if data {
@@ -92,9 +92,9 @@ var damages = []struct {
 	harm       harm
 	by         finder
 }{
-	{compactedSegment, "metadata", flipChunk(false), byRead},
-	{compactedSegment, "metadata", flipChunk(false), byStart},
-	{compactedSegment, "data", flipChunk(true), byRead},
+	{compactedSegment, "metadata", flipFrame(false), byRead},
+	{compactedSegment, "metadata", flipFrame(false), byStart},
+	{compactedSegment, "data", flipFrame(true), byRead},
 	{compactedSegment, "second header", flipByte(75), byScrub},
 	{compactedSegment, "truncated", halve, byRead},
 	{compactedSegment, "table", flipByte(-3), byStart},

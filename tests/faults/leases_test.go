@@ -54,7 +54,7 @@ func (c *cluster) awaitLease(n int) (dir string) {
 	return ""
 }
 
-// requestsPerSecond bounds what a mount in use sends whatever it does: renewals, access times and releases of orphans.
+// requestsPerSecond bounds what a mount in use sends whatever it does: renewals, access times and waivers of orphans.
 const requestsPerSecond = 8
 
 // cost returns how many requests a mount sends for a script, apart from those that time alone causes.

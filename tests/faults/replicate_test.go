@@ -380,7 +380,7 @@ func (s faultySession) Sync(ctx context.Context, id streams.ID, upTo streams.Pos
 func (s faultySession) Submit(
 	ctx context.Context, op *streams.Op, data []byte, done func(streams.Result, error),
 ) error {
-	if op.Code == streams.Chunk {
+	if op.Code == streams.Section {
 		s.rejected.Add(1)
 		return errs.New(errs.NoSpace, "no space for a snapshot")
 	}

@@ -2,7 +2,7 @@ package mutants
 
 // authorization holds the bugs that would let a client exceed its grant, or fail within it.
 var authorization = []mutant{
-	one("a client releases orphans for another mount", "./internal/fs/guard TestOperations",
+	one("a client waives orphans for another mount", "./internal/fs/guard TestOperations",
 		"internal/fs/guard/namespace_ops.go", "op.Node != c.cfg.Client", "false"),
 	one("a manager lifts its own quota", "./internal/fs/guard TestManager", "internal/fs/guard/namespace_ops.go",
 		"c.cfg.Manager && dir != c.cfg.Root", "c.cfg.Manager"),

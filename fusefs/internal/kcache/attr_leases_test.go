@@ -211,7 +211,7 @@ func TestChangedAttrs(t *testing.T) {
 		{0, namespace.Rmdir{Parent: a, Name: "f"}},
 		{0, locks.SetLock{}}, {0, locks.Unlock{}}, {0, locks.TestLock{}}, {0, locks.CancelLock{}},
 		{0, locks.ReleaseNode{Node: vfstest.Other}},
-		{0, namespace.Announce{}}, {0, namespace.Release{Node: vfstest.Self, Keep: []ids.Ino{sub}}},
+		{0, namespace.Announce{}}, {0, namespace.Waive{Node: vfstest.Self, Keep: []ids.Ino{sub}}},
 		{0, namespace.Reap{Inos: []ids.Ino{sub, empty, over}}},
 		{0, namespace.Dropped{Inos: []ids.Ino{over}}}, {data, contents.Drop{Inos: []ids.Ino{over}}},
 		{0, namespace.Unlink{Parent: b, Name: "empty"}}, {0, namespace.Init{}},

@@ -156,11 +156,11 @@ func (in Syscall) Climbs() bool {
 // path returns the path argument of faccessat(2) or readlinkat(2). It touches only pages that the kernel
 // has just read the path from.
 func (in Syscall) path() (_ string, ok bool) {
-	const chunk = 256 // divides the page size
+	const portion = 256 // divides the page size
 	var path []byte
 	for len(path) < unix.PathMax {
 		addr := in.args[1] + uint64(len(path))
-		buf := in.memory(addr, chunk-addr%chunk)
+		buf := in.memory(addr, portion-addr%portion)
 		if buf == nil {
 			break
 		}

@@ -25,10 +25,10 @@ const Lease = 10 * time.Second
 
 // Buffer sizes in bytes.
 const (
-	maxQueued  = 128 << 20 // a longer queue closes the connection (CL1)
-	maxBacklog = 4 << 20   // AwaitRoom waits while the queue is longer
-	batchSize  = 64 << 10  // small frames are read and written together up to this size
-	writeChunk = 256 << 10 // granularity at which the writer reports progress
+	maxQueued    = 128 << 20 // a longer queue closes the connection (CL1)
+	maxBacklog   = 4 << 20   // AwaitRoom waits while the queue is longer
+	batchSize    = 64 << 10  // small frames are read and written together up to this size
+	writePortion = 256 << 10 // granularity at which the writer reports progress
 )
 
 // A Conn exchanges frames after the handshake. Receive and AwaitRoom must be called from one
@@ -187,7 +187,7 @@ func (c *Conn) writeLoop() {
 
 func (c *Conn) write(b []byte) error {
 	for len(b) > 0 {
-		n := min(len(b), writeChunk)
+		n := min(len(b), writePortion)
 		if err := identity.WriteGathered(c.nc, b[:n]); err != nil {
 			return err
 		}

@@ -37,7 +37,7 @@ const headerSize = 5
 var bodyLimits = map[Kind]int{
 	KindHello: 16 << 10, KindWelcome: 64 << 10, KindHeartbeat: 0, KindRouter: wire.MaxMessage,
 	KindRequest: 1 << 10, KindReply: 4 << 20, KindCancel: idSize,
-	KindCluster: 1 << 20, KindPlacement: 1 << 20, KindDisown: 0, KindStream: writeChunk, KindLandmark: 128,
+	KindCluster: 1 << 20, KindPlacement: 1 << 20, KindDisown: 0, KindStream: writePortion, KindLandmark: 128,
 }
 
 func appendFrame(b []byte, kind Kind, body []byte) []byte {

@@ -54,7 +54,7 @@ func (s *stream) Write(p []byte) (written int, _ error) {
 		if err != nil {
 			return written, err
 		}
-		end := min(len(p), written+writeChunk)
+		end := min(len(p), written+writePortion)
 		c.Send(KindStream, p[written:end])
 		written = end
 	}

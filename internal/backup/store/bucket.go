@@ -117,18 +117,18 @@ type pacedReader struct {
 	call *call
 	pace Pace
 	rest []byte
-	fast bool // the last chunk did not have to wait long
+	fast bool // the last portion did not have to wait long
 }
 
 func (r *pacedReader) Read(p []byte) (int, error) {
 	if len(r.rest) == 0 {
 		return 0, io.EOF
 	}
-	n := min(len(p), len(r.rest), chunkSize)
+	n := min(len(p), len(r.rest), portionSize)
 	// S3 gives up on a connection that is silent for 20 seconds. Under a low bandwidth limit, pay
-	// for smaller chunks, so that the pauses between them stay short.
+	// for smaller portions, so that the pauses between them stay short.
 	if !r.fast {
-		n = min(n, chunkSize/8)
+		n = min(n, portionSize/8)
 	}
 	began := time.Now()
 	if err := r.call.pay(r.pace, n); err != nil {

@@ -167,15 +167,15 @@ func createFile(c *call, root *os.Root, name string, data []byte, pace Pace) err
 	}
 	defer root.Remove(temp)
 	defer f.Close()
-	step := chunkSize
+	step := portionSize
 	if pace == nil {
 		step = stepSize
 	}
-	for chunk := range slices.Chunk(data, step) {
-		if err := c.pay(pace, len(chunk)); err != nil {
+	for portion := range slices.Chunk(data, step) {
+		if err := c.pay(pace, len(portion)); err != nil {
 			return err
 		}
-		if _, err := f.Write(chunk); err != nil {
+		if _, err := f.Write(portion); err != nil {
 			return err
 		}
 	}
@@ -303,8 +303,8 @@ func readFile(c *call, root *os.Root, name string) ([]byte, error) {
 		return nil, errTooLarge
 	}
 	data := make([]byte, info.Size())
-	for chunk := range slices.Chunk(data, stepSize) {
-		if _, err := io.ReadFull(watchedReader{f, c}, chunk); err != nil {
+	for portion := range slices.Chunk(data, stepSize) {
+		if _, err := io.ReadFull(watchedReader{f, c}, portion); err != nil {
 			return nil, err
 		}
 	}

@@ -41,11 +41,11 @@ func (s isolated) Prepare(ctx context.Context) error {
 }
 
 func (s isolated) Create(ctx context.Context, name string, data []byte, pace Pace) error {
-	for chunk := range slices.Chunk(data, chunkSize) {
+	for portion := range slices.Chunk(data, portionSize) {
 		if pace == nil {
 			break
 		}
-		if err := pace(ctx, len(chunk)); err != nil {
+		if err := pace(ctx, len(portion)); err != nil {
 			return s.fail(ctx, createMethod, name, err)
 		}
 	}

@@ -91,8 +91,8 @@ type Store interface {
 // MaxSize is the most bytes that Read returns.
 const MaxSize = 64 << 20
 
-// chunkSize is the most bytes that one call of a Pace pays for.
-const chunkSize = 32 << 10
+// portionSize is the most bytes that one call of a Pace pays for.
+const portionSize = 32 << 10
 
 // Open returns the store at a Location from Parse. It does no I/O, so the first call of a method is the first
 // to find out about a missing bucket or missing credentials. A Store needs no closing.

@@ -6,8 +6,8 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// chunkBytes is the unit in which links share a rate limit.
-const chunkBytes = 4 << 10
+// portionBytes is the unit in which links share a rate limit.
+const portionBytes = 4 << 10
 
 // pipe is a rate limit.
 type pipe struct {
@@ -29,8 +29,8 @@ func (n *Network) SetPathRate(from, to ids.NodeID, rate int64) {
 	n.mustLink(from, to).end(to).path = pipe{rate: rate}
 }
 
-// transmit passes the next chunk of e's inbox through the rate limits, and postpones the first
-// packet accordingly. It reports whether there was such a chunk.
+// transmit passes the next portion of e's inbox through the rate limits, and postpones the first
+// packet accordingly. It reports whether there was such a portion.
 func (n *Network) transmit(e *linkEnd) bool {
 	it := e.inbox.first()
 	if it.data == nil || it.moved >= it.data.bytes || it.conn.broken {
@@ -46,27 +46,27 @@ func (n *Network) transmit(e *linkEnd) bool {
 	if !slices.ContainsFunc(pipes[:], (*pipe).limited) {
 		return false
 	}
-	chunk := e.takeChunk()
+	portion := e.takePortion()
 	for _, p := range pipes {
 		if p.limited() {
-			p.free = max(p.free, n.now) + int64(chunk)*1e9/p.rate
+			p.free = max(p.free, n.now) + int64(portion)*1e9/p.rate
 			it.at = max(it.at, p.free)
 		}
 	}
-	e.received += uint64(chunk)
+	e.received += uint64(portion)
 	return true
 }
 
 func (p *pipe) limited() bool { return p != nil && p.rate > 0 }
 
-// takeChunk marks the next bytes in e's inbox as moved, and returns their number. As in a TCP
-// stream, a chunk spans small packets, which would otherwise get less than their share.
-func (e *linkEnd) takeChunk() (chunk int) {
+// takePortion marks the next bytes in e's inbox as moved, and returns their number. As in a TCP
+// stream, a portion spans small packets, which would otherwise get less than their share.
+func (e *linkEnd) takePortion() (portion int) {
 	items := e.inbox.all()
-	for i := 0; i < len(items) && items[i].data != nil && chunk < chunkBytes; i++ {
-		part := min(items[i].data.bytes-items[i].moved, chunkBytes-chunk)
+	for i := 0; i < len(items) && items[i].data != nil && portion < portionBytes; i++ {
+		part := min(items[i].data.bytes-items[i].moved, portionBytes-portion)
 		items[i].moved += part
-		chunk += part
+		portion += part
 	}
-	return chunk
+	return portion
 }

@@ -53,7 +53,7 @@ type Config struct {
 
 const (
 	minReceives = 16
-	minChunk    = 256
+	minPortion  = 256
 	// reservedCredits and reservedSendSlots are held back for credit updates, so that two ends that
 	// both need credits cannot deadlock.
 	reservedCredits   = 8
@@ -91,7 +91,7 @@ func (c Config) withDefaults() Config {
 		c.Spin = 100 * time.Microsecond
 	}
 	if c.sizes == (queueSizes{}) {
-		c.sizes = queueSizes{sends: 256, receives: 256, chunk: 4096, stage: 1 << 20}
+		c.sizes = queueSizes{sends: 256, receives: 256, portion: 4096, stage: 1 << 20}
 	}
 	if c.find == nil {
 		c.find = findDevice
@@ -109,7 +109,7 @@ func (c Config) validate() error {
 		all = append(all, fmt.Errorf("fabric/verbs: MaxQueued %d must be at least %d", c.MaxQueued, fabric.MaxMessage))
 	}
 	if s := c.sizes; s.sends < 4*reservedSendSlots || s.receives < minReceives || s.receives > maxCredits ||
-		s.chunk < minChunk || s.stage < 8*s.chunk {
+		s.portion < minPortion || s.stage < 8*s.portion {
 		all = append(all, fmt.Errorf("fabric/verbs: queue sizes %+v are out of range", s))
 	}
 	return errors.Join(all...)

@@ -100,7 +100,7 @@ func TestConformanceSmall(t *testing.T) {
 		return func(cfg *Config) {
 			adapters(cfg)
 			cfg.sizes = queueSizes{
-				sends: 4 * reservedSendSlots, receives: minReceives + 4, chunk: minChunk, stage: 8 << 10,
+				sends: 4 * reservedSendSlots, receives: minReceives + 4, portion: minPortion, stage: 8 << 10,
 			}
 		}
 	}))
@@ -109,7 +109,7 @@ func TestConformanceSmall(t *testing.T) {
 // The conformance suite passes when words must be sent by SEND, because the adapters tear words or,
 // like iWARP, reorder writes.
 func TestConformanceUnorderedAdapter(t *testing.T) {
-	small := queueSizes{sends: 4 * reservedSendSlots, receives: minReceives + 4, chunk: minChunk, stage: 8 << 10}
+	small := queueSizes{sends: 4 * reservedSendSlots, receives: minReceives + 4, portion: minPortion, stage: 8 << 10}
 	for _, c := range []struct {
 		name  string
 		iwarp bool

@@ -20,7 +20,7 @@ type device interface {
 type queueSizes struct {
 	sends    int // send queue depth
 	receives int // receive queue depth, in slots
-	chunk    int // size of a receive slot in bytes
+	portion  int // size of a receive slot in bytes
 	stage    int // size of the staging buffer in bytes
 }
 

@@ -31,7 +31,7 @@
 //
 //	bits 28-31  kind: 0 wake, 1 message, 2 notices, 3 credits only,
 //	            4 words (payload: region, offset, words)
-//	bit  27     last chunk of a message
+//	bit  27     last portion of a message
 //	bits 0-15   flow control credits: the number of reposted receive slots
 //
 // # Memory registration

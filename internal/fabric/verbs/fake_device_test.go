@@ -60,7 +60,7 @@ func (d *memDevice) open(s queueSizes) (queuePair, error) {
 	defer d.net.mu.Unlock()
 	d.net.last++
 	p := &memPair{
-		dev: d, id: d.net.last, mem: fabric.Alloc(s.stage), slots: make([]byte, s.receives*s.chunk), chunk: s.chunk,
+		dev: d, id: d.net.last, mem: fabric.Alloc(s.stage), slots: make([]byte, s.receives*s.portion), portion: s.portion,
 		keys: map[uint32][]byte{}, event: make(chan struct{}, 1), closed: make(chan struct{}), depth: s.sends,
 	}
 	p.work = sync.NewCond(&p.mu)
@@ -72,12 +72,12 @@ func (d *memDevice) open(s queueSizes) (queuePair, error) {
 
 // memPair is a fake queuePair. Its run goroutine acts as the adapter's send engine.
 type memPair struct {
-	dev   *memDevice
-	id    uint32
-	mem   []byte
-	slots []byte
-	chunk int
-	depth int
+	dev     *memDevice
+	id      uint32
+	mem     []byte
+	slots   []byte
+	portion int
+	depth   int
 
 	mu      sync.Mutex
 	work    *sync.Cond
@@ -103,7 +103,7 @@ func (p *memPair) local() endpoint {
 	return endpoint{number: p.id, mtu: 3, ethernet: true, iwarp: p.dev.net.iwarp}
 }
 func (p *memPair) maxInline() int    { return 128 }
-func (p *memPair) slot(i int) []byte { return p.slots[i*p.chunk : (i+1)*p.chunk] }
+func (p *memPair) slot(i int) []byte { return p.slots[i*p.portion : (i+1)*p.portion] }
 func (p *memPair) stage() ([]byte, memoryKey) {
 	return p.mem, memoryKey{addr: address(p.mem), local: 1}
 }
@@ -286,7 +286,7 @@ func (p *memPair) execute(r *request, src []byte, q *memPair) uint32 {
 		return statusRetryExceeded
 	}
 	if r.op == opSend {
-		if int(r.size) > q.chunk {
+		if int(r.size) > q.portion {
 			return statusInvalidRequest
 		}
 		copy(q.slot(int(slot)), src)

@@ -76,7 +76,7 @@ func goodOffer() setupMsg {
 	return setupMsg{
 		kind: setupOffer, ok: true,
 		end:      endpoint{number: 77, sequence: 5, mtu: 3, ethernet: true},
-		receives: 64, chunk: 4096,
+		receives: 64, portion: 4096,
 	}
 }
 
@@ -88,8 +88,8 @@ func TestForgedOffers(t *testing.T) {
 		"zero MTU":         func() []byte { s := goodOffer(); s.end.mtu = 0; return s.encode() },
 		"unknown MTU":      func() []byte { s := goodOffer(); s.end.mtu = 6; return s.encode() },
 		"too few slots":    func() []byte { s := goodOffer(); s.receives = minReceives - 1; return s.encode() },
-		"empty slots":      func() []byte { s := goodOffer(); s.chunk = 0; return s.encode() },
-		"oversized slots":  func() []byte { s := goodOffer(); s.chunk = fabric.MaxMessage + 1; return s.encode() },
+		"empty slots":      func() []byte { s := goodOffer(); s.portion = 0; return s.encode() },
+		"oversized slots":  func() []byte { s := goodOffer(); s.portion = fabric.MaxMessage + 1; return s.encode() },
 		"truncated":        func() []byte { return goodOffer().encode()[:setupSize-1] },
 		"oversized reason": func() []byte { return append(goodOffer().encode(), make([]byte, maxReason+1)...) },
 		"unknown flag":     func() []byte { b := goodOffer().encode(); b[6] |= 1 << 7; return b },
@@ -152,7 +152,7 @@ func TestForgedNegotiation(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			x := newForger(t)
 			dev := x.honest.dev.(*memDevice)
-			remote, err := dev.open(queueSizes{sends: 64, receives: 64, chunk: 4096, stage: 1 << 16})
+			remote, err := dev.open(queueSizes{sends: 64, receives: 64, portion: 4096, stage: 1 << 16})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -10,7 +10,7 @@ import (
 func TestGoldenMessages(t *testing.T) {
 	end := endpoint{number: 17, sequence: 18, lid: 19, mtu: 3, gid: [16]byte{1, 15: 2}, ethernet: true}
 	golden.Check(t, "verbs-setup", []setupMsg{
-		{kind: setupOffer, ok: true, end: end, receives: 64, chunk: 4096},
+		{kind: setupOffer, ok: true, end: end, receives: 64, portion: 4096},
 		{kind: setupOffer, required: true, end: endpoint{iwarp: true}},
 		{kind: setupConnected, ordered: true},
 		{kind: setupResult, reason: "no"},

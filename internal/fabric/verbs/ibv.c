@@ -147,11 +147,11 @@ static int make_qp(struct dfs_pair *p, uint32_t sends, uint32_t receives) {
 	return last_error();
 }
 
-int dfs_pair_open(struct dfs_pair *p, struct ibv_context *c, uint32_t sends, uint32_t receives, uint32_t chunk,
+int dfs_pair_open(struct dfs_pair *p, struct ibv_context *c, uint32_t sends, uint32_t receives, uint32_t portion,
 	void *stage, uint64_t stage_size, void *slots, uint64_t *imms) {
 	p->context = c;
 	p->sends = sends;
-	p->chunk = chunk + (imms ? IMM_PREFIX : 0);
+	p->portion = portion + (imms ? IMM_PREFIX : 0);
 	p->slots_at = (uint64_t)(uintptr_t)slots;
 	p->imms_at = imms;
 	errno = 0;
@@ -164,7 +164,7 @@ int dfs_pair_open(struct dfs_pair *p, struct ibv_context *c, uint32_t sends, uin
 	    !(p->cq[1] = lib.create_cq(c, (int)receives + 8, NULL, p->channel, 0)))
 		return last_error();
 	if (!(p->stage = lib.reg_mr(p->pd, stage, stage_size, IBV_ACCESS_LOCAL_WRITE)) ||
-	    !(p->slots = lib.reg_mr(p->pd, slots, (size_t)receives * p->chunk, IBV_ACCESS_LOCAL_WRITE)) ||
+	    !(p->slots = lib.reg_mr(p->pd, slots, (size_t)receives * p->portion, IBV_ACCESS_LOCAL_WRITE)) ||
 	    (imms && !(p->imms = lib.reg_mr(p->pd, imms, (size_t)sends * IMM_PREFIX, IBV_ACCESS_LOCAL_WRITE))))
 		return last_error();
 	int err = make_qp(p, sends, receives);
@@ -241,7 +241,7 @@ int dfs_pair_receive(struct dfs_pair *p, const uint32_t *slots, int n) {
 		struct ibv_sge sge[32];
 		int k = n < 32 ? n : 32;
 		for (int i = 0; i < k; i++) {
-			sge[i] = (struct ibv_sge){p->slots_at + (uint64_t)slots[i] * p->chunk, p->chunk, p->slots->lkey};
+			sge[i] = (struct ibv_sge){p->slots_at + (uint64_t)slots[i] * p->portion, p->portion, p->slots->lkey};
 			wr[i] = (struct ibv_recv_wr){.wr_id = slots[i], .next = i + 1 < k ? &wr[i + 1] : NULL,
 				.sg_list = &sge[i], .num_sge = 1};
 		}
@@ -307,7 +307,7 @@ int dfs_pair_poll(struct dfs_pair *p, int q, struct dfs_completion *into, int n,
 		if (p->imms_at && q == 1 && wc[i].status == IBV_WC_SUCCESS && wc[i].byte_len >= IMM_PREFIX) {
 			into[i].has_imm = 1;
 			into[i].size -= IMM_PREFIX;
-			into[i].imm = (uint32_t)*(uint64_t *)(uintptr_t)(p->slots_at + wc[i].wr_id * p->chunk);
+			into[i].imm = (uint32_t)*(uint64_t *)(uintptr_t)(p->slots_at + wc[i].wr_id * p->portion);
 		}
 	}
 	return got;

@@ -114,7 +114,7 @@ type ibvPair struct {
 	slotMem   []byte
 	immMem    []byte // iWARP only: the emulated immediate data of each send request
 	immPrefix int    // bytes before the payload in each receive slot; 0 unless iWARP
-	chunk     int
+	portion   int
 	manager   *connManager // iWARP only
 	end       endpoint
 	events    *os.File // the completion channel, registered with the runtime's netpoller
@@ -124,7 +124,7 @@ type ibvPair struct {
 }
 
 func (d *adapter) open(s queueSizes) (queuePair, error) {
-	q := &ibvPair{d: d, chunk: s.chunk, end: d.end}
+	q := &ibvPair{d: d, portion: s.portion, end: d.end}
 	q.c = (*C.struct_dfs_pair)(C.calloc(1, C.sizeof_struct_dfs_pair))
 	err := q.build(s)
 	if err != nil {
@@ -157,10 +157,10 @@ func (q *ibvPair) build(s queueSizes) (err error) {
 		}
 		imms = (*C.uint64_t)(unsafe.Pointer(&q.immMem[0]))
 	}
-	if q.slotMem, err = mmapAnon(s.receives * (s.chunk + q.immPrefix)); err != nil {
+	if q.slotMem, err = mmapAnon(s.receives * (s.portion + q.immPrefix)); err != nil {
 		return err
 	}
-	err = errnoOf(C.dfs_pair_open(q.c, q.d.context, C.uint32_t(s.sends), C.uint32_t(s.receives), C.uint32_t(s.chunk),
+	err = errnoOf(C.dfs_pair_open(q.c, q.d.context, C.uint32_t(s.sends), C.uint32_t(s.receives), C.uint32_t(s.portion),
 		unsafe.Pointer(&q.stageMem[0]), C.uint64_t(len(q.stageMem)), unsafe.Pointer(&q.slotMem[0]), imms))
 	if err != nil {
 		return withMemlockHint(err)
@@ -182,8 +182,8 @@ func mmapAnon(n int) ([]byte, error) {
 func (q *ibvPair) local() endpoint { return q.end }
 func (q *ibvPair) maxInline() int  { return int(q.c.inline_max) - q.immPrefix }
 func (q *ibvPair) slot(i int) []byte {
-	at := i * (q.chunk + q.immPrefix)
-	return q.slotMem[at+q.immPrefix : at+q.immPrefix+q.chunk]
+	at := i * (q.portion + q.immPrefix)
+	return q.slotMem[at+q.immPrefix : at+q.immPrefix+q.portion]
 }
 
 func (q *ibvPair) stage() ([]byte, memoryKey) {

@@ -34,7 +34,7 @@ struct dfs_pair {
 	struct ibv_qp *qp;
 	struct ibv_mr *stage, *slots, *imms;
 	uint64_t slots_at;
-	uint32_t sends, chunk, inline_max;
+	uint32_t sends, portion, inline_max;
 	// iWARP has no immediate data, so the first IMM_PREFIX bytes of each SEND carry it instead.
 	// imms_at holds that prefix for each send queue entry. It is NULL on other transports.
 	uint64_t *imms_at;
@@ -58,7 +58,7 @@ struct ibv_context *dfs_open(const char *name);
 void dfs_close(struct ibv_context *c);
 int dfs_query_port(struct ibv_context *c, int port, struct dfs_port *p);
 
-int dfs_pair_open(struct dfs_pair *p, struct ibv_context *c, uint32_t sends, uint32_t receives, uint32_t chunk,
+int dfs_pair_open(struct dfs_pair *p, struct ibv_context *c, uint32_t sends, uint32_t receives, uint32_t portion,
 	void *stage, uint64_t stage_size, void *slots, uint64_t *imms); // imms: NULL unless iWARP
 int dfs_pair_connect(struct dfs_pair *p, int port, int gid_index,
 	const struct dfs_endpoint *local, const struct dfs_endpoint *remote);

@@ -47,7 +47,7 @@ type link struct {
 	sendArmed         bool      // the next send completion wakes the reader
 
 	credits       int  // free receive slots at the peer
-	remoteChunk   int  // maximum payload of one SEND
+	remotePortion int  // maximum payload of one SEND
 	remoteOrdered bool // the peer's device.ordered; if false, words are sent by SEND
 	creditsOwed   int  // reposted receive slots not yet reported to the peer
 
@@ -287,13 +287,13 @@ func (l *link) teardown() {
 	l.head = 0
 }
 
-// receiveChunk appends a chunk to the current message, and moves the message to the inbox after the
-// last chunk.
-func (l *link) receiveChunk(chunk []byte, last bool) error {
-	if len(l.msg)+len(chunk) > fabric.MaxMessage {
+// receivePortion appends a portion to the current message, and moves the message to the inbox after the
+// last portion.
+func (l *link) receivePortion(portion []byte, last bool) error {
+	if len(l.msg)+len(portion) > fabric.MaxMessage {
 		return errs.New(errs.Corrupt, "message exceeds the limit of %d bytes", fabric.MaxMessage)
 	}
-	l.msg = append(l.msg, chunk...)
+	l.msg = append(l.msg, portion...)
 	if last {
 		l.inbox = append(l.inbox, bytes.Clone(l.msg))
 		l.msg = l.msg[:0]

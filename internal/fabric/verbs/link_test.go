@@ -559,15 +559,15 @@ func TestFallbackAfterEarlyFailures(t *testing.T) {
 func TestLargerSlots(t *testing.T) {
 	all, w := startPair(t, func(cfg *Config) {
 		cfg.sizes = queueSizes{
-			sends: 4 * reservedSendSlots, receives: minReceives, chunk: minChunk, stage: 8 * minChunk,
+			sends: 4 * reservedSendSlots, receives: minReceives, portion: minPortion, stage: 8 * minPortion,
 		}
 		if cfg.TCP.Self == 2 {
 			cfg.sizes = queueSizes{
-				sends: 4 * reservedSendSlots, receives: minReceives, chunk: 16 * minChunk, stage: 8 * 16 * minChunk,
+				sends: 4 * reservedSendSlots, receives: minReceives, portion: 16 * minPortion, stage: 8 * 16 * minPortion,
 			}
 		}
 	})
-	msg := strings.Repeat("long", 4*minChunk)
+	msg := strings.Repeat("long", 4*minPortion)
 	all[1].Send(2, []byte(msg))
 	all[1].Flush()
 	w[2].wait(t, "a long message", func() bool { return len(w[2].messages) == 1 && w[2].messages[0] == msg })
@@ -598,13 +598,13 @@ func TestQueueCompaction(t *testing.T) {
 // Q6: an unterminated message is rejected once it exceeds MaxMessage.
 func TestOversizedMessage(t *testing.T) {
 	l := &link{}
-	chunk := make([]byte, 1<<20)
-	for range fabric.MaxMessage / len(chunk) {
-		if err := l.receiveChunk(chunk, false); err != nil {
+	portion := make([]byte, 1<<20)
+	for range fabric.MaxMessage / len(portion) {
+		if err := l.receivePortion(portion, false); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := l.receiveChunk(chunk[:1], false); err == nil {
+	if err := l.receivePortion(portion[:1], false); err == nil {
 		t.Error("Q6: accepted a message longer than MaxMessage")
 	}
 }

@@ -88,7 +88,7 @@ func (p *peer) prepare(offer *setupMsg) error {
 	offer.ok = true
 	offer.end = pair.local()
 	offer.receives = p.f.cfg.sizes.receives
-	offer.chunk = p.f.cfg.sizes.chunk
+	offer.portion = p.f.cfg.sizes.portion
 	offer.ordered = p.f.dev.ordered()
 	return nil
 }
@@ -170,7 +170,7 @@ func (p *peer) handleOffer(s setupMsg) error {
 	p.mu.Lock()
 	p.state = stateConnected
 	// every SEND must fit in the staging buffer
-	l.remoteChunk = min(s.chunk, len(l.stage.mem)/8)
+	l.remotePortion = min(s.portion, len(l.stage.mem)/8)
 	l.remoteOrdered = s.ordered
 	l.credits = s.receives
 	err := l.connect(s.end)

@@ -59,19 +59,19 @@ func (l *link) handleReceive(c *completion) error {
 	if kind == immWake {
 		return nil
 	}
-	if c.size > uint32(s.chunk) {
-		return errs.New(errs.Corrupt, "received %d bytes in a slot of %d", c.size, s.chunk)
+	if c.size > uint32(s.portion) {
+		return errs.New(errs.Corrupt, "received %d bytes in a slot of %d", c.size, s.portion)
 	}
-	chunk := l.pair.slot(int(c.id))[:c.size]
+	portion := l.pair.slot(int(c.id))[:c.size]
 	switch kind {
 	case immMessage:
-		return l.receiveChunk(chunk, c.imm&immLast != 0)
+		return l.receivePortion(portion, c.imm&immLast != 0)
 	case immNotices:
-		return eachNotice(chunk, l.handleNotice)
+		return eachNotice(portion, l.handleNotice)
 	case immCredits:
 		return nil
 	case immWords:
-		return l.storeWords(chunk)
+		return l.storeWords(portion)
 	}
 	return errs.New(errs.Corrupt, "invalid immediate data %#x", c.imm)
 }

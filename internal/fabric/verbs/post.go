@@ -194,7 +194,7 @@ func (l *link) step() bool {
 	}
 	switch {
 	case len(l.notices) > 0:
-		n := min(len(l.notices), l.remoteChunk/noticeSize*noticeSize)
+		n := min(len(l.notices), l.remotePortion/noticeSize*noticeSize)
 		if !l.send(l.notices[:n], immNotices<<immKindShift) {
 			return false
 		}
@@ -203,7 +203,7 @@ func (l *link) step() bool {
 		return false
 	case o.kind == kindMessage:
 		rest := l.payload(o)[o.done:]
-		n := min(len(rest), l.remoteChunk)
+		n := min(len(rest), l.remotePortion)
 		imm := uint32(immMessage << immKindShift)
 		if n == len(rest) {
 			imm |= immLast
@@ -279,7 +279,7 @@ func (l *link) stepWrite(o *op) bool {
 
 // sendWords adds a SEND of words for the peer's reader to store.
 func (l *link) sendWords(o *op, row *rowCache, b []byte) bool {
-	n := row.trimUnchanged(b, o.done, min(len(b)-o.done, (l.remoteChunk-wordsHeaderSize)&^7))
+	n := row.trimUnchanged(b, o.done, min(len(b)-o.done, (l.remotePortion-wordsHeaderSize)&^7))
 	part := b[o.done : o.done+n]
 	l.scratch = binary.LittleEndian.AppendUint64(l.scratch[:0], uint64(o.region))
 	l.scratch = binary.LittleEndian.AppendUint64(l.scratch, uint64(o.off+o.done))

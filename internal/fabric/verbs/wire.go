@@ -58,7 +58,7 @@ func (n notice) append(b []byte) []byte {
 // eachNotice decodes the notices in b and calls fn for each, stopping at the first error.
 func eachNotice(b []byte, fn func(notice) error) error {
 	if len(b)%noticeSize != 0 {
-		return errs.New(errs.Corrupt, "truncated notice in a chunk of %d bytes", len(b))
+		return errs.New(errs.Corrupt, "truncated notice in a portion of %d bytes", len(b))
 	}
 	for ; len(b) > 0; b = b[noticeSize:] {
 		n := notice{
@@ -121,12 +121,12 @@ const (
 //	    40    8 zero
 //	    48      reason, if setupFlagOK is clear
 type setupMsg struct {
-	kind            uint8
-	ok, required    bool
-	end             endpoint
-	receives, chunk int
-	ordered         bool // the sender's device.ordered
-	reason          string
+	kind              uint8
+	ok, required      bool
+	end               endpoint
+	receives, portion int
+	ordered           bool // the sender's device.ordered
+	reason            string
 }
 
 func (s setupMsg) encode() []byte {
@@ -150,7 +150,7 @@ func (s setupMsg) encode() []byte {
 	binary.LittleEndian.PutUint32(b[12:], s.end.sequence)
 	binary.LittleEndian.PutUint16(b[16:], s.end.lid)
 	binary.LittleEndian.PutUint16(b[18:], uint16(s.receives))
-	binary.LittleEndian.PutUint32(b[20:], uint32(s.chunk))
+	binary.LittleEndian.PutUint32(b[20:], uint32(s.portion))
 	copy(b[24:40], s.end.gid[:])
 	return append(b, s.reason[:min(len(s.reason), maxReason)]...)
 }
@@ -171,14 +171,14 @@ func decodeSetup(b []byte) (s setupMsg, err error) {
 			lid: binary.LittleEndian.Uint16(b[16:]), ethernet: flags&setupFlagEthernet != 0,
 			iwarp: flags&setupFlagIWARP != 0, mtu: b[7], gid: [16]byte(b[24:40]),
 		},
-		receives: int(binary.LittleEndian.Uint16(b[18:])), chunk: int(binary.LittleEndian.Uint32(b[20:])),
+		receives: int(binary.LittleEndian.Uint16(b[18:])), portion: int(binary.LittleEndian.Uint32(b[20:])),
 		ordered: flags&setupFlagOrdered != 0,
 		reason:  string(b[setupSize:]),
 	}
 	valid := s.kind >= setupOffer && s.kind <= setupResult && flags < 32
 	if s.kind == setupOffer && s.ok {
 		valid = valid && s.end.mtu >= 1 && s.end.mtu <= 5 && s.end.number < 1<<24 && s.end.sequence < 1<<24 &&
-			s.receives >= minReceives && s.chunk >= minChunk && s.chunk <= fabric.MaxMessage
+			s.receives >= minReceives && s.portion >= minPortion && s.portion <= fabric.MaxMessage
 	}
 	if !valid {
 		return s, errs.New(errs.Corrupt, "invalid setup message: kind %d, flags %#x", s.kind, flags)

@@ -25,7 +25,7 @@ func idleTCPConfig(t *testing.T) tcp.Config {
 // Q6: any input is either rejected or decodes to a setup message that survives a round trip.
 func FuzzSetupMsg(f *testing.F) {
 	f.Add(setupMsg{
-		kind: setupOffer, ok: true, end: endpoint{number: 17, mtu: 3, gid: [16]byte{1}}, receives: 64, chunk: 4096,
+		kind: setupOffer, ok: true, end: endpoint{number: 17, mtu: 3, gid: [16]byte{1}}, receives: 64, portion: 4096,
 	}.encode())
 	f.Add(setupMsg{kind: setupResult, reason: "no"}.encode())
 	f.Add([]byte("dfsQ"))

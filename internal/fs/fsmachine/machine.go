@@ -232,7 +232,7 @@ func (Machine) Relocate(_ ids.Subgroup, key, value []byte, ref statemachine.Data
 	return contents.Relocate(value, contents.DataRef(ref))
 }
 
-// Unversioned reports whether a key belongs to a lock, a lease or a release time, or describes a stream.
+// Unversioned reports whether a key belongs to a lock, a lease or a waiver time, or describes a stream.
 func (Machine) Unversioned(sub ids.Subgroup, key []byte) bool {
 	if sub == ids.Namespace {
 		return namespace.Unversioned(key)

@@ -39,7 +39,7 @@ func (g *Guard) redactNamespace(c gateway.Change) []byte {
 			return c.Op
 		}
 		return locks.NoOp()
-	case locks.SetLock, locks.Unlock, locks.CancelLock, locks.ReleaseNode, namespace.Release,
+	case locks.SetLock, locks.Unlock, locks.CancelLock, locks.ReleaseNode, namespace.Waive,
 		namespace.Reap, retain.SetPins, namespace.Tmpfile:
 		return locks.NoOp() // it makes the waiters for locks look again
 	case namespace.Lease, namespace.Intend, namespace.Return, namespace.EndHolding, namespace.Acquire, namespace.Share:

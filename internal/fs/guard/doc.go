@@ -27,10 +27,10 @@
 //
 //	GD1  A client submits only the operations of a mount, in its own name. Those include keep rules,
 //	     snapshots and, unless it is confined, quotas. It releases the lock of another holder only
-//	     after that holder was fenced, and can neither release an orphan for another nor delete one.
+//	     after that holder was fenced, and can neither waive an orphan for another nor delete one.
 //	GD2  A client changes the contents only of regular files (see also GD9), in their own shard, and is
 //	     charged to their quota. The gateway refuses growth far beyond a quota's limit.
-//	GD3  A read-only client changes only its locks, its leases, its pins and its releases of orphans.
+//	GD3  A read-only client changes only its locks, its leases, its pins and its waivers of orphans.
 //	GD4  A confined client neither changes nor locks an inode that it cannot reach, nor its snapshots.
 //	     It cannot remove or rename a protected snapshot of any directory. A manager can, and can set
 //	     quotas, but only in the directories below its root. A tenant cannot set keep rules.

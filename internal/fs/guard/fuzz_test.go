@@ -62,7 +62,7 @@ func (w *world) watch(g *Guard) (check func()) {
 		}
 		for _, dir := range []string{"/home", "/secret"} {
 			if w.stat(w.inos[dir+"/orphan"]).Mode == 0 {
-				w.t.Errorf("%s/orphan was deleted before node %d released it", dir, liveNode)
+				w.t.Errorf("%s/orphan was deleted before node %d waived it", dir, liveNode)
 			}
 			locks := locks.Held(w.x.At(0, w.now), w.inos[dir+"/sub/f"])
 			if !slices.Contains(locks, w.lock("/", liveNode).Lock) {

@@ -33,8 +33,8 @@ func (c *check) namespaceOp(encoded []byte) ([]byte, error) {
 			return nil, nil
 		}
 		return nil, c.requireOwner(op.Node, op.Incarnation)
-	case namespace.Release:
-		return nil, c.release(op)
+	case namespace.Waive:
+		return nil, c.waive(op)
 	case retain.SetPins:
 		return c.setPins(op)
 	case namespace.Lease:
@@ -147,9 +147,9 @@ func keepReachable[T any](c *check, batch []T, inoOf func(T) ids.Ino) ([]T, erro
 	return kept, nil
 }
 
-// release checks a Release (GD1). Every client must release every orphan, reachable or not, and so may
-// keep any of them. A Release deletes nothing and has no result.
-func (c *check) release(op namespace.Release) error {
+// waive checks a Waive (GD1). Every client must waive every orphan, reachable or not, and so may
+// keep any of them. A Waive deletes nothing and has no result.
+func (c *check) waive(op namespace.Waive) error {
 	if op.Node != c.cfg.Client {
 		return errForbidden
 	}

@@ -115,8 +115,8 @@ func (w *world) namespaceCases() (all []opCase) {
 	add("release of a node's locks", locks.ReleaseNode{Node: silentNode, Incarnation: incarnation}, never)
 	add("no-op", locks.ReleaseNode{}, always)
 	orphans := []ids.Ino{w.inos["/home/orphan"], w.inos["/secret/orphan"]}
-	add("release", namespace.Release{Node: client, Before: hlc.Latest, Keep: orphans}, always)
-	add("release for another", namespace.Release{Node: liveNode, Before: hlc.Latest}, never)
+	add("waive", namespace.Waive{Node: client, Before: hlc.Latest, Keep: orphans}, always)
+	add("waive for another", namespace.Waive{Node: liveNode, Before: hlc.Latest}, never)
 	return all
 }
 

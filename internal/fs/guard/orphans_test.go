@@ -11,17 +11,17 @@ import (
 	"dfs/shards/gateway"
 )
 
-// GD5, GD6: a confined client learns what it needs to release orphans, and not which inodes other mounts
+// GD5, GD6: a confined client learns what it needs to waive orphans, and not which inodes other mounts
 // keep or delete.
-func TestConfinedClientReleases(t *testing.T) {
+func TestConfinedClientWaives(t *testing.T) {
 	w := newWorld(t)
 	g := w.guard(false, "/home")
 	announce := namespace.Announce{Orphans: 2}
 	w.do(0, announce, 0)
-	w.do(0, namespace.Release{Node: client, Before: 1}, 0)
-	w.do(0, namespace.Release{Node: liveNode, Before: 1}, 0)
+	w.do(0, namespace.Waive{Node: client, Before: 1}, 0)
+	w.do(0, namespace.Waive{Node: liveNode, Before: 1}, 0)
 	for key, want := range map[string]int{
-		"r": 1, string(namespace.ReleaseKey(client)): 1, string(namespace.ReleaseKey(liveNode)): 0,
+		"r": 1, string(namespace.WaiverKey(client)): 1, string(namespace.WaiverKey(liveNode)): 0,
 	} {
 		if rows := w.read(g, gateway.Request{Access: gateway.AccessGet, Key: []byte(key), At: hlc.Latest}); len(rows) != want {
 			t.Errorf("the client reads %d rows at %q", len(rows), key)
@@ -33,7 +33,7 @@ func TestConfinedClientReleases(t *testing.T) {
 		shown []byte
 	}{
 		{announce, announce.Encode()},
-		{namespace.Release{Node: liveNode, Keep: secret}, locks.NoOp()},
+		{namespace.Waive{Node: liveNode, Keep: secret}, locks.NoOp()},
 		{namespace.Reap{Inos: secret}, locks.NoOp()},
 	} {
 		if got := g.Redact(gateway.Change{Sub: ids.Namespace, Op: c.op.Encode()}); !bytes.Equal(got, c.shown) {

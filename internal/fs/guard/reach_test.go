@@ -202,7 +202,7 @@ func (w *world) readCases() (all []readCase) {
 	scan("into the next table", []byte("s"), []byte("u"), neither)
 	scan("all locks", []byte("y"), []byte("z"), full)
 	scan("orphans", []byte("o"), []byte("p"), both)
-	scan("all release times", []byte("G"), []byte("H"), full)
+	scan("all waiver times", []byte("G"), []byte("H"), full)
 	scan("all snapshots", []byte("p"), []byte("q"), both) // see TestScanOfSnapshots
 	scan("snapshots from a guess", append(numbered('p', w.inos["/secret"]), 'm'), []byte("q"), full)
 	scan("snapshots up to a guess", []byte("p"), append(numbered('p', w.inos["/secret"]), 'm'), full)

@@ -28,7 +28,7 @@ const (
 	perLink           // those in reachable directories
 	perLock           // those of the files that it may lock
 	perQuota          // those of the quotas that apply to its tree
-	perHolder         // its own pins, release time, namespace.Holding and namespace.Sharing
+	perHolder         // its own pins, waiver time, namespace.Holding and namespace.Sharing
 )
 
 // The tables by the first byte of their keys; see packages namespace and contents.
@@ -104,7 +104,7 @@ func (c *check) read(q gateway.Request) (rowFilter, error) {
 	case class == perHolder:
 		holder, _ := retain.PinHolder(q.Key)
 		if holder == c.cfg.Client || bytes.Equal(q.Key, namespace.HoldingKey(c.cfg.Client)) ||
-			bytes.Equal(q.Key, namespace.SharingKey(c.cfg.Client)) || bytes.Equal(q.Key, namespace.ReleaseKey(c.cfg.Client)) {
+			bytes.Equal(q.Key, namespace.SharingKey(c.cfg.Client)) || bytes.Equal(q.Key, namespace.WaiverKey(c.cfg.Client)) {
 			return nil, nil
 		}
 	case class == perLock:

@@ -34,7 +34,7 @@ import (
 type Pins struct {
 	store   Store
 	storing state.Mutex   // held by flush
-	renewed hlc.Timestamp // when flush last renewed the lease; guarded by storing
+	renewed hlc.Timestamp // when flush last renewed the term; guarded by storing
 
 	mu       sync.Mutex
 	resolved map[resolutionKey]resolvedTime
@@ -316,13 +316,13 @@ func (m *Pins) shrink(retained retention.Retained, now hlc.Timestamp, urgent boo
 	return idle
 }
 
-// flush stores the pins that have changed, and renews the lease if that is due.
+// flush stores the pins that have changed, and renews the term if that is due.
 func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 	if err := m.storing.Lock(ctx); err != nil {
 		return err
 	}
 	defer m.storing.Unlock()
-	if time.Duration(now-m.renewed) > retain.PinLease/2 { // the lease may end before its renewal arrives
+	if time.Duration(now-m.renewed) > retain.PinTerm/2 { // the term may end before its renewal arrives
 		m.mu.Lock()
 		for _, u := range m.uses {
 			u.stored = false
@@ -331,7 +331,7 @@ func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 	}
 	for {
 		op, released, held := m.changes()
-		if len(op.Pins) == 0 && (!held || time.Duration(now-m.renewed) < retain.PinLease/5) {
+		if len(op.Pins) == 0 && (!held || time.Duration(now-m.renewed) < retain.PinTerm/5) {
 			return nil
 		}
 		call, err := m.store.Submit(state.AsBackground(ctx), ids.Namespace, op.Encode(), nil, state.SubmitOptions{})

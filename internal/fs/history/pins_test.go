@@ -131,13 +131,13 @@ func TestPinsOfPreviousMount(t *testing.T) {
 	}
 }
 
-// A mount that could not renew its lease, as in a long outage, stores its pins again.
-func TestPinsAfterLease(t *testing.T) {
+// A mount that could not renew its term, as in a long outage, stores its pins again.
+func TestPinsAfterTerm(t *testing.T) {
 	s := vfstest.NewStore(t)
 	at, m := s.Physical(), newPins(s)
 	pin(t, m, at)
-	pin(t, newPins(s), at+1) // removes the pin, like the end of its lease
-	if must(t, m.flush(t.Context(), s.Physical()+hlc.Timestamp(retain.PinLease))); !isPinned(s, at) {
+	pin(t, newPins(s), at+1) // removes the pin, like the end of its term
+	if must(t, m.flush(t.Context(), s.Physical()+hlc.Timestamp(retain.PinTerm))); !isPinned(s, at) {
 		t.Error("the pin is missing")
 	}
 }

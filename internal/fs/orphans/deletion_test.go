@@ -45,12 +45,12 @@ func TestCreateDuringReaperScan(t *testing.T) {
 		ino = vfstest.Wait(fs, fs.Tmpfile(fs.Caller(), namespace.Tmpfile{Parent: ids.RootIno, Mode: 0o600})).Ino
 	})}
 	must(t, fs.Reaper.Reap(t.Context()))
-	if ino == 0 || isReleased(fs, ino) {
-		t.Errorf("U9: inode %d was released before it was opened", ino)
+	if ino == 0 || isWaived(fs, ino) {
+		t.Errorf("U9: inode %d was waived before it was opened", ino)
 	}
 }
 
-// U9: an orphan is not released while it is open here, and can be opened until then but not afterwards.
+// U9: an orphan is not waived while it is open here, and can be opened until then but not afterwards.
 func TestOrphanLivesWhileOpen(t *testing.T) {
 	fs := vfstest.NewMount(t)
 	h := fs.CreateFile("f", unix.O_RDWR)
@@ -60,14 +60,14 @@ func TestOrphanLivesWhileOpen(t *testing.T) {
 	again := fs.OpenFile(h.File, unix.O_RDONLY)
 	fs.CloseFile(h)
 	must(t, fs.Reaper.Reap(t.Context()))
-	if got := fs.Text(again); got != "open" || isReleased(fs, h.File.Ino) {
-		t.Errorf("an open file holds %q, or was released", got)
+	if got := fs.Text(again); got != "open" || isWaived(fs, h.File.Ino) {
+		t.Errorf("an open file holds %q, or was waived", got)
 	}
 	fs.CloseFile(again)
 	fs.Proxy.Store = twoMembers{fs.Cluster} // so that the inode stays
 	must(t, fs.Reaper.Reap(t.Context()))
 	if _, err := fs.Open(fs.Caller(), fs.NewHandle(h.File, unix.O_RDONLY), false); errs.KindOf(err) != errs.Stale {
-		t.Errorf("opening a released orphan: %v", err)
+		t.Errorf("opening a waived orphan: %v", err)
 	}
 	fs.Proxy.Store = fs.Cluster
 	must(t, fs.Reaper.Reap(t.Context()))
@@ -121,7 +121,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// isReleased reports whether an orphan can no longer be opened.
-func isReleased(fs *vfstest.Mount, ino ids.Ino) bool {
+// isWaived reports whether an orphan can no longer be opened.
+func isWaived(fs *vfstest.Mount, ino ids.Ino) bool {
 	return !fs.Reaper.Mount.MayOpen(index.NewScope(fs.T.Context()), ino)
 }

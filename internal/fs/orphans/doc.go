@@ -4,19 +4,19 @@
 //
 //	first member                 namespace                  every mount
 //	     |-- Announce ------------->|-- announcement at T ------>|   finds the orphans that it uses
-//	     |                          |<-- Release before T, ------|
+//	     |                          |<-- Waive before T, --------|
 //	     |                          |    except for those        |
 //	     |-- Reap ----------------->|
 //
 // The first member is the node with the lowest ID among the mounts. It lists the orphans, and announces
-// them if any is newer than the last announcement. Each mount then releases all orphans from before the
-// announcement with one operation. A release is a promise never to open the orphan again. The mount
+// them if any is newer than the last announcement. Each mount then waives all orphans from before the
+// announcement with one operation. A waiver is a promise never to open the orphan again. The mount
 // keeps the orphans that it uses, and frees each of them later. The first member deletes the orphans
-// that all members have released.
+// that all members have waived.
 //
 // # Costs
 //
-// A mount reads the announcement and its own release time. A remote namespace reports the changes of
+// A mount reads the announcement and its own waiver time. A remote namespace reports the changes of
 // both rows, so a mount sends nothing while no file is removed.
 //
 // For each announcement, a mount must find the inodes that it uses and that are orphans. It goes through
@@ -36,7 +36,7 @@
 //
 // A round takes the announcement from a linearizable read. If a crash of the namespace's group undoes
 // the announcement, the router fences the mount. Otherwise the group could go on to create orphans with
-// earlier timestamps, which the mount would release without having seen them.
+// earlier timestamps, which the mount would waive without having seen them.
 //
 // # Concurrency
 //

@@ -14,7 +14,7 @@ import (
 )
 
 // MaxKernelHold is how long a kernel reference alone, such as a shell's working directory, delays the
-// release of an orphan.
+// waiver of an orphan.
 const MaxKernelHold = time.Minute
 
 // Cluster is a mount's access to the namespace. vfs.Store documents the methods that it shares.
@@ -51,7 +51,7 @@ type Config struct {
 	Batch     int    // inodes in one operation, at most namespace.MaxBatch
 }
 
-// A Mount releases orphans for one mount. Its methods are safe for concurrent use, but only one Round
+// A Mount waives orphans for one mount. Its methods are safe for concurrent use, but only one Round
 // may run at a time.
 type Mount struct {
 	cfg Config
@@ -68,17 +68,17 @@ type Mount struct {
 
 	creates    map[uint64]struct{} // sequence numbers of the creates in progress
 	lastCreate uint64
-	delayed    bool // a create in progress has delayed a release
+	delayed    bool // a create in progress has delayed a waiver
 }
 
-// A candidate is an announcement that the mount has read. The mount may release the orphans from before
+// A candidate is an announcement that the mount has read. The mount may waive the orphans from before
 // the announcement once the creates up to lastCreate have ended. Later creates make only later orphans.
 type candidate struct {
 	at         hlc.Timestamp
 	lastCreate uint64
 }
 
-// New returns a Mount that has released nothing.
+// New returns a Mount that has waived nothing.
 func New(cfg Config) *Mount { return &Mount{cfg: cfg, creates: map[uint64]struct{}{}} }
 
 // MayOpen reports whether an inode may be opened, in which the caller has found no links. Users.IsOpen
@@ -92,11 +92,11 @@ func (m *Mount) MayOpen(ctx index.Scope, ino ids.Ino) bool {
 		_, err := namespace.Stat(m.cfg.Cluster.Draft(ctx), ino)
 		return err == nil
 	}
-	declared := namespace.ReleaseTime(names, m.cfg.Cluster.Self()) // an earlier process may have set it
+	declared := namespace.WaiverTime(names, m.cfg.Cluster.Self()) // an earlier process may have set it
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.before = max(m.before, declared)
-	if o.Gone || m.hasReleasedLocked(ino, o.Since) {
+	if o.Gone || m.hasWaivedLocked(ino, o.Since) {
 		return false
 	}
 	if m.reopened != nil {
@@ -105,7 +105,7 @@ func (m *Mount) MayOpen(ctx index.Scope, ino ids.Ino) bool {
 	return true
 }
 
-func (m *Mount) hasReleasedLocked(ino ids.Ino, since hlc.Timestamp) bool {
+func (m *Mount) hasWaivedLocked(ino ids.Ino, since hlc.Timestamp) bool {
 	_, kept := m.kept[ino]
 	return since < m.before && !kept
 }
@@ -130,8 +130,8 @@ func (m *Mount) keptSince() map[ids.Ino]time.Duration {
 // Users.IsOpen is true for the file, or once the request has failed.
 //
 // Until then the mount does not count the new file as open, yet the file may already be an orphan,
-// through O_TMPFILE or a concurrent unlink. A round would release a file that a program is about to
-// use. So no round releases an orphan that a request in progress may have created.
+// through O_TMPFILE or a concurrent unlink. A round would waive a file that a program is about to
+// use. So no round waives an orphan that a request in progress may have created.
 func (m *Mount) TrackCreate() (done func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

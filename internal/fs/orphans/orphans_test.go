@@ -257,12 +257,12 @@ func TestOpenRacesWithRound(t *testing.T) {
 	w.mounts[0].round()
 	m.afterInUse = func() {
 		if !m.reopen(early) {
-			t.Error("an orphan cannot be opened before it is released")
+			t.Error("an orphan cannot be opened before it is waived")
 		}
 	}
 	m.fail = func([]byte) error {
 		if m.reopen(late) {
-			t.Error("an orphan can be opened while its release is on the way")
+			t.Error("an orphan can be opened while its waiver is on the way")
 		}
 		return nil
 	}
@@ -280,9 +280,9 @@ func TestOpenRacesWithRound(t *testing.T) {
 	w.settle()
 }
 
-// OP1, OP2: a create delays the release of what it may have created, but an endless series of creates does not
-// prevent all releases.
-func TestCreatesDelayReleases(t *testing.T) {
+// OP1, OP2: a create delays the waiver of what it may have created, but an endless series of creates does not
+// prevent all waivers.
+func TestCreatesDelayWaivers(t *testing.T) {
 	w := newWorld(t, 1)
 	m := w.mounts[0]
 	done := m.TrackCreate()
@@ -410,7 +410,7 @@ func testInterruptedRound(t *testing.T, then string, failing int) {
 	w.settle(open)
 }
 
-// OP1: a mount that joins is awaited, and a new process respects the releases of the previous one.
+// OP1: a mount that joins is awaited, and a new process respects the waivers of the previous one.
 func TestNewMounts(t *testing.T) {
 	w := newWorld(t, 2)
 	ino := w.orphan()
@@ -418,7 +418,7 @@ func TestNewMounts(t *testing.T) {
 	w.mounts[1].round()
 	w.mounts[1].restart()
 	if w.mounts[1].reopen(ino) {
-		t.Error("a new process opens a released orphan")
+		t.Error("a new process opens a waived orphan")
 	}
 	m := w.join()
 	w.mounts[0].round()

@@ -46,10 +46,10 @@ type ReaperConfig struct {
 	Evict func([]ids.Ino)
 }
 
-// A Reaper deletes orphans (U9 in package vfs). Its rounds
-// drive a Mount, by which each mount releases the orphans that it does not use,
-// and the first of Store.Members deletes their inodes. The first member is a node, because the IDs of
-// clients follow those of nodes. Its Reaper does the rest of the work:
+// A Reaper deletes orphans (U9 in package vfs). Its rounds drive a Mount, by which each mount waives
+// the orphans that it does not use, and the first of Store.Members deletes their inodes. The first
+// member is a node, because the IDs of clients follow those of nodes. Its Reaper does the rest of
+// the work:
 //
 //   - The reaper drops the contents of the deleted files from the data shards.
 //   - The reaper then removes the files from the list of orphans. Until then, a later round finds any
@@ -97,7 +97,7 @@ const (
 )
 
 // ReapTime is the time within which a removed file that nobody uses is normally deleted. The reapers
-// may need four rounds: to announce a file, to evict it from a kernel, to release it, and to delete
+// may need four rounds: to announce a file, to evict it from a kernel, to waive it, and to delete
 // it. The first member may have to poll for the first round and for the last. A fifth round is the
 // margin for a busy cluster.
 const ReapTime = 5*reapMaxDelay + 2*reapPollInterval
@@ -212,8 +212,8 @@ func (r *Reaper) awaitIdle(ctx context.Context, least time.Duration) bool {
 	}
 }
 
-// reap releases the orphans that are not in use here. On the first member, it also deletes those that
-// all mounts have released.
+// reap waives the orphans that are not in use here. On the first member, it also deletes those that
+// all mounts have waived.
 func (r *Reaper) reap(ctx context.Context) error {
 	gone, err := r.Mount.Round(ctx)
 	for batch := range slices.Chunk(r.Mount.Kept(), evictBatch) {
@@ -402,8 +402,8 @@ func (r *Reaper) prune(ctx context.Context, sub ids.Subgroup) bool {
 	return err == nil
 }
 
-// Reap does now what Run does shortly after files are removed: it releases the orphans that are not open
-// here, and deletes those that all nodes have released.
+// Reap does now what Run does shortly after files are removed: it waives the orphans that are not open
+// here, and deletes those that all nodes have waived.
 func (r *Reaper) Reap(ctx context.Context) error {
 	r.round.Lock()
 	defer r.round.Unlock()

@@ -15,13 +15,13 @@ type Record struct {
 	namespace.Orphan
 }
 
-// Round releases the orphans that this mount does not use. On the first member, Round also announces
-// new orphans, and deletes the inodes that all members have released. It then returns the records that
+// Round waives the orphans that this mount does not use. On the first member, Round also announces
+// new orphans, and deletes the inodes that all members have waived. It then returns the records that
 // are Gone, for which the caller must drop the contents and submit namespace.Dropped.
 func (m *Mount) Round(ctx context.Context) (gone []Record, _ error) {
 	members := m.cfg.Cluster.Members()
 	if len(members) == 0 || members[0] != m.cfg.Cluster.Self() {
-		_, err := m.release(ctx)
+		_, err := m.waive(ctx)
 		return nil, err
 	}
 	all, err := index.ReadValue(ctx, m.list)
@@ -31,7 +31,7 @@ func (m *Mount) Round(ctx context.Context) (gone []Record, _ error) {
 	if err != nil {
 		return nil, err
 	}
-	worked, err := m.release(ctx)
+	worked, err := m.waive(ctx)
 	if err == nil && worked { // the exceptions may have changed
 		all, err = index.ReadValue(ctx, m.list)
 	}
@@ -62,7 +62,7 @@ func (m *Mount) announce(ctx context.Context, all []Record) error {
 	return err
 }
 
-// reap deletes the orphans that all members have released, and returns the records that are Gone.
+// reap deletes the orphans that all members have waived, and returns the records that are Gone.
 func (m *Mount) reap(ctx context.Context, all []Record) (gone []Record, _ error) {
 	// Take the members after the list. A mount that joins later cannot find these orphans by name.
 	op := namespace.Reap{Members: m.cfg.Cluster.Members()}
@@ -74,21 +74,21 @@ func (m *Mount) reap(ctx context.Context, all []Record) (gone []Record, _ error)
 			op.Absent = append(op.Absent, node)
 		}
 	}
-	released, err := index.ReadValue(ctx, func(ctx index.Scope) (released []ids.Ino) {
-		releases := namespace.GetReleases(m.cfg.Cluster.Applied(ctx, ids.Namespace), op.Members, op.Absent)
+	waived, err := index.ReadValue(ctx, func(ctx index.Scope) (waived []ids.Ino) {
+		waives := namespace.GetWaivers(m.cfg.Cluster.Applied(ctx, ids.Namespace), op.Members, op.Absent)
 		for _, o := range all {
 			if o.Gone {
 				gone = append(gone, o)
-			} else if releases.Allow(o.Ino, o.Orphan) {
-				released = append(released, o.Ino)
+			} else if waives.Allow(o.Ino, o.Orphan) {
+				waived = append(waived, o.Ino)
 			}
 		}
-		return released
+		return waived
 	})
 	if err != nil {
 		return nil, err
 	}
-	for batch := range slices.Chunk(released, m.cfg.Batch) {
+	for batch := range slices.Chunk(waived, m.cfg.Batch) {
 		op.Inos = batch
 		body, err := m.cfg.Cluster.Do(ctx, op.Encode())
 		if err != nil {

@@ -98,9 +98,9 @@
 //	      error is reported once to a write or close of the same handle, and once to an fsync
 //	      through each handle. The failure also counts as a loss (U38). A file's pending writes
 //	      are bounded.
-//	U9    The mount releases an unlinked inode only when the inode is not open here, and never
+//	U9    The mount waives an unlinked inode only when the inode is not open here, and never
 //	      opens the inode afterwards. The contents are deleted, despite any crashes, once all
-//	      mounts have released the inode. Mounts that have been absent for very long do not count
+//	      mounts have waived the inode. Mounts that have been absent for very long do not count
 //	      (Store.Members). Package orphans has the protocol.
 //	U14   An explicitly set atime is never overwritten because of an earlier read.
 //	U17   The mount submits operations in the order of its replies: coalesced writes precede every

@@ -75,7 +75,7 @@ func (fs *FS) onNamespaceOp(op []byte, remote bool) {
 		fs.ruleChanges.Add(1)
 		fs.Quotas.Reset()
 	}
-	// op may have created or released an orphan, and a round is cheaper than decoding every op. A remote
+	// op may have created or waived an orphan, and a round is cheaper than decoding every op. A remote
 	// namespace reports too few operations for that, so the reaper polls.
 	if !remote || namespace.IsAnnounce(op) {
 		fs.Reaper.Poke()

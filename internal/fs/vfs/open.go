@@ -86,7 +86,7 @@ func (fs *FS) Open(ctx *state.Caller, h *Handle, killPrivileges bool) (unchanged
 	return unchanged, nil
 }
 
-// checkOpen fails for a deleted inode, a released orphan, and access that the inode flags or a remote
+// checkOpen fails for a deleted inode, a waived orphan, and access that the inode flags or a remote
 // execution forbid.
 func (fs *FS) checkOpen(ctx *state.Caller, h *Handle) error {
 	f := h.File

@@ -335,7 +335,7 @@ func TestMoveNeedsSpace(t *testing.T) {
 		must(t, errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, free/2)))
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	cancel() // a copy would fail otherwise, after its first chunk
+	cancel() // a copy would fail otherwise, after its first portion
 	if _, err := s.Copy(ctx, 1, 2); !errors.Is(err, errs.NoSpace) {
 		t.Errorf("got %v", err)
 	}

@@ -23,9 +23,9 @@ const (
 	movingSuffix = ".moving" // of the directory into which a replica is copied
 
 	// The replica runs until a pass has copied less than finalBytes, or for maxPasses if writers keep up.
-	finalBytes = 128 << 20
-	maxPasses  = 6
-	copyChunk  = 8 << 20 // synced at once, so that other syncs on the disk never wait behind much
+	finalBytes  = 128 << 20
+	maxPasses   = 6
+	copyPortion = 8 << 20 // synced at once, so that other syncs on the disk never wait behind much
 
 	blockSize    = 4 << 10
 	maxBadBlocks = 256 // in one replica; a disk with more has failed
@@ -242,11 +242,11 @@ func (m *mirror) copyFile(ctx context.Context, name string, size int64) (err err
 		return err
 	}
 	defer in.Close()
-	buf := make([]byte, min(size, copyChunk))
-	for off := int64(0); off < size && err == nil; off += copyChunk {
-		var chunk []byte
-		if chunk, err = m.read(in, name, buf[:min(size-off, copyChunk)], off); err == nil {
-			_, err = out.Write(chunk)
+	buf := make([]byte, min(size, copyPortion))
+	for off := int64(0); off < size && err == nil; off += copyPortion {
+		var portion []byte
+		if portion, err = m.read(in, name, buf[:min(size-off, copyPortion)], off); err == nil {
+			_, err = out.Write(portion)
 		}
 		if err == nil {
 			err = errors.Join(out.Sync(), ctx.Err())

@@ -198,9 +198,9 @@ func (r *replica) restart() *replica {
 
 // A workload is steps in which 16 connections send requests.
 type workload []struct {
-	delay  time.Duration
-	conns  []uint64
-	chunks [][]byte
+	delay    time.Duration
+	conns    []uint64
+	portions [][]byte
 }
 
 // newWorkload draws so many steps. Some requests are split between two of them.
@@ -217,7 +217,7 @@ func newWorkload(t testing.TB, steps int, request func(intn func(int) int) strin
 				n = rng.IntN(n)
 			}
 			w[i].conns = append(w[i].conns, uint64(100+c))
-			w[i].chunks = append(w[i].chunks, pending[c][:n:n])
+			w[i].portions = append(w[i].portions, pending[c][:n:n])
 			pending[c] = pending[c][n:]
 		}
 	}
@@ -236,7 +236,7 @@ func (r *replica) play(w workload, group int) {
 				r.opened[conn] = true
 				b.Open(conn, r.window)
 			}
-			b.Data(conn, step.chunks[i])
+			b.Data(conn, step.portions[i])
 		}
 		if b.Steps() == group {
 			r.mustRun(&b)

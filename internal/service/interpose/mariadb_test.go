@@ -36,7 +36,7 @@ func transaction(intn func(int) int) string {
 func withLogins(w workload) workload {
 	first := make(workload, 1)
 	for conn := range uint64(16) {
-		first[0].conns, first[0].chunks = append(first[0].conns, 100+conn), append(first[0].chunks, []byte(login))
+		first[0].conns, first[0].portions = append(first[0].conns, 100+conn), append(first[0].portions, []byte(login))
 	}
 	return append(first, w...)
 }

@@ -2,7 +2,7 @@
 // router.
 //
 //	Submit --> window --> router.Programs --> the stream's group --> each replica: index, log, tail
-//	Read, Head, State, Chunk, Sync --> query --> the local replica, or the hub of a gateway
+//	Read, Head, State, Section, Sync --> query --> the local replica, or the hub of a gateway
 //	Call --> router.CallNode --> the hub of another node --> the handler of a session
 //
 // # Reading

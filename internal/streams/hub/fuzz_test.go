@@ -20,8 +20,8 @@ func reencode[T any](t *testing.T, b []byte, decode func([]byte) (T, error), enc
 func FuzzMessages(f *testing.F) {
 	id, state := stream(1), streams.State{Spec: []byte("spec"), Members: streams.Members{{Ready: true}}}
 	entry := streams.Entry{Position: position(2), Prev: position(1), Sender: 1, Data: []byte("data")}
-	f.Add((&query{kind: queryChunk, stream: id, at: position(1), index: 2, poll: longPoll}).encode())
-	f.Add((&answer{entries: []streams.Entry{entry}, state: state, chunk: []byte("chunk")}).encode())
+	f.Add((&query{kind: querySection, stream: id, at: position(1), index: 2, poll: longPoll}).encode())
+	f.Add((&answer{entries: []streams.Entry{entry}, state: state, section: []byte("chunk")}).encode())
 	f.Add((&nodeRequest{fetch: true, stream: id, after: position(1)}).encode())
 	f.Add((&nodeRequest{to: streams.MemberID{Node: 1}, body: []byte("request")}).encode())
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -17,7 +17,7 @@ func TestGoldenMessages(t *testing.T) {
 	golden.Check(t, "hub-queries", queries, func(q query) []byte { return q.encode() }, decodeQuery)
 	golden.Check(t, "hub-answers", []answer{{
 		entries: []streams.Entry{{Position: at, Sender: 4, Data: []byte("data")}},
-		state:   streams.State{Spec: []byte("spec")}, chunk: []byte("chunk"),
+		state:   streams.State{Spec: []byte("spec")}, section: []byte("chunk"),
 	}}, func(a answer) []byte { return a.encode() }, decodeAnswer)
 	golden.Check(t, "hub-node-requests", []nodeRequest{
 		{fetch: true, group: 4, stream: id, after: at},

@@ -28,11 +28,11 @@ type queryKind byte
 
 // The queries, with the fields that they use besides the stream.
 const (
-	queryRead  queryKind = iota // at, eager, poll
-	queryHead                   // none
-	queryState                  // none
-	queryChunk                  // at.Time, index
-	querySync                   // at
+	queryRead    queryKind = iota // at, eager, poll
+	queryHead                     // none
+	queryState                    // none
+	querySection                  // at.Time, index
+	querySync                     // at
 	numQueries
 )
 
@@ -50,7 +50,7 @@ type query struct {
 type answer struct {
 	entries []streams.Entry
 	state   streams.State
-	chunk   []byte
+	section []byte
 }
 
 // query answers q from the local replica, or else from a gateway.
@@ -189,7 +189,7 @@ func decodeQuery(b []byte) (query, error) {
 }
 
 func (a *answer) encode() []byte {
-	size := 128 + len(a.chunk)
+	size := 128 + len(a.section)
 	for i := range a.entries {
 		size += a.entries[i].Size()
 	}
@@ -197,7 +197,7 @@ func (a *answer) encode() []byte {
 	for i := range a.entries {
 		b = streams.AppendEntry(b, &a.entries[i])
 	}
-	return codec.AppendBytes(b, a.chunk)
+	return codec.AppendBytes(b, a.section)
 }
 
 // decodeAnswer parses an answer, which then aliases b. It fails with errs.Corrupt.
@@ -206,7 +206,7 @@ func decodeAnswer(b []byte) (answer, error) {
 	a := answer{
 		state:   streams.ReadState(&d),
 		entries: codec.List(d.Count(pageEntries), func() streams.Entry { return streams.ReadEntry(&d) }),
-		chunk:   d.Bytes(streams.MaxData),
+		section: d.Bytes(streams.MaxData),
 	}
 	if !d.Done() {
 		return answer{}, errs.New(errs.Corrupt, "malformed answer about a stream")

@@ -77,16 +77,16 @@ func TestSnapshotAndTrim(t *testing.T) {
 		b, contents := u.append(id, false, "b"), bytes.Repeat([]byte("s"), streams.MaxData)
 		u.append(id, false, "c")
 		for _, at := range []streams.Position{a, b} {
-			u.do(streams.Op{Code: streams.Chunk, Stream: id, Member: u.Self(), At: at, Last: true}, contents)
+			u.do(streams.Op{Code: streams.Section, Stream: id, Member: u.Self(), At: at, Last: true}, contents)
 		}
-		if got, err := u.Chunk(u.ctx, id, a.Time, 0); err != nil || !bytes.Equal(got, contents) {
-			u.t.Fatalf("the chunk has %d bytes, %v", len(got), err)
+		if got, err := u.Section(u.ctx, id, a.Time, 0); err != nil || !bytes.Equal(got, contents) {
+			u.t.Fatalf("the section has %d bytes, %v", len(got), err)
 		}
 		u.do(streams.Op{Code: streams.Trim, Stream: id, At: b}, nil)
 		if state := u.state(id); state.Start != b || len(state.Snapshots) != 1 {
 			u.t.Fatalf("the state is %+v", state)
 		}
-		_, err := u.Chunk(u.ctx, id, a.Time, 0)
+		_, err := u.Section(u.ctx, id, a.Time, 0)
 		u.want(errs.Stale, err)
 		_, err = u.Read(u.ctx, id, a, false)
 		u.want(errs.Stale, err)

@@ -141,9 +141,9 @@ func (s *localSession) State(ctx context.Context, id streams.ID) (streams.State,
 	return a.state, err
 }
 
-func (s *localSession) Chunk(ctx context.Context, id streams.ID, snapshot hlc.Timestamp, i uint32) ([]byte, error) {
-	a, err := s.query(ctx, query{kind: queryChunk, stream: id, at: streams.Position{Time: snapshot}, index: i})
-	return a.chunk, err
+func (s *localSession) Section(ctx context.Context, id streams.ID, snapshot hlc.Timestamp, i uint32) ([]byte, error) {
+	a, err := s.query(ctx, query{kind: querySection, stream: id, at: streams.Position{Time: snapshot}, index: i})
+	return a.section, err
 }
 
 func (s *localSession) Sync(ctx context.Context, id streams.ID, upTo streams.Position) error {

@@ -327,7 +327,7 @@ func TestGarbageCollection(t *testing.T) {
 	for range 8 {
 		at = u.append(id, false, batch)
 	}
-	u.do(streams.Op{Code: streams.Chunk, Stream: id, Member: u.Self(), At: at, Last: true}, []byte("snapshot"))
+	u.do(streams.Op{Code: streams.Section, Stream: id, Member: u.Self(), At: at, Last: true}, []byte("snapshot"))
 	for range 4 {
 		u.append(id, false, batch)
 	}
@@ -351,7 +351,7 @@ func TestGarbageCollection(t *testing.T) {
 		t.Fatal("nothing was freed")
 	}
 	u.expect(id, at, batch, batch, batch, batch)
-	if chunk, err := u.Chunk(w.ctx, id, at.Time, 0); string(chunk) != "snapshot" {
-		t.Fatalf("the snapshot is %q, %v", chunk, err)
+	if section, err := u.Section(w.ctx, id, at.Time, 0); string(section) != "snapshot" {
+		t.Fatalf("the snapshot is %q, %v", section, err)
 	}
 }

@@ -63,8 +63,8 @@ func (v *visit) inspect(q query) (a answer, err error) {
 	}
 	switch {
 	case err != nil:
-	case q.kind == queryChunk:
-		a.chunk, err = v.chunk(q)
+	case q.kind == querySection:
+		a.section, err = v.section(q)
 	case q.kind == querySync && !streams.Contains(v.rows(), q.stream, q.at):
 		err = errs.New(errs.Stale, "stream %v has not stored version %d, or a crash has lost it",
 			q.stream, q.at.Version)
@@ -75,8 +75,8 @@ func (v *visit) inspect(q query) (a answer, err error) {
 	return a, err
 }
 
-func (v *visit) chunk(q query) ([]byte, error) {
-	ref, err := streams.GetChunk(v.rows(), q.stream, q.at.Time, q.index)
+func (v *visit) section(q query) ([]byte, error) {
+	ref, err := streams.GetSection(v.rows(), q.stream, q.at.Time, q.index)
 	if err != nil {
 		return nil, err
 	}

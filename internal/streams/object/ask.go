@@ -130,18 +130,18 @@ func (s *Shard) call(
 		return nil, err
 	}
 	d := codec.NewDecoder(first)
-	chunks := d.Uvarint()
+	sections := d.Uvarint()
 	handle := d.Uvarint()
 	response := slices.Clip(d.Take(d.Len()))
 	if !d.Done() {
 		return nil, errs.New(errs.Corrupt, "malformed response from member %v", member)
 	}
-	for i := uint64(1); i < chunks; i++ {
-		chunk, err := once(request{verb: verbFetch, handle: handle, chunk: i})
+	for i := uint64(1); i < sections; i++ {
+		section, err := once(request{verb: verbFetch, handle: handle, section: i})
 		if err != nil {
 			return nil, err
 		}
-		response = append(response, chunk...)
+		response = append(response, section...)
 	}
 	return response, nil
 }

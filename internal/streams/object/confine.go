@@ -298,7 +298,7 @@ func (c *confined) State(ctx context.Context, id streams.ID) (streams.State, err
 	return v.state, nil
 }
 
-func (c *confined) Chunk(context.Context, streams.ID, hlc.Timestamp, uint32) ([]byte, error) {
+func (c *confined) Section(context.Context, streams.ID, hlc.Timestamp, uint32) ([]byte, error) {
 	return nil, denied("read the snapshots of an object")
 }
 

@@ -118,8 +118,8 @@ func (g *target) wantClosed(id streams.ID, after streams.Position) {
 	g.want("State", err, errs.AccessDenied)
 	_, err = s.Read(ctx, id, after, true)
 	g.want("Read", err, errs.AccessDenied)
-	_, err = s.Chunk(ctx, id, 1, 0)
-	g.want("Chunk", err, errs.AccessDenied)
+	_, err = s.Section(ctx, id, 1, 0)
+	g.want("Section", err, errs.AccessDenied)
 	_, err = s.Call(ctx, g.trusted.Self(), (&request{verb: verbQuery, stream: id}).encode())
 	g.want("Call", err, errs.AccessDenied)
 	if g.submit(s, appendOf(id, 5, 1), batchOf(countMethod)) == nil {
@@ -161,7 +161,7 @@ func TestConfinedToCalls(t *testing.T) {
 	g, ctx, id := newTarget(t), t.Context(), streamOf("mine", 0)
 	for _, stream := range []streams.ID{rosterOf("mine"), id} {
 		for _, code := range []streams.Code{
-			streams.Join, streams.Update, streams.Leave, streams.Chunk, streams.Trim, streams.Delete,
+			streams.Join, streams.Update, streams.Leave, streams.Section, streams.Trim, streams.Delete,
 		} {
 			op := streams.Op{Code: code, Stream: stream, Member: g.confined.Self()}
 			g.want(code.String(), g.submit(g.confined, op, nil), errs.AccessDenied)

@@ -13,7 +13,7 @@ func TestGoldenMessages(t *testing.T) {
 	var requests []request
 	for v := verbQuery; v <= verbFetch; v++ {
 		requests = append(requests, request{
-			verb: v, stream: streamOf("name", 1), at: streams.Position{Version: 3, Time: 4}, method: 5, handle: 6, chunk: 7,
+			verb: v, stream: streamOf("name", 1), at: streams.Position{Version: 3, Time: 4}, method: 5, handle: 6, section: 7,
 			arg: []byte("arg"),
 		})
 	}

@@ -92,9 +92,9 @@ func (r *replica) base(ctx context.Context, s session.Session, m *machine, l lim
 	case i < 0:
 		return r.initial(state.Start), nil
 	}
-	chunks := client.ReadSnapshot(ctx, s, r.shard.id, state.Snapshots[i])
-	m, err = restore(r.object.typ, r.shard.index, chunks, state.Snapshots[i].Position)
-	return m, cmp.Or(chunks.Err(), err)
+	sections := client.ReadSnapshot(ctx, s, r.shard.id, state.Snapshots[i])
+	m, err = restore(r.object.typ, r.shard.index, sections, state.Snapshots[i].Position)
+	return m, cmp.Or(sections.Err(), err)
 }
 
 func (r *replica) baseInMemory(m *machine, l limit) (*machine, error) {

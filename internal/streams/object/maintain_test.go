@@ -15,16 +15,16 @@ import (
 	"dfs/internal/streams/session"
 )
 
-// A chunkRecorder is a session that takes a while to accept each chunk, and records its index.
-type chunkRecorder struct {
+// A sectionRecorder is a session that takes a while to accept each section, and records its index.
+type sectionRecorder struct {
 	session.Session
 	mu      sync.Mutex
 	indexes []uint32
 }
 
-func (*chunkRecorder) Self() streams.MemberID { return streams.MemberID{} }
+func (*sectionRecorder) Self() streams.MemberID { return streams.MemberID{} }
 
-func (c *chunkRecorder) Submit(_ context.Context, op *streams.Op, _ []byte, done func(streams.Result, error)) error {
+func (c *sectionRecorder) Submit(_ context.Context, op *streams.Op, _ []byte, done func(streams.Result, error)) error {
 	time.Sleep(time.Millisecond)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -37,12 +37,12 @@ func (c *chunkRecorder) Submit(_ context.Context, op *streams.Op, _ []byte, done
 func TestUploadsTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		typ := &Type{Interruptible: true, Snapshot: func(_ any, w io.Writer) error {
-			_, err := w.Write(make([]byte, client.ChunkBytes+1))
+			_, err := w.Write(make([]byte, client.SectionBytes+1))
 			return err
 		}}
 		typ.Restore = func(io.Reader) (any, error) { return nil, nil }
 		o := newObject(&Node{}, typ, "o", spec{Shards: 1}, 0, Options{Logger: slog.Default()})
-		r, s := newReplica(o.shards[0]), &chunkRecorder{}
+		r, s := newReplica(o.shards[0]), &sectionRecorder{}
 		r.session = s
 		r.setLive(newMachine(typ, 0, nil, streams.Position{}))
 		var callers sync.WaitGroup
@@ -55,7 +55,7 @@ func TestUploadsTakeTurns(t *testing.T) {
 		}
 		callers.Wait()
 		if !slices.Equal(s.indexes, []uint32{0, 1, 0, 1}) {
-			t.Errorf("the chunks were submitted in the order %v", s.indexes)
+			t.Errorf("the sections were submitted in the order %v", s.indexes)
 		}
 	})
 }

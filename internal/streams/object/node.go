@@ -150,7 +150,7 @@ func (n *Node) handle(ctx context.Context, encoded []byte) ([]byte, error) {
 		return nil, err
 	}
 	if q.verb == verbFetch {
-		return n.responses.fetch(q.handle, q.chunk)
+		return n.responses.fetch(q.handle, q.section)
 	}
 	if q.verb == verbPing {
 		return n.responses.first(q.verb, nil)

@@ -102,7 +102,7 @@ func (r *replica) serveWatch(ctx context.Context, s session.Session, q *request)
 	}
 	at := q.at
 	deliveries := []byte(nil)
-	for i := 0; i < len(entries) && len(deliveries) < client.ChunkBytes; i++ {
+	for i := 0; i < len(entries) && len(deliveries) < client.SectionBytes; i++ {
 		e := &entries[i]
 		if e.IsView() && e.Epoch != epoch {
 			err = errs.New(errs.Stale, "the shard has started empty")

@@ -30,7 +30,7 @@ const (
 	verbWatch                        // at, arg: the updates after that position that pass a filter; see serveWatch
 	verbVet                          // arg: fails unless the host can execute that batch
 	verbRunning                      // handle: fails unless the replica is executing the query with that handle
-	verbFetch                        // handle, chunk: a part of a long response
+	verbFetch                        // handle, section: a part of a long response
 )
 
 // A request is a call from one program to a replica in another.
@@ -41,14 +41,14 @@ type request struct {
 	method Method
 	arg    []byte
 
-	handle, chunk uint64
+	handle, section uint64
 
 	own bool // the node of this program has delivered the batch; not encoded
 }
 
 func (q *request) encode() []byte {
 	b := streams.AppendID(append(make([]byte, 0, 128+len(q.arg)), byte(q.verb)), q.stream)
-	b = codec.AppendUvarints(streams.AppendPosition(b, q.at), uint64(q.method), q.handle, q.chunk)
+	b = codec.AppendUvarints(streams.AppendPosition(b, q.at), uint64(q.method), q.handle, q.section)
 	return append(b, q.arg...)
 }
 
@@ -56,7 +56,7 @@ func decodeRequest(b []byte) (request, error) {
 	d := codec.NewDecoder(b)
 	q := request{
 		verb: verb(d.Byte()), stream: streams.ReadID(&d), at: streams.ReadPosition(&d), method: Method(d.Uint32()),
-		handle: d.Uvarint(), chunk: d.Uvarint(), arg: d.Take(d.Len()),
+		handle: d.Uvarint(), section: d.Uvarint(), arg: d.Take(d.Len()),
 	}
 	if !d.Done() || q.verb < verbQuery || q.verb > verbFetch { // OB6
 		return request{}, errs.New(errs.Invalid, "malformed request to an object")
@@ -94,20 +94,20 @@ type response struct {
 	public bool
 }
 
-// first returns the answer to a call: the number of chunks in data, a handle to fetch the others,
-// and the first chunk. It fails with errs.Busy while too many responses wait.
+// first returns the answer to a call: the number of sections in data, a handle to fetch the others,
+// and the first section. It fails with errs.Busy while too many responses wait.
 func (rs *responses) first(v verb, data []byte) ([]byte, error) {
-	chunks := max(1, (len(data)+client.ChunkBytes-1)/client.ChunkBytes)
+	sections := max(1, (len(data)+client.SectionBytes-1)/client.SectionBytes)
 	handle := uint64(0)
-	if chunks > 1 {
+	if sections > 1 {
 		handle = rs.sched.Random() // so that no client can fetch the response of another
 		rs.expire()
 		if !rs.admit(&response{handle, data, rs.sched.Now(), v.isPublic()}) {
 			return nil, errs.New(errs.Busy, "too many long responses wait for their callers")
 		}
-		data = data[:client.ChunkBytes]
+		data = data[:client.SectionBytes]
 	}
-	head := codec.AppendUvarints(make([]byte, 0, len(data)+2*binary.MaxVarintLen64), uint64(chunks), handle)
+	head := codec.AppendUvarints(make([]byte, 0, len(data)+2*binary.MaxVarintLen64), uint64(sections), handle)
 	return append(head, data...), nil
 }
 
@@ -136,21 +136,21 @@ func (rs *responses) isFullLocked() bool {
 	return size >= responseBytes
 }
 
-// fetch returns a chunk, and forgets the response with its last one.
-func (rs *responses) fetch(handle, chunk uint64) ([]byte, error) {
+// fetch returns a section, and forgets the response with its last one.
+func (rs *responses) fetch(handle, section uint64) ([]byte, error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	i := slices.IndexFunc(rs.pending, func(r *response) bool { return r.handle == handle })
-	if i < 0 || chunk > uint64(len(rs.pending[i].data)-1)/client.ChunkBytes {
+	if i < 0 || section > uint64(len(rs.pending[i].data)-1)/client.SectionBytes {
 		return nil, errs.New(errs.Busy, "the response has expired")
 	}
 	r := rs.pending[i]
-	rest := r.data[chunk*client.ChunkBytes:]
+	rest := r.data[section*client.SectionBytes:]
 	r.used = rs.sched.Now()
-	if len(rest) <= client.ChunkBytes {
+	if len(rest) <= client.SectionBytes {
 		rs.pending = slices.Delete(rs.pending, i, i+1)
 	}
-	return rest[:min(len(rest), client.ChunkBytes)], nil
+	return rest[:min(len(rest), client.SectionBytes)], nil
 }
 
 func (rs *responses) expire() {

@@ -37,8 +37,8 @@ func TestUnfetchedResponses(t *testing.T) {
 // OB6
 func FuzzRequest(f *testing.F) {
 	f.Add((&request{verb: verbQueryTime, stream: streamOf("a", 3), at: streams.Position{Time: 7}, arg: []byte("x")}).encode())
-	f.Add((&request{verb: verbFetch, stream: streamOf("a", 0), handle: 1, chunk: 1 << 44}).encode())
-	long := make([]byte, client.ChunkBytes+1)
+	f.Add((&request{verb: verbFetch, stream: streamOf("a", 0), handle: 1, section: 1 << 44}).encode())
+	long := make([]byte, client.SectionBytes+1)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		n := &Node{responses: responses{pending: []*response{{handle: 1, data: long}}}}
 		_, handleErr := n.handle(t.Context(), b)

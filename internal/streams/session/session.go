@@ -65,8 +65,8 @@ type Session interface {
 	CheckTime(ctx context.Context, t hlc.Timestamp) error
 	// State returns the state of a stream, linearizably.
 	State(ctx context.Context, id streams.ID) (streams.State, error)
-	// Chunk returns a part of the snapshot at a time. It fails with errs.Stale if that was trimmed.
-	Chunk(ctx context.Context, id streams.ID, snapshot hlc.Timestamp, i uint32) ([]byte, error)
+	// Section returns a part of the snapshot at a time. It fails with errs.Stale if that was trimmed.
+	Section(ctx context.Context, id streams.ID, snapshot hlc.Timestamp, i uint32) ([]byte, error)
 	// Sync waits until a persistent stream is durable up to a position on all replicas of its group.
 	// It fails with errs.Stale if a crash has lost that position. It cannot tell that for one that
 	// is trimmed and that the session has not seen; streams.Confirm can.

@@ -139,7 +139,7 @@ func (s *fakeSession) State(_ context.Context, id streams.ID) (streams.State, er
 	return streams.State{Spec: []byte(id.String()), Members: streams.Members{{ID: s.self, Ready: true}}}, nil
 }
 
-func (s *fakeSession) Chunk(_ context.Context, _ streams.ID, at hlc.Timestamp, i uint32) ([]byte, error) {
+func (s *fakeSession) Section(_ context.Context, _ streams.ID, at hlc.Timestamp, i uint32) ([]byte, error) {
 	return bytes.Repeat([]byte{byte(at)}, min(int(i), streams.MaxData)), nil
 }
 

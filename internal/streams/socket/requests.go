@@ -14,7 +14,7 @@ const (
 	headMethod      rpc.Method[headRequest, streams.Position] = "head"
 	checkTimeMethod rpc.Method[hlc.Timestamp, rpc.None]       = "check-time"
 	stateMethod     rpc.Method[streams.ID, streams.State]     = "state"
-	chunkMethod     rpc.Method[chunkRequest, []byte]          = "chunk"
+	sectionMethod   rpc.Method[sectionRequest, []byte]        = "chunk"
 	syncMethod      rpc.Method[syncRequest, rpc.None]         = "sync"
 	localMethod     rpc.Method[[]streams.ID, []bool]          = "local"
 )
@@ -24,7 +24,7 @@ type headRequest struct {
 	Settled hlc.Timestamp
 }
 
-type chunkRequest struct {
+type sectionRequest struct {
 	Stream   streams.ID
 	Snapshot hlc.Timestamp
 	Index    uint32
@@ -53,8 +53,8 @@ func (c *client) State(ctx context.Context, id streams.ID) (streams.State, error
 	return stateMethod.Call(ctx, c.request, id)
 }
 
-func (c *client) Chunk(ctx context.Context, id streams.ID, snapshot hlc.Timestamp, i uint32) ([]byte, error) {
-	return chunkMethod.Call(ctx, c.request, chunkRequest{id, snapshot, i})
+func (c *client) Section(ctx context.Context, id streams.ID, snapshot hlc.Timestamp, i uint32) ([]byte, error) {
+	return sectionMethod.Call(ctx, c.request, sectionRequest{id, snapshot, i})
 }
 
 func (c *client) Sync(ctx context.Context, id streams.ID, upTo streams.Position) error {
@@ -85,11 +85,11 @@ func handlersFor(s session.Session) rpc.Mux {
 		}
 		return s.State(ctx, id)
 	})
-	chunkMethod.Handle(mux, func(ctx context.Context, q chunkRequest) ([]byte, error) {
+	sectionMethod.Handle(mux, func(ctx context.Context, q sectionRequest) ([]byte, error) {
 		if err := streams.CheckName(q.Stream.Name); err != nil {
 			return nil, err
 		}
-		return s.Chunk(ctx, q.Stream, q.Snapshot, q.Index)
+		return s.Section(ctx, q.Stream, q.Snapshot, q.Index)
 	})
 	syncMethod.Handle(mux, func(ctx context.Context, q syncRequest) (none rpc.None, _ error) {
 		if err := streams.CheckName(q.Stream.Name); err != nil {

@@ -37,9 +37,9 @@ func TestRequests(t *testing.T) {
 	if state, err := s.State(ctx, log); err != nil || string(state.Spec) != "log/3" || state.Members[0].ID != s.Self() {
 		t.Errorf("State = %v, %v", state, err)
 	}
-	chunk, err := s.Chunk(ctx, log, 5, streams.MaxData)
-	if err != nil || !bytes.Equal(chunk, bytes.Repeat([]byte{5}, streams.MaxData)) {
-		t.Errorf("Chunk = %d bytes, %v", len(chunk), err)
+	section, err := s.Section(ctx, log, 5, streams.MaxData)
+	if err != nil || !bytes.Equal(section, bytes.Repeat([]byte{5}, streams.MaxData)) {
+		t.Errorf("Section = %d bytes, %v", len(section), err)
 	}
 	if local, err := s.Local(ctx, []streams.ID{missing, log}); err != nil || !slices.Equal(local, []bool{false, true}) {
 		t.Errorf("Local = %v, %v", local, err)
@@ -307,7 +307,7 @@ func FuzzServer(f *testing.F) {
 		encode(kindSubmit, 3, codec.AppendBytes(nil, appendOp(log).Encode()), []byte("data")), encode(kindCancel, 2)))
 	for _, request := range [][]byte{
 		headMethod.Request(headRequest{Stream: log}), stateMethod.Request(log), localMethod.Request([]streams.ID{log}),
-		chunkMethod.Request(chunkRequest{log, 1, 2}), syncMethod.Request(syncRequest{log, origin}),
+		sectionMethod.Request(sectionRequest{log, 1, 2}), syncMethod.Request(syncRequest{log, origin}),
 	} {
 		f.Add(encode(kindRequest, 2, request))
 	}

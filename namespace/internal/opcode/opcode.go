@@ -23,7 +23,7 @@ const (
 	SetXattr    Code = 9
 	RemoveXattr Code = 10
 	Touch       Code = 11
-	Release     Code = 12
+	Waive       Code = 12
 	Reap        Code = 13
 	Dropped     Code = 14
 	Announce    Code = 21

@@ -11,13 +11,13 @@ import (
 
 // The tables of package namespace.
 const (
-	Release    = 'G'
+	Waiver     = 'G'
 	Sharers    = 'H'
 	Sharing    = 'I'
 	Exclusive  = 'J'
 	Delegation = 'K'
 	Tenure     = 'L'
-	// The tables from Release to Holding must be adjacent, and precede all versioned tables.
+	// The tables from Waiver to Holding must be adjacent, and precede all versioned tables.
 	// Unversioned and namespace.Digest select them by range.
 	Holding      = 'M'
 	Dirent       = index.Listed // 'd'
@@ -59,7 +59,7 @@ const (
 
 // Unversioned reports whether a key is stored without history.
 func Unversioned(key []byte) bool {
-	return key[0] == Lock || key[0] == Wait || Release <= key[0] && key[0] <= Holding
+	return key[0] == Lock || key[0] == Wait || Waiver <= key[0] && key[0] <= Holding
 }
 
 // InoKey returns the key of an inode in a table, with capacity for extra more bytes.

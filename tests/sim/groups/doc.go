@@ -118,7 +118,7 @@
 // recovery it runs the check and the change of the view state, but does not record the gap in history. Clients have
 // no keys. Only TestStriping has full groups and optional operations. Corruption, timeouts of calls, and
 // races between goroutines are not covered. Neither are the deletion of objects, snapshots of several
-// chunks, and the limits of the hub's memory. Runs with objects have no losses, and their clocks stay
+// sections, and the limits of the hub's memory. Runs with objects have no losses, and their clocks stay
 // within the allowed skew.
 //
 // # Costs

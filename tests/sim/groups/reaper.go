@@ -270,7 +270,7 @@ func (r *reaper) Do(_ context.Context, op []byte) ([]byte, error) {
 // IsOpen implements orphans.Users.
 func (r *reaper) IsOpen(ino ids.Ino) bool { return r.counted[ino] > 0 }
 
-// References implements orphans.Users. Without references, more opens race with a release.
+// References implements orphans.Users. Without references, more opens race with a waiver.
 func (*reaper) References(ids.Ino) bool { return false }
 
 // InUse implements orphans.Users. At times it makes the round scan.

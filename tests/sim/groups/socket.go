@@ -172,9 +172,9 @@ func (s *socket) State(ctx context.Context, id streams.ID) (streams.State, error
 	return cross(ctx, s, s.node, func(ctx context.Context) (streams.State, error) { return s.inner.State(ctx, id) })
 }
 
-func (s *socket) Chunk(ctx context.Context, id streams.ID, snapshot hlc.Timestamp, i uint32) ([]byte, error) {
+func (s *socket) Section(ctx context.Context, id streams.ID, snapshot hlc.Timestamp, i uint32) ([]byte, error) {
 	return cross(ctx, s, s.node, func(ctx context.Context) ([]byte, error) {
-		return s.inner.Chunk(ctx, id, snapshot, i)
+		return s.inner.Section(ctx, id, snapshot, i)
 	})
 }
 

@@ -23,9 +23,9 @@ const (
 	rowsPerLookup = 16
 )
 
-// release answers a new announcement, and frees the kept orphans that are no longer in use. It reports
+// waive answers a new announcement, and frees the kept orphans that are no longer in use. It reports
 // whether there was any such work.
-func (m *Mount) release(ctx context.Context) (worked bool, _ error) {
+func (m *Mount) waive(ctx context.Context) (worked bool, _ error) {
 	due, err := index.ReadValue(ctx, m.isDue)
 	if err != nil || !due {
 		return false, err
@@ -34,10 +34,10 @@ func (m *Mount) release(ctx context.Context) (worked bool, _ error) {
 	wasInSync := m.inSync
 	m.inSync = false
 	if !wasInSync {
-		// A Release of a failed round, or of a dead process, may still be on its way. It could add an
+		// A Waive of a failed round, or of a dead process, may still be on its way. It could add an
 		// exception that this round misses, and that nobody would free. An operation without an effect
-		// makes sure that the earlier Release has taken effect, or never will.
-		if _, err := m.cfg.Cluster.Do(ctx, namespace.Release{Node: self}.Encode()); err != nil {
+		// makes sure that the earlier Waive has taken effect, or never will.
+		if _, err := m.cfg.Cluster.Do(ctx, namespace.Waive{Node: self}.Encode()); err != nil {
 			return true, err
 		}
 	}
@@ -47,14 +47,14 @@ func (m *Mount) release(ctx context.Context) (worked bool, _ error) {
 		return true, err
 	}
 	keep, free := m.promise(&s)
-	// The exceptions must be complete before the release time advances.
+	// The exceptions must be complete before the waiver time advances.
 	for batch := range slices.Chunk(keep, m.cfg.Batch) {
-		if _, err := m.cfg.Cluster.Do(ctx, namespace.Release{Node: self, Keep: batch}.Encode()); err != nil {
+		if _, err := m.cfg.Cluster.Do(ctx, namespace.Waive{Node: self, Keep: batch}.Encode()); err != nil {
 			return true, err
 		}
 	}
 	for advances := s.before > s.declared; advances || len(free) > 0; advances = false {
-		op := namespace.Release{Node: self, Before: s.before, Free: free[:min(len(free), m.cfg.Batch)]}
+		op := namespace.Waive{Node: self, Before: s.before, Free: free[:min(len(free), m.cfg.Batch)]}
 		if _, err := m.cfg.Cluster.Do(ctx, op.Encode()); err != nil {
 			return true, err
 		}
@@ -67,14 +67,14 @@ func (m *Mount) release(ctx context.Context) (worked bool, _ error) {
 	return true, nil
 }
 
-// isDue reports whether release has work. It reads only rows that a remote namespace caches.
+// isDue reports whether waive has work. It reads only rows that a remote namespace caches.
 func (m *Mount) isDue(ctx index.Scope) bool {
 	names := m.cfg.Cluster.Applied(ctx, ids.Namespace)
 	announced := namespace.GetAnnouncement(names).At
 	if announced == 0 {
 		return false
 	}
-	return !m.inSync || announced > namespace.ReleaseTime(names, m.cfg.Cluster.Self()) || m.keepsUnused()
+	return !m.inSync || announced > namespace.WaiverTime(names, m.cfg.Cluster.Self()) || m.keepsUnused()
 }
 
 func (m *Mount) keepsUnused() bool {
@@ -97,8 +97,8 @@ func (m *Mount) uses(ino ids.Ino, kept map[ids.Ino]time.Duration) bool {
 
 // A survey is what a round has found out before its promise.
 type survey struct {
-	declared hlc.Timestamp // the mount's release time in the namespace
-	before   hlc.Timestamp // the release time that the round is to set
+	declared hlc.Timestamp // the mount's waiver time in the namespace
+	before   hlc.Timestamp // the waiver time that the round is to set
 	found    map[ids.Ino]finding
 }
 
@@ -117,7 +117,7 @@ func (m *Mount) survey(ctx index.Scope, s *survey, inSync bool) error {
 		return err
 	}
 	announced := namespace.GetAnnouncement(names)
-	s.declared = namespace.ReleaseTime(m.cfg.Cluster.Applied(ctx, ids.Namespace), self)
+	s.declared = namespace.WaiverTime(m.cfg.Cluster.Applied(ctx, ids.Namespace), self)
 	s.before = m.begin(announced.At, s.declared)
 	s.found = map[ids.Ino]finding{}
 
@@ -145,11 +145,11 @@ func (m *Mount) survey(ctx index.Scope, s *survey, inSync bool) error {
 	return nil
 }
 
-// begin makes MayOpen note the orphans that it admits, and returns the release time that the round may
+// begin makes MayOpen note the orphans that it admits, and returns the waiver time that the round may
 // set. That time is the announcement's, unless a create in progress may have made an earlier orphan.
 //
 // On a busy mount, some create is always in progress. So begin remembers one delayed announcement, and
-// a later round releases up to that announcement, although newer ones are delayed in turn.
+// a later round waives up to that announcement, although newer ones are delayed in turn.
 func (m *Mount) begin(announced, declared hlc.Timestamp) hlc.Timestamp {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -195,7 +195,7 @@ func (m *Mount) promise(s *survey) (keep, free []ids.Ino) {
 	kept := map[ids.Ino]time.Duration{}
 	for _, ino := range slices.Sorted(maps.Keys(s.found)) {
 		f := s.found[ino]
-		keeps := f.used && !m.hasReleasedLocked(ino, f.since)
+		keeps := f.used && !m.hasWaivedLocked(ino, f.since)
 		if f.since >= s.before {
 			// The orphan needs no exception yet. It may have one all the same, if it was linked and unlinked
 			// again during the last round. The namespace would not free the orphan now, so a later round must.
