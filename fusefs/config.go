@@ -80,6 +80,8 @@ type Config struct {
 	// is one request. Without root, the kernel's default of 128 KiB remains.
 	ReadAhead int
 	// Standalone means that there is no other node, so locks need not publish mapped pages, and Cache needs no leases.
+	// Reads of small files, work in new directories and the start of programs then take the mount less
+	// than half the processor time.
 	Standalone bool
 	// StoreErr, if set, reports whether reads of the Store have failed. They cannot say so themselves,
 	// and find no rows. Once it returns an error, every request fails with EIO. It must not block.
