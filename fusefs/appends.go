@@ -34,7 +34,7 @@ func (f *filesystem) isAppend(ctx *state.Caller, h *handle, in *fuse.WriteIn) (b
 		return byDescriptor && proc.SyscallOf(in.Pid).WritesPlainly(uint64(h.n.Ino)), nil
 	}
 	// A later piece of an append must stay an append, so that it waits for the earlier pieces.
-	isNext := offset == likely || !conn.MayAppendInPieces(in)
+	isNext := offset == likely || !conn.MayBePiece(in)
 	if isNext && f.kernelKnowsEnd(h) {
 		return byDescriptor, nil
 	}

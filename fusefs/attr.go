@@ -226,6 +226,9 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 	if f.cache.Revalidates(in.Pid) {
 		return f.toStatus("setattr", f.revalidateSize(ctx, in.NodeId, &out.Attr))
 	}
+	if served, err := f.serveRollback(ctx, in, &out.Attr); served {
+		return f.toStatus("setattr", err)
+	}
 	n, err := f.mutableNode(ctx, in.NodeId)
 	if err != nil {
 		return f.toStatus("setattr", err)
@@ -242,14 +245,19 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 		return f.recheckOwner(ctx, n, &c, r, inode)
 	}
 	f.cache.ExpectSizeReply(&n.cached)
+	truncates := change.SetSize
+	endTruncation := func() {}
+	if truncates {
+		endTruncation = n.cached.BeginTruncation(in.Pid)
+	}
 	p := f.fs.SetAttr(ctx, n.file(), change)
-	if change.SetSize {
+	if truncates {
 		n.cached.NoteSize(max(change.Size, 0))
 	}
-	truncates := change.SetSize
 	return answer[vfs.Attr, fuse.AttrOut]{
 		what: "setattr",
 		fill: func(_ context.Context, a vfs.Attr, err error, out *fuse.AttrOut) error {
+			endTruncation()
 			if err != nil {
 				return err
 			}
@@ -259,7 +267,7 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 			}
 			n.cached.NoteSize(a.Size) // the kernel always accepts the size in this reply
 			if truncates {
-				n.cached.Size.Reached(a.Size)
+				n.cached.Size.Accepted(a.Size)
 			}
 			n.cached.Owner.Accepted(a.UID, a.GID)
 			return nil

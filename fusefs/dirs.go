@@ -87,7 +87,11 @@ func (f *filesystem) readEntries(ctx *state.Caller, h *handle, offset uint64, ad
 	l := h.dir.listing.Load()
 	if l == nil || offset == 0 {
 		var err error
-		l, err = f.list(ctx, h)
+		if offset == 0 {
+			l, err = f.list(ctx, h)
+		} else {
+			l, err = f.resume(ctx, h)
+		}
 		if err := index.Outcome(ctx, err); err != nil {
 			return err
 		}
@@ -99,7 +103,16 @@ func (f *filesystem) readEntries(ctx *state.Caller, h *handle, offset uint64, ad
 			return nil
 		}
 	}
-	for _, e := range l.after(offset) {
+	for e, sure := range l.rest(offset) {
+		if !sure {
+			exists, err := f.confirm(ctx, h.n.Ino, &e)
+			if err != nil {
+				return err
+			}
+			if !exists {
+				continue
+			}
+		}
 		if h.n.Kind == history.Historical {
 			e.ino = f.history.InoOf(ctx, h.n.Child(e.name, ids.Ino(e.ino)))
 		}

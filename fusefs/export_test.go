@@ -259,3 +259,16 @@ func TestForgedFileHandles(t *testing.T) {
 		}
 	}
 }
+
+// U12: the handle of a file resolves on another mount while the file's creation is still queued.
+func TestHandleOfQueuedFile(t *testing.T) {
+	d := newSharedDir(t, vfstest.New(t, vfstest.Config{Remote: true, WriteBack: true}))
+	var name string
+	for i := 0; name == "" || d.here.store.Leases().IsDrained(); i++ {
+		name = fmt.Sprint(i)
+		write(t, d.path(d.here, name), "text")
+	}
+	f, _, err := d.there.openByHandle(t, d.here.handleOf(t, name), unix.O_RDONLY)
+	must(t, err)
+	d.there.wantContents(t, f, "text")
+}

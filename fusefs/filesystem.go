@@ -44,9 +44,10 @@ type filesystem struct {
 	snapshots snapshotEditor
 	purges    *purgeWatcher
 
-	nodes   *nodeTable
-	handles *handleTable
-	lookups *recentLookups
+	nodes    *nodeTable
+	handles  *handleTable
+	lookups  *recentLookups
+	followed followedDirs
 }
 
 // connection is the part of *conn.Conn that the handlers use.
@@ -154,6 +155,7 @@ func (f *filesystem) onApply(sub ids.Subgroup, origin ids.NodeID, at hlc.Timesta
 // onNamespace is vfs.Config.OnNamespace.
 func (f *filesystem) onNamespace(op []byte) {
 	f.history.NamespaceChanged()
+	f.followed.onNamespace(op)
 	if op == nil || retain.IsPurge(op) {
 		tasks.Poke(f.purges.wake)
 	}

@@ -11,7 +11,8 @@ import (
 
 // handle is one open file or directory.
 type handle struct {
-	end checkedEnd // see isAppend
+	end    checkedEnd // see isAppend
+	pieces pieceQueue
 
 	n    *node
 	file *vfs.Handle

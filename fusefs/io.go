@@ -1,6 +1,8 @@
 package fusefs
 
 import (
+	"cmp"
+	"errors"
 	"syscall"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -10,6 +12,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 )
 
@@ -47,10 +50,10 @@ func (f *filesystem) read(ctx *state.Caller, h *handle, in *fuse.ReadIn, buf []b
 	return length, f.history.CheckContentsRetained(ctx, h.n.Node, err)
 }
 
-// OnAppendReceived implements conn.Handler.
-func (f *filesystem) OnAppendReceived(fh, offset uint64) {
+// OnPieceReceived implements conn.Handler.
+func (f *filesystem) OnPieceReceived(fh, offset uint64) {
 	if h := f.handles.writable(fh); h != nil { // otherwise Write will reject it
-		h.file.ExpectAppend(int64(offset))
+		h.pieces.expect(int64(offset))
 	}
 }
 
@@ -66,26 +69,30 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
 	appends, err := f.isAppend(ctx, h, in)
-	if !appends && conn.MayAppendInPieces(in) {
-		defer h.file.CancelAppend(int64(in.Offset))
-	}
-	if err != nil {
-		return 0, f.toStatus("write", err)
+	p := piece{from: int64(in.Offset), to: int64(in.Offset) + int64(in.Size), appends: appends}
+	size := &h.n.cached.Size
+	if _, likely := size.Get(); conn.MayBePiece(in) && (appends || p.from > likely) {
+		f.conn.ReadBarrier() // another reader may have just got an earlier piece
+		err = cmp.Or(h.pieces.awaitTurn(ctx, p, size, f.fs.Pause), err)
 	}
 	w := vfs.Write{
-		Off: int64(in.Offset), Data: data[:in.Size], Append: appends,
+		Off: p.from, Data: data[:in.Size], Append: appends,
 		Writeback:      in.WriteFlags&fuse.WRITE_CACHE != 0,
 		Sync:           in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0,
 		KillPrivileges: in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0,
 	}
-	if w.Append {
-		f.conn.ReadBarrier() // another reader may have just got an earlier part
+	if err == nil {
+		err = f.cache.Write(ctx, &h.cached, w, in.Flags&syscall.O_DIRECT != 0)
 	}
-	if err := f.cache.Write(ctx, &h.cached, w, in.Flags&syscall.O_DIRECT != 0); err != nil {
+	switch {
+	case errors.Is(err, state.ErrPostponed): // the piece keeps its place
+	case conn.MayBePiece(in):
+		h.pieces.finish(p, size, index.Outcome(ctx, err))
+	case err == nil && !w.Writeback:
+		size.Reached(p.to)
+	}
+	if err != nil {
 		return 0, f.toStatus("write", err)
-	}
-	if !w.Writeback {
-		h.n.cached.Size.Reached(w.Off + int64(in.Size))
 	}
 	return in.Size, fuse.OK
 }

@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 	"sort"
 	"strings"
@@ -26,6 +27,9 @@ type listing struct {
 	mu      sync.Mutex // for catchUp
 	entries []dirEntry
 	changed int64 // the ctime of the directory
+	// unsure has the names that may have come or gone since, in the order of their offsets and without
+	// inode numbers; see followedDirs.
+	unsure []dirEntry
 }
 
 // dirEntry is one entry of a listing.
@@ -77,8 +81,42 @@ func (l *listing) sort() {
 func (l *listing) after(offset uint64) []dirEntry {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.entries[sort.Search(len(l.entries), func(i int) bool { return l.entries[i].offset > offset }):]
+	return following(l.entries, offset)
 }
+
+// rest yields the entries that follow an offset. An unsure entry takes the place of the entry with its name.
+func (l *listing) rest(offset uint64) iter.Seq2[dirEntry, bool] {
+	return func(yield func(e dirEntry, sure bool) bool) {
+		sure := l.after(offset)
+		for _, e := range following(l.unsure, offset) {
+			for ; len(sure) > 0 && sure[0].offset <= e.offset; sure = sure[1:] {
+				if sure[0].name != e.name && !yield(sure[0], true) {
+					return
+				}
+			}
+			if !yield(e, false) {
+				return
+			}
+		}
+		for _, e := range sure {
+			if !yield(e, true) {
+				return
+			}
+		}
+	}
+}
+
+// hasOther reports whether another name has the offset of e.
+func (l *listing) hasOther(e dirEntry) bool {
+	rest := l.after(e.offset - 1)
+	return len(rest) > 0 && rest[0].offset == e.offset && rest[0].name != e.name
+}
+
+func following(sorted []dirEntry, offset uint64) []dirEntry {
+	return sorted[sort.Search(len(sorted), func(i int) bool { return sorted[i].offset > offset }):]
+}
+
+func compareOffsets(a, b dirEntry) int { return cmp.Compare(a.offset, b.offset) }
 
 // isFrom reports whether the listing shows a directory at a ctime.
 func (l *listing) isFrom(ctime int64) bool {

@@ -245,6 +245,7 @@ func (f *filesystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) (code fuse.
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
+	h.n.cached.Flushed(in.Pid)
 	return f.sendStatus("close", ctx, &in.InHeader, f.fs.Flush(ctx, h.file, in.LockOwner))
 }
 

@@ -47,7 +47,7 @@ var table = slices.Concat(
 	orphanRules, purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
 	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, backups, historyCommands,
 	directoryLeases, fileRights, writeBack, lostCalls, worstDays, rollbacks, overheads, directRules, formatRules,
-	releasedRules, stripedFiles,
+	releasedRules, stripedFiles, kernelEdge,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

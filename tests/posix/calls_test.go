@@ -56,6 +56,7 @@ var calls = map[string]func(r *request, out *reply) error{
 	},
 	"get":         get,
 	"put":         put,
+	"putfault":    putFromBadAddress,
 	"copy":        copyBetween,
 	"store":       store,
 	"unmap":       unmap,

@@ -15,6 +15,7 @@ var moves = map[string]func(*comparison){
 	"read":      func(c *comparison) { c.read(c.file(c.twin(), unix.O_RDONLY)) },
 	"write":     func(c *comparison) { c.write(c.file(c.twin(), unix.O_WRONLY), c.offset()) },
 	"overwrite": (*comparison).overwrite,
+	"fail":      (*comparison).failWrite,
 	"copy":      func(c *comparison) { c.copyFrom(c.file(c.twin(), unix.O_RDONLY)) },
 	"holes":     func(c *comparison) { c.checkHoles(c.file(c.twin(), unix.O_RDONLY)) },
 	"store":     (*comparison).store,
@@ -86,14 +87,7 @@ func (c *comparison) offset() int64 {
 
 func (c *comparison) length() int64 { return max(1, oneOf(c.rng, c.offset(), c.offset()/16)) }
 
-// data returns bytes that differ from those of a hole.
-func (c *comparison) data() []byte {
-	data := make([]byte, c.length())
-	for i := range data {
-		data[i] = byte(1 + c.rng.IntN(255))
-	}
-	return data
-}
+func (c *comparison) data() []byte { return someText(c.rng, int(c.length())) }
 
 // file returns a descriptor of p that allows an access. It opens one if p has none.
 func (c *comparison) file(p *twin, mode int64) *descriptor {
@@ -165,6 +159,15 @@ func (c *comparison) transfer(d *descriptor, r request) {
 	if appended && d.flags&unix.O_ACCMODE == unix.O_WRONLY { // the position may differ; see exclusions.txt
 		c.compare(d.owner, request{Op: "seek", A: c.offset()}, d)
 	}
+}
+
+// failWrite makes a write that must fail and change nothing, just after another process has written.
+// TestDifferentialFailures has the failures that need a fault in the cluster.
+func (c *comparison) failWrite() {
+	d := c.file(c.twin(), unix.O_WRONLY)
+	c.write(c.file(c.twin(), unix.O_WRONLY), c.offset())
+	r := request{Op: "putfault", Way: oneOf(c.rng, "plain", "vector", "aio", "uring"), A: 2 * c.offset(), Data: c.data()}
+	c.expect(c.onMount(d.owner, r, d), reply{Errno: unix.EFAULT})
 }
 
 // overwrite writes to one place from two processes, as parallel HDF5 writes fill values and then data.
@@ -359,6 +362,13 @@ func (c *comparison) resumeListing() {
 	}
 	d := oneOf(c.rng, l.dirs...)
 	if l.offset == 0 {
+		// Only d is rewound. The others would go on showing the directory as of their first read.
+		for _, other := range l.dirs {
+			if other != d {
+				c.close(other)
+			}
+		}
+		l.dirs = []*descriptor{d}
 		l.touched = map[string]bool{}
 		l.missing = map[string]bool{".": true, "..": true}
 		for _, name := range c.locally(d.owner, request{Op: "list", Path: c.dir}).Names {

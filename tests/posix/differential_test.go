@@ -24,7 +24,11 @@ var (
 		"to narrow a failure down: lock,uring,RWF_APPEND")
 )
 
-const movesPerSeed = 250
+const (
+	movesPerSeed = 250
+	// seedsPerRound is how many of -seeds earn TestDifferentialFailures and TestDifferentialRaces one more seed.
+	seedsPerRound = 25
+)
 
 // Processes on two or three mounts get the same results as processes in one local directory. The
 // test orders their calls through pipes, so the filesystem does not see them synchronize.

@@ -75,3 +75,28 @@ func TestFileHandles(t *testing.T) {
 	delete(wants, "deep/er/f")
 	everyNode("after renames")
 }
+
+// A handle resolves on every mount as soon as the create has returned, although the creation is still
+// queued in a burst.
+func TestHandleOfQueuedFile(t *testing.T) {
+	w := newWorkspace(t, true)
+	for round := range 2 * (mounts - 1) {
+		dir := filepath.Join(cluster.mount(0), w.dir, fmt.Sprint(round))
+		err := os.Mkdir(dir, 0o755)
+		for i := range 100 {
+			err = errors.Join(err, os.WriteFile(filepath.Join(dir, fmt.Sprint(i)), []byte("text"), 0o644))
+		}
+		last, want := filepath.Join(dir, "99"), "text"
+		if round%2 == 1 {
+			last, want = filepath.Join(dir, "sub"), "[]"
+			err = errors.Join(err, os.Mkdir(last, 0o755))
+		}
+		h, _, failure := unix.NameToHandleAt(unix.AT_FDCWD, last, 0)
+		if err := errors.Join(err, failure); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := readByHandle(1+round/2, h); err != nil || got != want {
+			t.Errorf("read %s by handle = %q, %v; want %q", last, got, err, want)
+		}
+	}
+}

@@ -187,6 +187,7 @@ func guard(dir string) int {
 	all, err := filepath.Glob(filepath.Join(dir, "*", "node1"))
 	for _, node := range all {
 		err = errors.Join(err, c.dfs("dev", "stop", filepath.Dir(node)))
+		_ = unix.Unmount(filepath.Dir(node), unix.MNT_DETACH) // a frailCluster has a disk of its own
 	}
 	if err == nil {
 		err = os.RemoveAll(dir)

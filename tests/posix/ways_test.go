@@ -58,6 +58,16 @@ func put(r *request, out *reply) error {
 	return err
 }
 
+// putFromBadAddress is put with a buffer that the kernel cannot read. The way must not touch the buffer.
+func putFromBadAddress(r *request, out *reply) (err error) {
+	r.Data, err = unix.Mmap(-1, 0, len(r.Data), unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+	if err != nil {
+		return err
+	}
+	defer unix.Munmap(r.Data)
+	return put(r, out)
+}
+
 // copyBetween copies B bytes from offset A of FD to offset C of FD2 with copy_file_range(2).
 func copyBetween(r *request, out *reply) error {
 	n, err := unix.CopyFileRange(r.FD, offsetPointer(r.A), r.FD2, offsetPointer(r.C), int(r.B), 0)

@@ -28,9 +28,9 @@ type Handler interface {
 	OnInit(in *fuse.InitIn, out *fuse.InitOut)
 	// OnRequest is called before each request is served.
 	OnRequest(h Header)
-	// OnAppendReceived is called as soon as a WRITE has been read for which MayAppendInPieces holds;
+	// OnPieceReceived is called as soon as a WRITE has been read for which MayBePiece holds;
 	// see ReadBarrier.
-	OnAppendReceived(fh, offset uint64)
+	OnPieceReceived(fh, offset uint64)
 	// Publish sends the operations that pending replies wait for.
 	Publish()
 	// HasOutage reports whether requests may be waiting for a group that is down.
@@ -213,13 +213,11 @@ func (c *Conn) release() {
 	}
 }
 
-// MayAppendInPieces reports whether a write may be one of several requests that the kernel sends at once
-// for an append. With O_DIRECT, the append may be due to RWF_APPEND. Page writeback never appends.
-func MayAppendInPieces(in *fuse.WriteIn) bool {
-	return in.Flags&(unix.O_APPEND|unix.O_DIRECT) != 0 && in.WriteFlags&fuse.WRITE_CACHE == 0
-}
+// MayBePiece reports whether a WRITE may be one of several that the kernel sends at once for one
+// call. That holds for the writes that bypass the page cache, and only those carry a lock owner.
+func MayBePiece(in *fuse.WriteIn) bool { return in.WriteFlags&fuse.WRITE_LOCKOWNER != 0 }
 
-// onReceived records a request that has just been read, and tells the handler if it may be an append.
+// onReceived records a request that has just been read, and tells the handler if it may be a piece.
 func (c *Conn) onReceived(request []byte) {
 	h, ok := parseHeader(request)
 	if ok && h.IsBackground() {
@@ -229,9 +227,9 @@ func (c *Conn) onReceived(request []byte) {
 		return
 	}
 	var in fuse.WriteIn
-	if n := copy(BytesOf(&in), request); n == len(BytesOf(&in)) && MayAppendInPieces(&in) &&
+	if n := copy(BytesOf(&in), request); n == len(BytesOf(&in)) && MayBePiece(&in) &&
 		len(request)-n >= int(in.Size) {
-		c.handler.OnAppendReceived(in.Fh, in.Offset)
+		c.handler.OnPieceReceived(in.Fh, in.Offset)
 	}
 }
 

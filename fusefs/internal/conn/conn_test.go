@@ -55,7 +55,7 @@ func (h *testHandler) Write(_ <-chan struct{}, in *fuse.WriteIn, _ []byte) (uint
 
 func (*testHandler) OnInit(*fuse.InitIn, *fuse.InitOut) {}
 func (*testHandler) OnRequest(Header)                   {}
-func (*testHandler) OnAppendReceived(_, _ uint64)       {}
+func (*testHandler) OnPieceReceived(_, _ uint64)        {}
 
 func (h *testHandler) Publish()      { h.published.Add(1) }
 func (*testHandler) HasOutage() bool { return false }

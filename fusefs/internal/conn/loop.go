@@ -100,7 +100,7 @@ const (
 	barrierSleep = 20 * time.Microsecond // the longest take 100 µs to copy
 )
 
-// ReadBarrier waits until OnAppendReceived has seen every append that other readers dequeued before
+// ReadBarrier waits until OnPieceReceived has seen every piece that other readers dequeued before
 // the call.
 func (c *Conn) ReadBarrier() {
 	for _, slot := range c.slots {

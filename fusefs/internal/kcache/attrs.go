@@ -32,9 +32,15 @@ func (c *Cache) Attr(ctx *state.Caller, n *Inode, inode *namespace.Inode, purpos
 	if inode.Type() != namespace.Regular || !n.Live() {
 		return c.fs.Attr(ctx, &n.File, inode)
 	}
-	if r := c.pages.revalidator.of(ctx.Thread); r != nil && r.n == n && r.isLocked() {
+	switch r := c.pages.revalidator.of(ctx.Thread); {
+	case r == nil || r.n != n:
+	case r.instead != nil:
+		return c.attrForCall(ctx, r, inode)
+	case r.isLocked():
 		return c.revalidatedAttr(ctx, r, inode)
 	}
+	n.NoteCall(ctx.Thread)
+	bound := n.Size.upperBound()
 	read := (*vfs.FS).Attr
 	if purpose == ForLookup {
 		read = (*vfs.FS).EntryAttr
@@ -44,6 +50,9 @@ func (c *Cache) Attr(ctx *state.Caller, n *Inode, inode *namespace.Inode, purpos
 		return a, err
 	}
 	reads := purpose == ForStat
+	if reads {
+		c.pages.noteEnd(n, a.Size, bound)
+	}
 	if n.mayShowPadding() {
 		c.pages.awaitReports(ctx, n, a.Size)
 		c.pages.noteInode(n, inode)

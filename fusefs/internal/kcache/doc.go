@@ -9,6 +9,7 @@
 //	renameFollower         moves directories that other mounts rename
 //	pageInvalidator        invalidates pages after remote writes, and around appends
 //	sizeRevalidator        tells the kernel that a file has shrunk
+//	ownTruncations         hold READs until the kernel knows of a truncation on this mount
 //	KernelOwner            tracks the owner against which the kernel checks chmod(2)
 //	writeback              flushes pages that were dirtied through mappings
 //	twins                  merge concurrent changes to one mapped page
@@ -107,6 +108,8 @@
 //	      and mounts below that directory.
 //	U39   A mapping shows an overwrite that has bypassed the page cache once the write has returned,
 //	      and a store to the same page does not undo the write.
+//	U41   A read that races with a truncation on this mount, or with the failure of a buffered
+//	      write, does not return the zeros with which the kernel pads a short READ.
 //
 // # Locking
 //

@@ -41,14 +41,16 @@ type Inode struct {
 // fileState is the state of a file that has been opened. It is allocated lazily, because the kernel
 // may know millions of files that no program opens.
 type fileState struct {
-	eof     eofState
-	remote  remoteChanges
-	waiting waitingChanges
-	bypass  bypassState
-	readers atomic.Int32 // handles that can read
+	eof         eofState
+	truncations ownTruncations
+	remote      remoteChanges
+	waiting     waitingChanges
+	bypass      bypassState
+	readers     atomic.Int32 // handles that can read
 
 	directWriters atomic.Int32             // handles that write with O_DIRECT
 	creation      atomic.Pointer[creation] // see CreatedAttr
+	unflushed     atomic.Bool              // a program has written to the file since the last close(2)
 	unread        atomic.Bool              // see subscribeCreated
 }
 
@@ -91,6 +93,7 @@ func (n *Inode) MinSize() int64 { return n.minSize.Load() }
 // RestoreMinSize is the inverse of MinSize, for a live upgrade.
 func (n *Inode) RestoreMinSize(size int64) {
 	n.Size.Offered(size)
+	n.Size.forgetUpperBound()
 	n.minSize.Store(size)
 	n.maxSize.Store(unknownSize)
 }
@@ -110,6 +113,9 @@ type Handle struct {
 	maps           atomic.Bool // counted in eofState.mappers
 	writesDirectly atomic.Bool // see noteDirectWriter
 }
+
+// MayWriteDirectly reports whether the handle has ever been seen to bypass the page cache for writes.
+func (h *Handle) MayWriteDirectly() bool { return h.Direct || h.writesDirectly.Load() }
 
 // mayMap reports whether a writable shared mapping can be made through the handle.
 func (h *Handle) mayMap() bool { return h.Flags&unix.O_ACCMODE == unix.O_RDWR }
@@ -135,7 +141,15 @@ func (c *Cache) Open(ctx *state.Caller, h *Handle, n *Inode, flags uint32, killP
 	if resetsSize {
 		c.ExpectSizeReply(n)
 	}
-	keep, err = c.fs.Open(ctx, h.Handle, killPrivileges)
+	open := func() error {
+		keep, err = c.fs.Open(ctx, h.Handle, killPrivileges)
+		return err
+	}
+	if flags&unix.O_TRUNC != 0 {
+		err = c.truncateAtOpen(ctx, n, open)
+	} else {
+		err = open()
+	}
 	if mayHaveRegrown {
 		n.truncatedClosed.CompareAndSwap(true, err != nil || h.SizeAtOpen < n.maxSize.Load())
 		c.pages.noticeEarlierTruncate(n)
@@ -150,6 +164,9 @@ func (c *Cache) Open(ctx *state.Caller, h *Handle, n *Inode, flags uint32, killP
 	}
 	if flags&unix.O_TRUNC != 0 {
 		n.NoteSize(0)
+		if err == nil && !n.file().unflushed.Load() {
+			n.Size.Accepted(0)
+		}
 	}
 	if resetsSize && h.SizeAtOpen > 0 {
 		c.pages.askForRevalidation(n)

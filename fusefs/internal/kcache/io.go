@@ -29,12 +29,25 @@ func (c *Cache) Read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 // leave them out. If that happens meanwhile, readPages reads again, or its reply would bring old
 // bytes back. valid is the result of vfs.FS.Fetched.
 func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (length int, valid bool, err error) {
+	var deadline time.Time
 	for locked := &h.n.mutableFile().remote.locked; ; {
 		began := time.Now()
 		losses := c.fs.RightsLosses()
 		pages := locked.add(off, off+int64(len(buf)), false)
+		bound := h.n.Size.upperBound()
 		length, err = c.read(ctx, h, off, buf, true)
-		repeat := locked.remove(pages)
+		held := false
+		if end := off + int64(length); err == nil && length < len(buf) {
+			held, err = c.pages.awaitTruncation(ctx, h.n, pages, &deadline, end)
+			if err == nil && !held {
+				c.pages.noteEnd(h.n, end, bound)
+				err = c.pages.onShortRead(ctx, h.n)
+			}
+			if err == nil && !held {
+				h.n.NoteSize(end) // a short read sets the kernel's file size
+			}
+		}
+		repeat := locked.remove(pages) || held
 		if err != nil {
 			return 0, false, err
 		}
@@ -64,17 +77,11 @@ func (c *Cache) read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 		earlier = func() index.Reader { return c.pages.preTruncateState(ctx, n) }
 	}
 	length, err := c.fs.Read(ctx, h.Handle, off, buf, earlier)
-	if err == nil && cached && length < len(buf) {
-		err = c.pages.onShortRead(ctx, n)
-	}
 	if err != nil {
 		return 0, err
 	}
 	if cached {
 		c.twins.set(n.Ino, off, buf[:length])
-	}
-	if length < len(buf) {
-		n.NoteSize(off + int64(length)) // a short read sets the kernel's file size
 	}
 	return length, nil
 }
@@ -88,6 +95,7 @@ func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (e
 	}
 	if !w.Writeback {
 		c.beforeIO(ctx, h, w.Off)
+		n.mutableFile().unflushed.Store(true)
 	}
 	if w.Writeback {
 		w.Data = w.Data[:n.file().eof.clampWriteback(w.Off, len(w.Data))]

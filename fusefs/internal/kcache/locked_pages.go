@@ -34,12 +34,13 @@ import (
 type lockedPages struct {
 	mu       sync.Mutex
 	requests []*pageRequest
-	added    uint64 // requests so far
+	added    uint64 // see count
 }
 
 type pageRequest struct {
 	from, to int64 // whole pages
 	write    bool
+	held     bool // see hold; guarded by lockedPages.mu
 	repeat   bool // see repeatReads; guarded by lockedPages.mu
 }
 
@@ -64,6 +65,24 @@ func (l *lockedPages) remove(r *pageRequest) (repeat bool) {
 	return r.repeat
 }
 
+// hold makes a READ wait until a channel is closed. The READ must then be repeated, so a drop need
+// not wait for its pages. A drop must not either: the READ may be waiting for a truncation, that for
+// another mount's write, and that write for the drop.
+func (l *lockedPages) hold(ctx context.Context, r *pageRequest, until <-chan struct{}) error {
+	l.mu.Lock()
+	r.held = true
+	l.added++
+	l.mu.Unlock()
+	return state.WaitKillable(ctx, func(ctx context.Context) error {
+		select {
+		case <-until:
+			return nil
+		case <-ctx.Done():
+			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for a truncation")
+		}
+	})
+}
+
 // repeatReads makes the READs in progress fetch their bytes again before they reply.
 func (l *lockedPages) repeatReads() {
 	l.mu.Lock()
@@ -73,12 +92,12 @@ func (l *lockedPages) repeatReads() {
 	}
 }
 
-// list returns the WRITEs and, if reads is set, also the READs, ordered by offset.
+// list returns the WRITEs and the held READs, or all READs if reads is set, ordered by offset.
 func (l *lockedPages) list(reads bool) (all []pageRequest) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, r := range l.requests {
-		if r.write || reads {
+		if r.write || r.held || reads {
 			all = append(all, *r)
 		}
 	}
@@ -86,7 +105,7 @@ func (l *lockedPages) list(reads bool) (all []pageRequest) {
 	return all
 }
 
-// count returns the number of calls of add.
+// count returns the number of calls of add and hold.
 func (l *lockedPages) count() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -25,7 +25,8 @@ import (
 //	a direct append  pageInvalidator.append drops the page before the reply
 //
 // A local write or truncation beyond the end needs nothing: a concurrent read may see the hole that it leaves.
-// When a file shrinks, READs return an earlier state until the kernel knows; see preTruncateState.
+// When another mount shrinks a file, READs return an earlier state until the kernel knows; see preTruncateState.
+// When this mount does, READs wait; see truncation.go.
 
 // mayShowPadding reports whether an application may be reading a padded page of the file.
 func (n *Inode) mayShowPadding() bool { return n.file().eof.everRead.Load() && n.IsOpen() }
@@ -182,13 +183,14 @@ func (p *pageInvalidator) letReadersRun(ctx context.Context, n *Inode, drop func
 // local program has written to it. The kernel's size may now match no state that the file has ever
 // had, so preTruncateState cannot help, and read(2) could return the padding. onShortRead fails the
 // read with EINTR instead. When the program repeats the read, its GETATTR waits for the right size.
+// The same holds for a size that a failed write has left too large (markOverstated).
 func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode) error {
 	caller, ok := ctx.(*state.Caller)
 	if !ok {
 		return nil
 	}
 	n.mutableFile().eof.readers.add(caller.Thread)
-	if !n.writtenAfterTruncate() || !p.revalidator.running.Load() {
+	if !n.writtenAfterTruncate() && !n.file().remote.overstated.Load() || !p.revalidator.running.Load() {
 		return nil
 	}
 	if !proc.SyscallOf(caller.Thread).Reads() {
@@ -197,5 +199,5 @@ func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode) error {
 		return nil
 	}
 	p.kernel.InvalidateAttr(n.Node) // for Config.TTL
-	return errs.New(errs.Interrupted, "another node has truncated the file during the read")
+	return errs.New(errs.Interrupted, "the file has shrunk during the read")
 }

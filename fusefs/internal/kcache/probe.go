@@ -1,6 +1,7 @@
 package kcache
 
 import (
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -85,4 +86,9 @@ func (p Probe) WriteBackByFsync() {
 // WriteBackByInvalidation makes WriteBack work as if it could not open files.
 func (p Probe) WriteBackByInvalidation() {
 	p.c.writeback.exclusively(func() { p.c.writeback.openRoot = func() (int, error) { return -1, unix.EACCES } })
+}
+
+// HoldsRead reports whether a READ is waiting for a truncation on this mount.
+func (p Probe) HoldsRead(n *Inode) bool {
+	return slices.ContainsFunc(n.mutableFile().remote.locked.list(false), func(r pageRequest) bool { return r.held })
 }

@@ -59,8 +59,14 @@ type revalidation struct {
 	n         *Inode
 	inodeHeld bool          // the waiting program may hold the inode's lock
 	done      chan struct{} // closed when the revalidation has ended
+	// instead, if set, is another call that needs such a thread; see truncation.go. It gets a
+	// descriptor of the file. inodeLock is set if the call is that of lockInode.
+	instead   func(file int)
+	inodeLock *inodeLock
 	// kernelSize is the size that the kernel had after it last ignored the reply to a statx(2).
 	kernelSize atomic.Int64
+	// hasInodeLock is set once the SETATTR has arrived, whose reply the kernel cannot ignore.
+	hasInodeLock atomic.Bool
 
 	mu     sync.Mutex
 	locked bool // the revalidation holds n.invalidateMu, so nothing else changes the kernel's size
@@ -190,7 +196,8 @@ func (m *sizeRevalidator) submit(r *revalidation) {
 // success, and the kernel learns the size from ordinary replies.
 func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error {
 	err := m.callKernel(ctx, r)
-	if err == nil || err == unix.EIO || err == unix.EINTR || err == unix.EAGAIN { // a group is down, or a race
+	temporary := err == unix.EIO || err == unix.EINTR || err == unix.EAGAIN // a group is down, or a race
+	if err == nil || temporary || r.instead != nil {
 		return err
 	}
 	err = r.lock(ctx)
@@ -207,6 +214,10 @@ func (m *sizeRevalidator) callKernel(ctx context.Context, r *revalidation) error
 		return err
 	}
 	defer unix.Close(file)
+	if r.instead != nil {
+		r.instead(file)
+		return nil
+	}
 	if !r.inodeHeld {
 		if err := unix.Fchownat(file, "", -1, -1, unix.AT_EMPTY_PATH); r.isLocked() { // see BeginRevalidation
 			return err
@@ -313,7 +324,26 @@ func (c *Cache) revalidatedAttr(ctx *state.Caller, r *revalidation, inode *names
 		c.pages.giveSize(ctx, r.n, data)
 	}
 	r.n.NoteSize(a.Size)
+	if r.hasInodeLock.Load() {
+		r.n.Size.Accepted(a.Size)
+	}
 	return a, ctx.ReadErr()
+}
+
+// attrForCall is Attr for a request that r.instead has caused. A READ may be waiting for that call,
+// so attrForCall must not wait for a page, and must not make the kernel do so before it has
+// lowered its size.
+func (c *Cache) attrForCall(ctx *state.Caller, r *revalidation, inode *namespace.Inode) (vfs.Attr, error) {
+	if !r.hasInodeLock.Load() {
+		return c.PartialAttr(r.n, inode), nil
+	}
+	a, err := c.fs.Attr(ctx, &r.n.File, inode)
+	a.Size = 0 // as the kernel will set it for O_TRUNC, even if another mount has written since
+	r.n.NoteSize(0)
+	if err == nil {
+		r.n.Size.Accepted(0)
+	}
+	return a, err
 }
 
 // wait reports whether r ends within a time. It also returns true if the caller gives up.
@@ -343,7 +373,9 @@ func (r *revalidation) end(ok bool) {
 			known = max(known, r.sent.Ctime)
 		}
 		c.sizeKnownAt.Store(known)
-		c.asked.Add(-r.asked)
+		if c.asked.Add(-r.asked) == 0 && r.asked > 0 {
+			c.overstated.Store(false)
+		}
 	}
 	c.revalidation.CompareAndSwap(r, nil)
 	if r.locked {
@@ -363,6 +395,10 @@ func (c *Cache) BeginRevalidation(ctx *state.Caller) error {
 	r := c.pages.revalidator.of(ctx.Thread)
 	if r == nil {
 		return errs.Interrupted
+	}
+	r.hasInodeLock.Store(true)
+	if r.inodeLock != nil {
+		return r.inodeLock.lend(ctx)
 	}
 	// This SETATTR has the inode's lock, so the kernel has installed the size from any earlier
 	// reply.
@@ -384,6 +420,7 @@ type remoteChanges struct {
 	largestGivenAt atomic.Int64
 	// asked counts the calls of askForRevalidation that no revalidation has followed yet.
 	asked       atomic.Int32
+	overstated  atomic.Bool  // see markOverstated
 	sizeInReply atomic.Bool  // see ExpectSizeReply
 	unreachable atomic.Bool  // a revalidation has failed for a lasting reason
 	inodeCtime  atomic.Int64 // see noteInode
@@ -395,6 +432,9 @@ type remoteChanges struct {
 
 // isTruncated reports whether the kernel's cached size predates a truncation.
 func (c *remoteChanges) isTruncated() bool { return c.lastTruncate.Load() > c.sizeKnownAt.Load() }
+
+// isTooLarge reports whether the kernel's cached size may exceed the file's until a revalidation.
+func (c *remoteChanges) isTooLarge() bool { return c.isTruncated() || c.overstated.Load() }
 
 // sizeMayBeStale reports whether the kernel's cached size awaits a revalidation.
 func (c *remoteChanges) sizeMayBeStale() bool {

@@ -226,14 +226,18 @@ func (in Syscall) HoldsInodeLock() bool {
 	return false
 }
 
-// Reads reports whether the call is read(2), one of its variants, or a copy within the kernel.
+// Truncates reports whether the call is ftruncate(2).
+func (in Syscall) Truncates() bool { return in.number == unix.SYS_FTRUNCATE }
+
+// Reads reports whether the call is read(2), one of its variants, a copy within the kernel, or
+// asynchronous I/O.
 func (in Syscall) Reads() bool {
 	switch in.number {
 	case unix.SYS_READ, unix.SYS_PREAD64, unix.SYS_READV, unix.SYS_PREADV, unix.SYS_PREADV2,
-		unix.SYS_SENDFILE, unix.SYS_SPLICE, unix.SYS_COPY_FILE_RANGE:
+		unix.SYS_SENDFILE, unix.SYS_SPLICE, unix.SYS_COPY_FILE_RANGE, unix.SYS_IO_SUBMIT, unix.SYS_IO_URING_ENTER:
 		return true
 	}
-	return false
+	return in.worker
 }
 
 // DiscardsSyncResult reports whether the call is one of those that sync a filesystem, but do not tell the

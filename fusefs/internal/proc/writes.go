@@ -49,6 +49,13 @@ var plainWrites = []int64{
 	unix.SYS_SENDFILE, unix.SYS_SPLICE, unix.SYS_COPY_FILE_RANGE,
 }
 
+// Writes reports whether the call is one of those that write to a file. io_uring also truncates files,
+// but only in its workers.
+func (in Syscall) Writes() bool {
+	return slices.Contains(plainWrites, in.number) || in.number == unix.SYS_PWRITEV2 ||
+		in.number == unix.SYS_IO_SUBMIT || in.EntersRing()
+}
+
 // WritesPlainly reports whether the call is write(2) or writev(2) on a file.
 func (in Syscall) WritesPlainly(ino uint64) bool {
 	return (in.number == unix.SYS_WRITE || in.number == unix.SYS_WRITEV) && in.mayBeFile(int32(in.args[0]), ino)

@@ -73,7 +73,22 @@ func (sr *Reader) Settled(ctx index.Scope, r index.Reader, c namespace.Claim) (_
 }
 
 // LatestFor is like Latest for the namespace, and also has what other mounts have queued for an inode.
+//
+// That may be the creation of the inode: a program can pass on a file handle as soon as its create
+// has returned. The number alone does not say which directory has the inode. So before LatestFor
+// returns a state without the inode, it waits for all queues below the mount's root.
 func (sr *Reader) LatestFor(ctx index.Scope, ino ids.Ino) (index.Reader, error) {
+	r, err := sr.Settled(ctx, nil, namespace.Claim{Parts: namespace.Listing, For: ino})
+	if err != nil {
+		return nil, err
+	}
+	if _, err := namespace.Stat(r, ino); KindOf(err) != errs.NotFound {
+		return r, nil
+	}
+	if _, err := sr.Settled(ctx, r, namespace.Claim{Dir: sr.root, Parts: namespace.ExclusiveBelow}); err != nil {
+		return nil, err
+	}
+	// The creation may have other changes queued behind it by now.
 	return sr.Settled(ctx, nil, namespace.Claim{Parts: namespace.Listing, For: ino})
 }
 

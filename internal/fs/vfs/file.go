@@ -29,7 +29,6 @@ type fileState struct {
 	quota      atomic.Uint64 // the ids.Quota to charge
 	writes     pendingWrites
 	buffering  bufferingGate // see beginBuffering
-	appends    appendQueue
 	lastOpen   lastOpenAttr
 	lockOwners filelocks.Owners
 	runs       fileRuns

@@ -2,7 +2,6 @@ package vfs
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -22,7 +21,7 @@ type Write struct {
 	Off    int64 // for an append, only the kernel's view of the end of file
 	Data   []byte
 
-	Append         bool // to the end of the file; Handle.ExpectAppend must have been called
+	Append         bool // to the end of the file
 	Writeback      bool // pages that were dirtied through a mapping
 	Sync           bool // O_SYNC or O_DSYNC
 	KillPrivileges bool // see AttrChange
@@ -40,19 +39,12 @@ func (w *Write) returnsFirst() bool { return w.aloneUntil != 0 || w.Writeback }
 
 // Write submits a write, or adds the write to a batch. Write waits for the delivery only if the
 // write is synchronous, another mount uses the file (U36), or too much data is in flight. Otherwise
-// a later call reports a failure (U7). An append fails with ErrPostponed if the mount pauses.
+// a later call reports a failure (U7).
 //
 // If around is not nil, Write calls around once the write has passed its checks and is next in
 // order. around must call either submit or WriteParts.
 func (fs *FS) Write(ctx *state.Caller, w Write, around func(submit func() error) error) (err error) {
 	f := w.Handle.File
-	if w.Append {
-		defer func() {
-			if !errors.Is(err, state.ErrPostponed) {
-				f.mutableState().appends.remove(w.Off) // on success and on failure
-			}
-		}()
-	}
 	if err := fs.beginWrite(ctx, &w); err != nil {
 		return err
 	}
@@ -68,11 +60,6 @@ func (fs *FS) Write(ctx *state.Caller, w Write, around func(submit func() error)
 	}
 	if err := fs.checkWrite(ctx, &w); err != nil {
 		return err
-	}
-	if w.Append {
-		if err := f.mutableState().appends.awaitTurn(ctx, w.Off, fs.Pause); err != nil {
-			return err
-		}
 	}
 	growths := f.state().writes.growths.Load()
 	if around == nil {

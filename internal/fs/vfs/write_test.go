@@ -248,24 +248,13 @@ func TestRunStartsAtFirstSubmittedWrite(t *testing.T) {
 	}
 }
 
-// U17: the parts of one append are submitted in order, whichever is served first. The kernel's pages are
-// stale if the append has not gone where it assumed.
-func TestAppendsKeepTheirOrder(t *testing.T) {
+// The kernel's pages are stale if an append has not gone where the kernel assumed.
+func TestMisplacedAppend(t *testing.T) {
 	fs := newFS(t)
 	h := fs.create("f", unix.O_RDWR|unix.O_APPEND)
 	fs.store.Run(t, "write f theirs")
-	part := func(off int64, text string) error {
-		return fs.Write(fs.caller(), vfs.Write{Handle: h, Off: off, Data: []byte(text), Append: true}, nil)
-	}
-	h.ExpectAppend(0)
-	h.ExpectAppend(1)
-	fs.waits.Store(0)
-	second := make(chan error)
-	go func() { second <- part(1, "2") }()
-	eventually(t, "the second part waits", func() bool { return fs.waits.Load() > 0 })
-	must(t, part(0, "1"))
-	must(t, <-second)
-	if got := fs.contents(h); got != "theirs12" || fs.kernel.StaleMarks.Load() == 0 {
+	must(t, fs.write(h, 0, "1"))
+	if got := fs.contents(h); got != "theirs1" || fs.kernel.StaleMarks.Load() == 0 {
 		t.Errorf("the file has %q, and was marked stale %d times", got, fs.kernel.StaleMarks.Load())
 	}
 }

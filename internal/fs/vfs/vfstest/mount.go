@@ -124,9 +124,6 @@ func (fs *Mount) CloseFile(h *vfs.Handle) { fs.Release(h, func() {}) }
 // WriteText writes text at an offset, or appends it if the handle has O_APPEND.
 func (fs *Mount) WriteText(h *vfs.Handle, off int64, text string) error {
 	w := vfs.Write{Handle: h, Off: off, Data: []byte(text), Append: h.Flags&unix.O_APPEND != 0}
-	if w.Append {
-		h.ExpectAppend(off)
-	}
 	return fs.Write(fs.Caller(), w, nil)
 }
 

@@ -1,0 +1,58 @@
+package fusefs
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/leaf/tasks"
+)
+
+// writePiece sends a direct WRITE from a hidden thread. The piece must have been announced.
+func (g *grownFile) writePiece(offset uint64, text string, flags uint32) fuse.Status {
+	in := fuse.WriteIn{
+		Fh: g.fh, Offset: offset, Size: uint32(len(text)), WriteFlags: fuse.WRITE_LOCKOWNER, Flags: flags | unix.O_SYNC,
+	}
+	_, status := g.f.Write(nil, &in, []byte(text))
+	return status
+}
+
+// U17: the pieces of one write are submitted in order, whichever is served first.
+func TestPiecesKeepTheirOrder(t *testing.T) {
+	g := newGrownFile(t, unix.O_APPEND)
+	g.f.OnPieceReceived(g.fh, 3)
+	g.f.OnPieceReceived(g.fh, 4)
+	second := inBackground(func() { g.writePiece(4, "2", unix.O_APPEND) })
+	queue := &g.f.handles.get(g.fh).pieces
+	eventually(t, "the second piece waits", func() bool {
+		queue.mu.Lock()
+		defer queue.mu.Unlock()
+		return queue.removed != tasks.Signal{} || isDone(second)
+	})
+	g.writePiece(3, "1", unix.O_APPEND)
+	<-second
+	g.want(t, "old+new12")
+}
+
+// U40: once a piece has failed, the later pieces fail too, although the fault is over. The rollback that
+// follows does not take effect, although the first piece has raised the bound on the kernel's size.
+func TestPieceAfterFailure(t *testing.T) {
+	for _, flags := range []uint32{unix.O_APPEND, unix.O_DIRECT} {
+		g := newGrownFile(t, int(flags))
+		text := strings.Repeat("x", int(minPiece))
+		var results []fuse.Status
+		for i := range uint64(3) {
+			offset := 3 + i*uint64(minPiece)
+			g.store.NoQuorum.Store(i == 1)
+			g.f.OnPieceReceived(g.fh, offset)
+			results = append(results, g.writePiece(offset, text, flags))
+		}
+		if results[0] != fuse.OK || results[1] != fuse.EIO || results[2] != fuse.EIO {
+			t.Errorf("flags %#x: the pieces return %v", flags, results)
+		}
+		g.truncateHidden(3)
+		g.want(t, map[uint32]string{unix.O_APPEND: "old+new", unix.O_DIRECT: "old"}[flags]+text)
+	}
+}

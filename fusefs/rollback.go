@@ -1,0 +1,79 @@
+package fusefs
+
+import (
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/state"
+	"dfs/internal/leaf/errs"
+)
+
+// If a direct write beyond the end of a file fails, the kernel truncates the file to the size that
+// it has cached (fuse_do_truncate in Linux's fs/fuse/file.c). That is a rollback. It is meant to
+// remove the pieces that have succeeded. But the cached size may be old, and the rollback would then
+// also remove what other mounts have written and synced. So no rollback takes effect (U40).
+//
+// A rollback is the same SETATTR as that of ftruncate(2), bit for bit. Nor need a failed WRITE
+// precede it: a write from a bad address fails before its first request. Two things do always hold.
+// A rollback names the size that the kernel has, and the kernel ignores an error in the reply. So
+// the rule is:
+//
+//	A truncation through a handle that writes directly, to a size that the kernel may have, does
+//	not change the file.
+//
+// If the file has that size, the request succeeds. Otherwise it fails with EINTR, and the mount
+// tells the kernel the true size. The repetition of an ftruncate(2) then names another size than
+// the kernel's, and takes effect. A further rollback names the new size, and again does nothing.
+//
+// The caller's system call makes the rule unnecessary where the mount can see that call. So only
+// programs that are hidden from the mount ever get the error, and io_uring.
+
+// serveRollback answers a SETATTR that may be a rollback. served is false for any other SETATTR.
+//
+// serveRollback must precede every check that reports an error only once, such as that for lost
+// calls. The kernel would discard the error.
+func (f *filesystem) serveRollback(ctx *state.Caller, in *fuse.SetAttrIn, out *fuse.Attr) (served bool, _ error) {
+	const truncationByHandle = fuse.FATTR_SIZE | fuse.FATTR_FH | fuse.FATTR_LOCKOWNER
+	if in.Valid&^fuse.FATTR_KILL_SUIDGID != truncationByHandle {
+		return false, nil
+	}
+	h := f.handles.writable(in.Fh)
+	if h == nil {
+		return false, nil
+	}
+	h.pieces.endWrite()
+	size := int64(in.Size)
+	switch call := proc.SyscallOf(in.Pid); {
+	case call.Truncates():
+		return false, nil
+	case call.Writes():
+		return true, f.refuseRollback(h, size)
+	case !h.cached.MayWriteDirectly() || !h.n.cached.Size.MayBe(size):
+		return false, nil
+	}
+	f.cache.ExpectSizeReply(&h.n.cached)
+	inode, err := f.inodeOf(ctx, h.n)
+	if err != nil {
+		return true, err
+	}
+	a, err := f.fs.Attr(ctx, h.n.file(), &inode)
+	if err != nil {
+		return true, err
+	}
+	if a.Size != size {
+		return true, f.refuseRollback(h, size)
+	}
+	f.fillAttr(h.n, &a, out)
+	h.n.cached.NoteSize(size)
+	h.n.cached.Owner.Doubt()
+	return true, nil
+}
+
+// refuseRollback returns the error for a rollback to a size, and has the kernel's size corrected.
+func (f *filesystem) refuseRollback(h *handle, size int64) error {
+	h.n.cached.Size.MayBeAsLowAs(size)
+	if !f.cache.CorrectSize(&h.n.cached) { // a repetition would fail too
+		return errs.New(errs.Busy, "cannot tell a truncation from the kernel's cleanup after a failed write")
+	}
+	return errs.New(errs.Interrupted, "the kernel's size of the file is out of date")
+}
