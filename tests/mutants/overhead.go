@@ -1,7 +1,7 @@
 package mutants
 
 const (
-	hostileTests = "./shards/router Test(HostileClient|HonestClient)"
+	hostileTests = "./shards/gateway Test(HostileClient|HonestClient)"
 	overheadFile = "shards/group/overhead.go"
 )
 
