@@ -116,23 +116,23 @@ func (w *wire) create(name string, flags uint32, accepted bool) (_ fuse.Status, 
 	return r.status, out
 }
 
-// U15: removing a leased name must wait for the lease to expire, so it cannot run on a reader
+// U15: removing a warranted name must wait for the warranty to expire, so it cannot run on a reader
 // goroutine.
-func TestRemovalOfLeasedNameIsDetached(t *testing.T) {
+func TestRemovalOfWarrantedNameIsDetached(t *testing.T) {
 	w := newWire(t)
 	w.store.Run(t, "mkdir d")
 	w.store.TakeLease(namespace.Claim{Dir: ids.RootIno, Parts: namespace.Paths})
 	w.thread = 7
 	name := kcache.Name{Dir: ids.RootIno, Name: "d"}
-	eventually(t, "U15: RMDIR of a leased name gives up its reader", func() bool {
+	eventually(t, "U15: RMDIR of a warranted name gives up its reader", func() bool {
 		for !w.f.cache.Probe().HasShortName(name) {
 			w.call(conn.OpLookup, 1, []byte("d\x00"))
 		}
 		w.store.FailWith(func(ids.Subgroup, []byte) errs.Kind { return errs.NotEmpty })
 		w.call(conn.OpRmdir, 1, []byte("d\x00"))
-		return w.conn.detached.Load() // unless the lease has expired meanwhile
+		return w.conn.detached.Load() // unless the warranty has expired meanwhile
 	})
-	eventually(t, "the lease expires", func() bool { return !w.f.cache.Probe().HasShortName(name) })
+	eventually(t, "the warranty expires", func() bool { return !w.f.cache.Probe().HasShortName(name) })
 	w.callLater(conn.OpRmdir, []byte("d\x00"), true)
 }
 

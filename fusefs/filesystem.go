@@ -138,7 +138,7 @@ type tables struct {
 
 // subscribe registers for the Store's events.
 func (f *filesystem) subscribe() {
-	f.store.OnAcknowledge(func(sub ids.Subgroup, op []byte) { // must precede the first lease
+	f.store.OnAcknowledge(func(sub ids.Subgroup, op []byte) { // must precede the first warranty
 		f.fs.OnAcknowledge(sub)
 		f.cache.OnAcknowledge(sub, op)
 	})

@@ -15,7 +15,7 @@ import (
 )
 
 // Resolving a path through hot directories costs little more than the LOOKUP of its last component.
-func TestDentryLeaseSavesRequests(t *testing.T) {
+func TestDentryWarrantySavesRequests(t *testing.T) {
 	m := mount(t)
 	m.store.StartClock()
 	deep := filepath.Join(m.dir, "a", "b", "c", "d")
@@ -32,8 +32,8 @@ func TestDentryLeaseSavesRequests(t *testing.T) {
 	})
 }
 
-// U15: once another node has renamed a leased directory, its old name no longer resolves.
-func TestRenameOfLeasedDentry(t *testing.T) {
+// U15: once another node has renamed a warranted directory, its old name no longer resolves.
+func TestRenameOfWarrantedDentry(t *testing.T) {
 	m := mount(t)
 	dir := ids.RootIno
 	must(t, os.Mkdir(filepath.Join(m.dir, "d0"), 0o755))
@@ -42,7 +42,7 @@ func TestRenameOfLeasedDentry(t *testing.T) {
 		oldName, newName := fmt.Sprint("d", i), fmt.Sprint("d", i+1)
 		m.f.cache.Probe().EndBackoff() // of the previous round
 		m.store.TakeLease(namespace.Claim{Dir: dir, Parts: namespace.Paths})
-		eventually(t, "the hot name is leased", func() bool {
+		eventually(t, "the hot name is warranted", func() bool {
 			stat(t, filepath.Join(m.dir, oldName, "f"))
 			return m.f.cache.Probe().HasShortName(kcache.Name{Dir: dir, Name: oldName})
 		})

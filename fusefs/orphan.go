@@ -40,7 +40,7 @@ const (
 )
 
 // OrphanDelay is how long a mount must have been without its Server before it is taken over without its state.
-// For that long the kernel may use names and attributes under leases that the successor does not know.
+// For that long the kernel may use names and attributes under warranties that the successor does not know.
 const OrphanDelay = namespace.LeaseTerm
 
 // Reserve mounts the filesystem without serving it, for a Store that does not exist yet. Continue with

@@ -25,7 +25,7 @@ type heldRead struct {
 
 func holdRead(t *testing.T) *heldRead {
 	m := mount(t)
-	m.store.NoReadLease.Store(true) // or the mount takes back the lease of each LOOKUP, which also voids its size
+	m.store.NoReadLease.Store(true) // or the mount takes back the warranty of each LOOKUP, which also voids its size
 	f := m.openFile(t, "f", os.O_RDWR)
 	_, err := f.WriteString("old")
 	must(t, err)

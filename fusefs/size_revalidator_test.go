@@ -125,7 +125,7 @@ func TestWriteDuringRemoteTruncation(t *testing.T) {
 
 func writeDuringTruncation(t *testing.T, stat bool) {
 	m := mount(t)
-	m.store.NoReadLease.Store(true) // or the mount takes back the lease of each LOOKUP, which also voids its size
+	m.store.NoReadLease.Store(true) // or the mount takes back the warranty of each LOOKUP, which also voids its size
 	text := bytes.Repeat([]byte{1}, 2*pageSize)
 	f, source := m.openFile(t, "f", os.O_RDWR), m.openFile(t, "source", os.O_RDWR)
 	_, err := f.WriteAt(text, 0)

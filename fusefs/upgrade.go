@@ -17,7 +17,7 @@ import (
 //	old:  Pause --> the Store stops --> HandOver
 //	new:                                Hold --> the Store catches up --> TakeOver
 //
-// Applications see only a pause. Kernel cache leases are revoked or expire before the handover. The
+// Applications see only a pause. The kernel's warranties are revoked or expire before the handover. The
 // new Server sends the invalidations that the old one had pending, and assumes that anything else may have
 // changed too.
 
@@ -90,7 +90,7 @@ func (s *Server) pause(quiesce func() error) error {
 
 var errUnmounted = errs.New(errs.Unavailable, "the filesystem was unmounted")
 
-// quiesce stops serving requests, makes all buffered work durable, and ends the leases of the kernel.
+// quiesce stops serving requests, makes all buffered work durable, and ends the warranties of the kernel.
 func (s *Server) quiesce(ctx context.Context) error {
 	if err := s.conn.Quiesce(ctx); err != nil {
 		return err
@@ -103,7 +103,7 @@ func (s *Server) quiesce(ctx context.Context) error {
 	if err := s.f.fs.Quiesce(ctx); err != nil {
 		return err
 	}
-	return s.f.cache.RevokeLeases(ctx)
+	return s.f.cache.RevokeWarranties(ctx)
 }
 
 // Resume ends a pause without a handover.

@@ -127,7 +127,7 @@ var directoryLeases = []mutant{
 	one("a killed caller's operation follows the recall of a lease", "./internal/fs/vfs TestRefusedOperation",
 		"internal/fs/vfs/intents.go", "s.threads.Killed(r.thread)", "false"),
 	one("attributes stay in the kernel after their lease", "./fusefs/internal/kcache TestRecallInvalidatesAttrs",
-		"fusefs/internal/kcache/attr_leases.go", "dirs[lease.dir] && ", "dirs[lease.dir+9] && "),
+		"fusefs/internal/kcache/warranties.go", "dirs[warranty.dir] && ", "dirs[warranty.dir+9] && "),
 
 	// The guard (GD8).
 	one("a client revokes a lease early", "./internal/fs/guard TestEarlyRevocation", "internal/fs/guard/leases.go",

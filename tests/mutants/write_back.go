@@ -99,8 +99,8 @@ var writeBack = []mutant{
 		"internal/fs/guard/leases.go", "max(op.Steps[i].Called, earliest)", "min(op.Steps[i].Called, earliest)"),
 	one("a client queues contents for any number", "./internal/fs/guard TestFill",
 		"internal/fs/guard/leases.go", " || !d.Ranges.Contains(op.Ino)", ""),
-	one("a late reply hides a queued change of a directory", "./fusefs/internal/kcache TestQueuedChangeKeepsLease",
-		"fusefs/internal/kcache/attr_leases.go", "lease.thread = 0", ""),
+	one("a late reply hides a queued change of a directory", "./fusefs/internal/kcache TestQueuedChangeKeepsWarranty",
+		"fusefs/internal/kcache/warranties.go", "warranty.thread = 0", ""),
 	one("the calls of a script are queued", "./internal/fs/vfs TestBursts",
 		"internal/fs/vfs/bursts.go", "b.children != before", "b.children < before"),
 }

@@ -51,7 +51,7 @@ var checks = []struct {
 	{"create, by stat", func(s *probe) error { return os.WriteFile(s.path(s.from), nil, 0o644) }, (*probe).exists},
 	{"write and close, by read", (*probe).rewrite, (*probe).checkContents},
 	{"write and close, by read of a frequently read descriptor", func(s *probe) error {
-		for range 3 { // repeated reads earn the kernel an attribute lease
+		for range 3 { // repeated reads earn the kernel an attribute warranty
 			if err := s.checkCached(); err != nil {
 				return err
 			}

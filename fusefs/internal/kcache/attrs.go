@@ -175,7 +175,7 @@ func (c *Cache) CachesListing(dir ids.Ino) bool {
 func (c *Cache) EntryTTL(n *Inode, a *vfs.Attr, l Lookup) (name, attrs time.Duration) {
 	attrs, decided := c.longAttrTTL(n, a, l.Name, l.Before)
 	if !decided && l.Known {
-		attrs = c.leaseAttrs(n, a, l)
+		attrs = c.warrantAttrs(n, a, l)
 	}
 	switch {
 	case !a.IsDir():
@@ -217,9 +217,9 @@ func (c *Cache) AttrTTL(n *Inode, a *vfs.Attr, open bool, thread uint32, before 
 	case decided:
 		return ttl
 	case a.IsDir() && a.Nlink > 0:
-		return c.leases.grantDir(n, Name{}, thread, before)
+		return c.warranties.grantDir(n, Name{}, thread, before)
 	case open:
-		return c.leaseOpenFileAttrs(n, a, before)
+		return c.warrantOpenFileAttrs(n, a, before)
 	}
 	return 0
 }
@@ -240,35 +240,35 @@ func (c *Cache) longAttrTTL(n *Inode, a *vfs.Attr, at Name, before vfs.ChangeCou
 		return c.cfg.TTL, true
 	case a.Nlink == 0 || a.Nlink > 1 && !a.IsDir() || c.pages.isStale(n):
 		return 0, false
-	case c.leases.grantLong(n, attrLease{entry: at, file: !a.IsDir(), long: c.cfg.TTL}, before):
+	case c.warranties.grantLong(n, attrWarranty{entry: at, file: !a.IsDir(), long: c.cfg.TTL}, before):
 		return c.cfg.TTL, true
 	}
 	return 0, false
 }
 
-// leaseAttrs returns how long the kernel may cache the attributes in a lookup reply.
-func (c *Cache) leaseAttrs(n *Inode, a *vfs.Attr, l Lookup) time.Duration {
+// warrantAttrs returns how long the kernel may cache the attributes in a lookup reply.
+func (c *Cache) warrantAttrs(n *Inode, a *vfs.Attr, l Lookup) time.Duration {
 	switch {
 	case a.IsDir():
-		return c.leases.grantDir(n, l.Name, l.Thread, l.Before)
+		return c.warranties.grantDir(n, l.Name, l.Thread, l.Before)
 	case a.Nlink != 1:
 		return 0
 	}
-	valid := c.leases.grantFile(n, l.Name, l.Before)
+	valid := c.warranties.grantFile(n, l.Name, l.Before)
 	// Open counts its handle and then revokes, while this function grants and then looks for a
 	// handle. In a race, at least one of the two sees the other, so an open file never keeps this
-	// lease.
+	// warranty.
 	if valid != 0 && n.IsOpen() {
-		c.leases.revokeOnOpen(n.Ino)
+		c.warranties.revokeOnOpen(n.Ino)
 		return 0
 	}
 	return valid
 }
 
-// leaseOpenFileAttrs returns how long the kernel may cache an open file's attributes, and thus read
+// warrantOpenFileAttrs returns how long the kernel may cache an open file's attributes, and thus read
 // its cached pages without a request. A file whose next read must update the atime gets no term.
 // Otherwise, after a read with O_NOATIME, the mount would not hear of an ordinary read.
-func (c *Cache) leaseOpenFileAttrs(n *Inode, a *vfs.Attr, before vfs.ChangeCount) time.Duration {
+func (c *Cache) warrantOpenFileAttrs(n *Inode, a *vfs.Attr, before vfs.ChangeCount) time.Duration {
 	if a.Type() != namespace.Regular || a.Nlink == 0 || c.fs.Atimes.ReadUpdatesAtime(a) {
 		return 0
 	}
@@ -278,7 +278,7 @@ func (c *Cache) leaseOpenFileAttrs(n *Inode, a *vfs.Attr, before vfs.ChangeCount
 	if _, marked := c.pages.findMark(n.Ino); marked {
 		return 0
 	}
-	return c.leases.grantFile(n, Name{}, before)
+	return c.warranties.grantFile(n, Name{}, before)
 }
 
 // OnRequest must be called before a request is served that a thread waits for.
@@ -301,7 +301,7 @@ func (c *Cache) Recall(claims []namespace.Claim) {
 	for _, claim := range claims {
 		attrs[claim.Dir] = attrs[claim.Dir] || claim.Parts != namespace.Paths
 	}
-	c.leases.recall(attrs)
+	c.warranties.recall(attrs)
 	c.names.recall(c.ctx, claims)
 }
 

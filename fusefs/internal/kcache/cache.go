@@ -72,13 +72,13 @@ type Cache struct {
 	store vfs.Store
 	nodes Nodes
 
-	pages     *pageInvalidator
-	leases    *attrLeases
-	names     *nameTable
-	follower  *renameFollower
-	writeback *writeback
-	twins     twins
-	recalls   recallWorkers
+	pages      *pageInvalidator
+	warranties *attrWarranties
+	names      *nameTable
+	follower   *renameFollower
+	writeback  *writeback
+	twins      twins
+	recalls    recallWorkers
 
 	bypassesBlindly bool // direct I/O ignores the cached pages; see bypass.go
 }
@@ -90,7 +90,7 @@ func New(ctx context.Context, cfg Config) *Cache {
 	store := cfg.FS.Store()
 	c := &Cache{ctx: ctx, cfg: cfg, fs: fs, store: store, nodes: cfg.Nodes}
 	c.pages = newPageInvalidator(ctx, &c.cfg)
-	c.leases = newAttrLeases(fs.Changes, fs.Reads.AttrsValidFor, cfg.Kernel, c.pages.markStale)
+	c.warranties = newAttrWarranties(fs.Changes, fs.Reads.AttrsValidFor, cfg.Kernel, c.pages.markStale)
 	c.names = newNameTable(&c.cfg)
 	c.follower = newRenameFollower(&c.cfg)
 	c.writeback = newWriteback(&c.cfg, &c.twins, c.pages.dropAllPages)
@@ -126,7 +126,7 @@ func (c *Cache) Start(ctx context.Context, workers *sync.WaitGroup) {
 }
 
 // Close stops the invalidations that the Store's events cause. Call it before closing the connection.
-func (c *Cache) Close() { c.leases.close() }
+func (c *Cache) Close() { c.warranties.close() }
 
 // Saved is the state of a Cache: the invalidations that are still to be sent.
 type Saved struct {
@@ -140,12 +140,12 @@ type SavedName struct {
 	Moved bool
 }
 
-// RevokeLeases returns once the kernel caches nothing under a lease, except the names that Save returns.
-func (c *Cache) RevokeLeases(ctx context.Context) error {
+// RevokeWarranties returns once the kernel caches nothing under a warranty, except the names that Save returns.
+func (c *Cache) RevokeWarranties(ctx context.Context) error {
 	revoked := make(chan struct{})
 	go func() { // may block on a page of an inode that the kernel is evicting
 		defer close(revoked)
-		c.leases.onAcknowledge(ids.Namespace, nil)
+		c.warranties.onAcknowledge(ids.Namespace, nil)
 		c.names.awaitExpiry(ctx, func(Name) bool { return true })
 	}()
 	select {

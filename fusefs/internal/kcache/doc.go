@@ -5,7 +5,7 @@
 // attributes and contents of a live file, as opposed to a file in history, pass through the Cache
 // on their way to package vfs.
 //
-//	attrLeases, nameTable  let the kernel cache attributes and names
+//	attrWarranties, nameTable  let the kernel cache attributes and names
 //	renameFollower         moves directories that other mounts rename
 //	pageInvalidator        invalidates pages after remote writes, and around appends
 //	sizeRevalidator        tells the kernel that a file has shrunk
@@ -115,7 +115,7 @@
 //
 // Ordinary mutexes are not held while waiting, with one exception: refreshAroundLocks holds
 // waitingChanges.mu until its ExtendSize has returned or blocked. writeback.mu may be held around
-// twins.mu, and attrLeases.mu is held during the invalidation of attributes, which never blocks.
+// twins.mu, and attrWarranties.mu is held during the invalidation of attributes, which never blocks.
 //
 // A state.Mutex such as Inode.invalidateMu may be held while waiting for the kernel. The kernel may
 // in turn be waiting for the reply to a READ or a WRITE that has locked a page. If the handler of

@@ -16,9 +16,9 @@ import (
 )
 
 // OnAcknowledge must be called from vfs.Events.OnAcknowledge, after vfs.FS.OnAcknowledge. It revokes the
-// leases that conflict with an operation.
+// warranties that conflict with an operation.
 func (c *Cache) OnAcknowledge(sub ids.Subgroup, op []byte) {
-	c.leases.onAcknowledge(sub, op)
+	c.warranties.onAcknowledge(sub, op)
 	if sub != ids.Namespace {
 		return
 	}
@@ -32,7 +32,7 @@ func (c *Cache) OnAcknowledge(sub ids.Subgroup, op []byte) {
 
 // OnQueued implements vfs.Kernel.
 func (c *Cache) OnQueued(thread uint32, sub ids.Subgroup, op []byte) {
-	c.leases.onQueued(sub, op, thread, c.nodes)
+	c.warranties.onQueued(sub, op, thread, c.nodes)
 }
 
 // OnApply must be called from vfs.Events.OnApply, after vfs.FS.OnApply.
@@ -63,7 +63,7 @@ func (c *Cache) Bypassed(sub ids.Subgroup, at hlc.Timestamp, op []byte) {
 		return
 	}
 	changes, _ := footprintOf(sub, op)
-	for ino := range changes.Changed() { // attrLeases does not know what was cached for ImplicitTTL
+	for ino := range changes.Changed() { // attrWarranties does not know what was cached for ImplicitTTL
 		for _, id := range c.nodes.IDs(ino) {
 			if !c.cfg.Kernel.InvalidateAttr(id) {
 				c.pages.markStale(ino) // the kernel may be just adding the inode
@@ -106,7 +106,7 @@ func (c *Cache) onDataOp(at hlc.Timestamp, encoded []byte) {
 // missed, for example while it changed gateways (U28).
 func (c *Cache) onMissedOps(sub ids.Subgroup) {
 	if c.cfg.TTL > 0 { // if the subgroup has moved away, nothing else would end a long term
-		c.leases.onAcknowledge(sub, nil)
+		c.warranties.onAcknowledge(sub, nil)
 	}
 	if sub == ids.Namespace {
 		tasks.Poke(c.follower.missed)
@@ -129,7 +129,7 @@ func (c *Cache) FlushNames() { c.names.flush(c.ctx) }
 func (c *Cache) MarkStale(ino ids.Ino) { c.pages.markStale(ino) }
 
 // ExpireAttrs makes the kernel fetch a file's attributes again before it reads cached pages.
-// Without Config.TTL that is unnecessary, because attrLeases revokes every term in time.
+// Without Config.TTL that is unnecessary, because attrWarranties revokes every term in time.
 func (c *Cache) ExpireAttrs(f *vfs.File) {
 	if c.cfg.TTL > 0 {
 		c.cfg.Kernel.InvalidateAttr(f.Node)

@@ -123,8 +123,8 @@ func (h *Handle) mayMap() bool { return h.Flags&unix.O_ACCMODE == unix.O_RDWR }
 // Open is vfs.FS.Open. It initializes h, and reports whether the kernel may keep the file's pages.
 // The result matters for mappings. read(2) would find stale pages anyway, through its GETATTR.
 func (c *Cache) Open(ctx *state.Caller, h *Handle, n *Inode, flags uint32, killPrivileges bool) (keep bool, err error) {
-	// The handle comes first. From here on, recordRemoteChange tracks the file, and leaseAttrs
-	// grants no lease.
+	// The handle comes first. From here on, recordRemoteChange tracks the file, and warrantAttrs
+	// grants no warranty.
 	h.Handle = c.fs.NewHandle(&n.File, flags)
 	h.n = n
 	readOnly := flags&(unix.O_ACCMODE|unix.O_TRUNC) == unix.O_RDONLY
@@ -154,12 +154,12 @@ func (c *Cache) Open(ctx *state.Caller, h *Handle, n *Inode, flags uint32, killP
 		n.truncatedClosed.CompareAndSwap(true, err != nil || h.SizeAtOpen < n.maxSize.Load())
 		c.pages.noticeEarlierTruncate(n)
 	}
-	// Revoke the attribute lease, so that the first read sends a GETATTR, which drops stale pages
+	// Revoke the attribute warranty, so that the first read sends a GETATTR, which drops stale pages
 	// and records the access. If the kernel drops all pages at this open, the first read sends a
-	// READ anyway, and the lease can stay.
+	// READ anyway, and the warranty can stay.
 	rereads := readOnly && !keep && h.SizeAtOpen > 0 && !truncated && !n.mayShowPadding()
 	if !rereads || c.cfg.TTL > c.ImplicitTTL() {
-		c.leases.revokeOnOpen(n.Ino)
+		c.warranties.revokeOnOpen(n.Ino)
 		c.ExpireAttrs(&n.File)
 	}
 	if flags&unix.O_TRUNC != 0 {
@@ -233,7 +233,7 @@ func (c *Cache) OpenCreated(
 ) {
 	h.Handle = c.fs.NewHandle(&n.File, flags)
 	h.n = n
-	c.leases.revokeOnOpen(n.Ino)
+	c.warranties.revokeOnOpen(n.Ino)
 	c.fs.OpenCreated(ctx, h.Handle, author, inode)
 	c.finishOpen(h)
 	if !c.isColocated(n) && !c.fs.FillsQueuedFile(h.Handle) { // otherwise current attributes take no round trip

@@ -43,7 +43,7 @@ type nameTable struct {
 	mu           sync.Mutex                               // not held while sleeping
 	given        map[namespace.Claim]map[string]time.Time // when the kernel last got each name
 	size         int                                      // number of names in given
-	unconfirmed  map[uint32]unconfirmedLease              // by thread
+	unconfirmed  map[uint32]unconfirmedWarranty           // by thread
 	backoffUntil time.Time                                // no short terms are granted before this time
 	stale        map[Name]staleName                       // to be invalidated
 	again        map[Name]time.Time                       // to be invalidated once more, with staleName.given; see repeatFor
@@ -55,8 +55,8 @@ type staleName struct {
 	removed bool      // everything below the name is stale too
 }
 
-// unconfirmedLease is a lease whose reply the calling thread may not have consumed yet.
-type unconfirmedLease struct {
+// unconfirmedWarranty is a warranty whose reply the calling thread may not have consumed yet.
+type unconfirmedWarranty struct {
 	entry Name
 	sent  time.Time
 }
@@ -94,7 +94,7 @@ const (
 func newNameTable(cfg *Config) *nameTable {
 	l := &nameTable{
 		cfg: cfg, tick: 10 * time.Millisecond, wake: make(chan struct{}, 1),
-		given: map[namespace.Claim]map[string]time.Time{}, unconfirmed: map[uint32]unconfirmedLease{},
+		given: map[namespace.Claim]map[string]time.Time{}, unconfirmed: map[uint32]unconfirmedWarranty{},
 		stale: map[Name]staleName{}, again: map[Name]time.Time{}, flushed: make(chan struct{}),
 	}
 	if cfg.TTL > 0 {
@@ -124,7 +124,7 @@ func (l *nameTable) grantShort(n *Inode, at Name, thread uint32, validFor func()
 		l.removals.Load() > 0 || validFor() < maxReplyDelay+l.lifetime() {
 		return 0
 	}
-	l.unconfirmed[thread] = unconfirmedLease{at, now}
+	l.unconfirmed[thread] = unconfirmedWarranty{at, now}
 	l.count.Store(int32(len(l.unconfirmed)))
 	return shortNameTerm
 }
@@ -194,7 +194,7 @@ func (l *nameTable) scanShortLocked(now time.Time, fn func(Name, time.Duration))
 	}
 }
 
-// onRequest confirms the lease, if any, in the previous reply to a thread that has sent another request.
+// onRequest confirms the warranty, if any, in the previous reply to a thread that has sent another request.
 func (l *nameTable) onRequest(thread uint32) {
 	if l.count.Load() == 0 || thread == 0 {
 		return

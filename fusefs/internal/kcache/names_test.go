@@ -12,9 +12,9 @@ import (
 	"dfs/namespace"
 )
 
-// U15: an operation that removes a name waits for the name's last lease to expire. A lease runs
+// U15: an operation that removes a name waits for the name's last warranty to expire. A warranty runs
 // from the thread's next request, which confirms that it received the reply, or from a timeout.
-func TestAwaitLeaseExpiry(t *testing.T) {
+func TestAwaitWarrantyExpiry(t *testing.T) {
 	at, other := Name{Dir: 1, Name: "d"}, Name{Dir: 1, Name: "e"}
 	current := func() time.Duration { return time.Second }
 	const thread = 7
@@ -26,7 +26,7 @@ func TestAwaitLeaseExpiry(t *testing.T) {
 		least  time.Duration
 		most   time.Duration
 	}{
-		{"no lease", func(*nameTable, *Inode) {}, []Name{at}, false, 0, 0},
+		{"no warranty", func(*nameTable, *Inode) {}, []Name{at}, false, 0, 0},
 		{"another name", func(l *nameTable, n *Inode) {
 			l.grantShort(n, at, 7, current)
 			l.onRequest(thread)
@@ -62,7 +62,7 @@ func TestAwaitLeaseExpiry(t *testing.T) {
 				l, n := newNameTable(new(Config)), newInode(5)
 				for range hotLookups {
 					if d := l.grantShort(n, at, 7, current); d != 0 {
-						t.Fatalf("cold name leased for %v", d)
+						t.Fatalf("cold name warranted for %v", d)
 					}
 				}
 				c.before(l, n)
@@ -80,37 +80,37 @@ func TestAwaitLeaseExpiry(t *testing.T) {
 					t.Errorf("paused for %v, want %v to %v", paused, c.least, c.most)
 				}
 				if d := l.grantShort(n, at, 7, current); (d == 0) != (paused > 0) {
-					t.Errorf("after a pause of %v leased for %v", paused, d)
+					t.Errorf("after a pause of %v warranted for %v", paused, d)
 				}
 			})
 		})
 	}
 }
 
-// U15: no lease is granted that could outlast the mount's, to an unknown thread, or while the mount is about to
+// U15: no warranty is granted that could outlast the mount's, to an unknown thread, or while the mount is about to
 // remove a name.
-func TestDentryLeaseRefused(t *testing.T) {
+func TestDentryWarrantyRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, n := newNameTable(new(Config)), newInode(5)
 		for range 2 * hotLookups {
 			if d := l.grantShort(n, Name{Dir: 1, Name: "d"}, 7, func() time.Duration { return maxReplyDelay }); d != 0 {
-				t.Fatalf("possibly stale entry leased for %v", d)
+				t.Fatalf("possibly stale entry warranted for %v", d)
 			}
 			if d := l.grantShort(n, Name{Dir: 1, Name: "d"}, 0, func() time.Duration { return time.Second }); d != 0 {
-				t.Fatalf("leased to an unknown thread for %v", d)
+				t.Fatalf("warranted to an unknown thread for %v", d)
 			}
 		}
 		c := &Cache{names: l}
 		submitted := c.BeforeRemoval(t.Context(), []Name{{Dir: 1, Name: "d"}})
 		if d := l.grantShort(n, Name{Dir: 1, Name: "d"}, 7, func() time.Duration { return time.Second }); d != 0 {
-			t.Fatalf("leased during a removal for %v", d)
+			t.Fatalf("warranted during a removal for %v", d)
 		}
 		submitted()
 		for i := range uint32(2 * maxShortNames) {
 			l.grantShort(n, Name{Dir: 1, Name: fmt.Sprint(i)}, 1+i, func() time.Duration { return time.Second })
 		}
 		if len(l.unconfirmed) != maxShortNames {
-			t.Errorf("%d leases, want no more than %d", len(l.unconfirmed), maxShortNames)
+			t.Errorf("%d warranties, want no more than %d", len(l.unconfirmed), maxShortNames)
 		}
 	})
 }

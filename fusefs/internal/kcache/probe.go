@@ -16,11 +16,11 @@ type Probe struct{ c *Cache }
 // Probe returns a Probe of the cache.
 func (c *Cache) Probe() Probe { return Probe{c} }
 
-// HasAttrLease reports whether the kernel may cache the attributes of an inode.
-func (p Probe) HasAttrLease(ino ids.Ino) bool {
-	p.c.leases.mu.Lock()
-	defer p.c.leases.mu.Unlock()
-	_, ok := p.c.leases.granted[ino]
+// HasAttrWarranty reports whether the kernel may cache the attributes of an inode.
+func (p Probe) HasAttrWarranty(ino ids.Ino) bool {
+	p.c.warranties.mu.Lock()
+	defer p.c.warranties.mu.Unlock()
+	_, ok := p.c.warranties.granted[ino]
 	return ok
 }
 
@@ -29,7 +29,7 @@ func (p Probe) HasShortName(name Name) bool {
 	return p.c.names.remaining(func(at Name) bool { return at == name }, time.Now()) > 0
 }
 
-// EndBackoff lets names be leased again after an operation has waited for one.
+// EndBackoff lets names be warranted again after an operation has waited for one.
 func (p Probe) EndBackoff() {
 	l := p.c.names
 	l.mu.Lock()

@@ -202,7 +202,7 @@ func (c *Cache) ExpireAttrsIn(homes []ids.Ino) {
 	for _, dir := range homes {
 		dirs[dir] = true
 	}
-	c.leases.recall(dirs)
+	c.warranties.recall(dirs)
 }
 
 // dropWritten drops the pages that a write to a shared file has left in the kernel. A mount that

@@ -35,7 +35,7 @@ func (c *ChangeCounter) Advance(sub ids.Subgroup) {
 	}
 }
 
-// OnAcknowledge must be called from Events.OnAcknowledge, before the kernel's leases are revoked.
+// OnAcknowledge must be called from Events.OnAcknowledge, before the kernel's warranties are revoked.
 func (fs *FS) OnAcknowledge(sub ids.Subgroup) { fs.Changes.Advance(sub) }
 
 // OnApply must be called from Events.OnApply, before the kernel's caches are invalidated.

@@ -18,61 +18,61 @@ import (
 	"dfs/namespace/locks"
 )
 
-// newTestAttrLeases returns a lease table whose fake kernel knows only inode 5. It records the
+// newTestAttrWarranties returns a warranty table whose fake kernel knows only inode 5. It records the
 // inodes that are invalidated, and those that the kernel reports as unknown.
-func newTestAttrLeases() (g *attrLeases, invalidated, unknown *[]ids.Ino) {
+func newTestAttrWarranties() (g *attrWarranties, invalidated, unknown *[]ids.Ino) {
 	invalidated, unknown = new([]ids.Ino), new([]ids.Ino)
 	k := &fakeKernel{invalidateAttr: func(node uint64) bool {
 		*invalidated = append(*invalidated, ids.Ino(node))
 		return node == 5
 	}}
-	readLease := func(*vfs.File, bool) time.Duration { return time.Second }
+	validFor := func(*vfs.File, bool) time.Duration { return time.Second }
 	onUnknown := func(ino ids.Ino) { *unknown = append(*unknown, ino) }
-	return newAttrLeases(new(vfs.ChangeCounter), readLease, k, onUnknown), invalidated, unknown
+	return newAttrWarranties(new(vfs.ChangeCounter), validFor, k, onUnknown), invalidated, unknown
 }
 
 // acknowledge does what the mount does when the Store acknowledges an operation.
-func (l *attrLeases) acknowledge(sub ids.Subgroup, op []byte) {
+func (l *attrWarranties) acknowledge(sub ids.Subgroup, op []byte) {
 	l.counter.Advance(sub)
 	l.onAcknowledge(sub, op)
 }
 
-// U13: no lease is granted on attributes read before the last acknowledged operation, and no lease
+// U13: no warranty is granted on attributes read before the last acknowledged operation, and no warranty
 // outlasts the node's read lease.
-func TestAttrLeaseRefused(t *testing.T) {
-	g, _, _ := newTestAttrLeases()
+func TestAttrWarrantyRefused(t *testing.T) {
+	g, _, _ := newTestAttrWarranties()
 	before := g.counter.Current()
 	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 7, Name: "x"}.Encode())
 	if d := g.grantDir(newInode(5), Name{}, 0, before); d != 0 {
-		t.Errorf("possibly stale attributes leased for %v", d)
+		t.Errorf("possibly stale attributes warranted for %v", d)
 	}
 	if d := g.grantDir(newInode(5), Name{}, 0, g.counter.Current()); d != time.Second/2 {
-		t.Errorf("leased for %v, want half of the read lease", d)
+		t.Errorf("warranted for %v, want half of the read lease", d)
 	}
-	g.readLease = func(*vfs.File, bool) time.Duration { return minAttrLease }
+	g.validFor = func(*vfs.File, bool) time.Duration { return minAttrWarranty }
 	if d := g.grantDir(newInode(6), Name{}, 0, g.counter.Current()); d != 0 {
-		t.Errorf("leased for %v although the read lease is about to expire", d)
+		t.Errorf("warranted for %v although the read lease is about to expire", d)
 	}
-	g.readLease = func(*vfs.File, bool) time.Duration { return time.Hour }
-	for ino := ids.Ino(10); ino < 10+2*maxDirLeases; ino++ {
+	g.validFor = func(*vfs.File, bool) time.Duration { return time.Hour }
+	for ino := ids.Ino(10); ino < 10+2*maxDirWarranties; ino++ {
 		g.grantDir(newInode(ino), Name{}, 0, g.counter.Current())
 	}
-	if len(g.granted) != maxDirLeases {
-		t.Errorf("%d leases, want the limit of %d", len(g.granted), maxDirLeases)
+	if len(g.granted) != maxDirWarranties {
+		t.Errorf("%d warranties, want the limit of %d", len(g.granted), maxDirWarranties)
 	}
 	g.close()
 	if d := g.grantDir(newInode(5), Name{}, 0, g.counter.Current()); d != 0 {
-		t.Errorf("leased for %v after close", d)
+		t.Errorf("warranted for %v after close", d)
 	}
 }
 
-// U13: a remotely moved directory has several node IDs, of which only one holds a lease at a time.
-func TestAttrLeaseOfMovedDirectory(t *testing.T) {
-	g, invalidated, _ := newTestAttrLeases()
+// U13: a remotely moved directory has several node IDs, of which only one holds a warranty at a time.
+func TestAttrWarrantyOfMovedDirectory(t *testing.T) {
+	g, invalidated, _ := newTestAttrWarranties()
 	moved := &Inode{File: vfs.File{Ino: 5, Node: 5 + 1<<48}}
 	for _, n := range []*Inode{newInode(5), moved, moved} {
 		if d := g.grantDir(n, Name{}, 0, g.counter.Current()); d == 0 {
-			t.Errorf("no lease for node ID %#x", n.Node)
+			t.Errorf("no warranty for node ID %#x", n.Node)
 		}
 	}
 	g.acknowledge(ids.Namespace, namespace.SetAttr{Ino: 5}.Encode())
@@ -81,7 +81,7 @@ func TestAttrLeaseOfMovedDirectory(t *testing.T) {
 	}
 }
 
-// nodeIDs is the part of Nodes that attrLeases uses.
+// nodeIDs is the part of Nodes that attrWarranties uses.
 type nodeIDs struct {
 	Nodes
 	all []uint64
@@ -89,8 +89,8 @@ type nodeIDs struct {
 
 func (n nodeIDs) IDs(ids.Ino) []uint64 { return n.all }
 
-// U13: a queued change leaves the lease on its directory only if the kernel is sure to expire the right attributes itself.
-func TestQueuedChangeKeepsLease(t *testing.T) {
+// U13: a queued change leaves the warranty on its directory only if the kernel is sure to expire the right attributes itself.
+func TestQueuedChangeKeepsWarranty(t *testing.T) {
 	unlink := namespace.Unlink{Parent: 5, Name: "x"}
 	for _, c := range []struct {
 		name    string
@@ -106,7 +106,7 @@ func TestQueuedChangeKeepsLease(t *testing.T) {
 		{"a moved directory", unlink, []uint32{1}, 1, []uint64{5, 5 + 1<<48}, false},
 		{"chmod", namespace.SetAttr{Ino: 5}, []uint32{1}, 1, []uint64{5}, false},
 	} {
-		g, invalidated, _ := newTestAttrLeases()
+		g, invalidated, _ := newTestAttrWarranties()
 		for _, thread := range c.readers {
 			g.grantDir(newInode(5), Name{}, thread, g.counter.Current())
 		}
@@ -121,7 +121,7 @@ func TestQueuedChangeKeepsLease(t *testing.T) {
 // If the kernel does not know an invalidated inode, the reply that introduces it may still be in
 // flight, so the invalidation is retried.
 func TestRevokeUnknownInode(t *testing.T) {
-	g, invalidated, unknown := newTestAttrLeases()
+	g, invalidated, unknown := newTestAttrWarranties()
 	for _, ino := range []ids.Ino{5, 6, 7} {
 		g.grantDir(newInode(ino), Name{Dir: ids.RootIno, Name: fmt.Sprint(ino)}, 0, g.counter.Current())
 	}
@@ -133,22 +133,22 @@ func TestRevokeUnknownInode(t *testing.T) {
 	}
 	g.acknowledge(ids.Namespace, nil)
 	if len(g.granted) != 0 {
-		t.Errorf("leases left after revoking all: %v", g.granted)
+		t.Errorf("warranties left after revoking all: %v", g.granted)
 	}
 }
 
-// Every unlink revokes all leases on files whose name is unknown, so their number is limited.
-func TestUnnamedLeasesAreBounded(t *testing.T) {
-	g, invalidated, _ := newTestAttrLeases()
-	for ino := ids.Ino(10); ino < 10+2*maxUnnamedLeases; ino++ {
+// Every unlink revokes all warranties on files whose name is unknown, so their number is limited.
+func TestUnnamedWarrantiesAreBounded(t *testing.T) {
+	g, invalidated, _ := newTestAttrWarranties()
+	for ino := ids.Ino(10); ino < 10+2*maxUnnamedWarranties; ino++ {
 		g.grantFile(newInode(ino), Name{}, g.counter.Current())
 	}
 	if g.grantFile(newInode(5), Name{Dir: ids.RootIno, Name: "f"}, g.counter.Current()) == 0 {
-		t.Error("no lease for a file with a known name")
+		t.Error("no warranty for a file with a known name")
 	}
 	g.acknowledge(ids.Namespace, namespace.Unlink{Parent: 7, Name: "x"}.Encode())
-	if len(*invalidated) != maxUnnamedLeases {
-		t.Errorf("revoked %d leases, want %d", len(*invalidated), maxUnnamedLeases)
+	if len(*invalidated) != maxUnnamedWarranties {
+		t.Errorf("revoked %d warranties, want %d", len(*invalidated), maxUnnamedWarranties)
 	}
 }
 
@@ -239,25 +239,25 @@ func TestChangedAttrs(t *testing.T) {
 	}
 }
 
-// U2: no lease is granted while the page cache may be stale, so the kernel must revalidate first.
-func TestNoAttrLeaseWithStalePages(t *testing.T) {
+// U2: no warranty is granted while the page cache may be stale, so the kernel must revalidate first.
+func TestNoAttrWarrantyWithStalePages(t *testing.T) {
 	k := newFakeKernel(t)
 	n := k.fileWith("text")
 	a := &vfs.Attr{Inode: namespace.Inode{Mode: unix.S_IFREG, Nlink: 1, Flags: namespace.NoAtime}}
 	k.MarkStale(n.Ino)
 	if d := k.AttrTTL(n, a, true, 0, k.fs.Changes.Current()); d != 0 {
-		t.Errorf("U2: file with stale pages leased for %v", d)
+		t.Errorf("U2: file with stale pages warranted for %v", d)
 	}
 	k.pages.invalidateIfStale(t.Context(), n)
-	if d := k.AttrTTL(n, a, true, 0, k.fs.Changes.Current()); d != minAttrLease {
-		t.Errorf("leased for %v after the invalidation", d)
+	if d := k.AttrTTL(n, a, true, 0, k.fs.Changes.Current()); d != minAttrWarranty {
+		t.Errorf("warranted for %v after the invalidation", d)
 	}
 }
 
 // U13: the recall of a directory's lease invalidates the directory and the files that were created in it.
 func TestRecallInvalidatesAttrs(t *testing.T) {
 	fs := newFakeKernel(t).fs
-	g, invalidated, _ := newTestAttrLeases()
+	g, invalidated, _ := newTestAttrWarranties()
 	for ino, inode := range map[ids.Ino]namespace.Inode{
 		5: {Mode: namespace.Directory.Mode()}, 6: {Mode: namespace.Directory.Mode(), Parent: 5}, 7: {Home: 5}, 8: {Home: 6},
 	} {

@@ -20,11 +20,11 @@ func (m *testMount) requests() uint64 {
 	return s.Inline + s.Detached
 }
 
-// hasAttrLease reports whether the kernel may cache the attributes of ino.
-func (m *testMount) hasAttrLease(ino ids.Ino) bool { return m.f.cache.Probe().HasAttrLease(ino) }
+// hasAttrWarranty reports whether the kernel may cache the attributes of ino.
+func (m *testMount) hasAttrWarranty(ino ids.Ino) bool { return m.f.cache.Probe().HasAttrWarranty(ino) }
 
-// With attribute leases, path resolution needs no GETATTR for each directory.
-func TestAttrLeaseSavesRequests(t *testing.T) {
+// With attribute warranties, path resolution needs no GETATTR for each directory.
+func TestAttrWarrantySavesRequests(t *testing.T) {
 	m := mount(t)
 	dir := filepath.Join(m.dir, "d")
 	must(t, os.Mkdir(dir, 0o755))
@@ -35,8 +35,8 @@ func TestAttrLeaseSavesRequests(t *testing.T) {
 	})
 }
 
-// U13: every remote change to a directory is visible immediately, despite an attribute lease.
-func TestDirAttrLeaseIsRevoked(t *testing.T) {
+// U13: every remote change to a directory is visible immediately, despite an attribute warranty.
+func TestDirAttrWarrantyIsRevoked(t *testing.T) {
 	m := mount(t)
 	dir := filepath.Join(m.dir, "d")
 	must(t, os.Mkdir(dir, 0o755))
@@ -75,7 +75,7 @@ func TestDirAttrLeaseIsRevoked(t *testing.T) {
 		}, func(b, s unix.Stat_t) bool { return s.Ctim != b.Ctim }},
 		{"rmdir", namespace.Rmdir{Parent: ids.RootIno, Name: "e"}, func(_, s unix.Stat_t) bool { return s.Nlink == 0 }},
 	} {
-		eventually(t, "an attribute lease is granted", func() bool { shown(); return m.hasAttrLease(ino) })
+		eventually(t, "an attribute warranty is granted", func() bool { shown(); return m.hasAttrWarranty(ino) })
 		before := shown()
 		m.store.MustFrom(vfstest.Other, ids.Namespace, c.op.Encode())
 		if after := shown(); !c.seen(before, after) {
@@ -91,7 +91,7 @@ func TestRemoteChmodIsEnforced(t *testing.T) {
 	must(t, os.Mkdir(dir, 0o777))
 	ino := ids.Ino(stat(t, dir).Ino)
 	write(t, filepath.Join(dir, "f"), "x")
-	eventually(t, "an attribute lease is granted", func() bool { stat(t, dir); return m.hasAttrLease(ino) })
+	eventually(t, "an attribute warranty is granted", func() bool { stat(t, dir); return m.hasAttrWarranty(ino) })
 	if out, err := m.run("setpriv --reuid 65534 --clear-groups cat d/f"); err != nil || out != "x" {
 		t.Fatalf("%q, %v", out, err)
 	}
@@ -103,8 +103,8 @@ func TestRemoteChmodIsEnforced(t *testing.T) {
 	}
 }
 
-// U13: every remote change to a file is visible immediately, despite an attribute lease.
-func TestFileAttrLeaseIsRevoked(t *testing.T) {
+// U13: every remote change to a file is visible immediately, despite an attribute warranty.
+func TestFileAttrWarrantyIsRevoked(t *testing.T) {
 	m := mount(t)
 	dir, path := ids.RootIno, filepath.Join(m.dir, "f")
 	write(t, path, "x")
@@ -137,9 +137,9 @@ func TestFileAttrLeaseIsRevoked(t *testing.T) {
 			return s.Nlink == 2
 		}},
 	} {
-		eventually(t, "an attribute lease is granted", func() bool {
+		eventually(t, "an attribute warranty is granted", func() bool {
 			stat(t, filepath.Join(m.dir, c.path))
-			return m.hasAttrLease(ino)
+			return m.hasAttrWarranty(ino)
 		})
 		before := shown()
 		m.store.MustFrom(vfstest.Other, c.sub, c.op.Encode(), []byte(c.data))
@@ -148,13 +148,13 @@ func TestFileAttrLeaseIsRevoked(t *testing.T) {
 		}
 	}
 	stat(t, filepath.Join(m.dir, "g"))
-	if m.hasAttrLease(ino) {
-		t.Error("U13: leased a file with two links; unlinking the other would not revoke the lease")
+	if m.hasAttrWarranty(ino) {
+		t.Error("U13: warranted a file with two links; unlinking the other would not revoke the warranty")
 	}
 	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: dir, Name: "h"}.Encode())
-	eventually(t, "an attribute lease is granted", func() bool {
+	eventually(t, "an attribute warranty is granted", func() bool {
 		stat(t, filepath.Join(m.dir, "g"))
-		return m.hasAttrLease(ino)
+		return m.hasAttrWarranty(ino)
 	})
 	m.store.MustFrom(vfstest.Other, ids.Namespace, namespace.Unlink{Parent: dir, Name: "g"}.Encode())
 	if s := shown(); s.Nlink != 0 {
@@ -194,7 +194,7 @@ func (m *testMount) wantContents(t *testing.T, f *os.File, want string) {
 }
 
 // U2, U13: read and fstat on an open file see every remote change immediately.
-func TestOpenFileAttrLeaseIsRevoked(t *testing.T) {
+func TestOpenFileAttrWarrantyIsRevoked(t *testing.T) {
 	m := mount(t)
 	f := m.createAndOpen(t, "f", "text")
 	fstat := func() (s unix.Stat_t) { must(t, unix.Fstat(int(f.Fd()), &s)); return s }
@@ -219,9 +219,9 @@ func TestOpenFileAttrLeaseIsRevoked(t *testing.T) {
 		{"unlink", ids.Namespace, namespace.Unlink{Parent: dir, Name: "g"}, "", "ne"},
 		{"unlink of the last name", ids.Namespace, namespace.Unlink{Parent: dir, Name: "h"}, "", "ne"},
 	} {
-		eventually(t, "an attribute lease is granted", func() bool {
+		eventually(t, "an attribute warranty is granted", func() bool {
 			m.wantContents(t, f, text)
-			return m.hasAttrLease(ino)
+			return m.hasAttrWarranty(ino)
 		})
 		before := fstat()
 		m.store.MustFrom(vfstest.Other, c.sub, c.op.Encode(), []byte(c.data))
@@ -232,8 +232,8 @@ func TestOpenFileAttrLeaseIsRevoked(t *testing.T) {
 		}
 	}
 	m.wantContents(t, f, text)
-	if m.hasAttrLease(ino) {
-		t.Error("U13: leased an orphan; deleting it would not revoke the lease")
+	if m.hasAttrWarranty(ino) {
+		t.Error("U13: warranted an orphan; deleting it would not revoke the warranty")
 	}
 }
 
@@ -257,26 +257,26 @@ func TestReadingShowsAtime(t *testing.T) {
 	}
 }
 
-// U13: an open file has no lease until it is read, because its cached pages may be stale. Only the first open here, which
-// drops them all, leaves the lease and so saves a request.
-func TestOpenRevokesAttrLease(t *testing.T) {
+// U13: an open file has no warranty until it is read, because its cached pages may be stale. Only the first open here, which
+// drops them all, leaves the warranty and so saves a request.
+func TestOpenRevokesAttrWarranty(t *testing.T) {
 	m := mount(t)
 	path := filepath.Join(m.dir, "f")
 	write(t, path, "x")
 	ino := ids.Ino(stat(t, path).Ino)
 	for _, first := range []bool{true, false} {
-		eventually(t, "an attribute lease is granted", func() bool { stat(t, path); return m.hasAttrLease(ino) })
+		eventually(t, "an attribute warranty is granted", func() bool { stat(t, path); return m.hasAttrWarranty(ino) })
 		fd, err := unix.Open(path, unix.O_RDONLY, 0)
 		must(t, err)
-		if kept := m.hasAttrLease(ino); kept != first {
-			t.Errorf("the open has kept the lease: %v, want %v", kept, first)
+		if kept := m.hasAttrWarranty(ino); kept != first {
+			t.Errorf("the open has kept the warranty: %v, want %v", kept, first)
 		}
-		if stat(t, path); !first && m.hasAttrLease(ino) {
-			t.Error("stat leased an open file")
+		if stat(t, path); !first && m.hasAttrWarranty(ino) {
+			t.Error("stat warranted an open file")
 		}
 		must(t, unix.Close(fd))
 	}
-	eventually(t, "an attribute lease is granted", func() bool { stat(t, path); return m.hasAttrLease(ino) })
+	eventually(t, "an attribute warranty is granted", func() bool { stat(t, path); return m.hasAttrWarranty(ino) })
 }
 
 // startupProbeStore detects whether the mount serves requests before it has registered its
@@ -301,8 +301,8 @@ func (s *startupProbeStore) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) 
 	s.Store.OnAcknowledge(fn)
 }
 
-// U13: no lease is granted before the mount is able to revoke it.
-func TestNoAttrLeaseBeforeCallbacks(t *testing.T) {
+// U13: no warranty is granted before the mount is able to revoke it.
+func TestNoAttrWarrantyBeforeCallbacks(t *testing.T) {
 	var s *startupProbeStore
 	mount(t, func(cfg *Config) {
 		s = &startupProbeStore{Store: cfg.Store.(*vfstest.Store), dir: cfg.MountPoint}
