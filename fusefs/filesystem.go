@@ -94,7 +94,8 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 	f.calls = &callServer{
 		ctx: ctx, cfg: &f.cfg, fs: f.fs, purges: f.purges,
 		commands: &command.Mount{
-			Store: f.store, Reads: f.reads.Reader, History: f.history, Root: cfg.Root, Manager: cfg.Manager, Tenant: cfg.Tenant,
+			Store: f.store, Reads: f.reads.Reader, History: f.history, Root: cfg.Root,
+			Manager: cfg.Manager, Tenant: cfg.Tenant,
 		},
 	}
 	f.calls.restorer = restore.New(ctx, restore.Config{

@@ -50,7 +50,7 @@ type creation struct {
 	author ids.Author
 	job    *losses.Job
 	opened *handle // set by fill
-	done   func()  // see vfs.FS.TrackCreate
+	done   func()  // see orphans.Mount.TrackCreate
 }
 
 // start submits the creation of a named file. fill must follow.

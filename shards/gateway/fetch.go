@@ -67,7 +67,9 @@ func fitsAfter(s wire.Span, size int) bool {
 // querySpan runs the query of a span, and returns nil if the Guard refuses it or if it fails. The
 // peer gets the error when it sends that query by itself.
 func (s *Session) querySpan(ctx context.Context, span wire.Span, at hlc.Timestamp) []byte {
-	q := wire.Request{Verb: wire.VerbQuery, Flags: wire.FlagTracked, Sub: span.Sub, Key: span.Query, Limit: span.Limit, At: at}
+	q := wire.Request{
+		Verb: wire.VerbQuery, Flags: wire.FlagTracked, Sub: span.Sub, Key: span.Query, Limit: span.Limit, At: at,
+	}
 	if !s.mayRead(ctx, &q) {
 		return nil
 	}

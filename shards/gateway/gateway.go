@@ -58,7 +58,7 @@ type Gateway struct {
 	ctx     context.Context // ends when the node's router stops
 	cfg     Config
 	remote  atomic.Int32 // len(sessions)
-	pushDue atomic.Bool  // see pushSoon
+	pushDue atomic.Bool  // see PushSoon
 
 	mu       sync.Mutex
 	handlers map[string]Handler

@@ -80,8 +80,8 @@ type Change struct {
 
 var accessOf = [wire.NumVerbs]Access{
 	wire.VerbSubmit: AccessSubmit, wire.VerbGet: AccessGet, wire.VerbScan: AccessScan, wire.VerbLast: AccessScan,
-	wire.VerbHistory: AccessHistory, wire.VerbHistoryKeys: AccessHistoryKeys, wire.VerbQuery: AccessQuery, wire.VerbChangedKeys: AccessScan,
-	wire.VerbCall: AccessCall,
+	wire.VerbHistory: AccessHistory, wire.VerbHistoryKeys: AccessHistoryKeys, wire.VerbQuery: AccessQuery,
+	wire.VerbChangedKeys: AccessScan, wire.VerbCall: AccessCall,
 }
 
 // public returns what a Guard sees of a request.
@@ -191,7 +191,7 @@ func (s *Session) replaceOp(q *wire.Request, op []byte) {
 	q.Envelope.Op = op
 }
 
-// filterPages applies q.filter to p, the first page of q. If the filter leaves no row, filterPages
+// filterPages applies q.Filter to p, the first page of q. If the filter leaves no row, filterPages
 // goes on to the next page. The client continues a scan after the last row that it has received, so
 // only the final page may be empty.
 func (s *Session) filterPages(q wire.Request, p *wire.Response) (_ *wire.Response, err error) {

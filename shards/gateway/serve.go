@@ -108,7 +108,7 @@ func (s *Session) execute(q *wire.Request) (*wire.Response, error) {
 	return p, err
 }
 
-// checkVersion fails the request with errs.Fenced if the group has lost q.version. A version whose
+// checkVersion fails the request with errs.Fenced if the group has lost q.Version. A version whose
 // record has been compacted away (errs.Stale) does not count as lost.
 func (s *Session) checkVersion(q *wire.Request) (*wire.Response, error) {
 	// The versions of a view have no gaps. So the log, whose search takes milliseconds, is needed only

@@ -451,8 +451,8 @@ func (s *Session) synced(q *wire.Request, fn func()) {
 // sync serves wire.VerbSync and wire.VerbOpen. If q has a version or a landmark, sync checks that the group
 // has not lost that operation.
 //
-// For wire.VerbSync, q.limit is a flag. Any value but 0 asks for the durability of the subgroup q.sub,
-// and the group must then own q.sub both before and after the sync. The first check makes the sync
+// For wire.VerbSync, q.Limit is a flag. Any value but 0 asks for the durability of the subgroup q.Sub,
+// and the group must then own q.Sub both before and after the sync. The first check makes the sync
 // cover the activation of the subgroup. Without the second check, the subgroup could have moved on,
 // and have operations in another group that are not durable.
 //

@@ -117,7 +117,8 @@ func (m *transfer) borrow(ctx context.Context) error {
 // scanDestination offers the current rows of the destination's shards to m.loans.
 func (m *transfer) scanDestination(ctx context.Context) (offered []*loan, _ error) {
 	for sub := ids.Subgroup(1); int(sub) <= m.mover.Router.DataShards(); sub++ {
-		for q := (wire.Request{Verb: wire.VerbScan, Sub: sub, At: hlc.Latest, Limit: scanPageRows}); len(offered) < wire.MaxLoans; {
+		q := wire.Request{Verb: wire.VerbScan, Sub: sub, At: hlc.Latest, Limit: scanPageRows}
+		for len(offered) < wire.MaxLoans {
 			p, err := m.mover.Router.Direct(m.To).Ask(ctx, q)
 			if errs.KindOf(err) == errs.Moved {
 				break // another group has this shard
@@ -185,7 +186,8 @@ func (m *transfer) dropErased(ctx context.Context, taken []*loan) error {
 	for _, l := range taken {
 		key := m.loans.lender.ErasureKey(l.sub, l.row.Key)
 		if _, known := erased[string(key)]; !known {
-			p, err := m.mover.Router.Direct(root).Ask(ctx, wire.Request{Verb: wire.VerbGet, Sub: ids.Namespace, At: latest.At, Key: key})
+			q := wire.Request{Verb: wire.VerbGet, Sub: ids.Namespace, At: latest.At, Key: key}
+			p, err := m.mover.Router.Direct(root).Ask(ctx, q)
 			if err != nil {
 				return err
 			}

@@ -427,7 +427,7 @@ func (r *Router) onResponse(p *wire.Response) {
 		}
 		return
 	}
-	// Believe p.durable only once the session has passed the check for losses (RT5). A group that
+	// Believe p.Durable only once the session has passed the check for losses (RT5). A group that
 	// has lost c.seen in a crash soon has higher durable versions, and c.seen would then pass for
 	// durable.
 	if tasks.Closed(c.opened) {
@@ -466,7 +466,7 @@ func (c *conn) onOpenLocked(p *wire.Response) {
 		c.endLocked()
 		return
 	}
-	// For wire.VerbOpen, p.at is the time of the group's last rewind. If that time has changed since the
+	// For wire.VerbOpen, p.At is the time of the group's last rewind. If that time has changed since the
 	// first session, even durable versions may be gone.
 	c.rewound = cmp.Or(c.rewound, &p.At)
 	if *c.rewound != p.At {

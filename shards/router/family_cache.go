@@ -23,7 +23,7 @@ func familyKey(sub ids.Subgroup, prefix []byte) cacheKey {
 	return cacheKey{hash: group.Hash(sub, prefix), verb: wire.VerbScan}
 }
 
-// familyLocked returns the cached family of q.key, if the family is valid for the read q.
+// familyLocked returns the cached family of q.Key, if the family is valid for the read q.
 func (c *cache) familyLocked(tag uint64, q *wire.Request) (family cachedRow, ok bool) {
 	prefix := index.Family(q.Key)
 	if prefix == nil || q.Flags&wire.FlagTracked == 0 {

@@ -358,7 +358,7 @@ func (r *Router) OnMessage(from ids.NodeID, msg []byte) {
 	case len(msg) > 0 && wire.Verb(msg[0]) == wire.VerbResponse:
 		var p *wire.Response
 		if p, err = wire.DecodeResponse(msg, r.cfg.Shards); err == nil {
-			// The observer may keep the operations of p.changes, which alias msg. So msg may be
+			// The observer may keep the operations of p.Changes, which alias msg. So msg may be
 			// recycled only if there are no changes.
 			if len(p.Body) > 0 && len(p.Changes) == 0 {
 				p.Buffer = buffers.Own(msg)

@@ -212,7 +212,7 @@ func (f *reply) wait(ctx context.Context) (*wire.Response, error) {
 	return f.response, f.response.Err()
 }
 
-// ask sends a request to the owner of q.sub, and waits for the response. While the subgroup is
+// ask sends a request to the owner of q.Sub, and waits for the response. While the subgroup is
 // moving, ask repeats the request under the latest routes. A patient request ignores
 // Config.Timeout.
 func (r *Router) ask(ctx context.Context, q wire.Request, patient bool) (*wire.Response, error) {

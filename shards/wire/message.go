@@ -20,7 +20,7 @@ import (
 // MaxMessage bounds the size of a message between routers, in bytes.
 const MaxMessage = shards.MaxData + record.MaxOp + 4096
 
-// MaxResponse is the longest response of a Handler, in bytes: the data of an operation, and a
+// MaxResponse is the longest response of a gateway.Handler, in bytes: the data of an operation, and a
 // header.
 const MaxResponse = shards.MaxData + 4096
 
@@ -55,23 +55,23 @@ type Verb byte
 // The verbs, with the fields of a Request that they use.
 const (
 	VerbResponse    Verb = iota
-	VerbOpen             // start a session; see checkLandmark and checkVersion
-	VerbClose            // end the session; there is no response
-	VerbSubmit           // submit envelope and data
-	VerbSync             // wait until all completed operations are durable; see session.sync
+	VerbOpen             // start a session; fails if the group lacks Version or Landmark
+	VerbClose            // End the session; there is no response
+	VerbSubmit           // submit Envelope and Data
+	VerbSync             // wait until all completed operations are durable; see package gateway
 	VerbReadLatest       // get a timestamp for a linearizable read
 	VerbReadAt           // wait until the state at a timestamp is final
-	VerbGet              // key
-	VerbScan             // up to limit rows in [key, end)
-	VerbLast             // the last row in [key, end)
-	VerbHistory          // up to limit versions of key, from at backwards
-	VerbHistoryKeys      // up to limit keys in [key, end) that have history
-	VerbQuery            // Config.Query with key as the request, for up to limit bytes
-	VerbTimeOf           // the timestamp of version
-	VerbCall             // the Handler named key, with data as the request
-	VerbControl          // submit key, an operation of package group, and data; nodes only
-	VerbChangedKeys      // up to limit keys in [key, end) that changed in (after, at]
-	VerbFetch            // the current rows of spans, and the results of their queries
+	VerbGet              // Key
+	VerbScan             // up to Limit rows in [Key, End)
+	VerbLast             // the last row in [Key, End)
+	VerbHistory          // up to Limit versions of Key, from At backwards
+	VerbHistoryKeys      // up to Limit keys in [Key, End) that have history
+	VerbQuery            // gateway.Config.Query with Key as the request, for up to Limit bytes
+	VerbTimeOf           // the timestamp of Version
+	VerbCall             // the gateway.Handler named Key, with Data as the request
+	VerbControl          // submit Key, an operation of package group, and Data; nodes only
+	VerbChangedKeys      // up to Limit keys in [Key, End) that changed in (After, At]
+	VerbFetch            // the current rows of Spans, and the results of their queries
 	NumVerbs
 )
 
@@ -81,7 +81,7 @@ type Flags byte
 // The flags.
 const (
 	FlagHistorical Flags = 1 << iota // read through the machine's ReadAt
-	FlagTracked                      // report later changes of the key; VerbCall: see Ask
+	FlagTracked                      // report later changes of the key; VerbCall: see router.Router.Ask
 	FlagAdmitted                     // skip the check for disk space
 	FlagEager                        // push changes without delay
 )
@@ -95,25 +95,25 @@ type Request struct {
 	ID      uint64
 	Clock   hlc.Timestamp
 	Skipped uint32            // the router's value of group.SkipCounter
-	Format  dataformat.Format // see Router.Format
+	Format  dataformat.Format // see router.Router.Format
 
 	Sub      ids.Subgroup
 	At       hlc.Timestamp
 	After    hlc.Timestamp // VerbChangedKeys only
 	Version  ids.Version
 	Limit    int
-	Key, End []byte         // a nil end means no bound
+	Key, End []byte         // a nil End means no bound
 	Envelope group.Envelope // Incarnation is always set
 	Data     []byte
 	Spans    []Span            // VerbFetch only
 	Landmark landmark.Landmark // VerbOpen only
 
-	// buffer, if it is set, holds data and no other field. A conn borrows the Ref of the lane, and a
+	// Buffer, if it is set, holds Data and no other field. A conn borrows the Ref of the lane, and a
 	// session has its own.
 	Buffer *buffers.Ref
 
 	Corked bool // not sent, so only a local replica corks
-	Peeks  bool // see Router.PeekLatest; it is not encoded
+	Peeks  bool // see router.Router.PeekLatest; it is not encoded
 
 	// The session sets these from what its Guard has said. They are not sent.
 	Refusal error // of an operation
@@ -239,7 +239,7 @@ func DecodeRequest(b []byte, maxSub int) (*Request, error) {
 	return q, nil
 }
 
-// A Response answers a request. With id 0 it only carries changes and progress, or ends the session.
+// A Response answers a request. With ID 0 it only carries changes and progress, or ends the session.
 type Response struct {
 	Format  dataformat.Format // the active format, as far as the gateway knows
 	Group   ids.Group
@@ -247,7 +247,7 @@ type Response struct {
 	ID      uint64
 	Ended   bool      // the session is over; the conn must repeat its requests in another
 	Kind    errs.Kind // the result of an operation, or why the request failed
-	Text    string    // explains kind
+	Text    string    // explains Kind
 
 	At      hlc.Timestamp // of the operation or the read; VerbOpen: group.Replica.Rewound
 	Version ids.Version   // the operation or the read is durable once this version is
@@ -260,14 +260,14 @@ type Response struct {
 
 	Body      []byte
 	Rows      []group.Row
-	More      bool      // rows is incomplete
-	Cacheable bool      // the row is current from at until a change reports otherwise
-	Fetched   []Fetched // VerbFetch: the answers for a prefix of request.spans
+	More      bool      // Rows is incomplete
+	Cacheable bool      // the row is current from At until a change reports otherwise
+	Fetched   []Fetched // VerbFetch: the answers for a prefix of Request.Spans
 
 	Reset   bool // changes were lost, so anything may have changed
 	Changes []group.Change
 
-	Buffer *buffers.Ref // holds body, if it is set; not sent
+	Buffer *buffers.Ref // holds Body, if it is set; not sent
 }
 
 // Failure returns the response for a request that failed with err.
@@ -282,7 +282,7 @@ func (p *Response) Err() error {
 }
 
 // Message returns the encoding of a session's response, without a copy of the body if it can. It
-// releases p.buffer, whose bytes must begin with the body.
+// releases p.Buffer, whose bytes must begin with the body.
 func (p *Response) Message() *buffers.Ref {
 	if p.Buffer == nil {
 		return buffers.Own(p.Encode())

@@ -15,7 +15,7 @@ const (
 	VerbNodeCall Verb = 0x80 + iota
 	VerbNodeReply
 	VerbNodeCancel
-	VerbNodeQuery // like VerbNodeCall, for queryPeers
+	VerbNodeQuery // like VerbNodeCall, for gateway.Gateway.QueryPeers
 )
 
 // A NodeMessage is a request, a reply or a cancellation of CallNode.

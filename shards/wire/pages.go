@@ -13,7 +13,7 @@ const MaxPageRows = 8192
 const PageBytes = 512 << 10
 
 // AddRow copies a row into the page p, and adds the row's bytes to *size. If the page is full,
-// addRow sets p.more instead, and returns false.
+// AddRow sets p.More instead, and returns false.
 func (p *Response) AddRow(row group.Row, limit int, size *int) bool {
 	p.More = len(p.Rows) >= max(limit, 1) || *size >= PageBytes
 	if !p.More {

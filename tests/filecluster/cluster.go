@@ -46,7 +46,8 @@ func NewSplit(t *testing.T, skew map[ids.Group]time.Duration) *routertest.Cluste
 // Do submits an operation that must succeed.
 func Do(t *testing.T, r *router.Router, sub ids.Subgroup, op []byte, data ...[]byte) shards.Result {
 	t.Helper()
-	res := must(must(r.Foreground().Submit(t.Context(), sub, op, slices.Concat(data...), router.SubmitOptions{})).Wait(t.Context()))
+	call := must(r.Foreground().Submit(t.Context(), sub, op, slices.Concat(data...), router.SubmitOptions{}))
+	res := must(call.Wait(t.Context()))
 	if res.Kind != errs.OK {
 		t.Fatalf("operation on subgroup %d: %v", sub, res.Kind)
 	}

@@ -189,7 +189,8 @@ func (l *attrWarranties) hasCapacityLocked(now time.Time, warranty attrWarranty)
 			return len(l.granted) < maxLongWarranties
 		}
 		if warranty.file {
-			return l.short[true] < maxFileWarranties && (warranty.entry != Name{} || len(l.unnamed) < maxUnnamedWarranties)
+			return l.short[true] < maxFileWarranties &&
+				(warranty.entry != Name{} || len(l.unnamed) < maxUnnamedWarranties)
 		}
 		return l.short[false] < maxDirWarranties
 	}
@@ -273,7 +274,8 @@ func (l *attrWarranties) revoke(sub ids.Subgroup, op []byte, thread uint32, node
 	c, known := footprintOf(sub, op)
 	parents := c.Dirs()
 	revokeOne := func(ino ids.Ino) {
-		stays := thread != 0 && slices.Contains(parents, ino) && l.granted[ino].thread == thread && len(nodes.IDs(ino)) == 1
+		stays := thread != 0 && slices.Contains(parents, ino) && l.granted[ino].thread == thread &&
+			len(nodes.IDs(ino)) == 1
 		if !stays {
 			unknown = l.revokeLocked(ino, unknown)
 		}

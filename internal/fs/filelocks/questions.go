@@ -151,7 +151,8 @@ func (t *Table) ask(ctx context.Context, ino ids.Ino, holder locks.Owner) error 
 			break
 		}
 	}
-	t.cfg.Logger.Warn("lock holder has not confirmed its lock; taking the lock for held", "holder", holder.Node, "inode", ino)
+	t.cfg.Logger.Warn("lock holder has not confirmed its lock; taking the lock for held",
+		"holder", holder.Node, "inode", ino)
 	t.questions.markMute(holder, q.unanswered.Load() < maxUnanswered)
 	return nil
 }

@@ -9,7 +9,7 @@ import (
 	"dfs/internal/leaf/errs"
 )
 
-// A LockSet and a program exclude each other, with fcntl(2) as with flock(2). dfs restore would
+// A Set and a program exclude each other, with fcntl(2) as with flock(2). dfs restore would
 // otherwise replace the contents of a database that is in use.
 func TestLockSetExcludesBothKinds(t *testing.T) {
 	for _, flock := range []bool{false, true} {
@@ -39,7 +39,7 @@ func TestLockSetExcludesBothKinds(t *testing.T) {
 	}
 }
 
-// A LockSet leaves no lock behind: not if it has got only one of a file's two locks, and not if the
+// A Set leaves no lock behind: not if it has got only one of a file's two locks, and not if the
 // release fails at first. No close(2) would ever release such a lock.
 func TestLockSetLeavesNoLock(t *testing.T) {
 	fs := vfstest.NewMount(t)

@@ -204,7 +204,8 @@ func (s *Sharer) adoptWaitsLocked(waits []namespace.FileRecall) {
 		if w.overdue && w.Rights != 0 && !slices.Contains(waits, w.FileRecall) {
 			silent = w.Holder
 			if w.File == namespace.AllFiles {
-				s.cfg.Logger.Warn("a snapshot may lack the last writes of a slow mount", "holder", recall.MountName(w.Holder))
+				s.cfg.Logger.Warn("a snapshot may lack the last writes of a slow mount",
+					"holder", recall.MountName(w.Holder))
 			}
 		}
 	}

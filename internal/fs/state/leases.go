@@ -191,7 +191,9 @@ func (sr *Reader) ResolveName(ctx index.Scope, parent ids.Ino, name string) (ids
 // resolveOnce is one attempt of ResolveName. The claim on parent covers the entry, but not always
 // the inode: a subdirectory has its own claim, and a file may have its home elsewhere. resolveOnce
 // then reads the inode again under the inode's own claim.
-func (sr *Reader) resolveOnce(ctx index.Scope, parent ids.Ino, name string) (ino ids.Ino, inode namespace.Inode, err error) {
+func (sr *Reader) resolveOnce(
+	ctx index.Scope, parent ids.Ino, name string,
+) (ino ids.Ino, inode namespace.Inode, err error) {
 	var r index.Reader
 	if sr.Covers(ctx, ids.Namespace, ListingOf(parent), 0) || sr.isLeasedSubdir(ctx, parent, name) {
 		ino, inode, err = resolve(Draft(ctx, sr.store, sr.leases), parent, name)

@@ -27,7 +27,8 @@ func (sr *FileReader) AttrsValidFor(f *File, regular bool) time.Duration {
 	// the other mount ask for the right to buffer, and for a remote shard the lease on the contents
 	// rules such writes out. With a remote namespace and a local shard, only this mount's own right
 	// to use the file keeps other mounts from buffering.
-	if regular && left > 0 && state.IsRemote(sr.store, ids.Namespace) && !state.IsRemote(sr.store, sr.store.DataShard(f.Ino)) {
+	if regular && left > 0 && state.IsRemote(sr.store, ids.Namespace) &&
+		!state.IsRemote(sr.store, sr.store.DataShard(f.Ino)) {
 		left = min(left, sr.rights.Remaining(f.ref(), namespace.UsesFile))
 	}
 	return left
