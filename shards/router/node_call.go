@@ -114,14 +114,14 @@ func (n *nodeCalls) dependenciesLocked() (depends []wire.Dependency) {
 	s := r.Programs()
 	for _, c := range s.undurableLocked() {
 		newest := s.groupLocked(c).depends
-		depends = append(depends, wire.Dependency{c.group, newest})
+		depends = append(depends, wire.Dependency{Group: c.group, Version: newest})
 		if c.seen > c.durable && c.seen.View() < newest.View() {
-			depends = append(depends, wire.Dependency{c.group, c.seen})
+			depends = append(depends, wire.Dependency{Group: c.group, Version: c.seen})
 		}
 	}
 	for _, c := range r.conns {
 		for _, v := range c.checking {
-			depends = append(depends, wire.Dependency{c.group, v})
+			depends = append(depends, wire.Dependency{Group: c.group, Version: v})
 		}
 	}
 	return depends
