@@ -165,7 +165,7 @@ suite_flags = -nodes=$(or $(NODES),5) $(if $(CLIENTS),-clients) -cases='$(CASES)
 suites: build ## PJDFSTEST=dir, LTP=dir, XFSTESTS=dir or SQLITE=dir, with CLIENTS=1 CASES="..." WRITEBACK=1; see docs/posix.md
 	@scripts/prepare fuse suites
 	@test -n '$(suite_dirs)' || { echo 'dfs: error: no suite is given'; echo 'dfs: hint: see docs/posix.md'; exit 1; } >&2
-	$(if $(WRITEBACK),go build -ldflags '-X dfs/internal/fs/lease.forced=1' -o bin/write-back/dfs ./cmd/dfs)
+	$(if $(WRITEBACK),go build -ldflags '-X dfs/internal/fs/outbox.forced=1' -o bin/write-back/dfs ./cmd/dfs)
 	cd tests/posix && DFS_BINARY=$(CURDIR)/bin/$(if $(WRITEBACK),write-back/)dfs $(gotest) -timeout 0 \
 		-exec $(CURDIR)/tests/posix/testdata/suites/machine -run '^Test(Pjdfstest|LTP|Xfstests|SQLiteLocking)$$' \
 		-args $(suite_dirs) $(suite_flags)

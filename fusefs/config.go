@@ -70,9 +70,6 @@ type Config struct {
 	Watch func(context.Context, mountcall.WatchRequest) (mountcall.WatchReply, error)
 	// Logger receives warnings and errors. If nil, slog.Default is used.
 	Logger *slog.Logger
-	// MaxPending bounds, per file, the writes that have returned but are not yet delivered. The
-	// range is 1 to 65536; 0 means 256.
-	MaxPending int
 	// MaxInodes is the number of cached inodes beyond which the kernel is asked to evict unused ones,
 	// with their pages. That needs Linux 6.18. 0 means no limit.
 	MaxInodes int
@@ -105,8 +102,6 @@ type Config struct {
 
 	moreCalls func(rpc.Mux, *command.Call) // adds the handlers of a test
 }
-
-const maxMaxPending = 1 << 16
 
 func (c Config) withDefaults() Config {
 	if c.Source == "" {
@@ -145,9 +140,6 @@ func (c Config) Validate() error {
 	}
 	if c.Cache < 0 {
 		invalid("Cache is %v", c.Cache)
-	}
-	if c.MaxPending < 0 || c.MaxPending > maxMaxPending {
-		invalid("MaxPending is %d, not 1 to %d", c.MaxPending, maxMaxPending)
 	}
 	return errors.Join(all...)
 }

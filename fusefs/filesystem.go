@@ -75,7 +75,7 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 		Store: cfg.Store, Kernel: k, Threads: proc.Threads{}, WillWait: c.Detach, OnNamespace: f.onNamespace,
 		Root: cfg.Root, NoAtime: cfg.NoAtime || cfg.ReadOnly, Standalone: cfg.Standalone,
 		StrictAtime: cfg.Flags.Has(unix.MS_STRICTATIME),
-		MaxPending:  cfg.MaxPending, RootTimeout: cfg.rootTimeout, GroupTimeout: cfg.groupTimeout, Logger: cfg.Logger,
+		RootTimeout: cfg.rootTimeout, GroupTimeout: cfg.groupTimeout, Logger: cfg.Logger,
 	})
 	f.reads = f.fs.Reads
 	f.cache = kcache.New(ctx, kcache.Config{

@@ -344,7 +344,7 @@ func TestUnmount(t *testing.T) {
 	if _, err := Mount(cfg); errs.KindOf(err) != errs.Unavailable || hint.Of(err) == "" {
 		t.Errorf("mounting without FUSE: %v", err)
 	}
-	if _, err := Mount(Config{MaxPending: -1, MountPoint: "x"}); errs.KindOf(err) != errs.Invalid ||
+	if _, err := Mount(Config{Cache: -1, MountPoint: "x"}); errs.KindOf(err) != errs.Invalid ||
 		strings.Count(err.Error(), "\n") != 2 {
 		t.Errorf("got %v, want three validation errors", err)
 	}

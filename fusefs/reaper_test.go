@@ -47,7 +47,7 @@ type slowWaiverStore struct {
 }
 
 func (s *slowWaiverStore) Submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+	ctx context.Context, sub ids.Subgroup, op []byte, opts state.SubmitOptions,
 ) (state.Call, error) {
 	if o, err := namespace.Decode(op); sub == ids.Namespace && err == nil {
 		switch o.(type) {
@@ -55,7 +55,7 @@ func (s *slowWaiverStore) Submit(
 			<-s.free
 		}
 	}
-	return s.Store.Submit(ctx, sub, op, data, opts)
+	return s.Store.Submit(ctx, sub, op, opts)
 }
 
 // U9: reaping the orphans of an earlier mount spares a file that is opened and unlinked meanwhile.

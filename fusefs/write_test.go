@@ -148,10 +148,10 @@ func dup(t testing.TB, f *os.File) int {
 	return fd
 }
 
-// U7: Config.MaxPending bounds the undelivered writes of a file.
+// OX5: the undelivered writes of a mount are bounded.
 func TestPendingIsBounded(t *testing.T) {
-	m := mount(t, func(c *Config) { c.MaxPending = 4 })
-	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, largeWrite)
+	m := mount(t)
+	f, large := m.openFile(t, "f", os.O_RDWR), make([]byte, 128<<10)
 	shard := m.store.DataShard(ids.Ino(cachedIno(t, f)))
 	m.store.Hold(true)
 	done := inBackground(func() {
@@ -159,9 +159,9 @@ func TestPendingIsBounded(t *testing.T) {
 			_, _ = f.WriteAt(large, i*int64(len(large)))
 		}
 	})
-	eventually(t, "four writes are pending", func() bool { return m.store.Undelivered(shard) == 4 })
+	eventually(t, "two writes are pending", func() bool { return m.store.Undelivered(shard) == 2 })
 	if isDone(done) {
-		t.Error("U7: writes beyond MaxPending did not block")
+		t.Error("OX5: the writes did not wait for room")
 	}
 	m.store.Hold(false)
 	<-done

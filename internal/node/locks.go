@@ -139,7 +139,7 @@ func (r *lockReaper) onView(v views.View) {
 
 func (r *lockReaper) releaseLocksOf(ctx context.Context, m views.Member) {
 	op := locks.ReleaseNode{Node: m.Node, Incarnation: m.Incarnation}
-	_, err := r.store.Submit(ctx, ids.Namespace, op.Encode(), nil, state.SubmitOptions{})
+	_, err := r.store.Submit(ctx, ids.Namespace, op.Encode(), state.SubmitOptions{})
 	if err != nil && ctx.Err() == nil {
 		r.log.Warn("failed to release the locks of a dead node", "gone", m.Node, "reason", err)
 	}
@@ -148,7 +148,7 @@ func (r *lockReaper) releaseLocksOf(ctx context.Context, m views.Member) {
 // endHolding removes the intents of a node that has left the cluster. One that is only down ends them when it returns.
 func (r *lockReaper) endHolding(ctx context.Context, m views.Member) {
 	op := namespace.EndHolding{Holder: namespace.Holder{Node: m.Node, Incarnation: m.Incarnation}}
-	_, err := r.store.Submit(ctx, ids.Namespace, op.Encode(), nil, state.SubmitOptions{})
+	_, err := r.store.Submit(ctx, ids.Namespace, op.Encode(), state.SubmitOptions{})
 	if err != nil && ctx.Err() == nil {
 		r.log.Warn("failed to end the leases of a removed node", "gone", m.Node, "reason", err)
 	}
@@ -166,7 +166,7 @@ func (e *fencedError) Error() string {
 // releaseOwnLocks releases the locks left by this node's earlier incarnations.
 func (r *lockReaper) releaseOwnLocks(ctx context.Context) error {
 	op := locks.ReleaseNode{Node: r.self.Node, Incarnation: r.self.Incarnation}
-	_, err := r.store.Submit(ctx, ids.Namespace, op.Encode(), nil, state.SubmitOptions{})
+	_, err := r.store.Submit(ctx, ids.Namespace, op.Encode(), state.SubmitOptions{})
 	return err
 }
 

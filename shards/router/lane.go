@@ -60,7 +60,7 @@ func (r *Router) Leases() *Lane { return &r.lanes[wire.LeasesLane] }
 
 // SideLane returns a lane for operations on sub that need no order, and that the caller submits with
 // SubmitOptions.Optional. Each group has its own side lane, as far as there are enough, so a caller can
-// keep several groups busy. The data in a side lane counts for Congested only through InFlight.
+// keep several groups busy.
 func (r *Router) SideLane(sub ids.Subgroup) *Lane {
 	t := r.table.Load()
 	return &r.lanes[wire.FirstSideLane+slices.Index(t.owners, t.conns[sub])%wire.SideLanes]
@@ -177,9 +177,6 @@ func (s *Lane) try(sub ids.Subgroup, op, data []byte, opts SubmitOptions) (_ *Ca
 	r.mu.Lock()
 	defer r.unlock()
 	s.queue = append(s.queue, call)
-	if s.id < wire.FirstSideLane {
-		r.window.inFlight.Add(int64(len(data)))
-	}
 	s.advanceWithLocked(call)
 	return call, nil, nil
 }
@@ -241,13 +238,6 @@ func (s *Lane) AwaitGroup(ctx context.Context, sub ids.Subgroup) error {
 			return err
 		}
 	}
-}
-
-// Backlog returns the bytes of the operations that have no result yet.
-func (s *Lane) Backlog() int {
-	s.router.mu.Lock()
-	defer s.router.mu.Unlock()
-	return s.bytes
 }
 
 // Reroute leaves the gateways for which the lane is waiting, and repeats their unanswered requests
@@ -367,11 +357,7 @@ func (s *Lane) finishLocked() {
 	answered := 0
 	for ; answered < s.sent && s.queue[answered].state == callAnswered; answered++ {
 		c := s.queue[answered]
-		size := len(c.data.Bytes())
-		s.bytes -= len(c.op) + size
-		if size > 0 && s.id < wire.FirstSideLane {
-			s.router.window.onAnswer(size, s.router.cfg.Monotonic())
-		}
+		s.bytes -= len(c.op) + len(c.data.Bytes())
 		c.op = nil
 		c.after = nil
 		c.data.Release() // the conn has forgotten the request, and a link or a session has its own Ref

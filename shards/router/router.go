@@ -54,7 +54,6 @@ type Router struct {
 	conns     []*conn
 	up        map[ids.NodeID]bool
 	lanes     [wire.NumLanes]Lane
-	window    window
 	nodeCalls nodeCalls
 	skipped   uint32 // highest value of group.SkipCounter seen
 	lastID    uint64 // of sessions and requests

@@ -109,7 +109,7 @@ func TestLaneIsBounded(t *testing.T) {
 				return
 			}
 		}
-		t.Errorf("the lane holds %d bytes", r.Foreground().Backlog())
+		t.Error("the lane has taken 16 MiB")
 	})
 }
 

@@ -5,7 +5,7 @@ var reading = []mutant{
 	one("a failed read of remote rows goes unnoticed", "./shards/router TestFailedReads",
 		"shards/router/read.go", "v.scope.Fail(err)", ""),
 	one("a failed read does not stop submissions", "./internal/fs/vfs TestFailedReadStopsSubmissions",
-		"internal/fs/vfs/submitter.go", "err := state.ReadErr(ctx); err != nil", "err := state.ReadErr(ctx); false"),
+		"internal/fs/vfs/operations.go", "err := state.ReadErr(ctx); err != nil", "err := state.ReadErr(ctx); false"),
 	one("a failed read leaves permissions in the cache", "./internal/fs/history TestEveryReadMayFail",
 		"internal/fs/history/rules.go", "err := index.Outcome(ctx, err); err != nil", "err != nil"),
 	one("a failed read does not change the reply", "./fusefs TestFailedReadIsNeverAnAnswer",

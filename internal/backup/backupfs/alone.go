@@ -6,6 +6,8 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/lease"
+	"dfs/internal/fs/outbox"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -20,8 +22,10 @@ const self ids.NodeID = 1
 // alone has the methods of a vfs.Store that are trivial for a node that has no peers and stores nothing.
 type alone struct{}
 
-func (alone) Leases() vfs.Leases { return allLeases{} }
-func (alone) Rights() vfs.Rights { return vfs.SoleRights{} }
+func (alone) Leases() vfs.Leases       { return allLeases{} }
+func (alone) Rights() vfs.Rights       { return vfs.SoleRights{} }
+func (alone) Outbox() vfs.Outbox       { return noOutbox{} }
+func (alone) WriteBack() vfs.WriteBack { return noWriteBack{} }
 
 func (alone) Self() ids.NodeID       { return self }
 func (alone) Incarnation() uint32    { return 1 }
@@ -65,16 +69,32 @@ func (allLeases) Release(...namespace.Claim)                                 {}
 func (allLeases) ReturnAll(context.Context) error                            { return nil }
 func (allLeases) Settle(index.Scope, namespace.Claim) (hlc.Timestamp, error) { return 0, nil }
 
-func (allLeases) WritesBack() bool                                    { return false }
-func (allLeases) Write(ids.Ino, int64, []byte) bool                   { return false }
-func (allLeases) SetTimes(ids.Ino, contents.Time, contents.Time) bool { return false }
-func (allLeases) Close(ids.Ino) bool                                  { return false }
-func (allLeases) Draft(index.Scope) index.Reader                      { return nil }
-func (allLeases) QueuedAttr(ids.Ino) (contents.Attr, bool)            { return contents.Attr{}, false }
-func (allLeases) AwaitCreated(context.Context, ids.Ino) error         { return nil }
-func (allLeases) Drain(context.Context) error                         { return nil }
-func (allLeases) IsDrained() bool                                     { return true }
+func (allLeases) WritesBack() bool               { return false }
+func (allLeases) Draft(index.Scope) index.Reader { return nil }
+func (allLeases) Drain(context.Context) error    { return nil }
+func (allLeases) IsDrained() bool                { return true }
 
-func (allLeases) Queue(index.Scope, lease.Change) (lease.Outcome, bool, error) {
-	return lease.Outcome{}, false, nil
+// noOutbox is the vfs.Outbox of a mount that takes no write.
+type noOutbox struct{}
+
+func (noOutbox) Reserve(context.Context, *outbox.File, ids.Ino, uint32, int) (outbox.Reservation, error) {
+	return outbox.Reservation{}, errs.ReadOnly
+}
+
+func (noOutbox) Write(context.Context, outbox.Write) (state.Call, error) { return nil, errs.ReadOnly }
+func (noOutbox) Pass(context.Context) error                              { return nil }
+func (noOutbox) ReportClose(ids.Ino, any)                                {}
+func (noOutbox) SendCloses(context.Context)                              {}
+
+// noWriteBack is the vfs.WriteBack of a mount that queues nothing.
+type noWriteBack struct{}
+
+func (noWriteBack) Write(ids.Ino, int64, []byte) bool                   { return false }
+func (noWriteBack) SetTimes(ids.Ino, contents.Time, contents.Time) bool { return false }
+func (noWriteBack) Close(ids.Ino) bool                                  { return false }
+func (noWriteBack) QueuedAttr(ids.Ino) (contents.Attr, bool)            { return contents.Attr{}, false }
+func (noWriteBack) AwaitCreated(context.Context, ids.Ino) error         { return nil }
+
+func (noWriteBack) Queue(index.Scope, outbox.Step) (outbox.Outcome, bool, error) {
+	return outbox.Outcome{}, false, nil
 }

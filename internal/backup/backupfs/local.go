@@ -72,7 +72,7 @@ func (l *local) OnApply(fn func(sub ids.Subgroup, origin ids.NodeID, at hlc.Time
 }
 
 // Submit applies an operation at once.
-func (l *local) Submit(_ context.Context, sub ids.Subgroup, op, _ []byte, opts state.SubmitOptions) (state.Call, error) {
+func (l *local) Submit(_ context.Context, sub ids.Subgroup, op []byte, opts state.SubmitOptions) (state.Call, error) {
 	if opts.NoWait { // the operation may have to read rows from the backup
 		return nil, errs.Busy
 	}

@@ -3,7 +3,6 @@ package filelocks
 import (
 	"context"
 
-	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -26,7 +25,7 @@ func (t *Table) BeginExec(ctx context.Context, h *Handle) {
 	h.execOwner = t.tickets.Add(1)
 	lock := locks.Lock{Owner: t.lockOwner(h.execOwner), Flock: true, End: locks.MaxEnd}
 	op := locks.SetLock{Ino: h.Ino | locks.ExecLock, Lock: lock}
-	_, _ = t.cfg.Submit(ctx, ids.Namespace, op.Encode(), nil, state.SubmitOptions{})
+	_, _ = t.cfg.Submit(ctx, ids.Namespace, op.Encode())
 }
 
 // endExec releases what BeginExec took.

@@ -159,7 +159,7 @@ func (t *Table) ask(ctx context.Context, ino ids.Ino, holder locks.Owner) error 
 
 // sendNote submits a note and waits for its delivery. The note does not wait for the mount's writes.
 func (t *Table) sendNote(ctx context.Context, note locks.LockNote) error {
-	call, err := t.store.Submit(state.AsBackground(ctx), ids.Namespace, note.Encode(), nil, state.SubmitOptions{})
+	call, err := t.store.Submit(state.AsBackground(ctx), ids.Namespace, note.Encode(), state.SubmitOptions{})
 	if err != nil {
 		return err
 	}

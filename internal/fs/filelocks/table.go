@@ -22,7 +22,7 @@ type Store interface {
 	Silent(node ids.NodeID) bool
 	DeliverEagerly() (done func())
 	// Submit does not wait for the mount's writes, unlike Config.Submit.
-	Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions) (state.Call, error)
+	Submit(ctx context.Context, sub ids.Subgroup, op []byte, opts state.SubmitOptions) (state.Call, error)
 }
 
 // Kernel is the part of a vfs.Kernel that a Table uses.
@@ -41,7 +41,7 @@ type Config struct {
 	Logger *slog.Logger
 
 	// Submit submits an operation after all changes that have returned on the mount.
-	Submit func(ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions) (state.Call, error)
+	Submit func(ctx context.Context, sub ids.Subgroup, op []byte) (state.Call, error)
 	// Do is like Submit, and waits for the result. It fails if the operation is refused.
 	Do func(ctx context.Context, sub ids.Subgroup, op []byte) (state.Result, error)
 
@@ -94,7 +94,7 @@ func (t *Table) retry(ctx context.Context, do func() error) {
 func (t *Table) Start(ctx context.Context) {
 	op := locks.ReleaseNode{Node: t.store.Self(), Incarnation: t.store.Incarnation()}
 	t.retry(ctx, func() error {
-		_, err := t.store.Submit(ctx, ids.Namespace, op.Encode(), nil, state.SubmitOptions{})
+		_, err := t.store.Submit(ctx, ids.Namespace, op.Encode(), state.SubmitOptions{})
 		if err == nil {
 			close(t.ready)
 		}
@@ -311,7 +311,7 @@ func (t *Table) abandonWait(req *Request, op *locks.SetLock, cause error) error 
 		}
 		defer l.releaseMu.Unlock()
 		cancel := locks.CancelLock{Ino: op.Ino, Owner: owner, Ticket: op.Ticket}
-		_, err := t.cfg.Submit(t.ctx, ids.Namespace, cancel.Encode(), nil, state.SubmitOptions{})
+		_, err := t.cfg.Submit(t.ctx, ids.Namespace, cancel.Encode())
 		if err == nil && !l.has(owner.ID) {
 			_, err = t.unlockAll(t.ctx, h, owner.ID)
 		}
@@ -343,7 +343,7 @@ func (t *Table) unlockAll(ctx context.Context, h *Handle, owner uint64) (last st
 func (t *Table) submitUnlock(ctx context.Context, ino ids.Ino, owner locks.Owner) (last state.Call, _ error) {
 	for _, whole := range []bool{false, true} {
 		op := locks.Unlock{Ino: ino, Owner: owner, Flock: whole, End: locks.MaxEnd}
-		call, err := t.cfg.Submit(ctx, ids.Namespace, op.Encode(), nil, state.SubmitOptions{})
+		call, err := t.cfg.Submit(ctx, ids.Namespace, op.Encode())
 		if err != nil {
 			return nil, err
 		}

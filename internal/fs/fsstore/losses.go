@@ -47,7 +47,7 @@ func createJournal(path string) (*os.File, error) {
 // openLosses continues the Ledger of the previous Store.
 func (s *Store) openLosses() {
 	cfg := s.machineLosses()
-	cfg.Checkpoint = s.leases.Checkpoint
+	cfg.Checkpoint = s.outbox.Checkpoint
 	cfg.Time = s.Time
 	cfg.Logger = s.cfg.Logger
 	cfg.Scheduler = s.cfg.Scheduler

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/api/control"
 	"dfs/internal/fs/lease"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/fs/vfs"
@@ -53,12 +54,14 @@ type Config struct {
 	Shards      int
 	Clock       *clock.Clock
 	NoLeases    bool         // see lease.Config.Disabled
-	WriteBack   bool         // see lease.Config
+	WriteBack   bool         // see outbox.WriteBack
 	Journal     *os.File     // from OpenJournal; one Store at a time uses it; nil in tests
 	Logger      *slog.Logger // may be nil
 
 	// Geometry is zero except in tests; see also TinyChunksEnv.
 	Geometry stripe.Geometry
+	// Lane is nil except in tests; see outbox.Config.
+	Lane outbox.Lane
 	// Monotonic is the clock of the leases; default sched.SinceBoot.
 	Monotonic func() time.Duration
 	// Scheduler and Losses are nil except in a simulator. Losses then takes the place of Journal, and
@@ -74,6 +77,7 @@ type Store struct {
 	cfg    Config
 	leases *lease.Holder
 	losses *losses.Ledger
+	outbox *outbox.Outbox
 	writer *stripe.Writer
 	reader *stripe.Reader
 
@@ -96,12 +100,13 @@ func New(cfg Config) *Store {
 	s.leases = lease.New(lease.Config{
 		Router: cfg.Router, Self: namespace.Holder{Node: cfg.Self, Incarnation: cfg.Router.Incarnation()},
 		Shards: cfg.Shards, Disabled: cfg.NoLeases, Monotonic: cfg.Monotonic, Logger: cfg.Logger,
-		WriteBack: cfg.WriteBack, Physical: s.Physical, Scheduler: cfg.Scheduler,
+		Physical: s.Physical, Scheduler: cfg.Scheduler,
 	})
 	s.writer = stripe.NewWriter(stripe.Config{
 		Router: cfg.Router, Roomy: cfg.Cluster.RoomyShards, Geometry: cmp.Or(cfg.Geometry, defaultGeometry()),
 		Scheduler: cfg.Scheduler,
 	})
+	s.outbox = s.newOutbox()
 	s.reader = stripe.NewReader(cfg.Router, state.WillWait)
 	s.openLosses()
 	s.Watch(s.leases.OnApply)
@@ -112,6 +117,17 @@ func New(cfg Config) *Store {
 		}
 	}})
 	return s
+}
+
+func (s *Store) newOutbox() *outbox.Outbox {
+	cfg := outbox.Config{
+		Router: s.Router, Stripes: s.writer, Lane: s.cfg.Lane, Physical: s.Physical, IsSpaceScarce: s.isSpaceScarce,
+		Logger: s.cfg.Logger, Scheduler: s.cfg.Scheduler,
+	}
+	if s.cfg.WriteBack {
+		cfg.Leases = s.leases
+	}
+	return outbox.New(cfg)
 }
 
 // TinyChunksEnv is the environment variable by which a test makes a process stripe even small files.
@@ -170,15 +186,22 @@ func (s *Store) Scheduler() *tasks.Scheduler { return s.cfg.Scheduler }
 // Leases implements vfs.Store.
 func (s *Store) Leases() vfs.Leases { return s.leases }
 
+// Outbox implements vfs.Store.
+func (s *Store) Outbox() vfs.Outbox { return s.outbox }
+
+// WriteBack implements vfs.Store.
+func (s *Store) WriteBack() vfs.WriteBack { return s.outbox.WriteBack() }
+
 // Rights implements vfs.Store.
 func (s *Store) Rights() vfs.Rights { return s.leases.Sharer() }
 
 // LeaseStats describes the leases of the mount.
 func (s *Store) LeaseStats() control.Leases {
 	st := s.leases.Stats()
+	queued := s.outbox.WriteBack().Stats()
 	return control.Leases{
 		Held: st.Leases, Intents: st.Intents, Recalls: st.Recalls, Revocations: st.Revocations, Requests: s.Requests(),
-		Exclusive: st.Exclusive, Queued: st.Queued, Drains: st.Drains,
+		Exclusive: st.Exclusive, Queued: queued.Queued, Drains: queued.Drains,
 	}
 }
 

@@ -3,12 +3,12 @@ package fsstore
 import (
 	"context"
 	"errors"
-	"slices"
 	"testing"
 	"time"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -57,7 +57,16 @@ func newStore(c *routertest.Cluster, node ids.NodeID) *Store {
 }
 
 func try(t *testing.T, s *Store, sub ids.Subgroup, op []byte, data ...[]byte) (state.Result, error) {
-	call, err := s.Submit(t.Context(), sub, op, slices.Concat(data...), state.SubmitOptions{})
+	var call state.Call
+	var err error
+	if data == nil {
+		call, err = s.Submit(t.Context(), sub, op, state.SubmitOptions{})
+	} else {
+		decoded, _ := contents.Decode(op)
+		at, isWrite := decoded.(contents.Write)
+		w := outbox.Write{File: new(outbox.File), Ino: file, Off: at.Off, Data: data[0], Append: !isWrite}
+		call, err = s.outbox.Write(t.Context(), w)
+	}
 	if err != nil {
 		return state.Result{}, err
 	}
@@ -86,7 +95,7 @@ func TestRevocationFences(t *testing.T) {
 		do(t, taker, 0, revoke.Encode())
 		do(t, holder, 0, locks.SetLock{Ino: file, Lock: locks.Lock{Owner: owner, End: 9}}.Encode())
 		do(t, holder, 1, write, []byte("under the lock"))
-		if _, err := taker.Submit(t.Context(), 0, revoke.Encode(), nil, state.SubmitOptions{NoWait: true}); err == nil {
+		if _, err := taker.Submit(t.Context(), 0, revoke.Encode(), state.SubmitOptions{NoWait: true}); err == nil {
 			t.Errorf("%T was submitted without a fence", revoke)
 		}
 		do(t, taker, 0, revoke.Encode())

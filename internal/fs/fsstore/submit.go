@@ -6,8 +6,8 @@ import (
 
 	"dfs/internal/fs/budget"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/state"
-	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -29,100 +29,57 @@ func (s *Store) GroupOutages() map[ids.Group]time.Duration {
 	return outages
 }
 
-// call adapts an operation in flight to state.Call.
-type call struct{ stripe.Call }
-
-// Wait returns the result of the operation.
-func (c call) Wait(ctx context.Context) (state.Result, error) {
-	r, err := c.Call.Wait(ctx)
-	return state.Result(r), err
-}
-
-func wrap(c stripe.Call, err error) (state.Call, error) {
-	if err != nil {
-		return nil, err
-	}
-	return call{c}, nil
-}
-
 // Submit implements vfs.Writer. The operation is subject to admission control and the history
 // throttle.
-func (s *Store) Submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
-) (state.Call, error) {
-	if opts.NoWait {
-		return s.submitNow(ctx, sub, op, data, opts)
+func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, opts state.SubmitOptions) (state.Call, error) {
+	background := !opts.NoWait && state.IsBackground(ctx)
+	prepared := sub == ids.Namespace && s.needsPreparation(op)
+	isLockNote := sub == ids.Namespace && locks.IsLockNote(op)
+	if prepared && opts.NoWait {
+		return nil, errs.Busy
 	}
-	// Admitted data comes from writes that have returned. It keeps its place in the order of the
-	// mount even if housekeeping happens to flush it.
-	background := !opts.Admitted && state.IsBackground(ctx)
-	reportsClose := sub != ids.Namespace && contents.IsClosed(op)
-	if !background && !reportsClose {
-		if err := s.leases.BeginDirect(ctx); err != nil {
+	if (prepared || isLockNote && !opts.NoWait) && !background {
+		if err := s.outbox.Pass(ctx); err != nil {
 			return nil, err
 		}
-		defer s.leases.EndDirect()
 	}
-	if sub == ids.Namespace {
+	if prepared {
 		if err := s.prepare(ctx, op); err != nil {
 			return nil, err
 		}
 	}
-	s.throttle(sub, op, data)
-	routing := router.SubmitOptions{Admitted: opts.Admitted}
-	lane := s.Foreground()
-	if background {
-		lane = s.Background()
-	}
-	switch {
-	case reportsClose || background && sub != ids.Namespace:
-		routing.Optional = true
-	case sub == ids.Namespace && locks.IsLockNote(op):
-		lane = s.Router.Leases()
-		routing.Optional = true
-	}
-	var c stripe.Call
+	var call state.Call
 	var err error
-	if lane == s.Foreground() {
-		c, err = s.submitForeground(ctx, sub, op, data, opts, routing)
-	} else {
-		c, err = lane.Submit(ctx, sub, op, data, routing)
+	switch {
+	case isLockNote && !opts.NoWait:
+		call, err = s.bypassOutbox(ctx, s.Router.Leases(), sub, op, router.SubmitOptions{Optional: true})
+	case background:
+		call, err = s.bypassOutbox(ctx, s.Background(), sub, op, router.SubmitOptions{Optional: sub != ids.Namespace})
+	default:
+		call, err = s.outbox.Submit(ctx, outbox.Change{Maker: opts.Maker, Sub: sub, Op: op, NoWait: opts.NoWait})
 	}
-	if err == nil && sub == ids.Namespace && s.spansGroups(op) {
-		s.settleSnapshot(ctx, c)
+	if err == nil && prepared && s.spansGroups(op) {
+		s.settleSnapshot(ctx, call)
 	}
-	return wrap(c, err)
+	return call, err
 }
 
-// submitForeground submits an operation to the foreground lane, through the stripe.Writer. For an
-// operation with data, the caller must be between BeginDirect and EndDirect.
-func (s *Store) submitForeground(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions, routing router.SubmitOptions,
-) (stripe.Call, error) {
-	striping := stripe.Options{SubmitOptions: routing, Off: opts.Off, Buffered: opts.Buffered}
-	c, queued, err := s.writer.Submit(ctx, sub, op, data, striping)
-	if queued { // write-back sends its changes past the Writer, so it must not begin before this write is delivered
-		c.Then(s.leases.ExtendDirect())
-	}
-	return c, err
-}
-
-// submitNow implements state.SubmitOptions.NoWait. It refuses each operation for which Submit would
-// have to do more than pass it to the router.
-func (s *Store) submitNow(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+// bypassOutbox submits an operation that no program's later calls must follow.
+func (s *Store) bypassOutbox(
+	ctx context.Context, lane *router.Lane, sub ids.Subgroup, op []byte, opts router.SubmitOptions,
 ) (state.Call, error) {
-	if sub == ids.Namespace {
-		if _, _, fences := s.mustFence(op); fences || namespace.Bulky(op) || s.spansGroups(op) {
-			return nil, errs.Busy
-		}
+	s.outbox.Throttle(ctx, sub, op)
+	call, err := lane.Submit(ctx, sub, op, nil, opts)
+	if err != nil {
+		return nil, err
 	}
-	if d, _ := s.delay(sub, op, data); d > 0 || !s.leases.TryBeginDirect() {
-		return nil, errs.Busy
-	}
-	defer s.leases.EndDirect()
-	routing := router.SubmitOptions{NoWait: true, Corked: true, Admitted: opts.Admitted}
-	return wrap(s.submitForeground(ctx, sub, op, data, opts, routing))
+	return call, nil
+}
+
+// needsPreparation reports whether prepare has anything to do for a namespace operation.
+func (s *Store) needsPreparation(op []byte) bool {
+	_, _, fences := s.mustFence(op)
+	return fences || namespace.Bulky(op) || s.spansGroups(op)
 }
 
 // PrepareClone implements vfs.Writer.
@@ -137,44 +94,24 @@ func (s *Store) PrepareClone(
 
 // Sync implements vfs.Writer.
 func (s *Store) Sync(ctx context.Context, subs ...ids.Subgroup) error {
-	if err := s.leases.Drain(ctx); err != nil {
-		return err
-	}
-	s.writer.EndRuns(subs)
-	if err := s.writer.Drain(ctx); err != nil {
-		return err
-	}
-	err := s.Router.Sync(ctx, subs...)
+	err := s.outbox.Sync(ctx, subs...)
 	s.losses.Sweep() // the router of a node that is stopping may be closed before the next sweep
 	return err
 }
 
 // SyncThen implements vfs.Writer.
 func (s *Store) SyncThen(fn func(error), subs ...ids.Subgroup) bool {
-	s.writer.EndRuns(subs)
-	return s.leases.IsDrained() && s.writer.IsDrained() && s.Router.SyncThen(fn, subs...)
+	return s.outbox.SyncThen(fn, subs...)
 }
 
 // HasRoomForChunks implements vfs.Writer.
 func (s *Store) HasRoomForChunks() bool { return s.writer.HasRoom() }
 
-// delay returns how long the history throttle delays an operation, unless released is closed first.
-func (s *Store) delay(sub ids.Subgroup, op, data []byte) (d time.Duration, released <-chan struct{}) {
-	engaged, released := s.Throttled(sub)
-	if !engaged {
-		return 0, nil
-	}
-	return budget.Delay(budget.MetadataWeight*len(op) + len(data)), released
-}
+// scarceSpace is the free space below which the disks may fill up while a burst is in the outbox.
+const scarceSpace = 1 << 30
 
-// throttle delays an operation while the throttle is engaged. The wait is short and cannot be
-// interrupted: an application that receives many signals would otherwise escape it, or never finish
-// it.
-func (s *Store) throttle(sub ids.Subgroup, op, data []byte) {
-	if d, released := s.delay(sub, op, data); d > 0 {
-		s.cfg.Scheduler.Select(context.Background(), d, released, nil, nil)
-	}
-}
+// isSpaceScarce is outbox.Config.IsSpaceScarce.
+func (s *Store) isSpaceScarce() bool { return s.Capacity().Free < scarceSpace }
 
 // prepare does what must precede a namespace operation.
 func (s *Store) prepare(ctx context.Context, op []byte) error {
@@ -232,7 +169,7 @@ func (s *Store) spansGroups(op []byte) bool {
 }
 
 // settleSnapshot makes all groups stamp their later operations after a snapshot.
-func (s *Store) settleSnapshot(ctx context.Context, c stripe.Call) {
+func (s *Store) settleSnapshot(ctx context.Context, c state.Call) {
 	if res, err := c.Wait(ctx); err == nil && res.Kind == errs.OK {
 		s.eachGroup(ctx, func(ctx context.Context, sub ids.Subgroup) { _ = s.AwaitAt(ctx, sub, res.Timestamp) })
 	}

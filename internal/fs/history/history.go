@@ -21,7 +21,7 @@ type Store interface {
 	Time() time.Time
 	CheckTime(t hlc.Timestamp, relative bool) error
 	CanReadLatest(subs ...ids.Subgroup) bool
-	Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions) (state.Call, error)
+	Submit(ctx context.Context, sub ids.Subgroup, op []byte, opts state.SubmitOptions) (state.Call, error)
 }
 
 // Config describes the mount whose history is shown. All fields are required, except for Access.

@@ -334,7 +334,7 @@ func (m *Pins) flush(ctx context.Context, now hlc.Timestamp) error {
 		if len(op.Pins) == 0 && (!held || time.Duration(now-m.renewed) < retain.PinTerm/5) {
 			return nil
 		}
-		call, err := m.store.Submit(state.AsBackground(ctx), ids.Namespace, op.Encode(), nil, state.SubmitOptions{})
+		call, err := m.store.Submit(state.AsBackground(ctx), ids.Namespace, op.Encode(), state.SubmitOptions{})
 		if err == nil {
 			_, err = call.Wait(ctx)
 		}

@@ -205,7 +205,7 @@ type interceptedStore struct {
 }
 
 func (s *interceptedStore) Submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+	ctx context.Context, sub ids.Subgroup, op []byte, opts state.SubmitOptions,
 ) (state.Call, error) {
 	if before := s.beforeNext; before != nil {
 		s.beforeNext = nil
@@ -213,5 +213,5 @@ func (s *interceptedStore) Submit(
 			return nil, err
 		}
 	}
-	return s.Store.Submit(ctx, sub, op, data, opts)
+	return s.Store.Submit(ctx, sub, op, opts)
 }

@@ -46,6 +46,8 @@ const (
 	acquireTimeout = 5 * time.Second
 	// guessPause is for how long the mount asks for no Likely directories after a recall.
 	guessPause = time.Second
+	// refusalPause is for how long the mount asks for no exclusive lease after a request has failed.
+	refusalPause = 40 * time.Millisecond
 	// firstAcquirePause is about the time in which a mount on the same network answers a recall.
 	firstAcquirePause = time.Millisecond
 )
@@ -67,22 +69,15 @@ func exclusive(dir ids.Ino) namespace.Claim {
 	return namespace.Claim{Dir: dir, Parts: namespace.Exclusive}
 }
 
-// mayHaveLocked reports whether the mount has the exclusive leases on some directories, or may ask for them.
-func (h *Holder) mayHaveLocked(dirs []ids.Ino) bool {
-	return !slices.ContainsFunc(dirs, func(dir ids.Ino) bool {
-		return !h.delegation.has(dir) && (h.cfg.Monotonic() < h.acquireAfter || h.wantedLocked(exclusive(dir)) == 0)
-	})
-}
-
-// A wish is what a call needs in order to be queued.
-type wish struct {
-	dirs    []ids.Ino
-	numbers bool
-	walks   bool // the call changes existing files, as rm -r and chmod -R do
+// A Wish is what a call needs in order to be queued.
+type Wish struct {
+	Dirs    []ids.Ino
+	Numbers bool
+	Walks   bool // the call changes existing files, as rm -r and chmod -R do
 }
 
 // startAcquireLocked asks for what a call needs, unless such a request is under way.
-func (h *Holder) startAcquireLocked(w wish) {
+func (h *Holder) startAcquireLocked(w Wish) {
 	if h.acquiring || h.cfg.Monotonic() < h.acquireAfter {
 		return
 	}
@@ -93,13 +88,13 @@ func (h *Holder) startAcquireLocked(w wish) {
 		err := h.acquire(index.NewScope(ctx), w)
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		for _, dir := range w.dirs {
+		for _, dir := range w.Dirs {
 			if !h.delegation.has(dir) {
 				h.backOffLocked(exclusive(dir))
 			}
 		}
 		if err != nil {
-			h.acquireAfter = h.cfg.Monotonic() + roundInterval // other directories are likely to be refused too
+			h.acquireAfter = h.cfg.Monotonic() + refusalPause // other directories are likely to be refused too
 		}
 		h.acquiring = false
 		h.changed.Broadcast()
@@ -110,10 +105,10 @@ func (h *Holder) startAcquireLocked(w wish) {
 // Acquire recalls their leases, and acquire tries again until they have answered. Otherwise a burst
 // in a tree that another mount has just listed would back off in each directory. A holder that
 // stays silent is left to the direct operation, which can revoke its lease.
-func (h *Holder) acquire(ctx index.Scope, w wish) error {
-	op := namespace.Acquire{Holder: h.cfg.Self, Needed: w.dirs}
-	if len(w.dirs) > 0 {
-		op.Likely = h.likelyNext(ctx, w.dirs)
+func (h *Holder) acquire(ctx index.Scope, w Wish) error {
+	op := namespace.Acquire{Holder: h.cfg.Self, Needed: w.Dirs}
+	if len(w.Dirs) > 0 {
+		op.Likely = h.likelyNext(ctx, w.Dirs)
 	}
 	for pause := firstAcquirePause; ; pause *= 2 {
 		retry, err := h.acquireOnce(ctx, op, w)
@@ -130,10 +125,10 @@ func (h *Holder) acquire(ctx index.Scope, w wish) error {
 // reason for leases is in takeOnce. For inode numbers the danger is greater: a namespace that had
 // forgotten a reservation in a crash would give the same numbers to other files, whose shards
 // already have this mount's contents.
-func (h *Holder) acquireOnce(ctx index.Scope, op namespace.Acquire, w wish) (retry bool, err error) {
-	var g grant
+func (h *Holder) acquireOnce(ctx index.Scope, op namespace.Acquire, w Wish) (retry bool, err error) {
+	var g acquired
 	err = h.exclusively(ctx, func() (err error) {
-		g, err = h.requestExclusive(ctx, op, w.numbers)
+		g, err = h.requestExclusive(ctx, op, w.Numbers)
 		return err
 	})
 	if err != nil || g.to == nil || len(g.Granted) == 0 && g.Numbers == (namespace.Range{}) {
@@ -143,7 +138,7 @@ func (h *Holder) acquireOnce(ctx index.Scope, op namespace.Acquire, w wish) (ret
 	if err := h.router.SyncOwner(ctx, ids.Namespace, g.version); err != nil {
 		return false, err
 	}
-	if listed := h.prefetch.FetchListings(ctx, g.Granted); w.walks {
+	if listed := h.prefetch.FetchListings(ctx, g.Granted); w.Walks {
 		h.prefetch.FetchForRemoval(ctx, listed, mark)
 	}
 	h.mu.Lock()
@@ -157,19 +152,19 @@ func (h *Holder) acquireOnce(ctx index.Scope, op namespace.Acquire, w wish) (ret
 			d.numbers = append(d.numbers, g.Numbers)
 			d.reserve = min(4*d.reserve, namespace.MaxReserved)
 		}
-		h.queue.version++
+		h.grants++
 	}
 	return g.Retry, nil
 }
 
-// A grant is the result of an Acquire.
-type grant struct {
+// acquired is the result of an Acquire.
+type acquired struct {
 	namespace.AcquireResult
 	to      *delegation // nil if the mount has none
 	version ids.Version
 }
 
-func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, numbers bool) (g grant, _ error) {
+func (h *Holder) requestExclusive(ctx context.Context, op namespace.Acquire, numbers bool) (g acquired, _ error) {
 	err := h.returnDelegationIf(ctx, func(d *delegation) bool {
 		return !d.hasRoomFor(len(op.Needed) + len(op.Likely))
 	})
@@ -260,7 +255,7 @@ func (h *Holder) returnDelegationIf(ctx context.Context, match func(*delegation)
 
 // returnIdleDelegation returns a delegation that has not been used for a while.
 func (h *Holder) returnIdleDelegation(ctx context.Context, idle time.Duration) error {
-	isIdle := func(d *delegation) bool { return d != nil && h.queue.isEmpty() && h.cfg.Monotonic()-d.used >= idle }
+	isIdle := func(d *delegation) bool { return d != nil && h.queue.IsEmpty() && h.cfg.Monotonic()-d.used >= idle }
 	h.mu.Lock()
 	due := isIdle(h.delegation)
 	h.mu.Unlock()
@@ -285,21 +280,21 @@ func (h *Holder) endDelegation(ctx context.Context) error {
 		return nil
 	}
 	d.ending = true
-	h.hurryLocked()
+	tasks.Unlocked(&h.mu, h.sender.Hurry)
 	// The queue may be stuck because only the link to the mount's gateway has failed. No group
 	// stalls then, so the waiter revokes before the router's own timeout. The mount therefore tries
 	// another gateway early. It does so only once: each attempt sends the queue anew, and a slow
 	// link might never finish.
 	reroute := sync.OnceFunc(h.router.Foreground().Reroute)
-	for !h.queue.isEmpty() {
+	for !h.queue.IsEmpty() {
 		if err := h.router.Err(); err != nil {
 			return err
 		}
 		limited, cancel := h.tasks.WithTimeout(ctx, namespace.StallTime)
-		err := h.tasks.Until(limited, &h.mu, &h.changed, h.queue.isEmpty)
+		err := h.tasks.Until(limited, &h.mu, &h.changed, h.queue.IsEmpty)
 		cancel()
 		if err != nil { // the queue is late
-			op := namespace.Return{Holder: h.cfg.Self, Draining: h.queue.dirs()}
+			op := namespace.Return{Holder: h.cfg.Self, Draining: h.queue.Dirs()}
 			h.keepOnlyLocked(d, op.Draining)
 			tasks.Unlocked(&h.mu, func() {
 				reroute()
@@ -319,6 +314,7 @@ func (h *Holder) endDelegation(ctx context.Context) error {
 		return err
 	}
 	h.delegation = nil
+	h.grants++
 	h.keepOnlyLocked(d, nil)
 	return nil
 }
@@ -350,11 +346,12 @@ func (h *Holder) keepOnlyLocked(d *delegation, keep []ids.Ino) {
 func (h *Holder) Settle(ctx index.Scope, c namespace.Claim) (since hlc.Timestamp, err error) {
 	tree := c.Parts == namespace.ExclusiveBelow
 	h.mu.Lock()
-	if tree || h.delegation.has(c.Dir) && slices.Contains(h.queue.dirs(), c.Dir) {
-		err = h.drainLocked(ctx)
-	}
-	since = h.queue.appliedAt
+	isHeld := h.delegation.has(c.Dir)
 	h.mu.Unlock()
+	if tree || isHeld && slices.Contains(h.queue.Dirs(), c.Dir) {
+		err = h.Drain(ctx)
+	}
+	since = h.queue.AppliedAt()
 
 	newest := h.router.Applied(ctx, ids.Namespace)
 	self := h.cfg.Self.Node

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"dfs/internal/fs/outbox/batch"
 	"dfs/internal/fs/prefetch"
 	"dfs/internal/fs/recall"
 	"dfs/internal/fs/rights"
@@ -25,10 +26,8 @@ type Config struct {
 	// Disabled keeps the mount from taking leases and rights. The mount still recalls those of
 	// other mounts.
 	Disabled bool
-	// WriteBack lets the mount queue changes. It requires Physical, the clock that gives queued
-	// calls their times.
-	WriteBack bool
-	Physical  func() hlc.Timestamp
+	// Physical is the clock that gives queued calls their times. Only a Delegate needs it.
+	Physical func() hlc.Timestamp
 	// Monotonic must go on while the machine is suspended; see package recall.
 	Monotonic func() time.Duration
 	Logger    *slog.Logger     // may be nil
@@ -51,8 +50,6 @@ type Stats struct {
 	Recalls         uint64 // recalls that this mount has answered
 	Revocations     uint64 // waits of this mount for a holder that did not answer
 	Exclusive       int    // directories with an exclusive lease now
-	Queued          uint64 // changes of the namespace that have been queued
-	Drains          uint64 // calls that have waited until the queue was applied
 	FetchedAhead    int    // bytes that count towards the limit for small files at present
 	FetchedBytes    uint64 // bytes of small files that have been asked for ahead of their reads
 }
@@ -67,6 +64,8 @@ type Holder struct {
 
 	sharer   *rights.Sharer
 	prefetch *prefetch.Prefetcher
+	queue    *batch.Queue // stays empty without a Delegate
+	sender   Sender       // nil without a Delegate
 
 	mu       sync.Mutex // not held while blocking, or around calls that take a lock of the router
 	changed  tasks.Signal
@@ -90,8 +89,7 @@ type Holder struct {
 	acquiring    bool
 	acquireAfter time.Duration // the mount submits no Acquire before this time
 	guessAfter   time.Duration // no Acquire has Likely directories before this time, since others want them
-	queue        queue
-	sender       recall.Job
+	grants       uint64        // changes whenever the delegation gets a grant, or ends
 
 	reviewer, answerer, sweeper, pathTaker recall.Job
 	renewalDue                             bool
@@ -113,7 +111,7 @@ type lease struct {
 func New(cfg Config) *Holder {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	h := &Holder{
-		cfg: cfg, router: cfg.Router, tasks: cfg.Scheduler,
+		cfg: cfg, router: cfg.Router, tasks: cfg.Scheduler, queue: batch.NewQueue(),
 		observer: Observer{Granted: func() {}, Recalled: func([]namespace.Claim) {}},
 		leases:   map[ids.Ino]*lease{}, contentions: map[ids.Ino]*contention{}, intents: map[ids.Ino]*intent{},
 	}
@@ -121,10 +119,6 @@ func New(cfg Config) *Holder {
 	h.answerer.Run = h.answerAsk
 	h.sweeper.Run = h.sweep
 	h.pathTaker.Run = h.takePaths
-	h.sender.Run = h.sendRounds
-	h.queue = queue{
-		rows: map[string]draftRow{}, created: map[ids.Ino]*newInode{}, window: 2 * batchSteps, maxBytes: firstQueuedBytes,
-	}
 	h.jobs = recall.Jobs{Mu: &h.mu, Router: cfg.Router, Scheduler: cfg.Scheduler}
 	h.prefetch = prefetch.New(prefetch.Config{
 		Router: cfg.Router, Leases: prefetchLeases{h}, Shards: cfg.Shards, Monotonic: cfg.Monotonic,
@@ -132,16 +126,9 @@ func New(cfg Config) *Holder {
 	})
 	h.sharer = rights.New(rights.Config{
 		Router: cfg.Router, Self: cfg.Self, Disabled: cfg.Disabled, Monotonic: cfg.Monotonic, Logger: cfg.Logger,
-		Scheduler: cfg.Scheduler, IsQueued: h.isQueued, AwaitCreated: h.AwaitCreated, FilesAhead: h.prefetch.FilesAhead,
+		Scheduler: cfg.Scheduler, IsQueued: h.isQueued, AwaitCreated: h.awaitCreated, FilesAhead: h.prefetch.FilesAhead,
 	})
 	return h
-}
-
-// isQueued reports whether the creation of an inode is queued.
-func (h *Holder) isQueued(ino ids.Ino) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.queue.created[ino] != nil
 }
 
 // Sharer returns the mount's rights to the contents of files.
@@ -202,7 +189,7 @@ func (h *Holder) Remaining(c namespace.Claim) time.Duration {
 	switch {
 	case d.has(c.Dir) && !d.ending:
 		mark = d.dirs[c.Dir]
-		if c.Parts != namespace.Contents && h.isDraftCurrentLocked() && h.router.Err() == nil {
+		if c.Parts != namespace.Contents && h.isDraftCurrent() && h.router.Err() == nil {
 			return h.termLocked()
 		}
 	case l != nil && l.parts&^l.unsynced&c.Parts != 0:
@@ -216,7 +203,7 @@ func (h *Holder) Remaining(c namespace.Claim) time.Duration {
 	sub := ids.Namespace
 	if c.Parts == namespace.Contents {
 		sub = ids.ShardOf(c.For, h.cfg.Shards)
-		if h.queue.created[c.For] == nil && !h.router.HasReadSince(sub, mark) {
+		if !h.queue.Creates(c.For) && !h.router.HasReadSince(sub, mark) {
 			return 0
 		}
 	}

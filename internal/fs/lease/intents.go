@@ -85,7 +85,7 @@ func (h *Holder) Recall(ctx context.Context, claims ...namespace.Claim) error {
 	// A client's gateway checks that the client may reach each inode (package guard). The gateway
 	// cannot find an inode that exists only in the queue.
 	for _, c := range claims {
-		if err := cmp.Or(h.AwaitCreated(ctx, c.For), h.AwaitCreated(ctx, c.Dir)); err != nil {
+		if err := cmp.Or(h.awaitCreated(ctx, c.For), h.awaitCreated(ctx, c.Dir)); err != nil {
 			return err
 		}
 	}

@@ -27,7 +27,8 @@ type Config struct {
 	PIDNamespace string
 
 	// Checkpoint returns a function that reports whether all that the mount had submitted or queued before
-	// Checkpoint is durable. Neither function may block.
+	// Checkpoint is durable. Neither function may block. isDurable may call WriteFailed, and must have
+	// done so for the failed writes when it returns true.
 	Checkpoint func() (isDurable func() bool)
 	// SinceBoot is the clock of Process.Started.
 	SinceBoot func() time.Duration

@@ -418,7 +418,6 @@ func TestConfirmation(t *testing.T) {
 			m.Sweep()
 		}, false},
 		"a sync while another job writes": {func(m *machine, p *process) {
-			m.Begin(m.JobOf(p), 1).EndWhen(func() bool { return true })
 			p.change(1)
 			mark := m.Mark()
 			m.init.login(bob).change(1)
@@ -452,14 +451,6 @@ func TestConfirmation(t *testing.T) {
 			m.Begin(m.JobOf(p), 1)
 			m.Sweep()
 		}, true},
-		"a buffered write": {func(m *machine, p *process) {
-			m.Begin(m.JobOf(p), 1).EndWhen(func() bool { return false })
-			m.Sweep()
-		}, true},
-		"a write that was buffered": {func(m *machine, p *process) {
-			m.Begin(m.JobOf(p), 1).EndWhen(func() bool { return true })
-			m.Close(false)
-		}, false},
 		"a restart of the machine": {func(m *machine, p *process) {
 			p.change(1)
 			m.boot = "second"

@@ -14,7 +14,18 @@ import (
 type Job struct {
 	// sessions has the callers' session and then those of their ancestors. It is empty if they are not known.
 	sessions []uint32
+	began    time.Duration // when the oldest ancestor in the callers' own session has started
 	found    time.Duration
+}
+
+// Follows reports whether the changes of a job may rely on the writes of another. That is so within one
+// session, and for a session that the other has started since, as in "cp a b && sudo rm a".
+func (j *Job) Follows(earlier *Job) bool {
+	if j == earlier || len(j.sessions) == 0 || len(earlier.sessions) == 0 {
+		return true
+	}
+	i := slices.Index(j.sessions, earlier.sessions[0])
+	return i == 0 || i > 0 && j.began+StartedPrecision >= earlier.found
 }
 
 // note returns the note for changes of the job that have begun at a time.
@@ -22,8 +33,8 @@ func (j *Job) note(began time.Duration) note {
 	return note{Since: began, Sessions: j.sessions, Everybody: len(j.sessions) == 0}
 }
 
-// unknownJob is the Job of the callers that the mount cannot see. The loss of their changes affects everybody.
-var unknownJob = new(Job)
+// UnknownJob is the Job of the callers that the mount cannot see. The loss of their changes affects everybody.
+var UnknownJob = new(Job)
 
 const (
 	// cacheTime is how long the Ledger relies on what it has found out about a session or a thread. The kernel takes
@@ -37,7 +48,7 @@ const (
 func (l *Ledger) JobOf(c Caller) *Job {
 	session, ok := c.Session()
 	if !ok {
-		return unknownJob
+		return UnknownJob
 	}
 	now := l.cfg.SinceBoot()
 	l.mu.Lock()
@@ -49,11 +60,14 @@ func (l *Ledger) JobOf(c Caller) *Job {
 
 	lineage := c.Lineage()
 	if lineage == nil {
-		return unknownJob
+		return UnknownJob
 	}
 	job = &Job{found: now}
 	for _, p := range lineage {
 		job.sessions = append(job.sessions, p.Session)
+		if p.Session == lineage[0].Session {
+			job.began = p.Started
+		}
 	}
 	job.sessions = slices.Compact(job.sessions)
 
@@ -70,7 +84,6 @@ func (l *Ledger) JobOf(c Caller) *Job {
 type unconfirmed struct {
 	jobs   map[*Job]*entry
 	inodes map[ids.Ino]*entry
-	holds  []hold
 
 	marks    Mark // the latest
 	sweeping bool // Ledger.sweepUntilEmpty is running
@@ -78,16 +91,9 @@ type unconfirmed struct {
 
 // An entry says until when a job or an inode stays unconfirmed.
 type entry struct {
-	began    time.Duration // of the first change
-	changes  int           // between Begin and End
-	returned Mark          // the latest when a call last ended
-	ended    Mark          // the same, but a hold counts too
-}
-
-// A hold is a Change that ends once isDone returns true.
-type hold struct {
-	Change
-	isDone func() bool
+	began   time.Duration // of the first change
+	changes int           // between Begin and End
+	ended   Mark          // the latest when a change last ended
 }
 
 func (u *unconfirmed) init() {
@@ -116,10 +122,10 @@ type Change struct {
 }
 
 // Begin notes that a job is about to change a file or the entries of a directory. It must be called before the change
-// returns. The note stays until End has been called, and all that the mount had submitted by then is durable.
+// returns. The note stays until End has been called, and all that the mount had accepted by then is durable.
 // job may be nil if it is not known.
 func (l *Ledger) Begin(job *Job, ino ids.Ino) Change {
-	job = cmp.Or(job, unknownJob)
+	job = cmp.Or(job, UnknownJob)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	u := &l.unconfirmed
@@ -147,28 +153,14 @@ func (l *Ledger) Begin(job *Job, ino ids.Ino) Change {
 	return c
 }
 
-// End says that the change has been submitted or queued, or has failed. Call End or EndWhen once.
-func (c Change) End() { c.end(true) }
-
-func (c Change) end(returns bool) {
+// End says that the change has been submitted, has its place in the outbox, or has failed. Call End once.
+func (c Change) End() {
 	c.ledger.mu.Lock()
 	defer c.ledger.mu.Unlock()
 	for _, e := range [...]*entry{c.job, c.inode} {
 		e.changes--
 		e.ended = c.ledger.unconfirmed.marks
-		if returns {
-			e.returned = e.ended
-		}
 	}
-}
-
-// EndWhen is for a change that the mount submits only after its call has returned. The call itself needs a Change of its
-// own. EndWhen ends c as soon as a sweep finds that isDone returns true. isDone may call WriteFailed.
-func (c Change) EndWhen(isDone func() bool) {
-	c.ledger.mu.Lock()
-	defer c.ledger.mu.Unlock()
-	u := &c.ledger.unconfirmed
-	u.holds = append(u.holds, hold{c, isDone})
 }
 
 // A Mark is a point in the sequence of changes.
@@ -187,8 +179,7 @@ func (l *Ledger) Mark() Mark {
 func (l *Ledger) Synced(mark Mark) {
 	l.sweepMu.Lock()
 	defer l.sweepMu.Unlock()
-	l.endHolds()
-	l.confirm(func(e *entry) bool { return e.returned < mark })
+	l.confirm(func(e *entry) bool { return e.ended < mark })
 }
 
 // A checkpoint says when the changes are durable that had been submitted at a mark.
@@ -218,7 +209,6 @@ func (l *Ledger) sweepUntilEmpty() {
 func (l *Ledger) Sweep() {
 	l.sweepMu.Lock()
 	defer l.sweepMu.Unlock()
-	l.endHolds()
 
 	l.mu.Lock()
 	idle := l.closed || l.unconfirmed.isEmpty()
@@ -239,26 +229,6 @@ func (l *Ledger) Sweep() {
 		l.confirm(l.waiting.covers)
 		l.waiting = now
 	}
-}
-
-// endHolds ends the holds that are done.
-func (l *Ledger) endHolds() {
-	l.mu.Lock()
-	holds := l.unconfirmed.holds
-	l.unconfirmed.holds = nil
-	l.mu.Unlock()
-
-	holds = slices.DeleteFunc(holds, func(h hold) bool {
-		done := h.isDone()
-		if done {
-			h.end(false)
-		}
-		return done
-	})
-
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.unconfirmed.holds = append(holds, l.unconfirmed.holds...)
 }
 
 // confirm removes the notes of the changes that have ended and are durable.

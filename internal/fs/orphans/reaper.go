@@ -39,7 +39,7 @@ type ReaperConfig struct {
 	GroupTimeout time.Duration
 
 	// Submit submits an operation.
-	Submit func(ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions) (state.Call, error)
+	Submit func(ctx context.Context, sub ids.Subgroup, op []byte) (state.Call, error)
 	// Do is like Submit, and waits for the result. It fails if the operation is refused.
 	Do func(ctx context.Context, sub ids.Subgroup, op []byte) (state.Result, error)
 	// Evict asks the kernel to drop its references to inodes that it merely caches.
@@ -353,7 +353,7 @@ func (r *Reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 func (r *Reaper) submit(ctx context.Context, sub ids.Subgroup, op []byte) (state.Call, error) {
 	ctx, cancel := r.scheduler.WithTimeout(ctx, r.cfg.GroupTimeout)
 	defer cancel()
-	call, err := r.cfg.Submit(ctx, sub, op, nil, state.SubmitOptions{})
+	call, err := r.cfg.Submit(ctx, sub, op)
 	r.postponed = r.postponed || err != nil
 	return call, err
 }

@@ -15,6 +15,7 @@ import (
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/command/commandtest"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
@@ -148,8 +149,7 @@ func TestRestoreOfStripedFile(t *testing.T) {
 		want := make([]byte, block*blocks)
 		rand.Read(want)
 		for off := int64(0); off < block*blocks; off += block {
-			op := contents.Write{Ino: ino, Off: off}.Encode()
-			_, err := w.Submit(t.Context(), w.DataShard(ino), op, want[off:][:block], state.SubmitOptions{Off: off})
+			_, err := w.Outbox().Write(t.Context(), outbox.Write{File: new(outbox.File), Ino: ino, Off: off, Data: want[off:][:block]})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -324,14 +324,6 @@ func (s *Sharer) AloneUntil(f namespace.FileRef) hlc.Timestamp {
 	return max(s.sharedAt, s.router.Seen(ids.ShardOf(f.Ino, s.router.DataShards())))
 }
 
-// Congested reports whether too much data is in flight for a write to return early. It does not
-// block.
-//
-// A mount that needs long to drain tells the namespace so. But on a slow link that message waits
-// behind the buffered writes themselves. The waiter then takes the mount for dead, and goes on
-// without those writes. So a mount buffers only what it can send in half a term.
-func (s *Sharer) Congested() bool { return s.router.Congested() }
-
 // Tenure returns 0 unless the mount may buffer an open file. If two calls return the same nonzero
 // number, no other mount has changed the file in between. Tenure does not block.
 func (s *Sharer) Tenure(f namespace.FileRef) uint64 {

@@ -3,26 +3,42 @@ package state
 import (
 	"context"
 
+	"dfs/internal/fs/losses"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hlc"
-	"dfs/internal/leaf/ids"
+	"dfs/shards"
 )
 
 // SubmitOptions modify the submission of an operation; see vfs.Writer.
 type SubmitOptions struct {
+	Maker
 	// NoWait makes Submit fail with errs.Busy instead of blocking, and ignore its context. The Store
 	// may cork the operation for a few milliseconds, so that it shares a round with later
 	// operations. Publish, Sync, Call.Wait and a Submit without NoWait send a corked operation at
 	// once; Call.Then does not.
 	NoWait bool
-	// Admitted skips the check for disk space. It is for data that the mount accepted while
-	// HasDiskSpace was true.
-	Admitted bool
-	// Off is where a write begins in its file. For an append, an estimate will do. The Store decides by
-	// Off and Buffered whether the data goes to another group than the file's; see package stripe.
-	Off int64
-	// Buffered says that write(2) returns before the write is delivered.
-	Buffered bool
+}
+
+// A Maker says who makes a change. The zero value stands for the mount itself.
+type Maker struct {
+	// Job is nil if the change does not depend on the success of any job's writes.
+	Job     *losses.Job
+	Process uint32 // 0 if it is not known
+	// Ask, unless it is nil, fails if the caller has to learn of an earlier write's failure. It must
+	// not wait for the cluster. Package outbox calls Ask only if some write has failed.
+	Ask func() error
+}
+
+// Follows reports whether a change must not take effect if a write of another Maker fails.
+func (m *Maker) Follows(earlier *Maker) bool {
+	return m.Job != nil && earlier.Job != nil && m.Job.Follows(earlier.Job)
+}
+
+// MakerOf returns the Maker of the request that ctx belongs to, or the zero Maker.
+func MakerOf(ctx context.Context) Maker {
+	if c, ok := ctx.(*Caller); ok {
+		return c.maker
+	}
+	return Maker{}
 }
 
 // Call is the future result of a submitted operation.
@@ -38,12 +54,7 @@ type Call interface {
 }
 
 // Result is the outcome of applying an operation.
-type Result struct {
-	Kind      errs.Kind // OK, or why the operation changed nothing
-	Body      []byte    // the state machine's encoded result
-	Timestamp hlc.Timestamp
-	Version   ids.Version
-}
+type Result = shards.Result
 
 // FailureOf returns why an operation failed, or nil.
 func FailureOf(res Result, err error) error {

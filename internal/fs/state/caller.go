@@ -45,7 +45,7 @@ type Caller struct {
 	author        atomic.Uint64          // 1 + the user ID that Author has found
 	interruptible atomic.Bool            // see SetInterruptible
 
-	job     *losses.Job     // see SetJob
+	maker   Maker           // see SetMaker
 	changes []losses.Change // see Track
 }
 
@@ -105,9 +105,12 @@ func (cs *Callers) New(mount context.Context, signal <-chan struct{}, o Origin) 
 	return &Caller{Origin: o, from: cs, mount: mount, signal: signal}
 }
 
+// ProcessID returns the ID of the caller's process, or 0; see Threads.Process.
+func (c *Caller) ProcessID() uint32 { return cmp.Or(c.Process, c.from.Threads.Process(c.Thread)) }
+
 // Author returns the author of the changes that the caller makes, which dfs log shows.
 func (c *Caller) Author() ids.Author {
-	a := ids.Author{Node: c.from.Store.Self(), UID: c.UID, Process: cmp.Or(c.Process, c.from.Threads.Process(c.Thread))}
+	a := ids.Author{Node: c.from.Store.Self(), UID: c.UID, Process: c.ProcessID()}
 	if a.UID == ids.UnknownUID {
 		if c.author.Load() == 0 {
 			c.author.Store(1 + uint64(c.from.Threads.UID(c.Thread)))
@@ -164,6 +167,8 @@ func (c *Caller) SetInterruptible(ok bool) { c.interruptible.Store(ok) }
 type killContext struct {
 	context.Context
 	stop context.CancelFunc
+	// isInterrupted is the request's InterruptCheck. One for each wait would never end a series of short waits.
+	isInterrupted func() bool
 }
 
 // End releases the context's resources.
@@ -243,7 +248,8 @@ func killable(ctx context.Context, do func(context.Context) error) error {
 		}
 	}
 	c.watching.Do(func() {
-		p := &killContext{}
+		hasOutage := func() bool { return HasOutage(c.from.Store) }
+		p := &killContext{isInterrupted: InterruptCheck(c.from.Threads, c.Thread, hasOutage)}
 		p.Context, p.stop = context.WithCancel(c.mount)
 		c.killCtx.Store(p)
 		go WatchCaller(p, nil, func() bool { return c.from.Threads.Killed(c.Thread) }, p.stop)
@@ -277,10 +283,10 @@ func KindOf(err error) errs.Kind {
 }
 
 // Job returns the caller's job if vfs.FS.BeginChange has succeeded, and otherwise nil.
-func (c *Caller) Job() *losses.Job { return c.job }
+func (c *Caller) Job() *losses.Job { return c.maker.Job }
 
-// SetJob records the caller's job.
-func (c *Caller) SetJob(job *losses.Job) { c.job = job }
+// SetMaker records the Maker of the request's changes.
+func (c *Caller) SetMaker(m Maker) { c.maker = m }
 
 // Track makes End end a change that the request has begun in the losses.Ledger.
 func (c *Caller) Track(change losses.Change) { c.changes = append(c.changes, change) }

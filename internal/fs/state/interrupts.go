@@ -3,6 +3,7 @@ package state
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"dfs/internal/leaf/errs"
@@ -26,8 +27,7 @@ func (c *Caller) waitInterruptible(ctx context.Context, do func(context.Context)
 	}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	hasOutage := func() bool { return HasOutage(c.from.Store) }
-	go WatchCaller(ctx, nil, InterruptCheck(c.from.Threads, c.Thread, hasOutage), stop)
+	go WatchCaller(ctx, nil, c.killCtx.Load().isInterrupted, stop)
 	err := do(ctx)
 	if err != nil && ctx.Err() != nil {
 		// Fail the whole request, in case the code that waited ignores err. Unlike a killed thread,
@@ -37,11 +37,15 @@ func (c *Caller) waitInterruptible(ctx context.Context, do func(context.Context)
 	return err
 }
 
-// InterruptCheck returns a function to poll during one wait. It reports whether the wait has spent DownAfter
-// in an outage, and the thread has been asked to stop. The delay spares the calls that use healthy groups.
+// InterruptCheck returns a function to poll while one request waits. It reports whether the request has
+// spent DownAfter in an outage, and the thread has been asked to stop. The delay spares the calls that use
+// healthy groups. The function is safe for concurrent use.
 func InterruptCheck(threads Threads, thread uint32, outage func() bool) func() bool {
+	var mu sync.Mutex
 	since := time.Now()
 	return func() bool {
+		mu.Lock()
+		defer mu.Unlock()
 		if !outage() {
 			since = time.Now()
 		}

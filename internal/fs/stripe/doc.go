@@ -9,7 +9,7 @@
 //
 // # Writing
 //
-// A Writer turns a large write into three operations:
+// A large write takes three operations:
 //
 //	mount                 home shard              the chunk's shard
 //	  |-- OpenChunk, sync -->|                           |      once for many writes
@@ -17,12 +17,11 @@
 //	  |-- the write, with an Attachment -->|             |      in the order of the calls
 //
 // No reader can see a chunk's bytes before they are attached. So WriteChunk need not follow anything
-// that the mount has done, and goes through a side lane of the router. Only the last step takes the
-// write's place in the foreground lane.
+// that the mount has done, and goes through a side lane of the router. The last step has the
+// write's place in the order, and belongs to package outbox, which keeps the data until then.
 //
-// The Writer keeps the data until the last step has succeeded. If a group is full or down, the Writer
-// stores the data in another group, and as the last resort sends it to the home shard as an ordinary
-// write.
+// If a group is full or down, the Writer stores the data in another group. As the last resort, the data
+// goes to the home shard as an ordinary write.
 //
 // A copy of a file shares the data of its chunks too; see Writer.PrepareClone.
 //
@@ -60,6 +59,4 @@
 //	SP2  Each byte that a shard stores in a chunk belongs to a remote extent or to an unattached range
 //	     of the file's home shard.
 //	SP3  A byte of a chunk is written at most once.
-//	SP4  The operations that a Writer is given take effect in order, as those of the foreground lane
-//	     do (RT1 and RT2 in package router).
 package stripe

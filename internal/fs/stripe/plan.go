@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/ids"
 )
@@ -85,53 +84,39 @@ func (w *Writer) EndRuns(subs []ids.Subgroup) {
 	}
 }
 
-// planLocked reports whether the data of an operation should go to a chunk, and then sets next.stream.
-func (w *Writer) planLocked(next *write, encoded []byte, length int, buffered bool) (diverted bool) {
+// plan returns the stream of a write if the write's data should go to a chunk, and otherwise nil.
+func (w *Writer) plan(write Write, home ids.Subgroup) *stream {
 	geometry := &w.cfg.Geometry
-	full := !w.router.HasDiskSpace(next.home)
-	if w.router.Format() < dataformat.Striping || next.off < geometry.Head && !full {
-		return false
+	full := !w.router.HasDiskSpace(home)
+	if w.router.Format() < dataformat.Striping || write.Off < geometry.Head && !full {
+		return nil
+	}
+	if outage, _ := w.router.Outage(home); outage > 0 { // the home shard could open no chunk
+		return nil
 	}
 	roomy := w.cfg.Roomy()
-	homeIsRoomy := slices.ContainsFunc(roomy, func(subs []ids.Subgroup) bool { return slices.Contains(subs, next.home) })
+	homeIsRoomy := slices.ContainsFunc(roomy, func(subs []ids.Subgroup) bool { return slices.Contains(subs, home) })
 	if len(roomy) == 0 || len(roomy) == 1 && homeIsRoomy {
-		return false
+		return nil
 	}
-	ino, quota, ok := targetOf(encoded)
-	if !ok {
-		return false
-	}
-	s := w.streams.get(ino, w.cfg.Scheduler.Now())
-	if next.off != s.end || !buffered {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	s := w.streams.get(write.Ino, w.cfg.Scheduler.Now())
+	if write.Off != s.end || !write.Buffered {
 		s.run = 0
 	}
-	s.run += int64(length)
-	s.end = next.off + int64(length)
-	s.quota = quota
+	s.run += int64(write.Len)
+	s.end = write.Off + int64(write.Len)
+	s.quota = write.Quota
 	// Small writes leave the home shard too once its group is short of space. A large file could
 	// otherwise fill that group, in which no file could be created any more if it has the namespace.
 	if s.run < geometry.Large && homeIsRoomy && !full {
-		return false
+		return nil
 	}
 	if s.used < s.refusedUntil || !w.anyAccepts(roomy) {
-		return false
+		return nil
 	}
-	next.stream = s
-	return true
-}
-
-// targetOf returns the file and the quota of an operation. ok is false unless the operation can take an Attachment.
-func targetOf(encoded []byte) (_ ids.Ino, _ ids.Quota, ok bool) {
-	op, _ := contents.Decode(encoded)
-	switch op := op.(type) {
-	case contents.Write:
-		return op.Ino, op.Quota, true
-	case contents.WriteMany:
-		return op.Ino, op.Quota, true
-	case contents.Append:
-		return op.Ino, op.Quota, true
-	}
-	return 0, 0, false
+	return s
 }
 
 // HasRoom reports whether some group can take the data of a write whose home shard is full. It does not block.
@@ -163,14 +148,14 @@ type target struct {
 // A file ranks the groups by a hash, as in rendezvous hashing (Thaler and Ravishankar, Using Name-Based
 // Mappings to Increase Hit Rates, 1998). So all mounts choose the same groups for a file, and a group
 // that fills up is replaced by the next one without a change to the others.
-func (w *Writer) chooseTarget(next *write) (_ target, ok bool) {
-	ino := uint64(next.stream.ino)
-	unit := uint64(next.off / w.cfg.Geometry.Unit)
+func (w *Writer) chooseTarget(p *Piece) (_ target, ok bool) {
+	ino := uint64(p.stream.ino)
+	unit := uint64(p.off / w.cfg.Geometry.Unit)
 	var targets []target
 	for _, subs := range w.cfg.Roomy() {
 		// A shard is moved and restored as a whole, so the chunks should not make one shard huge.
 		shard := subs[ids.Scatter(ino<<32+unit)%uint64(len(subs))]
-		if group, _ := w.router.Locate(shard); group != next.avoided && w.accepts(shard) {
+		if group, _ := w.router.Locate(shard); group != p.avoided && w.accepts(shard) {
 			targets = append(targets, target{group, shard, ids.Scatter(ino<<16 | uint64(group)), len(subs)})
 		}
 	}

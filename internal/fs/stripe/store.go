@@ -40,40 +40,33 @@ type chunk struct {
 }
 
 // storeLocked begins an attempt to store the data of a write in a chunk. If no further attempt is
-// worth making, it leaves the data to go to the home shard.
-func (w *Writer) storeLocked(next *write) {
-	next.stored = contents.ChunkRange{}
-	next.storing = false
-	next.attempts++
-	if next.attempts > maxAttempts || w.router.Err() != nil {
+// worth making, it releases the mutex to report that the data must go to the home shard.
+func (w *Writer) storeLocked(p *Piece) {
+	p.attempts++
+	to, ok := w.chooseTarget(p)
+	if !ok || p.attempts > maxAttempts || w.router.Err() != nil {
+		tasks.Unlocked(&w.mu, func() { p.done(contents.ChunkRange{}) })
 		return
 	}
-	to, ok := w.chooseTarget(next)
-	if !ok {
-		return
-	}
-	c, off := w.allocateLocked(next, to)
-	next.chunk = c
-	next.storing = true
+	c, off := w.allocateLocked(p, to)
+	p.chunk = c
 	w.cfg.Scheduler.Go(func() {
-		err := w.writeChunk(next, c, off)
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		defer w.changed.Broadcast()
+		err := w.writeChunk(p, c, off)
 		if err == nil {
-			next.stored = contents.ChunkRange{Chunk: c.id, Off: off, Len: int64(len(next.data))}
-			next.storing = false
+			p.done(contents.ChunkRange{Chunk: c.id, Off: off, Len: int64(len(p.data))})
 			return
 		}
+		w.mu.Lock()
+		defer w.mu.Unlock()
 		c.failed = true
 		switch {
 		case c.err != nil || errs.KindOf(err) == errs.OverQuota: // another group would not help
-			next.attempts = maxAttempts
-			next.stream.refusedUntil = w.cfg.Scheduler.Now() + refusalPause
+			p.attempts = maxAttempts
+			p.stream.refusedUntil = w.cfg.Scheduler.Now() + refusalPause
 		case errs.KindOf(err) != errs.Expired:
-			next.avoided = to.group
+			p.avoided = to.group
 		}
-		w.storeLocked(next)
+		w.storeLocked(p)
 	})
 }
 
@@ -88,26 +81,26 @@ func (w *Writer) storeLocked(next *write) {
 // A successor ages from its opening, so half of its time may be over at its first write. The next
 // successor therefore waits for enough data to judge the stream's rate. Otherwise that successor
 // would have the smallest size, and the stream would wait for the chunk after it.
-func (w *Writer) allocateLocked(next *write, to target) (_ *chunk, off int64) {
-	length := int64(len(next.data))
+func (w *Writer) allocateLocked(p *Piece, to target) (_ *chunk, off int64) {
+	length := int64(len(p.data))
 	now := w.cfg.Scheduler.Now()
-	c := next.stream.chunks[to.group]
+	c := p.stream.chunks[to.group]
 	switch {
 	case c == nil || c.failed:
-		c = w.beginChunkLocked(next, to, 0)
+		c = w.beginChunkLocked(p, to, 0)
 	case c.takes(length, now):
 	case c.successor != nil && c.successor.takes(length, now):
 		c = c.successor
 	default:
-		c = w.beginChunkLocked(next, to, 2*c.used)
+		c = w.beginChunkLocked(p, to, 2*c.used)
 	}
-	next.stream.chunks[to.group] = c
+	p.stream.chunks[to.group] = c
 	off = c.used
 	c.used += length
 	isHalfOver := c.used > c.size/2 || now-c.began > chunkUse/2
 	smallest := w.cfg.Geometry.MinChunk
 	if isHalfOver && c.successor == nil && c.size > smallest && c.used > smallest/2 {
-		c.successor = w.beginChunkLocked(next, to, min(4*c.used, 2*c.size))
+		c.successor = w.beginChunkLocked(p, to, min(4*c.used, 2*c.size))
 	}
 	return c, off
 }
@@ -119,11 +112,11 @@ func (c *chunk) takes(length int64, now time.Duration) bool {
 }
 
 // beginChunkLocked begins to open a chunk for a write. The chunk has the given size as far as the Geometry allows.
-func (w *Writer) beginChunkLocked(next *write, to target, size int64) *chunk {
-	size = max(min(size, w.cfg.Geometry.MaxChunk), w.cfg.Geometry.MinChunk, int64(len(next.data)))
+func (w *Writer) beginChunkLocked(p *Piece, to target, size int64) *chunk {
+	size = max(min(size, w.cfg.Geometry.MaxChunk), w.cfg.Geometry.MinChunk, int64(len(p.data)))
 	c := &chunk{size: size, began: w.cfg.Scheduler.Now(), opened: make(chan struct{}), id: contents.Chunk{Shard: to.shard}}
-	op := contents.OpenChunk{Ino: next.stream.ino, Shard: to.shard, Size: size, Quota: next.stream.quota}
-	w.cfg.Scheduler.Go(func() { w.openChunk(next.home, c, op) })
+	op := contents.OpenChunk{Ino: p.stream.ino, Shard: to.shard, Size: size, Quota: p.stream.quota}
+	w.cfg.Scheduler.Go(func() { w.openChunk(p.home, c, op) })
 	return c
 }
 
@@ -137,14 +130,14 @@ func (w *Writer) openChunk(home ids.Subgroup, c *chunk, op contents.OpenChunk) {
 }
 
 // writeChunk returns once the data of a write is durable in a chunk (SP1).
-func (w *Writer) writeChunk(next *write, c *chunk, off int64) error {
+func (w *Writer) writeChunk(p *Piece, c *chunk, off int64) error {
 	ctx := context.Background()
 	_ = w.cfg.Scheduler.Wait(ctx, c.opened) // cannot fail
 	if c.err != nil {
 		return c.err
 	}
-	op := contents.WriteChunk{Ino: next.stream.ino, Chunk: c.id, Off: off}
-	_, err := w.side().applyDurably(ctx, c.id.Shard, op.Encode(), next.data)
+	op := contents.WriteChunk{Ino: p.stream.ino, Chunk: c.id, Off: off}
+	_, err := w.side().applyDurably(ctx, c.id.Shard, op.Encode(), p.data)
 	return err
 }
 

@@ -1,4 +1,4 @@
-package stripe
+package stripe_test
 
 import (
 	"bytes"
@@ -13,6 +13,9 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/outbox"
+	"dfs/internal/fs/state"
+	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -40,8 +43,10 @@ type world struct {
 	*testing.T
 	*routertest.Cluster
 	router *router.Router
-	writer *Writer
-	reader *Reader
+	writer *stripe.Writer
+	reader *stripe.Reader
+	outbox *outbox.Outbox
+	writes outbox.File
 	roomy  atomic.Pointer[[][]ids.Subgroup]
 	want   []byte // the contents of file
 }
@@ -64,8 +69,9 @@ func inWorld(t *testing.T, format dataformat.Format, test func(*world)) {
 		w.Router(1).UseFormat(format)
 		w.roomy.Store(&[][]ids.Subgroup{{1}, {2}, {3}})
 		roomy := func() [][]ids.Subgroup { return *w.roomy.Load() }
-		w.writer = NewWriter(Config{Router: w.router, Roomy: roomy, Geometry: TinyGeometry})
-		w.reader = NewReader(w.router, func(context.Context) {})
+		w.writer = stripe.NewWriter(stripe.Config{Router: w.router, Roomy: roomy, Geometry: stripe.TinyGeometry})
+		w.outbox = outbox.New(outbox.Config{Router: w.router, Stripes: w.writer})
+		w.reader = stripe.NewReader(w.router, func(context.Context) {})
 		test(w)
 	})
 }
@@ -77,13 +83,13 @@ func (w *world) must(err error) {
 	}
 }
 
-func (w *world) submit(op contents.Op, data []byte, opts Options) Call {
-	call, _, err := w.writer.Submit(w.Context(), home, op.Encode(), data, opts)
+func (w *world) submit(op contents.Op) state.Call {
+	call, err := w.outbox.Submit(w.Context(), outbox.Change{Sub: home, Op: op.Encode()})
 	w.must(err)
 	return call
 }
 
-func (w *world) await(calls ...Call) {
+func (w *world) await(calls ...state.Call) {
 	w.Helper()
 	for _, call := range calls {
 		if result, err := call.Wait(w.Context()); err != nil || result.Kind != errs.OK {
@@ -93,18 +99,20 @@ func (w *world) await(calls ...Call) {
 }
 
 // write submits a buffered write of random bytes.
-func (w *world) write(off, length int) Call {
+func (w *world) write(off, length int) state.Call {
 	w.want = append(w.want, make([]byte, max(0, off+length-len(w.want)))...)
 	data := w.want[off:][:length]
 	for i := range data {
 		data[i] = byte(1 + rand.IntN(255))
 	}
-	return w.submit(contents.Write{Ino: file, Off: int64(off)}, data, Options{Off: int64(off), Buffered: true})
+	call, err := w.outbox.Write(w.Context(), outbox.Write{File: &w.writes, Ino: file, Off: int64(off), Data: data, Buffered: true})
+	w.must(err)
+	return call
 }
 
 // stream appends some units, and waits for them.
 func (w *world) stream(units int) {
-	var calls []Call
+	var calls []state.Call
 	for range units {
 		calls = append(calls, w.write(len(w.want), unit))
 	}
@@ -112,9 +120,9 @@ func (w *world) stream(units int) {
 }
 
 func (w *world) latest() index.Reader {
-	state, err := w.router.ReadLatest(index.NewScope(w.Context()), home)
+	rows, err := w.router.ReadLatest(index.NewScope(w.Context()), home)
 	w.must(err)
-	return state
+	return rows
 }
 
 func (w *world) checkContents() {
@@ -137,8 +145,8 @@ func (w *world) inChunks(sub ids.Subgroup) (bytes int64) {
 
 func (w *world) allInChunks() int64 { return w.inChunks(1) + w.inChunks(2) + w.inChunks(3) }
 
-func (w *world) collector() Collector {
-	return Collector{Router: w.Router(1), Physical: w.Replica(group.First).Engine.Physical}
+func (w *world) collector() stripe.Collector {
+	return stripe.Collector{Router: w.Router(1), Physical: w.Replica(group.First).Engine.Physical}
 }
 
 // SP1, SP2: a large file is spread evenly, and its chunks are freed once they have expired.
@@ -152,7 +160,7 @@ func TestLifeOfAFile(t *testing.T) {
 			}
 		}
 		past := w.latest()
-		w.await(w.submit(contents.Truncate{Ino: file}, nil, Options{}))
+		w.await(w.submit(contents.Truncate{Ino: file}))
 		if remaining, err := w.collector().Collect(w.Context(), home); !remaining || err != nil || w.allInChunks() == 0 {
 			w.Errorf("chunks were freed within their term: %v, %v", remaining, err)
 		}
@@ -167,27 +175,10 @@ func TestLifeOfAFile(t *testing.T) {
 	})
 }
 
-// A group gets bytes in proportion to its shards, and never two units in turn unless it has most shards.
-func TestWeightedTurns(t *testing.T) {
-	targets := []target{{group: 1, weight: 19}, {group: 2, weight: 37}, {group: 3, weight: 36}, {group: 4, weight: 18}}
-	turns := map[ids.Group]int{}
-	for turn := range uint64(2 * 110) {
-		turns[targetOfTurn(targets, turn).group]++
-		if turn%110 < 109 && targetOfTurn(targets, turn) == targetOfTurn(targets, turn+1) {
-			t.Errorf("turns %d and %d go to the same group", turn, turn+1)
-		}
-	}
-	for _, target := range targets {
-		if turns[target.group] != 2*target.weight {
-			t.Errorf("%+v gets %d turns", target, turns[target.group])
-		}
-	}
-}
-
 // A stream does not wait for the opening of its next chunk, whether the last one is full or too old.
 func TestChunksAreOpenedAhead(t *testing.T) {
 	const delay = 100 * time.Millisecond
-	for _, pause := range []time.Duration{2 * delay, chunkUse / 4} {
+	for _, pause := range []time.Duration{2 * delay, stripe.ChunkUse / 4} {
 		inWorld(t, dataformat.Striping, func(w *world) {
 			w.roomy.Store(&[][]ids.Subgroup{{home%dataShards + 1}})
 			w.stream(4) // beyond the first chunk
@@ -209,11 +200,13 @@ func TestChunksAreOpenedAhead(t *testing.T) {
 func TestSteadyStreamNeverWaits(t *testing.T) {
 	const delay = 10 * time.Millisecond
 	const scale = 1 << 10
-	g := DefaultGeometry
-	g = Geometry{g.Head / scale, g.Large / scale, g.Unit / scale, g.MinChunk / scale, g.MaxChunk / scale}
+	g := stripe.DefaultGeometry
+	g = stripe.Geometry{
+		Head: g.Head / scale, Large: g.Large / scale, Unit: g.Unit / scale, MinChunk: g.MinChunk / scale, MaxChunk: g.MaxChunk / scale,
+	}
 	for _, unitsPerSecond := range []int{2, 8, 15, 25} {
 		inWorld(t, dataformat.Striping, func(w *world) {
-			w.writer.cfg.Geometry = g
+			w.writer.SetGeometry(g)
 			w.roomy.Store(&[][]ids.Subgroup{{home%dataShards + 1}})
 			for int64(len(w.want)) <= g.Head+g.MinChunk { // beyond the first chunk
 				w.await(w.write(len(w.want), int(g.Unit)))
@@ -239,7 +232,7 @@ func TestSuccessorWasRefused(t *testing.T) {
 		w.roomy.Store(&[][]ids.Subgroup{{other}})
 		w.stream(6)
 		synctest.Wait()
-		w.writer.streams.byFile[file].chunks[ids.Group(other)].successor.err = errs.OverQuota
+		w.writer.RefuseSuccessor(file, ids.Group(other))
 		w.stream(6)
 		if got := w.inChunks(other); got != 11*unit {
 			w.Errorf("%d bytes are in chunks", got)
@@ -249,7 +242,7 @@ func TestSuccessorWasRefused(t *testing.T) {
 
 func TestWhatIsStriped(t *testing.T) {
 	const small = 100
-	head := int(TinyGeometry.Head)
+	head := int(stripe.TinyGeometry.Head)
 	for name, test := range map[string]struct {
 		format dataformat.Format
 		do     func(*world)
@@ -276,7 +269,7 @@ func TestWhatIsStriped(t *testing.T) {
 			for i := range 50 {
 				w.await(w.write(head+i*small, small))
 			}
-		}, (50 - TinyGeometry.Large/small) * small},
+		}, (50 - stripe.TinyGeometry.Large/small) * small},
 		"any write if the home is short of space": {dataformat.Striping, func(w *world) {
 			w.roomy.Store(&[][]ids.Subgroup{{home%dataShards + 1}})
 			w.await(w.write(head, small))
@@ -294,7 +287,7 @@ func TestWhatIsStriped(t *testing.T) {
 	}
 }
 
-// SP4: a small write and a truncation wait for the large write before them.
+// OX1: a small write and a truncation wait for the large write before them.
 func TestOrder(t *testing.T) {
 	inWorld(t, dataformat.Striping, func(w *world) {
 		w.stream(4)
@@ -303,13 +296,13 @@ func TestOrder(t *testing.T) {
 				w.Delay(9, node+1, 100*time.Millisecond)
 			}
 		}
-		calls := []Call{w.write(unit, unit), w.write(2*unit, unit), w.write(3*unit, unit), w.write(unit-10, 3*unit/2), w.write(5, 10)}
+		calls := []state.Call{w.write(unit, unit), w.write(2*unit, unit), w.write(3*unit, unit), w.write(unit-10, 3*unit/2), w.write(5, 10)}
 		w.want = w.want[:3*unit-1]
-		if _, _, err := w.writer.Submit(w.Context(), home, contents.Truncate{Ino: file}.Encode(), nil,
-			Options{SubmitOptions: router.SubmitOptions{NoWait: true}}); err != errs.Busy {
+		hasty := outbox.Change{Sub: home, Op: contents.Truncate{Ino: file}.Encode(), NoWait: true}
+		if _, err := w.outbox.Submit(w.Context(), hasty); err != errs.Busy {
 			w.Errorf("a truncation that cannot wait returns %v", err)
 		}
-		w.await(append(calls, w.submit(contents.Truncate{Ino: file, Size: int64(len(w.want))}, nil, Options{}))...)
+		w.await(append(calls, w.submit(contents.Truncate{Ino: file, Size: int64(len(w.want))}))...)
 		w.checkContents()
 	})
 }
@@ -350,10 +343,10 @@ func TestRequestsOfAWrite(t *testing.T) {
 func TestRequestsOfARead(t *testing.T) {
 	inWorld(t, dataformat.Striping, func(w *world) {
 		w.stream(31)
-		state := w.latest()
+		rows := w.latest()
 		before := w.router.Requests()
 		for off := unit; off < len(w.want); off += unit {
-			_, err := w.reader.Read(w.Context(), state, file, int64(off), make([]byte, unit))
+			_, err := w.reader.Read(w.Context(), rows, file, int64(off), make([]byte, unit))
 			w.must(err)
 		}
 		// The first request finds that the file is striped, and the second gets the layout.
@@ -373,7 +366,7 @@ func TestRewind(t *testing.T) {
 			lost = p
 			return false
 		})
-		_, err := w.collector().punch(w.Context(), []contents.FileRange{{Ino: file, ChunkRange: lost.Remote()}})
+		_, err := stripe.Punch(w.collector(), w.Context(), []contents.FileRange{{Ino: file, ChunkRange: lost.Remote()}})
 		w.must(err)
 		if _, err := w.reader.Read(w.Context(), w.latest(), file, 2*unit, make([]byte, unit)); errs.KindOf(err) != errs.Lost {
 			w.Errorf("a read of the lost bytes returns %v", err)
@@ -387,13 +380,13 @@ func TestRewind(t *testing.T) {
 
 		// The home shard forgets the last two units.
 		w.want = w.want[:5*unit]
-		w.await(w.submit(contents.Truncate{Ino: file, Size: 5 * unit}, nil, Options{}))
+		w.await(w.submit(contents.Truncate{Ino: file, Size: 5 * unit}))
 		var forgotten contents.ForgetRanges
 		contents.Unattached(w.latest(), file, file+1, func(r contents.FileRange) bool {
 			forgotten.Ranges = append(forgotten.Ranges, r)
 			return true
 		})
-		w.await(w.submit(forgotten, nil, Options{}))
+		w.await(w.submit(forgotten))
 		if deleted, err := w.collector().Audit(w.Context(), 1, 2, 3); deleted != 2*unit || err != nil {
 			w.Errorf("the audit has deleted %d bytes, %v", deleted, err)
 		}
@@ -411,7 +404,7 @@ func TestClone(t *testing.T) {
 		var err error
 		op.Copies, err = w.writer.PrepareClone(w.Context(), w.latest(), op, contents.Source{})
 		w.must(err)
-		w.await(w.submit(op, nil, Options{}), w.submit(contents.PunchHole{Ino: file, Len: size}, nil, Options{}))
+		w.await(w.submit(op), w.submit(contents.PunchHole{Ino: file, Len: size}))
 		w.want = append(make([]byte, size), w.want...)
 		time.Sleep(contents.ChunkTerm + time.Second)
 		if remaining, err := w.collector().Collect(w.Context(), home); remaining || err != nil || w.allInChunks() != 9*unit-10 {

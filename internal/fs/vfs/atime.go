@@ -150,7 +150,7 @@ func (a *Atimes) discard(ctx context.Context, ino ids.Ino) error {
 	}
 	defer a.flushMu.Unlock()
 	for _, call := range a.calls { // the caller's operation could overtake background operations
-		if err := waitDelivered(ctx, call); err != nil {
+		if _, err := state.Await(ctx, call); !call.Ready() {
 			return err
 		}
 	}
@@ -162,14 +162,14 @@ func (a *Atimes) discard(ctx context.Context, ino ids.Ino) error {
 	return nil
 }
 
-// run flushes updates until ctx ends, and once more after that.
+// run sends updates until ctx ends, and once more after that.
 func (a *Atimes) run(ctx context.Context) {
-	state.RunBatched(ctx, a.store.Scheduler(), a.wake, atimeFlushDelay, atimeFinalTimeout, a.flush)
+	state.RunBatched(ctx, a.store.Scheduler(), a.wake, atimeFlushDelay, atimeFinalTimeout, a.update)
 }
 
-// flush submits the pending updates and waits for their delivery. Updates that fail are dropped.
-func (a *Atimes) flush(ctx context.Context) {
-	for _, call := range a.submit(state.AsBackground(ctx)) {
+// update sends the pending updates and waits for their delivery. Updates that fail are dropped.
+func (a *Atimes) update(ctx context.Context) {
+	for _, call := range a.send(state.AsBackground(ctx)) {
 		_, _ = call.Wait(ctx)
 	}
 	if a.flushMu.Lock(ctx) != nil {
@@ -183,8 +183,8 @@ func (a *Atimes) flush(ctx context.Context) {
 	a.updateCountLocked()
 }
 
-// submit submits the pending updates, batched by subgroup.
-func (a *Atimes) submit(ctx context.Context) (calls []state.Call) {
+// send submits the pending updates, batched by subgroup.
+func (a *Atimes) send(ctx context.Context) (calls []state.Call) {
 	if a.flushMu.Lock(ctx) != nil {
 		return nil
 	}
@@ -199,20 +199,20 @@ func (a *Atimes) submit(ctx context.Context) (calls []state.Call) {
 	ctx, cancel := a.store.Scheduler().WithTimeout(ctx, defaultGroupTimeout)
 	defer cancel()
 	for _, s := range batch {
-		_ = a.store.Leases().AwaitCreated(ctx, s.Ino) // on failure, the update is dropped
+		_ = a.store.WriteBack().AwaitCreated(ctx, s.Ino) // on failure, the update is dropped
 	}
 	updates, _ := index.ReadValue(ctx, func(ctx index.Scope) atimeUpdates { return a.partition(ctx, batch) })
-	submit := func(sub ids.Subgroup, op []byte) {
-		if call, err := a.store.Submit(ctx, sub, op, nil, state.SubmitOptions{}); err == nil {
+	send := func(sub ids.Subgroup, op []byte) {
+		if call, err := a.store.Submit(ctx, sub, op, state.SubmitOptions{}); err == nil {
 			calls = append(calls, call)
 		}
 	}
 	for batch := range slices.Chunk(updates.inodes, namespace.MaxBatch) {
-		submit(ids.Namespace, namespace.Touch{Inodes: batch}.Encode())
+		send(ids.Namespace, namespace.Touch{Inodes: batch}.Encode())
 	}
 	for _, sub := range slices.Concat(state.ByGroup(a.store, slices.Sorted(maps.Keys(updates.files)))...) {
 		for batch := range slices.Chunk(updates.files[sub], contents.MaxBatch) {
-			submit(sub, contents.Touch{Files: batch}.Encode())
+			send(sub, contents.Touch{Files: batch}.Encode())
 		}
 	}
 	a.calls = calls

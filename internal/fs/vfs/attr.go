@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/lease"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -110,7 +110,7 @@ func (fs *FS) SetAttr(ctx *state.Caller, f *File, c AttrChange) Pending[Attr] {
 	op := []byte(nil)
 	if names.Valid != 0 {
 		op = names.Encode()
-		if res, queued, err := fs.queue(ctx, lease.Change{Op: names}); queued {
+		if res, queued, err := fs.queue(ctx, outbox.Step{Op: names}); queued {
 			if inode, err = fs.inodeAfter(f, inode, sub, op, res, err); err != nil {
 				return Failed[Attr](err)
 			}
@@ -271,7 +271,7 @@ func (fs *FS) inodeAfter(
 func (fs *FS) truncate(ctx context.Context, f *File, h *Handle, to int64) error {
 	if h == nil {
 		h = &Handle{File: f}
-		defer fs.closes.closeRun(h, runWrote)
+		defer fs.closeRun(h, runWrote)
 	}
 	sub := fs.store.DataShard(f.Ino)
 	op := contents.Truncate{Ino: f.Ino, Size: to}

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"dfs/internal/fs/lease"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/state"
 	"dfs/internal/leaf/tasks"
 )
@@ -92,7 +92,7 @@ func (bs *bursts) count(c *state.Caller) bool {
 	b.changes++
 	b.begun = b.begun || b.changes > BurstChanges
 	b.active = bs.scheduler.Now()
-	return b.changes > BurstChanges || lease.IsForced()
+	return b.changes > BurstChanges || outbox.IsForced()
 }
 
 // delaySinceChange returns for how long a caller's thread has waited for a processor since the

@@ -1,6 +1,8 @@
 package vfs_test
 
 import (
+	"context"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,37 +12,54 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
 
-// A killed caller does not block on a mutex whose holder may be waiting for quorum.
-func TestKilledCallerAbandonsMutex(t *testing.T) {
+// A killed caller does not wait for another call that is waiting for the Store.
+func TestKilledCallerAbandonsWait(t *testing.T) {
 	fs := newFS(t)
 	h := fs.create("f", unix.O_RDWR)
-	remove := func() { fs.Remove(fs.signaled(killedUser), namespace.Unlink{Parent: ids.RootIno, Name: "other"}) }
-	calls := map[string]func(){
-		"batch": remove, "closes": remove,
-		"atimes": func() {
-			fs.SetAttr(fs.signaled(killedUser), h.File, vfs.AttrChange{Atime: contents.Time{Kind: contents.TimeNow}})
-		},
+	abandons := func(what string, call func()) {
+		done := make(chan struct{}, 1)
+		go func() {
+			call()
+			done <- struct{}{}
+		}()
+		eventually(t, "the killed caller stops waiting for "+what, func() bool { return len(done) > 0 })
 	}
+	must(t, fs.write(h, 0, "x")) // gets the rights
+	wait(fs, fs.Flush(fs.caller(), h, 0))
+	fs.FlushCloses(t.Context())
 	fs.store.AlwaysReady.Store(true)
 	fs.store.Hold(true)
 	fs.Atimes.RecordFileRead(h, new(vfs.Attr))
 	go fs.FlushAtimes(t.Context())
 	eventually(t, "the atime is in flight", func() bool { return fs.store.Undelivered() > 0 })
-	for name, held := range fs.Mutexes() {
-		must(t, fs.write(h, 0, "x"))
-		must(t, fs.write(h, 1, "x")) // a batch
-		fs.ReportClosed(h.File.Ino)
-		must(t, held.Lock(t.Context()))
-		done := make(chan struct{}, 1)
-		go func() { calls[name](); done <- struct{}{} }()
-		eventually(t, "the killed caller stops waiting for the "+name, func() bool { return len(done) > 0 })
-		held.Unlock()
-	}
+	must(t, fs.AtimeMutex().Lock(t.Context()))
+	abandons("the access times", func() {
+		fs.SetAttr(fs.signaled(killedUser), h.File, vfs.AttrChange{Atime: contents.Time{Kind: contents.TimeNow}})
+	})
+	fs.AtimeMutex().Unlock()
+
+	var stuck atomic.Int32
+	proceed := make(chan struct{})
+	defer close(proceed)
+	fs.store.OnSubmit.Store(new(vfstest.SubmitHook(func(_ context.Context, op []byte) error {
+		if contents.IsClosed(op) || contents.Begins(op) {
+			stuck.Add(1)
+			<-proceed
+		}
+		return nil
+	})))
+	fs.ReportClosed(h.File.Ino)
+	go fs.FlushCloses(t.Context())
+	eventually(t, "a report waits for the lane", func() bool { return stuck.Load() == 1 })
+	go func() { _ = fs.write(h, 0, "x") }()
+	eventually(t, "a write waits for the lane", func() bool { return stuck.Load() == 2 })
+	abandons("the outbox", func() { fs.Remove(fs.signaled(killedUser), namespace.Unlink{Parent: ids.RootIno, Name: "other"}) })
 }
 
 // While nothing is in flight, the requests that make a small file announce no wait. They can all be served by

@@ -8,7 +8,7 @@
 //
 // An FS consists of these parts:
 //
-//	FileReader, submitter  killable reads from and submissions to the Store
+//	FileReader, operations  killable reads from and submissions to the Store
 //	File, Handle           what the kernel knows, and what is open
 //	writeRun               the writes that form one version of a file
 //	pendingWrites          writes that have returned but are not delivered

@@ -8,20 +8,8 @@ import (
 
 // The tests that need a Store are in package vfs_test, because vfstest imports this package.
 
-const (
-	MaxCoalescedWrite = maxCoalescedWrite
-	MaxBatchParts     = maxBatchParts
-)
-
-// IsBatching reports whether there are writes that have not been submitted.
-func (fs *FS) IsBatching() bool { return fs.coalescer.batch.Load() != nil }
-
-// Mutexes returns the mutexes that are held while waiting for the Store, by what they guard.
-func (fs *FS) Mutexes() map[string]*state.Mutex {
-	return map[string]*state.Mutex{
-		"batch": &fs.coalescer.mu, "closes": &fs.closes.flushMu, "atimes": &fs.Atimes.flushMu,
-	}
-}
+// AtimeMutex returns the mutex that is held while access times wait for the Store.
+func (fs *FS) AtimeMutex() *state.Mutex { return &fs.Atimes.flushMu }
 
 // FlushAtimes submits the pending access times, and waits for them.
-func (fs *FS) FlushAtimes(ctx context.Context) { fs.Atimes.flush(ctx) }
+func (fs *FS) FlushAtimes(ctx context.Context) { fs.Atimes.update(ctx) }

@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 
 	"dfs/internal/fs/filelocks"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -27,7 +28,8 @@ type File struct {
 // may know millions of files that are never opened.
 type fileState struct {
 	quota      atomic.Uint64 // the ids.Quota to charge
-	writes     pendingWrites
+	writes     outbox.File
+	results    writeResults
 	buffering  bufferingGate // see beginBuffering
 	lastOpen   lastOpenAttr
 	lockOwners filelocks.Owners
@@ -68,7 +70,7 @@ func (f *File) Live() bool { return f.At == 0 }
 func (f *File) IsOpen() bool { return f.opens.Load() > 0 }
 
 // Idle reports whether every write that has returned is delivered.
-func (f *File) Idle() bool { return f.state().writes.idle() }
+func (f *File) Idle() bool { return f.state().writes.Idle() }
 
 // InRun reports whether the file has been changed through a handle that has not been closed since.
 func (f *File) InRun() bool { return f.state().runs.open.Load() > 0 }
@@ -77,7 +79,7 @@ func (f *File) InRun() bool { return f.state().runs.open.Load() > 0 }
 func (f *File) WasLocked() bool { return f.state().lockOwners.WasUsed() }
 
 // WriteFailed reports whether any write through this File has failed after it returned.
-func (f *File) WriteFailed() bool { return f.state().writes.everFailed() }
+func (f *File) WriteFailed() bool { return f.state().results.everFailed() }
 
 // StaleIfMissing converts errs.NotFound to errs.Stale, because the kernel still references the inode.
 func (f *File) StaleIfMissing(err error) error {

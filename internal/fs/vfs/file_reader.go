@@ -18,15 +18,16 @@ import (
 // that this mount or another one has buffered.
 type FileReader struct {
 	*state.Reader
-	store  state.Store
-	leases Leases
-	rights Rights
+	store     state.Store
+	leases    Leases
+	rights    Rights
+	writeBack WriteBack
 }
 
 // NewFileReader returns a reader for a mount of the directory root; see state.NewReader.
 func NewFileReader(store Store, root ids.Ino, rootTimeout time.Duration) *FileReader {
 	leases := store.Leases()
-	return &FileReader{state.NewReader(store, leases, root, rootTimeout), store, leases, store.Rights()}
+	return &FileReader{state.NewReader(store, leases, root, rootTimeout), store, leases, store.Rights(), store.WriteBack()}
 }
 
 // StateOf returns a subgroup's state at a file's timestamp. For a live file it returns the current
@@ -54,16 +55,16 @@ func (sr *FileReader) Contents(ctx index.Scope, f *File) (index.Reader, error) {
 
 // awaitWrites waits until a file's data shard has the writes that have returned on this mount.
 func (sr *FileReader) awaitWrites(ctx context.Context, f *File) error {
-	if err := sr.leases.AwaitCreated(ctx, f.Ino); err != nil {
+	if err := sr.writeBack.AwaitCreated(ctx, f.Ino); err != nil {
 		return err
 	}
-	return f.state().writes.drain(ctx)
+	return f.state().writes.Await(ctx)
 }
 
 // FileAttr returns the data shard's part of a regular file's attributes. An Impatient caller gets ErrGroupDown
 // instead of waiting for that shard.
 func (sr *FileReader) FileAttr(ctx context.Context, f *File) (a contents.Attr, err error) {
-	if a, queued := sr.leases.QueuedAttr(f.Ino); queued && f.Live() && f.Idle() {
+	if a, queued := sr.writeBack.QueuedAttr(f.Ino); queued && f.Live() && f.Idle() {
 		return a, nil
 	}
 	current := sawNamespace(ctx)
@@ -110,7 +111,7 @@ func (sr *FileReader) EntryAttr(ctx context.Context, f *File) (contents.Attr, er
 
 // reportedAttr is ReportedAttr. If wantsLease is set, a read without a lease counts as a miss.
 func (sr *FileReader) reportedAttr(ctx context.Context, f *File, wantsLease bool) (a contents.Attr, err error) {
-	if a, queued := sr.leases.QueuedAttr(f.Ino); queued && f.Idle() {
+	if a, queued := sr.writeBack.QueuedAttr(f.Ino); queued && f.Idle() {
 		return a, nil
 	}
 	sub := sr.store.DataShard(f.Ino)

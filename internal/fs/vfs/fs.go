@@ -10,6 +10,7 @@ import (
 	"dfs/internal/fs/filelocks"
 	"dfs/internal/fs/losses"
 	"dfs/internal/fs/orphans"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/quota"
 	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
@@ -40,8 +41,6 @@ type Config struct {
 	StrictAtime bool
 	// Standalone means that there is no other node, so locks need not publish mapped pages.
 	Standalone bool
-	// MaxPending bounds, per file, the writes that have returned but are not yet delivered. 0 means 256.
-	MaxPending int
 	// RootTimeout is how long to wait for a quorum before serving the root from local state; see
 	// state.Reader.ForRoot. 0 means five seconds, which exceeds a view change after a node failure.
 	RootTimeout time.Duration
@@ -53,7 +52,6 @@ type Config struct {
 }
 
 const (
-	defaultMaxPending   = 256
 	defaultRootTimeout  = 5 * time.Second
 	defaultGroupTimeout = 2 * time.Second
 )
@@ -125,23 +123,25 @@ type FS struct {
 	Tasks   *state.Tasks
 	Changes *ChangeCounter
 
-	ctx    context.Context // ends with the mount
-	cfg    Config
-	store  Store
-	leases Leases
-	rights Rights
-	losses *losses.Ledger
-	kernel Kernel
-	log    *slog.Logger
+	ctx       context.Context // ends with the mount
+	cfg       Config
+	store     Store
+	leases    Leases
+	rights    Rights
+	outbox    Outbox
+	writeBack WriteBack
+	losses    *losses.Ledger
+	kernel    Kernel
+	log       *slog.Logger
 
-	files     *openFiles
-	ops       *submitter
-	coalescer *writeCoalescer
-	singles   singleFiles
+	files   *openFiles
+	ops     *operations
+	singles singleFiles
 
 	bursts   *bursts     // nil without write-back
 	stopping atomic.Bool // see StopQueueing
-	closes   *closeReporter
+
+	commandWrites outbox.File // stands for the files of Submit
 
 	ruleChanges atomic.Uint64 // applied operations that changed inode flags, file capabilities or quotas
 }
@@ -153,7 +153,6 @@ type FS struct {
 func New(ctx context.Context, cfg Config) *FS {
 	cfg.Root = cmp.Or(cfg.Root, ids.RootIno)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.Default())
-	cfg.MaxPending = cmp.Or(cfg.MaxPending, defaultMaxPending)
 	cfg.RootTimeout = cmp.Or(cfg.RootTimeout, defaultRootTimeout)
 	cfg.GroupTimeout = cmp.Or(cfg.GroupTimeout, defaultGroupTimeout)
 	store := cfg.Store
@@ -166,6 +165,8 @@ func New(ctx context.Context, cfg Config) *FS {
 		files: &openFiles{kernel: cfg.Kernel, open: map[ids.Ino]openInode{}}, Pause: state.NewPause(),
 	}
 	fs.losses = store.Losses()
+	fs.outbox = store.Outbox()
+	fs.writeBack = store.WriteBack()
 	if cfg.Standalone {
 		fs.Reads.rights = SoleRights{}
 	}
@@ -174,10 +175,9 @@ func New(ctx context.Context, cfg Config) *FS {
 		fs.bursts = &bursts{scheduler: store.Scheduler()}
 		fs.Callers.Waiting = func(c *state.Caller) func() { return fs.bursts.waiting(c) }
 	}
-	fs.coalescer = newWriteCoalescer(store, fs.trackWrite, cfg.Logger)
-	fs.ops = &submitter{
+	fs.ops = &operations{
 		ctx: ctx, store: store, leases: fs.leases, kernel: cfg.Kernel, threads: cfg.Threads, files: fs.files,
-		coalescer: fs.coalescer, tasks: fs.Tasks, rights: fs.rights, bypassed: fs.Bypassed, standalone: cfg.Standalone,
+		tasks: fs.Tasks, rights: fs.rights, bypassed: fs.Bypassed, standalone: cfg.Standalone,
 	}
 	fs.Quotas = quota.New(quota.Config{
 		Store: store, Reads: fs.Reads.Reader, Root: cfg.Root, Do: fs.ops.do, IsOpen: fs.files.IsOpen,
@@ -185,15 +185,14 @@ func New(ctx context.Context, cfg Config) *FS {
 	fs.Placer = &Placer{store: store, singles: &fs.singles}
 	fs.Cloner = &Cloner{store: store, reads: fs.Reads, placer: fs.Placer}
 	fs.Atimes = newAtimes(store, cfg.NoAtime, cfg.StrictAtime)
-	fs.closes = newCloseReporter(store, fs.ops, fs.log)
 	fs.Reaper = orphans.NewReaper(orphans.ReaperConfig{
 		Store: store, Leases: fs.leases, Users: fs.files, Logger: fs.log, GroupTimeout: cfg.GroupTimeout,
-		Submit: fs.ops.submit, Do: fs.ops.do, Evict: cfg.Kernel.Evict,
+		Submit: fs.ops.send, Do: fs.ops.do, Evict: cfg.Kernel.Evict,
 	})
 	fs.files.orphans = fs.Reaper.Mount
 	fs.Locks = filelocks.New(ctx, filelocks.Config{
 		Store: store, Kernel: cfg.Kernel, Reads: fs.Reads.Reader, Tasks: fs.Tasks, Pause: fs.Pause, Logger: fs.log,
-		Submit: fs.ops.submit, Do: fs.ops.do, Standalone: cfg.Standalone,
+		Submit: fs.ops.send, Do: fs.ops.do, Standalone: cfg.Standalone,
 	})
 	fs.ruleChanges.Store(1) // a new handle has checked no rule
 	return fs
@@ -210,7 +209,7 @@ func (fs *FS) Start(ctx context.Context) { fs.Locks.Start(ctx) }
 // Run does the background work until ctx ends. It may be called again afterwards.
 func (fs *FS) Run(ctx context.Context) {
 	all := tasks.Group{Scheduler: fs.store.Scheduler()}
-	for _, run := range []func(context.Context){fs.Reaper.Run, fs.Atimes.run, fs.closes.run, fs.coalescer.run} {
+	for _, run := range []func(context.Context){fs.Reaper.Run, fs.Atimes.run} {
 		all.Go(func() { run(ctx) })
 	}
 	all.Wait()
@@ -223,18 +222,18 @@ const finalDrainTimeout = 10 * time.Second
 func (fs *FS) StopQueueing() { fs.stopping.Store(true) }
 
 // FinalFlush submits the changes that have returned and gives up the leases, before the mount ends.
-// Its waits are bounded, and it fails if queued changes may be lost. Programs may still be using
+// Its waits are bounded, and it fails if changes in the outbox may be lost. Programs may still be using
 // the mount, so FinalFlush first stops the queueing of further changes.
 func (fs *FS) FinalFlush() error {
 	fs.StopQueueing()
 	draining, stop := fs.store.Scheduler().WithTimeout(context.Background(), finalDrainTimeout)
 	defer stop()
-	if err := fs.leases.Drain(draining); err != nil {
+	if err := fs.outbox.Pass(draining); err != nil {
 		return errs.Wrap(errs.IO, err, "the last changes through the mount may be lost")
 	}
-	fs.coalescer.finalFlush()
 	ctx, cancel := fs.store.Scheduler().WithTimeout(context.Background(), namespace.LeaseTerm)
 	defer cancel()
+	fs.outbox.SendCloses(ctx)
 	fs.closeAll(ctx)
 	if outage, _ := fs.store.Outage(ids.Namespace); outage == 0 {
 		_ = fs.leases.ReturnAll(ctx) // on failure, the next writer revokes the leases

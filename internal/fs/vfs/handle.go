@@ -32,10 +32,10 @@ type Handle struct {
 	unregister func() // see FS.registerHandle; may be nil
 	losses     *losses.Ledger
 
-	job      atomic.Pointer[losses.Job] // see FS.beginWrite; may be nil
+	job      atomic.Pointer[losses.Job] // see pageJob; may be nil
 	accessed atomic.Bool                // a read through this handle has been checked for an atime update
 	fills    atomic.Bool                // the file's creation was queued, and the queue may still take writes
-	created  atomic.Bool                // the handle has created its file, and its first write may wait; see writeCoalescer
+	created  atomic.Bool                // the handle has created its file, and its first write may wait; see outbox.Write.First
 
 	intends     atomic.Bool   // see FS.intendToWrite
 	released    atomic.Bool   // FS.endIntent has been called
@@ -50,8 +50,9 @@ type Handle struct {
 	failed       errs.Kind // first unreported write error (U7)
 	lossReported func()    // the result of losses.Ledger.WriteFailed for that error, or nil
 	run          writeRun
+	runs         uint64 // how many runs have begun
 
-	errorsSeen uint64 // writeErrors.failures already seen; guarded by pendingWrites.mu
+	errorsSeen uint64 // writeErrors.failures already seen; guarded by writeResults.mu
 }
 
 // IsWritable reports whether open(2) flags permit writing.
@@ -66,7 +67,7 @@ func (h *Handle) AppendOnly() bool { return h.appendOnly }
 // still gets an error from its next change. Shells ignore the result of close. The close may even
 // come from a child process that has inherited the descriptor and runs execve(2).
 func (h *Handle) closeError() error {
-	h.File.state().writes.idle() // collects the results
+	h.File.Idle() // collects the results
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	k := h.failed
@@ -78,11 +79,10 @@ func (h *Handle) closeError() error {
 // writeError returns and clears the error of delivered writes through h, for write(2) or fsync(2). If synced is set,
 // as for fsync, it includes writes through the file's other handles (U7).
 func (h *Handle) writeError(synced bool) error {
-	w := &h.File.state().writes
-	w.idle() // collects the results
+	h.File.Idle() // collects the results
 	k := h.takeError()
 	if synced {
-		k = cmp.Or(w.takeSyncError(h), k)
+		k = cmp.Or(h.File.state().results.takeSyncError(h), k)
 	}
 	return earlierWriteError(k)
 }
@@ -126,7 +126,7 @@ type lockedFile struct{ h *Handle }
 func (l lockedFile) Owners() *filelocks.Owners        { return &l.h.File.state().lockOwners }
 func (l lockedFile) MutableOwners() *filelocks.Owners { return &l.h.File.mutableState().lockOwners }
 
-func (l lockedFile) AwaitWrites(ctx context.Context) error { return l.h.File.state().writes.drain(ctx) }
+func (l lockedFile) AwaitWrites(ctx context.Context) error { return l.h.File.state().writes.Await(ctx) }
 
 func (l lockedFile) Keep() (release func()) {
 	l.h.fs.files.add(l.h.File)

@@ -18,11 +18,8 @@ import (
 
 // Quiesce makes all buffered work durable, and waits for the work that requests have left behind.
 func (fs *FS) Quiesce(ctx context.Context) error {
-	fs.Atimes.flush(ctx)
-	fs.closes.flush(ctx)
-	if err := fs.coalescer.flush(ctx); err != nil {
-		return err
-	}
+	fs.Atimes.update(ctx)
+	fs.outbox.SendCloses(ctx)
 	if err := fs.store.Sync(ctx); err != nil {
 		return err
 	}
@@ -80,7 +77,7 @@ func (fs *FS) Restore(s Saved) {
 // Save the file's handles first, because Handle.Save collects the errors of the last writes.
 func (f *File) Save() *SavedFile {
 	s := f.state()
-	saved := SavedFile{f.quota(), f.WasLocked(), s.writes.failures, s.writes.reported, s.writes.lastError}
+	saved := SavedFile{f.quota(), f.WasLocked(), s.results.failures, s.results.reported, s.results.lastError}
 	if saved == (SavedFile{}) {
 		return nil
 	}
@@ -95,13 +92,12 @@ func (f *File) Restore(saved *SavedFile) {
 	s := f.mutableState()
 	s.quota.Store(uint64(saved.Quota))
 	s.lockOwners.SetUsed(saved.WasLocked)
-	s.writes.writeErrors = writeErrors{failures: saved.Failures, lastError: saved.LastError, reported: saved.Reported}
+	s.results.writeErrors = writeErrors{failures: saved.Failures, lastError: saved.LastError, reported: saved.Reported}
 }
 
 // Save returns the state of a handle in a quiescent filesystem.
 func (h *Handle) Save() SavedHandle {
-	s := h.File.state()
-	s.writes.idle() // collects the results
+	h.File.Idle() // collects the results
 	locks := h.Locks.Save()
 	h.mu.Lock()
 	defer h.mu.Unlock()

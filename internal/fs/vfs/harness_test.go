@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
@@ -152,4 +153,4 @@ func then[T any](p vfs.Pending[T], reported bool) <-chan error {
 }
 
 // large is too large to be coalesced.
-var large = strings.Repeat("x", 2*vfs.MaxCoalescedWrite)
+var large = strings.Repeat("x", 2*outbox.MaxMergedWrite)

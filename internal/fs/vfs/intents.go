@@ -24,25 +24,25 @@ import (
 // after the second.
 
 // intend is a killable Leases.Intend. On success, the caller must call release.
-func (s *submitter) intend(ctx context.Context, claims ...namespace.Claim) error {
+func (s *operations) intend(ctx context.Context, claims ...namespace.Claim) error {
 	if s.tryIntend(claims...) {
 		return nil
 	}
 	return state.WaitKillable(ctx, func(ctx context.Context) error { return s.leases.Intend(ctx, claims...) })
 }
 
-func (s *submitter) tryIntend(claims ...namespace.Claim) bool {
+func (s *operations) tryIntend(claims ...namespace.Claim) bool {
 	return !s.needs(claims) || s.leases.TryIntend(claims...)
 }
 
 // needs reports whether any lease can conflict with claims. On a standalone mount, only the mount's
 // own exclusive leases can conflict.
-func (s *submitter) needs(claims []namespace.Claim) bool {
+func (s *operations) needs(claims []namespace.Claim) bool {
 	mayConflict := func(c namespace.Claim) bool { return !s.standalone || c.Parts == namespace.ExclusiveBelow }
 	return slices.ContainsFunc(claims, mayConflict)
 }
 
-func (s *submitter) release(claims ...namespace.Claim) {
+func (s *operations) release(claims ...namespace.Claim) {
 	if s.needs(claims) {
 		s.leases.Release(claims...)
 	}
@@ -67,7 +67,7 @@ func (fs *FS) intendToWrite(ctx index.Scope, h *Handle) error {
 	return err
 }
 
-// endIntent undoes intendToWrite. The handle's writes must have been submitted.
+// endIntent undoes intendToWrite. The handle's writes must have left the outbox (OX4).
 func (fs *FS) endIntent(h *Handle) {
 	h.released.Store(true)
 	if h.intends.Swap(false) {
@@ -76,7 +76,7 @@ func (fs *FS) endIntent(h *Handle) {
 }
 
 // contentsClaims returns the intents that an operation on a data shard needs.
-func (s *submitter) contentsClaims(ctx context.Context, encoded []byte) ([]namespace.Claim, error) {
+func (s *operations) contentsClaims(ctx context.Context, encoded []byte) ([]namespace.Claim, error) {
 	op, err := contents.Decode(encoded)
 	if err != nil || s.standalone {
 		return nil, nil // the shard refuses what is malformed
@@ -100,11 +100,10 @@ func (s *submitter) contentsClaims(ctx context.Context, encoded []byte) ([]names
 	})
 }
 
-// requiredClaims returns the intents that submit takes for an operation. An operation on the
-// namespace needs none, because it can be repeated. An operation with data is a write, whose handle
-// has the intent already.
-func (s *submitter) requiredClaims(ctx context.Context, sub ids.Subgroup, op, data []byte) ([]namespace.Claim, error) {
-	if sub == ids.Namespace || len(data) > 0 {
+// requiredClaims returns the intents that send takes for an operation. An operation on the
+// namespace needs none, because it can be repeated.
+func (s *operations) requiredClaims(ctx context.Context, sub ids.Subgroup, op []byte) ([]namespace.Claim, error) {
+	if sub == ids.Namespace {
 		return nil, nil
 	}
 	return s.contentsClaims(ctx, op)
@@ -112,7 +111,7 @@ func (s *submitter) requiredClaims(ctx context.Context, sub ids.Subgroup, op, da
 
 // allClaims returns the intents that keep any lease from refusing an operation. The operation then
 // needs no repetition, and takes effect in the order of its submission.
-func (s *submitter) allClaims(ctx context.Context, sub ids.Subgroup, encoded []byte) ([]namespace.Claim, error) {
+func (s *operations) allClaims(ctx context.Context, sub ids.Subgroup, encoded []byte) ([]namespace.Claim, error) {
 	if sub != ids.Namespace {
 		return s.contentsClaims(ctx, encoded)
 	}
@@ -128,9 +127,10 @@ func (s *submitter) allClaims(ctx context.Context, sub ids.Subgroup, encoded []b
 // A repeatable is the Call of an operation that a lease may refuse.
 type repeatable struct {
 	first  state.Call
-	ops    *submitter
+	ops    *operations
 	op     []byte
 	thread uint32 // of the caller
+	maker  state.Maker
 
 	once     sync.Once
 	repeated chan struct{} // nil if first is final; otherwise closed once result and err are set
@@ -139,11 +139,11 @@ type repeatable struct {
 }
 
 // repeatIfLeased returns a Call for op that never fails with errs.Leased.
-func (s *submitter) repeatIfLeased(ctx context.Context, first state.Call, sub ids.Subgroup, op []byte) state.Call {
+func (s *operations) repeatIfLeased(ctx context.Context, first state.Call, sub ids.Subgroup, op []byte) state.Call {
 	if sub != ids.Namespace || !namespace.MayBeLeased(op) {
 		return first
 	}
-	r := &repeatable{first: first, ops: s, op: op}
+	r := &repeatable{first: first, ops: s, op: op, maker: state.MakerOf(ctx)}
 	if c, ok := ctx.(*state.Caller); ok {
 		r.thread = c.Thread
 	}
@@ -203,7 +203,7 @@ func (r *repeatable) repeat(res state.Result) (state.Result, error) {
 		if s.threads.Killed(r.thread) {
 			return state.Result{}, errs.New(errs.Interrupted, "the caller was killed during the recall of a lease")
 		}
-		call, err := s.send(s.ctx, ids.Namespace, r.op, nil, state.SubmitOptions{})
+		call, err := s.pass(s.ctx, ids.Namespace, r.op, r.maker)
 		if err == nil {
 			res, err = call.Wait(s.ctx)
 		}

@@ -25,12 +25,12 @@ type intentChecker struct {
 }
 
 func (s intentChecker) Submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
+	ctx context.Context, sub ids.Subgroup, op []byte, opts state.SubmitOptions,
 ) (state.Call, error) {
 	if s.Intents(ids.RootIno) == 0 {
 		s.t.Errorf("operation %x on subgroup %d has no intent", op, sub)
 	}
-	return s.Store.Submit(ctx, sub, op, data, opts)
+	return s.Store.Submit(ctx, sub, op, opts)
 }
 
 // Whatever changes contents or is not waited for has an intent, and no intent is kept afterwards.

@@ -36,35 +36,47 @@ func (fs *FS) BeginChange(ctx *state.Caller, ino ids.Ino, removed string) error 
 	if removed != "" {
 		removal = losses.Removal{Dir: ino, Name: removed}
 	}
-	if err := fs.losses.Admit(lossCaller{ctx}, removal); err != nil {
+	return fs.beginChange(ctx, ino, func() error { return fs.losses.Admit(lossCaller{ctx}, removal) })
+}
+
+// beginChange implements BeginChange. The outbox calls ask again if a write fails before the change has
+// its place there; see state.Maker.
+func (fs *FS) beginChange(ctx *state.Caller, ino ids.Ino, ask func() error) error {
+	if err := ask(); err != nil {
 		return err
 	}
 	if ctx.Job() == nil {
-		ctx.SetJob(fs.losses.JobOf(lossCaller{ctx}))
+		ctx.SetMaker(state.Maker{Job: fs.losses.JobOf(lossCaller{ctx}), Process: ctx.ProcessID(), Ask: ask})
 	}
 	ctx.Track(fs.losses.Begin(ctx.Job(), ino))
 	return nil
 }
 
-// beginWrite is BeginChange for a write.
+// beginWrite is BeginChange for a write. It also fails with the error of an earlier write through the handle.
 //
-// The kernel writes back mapped pages on its own behalf, so such a request does not identify a job.
-// The pages count as written by the last job that has opened the handle or written through it.
 // beginWrite never refuses a writeback, because the refusal would lose the pages.
 func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 	h := w.Handle
 	if w.Writeback {
-		w.job = h.job.Load()
-		ctx.Track(fs.losses.Begin(w.job, h.File.Ino))
+		ctx.Track(fs.losses.Begin(h.pageJob(), h.File.Ino))
 		return nil
 	}
-	if err := fs.BeginChange(ctx, h.File.Ino, ""); err != nil {
-		return cmp.Or(h.writeError(false), err) // the file's own error, such as ENOSPC, says more
+	err := fs.beginChange(ctx, h.File.Ino, func() error {
+		if err := fs.losses.Admit(lossCaller{ctx}, losses.Removal{}); err != nil {
+			return cmp.Or(h.writeError(false), err) // the file's own error, such as ENOSPC, says more
+		}
+		return earlierWriteError(h.takeError())
+	})
+	if err == nil {
+		h.job.Store(ctx.Job())
 	}
-	w.job = ctx.Job()
-	h.job.Store(w.job)
-	return nil
+	return err
 }
+
+// pageJob returns the job that has written the mapped pages of a handle. The kernel writes those back on
+// its own behalf, so the request does not identify a job. The pages count as written by the last job that
+// has opened the handle or written through it.
+func (h *Handle) pageJob() *losses.Job { return cmp.Or(h.job.Load(), losses.UnknownJob) }
 
 // CheckFsync must be called before Fsync for an application, and again if the mount has noticed a loss
 // meanwhile. It fails like BeginChange.
@@ -75,7 +87,7 @@ func (fs *FS) CheckFsync(ctx *state.Caller, h *Handle) error {
 	return nil
 }
 
-// NoteOpener records who has opened a handle for writing, after BeginChange. See beginWrite.
+// NoteOpener records who has opened a handle for writing, after BeginChange. See pageJob.
 func (h *Handle) NoteOpener(job *losses.Job) { h.job.Store(job) }
 
 // noteLoss records that a write through h has failed after it had returned. Further failures count as the same loss
@@ -89,41 +101,6 @@ func (h *Handle) noteLoss(job *losses.Job, k errs.Kind) {
 	if h.lossReported == nil {
 		h.lossReported = h.losses.WriteFailed(job, h.File.Ino, k)
 	}
-}
-
-// A writeHold keeps a job's writes to a file under way in the Ledger until they have been
-// delivered. The record of the request is not enough: a buffered write's request ends before the
-// delivery, and a coalesced write has not even been submitted by then.
-//
-// The fields are guarded by pendingWrites.mu.
-type writeHold struct {
-	job  *losses.Job
-	upTo uint64 // the number of the last write
-}
-
-// holdWrites extends the record of a write that has just been added to its file's pending writes.
-func (fs *FS) holdWrites(f *File, job *losses.Job) {
-	w := &f.mutableState().writes
-	w.mu.Lock()
-	if w.hold != nil && w.hold.job == job {
-		w.hold.upTo = w.seq
-		w.mu.Unlock()
-		return
-	}
-	hold := &writeHold{job: job, upTo: w.seq}
-	w.hold = hold
-	w.mu.Unlock()
-
-	fs.losses.Begin(job, f.Ino).EndWhen(func() bool {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		w.reapLocked() // this also notices a failed write in a file that nobody uses
-		delivered := len(w.queue) == 0 || w.queue[0].seq > hold.upTo
-		if delivered && w.hold == hold {
-			w.hold = nil
-		}
-		return delivered
-	})
 }
 
 // CheckDir must be called when the sync of a live directory has otherwise succeeded. It fails if the caller has to

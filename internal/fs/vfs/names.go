@@ -1,7 +1,7 @@
 package vfs
 
 import (
-	"dfs/internal/fs/lease"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/state"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -17,7 +17,7 @@ func (fs *FS) Create(ctx *state.Caller, op namespace.Create) Pending[namespace.C
 	}
 	shards, isCopy := fs.Placer.shardsFor(ctx)
 	op.Shards = shards
-	if res, ok, err := fs.queue(ctx, lease.Change{Op: op, Opens: true}); ok {
+	if res, ok, err := fs.queue(ctx, outbox.Step{Op: op, Opens: true}); ok {
 		return finished(decodeCreated(res, err))
 	}
 	if !isCopy {
@@ -56,7 +56,7 @@ func (fs *FS) Link(ctx *state.Caller, op namespace.Link) Pending[namespace.Inode
 
 // Remove applies a namespace.Unlink or namespace.Rmdir.
 func (fs *FS) Remove(ctx *state.Caller, op namespace.Op) Pending[struct{}] {
-	fs.closes.flush(ctx) // watchers must see the close under the old name
+	fs.outbox.SendCloses(ctx) // watchers must see the close under the old name
 	return change(ctx, fs, op, func(_ state.Result, err error) (none struct{}, _ error) {
 		return none, err
 	})
@@ -64,7 +64,7 @@ func (fs *FS) Remove(ctx *state.Caller, op namespace.Op) Pending[struct{}] {
 
 // Rename is renameat2(2). After errs.CrossDevice, continue with RenameQuota.
 func (fs *FS) Rename(ctx *state.Caller, op namespace.Rename) Pending[namespace.RenameResult] {
-	fs.closes.flush(ctx) // as in Remove
+	fs.outbox.SendCloses(ctx) // as in Remove
 	return change(ctx, fs, op, decodeRenamed)
 }
 

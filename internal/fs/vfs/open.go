@@ -34,7 +34,7 @@ func (fs *FS) Open(ctx *state.Caller, h *Handle, killPrivileges bool) (unchanged
 	f := h.File
 	defer func() {
 		if err != nil {
-			fs.closes.closeRun(h, runTruncated)
+			fs.closeRun(h, runTruncated)
 			fs.endIntent(h)
 			fs.unregisterHandle(h)
 			fs.files.remove(f)
@@ -81,7 +81,7 @@ func (fs *FS) Open(ctx *state.Caller, h *Handle, killPrivileges bool) (unchanged
 	unchanged = err == nil && f.mutableState().lastOpen.update(a)
 	h.SizeAtOpen = a.Size
 	h.lost.Store(a.Lost)
-	f.state().writes.opened(h)
+	f.state().results.opened(h)
 	fs.Placer.noteSource(ctx.Thread, h)
 	return unchanged, nil
 }
@@ -169,7 +169,7 @@ func needsContents(flags uint32) bool {
 func (fs *FS) Flush(ctx context.Context, h *Handle, lockOwner uint64) Pending[struct{}] {
 	s := h.File.state()
 	fs.singles.noteClose(h)
-	fs.closes.closeRun(h, runWrote)
+	fs.closeRun(h, runWrote)
 	p := fs.awaitWrites(ctx, h, false)
 	if s.lockOwners.IsEmpty() {
 		return p
@@ -181,7 +181,7 @@ func (fs *FS) Flush(ctx context.Context, h *Handle, lockOwner uint64) Pending[st
 // Fsync is fsync(2) of a live file. When it has succeeded, all earlier operations are durable on every
 // replica.
 func (fs *FS) Fsync(ctx context.Context, h *Handle) Pending[struct{}] {
-	if err := fs.leases.AwaitCreated(ctx, h.File.Ino); err != nil {
+	if err := fs.writeBack.AwaitCreated(ctx, h.File.Ino); err != nil {
 		return Failed[struct{}](err)
 	}
 	return fs.awaitWrites(ctx, h, true)
@@ -194,21 +194,17 @@ func (fs *FS) awaitWrites(ctx context.Context, h *Handle, synced bool) Pending[s
 		return Failed[struct{}](err)
 	}
 	writes := &h.File.state().writes
-	if !synced && writes.idle() {
+	if !synced && writes.Idle() {
 		return finished(struct{}{}, h.closeError())
 	}
 	var mark losses.Mark
 	if synced {
 		mark = fs.losses.Mark()
 	}
-	if !fs.coalescer.tryFlush() {
-		if err := fs.coalescer.flush(ctx); err != nil {
-			return Failed[struct{}](err)
-		}
-	}
+	writes.Hurry()
 	waited := fs.bursts.waiting(ctx)
 	return Pending[struct{}]{
-		call: &writeBarrier{fs: fs, file: h.File, upTo: writes.lastSeq(), synced: synced}, handle: h,
+		call: &writeBarrier{fs: fs, file: h.File, synced: synced}, handle: h,
 		finish: func(_ state.Result, err error) (none struct{}, _ error) {
 			waited()
 			if err != nil {
@@ -227,8 +223,7 @@ func (fs *FS) awaitWrites(ctx context.Context, h *Handle, synced bool) Pending[s
 type writeBarrier struct {
 	fs     *FS
 	file   *File
-	upTo   uint64 // the number of the last write
-	synced bool   // also wait until they are durable
+	synced bool // also wait until they are durable
 
 	done bool // Then has completed, with err
 	err  error
@@ -242,30 +237,25 @@ func (b *writeBarrier) Wait(ctx context.Context) (state.Result, error) {
 	if b.done {
 		return state.Result{}, b.err
 	}
-	err := b.file.state().writes.drain(ctx)
-	if err == nil && b.synced {
-		err = b.fs.store.Sync(ctx, b.fs.store.DataShard(b.file.Ino))
+	if b.synced {
+		return state.Result{}, b.fs.store.Sync(ctx, b.fs.store.DataShard(b.file.Ino))
 	}
-	return state.Result{}, err
+	return state.Result{}, b.file.state().writes.Await(ctx)
 }
 
 // Then calls fn after the writes.
 func (b *writeBarrier) Then(fn func()) {
 	fs := b.fs
 	sub := b.fs.store.DataShard(b.file.Ino)
-	afterSync := func(err error) {
+	finish := func(err error) {
 		b.done = true
 		b.err = err
-		if err != nil {
-			fn()
-		} else { // during a view change, the sync can finish before the writes have their results
-			b.file.state().writes.afterDelivery(b.upTo, fn)
-		}
+		fn()
 	}
 	if !b.synced {
-		afterSync(nil)
-	} else if !fs.store.SyncThen(afterSync, sub) {
-		fs.Tasks.Start(func() { afterSync(fs.store.Sync(fs.ctx, sub)) })
+		b.file.state().writes.Then(func() { finish(nil) })
+	} else if !fs.store.SyncThen(finish, sub) {
+		fs.Tasks.Start(func() { finish(fs.store.Sync(fs.ctx, sub)) })
 	}
 }
 
@@ -275,14 +265,14 @@ func (b *writeBarrier) Then(fn func()) {
 func (fs *FS) Release(h *Handle, willWait func()) {
 	f := h.File
 	h.accessed.Store(true) // a closed file is not the source of a copy; see shardsFor
-	fs.closes.closeRun(h, runTruncated)
+	fs.closeRun(h, runTruncated)
 	if h.fills.Swap(false) {
-		fs.leases.Close(f.Ino)
+		fs.writeBack.Close(f.Ino)
 	}
 	if !f.Idle() {
 		willWait()
 	}
-	if err := f.state().writes.drain(fs.ctx); err == nil {
+	if err := f.state().writes.Await(fs.ctx); err == nil {
 		if err := h.closeError(); err != nil { // pages of a mapping that were written back after close
 			fs.log.Warn("a write failed after its file was closed", "inode", f.Ino, "error", err)
 		}

@@ -18,7 +18,7 @@ type Pending[T any] struct {
 	finish func(state.Result, error) (T, error)
 
 	// ops, sub and op are set if call is an operation.
-	ops *submitter
+	ops *operations
 	sub ids.Subgroup
 	op  []byte
 	// handle is set instead if call waits for a file's writes. If the application does not get the
@@ -40,7 +40,7 @@ func start[T any](
 	ctx context.Context, fs *FS, sub ids.Subgroup, op []byte, finish func(state.Result, error) (T, error),
 ) Pending[T] {
 	waited := fs.bursts.waiting(ctx)
-	call, err := fs.ops.submitCorked(ctx, sub, op, nil, state.SubmitOptions{})
+	call, err := fs.ops.sendCorked(ctx, sub, op)
 	if err != nil {
 		return finished(finish(state.Result{}, err))
 	}

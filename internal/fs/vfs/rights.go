@@ -86,7 +86,7 @@ func (fs *FS) unregisterHandle(h *Handle) {
 // closeAll is unregisterHandle for the handles that are left when the mount ends.
 func (fs *FS) closeAll(ctx context.Context) {
 	for _, f := range fs.files.files() {
-		if f.state().writes.drain(ctx) != nil {
+		if f.state().writes.Await(ctx) != nil {
 			return // keep the rights, or other mounts would not wait for the buffered writes
 		}
 	}
@@ -141,7 +141,7 @@ func (fs *FS) IsShared(f *File) bool { return !fs.mayBuffer(f) && !fs.isQueued(f
 
 // isQueued reports whether the creation of a file is queued, so that no other mount can see the file.
 func (fs *FS) isQueued(f *File) bool {
-	_, queued := fs.leases.QueuedAttr(f.Ino)
+	_, queued := fs.writeBack.QueuedAttr(f.Ino)
 	return queued
 }
 
@@ -204,34 +204,13 @@ func (g *bufferingGate) whileClosed(scheduler *tasks.Scheduler, fn func()) {
 	g.recalls--
 }
 
-// limitBuffered waits until the mount is not congested, or until a file's writes so far are
-// delivered. On a slow link, the answer to a recall waits behind the buffered writes. If the mount
-// buffered too much, the other mount would take it for dead, and go on without those writes.
-func (fs *FS) limitBuffered(ctx *state.Caller, f *File) error {
-	if !fs.rights.Congested() {
-		return nil
-	}
-	writes := &f.state().writes
-	for last := writes.lastSeq(); fs.rights.Congested(); {
-		oldest := writes.oldest(last)
-		if oldest == nil {
-			break
-		}
-		submitted(ctx)
-		if err := waitDelivered(ctx, oldest); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // drainBuffered answers a recall of the right to buffer. It returns once all writes that have
 // passed beginBuffering are delivered, including a write that is still waiting to be submitted. If
 // the other mount wrote first, the shard would refuse that write.
 func (f *File) drainBuffered(scheduler *tasks.Scheduler) (err error) {
 	s := f.mutableState()
 	s.buffering.whileClosed(scheduler, func() {
-		err = s.writes.drain(context.Background()) // also while the mount ends
+		err = s.writes.Await(context.Background()) // also while the mount ends
 	})
 	return err
 }
@@ -254,7 +233,7 @@ func (fs *FS) FillsQueuedFile(h *Handle) bool { return h.fills.Load() && fs.isQu
 // beforeChange orders an operation after the writes that have returned on other mounts. Otherwise a
 // truncation, for example, could overtake an earlier write that is still buffered. claims are the
 // intents of the operation.
-func (s *submitter) beforeChange(ctx context.Context, claims []namespace.Claim) error {
+func (s *operations) beforeChange(ctx context.Context, claims []namespace.Claim) error {
 	for _, c := range claims {
 		if c.Parts == namespace.Contents {
 			return s.rights.BeforeChange(scopeOf(ctx), refOf(c))
@@ -264,13 +243,13 @@ func (s *submitter) beforeChange(ctx context.Context, claims []namespace.Claim) 
 }
 
 // isSettled reports whether beforeChange would not wait.
-func (s *submitter) isSettled(claims []namespace.Claim) bool {
+func (s *operations) isSettled(claims []namespace.Claim) bool {
 	return len(claims) == 0 || s.rights.Remaining(refOf(claims[0]), namespace.UsesFile) > 0
 }
 
 // afterChange is called once a change of a file is delivered. It returns when no other kernel has
 // the old pages nor, if resized is set, the old size.
-func (s *submitter) afterChange(ctx context.Context, f namespace.FileRef, resized bool) error {
+func (s *operations) afterChange(ctx context.Context, f namespace.FileRef, resized bool) error {
 	if s.rights.Remaining(f, rights.PrivilegeFor(resized)) > 0 {
 		return nil
 	}
@@ -280,7 +259,7 @@ func (s *submitter) afterChange(ctx context.Context, f namespace.FileRef, resize
 }
 
 // afterOp is afterChange for any operation that has succeeded.
-func (s *submitter) afterOp(ctx context.Context, sub ids.Subgroup, encoded []byte) error {
+func (s *operations) afterOp(ctx context.Context, sub ids.Subgroup, encoded []byte) error {
 	if writtenBy(sub, encoded) == 0 {
 		return nil
 	}
@@ -339,7 +318,7 @@ func (fs *FS) announceWriteback(ctx context.Context, f *File) error {
 		return nil
 	}
 	if !fs.mayBuffer(f) {
-		if err := s.writes.drain(ctx); err != nil {
+		if err := s.writes.Await(ctx); err != nil {
 			return err
 		}
 		if err := fs.ops.afterChange(ctx, f.ref(), false); err != nil {
@@ -398,9 +377,6 @@ func (SoleRights) Remaining(namespace.FileRef, namespace.Rights) time.Duration {
 
 // AloneUntil returns the end of time.
 func (SoleRights) AloneUntil(namespace.FileRef) hlc.Timestamp { return hlc.Latest }
-
-// Congested is false, because nobody waits for the writes.
-func (SoleRights) Congested() bool { return false }
 
 // Tenure never changes.
 func (SoleRights) Tenure(namespace.FileRef) uint64 { return 1 }

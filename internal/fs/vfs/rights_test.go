@@ -52,8 +52,8 @@ func TestReaderSeesBufferedWrites(t *testing.T) {
 		a.store.Hold(true)
 		must(t, a.write(h, 0, "sent "))
 		must(t, a.write(h, 5, "buffered"))
-		if !a.IsBatching() {
-			t.Fatal("no write is buffered")
+		if got := a.store.QueuedWrites(); strings.Contains(got, "(8)") || strings.Contains(got, "(13)") {
+			t.Fatalf("submitted %s, so no write is buffered", got)
 		}
 		a.store.Hold(false)
 		if got := b.contents(b.open(&vfs.File{Ino: h.File.Ino}, unix.O_RDONLY)); got != "sent buffered" {

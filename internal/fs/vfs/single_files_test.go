@@ -15,7 +15,7 @@ import (
 // A mount puts a file into the namespace's group only for a small file that it has written and
 // closed before.
 func TestSingleFilesEarnTheirPlaces(t *testing.T) {
-	store := vfstest.New(t, vfstest.Config{Remote: true, BesideNames: true})
+	store := vfstest.New(t, vfstest.Config{Remote: true, BesideNames: true, Format: dataformat.First})
 	fs := newFSOn(t, store)
 	files := 0
 	create := func(what string, wantBeside bool) *vfs.Handle {

@@ -7,6 +7,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/lease"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/rights"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/usage"
@@ -30,6 +31,9 @@ type Store interface {
 	Leases() Leases
 	// Rights returns the rights of this node to the contents of files.
 	Rights() Rights
+	// Outbox returns the list of the changes that the mount has answered, and WriteBack its stage for bursts.
+	Outbox() Outbox
+	WriteBack() WriteBack
 	// Losses returns the record of the changes that may be lost, which outlasts the Store.
 	Losses() *losses.Ledger
 	// Space returns the capacity of the cluster as this node knows it, without blocking.
@@ -49,7 +53,6 @@ type Leases interface {
 	TryIntend(...namespace.Claim) bool
 	Release(...namespace.Claim)
 	ReturnAll(context.Context) error
-	Queue
 }
 
 // Rights is a *rights.Sharer, which documents the methods.
@@ -62,7 +65,6 @@ type Rights interface {
 	AnnouncePause()
 	Remaining(namespace.FileRef, namespace.Rights) time.Duration
 	AloneUntil(namespace.FileRef) hlc.Timestamp
-	Congested() bool
 	Tenure(namespace.FileRef) uint64
 	Settle(ctx index.Scope, f namespace.FileRef, current bool) error
 	SettleAll(index.Scope) error
@@ -74,9 +76,18 @@ type Rights interface {
 	AfterTruncate(index.Scope, namespace.FileRef) error
 }
 
-// Queue is the part of Leases for write-back.
-type Queue interface {
-	Queue(index.Scope, lease.Change) (_ lease.Outcome, ok bool, _ error)
+// Outbox is the part of an *outbox.Outbox that a mount uses without the Writer. See there for the methods.
+type Outbox interface {
+	Reserve(ctx context.Context, f *outbox.File, ino ids.Ino, process uint32, bytes int) (outbox.Reservation, error)
+	Write(context.Context, outbox.Write) (state.Call, error)
+	Pass(context.Context) error
+	ReportClose(ino ids.Ino, handle any)
+	SendCloses(context.Context)
+}
+
+// WriteBack is an *outbox.WriteBack, which documents the methods.
+type WriteBack interface {
+	Queue(index.Scope, outbox.Step) (_ outbox.Outcome, ok bool, _ error)
 	Write(ino ids.Ino, off int64, data []byte) bool
 	SetTimes(ino ids.Ino, atime, mtime contents.Time) bool
 	Close(ids.Ino) (reported bool)
@@ -84,17 +95,16 @@ type Queue interface {
 	AwaitCreated(context.Context, ids.Ino) error
 }
 
-// Writer submits operations to the replicated state machines. Operations and syncs first wait until the
-// Queue has been applied, except for background operations and contents.Closed.
+// Writer submits operations to the replicated state machines. Operations and syncs follow the entries of
+// the Outbox, except for background operations.
 type Writer interface {
-	// Submit copies an operation and its data, and sends them to the subgroup's group. It blocks
+	// Submit copies an operation, and sends it to the subgroup's group. It blocks
 	// only while too much is in flight or the group is unavailable. On error, nothing was
 	// submitted.
 	//
 	// Operations that are submitted in sequence are delivered in that order; see IsBackground for
-	// the exception. If the group of a contents.Closed goes down, that report's Call fails, so that
-	// later operations need not wait.
-	Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions) (state.Call, error)
+	// the exception.
+	Submit(ctx context.Context, sub ids.Subgroup, op []byte, opts state.SubmitOptions) (state.Call, error)
 	// PrepareClone returns the Copies for a Clone of remote extents; see stripe.Writer.PrepareClone.
 	PrepareClone(
 		ctx context.Context, rows index.Reader, op contents.Clone, past contents.Source,

@@ -14,10 +14,7 @@ func (fs *FS) SyncAll(ctx context.Context) error {
 	if err := fs.Sync(ctx, ids.Namespace); err != nil {
 		return err
 	}
-	for _, f := range fs.files.files() { // Release has collected the results for the other files
-		if err := f.state().writes.drain(ctx); err != nil {
-			return err
-		}
+	for _, f := range fs.files.files() {
 		if err := fs.announceWriteback(ctx, f); err != nil {
 			return err
 		}

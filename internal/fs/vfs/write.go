@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -8,11 +9,11 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
-	"dfs/internal/leaf/ids"
 )
 
 // A Write is one write to a file.
@@ -26,8 +27,6 @@ type Write struct {
 	Sync           bool // O_SYNC or O_DSYNC
 	KillPrivileges bool // see AttrChange
 
-	job        *losses.Job
-	quota      ids.Quota
 	aloneUntil hlc.Timestamp // see beginBuffering
 }
 
@@ -37,13 +36,24 @@ func (w *Write) end() int64 { return w.Off + int64(len(w.Data)) }
 // returnsFirst reports whether the program goes on before the write is delivered.
 func (w *Write) returnsFirst() bool { return w.aloneUntil != 0 || w.Writeback }
 
-// Write submits a write, or adds the write to a batch. Write waits for the delivery only if the
-// write is synchronous, another mount uses the file (U36), or too much data is in flight. Otherwise
-// a later call reports a failure (U7).
+// Write puts a write into the outbox. Write waits for the delivery only if the write is synchronous, or
+// another mount uses the file (U36). Otherwise a later call reports a failure (U7).
 //
 // If around is not nil, Write calls around once the write has passed its checks and is next in
-// order. around must call either submit or WriteParts.
-func (fs *FS) Write(ctx *state.Caller, w Write, around func(submit func() error) error) (err error) {
+// order. around must call either write or WriteParts.
+//
+// A write asks six parties, in this order:
+//
+//  1. The losses.Ledger, and then the handle, for an error that the program has yet to get. A
+//     refusal must come before anything that has an effect (beginWrite).
+//  2. The rules of the inode, such as its flags and its history budget (checkWrite).
+//  3. The quota, whose charge for the write lasts until the write is in the outbox (admitWrite).
+//  4. The leases and the rights, which recall what other mounts have cached or buffered. That may
+//     take a second, so the write has no room in the outbox yet.
+//  5. The outbox, for room (outbox.Outbox.Reserve).
+//  6. The right to buffer (beginBuffering). From here until the write has its place in the outbox, a
+//     recall waits for the write. So this comes after all long waits.
+func (fs *FS) Write(ctx *state.Caller, w Write, around func(write func() error) error) (err error) {
 	f := w.Handle.File
 	if err := fs.beginWrite(ctx, &w); err != nil {
 		return err
@@ -54,19 +64,19 @@ func (fs *FS) Write(ctx *state.Caller, w Write, around func(submit func() error)
 			// Two failures need no record. After a fence, the next mount reports all that was
 			// pending. And a store into an append-only file was never allowed.
 			if err != nil && state.KindOf(err) != errs.Fenced && err != errAppendOnly {
-				fs.losses.WritebackFailed(w.job, f.Ino, state.KindOf(err))
+				fs.losses.WritebackFailed(w.Handle.pageJob(), f.Ino, state.KindOf(err))
 			}
 		}()
 	}
 	if err := fs.checkWrite(ctx, &w); err != nil {
 		return err
 	}
-	growths := f.state().writes.growths.Load()
+	growths := f.state().results.growths.Load()
 	if around == nil {
-		err = fs.submitWrite(ctx, &w)
+		err = fs.admitWrite(ctx, &w)
 	} else {
 		escaping := w // only this copy is on the heap
-		err = around(func() error { return fs.submitWrite(ctx, &escaping) })
+		err = around(func() error { return fs.admitWrite(ctx, &escaping) })
 		w = escaping
 	}
 	if err != nil {
@@ -75,18 +85,13 @@ func (fs *FS) Write(ctx *state.Caller, w Write, around func(submit func() error)
 	return fs.finishWrite(ctx, &w, growths)
 }
 
-// finishWrite waits for what must happen before a submitted write returns. growths is the value of
-// pendingWrites.growths from before the write.
+// finishWrite waits for what must happen before a write in the outbox returns. growths is the value
+// of writeResults.growths from before the write.
 func (fs *FS) finishWrite(ctx *state.Caller, w *Write, growths uint64) error {
 	h := w.Handle
 	f := h.File
 	if w.Writeback {
 		f.mutableState().writebacks.Add(1)
-	}
-	if w.aloneUntil != 0 {
-		if err := fs.limitBuffered(ctx, f); err != nil {
-			return err
-		}
 	}
 	queued := h.fills.Load() && f.Idle()
 	// Check the right again, because it may have expired while the write was being submitted.
@@ -95,15 +100,14 @@ func (fs *FS) finishWrite(ctx *state.Caller, w *Write, growths uint64) error {
 	if !shared && !w.Sync {
 		return nil
 	}
-	submitted(ctx) // a write that is only in a batch will take effect too
-	if err := f.state().writes.drain(ctx); err != nil {
+	if err := f.state().writes.Await(ctx); err != nil {
 		return err
 	}
 	if k := h.takeError(); k != errs.OK {
 		return errs.New(k, "write")
 	}
 	if shared {
-		resized := f.state().writes.growths.Load() != growths
+		resized := f.state().results.growths.Load() != growths
 		if err := fs.ops.afterChange(ctx, f.ref(), resized); err != nil {
 			return err
 		}
@@ -117,16 +121,11 @@ func (fs *FS) finishWrite(ctx *state.Caller, w *Write, growths uint64) error {
 	return fs.losses.Admit(lossCaller{ctx}, losses.Removal{}) // the sync may have found that another write has failed
 }
 
-// checkWrite fails if a write must not be made. It also waits until the file has room for another
-// pending write.
+// checkWrite fails if a write must not be made.
 func (fs *FS) checkWrite(ctx *state.Caller, w *Write) error {
 	h := w.Handle
 	f := w.Handle.File
-	if !w.Writeback { // failing a writeback for another write's error would lose the page
-		if k := h.takeError(); k != errs.OK {
-			return errs.New(k, "an earlier write failed")
-		}
-	} else if h.appendOnly {
+	if w.Writeback && h.appendOnly {
 		fs.kernel.MarkStale(f.Ino)
 		return errAppendOnly
 	}
@@ -161,16 +160,15 @@ func (fs *FS) checkWrite(ctx *state.Caller, w *Write) error {
 			return err
 		}
 	}
-	if err := f.mutableState().writes.awaitCapacity(ctx, fs.cfg.MaxPending); err != nil || w.Append || w.Writeback {
-		return err
+	if w.Append || w.Writeback {
+		return nil
 	}
 	return fs.mayOverwrite(ctx, h)
 }
 
-// submitWrite submits a write, or hands it to the coalescer, if the file's quota allows it.
-func (fs *FS) submitWrite(ctx index.Scope, w *Write) error {
+// admitWrite queues a write, or puts it into the outbox, if the file's quota allows it.
+func (fs *FS) admitWrite(ctx *state.Caller, w *Write) error {
 	f := w.Handle.File
-	w.quota = f.quota()
 	overwritten := int64(len(w.Data)) // upper bound
 	if w.Append {
 		overwritten = 0
@@ -178,6 +176,9 @@ func (fs *FS) submitWrite(ctx index.Scope, w *Write) error {
 	return fs.checkQuota(ctx, f, int64(len(w.Data)), w.Off, overwritten, func() (err error) {
 		if fs.queueWrite(ctx, *w) {
 			return nil
+		}
+		if err := fs.writeBack.AwaitCreated(ctx, f.Ino); err != nil {
+			return err
 		}
 		if err := fs.intendToWrite(ctx, w.Handle); err != nil {
 			return err
@@ -187,82 +188,66 @@ func (fs *FS) submitWrite(ctx index.Scope, w *Write) error {
 				return err
 			}
 		}
-		if !w.Writeback && !w.Sync {
-			w.aloneUntil = fs.beginBuffering(f)
-		}
-		if w.aloneUntil != 0 {
-			defer f.endBuffering()
-		}
-		if !w.Sync && ctx.ReadErr() == nil {
-			if taken, err := fs.coalescer.add(ctx, *w); taken || err != nil {
-				return err
-			}
-		}
-		var op []byte
-		if w.Append {
-			op = contents.Append{Ino: f.Ino, Quota: w.quota}.Encode()
-		} else {
-			op = contents.Write{Ino: f.Ino, Off: w.Off, Quota: w.quota, AloneUntil: w.aloneUntil}.Encode()
-		}
-		return fs.submitInRun(ctx, *w, op, w.Data)
+		return fs.post(ctx, w, w.Data, nil)
 	})
+}
+
+// post waits for room in the outbox, and gives w its place there as part of the handle's write run. If
+// parts is not nil, only those ranges of w are written, and data has their bytes.
+func (fs *FS) post(ctx context.Context, w *Write, data []byte, parts []contents.Part) error {
+	h := w.Handle
+	f := h.File
+	entry := outbox.Write{
+		Maker: state.MakerOf(ctx), File: &f.mutableState().writes, Ino: f.Ino, Off: w.Off, Data: data, Parts: parts,
+		Append: w.Append, Quota: f.quota(), Author: h.author, Page: w.Writeback,
+	}
+	if w.Writeback {
+		entry.Maker = state.Maker{Job: h.pageJob()}
+	}
+	room, err := fs.outbox.Reserve(ctx, entry.File, f.Ino, entry.Process, len(data))
+	defer room.Release()
+	if err := cmp.Or(err, state.ReadErr(ctx)); err != nil { // the write may rest on rows that seemed absent
+		return err
+	}
+	if !w.Writeback && !w.Sync && parts == nil {
+		w.aloneUntil = fs.beginBuffering(f)
+	}
+	if w.aloneUntil != 0 {
+		defer f.endBuffering()
+	}
+	entry.AloneUntil = w.aloneUntil
+	entry.Buffered = w.returnsFirst()
+	entry.First = h.created.Swap(false) && w.aloneUntil != 0 && !w.Append
+	if !w.Sync {
+		entry.Handle = h
+	}
+	run := h.addToRun()
+	entry.Begins = run != 0
+	entry.Delivered = fs.onDelivery(&entry, h, run)
+	if _, err := fs.outbox.Write(ctx, entry); err != nil {
+		h.withdraw(run)
+		return err
+	}
+	submitted(ctx)
+	return nil
 }
 
 // maxWriteParts bounds the parts of one operation.
 const maxWriteParts = 4096
 
-// WriteParts submits only some ranges of a write, such as the bytes of a mapped page that the
+// WriteParts writes only some ranges of a write, such as the bytes of a mapped page that the
 // program has changed. Only the function around of Write may call it.
 func (fs *FS) WriteParts(ctx context.Context, w Write, parts []contents.Part) error {
-	f := w.Handle.File
 	for parts := range slices.Chunk(parts, maxWriteParts) {
 		var data []byte
 		for _, p := range parts {
 			data = append(data, w.Data[p.Off-w.Off:][:p.Len]...)
 		}
-		op := contents.WriteMany{Ino: f.Ino, Parts: parts, Quota: f.quota()}.Encode()
-		if err := fs.submitInRun(ctx, w, op, data); err != nil {
+		if err := fs.post(ctx, &w, data, parts); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// submitInRun submits an operation of w as part of the handle's write run. A small write may be
-// corked, so that it is sent together with the next operations.
-func (fs *FS) submitInRun(ctx context.Context, w Write, op, data []byte) (err error) {
-	var call state.Call
-	sub := fs.store.DataShard(w.Handle.File.Ino)
-	op = w.Handle.addToRun(op)
-	opts := state.SubmitOptions{Off: w.Off, Buffered: w.returnsFirst()}
-	if len(data) <= maxCoalescedWrite {
-		call, err = fs.ops.submitCorked(ctx, sub, op, data, opts)
-	} else {
-		call, err = fs.ops.submit(ctx, sub, op, data, opts)
-	}
-	if err != nil {
-		w.Handle.withdraw(op)
-		return err
-	}
-	w.Handle.submitted(op, call)
-	fs.trackWrite(w, call)
-	return nil
-}
-
-// trackWrite adds a submitted write to its file's pending writes.
-func (fs *FS) trackWrite(w Write, call state.Call) {
-	p := pendingWrite{call: call, h: w.Handle, job: w.job, returnsFirst: w.returnsFirst()}
-	if ino, assumed := w.Handle.File.Ino, w.Off; w.Append {
-		// The kernel has cached the bytes at the offset that it assumed, so its pages are stale if
-		// another node had extended the file.
-		p.done = func(res state.Result) {
-			if at, err := contents.DecodeOffset(res.Body); err != nil || at != assumed {
-				fs.kernel.MarkStale(ino)
-			}
-		}
-	}
-	w.Handle.File.mutableState().writes.add(p)
-	fs.holdWrites(w.Handle.File, w.job)
 }
 
 // Fallocate is fallocate(2). It supports allocating, punching holes and zeroing ranges.

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/lease"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -13,25 +13,22 @@ import (
 )
 
 // Within a burst, the mount queues changes under exclusive leases instead of waiting for their
-// delivery; see package lease. The Store drains the queue before a sync and before an operation
-// that is not queued, so those paths need no special care. Only reads have to know of the queue
-// (state.Draft).
+// delivery; see outbox.WriteBack. The outbox keeps syncs and other changes behind the queued ones, so
+// those paths need no special care. Only reads have to know of the queue (state.Draft).
 
 // queue queues a change if the change is part of a burst and the leases allow it. If ok is false,
 // the caller must submit the change.
-func (fs *FS) queue(ctx *state.Caller, c lease.Change) (_ state.Result, ok bool, err error) {
+func (fs *FS) queue(ctx *state.Caller, c outbox.Step) (_ state.Result, ok bool, err error) {
 	if fs.bursts == nil || fs.stopping.Load() || ctx.ReadErr() != nil || !fs.bursts.count(ctx) {
 		return state.Result{}, false, nil
-	}
-	if err := fs.coalescer.flush(ctx); err != nil { // U17
-		return state.Result{}, true, err
 	}
 	switch c.Op.(type) {
 	case namespace.Rename, namespace.Rmdir:
 		defer fs.kernel.BeforeRemoval(ctx, c.Op.Footprint().Removed)()
 	}
 	c.Author = ctx.Author()
-	outcome, ok, err := fs.leases.Queue(ctx, c)
+	c.Maker = state.MakerOf(ctx)
+	outcome, ok, err := fs.writeBack.Queue(ctx, c)
 	if ok && outcome.Kind == errs.OK {
 		thread := ctx.Thread
 		// The kernel expires the attributes that a thread's request has changed, but only if the
@@ -58,7 +55,7 @@ func (fs *FS) onQueued(ctx context.Context, thread uint32, sub ids.Subgroup, op 
 
 // change queues or submits an operation on the namespace. finish is as for start.
 func change[T any](ctx *state.Caller, fs *FS, op namespace.Op, finish func(state.Result, error) (T, error)) Pending[T] {
-	if res, ok, err := fs.queue(ctx, lease.Change{Op: op}); ok {
+	if res, ok, err := fs.queue(ctx, outbox.Step{Op: op}); ok {
 		return finished(finish(res, err))
 	}
 	return start(ctx, fs, ids.Namespace, op.Encode(), finish)
@@ -70,7 +67,7 @@ func (fs *FS) queueWrite(ctx index.Scope, w Write) bool {
 	if !h.fills.Load() {
 		return false
 	}
-	if w.Sync || ctx.ReadErr() != nil || !fs.coalescer.tryFlush() || !fs.leases.Write(h.File.Ino, w.Off, w.Data) {
+	if w.Sync || ctx.ReadErr() != nil || !fs.writeBack.Write(h.File.Ino, w.Off, w.Data) {
 		h.fills.Store(false)
 		return false
 	}
@@ -81,8 +78,8 @@ func (fs *FS) queueWrite(ctx index.Scope, w Write) bool {
 
 // queueTimes queues a change of a regular file's times, and reports whether it could.
 func (fs *FS) queueTimes(ctx *state.Caller, f *File, c *AttrChange) bool {
-	if _, queued := fs.leases.QueuedAttr(f.Ino); !queued || ctx.ReadErr() != nil || !fs.bursts.count(ctx) ||
-		!fs.coalescer.tryFlush() || !fs.leases.SetTimes(f.Ino, c.Atime, c.Mtime) {
+	if _, queued := fs.writeBack.QueuedAttr(f.Ino); !queued || ctx.ReadErr() != nil || !fs.bursts.count(ctx) ||
+		!fs.writeBack.SetTimes(f.Ino, c.Atime, c.Mtime) {
 		return false
 	}
 	fs.onQueued(ctx, 0, fs.store.DataShard(f.Ino), timesOp(f, c))

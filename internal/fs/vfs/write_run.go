@@ -1,12 +1,10 @@
 package vfs
 
 import (
-	"context"
 	"sync"
 	"sync/atomic"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/state"
 	"dfs/internal/leaf/hlc"
 )
 
@@ -21,11 +19,10 @@ import (
 type writeRun struct {
 	state       runState
 	endedBefore int64 // fileRuns.ended when the run began
-	// began is the timestamp of the run's first operation. While first, the Call of that operation,
-	// has not yielded its result, began is hlc.Latest. began is 0 if every write of another writer
-	// that may still be reported is newer than the run.
+	// began is the timestamp of the run's first operation. While that operation is in the outbox,
+	// began is hlc.Latest. began is 0 if every write of another writer that may still be reported is
+	// newer than the run.
 	began hlc.Timestamp
-	first state.Call
 }
 
 type runState int
@@ -63,7 +60,7 @@ func (r *fileRuns) onOtherWrite(at hlc.Timestamp) {
 }
 
 // onOtherClose records that another writer has closed the file. The close ends the runs that began
-// before that writer's last write. The report of a close takes up to closeFlushDelay, and local
+// before that writer's last write. The report of a close takes up to 100 ms, and local
 // writes during that time still become part of the other writer's version.
 func (r *fileRuns) onOtherClose() {
 	r.mu.Lock()
@@ -73,70 +70,60 @@ func (r *fileRuns) onOtherClose() {
 
 // interrupted reports whether another writer has closed the file since the run began.
 func (r *writeRun) interrupted(file *fileRuns) bool {
-	if r.first != nil && r.first.Ready() {
-		res, _ := r.first.Wait(context.Background()) // after a failure the timestamp is 0
-		r.began = res.Timestamp
-		r.first = nil
-	}
 	return r.endedBefore != file.ended.Load() || r.began < hlc.Timestamp(file.otherClosed.Load())
 }
 
-// addToRun adds op to the write run, and returns op, with a tag if op begins the run. op must be
-// unable to fail once it is submitted, because the run would then lack its tag. The caller must
-// pass the returned operation to submitted or to withdraw.
-func (h *Handle) addToRun(op []byte) []byte {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	op = h.tagForRunLocked(op)
-	h.advanceRunLocked(runWrote, hlc.Latest)
-	return op
+// collectForRun brings writeRun.began up to date if that matters. Handle.mu must not be held.
+func (h *Handle) collectForRun() {
+	if h.File.state().runs.otherClosed.Load() != 0 {
+		h.File.Idle()
+	}
 }
 
-// beginRun is addToRun for a batch of writes that is not submitted yet. It reports whether the batch
-// begins the run, and so needs the tag.
-func (h *Handle) beginRun(batch state.Call) (begins bool) {
+// addToRun adds a write to the write run. If the write begins the run, and so needs the tag, addToRun
+// returns a number for the run, and otherwise 0. The caller must pass that number to onRunBegun or to
+// withdraw.
+func (h *Handle) addToRun() (run uint64) {
+	h.collectForRun()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	begins = h.runStateLocked() == runNone
+	begins := h.runStateLocked() == runNone
 	if begins {
 		h.resetRunLocked()
 	}
 	h.advanceRunLocked(runWrote, hlc.Latest)
 	if begins {
-		h.run.first = batch
+		run = h.runs
 	}
-	return begins
+	return run
 }
 
-// submitted completes addToRun for an operation that was submitted.
-func (h *Handle) submitted(op []byte, call state.Call) {
-	if contents.Begins(op) {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.run.first = call
+// onRunBegun completes addToRun for a write that has left the outbox. After a failure, at is 0.
+func (h *Handle) onRunBegun(run uint64, at hlc.Timestamp) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if run == h.runs {
+		h.run.began = at
 	}
 }
 
-// withdraw undoes addToRun for an operation that was not submitted. If op was to begin the run, the
-// next operation does.
-func (h *Handle) withdraw(op []byte) {
-	if contents.Begins(op) {
-		h.mu.Lock()
-		defer h.mu.Unlock()
+// withdraw undoes addToRun for a write that the outbox has refused. If that write was to begin the run,
+// the next operation does.
+func (h *Handle) withdraw(run uint64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if run != 0 && run == h.runs {
 		h.resetRunLocked()
 	}
 }
 
-// tagForRun is like addToRun, for an operation that may fail and so lose its tag. The run begins
+// tagForRun returns op, with the tag if op would begin the run. op may fail and lose its tag. So the run begins
 // only when the caller calls advanceRun after a success. Until then, concurrent operations are
 // tagged too, because an extra version is better than a missing version.
 func (h *Handle) tagForRun(op []byte) []byte {
+	h.collectForRun()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.tagForRunLocked(op)
-}
-
-func (h *Handle) tagForRunLocked(op []byte) []byte {
 	op = contents.WithAuthor(op, h.author)
 	if h.runStateLocked() == runNone {
 		h.resetRunLocked()
@@ -171,16 +158,10 @@ func (h *Handle) advanceRun(to runState, at hlc.Timestamp) {
 func (h *Handle) advanceRunLocked(to runState, at hlc.Timestamp) {
 	if file := &h.File.mutableState().runs; h.run.state == runNone {
 		file.open.Add(1)
+		h.runs++
 		h.run = writeRun{endedBefore: file.ended.Load(), began: at}
 	}
 	h.run.state = max(h.run.state, to)
-}
-
-// continuesRun reports whether the next write would continue a run of writes rather than begin one.
-func (h *Handle) continuesRun() bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.runStateLocked() == runWrote
 }
 
 // endRun ends the write run if it has reached the state least, and reports whether it did.

@@ -4,13 +4,12 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/state"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
@@ -18,9 +17,9 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// U17: small writes are coalesced while an earlier one is in flight, and later operations do not
+// OX1: small writes are merged while an earlier one is in flight, and later operations do not
 // overtake them.
-func TestSmallWritesAreCoalesced(t *testing.T) {
+func TestSmallWritesAreMerged(t *testing.T) {
 	for op, flags := range map[string]uint32{"Write": unix.O_RDWR, "Append": unix.O_RDWR | unix.O_APPEND} {
 		fs := newFS(t)
 		h, other := fs.create("f", flags), fs.create("other", unix.O_RDWR)
@@ -41,25 +40,24 @@ func TestSmallWritesAreCoalesced(t *testing.T) {
 		must(t, fs.write(other, 0, "later"))
 		want := op + "(7) " + op + "(63) Write(5)"
 		if got := fs.store.QueuedWrites(); got != want || fs.waits.Load() != 0 {
-			t.Errorf("U17: submitted with %d waits: %s\nwant %s", fs.waits.Load(), got, want)
+			t.Errorf("OX1: submitted with %d waits: %s\nwant %s", fs.waits.Load(), got, want)
 		}
 		write(large)
 		write("small")
 		write("er")
-		if got := fs.store.QueuedWrites(); len(got) <= len(want) || !fs.IsBatching() {
+		if got := fs.store.QueuedWrites(); got != fmt.Sprintf("%s %s(%d)", want, op, len(large)) {
 			t.Errorf("want the large write submitted and the small ones buffered, got %s", got)
 		}
-		go fs.Run(t.Context())
 		fs.store.Hold(false)
-		eventually(t, "the batch is flushed in the background", func() bool { return !fs.IsBatching() })
+		eventually(t, "the last writes are sent in the background", h.File.Idle)
 		if got := fs.contents(h); got != text {
 			t.Errorf("U7: the file has %d bytes, want %d", len(got), len(text))
 		}
 	}
 }
 
-// Writes at scattered offsets are coalesced into one WriteMany.
-func TestScatteredWritesAreCoalesced(t *testing.T) {
+// Writes at scattered offsets are merged into one WriteMany.
+func TestScatteredWritesAreMerged(t *testing.T) {
 	fs := newFS(t)
 	h, want := fs.create("f", unix.O_RDWR), make([]byte, 5000)
 	put := func(off int, s string) {
@@ -71,11 +69,11 @@ func TestScatteredWritesAreCoalesced(t *testing.T) {
 	eventually(t, "the write is delivered", h.File.Idle)
 	fs.store.Hold(true)
 	put(0, "first")
-	for i := range vfs.MaxBatchParts + 1 {
+	for i := range outbox.MaxMergedParts + 1 {
 		put(i*7919%4999, "x")
 		put(i*7919%4999+1, "y")
 	}
-	if got := fs.store.QueuedWrites(); got != fmt.Sprintf("Write(5) WriteMany(%d)", 2*vfs.MaxBatchParts) {
+	if got := fs.store.QueuedWrites(); got != fmt.Sprintf("Write(5) WriteMany(%d)", 2*outbox.MaxMergedParts) {
 		t.Errorf("submitted: %s", got)
 	}
 	fs.store.Hold(false)
@@ -84,8 +82,8 @@ func TestScatteredWritesAreCoalesced(t *testing.T) {
 	}
 }
 
-// A write within the batch's last range replaces those bytes instead of adding to the batch.
-func TestOverwritesAreCoalescedInPlace(t *testing.T) {
+// A write within an open entry's last range replaces those bytes instead of adding to the entry.
+func TestOverwritesAreMergedInPlace(t *testing.T) {
 	fs := newFS(t)
 	h := fs.create("f", unix.O_RDWR)
 	put := func(off int64, s string) { must(t, fs.write(h, off, s)) }
@@ -99,7 +97,7 @@ func TestOverwritesAreCoalescedInPlace(t *testing.T) {
 	put(12, "ee")
 	put(15, "ff") // reaches beyond the range
 	put(2, "g")   // within an earlier range
-	fs.FinalFlush()
+	must(t, fs.store.Outbox().Pass(t.Context()))
 	if got, want := fs.store.QueuedWrites(), "Write(1) WriteMany(11)"; got != want {
 		t.Errorf("submitted %s, want %s", got, want)
 	}
@@ -116,7 +114,7 @@ var closeAndSync = map[string]func(*testFS, *vfs.Handle) vfs.Pending[struct{}]{
 }
 
 // U7: close and fsync flush buffered writes.
-func TestCloseAndFsyncFlushBatch(t *testing.T) {
+func TestCloseAndFsyncEndMerging(t *testing.T) {
 	for name, start := range closeAndSync {
 		fs := newFS(t)
 		h := fs.create("f", unix.O_RDWR)
@@ -124,59 +122,12 @@ func TestCloseAndFsyncFlushBatch(t *testing.T) {
 		for off := range int64(3) {
 			must(t, fs.write(h, off, "x"))
 		}
-		if !fs.IsBatching() {
-			t.Error("no write was buffered")
+		if got := fs.store.QueuedWrites(); got != "Write(1)" {
+			t.Errorf("submitted %s, want only the first write", got)
 		}
 		result := then(start(fs, h), true)
 		if got := fs.store.QueuedWrites(); got != "Write(1) Write(2)" || len(result) > 0 {
 			t.Errorf("%s: submitted %s, and %d replies", name, got, len(result))
-		}
-		fs.store.Hold(false)
-		must(t, <-result)
-	}
-}
-
-// reorderingStore delays the return of Submit, so that the mount tracks writes in a different order
-// than it submitted them.
-type reorderingStore struct {
-	*vfstest.Store
-	late atomic.Pointer[func()] // called before the next Submit returns
-}
-
-func (s *reorderingStore) Submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
-) (state.Call, error) {
-	c, err := s.Store.Submit(ctx, sub, op, data, opts)
-	if late := s.late.Swap(nil); late != nil {
-		(*late)()
-	}
-	return c, err
-}
-
-// SyncThen completes immediately, as it can during a view change.
-func (s *reorderingStore) SyncThen(fn func(error), _ ...ids.Subgroup) bool {
-	fn(nil)
-	return true
-}
-
-// U7: close and fsync wait until all writes are delivered, even if the writes were tracked out of
-// order or the log sync finishes first.
-func TestCallbackWaitsForWrites(t *testing.T) {
-	for name, start := range closeAndSync {
-		fs := newFS(t)
-		s := &reorderingStore{Store: fs.store}
-		fs.proxy.Store = s
-		h := fs.create("f", unix.O_RDWR)
-		second := func() {
-			fs.store.Drain() // the first write is delivered but not yet tracked
-			fs.store.Hold(true)
-			must(t, fs.write(h, 0, large))
-		}
-		s.late.Store(&second)
-		must(t, fs.write(h, 0, large))
-		result := then(start(fs, h), true)
-		if len(result) > 0 {
-			t.Fatalf("U7: %s returned %v before a write was delivered", name, <-result)
 		}
 		fs.store.Hold(false)
 		must(t, <-result)

@@ -11,6 +11,8 @@ import (
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/lease"
+	"dfs/internal/fs/outbox"
+	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -49,13 +51,16 @@ func (m machine) Apply(
 	return m.Machine.Apply(f, w, sub, at, op, data)
 }
 
-// A Mount is a router without replicas, and its leases.
+// A Mount is a router without replicas, its leases and its outbox.
 type Mount struct {
 	*lease.Holder
-	T        *testing.T
-	ID       ids.NodeID
-	Router   *router.Router
-	Recalled atomic.Int32 // calls of Observer.Recalled
+	T         *testing.T
+	ID        ids.NodeID
+	Router    *router.Router
+	Outbox    *outbox.Outbox
+	WriteBack *outbox.WriteBack
+	Scarce    atomic.Bool  // for outbox.Config.IsSpaceScarce
+	Recalled  atomic.Int32 // calls of Observer.Recalled
 }
 
 // Run runs a test in virtual time, with the namespace on node 1, the data on node 2, and two mounts.
@@ -78,12 +83,24 @@ func NewMount(t *testing.T, c *routertest.Cluster, id ids.NodeID, disabled bool)
 	m.Holder = lease.New(lease.Config{
 		Router: m.Router, Self: namespace.Holder{Node: id, Incarnation: m.Router.Incarnation()}, Shards: Shards,
 		Monotonic: func() time.Duration { return time.Since(began) }, Disabled: disabled,
-		WriteBack: !disabled, Physical: func() hlc.Timestamp { return hlc.FromTime(time.Now()) },
+		Physical: physical,
 	})
+	noGroups := func() [][]ids.Subgroup { return nil }
+	cfg := outbox.Config{
+		Router: m.Router, Stripes: stripe.NewWriter(stripe.Config{Router: m.Router, Roomy: noGroups}), Physical: physical,
+		IsSpaceScarce: m.Scarce.Load,
+	}
+	if !disabled {
+		cfg.Leases = m.Holder
+	}
+	m.Outbox = outbox.New(cfg)
+	m.WriteBack = m.Outbox.WriteBack()
 	m.Observe(lease.Observer{Granted: func() {}, Recalled: func([]namespace.Claim) { m.Recalled.Add(1) }})
 	m.Router.SetObserver(group.Observer{Applied: m.OnApply, Acknowledged: func(ids.Subgroup, []byte) {}})
 	return m
 }
+
+func physical() hlc.Timestamp { return hlc.FromTime(time.Now()) }
 
 func must[T any](v T, err error) T {
 	if err != nil {

@@ -84,7 +84,8 @@ func (s *Store) stepEngines() {
 }
 
 // Queued returns the operations that have no result yet, in the order of their submission. If subs
-// is not empty, it selects subgroups. The operations of the lease.Holder are left out.
+// is not empty, it selects subgroups. It leaves out the operations on leases, those of write-back, and
+// the writes that the outbox has not sent.
 func (s *Store) Queued(subs ...ids.Subgroup) []Submission {
 	s.delivery.mu.Lock()
 	defer s.delivery.mu.Unlock()
@@ -108,27 +109,68 @@ func (s *Store) Drain(subs ...ids.Subgroup) {
 	}
 }
 
-// Submit implements vfs.Writer.
-func (s *Store) Submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
-) (state.Call, error) {
-	s.Accesses[sub].Add(1)
-	if s.NoQuorum.Load() {
-		s.Refused.Add(1)
-		if ctx.Err() != nil {
-			return nil, tasks.Interrupted(ctx)
-		}
-		return nil, errs.New(errs.IO, "no quorum")
+// Submit implements vfs.Writer. It has the hooks for the operations that bypass the outbox.
+func (s *Store) Submit(ctx context.Context, sub ids.Subgroup, op []byte, opts state.SubmitOptions) (state.Call, error) {
+	if opts.NoWait || !state.IsBackground(ctx) && !(sub == ids.Namespace && locks.IsLockNote(op)) {
+		return s.Store.Submit(ctx, sub, op, opts)
 	}
-	call, err := s.Store.Submit(ctx, sub, op, data, opts)
-	if err != nil {
+	if err := s.beforeSubmission(ctx, sub, op); err != nil {
 		return nil, err
 	}
-	s.delivery.track(Submission{sub, slices.Clone(op), len(data), call})
-	if sub == ids.Namespace && locks.ReleasesNode(op) {
+	call, err := s.Store.Submit(ctx, sub, op, opts)
+	if err == nil {
+		s.afterSubmission(Submission{sub, slices.Clone(op), 0, call})
+	}
+	return call, err
+}
+
+// A hookedLane is the lane of the mount's outbox.
+type hookedLane struct {
+	*router.Lane
+	store *Store
+}
+
+func (l hookedLane) Submit(
+	ctx context.Context, sub ids.Subgroup, op, data []byte, opts router.SubmitOptions,
+) (*router.Call, error) {
+	if opts.Deferred { // write-back
+		return l.Lane.Submit(ctx, sub, op, data, opts)
+	}
+	if err := l.store.beforeSubmission(ctx, sub, op); err != nil {
+		return nil, err
+	}
+	call, err := l.Lane.Submit(ctx, sub, op, data, opts)
+	if err == nil {
+		l.store.afterSubmission(Submission{sub, slices.Clone(op), len(data), call})
+	}
+	return call, err
+}
+
+// A SubmitHook may delay an operation, or fail its submission.
+type SubmitHook func(ctx context.Context, op []byte) error
+
+func (s *Store) beforeSubmission(ctx context.Context, sub ids.Subgroup, op []byte) error {
+	s.Accesses[sub].Add(1)
+	if hook := s.OnSubmit.Load(); hook != nil {
+		if err := (*hook)(ctx, op); err != nil {
+			return err
+		}
+	}
+	if !s.NoQuorum.Load() {
+		return nil
+	}
+	s.Refused.Add(1)
+	if ctx.Err() != nil {
+		return tasks.Interrupted(ctx)
+	}
+	return errs.New(errs.IO, "no quorum")
+}
+
+func (s *Store) afterSubmission(q Submission) {
+	s.delivery.track(q)
+	if q.Sub == ids.Namespace && locks.ReleasesNode(q.Op) {
 		s.LocksReset.Store(true)
 	}
-	return call, nil
 }
 
 // SubmitFrom submits an operation past the mount, from Self or Other, and does not wait for its
@@ -162,7 +204,7 @@ func (s *Store) DoFrom(origin ids.NodeID, sub ids.Subgroup, op []byte, data ...[
 	res, err := s.SubmitFrom(origin, sub, op, data...).Wait(ctx)
 	s.check(err)
 	if res.Kind != errs.Leased {
-		return state.Result(res)
+		return res
 	}
 	claims, err := namespace.DecodeConflicts(res.Body)
 	s.check(err)

@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/lease"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
@@ -36,6 +37,8 @@ const maxShards = 3
 
 // Config describes the cluster behind a Store. By default, Self has the replica of the only group.
 type Config struct {
+	// Format is the cluster's format at first; default dataformat.Current.
+	Format dataformat.Format
 	Shards int // number of data shards, at most and by default 3
 	// Remote puts each subgroup into a group of its own on another node. A gateway reports changes
 	// that are not urgent as late as it may: only with its next response, or after ReportAll.
@@ -61,6 +64,7 @@ type Store struct {
 	// A test sets these to inject faults.
 	Faults       Faults
 	OnRead       atomic.Pointer[func()]      // is called before a replica reads data from its log
+	OnSubmit     atomic.Pointer[SubmitHook]  // is called before the mount passes an operation to a lane
 	ReplicasDown atomic.Bool                 // makes ReadFile block until it is cancelled
 	OtherSilent  atomic.Bool                 // reports Other as long unreachable
 	NoQuorum     atomic.Bool                 // makes Submit fail with errs.IO, as on a soft mount
@@ -106,7 +110,7 @@ func New(t testing.TB, cfg Config) *Store {
 	s := &Store{t: t, cfg: cfg}
 	s.startCluster()
 	s.leaseClock.advance(time.Hour) // to a Holder, the time 0 means long ago
-	s.Store = s.open(Self)
+	s.Store = s.open(Self, hookedLane{s.cluster.Router(Self).Foreground(), s})
 	s.intents.Leases = s.Store.Leases()
 	other := s.cluster.Router(Other)
 	s.other = lease.New(lease.Config{
@@ -126,18 +130,18 @@ func New(t testing.TB, cfg Config) *Store {
 
 // NewPeer returns the Store of one more node, for a second mount. That Store has no hooks, and shares
 // the clock of the leases. Call NewPeer at most once.
-func (s *Store) NewPeer() *fsstore.Store { return s.open(peer) }
+func (s *Store) NewPeer() *fsstore.Store { return s.open(peer, nil) }
 
-func (s *Store) open(node ids.NodeID) *fsstore.Store {
+func (s *Store) open(node ids.NodeID, lane outbox.Lane) *fsstore.Store {
 	var geometry stripe.Geometry
 	if s.cfg.Striped {
 		geometry = stripe.TinyGeometry
-		s.cluster.Router(node).UseFormat(dataformat.Striping)
 	}
+	s.cluster.Router(node).UseFormat(cmp.Or(s.cfg.Format, dataformat.Current))
 	store := fsstore.New(fsstore.Config{
 		Router: s.cluster.Router(node), Cluster: peers{s}, Self: node, Incarnation: 1, Shards: s.cfg.Shards,
 		Clock: clock.New(clock.Machine(time.Now), clock.State{}), Monotonic: s.leaseClock.now,
-		NoLeases: s.cfg.NoLeases, WriteBack: s.cfg.WriteBack, Geometry: geometry,
+		NoLeases: s.cfg.NoLeases, WriteBack: s.cfg.WriteBack, Geometry: geometry, Lane: lane,
 	})
 	s.t.Cleanup(store.Close)
 	return store

@@ -1,4 +1,4 @@
-package lease
+package outbox
 
 // forced is set by the linker, for make suites WRITEBACK=1.
 var forced string

@@ -1,4 +1,4 @@
-package lease
+package batch
 
 import (
 	"bytes"
@@ -13,10 +13,10 @@ import (
 // A draftRow is a row as the queued steps have left it.
 type draftRow struct {
 	namespace.Row
-	batch *batch // the latest batch that writes the row
+	batch *Batch // the latest batch that writes the row
 }
 
-func (q *queue) putRows(b *batch, rows []namespace.Row) {
+func (q *Queue) putRowsLocked(b *Batch, rows []namespace.Row) {
 	for _, row := range rows {
 		key := string(row.Key)
 		if q.rows[key].batch != b {
@@ -26,21 +26,26 @@ func (q *queue) putRows(b *batch, rows []namespace.Row) {
 	}
 }
 
-// Draft returns the applied state of the namespace with the queued changes on top. The reader is
-// linearizable for a claim while Remaining is positive (LE1).
-func (h *Holder) Draft(ctx index.Scope) index.Reader { return &draft{ctx, h} }
+// A State gives the applied state of subgroups. It is a router.Router.
+type State interface {
+	Applied(ctx index.Scope, sub ids.Subgroup) index.Reader
+}
+
+// Draft returns the applied state of the namespace with the queued changes on top.
+func (q *Queue) Draft(ctx index.Scope, state State) index.Reader { return &draft{ctx, q, state} }
 
 // A draft looks at the queue first, and then at the applied state. A row leaves the queue only
 // after the applied state has the row. In the other order, a round could finish between the two
 // reads, and the draft would find a new file in neither place.
 type draft struct {
-	scope  index.Scope
-	holder *Holder
+	scope index.Scope
+	queue *Queue
+	state State
 }
 
 // applied returns a new reader each time. A reader stays with its replica, and would miss all later
 // changes if the namespace moved to another group.
-func (d *draft) applied() index.Reader { return d.holder.router.Applied(d.scope, ids.Namespace) }
+func (d *draft) applied() index.Reader { return d.state.Applied(d.scope, ids.Namespace) }
 
 // Err implements index.Reader.
 func (d *draft) Err() error { return d.scope.ReadErr() }
@@ -49,20 +54,21 @@ func (d *draft) Err() error { return d.scope.ReadErr() }
 func (d *draft) Timestamp() hlc.Timestamp { return hlc.Latest }
 
 // Bind implements the method that index.Bind uses.
-func (d *draft) Bind(s index.Scope) index.Reader { return d.holder.Draft(s) }
+func (d *draft) Bind(s index.Scope) index.Reader { return d.queue.Draft(s, d.state) }
 
-// hasAllOf reports whether a key belongs to an inode that exists only in the queue, so that no replica need be asked.
-func (q *queue) hasAllOf(key []byte) bool {
+// hasAllOfLocked reports whether a key belongs to an inode that exists only in the queue, so that no
+// replica need be asked.
+func (q *Queue) hasAllOfLocked(key []byte) bool {
 	return len(q.created) > 0 && len(key) > 8 && q.created[namespace.Owner(key)] != nil
 }
 
 // Get implements index.Reader.
 func (d *draft) Get(key []byte) ([]byte, bool) {
-	h := d.holder
-	h.mu.Lock()
-	row, queued := h.queue.rows[string(key)]
-	known := queued || h.queue.hasAllOf(key)
-	h.mu.Unlock()
+	q := d.queue
+	q.mu.Lock()
+	row, queued := q.rows[string(key)]
+	known := queued || q.hasAllOfLocked(key)
+	q.mu.Unlock()
 	if known {
 		return row.Value, queued && !row.Deleted
 	}
@@ -94,15 +100,15 @@ func (d *draft) Scan(from, to []byte, fn func(key, value []byte) bool) {
 }
 
 func (d *draft) queuedRows(from, to []byte) (rows []namespace.Row, complete bool) {
-	d.holder.mu.Lock()
-	defer d.holder.mu.Unlock()
-	for key, row := range d.holder.queue.rows {
+	d.queue.mu.Lock()
+	defer d.queue.mu.Unlock()
+	for key, row := range d.queue.rows {
 		if string(from) <= key && key < string(to) {
 			rows = append(rows, row.Row)
 		}
 	}
 	slices.SortFunc(rows, func(a, b namespace.Row) int { return bytes.Compare(a.Key, b.Key) })
-	return rows, d.holder.queue.hasAllOf(from)
+	return rows, d.queue.hasAllOfLocked(from)
 }
 
 // Last implements index.Reader, like Scan.

@@ -9,30 +9,25 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 )
 
-// slowReports keeps each report of a close from being submitted until proceed is closed.
-type slowReports struct {
-	*vfstest.Store
-	proceed chan struct{}
-}
-
-func (s slowReports) Submit(
-	ctx context.Context, sub ids.Subgroup, op, data []byte, opts state.SubmitOptions,
-) (state.Call, error) {
-	decoded, _ := contents.Decode(op)
-	if _, reports := decoded.(contents.Closed); reports {
-		select {
-		case <-s.proceed:
-		case <-ctx.Done():
-			return nil, ctx.Err()
+// delayReports keeps each report of a close from being submitted until proceed is closed.
+func delayReports(store *vfstest.Store, proceed chan struct{}) {
+	store.OnSubmit.Store(new(vfstest.SubmitHook(func(ctx context.Context, op []byte) error {
+		if !contents.IsClosed(op) {
+			return nil
 		}
-	}
-	return s.Store.Submit(ctx, sub, op, data, opts)
+		select {
+		case <-proceed:
+			return nil
+		case <-ctx.Done():
+			return tasks.Interrupted(ctx)
+		}
+	})))
 }
 
 // removeF has the calls that take the name f from a file.
@@ -56,8 +51,8 @@ func TestRemovalFollowsReportInFlight(t *testing.T) {
 			h := fs.create("f", unix.O_WRONLY)
 			must(t, fs.write(h, 0, "text"))
 			fs.release(h)
-			slow := slowReports{fs.store, make(chan struct{})}
-			fs.proxy.Store = slow
+			proceed := make(chan struct{})
+			delayReports(fs.store, proceed)
 			go fs.FlushCloses(t.Context())
 			synctest.Wait()
 			result := make(chan error, 1)
@@ -66,7 +61,7 @@ func TestRemovalFollowsReportInFlight(t *testing.T) {
 			if _, _, err := namespace.Lookup(fs.store.Rows(ids.Namespace), ids.RootIno, "f"); err != nil {
 				t.Errorf("the %s has overtaken the report", name)
 			}
-			close(slow.proceed)
+			close(proceed)
 			must(t, <-result)
 		})
 	}
@@ -80,7 +75,7 @@ func TestRemovalPassesReportToDownGroup(t *testing.T) {
 			fs := newFSOn(t, vfstest.New(t, vfstest.Config{Remote: true}))
 			fs.store.Run(t, "mkdir d; write d/closed text; symlink f target")
 			fs.ReportClosed(fs.store.InoAt(t, "d/closed"))
-			fs.proxy.Store = slowReports{fs.store, nil}
+			delayReports(fs.store, nil)
 			go fs.FlushCloses(t.Context())
 			synctest.Wait()
 			fs.store.TakeDown(t, "d/closed")

@@ -1,4 +1,4 @@
-package lease_test
+package outbox_test
 
 import (
 	"cmp"
@@ -12,8 +12,9 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/lease"
 	"dfs/internal/fs/lease/leasetest"
+	"dfs/internal/fs/outbox"
+	"dfs/internal/fs/outbox/batch"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -22,9 +23,9 @@ import (
 	"dfs/shards/router/routertest"
 )
 
-func tryQueue(m *leasetest.Mount, op namespace.Op) (lease.Outcome, bool) {
+func tryQueue(m *leasetest.Mount, op namespace.Op) (outbox.Outcome, bool) {
 	create, _ := op.(namespace.Create)
-	out, ok, err := m.Queue(m.Scope(), lease.Change{Op: op, Author: ids.Author{Node: m.ID}, Opens: create.Mode == namespace.Regular.Mode()})
+	out, ok, err := m.WriteBack.Queue(m.Scope(), outbox.Step{Op: op, Author: ids.Author{Node: m.ID}, Opens: create.Mode == namespace.Regular.Mode()})
 	return must(out, err), ok
 }
 
@@ -50,8 +51,8 @@ func queueDir(m *leasetest.Mount, dir ids.Ino, name any) ids.Ino {
 func queueFile(m *leasetest.Mount, dir ids.Ino, name any) ids.Ino {
 	m.T.Helper()
 	ino := must(namespace.DecodeCreateResult(queue(m, creation(dir, name, namespace.Regular)))).Ino
-	written := m.Write(ino, 0, []byte("x")) && m.SetTimes(ino, contents.Time{}, contents.Time{Kind: contents.TimeAt, At: 7})
-	if queue(m, namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: 0o640}); !written || !m.Close(ino) {
+	written := m.WriteBack.Write(ino, 0, []byte("x")) && m.WriteBack.SetTimes(ino, contents.Time{}, contents.Time{Kind: contents.TimeAt, At: 7})
+	if queue(m, namespace.SetAttr{Ino: ino, Valid: namespace.AttrMode, Mode: 0o640}); !written || !m.WriteBack.Close(ino) {
 		m.T.Fatal("the contents were not queued")
 	}
 	return ino
@@ -76,7 +77,7 @@ func stat(m *leasetest.Mount, dir ids.Ino, name string) string {
 		m.T.Fatalf("no lease covers %s", name)
 	}
 	n := must(namespace.Stat(r, ino))
-	a, queued := m.QueuedAttr(ino)
+	a, queued := m.WriteBack.QueuedAttr(ino)
 	if !queued {
 		a, _ = contents.Stat(m.Applied(ids.ShardOf(ino, leasetest.Shards)), ino)
 	}
@@ -92,7 +93,7 @@ func names(m *leasetest.Mount, dir ids.Ino) (all []string) {
 	return all
 }
 
-// LE1 LE6: under an exclusive lease, no change and no stat needs a message, and the round changes nothing that stat shows.
+// LE1 OX6: under an exclusive lease, no change and no stat needs a message, and the round changes nothing that stat shows.
 func TestQueuedCallsSendNothing(t *testing.T) {
 	leasetest.Run(t, func(t *testing.T, _ *routertest.Cluster, _, m *leasetest.Mount) {
 		old := queueDir(m, ids.RootIno, "old")
@@ -115,7 +116,7 @@ func TestQueuedCallsSendNothing(t *testing.T) {
 		if n := m.Router.Requests() - before; n > 0 || time.Since(began) > 0 || !strings.HasPrefix(queued, "[b c d e] []") {
 			t.Errorf("after %d requests and %v, the mount shows %s", n, time.Since(began), queued)
 		}
-		time.Sleep(lease.MaxLag)
+		time.Sleep(batch.MaxLag)
 		before = m.Router.Requests()
 		if applied := look(); !m.IsDrained() || applied != queued || m.Router.Requests() > before {
 			t.Errorf("the mount shows %s, and has shown %s", applied, queued)
@@ -190,7 +191,7 @@ func TestBatchesHideNoVersion(t *testing.T) {
 		var file ids.Ino
 		for range 3 {
 			file = queueFile(m, ids.RootIno, "tmp")
-			if m.Write(file, 1, []byte("y")) {
+			if m.WriteBack.Write(file, 1, []byte("y")) {
 				t.Error("a second version has joined the first")
 			}
 			queue(m, namespace.Rename{OldParent: ids.RootIno, OldName: "tmp", NewParent: ids.RootIno, NewName: "f"})
@@ -219,7 +220,7 @@ func TestBatchesHideNoPath(t *testing.T) {
 		first, second := queueFile(m, dir, "f"), queueFile(m, dir, "g")
 		queue(m, namespace.Rename{OldParent: ids.RootIno, OldName: "d", NewParent: ids.RootIno, NewName: "e"})
 		queue(m, namespace.Unlink{Parent: dir, Name: "f"})
-		m.Queue(m.Scope(), lease.Change{Op: namespace.Unlink{Parent: dir, Name: "g"}, Author: ids.Author{Node: m.ID, Process: 2}})
+		m.WriteBack.Queue(m.Scope(), outbox.Step{Op: namespace.Unlink{Parent: dir, Name: "g"}, Author: ids.Author{Node: m.ID, Process: 2}})
 		drain(m)
 		changed := func(ino ids.Ino) int64 { return must(namespace.Stat(m.Applied(0), ino)).Ctime }
 		if changed(ids.RootIno) >= changed(first) || changed(first) >= changed(second) {
@@ -246,7 +247,7 @@ func TestHoldersRecallEachOther(t *testing.T) {
 	})
 }
 
-// LE4 LE6: a holder that is cut off delays a reader once. It is fenced if it had a queue, and only then.
+// LE4 OX6: a holder that is cut off delays a reader once. It is fenced if it had a queue, and only then.
 func TestRevokedDelegation(t *testing.T) {
 	for _, queued := range []bool{false, true} {
 		leasetest.Run(t, func(t *testing.T, c *routertest.Cluster, reader, m *leasetest.Mount) {
@@ -264,7 +265,7 @@ func TestRevokedDelegation(t *testing.T) {
 				}
 			}
 			c.Reconnect(1, m.ID)
-			err := m.BeginDirect(t.Context())
+			err := m.Outbox.Pass(t.Context())
 			if time.Sleep(time.Second); (errs.KindOf(err) == errs.Fenced) != queued || m.Remaining(root) > 0 {
 				t.Errorf("with queued %v, the next operation gets %v", queued, err)
 			}
@@ -272,7 +273,7 @@ func TestRevokedDelegation(t *testing.T) {
 	}
 }
 
-// LE4 LE7: while a data group stalls, the writer waits, and a reader does not cost it its queue.
+// LE4 OX7: while a data group stalls, the writer waits, and a reader does not cost it its queue.
 func TestStalledGroup(t *testing.T) {
 	leasetest.Run(t, func(t *testing.T, c *routertest.Cluster, reader, m *leasetest.Mount) {
 		queueFile(m, ids.RootIno, "first")
@@ -282,7 +283,7 @@ func TestStalledGroup(t *testing.T) {
 			time.AfterFunc(20*time.Second, func() { c.Reconnect(from, 2) })
 		}
 		queueFile(m, ids.RootIno, "f")
-		time.Sleep(lease.MaxLag / 2)
+		time.Sleep(batch.MaxLag / 2)
 		waited := make(chan bool)
 		go func() {
 			began := time.Now()
@@ -340,7 +341,7 @@ func TestDrainingIsNoExcuse(t *testing.T) {
 	})
 }
 
-// LE4 LE6: a holder that alone has lost its link to a gateway sends its queue to another in time. Like a client, it has to
+// LE4 OX6: a holder that alone has lost its link to a gateway sends its queue to another in time. Like a client, it has to
 // connect to that first.
 func TestHolderChangesGateway(t *testing.T) {
 	leasetest.Run(t, func(t *testing.T, c *routertest.Cluster, reader, m *leasetest.Mount) {
@@ -359,7 +360,7 @@ func TestHolderChangesGateway(t *testing.T) {
 	})
 }
 
-// LE6: a holder stays with a slow gateway if the other replicas are out of reach.
+// OX6: a holder stays with a slow gateway if the other replicas are out of reach.
 func TestHolderKeepsOnlyGateway(t *testing.T) {
 	leasetest.Run(t, func(t *testing.T, c *routertest.Cluster, reader, m *leasetest.Mount) {
 		queueFile(m, ids.RootIno, "first")
@@ -405,7 +406,7 @@ func TestSlowWaiterHasLimit(t *testing.T) {
 	})
 }
 
-// LE6: a holder keeps its queue through a long outage of the namespace, and the slow recovery of another group.
+// OX6: a holder keeps its queue through a long outage of the namespace, and the slow recovery of another group.
 func TestQueueOutlastsNamespace(t *testing.T) {
 	leasetest.Run(t, func(t *testing.T, c *routertest.Cluster, reader, m *leasetest.Mount) {
 		queueFile(m, ids.RootIno, "first")
@@ -452,7 +453,7 @@ func TestStallHasLimit(t *testing.T) {
 	}
 }
 
-// LE4 LE6: a holder may notice the failure of a node later than its group does. It gets the time for that, and no more.
+// LE4 OX6: a holder may notice the failure of a node later than its group does. It gets the time for that, and no more.
 func TestHolderFailsOver(t *testing.T) {
 	const stall = 2 * time.Second
 	for late, kept := range map[time.Duration]bool{2 * time.Second: true, 4 * time.Second: false} {
@@ -498,7 +499,7 @@ func TestEmptyFileAfterLoss(t *testing.T) {
 			other.Do(sub+1, []byte(leasetest.DeclareLoss))
 		}
 		file := must(namespace.DecodeCreateResult(queue(m, creation(ids.RootIno, "empty", namespace.Regular)))).Ino
-		m.Close(file)
+		m.WriteBack.Close(file)
 		drain(m)
 		if a, _ := contents.Stat(other.Applied(ids.ShardOf(file, leasetest.Shards)), file); a.Lost || a.Size != 0 {
 			t.Errorf("the file has %+v", a)
@@ -506,15 +507,15 @@ func TestEmptyFileAfterLoss(t *testing.T) {
 	})
 }
 
-// LE7: the queue takes many bytes only after rounds have shown that the link carries them.
+// OX7: the queue takes many bytes only after rounds have shown that the link carries them.
 func TestQueueFollowsLink(t *testing.T) {
 	leasetest.Run(t, func(t *testing.T, c *routertest.Cluster, _, m *leasetest.Mount) {
 		files := 0
 		takes := func(bytes int, delay time.Duration) bool {
 			files++
 			made := must(namespace.DecodeCreateResult(queue(m, creation(ids.RootIno, files, namespace.Regular))))
-			taken := m.Write(made.Ino, 0, make([]byte, bytes))
-			if m.Close(made.Ino); delay > 0 {
+			taken := m.WriteBack.Write(made.Ino, 0, make([]byte, bytes))
+			if m.WriteBack.Close(made.Ino); delay > 0 {
 				c.Hold(m.ID, 2)
 				time.AfterFunc(delay, func() { c.Reconnect(m.ID, 2) })
 			}
@@ -522,14 +523,14 @@ func TestQueueFollowsLink(t *testing.T) {
 			return taken
 		}
 		const small, large = 100 << 10, 400 << 10
-		got := fmt.Sprint(takes(large, 0), takes(small, 0), takes(large, lease.MaxLag), takes(large, 0))
+		got := fmt.Sprint(takes(large, 0), takes(small, 0), takes(large, batch.MaxLag), takes(large, 0))
 		if got != "false true true false" {
 			t.Error(got)
 		}
 	})
 }
 
-// LE6: a file gets no name if its contents are refused.
+// OX6: a file gets no name if its contents are refused.
 func TestRefusedContents(t *testing.T) {
 	leasetest.Run(t, func(t *testing.T, _ *routertest.Cluster, other, m *leasetest.Mount) {
 		file := queueFile(m, ids.RootIno, "f")
@@ -540,24 +541,21 @@ func TestRefusedContents(t *testing.T) {
 	})
 }
 
-// LE6: nothing is queued on a state that a direct operation is about to change.
+// OX6: nothing is queued on a state that a direct operation is about to change.
 func TestDirectOperationInFlight(t *testing.T) {
 	leasetest.Run(t, func(t *testing.T, c *routertest.Cluster, _, m *leasetest.Mount) {
 		queueFile(m, ids.RootIno, "f")
 		unlink := namespace.Unlink{Parent: ids.RootIno, Name: "f"}
-		must(0, m.BeginDirect(t.Context()))
-		_, before := tryQueue(m, unlink)
-		time.Sleep(200 * time.Millisecond) // write-back has paused
+		drain(m)
 		c.Hold(1, m.ID)
-		m.Submit(0, unlink.Encode())
-		m.EndDirect()
-		if _, after := tryQueue(m, unlink); before || after || m.Remaining(root) > 0 {
-			t.Errorf("queued before its submission: %v, after it: %v", before, after)
+		must(m.Outbox.Submit(t.Context(), outbox.Change{Op: namespace.WithAuthor(unlink.Encode(), ids.Author{Node: m.ID})}))
+		if _, queued := tryQueue(m, unlink); queued || m.Remaining(root) > 0 {
+			t.Errorf("queued: %v, and the lease lasts for %v", queued, m.Remaining(root))
 		}
 	})
 }
 
-// LE6: a crash must not give reserved numbers out again. An idle mount returns them.
+// OX6: a crash must not give reserved numbers out again. An idle mount returns them.
 func TestDelegationIsDurable(t *testing.T) {
 	leasetest.Run(t, func(t *testing.T, c *routertest.Cluster, _, m *leasetest.Mount) {
 		time.Sleep(time.Minute) // as in TestLeaseIsDurable
@@ -632,9 +630,18 @@ func TestQueueAfterReader(t *testing.T) {
 			began := time.Now()
 			_, queued := tryQueue(m, creation(ids.RootIno, "d", namespace.Directory))
 			took := time.Since(began)
-			if queued != (other == "lease" || other == "recall") || took > lease.MaxLag || other == "writer" && took > 0 {
+			if queued != (other == "lease" || other == "recall") || took > batch.MaxLag || other == "writer" && took > 0 {
 				t.Errorf("%s: queued is %v after %v", other, queued, took)
 			}
 		})
 	}
 }
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+var root = leasetest.ListingOf(ids.RootIno)
