@@ -208,6 +208,7 @@ sim: runner ## simulate whole clusters: the seeds after those of test and long u
 	$(call simulate,./tests/sim,Sim,20,$(SEEDS))
 	$(if $(SEED),,$(call simulate,./tests/sim,Sim,$(SEEDS),$(SEEDS) * 2) -with=copies)
 	$(call simulate,./tests/sim/groups,Sim,30,$(SEEDS) * 2)
+	$(call simulate,./tests/sim/groups,Mounts,30,$(SEEDS))
 	$(call simulate,./tests/sim/groups,Objects|Upgrades$(if $(SEED),,|LostViews|Copies|Disks),30,$(SEEDS) / 2)
 	$(call simulate,./tests/sim/groups,Leases|Walks|Confinement|WriteBack|Jobs|Rights|Striping$(if $(SEED),,|Formation|Disasters|Images),30,$(SEEDS) / 5)
 
@@ -237,6 +238,7 @@ soak-leases: prepare
 	$(call soak_sim,./tests/sim/groups,TestJobs) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestRights) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestOrphans) -failures=100
+	$(call soak_sim,./tests/sim/groups,TestMounts) -failures=100
 
 soak-engine: prepare
 	$(call soak_sim,./tests/sim,TestSim)

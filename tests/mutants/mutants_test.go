@@ -137,6 +137,7 @@ var groupTests = map[string]string{
 	images:    "TestImages",
 	upgrades:  "TestUpgrades",
 	striping:  "TestStriping",
+	shells:    "TestMounts",
 }
 
 // tests converts a mutant's by field to a package and a -run pattern.
@@ -163,7 +164,7 @@ func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
 	case objects, tenants, walkers, confined, sharers, chains, scripts, reapers, disks, formation, disasters, images,
-		upgrades, striping:
+		upgrades, striping, shells:
 		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies

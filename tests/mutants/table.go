@@ -15,7 +15,7 @@ type edit struct{ file, old, new string }
 // Values of mutant.by that select tests/sim: all seeds, or only those with state transfers; or
 // tests/sim/groups, alone, with replicated objects, with leases, with walks of paths, with confined
 // clients, with rights, with open files, with several disks, with nodes that join, with nodes and disks that are lost,
-// or with striped files.
+// with striped files, or with programs on whole mounts.
 const (
 	groups     = "groups"
 	objects    = "objects"
@@ -32,6 +32,7 @@ const (
 	images     = "images"
 	upgrades   = "upgrades"
 	striping   = "striping"
+	shells     = "shells"
 	simulation = "simulation"
 	copies     = "copies"
 )

@@ -411,7 +411,7 @@ func (k *checker) versions(x *index.Index, sub ids.Subgroup, key []byte) (all []
 func (s *scenario) checkFenced(p *process, err error) {
 	s.fencings++
 	deleted := int(s.registry.layout.LastGroup) > len(s.registry.layout.Groups)
-	revoked := s.tenancy != nil && s.tenancy.lostQueues > 0
+	revoked := s.tenancy != nil && s.tenancy.lostQueues > 0 || s.mounting != nil && s.mounting.revoked[p.id] != 0
 	if len(s.crashes) == 0 && !revoked && !deleted && s.registry.fenced(p.id) < p.incarnation {
 		fail("GS8: %s was fenced without a reason: %v", name(p.id), err)
 	}

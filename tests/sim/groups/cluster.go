@@ -50,22 +50,23 @@ type parameters struct {
 // A cluster is a set of simulated machines with their network. It runs on one goroutine at a time.
 type cluster struct {
 	parameters
-	rng       *rand.Rand
-	net       *sim.Network
-	machines  []*machine        // the nodes by ascending ID, and then the clients
-	programs  func() []*process // the running ones of a world
-	nodes     []ids.NodeID
-	registry  *snapshot
-	planner   rebalance.Planner // by default it changes nothing
-	applying  ids.Group         // whose engine is running
-	current   *task             // the running task, or nil
-	trace     trace
-	synced    map[ids.Group]hlc.Timestamp // the latest operation that any replica has synced
-	adjusted  bool                        // a clock has been set, within the skew that the cluster allows
-	stepped   bool                        // a clock has left the skew that the cluster allows
-	skipped   time.Duration               // has passed on all clocks, but not in virtual time
-	fullUntil map[ids.Group]time.Duration // the disks of a group have no space before this time
-	charging  bool                        // the machines pay their costs
+	rng         *rand.Rand
+	net         *sim.Network
+	machines    []*machine        // the nodes by ascending ID, and then the clients
+	programs    func() []*process // the running ones of a world
+	nodes       []ids.NodeID
+	registry    *snapshot
+	planner     rebalance.Planner // by default it changes nothing
+	applying    ids.Group         // whose engine is running
+	current     *task             // the running task, or nil
+	trace       trace
+	synced      map[ids.Group]hlc.Timestamp // the latest operation that any replica has synced
+	adjusted    bool                        // a clock has been set, within the skew that the cluster allows
+	stepped     bool                        // a clock has left the skew that the cluster allows
+	skipped     time.Duration               // has passed on all clocks, but not in virtual time
+	fullUntil   map[ids.Group]time.Duration // the disks of a group have no space before this time
+	losesQueues bool                        // a mount may log that it has lost its queue
+	charging    bool                        // the machines pay their costs
 
 	// These do nothing by default.
 	onStart     func(*process) // starts the applications of a process
@@ -77,7 +78,7 @@ type cluster struct {
 	onMilestone func(ids.NodeID, ids.Group, milestone)          // a view change, a takeover or a move has taken a step
 
 	// guardOf returns the guard for a new link of a client. The default is allowAll.
-	guardOf func(client *process) gateway.Guard
+	guardOf func(client, node *process) gateway.Guard
 	// onClientMessage sees each message that a client receives. The default does nothing.
 	onClientMessage func(client ids.NodeID, msg []byte)
 
@@ -99,7 +100,7 @@ func newCluster(p parameters, rng *rand.Rand, network sim.Config, nodes, clients
 	c.onTakeover = func(ids.Group, arbiter.Record, arbiter.Record) {}
 	c.onMilestone = func(ids.NodeID, ids.Group, milestone) {}
 	c.onAdvance, c.onRecreated = func(*process, placement.Move) {}, func(placement.Move) {}
-	c.guardOf = func(client *process) gateway.Guard { return allowAll{client.incarnation} }
+	c.guardOf = func(client, _ *process) gateway.Guard { return allowAll{client.incarnation} }
 	c.onClientMessage = func(ids.NodeID, []byte) {}
 	for i := range nodes {
 		c.nodes = append(c.nodes, ids.NodeID(i+1))

@@ -45,7 +45,7 @@ func newConfinementScenario(seed uint64) *scenario {
 	s.thins = false // as in newWalkScenario
 	f := &confinement{}
 	s.tenancy.confinement = f
-	s.guardOf = func(client *process) gateway.Guard {
+	s.guardOf = func(client, _ *process) gateway.Guard {
 		return confinedGuard{allowAll{client.incarnation}, f, client.id}
 	}
 	s.onClientMessage = f.checkMessage

@@ -79,6 +79,21 @@
 //
 //	go test ./tests/sim/groups -run TestStriping -args -seeds=2000
 //
+// # Whole mounts
+//
+// TestMounts gives each machine the real vfs.FS on the real fsstore.Store, with rights, write-back, tiny chunks and the
+// losses.Ledger, and each client the real guard.Guard (mounting.go). A model of the kernel makes the calls that package
+// fusefs makes (kernel.go). Shells run commands there, and outlive their mounts (shell.go). The commands download files and
+// then remove the source or create a marker, resume a download after an error, unpack many small files, overwrite and append
+// to shared files, sync, take snapshots, and read what the other machines have written. One directory has a quota.
+//
+// Further faults are aimed at the time in which a write has returned and is still on its way: disks fill and get space
+// again, the chunks expire, a group loses power, or the mount is killed or hangs, also while all clocks are set back. The
+// model knows only the results of system calls, and checks GS52 to GS57 (shell_check.go). GS52 to GS54 are the three rules
+// at the top of docs/consistency.md.
+//
+//	go test ./tests/sim/groups -run TestMounts -args -seeds=5000
+//
 // # Disks
 //
 // TestDisks puts the replicas on three disks of each node, and changes those (disks.go). The disk of one
@@ -116,7 +131,8 @@
 // The simulator has its own code for what package node does to start a node, for the data directory,
 // and for the handshakes and the links of clients. Only the namespace's group discards history. Of a forced
 // recovery it runs the check and the change of the view state, but does not record the gap in history. Clients have
-// no keys. Only TestStriping has full groups and optional operations. Corruption, timeouts of calls, and
+// no keys. Only TestStriping and TestMounts have full groups and optional operations. The kernel of TestMounts caches
+// nothing, and its programs use no locks, mappings, signals or purges. Corruption, timeouts of calls, and
 // races between goroutines are not covered. Neither are the deletion of objects, snapshots of several
 // sections, and the limits of the hub's memory. Runs with objects have no losses, and their clocks stay
 // within the allowed skew.
@@ -206,4 +222,12 @@
 //	     reservation is left, even after a rewind.
 //	GS51 A range of a chunk is written, attached, deleted or forgotten only when the previous step is durable. It is
 //	     not attached after its chunk has expired.
+//	GS52 A read or a snapshot on any mount shows every change that had returned. The exceptions are a change that a crash
+//	     or a full disk has lost, and one whose mount has ended or has lost its rights since.
+//	GS53 A change is never lost once its job has synced without an error in between.
+//	GS54 If a change is lost, no later change of its job takes effect, unless the job has got an error in between.
+//	GS55 No system call fails without a fault that explains the error. After the faults, each job's sync succeeds.
+//	GS56 A file with one writer is a prefix of that writer's changes, also after an error. A shared file has whole
+//	     writes only, and has each append at most once and in order.
+//	GS57 A write never replaces a later one that was synced, whatever the clocks do.
 package groups

@@ -149,7 +149,7 @@ func (s *scenario) disturbMove(executor *process, m placement.Move) {
 	if m.Phase != placement.Copying {
 		s.burst()
 	}
-	if !s.aimed || s.phase != working || s.rng.IntN(3) > 0 {
+	if !s.aimed || s.mounting != nil && !s.mounting.ready || s.phase != working || s.rng.IntN(3) > 0 {
 		return
 	}
 	nodes, power := s.replicasOf(g), s.rng.IntN(4) > 0

@@ -31,6 +31,8 @@ func report(s *scenario, failed failure) string {
 	test := "TestSim"
 	if s.upgrades != nil {
 		test = "TestUpgrades"
+	} else if s.mounting != nil {
+		test = "TestMounts"
 	} else if s.striping != nil {
 		test = "TestStriping"
 	} else if s.world != nil {
@@ -88,6 +90,7 @@ type totals struct {
 	buffered, writtenThrough, cachedReads, grantedAtCreate     int
 	simulated                                                  time.Duration
 	stripingCounts
+	mountingCounts
 }
 
 func (t *totals) add(s *scenario) {
@@ -124,6 +127,9 @@ func (t *totals) add(s *scenario) {
 	}
 	if y := s.striping; y != nil {
 		t.stripingCounts.add(y.stripingCounts)
+	}
+	if y := s.mounting; y != nil {
+		t.mountingCounts.add(y.mountingCounts)
 	}
 	if y := s.reaping; y != nil {
 		t.deleted += y.deleted
@@ -363,10 +369,10 @@ func runSeeds(t *testing.T, newScenario func(seed uint64) *scenario) totals {
 
 // GS10: the same seed gives the same run.
 func TestSameSeedSameRun(t *testing.T) {
-	for seed := uint64(1); seed <= 18; seed++ {
+	for seed := uint64(1); seed <= 24; seed++ {
 		var hashes [2]uint64
 		for i := range hashes {
-			s := []func(uint64) *scenario{newScenario, newObjectScenario, newLeaseScenario}[seed%3](seed)
+			s := []func(uint64) *scenario{newScenario, newObjectScenario, newLeaseScenario, newMountScenario}[seed%4](seed)
 			if failed := s.run(); failed != "" {
 				t.Fatal(report(s, failed))
 			}

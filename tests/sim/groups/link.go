@@ -50,7 +50,7 @@ func (p *process) dial(to ids.NodeID) {
 			return
 		}
 		l := &link{client: p, node: node, arrival: map[*process]time.Duration{}}
-		l.peer = node.router.Gateway().Accept(p.id, p.c.guardOf(p), func(sent *buffers.Ref) {
+		l.peer = node.router.Gateway().Accept(p.id, p.c.guardOf(p, node), func(sent *buffers.Ref) {
 			l.transmit(p, func() {
 				msg := routertest.Transmit(sent)
 				p.c.onClientMessage(p.id, msg)

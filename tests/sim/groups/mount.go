@@ -77,9 +77,9 @@ func (m *mount) newWorker() *worker {
 	return &worker{mount: m, rng: rand.New(rand.NewPCG(m.s.rng.Uint64(), 0)), buf: make([]byte, fileBytes)}
 }
 
-// addWorker runs fn in a further worker, unless the first phase is over.
+// addWorker runs fn in a further worker, unless the first phase is over. A whole mount has no workers.
 func (m *mount) addWorker(fn func(*worker)) {
-	if m.s.phase == working {
+	if m.s.phase == working && m.s.mounting == nil {
 		m.workers++
 		w := m.newWorker()
 		m.spawn(func() {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"dfs/internal/fabric"
@@ -346,6 +347,8 @@ func (h *logHandler) Handle(_ context.Context, r slog.Record) error {
 		h.p.c.namespaceLost = true
 	} else if errors.Is(err, errs.Fenced) && h.p.router.Err() != nil {
 		// A rewind needs the router. It is repeated after the restart that the fence causes.
+	} else if h.p.c.losesQueues && strings.Contains(r.Message, "may be lost") {
+		// The mount is fenced next, and checkFenced asks for the reason.
 	} else if errors.As(err, new(*shards.DivergenceError)) {
 		// The process halts, unless the operator has given up what the group lacks.
 	} else if r.Level >= slog.LevelError && !errors.Is(err, errDiskFull) && !h.p.c.refusesClock(line.String()) {

@@ -31,6 +31,7 @@ type scenario struct {
 	tenancy    *tenancy  // nil unless the run has leases
 	reaping    *reaping  // nil unless the run has open files
 	striping   *striping // nil unless the files have chunks
+	mounting   *mounting // nil unless programs use whole mounts
 	upgrades   *upgrades // nil unless the machines change their releases
 	seed       uint64
 	duration   time.Duration // of the first phase, as planned
@@ -128,6 +129,7 @@ func (s *scenario) run() failure {
 		for _, m := range s.machines {
 			m.start()
 		}
+		s.mounting.awaitReady()
 		s.after(s.delay(s.duration/20), s.administer)
 		s.repeat(s.duration/12, s.administer)
 		s.repeat(s.duration/pick[time.Duration](s.rng, 2, 4, 8), s.injectFault)
@@ -148,7 +150,7 @@ func (s *scenario) run() failure {
 			return
 		}
 		// A rewind takes back what the mounts have seen and synced, and the model of check has no leases.
-		if s.compareGroups(); !s.rewound && s.tenancy == nil {
+		if s.compareGroups(); !s.rewound && s.tenancy == nil && s.mounting == nil {
 			s.check()
 		}
 		s.striping.finish()

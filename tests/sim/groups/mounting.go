@@ -1,0 +1,316 @@
+package groups
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/guard"
+	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/clock"
+	"dfs/namespace"
+	"dfs/shards/gateway"
+	"dfs/shards/group"
+	"dfs/shards/placement"
+	"dfs/shards/statemachine"
+)
+
+// A mounting gives each machine a whole mount: the real vfs.FS on the real fsstore.Store, and for a client the real
+// guard.Guard. This file has the run and its faults. kernel.go has the model of the kernel, shell.go the programs, and
+// shell_check.go and shell_files.go the model of what the programs may see.
+type mounting struct {
+	*scenario
+	hosts       map[ids.NodeID]*host
+	shells      []*shell             // of all machines, including those that a power failure has ended
+	programs    []func(*child) error // the kinds of commands in this run
+	aims        []func(*kernel)      // the kinds of faults that follow a write
+	stopsWriter func(*kernel)        // see afterBufferedOverwrite; may be nil
+	aimedAt     int                  // how many of those the run has had
+	quota       namespace.Limits     // of limitedDir
+	rightless   ids.NodeID           // a machine with the setting leases = "off", or 0
+	ready       bool                 // the directories and the shared files are durable
+	finished    bool                 // a mount has checked the final state
+
+	files []*privateFile
+	slots *slotFile
+	log   *logFile
+
+	troubles
+	mountingCounts
+}
+
+// mountingCounts says which parts of a mount a run has reached.
+type mountingCounts struct {
+	calls, looks, queuedChanges, chunkWrites, snapshots int
+	noSpace, overQuota, toldOfLoss, overtaken           int // errors
+	lostChanges, resumed                                int
+}
+
+func (c *mountingCounts) add(other mountingCounts) {
+	c.calls += other.calls
+	c.looks += other.looks
+	c.queuedChanges += other.queuedChanges
+	c.chunkWrites += other.chunkWrites
+	c.snapshots += other.snapshots
+	c.noSpace += other.noSpace
+	c.overQuota += other.overQuota
+	c.toldOfLoss += other.toldOfLoss
+	c.overtaken += other.overtaken
+	c.lostChanges += other.lostChanges
+	c.resumed += other.resumed
+}
+
+// The directories below the root. Each machine also has one of its own, in which it can get exclusive leases.
+const (
+	commonDir  = "common"
+	limitedDir = "limited" // has a quota
+)
+
+// maxAimedAtWrites limits the faults of a run that follow a write.
+const maxAimedAtWrites = 4
+
+func newMountScenario(seed uint64) *scenario {
+	y := &mounting{hosts: map[ids.NodeID]*host{}}
+	s := newScenarioWith(seed, func(s *scenario, p *parameters, nodes *int) {
+		s.stormy = false
+		s.loses = false
+		s.thins = false
+		s.defragments = false
+		s.duration = 1500 * time.Millisecond
+		s.think = 500 * time.Millisecond
+		*nodes = 3
+		p.app = mountWatcher{y: y}
+		p.replicas = 3
+		p.rebuildAfter = time.Hour
+		p.importBytes = 32 << 10
+		p.engine.RingBytes = 256 << 10
+	})
+	y.scenario = s
+	y.revoked = map[ids.NodeID]time.Duration{}
+	s.mounting = y
+	s.onStart = y.start
+	s.losesQueues = true
+	s.onKill = y.noteKill
+	s.guardOf = y.newGuard
+	s.planner = y.planTwoGroups
+	y.quota = pick(s.rng, namespace.Limits{Bytes: 20 << 10}, namespace.Limits{Bytes: 60 << 10, Files: 30})
+	y.slots = newSlotFile(s.rng, pick(s.rng, s.machines[len(s.nodes)-1:]...).id)
+	y.log = &logFile{}
+	if s.rng.IntN(6) == 0 {
+		y.rightless = pick(s.rng, s.machines...).id
+	}
+	y.choosePrograms()
+	y.chooseFaults()
+	return s
+}
+
+// planTwoGroups moves some shards to a second group at once. The run is too short to wait for administer.
+func (y *mounting) planTwoGroups(l placement.Layout, _ placement.Cluster) placement.Layout {
+	if l.Planned() {
+		return l
+	}
+	for len(l.Groups) < 2 {
+		y.addGroup(&l)
+	}
+	l.LastMove++
+	subs := pick(y.rng, []ids.Subgroup{1}, []ids.Subgroup{2, 3}, []ids.Subgroup{1, 2, 3})
+	l.Moves = []placement.Move{{ID: l.LastMove, From: group.First, To: l.LastGroup, Shards: subs, Phase: placement.Copying}}
+	return l
+}
+
+// chooseFaults adds the faults of this file. A crash excuses a lot, so half of the runs have none.
+func (y *mounting) chooseFaults() {
+	aims := []func(*kernel){y.fillDisks, y.fillDisks, y.fillDisks, y.hang, y.hangAndStepBack, y.skipChunkTerm}
+	if y.rng.IntN(2) == 0 {
+		y.faults = []func(){y.maintain, pick(y.rng, y.maintain, y.pauseOne, y.breakLink, y.delayRoutes)}
+		y.aimed = false
+	} else {
+		aims = append(aims, y.killMount, y.killMount, func(*kernel) { y.cutGroupPower() })
+	}
+	y.stopsWriter = pick(y.rng, nil, nil, y.hang, y.hangAndStepBack)
+	for range y.rng.IntN(4) {
+		y.aims = append(y.aims, pick(y.rng, aims...))
+	}
+}
+
+// awaitReady runs the cluster without faults, until a mount has prepared the run. y may be nil.
+func (y *mounting) awaitReady() {
+	if y == nil {
+		return
+	}
+	if !y.runFor(settleTime, func() bool { return y.ready }) {
+		fail("GS55: no mount has prepared the run")
+	}
+	y.duration += y.now()
+	y.wakeAll()
+}
+
+// newGuard returns the guard that package node would give to a client that may do everything.
+func (y *mounting) newGuard(client, node *process) gateway.Guard {
+	return guard.New(guard.Config{
+		Client: client.id, Incarnation: client.incarnation, Manager: true, WriteBack: true,
+		State: node.router, Shards: dataShards, Format: node.router.Format, Stalled: node.router.Stalled,
+		GroupDown: func() bool {
+			m, _ := node.placement.Map()
+			return m.AnyDown()
+		},
+		Fence: func(context.Context, ids.NodeID, uint32) error { return errs.NotPermitted },
+		Now:   func() time.Time { return node.physical().Time() }, MaxSkew: y.engine.MaxSkew,
+		Scheduler: node.scheduler(),
+	})
+}
+
+// afterWrite may aim a fault at the time in which a write that has just returned is still on its way.
+func (y *mounting) afterWrite(k *kernel, oneIn int) {
+	if len(y.aims) == 0 || y.phase != working || y.aimedAt == maxAimedAtWrites || y.rng.IntN(oneIn) > 0 {
+		return
+	}
+	y.aimedAt++
+	aim := pick(y.rng, y.aims...)
+	y.after(y.delay(pick(y.rng, 0, y.link, y.roundTrip()+y.sync)), func() {
+		if y.phase == working && !k.dead {
+			aim(k)
+		}
+	})
+}
+
+// afterBufferedOverwrite may stop a mount that is buffering a write to a slot, once in a run.
+func (y *mounting) afterBufferedOverwrite(k *kernel) {
+	if stop := y.stopsWriter; stop != nil && y.phase == working && y.rng.IntN(3) == 0 {
+		y.stopsWriter = nil
+		stop(k)
+	}
+}
+
+// fillDisks takes the free space of one group or of all. The space may come and go a few times, as it does while
+// garbage collection races with the writers.
+func (y *mounting) fillDisks(*kernel) {
+	groups := []ids.Group{y.active}
+	if y.rng.IntN(2) == 0 {
+		groups = nil
+		for _, g := range y.registry.layout.Groups {
+			groups = append(groups, g.ID)
+		}
+	}
+	period := pick(y.rng, y.roundTrip(), 4*(y.roundTrip()+y.sync), 200*time.Millisecond)
+	var from time.Duration
+	for range pick(y.rng, 1, 1, 3, 8) {
+		d := y.delay(period)
+		y.after(from, func() {
+			y.note(0, "the groups %v are full for %v", groups, d)
+			y.filledUntil = max(y.filledUntil, y.now()+d)
+			for _, g := range groups {
+				y.fullUntil[g] = y.now() + d
+			}
+		})
+		from += d + y.delay(period)
+	}
+}
+
+// hang stops a mount, at times for long enough to lose its rights and its leases.
+func (y *mounting) hang(k *kernel) {
+	y.hangFor(k, pick(y.rng, y.delay(100*time.Millisecond), 2*namespace.RevokeAfter))
+}
+
+// hangFor stops a mount, and makes the other shells use the shared files meanwhile. The first long hang
+// prolongs the run.
+func (y *mounting) hangFor(k *kernel, d time.Duration) {
+	y.note(k.id, "hangs for %v", d)
+	k.pause(d)
+	y.end = max(y.end, min(y.now()+d/2, 2*y.duration))
+	for _, sh := range y.shells {
+		if !sh.done && sh.rng.IntN(2) == 0 {
+			sh.line = append(sh.line, (*child).overwrite)
+		}
+	}
+	y.burst()
+}
+
+// hangAndStepBack stops a mount, and sets all clocks back by a step that package clock follows. The timestamps of all
+// groups then stand still while the mount loses its rights.
+func (y *mounting) hangAndStepBack(k *kernel) {
+	const d = 2 * namespace.RevokeAfter
+	step := -time.Second - time.Duration(y.rng.Int64N(int64(clock.MaxStep-2*time.Second)))
+	y.note(0, "all clocks are set off by %v for %v", step, d)
+	y.stepped = true
+	setStep := func(step time.Duration) {
+		for _, m := range y.machines {
+			m.step = step
+		}
+	}
+	setStep(step)
+	y.after(d, func() { setStep(0) })
+	y.hangFor(k, d)
+}
+
+// skipChunkTerm makes the chunks that are in use expire; see striping.skip.
+func (y *mounting) skipChunkTerm(*kernel) {
+	y.note(0, "%v pass at once", contents.ChunkTerm)
+	y.skipped += contents.ChunkTerm
+}
+
+// killMount kills the process of a mount. The programs of its machine live on.
+func (y *mounting) killMount(k *kernel) { y.crash(k.machine, false, y.delay(20*time.Millisecond)) }
+
+func (y *mounting) noteKill(p *process) {
+	if !p.id.IsClient() {
+		y.crashedAt = y.now()
+	}
+}
+
+// mountWatcher is the filesystem's state machine. It changes no operation, and tells the run what the mounts do not.
+type mountWatcher struct {
+	fsmachine.Machine
+	y *mounting
+}
+
+// Apply implements statemachine.Machine.
+func (m mountWatcher) Apply(
+	f dataformat.Format, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
+) (errs.Kind, []byte) {
+	kind, body := m.Machine.Apply(f, w, sub, at, op, data)
+	m.y.onApply(w, sub, at, op, kind)
+	return kind, body
+}
+
+// onApply is called on each replica, with the state after an operation.
+func (y *mounting) onApply(r index.Reader, sub ids.Subgroup, at hlc.Timestamp, encoded []byte, kind errs.Kind) {
+	var op any
+	if sub == ids.Namespace {
+		op, _ = namespace.Decode(encoded)
+	} else {
+		op, _ = contents.Decode(encoded)
+		y.active = y.applying
+	}
+	if y.trace.show != nil {
+		y.trace.show(fmt.Sprintf("%22s group %d applies %.300s at %v: %v", "", y.applying, fmt.Sprintf("%T%+v", op, op),
+			time.Duration(at-epoch), kind))
+	}
+	switch op := op.(type) {
+	case contents.WriteChunk:
+		y.chunkWrites++
+	case namespace.Batch:
+		y.queuedChanges += len(op.Steps)
+	case namespace.Intend:
+		for _, b := range op.Waited {
+			if b.Overdue {
+				y.revoked[b.Node] = y.now()
+			}
+		}
+	case namespace.Share:
+		if op.Reset && op.Seq > 1 {
+			y.revoked[op.Holder.Node] = y.now()
+		}
+		for _, recall := range op.Overdue {
+			if recall.File == namespace.AllFiles || namespace.GetSharing(r, recall.Holder).Revoked {
+				y.revoked[recall.Holder] = y.now()
+			}
+		}
+	}
+}

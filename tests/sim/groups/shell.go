@@ -1,0 +1,506 @@
+package groups
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/losses"
+	"dfs/internal/fs/state"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// A shell is a job: it runs one command after another, and drops the rest of a line when a command fails. It outlives
+// the process of its mount, and ends when its machine loses power.
+type shell struct {
+	y     *mounting
+	self  losses.Process
+	rng   *rand.Rand
+	home  string // the directory of its machine
+	line  []func(*child) error
+	child *child // the command that is running, or nil
+	buf   []byte
+
+	programs []func(*child) error // from which it picks when its line is empty
+
+	attempt  *attempt
+	attempts []*attempt
+	sources  []*privateFile // complete files that the shell may remove
+	partial  *privateFile   // the download that is under way or has failed, or nil
+	done     bool           // the shell has synced after the faults
+}
+
+// A child is one command of a shell. Its system calls are in kernel.go.
+type child struct {
+	*shell
+	k      *kernel
+	self   losses.Process
+	failed bool // it has exited with an error
+}
+
+func homeDir(id ids.NodeID) string { return "home of " + name(id) }
+
+// hostOf returns the host of a machine, which is new after a power failure. Clients have the most shells, because most
+// of a client's calls take a round trip.
+func (y *mounting) hostOf(m *machine) *host {
+	h := y.hosts[m.id]
+	if h != nil && h.boots == m.boots {
+		return h
+	}
+	h = &host{boots: m.boots, processes: map[uint32]*child{}}
+	y.hosts[m.id] = h
+	shells := pick(y.rng, 0, 1, 1, 2)
+	if m.id.IsClient() {
+		shells = pick(y.rng, 1, 2, 3)
+	}
+	for range shells {
+		h.shells = append(h.shells, y.newShell(h, m.id))
+	}
+	return h
+}
+
+func (y *mounting) newShell(h *host, id ids.NodeID) *shell {
+	h.lastID++
+	sh := &shell{
+		y: y, rng: rand.New(rand.NewPCG(y.rng.Uint64(), 0)), home: homeDir(id),
+		self: losses.Process{ID: h.lastID, Session: h.lastID, Started: -time.Second},
+	}
+	sh.programs = y.programs
+	if id == y.slots.regular {
+		sh.programs = append(slices.Clone(y.programs), (*child).overwrite, (*child).overwrite)
+	}
+	sh.beginAttempt()
+	y.shells = append(y.shells, sh)
+	return sh
+}
+
+// fork returns a new command of a shell.
+func (k *kernel) fork(sh *shell) *child {
+	k.host.lastID++
+	c := &child{shell: sh, k: k, self: losses.Process{ID: k.host.lastID, Session: sh.self.Session, Started: k.y.now()}}
+	k.host.processes[c.self.ID] = c
+	return c
+}
+
+// prepare makes the directories and the shared files, before there is any fault.
+func (k *kernel) prepare() {
+	y := k.y
+	c := k.fork(y.newShell(k.host, k.id))
+	must := func(err error) {
+		if err != nil {
+			fail("GS55: %s cannot prepare the run: %v", name(k.id), err)
+		}
+	}
+	do := func(op namespace.Op) {
+		must(c.request(nil, func(ctx *state.Caller) error {
+			_, err := k.fs.Do(ctx, ids.Namespace, op.Encode())
+			return err
+		}))
+	}
+	mkdir := func(entry string) *kernelInode {
+		dir, err := c.mkdir(k.inode(ids.RootIno), entry)
+		must(err)
+		return dir
+	}
+	do(namespace.Init{})
+	for _, m := range y.machines {
+		mkdir(homeDir(m.id))
+	}
+	do(namespace.SetQuota{Dir: mkdir(limitedDir).Ino, Limits: y.quota})
+	common := mkdir(commonDir)
+	for _, entry := range []string{slotsName, logName} {
+		d, err := c.create(common, entry, unix.O_WRONLY)
+		must(err)
+		must(c.close(d))
+	}
+	must(c.syncRoot(false))
+	y.ready = true
+}
+
+// runShells runs the shells of a machine on its new mount. After the faults, one mount checks the final state.
+func (k *kernel) runShells() {
+	for _, sh := range k.host.shells {
+		k.spawn(func() { sh.run(k) })
+	}
+	k.await(func() bool { return !slices.ContainsFunc(k.host.shells, func(sh *shell) bool { return !sh.done }) })
+	k.synced = true
+	k.await(func() bool { return k.y.phase == verifying })
+	if y := k.y; k.id == y.machines[y.seed%uint64(len(y.machines))].id && !y.finished {
+		k.fork(y.newShell(k.host, k.id)).checkFinalState()
+		y.finished = true
+	}
+	k.verified = true
+}
+
+// run runs commands until the faults have ended, and then syncs. A sync that keeps failing fails the run (LO4).
+func (sh *shell) run(k *kernel) {
+	y := sh.y
+	if sh.child != nil { // the kernel has failed its call when the previous mount ended
+		sh.exit(errs.Fenced)
+	}
+	for !sh.done {
+		if len(sh.line) == 0 && y.phase == working {
+			y.pauseBetweenCalls(k.process, sh.rng)
+		}
+		sh.child = k.fork(sh)
+		last := y.phase != working && len(sh.line) == 0
+		program := (*child).sync
+		if len(sh.line) > 0 {
+			program = sh.line[0]
+			sh.line = sh.line[1:]
+		} else if !last {
+			program = pick(sh.rng, sh.programs...)
+		}
+		err := program(sh.child)
+		if err != nil {
+			sh.child.checkError(err)
+		}
+		sh.exit(err)
+		sh.done = last && err == nil
+		k.sleep(y.delay(pick(sh.rng, 0, y.link, 2*time.Millisecond)))
+	}
+}
+
+// exit ends the running command. After an error, the shell resumes its download if it has one.
+func (sh *shell) exit(err error) {
+	sh.child.failed = err != nil
+	sh.child = nil
+	if err == nil {
+		return
+	}
+	sh.beginAttempt()
+	sh.line = nil
+	sh.sources = slices.DeleteFunc(sh.sources, func(f *privateFile) bool { return !f.isSynced() })
+	if sh.partial != nil && sh.rng.IntN(4) > 0 {
+		sh.line = append(sh.line, (*child).resume)
+	} else {
+		sh.partial = nil
+	}
+}
+
+// choosePrograms picks a subset of the kinds of commands, so that runs differ in character.
+func (y *mounting) choosePrograms() {
+	y.programs = []func(*child) error{(*child).look, (*child).download}
+	for _, program := range []func(*child) error{
+		(*child).download, (*child).download, (*child).overwrite, (*child).appendToLog, (*child).look, (*child).sync,
+	} {
+		if y.rng.IntN(5) < 2 {
+			y.programs = append(y.programs, program)
+		}
+	}
+	for _, costly := range []func(*child) error{(*child).unpack, (*child).lookIntoSnapshot} {
+		if y.rng.IntN(3) == 0 {
+			y.programs = append(y.programs, costly)
+		}
+	}
+}
+
+// pause lets a little time pass between two calls of a command.
+func (c *child) pause(mean time.Duration) {
+	if mean > 0 {
+		c.k.sleep(c.y.delay(mean))
+	}
+}
+
+func (c *child) anyDir() string { return pick(c.rng, c.home, c.home, c.home, commonDir, limitedDir) }
+
+// closeAfter closes a file after some calls that have ended with err. Like a shell that redirects its output, a command
+// may ignore the result of close(2).
+func (c *child) closeAfter(d descriptor, err error) error {
+	if closed := c.close(d); err == nil && c.rng.IntN(2) == 0 {
+		return closed
+	}
+	return err
+}
+
+// createPrivate creates a file that no other shell changes.
+func (c *child) createPrivate(dir *kernelInode, path []string, flags uint32) (f *privateFile, d descriptor, err error) {
+	f = c.y.newPrivateFile(path)
+	err = c.alter(f, "creation", privateState{name: f.names[0]}, func() (err error) {
+		d, err = c.create(dir, f.names[0], flags)
+		return err
+	})
+	return f, d, err
+}
+
+// touch creates an empty private file.
+func (c *child) touch(dir *kernelInode, path []string) (*privateFile, error) {
+	f, d, err := c.createPrivate(dir, path, unix.O_WRONLY)
+	if err != nil {
+		return nil, err
+	}
+	return f, c.closeAfter(d, nil)
+}
+
+// download writes a new file from start to end. The rest of the line relies on the file being complete.
+func (c *child) download() error {
+	path := []string{c.anyDir()}
+	dir, err := c.lookup(path...)
+	if err != nil {
+		return err
+	}
+	if len(c.sources) == 0 {
+		source, err := c.touch(dir, path)
+		if err != nil {
+			return err
+		}
+		c.sources = append(c.sources, source)
+	}
+	if !c.sources[0].isSynced() && c.rng.IntN(2) == 0 { // or else the removal looks like a lost creation
+		if err := c.sync(); err != nil {
+			return err
+		}
+	}
+	flags := pick[uint32](c.rng, unix.O_WRONLY, unix.O_WRONLY, unix.O_RDWR, unix.O_WRONLY|unix.O_APPEND)
+	if c.rng.IntN(16) == 0 {
+		flags |= unix.O_DSYNC
+	}
+	f, d, err := c.createPrivate(dir, path, flags)
+	if err != nil {
+		return err
+	}
+	c.partial = f
+	return c.complete(f, d)
+}
+
+// resume goes on with a download that has failed, from the end of the file.
+func (c *child) resume() error {
+	f := c.partial
+	n, err := c.lookup(f.pathTo(f.names[0])...)
+	if errs.KindOf(err) == errs.NotFound {
+		c.partial = nil
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	d, err := c.open(n, unix.O_RDWR)
+	if err != nil {
+		return err
+	}
+	l := c.beginLook("a resumed download")
+	data, err := c.readAll(d)
+	if err != nil {
+		return c.closeAfter(d, err)
+	}
+	f.check(l, func(s privateState) bool { return s.is(f.names[0], data) }, describeContents(data))
+	f.restart(data)
+	c.y.resumed++
+	return c.complete(f, d)
+}
+
+// complete writes the rest of a download, and closes the file.
+func (c *child) complete(f *privateFile, d descriptor) (err error) {
+	sizes := pick(c.rng, []int{60}, []int{3000}, []int{3000}, []int{60, 700, 3000}, []int{3000, 3000, 3000, 34000})
+	pause := pick(c.rng, 0, 0, c.y.link, c.y.roundTrip()+c.y.sync, 5*time.Millisecond)
+	for left := 1 + c.rng.IntN(10); left > 0 && err == nil && len(f.state.data) < maxFileBytes/4; left-- {
+		switch c.rng.IntN(30) {
+		case 0:
+			err = c.syncWith(func() error { return c.fsync(d) })
+		case 1:
+			size := c.rng.IntN(len(f.state.data) + 1)
+			err = c.alter(f, "truncation", f.truncated(size), func() error { return c.truncate(d, int64(size)) })
+		default:
+			err = c.extend(f, d, pick(c.rng, sizes...)+c.rng.IntN(50))
+			c.y.afterWrite(c.k, 16)
+		}
+		c.pause(pause)
+	}
+	if err == nil && c.rng.IntN(2) == 0 { // a program that keeps the file open gives its writes no time to arrive
+		c.y.afterWrite(c.k, 2)
+		err = c.relyOn(f)
+		return c.closeAfter(d, err)
+	}
+	if err = c.closeAfter(d, err); err == nil {
+		c.line = append(c.line, func(c *child) error { return c.relyOn(f) })
+	}
+	return err
+}
+
+func (c *child) extend(f *privateFile, d descriptor, length int) error {
+	off := len(f.state.data)
+	next := f.extended(length)
+	return c.alter(f, "extension", next, func() error { return c.write(d, int64(off), next.data[off:]) })
+}
+
+// relyOn makes a change that says that a download is complete: it removes the source, creates a marker, or gives the
+// file its final name.
+func (c *child) relyOn(f *privateFile) error {
+	c.partial = nil
+	sources := c.sources
+	c.sources = append(c.sources, f)
+	switch n := c.rng.IntN(4); {
+	case n < 2 && len(sources) > 0:
+		c.sources = c.sources[1:]
+		return c.move(sources[0], "")
+	case n < 3:
+		path := []string{c.anyDir()}
+		dir, err := c.lookup(path...)
+		if err == nil {
+			_, err = c.touch(dir, path)
+		}
+		return err
+	}
+	return c.move(f, f.names[0]+".done")
+}
+
+// move renames a file within its directory, or removes the file if to is empty.
+func (c *child) move(f *privateFile, to string) error {
+	dir, err := c.lookup(f.dir...)
+	if err != nil {
+		return err
+	}
+	from := f.state.name
+	if to == "" {
+		return c.alter(f, "removal", privateState{}, func() error { return c.unlink(dir, from) })
+	}
+	f.names = append(f.names, to)
+	return c.alter(f, "renaming", privateState{to, f.state.data}, func() error { return c.rename(dir, from, to) })
+}
+
+// unpack creates so many small files that the mount queues the later ones.
+func (c *child) unpack() error {
+	path := []string{c.anyDir(), fmt.Sprint("archive", c.rng.Uint32())}
+	dir, err := c.lookup(path[0])
+	if err == nil {
+		dir, err = c.mkdir(dir, path[1])
+	}
+	for i := 0; i < vfs.BurstChanges+4+c.rng.IntN(40) && err == nil; i++ {
+		if i < vfs.BurstChanges-2 { // this is the cheapest way to begin a burst
+			_, err = c.mkdir(dir, fmt.Sprint(i))
+		} else {
+			err = c.unpackFile(dir, path)
+		}
+	}
+	return err
+}
+
+func (c *child) unpackFile(dir *kernelInode, path []string) error {
+	f, d, err := c.createPrivate(dir, path, unix.O_WRONLY)
+	if err != nil {
+		return err
+	}
+	for left := c.rng.IntN(3); left > 0 && err == nil; left-- {
+		err = c.extend(f, d, pick(c.rng, 1, 100, 100, 3000))
+	}
+	c.y.afterWrite(c.k, 16)
+	c.pause(pick(c.rng, 0, 0, time.Millisecond))
+	if err = c.closeAfter(d, err); err == nil && c.rng.IntN(8) == 0 {
+		return c.move(f, pick(c.rng, "", f.names[0]+".done"))
+	}
+	return err
+}
+
+// changeShared opens a shared file, and calls write a few times.
+func (c *child) changeShared(entry string, flags uint32, write func(descriptor) error) error {
+	n, err := c.lookup(commonDir, entry)
+	if err != nil {
+		return err
+	}
+	d, err := c.open(n, flags)
+	if err != nil {
+		return err
+	}
+	pause := pick(c.rng, 0, c.y.link, 5*time.Millisecond)
+	for left := 1 + c.rng.IntN(4); left > 0 && err == nil; left-- {
+		err = write(d)
+		c.y.afterWrite(c.k, 16)
+		c.pause(pause)
+	}
+	if err == nil && c.rng.IntN(2) == 0 {
+		err = c.syncWith(func() error { return c.fsync(d) })
+	}
+	return c.closeAfter(d, err)
+}
+
+// overwrite replaces slots of a file that all shells use.
+func (c *child) overwrite() error {
+	f := c.y.slots
+	return c.changeShared(slotsName, pick[uint32](c.rng, unix.O_WRONLY, unix.O_RDWR), func(d descriptor) error {
+		slot := c.rng.IntN(len(f.writes))
+		data := numbered(len(f.writes[slot])+1, f.slotBytes)
+		ch := c.beginChange("write %d to slot %d", len(f.writes[slot])+1, slot)
+		f.writes[slot] = append(f.writes[slot], ch)
+		if c.k.id == c.y.rightless {
+			c.y.racedAt = c.y.now()
+		}
+		err := ch.end(c.write(d, int64(slot*f.slotBytes), data))
+		if err == nil && !d.Idle() && !c.k.fs.IsShared(&d.File) {
+			c.y.afterBufferedOverwrite(c.k)
+		}
+		return err
+	})
+}
+
+// appendToLog appends records to a file that all shells use.
+func (c *child) appendToLog() error {
+	f := c.y.log
+	return c.changeShared(logName, unix.O_WRONLY|unix.O_APPEND, func(d descriptor) error {
+		length := pick(c.rng, 16, 16, 200, 2400)
+		if f.bytes+length >= maxFileBytes {
+			return nil
+		}
+		f.bytes += length
+		data := numbered(len(f.records)+1, length)
+		ch := c.beginChange("append of record %d", len(f.records)+1)
+		f.records = append(f.records, logRecord{ch, length})
+		return ch.end(c.write(d, 0, data))
+	})
+}
+
+func (c *child) sync() error {
+	return c.syncWith(func() error { return c.syncRoot(c.rng.IntN(2) == 0) })
+}
+
+// cat reads a whole file. It fails with errs.NotFound if the file does not exist.
+func (c *child) cat(path ...string) ([]byte, error) {
+	n, err := c.lookup(path...)
+	if err != nil {
+		return nil, err
+	}
+	d, err := c.open(n, unix.O_RDONLY)
+	if errs.KindOf(err) == errs.Stale { // Linux repeats the lookup
+		_, again := c.lookup(path...)
+		return nil, errors.Join(again, err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	data, err := c.readAll(d)
+	return data, c.closeAfter(d, err)
+}
+
+// look reads a few files of any shell, or their sizes.
+func (c *child) look() (err error) {
+	for left := 1 + c.rng.IntN(3); left > 0 && err == nil; left-- {
+		l := c.beginLook("a read")
+		if files := c.y.files; len(files) > 0 && c.rng.IntN(4) == 0 {
+			err = c.lookAtSize(l, files[max(0, len(files)-1-c.rng.IntN(4))])
+		} else {
+			err = c.lookAtAny(l, c.cat)
+		}
+		c.pause(c.y.link)
+	}
+	return err
+}
+
+// lookIntoSnapshot checks that a snapshot has the changes that had returned.
+func (c *child) lookIntoSnapshot() (err error) {
+	l := c.beginLook("a snapshot")
+	at, err := c.snapshot(fmt.Sprint("snapshot", c.rng.Uint32()))
+	if err != nil {
+		return err
+	}
+	c.y.snapshots++
+	for left := 3; left > 0 && err == nil; left-- {
+		err = c.lookAtAny(l, func(path ...string) ([]byte, error) { return c.readAt(at, path...) })
+	}
+	return err
+}

@@ -1,0 +1,216 @@
+package groups
+
+import (
+	"fmt"
+	"time"
+
+	"dfs/internal/fs/state"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+)
+
+// The model knows only what programs know: which calls have returned, and what later reads have found. It knows nothing
+// of queues or operations. Each look at a file says of some changes that they are present, and of some that they are
+// absent (shell_files.go). This file compares those verdicts with the three rules of docs/consistency.md.
+
+// An attempt is the changes that a shell has made between two errors.
+type attempt struct{ changes []*mutation }
+
+func (sh *shell) beginAttempt() {
+	sh.attempt = &attempt{}
+	sh.attempts = append(sh.attempts, sh.attempt)
+}
+
+// A mutation is a system call that changes a file or a name.
+type mutation struct {
+	k    *kernel
+	job  uint32
+	what string
+	time time.Duration // when the call began
+
+	began    moment
+	returned moment // 0 unless the call has succeeded
+	synced   moment // when a sync has succeeded in the same attempt, or 0
+
+	missedBy string  // a look that has missed the change, although the change could not be late
+	final    verdict // of the last look
+}
+
+// A verdict is what a look shows of a change. A later change may hide both its presence and its absence.
+type verdict int
+
+const (
+	unknown verdict = iota
+	present
+	absent
+)
+
+func (ch *mutation) String() string {
+	return fmt.Sprintf("the %s by job %d of %s at %v", ch.what, ch.job, name(ch.k.id), ch.time)
+}
+
+func (c *child) beginChange(format string, args ...any) *mutation {
+	y := c.y
+	ch := &mutation{k: c.k, job: c.shell.self.ID, what: fmt.Sprintf(format, args...), time: y.now(), began: y.tick()}
+	c.attempt.changes = append(c.attempt.changes, ch)
+	y.note(c.k.id, "job %d begins the %s", ch.job, ch.what)
+	return ch
+}
+
+// end records the result of the call, and returns it.
+func (ch *mutation) end(err error) error {
+	y := ch.k.y
+	if err == nil {
+		ch.returned = y.tick()
+	}
+	y.note(ch.k.id, "job %d ends the %s: %v", ch.job, ch.what, err)
+	return err
+}
+
+// precedes reports whether a change had returned before another began.
+func (ch *mutation) precedes(later *mutation) bool {
+	return ch.returned != 0 && ch.returned < later.began
+}
+
+// syncWith makes a call that syncs. If the call succeeds, no change of the attempt may ever be lost.
+func (c *child) syncWith(sync func() error) error {
+	err := sync()
+	c.y.note(c.k.id, "job %d has synced: %v", c.shell.self.ID, err)
+	if err != nil {
+		return err
+	}
+	now := c.y.tick()
+	for _, ch := range c.attempt.changes {
+		if ch.synced == 0 {
+			ch.synced = now
+		}
+	}
+	return nil
+}
+
+// troubles are the latest events for which docs/consistency.md makes an exception. A time of 0 means never.
+type troubles struct {
+	crashedAt   time.Duration                // a node has crashed, so a group may have lost its last operations
+	filledUntil time.Duration                // a disk was full
+	racedAt     time.Duration                // a mount without rights has begun to overwrite a slot
+	revoked     map[ids.NodeID]time.Duration // a mount has lost its rights or leases, or a snapshot has given up on it
+}
+
+// followsCrash reports whether a crash may have undone a change, or the rights under which the mount has made it.
+func (t *troubles) followsCrash(ch *mutation) bool {
+	return t.crashedAt != 0 && t.crashedAt+namespace.RevokeAfter >= ch.time
+}
+
+// mayBeLate reports whether other mounts may have gone on without a change, which can still take effect.
+func (t *troubles) mayBeLate(ch *mutation) bool {
+	return t.followsCrash(ch) || ch.k.dead || t.revoked[ch.k.id] >= ch.time
+}
+
+// lossLag is how long it may take a mount to hear that a disk has space again, or that a slot has changed.
+const lossLag = time.Second
+
+// mayBeLost reports whether there is a reason for the loss of a change that was not synced.
+func (t *troubles) mayBeLost(ch *mutation) bool {
+	latest := max(t.filledUntil, t.racedAt)
+	return t.mayBeLate(ch) || latest != 0 && latest+lossLag >= ch.time
+}
+
+// A look is a read of a file, with the lookups that lead to the file.
+type look struct {
+	y     *mounting
+	what  string
+	began moment
+	final bool // all shells have synced or ended
+}
+
+func (c *child) beginLook(what string) look {
+	c.y.looks++
+	return look{y: c.y, what: fmt.Sprintf("%s on %s at %v", what, name(c.k.id), c.y.now()), began: c.y.tick()}
+}
+
+// judge records a verdict.
+//
+// A look may miss a change because the change is lost, and the job then gets an error. Whether the change is lost or was
+// only late shows in the final state.
+func (l look) judge(ch *mutation, v verdict, found string) {
+	if l.final {
+		ch.final = v
+	}
+	if v != absent || ch.returned == 0 || ch.returned > l.began {
+		return
+	}
+	if ch.synced != 0 && ch.synced < l.began {
+		fail("GS53: %v was synced, but %s finds %s", ch, l.what, found)
+	}
+	if !l.y.mayBeLate(ch) && ch.missedBy == "" {
+		ch.missedBy = fmt.Sprintf("%s finds %s", l.what, found)
+	}
+}
+
+// checkFinalState reads all files, and checks what has become of each attempt.
+func (c *child) checkFinalState() {
+	y := c.y
+	l := c.beginLook("the last read")
+	l.final = true
+	err := c.lookAtShared(l, c.cat, slotsName)
+	if err == nil {
+		err = c.lookAtShared(l, c.cat, logName)
+	}
+	for i := 0; i < len(y.files) && err == nil; i++ {
+		err = c.lookAtPrivate(l, c.cat, y.files[i], y.files[i].names)
+	}
+	if err != nil {
+		c.k.await(func() bool { return c.k.router.Err() == nil }) // the next mount starts again
+		fail("GS55: %s fails: %v", l.what, err)
+	}
+	for _, sh := range y.shells {
+		for _, a := range sh.attempts {
+			y.checkAttempt(a)
+		}
+	}
+}
+
+func (y *mounting) checkAttempt(a *attempt) {
+	var lost *mutation
+	for _, ch := range a.changes {
+		switch {
+		case ch.final == present && lost != nil:
+			fail("GS54: %v is lost, but %v has taken effect, and the job got no error in between", lost, ch)
+		case ch.returned == 0:
+		case ch.missedBy != "" && (ch.final == present || ch.synced != 0):
+			fail("GS52: %v had returned, but %s", ch, ch.missedBy)
+		case ch.missedBy != "" && !y.mayBeLost(ch):
+			fail("GS52: %v had returned, and nothing has failed, but %s", ch, ch.missedBy)
+		case ch.final == absent:
+			y.lostChanges++
+			if lost == nil {
+				lost = ch
+			}
+		}
+	}
+}
+
+// checkError checks that the run has had a fault which explains the error of a command.
+func (c *child) checkError(err error) {
+	y := c.y
+	y.note(c.k.id, "job %d gets an error: %v", c.shell.self.ID, err)
+	explained := len(y.crashes) > 0 || c.k.router.Err() != nil
+	switch state.KindOf(err) {
+	case errs.OverQuota:
+		y.overQuota++
+		explained = true
+	case errs.NoSpace:
+		y.noSpace++
+		explained = y.filledUntil != 0
+	case errs.Stale:
+		y.overtaken++
+		explained = explained || len(y.revoked) > 0 || y.racedAt != 0
+	case errs.IO:
+		y.toldOfLoss++
+		explained = explained || len(y.revoked) > 0 || y.racedAt != 0 || y.filledUntil != 0 || y.overQuota > 0
+	}
+	if !explained {
+		fail("GS55: job %d of %s gets an error without a reason: %v", c.shell.self.ID, name(c.k.id), err)
+	}
+}
