@@ -7,7 +7,8 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/lease"
+	"dfs/internal/fs/outbox"
+	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -90,14 +91,24 @@ func isQueued(sub ids.Subgroup, encoded []byte) bool {
 	return fills
 }
 
+// routeDirect sends an operation after the queued ones. The Outbox would drop the tag of a write.
+func (w *worker) routeDirect(o *operation) (state.Call, error) {
+	ctx := context.Background()
+	if len(o.data) == 0 {
+		return w.outbox.Submit(ctx, outbox.Change{Sub: o.sub, Op: slices.Concat(o.op, tag(o.id))})
+	}
+	if err := w.outbox.Pass(ctx); err != nil {
+		return nil, err
+	}
+	return w.route(o)
+}
+
 // direct submits an operation as package vfs does, and returns its result without the tag.
 func (t *tenant) direct(w *worker, sub ids.Subgroup, op, data []byte, claims ...namespace.Claim) shards.Result {
 	ctx := context.Background()
 	for intend := t.holder.Intend; ; intend = t.holder.Recall {
 		w.check(intend(ctx, claims...), "Intend")
-		w.check(t.holder.BeginDirect(ctx), "BeginDirect")
-		c := w.submit(sub, op, data, false)
-		t.holder.EndDirect()
+		c := w.submitThrough(w.routeDirect, sub, op, data, false)
 		t.holder.Release(claims...)
 		w.finish(c)
 		res, _ := c.call.Wait(ctx)
@@ -112,15 +123,15 @@ func (t *tenant) direct(w *worker, sub ids.Subgroup, op, data []byte, claims ...
 
 // create creates a file or a directory, mostly in the queue. It returns 0 if the name exists.
 func (t *tenant) create(w *worker, dir ids.Ino, name string, typ namespace.Type) ids.Ino {
-	c := lease.Change{
+	c := outbox.Step{
 		Op:     namespace.Create{Parent: dir, Name: name, Mode: typ.Mode(), Exclusive: true},
 		Author: ids.Author{Node: w.id}, Opens: typ == namespace.Regular,
 	}
-	var out lease.Outcome
+	var out outbox.Outcome
 	var queued bool
 	if dir != ids.RootIno && w.rng.IntN(30) > 0 {
 		var err error
-		out, queued, err = t.holder.Queue(index.NewScope(context.Background()), c)
+		out, queued, err = w.outbox.WriteBack().Queue(index.NewScope(context.Background()), c)
 		w.check(err, "Queue")
 	}
 	if !queued {
@@ -165,11 +176,11 @@ func (t *tenant) addLink(w *worker, c *fileChain, l chainFile) {
 	}
 	c.links = append(c.links, l)
 	t.s.note(w.id, "has created %+v", l)
-	if data := make([]byte, linkSize); !t.holder.Write(l.ino, 0, data) {
+	if data := make([]byte, linkSize); !w.outbox.WriteBack().Write(l.ino, 0, data) {
 		t.direct(w, ids.ShardOf(l.ino, dataShards), contents.Append{Ino: l.ino}.Encode(), data,
 			namespace.Claim{Dir: l.dir, Parts: namespace.Contents, For: l.ino})
 	}
-	t.holder.Close(l.ino)
+	w.outbox.WriteBack().Close(l.ino)
 	c.returned++
 	if w.rng.IntN(12) == 0 { // another mount looks at once, whether or not it has a queue of its own
 		if w.id.IsClient() && t.s.phase == working && w.rng.IntN(4) == 0 { // and the writer misses the recall
@@ -182,7 +193,6 @@ func (t *tenant) addLink(w *worker, c *fileChain, l chainFile) {
 }
 
 func (t *tenant) syncChain(w *worker, c *fileChain) {
-	w.check(t.holder.Drain(context.Background()), "Drain")
 	w.sync()
 	c.synced = c.returned
 }

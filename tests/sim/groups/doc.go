@@ -67,7 +67,7 @@
 //
 // # Striping
 //
-// TestStriping gives each mount the real stripe.Writer and stripe.Reader with tiny chunks, and each node a
+// TestStriping gives each mount the real outbox.Outbox and package stripe with tiny chunks, and each node a
 // stripe.Collector for all shards (striping.go). The mounts write, append, truncate, punch, copy, delete and read six
 // files, between their operations on the namespace. Further faults are aimed at the steps of a chunk: the home
 // group or the chunk's group loses power, the writer is killed, fenced or paused, or the chunk expires. Groups fill
@@ -75,7 +75,7 @@
 // the clocks of all machines skip ahead together.
 //
 // The model of a data shard is then the bytes of its files after each operation (striping_check.go). GS2 checks
-// the order of the operations that pass through a Writer (SP4). An eighth of the runs of TestUpgrades stripe too.
+// the order of the operations that pass through an Outbox (OX1). An eighth of the runs of TestUpgrades stripe too.
 //
 //	go test ./tests/sim/groups -run TestStriping -args -seeds=2000
 //

@@ -142,6 +142,9 @@ func (t *totals) add(s *scenario) {
 	}
 	for _, m := range s.mounts {
 		t.reads, t.syncs = t.reads+len(m.reads), t.syncs+len(m.syncs)
+		if m.outbox != nil {
+			t.queued += int(m.outbox.WriteBack().Stats().Queued)
+		}
 	}
 	if y := s.tenancy; y != nil {
 		t.leasedReads, t.refusals = t.leasedReads+y.leasedReads, t.refusals+y.refusals
@@ -170,7 +173,6 @@ func (t *totals) add(s *scenario) {
 			t.grantedAtCreate += g.grantedAtCreate
 		}
 		for _, h := range y.holders {
-			t.queued += int(h.Stats().Queued)
 			t.recalls, t.revocations = t.recalls+int(h.Stats().Recalls), t.revocations+int(h.Stats().Revocations)
 		}
 	}

@@ -51,7 +51,7 @@ type operation struct {
 	op, data   []byte
 	format     dataformat.Format // that its mount used
 
-	called, submitted moment // the beginning and the end of Submit; only a stripe.Writer tells them apart
+	called, submitted moment // the beginning and the end of Submit; only an Outbox tells them apart
 	finished          moment
 	effects           []*effect // more than one only if a crash has lost some
 	result            *effect   // as reported to the application, or nil
@@ -185,7 +185,7 @@ func (r recorder) record(
 		op = o.op
 	}
 	kind, body := apply(op)
-	if kind == errs.Expired && r.s.striping != nil { // no execution, since the Writer must repeat the write
+	if kind == errs.Expired && r.s.striping != nil { // no execution, since the Outbox must repeat the write
 		r.s.striping.expired++
 		return kind, body
 	}

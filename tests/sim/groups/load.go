@@ -9,6 +9,8 @@ import (
 	"dfs/internal/fabric/sim"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
+	"dfs/internal/fs/outbox"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -188,7 +190,7 @@ func (b *testbed) writeSharedFile(part, piece int) float64 {
 	return float64(part*len(b.machines)) / (ended - began).Seconds()
 }
 
-// writePart writes length bytes of sharedFile from an offset on, as fast as a stripe.Writer takes them, and syncs.
+// writePart writes length bytes of sharedFile from an offset on, as fast as an Outbox takes them, and syncs.
 func (p *process) writePart(from int64, length, piece int) {
 	ctx := context.Background()
 	sub := ids.ShardOf(sharedFile, p.c.engine.Shards)
@@ -196,11 +198,15 @@ func (p *process) writePart(from int64, length, piece int) {
 		Router: p.router, Roomy: p.placement.RoomyShards, Geometry: stripe.DefaultGeometry, Scheduler: p.scheduler(),
 	})
 	data := make([]byte, piece)
-	var calls []stripe.Call
+	box := outbox.New(outbox.Config{Router: p.router, Stripes: writer, Scheduler: p.scheduler()})
+	file := new(outbox.File)
+	var calls []state.Call
 	for off := from; off < from+int64(length); off += int64(piece) {
 		p.spend(p.requestCost)
-		op := contents.Write{Ino: sharedFile, Off: off}.Encode()
-		call, _, err := writer.Submit(ctx, sub, op, data, stripe.Options{Off: off, Buffered: true})
+		room, err := box.Reserve(ctx, file, sharedFile, 0, piece)
+		p.checkWrite(shards.Result{}, err)
+		call, err := box.Write(ctx, outbox.Write{File: file, Ino: sharedFile, Off: off, Data: data, Buffered: true})
+		room.Release()
 		p.checkWrite(shards.Result{}, err)
 		calls = append(calls, call)
 	}

@@ -9,6 +9,8 @@ import (
 
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/fs/lease"
+	"dfs/internal/fs/outbox"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -26,9 +28,11 @@ import (
 type mount struct {
 	*process
 	s      *scenario
-	holder *lease.Holder  // nil unless the run has leases
-	writer *stripe.Writer // nil unless the run has striping
-	reader *stripe.Reader // likewise
+	holder *lease.Holder            // nil unless the run has leases
+	outbox *outbox.Outbox           // nil unless the run has striping or write-back
+	files  map[ids.Ino]*outbox.File // likewise
+	writer *stripe.Writer           // likewise
+	reader *stripe.Reader           // nil unless the run has striping
 
 	operations []*operation // in the order of submission
 	reads      []*read      // in the order of their ends
@@ -71,6 +75,18 @@ func (s *scenario) startMount(p *process) {
 	if s.striping != nil {
 		s.striping.start(m)
 	}
+}
+
+// openOutbox gives a mount an Outbox, and the stripe.Writer that the Outbox needs. holder turns write-back on, and
+// may be nil.
+func (m *mount) openOutbox(holder *lease.Holder) {
+	m.files = map[ids.Ino]*outbox.File{}
+	m.writer = stripe.NewWriter(stripe.Config{
+		Router: m.router, Roomy: m.roomyShards, Geometry: stripe.TinyGeometry, Scheduler: m.scheduler(),
+	})
+	m.outbox = outbox.New(outbox.Config{
+		Router: m.router, Stripes: m.writer, Leases: holder, Physical: m.physical, Scheduler: m.scheduler(),
+	})
 }
 
 func (m *mount) newWorker() *worker {
@@ -192,7 +208,7 @@ func (w *worker) act() {
 // A pendingCall is an operation in flight.
 type pendingCall struct {
 	*operation
-	call stripe.Call // nil if Submit has refused the operation for lack of space
+	call state.Call // nil if Submit has refused the operation for lack of space
 }
 
 // write submits some operations without waiting, and then waits for all of them.
@@ -241,11 +257,18 @@ func (w *worker) randomOperation(sub ids.Subgroup) (op, data []byte) {
 }
 
 func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pendingCall {
+	return w.submitThrough(w.route, sub, op, data, background)
+}
+
+// submitThrough records an operation, and lets route pass it on.
+func (w *worker) submitThrough(
+	route func(*operation) (state.Call, error), sub ids.Subgroup, op, data []byte, background bool,
+) pendingCall {
 	h := w.s.history
 	o := &operation{id: len(h.operations), mount: w.mount, background: background, sub: sub, op: op, data: data}
 	o.format = w.router.Format()
 	h.operations = append(h.operations, o)
-	call, err := w.route(o)
+	call, err := route(o)
 	if errs.KindOf(err) == errs.NoSpace && w.s.striping.mayLackSpace() {
 		return pendingCall{operation: o}
 	}
@@ -256,12 +279,12 @@ func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pend
 	return pendingCall{o, call}
 }
 
-// route passes an operation to its lane, or to the Writer in front of the lane.
-func (w *worker) route(o *operation) (stripe.Call, error) {
+// route passes an operation to its lane, or in a run with striping to the Outbox.
+func (w *worker) route(o *operation) (state.Call, error) {
 	lane := w.router.Foreground()
 	if o.background {
 		lane = w.router.Background()
-	} else if w.writer != nil {
+	} else if w.s.striping != nil {
 		return w.s.striping.submit(w, o)
 	}
 	return lane.Submit(context.Background(), o.sub, w.s.striping.label(o), o.data, router.SubmitOptions{})
@@ -294,11 +317,11 @@ func (w *worker) finish(c pendingCall) {
 func (w *worker) sync(subs ...ids.Subgroup) {
 	began := w.s.tick()
 	w.c.note(w.id, "begins to sync %v", subs)
-	if w.writer != nil {
-		w.writer.EndRuns(subs)
-		w.check(w.writer.Drain(context.Background()), "Drain")
+	if w.outbox != nil {
+		w.check(w.outbox.Sync(context.Background(), subs...), "Sync")
+	} else {
+		w.check(w.router.Sync(context.Background(), subs...), "Sync")
 	}
-	w.check(w.router.Sync(context.Background(), subs...), "Sync")
 	w.c.note(w.id, "has synced %v", subs)
 	w.syncs = append(w.syncs, syncCall{subs, began, w.s.tick()})
 	w.checkDurable(subs, began)

@@ -83,7 +83,7 @@ func (all *scripts) start(t *tenant) {
 		all.byMachine[m.id] = sc
 	}
 	ledger := losses.New(losses.Config{
-		File: &sc.journal, Saved: sc.journal.bytes, Boot: fmt.Sprint(m.boots), Checkpoint: t.holder.Checkpoint,
+		File: &sc.journal, Saved: sc.journal.bytes, Boot: fmt.Sprint(m.boots), Checkpoint: m.outbox.Checkpoint,
 		SinceBoot: all.s.now, Time: func() time.Time { return time.Time{} }, Scheduler: m.scheduler(),
 		LastProcess: func() uint32 { return sc.lastID },
 	})

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/outbox"
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
@@ -22,7 +24,7 @@ const (
 	maxAimed               = 8        // faults of a run that are aimed at a chunk
 )
 
-// A striping gives each mount the real stripe.Writer and stripe.Reader, and each node a stripe.Collector.
+// A striping gives each mount the real outbox.Outbox, stripe.Writer and stripe.Reader, and each node a stripe.Collector.
 // This file has the workload and the faults, and striping_check.go and striping_order.go have the checkers.
 type striping struct {
 	*scenario
@@ -126,11 +128,9 @@ func (s *scenario) useStriping() *scenario {
 // data, so its model is not an index but effect.files.
 func (s *scenario) isStriped(sub ids.Subgroup) bool { return s.striping != nil && sub != ids.Namespace }
 
-// start gives a new mount its Writer and its Reader, and on a node runs a Collector.
+// start gives a new mount its Outbox and its Reader, and on a node runs a Collector.
 func (y *striping) start(m *mount) {
-	m.writer = stripe.NewWriter(stripe.Config{
-		Router: m.router, Roomy: m.roomyShards, Geometry: stripe.TinyGeometry, Scheduler: m.scheduler(),
-	})
+	m.openOutbox(nil)
 	m.reader = stripe.NewReader(m.router, func(context.Context) { y.stripedReads++ })
 	if !m.id.IsClient() {
 		m.spawn(func() { y.collect(m.process) })
@@ -248,34 +248,55 @@ func stripedOperation(rng *rand.Rand, ino ids.Ino) (op, data []byte) {
 	return contents.Write{Ino: ino, Off: off, Quota: quotaOf(ino)}.Encode(), data
 }
 
-// offsetOf returns stripe.Options.Off for an operation. The estimate for an append is arbitrary.
-func offsetOf(rng *rand.Rand, encoded []byte) int64 {
-	op, _ := contents.Decode(encoded)
-	if write, ok := op.(contents.Write); ok {
-		return write.Off
-	}
-	return rng.Int64N(stripedBytes)
-}
-
-// submit passes an operation of the foreground lane to the mount's Writer.
-func (y *striping) submit(w *worker, o *operation) (stripe.Call, error) {
+// submit passes an operation of the foreground lane to the mount's Outbox.
+func (y *striping) submit(w *worker, o *operation) (state.Call, error) {
+	ctx := context.Background()
 	o.called = y.tick()
-	if len(o.data) > 0 {
-		op, _ := contents.Decode(o.op)
-		y.lastWriter[op.Footprint().Written] = w.mount
+	if len(o.data) == 0 {
+		return w.outbox.Submit(ctx, outbox.Change{Sub: o.sub, Op: y.label(o)})
 	}
-	opts := stripe.Options{Off: offsetOf(w.rng, o.op), Buffered: w.rng.IntN(2) == 0}
-	call, _, err := w.writer.Submit(context.Background(), o.sub, y.label(o), o.data, opts)
-	return call, err
+	write := writeOf(w.rng, o)
+	y.lastWriter[write.Ino] = w.mount
+	if w.files[write.Ino] == nil {
+		w.files[write.Ino] = new(outbox.File)
+	}
+	write.File = w.files[write.Ino]
+	room, err := w.outbox.Reserve(ctx, write.File, write.Ino, 0, len(o.data))
+	if err != nil {
+		return nil, err
+	}
+	defer room.Release()
+	return w.outbox.Write(ctx, write)
 }
 
-// label returns an operation with its ID. A Writer must be able to decode a write, so the ID takes the
+// writeOf returns the write that an Outbox encodes as an operation with its label. The write merges with no other.
+func writeOf(rng *rand.Rand, o *operation) outbox.Write {
+	op, _ := contents.Decode(o.op)
+	write := outbox.Write{
+		Ino: op.Footprint().Written, Data: o.data, Author: authorOf(o), Buffered: rng.IntN(2) == 0,
+		Off: rng.Int64N(stripedBytes), // the estimate for an append is arbitrary
+	}
+	write.Quota = quotaOf(write.Ino)
+	switch op := op.(type) {
+	case contents.Write:
+		write.Off = op.Off
+	case contents.WriteMany:
+		write.Parts = op.Parts
+	case contents.Append:
+		write.Append = true
+	}
+	return write
+}
+
+func authorOf(o *operation) ids.Author { return ids.Author{Node: o.mount.id, UID: uint32(o.id)} }
+
+// label returns an operation with its ID. An Outbox encodes a write itself, so the ID takes the
 // place of the author wherever there is one. y may be nil.
 func (y *striping) label(o *operation) []byte {
 	if y == nil || o.sub == ids.Namespace || !contents.TakesAuthor(o.op) {
 		return slices.Concat(o.op, tag(o.id))
 	}
-	return contents.WithAuthor(slices.Clone(o.op), ids.Author{Node: o.mount.id, UID: uint32(o.id)})
+	return contents.WithAuthor(slices.Clone(o.op), authorOf(o))
 }
 
 // isPlain reports whether an operation lacks a tag, because it has an author or is on chunks. y may be nil.

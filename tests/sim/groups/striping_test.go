@@ -2,7 +2,7 @@ package groups
 
 import "testing"
 
-// GS47 GS48 GS49 GS50 GS51 SP1 SP2 SP3 SP4: TestStriping is TestSim with files whose bytes lie in chunks.
+// GS47 GS48 GS49 GS50 GS51 SP1 SP2 SP3 OX1: TestStriping is TestSim with files whose bytes lie in chunks.
 func TestStriping(t *testing.T) {
 	total := runSeeds(t, newStripingScenario)
 	c := total.stripingCounts

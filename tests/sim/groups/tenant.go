@@ -94,8 +94,11 @@ func (y *tenancy) start(m *mount) {
 	t := &tenant{tenancy: y, m: m, rate: pick(y.s.rng, 0.92, 1, 1.08), cached: map[item]promise{}}
 	t.holder = lease.New(lease.Config{
 		Router: m.router, Self: namespace.Holder{Node: m.id, Incarnation: m.incarnation}, Shards: dataShards,
-		Monotonic: t.monotonic, Scheduler: m.scheduler(), WriteBack: y.writesBack, Physical: m.physical,
+		Monotonic: t.monotonic, Scheduler: m.scheduler(), Physical: m.physical,
 	})
+	if y.writesBack {
+		m.openOutbox(t.holder)
+	}
 	t.holder.Observe(lease.Observer{Granted: func() {}, Recalled: t.onRecalled})
 	y.tenants[m.id], y.holders, m.holder = t, append(y.holders, t.holder), t.holder
 	switch {
