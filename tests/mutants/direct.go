@@ -29,7 +29,7 @@ var directRules = []mutant{
 	one("a truncation refreshes no other kernel", "./internal/fs/vfs TestChangeAwaitsReadersKernel",
 		"internal/fs/vfs/rights.go", "return s.rights.AfterTruncate(scopeOf(ctx), f)", "return nil"),
 	one("a mount ends before its queue is applied", "./internal/fs/vfs TestQueueIsDrained",
-		"internal/fs/vfs/fs.go", "fs.leases.Drain(draining)", "draining.Err()"),
+		"internal/fs/vfs/fs.go", "fs.outbox.Pass(draining)", "draining.Err()"),
 	one("the recall for a truncation goes around a write", "./fusefs/internal/kcache TestRefreshBesideLocalChange",
 		"fusefs/internal/kcache/recalls.go", "!truncated || n.file()", "true || n.file()"),
 	one("a shared page is written back whole", "./fusefs/internal/kcache TestWritebackKeepsRemoteBytes",

@@ -8,8 +8,8 @@ var nonMembers = []mutant{
 		"return s.Cluster.Fence(ctx, holder, incarnation)", "return nil"),
 	one("a snapshot ignores groups whose clocks are ahead", storeTests, "internal/fs/fsstore/submit.go",
 		"_ = s.AwaitLatest(ctx, sub)", "_ = sub"),
-	one("a snapshot ignores groups whose clocks are behind", storeTests, "internal/fs/fsstore/submit.go",
-		"s.settleSnapshot(ctx, c)", "_ = c"),
+	one("a snapshot ignores groups whose clocks are behind", storeTests,
+		"internal/fs/fsstore/submit.go", "s.settleSnapshot(ctx, call)", "_ = call"),
 }
 
 const (

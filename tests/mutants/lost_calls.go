@@ -6,7 +6,7 @@ var lostCalls = []mutant{
 	one("a change returns before it is recorded", scripts,
 		"internal/fs/losses/unconfirmed.go", "l.appendLocked(added)", "_ = added"),
 	one("a queued change counts as durable", scripts,
-		"internal/fs/lease/queue.go", "applied := h.queue.applied >= last", "applied := h.queue.applied >= last-last"),
+		"internal/fs/outbox/outbox.go", "if !o.isDelivered(upTo) {", "if !o.isDelivered(upTo) && false {"),
 	one("a change counts as durable once it is delivered", scripts,
 		"shards/router/checkpoint.go", "p.version > p.conn.durableLocked()", "false"),
 	one("a synced change is reported as lost", scripts,

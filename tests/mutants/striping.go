@@ -37,12 +37,32 @@ var stripedFiles = []mutant{
 		"if err != nil || len(suspects) == 0 {", "if err != nil || len(suspects) >= 0 {"),
 
 	// SP4: the order of a mount's operations.
-	one("each attachment of a flight has its own expiry", striping, stripeWriter,
-		"Expires: expires}", "Expires: next.stored.Chunk.Expires()}"),
-	one("a write with its own data follows an attachment in a flight", striping, stripeWriter,
-		"if next.storing || !next.isStored() && expires != hlc.Latest {", "if next.storing {"),
-	one("an operation overtakes the queued writes", striping, stripeWriter,
-		"if err := w.Drain(ctx); err != nil {", "if err := ctx.Err(); err != nil {"),
+	one("each attachment of a flight has its own expiry", striping,
+		"internal/fs/outbox/send.go", "Expires: expires}", "Expires: max(expires, e.stored.Chunk.Expires())}"),
+	one("a write with its own data follows an attachment in a flight", striping, "internal/fs/outbox/send.go",
+		"\tfor i, e := range flight {\n\t\tvar result", `
+		if n := o.sent + len(flight); n < len(o.list) && o.list[n].phase == ready && o.list[n].batch == nil &&
+			!o.list[n].isAttachment() {
+			next := o.list[n]
+			next.phase = sending
+			var result shards.Result
+			var err error
+			tasks.Unlocked(&o.mu, func() {
+				var call *router.Call
+				w := &next.write
+				if call, err = o.lane.Submit(ctx, o.shardOf(w.Ino), w.encode(false), w.Data, router.SubmitOptions{}); err == nil {
+					result, err = call.Wait(ctx)
+				}
+			})
+			if next.phase != done {
+				o.finishLocked(next, result, err)
+			}
+		}
+		for i, e := range flight {
+			var result`),
+	one("an operation overtakes the queued writes", striping,
+		"internal/fs/outbox/direct.go", "err = o.passLocked(ctx, upTo)",
+		"if o.lastLocked(upTo, isBatch) != nil {\nerr = o.passLocked(ctx, upTo)\n}"),
 
 	// Reads.
 	one("a missing range of a chunk is read as a hole", striping, "internal/fs/contents/read.go",

@@ -34,7 +34,7 @@ const (
 // entry must be a batch.
 //
 // If a round fails, sendLocked fences the mount. The programs have been told that those changes
-// succeeded, and must not go on without them: mv would delete the makerals of files that never arrived.
+// succeeded, and must not go on without them: mv would delete the originals of files that never arrived.
 func (w *WriteBack) sendLocked() {
 	ctx := context.Background()
 	o := w.outbox
