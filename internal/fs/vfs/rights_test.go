@@ -2,6 +2,7 @@ package vfs_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"

@@ -295,7 +295,6 @@ func (c *child) write(d descriptor, off int64, data []byte) error {
 		w := vfs.Write{Handle: d.handle, Off: off, Append: flags&unix.O_APPEND != 0, Sync: flags&unix.O_DSYNC != 0}
 		if w.Append {
 			w.Off = d.size
-			d.handle.ExpectAppend(w.Off)
 		}
 		w.Data = append(w.Data, data...)
 		err := c.k.fs.Write(ctx, w, nil)
