@@ -263,9 +263,10 @@ func TestForgedFileHandles(t *testing.T) {
 // U12: the handle of a file resolves on another mount while the file's creation is still queued.
 func TestHandleOfQueuedFile(t *testing.T) {
 	d := newSharedDir(t, vfstest.New(t, vfstest.Config{Remote: true, WriteBack: true}))
+	must(t, os.Mkdir(d.path(d.here, "sub"), 0o755)) // the other mount's open of the root would recall its queue
 	var name string
 	for i := 0; name == "" || d.here.store.Leases().IsDrained(); i++ {
-		name = fmt.Sprint(i)
+		name = fmt.Sprint("sub/", i)
 		write(t, d.path(d.here, name), "text")
 	}
 	f, _, err := d.there.openByHandle(t, d.here.handleOf(t, name), unix.O_RDONLY)

@@ -27,14 +27,22 @@ func newGrownFile(t *testing.T, flags int) *grownFile {
 	must(t, err)
 	must(t, g.file.Sync())
 	g.n = g.f.nodes.findLive(ids.Ino(cachedIno(t, g.file)))
-	for fh, h := range g.f.handles.all {
-		if h.n == g.n {
-			g.fh = fh
-		}
-	}
+	g.fh = g.handleOfNode(g.n)
 	// The mount does not tell the kernel of an operation that seems to be its own.
 	g.store.MustFrom(vfstest.Self, g.store.DataShard(g.n.Ino), contents.Append{Ino: g.n.Ino}.Encode(), []byte("+new"))
 	return g
+}
+
+// handleOfNode returns the number of the newest handle of a node.
+func (m *testMount) handleOfNode(n *node) (newest uint64) {
+	m.f.handles.mu.RLock()
+	defer m.f.handles.mu.RUnlock()
+	for fh, h := range m.f.handles.all {
+		if h.n == n {
+			newest = max(newest, fh)
+		}
+	}
+	return newest
 }
 
 func (g *grownFile) want(t *testing.T, text string) {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/proc"
@@ -140,7 +141,9 @@ func TestReadMeetsSlowReply(t *testing.T) {
 	s := newShrinkingFile(t)
 	s.n.cached.BeginTruncation(0)()
 	s.store.MustFrom(vfstest.Self, s.store.DataShard(s.n.Ino), contents.Truncate{Ino: s.n.Ino}.Encode())
-	read := inBackground(func() { s.sendfile(t) })
+	// Not sendfile(2): in Linux 6.1 that asks for the size first.
+	in := fuse.ReadIn{Fh: s.handleOfNode(s.n), Size: uint32(pageSize)}
+	read := inBackground(func() { s.f.Read(nil, &in, make([]byte, pageSize)) })
 	eventually(t, "the read waits or ends", func() bool {
 		return isDone(read) || s.f.cache.Probe().HoldsRead(&s.n.cached)
 	})
@@ -186,9 +189,12 @@ func TestTruncatingOpenFollowsStores(t *testing.T) {
 	pages, err := unix.Mmap(int(mapped.Fd()), 0, 3*pageSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	must(t, err)
 	defer unix.Munmap(pages)
-	_, err = unix.Pread(int(s.reader.Fd()), pages[2*pageSize:][:1], 0) // the kernel takes the page fault
+	source, err := os.Open("/dev/urandom")
 	must(t, err)
-	s.during(t, s.openTruncating, func() { must(t, s.f.cache.WriteBack(t.Context())) })
+	defer source.Close()
+	_, err = source.Read(pages[2*pageSize:][:16]) // the kernel takes the page fault
+	must(t, err)
+	s.during(t, s.openTruncating, func() { must(t, unix.Msync(pages, unix.MS_SYNC)) })
 	must(t, mapped.Sync())
 	if got := s.store.Text(s.n.Ino); got != "" {
 		t.Errorf("the truncated file has %d bytes", len(got))

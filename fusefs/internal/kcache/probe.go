@@ -90,5 +90,5 @@ func (p Probe) WriteBackByInvalidation() {
 
 // HoldsRead reports whether a READ is waiting for a truncation on this mount.
 func (p Probe) HoldsRead(n *Inode) bool {
-	return slices.ContainsFunc(n.mutableFile().remote.locked.list(false), func(r pageRequest) bool { return r.held })
+	return slices.ContainsFunc(n.mutableFile().remote.locked.list(true), func(r pageRequest) bool { return r.held })
 }
