@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"dfs/internal/cli/devcluster"
 	"dfs/internal/linux/mountpoint"
 	"dfs/tests/bench"
+	"dfs/tests/delay"
 
 	"github.com/spf13/cobra"
 )
@@ -24,7 +26,7 @@ func newFS(e *env) *cobra.Command {
 	var c bench.FS
 	var o devcluster.Options
 	var cluster, plain bool
-	var clients int
+	var clients, clientLink int
 	var against, againstOptions string
 	var timeout time.Duration
 	cmd := &cobra.Command{
@@ -61,13 +63,21 @@ Workloads:
 			if againstOptions != "" && (against == "" || clients == 0) {
 				return usageError("add --against and --clients", "--against-options applies to the clients of a baseline")
 			}
+			if clientLink > 0 && (!cluster || clients == 0 || e.roundTrip > 0) {
+				return usageError("add --cluster and --clients", "--client-link needs clients, and excludes --round-trip")
+			} else if clientLink > 0 {
+				if err := slowClients(clientLink); err != nil {
+					return err
+				}
+			}
 			c.Dirs, c.AgainstPids = args, serverPIDs(c.Against)
 			if against != "" {
 				if against, err = findBinary(against); err != nil {
 					return err
 				}
 				var stop func() error
-				c.Against, c.AgainstPids, stop, err = deploy(cmd.Context(), against, c.DiskDir, o, clients, againstOptions)
+				theirs := clientOptions{clients, againstOptions, clientLink > 0}
+				c.Against, c.AgainstPids, stop, err = deploy(cmd.Context(), against, c.DiskDir, o, theirs)
 				if err != nil {
 					return err
 				}
@@ -79,7 +89,8 @@ Workloads:
 					return err
 				}
 				var stop func() error
-				if c.Dirs, c.Pids, stop, err = deploy(cmd.Context(), binary, c.DiskDir, o, clients, ""); err != nil {
+				ours := clientOptions{clients, "", clientLink > 0}
+				if c.Dirs, c.Pids, stop, err = deploy(cmd.Context(), binary, c.DiskDir, o, ours); err != nil {
 					return err
 				}
 				defer func() { err = errors.Join(err, stop()) }()
@@ -109,6 +120,7 @@ Workloads:
 	f.StringSliceVar(&c.Against, "against-dir", nil, "use these `directories` of another filesystem as the baseline")
 	f.StringVar(&againstOptions, "against-options", "", "for --against and --clients: mount `options` of the baseline")
 	f.IntVar(&clients, "clients", 0, "for --cluster: run the workloads on this many clients instead of the nodes")
+	f.IntVar(&clientLink, "client-link", 0, "for --clients: limit their link to this many `Mbit/s` (needs root and tc)")
 	f.IntVar(&o.Nodes, "nodes", 3, "number of nodes for --cluster")
 	f.StringVar(&c.DiskDir, "disk", os.TempDir(), "directory on the disk that the filesystem stores its data on")
 	f.BoolVar(&c.Drop, "drop-caches", true, "drop the kernel's caches before cold reads (needs root)")
@@ -120,10 +132,17 @@ Workloads:
 	return cmd
 }
 
+// clientOptions describes the clients of a cluster.
+type clientOptions struct {
+	count int
+	mount string // options
+	slow  bool   // they use delay.SlowLink
+}
+
 // deploy starts a cluster of binary in a temporary directory below disk, and returns its mounts and
 // processes. If there are clients, it returns only their mounts. stop shuts the cluster down and removes it.
 func deploy(
-	ctx context.Context, binary, disk string, o devcluster.Options, clients int, mountOptions string,
+	ctx context.Context, binary, disk string, o devcluster.Options, clients clientOptions,
 ) (mounts []string, pids []int, stop func() error, err error) {
 	if err := mountpoint.CheckFUSE("/dev/fuse"); err != nil {
 		return nil, nil, nil, err
@@ -134,6 +153,15 @@ func deploy(
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
+	useSlowLink := func(slow bool) error {
+		if !clients.slow {
+			return nil
+		}
+		return delay.UseSlowLink(slow)
+	}
+	if err := useSlowLink(false); err != nil {
+		return nil, nil, nil, errors.Join(err, os.RemoveAll(top))
+	}
 	c, err := devcluster.Deploy(ctx, binary, top, o)
 	if err != nil {
 		return nil, nil, nil, errors.Join(err, os.RemoveAll(top))
@@ -142,8 +170,8 @@ func deploy(
 		_, err := c.Stop(c.All())
 		return errors.Join(err, c.Close(), os.RemoveAll(top))
 	}
-	for range clients {
-		if err := c.DeployClient(ctx, mountOptions); err != nil {
+	for range clients.count {
+		if err := cmp.Or(useSlowLink(true), c.DeployClient(ctx, clients.mount)); err != nil {
 			return nil, nil, nil, errors.Join(err, stop())
 		}
 	}
@@ -151,7 +179,7 @@ func deploy(
 		mounts = append(mounts, n.Config.Mount)
 	}
 	pids = serverPIDs(mounts)
-	if clients > 0 {
+	if clients.count > 0 {
 		mounts = mounts[len(c.Nodes):]
 	}
 	return mounts, pids, stop, nil
@@ -219,7 +247,12 @@ func fsText(rows []bench.FSResult) string {
 	return b.String()
 }
 
-func rateText(rate float64, unit string) string { return fmt.Sprintf("%.0f %s", rate, unit) }
+func rateText(rate float64, unit string) string {
+	if rate < 10 {
+		return fmt.Sprintf("%.2f %s", rate, unit)
+	}
+	return fmt.Sprintf("%.0f %s", rate, unit)
+}
 
 func latencyText(p bench.Percentiles, all bool) string {
 	times := []string{"", "", ""}
