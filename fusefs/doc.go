@@ -56,6 +56,7 @@
 //	     long as that exists, and it never resolves to another timestamp. A handle may become stale if
 //	     the kernel has kept its file through a crash or a fence (see nodeTable.fileID), and in
 //	     the rare cases at birthHash and nodeID.nextAlias.
+//	U17  One append stays in order even if the kernel splits it into concurrent WRITEs.
 //	U19  In a live upgrade, applications observe only a pause.
 //	U29  No path, in the current state or in history, leads out of Config.Root.
 //	U30  With Config.ReadOnly, the mount submits only locks, leases, pins, and the operations that

@@ -20,7 +20,7 @@ var refusedOp = contents.Write{Ino: 2, Off: contents.MaxSize}.Encode()
 
 func after(calls ...*router.Call) router.SubmitOptions { return router.SubmitOptions{After: calls} }
 
-// RT16, GR11: a failure cancels exactly the operations that depend on it. That holds in both formats,
+// RT16 GR11: a failure cancels exactly the operations that depend on it. That holds in both formats,
 // in another group, at any distance, and if a new session repeats the operations.
 func TestFailureCancelsDependents(t *testing.T) {
 	for _, format := range []dataformat.Format{dataformat.Striping, dataformat.Conditions} {

@@ -36,7 +36,7 @@ var stripedFiles = []mutant{
 	one("an audit deletes no bytes that a rewind has orphaned", striping, "internal/fs/stripe/audit.go",
 		"if err != nil || len(suspects) == 0 {", "if err != nil || len(suspects) >= 0 {"),
 
-	// SP4: the order of a mount's operations.
+	// OX1: the order of a mount's operations.
 	one("each attachment of a flight has its own expiry", striping,
 		"internal/fs/outbox/send.go", "Expires: expires}", "Expires: max(expires, e.stored.Chunk.Expires())}"),
 	one("a write with its own data follows an attachment in a flight", striping, "internal/fs/outbox/send.go",

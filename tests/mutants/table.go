@@ -47,7 +47,7 @@ var table = slices.Concat(
 	arbitration, authorization, reading, engine, membership, sweeping,
 	orphanRules, purging, slowMembers, ringSizes, budgets, clientMounts, keyRotation, nonMembers,
 	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, backups, historyCommands,
-	directoryLeases, fileRights, writeBack, lostCalls, worstDays, rollbacks, overheads, directRules, formatRules,
+	directoryLeases, fileRights, writeBack, outboxRules, lostCalls, worstDays, rollbacks, overheads, directRules, formatRules,
 	releasedRules, stripedFiles, kernelEdge,
 )
 

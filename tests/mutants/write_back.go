@@ -30,7 +30,7 @@ var writeBack = []mutant{
 	one("a quota keeps no room for a queue", "./namespace TestBatchNearQuota",
 		"namespace/delegation.go", "holders > 0 &&", "holders > 1 &&"),
 
-	// The holder (LE4 to LE7).
+	// The holder (LE4, LE5, OX6, OX7).
 	one("a recall is answered before the queue is empty", "./internal/fs/outbox TestStalledGroup",
 		"internal/fs/lease/leases.go",
 		"op.Holder = h.cfg.Self\n\tif op.Delegation {",

@@ -110,7 +110,7 @@ func (w *writeback) candidates() []*Inode {
 }
 
 // flush returns when the WRITEs of all pages dirtied before the call are answered, so that they
-// precede whatever the caller submits next (U17). It fails only if ctx ends: the kernel reports a
+// precede whatever the caller submits next (OX1). It fails only if ctx ends: the kernel reports a
 // failed WRITE to the next msync(2) or fsync(2).
 func (w *writeback) flush(ctx context.Context) error { return w.flushFiles(ctx, w.candidates()) }
 

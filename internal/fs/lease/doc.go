@@ -58,58 +58,18 @@
 //
 // # Write-back
 //
-// With the exclusive lease on a directory (delegation.go), a mount runs the namespace's state
-// machine itself to find the outcome of a change, answers the program, and queues the change
-// (queue.go). The mount's own calls read a draft: the applied state with the queue on top
-// (draft.go). Any other mount must recall the lease even to read the directory, and the holder
-// empties its queue before it answers. So no other mount can tell that a change was queued.
-//
-//	calls --> open batch --> sealed batches --> round:  contents of new files, group by group
-//	                                                    then the batches, each one atomic
-//
-// A queued change is a step, and a batch is a series of steps that the namespace applies
-// atomically. The queue also has the first contents of the files that its steps create
-// (new_inode.go). Those files get their inode numbers from a range that the mount has reserved. A
-// round sends all that is queued (sender.go), so each group syncs once for many files.
-//
-// An operation that is not queued is direct. A direct operation first drains the queue, which means
-// that it waits until the namespace has applied the queue.
-//
-// # When a change is queued
-//
-// A change is queued only if all of the following hold. Otherwise the change is direct.
-//
-//   - The mount writes back (Config.WriteBack), and is not stopping.
-//   - The calling process is in a burst: it has made 32 changes in quick succession, and has run
-//     no other program in between. Waiting for a processor is no pause. Package vfs decides that. A
-//     script might read the clock after a call, and expect history to show the call at that time.
-//   - The operation is of a kind that a batch can hold (namespace.PreviewStep), and the preview
-//     does not fail for a quota.
-//   - The namespace's group is up, has disk space and is not throttled (accepts). A queued call
-//     has returned, so it can no longer get ENOSPC.
-//   - If the queue is empty, at most 256 KiB of direct writes are waiting to be sent. A round
-//     would have to wait behind those writes.
-//   - The mount has the exclusive lease on each directory of the change, and an inode number if
-//     the change needs one, or gets them after at most two waits of 200 ms. The mount does not ask
-//     for a directory that was just denied or recalled. It does wait for readers to give way.
-//   - The term is running, and the mount is not returning its exclusive leases.
-//   - No direct operation of the mount is under way, or all such operations end within 20 ms. The
-//     draft would lack their effects.
-//   - Write-back is not paused. It pauses for up to 2 s after such a wait has failed, and when the
-//     queue keeps being drained after a few steps (drainLocked).
-//
-// A full or late queue does not make a change direct. The caller waits for room (hasRoomLocked).
-//
-// A write is queued only if it continues at the end of a file whose creation is in the open batch,
-// before the creator closes the file. The write must not be synchronous, the file must stay within
-// 512 KiB and fit into the queue, and the file's data shard must pass accepts.
+// With the exclusive lease on a directory (delegation.go), a mount may answer changes before the
+// namespace has them. Package outbox queues and sends those changes, and uses the leases through a
+// Delegate. The mount's own calls read a Draft. Any other mount must recall the lease even to read
+// the directory, and the Holder answers only after the queue has been applied. New files get their
+// inode numbers from a range that the mount has reserved with the leases.
 //
 // # Concurrency
 //
 // A Holder makes the mount's rights.Sharer and prefetch.Prefetcher. Their mutexes are taken in this
-// order: the Sharer's, the Prefetcher's, the Holder's. All three start goroutines and block only
-// through Config.Scheduler, and sort what they take from maps where the order matters. A simulator
-// can therefore run them deterministically.
+// order: the Sharer's, the Prefetcher's, the Holder's. The mutex of the outbox precedes the Holder's.
+// All three start goroutines and block only through Config.Scheduler, and sort what they take from
+// maps where the order matters. A simulator can therefore run them deterministically.
 //
 // # Invariants
 //
@@ -130,11 +90,5 @@
 //	      stalled group keeps it from sending its queue; see heldUp.
 //	LE5   After Settle, the namespace has every queued change under the claim that had returned on
 //	      any mount, unless that mount has died or will be fenced.
-//	LE6   A queued change takes effect with the outcome that Queue has returned, or else the mount
-//	      dies or is fenced. Whichever groups crash, the mount's surviving changes, queued and
-//	      direct, are a prefix of its changes. Package losses reports the loss to the programs.
-//	LE7   Once the oldest queued change has waited for half of MaxLag, a further call waits,
-//	      unless the call completes a new file that is already queued. Otherwise tar could outrun
-//	      the cluster, and its files would appear in history long after their calls had returned.
 //	LE12  The bytes that SmallFile returns were the file's contents at some moment of the call.
 package lease

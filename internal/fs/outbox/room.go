@@ -132,7 +132,7 @@ func (o *Outbox) awaitRoom(ctx context.Context, f *File, process uint32, bytes i
 func (o *Outbox) mayStreamLocked() bool {
 	now := o.now()
 	if o.room.bytes <= minRoom { // nothing is in the way of a turn any more
-		o.turns.start(now)
+		o.turns.onEmptyList(now)
 	}
 	return !o.turns.isClaimed(now) && !o.room.isFull(now) && len(o.list) < maxEntries
 }

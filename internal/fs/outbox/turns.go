@@ -19,6 +19,9 @@ const (
 	seriesGap = 10 * time.Millisecond
 	// minTurn and maxTurn bound how long a series runs.
 	minTurn, maxTurn = 10 * time.Millisecond, 100 * time.Millisecond
+	// startPatience is how long the streams wait at an empty list for a turn to start. The first change of
+	// the turn usually needs a sync of their data.
+	startPatience = 500 * time.Millisecond
 	// streamTurn is how long after a series' turn the streams fill the list undisturbed.
 	streamTurn = 20 * time.Millisecond
 	// turnPoll is how often a call that waits for the end of a turn looks at the clock.
@@ -34,8 +37,8 @@ type turns struct {
 	streamer uint32        // the process of the latest write of a stream
 	streamed time.Duration // when that write came in; 0 if none has
 
-	claimed            bool
-	since, until, next time.Duration // see the diagram; until is 0 before the start
+	claimed, started   bool
+	since, until, next time.Duration // see the diagram; until is 0 while the list is in the way
 }
 
 // begin counts a small change until end, and claims a turn if the change continues a series.
@@ -67,6 +70,7 @@ func (t *turns) claim(now time.Duration) bool {
 	if !t.isClaimed(now) && now >= t.next {
 		t.claimed = true
 		t.since = now
+		t.started = false
 		t.until = 0
 	}
 	return t.claimed
@@ -74,8 +78,16 @@ func (t *turns) claim(now time.Duration) bool {
 
 // start begins the run of a claimed turn, unless that has begun.
 func (t *turns) start(now time.Duration) {
-	if t.claimed && t.until == 0 {
+	if t.claimed && !t.started {
+		t.started = true
 		t.until = now + min(max((now-t.since)/2, minTurn), maxTurn)
+	}
+}
+
+// onEmptyList bounds the wait for the start of a claimed turn.
+func (t *turns) onEmptyList(now time.Duration) {
+	if t.claimed && t.until == 0 {
+		t.until = now + startPatience
 	}
 }
 

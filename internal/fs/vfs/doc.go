@@ -8,15 +8,16 @@
 //
 // An FS consists of these parts:
 //
-//	FileReader, operations  killable reads from and submissions to the Store
-//	File, Handle           what the kernel knows, and what is open
-//	writeRun               the writes that form one version of a file
-//	pendingWrites          writes that have returned but are not delivered
-//	writeCoalescer         merges small writes into one operation
-//	Atimes                 batched access time updates
-//	Placer, Cloner         the shards of new files, and copies that share data
-//	closeReporter          batched reports of files closed after writing
-//	openFiles              counts the users of each inode
+//	FileReader      killable reads from the Store
+//	operations      changes that wait for their results
+//	File, Handle    what the kernel knows, and what is open
+//	writeRun        the writes that form one version of a file
+//	writeResults    the failures of a file's writes, until programs have learned of them
+//	Atimes          batched access time updates
+//	Placer, Cloner  the shards of new files, and copies that share data
+//	openFiles       counts the users of each inode
+//
+// An FS holds no change that it has answered. Those are in the Store's outbox, which keeps their order.
 //
 // It also has a filelocks.Table, a quota.Enforcer and an orphans.Reaper. Package state says how a
 // call waits.
@@ -67,9 +68,9 @@
 //
 // A change of names or attributes succeeds once it is delivered. Its method returns a Pending as
 // soon as the operation is submitted. A write is normally buffered, and waits for its delivery if
-// another mount uses the file. The mount collects the result of a buffered write later. Calls on
+// another mount uses the file. A buffered write is pending until it has left the outbox. Calls on
 // this mount that read the file's contents or attributes first wait for the file's pending writes.
-// Small writes are coalesced while the previous write is in flight.
+// FS.Write says what a write needs before it may enter the outbox.
 //
 // A burst is a quick series of changes by one process, such as tar (bursts.go). Within a burst, the
 // mount queues the changes, and the first writes to new files.
@@ -96,16 +97,12 @@
 //	U7    A write that has returned successfully is delivered, or else a later write, fsync or
 //	      close returns its error. close waits for the delivery, unless the write is queued. An
 //	      error is reported once to a write or close of the same handle, and once to an fsync
-//	      through each handle. The failure also counts as a loss (U38). A file's pending writes
-//	      are bounded.
+//	      through each handle. The failure also counts as a loss (U38).
 //	U9    The mount waives an unlinked inode only when the inode is not open here, and never
 //	      opens the inode afterwards. The contents are deleted, despite any crashes, once all
 //	      mounts have waived the inode. Mounts that have been absent for very long do not count
 //	      (Store.Members). Package orphans has the protocol.
 //	U14   An explicitly set atime is never overwritten because of an earlier read.
-//	U17   The mount submits operations in the order of its replies: coalesced writes precede every
-//	      later request. One append stays in order even if the kernel splits it into concurrent
-//	      WRITEs.
 //	U28   The mount has read or written every remote key on whose changes it depends, and reads
 //	      the key again after the Store reports that anything may have changed. So the rules for
 //	      caches, locks, mappings and renamed directories (U2, U10, U24, U26) also hold for remote
@@ -133,8 +130,8 @@
 // # Locking
 //
 // Ordinary mutexes are neither nested nor held while waiting for the Store or the kernel, with
-// these exceptions: pendingWrites.mu may be held around Handle.mu and Kernel.MarkStale, and
-// Handle.Save nests several mutexes while nothing else runs.
+// these exceptions: the outbox's mutex may be held around Handle.mu, writeResults.mu and
+// Kernel.MarkStale, and Handle.Save nests several mutexes while nothing else runs.
 //
 // A state.Mutex may be held while waiting, and around other mutexes.
 package vfs

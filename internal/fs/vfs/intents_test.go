@@ -59,6 +59,21 @@ func TestChangesHaveIntents(t *testing.T) {
 	eventually(t, "all intents are released", func() bool { return fs.store.Intents(ids.RootIno) == 0 })
 }
 
+// OX4: the write of a command keeps its intent for as long as it is in the outbox.
+func TestSubmittedWriteKeepsIntent(t *testing.T) {
+	fs, leases := newFSWithLostIntents(t)
+	h := fs.create("f", unix.O_RDONLY)
+	fs.store.Hold(true)
+	_, err := fs.Submit(fs.caller(), fs.store.DataShard(h.File.Ino), contents.Write{Ino: h.File.Ino}.Encode(), []byte("x"))
+	must(t, err)
+	if leases.users.Load() != 1 {
+		t.Errorf("the write has %d intents", leases.users.Load())
+	}
+	fs.store.Hold(false)
+	must(t, fs.Sync(t.Context()))
+	eventually(t, "the intent is released", func() bool { return leases.users.Load() == 0 })
+}
+
 // lostIntents keeps the mount's intents from the namespace, as if other mounts had revoked each at once.
 type lostIntents struct {
 	vfs.Leases
