@@ -17,7 +17,7 @@ import (
 	"dfs/namespace"
 )
 
-// writePages sends a WRITE like those of page writeback.
+// writePages sends a WRITE like those of a page-out.
 func (w *wire) writePages(fh uint64) {
 	w.t.Helper()
 	data := make([]byte, largeWrite)

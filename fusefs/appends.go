@@ -55,19 +55,19 @@ const (
 
 // checkedEnd records whether the kernel has the true size of a handle's file.
 type checkedEnd struct {
-	tenure  atomic.Uint64 // the vfs.FS.Tenure in which checkEnd has succeeded, or 0
+	tenure  atomic.Uint64 // the vfs.FileReader.Tenure in which checkEnd has succeeded, or 0
 	guesses atomic.Uint32
 }
 
 // kernelKnowsEnd reports whether the kernel has the true size of a file that no other mount can change.
 func (f *filesystem) kernelKnowsEnd(h *handle) bool {
 	checked := h.end.tenure.Load()
-	return checked != 0 && checked == f.fs.Tenure(h.n.file()) || f.fs.FillsQueuedFile(h.file)
+	return checked != 0 && checked == f.fs.Reads.Tenure(h.n.file()) || f.fs.FillsQueuedFile(h.file)
 }
 
 // checkEnd compares the kernel's size with the file's, and returns kernelKnowsEnd.
 func (f *filesystem) checkEnd(ctx *state.Caller, h *handle) bool {
-	tenure := f.fs.Tenure(h.n.file())
+	tenure := f.fs.Reads.Tenure(h.n.file())
 	if tenure == 0 {
 		return false
 	}

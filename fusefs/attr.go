@@ -28,7 +28,7 @@ func (f *filesystem) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fu
 		f.fillAttr(n, &a, &out.Attr)
 		return fuse.OK // without a term
 	}
-	ctx.Impatient = f.cache.WritesBack(in.Pid) || f.cache.Revalidates(in.Pid)
+	ctx.Impatient = f.cache.PagesOut(in.Pid) || f.cache.Revalidates(in.Pid)
 	before := f.fs.Changes.Current()
 	open := in.Flags()&fuse.FUSE_GETATTR_FH != 0 // sent before a read or a seek to the end
 	a, err := f.attr(ctx, n, &out.Attr)

@@ -17,6 +17,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/restore"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -25,11 +26,21 @@ import (
 	"dfs/internal/rpc"
 )
 
+// Store is all that the parts of a mount need of the cluster, in production package fsstore.
+type Store interface {
+	vfs.Store
+	history.Store
+	command.Store
+	restore.Store
+	// Publish sends the corked operations, without blocking.
+	Publish()
+}
+
 // Config configures a mount. MountPoint, an absolute path, and Store are required; the other fields
 // have usable zero values.
 type Config struct {
 	MountPoint string
-	Store      vfs.Store
+	Store      Store
 	// Purger serves dfs purge. If it is nil, the mount refuses that.
 	Purger command.Purger
 

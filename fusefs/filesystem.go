@@ -34,7 +34,7 @@ type filesystem struct {
 	conn connection
 	log  *slog.Logger
 
-	store   vfs.Store
+	store   Store
 	reads   *vfs.FileReader
 	fs      *vfs.FS
 	cache   *kcache.Cache
@@ -79,7 +79,7 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 	})
 	f.reads = f.fs.Reads
 	f.cache = kcache.New(ctx, kcache.Config{
-		FS: f.fs, Kernel: c, Nodes: tables{f.nodes, f.handles}, OpenRoot: openRoot,
+		Store: cfg.Store, FS: f.fs, Kernel: c, Nodes: tables{f.nodes, f.handles}, OpenRoot: openRoot,
 		Root: cfg.Root, TTL: cfg.Cache, Standalone: cfg.Standalone, Logger: f.log,
 	})
 	k.Cache = f.cache
@@ -99,7 +99,7 @@ func newFilesystem(ctx context.Context, cfg Config, c connection, openRoot func(
 		},
 	}
 	f.calls.restorer = restore.New(ctx, restore.Config{
-		FS: f.fs, History: f.history, FlushNames: f.cache.FlushNames, Paused: f.calls.isPaused,
+		Store: cfg.Store, FS: f.fs, History: f.history, FlushNames: f.cache.FlushNames, Paused: f.calls.isPaused,
 	})
 	return f
 }

@@ -19,7 +19,7 @@ type handle struct {
 
 	cached   kcache.Handle // if isLiveFile
 	dir      *dirStream    // nil for files
-	internal bool          // opened for kcache.Cache.WriteBack
+	internal bool          // opened for kcache.Cache.PageOut
 }
 
 // isLiveFile reports whether an application has opened a regular file in the current state.

@@ -57,7 +57,7 @@ func (f *filesystem) OnPieceReceived(fh, offset uint64) {
 	}
 }
 
-// Write serves write(2) and the writeback of mapped pages.
+// Write serves write(2) and the page-out of mapped pages.
 func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (_ uint32, code fuse.Status) {
 	h := f.handles.writable(in.Fh)
 	if h == nil {
@@ -77,7 +77,7 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	}
 	w := vfs.Write{
 		Off: p.from, Data: data[:in.Size], Append: appends,
-		Writeback:      in.WriteFlags&fuse.WRITE_CACHE != 0,
+		PageOut:        in.WriteFlags&fuse.WRITE_CACHE != 0,
 		Sync:           in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0,
 		KillPrivileges: in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0,
 	}
@@ -88,7 +88,7 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	case errors.Is(err, state.ErrPostponed): // the piece keeps its place
 	case conn.MayBePiece(in):
 		h.pieces.finish(p, size, index.Outcome(ctx, err))
-	case err == nil && !w.Writeback:
+	case err == nil && !w.PageOut:
 		size.Reached(p.to)
 	}
 	if err != nil {

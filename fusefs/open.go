@@ -80,7 +80,7 @@ func (c *creation) fill(ctx context.Context, made namespace.CreateResult, err er
 	h.file.NoteOpener(c.job)
 	c.f.addFile(h, false, &out.OpenOut)
 	c.opened = h
-	if vfs.IsReadable(c.in.Flags) && !c.f.fs.MayCache(h.n.file()) {
+	if vfs.IsReadable(c.in.Flags) && !c.f.fs.Reads.MayCache(h.n.file()) {
 		return errRetry
 	}
 	return nil
@@ -177,7 +177,7 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 	if err != nil {
 		return f.toStatus("open", err)
 	}
-	if f.cache.WritesBack(in.Pid) {
+	if f.cache.PagesOut(in.Pid) {
 		f.addFile(&handle{n: n, file: f.fs.NewHandle(n.file(), syscall.O_RDONLY), internal: true}, true, out)
 		return fuse.OK
 	}

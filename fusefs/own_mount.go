@@ -24,7 +24,7 @@ type ownMount struct {
 	public mountpoint.Mount
 	// inUse is kcache.Cache.UsesRoot. The second mount stays while the kernel may have pages to write
 	// back, because making a new mount waits for any sync(2) that is writing them. The mount also
-	// outlasts the descriptors for the writeback, so that closing those never ends the filesystem.
+	// outlasts the descriptors for the page-out, so that closing those never ends the filesystem.
 	inUse func() bool
 	apart bool // Config.Watchdog; see Server.unmountWith
 

@@ -18,7 +18,6 @@ import (
 	"dfs/fusefs/internal/conn"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/history"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -83,7 +82,7 @@ func newUnmounted(ctx context.Context, cfg Config) *filesystem {
 
 // wire drives a filesystem with raw FUSE requests, without a kernel.
 type wire struct {
-	proxy    *struct{ vfs.Store } // lets a test replace the Store of all components
+	proxy    *struct{ Store } // lets a test replace the Store of all components
 	t        testing.TB
 	store    *vfstest.Store
 	f        *filesystem
@@ -102,7 +101,7 @@ func newWire(t testing.TB, change ...func(*Config)) *wire {
 func newWireOn(t testing.TB, store *vfstest.Store, change ...func(*Config)) *wire {
 	ctx, cancel := context.WithCancel(context.Background())
 	t.Cleanup(cancel)
-	proxy := &struct{ vfs.Store }{store}
+	proxy := &struct{ Store }{store}
 	cfg := Config{MountPoint: "/none", Store: proxy, Logger: slog.New(slog.DiscardHandler)}.withDefaults()
 	for _, fn := range change {
 		fn(&cfg)

@@ -40,7 +40,7 @@ type Server struct {
 const (
 	initTimeout       = 10 * time.Second // for the kernel's INIT request
 	disconnectTimeout = time.Second      // for the connection to end after an unmount
-	writeBackTimeout  = 2 * time.Second  // for dirty pages, before a lazy unmount
+	pageOutTimeout    = 2 * time.Second  // for dirty pages, before a lazy unmount
 	cleanupTimeout    = 5 * time.Second  // for goroutines that are blocked in remote reads
 )
 
@@ -210,7 +210,7 @@ func (s *Server) Done() <-chan struct{} { return s.done }
 // copy of the mount survives either way.
 func (s *Server) Unmount(lazy bool) error {
 	if lazy {
-		s.writeBack()
+		s.pageOut()
 		// The process may exit while files are still open.
 		return errors.Join(s.unmountWith(mountpoint.Detach), s.f.fs.FinalFlush())
 	}
@@ -284,12 +284,12 @@ func (s *Server) disconnect() error {
 	return err
 }
 
-// writeBack writes back the remaining dirty pages before the mount is detached.
-func (s *Server) writeBack() {
-	ctx, cancel := context.WithTimeout(s.ctx, writeBackTimeout)
+// pageOut writes out the remaining dirty pages before the mount is detached.
+func (s *Server) pageOut() {
+	ctx, cancel := context.WithTimeout(s.ctx, pageOutTimeout)
 	defer cancel()
-	if err := s.f.cache.WriteBack(ctx); err != nil {
-		s.cfg.Logger.Warn("mapped pages were not written back before the unmount", "error", err)
+	if err := s.f.cache.PageOut(ctx); err != nil {
+		s.cfg.Logger.Warn("mapped pages were not written out before the unmount", "error", err)
 	}
 }
 

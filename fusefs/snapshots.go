@@ -40,7 +40,7 @@ func (e *snapshotEditor) create(ctx *state.Caller, dir ids.Ino, in *fuse.MkdirIn
 	if err := e.history.CheckSnapshotTaker(ctx, e.credentials(ctx), dir); err != nil {
 		return err
 	}
-	if err := e.cache.WriteBack(ctx); err != nil {
+	if err := e.cache.PageOut(ctx); err != nil {
 		return err
 	}
 	if err := e.fs.Reads.SettleAll(ctx); err != nil {

@@ -20,7 +20,7 @@ var errSyncTimeout = errs.New(errs.IO, "the cluster is unavailable, so the last 
 // Unlike other calls, it gives up during an outage. Programs call sync(2) that have nothing to do with this
 // mount, and so does a machine that shuts down. The changes stay pending then.
 func (f *filesystem) syncFilesystem(h *fuse.InHeader) (code fuse.Status) {
-	if f.cache.WritesBack(h.Pid) {
+	if f.cache.PagesOut(h.Pid) {
 		return fuse.OK
 	}
 	f.conn.Detach(h.Unique)
@@ -39,7 +39,7 @@ func (f *filesystem) syncFilesystem(h *fuse.InHeader) (code fuse.Status) {
 
 	// Ask now, while the thread is sure to be in its call.
 	discardsResult := proc.SyscallOf(h.Pid).DiscardsSyncResult()
-	err := f.cache.WriteBackForSync(ctx)
+	err := f.cache.PageOutForSync(ctx)
 	if err == nil {
 		err = f.fs.SyncAll(ctx)
 	}

@@ -14,7 +14,6 @@ import (
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -496,7 +495,7 @@ func TestHistoryWithoutQuorumShortAttempts(t *testing.T) {
 }
 
 // doubtfulStore has a clock that was wrong at all times.
-type doubtfulStore struct{ vfs.Store }
+type doubtfulStore struct{ Store }
 
 func (doubtfulStore) CheckTime(hlc.Timestamp, bool) error { return errs.Invalid }
 
@@ -521,7 +520,7 @@ func TestTimesInDoubt(t *testing.T) {
 
 // skewedStore has timestamps that are ahead of its time by lead, and a system clock that has jumped.
 type skewedStore struct {
-	vfs.Store
+	Store
 	lead, jump time.Duration
 }
 

@@ -182,7 +182,7 @@ func TestTruncatingOpenLocksInode(t *testing.T) {
 	s.wantContents(t, s.reader, "line")
 }
 
-// A store from before O_TRUNC is not written back after the truncation.
+// A store from before O_TRUNC is not written out after the truncation.
 func TestTruncatingOpenFollowsStores(t *testing.T) {
 	s := newShrinkingFile(t)
 	mapped := s.openFile(t, "f", os.O_RDWR)

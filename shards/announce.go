@@ -47,10 +47,10 @@ func (n *Node) OnDeliver(fn func(Delivery)) { n.onDeliver = append(n.onDeliver, 
 // short pause. Call OnAcknowledge before Start.
 func (n *Node) OnAcknowledge(fn func(sub ids.Subgroup, op []byte)) { n.onAck = fn }
 
-// LeaseRemaining returns how long a result of ReadLatest may be cached, unless the OnAcknowledge
+// ReadLeaseRemaining returns how long a result of ReadLatest may be cached, unless the OnAcknowledge
 // callback invalidates it: no view without this node opens before then. It is at most
 // Config.LeaseFor even on a single node, since other nodes may join and then exclude it.
-func (n *Node) LeaseRemaining() time.Duration { return n.lease.remaining() }
+func (n *Node) ReadLeaseRemaining() time.Duration { return n.lease.remaining() }
 
 // announce reports the operations that the next push will acknowledge or publish (G10).
 func (n *Node) announce() {

@@ -73,7 +73,7 @@ func (p *Pending) Then(fn func(error)) {
 // completed on any node, before the call. It fails like Pending.Wait.
 //
 // A node that its group has excluded does not know of later operations, and Sync does not cover them.
-// To rule that out, check that LeaseRemaining is positive, or call ReadLatest first.
+// To rule that out, check that ReadLeaseRemaining is positive, or call ReadLatest first.
 func (n *Node) Sync(ctx context.Context) error {
 	p, err := n.SyncAsync()
 	if err != nil {

@@ -9,16 +9,16 @@ import (
 	"dfs/views"
 )
 
-// G10: LeaseRemaining never exceeds the read lease, nor Config.LeaseFor on a single node.
-func TestLeaseRemaining(t *testing.T) {
+// G10: ReadLeaseRemaining never exceeds the read lease, nor Config.LeaseFor on a single node.
+func TestReadLeaseRemaining(t *testing.T) {
 	n, now := newManualNode(t, &silentFabric{}, 1)
 	stepUntilServing(t, n, now)
-	if d := n.LeaseRemaining(); d != n.cfg.LeaseFor {
+	if d := n.ReadLeaseRemaining(); d != n.cfg.LeaseFor {
 		t.Errorf("G10: single node reports a lease of %v, want %v", d, n.cfg.LeaseFor)
 	}
 	left := n.cfg.LeaseFor / 4
 	n.lease.expiry.Store(int64(*now + left))
-	if d := n.LeaseRemaining(); d != left {
+	if d := n.ReadLeaseRemaining(); d != left {
 		t.Errorf("G10: the lease lasts another %v, but the node reports %v", left, d)
 	}
 }

@@ -12,11 +12,11 @@ import (
 	"sync"
 	"time"
 
+	"dfs/fusefs"
 	"dfs/internal/api/clientlink"
 	"dfs/internal/api/control"
 	"dfs/internal/client/dial"
 	"dfs/internal/fs/fsstore"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/host/diagnostics"
 	"dfs/internal/host/mount"
 	"dfs/internal/host/mount/fusemount"
@@ -433,7 +433,7 @@ func (p *process) supervise(ctx context.Context, s *session) (*restartRequest, e
 
 // unmount removes the mount, even if it is in use, and briefly waits until its writes are durable. It
 // fails like fusefs.Server.Shutdown.
-func (p *process) unmount(store vfs.Store) error {
+func (p *process) unmount(store fusefs.Store) error {
 	failure := p.host.Unmount()
 	ctx, cancel := context.WithTimeout(context.Background(), finalTimeout)
 	defer cancel()

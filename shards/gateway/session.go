@@ -462,7 +462,7 @@ func (s *Session) synced(q *wire.Request, fn func()) {
 func (s *Session) sync(q *wire.Request) {
 	engine := s.replica.Engine
 	named := max(q.Version, q.Landmark.Version)
-	if named.View() > engine.LastView() || q.Limit > 0 && engine.LeaseRemaining() == 0 {
+	if named.View() > engine.LastView() || q.Limit > 0 && engine.ReadLeaseRemaining() == 0 {
 		s.gateway.cfg.Scheduler.Go(func() { s.syncInLatestView(q) })
 	} else {
 		s.syncHere(q)

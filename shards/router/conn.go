@@ -239,7 +239,7 @@ func (c *conn) endLocked() {
 	if c.local.Swap(nil) != nil {
 		subs := c.subgroups()
 		// The local replica no longer keeps the observer up to date. So the observer must stop
-		// relying on what it has cached under that replica's read lease (LeaseRemaining).
+		// relying on what it has cached under that replica's read lease (ReadLeaseRemaining).
 		r.deferLocked(func() {
 			for _, sub := range subs {
 				r.observer.Load().Acknowledged(sub, nil)

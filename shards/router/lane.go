@@ -126,14 +126,15 @@ func (s *Lane) Submit(ctx context.Context, sub ids.Subgroup, op, data []byte, op
 		case opts.NoWait:
 			return nil, errs.Busy
 		}
-		if err := s.router.awaitRetry(ctx, retry); err != nil {
+		if err := s.awaitRetry(ctx, retry); err != nil {
 			return nil, err
 		}
 	}
 }
 
 // awaitRetry waits until retry is closed, or for a pause if retry is nil.
-func (r *Router) awaitRetry(ctx context.Context, retry <-chan struct{}) error {
+func (s *Lane) awaitRetry(ctx context.Context, retry <-chan struct{}) error {
+	r := s.router
 	if retry == nil {
 		return r.pause(ctx)
 	}
@@ -233,7 +234,7 @@ func (s *Lane) AwaitGroup(ctx context.Context, sub ids.Subgroup) error {
 		if ok || err != nil {
 			return err
 		}
-		err = index.NewScope(ctx).Wait(func(ctx context.Context) error { return r.awaitRetry(ctx, retry) })
+		err = index.NewScope(ctx).Wait(func(ctx context.Context) error { return s.awaitRetry(ctx, retry) })
 		if err != nil {
 			return err
 		}

@@ -156,11 +156,11 @@ func (r *Router) Colocated(sub ids.Subgroup) bool {
 		local.State(ids.Namespace) == group.Owned
 }
 
-// LeaseRemaining is shards.Node.LeaseRemaining for the local replica that owns a subgroup. It
+// ReadLeaseRemaining is shards.Node.ReadLeaseRemaining for the local replica that owns a subgroup. It
 // returns 0 for a remote subgroup.
-func (r *Router) LeaseRemaining(sub ids.Subgroup) time.Duration {
+func (r *Router) ReadLeaseRemaining(sub ids.Subgroup) time.Duration {
 	if _, local := r.localOwner(sub); local != nil {
-		return local.Engine.LeaseRemaining()
+		return local.Engine.ReadLeaseRemaining()
 	}
 	return 0
 }
@@ -461,7 +461,7 @@ func (v *reader) runQuery(ctx context.Context, request, p []byte, atHelper helpe
 	if len(p) > shards.MaxData {
 		return 0, errs.New(errs.TooLarge, "query for %d bytes", len(p))
 	}
-	response, err := r.askAnyReplica(ctx, v.query(request, len(p)), atHelper)
+	response, err := v.askAnyReplica(ctx, v.query(request, len(p)), atHelper)
 	if err != nil {
 		return 0, err
 	}

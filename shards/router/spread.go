@@ -42,9 +42,10 @@ type helper struct {
 // A helperQuery is a method by which a helper serves a wire.VerbQuery.
 type helperQuery func(*helper, context.Context, wire.Request) (*wire.Response, error)
 
-// askAnyReplica is ask for a wire.VerbQuery. If the query is large, and the gateway has more such
+// askAnyReplica is Router.ask for a wire.VerbQuery. If the query is large, and the gateway has more such
 // queries in flight than a helper, the helper serves it.
-func (r *Router) askAnyReplica(ctx context.Context, q wire.Request, atHelper helperQuery) (*wire.Response, error) {
+func (v *reader) askAnyReplica(ctx context.Context, q wire.Request, atHelper helperQuery) (*wire.Response, error) {
+	r := v.router
 	if q.Limit < r.cfg.SpreadBytes {
 		return r.ask(ctx, q, false)
 	}

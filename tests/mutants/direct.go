@@ -32,6 +32,6 @@ var directRules = []mutant{
 		"internal/fs/vfs/fs.go", "fs.outbox.Pass(draining)", "draining.Err()"),
 	one("the recall for a truncation goes around a write", "./fusefs/internal/kcache TestRefreshBesideLocalChange",
 		"fusefs/internal/kcache/recalls.go", "!truncated || n.file()", "true || n.file()"),
-	one("a shared page is written back whole", "./fusefs/internal/kcache TestWritebackKeepsRemoteBytes",
+	one("a shared page is written back whole", "./fusefs/internal/kcache TestPageOutKeepsRemoteBytes",
 		"fusefs/internal/kcache/page_merger.go", "err = c.submitDiff(ctx, n, w)", "err = whole()"),
 }

@@ -25,7 +25,7 @@ var kernelEdge = []mutant{
 	one("O_TRUNC races with an append", "./fusefs TestTruncatingOpenLocksInode",
 		"fusefs/internal/kcache/truncation.go", "&& s.unflushed.Load() {", "&& false {"),
 	one("a store is written back after O_TRUNC", "./fusefs TestTruncatingOpenFollowsStores",
-		"fusefs/internal/kcache/truncation.go", "&& c.writeback.mayBeDirty(n) {", "&& false {"),
+		"fusefs/internal/kcache/truncation.go", "&& c.pageOut.mayBeDirty(n) {", "&& false {"),
 	one("a lost write leaves zeros up to the kernel's size", "./fusefs TestReadMeetsLostWrite",
 		"fusefs/internal/kcache/truncation.go", "&& n.WriteFailed() &&", "&& false &&"),
 	one("the handle of a queued file is stale", "./fusefs TestHandleOfQueuedFile", "internal/fs/state/leases.go",

@@ -111,7 +111,7 @@ var directoryLeases = []mutant{
 		"q.Version.View() == last.View() && ", ""),
 	one("a replica that has left its group reports a subgroup as durable", "./tests/sim/groups TestSyncOnExcludedNode",
 		"shards/gateway/session.go",
-		" || q.Limit > 0 && engine.LeaseRemaining() == 0", ""),
+		" || q.Limit > 0 && engine.ReadLeaseRemaining() == 0", ""),
 
 	// The router's cache.
 	one("a leased directory keeps its old entries", tenants, "shards/router/family_cache.go",

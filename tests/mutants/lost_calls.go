@@ -31,7 +31,7 @@ var lostCalls = []mutant{
 		"internal/fs/losses/unconfirmed.go", "slices.Compact(job.sessions)", "job.sessions[:1]"),
 	one("the first command of a pipeline uses up the error of the last", "./internal/fs/losses TestPipeline",
 		"internal/fs/losses/loss.go", "command.isBefore(told.Next)", "command.isBefore(told.Command)"),
-	one("only the first failed page of a mapping is reported", "./internal/fs/losses TestWritebackFailed",
+	one("only the first failed page of a mapping is reported", "./internal/fs/losses TestPageOutFailed",
 		"internal/fs/losses/ledger.go", " && len(lost.Told) == 0", ""),
 	one("rm -r goes on after its first errors", "./internal/fs/losses TestRemovalsKeepFailing",
 		"internal/fs/losses/refusal.go", "run.latest = now", ""),

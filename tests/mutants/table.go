@@ -82,7 +82,7 @@ var engine = []mutant{
 		"o.mc.Arrived(func(_ ids.Rank, r record.Record) { report(r) })", ""),
 	one("publish without invalidating caches", simulation, "shards/announce.go",
 		"o.mc.Published(report)", ""),
-	one("LeaseRemaining exceeds the read lease", "./shards TestLeaseRemaining", "shards/read_lease.go",
+	one("ReadLeaseRemaining exceeds the read lease", "./shards TestReadLeaseRemaining", "shards/read_lease.go",
 		"time.Duration(l.expiry.Load())-", "time.Duration(l.expiry.Load())+l.cfg.LeaseFor-"),
 	one("drop the first range when the ring wraps", simulation, "multicast/writes.go",
 		"if off < end {\n\t\t\t\twrite(own", "if off < 0 {\n\t\t\t\twrite(own"),

@@ -49,7 +49,7 @@ var membership = []mutant{
 	one("data that only the rings hold is dropped", "./shards TestTrimSkipsFetchedRecords",
 		"shards/backfill_copies.go",
 		"if !b.missing.needsCopy(lsn, meta) {", "if meta != nil {"),
-	one("a single node reports an unbounded lease", "./shards TestLeaseRemaining", "shards/read_lease.go",
+	one("a single node reports an unbounded lease", "./shards TestReadLeaseRemaining", "shards/read_lease.go",
 		"return min(l.cfg.LeaseFor, max(0, ", "return max(0, max(0, "),
 	one("empty nodes bootstrap with a node absent", "./views TestBootstrapNeedsAllNodes", "views/lead.go",
 		"missing && (first || ", "missing && (first && false || "),

@@ -14,6 +14,7 @@
 //     them.
 //   - No code branches on the text of an error, only commands exit the process, and only designated
 //     packages import unsafe and syscall.
+//   - No type has more than 100 methods, with those that it embeds, except for a list that only shrinks.
 //   - No two fields of a struct have the same CBOR key.
 //   - No file refers to a developer's machine.
 //   - Each entry in docs/pitfalls.md names existing tests that would detect it.

@@ -25,7 +25,7 @@ func (k *readCache) invalidate(ids.Subgroup, []byte) {
 // of invalidations when the read started.
 func (k *readCache) store(m *machine, sub ids.Subgroup, before uint64) {
 	if k.invalidations == before {
-		k.sub, k.pos, k.until = sub, m.pos, m.w.now()+m.node.LeaseRemaining()
+		k.sub, k.pos, k.until = sub, m.pos, m.w.now()+m.node.ReadLeaseRemaining()
 	}
 }
 

@@ -68,7 +68,7 @@ func TestLargeView(t *testing.T) {
 		before := w.changes.newest.ID
 		if !w.runUntil(w.now()+livenessTimeout, func() bool {
 			v := w.changes.newest
-			return v.ID > before && len(v.Members) == members && w.machines[0].node.LeaseRemaining() > 0 &&
+			return v.ID > before && len(v.Members) == members && w.machines[0].node.ReadLeaseRemaining() > 0 &&
 				w.machines[0].ringView == v.ID
 		}) {
 			w.fail("W9: no view of %d members", members)

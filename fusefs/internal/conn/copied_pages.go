@@ -14,7 +14,7 @@ import (
 // invalidation then drops the page without waiting for that WRITE (fuse_launder_folio in Linux's fs/fuse/file.c).
 //
 // Whoever invalidates pages relies on that wait. For example, lseek(2) invalidates a hole, and then looks whether a
-// store through a mapping has filled the hole. If the periodic writeback had just copied the page, lseek(2) would
+// store through a mapping has filled the hole. If the periodic page-out had just copied the page, lseek(2) would
 // still report a hole, and cp would copy zeros. So on those kernels the Conn waits for such WRITEs itself.
 
 // WriteInPlaceMinor is the FUSE version of Linux 6.16, which stopped copying dirty pages.
@@ -23,8 +23,8 @@ const WriteInPlaceMinor = 44
 // A byteRange is a part of a file. It excludes the byte at to.
 type byteRange struct{ from, to uint64 }
 
-// writtenBack returns the bytes of a request if it is a WRITE of dirty pages, and otherwise an empty range.
-func writtenBack(h Header, request []byte) byteRange {
+// pagedOut returns the bytes of a request if it is a WRITE of dirty pages, and otherwise an empty range.
+func pagedOut(h Header, request []byte) byteRange {
 	var in fuse.WriteIn
 	if h.Opcode != OpWrite || copy(BytesOf(&in), request) < len(BytesOf(&in)) || in.WriteFlags&fuse.WRITE_CACHE == 0 {
 		return byteRange{}
@@ -53,6 +53,6 @@ func (c *Conn) awaitCopiedPages(node uint64, from, length int64) {
 		return
 	}
 	_ = c.background.await(ctx, func(r backgroundRequest) bool { // it fails only if ctx ends
-		return r.Node == node && r.writtenBack.from < dropped.to && dropped.from < r.writtenBack.to
+		return r.Node == node && r.pagedOut.from < dropped.to && dropped.from < r.pagedOut.to
 	})
 }

@@ -46,7 +46,7 @@ func (c *Conn) storeNothing(node uint64, size int64) error {
 
 // InvalidatePages invalidates a file's attributes and length bytes of its pages from an offset on, or all
 // of them if length is 0. The caller must not hold a reader slot, because the kernel may wait for an
-// outstanding READ. The stores to those pages have been written back when InvalidatePages returns.
+// outstanding READ. The stores to those pages have been written out when InvalidatePages returns.
 func (c *Conn) InvalidatePages(node uint64, from, length int64) error {
 	msg := invalidation(node, from)
 	binary.NativeEndian.PutUint64(msg[outHeaderSize+16:], uint64(length))

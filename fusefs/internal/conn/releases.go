@@ -28,14 +28,14 @@ type backgroundRequests struct {
 
 type backgroundRequest struct {
 	Header
-	writtenBack byteRange
-	done        chan struct{} // nil until somebody waits
+	pagedOut byteRange
+	done     chan struct{} // nil until somebody waits
 }
 
 func (b *backgroundRequests) begin(h Header, request []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.serving[h.Unique] = backgroundRequest{Header: h, writtenBack: writtenBack(h, request)}
+	b.serving[h.Unique] = backgroundRequest{Header: h, pagedOut: pagedOut(h, request)}
 }
 
 func (b *backgroundRequests) finish(h Header) {

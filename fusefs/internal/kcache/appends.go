@@ -14,7 +14,7 @@ import (
 // The kernel drops the last page before it sends a direct append. Suppose that a program touches
 // that page through a mapping just then. The kernel reads the old contents again, with zeros after
 // the old end of the file. The append completes, and the kernel raises its size. If the program now
-// stores to the page, the kernel writes the whole page back, and the zeros replace the appended
+// stores to the page, the kernel writes the whole page out, and the zeros replace the appended
 // bytes. So while the file may be mapped, the reply to an append waits until the kernel has no such
 // page (U18, pageInvalidator.append).
 type eofState struct {
@@ -55,10 +55,10 @@ func (e *eofState) onRelease(h *Handle) {
 	}
 }
 
-// clampWriteback returns how many of the length bytes that the kernel writes back at off a program
+// clampPageOut returns how many of the length bytes that the kernel writes out at off a program
 // can have modified. While an append is in progress, the kernel's page has only zeros after the old
 // end. Those zeros must not replace the append.
-func (e *eofState) clampWriteback(off int64, length int) int {
+func (e *eofState) clampPageOut(off int64, length int) int {
 	if end := e.appending.Load(); end > 0 {
 		return int(min(max(end-1-off, 0), int64(length)))
 	}
@@ -69,11 +69,11 @@ func (e *eofState) clampWriteback(off int64, length int) int {
 // for the danger.
 //
 // If the file may be mapped, append takes two steps. First it extends the kernel's size. A page may
-// have been read again by now, with the appended bytes, and the kernel's writeback would zero all
+// have been read again by now, with the appended bytes, and the kernel's page-out would zero all
 // of that page that lies beyond the size. Then append invalidates the pages. The kernel writes the
-// dirty pages back, and clampWriteback discards their bytes after the old end.
+// dirty pages out, and clampPageOut discards their bytes after the old end.
 //
-// A program must not learn the new size in between, because clampWriteback would discard its stores
+// A program must not learn the new size in between, because clampPageOut would discard its stores
 // to the new range too. So a concurrent GETATTR waits in beforeAttrReply.
 func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, submit func() error) error {
 	if err := n.invalidateMu.Lock(ctx); err != nil {

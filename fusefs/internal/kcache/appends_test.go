@@ -13,14 +13,14 @@ import (
 	"dfs/namespace"
 )
 
-// U18: an append that bypasses the page cache survives the writeback of a stale page, and so do the
+// U18: an append that bypasses the page cache survives the page-out of a stale page, and so do the
 // stores to that page. GETATTR reports the new size only after the page has been invalidated.
-func TestAppendSurvivesStaleWriteback(t *testing.T) {
+func TestAppendSurvivesStalePageOut(t *testing.T) {
 	k := newFakeKernel(t)
 	n := k.fileWith("old ")
 	mapped, appender := k.open(n, unix.O_RDWR), k.open(n, unix.O_WRONLY|unix.O_APPEND)
 	write := func(h *Handle, off int64, text string) {
-		w := vfs.Write{Off: off, Data: []byte(text), Append: h == appender, Writeback: h == mapped}
+		w := vfs.Write{Off: off, Data: []byte(text), Append: h == appender, PageOut: h == mapped}
 		must(t, k.Write(k.store.Caller(t, 0), h, w, false))
 	}
 	var order []string

@@ -140,7 +140,7 @@ func (c *Cache) subscribeCreated(n *Inode, written bool) {
 		return
 	}
 	if written {
-		c.writeback.markShared(n) // as the report of the write would
+		c.pageOut.markShared(n) // as the report of the write would
 	}
 	c.pages.markStale(n.Ino)
 	s.unread.Store(false)

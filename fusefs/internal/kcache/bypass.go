@@ -20,7 +20,7 @@ type bypassState struct {
 // The kernel has dropped the pages before it sent the write, but a mapping may have brought them back
 // since. The mapping would then miss the write, and a store to such a page would undo the write. So
 // writePastCache drops the pages again, and READs wait until the write is submitted. The kernel writes
-// the dirty pages back during the drop, so those pages precede the write too.
+// the dirty pages out during the drop, so those pages precede the write too.
 func (p *pageInvalidator) writePastCache(ctx context.Context, n *Inode, submit func() error) error {
 	s := n.mutableFile()
 	if err := s.bypass.submitting.Lock(ctx); err != nil {
@@ -46,7 +46,7 @@ func (b *bypassState) beforePageRead(ctx context.Context) error {
 }
 
 // One program may use a file through a handle that bypasses the page cache (see finishOpen), while another program
-// has the file mapped. A kernel with kernel.MapAppends keeps the two coherent: it writes dirty pages back before a
+// has the file mapped. A kernel with kernel.MapAppends keeps the two coherent: it writes dirty pages out before a
 // direct read or write, and drops the pages before a direct write (fuse_direct_io in Linux's fs/fuse/file.c).
 //
 // Older kernels do neither. A direct read would miss the stores through a mapping. Worse, a mapping would keep the
@@ -54,7 +54,7 @@ func (b *bypassState) beforePageRead(ctx context.Context) error {
 // part there. The kernel has locked no page for a direct request, so the handler may wait for an invalidation.
 
 // beforeIO is called before each read or write at off that a program has made through h, other than a read into
-// the page cache. It makes an older kernel write back and drop the pages that the call bypasses.
+// the page cache. It makes an older kernel write out and drop the pages that the call bypasses.
 func (c *Cache) beforeIO(ctx context.Context, h *Handle, off int64) {
 	switch {
 	case !c.bypassesBlindly:

@@ -10,13 +10,13 @@ import (
 	"dfs/internal/index"
 )
 
-// U39: a write past the cache follows the writeback of a stale page, and a concurrent fault gets the new bytes.
+// U39: a write past the cache follows the page-out of a stale page, and a concurrent fault gets the new bytes.
 func TestWritePastMapping(t *testing.T) {
 	k := newFakeKernel(t)
 	n := k.fileWith("old")
 	writer, mapped := k.open(n, unix.O_WRONLY|unix.O_APPEND), k.open(n, unix.O_RDWR)
 	write := func(h *Handle, text string) {
-		if err := k.Write(k.store.Caller(t, 0), h, vfs.Write{Data: []byte(text), Writeback: h == mapped}, false); err != nil {
+		if err := k.Write(k.store.Caller(t, 0), h, vfs.Write{Data: []byte(text), PageOut: h == mapped}, false); err != nil {
 			t.Error(err)
 		}
 	}

@@ -8,9 +8,12 @@ import (
 	"sync"
 	"time"
 
+	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/footprint"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -48,8 +51,16 @@ type Dentry struct {
 	Name   string
 }
 
+// Store is what a Cache needs of the cluster.
+type Store interface {
+	state.Store
+	// Before is state.Archive.Before.
+	Before(ctx index.Scope, sub ids.Subgroup, t hlc.Timestamp) index.Reader
+}
+
 // Config configures a Cache. All fields but TTL and Standalone are required.
 type Config struct {
+	Store  Store
 	FS     *vfs.FS
 	Kernel Kernel
 	Nodes  Nodes
@@ -69,14 +80,14 @@ type Cache struct {
 	ctx   context.Context // ends with the mount
 	cfg   Config
 	fs    *vfs.FS
-	store vfs.Store
+	store Store
 	nodes Nodes
 
 	pages      *pageInvalidator
 	warranties *attrWarranties
 	names      *nameTable
 	follower   *renameFollower
-	writeback  *writeback
+	pageOut    *pageOut
 	twins      twins
 	recalls    recallWorkers
 
@@ -87,13 +98,13 @@ type Cache struct {
 // OnAcknowledge and OnApply.
 func New(ctx context.Context, cfg Config) *Cache {
 	fs := cfg.FS
-	store := cfg.FS.Store()
+	store := cfg.Store
 	c := &Cache{ctx: ctx, cfg: cfg, fs: fs, store: store, nodes: cfg.Nodes}
 	c.pages = newPageInvalidator(ctx, &c.cfg)
 	c.warranties = newAttrWarranties(fs.Changes, fs.Reads.AttrsValidFor, cfg.Kernel, c.pages.markStale)
 	c.names = newNameTable(&c.cfg)
 	c.follower = newRenameFollower(&c.cfg)
-	c.writeback = newWriteback(&c.cfg, &c.twins, c.pages.dropAllPages)
+	c.pageOut = newPageOut(&c.cfg, &c.twins, c.pages.dropAllPages)
 	return c
 }
 
@@ -104,7 +115,7 @@ type Protocol struct {
 
 // SetProtocol must be called before the first request.
 func (c *Cache) SetProtocol(p Protocol) {
-	c.writeback.needsFsync = p.NoWriteInPlace
+	c.pageOut.needsFsync = p.NoWriteInPlace
 	c.bypassesBlindly = p.NoMapAppends
 	if p.NoExpireNames { // an invalidation would detach the mounts below a directory, so those get no long terms
 		c.names.long &^= namespace.Paths
@@ -118,7 +129,7 @@ func (c *Cache) Start(ctx context.Context, workers *sync.WaitGroup) {
 	c.pages.revalidator.start()
 	c.recalls.enable(true)
 	runs := []func(context.Context){
-		c.pages.run, c.pages.revalidator.run, c.writeback.run, c.follower.run, c.names.run, c.recalls.run,
+		c.pages.run, c.pages.revalidator.run, c.pageOut.run, c.follower.run, c.names.run, c.recalls.run,
 	}
 	for _, run := range runs {
 		workers.Go(func() { run(ctx) })

@@ -1,18 +1,18 @@
 // Package kcache keeps the kernel's caches of one mount coherent with changes on other mounts.
 //
 // The package decides for how long the kernel may cache each reply, invalidates what has changed,
-// and makes the kernel write back what programs have stored through mappings. Requests for the
+// and makes the kernel write out what programs have stored through mappings. Requests for the
 // attributes and contents of a live file, as opposed to a file in history, pass through the Cache
 // on their way to package vfs.
 //
 //	attrWarranties, nameTable  let the kernel cache attributes and names
-//	renameFollower         moves directories that other mounts rename
-//	pageInvalidator        invalidates pages after remote writes, and around appends
-//	sizeRevalidator        tells the kernel that a file has shrunk
-//	ownTruncations         hold READs until the kernel knows of a truncation on this mount
-//	KernelOwner            tracks the owner against which the kernel checks chmod(2)
-//	writeback              flushes pages that were dirtied through mappings
-//	twins                  merge concurrent changes to one mapped page
+//	renameFollower             moves directories that other mounts rename
+//	pageInvalidator            invalidates pages after remote writes, and around appends
+//	sizeRevalidator            tells the kernel that a file has shrunk
+//	ownTruncations             hold READs until the kernel knows of a truncation on this mount
+//	KernelOwner                tracks the owner against which the kernel checks chmod(2)
+//	pageOut                    flushes pages that were dirtied through mappings
+//	twins                      merge concurrent changes to one mapped page
 //
 // # What the kernel does
 //
@@ -29,7 +29,7 @@
 //   - The kernel pads the last page of a file with zeros, and read(2) copies from a page without a
 //     lock.
 //   - An invalidation of attributes never blocks. An invalidation of pages waits for the READs and
-//     WRITEs that have locked those pages, and writes dirty pages back. An invalidation of a name
+//     WRITEs that have locked those pages, and writes dirty pages out. An invalidation of a name
 //     waits for the lock of its directory.
 //   - The kernel reports neither mmap(2) nor a store through a mapping.
 //
@@ -74,7 +74,7 @@
 //
 // FUSE lacks notifications for some of this work, so the package also makes system calls on its own
 // mount. The handlers must recognize the requests that those calls cause: see NodeOfName,
-// WritesBack and Revalidates.
+// PagesOut and Revalidates.
 //
 // # Invariants
 //
@@ -100,9 +100,9 @@
 //	      that has just been opened or locked.
 //	U18   A direct append survives a concurrent change to the same page through a local mapping.
 //	U24   The mount submits the stores through mappings before it releases any lock, and otherwise
-//	      within about writebackInterval. When the mount grants a lock, all mappings show what the
+//	      within about pageOutInterval. When the mount grants a lock, all mappings show what the
 //	      previous holder had submitted.
-//	U25   If another node also writes to a file, writing back a page changes only the bytes that
+//	U25   If another node also writes to a file, writing out a page changes only the bytes that
 //	      were modified here.
 //	U26   The kernel moves a directory that another node has renamed, with the working directories
 //	      and mounts below that directory.
@@ -114,7 +114,7 @@
 // # Locking
 //
 // Ordinary mutexes are not held while waiting, with one exception: refreshAroundLocks holds
-// waitingChanges.mu until its ExtendSize has returned or blocked. writeback.mu may be held around
+// waitingChanges.mu until its ExtendSize has returned or blocked. pageOut.mu may be held around
 // twins.mu, and attrWarranties.mu is held during the invalidation of attributes, which never blocks.
 //
 // A state.Mutex such as Inode.invalidateMu may be held while waiting for the kernel. The kernel may

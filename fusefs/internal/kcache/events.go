@@ -97,7 +97,7 @@ func (c *Cache) onDataOp(at hlc.Timestamp, encoded []byte) {
 	if n := c.nodes.Inode(op.Footprint().Written); n != nil {
 		_, truncated := op.(contents.Truncate)
 		c.pages.recordRemoteChange(n, at, truncated)
-		c.writeback.markShared(n)
+		c.pageOut.markShared(n)
 		c.pages.markStaleAt(n.Ino, at)
 	}
 }
@@ -115,7 +115,7 @@ func (c *Cache) onMissedOps(sub ids.Subgroup) {
 	for _, n := range c.nodes.OpenFiles() { // the next open revalidates the other files
 		if c.store.DataShard(n.Ino) == sub {
 			c.pages.recordMissedChanges(n)
-			c.writeback.markShared(n)
+			c.pageOut.markShared(n)
 			c.pages.markStale(n.Ino)
 		}
 	}

@@ -60,7 +60,7 @@ func newFakeKernel(t *testing.T, change ...func(*Config)) *fakeKernel {
 		extendSize: func(int64) {},
 	}
 	fs := vfstest.NewFS(t, vfs.Config{Store: k.store})
-	cfg := Config{FS: fs, Kernel: k, Nodes: k, Logger: slog.New(slog.DiscardHandler)}
+	cfg := Config{Store: k.store, FS: fs, Kernel: k, Nodes: k, Logger: slog.New(slog.DiscardHandler)}
 	for _, fn := range change {
 		fn(&cfg)
 	}

@@ -253,7 +253,7 @@ func (c *Cache) OpenCreated(
 func (c *Cache) finishOpen(h *Handle) {
 	h.count()
 	h.Direct = h.Flags&unix.O_APPEND != 0 && vfs.IsWritable(h.Flags) || h.AppendOnly()
-	c.writeback.opened(h)
+	c.pageOut.opened(h)
 	if vfs.IsWritable(h.Flags) {
 		h.n.maxSize.Store(unknownSize)
 	}
@@ -268,7 +268,7 @@ func (c *Cache) Release(h *Handle) {
 		h.n.mutableFile().directWriters.Add(-1)
 	}
 	h.n.file().eof.onRelease(h)
-	c.writeback.released(h)
+	c.pageOut.released(h)
 }
 
 // SavedHandle is the state of a Handle, apart from its vfs.Handle.
@@ -285,7 +285,7 @@ func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
 	c.pages.askForRevalidation(n) // another node may have truncated the file during the pause
 	n.mutableFile().eof.everRead.Store(true)
 	n.mutableFile().bypass.pageRead.Store(true)
-	c.writeback.opened(h)
+	c.pageOut.opened(h)
 	if saved.Maps {
 		n.mutableFile().eof.onPageRead(h)
 	}

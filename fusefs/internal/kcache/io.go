@@ -27,12 +27,12 @@ func (c *Cache) Read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 
 // readPages reads for the page cache. The kernel has locked the pages, so dropDuringOutage has to
 // leave them out. If that happens meanwhile, readPages reads again, or its reply would bring old
-// bytes back. valid is the result of vfs.FS.Fetched.
+// bytes back. valid is the result of vfs.FileReader.Fetched.
 func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (length int, valid bool, err error) {
 	var deadline time.Time
 	for locked := &h.n.mutableFile().remote.locked; ; {
 		began := time.Now()
-		losses := c.fs.RightsLosses()
+		losses := c.fs.Reads.RightsLosses()
 		pages := locked.add(off, off+int64(len(buf)), false)
 		bound := h.n.Size.upperBound()
 		length, err = c.read(ctx, h, off, buf, true)
@@ -52,7 +52,7 @@ func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (le
 			return 0, false, err
 		}
 		if !repeat {
-			return length, c.fs.Fetched(&h.n.File, losses, time.Since(began)), nil
+			return length, c.fs.Reads.Fetched(&h.n.File, losses, time.Since(began)), nil
 		}
 	}
 }
@@ -64,7 +64,7 @@ func (c *Cache) isColocated(n *Inode) bool { return c.store.Colocated(c.store.Da
 func (c *Cache) read(ctx index.Scope, h *Handle, off int64, buf []byte, cached bool) (int, error) {
 	n := h.n
 	if cached {
-		if err := c.fs.CacheFile(ctx, &n.File); err != nil {
+		if err := c.fs.Reads.CacheFile(ctx, &n.File); err != nil {
 			return 0, err
 		}
 		n.mutableFile().eof.onPageRead(h)
@@ -93,30 +93,30 @@ func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (e
 	if direct {
 		h.noteDirectWriter()
 	}
-	if !w.Writeback {
+	if !w.PageOut {
 		c.beforeIO(ctx, h, w.Off)
 		n.mutableFile().unflushed.Store(true)
 	}
-	if w.Writeback {
-		w.Data = w.Data[:n.file().eof.clampWriteback(w.Off, len(w.Data))]
+	if w.PageOut {
+		w.Data = w.Data[:n.file().eof.clampPageOut(w.Off, len(w.Data))]
 		if len(w.Data) == 0 {
 			return nil
 		}
 	} else {
 		c.twins.applyWrite(n.Ino, w.Off, w.Data, direct || h.Direct)
 	}
-	if end := w.Off + int64(len(w.Data)); !w.Writeback && !h.Direct {
+	if end := w.Off + int64(len(w.Data)); !w.PageOut && !h.Direct {
 		locked := &n.mutableFile().remote.locked
 		defer locked.remove(locked.add(end-1, end, true)) // the kernel unlocks all pages but the last
 	}
-	readable := n.file().readers.Load() > 0 && !w.Writeback
-	cached := readable && c.fs.MayCache(&n.File)
+	readable := n.file().readers.Load() > 0 && !w.PageOut
+	cached := readable && c.fs.Reads.MayCache(&n.File)
 	switch {
 	case w.Append && h.Direct:
 		err = c.fs.Write(ctx, w, func(submit func() error) error { return c.pages.append(ctx, n, &w, submit) })
-	case h.Direct && !w.Writeback:
+	case h.Direct && !w.PageOut:
 		err = c.fs.Write(ctx, w, func(submit func() error) error { return c.pages.writePastCache(ctx, n, submit) })
-	case w.Writeback && c.mayBeShared(n):
+	case w.PageOut && c.mayBeShared(n):
 		err = c.fs.Write(ctx, w, func(submit func() error) error { return c.submitPages(ctx, n, &w, submit) })
 	default:
 		err = c.fs.Write(ctx, w, nil)
@@ -125,7 +125,7 @@ func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (e
 		c.twins.drop(n.Ino, w.Off)
 		// The kernel has already put the bytes into its pages, and leaves them there after the
 		// error. A later read would return bytes that the file does not have.
-		if !w.Writeback && !direct && !h.Direct {
+		if !w.PageOut && !direct && !h.Direct {
 			c.MarkStale(n.Ino)
 			c.cfg.Kernel.InvalidateAttr(n.Node)
 		}

@@ -130,7 +130,7 @@ func (p *pageInvalidator) dropDuringOutage(ctx context.Context, n *Inode) {
 
 // dropAroundRequests drops the cached pages of a file without waiting for the file's WRITEs. If
 // reads is set, it does not wait for READs either. It does wait for a dirty page, which the kernel
-// first writes back.
+// first writes out.
 func (p *pageInvalidator) dropAroundRequests(ctx context.Context, n *Inode, reads bool) {
 	locked := &n.mutableFile().remote.locked
 	done := make(chan struct{}, 1)

@@ -63,7 +63,7 @@ func (n *Inode) SizeReplyMayWait() bool {
 
 // SizeForReply returns the size for the reply to a SETATTR or LINK, given the size that the handler
 // has read. It must not be called for a truncation. SizeForReply may wait for the kernel to write
-// dirty pages back, and the kernel holds those writes back until a truncation has its reply.
+// dirty pages out, and the kernel holds those writes back until a truncation has its reply.
 func (c *Cache) SizeForReply(ctx *state.Caller, n *Inode, size int64) int64 {
 	if n.SizeReplyMayWait() {
 		var given atomic.Int64

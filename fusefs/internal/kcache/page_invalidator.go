@@ -33,7 +33,7 @@ import (
 // (recalls.go).
 type pageInvalidator struct {
 	ctx    context.Context // ends with the mount
-	store  vfs.Store
+	store  Store
 	reads  *vfs.FileReader
 	nodes  Nodes
 	log    *slog.Logger
@@ -65,7 +65,7 @@ const invalidateDelay = 10 * time.Millisecond
 
 func newPageInvalidator(ctx context.Context, cfg *Config) *pageInvalidator {
 	p := &pageInvalidator{
-		ctx: ctx, store: cfg.FS.Store(), reads: cfg.FS.Reads, nodes: cfg.Nodes, log: cfg.Logger, kernel: cfg.Kernel,
+		ctx: ctx, store: cfg.Store, reads: cfg.FS.Reads, nodes: cfg.Nodes, log: cfg.Logger, kernel: cfg.Kernel,
 		wake: make(chan struct{}, 1), stale: map[ids.Ino]staleMark{}, awaitProgress: proc.AwaitProgress,
 	}
 	p.revalidator = newSizeRevalidator(cfg.OpenRoot, p.markStale)

@@ -10,15 +10,15 @@ import (
 	"dfs/namespace/locks"
 )
 
-// Written-back pages of a file that other nodes also write are compared with their twins, so that
+// Written-out pages of a file that other nodes also write are compared with their twins, so that
 // concurrent changes to different bytes all survive (U25).
 
-// mayBeShared reports whether written-back pages of a file must go through submitPages.
+// mayBeShared reports whether written-out pages of a file must go through submitPages.
 func (c *Cache) mayBeShared(n *Inode) bool {
 	return !c.cfg.Standalone && n.WasLocked() || c.twins.tracks(n.Ino)
 }
 
-// submitPages submits pages that the kernel writes back. If no other node can be changing the
+// submitPages submits pages that the kernel writes out. If no other node can be changing the
 // pages, as under an exclusive lock on all their bytes, it submits them whole. Otherwise it submits
 // only the bytes that were changed here.
 func (c *Cache) submitPages(ctx index.Scope, n *Inode, w *vfs.Write, whole func() error) error {
@@ -33,7 +33,7 @@ func (c *Cache) submitPages(ctx index.Scope, n *Inode, w *vfs.Write, whole func(
 	exclusive := false
 	for _, l := range locks {
 		if l.Owner.Node != c.store.Self() {
-			c.writeback.markShared(n)
+			c.pageOut.markShared(n)
 		} else if l.Exclusive && l.Start <= uint64(w.Off) && l.End >= uint64(w.Off)+uint64(len(w.Data)-1) {
 			exclusive = true
 		}

@@ -14,9 +14,9 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// U25: the writeback of a shared page changes only the bytes that were stored here. The kernel sends
+// U25: the page-out of a shared page changes only the bytes that were stored here. The kernel sends
 // the whole page, which would undo the write of another mount to the same page.
-func TestWritebackKeepsRemoteBytes(t *testing.T) {
+func TestPageOutKeepsRemoteBytes(t *testing.T) {
 	k := newFakeKernel(t)
 	n := k.fileWith("....")
 	h := k.open(n, unix.O_RDWR)
@@ -26,11 +26,11 @@ func TestWritebackKeepsRemoteBytes(t *testing.T) {
 	// The second page restores a byte. Only a comparison with the first page shows that as a change.
 	for _, c := range []struct{ page, want string }{{"L...", "L..R"}, {".M..", ".M.R"}} {
 		ctx := k.store.Caller(t, 0)
-		w := vfs.Write{Handle: h.Handle, Data: []byte(c.page), Writeback: true}
+		w := vfs.Write{Handle: h.Handle, Data: []byte(c.page), PageOut: true}
 		must(t, k.fs.Write(ctx, w, func(whole func() error) error { return k.submitPages(ctx, n, &w, whole) }))
 		must(t, k.fs.Sync(ctx))
 		if got := k.store.Text(n.Ino); got != c.want {
-			t.Errorf("after the writeback of %q, the file has %q, want %q", c.page, got, c.want)
+			t.Errorf("after the page-out of %q, the file has %q, want %q", c.page, got, c.want)
 		}
 	}
 }
@@ -49,7 +49,7 @@ func (s *collectingStore) ReadFile(ctx context.Context, r index.Reader, ino ids.
 	return s.Store.ReadFile(ctx, r, ino, off, p)
 }
 
-// A twin from collected extents would be all zeros, and the writeback would drop a store of zeros.
+// A twin from collected extents would be all zeros, and the page-out would drop a store of zeros.
 func TestCollectionOvertakesTwin(t *testing.T) {
 	k := newFakeKernel(t)
 	cfg := k.cfg
@@ -61,7 +61,7 @@ func TestCollectionOvertakesTwin(t *testing.T) {
 	k.store.MustFrom(vfstest.Other, k.store.DataShard(n.Ino), contents.Write{Ino: n.Ino}.Encode(), []byte("RRRR"))
 	k.store.ReportAll()
 	ctx := k.store.Caller(t, 0)
-	w := vfs.Write{Handle: h.Handle, Data: make([]byte, 4), Writeback: true}
+	w := vfs.Write{Handle: h.Handle, Data: make([]byte, 4), PageOut: true}
 	must(t, k.fs.Write(ctx, w, func(whole func() error) error { return k.submitPages(ctx, n, &w, whole) }))
 	must(t, k.fs.Sync(ctx))
 	got := k.store.Text(n.Ino)

@@ -78,14 +78,14 @@ func (p Probe) Revalidate(n *Inode) (thread func() uint32, done <-chan struct{})
 // RevalidateByName makes revalidations open files as a process without privileges does.
 func (p Probe) RevalidateByName() { p.c.pages.revalidator.byName.Store(true) }
 
-// WriteBackByFsync makes WriteBack work as on kernels before 6.16.
-func (p Probe) WriteBackByFsync() {
-	p.c.writeback.exclusively(func() { p.c.writeback.needsFsync = true })
+// PageOutByFsync makes PageOut work as on kernels before 6.16.
+func (p Probe) PageOutByFsync() {
+	p.c.pageOut.exclusively(func() { p.c.pageOut.needsFsync = true })
 }
 
-// WriteBackByInvalidation makes WriteBack work as if it could not open files.
-func (p Probe) WriteBackByInvalidation() {
-	p.c.writeback.exclusively(func() { p.c.writeback.openRoot = func() (int, error) { return -1, unix.EACCES } })
+// PageOutByInvalidation makes PageOut work as if it could not open files.
+func (p Probe) PageOutByInvalidation() {
+	p.c.pageOut.exclusively(func() { p.c.pageOut.openRoot = func() (int, error) { return -1, unix.EACCES } })
 }
 
 // HoldsRead reports whether a READ is waiting for a truncation on this mount.

@@ -10,7 +10,6 @@ import (
 
 	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/state"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -26,7 +25,7 @@ import (
 // must not get that error, so only the follower's own lookup attempts such a move. A program that
 // gets to the new name first is given a new node ID (see refDir in package fusefs).
 type renameFollower struct {
-	store  vfs.Store
+	store  Store
 	nodes  Nodes
 	kernel Kernel
 	root   ids.Ino
@@ -43,7 +42,7 @@ type renameFollower struct {
 
 func newRenameFollower(cfg *Config) *renameFollower {
 	return &renameFollower{
-		store: cfg.FS.Store(), nodes: cfg.Nodes, kernel: cfg.Kernel, root: cfg.Root, cached: cfg.TTL > 0,
+		store: cfg.Store, nodes: cfg.Nodes, kernel: cfg.Kernel, root: cfg.Root, cached: cfg.TTL > 0,
 		openRoot: cfg.OpenRoot,
 		renamed:  make(chan Name, maxRenamed), missed: make(chan struct{}, 1), visits: make(chan visit),
 	}

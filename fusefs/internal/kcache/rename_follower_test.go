@@ -44,7 +44,7 @@ func TestRenamedFileCostsNoRequest(t *testing.T) {
 	store := vfstest.New(t, vfstest.Config{Remote: true})
 	store.Run(t, "write f 1; write g 2; mkdir d")
 	ctx := index.NewScope(t.Context())
-	w := newRenameFollower(&Config{FS: vfstest.NewFS(t, vfs.Config{Store: store}), Nodes: k, Root: ids.RootIno})
+	w := newRenameFollower(&Config{Store: store, FS: vfstest.NewFS(t, vfs.Config{Store: store}), Nodes: k, Root: ids.RootIno})
 	store.OnApply(func(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp, op []byte) { w.onApply(sub, op) })
 	_, err := namespace.Stat(store.Applied(ctx, ids.Namespace), ids.RootIno) // subscribes to the directory
 	must(t, err)

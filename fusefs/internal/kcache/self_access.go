@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FUSE has no notification that writes pages back without dropping them, nor one that moves a
+// FUSE has no notification that writes pages out without dropping them, nor one that moves a
 // directory. The server gets both done by making system calls on its own mount.
 
 const nodePrefix = "@v=node-"
@@ -42,7 +42,7 @@ func (t *ownThread) sent(thread uint32) bool { return thread != 0 && thread == t
 // for other threads and names. id is 0 if the name is malformed.
 func (c *Cache) NodeOfName(thread uint32, name string) (id uint64, own bool) {
 	digits, ok := strings.CutPrefix(name, nodePrefix)
-	if !c.WritesBack(thread) && !(ok && c.Revalidates(thread)) {
+	if !c.PagesOut(thread) && !(ok && c.Revalidates(thread)) {
 		return 0, false
 	}
 	id, _ = strconv.ParseUint(digits, 10, 64)

@@ -178,7 +178,7 @@ type inodeLock struct {
 func (c *Cache) truncateAtOpen(ctx *state.Caller, n *Inode, open func() error) (err error) {
 	s := n.mutableFile()
 	// A dirty page that the kernel wrote back after the truncation would bring old bytes back.
-	if s.eof.everRead.Load() && c.writeback.mayBeDirty(n) {
+	if s.eof.everRead.Load() && c.pageOut.mayBeDirty(n) {
 		_ = awaitKernel(ctx, func() { c.pages.dropPages(n, 0) }) // open must run, to release its handle
 	}
 	if s.eof.everRead.Load() && s.unflushed.Load() {

@@ -11,7 +11,7 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// The kernel writes back whole pages. If two nodes change different records of one mapped page,
+// The kernel writes out whole pages. If two nodes change different records of one mapped page,
 // each under its own lock, either page would undo the other node's change. So for a file that other
 // nodes write too, the mount keeps a twin of each page, a copy of what it last exchanged with the
 // kernel, and submits only the bytes that differ from the twin (U25). This is the multiple-writer

@@ -33,13 +33,13 @@ func (alone) Members() []ids.NodeID  { return nil } // so the reaper changes not
 func (alone) Absent() []ids.NodeID   { return nil }
 func (alone) Silent(ids.NodeID) bool { return false }
 
-func (alone) Colocated(ids.Subgroup) bool                { return true }
-func (alone) Locate(ids.Subgroup) (ids.Group, bool)      { return 1, true }
-func (alone) Outage(ids.Subgroup) (time.Duration, error) { return 0, nil }
-func (alone) CanReadLatest(...ids.Subgroup) bool         { return true }
-func (alone) LeaseRemaining(ids.Subgroup) time.Duration  { return time.Hour }
-func (alone) OnAcknowledge(func(ids.Subgroup, []byte))   {}
-func (alone) DeliverEagerly() func()                     { return func() {} }
+func (alone) Colocated(ids.Subgroup) bool                   { return true }
+func (alone) Locate(ids.Subgroup) (ids.Group, bool)         { return 1, true }
+func (alone) Outage(ids.Subgroup) (time.Duration, error)    { return 0, nil }
+func (alone) CanReadLatest(...ids.Subgroup) bool            { return true }
+func (alone) ReadLeaseRemaining(ids.Subgroup) time.Duration { return time.Hour }
+func (alone) OnAcknowledge(func(ids.Subgroup, []byte))      {}
+func (alone) DeliverEagerly() func()                        { return func() {} }
 
 func (alone) PrepareClone(context.Context, index.Reader, contents.Clone, contents.Source) ([]contents.ChunkCopy, error) {
 	return nil, errs.ReadOnly

@@ -177,5 +177,5 @@ func (s *Store) Scheduler() *tasks.Scheduler { return nil }
 // Time returns the system clock, so that @t=-3d means the same as --at -3d.
 func (s *Store) Time() time.Time { return time.Now() }
 
-// CheckTime implements vfs.Clock with archive.View.CheckChain.
+// CheckTime implements history.Store with archive.View.CheckChain.
 func (s *Store) CheckTime(t hlc.Timestamp, _ bool) error { return s.view.CheckChain(t) }

@@ -64,7 +64,7 @@ func (t *Table) Lock(ctx index.Scope, req Request, detect func() bool) error {
 	return t.waitLock(ctx, &req, detect())
 }
 
-// Unlock releases a lock. It first waits for the file's pending writes and writes back mapped
+// Unlock releases a lock. It first waits for the file's pending writes and writes out mapped
 // pages, so that the next holder sees what was written under the lock.
 func (t *Table) Unlock(ctx context.Context, req Request) error {
 	if err := req.Handle.File.AwaitWrites(ctx); err != nil {

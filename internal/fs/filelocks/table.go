@@ -27,7 +27,7 @@ type Store interface {
 
 // Kernel is the part of a vfs.Kernel that a Table uses.
 type Kernel interface {
-	WriteBack(ctx context.Context) error
+	PageOut(ctx context.Context) error
 	AwaitReleases(ctx context.Context, number ids.Ino) error
 }
 
@@ -161,7 +161,7 @@ func (t *Table) beforeRelease(ctx context.Context) error {
 	if t.cfg.Standalone {
 		return nil
 	}
-	return t.cfg.Kernel.WriteBack(ctx)
+	return t.cfg.Kernel.PageOut(ctx)
 }
 
 func (t *Table) lockResult(ctx context.Context, op []byte) (locks.Result, error) {

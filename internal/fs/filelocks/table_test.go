@@ -81,8 +81,8 @@ func TestWaitForLock(t *testing.T) {
 		t.Fatalf("held by %v", owners)
 	}
 	must(t, fs.Locks.Unlock(fs.Caller(), lockOf(h, 5)))
-	if len(holders(fs, h)) != 0 || fs.Kernel.WriteBacks.Load() == 0 {
-		t.Error("U24: the lock is still held, or was released without writing back mappings")
+	if len(holders(fs, h)) != 0 || fs.Kernel.PageOuts.Load() == 0 {
+		t.Error("U24: the lock is still held, or was released without writing out mappings")
 	}
 }
 

@@ -220,10 +220,10 @@ func (s *Store) SetIncarnation(incarnation uint32) {
 // Physical returns the physical time for timestamps.
 func (s *Store) Physical() hlc.Timestamp { return s.cfg.Clock.Now() }
 
-// Time implements vfs.Clock.
+// Time implements history.Store.
 func (s *Store) Time() time.Time { return s.cfg.Clock.Time() }
 
-// CheckTime implements vfs.Clock.
+// CheckTime implements history.Store.
 func (s *Store) CheckTime(t hlc.Timestamp, relative bool) error {
 	return s.cfg.Clock.Check(t, relative)
 }

@@ -104,7 +104,7 @@ func (s *Store) SyncThen(fn func(error), subs ...ids.Subgroup) bool {
 	return s.outbox.SyncThen(fn, subs...)
 }
 
-// HasRoomForChunks implements vfs.Writer.
+// HasRoomForChunks implements restore.Store.
 func (s *Store) HasRoomForChunks() bool { return s.writer.HasRoom() }
 
 // scarceSpace is the free space below which the disks may fill up while a burst is in the outbox.

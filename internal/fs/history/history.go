@@ -11,14 +11,17 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// Store is what a History needs of the cluster. vfs.Store documents the methods.
+// Store is what a History needs of the cluster. vfs.Store documents the other methods.
 type Store interface {
 	state.Replica
 	state.Archive
 	Self() ids.NodeID
 	Space() state.Space
 	Physical() hlc.Timestamp
+	// Time returns the system clock, without the jumps that the node has not followed.
 	Time() time.Time
+	// CheckTime fails if a clock was wrong, so that the state at timestamp t may not be the one at the
+	// time that a user means by it. relative means that t was counted back from Time.
 	CheckTime(t hlc.Timestamp, relative bool) error
 	CanReadLatest(subs ...ids.Subgroup) bool
 	Submit(ctx context.Context, sub ids.Subgroup, op []byte, opts state.SubmitOptions) (state.Call, error)

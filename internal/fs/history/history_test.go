@@ -36,9 +36,9 @@ func (kernel) EntersDirectory(uint32) bool   { return false }
 func (kernel) ReadsLink(uint32, string) bool { return false }
 func (kernel) Knows(Node) bool               { return false }
 
-func newHistory(s vfs.Store) *History { return newHistoryAt(s, ids.RootIno, On) }
+func newHistory(s testStore) *History { return newHistoryAt(s, ids.RootIno, On) }
 
-func newHistoryAt(s vfs.Store, root ids.Ino, access Access) *History {
+func newHistoryAt(s testStore, root ids.Ino, access Access) *History {
 	return New(Config{
 		Store: s, Reads: state.NewReader(s, s.Leases(), root, time.Minute), Root: root, Access: access, Zone: time.UTC,
 		Kernel: kernel{}, Logger: slog.New(slog.DiscardHandler),
@@ -289,4 +289,10 @@ func TestEveryReadMayFail(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A testStore also has what a state.Reader needs.
+type testStore interface {
+	Store
+	vfs.Store
 }

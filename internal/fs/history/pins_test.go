@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"dfs/internal/fs/state"
-	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -49,7 +48,7 @@ func TestRelativeTimes(t *testing.T) {
 
 // steppedStore is a Store whose clock the test sets.
 type steppedStore struct {
-	vfs.Store
+	testStore
 	now *hlc.Timestamp
 }
 

@@ -172,9 +172,9 @@ func (l *Ledger) WriteFailed(job *Job, file ids.Ino, kind errs.Kind) (reported f
 	}
 }
 
-// WritebackFailed is WriteFailed for a page that a job has changed through a mapping. The failures of further pages
+// PageOutFailed is WriteFailed for a page that a job has changed through a mapping. The failures of further pages
 // count as the same loss, until any call has got an error for that loss.
-func (l *Ledger) WritebackFailed(job *Job, file ids.Ino, kind errs.Kind) {
+func (l *Ledger) PageOutFailed(job *Job, file ids.Ino, kind errs.Kind) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	failed := noteOfWrite(job, file)

@@ -23,7 +23,7 @@ type loss struct {
 
 	Told map[jobKey]telling // the jobs that have got the error
 
-	mapped ids.Ino // the file of Ledger.WritebackFailed, or 0; it is not saved
+	mapped ids.Ino // the file of Ledger.PageOutFailed, or 0; it is not saved
 }
 
 // A jobKey names the callers that share one error for a loss.

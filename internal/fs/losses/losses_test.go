@@ -487,12 +487,12 @@ func TestWriteFailed(t *testing.T) {
 }
 
 // A program may keep a file mapped for months. Its job and the directory report each series of failed pages.
-func TestWritebackFailed(t *testing.T) {
+func TestPageOutFailed(t *testing.T) {
 	m := newMachine(t)
 	script := m.init.login(alice)
 	failPages := func() {
 		for range 3 {
-			m.WritebackFailed(m.JobOf(script), 12, errs.NoSpace)
+			m.PageOutFailed(m.JobOf(script), 12, errs.NoSpace)
 		}
 	}
 	for range 2 {

@@ -34,7 +34,7 @@ type Write struct {
 
 	// Buffered says that the program goes on before the write is delivered.
 	Buffered bool
-	// Page says that the kernel is writing back mapped pages. The program has made those stores long
+	// Page says that the kernel is writing out mapped pages. The program has made those stores long
 	// ago, and can no longer be stopped. So the write does not fail with the writes before it.
 	Page bool
 	// Handle, unless it is nil, lets the write merge with others that have the same Handle.

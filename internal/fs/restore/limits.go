@@ -162,7 +162,7 @@ func (p *planner) checkAccepted(it *item) error {
 		return nil
 	}
 	want := cmp.Or(it.linkTo, it).want
-	store := p.fs.Store()
+	store := p.store
 	if namespace.Refused(p.now, &namespace.Inode{UID: want.uid, Quota: want.quota}) {
 		return hint.Add(errs.New(errs.OverQuota, "the history budget is exceeded"), "see dfs retention")
 	}

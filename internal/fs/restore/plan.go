@@ -93,6 +93,7 @@ type planner struct {
 	plan
 	loader
 	fs     *vfs.FS
+	store  Store
 	above  []command.Entry      // the live directories down to the holder
 	wanted map[ids.Ino]*item    // a name of each inode in the source
 	live   map[ids.Ino][]*entry // the names of each inode in the live tree
@@ -150,7 +151,7 @@ func (j *job) newPlanner() (*planner, error) {
 	}
 	return &planner{
 		plan:   plan{req: j.req, user: j.user, at: j.reply.At, lastInode: namespace.LastInode(now)},
-		loader: loader{files: j.reads, c: j.c, now: now}, fs: j.fs,
+		loader: loader{files: j.reads, c: j.c, now: now}, fs: j.fs, store: j.store,
 		wanted: map[ids.Ino]*item{}, live: map[ids.Ino][]*entry{}, spare: spare,
 	}, nil
 }

@@ -28,6 +28,7 @@ const (
 
 // Config describes the mount that restores. All fields are required.
 type Config struct {
+	Store   Store
 	FS      *vfs.FS
 	History *history.History
 	// FlushNames returns once the kernel has dropped the names that FS.Bypassed has reported, so that
@@ -37,13 +38,18 @@ type Config struct {
 	Paused func() bool
 }
 
-// Store is what a Restorer needs of the cluster. vfs.Store documents the methods.
+// Store is what a Restorer needs of the cluster. vfs.Store documents the other methods.
 type Store interface {
 	state.Replica
 	state.Archive
 	Self() ids.NodeID
 	Silent(node ids.NodeID) bool
 	Physical() hlc.Timestamp
+	// HasDiskSpace reports whether the group of a subgroup has disk space for new data. If not, a
+	// write may still succeed, because its data can go to a chunk in another group.
+	HasDiskSpace(sub ids.Subgroup) bool
+	// HasRoomForChunks reports whether some group can take the data of a write whose own group is full.
+	HasRoomForChunks() bool
 }
 
 // A Restorer serves the restores of one mount. It is safe for concurrent use.
@@ -62,7 +68,7 @@ type Restorer struct {
 // New returns the Restorer of a mount that lives until ctx ends.
 func New(ctx context.Context, c Config) *Restorer {
 	return &Restorer{
-		ctx: ctx, fs: c.FS, store: c.FS.Store(), reads: c.FS.Reads, history: c.History,
+		ctx: ctx, fs: c.FS, store: c.Store, reads: c.FS.Reads, history: c.History,
 		flushNames: c.FlushNames, paused: c.Paused,
 	}
 }

@@ -86,7 +86,7 @@ func (w *world) restore(uid uint32, req request, progress func(mountcall.Restore
 		c.Send = func(reply any) error { return progress(reply.(mountcall.RestoreReply)) }
 	}
 	rs := New(w.t.Context(), Config{
-		FS: w.fs, History: c.History, FlushNames: func() {}, Paused: func() bool { return false },
+		Store: w.Store, FS: w.fs, History: c.History, FlushNames: func() {}, Paused: func() bool { return false },
 	})
 	last, err := rs.Restore(c, req)
 	w.last = last

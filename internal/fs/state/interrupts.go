@@ -60,6 +60,6 @@ func HasOutage(store Store) bool {
 		if IsRemote(store, sub) {
 			return IsDown(store, sub)
 		}
-		return store.LeaseRemaining(sub) <= 0
+		return store.ReadLeaseRemaining(sub) <= 0
 	})
 }

@@ -26,7 +26,8 @@ type Store interface {
 	Replica
 	// Self returns this node's ID.
 	Self() ids.NodeID
-	// Physical returns the physical time for timestamps.
+	// Physical returns the physical time for timestamps. It is ahead of the system clock after
+	// a clock was ahead.
 	Physical() hlc.Timestamp
 }
 
@@ -64,10 +65,10 @@ type Source interface {
 	ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (n int, err error)
 	// MissingRanges returns where ReadFile fails with errs.Lost; see stripe.Reader.Missing.
 	MissingRanges(ctx index.Scope, r index.Reader, ino ids.Ino, off int64) (_ []contents.Part, next int64, _ error)
-	// LeaseRemaining returns the time left on the node's read lease for a subgroup. Until then, the
+	// ReadLeaseRemaining returns the time left on the node's read lease for a subgroup. Until then, the
 	// subgroup does not change on any node without an OnAcknowledge callback here. It is 0 for
 	// remote subgroups.
-	LeaseRemaining(sub ids.Subgroup) time.Duration
+	ReadLeaseRemaining(sub ids.Subgroup) time.Duration
 }
 
 // Replica gives access to this node's copy or cache of the state, without waiting for a quorum.

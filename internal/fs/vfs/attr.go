@@ -186,7 +186,7 @@ func (fs *FS) prepareAttrChange(
 	}
 	if err == nil && c.KillPrivileges {
 		var how namespace.AttrMask
-		how, err = fs.privilegesToKill(ctx, r, f.Ino, inode)
+		how, err = fs.rules.privilegesToKill(ctx, r, f.Ino, inode)
 		op.Valid |= how
 	}
 	return inode, op, err

@@ -128,10 +128,10 @@ func (fs *FS) Clone(ctx *state.Caller, src *File, srcOff int64, dst *Handle, dst
 		err = fs.Reads.settle(ctx, src, false)
 	}
 	if err == nil {
-		err = fs.mayChange(ctx, dst)
+		err = fs.rules.mayChange(ctx, dst)
 	}
 	if err == nil {
-		err = fs.mayOverwrite(ctx, dst)
+		err = fs.rules.mayOverwrite(ctx, dst)
 	}
 	if err != nil {
 		return 0, err
@@ -170,7 +170,7 @@ func (fs *FS) Clone(ctx *state.Caller, src *File, srcOff int64, dst *Handle, dst
 func (fs *FS) submitClone(ctx *state.Caller, src *File, dst *Handle, op contents.Clone) (int64, error) {
 	var res state.Result
 	err := fs.checkCopyQuota(ctx, src, dst.File, &op, func() (err error) {
-		if err := fs.killUnlessRoot(ctx, dst); err != nil {
+		if err := fs.rules.killUnlessRoot(ctx, dst); err != nil {
 			return err
 		}
 		res, err = fs.ops.do(ctx, fs.store.DataShard(op.Dst), dst.tagForRun(op.Encode()))

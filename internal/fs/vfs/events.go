@@ -72,7 +72,7 @@ func (fs *FS) onNamespaceOp(op []byte, remote bool) {
 	}
 	fs.Locks.OnApply(op)
 	if namespace.ChangesFlags(op) || namespace.ChangesQuotas(op) || namespace.GrantsCapabilities(op) {
-		fs.ruleChanges.Add(1)
+		fs.rules.changes.Add(1)
 		fs.Quotas.Reset()
 	}
 	// op may have created or waived an orphan, and a round is cheaper than decoding every op. A remote
@@ -133,7 +133,7 @@ func (fs *FS) onMissedOps(sub ids.Subgroup) {
 	if fs.cfg.OnNamespace != nil {
 		fs.cfg.OnNamespace(nil)
 	}
-	fs.ruleChanges.Add(1)
+	fs.rules.changes.Add(1)
 	fs.Quotas.Reset()
 	fs.Locks.OnMissedOps()
 	fs.Reaper.Poke()

@@ -34,9 +34,9 @@ type fileState struct {
 	lastOpen   lastOpenAttr
 	lockOwners filelocks.Owners
 	runs       fileRuns
-	// writebacks counts the writes of mapped pages. announced is the count that the last
-	// announceWriteback has covered.
-	writebacks, announced atomic.Uint64
+	// pageOuts counts the writes of mapped pages. announced is the count that the last
+	// announcePageOut has covered.
+	pageOuts, announced atomic.Uint64
 	// unprivilegedAt is 1 + the namespace's change count at which the file was found to have no setuid bit,
 	// setgid bit or capabilities; 0 if never.
 	unprivilegedAt atomic.Uint64

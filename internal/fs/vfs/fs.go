@@ -57,7 +57,7 @@ const (
 )
 
 // Kernel is the layer above the filesystem, which caches what it has been told and references inodes.
-// Only WriteBack, Revalidate, Refresh, DropPages, AwaitsOthers, AwaitReleases, Recall, BeforeRemoval and Evict
+// Only PageOut, Revalidate, Refresh, DropPages, AwaitsOthers, AwaitReleases, Recall, BeforeRemoval and Evict
 // may block.
 type Kernel interface {
 	// OnQueued takes the place of Events.OnAcknowledge for an operation that the mount has queued.
@@ -69,9 +69,9 @@ type Kernel interface {
 	ExpireAttrs(f *File)
 	// MarkStale reports that the cached pages of a live file are out of date.
 	MarkStale(ino ids.Ino)
-	// WriteBack returns once all that was stored through mappings has been written. It fails only if ctx
+	// PageOut returns once all that was stored through mappings has been written. It fails only if ctx
 	// ends.
-	WriteBack(ctx context.Context) error
+	PageOut(ctx context.Context) error
 	// Revalidate is called when a lock on a file has been granted. It returns once mappings show
 	// what the previous holder had submitted. A lock may guard other files than the locked file, so
 	// their mappings count too.
@@ -136,14 +136,13 @@ type FS struct {
 
 	files   *openFiles
 	ops     *operations
+	rules   *ruleChecker
 	singles singleFiles
 
 	bursts   *bursts     // nil without write-back
 	stopping atomic.Bool // see StopQueueing
 
 	commandWrites outbox.File // stands for the files of Submit
-
-	ruleChanges atomic.Uint64 // applied operations that changed inode flags, file capabilities or quotas
 }
 
 // New returns a filesystem that lives until ctx ends. Before it serves requests, its user must
@@ -194,12 +193,12 @@ func New(ctx context.Context, cfg Config) *FS {
 		Store: store, Kernel: cfg.Kernel, Reads: fs.Reads.Reader, Tasks: fs.Tasks, Pause: fs.Pause, Logger: fs.log,
 		Submit: fs.ops.send, Do: fs.ops.do, Standalone: cfg.Standalone,
 	})
-	fs.ruleChanges.Store(1) // a new handle has checked no rule
+	fs.rules = &ruleChecker{
+		store: store, leases: fs.leases, kernel: cfg.Kernel, reads: fs.Reads, ops: fs.ops, counter: fs.Changes,
+	}
+	fs.rules.changes.Store(1) // a new handle has checked no rule
 	return fs
 }
-
-// Store returns Config.Store.
-func (fs *FS) Store() Store { return fs.store }
 
 // Start releases the locks of this node's earlier mounts. It returns once the release is submitted,
 // or ctx has ended. An FS that takes over from another process must keep the locks, and calls

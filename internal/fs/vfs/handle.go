@@ -26,7 +26,7 @@ type Handle struct {
 	fs *FS
 
 	// author is the author of the writes: the caller that has opened the handle. The caller of a
-	// write would not do, because any thread may write back another thread's pages.
+	// write would not do, because any thread may write out another thread's pages.
 	author     ids.Author
 	appendOnly bool
 	unregister func() // see FS.registerHandle; may be nil
@@ -40,7 +40,7 @@ type Handle struct {
 	intends     atomic.Bool   // see FS.intendToWrite
 	released    atomic.Bool   // FS.endIntent has been called
 	lost        atomic.Bool   // the file was lost when it was opened, and no write has found it truncated since
-	ruleChanges atomic.Uint64 // FS.ruleChanges when mayChange last passed
+	ruleChanges atomic.Uint64 // ruleChecker.changes when mayChange last passed
 	mayHaveCaps atomic.Bool   // see FS.killCapabilities
 
 	mayEarn atomic.Bool  // the handle has created its file, which is still small and open; see singleFiles

@@ -54,10 +54,10 @@ func (fs *FS) beginChange(ctx *state.Caller, ino ids.Ino, ask func() error) erro
 
 // beginWrite is BeginChange for a write. It also fails with the error of an earlier write through the handle.
 //
-// beginWrite never refuses a writeback, because the refusal would lose the pages.
+// beginWrite never refuses a page-out, because the refusal would lose the pages.
 func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 	h := w.Handle
-	if w.Writeback {
+	if w.PageOut {
 		ctx.Track(fs.losses.Begin(h.pageJob(), h.File.Ino))
 		return nil
 	}

@@ -45,14 +45,14 @@ func (fs *FS) Open(ctx *state.Caller, h *Handle, killPrivileges bool) (unchanged
 	}
 	fs.registerHandle(h)
 	if IsReadable(h.Flags) {
-		if err := fs.CacheFile(ctx, f); err != nil {
+		if err := fs.Reads.CacheFile(ctx, f); err != nil {
 			return false, err
 		}
 	}
 	sub := fs.store.DataShard(f.Ino)
 	if h.Flags&unix.O_TRUNC != 0 {
 		if killPrivileges {
-			if err := fs.killPrivileges(ctx, f); err != nil {
+			if err := fs.rules.killPrivileges(ctx, f); err != nil {
 				return false, err
 			}
 		}
@@ -90,7 +90,7 @@ func (fs *FS) Open(ctx *state.Caller, h *Handle, killPrivileges bool) (unchanged
 // execution forbid.
 func (fs *FS) checkOpen(ctx *state.Caller, h *Handle) error {
 	f := h.File
-	changes := fs.ruleChanges.Load()
+	changes := fs.rules.changes.Load()
 	modifies := IsWritable(h.Flags) || h.Flags&unix.O_TRUNC != 0
 	read := fs.Reads.inode
 	if modifies {
@@ -111,7 +111,7 @@ func (fs *FS) checkOpen(ctx *state.Caller, h *Handle) error {
 	}
 	h.author = ctx.Author()
 	h.appendOnly = inode.Flags&namespace.AppendOnly != 0
-	_ = fs.checkRules(h, changes, r, &inode) // spares the first write a read, which may be a round trip
+	_ = fs.rules.checkRules(h, changes, r, &inode) // spares the first write a read, which may be a round trip
 	return fs.intendToWrite(ctx, h)
 }
 
@@ -126,7 +126,7 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 	h.File.NoteInode(inode)
 	fs.registerHandle(h)
 	h.intends.Store(IsWritable(h.Flags) && fs.ops.tryIntend(h.File.claim(namespace.Contents)))
-	changes := fs.ruleChanges.Load()
+	changes := fs.rules.changes.Load()
 	r := state.Draft(index.NewScope(ctx), fs.store, fs.leases)
 	if now, err := namespace.Stat(r, h.File.Ino); err == nil {
 		inode = &now // this inode reflects all changes that were counted above
@@ -135,7 +135,7 @@ func (fs *FS) OpenCreated(ctx context.Context, h *Handle, author ids.Author, ino
 		inode.Mode&(namespace.ModeSetuid|namespace.ModeSetgid) == 0 {
 		s.unprivilegedAt.Store(names + 1)
 	}
-	_ = fs.checkRules(h, changes, r, inode) // on failure, the first write checks again
+	_ = fs.rules.checkRules(h, changes, r, inode) // on failure, the first write checks again
 	h.mayEarn.Store(true)
 	h.fills.Store(inode.BtimeCalled != 0)
 	h.created.Store(inode.BtimeCalled == 0 && state.IsRemote(fs.store, fs.store.DataShard(h.File.Ino)))
@@ -190,7 +190,7 @@ func (fs *FS) Fsync(ctx context.Context, h *Handle) Pending[struct{}] {
 // awaitWrites waits until the pending writes of a file are delivered or, if synced is set, durable. Its
 // outcome is the error of those writes (U7).
 func (fs *FS) awaitWrites(ctx context.Context, h *Handle, synced bool) Pending[struct{}] {
-	if err := fs.announceWriteback(ctx, h.File); err != nil {
+	if err := fs.announcePageOut(ctx, h.File); err != nil {
 		return Failed[struct{}](err)
 	}
 	writes := &h.File.state().writes
@@ -273,7 +273,7 @@ func (fs *FS) Release(h *Handle, willWait func()) {
 		willWait()
 	}
 	if err := f.state().writes.Await(fs.ctx); err == nil {
-		if err := h.closeError(); err != nil { // pages of a mapping that were written back after close
+		if err := h.closeError(); err != nil { // pages of a mapping that were written out after close
 			fs.log.Warn("a write failed after its file was closed", "inode", f.Ino, "error", err)
 		}
 	}

@@ -95,11 +95,11 @@ func (fs *FS) closeAll(ctx context.Context) {
 
 // CacheFile must be called before the kernel gets pages of a live file that is open for reading.
 // From then on, another mount's change of the file returns only after Kernel.Refresh has run here.
-func (fs *FS) CacheFile(ctx index.Scope, f *File) error {
-	if fs.MayCache(f) {
+func (sr *FileReader) CacheFile(ctx index.Scope, f *File) error {
+	if sr.MayCache(f) {
 		return nil
 	}
-	return fs.rights.Cache(ctx, f.ref())
+	return sr.rights.Cache(ctx, f.ref())
 }
 
 // CacheCreated is CacheFile after OpenCreated, and sets h.SizeAtOpen. It reports no error, because
@@ -110,7 +110,7 @@ func (fs *FS) CacheCreated(ctx context.Context, h *Handle) {
 	if IsWritable(h.Flags) { // one request usually gets the rights for both reading and writing
 		_ = fs.rights.BeforeChange(index.NewScope(ctx), f.ref())
 	}
-	_ = fs.CacheFile(index.NewScope(ctx), f)
+	_ = fs.Reads.CacheFile(index.NewScope(ctx), f)
 	_ = state.UnlessDown(ctx, fs.store, fs.store.DataShard(f.Ino), func(ctx index.Scope) error {
 		r, err := fs.Reads.Contents(ctx, f)
 		if err == nil {
@@ -122,26 +122,26 @@ func (fs *FS) CacheCreated(ctx context.Context, h *Handle) {
 }
 
 // MayCache reports whether CacheFile has nothing to do. It does not block.
-func (fs *FS) MayCache(f *File) bool {
-	return fs.rights.Remaining(f.ref(), namespace.Uses) > 0 || fs.isQueued(f)
+func (sr *FileReader) MayCache(f *File) bool {
+	return sr.rights.Remaining(f.ref(), namespace.Uses) > 0 || sr.isQueued(f)
 }
 
 // RightsLosses returns how often the mount has lost all its rights; see Fetched.
-func (fs *FS) RightsLosses() uint64 { return fs.rights.Losses() }
+func (sr *FileReader) RightsLosses() uint64 { return sr.rights.Losses() }
 
 // Fetched reports whether the kernel may keep the pages of a read. losses is the result of
 // RightsLosses from before CacheFile. If the mount has lost its rights since then, another mount
 // may have overwritten the pages without a recall. See rights.Sharer.Fetched.
-func (fs *FS) Fetched(f *File, losses uint64, took time.Duration) (valid bool) {
-	return fs.rights.Fetched(f.ref(), losses, took)
+func (sr *FileReader) Fetched(f *File, losses uint64, took time.Duration) (valid bool) {
+	return sr.rights.Fetched(f.ref(), losses, took)
 }
 
 // IsShared reports whether writes to a file wait because another mount may be using it. It does not block.
-func (fs *FS) IsShared(f *File) bool { return !fs.mayBuffer(f) && !fs.isQueued(f) }
+func (fs *FS) IsShared(f *File) bool { return !fs.mayBuffer(f) && !fs.Reads.isQueued(f) }
 
 // isQueued reports whether the creation of a file is queued, so that no other mount can see the file.
-func (fs *FS) isQueued(f *File) bool {
-	_, queued := fs.writeBack.QueuedAttr(f.Ino)
+func (sr *FileReader) isQueued(f *File) bool {
+	_, queued := sr.writeBack.QueuedAttr(f.Ino)
 	return queued
 }
 
@@ -225,10 +225,10 @@ func (fs *FS) AnnouncePause() { fs.rights.AnnouncePause() }
 
 // Tenure returns 0 unless the mount may buffer writes to an open file. If two calls return the same
 // nonzero number, no other mount has changed the file in between.
-func (fs *FS) Tenure(f *File) uint64 { return fs.rights.Tenure(f.ref()) }
+func (sr *FileReader) Tenure(f *File) uint64 { return sr.rights.Tenure(f.ref()) }
 
 // FillsQueuedFile reports whether a handle has created its file in the queue, where no other mount can see it yet.
-func (fs *FS) FillsQueuedFile(h *Handle) bool { return h.fills.Load() && fs.isQueued(h.File) }
+func (fs *FS) FillsQueuedFile(h *Handle) bool { return h.fills.Load() && fs.Reads.isQueued(h.File) }
 
 // beforeChange orders an operation after the writes that have returned on other mounts. Otherwise a
 // truncation, for example, could overtake an earlier write that is still buffered. claims are the
@@ -306,14 +306,14 @@ func (fs *FS) Announce(ctx context.Context, sub ids.Subgroup, op []byte) error {
 	return nil
 }
 
-// announceWriteback is afterChange for the mapped pages that the kernel has written back.
+// announcePageOut is afterChange for the mapped pages that the kernel has written out.
 //
-// A writeback request must not wait for other mounts itself. A mount waits for its own writebacks
-// when it drops pages, so two mounts that write back the same file would wait for each other.
-// Instead, the next fsync(2), msync(2) or close(2) calls announceWriteback.
-func (fs *FS) announceWriteback(ctx context.Context, f *File) error {
+// A page-out request must not wait for other mounts itself. A mount waits for its own page-outs
+// when it drops pages, so two mounts that write out the same file would wait for each other.
+// Instead, the next fsync(2), msync(2) or close(2) calls announcePageOut.
+func (fs *FS) announcePageOut(ctx context.Context, f *File) error {
 	s := f.state()
-	written := s.writebacks.Load()
+	written := s.pageOuts.Load()
 	if written == s.announced.Load() {
 		return nil
 	}

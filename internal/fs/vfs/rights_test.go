@@ -118,7 +118,7 @@ func TestSilentReaderDelaysWriterOnce(t *testing.T) {
 		a.store.Cut(ids.Namespace)
 		began := time.Now()
 		must(t, b.write(h, 0, "one"))
-		if a.MayCache(reader.File) {
+		if a.Reads.MayCache(reader.File) {
 			t.Error("the write has returned while the reader trusts its cache")
 		}
 		must(t, b.write(h, 3, "two"))

@@ -2,6 +2,7 @@ package vfs
 
 import (
 	"slices"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -14,6 +15,18 @@ import (
 )
 
 // The kernel checks permissions, but knows neither the flags of chattr(1) nor history budgets.
+
+// A ruleChecker applies those rules to the changes of open files, and clears the privileges of a file
+// that is modified.
+type ruleChecker struct {
+	store   Store
+	leases  Leases
+	kernel  Kernel
+	reads   *FileReader
+	ops     *operations
+	counter *ChangeCounter
+	changes atomic.Uint64 // applied operations that changed inode flags, file capabilities or quotas
+}
 
 var (
 	errImmutable  = errs.New(errs.NotPermitted, "the file is immutable")
@@ -49,11 +62,11 @@ func maySet(inode *namespace.Inode, c *AttrChange) error {
 
 // mayOverwrite fails if the file is append-only. The kernel does not know that flag, so it lets a
 // process that opened the file for appending clear O_APPEND or punch holes.
-func (fs *FS) mayOverwrite(ctx index.Scope, h *Handle) error {
+func (rc *ruleChecker) mayOverwrite(ctx index.Scope, h *Handle) error {
 	if h.Flags&unix.O_APPEND == 0 {
 		return nil // mayOpen has passed h, so the file was not append-only when it was opened
 	}
-	_, inode, err := fs.Reads.inode(ctx, h.File)
+	_, inode, err := rc.reads.inode(ctx, h.File)
 	if err == nil && inode.Flags&namespace.AppendOnly != 0 {
 		return errAppendOnly
 	}
@@ -64,21 +77,21 @@ func (fs *FS) mayOverwrite(ctx index.Scope, h *Handle) error {
 // that is charged for the file has exceeded a history budget. It also refreshes the file's quota
 // ID. The handle remembers a success until any flags, file capabilities or quotas change, so that
 // most writes need not read the inode.
-func (fs *FS) mayChange(ctx index.Scope, h *Handle) error {
-	changes := fs.ruleChanges.Load()
+func (rc *ruleChecker) mayChange(ctx index.Scope, h *Handle) error {
+	changes := rc.changes.Load()
 	if h.ruleChanges.Load() == changes {
 		return nil
 	}
-	r, inode, err := fs.Reads.currentInode(ctx, h.File)
+	r, inode, err := rc.reads.currentInode(ctx, h.File)
 	if err != nil {
 		return err
 	}
-	return fs.checkRules(h, changes, r, &inode)
+	return rc.checkRules(h, changes, r, &inode)
 }
 
 // checkRules is mayChange for an inode that has been read from r. changes must be the value of
-// fs.ruleChanges from before the read, so that a change during the read causes another check.
-func (fs *FS) checkRules(h *Handle, changes uint64, r index.Reader, inode *namespace.Inode) error {
+// rc.changes from before the read, so that a change during the read causes another check.
+func (rc *ruleChecker) checkRules(h *Handle, changes uint64, r index.Reader, inode *namespace.Inode) error {
 	h.File.mutableState().quota.Store(uint64(inode.Quota))
 	h.mayHaveCaps.Store(inode.XattrBytes != 0)
 	if inode.Flags&namespace.Immutable != 0 {
@@ -100,17 +113,17 @@ func (fs *FS) checkRules(h *Handle, changes uint64, r index.Reader, inode *names
 // The kernel clears capabilities itself only for writes through its cache, which appends and
 // O_DIRECT bypass. The kernel also remembers that a file has no capabilities, although another
 // mount may add some.
-func (fs *FS) killCapabilities(ctx *state.Caller, h *Handle) error {
+func (rc *ruleChecker) killCapabilities(ctx *state.Caller, h *Handle) error {
 	if !h.mayHaveCaps.Load() {
 		return nil
 	}
 	f := h.File
-	r, inode, err := fs.Reads.inode(ctx, f)
+	r, inode, err := rc.reads.inode(ctx, f)
 	if err != nil {
 		return err
 	}
 	if namespace.Privileged(r, f.Ino, inode, namespace.AttrKillCaps) {
-		_, err = fs.ops.do(ctx, ids.Namespace, namespace.SetAttr{Ino: f.Ino, Valid: namespace.AttrKillCaps}.Encode())
+		_, err = rc.ops.do(ctx, ids.Namespace, namespace.SetAttr{Ino: f.Ino, Valid: namespace.AttrKillCaps}.Encode())
 		return f.StaleIfMissing(err)
 	}
 	if err := r.Err(); err != nil {
@@ -122,16 +135,16 @@ func (fs *FS) killCapabilities(ctx *state.Caller, h *Handle) error {
 
 // killPrivileges clears the setuid and setgid bits and the capabilities of a file that an
 // unprivileged caller modifies. If it fails, the file must not be modified.
-func (fs *FS) killPrivileges(ctx *state.Caller, f *File) error {
-	if fs.unprivileged(ctx, f) {
+func (rc *ruleChecker) killPrivileges(ctx *state.Caller, f *File) error {
+	if rc.unprivileged(ctx, f) {
 		return nil // avoids waiting for the delivery of earlier writes
 	}
-	names := fs.Changes.names.Load()
-	r, inode, err := fs.Reads.inode(ctx, f)
+	names := rc.counter.names.Load()
+	r, inode, err := rc.reads.inode(ctx, f)
 	if err != nil {
 		return err
 	}
-	how, err := fs.privilegesToKill(ctx, r, f.Ino, inode)
+	how, err := rc.privilegesToKill(ctx, r, f.Ino, inode)
 	if err != nil {
 		return err
 	}
@@ -143,22 +156,22 @@ func (fs *FS) killPrivileges(ctx *state.Caller, f *File) error {
 		}
 		return nil
 	}
-	_, err = fs.ops.do(ctx, ids.Namespace, namespace.SetAttr{Ino: f.Ino, Valid: how}.Encode())
-	fs.kernel.ExpireAttrs(f)
+	_, err = rc.ops.do(ctx, ids.Namespace, namespace.SetAttr{Ino: f.Ino, Valid: how}.Encode())
+	rc.kernel.ExpireAttrs(f)
 	return f.StaleIfMissing(err)
 }
 
 // unprivileged reports whether a file is known, without blocking, to have nothing that
 // killPrivileges would clear.
-func (fs *FS) unprivileged(ctx index.Scope, f *File) bool {
-	names := fs.Changes.names.Load()
+func (rc *ruleChecker) unprivileged(ctx index.Scope, f *File) bool {
+	names := rc.counter.names.Load()
 	if f.state().unprivilegedAt.Load() == names+1 {
 		return true
 	}
-	if !fs.store.CanReadLatest(ids.Namespace) {
+	if !rc.store.CanReadLatest(ids.Namespace) {
 		return false
 	}
-	r := state.Draft(ctx, fs.store, fs.leases)
+	r := state.Draft(ctx, rc.store, rc.leases)
 	inode, err := namespace.Stat(r, f.Ino)
 	if err != nil || namespace.Privileged(r, f.Ino, inode, namespace.AttrKillPriv|namespace.AttrKillSetgid) ||
 		r.Err() != nil {
@@ -171,7 +184,7 @@ func (fs *FS) unprivileged(ctx index.Scope, f *File) bool {
 // privilegesToKill returns the mask that clears an inode's privileges when the caller modifies it,
 // or 0 if it has none. Root and members of the group preserve a setgid bit that confers no
 // privilege, as in setattr_should_drop_sgid in Linux's fs/attr.c.
-func (fs *FS) privilegesToKill(
+func (rc *ruleChecker) privilegesToKill(
 	ctx *state.Caller, r index.Reader, ino ids.Ino, inode namespace.Inode,
 ) (namespace.AttrMask, error) {
 	how := namespace.AttrKillPriv
@@ -189,13 +202,13 @@ func (fs *FS) privilegesToKill(
 
 // killUnlessRoot is killPrivileges for requests that do not say whether the caller has CAP_FSETID.
 // It assumes that only root has CAP_FSETID. A change by root still clears the file's capabilities.
-func (fs *FS) killUnlessRoot(ctx *state.Caller, h *Handle) error {
+func (rc *ruleChecker) killUnlessRoot(ctx *state.Caller, h *Handle) error {
 	f := h.File
-	if fs.unprivileged(ctx, f) {
+	if rc.unprivileged(ctx, f) {
 		return nil
 	}
 	if uid, _ := ctx.Owner(); uid == 0 {
-		return fs.killCapabilities(ctx, h)
+		return rc.killCapabilities(ctx, h)
 	}
-	return fs.killPrivileges(ctx, f)
+	return rc.killPrivileges(ctx, f)
 }

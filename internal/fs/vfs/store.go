@@ -22,10 +22,8 @@ import (
 type Store interface {
 	state.Store
 	Writer
-	state.Archive
 	Events
 	Membership
-	Clock
 
 	// Leases returns the leases and intents of this node.
 	Leases() Leases
@@ -109,13 +107,6 @@ type Writer interface {
 	PrepareClone(
 		ctx context.Context, rows index.Reader, op contents.Clone, past contents.Source,
 	) ([]contents.ChunkCopy, error)
-	// Publish sends the corked operations, without blocking.
-	Publish()
-	// HasDiskSpace reports whether the group of a subgroup has disk space for new data. If not, a
-	// write may still succeed, because its data can go to a chunk in another group.
-	HasDiskSpace(sub ids.Subgroup) bool
-	// HasRoomForChunks reports whether some group can take the data of a write whose own group is full.
-	HasRoomForChunks() bool
 	// NamespaceShards is like PreferredShards for single small files. It returns the data shards of
 	// the namespace's group, or nil if that group should get no more than its share of files.
 	NamespaceShards() []ids.Subgroup
@@ -170,15 +161,4 @@ type Membership interface {
 	Absent() []ids.NodeID
 	// Silent reports whether a node has been absent for so long that its locks may be revoked.
 	Silent(node ids.NodeID) bool
-}
-
-// Clock provides the time.
-type Clock interface {
-	// Physical returns the physical time for timestamps. It is ahead of Time after a clock was ahead.
-	Physical() hlc.Timestamp
-	// Time returns the system clock, without the jumps that the node has not followed.
-	Time() time.Time
-	// CheckTime fails if a clock was wrong, so that the state at timestamp t may not be the one at the
-	// time that a user means by it. relative means that t was counted back from Time.
-	CheckTime(t hlc.Timestamp, relative bool) error
 }

@@ -15,7 +15,7 @@ func (fs *FS) SyncAll(ctx context.Context) error {
 		return err
 	}
 	for _, f := range fs.files.files() {
-		if err := fs.announceWriteback(ctx, f); err != nil {
+		if err := fs.announcePageOut(ctx, f); err != nil {
 			return err
 		}
 	}

@@ -26,7 +26,7 @@ func (noKernel) Bypassed(ids.Subgroup, hlc.Timestamp, []byte) {}
 func (noKernel) OnQueued(uint32, ids.Subgroup, []byte)        {}
 func (noKernel) ExpireAttrs(*File)                            {}
 func (noKernel) MarkStale(ids.Ino)                            {}
-func (noKernel) WriteBack(context.Context) error              { return nil }
+func (noKernel) PageOut(context.Context) error                { return nil }
 func (noKernel) Revalidate(context.Context, *File)            {}
 func (noKernel) AwaitReleases(context.Context, ids.Ino) error { return nil }
 func (noKernel) References(ids.Ino) bool                      { return false }

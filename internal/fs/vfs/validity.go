@@ -16,7 +16,7 @@ func (sr *FileReader) AttrsValidFor(f *File, regular bool) time.Duration {
 		if state.IsRemote(sr.store, sub) {
 			return sr.leases.Remaining(f.claim(part))
 		}
-		return sr.store.LeaseRemaining(sub)
+		return sr.store.ReadLeaseRemaining(sub)
 	}
 	left := remaining(ids.Namespace, namespace.Listing)
 	if regular && left > 0 {

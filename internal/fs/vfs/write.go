@@ -23,7 +23,7 @@ type Write struct {
 	Data   []byte
 
 	Append         bool // to the end of the file
-	Writeback      bool // pages that were dirtied through a mapping
+	PageOut        bool // pages that were dirtied through a mapping
 	Sync           bool // O_SYNC or O_DSYNC
 	KillPrivileges bool // see AttrChange
 
@@ -34,7 +34,7 @@ type Write struct {
 func (w *Write) end() int64 { return w.Off + int64(len(w.Data)) }
 
 // returnsFirst reports whether the program goes on before the write is delivered.
-func (w *Write) returnsFirst() bool { return w.aloneUntil != 0 || w.Writeback }
+func (w *Write) returnsFirst() bool { return w.aloneUntil != 0 || w.PageOut }
 
 // Write puts a write into the outbox. Write waits for the delivery only if the write is synchronous, or
 // another mount uses the file (U36). Otherwise a later call reports a failure (U7).
@@ -59,12 +59,12 @@ func (fs *FS) Write(ctx *state.Caller, w Write, around func(write func() error) 
 		return err
 	}
 	fs.singles.noteWrite(w.Handle, len(w.Data))
-	if w.Writeback { // the program's store is long past, so a failure is a loss
+	if w.PageOut { // the program's store is long past, so a failure is a loss
 		defer func() {
 			// Two failures need no record. After a fence, the next mount reports all that was
 			// pending. And a store into an append-only file was never allowed.
 			if err != nil && state.KindOf(err) != errs.Fenced && err != errAppendOnly {
-				fs.losses.WritebackFailed(w.Handle.pageJob(), f.Ino, state.KindOf(err))
+				fs.losses.PageOutFailed(w.Handle.pageJob(), f.Ino, state.KindOf(err))
 			}
 		}()
 	}
@@ -90,13 +90,13 @@ func (fs *FS) Write(ctx *state.Caller, w Write, around func(write func() error) 
 func (fs *FS) finishWrite(ctx *state.Caller, w *Write, growths uint64) error {
 	h := w.Handle
 	f := h.File
-	if w.Writeback {
-		f.mutableState().writebacks.Add(1)
+	if w.PageOut {
+		f.mutableState().pageOuts.Add(1)
 	}
 	queued := h.fills.Load() && f.Idle()
 	// Check the right again, because it may have expired while the write was being submitted.
 	buffered := w.aloneUntil != 0 && fs.mayBuffer(f)
-	shared := !w.Writeback && !queued && !buffered
+	shared := !w.PageOut && !queued && !buffered
 	if !shared && !w.Sync {
 		return nil
 	}
@@ -125,22 +125,22 @@ func (fs *FS) finishWrite(ctx *state.Caller, w *Write, growths uint64) error {
 func (fs *FS) checkWrite(ctx *state.Caller, w *Write) error {
 	h := w.Handle
 	f := w.Handle.File
-	if w.Writeback && h.appendOnly {
+	if w.PageOut && h.appendOnly {
 		fs.kernel.MarkStale(f.Ino)
 		return errAppendOnly
 	}
-	// To refuse a writeback loses a page that the program has already changed. So the page is
+	// To refuse a page-out loses a page that the program has already changed. So the page is
 	// written even if the file has become immutable since, or if the rules cannot be read. The
 	// separate Scope keeps a failed read from failing the request. Of these rules, only an exceeded
 	// budget refuses the page, which needs space like any other write.
 	rules := index.Scope(ctx)
-	if w.Writeback {
+	if w.PageOut {
 		rules = index.NewScope(ctx)
 	}
-	if err := fs.mayChange(rules, h); err != nil && (!w.Writeback || state.KindOf(err) == errs.OverQuota) {
+	if err := fs.rules.mayChange(rules, h); err != nil && (!w.PageOut || state.KindOf(err) == errs.OverQuota) {
 		return err
 	}
-	if !h.fills.Load() || w.Writeback { // a queued write needs no intent
+	if !h.fills.Load() || w.PageOut { // a queued write needs no intent
 		if err := fs.intendToWrite(ctx, h); err != nil {
 			return err
 		}
@@ -152,18 +152,18 @@ func (fs *FS) checkWrite(ctx *state.Caller, w *Write) error {
 		h.lost.Store(false)
 	}
 	if w.KillPrivileges {
-		if err := fs.killPrivileges(ctx, f); err != nil {
+		if err := fs.rules.killPrivileges(ctx, f); err != nil {
 			return err
 		}
-	} else if !w.Writeback {
-		if err := fs.killCapabilities(ctx, h); err != nil {
+	} else if !w.PageOut {
+		if err := fs.rules.killCapabilities(ctx, h); err != nil {
 			return err
 		}
 	}
-	if w.Append || w.Writeback {
+	if w.Append || w.PageOut {
 		return nil
 	}
-	return fs.mayOverwrite(ctx, h)
+	return fs.rules.mayOverwrite(ctx, h)
 }
 
 // admitWrite queues a write, or puts it into the outbox, if the file's quota allows it.
@@ -183,7 +183,7 @@ func (fs *FS) admitWrite(ctx *state.Caller, w *Write) error {
 		if err := fs.intendToWrite(ctx, w.Handle); err != nil {
 			return err
 		}
-		if !w.Writeback { // a mapped file is open for reading here, so no other mount buffers
+		if !w.PageOut { // a mapped file is open for reading here, so no other mount buffers
 			if err := fs.rights.BeforeChange(ctx, f.ref()); err != nil {
 				return err
 			}
@@ -199,9 +199,9 @@ func (fs *FS) post(ctx context.Context, w *Write, data []byte, parts []contents.
 	f := h.File
 	entry := outbox.Write{
 		Maker: state.MakerOf(ctx), File: &f.mutableState().writes, Ino: f.Ino, Off: w.Off, Data: data, Parts: parts,
-		Append: w.Append, Quota: f.quota(), Author: h.author, Page: w.Writeback,
+		Append: w.Append, Quota: f.quota(), Author: h.author, Page: w.PageOut,
 	}
-	if w.Writeback {
+	if w.PageOut {
 		entry.Maker = state.Maker{Job: h.pageJob()}
 	}
 	room, err := fs.outbox.Reserve(ctx, entry.File, f.Ino, entry.Process, len(data))
@@ -209,7 +209,7 @@ func (fs *FS) post(ctx context.Context, w *Write, data []byte, parts []contents.
 	if err := cmp.Or(err, state.ReadErr(ctx)); err != nil { // the write may rest on rows that seemed absent
 		return err
 	}
-	if !w.Writeback && !w.Sync && parts == nil {
+	if !w.PageOut && !w.Sync && parts == nil {
 		w.aloneUntil = fs.beginBuffering(f)
 	}
 	if w.aloneUntil != 0 {
@@ -255,12 +255,12 @@ func (fs *FS) Fallocate(ctx *state.Caller, h *Handle, mode uint32, off, length i
 	ino := h.File.Ino
 	keep := mode&unix.FALLOC_FL_KEEP_SIZE != 0
 	deletes := mode&unix.FALLOC_FL_PUNCH_HOLE != 0
-	if err := fs.mayChange(ctx, h); err != nil && !(deletes && state.KindOf(err) == errs.OverQuota) {
+	if err := fs.rules.mayChange(ctx, h); err != nil && !(deletes && state.KindOf(err) == errs.OverQuota) {
 		return err
 	}
 	mode &^= unix.FALLOC_FL_KEEP_SIZE
 	if mode != 0 {
-		if err := fs.mayOverwrite(ctx, h); err != nil {
+		if err := fs.rules.mayOverwrite(ctx, h); err != nil {
 			return err
 		}
 	}
@@ -278,7 +278,7 @@ func (fs *FS) Fallocate(ctx *state.Caller, h *Handle, mode uint32, off, length i
 	default:
 		return errs.NotSupported
 	}
-	if err := fs.killUnlessRoot(ctx, h); err != nil {
+	if err := fs.rules.killUnlessRoot(ctx, h); err != nil {
 		return err
 	}
 	for { // a fragmented range takes several operations

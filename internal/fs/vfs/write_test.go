@@ -152,7 +152,7 @@ func TestWriteErrorSurvivesKilledCaller(t *testing.T) {
 	wait(fs, fs.Flush(fs.caller(), h, 0))
 }
 
-// Page writeback does not fail because of an earlier write's error.
+// A page-out does not fail because of an earlier write's error.
 func TestPageAfterLostWrite(t *testing.T) {
 	fs := newFS(t)
 	h := fs.create("f", unix.O_RDWR)
@@ -160,19 +160,19 @@ func TestPageAfterLostWrite(t *testing.T) {
 	must(t, fs.write(h, 0, large))
 	eventually(t, "the write fails", h.File.Idle)
 	fs.store.FailWrites(errs.OK)
-	must(t, fs.Write(fs.caller(), vfs.Write{Handle: h, Data: []byte("page"), Writeback: true}, nil))
+	must(t, fs.Write(fs.caller(), vfs.Write{Handle: h, Data: []byte("page"), PageOut: true}, nil))
 	if err := <-then(fs.Flush(fs.caller(), h, 0), true); errs.KindOf(err) != errs.NoSpace {
 		t.Errorf("U7: close: %v", err)
 	}
 }
 
-// U38: a page that cannot be written back is a loss, also if an earlier page of the handle was one.
-func TestEachFailedWritebackIsReported(t *testing.T) {
+// U38: a page that cannot be written out is a loss, also if an earlier page of the handle was one.
+func TestEachFailedPageOutIsReported(t *testing.T) {
 	fs := newFS(t)
 	h := fs.create("f", unix.O_RDWR)
 	fs.store.FillDisk()
 	for round := range 2 {
-		if fs.Write(fs.caller(), vfs.Write{Handle: h, Data: []byte(large), Writeback: true}, nil) == nil {
+		if fs.Write(fs.caller(), vfs.Write{Handle: h, Data: []byte(large), PageOut: true}, nil) == nil {
 			t.Fatal("the page is written to a full disk")
 		}
 		if err := fs.CheckDir(fs.caller(), ids.RootIno); errs.KindOf(err) != errs.NoSpace {
@@ -237,7 +237,7 @@ func TestPrivilegesAreCheckedOnce(t *testing.T) {
 	}
 }
 
-// The writeback of a page stores only the changed parts, each at its own offset. The other bytes of the
+// A page-out stores only the changed parts, each at its own offset. The other bytes of the
 // page are older than what another mount has written since.
 func TestWritePartsKeepsOtherBytes(t *testing.T) {
 	const off, size = 100, 3 * 4096 // every other byte makes more parts than one operation takes
@@ -245,7 +245,7 @@ func TestWritePartsKeepsOtherBytes(t *testing.T) {
 	h := fs.create("f", unix.O_RDWR)
 	want := []byte(strings.Repeat("-", off+size))
 	must(t, fs.write(h, 0, string(want)))
-	w := vfs.Write{Handle: h, Off: off, Data: make([]byte, size), Writeback: true}
+	w := vfs.Write{Handle: h, Off: off, Data: make([]byte, size), PageOut: true}
 	var parts []contents.Part
 	for i := 1; i < size; i += 2 {
 		w.Data[i] = byte('a' + i%23)

@@ -56,7 +56,7 @@ func (b *buffered) durable() bool {
 
 // valid reports whether the entry is certain to be in the stream (HB4). A replica without a lease
 // may be cut off from a group that has lost the entry.
-func (b *buffered) valid() bool { return b.durable() || b.source.Engine.LeaseRemaining() > 0 }
+func (b *buffered) valid() bool { return b.durable() || b.source.Engine.ReadLeaseRemaining() > 0 }
 
 func newTails() tails { return tails{all: map[streams.ID]*tail{}} }
 

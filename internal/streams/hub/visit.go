@@ -110,7 +110,7 @@ func (v *visit) data(ref streams.DataRef) ([]byte, error) {
 // Progress covers that (HB3). It has no lease while it holds operations that were delivered between
 // two views.
 func (v *visit) confirm(t hlc.Timestamp) error {
-	if engine := v.replica.Engine; engine.Progress().Time >= t && engine.LeaseRemaining() > 0 {
+	if engine := v.replica.Engine; engine.Progress().Time >= t && engine.ReadLeaseRemaining() > 0 {
 		return nil
 	}
 	return v.barrier()

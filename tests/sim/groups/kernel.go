@@ -247,7 +247,7 @@ func (c *child) create(dir *kernelInode, entry string, flags uint32) (d descript
 		d.handle = fs.NewHandle(&d.File, flags)
 		fs.OpenCreated(ctx, d.handle, ctx.Author(), &result.Inode)
 		d.handle.NoteOpener(ctx.Job())
-		if vfs.IsReadable(flags) && !fs.MayCache(&d.File) {
+		if vfs.IsReadable(flags) && !fs.Reads.MayCache(&d.File) {
 			fs.CacheCreated(ctx, d.handle)
 		}
 		return nil

@@ -18,7 +18,7 @@ import (
 type Kernel struct {
 	Bypasses   atomic.Int64 // calls of Bypassed
 	StaleMarks atomic.Int64 // calls of MarkStale
-	WriteBacks atomic.Int64
+	PageOuts   atomic.Int64
 
 	OnAwaitReleases func(context.Context) error
 }
@@ -32,9 +32,9 @@ func (k *Kernel) ExpireAttrs(*vfs.File) {}
 // MarkStale implements vfs.Kernel.
 func (k *Kernel) MarkStale(ids.Ino) { k.StaleMarks.Add(1) }
 
-// WriteBack implements vfs.Kernel.
-func (k *Kernel) WriteBack(context.Context) error {
-	k.WriteBacks.Add(1)
+// PageOut implements vfs.Kernel.
+func (k *Kernel) PageOut(context.Context) error {
+	k.PageOuts.Add(1)
 	return nil
 }
 

@@ -80,12 +80,12 @@ func (s *Store) CanReadLatest(subs ...ids.Subgroup) bool {
 	return s.AlwaysReady.Load() || s.Store.CanReadLatest(subs...)
 }
 
-// LeaseRemaining implements state.Source.
-func (s *Store) LeaseRemaining(sub ids.Subgroup) time.Duration {
+// ReadLeaseRemaining implements state.Source.
+func (s *Store) ReadLeaseRemaining(sub ids.Subgroup) time.Duration {
 	if s.NoReadLease.Load() {
 		return 0
 	}
-	return s.Store.LeaseRemaining(sub)
+	return s.Store.ReadLeaseRemaining(sub)
 }
 
 // ReadFile implements state.Source.

@@ -68,7 +68,7 @@ type Store struct {
 	ReplicasDown atomic.Bool                 // makes ReadFile block until it is cancelled
 	OtherSilent  atomic.Bool                 // reports Other as long unreachable
 	NoQuorum     atomic.Bool                 // makes Submit fail with errs.IO, as on a soft mount
-	NoReadLease  atomic.Bool                 // makes LeaseRemaining return 0
+	NoReadLease  atomic.Bool                 // makes ReadLeaseRemaining return 0
 	AlwaysReady  atomic.Bool                 // makes CanReadLatest true even if a read would block
 	Soft         atomic.Bool                 // makes the next outage exceed router.Config.Timeout
 	FailIn       [1 + maxShards]atomic.Int32 // counts the reads of rows down; at 0, the subgroup is Cut

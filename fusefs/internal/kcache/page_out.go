@@ -16,8 +16,8 @@ import (
 	"dfs/internal/leaf/tasks"
 )
 
-// writeback makes the kernel send the pages that programs have dirtied through shared mappings:
-// before a lock is released, and once per writebackInterval (U24). Left alone, the kernel keeps
+// pageOut makes the kernel send the pages that programs have dirtied through shared mappings:
+// before a lock is released, and once per pageOutInterval (U24). Left alone, the kernel keeps
 // dirty pages for half a minute, and the next holder of the lock, on another machine, would work on
 // old data.
 //
@@ -25,9 +25,9 @@ import (
 // dirty pages, and any lock may guard those pages. The periodic pass is one syncfs(2), which starts
 // the writes but need not wait for them. flush must wait, so it opens each file and calls
 // sync_file_range(2), which sends no request if the file is clean. If flush cannot open a file, it
-// invalidates the file's pages instead. That also writes the dirty pages back, but empties the
+// invalidates the file's pages instead. That also writes the dirty pages out, but empties the
 // file's cache.
-type writeback struct {
+type pageOut struct {
 	store     state.Replica
 	twins     *twins
 	tasks     *state.Tasks
@@ -51,23 +51,23 @@ type writeback struct {
 }
 
 const (
-	writebackInterval = time.Second
+	pageOutInterval = time.Second
 	// rootLinger is how long an unused root stays open; opening it takes several requests.
 	rootLinger = 50 * time.Millisecond
-	// maxWritebackFiles bounds the descriptors kept between flushes.
-	maxWritebackFiles = 2048
+	// maxPageOutFiles bounds the descriptors kept between flushes.
+	maxPageOutFiles = 2048
 )
 
-func newWriteback(cfg *Config, twins *twins, dropPages func(*Inode)) *writeback {
-	return &writeback{
-		store: cfg.FS.Store(), twins: twins, tasks: cfg.FS.Tasks, dropPages: dropPages,
+func newPageOut(cfg *Config, twins *twins, dropPages func(*Inode)) *pageOut {
+	return &pageOut{
+		store: cfg.Store, twins: twins, tasks: cfg.FS.Tasks, dropPages: dropPages,
 		openRoot: cfg.OpenRoot,
 		wake:     make(chan struct{}, 1), handles: map[*Inode]int{}, root: -1, files: map[*Inode]int{},
 	}
 }
 
 // opened registers a new handle.
-func (w *writeback) opened(h *Handle) {
+func (w *pageOut) opened(h *Handle) {
 	if h.mayMap() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -75,8 +75,8 @@ func (w *writeback) opened(h *Handle) {
 	}
 }
 
-// released unregisters a handle. The kernel has written back the mappings made through it.
-func (w *writeback) released(h *Handle) {
+// released unregisters a handle. The kernel has written out the mappings made through it.
+func (w *pageOut) released(h *Handle) {
 	if !h.mayMap() {
 		return
 	}
@@ -94,7 +94,7 @@ func (w *writeback) released(h *Handle) {
 }
 
 // markShared records that another node also writes to a file.
-func (w *writeback) markShared(n *Inode) {
+func (w *pageOut) markShared(n *Inode) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.handles[n] > 0 {
@@ -103,7 +103,7 @@ func (w *writeback) markShared(n *Inode) {
 }
 
 // candidates returns the files that may have dirty pages.
-func (w *writeback) candidates() []*Inode {
+func (w *pageOut) candidates() []*Inode {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Collect(maps.Keys(w.handles))
@@ -112,10 +112,10 @@ func (w *writeback) candidates() []*Inode {
 // flush returns when the WRITEs of all pages dirtied before the call are answered, so that they
 // precede whatever the caller submits next (OX1). It fails only if ctx ends: the kernel reports a
 // failed WRITE to the next msync(2) or fsync(2).
-func (w *writeback) flush(ctx context.Context) error { return w.flushFiles(ctx, w.candidates()) }
+func (w *pageOut) flush(ctx context.Context) error { return w.flushFiles(ctx, w.candidates()) }
 
 // flushFiles is flush for some files.
-func (w *writeback) flushFiles(ctx context.Context, nodes []*Inode) error {
+func (w *pageOut) flushFiles(ctx context.Context, nodes []*Inode) error {
 	if len(nodes) == 0 {
 		return nil
 	}
@@ -131,7 +131,7 @@ func (w *writeback) flushFiles(ctx context.Context, nodes []*Inode) error {
 }
 
 // await waits for system calls that cannot be interrupted. If ctx ends, they go on in the background.
-func (w *writeback) await(ctx context.Context, calls func()) error {
+func (w *pageOut) await(ctx context.Context, calls func()) error {
 	done := make(chan struct{})
 	w.tasks.Start(func() {
 		defer close(done)
@@ -142,13 +142,13 @@ func (w *writeback) await(ctx context.Context, calls func()) error {
 		case <-done:
 			return nil
 		case <-ctx.Done():
-			return errs.Wrap(errs.Interrupted, ctx.Err(), "writing back mapped pages")
+			return errs.Wrap(errs.Interrupted, ctx.Err(), "writing out mapped pages")
 		}
 	})
 }
 
-// flushFile writes back one file. The caller holds w.busy.
-func (w *writeback) flushFile(n *Inode) {
+// flushFile writes out one file. The caller holds w.busy.
+func (w *pageOut) flushFile(n *Inode) {
 	fd, ok := w.files[n]
 	if !ok {
 		if w.empty(n) { // as most lock files are
@@ -161,7 +161,7 @@ func (w *writeback) flushFile(n *Inode) {
 			w.dropPages(n)
 			return
 		}
-		if len(w.files) < maxWritebackFiles {
+		if len(w.files) < maxPageOutFiles {
 			w.files[n] = fd
 			tasks.Poke(w.wake) // the file's last handle may have been released meanwhile
 		} else {
@@ -175,7 +175,7 @@ func (w *writeback) flushFile(n *Inode) {
 	}
 }
 
-func (w *writeback) empty(n *Inode) bool {
+func (w *pageOut) empty(n *Inode) bool {
 	if !n.Idle() || state.IsRemote(w.store, w.store.DataShard(n.Ino)) {
 		return false // a cached size may be out of date
 	}
@@ -185,7 +185,7 @@ func (w *writeback) empty(n *Inode) bool {
 }
 
 // open opens a file through the mount. The caller holds w.busy.
-func (w *writeback) open(n *Inode) (fd int, ok bool) {
+func (w *pageOut) open(n *Inode) (fd int, ok bool) {
 	if !w.holdRoot() {
 		return -1, false
 	}
@@ -194,7 +194,7 @@ func (w *writeback) open(n *Inode) (fd int, ok bool) {
 }
 
 // holdRoot opens w.root if necessary, and reports whether it is open. The caller holds w.busy.
-func (w *writeback) holdRoot() bool {
+func (w *pageOut) holdRoot() bool {
 	if w.root >= 0 || !w.running {
 		return w.root >= 0
 	}
@@ -216,16 +216,16 @@ func (w *writeback) holdRoot() bool {
 }
 
 // run does the periodic pass and closes unused descriptors, until ctx ends.
-func (w *writeback) run(ctx context.Context) {
+func (w *pageOut) run(ctx context.Context) {
 	w.exclusively(func() { w.running = true })
-	tick := time.NewTimer(writebackInterval)
+	tick := time.NewTimer(pageOutInterval)
 	defer tick.Stop()
 	var linger <-chan time.Time
 	for {
 		select {
 		case <-tick.C:
 			w.exclusively(w.startAll)
-			tick.Reset(tasks.Aligned(writebackInterval))
+			tick.Reset(tasks.Aligned(pageOutInterval))
 		case <-w.wake:
 			// Without root's privileges, an open w.root makes umount fail with EBUSY, so it does
 			// not linger.
@@ -243,14 +243,14 @@ func (w *writeback) run(ctx context.Context) {
 	}
 }
 
-func (w *writeback) exclusively(do func()) {
+func (w *pageOut) exclusively(do func()) {
 	_ = w.busy.Lock(context.Background()) // fails only if the context ends
 	defer w.busy.Unlock()
 	do()
 }
 
-// startAll starts writeback of all dirty pages. The caller holds w.busy.
-func (w *writeback) startAll() {
+// startAll starts page-out of all dirty pages. The caller holds w.busy.
+func (w *pageOut) startAll() {
 	nodes := w.candidates()
 	if len(nodes) > 0 && w.holdRoot() {
 		w.thread.run(func() { _ = unix.Syncfs(w.root) }) // see flush for errors
@@ -263,7 +263,7 @@ func (w *writeback) startAll() {
 
 // closeUnused closes the descriptors of files that are no longer candidates and, if there are no
 // candidates and root is set, that of the root. The caller holds w.busy.
-func (w *writeback) closeUnused(root bool) {
+func (w *pageOut) closeUnused(root bool) {
 	var unused []int
 	w.mu.Lock()
 	for n, fd := range w.files {
@@ -285,18 +285,18 @@ func (w *writeback) closeUnused(root bool) {
 	w.mu.Unlock()
 }
 
-// WriteBack returns once all pages that were dirtied through mappings have been written; see flush.
-func (c *Cache) WriteBack(ctx context.Context) error { return c.writeback.flush(ctx) }
+// PageOut returns once all pages that were dirtied through mappings have been written; see flush.
+func (c *Cache) PageOut(ctx context.Context) error { return c.pageOut.flush(ctx) }
 
-// WriteBackForSync is WriteBack for the handler of SYNCFS. The kernel has begun to write the pages
+// PageOutForSync is PageOut for the handler of SYNCFS. The kernel has begun to write the pages
 // back by then, but skips some pages if the mount is congested.
 //
-// WriteBackForSync must not use flush. The caller of syncfs(2) holds the lock of the superblock. A
+// PageOutForSync must not use flush. The caller of syncfs(2) holds the lock of the superblock. A
 // new mount may be waiting for that lock, and behind it the periodic pass, which holds w.busy. So
-// WriteBackForSync invalidates the pages of every file that may be mapped, although that empties
+// PageOutForSync invalidates the pages of every file that may be mapped, although that empties
 // their caches.
-func (c *Cache) WriteBackForSync(ctx context.Context) error {
-	w := c.writeback
+func (c *Cache) PageOutForSync(ctx context.Context) error {
+	w := c.pageOut
 	nodes := w.candidates()
 	if len(nodes) == 0 {
 		return nil
@@ -308,20 +308,20 @@ func (c *Cache) WriteBackForSync(ctx context.Context) error {
 	})
 }
 
-// UsesRoot reports whether the writeback has descriptors from Config.OpenRoot, or may need them because
+// UsesRoot reports whether the page-out has descriptors from Config.OpenRoot, or may need them because
 // a file is open in a way that allows stores through a mapping.
 func (c *Cache) UsesRoot() bool {
-	c.writeback.mu.Lock()
-	defer c.writeback.mu.Unlock()
-	return c.writeback.holding || len(c.writeback.handles) > 0
+	c.pageOut.mu.Lock()
+	defer c.pageOut.mu.Unlock()
+	return c.pageOut.holding || len(c.pageOut.handles) > 0
 }
 
-// WritesBack reports whether a thread is making the system calls for WriteBack or for the periodic
+// PagesOut reports whether a thread is making the system calls for PageOut or for the periodic
 // pass. The thread only wants the kernel to send its dirty pages, so the handlers have two duties:
 //
 //   - They must answer the thread's OPEN with FOPEN_KEEP_CACHE. Otherwise the kernel would drop the
-//     pages of each file that WriteBack opens, and programs would have to read those pages again.
+//     pages of each file that PageOut opens, and programs would have to read those pages again.
 //   - They must answer the thread's SYNCFS, and an FSYNC of a handle that the thread has opened,
 //     without waiting for the disks. Otherwise the periodic pass, and before Linux 6.16 each release
 //     of a lock, would cost a sync on every replica.
-func (c *Cache) WritesBack(thread uint32) bool { return c.writeback.thread.sent(thread) }
+func (c *Cache) PagesOut(thread uint32) bool { return c.pageOut.thread.sent(thread) }

@@ -11,19 +11,19 @@ import (
 	"dfs/fusefs/internal/kcache"
 )
 
-// U24: each way of writing pages back works, and none keeps a handle or the mount in use.
-func TestWriteback(t *testing.T) {
+// U24: each way of writing pages out works, and none keeps a handle or the mount in use.
+func TestPageOut(t *testing.T) {
 	for name, change := range map[string]func(kcache.Probe){
 		"sync_file_range": func(kcache.Probe) {},
-		"fdatasync":       kcache.Probe.WriteBackByFsync,
-		"invalidation":    kcache.Probe.WriteBackByInvalidation,
+		"fdatasync":       kcache.Probe.PageOutByFsync,
+		"invalidation":    kcache.Probe.PageOutByInvalidation,
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := mount(t)
 			change(m.f.cache.Probe())
-			m.client(t, "^TestClientWriteback$")
+			m.client(t, "^TestClientPageOut$")
 			if syncs := m.store.Syncs.Load(); syncs != 0 {
-				t.Errorf("writeback waited for the disks %d times", syncs)
+				t.Errorf("page-out waited for the disks %d times", syncs)
 			}
 			eventually(t, "all handles are closed", func() bool { return m.Stats().Handles == 0 })
 			m.unmount(t)
@@ -31,7 +31,7 @@ func TestWriteback(t *testing.T) {
 	}
 }
 
-func TestClientWriteback(t *testing.T) {
+func TestClientPageOut(t *testing.T) {
 	if clientDir == "" {
 		t.Skip("runs in a child process")
 	}
@@ -52,7 +52,7 @@ func TestClientWriteback(t *testing.T) {
 		t.Error("unlocking left a page dirty")
 	}
 	pages[pageSize] = 1
-	eventually(t, "a dirty page is written back", func() bool { return stored(pageSize) })
+	eventually(t, "a dirty page is written out", func() bool { return stored(pageSize) })
 	if _, err := os.Stat(fmt.Sprint(clientDir, "/@v=node-", cachedIno(t, f))); !os.IsNotExist(err) {
 		t.Errorf("another process can use the server's name for the file: %v", err)
 	}
