@@ -47,7 +47,7 @@ func (f *filesystem) serveRollback(ctx *state.Caller, in *fuse.SetAttrIn, out *f
 	case call.Truncates():
 		return false, nil
 	case call.Writes():
-		return true, f.refuseRollback(h, size)
+		return true, f.refuseRollback(ctx, h, size)
 	case !h.cached.MayWriteDirectly() || !h.n.cached.Size.MayBe(size):
 		return false, nil
 	}
@@ -61,7 +61,7 @@ func (f *filesystem) serveRollback(ctx *state.Caller, in *fuse.SetAttrIn, out *f
 		return true, err
 	}
 	if a.Size != size {
-		return true, f.refuseRollback(h, size)
+		return true, f.refuseRollback(ctx, h, size)
 	}
 	f.fillAttr(h.n, &a, out)
 	h.n.cached.NoteSize(size)
@@ -70,9 +70,9 @@ func (f *filesystem) serveRollback(ctx *state.Caller, in *fuse.SetAttrIn, out *f
 }
 
 // refuseRollback returns the error for a rollback to a size, and has the kernel's size corrected.
-func (f *filesystem) refuseRollback(h *handle, size int64) error {
+func (f *filesystem) refuseRollback(ctx *state.Caller, h *handle, size int64) error {
 	h.n.cached.Size.MayBeAsLowAs(size)
-	if !f.cache.CorrectSize(&h.n.cached) { // a repetition would fail too
+	if !f.cache.CorrectSize(ctx, &h.n.cached) { // a repetition would fail too
 		return errs.New(errs.Busy, "cannot tell a truncation from the kernel's cleanup after a failed write")
 	}
 	return errs.New(errs.Interrupted, "the kernel's size of the file is out of date")

@@ -65,6 +65,8 @@ type revalidation struct {
 	inodeLock *inodeLock
 	// kernelSize is the size that the kernel had after it last ignored the reply to a statx(2).
 	kernelSize atomic.Int64
+	// chowning is the thread that calls chown(2), once it is about to.
+	chowning atomic.Uint32
 	// hasInodeLock is set once the SETATTR has arrived, whose reply the kernel cannot ignore.
 	hasInodeLock atomic.Bool
 
@@ -219,6 +221,7 @@ func (m *sizeRevalidator) callKernel(ctx context.Context, r *revalidation) error
 		return nil
 	}
 	if !r.inodeHeld {
+		r.chowning.Store(uint32(unix.Gettid()))
 		if err := unix.Fchownat(file, "", -1, -1, unix.AT_EMPTY_PATH); r.isLocked() { // see BeginRevalidation
 			return err
 		}

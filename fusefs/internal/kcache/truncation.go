@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
@@ -87,6 +88,9 @@ func (t *ownTruncations) confirm(begun uint64) {
 	}
 }
 
+// pollInterval is how often the mount looks whether a thread has got to a point in the kernel.
+const pollInterval = 100 * time.Microsecond
+
 // awaitTruncation waits if the kernel's size may exceed the end that a READ has found, because a
 // truncation here has not reached the kernel yet. It then reports that the READ must be repeated.
 //
@@ -122,7 +126,6 @@ func (p *pageInvalidator) awaitTruncation(
 		p.markOverstated(n)
 		return false, nil
 	}
-	const pollInterval = 100 * time.Microsecond
 	polled := make(chan struct{})
 	time.AfterFunc(pollInterval, func() { close(polled) })
 	return true, s.remote.locked.hold(ctx, pages, polled)
@@ -255,9 +258,26 @@ func (p *pageInvalidator) markOverstated(n *Inode) {
 	}
 }
 
-// CorrectSize schedules a revalidation of an open file. It returns false if that cannot work.
-func (c *Cache) CorrectSize(n *Inode) bool { return c.pages.correctSize(n) }
+// CorrectSize starts a revalidation of an open file, for a request that holds the inode's lock. It
+// returns false if that cannot work.
+//
+// CorrectSize waits a moment for the revalidation to queue for the lock. The caller's next system
+// call then usually finds the true size.
+func (c *Cache) CorrectSize(ctx context.Context, n *Inode) bool {
+	if !c.pages.correctSize(n) {
+		return false
+	}
+	state.WillWait(ctx)
+	r, _ := c.pages.revalidator.join(n)
+	for deadline := time.Now().Add(maxBlockedCheck); time.Now().Before(deadline); {
+		if blocked, _ := proc.IsBlocked(r.chowning.Load()); blocked || r.wait(ctx, pollInterval) {
+			break
+		}
+	}
+	return true
+}
 
+// correctSize schedules a revalidation of an open file. It returns false if that cannot work.
 func (p *pageInvalidator) correctSize(n *Inode) bool {
 	p.askForRevalidation(n)
 	p.markStale(n.Ino)
