@@ -321,7 +321,7 @@ func (c *child) truncate(d descriptor, size int64) error {
 }
 
 // maxFileBytes exceeds the size of every file.
-const maxFileBytes = 256 << 10
+const maxFileBytes = 1 << 20
 
 // readAll reads a whole file with one request. The result is valid until the shell's next read.
 func (c *child) readAll(d descriptor) (data []byte, err error) {

@@ -32,6 +32,7 @@ type mounting struct {
 	aims        []func(*kernel)      // the kinds of faults that follow a write
 	stopsWriter func(*kernel)        // see afterBufferedOverwrite; may be nil
 	aimedAt     int                  // how many of those the run has had
+	largeCopies int                  // how many more the run may have
 	quota       namespace.Limits     // of limitedDir
 	rightless   ids.NodeID           // a machine with the setting leases = "off", or 0
 	ready       bool                 // the directories and the shared files are durable
@@ -47,9 +48,9 @@ type mounting struct {
 
 // mountingCounts says which parts of a mount a run has reached.
 type mountingCounts struct {
-	calls, looks, queuedChanges, chunkWrites, snapshots int
-	noSpace, overQuota, toldOfLoss, overtaken           int // errors
-	lostChanges, resumed                                int
+	calls, looks, queuedChanges, chunkWrites, expired, snapshots int
+	noSpace, overQuota, toldOfLoss, overtaken                    int // errors
+	lostChanges, resumed                                         int
 }
 
 func (c *mountingCounts) add(other mountingCounts) {
@@ -57,6 +58,7 @@ func (c *mountingCounts) add(other mountingCounts) {
 	c.looks += other.looks
 	c.queuedChanges += other.queuedChanges
 	c.chunkWrites += other.chunkWrites
+	c.expired += other.expired
 	c.snapshots += other.snapshots
 	c.noSpace += other.noSpace
 	c.overQuota += other.overQuota
@@ -102,6 +104,7 @@ func newMountScenario(seed uint64) *scenario {
 	y.quota = pick(s.rng, namespace.Limits{Bytes: 20 << 10}, namespace.Limits{Bytes: 60 << 10, Files: 30})
 	y.slots = newSlotFile(s.rng, pick(s.rng, s.machines[len(s.nodes)-1:]...).id)
 	y.log = &logFile{}
+	y.largeCopies = pick(s.rng, 0, 0, 0, 0, 0, 0, 1, 2)
 	if s.rng.IntN(6) == 0 {
 		y.rightless = pick(s.rng, s.machines...).id
 	}
@@ -291,6 +294,9 @@ func (y *mounting) onApply(r index.Reader, sub ids.Subgroup, at hlc.Timestamp, e
 	if y.trace.show != nil {
 		y.trace.show(fmt.Sprintf("%22s group %d applies %.300s at %v: %v", "", y.applying, fmt.Sprintf("%T%+v", op, op),
 			time.Duration(at-epoch), kind))
+	}
+	if kind == errs.Expired {
+		y.expired++
 	}
 	switch op := op.(type) {
 	case contents.WriteChunk:

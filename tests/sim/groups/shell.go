@@ -300,7 +300,15 @@ func (c *child) resume() error {
 func (c *child) complete(f *privateFile, d descriptor) (err error) {
 	sizes := pick(c.rng, []int{60}, []int{3000}, []int{3000}, []int{60, 700, 3000}, []int{3000, 3000, 3000, 34000})
 	pause := pick(c.rng, 0, 0, c.y.link, c.y.roundTrip()+c.y.sync, 5*time.Millisecond)
-	for left := 1 + c.rng.IntN(10); left > 0 && err == nil && len(f.state.data) < maxFileBytes/4; left-- {
+	writes := 1 + c.rng.IntN(10)
+	if c.y.largeCopies > 0 && c.rng.IntN(3) == 0 { // it fills the outbox, so that other calls take turns with it
+		c.y.largeCopies--
+		sizes = []int{60000}
+		pause = 0
+		writes = 10
+		c.y.burst()
+	}
+	for left := writes; left > 0 && err == nil && len(f.state.data) < maxFileBytes*3/4; left-- {
 		switch c.rng.IntN(30) {
 		case 0:
 			err = c.syncWith(func() error { return c.fsync(d) })
@@ -365,21 +373,34 @@ func (c *child) move(f *privateFile, to string) error {
 	return c.alter(f, "renaming", privateState{to, f.state.data}, func() error { return c.rename(dir, from, to) })
 }
 
-// unpack creates so many small files that the mount queues the later ones.
+// unpack creates so many small files that the mount queues the later ones. In between, it may write to a file that is
+// not queued.
 func (c *child) unpack() error {
 	path := []string{c.anyDir(), fmt.Sprint("archive", c.rng.Uint32())}
 	dir, err := c.lookup(path[0])
 	if err == nil {
 		dir, err = c.mkdir(dir, path[1])
 	}
+	if err != nil {
+		return err
+	}
+	list, d, err := c.createPrivate(dir, path, unix.O_WRONLY)
+	if err != nil {
+		return err
+	}
+	lists := c.rng.IntN(2) == 0
 	for i := 0; i < vfs.BurstChanges+4+c.rng.IntN(40) && err == nil; i++ {
-		if i < vfs.BurstChanges-2 { // this is the cheapest way to begin a burst
+		switch {
+		case i < vfs.BurstChanges-3: // this is the cheapest way to begin a burst
 			_, err = c.mkdir(dir, fmt.Sprint(i))
-		} else {
+		case lists && c.rng.IntN(8) == 0:
+			err = c.extend(list, d, pick(c.rng, 20, 3000))
+			c.y.afterWrite(c.k, 2)
+		default:
 			err = c.unpackFile(dir, path)
 		}
 	}
-	return err
+	return c.closeAfter(d, err)
 }
 
 func (c *child) unpackFile(dir *kernelInode, path []string) error {
@@ -444,7 +465,7 @@ func (c *child) appendToLog() error {
 	f := c.y.log
 	return c.changeShared(logName, unix.O_WRONLY|unix.O_APPEND, func(d descriptor) error {
 		length := pick(c.rng, 16, 16, 200, 2400)
-		if f.bytes+length >= maxFileBytes {
+		if f.bytes+length >= maxFileBytes/4 {
 			return nil
 		}
 		f.bytes += length
