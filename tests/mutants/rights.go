@@ -74,10 +74,10 @@ var fileRights = []mutant{
 	// Late writes (LE11, O8).
 	one("rights: a late write lands on top of a later one", sharers, rightsGo,
 		"max(s.sharedAt, ", "max(s.sharedAt+hlc.Timestamp(time.Hour), "),
-	one("rights: a write relies on timestamps to advance", shells, rightsGo,
+	one("rights: a write relies on timestamps to advance", rightsTest+"TestAloneUntilPrecedesLaterChanges", rightsGo,
 		"max(s.sharedAt, ", "max(s.sharedAt+hlc.Timestamp(namespace.LeaseTerm/2), "),
-	one("rights: a write relies on the groups' clocks to agree", rightsTest+"TestAloneUntilPrecedesLaterChanges", rightsGo,
-		"max(s.sharedAt, ", "max(s.router.Clock(), "),
+	one("rights: a write relies on the groups' clocks to agree", rightsTest+"TestAloneUntilPrecedesLaterChanges",
+		rightsGo, "max(s.sharedAt, ", "max(s.router.Clock(), "),
 	one("rights: a write takes an earlier change for a later one", rightsTest+"TestAloneUntilFollowsEarlierChanges",
 		rightsExchangeGo, "s.sharedAt = at", "s.sharedAt = min(at, 1)"),
 	one("rights: a mount learns nothing from its results", rightsTest+"TestAloneUntilFollowsEarlierChanges",

@@ -49,6 +49,7 @@ var table = slices.Concat(
 	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, backups, historyCommands,
 	directoryLeases, fileRights, writeBack, outboxRules, lostCalls, worstDays, rollbacks, overheads, directRules, formatRules,
 	releasedRules, stripedFiles, kernelEdge,
+	wholeMounts,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.

@@ -132,7 +132,7 @@
 // and for the handshakes and the links of clients. Only the namespace's group discards history. Of a forced
 // recovery it runs the check and the change of the view state, but does not record the gap in history. Clients have
 // no keys. Only TestStriping and TestMounts have full groups and optional operations. The kernel of TestMounts caches
-// nothing, and its programs use no locks, mappings, signals or purges. Corruption, timeouts of calls, and
+// no page, and its programs use no locks, mappings, signals or purges. Corruption, timeouts of calls, and
 // races between goroutines are not covered. Neither are the deletion of objects, snapshots of several
 // sections, and the limits of the hub's memory. Runs with objects have no losses, and their clocks stay
 // within the allowed skew.

@@ -55,8 +55,8 @@ func (*host) Credentials(uint32) state.Credentials {
 	return state.Credentials{Identified: true, Groups: []uint32{0}, Caps: ^uint64(0), Override: true}
 }
 
-// A kernel turns system calls into calls of one vfs.FS, as Linux and package fusefs do together. It takes the locks that
-// Linux takes, and caches no name, attribute or page.
+// A kernel turns system calls into calls of one vfs.FS, as Linux and package fusefs do together. It takes the
+// locks that Linux takes, and caches nothing but the entries of the root, which never change.
 type kernel struct {
 	*mount
 	y      *mounting
@@ -64,6 +64,7 @@ type kernel struct {
 	store  *fsstore.Store
 	fs     *vfs.FS
 	inodes map[ids.Ino]*kernelInode
+	top    map[string]*kernelInode // the entries of the root
 }
 
 type kernelInode struct {
@@ -84,6 +85,7 @@ func (y *mounting) start(p *process) {
 	y.mounts = append(y.mounts, m)
 	y.running[p.id] = m
 	k := &kernel{mount: m, y: y, host: y.hostOf(p.machine), inodes: map[ids.Ino]*kernelInode{}}
+	k.top = map[string]*kernelInode{}
 	k.store = fsstore.New(fsstore.Config{
 		Router: p.router, Cluster: peers{p}, Self: p.id, Incarnation: p.incarnation, Shards: dataShards,
 		Clock: p.clock, NoLeases: p.id == y.rightless, WriteBack: true, Geometry: stripe.TinyGeometry,
@@ -118,7 +120,8 @@ func (k *kernel) collectChunks() {
 	collector := stripe.Collector{Router: k.router, Physical: k.physical, Scheduler: k.scheduler()}
 	for {
 		k.sleep(k.y.delay(300 * time.Millisecond))
-		_, _ = collector.Collect(context.Background(), ids.Subgroup(1+k.y.rng.IntN(dataShards))) // the next round tries again
+		sub := ids.Subgroup(1 + k.y.rng.IntN(dataShards))
+		_, _ = collector.Collect(context.Background(), sub) // the next round tries again
 	}
 }
 
@@ -195,7 +198,11 @@ func outcome[T any](c *child, ctx *state.Caller, p vfs.Pending[T]) (value T, err
 // lookup resolves a path from the root.
 func (c *child) lookup(path ...string) (*kernelInode, error) {
 	found := c.k.inode(ids.RootIno)
-	for _, entry := range path {
+	for depth, entry := range path {
+		if cached := c.k.top[entry]; depth == 0 && cached != nil {
+			found = cached
+			continue
+		}
 		err := c.request(nil, func(ctx *state.Caller) error {
 			ino, inode, err := c.k.fs.Reads.ResolveName(ctx, found.Ino, entry)
 			if err == nil {
@@ -206,6 +213,9 @@ func (c *child) lookup(path ...string) (*kernelInode, error) {
 		})
 		if err != nil {
 			return nil, err
+		}
+		if depth == 0 {
+			c.k.top[entry] = found
 		}
 	}
 	return found, nil

@@ -26,17 +26,18 @@ import (
 // shell_check.go and shell_files.go the model of what the programs may see.
 type mounting struct {
 	*scenario
-	hosts       map[ids.NodeID]*host
-	shells      []*shell             // of all machines, including those that a power failure has ended
-	programs    []func(*child) error // the kinds of commands in this run
-	aims        []func(*kernel)      // the kinds of faults that follow a write
-	stopsWriter func(*kernel)        // see afterBufferedOverwrite; may be nil
-	aimedAt     int                  // how many of those the run has had
-	largeCopies int                  // how many more the run may have
-	quota       namespace.Limits     // of limitedDir
-	rightless   ids.NodeID           // a machine with the setting leases = "off", or 0
-	ready       bool                 // the directories and the shared files are durable
-	finished    bool                 // a mount has checked the final state
+	hosts         map[ids.NodeID]*host
+	shells        []*shell             // of all machines, including those that a power failure has ended
+	programs      []func(*child) error // the kinds of commands in this run
+	aims          []func(*kernel)      // the kinds of faults that follow a write
+	stopsWriter   func(*kernel)        // see afterBufferedOverwrite; may be nil
+	cutsAfterSync bool                 // see afterSync
+	aimedAt       int                  // how many of those the run has had
+	largeCopies   int                  // how many more the run may have
+	quota         namespace.Limits     // of limitedDir
+	rightless     ids.NodeID           // a machine with the setting leases = "off", or 0
+	ready         bool                 // the directories and the shared files are durable
+	finished      bool                 // a mount has checked the final state
 
 	files []*privateFile
 	slots *slotFile
@@ -123,7 +124,8 @@ func (y *mounting) planTwoGroups(l placement.Layout, _ placement.Cluster) placem
 	}
 	l.LastMove++
 	subs := pick(y.rng, []ids.Subgroup{1}, []ids.Subgroup{2, 3}, []ids.Subgroup{1, 2, 3})
-	l.Moves = []placement.Move{{ID: l.LastMove, From: group.First, To: l.LastGroup, Shards: subs, Phase: placement.Copying}}
+	move := placement.Move{ID: l.LastMove, From: group.First, To: l.LastGroup, Shards: subs, Phase: placement.Copying}
+	l.Moves = []placement.Move{move}
 	return l
 }
 
@@ -134,9 +136,10 @@ func (y *mounting) chooseFaults() {
 		y.faults = []func(){y.maintain, pick(y.rng, y.maintain, y.pauseOne, y.breakLink, y.delayRoutes)}
 		y.aimed = false
 	} else {
+		y.cutsAfterSync = y.rng.IntN(2) == 0
 		aims = append(aims, y.killMount, y.killMount, func(*kernel) { y.cutGroupPower() })
 	}
-	y.stopsWriter = pick(y.rng, nil, nil, y.hang, y.hangAndStepBack)
+	y.stopsWriter = pick(y.rng, nil, nil, y.hang, y.hangAndStepBack, y.hangAndStepBack)
 	for range y.rng.IntN(4) {
 		y.aims = append(y.aims, pick(y.rng, aims...))
 	}
@@ -188,6 +191,14 @@ func (y *mounting) afterBufferedOverwrite(k *kernel) {
 	if stop := y.stopsWriter; stop != nil && y.phase == working && y.rng.IntN(3) == 0 {
 		y.stopsWriter = nil
 		stop(k)
+	}
+}
+
+// afterSync may cut the power of all nodes just after a sync, once in a run.
+func (y *mounting) afterSync() {
+	if y.cutsAfterSync && y.ready && y.rng.IntN(3) == 0 {
+		y.cutsAfterSync = false
+		y.after(0, y.cutPower)
 	}
 }
 

@@ -20,13 +20,14 @@ import (
 // A shell is a job: it runs one command after another, and drops the rest of a line when a command fails. It outlives
 // the process of its mount, and ends when its machine loses power.
 type shell struct {
-	y     *mounting
-	self  losses.Process
-	rng   *rand.Rand
-	home  string // the directory of its machine
-	line  []func(*child) error
-	child *child // the command that is running, or nil
-	buf   []byte
+	y       *mounting
+	self    losses.Process
+	rng     *rand.Rand
+	home    string // the directory of its machine
+	line    []func(*child) error
+	child   *child // the command that is running, or nil
+	buf     []byte
+	release func() // closes a file at the end of the line; may be nil
 
 	programs []func(*child) error // from which it picks when its line is empty
 
@@ -145,7 +146,12 @@ func (sh *shell) run(k *kernel) {
 	if sh.child != nil { // the kernel has failed its call when the previous mount ended
 		sh.exit(errs.Fenced)
 	}
+	sh.release = nil
 	for !sh.done {
+		if release := sh.release; release != nil && len(sh.line) == 0 {
+			sh.release = nil
+			release()
+		}
 		if len(sh.line) == 0 && y.phase == working {
 			y.pauseBetweenCalls(k.process, sh.rng)
 		}
@@ -164,7 +170,7 @@ func (sh *shell) run(k *kernel) {
 		}
 		sh.exit(err)
 		sh.done = last && err == nil
-		k.sleep(y.delay(pick(sh.rng, 0, y.link, 2*time.Millisecond)))
+		k.sleep(y.delay(pick(sh.rng, 0, 0, y.link, 2*time.Millisecond, 50*time.Millisecond)))
 	}
 }
 
@@ -321,10 +327,13 @@ func (c *child) complete(f *privateFile, d descriptor) (err error) {
 		}
 		c.pause(pause)
 	}
-	if err == nil && c.rng.IntN(2) == 0 { // a program that keeps the file open gives its writes no time to arrive
+	// A program that keeps the file open gives its writes no time to arrive.
+	if err == nil && c.release == nil && c.rng.IntN(2) == 0 {
 		c.y.afterWrite(c.k, 2)
-		err = c.relyOn(f)
-		return c.closeAfter(d, err)
+		if c.rng.IntN(2) == 0 {
+			return c.closeAfter(d, c.relyOn(f))
+		}
+		return c.relyLater(f, d)
 	}
 	if err = c.closeAfter(d, err); err == nil {
 		c.line = append(c.line, func(c *child) error { return c.relyOn(f) })
@@ -336,6 +345,14 @@ func (c *child) extend(f *privateFile, d descriptor, length int) error {
 	off := len(f.state.data)
 	next := f.extended(length)
 	return c.alter(f, "extension", next, func() error { return c.write(d, int64(off), next.data[off:]) })
+}
+
+// relyLater leaves a download open for the rest of the line. If the mount restarts meanwhile, only the losses.Ledger
+// can stop the job, which makes no further call on the descriptor.
+func (c *child) relyLater(f *privateFile, d descriptor) error {
+	c.release = func() { _ = c.close(d) }
+	c.line = append(c.line, func(c *child) error { return c.relyOn(f) })
+	return nil
 }
 
 // relyOn makes a change that says that a download is complete: it removes the source, creates a marker, or gives the

@@ -86,6 +86,7 @@ func (c *child) syncWith(sync func() error) error {
 			ch.synced = now
 		}
 	}
+	c.y.afterSync()
 	return nil
 }
 
@@ -131,8 +132,8 @@ func (c *child) beginLook(what string) look {
 
 // judge records a verdict.
 //
-// A look may miss a change because the change is lost, and the job then gets an error. Whether the change is lost or was
-// only late shows in the final state.
+// A look may miss a change because the change is lost, and the job then gets an error. Whether the change is lost
+// or was only late shows in the final state.
 func (l look) judge(ch *mutation, v verdict, found string) {
 	if l.final {
 		ch.final = v

@@ -1,0 +1,14 @@
+package mutants
+
+// wholeMounts holds bugs at the places where the mechanisms of a mount meet. TestMounts must find each
+// from the results of system calls alone.
+var wholeMounts = []mutant{
+	one("whole mount: a write does not name the writes before it", shells, "internal/fs/outbox/send.go",
+		"After: o.predecessorsLocked(&e.write, e.number-1)", "After: nil"),
+	one("whole mount: a failed write is no loss", shells, "internal/fs/vfs/write_results.go",
+		"h.noteLoss(job, res.Kind)", "_ = job"),
+	one("whole mount: a recall leaves the buffered writes", shells, "internal/fs/vfs/rights.go",
+		"Drain: func(ino ids.Ino) error {", "Drain: func(ino ids.Ino) error {\nino = 0"),
+	one("whole mount: a sync leaves the unsent entries", shells, "internal/fs/outbox/outbox.go",
+		"if err := o.passLocked(ctx, upTo); err != nil {", "if err := o.passLocked(ctx, 0); err != nil {"),
+}
