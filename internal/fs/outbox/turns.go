@@ -11,19 +11,17 @@ import "time"
 //	                     claim                 start   until    next
 //
 // While a series waits for the list, the disks are busy with the data of the streams. The series then
-// runs for half as long as it has waited. So the streams keep about two thirds of their time. A single
-// change claims no turn.
+// runs for half as long as it has waited, and the streams write undisturbed for as long again. So the
+// streams keep about three quarters of their time. A single change claims no turn.
 
 const (
-	// seriesGap is the longest pause within a series.
-	seriesGap = 10 * time.Millisecond
+	// seriesGap is the longest pause within a series. On a busy machine, a program waits that long for a processor.
+	seriesGap = 25 * time.Millisecond
 	// minTurn and maxTurn bound how long a series runs.
-	minTurn, maxTurn = 10 * time.Millisecond, 100 * time.Millisecond
+	minTurn, maxTurn = 10 * time.Millisecond, 250 * time.Millisecond
 	// startPatience is how long the streams wait at an empty list for a turn to start. The first change of
 	// the turn usually needs a sync of their data.
 	startPatience = 500 * time.Millisecond
-	// streamTurn is how long after a series' turn the streams fill the list undisturbed.
-	streamTurn = 20 * time.Millisecond
 	// turnPoll is how often a call that waits for the end of a turn looks at the clock.
 	turnPoll = time.Millisecond
 )
@@ -37,14 +35,16 @@ type turns struct {
 	streamer uint32        // the process of the latest write of a stream
 	streamed time.Duration // when that write came in; 0 if none has
 
+	wanted             bool // a change that continues a series is waiting for the streams' turn to end
 	claimed, started   bool
 	since, until, next time.Duration // see the diagram; until is 0 while the list is in the way
+	length             time.Duration // of the run
 }
 
 // begin counts a small change until end, and claims a turn if the change continues a series.
 func (t *turns) begin(process uint32, now time.Duration) {
 	if t.ended != 0 && now-t.ended < seriesGap {
-		t.claim(now)
+		t.wanted = !t.claim(now)
 	}
 	t.calls++
 	t.process = process
@@ -59,29 +59,30 @@ func (t *turns) join() bool {
 	return true
 }
 
+// end undoes begin or join. The first change that ends in a claimed turn starts the run.
 func (t *turns) end(now time.Duration) {
 	t.calls--
 	t.ended = now
-	t.start(now)
+	t.wanted = t.wanted && t.calls > 0
+	if t.claimed && !t.started {
+		t.started = true
+		t.length = min(max((now-t.since)/2, minTurn), maxTurn)
+		t.until = now + t.length
+	}
 }
 
 // claim reports whether the series have the turn, which they get unless it is the streams' turn.
 func (t *turns) claim(now time.Duration) bool {
-	if !t.isClaimed(now) && now >= t.next {
+	t.expire(now)
+	if !t.claimed && now >= t.next {
+		t.wanted = false
 		t.claimed = true
-		t.since = now
 		t.started = false
+		t.since = now
 		t.until = 0
+		t.length = maxTurn
 	}
 	return t.claimed
-}
-
-// start begins the run of a claimed turn, unless that has begun.
-func (t *turns) start(now time.Duration) {
-	if t.claimed && !t.started {
-		t.started = true
-		t.until = now + min(max((now-t.since)/2, minTurn), maxTurn)
-	}
 }
 
 // onEmptyList bounds the wait for the start of a claimed turn.
@@ -91,18 +92,27 @@ func (t *turns) onEmptyList(now time.Duration) {
 	}
 }
 
-// isClaimed reports whether streams must wait. It ends a turn that is over, or whose series is.
-func (t *turns) isClaimed(now time.Duration) bool {
+// expire ends a turn that is over, or whose series is.
+func (t *turns) expire(now time.Duration) {
 	if t.claimed && (t.until != 0 && now >= t.until || t.calls == 0 && now-t.ended >= seriesGap) {
 		t.claimed = false
-		t.next = now + streamTurn
+		t.next = now + t.length
 	}
+}
+
+// isClaimed reports whether streams must wait.
+func (t *turns) isClaimed(now time.Duration) bool {
+	if t.wanted {
+		return t.claim(now)
+	}
+	t.expire(now)
 	return t.claimed
 }
 
 // yield ends the turn of a process that goes on with a stream, as cp does after it has created its file.
 func (t *turns) yield(process uint32, now time.Duration) {
 	if t.claimed && t.process == process {
+		t.wanted = false
 		t.claimed = false
 		t.next = now
 	}
