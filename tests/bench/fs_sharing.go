@@ -24,19 +24,22 @@ type streams struct {
 // startStreams starts some threads, and returns once they have written for a moment. They stop at maxBesideMiB.
 func (r *run) startStreams(name string, threads int) *streams {
 	s := &streams{errs: make([]error, threads)}
+	files := make([]*os.File, threads)
+	for i := range files {
+		files[i], s.errs[i] = os.Create(filepath.Join(r.dir(0), fmt.Sprint(name, i)))
+	}
 	p := randomBytes(mib)
-	for i := range threads {
+	for i, f := range files {
 		s.threads.Go(func() {
-			f, err := os.Create(filepath.Join(r.dir(0), fmt.Sprint(name, i)))
+			err := s.errs[i]
 			if err != nil {
-				s.errs[i] = err
 				return
 			}
 			for err == nil && !s.stopped.Load() && s.written.Load() < int64(r.scaled(maxBesideMiB)) {
 				_, err = f.Write(p)
 				s.written.Add(1)
 			}
-			s.errs[i] = errors.Join(err, f.Close(), os.Remove(f.Name()))
+			s.errs[i] = errors.Join(err, f.Close())
 		})
 	}
 	time.Sleep(time.Duration(min(r.scale, 1) * float64(time.Second)))
@@ -65,7 +68,7 @@ func untarBesideCopy(ofCopy bool) func(*run) error {
 			return err
 		}
 		names := filepath.Join(r.scratch, "names")
-		copying := r.startStreams("copy", 1)
+		copying := r.startStreams(filepath.Base(dir)+"-copy", 1)
 		before := copying.written.Load()
 		r.resetCPU()
 		err = r.time(0, func() error {
@@ -81,13 +84,10 @@ func untarBesideCopy(ofCopy bool) func(*run) error {
 	}
 }
 
-// mkdirBesideWriters makes single directories while 24 threads write through the same mount. It is
-// meant for a slow link.
-func mkdirBesideWriters(r *run) (err error) {
+// mkdirBesideWriters makes one directory while 24 threads write through the same mount. It is meant for
+// a slow link.
+func mkdirBesideWriters(r *run) error {
 	writers := r.startStreams("written", 24)
-	for i := 0; i < 3 && err == nil; i++ {
-		err = r.timeEach(1, func(int) error { return os.Mkdir(filepath.Join(r.dir(0), fmt.Sprint("unrelated", i)), 0o700) })
-		time.Sleep(time.Duration(min(r.scale, 1) * float64(200*time.Millisecond)))
-	}
+	err := r.timeEach(1, func(int) error { return os.Mkdir(filepath.Join(r.dir(0), "unrelated"), 0o700) })
 	return errors.Join(err, writers.stop())
 }

@@ -62,9 +62,6 @@ var workloads = []workload{
 	{"rm -rf", perSecond, []string{"untar"}, removeUntarred},
 	{"first grep -r", perSecond, nil, firstGrep},
 	{"untar + rm -rf beside 8 busy loops", perSecond, nil, untarAndRemoveWhenBusy},
-	{"untar beside a large copy", perSecond, nil, untarBesideCopy(false)},
-	{"large copy beside untar", mebibytes, nil, untarBesideCopy(true)},
-	{"mkdir beside 24 writers", perSecond, nil, mkdirBesideWriters},
 	{"cp + mv for each file", perSecond, nil, copyAndMove},
 	{"open + write 4 KiB + close of one file", perSecond, nil, rewrite},
 	{"two mounts in one directory", perSecond, nil, shareDirectory},
@@ -74,4 +71,7 @@ var workloads = []workload{
 	{"shared 4 KiB records", perSecond, nil, sharedRecords},
 	{"followed log", perSecond, nil, followedLog},
 	{"three writers", mebibytes, nil, threeWriters},
+	{"untar beside a large copy", perSecond, nil, untarBesideCopy(false)},
+	{"large copy beside untar", mebibytes, nil, untarBesideCopy(true)},
+	{"mkdir beside 24 writers", perSecond, nil, mkdirBesideWriters},
 }
