@@ -124,6 +124,9 @@ func (r *scriptRun) run() {
 		}
 		if w.rng.IntN(3) == 0 {
 			r.runCommand(r.sync)
+			if w.id.IsClient() && w.rng.IntN(2) == 0 {
+				r.strandQueue()
+			}
 		}
 		if w.rng.IntN(4) == 0 {
 			r.endMountSoon()
@@ -197,6 +200,24 @@ func (r *scriptRun) sync(*losses.Job) {
 		r.ledger.Synced(mark)
 		r.synced = true
 	}
+}
+
+// strandQueue queues a file, and cuts the client off until its mount is killed. After a sync, nothing but the
+// Outbox then knows that the file is not durable.
+func (r *scriptRun) strandQueue() {
+	const outage = 300 * time.Millisecond // longer than two sweeps of the Ledger
+	s, m := r.all.s, r.w.machine
+	r.runCommand(r.addFile)
+	if s.phase != working || s.now() < s.quietUntil {
+		return
+	}
+	s.isolate(m, outage, true)
+	s.after(outage, func() {
+		if s.phase == working {
+			s.crash(m, false, s.delay(10*time.Millisecond))
+		}
+	})
+	r.w.sleep(2 * outage)
 }
 
 // endMountSoon kills the mount's process between two commands, or cuts the power of a group.
