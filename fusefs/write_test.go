@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -93,10 +94,10 @@ func cachedIno(t testing.TB, f *os.File) uint64 {
 	return st.Ino
 }
 
-// U7: an asynchronous write error is reported once, by the next write, fsync or close.
+// U7: an asynchronous write error is reported by the next fsync or close, or by the next two writes.
 func TestLateErrors(t *testing.T) {
 	calls := map[string]func(f *os.File) error{
-		"write": func(f *os.File) error { _, err := f.WriteString("more"); return err },
+		"write": func(f *os.File) error { _, err := f.WriteAt([]byte("more"), 0); return err },
 		"fsync": func(f *os.File) error { return f.Sync() },
 		"close": func(f *os.File) error { return unix.Close(dup(t, f)) },
 	}
@@ -110,11 +111,14 @@ func TestLateErrors(t *testing.T) {
 		m.awaitWrites(t, f)
 		m.store.FailWrites(errs.OK)
 		wantErrno(t, "U7: "+name+" after a lost write", call(f), syscall.ENOSPC)
+		if name == "write" {
+			wantErrno(t, "U7: the second write", call(f), syscall.ENOSPC)
+		}
 		wantErrno(t, "U7: "+name+" again", call(f), 0)
 	}
 }
 
-// U7: fsync reports a write error on every handle, even if a later write has already reported it.
+// U7: fsync reports a write error on every handle, even if later writes have already reported it.
 // Databases rely on this when a separate process does the syncing.
 func TestFsyncReportsWriteErrors(t *testing.T) {
 	m := mount(t)
@@ -124,8 +128,10 @@ func TestFsyncReportsWriteErrors(t *testing.T) {
 	must(t, err)
 	m.awaitWrites(t, writer)
 	m.store.FailWrites(errs.OK)
-	_, err = writer.WriteString("more")
-	wantErrno(t, "the next write", err, syscall.ENOSPC)
+	for range 2 {
+		_, err = writer.WriteString("more")
+		wantErrno(t, "the next write", err, syscall.ENOSPC)
+	}
 	later := m.openFile(t, "f", os.O_RDONLY)
 	for name, f := range map[string]*os.File{"the writer": writer, "another": syncer, "a later opener": later} {
 		wantErrno(t, "U7: fsync by "+name, f.Sync(), syscall.ENOSPC)
@@ -167,6 +173,29 @@ func TestPendingIsBounded(t *testing.T) {
 	<-done
 	if got := stat(t, f.Name()).Size; got != int64(8*len(large)) {
 		t.Errorf("size %d", got)
+	}
+}
+
+// U7 OX2: the kernel turns the error of one piece of a write(2) into a short count. The program then writes
+// the rest, and must still learn that an earlier piece was lost.
+func TestShortWriteHidesNoLoss(t *testing.T) {
+	for name, flags := range map[string]int{"plain": 0, "append": os.O_APPEND} {
+		m := mount(t)
+		f := m.openFile(t, "f", os.O_WRONLY|os.O_CREATE|flags)
+		var pieces atomic.Int32
+		m.store.FailWith(func(sub ids.Subgroup, op []byte) errs.Kind {
+			if sub != ids.Namespace && !contents.IsClosed(op) && pieces.Add(1) == 1 {
+				return errs.NoSpace
+			}
+			return errs.OK
+		})
+		// The mount has no room for the second piece until the first has failed.
+		if _, err := f.Write(make([]byte, 8<<20)); !errors.Is(err, unix.ENOSPC) {
+			t.Errorf("%s: write returns %v", name, err)
+		}
+		if size := stat(t, f.Name()).Size; size != 0 {
+			t.Errorf("%s: %d bytes have followed the lost ones", name, size)
+		}
 	}
 }
 

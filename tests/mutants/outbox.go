@@ -13,13 +13,13 @@ var outboxRules = []mutant{
 	one("a sync overtakes an open entry", "./internal/fs/outbox TestSyncCoversOpenEntry",
 		outboxDir+"outbox.go", "if err := o.passLocked(ctx, upTo); err != nil {", "if err := ctx.Err(); err != nil {"),
 
-	// OX2
+	// OX2, with RT16 and GR11 below it
 	one("a write follows a failed write of another job into its file", outboxTest+"TestFailureStopsFile",
 		outboxDir+"failures.go", "w.Ino == earlier.write.Ino || ", ""),
 	one("a write does not name the writes before it", outboxTest+"TestFailureStopsFile",
 		outboxDir+"send.go", "After: o.predecessorsLocked(&e.write, e.number-1)", "After: nil"),
 	one("a write that waits outlives the failure before it", outboxTest+"TestFailureStopsFile",
-		outboxDir+"failures.go", "next.write.dependsOn); i >= 0 {", "next.write.dependsOn); i >= 0 && next.phase == sent {"),
+		outboxDir+"failures.go", "i >= 0 && next.batch == nil {", "i >= 0 && next.phase == sent {"),
 	one("a mapped page fails with the write before it", outboxTest+"TestFailureStopsFile",
 		outboxDir+"failures.go", " && !w.Page", ""),
 	one("a group applies an operation whose predecessor has failed", "./shards/router TestFailureCancelsDependents",
@@ -29,6 +29,9 @@ var outboxRules = []mutant{
 	one("a lane relies on conditions before their format", "./shards/router TestFailureCancelsDependents",
 		"shards/router/lane.go", "s.router.Format() < dataformat.Conditions", "s.router.Format() < dataformat.First"),
 
+	one("a program goes on behind the hole that a lost write has left", "./internal/fs/vfs TestWriteDoesNotContinueLostOne",
+		"internal/fs/vfs/write_results.go", "if s.isLost && off == s.end {", "if false {"),
+
 	// OX3
 	one("a job writes another file after a failed write", outboxTest+"TestFailureStopsJob",
 		outboxDir+"failures.go", " || w.Follows(&earlier.write.Maker)", ""),
@@ -36,12 +39,14 @@ var outboxRules = []mutant{
 		outboxDir+"direct.go", "Corked: c.NoWait, After: after}", "Corked: c.NoWait}"),
 	one("the Ledger is not asked again after a failure", outboxTest+"TestFailureStopsJob",
 		outboxDir+"failures.go", "\to.failures++\n", ""),
-	one("a step does not wait for the writes of its process", outboxTest+"TestFailureStopsJob",
-		outboxDir+"write_back.go", "(a.scarce || a.maker.Process == e.write.Process)", "a.scarce"),
-	one("a step does not wait for its job's writes while space is scarce", outboxTest+"TestFailureStopsJob",
-		outboxDir+"write_back.go", "(a.scarce || a.maker.Process", "(a.maker.Process"),
-	one("a queued removal is applied after a failed write", outboxTest+"TestRemovalBehindFailedWrite",
-		outboxDir+"round.go", "err := w.doom", "var err error"),
+	one("a step is queued behind the writes of its process", outboxTest+"TestFailureStopsJob",
+		outboxDir+"write_back.go", "a.follows(e) && a.maker.Process == e.write.Process", "false"),
+	one("a step is queued behind its job's writes while space is scarce", outboxTest+"TestStepsBehindWrite",
+		outboxDir+"write_back.go", "a.scarce || len(a.Removed) > 0", "len(a.Removed) > 0"),
+	one("a removal is queued behind its job's writes", outboxTest+"TestStepsBehindWrite",
+		outboxDir+"write_back.go", "a.scarce || len(a.Removed) > 0", "a.scarce"),
+	one("a short write uses up the error of a lost one", "./fusefs TestShortWriteHidesNoLoss",
+		"internal/fs/vfs/handle.go", "h.lossReported != nil && !h.refused", "false"),
 
 	// OX4
 	one("a checkpoint leaves out the entries", outboxTest+"TestNoteOutlastsEntry",

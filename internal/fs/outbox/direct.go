@@ -53,12 +53,12 @@ func (o *Outbox) submitInTurn(ctx context.Context, c *Change) (call *router.Call
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	upTo := o.last
-	if c.NoWait && !o.tryPassLocked(upTo) {
-		return nil, nil, errs.Busy
-	}
-	if c.Sub == ids.Namespace {
+	if c.Sub == ids.Namespace { // before the mutex is released, or a batch could begin after upTo
 		o.writeBack.suspendLocked()
 		defer o.writeBack.resumeLocked()
+	}
+	if c.NoWait && !o.tryPassLocked(upTo) {
+		return nil, nil, errs.Busy
 	}
 	hasTurn := o.beginChangeLocked(c.Process)
 	err = o.passLocked(ctx, upTo)

@@ -6,7 +6,6 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/outbox/batch"
-	"dfs/internal/fs/state"
 	"dfs/internal/fs/stripe"
 	"dfs/shards"
 	"dfs/shards/router"
@@ -44,9 +43,8 @@ type entry struct {
 	result  shards.Result
 	err     error
 
-	batch    *batch.Batch  // nil for a write
-	closing  bool          // the batch takes only further calls on its new files
-	removers []state.Maker // of the steps that remove or replace something; see WriteBack
+	batch   *batch.Batch // nil for a write
+	closing bool         // the batch takes only further calls on its new files
 }
 
 // isAttachment reports whether the entry's operation refers to data in a chunk.

@@ -67,9 +67,7 @@ func (o *Outbox) finishLocked(e *entry, result shards.Result, err error) {
 	o.failures++
 	failed := []*entry{e}
 	for _, next := range slices.Clone(o.list[later:]) {
-		if next.batch != nil {
-			o.writeBack.checkBatchLocked(next, failed)
-		} else if i := slices.IndexFunc(failed, next.write.dependsOn); i >= 0 {
+		if i := slices.IndexFunc(failed, next.write.dependsOn); i >= 0 && next.batch == nil {
 			o.completeLocked(next, shards.Result{Kind: failed[i].kindFor(next)}, nil)
 			failed = append(failed, next)
 		}

@@ -3,6 +3,7 @@ package outbox_test
 import (
 	"context"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -17,6 +18,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/shards/group"
 	"dfs/shards/router/routertest"
 )
 
@@ -249,9 +251,8 @@ func TestFailureStopsJob(t *testing.T) {
 			_, err := p.step(unlink("source"))
 			return err
 		},
-		"a queued removal by another process while space is scarce": func(p *program, _ *file) error {
-			p.Scarce.Store(true)
-			_, err := p.sibling(11).step(unlink("source"))
+		"a queued creation": func(p *program, _ *file) error {
+			_, err := p.step(creation(ids.RootIno, "marker", namespace.Directory))
 			return err
 		},
 	}
@@ -286,34 +287,81 @@ func TestFailureStopsJob(t *testing.T) {
 	}
 }
 
-// OX3 OX6: a step that has returned cannot fail. So if a write of its session fails after all, the
-// step's removal is lost with the mount. Other steps are harmless.
-func TestRemovalBehindFailedWrite(t *testing.T) {
+// OX3: a step that has returned cannot fail. So behind the write of another process, only a harmless one is queued.
+func TestStepsBehindWrite(t *testing.T) {
+	mkdir := creation(ids.RootIno, "new", namespace.Directory)
 	for name, test := range map[string]struct {
-		op      namespace.Op
-		session uint32
-		fences  bool
+		op             namespace.Op
+		session        uint32
+		scarce, queued bool
 	}{
-		"a removal":                    {unlink("source"), 10, true},
-		"a removal by another session": {unlink("source"), 20, false},
-		"a creation":                   {creation(ids.RootIno, "new", namespace.Directory), 10, false},
+		"a removal":                        {unlink("source"), 10, false, false},
+		"a removal by another session":     {unlink("source"), 20, false, true},
+		"a creation":                       {mkdir, 10, false, true},
+		"a creation while space is scarce": {mkdir, 10, true, false},
 	} {
 		inWorld(t, dataformat.Conditions, func(w *world) {
 			f := w.create("f")
 			w.create("source")
 			queueDir(w.Mount, ids.RootIno, "warm")
 			drain(w.Mount)
+			w.Scarce.Store(test.scarce)
 			w.hold()
 			w.login(10).write(f, tooFar, large)
-			if !must(w.login(test.session).sibling(11).step(test.op)) {
-				w.T.Fatalf("%s is not queued", name)
+			if queued := must(w.login(test.session).sibling(11).step(test.op)); queued != test.queued {
+				w.T.Errorf("%s: queued is %v", name, queued)
 			}
 			w.release()
-			if err := w.Drain(w.T.Context()); (errs.KindOf(err) == errs.Fenced) != test.fences {
-				w.T.Errorf("after %s, Drain returns %v", name, err)
-			}
+			drain(w.Mount)
 		})
 	}
+}
+
+// A step waits only for the writes that have preceded its call, and not for another thread that keeps writing.
+func TestStepPassesLaterWrites(t *testing.T) {
+	inWorld(t, dataformat.Conditions, func(w *world) {
+		p, log := w.login(10), w.create("log")
+		queueDir(w.Mount, ids.RootIno, "warm")
+		drain(w.Mount)
+		w.cluster.Delay(w.ID, dataNode, 20*time.Millisecond)
+		logger := later(func() bool {
+			for i := range int64(100) {
+				p.write(log, i, 1)
+				time.Sleep(10 * time.Millisecond)
+			}
+			return true
+		})
+		must(p.step(creation(ids.RootIno, "d", namespace.Directory)))
+		if len(logger) > 0 || w.Outbox.Checkpoint()() {
+			w.T.Error("the step has waited until the other thread had stopped")
+		}
+		<-logger
+	})
+}
+
+// OX6: no step is queued while a direct operation on the namespace waits for an open entry.
+func TestNoStepBesideDirectOperation(t *testing.T) {
+	inWorld(t, dataformat.Conditions, func(w *world) {
+		p, f := w.login(10), w.create("f")
+		queueDir(w.Mount, ids.RootIno, "warm")
+		drain(w.Mount)
+		w.hold()
+		p.write(f, 0, 1)
+		p.write(f, 1, 1)
+		mkdir := creation(ids.RootIno, "x", namespace.Directory)
+		var once sync.Once
+		w.Router.SetObserver(group.Observer{Applied: w.OnApply, Acknowledged: func(ids.Subgroup, []byte) {
+			once.Do(func() { // the open entry is entering the lane
+				if must(w.login(20).step(mkdir)) {
+					w.T.Error("the step is queued")
+				}
+			})
+		}})
+		op := namespace.WithAuthor(mkdir.Encode(), ids.Author{Node: w.ID})
+		call := must(w.Outbox.Submit(w.T.Context(), outbox.Change{Op: op, NoWait: true}))
+		w.release()
+		w.outcome(call)
+	})
 }
 
 // OX4: a checkpoint and a sync cover the entries that have not been sent, and their failures.

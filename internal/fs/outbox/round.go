@@ -54,11 +54,9 @@ func (w *WriteBack) sendLocked() {
 		w.sealLocked(ctx, last, ids.Author{})
 	}
 	began := o.now()
-	err := w.doom
 	var last shards.Result
-	if err == nil {
-		tasks.Unlocked(&o.mu, func() { last, err = w.sendRound(ctx, round) })
-	}
+	var err error
+	tasks.Unlocked(&o.mu, func() { last, err = w.sendRound(ctx, round) })
 	if err != nil {
 		tasks.Unlocked(&o.mu, func() {
 			o.cfg.Logger.Error("the last changes through the mount may be lost", "calls", w.queue.Len(), "error", err)

@@ -149,7 +149,10 @@ func (o *Outbox) sendOwnLocked(ctx context.Context, e *entry) error {
 		return index.NewScope(ctx).Wait(s.submit)
 	})
 	e.write.Data = nil
-	if err != nil && e.phase != done {
+	if e.phase == done { // it has failed with an earlier entry, and Write.Delivered has said so
+		return nil
+	}
+	if err != nil {
 		o.removeLocked(e)
 		e.write.File.entries.Add(-1)
 	}

@@ -50,15 +50,16 @@ import (
 //
 // # Steps behind a write
 //
-// A queued step has returned, and so cannot fail with an earlier write. A step therefore waits for
-// the buffered writes of its own process, and then asks the Ledger (OX3). If space is scarce, a step
-// waits for all writes that its job follows.
+// A queued step has returned, and so cannot fail with an earlier write. A step therefore waits for the
+// buffered writes that its process has made, and then asks the Ledger (OX3). The step is direct instead
+// if it is still in doubt, which it is behind a write of the list in three cases: the same process has
+// made that write, the step removes or replaces a name, or space is scarce. In the last two cases, any
+// write counts that the step's job follows.
 //
-// Otherwise a burst goes on beside the writes of other processes. Those processes were not started by
-// each other after such a write, because a burst begins with direct operations. But one may feed the
-// other through a pipe, as in "convert | remove-sources". So if such a write fails after all, and a
-// later batch of its session removes or replaces anything, the mount fences itself. That batch is
-// then never applied.
+// Otherwise a burst goes on beside the writes of other processes, as tar does beside a copy in the same
+// shell. A script cannot have started the burst after such a write, because a burst begins with direct
+// operations. Only a pipe could order the two, as in "convert | remove-sources". That is why a removal
+// is never queued there.
 type WriteBack struct {
 	outbox   *Outbox
 	queue    *batch.Queue
@@ -71,7 +72,6 @@ type WriteBack struct {
 	used     time.Duration // when the latest call was queued
 	urgent   uint64        // the number of an entry for which a caller is waiting
 	waitsFor ids.Subgroup  // of the operation that the sender is waiting for
-	doom     error         // why the next round must not be sent, or nil
 	stats    Stats
 
 	// Write-back is paused while batches end after every few steps; see countRunLocked.
@@ -133,6 +133,14 @@ type attempt struct {
 	asked  int                // how often the call has waited for a grant
 }
 
+// follows reports whether an attempt would have to fail if an entry failed.
+func (a *attempt) follows(e *entry) bool { return e.write.Buffered && a.maker.Follows(&e.write.Maker) }
+
+// followsOwn is follows for the writes of the attempt's own process.
+func (a *attempt) followsOwn(e *entry) bool {
+	return a.follows(e) && a.maker.Process == e.write.Process
+}
+
 // Queue makes a change in the mount's draft (lease.Holder.Draft), and has the change applied within batch.MaxLag (OX6,
 // OX7). Queue acquires the exclusive leases that the change needs.
 //
@@ -162,6 +170,9 @@ func (w *WriteBack) Queue(ctx index.Scope, s Step) (_ Outcome, ok bool, _ error)
 	if o.beginChangeLocked(s.Process) {
 		defer func() { o.turns.end(o.now()) }()
 	}
+	if err := o.deliverLocked(ctx, o.last, a.followsOwn); err != nil {
+		return Outcome{}, false, err
+	}
 	for o.now() >= w.pausedUntil && w.delegate.MayHave(a.Dirs()) {
 		if err := w.awaitTurnLocked(ctx, a); err != nil || !w.isTurnLocked(a) {
 			return Outcome{}, false, err
@@ -182,10 +193,10 @@ func (w *WriteBack) Queue(ctx index.Scope, s Step) (_ Outcome, ok bool, _ error)
 // the caller must start again whenever the version has changed.
 func (w *WriteBack) tryLocked(ctx index.Scope, a *attempt) (queued, again bool, _ error) {
 	o := w.outbox
+	version := w.version
 	if err := o.askLocked(&a.maker); err != nil {
 		return false, false, err
 	}
-	version := w.version
 	failures := o.failures
 	grant := w.previewLocked(ctx, a)
 	p := &a.Preview
@@ -271,11 +282,12 @@ func (w *WriteBack) hasRoomLocked() bool {
 	return (tail == nil || !tail.closing) && w.queue.HasRoom(w.outbox.now())
 }
 
-// isInDoubtLocked reports whether a step must wait for the result of a write (OX3).
+// isInDoubtLocked reports whether a step must be direct, so that it can fail with a write (OX3).
 func (w *WriteBack) isInDoubtLocked(a *attempt) bool {
-	return slices.ContainsFunc(w.outbox.list, func(e *entry) bool {
-		return e.write.Buffered && a.maker.Follows(&e.write.Maker) && (a.scarce || a.maker.Process == e.write.Process)
-	})
+	if a.scarce || len(a.Removed) > 0 {
+		return slices.ContainsFunc(w.outbox.list, a.follows)
+	}
+	return slices.ContainsFunc(w.outbox.list, a.followsOwn)
 }
 
 // mayPassStreamsLocked reports whether the streams leave a step its turn.
@@ -293,19 +305,19 @@ func (w *WriteBack) isTurnLocked(a *attempt) bool {
 		w.hasRoomLocked() && w.direct == 0 && w.delegate.IsDraftCurrent() && w.mayPassStreamsLocked(a)
 }
 
-// awaitTurnLocked waits until isTurnLocked holds, unless direct operations keep it from doing so.
+// awaitTurnLocked waits until isTurnLocked holds, unless the step has to be direct.
 func (w *WriteBack) awaitTurnLocked(ctx index.Scope, a *attempt) error {
 	o := w.outbox
 	if tail := o.tailLocked(); tail != nil && tail.batch == nil {
 		o.endMergingLocked(tail)
 	}
 	o.collectLocked()
-	for since := o.now(); !w.isTurnLocked(a); {
+	for since := o.now(); !w.isTurnLocked(a) && !w.isInDoubtLocked(a); {
 		timeout := directPoll
 		switch {
 		case !w.hasRoomLocked() || w.direct > 0 && !w.queue.IsEmpty():
 			timeout = pollInterval
-		case !w.mayPassStreamsLocked(a) || w.isInDoubtLocked(a): // the first also keeps the streams from going on
+		case !w.mayPassStreamsLocked(a): // that also keeps the streams from going on
 			timeout = turnPoll
 		case o.now()-since > directPatience:
 			w.pauseLocked()
@@ -338,11 +350,6 @@ func (w *WriteBack) addLocked(a *attempt, grant lease.Grant, begins bool) bool {
 	if !ok {
 		return false
 	}
-	tail := o.tailLocked()
-	isKnown := func(other state.Maker) bool { return other.Job == a.maker.Job }
-	if len(a.Removed) > 0 && !slices.ContainsFunc(tail.removers, isKnown) {
-		tail.removers = append(tail.removers, state.Maker{Job: a.maker.Job})
-	}
 	w.used = o.now()
 	w.uninterrupted++
 	w.version++
@@ -352,15 +359,6 @@ func (w *WriteBack) addLocked(a *attempt, grant lease.Grant, begins bool) bool {
 		o.changed.Broadcast()
 	}
 	return true
-}
-
-// checkBatchLocked keeps a batch from being sent if it removes something after some writes that have failed.
-func (w *WriteBack) checkBatchLocked(e *entry, failed []*entry) {
-	for _, write := range failed {
-		if slices.ContainsFunc(e.removers, func(o state.Maker) bool { return o.Follows(&write.write.Maker) }) {
-			w.doom = errs.New(errs.IO, "a write has failed (%v), and its session had gone on to remove files", write.kind())
-		}
-	}
 }
 
 // sealLocked ends the open batch. It first waits up to closeGrace for the new files that are still

@@ -18,7 +18,7 @@ import (
 	"dfs/shards/router"
 )
 
-// A Observer keeps the buffers and the kernel of a mount within the mount's rights. Calls may
+// An Observer keeps the buffers and the kernel of a mount within the mount's rights. Calls may
 // block, and may overlap. The Sharer repeats a call that fails.
 type Observer struct {
 	// Drain returns once the shard has ordered all writes to a file that have returned to programs.

@@ -96,7 +96,7 @@
 //
 //	U7    A write that has returned successfully is delivered, or else a later write, fsync or
 //	      close returns its error. close waits for the delivery, unless the write is queued. An
-//	      error is reported once to a write or close of the same handle, and once to an fsync
+//	      error is reported to two writes or one close of the same handle, and once to an fsync
 //	      through each handle. The failure also counts as a loss (U38).
 //	U9    The mount waives an unlinked inode only when the inode is not open here, and never
 //	      opens the inode afterwards. The contents are deleted, despite any crashes, once all

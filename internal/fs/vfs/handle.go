@@ -46,9 +46,12 @@ type Handle struct {
 	mayEarn atomic.Bool  // the handle has created its file, which is still small and open; see singleFiles
 	written atomic.Int64 // bytes, while mayEarn is set
 
+	sequence writeSequence
+
 	mu           sync.Mutex
 	failed       errs.Kind // first unreported write error (U7)
 	lossReported func()    // the result of losses.Ledger.WriteFailed for that error, or nil
+	refused      bool      // a write has got that error; see refuseWrite
 	run          writeRun
 	runs         uint64 // how many runs have begun
 
@@ -63,7 +66,7 @@ func (h *Handle) AppendOnly() bool { return h.appendOnly }
 
 // closeError returns and clears the error of delivered writes through h, for close(2).
 //
-// Unlike takeError, closeError does not count the loss as reported, so the job that made the write
+// Unlike syncError, closeError does not count the loss as reported, so the job that made the write
 // still gets an error from its next change. Shells ignore the result of close. The close may even
 // come from a child process that has inherited the descriptor and runs execve(2).
 func (h *Handle) closeError() error {
@@ -73,18 +76,34 @@ func (h *Handle) closeError() error {
 	k := h.failed
 	h.failed = errs.OK
 	h.lossReported = nil
+	h.refused = false
 	return earlierWriteError(k)
 }
 
-// writeError returns and clears the error of delivered writes through h, for write(2) or fsync(2). If synced is set,
-// as for fsync, it includes writes through the file's other handles (U7).
-func (h *Handle) writeError(synced bool) error {
+// syncError returns and clears the error of the file's delivered writes, through any handle, for fsync(2) (U7).
+func (h *Handle) syncError() error {
 	h.File.Idle() // collects the results
-	k := h.takeError()
-	if synced {
-		k = cmp.Or(h.File.state().results.takeSyncError(h), k)
+	h.mu.Lock()
+	k := h.takeErrorLocked()
+	h.mu.Unlock()
+	return earlierWriteError(cmp.Or(h.File.state().results.takeSyncError(h), k))
+}
+
+// refuseWrite returns the unreported error of the writes through h that have left the outbox. The caller
+// must fail its write with that error.
+//
+// The error of a lost write stays for a second refusal. The kernel may split one write(2) into several
+// requests, and if one but the first fails, the program gets a short count and no error. cp(1) would
+// write the rest, and exit with status 0. The kernel ends the system call at a failed request, so the
+// next refusal does reach the program.
+func (h *Handle) refuseWrite() error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.lossReported != nil && !h.refused {
+		h.refused = true
+		return earlierWriteError(h.failed)
 	}
-	return earlierWriteError(k)
+	return earlierWriteError(h.takeErrorLocked())
 }
 
 func earlierWriteError(k errs.Kind) error {
@@ -94,7 +113,7 @@ func earlierWriteError(k errs.Kind) error {
 	return errs.New(k, "an earlier write failed")
 }
 
-// fail records that a write through h failed after it had returned.
+// fail records that a write through h has failed.
 func (h *Handle) fail(k errs.Kind) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -103,11 +122,10 @@ func (h *Handle) fail(k errs.Kind) {
 	}
 }
 
-// takeError returns and clears the unreported write error, and tells the losses.Ledger that the
-// program knows of the loss. The caller must fail its write or fsync with that error.
-func (h *Handle) takeError() errs.Kind {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+// takeErrorLocked returns and clears the unreported write error, and tells the losses.Ledger that the
+// program knows of the loss.
+func (h *Handle) takeErrorLocked() errs.Kind {
+	h.refused = false
 	k := h.failed
 	h.failed = errs.OK
 	if k != errs.OK && h.lossReported != nil {

@@ -63,14 +63,18 @@ func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 	}
 	err := fs.beginChange(ctx, h.File.Ino, func() error {
 		if err := fs.losses.Admit(lossCaller{ctx}, losses.Removal{}); err != nil {
-			return cmp.Or(h.writeError(false), err) // the file's own error, such as ENOSPC, says more
+			return cmp.Or(h.refuseWrite(), err) // the file's own error, such as ENOSPC, says more
 		}
-		return earlierWriteError(h.takeError())
+		return h.refuseWrite()
 	})
-	if err == nil {
-		h.job.Store(ctx.Job())
+	if err != nil {
+		return err
 	}
-	return err
+	h.job.Store(ctx.Job())
+	if w.Append {
+		return nil
+	}
+	return h.sequence.check(w.Off)
 }
 
 // pageJob returns the job that has written the mapped pages of a handle. The kernel writes those back on
@@ -82,7 +86,7 @@ func (h *Handle) pageJob() *losses.Job { return cmp.Or(h.job.Load(), losses.Unkn
 // meanwhile. It fails like BeginChange.
 func (fs *FS) CheckFsync(ctx *state.Caller, h *Handle) error {
 	if err := fs.losses.Admit(lossCaller{ctx}, losses.Removal{}); err != nil {
-		return cmp.Or(h.writeError(true), err) // as in beginWrite
+		return cmp.Or(h.syncError(), err) // as in beginWrite
 	}
 	return nil
 }
@@ -90,15 +94,13 @@ func (fs *FS) CheckFsync(ctx *state.Caller, h *Handle) error {
 // NoteOpener records who has opened a handle for writing, after BeginChange. See pageJob.
 func (h *Handle) NoteOpener(job *losses.Job) { h.job.Store(job) }
 
-// noteLoss records that a write through h has failed after it had returned. Further failures count as the same loss
-// until a call on h has returned the error.
+// noteLoss is Handle.fail for a write that had returned. Further failures count as the same loss until the
+// program has got the error.
 func (h *Handle) noteLoss(job *losses.Job, k errs.Kind) {
-	if k == errs.Fenced { // the next mount reports all that was pending
-		return
-	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.lossReported == nil {
+	h.failed = cmp.Or(h.failed, k)
+	if h.lossReported == nil && k != errs.Fenced { // after a fence, the next mount reports all that was pending
 		h.lossReported = h.losses.WriteFailed(job, h.File.Ino, k)
 	}
 }

@@ -103,8 +103,8 @@ func (fs *FS) finishWrite(ctx *state.Caller, w *Write, growths uint64) error {
 	if err := f.state().writes.Await(ctx); err != nil {
 		return err
 	}
-	if k := h.takeError(); k != errs.OK {
-		return errs.New(k, "write")
+	if err := h.refuseWrite(); err != nil {
+		return err
 	}
 	if shared {
 		resized := f.state().results.growths.Load() != growths
@@ -227,6 +227,9 @@ func (fs *FS) post(ctx context.Context, w *Write, data []byte, parts []contents.
 	if _, err := fs.outbox.Write(ctx, entry); err != nil {
 		h.withdraw(run)
 		return err
+	}
+	if !w.Append && !w.PageOut {
+		h.sequence.advance(w.end())
 	}
 	submitted(ctx)
 	return nil

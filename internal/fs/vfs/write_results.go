@@ -16,6 +16,7 @@ func (fs *FS) onDelivery(w *outbox.Write, h *Handle, run uint64) func(state.Resu
 	job := w.Job
 	buffered := w.Buffered
 	appends := w.Append
+	page := w.Page
 	assumed := w.Off
 	return func(res state.Result) {
 		results := &h.File.mutableState().results
@@ -23,11 +24,15 @@ func (fs *FS) onDelivery(w *outbox.Write, h *Handle, run uint64) func(state.Resu
 			h.onRunBegun(run, res.Timestamp)
 		}
 		if res.Kind != errs.OK {
+			if buffered && !appends && !page {
+				h.sequence.onLoss()
+			}
 			if buffered {
 				h.noteLoss(job, res.Kind)
 				fs.kernel.MarkStale(h.File.Ino) // its pages have the data that the file lacks
+			} else {
+				h.fail(res.Kind)
 			}
-			h.fail(res.Kind)
 			results.addFailure(res.Kind)
 			return
 		}
@@ -42,6 +47,43 @@ func (fs *FS) onDelivery(w *outbox.Write, h *Handle, run uint64) func(state.Resu
 			}
 		}
 	}
+}
+
+// A writeSequence follows the offsets of the writes through one handle, other than appends and pages.
+//
+// A program takes an error for that of its present write. Suppose that a download gets ENOSPC, waits for
+// space, and repeats that write. The error was really that of earlier writes, and the file would have a
+// hole where those were. So once a buffered write is lost, the handle refuses to continue where the
+// latest write has ended. The program must seek, or open the file again.
+type writeSequence struct {
+	mu     sync.Mutex
+	end    int64 // of the latest write that has entered the outbox
+	isLost bool
+}
+
+var errAfterHole = errs.New(errs.IO, "the writes before this offset were lost; continue at the end of the file")
+
+// check fails if a write at an offset would continue lost writes.
+func (s *writeSequence) check(off int64) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.isLost && off == s.end {
+		return errAfterHole
+	}
+	s.isLost = false
+	return nil
+}
+
+func (s *writeSequence) advance(end int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.end = end
+}
+
+func (s *writeSequence) onLoss() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.isLost = true
 }
 
 // writeResults sums up the results of the writes to one file (U7). A write counts once it has left the
