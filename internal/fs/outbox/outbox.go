@@ -98,7 +98,7 @@ func (o *Outbox) tailLocked() *entry {
 
 // closeTailLocked ends the open entry, if there is one, so that it can be sent or followed. It may
 // release the mutex, and another entry may be open afterwards. caller is as for sealLocked.
-func (o *Outbox) closeTailLocked(ctx context.Context, caller ids.Author) {
+func (o *Outbox) closeTailLocked(ctx context.Context, caller uint32) {
 	switch tail := o.tailLocked(); {
 	case tail == nil:
 	case tail.batch == nil:

@@ -51,7 +51,7 @@ func (w *WriteBack) sendLocked() {
 	}
 	round = slices.Clone(round)
 	if last := round[len(round)-1]; last.phase == open {
-		w.sealLocked(ctx, last, ids.Author{})
+		w.sealLocked(ctx, last, 0)
 	}
 	began := o.now()
 	var last shards.Result
@@ -75,7 +75,7 @@ func (w *WriteBack) untilRoundLocked() time.Duration {
 		return 0
 	}
 	idle := w.used + idleDelay - now
-	if w.queue.IsWaiting(ids.Author{}) {
+	if w.queue.IsWaiting(0) {
 		// A new file is still open, so its writer has probably been preempted, and the burst goes
 		// on.
 		idle = idleDelay

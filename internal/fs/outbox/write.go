@@ -107,7 +107,7 @@ func (o *Outbox) add(ctx context.Context, e *entry) error {
 		o.writeBack.countRunLocked()
 	}
 	for asked := false; !asked || o.tailLocked() != nil; asked = true {
-		o.closeTailLocked(ctx, w.Author)
+		o.closeTailLocked(ctx, w.Thread)
 		if err := o.askLocked(&w.Maker); err != nil {
 			return err
 		}

@@ -155,7 +155,8 @@ func (w *WriteBack) Queue(ctx index.Scope, s Step) (_ Outcome, ok bool, _ error)
 	if w.delegate == nil || !w.accepts(ids.Namespace) {
 		return Outcome{}, false, nil
 	}
-	a := &attempt{Step: batch.Step{Set: s.Op.Footprint(), Author: s.Author, Opens: s.Opens}, maker: s.Maker}
+	a := &attempt{maker: s.Maker}
+	a.Step = batch.Step{Set: s.Op.Footprint(), Author: s.Author, Thread: s.Thread, Opens: s.Opens}
 	if create, creates := s.Op.(namespace.Create); creates {
 		a.shards = create.Shards
 		create.Shards = namespace.ShardSet{}
@@ -211,7 +212,7 @@ func (w *WriteBack) tryLocked(ctx index.Scope, a *attempt) (queued, again bool, 
 		return false, again, err
 	}
 	if p.Kind == errs.OK && !w.queue.Fits(&a.Step) {
-		o.closeTailLocked(ctx, a.Author)
+		o.closeTailLocked(ctx, a.Thread)
 	}
 	begins := !w.queue.Fits(&a.Step)
 	switch {
@@ -362,8 +363,8 @@ func (w *WriteBack) addLocked(a *attempt, grant lease.Grant, begins bool) bool {
 }
 
 // sealLocked ends the open batch. It first waits up to closeGrace for the new files that are still
-// open. It does not wait for the files of caller, which is blocked in this very call.
-func (w *WriteBack) sealLocked(ctx context.Context, e *entry, caller ids.Author) {
+// open. It does not wait for the files of the thread caller, which is blocked in this very call.
+func (w *WriteBack) sealLocked(ctx context.Context, e *entry, caller uint32) {
 	o := w.outbox
 	e.closing = true
 	_ = o.awaitLocked(ctx, closeGrace, func() bool { return e.phase != open || !w.queue.IsWaiting(caller) })

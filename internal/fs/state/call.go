@@ -21,8 +21,8 @@ type SubmitOptions struct {
 // A Maker says who makes a change. The zero value stands for the mount itself.
 type Maker struct {
 	// Job is nil if the change does not depend on the success of any job's writes.
-	Job     *losses.Job
-	Process uint32 // 0 if it is not known
+	Job             *losses.Job
+	Process, Thread uint32 // 0 if they are not known
 	// Ask, unless it is nil, fails if the caller has to learn of an earlier write's failure. It must
 	// not wait for the cluster. Package outbox calls Ask only if some write has failed.
 	Ask func() error

@@ -46,7 +46,8 @@ func (fs *FS) beginChange(ctx *state.Caller, ino ids.Ino, ask func() error) erro
 		return err
 	}
 	if ctx.Job() == nil {
-		ctx.SetMaker(state.Maker{Job: fs.losses.JobOf(lossCaller{ctx}), Process: ctx.ProcessID(), Ask: ask})
+		job := fs.losses.JobOf(lossCaller{ctx})
+		ctx.SetMaker(state.Maker{Job: job, Process: ctx.ProcessID(), Thread: ctx.Thread, Ask: ask})
 	}
 	ctx.Track(fs.losses.Begin(ctx.Job(), ino))
 	return nil

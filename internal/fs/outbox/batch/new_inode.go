@@ -17,6 +17,7 @@ type newInode struct {
 	parent  ids.Ino
 	regular bool
 	author  ids.Author
+	thread  uint32        // Step.Thread
 	fill    contents.Fill // Called is 0 if the data shard needs no record
 	data    []byte
 }
@@ -26,7 +27,7 @@ type newInode struct {
 const maxFill = 512 << 10
 
 func (q *Queue) addInodeLocked(b *Batch, s *Step) {
-	n := &newInode{batch: b, step: len(b.op.Steps), parent: s.Create.Parent, author: s.Author, regular: s.Opens}
+	n := &newInode{batch: b, step: len(b.op.Steps), parent: s.Create.Parent, author: s.Author, thread: s.Thread, regular: s.Opens}
 	n.fill = contents.Fill{Ino: s.Ino, Quota: s.Quota}
 	q.created[s.Ino] = n
 	b.created = append(b.created, n)
@@ -110,12 +111,12 @@ func (q *Queue) StopWaiting(ino ids.Ino) {
 }
 
 // IsWaiting reports whether the open batch has a new file that is still open, other than the files
-// of one author.
-func (q *Queue) IsWaiting(except ids.Author) bool {
+// that one thread has created. The thread 0 excepts no file.
+func (q *Queue) IsWaiting(except uint32) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	b := q.openLocked()
-	return b != nil && slices.ContainsFunc(b.writers, func(n *newInode) bool { return n.author != except })
+	return b != nil && slices.ContainsFunc(b.writers, func(n *newInode) bool { return except == 0 || n.thread != except })
 }
 
 // A Fill is the operation that stores the first contents of a new file.

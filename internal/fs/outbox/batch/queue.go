@@ -79,6 +79,7 @@ type Step struct {
 	namespace.Step
 	footprint.Set
 	Author ids.Author
+	Thread uint32            // of the caller, or 0
 	Create *namespace.Create // nil unless the step creates an inode
 	Opens  bool              // the step creates a regular file for writing
 
