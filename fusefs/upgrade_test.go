@@ -134,6 +134,7 @@ func TestUpgradeStateRoundTrip(t *testing.T) {
 	want := sampleUpgradeState()
 	want.Epoch = 2
 	want.Pruned = true
+	want.Handles[0].File.GapAfter, want.Handles[0].File.GapUpTo = 5, 10
 	want.Orphans = map[nodeID]bool{77: true}
 	c, err := decodeUpgradeState(want.encode(HandoverFormat))
 	if err != nil || !reflect.DeepEqual(c, want) {

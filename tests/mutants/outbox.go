@@ -30,7 +30,7 @@ var outboxRules = []mutant{
 		"shards/router/lane.go", "s.router.Format() < dataformat.Conditions", "s.router.Format() < dataformat.First"),
 
 	one("a program goes on behind the hole that a lost write has left", "./internal/fs/vfs TestWriteDoesNotContinueLostOne",
-		"internal/fs/vfs/write_results.go", "if s.isLost && off == s.end {", "if false {"),
+		"internal/fs/vfs/write_results.go", "after < off && off <= upTo {", "after < off && off < upTo {"),
 
 	// OX3
 	one("a job writes another file after a failed write", outboxTest+"TestFailureStopsJob",

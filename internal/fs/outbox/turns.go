@@ -29,7 +29,7 @@ const (
 // turns says whose turn it is. Its times are those of Outbox.now.
 type turns struct {
 	calls   int           // small changes that are under way beside a stream
-	process uint32        // of the latest such change
+	process uint32        // that has claimed the turn, or wants it
 	ended   time.Duration // when a change last ended; 0 if none has
 
 	streamer uint32        // the process of the latest write of a stream
@@ -44,10 +44,9 @@ type turns struct {
 // begin counts a small change until end, and claims a turn if the change continues a series.
 func (t *turns) begin(process uint32, now time.Duration) {
 	if t.ended != 0 && now-t.ended < seriesGap {
-		t.wanted = !t.claim(now)
+		t.wanted = !t.claim(process, now)
 	}
 	t.calls++
-	t.process = process
 }
 
 // join is begin for a call that only prolongs the changes under way. It returns false if there are none.
@@ -72,8 +71,11 @@ func (t *turns) end(now time.Duration) {
 }
 
 // claim reports whether the series have the turn, which they get unless it is the streams' turn.
-func (t *turns) claim(now time.Duration) bool {
+func (t *turns) claim(process uint32, now time.Duration) bool {
 	t.expire(now)
+	if !t.claimed {
+		t.process = process
+	}
 	if !t.claimed && now >= t.next {
 		t.wanted = false
 		t.claimed = true
@@ -103,13 +105,14 @@ func (t *turns) expire(now time.Duration) {
 // isClaimed reports whether streams must wait.
 func (t *turns) isClaimed(now time.Duration) bool {
 	if t.wanted {
-		return t.claim(now)
+		return t.claim(t.process, now)
 	}
 	t.expire(now)
 	return t.claimed
 }
 
-// yield ends the turn of a process that goes on with a stream, as cp does after it has created its file.
+// yield ends the turn that a process has claimed, if the process goes on with a stream. cp does so
+// after it has created its file.
 func (t *turns) yield(process uint32, now time.Duration) {
 	if t.claimed && t.process == process {
 		t.wanted = false
@@ -153,5 +156,5 @@ func (o *Outbox) mayBeginBatchLocked(process uint32) bool {
 		return true
 	}
 	now := o.now()
-	return o.turns.claim(now) && o.room.bytes <= max(o.room.recent(now)/4, minRoom)
+	return o.turns.claim(process, now) && o.room.bytes <= max(o.room.recent(now)/4, minRoom)
 }

@@ -60,6 +60,9 @@ type SavedHandle struct {
 	Run        int
 	LockOwners []uint64 // that have requested locks through the handle
 	Latest     []uint64 // the LockOwners that may hold locks, and have used no other handle since
+	// A write must not begin in (GapAfter, GapUpTo]; see writeSequence. Release 0.2.0 ignores these fields.
+	GapAfter int64 `cbor:",omitempty"`
+	GapUpTo  int64 `cbor:",omitempty"`
 }
 
 // Save returns the state of a quiescent filesystem.
@@ -106,6 +109,7 @@ func (h *Handle) Save() SavedHandle {
 		ErrorsSeen: h.errorsSeen, Lost: h.lost.Load(), Run: int(h.runStateLocked()),
 		LockIno: locks.Ino, ExecOwner: locks.ExecOwner, LockOwners: locks.Owners, Latest: locks.Latest,
 	}
+	saved.GapAfter, saved.GapUpTo = h.sequence.refused()
 	if h.unregister != nil {
 		saved.Home = h.File.LeaseDir()
 	}
@@ -124,6 +128,10 @@ func (fs *FS) RestoreHandle(f *File, saved SavedHandle) (*Handle, error) {
 	h.failed = saved.Failed
 	h.errorsSeen = saved.ErrorsSeen
 	h.lost.Store(saved.Lost)
+	if saved.GapAfter < saved.GapUpTo {
+		h.sequence.advance(saved.GapAfter, saved.GapUpTo)
+		h.sequence.onLoss(saved.GapAfter)
+	}
 	if saved.Home != 0 {
 		f.leaseDir.Store(uint64(saved.Home))
 		fs.registerHandle(h)

@@ -229,7 +229,7 @@ func (fs *FS) post(ctx context.Context, w *Write, data []byte, parts []contents.
 		return err
 	}
 	if !w.Append && !w.PageOut {
-		h.sequence.advance(w.end())
+		h.sequence.advance(w.Off, w.end())
 	}
 	submitted(ctx)
 	return nil

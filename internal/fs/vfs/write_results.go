@@ -25,7 +25,7 @@ func (fs *FS) onDelivery(w *outbox.Write, h *Handle, run uint64) func(state.Resu
 		}
 		if res.Kind != errs.OK {
 			if buffered && !appends && !page {
-				h.sequence.onLoss()
+				h.sequence.onLoss(assumed)
 			}
 			if buffered {
 				h.noteLoss(job, res.Kind)
@@ -53,36 +53,59 @@ func (fs *FS) onDelivery(w *outbox.Write, h *Handle, run uint64) func(state.Resu
 //
 // A program takes an error for that of its present write. Suppose that a download gets ENOSPC, waits for
 // space, and repeats that write. The error was really that of earlier writes, and the file would have a
-// hole where those were. So once a buffered write is lost, the handle refuses to continue where the
-// latest write has ended. The program must seek, or open the file again.
+// hole where those were. So once a buffered write is lost, the handle refuses a write that begins behind
+// the lost one, within its latest consecutive writes or at their end. The program must seek, or open the
+// file again.
 type writeSequence struct {
-	mu     sync.Mutex
-	end    int64 // of the latest write that has entered the outbox
-	isLost bool
+	mu         sync.Mutex
+	begin, end int64 // of the latest consecutive writes that have entered the outbox
+	isLost     bool
+	lostFrom   int64 // the lowest offset of a lost write
 }
 
 var errAfterHole = errs.New(errs.IO, "the writes before this offset were lost; continue at the end of the file")
+
+// refused returns the offsets (after, upTo] that check refuses.
+func (s *writeSequence) refused() (after, upTo int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.refusedLocked()
+}
+
+func (s *writeSequence) refusedLocked() (after, upTo int64) {
+	if !s.isLost {
+		return 0, 0
+	}
+	return max(s.begin, s.lostFrom), s.end
+}
 
 // check fails if a write at an offset would continue lost writes.
 func (s *writeSequence) check(off int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.isLost && off == s.end {
+	if after, upTo := s.refusedLocked(); after < off && off <= upTo {
 		return errAfterHole
 	}
 	s.isLost = false
 	return nil
 }
 
-func (s *writeSequence) advance(end int64) {
+// advance records that a write has entered the outbox.
+func (s *writeSequence) advance(off, end int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if off != s.end {
+		s.begin = off
+	}
 	s.end = end
 }
 
-func (s *writeSequence) onLoss() {
+func (s *writeSequence) onLoss(off int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if !s.isLost || off < s.lostFrom {
+		s.lostFrom = off
+	}
 	s.isLost = true
 }
 

@@ -187,6 +187,9 @@ func TestWriteDoesNotContinueLostOne(t *testing.T) {
 			}
 			time.Sleep(losses.RefusalTime)
 		}
+		if err := fs.write(h, 7, "next"); errs.KindOf(err) != errs.IO { // as if this write had entered with the lost one
+			t.Errorf("a write within the lost ones returns %v", err)
+		}
 		must(t, fs.write(h, 5, "again"))
 		must(t, fs.write(h, 10, "next"))
 		if got := fs.contents(h); got != "kept againnext" {

@@ -190,7 +190,8 @@ func (b *testbed) writeSharedFile(part, piece int) float64 {
 	return float64(part*len(b.machines)) / (ended - began).Seconds()
 }
 
-// writePart writes length bytes of sharedFile from an offset on, as fast as an Outbox takes them, and syncs.
+// writePart writes length bytes of sharedFile from an offset on, and syncs. It reserves no room, like a mount
+// whose stream has reached its full rate. A part is too short to show the disks otherwise.
 func (p *process) writePart(from int64, length, piece int) {
 	ctx := context.Background()
 	sub := ids.ShardOf(sharedFile, p.c.engine.Shards)
@@ -203,10 +204,7 @@ func (p *process) writePart(from int64, length, piece int) {
 	var calls []state.Call
 	for off := from; off < from+int64(length); off += int64(piece) {
 		p.spend(p.requestCost)
-		room, err := box.Reserve(ctx, file, sharedFile, 0, piece)
-		p.checkWrite(shards.Result{}, err)
 		call, err := box.Write(ctx, outbox.Write{File: file, Ino: sharedFile, Off: off, Data: data, Buffered: true})
-		room.Release()
 		p.checkWrite(shards.Result{}, err)
 		calls = append(calls, call)
 	}

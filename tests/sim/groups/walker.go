@@ -56,8 +56,9 @@ type walkerStore struct {
 	holder *lease.Holder
 }
 
-func (s walkerStore) Leases() vfs.Leases { return s.holder }
-func (s walkerStore) Rights() vfs.Rights { return s.holder.Sharer() }
+func (s walkerStore) Leases() vfs.Leases       { return s.holder }
+func (s walkerStore) WriteBack() vfs.WriteBack { return nil }
+func (s walkerStore) Rights() vfs.Rights       { return s.holder.Sharer() }
 
 // wholeNamespace is the item whose floor is the latest change that any walker has completed.
 var wholeNamespace = item{sub: ids.Namespace, ino: ids.RootIno}
