@@ -291,7 +291,7 @@ func TestLateWrites(t *testing.T) {
 	w := newNetwork(t, 3)
 	c := startIn(t, w, func(*node.Config) {})
 	writer := spawn(t, "calls")
-	c.bufferAndCutOff(w, late, writer, "same", "apart")
+	c.bufferAndCutOff(w, late, writer, "apart", "same") // in the other order, both writes would fail (OX3)
 	c.shell(`cd "$0"
 		printf new | dd of=same conv=notrunc,fsync
 		printf new | dd of=apart conv=notrunc,fsync bs=3 seek=1`, c.path(1))
