@@ -324,6 +324,11 @@ const logOfTree = `dfs log --json tree`
 
 // describeMetadata returns the output of commands that show authors, snapshots, quotas and retention, by command.
 func (c *cluster) describeMetadata() map[string]string {
+	// A quota counts a removed file until its contents are deleted. After a crash, that takes a periodic round.
+	waitFor(c.t, "the removed files to be deleted", func() bool {
+		const sizes = `find tree/quota -type f -printf '%i %s\n' | sort -u | awk '{ sum += $2 } END { print sum + 0 }'`
+		return c.quotaBytes("tree/quota") <= decode[int64](c.t, c.inMount(1, sizes))
+	})
 	all := map[string]string{}
 	for _, query := range []struct{ script, has string }{
 		{logOfTree, `"uid": 1001`},
