@@ -3,6 +3,7 @@ package wire
 import (
 	"testing"
 
+	"dfs/internal/leaf/checksum"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/landmark"
 	"dfs/shards/group"
@@ -54,4 +55,7 @@ func TestGoldenMessages(t *testing.T) {
 		{Verb: VerbNodeCall, ID: 1, Clock: 2, Depends: []Dependency{{3, 4}}, Body: []byte("body")},
 		{Verb: VerbNodeReply, ID: 1, Failed: true}, {Verb: VerbNodeCancel, ID: 1}, {Verb: VerbNodeQuery, ID: 1},
 	}, (*NodeMessage).Encode, DecodeNodeMessage)
+
+	checks := []LoanCheck{{Sub: 1, First: 2, Sums: []checksum.Sum{{CRC: 3, Before: 4, After: 5}, {CRC: 6}}}}
+	golden.Check(t, "router-loan-checks", checks, LoanCheck.Encode, DecodeLoanCheck)
 }
