@@ -75,8 +75,9 @@ func (c *cluster) checkWalksAreCheap() {
 		limit         int
 	}{
 		{1, `for f in $(seq 1000); do echo x > f$f; done`, `ls -l`, 50},
+		// The writer may still have the exclusive lease on .git. Its recall adds about 12 requests to the 40 of the walk.
 		{1, `for d in $(seq 50); do mkdir d$d; for f in $(seq 20); do echo x > d$d/f$f; done; done
-			touch -d yesterday */*; git init -q; git add .`, `git --no-optional-locks status`, 50},
+			touch -d yesterday */*; git init -q; git add .`, `git --no-optional-locks status`, 70},
 		{1, `for f in $(seq 1000); do echo x > f$f; done`, `cat *`, 100},
 		{1, `for d in $(seq 20); do mkdir d$d; for f in $(seq 50); do echo x > d$d/f$f; done; done`, `grep -r x`, 100},
 		// Reports of closes follow. A program for each file rules out a burst, whose queue would be sent during the count.

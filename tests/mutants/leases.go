@@ -40,6 +40,8 @@ var directoryLeases = []mutant{
 		"max(h.forgivenAt, l.now)", "l.now"),
 	one("a silent holder gets leases again", holderTest+"TestSilentHolder", "namespace/lease_table.go",
 		"l.now + hlc.Timestamp(LeaseBan)", "l.now"),
+	one("a walk backs off from a burst that it has ended", holderTest+"TestWalkAfterBurstIsCheap",
+		"internal/fs/lease/delegation.go", "h.surveyDenied(c.Dir)", ""),
 
 	// Small files (LE12).
 	one("a fetched file outlasts a change", tenants, "internal/fs/lease/demand.go",

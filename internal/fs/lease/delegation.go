@@ -362,6 +362,9 @@ func (h *Holder) Settle(ctx index.Scope, c namespace.Claim) (since hlc.Timestamp
 		}
 		if holder := namespace.ExclusiveHolder(newest, c.Dir); tree || holder != 0 && holder != self {
 			err = ctx.Wait(func(ctx context.Context) error { return h.recallToRead(ctx, c) })
+			if err == nil {
+				h.surveyDenied(c.Dir)
+			}
 		}
 		// Read the delegates again even if no holder was found. The holder may have applied its
 		// queue and returned its lease between the two reads above. The reader is new, because the

@@ -64,7 +64,13 @@ func (h *Holder) SmallFile(ctx index.Scope, c namespace.Claim) (data []byte, ok 
 // prefetchLeases implements prefetch.Leases.
 type prefetchLeases struct{ h *Holder }
 
-func (l prefetchLeases) Take(ctx context.Context, claims []namespace.Claim) { l.h.take(ctx, claims) }
+func (l prefetchLeases) Take(ctx context.Context, claims []namespace.Claim) {
+	if denied := l.h.take(ctx, claims); len(denied) > 0 {
+		l.h.mu.Lock()
+		defer l.h.mu.Unlock()
+		l.h.denied = denied
+	}
+}
 
 func (l prefetchLeases) Wants(c namespace.Claim) bool {
 	l.h.mu.Lock()
@@ -79,6 +85,32 @@ func (l prefetchLeases) Held(dir ids.Ino) prefetch.Lease {
 		return prefetch.Lease{Parts: held.parts, Mark: held.mark}
 	}
 	return prefetch.Lease{}
+}
+
+// surveyDenied is called when a read has recalled the exclusive lease on dir. If that lease has stood
+// in the way of a survey, the mount asks again at once for all that the survey was denied, since the
+// exclusive leases of a mount end together.
+//
+// For example, git status may run just after git init on another mount. The survey of the repository
+// then gets no lease on .git, and each of git's many reads there would go to a replica until the
+// backoff is over. The survey does not recall exclusive leases itself: a wrong guess would end a
+// burst, or cost a mount that hangs its queue.
+func (h *Holder) surveyDenied(dir ids.Ino) {
+	h.mu.Lock()
+	var claims []namespace.Claim
+	if slices.ContainsFunc(h.denied, func(c namespace.Claim) bool { return c.Dir == dir }) {
+		claims = h.denied
+		h.denied = nil
+	}
+	for _, c := range claims {
+		if d := h.contentions[c.Dir]; d != nil {
+			d.parts &^= c.Parts
+		}
+	}
+	h.mu.Unlock()
+	if claims != nil {
+		h.prefetch.Survey(claims)
+	}
 }
 
 // backOffLocked keeps the mount from asking for a claim again soon. Without the pause, a reader of

@@ -78,6 +78,7 @@ type Holder struct {
 	taking       bool          // a goroutine is in takeOnce
 	refusedUntil time.Duration // the mount asks for no lease before this time
 	contentions  map[ids.Ino]*contention
+	denied       []namespace.Claim // what the latest survey that met a conflict has not got
 	paths        []namespace.Claim // the claims that Want has collected
 	pathsAfter   time.Duration     // takePaths asks for no lease before this time
 

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/lease"
 	"dfs/internal/fs/lease/leasetest"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -66,6 +67,48 @@ func TestWalkIsCheap(t *testing.T) {
 		_, _, err := namespace.Lookup(reader.Applied(0), dirs[0], "absent")
 		if n := reader.Router.Requests() - before; files != 50 || bytes != 6 || err != errs.NotFound || n > 0 {
 			t.Errorf("after its own changes, the holder finds %d files, %d bytes and %v in %d requests", files, bytes, err, n)
+		}
+	})
+}
+
+// LE1: a walk just after another mount's burst pays for one recall, and then has leases on the directories of the burst.
+func TestWalkAfterBurstIsCheap(t *testing.T) {
+	leasetest.Run(t, func(t *testing.T, _ *routertest.Cluster, reader, writer *leasetest.Mount) {
+		top := writer.Create(ids.RootIno, "top", namespace.Directory)
+		burst := []ids.Ino{writer.Create(top, ".git", namespace.Directory)}
+		for d := range 10 {
+			burst = append(burst, writer.Create(burst[0], fmt.Sprint(d), namespace.Directory))
+		}
+		for _, dir := range burst {
+			op := namespace.Create{Parent: dir, Name: "queued", Mode: namespace.Directory.Mode(), Exclusive: true}
+			out, ok, err := writer.WriteBack.Queue(writer.Scope(), outbox.Step{Op: op, Author: ids.Author{Node: writer.ID}})
+			if !ok || out.Kind != errs.OK {
+				t.Fatalf("the creation in directory %d is not queued: %v, %v", dir, out.Kind, err)
+			}
+		}
+		reader.MustGet(leasetest.ListingOf(top))
+		if writer.Stats().Exclusive < len(burst) {
+			t.Fatal("a guess has ended the burst")
+		}
+
+		before := reader.Router.Requests()
+		for _, dir := range burst {
+			claim := leasetest.ListingOf(dir)
+			for range 20 { // each round is a read as in package state
+				if reader.Remaining(claim) == 0 {
+					reader.Missed(reader.Scope(), claim, 0)
+				}
+				if reader.Remaining(claim) == 0 {
+					must(0, reader.Router.AwaitLatest(t.Context(), ids.Namespace))
+					must(reader.Settle(reader.Scope(), claim))
+				}
+				if _, _, err := namespace.Lookup(reader.Applied(ids.Namespace), dir, "queued"); err != nil {
+					t.Fatalf("directory %d lacks what the writer had queued: %v", dir, err)
+				}
+			}
+		}
+		if n := reader.Router.Requests() - before; n > 20 {
+			t.Errorf("220 reads took %d requests", n)
 		}
 	})
 }

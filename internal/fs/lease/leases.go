@@ -40,8 +40,8 @@ func (h *Holder) alone(ctx context.Context, flag *bool, step func() error) error
 
 // take asks for leases. If a writer's intent is in the way, the first request asks the writer to
 // return the intent, and take tries again for up to a quarter of a second. The mount backs off from
-// the claims that it has not got by then.
-func (h *Holder) take(ctx context.Context, claims []namespace.Claim) {
+// the claims that it has not got by then, and take returns those claims.
+func (h *Holder) take(ctx context.Context, claims []namespace.Claim) (denied []namespace.Claim) {
 	op := namespace.Lease{Holder: h.cfg.Self, Claims: h.wanted(claims), Ask: true}
 	retry := true
 	for pause := 2 * time.Millisecond; len(op.Claims) > 0 && retry && pause < prefetch.SurveyPatience/2; pause *= 3 {
@@ -57,9 +57,10 @@ func (h *Holder) take(ctx context.Context, claims []namespace.Claim) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, denied := range op.Claims {
-		h.backOffLocked(denied)
+	for _, c := range op.Claims {
+		h.backOffLocked(c)
 	}
+	return op.Claims
 }
 
 // takeOnce submits a Lease, and begins to use the granted leases once the grant is durable.

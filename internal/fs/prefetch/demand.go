@@ -58,7 +58,7 @@ func (p *Prefetcher) countMiss(c namespace.Claim, parent ids.Ino) *survey {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, s := range p.surveys {
-		if s.top == c.Dir || s.tree && s.top == parent {
+		if s.expects(c.Dir, parent) {
 			return s
 		}
 	}

@@ -23,6 +23,8 @@ type survey struct {
 	from  trail // for a tree
 	files bool  // include the inodes and the attributes of files
 
+	given []namespace.Claim // if not nil, the survey asks for just these claims, and has no top
+
 	began time.Duration
 	done  chan struct{}
 }
@@ -34,6 +36,22 @@ const (
 	// surveyTimeout ends a survey that waits for a group.
 	surveyTimeout = 5 * time.Second
 )
+
+// Survey starts a survey that asks for some claims. It does not block, and may ignore the call.
+func (p *Prefetcher) Survey(claims []namespace.Claim) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	files := slices.ContainsFunc(claims, func(c namespace.Claim) bool { return c.Parts&namespace.Contents != 0 })
+	p.startSurveyLocked(&survey{given: claims, files: files})
+}
+
+// expects reports whether the survey is likely to bring the lease on dir, which is an entry of parent.
+func (s *survey) expects(dir, parent ids.Ino) bool {
+	if s.given != nil {
+		return slices.ContainsFunc(s.given, func(c namespace.Claim) bool { return c.Dir == dir })
+	}
+	return s.top == dir || s.tree && s.top == parent
+}
 
 // startSurveyLocked starts s and returns it, or returns nil if too many are under way.
 func (p *Prefetcher) startSurveyLocked(s *survey) *survey {
@@ -56,6 +74,28 @@ func (p *Prefetcher) startSurveyLocked(s *survey) *survey {
 }
 
 func (p *Prefetcher) survey(ctx index.Scope, s *survey) {
+	claims := s.given
+	if claims == nil {
+		claims = p.chooseClaims(ctx, s)
+	}
+	p.leases.Take(ctx, claims)
+	var dirs []ids.Ino
+	for _, c := range claims {
+		if p.leases.Held(c.Dir).Parts&(namespace.Listing|namespace.Contents) != 0 {
+			dirs = append(dirs, c.Dir)
+		}
+	}
+	dirs = p.FetchListings(ctx, dirs)
+	if s.files {
+		p.fetchFiles(ctx, dirs, p.leases.Held)
+	}
+	if !s.tree && slices.Contains(dirs, s.top) && p.isWorkTree(ctx, s.top) {
+		p.survey(ctx, &survey{top: s.top, tree: true, files: true})
+	}
+}
+
+// chooseClaims returns the claims on the directory or the tree of a survey.
+func (p *Prefetcher) chooseClaims(ctx index.Scope, s *survey) (claims []namespace.Claim) {
 	parts := namespace.Paths
 	if _, local := p.router.Locate(ids.Namespace); !local {
 		parts |= namespace.Listing | namespace.Permissions
@@ -69,21 +109,10 @@ func (p *Prefetcher) survey(ctx index.Scope, s *survey) {
 			return p.leases.Wants(namespace.Claim{Dir: dir, Parts: parts})
 		})
 	}
-	var claims []namespace.Claim
 	for _, dir := range dirs {
 		claims = append(claims, namespace.Claim{Dir: dir, Parts: parts})
 	}
-	p.leases.Take(ctx, claims)
-	dirs = slices.DeleteFunc(dirs, func(dir ids.Ino) bool {
-		return p.leases.Held(dir).Parts&(namespace.Listing|namespace.Contents) == 0
-	})
-	dirs = p.FetchListings(ctx, dirs)
-	if s.files {
-		p.fetchFiles(ctx, dirs, p.leases.Held)
-	}
-	if !s.tree && len(dirs) > 0 && p.isWorkTree(ctx, s.top) {
-		p.survey(ctx, &survey{top: s.top, tree: true, files: true})
-	}
+	return claims
 }
 
 // isWorkTree reports whether a directory is the top of a git repository. Before git walks a
