@@ -29,8 +29,14 @@ var outboxRules = []mutant{
 	one("a lane relies on conditions before their format", "./shards/router TestFailureCancelsDependents",
 		"shards/router/lane.go", "s.router.Format() < dataformat.Conditions", "s.router.Format() < dataformat.First"),
 
-	one("a program goes on behind the hole that a lost write has left", "./internal/fs/vfs TestWriteDoesNotContinueLostOne",
-		"internal/fs/vfs/write_results.go", "after < off && off <= upTo {", "after < off && off < upTo {"),
+	one("a program goes on behind a lost overwrite", "./internal/fs/vfs TestWriteDoesNotContinueLostOverwrite",
+		"internal/fs/vfs/write_sequence.go", "s.Begin < off && off <= s.End {", "s.Begin < off && off < s.End {"),
+	one("a program skips over the hole that a lost write has left", "./internal/fs/vfs TestWriteDoesNotContinueLostOne",
+		"internal/fs/vfs/write_sequence.go", "if off > a.Size {", "if a.Size < 0 {"),
+	one("a program appends behind a lost append", "./internal/fs/vfs TestAppendDoesNotContinueLostOne",
+		"internal/fs/vfs/losses.go", "checked := w.Append", "checked := false"),
+	one("a disk that fills up loses a line of a log", outboxTest+"TestSmallWriteSurvivesFullDisk",
+		outboxDir+"write.go", ", admitted: small}", "}"),
 
 	// OX3
 	one("a job writes another file after a failed write", outboxTest+"TestFailureStopsJob",

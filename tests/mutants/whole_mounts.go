@@ -7,6 +7,8 @@ var wholeMounts = []mutant{
 		"After: o.predecessorsLocked(&e.write, e.number-1)", "After: nil"),
 	one("whole mount: a failed write is no loss", shells, "internal/fs/vfs/write_results.go",
 		"h.noteLoss(job, res.Kind)", "_ = job"),
+	one("whole mount: a repeated append follows a lost one", shells, "internal/fs/vfs/write_results.go",
+		"if buffered && !page {", "if buffered && !appends && !page {"),
 	one("whole mount: a recall leaves the buffered writes", shells, "internal/fs/vfs/rights.go",
 		"Drain: func(ino ids.Ino) error {", "Drain: func(ino ids.Ino) error {\nino = 0"),
 	one("whole mount: a sync leaves the unsent entries", shells, "internal/fs/outbox/outbox.go",

@@ -59,7 +59,8 @@
 //	     precede its call. Only data that no program can see may go ahead: bytes in chunks, and the
 //	     contents of a file that has no name yet. Whichever groups crash, what survives is a prefix.
 //	OX2  If a buffered write fails, no write to the file that has followed it into the list takes
-//	     effect, except for mapped pages.
+//	     effect, except for mapped pages. Package vfs keeps the program from going on behind the
+//	     write afterwards (write_sequence.go).
 //	OX3  If a buffered write fails, no later change of its job takes effect until the job has had
 //	     its error. See WriteBack for the steps of other processes.
 //	OX4  A write keeps its claims until it is delivered, and its note in the losses.Ledger until it

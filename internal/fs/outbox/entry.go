@@ -31,17 +31,17 @@ type entry struct {
 	began    time.Duration
 	watchers []func() // run when the entry is sent or done
 
-	write   Write
-	bytes   int                 // of the data
-	ownData bool                // write.Data comes from package buffers
-	merged  bool                // the entry has been open; see merge.go
-	closes  bool                // see contents.Write.Closes; the entry takes no further write
-	hasTurn bool                // the entry counts as a call of Outbox.turns
-	piece   *stripe.Piece       // nil unless the data is diverted
-	stored  contents.ChunkRange // zero if the data is to go with the operation
-	call    *router.Call
-	result  shards.Result
-	err     error
+	write    Write
+	bytes    int                 // of the data
+	ownData  bool                // write.Data comes from package buffers
+	admitted bool                // see router.SubmitOptions.Admitted
+	closes   bool                // see contents.Write.Closes; the entry takes no further write
+	hasTurn  bool                // the entry counts as a call of Outbox.turns
+	piece    *stripe.Piece       // nil unless the data is diverted
+	stored   contents.ChunkRange // zero if the data is to go with the operation
+	call     *router.Call
+	result   shards.Result
+	err      error
 
 	batch   *batch.Batch // nil for a write
 	closing bool         // the batch takes only further calls on its new files

@@ -91,7 +91,6 @@ func (o *Outbox) beginMergingLocked(e *entry) {
 	w.Parts = []contents.Part{{Off: w.Off, Len: int64(len(w.Data))}}
 	w.Data = append(buffers.Get(maxMergedBytes)[:0], w.Data...)
 	e.ownData = true
-	e.phase = open
 	if !o.lingering {
 		o.lingering = true
 		o.tasks.Go(o.linger)

@@ -214,6 +214,24 @@ func TestFailureStopsFile(t *testing.T) {
 	})
 }
 
+// A disk that fills up while a line of a log is on its way does not lose that line. The next line is refused
+// before it returns.
+func TestSmallWriteSurvivesFullDisk(t *testing.T) {
+	inBothFormats(t, func(w *world) {
+		p, f := w.login(10), w.create("f")
+		w.hold()
+		line := p.write(f, 0, 80)
+		w.Full.Store(true)
+		w.release()
+		if kind := w.outcome(line); kind != errs.OK {
+			w.T.Errorf("the line ends with %v", kind)
+		}
+		if _, err := p.post(p.entry(f, 80, 80)); errs.KindOf(err) != errs.NoSpace {
+			w.T.Errorf("the next line returns %v", err)
+		}
+	})
+}
+
 // OX2 does not end pipelining: all writes take one round trip.
 func TestWritesArePipelined(t *testing.T) {
 	const delay = 10 * time.Millisecond

@@ -36,7 +36,7 @@ func (o *Outbox) submitLocked(e *entry, submit func(submission) error) (err erro
 	var call *router.Call
 	s := submission{
 		lane: o.lane, sub: o.shardOf(e.write.Ino), op: e.write.encode(e.closes), data: e.write.Data, call: &call,
-		opts: router.SubmitOptions{Admitted: e.merged, After: o.predecessorsLocked(&e.write, e.number-1)},
+		opts: router.SubmitOptions{Admitted: e.admitted, After: o.predecessorsLocked(&e.write, e.number-1)},
 	}
 	attaches := e.isAttachment()
 	e.phase = sending

@@ -71,18 +71,21 @@ func (w *Write) encode(closes bool) []byte {
 // if no group has room, and like router.Lane.Submit. After an error, the write has no effect.
 func (o *Outbox) Write(ctx context.Context, w Write) (state.Call, error) {
 	hasSpace := o.router.HasDiskSpace(o.shardOf(w.Ino))
-	// A merged entry skips the check for disk space. So a write for a full group must go alone, and
-	// then either goes to another group or fails before it returns.
+	// A small write skips the group's check for disk space, so a disk that fills up at this moment costs
+	// a logger no line that has returned. The disks' reserve covers those few bytes. A write for a group
+	// that is known to be full goes alone, and either goes to another group or fails before it returns.
 	small := hasSpace && w.isMergeable()
 	if small {
 		if tail, err := o.merge(&w); tail != nil || err != nil {
 			return tail, err
 		}
 	}
-	e := &entry{write: w, bytes: len(w.Data), phase: preparing}
-	e.merged = small && (w.First || !w.Begins && !w.File.Idle())
+	e := &entry{write: w, bytes: len(w.Data), phase: preparing, admitted: small}
+	if small && (w.First || !w.Begins && !w.File.Idle()) {
+		e.phase = open
+	}
 	o.throttleWrite(ctx, &w)
-	if !e.merged {
+	if e.phase != open {
 		e.piece = o.divert(&w)
 	}
 	if e.piece == nil && !hasSpace {
@@ -118,7 +121,7 @@ func (o *Outbox) add(ctx context.Context, e *entry) error {
 	w.File.outbox.Store(o)
 	w.File.entries.Add(1)
 	switch {
-	case e.merged:
+	case e.phase == open:
 		o.beginMergingLocked(e)
 	case e.piece == nil && o.list[o.sent] == e && !o.sending:
 		return o.sendOwnLocked(ctx, e)

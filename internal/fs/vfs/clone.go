@@ -133,6 +133,9 @@ func (fs *FS) Clone(ctx *state.Caller, src *File, srcOff int64, dst *Handle, dst
 	if err == nil {
 		err = fs.rules.mayOverwrite(ctx, dst)
 	}
+	if err == nil {
+		err = fs.checkPlace(ctx, dst, dstOff)
+	}
 	if err != nil {
 		return 0, err
 	}

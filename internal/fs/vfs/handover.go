@@ -60,9 +60,8 @@ type SavedHandle struct {
 	Run        int
 	LockOwners []uint64 // that have requested locks through the handle
 	Latest     []uint64 // the LockOwners that may hold locks, and have used no other handle since
-	// A write must not begin in (GapAfter, GapUpTo]; see writeSequence. Release 0.2.0 ignores these fields.
-	GapAfter int64 `cbor:",omitempty"`
-	GapUpTo  int64 `cbor:",omitempty"`
+	// Sequence is set if the handle has lost a write. Release 0.2.0 ignores the field.
+	Sequence *SavedSequence `cbor:",omitempty"`
 }
 
 // Save returns the state of a quiescent filesystem.
@@ -109,7 +108,9 @@ func (h *Handle) Save() SavedHandle {
 		ErrorsSeen: h.errorsSeen, Lost: h.lost.Load(), Run: int(h.runStateLocked()),
 		LockIno: locks.Ino, ExecOwner: locks.ExecOwner, LockOwners: locks.Owners, Latest: locks.Latest,
 	}
-	saved.GapAfter, saved.GapUpTo = h.sequence.refused()
+	if s := h.sequence.get(); s.IsLost {
+		saved.Sequence = &s
+	}
 	if h.unregister != nil {
 		saved.Home = h.File.LeaseDir()
 	}
@@ -128,9 +129,8 @@ func (fs *FS) RestoreHandle(f *File, saved SavedHandle) (*Handle, error) {
 	h.failed = saved.Failed
 	h.errorsSeen = saved.ErrorsSeen
 	h.lost.Store(saved.Lost)
-	if saved.GapAfter < saved.GapUpTo {
-		h.sequence.advance(saved.GapAfter, saved.GapUpTo)
-		h.sequence.onLoss(saved.GapAfter)
+	if saved.Sequence != nil {
+		h.sequence.SavedSequence = *saved.Sequence
 	}
 	if saved.Home != 0 {
 		f.leaseDir.Store(uint64(saved.Home))

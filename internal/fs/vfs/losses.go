@@ -62,20 +62,26 @@ func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 		ctx.Track(fs.losses.Begin(h.pageJob(), h.File.Ino))
 		return nil
 	}
+	off := w.Off
+	checked := w.Append // from then on, any loss lies before this write
 	err := fs.beginChange(ctx, h.File.Ino, func() error {
-		if err := fs.losses.Admit(lossCaller{ctx}, losses.Removal{}); err != nil {
-			return cmp.Or(h.refuseWrite(), err) // the file's own error, such as ENOSPC, says more
+		refused := fs.losses.Admit(lossCaller{ctx}, losses.Removal{})
+		if err := cmp.Or(h.refuseWrite(), refused); err != nil { // the file's own error, such as ENOSPC, says more
+			return err
 		}
-		return h.refuseWrite()
-	})
-	if err != nil {
-		return err
-	}
-	h.job.Store(ctx.Job())
-	if w.Append {
+		if !checked {
+			checked = true
+			return fs.checkPlace(ctx, h, off)
+		}
+		if h.sequence.get().IsLost { // an fsync(2) of another thread may have taken the error
+			return errBehindLoss
+		}
 		return nil
+	})
+	if err == nil {
+		h.job.Store(ctx.Job())
 	}
-	return h.sequence.check(w.Off)
+	return err
 }
 
 // pageJob returns the job that has written the mapped pages of a handle. The kernel writes those back on

@@ -228,7 +228,7 @@ func (fs *FS) post(ctx context.Context, w *Write, data []byte, parts []contents.
 		h.withdraw(run)
 		return err
 	}
-	if !w.Append && !w.PageOut {
+	if !w.PageOut {
 		h.sequence.advance(w.Off, w.end())
 	}
 	submitted(ctx)

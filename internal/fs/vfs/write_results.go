@@ -24,7 +24,7 @@ func (fs *FS) onDelivery(w *outbox.Write, h *Handle, run uint64) func(state.Resu
 			h.onRunBegun(run, res.Timestamp)
 		}
 		if res.Kind != errs.OK {
-			if buffered && !appends && !page {
+			if buffered && !page {
 				h.sequence.onLoss(assumed)
 			}
 			if buffered {
@@ -47,66 +47,6 @@ func (fs *FS) onDelivery(w *outbox.Write, h *Handle, run uint64) func(state.Resu
 			}
 		}
 	}
-}
-
-// A writeSequence follows the offsets of the writes through one handle, other than appends and pages.
-//
-// A program takes an error for that of its present write. Suppose that a download gets ENOSPC, waits for
-// space, and repeats that write. The error was really that of earlier writes, and the file would have a
-// hole where those were. So once a buffered write is lost, the handle refuses a write that begins behind
-// the lost one, within its latest consecutive writes or at their end. The program must seek, or open the
-// file again.
-type writeSequence struct {
-	mu         sync.Mutex
-	begin, end int64 // of the latest consecutive writes that have entered the outbox
-	isLost     bool
-	lostFrom   int64 // the lowest offset of a lost write
-}
-
-var errAfterHole = errs.New(errs.IO, "the writes before this offset were lost; continue at the end of the file")
-
-// refused returns the offsets (after, upTo] that check refuses.
-func (s *writeSequence) refused() (after, upTo int64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.refusedLocked()
-}
-
-func (s *writeSequence) refusedLocked() (after, upTo int64) {
-	if !s.isLost {
-		return 0, 0
-	}
-	return max(s.begin, s.lostFrom), s.end
-}
-
-// check fails if a write at an offset would continue lost writes.
-func (s *writeSequence) check(off int64) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if after, upTo := s.refusedLocked(); after < off && off <= upTo {
-		return errAfterHole
-	}
-	s.isLost = false
-	return nil
-}
-
-// advance records that a write has entered the outbox.
-func (s *writeSequence) advance(off, end int64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if off != s.end {
-		s.begin = off
-	}
-	s.end = end
-}
-
-func (s *writeSequence) onLoss(off int64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.isLost || off < s.lostFrom {
-		s.lostFrom = off
-	}
-	s.isLost = true
 }
 
 // writeResults sums up the results of the writes to one file (U7). A write counts once it has left the

@@ -5,13 +5,10 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/losses"
 	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
@@ -167,35 +164,6 @@ func TestPageAfterLostWrite(t *testing.T) {
 	if err := <-then(fs.Flush(fs.caller(), h, 0), true); errs.KindOf(err) != errs.NoSpace {
 		t.Errorf("U7: close: %v", err)
 	}
-}
-
-// OX2: a program that repeats the write for which it got the error would leave a hole.
-func TestWriteDoesNotContinueLostOne(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		t.Cleanup(func() { time.Sleep(time.Minute) }) // as in twoMounts
-		fs := newFS(t)
-		h := fs.create("f", unix.O_RDWR)
-		must(t, fs.write(h, 0, "kept "))
-		fs.contents(h)
-		fs.store.FailWrites(errs.NoSpace)
-		must(t, fs.write(h, 5, "lost "))
-		fs.contents(h)
-		fs.store.FailWrites(errs.OK)
-		for _, want := range []errs.Kind{errs.NoSpace, errs.NoSpace, errs.IO, errs.IO} {
-			if err := fs.write(h, 10, "next"); errs.KindOf(err) != want {
-				t.Errorf("the write after the lost one returns %v, want %v", err, want)
-			}
-			time.Sleep(losses.RefusalTime)
-		}
-		if err := fs.write(h, 7, "next"); errs.KindOf(err) != errs.IO { // as if this write had entered with the lost one
-			t.Errorf("a write within the lost ones returns %v", err)
-		}
-		must(t, fs.write(h, 5, "again"))
-		must(t, fs.write(h, 10, "next"))
-		if got := fs.contents(h); got != "kept againnext" {
-			t.Errorf("the file has %q", got)
-		}
-	})
 }
 
 // U38: a page that cannot be written out is a loss, also if an earlier page of the handle was one.

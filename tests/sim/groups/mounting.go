@@ -34,6 +34,8 @@ type mounting struct {
 	cutsAfterSync bool                 // see afterSync
 	aimedAt       int                  // how many of those the run has had
 	largeCopies   int                  // how many more the run may have
+	refusals      int                  // likewise, for refusingGuard
+	refused       ids.NodeID           // the client whose next write is refused, or 0
 	quota         namespace.Limits     // of limitedDir
 	rightless     ids.NodeID           // a machine with the setting leases = "off", or 0
 	ready         bool                 // the directories and the shared files are durable
@@ -51,7 +53,7 @@ type mounting struct {
 type mountingCounts struct {
 	calls, looks, queuedChanges, chunkWrites, expired, snapshots int
 	noSpace, overQuota, toldOfLoss, overtaken                    int // errors
-	lostChanges, resumed                                         int
+	lostChanges, resumed, repeated                               int
 }
 
 func (c *mountingCounts) add(other mountingCounts) {
@@ -67,6 +69,7 @@ func (c *mountingCounts) add(other mountingCounts) {
 	c.overtaken += other.overtaken
 	c.lostChanges += other.lostChanges
 	c.resumed += other.resumed
+	c.repeated += other.repeated
 }
 
 // The directories below the root. Each machine also has one of its own, in which it can get exclusive leases.
@@ -109,6 +112,7 @@ func newMountScenario(seed uint64) *scenario {
 	if s.rng.IntN(6) == 0 {
 		y.rightless = pick(s.rng, s.machines...).id
 	}
+	y.refusals = pick(s.rng, 0, 1, 3)
 	y.choosePrograms()
 	y.chooseFaults()
 	return s
@@ -159,7 +163,7 @@ func (y *mounting) awaitReady() {
 
 // newGuard returns the guard that package node would give to a client that may do everything.
 func (y *mounting) newGuard(client, node *process) gateway.Guard {
-	return guard.New(guard.Config{
+	g := guard.New(guard.Config{
 		Client: client.id, Incarnation: client.incarnation, Manager: true, WriteBack: true,
 		State: node.router, Shards: dataShards, Format: node.router.Format, Stalled: node.router.Stalled,
 		GroupDown: func() bool {
@@ -170,6 +174,29 @@ func (y *mounting) newGuard(client, node *process) gateway.Guard {
 		Now:   func() time.Time { return node.physical().Time() }, MaxSkew: y.engine.MaxSkew,
 		Scheduler: node.scheduler(),
 	})
+	return refusingGuard{g, y, client.id}
+}
+
+// A refusingGuard refuses one write of mounting.refused for lack of space, and takes the writes after it. So does a
+// gateway if a disk is full for a moment, and the write is large or the client has used up its allowance.
+type refusingGuard struct {
+	gateway.Guard
+	y      *mounting
+	client ids.NodeID
+}
+
+// Check implements gateway.Guard.
+func (g refusingGuard) Check(ctx context.Context, q gateway.Request) (gateway.Permit, error) {
+	if y := g.y; y.refused == g.client && q.Access == gateway.AccessSubmit && q.Sub != ids.Namespace {
+		switch op, _ := contents.Decode(q.Op); op.(type) {
+		case contents.Write, contents.WriteMany, contents.Append:
+			y.note(g.client, "has a write refused")
+			y.refused = 0
+			y.filledUntil = max(y.filledUntil, y.now())
+			return gateway.Permit{}, errs.NoSpace
+		}
+	}
+	return g.Guard.Check(ctx, q)
 }
 
 // afterWrite may aim a fault at the time in which a write that has just returned is still on its way.
@@ -184,6 +211,14 @@ func (y *mounting) afterWrite(k *kernel, oneIn int) {
 			aim(k)
 		}
 	})
+}
+
+// beforeExtension may have a gateway refuse a client's next write; see refusingGuard.
+func (y *mounting) beforeExtension(k *kernel) {
+	if y.refusals > 0 && k.id.IsClient() && y.phase == working && y.rng.IntN(6) == 0 {
+		y.refusals--
+		y.refused = k.id
+	}
 }
 
 // afterBufferedOverwrite may stop a mount that is buffering a write to a slot, once in a run.

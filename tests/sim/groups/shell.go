@@ -264,7 +264,7 @@ func (c *child) download() error {
 			return err
 		}
 	}
-	flags := pick[uint32](c.rng, unix.O_WRONLY, unix.O_WRONLY, unix.O_RDWR, unix.O_WRONLY|unix.O_APPEND)
+	flags := pick[uint32](c.rng, unix.O_WRONLY, unix.O_RDWR, unix.O_WRONLY|unix.O_APPEND)
 	if c.rng.IntN(16) == 0 {
 		flags |= unix.O_DSYNC
 	}
@@ -322,7 +322,13 @@ func (c *child) complete(f *privateFile, d descriptor) (err error) {
 			size := c.rng.IntN(len(f.state.data) + 1)
 			err = c.alter(f, "truncation", f.truncated(size), func() error { return c.truncate(d, int64(size)) })
 		default:
-			err = c.extend(f, d, pick(c.rng, sizes...)+c.rng.IntN(50))
+			c.y.beforeExtension(c.k)
+			before := f.state
+			length := pick(c.rng, sizes...) + c.rng.IntN(50)
+			err = c.extend(f, d, length)
+			if state.KindOf(err) == errs.NoSpace && d.handle.Flags&unix.O_DSYNC == 0 && c.rng.IntN(4) > 0 {
+				err = c.repeat(f, d, before, length, err)
+			}
 			c.y.afterWrite(c.k, 16)
 		}
 		c.pause(pause)
@@ -345,6 +351,24 @@ func (c *child) extend(f *privateFile, d descriptor, length int) error {
 	off := len(f.state.data)
 	next := f.extended(length)
 	return c.alter(f, "extension", next, func() error { return c.write(d, int64(off), next.data[off:]) })
+}
+
+// repeat waits for space, and repeats an extension that has failed with err, as some downloaders and databases do.
+// before is the file's state without the extension.
+func (c *child) repeat(f *privateFile, d descriptor, before privateState, length int, err error) error {
+	for range 3 {
+		c.checkError(err)
+		c.beginAttempt()
+		c.sources = slices.DeleteFunc(c.sources, func(f *privateFile) bool { return !f.isSynced() })
+		c.k.sleep(losses.RefusalTime)
+		f.history[len(f.history)-1].redone = true
+		f.state = before
+		if err = c.extend(f, d, length); err == nil {
+			c.y.repeated++
+			break
+		}
+	}
+	return err
 }
 
 // relyLater leaves a download open for the rest of the line. If the mount restarts meanwhile, only the losses.Ledger

@@ -19,6 +19,8 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/shards"
+	"dfs/shards/capacity"
 	"dfs/shards/group"
 	"dfs/shards/router"
 	"dfs/shards/router/routertest"
@@ -61,17 +63,26 @@ type Mount struct {
 	WriteBack *outbox.WriteBack
 	Scarce    atomic.Bool  // for outbox.Config.IsSpaceScarce
 	Recalled  atomic.Int32 // calls of Observer.Recalled
+	Full      *atomic.Bool // makes the cluster's disks full; set by Run
 }
 
 // Run runs a test in virtual time, with the namespace on node 1, the data on node 2, and two mounts.
 func Run(t *testing.T, test func(t *testing.T, c *routertest.Cluster, reader, writer *Mount)) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // until the holders have noticed the end of their routers
+		var full atomic.Bool
+		disk := func() shards.Disk {
+			if full.Load() {
+				return shards.Disk{Total: capacity.Unlimited.Total}
+			}
+			return capacity.Unlimited
+		}
 		c := routertest.New(t, routertest.Config{
-			App: machine{}, Shards: Shards, Groups: 2, Router: router.Config{Query: fsstore.Query},
+			App: machine{}, Shards: Shards, Groups: 2, Router: router.Config{Query: fsstore.Query}, Disk: disk,
 		})
 		c.Move(2, 1, 2)
 		reader, writer := NewMount(t, c, 8, false), NewMount(t, c, 9, false)
+		writer.Full = &full
 		writer.Do(ids.Namespace, namespace.Init{}.Encode())
 		test(t, c, reader, writer)
 	})

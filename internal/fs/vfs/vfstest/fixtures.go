@@ -156,11 +156,12 @@ func (s *Store) QueuedWrites() string {
 	return strings.Join(words, " ")
 }
 
-// FailWrites makes writes fail with k at delivery, after write(2) has returned.
+// FailWrites makes writes and appends fail with k at delivery, after write(2) has returned.
 func (s *Store) FailWrites(k errs.Kind) {
 	s.FailWith(func(sub ids.Subgroup, op []byte) errs.Kind {
 		if o, err := contents.Decode(op); sub != ids.Namespace && err == nil {
-			if _, ok := o.(contents.Write); ok {
+			switch o.(type) {
+			case contents.Write, contents.Append:
 				return k
 			}
 		}

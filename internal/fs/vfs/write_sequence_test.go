@@ -1,0 +1,98 @@
+package vfs_test
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"dfs/internal/fs/losses"
+	"dfs/internal/fs/vfs"
+	"dfs/internal/leaf/errs"
+)
+
+// afterLostWrite runs a test on a handle that has written "kept " and has lost "lost " at offset 5. The program
+// has had its errors. The file had size bytes before.
+func afterLostWrite(t *testing.T, flags uint32, size int64, test func(*testing.T, *testFS, *vfs.Handle)) {
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // as in twoMounts
+		fs := newFS(t)
+		h := fs.create("f", flags)
+		must(t, fs.truncate(h, size))
+		must(t, fs.write(h, 0, "kept "))
+		fs.contents(h)
+		fs.store.FailWrites(errs.NoSpace)
+		must(t, fs.write(h, 5, "lost "))
+		fs.contents(h)
+		fs.store.FailWrites(errs.OK)
+		for range 2 {
+			if err := fs.write(h, 10, "next"); errs.KindOf(err) != errs.NoSpace {
+				t.Fatalf("the write after the lost one returns %v", err)
+			}
+			time.Sleep(losses.RefusalTime)
+		}
+		test(t, fs, h)
+	})
+}
+
+func (fs *testFS) truncate(h *vfs.Handle, size int64) error {
+	ctx := fs.caller()
+	pending := fs.SetAttr(ctx, h.File, vfs.AttrChange{SetSize: true, Size: size, Handle: h})
+	_, err := pending.Wait(ctx)
+	return err
+}
+
+func wantRefused(t *testing.T, what string, err error) {
+	t.Helper()
+	if errs.KindOf(err) != errs.IO {
+		t.Errorf("%s returns %v", what, err)
+	}
+}
+
+// OX2: a program that repeats the call for which it got the error would leave a hole.
+func TestWriteDoesNotContinueLostOne(t *testing.T) {
+	afterLostWrite(t, unix.O_RDWR, 0, func(t *testing.T, fs *testFS, h *vfs.Handle) {
+		wantRefused(t, "the repeated write", fs.write(h, 10, "next"))
+		wantRefused(t, "a write that has skipped zeros", fs.write(h, 4096, "next"))
+		wantRefused(t, "a truncation to the program's idea of the size", fs.truncate(h, 10))
+		_, err := fs.Clone(fs.caller(), h.File, 0, h, 10, 5)
+		wantRefused(t, "a copy", err)
+		must(t, fs.write(h, 5, "again"))
+		must(t, fs.write(h, 10, "next"))
+		if got := fs.contents(h); got != "kept againnext" {
+			t.Errorf("the file has %q", got)
+		}
+	})
+}
+
+// OX2: the size says nothing if the program has set it in advance.
+func TestWriteDoesNotContinueLostOverwrite(t *testing.T) {
+	afterLostWrite(t, unix.O_RDWR, 100, func(t *testing.T, fs *testFS, h *vfs.Handle) {
+		wantRefused(t, "the repeated write", fs.write(h, 10, "next"))
+		wantRefused(t, "a write that may have entered with the lost one", fs.write(h, 7, "next"))
+		must(t, fs.write(h, 50, "elsewhere"))
+	})
+}
+
+// OX2: a repeated append would leave the file without a piece in its middle.
+func TestAppendDoesNotContinueLostOne(t *testing.T) {
+	const flags = unix.O_RDWR | unix.O_APPEND
+	resumptions := map[string]func(*testing.T, *testFS, *vfs.Handle) *vfs.Handle{
+		"open": func(_ *testing.T, fs *testFS, h *vfs.Handle) *vfs.Handle { return fs.open(h.File, flags) },
+		"truncate": func(t *testing.T, fs *testFS, h *vfs.Handle) *vfs.Handle {
+			must(t, fs.truncate(h, 5))
+			return h
+		},
+	}
+	for name, resume := range resumptions {
+		afterLostWrite(t, flags, 0, func(t *testing.T, fs *testFS, h *vfs.Handle) {
+			wantRefused(t, "the repeated append", fs.write(h, 10, "next"))
+			wantRefused(t, "an append after the kernel has learned the size", fs.write(h, 5, "next"))
+			must(t, fs.write(resume(t, fs, h), 5, "again"))
+			if got := fs.contents(h); got != "kept again" {
+				t.Errorf("%s: the file has %q", name, got)
+			}
+		})
+	}
+}
