@@ -35,6 +35,8 @@ var outboxRules = []mutant{
 		"internal/fs/vfs/write_sequence.go", "if off > a.Size {", "if a.Size < 0 {"),
 	one("a program appends behind a lost append", "./internal/fs/vfs TestAppendDoesNotContinueLostOne",
 		"internal/fs/vfs/losses.go", "checked := w.Append", "checked := false"),
+	one("a large write returns early while space is scarce", "./internal/fs/vfs TestNoWriteIsLostWhileSpaceIsScarce",
+		outboxDir+"write.go", "return bytes <= MaxMergedWrite && ", "return "),
 	one("a disk that fills up loses a line of a log", outboxTest+"TestSmallWriteSurvivesFullDisk",
 		outboxDir+"write.go", ", admitted: small}", "}"),
 

@@ -107,7 +107,8 @@ func (s *Store) SyncThen(fn func(error), subs ...ids.Subgroup) bool {
 // HasRoomForChunks implements restore.Store.
 func (s *Store) HasRoomForChunks() bool { return s.writer.HasRoom() }
 
-// scarceSpace is the free space below which the disks may fill up while a burst is in the outbox.
+// scarceSpace is the free space below which the disks may fill up while a change is in the outbox. The
+// mounts hear of the free space a few seconds late.
 const scarceSpace = 1 << 30
 
 // isSpaceScarce is outbox.Config.IsSpaceScarce.

@@ -229,6 +229,9 @@ func TestSmallWriteSurvivesFullDisk(t *testing.T) {
 		if _, err := p.post(p.entry(f, 80, 80)); errs.KindOf(err) != errs.NoSpace {
 			w.T.Errorf("the next line returns %v", err)
 		}
+		if w.Scarce.Store(true); w.Outbox.MayBuffer(f.ino, 80) { // the last group with space may fill up too
+			w.T.Error("a line for a full group may return early")
+		}
 	})
 }
 

@@ -66,6 +66,18 @@ func (w *Write) encode(closes bool) []byte {
 	return op
 }
 
+// MayBuffer reports whether a write of some bytes to a file should return before its delivery. It does
+// not block.
+//
+// The loss of a write that has returned is safe, but costs the program its descriptor. So while the disks
+// may soon be full, only a write that no group will refuse for lack of space returns early. A download
+// then gets ENOSPC for the very write that has failed, and can repeat that write as on a local disk.
+func (o *Outbox) MayBuffer(ino ids.Ino, bytes int) bool {
+	return bytes <= MaxMergedWrite && o.router.HasDiskSpace(o.shardOf(ino)) || !o.isSpaceScarce()
+}
+
+func (o *Outbox) isSpaceScarce() bool { return o.cfg.IsSpaceScarce != nil && o.cfg.IsSpaceScarce() }
+
 // Write gives a write its place in the list, and does not wait for its delivery. The caller must
 // have a Reservation. Write copies the data. It fails with the error of Maker.Ask, with errs.NoSpace
 // if no group has room, and like router.Lane.Submit. After an error, the write has no effect.

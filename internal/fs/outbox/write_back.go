@@ -164,7 +164,7 @@ func (w *WriteBack) Queue(ctx index.Scope, s Step) (_ Outcome, ok bool, _ error)
 		s.Op = create
 	}
 	a.Op = namespace.WithAuthor(s.Op.Encode(), s.Author)
-	a.scarce = o.cfg.IsSpaceScarce != nil && o.cfg.IsSpaceScarce()
+	a.scarce = o.isSpaceScarce()
 
 	o.mu.Lock()
 	defer o.mu.Unlock()

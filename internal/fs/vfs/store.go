@@ -76,6 +76,7 @@ type Rights interface {
 
 // Outbox is the part of an *outbox.Outbox that a mount uses without the Writer. See there for the methods.
 type Outbox interface {
+	MayBuffer(ino ids.Ino, bytes int) bool
 	Reserve(ctx context.Context, f *outbox.File, ino ids.Ino, process uint32, bytes int) (outbox.Reservation, error)
 	Write(context.Context, outbox.Write) (state.Call, error)
 	Pass(context.Context) error

@@ -36,8 +36,8 @@ func (w *Write) end() int64 { return w.Off + int64(len(w.Data)) }
 // returnsFirst reports whether the program goes on before the write is delivered.
 func (w *Write) returnsFirst() bool { return w.aloneUntil != 0 || w.PageOut }
 
-// Write puts a write into the outbox. Write waits for the delivery only if the write is synchronous, or
-// another mount uses the file (U36). Otherwise a later call reports a failure (U7).
+// Write puts a write into the outbox. Write waits for the delivery only if the write is synchronous,
+// another mount uses the file (U36), or space is scarce. Otherwise a later call reports a failure (U7).
 //
 // If around is not nil, Write calls around once the write has passed its checks and is next in
 // order. around must call either write or WriteParts.
@@ -209,7 +209,7 @@ func (fs *FS) post(ctx context.Context, w *Write, data []byte, parts []contents.
 	if err := cmp.Or(err, state.ReadErr(ctx)); err != nil { // the write may rest on rows that seemed absent
 		return err
 	}
-	if !w.PageOut && !w.Sync && parts == nil {
+	if !w.PageOut && !w.Sync && parts == nil && fs.outbox.MayBuffer(f.Ino, len(data)) {
 		w.aloneUntil = fs.beginBuffering(f)
 	}
 	if w.aloneUntil != 0 {

@@ -96,3 +96,20 @@ func TestAppendDoesNotContinueLostOne(t *testing.T) {
 		})
 	}
 }
+
+// While the disks fill up gradually, a download gets the error of its own write, and can repeat that write.
+func TestNoWriteIsLostWhileSpaceIsScarce(t *testing.T) {
+	fs := newFS(t)
+	h := fs.create("f", unix.O_RDWR|unix.O_APPEND)
+	fs.store.LowOnSpace.Store(true)
+	fs.store.FailWrites(errs.NoSpace)
+	if err := fs.write(h, 0, large); errs.KindOf(err) != errs.NoSpace {
+		t.Errorf("the write that fails returns %v", err)
+	}
+	fs.store.FailWrites(errs.OK)
+	must(t, fs.write(h, 0, large))
+
+	fs.store.Hold(true)
+	must(t, fs.write(h, int64(len(large)), "a line of a log does not wait"))
+	fs.store.Hold(false)
+}

@@ -75,6 +75,7 @@ type Controller struct {
 	replan    chan struct{} // the same for the loop that plans
 	namespace atomic.Pointer[[]ids.Subgroup]
 	preferred atomic.Pointer[[]ids.Subgroup]
+	capacity  atomic.Pointer[shards.Capacity]
 	roomy     atomic.Pointer[[][]ids.Subgroup]
 	mover     mover
 	measuring sync.Map // has each *group.Replica that measureSoon is reading
@@ -233,6 +234,7 @@ func (c *Controller) route() {
 	preferred := m.Preferred(s.Self, c.PreferredShards())
 	c.preferred.Store(&preferred)
 	c.roomy.Store(new(m.Roomy()))
+	c.capacity.Store(new(shards.Capacity(m.Space())))
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -261,8 +263,10 @@ func (c *Controller) Map() (placement.Map, <-chan struct{}) {
 
 // Capacity returns the space of the cluster. It does not block.
 func (c *Controller) Capacity() shards.Capacity {
-	m, _ := c.Map()
-	return shards.Capacity(m.Space())
+	if p := c.capacity.Load(); p != nil {
+		return *p
+	}
+	return shards.Capacity{}
 }
 
 // NamespaceShards is placement.Map.NamespaceShards of the latest map. The caller must not modify

@@ -69,6 +69,7 @@ type Store struct {
 	OtherSilent  atomic.Bool                 // reports Other as long unreachable
 	NoQuorum     atomic.Bool                 // makes Submit fail with errs.IO, as on a soft mount
 	NoReadLease  atomic.Bool                 // makes ReadLeaseRemaining return 0
+	LowOnSpace   atomic.Bool                 // makes the cluster report 512 MiB of free space
 	AlwaysReady  atomic.Bool                 // makes CanReadLatest true even if a read would block
 	Soft         atomic.Bool                 // makes the next outage exceed router.Config.Timeout
 	FailIn       [1 + maxShards]atomic.Int32 // counts the reads of rows down; at 0, the subgroup is Cut
@@ -277,8 +278,12 @@ func (p peers) RoomyShards() (shards [][]ids.Subgroup) {
 	return shards
 }
 
-func (peers) Capacity() shards.Capacity {
-	return shards.Capacity{Total: 1 << 40, Free: 1 << 39, FileFree: 1 << 39}
+func (p peers) Capacity() shards.Capacity {
+	free := int64(1 << 39)
+	if p.s.LowOnSpace.Load() {
+		free = 1 << 29
+	}
+	return shards.Capacity{Total: 1 << 40, Free: free, FileFree: free}
 }
 
 func (p peers) Fence(ctx context.Context, node ids.NodeID, incarnation uint32) error {
