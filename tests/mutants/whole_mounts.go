@@ -13,4 +13,16 @@ var wholeMounts = []mutant{
 		"Drain: func(ino ids.Ino) error {", "Drain: func(ino ids.Ino) error {\nino = 0"),
 	one("whole mount: a sync leaves the unsent entries", shells, "internal/fs/outbox/outbox.go",
 		"if err := o.passLocked(ctx, upTo); err != nil {", "if err := o.passLocked(ctx, 0); err != nil {"),
+
+	// The format before dataformat.Conditions.
+	one("whole mount: a lane does not wait for dependent writes in the older format", shells, "shards/router/lane.go",
+		"s.router.Format() < dataformat.Conditions", "s.router.Format() < dataformat.Striping"),
+
+	// Purges (GS58).
+	one("whole mount: an open file stays readable after its purge", shells, "internal/fs/vfs/file_reader.go",
+		"return sr.checkPurged(ctx, f)", "return nil"),
+	one("whole mount: a purge of an old name takes the renamed file", shells, "namespace/retain/purge.go",
+		"before = min(f.Before, tx.Now())", "_ = f.Before"),
+	one("whole mount: erasure takes the files after a purged one", shells, "internal/fs/fsmachine/machine.go",
+		"purged = retain.RulesOf(names)", "purged = purged || retain.RulesOf(names)"),
 }

@@ -86,10 +86,12 @@
 // fusefs makes (kernel.go). Shells run commands there, and outlive their mounts (shell.go). The commands download files and
 // then remove the source or create a marker, resume a download after an error, unpack many small files, overwrite and append
 // to shared files, sync, take snapshots, and read what the other machines have written. One directory has a quota.
+// In a third of the runs they also purge files, and the namespace's group erases the data (shell_purge.go). A third of the
+// runs begin in the format before dataformat.Conditions, and most of those finalize the upgrade while the shells run.
 //
 // Further faults are aimed at the time in which a write has returned and is still on its way: disks fill and get space
 // again, the chunks expire, a group loses power, or the mount is killed or hangs, also while all clocks are set back. The
-// model knows only the results of system calls, and checks GS52 to GS57 (shell_check.go). GS52 to GS54 are the three rules
+// model knows only the results of system calls, and checks GS52 to GS58 (shell_check.go). GS52 to GS54 are the three rules
 // at the top of docs/consistency.md.
 //
 //	go test ./tests/sim/groups -run TestMounts -args -seeds=5000
@@ -132,10 +134,10 @@
 // and for the handshakes and the links of clients. Only the namespace's group discards history. Of a forced
 // recovery it runs the check and the change of the view state, but does not record the gap in history. Clients have
 // no keys. Only TestStriping and TestMounts have full groups and optional operations. The kernel of TestMounts caches
-// no page, and its programs use no locks, mappings, signals or purges. Corruption, timeouts of calls, and
-// races between goroutines are not covered. Neither are the deletion of objects, snapshots of several
-// sections, and the limits of the hub's memory. Runs with objects have no losses, and their clocks stay
-// within the allowed skew.
+// no page, and its programs use no locks, mappings or signals. Its purges do not run the purge.Service. Corruption,
+// timeouts of calls, and races between goroutines are not covered. Neither are the deletion of objects,
+// snapshots of several sections, and the limits of the hub's memory. Runs with objects have no losses, and
+// their clocks stay within the allowed skew.
 //
 // # Costs
 //
@@ -230,4 +232,6 @@
 //	GS56 A file with one writer is a prefix of that writer's changes, also after an error. A shared file has whole
 //	     writes only, and has each append at most once and in order.
 //	GS57 A write never replaces a later one that was synced, whatever the clocks do.
+//	GS58 A mount that has heard of a purge reads nothing of a removed file that the purge names. A purge takes nothing from
+//	     other files, nor the current contents of a file that still has a name.
 package groups

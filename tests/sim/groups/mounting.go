@@ -36,6 +36,8 @@ type mounting struct {
 	largeCopies   int                  // how many more the run may have
 	refusals      int                  // likewise, for refusingGuard
 	refused       ids.NodeID           // the client whose next write is refused, or 0
+	purging       bool                 // the shells purge some of the names that they remove
+	finalizeAfter time.Duration        // from the start of the shells; 0 if the run keeps its format
 	quota         namespace.Limits     // of limitedDir
 	rightless     ids.NodeID           // a machine with the setting leases = "off", or 0
 	ready         bool                 // the directories and the shared files are durable
@@ -54,6 +56,8 @@ type mountingCounts struct {
 	calls, looks, queuedChanges, chunkWrites, expired, snapshots int
 	noSpace, overQuota, toldOfLoss, overtaken                    int // errors
 	lostChanges, resumed, repeated                               int
+	purges, erasures, refusedReads                               int
+	oldWrites, finalizations                                     int // see useOldFormat
 }
 
 func (c *mountingCounts) add(other mountingCounts) {
@@ -70,6 +74,11 @@ func (c *mountingCounts) add(other mountingCounts) {
 	c.lostChanges += other.lostChanges
 	c.resumed += other.resumed
 	c.repeated += other.repeated
+	c.purges += other.purges
+	c.erasures += other.erasures
+	c.refusedReads += other.refusedReads
+	c.oldWrites += other.oldWrites
+	c.finalizations += other.finalizations
 }
 
 // The directories below the root. Each machine also has one of its own, in which it can get exclusive leases.
@@ -115,7 +124,39 @@ func newMountScenario(seed uint64) *scenario {
 	y.refusals = pick(s.rng, 0, 1, 3)
 	y.choosePrograms()
 	y.chooseFaults()
+	if s.rng.IntN(3) == 0 {
+		y.useOldFormat()
+	}
 	return s
+}
+
+// useOldFormat begins the run as after an upgrade that is not finalized. Operations cannot name conditions in that format,
+// so the outbox sends dependent writes one by one.
+func (y *mounting) useOldFormat() {
+	y.finalizes = true
+	y.refusals = 3 // the order matters only if a write fails
+	for _, m := range y.machines {
+		m.promised = dataformat.Conditions - 1
+	}
+	if y.rng.IntN(4) > 0 {
+		y.finalizeAfter = y.delay(y.duration / 3)
+	}
+}
+
+// finalize runs dfs upgrade finalize on some node, and again after a failure, until the faults end.
+func (y *mounting) finalize() {
+	if y.phase != working || y.finalizations > 0 {
+		return
+	}
+	if p := y.node(pick(y.rng, y.nodes...)).process; p != nil {
+		p.spawn(func() {
+			y.burst() // so that writes are on their way
+			if p.finalize() == nil && y.phase == working {
+				y.finalizations = 1
+			}
+		})
+	}
+	y.after(200*time.Millisecond, y.finalize)
 }
 
 // planTwoGroups moves some shards to a second group at once. The run is too short to wait for administer.
@@ -158,6 +199,9 @@ func (y *mounting) awaitReady() {
 		fail("GS55: no mount has prepared the run")
 	}
 	y.duration += y.now()
+	if y.finalizeAfter != 0 {
+		y.after(y.finalizeAfter, y.finalize)
+	}
 	y.wakeAll()
 }
 
@@ -324,6 +368,9 @@ func (m mountWatcher) Apply(
 	f dataformat.Format, w index.Writer, sub ids.Subgroup, at hlc.Timestamp, op []byte, data statemachine.DataRef,
 ) (errs.Kind, []byte) {
 	kind, body := m.Machine.Apply(f, w, sub, at, op, data)
+	if f < dataformat.Conditions && sub != ids.Namespace {
+		m.y.oldWrites++
+	}
 	m.y.onApply(w, sub, at, op, kind)
 	return kind, body
 }

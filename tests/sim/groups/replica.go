@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/shards"
 	"dfs/shards/arbiter"
+	"dfs/shards/gc"
 	"dfs/shards/group"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -181,22 +182,26 @@ func (r *replica) flush() {
 }
 
 // sweep runs a garbage collection. It blocks.
-func (r *replica) sweep() {
-	gc := r.Engine.GC().Begin(nil, func(int) error { return nil })
-	if gc == nil || r.sweeping {
+func (r *replica) sweep() { r.sweepFor(nil) }
+
+// sweepFor is sweep with an erasure, which may be nil.
+func (r *replica) sweepFor(e *gc.Erasure) {
+	run := r.Engine.GC().Begin(nil, func(int) error { return nil })
+	if run == nil || r.sweeping {
 		return
 	}
+	run.Erasure = e
 	r.sweeping = true
 	for more := true; more; {
 		r.p.sleep(r.p.c.delay(time.Millisecond))
-		if r.p.await(func() bool { return gc.Ready() || r.stopped }); r.stopped {
+		if r.p.await(func() bool { return run.Ready() || r.stopped }); r.stopped {
 			return
 		}
 		var err error
-		if more, err = gc.Next(context.Background()); err != nil {
+		if more, err = run.Next(context.Background()); err != nil {
 			fail("GC of group %d on %s failed: %v", r.ID, name(r.p.id), err)
 		}
 	}
 	r.sweeping = false
-	r.p.c.note(r.p.id, "group %d: GC deleted %d rows and freed %d bytes", r.ID, gc.Rows, gc.Freed)
+	r.p.c.note(r.p.id, "group %d: GC deleted %d rows and freed %d bytes", r.ID, run.Rows, run.Freed)
 }

@@ -206,6 +206,10 @@ func (y *mounting) choosePrograms() {
 			y.programs = append(y.programs, costly)
 		}
 	}
+	y.purging = y.rng.IntN(3) == 0
+	if y.purging && y.rng.IntN(2) == 0 {
+		y.programs = append(y.programs, (*child).leak)
+	}
 }
 
 // pause lets a little time pass between two calls of a command.
@@ -400,7 +404,7 @@ func (c *child) relyOn(f *privateFile) error {
 	return c.move(f, f.names[0]+".done")
 }
 
-// move renames a file within its directory, or removes the file if to is empty.
+// move renames a file within its directory, or removes the file if to is empty. It may purge the old name.
 func (c *child) move(f *privateFile, to string) error {
 	dir, err := c.lookup(f.dir...)
 	if err != nil {
@@ -408,10 +412,15 @@ func (c *child) move(f *privateFile, to string) error {
 	}
 	from := f.state.name
 	if to == "" {
-		return c.alter(f, "removal", privateState{}, func() error { return c.unlink(dir, from) })
+		err = c.alter(f, "removal", privateState{}, func() error { return c.unlink(dir, from) })
+	} else {
+		f.names = append(f.names, to)
+		err = c.alter(f, "renaming", privateState{to, f.state.data}, func() error { return c.rename(dir, from, to) })
 	}
-	f.names = append(f.names, to)
-	return c.alter(f, "renaming", privateState{to, f.state.data}, func() error { return c.rename(dir, from, to) })
+	if err != nil {
+		return err
+	}
+	return c.mayPurge(f, dir, from)
 }
 
 // unpack creates so many small files that the mount queues the later ones. In between, it may write to a file that is
@@ -556,6 +565,7 @@ func (c *child) look() (err error) {
 // lookIntoSnapshot checks that a snapshot has the changes that had returned.
 func (c *child) lookIntoSnapshot() (err error) {
 	l := c.beginLook("a snapshot")
+	l.past = true
 	at, err := c.snapshot(fmt.Sprint("snapshot", c.rng.Uint32()))
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -8,6 +9,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // The model knows only what programs know: which calls have returned, and what later reads have found. It knows nothing
@@ -123,6 +125,7 @@ type look struct {
 	what  string
 	began moment
 	final bool // all shells have synced or ended
+	past  bool // the look reads a snapshot
 }
 
 func (c *child) beginLook(what string) look {
@@ -196,6 +199,9 @@ func (y *mounting) checkAttempt(a *attempt) {
 func (c *child) checkError(err error) {
 	y := c.y
 	y.note(c.k.id, "job %d gets an error: %v", c.shell.self.ID, err)
+	if errors.Is(err, retain.ErrPurged) { // lookAtPrivate and leak handle this error for the files that are purged
+		fail("GS58: job %d of %s is refused a file that is not purged", c.shell.self.ID, name(c.k.id))
+	}
 	explained := len(y.crashes) > 0 || c.k.router.Err() != nil
 	switch state.KindOf(err) {
 	case errs.OverQuota:

@@ -32,6 +32,7 @@ type privateFile struct {
 	state   privateState // after the last change, or what a resumed download has found
 	history []privateStep
 	key     uint32 // selects the bytes; each truncation changes it
+	purged  bool   // a purge of a former name has begun
 }
 
 // A privateState is a file's name and contents. The name is empty if the file does not exist.
@@ -99,6 +100,9 @@ func (c *child) lookAtPrivate(l look, read readFile, f *privateFile, names []str
 		data, err := read(f.pathTo(entry)...)
 		if errs.KindOf(err) == errs.NotFound {
 			continue
+		}
+		if errs.KindOf(err) == errs.Stale && f.mayBePurged(l) {
+			return nil
 		}
 		if err != nil {
 			return err

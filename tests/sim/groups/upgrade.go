@@ -106,11 +106,7 @@ func (u *upgrades) finalize() {
 		return
 	}
 	p.spawn(func() {
-		ctx, cancel := p.scheduler().WithTimeout(context.Background(), time.Second)
-		defer cancel()
-		change, err := p.finalizer.Finalize(ctx)
-		u.note(p.id, "finalizes: %+v, %v", change, err)
-		if errs.KindOf(err) == errs.Busy {
+		if errs.KindOf(p.finalize()) == errs.Busy {
 			u.refusedFinalizations++
 		}
 	})
@@ -121,6 +117,15 @@ func (u *upgrades) finalize() {
 			}
 		})
 	}
+}
+
+// finalize is dfs upgrade finalize on a node. It blocks for up to a second.
+func (p *process) finalize() error {
+	ctx, cancel := p.scheduler().WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	change, err := p.finalizer.Finalize(ctx)
+	p.c.note(p.id, "finalizes: %+v, %v", change, err)
+	return err
 }
 
 // finish upgrades all nodes once the faults have ended, and finalizes. The clients keep what they have.
