@@ -2,11 +2,13 @@ package guard
 
 import (
 	"cmp"
+	"time"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/namespace/retain"
@@ -164,15 +166,28 @@ const (
 	quotaSlack        = 16 << 20 // bytes beyond the limit
 	quotaSlackDivisor = 4        // in addition, this fraction of the limit
 	maxCredit         = 4 << 20  // bytes between two sums of a quota's usage
+
+	refusalSlack = 2 * time.Second // after a history budget has begun to refuse writes
 )
 
 // checkQuota fails with errs.OverQuota if op would take a file's quota far beyond its limit, or if a
 // history budget refuses the file's writes.
 func (c *check) checkQuota(q gateway.Request, op contents.Op, inode *namespace.Inode) error {
-	if namespace.Refused(c.now.names, inode) {
+	if namespace.Refused(c.now.names, inode) && c.wasRefused(inode) {
 		return errs.OverQuota
 	}
 	return c.checkBytes(q, op, inode.Quota)
+}
+
+// wasRefused reports whether a history budget has refused the writes of a file for longer than refusalSlack.
+//
+// A mount hears of a refusal a little late, and its buffered writes have returned by then. If the guard
+// refused those, every program that was writing at that moment would lose a write, and with that write the
+// use of its descriptor.
+func (c *check) wasRefused(inode *namespace.Inode) bool {
+	ctx := index.NewScope(c.ctx) // a failed read must not fail the request
+	then, err := c.cfg.State.ReadAt(ctx, ids.Namespace, hlc.FromTime(c.cfg.Now().Add(-refusalSlack)))
+	return err != nil || namespace.Refused(then, inode) || ctx.ReadErr() != nil
 }
 
 // checkBytes is the part of checkQuota for the limits. id is the file's innermost quota.

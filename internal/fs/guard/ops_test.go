@@ -239,6 +239,10 @@ func TestQuota(t *testing.T) {
 		t.Errorf("cloning: %v", kind)
 	}
 	w.do(0, retain.Refuse{Producer: retain.Producer{Quota: a.Quota}, Refused: true}, 0)
+	if kind := write(contents.Write{Ino: ino}.Encode()); kind != ok {
+		t.Errorf("a write that may have returned before the client heard of the budget: %v", kind)
+	}
+	w.now += hlc.Timestamp(refusalSlack)
 	if kind := write(contents.Write{Ino: ino}.Encode()); kind != errs.OverQuota {
 		t.Errorf("overwriting beyond the history budget: %v", kind)
 	}
