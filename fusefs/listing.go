@@ -173,7 +173,6 @@ func (f *filesystem) listStored(ctx *state.Caller, dir *node, flags uint32) (*li
 			return l, nil
 		}
 	}
-	began := f.reads.WindowStart(ctx)
 	r, err := f.namespaceOf(ctx, dir)
 	if err != nil {
 		return nil, err
@@ -192,7 +191,7 @@ func (f *filesystem) listStored(ctx *state.Caller, dir *node, flags uint32) (*li
 	}
 	l := &listing{entries: make([]dirEntry, 0, inode.Entries), changed: inode.Ctime}
 	namespace.List(r, dir.Ino, "", l.collect)
-	if dir.live() && f.reads.Overtaken(ctx, dir.Ino, index.TimestampOf(r), began) {
+	if dir.live() && f.reads.Overtaken(ctx, dir.Ino, index.TimestampOf(r)) {
 		// Garbage collection may have taken the old row of a name that was bound to another inode meanwhile.
 		l.entries = l.entries[:0]
 		namespace.List(f.store.Applied(ctx, ids.Namespace), dir.Ino, "", l.collect)

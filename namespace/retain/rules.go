@@ -104,19 +104,16 @@ func ErrNotRetained(at hlc.Timestamp) error {
 var ErrPurged = errs.New(errs.Stale, "its contents were erased by dfs purge")
 
 // Overtaken reports whether garbage collection may have overtaken a reader of the live filesystem,
-// and deleted rows of an inode that were replaced during the read. The reader should then start
-// again from a newer state. at is the timestamp of the state that was read. began is the result of
-// WindowStart from before the reader got that state, or 0 if the state was not current then.
+// and deleted rows of an inode that were replaced during the read. at is the timestamp of the state
+// that was read. Unless that state is still current, the reader should start again from a newer one.
 //
-// Readable is the wrong question for such a reader. Suppose that the policy keeps an hour, and a
-// group has been idle for a day. The timestamp of the group's current state has expired, but no row
-// of that state has been replaced. What counts is whether any history has expired during the read.
-// The reader's clock cannot tell: if it is ahead, a row may be replaced and expire before that time.
+// It does not matter when the read began, or whether any history has expired since. If the clock of
+// the inode's group is behind, a row may be replaced at a timestamp that has expired already.
 //
 // A purge erases even current contents, so a newer state does not help. A reader of bytes also asks
 // Purged.
-func (r Rules) Overtaken(ino ids.Ino, at, began hlc.Timestamp) bool {
-	if !r.PreservesAllSince(max(at, began)) {
+func (r Rules) Overtaken(ino ids.Ino, at hlc.Timestamp) bool {
+	if !r.PreservesAllSince(at) {
 		return true
 	}
 	return at < GetBudget(r.names).Cutoff && at < HorizonOf(r.names, ino).Before
@@ -130,9 +127,6 @@ func (r Rules) Preserves(at hlc.Timestamp) bool { return !r.hasExpired(0, at) }
 // PreservesAllSince reports whether the policy keeps a timestamp and every later timestamp. It is for
 // callers that follow each operation, such as the change feed. A snapshot does not help them.
 func (r Rules) PreservesAllSince(at hlc.Timestamp) bool { return at >= windowStart(r.names) }
-
-// WindowStart returns the earliest timestamp for which PreservesAllSince holds.
-func (r Rules) WindowStart() hlc.Timestamp { return windowStart(r.names) }
 
 // hasExpired reports whether neither the policy, nor a snapshot, nor a pin on an inode keeps a timestamp.
 func (r Rules) hasExpired(ino ids.Ino, at hlc.Timestamp) bool {

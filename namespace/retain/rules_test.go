@@ -194,7 +194,7 @@ func (w *twins) compare(seen *tally) {
 
 func (w *twins) compareInode(ino ids.Ino, at hlc.Timestamp, seen *tally) {
 	rules := retain.RulesOf(w.names())
-	if !rules.Overtaken(ino, at, 0) && !rules.Readable(ino, at, retain.Metadata) {
+	if !rules.Overtaken(ino, at) && !rules.Readable(ino, at, retain.Metadata) {
 		w.t.Fatalf("seed %d: inode %d is gone at %d, but a live reader would not notice", w.seed, ino, at)
 	}
 	for need, count := range slices.Backward([]*int{&seen.onlyPath, &seen.onlyMetadata, &seen.whole}) {

@@ -51,9 +51,10 @@ func (m *machine) trim(rng *rand.Rand) namespace.Op {
 
 // intact reports whether ino at the given timestamp is unaffected by the Trims that m has applied.
 func (m *machine) intact(ino ids.Ino, at hlc.Timestamp) bool {
-	rules := retain.RulesOf(m.node.Applied(ids.Namespace)).WithPinsOf(pinHolder)
+	names := m.node.Applied(ids.Namespace)
+	rules := retain.RulesOf(names).WithPinsOf(pinHolder)
 	if !rules.Preserves(at) { // the current state of an idle group must be compared too
-		return !rules.Overtaken(ino, at, hlc.Latest)
+		return at >= min(retain.GetBudget(names).Cutoff, retain.HorizonOf(names, ino).Before)
 	}
 	return rules.Readable(ino, at, retain.Metadata)
 }

@@ -75,7 +75,6 @@ func (c *Cache) submitDiff(ctx index.Scope, n *Inode, w *vfs.Write) error {
 // If garbage collection overtakes the read, rebuildTwin fails with errs.Stale, and the caller tries
 // again. Collected bytes read as zeros, so the diff would leave out the zeros that a program has stored.
 func (c *Cache) rebuildTwin(ctx index.Scope, n *Inode, off int64, page []byte) error {
-	began := c.fs.Reads.WindowStart(ctx)
 	r, err := c.fs.Reads.Contents(ctx, &n.File)
 	if err != nil {
 		return err
@@ -84,13 +83,12 @@ func (c *Cache) rebuildTwin(ctx index.Scope, n *Inode, off int64, page []byte) e
 	if _, err := c.fs.Reads.Latest(ctx, sub); err != nil { // after this, every change in r has its stale mark
 		return err
 	}
-	if s, _ := c.pages.findMark(n.Ino); s.since != 0 && !c.fs.Reads.Overtaken(ctx, n.Ino, s.since-1, 0) {
+	if s, _ := c.pages.findMark(n.Ino); s.since != 0 && !c.fs.Reads.Overtaken(ctx, n.Ino, s.since-1) {
 		r = c.store.Before(ctx, sub, s.since)
-		began = 0 // that state was replaced before this call
 	}
 	clear(page) // an earlier attempt may have read a longer file
 	_, err = c.fs.Reads.ReadFile(ctx, r, n.Ino, off, page)
-	return cmp.Or(c.fs.Reads.CheckNotOvertaken(ctx, &n.File, r, began), err)
+	return cmp.Or(c.fs.Reads.CheckNotOvertaken(ctx, &n.File, r), err)
 }
 
 // diff returns the ranges in which data differs from base. Both start at file offset off.

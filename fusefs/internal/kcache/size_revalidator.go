@@ -611,7 +611,7 @@ func (p *pageInvalidator) preTruncateState(ctx index.Scope, n *Inode) index.Read
 	next := hlc.Timestamp(u.remote.largestGivenAt.Load())
 	known := hlc.Timestamp(u.remote.sizeKnownAt.Load())
 	if known == 0 || n.writtenAfterTruncate() || !p.revalidator.running.Load() ||
-		p.reads.Overtaken(ctx, n.Ino, known, 0) {
+		p.reads.Overtaken(ctx, n.Ino, known) {
 		return nil // in particular, a local writer must see its own writes
 	}
 	sub := p.store.DataShard(n.Ino)

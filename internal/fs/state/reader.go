@@ -285,15 +285,10 @@ func (sr *Reader) Readable(ctx index.Scope, ino ids.Ino, at hlc.Timestamp, need 
 	return sr.CheckReadable(ctx, ino, at, need) == nil
 }
 
-// WindowStart returns the argument began of Overtaken, for a read that begins now.
-func (sr *Reader) WindowStart(ctx index.Scope) hlc.Timestamp {
-	return RulesAt(ctx, sr.store, sr.store.Physical()).WindowStart()
-}
-
 // Overtaken is retain.Rules.Overtaken, for a read of the live filesystem. It is also true if a read
 // of ctx has failed.
-func (sr *Reader) Overtaken(ctx index.Scope, ino ids.Ino, at, began hlc.Timestamp) bool {
-	return RulesAt(ctx, sr.store, at).Overtaken(ino, at, began) || ctx.ReadErr() != nil
+func (sr *Reader) Overtaken(ctx index.Scope, ino ids.Ino, at hlc.Timestamp) bool {
+	return RulesAt(ctx, sr.store, at).Overtaken(ino, at) || ctx.ReadErr() != nil
 }
 
 // IsPurged is retain.Rules.Purged, by what this mount knows of the namespace.

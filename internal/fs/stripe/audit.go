@@ -205,7 +205,7 @@ func (c Collector) findStray(
 		if err := c.Router.PeekLatest(ctx, ids.Namespace); err != nil {
 			return err
 		}
-		if retain.RulesOf(c.Router.At(ctx, ids.Namespace, hlc.Latest)).Overtaken(ino, at, at) {
+		if retain.RulesOf(c.Router.At(ctx, ids.Namespace, hlc.Latest)).Overtaken(ino, at) {
 			return retain.ErrNotRetained(at)
 		}
 		return nil

@@ -45,7 +45,6 @@ func (fs *FS) Read(
 }
 
 func (sr *FileReader) readOnce(ctx index.Scope, f *File, off int64, buf []byte, earlier func() index.Reader) (int, error) {
-	began := sr.WindowStart(ctx)
 	r, err := sr.leasedContents(ctx, f, sawNamespace(ctx))
 	if err != nil {
 		return 0, err
@@ -73,11 +72,10 @@ func (sr *FileReader) readOnce(ctx index.Scope, f *File, off int64, buf []byte, 
 		}
 		if old := earlier(); old != nil {
 			r = old
-			began = 0 // the old state may have been replaced at any time
 			length, err = sr.ReadFile(ctx, r, f.Ino, off, buf)
 		}
 	}
-	return length, cmp.Or(sr.CheckNotOvertaken(ctx, f, r, began), err)
+	return length, cmp.Or(sr.CheckNotOvertaken(ctx, f, r), err)
 }
 
 // readFrom is state.Reader.ReadFile for a result of leasedContents. It needs no request if the mount
@@ -104,12 +102,12 @@ func RetryOvertaken(f *File, read func() error) (err error) {
 }
 
 // CheckNotOvertaken fails with errs.Stale if f is live, and garbage collection may have deleted extents of f
-// in the state r. Such extents look like holes. Call CheckNotOvertaken after reading. began is as in Overtaken.
-func (sr *FileReader) CheckNotOvertaken(ctx index.Scope, f *File, r index.Reader, began hlc.Timestamp) error {
+// in the state r. Such extents look like holes. Call CheckNotOvertaken after reading.
+func (sr *FileReader) CheckNotOvertaken(ctx index.Scope, f *File, r index.Reader) error {
 	at := index.TimestampOf(r)
 	// Garbage collection never deletes the current state, even if an idle group's latest timestamp
-	// lies before the file's horizon.
-	if f.Live() && sr.Overtaken(ctx, f.Ino, at, began) && !sr.IsCurrent(ctx, sr.store.DataShard(f.Ino), at) {
+	// has expired, or lies before the file's horizon.
+	if f.Live() && sr.Overtaken(ctx, f.Ino, at) && !sr.IsCurrent(ctx, sr.store.DataShard(f.Ino), at) {
 		return cmp.Or(ctx.ReadErr(), retain.ErrNotRetained(at))
 	}
 	return ctx.ReadErr()
@@ -139,7 +137,6 @@ func (sr *FileReader) Seek(ctx index.Scope, f *File, off int64, hole bool) (at i
 }
 
 func (sr *FileReader) seekOnce(ctx index.Scope, f *File, off int64, hole bool) (int64, error) {
-	start := sr.WindowStart(ctx)
 	r, err := sr.Contents(ctx, f)
 	if err != nil {
 		return 0, err
@@ -155,20 +152,19 @@ func (sr *FileReader) seekOnce(ctx index.Scope, f *File, off int64, hole bool) (
 	if !ok {
 		at = -1
 	}
-	return at, cmp.Or(r.Err(), sr.CheckNotOvertaken(ctx, f, r, start))
+	return at, cmp.Or(r.Err(), sr.CheckNotOvertaken(ctx, f, r))
 }
 
 // LostRanges returns ranges of a file whose bytes were lost with the group of their chunk, from offset
 // off on, in ascending order. next is the offset at which to continue, or 0 at the end of the file.
 func (sr *FileReader) LostRanges(ctx index.Scope, f *File, off int64) (lost []contents.Part, next int64, err error) {
 	err = RetryOvertaken(f, func() error {
-		began := sr.WindowStart(ctx)
 		r, err := sr.Contents(ctx, f)
 		if err != nil {
 			return err
 		}
 		lost, next, err = sr.store.MissingRanges(ctx, r, f.Ino, off)
-		return cmp.Or(sr.CheckNotOvertaken(ctx, f, r, began), err)
+		return cmp.Or(sr.CheckNotOvertaken(ctx, f, r), err)
 	})
 	if err != nil {
 		return nil, 0, err

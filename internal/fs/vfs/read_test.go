@@ -14,9 +14,7 @@ import (
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/linux/clock"
 	"dfs/namespace"
 )
 
@@ -112,9 +110,6 @@ func (s slowStore) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, of
 	return s.Store.ReadFile(ctx, r, ino, off, p)
 }
 
-// Physical is a clock that has been set forward.
-func (s slowStore) Physical() hlc.Timestamp { return s.Store.Physical() + hlc.Timestamp(clock.MaxStep) }
-
 // A live read starts again if its state has been replaced, has expired and has been collected.
 func TestCollectionOvertakesLiveRead(t *testing.T) {
 	store := vfstest.NewStore(t)
@@ -129,6 +124,44 @@ func TestCollectionOvertakesLiveRead(t *testing.T) {
 	buf := make([]byte, 10)
 	n, err := fs.Read(fs.caller(), h, 0, buf, nil)
 	if err != nil || string(buf[:n]) != "new" {
+		t.Errorf("read %q, %v", buf[:n], err)
+	}
+}
+
+// laggingShard answers the first read of a data shard with a state from before the latest change and the latest
+// expiry. To a reader, that is how a group looks whose clock is behind, and which applies the change during the read.
+type laggingShard struct {
+	*vfstest.Store
+	first *index.Reader
+}
+
+func (s laggingShard) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, error) {
+	if r := *s.first; r != nil && sub != ids.Namespace {
+		*s.first = nil
+		s.GC()
+		return r, nil
+	}
+	return s.Store.ReadLatest(ctx, sub)
+}
+
+// A live read also starts again if its state is replaced at a timestamp that had expired before the read.
+func TestCollectionOvertakesReadInLaggingGroup(t *testing.T) {
+	store := vfstest.NewStore(t)
+	store.Run(t, "write f old")
+	ino := store.InoAt(t, "f")
+	var first index.Reader
+	fs := newFSOn(t, store, func(c *vfs.Config) { c.Store = laggingShard{store, &first} })
+	h := fs.NewHandle(&vfs.File{Ino: ino}, syscall.O_RDONLY)
+	buf := make([]byte, 10)
+	_, err := fs.Read(fs.caller(), h, 0, buf, nil) // the first read also reads the shard for the access time
+	must(t, err)
+	old, err := store.ReadLatest(fs.caller(), store.DataShard(ino))
+	must(t, err)
+	store.Run(t, "write f new")
+	store.ExpireHistory()
+	first = old
+	n, err := fs.Read(fs.caller(), h, 0, buf, nil)
+	if err != nil || string(buf[:n]) != "new" || first != nil {
 		t.Errorf("read %q, %v", buf[:n], err)
 	}
 }
