@@ -428,8 +428,7 @@ func TestLateReportSplitsNoVersion(t *testing.T) {
 		"ftruncate": func(f *os.File) (*os.File, error) { return f, f.Truncate(0) },
 		"fallocate": func(f *os.File) (*os.File, error) { return f, unix.Fallocate(int(f.Fd()), 0, 0, 4) },
 		"write": func(f *os.File) (*os.File, error) {
-			// The other machine has recalled no right, so an overwrite of its bytes would pass for a late write.
-			_, err := f.WriteAt([]byte("m"), int64(len("old")))
+			_, err := f.WriteString("m")
 			return f, cmp.Or(err, f.Sync())
 		},
 	}

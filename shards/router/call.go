@@ -5,6 +5,7 @@ import (
 
 	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/shards"
@@ -34,10 +35,16 @@ type Call struct {
 	counter  uint64
 	cleared  bool // the lane has collected the dependencies since the call was submitted
 
+	// See amend.go. These are guarded by Router.mu, except that amend is constant.
+	amend      func([]byte, hlc.Timestamp) []byte
+	amendments int
+	guarded    bool // the latest attempt has named a guard
+
 	// The latest response, guarded by Router.mu. It may arrive after the call has failed.
 	answer     shards.Result
 	answerErr  error
 	answeredBy *conn
+	view       ids.ViewID // conn.view of the session that has answered
 }
 
 type callState byte
@@ -46,7 +53,7 @@ const (
 	callQueued callState = iota
 	callSent
 	callAnswered
-	callRejected // with errs.Moved; the lane will send the call again
+	callRejected // with errs.Moved, or see mayRepeatLocked; the lane is to send the call again
 )
 
 // Ready reports whether Wait would return without blocking.
@@ -78,6 +85,14 @@ func (c *Call) Then(fn func()) {
 	} else {
 		c.callbacks = append(c.callbacks, fn)
 	}
+}
+
+// Continues reports whether the group can have lost no operation between its answers to an earlier
+// call and to c. Both calls must have their results.
+func (c *Call) Continues(earlier *Call) bool {
+	c.router.mu.Lock()
+	defer c.router.mu.Unlock()
+	return c.answeredBy == earlier.answeredBy && c.view == earlier.view
 }
 
 // Sync blocks until an optional operation is durable. Wait must have succeeded. Sync fails with

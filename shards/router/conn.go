@@ -84,6 +84,8 @@ type pending struct {
 	wire.Request
 	patient  bool // exempt from Config.Timeout
 	optional bool // fails after optionalTimeout, and nothing depends on it
+	// view is the conn.view of the session that has answered.
+	view ids.ViewID
 	// done is called once, without Router.mu.
 	done func(*wire.Response)
 }
@@ -513,7 +515,6 @@ func (c *conn) applyChangesLocked(p *wire.Response) {
 			c.cacheTag.Store(r.lastID)
 		}
 		r.cache.apply(c.cacheTag.Load(), &change)
-		r.fresh[change.Sub].see(change.At)
 		r.observer.Load().Applied(change.Sub, change.Origin, change.At, change.Op)
 	}
 }
@@ -529,10 +530,7 @@ func (c *conn) completeLocked(p *wire.Response) {
 	r := c.router
 	c.pending = slices.Delete(c.pending, i, i+1)
 	c.sent--
-	// A result such as errs.Moved comes from a group that does not own the subgroup.
-	if (q.Verb == wire.VerbSubmit || q.Verb == wire.VerbReadLatest) && (p.Kind == errs.OK || p.Kind == errs.Stale) {
-		r.fresh[q.Sub].see(p.At)
-	}
+	q.view = c.view
 	switch q.Verb {
 	case wire.VerbSubmit, wire.VerbControl:
 		r.Observe(p.At)

@@ -21,13 +21,13 @@ type freshness struct {
 	seen atomic.Int64
 }
 
-// see records that the subgroup's owner has applied the operations up to a timestamp.
-func (f *freshness) see(t hlc.Timestamp) { raise(&f.seen, t) }
-
-// Seen returns the latest timestamp that the router has got from a subgroup itself, or 0. Every
-// operation that the subgroup has yet to apply gets a later timestamp, unless the group loses its
-// last operations. That is not true of Clock, which may come from a group that is ahead. Seen does
+// Seen returns the timestamp of the foreground lane's latest operation on a subgroup, or 0. It does
 // not block.
+//
+// Every operation that the subgroup has yet to apply gets a later timestamp, or else the group has
+// lost that operation and accepts no more from this router (RT5). Other timestamps lack this
+// guarantee. Clock may come from a group that is ahead. And a group can lose a change that it has only
+// reported, and use the change's timestamp again if its clocks were set back.
 func (r *Router) Seen(sub ids.Subgroup) hlc.Timestamp { return hlc.Timestamp(r.fresh[sub].seen.Load()) }
 
 // noteReadLocked records the response to a linearizable request. The caller holds Router.mu.

@@ -157,4 +157,5 @@
 //	      replica has served the query. The result of QueryImmutable may come from any state of any replica.
 //	RT16  An operation takes effect only if all calls in its SubmitOptions.After have succeeded. From
 //	      dataformat.Conditions on, the lane need not wait for their results, because the group checks them.
+//	RT17  An amended operation keeps its place in the lane's order.
 package router

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/leaf/buffers"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/shards"
@@ -34,6 +35,10 @@ type Lane struct {
 	probing bool          // the subgroup of the call in flight is not in laneGroup.owned
 	retryAt time.Duration // when to send rejected calls again
 	groups  []*laneGroup
+
+	// See amend.go.
+	guard    *Call // the latest amendable call that was sent since sent was 0, or nil
+	amending bool  // a goroutine is amending the calls in flight
 }
 
 // laneGroup is what a lane knows about a group.
@@ -84,6 +89,21 @@ func (s *Lane) dependLocked(c *conn, v ids.Version) {
 	c.seen = max(c.seen, v)
 }
 
+// Follow makes the lane's later operations depend on an optional call that has its result (RT2, RT5).
+// It returns false if the call's group is unavailable, or has had a new view since. The group may
+// then have lost the call without the router's notice. Follow does not block.
+func (s *Lane) Follow(call *Call) bool {
+	r := s.router
+	r.mu.Lock()
+	defer r.unlock()
+	c := r.table.Load().conns[call.sub]
+	if c != call.answeredBy || c.view != call.view || !tasks.Closed(c.opened) {
+		return false
+	}
+	s.dependLocked(c, call.answer.Version)
+	return true
+}
+
 // SubmitOptions modify Lane.Submit.
 type SubmitOptions struct {
 	// Admitted skips the check for disk space. It is for data that the caller accepted while
@@ -106,6 +126,11 @@ type SubmitOptions struct {
 	// After has earlier calls of the same lane. Unless all of them succeed, the operation changes
 	// nothing, and its result is errs.Canceled (RT16). The lane keeps the slice.
 	After []*Call
+	// Amend, unless it is nil, gives the operation another try if the group refuses it with errs.Stale
+	// (RT17). Amend gets the operation and the timestamp of a refusal in the same subgroup, which may
+	// be that of an earlier call. It returns the operation to send instead, or nil. Amend may block,
+	// but the lane sends nothing meanwhile.
+	Amend func(op []byte, refusedAt hlc.Timestamp) []byte
 }
 
 // Submit copies an operation and its data, and sends them to the group that owns sub. It blocks
@@ -163,7 +188,7 @@ func (s *Lane) try(sub ids.Subgroup, op, data []byte, opts SubmitOptions) (_ *Ca
 	call := &Call{
 		router: r, done: make(chan struct{}), sub: sub, op: bytes.Clone(op),
 		admitted: admitted, optional: opts.Optional, corked: opts.Corked, deferred: opts.Deferred,
-		after: opts.After,
+		after: opts.After, amend: opts.Amend,
 	}
 	if len(data) > 0 { // the only copy: the message is built around it, and Router.mu is not held
 		call.data = buffers.New(wire.HeadRoom+len(op), len(data))
@@ -372,19 +397,26 @@ func (s *Lane) finishLocked() {
 		s.wakeLocked()
 	}
 	inFlight := s.queue[:s.sent]
-	if s.sent > 0 && !slices.ContainsFunc(inFlight, func(c *Call) bool { return c.state == callSent }) {
+	switch {
+	case s.sent == 0:
+		s.probing = false
+		s.guard = nil
+	case s.amending || slices.ContainsFunc(inFlight, func(c *Call) bool { return c.state == callSent }):
+	case inFlight[0].answer.Kind == errs.Stale:
+		s.amendLocked()
+	default:
 		s.requeueLocked()
 	}
-	s.probing = s.probing && s.sent > 0
 }
 
-// requeueLocked queues the rejected calls for another attempt. A rejection carries the group's
+// requeueLocked queues the rejected calls for another attempt. errs.Moved carries the group's
 // number of seals and its subgroups, which the lane adopts. If the group no longer owns the
 // subgroup of the first call, the lane pauses between attempts until new routes arrive.
 func (s *Lane) requeueLocked() {
 	g := s.groupLocked(s.conn)
 	first := s.queue[0]
-	if o, err := group.DecodeOwnership(first.answer.Body); err == nil && o.Seals >= g.seals {
+	o, err := group.DecodeOwnership(first.answer.Body)
+	if first.answer.Kind == errs.Moved && err == nil && o.Seals >= g.seals {
 		g.seals = o.Seals
 		g.owned = o.Owned
 	}
@@ -397,6 +429,8 @@ func (s *Lane) requeueLocked() {
 		}
 	}
 	s.sent = 0
+	s.probing = false
+	s.guard = nil
 }
 
 // maySendLocked reports whether the next call can be sent now. If it has to wait for dependencies,
@@ -411,7 +445,7 @@ func (s *Lane) maySendLocked(call *Call) bool {
 	if s.sent > 0 && (c != s.conn || s.probing || !slices.Contains(s.groupLocked(c).owned, call.sub)) {
 		return false
 	}
-	if slices.ContainsFunc(call.after, s.mustAwaitLocked) {
+	if s.amending || s.mustAwaitGuardLocked() || slices.ContainsFunc(call.after, s.mustAwaitLocked) {
 		return false
 	}
 	if s.syncing > 0 || s.retryAt > 0 && c == s.conn && s.router.cfg.Monotonic() < s.retryAt {
@@ -436,8 +470,12 @@ func (s *Lane) mustAwaitLocked(earlier *Call) bool {
 	if earlier.state == callAnswered {
 		return false
 	}
-	return earlier.state == callRejected || s.router.Format() < dataformat.Conditions ||
-		s.counter-earlier.counter >= group.MaxAfter
+	return earlier.state == callRejected || !s.canNameLocked(earlier)
+}
+
+// canNameLocked reports whether the envelope of the next call can name a call in flight.
+func (s *Lane) canNameLocked(earlier *Call) bool {
+	return s.router.Format() >= dataformat.Conditions && s.counter-earlier.counter < group.MaxAfter
 }
 
 // syncDependenciesLocked syncs the other groups in which the lane depends on operations that may
@@ -511,15 +549,16 @@ func (s *Lane) sendLocked(call *Call, fresh bool) {
 			q.Envelope.After |= 1 << (call.counter - 1 - earlier.counter)
 		}
 	}
+	s.guardLocked(call, &q.Envelope)
 	if call.admitted {
 		q.Flags = wire.FlagAdmitted
 	}
-	c.enqueueLocked(&pending{
-		Request: q, patient: true, optional: call.optional, done: func(p *wire.Response) { s.onResult(c, call, p) },
-	})
+	request := &pending{Request: q, patient: true, optional: call.optional}
+	request.done = func(p *wire.Response) { s.onResult(c, request.view, call, p) }
+	c.enqueueLocked(request)
 }
 
-func (s *Lane) onResult(c *conn, call *Call, p *wire.Response) {
+func (s *Lane) onResult(c *conn, view ids.ViewID, call *Call, p *wire.Response) {
 	r := s.router
 	if p.Kind == errs.Fenced {
 		r.fence(errRevoked)
@@ -528,6 +567,7 @@ func (s *Lane) onResult(c *conn, call *Call, p *wire.Response) {
 	defer r.unlock()
 	call.state = callAnswered
 	call.answeredBy = c
+	call.view = view
 	call.answer = shards.Result{Kind: p.Kind, Body: p.Body, Timestamp: p.At, Version: p.Version}
 	switch g := s.groupLocked(c); {
 	case p.Kind == errs.Moved:
@@ -539,6 +579,12 @@ func (s *Lane) onResult(c *conn, call *Call, p *wire.Response) {
 		if !call.optional {
 			s.dependLocked(c, p.Version)
 			g.wrote = max(g.wrote, p.Version)
+		}
+		if !call.optional && s.id == wire.ForegroundLane {
+			raise(&r.fresh[call.sub].seen, p.At)
+		}
+		if call.mayRepeatLocked() {
+			call.state = callRejected
 		}
 		if !slices.Contains(g.owned, call.sub) {
 			g.owned = append(g.owned, call.sub)

@@ -242,7 +242,6 @@ func (r *Router) Attach(replica *group.Replica) {
 	replica.SetObserver(&group.Observer{
 		Applied: func(sub ids.Subgroup, origin ids.NodeID, at hlc.Timestamp, op []byte) {
 			if c.observed.Load() == replica {
-				r.fresh[sub].see(at)
 				r.observer.Load().Applied(sub, origin, at, op)
 			}
 			if r.gateway.HasSessions() {

@@ -27,7 +27,7 @@ var outboxRules = []mutant{
 	one("a lane sends an operation whose predecessor has failed", "./shards/router TestFailureCancelsDependents",
 		"shards/router/lane.go", "if slices.ContainsFunc(call.after, (*Call).hasFailedLocked) {", "if false {"),
 	one("a lane relies on conditions before their format", "./shards/router TestFailureCancelsDependents",
-		"shards/router/lane.go", "s.router.Format() < dataformat.Conditions", "s.router.Format() < dataformat.First"),
+		"shards/router/lane.go", "s.router.Format() >= dataformat.Conditions", "s.router.Format() >= dataformat.First"),
 
 	one("a program goes on behind a lost overwrite", "./internal/fs/vfs TestWriteDoesNotContinueLostOverwrite",
 		"internal/fs/vfs/write_sequence.go", "s.Begin < off && off <= s.End {", "s.Begin < off && off < s.End {"),

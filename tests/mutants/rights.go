@@ -2,6 +2,8 @@ package mutants
 
 const (
 	rightsTest       = "./internal/fs/rights "
+	rightsLateGo     = "internal/fs/rights/late.go"
+	amendGo          = "shards/router/amend.go"
 	rightsGo         = "internal/fs/rights/sharer.go"
 	rightsExchangeGo = "internal/fs/rights/exchange.go"
 	rightsRecallsGo  = "internal/fs/rights/recalls.go"
@@ -72,20 +74,44 @@ var fileRights = []mutant{
 	one("rights: snapshots get a slow writer banned", rightsTest+"TestSettleAll", rightsTableGo, "r.File == AllFiles", "false"),
 
 	// Late writes (LE11, O8).
-	one("rights: a late write lands on top of a later one", sharers, rightsGo,
-		"max(s.sharedAt, ", "max(s.sharedAt+hlc.Timestamp(time.Hour), "),
-	one("rights: a write relies on timestamps to advance", rightsTest+"TestAloneUntilPrecedesLaterChanges", rightsGo,
+	one("rights: a late write lands on top of a later one", sharers, rightsLateGo,
+		"max(s.sharedAt, ", "max(s.sharedAt+hlc.Timestamp(3600*namespace.LeaseTerm), "),
+	one("rights: a write relies on timestamps to advance", rightsTest+"TestAloneUntilPrecedesLaterChanges", rightsLateGo,
 		"max(s.sharedAt, ", "max(s.sharedAt+hlc.Timestamp(namespace.LeaseTerm/2), "),
 	one("rights: a write relies on the groups' clocks to agree", rightsTest+"TestAloneUntilPrecedesLaterChanges",
-		rightsGo, "max(s.sharedAt, ", "max(s.router.Clock(), "),
+		rightsLateGo, "max(s.sharedAt, ", "max(s.router.Clock(), "),
 	one("rights: a write takes an earlier change for a later one", rightsTest+"TestAloneUntilFollowsEarlierChanges",
 		rightsExchangeGo, "s.sharedAt = at", "s.sharedAt = min(at, 1)"),
 	one("rights: a mount learns nothing from its results", rightsTest+"TestAloneUntilFollowsEarlierChanges",
-		"shards/router/conn.go", "r.fresh[q.Sub].see(p.At)", ""),
+		"shards/router/lane.go", "raise(&r.fresh[call.sub].seen, p.At)", ""),
 	one("rights: a mount without any writes before what it has peeked at", "./shards/router TestPeekAdvancesClock",
 		"shards/router/read.go", "r.Observe(local.Engine.Progress().Time)", ""),
 	one("rights: a late write undoes a truncation", "./internal/fs/contents TestLateWrite", "internal/fs/contents/late.go",
 		"f.Remapped > since", "false"),
+	one("rights: a write outlives the loss of its Share", rightsTest+"TestLostTimestampsLetNoLateWriteWin",
+		"shards/router/lane.go", "s.dependLocked(c, call.answer.Version)", ""),
+	one("rights: a write names a timestamp that it does not depend on", rightsTest+"TestLostTimestampsLetNoLateWriteWin",
+		"shards/router/lane.go", "!call.optional && s.id == wire.ForegroundLane", "true"),
+
+	// Writes that only seem late (LE13, RT17).
+	one("rights: an earlier change fails a buffered write", shells, outboxDir+"send.go", "s.opts.Amend = o.amend", ""),
+	one("rights: a late write is repeated", shells, rightsLateGo, "aloneUntil <= s.doubtful", "false"),
+	one("rights: a write is repeated after the term without a renewal", rightsTest+"TestRepetitionAwaitsRenewal",
+		rightsLateGo, " || s.termLocked() == 0) &&", ") &&"),
+	one("rights: a write is repeated after a lost revocation", rightsTest+"TestLateWriteIsNotRepeated",
+		"shards/router/lane.go", " || c.view != call.view", ""),
+	one("rights: a new Share hides a lost revocation", rightsTest+"TestLateWriteIsNotRepeated",
+		rightsExchangeGo, "if !continues {", "if !continues && false {"),
+	one("rights: a new view ends buffering for good", rightsTest+"TestEarlierChangeFailsNoWrite",
+		rightsLateGo, "s.speak = true", ""),
+	one("an operation overtakes one that is amended", "./shards/router TestAmendKeepsOrder",
+		amendGo, "e.After |= 1 << (call.counter - 1 - s.guard.counter)", ""),
+	one("an operation does not wait for a guard that it cannot name", "./shards/router TestAmendKeepsOrder",
+		amendGo, "return !s.canNameLocked(g)", "return false"),
+	one("each refusal amends one operation", "./shards/router TestAmendTakesOneRound",
+		amendGo, "calls[1:]", "calls[:0]"),
+	one("an operation is amended forever", "./shards/router TestAmendGivesUp",
+		amendGo, " && c.amendments < maxAmendments", ""),
 
 	// The guard (GD10).
 	one("rights: a client revokes them early", "./internal/fs/guard TestEarlyRevocationOfRights",

@@ -16,7 +16,7 @@ var wholeMounts = []mutant{
 
 	// The format before dataformat.Conditions.
 	one("whole mount: a lane does not wait for dependent writes in the older format", shells, "shards/router/lane.go",
-		"s.router.Format() < dataformat.Conditions", "s.router.Format() < dataformat.Striping"),
+		"s.router.Format() >= dataformat.Conditions", "s.router.Format() >= dataformat.Striping"),
 
 	// Purges (GS58).
 	one("whole mount: an open file stays readable after its purge", shells, "internal/fs/vfs/file_reader.go",

@@ -14,7 +14,29 @@ import (
 // accepts the write if no other mount has changed the file since, or if the order cannot matter, as
 // when two ranks of a job fill separate ranges. An extent does not record its author, so in doubt the shard
 // refuses: for bytes that the mount itself has written late, except in the last operation, and for bytes
-// that Defragment has rewritten.
+// that Defragment has rewritten. A mount that turns out to be still alone repeats the write with a
+// later timestamp.
+
+// ReplaceAloneUntil returns the AloneUntil of an encoded Write or WriteMany, and a copy of the
+// operation with t in its place.
+func ReplaceAloneUntil(encoded []byte, t hlc.Timestamp) (old hlc.Timestamp, replaced []byte) {
+	op, author, _ := decode(encoded)
+	switch op := op.(type) {
+	case Write:
+		old = op.AloneUntil
+		op.AloneUntil = t
+		replaced = op.Encode()
+	case WriteMany:
+		old = op.AloneUntil
+		op.AloneUntil = t
+		replaced = op.Encode()
+	}
+	replaced = WithAuthor(replaced, author)
+	if Begins(encoded) {
+		replaced = Begin(replaced)
+	}
+	return old, replaced
+}
 
 // isOvertaken reports whether a write to some ranges could undo a change that another mount has made after
 // aloneUntil. It is false if aloneUntil is 0.

@@ -122,7 +122,7 @@ func New(cfg Config) *Store {
 func (s *Store) newOutbox() *outbox.Outbox {
 	cfg := outbox.Config{
 		Router: s.Router, Stripes: s.writer, Lane: s.cfg.Lane, Physical: s.Physical, IsSpaceScarce: s.isSpaceScarce,
-		Logger: s.cfg.Logger, Scheduler: s.cfg.Scheduler,
+		StillAlone: s.leases.Sharer().StillAlone, Logger: s.cfg.Logger, Scheduler: s.cfg.Scheduler,
 	}
 	if s.cfg.WriteBack {
 		cfg.Leases = s.leases

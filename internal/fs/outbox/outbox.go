@@ -27,6 +27,8 @@ type Config struct {
 	// Leases turns write-back on. It requires Physical, the clock that gives queued calls their times.
 	Leases   *lease.Holder
 	Physical func() hlc.Timestamp
+	// StillAlone is rights.Sharer.StillAlone. It may be nil if no write has an AloneUntil.
+	StillAlone func(aloneUntil, now hlc.Timestamp) bool
 	// IsSpaceScarce reports whether the disks may soon be full. It must not block, and may be nil.
 	IsSpaceScarce func() bool
 

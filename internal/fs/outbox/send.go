@@ -38,6 +38,9 @@ func (o *Outbox) submitLocked(e *entry, submit func(submission) error) (err erro
 		lane: o.lane, sub: o.shardOf(e.write.Ino), op: e.write.encode(e.closes), data: e.write.Data, call: &call,
 		opts: router.SubmitOptions{Admitted: e.admitted, After: o.predecessorsLocked(&e.write, e.number-1)},
 	}
+	if e.write.AloneUntil != 0 && !e.write.Append {
+		s.opts.Amend = o.amend
+	}
 	attaches := e.isAttachment()
 	e.phase = sending
 	tasks.Unlocked(&o.mu, func() { err = submit(s) })
@@ -51,6 +54,16 @@ func (o *Outbox) submitLocked(e *entry, submit func(submission) error) (err erro
 		e.releaseData()
 	}
 	return nil
+}
+
+// amend is the router.SubmitOptions.Amend of a buffered write. The shard refuses such a write if
+// another mount has changed the same bytes, but only the mount can tell whether the write is late.
+func (o *Outbox) amend(op []byte, refusedAt hlc.Timestamp) []byte {
+	aloneUntil, amended := contents.ReplaceAloneUntil(op, refusedAt)
+	if !o.cfg.StillAlone(aloneUntil, refusedAt) {
+		return nil
+	}
+	return amended
 }
 
 // stopSendingLocked clears Outbox.sending, and sees to the entries that have become ready meanwhile.

@@ -24,6 +24,11 @@ func Do(ctx context.Context, lane *router.Lane, op namespace.Op, opts router.Sub
 	if err != nil {
 		return shards.Result{}, err
 	}
+	return Wait(ctx, call)
+}
+
+// Wait is the second half of Do, for a caller that needs the call itself.
+func Wait(ctx context.Context, call *router.Call) (shards.Result, error) {
 	res, err := call.Wait(ctx)
 	if err == nil && res.Kind != errs.OK {
 		err = res.Kind

@@ -53,5 +53,7 @@
 //	      namespace.MaxStall, and longer while a group is down. A mount that has announced a live
 //	      upgrade may take namespace.MaxPause.
 //	LE11  A write that a mount had buffered when it lost its rights undoes no later change of
-//	      another mount. The shard refuses the write instead; see AloneUntil.
+//	      another mount. The shard refuses the write instead; see late.go.
+//	LE13  No change of another mount makes a buffered write fail, as long as the write's mount keeps
+//	      its rights and the namespace keeps its view.
 package rights

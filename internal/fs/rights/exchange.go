@@ -13,6 +13,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
+	"dfs/shards/router"
 )
 
 // exchange makes one round trip to the namespace. It submits a Share if the mount has anything to
@@ -157,7 +158,13 @@ func (s *Sharer) shareLocked(ctx context.Context) (err error) {
 	s.renew = false
 	var result namespace.ShareResult
 	var at hlc.Timestamp
-	tasks.Unlocked(&s.mu, func() { result, at, err = s.submit(ctx, op) })
+	var call *router.Call
+	var continues bool
+	previous := s.shared
+	tasks.Unlocked(&s.mu, func() {
+		call, result, at, err = s.submit(ctx, op)
+		continues = err == nil && previous != nil && call.Continues(previous)
+	})
 	if errs.KindOf(err) == errs.Busy {
 		s.inFlight = nil
 		s.pausing = s.pausing || op.Pausing
@@ -169,7 +176,11 @@ func (s *Sharer) shareLocked(ctx context.Context) (err error) {
 	}
 	s.inFlight = nil
 	s.joined = true
+	s.shared = call
 	s.sharedAt = at
+	if !continues {
+		s.doubtful = s.issued
+	}
 	if result.Refused {
 		s.refusedUntil = began + refusalTime
 	}
@@ -190,17 +201,23 @@ func (s *Sharer) shareLocked(ctx context.Context) (err error) {
 // refusalTime is for how long a mount that got no rights does not ask again.
 const refusalTime = 5 * time.Second
 
-func (s *Sharer) submit(ctx context.Context, op namespace.Share) (namespace.ShareResult, hlc.Timestamp, error) {
+func (s *Sharer) submit(
+	ctx context.Context, op namespace.Share,
+) (call *router.Call, result namespace.ShareResult, at hlc.Timestamp, err error) {
 	s.expireAttrs(op.Keep)
-	res, err := recall.Do(ctx, s.router.Leases(), op, recall.Optional)
+	call, err = s.router.Leases().Submit(ctx, ids.Namespace, op.Encode(), nil, recall.Optional)
 	if err != nil {
-		return namespace.ShareResult{}, 0, err
+		return nil, result, 0, err
 	}
-	result, err := namespace.DecodeShareResult(res.Body)
+	res, err := recall.Wait(ctx, call)
+	if err != nil {
+		return nil, result, 0, err
+	}
+	result, err = namespace.DecodeShareResult(res.Body)
 	if err == nil && len(result.Grants) != len(op.Requests) {
 		err = errs.New(errs.Corrupt, "%d grants for %d requests", len(result.Grants), len(op.Requests))
 	}
-	return result, res.Timestamp, err
+	return call, result, res.Timestamp, err
 }
 
 // expireAttrs calls Observer.ExpireAttrs for the directories in which a Share gives up
@@ -341,6 +358,7 @@ func (s *Sharer) startOverLocked() {
 	}
 	s.joined = false
 	s.losses.Add(1)
+	s.doubtful = s.issued
 	s.speak = true
 	s.waits = nil
 	for _, r := range s.requests {

@@ -93,13 +93,18 @@ type Sharer struct {
 
 	grants   uint64 // counts the grants; see Tenure
 	seq      uint64
-	sharedAt hlc.Timestamp    // of the latest Share that has succeeded
 	joined   bool             // the namespace has the mount's Sharing; otherwise a Reset is due
 	inFlight *namespace.Share // repeated until its outcome is known
 	look     bool             // another mount may have changed the Sharing
 	renew    bool             // the next exchange must be linearizable
 	speak    bool             // the next exchange must be a Share, even if that is empty
 	pausing  bool             // for the next Share
+
+	// See late.go.
+	shared   *router.Call  // the latest Share that has succeeded, or nil
+	sharedAt hlc.Timestamp // of that Share
+	issued   hlc.Timestamp // the highest AloneUntil that any write has got
+	doubtful hlc.Timestamp // a write whose AloneUntil is no higher may be late
 
 	term         recall.Term   // of the latest successful linearizable exchange
 	promptAt     time.Duration // when the latest such exchange began that took less than renewAfter
@@ -294,34 +299,6 @@ func (s *Sharer) Remaining(f namespace.FileRef, rights namespace.Rights) time.Du
 		return 0
 	}
 	return s.termLocked()
-}
-
-// AloneUntil returns the contents.Write.AloneUntil for a write that begins now, or 0 if the mount
-// may not buffer the file. It does not block.
-//
-// Suppose that this mount buffers a write and then hangs. Another mount revokes the rights, and
-// overwrites the same bytes. When this mount wakes up, its old write must not replace the newer
-// bytes (LE11). So the write carries a timestamp, and the shard refuses the write if another mount
-// may have changed the bytes after that timestamp.
-//
-// Every change that begins after this write must get a later timestamp, whatever the clocks do.
-// That holds for two timestamps. One is that of the mount's latest Share: another mount changes the
-// file only after it has seen a later state of the namespace. The other is the latest that the mount
-// has seen in the file's own shard. The first covers the changes from before the grant, and the
-// second covers a late write of another mount that has arrived since. The router's clock would not
-// do, because it may come from a third group that is ahead. Nor would a margin for the rest of the
-// term, because timestamps stand still after the clocks are set back.
-//
-// The caller must keep this order, or a recall could slip in and miss the write. It makes the write
-// known to Observer.Drain, calls AloneUntil, and submits the write. The write may then return
-// early if Remaining is still positive for namespace.MayBuffer.
-func (s *Sharer) AloneUntil(f namespace.FileRef) hlc.Timestamp {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.useLocked(f, namespace.MayBuffer) || s.termLocked() == 0 {
-		return 0
-	}
-	return max(s.sharedAt, s.router.Seen(ids.ShardOf(f.Ino, s.router.DataShards())))
 }
 
 // Tenure returns 0 unless the mount may buffer an open file. If two calls return the same nonzero

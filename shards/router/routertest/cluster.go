@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -50,6 +51,7 @@ type Cluster struct {
 	t      testing.TB
 	cfg    Config
 	fences fences
+	step   atomic.Int64 // see StepClocks
 
 	mu       sync.Mutex
 	routers  map[ids.NodeID]*router.Router
@@ -164,7 +166,9 @@ func (c *Cluster) start(g ids.Group) {
 			return nil
 		},
 		SyncAfter: time.Hour, // only on request, so that tests can lose the tail
-		Physical:  func() hlc.Timestamp { return hlc.FromTime(time.Now().Add(c.cfg.Skew[g])) },
+		Physical: func() hlc.Timestamp {
+			return hlc.FromTime(time.Now().Add(c.cfg.Skew[g] + time.Duration(c.step.Load())))
+		},
 		// The engine's own thread for syncs waits in a system call, which would stop the clock of synctest.
 		Sync: func() { running.Go(func() { engine.Synced(log.Sync()) }) },
 	}
@@ -206,6 +210,9 @@ func (c *Cluster) Calm(g ids.Group) {
 	}
 	time.Sleep(30 * time.Millisecond)
 }
+
+// StepClocks sets the clocks of all groups forward, or back if d is negative.
+func (c *Cluster) StepClocks(d time.Duration) { c.step.Add(int64(d)) }
 
 // LoseTail is PowerCycle for a test of a loss. It fails the test if the group's last operation survives.
 func (c *Cluster) LoseTail(g ids.Group) {

@@ -82,6 +82,8 @@ type cluster struct {
 	// onClientMessage sees each message that a client receives. The default does nothing.
 	onClientMessage func(client ids.NodeID, msg []byte)
 
+	viewChangedAt time.Duration // when the registry has last recorded a new view of any group
+
 	takeovers, truncations int
 	rewound                bool // a replica that was out of date has tried to take over
 	namespaceLost          bool // and was older than the arrival of the namespace

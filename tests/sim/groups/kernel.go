@@ -96,7 +96,9 @@ func (y *mounting) start(p *process) {
 		},
 	})
 	ctx := context.Background()
-	k.fs = vfs.New(ctx, vfs.Config{Store: k.store, Kernel: new(vfstest.Kernel), Threads: k.host, Logger: p.logger()})
+	k.fs = vfs.New(ctx, vfs.Config{
+		Store: slowStore{k.store, k}, Kernel: new(vfstest.Kernel), Threads: k.host, Logger: p.logger(),
+	})
 	k.store.OnAcknowledge(func(sub ids.Subgroup, _ []byte) { k.fs.OnAcknowledge(sub) })
 	k.store.OnApply(k.fs.OnApply)
 	k.fs.ObserveLeases()
@@ -113,6 +115,33 @@ func (y *mounting) start(p *process) {
 		}
 		k.runShells()
 	})
+}
+
+// A slowStore may take its time between the choice of a state and the read of a file's extents.
+type slowStore struct {
+	*fsstore.Store
+	k *kernel
+}
+
+func (s slowStore) ReadFile(ctx context.Context, r index.Reader, ino ids.Ino, off int64, p []byte) (int, error) {
+	s.k.collectDuringRead(ctx)
+	return s.Store.ReadFile(ctx, r, ino, off, p)
+}
+
+func (s slowStore) Rights() vfs.Rights { return slowRights{s.Store.Rights(), s.k} }
+
+// With slowRights, a mount without rights may take its time between the check of the others' rights and its change.
+type slowRights struct {
+	vfs.Rights
+	k *kernel
+}
+
+func (r slowRights) BeforeChange(ctx index.Scope, f namespace.FileRef) error {
+	err := r.Rights.BeforeChange(ctx, f)
+	if y := r.k.y; r.k.id == y.rightless && f.Ino == y.slots.ino {
+		r.k.straggle()
+	}
+	return err
 }
 
 // collectChunks frees the unused ranges of chunks now and then, as a node does.

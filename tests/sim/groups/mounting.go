@@ -3,11 +3,13 @@ package groups
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/fs/guard"
+	"dfs/internal/fs/recall"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -15,6 +17,7 @@ import (
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/clock"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 	"dfs/shards/gateway"
 	"dfs/shards/group"
 	"dfs/shards/placement"
@@ -40,7 +43,11 @@ type mounting struct {
 	finalizeAfter time.Duration        // from the start of the shells; 0 if the run keeps its format
 	quota         namespace.Limits     // of limitedDir
 	rightless     ids.NodeID           // a machine with the setting leases = "off", or 0
+	keepsLittle   bool                 // history expires after retainedFor
+	delayed       []context.Context    // see collectDuringRead
+	buffered      int                  // counts the buffered writes to slots
 	ready         bool                 // the directories and the shared files are durable
+	readyAt       time.Duration        // when the faults began
 	finished      bool                 // a mount has checked the final state
 
 	files []*privateFile
@@ -58,6 +65,7 @@ type mountingCounts struct {
 	lostChanges, resumed, repeated                               int
 	purges, erasures, refusedReads                               int
 	oldWrites, finalizations                                     int // see useOldFormat
+	seemedLate, slowReads                                        int
 }
 
 func (c *mountingCounts) add(other mountingCounts) {
@@ -79,6 +87,8 @@ func (c *mountingCounts) add(other mountingCounts) {
 	c.refusedReads += other.refusedReads
 	c.oldWrites += other.oldWrites
 	c.finalizations += other.finalizations
+	c.seemedLate += other.seemedLate
+	c.slowReads += other.slowReads
 }
 
 // The directories below the root. Each machine also has one of its own, in which it can get exclusive leases.
@@ -118,10 +128,11 @@ func newMountScenario(seed uint64) *scenario {
 	y.slots = newSlotFile(s.rng, pick(s.rng, s.machines[len(s.nodes)-1:]...).id)
 	y.log = &logFile{}
 	y.largeCopies = pick(s.rng, 0, 0, 0, 0, 0, 0, 1, 2)
-	if s.rng.IntN(6) == 0 {
+	if s.rng.IntN(4) == 0 {
 		y.rightless = pick(s.rng, s.machines...).id
 	}
 	y.refusals = pick(s.rng, 0, 1, 3)
+	y.keepsLittle = s.rng.IntN(5) == 0
 	y.choosePrograms()
 	y.chooseFaults()
 	if s.rng.IntN(3) == 0 {
@@ -177,14 +188,16 @@ func (y *mounting) planTwoGroups(l placement.Layout, _ placement.Cluster) placem
 // chooseFaults adds the faults of this file. A crash excuses a lot, so half of the runs have none.
 func (y *mounting) chooseFaults() {
 	aims := []func(*kernel){y.fillDisks, y.fillDisks, y.fillDisks, y.hang, y.hangAndStepBack, y.skipChunkTerm}
+	stops := []func(*kernel){nil, nil, y.hang, y.hangAndStepBack, y.hangAndStepBack}
 	if y.rng.IntN(2) == 0 {
 		y.faults = []func(){y.maintain, pick(y.rng, y.maintain, y.pauseOne, y.breakLink, y.delayRoutes)}
 		y.aimed = false
 	} else {
 		y.cutsAfterSync = y.rng.IntN(2) == 0
 		aims = append(aims, y.killMount, y.killMount, func(*kernel) { y.cutGroupPower() })
+		stops = append(stops, y.hangAndLoseTails, y.hangAndLoseTails, y.hangAndLoseTails)
 	}
-	y.stopsWriter = pick(y.rng, nil, nil, y.hang, y.hangAndStepBack, y.hangAndStepBack)
+	y.stopsWriter = pick(y.rng, stops...)
 	for range y.rng.IntN(4) {
 		y.aims = append(y.aims, pick(y.rng, aims...))
 	}
@@ -198,6 +211,7 @@ func (y *mounting) awaitReady() {
 	if !y.runFor(settleTime, func() bool { return y.ready }) {
 		fail("GS55: no mount has prepared the run")
 	}
+	y.readyAt = y.now()
 	y.duration += y.now()
 	if y.finalizeAfter != 0 {
 		y.after(y.finalizeAfter, y.finalize)
@@ -267,6 +281,7 @@ func (y *mounting) beforeExtension(k *kernel) {
 
 // afterBufferedOverwrite may stop a mount that is buffering a write to a slot, once in a run.
 func (y *mounting) afterBufferedOverwrite(k *kernel) {
+	y.buffered++
 	if stop := y.stopsWriter; stop != nil && y.phase == working && y.rng.IntN(3) == 0 {
 		y.stopsWriter = nil
 		stop(k)
@@ -317,6 +332,11 @@ func (y *mounting) hangFor(k *kernel, d time.Duration) {
 	y.note(k.id, "hangs for %v", d)
 	k.pause(d)
 	y.end = max(y.end, min(y.now()+d/2, 2*y.duration))
+	y.provokeOverwrites()
+}
+
+// provokeOverwrites makes some shells overwrite the slots next.
+func (y *mounting) provokeOverwrites() {
 	for _, sh := range y.shells {
 		if !sh.done && sh.rng.IntN(2) == 0 {
 			sh.line = append(sh.line, (*child).overwrite)
@@ -340,6 +360,62 @@ func (y *mounting) hangAndStepBack(k *kernel) {
 	setStep(step)
 	y.after(d, func() { setStep(0) })
 	y.hangFor(k, d)
+}
+
+// hangAndLoseTails is hangAndStepBack with a power failure of all nodes. The groups then use the timestamps of their
+// lost operations again.
+func (y *mounting) hangAndLoseTails(k *kernel) {
+	y.hangAndStepBack(k)
+	y.after(0, func() {
+		y.cutPower()
+		y.afterRecovery(y.active, y.provokeOverwrites)
+	})
+}
+
+// straggle may delay a change of the slots that has found no rights in its way, until another mount buffers the file.
+func (k *kernel) straggle() {
+	y := k.y
+	if y.phase != working || y.rng.IntN(2) == 0 {
+		return
+	}
+	before := y.buffered
+	y.provokeOverwrites()
+	k.awaitFor(100*time.Millisecond, func() bool { return y.buffered > before })
+}
+
+// collectDuringRead delays a read that has chosen its state, at times, if the run keeps little. Meanwhile the other
+// shells overwrite the slots, history expires, and the replicas collect their garbage.
+//
+// A call is delayed only once, because a read that is overtaken three times may fail.
+func (k *kernel) collectDuringRead(call context.Context) {
+	y := k.y
+	if !y.keepsLittle || y.phase != working || slices.Contains(y.delayed, call) || y.rng.IntN(4) > 0 {
+		return
+	}
+	y.delayed = append(y.delayed, call)
+	y.slowReads++
+	y.provokeOverwrites()
+	k.sleep(2 * retainedFor)
+	if p := y.node(pick(y.rng, y.nodes...)).process; p != nil {
+		p.spawn(func() { y.expireAndCollect(p) })
+	}
+	k.sleep(y.delay(100 * time.Millisecond))
+}
+
+// expireAndCollect does the part of a node's maintenance that deletes history.
+func (y *mounting) expireAndCollect(p *process) {
+	ctx := context.Background()
+	_, err := recall.Do(ctx, p.router.Background(), retain.Thin{Now: hlc.Latest}, recall.Optional)
+	if err != nil || p.router.SyncOwner(ctx, ids.Namespace, 0) != nil {
+		return
+	}
+	for _, id := range y.nodes {
+		if p := y.node(id).process; p != nil {
+			for _, r := range p.replicas {
+				p.spawn(r.sweep)
+			}
+		}
+	}
 }
 
 // skipChunkTerm makes the chunks that are in use expire; see striping.skip.
@@ -390,6 +466,10 @@ func (y *mounting) onApply(r index.Reader, sub ids.Subgroup, at hlc.Timestamp, e
 	}
 	if kind == errs.Expired {
 		y.expired++
+	}
+	if kind == errs.Stale && sub != ids.Namespace {
+		y.seemedLateAt = y.now()
+		y.seemedLate++
 	}
 	switch op := op.(type) {
 	case contents.WriteChunk:

@@ -2,7 +2,8 @@ package groups
 
 import "testing"
 
-// GS52 GS53 GS54 GS55 GS56 GS57 GS58 OX1 OX2 OX3 OX4 U7 U36 U38 LE11 LO1: TestMounts runs programs on whole mounts.
+// GS52 GS53 GS54 GS55 GS56 GS57 GS58 OX1 OX2 OX3 OX4 U7 U36 U38 LE11 LE13 LO1:
+// TestMounts runs programs on whole mounts.
 func TestMounts(t *testing.T) {
 	total := runSeeds(t, newMountScenario)
 	c := total.mountingCounts

@@ -55,6 +55,9 @@ func (c *cluster) observe(read registry.Snapshot) {
 	for _, g := range slices.Sorted(maps.Keys(decoded.Groups)) {
 		r := decoded.Groups[g]
 		s.records[g] = r
+		if r.View > old.records[g].View {
+			c.viewChangedAt = c.now()
+		}
 		if r.Epoch > old.records[g].Epoch && old.records[g].View > 0 {
 			c.takeovers++
 			c.onTakeover(g, old.records[g], r)

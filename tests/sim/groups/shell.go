@@ -14,7 +14,9 @@ import (
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // A shell is a job: it runs one command after another, and drops the rest of a line when a command fails. It outlives
@@ -111,6 +113,9 @@ func (k *kernel) prepare() {
 		return dir
 	}
 	do(namespace.Init{})
+	if y.keepsLittle {
+		do(retain.SetPolicy{Policy: retention.Policy{All: retainedFor}})
+	}
 	for _, m := range y.machines {
 		mkdir(homeDir(m.id))
 	}
@@ -120,6 +125,9 @@ func (k *kernel) prepare() {
 		d, err := c.create(common, entry, unix.O_WRONLY)
 		must(err)
 		must(c.close(d))
+		if entry == slotsName {
+			y.slots.ino = d.Ino
+		}
 	}
 	must(c.syncRoot(false))
 	y.ready = true
@@ -499,9 +507,6 @@ func (c *child) overwrite() error {
 		data := numbered(len(f.writes[slot])+1, f.slotBytes)
 		ch := c.beginChange("write %d to slot %d", len(f.writes[slot])+1, slot)
 		f.writes[slot] = append(f.writes[slot], ch)
-		if c.k.id == c.y.rightless {
-			c.y.racedAt = c.y.now()
-		}
 		err := ch.end(c.write(d, int64(slot*f.slotBytes), data))
 		if err == nil && !d.Idle() && !c.k.fs.IsShared(&d.File) {
 			c.y.afterBufferedOverwrite(c.k)

@@ -94,10 +94,10 @@ func (c *child) syncWith(sync func() error) error {
 
 // troubles are the latest events for which docs/consistency.md makes an exception. A time of 0 means never.
 type troubles struct {
-	crashedAt   time.Duration                // a node has crashed, so a group may have lost its last operations
-	filledUntil time.Duration                // a disk was full
-	racedAt     time.Duration                // a mount without rights has begun to overwrite a slot
-	revoked     map[ids.NodeID]time.Duration // a mount has lost its rights or leases, or a snapshot has given up on it
+	crashedAt    time.Duration                // a node has crashed, so a group may have lost its last operations
+	filledUntil  time.Duration                // a disk was full
+	seemedLateAt time.Duration                // a shard has taken a write for a late one
+	revoked      map[ids.NodeID]time.Duration // a mount has lost its rights or leases, or a snapshot has given up on it
 }
 
 // followsCrash reports whether a crash may have undone a change, or the rights under which the mount has made it.
@@ -110,13 +110,22 @@ func (t *troubles) mayBeLate(ch *mutation) bool {
 	return t.followsCrash(ch) || ch.k.dead || t.revoked[ch.k.id] >= ch.time
 }
 
-// lossLag is how long it may take a mount to hear that a disk has space again, or that a slot has changed.
+// lossLag is how long it may take a mount to hear that a disk has space again, or that a group has a new view.
 const lossLag = time.Second
 
 // mayBeLost reports whether there is a reason for the loss of a change that was not synced.
-func (t *troubles) mayBeLost(ch *mutation) bool {
-	latest := max(t.filledUntil, t.racedAt)
-	return t.mayBeLate(ch) || latest != 0 && latest+lossLag >= ch.time
+func (y *mounting) mayBeLost(ch *mutation) bool {
+	latest := max(y.filledUntil, y.doubtedAt())
+	return y.mayBeLate(ch) || latest != 0 && latest+lossLag >= ch.time
+}
+
+// doubtedAt returns the latest time at which a mount may have had a refused write that it could not repeat, because
+// the namespace had a new view (LE13). It returns 0 if there is none.
+func (y *mounting) doubtedAt() time.Duration {
+	if y.viewChangedAt <= y.readyAt {
+		return 0
+	}
+	return min(y.seemedLateAt, y.viewChangedAt)
 }
 
 // A look is a read of a file, with the lookups that lead to the file.
@@ -212,10 +221,10 @@ func (c *child) checkError(err error) {
 		explained = y.filledUntil != 0
 	case errs.Stale:
 		y.overtaken++
-		explained = explained || len(y.revoked) > 0 || y.racedAt != 0
+		explained = explained || len(y.revoked) > 0 || y.doubtedAt() != 0
 	case errs.IO:
 		y.toldOfLoss++
-		explained = explained || len(y.revoked) > 0 || y.racedAt != 0 || y.filledUntil != 0 || y.overQuota > 0
+		explained = explained || len(y.revoked) > 0 || y.doubtedAt() != 0 || y.filledUntil != 0 || y.overQuota > 0
 	}
 	if !explained {
 		fail("GS55: job %d of %s gets an error without a reason: %v", c.shell.self.ID, name(c.k.id), err)

@@ -194,6 +194,7 @@ func numberOf(data []byte) int { return int(binary.LittleEndian.Uint32(data)) }
 // A slotFile is an array of slots, which all shells overwrite. A slot has the number of its last write, or 0.
 type slotFile struct {
 	regular   ids.NodeID // overwrites often, and so can buffer its writes if the other machines do not
+	ino       ids.Ino
 	slotBytes int
 	writes    [][]*mutation // by slot
 }

@@ -99,7 +99,7 @@ func NewMount(t *testing.T, c *routertest.Cluster, id ids.NodeID, disabled bool)
 	noGroups := func() [][]ids.Subgroup { return nil }
 	cfg := outbox.Config{
 		Router: m.Router, Stripes: stripe.NewWriter(stripe.Config{Router: m.Router, Roomy: noGroups}), Physical: physical,
-		IsSpaceScarce: m.Scarce.Load,
+		IsSpaceScarce: m.Scarce.Load, StillAlone: m.Sharer().StillAlone,
 	}
 	if !disabled {
 		cfg.Leases = m.Holder
