@@ -14,14 +14,14 @@ import (
 )
 
 // attr returns the attributes of a file.
-func (fs *testFS) attr(f *vfs.File) vfs.Attr {
-	fs.t.Helper()
-	r, err := fs.Reads.Latest(fs.caller(), ids.Namespace)
-	must(fs.t, err)
+func attrOf(fs *vfstest.Mount, f *vfs.File) vfs.Attr {
+	fs.T.Helper()
+	r, err := fs.Reads.Latest(fs.Caller(), ids.Namespace)
+	must(fs.T, err)
 	inode, err := namespace.Stat(r, f.Ino)
-	must(fs.t, err)
-	a, err := fs.Attr(fs.caller(), f, &inode)
-	must(fs.t, err)
+	must(fs.T, err)
+	a, err := fs.Attr(fs.Caller(), f, &inode)
+	must(fs.T, err)
 	return a
 }
 
@@ -31,10 +31,10 @@ func at(nanos int64) contents.Time { return contents.Time{Kind: contents.TimeAt,
 // outcome shows them all, on a replica and on a client.
 func TestSetAttr(t *testing.T) {
 	for _, remote := range []bool{false, true} {
-		fs := newFSOn(t, vfstest.New(t, vfstest.Config{Remote: remote}))
-		fs.store.Run(t, "write f contents")
-		f := &vfs.File{Ino: fs.store.InoAt(t, "f")}
-		want := fs.attr(f)
+		fs := vfstest.NewMountOn(t, vfstest.New(t, vfstest.Config{Remote: remote}))
+		fs.Cluster.Run(t, "write f contents")
+		f := &vfs.File{Ino: fs.Cluster.InoAt(t, "f")}
+		want := attrOf(fs, f)
 		for i, c := range []vfs.AttrChange{
 			{},
 			{SetMode: true, Mode: 0o600},
@@ -48,10 +48,10 @@ func TestSetAttr(t *testing.T) {
 			}
 			want.UID, want.Size = cmp.Or(c.UID, want.UID), cmp.Or(c.Size, want.Size)
 			want.Mtime = cmp.Or(c.Mtime.At, want.Mtime)
-			got := wait(fs, fs.SetAttr(fs.caller(), f, c))
-			if got != fs.attr(f) || got.Mode != want.Mode || got.UID != want.UID ||
+			got := vfstest.Wait(fs, fs.SetAttr(fs.Caller(), f, c))
+			if got != attrOf(fs, f) || got.Mode != want.Mode || got.UID != want.UID ||
 				got.Size != want.Size || got.Mtime != want.Mtime {
-				t.Errorf("remote %v, change %d: got %+v\nthen read %+v", remote, i, got, fs.attr(f))
+				t.Errorf("remote %v, change %d: got %+v\nthen read %+v", remote, i, got, attrOf(fs, f))
 			}
 		}
 	}
@@ -60,15 +60,15 @@ func TestSetAttr(t *testing.T) {
 // U14: an atime that is set explicitly overrides the pending update of an earlier read, even if it restores
 // the time from before that read, as tar does.
 func TestExplicitAtimeOverridesRead(t *testing.T) {
-	fs := newFS(t)
-	fs.store.Run(t, "write f text")
-	h := fs.open(&vfs.File{Ino: fs.store.InoAt(t, "f")}, unix.O_RDONLY)
-	wait(fs, fs.SetAttr(fs.caller(), h.File, vfs.AttrChange{Atime: at(77)}))
-	if fs.contents(h); fs.attr(h.File).Atime == 77 {
+	fs := vfstest.NewMount(t)
+	fs.Cluster.Run(t, "write f text")
+	h := fs.OpenFile(&vfs.File{Ino: fs.Cluster.InoAt(t, "f")}, unix.O_RDONLY)
+	vfstest.Wait(fs, fs.SetAttr(fs.Caller(), h.File, vfs.AttrChange{Atime: at(77)}))
+	if fs.Text(h); attrOf(fs, h.File).Atime == 77 {
 		t.Error("a read has not updated the atime")
 	}
-	wait(fs, fs.SetAttr(fs.caller(), h.File, vfs.AttrChange{Atime: at(77)}))
-	if fs.FlushAtimes(t.Context()); fs.attr(h.File).Atime != 77 {
-		t.Errorf("the atime is %d, want 77", fs.attr(h.File).Atime)
+	vfstest.Wait(fs, fs.SetAttr(fs.Caller(), h.File, vfs.AttrChange{Atime: at(77)}))
+	if fs.FlushAtimes(t.Context()); attrOf(fs, h.File).Atime != 77 {
+		t.Errorf("the atime is %d, want 77", attrOf(fs, h.File).Atime)
 	}
 }

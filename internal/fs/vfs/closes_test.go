@@ -31,13 +31,13 @@ func delayReports(store *vfstest.Store, proceed chan struct{}) {
 }
 
 // removeF has the calls that take the name f from a file.
-var removeF = map[string]func(*testFS) <-chan error{
-	"rename": func(fs *testFS) <-chan error {
+var removeF = map[string]func(*vfstest.Mount) <-chan error{
+	"rename": func(fs *vfstest.Mount) <-chan error {
 		op := namespace.Rename{OldParent: ids.RootIno, OldName: "f", NewParent: ids.RootIno, NewName: "g"}
-		return then(fs.Rename(fs.caller(), op), true)
+		return vfstest.Then(fs.Rename(fs.Caller(), op), true)
 	},
-	"unlink": func(fs *testFS) <-chan error {
-		return then(fs.Remove(fs.caller(), namespace.Unlink{Parent: ids.RootIno, Name: "f"}), true)
+	"unlink": func(fs *vfstest.Mount) <-chan error {
+		return vfstest.Then(fs.Remove(fs.Caller(), namespace.Unlink{Parent: ids.RootIno, Name: "f"}), true)
 	},
 }
 
@@ -47,18 +47,18 @@ func TestRemovalFollowsReportInFlight(t *testing.T) {
 	for name, remove := range removeF {
 		synctest.Test(t, func(t *testing.T) {
 			t.Cleanup(func() { time.Sleep(time.Minute) }) // as in twoMounts
-			fs := newFS(t)
-			h := fs.create("f", unix.O_WRONLY)
-			must(t, fs.write(h, 0, "text"))
-			fs.release(h)
+			fs := vfstest.NewMount(t)
+			h := fs.CreateFile("f", unix.O_WRONLY)
+			must(t, fs.WriteText(h, 0, "text"))
+			fs.CloseFile(h)
 			proceed := make(chan struct{})
-			delayReports(fs.store, proceed)
+			delayReports(fs.Cluster, proceed)
 			go fs.FlushCloses(t.Context())
 			synctest.Wait()
 			result := make(chan error, 1)
 			go func() { result <- <-remove(fs) }()
 			time.Sleep(time.Second)
-			if _, _, err := namespace.Lookup(fs.store.Rows(ids.Namespace), ids.RootIno, "f"); err != nil {
+			if _, _, err := namespace.Lookup(fs.Cluster.Rows(ids.Namespace), ids.RootIno, "f"); err != nil {
 				t.Errorf("the %s has overtaken the report", name)
 			}
 			close(proceed)
@@ -72,13 +72,13 @@ func TestRemovalPassesReportToDownGroup(t *testing.T) {
 	for _, remove := range removeF {
 		synctest.Test(t, func(t *testing.T) {
 			t.Cleanup(func() { time.Sleep(time.Minute) }) // as in twoMounts
-			fs := newFSOn(t, vfstest.New(t, vfstest.Config{Remote: true}))
-			fs.store.Run(t, "mkdir d; write d/closed text; symlink f target")
-			fs.ReportClosed(fs.store.InoAt(t, "d/closed"))
-			delayReports(fs.store, nil)
+			fs := vfstest.NewMountOn(t, vfstest.New(t, vfstest.Config{Remote: true}))
+			fs.Cluster.Run(t, "mkdir d; write d/closed text; symlink f target")
+			fs.ReportClosed(fs.Cluster.InoAt(t, "d/closed"))
+			delayReports(fs.Cluster, nil)
 			go fs.FlushCloses(t.Context())
 			synctest.Wait()
-			fs.store.TakeDown(t, "d/closed")
+			fs.Cluster.TakeDown(t, "d/closed")
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			result := make(chan error, 1)

@@ -35,43 +35,44 @@ func (s intentChecker) Submit(
 
 // Whatever changes contents or is not waited for has an intent, and no intent is kept afterwards.
 func TestChangesHaveIntents(t *testing.T) {
-	fs := newFS(t)
-	fs.proxy.Store = intentChecker{fs.store, t}
-	h := fs.create("f", unix.O_WRONLY)
+	fs := vfstest.NewMount(t)
+	fs.Proxy.Store = intentChecker{fs.Cluster, t}
+	h := fs.CreateFile("f", unix.O_WRONLY)
 	f := h.File
-	must(t, fs.write(h, 0, "text"))
-	wait(fs, fs.SetAttr(fs.caller(), f, vfs.AttrChange{SetMode: true}))
-	fs.release(h)
+	must(t, fs.WriteText(h, 0, "text"))
+	vfstest.Wait(fs, fs.SetAttr(fs.Caller(), f, vfs.AttrChange{SetMode: true}))
+	fs.CloseFile(h)
 
-	if h = fs.open(f, unix.O_RDWR); fs.store.Intents(ids.RootIno) != 1 {
+	if h = fs.OpenFile(f, unix.O_RDWR); fs.Cluster.Intents(ids.RootIno) != 1 {
 		t.Error("the first write would need the namespace")
 	}
-	must(t, fs.Fallocate(fs.caller(), h, 0, 0, 100))
-	fs.release(h)
+	must(t, fs.Fallocate(fs.Caller(), h, 0, 0, 100))
+	fs.CloseFile(h)
 
-	fs.release(fs.open(f, unix.O_RDONLY|unix.O_TRUNC))
-	wait(fs, fs.SetAttr(fs.caller(), f, vfs.AttrChange{SetSize: true, Size: 1}))
-	wait(fs, fs.SetAttr(fs.caller(), f, vfs.AttrChange{Mtime: contents.Time{Kind: contents.TimeNow}}))
-	_, err := fs.Submit(fs.caller(), fs.store.DataShard(f.Ino), contents.Write{Ino: f.Ino}.Encode(), []byte("x"))
+	fs.CloseFile(fs.OpenFile(f, unix.O_RDONLY|unix.O_TRUNC))
+	vfstest.Wait(fs, fs.SetAttr(fs.Caller(), f, vfs.AttrChange{SetSize: true, Size: 1}))
+	vfstest.Wait(fs, fs.SetAttr(fs.Caller(), f, vfs.AttrChange{Mtime: contents.Time{Kind: contents.TimeNow}}))
+	_, err := fs.Submit(fs.Caller(), fs.Cluster.DataShard(f.Ino), contents.Write{Ino: f.Ino}.Encode(), []byte("x"))
 	must(t, err)
-	_, err = fs.Submit(fs.caller(), ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode(), nil)
+	_, err = fs.Submit(fs.Caller(), ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode(), nil)
 	must(t, err)
-	eventually(t, "all intents are released", func() bool { return fs.store.Intents(ids.RootIno) == 0 })
+	vfstest.Eventually(t, "all intents are released", func() bool { return fs.Cluster.Intents(ids.RootIno) == 0 })
 }
 
 // OX4: the write of a command keeps its intent for as long as it is in the outbox.
 func TestSubmittedWriteKeepsIntent(t *testing.T) {
 	fs, leases := newFSWithLostIntents(t)
-	h := fs.create("f", unix.O_RDONLY)
-	fs.store.Hold(true)
-	_, err := fs.Submit(fs.caller(), fs.store.DataShard(h.File.Ino), contents.Write{Ino: h.File.Ino}.Encode(), []byte("x"))
+	h := fs.CreateFile("f", unix.O_RDONLY)
+	fs.Cluster.Hold(true)
+	write := contents.Write{Ino: h.File.Ino}
+	_, err := fs.Submit(fs.Caller(), fs.Cluster.DataShard(write.Ino), write.Encode(), []byte("x"))
 	must(t, err)
 	if leases.users.Load() != 1 {
 		t.Errorf("the write has %d intents", leases.users.Load())
 	}
-	fs.store.Hold(false)
+	fs.Cluster.Hold(false)
 	must(t, fs.Sync(t.Context()))
-	eventually(t, "the intent is released", func() bool { return leases.users.Load() == 0 })
+	vfstest.Eventually(t, "the intent is released", func() bool { return leases.users.Load() == 0 })
 }
 
 // lostIntents keeps the mount's intents from the namespace, as if other mounts had revoked each at once.
@@ -101,10 +102,10 @@ type storeWithLeases struct {
 
 func (s storeWithLeases) Leases() vfs.Leases { return s.leases }
 
-func newFSWithLostIntents(t *testing.T) (*testFS, *lostIntents) {
+func newFSWithLostIntents(t *testing.T) (*vfstest.Mount, *lostIntents) {
 	store := vfstest.NewStore(t)
 	leases := &lostIntents{Leases: store.Leases()}
-	return newFSOn(t, store, func(cfg *vfs.Config) { cfg.Store = storeWithLeases{store, leases} }), leases
+	return vfstest.NewMountOn(t, store, func(cfg *vfs.Config) { cfg.Store = storeWithLeases{store, leases} }), leases
 }
 
 // An operation that a lease refuses is repeated after the recall, unless its caller has been killed by then.
@@ -113,29 +114,29 @@ func TestRefusedOperation(t *testing.T) {
 	other := namespace.Holder{Node: vfstest.Other, Incarnation: 1}
 	claims := []namespace.Claim{{Dir: ids.RootIno, Parts: namespace.Listing}}
 	leases.onRecall = func(claims []namespace.Claim) {
-		fs.store.Must(ids.Namespace, namespace.Return{Holder: other, Leases: claims}.Encode())
+		fs.Cluster.Must(ids.Namespace, namespace.Return{Holder: other, Leases: claims}.Encode())
 	}
 	mkdir := func(uid uint32, name string) vfs.Pending[namespace.CreateResult] {
-		fs.store.Must(ids.Namespace, namespace.Lease{Holder: other, Claims: claims}.Encode())
-		return fs.Create(fs.callerAs(uid, nil), namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFDIR})
+		fs.Cluster.Must(ids.Namespace, namespace.Lease{Holder: other, Claims: claims}.Encode())
+		return fs.Create(fs.CallerAs(uid, nil), namespace.Create{Parent: ids.RootIno, Name: name, Mode: unix.S_IFDIR})
 	}
-	wait(fs, mkdir(0, "waited"))
-	must(t, <-then(mkdir(0, "called back"), true))
-	<-then(mkdir(killedUser, "killed"), false)
-	if _, _, err := fs.Reads.ResolveName(fs.caller(), ids.RootIno, "killed"); errs.KindOf(err) != errs.NotFound {
+	vfstest.Wait(fs, mkdir(0, "waited"))
+	must(t, <-vfstest.Then(mkdir(0, "called back"), true))
+	<-vfstest.Then(mkdir(vfstest.KilledUser, "killed"), false)
+	if _, _, err := fs.Reads.ResolveName(fs.Caller(), ids.RootIno, "killed"); errs.KindOf(err) != errs.NotFound {
 		t.Errorf("looking up the killed caller's directory: %v", err)
 	}
 	leases.onRecall = func([]namespace.Claim) {}
-	if err := <-then(mkdir(0, "never"), true); errs.KindOf(err) != errs.IO || leases.users.Load() != 0 {
+	if err := <-vfstest.Then(mkdir(0, "never"), true); errs.KindOf(err) != errs.IO || leases.users.Load() != 0 {
 		t.Errorf("if recalls do not help: %v, with %d intents left", err, leases.users.Load())
 	}
 }
 
 // The cleanup after a failed restore has no caller.
 func TestOwnLeaseRefusesNothing(t *testing.T) {
-	fs := newFS(t)
-	fs.store.Run(t, "mkdir d")
-	fs.store.TakeLease(namespace.Claim{Dir: ids.RootIno, Parts: namespace.AllParts})
+	fs := vfstest.NewMount(t)
+	fs.Cluster.Run(t, "mkdir d")
+	fs.Cluster.TakeLease(namespace.Claim{Dir: ids.RootIno, Parts: namespace.AllParts})
 	_, err := fs.Do(index.NewScope(t.Context()), ids.Namespace, namespace.Rmdir{Parent: ids.RootIno, Name: "d"}.Encode())
 	must(t, err)
 }
@@ -144,12 +145,12 @@ func TestOwnLeaseRefusesNothing(t *testing.T) {
 func TestPipelinedChangeIsNotRepeated(t *testing.T) {
 	fs, leases := newFSWithLostIntents(t)
 	leases.onRecall = func([]namespace.Claim) { t.Error("the change is repeated") }
-	fs.store.Must(ids.Namespace, namespace.Lease{
+	fs.Cluster.Must(ids.Namespace, namespace.Lease{
 		Holder: namespace.Holder{Node: vfstest.Other, Incarnation: 1},
 		Claims: []namespace.Claim{{Dir: ids.RootIno, Parts: namespace.Listing}},
 	}.Encode())
 	encoded := namespace.SetAttr{Ino: ids.RootIno, Valid: namespace.AttrMode}.Encode()
-	call, err := fs.Submit(fs.caller(), ids.Namespace, encoded, nil)
+	call, err := fs.Submit(fs.Caller(), ids.Namespace, encoded, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -160,25 +161,26 @@ func TestPipelinedChangeIsNotRepeated(t *testing.T) {
 
 // U9: the contents that a dead mount has stored without an inode are dropped, and those with one are not.
 func TestUnnamedContentsAreDropped(t *testing.T) {
-	fs, holder := newFS(t), namespace.Holder{Node: vfstest.Other, Incarnation: 1}
+	fs, holder := vfstest.NewMount(t), namespace.Holder{Node: vfstest.Other, Incarnation: 1}
 	acquire := namespace.Acquire{Holder: holder, Begin: true, Needed: []ids.Ino{ids.RootIno}, Numbers: 3}
-	got, _ := namespace.DecodeAcquireResult(fs.store.Must(ids.Namespace, acquire.Encode()).Body)
+	got, _ := namespace.DecodeAcquireResult(fs.Cluster.Must(ids.Namespace, acquire.Encode()).Body)
 	for ino := got.Numbers.First; ino < got.Numbers.End; ino++ {
-		fs.store.Must(fs.store.DataShard(ino), contents.Fill{Ino: ino, Called: 1}.Encode())
+		fs.Cluster.Must(fs.Cluster.DataShard(ino), contents.Fill{Ino: ino, Called: 1}.Encode())
 	}
 	create := namespace.Create{Parent: ids.RootIno, Name: "f", Mode: namespace.Regular.Mode(), Exclusive: true}
 	step := namespace.Step{Op: namespace.WithAuthor(create.Encode(), ids.Author{Node: holder.Node}), Called: 1, Ino: got.Numbers.First + 1}
-	fs.store.Must(ids.Namespace, namespace.Batch{Holder: holder, Steps: []namespace.Step{step}}.Encode())
-	fs.store.Must(ids.Namespace, namespace.EndHolding{Holder: holder}.Encode())
+	fs.Cluster.Must(ids.Namespace, namespace.Batch{Holder: holder, Steps: []namespace.Step{step}}.Encode())
+	fs.Cluster.Must(ids.Namespace, namespace.EndHolding{Holder: holder}.Encode())
 	if err := errors.Join(fs.Reaper.Reap(t.Context()), fs.Reaper.Reap(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	for ino := got.Numbers.First; ino < got.Numbers.End; ino++ {
-		if _, stored := contents.Stat(fs.store.Applied(fs.caller(), fs.store.DataShard(ino)), ino); stored != (ino == step.Ino) {
+		shard := fs.Cluster.Applied(fs.Caller(), fs.Cluster.DataShard(ino))
+		if _, stored := contents.Stat(shard, ino); stored != (ino == step.Ino) {
 			t.Errorf("number %d has contents: %v", ino, stored)
 		}
 	}
-	if _, left := namespace.GetOrphan(fs.store.Applied(fs.caller(), ids.Namespace), got.Numbers.End); left {
+	if _, left := namespace.GetOrphan(fs.Cluster.Applied(fs.Caller(), ids.Namespace), got.Numbers.End); left {
 		t.Error("the range is still listed")
 	}
 }

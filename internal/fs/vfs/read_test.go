@@ -22,26 +22,26 @@ import (
 // hole or an unlimited quota. The next call is not misled either.
 func TestEveryReadMayFail(t *testing.T) {
 	for name, c := range map[string]struct {
-		call func(*testFS, *state.Caller, *vfs.Handle) (any, error)
+		call func(*vfstest.Mount, *state.Caller, *vfs.Handle) (any, error)
 		want any
 	}{
-		"lookup": {func(fs *testFS, ctx *state.Caller, _ *vfs.Handle) (any, error) {
+		"lookup": {func(fs *vfstest.Mount, ctx *state.Caller, _ *vfs.Handle) (any, error) {
 			_, inode, err := fs.Reads.ResolveName(ctx, ids.RootIno, "f")
 			return inode.Nlink, err
 		}, uint32(1)},
-		"size": {func(fs *testFS, ctx *state.Caller, h *vfs.Handle) (any, error) {
+		"size": {func(fs *vfstest.Mount, ctx *state.Caller, h *vfs.Handle) (any, error) {
 			a, err := fs.Reads.FileAttr(ctx, h.File)
 			return a.Size, err
 		}, int64(4)},
-		"read": {func(fs *testFS, ctx *state.Caller, h *vfs.Handle) (any, error) {
+		"read": {func(fs *vfstest.Mount, ctx *state.Caller, h *vfs.Handle) (any, error) {
 			buf := make([]byte, 10)
 			n, err := fs.Read(ctx, h, 1, buf, nil)
 			return string(buf[:n]), err
 		}, "ext"},
-		"seek": {func(fs *testFS, ctx *state.Caller, h *vfs.Handle) (any, error) {
+		"seek": {func(fs *vfstest.Mount, ctx *state.Caller, h *vfs.Handle) (any, error) {
 			return fs.Reads.Seek(ctx, h.File, 1, false)
 		}, int64(1)},
-		"write beyond the quota": {func(fs *testFS, ctx *state.Caller, h *vfs.Handle) (any, error) {
+		"write beyond the quota": {func(fs *vfstest.Mount, ctx *state.Caller, h *vfs.Handle) (any, error) {
 			_, err := fs.Open(ctx, h, false)
 			if err == nil {
 				err = fs.Write(ctx, vfs.Write{Handle: h, Data: make([]byte, 9000)}, nil)
@@ -50,15 +50,15 @@ func TestEveryReadMayFail(t *testing.T) {
 		}, errs.OverQuota},
 	} {
 		for n, trial := range vfstest.EachRead(t) {
-			fs := newFS(t)
+			fs := vfstest.NewMount(t)
 			quota := namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: 8000}}
-			fs.store.Must(ids.Namespace, quota.Encode())
-			fs.store.Run(t, "write f text")
-			f := &vfs.File{Ino: fs.store.InoAt(t, "f")}
+			fs.Cluster.Must(ids.Namespace, quota.Encode())
+			fs.Cluster.Run(t, "write f text")
+			f := &vfs.File{Ino: fs.Cluster.InoAt(t, "f")}
 			var got any
 			var err error
-			call := func() { got, err = c.call(fs, fs.caller(), fs.NewHandle(f, syscall.O_RDWR)) }
-			if trial(&fs.store.Faults, call); !errors.Is(err, vfstest.ErrInjected) && (err != nil || got != c.want) {
+			call := func() { got, err = c.call(fs, fs.Caller(), fs.NewHandle(f, syscall.O_RDWR)) }
+			if trial(&fs.Cluster.Faults, call); !errors.Is(err, vfstest.ErrInjected) && (err != nil || got != c.want) {
 				t.Errorf("%s, read %d: %v, %v", name, n, got, err)
 			}
 			if call(); err != nil || got != c.want {
@@ -70,27 +70,27 @@ func TestEveryReadMayFail(t *testing.T) {
 
 // A request whose read has failed changes nothing, even if nobody has looked at the error.
 func TestFailedReadStopsSubmissions(t *testing.T) {
-	fs := newFS(t)
-	h, ctx := fs.create("f", syscall.O_RDWR), fs.caller()
+	fs := vfstest.NewMount(t)
+	h, ctx := fs.CreateFile("f", syscall.O_RDWR), fs.Caller()
 	ctx.Fail(vfstest.ErrInjected)
 	_, unlink := fs.Do(ctx, ids.Namespace, namespace.Unlink{Parent: ids.RootIno, Name: "f"}.Encode())
 	write := fs.Write(ctx, vfs.Write{Handle: h, Data: []byte("x")}, nil)
-	if unlink != vfstest.ErrInjected || write != vfstest.ErrInjected || fs.contents(h) != "" {
-		t.Errorf("unlink: %v; write: %v; the file has %q", unlink, write, fs.contents(h))
+	if unlink != vfstest.ErrInjected || write != vfstest.ErrInjected || fs.Text(h) != "" {
+		t.Errorf("unlink: %v; write: %v; the file has %q", unlink, write, fs.Text(h))
 	}
 }
 
 // The kernel drops no pages for an open that fails, so the next one must still report the change.
 func TestFailedOpenKeepsChange(t *testing.T) {
 	for n, trial := range vfstest.EachRead(t) {
-		fs := newFSOn(t, vfstest.New(t, vfstest.Config{Remote: true}))
-		fs.store.Run(t, "write f old")
-		f := &vfs.File{Ino: fs.store.InoAt(t, "f")}
-		unchanged, err := fs.Open(fs.caller(), fs.NewHandle(f, syscall.O_RDONLY), false)
+		fs := vfstest.NewMountOn(t, vfstest.New(t, vfstest.Config{Remote: true}))
+		fs.Cluster.Run(t, "write f old")
+		f := &vfs.File{Ino: fs.Cluster.InoAt(t, "f")}
+		unchanged, err := fs.Open(fs.Caller(), fs.NewHandle(f, syscall.O_RDONLY), false)
 		must(t, err)
-		fs.store.Run(t, "write f new")
-		open := func() { unchanged, err = fs.Open(fs.caller(), fs.NewHandle(f, syscall.O_RDWR), false) }
-		if trial(&fs.store.Faults, open); err != nil {
+		fs.Cluster.Run(t, "write f new")
+		open := func() { unchanged, err = fs.Open(fs.Caller(), fs.NewHandle(f, syscall.O_RDWR), false) }
+		if trial(&fs.Cluster.Faults, open); err != nil {
 			open()
 		}
 		if unchanged || err != nil {
@@ -119,10 +119,10 @@ func TestCollectionOvertakesLiveRead(t *testing.T) {
 		store.ExpireHistory()
 		store.GC()
 	})
-	fs := newFSOn(t, store, func(c *vfs.Config) { c.Store = slowStore{store, overtake} })
+	fs := vfstest.NewMountOn(t, store, func(c *vfs.Config) { c.Store = slowStore{store, overtake} })
 	h := fs.NewHandle(&vfs.File{Ino: store.InoAt(t, "f")}, syscall.O_RDONLY)
 	buf := make([]byte, 10)
-	n, err := fs.Read(fs.caller(), h, 0, buf, nil)
+	n, err := fs.Read(fs.Caller(), h, 0, buf, nil)
 	if err != nil || string(buf[:n]) != "new" {
 		t.Errorf("read %q, %v", buf[:n], err)
 	}
@@ -150,17 +150,17 @@ func TestCollectionOvertakesReadInLaggingGroup(t *testing.T) {
 	store.Run(t, "write f old")
 	ino := store.InoAt(t, "f")
 	var first index.Reader
-	fs := newFSOn(t, store, func(c *vfs.Config) { c.Store = laggingShard{store, &first} })
+	fs := vfstest.NewMountOn(t, store, func(c *vfs.Config) { c.Store = laggingShard{store, &first} })
 	h := fs.NewHandle(&vfs.File{Ino: ino}, syscall.O_RDONLY)
 	buf := make([]byte, 10)
-	_, err := fs.Read(fs.caller(), h, 0, buf, nil) // the first read also reads the shard for the access time
+	_, err := fs.Read(fs.Caller(), h, 0, buf, nil) // the first read also reads the shard for the access time
 	must(t, err)
-	old, err := store.ReadLatest(fs.caller(), store.DataShard(ino))
+	old, err := store.ReadLatest(fs.Caller(), store.DataShard(ino))
 	must(t, err)
 	store.Run(t, "write f new")
 	store.ExpireHistory()
 	first = old
-	n, err := fs.Read(fs.caller(), h, 0, buf, nil)
+	n, err := fs.Read(fs.Caller(), h, 0, buf, nil)
 	if err != nil || string(buf[:n]) != "new" || first != nil {
 		t.Errorf("read %q, %v", buf[:n], err)
 	}
@@ -189,8 +189,8 @@ func TestCollectionOvertakesLiveSeek(t *testing.T) {
 		store.ExpireHistory()
 		store.GC()
 	})
-	fs := newFSOn(t, store, func(c *vfs.Config) { c.Store = slowShards{store, overtake} })
-	at, err := fs.Reads.Seek(fs.caller(), &vfs.File{Ino: store.InoAt(t, "f")}, 0, false)
+	fs := vfstest.NewMountOn(t, store, func(c *vfs.Config) { c.Store = slowShards{store, overtake} })
+	at, err := fs.Reads.Seek(fs.Caller(), &vfs.File{Ino: store.InoAt(t, "f")}, 0, false)
 	if at != 0 || err != nil {
 		t.Errorf("the data begins at %d, %v", at, err)
 	}
@@ -199,16 +199,16 @@ func TestCollectionOvertakesLiveSeek(t *testing.T) {
 // SEEK_HOLE never skips a byte of data, which cp --sparse would turn into a zero. A block with any data is no hole.
 func TestSeekHole(t *testing.T) {
 	const block, size = 4096, 5*4096 + 1
-	fs := newFS(t)
-	h := fs.create("f", unix.O_RDWR)
+	fs := vfstest.NewMount(t)
+	h := fs.CreateFile("f", unix.O_RDWR)
 	for _, off := range []int64{0, block - 1, block + 100, 3*block + 100, size - 1} {
-		must(t, fs.write(h, off, "x"))
+		must(t, fs.WriteText(h, off, "x"))
 	}
 	for from, want := range map[int64]int64{
 		0: 2 * block, 1: 2 * block, 2*block + 7: 2*block + 7, 3 * block: 4 * block, 3*block + 200: 4 * block,
 		5 * block: size, size: -1,
 	} {
-		got, err := fs.Reads.Seek(fs.caller(), h.File, from, true)
+		got, err := fs.Reads.Seek(fs.Caller(), h.File, from, true)
 		if got != want || err != nil {
 			t.Errorf("the first hole from %d is at %d, want %d; error %v", from, got, want, err)
 		}

@@ -16,22 +16,22 @@ import (
 // closed before.
 func TestSingleFilesEarnTheirPlaces(t *testing.T) {
 	store := vfstest.New(t, vfstest.Config{Remote: true, BesideNames: true, Format: dataformat.First})
-	fs := newFSOn(t, store)
+	fs := vfstest.NewMountOn(t, store)
 	files := 0
 	create := func(what string, wantBeside bool) *vfs.Handle {
 		t.Helper()
 		files++
-		h := fs.create(fmt.Sprint(files), unix.O_WRONLY)
+		h := fs.CreateFile(fmt.Sprint(files), unix.O_WRONLY)
 		if beside := store.DataShard(h.File.Ino) == 1; beside != wantBeside {
 			t.Errorf("file %d, %s: in the namespace's group: %v", files, what, beside)
 		}
 		return h
 	}
-	closeFile := func(h *vfs.Handle) { wait(fs, fs.Flush(t.Context(), h, 0)) }
+	closeFile := func(h *vfs.Handle) { vfstest.Wait(fs, fs.Flush(t.Context(), h, 0)) }
 	fill := func(h *vfs.Handle, writes, size int) {
 		closeFile(h) // as a shell does
 		for i := range writes {
-			must(t, fs.write(h, int64(i*size), strings.Repeat("x", size)))
+			must(t, fs.WriteText(h, int64(i*size), strings.Repeat("x", size)))
 		}
 		closeFile(h)
 		closeFile(h)

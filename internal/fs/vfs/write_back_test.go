@@ -18,13 +18,13 @@ import (
 )
 
 // unpack makes the calls that tar makes for a file, and takes a millisecond.
-func (fs *testFS) unpack(name string) ids.Ino {
-	h := fs.create(name, unix.O_WRONLY)
-	must(fs.t, fs.write(h, 0, name))
-	wait(fs, fs.SetAttr(fs.caller(), h.File, vfs.AttrChange{Mtime: contents.Time{Kind: contents.TimeAt, At: 7}}))
-	wait(fs, fs.SetAttr(fs.caller(), h.File, vfs.AttrChange{SetMode: true, Mode: 0o640}))
-	wait(fs, fs.Flush(fs.caller(), h, 0))
-	fs.release(h)
+func unpack(fs *vfstest.Mount, name string) ids.Ino {
+	h := fs.CreateFile(name, unix.O_WRONLY)
+	must(fs.T, fs.WriteText(h, 0, name))
+	vfstest.Wait(fs, fs.SetAttr(fs.Caller(), h.File, vfs.AttrChange{Mtime: contents.Time{Kind: contents.TimeAt, At: 7}}))
+	vfstest.Wait(fs, fs.SetAttr(fs.Caller(), h.File, vfs.AttrChange{SetMode: true, Mode: 0o640}))
+	vfstest.Wait(fs, fs.Flush(fs.Caller(), h, 0))
+	fs.CloseFile(h)
 	time.Sleep(time.Millisecond)
 	return h.File.Ino
 }
@@ -38,9 +38,9 @@ func TestFilesShareBatches(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // as in twoMounts
 		store := vfstest.New(t, vfstest.Config{WriteBack: true})
 		store.StartClock()
-		fs := newFSOn(t, store, func(cfg *vfs.Config) { cfg.Threads = oneProcess{} })
+		fs := vfstest.NewMountOn(t, store, func(cfg *vfs.Config) { cfg.Threads = oneProcess{} })
 		for i := range vfs.BurstChanges {
-			fs.unpack(fmt.Sprint("early", i))
+			unpack(fs, fmt.Sprint("early", i))
 		}
 		var batches atomic.Int64
 		store.FailWith(func(sub ids.Subgroup, _ []byte) errs.Kind {
@@ -53,11 +53,11 @@ func TestFilesShareBatches(t *testing.T) {
 		drains, syncs := store.LeaseStats().Drains, store.Syncs.Load()
 		var inos []ids.Ino
 		for i := range files {
-			inos = append(inos, fs.unpack(fmt.Sprint(i)))
+			inos = append(inos, unpack(fs, fmt.Sprint(i)))
 			fs.FlushCloses(t.Context()) // as Run may at any time
 		}
 		drains, syncs = store.LeaseStats().Drains-drains, store.Syncs.Load()-syncs
-		must(t, fs.Sync(fs.caller()))
+		must(t, fs.Sync(fs.Caller()))
 		if n := batches.Load(); n > files/filesPerBatch || drains > 0 || syncs > 0 {
 			t.Errorf("%d files took %d operations on the namespace, %d drains and %d syncs", files, n, drains, syncs)
 		}

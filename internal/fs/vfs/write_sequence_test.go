@@ -9,25 +9,26 @@ import (
 
 	"dfs/internal/fs/losses"
 	"dfs/internal/fs/vfs"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 )
 
 // afterLostWrite runs a test on a handle that has written "kept " and has lost "lost " at offset 5. The program
 // has had its errors. The file had size bytes before.
-func afterLostWrite(t *testing.T, flags uint32, size int64, test func(*testing.T, *testFS, *vfs.Handle)) {
+func afterLostWrite(t *testing.T, flags uint32, size int64, test func(*testing.T, *vfstest.Mount, *vfs.Handle)) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // as in twoMounts
-		fs := newFS(t)
-		h := fs.create("f", flags)
-		must(t, fs.truncate(h, size))
-		must(t, fs.write(h, 0, "kept "))
-		fs.contents(h)
-		fs.store.FailWrites(errs.NoSpace)
-		must(t, fs.write(h, 5, "lost "))
-		fs.contents(h)
-		fs.store.FailWrites(errs.OK)
+		fs := vfstest.NewMount(t)
+		h := fs.CreateFile("f", flags)
+		must(t, truncate(fs, h, size))
+		must(t, fs.WriteText(h, 0, "kept "))
+		fs.Text(h)
+		fs.Cluster.FailWrites(errs.NoSpace)
+		must(t, fs.WriteText(h, 5, "lost "))
+		fs.Text(h)
+		fs.Cluster.FailWrites(errs.OK)
 		for range 2 {
-			if err := fs.write(h, 10, "next"); errs.KindOf(err) != errs.NoSpace {
+			if err := fs.WriteText(h, 10, "next"); errs.KindOf(err) != errs.NoSpace {
 				t.Fatalf("the write after the lost one returns %v", err)
 			}
 			time.Sleep(losses.RefusalTime)
@@ -36,8 +37,8 @@ func afterLostWrite(t *testing.T, flags uint32, size int64, test func(*testing.T
 	})
 }
 
-func (fs *testFS) truncate(h *vfs.Handle, size int64) error {
-	ctx := fs.caller()
+func truncate(fs *vfstest.Mount, h *vfs.Handle, size int64) error {
+	ctx := fs.Caller()
 	pending := fs.SetAttr(ctx, h.File, vfs.AttrChange{SetSize: true, Size: size, Handle: h})
 	_, err := pending.Wait(ctx)
 	return err
@@ -52,15 +53,15 @@ func wantRefused(t *testing.T, what string, err error) {
 
 // OX2: a program that repeats the call for which it got the error would leave a hole.
 func TestWriteDoesNotContinueLostOne(t *testing.T) {
-	afterLostWrite(t, unix.O_RDWR, 0, func(t *testing.T, fs *testFS, h *vfs.Handle) {
-		wantRefused(t, "the repeated write", fs.write(h, 10, "next"))
-		wantRefused(t, "a write that has skipped zeros", fs.write(h, 4096, "next"))
-		wantRefused(t, "a truncation to the program's idea of the size", fs.truncate(h, 10))
-		_, err := fs.Clone(fs.caller(), h.File, 0, h, 10, 5)
+	afterLostWrite(t, unix.O_RDWR, 0, func(t *testing.T, fs *vfstest.Mount, h *vfs.Handle) {
+		wantRefused(t, "the repeated write", fs.WriteText(h, 10, "next"))
+		wantRefused(t, "a write that has skipped zeros", fs.WriteText(h, 4096, "next"))
+		wantRefused(t, "a truncation to the program's idea of the size", truncate(fs, h, 10))
+		_, err := fs.Clone(fs.Caller(), h.File, 0, h, 10, 5)
 		wantRefused(t, "a copy", err)
-		must(t, fs.write(h, 5, "again"))
-		must(t, fs.write(h, 10, "next"))
-		if got := fs.contents(h); got != "kept againnext" {
+		must(t, fs.WriteText(h, 5, "again"))
+		must(t, fs.WriteText(h, 10, "next"))
+		if got := fs.Text(h); got != "kept againnext" {
 			t.Errorf("the file has %q", got)
 		}
 	})
@@ -68,29 +69,29 @@ func TestWriteDoesNotContinueLostOne(t *testing.T) {
 
 // OX2: the size says nothing if the program has set it in advance.
 func TestWriteDoesNotContinueLostOverwrite(t *testing.T) {
-	afterLostWrite(t, unix.O_RDWR, 100, func(t *testing.T, fs *testFS, h *vfs.Handle) {
-		wantRefused(t, "the repeated write", fs.write(h, 10, "next"))
-		wantRefused(t, "a write that may have entered with the lost one", fs.write(h, 7, "next"))
-		must(t, fs.write(h, 50, "elsewhere"))
+	afterLostWrite(t, unix.O_RDWR, 100, func(t *testing.T, fs *vfstest.Mount, h *vfs.Handle) {
+		wantRefused(t, "the repeated write", fs.WriteText(h, 10, "next"))
+		wantRefused(t, "a write that may have entered with the lost one", fs.WriteText(h, 7, "next"))
+		must(t, fs.WriteText(h, 50, "elsewhere"))
 	})
 }
 
 // OX2: a repeated append would leave the file without a piece in its middle.
 func TestAppendDoesNotContinueLostOne(t *testing.T) {
 	const flags = unix.O_RDWR | unix.O_APPEND
-	resumptions := map[string]func(*testing.T, *testFS, *vfs.Handle) *vfs.Handle{
-		"open": func(_ *testing.T, fs *testFS, h *vfs.Handle) *vfs.Handle { return fs.open(h.File, flags) },
-		"truncate": func(t *testing.T, fs *testFS, h *vfs.Handle) *vfs.Handle {
-			must(t, fs.truncate(h, 5))
+	resumptions := map[string]func(*testing.T, *vfstest.Mount, *vfs.Handle) *vfs.Handle{
+		"open": func(_ *testing.T, fs *vfstest.Mount, h *vfs.Handle) *vfs.Handle { return fs.OpenFile(h.File, flags) },
+		"truncate": func(t *testing.T, fs *vfstest.Mount, h *vfs.Handle) *vfs.Handle {
+			must(t, truncate(fs, h, 5))
 			return h
 		},
 	}
 	for name, resume := range resumptions {
-		afterLostWrite(t, flags, 0, func(t *testing.T, fs *testFS, h *vfs.Handle) {
-			wantRefused(t, "the repeated append", fs.write(h, 10, "next"))
-			wantRefused(t, "an append after the kernel has learned the size", fs.write(h, 5, "next"))
-			must(t, fs.write(resume(t, fs, h), 5, "again"))
-			if got := fs.contents(h); got != "kept again" {
+		afterLostWrite(t, flags, 0, func(t *testing.T, fs *vfstest.Mount, h *vfs.Handle) {
+			wantRefused(t, "the repeated append", fs.WriteText(h, 10, "next"))
+			wantRefused(t, "an append after the kernel has learned the size", fs.WriteText(h, 5, "next"))
+			must(t, fs.WriteText(resume(t, fs, h), 5, "again"))
+			if got := fs.Text(h); got != "kept again" {
 				t.Errorf("%s: the file has %q", name, got)
 			}
 		})
@@ -99,17 +100,17 @@ func TestAppendDoesNotContinueLostOne(t *testing.T) {
 
 // While the disks fill up gradually, a download gets the error of its own write, and can repeat that write.
 func TestNoWriteIsLostWhileSpaceIsScarce(t *testing.T) {
-	fs := newFS(t)
-	h := fs.create("f", unix.O_RDWR|unix.O_APPEND)
-	fs.store.LowOnSpace.Store(true)
-	fs.store.FailWrites(errs.NoSpace)
-	if err := fs.write(h, 0, large); errs.KindOf(err) != errs.NoSpace {
+	fs := vfstest.NewMount(t)
+	h := fs.CreateFile("f", unix.O_RDWR|unix.O_APPEND)
+	fs.Cluster.LowOnSpace.Store(true)
+	fs.Cluster.FailWrites(errs.NoSpace)
+	if err := fs.WriteText(h, 0, large); errs.KindOf(err) != errs.NoSpace {
 		t.Errorf("the write that fails returns %v", err)
 	}
-	fs.store.FailWrites(errs.OK)
-	must(t, fs.write(h, 0, large))
+	fs.Cluster.FailWrites(errs.OK)
+	must(t, fs.WriteText(h, 0, large))
 
-	fs.store.Hold(true)
-	must(t, fs.write(h, int64(len(large)), "a line of a log does not wait"))
-	fs.store.Hold(false)
+	fs.Cluster.Hold(true)
+	must(t, fs.WriteText(h, int64(len(large)), "a line of a log does not wait"))
+	fs.Cluster.Hold(false)
 }

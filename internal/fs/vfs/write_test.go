@@ -21,36 +21,36 @@ import (
 // overtake them.
 func TestSmallWritesAreMerged(t *testing.T) {
 	for op, flags := range map[string]uint32{"Write": unix.O_RDWR, "Append": unix.O_RDWR | unix.O_APPEND} {
-		fs := newFS(t)
-		h, other := fs.create("f", flags), fs.create("other", unix.O_RDWR)
+		fs := vfstest.NewMount(t)
+		h, other := fs.CreateFile("f", flags), fs.CreateFile("other", unix.O_RDWR)
 		var text string
 		write := func(s string) {
 			t.Helper()
-			must(t, fs.write(h, int64(len(text)), s))
+			must(t, fs.WriteText(h, int64(len(text)), s))
 			text += s
 		}
-		fs.store.Hold(true)
-		fs.waits.Store(0)
+		fs.Cluster.Hold(true)
+		fs.Waits.Store(0)
 		for i := range 10 {
 			write(fmt.Sprintf("line %d\n", i))
 		}
-		if got := fs.store.QueuedWrites(); got != op+"(7)" {
+		if got := fs.Cluster.QueuedWrites(); got != op+"(7)" {
 			t.Errorf("submitted after ten writes: %s, want only the first", got)
 		}
-		must(t, fs.write(other, 0, "later"))
+		must(t, fs.WriteText(other, 0, "later"))
 		want := op + "(7) " + op + "(63) Write(5)"
-		if got := fs.store.QueuedWrites(); got != want || fs.waits.Load() != 0 {
-			t.Errorf("OX1: submitted with %d waits: %s\nwant %s", fs.waits.Load(), got, want)
+		if got := fs.Cluster.QueuedWrites(); got != want || fs.Waits.Load() != 0 {
+			t.Errorf("OX1: submitted with %d waits: %s\nwant %s", fs.Waits.Load(), got, want)
 		}
 		write(large)
 		write("small")
 		write("er")
-		if got := fs.store.QueuedWrites(); got != fmt.Sprintf("%s %s(%d)", want, op, len(large)) {
+		if got := fs.Cluster.QueuedWrites(); got != fmt.Sprintf("%s %s(%d)", want, op, len(large)) {
 			t.Errorf("want the large write submitted and the small ones buffered, got %s", got)
 		}
-		fs.store.Hold(false)
-		eventually(t, "the last writes are sent in the background", h.File.Idle)
-		if got := fs.contents(h); got != text {
+		fs.Cluster.Hold(false)
+		vfstest.Eventually(t, "the last writes are sent in the background", h.File.Idle)
+		if got := fs.Text(h); got != text {
 			t.Errorf("U7: the file has %d bytes, want %d", len(got), len(text))
 		}
 	}
@@ -58,38 +58,38 @@ func TestSmallWritesAreMerged(t *testing.T) {
 
 // Writes at scattered offsets are merged into one WriteMany.
 func TestScatteredWritesAreMerged(t *testing.T) {
-	fs := newFS(t)
-	h, want := fs.create("f", unix.O_RDWR), make([]byte, 5000)
+	fs := vfstest.NewMount(t)
+	h, want := fs.CreateFile("f", unix.O_RDWR), make([]byte, 5000)
 	put := func(off int, s string) {
 		t.Helper()
 		copy(want[off:], s)
-		must(t, fs.write(h, int64(off), s))
+		must(t, fs.WriteText(h, int64(off), s))
 	}
 	put(4999, "e")
-	eventually(t, "the write is delivered", h.File.Idle)
-	fs.store.Hold(true)
+	vfstest.Eventually(t, "the write is delivered", h.File.Idle)
+	fs.Cluster.Hold(true)
 	put(0, "first")
 	for i := range outbox.MaxMergedParts + 1 {
 		put(i*7919%4999, "x")
 		put(i*7919%4999+1, "y")
 	}
-	if got := fs.store.QueuedWrites(); got != fmt.Sprintf("Write(5) WriteMany(%d)", 2*outbox.MaxMergedParts) {
+	if got := fs.Cluster.QueuedWrites(); got != fmt.Sprintf("Write(5) WriteMany(%d)", 2*outbox.MaxMergedParts) {
 		t.Errorf("submitted: %s", got)
 	}
-	fs.store.Hold(false)
-	if fs.contents(h) != string(want) {
+	fs.Cluster.Hold(false)
+	if fs.Text(h) != string(want) {
 		t.Error("wrong contents")
 	}
 }
 
 // A write within an open entry's last range replaces those bytes instead of adding to the entry.
 func TestOverwritesAreMergedInPlace(t *testing.T) {
-	fs := newFS(t)
-	h := fs.create("f", unix.O_RDWR)
-	put := func(off int64, s string) { must(t, fs.write(h, off, s)) }
+	fs := vfstest.NewMount(t)
+	h := fs.CreateFile("f", unix.O_RDWR)
+	put := func(off int64, s string) { must(t, fs.WriteText(h, off, s)) }
 	put(0, "....................")
-	eventually(t, "the write is delivered", h.File.Idle)
-	fs.store.Hold(true)
+	vfstest.Eventually(t, "the write is delivered", h.File.Idle)
+	fs.Cluster.Hold(true)
 	put(0, "a")
 	put(2, "bb")
 	put(10, "cccccc")
@@ -97,85 +97,85 @@ func TestOverwritesAreMergedInPlace(t *testing.T) {
 	put(12, "ee")
 	put(15, "ff") // reaches beyond the range
 	put(2, "g")   // within an earlier range
-	must(t, fs.store.Outbox().Pass(t.Context()))
-	if got, want := fs.store.QueuedWrites(), "Write(1) WriteMany(11)"; got != want {
+	must(t, fs.Cluster.Outbox().Pass(t.Context()))
+	if got, want := fs.Cluster.QueuedWrites(), "Write(1) WriteMany(11)"; got != want {
 		t.Errorf("submitted %s, want %s", got, want)
 	}
-	fs.store.Hold(false)
-	if got, want := fs.contents(h), "a.gb......ddeedff..."; got != want {
+	fs.Cluster.Hold(false)
+	if got, want := fs.Text(h), "a.gb......ddeedff..."; got != want {
 		t.Errorf("the file has %q, want %q", got, want)
 	}
 }
 
 // closeAndSync has the two calls that wait for a file's writes.
-var closeAndSync = map[string]func(*testFS, *vfs.Handle) vfs.Pending[struct{}]{
-	"close": func(fs *testFS, h *vfs.Handle) vfs.Pending[struct{}] { return fs.Flush(fs.caller(), h, 0) },
-	"fsync": func(fs *testFS, h *vfs.Handle) vfs.Pending[struct{}] { return fs.Fsync(fs.caller(), h) },
+var closeAndSync = map[string]func(*vfstest.Mount, *vfs.Handle) vfs.Pending[struct{}]{
+	"close": func(fs *vfstest.Mount, h *vfs.Handle) vfs.Pending[struct{}] { return fs.Flush(fs.Caller(), h, 0) },
+	"fsync": func(fs *vfstest.Mount, h *vfs.Handle) vfs.Pending[struct{}] { return fs.Fsync(fs.Caller(), h) },
 }
 
 // U7: close and fsync flush buffered writes.
 func TestCloseAndFsyncEndMerging(t *testing.T) {
 	for name, start := range closeAndSync {
-		fs := newFS(t)
-		h := fs.create("f", unix.O_RDWR)
-		fs.store.Hold(true)
+		fs := vfstest.NewMount(t)
+		h := fs.CreateFile("f", unix.O_RDWR)
+		fs.Cluster.Hold(true)
 		for off := range int64(3) {
-			must(t, fs.write(h, off, "x"))
+			must(t, fs.WriteText(h, off, "x"))
 		}
-		if got := fs.store.QueuedWrites(); got != "Write(1)" {
+		if got := fs.Cluster.QueuedWrites(); got != "Write(1)" {
 			t.Errorf("submitted %s, want only the first write", got)
 		}
-		result := then(start(fs, h), true)
-		if got := fs.store.QueuedWrites(); got != "Write(1) Write(2)" || len(result) > 0 {
+		result := vfstest.Then(start(fs, h), true)
+		if got := fs.Cluster.QueuedWrites(); got != "Write(1) Write(2)" || len(result) > 0 {
 			t.Errorf("%s: submitted %s, and %d replies", name, got, len(result))
 		}
-		fs.store.Hold(false)
+		fs.Cluster.Hold(false)
 		must(t, <-result)
 	}
 }
 
 // U7: a write error that could not be reported to a killed process goes to the next caller.
 func TestWriteErrorSurvivesKilledCaller(t *testing.T) {
-	fs := newFS(t)
-	h := fs.create("f", unix.O_RDWR)
-	fs.store.FailWrites(errs.NoSpace)
-	fs.store.Hold(true)
-	must(t, fs.write(h, 0, large))
-	lost := then(fs.Flush(fs.caller(), h, 0), false)
-	fs.store.Hold(false)
+	fs := vfstest.NewMount(t)
+	h := fs.CreateFile("f", unix.O_RDWR)
+	fs.Cluster.FailWrites(errs.NoSpace)
+	fs.Cluster.Hold(true)
+	must(t, fs.WriteText(h, 0, large))
+	lost := vfstest.Then(fs.Flush(fs.Caller(), h, 0), false)
+	fs.Cluster.Hold(false)
 	if err := <-lost; errs.KindOf(err) != errs.NoSpace {
 		t.Errorf("the first close returns %v", err)
 	}
-	eventually(t, "U7: the next close returns the error", func() bool { // it is saved after the callback
-		return errs.KindOf(<-then(fs.Flush(fs.caller(), h, 0), true)) == errs.NoSpace
+	vfstest.Eventually(t, "U7: the next close returns the error", func() bool { // it is saved after the callback
+		return errs.KindOf(<-vfstest.Then(fs.Flush(fs.Caller(), h, 0), true)) == errs.NoSpace
 	})
-	wait(fs, fs.Flush(fs.caller(), h, 0))
+	vfstest.Wait(fs, fs.Flush(fs.Caller(), h, 0))
 }
 
 // A page-out does not fail because of an earlier write's error.
 func TestPageAfterLostWrite(t *testing.T) {
-	fs := newFS(t)
-	h := fs.create("f", unix.O_RDWR)
-	fs.store.FailWrites(errs.NoSpace)
-	must(t, fs.write(h, 0, large))
-	eventually(t, "the write fails", h.File.Idle)
-	fs.store.FailWrites(errs.OK)
-	must(t, fs.Write(fs.caller(), vfs.Write{Handle: h, Data: []byte("page"), PageOut: true}, nil))
-	if err := <-then(fs.Flush(fs.caller(), h, 0), true); errs.KindOf(err) != errs.NoSpace {
+	fs := vfstest.NewMount(t)
+	h := fs.CreateFile("f", unix.O_RDWR)
+	fs.Cluster.FailWrites(errs.NoSpace)
+	must(t, fs.WriteText(h, 0, large))
+	vfstest.Eventually(t, "the write fails", h.File.Idle)
+	fs.Cluster.FailWrites(errs.OK)
+	must(t, fs.Write(fs.Caller(), vfs.Write{Handle: h, Data: []byte("page"), PageOut: true}, nil))
+	if err := <-vfstest.Then(fs.Flush(fs.Caller(), h, 0), true); errs.KindOf(err) != errs.NoSpace {
 		t.Errorf("U7: close: %v", err)
 	}
 }
 
 // U38: a page that cannot be written out is a loss, also if an earlier page of the handle was one.
 func TestEachFailedPageOutIsReported(t *testing.T) {
-	fs := newFS(t)
-	h := fs.create("f", unix.O_RDWR)
-	fs.store.FillDisk()
+	fs := vfstest.NewMount(t)
+	h := fs.CreateFile("f", unix.O_RDWR)
+	fs.Cluster.FillDisk()
 	for round := range 2 {
-		if fs.Write(fs.caller(), vfs.Write{Handle: h, Data: []byte(large), PageOut: true}, nil) == nil {
+		if fs.Write(fs.Caller(), vfs.Write{Handle: h, Data: []byte(large), PageOut: true}, nil) == nil {
 			t.Fatal("the page is written to a full disk")
 		}
-		if err := fs.CheckDir(fs.caller(), ids.RootIno); errs.KindOf(err) != errs.NoSpace {
+		if err := fs.CheckDir(fs.Caller(), ids.RootIno); errs.KindOf(err) != errs.NoSpace {
 			t.Errorf("round %d: the sync of the directory returns %v", round, err)
 		}
 	}
@@ -184,16 +184,16 @@ func TestEachFailedPageOutIsReported(t *testing.T) {
 // HI1: a run of writes starts with the first write that is submitted successfully.
 func TestRunStartsAtFirstSubmittedWrite(t *testing.T) {
 	for _, text := range []string{"x", large} {
-		fs := newFS(t)
-		h := fs.create("f", unix.O_RDWR)
-		fs.store.NoQuorum.Store(true)
-		if fs.write(h, 0, text) == nil {
+		fs := vfstest.NewMount(t)
+		h := fs.CreateFile("f", unix.O_RDWR)
+		fs.Cluster.NoQuorum.Store(true)
+		if fs.WriteText(h, 0, text) == nil {
 			t.Error("write succeeded without quorum")
 		}
-		fs.store.NoQuorum.Store(false)
-		fs.store.Hold(true)
-		must(t, fs.write(h, 0, text))
-		if !contents.Begins(fs.store.Queued()[0].Op) {
+		fs.Cluster.NoQuorum.Store(false)
+		fs.Cluster.Hold(true)
+		must(t, fs.WriteText(h, 0, text))
+		if !contents.Begins(fs.Cluster.Queued()[0].Op) {
 			t.Errorf("HI1: the first submitted write (%d bytes) does not start a run", len(text))
 		}
 	}
@@ -201,12 +201,12 @@ func TestRunStartsAtFirstSubmittedWrite(t *testing.T) {
 
 // The kernel's pages are stale if an append has not gone where the kernel assumed.
 func TestMisplacedAppend(t *testing.T) {
-	fs := newFS(t)
-	h := fs.create("f", unix.O_RDWR|unix.O_APPEND)
-	fs.store.Run(t, "write f theirs")
-	must(t, fs.write(h, 0, "1"))
-	if got := fs.contents(h); got != "theirs1" || fs.kernel.StaleMarks.Load() == 0 {
-		t.Errorf("the file has %q, and was marked stale %d times", got, fs.kernel.StaleMarks.Load())
+	fs := vfstest.NewMount(t)
+	h := fs.CreateFile("f", unix.O_RDWR|unix.O_APPEND)
+	fs.Cluster.Run(t, "write f theirs")
+	must(t, fs.WriteText(h, 0, "1"))
+	if got := fs.Text(h); got != "theirs1" || fs.Kernel.StaleMarks.Load() == 0 {
+		t.Errorf("the file has %q, and was marked stale %d times", got, fs.Kernel.StaleMarks.Load())
 	}
 }
 
@@ -225,13 +225,13 @@ func (s busyStore) ReadLatest(ctx index.Scope, sub ids.Subgroup) (index.Reader, 
 // U7: only the first unprivileged write waits to check for privileges to clear. Later ones are
 // pipelined.
 func TestPrivilegesAreCheckedOnce(t *testing.T) {
-	fs := newFS(t)
-	h := fs.create("f", unix.O_RDWR)
-	fs.proxy.Store = busyStore{fs.store}
+	fs := vfstest.NewMount(t)
+	h := fs.CreateFile("f", unix.O_RDWR)
+	fs.Proxy.Store = busyStore{fs.Cluster}
 	for _, want := range []int32{1, 0} {
-		fs.waits.Store(0)
-		must(t, fs.Write(fs.caller(), vfs.Write{Handle: h, Data: []byte("x"), KillPrivileges: true}, nil))
-		if got := fs.waits.Load(); got != want {
+		fs.Waits.Store(0)
+		must(t, fs.Write(fs.Caller(), vfs.Write{Handle: h, Data: []byte("x"), KillPrivileges: true}, nil))
+		if got := fs.Waits.Load(); got != want {
 			t.Errorf("the write waited %d times, want %d", got, want)
 		}
 	}
@@ -241,10 +241,10 @@ func TestPrivilegesAreCheckedOnce(t *testing.T) {
 // page are older than what another mount has written since.
 func TestWritePartsKeepsOtherBytes(t *testing.T) {
 	const off, size = 100, 3 * 4096 // every other byte makes more parts than one operation takes
-	fs := newFS(t)
-	h := fs.create("f", unix.O_RDWR)
+	fs := vfstest.NewMount(t)
+	h := fs.CreateFile("f", unix.O_RDWR)
 	want := []byte(strings.Repeat("-", off+size))
-	must(t, fs.write(h, 0, string(want)))
+	must(t, fs.WriteText(h, 0, string(want)))
 	w := vfs.Write{Handle: h, Off: off, Data: make([]byte, size), PageOut: true}
 	var parts []contents.Part
 	for i := 1; i < size; i += 2 {
@@ -252,9 +252,9 @@ func TestWritePartsKeepsOtherBytes(t *testing.T) {
 		want[off+i] = w.Data[i]
 		parts = append(parts, contents.Part{Off: int64(off + i), Len: 1})
 	}
-	ctx := fs.caller()
+	ctx := fs.Caller()
 	must(t, fs.Write(ctx, w, func(func() error) error { return fs.WriteParts(ctx, w, parts) }))
-	if got := fs.contents(h); got != string(want) {
+	if got := fs.Text(h); got != string(want) {
 		t.Errorf("the file holds %d bytes that differ from the %d expected", len(got), len(want))
 	}
 }

@@ -49,13 +49,14 @@ type Mount struct {
 // The threads of these users are being killed, or have been asked to stop.
 const KilledUser, StoppedUser = 666, 667
 
-type testThreads struct{ Users }
+// Threads is the state.Threads of a Mount. No thread belongs to a job.
+type Threads struct{ Users }
 
-func (testThreads) Killed(thread uint32) bool       { return thread == KilledUser }
-func (testThreads) Session(uint32) (uint32, bool)   { return 0, false }
-func (testThreads) Lineage(uint32) []losses.Process { return nil }
-func (testThreads) Children(uint32) uint64          { return 0 }
-func (testThreads) AskedToStop(thread uint32) bool  { return thread == StoppedUser }
+func (Threads) Killed(thread uint32) bool       { return thread == KilledUser }
+func (Threads) Session(uint32) (uint32, bool)   { return 0, false }
+func (Threads) Lineage(uint32) []losses.Process { return nil }
+func (Threads) Children(uint32) uint64          { return 0 }
+func (Threads) AskedToStop(thread uint32) bool  { return thread == StoppedUser }
 
 // NewMount returns a started Mount above a new Store. Each function of change may alter its configuration.
 func NewMount(t *testing.T, change ...func(*vfs.Config)) *Mount {
@@ -67,7 +68,7 @@ func NewMountOn(t *testing.T, store *Store, change ...func(*vfs.Config)) *Mount 
 	fs := &Mount{T: t, Cluster: store, Kernel: new(Kernel)}
 	fs.Proxy = &struct{ vfs.Store }{fs.Cluster}
 	cfg := vfs.Config{
-		Store: fs.Proxy, Kernel: fs.Kernel, Threads: testThreads{}, WillWait: func(uint64) { fs.Waits.Add(1) },
+		Store: fs.Proxy, Kernel: fs.Kernel, Threads: Threads{}, WillWait: func(uint64) { fs.Waits.Add(1) },
 	}
 	for _, fn := range change {
 		fn(&cfg)
