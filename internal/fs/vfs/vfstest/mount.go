@@ -52,11 +52,20 @@ const KilledUser, StoppedUser = 666, 667
 // Threads is the state.Threads of a Mount. No thread belongs to a job.
 type Threads struct{ Users }
 
-func (Threads) Killed(thread uint32) bool       { return thread == KilledUser }
-func (Threads) Session(uint32) (uint32, bool)   { return 0, false }
+// Killed implements state.Threads.
+func (Threads) Killed(thread uint32) bool { return thread == KilledUser }
+
+// Session implements state.Threads.
+func (Threads) Session(uint32) (uint32, bool) { return 0, false }
+
+// Lineage implements state.Threads.
 func (Threads) Lineage(uint32) []losses.Process { return nil }
-func (Threads) Children(uint32) uint64          { return 0 }
-func (Threads) AskedToStop(thread uint32) bool  { return thread == StoppedUser }
+
+// Children implements state.Threads.
+func (Threads) Children(uint32) uint64 { return 0 }
+
+// AskedToStop implements state.Threads.
+func (Threads) AskedToStop(thread uint32) bool { return thread == StoppedUser }
 
 // NewMount returns a started Mount above a new Store. Each function of change may alter its configuration.
 func NewMount(t *testing.T, change ...func(*vfs.Config)) *Mount {
