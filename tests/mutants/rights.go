@@ -90,6 +90,8 @@ var fileRights = []mutant{
 		"f.Remapped > since", "false"),
 	one("rights: a write outlives the loss of its Share", rightsTest+"TestLostTimestampsLetNoLateWriteWin",
 		"shards/router/lane.go", "s.dependLocked(c, call.answer.Version)", ""),
+	one("rights: a late write wins after a power failure", shells,
+		"shards/router/lane.go", "s.dependLocked(c, call.answer.Version)", ""),
 	one("rights: a write names a timestamp that it does not depend on", rightsTest+"TestLostTimestampsLetNoLateWriteWin",
 		"shards/router/lane.go", "!call.optional && s.id == wire.ForegroundLane", "true"),
 

@@ -29,26 +29,28 @@ import (
 // shell_check.go and shell_files.go the model of what the programs may see.
 type mounting struct {
 	*scenario
-	hosts         map[ids.NodeID]*host
-	shells        []*shell             // of all machines, including those that a power failure has ended
-	programs      []func(*child) error // the kinds of commands in this run
-	aims          []func(*kernel)      // the kinds of faults that follow a write
-	stopsWriter   func(*kernel)        // see afterBufferedOverwrite; may be nil
-	cutsAfterSync bool                 // see afterSync
-	aimedAt       int                  // how many of those the run has had
-	largeCopies   int                  // how many more the run may have
-	refusals      int                  // likewise, for refusingGuard
-	refused       ids.NodeID           // the client whose next write is refused, or 0
-	purging       bool                 // the shells purge some of the names that they remove
-	finalizeAfter time.Duration        // from the start of the shells; 0 if the run keeps its format
-	quota         namespace.Limits     // of limitedDir
-	rightless     ids.NodeID           // a machine with the setting leases = "off", or 0
-	keepsLittle   bool                 // history expires after retainedFor
-	delayed       []context.Context    // see collectDuringRead
-	buffered      int                  // counts the buffered writes to slots
-	ready         bool                 // the directories and the shared files are durable
-	readyAt       time.Duration        // when the faults began
-	finished      bool                 // a mount has checked the final state
+	hosts          map[ids.NodeID]*host
+	shells         []*shell                     // of all machines, including those that a power failure has ended
+	programs       []func(*child) error         // the kinds of commands in this run
+	aims           []func(*kernel)              // the kinds of faults that follow a write
+	stopsWriter    func(*kernel)                // see afterBufferedOverwrite; may be nil
+	cutsAfterSync  bool                         // see afterSync
+	cutsAfterGrant bool                         // see afterBufferedOverwrite
+	sharedAt       map[ids.NodeID]time.Duration // when the namespace has applied a mount's latest Share
+	aimedAt        int                          // how many of those the run has had
+	largeCopies    int                          // how many more the run may have
+	refusals       int                          // likewise, for refusingGuard
+	refused        ids.NodeID                   // the client whose next write is refused, or 0
+	purging        bool                         // the shells purge some of the names that they remove
+	finalizeAfter  time.Duration                // from the start of the shells; 0 if the run keeps its format
+	quota          namespace.Limits             // of limitedDir
+	rightless      ids.NodeID                   // a machine with the setting leases = "off", or 0
+	keepsLittle    bool                         // history expires after retainedFor
+	delayed        []context.Context            // see collectDuringRead
+	buffered       int                          // counts the buffered writes to slots
+	ready          bool                         // the directories and the shared files are durable
+	readyAt        time.Duration                // when the faults began
+	finished       bool                         // a mount has checked the final state
 
 	files []*privateFile
 	slots *slotFile
@@ -117,6 +119,7 @@ func newMountScenario(seed uint64) *scenario {
 		p.engine.RingBytes = 256 << 10
 	})
 	y.scenario = s
+	y.sharedAt = map[ids.NodeID]time.Duration{}
 	y.revoked = map[ids.NodeID]time.Duration{}
 	s.mounting = y
 	s.onStart = y.start
@@ -188,16 +191,15 @@ func (y *mounting) planTwoGroups(l placement.Layout, _ placement.Cluster) placem
 // chooseFaults adds the faults of this file. A crash excuses a lot, so half of the runs have none.
 func (y *mounting) chooseFaults() {
 	aims := []func(*kernel){y.fillDisks, y.fillDisks, y.fillDisks, y.hang, y.hangAndStepBack, y.skipChunkTerm}
-	stops := []func(*kernel){nil, nil, y.hang, y.hangAndStepBack, y.hangAndStepBack}
 	if y.rng.IntN(2) == 0 {
 		y.faults = []func(){y.maintain, pick(y.rng, y.maintain, y.pauseOne, y.breakLink, y.delayRoutes)}
 		y.aimed = false
 	} else {
 		y.cutsAfterSync = y.rng.IntN(2) == 0
 		aims = append(aims, y.killMount, y.killMount, func(*kernel) { y.cutGroupPower() })
-		stops = append(stops, y.hangAndLoseTails, y.hangAndLoseTails, y.hangAndLoseTails)
+		y.cutsAfterGrant = true
 	}
-	y.stopsWriter = pick(y.rng, stops...)
+	y.stopsWriter = pick(y.rng, nil, nil, y.hang, y.hangAndStepBack, y.hangAndStepBack)
 	for range y.rng.IntN(4) {
 		y.aims = append(y.aims, pick(y.rng, aims...))
 	}
@@ -279,18 +281,23 @@ func (y *mounting) beforeExtension(k *kernel) {
 	}
 }
 
-// afterBufferedOverwrite may stop a mount that is buffering a write to a slot, once in a run.
+// afterBufferedOverwrite may stop a mount that is buffering a write to a slot, in each way once in a run.
 func (y *mounting) afterBufferedOverwrite(k *kernel) {
 	y.buffered++
-	if stop := y.stopsWriter; stop != nil && y.phase == working && y.rng.IntN(3) == 0 {
+	mayLoseShare := y.now()-y.sharedAt[k.id] < y.sync
+	if y.cutsAfterGrant && mayLoseShare && k.id.IsClient() && y.phase == working {
+		y.cutsAfterGrant = false
+		y.hangAndLoseTails(k)
+	} else if stop := y.stopsWriter; stop != nil && y.phase == working && y.rng.IntN(3) == 0 {
 		y.stopsWriter = nil
 		stop(k)
 	}
 }
 
-// afterSync may cut the power of all nodes just after a sync, once in a run.
-func (y *mounting) afterSync() {
-	if y.cutsAfterSync && y.ready && y.rng.IntN(3) == 0 {
+// afterSync may cut the power of all nodes just after a sync, once in a run. It prefers a sync that has begun
+// while a change was still in the outbox.
+func (y *mounting) afterSync(followsChange bool) {
+	if y.cutsAfterSync && y.ready && (followsChange || y.rng.IntN(12) == 0) {
 		y.cutsAfterSync = false
 		y.after(0, y.cutPower)
 	}
@@ -368,7 +375,16 @@ func (y *mounting) hangAndLoseTails(k *kernel) {
 	y.hangAndStepBack(k)
 	y.after(0, func() {
 		y.cutPower()
-		y.afterRecovery(y.active, y.provokeOverwrites)
+		y.afterRecovery(y.active, func() {
+			for _, sh := range y.shells {
+				if slices.Contains(k.host.shells, sh) { // before further writes hide what the late one has done
+					sh.line = slices.Insert(sh.line, 0, (*child).lookAtSlots)
+				} else {
+					sh.line = slices.Insert(sh.line, 0, (*child).overwrite, (*child).sync)
+				}
+			}
+			y.burst()
+		})
 	})
 }
 
@@ -394,12 +410,14 @@ func (k *kernel) collectDuringRead(call context.Context) {
 	}
 	y.delayed = append(y.delayed, call)
 	y.slowReads++
+	before := y.slots.count()
 	y.provokeOverwrites()
+	k.awaitFor(100*time.Millisecond, func() bool { return y.slots.count() > before })
 	k.sleep(2 * retainedFor)
 	if p := y.node(pick(y.rng, y.nodes...)).process; p != nil {
 		p.spawn(func() { y.expireAndCollect(p) })
 	}
-	k.sleep(y.delay(100 * time.Millisecond))
+	k.sleep(retainedFor + y.delay(100*time.Millisecond))
 }
 
 // expireAndCollect does the part of a node's maintenance that deletes history.
@@ -483,6 +501,7 @@ func (y *mounting) onApply(r index.Reader, sub ids.Subgroup, at hlc.Timestamp, e
 			}
 		}
 	case namespace.Share:
+		y.sharedAt[op.Holder.Node] = y.now()
 		if op.Reset && op.Seq > 1 {
 			y.revoked[op.Holder.Node] = y.now()
 		}

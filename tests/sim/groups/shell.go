@@ -209,6 +209,9 @@ func (y *mounting) choosePrograms() {
 			y.programs = append(y.programs, program)
 		}
 	}
+	if y.keepsLittle {
+		y.programs = append(y.programs, (*child).lookAtSlots, (*child).overwrite)
+	}
 	for _, costly := range []func(*child) error{(*child).unpack, (*child).lookIntoSnapshot} {
 		if y.rng.IntN(3) == 0 {
 			y.programs = append(y.programs, costly)
@@ -487,8 +490,11 @@ func (c *child) changeShared(entry string, flags uint32, write func(descriptor) 
 	if err != nil {
 		return err
 	}
+	if c.rng.IntN(2) == 0 { // a power failure then spares what the open has done, and need not fence the mount
+		err = c.fsync(d)
+	}
 	pause := pick(c.rng, 0, c.y.link, 5*time.Millisecond)
-	for left := 1 + c.rng.IntN(4); left > 0 && err == nil; left-- {
+	for left := pick(c.rng, 1, 1, 2, 3, 4); left > 0 && err == nil; left-- {
 		err = write(d)
 		c.y.afterWrite(c.k, 16)
 		c.pause(pause)

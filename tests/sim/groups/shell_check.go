@@ -77,6 +77,8 @@ func (ch *mutation) precedes(later *mutation) bool {
 
 // syncWith makes a call that syncs. If the call succeeds, no change of the attempt may ever be lost.
 func (c *child) syncWith(sync func() error) error {
+	changes := c.attempt.changes
+	followsChange := len(changes) > 0 && changes[len(changes)-1].time == c.y.now()
 	err := sync()
 	c.y.note(c.k.id, "job %d has synced: %v", c.shell.self.ID, err)
 	if err != nil {
@@ -88,7 +90,7 @@ func (c *child) syncWith(sync func() error) error {
 			ch.synced = now
 		}
 	}
-	c.y.afterSync()
+	c.y.afterSync(followsChange)
 	return nil
 }
 

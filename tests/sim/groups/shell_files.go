@@ -184,6 +184,8 @@ func (c *child) lookAtShared(l look, read readFile, entry string) error {
 	return err
 }
 
+func (c *child) lookAtSlots() error { return c.lookAtShared(c.beginLook("a read"), c.cat, slotsName) }
+
 // numbered returns data that consists of one number. length must be a multiple of 4.
 func numbered(number, length int) []byte {
 	return bytes.Repeat(binary.LittleEndian.AppendUint32(nil, uint32(number)), length/4)
@@ -201,6 +203,14 @@ type slotFile struct {
 
 func newSlotFile(rng *rand.Rand, regular ids.NodeID) *slotFile {
 	return &slotFile{regular: regular, slotBytes: pick(rng, 64, 2400), writes: make([][]*mutation, pick(rng, 1, 2))}
+}
+
+// count returns how many writes have begun.
+func (f *slotFile) count() (writes int) {
+	for _, slot := range f.writes {
+		writes += len(slot)
+	}
+	return writes
 }
 
 func (f *slotFile) check(l look, data []byte) {
