@@ -134,7 +134,7 @@ func TestUpgradeStateRoundTrip(t *testing.T) {
 	want := sampleUpgradeState()
 	want.Epoch = 2
 	want.Pruned = true
-	want.Handles[0].File.Sequence = &vfs.SavedSequence{Begin: 1, End: 10, IsLost: true, LostFrom: 5}
+	want.Handles[0].File.GapFrom, want.Handles[0].File.GapTo = 5, 10
 	want.Orphans = map[nodeID]bool{77: true}
 	c, err := decodeUpgradeState(want.encode(HandoverFormat))
 	if err != nil || !reflect.DeepEqual(c, want) {

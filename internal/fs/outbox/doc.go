@@ -60,7 +60,7 @@
 //	     contents of a file that has no name yet. Whichever groups crash, what survives is a prefix.
 //	OX2  If a buffered write fails, no write to the file that has followed it into the list takes
 //	     effect, except for mapped pages. Package vfs keeps the program from going on behind the
-//	     write afterwards (write_sequence.go).
+//	     write afterwards (Gap).
 //	OX3  If a buffered write fails, no later change of its job takes effect until the job has had
 //	     its error. See WriteBack for the steps of other processes.
 //	OX4  A write keeps its claims until it is delivered, and its note in the losses.Ledger until it

@@ -100,6 +100,8 @@ func (o *Outbox) completeLocked(e *entry, result shards.Result, err error) {
 	result.Kind = e.kind()
 	if result.Kind == errs.OK {
 		o.room.onDelivery(e.bytes, o.now())
+	} else if e.write.Gap != nil {
+		e.write.Gap.addWrites(e)
 	}
 	if e.write.Delivered != nil {
 		e.write.Delivered(result)

@@ -214,6 +214,27 @@ func TestFailureStopsFile(t *testing.T) {
 	})
 }
 
+// OX2: the gap has all writes that have merged into a failed entry.
+func TestGapCoversMergedWrites(t *testing.T) {
+	inWorld(t, dataformat.Conditions, func(w *world) {
+		p, f := w.login(10), w.create("f")
+		w.hold()
+		p.write(f, tooFar, large)
+		var gap outbox.Gap
+		var last state.Call
+		for _, off := range []int64{1000, 100, 2000} {
+			merged := p.entry(f, off, 10)
+			merged.Gap = &gap
+			last = must(p.post(merged))
+		}
+		w.release()
+		w.outcome(last)
+		if from, to := gap.Range(); from != 100 || to != 2010 {
+			w.T.Errorf("the gap is [%d, %d)", from, to)
+		}
+	})
+}
+
 // A disk that fills up while a line of a log is on its way does not lose that line. The next line is refused
 // before it returns.
 func TestSmallWriteSurvivesFullDisk(t *testing.T) {

@@ -39,6 +39,8 @@ type Write struct {
 	Page bool
 	// Handle, unless it is nil, lets the write merge with others that have the same Handle.
 	Handle any
+	// Gap, unless it is nil, gets the range of the write if the write fails.
+	Gap *Gap
 	// First says that the write is the first to a new file, and that a close is likely to follow.
 	First bool
 

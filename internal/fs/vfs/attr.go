@@ -273,9 +273,10 @@ func (fs *FS) truncate(ctx context.Context, f *File, h *Handle, to int64) error 
 		h = &Handle{File: f}
 		defer fs.closeRun(h, runWrote)
 	}
-	if err := fs.checkPlace(ctx, h, to); err != nil {
+	if err := fs.checkGap(ctx, h, to); err != nil {
 		return err
 	}
+	h.gap.Fill(to, contents.MaxSize)
 	sub := fs.store.DataShard(f.Ino)
 	op := contents.Truncate{Ino: f.Ino, Size: to}
 	for size := int64(-1); size != to; { // a fragmented file takes several operations

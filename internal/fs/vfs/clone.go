@@ -134,7 +134,7 @@ func (fs *FS) Clone(ctx *state.Caller, src *File, srcOff int64, dst *Handle, dst
 		err = fs.rules.mayOverwrite(ctx, dst)
 	}
 	if err == nil {
-		err = fs.checkPlace(ctx, dst, dstOff)
+		err = fs.checkGap(ctx, dst, dstOff)
 	}
 	if err != nil {
 		return 0, err
@@ -185,6 +185,7 @@ func (fs *FS) submitClone(ctx *state.Caller, src *File, dst *Handle, op contents
 	copied, err := contents.DecodeLength(res.Body)
 	if copied > 0 {
 		dst.advanceRun(runWrote, res.Timestamp)
+		dst.gap.Fill(op.DstOff, op.DstOff+copied)
 	}
 	return copied, err
 }

@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/fs/filelocks"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/outbox"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -46,7 +47,7 @@ type Handle struct {
 	mayEarn atomic.Bool  // the handle has created its file, which is still small and open; see singleFiles
 	written atomic.Int64 // bytes, while mayEarn is set
 
-	sequence writeSequence
+	gap outbox.Gap // see gap.go
 
 	mu           sync.Mutex
 	failed       errs.Kind // first unreported write error (U7)

@@ -60,8 +60,9 @@ type SavedHandle struct {
 	Run        int
 	LockOwners []uint64 // that have requested locks through the handle
 	Latest     []uint64 // the LockOwners that may hold locks, and have used no other handle since
-	// Sequence is set if the handle has lost a write. Release 0.2.0 ignores the field.
-	Sequence *SavedSequence `cbor:",omitempty"`
+	// The outbox.Gap, if that is not empty. Release 0.2.0 ignores these fields.
+	GapFrom int64 `cbor:",omitempty"`
+	GapTo   int64 `cbor:",omitempty"`
 }
 
 // Save returns the state of a quiescent filesystem.
@@ -108,8 +109,9 @@ func (h *Handle) Save() SavedHandle {
 		ErrorsSeen: h.errorsSeen, Lost: h.lost.Load(), Run: int(h.runStateLocked()),
 		LockIno: locks.Ino, ExecOwner: locks.ExecOwner, LockOwners: locks.Owners, Latest: locks.Latest,
 	}
-	if s := h.sequence.get(); s.IsLost {
-		saved.Sequence = &s
+	if from, to := h.gap.Range(); from < to {
+		saved.GapFrom = from
+		saved.GapTo = to
 	}
 	if h.unregister != nil {
 		saved.Home = h.File.LeaseDir()
@@ -129,8 +131,8 @@ func (fs *FS) RestoreHandle(f *File, saved SavedHandle) (*Handle, error) {
 	h.failed = saved.Failed
 	h.errorsSeen = saved.ErrorsSeen
 	h.lost.Store(saved.Lost)
-	if saved.Sequence != nil {
-		h.sequence.SavedSequence = *saved.Sequence
+	if saved.GapFrom < saved.GapTo {
+		h.gap.Add(saved.GapFrom, saved.GapTo)
 	}
 	if saved.Home != 0 {
 		f.leaseDir.Store(uint64(saved.Home))

@@ -63,25 +63,27 @@ func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 		return nil
 	}
 	off := w.Off
-	checked := w.Append // from then on, any loss lies before this write
+	appends := w.Append
 	err := fs.beginChange(ctx, h.File.Ino, func() error {
 		refused := fs.losses.Admit(lossCaller{ctx}, losses.Removal{})
-		if err := cmp.Or(h.refuseWrite(), refused); err != nil { // the file's own error, such as ENOSPC, says more
-			return err
+		err := cmp.Or(h.refuseWrite(), refused)         // the file's own error, such as ENOSPC, says more
+		if err == nil && h.continuesGap(off, appends) { // also if an fsync(2) has just taken the error
+			return errBehindGap
 		}
-		if !checked {
-			checked = true
-			return fs.checkPlace(ctx, h, off)
-		}
-		if h.sequence.get().IsLost { // an fsync(2) of another thread may have taken the error
-			return errBehindLoss
-		}
-		return nil
+		return err
 	})
-	if err == nil {
-		h.job.Store(ctx.Job())
+	if err != nil {
+		return err
 	}
-	return err
+	h.job.Store(ctx.Job())
+	if appends {
+		return nil
+	}
+	if err := fs.checkGap(ctx, h, off); err != nil {
+		return err
+	}
+	h.gap.Fill(off, w.end())
+	return nil
 }
 
 // pageJob returns the job that has written the mapped pages of a handle. The kernel writes those back on

@@ -214,6 +214,7 @@ func (fs *FS) post(ctx context.Context, w *Write, data []byte, parts []contents.
 	}
 	if w.aloneUntil != 0 {
 		defer f.endBuffering()
+		entry.Gap = &h.gap
 	}
 	entry.AloneUntil = w.aloneUntil
 	entry.Buffered = w.returnsFirst()
@@ -227,9 +228,6 @@ func (fs *FS) post(ctx context.Context, w *Write, data []byte, parts []contents.
 	if _, err := fs.outbox.Write(ctx, entry); err != nil {
 		h.withdraw(run)
 		return err
-	}
-	if !w.PageOut {
-		h.sequence.advance(w.Off, w.end())
 	}
 	submitted(ctx)
 	return nil
@@ -260,6 +258,11 @@ func (fs *FS) Fallocate(ctx *state.Caller, h *Handle, mode uint32, off, length i
 	deletes := mode&unix.FALLOC_FL_PUNCH_HOLE != 0
 	if err := fs.rules.mayChange(ctx, h); err != nil && !(deletes && state.KindOf(err) == errs.OverQuota) {
 		return err
+	}
+	if !keep {
+		if err := fs.checkGap(ctx, h, off+length); err != nil {
+			return err
+		}
 	}
 	mode &^= unix.FALLOC_FL_KEEP_SIZE
 	if mode != 0 {

@@ -16,7 +16,6 @@ func (fs *FS) onDelivery(w *outbox.Write, h *Handle, run uint64) func(state.Resu
 	job := w.Job
 	buffered := w.Buffered
 	appends := w.Append
-	page := w.Page
 	assumed := w.Off
 	return func(res state.Result) {
 		results := &h.File.mutableState().results
@@ -24,9 +23,6 @@ func (fs *FS) onDelivery(w *outbox.Write, h *Handle, run uint64) func(state.Resu
 			h.onRunBegun(run, res.Timestamp)
 		}
 		if res.Kind != errs.OK {
-			if buffered && !page {
-				h.sequence.onLoss(assumed)
-			}
 			if buffered {
 				h.noteLoss(job, res.Kind)
 				fs.kernel.MarkStale(h.File.Ino) // its pages have the data that the file lacks

@@ -121,6 +121,7 @@ func newMountScenario(seed uint64) *scenario {
 	y.scenario = s
 	y.sharedAt = map[ids.NodeID]time.Duration{}
 	y.revoked = map[ids.NodeID]time.Duration{}
+	y.refusedAt = map[ids.NodeID]time.Duration{}
 	s.mounting = y
 	s.onStart = y.start
 	s.losesQueues = true
@@ -252,7 +253,7 @@ func (g refusingGuard) Check(ctx context.Context, q gateway.Request) (gateway.Pe
 		case contents.Write, contents.WriteMany, contents.Append:
 			y.note(g.client, "has a write refused")
 			y.refused = 0
-			y.filledUntil = max(y.filledUntil, y.now())
+			y.refusedAt[g.client] = y.now()
 			return gateway.Permit{}, errs.NoSpace
 		}
 	}

@@ -99,6 +99,7 @@ type troubles struct {
 	crashedAt    time.Duration                // a node has crashed, so a group may have lost its last operations
 	filledUntil  time.Duration                // a disk was full
 	seemedLateAt time.Duration                // a shard has taken a write for a late one
+	refusedAt    map[ids.NodeID]time.Duration // a refusingGuard has refused a write of a client
 	revoked      map[ids.NodeID]time.Duration // a mount has lost its rights or leases, or a snapshot has given up on it
 }
 
@@ -117,7 +118,7 @@ const lossLag = time.Second
 
 // mayBeLost reports whether there is a reason for the loss of a change that was not synced.
 func (y *mounting) mayBeLost(ch *mutation) bool {
-	latest := max(y.filledUntil, y.doubtedAt())
+	latest := max(y.filledUntil, y.refusedAt[ch.k.id], y.doubtedAt())
 	return y.mayBeLate(ch) || latest != 0 && latest+lossLag >= ch.time
 }
 
@@ -214,19 +215,20 @@ func (c *child) checkError(err error) {
 		fail("GS58: job %d of %s is refused a file that is not purged", c.shell.self.ID, name(c.k.id))
 	}
 	explained := len(y.crashes) > 0 || c.k.router.Err() != nil
+	lackedSpace := y.filledUntil != 0 || y.refusedAt[c.k.id] != 0
 	switch state.KindOf(err) {
 	case errs.OverQuota:
 		y.overQuota++
 		explained = true
 	case errs.NoSpace:
 		y.noSpace++
-		explained = y.filledUntil != 0
+		explained = lackedSpace
 	case errs.Stale:
 		y.overtaken++
 		explained = explained || len(y.revoked) > 0 || y.doubtedAt() != 0
 	case errs.IO:
 		y.toldOfLoss++
-		explained = explained || len(y.revoked) > 0 || y.doubtedAt() != 0 || y.filledUntil != 0 || y.overQuota > 0
+		explained = explained || len(y.revoked) > 0 || y.doubtedAt() != 0 || lackedSpace || y.overQuota > 0
 	}
 	if !explained {
 		fail("GS55: job %d of %s gets an error without a reason: %v", c.shell.self.ID, name(c.k.id), err)

@@ -59,9 +59,14 @@ func TestWriteDoesNotContinueLostOne(t *testing.T) {
 		wantRefused(t, "a truncation to the program's idea of the size", truncate(fs, h, 10))
 		_, err := fs.Clone(fs.Caller(), h.File, 0, h, 10, 5)
 		wantRefused(t, "a copy", err)
-		must(t, fs.WriteText(h, 5, "again"))
+		wantRefused(t, "an allocation", fs.Fallocate(fs.Caller(), h, 0, 10, 10))
+		must(t, fs.WriteText(h, 0, "K"))
+		wantRefused(t, "the repeated write after a change of the header", fs.WriteText(h, 10, "next"))
+		must(t, fs.WriteText(h, 5, "aga"))
+		wantRefused(t, "the repeated write after a part of the gap", fs.WriteText(h, 10, "next"))
+		must(t, fs.WriteText(h, 8, "in"))
 		must(t, fs.WriteText(h, 10, "next"))
-		if got := fs.Text(h); got != "kept againnext" {
+		if got := fs.Text(h); got != "Kept againnext" {
 			t.Errorf("the file has %q", got)
 		}
 	})
@@ -73,6 +78,7 @@ func TestWriteDoesNotContinueLostOverwrite(t *testing.T) {
 		wantRefused(t, "the repeated write", fs.WriteText(h, 10, "next"))
 		wantRefused(t, "a write that may have entered with the lost one", fs.WriteText(h, 7, "next"))
 		must(t, fs.WriteText(h, 50, "elsewhere"))
+		wantRefused(t, "the repeated write after one elsewhere", fs.WriteText(h, 10, "next"))
 	})
 }
 
