@@ -89,26 +89,21 @@ func TestSizeWaitsForPaddedPage(t *testing.T) {
 }
 
 // A read that overlaps a remote truncation gets the earlier contents, even of a file that is being written here.
-// If a local write has followed the truncation, it is interrupted.
 func TestReadOverlapsTruncation(t *testing.T) {
-	for _, tt := range []struct {
-		written    bool
-		got, later string
-		err        error
-	}{{false, "old", "", nil}, {true, "", "+new", unix.EINTR}} {
+	for _, later := range []string{"", "+new"} {
 		r := holdRead(t)
 		revalidation := r.f.cache.Probe().InvalidateMu(&r.n.cached)
 		must(t, revalidation.Lock(t.Context()))
 		r.store.TruncateRemotely(r.n.Ino, 0)
-		if tt.written {
+		if later != "" {
 			r.appendFrom(vfstest.Self)
 		}
-		if got, err := r.finish(); got != tt.got || err != tt.err {
-			t.Errorf("written %v: read %q, %v; want %q, %v", tt.written, got, err, tt.got, tt.err)
+		if got, err := r.finish(); got != "old" || err != nil {
+			t.Errorf("before %q: read %q, %v", later, got, err)
 		}
 		revalidation.Unlock()
 		r.awaitInvalidation(t, r.file)
-		r.wantContents(t, r.file, tt.later)
+		r.wantContents(t, r.file, later)
 	}
 }
 

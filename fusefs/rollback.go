@@ -14,19 +14,21 @@ import (
 // also remove what other mounts have written and synced. So no rollback takes effect (U40).
 //
 // A rollback is the same SETATTR as that of ftruncate(2), bit for bit. Nor need a failed WRITE
-// precede it: a write from a bad address fails before its first request. Two things do always hold.
-// A rollback names the size that the kernel has, and the kernel ignores an error in the reply. So
-// the rule is:
+// precede it: a write from a bad address fails before its first request
+// (findings/fuse-failed-write-truncates.sh). Two things do always hold. A rollback names the size
+// that the kernel has, and the kernel ignores an error in the reply. So the rule is:
 //
-//	A truncation through a handle that writes directly, to a size that the kernel may have, does
-//	not change the file.
+//	A truncation through a handle, to a size that the kernel may have, does not change the file.
+//
+// The rule covers every handle, because fcntl(2) sets O_DIRECT without a request.
 //
 // If the file has that size, the request succeeds. Otherwise it fails with EINTR, and the mount
 // tells the kernel the true size. The repetition of an ftruncate(2) then names another size than
 // the kernel's, and takes effect. A further rollback names the new size, and again does nothing.
 //
 // The caller's system call makes the rule unnecessary where the mount can see that call. So only
-// programs that are hidden from the mount ever get the error, and io_uring.
+// programs that are hidden from the mount ever get the error, and io_uring. For their sake, package
+// kcache keeps the sizes that the kernel may have few (kcache.Cache.MayHaveSize).
 
 // serveRollback answers a SETATTR that may be a rollback. served is false for any other SETATTR.
 //
@@ -47,8 +49,9 @@ func (f *filesystem) serveRollback(ctx *state.Caller, in *fuse.SetAttrIn, out *f
 	case call.Truncates():
 		return false, nil
 	case call.Writes():
-		return true, f.refuseRollback(ctx, h, size)
-	case !h.cached.MayWriteDirectly() || !h.n.cached.Size.MayBe(size):
+		f.cache.RefuseSize(ctx, &h.n.cached, size)
+		return true, errSizeOutOfDate
+	case !f.cache.MayHaveSize(ctx, &h.n.cached, size):
 		return false, nil
 	}
 	f.cache.ExpectSizeReply(&h.n.cached)
@@ -61,7 +64,10 @@ func (f *filesystem) serveRollback(ctx *state.Caller, in *fuse.SetAttrIn, out *f
 		return true, err
 	}
 	if a.Size != size {
-		return true, f.refuseRollback(ctx, h, size)
+		if canShrink := f.cache.RefuseSize(ctx, &h.n.cached, size); size > a.Size && !canShrink {
+			return true, errUnclearTruncation // a repetition would fail too
+		}
+		return true, errSizeOutOfDate
 	}
 	f.fillAttr(h.n, &a, out)
 	h.n.cached.NoteSize(size)
@@ -69,11 +75,7 @@ func (f *filesystem) serveRollback(ctx *state.Caller, in *fuse.SetAttrIn, out *f
 	return true, nil
 }
 
-// refuseRollback returns the error for a rollback to a size, and has the kernel's size corrected.
-func (f *filesystem) refuseRollback(ctx *state.Caller, h *handle, size int64) error {
-	h.n.cached.Size.MayBeAsLowAs(size)
-	if !f.cache.CorrectSize(ctx, &h.n.cached) { // a repetition would fail too
-		return errs.New(errs.Busy, "cannot tell a truncation from the kernel's cleanup after a failed write")
-	}
-	return errs.New(errs.Interrupted, "the kernel's size of the file is out of date")
-}
+var (
+	errSizeOutOfDate     = errs.New(errs.Interrupted, "the kernel's size of the file is out of date")
+	errUnclearTruncation = errs.New(errs.Busy, "cannot tell a truncation from the kernel's cleanup after a failed write")
+)

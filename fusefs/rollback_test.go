@@ -1,6 +1,8 @@
 package fusefs
 
 import (
+	"errors"
+	"fmt"
 	"os"
 	"testing"
 
@@ -10,6 +12,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
+	"dfs/tests/testenv"
 )
 
 // A grownFile has "old+new", but the kernel believes that the file ends after "old".
@@ -62,23 +65,62 @@ func (g *grownFile) truncateHidden(size uint64) fuse.Status {
 	return g.f.SetAttr(nil, &in, new(fuse.AttrOut))
 }
 
-// U40: a direct write that fails leaves the file alone, whether or not the mount has seen the write.
+// U40: a direct write that fails leaves the file alone, whether or not the mount has seen the write, and
+// whether or not it can see the caller.
 func TestFailedWriteTruncatesNothing(t *testing.T) {
 	for name, protection := range map[string]int{"refused": unix.PROT_READ, "bad address": unix.PROT_NONE} {
-		t.Run(name, func(t *testing.T) {
-			g := newGrownFile(t, 0)
-			_, err := unix.FcntlInt(g.file.Fd(), unix.F_SETFL, unix.O_DIRECT)
-			must(t, err)
-			page, err := unix.Mmap(-1, 0, pageSize, protection, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
-			must(t, err)
-			defer unix.Munmap(page)
-			g.store.FillDisk()
-			if _, err := unix.Pwrite(int(g.file.Fd()), page, 1<<20); err != unix.ENOSPC && err != unix.EFAULT {
-				t.Fatalf("the write returns %v", err)
-			}
-			g.want(t, "old+new")
-		})
+		for _, hidden := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", hidden ", hidden), func(t *testing.T) {
+				g := newGrownFile(t, 0)
+				_, err := unix.FcntlInt(g.file.Fd(), unix.F_SETFL, unix.O_DIRECT)
+				must(t, err)
+				page, err := unix.Mmap(-1, 0, pageSize, protection, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+				must(t, err)
+				defer unix.Munmap(page)
+				g.store.FillDisk()
+				write := func() { _, err = unix.Pwrite(int(g.file.Fd()), page, 1<<20) }
+				if hidden {
+					testenv.Hidden(t)(write)
+				} else {
+					write()
+				}
+				if err != unix.ENOSPC && err != unix.EFAULT {
+					t.Fatalf("the write returns %v", err)
+				}
+				g.want(t, "old+new")
+			})
+		}
 	}
+}
+
+// U40: the kernel's size may grow after the kernel has read it for a rollback.
+func TestRollbackToEarlierSize(t *testing.T) {
+	g := newGrownFile(t, 0)
+	must(t, g.f.cache.Refresh(g.n.Ino, false))
+	if status := g.truncateHidden(3); status != fuse.EINTR {
+		t.Errorf("the truncation returns %v", status)
+	}
+	g.want(t, "old+new")
+}
+
+// U40: the kernel may have a size that the mount does not expect, as after O_TRUNC has raced with a write.
+func TestRollbackToUnexpectedSize(t *testing.T) {
+	g := newGrownFile(t, 0)
+	g.n.cached.Size.Reached(7)
+	if status := g.truncateHidden(3); status != fuse.EINTR {
+		t.Errorf("the truncation returns %v", status)
+	}
+	g.want(t, "old+new")
+}
+
+// U40: a rollback may name the size from before another program's O_TRUNC, which takes no lock.
+func TestRollbackMeetsTruncatingOpen(t *testing.T) {
+	g := newGrownFile(t, 0)
+	g.openFile(t, "f", os.O_WRONLY|os.O_TRUNC)
+	if status := g.truncateHidden(3); status != fuse.EINTR {
+		t.Errorf("the truncation returns %v", status)
+	}
+	g.want(t, "")
 }
 
 // U40: ftruncate(2) takes effect at once, even to the size that the kernel has.
@@ -106,16 +148,71 @@ func TestHiddenTruncation(t *testing.T) {
 	g.want(t, "old")
 }
 
+// A repetition takes effect even if the mount cannot open its own files.
+func TestHiddenTruncationAfterLazyUnmount(t *testing.T) {
+	g := newGrownFile(t, 0)
+	must(t, unix.Unmount(g.dir, unix.MNT_DETACH))
+	eventually(t, "the truncation takes effect", func() bool {
+		status := g.truncateHidden(3)
+		if !status.Ok() && status != fuse.EINTR {
+			t.Fatalf("the truncation returns %v", status)
+		}
+		return status.Ok()
+	})
+	g.want(t, "old")
+}
+
 // A hidden truncation that cannot be a rollback takes effect at once.
 func TestHiddenTruncationWithoutDoubt(t *testing.T) {
-	for _, tt := range []struct {
-		flags int
-		want  string
-	}{{0, "old"}, {os.O_APPEND, "ol"}, {os.O_APPEND, "old+n"}} {
-		g := newGrownFile(t, tt.flags)
-		if status := g.truncateHidden(uint64(len(tt.want))); !status.Ok() {
-			t.Errorf("flags %#x, size %d: %v", tt.flags, len(tt.want), status)
+	for _, want := range []string{"ol", "old+n"} {
+		g := newGrownFile(t, 0)
+		if status := g.truncateHidden(uint64(len(want))); !status.Ok() {
+			t.Errorf("size %d: %v", len(want), status)
 		}
-		g.want(t, tt.want)
+		g.want(t, want)
 	}
+}
+
+// A hidden program empties a file that was empty before another mount wrote to it. Once the kernel has the
+// new size, the call cannot be a rollback, and needs no repetition.
+func TestHiddenProgramEmptiesFile(t *testing.T) {
+	for name, learn := range map[string]func(m *testMount, ino ids.Ino, fd int) error{
+		"flock":  func(_ *testMount, _ ids.Ino, fd int) error { return unix.Flock(fd, unix.LOCK_EX) },
+		"fstat":  func(_ *testMount, _ ids.Ino, fd int) error { return unix.Fstat(fd, new(unix.Stat_t)) },
+		"recall": func(m *testMount, ino ids.Ino, _ int) error { return m.f.cache.Refresh(ino, false) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := mount(t)
+			hidden := testenv.Hidden(t)
+			var fd int
+			var err error
+			hidden(func() { fd, err = unix.Open(m.dir+"/f", unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o644) })
+			must(t, err)
+			defer unix.Close(fd)
+			must(t, unix.Fsync(fd))
+			ino := m.store.InoAt(t, "f")
+			for range 3 {
+				m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Append{Ino: ino}.Encode(), []byte("123"))
+				hidden(func() { err = errors.Join(learn(m, ino, fd), unix.Ftruncate(fd, 0), unix.Flock(fd, unix.LOCK_UN)) })
+				must(t, errors.Join(err, unix.Fsync(fd)))
+				if got := m.store.Text(ino); got != "" {
+					t.Fatalf("the file has %q", got)
+				}
+			}
+		})
+	}
+}
+
+// The sizes that the kernel had before a hidden program opened a file do not make a truncation fail.
+func TestHiddenProgramRestoresSize(t *testing.T) {
+	m := mount(t)
+	write(t, m.dir+"/f", "old")
+	var err error
+	testenv.Hidden(t)(func() {
+		var fd int
+		if fd, err = unix.Open(m.dir+"/f", unix.O_RDWR|unix.O_TRUNC|unix.O_CLOEXEC, 0); err == nil {
+			err = errors.Join(unix.Ftruncate(fd, 3), unix.Close(fd))
+		}
+	})
+	must(t, err)
 }

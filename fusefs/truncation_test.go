@@ -1,9 +1,12 @@
 package fusefs
 
 import (
+	"fmt"
 	"os"
+	"os/exec"
 	"runtime"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -19,6 +22,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
+	"dfs/tests/testenv"
 )
 
 // A slowReplyStore calls a hook between the delivery of a truncation and its reply.
@@ -55,6 +59,7 @@ type shrinkingFile struct {
 	slow           *slowReplyStore
 	reader, writer *os.File
 	n              *node
+	readerFh       uint64
 }
 
 func newShrinkingFile(t *testing.T) *shrinkingFile {
@@ -63,8 +68,9 @@ func newShrinkingFile(t *testing.T) *shrinkingFile {
 	text := strings.Repeat("x", 3*pageSize)
 	write(t, s.dir+"/f", text)
 	s.reader = s.openFile(t, "f", os.O_RDONLY)
-	s.writer = s.openFile(t, "f", os.O_WRONLY|os.O_APPEND)
 	s.n = s.f.nodes.findLive(ids.Ino(cachedIno(t, s.reader)))
+	s.readerFh = s.handleOfNode(s.n)
+	s.writer = s.openFile(t, "f", os.O_WRONLY|os.O_APPEND)
 	must(t, s.conn.InvalidatePages(uint64(s.n.id), 0, 0))
 	s.sendfile(t)
 	must(t, s.conn.InvalidatePages(uint64(s.n.id), 0, 0))
@@ -72,7 +78,7 @@ func newShrinkingFile(t *testing.T) *shrinkingFile {
 }
 
 // sendfile reads the file without asking for its size, and fails the test if it gets a zero.
-func (s *shrinkingFile) sendfile(t *testing.T) {
+func (s *shrinkingFile) sendfile(t *testing.T) (length int) {
 	memory, err := unix.MemfdCreate("copy", unix.MFD_CLOEXEC)
 	must(t, err)
 	defer unix.Close(memory)
@@ -80,10 +86,11 @@ func (s *shrinkingFile) sendfile(t *testing.T) {
 	for err = unix.EINTR; err == unix.EINTR; {
 		_, err = unix.Sendfile(memory, int(s.reader.Fd()), new(int64), len(buf))
 	}
-	length, _ := unix.Pread(memory, buf, 0)
+	length, _ = unix.Pread(memory, buf, 0)
 	if zeros := strings.Count(string(buf[:length]), "\x00"); zeros > 0 || err != nil {
 		t.Errorf("U41: read %d bytes with %d zeros, %v", length, zeros, err)
 	}
+	return length
 }
 
 // during calls meanwhile after a truncation has been delivered, and before the kernel has the reply.
@@ -201,16 +208,134 @@ func TestTruncatingOpenFollowsStores(t *testing.T) {
 	}
 }
 
-// U41: a buffered write that fails has raised the kernel's size, and a read does not fill that size with zeros.
-func TestReadMeetsLostWrite(t *testing.T) {
-	s := newShrinkingFile(t)
+// wrongSizes are the ways in which the kernel gets a size that a shrinkingFile has never had with its present
+// contents. Each returns the true size, which ends within a page.
+var wrongSizes = map[string]func(*shrinkingFile, *testing.T) int{
+	"lost write": (*shrinkingFile).loseWrite,
+	"rewritten":  func(s *shrinkingFile, t *testing.T) int { return s.rewrite(t, 100) },
+}
+
+func (s *shrinkingFile) loseWrite(t *testing.T) (size int) {
+	must(t, s.writer.Truncate(int64(2*pageSize+100)))
 	s.store.FailWrites(errs.NoSpace)
 	w := s.openFile(t, "f", os.O_WRONLY)
 	_, err := w.WriteAt([]byte("lost"), int64(4*pageSize))
 	must(t, err)
 	wantErrno(t, "fsync", w.Sync(), unix.ENOSPC)
-	// An invalidation during the READ makes the kernel keep its size, as a concurrent write would.
-	s.store.OnRead.Store(new(func() { s.conn.InvalidateAttr(uint64(s.n.id)) }))
-	s.sendfile(t)
-	s.wantContents(t, s.reader, strings.Repeat("x", 3*pageSize))
+	s.keepSize(func() {})
+	return 2*pageSize + 100
+}
+
+// rewrite truncates the file on another mount, and then fills it here. No revalidation precedes the next READ.
+func (s *shrinkingFile) rewrite(t *testing.T, size int) int {
+	revalidation := s.f.cache.Probe().InvalidateMu(&s.n.cached)
+	must(t, revalidation.Lock(t.Context()))
+	release := sync.OnceFunc(revalidation.Unlock)
+	time.AfterFunc(time.Second, release) // in Linux 6.1, sendfile(2) waits for the size before its READ
+	s.store.TruncateRemotely(s.n.Ino, 0)
+	text := []byte(strings.Repeat("x", size))
+	s.store.MustFrom(vfstest.Self, s.store.DataShard(s.n.Ino), contents.Append{Ino: s.n.Ino}.Encode(), text)
+	s.keepSize(release)
+	return size
+}
+
+// keepSize keeps short READs from lowering the kernel's size, as a concurrent write would.
+func (s *shrinkingFile) keepSize(onRead func()) {
+	s.store.OnRead.Store(new(func() {
+		s.conn.InvalidateAttr(uint64(s.n.id))
+		onRead()
+	}))
+}
+
+// U41: a read does not fill a size that is too large with zeros, even if the mount cannot see the reader.
+func TestReadMeetsOverstatedSize(t *testing.T) {
+	for name, how := range wrongSizes {
+		t.Run(name, func(t *testing.T) {
+			s := newShrinkingFile(t)
+			hidden := testenv.Hidden(t)
+			size := how(s, t)
+			hidden(func() {
+				if got := s.sendfile(t); got != size {
+					t.Errorf("read %d bytes, want %d", got, size)
+				}
+			})
+			s.wantContents(t, s.reader, strings.Repeat("x", size))
+		})
+	}
+}
+
+// A read does not stop at the old size of a file that has been rewritten with more bytes.
+func TestReadMeetsLongerRewrite(t *testing.T) {
+	s := newShrinkingFile(t)
+	must(t, s.writer.Truncate(50))
+	size := s.rewrite(t, 100)
+	if got := s.sendfile(t); got != size {
+		t.Errorf("read %d bytes, want %d", got, size)
+	}
+}
+
+// The mount cannot tell a hidden program's page fault from a read. The fault on the last page still succeeds.
+func TestFaultMeetsOverstatedSize(t *testing.T) {
+	for name, how := range wrongSizes {
+		t.Run(name, func(t *testing.T) {
+			s := newShrinkingFile(t)
+			// A page fault on a process's own mount can deadlock, so a child takes the fault.
+			if _, err := exec.LookPath("python3"); err != nil {
+				testenv.Unavailable(t, "needs python3")
+			}
+			child := exec.Command("python3", "-c", `import mmap, sys
+file = open(sys.argv[1])
+pages = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
+pages.madvise(mmap.MADV_RANDOM)  # without a read-ahead, whose failure would be harmless
+print(flush=True)
+sys.exit(pages[int(input())] != ord("x"))`, s.reader.Name())
+			offset, err := child.StdinPipe()
+			must(t, err)
+			defer offset.Close()
+			mapped, err := child.StdoutPipe()
+			must(t, err)
+			must(t, child.Start())
+			_, err = mapped.Read(make([]byte, 1))
+			must(t, err)
+			// The kernel removes this mount when the child has ended.
+			must(t, unix.Mount(os.DevNull, fmt.Sprintf("/proc/%d/syscall", child.Process.Pid), "", unix.MS_BIND, ""))
+			fmt.Fprintln(offset, how(s, t)-1)
+			must(t, child.Wait())
+		})
+	}
+}
+
+// U41: if the revalidation cannot go on, a READ fails, unless it serves a page fault on the last page.
+func TestOverstatedSizeBehindLock(t *testing.T) {
+	// A program that is stopped outside of any system call looks as if it were in a page fault.
+	spinner := exec.Command("sh", "-c", "while :; do :; done")
+	must(t, spinner.Start())
+	defer spinner.Wait()
+	defer spinner.Process.Kill()
+	faulting := uint32(spinner.Process.Pid)
+	eventually(t, "the program has stopped in its loop", func() bool {
+		must(t, spinner.Process.Signal(unix.SIGCONT))
+		time.Sleep(time.Millisecond)
+		must(t, spinner.Process.Signal(unix.SIGSTOP))
+		var status unix.WaitStatus
+		_, err := unix.Wait4(spinner.Process.Pid, &status, unix.WUNTRACED, nil)
+		return err == nil && proc.SyscallOf(faulting).Faults()
+	})
+
+	s := newShrinkingFile(t)
+	s.loseWrite(t)
+	revalidation := s.f.cache.Probe().InvalidateMu(&s.n.cached)
+	must(t, revalidation.Lock(t.Context()))
+	defer revalidation.Unlock()
+	for _, tt := range []struct {
+		thread uint32
+		page   int
+		want   fuse.Status
+	}{{0, 2, fuse.EINTR}, {faulting, 3, fuse.EINTR}, {faulting, 2, fuse.OK}} {
+		in := fuse.ReadIn{Fh: s.readerFh, Offset: uint64(tt.page * pageSize), Size: uint32(pageSize)}
+		in.Pid = tt.thread
+		if _, status := s.f.Read(nil, &in, make([]byte, pageSize)); status != tt.want {
+			t.Errorf("U41: thread %d, page %d: the READ returns %v, want %v", tt.thread, tt.page, status, tt.want)
+		}
+	}
 }

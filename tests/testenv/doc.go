@@ -1,5 +1,5 @@
-// Package testenv gives tests random seeds and free ports, and checks their prerequisites. It reads
-// two environment variables:
+// Package testenv gives tests random seeds and free ports, hides threads from mounts, and checks
+// prerequisites. It reads two environment variables:
 //
 //	DFS_SEED     a decimal uint64 that replaces the seeds of a test; make sets it from SEED
 //	DFS_NO_SKIP  if not empty, a missing prerequisite fails the test; .ci/run sets it

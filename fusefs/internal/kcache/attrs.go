@@ -88,7 +88,7 @@ func (p *pageInvalidator) beforeAttrReply(ctx *state.Caller, n *Inode, a *vfs.At
 		p.kernel.InvalidateAttr(n.Node) // makes the kernel ignore this reply
 		n.sentSize.Store(unknownSize)
 	}
-	if reads && p.isStale(n) { // otherwise a read will send its own GETATTR
+	if reads && (p.isStale(n) || n.needsNarrowing()) { // otherwise a read will send its own GETATTR
 		p.refresh(ctx, n)
 	}
 }

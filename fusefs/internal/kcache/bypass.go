@@ -29,7 +29,7 @@ func (p *pageInvalidator) writePastCache(ctx context.Context, n *Inode, submit f
 	defer s.bypass.submitting.Unlock()
 	if s.bypass.pageRead.Swap(false) {
 		s.remote.locked.repeatReads()
-		p.dropAroundRequests(ctx, n, true)
+		p.dropAroundRequests(ctx, n, allRequests)
 	}
 	return submit()
 }

@@ -108,8 +108,9 @@
 //	      and mounts below that directory.
 //	U39   A mapping shows an overwrite that has bypassed the page cache once the write has returned,
 //	      and a store to the same page does not undo the write.
-//	U41   A read that races with a truncation on this mount, or with the failure of a buffered
-//	      write, does not return the zeros with which the kernel pads a short READ.
+//	U41   A read that races with a truncation, or with the failure of a buffered write, does not
+//	      return the zeros with which the kernel pads a short READ. That holds for every reader,
+//	      whether or not the mount can see its system call.
 //
 // # Locking
 //

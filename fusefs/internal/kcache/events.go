@@ -163,7 +163,7 @@ func (c *Cache) Revalidate(ctx context.Context, locked *vfs.File) {
 	}
 	for _, n := range files {
 		_, stale := c.pages.findMark(n.Ino)
-		stale = stale || n.SizeMayBeStale()
+		stale = stale || n.SizeMayBeStale() || n.needsNarrowing()
 		if slices.Contains(down, c.store.DataShard(n.Ino)) ||
 			(stale || &n.File == locked && c.pages.isStale(n)) && !c.unlessDown(ctx, n, c.pages.refresh) {
 			c.pages.dropDuringOutage(ctx, n)

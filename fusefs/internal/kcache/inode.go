@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/ids"
@@ -49,6 +50,8 @@ type fileState struct {
 	readers     atomic.Int32 // handles that can read
 
 	directWriters atomic.Int32             // handles that write with O_DIRECT
+	writing       atomic.Int32             // WRITEs that are being served
+	hiddenWriters atomic.Int32             // see needsNarrowing
 	creation      atomic.Pointer[creation] // see CreatedAttr
 	unflushed     atomic.Bool              // a program has written to the file since the last close(2)
 	unread        atomic.Bool              // see subscribeCreated
@@ -112,10 +115,8 @@ type Handle struct {
 	Direct         bool        // I/O bypasses the page cache
 	maps           atomic.Bool // counted in eofState.mappers
 	writesDirectly atomic.Bool // see noteDirectWriter
+	hiddenWriter   bool        // counted in fileState.hiddenWriters
 }
-
-// MayWriteDirectly reports whether the handle has ever been seen to bypass the page cache for writes.
-func (h *Handle) MayWriteDirectly() bool { return h.Direct || h.writesDirectly.Load() }
 
 // mayMap reports whether a writable shared mapping can be made through the handle.
 func (h *Handle) mayMap() bool { return h.Flags&unix.O_ACCMODE == unix.O_RDWR }
@@ -164,17 +165,18 @@ func (c *Cache) Open(ctx *state.Caller, h *Handle, n *Inode, flags uint32, killP
 	}
 	if flags&unix.O_TRUNC != 0 {
 		n.NoteSize(0)
-		if err == nil && !n.file().unflushed.Load() {
-			n.Size.Accepted(0)
-		}
 	}
 	if resetsSize && h.SizeAtOpen > 0 {
 		c.pages.askForRevalidation(n)
 		c.pages.markStale(n.Ino)
 	}
 	if err == nil {
-		c.finishOpen(h)
+		c.finishOpen(h, ctx.Thread)
 		c.catchUpSize(ctx, h)
+		if h.hiddenWriter {
+			n.Size.loosen()
+			c.pages.narrowSize(ctx, n)
+		}
 	}
 	return keep, err
 }
@@ -209,6 +211,9 @@ func (h *Handle) count() {
 	if vfs.IsWritable(h.Flags) && h.Flags&unix.O_DIRECT != 0 {
 		h.noteDirectWriter()
 	}
+	if h.hiddenWriter {
+		h.n.mutableFile().hiddenWriters.Add(1)
+	}
 }
 
 // noteDirectWriter counts a handle that has O_DIRECT. A program can also set that flag with
@@ -235,7 +240,7 @@ func (c *Cache) OpenCreated(
 	h.n = n
 	c.warranties.revokeOnOpen(n.Ino)
 	c.fs.OpenCreated(ctx, h.Handle, author, inode)
-	c.finishOpen(h)
+	c.finishOpen(h, thread)
 	if !c.isColocated(n) && !c.fs.FillsQueuedFile(h.Handle) { // otherwise current attributes take no round trip
 		n.mutableFile().creation.Store(&creation{thread: thread, inode: *inode})
 	}
@@ -250,7 +255,8 @@ func (c *Cache) OpenCreated(
 // the program gets an error from mmap(2), but nobody would report a torn line.
 //
 // A handle of an append-only file bypasses the cache too, since a mapping could overwrite the file.
-func (c *Cache) finishOpen(h *Handle) {
+func (c *Cache) finishOpen(h *Handle, thread uint32) {
+	h.hiddenWriter = vfs.IsWritable(h.Flags) && proc.IsHidden(thread)
 	h.count()
 	h.Direct = h.Flags&unix.O_APPEND != 0 && vfs.IsWritable(h.Flags) || h.AppendOnly()
 	c.pageOut.opened(h)
@@ -267,20 +273,24 @@ func (c *Cache) Release(h *Handle) {
 	if h.writesDirectly.Load() {
 		h.n.mutableFile().directWriters.Add(-1)
 	}
+	if h.hiddenWriter {
+		h.n.mutableFile().hiddenWriters.Add(-1)
+	}
 	h.n.file().eof.onRelease(h)
 	c.pageOut.released(h)
 }
 
 // SavedHandle is the state of a Handle, apart from its vfs.Handle.
-type SavedHandle struct{ Direct, Maps bool }
+type SavedHandle struct{ Direct, Maps, HiddenWriter bool }
 
 // Save returns the state of a handle.
-func (h *Handle) Save() SavedHandle { return SavedHandle{h.Direct, h.maps.Load()} }
+func (h *Handle) Save() SavedHandle { return SavedHandle{h.Direct, h.maps.Load(), h.hiddenWriter} }
 
 // RestoreHandle is the inverse of Handle.Save. h.Handle must be set.
 func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
 	h.n = n
 	h.Direct = saved.Direct
+	h.hiddenWriter = saved.HiddenWriter
 	h.count()
 	c.pages.askForRevalidation(n) // another node may have truncated the file during the pause
 	n.mutableFile().eof.everRead.Store(true)

@@ -30,6 +30,7 @@ func (c *Cache) Read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 // bytes back. valid is the result of vfs.FileReader.Fetched.
 func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (length int, valid bool, err error) {
 	var deadline time.Time
+	var short shortRead
 	for locked := &h.n.mutableFile().remote.locked; ; {
 		began := time.Now()
 		losses := c.fs.Reads.RightsLosses()
@@ -41,7 +42,10 @@ func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (le
 			held, err = c.pages.awaitTruncation(ctx, h.n, pages, &deadline, end)
 			if err == nil && !held {
 				c.pages.noteEnd(h.n, end, bound)
-				err = c.pages.onShortRead(ctx, h.n)
+				short.pages = pages
+				short.end = end
+				short.bound = bound
+				held, err = c.pages.onShortRead(ctx, h.n, &short)
 			}
 			if err == nil && !held {
 				h.n.NoteSize(end) // a short read sets the kernel's file size
@@ -90,6 +94,8 @@ func (c *Cache) read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (err error) {
 	n := h.n
 	w.Handle = h.Handle
+	n.mutableFile().writing.Add(1)
+	defer n.mutableFile().writing.Add(-1)
 	if direct {
 		h.noteDirectWriter()
 	}

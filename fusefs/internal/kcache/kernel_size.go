@@ -1,6 +1,13 @@
 package kcache
 
-import "sync"
+import (
+	"context"
+	"sync"
+	"time"
+
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/state"
+)
 
 // KernelSize follows the size that the kernel has for a file. The kernel ignores the size in a reply
 // that races with a change, and does not say so. Only two bounds are therefore certain.
@@ -11,14 +18,14 @@ import "sync"
 // system call more often. If the bound is too high, the mount takes a write with RWF_APPEND for an
 // overwrite, which may replace the bytes that another mount has appended.
 //
-// Likewise, a truncation to a size outside of the bounds is not the kernel's own (rollback.go in
-// package fusefs).
+// The bounds also help to recognize the kernel's own truncations; see MayHaveSize.
 type KernelSize struct {
 	mu     sync.Mutex
 	known  bool
 	least  int64
 	likely int64
 	most   int64
+	loose  bool // see isLoose
 }
 
 // Get returns the lower bound, and the size if the kernel has ignored no reply.
@@ -28,11 +35,27 @@ func (s *KernelSize) Get() (least, likely int64) {
 	return s.least, s.likely
 }
 
-// MayBe reports whether a size lies within the bounds.
-func (s *KernelSize) MayBe(size int64) bool {
+// mayBe reports whether a size lies within the bounds.
+func (s *KernelSize) mayBe(size int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.least <= size && size <= s.most
+}
+
+// isLoose reports whether the bounds differ, and either another mount has made the file grow or loosen
+// was called. The bounds also differ if a GETATTR has raced with a write here. That does not count,
+// because a revalidation for each such race would keep emptying the page cache.
+func (s *KernelSize) isLoose() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.loose
+}
+
+// loosen makes isLoose true if the bounds differ for any reason.
+func (s *KernelSize) loosen() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.loose = s.least < s.most
 }
 
 func (s *KernelSize) upperBound() int64 {
@@ -48,6 +71,7 @@ func (s *KernelSize) Offered(size int64) {
 	if !s.known || size < s.least {
 		s.least = size
 	}
+	s.loose = s.loose || s.known && size > s.most
 	s.known = true
 	s.likely = size
 	s.most = max(s.most, size)
@@ -63,6 +87,7 @@ func (s *KernelSize) Reached(end int64) {
 	s.least = max(s.least, end)
 	s.likely = max(s.likely, end)
 	s.most = max(s.most, end)
+	s.loose = s.loose && s.least < s.most
 }
 
 // MayBeAsLowAs takes back the calls of Reached for a write that has failed as a whole.
@@ -80,6 +105,7 @@ func (s *KernelSize) Accepted(size int64) {
 	s.least = size
 	s.likely = size
 	s.most = size
+	s.loose = false
 }
 
 // forgetUpperBound is for the state after a live upgrade.
@@ -87,4 +113,75 @@ func (s *KernelSize) forgetUpperBound() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.most = unknownSize
+}
+
+// MayHaveSize reports whether a truncation that is being served may name the kernel's own size of the
+// file (rollback.go in package fusefs).
+//
+// The kernel reads its size some time before it sends the request. It holds the inode's lock
+// meanwhile, but a notification or the reply to a GETATTR changes the size without that lock. So the
+// present size does not decide. The bounds cover the earlier sizes too, because only a request that
+// holds the inode's lock narrows them.
+//
+// The bounds can in turn miss the present size. For example, the kernel sets its size to 0 some time
+// after the OPEN for O_TRUNC, and a write may have raised the lower bound in between.
+func (c *Cache) MayHaveSize(ctx context.Context, n *Inode, size int64) bool {
+	if n.Size.mayBe(size) {
+		return true
+	}
+	state.WillWait(ctx)
+	present, known := c.pages.revalidator.kernelSize(ctx, n)
+	return known && present == size
+}
+
+// RefuseSize must be called before the reply that refuses a truncation to a size that the kernel may
+// have. It gives the kernel the true size, so that MayHaveSize is false for a repetition. If canShrink is
+// false, that works only for a size below the true size.
+func (c *Cache) RefuseSize(ctx context.Context, n *Inode, size int64) (canShrink bool) {
+	n.Size.MayBeAsLowAs(size)
+	if c.pages.revalidator.canReach(n) {
+		c.pages.correctSize(n)
+		c.pages.revalidator.getAhead(ctx, n)
+		return true
+	}
+	// This request holds the inode's lock. So no later request names a size from before an
+	// invalidation that has ended.
+	if _, marked := c.pages.findMark(n.Ino); !marked {
+		n.Size.Reached(n.MinSize())
+		c.pages.markStale(n.Ino)
+	}
+	return false
+}
+
+// needsNarrowing reports whether wide bounds could make the ftruncate(2) of a hidden program fail.
+//
+// For example, a program opens an empty lock file, and waits for the lock. The holder on another mount
+// writes its process ID. The kernel's size grows, but the bounds still include 0. So the program's
+// truncation to 0 would look like the kernel's own. A revalidation makes the bounds exact. It costs
+// several requests, so the mount makes one only for a file that a hidden program has opened for writing.
+func (n *Inode) needsNarrowing() bool { return n.file().hiddenWriters.Load() > 0 && n.Size.isLoose() }
+
+// narrowSize revalidates the size of a file if needsNarrowing is true.
+func (p *pageInvalidator) narrowSize(ctx context.Context, n *Inode) {
+	// A revalidation that is already in progress may have missed the last growth.
+	for range 2 {
+		if !n.needsNarrowing() || !p.revalidator.canReach(n) || !p.revalidator.getAhead(ctx, n) {
+			return
+		}
+	}
+}
+
+// getAhead starts or joins a revalidation, and waits a moment until that has ended or has queued for the
+// inode's lock. The caller may be holding that lock. Its next system call then usually follows the
+// revalidation.
+func (m *sizeRevalidator) getAhead(ctx context.Context, n *Inode) (ended bool) {
+	state.WillWait(ctx)
+	r, _ := m.join(n)
+	for deadline := time.Now().Add(maxBlockedCheck); !r.wait(ctx, pollInterval); {
+		blocked, _ := proc.IsBlocked(r.chowning.Load())
+		if blocked && !r.hasInodeLock.Load() || time.Now().After(deadline) {
+			return false
+		}
+	}
+	return true
 }

@@ -92,12 +92,19 @@ func (l *lockedPages) repeatReads() {
 	}
 }
 
-// list returns the WRITEs and the held READs, or all READs if reads is set, ordered by offset.
-func (l *lockedPages) list(reads bool) (all []pageRequest) {
+// A requestFilter selects the requests whose pages a drop leaves out.
+type requestFilter func(*pageRequest) bool
+
+func heldReads(r *pageRequest) bool          { return r.held }
+func writesAndHeldReads(r *pageRequest) bool { return r.write || r.held }
+func allRequests(*pageRequest) bool          { return true }
+
+// list returns some of the requests, ordered by offset.
+func (l *lockedPages) list(wanted requestFilter) (all []pageRequest) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, r := range l.requests {
-		if r.write || r.held || reads {
+		if wanted(r) {
 			all = append(all, *r)
 		}
 	}
@@ -125,17 +132,16 @@ func (p *pageInvalidator) dropAllPages(n *Inode) {
 // bytes again.
 func (p *pageInvalidator) dropDuringOutage(ctx context.Context, n *Inode) {
 	n.mutableFile().remote.locked.repeatReads()
-	p.dropAroundRequests(ctx, n, true)
+	p.dropAroundRequests(ctx, n, allRequests)
 }
 
-// dropAroundRequests drops the cached pages of a file without waiting for the file's WRITEs. If
-// reads is set, it does not wait for READs either. It does wait for a dirty page, which the kernel
-// first writes out.
-func (p *pageInvalidator) dropAroundRequests(ctx context.Context, n *Inode, reads bool) {
+// dropAroundRequests drops the cached pages of a file without waiting for some of the file's requests.
+// It does wait for a dirty page, which the kernel first writes out.
+func (p *pageInvalidator) dropAroundRequests(ctx context.Context, n *Inode, around requestFilter) {
 	locked := &n.mutableFile().remote.locked
 	done := make(chan struct{}, 1)
 	attempt := func() {
-		p.dropAround(n, locked.list(reads))
+		p.dropAround(n, locked.list(around))
 		tasks.Poke(done)
 	}
 	known := locked.count()

@@ -7,10 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/state"
-	"dfs/internal/leaf/errs"
 )
 
 // After a short READ the kernel pads the page with zeros. read(2) takes no lock: it copies from that page up
@@ -26,7 +24,7 @@ import (
 //
 // A local write or truncation beyond the end needs nothing: a concurrent read may see the hole that it leaves.
 // When another mount shrinks a file, READs return an earlier state until the kernel knows; see preTruncateState.
-// When this mount does, READs wait; see truncation.go.
+// When this mount does, READs wait; see truncation.go. For the remaining cases, see short_read.go.
 
 // mayShowPadding reports whether an application may be reading a padded page of the file.
 func (n *Inode) mayShowPadding() bool { return n.file().eof.everRead.Load() && n.IsOpen() }
@@ -109,8 +107,22 @@ func (p *pageInvalidator) giveSize(ctx context.Context, n *Inode, a contents.Att
 	p.dropPadding(ctx, n, 0)
 	if a.Size > 0 {
 		n.NoteSize(a.Size)
-		_ = p.kernel.ExtendSize(n.Node, a.Size) // the reply brings the size in any case
+		_ = p.extendSize(n, a.Size) // the reply brings the size in any case
 	}
+}
+
+// extendSize is Kernel.ExtendSize for the holder of n.invalidateMu. The kernel sets the size, and then
+// locks the last page. extendSize does not wait for that page if a held READ may have it.
+func (p *pageInvalidator) extendSize(n *Inode, size int64) error {
+	if !n.mayHoldReads() {
+		return p.kernel.ExtendSize(n.Node, size)
+	}
+	result := make(chan error, 1)
+	untilBlocked(func() { result <- p.kernel.ExtendSize(n.Node, size) })
+	if len(result) == 0 {
+		return nil
+	}
+	return <-result
 }
 
 // recentReaders lists the threads that may be about to copy from the last page of a file: those that have
@@ -155,7 +167,13 @@ func (n *Inode) takeReaders() (threads []uint32) {
 // it still holds. That is likely, because the end of one READ wakes both the reader and dropPages.
 // So dropPadding waits until the recent readers have run.
 func (p *pageInvalidator) dropPadding(ctx context.Context, n *Inode, from int64) {
-	p.letReadersRun(ctx, n, func() { p.dropPages(n, from) })
+	p.letReadersRun(ctx, n, func() {
+		if n.mayHoldReads() {
+			p.dropAroundRequests(p.ctx, n, heldReads)
+		} else {
+			p.dropPages(n, from)
+		}
+	})
 }
 
 // letReadersRun is dropPadding with another way to drop the pages.
@@ -175,29 +193,4 @@ func (p *pageInvalidator) letReadersRun(ctx context.Context, n *Inode, drop func
 			p.awaitProgress(thread, deadline)
 		}
 	}
-}
-
-// onShortRead is called if a READ for the page cache has found the end of the file.
-//
-// Suppose that a reader has fetched the size, another mount has then truncated the file, and a
-// local program has written to it. The kernel's size may now match no state that the file has ever
-// had, so preTruncateState cannot help, and read(2) could return the padding. onShortRead fails the
-// read with EINTR instead. When the program repeats the read, its GETATTR waits for the right size.
-// The same holds for a size that a failed write has left too large (markOverstated).
-func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode) error {
-	caller, ok := ctx.(*state.Caller)
-	if !ok {
-		return nil
-	}
-	n.mutableFile().eof.readers.add(caller.Thread)
-	if !n.writtenAfterTruncate() && !n.file().remote.overstated.Load() || !p.revalidator.running.Load() {
-		return nil
-	}
-	if !proc.SyscallOf(caller.Thread).Reads() {
-		// An error in a page fault would kill the program, and a mapping shows zeros after the end
-		// anyway.
-		return nil
-	}
-	p.kernel.InvalidateAttr(n.Node) // for Config.TTL
-	return errs.New(errs.Interrupted, "the file has shrunk during the read")
 }

@@ -119,7 +119,7 @@ func (p *pageInvalidator) run(ctx context.Context) {
 				p.clearMark(ino, math.MaxUint64)
 			case p.store.Colocated(p.store.DataShard(ino)) && !n.SizeMayBeStale():
 				p.invalidateIfStale(p.ctx, n) // the mount's context: finish even if a pause stops run
-				if n.SizeMayBeStale() {
+				if n.SizeMayBeStale() || n.needsNarrowing() {
 					running.Go(func() { p.refresh(p.ctx, n) })
 				}
 			default: // an unavailable group, or the lock of an inode, must not delay other files
@@ -159,6 +159,7 @@ func (p *pageInvalidator) refresh(ctx context.Context, n *Inode) {
 		p.revalidateSize(ctx, n)
 		p.invalidateIfStale(ctx, n) // READs may have cached an earlier state meanwhile; see preTruncateState
 	}
+	p.narrowSize(ctx, n)
 }
 
 // invalidateIfStale invalidates a file's pages if it is marked stale. It waits for the kernel.
@@ -202,7 +203,7 @@ func (p *pageInvalidator) invalidateNow(ctx context.Context, n *Inode) {
 	after, err := p.reads.ReportedAttr(ctx, &n.File) // a local truncation may have come in between
 	size := min(before.Size, after.Size)
 	if err != nil || size == 0 || n.file().remote.sizeMayBeStale() && p.revalidator.running.Load() ||
-		p.kernel.ExtendSize(n.Node, size) != nil { // on failure, the next read finds the end of file
+		p.extendSize(n, size) != nil { // on failure, the next read finds the end of file
 		size = min(size, old)
 	}
 	n.NoteSize(size)

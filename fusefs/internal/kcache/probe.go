@@ -1,7 +1,6 @@
 package kcache
 
 import (
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -88,7 +87,7 @@ func (p Probe) PageOutByInvalidation() {
 	p.c.pageOut.exclusively(func() { p.c.pageOut.openRoot = func() (int, error) { return -1, unix.EACCES } })
 }
 
-// HoldsRead reports whether a READ is waiting for a truncation on this mount.
+// HoldsRead reports whether a READ is waiting for the kernel's size to shrink.
 func (p Probe) HoldsRead(n *Inode) bool {
-	return slices.ContainsFunc(n.mutableFile().remote.locked.list(true), func(r pageRequest) bool { return r.held })
+	return len(n.mutableFile().remote.locked.list(heldReads)) > 0
 }

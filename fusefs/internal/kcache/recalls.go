@@ -168,7 +168,7 @@ func (p *pageInvalidator) refreshAroundLocks(ctx context.Context, n *Inode, ende
 	}
 	s := n.mutableFile()
 	s.remote.endEarlierState()
-	p.letReadersRun(ctx, n, func() { p.dropAroundRequests(ctx, n, false) })
+	p.letReadersRun(ctx, n, func() { p.dropAroundRequests(ctx, n, writesAndHeldReads) })
 	p.markStale(n.Ino) // the reply to the request may set an older size
 
 	s.waiting.mu.Lock()
@@ -192,7 +192,7 @@ func (p *pageInvalidator) refreshAroundLocks(ctx context.Context, n *Inode, ende
 func (c *Cache) DropPages(ino ids.Ino) {
 	if n := c.nodes.Inode(ino); n != nil {
 		c.subscribeCreated(n, true)
-		c.recalls.start(func() { c.pages.dropAroundRequests(c.ctx, n, true) })
+		c.recalls.start(func() { c.pages.dropAroundRequests(c.ctx, n, allRequests) })
 	}
 }
 
@@ -239,7 +239,7 @@ func (c *Cache) afterSharedWrite(ctx *state.Caller, n *Inode, w *vfs.Write, dire
 	// The reply may raise the size, and a cached page would then show its padding in place of the
 	// other write.
 	case overtaken && n.mayShowPadding():
-		c.pages.dropAroundRequests(ctx, n, false)
+		c.pages.dropAroundRequests(ctx, n, writesAndHeldReads)
 	case !direct:
 		c.dropWritten(ctx, n, w)
 	}

@@ -153,6 +153,11 @@ func (m *sizeRevalidator) serve(ctx context.Context) {
 	}
 }
 
+// canReach reports whether a revalidation of a file can work.
+func (m *sizeRevalidator) canReach(n *Inode) bool {
+	return !m.unusable.Load() && !n.file().remote.unreachable.Load()
+}
+
 // of returns the revalidation that has caused a request from a thread, or nil.
 func (m *sizeRevalidator) of(thread uint32) *revalidation {
 	found, _ := m.threads.Load(thread)
@@ -314,6 +319,7 @@ func (c *Cache) revalidatedAttr(ctx *state.Caller, r *revalidation, inode *names
 	if err != nil {
 		return a, err
 	}
+	c.pages.noteEnd(r.n, a.Size, r.n.Size.upperBound()) // the bound falls below, before the kernel's size does
 	data := contents.Attr{Size: a.Size, Ctime: int64(a.ContentsChanged)}
 	r.mu.Lock()
 	first := r.sent == nil

@@ -7,7 +7,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/fusefs/internal/proc"
 	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
@@ -95,7 +94,7 @@ const pollInterval = 100 * time.Microsecond
 // truncation here has not reached the kernel yet. It then reports that the READ must be repeated.
 //
 // The size may stay too large for another reason, for example because a truncation of many steps has
-// failed halfway. So the wait has a deadline, after which onShortRead fails the read. The deadline
+// failed halfway. So the wait has a deadline, after which onShortRead takes over. The deadline
 // is zero at the READ's first attempt.
 func (p *pageInvalidator) awaitTruncation(
 	ctx context.Context, n *Inode, pages *pageRequest, deadline *time.Time, end int64,
@@ -253,33 +252,14 @@ func (p *pageInvalidator) noteEnd(n *Inode, size, kernelsBound int64) {
 func (p *pageInvalidator) markOverstated(n *Inode) {
 	overstated := &n.mutableFile().remote.overstated
 	overstated.Store(true)
-	if !p.correctSize(n) {
+	p.correctSize(n)
+	if !p.revalidator.canReach(n) {
 		overstated.Store(false)
 	}
 }
 
-// CorrectSize starts a revalidation of an open file, for a request that holds the inode's lock. It
-// returns false if that cannot work.
-//
-// CorrectSize waits a moment for the revalidation to queue for the lock. The caller's next system
-// call then usually finds the true size.
-func (c *Cache) CorrectSize(ctx context.Context, n *Inode) bool {
-	if !c.pages.correctSize(n) {
-		return false
-	}
-	state.WillWait(ctx)
-	r, _ := c.pages.revalidator.join(n)
-	for deadline := time.Now().Add(maxBlockedCheck); time.Now().Before(deadline); {
-		if blocked, _ := proc.IsBlocked(r.chowning.Load()); blocked || r.wait(ctx, pollInterval) {
-			break
-		}
-	}
-	return true
-}
-
-// correctSize schedules a revalidation of an open file. It returns false if that cannot work.
-func (p *pageInvalidator) correctSize(n *Inode) bool {
+// correctSize schedules a revalidation of an open file.
+func (p *pageInvalidator) correctSize(n *Inode) {
 	p.askForRevalidation(n)
 	p.markStale(n.Ino)
-	return !p.revalidator.unusable.Load() && !n.file().remote.unreachable.Load()
 }

@@ -28,7 +28,7 @@ func TestHeldRead(t *testing.T) {
 			t.Error("the drop waits for the page of a held READ")
 		}
 	}
-	k.pages.dropAroundRequests(t.Context(), n, false)
+	k.pages.dropAroundRequests(t.Context(), n, writesAndHeldReads)
 	k.appendRemotely(n)
 	end()
 	if got := <-length; got != len("old+new") || len(awaited) != 1 || awaited[0] != 7 {

@@ -33,11 +33,11 @@
 //   - HidesAttrs lets the kernel check permissions against attributes whose times may be out of date.
 //     Otherwise the mount reads the current attributes, which may take a round trip.
 //   - HoldsInodeLock saves a wait for a lock that the caller holds itself. Otherwise the wait times out.
-//   - Reads makes a read fail with EINTR if it races with both a remote truncation and a local write, or
-//     with the failure of a buffered write. Otherwise the read may return zeros after the end of the file,
-//     as a mapping does.
+//   - Faults saves a page fault on the last page of a file from SIGBUS, if the kernel's size is too large
+//     and the mount cannot lower that size in time. Otherwise the fault fails, as a read does.
 //   - Truncates and Writes tell ftruncate(2) from the kernel's truncation after a failed direct write.
 //     Otherwise the size decides, and ftruncate(2) may have to be repeated; see fusefs/rollback.go.
+//   - IsHidden limits the work that makes such repetitions rare to the files that need it.
 //   - MayRename lets a directory that another mount has renamed keep its node ID, if a call other than
 //     rename(2) is the first to use the new name. Otherwise getcwd(3) there returns the old name or fails.
 //   - DiscardsSyncResult keeps sync(2), which returns nothing, from using up an error that is reported once.

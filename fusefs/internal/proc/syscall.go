@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -17,12 +18,14 @@ import (
 // Syscall is the system call in which a thread waits for a reply, from proc_pid_syscall(5). FUSE does
 // not say why the kernel sends a request. The methods are all that the mount decides from it.
 //
-// If the call is unknown, all predicates but MayRename are false. The package comment lists the consequences.
+// If the call is unknown, all predicates but MayRename and Faults are false. The package comment lists the
+// consequences.
 type Syscall struct {
 	thread uint32
 	number int64 // -1 if unknown
 	args   [6]uint64
 	worker bool // the thread never runs a program, like the workers of io_uring
+	faults bool
 }
 
 // syscallTimeout bounds the wait for a caller that was preempted after it queued its request.
@@ -53,6 +56,20 @@ func SyscallOf(thread uint32) Syscall {
 			time.Sleep(time.Millisecond)
 		}
 	}
+}
+
+// visibleThreads caches IsHidden. A slot has the latest thread whose call was known.
+var visibleThreads [256]atomic.Uint32
+
+// IsHidden reports whether SyscallOf cannot read the calls of a thread that waits for a reply. A thread
+// that was visible lately counts as visible, so a program that opens many files costs one look.
+func IsHidden(thread uint32) bool {
+	slot := &visibleThreads[int(thread)%len(visibleThreads)]
+	if thread == 0 || slot.Load() != thread && !SyscallOf(thread).Known() {
+		return true
+	}
+	slot.Store(thread)
+	return false
 }
 
 // processorTime returns the sum of utime and stime in proc_pid_stat(5) for one thread.
@@ -89,6 +106,7 @@ func parseSyscall(thread uint32, text string) Syscall {
 	var registers [len(in.args) + 2]uint64 // the last two are the stack pointer and the program counter
 	if len(words) != 1+len(registers) {
 		in.worker = text == "-1 0x0 0x0\n"
+		in.faults = strings.HasPrefix(text, "-1 ") && !in.worker
 		return in
 	}
 	number, err := strconv.ParseInt(words[0], 10, 64)
@@ -229,16 +247,8 @@ func (in Syscall) HoldsInodeLock() bool {
 // Truncates reports whether the call is ftruncate(2).
 func (in Syscall) Truncates() bool { return in.number == unix.SYS_FTRUNCATE }
 
-// Reads reports whether the call is read(2), one of its variants, a copy within the kernel, or
-// asynchronous I/O.
-func (in Syscall) Reads() bool {
-	switch in.number {
-	case unix.SYS_READ, unix.SYS_PREAD64, unix.SYS_READV, unix.SYS_PREADV, unix.SYS_PREADV2,
-		unix.SYS_SENDFILE, unix.SYS_SPLICE, unix.SYS_COPY_FILE_RANGE, unix.SYS_IO_SUBMIT, unix.SYS_IO_URING_ENTER:
-		return true
-	}
-	return in.worker
-}
+// Faults reports whether the thread is in no system call, but in a page fault of its program.
+func (in Syscall) Faults() bool { return in.faults }
 
 // DiscardsSyncResult reports whether the call is one of those that sync a filesystem, but do not tell the
 // program whether that has succeeded: sync(2), a remount, or an unmount of an overlay.

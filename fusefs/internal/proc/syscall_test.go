@@ -25,6 +25,10 @@ func TestMisleadingCallers(t *testing.T) {
 	if parse(unix.SYS_READLINKAT, native).ReadsLink("name") {
 		t.Error("a path that cannot be read names the link")
 	}
+	if !parseSyscall(0, "-1 "+native+"\n").Faults() || parseSyscall(0, "-1 "+worker+"\n").Faults() ||
+		parseSyscall(0, "").Faults() {
+		t.Error("a page fault is not told from a worker or a hidden thread")
+	}
 	if strconv.IntSize == 64 {
 		if parse(unix.SYS_FACCESSAT, narrow).Known() {
 			t.Error("a 32-bit program has a native call")

@@ -1,0 +1,124 @@
+package kcache
+
+import (
+	"context"
+	"time"
+
+	"dfs/fusefs/internal/proc"
+	"dfs/internal/fs/state"
+	"dfs/internal/leaf/errs"
+)
+
+// The kernel's size of a file may match no state that the file has ever had. For example, a buffered
+// write has failed (markOverstated). Or another mount has truncated the file, and a program here has
+// then written to it. preTruncateState cannot help in these cases. If a READ found the end of the
+// file, the kernel would pad the pages with zeros, and read(2) could copy those up to the kernel's size.
+//
+// An error would keep the zeros from read(2). But a page fault sends the same READ, and gets SIGBUS
+// for an error. So the mount holds the READ until a revalidation has lowered the kernel's size (U41).
+// The revalidation leaves the READ's pages alone until then (dropPadding, extendSize).
+//
+// The revalidation needs the inode's lock, and a write that holds the lock may be waiting for one of
+// the READ's pages. Only a reply ends that deadlock. So the READ fails if the lock stays taken. If the
+// READ was a read-ahead, the kernel asks for the page once more.
+
+// These are the times for which a held READ lets its revalidation wait for a lock. A deadlock stalls the
+// write and the remote truncation for that long. A read can be repeated, but SIGBUS ends a program.
+const (
+	readPatience  = 2 * time.Millisecond
+	faultPatience = 50 * time.Millisecond
+)
+
+// mayHoldReads reports whether a READ may come to wait for the holder of n.invalidateMu.
+func (n *Inode) mayHoldReads() bool { return n.file().remote.isTooLarge() || n.WriteFailed() }
+
+// A shortRead is a READ for the page cache that has found the end of the file.
+type shortRead struct {
+	pages *pageRequest
+	end   int64
+	bound int64     // the upper bound on the kernel's size from before the attempt
+	since time.Time // when onShortRead first held the READ, or zero
+	// excused means that the READ serves a page fault, and gets its reply whatever the kernel's size is.
+	excused bool
+}
+
+// onShortRead waits if the kernel's size does not fit the end that a READ has found, and only a
+// revalidation can correct that size. It then reports that the READ must be repeated.
+func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode, read *shortRead) (repeat bool, _ error) {
+	caller, ok := ctx.(*state.Caller)
+	if !ok {
+		return false, nil
+	}
+	s := n.mutableFile()
+	s.eof.readers.add(caller.Thread)
+	written := n.writtenAfterTruncate()
+	suspect := written || s.remote.overstated.Load() || s.remote.isTruncated() && read.end < read.bound
+	if !suspect || read.excused || !p.revalidator.running.Load() {
+		return false, nil
+	}
+	state.WillWait(ctx)
+	size, known := p.revalidator.kernelSize(ctx, n)
+	// If the file was rewritten, a smaller size would end the read in the middle of the new contents.
+	cutsOff := written && size < read.end && read.end > read.pages.from
+	if known && size <= read.end && !cutsOff {
+		return false, nil
+	}
+	if read.since.IsZero() {
+		read.since = time.Now()
+	}
+	deadline := read.since.Add(revalidateTimeout)
+	call := proc.SyscallOf(caller.Thread)
+	patience := readPatience
+	if read.isLastPage() && !call.Known() {
+		patience = faultPatience
+	}
+	var progress bool
+	waited := make(chan struct{})
+	go func() {
+		defer close(waited)
+		progress = p.revalidator.awaitOtherSize(p.ctx, n, size, patience, deadline)
+	}()
+	if err := s.remote.locked.hold(ctx, read.pages, waited); err != nil || progress {
+		return true, err
+	}
+	// The last attempt of a page fault on a page that has contents must not fail.
+	if read.isLastPage() && call.Faults() {
+		read.excused = true
+		return true, nil
+	}
+	p.kernel.InvalidateAttr(n.Node) // for Config.TTL
+	return false, errs.New(errs.Interrupted, "the file has shrunk during the read")
+}
+
+// isLastPage reports whether the READ is for a single page, in which the file ends.
+func (r *shortRead) isLastPage() bool {
+	return r.pages.to-r.pages.from == int64(pageSize) && r.end > r.pages.from
+}
+
+// awaitOtherSize revalidates the size of a file, and reports whether the revalidation has ended or the
+// kernel's size has changed in time. A revalidation that lowers the size does not end before the held
+// READs, because the kernel goes on to drop their pages.
+func (m *sizeRevalidator) awaitOtherSize(
+	ctx context.Context, n *Inode, old int64, patience time.Duration, deadline time.Time,
+) bool {
+	r, _ := m.join(n)
+	for moved := time.Now(); time.Now().Before(deadline); {
+		if r.wait(ctx, pollInterval) {
+			return true
+		}
+		now := time.Now()
+		stuck, _ := proc.IsBlocked(r.chowning.Load())
+		if !r.isLocked() {
+			stuck = stuck || r.hasInodeLock.Load() // an earlier invalidation may be waiting for the READ
+		} else if size, known := m.kernelSize(ctx, n); known && size != old {
+			return true
+		}
+		// A write that the mount is serving is slow, but has got past its pages.
+		if !stuck || patience == faultPatience && n.file().writing.Load() > 0 {
+			moved = now
+		} else if now.Sub(moved) > patience {
+			break
+		}
+	}
+	return false
+}
