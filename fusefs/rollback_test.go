@@ -149,16 +149,19 @@ func TestHiddenTruncation(t *testing.T) {
 }
 
 // A repetition takes effect even if the mount cannot open its own files.
-func TestHiddenTruncationAfterLazyUnmount(t *testing.T) {
+func TestHiddenTruncationWithoutRevalidation(t *testing.T) {
 	g := newGrownFile(t, 0)
-	must(t, unix.Unmount(g.dir, unix.MNT_DETACH))
-	eventually(t, "the truncation takes effect", func() bool {
+	g.f.cache.Probe().FailRevalidations()
+	for attempt := 1; ; attempt++ {
 		status := g.truncateHidden(3)
-		if !status.Ok() && status != fuse.EINTR {
-			t.Fatalf("the truncation returns %v", status)
+		if status.Ok() {
+			break
 		}
-		return status.Ok()
-	})
+		if status != fuse.EINTR || attempt == 5 {
+			t.Fatalf("attempt %d returns %v", attempt, status)
+		}
+		eventually(t, "the kernel has the size", func() bool { return !g.f.cache.Probe().IsStale(&g.n.cached) })
+	}
 	g.want(t, "old")
 }
 

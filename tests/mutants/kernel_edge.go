@@ -18,7 +18,7 @@ var kernelEdge = []mutant{
 		"fusefs/internal/kcache/kernel_size.go", "s.loose || s.known && size > s.most", "s.loose"),
 	one("sizes from before an open make a hidden truncation fail", "./fusefs TestHiddenProgramRestoresSize",
 		"fusefs/internal/kcache/inode.go", "n.Size.loosen()", ""),
-	one("a hidden truncation never succeeds after a lazy unmount", "./fusefs TestHiddenTruncationAfterLazyUnmount",
+	one("a hidden truncation never succeeds without a revalidation", "./fusefs TestHiddenTruncationWithoutRevalidation",
 		"fusefs/internal/kcache/kernel_size.go", "n.Size.Reached(n.MinSize())", ""),
 	one("ftruncate is taken for the cleanup after a failed write", "./fusefs TestTruncationToKernelsSize",
 		"fusefs/rollback.go", "case call.Truncates():", "case false:"),

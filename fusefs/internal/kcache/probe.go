@@ -77,6 +77,11 @@ func (p Probe) Revalidate(n *Inode) (thread func() uint32, done <-chan struct{})
 // RevalidateByName makes revalidations open files as a process without privileges does.
 func (p Probe) RevalidateByName() { p.c.pages.revalidator.byName.Store(true) }
 
+// FailRevalidations makes revalidations work as if they could not open files. None may be in progress.
+func (p Probe) FailRevalidations() {
+	p.c.pages.revalidator.openRoot = func() (int, error) { return -1, unix.EACCES }
+}
+
 // PageOutByFsync makes PageOut work as on kernels before 6.16.
 func (p Probe) PageOutByFsync() {
 	p.c.pageOut.exclusively(func() { p.c.pageOut.needsFsync = true })
