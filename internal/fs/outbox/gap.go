@@ -28,7 +28,7 @@ func (g *Gap) Add(from, to int64) {
 	g.to = to
 }
 
-// Fill records that a program replaces the offsets [from, to). The gap shrinks only from its start.
+// Fill records that a program has replaced the offsets [from, to). The gap shrinks only from its start.
 func (g *Gap) Fill(from, to int64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -74,8 +74,11 @@ func (w *Write) encode(closes bool) []byte {
 // The loss of a write that has returned is safe, but costs the program its descriptor. So while the disks
 // may soon be full, only a write that no group will refuse for lack of space returns early. A download
 // then gets ENOSPC for the very write that has failed, and can repeat that write as on a local disk.
+//
+// No write returns early while the file's own group is full, however much room the other groups have. The
+// data can go to a chunk, but the full group must still record the chunk, and may refuse that at any time.
 func (o *Outbox) MayBuffer(ino ids.Ino, bytes int) bool {
-	return bytes <= MaxMergedWrite && o.router.HasDiskSpace(o.shardOf(ino)) || !o.isSpaceScarce()
+	return o.router.HasDiskSpace(o.shardOf(ino)) && (bytes <= MaxMergedWrite || !o.isSpaceScarce())
 }
 
 func (o *Outbox) isSpaceScarce() bool { return o.cfg.IsSpaceScarce != nil && o.cfg.IsSpaceScarce() }

@@ -276,7 +276,6 @@ func (fs *FS) truncate(ctx context.Context, f *File, h *Handle, to int64) error 
 	if err := fs.checkGap(ctx, h, to); err != nil {
 		return err
 	}
-	h.gap.Fill(to, contents.MaxSize)
 	sub := fs.store.DataShard(f.Ino)
 	op := contents.Truncate{Ino: f.Ino, Size: to}
 	for size := int64(-1); size != to; { // a fragmented file takes several operations
@@ -290,6 +289,7 @@ func (fs *FS) truncate(ctx context.Context, f *File, h *Handle, to int64) error 
 			return err
 		}
 	}
+	h.gap.Fill(to, contents.MaxSize)
 	fs.Reaper.SchedulePrune(sub)
 	return nil
 }

@@ -20,6 +20,9 @@ import (
 //
 // The gap ends when the program has written it again from its start, or has truncated it away. Other
 // changes, such as that of a header, leave the gap as it is. A program can also open the file again.
+//
+// Only a change that has succeeded counts, because the disk may still be full. So a write that fills the
+// gap is not buffered.
 
 var errBehindGap = errs.New(errs.IO, "earlier writes were lost; open the file again, and continue at its end")
 
@@ -28,6 +31,12 @@ var errBehindGap = errs.New(errs.IO, "earlier writes were lost; open the file ag
 func (h *Handle) continuesGap(off int64, appends bool) bool {
 	from, to := h.gap.Range()
 	return from < to && (appends || from < off && off <= to)
+}
+
+// fillsGap reports whether a write has the first byte of its handle's gap.
+func (w *Write) fillsGap() bool {
+	from, to := w.Handle.gap.Range()
+	return from < to && !w.Append && !w.PageOut && w.Off <= from && from < w.end()
 }
 
 // checkGap fails if a change that begins at an offset would go on behind the handle's gap. A change of

@@ -104,19 +104,21 @@ func TestAppendDoesNotContinueLostOne(t *testing.T) {
 	}
 }
 
-// While the disks fill up gradually, a download gets the error of its own write, and can repeat that write.
-func TestNoWriteIsLostWhileSpaceIsScarce(t *testing.T) {
-	fs := vfstest.NewMount(t)
-	h := fs.CreateFile("f", unix.O_RDWR|unix.O_APPEND)
-	fs.Cluster.LowOnSpace.Store(true)
-	fs.Cluster.FailWrites(errs.NoSpace)
-	if err := fs.WriteText(h, 0, large); errs.KindOf(err) != errs.NoSpace {
-		t.Errorf("the write that fails returns %v", err)
-	}
-	fs.Cluster.FailWrites(errs.OK)
-	must(t, fs.WriteText(h, 0, large))
+// OX2: the disk may still be full when the program tries to fill the gap.
+func TestFailedCallLeavesGap(t *testing.T) {
+	afterLostWrite(t, unix.O_RDWR, 0, func(t *testing.T, fs *vfstest.Mount, h *vfs.Handle) {
+		fs.Cluster.FailWrites(errs.NoSpace)
+		if err := fs.WriteText(h, 5, "again"); errs.KindOf(err) != errs.NoSpace {
+			t.Errorf("the write into the gap returns %v", err)
+		}
+		fs.Cluster.FailWrites(errs.OK)
+		wantRefused(t, "the write after a failed write", fs.WriteText(h, 10, "next"))
 
-	fs.Cluster.Hold(true)
-	must(t, fs.WriteText(h, int64(len(large)), "a line of a log does not wait"))
-	fs.Cluster.Hold(false)
+		fs.Cluster.NoQuorum.Store(true)
+		if truncate(fs, h, 5) == nil {
+			t.Error("a truncation succeeds without a quorum")
+		}
+		fs.Cluster.NoQuorum.Store(false)
+		wantRefused(t, "the write after a failed truncation", fs.WriteText(h, 10, "next"))
+	})
 }

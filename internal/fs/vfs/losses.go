@@ -79,11 +79,7 @@ func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 	if appends {
 		return nil
 	}
-	if err := fs.checkGap(ctx, h, off); err != nil {
-		return err
-	}
-	h.gap.Fill(off, w.end())
-	return nil
+	return fs.checkGap(ctx, h, off)
 }
 
 // pageJob returns the job that has written the mapped pages of a handle. The kernel writes those back on

@@ -199,9 +199,12 @@ func (fs *FS) postEncoded(ctx context.Context, encoded, data []byte, release fun
 	if !ok {
 		return nil, cmp.Or[error](err, errs.Invalid)
 	}
+	if err := fs.writeBack.AwaitCreated(ctx, write.Ino); err != nil {
+		return nil, err
+	}
 	room, err := fs.outbox.Reserve(ctx, &fs.commandWrites, write.Ino, 0, len(data))
 	defer room.Release()
-	if err := cmp.Or(err, state.ReadErr(ctx), fs.writeBack.AwaitCreated(ctx, write.Ino)); err != nil {
+	if err := cmp.Or(err, state.ReadErr(ctx)); err != nil {
 		return nil, err
 	}
 	entry := outbox.Write{

@@ -28,6 +28,7 @@ type Write struct {
 	KillPrivileges bool // see AttrChange
 
 	aloneUntil hlc.Timestamp // see beginBuffering
+	entry      state.Call    // in the outbox; nil if the write is queued
 }
 
 // end returns the offset after the write's last byte.
@@ -37,7 +38,8 @@ func (w *Write) end() int64 { return w.Off + int64(len(w.Data)) }
 func (w *Write) returnsFirst() bool { return w.aloneUntil != 0 || w.PageOut }
 
 // Write puts a write into the outbox. Write waits for the delivery only if the write is synchronous,
-// another mount uses the file (U36), or space is scarce. Otherwise a later call reports a failure (U7).
+// another mount uses the file (U36), space is scarce, or the write fills a gap (gap.go). Otherwise a
+// later call reports a failure (U7).
 //
 // If around is not nil, Write calls around once the write has passed its checks and is next in
 // order. around must call either write or WriteParts.
@@ -100,10 +102,7 @@ func (fs *FS) finishWrite(ctx *state.Caller, w *Write, growths uint64) error {
 	if !shared && !w.Sync {
 		return nil
 	}
-	if err := f.state().writes.Await(ctx); err != nil {
-		return err
-	}
-	if err := h.refuseWrite(); err != nil {
+	if err := w.await(ctx); err != nil {
 		return err
 	}
 	if shared {
@@ -119,6 +118,24 @@ func (fs *FS) finishWrite(ctx *state.Caller, w *Write, growths uint64) error {
 		return err
 	}
 	return fs.losses.Admit(lossCaller{ctx}, losses.Removal{}) // the sync may have found that another write has failed
+}
+
+// await waits for the delivery of the file's writes, and returns the result of w.
+//
+// The result must come from the write's own entry. Several writes may be waiting on one handle, as with
+// io_uring, and a close may come at any time. Any of those could take an error that the handle has.
+func (w *Write) await(ctx context.Context) error {
+	h := w.Handle
+	if err := h.File.state().writes.Await(ctx); err != nil || w.entry == nil {
+		return err
+	}
+	if err := state.FailureOf(state.Await(ctx, w.entry)); err != nil {
+		return cmp.Or(h.refuseWrite(), err) // the write may have failed because an earlier one was lost
+	}
+	if w.fillsGap() {
+		h.gap.Fill(w.Off, w.end())
+	}
+	return nil
 }
 
 // checkWrite fails if a write must not be made.
@@ -209,7 +226,7 @@ func (fs *FS) post(ctx context.Context, w *Write, data []byte, parts []contents.
 	if err := cmp.Or(err, state.ReadErr(ctx)); err != nil { // the write may rest on rows that seemed absent
 		return err
 	}
-	if !w.PageOut && !w.Sync && parts == nil && fs.outbox.MayBuffer(f.Ino, len(data)) {
+	if !w.PageOut && !w.Sync && parts == nil && !w.fillsGap() && fs.outbox.MayBuffer(f.Ino, len(data)) {
 		w.aloneUntil = fs.beginBuffering(f)
 	}
 	if w.aloneUntil != 0 {
@@ -225,7 +242,8 @@ func (fs *FS) post(ctx context.Context, w *Write, data []byte, parts []contents.
 	run := h.addToRun()
 	entry.Begins = run != 0
 	entry.Delivered = fs.onDelivery(&entry, h, run)
-	if _, err := fs.outbox.Write(ctx, entry); err != nil {
+	w.entry, err = fs.outbox.Write(ctx, entry)
+	if err != nil {
 		h.withdraw(run)
 		return err
 	}

@@ -23,13 +23,11 @@ func (fs *FS) onDelivery(w *outbox.Write, h *Handle, run uint64) func(state.Resu
 			h.onRunBegun(run, res.Timestamp)
 		}
 		if res.Kind != errs.OK {
-			if buffered {
+			if buffered { // any other write returns its own error; see Write.await
 				h.noteLoss(job, res.Kind)
 				fs.kernel.MarkStale(h.File.Ino) // its pages have the data that the file lacks
-			} else {
-				h.fail(res.Kind)
+				results.addFailure(res.Kind)
 			}
-			results.addFailure(res.Kind)
 			return
 		}
 		if contents.Grew(res.Body) {
@@ -54,7 +52,7 @@ type writeResults struct {
 	writeErrors
 }
 
-// writeErrors records a file's failed writes.
+// writeErrors records the writes to a file that have failed after they had returned.
 type writeErrors struct {
 	failures  uint64    // number of failed writes
 	lastError errs.Kind // error of the latest failure
@@ -77,7 +75,7 @@ func (r *writeResults) opened(h *Handle) {
 	h.errorsSeen = r.reported
 }
 
-// everFailed reports whether any write to the file has failed.
+// everFailed reports whether any write to the file has failed after it had returned.
 func (r *writeResults) everFailed() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
