@@ -66,7 +66,14 @@ func (c *cluster) killAfter(n int, script string) (lost bool) {
 	data := c.All()[n-1].Config.Data
 	before := must(control.GetStatus(c.t.Context(), data))(c.t)
 	c.shell(`cd "$0"; `+script+`; kill -9 "$1"`, c.path(n), fmt.Sprint(before.PID))
-	c.kill(n)
-	c.restartProcess(n)
-	return must(control.GetStatus(c.t.Context(), data))(c.t).Losses.Count > before.Losses.Count
+	if n <= len(c.Nodes) { // a client has a keeper, with which a second start would race
+		c.kill(n)
+		c.restartProcess(n)
+	}
+	var after devcluster.State
+	waitFor(c.t, "the next process to serve", func() bool {
+		after = c.All()[n-1].State(c.t.Context())
+		return after.Serving() && after.Status.PID != before.PID
+	})
+	return after.Status.Losses.Count > before.Losses.Count
 }
