@@ -88,6 +88,9 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	case errors.Is(err, state.ErrPostponed): // the piece keeps its place
 	case conn.MayBePiece(in):
 		h.pieces.finish(p, size, index.Outcome(ctx, err))
+		if err != nil {
+			f.cache.NarrowSize(ctx, &h.n.cached)
+		}
 	case err == nil && !w.PageOut:
 		size.Reached(p.to)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs/vfstest"
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/tests/testenv"
 )
@@ -218,4 +219,67 @@ func TestHiddenProgramRestoresSize(t *testing.T) {
 		}
 	})
 	must(t, err)
+}
+
+// A hiddenFile is a new file that a hidden thread has opened.
+type hiddenFile struct {
+	*testMount
+	run func(func())
+	fd  int
+}
+
+func newHiddenFile(t *testing.T, flags int) *hiddenFile {
+	h := &hiddenFile{testMount: mount(t), run: testenv.Hidden(t)}
+	var err error
+	h.run(func() { h.fd, err = unix.Open(h.dir+"/f", flags|unix.O_CREAT|unix.O_CLOEXEC, 0o644) })
+	must(t, err)
+	t.Cleanup(func() { unix.Close(h.fd) })
+	return h
+}
+
+func (h *hiddenFile) write(length int) (err error) {
+	h.run(func() { _, err = unix.Write(h.fd, make([]byte, length)) })
+	return err
+}
+
+// truncate fails the test unless one call of ftruncate(2) takes effect.
+func (h *hiddenFile) truncate(t *testing.T, size int) {
+	t.Helper()
+	var err error
+	h.run(func() { err = unix.Ftruncate(h.fd, int64(size)) })
+	must(t, err)
+	if got := len(h.store.Text(h.store.InoAt(t, "f"))); got != size {
+		t.Fatalf("the file has %d bytes, want %d", got, size)
+	}
+}
+
+// A journal cuts off the record whose last write has failed.
+func TestHiddenProgramCutsFailedRecord(t *testing.T) {
+	const block = 512
+	for _, flags := range []int{unix.O_APPEND, unix.O_DIRECT} {
+		h := newHiddenFile(t, unix.O_WRONLY|unix.O_DSYNC|flags)
+		for range 5 {
+			must(t, h.write(block))
+		}
+		h.store.FailWrites(errs.NoSpace)
+		wantErrno(t, "write", h.write(block), unix.ENOSPC)
+		h.truncate(t, 4*block)
+	}
+}
+
+// Another program's O_TRUNC does not make a hidden truncation fail.
+func TestHiddenTruncationAfterRewrite(t *testing.T) {
+	h := newHiddenFile(t, unix.O_RDWR)
+	must(t, errors.Join(h.write(1000), unix.Fsync(h.fd)))
+	write(t, h.dir+"/f", "abc")
+	h.truncate(t, 500)
+}
+
+// U19: a live upgrade does not make a hidden truncation fail.
+func TestHiddenTruncationAfterUpgrade(t *testing.T) {
+	h := newHiddenFile(t, unix.O_RDWR)
+	for i := range 5 {
+		h.upgrade(t)
+		h.truncate(t, (i+1)*pageSize)
+	}
 }

@@ -76,6 +76,9 @@ func (e *eofState) clampPageOut(off int64, length int) int {
 // A program must not learn the new size in between, because clampPageOut would discard its stores
 // to the new range too. So a concurrent GETATTR waits in beforeAttrReply.
 func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, submit func() error) error {
+	// The append may now wait for the page of a held READ, which must then give way (short_read.go).
+	n.mutableFile().writing.Add(-1)
+	defer n.mutableFile().writing.Add(1)
 	if err := n.invalidateMu.Lock(ctx); err != nil {
 		return err
 	}

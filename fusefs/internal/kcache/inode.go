@@ -50,7 +50,7 @@ type fileState struct {
 	readers     atomic.Int32 // handles that can read
 
 	directWriters atomic.Int32             // handles that write with O_DIRECT
-	writing       atomic.Int32             // WRITEs that are being served
+	writing       atomic.Int32             // writes of programs that are being served, and wait for no page
 	hiddenWriters atomic.Int32             // see needsNarrowing
 	creation      atomic.Pointer[creation] // see CreatedAttr
 	unflushed     atomic.Bool              // a program has written to the file since the last close(2)
@@ -173,9 +173,8 @@ func (c *Cache) Open(ctx *state.Caller, h *Handle, n *Inode, flags uint32, killP
 	if err == nil {
 		c.finishOpen(h, ctx.Thread)
 		c.catchUpSize(ctx, h)
-		if h.hiddenWriter {
-			n.Size.loosen()
-			c.pages.narrowSize(ctx, n)
+		if h.hiddenWriter || flags&unix.O_TRUNC != 0 {
+			c.NarrowSize(ctx, n)
 		}
 	}
 	return keep, err
@@ -281,10 +280,21 @@ func (c *Cache) Release(h *Handle) {
 }
 
 // SavedHandle is the state of a Handle, apart from its vfs.Handle.
-type SavedHandle struct{ Direct, Maps, HiddenWriter bool }
+type SavedHandle struct {
+	Direct, Maps bool
+	// Release 0.2.0 ignores these fields. Size is nil unless the handle can write.
+	HiddenWriter bool       `cbor:",omitempty"`
+	Size         *SavedSize `cbor:",omitempty"`
+}
 
 // Save returns the state of a handle.
-func (h *Handle) Save() SavedHandle { return SavedHandle{h.Direct, h.maps.Load(), h.hiddenWriter} }
+func (h *Handle) Save() SavedHandle {
+	saved := SavedHandle{Direct: h.Direct, Maps: h.maps.Load(), HiddenWriter: h.hiddenWriter}
+	if vfs.IsWritable(h.Flags) {
+		saved.Size = h.n.Size.save()
+	}
+	return saved
+}
 
 // RestoreHandle is the inverse of Handle.Save. h.Handle must be set.
 func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
@@ -292,6 +302,9 @@ func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
 	h.Direct = saved.Direct
 	h.hiddenWriter = saved.HiddenWriter
 	h.count()
+	if saved.Size != nil {
+		n.Size.restore(saved.Size)
+	}
 	c.pages.askForRevalidation(n) // another node may have truncated the file during the pause
 	n.mutableFile().eof.everRead.Store(true)
 	n.mutableFile().bypass.pageRead.Store(true)

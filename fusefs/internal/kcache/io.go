@@ -94,8 +94,6 @@ func (c *Cache) read(ctx index.Scope, h *Handle, off int64, buf []byte, cached b
 func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (err error) {
 	n := h.n
 	w.Handle = h.Handle
-	n.mutableFile().writing.Add(1)
-	defer n.mutableFile().writing.Add(-1)
 	if direct {
 		h.noteDirectWriter()
 	}
@@ -117,6 +115,9 @@ func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (e
 	}
 	readable := n.file().readers.Load() > 0 && !w.PageOut
 	cached := readable && c.fs.Reads.MayCache(&n.File)
+	if !w.PageOut {
+		n.mutableFile().writing.Add(1)
+	}
 	switch {
 	case w.Append && h.Direct:
 		err = c.fs.Write(ctx, w, func(submit func() error) error { return c.pages.append(ctx, n, &w, submit) })
@@ -126,6 +127,9 @@ func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (e
 		err = c.fs.Write(ctx, w, func(submit func() error) error { return c.submitPages(ctx, n, &w, submit) })
 	default:
 		err = c.fs.Write(ctx, w, nil)
+	}
+	if !w.PageOut {
+		n.mutableFile().writing.Add(-1)
 	}
 	if err != nil {
 		c.twins.drop(n.Ino, w.Off)

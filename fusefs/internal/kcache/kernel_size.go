@@ -108,7 +108,24 @@ func (s *KernelSize) Accepted(size int64) {
 	s.loose = false
 }
 
-// forgetUpperBound is for the state after a live upgrade.
+// A SavedSize is the state of a KernelSize.
+type SavedSize struct{ Least, Likely, Most int64 }
+
+func (s *KernelSize) save() *SavedSize {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return &SavedSize{s.least, s.likely, s.most}
+}
+
+func (s *KernelSize) restore(saved *SavedSize) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.least = saved.Least
+	s.likely = saved.Likely
+	s.most = saved.Most
+}
+
+// forgetUpperBound is for a file of which a live upgrade has passed on no SavedSize.
 func (s *KernelSize) forgetUpperBound() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -160,6 +177,14 @@ func (c *Cache) RefuseSize(ctx context.Context, n *Inode, size int64) (canShrink
 // truncation to 0 would look like the kernel's own. A revalidation makes the bounds exact. It costs
 // several requests, so the mount makes one only for a file that a hidden program has opened for writing.
 func (n *Inode) needsNarrowing() bool { return n.file().hiddenWriters.Load() > 0 && n.Size.isLoose() }
+
+// NarrowSize must be called before the reply to a request that has widened the bounds: an open with
+// O_TRUNC, or a direct write that has failed. Otherwise a hidden program could not cut off the record that
+// it has failed to write.
+func (c *Cache) NarrowSize(ctx context.Context, n *Inode) {
+	n.Size.loosen()
+	c.pages.narrowSize(ctx, n)
+}
 
 // narrowSize revalidates the size of a file if needsNarrowing is true.
 func (p *pageInvalidator) narrowSize(ctx context.Context, n *Inode) {

@@ -84,6 +84,19 @@ func TestAppendDropsPaddedPage(t *testing.T) {
 	}
 }
 
+// U41: an append that drops a page may be waiting for a held READ. If the append counted as a slow write,
+// the two would wait for each other until the deadline of the READ.
+func TestAppendThatDropsPageIsNoSlowWrite(t *testing.T) {
+	k, n := followedFile(t)
+	h := k.open(n, unix.O_WRONLY|unix.O_APPEND)
+	writing := int32(-1)
+	k.invalidatePages = func(uint64, int64) { writing = n.file().writing.Load() }
+	must(t, k.Write(k.store.Caller(t, 0), h, vfs.Write{Off: 3, Data: []byte("x"), Append: true}, false))
+	if after := n.file().writing.Load(); writing != 0 || after != 0 {
+		t.Errorf("%d writes count during the drop, and %d afterwards", writing, after)
+	}
+}
+
 // A read that has waited for a revalidation does not find the pages that others have read meanwhile.
 func TestRefreshDropsEarlierState(t *testing.T) {
 	k, n := followedFile(t)

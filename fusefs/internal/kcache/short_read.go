@@ -113,7 +113,7 @@ func (m *sizeRevalidator) awaitOtherSize(
 		} else if size, known := m.kernelSize(ctx, n); known && size != old {
 			return true
 		}
-		// A write that the mount is serving is slow, but has got past its pages.
+		// A write that waits for no page may be slow, but is no deadlock.
 		if !stuck || patience == faultPatience && n.file().writing.Load() > 0 {
 			moved = now
 		} else if now.Sub(moved) > patience {

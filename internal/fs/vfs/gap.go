@@ -20,6 +20,8 @@ import (
 //
 // The gap ends when the program has written it again from its start, or has truncated it away. Other
 // changes, such as that of a header, leave the gap as it is. A program can also open the file again.
+// A hidden program must, if the file already ends where the gap begins: package fusefs cannot tell that
+// truncation from the kernel's own, and does not pass it on.
 //
 // Only a change that has succeeded counts, because the disk may still be full. So a write that fills the
 // gap is not buffered.
