@@ -36,5 +36,5 @@ func procFileOf(id uint32, name string) string {
 
 var pageSize = os.Getpagesize()
 
-// largeWrite is the size of a write that is too large to be coalesced.
+// largeWrite is the size of a write that is too large to merge.
 const largeWrite = 64 << 10

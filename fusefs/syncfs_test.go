@@ -28,7 +28,7 @@ func (m *testMount) syncer(t *testing.T) func() error {
 	return func() error { return unix.Syncfs(int(root.Fd())) }
 }
 
-// syncfs(2) waits for the writes to files that are still open, also for those that are being coalesced.
+// syncfs(2) waits for the writes to files that are still open, also for those that are being merged.
 func TestSyncfsCoversOpenFiles(t *testing.T) {
 	m := mount(t)
 	syncfs := m.syncer(t)

@@ -14,5 +14,5 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// large is too large to be coalesced.
+// large is too large to merge.
 var large = strings.Repeat("x", 2*outbox.MaxMergedWrite)
