@@ -33,6 +33,9 @@ type pieceQueue struct {
 	err  error
 	// floor is a lower bound on the kernel's size from before the write to which last belongs.
 	floor int64
+	// cut is the first piece of an append that has failed, if the piece before it may have succeeded in the
+	// same write. Otherwise cut is zero.
+	cut piece
 }
 
 // A piece is the range of one direct WRITE.
@@ -93,8 +96,14 @@ func (q *pieceQueue) finish(p piece, size *kcache.KernelSize, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if least, likely := size.Get(); p.to > likely || p.appends {
-		if q.last.to != p.from || q.last.to-q.last.from < minPiece {
+		continues := q.last.to == p.from && q.last.to-q.last.from >= minPiece
+		if !continues {
 			q.floor = least
+		}
+		if !continues || err == nil {
+			q.cut = piece{}
+		} else if q.err == nil && p.appends {
+			q.cut = p
 		}
 		q.last = p
 		q.err = err
@@ -111,10 +120,13 @@ func (q *pieceQueue) finish(p piece, size *kcache.KernelSize, err error) {
 	q.removed.Broadcast()
 }
 
-// endWrite records that the latest write has no further piece.
-func (q *pieceQueue) endWrite() {
+// endWrite records that the latest write has no further piece, and returns pieceQueue.cut.
+func (q *pieceQueue) endWrite() (cut piece) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	cut = q.cut
+	q.cut = piece{}
 	q.last = piece{}
 	q.err = nil
+	return cut
 }

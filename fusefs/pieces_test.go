@@ -7,6 +7,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
 )
 
@@ -54,5 +55,32 @@ func TestPieceAfterFailure(t *testing.T) {
 		}
 		g.truncateHidden(3)
 		g.want(t, map[uint32]string{unix.O_APPEND: "old+new", unix.O_DIRECT: "old"}[flags]+text)
+	}
+}
+
+// U40: the kernel reports no count for an asynchronous append that fails. A repetition must not duplicate the
+// pieces that have succeeded. A write that has failed as a whole can be repeated.
+func TestRepeatedAppendDuplicatesNothing(t *testing.T) {
+	for _, isOneWrite := range []bool{false, true} {
+		g := newGrownFile(t, unix.O_APPEND)
+		text := strings.Repeat("x", int(minPiece))
+		appendAt := func(offset uint64) fuse.Status {
+			g.f.OnPieceReceived(g.fh, offset)
+			return g.writePiece(offset, text, unix.O_APPEND)
+		}
+		first := uint64(3)
+		second := first + uint64(minPiece)
+		appendAt(first)
+		g.store.FailWrites(errs.NoSpace)
+		appendAt(second)
+		g.store.FailWrites(errs.OK)
+		kernelSize, want := second, fuse.OK
+		if isOneWrite {
+			kernelSize, want = first, fuse.EIO
+		}
+		g.truncateHidden(kernelSize)
+		if status := appendAt(second + 4); status != want {
+			t.Errorf("one write %v: the repetition returns %v, want %v", isOneWrite, status, want)
+		}
 	}
 }

@@ -29,6 +29,10 @@ import (
 // The caller's system call makes the rule unnecessary where the mount can see that call. So only
 // programs that are hidden from the mount ever get the error, and io_uring. For their sake, package
 // kcache keeps the sizes that the kernel may have few (kcache.Cache.MayHaveSize).
+//
+// The pieces that have succeeded thus stay, although the program gets an error and no count. If the
+// program repeated an append, the file would have those pieces twice. So the rest of such an append
+// becomes a gap of its handle, and further appends fail (gap.go in package vfs).
 
 // serveRollback answers a SETATTR that may be a rollback. served is false for any other SETATTR.
 //
@@ -43,16 +47,18 @@ func (f *filesystem) serveRollback(ctx *state.Caller, in *fuse.SetAttrIn, out *f
 	if h == nil {
 		return false, nil
 	}
-	h.pieces.endWrite()
+	cut := h.pieces.endWrite()
 	size := int64(in.Size)
-	switch call := proc.SyscallOf(in.Pid); {
-	case call.Truncates():
+	call := proc.SyscallOf(in.Pid)
+	if call.Truncates() || !call.Writes() && !f.cache.MayHaveSize(ctx, &h.n.cached, size) {
 		return false, nil
-	case call.Writes():
+	}
+	if cut.appends && cut.from != size {
+		h.file.AddGap(cut.from, cut.to)
+	}
+	if call.Writes() {
 		f.cache.RefuseSize(ctx, &h.n.cached, size)
 		return true, errSizeOutOfDate
-	case !f.cache.MayHaveSize(ctx, &h.n.cached, size):
-		return false, nil
 	}
 	f.cache.ExpectSizeReply(&h.n.cached)
 	inode, err := f.inodeOf(ctx, h.n)

@@ -213,6 +213,17 @@ func TestTruncatingOpenFollowsStores(t *testing.T) {
 var wrongSizes = map[string]func(*shrinkingFile, *testing.T) int{
 	"lost write": (*shrinkingFile).loseWrite,
 	"rewritten":  func(s *shrinkingFile, t *testing.T) int { return s.rewrite(t, 100) },
+	"missed":     (*shrinkingFile).missTruncation,
+}
+
+// missTruncation truncates the file while the mount hears nothing, as during a live upgrade.
+func (s *shrinkingFile) missTruncation(*testing.T) (size int) {
+	size = 2*pageSize + 100
+	op := contents.Truncate{Ino: s.n.Ino, Size: int64(size)}.Encode()
+	s.store.MustFrom(vfstest.Self, s.store.DataShard(s.n.Ino), op) // the kernel is not told of its own mount
+	s.f.cache.Probe().MissTruncation(&s.n.cached)
+	s.keepSize(func() {})
+	return size
 }
 
 func (s *shrinkingFile) loseWrite(t *testing.T) (size int) {
@@ -337,5 +348,18 @@ func TestOverstatedSizeBehindLock(t *testing.T) {
 		if _, status := s.f.Read(nil, &in, make([]byte, pageSize)); status != tt.want {
 			t.Errorf("U41: thread %d, page %d: the READ returns %v, want %v", tt.thread, tt.page, status, tt.want)
 		}
+	}
+}
+
+// U41: a mount that is about to pause still serves requests, but makes no revalidation.
+func TestOverstatedSizeBeforePause(t *testing.T) {
+	s := newShrinkingFile(t)
+	s.stopWorkers()
+	s.workers.Wait()
+	defer s.startWorkers()
+	s.store.TruncateRemotely(s.n.Ino, 100)
+	in := fuse.ReadIn{Fh: s.readerFh, Size: uint32(pageSize)}
+	if _, status := s.f.Read(nil, &in, make([]byte, pageSize)); status != fuse.EINTR {
+		t.Errorf("U41: the READ returns %v", status)
 	}
 }

@@ -135,6 +135,7 @@ func TestUpgradeStateRoundTrip(t *testing.T) {
 	want.Epoch = 2
 	want.Pruned = true
 	want.Handles[0].File.GapFrom, want.Handles[0].File.GapTo = 5, 10
+	want.Handles[0].Cached.Size = &kcache.SavedSize{Least: 100, Likely: 101, Most: 102}
 	want.Orphans = map[nodeID]bool{77: true}
 	c, err := decodeUpgradeState(want.encode(HandoverFormat))
 	if err != nil || !reflect.DeepEqual(c, want) {

@@ -11,8 +11,9 @@ import (
 
 // The kernel's size of a file may match no state that the file has ever had. For example, a buffered
 // write has failed (markOverstated). Or another mount has truncated the file, and a program here has
-// then written to it. preTruncateState cannot help in these cases. If a READ found the end of the
-// file, the kernel would pad the pages with zeros, and read(2) could copy those up to the kernel's size.
+// then written to it. Or this mount has missed a truncation, as during a live upgrade. preTruncateState
+// cannot help in these cases. If a READ found the end of the file, the kernel would pad the pages with
+// zeros, and read(2) could copy those up to the kernel's size.
 //
 // An error would keep the zeros from read(2). But a page fault sends the same READ, and gets SIGBUS
 // for an error. So the mount holds the READ until a revalidation has lowered the kernel's size (U41).
@@ -20,7 +21,8 @@ import (
 //
 // The revalidation needs the inode's lock, and a write that holds the lock may be waiting for one of
 // the READ's pages. Only a reply ends that deadlock. So the READ fails if the lock stays taken. If the
-// READ was a read-ahead, the kernel asks for the page once more.
+// READ was a read-ahead, the kernel asks for the page once more. The READ also fails in the moment
+// before a pause, when requests are still served but revalidations have stopped.
 
 // These are the times for which a held READ lets its revalidation wait for a lock. A deadlock stalls the
 // write and the remote truncation for that long. A read can be repeated, but SIGBUS ends a program.
@@ -30,7 +32,7 @@ const (
 )
 
 // mayHoldReads reports whether a READ may come to wait for the holder of n.invalidateMu.
-func (n *Inode) mayHoldReads() bool { return n.file().remote.isTooLarge() || n.WriteFailed() }
+func (n *Inode) mayHoldReads() bool { return n.SizeMayBeStale() || n.WriteFailed() }
 
 // A shortRead is a READ for the page cache that has found the end of the file.
 type shortRead struct {
@@ -52,9 +54,15 @@ func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode, read *short
 	s := n.mutableFile()
 	s.eof.readers.add(caller.Thread)
 	written := n.writtenAfterTruncate()
-	suspect := written || s.remote.overstated.Load() || s.remote.isTruncated() && read.end < read.bound
-	if !suspect || read.excused || !p.revalidator.running.Load() {
+	suspect := written || s.remote.overstated.Load() || n.SizeMayBeStale() && read.end < read.bound
+	if !suspect || read.excused {
 		return false, nil
+	}
+	if !p.revalidator.running.Load() {
+		if p.revalidator.unusable.Load() || read.end >= read.bound {
+			return false, nil
+		}
+		return p.refuseShortRead(n, read, proc.SyscallOf(caller.Thread))
 	}
 	state.WillWait(ctx)
 	size, known := p.revalidator.kernelSize(ctx, n)
@@ -81,6 +89,11 @@ func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode, read *short
 	if err := s.remote.locked.hold(ctx, read.pages, waited); err != nil || progress {
 		return true, err
 	}
+	return p.refuseShortRead(n, read, call)
+}
+
+// refuseShortRead is the result of onShortRead for a READ that cannot wait for a revalidation.
+func (p *pageInvalidator) refuseShortRead(n *Inode, read *shortRead, call proc.Syscall) (repeat bool, _ error) {
 	// The last attempt of a page fault on a page that has contents must not fail.
 	if read.isLastPage() && call.Faults() {
 		read.excused = true

@@ -163,7 +163,7 @@ func (l *Ledger) WriteFailed(job *Job, file ids.Ino, kind errs.Kind) (reported f
 	if l.closed {
 		return func() {}
 	}
-	lost := l.addFailedWriteLocked(noteOfWrite(job, file), kind)
+	lost := l.addFailedWriteLocked(job, file, kind)
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -185,20 +185,20 @@ func (l *Ledger) PageOutFailed(job *Job, file ids.Ino, kind errs.Kind) {
 	if l.closed || noSyncYet && slices.ContainsFunc(l.state.Losses, isSame) {
 		return
 	}
-	l.addFailedWriteLocked(failed, kind).mapped = file
+	l.addFailedWriteLocked(job, file, kind).mapped = file
 }
 
-// noteOfWrite returns the note for a failed write. It leaves out the sessions of the job's ancestors. Otherwise any user
-// could make the next call of every new login fail, by exceeding a quota.
+// noteOfWrite returns the note for a failed write. It leaves out the sessions of the job's ancestors; see loss.Starters.
 func noteOfWrite(job *Job, file ids.Ino) note {
-	if job == nil || len(job.sessions) == 0 {
+	if !job.isKnown() {
 		return note{Inodes: []ids.Ino{file}, Everybody: true}
 	}
 	return note{Inodes: []ids.Ino{file}, Sessions: job.sessions[:1]}
 }
 
-func (l *Ledger) addFailedWriteLocked(failed note, kind errs.Kind) *loss {
-	lost := l.state.addFailedWrite(failed, l.cfg.SinceBoot())
+func (l *Ledger) addFailedWriteLocked(job *Job, file ids.Ino, kind errs.Kind) *loss {
+	failed := noteOfWrite(job, file)
+	lost := l.state.addFailedWrite(job, l.cfg.SinceBoot())
 	l.state.Places.add(failed, kind)
 	l.reportLocked("a write failed after it had returned: "+kind.Error(), failed)
 	l.saveLocked()

@@ -16,6 +16,10 @@ type loss struct {
 
 	Sessions  set[uint32] // of the makers of the lost calls, and of their ancestors
 	Everybody bool        // the makers are not all known
+	// Starters has the sessions of the ancestors of a process whose write has failed. Unlike those in Sessions, they
+	// affect only their own processes. Otherwise any user could make the next call of every new login fail, by
+	// exceeding a quota. Release 0.2.0 ignores the field.
+	Starters set[uint32] `cbor:",omitempty"`
 
 	// FailedWrites is 0 for a crash. Otherwise the loss is one of buffered writes, and this counts the files that
 	// have not returned the error yet.
@@ -45,7 +49,7 @@ type jobKey struct {
 // The caller's own session is not enough. In "tar x && sudo rm", the loss may strike while sudo is starting. So affects
 // also looks at the ancestors, up to the first one that is older than all lost calls.
 func (lost *loss) affects(lineage []Process) bool {
-	if lost.Everybody || lineage == nil {
+	if lost.Everybody || lineage == nil || lost.Starters[lineage[0].Session] {
 		return true
 	}
 	for _, p := range lineage {
@@ -120,8 +124,13 @@ func (lost *loss) absorb(earlier *loss) {
 		lost.Sessions = set[uint32]{}
 	}
 	maps.Copy(lost.Sessions, earlier.Sessions)
-	if len(lost.Sessions) > maxSessions {
+	if lost.Starters == nil {
+		lost.Starters = set[uint32]{}
+	}
+	maps.Copy(lost.Starters, earlier.Starters)
+	if len(lost.Sessions)+len(lost.Starters) > maxSessions {
 		lost.Sessions = nil
+		lost.Starters = nil
 		lost.Everybody = true
 	}
 }
@@ -138,9 +147,13 @@ func (s *state) addCrash(lost *loss) {
 }
 
 // addFailedWrite adds the loss of a write.
-func (s *state) addFailedWrite(failed note, now time.Duration) *loss {
-	lost := &loss{
-		Noticed: now, Since: now, Sessions: setOf(failed.Sessions...), Everybody: failed.Everybody, FailedWrites: 1,
+func (s *state) addFailedWrite(job *Job, now time.Duration) *loss {
+	lost := &loss{Noticed: now, Since: now, Everybody: true, FailedWrites: 1}
+	if job.isKnown() {
+		lost.Since = job.found // the job may have started another session between the write and its failure
+		lost.Everybody = false
+		lost.Sessions = setOf(job.sessions[0])
+		lost.Starters = setOf(job.sessions[1:]...)
 	}
 	s.add(lost, func(other *loss) bool { return other.FailedWrites > 0 })
 	return lost

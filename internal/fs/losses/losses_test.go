@@ -486,6 +486,30 @@ func TestWriteFailed(t *testing.T) {
 	}
 }
 
+// LO1: either the writer or the remover may be in a session of its own, as under sudo(8).
+func TestWriteFailsInOtherSession(t *testing.T) {
+	for _, writerLeaves := range []bool{false, true} {
+		m := newMachine(t)
+		script := m.init.login(alice)
+		daemon := script.login(alice)
+		writer := script
+		if writerLeaves {
+			writer = script.login(alice)
+		}
+		written := m.JobOf(writer)
+		remover := script.fork() // starts before the write fails
+		if !writerLeaves {
+			remover = script.login(alice)
+		}
+		m.expect("the remover follows the write", m.JobOf(remover).Follows(written), true)
+		m.expect("an older session follows the write", m.JobOf(daemon).Follows(written), false)
+		m.WriteFailed(written, 12, errs.NoSpace)
+		m.expect("an older session", daemon.isRefused(), false)
+		m.expect("a new login", m.init.login(alice).isRefused(), false)
+		m.expect("the remover", remover.isRefused(), true)
+	}
+}
+
 // A program may keep a file mapped for months. Its job and the directory report each series of failed pages.
 func TestPageOutFailed(t *testing.T) {
 	m := newMachine(t)

@@ -15,17 +15,19 @@ type Job struct {
 	// sessions has the callers' session and then those of their ancestors. It is empty if they are not known.
 	sessions []uint32
 	began    time.Duration // when the oldest ancestor in the callers' own session has started
-	found    time.Duration
+	found    time.Duration // when JobOf has made the Job, which is before all its changes
 }
 
+func (j *Job) isKnown() bool { return j != nil && len(j.sessions) > 0 }
+
 // Follows reports whether the changes of a job may rely on the writes of another. That is so within one
-// session, and for a session that the other has started since, as in "cp a b && sudo rm a".
+// session, for a session that has started the other, as in "sudo cp a b && rm a", and for a session that
+// the other has started since, as in "cp a b && sudo rm a".
 func (j *Job) Follows(earlier *Job) bool {
-	if j == earlier || len(j.sessions) == 0 || len(earlier.sessions) == 0 {
+	if j == earlier || !j.isKnown() || !earlier.isKnown() || slices.Contains(earlier.sessions, j.sessions[0]) {
 		return true
 	}
-	i := slices.Index(j.sessions, earlier.sessions[0])
-	return i == 0 || i > 0 && j.began+StartedPrecision >= earlier.found
+	return slices.Contains(j.sessions, earlier.sessions[0]) && j.began+StartedPrecision >= earlier.found
 }
 
 // note returns the note for changes of the job that have begun at a time.

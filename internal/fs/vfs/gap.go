@@ -28,6 +28,10 @@ import (
 
 var errBehindGap = errs.New(errs.IO, "earlier writes were lost; open the file again, and continue at its end")
 
+// AddGap records that the offsets [from, to) have not been written, and that the program cannot know where
+// its writes have ended.
+func (h *Handle) AddGap(from, to int64) { h.gap.Add(from, to) }
+
 // continuesGap reports whether a change that begins at an offset lies within the handle's gap or at its
 // end, or is an append while there is a gap.
 func (h *Handle) continuesGap(off int64, appends bool) bool {
