@@ -4,7 +4,7 @@
 # bytes as that of ftruncate(2). If the write has a bad address, no WRITE precedes the SETATTR, and fcntl(2) sets
 # O_DIRECT without a request. So the server gets no sign that the program has not asked for a truncation.
 # Seen: "ftruncate: SETATTR; ENOSPC: WRITE SETATTR; EFAULT: SETATTR; same requests: True, to the size 3".
-# fusefs/rollback.go works around it.
+# fusefs/cleanup.go works around it.
 #
 # The subject is the running kernel, so nothing is installed. It needs root, python3 and unshare.
 set -eu

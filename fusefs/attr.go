@@ -226,7 +226,7 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 	if f.cache.Revalidates(in.Pid) {
 		return f.toStatus("setattr", f.revalidateSize(ctx, in.NodeId, &out.Attr))
 	}
-	if served, err := f.serveRollback(ctx, in, &out.Attr); served {
+	if served, err := f.serveCleanup(ctx, in, &out.Attr); served {
 		return f.toStatus("setattr", err)
 	}
 	n, err := f.mutableNode(ctx, in.NodeId)

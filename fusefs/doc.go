@@ -12,7 +12,7 @@
 //	history            the names of the past, and who may use them
 //
 // This package has what only FUSE needs: node IDs (nodes.go), handle numbers, directory offsets (listing.go),
-// the pieces of direct writes (pieces.go, rollback.go), errno values, file handles for NFS (export.go),
+// the pieces of direct writes (pieces.go, cleanup.go), errno values, file handles for NFS (export.go),
 // the transport of calls (call.go, probes.go), and the handover to a new process (upgrade.go, orphan.go).
 //
 // # Requests
@@ -65,7 +65,7 @@
 //	     succeeds, and no new open shares its pages.
 //	U37  The two lookups of a rename get the same node ID only if the inode has both names (rename_race.go).
 //	U40  The truncation that the kernel sends after a failed direct write does not change the file
-//	     (rollback.go). What such a write has added to the file is a prefix of its bytes (pieces.go).
+//	     (cleanup.go). What such a write has added to the file is a prefix of its bytes (pieces.go).
 //
 // # Locking
 //

@@ -22,7 +22,7 @@ import (
 //
 // Once a piece has failed, the later pieces fail too. Otherwise a disk that is full for a moment
 // would leave a hole in the middle of a write, or cut the middle out of an append. The kernel would
-// repair that with a truncation, but the mount must refuse that truncation (rollback.go).
+// repair that with a truncation, but the mount must refuse that truncation (cleanup.go).
 type pieceQueue struct {
 	mu      sync.Mutex
 	offsets []int64 // of the WRITEs that have been received and not answered

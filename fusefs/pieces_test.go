@@ -37,7 +37,7 @@ func TestPiecesKeepTheirOrder(t *testing.T) {
 	g.want(t, "old+new12")
 }
 
-// U40: once a piece has failed, the later pieces fail too, although the fault is over. The rollback that
+// U40: once a piece has failed, the later pieces fail too, although the fault is over. The cleanup that
 // follows does not take effect, although the first piece has raised the bound on the kernel's size.
 func TestPieceAfterFailure(t *testing.T) {
 	for _, flags := range []uint32{unix.O_APPEND, unix.O_DIRECT} {

@@ -307,6 +307,7 @@ func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
 	}
 	c.pages.askForRevalidation(n) // another node may have truncated the file during the pause
 	n.mutableFile().eof.everRead.Store(true)
+	n.mutableFile().eof.readSinceAppend.Store(true) // an append may be waiting that the predecessor has not served
 	n.mutableFile().bypass.pageRead.Store(true)
 	c.pageOut.opened(h)
 	if saved.Maps {

@@ -133,7 +133,7 @@ func (s *KernelSize) forgetUpperBound() {
 }
 
 // MayHaveSize reports whether a truncation that is being served may name the kernel's own size of the
-// file (rollback.go in package fusefs).
+// file (cleanup.go in package fusefs).
 //
 // The kernel reads its size some time before it sends the request. It holds the inode's lock
 // meanwhile, but a notification or the reply to a GETATTR changes the size without that lock. So the

@@ -2,6 +2,7 @@ package kcache
 
 import (
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -81,6 +82,20 @@ func TestAppendDropsPaddedPage(t *testing.T) {
 		if drops != 1 {
 			t.Fatalf("%d invalidations after %d appends, want 1", drops, i+1)
 		}
+	}
+}
+
+// U41: before a live upgrade, the kernel may have read the last page again for an append that the successor serves.
+func TestAppendAfterUpgradeDropsPaddedPage(t *testing.T) {
+	k := newFakeKernel(t)
+	n := k.fileWith("old")
+	h := k.open(n, unix.O_WRONLY|unix.O_APPEND)
+	k.RestoreHandle(h, n, h.Save())
+	var dropped atomic.Bool
+	k.invalidatePages = func(uint64, int64) { dropped.Store(true) }
+	must(t, k.Write(k.store.Caller(t, 0), h, vfs.Write{Off: 3, Data: []byte("x"), Append: true}, false))
+	if !dropped.Load() {
+		t.Error("the append leaves the padded page")
 	}
 }
 

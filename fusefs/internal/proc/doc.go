@@ -36,7 +36,7 @@
 //   - Faults saves a page fault on the last page of a file from SIGBUS, if the kernel's size is too large
 //     and the mount cannot lower that size in time. Otherwise the fault fails, as a read does.
 //   - Truncates and Writes tell ftruncate(2) from the kernel's truncation after a failed direct write.
-//     Otherwise the size decides, and ftruncate(2) may have to be repeated; see fusefs/rollback.go.
+//     Otherwise the size decides, and ftruncate(2) may have to be repeated; see fusefs/cleanup.go.
 //   - IsHidden limits the work that makes such repetitions rare to the files that need it.
 //   - MayRename lets a directory that another mount has renamed keep its node ID, if a call other than
 //     rename(2) is the first to use the new name. Otherwise getcwd(3) there returns the old name or fails.

@@ -9,13 +9,13 @@ import (
 )
 
 // If a direct write beyond the end of a file fails, the kernel truncates the file to the size that
-// it has cached (fuse_do_truncate in Linux's fs/fuse/file.c). That is a rollback. It is meant to
-// remove the pieces that have succeeded. But the cached size may be old, and the rollback would then
-// also remove what other mounts have written and synced. So no rollback takes effect (U40).
+// it has cached (fuse_do_truncate in Linux's fs/fuse/file.c). That is a cleanup. It is meant to
+// remove the pieces that have succeeded. But the cached size may be old, and the cleanup would then
+// also remove what other mounts have written and synced. So no cleanup takes effect (U40).
 //
-// A rollback is the same SETATTR as that of ftruncate(2), bit for bit. Nor need a failed WRITE
+// A cleanup is the same SETATTR as that of ftruncate(2), bit for bit. Nor need a failed WRITE
 // precede it: a write from a bad address fails before its first request
-// (findings/fuse-failed-write-truncates.sh). Two things do always hold. A rollback names the size
+// (findings/fuse-failed-write-truncates.sh). Two things do always hold. A cleanup names the size
 // that the kernel has, and the kernel ignores an error in the reply. So the rule is:
 //
 //	A truncation through a handle, to a size that the kernel may have, does not change the file.
@@ -24,7 +24,7 @@ import (
 //
 // If the file has that size, the request succeeds. Otherwise it fails with EINTR, and the mount
 // tells the kernel the true size. The repetition of an ftruncate(2) then names another size than
-// the kernel's, and takes effect. A further rollback names the new size, and again does nothing.
+// the kernel's, and takes effect. A further cleanup names the new size, and again does nothing.
 //
 // The caller's system call makes the rule unnecessary where the mount can see that call. So only
 // programs that are hidden from the mount ever get the error, and io_uring. For their sake, package
@@ -34,11 +34,11 @@ import (
 // program repeated an append, the file would have those pieces twice. So the rest of such an append
 // becomes a gap of its handle, and further appends fail (gap.go in package vfs).
 
-// serveRollback answers a SETATTR that may be a rollback. served is false for any other SETATTR.
+// serveCleanup answers a SETATTR that may be a cleanup. served is false for any other SETATTR.
 //
-// serveRollback must precede every check that reports an error only once, such as that for lost
+// serveCleanup must precede every check that reports an error only once, such as that for lost
 // calls. The kernel would discard the error.
-func (f *filesystem) serveRollback(ctx *state.Caller, in *fuse.SetAttrIn, out *fuse.Attr) (served bool, _ error) {
+func (f *filesystem) serveCleanup(ctx *state.Caller, in *fuse.SetAttrIn, out *fuse.Attr) (served bool, _ error) {
 	const truncationByHandle = fuse.FATTR_SIZE | fuse.FATTR_FH | fuse.FATTR_LOCKOWNER
 	if in.Valid&^fuse.FATTR_KILL_SUIDGID != truncationByHandle {
 		return false, nil

@@ -56,7 +56,7 @@ func (g *grownFile) want(t *testing.T, text string) {
 	}
 }
 
-// truncateHidden sends the SETATTR of a rollback or of ftruncate(2), from a thread that the mount cannot see.
+// truncateHidden sends the SETATTR of a cleanup or of ftruncate(2), from a thread that the mount cannot see.
 func (g *grownFile) truncateHidden(size uint64) fuse.Status {
 	var in fuse.SetAttrIn
 	in.NodeId = uint64(g.n.id)
@@ -94,8 +94,8 @@ func TestFailedWriteTruncatesNothing(t *testing.T) {
 	}
 }
 
-// U40: the kernel's size may grow after the kernel has read it for a rollback.
-func TestRollbackToEarlierSize(t *testing.T) {
+// U40: the kernel's size may grow after the kernel has read it for a cleanup.
+func TestCleanupToEarlierSize(t *testing.T) {
 	g := newGrownFile(t, 0)
 	must(t, g.f.cache.Refresh(g.n.Ino, false))
 	if status := g.truncateHidden(3); status != fuse.EINTR {
@@ -105,7 +105,7 @@ func TestRollbackToEarlierSize(t *testing.T) {
 }
 
 // U40: the kernel may have a size that the mount does not expect, as after O_TRUNC has raced with a write.
-func TestRollbackToUnexpectedSize(t *testing.T) {
+func TestCleanupToUnexpectedSize(t *testing.T) {
 	g := newGrownFile(t, 0)
 	g.n.cached.Size.Reached(7)
 	if status := g.truncateHidden(3); status != fuse.EINTR {
@@ -114,8 +114,8 @@ func TestRollbackToUnexpectedSize(t *testing.T) {
 	g.want(t, "old+new")
 }
 
-// U40: a rollback may name the size from before another program's O_TRUNC, which takes no lock.
-func TestRollbackMeetsTruncatingOpen(t *testing.T) {
+// U40: a cleanup may name the size from before another program's O_TRUNC, which takes no lock.
+func TestCleanupMeetsTruncatingOpen(t *testing.T) {
 	g := newGrownFile(t, 0)
 	g.openFile(t, "f", os.O_WRONLY|os.O_TRUNC)
 	if status := g.truncateHidden(3); status != fuse.EINTR {
@@ -166,7 +166,7 @@ func TestHiddenTruncationWithoutRevalidation(t *testing.T) {
 	g.want(t, "old")
 }
 
-// A hidden truncation that cannot be a rollback takes effect at once.
+// A hidden truncation that cannot be a cleanup takes effect at once.
 func TestHiddenTruncationWithoutDoubt(t *testing.T) {
 	for _, want := range []string{"ol", "old+n"} {
 		g := newGrownFile(t, 0)
@@ -178,7 +178,7 @@ func TestHiddenTruncationWithoutDoubt(t *testing.T) {
 }
 
 // A hidden program empties a file that was empty before another mount wrote to it. Once the kernel has the
-// new size, the call cannot be a rollback, and needs no repetition.
+// new size, the call cannot be a cleanup, and needs no repetition.
 func TestHiddenProgramEmptiesFile(t *testing.T) {
 	for name, learn := range map[string]func(m *testMount, ino ids.Ino, fd int) error{
 		"flock":  func(_ *testMount, _ ids.Ino, fd int) error { return unix.Flock(fd, unix.LOCK_EX) },
