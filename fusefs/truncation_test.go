@@ -363,3 +363,24 @@ func TestOverstatedSizeBeforePause(t *testing.T) {
 		t.Errorf("U41: the READ returns %v", status)
 	}
 }
+
+// U41: an append has landed before the offset that the kernel has given it. A READ must not leave a padded
+// page, although the kernel's size is right until the kernel takes the reply to the append.
+func TestReadMeetsReplyToAppend(t *testing.T) {
+	s := newShrinkingFile(t)
+	must(t, s.writer.Truncate(100))
+	probe := s.f.cache.Probe()
+	s.store.MustFrom(vfstest.Self, s.store.DataShard(s.n.Ino), contents.Truncate{Ino: s.n.Ino}.Encode())
+	write := fuse.WriteIn{Fh: s.handleOfNode(s.n), Offset: 100, Size: 100, Flags: unix.O_APPEND}
+	if _, status := s.f.Write(nil, &write, make([]byte, 100)); !status.Ok() {
+		t.Fatal(status)
+	}
+	revalidation := probe.InvalidateMu(&s.n.cached)
+	must(t, revalidation.Lock(t.Context()))
+	defer revalidation.Unlock()
+	probe.MissTruncation(&s.n.cached)
+	read := fuse.ReadIn{Fh: s.readerFh, Size: uint32(pageSize)}
+	if _, status := s.f.Read(nil, &read, make([]byte, pageSize)); status != fuse.EINTR {
+		t.Errorf("U41: the READ returns %v", status)
+	}
+}

@@ -34,6 +34,8 @@ var kernelEdge = []mutant{
 		"fusefs/internal/kcache/short_read.go", "n.SizeMayBeStale() && read.end", "s.remote.isTruncated() && read.end"),
 	one("an append after a live upgrade leaves a padded page", "./fusefs/internal/kcache TestAppendAfterUpgradeDropsPaddedPage",
 		"fusefs/internal/kcache/inode.go", "eof.readSinceAppend.Store(true)", "eof.readSinceAppend.Store(false)"),
+	one("a read overlooks the size that an append will bring", "./fusefs TestReadMeetsReplyToAppend",
+		"fusefs/internal/kcache/short_read.go", "max(size, read.coming) <= read.end", "size <= read.end"),
 	one("a read just before a pause gets zeros", "./fusefs TestOverstatedSizeBeforePause",
 		"fusefs/internal/kcache/short_read.go", "|| read.end >= read.bound {", "|| true {"),
 	one("a refused truncation can never be repeated", "./fusefs TestHiddenTruncation",

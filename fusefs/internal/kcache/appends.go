@@ -89,6 +89,7 @@ func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, su
 	if err := submit(); err != nil {
 		return err
 	}
+	n.Size.expect(w.Off + int64(len(w.Data)))
 	// The reply raises the kernel's size, and a reader must not find the old, padded page then.
 	if e.readSinceAppend.Swap(false) {
 		state.WillWait(ctx)

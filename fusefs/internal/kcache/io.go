@@ -36,6 +36,7 @@ func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (le
 		losses := c.fs.Reads.RightsLosses()
 		pages := locked.add(off, off+int64(len(buf)), false)
 		bound := h.n.Size.upperBound()
+		coming := h.n.Size.expected()
 		length, err = c.read(ctx, h, off, buf, true)
 		held := false
 		if end := off + int64(length); err == nil && length < len(buf) {
@@ -44,7 +45,8 @@ func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (le
 				c.pages.noteEnd(h.n, end, bound)
 				short.pages = pages
 				short.end = end
-				short.bound = bound
+				short.bound = max(bound, coming)
+				short.coming = coming
 				held, err = c.pages.onShortRead(ctx, h.n, &short)
 			}
 			if err == nil && !held {

@@ -25,7 +25,8 @@ type KernelSize struct {
 	least  int64
 	likely int64
 	most   int64
-	loose  bool // see isLoose
+	loose  bool  // see isLoose
+	coming int64 // see expect
 }
 
 // Get returns the lower bound, and the size if the kernel has ignored no reply.
@@ -90,6 +91,21 @@ func (s *KernelSize) Reached(end int64) {
 	s.loose = s.loose && s.least < s.most
 }
 
+// expect records that the reply to a write will raise the kernel's size to end, at a time that the mount
+// does not learn. The record lasts until the next write, or until another request has the inode's lock.
+func (s *KernelSize) expect(end int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.coming = end
+}
+
+// expected returns the end of the latest expect, or 0.
+func (s *KernelSize) expected() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.coming
+}
+
 // MayBeAsLowAs takes back the calls of Reached for a write that has failed as a whole.
 func (s *KernelSize) MayBeAsLowAs(size int64) {
 	s.mu.Lock()
@@ -106,6 +122,7 @@ func (s *KernelSize) Accepted(size int64) {
 	s.likely = size
 	s.most = size
 	s.loose = false
+	s.coming = 0
 }
 
 // A SavedSize is the state of a KernelSize.

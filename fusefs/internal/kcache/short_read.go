@@ -15,6 +15,10 @@ import (
 // cannot help in these cases. If a READ found the end of the file, the kernel would pad the pages with
 // zeros, and read(2) could copy those up to the kernel's size.
 //
+// The size may also be right at present, and wrong a moment later. Suppose that an append has got the offset
+// 3000 from the kernel, and lands at 0 because of a truncation. The file and the kernel then agree on 3000
+// bytes, until the reply to the append raises the size to 6000. So a size that is on its way counts too.
+//
 // An error would keep the zeros from read(2). But a page fault sends the same READ, and gets SIGBUS
 // for an error. So the mount holds the READ until a revalidation has lowered the kernel's size (U41).
 // The revalidation leaves the READ's pages alone until then (dropPadding, extendSize).
@@ -36,10 +40,11 @@ func (n *Inode) mayHoldReads() bool { return n.SizeMayBeStale() || n.WriteFailed
 
 // A shortRead is a READ for the page cache that has found the end of the file.
 type shortRead struct {
-	pages *pageRequest
-	end   int64
-	bound int64     // the upper bound on the kernel's size from before the attempt
-	since time.Time // when onShortRead first held the READ, or zero
+	pages  *pageRequest
+	end    int64
+	bound  int64     // the upper bound on the kernel's size from before the attempt
+	coming int64     // KernelSize.expected from before the attempt
+	since  time.Time // when onShortRead first held the READ, or zero
 	// excused means that the READ serves a page fault, and gets its reply whatever the kernel's size is.
 	excused bool
 }
@@ -68,7 +73,7 @@ func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode, read *short
 	size, known := p.revalidator.kernelSize(ctx, n)
 	// If the file was rewritten, a smaller size would end the read in the middle of the new contents.
 	cutsOff := written && size < read.end && read.end > read.pages.from
-	if known && size <= read.end && !cutsOff {
+	if known && max(size, read.coming) <= read.end && !cutsOff {
 		return false, nil
 	}
 	if read.since.IsZero() {
@@ -127,7 +132,7 @@ func (m *sizeRevalidator) awaitOtherSize(
 			return true
 		}
 		// A write that waits for no page may be slow, but is no deadlock.
-		if !stuck || patience == faultPatience && n.file().writing.Load() > 0 {
+		if !stuck || n.file().writing.Load() > 0 {
 			moved = now
 		} else if now.Sub(moved) > patience {
 			break

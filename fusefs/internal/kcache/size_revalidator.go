@@ -335,6 +335,10 @@ func (c *Cache) revalidatedAttr(ctx *state.Caller, r *revalidation, inode *names
 	r.n.NoteSize(a.Size)
 	if r.hasInodeLock.Load() {
 		r.n.Size.Accepted(a.Size)
+	} else if r.inodeHeld && first {
+		// The holder of the lock may be a write that has chosen its offset by the old size. Its reply would
+		// bring that size back, so a revalidation with the lock must follow.
+		c.pages.markOverstated(r.n)
 	}
 	return a, ctx.ReadErr()
 }

@@ -9,6 +9,7 @@ import (
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace"
 )
 
 // U2: a truncation that follows the revalidator's reply leaves the kernel's size stale, and a read gets
@@ -103,5 +104,22 @@ func TestAppendAndCloseAfterTruncation(t *testing.T) {
 	apply(vfstest.Self, contents.Append{Ino: n.Ino}, "line")
 	if !n.writtenAfterTruncate() {
 		t.Error("a READ would get the earlier state, and the kernel would pad it")
+	}
+}
+
+// U41: a write that holds the inode's lock may bring the old size back after a revalidation without that lock.
+func TestRevalidationWithoutLockNeedsAnother(t *testing.T) {
+	for _, inodeHeld := range []bool{false, true} {
+		k, n := followedFile(t)
+		k.pages.askForRevalidation(n)
+		r := &revalidation{n: n, inodeHeld: inodeHeld, done: make(chan struct{})}
+		r.hasInodeLock.Store(!inodeHeld)
+		must(t, r.lock(t.Context()))
+		_, err := k.revalidatedAttr(k.store.Caller(t, 1), r, &namespace.Inode{Mode: unix.S_IFREG})
+		must(t, err)
+		r.end(true)
+		if n.SizeMayBeStale() != inodeHeld {
+			t.Errorf("another call has the lock: %v; a revalidation is due: %v", inodeHeld, n.SizeMayBeStale())
+		}
 	}
 }
