@@ -219,6 +219,9 @@ func TestHiddenProgramRestoresSize(t *testing.T) {
 		}
 	})
 	must(t, err)
+	if got := read(t, m.dir+"/f"); got != "\x00\x00\x00" {
+		t.Errorf("the file has %q, want three zeros", got)
+	}
 }
 
 // A hiddenFile is a new file that a hidden thread has opened.
