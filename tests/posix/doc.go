@@ -19,7 +19,7 @@
 // TestDifferential makes the same random calls on the mounts and in a local directory, one at a time,
 // and compares the results. TestConcurrentHistories lets such calls race, and checks that they are
 // linearizable. TestDifferentialFailures makes writes fail in each way, and TestDifferentialRaces
-// reads files that are shrinking on the same mount.
+// reads files that are shrinking, on the same mount or on another.
 //
 // # Known deviations
 //
