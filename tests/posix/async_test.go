@@ -160,14 +160,16 @@ type aioBlock struct {
 	_               [2]uint64
 }
 
-var aioContext = sync.OnceValues(func() (id uintptr, errno syscall.Errno) {
+var aioContext = sync.OnceValues(newAIOContext)
+
+func newAIOContext() (id uintptr, errno syscall.Errno) {
 	_, _, errno = unix.Syscall(unix.SYS_IO_SETUP, 1, uintptr(unsafe.Pointer(&id)), 0)
 	return id, errno
-})
+}
 
-func throughAIO(op uint16) transfer {
+func throughAIO(context func() (uintptr, syscall.Errno), op uint16) transfer {
 	return func(fd int, buf []byte, offset int64, flags int) (int, error) {
-		id, errno := aioContext()
+		id, errno := context()
 		if errno != 0 {
 			return 0, errno
 		}

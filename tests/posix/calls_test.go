@@ -57,6 +57,8 @@ var calls = map[string]func(r *request, out *reply) error{
 	"get":         get,
 	"put":         put,
 	"putfault":    putFromBadAddress,
+	"overwrite":   overwriteSlots,
+	"catch":       catchInterrupts,
 	"copy":        copyBetween,
 	"store":       store,
 	"unmap":       unmap,

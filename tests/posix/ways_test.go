@@ -28,7 +28,10 @@ var ways = map[string]way{
 	"vector":   {read: inPieces(unix.Preadv2), write: inPieces(unix.Pwritev2), hasFlags: true},
 	"sendfile": {read: readBySendfile, write: writeBySendfile},
 	"splice":   {read: readBySplice, write: writeBySplice},
-	"aio":      {read: throughAIO(aioRead), write: throughAIO(aioWrite), hasFlags: true, needsOffset: true},
+	"aio": {
+		read: throughAIO(aioContext, aioRead), write: throughAIO(aioContext, aioWrite),
+		hasFlags: true, needsOffset: true,
+	},
 	"uring": {
 		read: throughRing(plainRing, uringRead, 0), write: throughRing(plainRing, uringWrite, 0), hasFlags: true,
 	},
@@ -58,13 +61,22 @@ func put(r *request, out *reply) error {
 	return err
 }
 
-// putFromBadAddress is put with a buffer that the kernel cannot read. The way must not touch the buffer.
-func putFromBadAddress(r *request, out *reply) (err error) {
-	r.Data, err = unix.Mmap(-1, 0, len(r.Data), unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+// putFromBadAddress is put with a buffer that the kernel cannot read, except for the first piece if there
+// are over two. The way must not touch the buffer.
+func putFromBadAddress(r *request, out *reply) error {
+	buf, err := unix.Mmap(-1, 0, len(r.Data), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
 	if err != nil {
 		return err
 	}
-	defer unix.Munmap(r.Data)
+	defer unix.Munmap(buf)
+	readable := 0
+	if len(buf) > 2*piece {
+		readable = copy(buf, r.Data[:piece])
+	}
+	if err := unix.Mprotect(buf[readable:], unix.PROT_NONE); err != nil {
+		return err
+	}
+	r.Data = buf
 	return put(r, out)
 }
 
