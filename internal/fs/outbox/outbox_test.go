@@ -483,7 +483,10 @@ func TestStreamAndSeriesTakeTurns(t *testing.T) {
 	}
 	streamAlone, _ := run(true, false)
 	_, seriesAlone := run(false, true)
-	if written, changed := run(true, true); written < streamAlone/4 || changed < seriesAlone/8 {
+	// The series keeps from a tenth to a sixth of its rate, depending on the order in which the goroutines of
+	// one instant run. Without turns it keeps a fiftieth.
+	written, changed := run(true, true)
+	if written < streamAlone/4 || changed < seriesAlone/20 {
 		t.Errorf("%d of %d writes, and %d of %d changes", written, streamAlone, changed, seriesAlone)
 	}
 }
