@@ -86,6 +86,8 @@
 // fusefs makes (kernel.go). Shells run commands there, and outlive their mounts (shell.go). The commands download files and
 // then remove the source or create a marker, resume a download after an error, unpack many small files, overwrite and append
 // to shared files, sync, take snapshots, and read what the other machines have written. One directory has a quota.
+// In most runs, some machine also reads a file as soon as a call has changed it. Other processes of a job may close or
+// write the descriptor of a command, and a download may write its lost bytes again.
 // In a third of the runs they also purge files, and the namespace's group erases the data (shell_purge.go). A third of the
 // runs begin in the format before dataformat.Conditions, and most of those finalize the upgrade while the shells run.
 //
@@ -224,8 +226,9 @@
 //	     reservation is left, even after a rewind.
 //	GS51 A range of a chunk is written, attached, deleted or forgotten only when the previous step is durable. It is
 //	     not attached after its chunk has expired.
-//	GS52 A read or a snapshot on any mount shows every change that had returned. The exceptions are a change that a crash
-//	     or a full disk has lost, and one whose mount has ended or has lost its rights since.
+//	GS52 A read or a snapshot on any mount shows every change that had returned, unless a fault has lost the change for
+//	     good. Other mounts may also miss a write to a file that is still open, if its mount has ended or has lost its
+//	     rights since. They may miss any write just after a crash has made the namespace forget rights.
 //	GS53 A change is never lost once its job has synced without an error in between.
 //	GS54 If a change is lost, no later change of its job takes effect, unless the job has got an error in between.
 //	GS55 No system call fails without a fault that explains the error. After the faults, each job's sync succeeds.

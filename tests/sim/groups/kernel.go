@@ -31,6 +31,8 @@ type host struct {
 	shells    []*shell
 	processes map[uint32]*child
 	lastID    uint32
+	kernel    *kernel // of the latest mount that has run the shells, or nil
+	reader    *shell  // see tell
 }
 
 func (*host) Killed(uint32) bool            { return false }
@@ -59,12 +61,13 @@ func (*host) Credentials(uint32) state.Credentials {
 // locks that Linux takes, and caches nothing but the entries of the root, which never change.
 type kernel struct {
 	*mount
-	y      *mounting
-	host   *host
-	store  *fsstore.Store
-	fs     *vfs.FS
-	inodes map[ids.Ino]*kernelInode
-	top    map[string]*kernelInode // the entries of the root
+	y       *mounting
+	host    *host
+	store   *fsstore.Store
+	fs      *vfs.FS
+	inodes  map[ids.Ino]*kernelInode
+	top     map[string]*kernelInode // the entries of the root
+	reading bool                    // the host's reader is running a command
 }
 
 type kernelInode struct {
@@ -226,6 +229,7 @@ func outcome[T any](c *child, ctx *state.Caller, p vfs.Pending[T]) (value T, err
 
 // lookup resolves a path from the root.
 func (c *child) lookup(path ...string) (*kernelInode, error) {
+	c.limited = c.limited || path[0] == limitedDir
 	found := c.k.inode(ids.RootIno)
 	for depth, entry := range path {
 		if cached := c.k.top[entry]; depth == 0 && cached != nil {
@@ -413,13 +417,21 @@ func (c *child) syncRoot(whole bool) error {
 	})
 }
 
+// flush is close(2) of a descriptor that another process has open too.
+func (c *child) flush(d descriptor) error {
+	return c.request(nil, func(ctx *state.Caller) error {
+		_, err := outcome(c, ctx, c.k.fs.Flush(ctx, d.handle, uint64(c.self.ID)))
+		return err
+	})
+}
+
 // close returns the result of the FLUSH. The RELEASE follows in the background.
 func (c *child) close(d descriptor) (err error) {
 	if vfs.IsWritable(d.handle.Flags) {
-		err = c.request(nil, func(ctx *state.Caller) error {
-			_, err := outcome(c, ctx, c.k.fs.Flush(ctx, d.handle, uint64(c.self.ID)))
-			return err
-		})
+		err = c.flush(d)
+		if err == nil {
+			c.noteClosed(d.kernelInode)
+		}
 	}
 	k := c.k
 	k.spawn(func() {

@@ -37,7 +37,9 @@ type mounting struct {
 	cutsAfterSync  bool                         // see afterSync
 	cutsAfterGrant bool                         // see afterBufferedOverwrite
 	sharedAt       map[ids.NodeID]time.Duration // when the namespace has applied a mount's latest Share
-	aimedAt        int                          // how many of those the run has had
+	killedAt       map[ids.NodeID]time.Duration // when the latest process of a machine has ended
+	tellsOneIn     int                          // see tell; 0 means never
+	aimedAt        int                          // how many faults have followed a write
 	largeCopies    int                          // how many more the run may have
 	refusals       int                          // likewise, for refusingGuard
 	refused        ids.NodeID                   // the client whose next write is refused, or 0
@@ -120,6 +122,7 @@ func newMountScenario(seed uint64) *scenario {
 	})
 	y.scenario = s
 	y.sharedAt = map[ids.NodeID]time.Duration{}
+	y.killedAt = map[ids.NodeID]time.Duration{}
 	y.revoked = map[ids.NodeID]time.Duration{}
 	y.refusedAt = map[ids.NodeID]time.Duration{}
 	s.mounting = y
@@ -137,6 +140,7 @@ func newMountScenario(seed uint64) *scenario {
 	}
 	y.refusals = pick(s.rng, 0, 1, 3)
 	y.keepsLittle = s.rng.IntN(5) == 0
+	y.tellsOneIn = pick(s.rng, 0, 1, 3, 10)
 	y.choosePrograms()
 	y.chooseFaults()
 	if s.rng.IntN(3) == 0 {
@@ -282,6 +286,13 @@ func (y *mounting) beforeExtension(k *kernel) {
 	}
 }
 
+// beforeRareWrite is beforeExtension for a write that few runs make.
+func (y *mounting) beforeRareWrite(k *kernel) {
+	if k.id.IsClient() && y.rng.IntN(3) > 0 {
+		y.refused = k.id
+	}
+}
+
 // afterBufferedOverwrite may stop a mount that is buffering a write to a slot, in each way once in a run.
 func (y *mounting) afterBufferedOverwrite(k *kernel) {
 	y.buffered++
@@ -289,9 +300,13 @@ func (y *mounting) afterBufferedOverwrite(k *kernel) {
 	if y.cutsAfterGrant && mayLoseShare && k.id.IsClient() && y.phase == working {
 		y.cutsAfterGrant = false
 		y.hangAndLoseTails(k)
-	} else if stop := y.stopsWriter; stop != nil && y.phase == working && y.rng.IntN(3) == 0 {
+	} else if stop := y.stopsWriter; stop != nil && y.phase == working && (k.id.IsClient() || y.rng.IntN(3) == 0) {
 		y.stopsWriter = nil
 		stop(k)
+		if k.id.IsClient() && y.rng.IntN(2) == 0 { // the client must send the write again when it wakes up
+			y.after(0, k.breakLinks)
+		}
+		y.overtake(k)
 	}
 }
 
@@ -376,17 +391,20 @@ func (y *mounting) hangAndLoseTails(k *kernel) {
 	y.hangAndStepBack(k)
 	y.after(0, func() {
 		y.cutPower()
-		y.afterRecovery(y.active, func() {
-			for _, sh := range y.shells {
-				if slices.Contains(k.host.shells, sh) { // before further writes hide what the late one has done
-					sh.line = slices.Insert(sh.line, 0, (*child).lookAtSlots)
-				} else {
-					sh.line = slices.Insert(sh.line, 0, (*child).overwrite, (*child).sync)
-				}
-			}
-			y.burst()
-		})
+		y.afterRecovery(y.active, func() { y.overtake(k) })
 	})
+}
+
+// overtake makes the other machines overwrite the slots and sync, while a mount hangs with a buffered write.
+func (y *mounting) overtake(k *kernel) {
+	for _, sh := range y.shells {
+		if slices.Contains(k.host.shells, sh) { // before further writes hide what the late one has done
+			sh.line = slices.Insert(sh.line, 0, (*child).lookAtSlots)
+		} else {
+			sh.line = slices.Insert(sh.line, 0, (*child).overwrite, (*child).sync)
+		}
+	}
+	y.burst()
 }
 
 // straggle may delay a change of the slots that has found no rights in its way, until another mount buffers the file.
@@ -446,9 +464,22 @@ func (y *mounting) skipChunkTerm(*kernel) {
 // killMount kills the process of a mount. The programs of its machine live on.
 func (y *mounting) killMount(k *kernel) { y.crash(k.machine, false, y.delay(20*time.Millisecond)) }
 
+// noteKill notes whether the namespace may have lost its last operations. That takes the crash of half of its replicas
+// at nearly the same time. During a move, each of the two groups counts.
 func (y *mounting) noteKill(p *process) {
-	if !p.id.IsClient() {
-		y.crashedAt = y.now()
+	y.killedAt[p.id] = y.now()
+	for _, r := range p.replicas {
+		members := y.registry.records[r.ID].Members
+		crashed := 0
+		for _, id := range members {
+			at, killed := y.killedAt[id]
+			if killed && at+lossLag >= y.now() || y.node(id).process == nil {
+				crashed++
+			}
+		}
+		if 2*crashed >= len(members) && r.State(ids.Namespace) != group.Absent {
+			y.forgotAt = y.now()
+		}
 	}
 }
 

@@ -10,9 +10,9 @@ func TestMounts(t *testing.T) {
 	t.Logf("%d seeds, %.1f simulated hours, %d moves, %d crashes: %+v",
 		total.seeds, total.simulated.Hours(), total.moves, total.crashes, c)
 	rarest := min(c.queuedChanges, c.chunkWrites, c.snapshots, c.noSpace, c.overQuota, c.toldOfLoss, c.resumed,
-		c.erasures, c.oldWrites, c.finalizations)
+		c.purges, c.oldWrites, c.finalizations)
 	if total.seeds >= 400 {
-		rarest = min(rarest, c.repeated, c.refusedReads, c.seemedLate, c.slowReads)
+		rarest = min(rarest, c.repeated, c.erasures, c.refusedReads, c.seemedLate, c.slowReads)
 	}
 	if total.seeds >= 30 && rarest == 0 {
 		t.Error("the runs have missed a part of the mount")

@@ -43,9 +43,10 @@ type shell struct {
 // A child is one command of a shell. Its system calls are in kernel.go.
 type child struct {
 	*shell
-	k      *kernel
-	self   losses.Process
-	failed bool // it has exited with an error
+	k       *kernel
+	self    losses.Process
+	failed  bool // it has exited with an error
+	limited bool // it has used limitedDir
 }
 
 func homeDir(id ids.NodeID) string { return "home of " + name(id) }
@@ -59,6 +60,7 @@ func (y *mounting) hostOf(m *machine) *host {
 	}
 	h = &host{boots: m.boots, processes: map[uint32]*child{}}
 	y.hosts[m.id] = h
+	h.reader = y.newShell(h, m.id)
 	shells := pick(y.rng, 0, 1, 1, 2)
 	if m.id.IsClient() {
 		shells = pick(y.rng, 1, 2, 3)
@@ -135,6 +137,7 @@ func (k *kernel) prepare() {
 
 // runShells runs the shells of a machine on its new mount. After the faults, one mount checks the final state.
 func (k *kernel) runShells() {
+	k.host.kernel = k
 	for _, sh := range k.host.shells {
 		k.spawn(func() { sh.run(k) })
 	}
@@ -317,14 +320,18 @@ func (c *child) resume() error {
 	return c.complete(f, d)
 }
 
+// maxWriteBytes is about the length of the largest write. The small rings of the simulation limit an operation.
+const maxWriteBytes = 60000
+
 // complete writes the rest of a download, and closes the file.
 func (c *child) complete(f *privateFile, d descriptor) (err error) {
 	sizes := pick(c.rng, []int{60}, []int{3000}, []int{3000}, []int{60, 700, 3000}, []int{3000, 3000, 3000, 34000})
 	pause := pick(c.rng, 0, 0, c.y.link, c.y.roundTrip()+c.y.sync, 5*time.Millisecond)
 	writes := 1 + c.rng.IntN(10)
+	forks := c.rng.IntN(4) == 0
 	if c.y.largeCopies > 0 && c.rng.IntN(3) == 0 { // it fills the outbox, so that other calls take turns with it
 		c.y.largeCopies--
-		sizes = []int{60000}
+		sizes = []int{maxWriteBytes}
 		pause = 0
 		writes = 10
 		c.y.burst()
@@ -338,6 +345,9 @@ func (c *child) complete(f *privateFile, d descriptor) (err error) {
 			err = c.alter(f, "truncation", f.truncated(size), func() error { return c.truncate(d, int64(size)) })
 		default:
 			c.y.beforeExtension(c.k)
+			if forks {
+				c.closeInChild(d)
+			}
 			before := f.state
 			length := pick(c.rng, sizes...) + c.rng.IntN(50)
 			err = c.extend(f, d, length)
@@ -364,26 +374,52 @@ func (c *child) complete(f *privateFile, d descriptor) (err error) {
 
 func (c *child) extend(f *privateFile, d descriptor, length int) error {
 	off := len(f.state.data)
-	next := f.extended(length)
-	return c.alter(f, "extension", next, func() error { return c.write(d, int64(off), next.data[off:]) })
+	return c.writePrivate(f, d, "extension", f.extended(length), off)
+}
+
+// closeInChild lets another process close a descriptor that it has inherited, as execve(2) does, when the command next
+// blocks. Nobody sees the result.
+func (c *child) closeInChild(d descriptor) {
+	heir := c.k.fork(c.shell)
+	c.k.spawn(func() { _ = heir.flush(d) })
 }
 
 // repeat waits for space, and repeats an extension that has failed with err, as some downloaders and databases do.
 // before is the file's state without the extension.
 func (c *child) repeat(f *privateFile, d descriptor, before privateState, length int, err error) error {
-	for range 3 {
+	refills := d.handle.Flags&unix.O_APPEND == 0 && c.rng.IntN(4) > 0
+	for try := range 3 {
 		c.checkError(err)
 		c.beginAttempt()
 		c.sources = slices.DeleteFunc(c.sources, func(f *privateFile) bool { return !f.isSynced() })
 		c.k.sleep(losses.RefusalTime)
 		f.history[len(f.history)-1].redone = true
 		f.state = before
-		if err = c.extend(f, d, length); err == nil {
+		err = nil
+		if refills && try == 1 {
+			err = c.refill(f, d)
+		}
+		if err == nil {
+			err = c.extend(f, d, length)
+		}
+		if err == nil {
 			c.y.repeated++
 			break
 		}
 	}
 	return err
+}
+
+// refill writes the bytes again that a file lacks at its end. A client's gateway may refuse that write too.
+func (c *child) refill(f *privateFile, d descriptor) error {
+	size, err := c.sizeOf(d.kernelInode)
+	missing := len(f.state.data) - int(size)
+	if err != nil || missing <= 0 || missing > maxWriteBytes {
+		return err
+	}
+	c.y.beforeRareWrite(c.k)
+	f.restart(f.state.data)
+	return c.writePrivate(f, d, "refill", f.state, int(size))
 }
 
 // relyLater leaves a download open for the rest of the line. If the mount restarts meanwhile, only the losses.Ledger
@@ -421,6 +457,11 @@ func (c *child) move(f *privateFile, to string) error {
 	if err != nil {
 		return err
 	}
+	return c.moveIn(dir, f, to)
+}
+
+// moveIn is move for a command that has the directory open.
+func (c *child) moveIn(dir *kernelInode, f *privateFile, to string) (err error) {
 	from := f.state.name
 	if to == "" {
 		err = c.alter(f, "removal", privateState{}, func() error { return c.unlink(dir, from) })
@@ -454,6 +495,8 @@ func (c *child) unpack() error {
 		switch {
 		case i < vfs.BurstChanges-3: // this is the cheapest way to begin a burst
 			_, err = c.mkdir(dir, fmt.Sprint(i))
+		case !lists && i == vfs.BurstChanges-3:
+			err = c.finishList(dir, list, d)
 		case lists && c.rng.IntN(8) == 0:
 			err = c.extend(list, d, pick(c.rng, 20, 3000))
 			c.y.afterWrite(c.k, 2)
@@ -462,6 +505,26 @@ func (c *child) unpack() error {
 		}
 	}
 	return c.closeAfter(d, err)
+}
+
+// finishList lets another process of a pipeline write to a file. The command then renames the file within its burst.
+func (c *child) finishList(dir *kernelInode, list *privateFile, d descriptor) error {
+	// The first write gets the rights, so that the second is buffered. The directories begin the burst.
+	err := c.extend(list, d, 20)
+	for i := 0; i < 4 && err == nil; i++ {
+		_, err = c.mkdir(dir, fmt.Sprint("part", i))
+	}
+	if err != nil {
+		return err
+	}
+	writer := c.k.fork(c.shell)
+	c.y.beforeRareWrite(c.k)
+	err = writer.extend(list, d, 20)
+	if err != nil {
+		writer.failed = true
+		return err
+	}
+	return c.moveIn(dir, list, list.names[0]+".done")
 }
 
 func (c *child) unpackFile(dir *kernelInode, path []string) error {
@@ -496,6 +559,7 @@ func (c *child) changeShared(entry string, flags uint32, write func(descriptor) 
 	pause := pick(c.rng, 0, c.y.link, 5*time.Millisecond)
 	for left := pick(c.rng, 1, 1, 2, 3, 4); left > 0 && err == nil; left-- {
 		err = write(d)
+		c.tell(func(c *child, l look) error { return c.lookAtShared(l, c.cat, entry) })
 		c.y.afterWrite(c.k, 16)
 		c.pause(pause)
 	}
@@ -512,6 +576,7 @@ func (c *child) overwrite() error {
 		slot := c.rng.IntN(len(f.writes))
 		data := numbered(len(f.writes[slot])+1, f.slotBytes)
 		ch := c.beginChange("write %d to slot %d", len(f.writes[slot])+1, slot)
+		ch.file = d.kernelInode
 		f.writes[slot] = append(f.writes[slot], ch)
 		err := ch.end(c.write(d, int64(slot*f.slotBytes), data))
 		if err == nil && !d.Idle() && !c.k.fs.IsShared(&d.File) {
@@ -532,6 +597,7 @@ func (c *child) appendToLog() error {
 		f.bytes += length
 		data := numbered(len(f.records)+1, length)
 		ch := c.beginChange("append of record %d", len(f.records)+1)
+		ch.file = d.kernelInode
 		f.records = append(f.records, logRecord{ch, length})
 		return ch.end(c.write(d, 0, data))
 	})

@@ -30,9 +30,11 @@ type mutation struct {
 	job  uint32
 	what string
 	time time.Duration // when the call began
+	file *kernelInode  // that the call writes; nil for other calls
 
 	began    moment
 	returned moment // 0 unless the call has succeeded
+	closed   moment // when a close of the file has succeeded in the same attempt, or 0
 	synced   moment // when a sync has succeeded in the same attempt, or 0
 
 	missedBy string  // a look that has missed the change, although the change could not be late
@@ -94,23 +96,33 @@ func (c *child) syncWith(sync func() error) error {
 	return nil
 }
 
+// noteClosed records that a close has succeeded, so that the replicas have the job's writes to the file.
+func (c *child) noteClosed(file *kernelInode) {
+	now := c.y.tick()
+	for _, ch := range c.attempt.changes {
+		if ch.file == file && ch.closed == 0 {
+			ch.closed = now
+		}
+	}
+}
+
 // troubles are the latest events for which docs/consistency.md makes an exception. A time of 0 means never.
 type troubles struct {
-	crashedAt    time.Duration                // a node has crashed, so a group may have lost its last operations
+	forgotAt     time.Duration                // the namespace may have lost its last operations; see noteKill
 	filledUntil  time.Duration                // a disk was full
 	seemedLateAt time.Duration                // a shard has taken a write for a late one
 	refusedAt    map[ids.NodeID]time.Duration // a refusingGuard has refused a write of a client
 	revoked      map[ids.NodeID]time.Duration // a mount has lost its rights or leases, or a snapshot has given up on it
 }
 
-// followsCrash reports whether a crash may have undone a change, or the rights under which the mount has made it.
-func (t *troubles) followsCrash(ch *mutation) bool {
-	return t.crashedAt != 0 && t.crashedAt+namespace.RevokeAfter >= ch.time
+// mayBeForgotten reports whether the namespace may have lost a change or a right that a mount had at a time.
+func (t *troubles) mayBeForgotten(at time.Duration) bool {
+	return t.forgotAt != 0 && t.forgotAt+namespace.RevokeAfter >= at
 }
 
-// mayBeLate reports whether other mounts may have gone on without a change, which can still take effect.
+// mayBeLate reports whether other mounts may have gone on without a change, if its mount was buffering the change.
 func (t *troubles) mayBeLate(ch *mutation) bool {
-	return t.followsCrash(ch) || ch.k.dead || t.revoked[ch.k.id] >= ch.time
+	return t.mayBeForgotten(ch.time) || ch.k.dead || t.revoked[ch.k.id] >= ch.time
 }
 
 // lossLag is how long it may take a mount to hear that a disk has space again, or that a group has a new view.
@@ -133,8 +145,10 @@ func (y *mounting) doubtedAt() time.Duration {
 
 // A look is a read of a file, with the lookups that lead to the file.
 type look struct {
+	k     *kernel
 	y     *mounting
 	what  string
+	time  time.Duration
 	began moment
 	final bool // all shells have synced or ended
 	past  bool // the look reads a snapshot
@@ -142,7 +156,22 @@ type look struct {
 
 func (c *child) beginLook(what string) look {
 	c.y.looks++
-	return look{y: c.y, what: fmt.Sprintf("%s on %s at %v", what, name(c.k.id), c.y.now()), began: c.y.tick()}
+	what = fmt.Sprintf("%s on %s at %v", what, name(c.k.id), c.y.now())
+	return look{k: c.k, y: c.y, what: what, time: c.y.now(), began: c.y.tick()}
+}
+
+// mayMiss reports whether a look may miss a change that has returned, and that can still take effect.
+//
+// Only a write can be late, and only for other mounts. A queued change that a look has missed must be lost. After a
+// close, only a reader whose own rights are forgotten can miss the write.
+func (l look) mayMiss(ch *mutation) bool {
+	if ch.file == nil || ch.k == l.k {
+		return false
+	}
+	if ch.closed != 0 && ch.closed < l.began {
+		return l.y.mayBeForgotten(l.time)
+	}
+	return l.y.mayBeLate(ch)
 }
 
 // judge records a verdict.
@@ -159,7 +188,7 @@ func (l look) judge(ch *mutation, v verdict, found string) {
 	if ch.synced != 0 && ch.synced < l.began {
 		fail("GS53: %v was synced, but %s finds %s", ch, l.what, found)
 	}
-	if !l.y.mayBeLate(ch) && ch.missedBy == "" {
+	if !l.mayMiss(ch) && ch.missedBy == "" {
 		ch.missedBy = fmt.Sprintf("%s finds %s", l.what, found)
 	}
 }
@@ -214,21 +243,25 @@ func (c *child) checkError(err error) {
 	if errors.Is(err, retain.ErrPurged) { // lookAtPrivate and leak handle this error for the files that are purged
 		fail("GS58: job %d of %s is refused a file that is not purged", c.shell.self.ID, name(c.k.id))
 	}
-	explained := len(y.crashes) > 0 || c.k.router.Err() != nil
+	fenced := c.k.router.Err() != nil
+	disturbed := fenced || len(y.crashes) > 0 || len(y.revoked) > 0 || y.doubtedAt() != 0
 	lackedSpace := y.filledUntil != 0 || y.refusedAt[c.k.id] != 0
+	explained := false
 	switch state.KindOf(err) {
+	case errs.Fenced:
+		explained = fenced
 	case errs.OverQuota:
 		y.overQuota++
-		explained = true
+		explained = c.limited
 	case errs.NoSpace:
 		y.noSpace++
 		explained = lackedSpace
 	case errs.Stale:
 		y.overtaken++
-		explained = explained || len(y.revoked) > 0 || y.doubtedAt() != 0
+		explained = disturbed
 	case errs.IO:
 		y.toldOfLoss++
-		explained = explained || len(y.revoked) > 0 || y.doubtedAt() != 0 || lackedSpace || y.overQuota > 0
+		explained = disturbed || lackedSpace
 	}
 	if !explained {
 		fail("GS55: job %d of %s gets an error without a reason: %v", c.shell.self.ID, name(c.k.id), err)

@@ -24,6 +24,28 @@ func (c *child) lookAtAny(l look, read readFile) error {
 	return c.lookAtPrivate(l, read, f, []string{pick(c.rng, f.names...)})
 }
 
+// tell may make some machine look at a file at once, as if a message had told it of a change. A look recalls rights and
+// leases, and so ends what the faults are aimed at. Therefore some runs have few of these looks, or none.
+func (c *child) tell(check func(*child, look) error) {
+	y := c.y
+	if y.tellsOneIn == 0 || c.rng.IntN(y.tellsOneIn) > 0 {
+		return
+	}
+	k := y.hosts[pick(c.rng, y.machines...).id].kernel
+	if k == nil || k.reading {
+		return
+	}
+	k.reading = true
+	k.spawn(func() {
+		reader := k.fork(k.host.reader)
+		err := check(reader, reader.beginLook("a read"))
+		if err != nil {
+			reader.checkError(err)
+		}
+		k.reading = false
+	})
+}
+
 // A privateFile is changed by one shell, and read by all. Its changes therefore have one order, and each look must find
 // the state after one of them.
 type privateFile struct {
@@ -90,7 +112,22 @@ func (c *child) alter(f *privateFile, what string, next privateState, call func(
 	ch := c.beginChange("%s of %s (%d bytes)", what, f.names[0], len(next.data))
 	f.state = next
 	f.history = append(f.history, privateStep{mutation: ch, after: next})
-	return ch.end(call())
+	err := ch.end(call())
+	c.tell(func(c *child, l look) error {
+		if c.rng.IntN(4) == 0 {
+			return c.lookAtSize(l, f)
+		}
+		return c.lookAtPrivate(l, c.cat, f, []string{pick(c.rng, f.names...)})
+	})
+	return err
+}
+
+// writePrivate writes the bytes of a state from an offset on.
+func (c *child) writePrivate(f *privateFile, d descriptor, what string, next privateState, off int) error {
+	return c.alter(f, what, next, func() error {
+		f.history[len(f.history)-1].file = d.kernelInode
+		return c.write(d, int64(off), next.data[off:])
+	})
 }
 
 // lookAtPrivate reads a file under each of some names.

@@ -168,7 +168,8 @@ func (c *child) purgeOpen(f *privateFile, dir *kernelInode, d descriptor) (err e
 	c.k.awaitFor(time.Second, func() bool { return q.durable })
 	c.pause(pick(c.rng, 0, 200*time.Millisecond)) // at times until the data is erased
 	// Only a mount that has heard of the purge must refuse, and a crash may have brought the name back.
-	if !q.durable || c.k.router.AwaitLatest(context.Background(), ids.Namespace) != nil || y.followsCrash(removal.mutation) {
+	if !q.durable || c.k.router.AwaitLatest(context.Background(), ids.Namespace) != nil ||
+		y.mayBeForgotten(removal.time) {
 		return nil
 	}
 	data, err := c.readAll(d)
