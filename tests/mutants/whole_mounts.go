@@ -13,6 +13,18 @@ var wholeMounts = []mutant{
 		"Drain: func(ino ids.Ino) error {", "Drain: func(ino ids.Ino) error {\nino = 0"),
 	one("whole mount: a sync leaves the unsent entries", shells, "internal/fs/outbox/outbox.go",
 		"if err := o.passLocked(ctx, upTo); err != nil {", "if err := o.passLocked(ctx, 0); err != nil {"),
+	one("whole mount: a change of a name does not name the writes before it", shells, "internal/fs/outbox/direct.go",
+		"opts := router.SubmitOptions{", "if c.Sub == ids.Namespace {\nafter = nil\n}\nopts := router.SubmitOptions{"),
+	one("whole mount: a removal is queued behind its job's writes", shells, "internal/fs/outbox/write_back.go",
+		"a.scarce || len(a.Removed) > 0", "a.scarce"),
+	one("whole mount: a write relies on timestamps to advance", shells, rightsLateGo,
+		"max(s.sharedAt, ", "max(s.sharedAt+hlc.Timestamp(namespace.LeaseTerm/2), "),
+	{"whole mount: a close takes the error of a write that waits", shells, []edit{
+		{"internal/fs/vfs/write_results.go", "if buffered {", "if !buffered {\nh.fail(res.Kind)\n} else {"},
+		{"internal/fs/vfs/write.go", "cmp.Or(h.refuseWrite(), err)", "h.refuseWrite()"},
+	}},
+	one("whole mount: a failed write ends the gap", shells, "internal/fs/vfs/losses.go",
+		"return fs.checkGap(ctx, h, off)", "defer h.gap.Fill(off, w.end())\nreturn fs.checkGap(ctx, h, off)"),
 
 	// The format before dataformat.Conditions.
 	one("whole mount: a lane does not wait for dependent writes in the older format", shells, "shards/router/lane.go",
