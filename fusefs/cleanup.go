@@ -53,7 +53,7 @@ func (f *filesystem) serveCleanup(ctx *state.Caller, in *fuse.SetAttrIn, out *fu
 	if call.Truncates() || !call.Writes() && !f.cache.MayHaveSize(ctx, &h.n.cached, size) {
 		return false, nil
 	}
-	if cut.appends && cut.from != size {
+	if cut.isPartial(size) {
 		h.file.AddGap(cut.from, cut.to)
 	}
 	if call.Writes() {

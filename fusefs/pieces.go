@@ -33,10 +33,21 @@ type pieceQueue struct {
 	err  error
 	// floor is a lower bound on the kernel's size from before the write to which last belongs.
 	floor int64
-	// cut is the first piece of an append that has failed, if the piece before it may have succeeded in the
-	// same write. Otherwise cut is zero.
-	cut piece
+	cut   cutAppend
 }
+
+// A cutAppend is the first piece of an append that has failed, if the piece before it may have succeeded in
+// the same write. Otherwise it is zero.
+type cutAppend struct {
+	piece
+	followsFull bool // the piece before it had over fullPiece bytes
+}
+
+// isPartial reports whether a part of the write may have succeeded, given the size in the kernel's cleanup.
+//
+// That size is usually the offset at which the write began. But a notification or a GETATTR may have raised the
+// size between two pieces, so the size cannot clear a piece that follows a full one.
+func (c cutAppend) isPartial(size int64) bool { return c.appends && (c.from != size || c.followsFull) }
 
 // A piece is the range of one direct WRITE.
 type piece struct {
@@ -101,9 +112,9 @@ func (q *pieceQueue) finish(p piece, size *kcache.KernelSize, err error) {
 			q.floor = least
 		}
 		if !continues || err == nil {
-			q.cut = piece{}
+			q.cut = cutAppend{}
 		} else if q.err == nil && p.appends {
-			q.cut = p
+			q.cut = cutAppend{p, q.last.to-q.last.from > fullPiece}
 		}
 		q.last = p
 		q.err = err
@@ -121,11 +132,11 @@ func (q *pieceQueue) finish(p piece, size *kcache.KernelSize, err error) {
 }
 
 // endWrite records that the latest write has no further piece, and returns pieceQueue.cut.
-func (q *pieceQueue) endWrite() (cut piece) {
+func (q *pieceQueue) endWrite() (cut cutAppend) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	cut = q.cut
-	q.cut = piece{}
+	q.cut = cutAppend{}
 	q.last = piece{}
 	q.err = nil
 	return cut

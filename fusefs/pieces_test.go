@@ -7,6 +7,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"dfs/fusefs/internal/conn"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
 )
@@ -61,26 +62,28 @@ func TestPieceAfterFailure(t *testing.T) {
 // U40: the kernel reports no count for an asynchronous append that fails. A repetition must not duplicate the
 // pieces that have succeeded. A write that has failed as a whole can be repeated.
 func TestRepeatedAppendDuplicatesNothing(t *testing.T) {
-	for _, isOneWrite := range []bool{false, true} {
+	const first = 3
+	for _, tt := range []struct {
+		name               string
+		length, kernelSize int64
+		want               fuse.Status
+	}{
+		{"two writes", minPiece, first + minPiece, fuse.OK},
+		{"one write", minPiece, first, fuse.EIO},
+		{"one write, during which the size has grown", conn.MaxIO, first + conn.MaxIO, fuse.EIO},
+	} {
 		g := newGrownFile(t, unix.O_APPEND)
-		text := strings.Repeat("x", int(minPiece))
-		appendAt := func(offset uint64) fuse.Status {
-			g.f.OnPieceReceived(g.fh, offset)
-			return g.writePiece(offset, text, unix.O_APPEND)
+		appendAt := func(offset int64) fuse.Status {
+			g.f.OnPieceReceived(g.fh, uint64(offset))
+			return g.writePiece(uint64(offset), strings.Repeat("x", int(tt.length)), unix.O_APPEND)
 		}
-		first := uint64(3)
-		second := first + uint64(minPiece)
 		appendAt(first)
 		g.store.FailWrites(errs.NoSpace)
-		appendAt(second)
+		appendAt(first + tt.length)
 		g.store.FailWrites(errs.OK)
-		kernelSize, want := second, fuse.OK
-		if isOneWrite {
-			kernelSize, want = first, fuse.EIO
-		}
-		g.truncateHidden(kernelSize)
-		if status := appendAt(second + 4); status != want {
-			t.Errorf("one write %v: the repetition returns %v, want %v", isOneWrite, status, want)
+		g.truncateHidden(uint64(tt.kernelSize))
+		if status := appendAt(int64(len("old+new")) + tt.length); status != tt.want {
+			t.Errorf("%s: the repetition returns %v, want %v", tt.name, status, tt.want)
 		}
 	}
 }

@@ -76,9 +76,10 @@ func (e *eofState) clampPageOut(off int64, length int) int {
 // A program must not learn the new size in between, because clampPageOut would discard its stores
 // to the new range too. So a concurrent GETATTR waits in beforeAttrReply.
 func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, submit func() error) error {
-	// The append may now wait for the page of a held READ, which must then give way (short_read.go).
-	n.mutableFile().writing.Add(-1)
-	defer n.mutableFile().writing.Add(1)
+	// Except in submit, the append may wait for the page of a held READ, which must then give way (short_read.go).
+	writing := &n.mutableFile().writing
+	writing.Add(-1)
+	defer writing.Add(1)
 	if err := n.invalidateMu.Lock(ctx); err != nil {
 		return err
 	}
@@ -86,7 +87,10 @@ func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, su
 	e := &n.mutableFile().eof
 	e.appending.Store(w.Off + 1)
 	defer e.appending.Store(0)
-	if err := submit(); err != nil {
+	writing.Add(1)
+	err := submit()
+	writing.Add(-1)
+	if err != nil {
 		return err
 	}
 	n.Size.expect(w.Off + int64(len(w.Data)))

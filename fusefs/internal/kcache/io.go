@@ -36,6 +36,7 @@ func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (le
 		losses := c.fs.Reads.RightsLosses()
 		pages := locked.add(off, off+int64(len(buf)), false)
 		bound := h.n.Size.upperBound()
+		h.n.mutableFile().eof.readSinceAppend.Store(true) // an append that the next line misses drops the pages
 		coming := h.n.Size.expected()
 		length, err = c.read(ctx, h, off, buf, true)
 		held := false

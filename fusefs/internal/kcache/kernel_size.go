@@ -91,8 +91,8 @@ func (s *KernelSize) Reached(end int64) {
 	s.loose = s.loose && s.least < s.most
 }
 
-// expect records that the reply to a write will raise the kernel's size to end, at a time that the mount
-// does not learn. The record lasts until the next write, or until another request has the inode's lock.
+// expect records that the reply to an append will raise the kernel's size to end, at a time that the mount
+// does not learn. The record lasts until the next append, or until another request has the inode's lock.
 func (s *KernelSize) expect(end int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -319,7 +319,8 @@ func (c *Cache) revalidatedAttr(ctx *state.Caller, r *revalidation, inode *names
 	if err != nil {
 		return a, err
 	}
-	c.pages.noteEnd(r.n, a.Size, r.n.Size.upperBound()) // the bound falls below, before the kernel's size does
+	bound := r.n.Size.upperBound()
+	c.pages.noteEnd(r.n, a.Size, bound) // the bound falls below, before the kernel's size does
 	data := contents.Attr{Size: a.Size, Ctime: int64(a.ContentsChanged)}
 	r.mu.Lock()
 	first := r.sent == nil
@@ -335,7 +336,7 @@ func (c *Cache) revalidatedAttr(ctx *state.Caller, r *revalidation, inode *names
 	r.n.NoteSize(a.Size)
 	if r.hasInodeLock.Load() {
 		r.n.Size.Accepted(a.Size)
-	} else if r.inodeHeld && first {
+	} else if r.inodeHeld && first && a.Size < bound {
 		// The holder of the lock may be a write that has chosen its offset by the old size. Its reply would
 		// bring that size back, so a revalidation with the lock must follow.
 		c.pages.markOverstated(r.n)

@@ -109,17 +109,20 @@ func TestAppendAndCloseAfterTruncation(t *testing.T) {
 
 // U41: a write that holds the inode's lock may bring the old size back after a revalidation without that lock.
 func TestRevalidationWithoutLockNeedsAnother(t *testing.T) {
-	for _, inodeHeld := range []bool{false, true} {
+	for _, tt := range []struct{ inodeHeld, hasShrunk bool }{{true, true}, {true, false}, {false, true}} {
 		k, n := followedFile(t)
+		if tt.hasShrunk {
+			n.NoteSize(100)
+		}
 		k.pages.askForRevalidation(n)
-		r := &revalidation{n: n, inodeHeld: inodeHeld, done: make(chan struct{})}
-		r.hasInodeLock.Store(!inodeHeld)
+		r := &revalidation{n: n, inodeHeld: tt.inodeHeld, done: make(chan struct{})}
+		r.hasInodeLock.Store(!tt.inodeHeld)
 		must(t, r.lock(t.Context()))
 		_, err := k.revalidatedAttr(k.store.Caller(t, 1), r, &namespace.Inode{Mode: unix.S_IFREG})
 		must(t, err)
 		r.end(true)
-		if n.SizeMayBeStale() != inodeHeld {
-			t.Errorf("another call has the lock: %v; a revalidation is due: %v", inodeHeld, n.SizeMayBeStale())
+		if isDue := n.SizeMayBeStale(); isDue != (tt.inodeHeld && tt.hasShrunk) {
+			t.Errorf("%+v: a revalidation is due: %v", tt, isDue)
 		}
 	}
 }

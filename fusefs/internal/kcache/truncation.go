@@ -248,7 +248,8 @@ func (p *pageInvalidator) noteEnd(n *Inode, size, kernelsBound int64) {
 	}
 }
 
-// markOverstated records that the kernel's size exceeds the file's without a remote truncation.
+// markOverstated records that the kernel's size may exceed the file's, for another reason than a remote
+// truncation that it has yet to learn of.
 func (p *pageInvalidator) markOverstated(n *Inode) {
 	overstated := &n.mutableFile().remote.overstated
 	overstated.Store(true)
