@@ -31,6 +31,9 @@ type pieceQueue struct {
 	// last is the latest piece that has ended beyond the kernel's size, and err is its result.
 	last piece
 	err  error
+	// isUnfinished means that the write to which last belongs probably has another piece: last has over
+	// fullPiece bytes, or the next piece has arrived before the reply to last.
+	isUnfinished bool
 	// floor is a lower bound on the kernel's size from before the write to which last belongs.
 	floor int64
 	cut   cutAppend
@@ -40,14 +43,14 @@ type pieceQueue struct {
 // the same write. Otherwise it is zero.
 type cutAppend struct {
 	piece
-	followsFull bool // the piece before it had over fullPiece bytes
+	isLater bool // pieceQueue.isUnfinished for the piece before it
 }
 
 // isPartial reports whether a part of the write may have succeeded, given the size in the kernel's cleanup.
 //
 // That size is usually the offset at which the write began. But a notification or a GETATTR may have raised the
-// size between two pieces, so the size cannot clear a piece that follows a full one.
-func (c cutAppend) isPartial(size int64) bool { return c.appends && (c.from != size || c.followsFull) }
+// size between two pieces, so the size cannot clear a piece that seems to be a later one.
+func (c cutAppend) isPartial(size int64) bool { return c.appends && (c.from != size || c.isLater) }
 
 // A piece is the range of one direct WRITE.
 type piece struct {
@@ -93,7 +96,7 @@ func (q *pieceQueue) awaitTurn(ctx context.Context, p piece, size *kcache.Kernel
 		}
 	}
 	_, likely := size.Get()
-	if q.last.to == p.from && (p.from > likely || p.appends && q.last.to-q.last.from > fullPiece) {
+	if q.last.to == p.from && (p.from > likely || p.appends && q.isUnfinished) {
 		return q.err
 	}
 	return nil
@@ -114,10 +117,11 @@ func (q *pieceQueue) finish(p piece, size *kcache.KernelSize, err error) {
 		if !continues || err == nil {
 			q.cut = cutAppend{}
 		} else if q.err == nil && p.appends {
-			q.cut = cutAppend{p, q.last.to-q.last.from > fullPiece}
+			q.cut = cutAppend{p, q.isUnfinished}
 		}
 		q.last = p
 		q.err = err
+		q.isUnfinished = p.to-p.from > fullPiece || slices.Contains(q.offsets, p.to)
 		if err != nil {
 			size.MayBeAsLowAs(q.floor)
 		}
@@ -139,5 +143,6 @@ func (q *pieceQueue) endWrite() (cut cutAppend) {
 	q.cut = cutAppend{}
 	q.last = piece{}
 	q.err = nil
+	q.isUnfinished = false
 	return cut
 }

@@ -60,29 +60,40 @@ func TestPieceAfterFailure(t *testing.T) {
 }
 
 // U40: the kernel reports no count for an asynchronous append that fails. A repetition must not duplicate the
-// pieces that have succeeded. A write that has failed as a whole can be repeated.
+// pieces that have succeeded. A write that has failed as a whole can be repeated, unless it follows a full piece.
 func TestRepeatedAppendDuplicatesNothing(t *testing.T) {
 	const first = 3
 	for _, tt := range []struct {
 		name               string
 		length, kernelSize int64
+		arriveTogether     bool
 		want               fuse.Status
 	}{
-		{"two writes", minPiece, first + minPiece, fuse.OK},
-		{"one write", minPiece, first, fuse.EIO},
-		{"one write, during which the size has grown", conn.MaxIO, first + conn.MaxIO, fuse.EIO},
+		{"two writes", minPiece, first + minPiece, false, fuse.OK},
+		{"one write", minPiece, first, false, fuse.EIO},
+		{"one write, during which the size has grown", conn.MaxIO, first + conn.MaxIO, false, fuse.EIO},
+		{"one write of many buffers, during which the size has grown", minPiece, first + minPiece, true, fuse.EIO},
 	} {
 		g := newGrownFile(t, unix.O_APPEND)
+		receive := func(offset int64) { g.f.OnPieceReceived(g.fh, uint64(offset)) }
 		appendAt := func(offset int64) fuse.Status {
-			g.f.OnPieceReceived(g.fh, uint64(offset))
 			return g.writePiece(uint64(offset), strings.Repeat("x", int(tt.length)), unix.O_APPEND)
 		}
+		receive(first)
+		if tt.arriveTogether {
+			receive(first + tt.length)
+		}
 		appendAt(first)
+		if !tt.arriveTogether {
+			receive(first + tt.length)
+		}
 		g.store.FailWrites(errs.NoSpace)
 		appendAt(first + tt.length)
 		g.store.FailWrites(errs.OK)
 		g.truncateHidden(uint64(tt.kernelSize))
-		if status := appendAt(int64(len("old+new")) + tt.length); status != tt.want {
+		end := int64(len("old+new")) + tt.length
+		receive(end)
+		if status := appendAt(end); status != tt.want {
 			t.Errorf("%s: the repetition returns %v, want %v", tt.name, status, tt.want)
 		}
 	}

@@ -2,6 +2,7 @@ package kcache
 
 import (
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -109,6 +110,61 @@ func TestAppendThatDropsPageIsNoSlowWrite(t *testing.T) {
 	must(t, k.Write(k.store.Caller(t, 0), h, vfs.Write{Off: 3, Data: []byte("x"), Append: true}, false))
 	if after := n.file().writing.Load(); writing != 0 || after != 0 {
 		t.Errorf("%d writes count during the drop, and %d afterwards", writing, after)
+	}
+}
+
+// U41: an append that waits for its group holds no page, so a held READ must not give way to it.
+func TestSubmittedAppendIsSlowWrite(t *testing.T) {
+	k, n := followedFile(t)
+	writing := &n.mutableFile().writing
+	writing.Add(1) // as Cache.Write does
+	must(t, k.pages.append(t.Context(), n, &vfs.Write{Off: 3, Data: []byte("x")}, func() error {
+		if count := writing.Load(); count != 1 {
+			t.Errorf("%d writes count during the submission, want 1", count)
+		}
+		return nil
+	}))
+}
+
+// A slowGrantor is a store whose mount must ask for every right. onRequest runs while the mount waits.
+type slowGrantor struct {
+	*vfstest.Store
+	onRequest func()
+}
+
+func (s *slowGrantor) Rights() vfs.Rights { return slowRights{s.Store.Rights(), s} }
+
+type slowRights struct {
+	vfs.Rights
+	grantor *slowGrantor
+}
+
+func (slowRights) Remaining(namespace.FileRef, namespace.Rights) time.Duration { return 0 }
+
+func (r slowRights) Cache(index.Scope, namespace.FileRef) error {
+	r.grantor.onRequest()
+	return nil
+}
+
+// U41: a READ that began before an append does not know the size that the append will bring. So the append
+// drops the READ's page, even if the READ is still waiting for the right to cache the file.
+func TestAppendDropsPageOfWaitingRead(t *testing.T) {
+	grantor := &slowGrantor{onRequest: func() {}}
+	k := newFakeKernel(t, func(cfg *Config) {
+		grantor.Store = cfg.Store.(*vfstest.Store)
+		cfg.FS = vfstest.NewFS(t, vfs.Config{Store: grantor})
+	})
+	n := k.fileWith("old")
+	h := k.open(n, unix.O_RDONLY)
+	var dropped atomic.Bool
+	grantor.onRequest = sync.OnceFunc(func() {
+		k.invalidatePages = func(uint64, int64) { dropped.Store(true) }
+		must(t, k.pages.append(t.Context(), n, &vfs.Write{Off: 3, Data: []byte("x")}, func() error { return nil }))
+	})
+	_, err := k.Read(index.NewScope(t.Context()), h, 0, make([]byte, 4096), true)
+	must(t, err)
+	if !dropped.Load() {
+		t.Error("the append leaves the padded page")
 	}
 }
 

@@ -109,11 +109,24 @@ func TestAppendAndCloseAfterTruncation(t *testing.T) {
 
 // U41: a write that holds the inode's lock may bring the old size back after a revalidation without that lock.
 func TestRevalidationWithoutLockNeedsAnother(t *testing.T) {
-	for _, tt := range []struct{ inodeHeld, hasShrunk bool }{{true, true}, {true, false}, {false, true}} {
+	shrink := func(_ *fakeKernel, n *Inode) { n.NoteSize(100) }
+	for _, tt := range []struct {
+		name      string
+		change    func(*fakeKernel, *Inode)
+		inodeHeld bool
+		wantDue   bool
+	}{
+		{"shrunk, and the revalidation has the lock", shrink, false, false},
+		{"shrunk", shrink, true, true},
+		{"grown", (*fakeKernel).appendRemotely, true, false},
+		{"an append has landed short", func(_ *fakeKernel, n *Inode) { n.Size.expect(6) }, true, true},
+		{"truncated to the kernel's size", func(k *fakeKernel, n *Inode) {
+			op := contents.Truncate{Ino: n.Ino, Size: 3}.Encode()
+			k.pages.recordRemoteChange(n, k.store.MustFrom(vfstest.Other, k.store.DataShard(n.Ino), op).Timestamp, true)
+		}, true, true},
+	} {
 		k, n := followedFile(t)
-		if tt.hasShrunk {
-			n.NoteSize(100)
-		}
+		tt.change(k, n)
 		k.pages.askForRevalidation(n)
 		r := &revalidation{n: n, inodeHeld: tt.inodeHeld, done: make(chan struct{})}
 		r.hasInodeLock.Store(!tt.inodeHeld)
@@ -121,8 +134,8 @@ func TestRevalidationWithoutLockNeedsAnother(t *testing.T) {
 		_, err := k.revalidatedAttr(k.store.Caller(t, 1), r, &namespace.Inode{Mode: unix.S_IFREG})
 		must(t, err)
 		r.end(true)
-		if isDue := n.SizeMayBeStale(); isDue != (tt.inodeHeld && tt.hasShrunk) {
-			t.Errorf("%+v: a revalidation is due: %v", tt, isDue)
+		if isDue := n.SizeMayBeStale(); isDue != tt.wantDue {
+			t.Errorf("%s: a revalidation is due: %v", tt.name, isDue)
 		}
 	}
 }
