@@ -59,6 +59,26 @@ func TestPieceAfterFailure(t *testing.T) {
 	}
 }
 
+// U40: the kernel's size may grow during an append, because other mounts append too. A piece below that size
+// still fails after its predecessor, or the append would lack its middle.
+func TestPieceAfterFailureBelowGrownSize(t *testing.T) {
+	g := newGrownFile(t, unix.O_APPEND)
+	text := strings.Repeat("x", int(minPiece))
+	offsetOf := func(i int64) uint64 { return uint64(3 + i*minPiece) }
+	for i := range int64(3) {
+		g.f.OnPieceReceived(g.fh, offsetOf(i))
+	}
+	g.writePiece(offsetOf(0), text, unix.O_APPEND)
+	g.store.FailWrites(errs.NoSpace)
+	g.writePiece(offsetOf(1), text, unix.O_APPEND)
+	g.store.FailWrites(errs.OK)
+	g.f.handles.get(g.fh).n.cached.NoteSize(int64(offsetOf(2)))
+	if status := g.writePiece(offsetOf(2), text, unix.O_APPEND); status != fuse.Status(unix.ENOSPC) {
+		t.Errorf("the third piece returns %v, want ENOSPC", status)
+	}
+	g.want(t, "old+new"+text)
+}
+
 // U40: the kernel reports no count for an asynchronous append that fails. A repetition must not duplicate the
 // pieces that have succeeded. A write that has failed as a whole can be repeated, unless it follows a full piece.
 func TestRepeatedAppendDuplicatesNothing(t *testing.T) {

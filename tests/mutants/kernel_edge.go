@@ -34,6 +34,8 @@ var kernelEdge = []mutant{
 		"fusefs/pieces.go", "p.to-p.from > fullPiece ||", ""),
 	one("a size that has grown hides the first buffers of an append", "./fusefs TestRepeatedAppendDuplicatesNothing",
 		"fusefs/pieces.go", "|| slices.Contains(q.offsets, p.to)", ""),
+	one("a size that has grown lets an append lose its middle", "./fusefs TestPieceAfterFailureBelowGrownSize",
+		"fusefs/pieces.go", "|| p.appends && q.isUnfinished", ""),
 	one("the reply to an append undoes a revalidation", "./fusefs/internal/kcache TestRevalidationWithoutLockNeedsAnother",
 		"fusefs/internal/kcache/size_revalidator.go", "max(bound, r.n.Size.expected())", "bound"),
 	one("the reply to a write undoes a revalidation", "./fusefs/internal/kcache TestRevalidationWithoutLockNeedsAnother",

@@ -321,7 +321,7 @@ func (c *Cache) revalidatedAttr(ctx *state.Caller, r *revalidation, inode *names
 	}
 	bound := r.n.Size.upperBound()
 	c.pages.noteEnd(r.n, a.Size, bound) // the bound falls below, before the kernel's size does
-	// The bound does not cover a write whose reply is pending.
+	// The bound may not cover a write whose reply is pending.
 	hasShrunk := a.Size < max(bound, r.n.Size.expected()) || r.n.file().remote.isTruncated()
 	data := contents.Attr{Size: a.Size, Ctime: int64(a.ContentsChanged)}
 	r.mu.Lock()
