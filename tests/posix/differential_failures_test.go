@@ -20,7 +20,8 @@ import (
 	"dfs/tests/testenv"
 )
 
-// A write that fails changes nothing outside its own range, and leaves a prefix of its bytes there.
+// A write that fails changes nothing outside its own range, and leaves a prefix of its bytes there. With
+// O_DIRECT, any of the bytes that it overwrites may also be the old ones, as on a local disk (write(2), NOTES).
 //
 // Each write goes to a file of its own, which another mount has made longer just before. So the writer's
 // kernel has an old size, and its truncation after the failure would cut the file (docs/kernels.md). There
@@ -241,6 +242,9 @@ func (c frailCluster) check(t *testing.T, w *doomedWrite, result reply) {
 	}
 	for _, mount := range []string{"client2", "client1"} {
 		got := c.read(t, mount, w.path)
+		if w.flags == unix.O_DIRECT && result.Errno != 0 && result.Errno != unix.EINTR {
+			w.completeOverwrite(got)
+		}
 		written := commonPrefix(got[min(offset, len(got)):], w.call.Data)
 		if result.Errno == unix.EINTR { // the program may repeat the call
 			written = 0
@@ -254,6 +258,19 @@ func (c frailCluster) check(t *testing.T, w *doomedWrite, result reply) {
 			t.Errorf("%s on %s: a write of %d bytes at %d has returned %s. The file had %d bytes, and now has %d, "+
 				"with %d of the write and a difference at %d", w.path, mount, len(w.call.Data), offset, summary(result),
 				len(w.before), len(got), written, commonPrefix(got, want))
+		}
+	}
+}
+
+// completeOverwrite replaces the old bytes that contents still has in the write's range with those of the write.
+//
+// The kernel sends all pieces of a direct write at once. The mount orders only those beyond the end of the
+// file, because the others look like independent asynchronous writes. So a later piece may succeed alone.
+func (w *doomedWrite) completeOverwrite(contents []byte) {
+	offset := int(w.call.A)
+	for i := offset; i < min(offset+len(w.call.Data), len(w.before), len(contents)); i++ {
+		if contents[i] == w.before[i] {
+			contents[i] = w.call.Data[i-offset]
 		}
 	}
 }
