@@ -42,6 +42,7 @@ type conn struct {
 	latest    atomic.Pointer[group.Replica] // like local, but kept until another session opens
 	callbacks atomic.Int32                  // counts the callbacks that runCallback is running inline
 	read      atomic.Bool                   // local was read without a request; see noteReadsLocked
+	inSession atomic.Bool                   // a session is open, and keeps full up to date
 	full      atomic.Bool                   // the gateway reported that the group is full
 	slowed    atomic.Bool                   // the gateway reported that its throttle is engaged
 	cacheTag  atomic.Uint64                 // marks the valid entries of the cache; 0 if there are none
@@ -249,6 +250,7 @@ func (c *conn) endLocked() {
 		})
 	}
 	c.observed.Store(nil)
+	c.inSession.Store(false)
 	c.cacheTag.Store(0)
 	c.sessionID = 0
 	c.session = nil
@@ -484,6 +486,7 @@ func (c *conn) onOpenLocked(p *wire.Response) {
 	c.latest.Store(c.observed.Load())
 	c.resetLocked()
 	c.local.Store(c.observed.Load())
+	c.inSession.Store(true)
 	close(c.opened)
 }
 

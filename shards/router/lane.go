@@ -594,11 +594,14 @@ func (s *Lane) onResult(c *conn, view ids.ViewID, call *Call, p *wire.Response) 
 }
 
 // HasDiskSpace reports whether the group that owns sub has space for new data.
+//
+// Routes.Full counts only without a session, because the routes lag behind the gateway's reports. Routes
+// from a moment of no space would otherwise fail writes again after the first ones have succeeded.
 func (r *Router) HasDiskSpace(sub ids.Subgroup) bool {
 	t := r.table.Load()
 	c := t.conns[sub]
 	if local := c.local.Load(); local != nil {
 		return local.Engine.Disks().HasSpace()
 	}
-	return !t.Full[c.group] && !c.full.Load()
+	return !c.full.Load() && (c.inSession.Load() || !t.Full[c.group])
 }

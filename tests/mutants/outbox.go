@@ -41,6 +41,8 @@ var outboxRules = []mutant{
 		outboxDir+"write.go", "(bytes <= MaxMergedWrite || ", "(bytes > 0 || "),
 	one("a write returns early while its group is full", "./internal/fs/vfs TestNoWriteIsLostWhileItsGroupIsFull",
 		outboxDir+"write.go", "return o.router.HasDiskSpace(o.shardOf(ino)) && ", "return "),
+	one("old routes refuse a write after space has returned", "./shards/router TestSessionOverridesFullRoutes",
+		"shards/router/lane.go", "(c.inSession.Load() || !t.Full[c.group])", "!t.Full[c.group]"),
 	one("a write that fills a gap returns early", "./internal/fs/vfs TestFailedCallLeavesGap",
 		"internal/fs/vfs/write.go", " && !w.fillsGap() && ", " && "),
 	one("a write that waits takes its result from the handle", "./internal/fs/vfs TestWaitingWritesGetTheirOwnErrors",
