@@ -54,6 +54,9 @@ func TestPieceAfterFailure(t *testing.T) {
 		if results[0] != fuse.OK || results[1] != fuse.EIO || results[2] != fuse.EIO {
 			t.Errorf("flags %#x: the pieces return %v", flags, results)
 		}
+		if least, _ := g.n.cached.Size.Get(); least > 3 {
+			t.Errorf("flags %#x: the kernel's size is 3, but its lower bound is %d", flags, least)
+		}
 		g.truncateHidden(3)
 		g.want(t, map[uint32]string{unix.O_APPEND: "old+new", unix.O_DIRECT: "old"}[flags]+text)
 	}

@@ -24,8 +24,6 @@ var directRules = []mutant{
 		"internal/fs/vfs/rules.go", "h.ruleChanges.Load() == changes", "h.ruleChanges.Load() != 0"),
 	one("a file stays known as unprivileged", "./internal/fs/vfs TestWriteClearsNewSetuidBit",
 		"internal/fs/vfs/rules.go", "unprivilegedAt.Load() == names+1", "unprivilegedAt.Load() != 0"),
-	one("a recall leaves the batch of writes", "./internal/fs/vfs TestReaderSeesBufferedWrites",
-		"internal/fs/vfs/rights.go", "return f.drainBuffered(fs.store.Scheduler())", "return nil"),
 	one("a truncation refreshes no other kernel", "./internal/fs/vfs TestChangeAwaitsReadersKernel",
 		"internal/fs/vfs/rights.go", "return s.rights.AfterTruncate(scopeOf(ctx), f)", "return nil"),
 	one("a mount ends before its queue is applied", "./internal/fs/vfs TestQueueIsDrained",

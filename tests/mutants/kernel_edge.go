@@ -3,7 +3,7 @@ package mutants
 // kernelEdge holds the bugs at the edge of a mount: in what the kernel does by itself, and in what NFS asks for.
 var kernelEdge = []mutant{
 	one("a failed write truncates the file", "./fusefs TestFailedWriteTruncatesNothing", "fusefs/cleanup.go",
-		"if call.Writes() {", "if false {"),
+		"if call.Truncates() || ", "if call.Truncates() || call.Writes() || "),
 	one("a hidden caller's failed write truncates the file", "./fusefs TestHiddenTruncation", "fusefs/cleanup.go",
 		" && !f.cache.MayHaveSize(ctx, &h.n.cached, size) {", " {"),
 	one("a descriptor that was opened without O_DIRECT may cut the file", "./fusefs TestFailedWriteTruncatesNothing",

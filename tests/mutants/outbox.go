@@ -31,7 +31,7 @@ var outboxRules = []mutant{
 
 	one("a program goes on behind a lost overwrite", "./internal/fs/vfs TestWriteDoesNotContinueLostOverwrite",
 		"internal/fs/vfs/gap.go", "from < off && off <= to)", "from < off && off < to)"),
-	one("a write elsewhere ends the gap", "./internal/fs/vfs TestWriteDoesNotContinueLostOverwrite",
+	one("a change elsewhere ends the gap", "./internal/fs/vfs TestWriteDoesNotContinueLostOverwrite",
 		outboxDir+"gap.go", "if from <= g.from {", "if from >= 0 {"),
 	one("a program skips over the hole that a lost write has left", "./internal/fs/vfs TestWriteDoesNotContinueLostOne",
 		"internal/fs/vfs/gap.go", "err == nil && off > a.Size {", "a.Size < 0 {"),

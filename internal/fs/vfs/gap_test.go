@@ -79,6 +79,8 @@ func TestWriteDoesNotContinueLostOverwrite(t *testing.T) {
 		wantRefused(t, "a write that may have entered with the lost one", fs.WriteText(h, 7, "next"))
 		must(t, fs.WriteText(h, 50, "elsewhere"))
 		wantRefused(t, "the repeated write after one elsewhere", fs.WriteText(h, 10, "next"))
+		must(t, truncate(fs, h, 40))
+		wantRefused(t, "the repeated write after a truncation behind the gap", fs.WriteText(h, 10, "next"))
 	})
 }
 
