@@ -257,6 +257,9 @@ func (h *hiddenFile) truncate(t *testing.T, size int) {
 }
 
 // A journal cuts off the record whose last write has failed.
+//
+// The revalidation queues for the inode's lock behind that write. But the kernel lets a running thread take
+// a free lock ahead of one that it has just woken, so a truncation that follows at once may get EINTR.
 func TestHiddenProgramCutsFailedRecord(t *testing.T) {
 	const block = 512
 	for _, flags := range []int{unix.O_APPEND, unix.O_DIRECT} {
@@ -265,7 +268,9 @@ func TestHiddenProgramCutsFailedRecord(t *testing.T) {
 			must(t, h.write(block))
 		}
 		h.store.FailWrites(errs.NoSpace)
+		n := h.f.nodes.findLive(h.store.InoAt(t, "f"))
 		wantErrno(t, "write", h.write(block), unix.ENOSPC)
+		eventually(t, "the revalidation ends", func() bool { return !h.f.cache.Probe().IsRevalidating(&n.cached) })
 		h.truncate(t, 4*block)
 	}
 }

@@ -39,6 +39,9 @@ func (p Probe) EndBackoff() {
 // IsStale reports whether a file's cached pages or size may lack a remote change.
 func (p Probe) IsStale(n *Inode) bool { return p.c.pages.isStale(n) }
 
+// IsRevalidating reports whether a revalidation of a file's size has begun and not ended.
+func (p Probe) IsRevalidating(n *Inode) bool { return n.file().remote.revalidation.Load() != nil }
+
 // HasLockedPages reports whether a READ or WRITE is in progress for which the kernel may have locked pages.
 func (p Probe) HasLockedPages(n *Inode) bool {
 	locked := &n.mutableFile().remote.locked
