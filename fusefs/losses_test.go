@@ -82,3 +82,25 @@ func TestFsyncFindsFailedWrite(t *testing.T) {
 	m.store.Hold(false)
 	wantErrno(t, "fsync", <-result, unix.EIO)
 }
+
+// U38: a failed write stops the next command of a script, even if each of the two has a session of its own.
+func TestFailedWriteStopsOtherSession(t *testing.T) {
+	const (
+		setsid = `setsid --wait `
+		su     = `su nobody --shell /bin/sh --command 'exec "$0" "$@"' -- `
+	)
+	for name, tt := range map[string]struct{ writer, remover string }{
+		"setsid": {setsid, setsid}, "su": {su, su}, "two users": {setsid, su},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := mount(t)
+			m.sh(t, "chmod 777 .; echo data >source; : >copy; chmod 666 copy; sync .")
+			m.store.FailWrites(errs.NoSpace)
+			write := fmt.Sprintf(`perl -e 'open F, "+<copy"; syswrite F, "x" x %d or die $!'`, largeWrite)
+			out, err := m.run(tt.writer + write + "\nLC_ALL=C " + tt.remover + "rm source")
+			if err == nil || !strings.Contains(out, "rm: cannot remove 'source': Input/output error") {
+				t.Errorf("the script ends with %v: %s", err, out)
+			}
+		})
+	}
+}

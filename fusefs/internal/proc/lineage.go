@@ -1,6 +1,8 @@
 package proc
 
 import (
+	"math"
+	"strconv"
 	"strings"
 	"time"
 
@@ -46,6 +48,7 @@ func readLineage(process uint32) (lineage []losses.Process) {
 			Started: time.Duration(statField(stat, startTimeField)) * losses.StartedPrecision,
 			Program: programOf(stat),
 		}
+		p.LoginUser, p.HasLogin = loginUserOf(process)
 		reused := len(lineage) > 0 && p.Started > lineage[len(lineage)-1].Started // no parent is younger than its child
 		if stat == "" || reused {
 			return nil
@@ -54,6 +57,16 @@ func readLineage(process uint32) (lineage []losses.Process) {
 		process = uint32(statField(stat, parentField))
 	}
 	return lineage
+}
+
+// loginUserOf returns the user ID that pam_loginuid(8) has given to a process or to one of its ancestors.
+func loginUserOf(process uint32) (user uint32, ok bool) {
+	const unset = math.MaxUint32
+	id, err := strconv.ParseUint(procFile(process, "loginuid"), 10, 32)
+	if err != nil || id == unset {
+		return 0, false
+	}
+	return uint32(id), true
 }
 
 // programOf returns the second field of proc_pid_stat(5), which is in parentheses and may contain any character.

@@ -116,3 +116,26 @@ func TestAwaitProgress(t *testing.T) {
 	AwaitProgress(thread, deadline)
 	AwaitProgress(0, deadline)
 }
+
+// A login user stays with the descendants of a process.
+func TestLoginUser(t *testing.T) {
+	child := exec.Command("sh", "-ec", "echo 1000 >/proc/self/loginuid; echo; exec cat")
+	input, _ := child.StdinPipe()
+	output, _ := child.StdoutPipe()
+	if err := child.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer child.Wait()
+	defer input.Close()
+	if _, err := output.Read(make([]byte, 1)); err != nil {
+		t.Skip("the kernel has no auditing, or this process may not change its login user")
+	}
+	lineage := Threads{}.Lineage(uint32(child.Process.Pid))
+	if len(lineage) < 2 || !lineage[0].HasLogin || lineage[0].LoginUser != 1000 {
+		t.Fatalf("the lineage is %+v", lineage)
+	}
+	own, _ := os.ReadFile("/proc/self/loginuid")
+	if want := string(own) != "4294967295"; lineage[1].HasLogin != want {
+		t.Errorf("the parent is %+v, and has the login user %s", lineage[1], own)
+	}
+}

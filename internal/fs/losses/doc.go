@@ -19,7 +19,7 @@
 // confirmed it, the next mount reports a loss although the change survives.
 //
 // A buffered write can also fail while the mount lives on. WriteFailed records that as a loss of the same kind,
-// which spares the new logins that are described below.
+// which spares the new logins of other users.
 //
 // # Jobs
 //

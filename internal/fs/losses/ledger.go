@@ -63,6 +63,11 @@ type Process struct {
 	Session uint32
 	Started time.Duration // since boot; it may be rounded down by up to StartedPrecision
 	Program string        // the name of its executable, which may be cut short
+
+	// LoginUser is the user who has logged in, as by ssh or cron; see pam_loginuid(8). It is valid if HasLogin is set.
+	// Services have no login, nor has any process on a kernel without auditing.
+	LoginUser uint32
+	HasLogin  bool
 }
 
 func (p Process) is(other Process) bool { return p.ID == other.ID && p.Started == other.Started }
@@ -247,6 +252,14 @@ func setOf[T comparable](members ...T) set[T] {
 	for _, m := range members {
 		s[m] = true
 	}
+	return s
+}
+
+// union returns a new set, and leaves its arguments alone.
+func union[T comparable](a, b set[T]) set[T] {
+	s := set[T]{}
+	maps.Copy(s, a)
+	maps.Copy(s, b)
 	return s
 }
 

@@ -2,7 +2,6 @@ package losses
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"time"
 
@@ -16,10 +15,10 @@ type loss struct {
 
 	Sessions  set[uint32] // of the makers of the lost calls, and of their ancestors
 	Everybody bool        // the makers are not all known
-	// Starters has the sessions of the ancestors of a process whose write has failed. Unlike those in Sessions, they
-	// affect only their own processes. Otherwise any user could make the next call of every new login fail, by
-	// exceeding a quota. Release 0.2.0 ignores the field.
-	Starters set[uint32] `cbor:",omitempty"`
+	// Starters has the sessions of the ancestors of a process whose write has failed, and Accounts has the account of
+	// that process; see affects. Release 0.2.0 ignores both fields.
+	Starters set[uint32]  `cbor:",omitempty"`
+	Accounts set[account] `cbor:",omitempty"`
 
 	// FailedWrites is 0 for a crash. Otherwise the loss is one of buffered writes, and this counts the files that
 	// have not returned the error yet.
@@ -44,20 +43,47 @@ type jobKey struct {
 	User     uint32
 }
 
+// An account says on whose behalf a process runs: the user who has logged in, or without a login the effective user.
+type account struct {
+	_ struct{} `cbor:",toarray"`
+
+	User     uint32
+	HasLogin bool
+}
+
+func accountOf(p Process, user uint32) account {
+	if p.HasLogin {
+		user = p.LoginUser
+	}
+	return account{User: user, HasLogin: p.HasLogin}
+}
+
 // affects reports whether a caller may belong to a job that has made a lost call.
 //
 // The caller's own session is not enough. In "tar x && sudo rm", the loss may strike while sudo is starting. So affects
 // also looks at the ancestors, up to the first one that is older than all lost calls.
-func (lost *loss) affects(lineage []Process) bool {
+//
+// A failed write must spare the new logins and services of other users. Otherwise any user could make those fail, by
+// exceeding a quota. But "sudo cp a b && sudo rm a" also runs in two sessions with a common starter. So a session that
+// a starter has begun since the write is affected in two cases:
+//
+//   - The session has the writer's account. sudo(8) and su(1) keep the account of a login.
+//   - There is no login, and a new command in the starter's session has begun the session, as sudo and su do. The
+//     children of sshd and systemd leave their parent's session themselves.
+func (lost *loss) affects(lineage []Process, user uint32) bool {
 	if lost.Everybody || lineage == nil || lost.Starters[lineage[0].Session] {
 		return true
 	}
+	caller := accountOf(lineage[0], user)
 	for _, p := range lineage {
-		if lost.Sessions[p.Session] {
+		isNew := p.Started+StartedPrecision >= lost.Since
+		switch {
+		case lost.Sessions[p.Session]:
 			return true
-		}
-		if p.Started+StartedPrecision < lost.Since {
-			break
+		case lost.Starters[p.Session] && (lost.Accounts[caller] || isNew && !caller.HasLogin):
+			return true
+		case !isNew:
+			return false
 		}
 	}
 	return false
@@ -120,17 +146,13 @@ func (lost *loss) absorb(earlier *loss) {
 	lost.Since = min(lost.Since, earlier.Since)
 	lost.Everybody = lost.Everybody || earlier.Everybody
 	lost.Told = nil
-	if lost.Sessions == nil {
-		lost.Sessions = set[uint32]{}
-	}
-	maps.Copy(lost.Sessions, earlier.Sessions)
-	if lost.Starters == nil {
-		lost.Starters = set[uint32]{}
-	}
-	maps.Copy(lost.Starters, earlier.Starters)
-	if len(lost.Sessions)+len(lost.Starters) > maxSessions {
+	lost.Sessions = union(lost.Sessions, earlier.Sessions)
+	lost.Starters = union(lost.Starters, earlier.Starters)
+	lost.Accounts = union(lost.Accounts, earlier.Accounts)
+	if len(lost.Sessions)+len(lost.Starters)+len(lost.Accounts) > maxSessions {
 		lost.Sessions = nil
 		lost.Starters = nil
+		lost.Accounts = nil
 		lost.Everybody = true
 	}
 }
@@ -148,13 +170,12 @@ func (s *state) addCrash(lost *loss) {
 
 // addFailedWrite adds the loss of a write.
 func (s *state) addFailedWrite(job *Job, now time.Duration) *loss {
-	lost := &loss{Noticed: now, Since: now, Everybody: true, FailedWrites: 1}
+	lost := &loss{Since: now, Everybody: true}
 	if job.isKnown() {
-		lost.Since = job.found // the job may have started another session between the write and its failure
-		lost.Everybody = false
-		lost.Sessions = setOf(job.sessions[0])
-		lost.Starters = setOf(job.sessions[1:]...)
+		*lost = job.failure
 	}
+	lost.Noticed = now
+	lost.FailedWrites = 1
 	s.add(lost, func(other *loss) bool { return other.FailedWrites > 0 })
 	return lost
 }

@@ -478,7 +478,7 @@ func TestWriteFailed(t *testing.T) {
 		if closes {
 			reported()
 		}
-		m.expect("a new login", m.init.login(alice).isRefused(), false)
+		m.expect("another user's login", m.init.login(bob).isRefused(), false)
 		m.expect("the next command", script.fork().isRefused(), !closes)
 		if err := m.CheckDir(script.fork(), 2, tree); errs.KindOf(err) != errs.NoSpace {
 			t.Errorf("the sync of the directory returns %v", err)
@@ -486,27 +486,67 @@ func TestWriteFailed(t *testing.T) {
 	}
 }
 
-// LO1: either the writer or the remover may be in a session of its own, as under sudo(8).
+// inSession forks a process that stays in the session, and whose child starts a session as a user, as sudo does.
+func (p *process) inSession(user uint32) *process { return p.fork().login(user) }
+
+// loggedIn gives a new process a login user.
+func (p *process) loggedIn(user uint32) *process {
+	p.LoginUser = user
+	p.HasLogin = true
+	return p
+}
+
+// LO1: the writer and the remover may each be in a session of their own.
 func TestWriteFailsInOtherSession(t *testing.T) {
-	for _, writerLeaves := range []bool{false, true} {
+	commands := map[string]func(script *process) *process{
+		"a command": (*process).fork,
+		"setsid":    func(p *process) *process { return p.login(p.user) },
+		"sudo":      func(p *process) *process { return p.inSession(0) },
+		"su":        func(p *process) *process { return p.inSession(bob) },
+	}
+	for _, hasLogin := range []bool{false, true} {
+		for writer, write := range commands {
+			for remover, remove := range commands {
+				m := newMachine(t)
+				script := m.init.login(alice)
+				if hasLogin {
+					script.loggedIn(alice)
+				}
+				daemon := script.login(alice)
+				written := m.JobOf(write(script))
+				p := remove(script) // starts before the write fails
+				// Without a login, a change of the user makes setsid look like sshd.
+				want := hasLogin || remover != "setsid" || written.user == alice
+				what := fmt.Sprintf("%s after %s, with a login: %v", remover, writer, hasLogin)
+				m.expect(what+": follows", m.JobOf(p).Follows(written), want)
+				m.expect(what+": an older session follows", m.JobOf(daemon).Follows(written), false)
+				m.WriteFailed(written, 12, errs.NoSpace)
+				m.restart()
+				m.expect(what, p.isRefused(), want)
+				m.expect(what+": an older session", daemon.isRefused(), false)
+			}
+		}
+	}
+}
+
+// No user can give an error to the logins and services of others. The user's own next login gets one, because
+// "ssh host cp" and "ssh host rm" may be two lines of a script.
+func TestFailedWriteSparesOtherUsers(t *testing.T) {
+	for name, start := range map[string]func(server *process, user uint32) *process{
+		"a service":            (*process).login,
+		"ssh":                  func(p *process, user uint32) *process { return p.login(user).loggedIn(user) },
+		"ssh with sudo":        func(p *process, user uint32) *process { return p.login(user).loggedIn(user).inSession(0) },
+		"ssh without auditing": func(p *process, user uint32) *process { return p.login(0).login(user) },
+		"cron":                 func(p *process, user uint32) *process { return p.fork().loggedIn(user).login(user) },
+	} {
 		m := newMachine(t)
-		script := m.init.login(alice)
-		daemon := script.login(alice)
-		writer := script
-		if writerLeaves {
-			writer = script.login(alice)
+		server := m.init.login(0)
+		for range maxLosses + 1 {
+			m.WriteFailed(m.JobOf(start(server, alice)), 12, errs.OverQuota)
 		}
-		written := m.JobOf(writer)
-		remover := script.fork() // starts before the write fails
-		if !writerLeaves {
-			remover = script.login(alice)
-		}
-		m.expect("the remover follows the write", m.JobOf(remover).Follows(written), true)
-		m.expect("an older session follows the write", m.JobOf(daemon).Follows(written), false)
-		m.WriteFailed(written, 12, errs.NoSpace)
-		m.expect("an older session", daemon.isRefused(), false)
-		m.expect("a new login", m.init.login(alice).isRefused(), false)
-		m.expect("the remover", remover.isRefused(), true)
+		m.expect(name+": another user", start(server, bob).isRefused(), false)
+		m.expect(name+": a service of root", m.init.login(0).isRefused(), false)
+		m.expect(name+": the same user", start(server, alice).isRefused(), true)
 	}
 }
 

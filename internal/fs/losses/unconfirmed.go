@@ -12,22 +12,36 @@ import (
 
 // A Job stands for the callers in one session, as the makers of changes.
 type Job struct {
+	// lineage and user are those of the first caller. To find a caller's user may cost as much as a small write.
+	lineage []Process
+	user    uint32
 	// sessions has the callers' session and then those of their ancestors. It is empty if they are not known.
 	sessions []uint32
-	began    time.Duration // when the oldest ancestor in the callers' own session has started
 	found    time.Duration // when JobOf has made the Job, which is before all its changes
+	failure  loss          // says whom the failure of one of its writes affects; its sets never change
+}
+
+func newJob(lineage []Process, user uint32, now time.Duration) *Job {
+	job := &Job{lineage: lineage, user: user, found: now}
+	for _, p := range lineage {
+		job.sessions = append(job.sessions, p.Session)
+	}
+	job.sessions = slices.Compact(job.sessions)
+	job.failure = loss{
+		Since:    now, // the job may start another session between a write and its failure
+		Sessions: setOf(job.sessions[0]),
+		Starters: setOf(job.sessions[1:]...),
+		Accounts: setOf(accountOf(lineage[0], user)),
+	}
+	return job
 }
 
 func (j *Job) isKnown() bool { return j != nil && len(j.sessions) > 0 }
 
-// Follows reports whether the changes of a job may rely on the writes of another. That is so within one
-// session, for a session that has started the other, as in "sudo cp a b && rm a", and for a session that
-// the other has started since, as in "cp a b && sudo rm a".
+// Follows reports whether the changes of a job may rely on the writes of another. That is so if the failure of such
+// a write would give the job an error.
 func (j *Job) Follows(earlier *Job) bool {
-	if j == earlier || !j.isKnown() || !earlier.isKnown() || slices.Contains(earlier.sessions, j.sessions[0]) {
-		return true
-	}
-	return slices.Contains(j.sessions, earlier.sessions[0]) && j.began+StartedPrecision >= earlier.found
+	return j == earlier || !j.isKnown() || !earlier.isKnown() || earlier.failure.affects(j.lineage, j.user)
 }
 
 // note returns the note for changes of the job that have begun at a time.
@@ -64,14 +78,7 @@ func (l *Ledger) JobOf(c Caller) *Job {
 	if lineage == nil {
 		return UnknownJob
 	}
-	job = &Job{found: now}
-	for _, p := range lineage {
-		job.sessions = append(job.sessions, p.Session)
-		if p.Session == lineage[0].Session {
-			job.began = p.Started
-		}
-	}
-	job.sessions = slices.Compact(job.sessions)
+	job = newJob(lineage, c.User(), now)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
