@@ -85,15 +85,6 @@ func TestClientAppendInPieces(t *testing.T) {
 	fd, err := unix.Open(path, unix.O_CREAT|unix.O_WRONLY|unix.O_APPEND, 0o644)
 	must(t, err)
 	defer unix.Close(fd)
-	call := func(number uintptr, args ...uintptr) {
-		args = append(args, 0, 0, 0, 0)
-		if _, _, errno := unix.Syscall6(number, args[0], args[1], args[2], args[3], args[4], 0); errno != 0 {
-			t.Fatal(errno)
-		}
-	}
-	var queue uintptr
-	call(unix.SYS_IO_SETUP, 1, uintptr(unsafe.Pointer(&queue)))
-	defer call(unix.SYS_IO_DESTROY, queue)
 	data, err := unix.Mmap(-1, 0, length, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	must(t, err)
 	var want []byte
@@ -102,23 +93,8 @@ func TestClientAppendInPieces(t *testing.T) {
 			binary.NativeEndian.PutUint64(data[at:], uint64(round*length+at))
 		}
 		want = append(want, data...)
-		const pwrite = 1    // IOCB_CMD_PWRITE
-		request := struct { // struct iocb of linux/aio_abi.h
-			_                        [2]uint64
-			operation, _             uint16
-			fd                       uint32
-			data                     *byte
-			length, offset, _, flags uint64
-		}{operation: pwrite, fd: uint32(fd), data: &data[0], length: length}
-		list := &request
-		call(unix.SYS_IO_SUBMIT, queue, 1, uintptr(unsafe.Pointer(&list)))
-		var event struct { // struct io_event
-			_      [2]uint64
-			result [2]int64
-		}
-		call(unix.SYS_IO_GETEVENTS, queue, 1, 1, uintptr(unsafe.Pointer(&event)), 0)
-		if event.result[0] != length {
-			t.Fatalf("%d bytes were written, want %d", event.result[0], length)
+		if written, err := writeAsync(fd, data); written != length {
+			t.Fatalf("%d bytes were written, want %d: %v", written, length, err)
 		}
 	}
 	if got := read(t, path); got != string(want) {
@@ -128,4 +104,45 @@ func TestClientAppendInPieces(t *testing.T) {
 		}
 		t.Errorf("file has %d bytes, want %d; first difference at %d", len(got), len(want), at)
 	}
+}
+
+// writeAsync writes buffers with one request of io_submit(2), and waits for the result.
+func writeAsync(fd int, buffers ...[]byte) (int, error) {
+	var queue uintptr
+	if _, _, errno := unix.Syscall(unix.SYS_IO_SETUP, 1, uintptr(unsafe.Pointer(&queue)), 0); errno != 0 {
+		return 0, errno
+	}
+	defer unix.Syscall(unix.SYS_IO_DESTROY, queue, 0, 0)
+	vectors := make([]unix.Iovec, len(buffers))
+	for i, buffer := range buffers {
+		vectors[i].Base = &buffer[0]
+		vectors[i].SetLen(len(buffer))
+	}
+	const pwritev = 8    // IOCB_CMD_PWRITEV
+	request := &struct { // struct iocb of linux/aio_abi.h
+		_                       [2]uint64
+		operation, _            uint16
+		fd                      uint32
+		vectors                 *unix.Iovec
+		count, offset, _, flags uint64
+	}{operation: pwritev, fd: uint32(fd), vectors: &vectors[0], count: uint64(len(vectors))}
+	defer runtime.KeepAlive(request)
+	if _, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, queue, 1, uintptr(unsafe.Pointer(&request))); errno != 0 {
+		return 0, errno
+	}
+	var event struct { // struct io_event
+		_      [2]uint64
+		result [2]int64
+	}
+	errno := unix.EINTR
+	for errno == unix.EINTR {
+		_, _, errno = unix.Syscall6(unix.SYS_IO_GETEVENTS, queue, 1, 1, uintptr(unsafe.Pointer(&event)), 0, 0)
+	}
+	if errno != 0 {
+		return 0, errno
+	}
+	if event.result[0] < 0 {
+		return 0, unix.Errno(-event.result[0])
+	}
+	return int(event.result[0]), nil
 }

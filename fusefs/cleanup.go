@@ -47,14 +47,16 @@ func (f *filesystem) serveCleanup(ctx *state.Caller, in *fuse.SetAttrIn, out *fu
 	if h == nil {
 		return false, nil
 	}
-	cut := h.pieces.endWrite()
+	cut := h.pieces.endWrite(&h.n.cached.Size)
 	size := int64(in.Size)
 	call := proc.SyscallOf(in.Pid)
 	if call.Truncates() || !call.Writes() && !f.cache.MayHaveSize(ctx, &h.n.cached, size) {
 		return false, nil
 	}
-	if cut.isPartial(size) {
-		h.file.AddGap(cut.from, cut.to)
+	// The kernel's size is usually the offset at which the failed write began. But a GETATTR or a notification
+	// may have raised that size between two pieces.
+	if cut.Appends && (size != cut.From || h.n.cached.Size.MayBeOffered(size)) {
+		h.file.AddGap(cut.From, cut.To)
 	}
 	if call.Writes() {
 		f.cache.RefuseSize(ctx, &h.n.cached, size)

@@ -69,14 +69,13 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
 	appends, err := f.isAppend(ctx, h, in)
-	p := piece{from: int64(in.Offset), to: int64(in.Offset) + int64(in.Size), appends: appends}
+	p := piece{From: int64(in.Offset), To: int64(in.Offset) + int64(in.Size), Appends: appends}
 	size := &h.n.cached.Size
-	if _, likely := size.Get(); conn.MayBePiece(in) && (appends || p.from > likely) {
-		f.conn.ReadBarrier() // another reader may have just got an earlier piece
-		err = cmp.Or(h.pieces.awaitTurn(ctx, p, size, f.fs.Pause), err)
+	if _, likely := size.Get(); conn.MayBePiece(in) && (appends || p.From > likely) {
+		err = cmp.Or(f.admitPiece(ctx, h, p), err)
 	}
 	w := vfs.Write{
-		Off: p.from, Data: data[:in.Size], Append: appends,
+		Off: p.From, Data: data[:in.Size], Append: appends,
 		PageOut:        in.WriteFlags&fuse.WRITE_CACHE != 0,
 		Sync:           in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0,
 		KillPrivileges: in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0,
@@ -87,12 +86,12 @@ func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte
 	switch {
 	case errors.Is(err, state.ErrPostponed): // the piece keeps its place
 	case conn.MayBePiece(in):
-		h.pieces.finish(p, size, index.Outcome(ctx, err))
+		h.pieces.finish(p, size, state.KindOf(index.Outcome(ctx, err)))
 		if err != nil {
 			f.cache.NarrowSize(ctx, &h.n.cached)
 		}
 	case err == nil && !w.PageOut:
-		size.Reached(p.to)
+		size.Reached(p.To)
 	}
 	if err != nil {
 		return 0, f.toStatus("write", err)

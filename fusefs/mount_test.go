@@ -99,8 +99,7 @@ func remount(t testing.TB, store *vfstest.Store, change ...func(*Config)) *testM
 	eventually(t, "the mount is idle", func() bool { return store.LocksReset.Load() && store.Undelivered() == 0 })
 	// Closing a copy of a test's descriptor would send a FLUSH that the test does not expect.
 	eventually(t, "the size revalidator has closed its copies of the descriptors", func() bool {
-		thread, usable := m.f.cache.Probe().IdleRevalidator()
-		return !usable || thread != 0
+		return m.f.cache.Probe().IdleRevalidator() != 0
 	})
 	return m
 }

@@ -1,15 +1,23 @@
 package fusefs
 
 import (
+	"context"
+	"os"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/conn"
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/state"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/tasks"
+	"dfs/tests/testenv"
 )
 
 // writePiece sends a direct WRITE from a hidden thread. The piece must have been announced.
@@ -62,62 +70,149 @@ func TestPieceAfterFailure(t *testing.T) {
 	}
 }
 
+// appendPiece announces and sends one piece of an append, which fails unless fault is errs.OK.
+func (g *grownFile) appendPiece(offset, length int64, fault errs.Kind) fuse.Status {
+	g.store.FailWrites(fault)
+	defer g.store.FailWrites(errs.OK)
+	g.f.OnPieceReceived(g.fh, uint64(offset))
+	return g.writePiece(uint64(offset), strings.Repeat("x", int(length)), unix.O_APPEND)
+}
+
 // U40: the kernel's size may grow during an append, because other mounts append too. A piece below that size
 // still fails after its predecessor, or the append would lack its middle.
 func TestPieceAfterFailureBelowGrownSize(t *testing.T) {
 	g := newGrownFile(t, unix.O_APPEND)
-	text := strings.Repeat("x", int(minPiece))
-	offsetOf := func(i int64) uint64 { return uint64(3 + i*minPiece) }
-	for i := range int64(3) {
-		g.f.OnPieceReceived(g.fh, offsetOf(i))
-	}
-	g.writePiece(offsetOf(0), text, unix.O_APPEND)
-	g.store.FailWrites(errs.NoSpace)
-	g.writePiece(offsetOf(1), text, unix.O_APPEND)
-	g.store.FailWrites(errs.OK)
-	g.f.handles.get(g.fh).n.cached.NoteSize(int64(offsetOf(2)))
-	if status := g.writePiece(offsetOf(2), text, unix.O_APPEND); status != fuse.Status(unix.ENOSPC) {
+	g.appendPiece(3, minPiece, errs.OK)
+	g.appendPiece(3+minPiece, minPiece, errs.NoSpace)
+	g.n.cached.NoteSize(3 + 2*minPiece)
+	if status := g.appendPiece(3+2*minPiece, minPiece, errs.OK); status != fuse.Status(unix.ENOSPC) {
 		t.Errorf("the third piece returns %v, want ENOSPC", status)
 	}
-	g.want(t, "old+new"+text)
+	g.want(t, "old+new"+strings.Repeat("x", int(minPiece)))
+}
+
+// Two mounts take turns to append records of one length. A record then has the offset of the next piece of
+// the previous record, but does not get its error.
+func TestAppendAfterFailedAppend(t *testing.T) {
+	record := make([]byte, minPiece)
+	callers := map[string]func(func()){"visible": func(call func()) { call() }, "hidden": testenv.Hidden(t)}
+	for name, run := range callers {
+		m := mount(t)
+		var fd int
+		var err error
+		const flags = unix.O_WRONLY | unix.O_CREAT | unix.O_APPEND | unix.O_DSYNC | unix.O_CLOEXEC
+		run(func() { fd, err = unix.Open(m.dir+"/f", flags, 0o644) })
+		must(t, err)
+		defer unix.Close(fd)
+		write := func() { _, err = unix.Write(fd, record) }
+		m.store.FailWrites(errs.NoSpace)
+		run(write)
+		wantErrno(t, name+": the first append", err, unix.ENOSPC)
+		m.store.FailWrites(errs.OK)
+		ino := m.store.InoAt(t, "f")
+		m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Append{Ino: ino}.Encode(), record)
+		must(t, m.f.cache.Refresh(ino, false))
+		if run(write); err != nil {
+			t.Errorf("%s: the second append returns %v", name, err)
+		}
+	}
 }
 
 // U40: the kernel reports no count for an asynchronous append that fails. A repetition must not duplicate the
-// pieces that have succeeded. A write that has failed as a whole can be repeated, unless it follows a full piece.
+// pieces that have succeeded. A write that has failed as a whole can be repeated.
 func TestRepeatedAppendDuplicatesNothing(t *testing.T) {
 	const first = 3
-	for _, tt := range []struct {
-		name               string
-		length, kernelSize int64
-		arriveTogether     bool
-		want               fuse.Status
-	}{
-		{"two writes", minPiece, first + minPiece, false, fuse.OK},
-		{"one write", minPiece, first, false, fuse.EIO},
-		{"one write, during which the size has grown", conn.MaxIO, first + conn.MaxIO, false, fuse.EIO},
-		{"one write of many buffers, during which the size has grown", minPiece, first + minPiece, true, fuse.EIO},
+	for _, length := range []int64{minPiece, conn.MaxIO} {
+		second := first + length
+		nothing := func(*node) {}
+		stat := func(n *node) { n.cached.NoteSize(second) }
+		revalidate := func(n *node) { n.cached.Size.Accepted(second) }
+		for _, tt := range []struct {
+			name           string
+			between, after func(*node) // the two pieces
+			kernelSize     int64
+			want           fuse.Status
+		}{
+			{"two writes", nothing, nothing, second, fuse.OK},
+			{"one write", nothing, nothing, first, fuse.EIO},
+			{"one write, during which the size has grown", stat, nothing, second, fuse.EIO},
+			{"two writes around a revalidation", func(n *node) { revalidate(n); stat(n) }, nothing, second, fuse.OK},
+			{"two writes before a revalidation", stat, func(n *node) { revalidate(n); stat(n) }, second, fuse.OK},
+		} {
+			g := newGrownFile(t, unix.O_APPEND)
+			g.appendPiece(first, length, errs.OK)
+			tt.between(g.n)
+			g.appendPiece(second, length, errs.NoSpace)
+			tt.after(g.n)
+			g.truncateHidden(uint64(tt.kernelSize))
+			if status := g.appendPiece(int64(len("old+new"))+length, length, errs.OK); status != tt.want {
+				t.Errorf("%s, of %d bytes each: the repetition returns %v, want %v", tt.name, length, status, tt.want)
+			}
+		}
+	}
+}
+
+// U40: the mount itself raises the kernel's size after each piece if the file may be mapped.
+func TestAppendToMappedFileDuplicatesNothing(t *testing.T) {
+	g := newGrownFile(t, unix.O_APPEND)
+	g.openFile(t, "f", os.O_RDWR)
+	in := fuse.ReadIn{Fh: g.handleOfNode(g.n), Size: 1}
+	g.f.Read(nil, &in, make([]byte, 1))
+	g.appendPiece(1000, minPiece, errs.OK)
+	g.appendPiece(1000+minPiece, minPiece, errs.NoSpace)
+	g.truncateHidden(uint64(1000 + minPiece))
+	if status := g.appendPiece(7+minPiece, minPiece, errs.OK); status != fuse.EIO {
+		t.Errorf("the repetition returns %v", status)
+	}
+}
+
+// U40: the second of three pieces fails, and something comes between the pieces.
+func TestAsyncAppendFailsHalfway(t *testing.T) {
+	for name, meanwhile := range map[string]func(m *testMount, fail func()){
+		"nothing": func(_ *testMount, fail func()) { fail() },
+		"new size": func(m *testMount, fail func()) {
+			n := m.f.nodes.findLive(m.store.InoAt(t, "f"))
+			n.cached.NoteSize(minPiece)
+			_ = m.conn.ExtendSize(uint64(n.id), minPiece)
+			fail()
+		},
+		"live upgrade": func(m *testMount, fail func()) {
+			paused := m.f.fs.Pause.Started()
+			go func() {
+				<-paused
+				fail()
+			}()
+			m.upgrade(t)
+		},
 	} {
-		g := newGrownFile(t, unix.O_APPEND)
-		receive := func(offset int64) { g.f.OnPieceReceived(g.fh, uint64(offset)) }
-		appendAt := func(offset int64) fuse.Status {
-			return g.writePiece(uint64(offset), strings.Repeat("x", int(tt.length)), unix.O_APPEND)
-		}
-		receive(first)
-		if tt.arriveTogether {
-			receive(first + tt.length)
-		}
-		appendAt(first)
-		if !tt.arriveTogether {
-			receive(first + tt.length)
-		}
-		g.store.FailWrites(errs.NoSpace)
-		appendAt(first + tt.length)
-		g.store.FailWrites(errs.OK)
-		g.truncateHidden(uint64(tt.kernelSize))
-		end := int64(len("old+new")) + tt.length
-		receive(end)
-		if status := appendAt(end); status != tt.want {
-			t.Errorf("%s: the repetition returns %v, want %v", tt.name, status, tt.want)
-		}
+		t.Run(name, func(t *testing.T) {
+			m := mount(t)
+			f := m.openFile(t, "f", os.O_WRONLY|os.O_APPEND|unix.O_DIRECT|unix.O_DSYNC)
+			must(t, f.Sync())
+			var appends atomic.Int32
+			reached, failing := make(chan struct{}), make(chan struct{})
+			m.store.OnSubmit.Store(new(vfstest.SubmitHook(func(ctx context.Context, encoded []byte) error {
+				op, _ := contents.Decode(encoded)
+				if _, ok := op.(contents.Append); !ok || appends.Add(1) != 2 {
+					return nil
+				}
+				state.WillWait(ctx)
+				close(reached)
+				<-failing
+				return errs.NoSpace
+			})))
+			buffers := slices.Repeat([][]byte{[]byte("x")}, 3*int(minPiece))
+			var err error
+			done := inBackground(func() { _, err = writeAsync(int(f.Fd()), buffers...) })
+			<-reached
+			meanwhile(m, func() { close(failing) })
+			<-done
+			wantErrno(t, "the append", err, unix.ENOSPC)
+			_, err = writeAsync(int(f.Fd()), buffers...)
+			wantErrno(t, "the repetition", err, unix.EIO)
+			if got := len(m.store.Text(m.store.InoAt(t, "f"))); got != int(minPiece) {
+				t.Errorf("the file has %d bytes, want the %d of the first piece", got, minPiece)
+			}
+		})
 	}
 }

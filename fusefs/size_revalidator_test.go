@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"strconv"
 	"strings"
 	"sync"
 	"testing"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -104,7 +106,7 @@ func TestAppendAfterRemoteTruncate(t *testing.T) {
 // process could otherwise never exit.
 func TestRevalidatorHoldsNoConnection(t *testing.T) {
 	m := mount(t)
-	thread, _ := m.f.cache.Probe().IdleRevalidator()
+	thread := m.f.cache.Probe().IdleRevalidator()
 	all := fmt.Sprintf("/proc/self/task/%d/fd", thread)
 	fds, err := os.ReadDir(all)
 	must(t, err)
@@ -231,4 +233,49 @@ func TestSizeAfterRestartInPlace(t *testing.T) {
 	m.store.MustFrom(vfstest.Other, m.store.DataShard(ino), contents.Append{Ino: ino}.Encode(), []byte("+new"))
 	m.wantContents(t, f, "old+new")
 	seekAfterTruncations(t, m)
+}
+
+// U2 U41: revalidations also work in a sandbox that forbids unshare(2).
+func TestRevalidationInSandbox(t *testing.T) {
+	if os.Getenv(inSandbox) == "" {
+		child := exec.Command(os.Args[0], "-test.run=^TestRevalidationInSandbox$")
+		child.Env = append(os.Environ(), inSandbox+"=1")
+		if out, err := child.CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+		return
+	}
+	filter := []unix.SockFilter{
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // the number of the call
+		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_UNSHARE, Jf: 1},
+		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)},
+		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},
+	}
+	program := &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+	_, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_TSYNC,
+		uintptr(unsafe.Pointer(program)))
+	if errno != 0 {
+		t.Fatal(errno)
+	}
+	s := newShrinkingFile(t)
+	if size, got := s.loseWrite(t), s.sendfile(t); got != size {
+		t.Errorf("read %d bytes, want %d", got, size)
+	}
+	seekAfterTruncations(t, mount(t))
+}
+
+const inSandbox = "DFS_TEST_IN_SANDBOX"
+
+// U41: a file that has no name can still be revalidated, or its end could not be read after a truncation.
+func TestRevalidationOfRemovedFile(t *testing.T) {
+	for _, byName := range []bool{false, true} {
+		s := newShrinkingFile(t)
+		if byName {
+			s.f.cache.Probe().RevalidateByName()
+		}
+		must(t, os.Remove(s.reader.Name()))
+		if size, got := s.missTruncation(t), s.sendfile(t); got != size {
+			t.Errorf("by name: %v; read %d bytes, want %d", byName, got, size)
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -316,7 +317,8 @@ sys.exit(pages[int(input())] != ord("x"))`, s.reader.Name())
 	}
 }
 
-// U41: if the revalidation cannot go on, a READ fails, unless it serves a page fault on the last page.
+// U41: if the revalidation cannot go on, a READ fails. So does that of a page fault, because a concurrent read
+// would copy from the same page.
 func TestOverstatedSizeBehindLock(t *testing.T) {
 	// A program that is stopped outside of any system call looks as if it were in a page fault.
 	spinner := exec.Command("sh", "-c", "while :; do :; done")
@@ -338,16 +340,37 @@ func TestOverstatedSizeBehindLock(t *testing.T) {
 	revalidation := s.f.cache.Probe().InvalidateMu(&s.n.cached)
 	must(t, revalidation.Lock(t.Context()))
 	defer revalidation.Unlock()
-	for _, tt := range []struct {
-		thread uint32
-		page   int
-		want   fuse.Status
-	}{{0, 2, fuse.EINTR}, {faulting, 3, fuse.EINTR}, {faulting, 2, fuse.OK}} {
-		in := fuse.ReadIn{Fh: s.readerFh, Offset: uint64(tt.page * pageSize), Size: uint32(pageSize)}
-		in.Pid = tt.thread
-		if _, status := s.f.Read(nil, &in, make([]byte, pageSize)); status != tt.want {
-			t.Errorf("U41: thread %d, page %d: the READ returns %v, want %v", tt.thread, tt.page, status, tt.want)
+	for _, thread := range []uint32{0, faulting} {
+		in := fuse.ReadIn{Fh: s.readerFh, Offset: uint64(2 * pageSize), Size: uint32(pageSize)}
+		in.Pid = thread
+		if _, status := s.f.Read(nil, &in, make([]byte, pageSize)); status != fuse.EINTR {
+			t.Errorf("U41: thread %d: the READ returns %v", thread, status)
 		}
+	}
+}
+
+// U41: a mount that cannot open its own files cannot lower the kernel's size. The end of a file that has shrunk
+// cannot be read then, until the file has been closed.
+func TestOverstatedSizeWithoutRevalidation(t *testing.T) {
+	for name, how := range wrongSizes {
+		t.Run(name, func(t *testing.T) {
+			s := newShrinkingFile(t)
+			s.f.cache.Probe().FailRevalidations()
+			size := how(s, t)
+			in := fuse.ReadIn{Fh: s.readerFh, Offset: uint64(size &^ (pageSize - 1)), Size: uint32(pageSize)}
+			if _, status := s.f.Read(nil, &in, make([]byte, pageSize)); status != fuse.EIO {
+				t.Errorf("U41: the READ returns %v", status)
+			}
+		})
+	}
+	s := newShrinkingFile(t)
+	s.f.cache.Probe().FailRevalidations()
+	s.store.TruncateRemotely(s.n.Ino, 100)
+	s.awaitInvalidation(t, s.reader)
+	must(t, errors.Join(s.reader.Close(), s.writer.Close()))
+	eventually(t, "the file is closed", func() bool { return !s.n.cached.IsOpen() })
+	if got := read(t, s.dir+"/f"); got != strings.Repeat("x", 100) {
+		t.Errorf("the file has %q when it is opened again", got)
 	}
 }
 
@@ -375,6 +398,27 @@ func TestReadMeetsReplyToAppend(t *testing.T) {
 	if _, status := s.f.Write(nil, &write, make([]byte, 100)); !status.Ok() {
 		t.Fatal(status)
 	}
+	revalidation := probe.InvalidateMu(&s.n.cached)
+	must(t, revalidation.Lock(t.Context()))
+	defer revalidation.Unlock()
+	probe.MissTruncation(&s.n.cached)
+	read := fuse.ReadIn{Fh: s.readerFh, Size: uint32(pageSize)}
+	if _, status := s.f.Read(nil, &read, make([]byte, pageSize)); status != fuse.EINTR {
+		t.Errorf("U41: the READ returns %v", status)
+	}
+}
+
+// U41: the same holds for a plain write that a missed truncation has overtaken.
+func TestReadMeetsReplyToWrite(t *testing.T) {
+	s := newShrinkingFile(t)
+	w := s.openFile(t, "f", os.O_WRONLY)
+	must(t, w.Truncate(100))
+	write := fuse.WriteIn{Fh: s.handleOfNode(s.n), Offset: 100, Size: 100, Flags: unix.O_SYNC}
+	if _, status := s.f.Write(nil, &write, make([]byte, 100)); !status.Ok() {
+		t.Fatal(status)
+	}
+	s.store.MustFrom(vfstest.Self, s.store.DataShard(s.n.Ino), contents.Truncate{Ino: s.n.Ino, Size: 100}.Encode())
+	probe := s.f.cache.Probe()
 	revalidation := probe.InvalidateMu(&s.n.cached)
 	must(t, revalidation.Lock(t.Context()))
 	defer revalidation.Unlock()

@@ -83,6 +83,7 @@ type savedHandle struct {
 	Cached   *kcache.SavedHandle
 	Dir      *savedStream
 	Internal bool
+	Write    *directWrite `cbor:",omitempty"` // release 0.2.0 ignores this field
 }
 
 type savedStream struct{ Dots [dotEntries]uint64 }
@@ -129,6 +130,7 @@ func (t *handleTable) save(c *upgradeState) {
 		saved := savedHandle{Number: fh, Node: h.n.id, File: h.file.Save(), Internal: h.internal}
 		if h.isLiveFile() {
 			saved.Cached = new(h.cached.Save())
+			saved.Write = h.pieces.save(&h.n.cached.Size)
 		}
 		if d := h.dir; d != nil {
 			saved.Dir = &savedStream{Dots: d.dots}
@@ -219,6 +221,9 @@ func (f *filesystem) restoreHandle(saved *savedHandle) (err error) {
 	if saved.Cached != nil {
 		h.cached.Handle = h.file
 		f.cache.RestoreHandle(&h.cached, &n.cached, *saved.Cached)
+	}
+	if saved.Write != nil {
+		h.pieces.write = *saved.Write
 	}
 	if n.Kind == history.Historical {
 		f.history.Pins.RestoreHandle(n.Node, &n.visits, saved.Dir != nil)

@@ -103,6 +103,7 @@ func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, su
 		return nil
 	}
 	state.WillWait(ctx)
+	n.Size.extended(w.Off + int64(len(w.Data)))
 	if err := p.kernel.ExtendSize(n.Node, w.Off+int64(len(w.Data))); err != nil && p.ctx.Err() == nil {
 		p.log.Warn("failed to update the kernel's file size", "inode", n.Ino, "error", err)
 	}
@@ -121,7 +122,7 @@ func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, su
 // lock, so it cannot come between the two steps.
 func (p *pageInvalidator) protectDirectAppends(n *Inode, size int64) {
 	s := n.file()
-	if s.directWriters.Load() == 0 || s.remote.unreachable.Load() || n.SizeMayBeStale() {
+	if s.directWriters.Load() == 0 || !n.isReachable() || n.SizeMayBeStale() {
 		return
 	}
 	if size != n.sentSize.Load() && p.isStale(n) {

@@ -84,7 +84,7 @@ func (p *pageInvalidator) beforeAttrReply(ctx *state.Caller, n *Inode, a *vfs.At
 	n.NoteSize(a.Size)
 	// This reply must not lower the kernel's size (see sizeRevalidator), nor raise the size while
 	// the kernel has a padded page (see padding.go).
-	if (n.SizeMayBeStale() || !reads && n.mayShowPadding() && p.isStale(n)) && !p.revalidator.unusable.Load() {
+	if n.SizeMayBeStale() || !reads && n.mayShowPadding() && p.isStale(n) {
 		p.kernel.InvalidateAttr(n.Node) // makes the kernel ignore this reply
 		n.sentSize.Store(unknownSize)
 	}

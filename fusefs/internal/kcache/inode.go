@@ -124,6 +124,9 @@ func (h *Handle) mayMap() bool { return h.Flags&unix.O_ACCMODE == unix.O_RDWR }
 // Open is vfs.FS.Open. It initializes h, and reports whether the kernel may keep the file's pages.
 // The result matters for mappings. read(2) would find stale pages anyway, through its GETATTR.
 func (c *Cache) Open(ctx *state.Caller, h *Handle, n *Inode, flags uint32, killPrivileges bool) (keep bool, err error) {
+	if !n.IsOpen() && !n.isReachable() { // no write has made the kernel ignore the size from the lookup
+		n.mutableFile().remote.unreachable.Store(false)
+	}
 	// The handle comes first. From here on, recordRemoteChange tracks the file, and warrantAttrs
 	// grants no warranty.
 	h.Handle = c.fs.NewHandle(&n.File, flags)
@@ -221,7 +224,9 @@ func (h *Handle) noteDirectWriter() {
 	if !h.writesDirectly.Swap(true) {
 		s := h.n.mutableFile()
 		s.directWriters.Add(1)
-		s.remote.unreachable.Store(false) // an earlier revalidation may have failed only temporarily
+		if s.remote.unreachable.Swap(false) { // the revalidation may have failed only temporarily
+			s.remote.asked.Add(1)
+		}
 	}
 }
 

@@ -38,6 +38,7 @@ func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (le
 		bound := h.n.Size.upperBound()
 		h.n.mutableFile().eof.readSinceAppend.Store(true) // an append that the next line misses drops the pages
 		coming := h.n.Size.expected()
+		writing := h.n.file().writing.Load() > 0
 		length, err = c.read(ctx, h, off, buf, true)
 		held := false
 		if end := off + int64(length); err == nil && length < len(buf) {
@@ -48,6 +49,7 @@ func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (le
 				short.end = end
 				short.bound = max(bound, coming)
 				short.coming = coming
+				short.writing = writing
 				held, err = c.pages.onShortRead(ctx, h.n, &short)
 			}
 			if err == nil && !held {
@@ -120,6 +122,10 @@ func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (e
 	cached := readable && c.fs.Reads.MayCache(&n.File)
 	if !w.PageOut {
 		n.mutableFile().writing.Add(1)
+		end := w.Off + int64(len(w.Data))
+		if _, likely := n.Size.Get(); end > likely && !(w.Append && h.Direct) { // see pageInvalidator.append
+			n.Size.expect(end)
+		}
 	}
 	switch {
 	case w.Append && h.Direct:

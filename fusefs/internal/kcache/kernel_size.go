@@ -27,6 +27,9 @@ type KernelSize struct {
 	most   int64
 	loose  bool  // see isLoose
 	coming int64 // see expect
+
+	offered   int64  // see MayBeOffered
+	lockCount uint64 // see LockCount
 }
 
 // Get returns the lower bound, and the size if the kernel has ignored no reply.
@@ -76,6 +79,29 @@ func (s *KernelSize) Offered(size int64) {
 	s.known = true
 	s.likely = size
 	s.most = max(s.most, size)
+	s.offered = max(s.offered, size)
+}
+
+// extended is Offered for a notification of the size that the pending reply to a write will also bring.
+func (s *KernelSize) extended(size int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.offered = max(s.offered, size)
+}
+
+// MayBeOffered reports whether the kernel may have got a size without the inode's lock, and so in the middle of a write.
+func (s *KernelSize) MayBeOffered(size int64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return size <= s.offered
+}
+
+// LockCount counts the calls of Accepted. Their requests hold the inode's lock, and so does a write that makes
+// the file longer. So the count does not change during such a write.
+func (s *KernelSize) LockCount() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.lockCount
 }
 
 // Reached records a change, such as a write, after which the kernel's size is at least end.
@@ -91,8 +117,8 @@ func (s *KernelSize) Reached(end int64) {
 	s.loose = s.loose && s.least < s.most
 }
 
-// expect records that the reply to an append will raise the kernel's size to end, at a time that the mount
-// does not learn. The record lasts until the next append, or until another request has the inode's lock.
+// expect records that the reply to a write may raise the kernel's size to end, at a time that the mount
+// does not learn. The record lasts until the next such write, or until another request has the inode's lock.
 func (s *KernelSize) expect(end int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -113,7 +139,7 @@ func (s *KernelSize) MayBeAsLowAs(size int64) {
 	s.least = min(s.least, size)
 }
 
-// Accepted must be called before a reply whose size replaces the kernel's size in any case.
+// Accepted must be called before a reply whose size replaces the kernel's size under the inode's lock.
 func (s *KernelSize) Accepted(size int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -123,6 +149,8 @@ func (s *KernelSize) Accepted(size int64) {
 	s.most = size
 	s.loose = false
 	s.coming = 0
+	s.offered = 0
+	s.lockCount++
 }
 
 // A SavedSize is the state of a KernelSize.
@@ -140,6 +168,7 @@ func (s *KernelSize) restore(saved *SavedSize) {
 	s.least = saved.Least
 	s.likely = saved.Likely
 	s.most = saved.Most
+	s.offered = saved.Most
 }
 
 // forgetUpperBound is for a file of which a live upgrade has passed on no SavedSize.
@@ -173,7 +202,7 @@ func (c *Cache) MayHaveSize(ctx context.Context, n *Inode, size int64) bool {
 // false, that works only for a size below the true size.
 func (c *Cache) RefuseSize(ctx context.Context, n *Inode, size int64) (canShrink bool) {
 	n.Size.MayBeAsLowAs(size)
-	if c.pages.revalidator.canReach(n) {
+	if n.isReachable() {
 		c.pages.correctSize(n)
 		c.pages.revalidator.getAhead(ctx, n)
 		return true
@@ -207,7 +236,7 @@ func (c *Cache) NarrowSize(ctx context.Context, n *Inode) {
 func (p *pageInvalidator) narrowSize(ctx context.Context, n *Inode) {
 	// A revalidation that is already in progress may have missed the last growth.
 	for range 2 {
-		if !n.needsNarrowing() || !p.revalidator.canReach(n) || !p.revalidator.getAhead(ctx, n) {
+		if !n.needsNarrowing() || !n.isReachable() || !p.revalidator.getAhead(ctx, n) {
 			return
 		}
 	}

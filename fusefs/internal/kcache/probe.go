@@ -53,11 +53,8 @@ func (p Probe) HasLockedPages(n *Inode) bool {
 // InvalidateMu returns the mutex that is held while a file's pages are invalidated.
 func (p Probe) InvalidateMu(n *Inode) *state.Mutex { return &n.invalidateMu }
 
-// IdleRevalidator returns the ID of a thread that waits for a size to revalidate, or 0. usable is false if
-// there will never be one.
-func (p Probe) IdleRevalidator() (thread uint32, usable bool) {
-	return p.threadOf(nil), !p.c.pages.revalidator.unusable.Load()
-}
+// IdleRevalidator returns the ID of a thread that waits for a size to revalidate, or 0.
+func (p Probe) IdleRevalidator() (thread uint32) { return p.threadOf(nil) }
 
 func (p Probe) threadOf(r *revalidation) uint32 {
 	for thread, current := range p.c.pages.revalidator.threads.Range {

@@ -26,13 +26,18 @@ import (
 // The revalidation needs the inode's lock, and a write that holds the lock may be waiting for one of
 // the READ's pages. Only a reply ends that deadlock. So the READ fails if the lock stays taken. If the
 // READ was a read-ahead, the kernel asks for the page once more. The READ also fails in the moment
-// before a pause, when requests are still served but revalidations have stopped.
+// before a pause, when requests are still served but revalidations have stopped. And it fails on a
+// mount that cannot open its own files.
+//
+// The READ of a page fault is no exception, although the fault would copy no zeros. A read(2) may be
+// waiting for the same page, and the mount never hears of that call.
 
 // These are the times for which a held READ lets its revalidation wait for a lock. A deadlock stalls the
 // write and the remote truncation for that long. A read can be repeated, but SIGBUS ends a program.
 const (
-	readPatience  = 2 * time.Millisecond
-	faultPatience = 50 * time.Millisecond
+	readPatience   = 2 * time.Millisecond
+	hiddenPatience = 50 * time.Millisecond // for what may be a read or a page fault
+	faultPatience  = revalidateTimeout
 )
 
 // mayHoldReads reports whether a READ may come to wait for the holder of n.invalidateMu.
@@ -42,11 +47,11 @@ func (n *Inode) mayHoldReads() bool { return n.SizeMayBeStale() || n.WriteFailed
 type shortRead struct {
 	pages  *pageRequest
 	end    int64
-	bound  int64     // the upper bound on the kernel's size from before the attempt
-	coming int64     // KernelSize.expected from before the attempt
-	since  time.Time // when onShortRead first held the READ, or zero
-	// excused means that the READ serves a page fault, and gets its reply whatever the kernel's size is.
-	excused bool
+	bound  int64 // the upper bound on the kernel's size from before the attempt
+	coming int64 // KernelSize.expected from before the attempt
+	// writing means that the write which brings that size may not have been applied before the attempt.
+	writing  bool
+	deadline time.Time // of all holds by onShortRead, or zero before the first
 }
 
 // onShortRead waits if the kernel's size does not fit the end that a READ has found, and only a
@@ -59,58 +64,73 @@ func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode, read *short
 	s := n.mutableFile()
 	s.eof.readers.add(caller.Thread)
 	written := n.writtenAfterTruncate()
-	suspect := written || s.remote.overstated.Load() || n.SizeMayBeStale() && read.end < read.bound
-	if !suspect || read.excused {
+	mayBeTooLarge := read.end < read.bound
+	suspect := written || s.remote.overstated.Load() || mayBeTooLarge && (n.SizeMayBeStale() || !n.isReachable())
+	if !suspect {
 		return false, nil
-	}
-	if !p.revalidator.running.Load() {
-		if p.revalidator.unusable.Load() || read.end >= read.bound {
-			return false, nil
-		}
-		return p.refuseShortRead(n, read, proc.SyscallOf(caller.Thread))
 	}
 	state.WillWait(ctx)
+	if read.deadline.IsZero() {
+		read.deadline = time.Now().Add(revalidateTimeout)
+	}
+	if read.writing && read.end < read.coming && time.Now().Before(read.deadline) {
+		return true, s.remote.locked.holdBriefly(ctx, read.pages)
+	}
+	if !p.revalidator.running.Load() {
+		if !mayBeTooLarge {
+			return false, nil
+		}
+		return false, p.refuseShortRead(n)
+	}
 	size, known := p.revalidator.kernelSize(ctx, n)
+	if !known && !n.isReachable() {
+		if !mayBeTooLarge {
+			return false, nil
+		}
+		return false, errUnknownSize
+	}
+	fits := known && max(size, read.coming) <= read.end
 	// If the file was rewritten, a smaller size would end the read in the middle of the new contents.
 	cutsOff := written && size < read.end && read.end > read.pages.from
-	if known && max(size, read.coming) <= read.end && !cutsOff {
+	if fits && !cutsOff {
 		return false, nil
 	}
-	if read.since.IsZero() {
-		read.since = time.Now()
-	}
-	deadline := read.since.Add(revalidateTimeout)
 	call := proc.SyscallOf(caller.Thread)
-	patience := readPatience
-	if read.isLastPage() && !call.Known() {
-		patience = faultPatience
+	if fits && call.Faults() {
+		return false, nil
 	}
 	var progress bool
 	waited := make(chan struct{})
 	go func() {
 		defer close(waited)
-		progress = p.revalidator.awaitOtherSize(p.ctx, n, size, patience, deadline)
+		progress = p.revalidator.awaitOtherSize(p.ctx, n, size, read.patience(call), read.deadline)
 	}()
 	if err := s.remote.locked.hold(ctx, read.pages, waited); err != nil || progress {
 		return true, err
 	}
-	return p.refuseShortRead(n, read, call)
+	return false, p.refuseShortRead(n)
 }
 
-// refuseShortRead is the result of onShortRead for a READ that cannot wait for a revalidation.
-func (p *pageInvalidator) refuseShortRead(n *Inode, read *shortRead, call proc.Syscall) (repeat bool, _ error) {
-	// The last attempt of a page fault on a page that has contents must not fail.
-	if read.isLastPage() && call.Faults() {
-		read.excused = true
-		return true, nil
-	}
+var errUnknownSize = errs.New(errs.IO, "the file has shrunk, and the mount cannot tell the kernel, "+
+	"because the mount is detached or covered; close the file in all programs, and open it again")
+
+// refuseShortRead returns the error of a READ that cannot wait for a revalidation.
+func (p *pageInvalidator) refuseShortRead(n *Inode) error {
 	p.kernel.InvalidateAttr(n.Node) // for Config.TTL
-	return false, errs.New(errs.Interrupted, "the file has shrunk during the read")
+	return errs.New(errs.Interrupted, "the file has shrunk during the read")
 }
 
-// isLastPage reports whether the READ is for a single page, in which the file ends.
-func (r *shortRead) isLastPage() bool {
-	return r.pages.to-r.pages.from == int64(pageSize) && r.end > r.pages.from
+// patience returns how long the READ lets its revalidation wait for a lock.
+func (r *shortRead) patience(call proc.Syscall) time.Duration {
+	// The last attempt of a fault within the file is for a single page, in which the file ends.
+	isLastPage := r.pages.to-r.pages.from == int64(pageSize) && r.end > r.pages.from
+	switch {
+	case !isLastPage || call.Known():
+		return readPatience
+	case call.Faults():
+		return faultPatience
+	}
+	return hiddenPatience
 }
 
 // awaitOtherSize revalidates the size of a file, and reports whether the revalidation has ended or the

@@ -42,7 +42,7 @@ import (
 //
 // Such a thread may be waiting for a reply when this process is killed. The wait ends only when the
 // FUSE connection closes, and a shared descriptor table would keep the connection open until the
-// thread had exited. So each thread has a descriptor table of its own.
+// thread had exited. So each thread has a descriptor table of its own, unless a sandbox forbids that.
 type sizeRevalidator struct {
 	openRoot  func() (int, error) // opens the mount's root with O_PATH
 	markStale func(ids.Ino)
@@ -50,7 +50,6 @@ type sizeRevalidator struct {
 	starved   chan struct{} // signals that all threads are busy
 	threads   sync.Map      // from the ID of each thread to its *revalidation, which is nil while it is idle
 	running   atomic.Bool   // revalidations are served; they are not during a pause
-	unusable  atomic.Bool   // no thread can have its own descriptors
 	byName    atomic.Bool   // this process may not open files by handle
 }
 
@@ -98,7 +97,7 @@ func newSizeRevalidator(openRoot func() (int, error), markStale func(ids.Ino)) *
 }
 
 // start makes revalidations wait for run, which must follow.
-func (m *sizeRevalidator) start() { m.running.Store(!m.unusable.Load()) }
+func (m *sizeRevalidator) start() { m.running.Store(true) }
 
 // run serves revalidations until ctx ends. Once it returns, no call on the process's own mount is
 // in progress.
@@ -130,11 +129,7 @@ func (m *sizeRevalidator) serve(ctx context.Context) {
 		return
 	}
 	// The thread stays locked, so it exits with the goroutine and the runtime never clones it.
-	if err := mountpoint.UnshareDescriptors(); err != nil {
-		if err == unix.EPERM || err == unix.ENOSYS || err == unix.ENOENT { // a sandbox
-			m.unusable.Store(true)
-			m.running.Store(false)
-		}
+	if mountpoint.UnshareDescriptors() != nil {
 		return
 	}
 	thread := uint32(unix.Gettid())
@@ -153,10 +148,8 @@ func (m *sizeRevalidator) serve(ctx context.Context) {
 	}
 }
 
-// canReach reports whether a revalidation of a file can work.
-func (m *sizeRevalidator) canReach(n *Inode) bool {
-	return !m.unusable.Load() && !n.file().remote.unreachable.Load()
-}
+// isReachable reports whether a revalidation of a file can work.
+func (n *Inode) isReachable() bool { return !n.file().remote.unreachable.Load() }
 
 // of returns the revalidation that has caused a request from a thread, or nil.
 func (m *sizeRevalidator) of(thread uint32) *revalidation {
@@ -200,7 +193,8 @@ func (m *sizeRevalidator) submit(r *revalidation) {
 // While that mark is set, the mount makes the kernel ignore the size in all other replies. After
 // umount -l, for example, no revalidation can ever open the file, and the mark would freeze the
 // size for good. So revalidate fails only for temporary reasons. After any other error it reports
-// success, and the kernel learns the size from ordinary replies.
+// success, and the kernel learns the size from ordinary replies. The kernel may ignore those, so
+// the end of a file that has shrunk can no longer be read (onShortRead).
 func (m *sizeRevalidator) revalidate(ctx context.Context, r *revalidation) error {
 	err := m.callKernel(ctx, r)
 	temporary := err == unix.EIO || err == unix.EINTR || err == unix.EAGAIN // a group is down, or a race
@@ -266,22 +260,27 @@ func (m *sizeRevalidator) open(node uint64, generation uint32) (int, error) {
 		return -1, err
 	}
 	defer unix.Close(path)
+	if !m.byName.Load() {
+		file, err := openByHandle(path, node, generation)
+		if err != unix.EPERM && err != unix.EACCES && err != unix.ENOSYS {
+			return file, err
+		}
+		m.byName.Store(true)
+	}
+	return unix.Openat(path, nodeName(node), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+}
+
+// openByHandle opens a file with O_PATH, given such a descriptor of the mount's root.
+func openByHandle(path int, node uint64, generation uint32) (int, error) {
 	root, err := unix.Openat(path, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return -1, err
 	}
 	defer unix.Close(root)
-	if !m.byName.Load() {
-		handle := binary.NativeEndian.AppendUint32(nil, uint32(node>>32))
-		handle = binary.NativeEndian.AppendUint32(handle, uint32(node))
-		handle = binary.NativeEndian.AppendUint32(handle, generation)
-		file, err := unix.OpenByHandleAt(root, unix.NewFileHandle(inoHandle, handle), unix.O_PATH|unix.O_CLOEXEC)
-		if err != unix.EPERM && err != unix.ENOSYS {
-			return file, err
-		}
-		m.byName.Store(true)
-	}
-	return unix.Openat(root, nodeName(node), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	handle := binary.NativeEndian.AppendUint32(nil, uint32(node>>32))
+	handle = binary.NativeEndian.AppendUint32(handle, uint32(node))
+	handle = binary.NativeEndian.AppendUint32(handle, generation)
+	return unix.OpenByHandleAt(root, unix.NewFileHandle(inoHandle, handle), unix.O_PATH|unix.O_CLOEXEC)
 }
 
 // lock takes the file's invalidateMu until r ends. It must not be called while r has yet to wait
@@ -469,11 +468,7 @@ func (c *remoteChanges) endEarlierState() {
 // askForRevalidation makes the next refresh of a file revalidate its size. It is for all reasons
 // other than a truncation at a known time. For example, the mount may have missed some operations
 // of the file's shard.
-func (p *pageInvalidator) askForRevalidation(n *Inode) {
-	if !p.revalidator.unusable.Load() {
-		n.mutableFile().remote.asked.Add(1)
-	}
-}
+func (p *pageInvalidator) askForRevalidation(n *Inode) { n.mutableFile().remote.asked.Add(1) }
 
 // noticeEarlierTruncate asks for a revalidation if a file was truncated while it was closed here,
 // and is now open and stale. The lookup before the open usually brings the smaller size. But the

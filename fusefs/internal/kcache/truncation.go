@@ -125,13 +125,11 @@ func (p *pageInvalidator) awaitTruncation(
 		p.markOverstated(n)
 		return false, nil
 	}
-	polled := make(chan struct{})
-	time.AfterFunc(pollInterval, func() { close(polled) })
-	return true, s.remote.locked.hold(ctx, pages, polled)
+	return true, s.remote.locked.holdBriefly(ctx, pages)
 }
 
-// awaitTruncatingThread replaces statx(2) for a mount that cannot open its own files, as in a
-// sandbox or after umount -l. It always reports that the READ must be repeated.
+// awaitTruncatingThread replaces statx(2) for a mount that cannot open its own files, as without
+// root after umount -l. It always reports that the READ must be repeated.
 func (p *pageInvalidator) awaitTruncatingThread(n *Inode, begun uint64, deadline time.Time) (repeat bool) {
 	const replyDelay = time.Millisecond // the handler has an outcome, but may not have woken the thread
 	t := &n.mutableFile().truncations
@@ -254,7 +252,7 @@ func (p *pageInvalidator) markOverstated(n *Inode) {
 	overstated := &n.mutableFile().remote.overstated
 	overstated.Store(true)
 	p.correctSize(n)
-	if !p.revalidator.canReach(n) {
+	if !n.isReachable() {
 		overstated.Store(false)
 	}
 }

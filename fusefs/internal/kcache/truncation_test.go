@@ -10,7 +10,7 @@ import (
 // U41: a READ that has found the end of a file waits for a truncation, and then reads again. A drop of the
 // file's pages does not wait for that READ, because the truncation may be waiting for the drop.
 func TestHeldRead(t *testing.T) {
-	k := newFakeKernel(t) // without a revalidator, as in a sandbox
+	k := newFakeKernel(t) // without a revalidator
 	n := k.fileWith("old")
 	h := k.open(n, unix.O_RDONLY)
 	n.NoteSize(2 * int64(pageSize))

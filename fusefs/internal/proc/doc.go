@@ -33,10 +33,12 @@
 //   - HidesAttrs lets the kernel check permissions against attributes whose times may be out of date.
 //     Otherwise the mount reads the current attributes, which may take a round trip.
 //   - HoldsInodeLock saves a wait for a lock that the caller holds itself. Otherwise the wait times out.
-//   - Faults saves a page fault on the last page of a file from SIGBUS, if the kernel's size is too large
-//     and the mount cannot lower that size in time. Otherwise the fault fails, as a read does.
+//   - Faults gives the mount more time to lower the kernel's size before a page fault on the last page of a
+//     file fails. Otherwise SIGBUS is more likely.
 //   - Truncates and Writes tell ftruncate(2) from the kernel's truncation after a failed direct write.
 //     Otherwise the size decides, and ftruncate(2) may have to be repeated; see fusefs/cleanup.go.
+//   - WritesSynchronously shows that an append is not the next piece of one that has failed. Otherwise the
+//     append may get the same error.
 //   - IsHidden limits the work that makes such repetitions rare to the files that need it.
 //   - MayRename lets a directory that another mount has renamed keep its node ID, if a call other than
 //     rename(2) is the first to use the new name. Otherwise getcwd(3) there returns the old name or fails.

@@ -52,8 +52,12 @@ var plainWrites = []int64{
 // Writes reports whether the call is one of those that write to a file. io_uring also truncates files,
 // but only in its workers.
 func (in Syscall) Writes() bool {
-	return slices.Contains(plainWrites, in.number) || in.number == unix.SYS_PWRITEV2 ||
-		in.number == unix.SYS_IO_SUBMIT || in.EntersRing()
+	return in.WritesSynchronously() || in.number == unix.SYS_IO_SUBMIT || in.EntersRing()
+}
+
+// WritesSynchronously is Writes without the calls for asynchronous I/O.
+func (in Syscall) WritesSynchronously() bool {
+	return slices.Contains(plainWrites, in.number) || in.number == unix.SYS_PWRITEV2
 }
 
 // WritesPlainly reports whether the call is write(2) or writev(2) on a file.

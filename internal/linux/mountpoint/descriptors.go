@@ -52,11 +52,14 @@ func CloseMount(fd int) {
 
 // UnshareDescriptors gives the calling thread a private descriptor table, and closes everything in
 // it but the standard streams and the Go runtime's poller. The goroutine must be locked to its thread for ever.
+//
+// If a sandbox forbids that, the thread keeps the shared table, and there is no error. After an error the thread may
+// have copies of all descriptors.
 func UnshareDescriptors() error {
-	if err := unix.Unshare(unix.CLONE_FILES); err != nil {
-		return err
-	}
 	const own = "/proc/thread-self/fd"
+	if unix.Access(own, unix.F_OK) != nil || unix.Unshare(unix.CLONE_FILES) != nil {
+		return nil
+	}
 	dir, err := unix.Open(own, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
