@@ -229,6 +229,9 @@ func (s *shrinkingFile) missTruncation(*testing.T) (size int) {
 
 func (s *shrinkingFile) loseWrite(t *testing.T) (size int) {
 	must(t, s.writer.Truncate(int64(2*pageSize+100)))
+	// The mount must know that the kernel has taken that truncation, or the next READ would wait for that reason.
+	s.sendfile(t)
+	must(t, s.conn.InvalidatePages(uint64(s.n.id), 0, 0))
 	s.store.FailWrites(errs.NoSpace)
 	w := s.openFile(t, "f", os.O_WRONLY)
 	_, err := w.WriteAt([]byte("lost"), int64(4*pageSize))
@@ -371,6 +374,24 @@ func TestOverstatedSizeWithoutRevalidation(t *testing.T) {
 	eventually(t, "the file is closed", func() bool { return !s.n.cached.IsOpen() })
 	if got := read(t, s.dir+"/f"); got != strings.Repeat("x", 100) {
 		t.Errorf("the file has %q when it is opened again", got)
+	}
+}
+
+// A file that has not shrunk needs no revalidation, even if a write has failed or a live upgrade has not passed on
+// the kernel's size.
+func TestIntactFileWithoutRevalidation(t *testing.T) {
+	s := newShrinkingFile(t)
+	s.n.cached.RestoreMinSize(3 * int64(pageSize)) // as in a live upgrade
+	probe := s.f.cache.Probe()
+	probe.FailRevalidations()
+	_, failed := probe.Revalidate(&s.n.cached)
+	<-failed
+	s.store.FailWrites(errs.NoSpace)
+	_, err := s.openFile(t, "f", os.O_WRONLY|os.O_SYNC).WriteAt([]byte("refused"), int64(4*pageSize))
+	wantErrno(t, "write", err, unix.ENOSPC)
+	in := fuse.ReadIn{Fh: s.readerFh, Size: uint32(4 * pageSize)}
+	if _, status := s.f.Read(nil, &in, make([]byte, in.Size)); !status.Ok() {
+		t.Errorf("the READ returns %v", status)
 	}
 }
 

@@ -126,6 +126,7 @@ func (h *Handle) mayMap() bool { return h.Flags&unix.O_ACCMODE == unix.O_RDWR }
 func (c *Cache) Open(ctx *state.Caller, h *Handle, n *Inode, flags uint32, killPrivileges bool) (keep bool, err error) {
 	if !n.IsOpen() && !n.isReachable() { // no write has made the kernel ignore the size from the lookup
 		n.mutableFile().remote.unreachable.Store(false)
+		n.Size.forgetLargest()
 	}
 	// The handle comes first. From here on, recordRemoteChange tracks the file, and warrantAttrs
 	// grants no warranty.

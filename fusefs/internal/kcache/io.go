@@ -38,7 +38,7 @@ func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (le
 		bound := h.n.Size.upperBound()
 		h.n.mutableFile().eof.readSinceAppend.Store(true) // an append that the next line misses drops the pages
 		coming := h.n.Size.expected()
-		writing := h.n.file().writing.Load() > 0
+		largest := h.n.Size.largestKnown()
 		length, err = c.read(ctx, h, off, buf, true)
 		held := false
 		if end := off + int64(length); err == nil && length < len(buf) {
@@ -49,7 +49,7 @@ func (c *Cache) readPages(ctx index.Scope, h *Handle, off int64, buf []byte) (le
 				short.end = end
 				short.bound = max(bound, coming)
 				short.coming = coming
-				short.writing = writing
+				short.hasShrunk = end < max(largest, coming)
 				held, err = c.pages.onShortRead(ctx, h.n, &short)
 			}
 			if err == nil && !held {
@@ -122,10 +122,6 @@ func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (e
 	cached := readable && c.fs.Reads.MayCache(&n.File)
 	if !w.PageOut {
 		n.mutableFile().writing.Add(1)
-		end := w.Off + int64(len(w.Data))
-		if _, likely := n.Size.Get(); end > likely && !(w.Append && h.Direct) { // see pageInvalidator.append
-			n.Size.expect(end)
-		}
 	}
 	switch {
 	case w.Append && h.Direct:
@@ -137,8 +133,14 @@ func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (e
 	default:
 		err = c.fs.Write(ctx, w, nil)
 	}
+	extends := err == nil && !w.PageOut && !(w.Append && h.Direct) && n.Size.expectIfLarger(w.Off+int64(len(w.Data)))
 	if !w.PageOut {
 		n.mutableFile().writing.Add(-1)
+	}
+	// A truncation may have overtaken the write. The reply must not raise the size over a page that was read since.
+	if extends && n.SizeMayBeStale() && n.mayShowPadding() {
+		state.WillWait(ctx)
+		c.pages.dropAroundRequests(ctx, n, writesAndHeldReads)
 	}
 	if err != nil {
 		c.twins.drop(n.Ino, w.Off)

@@ -28,6 +28,7 @@ type KernelSize struct {
 	loose  bool  // see isLoose
 	coming int64 // see expect
 
+	largest   int64  // see largestKnown
 	offered   int64  // see MayBeOffered
 	lockCount uint64 // see LockCount
 }
@@ -68,6 +69,22 @@ func (s *KernelSize) upperBound() int64 {
 	return s.most
 }
 
+// largestKnown returns the largest size that this process has given the kernel, since Accepted or forgetLargest.
+// Unlike the upper bound, that does not cover what a live upgrade has not passed on.
+func (s *KernelSize) largestKnown() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.largest
+}
+
+// forgetLargest assumes that the kernel has taken the latest size.
+func (s *KernelSize) forgetLargest() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.largest = s.likely
+	s.coming = 0
+}
+
 // Offered must be called before a reply from which the kernel may take a size.
 func (s *KernelSize) Offered(size int64) {
 	s.mu.Lock()
@@ -79,6 +96,7 @@ func (s *KernelSize) Offered(size int64) {
 	s.known = true
 	s.likely = size
 	s.most = max(s.most, size)
+	s.largest = max(s.largest, size)
 	s.offered = max(s.offered, size)
 }
 
@@ -114,6 +132,7 @@ func (s *KernelSize) Reached(end int64) {
 	s.least = max(s.least, end)
 	s.likely = max(s.likely, end)
 	s.most = max(s.most, end)
+	s.largest = max(s.largest, end)
 	s.loose = s.loose && s.least < s.most
 }
 
@@ -123,6 +142,15 @@ func (s *KernelSize) expect(end int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.coming = end
+}
+
+// expectIfLarger calls expect if end may exceed the kernel's size, and reports whether it does.
+func (s *KernelSize) expectIfLarger(end int64) bool {
+	least, _ := s.Get()
+	if end > least {
+		s.expect(end)
+	}
+	return end > least
 }
 
 // expected returns the end of the latest expect, or 0.
@@ -147,6 +175,7 @@ func (s *KernelSize) Accepted(size int64) {
 	s.least = size
 	s.likely = size
 	s.most = size
+	s.largest = size
 	s.loose = false
 	s.coming = 0
 	s.offered = 0
@@ -169,6 +198,7 @@ func (s *KernelSize) restore(saved *SavedSize) {
 	s.likely = saved.Likely
 	s.most = saved.Most
 	s.offered = saved.Most
+	s.largest = max(s.largest, saved.Likely)
 }
 
 // forgetUpperBound is for a file of which a live upgrade has passed on no SavedSize.

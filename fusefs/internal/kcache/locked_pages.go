@@ -83,13 +83,6 @@ func (l *lockedPages) hold(ctx context.Context, r *pageRequest, until <-chan str
 	})
 }
 
-// holdBriefly is hold for a READ that polls.
-func (l *lockedPages) holdBriefly(ctx context.Context, r *pageRequest) error {
-	polled := make(chan struct{})
-	time.AfterFunc(pollInterval, func() { close(polled) })
-	return l.hold(ctx, r, polled)
-}
-
 // repeatReads makes the READs in progress fetch their bytes again before they reply.
 func (l *lockedPages) repeatReads() {
 	l.mu.Lock()

@@ -49,9 +49,10 @@ type shortRead struct {
 	end    int64
 	bound  int64 // the upper bound on the kernel's size from before the attempt
 	coming int64 // KernelSize.expected from before the attempt
-	// writing means that the write which brings that size may not have been applied before the attempt.
-	writing  bool
-	deadline time.Time // of all holds by onShortRead, or zero before the first
+	// hasShrunk means that end is below a size which the kernel was given, or will be. Unlike a comparison with
+	// bound, that is reason enough to refuse the READ without a look at the kernel's size.
+	hasShrunk bool
+	deadline  time.Time // of all holds by onShortRead, or zero before the first
 }
 
 // onShortRead waits if the kernel's size does not fit the end that a READ has found, and only a
@@ -64,27 +65,21 @@ func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode, read *short
 	s := n.mutableFile()
 	s.eof.readers.add(caller.Thread)
 	written := n.writtenAfterTruncate()
-	mayBeTooLarge := read.end < read.bound
-	suspect := written || s.remote.overstated.Load() || mayBeTooLarge && (n.SizeMayBeStale() || !n.isReachable())
+	suspect := written || s.remote.overstated.Load() || n.SizeMayBeStale() && read.end < read.bound ||
+		!n.isReachable() && read.hasShrunk
 	if !suspect {
 		return false, nil
 	}
-	state.WillWait(ctx)
-	if read.deadline.IsZero() {
-		read.deadline = time.Now().Add(revalidateTimeout)
-	}
-	if read.writing && read.end < read.coming && time.Now().Before(read.deadline) {
-		return true, s.remote.locked.holdBriefly(ctx, read.pages)
-	}
 	if !p.revalidator.running.Load() {
-		if !mayBeTooLarge {
+		if !read.hasShrunk {
 			return false, nil
 		}
 		return false, p.refuseShortRead(n)
 	}
+	state.WillWait(ctx)
 	size, known := p.revalidator.kernelSize(ctx, n)
 	if !known && !n.isReachable() {
-		if !mayBeTooLarge {
+		if !read.hasShrunk {
 			return false, nil
 		}
 		return false, errUnknownSize
@@ -98,6 +93,9 @@ func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode, read *short
 	call := proc.SyscallOf(caller.Thread)
 	if fits && call.Faults() {
 		return false, nil
+	}
+	if read.deadline.IsZero() {
+		read.deadline = time.Now().Add(revalidateTimeout)
 	}
 	var progress bool
 	waited := make(chan struct{})

@@ -321,7 +321,8 @@ func (c *Cache) revalidatedAttr(ctx *state.Caller, r *revalidation, inode *names
 	bound := r.n.Size.upperBound()
 	c.pages.noteEnd(r.n, a.Size, bound) // the bound falls below, before the kernel's size does
 	// The bound may not cover a write whose reply is pending.
-	hasShrunk := a.Size < max(bound, r.n.Size.expected()) || r.n.file().remote.isTruncated()
+	mayHaveShrunk := r.n.file().writing.Load() > 0 ||
+		a.Size < max(bound, r.n.Size.expected()) || r.n.file().remote.isTruncated()
 	data := contents.Attr{Size: a.Size, Ctime: int64(a.ContentsChanged)}
 	r.mu.Lock()
 	first := r.sent == nil
@@ -337,7 +338,7 @@ func (c *Cache) revalidatedAttr(ctx *state.Caller, r *revalidation, inode *names
 	r.n.NoteSize(a.Size)
 	if r.hasInodeLock.Load() {
 		r.n.Size.Accepted(a.Size)
-	} else if r.inodeHeld && first && hasShrunk {
+	} else if r.inodeHeld && first && mayHaveShrunk {
 		// The holder of the lock may be a write that has chosen its offset by the old size. Its reply would
 		// bring that size back, so a revalidation with the lock must follow.
 		c.pages.markOverstated(r.n)

@@ -6,6 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
@@ -120,6 +121,7 @@ func TestRevalidationWithoutLockNeedsAnother(t *testing.T) {
 		{"shrunk", shrink, true, true},
 		{"grown", (*fakeKernel).appendRemotely, true, false},
 		{"an append has landed short", func(_ *fakeKernel, n *Inode) { n.Size.expect(6) }, true, true},
+		{"a write has no outcome yet", func(_ *fakeKernel, n *Inode) { n.mutableFile().writing.Add(1) }, true, true},
 		{"truncated to the kernel's size", func(k *fakeKernel, n *Inode) {
 			op := contents.Truncate{Ino: n.Ino, Size: 3}.Encode()
 			k.pages.recordRemoteChange(n, k.store.MustFrom(vfstest.Other, k.store.DataShard(n.Ino), op).Timestamp, true)
@@ -136,6 +138,28 @@ func TestRevalidationWithoutLockNeedsAnother(t *testing.T) {
 		r.end(true)
 		if isDue := n.SizeMayBeStale(); isDue != tt.wantDue {
 			t.Errorf("%s: a revalidation is due: %v", tt.name, isDue)
+		}
+	}
+}
+
+// U41: a truncation that the mount has missed may follow a write, and a READ may follow the truncation. The
+// reply to the write must not find the page of that READ.
+func TestWriteDropsPaddedPage(t *testing.T) {
+	for _, missed := range []bool{false, true} {
+		k := newFakeKernel(t)
+		k.store.TakeRights(ids.RootIno)
+		n := k.fileWith("old")
+		_, err := k.Read(index.NewScope(t.Context()), k.open(n, unix.O_RDONLY), 0, make([]byte, pageSize), true)
+		must(t, err)
+		if missed {
+			k.pages.askForRevalidation(n)
+		}
+		dropped := false
+		k.invalidatePages = func(_ uint64, from int64) { dropped = dropped || from == 0 }
+		w := vfs.Write{Off: 2 * int64(pageSize), Data: []byte("new")}
+		must(t, k.Write(k.store.Caller(t, 0), k.open(n, unix.O_WRONLY), w, false))
+		if dropped != missed {
+			t.Errorf("missed changes: %v; the page was dropped: %v", missed, dropped)
 		}
 	}
 }

@@ -125,7 +125,9 @@ func (p *pageInvalidator) awaitTruncation(
 		p.markOverstated(n)
 		return false, nil
 	}
-	return true, s.remote.locked.holdBriefly(ctx, pages)
+	polled := make(chan struct{})
+	time.AfterFunc(pollInterval, func() { close(polled) })
+	return true, s.remote.locked.hold(ctx, pages, polled)
 }
 
 // awaitTruncatingThread replaces statx(2) for a mount that cannot open its own files, as without

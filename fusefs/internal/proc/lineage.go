@@ -48,7 +48,9 @@ func readLineage(process uint32) (lineage []losses.Process) {
 			Started: time.Duration(statField(stat, startTimeField)) * losses.StartedPrecision,
 			Program: programOf(stat),
 		}
-		p.LoginUser, p.HasLogin = loginUserOf(process)
+		if lineage == nil {
+			p.LoginUser, p.HasLogin = loginUserOf(process)
+		}
 		reused := len(lineage) > 0 && p.Started > lineage[len(lineage)-1].Started // no parent is younger than its child
 		if stat == "" || reused {
 			return nil

@@ -117,7 +117,7 @@ func TestAwaitProgress(t *testing.T) {
 	AwaitProgress(0, deadline)
 }
 
-// A login user stays with the descendants of a process.
+// A lineage has the caller's login user, if there is one.
 func TestLoginUser(t *testing.T) {
 	child := exec.Command("sh", "-ec", "echo 1000 >/proc/self/loginuid; echo; exec cat")
 	input, _ := child.StdinPipe()
@@ -135,7 +135,7 @@ func TestLoginUser(t *testing.T) {
 		t.Fatalf("the lineage is %+v", lineage)
 	}
 	own, _ := os.ReadFile("/proc/self/loginuid")
-	if want := string(own) != "4294967295"; lineage[1].HasLogin != want {
-		t.Errorf("the parent is %+v, and has the login user %s", lineage[1], own)
+	if self := (Threads{}).Lineage(uint32(os.Getpid()))[0]; self.HasLogin != (string(own) != "4294967295") {
+		t.Errorf("this process is %+v, and has the login user %s", self, own)
 	}
 }

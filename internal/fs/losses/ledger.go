@@ -65,7 +65,8 @@ type Process struct {
 	Program string        // the name of its executable, which may be cut short
 
 	// LoginUser is the user who has logged in, as by ssh or cron; see pam_loginuid(8). It is valid if HasLogin is set.
-	// Services have no login, nor has any process on a kernel without auditing.
+	// Services have no login, nor has any process on a kernel without auditing. Caller.Lineage need not set the two
+	// fields for the ancestors.
 	LoginUser uint32
 	HasLogin  bool
 }
@@ -255,12 +256,12 @@ func setOf[T comparable](members ...T) set[T] {
 	return s
 }
 
-// union returns a new set, and leaves its arguments alone.
-func union[T comparable](a, b set[T]) set[T] {
-	s := set[T]{}
-	maps.Copy(s, a)
-	maps.Copy(s, b)
-	return s
+// union returns a new map, and leaves its arguments alone.
+func union[K comparable, V any](a, b map[K]V) map[K]V {
+	both := map[K]V{}
+	maps.Copy(both, a)
+	maps.Copy(both, b)
+	return both
 }
 
 // maxTold limits each set of those who have got an error. A set that grows beyond it starts empty again, so that some

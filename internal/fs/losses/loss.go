@@ -15,10 +15,10 @@ type loss struct {
 
 	Sessions  set[uint32] // of the makers of the lost calls, and of their ancestors
 	Everybody bool        // the makers are not all known
-	// Starters has the sessions of the ancestors of a process whose write has failed, and Accounts has the account of
-	// that process; see affects. Release 0.2.0 ignores both fields.
-	Starters set[uint32]  `cbor:",omitempty"`
-	Accounts set[account] `cbor:",omitempty"`
+	// These fields describe a process whose write has failed; see affects. Release 0.2.0 ignores them.
+	Starters set[uint32]       `cbor:",omitempty"` // the sessions of its ancestors
+	Programs map[uint32]string `cbor:",omitempty"` // the Process.Program of its ancestors, by their IDs
+	Accounts set[account]      `cbor:",omitempty"`
 
 	// FailedWrites is 0 for a crash. Otherwise the loss is one of buffered writes, and this counts the files that
 	// have not returned the error yet.
@@ -68,22 +68,39 @@ func accountOf(p Process, user uint32) account {
 // a starter has begun since the write is affected in two cases:
 //
 //   - The session has the writer's account. sudo(8) and su(1) keep the account of a login.
-//   - There is no login, and a new command in the starter's session has begun the session, as sudo and su do. The
-//     children of sshd and systemd leave their parent's session themselves.
+//   - There is no login, and the session was begun by a command; see isCommand.
 func (lost *loss) affects(lineage []Process, user uint32) bool {
 	if lost.Everybody || lineage == nil || lost.Starters[lineage[0].Session] {
 		return true
 	}
 	caller := accountOf(lineage[0], user)
-	for _, p := range lineage {
-		isNew := p.Started+StartedPrecision >= lost.Since
+	for i, p := range lineage {
 		switch {
 		case lost.Sessions[p.Session]:
 			return true
-		case lost.Starters[p.Session] && (lost.Accounts[caller] || isNew && !caller.HasLogin):
+		case lost.Starters[p.Session] && (lost.Accounts[caller] || !caller.HasLogin && lost.isCommand(lineage[i:])):
 			return true
-		case !isNew:
+		case lost.follows(p):
 			return false
+		}
+	}
+	return false
+}
+
+// follows reports whether all lost calls have returned after a process started.
+func (lost *loss) follows(p Process) bool { return p.Started+StartedPrecision < lost.Since }
+
+// isCommand reports whether an ancestor of the writer has since run another program in the first process of a lineage.
+//
+// A script does that for sudo and su, in a child or, for its last command, in its own process. A server such as sshd,
+// cron or systemd begins a session while it still runs its own program.
+func (lost *loss) isCommand(lineage []Process) bool {
+	for _, p := range lineage {
+		if program, ok := lost.Programs[p.ID]; ok {
+			return program != lineage[0].Program
+		}
+		if lost.follows(p) {
+			break
 		}
 	}
 	return false
@@ -148,10 +165,12 @@ func (lost *loss) absorb(earlier *loss) {
 	lost.Told = nil
 	lost.Sessions = union(lost.Sessions, earlier.Sessions)
 	lost.Starters = union(lost.Starters, earlier.Starters)
+	lost.Programs = union(lost.Programs, earlier.Programs)
 	lost.Accounts = union(lost.Accounts, earlier.Accounts)
-	if len(lost.Sessions)+len(lost.Starters)+len(lost.Accounts) > maxSessions {
+	if len(lost.Sessions)+len(lost.Starters)+len(lost.Programs)+len(lost.Accounts) > maxSessions {
 		lost.Sessions = nil
 		lost.Starters = nil
+		lost.Programs = nil
 		lost.Accounts = nil
 		lost.Everybody = true
 	}

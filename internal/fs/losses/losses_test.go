@@ -486,8 +486,11 @@ func TestWriteFailed(t *testing.T) {
 	}
 }
 
-// inSession forks a process that stays in the session, and whose child starts a session as a user, as sudo does.
-func (p *process) inSession(user uint32) *process { return p.fork().login(user) }
+// sudo runs sudo(8) in a process, and returns its child, which starts a session as a user.
+func (p *process) sudo(user uint32) *process {
+	p.Program = "sudo"
+	return p.login(user)
+}
 
 // loggedIn gives a new process a login user.
 func (p *process) loggedIn(user uint32) *process {
@@ -499,10 +502,11 @@ func (p *process) loggedIn(user uint32) *process {
 // LO1: the writer and the remover may each be in a session of their own.
 func TestWriteFailsInOtherSession(t *testing.T) {
 	commands := map[string]func(script *process) *process{
-		"a command": (*process).fork,
-		"setsid":    func(p *process) *process { return p.login(p.user) },
-		"sudo":      func(p *process) *process { return p.inSession(0) },
-		"su":        func(p *process) *process { return p.inSession(bob) },
+		"the script": func(p *process) *process { return p },
+		"a command":  (*process).fork,
+		"setsid":     func(p *process) *process { return p.login(p.user) },
+		"sudo":       func(p *process) *process { return p.fork().sudo(0) },
+		"su":         func(p *process) *process { return p.fork().sudo(bob) },
 	}
 	for _, hasLogin := range []bool{false, true} {
 		for writer, write := range commands {
@@ -529,15 +533,34 @@ func TestWriteFailsInOtherSession(t *testing.T) {
 	}
 }
 
+// LO1: a shell runs its last command in its own process.
+func TestWriteFailsBeforeLastCommand(t *testing.T) {
+	m := newMachine(t)
+	script := m.init.login(0)
+	m.WriteFailed(m.JobOf(script.fork().sudo(alice)), 12, errs.NoSpace)
+	m.expect("the last command", script.sudo(0).isRefused(), true)
+}
+
+// A failed write spares the logins of a server that the same script has started earlier.
+func TestFailedWriteSparesOlderServer(t *testing.T) {
+	m := newMachine(t)
+	script := m.init.login(0)
+	sshd := script.fork()
+	sshd.Program = "sshd"
+	m.WriteFailed(m.JobOf(script.fork().sudo(alice)), 12, errs.NoSpace)
+	m.expect("a login", sshd.login(bob).isRefused(), false)
+}
+
 // No user can give an error to the logins and services of others. The user's own next login gets one, because
 // "ssh host cp" and "ssh host rm" may be two lines of a script.
 func TestFailedWriteSparesOtherUsers(t *testing.T) {
 	for name, start := range map[string]func(server *process, user uint32) *process{
-		"a service":            (*process).login,
-		"ssh":                  func(p *process, user uint32) *process { return p.login(user).loggedIn(user) },
-		"ssh with sudo":        func(p *process, user uint32) *process { return p.login(user).loggedIn(user).inSession(0) },
-		"ssh without auditing": func(p *process, user uint32) *process { return p.login(0).login(user) },
-		"cron":                 func(p *process, user uint32) *process { return p.fork().loggedIn(user).login(user) },
+		"a service":             (*process).login,
+		"ssh":                   func(p *process, user uint32) *process { return p.login(user).loggedIn(user) },
+		"ssh with sudo":         func(p *process, user uint32) *process { return p.login(user).loggedIn(user).fork().sudo(0) },
+		"ssh without auditing":  func(p *process, user uint32) *process { return p.login(0).login(user) },
+		"cron without auditing": func(p *process, user uint32) *process { return p.fork().login(user) },
+		"cron":                  func(p *process, user uint32) *process { return p.fork().loggedIn(user).login(user) },
 	} {
 		m := newMachine(t)
 		server := m.init.login(0)

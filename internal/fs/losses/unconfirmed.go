@@ -18,19 +18,24 @@ type Job struct {
 	// sessions has the callers' session and then those of their ancestors. It is empty if they are not known.
 	sessions []uint32
 	found    time.Duration // when JobOf has made the Job, which is before all its changes
-	failure  loss          // says whom the failure of one of its writes affects; its sets never change
+	failure  loss          // says whom the failure of one of its writes affects; its maps never change
 }
 
 func newJob(lineage []Process, user uint32, now time.Duration) *Job {
 	job := &Job{lineage: lineage, user: user, found: now}
+	programs := map[uint32]string{}
 	for _, p := range lineage {
 		job.sessions = append(job.sessions, p.Session)
+		if p.Session != lineage[0].Session {
+			programs[p.ID] = p.Program
+		}
 	}
 	job.sessions = slices.Compact(job.sessions)
 	job.failure = loss{
 		Since:    now, // the job may start another session between a write and its failure
 		Sessions: setOf(job.sessions[0]),
 		Starters: setOf(job.sessions[1:]...),
+		Programs: programs,
 		Accounts: setOf(accountOf(lineage[0], user)),
 	}
 	return job
