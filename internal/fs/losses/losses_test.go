@@ -537,7 +537,10 @@ func TestWriteFailsInOtherSession(t *testing.T) {
 func TestWriteFailsBeforeLastCommand(t *testing.T) {
 	m := newMachine(t)
 	script := m.init.login(0)
+	script.Program = "cut short: \xc3"
 	m.WriteFailed(m.JobOf(script.fork().sudo(alice)), 12, errs.NoSpace)
+	m.restart()
+	m.expect("another user's login", m.init.login(bob).isRefused(), false)
 	m.expect("the last command", script.sudo(0).isRefused(), true)
 }
 
