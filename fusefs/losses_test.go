@@ -90,7 +90,8 @@ func TestFailedWriteStopsOtherSession(t *testing.T) {
 		su     = `su nobody --shell /bin/sh --command 'exec "$0" "$@"' -- `
 	)
 	for name, tt := range map[string]struct{ writer, remover string }{
-		"setsid": {setsid, setsid}, "su": {su, su}, "two users": {setsid, su}, "exec": {setsid, "exec " + su},
+		"setsid": {setsid, setsid}, "su": {su, su}, "su last": {setsid, su}, "su first": {su, setsid},
+		"exec": {setsid, "exec " + su},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := mount(t)

@@ -320,8 +320,7 @@ sys.exit(pages[int(input())] != ord("x"))`, s.reader.Name())
 	}
 }
 
-// U41: if the revalidation cannot go on, a READ fails. So does that of a page fault, because a concurrent read
-// would copy from the same page.
+// U41: if the revalidation cannot go on, a READ fails, unless it serves a page fault on the last page.
 func TestOverstatedSizeBehindLock(t *testing.T) {
 	// A program that is stopped outside of any system call looks as if it were in a page fault.
 	spinner := exec.Command("sh", "-c", "while :; do :; done")
@@ -343,11 +342,15 @@ func TestOverstatedSizeBehindLock(t *testing.T) {
 	revalidation := s.f.cache.Probe().InvalidateMu(&s.n.cached)
 	must(t, revalidation.Lock(t.Context()))
 	defer revalidation.Unlock()
-	for _, thread := range []uint32{0, faulting} {
-		in := fuse.ReadIn{Fh: s.readerFh, Offset: uint64(2 * pageSize), Size: uint32(pageSize)}
-		in.Pid = thread
-		if _, status := s.f.Read(nil, &in, make([]byte, pageSize)); status != fuse.EINTR {
-			t.Errorf("U41: thread %d: the READ returns %v", thread, status)
+	for _, tt := range []struct {
+		thread uint32
+		page   int
+		want   fuse.Status
+	}{{0, 2, fuse.EINTR}, {faulting, 3, fuse.EINTR}, {faulting, 2, fuse.OK}} {
+		in := fuse.ReadIn{Fh: s.readerFh, Offset: uint64(tt.page * pageSize), Size: uint32(pageSize)}
+		in.Pid = tt.thread
+		if _, status := s.f.Read(nil, &in, make([]byte, pageSize)); status != tt.want {
+			t.Errorf("U41: thread %d, page %d: the READ returns %v, want %v", tt.thread, tt.page, status, tt.want)
 		}
 	}
 }

@@ -23,7 +23,7 @@ type eofState struct {
 
 	// The remaining fields keep programs from reading the padding of the last page; see padding.go.
 	everRead        atomic.Bool  // a READ has gone to the page cache
-	readSinceAppend atomic.Bool  // such a READ has followed the last direct append
+	readSinceAppend atomic.Bool  // such a READ has followed the last write that has dropped the padding
 	everWritten     atomic.Bool  // a write may have gone through the page cache; see bypass.go
 	reportedSize    atomic.Int64 // the last size for which awaitReports has waited
 	readers         recentReaders

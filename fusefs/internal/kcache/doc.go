@@ -110,7 +110,7 @@
 //	      and a store to the same page does not undo the write.
 //	U41   A read that races with a truncation, or with the failure of a buffered write, does not
 //	      return the zeros with which the kernel pads a short READ. That holds for every reader,
-//	      whether or not the mount can see its system call.
+//	      whether or not the mount can see its system call. short_read.go has the one exception.
 //
 // # Locking
 //

@@ -288,18 +288,14 @@ func (c *Cache) Release(h *Handle) {
 // SavedHandle is the state of a Handle, apart from its vfs.Handle.
 type SavedHandle struct {
 	Direct, Maps bool
-	// Release 0.2.0 ignores these fields. Size is nil unless the handle can write.
+	// Release 0.2.0 ignores these fields.
 	HiddenWriter bool       `cbor:",omitempty"`
 	Size         *SavedSize `cbor:",omitempty"`
 }
 
 // Save returns the state of a handle.
 func (h *Handle) Save() SavedHandle {
-	saved := SavedHandle{Direct: h.Direct, Maps: h.maps.Load(), HiddenWriter: h.hiddenWriter}
-	if vfs.IsWritable(h.Flags) {
-		saved.Size = h.n.Size.save()
-	}
-	return saved
+	return SavedHandle{Direct: h.Direct, Maps: h.maps.Load(), HiddenWriter: h.hiddenWriter, Size: h.n.Size.save()}
 }
 
 // RestoreHandle is the inverse of Handle.Save. h.Handle must be set.
@@ -308,9 +304,11 @@ func (c *Cache) RestoreHandle(h *Handle, n *Inode, saved SavedHandle) {
 	h.Direct = saved.Direct
 	h.hiddenWriter = saved.HiddenWriter
 	h.count()
-	if saved.Size != nil {
-		n.Size.restore(saved.Size)
+	size := saved.Size
+	if size == nil { // release 0.2.0 passes on only the lower bound
+		size = &SavedSize{Least: n.MinSize(), Likely: n.MinSize(), Most: unknownSize, Largest: unknownSize}
 	}
+	n.Size.restore(size)
 	c.pages.askForRevalidation(n) // another node may have truncated the file during the pause
 	n.mutableFile().eof.everRead.Store(true)
 	n.mutableFile().eof.readSinceAppend.Store(true) // an append may be waiting that the predecessor has not served

@@ -138,9 +138,9 @@ func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (e
 		n.mutableFile().writing.Add(-1)
 	}
 	// A truncation may have overtaken the write. The reply must not raise the size over a page that was read since.
-	if extends && n.SizeMayBeStale() && n.mayShowPadding() {
+	if extends && n.SizeMayBeStale() && n.mutableFile().eof.readSinceAppend.Swap(false) {
 		state.WillWait(ctx)
-		c.pages.dropAroundRequests(ctx, n, writesAndHeldReads)
+		c.pages.letReadersRun(ctx, n, func() { c.pages.dropAroundRequests(ctx, n, writesAndHeldReads) })
 	}
 	if err != nil {
 		c.twins.drop(n.Ino, w.Off)

@@ -69,8 +69,8 @@ func (s *KernelSize) upperBound() int64 {
 	return s.most
 }
 
-// largestKnown returns the largest size that this process has given the kernel, since Accepted or forgetLargest.
-// Unlike the upper bound, that does not cover what a live upgrade has not passed on.
+// largestKnown returns the largest size that the kernel was given, since Accepted or forgetLargest. Unlike the
+// upper bound, that leaves out the earlier sizes of a file that was closed during a live upgrade.
 func (s *KernelSize) largestKnown() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -183,12 +183,12 @@ func (s *KernelSize) Accepted(size int64) {
 }
 
 // A SavedSize is the state of a KernelSize.
-type SavedSize struct{ Least, Likely, Most int64 }
+type SavedSize struct{ Least, Likely, Most, Largest int64 }
 
 func (s *KernelSize) save() *SavedSize {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return &SavedSize{s.least, s.likely, s.most}
+	return &SavedSize{s.least, s.likely, s.most, s.largest}
 }
 
 func (s *KernelSize) restore(saved *SavedSize) {
@@ -198,7 +198,7 @@ func (s *KernelSize) restore(saved *SavedSize) {
 	s.likely = saved.Likely
 	s.most = saved.Most
 	s.offered = saved.Most
-	s.largest = max(s.largest, saved.Likely)
+	s.largest = saved.Largest
 }
 
 // forgetUpperBound is for a file of which a live upgrade has passed on no SavedSize.

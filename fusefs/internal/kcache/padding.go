@@ -21,8 +21,9 @@ import (
 //	GETATTR, LOOKUP  the kernel is made to ignore the reply, and invalidateNow extends the size
 //	SETATTR, LINK    the kernel never ignores these, so giveSize extends the size before the reply
 //	a direct append  pageInvalidator.append drops the page before the reply
+//	another write    Cache.Write does, if a truncation may have followed the write
 //
-// A local write or truncation beyond the end needs nothing: a concurrent read may see the hole that it leaves.
+// Otherwise a local write or truncation beyond the end needs nothing: a concurrent read may see the hole that it leaves.
 // When another mount shrinks a file, READs return an earlier state until the kernel knows; see preTruncateState.
 // When this mount does, READs wait; see truncation.go. For the remaining cases, see short_read.go.
 

@@ -29,15 +29,16 @@ import (
 // before a pause, when requests are still served but revalidations have stopped. And it fails on a
 // mount that cannot open its own files.
 //
-// The READ of a page fault is no exception, although the fault would copy no zeros. A read(2) may be
-// waiting for the same page, and the mount never hears of that call.
+// A page fault on the last page does get its page after the wait. The fault copies no zeros, and SIGBUS would
+// end a program that has touched only bytes which the file has always had. A read(2) that is waiting for the same
+// page may then copy the padding, and the mount never hears of that call. On a local filesystem too, a read that
+// races with a truncation can return zeros in the rest of the last page.
 
 // These are the times for which a held READ lets its revalidation wait for a lock. A deadlock stalls the
 // write and the remote truncation for that long. A read can be repeated, but SIGBUS ends a program.
 const (
-	readPatience   = 2 * time.Millisecond
-	hiddenPatience = 50 * time.Millisecond // for what may be a read or a page fault
-	faultPatience  = revalidateTimeout
+	readPatience  = 2 * time.Millisecond
+	faultPatience = 50 * time.Millisecond
 )
 
 // mayHoldReads reports whether a READ may come to wait for the holder of n.invalidateMu.
@@ -53,6 +54,8 @@ type shortRead struct {
 	// bound, that is reason enough to refuse the READ without a look at the kernel's size.
 	hasShrunk bool
 	deadline  time.Time // of all holds by onShortRead, or zero before the first
+	// excused means that the READ serves a page fault, and gets its reply whatever the kernel's size is.
+	excused bool
 }
 
 // onShortRead waits if the kernel's size does not fit the end that a READ has found, and only a
@@ -67,14 +70,14 @@ func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode, read *short
 	written := n.writtenAfterTruncate()
 	suspect := written || s.remote.overstated.Load() || n.SizeMayBeStale() && read.end < read.bound ||
 		!n.isReachable() && read.hasShrunk
-	if !suspect {
+	if !suspect || read.excused {
 		return false, nil
 	}
 	if !p.revalidator.running.Load() {
 		if !read.hasShrunk {
 			return false, nil
 		}
-		return false, p.refuseShortRead(n)
+		return p.refuseShortRead(n, read, proc.SyscallOf(caller.Thread))
 	}
 	state.WillWait(ctx)
 	size, known := p.revalidator.kernelSize(ctx, n)
@@ -84,15 +87,15 @@ func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode, read *short
 		}
 		return false, errUnknownSize
 	}
-	fits := known && max(size, read.coming) <= read.end
 	// If the file was rewritten, a smaller size would end the read in the middle of the new contents.
 	cutsOff := written && size < read.end && read.end > read.pages.from
-	if fits && !cutsOff {
+	if known && max(size, read.coming) <= read.end && !cutsOff {
 		return false, nil
 	}
 	call := proc.SyscallOf(caller.Thread)
-	if fits && call.Faults() {
-		return false, nil
+	patience := readPatience
+	if read.isLastPage() && !call.Known() {
+		patience = faultPatience
 	}
 	if read.deadline.IsZero() {
 		read.deadline = time.Now().Add(revalidateTimeout)
@@ -101,34 +104,31 @@ func (p *pageInvalidator) onShortRead(ctx context.Context, n *Inode, read *short
 	waited := make(chan struct{})
 	go func() {
 		defer close(waited)
-		progress = p.revalidator.awaitOtherSize(p.ctx, n, size, read.patience(call), read.deadline)
+		progress = p.revalidator.awaitOtherSize(p.ctx, n, size, patience, read.deadline)
 	}()
 	if err := s.remote.locked.hold(ctx, read.pages, waited); err != nil || progress {
 		return true, err
 	}
-	return false, p.refuseShortRead(n)
+	return p.refuseShortRead(n, read, call)
 }
 
 var errUnknownSize = errs.New(errs.IO, "the file has shrunk, and the mount cannot tell the kernel, "+
 	"because the mount is detached or covered; close the file in all programs, and open it again")
 
-// refuseShortRead returns the error of a READ that cannot wait for a revalidation.
-func (p *pageInvalidator) refuseShortRead(n *Inode) error {
+// refuseShortRead is the result of onShortRead for a READ that cannot wait for a revalidation.
+func (p *pageInvalidator) refuseShortRead(n *Inode, read *shortRead, call proc.Syscall) (repeat bool, _ error) {
+	// The last attempt of a page fault on a page that has contents must not fail.
+	if read.isLastPage() && call.Faults() {
+		read.excused = true
+		return true, nil
+	}
 	p.kernel.InvalidateAttr(n.Node) // for Config.TTL
-	return errs.New(errs.Interrupted, "the file has shrunk during the read")
+	return false, errs.New(errs.Interrupted, "the file has shrunk during the read")
 }
 
-// patience returns how long the READ lets its revalidation wait for a lock.
-func (r *shortRead) patience(call proc.Syscall) time.Duration {
-	// The last attempt of a fault within the file is for a single page, in which the file ends.
-	isLastPage := r.pages.to-r.pages.from == int64(pageSize) && r.end > r.pages.from
-	switch {
-	case !isLastPage || call.Known():
-		return readPatience
-	case call.Faults():
-		return faultPatience
-	}
-	return hiddenPatience
+// isLastPage reports whether the READ is for a single page, in which the file ends.
+func (r *shortRead) isLastPage() bool {
+	return r.pages.to-r.pages.from == int64(pageSize) && r.end > r.pages.from
 }
 
 // awaitOtherSize revalidates the size of a file, and reports whether the revalidation has ended or the

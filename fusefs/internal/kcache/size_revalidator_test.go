@@ -163,3 +163,28 @@ func TestWriteDropsPaddedPage(t *testing.T) {
 		}
 	}
 }
+
+// U19 U41: a successor that cannot revalidate refuses the end of a file that has shrunk, and only that.
+func TestShrinkingDuringUpgrade(t *testing.T) {
+	for _, tt := range []struct {
+		name       string
+		kernelSize int64
+		savesSize  bool
+		wantErr    bool
+	}{{"intact", 3, true, false}, {"shrunk", 100, true, true}, {"shrunk under release 0.2.0", 100, false, true}} {
+		k := newFakeKernel(t) // without a revalidator
+		old := k.fileWith("old")
+		old.NoteSize(tt.kernelSize)
+		h := k.open(old, unix.O_RDONLY)
+		saved := h.Save()
+		if !tt.savesSize {
+			saved.Size = nil
+		}
+		n := k.lookup(old.Ino)
+		n.RestoreMinSize(0)
+		k.RestoreHandle(h, n, saved)
+		if _, err := k.Read(k.store.Caller(t, 1), h, 0, make([]byte, pageSize), true); (err != nil) != tt.wantErr {
+			t.Errorf("%s: the READ returns %v", tt.name, err)
+		}
+	}
+}

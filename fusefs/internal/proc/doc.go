@@ -33,8 +33,8 @@
 //   - HidesAttrs lets the kernel check permissions against attributes whose times may be out of date.
 //     Otherwise the mount reads the current attributes, which may take a round trip.
 //   - HoldsInodeLock saves a wait for a lock that the caller holds itself. Otherwise the wait times out.
-//   - Faults gives the mount more time to lower the kernel's size before a page fault on the last page of a
-//     file fails. Otherwise SIGBUS is more likely.
+//   - Faults saves a page fault on the last page of a file from SIGBUS, if the kernel's size is too large
+//     and the mount cannot lower that size in time. Otherwise the fault fails, as a read does.
 //   - Truncates and Writes tell ftruncate(2) from the kernel's truncation after a failed direct write.
 //     Otherwise the size decides, and ftruncate(2) may have to be repeated; see fusefs/cleanup.go.
 //   - WritesSynchronously shows that an append is not the next piece of one that has failed. Otherwise the

@@ -17,7 +17,7 @@ type loss struct {
 	Everybody bool        // the makers are not all known
 	// These fields describe a process whose write has failed; see affects. Release 0.2.0 ignores them.
 	Starters set[uint32]       `cbor:",omitempty"` // the sessions of its ancestors
-	Programs map[uint32]string `cbor:",omitempty"` // the Process.Program of its ancestors, by their IDs
+	Programs map[uint32]string `cbor:",omitempty"` // see programsOf
 	Accounts set[account]      `cbor:",omitempty"`
 
 	// FailedWrites is 0 for a crash. Otherwise the loss is one of buffered writes, and this counts the files that
@@ -90,17 +90,38 @@ func (lost *loss) affects(lineage []Process, user uint32) bool {
 // follows reports whether all lost calls have returned after a process started.
 func (lost *loss) follows(p Process) bool { return p.Started+StartedPrecision < lost.Since }
 
-// isCommand reports whether an ancestor of the writer has since run another program in the first process of a lineage.
+// programsOf returns the programs of a writer's ancestors in other sessions, by their IDs. The program is empty for an
+// ancestor that has proved to be a script, because another program in its session has begun the next session.
+func programsOf(lineage []Process) map[uint32]string {
+	programs := map[uint32]string{}
+	starter := lineage[0]
+	for _, p := range lineage {
+		if p.Session != starter.Session {
+			starter = p
+		}
+		switch {
+		case p.Session == lineage[0].Session:
+		case p.Program == starter.Program:
+			programs[p.ID] = p.Program
+		default:
+			programs[p.ID] = ""
+		}
+	}
+	return programs
+}
+
+// isCommand reports whether the first process of a lineage has begun a session for a script.
 //
-// A script does that for sudo and su, in a child or, for its last command, in its own process. A server such as sshd,
-// cron or systemd begins a session while it still runs its own program.
+// A server such as sshd, cron or systemd begins each session while it still runs its own program. A script runs another
+// program, such as sudo or su, in a child or, for its last command, in its own process.
 func (lost *loss) isCommand(lineage []Process) bool {
 	for _, p := range lineage {
-		if program, ok := lost.Programs[p.ID]; ok {
+		program, isAncestor := lost.Programs[p.ID]
+		switch {
+		case isAncestor && p.Started <= lost.Noticed: // a later process has merely got the same ID
 			return program != lineage[0].Program
-		}
-		if lost.follows(p) {
-			break
+		case lost.follows(p):
+			return p.Program != lineage[0].Program
 		}
 	}
 	return false

@@ -26,7 +26,7 @@ type machine struct {
 
 func newMachine(t *testing.T) *machine {
 	m := &machine{t: t, boot: "first"}
-	m.init = &process{m: m, Process: Process{ID: 1, Session: 1}}
+	m.init = &process{m: m, Process: Process{ID: 1, Session: 1, Program: "sh"}}
 	m.lastID = 1
 	m.file.bytes = EmptyJournal()
 	m.restart()
@@ -519,14 +519,12 @@ func TestWriteFailsInOtherSession(t *testing.T) {
 				daemon := script.login(alice)
 				written := m.JobOf(write(script))
 				p := remove(script) // starts before the write fails
-				// Without a login, a change of the user makes setsid look like sshd.
-				want := hasLogin || remover != "setsid" || written.user == alice
 				what := fmt.Sprintf("%s after %s, with a login: %v", remover, writer, hasLogin)
-				m.expect(what+": follows", m.JobOf(p).Follows(written), want)
+				m.expect(what+": follows", m.JobOf(p).Follows(written), true)
 				m.expect(what+": an older session follows", m.JobOf(daemon).Follows(written), false)
 				m.WriteFailed(written, 12, errs.NoSpace)
 				m.restart()
-				m.expect(what, p.isRefused(), want)
+				m.expect(what, p.isRefused(), true)
 				m.expect(what+": an older session", daemon.isRefused(), false)
 			}
 		}
@@ -538,10 +536,22 @@ func TestWriteFailsBeforeLastCommand(t *testing.T) {
 	m := newMachine(t)
 	script := m.init.login(0)
 	script.Program = "cut short: \xc3"
-	m.WriteFailed(m.JobOf(script.fork().sudo(alice)), 12, errs.NoSpace)
+	m.WriteFailed(m.JobOf(script.login(alice)), 12, errs.NoSpace)
 	m.restart()
 	m.expect("another user's login", m.init.login(bob).isRefused(), false)
-	m.expect("the last command", script.sudo(0).isRefused(), true)
+	m.expect("the last command", script.sudo(bob).isRefused(), true)
+}
+
+// LO1: in "cp | xargs sudo rm", the remover's parent is older than the write, and is no ancestor of the writer.
+func TestWriteFailsInPipeline(t *testing.T) {
+	m := newMachine(t)
+	script := m.init.login(0)
+	xargs := script.fork()
+	writer := script.fork().sudo(alice)
+	m.WriteFailed(m.JobOf(writer), 12, errs.NoSpace)
+	remover := xargs.fork()
+	remover.ID = writer.parent.ID // which has exited
+	m.expect("the remover", remover.sudo(bob).isRefused(), true)
 }
 
 // A failed write spares the logins of a server that the same script has started earlier.

@@ -23,19 +23,16 @@ type Job struct {
 
 func newJob(lineage []Process, user uint32, now time.Duration) *Job {
 	job := &Job{lineage: lineage, user: user, found: now}
-	programs := map[uint32]string{}
 	for _, p := range lineage {
 		job.sessions = append(job.sessions, p.Session)
-		if p.Session != lineage[0].Session {
-			programs[p.ID] = p.Program
-		}
 	}
 	job.sessions = slices.Compact(job.sessions)
 	job.failure = loss{
+		Noticed:  now,
 		Since:    now, // the job may start another session between a write and its failure
 		Sessions: setOf(job.sessions[0]),
 		Starters: setOf(job.sessions[1:]...),
-		Programs: programs,
+		Programs: programsOf(lineage),
 		Accounts: setOf(accountOf(lineage[0], user)),
 	}
 	return job
