@@ -110,7 +110,9 @@
 //	      and a store to the same page does not undo the write.
 //	U41   A read that races with a truncation, or with the failure of a buffered write, does not
 //	      return the zeros with which the kernel pads a short READ. That holds for every reader,
-//	      whether or not the mount can see its system call. short_read.go has the one exception.
+//	      whether or not the mount can see its system call. There are two exceptions. splice(2)
+//	      passes on pages that the kernel may zero afterwards, and a page fault may bring the
+//	      padding to a concurrent read (short_read.go).
 //
 // # Locking
 //

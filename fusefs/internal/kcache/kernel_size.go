@@ -70,7 +70,8 @@ func (s *KernelSize) upperBound() int64 {
 }
 
 // largestKnown returns the largest size that the kernel was given, since Accepted or forgetLargest. Unlike the
-// upper bound, that leaves out the earlier sizes of a file that was closed during a live upgrade.
+// upper bound, that leaves out the earlier sizes of a file that was closed during a live upgrade. It is
+// unknownSize for a file that was open during an upgrade from release 0.2.0.
 func (s *KernelSize) largestKnown() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -29,10 +29,10 @@ import (
 // before a pause, when requests are still served but revalidations have stopped. And it fails on a
 // mount that cannot open its own files.
 //
-// A page fault on the last page does get its page after the wait. The fault copies no zeros, and SIGBUS would
-// end a program that has touched only bytes which the file has always had. A read(2) that is waiting for the same
-// page may then copy the padding, and the mount never hears of that call. On a local filesystem too, a read that
-// races with a truncation can return zeros in the rest of the last page.
+// Except on such a mount, a page fault on the last page gets its page instead of the error. The fault copies no
+// zeros, and SIGBUS would end a program that has touched only bytes which the file has always had. A read(2) that is
+// waiting for the same page may then copy the padding, and the mount never hears of that call. On a local filesystem
+// too, a read that races with a truncation can return zeros in the rest of the last page.
 
 // These are the times for which a held READ lets its revalidation wait for a lock. A deadlock stalls the
 // write and the remote truncation for that long. A read can be repeated, but SIGBUS ends a program.

@@ -91,7 +91,8 @@ func (lost *loss) affects(lineage []Process, user uint32) bool {
 func (lost *loss) follows(p Process) bool { return p.Started+StartedPrecision < lost.Since }
 
 // programsOf returns the programs of a writer's ancestors in other sessions, by their IDs. The program is empty for an
-// ancestor that has proved to be a script, because another program in its session has begun the next session.
+// ancestor that has proved to be a script. In the lineage writer, su, sh, that is sh: it has left it to su to begin the
+// writer's session.
 func programsOf(lineage []Process) map[uint32]string {
 	programs := map[uint32]string{}
 	starter := lineage[0]
@@ -118,7 +119,9 @@ func (lost *loss) isCommand(lineage []Process) bool {
 	for _, p := range lineage {
 		program, isAncestor := lost.Programs[p.ID]
 		switch {
-		case isAncestor && p.Started <= lost.Noticed: // a later process has merely got the same ID
+		case p.Session != lineage[0].Session: // it has adopted an orphan, such as the supervisor of a container
+			return false
+		case isAncestor && p.Started <= lost.Noticed: // the time rules out a later process with the same ID
 			return program != lineage[0].Program
 		case lost.follows(p):
 			return p.Program != lineage[0].Program
@@ -186,7 +189,13 @@ func (lost *loss) absorb(earlier *loss) {
 	lost.Told = nil
 	lost.Sessions = union(lost.Sessions, earlier.Sessions)
 	lost.Starters = union(lost.Starters, earlier.Starters)
-	lost.Programs = union(lost.Programs, earlier.Programs)
+	programs := union(lost.Programs, earlier.Programs)
+	for id, program := range lost.Programs {
+		if program != programs[id] {
+			programs[id] = "" // one of the two has proved to be a script
+		}
+	}
+	lost.Programs = programs
 	lost.Accounts = union(lost.Accounts, earlier.Accounts)
 	if len(lost.Sessions)+len(lost.Starters)+len(lost.Programs)+len(lost.Accounts) > maxSessions {
 		lost.Sessions = nil

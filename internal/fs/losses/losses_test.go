@@ -564,6 +564,32 @@ func TestFailedWriteSparesOlderServer(t *testing.T) {
 	m.expect("a login", sshd.login(bob).isRefused(), false)
 }
 
+// The supervisor of each container stays in the session of the runtime, but init adopts it.
+func TestFailedWriteSparesOtherContainers(t *testing.T) {
+	m := newMachine(t)
+	runtime := m.init.login(0)
+	container := func(user uint32) *process {
+		supervisor := runtime.fork()
+		supervisor.Program = "shim"
+		supervisor.parent = m.init
+		return supervisor.login(user)
+	}
+	m.WriteFailed(m.JobOf(container(alice)), 12, errs.NoSpace)
+	m.expect("another user's container", container(bob).isRefused(), false)
+}
+
+// LO1: a loss that has absorbed another still knows its script.
+func TestMergedLossStopsScript(t *testing.T) {
+	m := newMachine(t)
+	script := m.init.login(0)
+	m.WriteFailed(m.JobOf(script.login(alice)), 12, errs.NoSpace)
+	m.WriteFailed(m.JobOf(script.fork().sudo(alice)), 12, errs.NoSpace)
+	for range maxLosses - 1 {
+		m.WriteFailed(m.JobOf(m.init.login(alice)), 12, errs.NoSpace)
+	}
+	m.expect("setsid after sudo", script.login(bob).isRefused(), true)
+}
+
 // No user can give an error to the logins and services of others. The user's own next login gets one, because
 // "ssh host cp" and "ssh host rm" may be two lines of a script.
 func TestFailedWriteSparesOtherUsers(t *testing.T) {
