@@ -121,7 +121,8 @@ func TestAppendAfterFailedAppend(t *testing.T) {
 // U40: the kernel reports no count for an asynchronous append that fails. A repetition must not duplicate the
 // pieces that have succeeded. A write that has failed as a whole can be repeated.
 func TestRepeatedAppendDuplicatesNothing(t *testing.T) {
-	const first = 3
+	// The offsets lie beyond the file's own size, which the mount may give to the kernel at any time.
+	const first = 1000
 	for _, length := range []int64{minPiece, conn.MaxIO} {
 		second := first + length
 		nothing := func(*node) {}
@@ -140,6 +141,7 @@ func TestRepeatedAppendDuplicatesNothing(t *testing.T) {
 			{"two writes before a revalidation", stat, func(n *node) { revalidate(n); stat(n) }, second, fuse.OK},
 		} {
 			g := newGrownFile(t, unix.O_APPEND)
+			g.n.cached.NoteSize(first)
 			g.appendPiece(first, length, errs.OK)
 			tt.between(g.n)
 			g.appendPiece(second, length, errs.NoSpace)

@@ -77,9 +77,9 @@ func (p Probe) Revalidate(n *Inode) (thread func() uint32, done <-chan struct{})
 // RevalidateByName makes revalidations open files as a process without privileges does.
 func (p Probe) RevalidateByName() { p.c.pages.revalidator.byName.Store(true) }
 
-// FailRevalidations makes revalidations work as if they could not open files. None may be in progress.
+// FailRevalidations makes revalidations work as if they could not open files.
 func (p Probe) FailRevalidations() {
-	p.c.pages.revalidator.openRoot = func() (int, error) { return -1, unix.EACCES }
+	p.c.pages.revalidator.openRoot.Store(new(func() (int, error) { return -1, unix.EACCES }))
 }
 
 // PageOutByFsync makes PageOut work as on kernels before 6.16.

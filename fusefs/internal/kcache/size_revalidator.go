@@ -44,7 +44,7 @@ import (
 // FUSE connection closes, and a shared descriptor table would keep the connection open until the
 // thread had exited. So each thread has a descriptor table of its own, unless a sandbox forbids that.
 type sizeRevalidator struct {
-	openRoot  func() (int, error) // opens the mount's root with O_PATH
+	openRoot  atomic.Pointer[func() (int, error)] // opens the mount's root with O_PATH; a Probe may replace it
 	markStale func(ids.Ino)
 	requests  chan *revalidation
 	starved   chan struct{} // signals that all threads are busy
@@ -91,9 +91,9 @@ const (
 )
 
 func newSizeRevalidator(openRoot func() (int, error), markStale func(ids.Ino)) *sizeRevalidator {
-	return &sizeRevalidator{
-		openRoot: openRoot, markStale: markStale, requests: make(chan *revalidation), starved: make(chan struct{}, 1),
-	}
+	m := &sizeRevalidator{markStale: markStale, requests: make(chan *revalidation), starved: make(chan struct{}, 1)}
+	m.openRoot.Store(&openRoot)
+	return m
 }
 
 // start makes revalidations wait for run, which must follow.
@@ -255,7 +255,7 @@ const inoHandle = 0x81
 // inode number then finds the kernel's inode from before the crash, on which every request fails; see
 // fusefs/orphan.go.
 func (m *sizeRevalidator) open(node uint64, generation uint32) (int, error) {
-	path, err := m.openRoot()
+	path, err := (*m.openRoot.Load())()
 	if err != nil {
 		return -1, err
 	}
