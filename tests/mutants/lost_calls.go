@@ -31,7 +31,7 @@ var lostCalls = []mutant{
 		"internal/fs/losses/unconfirmed.go", "slices.Compact(job.sessions)", "job.sessions[:1]"),
 	one("a session that begins between a write and its failure gets no error", "./internal/fs/losses TestWriteFailsInOtherSession",
 		"internal/fs/losses/loss.go", "lost.Noticed = now", "lost.Noticed = now\n\tlost.Since = now"),
-	one("a write that fails under sudo does not stop the script", "./internal/fs/losses TestWriteFailsInOtherSession",
+	one("a failed write does not stop the writer's supervisor", "./internal/fs/losses TestWriteFailsUnderSupervisor",
 		"internal/fs/losses/loss.go", " || lost.Starters[lineage[0].Session]", ""),
 	one("a failed write does not stop the next login of its user", "./internal/fs/losses TestFailedWriteSparesOtherUsers",
 		"internal/fs/losses/loss.go", "lost.Accounts[caller] || ", ""),

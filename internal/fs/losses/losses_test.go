@@ -531,6 +531,14 @@ func TestWriteFailsInOtherSession(t *testing.T) {
 	}
 }
 
+// LO1: a process that has started the writer belongs to its job, whichever user the writer has become.
+func TestWriteFailsUnderSupervisor(t *testing.T) {
+	m := newMachine(t)
+	supervisor := m.init.login(0)
+	m.WriteFailed(m.JobOf(supervisor.login(alice)), 12, errs.NoSpace)
+	m.expect("the supervisor", supervisor.isRefused(), true)
+}
+
 // LO1: a shell runs its last command in its own process.
 func TestWriteFailsBeforeLastCommand(t *testing.T) {
 	m := newMachine(t)
