@@ -91,7 +91,7 @@ func TestFailedWriteStopsOtherSession(t *testing.T) {
 	)
 	for name, tt := range map[string]struct{ writer, remover string }{
 		"setsid": {setsid, setsid}, "su": {su, su}, "su last": {setsid, su}, "su first": {su, setsid},
-		"exec": {setsid, "exec " + su},
+		"exec": {setsid, "exec " + su}, "setsid su": {setsid, setsid + su},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := mount(t)

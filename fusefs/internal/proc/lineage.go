@@ -1,7 +1,6 @@
 package proc
 
 import (
-	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -49,7 +48,7 @@ func readLineage(process uint32) (lineage []losses.Process) {
 			Program: programOf(stat),
 		}
 		if lineage == nil {
-			p.LoginUser, p.HasLogin = loginUserOf(process)
+			p.LoginUser = loginUserOf(process)
 		}
 		reused := len(lineage) > 0 && p.Started > lineage[len(lineage)-1].Started // no parent is younger than its child
 		if stat == "" || reused {
@@ -62,13 +61,12 @@ func readLineage(process uint32) (lineage []losses.Process) {
 }
 
 // loginUserOf returns the user ID that pam_loginuid(8) has given to a process or to one of its ancestors.
-func loginUserOf(process uint32) (user uint32, ok bool) {
-	const unset = math.MaxUint32
+func loginUserOf(process uint32) uint32 {
 	id, err := strconv.ParseUint(procFile(process, "loginuid"), 10, 32)
-	if err != nil || id == unset {
-		return 0, false
+	if err != nil {
+		return losses.NoLogin
 	}
-	return uint32(id), true
+	return uint32(id) // the kernel has the same value for no login
 }
 
 // programOf returns the second field of proc_pid_stat(5), which is in parentheses and may contain any character.

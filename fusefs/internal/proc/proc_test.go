@@ -131,11 +131,11 @@ func TestLoginUser(t *testing.T) {
 		t.Skip("the kernel has no auditing, or this process may not change its login user")
 	}
 	lineage := Threads{}.Lineage(uint32(child.Process.Pid))
-	if len(lineage) < 2 || !lineage[0].HasLogin || lineage[0].LoginUser != 1000 {
+	if len(lineage) < 2 || lineage[0].LoginUser != 1000 {
 		t.Fatalf("the lineage is %+v", lineage)
 	}
 	own, _ := os.ReadFile("/proc/self/loginuid")
-	if self := (Threads{}).Lineage(uint32(os.Getpid()))[0]; self.HasLogin != (string(own) != "4294967295") {
+	if self := (Threads{}).Lineage(uint32(os.Getpid()))[0]; fmt.Sprint(self.LoginUser) != string(own) {
 		t.Errorf("this process is %+v, and has the login user %s", self, own)
 	}
 }

@@ -18,8 +18,7 @@
 // The Ledger errs towards errors. If a mount is killed after the replicas have received a change, and before they have
 // confirmed it, the next mount reports a loss although the change survives.
 //
-// A buffered write can also fail while the mount lives on. WriteFailed records that as a loss of the same kind,
-// which spares the new logins of other users.
+// A buffered write can also fail while the mount lives on. WriteFailed records that as a loss of the same kind.
 //
 // # Jobs
 //

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"log/slog"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -64,12 +65,13 @@ type Process struct {
 	Started time.Duration // since boot; it may be rounded down by up to StartedPrecision
 	Program string        // the name of its executable, which may be cut short
 
-	// LoginUser is the user who has logged in, as by ssh or cron; see pam_loginuid(8). It is valid if HasLogin is set.
-	// Services have no login, nor has any process on a kernel without auditing. Caller.Lineage need not set the two
-	// fields for the ancestors.
+	// LoginUser is the user who has logged in, as by ssh or cron, or NoLogin; see pam_loginuid(8). Caller.Lineage need
+	// not set it for the ancestors.
 	LoginUser uint32
-	HasLogin  bool
 }
+
+// NoLogin is the Process.LoginUser of a service, and of any process on a kernel without auditing.
+const NoLogin = math.MaxUint32
 
 func (p Process) is(other Process) bool { return p.ID == other.ID && p.Started == other.Started }
 
@@ -183,9 +185,9 @@ func (l *Ledger) WriteFailed(job *Job, file ids.Ino, kind errs.Kind) (reported f
 func (l *Ledger) PageOutFailed(job *Job, file ids.Ino, kind errs.Kind) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	failed := noteOfWrite(job, file)
+	sessions := job.lossOfWrite(kind).Sessions
 	isSame := func(lost *loss) bool {
-		return lost.mapped == file && len(lost.Told) == 0 && maps.Equal(lost.Sessions, setOf(failed.Sessions...))
+		return lost.mapped == file && len(lost.Told) == 0 && maps.Equal(lost.Sessions, sessions)
 	}
 	_, noSyncYet := l.state.Places.Changed[file]
 	if l.closed || noSyncYet && slices.ContainsFunc(l.state.Losses, isSame) {
@@ -194,7 +196,7 @@ func (l *Ledger) PageOutFailed(job *Job, file ids.Ino, kind errs.Kind) {
 	l.addFailedWriteLocked(job, file, kind).mapped = file
 }
 
-// noteOfWrite returns the note for a failed write. It leaves out the sessions of the job's ancestors; see loss.Starters.
+// noteOfWrite returns the note for a failed write. Of the job's sessions, it has only the writer's own.
 func noteOfWrite(job *Job, file ids.Ino) note {
 	if !job.isKnown() {
 		return note{Inodes: []ids.Ino{file}, Everybody: true}
@@ -204,7 +206,8 @@ func noteOfWrite(job *Job, file ids.Ino) note {
 
 func (l *Ledger) addFailedWriteLocked(job *Job, file ids.Ino, kind errs.Kind) *loss {
 	failed := noteOfWrite(job, file)
-	lost := l.state.addFailedWrite(job, l.cfg.SinceBoot())
+	lost := job.lossOfWrite(kind)
+	l.state.addFailedWrite(lost, l.cfg.SinceBoot())
 	l.state.Places.add(failed, kind)
 	l.reportLocked("a write failed after it had returned: "+kind.Error(), failed)
 	l.saveLocked()

@@ -15,10 +15,9 @@ type loss struct {
 
 	Sessions  set[uint32] // of the makers of the lost calls, and of their ancestors
 	Everybody bool        // the makers are not all known
-	// These fields describe a process whose write has failed; see affects. Release 0.2.0 ignores them.
-	Starters set[uint32]       `cbor:",omitempty"` // the sessions of its ancestors
-	Programs map[uint32]string `cbor:",omitempty"` // see programsOf
-	Accounts set[account]      `cbor:",omitempty"`
+	// After a write over a quota, Sessions lacks those of the ancestors; see affects. Release 0.2.0 ignores these fields.
+	Starters   set[uint32] `cbor:",omitempty"` // the sessions of the writer's ancestors
+	LoginUsers set[uint32] `cbor:",omitempty"` // the writer's Process.LoginUser
 
 	// FailedWrites is 0 for a crash. Otherwise the loss is one of buffered writes, and this counts the files that
 	// have not returned the error yet.
@@ -43,88 +42,28 @@ type jobKey struct {
 	User     uint32
 }
 
-// An account says on whose behalf a process runs: the user who has logged in, or without a login the effective user.
-type account struct {
-	_ struct{} `cbor:",toarray"`
-
-	User     uint32
-	HasLogin bool
-}
-
-func accountOf(p Process, user uint32) account {
-	if p.HasLogin {
-		user = p.LoginUser
-	}
-	return account{User: user, HasLogin: p.HasLogin}
-}
-
 // affects reports whether a caller may belong to a job that has made a lost call.
 //
 // The caller's own session is not enough. In "tar x && sudo rm", the loss may strike while sudo is starting. So affects
 // also looks at the ancestors, up to the first one that is older than all lost calls.
 //
-// A failed write must spare the new logins and services of other users. Otherwise any user could make those fail, by
-// exceeding a quota. But "sudo cp a b && sudo rm a" also runs in two sessions with a common starter. So a session that
-// a starter has begun since the write is affected in two cases:
+// A session that any ancestor of the maker has begun since then is affected, whatever its user. The two sessions of
+// "setsid cp a b && setsid sudo -u bob rm a" cannot be told from two logins or two services.
 //
-//   - The session has the writer's account. sudo(8) and su(1) keep the account of a login.
-//   - There is no login, and the session was begun by a command; see isCommand.
-func (lost *loss) affects(lineage []Process, user uint32) bool {
+// One exception keeps a user from making the new logins of all others fail at will: a write over a quota spares the
+// sessions with another login user. sudo(8), su(1) and setsid(1) keep the login user, so a script does not escape.
+func (lost *loss) affects(lineage []Process) bool {
 	if lost.Everybody || lineage == nil || lost.Starters[lineage[0].Session] {
 		return true
 	}
-	caller := accountOf(lineage[0], user)
-	for i, p := range lineage {
+	for _, p := range lineage {
 		switch {
 		case lost.Sessions[p.Session]:
 			return true
-		case lost.Starters[p.Session] && (lost.Accounts[caller] || !caller.HasLogin && lost.isCommand(lineage[i:])):
+		case lost.Starters[p.Session] && lost.LoginUsers[lineage[0].LoginUser]:
 			return true
-		case lost.follows(p):
+		case p.Started+StartedPrecision < lost.Since:
 			return false
-		}
-	}
-	return false
-}
-
-// follows reports whether all lost calls have returned after a process started.
-func (lost *loss) follows(p Process) bool { return p.Started+StartedPrecision < lost.Since }
-
-// programsOf returns the programs of a writer's ancestors in other sessions, by their IDs. The program is empty for an
-// ancestor that has proved to be a script. In the lineage writer, su, sh, that is sh: it has left it to su to begin the
-// writer's session.
-func programsOf(lineage []Process) map[uint32]string {
-	programs := map[uint32]string{}
-	starter := lineage[0]
-	for _, p := range lineage {
-		if p.Session != starter.Session {
-			starter = p
-		}
-		switch {
-		case p.Session == lineage[0].Session:
-		case p.Program == starter.Program:
-			programs[p.ID] = p.Program
-		default:
-			programs[p.ID] = ""
-		}
-	}
-	return programs
-}
-
-// isCommand reports whether the first process of a lineage has begun a session for a script.
-//
-// A server such as sshd, cron or systemd begins each session while it still runs its own program. A script runs another
-// program, such as sudo or su, in a child or, for its last command, in its own process.
-func (lost *loss) isCommand(lineage []Process) bool {
-	for _, p := range lineage {
-		program, isAncestor := lost.Programs[p.ID]
-		switch {
-		case p.Session != lineage[0].Session: // it has adopted an orphan, such as the supervisor of a container
-			return false
-		case isAncestor && p.Started <= lost.Noticed: // the time rules out a later process with the same ID
-			return program != lineage[0].Program
-		case lost.follows(p):
-			return p.Program != lineage[0].Program
 		}
 	}
 	return false
@@ -189,19 +128,11 @@ func (lost *loss) absorb(earlier *loss) {
 	lost.Told = nil
 	lost.Sessions = union(lost.Sessions, earlier.Sessions)
 	lost.Starters = union(lost.Starters, earlier.Starters)
-	programs := union(lost.Programs, earlier.Programs)
-	for id, program := range lost.Programs {
-		if program != programs[id] {
-			programs[id] = "" // one of the two has proved to be a script
-		}
-	}
-	lost.Programs = programs
-	lost.Accounts = union(lost.Accounts, earlier.Accounts)
-	if len(lost.Sessions)+len(lost.Starters)+len(lost.Programs)+len(lost.Accounts) > maxSessions {
+	lost.LoginUsers = union(lost.LoginUsers, earlier.LoginUsers)
+	if len(lost.Sessions)+len(lost.Starters)+len(lost.LoginUsers) > maxSessions {
 		lost.Sessions = nil
 		lost.Starters = nil
-		lost.Programs = nil
-		lost.Accounts = nil
+		lost.LoginUsers = nil
 		lost.Everybody = true
 	}
 }
@@ -217,16 +148,11 @@ func (s *state) addCrash(lost *loss) {
 	s.add(lost, func(other *loss) bool { return other.FailedWrites == 0 })
 }
 
-// addFailedWrite adds the loss of a write.
-func (s *state) addFailedWrite(job *Job, now time.Duration) *loss {
-	lost := &loss{Since: now, Everybody: true}
-	if job.isKnown() {
-		*lost = job.failure
-	}
+// addFailedWrite adds the loss of a write; see Job.lossOfWrite.
+func (s *state) addFailedWrite(lost *loss, now time.Duration) {
 	lost.Noticed = now
 	lost.FailedWrites = 1
 	s.add(lost, func(other *loss) bool { return other.FailedWrites > 0 })
-	return lost
 }
 
 // retractFailedWrite removes a loss whose job has got the error from the file. It keeps a loss that has absorbed another.

@@ -26,7 +26,7 @@ type machine struct {
 
 func newMachine(t *testing.T) *machine {
 	m := &machine{t: t, boot: "first"}
-	m.init = &process{m: m, Process: Process{ID: 1, Session: 1, Program: "sh"}}
+	m.init = &process{m: m, Process: Process{ID: 1, Session: 1, Program: "sh", LoginUser: NoLogin}}
 	m.lastID = 1
 	m.file.bytes = EmptyJournal()
 	m.restart()
@@ -54,8 +54,10 @@ type process struct {
 	Process
 	m      *machine
 	parent *process
-	user   uint32
-	hidden bool
+	// pipeline is a child that is older than the script's other commands, or nil.
+	pipeline *process
+	user     uint32
+	hidden   bool
 	// ignores says that it keeps running after an error, or exits with status 0.
 	ignores bool
 }
@@ -136,7 +138,7 @@ func (f *memoryFile) Truncate(size int64) error {
 	return nil
 }
 
-const alice, bob = 1000, 1001
+const alice, bob, carol = 1000, 1001, 1002
 
 // LO1: the job that made a lost call is affected, whichever sessions it uses. Other running jobs are not.
 func TestWhoIsAffected(t *testing.T) {
@@ -478,7 +480,6 @@ func TestWriteFailed(t *testing.T) {
 		if closes {
 			reported()
 		}
-		m.expect("another user's login", m.init.login(bob).isRefused(), false)
 		m.expect("the next command", script.fork().isRefused(), !closes)
 		if err := m.CheckDir(script.fork(), 2, tree); errs.KindOf(err) != errs.NoSpace {
 			t.Errorf("the sync of the directory returns %v", err)
@@ -486,137 +487,75 @@ func TestWriteFailed(t *testing.T) {
 	}
 }
 
-// sudo runs sudo(8) in a process, and returns its child, which starts a session as a user.
-func (p *process) sudo(user uint32) *process {
-	p.Program = "sudo"
-	return p.login(user)
-}
-
 // loggedIn gives a new process a login user.
 func (p *process) loggedIn(user uint32) *process {
 	p.LoginUser = user
-	p.HasLogin = true
 	return p
 }
 
-// LO1: the writer and the remover may each be in a session of their own.
+// LO1: the writer and the remover may each be in a session of their own, and of any user.
 func TestWriteFailsInOtherSession(t *testing.T) {
 	commands := map[string]func(script *process) *process{
-		"the script": func(p *process) *process { return p },
-		"a command":  (*process).fork,
-		"setsid":     func(p *process) *process { return p.login(p.user) },
-		"sudo":       func(p *process) *process { return p.fork().sudo(0) },
-		"su":         func(p *process) *process { return p.fork().sudo(bob) },
+		"the script":   func(p *process) *process { return p },
+		"a command":    (*process).fork,
+		"setsid":       func(p *process) *process { return p.login(p.user) },
+		"setsid su":    func(p *process) *process { return p.login(bob) },
+		"sudo":         func(p *process) *process { return p.fork().login(0) },
+		"xargs setsid": func(p *process) *process { return p.pipeline.login(bob) },
 	}
-	for _, hasLogin := range []bool{false, true} {
-		for writer, write := range commands {
-			for remover, remove := range commands {
-				m := newMachine(t)
-				script := m.init.login(alice)
-				if hasLogin {
-					script.loggedIn(alice)
-				}
-				daemon := script.login(alice)
-				written := m.JobOf(write(script))
-				p := remove(script) // starts before the write fails
-				what := fmt.Sprintf("%s after %s, with a login: %v", remover, writer, hasLogin)
-				m.expect(what+": follows", m.JobOf(p).Follows(written), true)
-				m.expect(what+": an older session follows", m.JobOf(daemon).Follows(written), false)
-				m.WriteFailed(written, 12, errs.NoSpace)
-				m.restart()
-				m.expect(what, p.isRefused(), true)
-				m.expect(what+": an older session", daemon.isRefused(), false)
+	check := func(writer, remover string, login uint32, kind errs.Kind) {
+		m := newMachine(t)
+		script := m.init.login(alice).loggedIn(login)
+		script.pipeline = script.fork()
+		daemon := script.login(alice)
+		written := m.JobOf(commands[writer](script))
+		p := commands[remover](script) // starts before the write fails
+		what := fmt.Sprintf("%s after %s, with the login user %d and %v", remover, writer, login, kind)
+		m.expect(what+": follows", m.JobOf(p).Follows(written), true)
+		m.expect(what+": an older session follows", m.JobOf(daemon).Follows(written), false)
+		m.WriteFailed(written, 12, kind)
+		m.restart()
+		m.expect(what, p.isRefused(), true)
+		m.expect(what+": an older session", daemon.isRefused(), false)
+	}
+	for writer := range commands {
+		for remover := range commands {
+			for _, login := range []uint32{alice, NoLogin} {
+				check(writer, remover, login, errs.NoSpace)
+				check(writer, remover, login, errs.OverQuota)
 			}
 		}
 	}
 }
 
-// LO1: a process that has started the writer belongs to its job, whichever user the writer has become.
+// LO1: a process that has started the writer belongs to its job, whoever has logged in since.
 func TestWriteFailsUnderSupervisor(t *testing.T) {
 	m := newMachine(t)
 	supervisor := m.init.login(0)
-	m.WriteFailed(m.JobOf(supervisor.login(alice)), 12, errs.NoSpace)
+	m.WriteFailed(m.JobOf(supervisor.login(alice).loggedIn(alice)), 12, errs.OverQuota)
 	m.expect("the supervisor", supervisor.isRefused(), true)
 }
 
-// LO1: a shell runs its last command in its own process.
-func TestWriteFailsBeforeLastCommand(t *testing.T) {
-	m := newMachine(t)
-	script := m.init.login(0)
-	script.Program = "cut short: \xc3"
-	m.WriteFailed(m.JobOf(script.login(alice)), 12, errs.NoSpace)
-	m.restart()
-	m.expect("another user's login", m.init.login(bob).isRefused(), false)
-	m.expect("the last command", script.sudo(bob).isRefused(), true)
-}
-
-// LO1: in "cp | xargs sudo rm", the remover's parent is older than the write, and is no ancestor of the writer.
-func TestWriteFailsInPipeline(t *testing.T) {
-	m := newMachine(t)
-	script := m.init.login(0)
-	xargs := script.fork()
-	writer := script.fork().sudo(alice)
-	m.WriteFailed(m.JobOf(writer), 12, errs.NoSpace)
-	remover := xargs.fork()
-	remover.ID = writer.parent.ID // which has exited
-	m.expect("the remover", remover.sudo(bob).isRefused(), true)
-}
-
-// A failed write spares the logins of a server that the same script has started earlier.
-func TestFailedWriteSparesOlderServer(t *testing.T) {
-	m := newMachine(t)
-	script := m.init.login(0)
-	sshd := script.fork()
-	sshd.Program = "sshd"
-	m.WriteFailed(m.JobOf(script.fork().sudo(alice)), 12, errs.NoSpace)
-	m.expect("a login", sshd.login(bob).isRefused(), false)
-}
-
-// The supervisor of each container stays in the session of the runtime, but init adopts it.
-func TestFailedWriteSparesOtherContainers(t *testing.T) {
-	m := newMachine(t)
-	runtime := m.init.login(0)
-	container := func(user uint32) *process {
-		supervisor := runtime.fork()
-		supervisor.Program = "shim"
-		supervisor.parent = m.init
-		return supervisor.login(user)
-	}
-	m.WriteFailed(m.JobOf(container(alice)), 12, errs.NoSpace)
-	m.expect("another user's container", container(bob).isRefused(), false)
-}
-
-// LO1: a loss that has absorbed another still knows its script.
-func TestMergedLossStopsScript(t *testing.T) {
-	m := newMachine(t)
-	script := m.init.login(0)
-	m.WriteFailed(m.JobOf(script.login(alice)), 12, errs.NoSpace)
-	m.WriteFailed(m.JobOf(script.fork().sudo(alice)), 12, errs.NoSpace)
-	for range maxLosses - 1 {
-		m.WriteFailed(m.JobOf(m.init.login(alice)), 12, errs.NoSpace)
-	}
-	m.expect("setsid after sudo", script.login(bob).isRefused(), true)
-}
-
-// No user can give an error to the logins and services of others. The user's own next login gets one, because
-// "ssh host cp" and "ssh host rm" may be two lines of a script.
-func TestFailedWriteSparesOtherUsers(t *testing.T) {
+// LO1: "ssh alice@host cp" and "ssh bob@host rm" may be two lines of a script. But no user can give an error to the
+// logins of others, or to services, by exceeding a quota.
+func TestFailedWriteStopsNewLogins(t *testing.T) {
 	for name, start := range map[string]func(server *process, user uint32) *process{
-		"a service":             (*process).login,
-		"ssh":                   func(p *process, user uint32) *process { return p.login(user).loggedIn(user) },
-		"ssh with sudo":         func(p *process, user uint32) *process { return p.login(user).loggedIn(user).fork().sudo(0) },
-		"ssh without auditing":  func(p *process, user uint32) *process { return p.login(0).login(user) },
-		"cron without auditing": func(p *process, user uint32) *process { return p.fork().login(user) },
-		"cron":                  func(p *process, user uint32) *process { return p.fork().loggedIn(user).login(user) },
+		"ssh":           func(p *process, user uint32) *process { return p.login(user).loggedIn(user) },
+		"ssh with sudo": func(p *process, user uint32) *process { return p.login(user).loggedIn(user).fork().login(0) },
+		"cron":          func(p *process, user uint32) *process { return p.fork().loggedIn(user).login(user) },
 	} {
-		m := newMachine(t)
-		server := m.init.login(0)
-		for range maxLosses + 1 {
-			m.WriteFailed(m.JobOf(start(server, alice)), 12, errs.OverQuota)
+		for _, kind := range []errs.Kind{errs.OverQuota, errs.NoSpace, errs.IO} {
+			for _, next := range []uint32{alice, bob, NoLogin} {
+				m := newMachine(t)
+				server := m.init.login(0)
+				m.WriteFailed(m.JobOf(start(server, alice)), 12, kind)
+				for range maxLosses { // these absorb the first loss
+					m.WriteFailed(m.JobOf(start(m.init.login(0), carol)), 12, errs.OverQuota)
+				}
+				what := fmt.Sprintf("%s of the login user %d after %v", name, next, kind)
+				m.expect(what, start(server, next).isRefused(), next == alice || kind != errs.OverQuota)
+			}
 		}
-		m.expect(name+": another user", start(server, bob).isRefused(), false)
-		m.expect(name+": a service of root", m.init.login(0).isRefused(), false)
-		m.expect(name+": the same user", start(server, alice).isRefused(), true)
 	}
 }
 

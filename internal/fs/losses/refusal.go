@@ -114,7 +114,7 @@ func (l *Ledger) refusesLocked(c Caller, lineage []Process, user uint32, removes
 	first := false
 	continues := false
 	for _, lost := range l.state.Losses {
-		if !lost.affects(lineage, user) {
+		if !lost.affects(lineage) {
 			continue
 		}
 		job, command := lost.jobOf(lineage, user)

@@ -7,43 +7,50 @@ import (
 	"slices"
 	"time"
 
+	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
 
 // A Job stands for the callers in one session, as the makers of changes.
 type Job struct {
-	// lineage and user are those of the first caller. To find a caller's user may cost as much as a small write.
-	lineage []Process
-	user    uint32
+	lineage []Process // of the first caller
 	// sessions has the callers' session and then those of their ancestors. It is empty if they are not known.
 	sessions []uint32
 	found    time.Duration // when JobOf has made the Job, which is before all its changes
-	failure  loss          // says whom the failure of one of its writes affects; its maps never change
+	reach    loss          // says whom the loss of one of its changes affects; it never changes
 }
 
-func newJob(lineage []Process, user uint32, now time.Duration) *Job {
-	job := &Job{lineage: lineage, user: user, found: now}
+func newJob(lineage []Process, now time.Duration) *Job {
+	job := &Job{lineage: lineage, found: now}
 	for _, p := range lineage {
 		job.sessions = append(job.sessions, p.Session)
 	}
 	job.sessions = slices.Compact(job.sessions)
-	job.failure = loss{
-		Noticed:  now,
-		Since:    now, // the job may start another session between a write and its failure
-		Sessions: setOf(job.sessions[0]),
-		Starters: setOf(job.sessions[1:]...),
-		Programs: programsOf(lineage),
-		Accounts: setOf(accountOf(lineage[0], user)),
-	}
+	// The job may begin another session between a write and its failure, so the time of the failure would be too late.
+	job.reach = loss{Since: now, Sessions: setOf(job.sessions...)}
 	return job
 }
 
 func (j *Job) isKnown() bool { return j != nil && len(j.sessions) > 0 }
 
 // Follows reports whether the changes of a job may rely on the writes of another. That is so if the failure of such
-// a write would give the job an error.
+// a write may give the job an error.
 func (j *Job) Follows(earlier *Job) bool {
-	return j == earlier || !j.isKnown() || !earlier.isKnown() || earlier.failure.affects(j.lineage, j.user)
+	return j == earlier || !j.isKnown() || !earlier.isKnown() || earlier.reach.affects(j.lineage)
+}
+
+// lossOfWrite returns a new loss for a write of the job that has failed with an error of some kind.
+func (j *Job) lossOfWrite(kind errs.Kind) *loss {
+	if !j.isKnown() {
+		return &loss{Everybody: true}
+	}
+	lost := j.reach
+	if kind == errs.OverQuota {
+		lost.Sessions = setOf(j.sessions[0])
+		lost.Starters = setOf(j.sessions[1:]...)
+		lost.LoginUsers = setOf(j.lineage[0].LoginUser)
+	}
+	return &lost
 }
 
 // note returns the note for changes of the job that have begun at a time.
@@ -80,7 +87,7 @@ func (l *Ledger) JobOf(c Caller) *Job {
 	if lineage == nil {
 		return UnknownJob
 	}
-	job = newJob(lineage, c.User(), now)
+	job = newJob(lineage, now)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()

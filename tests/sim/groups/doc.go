@@ -87,7 +87,8 @@
 // then remove the source or create a marker, resume a download after an error, unpack many small files, overwrite and append
 // to shared files, sync, take snapshots, and read what the other machines have written. One directory has a quota.
 // In most runs, some machine also reads a file as soon as a call has changed it. Other processes of a job may close or
-// write the descriptor of a command, and a download may write its lost bytes again.
+// write the descriptor of a command, and a download may write its lost bytes again. In a third of the runs, most commands have
+// a session of their own and one of three users.
 // In a third of the runs they also purge files, and the namespace's group erases the data (shell_purge.go). A third of the
 // runs begin in the format before dataformat.Conditions, and most of those finalize the upgrade while the shells run.
 //

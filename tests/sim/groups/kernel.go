@@ -44,10 +44,7 @@ func (*host) RunDelay(uint32) time.Duration { return 0 }
 
 func (h *host) Session(thread uint32) (uint32, bool) { return h.processes[thread].self.Session, true }
 
-func (h *host) Lineage(thread uint32) []losses.Process {
-	c := h.processes[thread]
-	return []losses.Process{c.self, c.shell.self}
-}
+func (h *host) Lineage(thread uint32) []losses.Process { return h.processes[thread].lineage() }
 
 func (h *host) Watch(process uint32) func() bool {
 	return func() bool { return h.processes[process].failed }
@@ -200,7 +197,7 @@ func (c *child) request(locked *kernelInode, serve func(*state.Caller) error) er
 		locked.locked = true
 	}
 	k.y.calls++
-	ctx := k.fs.Callers.New(context.Background(), nil, state.Origin{Thread: c.self.ID})
+	ctx := k.fs.Callers.New(context.Background(), nil, state.Origin{Thread: c.self.ID, UID: c.user})
 	err := index.Outcome(ctx, serve(ctx))
 	ctx.End()
 	k.store.Publish()

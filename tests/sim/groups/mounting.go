@@ -66,7 +66,7 @@ type mounting struct {
 type mountingCounts struct {
 	calls, looks, queuedChanges, chunkWrites, expired, snapshots int
 	noSpace, overQuota, toldOfLoss, overtaken                    int // errors
-	lostChanges, resumed, repeated                               int
+	lostChanges, resumed, repeated, sessions                     int
 	purges, erasures, refusedReads                               int
 	oldWrites, finalizations                                     int // see useOldFormat
 	seemedLate, slowReads                                        int
@@ -86,6 +86,7 @@ func (c *mountingCounts) add(other mountingCounts) {
 	c.lostChanges += other.lostChanges
 	c.resumed += other.resumed
 	c.repeated += other.repeated
+	c.sessions += other.sessions
 	c.purges += other.purges
 	c.erasures += other.erasures
 	c.refusedReads += other.refusedReads

@@ -45,6 +45,8 @@ type child struct {
 	*shell
 	k       *kernel
 	self    losses.Process
+	parents []losses.Process // from its parent up to the shell
+	user    uint32
 	failed  bool // it has exited with an error
 	limited bool // it has used limitedDir
 }
@@ -87,10 +89,33 @@ func (y *mounting) newShell(h *host, id ids.NodeID) *shell {
 }
 
 // fork returns a new command of a shell.
-func (k *kernel) fork(sh *shell) *child {
-	k.host.lastID++
-	c := &child{shell: sh, k: k, self: losses.Process{ID: k.host.lastID, Session: sh.self.Session, Started: k.y.now()}}
-	k.host.processes[c.self.ID] = c
+func (k *kernel) fork(sh *shell) *child { return (&child{shell: sh, k: k, self: sh.self}).fork() }
+
+// fork returns a new child of a process, in the same session.
+func (c *child) fork() *child {
+	h := c.k.host
+	h.lastID++
+	forked := &child{shell: c.shell, k: c.k, parents: c.lineage(), user: c.user}
+	forked.self = losses.Process{ID: h.lastID, Session: c.self.Session, Started: c.y.now()}
+	h.processes[h.lastID] = forked
+	return forked
+}
+
+func (c *child) lineage() []losses.Process { return append([]losses.Process{c.self}, c.parents...) }
+
+// startCommand returns the next command of a shell. In a third of the runs, the command may begin a session as any user:
+// in its own process, as under setsid(1), or in a child, as under sudo(8).
+func (k *kernel) startCommand(sh *shell) *child {
+	c := k.fork(sh)
+	if k.y.seed%3 > 0 || sh.rng.IntN(4) == 0 {
+		return c
+	}
+	if sh.rng.IntN(2) == 0 {
+		c = c.fork()
+	}
+	c.self.Session = c.self.ID
+	c.user = pick[uint32](sh.rng, 0, 1000, 1001)
+	k.y.sessions++
 	return c
 }
 
@@ -166,7 +191,7 @@ func (sh *shell) run(k *kernel) {
 		if len(sh.line) == 0 && y.phase == working {
 			y.pauseBetweenCalls(k.process, sh.rng)
 		}
-		sh.child = k.fork(sh)
+		sh.child = k.startCommand(sh)
 		last := y.phase != working && len(sh.line) == 0
 		program := (*child).sync
 		if len(sh.line) > 0 {
@@ -380,7 +405,7 @@ func (c *child) extend(f *privateFile, d descriptor, length int) error {
 // closeInChild lets another process close a descriptor that it has inherited, as execve(2) does, when the command next
 // blocks. Nobody sees the result.
 func (c *child) closeInChild(d descriptor) {
-	heir := c.k.fork(c.shell)
+	heir := c.fork()
 	c.k.spawn(func() { _ = heir.flush(d) })
 }
 
@@ -517,7 +542,7 @@ func (c *child) finishList(dir *kernelInode, list *privateFile, d descriptor) er
 	if err != nil {
 		return err
 	}
-	writer := c.k.fork(c.shell)
+	writer := c.fork()
 	c.y.beforeRareWrite(c.k)
 	err = writer.extend(list, d, 20)
 	if err != nil {
