@@ -1,8 +1,10 @@
 package posix
 
 import (
+	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -29,6 +31,7 @@ var moves = map[string]func(*comparison){
 	"burst":     (*comparison).burst,
 	"sweep":     (*comparison).sweep,
 	"alone":     (*comparison).leaveAlone,
+	"snapshot":  (*comparison).snapshot,
 	"crowd":     (*comparison).crowd,
 	"stat":      func(c *comparison) { c.compare(c.twin(), request{Op: "stat", Path: c.path()}) },
 	"truncate":  func(c *comparison) { c.compare(c.twin(), request{Op: "truncate", Path: c.path(), A: c.offset()}) },
@@ -180,10 +183,24 @@ func (c *comparison) overwrite() {
 	}
 }
 
+// copyFrom continues a copy that ends early on the mount, as it does if the target has very many extents.
 func (c *comparison) copyFrom(source *descriptor) {
-	c.compare(source.owner, request{
+	r := request{
 		Op: "copy", A: oneOf(c.rng, 0, c.offset(), atPosition), B: c.length(), C: oneOf(c.rng, c.offset(), atPosition),
-	}, source, c.file(source.owner, unix.O_WRONLY))
+	}
+	target := c.file(source.owner, unix.O_WRONLY)
+	got := c.onMount(source.owner, r, source, target)
+	want := c.locally(source.owner, r, source, target)
+	for last := got.N; last > 0 && got.N < want.N; got.N += last {
+		for _, offset := range []*int64{&r.A, &r.C} {
+			if *offset != atPosition {
+				*offset += last
+			}
+		}
+		r.B = want.N - got.N
+		last = c.onMount(source.owner, r, source, target).N
+	}
+	c.expect(got, want)
 }
 
 func (c *comparison) fallocate() {
@@ -246,6 +263,41 @@ func (c *comparison) changeName() {
 	c.listing.touch(r.Path)
 	c.listing.touch(r.Path2)
 	c.compare(c.twin(), r)
+}
+
+// snapshot takes a snapshot on any mount just after a write, which may fail. It then cuts and rewrites the file,
+// and compares the snapshot with what the local files had.
+func (c *comparison) snapshot() {
+	if c.rng.IntN(4) != 0 {
+		return
+	}
+	d := c.file(c.twin(), unix.O_WRONLY)
+	oneOf(c.rng, func() { c.write(d, c.offset()) }, c.failWrite)()
+
+	mount := oneOf(c.rng, c.twins...).mount
+	snapshot := filepath.Join(cluster.mount(mount), "@snapshots", c.workspace)
+	c.trace = append(c.trace, fmt.Sprintf("mount %d: snapshot", mount+1))
+	if err := os.Mkdir(snapshot, 0o755); err != nil {
+		c.fail("%v", err)
+	}
+	defer os.Remove(snapshot)
+	read := func(dir, name string) reply {
+		data, err := os.ReadFile(filepath.Join(dir, c.workspace, c.dir, name))
+		errno, _ := errors.AsType[unix.Errno](err)
+		return reply{Errno: errno, N: int64(len(data)), Data: data}
+	}
+	var want []reply
+	for _, name := range c.names {
+		want = append(want, read(cluster.dir, name))
+	}
+
+	c.compare(d.owner, request{Op: "ftruncate", A: c.offset()}, d)
+	c.write(d, c.offset())
+	mount = oneOf(c.rng, c.twins...).mount
+	for i, name := range c.names {
+		c.trace = append(c.trace, fmt.Sprintf("mount %d: read %s in the snapshot", mount+1, name))
+		c.expect(read(filepath.Join(cluster.mount(mount), "@t="+c.workspace), name), want[i])
+	}
 }
 
 // crowd lets the processes take turns at creating files. Their mounts then have no lease on the
@@ -317,6 +369,7 @@ func (c *comparison) sweep() {
 		return
 	}
 	dir := fmt.Sprint(c.dir, "/sweep", len(c.trace))
+	c.listing.touch(dir)
 	c.compare(c.twins[0], request{Op: "mkdir", Path: dir, A: 0o777})
 	put := func(p *twin, path string) {
 		if d := c.open(p, path, unix.O_WRONLY|unix.O_CREAT); d != nil {

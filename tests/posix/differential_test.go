@@ -51,7 +51,7 @@ func TestDifferential(t *testing.T) {
 		}
 	}
 	for seed := range testenv.Seeds(t, *firstFlag, *seedsFlag) {
-		newComparison(t, seed, twins).run()
+		newComparison(t, seed, w.dir, twins).run()
 	}
 }
 
@@ -91,16 +91,17 @@ type comparison struct {
 	names       []string
 	span        int64 // the largest offset and length
 
-	dir     string // the directory of the names
-	files   []*descriptor
-	listing listing
-	only    *twin // if set, the twin that makes all calls
+	workspace string // the directory of the twins, below each mount and below cluster.dir
+	dir       string // the directory of the names
+	files     []*descriptor
+	listing   listing
+	only      *twin // if set, the twin that makes all calls
 }
 
-func newComparison(t *testing.T, seed uint64, twins []*twin) *comparison {
+func newComparison(t *testing.T, seed uint64, workspace string, twins []*twin) *comparison {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	return &comparison{
-		t: t, rng: rng, dir: fmt.Sprint("s", seed),
+		t: t, rng: rng, workspace: workspace, dir: fmt.Sprint("s", seed),
 		twins: twins[:len(twins)/mounts*oneOf(rng, 2, 3)],
 		moves: slices.DeleteFunc(append(someKeys(rng, moves), "read", "read", "read", "write", "write", "write"), leftOut),
 		ways:  append(someKeys(rng, ways), "plain"),
