@@ -19,6 +19,7 @@
 // confirmed it, the next mount reports a loss although the change survives.
 //
 // A buffered write can also fail while the mount lives on. WriteFailed records that as a loss of the same kind.
+// Only a mapped page over a quota reaches less far: it spares the new sessions of other login users.
 //
 // # Jobs
 //

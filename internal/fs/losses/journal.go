@@ -71,10 +71,7 @@ const (
 
 var (
 	encoding, _ = cbor.EncOptions{Time: cbor.TimeRFC3339Nano}.EncMode()
-	decoding, _ = cbor.DecOptions{
-		UTF8:             cbor.UTF8DecodeInvalid, // the name of a program may be any bytes
-		MaxArrayElements: math.MaxInt32, MaxMapPairs: math.MaxInt32,
-	}.DecMode()
+	decoding, _ = cbor.DecOptions{MaxArrayElements: math.MaxInt32, MaxMapPairs: math.MaxInt32}.DecMode()
 )
 
 func appendRecord(b []byte, v any) []byte {

@@ -136,7 +136,7 @@ func New(cfg Config) *Ledger {
 
 // addCrashLocked records the loss of the changes that an earlier mount has left unconfirmed.
 func (l *Ledger) addCrashLocked(left note) {
-	l.state.addCrash(&loss{
+	l.state.add(&loss{
 		Noticed: l.cfg.SinceBoot(), Since: left.Since, Sessions: setOf(left.Sessions...), Everybody: left.Everybody,
 	})
 	l.state.Places.add(left, errs.IO)
@@ -171,7 +171,8 @@ func (l *Ledger) WriteFailed(job *Job, file ids.Ino, kind errs.Kind) (reported f
 	if l.closed {
 		return func() {}
 	}
-	lost := l.addFailedWriteLocked(job, file, kind)
+	lost := job.lossOfWrite(l.cfg.SinceBoot())
+	l.addFailedWriteLocked(lost, job, file, kind)
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -185,15 +186,16 @@ func (l *Ledger) WriteFailed(job *Job, file ids.Ino, kind errs.Kind) (reported f
 func (l *Ledger) PageOutFailed(job *Job, file ids.Ino, kind errs.Kind) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	sessions := job.lossOfWrite(kind).Sessions
+	page := job.lossOfPage(l.cfg.SinceBoot(), kind)
+	page.mapped = file
 	isSame := func(lost *loss) bool {
-		return lost.mapped == file && len(lost.Told) == 0 && maps.Equal(lost.Sessions, sessions)
+		return lost.mapped == file && len(lost.Told) == 0 && maps.Equal(lost.Sessions, page.Sessions)
 	}
 	_, noSyncYet := l.state.Places.Changed[file]
 	if l.closed || noSyncYet && slices.ContainsFunc(l.state.Losses, isSame) {
 		return
 	}
-	l.addFailedWriteLocked(job, file, kind).mapped = file
+	l.addFailedWriteLocked(page, job, file, kind)
 }
 
 // noteOfWrite returns the note for a failed write. Of the job's sessions, it has only the writer's own.
@@ -204,14 +206,12 @@ func noteOfWrite(job *Job, file ids.Ino) note {
 	return note{Inodes: []ids.Ino{file}, Sessions: job.sessions[:1]}
 }
 
-func (l *Ledger) addFailedWriteLocked(job *Job, file ids.Ino, kind errs.Kind) *loss {
+func (l *Ledger) addFailedWriteLocked(lost *loss, job *Job, file ids.Ino, kind errs.Kind) {
 	failed := noteOfWrite(job, file)
-	lost := job.lossOfWrite(kind)
-	l.state.addFailedWrite(lost, l.cfg.SinceBoot())
+	l.state.add(lost)
 	l.state.Places.add(failed, kind)
 	l.reportLocked("a write failed after it had returned: "+kind.Error(), failed)
 	l.saveLocked()
-	return lost
 }
 
 // Summary describes the losses so far.
@@ -259,9 +259,9 @@ func setOf[T comparable](members ...T) set[T] {
 	return s
 }
 
-// union returns a new map, and leaves its arguments alone.
-func union[K comparable, V any](a, b map[K]V) map[K]V {
-	both := map[K]V{}
+// union returns a new set, and leaves its arguments alone.
+func union[T comparable](a, b set[T]) set[T] {
+	both := set[T]{}
 	maps.Copy(both, a)
 	maps.Copy(both, b)
 	return both

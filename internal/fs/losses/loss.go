@@ -15,7 +15,7 @@ type loss struct {
 
 	Sessions  set[uint32] // of the makers of the lost calls, and of their ancestors
 	Everybody bool        // the makers are not all known
-	// After a write over a quota, Sessions lacks those of the ancestors; see affects. Release 0.2.0 ignores these fields.
+	// After a page over a quota, Sessions lacks those of the ancestors; see affects. Release 0.2.0 ignores these fields.
 	Starters   set[uint32] `cbor:",omitempty"` // the sessions of the writer's ancestors
 	LoginUsers set[uint32] `cbor:",omitempty"` // the writer's Process.LoginUser
 
@@ -50,8 +50,9 @@ type jobKey struct {
 // A session that any ancestor of the maker has begun since then is affected, whatever its user. The two sessions of
 // "setsid cp a b && setsid sudo -u bob rm a" cannot be told from two logins or two services.
 //
-// One exception keeps a user from making the new logins of all others fail at will: a write over a quota spares the
-// sessions with another login user. sudo(8), su(1) and setsid(1) keep the login user, so a script does not escape.
+// There is one exception. Any user can lose pages at will, by storing through a mapping beyond a quota. That must not
+// make the new logins of all others fail, so such a loss spares the sessions with another login user. sudo(8), su(1)
+// and setsid(1) keep the login user.
 func (lost *loss) affects(lineage []Process) bool {
 	if lost.Everybody || lineage == nil || lost.Starters[lineage[0].Session] {
 		return true
@@ -125,6 +126,7 @@ func (lost *loss) jobOf(lineage []Process, user uint32) (jobKey, commandKey) {
 func (lost *loss) absorb(earlier *loss) {
 	lost.Since = min(lost.Since, earlier.Since)
 	lost.Everybody = lost.Everybody || earlier.Everybody
+	lost.FailedWrites += earlier.FailedWrites
 	lost.Told = nil
 	lost.Sessions = union(lost.Sessions, earlier.Sessions)
 	lost.Starters = union(lost.Starters, earlier.Starters)
@@ -139,21 +141,15 @@ func (lost *loss) absorb(earlier *loss) {
 
 // A loss stays until the machine restarts, because a script may pause for any time. These constants limit the memory.
 const (
-	maxLosses   = 32 // of each kind: crashes and failed writes
+	maxLosses   = 32 // of each class
 	maxSessions = 4096
 )
 
-// addCrash adds the loss of all that a mount had not confirmed.
-func (s *state) addCrash(lost *loss) {
-	s.add(lost, func(other *loss) bool { return other.FailedWrites == 0 })
-}
+// A class has the losses that may be merged. So no number of failed writes gives a job another error for a crash, and
+// no number of pages over a quota reaches the logins of other users.
+type class struct{ failedWrite, overQuota bool }
 
-// addFailedWrite adds the loss of a write; see Job.lossOfWrite.
-func (s *state) addFailedWrite(lost *loss, now time.Duration) {
-	lost.Noticed = now
-	lost.FailedWrites = 1
-	s.add(lost, func(other *loss) bool { return other.FailedWrites > 0 })
-}
+func (lost *loss) class() class { return class{lost.FailedWrites > 0, len(lost.LoginUsers) > 0} }
 
 // retractFailedWrite removes a loss whose job has got the error from the file. It keeps a loss that has absorbed another.
 func (s *state) retractFailedWrite(lost *loss) {
@@ -162,20 +158,20 @@ func (s *state) retractFailedWrite(lost *loss) {
 	}
 }
 
-// add adds a loss. If there are too many of its kind, add merges the oldest two.
-func (s *state) add(lost *loss, isSameKind func(*loss) bool) {
+// add adds a loss. If its class has too many, add merges the older half.
+//
+// The merged loss gives another error to each session that has begun since the oldest. If add merged only two, then
+// every further loss would do that. A program whose pages keep failing would lock out the operator who makes space.
+func (s *state) add(lost *loss) {
 	s.Losses = append(s.Losses, lost)
-	var same []int
-	for i, other := range s.Losses {
-		if isSameKind(other) {
-			same = append(same, i)
-		}
+	same := slices.DeleteFunc(slices.Clone(s.Losses), func(other *loss) bool { return other.class() != lost.class() })
+	if len(same) <= maxLosses {
+		return
 	}
-	if len(same) > maxLosses {
-		oldest := s.Losses[same[0]]
-		next := s.Losses[same[1]]
-		next.absorb(oldest)
-		next.FailedWrites += oldest.FailedWrites
-		s.Losses = slices.Delete(s.Losses, same[0], same[0]+1)
+	older := same[:maxLosses/2]
+	merged := same[len(older)]
+	for _, earlier := range older {
+		merged.absorb(earlier)
 	}
+	s.Losses = slices.DeleteFunc(s.Losses, func(other *loss) bool { return slices.Contains(older, other) })
 }

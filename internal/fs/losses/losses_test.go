@@ -513,7 +513,7 @@ func TestWriteFailsInOtherSession(t *testing.T) {
 		what := fmt.Sprintf("%s after %s, with the login user %d and %v", remover, writer, login, kind)
 		m.expect(what+": follows", m.JobOf(p).Follows(written), true)
 		m.expect(what+": an older session follows", m.JobOf(daemon).Follows(written), false)
-		m.WriteFailed(written, 12, kind)
+		m.PageOutFailed(written, 12, kind)
 		m.restart()
 		m.expect(what, p.isRefused(), true)
 		m.expect(what+": an older session", daemon.isRefused(), false)
@@ -532,7 +532,7 @@ func TestWriteFailsInOtherSession(t *testing.T) {
 func TestWriteFailsUnderSupervisor(t *testing.T) {
 	m := newMachine(t)
 	supervisor := m.init.login(0)
-	m.WriteFailed(m.JobOf(supervisor.login(alice).loggedIn(alice)), 12, errs.OverQuota)
+	m.PageOutFailed(m.JobOf(supervisor.login(alice).loggedIn(alice)), 12, errs.OverQuota)
 	m.expect("the supervisor", supervisor.isRefused(), true)
 }
 
@@ -548,9 +548,9 @@ func TestFailedWriteStopsNewLogins(t *testing.T) {
 			for _, next := range []uint32{alice, bob, NoLogin} {
 				m := newMachine(t)
 				server := m.init.login(0)
-				m.WriteFailed(m.JobOf(start(server, alice)), 12, kind)
+				m.PageOutFailed(m.JobOf(start(server, alice)), 12, kind)
 				for range maxLosses { // these absorb the first loss
-					m.WriteFailed(m.JobOf(start(m.init.login(0), carol)), 12, errs.OverQuota)
+					m.PageOutFailed(m.JobOf(start(m.init.login(0), carol)), 12, kind)
 				}
 				what := fmt.Sprintf("%s of the login user %d after %v", name, next, kind)
 				m.expect(what, start(server, next).isRefused(), next == alice || kind != errs.OverQuota)
@@ -579,6 +579,33 @@ func TestPageOutFailed(t *testing.T) {
 	}
 	if count := m.Summary().Count; count != 4 {
 		t.Errorf("%d losses, want 4", count)
+	}
+}
+
+// LO4: while the pages of an old mapping keep failing, the operator who has logged in meanwhile can make space. If they
+// fail for a quota, no earlier loss comes back for other users.
+func TestPagesKeepFailing(t *testing.T) {
+	const attempts = 10 * maxLosses
+	for kind, most := range map[errs.Kind]int{errs.NoSpace: attempts / 10, errs.OverQuota: 1} {
+		m := newMachine(t)
+		m.WriteFailed(m.JobOf(m.init.login(carol)), 13, errs.IO)
+		program := m.init.login(alice).loggedIn(alice)
+		mapping := m.JobOf(program)
+		m.PageOutFailed(mapping, 12, kind)
+		operator := m.init.login(0).loggedIn(bob)
+		refused := 0
+		for i := range attempts {
+			m.now += RefusalTime
+			mapping = m.Renew(mapping)
+			m.PageOutFailed(mapping, 12, kind)
+			m.expect("the program", program.fork().isRefused(), true)
+			if operator.fork().cannotRemove(fmt.Sprint(i)) {
+				refused++
+			}
+		}
+		if refused > most {
+			t.Errorf("with %v, %d of %d removals fail, want at most %d", kind, refused, attempts, most)
+		}
 	}
 }
 

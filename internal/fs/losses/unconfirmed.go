@@ -39,18 +39,26 @@ func (j *Job) Follows(earlier *Job) bool {
 	return j == earlier || !j.isKnown() || !earlier.isKnown() || earlier.reach.affects(j.lineage)
 }
 
-// lossOfWrite returns a new loss for a write of the job that has failed with an error of some kind.
-func (j *Job) lossOfWrite(kind errs.Kind) *loss {
-	if !j.isKnown() {
-		return &loss{Everybody: true}
+// lossOfWrite returns a new loss for a write of the job.
+func (j *Job) lossOfWrite(noticed time.Duration) *loss {
+	lost := loss{Everybody: true}
+	if j.isKnown() {
+		lost = j.reach
 	}
-	lost := j.reach
-	if kind == errs.OverQuota {
+	lost.Noticed = noticed
+	lost.FailedWrites = 1
+	return &lost
+}
+
+// lossOfPage is lossOfWrite for a page of a mapping, which has failed with an error of some kind.
+func (j *Job) lossOfPage(noticed time.Duration, kind errs.Kind) *loss {
+	lost := j.lossOfWrite(noticed)
+	if kind == errs.OverQuota && j.isKnown() {
 		lost.Sessions = setOf(j.sessions[0])
 		lost.Starters = setOf(j.sessions[1:]...)
 		lost.LoginUsers = setOf(j.lineage[0].LoginUser)
 	}
-	return &lost
+	return lost
 }
 
 // note returns the note for changes of the job that have begun at a time.
@@ -96,6 +104,16 @@ func (l *Ledger) JobOf(c Caller) *Job {
 	}
 	l.jobs[session] = job
 	return job
+}
+
+// Renew returns a Job for the present changes of an earlier Job's callers, such as the pages of a file that they have
+// mapped. The loss of those changes then spares the sessions that have begun in between.
+func (l *Ledger) Renew(job *Job) *Job {
+	now := l.cfg.SinceBoot()
+	if !job.isKnown() || now-job.found < cacheTime {
+		return job
+	}
+	return newJob(job.lineage, now)
 }
 
 // unconfirmed has the jobs and the inodes of the changes that are not known to be durable.

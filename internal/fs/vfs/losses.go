@@ -85,7 +85,12 @@ func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 // pageJob returns the job that has written the mapped pages of a handle. The kernel writes those back on
 // its own behalf, so the request does not identify a job. The pages count as written by the last job that
 // has opened the handle or written through it.
-func (h *Handle) pageJob() *losses.Job { return cmp.Or(h.job.Load(), losses.UnknownJob) }
+func (h *Handle) pageJob() *losses.Job {
+	last := h.job.Load()
+	job := h.losses.Renew(cmp.Or(last, losses.UnknownJob))
+	h.job.CompareAndSwap(last, job)
+	return job
+}
 
 // CheckFsync must be called before Fsync for an application, and again if the mount has noticed a loss
 // meanwhile. It fails like BeginChange.

@@ -5,16 +5,19 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/losses"
 	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/linux/sched"
 )
 
 // OX1: small writes are merged while an earlier one is in flight, and later operations do not
@@ -177,6 +180,42 @@ func TestEachFailedPageOutIsReported(t *testing.T) {
 		}
 		if err := fs.CheckDir(fs.Caller(), ids.RootIno); errs.KindOf(err) != errs.NoSpace {
 			t.Errorf("round %d: the sync of the directory returns %v", round, err)
+		}
+	}
+}
+
+// logins is a state.Threads in which each thread is a session that init has begun at a time.
+type logins struct {
+	vfstest.Threads
+	started map[uint32]time.Duration
+}
+
+func (logins) Session(thread uint32) (uint32, bool) { return thread, true }
+
+func (l logins) Lineage(thread uint32) []losses.Process {
+	return []losses.Process{{ID: thread, Session: thread, Started: l.started[thread]}, {ID: 1, Session: 1}}
+}
+
+// U38: a failed page stops the sessions that begin after it, and not all that have begun since the file was opened.
+func TestFailedPageSparesOlderSession(t *testing.T) {
+	const program, older, newer = 2, 3, 4
+	threads := logins{started: map[uint32]time.Duration{}}
+	fs := vfstest.NewMount(t, func(cfg *vfs.Config) { cfg.Threads = threads })
+	h := fs.CreateFile("f", unix.O_RDWR)
+	opener := fs.CallerAs(program, nil)
+	must(t, fs.BeginChange(opener, h.File.Ino, ""))
+	h.NoteOpener(opener.Job())
+	threads.started[older] = sched.SinceBoot()
+	time.Sleep(1100 * time.Millisecond) // the Ledger keeps a Job for a second
+
+	fs.Cluster.FillDisk()
+	if fs.Write(fs.Caller(), vfs.Write{Handle: h, Data: []byte(large), PageOut: true}, nil) == nil {
+		t.Fatal("the page is written to a full disk")
+	}
+	threads.started[newer] = sched.SinceBoot()
+	for thread, want := range map[uint32]errs.Kind{program: errs.IO, older: errs.OK, newer: errs.IO} {
+		if err := fs.BeginChange(fs.CallerAs(thread, nil), ids.RootIno, "source"); errs.KindOf(err) != want {
+			t.Errorf("a removal by session %d returns %v, want %v", thread, err, want)
 		}
 	}
 }

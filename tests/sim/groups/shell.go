@@ -96,7 +96,7 @@ func (c *child) fork() *child {
 	h := c.k.host
 	h.lastID++
 	forked := &child{shell: c.shell, k: c.k, parents: c.lineage(), user: c.user}
-	forked.self = losses.Process{ID: h.lastID, Session: c.self.Session, Started: c.y.now()}
+	forked.self = losses.Process{ID: h.lastID, Session: c.self.Session, Started: c.y.now(), LoginUser: losses.NoLogin}
 	h.processes[h.lastID] = forked
 	return forked
 }
