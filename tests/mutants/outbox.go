@@ -46,7 +46,7 @@ var outboxRules = []mutant{
 	one("a write that fills a gap returns early", "./internal/fs/vfs TestFailedCallLeavesGap",
 		"internal/fs/vfs/write.go", " && !w.fillsGap() && ", " && "),
 	one("a write that waits takes its result from the handle", "./internal/fs/vfs TestWaitingWritesGetTheirOwnErrors",
-		"internal/fs/vfs/write.go", "cmp.Or(h.refuseWrite(), err)", "h.refuseWrite()"),
+		"internal/fs/vfs/write.go", "cmp.Or(h.refuseWrite(ctx), err)", "h.refuseWrite(ctx)"),
 	one("a disk that fills up loses a line of a log", outboxTest+"TestSmallWriteSurvivesFullDisk",
 		outboxDir+"write.go", ", admitted: small}", "}"),
 
@@ -64,7 +64,7 @@ var outboxRules = []mutant{
 	one("a removal is queued behind its job's writes", outboxTest+"TestStepsBehindWrite",
 		outboxDir+"write_back.go", "a.scarce || len(a.Removed) > 0", "a.scarce"),
 	one("a short write uses up the error of a lost one", "./fusefs TestShortWriteHidesNoLoss",
-		"internal/fs/vfs/handle.go", "h.lossReported != nil && !h.refused", "false"),
+		"internal/fs/vfs/handle.go", "h.lossReports != nil && !h.refused", "false"),
 
 	// OX4
 	one("a checkpoint leaves out the entries", outboxTest+"TestNoteOutlastsEntry",

@@ -21,7 +21,7 @@ var wholeMounts = []mutant{
 		"max(s.sharedAt, ", "max(s.sharedAt+hlc.Timestamp(namespace.LeaseTerm/2), "),
 	{"whole mount: a close takes the error of a write that waits", shells, []edit{
 		{"internal/fs/vfs/write_results.go", "if buffered {", "if !buffered {\nh.fail(res.Kind)\n} else {"},
-		{"internal/fs/vfs/write.go", "cmp.Or(h.refuseWrite(), err)", "h.refuseWrite()"},
+		{"internal/fs/vfs/write.go", "cmp.Or(h.refuseWrite(ctx), err)", "h.refuseWrite(ctx)"},
 	}},
 	one("whole mount: a failed write ends the gap", shells, "internal/fs/vfs/losses.go",
 		"return fs.checkGap(ctx, h, off)", "defer h.gap.Fill(off, w.end())\nreturn fs.checkGap(ctx, h, off)"),

@@ -280,7 +280,11 @@ func (c *comparison) snapshot() {
 	if err := os.Mkdir(snapshot, 0o755); err != nil {
 		c.fail("%v", err)
 	}
-	defer os.Remove(snapshot)
+	defer func() {
+		if err := os.Remove(snapshot); err != nil {
+			c.t.Error(err)
+		}
+	}()
 	read := func(dir, name string) reply {
 		data, err := os.ReadFile(filepath.Join(dir, c.workspace, c.dir, name))
 		errno, _ := errors.AsType[unix.Errno](err)

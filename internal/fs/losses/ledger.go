@@ -182,7 +182,7 @@ func (l *Ledger) WriteFailed(job *Job, file ids.Ino, kind errs.Kind) (reported f
 }
 
 // PageOutFailed is WriteFailed for a page that a job has changed through a mapping. The failures of further pages
-// count as the same loss, until any call has got an error for that loss.
+// count as the same loss, until any call has got an error for that loss, or any directory has been synced.
 func (l *Ledger) PageOutFailed(job *Job, file ids.Ino, kind errs.Kind) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

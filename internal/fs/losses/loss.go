@@ -145,8 +145,8 @@ const (
 	maxSessions = 4096
 )
 
-// A class has the losses that may be merged. So no number of failed writes gives a job another error for a crash, and
-// no number of pages over a quota reaches the logins of other users.
+// A class has the losses that may be merged. So failed writes give no job another error for a crash, and pages over a
+// quota none for a failed write.
 type class struct{ failedWrite, overQuota bool }
 
 func (lost *loss) class() class { return class{lost.FailedWrites > 0, len(lost.LoginUsers) > 0} }
@@ -158,20 +158,26 @@ func (s *state) retractFailedWrite(lost *loss) {
 	}
 }
 
-// add adds a loss. If its class has too many, add merges the older half.
+// add adds a loss. If its class has too many, add merges the two neighbors that stand for the fewest failed writes,
+// or else the oldest two.
 //
-// The merged loss gives another error to each session that has begun since the oldest. If add merged only two, then
-// every further loss would do that. A program whose pages keep failing would lock out the operator who makes space.
+// The merged loss gives another error to each session that has begun since its earlier part. If add always merged the
+// oldest two, then programs whose pages keep failing would lock out the operator who has logged in to make space.
 func (s *state) add(lost *loss) {
 	s.Losses = append(s.Losses, lost)
 	same := slices.DeleteFunc(slices.Clone(s.Losses), func(other *loss) bool { return other.class() != lost.class() })
 	if len(same) <= maxLosses {
 		return
 	}
-	older := same[:maxLosses/2]
-	merged := same[len(older)]
-	for _, earlier := range older {
-		merged.absorb(earlier)
+	same = same[:maxLosses] // the new loss may yet be retracted
+	weight := func(i int) int { return same[i].FailedWrites + same[i+1].FailedWrites }
+	lightest := 0
+	for i := range len(same) - 1 {
+		if weight(i) < weight(lightest) {
+			lightest = i
+		}
 	}
-	s.Losses = slices.DeleteFunc(s.Losses, func(other *loss) bool { return slices.Contains(older, other) })
+	earlier := same[lightest]
+	same[lightest+1].absorb(earlier)
+	s.Losses = slices.DeleteFunc(s.Losses, func(other *loss) bool { return other == earlier })
 }

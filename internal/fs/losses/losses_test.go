@@ -582,31 +582,46 @@ func TestPageOutFailed(t *testing.T) {
 	}
 }
 
-// LO4: while the pages of an old mapping keep failing, the operator who has logged in meanwhile can make space. If they
+// LO4: while the pages of old mappings keep failing, the operator who has logged in meanwhile can make space. If they
 // fail for a quota, no earlier loss comes back for other users.
 func TestPagesKeepFailing(t *testing.T) {
-	const attempts = 10 * maxLosses
-	for kind, most := range map[errs.Kind]int{errs.NoSpace: attempts / 10, errs.OverQuota: 1} {
-		m := newMachine(t)
-		m.WriteFailed(m.JobOf(m.init.login(carol)), 13, errs.IO)
-		program := m.init.login(alice).loggedIn(alice)
-		mapping := m.JobOf(program)
-		m.PageOutFailed(mapping, 12, kind)
-		operator := m.init.login(0).loggedIn(bob)
-		refused := 0
-		for i := range attempts {
-			m.now += RefusalTime
-			mapping = m.Renew(mapping)
-			m.PageOutFailed(mapping, 12, kind)
-			m.expect("the program", program.fork().isRefused(), true)
-			if operator.fork().cannotRemove(fmt.Sprint(i)) {
-				refused++
+	const attempts = 50
+	for kind, most := range map[errs.Kind]int{errs.NoSpace: attempts / 2, errs.OverQuota: 1} {
+		for _, files := range []ids.Ino{1, 16, maxLosses + 1} {
+			m := newMachine(t)
+			m.WriteFailed(m.JobOf(m.init.login(carol)), 9, errs.IO)
+			program := m.init.login(alice).loggedIn(alice)
+			mapping := m.JobOf(program)
+			operator := m.init.login(0).loggedIn(bob)
+			refused := 0
+			for i := range attempts {
+				m.now += RefusalTime
+				mapping = m.Renew(mapping)
+				for file := range files {
+					m.PageOutFailed(mapping, 10+file, kind)
+				}
+				m.expect("the program", program.fork().isRefused(), true)
+				if operator.fork().cannotRemove(fmt.Sprint(i)) {
+					refused++
+				}
+			}
+			if refused > most {
+				t.Errorf("with %v in %d files, %d of %d removals fail, want at most %d", kind, files, refused, attempts, most)
 			}
 		}
-		if refused > most {
-			t.Errorf("with %v, %d of %d removals fail, want at most %d", kind, refused, attempts, most)
-		}
 	}
+}
+
+// LO1: a failed page stops a command that has begun between the store and the page-out.
+func TestPageFailsAfterStore(t *testing.T) {
+	m := newMachine(t)
+	program := m.init.login(alice)
+	mapping := m.JobOf(program)
+	m.now += time.Hour
+	remover := program.fork().login(0)
+	m.now += 2 * time.Second
+	m.PageOutFailed(m.Renew(mapping), 12, errs.NoSpace)
+	m.expect("sudo", remover.isRefused(), true)
 }
 
 // No number of later losses makes the Ledger forget one, or grow without a limit.

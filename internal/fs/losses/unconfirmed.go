@@ -16,22 +16,30 @@ type Job struct {
 	lineage []Process // of the first caller
 	// sessions has the callers' session and then those of their ancestors. It is empty if they are not known.
 	sessions []uint32
-	found    time.Duration // when JobOf has made the Job, which is before all its changes
+	found    time.Duration // a time before all its changes
 	reach    loss          // says whom the loss of one of its changes affects; it never changes
 }
 
-func newJob(lineage []Process, now time.Duration) *Job {
-	job := &Job{lineage: lineage, found: now}
+func newJob(lineage []Process, found time.Duration) *Job {
+	job := &Job{lineage: lineage, found: found}
 	for _, p := range lineage {
 		job.sessions = append(job.sessions, p.Session)
 	}
 	job.sessions = slices.Compact(job.sessions)
 	// The job may begin another session between a write and its failure, so the time of the failure would be too late.
-	job.reach = loss{Since: now, Sessions: setOf(job.sessions...)}
+	job.reach = loss{Since: found, Sessions: setOf(job.sessions...)}
 	return job
 }
 
 func (j *Job) isKnown() bool { return j != nil && len(j.sessions) > 0 }
+
+// Session returns the ID of the job's session, or 0 if that is not known. j may be nil.
+func (j *Job) Session() uint32 {
+	if !j.isKnown() {
+		return 0
+	}
+	return j.sessions[0]
+}
 
 // Follows reports whether the changes of a job may rely on the writes of another. That is so if the failure of such
 // a write may give the job an error.
@@ -106,14 +114,19 @@ func (l *Ledger) JobOf(c Caller) *Job {
 	return job
 }
 
-// Renew returns a Job for the present changes of an earlier Job's callers, such as the pages of a file that they have
-// mapped. The loss of those changes then spares the sessions that have begun in between.
+// DirtyTime is how long before its page-out a store through a mapping is taken to have happened. A mount writes the
+// pages out once a second.
+const DirtyTime = 3 * time.Second
+
+// Renew returns a Job for the pages that an earlier Job's callers have changed through a mapping, and that are being
+// written out now. Their loss then spares the sessions that have begun between the opening of the file and the stores.
+// Renew returns a job that is nil or not known as it is.
 func (l *Ledger) Renew(job *Job) *Job {
-	now := l.cfg.SinceBoot()
-	if !job.isKnown() || now-job.found < cacheTime {
+	stored := l.cfg.SinceBoot() - DirtyTime
+	if !job.isKnown() || stored-job.found < cacheTime {
 		return job
 	}
-	return newJob(job.lineage, now)
+	return newJob(job.lineage, stored)
 }
 
 // unconfirmed has the jobs and the inodes of the changes that are not known to be durable.

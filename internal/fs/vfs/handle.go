@@ -49,12 +49,12 @@ type Handle struct {
 
 	gap outbox.Gap // see gap.go
 
-	mu           sync.Mutex
-	failed       errs.Kind // first unreported write error (U7)
-	lossReported func()    // the result of losses.Ledger.WriteFailed for that error, or nil
-	refused      bool      // a write has got that error; see refuseWrite
-	run          writeRun
-	runs         uint64 // how many runs have begun
+	mu          sync.Mutex
+	failed      errs.Kind         // first unreported write error (U7)
+	lossReports map[uint32]func() // for that error, the results of losses.Ledger.WriteFailed by the writers' sessions
+	refused     bool              // a write has got that error; see refuseWrite
+	run         writeRun
+	runs        uint64 // how many runs have begun
 
 	errorsSeen uint64 // writeErrors.failures already seen; guarded by writeResults.mu
 }
@@ -76,16 +76,16 @@ func (h *Handle) closeError() error {
 	defer h.mu.Unlock()
 	k := h.failed
 	h.failed = errs.OK
-	h.lossReported = nil
+	h.lossReports = nil
 	h.refused = false
 	return earlierWriteError(k)
 }
 
 // syncError returns and clears the error of the file's delivered writes, through any handle, for fsync(2) (U7).
-func (h *Handle) syncError() error {
+func (h *Handle) syncError(ctx context.Context) error {
 	h.File.Idle() // collects the results
 	h.mu.Lock()
-	k := h.takeErrorLocked()
+	k := h.takeErrorLocked(ctx)
 	h.mu.Unlock()
 	return earlierWriteError(cmp.Or(h.File.state().results.takeSyncError(h), k))
 }
@@ -97,14 +97,14 @@ func (h *Handle) syncError() error {
 // requests, and if one but the first fails, the program gets a short count and no error. cp(1) would
 // write the rest, and exit with status 0. The kernel ends the system call at a failed request, so the
 // next refusal does reach the program.
-func (h *Handle) refuseWrite() error {
+func (h *Handle) refuseWrite(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.lossReported != nil && !h.refused {
+	if h.lossReports != nil && !h.refused {
 		h.refused = true
 		return earlierWriteError(h.failed)
 	}
-	return earlierWriteError(h.takeErrorLocked())
+	return earlierWriteError(h.takeErrorLocked(ctx))
 }
 
 func earlierWriteError(k errs.Kind) error {
@@ -124,15 +124,17 @@ func (h *Handle) fail(k errs.Kind) {
 }
 
 // takeErrorLocked returns and clears the unreported write error, and tells the losses.Ledger that the
-// program knows of the loss.
-func (h *Handle) takeErrorLocked() errs.Kind {
+// caller knows of the loss. Other sessions that have lost writes through a shared descriptor still get their errors.
+func (h *Handle) takeErrorLocked(ctx context.Context) errs.Kind {
 	h.refused = false
 	k := h.failed
 	h.failed = errs.OK
-	if k != errs.OK && h.lossReported != nil {
-		h.lossReported()
-		h.lossReported = nil
+	for writer, reported := range h.lossReports {
+		if writer == 0 || writer == sessionOf(ctx) {
+			reported()
+		}
 	}
+	h.lossReports = nil
 	return k
 }
 

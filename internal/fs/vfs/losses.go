@@ -2,6 +2,7 @@ package vfs
 
 import (
 	"cmp"
+	"context"
 
 	"dfs/internal/fs/losses"
 	"dfs/internal/fs/state"
@@ -26,6 +27,16 @@ func (c lossCaller) User() uint32                     { return c.Author().UID }
 func (c lossCaller) Session() (uint32, bool)          { return c.Threads().Session(c.ThreadID()) }
 func (c lossCaller) Lineage() []losses.Process        { return c.Threads().Lineage(c.ThreadID()) }
 func (c lossCaller) Watch(process uint32) func() bool { return c.Threads().Watch(process) }
+
+// sessionOf returns the session of the request that ctx belongs to, or 0 if that is not known.
+func sessionOf(ctx context.Context) uint32 {
+	if c, ok := ctx.(*state.Caller); ok {
+		if session, known := (lossCaller{c}).Session(); known {
+			return session
+		}
+	}
+	return 0
+}
 
 // BeginChange must be called before a request changes a file, or the entries of a directory. It
 // fails with errs.IO if the caller's job has to learn that earlier calls were lost. Otherwise it
@@ -59,6 +70,8 @@ func (fs *FS) beginChange(ctx *state.Caller, ino ids.Ino, ask func() error) erro
 func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 	h := w.Handle
 	if w.PageOut {
+		last := h.job.Load()
+		h.job.CompareAndSwap(last, fs.losses.Renew(last))
 		ctx.Track(fs.losses.Begin(h.pageJob(), h.File.Ino))
 		return nil
 	}
@@ -66,7 +79,7 @@ func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 	appends := w.Append
 	err := fs.beginChange(ctx, h.File.Ino, func() error {
 		refused := fs.losses.Admit(lossCaller{ctx}, losses.Removal{})
-		err := cmp.Or(h.refuseWrite(), refused)         // the file's own error, such as ENOSPC, says more
+		err := cmp.Or(h.refuseWrite(ctx), refused)      // the file's own error, such as ENOSPC, says more
 		if err == nil && h.continuesGap(off, appends) { // also if an fsync(2) has just taken the error
 			return errBehindGap
 		}
@@ -85,18 +98,13 @@ func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 // pageJob returns the job that has written the mapped pages of a handle. The kernel writes those back on
 // its own behalf, so the request does not identify a job. The pages count as written by the last job that
 // has opened the handle or written through it.
-func (h *Handle) pageJob() *losses.Job {
-	last := h.job.Load()
-	job := h.losses.Renew(cmp.Or(last, losses.UnknownJob))
-	h.job.CompareAndSwap(last, job)
-	return job
-}
+func (h *Handle) pageJob() *losses.Job { return cmp.Or(h.job.Load(), losses.UnknownJob) }
 
 // CheckFsync must be called before Fsync for an application, and again if the mount has noticed a loss
 // meanwhile. It fails like BeginChange.
 func (fs *FS) CheckFsync(ctx *state.Caller, h *Handle) error {
 	if err := fs.losses.Admit(lossCaller{ctx}, losses.Removal{}); err != nil {
-		return cmp.Or(h.syncError(), err) // as in beginWrite
+		return cmp.Or(h.syncError(ctx), err) // as in beginWrite
 	}
 	return nil
 }
@@ -104,14 +112,28 @@ func (fs *FS) CheckFsync(ctx *state.Caller, h *Handle) error {
 // NoteOpener records who has opened a handle for writing, after BeginChange. See pageJob.
 func (h *Handle) NoteOpener(job *losses.Job) { h.job.Store(job) }
 
-// noteLoss is Handle.fail for a write that had returned. Further failures count as the same loss until the
-// program has got the error.
+// noteLoss is Handle.fail for a write that had returned. Further failures in the same session count as the same loss,
+// until a program has got the error.
 func (h *Handle) noteLoss(job *losses.Job, k errs.Kind) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.failed = cmp.Or(h.failed, k)
-	if h.lossReported == nil && k != errs.Fenced { // after a fence, the next mount reports all that was pending
-		h.lossReported = h.losses.WriteFailed(job, h.File.Ino, k)
+	if k == errs.Fenced { // the next mount reports all that was pending
+		return
+	}
+	if h.lossReports == nil {
+		h.lossReports = map[uint32]func(){}
+	}
+	if h.lossReports[job.Session()] == nil {
+		h.lossReports[job.Session()] = h.losses.WriteFailed(job, h.File.Ino, k)
+	}
+}
+
+// notePageLoss records that a page of a mapping has failed, whether at once or after its WRITE has returned. noteLoss
+// would not do, because a program that only stores never takes the handle's error.
+func (h *Handle) notePageLoss(job *losses.Job, k errs.Kind) {
+	if k != errs.Fenced { // as in noteLoss
+		h.losses.PageOutFailed(job, h.File.Ino, k)
 	}
 }
 

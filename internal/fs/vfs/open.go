@@ -214,7 +214,7 @@ func (fs *FS) awaitWrites(ctx context.Context, h *Handle, synced bool) Pending[s
 				return none, h.closeError()
 			}
 			fs.losses.Synced(mark)
-			return none, h.syncError()
+			return none, h.syncError(ctx)
 		},
 	}
 }

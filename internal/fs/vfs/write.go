@@ -63,10 +63,8 @@ func (fs *FS) Write(ctx *state.Caller, w Write, around func(write func() error) 
 	fs.singles.noteWrite(w.Handle, len(w.Data))
 	if w.PageOut { // the program's store is long past, so a failure is a loss
 		defer func() {
-			// Two failures need no record. After a fence, the next mount reports all that was
-			// pending. And a store into an append-only file was never allowed.
-			if err != nil && state.KindOf(err) != errs.Fenced && err != errAppendOnly {
-				fs.losses.PageOutFailed(w.Handle.pageJob(), f.Ino, state.KindOf(err))
+			if err != nil && err != errAppendOnly { // a store into an append-only file was never allowed
+				w.Handle.notePageLoss(w.Handle.pageJob(), state.KindOf(err))
 			}
 		}()
 	}
@@ -130,7 +128,7 @@ func (w *Write) await(ctx context.Context) error {
 		return err
 	}
 	if err := state.FailureOf(state.Await(ctx, w.entry)); err != nil {
-		return cmp.Or(h.refuseWrite(), err) // the write may have failed because an earlier one was lost
+		return cmp.Or(h.refuseWrite(ctx), err) // the write may have failed because an earlier one was lost
 	}
 	if w.fillsGap() {
 		h.gap.Fill(w.Off, w.end())

@@ -15,6 +15,7 @@ import (
 func (fs *FS) onDelivery(w *outbox.Write, h *Handle, run uint64) func(state.Result) {
 	job := w.Job
 	buffered := w.Buffered
+	page := w.Page
 	appends := w.Append
 	assumed := w.Off
 	return func(res state.Result) {
@@ -24,7 +25,12 @@ func (fs *FS) onDelivery(w *outbox.Write, h *Handle, run uint64) func(state.Resu
 		}
 		if res.Kind != errs.OK {
 			if buffered { // any other write returns its own error; see Write.await
-				h.noteLoss(job, res.Kind)
+				if page {
+					h.fail(res.Kind)
+					h.notePageLoss(job, res.Kind)
+				} else {
+					h.noteLoss(job, res.Kind)
+				}
 				fs.kernel.MarkStale(h.File.Ino) // its pages have the data that the file lacks
 				results.addFailure(res.Kind)
 			}

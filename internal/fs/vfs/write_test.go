@@ -171,15 +171,23 @@ func TestPageAfterLostWrite(t *testing.T) {
 
 // U38: a page that cannot be written out is a loss, also if an earlier page of the handle was one.
 func TestEachFailedPageOutIsReported(t *testing.T) {
-	fs := vfstest.NewMount(t)
-	h := fs.CreateFile("f", unix.O_RDWR)
-	fs.Cluster.FillDisk()
-	for round := range 2 {
-		if fs.Write(fs.Caller(), vfs.Write{Handle: h, Data: []byte(large), PageOut: true}, nil) == nil {
-			t.Fatal("the page is written to a full disk")
+	for _, atOnce := range []bool{true, false} {
+		fs := vfstest.NewMount(t)
+		h := fs.CreateFile("f", unix.O_RDWR)
+		if atOnce {
+			fs.Cluster.FillDisk()
+		} else {
+			fs.Cluster.FailWrites(errs.NoSpace)
 		}
-		if err := fs.CheckDir(fs.Caller(), ids.RootIno); errs.KindOf(err) != errs.NoSpace {
-			t.Errorf("round %d: the sync of the directory returns %v", round, err)
+		for round := range 2 {
+			err := fs.Write(fs.Caller(), vfs.Write{Handle: h, Data: []byte(large), PageOut: true}, nil)
+			if (err != nil) != atOnce {
+				t.Fatalf("at once: %v, round %d: the page-out returns %v", atOnce, round, err)
+			}
+			vfstest.Eventually(t, "the page has its result", h.File.Idle)
+			if err := fs.CheckDir(fs.Caller(), ids.RootIno); errs.KindOf(err) != errs.NoSpace {
+				t.Errorf("at once: %v, round %d: the sync of the directory returns %v", atOnce, round, err)
+			}
 		}
 	}
 }
@@ -198,6 +206,7 @@ func (l logins) Lineage(thread uint32) []losses.Process {
 
 // U38: a failed page stops the sessions that begin after it, and not all that have begun since the file was opened.
 func TestFailedPageSparesOlderSession(t *testing.T) {
+	t.Parallel()
 	const program, older, newer = 2, 3, 4
 	threads := logins{started: map[uint32]time.Duration{}}
 	fs := vfstest.NewMount(t, func(cfg *vfs.Config) { cfg.Threads = threads })
@@ -206,7 +215,7 @@ func TestFailedPageSparesOlderSession(t *testing.T) {
 	must(t, fs.BeginChange(opener, h.File.Ino, ""))
 	h.NoteOpener(opener.Job())
 	threads.started[older] = sched.SinceBoot()
-	time.Sleep(1100 * time.Millisecond) // the Ledger keeps a Job for a second
+	time.Sleep(losses.DirtyTime + 1100*time.Millisecond) // the Ledger keeps a Job for a second
 
 	fs.Cluster.FillDisk()
 	if fs.Write(fs.Caller(), vfs.Write{Handle: h, Data: []byte(large), PageOut: true}, nil) == nil {
@@ -216,6 +225,30 @@ func TestFailedPageSparesOlderSession(t *testing.T) {
 	for thread, want := range map[uint32]errs.Kind{program: errs.IO, older: errs.OK, newer: errs.IO} {
 		if err := fs.BeginChange(fs.CallerAs(thread, nil), ids.RootIno, "source"); errs.KindOf(err) != want {
 			t.Errorf("a removal by session %d returns %v, want %v", thread, err, want)
+		}
+	}
+}
+
+// U38: if sessions share a descriptor, the error that one takes from it does not stand for that of another.
+func TestSharedDescriptorLosesWrites(t *testing.T) {
+	const first, second, syncer = 2, 3, 4
+	for _, taker := range []uint32{first, second, syncer} {
+		fs := vfstest.NewMount(t, func(cfg *vfs.Config) { cfg.Threads = logins{} })
+		h := fs.CreateFile("f", unix.O_RDWR)
+		fs.Cluster.Hold(true)
+		fs.Cluster.FailWrites(errs.NoSpace)
+		for _, writer := range []uint32{first, second} {
+			must(t, fs.Write(fs.CallerAs(writer, nil), vfs.Write{Handle: h, Data: []byte(large)}, nil))
+		}
+		fs.Cluster.Hold(false)
+		if err := <-vfstest.Then(fs.Fsync(fs.CallerAs(taker, nil), h), true); errs.KindOf(err) != errs.NoSpace {
+			t.Fatalf("the fsync by session %d returns %v", taker, err)
+		}
+		for _, writer := range []uint32{first, second} {
+			err := fs.BeginChange(fs.CallerAs(writer, nil), ids.RootIno, "source")
+			if (err == nil) != (writer == taker) {
+				t.Errorf("after an fsync by session %d, a removal by session %d returns %v", taker, writer, err)
+			}
 		}
 	}
 }
