@@ -2,6 +2,7 @@ package losses
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"time"
 
@@ -158,26 +159,34 @@ func (s *state) retractFailedWrite(lost *loss) {
 	}
 }
 
-// add adds a loss. If its class has too many, add merges the two neighbors that stand for the fewest failed writes,
-// or else the oldest two.
-//
-// The merged loss gives another error to each session that has begun since its earlier part. If add always merged the
-// oldest two, then programs whose pages keep failing would lock out the operator who has logged in to make space.
+// add adds a loss. If its class has too many, add merges two neighbors.
 func (s *state) add(lost *loss) {
 	s.Losses = append(s.Losses, lost)
 	same := slices.DeleteFunc(slices.Clone(s.Losses), func(other *loss) bool { return other.class() != lost.class() })
 	if len(same) <= maxLosses {
 		return
 	}
-	same = same[:maxLosses] // the new loss may yet be retracted
-	weight := func(i int) int { return same[i].FailedWrites + same[i+1].FailedWrites }
-	lightest := 0
-	for i := range len(same) - 1 {
-		if weight(i) < weight(lightest) {
-			lightest = i
-		}
-	}
-	earlier := same[lightest]
-	same[lightest+1].absorb(earlier)
+	earlier, later := pairToMerge(same[:maxLosses]) // the new loss may yet be retracted
+	later.absorb(earlier)
 	s.Losses = slices.DeleteFunc(s.Losses, func(other *loss) bool { return other == earlier })
+}
+
+// pairToMerge returns the two neighbors that stand for the fewest failed writes, relative to the failed writes after
+// them. Of crashes, it returns the oldest two.
+//
+// A merged loss gives another error to each session that has begun since its earlier part. Suppose that the pages of a
+// program keep failing, and that an operator logs in to make space. If each further loss went into one that is older
+// than the login, all commands of the operator would fail. With this choice, a loss is merged the less often the older it is.
+func pairToMerge(losses []*loss) (earlier, later *loss) {
+	least := math.Inf(1)
+	after := 1
+	for i := len(losses) - 1; i > 0; i-- {
+		if share := float64(losses[i-1].FailedWrites+losses[i].FailedWrites) / float64(after); share <= least {
+			least = share
+			earlier = losses[i-1]
+			later = losses[i]
+		}
+		after += losses[i].FailedWrites
+	}
+	return earlier, later
 }

@@ -582,31 +582,37 @@ func TestPageOutFailed(t *testing.T) {
 	}
 }
 
-// LO4: while the pages of old mappings keep failing, the operator who has logged in meanwhile can make space. If they
-// fail for a quota, no earlier loss comes back for other users.
+// LO4: while the pages of old mappings keep failing, an operator who logs in can make space. If they fail for a quota,
+// no earlier loss comes back for other users.
 func TestPagesKeepFailing(t *testing.T) {
 	const attempts = 50
 	for kind, most := range map[errs.Kind]int{errs.NoSpace: attempts / 2, errs.OverQuota: 1} {
-		for _, files := range []ids.Ino{1, 16, maxLosses + 1} {
+		for _, c := range []struct{ files, roundsBeforeLogin int }{{1, 0}, {1, 2000}, {16, 0}, {maxLosses + 1, 10}} {
 			m := newMachine(t)
 			m.WriteFailed(m.JobOf(m.init.login(carol)), 9, errs.IO)
 			program := m.init.login(alice).loggedIn(alice)
 			mapping := m.JobOf(program)
-			operator := m.init.login(0).loggedIn(bob)
-			refused := 0
-			for i := range attempts {
+			failPages := func() {
 				m.now += RefusalTime
 				mapping = m.Renew(mapping)
-				for file := range files {
+				for file := range ids.Ino(c.files) {
 					m.PageOutFailed(mapping, 10+file, kind)
 				}
 				m.expect("the program", program.fork().isRefused(), true)
+			}
+			for range c.roundsBeforeLogin {
+				failPages()
+			}
+			operator := m.init.login(0).loggedIn(bob)
+			refused := 0
+			for i := range attempts {
+				failPages()
 				if operator.fork().cannotRemove(fmt.Sprint(i)) {
 					refused++
 				}
 			}
 			if refused > most {
-				t.Errorf("with %v in %d files, %d of %d removals fail, want at most %d", kind, files, refused, attempts, most)
+				t.Errorf("with %v and %+v, %d of %d removals fail, want at most %d", kind, c, refused, attempts, most)
 			}
 		}
 	}

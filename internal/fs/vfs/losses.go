@@ -88,7 +88,9 @@ func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 	if err != nil {
 		return err
 	}
-	h.job.Store(ctx.Job())
+	if h.job.Load().Session() != ctx.Job().Session() { // a newer Job of the session would be too late for the dirty pages
+		h.job.Store(ctx.Job())
+	}
 	if appends {
 		return nil
 	}

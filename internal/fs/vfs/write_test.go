@@ -229,6 +229,29 @@ func TestFailedPageSparesOlderSession(t *testing.T) {
 	}
 }
 
+// U38: a failed page stops a session that has begun after the store, even if a write(2) has followed.
+func TestFailedPageStopsSessionAfterStore(t *testing.T) {
+	t.Parallel()
+	const program, remover = 2, 3
+	threads := logins{started: map[uint32]time.Duration{}}
+	fs := vfstest.NewMount(t, func(cfg *vfs.Config) { cfg.Threads = threads })
+	h := fs.CreateFile("f", unix.O_RDWR)
+	write := func() { must(t, fs.Write(fs.CallerAs(program, nil), vfs.Write{Handle: h, Data: []byte("x")}, nil)) }
+	write()
+	time.Sleep(1100 * time.Millisecond) // the Ledger keeps a Job for a second
+	beforeWrite := sched.SinceBoot() - 5*losses.StartedPrecision
+	write()
+
+	fs.Cluster.FillDisk()
+	if fs.Write(fs.Caller(), vfs.Write{Handle: h, Data: []byte(large), PageOut: true}, nil) == nil {
+		t.Fatal("the page is written to a full disk")
+	}
+	threads.started[remover] = max(beforeWrite, sched.SinceBoot()-losses.DirtyTime) // if this test was held up
+	if err := fs.BeginChange(fs.CallerAs(remover, nil), ids.RootIno, "source"); errs.KindOf(err) != errs.IO {
+		t.Errorf("the removal returns %v", err)
+	}
+}
+
 // U38: if sessions share a descriptor, the error that one takes from it does not stand for that of another.
 func TestSharedDescriptorLosesWrites(t *testing.T) {
 	const first, second, syncer = 2, 3, 4
