@@ -60,7 +60,7 @@ var lostCalls = []mutant{
 	one("the newest loss absorbs all further ones", "./internal/fs/losses TestPagesKeepFailing",
 		"internal/fs/losses/loss.go", "after += losses[i].FailedWrites", ""),
 	one("a write makes the earlier stores of its handle seem later", "./internal/fs/vfs TestFailedPageStopsSessionAfterStore",
-		"internal/fs/vfs/losses.go", "h.job.Load().Session() != ctx.Job().Session()", "true"),
+		"internal/fs/vfs/losses.go", "!ctx.Job().SharesSession(h.job.Load())", "true"),
 	one("pages over a quota repeat the errors of a failed write", "./internal/fs/losses TestPagesKeepFailing",
 		"internal/fs/losses/loss.go", "len(lost.LoginUsers) > 0}", "false}"),
 	one("the first command of a pipeline uses up the error of the last", "./internal/fs/losses TestPipeline",

@@ -33,12 +33,18 @@ func newJob(lineage []Process, found time.Duration) *Job {
 
 func (j *Job) isKnown() bool { return j != nil && len(j.sessions) > 0 }
 
-// Session returns the ID of the job's session, or 0 if that is not known. j may be nil.
+// Session returns the ID of the job's session, or 0 if that is not known or has begun in another PID namespace.
+// j may be nil.
 func (j *Job) Session() uint32 {
 	if !j.isKnown() {
 		return 0
 	}
 	return j.sessions[0]
+}
+
+// SharesSession reports whether two jobs are known to have the same session. Either may be nil.
+func (j *Job) SharesSession(other *Job) bool {
+	return j.isKnown() && other.isKnown() && j.Session() == other.Session()
 }
 
 // Follows reports whether the changes of a job may rely on the writes of another. That is so if the failure of such

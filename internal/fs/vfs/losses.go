@@ -88,7 +88,7 @@ func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 	if err != nil {
 		return err
 	}
-	if h.job.Load().Session() != ctx.Job().Session() { // a newer Job of the session would be too late for the dirty pages
+	if !ctx.Job().SharesSession(h.job.Load()) { // a newer Job of the session would be too late for the dirty pages
 		h.job.Store(ctx.Job())
 	}
 	if appends {
