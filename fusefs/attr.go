@@ -229,7 +229,7 @@ func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fu
 	if served, err := f.serveCleanup(ctx, in, &out.Attr); served {
 		return f.toStatus("setattr", err)
 	}
-	n, err := f.mutableNode(ctx, in.NodeId)
+	n, err := f.mutableFile(ctx, in.NodeId, in.Valid&fuse.FATTR_SIZE != 0)
 	if err != nil {
 		return f.toStatus("setattr", err)
 	}

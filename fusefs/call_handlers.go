@@ -46,7 +46,15 @@ func (cs *callServer) beginChange(c *command.Call, dryRun bool) error {
 	if dryRun || c.ReadOnly != nil {
 		return nil
 	}
-	return cs.fs.BeginChange(c.Ctx, cs.cfg.Root, "")
+	return cs.fs.BeginChange(c.Ctx, cs.cfg.Root)
+}
+
+// beginRemoval is beginChange with vfs.FS.BeginRemoval.
+func (cs *callServer) beginRemoval(c *command.Call, dryRun bool) error {
+	if dryRun || c.ReadOnly != nil {
+		return nil
+	}
+	return cs.fs.BeginRemoval(c.Ctx, cs.cfg.Root, "")
 }
 
 func (cs *callServer) callRestore(c *command.Call, req mountcall.RestoreRequest) (mountcall.RestoreReply, error) {
@@ -82,7 +90,7 @@ func (cs *callServer) callSetQuota(c *command.Call, req mountcall.SetQuotaReques
 }
 
 func (cs *callServer) callPurge(c *command.Call, req mountcall.PurgeRequest) (mountcall.PurgeReply, error) {
-	if err := cs.beginChange(c, req.DryRun); err != nil {
+	if err := cs.beginRemoval(c, req.DryRun); err != nil {
 		return mountcall.PurgeReply{}, err
 	}
 	reply, err := command.Purge(c, cs.cfg.Purger, req)

@@ -110,7 +110,8 @@ func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) (co
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
-	if err := f.fs.BeginChange(ctx, h.n.Ino, ""); err != nil {
+	erases := in.Mode&(unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_ZERO_RANGE) != 0
+	if _, err := f.mutableFile(ctx, uint64(h.n.id), erases); err != nil {
 		return f.toStatus("fallocate", err)
 	}
 	err := f.fs.Fallocate(ctx, h.file, in.Mode, int64(in.Offset), int64(in.Length))
@@ -145,7 +146,7 @@ func (f *filesystem) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRang
 	}
 	ctx := f.caller(cancel, &in.InHeader)
 	defer f.end(ctx, &code)
-	if err := f.fs.BeginChange(ctx, dst.n.Ino, ""); err != nil {
+	if err := f.fs.BeginChange(ctx, dst.n.Ino); err != nil {
 		return 0, f.toStatus("copy_file_range", err)
 	}
 	f.history.Pins.Reading(src.n.Node)

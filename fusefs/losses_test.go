@@ -2,15 +2,21 @@ package fusefs
 
 import (
 	"fmt"
+	"io"
 	"os"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/losses"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/kernel"
+	"dfs/namespace"
 )
 
 // U38: after a loss, each kind of change or sync fails once, and changes nothing. Reads do not use up the error.
@@ -103,5 +109,115 @@ func TestFailedWriteStopsOtherSession(t *testing.T) {
 				t.Errorf("the script ends with %v: %s", err, out)
 			}
 		})
+	}
+}
+
+// U38: a failed write stops a removal by a process that was running already, in another session. That process can still
+// make other changes.
+func TestFailedWriteStopsPipeline(t *testing.T) {
+	const su = `su nobody --shell /bin/sh --command 'exec "$0" "$@"' -- `
+	write := fmt.Sprintf(`perl -e 'open F, "+<copy"; syswrite F, "x" x %d or die $!; print "source\n"'`, largeWrite)
+	for name, tt := range map[string]struct{ writer, remover string }{
+		"rm":              {"", "rm $name"},
+		"su":              {su, su + "rm $name"},
+		"detached writer": {"setsid --fork ", "rm $name"},
+		"mv":              {"", "mv other $name"},
+		"truncate":        {"", "truncate --size 0 $name"},
+		"O_TRUNC":         {"", "cp other $name"},
+		"punched hole":    {"", "fallocate --punch-hole --length 4 $name"},
+		"snapshot":        {"", "rmdir @snapshots/$name"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := mount(t)
+			m.sh(t, "chmod 777 .; echo data >source; touch copy other; chmod 666 copy; mkdir @snapshots/source; sync .")
+			m.store.FailWrites(errs.NoSpace)
+			remover := m.command(`echo ready; read name; mkdir dir; LC_ALL=C ` + tt.remover)
+			remover.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+			var complaint strings.Builder
+			remover.Stderr = &complaint
+			names, err := remover.StdinPipe()
+			must(t, err)
+			ready, err := remover.StdoutPipe()
+			must(t, err)
+			must(t, remover.Start())
+			_, err = ready.Read(make([]byte, 1))
+			must(t, err)
+			time.Sleep(3 * losses.StartedPrecision) // or the remover would belong to the writer's job
+
+			writer := m.command(tt.writer + write)
+			writer.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+			writer.Stdout = names
+			must(t, writer.Run())
+			must(t, names.Close())
+			if err := remover.Wait(); err == nil || !strings.Contains(complaint.String(), "Input/output error") {
+				t.Errorf("the remover ends with %v: %s", err, &complaint)
+			}
+			m.expect(t, "", "cat source; ls -d dir @snapshots/source", "data\n@snapshots/source\ndir")
+		})
+	}
+}
+
+// storeInto creates a sparse file, and fills it through a mapping that lasts until the test ends.
+func (m *testMount) storeInto(t *testing.T, name string, size int) *os.File {
+	t.Helper()
+	f := m.openFile(t, name, os.O_RDWR)
+	must(t, f.Truncate(int64(size)))
+	pages, err := unix.Mmap(int(f.Fd()), 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	must(t, err)
+	t.Cleanup(func() { unix.Munmap(pages) })
+	// The kernel stores for this process. A goroutine that waits in a page fault could stop the mount's goroutines.
+	random, err := os.Open("/dev/urandom")
+	must(t, err)
+	defer random.Close()
+	_, err = io.ReadFull(random, pages)
+	must(t, err)
+	return f
+}
+
+// U38: a program cannot remove its source while its copy is in mapped pages for which there is no room.
+func TestRemovalFollowsMappedPages(t *testing.T) {
+	const size = 64 << 10
+	quota := namespace.SetQuota{Dir: ids.RootIno, Limits: namespace.Limits{Bytes: size / 4}}
+	for cause, limit := range map[string]func(m *testMount){
+		"a quota": func(m *testMount) { m.store.Must(ids.Namespace, quota.Encode()) },
+		"full disks": func(m *testMount) {
+			m.store.LowOnSpace.Store(true)
+			m.store.FailWrites(errs.NoSpace)
+		},
+	} {
+		for call, remove := range map[string]func(dir string) error{
+			"unlink":   func(dir string) error { return unix.Unlink(dir + "/source") },
+			"rename":   func(dir string) error { return unix.Rename(dir+"/copy", dir+"/source") },
+			"truncate": func(dir string) error { return unix.Truncate(dir+"/source", 0) },
+		} {
+			t.Run(call+" with "+cause, func(t *testing.T) {
+				m := mount(t)
+				m.store.Run(t, "write source data")
+				limit(m)
+				m.storeInto(t, "copy", size)
+				if err := remove(m.dir); err != unix.EIO {
+					t.Errorf("the call returns %v", err)
+				}
+				m.expect(t, "", "cat source", "data")
+			})
+		}
+	}
+}
+
+// Two truncations do not wait for each other's pages.
+func TestTruncationsOfMappedFiles(t *testing.T) {
+	m := mount(t)
+	m.store.LowOnSpace.Store(true)
+	for round := range 50 {
+		files := []*os.File{m.storeInto(t, fmt.Sprint("a", round), pageSize), m.storeInto(t, fmt.Sprint("b", round), pageSize)}
+		var truncations sync.WaitGroup
+		for _, f := range files {
+			truncations.Go(func() {
+				if err := f.Truncate(1); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		truncations.Wait()
 	}
 }

@@ -167,7 +167,7 @@ func (f *filesystem) remove(
 ) (code fuse.Status) {
 	ctx := f.caller(cancel, h)
 	defer f.end(ctx, &code)
-	parent, err := f.mutableParent(ctx, h.NodeId, name)
+	parent, err := f.shrinkingNode(ctx, h.NodeId, name)
 	if err != nil {
 		return f.toStatus(what, err)
 	}
@@ -222,7 +222,7 @@ func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 func (f *filesystem) renameOp(
 	ctx *state.Caller, in *fuse.RenameIn, oldName, newName string,
 ) (op namespace.Rename, _ error) {
-	from, err := f.mutableNode(ctx, in.NodeId)
+	from, err := f.shrinkingNode(ctx, in.NodeId, "")
 	if err != nil {
 		return op, err
 	}

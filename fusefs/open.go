@@ -199,7 +199,7 @@ func mayModify(flags uint32) bool { return vfs.IsWritable(flags) || flags&syscal
 
 func (f *filesystem) open(ctx *state.Caller, n *node, flags uint32, killPrivileges bool, out *fuse.OpenOut) error {
 	if mayModify(flags) { // even without O_TRUNC: a store into a mapping sends no request that could be refused
-		if _, err := f.mutableNode(ctx, uint64(n.id)); err != nil {
+		if _, err := f.mutableFile(ctx, uint64(n.id), flags&syscall.O_TRUNC != 0); err != nil {
 			return err
 		}
 	}

@@ -50,22 +50,39 @@ var errReadOnlyMount = errs.New(errs.ReadOnly, "the mount is read-only")
 // mutableNode returns the node that a request is about to modify. It fails with errs.ReadOnly
 // unless the node is live (U4) and the mount is writable, and like vfs.FS.BeginChange.
 func (f *filesystem) mutableNode(ctx *state.Caller, id uint64) (*node, error) {
-	return f.mutableParent(ctx, id, "")
+	n, err := f.writableNode(id)
+	if err != nil {
+		return nil, err
+	}
+	return n, f.fs.BeginChange(ctx, n.Ino)
 }
 
-// mutableParent is mutableNode for a request that unlinks a name, unless that is "".
-func (f *filesystem) mutableParent(ctx *state.Caller, id uint64, removed string) (*node, error) {
+// shrinkingNode is mutableNode for a request that takes a name or bytes away; see vfs.FS.BeginRemoval.
+func (f *filesystem) shrinkingNode(ctx *state.Caller, id uint64, unlinked string) (*node, error) {
+	n, err := f.writableNode(id)
+	if err != nil {
+		return nil, err
+	}
+	return n, f.fs.BeginRemoval(ctx, n.Ino, unlinked)
+}
+
+// mutableFile is shrinkingNode for a request that truncates, and otherwise mutableNode.
+func (f *filesystem) mutableFile(ctx *state.Caller, id uint64, truncates bool) (*node, error) {
+	if truncates {
+		return f.shrinkingNode(ctx, id, "")
+	}
+	return f.mutableNode(ctx, id)
+}
+
+func (f *filesystem) writableNode(id uint64) (*node, error) {
 	if f.cfg.ReadOnly {
 		return nil, errReadOnlyMount
 	}
 	n, err := f.node(id)
-	if err != nil {
-		return nil, err
-	}
-	if !n.live() {
+	if err == nil && !n.live() {
 		return nil, errs.New(errs.ReadOnly, "history is read-only")
 	}
-	return n, f.fs.BeginChange(ctx, n.Ino, removed)
+	return n, err
 }
 
 // toStatus converts the result of the request named what to a FUSE status. It logs unexpected

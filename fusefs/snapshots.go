@@ -29,7 +29,7 @@ func (e *snapshotEditor) mayChange(ctx *state.Caller, dir ids.Ino) error {
 	if e.cfg.ReadOnly {
 		return errReadOnlyMount
 	}
-	return e.fs.BeginChange(ctx, dir, "")
+	return e.fs.BeginChange(ctx, dir)
 }
 
 // create is mkdir(2) in dir/@snapshots.
@@ -70,7 +70,10 @@ func (e *snapshotEditor) rename(ctx *state.Caller, dir ids.Ino, in *fuse.RenameI
 
 // remove is rmdir(2) in dir/@snapshots.
 func (e *snapshotEditor) remove(ctx *state.Caller, dir ids.Ino, name string) error {
-	if err := e.mayChange(ctx, dir); err != nil {
+	if e.cfg.ReadOnly {
+		return errReadOnlyMount
+	}
+	if err := e.fs.BeginRemoval(ctx, dir, ""); err != nil {
 		return err
 	}
 	if err := e.checkOwner(ctx, dir, name); err != nil {

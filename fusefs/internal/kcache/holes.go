@@ -73,5 +73,5 @@ func (c *Cache) Blocks(n *Inode, a *vfs.Attr) uint64 {
 func (w *pageOut) mayBeDirty(n *Inode) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.handles[n] > 0
+	return len(w.handles[n]) > 0
 }

@@ -11,8 +11,10 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/state"
+	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 )
 
@@ -41,8 +43,9 @@ type pageOut struct {
 	needsFsync bool
 
 	mu      sync.Mutex
-	handles map[*Inode]int // number of O_RDWR handles
-	holding bool           // root is open
+	handles map[*Inode][]*vfs.Handle // with O_RDWR; no list is empty
+	locked  map[ids.Ino]int          // counts the calls of PageOutUnderLock
+	holding bool                     // root is open
 
 	busy    state.Mutex // guards the fields below; held while waiting for the kernel
 	running bool        // descriptors may be opened
@@ -62,7 +65,8 @@ func newPageOut(cfg *Config, twins *twins, dropPages func(*Inode)) *pageOut {
 	return &pageOut{
 		store: cfg.Store, twins: twins, tasks: cfg.FS.Tasks, dropPages: dropPages,
 		openRoot: cfg.OpenRoot,
-		wake:     make(chan struct{}, 1), handles: map[*Inode]int{}, root: -1, files: map[*Inode]int{},
+		wake:     make(chan struct{}, 1), handles: map[*Inode][]*vfs.Handle{}, locked: map[ids.Ino]int{},
+		root: -1, files: map[*Inode]int{},
 	}
 }
 
@@ -71,7 +75,7 @@ func (w *pageOut) opened(h *Handle) {
 	if h.mayMap() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		w.handles[h.n]++
+		w.handles[h.n] = append(w.handles[h.n], h.Handle)
 	}
 }
 
@@ -82,8 +86,8 @@ func (w *pageOut) released(h *Handle) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.handles[h.n]--
-	if w.handles[h.n] > 0 {
+	w.handles[h.n] = slices.DeleteFunc(w.handles[h.n], func(other *vfs.Handle) bool { return other == h.Handle })
+	if len(w.handles[h.n]) > 0 {
 		return
 	}
 	delete(w.handles, h.n)
@@ -97,7 +101,7 @@ func (w *pageOut) released(h *Handle) {
 func (w *pageOut) markShared(n *Inode) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.handles[n] > 0 {
+	if len(w.handles[n]) > 0 {
 		w.twins.track(n.Ino)
 	}
 }
@@ -267,7 +271,7 @@ func (w *pageOut) closeUnused(root bool) {
 	var unused []int
 	w.mu.Lock()
 	for n, fd := range w.files {
-		if w.handles[n] == 0 || !w.running {
+		if len(w.handles[n]) == 0 || !w.running {
 			unused = append(unused, fd)
 			delete(w.files, n)
 		}
@@ -288,6 +292,47 @@ func (w *pageOut) closeUnused(root bool) {
 // PageOut returns once all pages that were dirtied through mappings have been written; see flush.
 func (c *Cache) PageOut(ctx context.Context) error { return c.pageOut.flush(ctx) }
 
+// MayMap implements vfs.Kernel.
+func (c *Cache) MayMap() (all []*vfs.Handle) {
+	w := c.pageOut
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, handles := range w.handles {
+		all = append(all, handles...)
+	}
+	return all
+}
+
+// PageOutUnderLock implements vfs.Kernel. It must not use flush, which looks files up in the root: the
+// request may have locked the root. So it invalidates the pages.
+//
+// The kernel writes out no page of a file during the file's truncation. Two truncations that each
+// waited for the pages of the other would never end, so the later call skips the earlier call's file.
+func (c *Cache) PageOutUnderLock(ctx context.Context, files []*vfs.File, locked ids.Ino) error {
+	if len(files) == 0 {
+		return nil
+	}
+	w := c.pageOut
+	nodes := map[*Inode]bool{}
+	for _, f := range files {
+		if n := c.nodes.Inode(f.Ino); n != nil {
+			nodes[n] = true
+		}
+	}
+	w.mu.Lock()
+	w.locked[locked]++
+	maps.DeleteFunc(nodes, func(n *Inode, _ bool) bool { return w.locked[n.Ino] > 0 })
+	w.mu.Unlock()
+	defer func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if w.locked[locked]--; w.locked[locked] == 0 {
+			delete(w.locked, locked)
+		}
+	}()
+	return w.invalidate(ctx, slices.Collect(maps.Keys(nodes)))
+}
+
 // PageOutForSync is PageOut for the handler of SYNCFS. The kernel has begun to write the pages
 // back by then, but skips some pages if the mount is congested.
 //
@@ -296,8 +341,11 @@ func (c *Cache) PageOut(ctx context.Context) error { return c.pageOut.flush(ctx)
 // PageOutForSync invalidates the pages of every file that may be mapped, although that empties
 // their caches.
 func (c *Cache) PageOutForSync(ctx context.Context) error {
-	w := c.pageOut
-	nodes := w.candidates()
+	return c.pageOut.invalidate(ctx, c.pageOut.candidates())
+}
+
+// invalidate writes out the dirty pages of some files, and empties their caches.
+func (w *pageOut) invalidate(ctx context.Context, nodes []*Inode) error {
 	if len(nodes) == 0 {
 		return nil
 	}

@@ -42,6 +42,12 @@
 // errors continue briefly (refusal.go). Nor would it stop a script whose command ignores the error, as git status
 // does. So only a command that fails uses the error up (doubt.go).
 //
+// # Removals
+//
+// A job can pass a name to any other job, through a pipe or a socket, and that job can remove the source. No rule on
+// lineages finds such a job. So every job on the mount gets one error for its next Removal. The other changes of those
+// jobs are not refused.
+//
 // # Syncs
 //
 // Whoever calls it, the sync of a directory also fails once if a lost call had changed anything below that
@@ -59,4 +65,6 @@
 //	LO3  The first sync of each directory above the lost change fails, for each user.
 //	LO4  A job that keeps repeating a failed call succeeds in the end, without help from an operator.
 //	LO5  No loss is reported if all calls were known to be durable, for example after a sync.
+//	LO6  If a call that has returned is lost, the next Removal of every job fails. A page over a quota spares the jobs
+//	     of other login users.
 package losses

@@ -101,6 +101,7 @@ type Ledger struct {
 	unconfirmed unconfirmed
 	jobs        map[uint32]*Job // by session; see JobOf
 	refusals    refusals
+	series      pageSeries
 }
 
 // state is what a Ledger knows about losses, and passes to the next Ledger.
@@ -115,6 +116,7 @@ type state struct {
 func New(cfg Config) *Ledger {
 	cfg.Logger = lograte.Limit(cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)))
 	l := &Ledger{cfg: cfg, journal: journal{file: cfg.File, log: cfg.Logger}, jobs: map[uint32]*Job{}}
+	l.series = pageSeries{}
 	l.unconfirmed.init()
 
 	saved, left := decodeJournal(cfg.Saved, cfg.Boot)
@@ -138,6 +140,7 @@ func New(cfg Config) *Ledger {
 func (l *Ledger) addCrashLocked(left note) {
 	l.state.add(&loss{
 		Noticed: l.cfg.SinceBoot(), Since: left.Since, Sessions: setOf(left.Sessions...), Everybody: left.Everybody,
+		StopsRemovals: true,
 	})
 	l.state.Places.add(left, errs.IO)
 	cause := "the mount ended before its last changes were durable"
@@ -156,7 +159,7 @@ func (l *Ledger) reportLocked(cause string, lost note) {
 	summary.Latest = l.cfg.Time()
 	summary.Cause = cause
 	l.refusals.forgetAdmitted()
-	l.cfg.Logger.Warn("calls that had returned may be lost; the jobs that made them get an error",
+	l.cfg.Logger.Warn("calls that had returned may be lost; the jobs that made them get an error, and so does the next removal of others",
 		"cause", cause, "sessions", lost.Sessions, "inodes", len(lost.Inodes), "hint", advice)
 }
 
@@ -182,20 +185,47 @@ func (l *Ledger) WriteFailed(job *Job, file ids.Ino, kind errs.Kind) (reported f
 }
 
 // PageOutFailed is WriteFailed for a page that a job has changed through a mapping. The failures of further pages
-// count as the same loss, until any call has got an error for that loss, or any directory has been synced.
+// in a series count as the same loss, until any call has got an error for that loss, or any directory has been synced.
+//
+// Only the first loss of a series stops the removals of other jobs. Otherwise nobody could make space while a program
+// keeps storing into a file on a full disk (LO4).
 func (l *Ledger) PageOutFailed(job *Job, file ids.Ino, kind errs.Kind) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	page := job.lossOfPage(l.cfg.SinceBoot(), kind)
 	page.mapped = file
+	begins := l.series.add(seriesKey{file, job.Session(), kind}, page.Noticed)
+	page.StopsRemovals = begins
 	isSame := func(lost *loss) bool {
 		return lost.mapped == file && len(lost.Told) == 0 && maps.Equal(lost.Sessions, page.Sessions)
 	}
 	_, noSyncYet := l.state.Places.Changed[file]
-	if l.closed || noSyncYet && slices.ContainsFunc(l.state.Losses, isSame) {
+	if l.closed || !begins && noSyncYet && slices.ContainsFunc(l.state.Losses, isSame) {
 		return
 	}
 	l.addFailedWriteLocked(page, job, file, kind)
+}
+
+// pageSeries has the time of the latest failure in each series of failed pages.
+type pageSeries map[seriesKey]time.Duration
+
+type seriesKey struct {
+	file    ids.Ino
+	session uint32
+	kind    errs.Kind
+}
+
+// seriesPause is the time without a failure that ends a series.
+const seriesPause = time.Minute
+
+// add records a failure, and reports whether it begins a series.
+func (s pageSeries) add(key seriesKey, now time.Duration) (begins bool) {
+	latest, known := s[key]
+	if !known && len(s) >= maxCached {
+		clear(s)
+	}
+	s[key] = now
+	return !known || now-latest >= seriesPause
 }
 
 // noteOfWrite returns the note for a failed write. Of the job's sessions, it has only the writer's own.

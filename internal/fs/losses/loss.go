@@ -20,6 +20,9 @@ type loss struct {
 	Starters   set[uint32] `cbor:",omitempty"` // the sessions of the writer's ancestors
 	LoginUsers set[uint32] `cbor:",omitempty"` // the writer's Process.LoginUser
 
+	// StopsRemovals says that other jobs get an error too, for their next Removal. Release 0.2.0 does not set it.
+	StopsRemovals bool `cbor:",omitempty"`
+
 	// FailedWrites is 0 for a crash. Otherwise the loss is one of buffered writes, and this counts the files that
 	// have not returned the error yet.
 	FailedWrites int
@@ -69,6 +72,17 @@ func (lost *loss) affects(lineage []Process) bool {
 		}
 	}
 	return false
+}
+
+// stopsRemovalBy reports whether a caller must get an error for a Removal, although the loss does not affect its job.
+//
+// The mount sees which process has started which, but not who talks to whom. In "su alice -c convert | su bob -c 'xargs
+// rm'", the remover is older than the lost write and has a session of its own, exactly as an unrelated login does. A
+// daemon may even be told over a socket. So any removal may be that of the only copy, whoever makes it.
+//
+// A page over a quota spares other login users here too.
+func (lost *loss) stopsRemovalBy(caller Process) bool {
+	return lost.StopsRemovals && (len(lost.LoginUsers) == 0 || lost.LoginUsers[caller.LoginUser])
 }
 
 // A commandKey identifies a child of a job's process. The zero value stands for that process itself.
@@ -127,6 +141,7 @@ func (lost *loss) jobOf(lineage []Process, user uint32) (jobKey, commandKey) {
 func (lost *loss) absorb(earlier *loss) {
 	lost.Since = min(lost.Since, earlier.Since)
 	lost.Everybody = lost.Everybody || earlier.Everybody
+	lost.StopsRemovals = lost.StopsRemovals || earlier.StopsRemovals
 	lost.FailedWrites += earlier.FailedWrites
 	lost.Told = nil
 	lost.Sessions = union(lost.Sessions, earlier.Sessions)

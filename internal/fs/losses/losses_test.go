@@ -109,7 +109,7 @@ func (p *process) change(ino ids.Ino) {
 func (p *process) isRefused() bool { return p.m.Admit(p, Removal{}) != nil }
 
 func (p *process) cannotRemove(name string) bool {
-	return p.m.Admit(p, Removal{Dir: 1, Name: name}) != nil
+	return p.m.Admit(p, Removal{Ino: 1, Name: name}) != nil
 }
 
 // expect compares whether a call has failed.
@@ -526,6 +526,75 @@ func TestWriteFailsInOtherSession(t *testing.T) {
 			}
 		}
 	}
+}
+
+// LO6: after any loss, nobody removes the source without an error, however the name has reached the remover. The other
+// calls of other jobs succeed.
+func TestLossStopsRemovalsOfOtherJobs(t *testing.T) {
+	for cause, lose := range map[string]func(m *machine, writer *process){
+		"a crash":        func(m *machine, p *process) { p.change(12) },
+		"a failed write": func(m *machine, p *process) { m.WriteFailed(m.JobOf(p), 12, errs.NoSpace) },
+		"a failed page":  func(m *machine, p *process) { m.PageOutFailed(m.JobOf(p), 12, errs.NoSpace) },
+		"a quota":        func(m *machine, p *process) { m.PageOutFailed(m.JobOf(p), 12, errs.OverQuota) },
+	} {
+		m := newMachine(t)
+		script := m.init.login(alice).loggedIn(alice)
+		xargs := script.fork().login(bob)
+		daemon := m.init.login(alice).loggedIn(alice)
+		stranger := m.init.login(carol).loggedIn(carol)
+		detached := m.init.login(alice).loggedIn(alice) // the script has started it with setsid -f
+		lose(m, detached)
+		m.restart()
+		for name, job := range map[string]*process{"the script": script, "xargs": xargs, "a daemon": daemon} {
+			what := fmt.Sprintf("after %s, %s", cause, name)
+			m.expect(what+" writes", job.isRefused(), false)
+			m.expect(what+" removes", job.fork().cannotRemove("a"), true)
+			m.expect(what+" goes on removing", job.fork().cannotRemove("b"), true)
+			m.now += RefusalTime
+			m.expect(what+" tries again", job.fork().cannotRemove("a"), false)
+		}
+		m.expect("after "+cause+", another login user removes", stranger.cannotRemove("a"), cause != "a quota")
+	}
+}
+
+// LO6: a database that shares the mount with a job that has lost a write can write and sync throughout.
+func TestOtherJobKeepsWriting(t *testing.T) {
+	m := newMachine(t)
+	database := m.init.login(bob)
+	truncationFails := func() bool { return m.Admit(database, Removal{Ino: 13}) != nil }
+	m.WriteFailed(m.JobOf(m.init.login(alice)), 12, errs.NoSpace)
+	for range 2 {
+		m.expect("a write", database.isRefused(), false)
+		m.expect("a truncation", truncationFails(), true)
+	}
+	m.now += RefusalTime
+	m.expect("a later truncation", truncationFails(), false)
+
+	reported := m.WriteFailed(m.JobOf(m.init.login(alice)), 12, errs.NoSpace)
+	reported()
+	m.expect("a truncation after the writer has got its error", truncationFails(), false)
+}
+
+// LO4 LO6: other jobs get one error for each series of failed pages, also if its losses are merged.
+func TestSeriesOfFailedPages(t *testing.T) {
+	m := newMachine(t)
+	operator := m.init.login(0)
+	sleeper := m.init.login(0)
+	program := m.init.login(alice)
+	for series := range 2 {
+		m.now += seriesPause
+		for round := range 5 {
+			m.now += seriesPause / 2
+			m.PageOutFailed(m.JobOf(program), 12, errs.NoSpace)
+			m.expect(fmt.Sprintf("round %d of series %d", round, series), operator.fork().cannotRemove("a"), round == 0)
+		}
+	}
+	for range 4 * maxLosses {
+		m.now += RefusalTime
+		m.PageOutFailed(m.JobOf(program), 12, errs.NoSpace)
+		program.fork().isRefused()
+	}
+	m.expect("a job that has slept through it all", sleeper.cannotRemove("a"), true)
 }
 
 // LO1: a process that has started the writer belongs to its job, whoever has logged in since.

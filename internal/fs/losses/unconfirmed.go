@@ -47,8 +47,13 @@ func (j *Job) SharesSession(other *Job) bool {
 	return j.isKnown() && other.isKnown() && j.Session() == other.Session()
 }
 
+// SharesLoginUser reports whether two jobs may have the same Process.LoginUser. Either may be nil.
+func (j *Job) SharesLoginUser(other *Job) bool {
+	return !j.isKnown() || !other.isKnown() || j.lineage[0].LoginUser == other.lineage[0].LoginUser
+}
+
 // Follows reports whether the changes of a job may rely on the writes of another. That is so if the failure of such
-// a write may give the job an error.
+// a write may give the job an error for any change. A Removal relies on the writes of all jobs.
 func (j *Job) Follows(earlier *Job) bool {
 	return j == earlier || !j.isKnown() || !earlier.isKnown() || earlier.reach.affects(j.lineage)
 }
@@ -60,6 +65,7 @@ func (j *Job) lossOfWrite(noticed time.Duration) *loss {
 		lost = j.reach
 	}
 	lost.Noticed = noticed
+	lost.StopsRemovals = true
 	lost.FailedWrites = 1
 	return &lost
 }

@@ -62,7 +62,7 @@
 //	     effect, except for mapped pages. Package vfs keeps the program from going on behind the
 //	     write afterwards (Gap).
 //	OX3  If a buffered write fails, no later change of its job takes effect until the job has had
-//	     its error. See WriteBack for the steps of other processes.
+//	     its error, and neither does a removal by any job. See WriteBack for the steps of other processes.
 //	OX4  A write keeps its claims until it is delivered, and its note in the losses.Ledger until it
 //	     is durable.
 //	OX5  The data ahead of a new entry takes at most about half a second at the recent rate, or is a

@@ -74,6 +74,15 @@ func (p *program) maker() state.Maker {
 	return state.Maker{Job: p.ledger.JobOf(p), Process: p.id, Ask: p.ask}
 }
 
+func (p *program) makerOf(op namespace.Op) state.Maker {
+	maker := p.maker()
+	if unlink, ok := op.(namespace.Unlink); ok {
+		maker.Removes = true
+		maker.Ask = func() error { return p.ledger.Admit(p, losses.Removal{Ino: unlink.Parent, Name: unlink.Name}) }
+	}
+	return maker
+}
+
 // A file is a file with one handle.
 type file struct {
 	outbox.File
@@ -126,11 +135,11 @@ func (p *program) write(f *file, off int64, length int) state.Call {
 
 func (p *program) direct(op namespace.Op) (state.Call, error) {
 	encoded := namespace.WithAuthor(op.Encode(), ids.Author{Node: p.ID})
-	return p.Outbox.Submit(p.context(), outbox.Change{Maker: p.maker(), Op: encoded})
+	return p.Outbox.Submit(p.context(), outbox.Change{Maker: p.makerOf(op), Op: encoded})
 }
 
 func (p *program) step(op namespace.Op) (queued bool, _ error) {
-	_, queued, err := p.WriteBack.Queue(p.Scope(), outbox.Step{Maker: p.maker(), Op: op, Author: ids.Author{Node: p.ID}})
+	_, queued, err := p.WriteBack.Queue(p.Scope(), outbox.Step{Maker: p.makerOf(op), Op: op, Author: ids.Author{Node: p.ID}})
 	return queued, err
 }
 
@@ -272,7 +281,7 @@ func TestWritesArePipelined(t *testing.T) {
 	})
 }
 
-// OX3: a job changes nothing after a write that fails, wherever the change meets the failure.
+// OX3: after a write that fails, its job changes nothing and no job removes anything, wherever the change meets the failure.
 func TestFailureStopsJob(t *testing.T) {
 	changes := map[string]func(p *program, g *file) error{
 		"a write to another file": func(p *program, g *file) error {
@@ -292,6 +301,13 @@ func TestFailureStopsJob(t *testing.T) {
 		"a queued removal": func(p *program, _ *file) error {
 			_, err := p.step(unlink("source"))
 			return err
+		},
+		"another job's removal": func(p *program, _ *file) error {
+			call, err := p.login(30).direct(unlink("source"))
+			if err != nil {
+				return err
+			}
+			return state.FailureOf(call.Wait(p.context()))
 		},
 		"a queued creation": func(p *program, _ *file) error {
 			_, err := p.step(creation(ids.RootIno, "marker", namespace.Directory))
@@ -320,7 +336,8 @@ func TestFailureStopsJob(t *testing.T) {
 					if errs.KindOf(err) != errs.IO || !w.exists("source") || w.sizeOf(g) != 0 {
 						w.T.Errorf("the change returns %v, or has taken effect", err)
 					}
-					if kind := w.outcome(must(w.login(20).direct(unlink("f")))); kind != errs.OK {
+					mkdir := creation(ids.RootIno, "other", namespace.Directory)
+					if kind := w.outcome(must(w.login(20).direct(mkdir))); kind != errs.OK {
 						w.T.Errorf("the change of another job ends with %v", kind)
 					}
 				})
@@ -338,9 +355,10 @@ func TestStepsBehindWrite(t *testing.T) {
 		scarce, queued bool
 	}{
 		"a removal":                        {unlink("source"), 10, false, false},
-		"a removal by another session":     {unlink("source"), 20, false, true},
+		"a removal by another session":     {unlink("source"), 20, false, false},
 		"a creation":                       {mkdir, 10, false, true},
 		"a creation while space is scarce": {mkdir, 10, true, false},
+		"the same by another session":      {mkdir, 20, true, true},
 	} {
 		inWorld(t, dataformat.Conditions, func(w *world) {
 			f := w.create("f")

@@ -54,7 +54,7 @@ import (
 // buffered writes that its process has made, and then asks the Ledger (OX3). The step is direct instead
 // if it is still in doubt, which it is behind a write of the list in three cases: the same process has
 // made that write, the step removes or replaces a name, or space is scarce. In the last two cases, any
-// write counts that the step's job follows.
+// write counts that the step follows (state.Maker.Follows).
 //
 // Otherwise a burst goes on beside the writes of other processes, as tar does beside a copy in the same
 // shell. A script cannot have started the burst after such a write, because a burst begins with direct

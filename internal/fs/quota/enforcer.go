@@ -306,6 +306,20 @@ func (q *Enforcer) Admit(
 	return submit()
 }
 
+// HasAmpleRoom reports whether some bytes take at most half of the room that each quota around a file has left.
+// The other half allows for the writes in flight. It returns false if a read fails.
+func (q *Enforcer) HasAmpleRoom(ctx index.Scope, inner ids.Quota, bytes int64) bool {
+	quotas, err := q.limiting(ctx, inner)
+	for _, id := range quotas {
+		state.WillWait(ctx)
+		limits, _ := namespace.GetQuota(q.store.Applied(ctx, ids.Namespace), id)
+		if limits.Bytes > 0 && bytes > q.available(ctx, id, limits.Bytes)/2 {
+			return false
+		}
+	}
+	return err == nil && ctx.ReadErr() == nil
+}
+
 // admit is the slow path of Admit. It returns how many bytes it has added to the quota's flow.
 //
 // Far from the limit, admit takes a new share. Otherwise it counts only the bytes that the write

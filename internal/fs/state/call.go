@@ -23,6 +23,8 @@ type Maker struct {
 	// Job is nil if the change does not depend on the success of any job's writes.
 	Job             *losses.Job
 	Process, Thread uint32 // 0 if they are not known
+	// Removes says that the change is a losses.Removal, which depends on the writes of all jobs.
+	Removes bool
 	// Ask, unless it is nil, fails if the caller has to learn of an earlier write's failure. It must
 	// not wait for the cluster. Package outbox calls Ask only if some write has failed.
 	Ask func() error
@@ -30,7 +32,7 @@ type Maker struct {
 
 // Follows reports whether a change must not take effect if a write of another Maker fails.
 func (m *Maker) Follows(earlier *Maker) bool {
-	return m.Job != nil && earlier.Job != nil && m.Job.Follows(earlier.Job)
+	return m.Job != nil && earlier.Job != nil && (m.Removes || m.Job.Follows(earlier.Job))
 }
 
 // MakerOf returns the Maker of the request that ctx belongs to, or the zero Maker.

@@ -119,7 +119,8 @@
 //	      package rights.
 //	U38   Every change is recorded in the losses.Ledger from before the change returns until it is
 //	      durable. The mount asks the Ledger before every change and every sync of an application,
-//	      so a program whose earlier call was lost gets an error (losses.go).
+//	      so a program whose earlier call was lost gets an error (losses.go). A removal first has
+//	      the mapped pages written out that may find no room (mapped_pages.go).
 //
 // # Simulation
 //

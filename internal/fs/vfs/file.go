@@ -37,6 +37,8 @@ type fileState struct {
 	// pageOuts counts the writes of mapped pages. announced is the count that the last
 	// announcePageOut has covered.
 	pageOuts, announced atomic.Uint64
+	// reads counts the reads. denseAt is 1 + the count at which mappableHoles has found no holes; 0 if never.
+	reads, denseAt atomic.Uint64
 	// unprivilegedAt is 1 + the namespace's change count at which the file was found to have no setuid bit,
 	// setgid bit or capabilities; 0 if never.
 	unprivilegedAt atomic.Uint64

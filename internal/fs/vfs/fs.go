@@ -57,8 +57,8 @@ const (
 )
 
 // Kernel is the layer above the filesystem, which caches what it has been told and references inodes.
-// Only PageOut, Revalidate, Refresh, DropPages, AwaitsOthers, AwaitReleases, Recall, BeforeRemoval and Evict
-// may block.
+// Only PageOut, PageOutUnderLock, Revalidate, Refresh, DropPages, AwaitsOthers, AwaitReleases, Recall,
+// BeforeRemoval and Evict may block.
 type Kernel interface {
 	// OnQueued takes the place of Events.OnAcknowledge for an operation that the mount has queued.
 	// thread is the thread whose request has made the operation, or 0.
@@ -72,6 +72,11 @@ type Kernel interface {
 	// PageOut returns once all that was stored through mappings has been written. It fails only if ctx
 	// ends.
 	PageOut(ctx context.Context) error
+	// MayMap returns the handles through which programs may have stored into mappings.
+	MayMap() []*Handle
+	// PageOutUnderLock is PageOut for some files, which may repeat, during a request for which the kernel has
+	// locked an inode. It empties the caches of those files, and may skip a file that is being truncated.
+	PageOutUnderLock(ctx context.Context, files []*File, locked ids.Ino) error
 	// Revalidate is called when a lock on a file has been granted. It returns once mappings show
 	// what the previous holder had submitted. A lock may guard other files than the locked file, so
 	// their mappings count too.

@@ -41,24 +41,33 @@ func sessionOf(ctx context.Context) uint32 {
 // BeginChange must be called before a request changes a file, or the entries of a directory. It
 // fails with errs.IO if the caller's job has to learn that earlier calls were lost. Otherwise it
 // records the change as under way until ctx.End, so that a loss of this change can be reported too.
-// removed is the name that the request unlinks, or "".
-func (fs *FS) BeginChange(ctx *state.Caller, ino ids.Ino, removed string) error {
-	var removal losses.Removal
-	if removed != "" {
-		removal = losses.Removal{Dir: ino, Name: removed}
-	}
-	return fs.beginChange(ctx, ino, func() error { return fs.losses.Admit(lossCaller{ctx}, removal) })
+func (fs *FS) BeginChange(ctx *state.Caller, ino ids.Ino) error {
+	ask := func() error { return fs.losses.Admit(lossCaller{ctx}, losses.Removal{}) }
+	return fs.beginChange(ctx, ino, state.Maker{Ask: ask})
 }
 
-// beginChange implements BeginChange. The outbox calls ask again if a write fails before the change has
-// its place there; see state.Maker.
-func (fs *FS) beginChange(ctx *state.Caller, ino ids.Ino, ask func() error) error {
-	if err := ask(); err != nil {
+// BeginRemoval is BeginChange for a request that takes a name or bytes away, and so perhaps the source
+// of a write. It also fails for the losses of other jobs, and for mapped pages that find no room.
+// unlinked is the name that the request unlinks, or "".
+func (fs *FS) BeginRemoval(ctx *state.Caller, ino ids.Ino, unlinked string) error {
+	if err := fs.pageOutBeforeRemoval(ctx, ino); err != nil {
+		return err
+	}
+	ask := func() error { return fs.losses.Admit(lossCaller{ctx}, losses.Removal{Ino: ino, Name: unlinked}) }
+	return fs.beginChange(ctx, ino, state.Maker{Removes: true, Ask: ask})
+}
+
+// beginChange implements BeginChange, and completes maker. The outbox calls maker.Ask again if a write
+// fails before the change has its place there.
+func (fs *FS) beginChange(ctx *state.Caller, ino ids.Ino, maker state.Maker) error {
+	if err := maker.Ask(); err != nil {
 		return err
 	}
 	if ctx.Job() == nil {
-		job := fs.losses.JobOf(lossCaller{ctx})
-		ctx.SetMaker(state.Maker{Job: job, Process: ctx.ProcessID(), Thread: ctx.Thread, Ask: ask})
+		maker.Job = fs.losses.JobOf(lossCaller{ctx})
+		maker.Process = ctx.ProcessID()
+		maker.Thread = ctx.Thread
+		ctx.SetMaker(maker)
 	}
 	ctx.Track(fs.losses.Begin(ctx.Job(), ino))
 	return nil
@@ -77,15 +86,15 @@ func (fs *FS) beginWrite(ctx *state.Caller, w *Write) error {
 	}
 	off := w.Off
 	appends := w.Append
-	err := fs.beginChange(ctx, h.File.Ino, func() error {
+	ask := func() error {
 		refused := fs.losses.Admit(lossCaller{ctx}, losses.Removal{})
 		err := cmp.Or(h.refuseWrite(ctx), refused)      // the file's own error, such as ENOSPC, says more
 		if err == nil && h.continuesGap(off, appends) { // also if an fsync(2) has just taken the error
 			return errBehindGap
 		}
 		return err
-	})
-	if err != nil {
+	}
+	if err := fs.beginChange(ctx, h.File.Ino, state.Maker{Ask: ask}); err != nil {
 		return err
 	}
 	if !ctx.Job().SharesSession(h.job.Load()) { // a newer Job of the session would be too late for the dirty pages

@@ -22,7 +22,7 @@ func TestFailedWriteIsLoss(t *testing.T) {
 	vfstest.Eventually(t, "the Ledger knows of the loss", func() bool {
 		return fs.Cluster.Losses().Summary().Count == 1
 	})
-	if err := fs.BeginChange(fs.Caller(), ids.RootIno, ""); errs.KindOf(err) != errs.IO {
+	if err := fs.BeginChange(fs.Caller(), ids.RootIno); errs.KindOf(err) != errs.IO {
 		t.Errorf("the next change: %v", err)
 	}
 	if err := fs.CheckDir(fs.Caller(), ids.RootIno); errs.KindOf(err) != errs.NoSpace {

@@ -32,6 +32,7 @@ func (fs *FS) Read(
 		length, err = fs.Reads.readOnce(ctx, f, off, buf, earlier)
 		return err
 	})
+	f.mutableState().reads.Add(1)
 	if err == nil && length == 0 && f.Live() {
 		// If this mount was absent for long, the other mounts may have deleted the file although it
 		// is open here. The file then looks empty in its shard. Read the inode, to return ESTALE

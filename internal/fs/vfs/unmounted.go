@@ -22,18 +22,20 @@ func RunUnmounted(ctx context.Context, store Store, logger *slog.Logger) {
 // noKernel is a Kernel that caches nothing.
 type noKernel struct{}
 
-func (noKernel) Bypassed(ids.Subgroup, hlc.Timestamp, []byte) {}
-func (noKernel) OnQueued(uint32, ids.Subgroup, []byte)        {}
-func (noKernel) ExpireAttrs(*File)                            {}
-func (noKernel) MarkStale(ids.Ino)                            {}
-func (noKernel) PageOut(context.Context) error                { return nil }
-func (noKernel) Revalidate(context.Context, *File)            {}
-func (noKernel) AwaitReleases(context.Context, ids.Ino) error { return nil }
-func (noKernel) References(ids.Ino) bool                      { return false }
-func (noKernel) Referenced(int) ([]ids.Ino, bool)             { return nil, true }
-func (noKernel) Evict([]ids.Ino)                              {}
-func (noKernel) Closed(*File)                                 {}
-func (noKernel) Recall([]namespace.Claim)                     {}
+func (noKernel) Bypassed(ids.Subgroup, hlc.Timestamp, []byte)             {}
+func (noKernel) OnQueued(uint32, ids.Subgroup, []byte)                    {}
+func (noKernel) ExpireAttrs(*File)                                        {}
+func (noKernel) MarkStale(ids.Ino)                                        {}
+func (noKernel) MayMap() []*Handle                                        { return nil }
+func (noKernel) PageOutUnderLock(context.Context, []*File, ids.Ino) error { return nil }
+func (noKernel) PageOut(context.Context) error                            { return nil }
+func (noKernel) Revalidate(context.Context, *File)                        {}
+func (noKernel) AwaitReleases(context.Context, ids.Ino) error             { return nil }
+func (noKernel) References(ids.Ino) bool                                  { return false }
+func (noKernel) Referenced(int) ([]ids.Ino, bool)                         { return nil, true }
+func (noKernel) Evict([]ids.Ino)                                          {}
+func (noKernel) Closed(*File)                                             {}
+func (noKernel) Recall([]namespace.Claim)                                 {}
 
 func (noKernel) BeforeRemoval(context.Context, []footprint.Name) func() { return func() {} }
 func (noKernel) Refresh(ids.Ino, bool) error                            { return nil }

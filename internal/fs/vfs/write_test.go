@@ -212,7 +212,7 @@ func TestFailedPageSparesOlderSession(t *testing.T) {
 	fs := vfstest.NewMount(t, func(cfg *vfs.Config) { cfg.Threads = threads })
 	h := fs.CreateFile("f", unix.O_RDWR)
 	opener := fs.CallerAs(program, nil)
-	must(t, fs.BeginChange(opener, h.File.Ino, ""))
+	must(t, fs.BeginChange(opener, h.File.Ino))
 	h.NoteOpener(opener.Job())
 	threads.started[older] = sched.SinceBoot()
 	time.Sleep(losses.DirtyTime + 1100*time.Millisecond) // the Ledger keeps a Job for a second
@@ -223,8 +223,8 @@ func TestFailedPageSparesOlderSession(t *testing.T) {
 	}
 	threads.started[newer] = sched.SinceBoot()
 	for thread, want := range map[uint32]errs.Kind{program: errs.IO, older: errs.OK, newer: errs.IO} {
-		if err := fs.BeginChange(fs.CallerAs(thread, nil), ids.RootIno, "source"); errs.KindOf(err) != want {
-			t.Errorf("a removal by session %d returns %v, want %v", thread, err, want)
+		if err := fs.BeginChange(fs.CallerAs(thread, nil), ids.RootIno); errs.KindOf(err) != want {
+			t.Errorf("a change by session %d returns %v, want %v", thread, err, want)
 		}
 	}
 }
@@ -232,7 +232,7 @@ func TestFailedPageSparesOlderSession(t *testing.T) {
 // U38: a failed page stops a session that has begun after the store, even if a write(2) has followed.
 func TestFailedPageStopsSessionAfterStore(t *testing.T) {
 	t.Parallel()
-	const program, remover = 2, 3
+	const program, marker = 2, 3
 	threads := logins{started: map[uint32]time.Duration{}}
 	fs := vfstest.NewMount(t, func(cfg *vfs.Config) { cfg.Threads = threads })
 	h := fs.CreateFile("f", unix.O_RDWR)
@@ -246,9 +246,9 @@ func TestFailedPageStopsSessionAfterStore(t *testing.T) {
 	if fs.Write(fs.Caller(), vfs.Write{Handle: h, Data: []byte(large), PageOut: true}, nil) == nil {
 		t.Fatal("the page is written to a full disk")
 	}
-	threads.started[remover] = max(beforeWrite, sched.SinceBoot()-losses.DirtyTime) // if this test was held up
-	if err := fs.BeginChange(fs.CallerAs(remover, nil), ids.RootIno, "source"); errs.KindOf(err) != errs.IO {
-		t.Errorf("the removal returns %v", err)
+	threads.started[marker] = max(beforeWrite, sched.SinceBoot()-losses.DirtyTime) // if this test was held up
+	if err := fs.BeginChange(fs.CallerAs(marker, nil), ids.RootIno); errs.KindOf(err) != errs.IO {
+		t.Errorf("the change returns %v", err)
 	}
 }
 
@@ -268,9 +268,9 @@ func TestSharedDescriptorLosesWrites(t *testing.T) {
 			t.Fatalf("the fsync by session %d returns %v", taker, err)
 		}
 		for _, writer := range []uint32{first, second} {
-			err := fs.BeginChange(fs.CallerAs(writer, nil), ids.RootIno, "source")
+			err := fs.BeginChange(fs.CallerAs(writer, nil), ids.RootIno)
 			if (err == nil) != (writer == taker) {
-				t.Errorf("after an fsync by session %d, a removal by session %d returns %v", taker, writer, err)
+				t.Errorf("after an fsync by session %d, a change by session %d returns %v", taker, writer, err)
 			}
 		}
 	}

@@ -251,10 +251,20 @@ func (c *child) lookup(path ...string) (*kernelInode, error) {
 	return found, nil
 }
 
-// changeEntries serves a request that changes a directory. removed is the name that the request unlinks, or "".
-func (c *child) changeEntries(dir *kernelInode, removed string, serve func(*state.Caller) error) error {
+// changeEntries serves a request that adds to a directory.
+func (c *child) changeEntries(dir *kernelInode, serve func(*state.Caller) error) error {
 	return c.request(dir, func(ctx *state.Caller) error {
-		if err := c.k.fs.BeginChange(ctx, dir.Ino, removed); err != nil {
+		if err := c.k.fs.BeginChange(ctx, dir.Ino); err != nil {
+			return err
+		}
+		return serve(ctx)
+	})
+}
+
+// removeFrom serves a request that takes a name or bytes away. unlinked is the name that it unlinks, or "".
+func (c *child) removeFrom(n *kernelInode, unlinked string, serve func(*state.Caller) error) error {
+	return c.request(n, func(ctx *state.Caller) error {
+		if err := c.k.fs.BeginRemoval(ctx, n.Ino, unlinked); err != nil {
 			return err
 		}
 		return serve(ctx)
@@ -262,7 +272,7 @@ func (c *child) changeEntries(dir *kernelInode, removed string, serve func(*stat
 }
 
 func (c *child) mkdir(dir *kernelInode, entry string) (made *kernelInode, err error) {
-	err = c.changeEntries(dir, "", func(ctx *state.Caller) error {
+	err = c.changeEntries(dir, func(ctx *state.Caller) error {
 		op := namespace.Create{Parent: dir.Ino, Name: entry, Mode: namespace.Directory.Mode() | 0o755}
 		result, err := outcome(c, ctx, c.k.fs.Create(ctx, op))
 		if err == nil {
@@ -276,7 +286,7 @@ func (c *child) mkdir(dir *kernelInode, entry string) (made *kernelInode, err er
 
 func (c *child) create(dir *kernelInode, entry string, flags uint32) (d descriptor, err error) {
 	fs := c.k.fs
-	err = c.changeEntries(dir, "", func(ctx *state.Caller) error {
+	err = c.changeEntries(dir, func(ctx *state.Caller) error {
 		defer fs.Reaper.Mount.TrackCreate()()
 		op := namespace.Create{Parent: dir.Ino, Name: entry, Mode: namespace.Regular.Mode() | 0o644}
 		result, err := outcome(c, ctx, fs.Create(ctx, op))
@@ -296,14 +306,14 @@ func (c *child) create(dir *kernelInode, entry string, flags uint32) (d descript
 }
 
 func (c *child) unlink(dir *kernelInode, entry string) error {
-	return c.changeEntries(dir, entry, func(ctx *state.Caller) error {
+	return c.removeFrom(dir, entry, func(ctx *state.Caller) error {
 		_, err := outcome(c, ctx, c.k.fs.Remove(ctx, namespace.Unlink{Parent: dir.Ino, Name: entry}))
 		return err
 	})
 }
 
 func (c *child) rename(dir *kernelInode, from, to string) error {
-	return c.changeEntries(dir, "", func(ctx *state.Caller) error {
+	return c.removeFrom(dir, "", func(ctx *state.Caller) error {
 		op := namespace.Rename{OldParent: dir.Ino, OldName: from, NewParent: dir.Ino, NewName: to}
 		_, err := outcome(c, ctx, c.k.fs.Rename(ctx, op))
 		return err
@@ -313,7 +323,7 @@ func (c *child) rename(dir *kernelInode, from, to string) error {
 func (c *child) open(n *kernelInode, flags uint32) (d descriptor, err error) {
 	err = c.request(nil, func(ctx *state.Caller) error {
 		if vfs.IsWritable(flags) {
-			if err := c.k.fs.BeginChange(ctx, n.Ino, ""); err != nil {
+			if err := c.k.fs.BeginChange(ctx, n.Ino); err != nil {
 				return err
 			}
 		}
@@ -347,10 +357,7 @@ func (c *child) write(d descriptor, off int64, data []byte) error {
 }
 
 func (c *child) truncate(d descriptor, size int64) error {
-	return c.request(d.kernelInode, func(ctx *state.Caller) error {
-		if err := c.k.fs.BeginChange(ctx, d.Ino, ""); err != nil {
-			return err
-		}
+	return c.removeFrom(d.kernelInode, "", func(ctx *state.Caller) error {
 		change := vfs.AttrChange{SetSize: true, Size: size, Handle: d.handle}
 		_, err := outcome(c, ctx, c.k.fs.SetAttr(ctx, &d.File, change))
 		if err == nil {

@@ -66,7 +66,7 @@ type mounting struct {
 type mountingCounts struct {
 	calls, looks, queuedChanges, chunkWrites, expired, snapshots int
 	noSpace, overQuota, toldOfLoss, overtaken                    int // errors
-	lostChanges, resumed, repeated, sessions                     int
+	lostChanges, resumed, repeated, sessions, removers           int
 	purges, erasures, refusedReads                               int
 	oldWrites, finalizations                                     int // see useOldFormat
 	seemedLate, slowReads                                        int
@@ -87,6 +87,7 @@ func (c *mountingCounts) add(other mountingCounts) {
 	c.resumed += other.resumed
 	c.repeated += other.repeated
 	c.sessions += other.sessions
+	c.removers += other.removers
 	c.purges += other.purges
 	c.erasures += other.erasures
 	c.refusedReads += other.refusedReads

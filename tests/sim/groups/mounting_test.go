@@ -10,7 +10,7 @@ func TestMounts(t *testing.T) {
 	t.Logf("%d seeds, %.1f simulated hours, %d moves, %d crashes: %+v",
 		total.seeds, total.simulated.Hours(), total.moves, total.crashes, c)
 	rarest := min(c.queuedChanges, c.chunkWrites, c.snapshots, c.noSpace, c.overQuota, c.toldOfLoss, c.resumed,
-		c.purges, c.oldWrites, c.finalizations, c.sessions)
+		c.purges, c.oldWrites, c.finalizations, c.sessions, c.removers)
 	if total.seeds >= 400 {
 		rarest = min(rarest, c.repeated, c.erasures, c.refusedReads, c.seemedLate, c.slowReads)
 	}

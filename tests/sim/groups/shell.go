@@ -24,6 +24,7 @@ import (
 type shell struct {
 	y       *mounting
 	self    losses.Process
+	daemon  losses.Process // as old as the shell, and in another session; see remover
 	rng     *rand.Rand
 	home    string // the directory of its machine
 	line    []func(*child) error
@@ -79,6 +80,8 @@ func (y *mounting) newShell(h *host, id ids.NodeID) *shell {
 		y: y, rng: rand.New(rand.NewPCG(y.rng.Uint64(), 0)), home: homeDir(id),
 		self: losses.Process{ID: h.lastID, Session: h.lastID, Started: -time.Second},
 	}
+	h.lastID++
+	sh.daemon = losses.Process{ID: h.lastID, Session: h.lastID, Started: -time.Second}
 	sh.programs = y.programs
 	if id == y.slots.regular {
 		sh.programs = append(slices.Clone(y.programs), (*child).overwrite, (*child).overwrite)
@@ -117,6 +120,16 @@ func (k *kernel) startCommand(sh *shell) *child {
 	c.user = pick[uint32](sh.rng, 0, 1000, 1001)
 	k.y.sessions++
 	return c
+}
+
+// remover returns the process that removes or renames a file for a command. In a third of the runs, that may be a child
+// of an unrelated process, as in "convert | sudo xargs rm". The command fails if the remover does.
+func (c *child) remover() *child {
+	if c.y.seed%3 != 1 || c.rng.IntN(4) == 0 {
+		return c
+	}
+	c.y.removers++
+	return (&child{shell: c.shell, k: c.k, self: c.daemon}).fork()
 }
 
 // prepare makes the directories and the shared files, before there is any fault.
@@ -488,13 +501,15 @@ func (c *child) move(f *privateFile, to string) error {
 // moveIn is move for a command that has the directory open.
 func (c *child) moveIn(dir *kernelInode, f *privateFile, to string) (err error) {
 	from := f.state.name
+	remover := c.remover()
 	if to == "" {
-		err = c.alter(f, "removal", privateState{}, func() error { return c.unlink(dir, from) })
+		err = c.alter(f, "removal", privateState{}, func() error { return remover.unlink(dir, from) })
 	} else {
 		f.names = append(f.names, to)
-		err = c.alter(f, "renaming", privateState{to, f.state.data}, func() error { return c.rename(dir, from, to) })
+		err = c.alter(f, "renaming", privateState{to, f.state.data}, func() error { return remover.rename(dir, from, to) })
 	}
 	if err != nil {
+		remover.failed = true
 		return err
 	}
 	return c.mayPurge(f, dir, from)

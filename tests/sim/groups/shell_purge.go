@@ -38,7 +38,7 @@ func (c *child) beginPurge(f *privateFile, dir *kernelInode, entry string) (*pur
 		if err := c.k.fs.Reads.Settle(ctx, ids.RootIno); err != nil {
 			return err
 		}
-		return c.k.fs.BeginChange(ctx, ids.RootIno, "")
+		return c.k.fs.BeginRemoval(ctx, ids.RootIno, "")
 	})
 	if err != nil {
 		return nil, err

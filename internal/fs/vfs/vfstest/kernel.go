@@ -20,6 +20,7 @@ type Kernel struct {
 	StaleMarks atomic.Int64 // calls of MarkStale
 	PageOuts   atomic.Int64
 
+	Mapped          []*vfs.Handle // the result of MayMap
 	OnAwaitReleases func(context.Context) error
 }
 
@@ -35,6 +36,15 @@ func (k *Kernel) MarkStale(ids.Ino) { k.StaleMarks.Add(1) }
 // PageOut implements vfs.Kernel.
 func (k *Kernel) PageOut(context.Context) error {
 	k.PageOuts.Add(1)
+	return nil
+}
+
+// MayMap implements vfs.Kernel.
+func (k *Kernel) MayMap() []*vfs.Handle { return k.Mapped }
+
+// PageOutUnderLock implements vfs.Kernel.
+func (k *Kernel) PageOutUnderLock(_ context.Context, files []*vfs.File, _ ids.Ino) error {
+	k.PageOuts.Add(int64(len(files)))
 	return nil
 }
 
