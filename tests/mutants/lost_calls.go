@@ -75,7 +75,7 @@ var lostCalls = []mutant{
 	// The removals of other jobs.
 	one("another job removes the source after a failed write", shells,
 		"internal/fs/losses/unconfirmed.go", "lost.StopsRemovals = true", ""),
-	one("another job removes the source after a crash", shells,
+	one("another job removes the source after a crash", "./internal/fs/losses TestLossStopsRemovalsOfOtherJobs",
 		"internal/fs/losses/ledger.go", "StopsRemovals: true,", ""),
 	one("another job removes the source while a write is under way", shells,
 		"internal/fs/state/call.go", "m.Removes || ", ""),
