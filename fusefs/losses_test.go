@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"bufio"
 	"fmt"
 	"io"
 	"os"
@@ -157,8 +158,8 @@ func TestFailedWriteStopsPipeline(t *testing.T) {
 	}
 }
 
-// storeInto creates a sparse file, and fills it through a mapping that lasts until the test ends.
-func (m *testMount) storeInto(t *testing.T, name string, size int) *os.File {
+// storeInto creates a sparse file, and fills it through a mapping that lasts until the test ends. again fills it anew.
+func (m *testMount) storeInto(t *testing.T, name string, size int) (_ *os.File, again func()) {
 	t.Helper()
 	f := m.openFile(t, name, os.O_RDWR)
 	must(t, f.Truncate(int64(size)))
@@ -166,12 +167,15 @@ func (m *testMount) storeInto(t *testing.T, name string, size int) *os.File {
 	must(t, err)
 	t.Cleanup(func() { unix.Munmap(pages) })
 	// The kernel stores for this process. A goroutine that waits in a page fault could stop the mount's goroutines.
-	random, err := os.Open("/dev/urandom")
-	must(t, err)
-	defer random.Close()
-	_, err = io.ReadFull(random, pages)
-	must(t, err)
-	return f
+	store := func() {
+		random, err := os.Open("/dev/urandom")
+		must(t, err)
+		defer random.Close()
+		_, err = io.ReadFull(random, pages)
+		must(t, err)
+	}
+	store()
+	return f, store
 }
 
 // U38: a program cannot remove its source while its copy is in mapped pages for which there is no room.
@@ -204,14 +208,53 @@ func TestRemovalFollowsMappedPages(t *testing.T) {
 	}
 }
 
+// LO4: an operator can make space while a program keeps storing into pages that the group refuses.
+func TestRemovalsWhilePagesKeepFailing(t *testing.T) {
+	m := mount(t)
+	operator := m.command(`echo ready; while read name; do rm $name 2>&1 && echo removed; done`)
+	operator.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	names, err := operator.StdinPipe()
+	must(t, err)
+	out, err := operator.StdoutPipe()
+	must(t, err)
+	must(t, operator.Start())
+	defer operator.Wait()
+	defer names.Close()
+	answers := bufio.NewScanner(out)
+	answers.Scan()
+	time.Sleep(3 * losses.StartedPrecision) // or the operator would belong to the program's job
+
+	m.sh(t, "touch a b c d e; sync .")
+	m.store.LowOnSpace.Store(true)
+	m.store.FailWrites(errs.NoSpace)
+	_, store := m.storeInto(t, "mapped", largeWrite)
+	remove := func(name string) bool {
+		store()
+		fmt.Fprintln(names, name)
+		return answers.Scan() && answers.Text() == "removed"
+	}
+	// The first rm may be older than the loss that its own call reveals. It then has an error apart from its shell's.
+	for range 2 {
+		remove("a")
+		time.Sleep(losses.RefusalTime)
+	}
+	for _, name := range []string{"b", "c", "d", "e"} {
+		if !remove(name) {
+			t.Error(answers.Text())
+		}
+	}
+}
+
 // Two truncations do not wait for each other's pages.
 func TestTruncationsOfMappedFiles(t *testing.T) {
 	m := mount(t)
 	m.store.LowOnSpace.Store(true)
 	for round := range 50 {
-		files := []*os.File{m.storeInto(t, fmt.Sprint("a", round), pageSize), m.storeInto(t, fmt.Sprint("b", round), pageSize)}
+		a, storeAgain := m.storeInto(t, fmt.Sprint("a", round), pageSize)
+		b, _ := m.storeInto(t, fmt.Sprint("b", round), pageSize)
+		storeAgain() // the creation of b has written a out
 		var truncations sync.WaitGroup
-		for _, f := range files {
+		for _, f := range []*os.File{a, b} {
 			truncations.Go(func() {
 				if err := f.Truncate(1); err != nil {
 					t.Error(err)

@@ -100,7 +100,7 @@ var kernelEdge = []mutant{
 		"fusefs/internal/kcache/io.go", "end < max(largest, coming)", "end < max(largest, coming, bound)"),
 	one("a revalidation drops the page of the read that waits for it", "./fusefs TestFaultMeetsOverstatedSize",
 		"fusefs/internal/kcache/padding.go", "if n.mayHoldReads() {", "if false {"),
-	one("a revalidation locks the page of the read that waits for it", "./fusefs TestFaultMeetsOverstatedSize",
+	one("a revalidation locks the page of the read that waits for it", "./fusefs/internal/kcache TestExtensionBesideHeldRead",
 		"fusefs/internal/kcache/padding.go", "if !n.mayHoldReads() {", "if true {"),
 	one("the handle of a queued file is stale", "./fusefs TestHandleOfQueuedFile", "internal/fs/state/leases.go",
 		"KindOf(err) != errs.NotFound {\n\t\treturn r, nil", "err == nil || true {\n\t\treturn r, nil"),

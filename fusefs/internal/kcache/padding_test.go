@@ -2,6 +2,7 @@ package kcache
 
 import (
 	"fmt"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -51,6 +52,22 @@ func TestGrowthAfterSizeReplyIsRevalidated(t *testing.T) {
 	k.extendSize = func(to int64) { size = to }
 	if k.pages.invalidateIfStale(t.Context(), n); size != 11 || n.SizeMayBeStale() {
 		t.Errorf("after one revalidation the size grows to %d; another is due: %v", size, n.SizeMayBeStale())
+	}
+}
+
+// An extension locks the last page, which a held READ may have. So a revalidation, for which that READ waits, leaves the
+// extension to another thread.
+func TestExtensionBesideHeldRead(t *testing.T) {
+	k, n := followedFile(t)
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	revalidation := unix.Gettid()
+	extended := make(chan int, 1)
+	k.extendSize = func(int64) { extended <- unix.Gettid() }
+	n.mutableFile().remote.asked.Add(1)
+	must(t, k.pages.extendSize(n, 7))
+	if <-extended == revalidation {
+		t.Error("the revalidation waits for the page itself")
 	}
 }
 

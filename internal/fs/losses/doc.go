@@ -65,6 +65,6 @@
 //	LO3  The first sync of each directory above the lost change fails, for each user.
 //	LO4  A job that keeps repeating a failed call succeeds in the end, without help from an operator.
 //	LO5  No loss is reported if all calls were known to be durable, for example after a sync.
-//	LO6  If a call that has returned is lost, the next Removal of every job fails. A page over a quota spares the jobs
-//	     of other login users.
+//	LO6  If a call that has returned is lost, the next Removal of every job fails. A series of failed pages counts as
+//	     one loss for that purpose, and a page over a quota spares the jobs of other login users.
 package losses

@@ -16,6 +16,7 @@ type doubt struct {
 	programs set[string] // that have got the error
 	process  Process     // the last that has got it
 	failed   func() bool // see Caller.Watch
+	otherJob bool        // the loss does not affect the job, and has only stopped its Removal
 }
 
 // maxDoubts limits the processes that a Ledger watches, each of which takes a file descriptor. It also limits the
@@ -45,12 +46,36 @@ func (l *Ledger) settleLocked(key runKey) bool {
 	if d == nil || !d.failed() {
 		return false
 	}
-	delete(l.refusals.doubts, key)
+	l.refusals.endDoubt(key)
+	return true
+}
+
+// endDoubt counts the error of a job as passed on.
+func (r *refusals) endDoubt(key runKey) {
+	delete(r.doubts, key)
 	if told, ok := key.loss.Told[key.job]; ok {
 		told.InDoubt = false
 		key.loss.Told[key.job] = told
 	}
-	return true
+}
+
+// makeRoomForDoubtLocked gives up doubts if there are too many.
+//
+// Those of other jobs go first, and count as passed on. Each daemon on a mount may have one for each loss, and never
+// ends. If the daemons got another error instead, they would fill the table again, and fail for ever (LO4).
+func (l *Ledger) makeRoomForDoubtLocked() {
+	r := &l.refusals
+	if len(r.doubts) < maxDoubts || l.settleAllLocked() {
+		return
+	}
+	for key, d := range r.doubts {
+		if d.otherJob {
+			r.endDoubt(key)
+		}
+	}
+	if len(r.doubts) >= maxDoubts {
+		r.doubts = nil // their jobs get another error
+	}
 }
 
 // settleAllLocked is settleLocked for all doubts.
@@ -77,13 +102,11 @@ func (l *Ledger) watchLocked(key runKey, c Caller, lineage []Process) bool {
 	if failed == nil {
 		return false
 	}
-	if len(r.doubts) >= maxDoubts && !l.settleAllLocked() {
-		r.doubts = nil // their jobs get another error
-	}
+	l.makeRoomForDoubtLocked()
 	if r.doubts == nil {
 		r.doubts = map[runKey]*doubt{}
 	}
 	programs[lineage[0].Program] = true
-	r.doubts[key] = &doubt{programs: programs, process: lineage[0], failed: failed}
+	r.doubts[key] = &doubt{programs: programs, process: lineage[0], failed: failed, otherJob: !key.loss.affects(lineage)}
 	return true
 }

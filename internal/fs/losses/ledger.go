@@ -166,35 +166,41 @@ func (l *Ledger) reportLocked(cause string, lost note) {
 // WriteFailed records that a write to a file has failed after it had returned. job has made the write, and may be nil
 // if that is not known.
 //
-// The caller must call reported if a later write or fsync of the file returns the error. The job then needs no other
-// error. The syncs of the directories above the file still fail.
-func (l *Ledger) WriteFailed(job *Job, file ids.Ino, kind errs.Kind) (reported func()) {
+// The caller must call reported if a later write or fsync of the file returns the error to a Caller in the job's session.
+// That Caller and its ancestors then need no other error. Other jobs still get one for a Removal, because the rest of a
+// pipeline does not hear of the writer's error. The syncs of the directories above the file still fail too.
+func (l *Ledger) WriteFailed(job *Job, file ids.Ino, kind errs.Kind) (reported func(Caller)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
-		return func() {}
+		return func(Caller) {}
 	}
 	lost := job.lossOfWrite(l.cfg.SinceBoot())
 	l.addFailedWriteLocked(lost, job, file, kind)
-	return func() {
+	return func(c Caller) {
+		lineage := c.Lineage()
+		user := c.User()
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.state.retractFailedWrite(lost)
+		l.state.retractFailedWrite(lost, lineage, user, l.nextCommand(l.cfg.SinceBoot()))
 		l.saveLocked()
 	}
 }
 
-// PageOutFailed is WriteFailed for a page that a job has changed through a mapping. The failures of further pages
+// PageOutFailed is WriteFailed for a page that a job has changed through a mapping. opener is the process that has
+// opened the file, or 0 if that is not known.
+//
+// The pages of one opener's files that fail without a long pause are a series. The failures of a file's further pages
 // in a series count as the same loss, until any call has got an error for that loss, or any directory has been synced.
 //
 // Only the first loss of a series stops the removals of other jobs. Otherwise nobody could make space while a program
-// keeps storing into a file on a full disk (LO4).
-func (l *Ledger) PageOutFailed(job *Job, file ids.Ino, kind errs.Kind) {
+// keeps storing into its files on a full disk (LO4).
+func (l *Ledger) PageOutFailed(job *Job, opener uint32, file ids.Ino, kind errs.Kind) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	page := job.lossOfPage(l.cfg.SinceBoot(), kind)
 	page.mapped = file
-	begins := l.series.add(seriesKey{file, job.Session(), kind}, page.Noticed)
+	begins := l.series.add(seriesKey{opener, job.Session(), kind}, page.Noticed)
 	page.StopsRemovals = begins
 	isSame := func(lost *loss) bool {
 		return lost.mapped == file && len(lost.Told) == 0 && maps.Equal(lost.Sessions, page.Sessions)
@@ -210,9 +216,8 @@ func (l *Ledger) PageOutFailed(job *Job, file ids.Ino, kind errs.Kind) {
 type pageSeries map[seriesKey]time.Duration
 
 type seriesKey struct {
-	file    ids.Ino
-	session uint32
-	kind    errs.Kind
+	opener, session uint32
+	kind            errs.Kind
 }
 
 // seriesPause is the time without a failure that ends a series.

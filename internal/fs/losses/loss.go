@@ -22,6 +22,8 @@ type loss struct {
 
 	// StopsRemovals says that other jobs get an error too, for their next Removal. Release 0.2.0 does not set it.
 	StopsRemovals bool `cbor:",omitempty"`
+	// Retracted says that the loss affects no job any more, and only stops removals; see retractFailedWrite.
+	Retracted bool `cbor:",omitempty"`
 
 	// FailedWrites is 0 for a crash. Otherwise the loss is one of buffered writes, and this counts the files that
 	// have not returned the error yet.
@@ -58,6 +60,9 @@ type jobKey struct {
 // make the new logins of all others fail, so such a loss spares the sessions with another login user. sudo(8), su(1)
 // and setsid(1) keep the login user.
 func (lost *loss) affects(lineage []Process) bool {
+	if lost.Retracted {
+		return false
+	}
 	if lost.Everybody || lineage == nil || lost.Starters[lineage[0].Session] {
 		return true
 	}
@@ -81,8 +86,8 @@ func (lost *loss) affects(lineage []Process) bool {
 // daemon may even be told over a socket. So any removal may be that of the only copy, whoever makes it.
 //
 // A page over a quota spares other login users here too.
-func (lost *loss) stopsRemovalBy(caller Process) bool {
-	return lost.StopsRemovals && (len(lost.LoginUsers) == 0 || lost.LoginUsers[caller.LoginUser])
+func (lost *loss) stopsRemovalBy(lineage []Process) bool {
+	return lost.StopsRemovals && (len(lost.LoginUsers) == 0 || lineage == nil || lost.LoginUsers[lineage[0].LoginUser])
 }
 
 // A commandKey identifies a child of a job's process. The zero value stands for that process itself.
@@ -163,15 +168,34 @@ const (
 
 // A class has the losses that may be merged. So failed writes give no job another error for a crash, and pages over a
 // quota none for a failed write.
-type class struct{ failedWrite, overQuota bool }
+type class struct{ failedWrite, overQuota, retracted bool }
 
-func (lost *loss) class() class { return class{lost.FailedWrites > 0, len(lost.LoginUsers) > 0} }
+func (lost *loss) class() class {
+	return class{lost.FailedWrites > 0, len(lost.LoginUsers) > 0, lost.Retracted}
+}
 
-// retractFailedWrite removes a loss whose job has got the error from the file. It keeps a loss that has absorbed another.
-func (s *state) retractFailedWrite(lost *loss) {
-	if lost.FailedWrites == 1 {
-		s.Losses = slices.DeleteFunc(s.Losses, func(other *loss) bool { return other == lost })
+// retractFailedWrite records that a caller has got the error of a loss from the file. The caller's ancestors learn of
+// that from its exit status. next is for telling.Next. It leaves a loss alone that has been merged with another.
+//
+// The latest retracted loss stands for all earlier ones: whoever has had an error since then has had one after those too.
+func (s *state) retractFailedWrite(lost *loss, lineage []Process, user uint32, next commandKey) {
+	if lost.FailedWrites > 1 || !slices.Contains(s.Losses, lost) {
+		return
 	}
+	lost.Retracted = true
+	lost.Everybody = false
+	lost.Sessions = nil
+	for i := range max(len(lineage), 1) {
+		job, command := lost.jobOf(lineage[i:], user)
+		lost.tell(job, telling{Command: command, Next: next})
+	}
+	var latest *loss
+	for _, other := range s.Losses {
+		if other.Retracted {
+			latest = other
+		}
+	}
+	s.Losses = slices.DeleteFunc(s.Losses, func(other *loss) bool { return other.Retracted && other != latest })
 }
 
 // add adds a loss. If its class has too many, add merges two neighbors.

@@ -478,7 +478,7 @@ func TestWriteFailed(t *testing.T) {
 		script := m.init.login(alice)
 		reported := m.WriteFailed(m.JobOf(script), 12, errs.NoSpace)
 		if closes {
-			reported()
+			reported(script.fork())
 		}
 		m.expect("the next command", script.fork().isRefused(), !closes)
 		if err := m.CheckDir(script.fork(), 2, tree); errs.KindOf(err) != errs.NoSpace {
@@ -513,7 +513,7 @@ func TestWriteFailsInOtherSession(t *testing.T) {
 		what := fmt.Sprintf("%s after %s, with the login user %d and %v", remover, writer, login, kind)
 		m.expect(what+": follows", m.JobOf(p).Follows(written), true)
 		m.expect(what+": an older session follows", m.JobOf(daemon).Follows(written), false)
-		m.PageOutFailed(written, 12, kind)
+		m.PageOutFailed(written, 0, 12, kind)
 		m.restart()
 		m.expect(what, p.isRefused(), true)
 		m.expect(what+": an older session", daemon.isRefused(), false)
@@ -534,8 +534,8 @@ func TestLossStopsRemovalsOfOtherJobs(t *testing.T) {
 	for cause, lose := range map[string]func(m *machine, writer *process){
 		"a crash":        func(m *machine, p *process) { p.change(12) },
 		"a failed write": func(m *machine, p *process) { m.WriteFailed(m.JobOf(p), 12, errs.NoSpace) },
-		"a failed page":  func(m *machine, p *process) { m.PageOutFailed(m.JobOf(p), 12, errs.NoSpace) },
-		"a quota":        func(m *machine, p *process) { m.PageOutFailed(m.JobOf(p), 12, errs.OverQuota) },
+		"a failed page":  func(m *machine, p *process) { m.PageOutFailed(m.JobOf(p), 0, 12, errs.NoSpace) },
+		"a quota":        func(m *machine, p *process) { m.PageOutFailed(m.JobOf(p), 0, 12, errs.OverQuota) },
 	} {
 		m := newMachine(t)
 		script := m.init.login(alice).loggedIn(alice)
@@ -548,7 +548,9 @@ func TestLossStopsRemovalsOfOtherJobs(t *testing.T) {
 		for name, job := range map[string]*process{"the script": script, "xargs": xargs, "a daemon": daemon} {
 			what := fmt.Sprintf("after %s, %s", cause, name)
 			m.expect(what+" writes", job.isRefused(), false)
-			m.expect(what+" removes", job.fork().cannotRemove("a"), true)
+			rm := job.fork()
+			m.expect(what+" removes", rm.cannotRemove("a"), true)
+			m.expect(what+" logs the error", rm.isRefused(), false)
 			m.expect(what+" goes on removing", job.fork().cannotRemove("b"), true)
 			m.now += RefusalTime
 			m.expect(what+" tries again", job.fork().cannotRemove("a"), false)
@@ -569,10 +571,54 @@ func TestOtherJobKeepsWriting(t *testing.T) {
 	}
 	m.now += RefusalTime
 	m.expect("a later truncation", truncationFails(), false)
+}
 
-	reported := m.WriteFailed(m.JobOf(m.init.login(alice)), 12, errs.NoSpace)
-	reported()
-	m.expect("a truncation after the writer has got its error", truncationFails(), false)
+// LO6: a writer that has got its error can clean up, and so can its script. The rest of its pipeline has heard nothing.
+func TestWriterGetsItsError(t *testing.T) {
+	m := newMachine(t)
+	script := m.init.login(alice)
+	xargs := script.fork()
+	for range 2 * maxLosses {
+		writer := script.fork()
+		m.WriteFailed(m.JobOf(writer), 12, errs.NoSpace)(writer)
+		m.expect("the writer", writer.cannotRemove("copy"), false)
+		m.expect("its script", script.fork().cannotRemove("copy"), false)
+	}
+	m.restart()
+	m.expect("a marker by the pipeline", xargs.fork().isRefused(), false)
+	m.expect("a removal by the pipeline", xargs.fork().cannotRemove("source"), true)
+	if n := len(m.state.Losses); n != 1 {
+		t.Errorf("the Ledger has %d losses", n)
+	}
+
+	hidden := script.fork()
+	hidden.hidden = true
+	m.WriteFailed(m.JobOf(hidden), 12, errs.NoSpace)(hidden)
+	m.expect("a hidden writer", hidden.cannotRemove("copy"), false)
+}
+
+// LO4: however many programs keep running after their error, each of them can remove files again.
+func TestManyDaemons(t *testing.T) {
+	m := newMachine(t)
+	var daemons []*process
+	for range 2 * maxDoubts {
+		daemons = append(daemons, m.init.login(bob))
+	}
+	m.WriteFailed(m.JobOf(m.init.login(alice)), 12, errs.NoSpace)
+	for i, supervisor := range daemons {
+		daemons[i] = supervisor.fork()
+		daemons[i].ignores = true
+	}
+	for round := range 2 {
+		m.now += RefusalTime
+		refused := 0
+		for _, daemon := range daemons {
+			if daemon.cannotRemove("log") {
+				refused++
+			}
+		}
+		m.expect(fmt.Sprintf("%d removals in round %d", refused, round), refused > 0, round == 0)
+	}
 }
 
 // LO4 LO6: other jobs get one error for each series of failed pages, also if its losses are merged.
@@ -585,23 +631,26 @@ func TestSeriesOfFailedPages(t *testing.T) {
 		m.now += seriesPause
 		for round := range 5 {
 			m.now += seriesPause / 2
-			m.PageOutFailed(m.JobOf(program), 12, errs.NoSpace)
+			m.PageOutFailed(m.JobOf(program), 0, ids.Ino(12+round), errs.NoSpace)
 			m.expect(fmt.Sprintf("round %d of series %d", round, series), operator.fork().cannotRemove("a"), round == 0)
 		}
 	}
 	for range 4 * maxLosses {
 		m.now += RefusalTime
-		m.PageOutFailed(m.JobOf(program), 12, errs.NoSpace)
+		m.PageOutFailed(m.JobOf(program), 0, 12, errs.NoSpace)
 		program.fork().isRefused()
 	}
 	m.expect("a job that has slept through it all", sleeper.cannotRemove("a"), true)
+	m.now += RefusalTime
+	m.PageOutFailed(m.JobOf(program), program.fork().ID, 12, errs.NoSpace)
+	m.expect("that job after the failure of another process", sleeper.cannotRemove("a"), true)
 }
 
 // LO1: a process that has started the writer belongs to its job, whoever has logged in since.
 func TestWriteFailsUnderSupervisor(t *testing.T) {
 	m := newMachine(t)
 	supervisor := m.init.login(0)
-	m.PageOutFailed(m.JobOf(supervisor.login(alice).loggedIn(alice)), 12, errs.OverQuota)
+	m.PageOutFailed(m.JobOf(supervisor.login(alice).loggedIn(alice)), 0, 12, errs.OverQuota)
 	m.expect("the supervisor", supervisor.isRefused(), true)
 }
 
@@ -617,9 +666,9 @@ func TestFailedWriteStopsNewLogins(t *testing.T) {
 			for _, next := range []uint32{alice, bob, NoLogin} {
 				m := newMachine(t)
 				server := m.init.login(0)
-				m.PageOutFailed(m.JobOf(start(server, alice)), 12, kind)
+				m.PageOutFailed(m.JobOf(start(server, alice)), 0, 12, kind)
 				for range maxLosses { // these absorb the first loss
-					m.PageOutFailed(m.JobOf(start(m.init.login(0), carol)), 12, kind)
+					m.PageOutFailed(m.JobOf(start(m.init.login(0), carol)), 0, 12, kind)
 				}
 				what := fmt.Sprintf("%s of the login user %d after %v", name, next, kind)
 				m.expect(what, start(server, next).isRefused(), next == alice || kind != errs.OverQuota)
@@ -634,7 +683,7 @@ func TestPageOutFailed(t *testing.T) {
 	script := m.init.login(alice)
 	failPages := func() {
 		for range 3 {
-			m.PageOutFailed(m.JobOf(script), 12, errs.NoSpace)
+			m.PageOutFailed(m.JobOf(script), 0, 12, errs.NoSpace)
 		}
 	}
 	for range 2 {
@@ -665,7 +714,7 @@ func TestPagesKeepFailing(t *testing.T) {
 				m.now += RefusalTime
 				mapping = m.Renew(mapping)
 				for file := range ids.Ino(c.files) {
-					m.PageOutFailed(mapping, 10+file, kind)
+					m.PageOutFailed(mapping, 0, 10+file, kind)
 				}
 				m.expect("the program", program.fork().isRefused(), true)
 			}
@@ -695,7 +744,7 @@ func TestPageFailsAfterStore(t *testing.T) {
 	m.now += time.Hour
 	remover := program.fork().login(0)
 	m.now += 2 * time.Second
-	m.PageOutFailed(m.Renew(mapping), 12, errs.NoSpace)
+	m.PageOutFailed(m.Renew(mapping), 0, 12, errs.NoSpace)
 	m.expect("sudo", remover.isRefused(), true)
 }
 

@@ -142,7 +142,7 @@ func (l *Ledger) refusesLocked(c Caller, lineage []Process, user uint32, removes
 	continues := false
 	for _, lost := range l.state.Losses {
 		affected := lost.affects(lineage)
-		if !affected && !lost.stopsRemovalBy(lineage[0]) {
+		if !affected && !lost.stopsRemovalBy(lineage) {
 			continue
 		}
 		job, command := lost.jobOf(lineage, user)
@@ -161,7 +161,7 @@ func (l *Ledger) refusesLocked(c Caller, lineage []Process, user uint32, removes
 			continues = true
 		case process != run.process:
 			run.alone = true
-		case !repeats:
+		case !r.repeats(process, run.first): // until then, the process may only be logging its error
 			delete(r.removals, key)
 		}
 	}

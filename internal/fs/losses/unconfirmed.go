@@ -47,9 +47,12 @@ func (j *Job) SharesSession(other *Job) bool {
 	return j.isKnown() && other.isKnown() && j.Session() == other.Session()
 }
 
-// SharesLoginUser reports whether two jobs may have the same Process.LoginUser. Either may be nil.
-func (j *Job) SharesLoginUser(other *Job) bool {
-	return !j.isKnown() || !other.isKnown() || j.lineage[0].LoginUser == other.lineage[0].LoginUser
+// FollowsQuotaOf reports whether a job's Removal fails if a page of a writer exceeds a quota. Either job may be nil.
+func (j *Job) FollowsQuotaOf(writer *Job) bool {
+	if !j.isKnown() || !writer.isKnown() {
+		return true
+	}
+	return j.lineage[0].LoginUser == writer.lineage[0].LoginUser || slices.Contains(writer.sessions, j.Session())
 }
 
 // Follows reports whether the changes of a job may rely on the writes of another. That is so if the failure of such

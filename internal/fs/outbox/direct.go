@@ -57,11 +57,18 @@ func (o *Outbox) submitInTurn(ctx context.Context, c *Change) (call *router.Call
 		o.writeBack.suspendLocked()
 		defer o.writeBack.resumeLocked()
 	}
-	if c.NoWait && !o.tryPassLocked(upTo) {
+	// Not every failed page stops a removal, so the Ledger must decide and not the group. Otherwise nobody
+	// could make space while a program keeps storing into a mapping.
+	isPage := func(e *entry) bool { return e.write.Page }
+	awaitsPages := c.Removes && o.lastLocked(upTo, isPage) != nil
+	if c.NoWait && (awaitsPages || !o.tryPassLocked(upTo)) {
 		return nil, nil, errs.Busy
 	}
 	hasTurn := o.beginChangeLocked(c.Process)
 	err = o.passLocked(ctx, upTo)
+	if err == nil && awaitsPages {
+		err = o.deliverLocked(ctx, upTo, isPage)
+	}
 	if err == nil {
 		err = o.askLocked(&c.Maker)
 	}

@@ -306,18 +306,33 @@ func (q *Enforcer) Admit(
 	return submit()
 }
 
-// HasAmpleRoom reports whether some bytes take at most half of the room that each quota around a file has left.
-// The other half allows for the writes in flight. It returns false if a read fails.
-func (q *Enforcer) HasAmpleRoom(ctx index.Scope, inner ids.Quota, bytes int64) bool {
-	quotas, err := q.limiting(ctx, inner)
-	for _, id := range quotas {
-		state.WillWait(ctx)
-		limits, _ := namespace.GetQuota(q.store.Applied(ctx, ids.Namespace), id)
-		if limits.Bytes > 0 && bytes > q.available(ctx, id, limits.Bytes)/2 {
-			return false
+// Tight takes the bytes that may be added to the files of some innermost quotas, and returns the quotas among those
+// in which the bytes might not fit. They fit if they take at most half of what each enclosing quota has left. The other
+// half allows for the writes in flight. If a read fails, all quotas count as tight.
+func (q *Enforcer) Tight(ctx index.Scope, added map[ids.Quota]int64) map[ids.Quota]bool {
+	inside := map[ids.Quota][]ids.Quota{}
+	for inner := range added {
+		quotas, _ := q.limiting(ctx, inner) // ctx has the error
+		for _, id := range quotas {
+			inside[id] = append(inside[id], inner)
 		}
 	}
-	return err == nil && ctx.ReadErr() == nil
+	tight := map[ids.Quota]bool{}
+	for id, inners := range inside {
+		state.WillWait(ctx)
+		limits, _ := namespace.GetQuota(q.store.Applied(ctx, ids.Namespace), id)
+		room := q.available(ctx, id, limits.Bytes) / 2
+		for _, inner := range inners {
+			room -= min(added[inner], room+1) // -1 at the least
+		}
+		for _, inner := range inners {
+			tight[inner] = tight[inner] || room < 0
+		}
+	}
+	for inner := range added {
+		tight[inner] = tight[inner] || ctx.ReadErr() != nil
+	}
+	return tight
 }
 
 // admit is the slow path of Admit. It returns how many bytes it has added to the quota's flow.

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/fs/filelocks"
 	"dfs/internal/fs/losses"
 	"dfs/internal/fs/outbox"
+	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
@@ -50,9 +51,9 @@ type Handle struct {
 	gap outbox.Gap // see gap.go
 
 	mu          sync.Mutex
-	failed      errs.Kind         // first unreported write error (U7)
-	lossReports map[uint32]func() // for that error, the results of losses.Ledger.WriteFailed by the writers' sessions
-	refused     bool              // a write has got that error; see refuseWrite
+	failed      errs.Kind                      // first unreported write error (U7)
+	lossReports map[uint32]func(losses.Caller) // for that error, the results of losses.Ledger.WriteFailed by the writers' sessions
+	refused     bool                           // a write has got that error; see refuseWrite
 	run         writeRun
 	runs        uint64 // how many runs have begun
 
@@ -130,8 +131,8 @@ func (h *Handle) takeErrorLocked(ctx context.Context) errs.Kind {
 	k := h.failed
 	h.failed = errs.OK
 	for writer, reported := range h.lossReports {
-		if writer == 0 || writer == sessionOf(ctx) {
-			reported()
+		if c, ok := ctx.(*state.Caller); ok && (writer == 0 || writer == sessionOf(ctx)) {
+			reported(lossCaller{c})
 		}
 	}
 	h.lossReports = nil

@@ -63,7 +63,7 @@ func (fs *FS) beginChange(ctx *state.Caller, ino ids.Ino, maker state.Maker) err
 	if err := maker.Ask(); err != nil {
 		return err
 	}
-	if ctx.Job() == nil {
+	if ctx.Job() == nil || maker.Removes { // a CREATE with O_TRUNC may find that the file exists
 		maker.Job = fs.losses.JobOf(lossCaller{ctx})
 		maker.Process = ctx.ProcessID()
 		maker.Thread = ctx.Thread
@@ -133,7 +133,7 @@ func (h *Handle) noteLoss(job *losses.Job, k errs.Kind) {
 		return
 	}
 	if h.lossReports == nil {
-		h.lossReports = map[uint32]func(){}
+		h.lossReports = map[uint32]func(losses.Caller){}
 	}
 	if h.lossReports[job.Session()] == nil {
 		h.lossReports[job.Session()] = h.losses.WriteFailed(job, h.File.Ino, k)
@@ -144,7 +144,7 @@ func (h *Handle) noteLoss(job *losses.Job, k errs.Kind) {
 // would not do, because a program that only stores never takes the handle's error.
 func (h *Handle) notePageLoss(job *losses.Job, k errs.Kind) {
 	if k != errs.Fenced { // as in noteLoss
-		h.losses.PageOutFailed(job, h.File.Ino, k)
+		h.losses.PageOutFailed(job, h.author.Process, h.File.Ino, k)
 	}
 }
 

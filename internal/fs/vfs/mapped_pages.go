@@ -6,7 +6,6 @@ import (
 
 	"dfs/internal/fs/state"
 	"dfs/internal/index"
-	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 )
 
@@ -27,38 +26,45 @@ func (fs *FS) pageOutBeforeRemoval(ctx *state.Caller, locked ids.Ino) error {
 		return nil
 	}
 	remover := fs.losses.JobOf(lossCaller{ctx})
-	var atRisk, limited []*File
-	for _, h := range handles {
-		switch f := h.File; {
-		case state.IsDown(fs.store, fs.store.DataShard(f.Ino)): // its pages wait, and the removal must not
-		case !fs.outbox.MayBuffer(f.Ino, math.MaxInt): // the disks are nearly full
-			atRisk = append(atRisk, f)
-		case !remover.SharesLoginUser(h.pageJob()): // a page over a quota would not stop the removal
-		case state.KindOf(fs.rules.mayChange(index.NewScope(ctx), h)) == errs.OverQuota: // the history budget
-			atRisk = append(atRisk, f)
-		case f.quota() != 0:
-			limited = append(limited, f)
+	var atRisk, sparse []*File
+	holes := map[ids.Quota]int64{}
+	for sub, handles := range groupByShard(fs.store, handles) {
+		if state.IsDown(fs.store, sub) { // its pages wait, and the removal must not
+			continue
+		}
+		nearlyFull := !fs.outbox.MayBuffer(handles[0].File.Ino, math.MaxInt)
+		for _, h := range handles {
+			switch f := h.File; {
+			case nearlyFull:
+				atRisk = append(atRisk, f)
+			case !remover.FollowsQuotaOf(h.pageJob()):
+			case fs.rules.exceedsBudget(ctx, h):
+				atRisk = append(atRisk, f)
+			case f.quota() != 0:
+				if bytes := fs.mappableHoles(ctx, f); bytes > 0 {
+					sparse = append(sparse, f)
+					holes[f.quota()] += min(bytes, math.MaxInt64-holes[f.quota()])
+				}
+			}
 		}
 	}
-	return fs.kernel.PageOutUnderLock(ctx, append(atRisk, fs.nearQuota(ctx, limited)...), locked)
+	tight := fs.Quotas.Tight(index.NewScope(ctx), holes)
+	for _, f := range sparse {
+		if tight[f.quota()] {
+			atRisk = append(atRisk, f)
+		}
+	}
+	return fs.kernel.PageOutUnderLock(ctx, atRisk, locked)
 }
 
-// nearQuota returns those of some files whose holes might not fit into their quotas. files may repeat.
-func (fs *FS) nearQuota(ctx *state.Caller, files []*File) (near []*File) {
-	sparse := map[ids.Quota][]*File{}
-	var allHoles int64 // the quotas may share an outer one
-	for _, f := range files {
-		if holes := fs.mappableHoles(ctx, f); holes > 0 {
-			sparse[f.quota()] = append(sparse[f.quota()], f)
-			allHoles += min(holes, math.MaxInt64-allHoles)
-		}
+// groupByShard groups handles by the data shards of their files.
+func groupByShard(store Store, handles []*Handle) map[ids.Subgroup][]*Handle {
+	groups := map[ids.Subgroup][]*Handle{}
+	for _, h := range handles {
+		sub := store.DataShard(h.File.Ino)
+		groups[sub] = append(groups[sub], h)
 	}
-	for quota, files := range sparse {
-		if !fs.Quotas.HasAmpleRoom(index.NewScope(ctx), quota, allHoles) {
-			near = append(near, files...)
-		}
-	}
-	return near
+	return groups
 }
 
 // mappableHoles returns at least the bytes that stores through a mapping can have added to a file. Those

@@ -72,6 +72,26 @@ func TestHolesAppearBetweenRemovals(t *testing.T) {
 	remove(1)
 }
 
+// A file that is too large for its quota costs the files of other quotas nothing.
+func TestHolesOfSeparateQuotas(t *testing.T) {
+	fs := vfstest.NewMount(t)
+	for dir, holes := range map[string]int64{"images": 1 << 30, "database": 4096} {
+		fs.Cluster.Run(t, "mkdir "+dir)
+		quota := namespace.SetQuota{Dir: fs.Cluster.InoAt(t, dir), Limits: namespace.Limits{Bytes: 1 << 20}}
+		fs.Cluster.Must(ids.Namespace, quota.Encode())
+		fs.Cluster.Run(t, "write "+dir+"/f x")
+		h := fs.NewHandle(&vfs.File{Ino: fs.Cluster.InoAt(t, dir+"/f")}, unix.O_RDWR)
+		_, err := fs.Open(fs.Caller(), h, false)
+		must(t, err)
+		resize(t, fs, h, holes)
+		fs.Kernel.Mapped = append(fs.Kernel.Mapped, h)
+	}
+	must(t, fs.BeginRemoval(fs.Caller(), ids.RootIno, "source"))
+	if got := fs.Kernel.PageOuts.Load(); got != 1 {
+		t.Errorf("%d files are written out, want 1", got)
+	}
+}
+
 func resize(t *testing.T, fs *vfstest.Mount, h *vfs.Handle, size int64) {
 	t.Helper()
 	must(t, <-vfstest.Then(fs.SetAttr(fs.Caller(), h.File, vfs.AttrChange{SetSize: true, Size: size, Handle: h}), true))

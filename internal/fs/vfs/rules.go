@@ -89,6 +89,12 @@ func (rc *ruleChecker) mayChange(ctx index.Scope, h *Handle) error {
 	return rc.checkRules(h, changes, r, &inode)
 }
 
+// exceedsBudget reports whether mayChange refuses a change for the history budget. A failed read does
+// not fail the request.
+func (rc *ruleChecker) exceedsBudget(ctx *state.Caller, h *Handle) bool {
+	return h.ruleChanges.Load() != rc.changes.Load() && state.KindOf(rc.mayChange(index.NewScope(ctx), h)) == errs.OverQuota
+}
+
 // checkRules is mayChange for an inode that has been read from r. changes must be the value of
 // rc.changes from before the read, so that a change during the read causes another check.
 func (rc *ruleChecker) checkRules(h *Handle, changes uint64, r index.Reader, inode *namespace.Inode) error {
