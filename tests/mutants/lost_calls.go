@@ -62,7 +62,7 @@ var lostCalls = []mutant{
 	one("a write makes the earlier stores of its handle seem later", "./internal/fs/vfs TestFailedPageStopsSessionAfterStore",
 		"internal/fs/vfs/losses.go", "!ctx.Job().SharesSession(h.job.Load())", "true"),
 	one("pages over a quota repeat the errors of a failed write", "./internal/fs/losses TestPagesKeepFailing",
-		"internal/fs/losses/loss.go", "len(lost.LoginUsers) > 0}", "false}"),
+		"internal/fs/losses/loss.go", "len(lost.LoginUsers) > 0, ", "false, "),
 	one("the first command of a pipeline uses up the error of the last", "./internal/fs/losses TestPipeline",
 		"internal/fs/losses/loss.go", "command.isBefore(told.Next)", "command.isBefore(told.Command)"),
 	one("only the first failed page of a mapping is reported", "./internal/fs/losses TestPageOutFailed",
