@@ -7,6 +7,7 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/changes"
 	"dfs/internal/fs/command"
+	"dfs/internal/fs/losses"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/rpc"
 )
@@ -54,7 +55,7 @@ func (cs *callServer) beginRemoval(c *command.Call, dryRun bool) error {
 	if dryRun || c.ReadOnly != nil {
 		return nil
 	}
-	return cs.fs.BeginRemoval(c.Ctx, cs.cfg.Root, "")
+	return cs.fs.BeginRemoval(c.Ctx, losses.Removal{Ino: cs.cfg.Root})
 }
 
 func (cs *callServer) callRestore(c *command.Call, req mountcall.RestoreRequest) (mountcall.RestoreReply, error) {

@@ -158,6 +158,36 @@ func TestFailedWriteStopsPipeline(t *testing.T) {
 	}
 }
 
+// U38: after the loss of another job, a program can still remove its lock files, but nothing that a writer can have read.
+func TestLossSparesScratchFiles(t *testing.T) {
+	m := mount(t)
+	m.sh(t, "echo data >old; sync .")
+	shell := m.command(`echo >lock; echo >temporary; mkdir dir
+		echo >read; cat read >/dev/null; echo >replaced; mv old replaced
+		sync .; echo ready; read go
+		rm lock; true >temporary; rmdir dir
+		if rm read; then exit 1; fi
+		rm temporary
+		if rm replaced; then exit 1; fi`)
+	shell.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	shell.Stderr = t.Output()
+	proceed, err := shell.StdinPipe()
+	must(t, err)
+	ready, err := shell.StdoutPipe()
+	must(t, err)
+	must(t, shell.Start())
+	_, err = ready.Read(make([]byte, 1))
+	must(t, err)
+	time.Sleep(3 * losses.StartedPrecision) // or the shell would belong to the writer's job
+
+	m.store.FailWrites(errs.NoSpace)
+	writer := m.command(fmt.Sprintf(`perl -e 'open F, "+<replaced"; syswrite F, "x" x %d or die $!' 2>&1`, largeWrite))
+	writer.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	must(t, writer.Run())
+	fmt.Fprintln(proceed)
+	must(t, shell.Wait())
+}
+
 // storeInto creates a sparse file, and fills it through a mapping that lasts until the test ends. again fills it anew.
 func (m *testMount) storeInto(t *testing.T, name string, size int) (_ *os.File, again func()) {
 	t.Helper()

@@ -8,6 +8,7 @@ import (
 
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/losses"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
@@ -145,7 +146,7 @@ func (f *filesystem) link(ctx *state.Caller, in *fuse.LinkIn, name string, out *
 
 // Unlink is unlink(2).
 func (f *filesystem) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	return f.remove("unlink", cancel, h, name, func(parent ids.Ino) namespace.Op {
+	return f.remove("unlink", cancel, h, losses.Removal{Name: name}, func(parent ids.Ino) namespace.Op {
 		return namespace.Unlink{Parent: parent, Name: name}
 	})
 }
@@ -157,24 +158,25 @@ func (f *filesystem) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string
 		defer f.end(ctx, &code)
 		return f.toStatus("rmdir", f.snapshots.remove(ctx, dir.Ino, name))
 	}
-	return f.remove("rmdir", cancel, h, name, func(parent ids.Ino) namespace.Op {
+	removal := losses.Removal{Name: name, Harmless: true} // the directory is empty
+	return f.remove("rmdir", cancel, h, removal, func(parent ids.Ino) namespace.Op {
 		return namespace.Rmdir{Parent: parent, Name: name}
 	})
 }
 
 func (f *filesystem) remove(
-	what string, cancel <-chan struct{}, h *fuse.InHeader, name string, op func(parent ids.Ino) namespace.Op,
+	what string, cancel <-chan struct{}, h *fuse.InHeader, r losses.Removal, op func(parent ids.Ino) namespace.Op,
 ) (code fuse.Status) {
 	ctx := f.caller(cancel, h)
 	defer f.end(ctx, &code)
-	parent, err := f.shrinkingNode(ctx, h.NodeId, name)
+	parent, err := f.shrinkingNode(ctx, h.NodeId, r)
 	if err != nil {
 		return f.toStatus(what, err)
 	}
 	parent.removals.Add(1)
 	return answer[none, none]{
 		what: what,
-		fill: func(_ context.Context, _ none, err error, _ *none) error { return nameError(name, err) },
+		fill: func(_ context.Context, _ none, err error, _ *none) error { return nameError(r.Name, err) },
 	}.send(f, ctx, h, f.fs.Remove(ctx, op(parent.Ino)), nil)
 }
 
@@ -222,7 +224,7 @@ func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, oldName, 
 func (f *filesystem) renameOp(
 	ctx *state.Caller, in *fuse.RenameIn, oldName, newName string,
 ) (op namespace.Rename, _ error) {
-	from, err := f.shrinkingNode(ctx, in.NodeId, "")
+	from, err := f.shrinkingNode(ctx, in.NodeId, losses.Removal{})
 	if err != nil {
 		return op, err
 	}

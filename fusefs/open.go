@@ -78,6 +78,9 @@ func (c *creation) fill(ctx context.Context, made namespace.CreateResult, err er
 	c.f.cache.OpenCreated(ctx, &h.cached, &h.n.cached, c.in.Flags, c.in.Pid, c.author, &made.Inode)
 	h.file = h.cached.Handle
 	h.file.NoteOpener(c.job)
+	if c.name != "" {
+		c.f.fs.NoteCreated(c.job, made.Inode.Home, c.name, made.Ino)
+	}
 	c.f.addFile(h, false, &out.OpenOut)
 	c.opened = h
 	if vfs.IsReadable(c.in.Flags) && !c.f.fs.Reads.MayCache(h.n.file()) {
@@ -264,15 +267,23 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.
 	if err := f.fs.CheckFsync(ctx, h.file); err != nil {
 		return f.toStatus("fsync", err)
 	}
+	var failure error
 	return answer[none, none]{
 		what: "fsync",
 		fill: func(_ context.Context, _ none, err error, _ *none) error {
-			if err == nil && f.store.Losses().Summary().Count != known { // a write to another file has just failed
+			failure = err
+			if err != nil || f.store.Losses().Summary().Count != known { // a write to another file may have failed
 				return errRetry
 			}
-			return err
+			return nil
 		},
-		retry: func(ctx *state.Caller, _ *none) error { return f.fs.CheckFsync(ctx, h.file) },
+		retry: func(ctx *state.Caller, _ *none) error {
+			if failure == nil {
+				return f.fs.CheckFsync(ctx, h.file)
+			}
+			h.file.NoteErrorReturned(ctx)
+			return failure
+		},
 	}.send(f, ctx, &in.InHeader, f.fs.Fsync(ctx, h.file), nil)
 }
 

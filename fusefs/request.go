@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/fusefs/internal/conn"
+	"dfs/internal/fs/losses"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
@@ -57,19 +58,20 @@ func (f *filesystem) mutableNode(ctx *state.Caller, id uint64) (*node, error) {
 	return n, f.fs.BeginChange(ctx, n.Ino)
 }
 
-// shrinkingNode is mutableNode for a request that takes a name or bytes away; see vfs.FS.BeginRemoval.
-func (f *filesystem) shrinkingNode(ctx *state.Caller, id uint64, unlinked string) (*node, error) {
+// shrinkingNode is mutableNode for a request that takes a name or bytes away; see vfs.FS.BeginRemoval. It sets r.Ino.
+func (f *filesystem) shrinkingNode(ctx *state.Caller, id uint64, r losses.Removal) (*node, error) {
 	n, err := f.writableNode(id)
 	if err != nil {
 		return nil, err
 	}
-	return n, f.fs.BeginRemoval(ctx, n.Ino, unlinked)
+	r.Ino = n.Ino
+	return n, f.fs.BeginRemoval(ctx, r)
 }
 
 // mutableFile is shrinkingNode for a request that truncates, and otherwise mutableNode.
 func (f *filesystem) mutableFile(ctx *state.Caller, id uint64, truncates bool) (*node, error) {
 	if truncates {
-		return f.shrinkingNode(ctx, id, "")
+		return f.shrinkingNode(ctx, id, losses.Removal{})
 	}
 	return f.mutableNode(ctx, id)
 }

@@ -8,6 +8,7 @@ import (
 
 	"dfs/fusefs/internal/kcache"
 	"dfs/internal/fs/history"
+	"dfs/internal/fs/losses"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/leaf/errs"
@@ -73,7 +74,7 @@ func (e *snapshotEditor) remove(ctx *state.Caller, dir ids.Ino, name string) err
 	if e.cfg.ReadOnly {
 		return errReadOnlyMount
 	}
-	if err := e.fs.BeginRemoval(ctx, dir, ""); err != nil {
+	if err := e.fs.BeginRemoval(ctx, losses.Removal{Ino: dir}); err != nil {
 		return err
 	}
 	if err := e.checkOwner(ctx, dir, name); err != nil {

@@ -130,6 +130,7 @@ func (s *Server) HandOver(format int) (h Handover, err error) {
 	if c.Conn, h.Connection, err = s.conn.HandOver(); err != nil {
 		return h, err
 	}
+	s.f.store.Losses().HandOverMappings()
 	c.Mount = s.mount
 	c.Origin = s.cfg.origin()
 	h.State = c.encode(format)

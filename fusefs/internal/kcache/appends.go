@@ -38,7 +38,7 @@ type eofState struct {
 func (e *eofState) onPageRead(h *Handle) {
 	e.everRead.Store(true)
 	e.readSinceAppend.Store(true)
-	if h.mayMap() && !h.maps.Load() {
+	if h.MayMap() && !h.maps.Load() {
 		// Count before setting the flag. A concurrent READ that finds the flag set goes on at once,
 		// and an append must see the count by then.
 		e.mappers.Add(1)

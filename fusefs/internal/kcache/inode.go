@@ -118,9 +118,6 @@ type Handle struct {
 	hiddenWriter   bool        // counted in fileState.hiddenWriters
 }
 
-// mayMap reports whether a writable shared mapping can be made through the handle.
-func (h *Handle) mayMap() bool { return h.Flags&unix.O_ACCMODE == unix.O_RDWR }
-
 // Open is vfs.FS.Open. It initializes h, and reports whether the kernel may keep the file's pages.
 // The result matters for mappings. read(2) would find stale pages anyway, through its GETATTR.
 func (c *Cache) Open(ctx *state.Caller, h *Handle, n *Inode, flags uint32, killPrivileges bool) (keep bool, err error) {

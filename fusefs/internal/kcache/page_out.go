@@ -72,7 +72,7 @@ func newPageOut(cfg *Config, twins *twins, dropPages func(*Inode)) *pageOut {
 
 // opened registers a new handle.
 func (w *pageOut) opened(h *Handle) {
-	if h.mayMap() {
+	if h.MayMap() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.handles[h.n] = append(w.handles[h.n], h.Handle)
@@ -81,7 +81,7 @@ func (w *pageOut) opened(h *Handle) {
 
 // released unregisters a handle. The kernel has written out the mappings made through it.
 func (w *pageOut) released(h *Handle) {
-	if !h.mayMap() {
+	if !h.MayMap() {
 		return
 	}
 	w.mu.Lock()

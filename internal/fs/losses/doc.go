@@ -61,10 +61,13 @@
 //
 //	LO1  If a call that has returned is lost, the next change or sync of its job fails, on this mount or a later one.
 //	LO2  A call of another user, or of another process that was running at the time, does not use up that error.
-//	     Nor does a command that exits with status 0, if Caller.Watch can tell.
+//	     Nor does a command that exits with status 0, if Caller.Watch can tell. For the Removal of another job,
+//	     that holds for up to maxDoubts commands.
 //	LO3  The first sync of each directory above the lost change fails, for each user.
 //	LO4  A job that keeps repeating a failed call succeeds in the end, without help from an operator.
-//	LO5  No loss is reported if all calls were known to be durable, for example after a sync.
+//	LO5  No loss is reported if all calls were known to be durable, for example after a sync, and no file is open that
+//	     may be mapped (mappings.go).
 //	LO6  If a call that has returned is lost, the next Removal of every job fails. A series of failed pages counts as
-//	     one loss for that purpose, and a page over a quota spares the jobs of other login users.
+//	     one loss for that purpose, and a page over a quota spares the jobs of other login users. The error that a
+//	     writer takes from its file stands for those of the writer's ancestors.
 package losses

@@ -102,6 +102,7 @@ type Ledger struct {
 	jobs        map[uint32]*Job // by session; see JobOf
 	refusals    refusals
 	series      pageSeries
+	mappings    int // between BeginMapping and EndMapping
 }
 
 // state is what a Ledger knows about losses, and passes to the next Ledger.
@@ -110,6 +111,7 @@ type state struct {
 	Summary            Summary
 	Losses             []*loss
 	Places             places
+	MayBeMapped        bool `cbor:",omitempty"` // see mappings.go; release 0.2.0 ignores it
 }
 
 // New returns a Ledger. If the previous Ledger had unconfirmed changes, New records and logs their loss.
@@ -131,7 +133,10 @@ func New(cfg Config) *Ledger {
 	l.state.PIDNamespace = cfg.PIDNamespace
 	if !left.isEmpty() {
 		l.addCrashLocked(left)
+	} else if saved.MayBeMapped {
+		l.addLostMappingsLocked()
 	}
+	l.state.MayBeMapped = false
 	l.saveLocked()
 	return l
 }
@@ -167,8 +172,9 @@ func (l *Ledger) reportLocked(cause string, lost note) {
 // if that is not known.
 //
 // The caller must call reported if a later write or fsync of the file returns the error to a Caller in the job's session.
-// That Caller and its ancestors then need no other error. Other jobs still get one for a Removal, because the rest of a
-// pipeline does not hear of the writer's error. The syncs of the directories above the file still fail too.
+// The loss then gives no further error to that Caller and its ancestors, under the Caller's user ID. Other programs still
+// get one for a Removal, because the rest of a pipeline does not hear of the writer's error. The syncs of the directories
+// above the file still fail too. reported blocks like Admit.
 func (l *Ledger) WriteFailed(job *Job, file ids.Ino, kind errs.Kind) (reported func(Caller)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -183,6 +189,9 @@ func (l *Ledger) WriteFailed(job *Job, file ids.Ino, kind errs.Kind) (reported f
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.state.retractFailedWrite(lost, lineage, user, l.nextCommand(l.cfg.SinceBoot()))
+		if lost.OnlyRemovals {
+			l.refusals.excuse(processKeyOf(lineage, user), lost)
+		}
 		l.saveLocked()
 	}
 }
@@ -262,6 +271,7 @@ func (l *Ledger) Close(rewound bool) {
 	l.Sweep()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.sweepMappingsLocked()
 	if l.settleAllLocked() {
 		l.saveLocked()
 	}

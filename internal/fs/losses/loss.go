@@ -22,8 +22,8 @@ type loss struct {
 
 	// StopsRemovals says that other jobs get an error too, for their next Removal. Release 0.2.0 does not set it.
 	StopsRemovals bool `cbor:",omitempty"`
-	// Retracted says that the loss affects no job any more, and only stops removals; see retractFailedWrite.
-	Retracted bool `cbor:",omitempty"`
+	// OnlyRemovals says that the loss affects no job, and only stops removals; see retractFailedWrite and mappings.go.
+	OnlyRemovals bool `cbor:",omitempty"`
 
 	// FailedWrites is 0 for a crash. Otherwise the loss is one of buffered writes, and this counts the files that
 	// have not returned the error yet.
@@ -60,7 +60,7 @@ type jobKey struct {
 // make the new logins of all others fail, so such a loss spares the sessions with another login user. sudo(8), su(1)
 // and setsid(1) keep the login user.
 func (lost *loss) affects(lineage []Process) bool {
-	if lost.Retracted {
+	if lost.OnlyRemovals {
 		return false
 	}
 	if lost.Everybody || lineage == nil || lost.Starters[lineage[0].Session] {
@@ -168,46 +168,51 @@ const (
 
 // A class has the losses that may be merged. So failed writes give no job another error for a crash, and pages over a
 // quota none for a failed write.
-type class struct{ failedWrite, overQuota, retracted bool }
+type class struct{ failedWrite, overQuota, onlyRemovals bool }
 
 func (lost *loss) class() class {
-	return class{lost.FailedWrites > 0, len(lost.LoginUsers) > 0, lost.Retracted}
+	return class{lost.FailedWrites > 0, len(lost.LoginUsers) > 0, lost.OnlyRemovals}
 }
 
 // retractFailedWrite records that a caller has got the error of a loss from the file. The caller's ancestors learn of
 // that from its exit status. next is for telling.Next. It leaves a loss alone that has been merged with another.
 //
-// The latest retracted loss stands for all earlier ones: whoever has had an error since then has had one after those too.
+// Of too many such losses, the oldest goes. Merging two would give errors to writers that clean up after their own, and
+// the later losses stop the same removals, except those of their writers.
 func (s *state) retractFailedWrite(lost *loss, lineage []Process, user uint32, next commandKey) {
 	if lost.FailedWrites > 1 || !slices.Contains(s.Losses, lost) {
 		return
 	}
-	lost.Retracted = true
+	lost.OnlyRemovals = true
 	lost.Everybody = false
 	lost.Sessions = nil
 	for i := range max(len(lineage), 1) {
 		job, command := lost.jobOf(lineage[i:], user)
 		lost.tell(job, telling{Command: command, Next: next})
 	}
-	var latest *loss
-	for _, other := range s.Losses {
-		if other.Retracted {
-			latest = other
-		}
+	if same := s.inClassOf(lost); len(same) > maxLosses {
+		s.remove(same[0])
 	}
-	s.Losses = slices.DeleteFunc(s.Losses, func(other *loss) bool { return other.Retracted && other != latest })
+}
+
+func (s *state) inClassOf(lost *loss) []*loss {
+	return slices.DeleteFunc(slices.Clone(s.Losses), func(other *loss) bool { return other.class() != lost.class() })
+}
+
+func (s *state) remove(lost *loss) {
+	s.Losses = slices.DeleteFunc(s.Losses, func(other *loss) bool { return other == lost })
 }
 
 // add adds a loss. If its class has too many, add merges two neighbors.
 func (s *state) add(lost *loss) {
 	s.Losses = append(s.Losses, lost)
-	same := slices.DeleteFunc(slices.Clone(s.Losses), func(other *loss) bool { return other.class() != lost.class() })
+	same := s.inClassOf(lost)
 	if len(same) <= maxLosses {
 		return
 	}
 	earlier, later := pairToMerge(same[:maxLosses]) // the new loss may yet be retracted
 	later.absorb(earlier)
-	s.Losses = slices.DeleteFunc(s.Losses, func(other *loss) bool { return other == earlier })
+	s.remove(earlier)
 }
 
 // pairToMerge returns the two neighbors that stand for the fewest failed writes, relative to the failed writes after

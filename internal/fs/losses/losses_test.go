@@ -580,21 +580,61 @@ func TestWriterGetsItsError(t *testing.T) {
 	xargs := script.fork()
 	for range 2 * maxLosses {
 		writer := script.fork()
-		m.WriteFailed(m.JobOf(writer), 12, errs.NoSpace)(writer)
+		reported := m.WriteFailed(m.JobOf(writer), 12, errs.NoSpace)
+		m.expect("the writer's fsync", writer.isRefused(), true)
+		reported(writer)
 		m.expect("the writer", writer.cannotRemove("copy"), false)
 		m.expect("its script", script.fork().cannotRemove("copy"), false)
 	}
+	logger := xargs.fork()
+	m.WriteFailed(m.JobOf(logger), 13, errs.NoSpace)(logger)
 	m.restart()
 	m.expect("a marker by the pipeline", xargs.fork().isRefused(), false)
 	m.expect("a removal by the pipeline", xargs.fork().cannotRemove("source"), true)
-	if n := len(m.state.Losses); n != 1 {
+	if n := len(m.state.Losses); n > maxLosses {
 		t.Errorf("the Ledger has %d losses", n)
 	}
 
 	hidden := script.fork()
 	hidden.hidden = true
 	m.WriteFailed(m.JobOf(hidden), 12, errs.NoSpace)(hidden)
-	m.expect("a hidden writer", hidden.cannotRemove("copy"), false)
+	m.expect("a hidden program writes", hidden.isRefused(), false)
+}
+
+// LO5 LO6: a mount that ends while a file may be mapped stops the next removals, and no other calls.
+func TestMountEndsWithMappings(t *testing.T) {
+	for event, tt := range map[string]struct {
+		do   func(*machine)
+		lost bool
+	}{
+		"a kill": {func(*machine) {}, true},
+		"a stop": {func(m *machine) { m.Close(false) }, true},
+		"a sync": {func(m *machine) { m.Synced(m.Mark()) }, true},
+		"a live upgrade": {func(m *machine) {
+			m.HandOverMappings()
+			m.Close(false)
+		}, false},
+		"a close and a sync": {func(m *machine) {
+			m.EndMapping()
+			m.Synced(m.Mark())
+		}, false},
+		"a close and a stop": {func(m *machine) {
+			m.EndMapping()
+			m.Close(false)
+		}, false},
+	} {
+		m := newMachine(t)
+		script := m.init.login(alice)
+		m.BeginMapping()
+		tt.do(m)
+		m.restart()
+		m.restart()
+		m.expect("a change after "+event, script.fork().isRefused(), false)
+		m.expect("a removal after "+event, script.fork().cannotRemove("source"), tt.lost)
+		if count := m.Summary().Count; count > 1 || (count == 1) != tt.lost {
+			t.Errorf("%d losses after %s", count, event)
+		}
+	}
 }
 
 // LO4: however many programs keep running after their error, each of them can remove files again.

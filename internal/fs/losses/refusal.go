@@ -2,6 +2,7 @@ package losses
 
 import (
 	"maps"
+	"slices"
 	"time"
 
 	"dfs/internal/leaf/errs"
@@ -22,16 +23,18 @@ const (
 type Removal struct {
 	Ino  ids.Ino // the directory or the file
 	Name string  // that the call unlinks, or ""
+	// Harmless says that the call takes nothing away that another job can have read. The losses of other jobs let it pass.
+	Harmless bool
 }
 
-// IsZero reports whether the call is no removal.
-func (r Removal) IsZero() bool { return r == Removal{} }
+// MayTakeSource reports whether the call may take away the source of another job's write.
+func (r Removal) MayTakeSource() bool { return r != Removal{} && !r.Harmless }
 
 func (r Removal) unlinks() bool { return r.Name != "" }
 
 // refusals has the errors that continue after the first.
 type refusals struct {
-	processes map[refusedKey]time.Duration // until when each is refused
+	processes map[refusedKey]refusal
 	removals  map[runKey]*removalRun
 	doubts    map[runKey]*doubt
 	admitted  map[admittedKey]time.Duration // when each last passed the whole check
@@ -44,6 +47,12 @@ type refusedKey struct {
 	onlyRemovals bool
 }
 
+// A refusal says until when the calls of a refusedKey fail.
+type refusal struct {
+	until  time.Duration
+	causes []*loss
+}
+
 // An admittedKey stands for the removals of a thread, or for its other calls.
 type admittedKey struct {
 	thread  uint32
@@ -54,6 +63,13 @@ type processKey struct {
 	id      uint32
 	started time.Duration
 	user    uint32
+}
+
+func processKeyOf(lineage []Process, user uint32) processKey {
+	if lineage == nil {
+		return processKey{user: user}
+	}
+	return processKey{id: lineage[0].ID, started: lineage[0].Started, user: user}
 }
 
 type runKey struct {
@@ -82,21 +98,41 @@ func (r *refusals) forgetAdmitted() { r.admitted = nil }
 
 // expire removes the refusals that are over.
 func (r *refusals) expire(now time.Duration) {
-	maps.DeleteFunc(r.processes, func(_ refusedKey, until time.Duration) bool { return now >= until })
+	maps.DeleteFunc(r.processes, func(_ refusedKey, refused refusal) bool { return now >= refused.until })
 	maps.DeleteFunc(r.removals, func(_ runKey, run *removalRun) bool { return run.isOver(now) })
+}
+
+// refuse makes the calls of a process fail for RefusalTime.
+func (r *refusals) refuse(key refusedKey, causes []*loss, now time.Duration) {
+	if r.processes == nil {
+		r.processes = map[refusedKey]refusal{}
+	}
+	r.processes[key] = refusal{until: now + RefusalTime, causes: append(causes, r.processes[key].causes...)}
+	r.forgetAdmitted() // the job's next call may end its removalRun
+}
+
+// excuse ends the refusal of a process, unless that has other causes than a loss.
+func (r *refusals) excuse(process processKey, lost *loss) {
+	key := refusedKey{process: process}
+	refused := r.processes[key]
+	refused.causes = slices.DeleteFunc(refused.causes, func(cause *loss) bool { return cause == lost })
+	delete(r.processes, key)
+	if len(refused.causes) > 0 {
+		r.processes[key] = refused
+	}
 }
 
 // repeats reports whether a call fails because its process has just got an error.
 func (r *refusals) repeats(process processKey, removes Removal) bool {
 	_, all := r.processes[refusedKey{process: process}]
 	_, removals := r.processes[refusedKey{process: process, onlyRemovals: true}]
-	return all || removals && !removes.IsZero()
+	return all || removals && removes.MayTakeSource()
 }
 
 // Admit must be called before each change and each sync. It fails with errs.IO if the caller's job has to learn of a
 // loss (LO1, LO6). The call must then change nothing.
 func (l *Ledger) Admit(c Caller, removes Removal) error {
-	key := admittedKey{thread: c.ThreadID(), removes: !removes.IsZero()}
+	key := admittedKey{thread: c.ThreadID(), removes: removes.MayTakeSource()}
 	l.mu.Lock()
 	admitted := len(l.state.Losses) == 0 || l.wasAdmittedLocked(key)
 	l.mu.Unlock()
@@ -130,29 +166,25 @@ func (l *Ledger) refusesLocked(c Caller, lineage []Process, user uint32, removes
 	r := &l.refusals
 	now := l.cfg.SinceBoot()
 	r.expire(now)
-	process := processKey{user: user}
-	if lineage != nil {
-		process.id = lineage[0].ID
-		process.started = lineage[0].Started
-	}
+	process := processKeyOf(lineage, user)
 	repeats := r.repeats(process, removes)
 
-	first := false
-	onlyRemovals := true // all first errors are for the losses of other jobs
+	var owed []*loss     // for which the job gets its error now
+	onlyRemovals := true // none of those affects the job
 	continues := false
 	for _, lost := range l.state.Losses {
 		affected := lost.affects(lineage)
-		if !affected && !lost.stopsRemovalBy(lineage) {
+		if !affected && (removes.Harmless || !lost.stopsRemovalBy(lineage)) {
 			continue
 		}
 		job, command := lost.jobOf(lineage, user)
 		key := runKey{lost, job}
 		run := r.removals[key]
 		switch {
-		case (affected || !removes.IsZero()) && l.owesErrorLocked(key, lineage):
+		case (affected || removes.MayTakeSource()) && l.owesErrorLocked(key, lineage):
 			inDoubt := l.watchLocked(key, c, lineage)
 			lost.tell(job, telling{Command: command, Next: l.nextCommand(now), InDoubt: inDoubt})
-			first = true
+			owed = append(owed, lost)
 			onlyRemovals = onlyRemovals && !affected
 			r.beginRun(key, process, removes, now)
 		case run == nil, run.alone && process != run.process:
@@ -165,16 +197,12 @@ func (l *Ledger) refusesLocked(c Caller, lineage []Process, user uint32, removes
 			delete(r.removals, key)
 		}
 	}
-	refused := first || repeats || continues
+	refused := len(owed) > 0 || repeats || continues
 	if refused {
 		l.state.Summary.Errors++
 	}
-	if first {
-		if r.processes == nil {
-			r.processes = map[refusedKey]time.Duration{}
-		}
-		r.processes[refusedKey{process, onlyRemovals}] = now + RefusalTime
-		r.forgetAdmitted() // the job's next call may end its removalRun
+	if len(owed) > 0 {
+		r.refuse(refusedKey{process, onlyRemovals}, owed, now)
 		l.saveLocked()
 	}
 	return refused

@@ -207,10 +207,7 @@ func (l *Ledger) Begin(job *Job, ino ids.Ino) Change {
 	if !added.isEmpty() {
 		l.appendLocked(added)
 	}
-	if !u.sweeping {
-		u.sweeping = true
-		l.cfg.Scheduler.Go(l.sweepUntilEmpty)
-	}
+	l.startSweepingLocked()
 	c := Change{ledger: l, job: u.jobs[job], inode: u.inodes[ino]}
 	c.job.changes++
 	c.inode.changes++
@@ -257,11 +254,19 @@ func (c *checkpoint) covers(e *entry) bool { return e.ended < c.mark }
 // sweepInterval is the time between sweeps while any change is unconfirmed.
 const sweepInterval = 50 * time.Millisecond
 
+func (l *Ledger) startSweepingLocked() {
+	if !l.unconfirmed.sweeping {
+		l.unconfirmed.sweeping = true
+		l.cfg.Scheduler.Go(l.sweepUntilEmpty)
+	}
+}
+
 func (l *Ledger) sweepUntilEmpty() {
 	for sweeping := true; sweeping; {
 		_ = l.cfg.Scheduler.Sleep(context.Background(), sweepInterval) // the context does not end
 		l.Sweep()
 		l.mu.Lock()
+		l.sweepMappingsLocked()
 		sweeping = !l.closed && !l.unconfirmed.isEmpty()
 		l.unconfirmed.sweeping = sweeping
 		l.mu.Unlock()
@@ -299,6 +304,7 @@ func (l *Ledger) Sweep() {
 func (l *Ledger) confirm(isDurable func(*entry) bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.sweepMappingsLocked()
 	u := &l.unconfirmed
 	before := len(u.jobs) + len(u.inodes)
 	covers := func(e *entry) bool { return e.changes == 0 && isDurable(e) }

@@ -321,6 +321,9 @@ func (q *Enforcer) Tight(ctx index.Scope, added map[ids.Quota]int64) map[ids.Quo
 	for id, inners := range inside {
 		state.WillWait(ctx)
 		limits, _ := namespace.GetQuota(q.store.Applied(ctx, ids.Namespace), id)
+		if limits.Bytes == 0 { // the limit has just been lifted
+			continue
+		}
 		room := q.available(ctx, id, limits.Bytes) / 2
 		for _, inner := range inners {
 			room -= min(added[inner], room+1) // -1 at the least

@@ -143,6 +143,7 @@ type FS struct {
 	ops     *operations
 	rules   *ruleChecker
 	singles singleFiles
+	scratch scratchFiles
 
 	bursts   *bursts     // nil without write-back
 	stopping atomic.Bool // see StopQueueing

@@ -50,12 +50,13 @@ type Handle struct {
 
 	gap outbox.Gap // see gap.go
 
-	mu          sync.Mutex
-	failed      errs.Kind                      // first unreported write error (U7)
-	lossReports map[uint32]func(losses.Caller) // for that error, the results of losses.Ledger.WriteFailed by the writers' sessions
-	refused     bool                           // a write has got that error; see refuseWrite
-	run         writeRun
-	runs        uint64 // how many runs have begun
+	mu           sync.Mutex
+	failed       errs.Kind                      // first unreported write error (U7)
+	lossReports  map[uint32]func(losses.Caller) // for that error, the results of losses.Ledger.WriteFailed by the writers' sessions
+	takenReports map[uint32]func(losses.Caller) // the lossReports between takeErrorLocked and NoteErrorReturned
+	refused      bool                           // a write has got that error; see refuseWrite
+	run          writeRun
+	runs         uint64 // how many runs have begun
 
 	errorsSeen uint64 // writeErrors.failures already seen; guarded by writeResults.mu
 }
@@ -83,10 +84,11 @@ func (h *Handle) closeError() error {
 }
 
 // syncError returns and clears the error of the file's delivered writes, through any handle, for fsync(2) (U7).
-func (h *Handle) syncError(ctx context.Context) error {
+// NoteErrorReturned must follow an error.
+func (h *Handle) syncError() error {
 	h.File.Idle() // collects the results
 	h.mu.Lock()
-	k := h.takeErrorLocked(ctx)
+	k := h.takeErrorLocked()
 	h.mu.Unlock()
 	return earlierWriteError(cmp.Or(h.File.state().results.takeSyncError(h), k))
 }
@@ -98,14 +100,19 @@ func (h *Handle) syncError(ctx context.Context) error {
 // requests, and if one but the first fails, the program gets a short count and no error. cp(1) would
 // write the rest, and exit with status 0. The kernel ends the system call at a failed request, so the
 // next refusal does reach the program.
-func (h *Handle) refuseWrite(ctx context.Context) error {
+func (h *Handle) refuseWrite(ctx *state.Caller) error {
 	h.mu.Lock()
-	defer h.mu.Unlock()
+	k := h.failed
 	if h.lossReports != nil && !h.refused {
 		h.refused = true
-		return earlierWriteError(h.failed)
+	} else {
+		h.takeErrorLocked()
 	}
-	return earlierWriteError(h.takeErrorLocked(ctx))
+	h.mu.Unlock()
+	if k != errs.OK {
+		h.NoteErrorReturned(ctx)
+	}
+	return earlierWriteError(k)
 }
 
 func earlierWriteError(k errs.Kind) error {
@@ -124,19 +131,32 @@ func (h *Handle) fail(k errs.Kind) {
 	}
 }
 
-// takeErrorLocked returns and clears the unreported write error, and tells the losses.Ledger that the
-// caller knows of the loss. Other sessions that have lost writes through a shared descriptor still get their errors.
-func (h *Handle) takeErrorLocked(ctx context.Context) errs.Kind {
+// takeErrorLocked returns and clears the unreported write error.
+func (h *Handle) takeErrorLocked() errs.Kind {
 	h.refused = false
 	k := h.failed
 	h.failed = errs.OK
-	for writer, reported := range h.lossReports {
-		if c, ok := ctx.(*state.Caller); ok && (writer == 0 || writer == sessionOf(ctx)) {
-			reported(lossCaller{c})
+	if h.lossReports != nil {
+		h.takenReports = h.lossReports
+		h.lossReports = nil
+	}
+	return k
+}
+
+// NoteErrorReturned must be called when Fsync has failed, and before the reply. It tells the losses.Ledger that the
+// caller knows of the loss. Other sessions that have lost writes through a shared descriptor still get their errors.
+//
+// NoteErrorReturned may block, because the Ledger reads the caller's lineage.
+func (h *Handle) NoteErrorReturned(ctx *state.Caller) {
+	h.mu.Lock()
+	reports := h.takenReports
+	h.takenReports = nil
+	h.mu.Unlock()
+	for writer, reported := range reports {
+		if writer == 0 || writer == sessionOf(ctx) {
+			reported(lossCaller{ctx})
 		}
 	}
-	h.lossReports = nil
-	return k
 }
 
 // OpenForExec is the kernel's __FMODE_EXEC in the flags of OPEN.

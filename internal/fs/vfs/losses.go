@@ -2,7 +2,6 @@ package vfs
 
 import (
 	"cmp"
-	"context"
 
 	"dfs/internal/fs/losses"
 	"dfs/internal/fs/state"
@@ -29,11 +28,9 @@ func (c lossCaller) Lineage() []losses.Process        { return c.Threads().Linea
 func (c lossCaller) Watch(process uint32) func() bool { return c.Threads().Watch(process) }
 
 // sessionOf returns the session of the request that ctx belongs to, or 0 if that is not known.
-func sessionOf(ctx context.Context) uint32 {
-	if c, ok := ctx.(*state.Caller); ok {
-		if session, known := (lossCaller{c}).Session(); known {
-			return session
-		}
+func sessionOf(ctx *state.Caller) uint32 {
+	if session, known := (lossCaller{ctx}).Session(); known {
+		return session
 	}
 	return 0
 }
@@ -48,13 +45,13 @@ func (fs *FS) BeginChange(ctx *state.Caller, ino ids.Ino) error {
 
 // BeginRemoval is BeginChange for a request that takes a name or bytes away, and so perhaps the source
 // of a write. It also fails for the losses of other jobs, and for mapped pages that find no room.
-// unlinked is the name that the request unlinks, or "".
-func (fs *FS) BeginRemoval(ctx *state.Caller, ino ids.Ino, unlinked string) error {
-	if err := fs.pageOutBeforeRemoval(ctx, ino); err != nil {
+func (fs *FS) BeginRemoval(ctx *state.Caller, r losses.Removal) error {
+	if err := fs.pageOutBeforeRemoval(ctx, r.Ino); err != nil {
 		return err
 	}
-	ask := func() error { return fs.losses.Admit(lossCaller{ctx}, losses.Removal{Ino: ino, Name: unlinked}) }
-	return fs.beginChange(ctx, ino, state.Maker{Removes: true, Ask: ask})
+	r.Harmless = r.Harmless || fs.scratch.covers(r, fs.losses.JobOf(lossCaller{ctx}))
+	ask := func() error { return fs.losses.Admit(lossCaller{ctx}, r) }
+	return fs.beginChange(ctx, r.Ino, state.Maker{Removes: r.MayTakeSource(), Ask: ask})
 }
 
 // beginChange implements BeginChange, and completes maker. The outbox calls maker.Ask again if a write
@@ -115,7 +112,9 @@ func (h *Handle) pageJob() *losses.Job { return cmp.Or(h.job.Load(), losses.Unkn
 // meanwhile. It fails like BeginChange.
 func (fs *FS) CheckFsync(ctx *state.Caller, h *Handle) error {
 	if err := fs.losses.Admit(lossCaller{ctx}, losses.Removal{}); err != nil {
-		return cmp.Or(h.syncError(ctx), err) // as in beginWrite
+		err = cmp.Or(h.syncError(), err) // as in beginWrite
+		h.NoteErrorReturned(ctx)
+		return err
 	}
 	return nil
 }

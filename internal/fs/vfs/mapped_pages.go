@@ -4,6 +4,8 @@ import (
 	"errors"
 	"math"
 
+	"golang.org/x/sys/unix"
+
 	"dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
@@ -17,6 +19,9 @@ import (
 // pages. Any file that is open with O_RDWR may be mapped, and the only page-out that is safe under the
 // locks of a removal also empties the file's cache. SQLite, which removes its journal at each commit,
 // would never have a cached page.
+
+// MayMap reports whether a writable shared mapping can be made through the handle.
+func (h *Handle) MayMap() bool { return h.Flags&unix.O_ACCMODE == unix.O_RDWR }
 
 // pageOutBeforeRemoval returns once the Ledger knows of the dirty pages for which there is no room.
 // locked is the inode that the kernel has locked for the request.

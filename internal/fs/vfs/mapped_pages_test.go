@@ -5,6 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/losses"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
@@ -44,7 +45,7 @@ func TestWhichPagesPrecedeRemoval(t *testing.T) {
 		if tt.overBudget {
 			fs.Cluster.Must(ids.Namespace, retain.Refuse{Refused: true}.Encode())
 		}
-		must(t, fs.BeginRemoval(fs.Caller(), ids.RootIno, "source"))
+		must(t, fs.BeginRemoval(fs.Caller(), losses.Removal{Ino: ids.RootIno, Name: "source"}))
 		if got := fs.Kernel.PageOuts.Load(); got != tt.want {
 			t.Errorf("%s: %d files are written out, want %d", name, got, tt.want)
 		}
@@ -59,7 +60,7 @@ func TestHolesAppearBetweenRemovals(t *testing.T) {
 	fs.Kernel.Mapped = []*vfs.Handle{h}
 	remove := func(want int64) {
 		t.Helper()
-		must(t, fs.BeginRemoval(fs.Caller(), ids.RootIno, "source"))
+		must(t, fs.BeginRemoval(fs.Caller(), losses.Removal{Ino: ids.RootIno, Name: "source"}))
 		if got := fs.Kernel.PageOuts.Load(); got != want {
 			t.Errorf("%d files are written out, want %d", got, want)
 		}
@@ -86,7 +87,7 @@ func TestHolesOfSeparateQuotas(t *testing.T) {
 		resize(t, fs, h, holes)
 		fs.Kernel.Mapped = append(fs.Kernel.Mapped, h)
 	}
-	must(t, fs.BeginRemoval(fs.Caller(), ids.RootIno, "source"))
+	must(t, fs.BeginRemoval(fs.Caller(), losses.Removal{Ino: ids.RootIno, Name: "source"}))
 	if got := fs.Kernel.PageOuts.Load(); got != 1 {
 		t.Errorf("%d files are written out, want 1", got)
 	}

@@ -57,6 +57,9 @@ func (fs *FS) Link(ctx *state.Caller, op namespace.Link) Pending[namespace.Inode
 // Remove applies a namespace.Unlink or namespace.Rmdir.
 func (fs *FS) Remove(ctx *state.Caller, op namespace.Op) Pending[struct{}] {
 	fs.outbox.SendCloses(ctx) // watchers must see the close under the old name
+	if unlink, ok := op.(namespace.Unlink); ok {
+		fs.scratch.forgetName(unlink.Parent, unlink.Name)
+	}
 	return change(ctx, fs, op, func(_ state.Result, err error) (none struct{}, _ error) {
 		return none, err
 	})
@@ -65,6 +68,8 @@ func (fs *FS) Remove(ctx *state.Caller, op namespace.Op) Pending[struct{}] {
 // Rename is renameat2(2). After errs.CrossDevice, continue with RenameQuota.
 func (fs *FS) Rename(ctx *state.Caller, op namespace.Rename) Pending[namespace.RenameResult] {
 	fs.outbox.SendCloses(ctx) // as in Remove
+	fs.scratch.forgetName(op.OldParent, op.OldName)
+	fs.scratch.forgetName(op.NewParent, op.NewName)
 	return change(ctx, fs, op, decodeRenamed)
 }
 

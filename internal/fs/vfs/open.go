@@ -45,6 +45,7 @@ func (fs *FS) Open(ctx *state.Caller, h *Handle, killPrivileges bool) (unchanged
 	}
 	fs.registerHandle(h)
 	if IsReadable(h.Flags) {
+		fs.scratch.forget(f.Ino)
 		if err := fs.Reads.CacheFile(ctx, f); err != nil {
 			return false, err
 		}
@@ -214,7 +215,7 @@ func (fs *FS) awaitWrites(ctx context.Context, h *Handle, synced bool) Pending[s
 				return none, h.closeError()
 			}
 			fs.losses.Synced(mark)
-			return none, h.syncError(ctx)
+			return none, h.syncError()
 		},
 	}
 }

@@ -75,11 +75,18 @@ func (sr *FileReader) SettleAll(ctx index.Scope) error { return sr.rights.Settle
 // registerHandle tells Rights that a live regular file is open, until unregisterHandle.
 func (fs *FS) registerHandle(h *Handle) {
 	h.unregister = fs.rights.Open(h.File.ref(), IsReadable(h.Flags))
+	if h.MayMap() {
+		fs.losses.BeginMapping()
+	}
 }
 
 func (fs *FS) unregisterHandle(h *Handle) {
-	if h.unregister != nil {
-		h.unregister()
+	if h.unregister == nil {
+		return
+	}
+	h.unregister()
+	if h.MayMap() {
+		fs.losses.EndMapping()
 	}
 }
 

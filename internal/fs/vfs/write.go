@@ -122,7 +122,7 @@ func (fs *FS) finishWrite(ctx *state.Caller, w *Write, growths uint64) error {
 //
 // The result must come from the write's own entry. Several writes may be waiting on one handle, as with
 // io_uring, and a close may come at any time. Any of those could take an error that the handle has.
-func (w *Write) await(ctx context.Context) error {
+func (w *Write) await(ctx *state.Caller) error {
 	h := w.Handle
 	if err := h.File.state().writes.Await(ctx); err != nil || w.entry == nil {
 		return err

@@ -267,6 +267,7 @@ func TestSharedDescriptorLosesWrites(t *testing.T) {
 		if err := <-vfstest.Then(fs.Fsync(fs.CallerAs(taker, nil), h), true); errs.KindOf(err) != errs.NoSpace {
 			t.Fatalf("the fsync by session %d returns %v", taker, err)
 		}
+		h.NoteErrorReturned(fs.CallerAs(taker, nil))
 		for _, writer := range []uint32{first, second} {
 			err := fs.BeginChange(fs.CallerAs(writer, nil), ids.RootIno)
 			if (err == nil) != (writer == taker) {

@@ -264,7 +264,7 @@ func (c *child) changeEntries(dir *kernelInode, serve func(*state.Caller) error)
 // removeFrom serves a request that takes a name or bytes away. unlinked is the name that it unlinks, or "".
 func (c *child) removeFrom(n *kernelInode, unlinked string, serve func(*state.Caller) error) error {
 	return c.request(n, func(ctx *state.Caller) error {
-		if err := c.k.fs.BeginRemoval(ctx, n.Ino, unlinked); err != nil {
+		if err := c.k.fs.BeginRemoval(ctx, losses.Removal{Ino: n.Ino, Name: unlinked}); err != nil {
 			return err
 		}
 		return serve(ctx)
@@ -297,6 +297,7 @@ func (c *child) create(dir *kernelInode, entry string, flags uint32) (d descript
 		d.handle = fs.NewHandle(&d.File, flags)
 		fs.OpenCreated(ctx, d.handle, ctx.Author(), &result.Inode)
 		d.handle.NoteOpener(ctx.Job())
+		fs.NoteCreated(ctx.Job(), dir.Ino, entry, result.Ino)
 		if vfs.IsReadable(flags) && !fs.Reads.MayCache(&d.File) {
 			fs.CacheCreated(ctx, d.handle)
 		}
@@ -401,6 +402,9 @@ func (c *child) fsync(d descriptor) error {
 		_, err := outcome(c, ctx, c.k.fs.Fsync(ctx, d.handle))
 		if err == nil && c.k.store.Losses().Summary().Count != known {
 			return c.k.fs.CheckFsync(ctx, d.handle)
+		}
+		if err != nil {
+			d.handle.NoteErrorReturned(ctx)
 		}
 		return err
 	})

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/fs/losses"
 	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -38,7 +39,7 @@ func (c *child) beginPurge(f *privateFile, dir *kernelInode, entry string) (*pur
 		if err := c.k.fs.Reads.Settle(ctx, ids.RootIno); err != nil {
 			return err
 		}
-		return c.k.fs.BeginRemoval(ctx, ids.RootIno, "")
+		return c.k.fs.BeginRemoval(ctx, losses.Removal{Ino: ids.RootIno})
 	})
 	if err != nil {
 		return nil, err
