@@ -158,16 +158,18 @@ func TestFailedWriteStopsPipeline(t *testing.T) {
 	}
 }
 
-// U38: after the loss of another job, a program can still remove its lock files, but nothing that a writer can have read.
+// U38: while the loss of another job stops its removals, a program can remove its lock files, but nothing that a writer
+// can have read.
 func TestLossSparesScratchFiles(t *testing.T) {
 	m := mount(t)
 	m.sh(t, "echo data >old; sync .")
-	shell := m.command(`echo >lock; echo >temporary; mkdir dir
+	shell := m.command(`echo >first; echo >lock; mkdir dir
 		echo >read; cat read >/dev/null; echo >replaced; mv old replaced
 		sync .; echo ready; read go
-		rm lock; true >temporary; rmdir dir
+		echo >newer; true >newer; rm newer; rmdir dir
+		if rm first; then exit 1; fi
+		rm lock
 		if rm read; then exit 1; fi
-		rm temporary
 		if rm replaced; then exit 1; fi`)
 	shell.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	shell.Stderr = t.Output()
@@ -184,8 +186,40 @@ func TestLossSparesScratchFiles(t *testing.T) {
 	writer := m.command(fmt.Sprintf(`perl -e 'open F, "+<replaced"; syswrite F, "x" x %d or die $!' 2>&1`, largeWrite))
 	writer.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	must(t, writer.Run())
+	eventually(t, "the mount has noticed the failure", func() bool { return m.store.Losses().Summary().Count == 1 })
+	m.store.FailWrites(errs.OK)
 	fmt.Fprintln(proceed)
 	must(t, shell.Wait())
+}
+
+// U7: a program that is killed during fsync does not take the error away from those who share its descriptor.
+func TestKilledFsyncLeavesError(t *testing.T) {
+	m := mount(t)
+	data := m.openFile(t, "data", os.O_WRONLY)
+	must(t, data.Sync())
+	syncer := m.command(`exec perl -MIO::Handle -e '$| = 1; open F, ">&=3"; print "ready"; <STDIN>; F->sync'`)
+	syncer.ExtraFiles = []*os.File{data}
+	proceed, err := syncer.StdinPipe()
+	must(t, err)
+	ready, err := syncer.StdoutPipe()
+	must(t, err)
+	must(t, syncer.Start())
+	_, err = ready.Read(make([]byte, 1))
+	must(t, err)
+
+	m.store.Hold(true)
+	m.store.FailWrites(errs.NoSpace)
+	_, err = data.Write(make([]byte, largeWrite))
+	must(t, err)
+	before := m.store.Syncs.Load()
+	fmt.Fprintln(proceed)
+	eventually(t, "the fsync waits", func() bool { return m.store.Syncs.Load() > before })
+	must(t, syncer.Process.Kill())
+	_ = syncer.Wait() // it was killed
+	m.store.Hold(false)
+	must(t, m.Pause(t.Context())) // until the mount has finished the request
+	m.Resume()
+	wantErrno(t, "the next fsync", data.Sync(), unix.ENOSPC)
 }
 
 // storeInto creates a sparse file, and fills it through a mapping that lasts until the test ends. again fills it anew.

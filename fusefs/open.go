@@ -284,6 +284,7 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) (code fuse.
 			h.file.NoteErrorReturned(ctx)
 			return failure
 		},
+		keepError: func() { h.file.KeepError(failure) },
 	}.send(f, ctx, &in.InHeader, f.fs.Fsync(ctx, h.file), nil)
 }
 

@@ -114,6 +114,8 @@ type answer[T, Out any] struct {
 	// undo is called if the request has succeeded but the kernel does not learn of that, because the
 	// caller was killed. It must not block.
 	undo func(outcome T, out *Out)
+	// keepError is called if the kernel does not learn the error of retry, for the same reason. It must not block.
+	keepError func()
 }
 
 var errRetry = errors.New("the request needs more steps")
@@ -172,7 +174,10 @@ func (a answer[T, Out]) sendLater(f *filesystem, h fuse.InHeader, p vfs.Pending[
 			close(signal) // no INTERRUPT can reach the retry, so watch the caller from the start
 			ctx := f.caller(signal, &h)
 			defer ctx.End()
-			a.reply(f, h.Unique, outcome, index.Outcome(ctx, a.retry(ctx, out)), out)
+			err := index.Outcome(ctx, a.retry(ctx, out))
+			if !a.reply(f, h.Unique, outcome, err, out) && err != nil && a.keepError != nil {
+				a.keepError()
+			}
 		})
 		return true
 	})

@@ -12,7 +12,7 @@ import (
 	"dfs/tests/testenv"
 )
 
-// LO1 LO2 LO3 LO5: scripts outlive the mounts of a node and of a client, on five nodes with TLS.
+// LO1 LO2 LO3 LO5 LO6: scripts outlive the mounts of a node and of a client, on five nodes with TLS.
 func TestLostCalls(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.Unavailable(t, "acting as another user requires root")
@@ -47,6 +47,7 @@ func TestLostCalls(t *testing.T) {
 			fails sync .
 			cp -a source/. $1; sync $1 .; diff -r source "$2"/$1
 			"$3" status . | grep '^lost  *calls that had returned'`, c.path(n), dir, c.path(1), binary)
+		c.checkLossOfMappings(n)
 	}
 
 	waitFor(t, "the client's home to report its loss", func() bool {
@@ -55,8 +56,28 @@ func TestLostCalls(t *testing.T) {
 			return false
 		}
 		clients := must(c.Nodes[home-1].Status(ctx))(t).Clients
-		return len(clients) == 1 && clients[0].Losses.Count == 1
+		return len(clients) == 1 && clients[0].Losses.Count == 2
 	})
+}
+
+// checkLossOfMappings checks that a file which may be mapped stops a removal after a kill, and is no loss in a live upgrade.
+func (c *cluster) checkLossOfMappings(n int) {
+	c.t.Helper()
+	data := c.All()[n-1].Config.Data
+	kind := "node"
+	if n > len(c.Nodes) {
+		kind = "client"
+	}
+	count := func() uint64 { return must(control.GetStatus(c.t.Context(), data))(c.t).Losses.Count }
+	before := count()
+	c.shell(`exec 3<>"$0"/synced; "$1" "$2" reload --data "$3"`, c.path(n), binary, kind, data)
+	if count() != before {
+		c.t.Errorf("mount %d reports a loss after a live upgrade", n)
+	}
+	if !c.killAfter(n, `exec 3<>synced; sync synced`) {
+		c.t.Errorf("mount %d reports no loss of mapped pages", n)
+	}
+	c.shell(`cd "$0"; mktemp -d markerXXXXXX; if rm synced; then exit 1; fi; sync .`, c.path(n))
 }
 
 // killAfter runs a script in mount n, kills the mount's process at once, and restarts it. It reports whether the

@@ -164,7 +164,7 @@ func (l *Ledger) reportLocked(cause string, lost note) {
 	summary.Latest = l.cfg.Time()
 	summary.Cause = cause
 	l.refusals.forgetAdmitted()
-	l.cfg.Logger.Warn("calls that had returned may be lost; the jobs that made them get an error, and so does the next removal of others",
+	l.cfg.Logger.Warn("calls that had returned may be lost; their jobs get an error if they are known, and so does each job's next removal",
 		"cause", cause, "sessions", lost.Sessions, "inodes", len(lost.Inodes), "hint", advice)
 }
 
@@ -257,6 +257,9 @@ func (l *Ledger) addFailedWriteLocked(lost *loss, job *Job, file ids.Ino, kind e
 	l.reportLocked("a write failed after it had returned: "+kind.Error(), failed)
 	l.saveLocked()
 }
+
+// Now returns the time for Removal.Created.
+func (l *Ledger) Now() time.Duration { return l.cfg.SinceBoot() }
 
 // Summary describes the losses so far.
 func (l *Ledger) Summary() Summary {

@@ -573,6 +573,23 @@ func TestOtherJobKeepsWriting(t *testing.T) {
 	m.expect("a later truncation", truncationFails(), false)
 }
 
+// LO6: a scratch file may be a source if it is older than the loss. But a program that has had its error can clean up.
+func TestScratchFiles(t *testing.T) {
+	m := newMachine(t)
+	git := m.init.login(bob)
+	fails := func(name string, created time.Duration) bool {
+		return m.Admit(git, Removal{Ino: 1, Name: name, Scratch: true, Created: created}) != nil
+	}
+	before := m.Now()
+	m.WriteFailed(m.JobOf(m.init.login(alice)), 12, errs.NoSpace)
+	m.now += time.Millisecond
+	m.expect("a newer file", fails("new.lock", m.Now()), false)
+	m.expect("an empty directory", m.Admit(git, Removal{Ino: 1, Name: "dir", Harmless: true}) != nil, false)
+	m.expect("an older file", fails("spool", before), true)
+	m.expect("an older file after the error", fails("index.lock", before), false)
+	m.expect("another file after the error", git.cannotRemove("source"), true)
+}
+
 // LO6: a writer that has got its error can clean up, and so can its script. The rest of its pipeline has heard nothing.
 func TestWriterGetsItsError(t *testing.T) {
 	m := newMachine(t)

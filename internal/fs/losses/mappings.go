@@ -29,7 +29,7 @@ func (l *Ledger) EndMapping() {
 	}
 }
 
-// HandOverMappings says that the next mount takes the open files over with their pages.
+// HandOverMappings says that the next mount takes the open files over with their pages. It must precede Close.
 func (l *Ledger) HandOverMappings() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -23,12 +23,20 @@ const (
 type Removal struct {
 	Ino  ids.Ino // the directory or the file
 	Name string  // that the call unlinks, or ""
-	// Harmless says that the call takes nothing away that another job can have read. The losses of other jobs let it pass.
+
+	// Harmless says that the call takes no data away. The losses of other jobs let it pass.
 	Harmless bool
+	// Scratch says that the caller's session has created the file at the time Created, and that nobody has opened the file
+	// for reading since. The losses of other jobs then let the call pass if they are older than the file, or if the
+	// caller's job has had its error for them.
+	Scratch bool
+	Created time.Duration // see Ledger.Now
 }
 
 // MayTakeSource reports whether the call may take away the source of another job's write.
 func (r Removal) MayTakeSource() bool { return r != Removal{} && !r.Harmless }
+
+func (r Removal) is(other Removal) bool { return r.Ino == other.Ino && r.Name == other.Name }
 
 func (r Removal) unlinks() bool { return r.Name != "" }
 
@@ -55,8 +63,8 @@ type refusal struct {
 
 // An admittedKey stands for the removals of a thread, or for its other calls.
 type admittedKey struct {
-	thread  uint32
-	removes bool
+	thread           uint32
+	removes, scratch bool
 }
 
 type processKey struct {
@@ -126,14 +134,15 @@ func (r *refusals) excuse(process processKey, lost *loss) {
 func (r *refusals) repeats(process processKey, removes Removal) bool {
 	_, all := r.processes[refusedKey{process: process}]
 	_, removals := r.processes[refusedKey{process: process, onlyRemovals: true}]
-	return all || removals && removes.MayTakeSource()
+	return all || removals && removes.MayTakeSource() && !removes.Scratch
 }
 
 // Admit must be called before each change and each sync. It fails with errs.IO if the caller's job has to learn of a
 // loss (LO1, LO6). The call must then change nothing.
 func (l *Ledger) Admit(c Caller, removes Removal) error {
-	key := admittedKey{thread: c.ThreadID(), removes: removes.MayTakeSource()}
+	thread := c.ThreadID()
 	l.mu.Lock()
+	key := admittedKey{thread: thread, removes: l.mayTakeSourceLocked(removes), scratch: removes.Scratch}
 	admitted := len(l.state.Losses) == 0 || l.wasAdmittedLocked(key)
 	l.mu.Unlock()
 	if admitted {
@@ -155,6 +164,12 @@ func (l *Ledger) Admit(c Caller, removes Removal) error {
 	return nil
 }
 
+// mayTakeSourceLocked reports whether a call may take away the source of a write that another job has lost so far.
+func (l *Ledger) mayTakeSourceLocked(removes Removal) bool {
+	mayFollowCreation := func(lost *loss) bool { return !removes.Scratch || lost.Noticed >= removes.Created }
+	return removes.MayTakeSource() && slices.ContainsFunc(l.state.Losses, mayFollowCreation)
+}
+
 // wasAdmittedLocked reports whether a thread has just been admitted, so that its lineage need not be read again.
 func (l *Ledger) wasAdmittedLocked(key admittedKey) bool {
 	at, ok := l.refusals.admitted[key]
@@ -168,32 +183,34 @@ func (l *Ledger) refusesLocked(c Caller, lineage []Process, user uint32, removes
 	r.expire(now)
 	process := processKeyOf(lineage, user)
 	repeats := r.repeats(process, removes)
+	takesSource := l.mayTakeSourceLocked(removes)
 
 	var owed []*loss     // for which the job gets its error now
 	onlyRemovals := true // none of those affects the job
 	continues := false
 	for _, lost := range l.state.Losses {
 		affected := lost.affects(lineage)
-		if !affected && (removes.Harmless || !lost.stopsRemovalBy(lineage)) {
+		if !affected && !lost.stopsRemovalBy(lineage) {
 			continue
 		}
 		job, command := lost.jobOf(lineage, user)
 		key := runKey{lost, job}
 		run := r.removals[key]
 		switch {
-		case (affected || removes.MayTakeSource()) && l.owesErrorLocked(key, lineage):
+		case (affected || takesSource) && l.owesErrorLocked(key, lineage):
 			inDoubt := l.watchLocked(key, c, lineage)
 			lost.tell(job, telling{Command: command, Next: l.nextCommand(now), InDoubt: inDoubt})
 			owed = append(owed, lost)
 			onlyRemovals = onlyRemovals && !affected
 			r.beginRun(key, process, removes, now)
+		case !affected && (removes.Harmless || removes.Scratch):
 		case run == nil, run.alone && process != run.process:
-		case removes.unlinks() && (removes != run.first || repeats):
+		case removes.unlinks() && (!removes.is(run.first) || repeats):
 			run.latest = now
 			continues = true
 		case process != run.process:
 			run.alone = true
-		case !r.repeats(process, run.first): // until then, the process may only be logging its error
+		case !r.repeats(process, Removal{Ino: run.first.Ino}): // until then, the process may only be logging its error
 			delete(r.removals, key)
 		}
 	}

@@ -131,6 +131,9 @@ func (h *Handle) fail(k errs.Kind) {
 	}
 }
 
+// KeepError puts the error of Fsync back, for a caller that was killed before it got the error (U7). err may be nil.
+func (h *Handle) KeepError(err error) { h.fail(state.KindOf(err)) }
+
 // takeErrorLocked returns and clears the unreported write error.
 func (h *Handle) takeErrorLocked() errs.Kind {
 	h.refused = false
@@ -153,7 +156,7 @@ func (h *Handle) NoteErrorReturned(ctx *state.Caller) {
 	h.takenReports = nil
 	h.mu.Unlock()
 	for writer, reported := range reports {
-		if writer == 0 || writer == sessionOf(ctx) {
+		if (writer == 0 || writer == sessionOf(ctx)) && !ctx.Threads().Killed(ctx.Thread) {
 			reported(lossCaller{ctx})
 		}
 	}

@@ -49,7 +49,7 @@ func (fs *FS) BeginRemoval(ctx *state.Caller, r losses.Removal) error {
 	if err := fs.pageOutBeforeRemoval(ctx, r.Ino); err != nil {
 		return err
 	}
-	r.Harmless = r.Harmless || fs.scratch.covers(r, fs.losses.JobOf(lossCaller{ctx}))
+	fs.scratch.mark(&r, fs.losses.JobOf(lossCaller{ctx}))
 	ask := func() error { return fs.losses.Admit(lossCaller{ctx}, r) }
 	return fs.beginChange(ctx, r.Ino, state.Maker{Removes: r.MayTakeSource(), Ask: ask})
 }

@@ -2,21 +2,29 @@ package vfs
 
 import (
 	"sync"
+	"time"
 
 	"dfs/internal/fs/losses"
 	"dfs/internal/leaf/ids"
 )
 
 // scratchFiles has the files that were created through this mount, and have not been opened for reading
-// since. Such a file cannot be the source of another job's write, so the session that has created the file
-// may remove it whatever other jobs have lost. The zero value is ready to use.
+// since; see losses.Removal.Scratch. The zero value is ready to use.
 //
-// git creates index.lock, and unlinks the file if any later call fails. If that unlink failed too, the
-// repository would stay locked until somebody removed the file by hand.
+// git creates index.lock, and unlinks the file if any later call fails. If that unlink failed too, for the
+// loss of another job, the repository would stay locked until somebody removed the file by hand.
+//
+// A scratch file can still be a source, because its creator may have sent the data to another job. So it
+// does not spare its job the first error for a loss that is newer than the file.
 type scratchFiles struct {
 	mu       sync.Mutex
 	names    map[scratchName]ids.Ino
-	creators map[ids.Ino]uint32 // the sessions
+	creators map[ids.Ino]creator
+}
+
+type creator struct {
+	session uint32
+	at      time.Duration // see losses.Ledger.Now
 }
 
 type scratchName struct {
@@ -34,10 +42,10 @@ func (fs *FS) NoteCreated(job *losses.Job, dir ids.Ino, name string, file ids.In
 	defer s.mu.Unlock()
 	if s.names == nil || max(len(s.names), len(s.creators)) >= maxScratchFiles {
 		s.names = map[scratchName]ids.Ino{}
-		s.creators = map[ids.Ino]uint32{}
+		s.creators = map[ids.Ino]creator{}
 	}
 	s.names[scratchName{dir, name}] = file
-	s.creators[file] = job.Session()
+	s.creators[file] = creator{job.Session(), fs.losses.Now()}
 }
 
 // forget must be called before a file is opened for reading.
@@ -55,13 +63,16 @@ func (s *scratchFiles) forgetName(dir ids.Ino, name string) {
 	delete(s.names, scratchName{dir, name})
 }
 
-// covers reports whether a removal concerns only a scratch file of a job.
-func (s *scratchFiles) covers(r losses.Removal, job *losses.Job) bool {
+// mark sets the fields Scratch and Created of a job's removal.
+func (s *scratchFiles) mark(r *losses.Removal, job *losses.Job) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	file := r.Ino
 	if r.Name != "" {
 		file = s.names[scratchName{r.Ino, r.Name}]
 	}
-	return job.Session() != 0 && s.creators[file] == job.Session()
+	if c := s.creators[file]; c.session != 0 && c.session == job.Session() {
+		r.Scratch = true
+		r.Created = c.at
+	}
 }
