@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -217,9 +218,14 @@ func TestKilledFsyncLeavesError(t *testing.T) {
 	must(t, syncer.Process.Kill())
 	_ = syncer.Wait() // it was killed
 	m.store.Hold(false)
-	must(t, m.Pause(t.Context())) // until the mount has finished the request
-	m.Resume()
-	wantErrno(t, "the next fsync", data.Sync(), unix.ENOSPC)
+	must(t, m.store.Sync(t.Context())) // or the next fsync could overtake that of the killed program
+	eventually(t, "the descriptor has its error again", func() bool {
+		err := data.Sync()
+		if err == nil {
+			t.Fatal("the fsync succeeds")
+		}
+		return errors.Is(err, unix.ENOSPC) // until then, the Ledger gives EIO
+	})
 }
 
 // storeInto creates a sparse file, and fills it through a mapping that lasts until the test ends. again fills it anew.
