@@ -68,7 +68,7 @@ var lostCalls = []mutant{
 	one("only the first failed page of a mapping is reported", "./internal/fs/losses TestPageOutFailed",
 		"internal/fs/losses/ledger.go", " && len(lost.Told) == 0", ""),
 	one("rm -r goes on after its first errors", "./internal/fs/losses TestRemovalsKeepFailing",
-		"internal/fs/losses/refusal.go", "run.latest = now", ""),
+		"internal/fs/losses/refusal.go", "run.latest = now\n\t\t\tcontinues", "continues"),
 	one("a sync of a directory hides a loss further down", "./internal/fs/losses TestSyncOfDirectory",
 		"internal/fs/losses/places.go", "todo = append(todo, parents...)", "_ = parents"),
 
@@ -107,6 +107,8 @@ var lostCalls = []mutant{
 		"internal/fs/losses/refusal.go", " || lost.Noticed >= removes.Created", ""),
 	one("the removal of a scratch file admits the thread's next removal", "./internal/fs/losses TestScratchFiles",
 		"internal/fs/losses/refusal.go", ", scratch: removes.Scratch}", "}"),
+	one("a program that repeats its unlink at once loses the error", "./internal/fs/losses TestScratchFiles",
+		"internal/fs/losses/refusal.go", " || removes.is(refused.call)", " || refused.until == 0"),
 	one("a file that has been read counts as a scratch file", "./fusefs TestLossSparesScratchFiles",
 		"internal/fs/vfs/open.go", "fs.scratch.forget(f.Ino)", ""),
 	one("a source can be renamed over a scratch file", "./fusefs TestLossSparesScratchFiles",

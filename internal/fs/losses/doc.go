@@ -69,5 +69,5 @@
 //	     may be mapped (mappings.go).
 //	LO6  If a call that has returned is lost, the next Removal of every job fails. A series of failed pages counts as
 //	     one loss for that purpose, and a page over a quota spares the jobs of other login users. The error that a
-//	     writer takes from its file stands for those of the writer's ancestors.
+//	     writer takes from its file stands for those of the writer's ancestors. See Removal for the calls that pass.
 package losses

@@ -587,7 +587,26 @@ func TestScratchFiles(t *testing.T) {
 	m.expect("an empty directory", m.Admit(git, Removal{Ino: 1, Name: "dir", Harmless: true}) != nil, false)
 	m.expect("an older file", fails("spool", before), true)
 	m.expect("an older file after the error", fails("index.lock", before), false)
-	m.expect("another file after the error", git.cannotRemove("source"), true)
+	m.expect("the refused file again", fails("spool", before), true)
+	for i := range 5 {
+		m.now += RefusalTime / 2
+		m.expect("a long series of scratch files", fails(fmt.Sprint(i), before), false)
+	}
+	m.expect("another file after the series", git.cannotRemove("source"), true)
+}
+
+// LO4: "until rm -r dir; do sleep 1; done" ends at the second attempt, also if its first file is a scratch file.
+func TestRemovalStartsAgainWithScratchFile(t *testing.T) {
+	m := newMachine(t)
+	script := m.init.login(bob)
+	spool := Removal{Ino: 1, Name: "spool", Scratch: true, Created: m.Now()}
+	m.WriteFailed(m.JobOf(m.init.login(alice)), 12, errs.NoSpace)
+	for attempt := range 2 {
+		rm := script.fork()
+		m.expect("the scratch file", m.Admit(rm, spool) != nil, attempt == 0)
+		m.expect("another file", rm.cannotRemove("source"), attempt == 0)
+		m.now += time.Second
+	}
 }
 
 // LO6: a writer that has got its error can clean up, and so can its script. The rest of its pipeline has heard nothing.

@@ -59,6 +59,7 @@ type refusedKey struct {
 type refusal struct {
 	until  time.Duration
 	causes []*loss
+	call   Removal // that got the error
 }
 
 // An admittedKey stands for the removals of a thread, or for its other calls.
@@ -111,11 +112,11 @@ func (r *refusals) expire(now time.Duration) {
 }
 
 // refuse makes the calls of a process fail for RefusalTime.
-func (r *refusals) refuse(key refusedKey, causes []*loss, now time.Duration) {
+func (r *refusals) refuse(key refusedKey, call Removal, causes []*loss, now time.Duration) {
 	if r.processes == nil {
 		r.processes = map[refusedKey]refusal{}
 	}
-	r.processes[key] = refusal{until: now + RefusalTime, causes: append(causes, r.processes[key].causes...)}
+	r.processes[key] = refusal{until: now + RefusalTime, causes: append(causes, r.processes[key].causes...), call: call}
 	r.forgetAdmitted() // the job's next call may end its removalRun
 }
 
@@ -133,8 +134,9 @@ func (r *refusals) excuse(process processKey, lost *loss) {
 // repeats reports whether a call fails because its process has just got an error.
 func (r *refusals) repeats(process processKey, removes Removal) bool {
 	_, all := r.processes[refusedKey{process: process}]
-	_, removals := r.processes[refusedKey{process: process, onlyRemovals: true}]
-	return all || removals && removes.MayTakeSource() && !removes.Scratch
+	refused, removals := r.processes[refusedKey{process: process, onlyRemovals: true}]
+	// Go's os.RemoveAll drops the error of its first unlink, and tries again.
+	return all || removals && removes.MayTakeSource() && (!removes.Scratch || removes.is(refused.call))
 }
 
 // Admit must be called before each change and each sync. It fails with errs.IO if the caller's job has to learn of a
@@ -156,6 +158,9 @@ func (l *Ledger) Admit(c Caller, removes Removal) error {
 	if l.refusesLocked(c, lineage, user, removes) {
 		err := errs.New(errs.IO, "earlier calls on this mount may be lost, because %s", l.state.Summary.Cause)
 		return hint.Add(err, advice)
+	}
+	if removes.Scratch && len(l.refusals.processes) > 0 { // the next scratch file may be the one that was refused
+		return nil
 	}
 	if l.refusals.admitted == nil || len(l.refusals.admitted) >= maxCached {
 		l.refusals.admitted = map[admittedKey]time.Duration{}
@@ -203,8 +208,9 @@ func (l *Ledger) refusesLocked(c Caller, lineage []Process, user uint32, removes
 			owed = append(owed, lost)
 			onlyRemovals = onlyRemovals && !affected
 			r.beginRun(key, process, removes, now)
-		case !affected && (removes.Harmless || removes.Scratch):
 		case run == nil, run.alone && process != run.process:
+		case !affected && removes.unlinks() && !removes.is(run.first) && (removes.Harmless || removes.Scratch):
+			run.latest = now // the job has not paused
 		case removes.unlinks() && (!removes.is(run.first) || repeats):
 			run.latest = now
 			continues = true
@@ -219,7 +225,7 @@ func (l *Ledger) refusesLocked(c Caller, lineage []Process, user uint32, removes
 		l.state.Summary.Errors++
 	}
 	if len(owed) > 0 {
-		r.refuse(refusedKey{process, onlyRemovals}, owed, now)
+		r.refuse(refusedKey{process, onlyRemovals}, removes, owed, now)
 		l.saveLocked()
 	}
 	return refused
