@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"strings"
 	"sync"
 	"syscall"
@@ -114,6 +115,31 @@ func TestFailedWriteStopsOtherSession(t *testing.T) {
 	}
 }
 
+// startReady starts a command, and waits until the command has printed a line. It returns the command's input, and the
+// rest of its output.
+func startReady(t *testing.T, cmd *exec.Cmd) (input io.WriteCloser, output *bufio.Scanner) {
+	t.Helper()
+	input, err := cmd.StdinPipe()
+	must(t, err)
+	stdout, err := cmd.StdoutPipe()
+	must(t, err)
+	must(t, cmd.Start())
+	output = bufio.NewScanner(stdout)
+	if !output.Scan() {
+		t.Fatalf("%v has ended: %v", cmd, cmd.Wait())
+	}
+	return input, output
+}
+
+// startOtherJob is like startReady, for a command that must not belong to the job of any later writer.
+func startOtherJob(t *testing.T, cmd *exec.Cmd) (input io.WriteCloser, output *bufio.Scanner) {
+	t.Helper()
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	input, output = startReady(t, cmd)
+	time.Sleep(3 * losses.StartedPrecision)
+	return input, output
+}
+
 // U38: a failed write stops a removal by a process that was running already, in another session. That process can still
 // make other changes.
 func TestFailedWriteStopsPipeline(t *testing.T) {
@@ -134,17 +160,9 @@ func TestFailedWriteStopsPipeline(t *testing.T) {
 			m.sh(t, "chmod 777 .; echo data >source; touch copy other; chmod 666 copy; mkdir @snapshots/source; sync .")
 			m.store.FailWrites(errs.NoSpace)
 			remover := m.command(`echo ready; read name; mkdir dir; LC_ALL=C ` + tt.remover)
-			remover.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 			var complaint strings.Builder
 			remover.Stderr = &complaint
-			names, err := remover.StdinPipe()
-			must(t, err)
-			ready, err := remover.StdoutPipe()
-			must(t, err)
-			must(t, remover.Start())
-			_, err = ready.Read(make([]byte, 1))
-			must(t, err)
-			time.Sleep(3 * losses.StartedPrecision) // or the remover would belong to the writer's job
+			names, _ := startOtherJob(t, remover)
 
 			writer := m.command(tt.writer + write)
 			writer.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
@@ -172,16 +190,8 @@ func TestLossSparesScratchFiles(t *testing.T) {
 		rm lock
 		if rm read; then exit 1; fi
 		if rm replaced; then exit 1; fi`)
-	shell.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	shell.Stderr = t.Output()
-	proceed, err := shell.StdinPipe()
-	must(t, err)
-	ready, err := shell.StdoutPipe()
-	must(t, err)
-	must(t, shell.Start())
-	_, err = ready.Read(make([]byte, 1))
-	must(t, err)
-	time.Sleep(3 * losses.StartedPrecision) // or the shell would belong to the writer's job
+	proceed, _ := startOtherJob(t, shell)
 
 	m.store.FailWrites(errs.NoSpace)
 	writer := m.command(fmt.Sprintf(`perl -e 'open F, "+<replaced"; syswrite F, "x" x %d or die $!' 2>&1`, largeWrite))
@@ -198,19 +208,13 @@ func TestKilledFsyncLeavesError(t *testing.T) {
 	m := mount(t)
 	data := m.openFile(t, "data", os.O_WRONLY)
 	must(t, data.Sync())
-	syncer := m.command(`exec perl -MIO::Handle -e '$| = 1; open F, ">&=3"; print "ready"; <STDIN>; F->sync'`)
+	syncer := m.command(`exec perl -MIO::Handle -e '$| = 1; open F, ">&=3"; print "ready\n"; <STDIN>; F->sync'`)
 	syncer.ExtraFiles = []*os.File{data}
-	proceed, err := syncer.StdinPipe()
-	must(t, err)
-	ready, err := syncer.StdoutPipe()
-	must(t, err)
-	must(t, syncer.Start())
-	_, err = ready.Read(make([]byte, 1))
-	must(t, err)
+	proceed, _ := startReady(t, syncer)
 
 	m.store.Hold(true)
 	m.store.FailWrites(errs.NoSpace)
-	_, err = data.Write(make([]byte, largeWrite))
+	_, err := data.Write(make([]byte, largeWrite))
 	must(t, err)
 	before := m.store.Syncs.Load()
 	fmt.Fprintln(proceed)
@@ -282,17 +286,9 @@ func TestRemovalFollowsMappedPages(t *testing.T) {
 func TestRemovalsWhilePagesKeepFailing(t *testing.T) {
 	m := mount(t)
 	operator := m.command(`echo ready; while read name; do rm $name 2>&1 && echo removed; done`)
-	operator.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	names, err := operator.StdinPipe()
-	must(t, err)
-	out, err := operator.StdoutPipe()
-	must(t, err)
-	must(t, operator.Start())
+	names, answers := startOtherJob(t, operator)
 	defer operator.Wait()
 	defer names.Close()
-	answers := bufio.NewScanner(out)
-	answers.Scan()
-	time.Sleep(3 * losses.StartedPrecision) // or the operator would belong to the program's job
 
 	m.sh(t, "touch a b c d e; sync .")
 	m.store.LowOnSpace.Store(true)

@@ -36,7 +36,7 @@ type Atimes struct {
 	// flushMu is held from taking a batch until it is submitted, so that an explicit change of the
 	// atime is ordered before or after the whole batch.
 	flushMu  state.Mutex
-	calls    []state.Call // of the batch in flight; guarded by flushMu
+	touches  []touch // of the batch in flight; guarded by flushMu
 	mu       sync.Mutex
 	pending  map[ids.Ino]access
 	inFlight map[ids.Ino]access // being submitted; changes also require flushMu
@@ -45,7 +45,15 @@ type Atimes struct {
 // An access is a pending update of an atime.
 type access struct {
 	namespace.Access
-	regular bool // the inode is a regular file
+	file    *File
+	ctime   int64 // as the read saw it
+	regular bool  // the inode is a regular file
+}
+
+// A touch is a submitted Touch operation, with the updates that it carries.
+type touch struct {
+	call    state.Call
+	updates []access
 }
 
 const (
@@ -62,18 +70,33 @@ func newAtimes(store Store, disabled, strict bool) *Atimes {
 	}
 }
 
-// localAtime returns an inode's atime including this node's pending updates, given its replicated
-// atime and ctime.
-func (a *Atimes) localAtime(ino ids.Ino, atime, ctime int64) int64 {
+// localAtime returns a file's atime including this node's updates, given its replicated atime and ctime.
+func (a *Atimes) localAtime(f *File, atime, ctime int64) int64 {
 	if a.count.Load() == 0 {
-		return atime
+		return deliveredAtime(f, atime, ctime)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	atime = deliveredAtime(f, atime, ctime)
 	for _, batch := range [...]map[ids.Ino]access{a.inFlight, a.pending} {
-		if s, ok := batch[ino]; ok && s.Applies(atime, ctime) {
+		if s, ok := batch[f.Ino]; ok && s.Applies(atime, ctime) {
 			atime = s.At
 		}
+	}
+	return atime
+}
+
+// deliveredAtime is like localAtime, but includes only the file's last delivered update.
+//
+// The caller may have read the times a while ago, because a request reads the inode and then waits for
+// the data shard. An update that is delivered meanwhile is neither in those times nor pending. Without
+// that update, the atime would step back, and a read would update the atime again.
+//
+// The update applies only to the very times that its read saw. An explicit change may restore the old
+// atime, but never the old ctime.
+func deliveredAtime(f *File, atime, ctime int64) int64 {
+	if s := f.lastAccess.Load(); s != nil && s.OldAtime == atime && s.ctime == ctime {
+		return s.At
 	}
 	return atime
 }
@@ -81,7 +104,8 @@ func (a *Atimes) localAtime(ino ids.Ino, atime, ctime int64) int64 {
 // RecordRead records a read of a directory or symbolic link that was opened with these flags.
 func (a *Atimes) RecordRead(f *File, flags uint32, inode *namespace.Inode) {
 	if f.Live() && inode.Flags&namespace.NoAtime == 0 {
-		a.record(f.Ino, false, flags, a.localAtime(f.Ino, inode.Atime, inode.Ctime), inode.Mtime, inode.ChangeTime())
+		ctime := inode.ChangeTime()
+		a.record(f, false, flags, a.localAtime(f, inode.Atime, ctime), inode.Mtime, ctime)
 	}
 }
 
@@ -92,25 +116,25 @@ func (a *Atimes) RecordFileRead(h *Handle, attr *Attr) (moved bool) {
 	if h.Flags&unix.O_ACCMODE == unix.O_WRONLY || attr.Flags&namespace.NoAtime != 0 {
 		return false
 	}
-	return a.record(h.File.Ino, attr.Type() == namespace.Regular, h.Flags, attr.Atime, attr.Mtime, attr.Ctime)
+	return a.record(h.File, attr.Type() == namespace.Regular, h.Flags, attr.Atime, attr.Mtime, attr.Ctime)
 }
 
 // record queues an atime update if the relatime rule and the open(2) flags call for one. The times
 // are those visible on this node.
-func (a *Atimes) record(ino ids.Ino, regular bool, flags uint32, atime, mtime, ctime int64) (recorded bool) {
+func (a *Atimes) record(f *File, regular bool, flags uint32, atime, mtime, ctime int64) (recorded bool) {
 	now := int64(a.store.Physical())
 	if !a.needsUpdate(now, atime, mtime, ctime) || flags&unix.O_NOATIME != 0 {
 		return false
 	}
 	// The ctime may come from a clock that is ahead. The new atime must exceed the ctime, or the
 	// next read would need another update.
-	next := namespace.Access{Ino: ino, OldAtime: atime, At: max(now, ctime+1)}
+	next := namespace.Access{Ino: f.Ino, OldAtime: atime, At: max(now, ctime+1)}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if s, ok := a.pending[ino]; ok && s.At == atime {
+	if s, ok := a.pending[f.Ino]; ok && s.At == atime {
 		next.OldAtime = s.OldAtime
 	}
-	a.pending[ino] = access{next, regular}
+	a.pending[f.Ino] = access{Access: next, file: f, ctime: ctime, regular: regular}
 	a.updateCountLocked()
 	tasks.Poke(a.wake)
 	return true
@@ -149,8 +173,8 @@ func (a *Atimes) discard(ctx context.Context, ino ids.Ino) error {
 		return err
 	}
 	defer a.flushMu.Unlock()
-	for _, call := range a.calls { // the caller's operation could overtake background operations
-		if _, err := state.Await(ctx, call); !call.Ready() {
+	for _, t := range a.touches { // the caller's operation could overtake background operations
+		if _, err := state.Await(ctx, t.call); !t.call.Ready() {
 			return err
 		}
 	}
@@ -169,8 +193,13 @@ func (a *Atimes) run(ctx context.Context) {
 
 // update sends the pending updates and waits for their delivery. Updates that fail are dropped.
 func (a *Atimes) update(ctx context.Context) {
-	for _, call := range a.send(state.AsBackground(ctx)) {
-		_, _ = call.Wait(ctx)
+	for _, t := range a.send(state.AsBackground(ctx)) {
+		if _, err := t.call.Wait(ctx); err != nil {
+			continue
+		}
+		for _, s := range t.updates {
+			s.file.lastAccess.Store(new(s))
+		}
 	}
 	if a.flushMu.Lock(ctx) != nil {
 		return // unmounted
@@ -179,12 +208,12 @@ func (a *Atimes) update(ctx context.Context) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.inFlight = nil
-	a.calls = nil
+	a.touches = nil
 	a.updateCountLocked()
 }
 
 // send submits the pending updates, batched by subgroup.
-func (a *Atimes) send(ctx context.Context) (calls []state.Call) {
+func (a *Atimes) send(ctx context.Context) (touches []touch) {
 	if a.flushMu.Lock(ctx) != nil {
 		return nil
 	}
@@ -202,39 +231,47 @@ func (a *Atimes) send(ctx context.Context) (calls []state.Call) {
 		_ = a.store.WriteBack().AwaitCreated(ctx, s.Ino) // on failure, the update is dropped
 	}
 	updates, _ := index.ReadValue(ctx, func(ctx index.Scope) atimeUpdates { return a.partition(ctx, batch) })
-	send := func(sub ids.Subgroup, op []byte) {
+	send := func(sub ids.Subgroup, op []byte, batch []access) {
 		if call, err := a.store.Submit(ctx, sub, op, state.SubmitOptions{}); err == nil {
-			calls = append(calls, call)
+			touches = append(touches, touch{call, batch})
 		}
 	}
 	for batch := range slices.Chunk(updates.inodes, namespace.MaxBatch) {
-		send(ids.Namespace, namespace.Touch{Inodes: batch}.Encode())
+		var op namespace.Touch
+		for _, s := range batch {
+			op.Inodes = append(op.Inodes, s.Access)
+		}
+		send(ids.Namespace, op.Encode(), batch)
 	}
 	for _, sub := range slices.Concat(state.ByGroup(a.store, slices.Sorted(maps.Keys(updates.files)))...) {
 		for batch := range slices.Chunk(updates.files[sub], contents.MaxBatch) {
-			send(sub, contents.Touch{Files: batch}.Encode())
+			var op contents.Touch
+			for _, s := range batch {
+				op.Files = append(op.Files, contents.Access(s.Access))
+			}
+			send(sub, op.Encode(), batch)
 		}
 	}
-	a.calls = calls
-	return calls
+	a.touches = touches
+	return touches
 }
 
 // atimeUpdates holds updates by the subgroup that stores the atime. A file's atime is in the
 // namespace until it is first set explicitly, and in its data shard afterwards.
 type atimeUpdates struct {
-	inodes []namespace.Access
-	files  map[ids.Subgroup][]contents.Access
+	inodes []access
+	files  map[ids.Subgroup][]access
 }
 
 func (a *Atimes) partition(ctx index.Scope, batch []access) atimeUpdates {
-	u := atimeUpdates{files: map[ids.Subgroup][]contents.Access{}}
+	u := atimeUpdates{files: map[ids.Subgroup][]access{}}
 	for _, s := range batch {
 		switch sub := a.store.DataShard(s.Ino); {
 		case state.IsDown(a.store, sub): // the update is dropped
 		case s.regular && a.inDataShard(ctx, s.Ino, sub): // the search for a directory's row would be a round trip
-			u.files[sub] = append(u.files[sub], contents.Access(s.Access))
+			u.files[sub] = append(u.files[sub], s)
 		default:
-			u.inodes = append(u.inodes, s.Access)
+			u.inodes = append(u.inodes, s)
 		}
 	}
 	return u

@@ -68,7 +68,7 @@ func (fs *FS) Merge(f *File, inode *namespace.Inode, data contents.Attr) Attr {
 		a.Atime, a.Mtime, a.Ctime = data.Times(a.Atime, a.Mtime, a.Ctime)
 	}
 	if f.Live() {
-		a.Atime = fs.Atimes.localAtime(f.Ino, a.Atime, a.Ctime)
+		a.Atime = fs.Atimes.localAtime(f, a.Atime, a.Ctime)
 	}
 	return a
 }

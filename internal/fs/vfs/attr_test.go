@@ -13,14 +13,20 @@ import (
 	"dfs/namespace"
 )
 
-// attr returns the attributes of a file.
-func attrOf(fs *vfstest.Mount, f *vfs.File) vfs.Attr {
+// inodeOf returns the current inode of a file.
+func inodeOf(fs *vfstest.Mount, f *vfs.File) namespace.Inode {
 	fs.T.Helper()
 	r, err := fs.Reads.Latest(fs.Caller(), ids.Namespace)
 	must(fs.T, err)
 	inode, err := namespace.Stat(r, f.Ino)
 	must(fs.T, err)
-	a, err := fs.Attr(fs.Caller(), f, &inode)
+	return inode
+}
+
+// attrOf returns the attributes of a file.
+func attrOf(fs *vfstest.Mount, f *vfs.File) vfs.Attr {
+	fs.T.Helper()
+	a, err := fs.Attr(fs.Caller(), f, new(inodeOf(fs, f)))
 	must(fs.T, err)
 	return a
 }
@@ -70,5 +76,39 @@ func TestExplicitAtimeOverridesRead(t *testing.T) {
 	vfstest.Wait(fs, fs.SetAttr(fs.Caller(), h.File, vfs.AttrChange{Atime: at(77)}))
 	if fs.FlushAtimes(t.Context()); attrOf(fs, h.File).Atime != 77 {
 		t.Errorf("the atime is %d, want 77", attrOf(fs, h.File).Atime)
+	}
+}
+
+// A request reads the inode first, and may then wait for the data shard. If the update of the atime is
+// delivered meanwhile, the request still shows that update. A later explicit change overrides the update.
+func TestAtimeDeliveredDuringRequest(t *testing.T) {
+	for name, prepare := range map[string]string{"file": "write f text", "directory": "mkdir f"} {
+		t.Run(name, func(t *testing.T) {
+			fs := vfstest.NewMount(t)
+			fs.Cluster.Run(t, prepare)
+			f := &vfs.File{Ino: fs.Cluster.InoAt(t, "f")}
+			before := inodeOf(fs, f)
+			if before.Type() == namespace.Regular {
+				fs.Text(fs.OpenFile(f, unix.O_RDONLY))
+			} else {
+				fs.Atimes.RecordRead(f, 0, &before)
+			}
+			want := attrOf(fs, f).Atime
+			if want == before.Atime {
+				t.Fatal("a read has not updated the atime")
+			}
+
+			fs.FlushAtimes(t.Context())
+			a, err := fs.Attr(fs.Caller(), f, &before)
+			must(t, err)
+			if a.Atime != want {
+				t.Errorf("the atime is %d, want %d", a.Atime, want)
+			}
+
+			vfstest.Wait(fs, fs.SetAttr(fs.Caller(), &vfs.File{Ino: f.Ino}, vfs.AttrChange{Atime: at(before.Atime)}))
+			if got := attrOf(fs, f).Atime; got != before.Atime {
+				t.Errorf("the restored atime is %d, want %d", got, before.Atime)
+			}
+		})
 	}
 }

@@ -22,6 +22,8 @@ type File struct {
 	leaseDir atomic.Uint64 // see LeaseDir
 	opens    atomic.Int32  // see openFiles
 	opened   atomic.Pointer[fileState]
+
+	lastAccess atomic.Pointer[access] // the last delivered update of the atime; see deliveredAtime
 }
 
 // fileState is the state of a file that has been opened. It is allocated lazily, because the kernel
