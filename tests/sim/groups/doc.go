@@ -91,10 +91,11 @@
 // a session of their own and one of three users.
 // In a third of the runs they also purge files, and the namespace's group erases the data (shell_purge.go). A third of the
 // runs begin in the format before dataformat.Conditions, and most of those finalize the upgrade while the shells run.
+// In a quarter of the runs they also copy through mappings, and remove the sources (shell_mapping.go).
 //
 // Further faults are aimed at the time in which a write has returned and is still on its way: disks fill and get space
 // again, the chunks expire, a group loses power, or the mount is killed or hangs, also while all clocks are set back. The
-// model knows only the results of system calls, and checks GS52 to GS58 (shell_check.go). GS52 to GS54 are the three rules
+// model knows only the results of system calls, and checks GS52 to GS59 (shell_check.go). GS52 to GS54 are the three rules
 // at the top of docs/consistency.md.
 //
 //	go test ./tests/sim/groups -run TestMounts -args -seeds=5000
@@ -238,4 +239,6 @@
 //	GS57 A write never replaces a later one that was synced, whatever the clocks do.
 //	GS58 A mount that has heard of a purge reads nothing of a removed file that the purge names. A purge takes nothing from
 //	     other files, nor the current contents of a file that still has a name.
+//	GS59 No removal takes effect while earlier stores through a mapping are lost, if the pages had been written out before
+//	     the removal, or exceed a quota, or their mount had ended.
 package groups

@@ -13,7 +13,6 @@ import (
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/fs/vfs"
-	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -33,6 +32,7 @@ type host struct {
 	lastID    uint32
 	kernel    *kernel // of the latest mount that has run the shells, or nil
 	reader    *shell  // see tell
+	lostPages bool    // a quota has refused the pages of a mapping
 }
 
 func (*host) Killed(uint32) bool            { return false }
@@ -55,13 +55,14 @@ func (*host) Credentials(uint32) state.Credentials {
 }
 
 // A kernel turns system calls into calls of one vfs.FS, as Linux and package fusefs do together. It takes the
-// locks that Linux takes, and caches nothing but the entries of the root, which never change.
+// locks that Linux takes, and caches nothing but the entries of the root, which never change, and dirty mapped pages.
 type kernel struct {
 	*mount
 	y       *mounting
 	host    *host
 	store   *fsstore.Store
 	fs      *vfs.FS
+	pages   pageCache
 	inodes  map[ids.Ino]*kernelInode
 	top     map[string]*kernelInode // the entries of the root
 	reading bool                    // the host's reader is running a command
@@ -97,7 +98,7 @@ func (y *mounting) start(p *process) {
 	})
 	ctx := context.Background()
 	k.fs = vfs.New(ctx, vfs.Config{
-		Store: slowStore{k.store, k}, Kernel: new(vfstest.Kernel), Threads: k.host, Logger: p.logger(),
+		Store: slowStore{k.store, k}, Kernel: &k.pages, Threads: k.host, Logger: p.logger(),
 	})
 	k.store.OnAcknowledge(func(sub ids.Subgroup, _ []byte) { k.fs.OnAcknowledge(sub) })
 	k.store.OnApply(k.fs.OnApply)
@@ -196,14 +197,20 @@ func (c *child) request(locked *kernelInode, serve func(*state.Caller) error) er
 		k.await(func() bool { return !locked.locked })
 		locked.locked = true
 	}
-	k.y.calls++
-	ctx := k.fs.Callers.New(context.Background(), nil, state.Origin{Thread: c.self.ID, UID: c.user})
-	err := index.Outcome(ctx, serve(ctx))
-	ctx.End()
-	k.store.Publish()
+	err := k.serve(state.Origin{Thread: c.self.ID, UID: c.user}, serve)
 	if locked != nil {
 		locked.locked = false
 	}
+	return err
+}
+
+// serve runs the handler of a request. The origin is zero for a request that the kernel makes by itself.
+func (k *kernel) serve(origin state.Origin, handler func(*state.Caller) error) error {
+	k.y.calls++
+	ctx := k.fs.Callers.New(context.Background(), nil, origin)
+	err := index.Outcome(ctx, handler(ctx))
+	ctx.End()
+	k.store.Publish()
 	return err
 }
 
@@ -297,6 +304,7 @@ func (c *child) create(dir *kernelInode, entry string, flags uint32) (d descript
 		d.handle = fs.NewHandle(&d.File, flags)
 		fs.OpenCreated(ctx, d.handle, ctx.Author(), &result.Inode)
 		d.handle.NoteOpener(ctx.Job())
+		c.k.pages.opened(d.handle)
 		fs.NoteCreated(ctx.Job(), dir.Ino, entry, result.Ino)
 		if vfs.IsReadable(flags) && !fs.Reads.MayCache(&d.File) {
 			fs.CacheCreated(ctx, d.handle)
@@ -333,6 +341,7 @@ func (c *child) open(n *kernelInode, flags uint32) (d descriptor, err error) {
 			return err
 		}
 		d.handle.NoteOpener(ctx.Job())
+		c.k.pages.opened(d.handle)
 		n.size = d.handle.SizeAtOpen
 		return nil
 	})
@@ -443,6 +452,7 @@ func (c *child) close(d descriptor) (err error) {
 	}
 	k := c.k
 	k.spawn(func() {
+		k.pages.released(d.handle)
 		k.fs.Release(d.handle, func() {})
 		k.store.Publish()
 	})

@@ -54,9 +54,10 @@ type mounting struct {
 	readyAt        time.Duration                // when the faults began
 	finished       bool                         // a mount has checked the final state
 
-	files []*privateFile
-	slots *slotFile
-	log   *logFile
+	files  []*privateFile
+	copies []*mappedCopy
+	slots  *slotFile
+	log    *logFile
 
 	troubles
 	mountingCounts
@@ -70,6 +71,7 @@ type mountingCounts struct {
 	purges, erasures, refusedReads                               int
 	oldWrites, finalizations                                     int // see useOldFormat
 	seemedLate, slowReads                                        int
+	unmountedPages, excessPages                                  int // see removeSource
 }
 
 func (c *mountingCounts) add(other mountingCounts) {
@@ -95,6 +97,8 @@ func (c *mountingCounts) add(other mountingCounts) {
 	c.finalizations += other.finalizations
 	c.seemedLate += other.seemedLate
 	c.slowReads += other.slowReads
+	c.unmountedPages += other.unmountedPages
+	c.excessPages += other.excessPages
 }
 
 // The directories below the root. Each machine also has one of its own, in which it can get exclusive leases.

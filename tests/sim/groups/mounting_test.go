@@ -2,7 +2,7 @@ package groups
 
 import "testing"
 
-// GS52 GS53 GS54 GS55 GS56 GS57 GS58 OX1 OX2 OX3 OX4 U7 U36 U38 LE11 LE13 LO1:
+// GS52 GS53 GS54 GS55 GS56 GS57 GS58 GS59 OX1 OX2 OX3 OX4 U7 U36 U38 LE11 LE13 LO1:
 // TestMounts runs programs on whole mounts.
 func TestMounts(t *testing.T) {
 	total := runSeeds(t, newMountScenario)
@@ -12,7 +12,8 @@ func TestMounts(t *testing.T) {
 	rarest := min(c.queuedChanges, c.chunkWrites, c.snapshots, c.noSpace, c.overQuota, c.toldOfLoss, c.resumed,
 		c.purges, c.oldWrites, c.finalizations, c.sessions, c.removers)
 	if total.seeds >= 400 {
-		rarest = min(rarest, c.repeated, c.erasures, c.refusedReads, c.seemedLate, c.slowReads)
+		rarest = min(rarest, c.repeated, c.erasures, c.refusedReads, c.seemedLate, c.slowReads,
+			c.unmountedPages, c.excessPages)
 	}
 	if total.seeds >= 30 && rarest == 0 {
 		t.Error("the runs have missed a part of the mount")

@@ -262,6 +262,9 @@ func (y *mounting) choosePrograms() {
 	if y.purging && y.rng.IntN(2) == 0 {
 		y.programs = append(y.programs, (*child).leak)
 	}
+	if y.seed%4 == 3 {
+		y.programs = append(y.programs, (*child).copyThroughMapping, (*child).copyThroughMapping)
+	}
 }
 
 // pause lets a little time pass between two calls of a command.

@@ -205,6 +205,9 @@ func (c *child) checkFinalState() {
 	for i := 0; i < len(y.files) && err == nil; i++ {
 		err = c.lookAtPrivate(l, c.cat, y.files[i], y.files[i].names)
 	}
+	for i := 0; i < len(y.copies) && err == nil; i++ {
+		err = c.checkCopy(y.copies[i])
+	}
 	if err != nil {
 		c.k.await(func() bool { return c.k.router.Err() == nil }) // the next mount starts again
 		fail("GS55: %s fails: %v", l.what, err)
@@ -252,7 +255,7 @@ func (c *child) checkError(err error) {
 		explained = fenced
 	case errs.OverQuota:
 		y.overQuota++
-		explained = c.limited
+		explained = c.limited || c.k.host.lostPages
 	case errs.NoSpace:
 		y.noSpace++
 		explained = lackedSpace
@@ -261,7 +264,7 @@ func (c *child) checkError(err error) {
 		explained = disturbed
 	case errs.IO:
 		y.toldOfLoss++
-		explained = disturbed || lackedSpace
+		explained = disturbed || lackedSpace || c.k.host.lostPages
 	}
 	if !explained {
 		fail("GS55: job %d of %s gets an error without a reason: %v", c.shell.self.ID, name(c.k.id), err)
