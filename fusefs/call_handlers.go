@@ -7,7 +7,6 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/changes"
 	"dfs/internal/fs/command"
-	"dfs/internal/fs/losses"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/rpc"
 )
@@ -50,14 +49,6 @@ func (cs *callServer) beginChange(c *command.Call, dryRun bool) error {
 	return cs.fs.BeginChange(c.Ctx, cs.cfg.Root)
 }
 
-// beginRemoval is beginChange with vfs.FS.BeginRemoval.
-func (cs *callServer) beginRemoval(c *command.Call, dryRun bool) error {
-	if dryRun || c.ReadOnly != nil {
-		return nil
-	}
-	return cs.fs.BeginRemoval(c.Ctx, losses.Removal{Ino: cs.cfg.Root})
-}
-
 func (cs *callServer) callRestore(c *command.Call, req mountcall.RestoreRequest) (mountcall.RestoreReply, error) {
 	if err := cs.beginChange(c, req.DryRun); err != nil {
 		return mountcall.RestoreReply{}, err
@@ -91,8 +82,10 @@ func (cs *callServer) callSetQuota(c *command.Call, req mountcall.SetQuotaReques
 }
 
 func (cs *callServer) callPurge(c *command.Call, req mountcall.PurgeRequest) (mountcall.PurgeReply, error) {
-	if err := cs.beginRemoval(c, req.DryRun); err != nil {
-		return mountcall.PurgeReply{}, err
+	if !req.DryRun && c.ReadOnly == nil {
+		if err := cs.fs.BeginPurge(c.Ctx); err != nil {
+			return mountcall.PurgeReply{}, err
+		}
 	}
 	reply, err := command.Purge(c, cs.cfg.Purger, req)
 	if err == nil && !req.DryRun {

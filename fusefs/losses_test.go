@@ -2,6 +2,7 @@ package fusefs
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -15,11 +16,15 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/command"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/linux/kernel"
 	"dfs/namespace"
+	"dfs/namespace/retain"
 )
 
 // U38: after a loss, each kind of change or sync fails once, and changes nothing. Reads do not use up the error.
@@ -90,6 +95,35 @@ func TestFsyncFindsFailedWrite(t *testing.T) {
 	eventually(t, "the fsync waits", func() bool { return m.store.Syncs.Load() > before })
 	m.store.Hold(false)
 	wantErrno(t, "fsync", <-result, unix.EIO)
+}
+
+// willingPurger accepts every purge, and erases nothing.
+type willingPurger struct{ command.Purger }
+
+func (willingPurger) Purge(context.Context, retain.PurgeRequest, mountcall.PurgeMode) (mountcall.PurgeReply, error) {
+	return mountcall.PurgeReply{}, nil
+}
+
+// U38: a purge waits for the buffered writes, which may be a copy of the data that it erases.
+func TestPurgeFindsFailedWrite(t *testing.T) {
+	m := mount(t, func(c *Config) { c.Purger = willingPurger{} })
+	data := m.openFile(t, "data", os.O_WRONLY)
+	must(t, data.Sync())
+	m.store.Hold(true)
+	m.store.FailWrites(errs.NoSpace)
+	_, err := data.Write(make([]byte, largeWrite))
+	must(t, err)
+	before := m.store.Syncs.Load()
+	result := make(chan error, 1)
+	go func() {
+		_, err := mountcall.Purge.Do(t.Context(), mountcall.Mount{Dir: m.dir}, mountcall.PurgeRequest{Path: "source"})
+		result <- err
+	}()
+	eventually(t, "the purge waits or ends", func() bool { return m.store.Syncs.Load() > before || len(result) > 0 })
+	m.store.Hold(false)
+	if err := <-result; errs.KindOf(err) != errs.IO {
+		t.Errorf("the purge returns %v", err)
+	}
 }
 
 // U38: a failed write stops the next command of a script, even if each of the two has a session of its own.
@@ -181,17 +215,21 @@ func TestFailedWriteStopsPipeline(t *testing.T) {
 // can have read.
 func TestLossSparesScratchFiles(t *testing.T) {
 	m := mount(t)
-	m.sh(t, "echo data >old; sync .")
+	m.sh(t, "echo data | tee old remote; sync .")
 	shell := m.command(`echo >first; echo >lock; mkdir dir
-		echo >read; cat read >/dev/null; echo >replaced; mv old replaced
+		echo >read; cat read >/dev/null; echo >replaced; mv old replaced; echo >taken
 		sync .; echo ready; read go
 		echo >newer; true >newer; rm newer; rmdir dir
 		if rm first; then exit 1; fi
 		rm lock
 		if rm read; then exit 1; fi
-		if rm replaced; then exit 1; fi`)
+		if rm replaced; then exit 1; fi
+		if rm taken; then exit 1; fi`)
 	shell.Stderr = t.Output()
 	proceed, _ := startOtherJob(t, shell)
+	rename := namespace.Rename{OldParent: ids.RootIno, OldName: "remote", NewParent: ids.RootIno, NewName: "taken"}
+	m.store.SubmitFrom(vfstest.Other, ids.Namespace, rename.Encode())
+	eventually(t, "another mount has replaced the file", func() bool { return m.sh(t, "cat taken") == "data" })
 
 	m.store.FailWrites(errs.NoSpace)
 	writer := m.command(fmt.Sprintf(`perl -e 'open F, "+<replaced"; syswrite F, "x" x %d or die $!' 2>&1`, largeWrite))

@@ -73,6 +73,7 @@ func Mount(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s.watch(fd)
+	s.f.store.Losses().ResolveMappings(false)
 	s.f.subscribe()
 	s.conn.Start(withProbes{s.f})
 	s.workers.Go(func() { s.f.fs.Start(s.ctx) })

@@ -130,7 +130,6 @@ func (s *Server) HandOver(format int) (h Handover, err error) {
 	if c.Conn, h.Connection, err = s.conn.HandOver(); err != nil {
 		return h, err
 	}
-	s.f.store.Losses().HandOverMappings()
 	c.Mount = s.mount
 	c.Origin = s.cfg.origin()
 	h.State = c.encode(format)
@@ -172,6 +171,7 @@ func TakeOver(cfg Config, h Handover) (s *Server, err error) {
 		s.close()
 		return nil, err
 	}
+	s.f.store.Losses().ResolveMappings(!c.Orphaned)
 	s.offer() // before any request, or the next Server could repeat this epoch
 	s.noteLimits()
 	s.f.subscribe()

@@ -130,7 +130,6 @@ func (p *process) reconfigure(c Config) error {
 // returns errAgain, the mount is held for the next incarnation.
 func (p *process) restart(req *restartRequest, r *remote) error {
 	p.setPhase(control.Stopping)
-	r.store.Losses().HandOverMappings() // the host does that too late for a store that is closed
 	r.close()
 	p.data.Seen.Save() // the open files depend on these landmarks, and the next binary must check them
 	u, err := p.host.HandOver(req.handover)

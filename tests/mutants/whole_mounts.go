@@ -26,6 +26,14 @@ var wholeMounts = []mutant{
 	one("whole mount: a failed write ends the gap", shells, "internal/fs/vfs/losses.go",
 		"return fs.checkGap(ctx, h, off)", "defer h.gap.Fill(off, w.end())\nreturn fs.checkGap(ctx, h, off)"),
 
+	// Mapped pages (GS59).
+	one("whole mount: a removal precedes the pages that exceed a quota", shells, "internal/fs/vfs/mapped_pages.go",
+		"if tight[f.quota()] {", "if tight[0] {"),
+	one("whole mount: a killed mount loses mapped pages without an error", shells, "internal/fs/losses/mappings.go",
+		"if !takenOver {", "if false {"),
+	one("whole mount: a removal overtakes a page that the group refuses", shells, "internal/fs/outbox/direct.go",
+		"if err == nil && awaitsPages {", "if false {"),
+
 	// The format before dataformat.Conditions.
 	one("whole mount: a lane does not wait for dependent writes in the older format", shells, "shards/router/lane.go",
 		"s.router.Format() >= dataformat.Conditions", "s.router.Format() >= dataformat.Striping"),

@@ -102,7 +102,9 @@ type Ledger struct {
 	jobs        map[uint32]*Job // by session; see JobOf
 	refusals    refusals
 	series      pageSeries
-	mappings    int // between BeginMapping and EndMapping
+
+	mappings         int  // between BeginMapping and EndMapping
+	inheritsMappings bool // the previous mount may have had mappings; see ResolveMappings
 }
 
 // state is what a Ledger knows about losses, and passes to the next Ledger.
@@ -133,10 +135,9 @@ func New(cfg Config) *Ledger {
 	l.state.PIDNamespace = cfg.PIDNamespace
 	if !left.isEmpty() {
 		l.addCrashLocked(left)
-	} else if saved.MayBeMapped {
-		l.addLostMappingsLocked()
+		l.state.MayBeMapped = false // that loss stops the removals too
 	}
-	l.state.MayBeMapped = false
+	l.inheritsMappings = l.state.MayBeMapped
 	l.saveLocked()
 	return l
 }

@@ -647,9 +647,21 @@ func TestMountEndsWithMappings(t *testing.T) {
 		"a stop": {func(m *machine) { m.Close(false) }, true},
 		"a sync": {func(m *machine) { m.Synced(m.Mark()) }, true},
 		"a live upgrade": {func(m *machine) {
-			m.HandOverMappings()
 			m.Close(false)
+			m.restart()
+			m.ResolveMappings(true)
 		}, false},
+		"a live upgrade that fails": {func(m *machine) {
+			m.Close(false)
+			m.restart()
+			m.Close(false)
+		}, true},
+		"a live upgrade and a kill": {func(m *machine) {
+			m.Close(false)
+			m.restart()
+			m.BeginMapping()
+			m.ResolveMappings(true)
+		}, true},
 		"a close and a sync": {func(m *machine) {
 			m.EndMapping()
 			m.Synced(m.Mark())
@@ -663,14 +675,31 @@ func TestMountEndsWithMappings(t *testing.T) {
 		script := m.init.login(alice)
 		m.BeginMapping()
 		tt.do(m)
-		m.restart()
-		m.restart()
+		for range 2 {
+			m.restart()
+			m.ResolveMappings(false)
+		}
 		m.expect("a change after "+event, script.fork().isRefused(), false)
 		m.expect("a removal after "+event, script.fork().cannotRemove("source"), tt.lost)
 		if count := m.Summary().Count; count > 1 || (count == 1) != tt.lost {
 			t.Errorf("%d losses after %s", count, event)
 		}
 	}
+}
+
+// LO6: a job that is still removing directories has not paused, so its refusals go on.
+func TestHarmlessRemovalsProlongRefusal(t *testing.T) {
+	m := newMachine(t)
+	rm := m.init.login(bob)
+	m.WriteFailed(m.JobOf(m.init.login(alice)), 12, errs.NoSpace)
+	m.now += time.Millisecond
+	m.expect("the first removal", rm.cannotRemove("first"), true)
+	for _, dir := range []string{"a", "b"} {
+		m.now += cacheTime * 9 / 10
+		m.expect("an rmdir", m.Admit(rm, Removal{Ino: 1, Name: dir, Harmless: true}) != nil, false)
+	}
+	m.now += RefusalTime * 9 / 10
+	m.expect("the next removal", rm.cannotRemove("source"), true)
 }
 
 // LO4: however many programs keep running after their error, each of them can remove files again.

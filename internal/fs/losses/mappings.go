@@ -29,24 +29,30 @@ func (l *Ledger) EndMapping() {
 	}
 }
 
-// HandOverMappings says that the next mount takes the open files over with their pages. It must precede Close.
-func (l *Ledger) HandOverMappings() {
+// ResolveMappings must be called before the mount serves its first request. takenOver says that the mount has taken the
+// previous mount's open files over with their pages, in a live upgrade. If not, those pages count as lost.
+//
+// The previous mount cannot say that itself, because the upgrade may fail after that mount has ended. Until the call, the
+// journal keeps what the previous mount has recorded.
+func (l *Ledger) ResolveMappings(takenOver bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.state.MayBeMapped = false
+	if !l.inheritsMappings {
+		return
+	}
+	l.inheritsMappings = false
+	if !takenOver {
+		l.state.add(&loss{Noticed: l.cfg.SinceBoot(), StopsRemovals: true, OnlyRemovals: true})
+		l.reportLocked("the mount ended while files were open that may have had mapped pages", note{})
+	}
+	l.state.MayBeMapped = l.mappings > 0
 	l.saveLocked()
 }
 
 // sweepMappingsLocked records that no file can be mapped any more, if that is so.
 func (l *Ledger) sweepMappingsLocked() {
-	if l.state.MayBeMapped && l.mappings == 0 {
+	if l.state.MayBeMapped && l.mappings == 0 && !l.inheritsMappings {
 		l.state.MayBeMapped = false
 		l.saveLocked()
 	}
-}
-
-// addLostMappingsLocked records that an earlier mount has ended while files may have been mapped.
-func (l *Ledger) addLostMappingsLocked() {
-	l.state.add(&loss{Noticed: l.cfg.SinceBoot(), StopsRemovals: true, OnlyRemovals: true})
-	l.reportLocked("the mount ended while files were open that may have had mapped pages", note{})
 }

@@ -145,7 +145,8 @@ func (l *Ledger) Admit(c Caller, removes Removal) error {
 	thread := c.ThreadID()
 	l.mu.Lock()
 	key := admittedKey{thread: thread, removes: l.mayTakeSourceLocked(removes), scratch: removes.Scratch}
-	admitted := len(l.state.Losses) == 0 || l.wasAdmittedLocked(key)
+	mayProlongRun := removes.unlinks() && len(l.refusals.removals) > 0
+	admitted := len(l.state.Losses) == 0 || !mayProlongRun && l.wasAdmittedLocked(key)
 	l.mu.Unlock()
 	if admitted {
 		return nil

@@ -49,9 +49,22 @@ func (fs *FS) BeginRemoval(ctx *state.Caller, r losses.Removal) error {
 	if err := fs.pageOutBeforeRemoval(ctx, r.Ino); err != nil {
 		return err
 	}
-	fs.scratch.mark(&r, fs.losses.JobOf(lossCaller{ctx}))
+	names := func() index.Reader { return state.Draft(ctx, fs.store, fs.leases) }
+	fs.scratch.mark(&r, fs.losses.JobOf(lossCaller{ctx}), names)
 	ask := func() error { return fs.losses.Admit(lossCaller{ctx}, r) }
 	return fs.beginChange(ctx, r.Ino, state.Maker{Removes: r.MayTakeSource(), Ask: ask})
+}
+
+// BeginPurge is BeginRemoval for a purge. A node submits the purge, so the outbox cannot make it depend
+// on the writes ahead of it (OX3). BeginPurge therefore waits until those writes are durable or lost.
+func (fs *FS) BeginPurge(ctx *state.Caller) error {
+	if err := fs.BeginRemoval(ctx, losses.Removal{Ino: fs.cfg.Root}); err != nil {
+		return err
+	}
+	if err := fs.Sync(ctx, ids.Namespace); err != nil {
+		return err
+	}
+	return state.MakerOf(ctx).Ask()
 }
 
 // beginChange implements BeginChange, and completes maker. The outbox calls maker.Ask again if a write

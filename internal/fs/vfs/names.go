@@ -69,7 +69,6 @@ func (fs *FS) Remove(ctx *state.Caller, op namespace.Op) Pending[struct{}] {
 func (fs *FS) Rename(ctx *state.Caller, op namespace.Rename) Pending[namespace.RenameResult] {
 	fs.outbox.SendCloses(ctx) // as in Remove
 	fs.scratch.forgetName(op.OldParent, op.OldName)
-	fs.scratch.forgetName(op.NewParent, op.NewName)
 	return change(ctx, fs, op, decodeRenamed)
 }
 

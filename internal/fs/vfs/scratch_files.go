@@ -5,7 +5,9 @@ import (
 	"time"
 
 	"dfs/internal/fs/losses"
+	"dfs/internal/index"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace"
 )
 
 // scratchFiles has the files that were created through this mount, and have not been opened for reading
@@ -55,7 +57,7 @@ func (s *scratchFiles) forget(file ids.Ino) {
 	delete(s.creators, file)
 }
 
-// forgetName must be called before a name is taken from its file.
+// forgetName must be called before a file is unlinked or renamed.
 func (s *scratchFiles) forgetName(dir ids.Ino, name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,16 +65,24 @@ func (s *scratchFiles) forgetName(dir ids.Ino, name string) {
 	delete(s.names, scratchName{dir, name})
 }
 
-// mark sets the fields Scratch and Created of a job's removal.
-func (s *scratchFiles) mark(r *losses.Removal, job *losses.Job) {
+// mark sets the fields Scratch and Created of a job's removal. names returns the mount's state of the namespace, and
+// may block.
+func (s *scratchFiles) mark(r *losses.Removal, job *losses.Job, names func() index.Reader) {
 	s.mu.Lock()
-	defer s.mu.Unlock()
 	file := r.Ino
 	if r.Name != "" {
 		file = s.names[scratchName{r.Ino, r.Name}]
 	}
-	if c := s.creators[file]; c.session != 0 && c.session == job.Session() {
-		r.Scratch = true
-		r.Created = c.at
+	c := s.creators[file]
+	s.mu.Unlock()
+	if c.session == 0 || c.session != job.Session() {
+		return
 	}
+	if r.Name != "" { // any mount may have given the name to another file since
+		if named, _, _ := namespace.Lookup(names(), r.Ino, r.Name); named != file {
+			return
+		}
+	}
+	r.Scratch = true
+	r.Created = c.at
 }

@@ -96,6 +96,7 @@ func (y *mounting) start(p *process) {
 			SinceBoot: y.now, LastProcess: func() uint32 { return k.host.lastID },
 		},
 	})
+	k.store.Losses().ResolveMappings(false)
 	ctx := context.Background()
 	k.fs = vfs.New(ctx, vfs.Config{
 		Store: slowStore{k.store, k}, Kernel: &k.pages, Threads: k.host, Logger: p.logger(),

@@ -8,7 +8,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/losses"
 	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -39,7 +38,7 @@ func (c *child) beginPurge(f *privateFile, dir *kernelInode, entry string) (*pur
 		if err := c.k.fs.Reads.Settle(ctx, ids.RootIno); err != nil {
 			return err
 		}
-		return c.k.fs.BeginRemoval(ctx, losses.Removal{Ino: ids.RootIno})
+		return c.k.fs.BeginPurge(ctx)
 	})
 	if err != nil {
 		return nil, err
