@@ -31,8 +31,8 @@ var wholeMounts = []mutant{
 		"if tight[f.quota()] {", "if tight[0] {"),
 	one("whole mount: a killed mount loses mapped pages without an error", shells, "internal/fs/losses/mappings.go",
 		"if !takenOver {", "if false {"),
-	one("whole mount: a removal overtakes a page that the group refuses", shells, "internal/fs/outbox/direct.go",
-		"if err == nil && awaitsPages {", "if false {"),
+	one("whole mount: a page that the group refuses is no loss", shells, "internal/fs/vfs/write_results.go",
+		"h.notePageLoss(job, res.Kind)", "_ = job"),
 
 	// The format before dataformat.Conditions.
 	one("whole mount: a lane does not wait for dependent writes in the older format", shells, "shards/router/lane.go",

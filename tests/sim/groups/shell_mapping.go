@@ -16,8 +16,8 @@ import (
 	"dfs/internal/leaf/ids"
 )
 
-// A mappedCopy is a sparse file that a command has filled through a mapping. The next command of the line removes the
-// source, while the file is still mapped.
+// A mappedCopy is a sparse file that a command has filled through a mapping. The job then removes the source, while the
+// file is still open.
 type mappedCopy struct {
 	descriptor
 	k    *kernel
@@ -85,7 +85,7 @@ func (m *mappedCopy) pageOut() {
 	m.written = true
 }
 
-// copyThroughMapping stores into a new file through a mapping, which lasts until the line ends.
+// copyThroughMapping stores into a new file through a mapping. The file stays open until the line ends.
 func (c *child) copyThroughMapping() error {
 	if c.release != nil {
 		return nil
@@ -119,17 +119,21 @@ func (c *child) copyThroughMapping() error {
 	m.dirty = true
 	c.k.pages.copies = append(c.k.pages.copies, m)
 	y.copies = append(y.copies, m)
-	untilPageOut := y.delay(pick(c.rng, 0, y.link, time.Second))
-	c.k.spawn(func() {
-		c.k.sleep(untilPageOut)
-		y.beforeExtension(c.k)
-		m.pageOut()
-	})
-	y.afterWrite(c.k, 1)
 	c.release = func() {
 		m.pageOut()
 		_ = c.close(m.descriptor)
 	}
+	if c.rng.IntN(3) == 0 { // munmap(2) waits for the WRITEs, but those return before the group has their pages
+		y.beforeRareWrite(c.k)
+		m.pageOut()
+		return c.removeSource(source, m)
+	}
+	untilPageOut := y.delay(time.Second)
+	c.k.spawn(func() {
+		c.k.sleep(untilPageOut)
+		m.pageOut()
+	})
+	y.afterWrite(c.k, 1)
 	c.line = append(c.line, func(c *child) error { return c.removeSource(source, m) })
 	return nil
 }
