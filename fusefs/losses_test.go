@@ -320,6 +320,36 @@ func TestRemovalFollowsMappedPages(t *testing.T) {
 	}
 }
 
+// LO6: a mount that ends with a file that may be mapped stops a removal on the next mount, however that one begins.
+func TestNextMountReportsMappings(t *testing.T) {
+	for name, start := range map[string]func(Config) (*Server, error){
+		"mounted": Mount,
+		"reserved": func(cfg Config) (*Server, error) {
+			h, err := Reserve(cfg)
+			if err != nil {
+				return nil, err
+			}
+			return TakeOver(cfg, h)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := mount(t)
+			m.store.Run(t, "write source data")
+			file := m.openFile(t, "copy", os.O_RDWR)
+			must(t, file.Sync())
+			must(t, m.Abort())
+
+			next, err := start(m.cfg)
+			must(t, err)
+			m.Server = next
+			wantErrno(t, "unlink", unix.Unlink(m.dir+"/source"), unix.EIO)
+			if count := m.store.Losses().Summary().Count; count != 1 {
+				t.Errorf("the mount reports %d losses", count)
+			}
+		})
+	}
+}
+
 // LO4: an operator can make space while a program keeps storing into pages that the group refuses.
 func TestRemovalsWhilePagesKeepFailing(t *testing.T) {
 	m := mount(t)

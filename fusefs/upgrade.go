@@ -171,7 +171,7 @@ func TakeOver(cfg Config, h Handover) (s *Server, err error) {
 		s.close()
 		return nil, err
 	}
-	s.f.store.Losses().ResolveMappings(!c.Orphaned)
+	s.f.store.Losses().ResolveMappings(!c.Blank)
 	s.offer() // before any request, or the next Server could repeat this epoch
 	s.noteLimits()
 	s.f.subscribe()

@@ -121,6 +121,8 @@ var lostCalls = []mutant{
 		"fusefs/open.go", "h.file.KeepError(failure)", ""),
 	one("a killed mount loses mapped pages without an error", "./internal/fs/losses TestMountEndsWithMappings",
 		"internal/fs/losses/mappings.go", "if !takenOver {", "if false {"),
+	one("a reserved mount counts as a live upgrade", "./fusefs TestNextMountReportsMappings",
+		"fusefs/upgrade.go", "ResolveMappings(!c.Blank)", "ResolveMappings(!c.Orphaned)"),
 	one("a failed upgrade loses mapped pages without an error", "./internal/fs/losses TestMountEndsWithMappings",
 		"internal/fs/losses/mappings.go", " && !l.inheritsMappings {", " {"),
 	one("a removal precedes the pages that exceed a quota", "./internal/fs/vfs TestWhichPagesPrecedeRemoval",

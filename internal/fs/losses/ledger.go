@@ -103,8 +103,8 @@ type Ledger struct {
 	refusals    refusals
 	series      pageSeries
 
-	mappings         int  // between BeginMapping and EndMapping
-	inheritsMappings bool // the previous mount may have had mappings; see ResolveMappings
+	mappings         set[any] // the handles between BeginMapping and EndMapping
+	inheritsMappings bool     // the previous mount may have had mappings; see ResolveMappings
 }
 
 // state is what a Ledger knows about losses, and passes to the next Ledger.
@@ -121,6 +121,7 @@ func New(cfg Config) *Ledger {
 	cfg.Logger = lograte.Limit(cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)))
 	l := &Ledger{cfg: cfg, journal: journal{file: cfg.File, log: cfg.Logger}, jobs: map[uint32]*Job{}}
 	l.series = pageSeries{}
+	l.mappings = set[any]{}
 	l.unconfirmed.init()
 
 	saved, left := decodeJournal(cfg.Saved, cfg.Boot)

@@ -659,21 +659,21 @@ func TestMountEndsWithMappings(t *testing.T) {
 		"a live upgrade and a kill": {func(m *machine) {
 			m.Close(false)
 			m.restart()
-			m.BeginMapping()
+			m.BeginMapping("file")
 			m.ResolveMappings(true)
 		}, true},
 		"a close and a sync": {func(m *machine) {
-			m.EndMapping()
+			m.EndMapping("file")
 			m.Synced(m.Mark())
 		}, false},
 		"a close and a stop": {func(m *machine) {
-			m.EndMapping()
+			m.EndMapping("file")
 			m.Close(false)
 		}, false},
 	} {
 		m := newMachine(t)
 		script := m.init.login(alice)
-		m.BeginMapping()
+		m.BeginMapping("file")
 		tt.do(m)
 		for range 2 {
 			m.restart()

@@ -49,8 +49,11 @@ func (fs *FS) BeginRemoval(ctx *state.Caller, r losses.Removal) error {
 	if err := fs.pageOutBeforeRemoval(ctx, r.Ino); err != nil {
 		return err
 	}
-	names := func() index.Reader { return state.Draft(ctx, fs.store, fs.leases) }
-	fs.scratch.mark(&r, fs.losses.JobOf(lossCaller{ctx}), names)
+	// The mark may cost a client a round trip. No scratch file is spared the first error for a later loss.
+	if fs.losses.Summary().Count > 0 {
+		names := func() index.Reader { return state.Draft(ctx, fs.store, fs.leases) }
+		fs.scratch.mark(&r, fs.losses.JobOf(lossCaller{ctx}), names)
+	}
 	ask := func() error { return fs.losses.Admit(lossCaller{ctx}, r) }
 	return fs.beginChange(ctx, r.Ino, state.Maker{Removes: r.MayTakeSource(), Ask: ask})
 }

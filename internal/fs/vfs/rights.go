@@ -76,7 +76,7 @@ func (sr *FileReader) SettleAll(ctx index.Scope) error { return sr.rights.Settle
 func (fs *FS) registerHandle(h *Handle) {
 	h.unregister = fs.rights.Open(h.File.ref(), IsReadable(h.Flags))
 	if h.MayMap() {
-		fs.losses.BeginMapping()
+		fs.losses.BeginMapping(h)
 	}
 }
 
@@ -86,7 +86,7 @@ func (fs *FS) unregisterHandle(h *Handle) {
 	}
 	h.unregister()
 	if h.MayMap() {
-		fs.losses.EndMapping()
+		fs.losses.EndMapping(h)
 	}
 }
 
