@@ -64,8 +64,8 @@ type refusal struct {
 
 // An admittedKey stands for the removals of a thread, or for its other calls.
 type admittedKey struct {
-	thread           uint32
-	removes, scratch bool
+	thread  uint32
+	removes bool
 }
 
 type processKey struct {
@@ -144,7 +144,7 @@ func (r *refusals) repeats(process processKey, removes Removal) bool {
 func (l *Ledger) Admit(c Caller, removes Removal) error {
 	thread := c.ThreadID()
 	l.mu.Lock()
-	key := admittedKey{thread: thread, removes: l.mayTakeSourceLocked(removes), scratch: removes.Scratch}
+	key := admittedKey{thread: thread, removes: l.mayTakeSourceLocked(removes)}
 	mayProlongRun := removes.unlinks() && len(l.refusals.removals) > 0
 	admitted := len(l.state.Losses) == 0 || !mayProlongRun && l.wasAdmittedLocked(key)
 	l.mu.Unlock()
