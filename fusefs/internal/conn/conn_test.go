@@ -109,19 +109,30 @@ func (k *testKernel) send(opcode uint32, unique uint64, thread uint32, argument 
 	must(k.t, err)
 }
 
-// want waits for the next reply and checks it.
+// receive waits for the Conn's next reply or notification.
+func (k *testKernel) receive() []byte {
+	k.t.Helper()
+	eventually(k.t, "there is a reply", func() bool { return isReadable(k.socket) })
+	b := make([]byte, smallReply)
+	n, err := unix.Read(k.socket, b)
+	must(k.t, err)
+	return b[:n]
+}
+
+// isAboutInterrupt reports whether a message is the reply to an INTERRUPT.
+func isAboutInterrupt(message []byte) bool {
+	return binary.NativeEndian.Uint64(message[8:])&interruptBit != 0
+}
+
+// want waits for the next reply and checks it. It skips the replies to INTERRUPTs.
 func (k *testKernel) want(unique uint64, status fuse.Status) {
 	k.t.Helper()
-	b := make([]byte, smallReply)
-	n := 0
-	for n == 0 || binary.NativeEndian.Uint64(b[8:])&interruptBit != 0 { // skip the replies to INTERRUPTs
-		eventually(k.t, "there is a reply", func() bool { return isReadable(k.socket) })
-		var err error
-		n, err = unix.Read(k.socket, b)
-		must(k.t, err)
+	b := k.receive()
+	for isAboutInterrupt(b) {
+		b = k.receive()
 	}
-	if id := binary.NativeEndian.Uint64(b[8:]); id != unique || statusOf(b[:n]) != status {
-		k.t.Fatalf("request %d got %v; want %v for request %d", id, statusOf(b[:n]), status, unique)
+	if id := binary.NativeEndian.Uint64(b[8:]); id != unique || statusOf(b) != status {
+		k.t.Fatalf("request %d got %v; want %v for request %d", id, statusOf(b), status, unique)
 	}
 }
 
@@ -282,8 +293,10 @@ func TestQuiesceEndsNotifications(t *testing.T) {
 	sent := make(chan error)
 	go func() { sent <- k.InvalidatePages(1, 0, 0) }()
 	time.Sleep(quiesceAttempt)
-	if isReadable(k.socket) {
-		t.Error("a quiescent Conn has sent a notification")
+	for isReadable(k.socket) { // the replay's request for an INTERRUPT may follow the reply
+		if message := k.receive(); !isAboutInterrupt(message) {
+			t.Errorf("a quiescent Conn has sent the notification %x", message)
+		}
 	}
 	must(t, k.Resume())
 	must(t, <-sent)
