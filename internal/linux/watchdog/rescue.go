@@ -1,7 +1,6 @@
 package watchdog
 
 import (
-	"fmt"
 	"os"
 	"strconv"
 	"strings"
@@ -41,16 +40,25 @@ func stuck(pid int) bool {
 	return false
 }
 
-// dying reports whether a process has been killed and still has a thread that has not exited.
-func dying(pid int) bool {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+// statusOf returns the fields of /proc/PROCESS/status, or none if there is no such process.
+func statusOf(process string) map[string]string {
+	status, _ := os.ReadFile("/proc/" + process + "/status")
 	field := map[string]string{}
 	for line := range strings.Lines(string(status)) {
 		key, value, _ := strings.Cut(line, ":")
 		field[key] = strings.TrimSpace(value)
 	}
+	return field
+}
+
+// dying reports whether a process has been killed or has called exit, and still has a thread that has not exited.
+func dying(pid int) bool {
+	field := statusOf(strconv.Itoa(pid))
 	if strings.HasPrefix(field["State"], "Z") { // the main thread is a zombie
 		return field["Threads"] != "1"
+	}
+	if len(field) > 0 && field["VmSize"] == "" { // an exiting thread gives up its memory before it closes the files
+		return true
 	}
 	// The main thread takes its own SIGKILL a while before it becomes a zombie. The signal that kill(2)
 	// has sent to the whole process stays pending.

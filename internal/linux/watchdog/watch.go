@@ -8,6 +8,7 @@ import (
 	"os/signal"
 	"runtime"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -172,8 +173,8 @@ func startHelper(targets []*Watchdog) (stop func(), ended <-chan error) {
 // watch is the helper's side of Watch. It fails the requests on the mounts once the server starts to exit. It returns
 // when the server's descriptors are closed, and the helper stands by for no mount.
 func watch(roles []string) error {
-	dying := make(chan os.Signal, 1)
-	signal.Notify(dying, deathSignal)
+	threadExited := make(chan os.Signal, 1)
+	signal.Notify(threadExited, deathSignal)
 	// A service manager that sends SIGTERM waits for the helper, which must then not stand by.
 	terminated, cancel := signal.NotifyContext(context.Background(), unix.SIGTERM)
 	defer cancel()
@@ -186,10 +187,7 @@ func watch(roles []string) error {
 		awaitReadable(serverFD)
 		close(closed)
 	}()
-	select {
-	case <-dying:
-	case <-closed:
-	}
+	awaitDeath(threadExited, closed)
 	var all errgroup.Group
 	for i, role := range roles {
 		conn := targetFD + 3*i
@@ -216,6 +214,28 @@ func watch(roles []string) error {
 		})
 	}
 	return all.Wait()
+}
+
+// deathCheckPeriod is how often a helper looks for a death that has sent no deathSignal.
+const deathCheckPeriod = time.Second
+
+// awaitDeath returns once the server has started to exit.
+//
+// Usually the watched thread exits at once. But the last thread of a process closes the files before it exits, and the close
+// of a file on the server's own mount may wait for an answer. If the watched thread is the last one, neither channel fires.
+func awaitDeath(threadExited <-chan os.Signal, closed <-chan struct{}) {
+	server, _ := strconv.Atoi(statusOf("self")["PPid"]) // /proc may belong to another PID namespace than getppid(2)
+	check := time.NewTicker(deathCheckPeriod)
+	defer check.Stop()
+	for !dying(server) {
+		select {
+		case <-threadExited:
+			return
+		case <-closed:
+			return
+		case <-check.C:
+		}
+	}
 }
 
 // abort ends the connection through the FUSE control filesystem.
