@@ -702,6 +702,22 @@ func TestHarmlessRemovalsProlongRefusal(t *testing.T) {
 	m.expect("the next removal", rm.cannotRemove("source"), true)
 }
 
+// LO4: a job's write ends its refusals, also if the job keeps unlinking journals.
+func TestWriteEndsRefusalBetweenJournals(t *testing.T) {
+	m := newMachine(t)
+	database := m.init.login(bob)
+	m.WriteFailed(m.JobOf(m.init.login(alice)), 12, errs.NoSpace)
+	m.now += time.Millisecond
+	m.expect("the first removal", database.cannotRemove("first"), true)
+	for range 4 * RefusalTime / (cacheTime / 2) {
+		m.now += cacheTime / 2
+		journal := Removal{Ino: 1, Name: "journal", Scratch: true, Created: m.now}
+		m.expect("the unlink of a journal", m.Admit(database, journal) != nil, false)
+		m.expect("a write", database.isRefused(), false)
+	}
+	m.expect("a later removal", database.cannotRemove("old"), false)
+}
+
 // LO4: however many programs keep running after their error, each of them can remove files again.
 func TestManyDaemons(t *testing.T) {
 	m := newMachine(t)

@@ -163,6 +163,9 @@ func (l *Ledger) Admit(c Caller, removes Removal) error {
 	if removes.Scratch && len(l.refusals.processes) > 0 { // the next scratch file may be the one that was refused
 		return nil
 	}
+	if mayProlongRun { // the thread's next write must be able to end the run
+		return nil
+	}
 	if l.refusals.admitted == nil || len(l.refusals.admitted) >= maxCached {
 		l.refusals.admitted = map[admittedKey]time.Duration{}
 	}

@@ -51,14 +51,11 @@ func statusOf(process string) map[string]string {
 	return field
 }
 
-// dying reports whether a process has been killed or has called exit, and still has a thread that has not exited.
+// dying reports whether a process has been killed and still has a thread that has not exited.
 func dying(pid int) bool {
 	field := statusOf(strconv.Itoa(pid))
 	if strings.HasPrefix(field["State"], "Z") { // the main thread is a zombie
 		return field["Threads"] != "1"
-	}
-	if len(field) > 0 && field["VmSize"] == "" { // an exiting thread gives up its memory before it closes the files
-		return true
 	}
 	// The main thread takes its own SIGKILL a while before it becomes a zombie. The signal that kill(2)
 	// has sent to the whole process stays pending.

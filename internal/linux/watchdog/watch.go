@@ -8,7 +8,6 @@ import (
 	"os/signal"
 	"runtime"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -223,17 +222,21 @@ const deathCheckPeriod = time.Second
 //
 // Usually the watched thread exits at once. But the last thread of a process closes the files before it exits, and the close
 // of a file on the server's own mount may wait for an answer. If the watched thread is the last one, neither channel fires.
+// The main thread has given up its memory by then, which shows in its status.
 func awaitDeath(threadExited <-chan os.Signal, closed <-chan struct{}) {
-	server, _ := strconv.Atoi(statusOf("self")["PPid"]) // /proc may belong to another PID namespace than getppid(2)
+	server := statusOf("self")["PPid"] // /proc may belong to another PID namespace than getppid(2)
 	check := time.NewTicker(deathCheckPeriod)
 	defer check.Stop()
-	for !dying(server) {
+	for {
 		select {
 		case <-threadExited:
 			return
 		case <-closed:
 			return
 		case <-check.C:
+			if status := statusOf(server); len(status) > 0 && status["VmSize"] == "" {
+				return
+			}
 		}
 	}
 }
