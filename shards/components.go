@@ -89,7 +89,7 @@ func (n *Node) assembleRecovery(replayed bool) {
 
 	repairs := repair.Config{
 		Log: log, Copies: logmeta.Copies{Index: cfg.Index}, Subgroups: cfg.subgroups(), Timeout: cfg.RepairTimeout,
-		Counters: cfg.Repairs, Rebuild: n.rebuilder.Report, Rebuilding: n.rebuilder.Damaged,
+		Counters: cfg.Repairs, Rebuild: n.rebuilder.Report, Rebuilding: n.rebuilder.Damaged, Scheduler: cfg.Scheduler,
 	}
 	n.gaps = repair.NewGapRepairer(n.loop, repairs)
 	n.repairer = repair.New(n.loop, repairs, n.gaps)

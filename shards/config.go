@@ -10,6 +10,7 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/landmark"
+	"dfs/internal/leaf/tasks"
 	"dfs/multicast"
 	"dfs/shards/arbiter"
 	"dfs/shards/capacity"
@@ -94,6 +95,7 @@ type Config struct {
 	Physical  func() hlc.Timestamp // the wall clock
 	Monotonic func() time.Duration // the monotonic clock; default the Go runtime's
 	Work      func(fn func())      // runs fn in the background; default a goroutine pool
+	Scheduler *tasks.Scheduler     // is told when a read, a Sync or a request to the event loop blocks; may be nil
 	Sync      func()               // schedules Log.Sync, then Node.Synced; by default Run does
 	Disk      func() Disk          // must be fast and safe for concurrent use; default unlimited
 	Logger    *slog.Logger

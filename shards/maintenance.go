@@ -59,19 +59,16 @@ func (n *Node) BeginErasure(ctx context.Context, label []byte) (*gc.Erasure, err
 	if err := n.Sync(ctx); err != nil {
 		return nil, err
 	}
-	began := make(chan *gc.Erasure, 1)
+	var erasure *gc.Erasure
+	answered := make(chan struct{})
 	n.loop.Post(func() {
 		if n.missing.backfilled && n.collector.DurableEverywhere().Version >= version {
-			began <- n.collector.NewErasure(label)
+			erasure = n.collector.NewErasure(label)
 		}
-		close(began)
+		close(answered)
 	})
-	select {
-	case e := <-began:
-		if e != nil {
-			return e, nil
-		}
-	case <-ctx.Done():
+	if n.cfg.Scheduler.Wait(ctx, answered) == nil && erasure != nil {
+		return erasure, nil
 	}
 	return nil, errs.New(errs.Unavailable, "the replica is not up to date")
 }

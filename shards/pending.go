@@ -39,6 +39,7 @@ func (p *Pending) Ready() bool { return p.waiter == nil || p.waiter.latch.isDone
 func (p *Pending) Wait(ctx context.Context) (index.Reader, error) {
 	w := p.waiter
 	if w != nil {
+		p.n.cfg.Scheduler.Expect(ctx, w.latch.isDone)
 		select {
 		case <-w.latch.wait():
 		case <-ctx.Done():

@@ -109,6 +109,7 @@ func (n *Node) Status(ctx context.Context) (Status, error) {
 	}
 	out := make(chan Status, 1)
 	n.loop.Inspect(func() { out <- n.StatusNow() })
+	n.cfg.Scheduler.Expect(ctx, func() bool { return len(out) > 0 })
 	select {
 	case s := <-out:
 		return s, nil

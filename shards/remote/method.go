@@ -3,9 +3,8 @@ package remote
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -106,7 +105,7 @@ func (m Method[Req, Reply]) Call(
 func (m Method[Req, Reply]) CallNamespace(
 	ctx context.Context, r *router.Router, body Req,
 ) (p Reply, err error) {
-	err = Retry(ctx, func() (err error) {
+	err = Retry(ctx, r, func() (err error) {
 		g, _ := r.Locate(ids.Namespace)
 		p, err = m.Call(ctx, r, g, body, ids.Namespace)
 		return err
@@ -116,12 +115,12 @@ func (m Method[Req, Reply]) CallNamespace(
 
 // Retry repeats fn for as long as it fails with errs.Moved. It fails with errs.Interrupted if ctx
 // ends first.
-func Retry(ctx context.Context, fn func() error) error {
+func Retry(ctx context.Context, r *router.Router, fn func() error) error {
 	for {
 		if err := fn(); errs.KindOf(err) != errs.Moved {
 			return err
 		}
-		if !tasks.Sleep(ctx, retryDelay) {
+		if r.Scheduler().Sleep(ctx, retryDelay) != nil {
 			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for a shard to move")
 		}
 	}
@@ -129,14 +128,24 @@ func Retry(ctx context.Context, fn func() error) error {
 
 // Each calls fn concurrently for each group, and returns the results in the same order. The first
 // error cancels the other calls.
-func Each[T any](ctx context.Context, groups []ids.Group, fn func(context.Context, ids.Group) (T, error)) ([]T, error) {
-	calls, ctx := errgroup.WithContext(ctx)
+func Each[T any](
+	ctx context.Context, r *router.Router, groups []ids.Group, fn func(context.Context, ids.Group) (T, error),
+) (_ []T, first error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var failed sync.Once
+	calls := tasks.Group{Scheduler: r.Scheduler()}
 	results := make([]T, len(groups))
 	for i, g := range groups {
-		calls.Go(func() (err error) {
+		calls.Go(func() {
+			var err error
 			results[i], err = fn(ctx, g)
-			return err
+			if err != nil {
+				failed.Do(func() { first = err })
+				cancel()
+			}
 		})
 	}
-	return results, calls.Wait()
+	calls.Wait()
+	return results, first
 }

@@ -5,6 +5,7 @@ import (
 
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/tasks"
 	"dfs/shards/internal/logmeta"
 	"dfs/versionlog"
 	"dfs/versionlog/record"
@@ -41,6 +42,8 @@ type Config struct {
 	// Timeout limits the wait for an absent replica, to no less than five seconds. 0 means no limit.
 	Timeout  time.Duration
 	Counters *Counters // may be nil
+	// Scheduler is told when a read waits for a peer. It may be nil.
+	Scheduler *tasks.Scheduler
 
 	Rebuild    func(damage error) // reports damage that cannot be repaired in place
 	Rebuilding func() bool        // such damage has been reported

@@ -114,6 +114,7 @@ func (d *DataRead) Wait(ctx context.Context) error {
 	if w == nil {
 		return d.err
 	}
+	r.cfg.Scheduler.Expect(ctx, d.Ready)
 	err := w.wait(ctx, r.loop.Closed())
 	switch kind := errs.KindOf(err); {
 	case kind == errs.Stale, kind == errs.Interrupted:

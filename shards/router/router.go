@@ -455,6 +455,9 @@ func (r *Router) pause(ctx context.Context) error {
 	return r.wait(ctx, s.done)
 }
 
+// Scheduler returns Config.Scheduler, for code that blocks between its calls of the router.
+func (r *Router) Scheduler() *tasks.Scheduler { return r.cfg.Scheduler }
+
 // wait blocks until done is closed. It fails with errs.Interrupted if ctx ends first, and with the
 // reason if the router stops.
 func (r *Router) wait(ctx context.Context, done <-chan struct{}) error {

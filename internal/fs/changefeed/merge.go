@@ -33,9 +33,9 @@ func idle(layout placement.Layout, g ids.Group) bool {
 
 // newest returns the timestamp of the last operation in any group; see headMethod.
 func (f *Feed) newest(ctx context.Context, sync bool) (at hlc.Timestamp, err error) {
-	err = remote.Retry(ctx, func() error {
+	err = remote.Retry(ctx, f.router, func() error {
 		layout := f.layout()
-		heads, err := remote.Each(ctx, groupsOf(layout), func(ctx context.Context, g ids.Group) (hlc.Timestamp, error) {
+		heads, err := remote.Each(ctx, f.router, groupsOf(layout), func(ctx context.Context, g ids.Group) (hlc.Timestamp, error) {
 			return headMethod.Call(ctx, f.router, g, sync && !idle(layout, g))
 		})
 		at = slices.Max(heads)
@@ -46,12 +46,12 @@ func (f *Feed) newest(ctx context.Context, sync bool) (at hlc.Timestamp, err err
 
 // scanAll returns a page of the operations of all groups in (after, upTo] (CF2).
 func (f *Feed) scanAll(ctx context.Context, after, upTo hlc.Timestamp) (page scan, err error) {
-	err = remote.Retry(ctx, func() error {
+	err = remote.Retry(ctx, f.router, func() error {
 		layout := f.layout()
 		if after < layout.Forgotten && after < upTo {
 			return forgotten(after, layout.Forgotten)
 		}
-		scans, err := remote.Each(ctx, groupsOf(layout), func(ctx context.Context, g ids.Group) (scan, error) {
+		scans, err := remote.Each(ctx, f.router, groupsOf(layout), func(ctx context.Context, g ids.Group) (scan, error) {
 			return scanMethod.Call(ctx, f.router, g, scanRequest{After: after, UpTo: upTo, Idle: idle(layout, g)})
 		})
 		if err != nil {

@@ -185,7 +185,7 @@ func (t *Table) listen() {
 // resubscribe calls subscribe in the background if the mount may hold locks.
 func (t *Table) resubscribe() {
 	if t.questions.listening.Load() && state.IsRemote(t.store, ids.Namespace) {
-		go t.retry(t.ctx, func() error { return t.subscribe(t.ctx) })
+		t.store.Scheduler().Go(func() { t.retry(t.ctx, func() error { return t.subscribe(t.ctx) }) })
 	}
 }
 

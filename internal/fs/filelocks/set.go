@@ -3,7 +3,6 @@ package filelocks
 import (
 	"context"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"sync"
 
@@ -26,7 +25,8 @@ type Set struct {
 
 // NewSet returns an empty set. F_GETLK reports pid as the holder of its locks. The caller must call Close.
 func (t *Table) NewSet(pid uint32) *Set {
-	return &Set{table: t, owner: t.lockOwner(rand.Uint64()), pid: pid, files: map[ids.Ino]bool{}}
+	owner := t.lockOwner(t.store.Scheduler().Random())
+	return &Set{table: t, owner: owner, pid: pid, files: map[ids.Ino]bool{}}
 }
 
 // TryLock locks a file, or returns a lock that conflicts. It does not wait for the holder.
@@ -95,7 +95,7 @@ func (s *Set) Unlock(ctx context.Context, inos []ids.Ino) (err error) {
 // background. No other call may be in progress.
 func (s *Set) Close(ctx context.Context) {
 	t := s.table
-	inos := slices.Collect(maps.Keys(s.files))
+	inos := slices.Sorted(maps.Keys(s.files))
 	if s.Unlock(ctx, inos) != nil {
 		t.cfg.Tasks.Start(func() { t.retry(t.ctx, func() error { return s.Unlock(t.ctx, inos) }) })
 	}

@@ -175,12 +175,10 @@ func (t *Table) lockResult(ctx context.Context, op []byte) (locks.Result, error)
 // awaitReady waits until Start lets new lock requests go ahead.
 func (t *Table) awaitReady(ctx context.Context) error {
 	return state.WaitKillable(ctx, func(ctx context.Context) error {
-		select {
-		case <-t.ready:
-			return nil
-		case <-ctx.Done():
+		if t.store.Scheduler().Wait(ctx, t.ready) != nil {
 			return errs.Wrap(errs.Interrupted, ctx.Err(), "waiting for the node to be ready")
 		}
+		return nil
 	})
 }
 

@@ -12,7 +12,6 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/namespace/retain"
 	"dfs/shards/group"
@@ -48,7 +47,7 @@ func coverChunks(ctx context.Context, r *router.Router, names index.Reader, file
 		}
 	}
 	for batch := range slices.Chunk(linked, retain.MaxPurge) {
-		if err := remote.Retry(ctx, func() error { return coverBatch(ctx, r, batch) }); err != nil {
+		if err := remote.Retry(ctx, r, func() error { return coverBatch(ctx, r, batch) }); err != nil {
 			return err
 		}
 	}
@@ -61,7 +60,7 @@ func coverBatch(ctx context.Context, r *router.Router, files []*retain.PurgedFil
 		asked = append(asked, *f)
 	}
 	groups, subs := dataOwners(r)
-	answers, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]hlc.Timestamp, error) {
+	answers, err := remote.Each(ctx, r, groups, func(ctx context.Context, g ids.Group) ([]hlc.Timestamp, error) {
 		return freedMethod.Call(ctx, r, g, freedRequest{subs[g], asked}, subs[g]...)
 	})
 	for _, freed := range answers {
@@ -73,7 +72,7 @@ func coverBatch(ctx context.Context, r *router.Router, files []*retain.PurgedFil
 	return err
 }
 
-func serveFreed(ctx context.Context, r *group.Replica, q freedRequest) ([]hlc.Timestamp, error) {
+func (s Service) serveFreed(ctx context.Context, r *group.Replica, q freedRequest) ([]hlc.Timestamp, error) {
 	if err := catchUp(ctx, r, q.Subs); err != nil {
 		return nil, err
 	}
@@ -83,7 +82,7 @@ func serveFreed(ctx context.Context, r *group.Replica, q freedRequest) ([]hlc.Ti
 		sub := ids.ShardOf(f.Ino, r.Engine.DataShards())
 		for done := !slices.Contains(q.Subs, sub); !done; {
 			freed[i], done = contents.FreedBy(r.Index, sub, f.Ino, min(f.Before, now))
-			if !done && (!remote.Owns(r, sub) || !tasks.Sleep(ctx, freedPollPeriod)) {
+			if !done && (!remote.Owns(r, sub) || s.Router.Scheduler().Sleep(ctx, freedPollPeriod) != nil) {
 				return nil, cmp.Or(ctx.Err(), error(errs.Moved))
 			}
 		}

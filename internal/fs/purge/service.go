@@ -65,7 +65,7 @@ func (s Service) Register() {
 	ListMethod.Handle(s.Router, s.list)
 	originsMethod.Handle(s.Router, serveOrigins)
 	sharingMethod.Handle(s.Router, serveSharing)
-	freedMethod.Handle(s.Router, serveFreed)
+	freedMethod.Handle(s.Router, s.serveFreed)
 }
 
 func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply mountcall.PurgeReply, err error) {

@@ -42,10 +42,10 @@ type sharingRequest struct {
 // findSharing returns the files that have a copy of data of any of files, and may include those. It
 // needs every group, because a move may have taken a copy anywhere.
 func findSharing(ctx context.Context, r *router.Router, files []ids.Ino) (all map[ids.Ino]bool, err error) {
-	err = remote.Retry(ctx, func() error {
+	err = remote.Retry(ctx, r, func() error {
 		all = map[ids.Ino]bool{}
 		groups, subs := dataOwners(r)
-		origins, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]span, error) {
+		origins, err := remote.Each(ctx, r, groups, func(ctx context.Context, g ids.Group) ([]span, error) {
 			return paged(files, func(batch []ids.Ino, last span) ([]span, error) {
 				return originsMethod.Call(ctx, r, g, originsRequest{subs[g], batch, last.To}, subs[g]...)
 			})
@@ -54,7 +54,7 @@ func findSharing(ctx context.Context, r *router.Router, files []ids.Ino) (all ma
 			return err
 		}
 		spans := merge(slices.Concat(origins...))
-		found, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]ids.Ino, error) {
+		found, err := remote.Each(ctx, r, groups, func(ctx context.Context, g ids.Group) ([]ids.Ino, error) {
 			return paged(spans, func(batch []span, last ids.Ino) ([]ids.Ino, error) {
 				return sharingMethod.Call(ctx, r, g, sharingRequest{subs[g], batch, last}, subs[g]...)
 			})

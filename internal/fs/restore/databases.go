@@ -10,7 +10,6 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/namespace/locks"
 )
@@ -190,7 +189,7 @@ func (j *job) awaitRemoteWriters(files []*entry) error {
 		files = slices.DeleteFunc(files, func(e *entry) bool {
 			return !namespace.HasOpen(newest, namespace.FileRef{Home: e.Home, Ino: e.ino}, e.contents.Author.Node)
 		})
-		if len(files) > 0 && (waited >= closePatience || !tasks.Sleep(j.c.Ctx, lockPoll)) {
+		if len(files) > 0 && (waited >= closePatience || j.store.Scheduler().Sleep(j.c.Ctx, lockPoll) != nil) {
 			e := files[0]
 			err := errs.New(errs.Busy, "%q is open on %s, which has written to it", e.path, e.contents.Author.Node.Name())
 			return hint.Add(err, stopHint)

@@ -2,6 +2,7 @@ package restore
 
 import (
 	"cmp"
+	"context"
 	"sync"
 
 	"dfs/internal/fs/command"
@@ -31,12 +32,19 @@ type loader struct {
 	c     *command.Call
 	// now is not fixed at a timestamp, which garbage collection might discard during a long plan.
 	now     index.Reader
-	readers sync.Map // from a readerKey to a function that returns the reader
+	readers sync.Map // from a readerKey to its *sharedReader
 }
 
 type readerKey struct {
 	sub ids.Subgroup
 	at  hlc.Timestamp
+}
+
+// A sharedReader is the result of loader.reader for one readerKey.
+type sharedReader struct {
+	ready chan struct{} // closed once the other fields are set
+	rows  index.Reader
+	err   error
 }
 
 // reader returns the state of a subgroup at a timestamp, or the current one for hlc.Latest. It waits for
@@ -45,13 +53,19 @@ func (l *loader) reader(sub ids.Subgroup, at hlc.Timestamp) (index.Reader, error
 	if sub == ids.Namespace && at == hlc.Latest {
 		return l.now, nil
 	}
-	open, _ := l.readers.LoadOrStore(readerKey{sub, at}, sync.OnceValues(func() (index.Reader, error) {
-		if at == hlc.Latest {
-			return l.c.Reads.Latest(l.c.Ctx, sub)
-		}
-		return l.c.Reads.AsOf(l.c.Ctx, sub, at)
-	}))
-	return open.(func() (index.Reader, error))()
+	stored, asked := l.readers.LoadOrStore(readerKey{sub, at}, &sharedReader{ready: make(chan struct{})})
+	r := stored.(*sharedReader)
+	if asked {
+		_ = l.c.Store.Scheduler().Wait(context.Background(), r.ready) // the first caller watches the context
+		return r.rows, r.err
+	}
+	defer close(r.ready)
+	if at == hlc.Latest {
+		r.rows, r.err = l.c.Reads.Latest(l.c.Ctx, sub)
+	} else {
+		r.rows, r.err = l.c.Reads.AsOf(l.c.Ctx, sub, at)
+	}
+	return r.rows, r.err
 }
 
 // load reads an inode. It fails with errs.NotFound if that does not exist, or is no longer retained.
@@ -109,7 +123,7 @@ func (l *loader) contentsOf(s *inodeState) (index.Reader, error) {
 
 // each calls read for each index below count. The calls are concurrent, because they may wait for other nodes.
 func (l *loader) each(count int, read func(i int) error) error {
-	return cmp.Or(state.InParallel(nil, count, read), l.c.Ctx.Err())
+	return cmp.Or(state.InParallel(l.c.Store.Scheduler(), count, read), l.c.Ctx.Err())
 }
 
 // quotaOf returns the quota that a live inode is charged to, or 0. An inode may refer to one that was removed.

@@ -1,7 +1,6 @@
 package restore
 
 import (
-	"context"
 	"path"
 	"slices"
 	"sync/atomic"
@@ -122,7 +121,7 @@ func (p *planner) findDamagedNow() error {
 }
 
 func (p *planner) mayBeDamaged(file *entry) (isDamaged bool) {
-	ctx, cancel := context.WithTimeout(p.c.Ctx, damageCheckTimeout)
+	ctx, cancel := p.c.Store.Scheduler().WithTimeout(p.c.Ctx, damageCheckTimeout)
 	defer cancel()
 	err := index.Read(ctx, func(scope index.Scope) (err error) {
 		// The rows stay in the scope of the call, because the restore does need the home shard.

@@ -12,7 +12,6 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/namespace/locks"
 )
 
@@ -119,7 +118,7 @@ func (j *job) lock(files []*entry) (added []ids.Ino, _ error) {
 // a restore on another mount would take them for the remains of a crash, and empty them.
 func (j *job) lockStagedDirs(batch []*item) error {
 	dirs := slices.DeleteFunc(slices.Clone(batch), func(it *item) bool { return !it.hidden || it.staging == "" })
-	return state.InParallel(nil, len(dirs), func(i int) error {
+	return state.InParallel(j.store.Scheduler(), len(dirs), func(i int) error {
 		_, err := j.locks.TryLock(j.c.Ctx, dirs[i].ino) // another holder's lock would serve as well
 		return stepError(dirs[i].path, err)
 	})
@@ -132,7 +131,7 @@ func (j *job) awaitUnlocked(files []*entry, probe func(*entry) (*locks.Lock, err
 			return err
 		}
 		holders := make([]*locks.Lock, len(files))
-		err := state.InParallel(nil, len(files), func(i int) (err error) {
+		err := state.InParallel(j.store.Scheduler(), len(files), func(i int) (err error) {
 			holders[i], err = probe(files[i])
 			return err
 		})
@@ -146,7 +145,7 @@ func (j *job) awaitUnlocked(files []*entry, probe func(*entry) (*locks.Lock, err
 		if err != nil || len(files) == 0 {
 			return err
 		}
-		if waited >= lockPatience || !tasks.Sleep(j.c.Ctx, lockPoll) {
+		if waited >= lockPatience || j.store.Scheduler().Sleep(j.c.Ctx, lockPoll) != nil {
 			return errLocked(files[0], cmp.Or(holders...))
 		}
 	}

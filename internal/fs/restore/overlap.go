@@ -217,7 +217,7 @@ func (j *job) findOverlaps() ([]overlap, error) {
 		}
 	}
 	subs := slices.Collect(maps.Keys(used))
-	err := state.InParallel(nil, len(subs), func(i int) error {
+	err := state.InParallel(j.store.Scheduler(), len(subs), func(i int) error {
 		_, err := j.reads.AsOf(ctx, subs[i], j.reply.After) // waits until no earlier operation can arrive
 		return err
 	})
@@ -249,7 +249,7 @@ func (j *job) newSearch(ctx index.Scope, after, until hlc.Timestamp) *overlapSea
 // find returns the overlaps in those paths that another program has changed.
 func (s *overlapSearch) find(paths []string) ([]overlap, error) {
 	found := make([]overlap, len(paths))
-	err := state.InParallel(nil, len(paths), func(i int) error {
+	err := state.InParallel(s.job.store.Scheduler(), len(paths), func(i int) error {
 		found[i] = s.inPath(paths[i])
 		return s.ctx.Err()
 	})

@@ -123,7 +123,7 @@ func (rs *Restorer) Restore(c *command.Call, req mountcall.RestoreRequest) (moun
 	defer release()
 	j := &job{Restorer: rs, c: c, req: req, locks: rs.fs.Locks.NewSet(c.Ctx.Author().Process), applied: map[opID]bool{}}
 	defer func() {
-		ctx, cancel := context.WithTimeout(rs.ctx, linger)
+		ctx, cancel := rs.store.Scheduler().WithTimeout(rs.ctx, linger)
 		defer cancel()
 		j.locks.Close(ctx)
 	}()

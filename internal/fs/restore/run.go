@@ -2,7 +2,6 @@ package restore
 
 import (
 	"cmp"
-	"context"
 	"maps"
 	"slices"
 
@@ -320,7 +319,7 @@ func (r *runner) abandon() {
 	slices.Reverse(created)
 	defer r.flushNames()
 	for batch := range slices.Chunk(created, batchNames) {
-		ctx, cancel := context.WithTimeout(r.ctx, linger)
+		ctx, cancel := r.store.Scheduler().WithTimeout(r.ctx, linger)
 		ops := &pipeline{rs: r.Restorer, ctx: index.NewScope(ctx), applied: r.applied}
 		now, err := r.reads.Latest(ops.ctx, ids.Namespace)
 		for i := 0; i < len(batch) && err == nil; i++ {

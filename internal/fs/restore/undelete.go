@@ -200,7 +200,7 @@ func (s *search) descend(t *trace, depth int) error {
 		}
 	}
 	children := make([]*trace, len(names))
-	err := state.InParallel(nil, len(names), func(i int) (err error) {
+	err := state.InParallel(s.c.Store.Scheduler(), len(names), func(i int) (err error) {
 		children[i], err = s.traceName(t, names[i])
 		return err
 	})

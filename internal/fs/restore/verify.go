@@ -38,7 +38,7 @@ func (r *runner) verify(count int, holds func(v *verifier, i int) (path string, 
 	}
 	v := &verifier{plan: r.plan, now: now}
 	paths := make([]string, count)
-	err = state.InParallel(nil, count, func(i int) error {
+	err = state.InParallel(r.store.Scheduler(), count, func(i int) error {
 		path, ok := holds(v, i)
 		if !ok {
 			return conflictAt(path)

@@ -57,6 +57,29 @@ func (s *Scheduler) Now() time.Duration {
 	return s.Monotonic()
 }
 
+// Instant is Now as a time.Time, for a caller that only compares and subtracts such readings. The
+// zero time.Time precedes every reading by centuries.
+func (s *Scheduler) Instant() time.Time {
+	if s == nil {
+		return time.Now()
+	}
+	return time.Unix(0, int64(s.Monotonic()))
+}
+
+// Since returns the time that has passed since a reading of Instant.
+func (s *Scheduler) Since(t time.Time) time.Duration { return s.Instant().Sub(t) }
+
+// Every is the function Every on the scheduler's clock.
+func (s *Scheduler) Every(ctx context.Context, period time.Duration, fn func()) {
+	if s == nil {
+		Every(ctx, period, fn)
+		return
+	}
+	for s.Sleep(ctx, period) == nil {
+		fn()
+	}
+}
+
 // Aligned is the function Aligned. In a simulator it returns period.
 func (s *Scheduler) Aligned(period time.Duration) time.Duration {
 	if s == nil {

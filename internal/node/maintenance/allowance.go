@@ -64,15 +64,15 @@ func (t *Tasks) serveAllowance(ctx context.Context, r *group.Replica, q allowanc
 
 // refresh replaces an allowance that has expired. One that took long to measure lasts longer.
 func (a *allowance) refresh(ctx context.Context, w *worker) error {
-	began := time.Now()
+	began := w.scheduler.Instant()
 	if began.Before(a.expires) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 10*surveyTimeout)
+	ctx, cancel := w.scheduler.WithTimeout(ctx, 10*surveyTimeout)
 	defer cancel()
 	var err error
 	*a, err = allowanceMethod.CallNamespace(ctx, w.cfg.Router, allowanceRequest{w.ID, w.Engine.Disks().Capacity()})
-	a.expires = time.Now().Add(max(defragmentPeriod, min(searchIdleFactor*time.Since(began), maxRevisitDelay)))
+	a.expires = w.scheduler.Instant().Add(max(defragmentPeriod, min(searchIdleFactor*w.scheduler.Since(began), maxRevisitDelay)))
 	return err
 }
 

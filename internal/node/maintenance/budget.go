@@ -90,7 +90,7 @@ func (w *worker) runBudgets(ctx context.Context) {
 		busy = !maps.EqualFunc(gauges, previous, func(a, b reading) bool { return a.Cutoff == b.Cutoff })
 		previous = gauges
 		measured := len(gauges) > 0 && w.cfg.Capacity().Total > 0
-		if !measured || !last.due(time.Now(), gauges, w.reconfigured.Load(), limit) {
+		if !measured || !last.due(w.scheduler.Instant(), gauges, w.reconfigured.Load(), limit) {
 			return busy
 		}
 		w.reconfigured.Store(false)
@@ -113,7 +113,7 @@ func (w *worker) enforce(ctx context.Context, gauges map[ids.Group]reading, last
 			return err
 		}
 	}
-	began := time.Now()
+	began := w.scheduler.Instant()
 	measuring, include, cancel := w.answering(ctx, gauges)
 	defer cancel()
 	census, err := w.takeCensus(measuring, w.Replica.Replica, cutoff, include)
@@ -137,8 +137,8 @@ func (w *worker) enforce(ctx context.Context, gauges map[ids.Group]reading, last
 		}
 	}
 	last.headroom = plan.Headroom
-	last.ended = time.Now()
-	last.took = time.Since(began)
+	last.ended = w.scheduler.Instant()
+	last.took = w.scheduler.Since(began)
 	for _, op := range plan.Ops {
 		if !w.leads() {
 			last.headroom = -1
@@ -154,7 +154,8 @@ func (w *worker) enforce(ctx context.Context, gauges map[ids.Group]reading, last
 // limitGroups adds the trims to plan that keep each group within its own limit (MT3).
 func (t *tally) limitGroups(parts map[ids.Group]*budget.Census, plan *budget.Plan) {
 	t.byGroup = map[ids.Group]int64{}
-	for g, part := range parts {
+	for _, g := range slices.Sorted(maps.Keys(parts)) {
+		part := parts[g]
 		r, ok := t.gauges[g]
 		if !ok {
 			continue
@@ -211,6 +212,7 @@ func (w *worker) applyHook(enforcements chan<- namespace.Op) func(ids.Subgroup, 
 // logEnforcements logs the operations that it receives, until ctx ends.
 func (w *worker) logEnforcements(ctx context.Context, enforcements <-chan namespace.Op) {
 	for {
+		w.scheduler.Expect(ctx, func() bool { return len(enforcements) > 0 })
 		select {
 		case <-ctx.Done():
 			return

@@ -64,7 +64,7 @@ func (t *Tasks) takeCensus(
 	at := r.Engine.Progress().Time
 	groups, subs := t.dataOwners()
 	var adding sync.Mutex
-	_, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) (none struct{}, _ error) {
+	_, err := remote.Each(ctx, t.cfg.Router, groups, func(ctx context.Context, g ids.Group) (none struct{}, _ error) {
 		for s := (&budget.Survey{Shards: subs[g], Cutoff: cutoff, Limit: surveyLimit}); s != nil && include(g); {
 			part, err := t.survey(ctx, r, g, surveyRequest{*s, at})
 			if err != nil {
@@ -89,7 +89,7 @@ func (t *Tasks) takeCensus(
 // survey gets one part from group g. r owns the namespace.
 func (t *Tasks) survey(ctx context.Context, r *group.Replica, g ids.Group, q surveyRequest) (budget.Part, error) {
 	if g != r.ID {
-		ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+		ctx, cancel := t.scheduler.WithTimeout(ctx, surveyTimeout)
 		defer cancel()
 		return surveyMethod.Call(ctx, t.cfg.Router, g, q, q.Shards...)
 	}

@@ -9,7 +9,6 @@ import (
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/shards/group"
 )
 
@@ -26,7 +25,7 @@ const (
 )
 
 func (w *worker) chunkCollector() stripe.Collector {
-	return stripe.Collector{Router: w.cfg.Router, Physical: w.Engine.Physical}
+	return stripe.Collector{Router: w.cfg.Router, Physical: w.Engine.Physical, Scheduler: w.scheduler}
 }
 
 // collectsChunks reports whether this node looks after the chunks of the replica's shards.
@@ -37,8 +36,8 @@ func (w *worker) collectsChunks() bool {
 // runChunkAudits deletes the bytes of chunks that a rewind has left without an owner, until ctx ends.
 // The rewind may have been that of any group, so the audits do not wait to hear of one.
 func (w *worker) runChunkAudits(ctx context.Context) {
-	for pause := firstAuditDelay; tasks.Sleep(ctx, pause); {
-		began := time.Now()
+	for pause := firstAuditDelay; w.scheduler.Sleep(ctx, pause) == nil; {
+		began := w.scheduler.Instant()
 		var owned []ids.Subgroup
 		for sub := ids.Subgroup(1); int(sub) <= w.cfg.Shards && w.collectsChunks(); sub++ {
 			if w.State(sub) == group.Owned {
@@ -52,7 +51,7 @@ func (w *worker) runChunkAudits(ctx context.Context) {
 		if err != nil {
 			w.Logger.Debug("the audit of chunks will continue later", "reason", err)
 		}
-		pause = min(max(auditIdleFactor*time.Since(began), minAuditPause), maxAuditPause)
+		pause = min(max(auditIdleFactor*w.scheduler.Since(began), minAuditPause), maxAuditPause)
 	}
 }
 
@@ -60,7 +59,7 @@ func (w *worker) runChunkAudits(ctx context.Context) {
 // shards that this node leads.
 func (w *worker) runChunkCollector(ctx context.Context) {
 	clean := map[ids.Subgroup]hlc.Timestamp{} // the newest operation when a shard was last found without ranges
-	tasks.Every(ctx, chunkPeriod, func() {
+	w.scheduler.Every(ctx, chunkPeriod, func() {
 		if !w.collectsChunks() {
 			return
 		}

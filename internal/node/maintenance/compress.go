@@ -42,10 +42,10 @@ type compressor struct {
 // is due waits for no more than that slice.
 func (w *worker) compress(ctx context.Context) {
 	c := &w.compressor
-	began := time.Now()
+	began := w.scheduler.Instant()
 	isLow := w.Disk().Low()
 	age := began.Sub(c.began)
-	if c.pass == nil || age >= CompressionPeriod || isLow && age >= lowCompressionPeriod {
+	if c.pass == nil || age >= w.cfg.CompressionPeriod || isLow && age >= lowCompressionPeriod {
 		*c = compressor{pass: w.Engine.GC().BeginCompression(), began: began}
 	}
 	turns := &w.compressionTurns
@@ -63,7 +63,7 @@ func (w *worker) compress(ctx context.Context) {
 		}
 		return nil
 	}
-	for time.Since(began) < compressionSlice {
+	for w.scheduler.Since(began) < compressionSlice {
 		worked, err := c.pass.Next(pace)
 		if err != nil && ctx.Err() == nil {
 			w.Logger.Error("compression failed", "err", err)
@@ -71,6 +71,6 @@ func (w *worker) compress(ctx context.Context) {
 		if err != nil || !worked {
 			return
 		}
-		turns.idleUntil = time.Now().Add(compressionIdleFactor * time.Since(began))
+		turns.idleUntil = w.scheduler.Instant().Add(compressionIdleFactor * w.scheduler.Since(began))
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/shards/group"
 	"dfs/shards/remote"
 	"dfs/shards/router"
@@ -67,7 +66,7 @@ type watchedFile struct {
 // runDefragmenter defragments files until ctx ends.
 func (w *worker) runDefragmenter(ctx context.Context) {
 	d := defragmenter{worker: w, shards: map[ids.Subgroup]*watchedShard{}}
-	for tasks.Sleep(ctx, max(tasks.Aligned(defragmentPeriod), searchIdleFactor*d.searching)) {
+	for w.scheduler.Sleep(ctx, max(w.scheduler.Aligned(defragmentPeriod), searchIdleFactor*d.searching)) == nil {
 		d.synced = false
 		d.searching = 0
 		if err := d.pass(ctx); err != nil && ctx.Err() == nil {
@@ -96,8 +95,8 @@ func (d *defragmenter) pass(ctx context.Context) error {
 			s.settled = newest[sub]
 		}
 	}()
-	for _, s := range d.shards {
-		if err := d.visitShard(ctx, s); err != nil {
+	for _, sub := range slices.Sorted(maps.Keys(d.shards)) {
+		if err := d.visitShard(ctx, d.shards[sub]); err != nil {
 			return err
 		}
 	}
@@ -114,14 +113,14 @@ func (d *defragmenter) visitShard(ctx context.Context, s *watchedShard) error {
 		return nil
 	}
 	if s.settled > s.searched {
-		began := time.Now()
+		began := d.scheduler.Instant()
 		contents.FragmentedFiles(d.Index.At(s.sub, hlc.Latest), s.searched, func(ino ids.Ino) {
 			if s.files[ino] == nil {
 				s.files[ino] = &watchedFile{}
 			}
 		})
 		s.searched = s.settled
-		d.searching += time.Since(began)
+		d.searching += d.scheduler.Since(began)
 	}
 	for _, ino := range slices.Sorted(maps.Keys(s.files)) {
 		if err := d.visitFile(ctx, s, ino); err != nil {
@@ -134,7 +133,7 @@ func (d *defragmenter) visitShard(ctx context.Context, s *watchedShard) error {
 // visitFile defragments the part of a file that is due, or forgets a file that has come to rest.
 func (d *defragmenter) visitFile(ctx context.Context, s *watchedShard, ino ids.Ino) error {
 	f := s.files[ino]
-	now := time.Now()
+	now := d.scheduler.Instant()
 	a, _ := contents.Stat(d.Index.At(s.sub, hlc.Latest), ino)
 	changed := max(hlc.Timestamp(a.Written), f.rewritten)
 	finder := contents.Finder{Index: d.Index, Sub: s.sub, Ino: ino, AsOf: s.settled}
@@ -156,7 +155,7 @@ func (d *defragmenter) visitFile(ctx context.Context, s *watchedShard, ino ids.I
 	f.tailDone = s.settled
 	if whole {
 		f.delay = min(max(2*f.delay, defragmentPeriod), maxRevisitDelay)
-		f.revisit = time.Now().Add(f.delay)
+		f.revisit = d.scheduler.Instant().Add(f.delay)
 	}
 	if whole && finished {
 		f.done = s.settled
@@ -170,14 +169,14 @@ func (d *defragmenter) rewriteRuns(
 	ctx context.Context, s *watchedShard, finder *contents.Finder, quota ids.Quota,
 ) (finished bool, err error) {
 	for ctx.Err() == nil {
-		began := time.Now()
+		began := d.scheduler.Instant()
 		op, run := finder.Next()
 		if len(run) == 0 {
-			d.searching += time.Since(began)
+			d.searching += d.scheduler.Since(began)
 			return true, nil
 		}
 		if run[len(run)/2].Origin.Ino != op.Ino { // to rewrite every clone would store its data many times
-			d.searching += time.Since(began)
+			d.searching += d.scheduler.Since(began)
 			continue
 		}
 		if err := d.prepare(ctx); err != nil {
@@ -186,7 +185,7 @@ func (d *defragmenter) rewriteRuns(
 		if !d.hasSpace() || !d.allowance.spend(quota, op, run.Len()) {
 			return false, nil
 		}
-		began = time.Now()
+		began = d.scheduler.Instant()
 		data, err := readRun(ctx, d.Replica.Replica, run)
 		if err != nil || !d.owns(s) { // the rows of a shard that is moving may be incomplete
 			return false, nil
@@ -205,7 +204,7 @@ func (d *defragmenter) rewriteRuns(
 		} else if result.Kind != errs.Stale {
 			return false, nil
 		}
-		tasks.Sleep(ctx, min(rewriteIdleFactor*time.Since(began), defragmentPeriod))
+		_ = d.scheduler.Sleep(ctx, min(rewriteIdleFactor*d.scheduler.Since(began), defragmentPeriod))
 	}
 	return false, ctx.Err()
 }

@@ -17,6 +17,9 @@
 // Each replica erases all dead data from its log after a purge, after retention is shortened, and
 // at least once a day (erasure.go).
 //
+// The package starts goroutines, blocks and measures durations only through the router's Scheduler,
+// so a simulator can run it.
+//
 // # Invariants
 //
 //	MT1  More than an hour of history expires at once only after the wall clock has been steady for

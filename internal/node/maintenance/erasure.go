@@ -13,7 +13,6 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
-	"dfs/internal/leaf/tasks"
 	"dfs/namespace/retain"
 	"dfs/shards/gc"
 	"dfs/shards/group"
@@ -136,7 +135,7 @@ func (w *worker) scheduleErasure(ctx context.Context, copied index.Reader, reste
 	if !e.due(last, next, policy, retained, rested) || !w.Engine.Serving() {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, erasureBeginTimeout)
+	ctx, cancel := w.scheduler.WithTimeout(ctx, erasureBeginTimeout)
 	defer cancel()
 	e.active, _ = w.Engine.BeginErasure(ctx, next.encode()) // the next poll tries again
 	if next.purges > last.purges {
@@ -179,7 +178,7 @@ func (e *eraser) endRun() {
 func (w *worker) reportErasures(ctx context.Context) {
 	var reported uint64 // if known
 	known := false
-	tasks.Every(ctx, erasureReportPeriod, func() {
+	w.scheduler.Every(ctx, erasureReportPeriod, func() {
 		isNews := func(least, most uint64, ok bool) bool {
 			return ok && (known && least != reported || !known && most > 0)
 		}

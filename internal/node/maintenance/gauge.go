@@ -2,7 +2,6 @@ package maintenance
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -44,7 +43,7 @@ func (w *worker) runGauge(ctx context.Context) {
 	var newest [graceTicks]hlc.Timestamp
 	applied := w.Engine.AppliedBytes()
 	tick := 0
-	current := reading{Gauge: rand.Uint64()}
+	current := reading{Gauge: w.scheduler.Random()}
 	live, owned := w.liveBytes()
 	defer w.SetThrottled(false)
 	w.activity.poll(ctx, budgetPeriod, func() (busy bool) {
@@ -62,7 +61,7 @@ func (w *worker) runGauge(ctx context.Context) {
 			if slices.Equal(owned, ownedBefore) {
 				grown = max(0, applied-live-before)
 			} else {
-				current.Gauge = rand.Uint64() // history has moved with a shard
+				current.Gauge = w.scheduler.Random() // history has moved with a shard
 			}
 		}
 		current.Produced += grown
@@ -131,15 +130,15 @@ func (w *worker) readGauges(ctx context.Context, known *readings) map[ids.Group]
 		if r.Gauge != 0 {
 			all[g] = r.reading
 		}
-		if !r.asking && time.Now().After(r.idleUntil) {
+		if !r.asking && w.scheduler.Instant().After(r.idleUntil) {
 			r.asking = true
 			w.background.Go(func() {
-				ctx, cancel := context.WithTimeout(ctx, gaugeTimeout)
+				ctx, cancel := w.scheduler.WithTimeout(ctx, gaugeTimeout)
 				defer cancel()
 				current, _ := gaugeMethod.Call(ctx, w.cfg.Router, g, struct{}{})
 				known.mu.Lock()
 				defer known.mu.Unlock()
-				*r = remoteGauge{reading: current, idleUntil: time.Now().Add(gaugePeriod - budgetPeriod/2)}
+				*r = remoteGauge{reading: current, idleUntil: w.scheduler.Instant().Add(gaugePeriod - budgetPeriod/2)}
 			})
 		}
 	}

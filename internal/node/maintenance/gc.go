@@ -166,10 +166,11 @@ func (w *worker) hasDropped() bool {
 func (w *worker) runGC(ctx context.Context) {
 	last := lastRun{thorough: w.hasDropped()}
 	var deadRows int64 // bytes deleted from the index since it was compacted
-	for period, applied := gcPollPeriod, int64(0); tasks.Sleep(ctx, tasks.Aligned(period)); w.compress(ctx) {
+	var applied int64
+	for period := gcPollPeriod; w.scheduler.Sleep(ctx, w.scheduler.Aligned(period)) == nil; w.compress(ctx) {
 		period = gcPollPeriod
 		current, copied := w.roots(ctx)
-		began := time.Now()
+		began := w.scheduler.Instant()
 		disk := w.Disk()
 		overhead := w.Overhead()
 		if last.captured != 0 && (last.captured != w.Captured() || disk.Low() && last.captured < w.captureDeadline()) {
@@ -198,7 +199,7 @@ func (w *worker) runGC(ctx context.Context) {
 		if err == nil {
 			deadRows, err = w.compactIndex(ctx, deadRows, current.drops != last.drops)
 		}
-		idle := gcIdleFactor * time.Since(began)
+		idle := gcIdleFactor * w.scheduler.Since(began)
 		if err != nil && ctx.Err() == nil {
 			w.Logger.Error("garbage collection failed", "err", err)
 			idle = max(idle, gcIdleFactor*time.Minute)
@@ -213,7 +214,7 @@ func (w *worker) runGC(ctx context.Context) {
 			current.holds = retain.HoldsChanged(durable)
 		}
 		last = lastRun{
-			gcRoots: current, began: began, idleUntil: time.Now().Add(idle),
+			gcRoots: current, began: began, idleUntil: w.scheduler.Instant().Add(idle),
 			free:       max(disk.Available, w.Disk().Available),
 			captured:   captured,
 			overhead:   overhead,
@@ -258,6 +259,7 @@ func (w *worker) compactIndex(ctx context.Context, dead int64, dropped bool) (in
 func (w *worker) collect(ctx context.Context, s *gc.Run) error {
 	began := w.cfg.Clock.Time()
 	for more := true; more; {
+		w.scheduler.Expect(ctx, s.Ready)
 		var err error
 		if more, err = s.Next(ctx); err != nil {
 			return err
@@ -286,7 +288,7 @@ func (w *worker) throttle(ctx context.Context) func(bytes int) error {
 		if w.Disk().Low() {
 			wait = 0
 		}
-		if !tasks.Sleep(ctx, wait) {
+		if w.scheduler.Sleep(ctx, wait) != nil {
 			return tasks.Interrupted(ctx)
 		}
 		return nil

@@ -17,7 +17,8 @@ const (
 
 // activity tells the tasks of a replica whether it applies operations.
 type activity struct {
-	next atomic.Pointer[chan struct{}] // closed by the next operation; nil until a task asks for it
+	scheduler *tasks.Scheduler
+	next      atomic.Pointer[chan struct{}] // closed by the next operation; nil until a task asks for it
 }
 
 // onApply is an engine callback.
@@ -42,10 +43,9 @@ func (a *activity) nextOperation() <-chan struct{} {
 // poll is tasks.Every for a task that follows the operations of the replica. It slows down while there are
 // none and fn reports that it is not busy, and returns to period with the next operation.
 func (a *activity) poll(ctx context.Context, period time.Duration, fn func() (busy bool)) {
-	var runtime *tasks.Scheduler
 	for quiet, next := time.Duration(0), a.nextOperation(); ; quiet += period {
-		if quiet < idleAfter || runtime.Select(ctx, tasks.Aligned(idlePeriod), next, nil, nil) {
-			tasks.Sleep(ctx, tasks.Aligned(period))
+		if quiet < idleAfter || a.scheduler.Select(ctx, a.scheduler.Aligned(idlePeriod), next, nil, nil) {
+			_ = a.scheduler.Sleep(ctx, a.scheduler.Aligned(period))
 		}
 		if ctx.Err() != nil {
 			return

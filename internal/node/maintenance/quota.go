@@ -12,7 +12,6 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
-	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/shards/group"
 	"dfs/shards/remote"
@@ -23,7 +22,7 @@ const inheritPeriod = time.Second
 
 // runQuotas charges existing files to newly created quotas, until ctx ends.
 func (w *worker) runQuotas(ctx context.Context) {
-	tasks.Every(ctx, inheritPeriod, func() {
+	w.scheduler.Every(ctx, inheritPeriod, func() {
 		if !w.leads() {
 			return
 		}
@@ -110,8 +109,8 @@ func (w *worker) charge(ctx context.Context, id ids.Quota, files []ids.Ino) (cha
 		if err != nil {
 			return false, err
 		}
-		for sub, inos := range others {
-			if _, err := w.submit(ctx, sub, contents.Charge{Quota: id, Inos: inos}.Encode()); err != nil {
+		for _, sub := range slices.Sorted(maps.Keys(others)) {
+			if _, err := w.submit(ctx, sub, contents.Charge{Quota: id, Inos: others[sub]}.Encode()); err != nil {
 				return false, err
 			}
 			changed = true
@@ -141,9 +140,9 @@ func (w *worker) findUncharged(ctx context.Context, id ids.Quota, files []ids.In
 		}
 		asked[g][sub] = append(asked[g][sub], ino)
 	}
-	found, err := remote.Each(ctx, slices.Collect(maps.Keys(asked)),
+	found, err := remote.Each(ctx, w.cfg.Router, slices.Sorted(maps.Keys(asked)),
 		func(ctx context.Context, g ids.Group) (filesByShard, error) {
-			subs := slices.Collect(maps.Keys(asked[g]))
+			subs := slices.Sorted(maps.Keys(asked[g]))
 			return unchargedMethod.Call(ctx, w.cfg.Router, g, unchargedRequest{id, asked[g]}, subs...)
 		})
 	all := filesByShard{}
@@ -195,7 +194,7 @@ func (t *Tasks) chargedTo(ctx context.Context, quotas []ids.Quota) (_ map[ids.Qu
 	own := map[ids.Quota]uint64{}
 	for batch := range slices.Chunk(quotas, maxCharged) {
 		groups, subs := t.dataOwners()
-		charged, err := remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) ([]uint64, error) {
+		charged, err := remote.Each(ctx, t.cfg.Router, groups, func(ctx context.Context, g ids.Group) ([]uint64, error) {
 			return t.chargedIn(ctx, g, chargedRequest{batch, subs[g]})
 		})
 		if err != nil {

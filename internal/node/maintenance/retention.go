@@ -9,7 +9,6 @@ import (
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
-	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
 	"dfs/namespace/retain"
 	"dfs/shards/group"
@@ -34,7 +33,7 @@ func thinDue(policy retention.Policy, kept, next retention.Retained, uptime time
 
 // runRetention expires history according to the policy, until ctx ends.
 func (w *worker) runRetention(ctx context.Context) {
-	tasks.Every(ctx, thinPeriod, func() {
+	w.scheduler.Every(ctx, thinPeriod, func() {
 		if err := w.thin(ctx); err != nil && ctx.Err() == nil {
 			w.Logger.Debug("failed to expire history; will retry", "reason", err)
 		}
@@ -52,7 +51,7 @@ func (w *worker) thin(ctx context.Context) error {
 		return nil
 	}
 	policy, kept, next := retain.PreviewThin(names, namespace.TreeOf(names), now)
-	if !thinDue(policy, kept, next, time.Since(w.started)) || !w.leads() {
+	if !thinDue(policy, kept, next, w.scheduler.Since(w.started)) || !w.leads() {
 		return nil
 	}
 	_, err := w.submit(ctx, ids.Namespace, retain.Thin{Now: now}.Encode())
@@ -74,7 +73,7 @@ func (t *Tasks) Retention(ctx context.Context) *control.Retention {
 			return out
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, retentionTimeout)
+	ctx, cancel := t.scheduler.WithTimeout(ctx, retentionTimeout)
 	defer cancel()
 	if r, err := retentionMethod.CallNamespace(ctx, t.cfg.Router, struct{}{}); err == nil {
 		t.lastRetention.Store(r)

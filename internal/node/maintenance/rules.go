@@ -7,9 +7,9 @@ import (
 	"encoding/binary"
 	"hash/fnv"
 	"slices"
-	"sync"
 	"time"
 
+	fsstate "dfs/internal/fs/state"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
@@ -154,20 +154,21 @@ func readRules(names index.Reader, q rulesRequest, limit int) (page rulesPage) {
 
 // ruleCache holds a node's copy of the rules.
 type ruleCache struct {
-	fetch func(context.Context, rulesRequest) (rulesPage, error)
+	fetch     func(context.Context, rulesRequest) (rulesPage, error)
+	scheduler *tasks.Scheduler
 
-	mu        sync.Mutex // held during a refresh
+	mu        fsstate.Mutex // held during a refresh
 	current   rules
 	idleUntil time.Time
 }
 
 // recent returns a copy that is recent if the namespace is available, and otherwise the last one.
 func (c *ruleCache) recent(ctx context.Context) *rules {
-	c.mu.Lock()
+	_ = c.mu.Lock(context.Background()) // cannot fail
 	defer c.mu.Unlock()
-	if began := time.Now(); began.After(c.idleUntil) {
+	if began := c.scheduler.Instant(); began.After(c.idleUntil) {
 		_ = c.refresh(ctx, 0) // an old copy keeps more than is necessary
-		c.idleUntil = time.Now().Add(max(rulesMaxAge, rulesIdleFactor*time.Since(began)))
+		c.idleUntil = c.scheduler.Instant().Add(max(rulesMaxAge, rulesIdleFactor*c.scheduler.Since(began)))
 	}
 	current := c.current
 	return &current
@@ -175,7 +176,7 @@ func (c *ruleCache) recent(ctx context.Context) *rules {
 
 // since returns a copy that has all changes up to a timestamp of the namespace.
 func (c *ruleCache) since(ctx context.Context, at hlc.Timestamp) (_ *rules, err error) {
-	c.mu.Lock()
+	_ = c.mu.Lock(context.Background()) // cannot fail
 	defer c.mu.Unlock()
 	if c.current.at < at {
 		err = c.refresh(ctx, at)
@@ -188,7 +189,7 @@ func (c *ruleCache) since(ctx context.Context, at hlc.Timestamp) (_ *rules, err 
 func (c *ruleCache) refresh(ctx context.Context, at hlc.Timestamp) error {
 	var next rules
 	for q := (rulesRequest{Stamp: c.current.stamp, At: at}); ; {
-		ctx, cancel := context.WithTimeout(ctx, rulesPageTimeout)
+		ctx, cancel := c.scheduler.WithTimeout(ctx, rulesPageTimeout)
 		page, err := c.fetch(ctx, q)
 		cancel()
 		if err != nil {
@@ -220,10 +221,10 @@ func (c *ruleCache) refresh(ctx context.Context, at hlc.Timestamp) error {
 func (w *worker) settledRules(ctx context.Context) *rules {
 	recent := w.rules.recent(ctx)
 	if recent.stamp != w.settled.stamp {
-		ctx, cancel := context.WithTimeout(ctx, 2*statemachine.ShareWindow)
+		ctx, cancel := w.scheduler.WithTimeout(ctx, 2*statemachine.ShareWindow)
 		defer cancel()
 		end := recent.upTo + hlc.Timestamp(statemachine.ShareWindow)
-		if tasks.Sleep(ctx, time.Duration(end-w.now())) {
+		if w.scheduler.Sleep(ctx, time.Duration(end-w.now())) == nil {
 			if _, err := w.Engine.ReadAt(ctx, 1, end); err == nil {
 				w.settled = *recent
 			}

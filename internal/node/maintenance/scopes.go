@@ -30,9 +30,9 @@ func (w *worker) runScopes(ctx context.Context) {
 			return false
 		}
 		changed := retain.HoldsChanged(w.Engine.Applied(ids.Namespace))
-		if changed != seen || !finished && time.Since(began) >= scopeRetry {
+		if changed != seen || !finished && w.scheduler.Since(began) >= scopeRetry {
 			seen = changed
-			began = time.Now()
+			began = w.scheduler.Instant()
 			finished = w.updateScopes(ctx)
 		}
 		return false

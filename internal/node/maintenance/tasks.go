@@ -1,6 +1,7 @@
 package maintenance
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"dfs/internal/api/control"
 	"dfs/internal/fs/fsstore"
+	fsstate "dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -23,7 +25,7 @@ import (
 	"dfs/versionlog"
 )
 
-// Config configures Tasks. All fields except MountPoint are required.
+// Config configures Tasks. All fields except MountPoint and CompressionPeriod are required.
 type Config struct {
 	Router     *router.Router
 	Shards     int    // number of data shards
@@ -34,19 +36,22 @@ type Config struct {
 	// Stored returns the groups other than the root of which the node has a replica. all is false if it may
 	// have other data too, such as on a disk that does not work.
 	Stored func() (groups []ids.Group, all bool)
+	// CompressionPeriod replaces the constant of that name in a simulator, whose runs last for seconds.
+	CompressionPeriod time.Duration
 }
 
 // Tasks is the maintenance of one node. It is safe for concurrent use. Its commands wait while a
 // group that they need is unavailable, and fail with errs.Interrupted if their context ends.
 type Tasks struct {
-	cfg     Config
-	started time.Time
-	rules   ruleCache
-	gauges  sync.Map // *gauge by *group.Replica
-	erasers sync.Map // *eraser by ids.Group
+	cfg       Config
+	scheduler *tasks.Scheduler // the router's
+	started   time.Time
+	rules     ruleCache
+	gauges    sync.Map // *gauge by *group.Replica
+	erasers   sync.Map // *eraser by ids.Group
 
 	scans    atomic.Int32  // see maxScans
-	scanning chan struct{} // holds a value while one of them runs
+	scanning fsstate.Mutex // held while one of them runs
 
 	compressionTurns compressionTurns
 
@@ -56,7 +61,12 @@ type Tasks struct {
 
 // New returns the tasks of a node, and registers their methods with the router.
 func New(cfg Config) *Tasks {
-	t := &Tasks{cfg: cfg, started: time.Now(), scanning: make(chan struct{}, 1)}
+	cfg.CompressionPeriod = cmp.Or(cfg.CompressionPeriod, CompressionPeriod)
+	scheduler := cfg.Router.Scheduler()
+	t := &Tasks{cfg: cfg, scheduler: scheduler, started: scheduler.Instant()}
+	t.scanning.Scheduler = scheduler
+	t.rules.scheduler = scheduler
+	t.rules.mu.Scheduler = scheduler
 	t.rules.fetch = func(ctx context.Context, q rulesRequest) (rulesPage, error) {
 		return rulesMethod.CallNamespace(ctx, cfg.Router, q)
 	}
@@ -104,7 +114,7 @@ type worker struct {
 	drops        atomic.Uint64 // number of applied operations that delete a shard
 	garbageAt    atomic.Int64  // timestamp of the last operation whose garbage needs no history to expire
 	punched      sync.Map      // from ids.Ino to the timestamp of its last PunchChunks; see checkPunched
-	background   sync.WaitGroup
+	background   tasks.Group
 	settled      rules // see settledRules; owned by runGC
 }
 
@@ -112,6 +122,8 @@ type worker struct {
 // replica's tasks until ctx ends.
 func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 	w := &worker{Tasks: t, Replica: r}
+	w.background.Scheduler = t.scheduler
+	w.activity.scheduler = t.scheduler
 	enforcements := make(chan namespace.Op, maxUnlogged)
 	r.Engine.OnApply(w.applyHook(enforcements))
 	r.Engine.OnApply(w.activity.onApply)
@@ -197,10 +209,10 @@ func (t *Tasks) isDown(sub ids.Subgroup) bool {
 // whileUp returns a context that also ends when one of subs is down.
 func (t *Tasks) whileUp(ctx context.Context, subs ...ids.Subgroup) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	go func() {
+	t.scheduler.Go(func() {
 		defer cancel()
-		for tasks.Sleep(ctx, 100*time.Millisecond) && !slices.ContainsFunc(subs, t.isDown) {
+		for t.scheduler.Sleep(ctx, 100*time.Millisecond) == nil && !slices.ContainsFunc(subs, t.isDown) {
 		}
-	}()
+	})
 	return ctx, cancel
 }

@@ -76,20 +76,17 @@ func (t *Tasks) serveUsage(ctx context.Context, r *group.Replica, q usage.Query)
 // awaitTurn waits until no other query is reading the index. The caller must call done.
 func (t *Tasks) awaitTurn(ctx context.Context) (done func(), err error) {
 	if t.scans.Add(1) > maxScans {
-		err = hint.Add(errs.New(errs.Busy, "too many commands are measuring space"), "try again later")
-	} else {
-		select {
-		case t.scanning <- struct{}{}:
-			return func() {
-				<-t.scanning
-				t.scans.Add(-1)
-			}, nil
-		case <-ctx.Done():
-			err = errs.Wrap(errs.Interrupted, ctx.Err(), "wait to measure space")
-		}
+		t.scans.Add(-1)
+		return nil, hint.Add(errs.New(errs.Busy, "too many commands are measuring space"), "try again later")
 	}
-	t.scans.Add(-1)
-	return nil, err
+	if err := t.scanning.Lock(ctx); err != nil {
+		t.scans.Add(-1)
+		return nil, errs.Wrap(errs.Interrupted, ctx.Err(), "wait to measure space")
+	}
+	return func() {
+		t.scanning.Unlock()
+		t.scans.Add(-1)
+	}, nil
 }
 
 // measure returns the graph of the bytes that q is about, for a caller.
@@ -153,7 +150,7 @@ func (t *Tasks) surveyUsage(
 	at := r.Engine.Progress().Time
 	groups, subs := t.dataOwners()
 	groups = slices.DeleteFunc(groups, func(g ids.Group) bool { return !include(g) })
-	return remote.Each(ctx, groups, func(ctx context.Context, g ids.Group) (usage.Part, error) {
+	return remote.Each(ctx, t.cfg.Router, groups, func(ctx context.Context, g ids.Group) (usage.Part, error) {
 		s := s
 		s.Shards = subs[g]
 		if g != r.ID {
@@ -236,7 +233,7 @@ func (w *worker) runExpiry(ctx context.Context) {
 func (w *worker) expire(ctx context.Context, e *expiry) error {
 	ctx, include, cancel := w.answering(ctx, e.produced)
 	defer cancel()
-	began := time.Now()
+	began := w.scheduler.Instant()
 	now := w.cfg.Clock.Expiry()
 	if _, err := w.Engine.ReadAt(ctx, ids.Namespace, usage.Cutoff(now, 0)); err != nil {
 		return err
@@ -256,7 +253,7 @@ func (w *worker) expire(ctx context.Context, e *expiry) error {
 	// After a long wait for another group, the pause need not be long.
 	e.next = plan.Due
 	e.ended = w.cfg.Clock.Time()
-	e.took = min(time.Since(began), maxExpiryPause/censusIdleFactor)
+	e.took = min(w.scheduler.Since(began), maxExpiryPause/censusIdleFactor)
 	for _, op := range plan.Ops {
 		if !w.leads() || !maps.Equal(e.rules, retain.KeepRules(w.Engine.Applied(ids.Namespace))) {
 			return errs.New(errs.Moved, "the leader or the rules have changed")

@@ -100,7 +100,7 @@ func TestUsageOfTree(t *testing.T) {
 // Any user can ask for a scan, so one runs at a time and few may wait.
 func TestScansAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tasks, failed := &Tasks{scanning: make(chan struct{}, 1)}, make(chan error, maxScans)
+		tasks, failed := &Tasks{}, make(chan error, maxScans)
 		done, _ := tasks.awaitTurn(t.Context())
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
