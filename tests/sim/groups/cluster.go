@@ -26,18 +26,20 @@ const epoch = hlc.Timestamp(1_795_341_600_000_000_000)
 
 // parameters describe the machines of a cluster and their software.
 type parameters struct {
-	app          group.Application
-	engine       shards.Config // the timeouts and sizes of every engine
-	replicas     int           // wanted copies of data
-	rootRing     int           // overrides engine.RingBytes in the root group
-	segmentSize  int64
-	importBytes  int
-	spreadBytes  int
-	rebuildAfter time.Duration // see rebalance.Settings
-	hubs         bool          // the nodes serve streams
-	finalizes    bool          // the nodes run an upgrade.Finalizer
-	lowDisk      bool          // the disks report little space, which makes GC eager
-	reportsDisks bool          // the nodes tell the planner about all their disks, and not just disk 0
+	app           group.Application
+	engine        shards.Config // the timeouts and sizes of every engine
+	replicas      int           // wanted copies of data
+	rootRing      int           // overrides engine.RingBytes in the root group
+	segmentSize   int64
+	importBytes   int
+	spreadBytes   int
+	rebuildAfter  time.Duration // see rebalance.Settings
+	hubs          bool          // the nodes serve streams
+	finalizes     bool          // the nodes run an upgrade.Finalizer
+	maintains     bool          // the nodes run package maintenance, and serve purges
+	compressEvery time.Duration // see maintenance.Config.CompressionPeriod
+	lowDisk       bool          // the disks report little space, which makes GC eager
+	reportsDisks  bool          // the nodes tell the planner about all their disks, and not just disk 0
 
 	// Mean delays. They are constant if steady is set.
 	wakeup time.Duration // from an event until the process runs

@@ -31,6 +31,8 @@ func report(s *scenario, failed failure) string {
 	test := "TestSim"
 	if s.upgrades != nil {
 		test = "TestUpgrades"
+	} else if s.chronicle != nil {
+		test = "TestHistories"
 	} else if s.mounting != nil {
 		test = "TestMounts"
 	} else if s.striping != nil {
@@ -91,6 +93,7 @@ type totals struct {
 	simulated                                                  time.Duration
 	stripingCounts
 	mountingCounts
+	chronicleCounts
 }
 
 func (t *totals) add(s *scenario) {
@@ -130,6 +133,9 @@ func (t *totals) add(s *scenario) {
 	}
 	if y := s.mounting; y != nil {
 		t.mountingCounts.add(y.mountingCounts)
+	}
+	if y := s.chronicle; y != nil {
+		t.chronicleCounts.add(y.chronicleCounts)
 	}
 	if y := s.reaping; y != nil {
 		t.deleted += y.deleted

@@ -82,6 +82,25 @@ type descriptor struct {
 
 // start mounts the filesystem in a new process, and lets the machine's shells go on.
 func (y *mounting) start(p *process) {
+	k := y.newKernel(p)
+	ctx := context.Background()
+	p.spawn(func() {
+		p.await(p.connected)
+		if p.id == y.nodes[0] && !y.ready {
+			k.prepare()
+		}
+		p.await(func() bool { return y.ready })
+		p.spawn(func() { k.fs.Start(ctx) })
+		p.spawn(func() { k.fs.Run(ctx) })
+		if !p.id.IsClient() {
+			p.spawn(k.collectChunks)
+		}
+		k.runShells()
+	})
+}
+
+// newKernel mounts the filesystem in a new process. The caller starts the mount's background work.
+func (y *mounting) newKernel(p *process) *kernel {
 	m := &mount{process: p, s: y.scenario}
 	y.mounts = append(y.mounts, m)
 	y.running[p.id] = m
@@ -97,26 +116,13 @@ func (y *mounting) start(p *process) {
 		},
 	})
 	k.store.Losses().ResolveMappings(false)
-	ctx := context.Background()
-	k.fs = vfs.New(ctx, vfs.Config{
+	k.fs = vfs.New(context.Background(), vfs.Config{
 		Store: slowStore{k.store, k}, Kernel: &k.pages, Threads: k.host, Logger: p.logger(),
 	})
 	k.store.OnAcknowledge(func(sub ids.Subgroup, _ []byte) { k.fs.OnAcknowledge(sub) })
 	k.store.OnApply(k.fs.OnApply)
 	k.fs.ObserveLeases()
-	p.spawn(func() {
-		p.await(p.connected)
-		if p.id == y.nodes[0] && !y.ready {
-			k.prepare()
-		}
-		p.await(func() bool { return y.ready })
-		p.spawn(func() { k.fs.Start(ctx) })
-		p.spawn(func() { k.fs.Run(ctx) })
-		if !p.id.IsClient() {
-			p.spawn(k.collectChunks)
-		}
-		k.runShells()
-	})
+	return k
 }
 
 // A slowStore may take its time between the choice of a state and the read of a file's extents.
@@ -323,8 +329,12 @@ func (c *child) unlink(dir *kernelInode, entry string) error {
 }
 
 func (c *child) rename(dir *kernelInode, from, to string) error {
+	return c.renameInto(dir, from, dir, to)
+}
+
+func (c *child) renameInto(dir *kernelInode, from string, newDir *kernelInode, to string) error {
 	return c.removeFrom(dir, "", func(ctx *state.Caller) error {
-		op := namespace.Rename{OldParent: dir.Ino, OldName: from, NewParent: dir.Ino, NewName: to}
+		op := namespace.Rename{OldParent: dir.Ino, OldName: from, NewParent: newDir.Ino, NewName: to}
 		_, err := outcome(c, ctx, c.k.fs.Rename(ctx, op))
 		return err
 	})

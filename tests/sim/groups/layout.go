@@ -52,7 +52,7 @@ func (s *scenario) randomNodes() []ids.NodeID {
 	} else if s.loses {
 		size = pick(s.rng, 1, 1, 2, 2, 2)
 	}
-	return slices.Sorted(slices.Values(nodes[:size]))
+	return slices.Sorted(slices.Values(nodes[:min(size, len(nodes))]))
 }
 
 func (s *scenario) addGroup(l *placement.Layout) {

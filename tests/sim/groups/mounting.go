@@ -111,7 +111,7 @@ const (
 const maxAimedAtWrites = 4
 
 func newMountScenario(seed uint64) *scenario {
-	y := &mounting{hosts: map[ids.NodeID]*host{}}
+	y := &mounting{}
 	s := newScenarioWith(seed, func(s *scenario, p *parameters, nodes *int) {
 		s.stormy = false
 		s.loses = false
@@ -126,17 +126,7 @@ func newMountScenario(seed uint64) *scenario {
 		p.importBytes = 32 << 10
 		p.engine.RingBytes = 256 << 10
 	})
-	y.scenario = s
-	y.sharedAt = map[ids.NodeID]time.Duration{}
-	y.killedAt = map[ids.NodeID]time.Duration{}
-	y.revoked = map[ids.NodeID]time.Duration{}
-	y.refusedAt = map[ids.NodeID]time.Duration{}
-	s.mounting = y
-	s.onStart = y.start
-	s.losesQueues = true
-	s.onKill = y.noteKill
-	s.guardOf = y.newGuard
-	s.planner = y.planTwoGroups
+	y.attach(s)
 	y.quota = pick(s.rng, namespace.Limits{Bytes: 20 << 10}, namespace.Limits{Bytes: 60 << 10, Files: 30})
 	y.slots = newSlotFile(s.rng, pick(s.rng, s.machines[len(s.nodes)-1:]...).id)
 	y.log = &logFile{}
@@ -153,6 +143,22 @@ func newMountScenario(seed uint64) *scenario {
 		y.useOldFormat()
 	}
 	return s
+}
+
+// attach gives the machines of a run whole mounts.
+func (y *mounting) attach(s *scenario) {
+	y.scenario = s
+	y.hosts = map[ids.NodeID]*host{}
+	y.sharedAt = map[ids.NodeID]time.Duration{}
+	y.killedAt = map[ids.NodeID]time.Duration{}
+	y.revoked = map[ids.NodeID]time.Duration{}
+	y.refusedAt = map[ids.NodeID]time.Duration{}
+	s.mounting = y
+	s.onStart = y.start
+	s.losesQueues = true
+	s.onKill = y.noteKill
+	s.guardOf = y.newGuard
+	s.planner = y.planTwoGroups
 }
 
 // useOldFormat begins the run as after an upgrade that is not finalized. Operations cannot name conditions in that format,

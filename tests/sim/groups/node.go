@@ -68,6 +68,9 @@ func (p *process) startNode() {
 			}
 		})
 	}
+	if c.maintains {
+		p.startMaintenance(host)
+	}
 	p.root.Engine.Start(p.mux.Root())
 	if p.keyFiles != nil {
 		p.startKeys()
@@ -124,6 +127,7 @@ func (p *process) connect() {
 func (p *process) engineConfig() shards.Config {
 	cfg := p.c.engine
 	cfg.Physical, cfg.OnAhead, cfg.Monotonic = p.clock.Now, p.clock.Reach, p.c.now
+	cfg.Scheduler = p.scheduler()
 	return cfg
 }
 

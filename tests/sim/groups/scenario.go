@@ -27,12 +27,13 @@ const settleTime = time.Minute
 type scenario struct {
 	*cluster
 	*history
-	world      *world    // nil unless the run has objects
-	tenancy    *tenancy  // nil unless the run has leases
-	reaping    *reaping  // nil unless the run has open files
-	striping   *striping // nil unless the files have chunks
-	mounting   *mounting // nil unless programs use whole mounts
-	upgrades   *upgrades // nil unless the machines change their releases
+	world      *world     // nil unless the run has objects
+	tenancy    *tenancy   // nil unless the run has leases
+	reaping    *reaping   // nil unless the run has open files
+	striping   *striping  // nil unless the files have chunks
+	mounting   *mounting  // nil unless programs use whole mounts
+	chronicle  *chronicle // nil unless the run makes a history of package histories
+	upgrades   *upgrades  // nil unless the machines change their releases
 	seed       uint64
 	duration   time.Duration // of the first phase, as planned
 	end        time.Duration // of the first phase; removeQuorum or hideGroup may postpone it
@@ -128,6 +129,10 @@ func (s *scenario) run() failure {
 	return s.try(func() {
 		for _, m := range s.machines {
 			m.start()
+		}
+		if s.chronicle != nil {
+			s.chronicle.run()
+			return
 		}
 		s.mounting.awaitReady()
 		s.after(s.delay(s.duration/20), s.administer)

@@ -20,11 +20,11 @@ import (
 // maxPurges limits the purges of a run.
 const maxPurges = 6
 
-// A purge is a run of dfs purge for a name that a private file has lost.
+// A shellPurge is a run of dfs purge for a name that a private file has lost.
 //
-// The purge.Service starts goroutines of its own, so a task of a node stands in for the service. The task finds the
+// These runs have no maintenance, so a task of a node stands in for the purge.Service. The task finds the
 // file in the directory's history, submits the real retain.Purge, and then lets the namespace's group erase the data.
-type purge struct {
+type shellPurge struct {
 	retain.PurgeRequest
 	dir     ids.Ino
 	entry   string
@@ -32,7 +32,7 @@ type purge struct {
 }
 
 // beginPurge does what a mount does for dfs purge, and does not wait for the node.
-func (c *child) beginPurge(f *privateFile, dir *kernelInode, entry string) (*purge, error) {
+func (c *child) beginPurge(f *privateFile, dir *kernelInode, entry string) (*shellPurge, error) {
 	y := c.y
 	err := c.request(nil, func(ctx *state.Caller) error {
 		if err := c.k.fs.Reads.Settle(ctx, ids.RootIno); err != nil {
@@ -46,7 +46,7 @@ func (c *child) beginPurge(f *privateFile, dir *kernelInode, entry string) (*pur
 	y.purges++
 	y.note(c.k.id, "job %d purges %s", c.shell.self.ID, entry)
 	f.purged = true
-	q := &purge{PurgeRequest: retain.PurgeRequest{ID: uint64(y.purges), Origin: c.k.id}, dir: dir.Ino, entry: entry}
+	q := &shellPurge{PurgeRequest: retain.PurgeRequest{ID: uint64(y.purges), Origin: c.k.id}, dir: dir.Ino, entry: entry}
 	if p := y.node(pick(c.rng, y.nodes...)).process; p != nil {
 		p.spawn(func() { y.servePurge(p, q) })
 	}
@@ -54,7 +54,7 @@ func (c *child) beginPurge(f *privateFile, dir *kernelInode, entry string) (*pur
 }
 
 // servePurge gives up if the node has no replica of the namespace, or at the first error.
-func (y *mounting) servePurge(p *process, q *purge) {
+func (y *mounting) servePurge(p *process, q *shellPurge) {
 	ctx := context.Background()
 	if p.router.AwaitLatest(ctx, ids.Namespace) != nil {
 		return

@@ -1,0 +1,390 @@
+package histories
+
+import (
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"time"
+
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+)
+
+// A view is a View, and the moment whose state it must show.
+type view struct {
+	View
+	moment int
+}
+
+func (v view) String() string {
+	if v.Snapshot != "" {
+		return fmt.Sprintf("the snapshot %s of %s", v.Snapshot, v.Dir)
+	}
+	return fmt.Sprint("moment ", v.moment)
+}
+
+func (h *History) snapshotViews() (views []view) {
+	for _, s := range h.snapshots {
+		views = append(views, view{View{Dir: s.dir, Snapshot: s.name}, s.moment})
+	}
+	return views
+}
+
+// momentViews returns some moments at random.
+func (h *History) momentViews(count int) (views []view) {
+	for _, i := range h.rng.Perm(len(h.moments))[:min(count, len(h.moments))] {
+		views = append(views, view{View{At: h.moments[i].at, Dir: "."}, i})
+	}
+	return views
+}
+
+// read returns the cells of a file.
+func (h *History) read(v View, p string) (contents, error) {
+	data, err := h.cluster.Read(v, p)
+	found, ok := parseContents(data)
+	if err == nil && !ok {
+		h.cluster.Fatalf("GS60: %s in %+v has bytes that nobody has written, after %v", p, v, found)
+	}
+	return found, err
+}
+
+// isRefusal reports whether an error is one with which dfs refuses history that it has discarded.
+func isRefusal(err error) bool {
+	kind := errs.KindOf(err)
+	return kind == errs.Stale || kind == errs.NotFound || kind == errs.BeforeBeginning
+}
+
+// checkViews reads all files of some views, and lists a directory of each (GS60, GS61).
+func (h *History) checkViews(views []view) {
+	for _, v := range views {
+		h.insist(fmt.Sprint("the read of ", v), func() error {
+			for _, p := range h.moments[v.moment].paths() {
+				if !within(p, v.Dir) {
+					continue
+				}
+				if err := h.checkFile(v, p); err != nil {
+					return err
+				}
+			}
+			return h.checkDir(v, pick(h.rng, slices.DeleteFunc(slices.Clone(Dirs), func(dir string) bool {
+				return !within(dir, v.Dir)
+			})...))
+		})
+	}
+}
+
+// mustShow reports whether a view must have the contents of a file.
+func (h *History) mustShow(v view, f *file) bool {
+	_, now := h.cluster.Clocks()
+	return v.moment >= f.mayLose && (v.Snapshot != "" || h.mustRetain(f, v.moment, now))
+}
+
+// mustShowAll reports whether moment i must have all that was at and below a path.
+func (h *History) mustShowAll(top string, i int) bool {
+	for p, f := range h.moments[i].names {
+		if within(p, top) && !h.mustShow(view{moment: i}, f) {
+			return false
+		}
+	}
+	return h.mustList(view{moment: i}, top)
+}
+
+// mustList reports whether a view must have the names at and below a path.
+func (h *History) mustList(v view, top string) bool {
+	keep := h.policy
+	for dir, shortest := range h.shortest {
+		if within(top, dir) || within(dir, top) {
+			keep = min(keep, shortest)
+		}
+	}
+	_, now := h.cluster.Clocks()
+	return v.Snapshot != "" || keep > 0 && time.Duration(now-h.moments[v.moment].at) < keep
+}
+
+func (h *History) checkFile(v view, p string) error {
+	f := h.moments[v.moment].names[p]
+	want := h.moments[v.moment].data[f]
+	found, err := h.read(v.View, p)
+	switch {
+	case isRefusal(err) && h.mustShow(v, f):
+		h.cluster.Fatalf("GS60: %v has lost %s, %v: %v", v, p, f, err)
+	case isRefusal(err):
+		h.RefusedReads++
+	case err != nil:
+		return err
+	case !found.equal(want):
+		h.cluster.Fatalf("GS60: in %v, %s has %v instead of %v", v, p, found, want)
+	case v.moment < f.lost:
+		h.cluster.Fatalf("GS61: %v still shows %s, %v, which is purged", v, p, f)
+	default:
+		h.Reads++
+	}
+	return nil
+}
+
+// checkDir checks the names in a directory. The name of a file may go with the file's history.
+func (h *History) checkDir(v view, dir string) error {
+	found, err := h.cluster.List(v.View, dir)
+	if isRefusal(err) && h.mustList(v, dir) {
+		h.cluster.Fatalf("GS60: %v has lost %s: %v", v, dir, err)
+	}
+	if isRefusal(err) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	names := h.moments[v.moment].names
+	for _, name := range sortedKeys(found) {
+		if names[path.Join(dir, name)] == nil {
+			h.cluster.Fatalf("GS60: %v shows %s in %s, which was not there", v, name, dir)
+		}
+	}
+	for _, p := range sortedKeys(names) {
+		if _, listed := found[path.Base(p)]; path.Dir(p) == dir && !listed && h.mustShow(v, names[p]) {
+			h.cluster.Fatalf("GS60: %v does not list %s", v, p)
+		}
+	}
+	return nil
+}
+
+// checkRestored checks the draft after a restore from source (GS64). Unless the source is complete, the restore
+// may have left paths alone.
+func (h *History) checkRestored(top string, source *moment, complete bool) {
+	shows := func(m *moment, p string) bool {
+		f := h.draft.names[p]
+		return (f == nil) == (m.names[p] == nil) && h.draft.data[f].equal(m.data[m.names[p]])
+	}
+	for _, p := range slices.Concat(h.draft.paths(), h.last().paths(), source.paths()) {
+		switch {
+		case !within(p, top) && shows(h.last(), p):
+		case within(p, top) && shows(source, p):
+		case within(p, top) && !complete && (shows(h.last(), p) || h.draft.names[p] == nil):
+		default:
+			h.cluster.Fatalf("GS64: after the restore of %s, %s is %v with %v; it had %v, and the source has %v", top, p,
+				h.draft.names[p], h.draft.data[h.draft.names[p]], h.last().data[h.last().names[p]], source.data[source.names[p]])
+		}
+	}
+}
+
+// findStored describes the first cell on a disk that is forbidden, or returns "".
+func (h *History) findStored(forbidden func(cell) bool) (found string) {
+	h.cluster.Scan(func(where string, data []byte) {
+		findCells(data, func(c cell) {
+			if found == "" && forbidden(c) {
+				found = fmt.Sprintf("%s has cell %d, %s", where, c, h.describe(c))
+			}
+		})
+	})
+	return found
+}
+
+// describe names the last version that has had a cell.
+func (h *History) describe(c cell) (text string) {
+	h.eachVersion(func(v version) {
+		if slices.ContainsFunc(v.pieces, func(p piece) bool { return p.cell == c }) {
+			text = fmt.Sprintf("which %v has last had in step %d", v.file, v.moment)
+		}
+	})
+	return text
+}
+
+// pollErasure searches the disks if the purges have just been reported as erased (GS61).
+func (h *History) pollErasure() {
+	if h.erasing == nil {
+		return
+	}
+	erased := false
+	h.insist("the list of the purges", func() (err error) {
+		erased, err = h.cluster.Erased()
+		return err
+	})
+	if !erased {
+		return
+	}
+	if len(h.erasing) > 0 {
+		if found := h.findStored(func(c cell) bool { return h.erasing[c] }); found != "" {
+			h.cluster.Fatalf("GS61: the purge is reported as erased, but %s", found)
+		}
+	}
+	h.ErasedCells += len(h.erasing)
+	h.erasing = nil
+}
+
+// patience is the time in which a cluster without faults must finish whatever it does in the background.
+const patience = 40 * time.Second
+
+func (h *History) awaitErasure() {
+	const period = 250 * time.Millisecond
+	for waited := time.Duration(0); h.erasing != nil; h.pollErasure() {
+		if h.cluster.Troubled() && waited > patience/4 {
+			defer h.cluster.Calm()()
+		}
+		if waited > patience {
+			h.cluster.Fatalf("GS61: the nodes do not finish the erasure")
+		}
+		h.cluster.Wait(period)
+		waited += period
+	}
+}
+
+// decoy is a path that no file ever has. Its purge makes each replica erase its dead data.
+const decoy = "decoy"
+
+// promptly is the time in which replaced bytes must be freed once nothing retains them. The manual gives them
+// two seconds of grace, and the tasks that follow each take up to a second.
+const promptly = 8 * time.Second
+
+// auditOnce checks GS63, once in a history.
+func (h *History) auditOnce() {
+	if h.Audits > 0 || len(h.files) == 0 {
+		return
+	}
+	h.Audits++
+	defer h.cluster.Calm()()
+	began, _ := h.cluster.Clocks()
+	h.cluster.Logf("audit")
+	h.cluster.Wait(promptly / 2)
+	for {
+		now, _ := h.cluster.Clocks()
+		problem := h.audit(began+hlc.Timestamp(time.Second), false) // the clocks differ by less
+		if problem == "" {
+			return
+		}
+		if time.Duration(now-began) >= promptly {
+			h.cluster.Fatalf("GS63: %v after the last change, %s", time.Duration(now-began), problem)
+		}
+		h.cluster.Wait(time.Second / 2)
+	}
+}
+
+// auditAtRest lets all history expire that can, and checks GS62.
+func (h *History) auditAtRest() {
+	h.cluster.Calm()
+	h.cluster.Logf("the history ends")
+	const period = 2 * time.Second
+	for waited := time.Duration(0); ; waited += period {
+		h.cluster.Pass(time.Minute + time.Second)
+		h.cluster.Wait(period)
+		problem := h.checkQuotas()
+		if problem == "" {
+			problem = h.audit(hlc.Latest, true)
+		}
+		if problem == "" {
+			return
+		}
+		if waited > patience/2 {
+			h.cluster.Fatalf("GS62: in a quiet cluster, %s", problem)
+		}
+	}
+}
+
+// rowAllowance is what dfs du may count for the rows of an extent or of a step, in bytes.
+const rowAllowance = 512
+
+// An inventory has the bounds of what a cluster stores.
+type inventory struct {
+	current   *amount
+	required  *amount // the snapshots and the moments that never expire show it
+	allowed   *amount // including the current versions
+	snapshots *amount // the part of allowed that snapshots show
+	repeated  *amount // the writes that a mount may have stored twice
+}
+
+// inventory returns what the cluster stores once it has discarded the history that has expired by now. Unless
+// the cluster is at rest, it may still have the files that are removed, and what a fault has left behind.
+func (h *History) inventory(now hlc.Timestamp, atRest bool) inventory {
+	in := inventory{newAmount(), newAmount(), newAmount(), newAmount(), newAmount()}
+	h.eachVersion(func(v version) {
+		if h.isCurrent(v) {
+			in.current.add(v)
+		}
+		unfinished := v.passing && h.moments[v.moment].troubled
+		shown := !v.passing && h.inSnapshot(v.file, v.moment, ".")
+		kept := v.moment >= v.file.lost && (shown || h.mayRetain(v, now))
+		if kept || !atRest && (unfinished || !h.last().has(v.file, ".")) {
+			in.allowed.add(v)
+			if unfinished {
+				in.repeated.add(v)
+			}
+		}
+		if shown && kept {
+			in.snapshots.add(v)
+		}
+		lasts := !v.passing && h.leastKeep(v.file) == Forever && h.moments[v.moment].has(v.file, ".")
+		if v.moment >= v.file.mayLose && (shown || lasts) {
+			in.required.add(v)
+		}
+	})
+	return in
+}
+
+// mostBytes returns the most that dfs du may count as history for an amount.
+func (h *History) mostBytes(a *amount, in inventory) int64 {
+	rows := int64(a.runs+len(h.moments)) * rowAllowance
+	return a.copiedBytes(in.current) + rows + h.cluster.Rewritten() + in.repeated.copiedBytes(newAmount())
+}
+
+// audit compares dfs du and the disks with the inventory, and describes the first difference.
+func (h *History) audit(now hlc.Timestamp, atRest bool) (problem string) {
+	in := h.inventory(now, atRest)
+	var du Usage
+	h.insist("dfs du", func() (err error) {
+		du, err = h.cluster.Usage()
+		return err
+	})
+	none := newAmount()
+	mostLive := in.current.copiedBytes(none)
+	if !atRest {
+		mostLive += in.allowed.copiedBytes(in.current) - h.inventory(now, true).allowed.copiedBytes(in.current)
+		mostLive += in.repeated.copiedBytes(none)
+	}
+	for _, column := range []struct {
+		name               string
+		least, bytes, most int64
+	}{
+		{"current data", in.current.sharedBytes(none), du.Live, mostLive},
+		{"history", in.required.sharedBytes(in.current), du.History, h.mostBytes(in.allowed, in)},
+		{"snapshots", 0, du.Snapshots, h.mostBytes(in.snapshots, in)},
+	} {
+		if column.bytes < column.least || column.bytes > column.most {
+			return fmt.Sprintf("dfs du counts %d bytes of %s instead of %d to %d",
+				column.bytes, column.name, column.least, column.most)
+		}
+	}
+	h.insist("the purge of the decoy", func() error { return h.cluster.Purge(decoy) })
+	if h.erasing == nil {
+		h.erasing = map[cell]bool{}
+	}
+	h.awaitErasure()
+	return h.findStored(func(c cell) bool { return !in.allowed.cells[c] })
+}
+
+// checkQuotas compares the quotas of a cluster at rest with the model, and describes the first difference.
+// A file that has had names inside and outside of a quota may count for either side.
+func (h *History) checkQuotas() (problem string) {
+	for _, dir := range slices.Sorted(maps.Keys(h.quotas)) {
+		inside := func(p string) bool { return within(p, dir) }
+		outside := func(p string) bool { return !within(p, dir) }
+		var least, most, charged int64
+		for f, data := range h.last().data {
+			size := newAmount()
+			size.add(version{pieces: data})
+			if slices.ContainsFunc(f.paths, inside) {
+				most += size.copiedBytes(newAmount())
+			}
+			if !slices.ContainsFunc(f.paths, outside) {
+				least += size.copiedBytes(newAmount())
+			}
+		}
+		h.insist("dfs quota", func() (err error) {
+			charged, err = h.cluster.Charged(dir)
+			return err
+		})
+		if charged < least || charged > most {
+			return fmt.Sprintf("the quota of %s counts %d bytes instead of %d to %d", dir, charged, least, most)
+		}
+	}
+	return ""
+}

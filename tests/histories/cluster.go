@@ -1,0 +1,100 @@
+package histories
+
+import (
+	"time"
+
+	"dfs/internal/leaf/hlc"
+)
+
+// Forever is the retention that keeps everything.
+const Forever = 1000 * time.Hour
+
+// A Cluster is the system under test. Its directories Dirs exist and are empty. Paths are relative to the
+// root, which is ".". Errors have a kind of package errs.
+type Cluster interface {
+	Mount
+	Commands
+
+	// Begin chooses the mount and the job for the calls that follow.
+	Begin()
+	// Sync makes the calls since Begin durable, and returns a time between them and all later calls.
+	Sync() (hlc.Timestamp, error)
+	// Pass lets some time pass. A real cluster may shorten a long time.
+	Pass(d time.Duration)
+	// Wait lets some time pass in which the cluster works.
+	Wait(d time.Duration)
+	// Clocks returns the earliest time that a clock shows, and the latest that one has ever shown.
+	Clocks() (earliest, latest hlc.Timestamp)
+
+	// Troubled reports whether a recent fault may explain an error.
+	Troubled() bool
+	// Recover returns once no call that has failed can still take effect.
+	Recover()
+	// Calm ends the faults, and waits for the cluster to recover. They go on after resume.
+	Calm() (resume func())
+
+	// Scan calls fn with all bytes on the disks, and also with the decompressed form of compressed bytes.
+	Scan(fn func(where string, data []byte))
+	// Rewritten returns a bound on the bytes that the defragmenter has copied.
+	Rewritten() int64
+
+	Logf(format string, args ...any)
+	// Fatalf ends the run.
+	Fatalf(format string, args ...any)
+}
+
+// A Mount has the system calls.
+type Mount interface {
+	// Open opens a file for reading and writing. With create, the file must not exist.
+	Open(path string, create bool) (File, error)
+	Link(from, to string) error
+	Rename(from, to string) error
+	Remove(path string) error
+	// List returns the inode numbers of the regular files in a directory, by name.
+	List(v View, dir string) (map[string]uint64, error)
+	Read(v View, path string) ([]byte, error)
+}
+
+// A View is a moment or a snapshot. The zero value is the present.
+type View struct {
+	At            hlc.Timestamp // of a moment
+	Dir, Snapshot string
+}
+
+// A File is an open file. It stays with the mount that has opened it.
+type File interface {
+	Ino() uint64
+	WriteAt(data []byte, off int64) error
+	Truncate(size int64) error
+	Punch(off, length int64) error
+	// CopyFrom is copy_file_range(2), until all is copied.
+	CopyFrom(src File, srcOff, off, length int64) error
+	ReadAll() ([]byte, error)
+	// Resume is Cluster.Begin for the file's mount. It fails if that mount has ended.
+	Resume() error
+	Close() error
+}
+
+// Commands are those of dfs.
+type Commands interface {
+	Snapshot(dir, name string) error
+	RemoveSnapshot(dir, name string) error
+	// SetKeep sets the rule of a directory. Forever is that of the cluster.
+	SetKeep(dir string, keep time.Duration) error
+	SetQuota(dir string, q Quota) error
+	Restore(path string, at hlc.Timestamp) error
+	// Purge purges a path at which no file is left. It may return before the nodes have erased the data.
+	Purge(path string) error
+	// Erased reports whether all nodes are done with all purges.
+	Erased() (bool, error)
+	// Usage is dfs du of the root.
+	Usage() (Usage, error)
+	// Charged returns the bytes that count against the quota of a directory.
+	Charged(dir string) (int64, error)
+}
+
+// A Quota has the limits of a directory, in bytes. A History of 0 is the default, which no run reaches.
+type Quota struct{ Size, History int64 }
+
+// Usage has the columns of dfs du, in bytes.
+type Usage struct{ Live, History, Snapshots int64 }

@@ -1,0 +1,241 @@
+package histories
+
+import (
+	"maps"
+	"math"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"dfs/internal/leaf/hlc"
+)
+
+// Dirs are the directories of a history, each after its parent.
+var Dirs = []string{"a", "a/sub", "b", "c"}
+
+// within reports whether a path is at or below another.
+func within(p, top string) bool { return top == "." || p == top || strings.HasPrefix(p, top+"/") }
+
+// A file is an inode.
+type file struct {
+	ino      uint64
+	paths    []string // all that the file has had
+	outlived bool     // it has been open without a name
+	// A purge may have taken the versions at the moments before mayLose, and has taken those before lost.
+	mayLose, lost int
+}
+
+// everything is the file.lost of a file that has lost all of its contents.
+const everything = math.MaxInt
+
+// A moment is the state after a step.
+type moment struct {
+	at    hlc.Timestamp
+	names map[string]*file
+	data  map[*file]contents // also of the files that are open and have no name
+
+	placed   map[*file]contents // the pieces that the step has put into each file, or has tried to
+	troubled bool               // the step has met a fault or a refusal
+}
+
+// next returns the state in which the following step begins.
+func (m *moment) next() *moment {
+	return &moment{names: maps.Clone(m.names), data: maps.Clone(m.data), placed: map[*file]contents{}}
+}
+
+func (m *moment) paths() []string { return slices.Sorted(maps.Keys(m.names)) }
+
+// has reports whether a file has a name at or below a path.
+func (m *moment) has(f *file, top string) bool {
+	return slices.ContainsFunc(f.paths, func(p string) bool { return m.names[p] == f && within(p, top) })
+}
+
+type snapshot struct {
+	dir, name string
+	moment    int // the one whose state it shows
+}
+
+// A model is the history so far.
+type model struct {
+	policy    time.Duration // for how long the cluster retains every moment; it retains no others
+	files     []*file
+	moments   []*moment
+	snapshots []snapshot
+	rules     map[string]time.Duration
+	shortest  map[string]time.Duration // the least that a rule or a budget of each directory has ever kept
+	quotas    map[string]Quota
+}
+
+func (m *model) last() *moment { return m.moments[len(m.moments)-1] }
+
+// leastKeep returns for how long the cluster must keep the replaced versions of a file.
+func (m *model) leastKeep(f *file) time.Duration {
+	keep := m.policy
+	for dir, shortest := range m.shortest {
+		if slices.ContainsFunc(f.paths, func(p string) bool { return within(p, dir) }) {
+			keep = min(keep, shortest)
+		}
+	}
+	return keep
+}
+
+// mostKeep returns for how long the cluster may keep the replaced versions of a file. That is the most
+// generous rule of all places where the file has been.
+func (m *model) mostKeep(f *file) (keep time.Duration) {
+	if len(f.paths) == 0 {
+		return m.policy
+	}
+	for _, p := range f.paths {
+		keep = max(keep, m.ruleOf(path.Dir(p)))
+	}
+	return min(keep, m.policy)
+}
+
+func (m *model) ruleOf(dir string) time.Duration {
+	for ; dir != "."; dir = path.Dir(dir) {
+		if keep, ok := m.rules[dir]; ok {
+			return keep
+		}
+	}
+	return Forever
+}
+
+// mustRetain reports whether no policy, rule or budget can have discarded a file at moment i by now.
+func (m *model) mustRetain(f *file, i int, now hlc.Timestamp) bool {
+	return time.Duration(now-m.moments[i].at) < m.leastKeep(f) && m.leastKeep(f) > 0
+}
+
+// inSnapshot reports whether a snapshot shows a file, with a name at or below top, as it was at moment i.
+func (m *model) inSnapshot(f *file, i int, top string) bool {
+	return slices.ContainsFunc(m.snapshots, func(s snapshot) bool {
+		return s.moment == i && slices.ContainsFunc(f.paths, func(p string) bool {
+			return m.moments[i].names[p] == f && within(p, s.dir) && within(p, top)
+		})
+	})
+}
+
+// purge notes that a path, at which no file is left, has been purged by now. It returns the cells that
+// no disk may keep.
+//
+// A file without a name loses everything. Any other file loses its versions up to its departure from
+// the path. A purge finds the files in history, so it may miss a stay that is no longer retained. That
+// excuses nothing if the file is gone and has never been elsewhere, since no moment shows it then.
+func (m *model) purge(top string, now hlc.Timestamp) (erased map[cell]bool) {
+	erased = map[cell]bool{}
+	for _, f := range m.files {
+		mayLose := 0
+		lost := 0
+		for i, moment := range m.moments {
+			if moment.has(f, top) {
+				mayLose = i + 1
+				if m.mustRetain(f, i, now) || m.inSnapshot(f, i, top) {
+					lost = i + 1
+				}
+			}
+		}
+		if mayLose > 0 && !m.last().has(f, ".") {
+			mayLose = everything
+			strayed := slices.ContainsFunc(f.paths, func(p string) bool { return !within(p, top) })
+			if lost > 0 || !strayed && !f.outlived {
+				lost = everything
+			}
+		}
+		f.mayLose = max(f.mayLose, mayLose)
+		f.lost = max(f.lost, lost)
+	}
+	m.eachVersion(func(v version) {
+		for _, p := range v.pieces {
+			if v.moment < v.file.lost {
+				erased[p.cell] = true
+			}
+		}
+	})
+	m.eachVersion(func(v version) {
+		for _, p := range v.pieces {
+			if v.moment >= v.file.lost {
+				delete(erased, p.cell)
+			}
+		}
+	})
+	return erased
+}
+
+// A version is what a file has had at a moment, or on its way to that moment.
+type version struct {
+	file    *file
+	moment  int
+	passing bool // the pieces are moment.placed
+	pieces  contents
+}
+
+// eachVersion calls fn for all versions, the oldest first.
+func (m *model) eachVersion(fn func(version)) {
+	for i, moment := range m.moments {
+		for _, f := range m.files {
+			if pieces := moment.placed[f]; len(pieces) > 0 {
+				fn(version{f, i, true, pieces})
+			}
+			if pieces := moment.data[f]; len(pieces) > 0 {
+				fn(version{f, i, false, pieces})
+			}
+		}
+	}
+}
+
+// isCurrent reports whether v is the present contents of a file that has a name.
+func (m *model) isCurrent(v version) bool {
+	return !v.passing && v.moment == len(m.moments)-1 && m.last().has(v.file, ".")
+}
+
+// mayRetain reports whether the cluster may still have a version for the moments after now.
+func (m *model) mayRetain(v version, now hlc.Timestamp) bool {
+	ended := v.moment
+	if !v.passing {
+		ended++
+	}
+	keep := m.mostKeep(v.file)
+	return ended == len(m.moments) || keep == Forever || time.Duration(now-m.moments[ended].at) < keep
+}
+
+// An amount is a set of pieces.
+type amount struct {
+	cells  map[cell]bool
+	pieces map[piece]bool
+	steps  map[int]bool // the moments that have them
+	runs   int          // of consecutive cells, when they were added
+}
+
+func newAmount() *amount {
+	return &amount{cells: map[cell]bool{}, pieces: map[piece]bool{}, steps: map[int]bool{}}
+}
+
+func (a *amount) add(v version) {
+	a.steps[v.moment] = true
+	for _, run := range v.pieces.runs() {
+		before := len(a.pieces)
+		for _, p := range run {
+			if p.cell != 0 && !a.pieces[p] {
+				a.cells[p.cell] = true
+				a.pieces[p] = true
+			}
+		}
+		a.runs += min(len(a.pieces)-before, 1)
+	}
+}
+
+// sharedBytes returns the size of a without b, if all copies share their bytes.
+func (a *amount) sharedBytes(b *amount) int64 { return cellSize * countMissing(a.cells, b.cells) }
+
+// copiedBytes returns the size of a without b, if no copies share their bytes.
+func (a *amount) copiedBytes(b *amount) int64 { return cellSize * countMissing(a.pieces, b.pieces) }
+
+// countMissing returns how many keys of a are not in b.
+func countMissing[K comparable](a, b map[K]bool) (count int64) {
+	for k := range a {
+		if !b[k] {
+			count++
+		}
+	}
+	return count
+}
