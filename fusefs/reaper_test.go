@@ -12,7 +12,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/contents"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/leaf/ids"
@@ -97,35 +96,6 @@ func TestReaperWaitsForHandles(t *testing.T) {
 	if m.store.HasContents(ino) {
 		t.Error("U9: contents were not dropped")
 	}
-}
-
-// Truncating a file with many extents leaves garbage in the index, which the reaper purges.
-func TestGarbageIsPurged(t *testing.T) {
-	m := mount(t)
-	f := m.openFile(t, "f", os.O_RDWR)
-	for i := range 200 {
-		_, err := f.WriteAt([]byte("x"), int64(i)*8192)
-		must(t, err)
-	}
-	must(t, f.Truncate(0))
-	sub := m.store.DataShard(ids.Ino(cachedIno(t, f)))
-	eventually(t, "the garbage is purged", func() bool {
-		return !contents.HasGarbage(m.store.Rows(sub))
-	})
-}
-
-// A replica purges the garbage that a client leaves.
-func TestGarbageOfClientIsPurged(t *testing.T) {
-	m := mount(t)
-	const ino = 7
-	sub, client := m.store.DataShard(ino), ids.ClientID(1)
-	for i := range 200 {
-		m.store.MustFrom(client, sub, contents.Write{Ino: ino, Off: int64(i) * 8192}.Encode(), []byte("x"))
-	}
-	m.store.Orphan(t, "f")
-	m.awaitOrphans(t, 0) // the first round, which checks all shards, is over
-	m.store.MustFrom(client, sub, contents.Truncate{Ino: ino}.Encode())
-	eventually(t, "the garbage is purged", func() bool { return !contents.HasGarbage(m.store.Rows(sub)) })
 }
 
 // U9: an orphan is not waived between its creation and its first open.

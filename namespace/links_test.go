@@ -91,11 +91,11 @@ func TestRenameDuringSweep(t *testing.T) {
 	dir := h.create(Create{Parent: 1, Name: "a", Mode: 0o40755})
 	h.must(Rename{OldParent: 1, OldName: "a", NewParent: 1, NewName: "b"})
 	retainedFrom := h.now + 1
-	sweep := h.x.Sweep(ids.Namespace, func(key []byte, _, until hlc.Timestamp) bool {
-		if IsLinkKey(key) && h.now < retainedFrom {
+	sweep := h.x.Sweep(ids.Namespace, func(v index.Version) bool {
+		if IsLinkKey(v.Key) && h.now < retainedFrom {
 			h.must(Rename{OldParent: 1, OldName: "b", NewParent: 1, NewName: "c"})
 		}
-		return until > retainedFrom
+		return v.Until > retainedFrom
 	})
 	garbage, _ := sweep.Next(1000)
 	tx := h.x.Begin()

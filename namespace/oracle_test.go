@@ -17,7 +17,7 @@ import (
 // (links, entries, xattrs) on demand. It omits ACLs, which the scripts test.
 type oracle struct {
 	inodes map[ids.Ino]*modelInode // all existing inodes
-	gone   map[ids.Ino]bool        // files deleted but not dropped
+	gone   map[ids.Ino]int64       // files deleted but not dropped, with the times at which they became orphans
 	next   ids.Ino
 
 	waiverTimes map[ids.NodeID]int64
@@ -46,7 +46,7 @@ type modelInode struct {
 }
 
 func newOracle() *oracle {
-	return &oracle{inodes: map[ids.Ino]*modelInode{}, gone: map[ids.Ino]bool{}, next: ids.RootIno,
+	return &oracle{inodes: map[ids.Ino]*modelInode{}, gone: map[ids.Ino]int64{}, next: ids.RootIno,
 		quotas: map[ids.Quota]*Quota{}, waiverTimes: map[ids.NodeID]int64{},
 		policy: retention.Default(), snapshots: map[string]hlc.Timestamp{}}
 }
@@ -678,7 +678,7 @@ func (w *oracle) reap(op Reap) {
 		}
 		delete(w.inodes, ino)
 		if o.is(Regular) {
-			w.gone[ino] = true
+			w.gone[ino] = o.since
 		}
 	}
 	maps.DeleteFunc(w.waiverTimes, func(node ids.NodeID, _ int64) bool {
@@ -730,8 +730,8 @@ func (w *oracle) dump() string {
 	}
 	for ino := ids.Ino(1); ino < w.next; ino++ {
 		switch o := w.inodes[ino]; {
-		case w.gone[ino]:
-			fmt.Fprintf(&b, "orphan %d: gone true since 0 kept by []\n", ino)
+		case w.gone[ino] != 0:
+			fmt.Fprintf(&b, "orphan %d: gone true since %d kept by []\n", ino, w.gone[ino])
 		case o != nil && o.orphan:
 			fmt.Fprintf(&b, "orphan %d: gone false since %d kept by %v\n", ino, o.since, slices.Sorted(maps.Keys(o.keptBy)))
 			visit(o)

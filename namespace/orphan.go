@@ -7,6 +7,7 @@ import (
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -182,7 +183,7 @@ func (o Reap) apply(c *change) (errs.Kind, []byte) {
 		if err != nil {
 			panicf("T2: orphan %d has no inode", ino)
 		}
-		c.reap(ino, &inode, orphan.Dir)
+		c.reap(ino, &inode, orphan)
 		if inode.Type() == Regular {
 			res.Files = append(res.Files, ino)
 		}
@@ -200,7 +201,7 @@ func (o Reap) apply(c *change) (errs.Kind, []byte) {
 // reap deletes an orphan's records. A regular file keeps an orphan record marked Gone until its
 // contents are dropped. After a crash, nothing else would tell the reaper that the contents still
 // exist.
-func (c *change) reap(ino ids.Ino, inode *Inode, dir ids.Ino) {
+func (c *change) reap(ino ids.Ino, inode *Inode, orphan Orphan) {
 	c.delete(InodeKey(ino))
 	c.counters().inodes--
 	quota := c.account(inode.Quota)
@@ -214,7 +215,11 @@ func (c *change) reap(ino ids.Ino, inode *Inode, dir ids.Ino) {
 		})
 	}
 	if inode.Type() == Regular {
-		c.put(orphanKey(ino), Orphan{Gone: true, Dir: dir}.encode())
+		gone := Orphan{Gone: true, Dir: orphan.Dir}
+		if c.format >= dataformat.EndTimes {
+			gone.Since = orphan.Since
+		}
+		c.put(orphanKey(ino), gone.encode())
 	} else {
 		c.delete(orphanKey(ino))
 	}

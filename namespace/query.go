@@ -131,7 +131,8 @@ func ListXattr(r index.Reader, ino ids.Ino) ([]string, error) {
 
 // Orphan tracks the deletion of an inode that has no links.
 type Orphan struct {
-	// Since is the timestamp at which the inode became an orphan. It is 0 if the record is Gone.
+	// Since is the timestamp at which the inode became an orphan. It is 0 for a Range, and for a
+	// record that was Gone before dataformat.EndTimes.
 	Since hlc.Timestamp
 	// KeptBy has the mounts that have made an exception for the inode, in ascending order; see Waive.
 	KeptBy []ids.NodeID

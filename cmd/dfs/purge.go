@@ -139,6 +139,8 @@ type sharedReport struct {
 	Relation mountcall.Relation `json:"relation"`
 	Exists   bool               `json:"exists"`
 	Keeps    bool               `json:"keeps_data"`
+	// LosesUntil is as in mountcall.SharedPath.
+	LosesUntil time.Time `json:"loses_history_until,omitzero"`
 }
 
 type siblingReport struct {
@@ -181,7 +183,11 @@ func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply) purgeReport {
 	}
 	for _, s := range r.Shared {
 		path := mountedPath(t.Mount, r.Dir, s.Path)
-		report.Shared = append(report.Shared, sharedReport{path, s.Relation, s.Exists, s.Keeps})
+		shared := sharedReport{Path: path, Relation: s.Relation, Exists: s.Exists, Keeps: s.Keeps}
+		if s.LosesUntil != 0 {
+			shared.LosesUntil = s.LosesUntil.Time()
+		}
+		report.Shared = append(report.Shared, shared)
 	}
 	return report
 }
@@ -281,6 +287,9 @@ func (r purgeReport) planText() string {
 			effect = "keeps its contents"
 		} else if s.Keeps {
 			effect = "keeps them in its history"
+		}
+		if !s.LosesUntil.IsZero() {
+			effect += ", but loses its versions before " + s.LosesUntil.Format(time.RFC3339Nano)
 		}
 		fmt.Fprintf(w, "  %s\t%s\t%s\n", describe.Path(s.Path), s.Relation, effect)
 	}

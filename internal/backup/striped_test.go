@@ -12,6 +12,7 @@ import (
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/reclaim"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
@@ -60,7 +61,7 @@ func (m *model) submitClone(op contents.Clone) shards.Result {
 func (c *cluster) freeChunks() {
 	time.Sleep(time.Millisecond)
 	for sub := ids.Subgroup(1); sub <= dataShards; sub++ {
-		_, err := stripe.Collector{Router: c.Router(1), Physical: now}.Collect(c.Context(), sub)
+		_, err := reclaim.Collector{Router: c.Router(1), Physical: now}.Collect(c.Context(), sub)
 		c.must(err)
 	}
 }

@@ -33,6 +33,7 @@ type Reader interface {
 type Source interface {
 	At(sub ids.Subgroup, at hlc.Timestamp) Reader
 	Since(sub ids.Subgroup, key []byte, at hlc.Timestamp) (since hlc.Timestamp, ok bool)
+	Superseded(sub ids.Subgroup, from, to []byte, fn func(Version) bool)
 }
 
 // Writer reads and modifies the newest state of one subgroup, including its Tx's uncommitted

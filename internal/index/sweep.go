@@ -13,7 +13,7 @@ import (
 type Sweep struct {
 	x        *Index
 	sub      ids.Subgroup
-	retained func(key []byte, since, until hlc.Timestamp) bool
+	retained func(Version) bool
 
 	at, end []byte // range of store keys that remains to be scanned
 	group   []byte // prefix of the current key's rows
@@ -23,15 +23,21 @@ type Sweep struct {
 	older   [][]byte      // older tombstones with no retained value under them so far
 	kept    []byte        // head of the last generation that is still needed
 
+	// Complete, which the caller may set before the first call of Next, is a timestamp after which
+	// ChangedKeys must go on finding all deletions. A later tombstone stays for as long as it is retained
+	// itself, even if no value under it is.
+	Complete hlc.Timestamp
+
 	Bytes int64 // total key and value size of the superseded rows found so far
 }
 
-// Sweep starts a scan of a subgroup's history. retained reports whether key may still be read at
-// some timestamp in [since, until). Once it returns false for an interval, it must always do so. For
-// a generation, key is the prefix of its family.
-func (x *Index) Sweep(sub ids.Subgroup, retained func(key []byte, since, until hlc.Timestamp) bool) *Sweep {
+// Sweep starts a scan of a subgroup's history. retained reports whether a version may still be read.
+// Once it returns false for a version, it must always do so. The version is valid only during the call,
+// and its Until may be too early if the answer is true all the same. A tombstone and a generation have a
+// nil Value, and the Key of a generation is the prefix of its family.
+func (x *Index) Sweep(sub ids.Subgroup, retained func(Version) bool) *Sweep {
 	lo, hi := historyRange(sub, nil, nil)
-	return &Sweep{x: x, sub: sub, retained: retained, at: lo, end: hi}
+	return &Sweep{x: x, sub: sub, retained: retained, at: lo, end: hi, Complete: hlc.Latest}
 }
 
 // Next examines up to limit rows and returns the store keys of the garbage found. more is false at
@@ -84,7 +90,7 @@ func (s *Sweep) visitGeneration(rows [][]byte, k []byte, r row) [][]byte {
 func (s *Sweep) needed(g *generation) bool {
 	from, to := family(g.head).keys()
 	if g.until != hlc.Latest {
-		return s.retained(from, g.from, g.until)
+		return s.retained(Version{Key: from, Since: g.from, Until: g.until})
 	}
 	return g.live > 0 || s.x.any(historyRange(s.sub, from, to)) || s.x.any(liveRange(s.sub, from, to))
 }
@@ -92,13 +98,14 @@ func (s *Sweep) needed(g *generation) bool {
 // visit examines one history row and appends any garbage to rows.
 func (s *Sweep) visit(rows [][]byte, k []byte, r row) [][]byte {
 	since := rowTime(k)
+	value, _ := visible(r)
 	newest := s.group == nil || !bytes.HasPrefix(k, s.group)
 	if newest {
 		rows = s.finish(rows)
 		s.group = bytes.Clone(k[:len(k)-8])
 		s.key = appendUnescaped(s.key[:0], s.group[prefixLen:len(s.group)-2])
 		s.until = since + 1
-		if !s.retained(s.key, since, s.until) { // otherwise the row's end is irrelevant
+		if !s.retained(Version{s.key, value, since, s.until}) { // otherwise the row's end is irrelevant
 			s.until = s.live()
 		}
 	}
@@ -106,12 +113,13 @@ func (s *Sweep) visit(rows [][]byte, k []byte, r row) [][]byte {
 	s.until = since
 	switch {
 	case newest && until <= since: // shadowed; the live row may later move to this key (X5)
-	case !s.retained(s.key, since, until):
+	case !s.retained(Version{s.key, value, since, until}):
 		rows = append(rows, bytes.Clone(k))
 		s.Bytes += int64(len(k) + len(r))
 	case !r.deleted():
 		s.deleted = nil
 		s.older = nil
+	case newest && since > s.Complete:
 	case newest:
 		s.deleted = bytes.Clone(k)
 	default:

@@ -179,6 +179,6 @@ func TestValues(t *testing.T) {
 }
 
 // anyKey applies one retention rule to all keys.
-func anyKey(seen func(since, until hlc.Timestamp) bool) func([]byte, hlc.Timestamp, hlc.Timestamp) bool {
-	return func(_ []byte, since, until hlc.Timestamp) bool { return seen(since, until) }
+func anyKey(seen func(since, until hlc.Timestamp) bool) func(Version) bool {
+	return func(v Version) bool { return seen(v.Since, v.Until) }
 }

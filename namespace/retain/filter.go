@@ -16,7 +16,7 @@ type Row struct {
 	// changes with every operation and which historical reads do not use.
 	Ino          ids.Ino
 	Key          []byte
-	Since, Until hlc.Timestamp // the version was current during [Since, Until)
+	Since, Until hlc.Timestamp // the inode used the version during [Since, Until), which may be empty
 	IsExtent     bool          // the row refers to bytes of a file, which a purge erases
 }
 
@@ -61,32 +61,39 @@ func (r Rules) filter(holds []Hold) *Filter {
 
 // Keeps reports whether any reader may still use a row (RK1).
 func (f *Filter) Keeps(row Row) bool {
-	if row.IsExtent && f.hasPurges {
-		if f.purged.Ino != row.Ino {
-			f.purged = PurgedFile{Ino: row.Ino, Before: purgedBefore(f.names, row.Ino)}
-		}
-		// Only the time after the purge can be a reason to keep the extent. This also holds for
-		// snapshots and pins.
-		row.Since = max(row.Since, f.purged.Before)
-		if row.Since >= row.Until {
-			return false
-		}
+	row, ok := f.unpurged(row)
+	if !ok {
+		return false
 	}
 	wanted := f.retained.Any(row.Since, row.Until) || f.pins.Any(row.Ino, row.Since, row.Until)
 	return f.withinHorizon(row, f.retained, wanted) || f.InSnapshot(row)
 }
 
+// unpurged returns the part of a row's time that no purge covers. ok is false if there is none. Only that part can
+// be a reason to keep the row, also for snapshots and pins.
+func (f *Filter) unpurged(row Row) (_ Row, ok bool) {
+	if row.IsExtent && f.hasPurges {
+		if f.purged.Ino != row.Ino {
+			f.purged = PurgedFile{Ino: row.Ino, Before: purgedBefore(f.names, row.Ino)}
+		}
+		row.Since = max(row.Since, f.purged.Before)
+	}
+	return row, row.Since < row.Until
+}
+
 // The methods below tell why a row is kept, for callers that charge history to its cause. They
-// disregard pins and purges.
+// disregard pins.
 
 // KeepsFor reports whether a row is kept for readers at some retained timestamps, given the horizon
 // of its inode.
 func (f *Filter) KeepsFor(times retention.Retained, row Row) bool {
-	return f.withinHorizon(row, times, times.Any(row.Since, row.Until))
+	row, ok := f.unpurged(row)
+	return ok && f.withinHorizon(row, times, times.Any(row.Since, row.Until))
 }
 
 // Snapshots yields the timestamps of the snapshots that keep a row, in no particular order.
 func (f *Filter) Snapshots(row Row) iter.Seq[hlc.Timestamp] {
+	row, _ = f.unpurged(row)
 	return f.snapshots.times(row.Ino, row.Key, row.Since, row.Until)
 }
 

@@ -165,9 +165,7 @@ func (w *twins) changeRules() {
 func (w *twins) collect() {
 	visible := w.Visible(w.collected, w.names())
 	for _, sub := range []ids.Subgroup{ids.Namespace, shard} {
-		sweep := w.collected.Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
-			return visible(sub, key, since, until)
-		})
+		sweep := w.collected.Sweep(sub, func(v index.Version) bool { return visible(sub, v) })
 		for {
 			rows, more := sweep.Next(1000)
 			tx := w.collected.Begin()

@@ -144,9 +144,11 @@ func (g *Run) onLoop(fn func() error) {
 
 // sweep starts the scan of a subgroup's history.
 func (g *Run) sweep(sub ids.Subgroup) {
-	g.rowScan = g.cfg.Index.Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
-		return until > g.Durable || g.visible(sub, key, since, until) // G11
+	g.rowScan = g.cfg.Index.Sweep(sub, func(v index.Version) bool {
+		return v.Until > g.Durable || g.visible(sub, v) // G11
 	})
+	// A machine may give up a version as soon as its key is deleted. A backup must still learn of that deletion.
+	g.rowScan.Complete = max(g.Retained.From, g.cutoff)
 }
 
 // scanRows finds and deletes the next batch of invisible rows.

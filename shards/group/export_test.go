@@ -34,7 +34,7 @@ func TestVersionsDuringCollection(t *testing.T) {
 		if change(t, copied, key, row.Since, row.Deleted); row.Since != 2 {
 			continue
 		}
-		sweep := x.Sweep(1, func(_ []byte, _, until hlc.Timestamp) bool { return until > retained })
+		sweep := x.Sweep(1, func(v index.Version) bool { return v.Until > retained })
 		rows, _ := sweep.Next(last)
 		tx := x.Begin()
 		if tx.DeleteRows(rows); tx.Commit() != nil {

@@ -252,16 +252,16 @@ func (m *Machine) Visible(x *index.Index, root index.Reader) statemachine.RowFil
 	visible := m.Application.Visible(x, root)
 	retained := m.Retained(root)
 	captures := m.journal.currentCaptures()
-	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
+	return func(sub ids.Subgroup, v index.Version) bool {
 		if sub == system {
-			return retained.Has(since)
+			return retained.Has(v.Since)
 		}
 		for _, c := range captures {
-			if c.keeps(since, until) {
+			if c.keeps(v.Since, v.Until) {
 				return true
 			}
 		}
-		return ShardState(m.states[sub].Load()) == Incoming || visible(sub, key, since, until)
+		return ShardState(m.states[sub].Load()) == Incoming || visible(sub, v)
 	}
 }
 

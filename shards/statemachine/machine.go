@@ -121,9 +121,9 @@ type History interface {
 	Visible(x *index.Index, root index.Reader) RowFilter
 }
 
-// A RowFilter reports whether the value that key had during [since, until) is still needed. It is
-// used by one goroutine at a time.
-type RowFilter func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool
+// A RowFilter reports whether a superseded version is still needed; see index.Index.Sweep. It is used
+// by one goroutine at a time.
+type RowFilter func(sub ids.Subgroup, v index.Version) bool
 
 // Defaults implements Admission and History for a machine that retains its entire history.
 type Defaults struct{}
@@ -156,7 +156,7 @@ func (Defaults) Trims(index.Reader) (uint64, hlc.Timestamp) { return 0, 0 }
 
 // Visible accepts every row.
 func (Defaults) Visible(*index.Index, index.Reader) RowFilter {
-	return func(ids.Subgroup, []byte, hlc.Timestamp, hlc.Timestamp) bool { return true }
+	return func(ids.Subgroup, index.Version) bool { return true }
 }
 
 // A Clearer is a Machine whose subgroups can leave for another group.

@@ -11,11 +11,11 @@ const (
 var stripedFiles = []mutant{
 	// SP1: a remote extent has its bytes.
 	one("attach bytes before they are durable", striping, stripeStore,
-		"_, err := w.side().applyDurably(ctx, c.id.Shard,", "_, _, err := w.side().apply(ctx, c.id.Shard,"),
+		"_, err := w.side().ApplyDurably(ctx, c.id.Shard,", "_, _, err := w.side().Apply(ctx, c.id.Shard,"),
 	one("attach a copy before it is durable", striping, "internal/fs/stripe/copy.go",
-		"_, err := w.side().applyDurably(ctx, shard, fill", "_, _, err := w.side().apply(ctx, shard, fill"),
+		"_, err := w.side().ApplyDurably(ctx, shard, fill", "_, _, err := w.side().Apply(ctx, shard, fill"),
 	one("punch a range before its detachment is durable", striping, stripeCollector,
-		"result, err := c.side().applyDurably(ctx, home,", "_, result, err := c.side().apply(ctx, home,"),
+		"result, err := c.side().ApplyDurably(ctx, home,", "_, result, err := c.side().Apply(ctx, home,"),
 	one("punch ranges that were detached after the barrier", striping, stripeCollector,
 		"c.findDue(ctx, home, at, at)", "c.findDue(ctx, home, hlc.Latest, at)"),
 	one("attach a range after its expiry", striping, "internal/fs/contents/attach.go",
@@ -25,8 +25,8 @@ var stripedFiles = []mutant{
 
 	// SP2: the home shard knows of all bytes.
 	one("write to a chunk before its opening is durable", striping, stripeStore,
-		"result, err := w.side().applyDurably(context.Background(), home,",
-		"_, result, err := w.side().apply(context.Background(), home,"),
+		"result, err := w.side().ApplyDurably(context.Background(), home,",
+		"_, result, err := w.side().Apply(context.Background(), home,"),
 	one("write to a chunk after its expiry", striping, "internal/fs/contents/chunk.go",
 		"if f.c.now > int64(r.Chunk.Expires()) {", "if f.c.now < 0 {"),
 	one("forget a range before its deletion is durable", striping, stripeCollector,

@@ -57,6 +57,9 @@ type SharedPath struct {
 	Relation Relation
 	Exists   bool // the file has this path now
 	Keeps    bool // data remains readable there or in its history, and so stays on the disks
+	// LosesUntil is 0, or the end of the history that the path loses although the file had left the purged path
+	// by then. Only history from an earlier data format is affected.
+	LosesUntil hlc.Timestamp `cbor:",omitempty"`
 }
 
 // Relation says how a SharedPath came by the data.

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"maps"
 	"math"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace/retain"
 )
 
 // The bytes of a large file lie in chunks in other shards than the file's extents (package stripe). A
@@ -26,11 +28,54 @@ func (im *Image) eachLocalPiece(f file, remote contents.Piece, fn func(contents.
 	})
 }
 
+// keepsLaterChunks returns a function that reports whether a key of a subgroup keeps its versions after At.
+func (im *Image) keepsLaterChunks(sub ids.Subgroup) func(key []byte) bool {
+	isDated := sub != ids.Namespace && contents.IsDated(im.x.At(sub, im.At))
+	return func(key []byte) bool { return isDated && contents.IsChunkKey(key) }
+}
+
+// isRevived reports whether a version is a retired extent whose file still used the bytes at At.
+func (im *Image) isRevived(sub ids.Subgroup, v version) bool {
+	if sub == ids.Namespace || v.Deleted || v.Since > im.cut || !contents.IsChunkKey(v.Key) {
+		return false
+	}
+	e, _ := contents.DecodeExtent(v.Key, v.Value)
+	return e.Ended > im.At
+}
+
+// reviveChunks takes the chunks back from the cut to At, where their history is dated. The chain need not have
+// the rows of At: if an extent is split, the cluster keeps only the parts. So the rows stay as they are at the cut,
+// and the extents that were retired for a change after At become current again. settleChunks deletes those that
+// were stored after At.
+func (im *Image) reviveChunks() error {
+	for sub := range im.shards() {
+		if !contents.IsDated(im.x.At(sub, im.At)) {
+			continue
+		}
+		var revived []contents.Extent
+		from := contents.FirstChunkKey(0)
+		to := contents.FirstChunkKey(math.MaxUint64)
+		im.x.Values(sub, from, to, func(key, value []byte) bool {
+			if e, err := contents.DecodeExtent(key, value); err == nil && e.Ended > im.At {
+				e.Ended = 0
+				revived = append(revived, e)
+			}
+			return true
+		})
+		if err := im.putExtents(sub, revived); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // settleChunks deletes the extents of chunks that no file uses, and the records of unattached ranges.
 //
 // The restored cluster could free those ranges itself, but the chain need not have their data: their
-// file may be excluded, purged or lost. The data would then seem to be missing. If a file uses a part of
-// an extent, the whole extent stays, and the cluster's audit of chunks frees the rest.
+// file may be excluded, purged or lost. The data would then seem to be missing.
+//
+// An image cannot split an extent, because the checksums of the parts are unknown. So an extent stays if its file uses a
+// part of it, or if its parts have different end times. The records of those parts stay too, and the cluster frees them.
 func (im *Image) settleChunks() error {
 	if im.Format < dataformat.Striping {
 		return nil
@@ -41,27 +86,106 @@ func (im *Image) settleChunks() error {
 			shardsOf[ino] = append(shardsOf[ino], sub)
 		}
 	}
-	unused := map[ids.Subgroup][][]byte{}
+	s := settlement{
+		unused: map[ids.Subgroup][][]byte{}, retired: map[ids.Subgroup][]contents.Extent{},
+		kept: map[contents.FileRange]bool{},
+	}
 	for _, ino := range slices.Sorted(maps.Keys(shardsOf)) {
-		used := im.usedRanges(ino)
-		for _, sub := range shardsOf[ino] {
-			contents.ChunkRanges(im.x.At(sub, hlc.Latest), sub, ino, ino+1, func(r contents.FileRange) bool {
-				if !overlaps(used, r.ChunkRange) {
-					unused[sub] = append(unused[sub], contents.ExtentKey(ino, r.Chunk.Generation(), r.Off))
-				}
-				return true
-			})
-		}
+		im.settleFile(&s, ino, shardsOf[ino])
 	}
 	for sub := range im.shards() {
-		if err := im.deleteRows(sub, unused[sub]); err != nil {
+		if err := im.retire(sub, s.retired[sub]); err != nil {
 			return err
 		}
-		if err := im.repair(sub, func(w index.Writer, _ hlc.Timestamp) { contents.ResetChunks(w) }); err != nil {
+		if err := im.deleteRows(sub, s.unused[sub]); err != nil {
+			return err
+		}
+		err := im.repair(sub, func(w index.Writer, _ hlc.Timestamp) {
+			contents.ResetChunks(w, func(u contents.UnattachedRange) bool { return s.kept[u.FileRange] })
+		})
+		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// A settlement is the plan of settleChunks.
+type settlement struct {
+	unused  map[ids.Subgroup][][]byte          // the keys of the extents to delete
+	retired map[ids.Subgroup][]contents.Extent // those of them that history needs, with their end times
+	kept    map[contents.FileRange]bool        // the unattached ranges that stay
+}
+
+// settleFile adds the chunks that a file has in some shards to a plan.
+func (im *Image) settleFile(s *settlement, ino ids.Ino, subs []ids.Subgroup) {
+	home := ids.ShardOf(ino, im.Shards)
+	used := im.usedRanges(ino)
+	var closed []contents.UnattachedRange
+	if im.Format >= dataformat.EndTimes && !retain.RulesOf(im.names()).Purged(ino, hlc.Latest) {
+		contents.Unattached(im.x.At(home, hlc.Latest), ino, ino+1, func(u contents.UnattachedRange) bool {
+			if u.Closed {
+				closed = append(closed, u)
+			}
+			return true
+		})
+	}
+	limit := min(contents.EndOfNames(im.x, home, ino), im.At+1)
+	endOf := func(u contents.UnattachedRange) hlc.Timestamp { return min(cmp.Or(u.Ended, limit), limit) }
+	for _, sub := range subs {
+		contents.ChunkExtents(im.x.At(sub, hlc.Latest), ino, ino+1, func(e contents.Extent, _ bool) bool {
+			r := contents.ChunkRange{Chunk: e.Generation.Chunk(sub), Off: e.FileOff, Len: e.Len}
+			parts := overlapping(closed, r)
+			differs := func(u contents.UnattachedRange) bool { return endOf(u) != endOf(parts[0]) }
+			if overlaps(used, r) || slices.ContainsFunc(parts, differs) {
+				for _, u := range parts {
+					s.kept[u.FileRange] = true
+				}
+				return true
+			}
+			s.unused[sub] = append(s.unused[sub], e.Key())
+			if len(parts) > 0 && e.Ended == 0 {
+				e.Ended = endOf(parts[0])
+				s.retired[sub] = append(s.retired[sub], e)
+			}
+			return true
+		})
+	}
+}
+
+// retire gives some extents of a shard their end times, as the first step of a contents.PunchChunks would.
+func (im *Image) retire(sub ids.Subgroup, extents []contents.Extent) error {
+	if len(extents) > 0 { // the shard's history must be dated from here on
+		if err := im.repairContents(sub, contents.PunchChunks{}); err != nil {
+			return err
+		}
+	}
+	return im.putExtents(sub, extents)
+}
+
+func (im *Image) putExtents(sub ids.Subgroup, extents []contents.Extent) error {
+	for batch := range slices.Chunk(extents, txRows) {
+		err := im.repair(sub, func(w index.Writer, _ hlc.Timestamp) {
+			for _, e := range batch {
+				w.Put(e.Key(), e.Encode())
+			}
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// overlapping returns those of some disjoint ranges that overlap r. The ranges must be in ascending order.
+func overlapping(sorted []contents.UnattachedRange, r contents.ChunkRange) []contents.UnattachedRange {
+	end := contents.ChunkRange{Chunk: r.Chunk, Off: r.End()}
+	to := sort.Search(len(sorted), func(i int) bool { return sorted[i].ChunkRange.Compare(end) >= 0 })
+	from := to
+	for from > 0 && sorted[from-1].Chunk == r.Chunk && sorted[from-1].End() > r.Off {
+		from--
+	}
+	return sorted[from:to]
 }
 
 // usedRanges returns the ranges of chunks that a file refers to, in ascending order.
@@ -81,6 +205,15 @@ func overlaps(sorted []contents.ChunkRange, r contents.ChunkRange) bool {
 	return i >= 0 && sorted[i].Chunk == r.Chunk && sorted[i].End() > r.Off
 }
 
+// usesAny reports whether a file refers to a part of an extent of its chunks. known caches usedRanges.
+func (im *Image) usesAny(sub ids.Subgroup, v version, known map[ids.Ino][]contents.ChunkRange) bool {
+	e, _ := contents.DecodeExtent(v.Key, v.Value)
+	if _, ok := known[e.Ino]; !ok {
+		known[e.Ino] = im.usedRanges(e.Ino)
+	}
+	return overlaps(known[e.Ino], contents.ChunkRange{Chunk: e.Generation.Chunk(sub), Off: e.FileOff, Len: e.Len})
+}
+
 // giveUpChunks deletes the extents of chunks whose data is missing, and adds their files to the result.
 // Such a file keeps its other bytes, and a read of the missing range fails (BA1). giveUpChunks must
 // follow giveUpMissing, which may have given up all of the file.
@@ -90,6 +223,7 @@ func (r *restore) giveUpChunks() error {
 	}
 	isLeftOut := r.leftOut()
 	isCurrent := map[ids.Ino]bool{} // for each file that lacks data
+	usedBy := map[ids.Ino][]contents.ChunkRange{}
 	for sub := range r.shards() {
 		var missing [][]byte
 		for v := range r.versionsIn(sub, contents.FirstChunkKey(0), contents.FirstChunkKey(math.MaxUint64)) {
@@ -101,7 +235,7 @@ func (r *restore) giveUpChunks() error {
 				missing = append(missing, v.Key)
 			}
 			if ino := contents.Owner(v.Key); len(r.locate(id)) > 0 || !isLeftOut(v) {
-				isCurrent[ino] = isCurrent[ino] || v.until == hlc.Latest
+				isCurrent[ino] = isCurrent[ino] || v.until == hlc.Latest && r.usesAny(sub, v, usedBy)
 			}
 		}
 		if err := r.deleteRows(sub, missing); err != nil {

@@ -71,10 +71,16 @@ func retainedPoints(names index.Reader) []hlc.Timestamp {
 // file would seem to have had no name, and a real loss would pass for an exclusion.
 func (im *Image) isIncluded(v version, points []hlc.Timestamp) bool {
 	ino := contents.Owner(v.Key)
-	last := max(v.Since, min(v.until-1, im.At))
-	from, _ := slices.BinarySearch(points, v.Since)
+	first := v.Since
+	until := v.until
+	if e, err := contents.DecodeExtent(v.Key, v.Value); err == nil && e.Generation.IsChunk() {
+		first = min(first, e.Stored()) // the row may be a part of an older one, which it stands for
+		until = cmp.Or(e.Ended, until)
+	}
+	last := max(first, min(until-1, im.At))
+	from, _ := slices.BinarySearch(points, first)
 	to, _ := slices.BinarySearch(points, last)
-	moments := slices.Concat([]hlc.Timestamp{v.Since}, points[from:to], []hlc.Timestamp{last})
+	moments := slices.Concat([]hlc.Timestamp{first}, points[from:to], []hlc.Timestamp{last})
 	return im.includedAtFirst(ino, slices.All(moments)) || im.includedAtFirst(ino, slices.Backward(moments))
 }
 

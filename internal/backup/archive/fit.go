@@ -66,7 +66,7 @@ func (r *restore) weighNames() {
 	})
 	visible := fsmachine.Machine{}.Visible(r.x, r.names())
 	r.x.Superseded(ids.Namespace, nil, nil, func(v index.Version) bool {
-		if v.Since <= r.At && visible(ids.Namespace, v.Key, v.Since, v.Until) {
+		if v.Since <= r.At && visible(ids.Namespace, v) {
 			r.rowCosts[ids.Namespace] += rowCost(v.Key, v.Value)
 		}
 		return true

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/streams"
@@ -25,6 +26,8 @@ import (
 //	up to At           history, which is imported
 //	up to cut + 1      later history, and the changes that undo it; none of these is imported
 //	after that         repairs, which are imported
+//
+// The extents of chunks are an exception, if their history is dated; see reviveChunks.
 
 func (im *Image) subgroups() iter.Seq[ids.Subgroup] { return im.subgroupsFrom(ids.Namespace) }
 func (im *Image) shards() iter.Seq[ids.Subgroup]    { return im.subgroupsFrom(1) }
@@ -60,6 +63,9 @@ func (im *Image) prepare(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := im.dropOrphans(); err != nil {
+		return err
+	}
 	if err := im.emptyExcluded(ctx); err != nil {
 		return err
 	}
@@ -80,6 +86,31 @@ func (im *Image) prepare(ctx context.Context) error {
 		}
 	}
 	return cmp.Or(im.settleChunks(), im.x.Err())
+}
+
+// dropOrphans deletes the contents of the files that have lost their last names. No program of the restored
+// cluster has such a file open, and the chain need not have its extents: no moment since then shows them.
+func (im *Image) dropOrphans() error {
+	byShard := map[ids.Subgroup][]contents.UnlinkedFile{}
+	namespace.Orphans(im.names(), 0, func(ino ids.Ino, o namespace.Orphan) bool {
+		sub := ids.ShardOf(ino, im.Shards)
+		if o.Since != 0 && im.Format >= dataformat.EndTimes {
+			byShard[sub] = append(byShard[sub], contents.UnlinkedFile{Ino: ino, At: o.Since})
+		}
+		return true
+	})
+	for sub := range im.shards() {
+		for files := range slices.Chunk(byShard[sub], contents.MaxBatch) {
+			unlinked := contents.Unlinked{Files: files}
+			if err := im.repairContents(sub, unlinked); err != nil {
+				return err
+			}
+			if err := im.drop(sub, unlinked.Footprint().Hidden); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // dropNameless deletes the contents of files that have no inode. A mount that queues its changes
@@ -158,6 +189,14 @@ type version struct {
 	until hlc.Timestamp
 }
 
+// indexed returns v as the index would describe it.
+func (v version) indexed() index.Version {
+	if v.Deleted {
+		v.Value = nil
+	}
+	return index.Version{Key: v.Key, Value: v.Value, Since: v.Since, Until: v.until}
+}
+
 // versions yields the rows of a subgroup that the restored cluster retains, by key and oldest
 // first. A chain has many more rows, because it keeps what the cluster has discarded since the
 // upload. Importing those rows would only fill the new cluster's disks with garbage.
@@ -167,6 +206,7 @@ func (im *Image) versions(sub ids.Subgroup) iter.Seq[version] { return im.versio
 func (im *Image) versionsIn(sub ids.Subgroup, from, to []byte) iter.Seq[version] {
 	return func(yield func(version) bool) {
 		visible := fsmachine.Machine{}.Visible(im.x, im.names())
+		keepsLater := im.keepsLaterChunks(sub)
 		for key := range group.AllKeys(im.x, sub, from, to) {
 			if isStreamKey(sub, key) {
 				value, exists := im.x.At(sub, hlc.Latest).Get(key)
@@ -179,11 +219,11 @@ func (im *Image) versionsIn(sub ids.Subgroup, from, to []byte) iter.Seq[version]
 			var last group.Row
 			going := true
 			im.x.Oldest(sub, key, 0, im.clock, func(since hlc.Timestamp, value []byte, deleted bool) bool {
-				if since > im.At && since <= im.cut+1 {
+				if since > im.At && since <= im.cut+1 && !keepsLater(key) {
 					return true
 				}
-				if last.Key != nil && visible(sub, key, last.Since, since) {
-					going = yield(version{last, since})
+				if v := (version{last, since}); last.Key != nil && visible(sub, v.indexed()) && !im.isRevived(sub, v) {
+					going = yield(v)
 				}
 				last = group.Row{Key: key, Value: bytes.Clone(value), Since: since, Deleted: deleted}
 				return going

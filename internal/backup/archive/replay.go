@@ -151,6 +151,11 @@ func (s state) Since(sub ids.Subgroup, key []byte, at hlc.Timestamp) (hlc.Timest
 	return s.im.x.Since(sub, key, min(at, s.cut))
 }
 
+func (s state) Superseded(sub ids.Subgroup, from, to []byte, fn func(index.Version) bool) {
+	s.im.replayRange(sub, from, to)
+	s.im.x.Superseded(sub, from, to, func(v index.Version) bool { return v.Until > s.cut || fn(v) })
+}
+
 type replayingReader struct {
 	index.Reader
 	im  *Image

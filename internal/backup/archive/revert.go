@@ -36,6 +36,9 @@ func (im *Image) revert(ctx context.Context) error {
 	if err := im.undo(ctx); err != nil {
 		return err
 	}
+	if err := im.reviveChunks(); err != nil {
+		return err
+	}
 	lost, err := im.dropPurged(r)
 	for _, op := range r.Discards(lost) {
 		if err != nil {
@@ -54,29 +57,34 @@ func (im *Image) revert(ctx context.Context) error {
 }
 
 // contentsChanged reports whether a file has been written or defragmented between At and the cut, or has
-// given up a part of a chunk.
+// given up a part of a chunk whose history is undated.
 func (im *Image) contentsChanged(ino ids.Ino) bool {
-	changed := func(sub ids.Subgroup, firstKey func(ids.Ino) []byte) bool {
-		for range group.ChangedKeys(im.x, sub, firstKey(ino), firstKey(ino+1), im.At, im.cut) {
+	changed := func(sub ids.Subgroup, from, to []byte) bool {
+		for range group.ChangedKeys(im.x, sub, from, to, im.At, im.cut) {
 			return true
 		}
 		return false
 	}
 	for sub := range im.shards() {
-		if changed(sub, contents.FirstChunkKey) {
+		isDated := contents.IsDated(im.x.At(sub, im.At))
+		if !isDated && changed(sub, contents.FirstChunkKey(ino), contents.FirstChunkKey(ino+1)) {
 			return true
 		}
 	}
 	home := ids.ShardOf(ino, im.Shards)
-	return changed(home, contents.AttrKey) || changed(home, contents.FirstExtentKey)
+	attr, _ := contents.Stat(im.x.At(home, im.At), ino)
+	inUse := contents.ExtentKey(ino, attr.Generation, 0) // earlier generations only await Prune
+	return changed(home, contents.AttrKey(ino), contents.AttrKey(ino+1)) ||
+		changed(home, inUse, contents.FirstExtentKey(ino+1))
 }
 
 // undo gives each row that has changed after At its value at At. It leaves the rows of streams,
-// which have no history, to streams.Restore.
+// which have no history, to streams.Restore, and the dated extents of chunks to reviveChunks.
 func (im *Image) undo(ctx context.Context) error {
 	for sub := range im.subgroups() {
 		keys := [][]byte{}
 		then := im.x.At(sub, im.At)
+		keepsLater := im.keepsLaterChunks(sub)
 		undo := func(tx *index.Tx) {
 			for _, key := range keys {
 				if value, ok := then.Get(key); ok {
@@ -88,7 +96,7 @@ func (im *Image) undo(ctx context.Context) error {
 			keys = keys[:0]
 		}
 		for key := range group.ChangedKeys(im.x, sub, nil, nil, im.At, im.cut) {
-			if !isStreamKey(sub, key) {
+			if !isStreamKey(sub, key) && !keepsLater(key) {
 				keys = append(keys, key)
 			}
 			if len(keys) == txRows {

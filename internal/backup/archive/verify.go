@@ -374,7 +374,7 @@ func (im *Image) countUnlocatedDiscarded(ctx context.Context, sub ids.Subgroup) 
 		if ctx.Err() != nil {
 			break
 		}
-		if v.until == hlc.Latest || retained(sub, v.Key, v.Since, v.until) || len(im.locate(d)) > 0 {
+		if v.until == hlc.Latest || retained(sub, v.indexed()) || len(im.locate(d)) > 0 {
 			continue
 		}
 		// The round that has uploaded a version says which moments of the version's life were still retained.

@@ -11,6 +11,7 @@ import (
 	"dfs/internal/fs/usage"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -75,6 +76,9 @@ func (s *Store) Usage(_ context.Context, q usage.Query) (usage.Report, error) {
 	}
 	return usage.Report{Snapshots: finder.Snapshots()}, s.local.names.Err()
 }
+
+// Format implements vfs.Store.
+func (s *Store) Format() dataformat.Format { return dataformat.Current }
 
 // DataShard implements state.Replica.
 func (s *Store) DataShard(ino ids.Ino) ids.Subgroup { return ids.ShardOf(ino, s.view.Shards) }

@@ -163,7 +163,7 @@ func (s *selection) wants(ctx context.Context, sub ids.Subgroup, row group.Row, 
 		return isNew, nil
 	}
 	ino := contents.Owner(row.Key)
-	if row.Since >= s.standings[ino].Until {
+	if firstUse(row) >= s.standings[ino].Until {
 		return false, nil
 	}
 	if isNew {
@@ -174,6 +174,15 @@ func (s *selection) wants(ctx context.Context, sub ids.Subgroup, row group.Row, 
 	}
 	has, err := s.hasOriginal(ctx, row)
 	return !has, err
+}
+
+// firstUse returns a timestamp before which no reader needs an extent. The parts of a chunk's extent that was
+// split also serve the readers of earlier moments.
+func firstUse(row group.Row) hlc.Timestamp {
+	if e, err := contents.DecodeExtent(row.Key, row.Value); err == nil && e.Generation.IsChunk() {
+		return min(row.Since, e.Stored())
+	}
+	return row.Since
 }
 
 // hasNoNewCopy reports whether the file or the chunk of an extent has certainly got no reflink copy in the period.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -42,6 +43,14 @@ var churns = map[string]func(w *world, dir, f ids.Ino, i int){
 	},
 }
 
+// punch deletes ranges of chunks that have one extent each.
+func (w *world) punch(ranges []contents.FileRange) {
+	for batch := range slices.Chunk(ranges, contents.StepLimit) {
+		w.data(contents.PunchChunks{Ranges: batch}, 0)
+		w.data(contents.PunchChunks{Ranges: batch}, 0)
+	}
+}
+
 // The history of a chunk counts once, and the rest of a chunk's record does not count while it is in use.
 func TestCensusFollowsChunks(t *testing.T) {
 	w := newWorld(t)
@@ -53,7 +62,7 @@ func TestCensusFollowsChunks(t *testing.T) {
 	stored.Len = mib
 	w.data(contents.PunchHole{Ino: ino, Len: mib}, 0)
 	w.now += hlc.Timestamp(contents.ChunkTerm)
-	w.data(contents.PunchChunks{Ranges: []contents.FileRange{{Ino: ino, ChunkRange: stored}}}, 0)
+	w.punch([]contents.FileRange{{Ino: ino, ChunkRange: stored}})
 	census := w.census(0)
 	if census.Total()/mib != 1 || census.inodes[ino].inChunks[shard]/mib != 1 {
 		t.Errorf("the census has %+v, and %v in chunks", census.Usage, census.inodes[ino].inChunks)
@@ -213,12 +222,12 @@ func TestFragmentsInChunks(t *testing.T) {
 				w.data(contents.Append{Ino: f, Quota: inode.Quota, Attached: attached}, 0)
 			}
 		}
-		contents.Unattached(w.x.At(shard, w.now), 0, math.MaxUint64, func(r contents.FileRange) bool {
-			unused = append(unused, r)
+		contents.Unattached(w.x.At(shard, w.now), 0, math.MaxUint64, func(u contents.UnattachedRange) bool {
+			unused = append(unused, u.FileRange)
 			return true
 		})
 		w.now += hlc.Timestamp(contents.ChunkTerm)
-		w.data(contents.PunchChunks{Ranges: unused}, 0)
+		w.punch(unused)
 		w.data(contents.ForgetRanges{Ranges: unused}, 0)
 		w.enforce(unlimited, w.now)
 		w.enforce(unlimited, w.now)

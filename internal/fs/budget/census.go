@@ -54,12 +54,13 @@ type Census struct {
 
 // scanner measures the history in one index.
 type scanner struct {
-	x        *index.Index
-	rules    index.Reader // a fixed state of the namespace
-	filter   *retain.Filter
-	retained retention.Retained
-	cutoff   hlc.Timestamp
-	inodes   map[ids.Ino]*inodeHistory
+	x         *index.Index
+	lifetimes *contents.Lifetimes
+	rules     index.Reader // a fixed state of the namespace
+	filter    *retain.Filter
+	retained  retention.Retained
+	cutoff    hlc.Timestamp
+	inodes    map[ids.Ino]*inodeHistory
 }
 
 // inodeHistory is the measured history of one inode.
@@ -111,7 +112,7 @@ func newScanner(x *index.Index, names index.Reader, cutoff hlc.Timestamp) scanne
 	_, retained := retain.Retained(names)
 	return scanner{
 		x: x, rules: names, filter: retain.RulesOf(names).ChargedFilter(), retained: retained,
-		cutoff: cutoff, inodes: map[ids.Ino]*inodeHistory{},
+		lifetimes: contents.NewLifetimes(x), cutoff: cutoff, inodes: map[ids.Ino]*inodeHistory{},
 	}
 }
 
@@ -230,7 +231,7 @@ func (c *Census) scanNamespace(ctx context.Context) {
 	var entry string            // key of the directory entry being scanned
 	var holders []*inodeHistory // the inodes that entry has referred to
 	c.scan(ctx, ids.Namespace, nil, PayerOf, func(n *inodeHistory, v index.Version) {
-		c.count(n, v)
+		c.count(n, RowOf(c.lifetimes, ids.Namespace, v), v)
 		if namespace.IsDirentKey(v.Key) {
 			ino, t, err := namespace.DecodeDirent(v.Value)
 			if err != nil {
@@ -274,7 +275,8 @@ func (c *scanner) scanShard(ctx context.Context, sub ids.Subgroup, from []byte, 
 		if before < 0 && contents.IsChunkKey(v.Key) {
 			before = n.Total()
 		}
-		retained, inSnapshot := c.count(n, v)
+		row := RowOf(c.lifetimes, sub, v)
+		retained, inSnapshot := c.count(n, row, v)
 		if !retained || !contents.IsExtentKey(v.Key) {
 			return
 		}
@@ -287,7 +289,7 @@ func (c *scanner) scanShard(ctx context.Context, sub ids.Subgroup, from []byte, 
 		if inSnapshot {
 			r.snapshots.add(e.Off, e.Len)
 		} else {
-			r.until = max(r.until, v.Until)
+			r.until = max(r.until, row.Until)
 		}
 		records[e.LSN] = r
 	}, func(n *inodeHistory) bool {
@@ -380,16 +382,17 @@ func RowCost(v index.Version) int64 {
 }
 
 // count charges the index row of a version, unless it only awaits garbage collection.
-func (c *scanner) count(n *inodeHistory, v index.Version) (retained, inSnapshot bool) {
-	n.changed = max(n.changed, v.Until)
+func (c *scanner) count(n *inodeHistory, row retain.Row, v index.Version) (retained, inSnapshot bool) {
+	if row.Since < row.Until {
+		n.changed = max(n.changed, row.Until)
+	}
 	bytes := RowCost(v)
-	row := retain.Row{Ino: n.ino, Key: v.Key, Since: v.Since, Until: v.Until}
 	switch {
 	case c.filter.InSnapshot(row):
 		n.Snapshots += bytes
 		return true, true
 	case c.filter.KeepsFor(c.retained, row):
-		c.addThinnable(n, step{v.Until, bytes})
+		c.addThinnable(n, step{row.Until, bytes})
 		return true, false
 	}
 	return false, false

@@ -126,10 +126,9 @@ func (w *world) enforce(limit Limit, cutoff hlc.Timestamp) {
 // sweep garbage-collects up to the given number of rows in each subgroup.
 func (w *world) sweep(rows int) {
 	f := retain.RulesOf(w.names()).Filter()
-	for sub, owner := range []func([]byte) ids.Ino{namespace.Owner, contents.Owner} {
-		s := w.x.Sweep(ids.Subgroup(sub), func(key []byte, since, until hlc.Timestamp) bool {
-			return f.Keeps(retain.Row{Ino: owner(key), Key: key, Since: since, Until: until})
-		})
+	lifetimes := contents.NewLifetimes(w.x)
+	for _, sub := range []ids.Subgroup{ids.Namespace, shard} {
+		s := w.x.Sweep(sub, func(v index.Version) bool { return f.Keeps(RowOf(lifetimes, sub, v)) })
 		for range 2 { // history, then generations
 			found, more := s.Next(rows)
 			tx := w.x.Begin()

@@ -4,11 +4,9 @@ import (
 	"cmp"
 
 	"dfs/internal/index"
-	"dfs/internal/leaf/codec"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
-	"dfs/internal/leaf/ids"
 )
 
 // Apply executes an encoded operation at timestamp now, by the rules of format f, and returns the encoded
@@ -182,57 +180,6 @@ func (o Charge) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, nil
 }
 
-func (o Drop) apply(c *change) (errs.Kind, []byte) {
-	left := MaxPrune
-	for _, ino := range o.Inos {
-		a, ok := Stat(c.w, ino)
-		if !ok {
-			continue
-		}
-		if a.Extents > maxInlineDelete || left < maxInlineDelete {
-			c.discard(ino, a.Generation)
-		} else {
-			left -= c.deleteInline(ino, &a)
-		}
-		c.w.Delete(AttrKey(ino))
-		c.addUsage(-a.Bytes, a.Quota)
-	}
-	return errs.OK, nil
-}
-
-// deleteInline deletes all extents of a file that has at most maxInlineDelete, and returns their
-// number. Most files have a single extent at offset 0, which needs no scan.
-func (c *change) deleteInline(ino ids.Ino, a *Attr) int {
-	switch {
-	case a.Extents == 0:
-		return 0
-	case a.Extents == 1:
-		if e, ok := extentAt(c.w, ino, a.Generation, 0); ok {
-			c.w.Delete(e.Key())
-			c.detach(e)
-			return 1
-		}
-	}
-	n, _ := c.deleteExtents(ino, a.Generation, 0, maxInlineDelete)
-	return n
-}
-
-// deleteExtents deletes up to limit extents of a generation, beginning at file offset from. It returns
-// their number and the end of the last one.
-func (c *change) deleteExtents(ino ids.Ino, generation Generation, from int64, limit int) (n int, end int64) {
-	var extents []Extent
-	scanExtents(c.w, ino, generation, from, MaxSize, func(e Extent) bool {
-		extents = append(extents, e)
-		end = e.end()
-		return len(extents) < limit
-	})
-	for _, e := range extents {
-		c.w.Delete(e.Key())
-		c.detach(e)
-	}
-	return len(extents), end
-}
-
 // checkRange validates the range [off, off+length).
 func checkRange(off, length int64) errs.Kind {
 	switch {
@@ -308,7 +255,7 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 	}
 	var copied int64
 	for i := range pieces {
-		if pieces[i].IsRemote() && !o.translate(c.w, c.now, &pieces[i]) {
+		if pieces[i].IsRemote() && !o.translate(c, &pieces[i]) {
 			pieces = pieces[:i]
 			break
 		}
@@ -338,26 +285,4 @@ func (o Clone) apply(c *change) (errs.Kind, []byte) {
 	f.markWritten()
 	f.save()
 	return errs.OK, encodeSize(copied)
-}
-
-func (o Prune) apply(c *change) (errs.Kind, []byte) {
-	counts := loadCounters(c.w)
-	left := cmp.Or(o.Limit, MaxPrune)
-	for left > 0 && counts.garbage > 0 {
-		ino, generation, from, ok := firstGarbage(c.w)
-		if !ok {
-			panicf("O6: garbage counter is %d, but there are no garbage records", counts.garbage)
-		}
-		n, end := c.deleteExtents(ino, generation, from, left)
-		if n < left { // the generation has no extents left
-			c.w.Delete(garbageKey(ino, generation))
-			counts.garbage--
-			c.w.Put(counterKey(), counts.encode())
-		} else {
-			c.w.Put(garbageKey(ino, generation), encodeSize(end))
-		}
-		left -= n
-	}
-	c.addUsage(0, 0)
-	return errs.OK, codec.AppendBool(nil, counts.garbage > 0)
 }

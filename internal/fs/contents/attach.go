@@ -48,14 +48,16 @@ func (OpenChunk) Since() dataformat.Format { return dataformat.Striping }
 
 func (o OpenChunk) apply(c *change) (errs.Kind, []byte) {
 	chunk := Chunk{Shard: o.Shard, Opened: hlc.Timestamp(c.now)}
-	c.putUnattached(unattached{FileRange: FileRange{o.Ino, ChunkRange{Chunk: chunk, Len: o.Size}}, quota: o.Quota})
+	whole := FileRange{o.Ino, ChunkRange{Chunk: chunk, Len: o.Size}}
+	c.putUnattached(UnattachedRange{FileRange: whole, Ended: c.endTime(), quota: o.Quota})
 	c.reserve(o.Quota, o.Size)
 	return errs.OK, nil
 }
 
 // An Attachment gives a Write, WriteMany or Append a range of a chunk in place of the log record's
 // data. The range must be durable in the chunk's shard (SP1). The write fails with errs.Expired if its
-// timestamp is after Expires, and with errs.IO unless all of the range is unattached.
+// timestamp is after Expires, or unless all of the range is unattached and not Closed. Before
+// dataformat.EndTimes, a range that is not unattached gives errs.IO.
 type Attachment struct {
 	ChunkRange               // of at most MaxAttachment bytes
 	Expires    hlc.Timestamp // at most Chunk.Expires
@@ -128,7 +130,10 @@ func (c *change) applyAttached(write Op, a Attachment) (errs.Kind, []byte) {
 		return errs.Expired, nil
 	}
 	taken := FileRange{write.Footprint().Written, a.ChunkRange}
-	if _, ok := findUnattached(c.w, taken); !ok {
+	if !c.isAttachable(taken) {
+		if c.format >= dataformat.EndTimes { // a purge may have closed the range, and it may be forgotten by now
+			return errs.Expired, nil
+		}
 		return errs.IO, nil
 	}
 	c.attached = a.Chunk
@@ -167,22 +172,61 @@ func (o ForgetRanges) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, nil
 }
 
-// unattached is the record of a range of a chunk that no extent of its file refers to.
-type unattached struct {
+// CloseRanges closes unattached ranges, so that they can be punched before their chunks expire. A purge
+// would otherwise have to wait for that. The operation must go to the home shard of the files, and finds
+// each range by its end, which a writer does not change. Result: none.
+type CloseRanges struct {
+	Ranges []FileRange `cbor:"1,keyasint,omitempty"` // at most MaxRanges
+}
+
+// Encode implements Op.
+func (o CloseRanges) Encode() []byte { return encodeRare(codeCloseRanges, o) }
+
+func (o CloseRanges) inRange() bool { return validRanges(o.Ranges) }
+
+// Footprint implements Op.
+func (o CloseRanges) Footprint() footprint.Set { return filesOf(o.Ranges) }
+
+// Since implements dataformat.Versioned.
+func (CloseRanges) Since() dataformat.Format { return dataformat.EndTimes }
+
+func (o CloseRanges) apply(c *change) (errs.Kind, []byte) {
+	for _, r := range o.Ranges {
+		u, ok := unattachedEndingAt(c.w, r.Ino, r.Chunk, r.End())
+		if ok && !u.Closed {
+			c.reserve(u.quota, -u.Len)
+			c.putUnattached(UnattachedRange{FileRange: u.FileRange, Closed: true, Ended: u.Ended})
+		}
+	}
+	return errs.OK, nil
+}
+
+// An UnattachedRange is a range of a chunk that no extent of its file refers to.
+type UnattachedRange struct {
 	FileRange
-	detached bool      // the range has been attached before
-	quota    ids.Quota // that of the OpenChunk; 0 if detached is set
+	// Closed says that the range has been attached before, or that CloseRanges has named it. From
+	// dataformat.EndTimes on, nothing can attach such a range.
+	Closed bool
+	// Ended is when the file stopped using the range, or Chunk.Opened if the file has never used it. It is 0
+	// if that was before dataformat.EndTimes.
+	Ended hlc.Timestamp
+
+	quota ids.Quota // that of the OpenChunk; 0 if Closed is set
 }
 
 // key has the end of the range, so that a writer who attaches the front of the range keeps the key.
-func (u unattached) key() []byte { return unattachedKey(u.Ino, u.Chunk.Opened, u.End()) }
+func (u UnattachedRange) key() []byte { return unattachedKey(u.Ino, u.Chunk.Opened, u.End()) }
 
-func (c *change) putUnattached(u unattached) {
+func (c *change) putUnattached(u UnattachedRange) {
 	b := codec.AppendUvarints(nil, uint64(u.Chunk.Shard), uint64(u.Len), uint64(u.quota))
-	c.w.Put(u.key(), codec.AppendBool(b, u.detached))
+	b = codec.AppendBool(b, u.Closed)
+	if u.Ended != 0 {
+		b = binary.AppendUvarint(b, uint64(u.Ended))
+	}
+	c.w.Put(u.key(), b)
 }
 
-func decodeUnattached(key, value []byte) (u unattached, ok bool) {
+func decodeUnattached(key, value []byte) (u UnattachedRange, ok bool) {
 	if len(key) != chunkKeySize {
 		return u, false
 	}
@@ -192,11 +236,14 @@ func decodeUnattached(key, value []byte) (u unattached, ok bool) {
 	u.Len = d.size()
 	u.Off = int64(binary.BigEndian.Uint64(key[17:])) - u.Len
 	u.quota = ids.Quota(d.Uvarint())
-	u.detached = d.Bool()
+	u.Closed = d.Bool()
+	if d.Len() > 0 {
+		u.Ended = d.timestamp()
+	}
 	return u, d.Done() && u.valid()
 }
 
-func mustUnattached(key, value []byte) unattached {
+func mustUnattached(key, value []byte) UnattachedRange {
 	u, ok := decodeUnattached(key, value)
 	if !ok {
 		panicf("O6: malformed unattached range %x of %x", value, key)
@@ -204,23 +251,29 @@ func mustUnattached(key, value []byte) unattached {
 	return u
 }
 
-func unattachedEndingAt(r index.Reader, ino ids.Ino, chunk Chunk, end int64) (unattached, bool) {
+func unattachedEndingAt(r index.Reader, ino ids.Ino, chunk Chunk, end int64) (UnattachedRange, bool) {
 	key := unattachedKey(ino, chunk.Opened, end)
 	value, ok := r.Get(key)
 	if !ok {
-		return unattached{}, false
+		return UnattachedRange{}, false
 	}
 	return mustUnattached(key, value), true
 }
 
 // findUnattached returns the unattached range that contains all of want.
-func findUnattached(r index.Reader, want FileRange) (u unattached, ok bool) {
+func findUnattached(r index.Reader, want FileRange) (u UnattachedRange, ok bool) {
 	opened := want.Chunk.Opened
 	r.Scan(unattachedKey(want.Ino, opened, want.End()), unattachedKey(want.Ino, opened+1, 0), func(k, v []byte) bool {
 		u = mustUnattached(k, v)
 		return false
 	})
 	return u, u.Chunk == want.Chunk && u.Off <= want.Off
+}
+
+// isAttachable reports whether all of a range is unattached, and not Closed.
+func (c *change) isAttachable(r FileRange) bool {
+	u, ok := findUnattached(c.w, r)
+	return ok && (!u.Closed || c.format < dataformat.EndTimes)
 }
 
 // claim takes a range out of the unattached range that contains it.
@@ -245,15 +298,16 @@ func (c *change) claim(r FileRange) {
 	c.reserve(u.quota, -r.Len)
 }
 
-// detach records that a file no longer uses the bytes of an extent, if the extent is remote.
-func (c *change) detach(e Extent) {
+// detach records that a file has stopped using the bytes of an extent at the time ended, if the extent is remote.
+func (c *change) detach(e Extent, ended hlc.Timestamp) {
 	if !e.IsRemote() {
 		return
 	}
 	c.remote -= e.Len
-	u := unattached{FileRange: FileRange{e.Ino, e.Remote()}, detached: true}
+	u := UnattachedRange{FileRange: FileRange{e.Ino, e.Remote()}, Closed: true, Ended: ended}
 	// The deletion of a file detaches its chunks in order, and so leaves one range for each chunk.
-	if before, ok := unattachedEndingAt(c.w, e.Ino, e.Chunk, u.Off); ok && before.detached {
+	before, ok := unattachedEndingAt(c.w, e.Ino, e.Chunk, u.Off)
+	if ok && before.Closed && before.Ended == ended {
 		c.w.Delete(before.key())
 		u.Off = before.Off
 		u.Len += before.Len
@@ -266,7 +320,7 @@ func (c *change) detach(e Extent) {
 func (c *change) detachTail(e Extent) {
 	if e.IsRemote() {
 		c.remote -= e.Len
-		c.putUnattached(unattached{FileRange: FileRange{e.Ino, e.Remote()}, detached: true})
+		c.putUnattached(UnattachedRange{FileRange: FileRange{e.Ino, e.Remote()}, Closed: true, Ended: c.endTime()})
 	}
 }
 
@@ -289,9 +343,9 @@ func Reserved(r index.Reader, q ids.Quota) int64 {
 
 // Unattached calls fn for the unattached ranges of the files in [first, end), ordered by file, chunk
 // and offset, until fn returns false.
-func Unattached(r index.Reader, first, end ids.Ino, fn func(FileRange) bool) {
+func Unattached(r index.Reader, first, end ids.Ino, fn func(UnattachedRange) bool) {
 	r.Scan(unattachedKey(first, 0, 0), unattachedKey(end, 0, 0), func(k, v []byte) bool {
-		return fn(mustUnattached(k, v).FileRange)
+		return fn(mustUnattached(k, v))
 	})
 }
 

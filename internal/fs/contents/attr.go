@@ -202,6 +202,8 @@ type Extent struct {
 	Origin     Origin // of the first byte
 	Sum        checksum.Sum
 	Chunk      Chunk // zero unless the extent is remote
+	// Ended is when the file stopped using the bytes. Only the retired extents of chunks have it; see PunchChunks.
+	Ended hlc.Timestamp
 }
 
 // IsRemote reports whether the extent refers to a chunk.
@@ -262,7 +264,11 @@ func (e *Extent) Encode() []byte {
 	if e.IsRemote() {
 		return e.Chunk.append(checksum.Sum{}.Append(b))
 	}
-	return e.Sum.Append(b)
+	b = e.Sum.Append(b)
+	if e.Ended != 0 {
+		return codec.AppendUvarints(b, uint64(ids.Namespace), uint64(e.Ended)) // no chunk is in that subgroup
+	}
+	return b
 }
 
 // DecodeExtent parses an extent from its key and value. It fails with errs.Corrupt.
@@ -272,7 +278,7 @@ func DecodeExtent(key, value []byte) (Extent, error) {
 		return Extent{}, errs.New(errs.Corrupt, "malformed extent key %x", key)
 	}
 	if !e.decodeValue(value) || e.FileOff < 0 || e.Len == 0 || e.Len > MaxExtent || e.FileOff > MaxSize-e.Len ||
-		e.IsRemote() && e.Generation.IsChunk() {
+		e.IsRemote() && e.Generation.IsChunk() || e.Ended != 0 && !e.Generation.IsChunk() {
 		return Extent{}, errs.New(errs.Corrupt, "malformed extent %x of %x", value, key)
 	}
 	return e, nil
@@ -302,7 +308,12 @@ func (e *Extent) decodeValue(value []byte) bool {
 	e.Off = d.size()
 	e.Origin = Origin{Ino: ids.Ino(d.Uvarint()), At: int64(d.Uvarint()), Off: d.size()}
 	e.Sum = checksum.Read(&d.Decoder)
-	if d.Len() > 0 {
+	switch rest := value[len(value)-d.Len():]; {
+	case len(rest) == 0:
+	case rest[0] == byte(ids.Namespace):
+		d.Byte()
+		e.Ended = d.timestamp()
+	default:
 		e.Chunk = d.chunk()
 		d.Require(e.LSN == 0 && e.Sum == checksum.Sum{} && e.Remote().valid())
 	}

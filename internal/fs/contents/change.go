@@ -45,6 +45,15 @@ func newChange(f dataformat.Format, w index.Writer, now hlc.Timestamp, data Data
 // origin returns the origin of the operation's data.
 func (c *change) origin(ino ids.Ino) Origin { return Origin{Ino: ino, At: c.now} }
 
+// endTime returns the end time of the data that the operation takes out of use. It is 0 in a format that
+// records none.
+func (c *change) endTime() hlc.Timestamp {
+	if c.format < dataformat.EndTimes {
+		return 0
+	}
+	return hlc.Timestamp(c.now)
+}
+
 func panicf(format string, args ...any) { panic("contents: " + fmt.Sprintf(format, args...)) }
 
 // A file is a file being modified. Its methods keep Attr consistent with the extents, and save
@@ -129,15 +138,6 @@ func (c *change) putCount(key []byte, n int64) {
 	} else {
 		c.w.Delete(key)
 	}
-}
-
-// discard marks a generation's extents as garbage for Prune. The caller must subtract their bytes from
-// the usage.
-func (c *change) discard(ino ids.Ino, generation Generation) {
-	c.w.Put(garbageKey(ino, generation), nil)
-	n := loadCounters(c.w)
-	n.garbage++
-	c.w.Put(counterKey(), n.encode())
 }
 
 // counters is the record of shard-wide totals.
@@ -266,7 +266,7 @@ func (f *file) unmap(from, to int64, limit int) int64 {
 	})
 	for _, e := range inside {
 		f.remove(e)
-		f.c.detach(e.first(to - e.FileOff))
+		f.c.detach(e.first(to-e.FileOff), f.c.endTime())
 		if e.end() > to {
 			f.put(e.from(to))
 		}
@@ -303,7 +303,7 @@ func (f *file) write(off, length int64, lsn uint64, dataOff int64) {
 			f.put(old.from(e.end()))
 		}
 		f.replace(old, e)
-		f.c.detach(old.first(length))
+		f.c.detach(old.first(length), f.c.endTime())
 		return
 	}
 	f.unmap(off, e.end(), math.MaxInt)

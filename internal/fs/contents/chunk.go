@@ -102,7 +102,8 @@ func filesOf(ranges []FileRange) footprint.Set {
 
 // WriteChunk stores the log record's data at offset Off in a chunk. It must go to Chunk.Shard, and
 // the chunk's OpenChunk must be durable. No reader of the file sees the data until a write attaches
-// it. Result: none. Errors: Expired after Chunk.Expires, and Exists if the range has bytes already.
+// it. Result: none. Errors: Expired after Chunk.Expires or a PunchChunks at a greater offset, and Exists if
+// the range has bytes already.
 type WriteChunk struct {
 	Ino   ids.Ino
 	Chunk Chunk
@@ -130,6 +131,7 @@ func (o WriteChunk) apply(c *change) (errs.Kind, []byte) {
 	if kind := f.checkUnwritten(r); kind != errs.OK {
 		return kind, nil
 	}
+	c.beginDating()
 	f.putAll(Extent{
 		Ino: o.Ino, Generation: f.Generation, FileOff: r.Off, Len: r.Len,
 		LSN: c.data.LSN, Off: int64(c.data.Off), Origin: c.origin(chunkWriter(o.Ino, o.Chunk.Shard)), Sum: c.data.Sum,
@@ -151,7 +153,7 @@ func chunkAttr(c Chunk) Attr { return Attr{Size: MaxChunk, Extents: 1, Generatio
 
 // checkUnwritten returns why a range cannot be written (SP3), or errs.OK.
 func (f *storedChunk) checkUnwritten(r ChunkRange) errs.Kind {
-	if f.c.now > int64(r.Chunk.Expires()) {
+	if f.c.now > int64(r.Chunk.Expires()) || r.Off < fenceOf(f.c.w, f.ino, r.Chunk) {
 		return errs.Expired
 	}
 	if last, ok := lastBefore(f.c.w, f.ino, f.Generation, r.End()); ok && last.end() > r.Off {
@@ -167,54 +169,6 @@ func (f *storedChunk) save() {
 		n.chunks += f.Bytes
 		f.c.w.Put(counterKey(), n.encode())
 	}
-}
-
-// PunchChunks deletes ranges of chunks that their files no longer use. It must go to the shard of
-// all those chunks, and stops after StepLimit extents. Result: the number of ranges that it has
-// finished; see DecodeLength. It fails with errs.Future unless all the chunks have expired, because a
-// WriteChunk could otherwise fill a range again.
-type PunchChunks struct {
-	Ranges []FileRange `cbor:"1,keyasint,omitempty"` // at most MaxRanges
-}
-
-// Encode implements Op.
-func (o PunchChunks) Encode() []byte { return encodeRare(codePunchChunks, o) }
-
-func (o PunchChunks) inRange() bool { return validRanges(o.Ranges) }
-
-// Footprint implements Op.
-func (o PunchChunks) Footprint() footprint.Set { return filesOf(o.Ranges) }
-
-// Since implements dataformat.Versioned.
-func (PunchChunks) Since() dataformat.Format { return dataformat.Striping }
-
-func (o PunchChunks) apply(c *change) (errs.Kind, []byte) {
-	for _, r := range o.Ranges {
-		if c.now <= int64(r.Chunk.Expires()) {
-			return errs.Future, nil
-		}
-	}
-	finished := 0
-	for _, r := range o.Ranges {
-		f := c.chunk(r.Ino, r.Chunk)
-		reached := f.unmap(r.Off, r.End(), StepLimit-c.removed)
-		f.save()
-		if reached < r.End() {
-			break
-		}
-		finished++
-	}
-	return errs.OK, encodeSize(int64(finished))
-}
-
-// Punched returns the ranges of an encoded PunchChunks, and nil for any other operation.
-func Punched(encoded []byte) []FileRange {
-	if len(encoded) == 0 || code(encoded[0]) != codePunchChunks {
-		return nil
-	}
-	op, _ := Decode(encoded)
-	punch, _ := op.(PunchChunks)
-	return punch.Ranges
 }
 
 // ErrMissing, of kind errs.Lost, is the error of a read of chunk bytes that a shard does not have.
@@ -253,11 +207,16 @@ func ChunkOwners(r index.Reader, first ids.Ino) iter.Seq[ids.Ino] {
 	}
 }
 
-// ResetChunks is for a shard whose rows come from a backup, and have been edited. It deletes all
-// unattached ranges with their reservations, and counts the bytes of remote extents and of chunks again.
-func ResetChunks(w index.Writer) {
+// ResetChunks is for a shard whose rows come from a backup, and have been edited. It deletes the unattached
+// ranges with their reservations, except for the Closed ones that keep accepts. It also counts the bytes of
+// remote extents and of chunks again.
+func ResetChunks(w index.Writer, keep func(UnattachedRange) bool) {
 	var keys [][]byte
-	scanTable(w, tableUnattached, func(k, _ []byte) { keys = append(keys, bytes.Clone(k)) })
+	scanTable(w, tableUnattached, func(k, v []byte) {
+		if u := mustUnattached(k, v); !u.Closed || !keep(u) {
+			keys = append(keys, bytes.Clone(k))
+		}
+	})
 	scanTable(w, tableReserved, func(k, _ []byte) { keys = append(keys, bytes.Clone(k)) })
 	for _, k := range keys {
 		w.Delete(k)

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"sort"
 
-	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/footprint"
@@ -78,6 +77,7 @@ func (o CopyChunks) apply(c *change) (errs.Kind, []byte) {
 	if kind != errs.OK {
 		return kind, nil
 	}
+	c.beginDating()
 	off := o.To.Off
 	for _, p := range pieces {
 		f.put(f.extentOf(p, off))
@@ -107,20 +107,20 @@ func (o Clone) Since() dataformat.Format {
 
 // translate changes a remote piece of the source to refer to its copy. It reports whether o.Copies has
 // a copy that can still be attached.
-func (o Clone) translate(w index.Reader, now int64, p *Piece) bool {
+func (o Clone) translate(c *change, p *Piece) bool {
 	want := p.Remote()
 	i := sort.Search(len(o.Copies), func(i int) bool { return o.Copies[i].From.Compare(want) > 0 }) - 1
 	if i < 0 {
 		return false
 	}
-	c := o.Copies[i]
-	if c.From.Chunk != want.Chunk || c.From.Off > want.Off || c.From.End() < want.End() {
+	from := o.Copies[i].From
+	to := o.Copies[i].To
+	if from.Chunk != want.Chunk || from.Off > want.Off || from.End() < want.End() {
 		return false
 	}
-	p.Chunk = c.To.Chunk
-	p.Off += c.To.Off - c.From.Off
-	_, unattached := findUnattached(w, FileRange{o.Dst, p.Remote()})
-	return unattached && now <= int64(p.Chunk.Expires())
+	p.Chunk = to.Chunk
+	p.Off += to.Off - from.Off
+	return c.isAttachable(FileRange{o.Dst, p.Remote()}) && c.now <= int64(p.Chunk.Expires())
 }
 
 // areDisjoint reports whether no two remote pieces refer to the same byte of a chunk (O10).

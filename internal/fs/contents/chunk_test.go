@@ -68,8 +68,8 @@ func (h *harness) readStriped(r index.Reader, ino ids.Ino) (all []byte, _ error)
 }
 
 func (h *harness) unattached() (ranges []FileRange) {
-	Unattached(h.r(), 0, math.MaxUint64, func(r FileRange) bool {
-		ranges = append(ranges, r)
+	Unattached(h.r(), 0, math.MaxUint64, func(u UnattachedRange) bool {
+		ranges = append(ranges, u.FileRange)
 		return true
 	})
 	return ranges
@@ -82,11 +82,27 @@ func (h *harness) collect() {
 		h.must(Prune{Limit: 7}, nil)
 	}
 	for batch := range slices.Chunk(h.unattached(), MaxRanges) {
-		for left := batch; len(left) > 0; {
-			finished, _ := DecodeLength(h.must(PunchChunks{left}, nil))
-			left = left[finished:]
-		}
+		h.punch(h.withEndTimes(batch))
 		h.must(ForgetRanges{batch}, nil)
+	}
+}
+
+// withEndTimes returns the operation that a collector makes for some unattached ranges.
+func (h *harness) withEndTimes(ranges []FileRange) PunchChunks {
+	op := PunchChunks{Ranges: ranges}
+	for i := 0; i < len(ranges) && h.format >= dataformat.EndTimes; i++ {
+		u, _ := findUnattached(h.r(), ranges[i])
+		op.Ended = append(op.Ended, min(cmp.Or(u.Ended, h.now), EndOfNames(h.x, shard, u.Ino)))
+	}
+	return op
+}
+
+// punch repeats an operation until it has finished.
+func (h *harness) punch(op PunchChunks) {
+	for len(op.Ranges) > 0 {
+		finished, _ := DecodeLength(h.must(op, nil))
+		op.Ranges = op.Ranges[finished:]
+		op.Ended = op.Ended[min(int(finished), len(op.Ended)):]
 	}
 }
 
@@ -111,7 +127,7 @@ func (h *harness) clone(op Clone) (errs.Kind, []byte) {
 	h.now += 10
 	tx := h.x.Begin()
 	w := tx.Writer(shard, h.now)
-	kind, body := ApplyFrom(dataformat.Current, h.withinFootprint(w, op.Encode()), h.now, op.Encode(), w)
+	kind, body := ApplyFrom(h.format, h.withinFootprint(w, op.Encode()), h.now, op.Encode(), w)
 	if err := tx.Commit(); err != nil {
 		h.t.Fatal(err)
 	}
@@ -192,13 +208,13 @@ func testRandomChunks(t *testing.T, rng *rand.Rand) {
 	h.must(Drop{Inos: []ids.Ino{2, 3}}, nil)
 	h.collect()
 	h.r().Scan([]byte{0}, []byte{0xff}, func(k, _ []byte) bool {
-		if k[0] != tableCounter {
+		if k[0] != tableCounter && k[0] != tableDating {
 			t.Errorf("the row %q outlives the files", k)
 		}
 		return true
 	})
 	for _, v := range history {
-		if got, err := h.readStriped(h.at(v.at), v.ino); err != nil || !bytes.Equal(got, v.data) {
+		if got, err := h.readStriped(HistoricalReader(h.x, shard, v.at), v.ino); err != nil || !bytes.Equal(got, v.data) {
 			t.Fatalf("file %d at %d is %q, %v; want %q", v.ino, v.at, got, err, v.data)
 		}
 	}
@@ -226,13 +242,12 @@ func TestChunkRefusals(t *testing.T) {
 		return func() (errs.Kind, []byte) { return h.clone(Clone{Src: 2, Dst: 3, Len: 100, Copies: copies}) }
 	}
 	refuses("a second write", errs.Exists, op(WriteChunk{Ino: 2, Chunk: chunk, Off: 5}, "xx"))
-	refuses("a second attachment", errs.IO, op(Append{Ino: 2, Attached: attached}, ""))
-	refuses("the chunk of another file", errs.IO, op(Append{Ino: 3, Attached: spare}, ""))
-	refuses("a range beyond the chunk", errs.IO, op(Append{Ino: 2, Attached: Attachment{ChunkRange{chunk, 9, 2}, chunk.Expires()}}, ""))
+	refuses("a second attachment", errs.Expired, op(Append{Ino: 2, Attached: attached}, ""))
+	refuses("the chunk of another file", errs.Expired, op(Append{Ino: 3, Attached: spare}, ""))
+	refuses("a range beyond the chunk", errs.Expired, op(Append{Ino: 2, Attached: Attachment{ChunkRange{chunk, 9, 2}, chunk.Expires()}}, ""))
 	refuses("an attachment with data", errs.Invalid, op(Append{Ino: 2, Attached: spare}, "def"))
 	refuses("an earlier deadline", errs.Expired, op(Append{Ino: 2, Attached: Attachment{spare.ChunkRange, h.now}}, ""))
 	refuses("a write that fails", errs.TooLarge, op(Write{Ino: 2, Off: MaxSize, Attached: spare}, ""))
-	refuses("an early punch", errs.Future, op(PunchChunks{[]FileRange{{2, spare.ChunkRange}}}, ""))
 	refuses("a copy of unwritten bytes", errs.Lost,
 		op(CopyChunks{Src: 2, Ranges: []ChunkRange{{chunk, 5, 2}}, To: FileRange{3, ChunkRange{other, 0, 2}}}, ""))
 	refuses("a clone without copies", errs.CrossDevice, clone())
@@ -242,10 +257,20 @@ func TestChunkRefusals(t *testing.T) {
 	refuses("a clone that uses a range twice", errs.CrossDevice, clone(ChunkCopy{attached.ChunkRange, to}, ChunkCopy{spare.ChunkRange, to}))
 	refuses("a defragmentation", errs.Stale, op(Defragment{Ino: 2, Extents: 2, AsOf: h.now}, "abcdef"))
 
+	h.must(Truncate{Ino: 2}, nil)
+	refuses("an attachment of a detached range", errs.Expired, op(Append{Ino: 2, Attached: attached}, ""))
+	h.punch(PunchChunks{Ranges: []FileRange{{2, attached.ChunkRange}}})
+	refuses("a write to a punched range", errs.Expired, op(WriteChunk{Ino: 2, Chunk: chunk, Off: 1}, "x"))
+	unused := h.store(2, chunk, 7, "g")
+	h.must(CloseRanges{[]FileRange{{2, ChunkRange{chunk, 9, 1}}}}, nil)
+	refuses("an attachment of a closed range", errs.Expired, op(Append{Ino: 2, Attached: unused}, ""))
+	last := h.store(2, h.open(2, 3, 0), 0, "abc")
+	h.must(Append{Ino: 2, Attached: last}, nil)
+
 	h.now += hlc.Timestamp(ChunkTerm)
 	refuses("a late write", errs.Expired, op(WriteChunk{Ino: 2, Chunk: chunk, Off: 6}, "x"))
 	refuses("a late attachment", errs.Expired, op(Append{Ino: 2, Attached: Attachment{ChunkRange{chunk, 6, 1}, chunk.Expires()}}, ""))
-	refuses("a late clone", errs.CrossDevice, clone(ChunkCopy{attached.ChunkRange, to}))
+	refuses("a late clone", errs.CrossDevice, clone(ChunkCopy{last.ChunkRange, to}))
 }
 
 // A read never takes the bytes of a chunk for a hole, whether they are elsewhere or missing.
@@ -288,84 +313,43 @@ func TestPunchInSteps(t *testing.T) {
 		h.must(Append{Ino: 2, Attached: h.store(2, chunk, off, "x")}, nil)
 	}
 	h.must(Drop{Inos: []ids.Ino{2}}, nil)
-	dropped := h.now
-	if _, ok := FreedBy(h.x, shard, 2, dropped); ok {
-		t.Error("the chunk counts as freed before Prune")
-	}
-	h.now += hlc.Timestamp(ChunkTerm)
 	h.must(Prune{Limit: 100}, nil)
 	h.must(Prune{}, nil)
 	ranges := h.unattached()
 	if want := []FileRange{{2, ChunkRange{chunk, 0, size}}}; !reflect.DeepEqual(ranges, want) {
 		t.Fatalf("the unattached ranges are %v", ranges)
 	}
-	for _, want := range []int64{0, 0, 1} {
-		if finished, _ := DecodeLength(h.must(PunchChunks{ranges}, nil)); finished != want {
-			t.Errorf("%d ranges are finished with %d bytes left", finished, Usage(h.r()))
+	for _, want := range []int64{size, size - StepLimit, size - StepLimit, 1, 1, 0} {
+		finished, _ := DecodeLength(h.must(h.withEndTimes(ranges), nil))
+		if left := Usage(h.r()); left != want || (finished == 1) != (left == 0) {
+			t.Errorf("%d ranges are finished with %d bytes left, want %d bytes", finished, left, want)
 		}
 	}
-	if _, ok := FreedBy(h.x, shard, 2, dropped); ok {
-		t.Error("the chunk counts as freed before ForgetRanges")
-	}
-	h.must(ForgetRanges{ranges}, nil)
-	if at, ok := FreedBy(h.x, shard, 2, dropped); !ok || at != h.now {
-		t.Errorf("the chunk was freed at %d, %v; want %d", at, ok, h.now)
+}
+
+// An operation that names a range twice still leaves the retired extent in history.
+func TestPunchRetiresBeforeItDeletes(t *testing.T) {
+	h := newHarness(t)
+	h.must(Append{Ino: 2, Attached: h.store(2, h.open(2, 2, 0), 0, "ab")}, nil)
+	written := h.now
+	h.must(Truncate{Ino: 2}, nil)
+	h.punch(h.withEndTimes(slices.Repeat(h.unattached(), 2)))
+	if got, err := h.readStriped(HistoricalReader(h.x, shard, written), 2); string(got) != "ab" {
+		t.Errorf("history has %q, %v", got, err)
 	}
 }
 
-// FreedBy follows a range into the longer range that replaces it.
-func TestFreedBy(t *testing.T) {
+// The fence of a chunk goes with the first punch after the chunk's term.
+func TestFencesExpire(t *testing.T) {
 	h := newHarness(t)
-	h.must(Append{Ino: 2, Attached: h.store(2, h.open(2, 4, 0), 0, "abcd")}, nil)
-	if at, ok := FreedBy(h.x, shard, 2, h.now); !ok || at != h.now {
-		t.Errorf("nothing was replaced, but the result is %d, %v", at, ok)
-	}
-	h.must(Write{Ino: 2}, []byte("AB"))
-	replaced := h.now
-	h.must(Write{Ino: 2, Off: 2}, []byte("CD"))
-	if _, ok := FreedBy(h.x, shard, 2, replaced); ok {
-		t.Error("the replaced bytes count as freed")
-	}
-	h.collect()
-	if at, ok := FreedBy(h.x, shard, 2, replaced); !ok || at != h.now {
-		t.Errorf("the bytes were freed at %d, %v; want %d", at, ok, h.now)
-	}
-}
-
-// FreedBy waits for bytes that were stored and never attached, even if a write attaches the bytes after them.
-func TestFreedByCoversAbandonedBytes(t *testing.T) {
-	h := newHarness(t)
-	chunk := h.open(2, 4, 0)
-	h.store(2, chunk, 0, "ab")
-	abandoned := h.now
-	h.must(Append{Ino: 2, Attached: h.store(2, chunk, 2, "cd")}, nil)
-	if _, ok := FreedBy(h.x, shard, 2, abandoned); ok {
-		t.Error("the abandoned bytes count as freed")
-	}
-	h.collect()
-	if at, ok := FreedBy(h.x, shard, 2, abandoned); !ok || at != h.now {
-		t.Errorf("the bytes were freed at %d, %v; want %d", at, ok, h.now)
-	}
-}
-
-// FreedBy does not wait for bytes that a later write attaches, even if another write then replaces them.
-func TestFreedByIgnoresLaterWrites(t *testing.T) {
-	h := newHarness(t)
-	chunk := h.open(2, 4, 0)
-	opened := h.now
-	h.must(Append{Ino: 2, Attached: h.store(2, chunk, 0, "ab")}, nil)
-	h.must(Write{Ino: 2}, []byte("AB"))
-	h.now += hlc.Timestamp(ChunkTerm)
-	tail := []FileRange{{2, ChunkRange{chunk, 2, 2}}}
-	h.must(PunchChunks{tail}, nil)
-	h.must(ForgetRanges{tail}, nil)
-	want := h.now
-	if at, ok := FreedBy(h.x, shard, 2, opened); !ok || at != want {
-		t.Errorf("before the replaced bytes are freed, the result is %d, %v; want %d", at, ok, want)
-	}
-	h.collect()
-	if at, ok := FreedBy(h.x, shard, 2, opened); !ok || at != want {
-		t.Errorf("after the replaced bytes are freed, the result is %d, %v; want %d", at, ok, want)
+	chunk := h.open(2, 2, 0)
+	h.punch(PunchChunks{Ranges: h.unattached()})
+	for _, want := range []int64{2, 0} {
+		h.must(PunchChunks{}, nil)
+		if got := fenceOf(h.r(), 2, chunk); got != want {
+			t.Errorf("the fence is at %d, want %d", got, want)
+		}
+		h.now += hlc.Timestamp(ChunkTerm)
 	}
 }
 
@@ -379,6 +363,12 @@ func TestRowForFirstFormat(t *testing.T) {
 	}
 	if got := RowFor(dataformat.Striping, remote.Key(), remote.Encode()); !bytes.Equal(got, remote.Encode()) {
 		t.Errorf("the format Striping gets %x", got)
+	}
+	stored := Extent{Ino: 2, Generation: someRange.Chunk.Generation(), Len: 4, LSN: 8}
+	retired := stored
+	retired.Ended = 9
+	if got := RowFor(dataformat.Striping, retired.Key(), retired.Encode()); !bytes.Equal(got, stored.Encode()) {
+		t.Errorf("the format Striping gets the retired extent %x", got)
 	}
 	all := counters{bytes: 1, garbage: 2, remote: 3, chunks: 4}
 	if got := RowFor(dataformat.First, counterKey(), all.encode()); !bytes.Equal(got, []byte{1, 2}) {

@@ -82,6 +82,10 @@ func decodeRare(b []byte) (Op, error) {
 		return decodeFields[CopyChunks](b[1:])
 	case codeForgetRanges:
 		return decodeFields[ForgetRanges](b[1:])
+	case codeUnlinked:
+		return decodeFields[Unlinked](b[1:])
+	case codeCloseRanges:
+		return decodeFields[CloseRanges](b[1:])
 	}
 	return nil, errUnknownCode
 }
@@ -144,11 +148,11 @@ func (d *decoder) write(c code, a Attachment) Op {
 	case codeWriteMany:
 		return WriteMany{Ino: d.ino(), Parts: d.parts(), Quota: d.quota(), Attached: a}
 	case codeBufferedWrite:
-		return Write{Ino: d.ino(), Off: d.size(), AloneUntil: d.aloneUntil(), Quota: d.quota(), Attached: a}
+		return Write{Ino: d.ino(), Off: d.size(), AloneUntil: d.timestamp(), Quota: d.quota(), Attached: a}
 	case codeClosingWrite:
-		return Write{Ino: d.ino(), Off: d.size(), AloneUntil: d.aloneUntil(), Closes: true, Quota: d.quota(), Attached: a}
+		return Write{Ino: d.ino(), Off: d.size(), AloneUntil: d.timestamp(), Closes: true, Quota: d.quota(), Attached: a}
 	case codeBufferedWriteMany:
-		return WriteMany{Ino: d.ino(), Parts: d.parts(), AloneUntil: d.aloneUntil(), Quota: d.quota(), Attached: a}
+		return WriteMany{Ino: d.ino(), Parts: d.parts(), AloneUntil: d.timestamp(), Quota: d.quota(), Attached: a}
 	case codeAppend:
 		return Append{Ino: d.ino(), Quota: d.quota(), Attached: a}
 	}
@@ -170,7 +174,8 @@ func (d *decoder) size() int64 {
 	return int64(v)
 }
 
-func (d *decoder) aloneUntil() hlc.Timestamp {
+// timestamp decodes a timestamp other than 0.
+func (d *decoder) timestamp() hlc.Timestamp {
 	t := d.size()
 	d.Require(t != 0)
 	return hlc.Timestamp(t)

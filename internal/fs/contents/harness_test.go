@@ -18,16 +18,20 @@ const shard ids.Subgroup = 1
 // harness is a data shard on an in-memory index, with a fake log that stores only payloads. Its
 // clock advances by 10 per operation.
 type harness struct {
-	t    testing.TB
-	x    *index.Index
-	now  hlc.Timestamp
-	log  map[uint64][]byte // data by LSN
-	next uint64            // next LSN
-	step uint64            // LSN increment, which differs between replicas
+	t      testing.TB
+	format dataformat.Format
+	x      *index.Index
+	now    hlc.Timestamp
+	log    map[uint64][]byte // data by LSN
+	next   uint64            // next LSN
+	step   uint64            // LSN increment, which differs between replicas
 }
 
 func newHarness(t testing.TB) *harness {
-	return &harness{t: t, x: index.New(index.NewMem(), index.Config{}), log: map[uint64][]byte{}, next: 64, step: 64}
+	return &harness{
+		t: t, format: dataformat.Current, x: index.New(index.NewMem(), index.Config{}),
+		log: map[uint64][]byte{}, next: 64, step: 64,
+	}
 }
 
 // appendToLog stores data at a nonzero offset of a new log record.
@@ -42,7 +46,7 @@ func (h *harness) appendToLog(data []byte) DataRef {
 func (h *harness) apply(op, data []byte) (errs.Kind, []byte) {
 	h.now += 10
 	tx := h.x.Begin()
-	kind, body := Apply(dataformat.Current, h.withinFootprint(tx.Writer(shard, h.now), op), h.now, op, h.appendToLog(data))
+	kind, body := Apply(h.format, h.withinFootprint(tx.Writer(shard, h.now), op), h.now, op, h.appendToLog(data))
 	if err := tx.Commit(); err != nil {
 		h.t.Fatal(err)
 	}

@@ -12,8 +12,11 @@ const (
 	tableLoss       = 'L' // sorts first, so that a move copies it before the rows that it keeps from collection
 	tableAttr       = 'a'
 	tableChunk      = 'c'
+	tableDating     = 'd'
 	tableExtent     = 'e'
+	tableFence      = 'f'
 	tableGarbage    = 'g'
+	tableUnlinked   = 'n'
 	tableQuota      = 'q'
 	tableReserved   = 'r'
 	tableCounter    = 's'
@@ -70,6 +73,19 @@ func parseGarbageKey(k []byte) (ids.Ino, Generation) {
 	return ids.Ino(binary.BigEndian.Uint64(k[1:])), Generation(binary.BigEndian.Uint32(k[9:]))
 }
 
+// UnlinkedKey returns the key of the row that says when a file lost its last name; see Unlinked.
+func UnlinkedKey(ino ids.Ino) []byte {
+	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), tableUnlinked), uint64(ino))
+}
+
+// fenceKey begins with the opening of the chunk, so that the fences expire in the order of their keys.
+func fenceKey(opened hlc.Timestamp, ino ids.Ino) []byte {
+	k := binary.BigEndian.AppendUint64(append(make([]byte, 0, 17), tableFence), uint64(opened))
+	return binary.BigEndian.AppendUint64(k, uint64(ino))
+}
+
+func datingKey() []byte { return []byte{tableDating} }
+
 func counterKey() []byte { return []byte{tableCounter} }
 
 func quotaKey(q ids.Quota) []byte {
@@ -98,11 +114,12 @@ func IsQuotaKey(key []byte) bool { return key[0] == tableQuota }
 // tableRange returns the bounds of a table.
 func tableRange(table byte) (from, to []byte) { return []byte{table}, []byte{table + 1} }
 
-// Owner returns the file whose attributes, extent or unattached range is stored under key, and 0 for
-// any other key.
+// Owner returns the file whose attributes, extent, unattached range or time of unlinking is stored under
+// key, and 0 for any other key.
 func Owner(key []byte) ids.Ino {
-	if !IsAttrKey(key) && !IsExtentKey(key) && key[0] != tableUnattached {
-		return 0
+	switch key[0] {
+	case tableAttr, tableChunk, tableExtent, tableUnattached, tableUnlinked:
+		return ids.Ino(binary.BigEndian.Uint64(key[1:]))
 	}
-	return ids.Ino(binary.BigEndian.Uint64(key[1:]))
+	return 0
 }

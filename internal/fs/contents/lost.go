@@ -120,7 +120,7 @@ func DeclareRevival(w index.Writer, now hlc.Timestamp, upTo ids.Ino) {
 // HistoricalReader returns a shard's state at t, in which the files that it cannot vouch for are lost.
 func HistoricalReader(x index.Source, sub ids.Subgroup, t hlc.Timestamp) index.Reader {
 	l := loadLosses(x.At(sub, hlc.Latest))
-	then := x.At(sub, t)
+	then := &pastReader{Reader: x.At(sub, t), x: x, sub: sub, at: t}
 	missed := slices.ContainsFunc(l.gaps, func(g hlc.Gap) bool { return g.Contains(t) })
 	if !missed && t >= l.revived {
 		return then

@@ -13,7 +13,7 @@ import (
 
 // Limits on the work of one operation, so that none stalls the others for long.
 const (
-	MaxBatch  = 4096 // inodes in one Drop, Touch, Closed, Charge or MarkLost, parts of a WriteMany
+	MaxBatch  = 4096 // inodes in one Unlinked, Drop, Touch, Closed, Charge or MarkLost, parts of a WriteMany
 	MaxPieces = 4096 // extents created by one Clone
 	MaxPrune  = 1024 // extents deleted by one Prune or Drop
 	MaxUnmap  = 1024 // extents deleted by one Truncate, PunchHole, ZeroRange, Clone or Defragment
@@ -26,7 +26,8 @@ const (
 )
 
 // code is the opcode, the first byte of an encoded operation. The values are stored in logs and
-// must never change. With all flags set, 30 and 31 would be the first bytes of other packages.
+// must never change. With all flags set, 30 and 31 would be the first bytes of other packages, so only
+// operations that take no flags can have them.
 type code byte
 
 const (
@@ -61,6 +62,8 @@ const (
 	codeForgetRanges code = 27
 	codeCopyChunks   code = 28
 	codeCloneChunks  code = 29 // Clone with a Source and Copies
+	codeUnlinked     code = 30
+	codeCloseRanges  code = 31
 
 	flagBegin  code = 0x80 // set by Begin
 	flagQuota  code = 0x40 // the operation ends with a quota

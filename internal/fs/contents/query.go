@@ -17,11 +17,15 @@ func Stat(r index.Reader, ino ids.Ino) (a Attr, ok bool) {
 	if !ok {
 		return statMissing(r, ino), false
 	}
-	a, err := DecodeAttr(v)
+	return mustAttr(ino, v), true
+}
+
+func mustAttr(ino ids.Ino, value []byte) Attr {
+	a, err := DecodeAttr(value)
 	if err != nil {
 		panicf("O6: file %d: %v", ino, err)
 	}
-	return a, true
+	return a
 }
 
 // A Piece is a range of a file that is either a hole or a part of one extent. The other fields are
@@ -213,18 +217,6 @@ func mustCharged(q ids.Quota, v []byte) int64 {
 // HasGarbage reports whether any extents await Prune.
 func HasGarbage(r index.Reader) bool { return loadCounters(r).garbage > 0 }
 
-// firstGarbage returns the first generation that awaits Prune, and the offset that Prune has reached.
-func firstGarbage(r index.Reader) (ino ids.Ino, generation Generation, reached int64, ok bool) {
-	from, to := tableRange(tableGarbage)
-	r.Scan(from, to, func(k, v []byte) bool {
-		ino, generation = parseGarbageKey(k)
-		reached, _ = decodeSize(v) // 0 for an empty value
-		ok = true
-		return false
-	})
-	return ino, generation, reached, ok
-}
-
 // freshGeneration returns the initial generation for a file without attributes. It skips generations that still
 // have extents from an earlier Drop of the same inode.
 func freshGeneration(r index.Reader, ino ids.Ino) Generation {
@@ -251,6 +243,8 @@ func Digest(r index.Reader) uint64 {
 			v = e.Origin.append(binary.AppendUvarint(nil, uint64(e.Len)))
 			if e.IsRemote() {
 				v = e.Remote().append(v)
+			} else if e.Ended != 0 {
+				v = binary.AppendUvarint(v, uint64(e.Ended))
 			}
 		}
 		buf = binary.BigEndian.AppendUint32(buf[:0], uint32(len(k)))

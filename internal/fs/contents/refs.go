@@ -101,16 +101,19 @@ func RemoteRanges(r index.Reader, ino ids.Ino, fn func(ChunkRange) bool) {
 
 // RowFor returns the value of a row for a reader of format f. To a reader that knows no chunks, a remote
 // extent looks like any other. Such a reader takes only offsets and origins from an extent, and leaves
-// the bytes to a replica.
+// the bytes to a replica. To a reader that knows no end times, a retired extent looks like any other.
 func RowFor(f dataformat.Format, key, value []byte) []byte {
 	var e Extent
 	switch {
-	case f >= dataformat.Striping || len(value) == 0:
-	case key[0] == tableCounter:
+	case f >= dataformat.EndTimes || len(value) == 0:
+	case key[0] == tableCounter && f < dataformat.Striping:
 		n := mustCounters(value)
 		return (&counters{bytes: n.bytes, garbage: n.garbage}).encode()
 	case IsExtentKey(key) && e.decodeValue(value):
-		e.Chunk = Chunk{}
+		e.Ended = 0
+		if f < dataformat.Striping {
+			e.Chunk = Chunk{}
+		}
 		return e.Encode()
 	}
 	return value

@@ -186,26 +186,21 @@ func (Machine) Trims(names index.Reader) (count uint64, cutoff hlc.Timestamp) {
 // deleted inode guard all of its history. For the rows of a revived shard, see contents.ServesEarlier.
 func (Machine) Visible(x *index.Index, names index.Reader) statemachine.RowFilter {
 	filter := retain.RulesOf(names).Filter()
-	return func(sub ids.Subgroup, key []byte, since, until hlc.Timestamp) bool {
-		row := retain.Row{Key: key, Since: since, Until: until}
-		if sub == ids.Namespace {
-			row.Ino = namespace.Owner(key)
-		} else if streams.IsKey(key) {
-			return false
-		} else if contents.IsLossKey(key) {
-			return true
-		} else {
-			row.Ino = contents.Owner(key)
-			row.IsExtent = contents.IsExtentKey(key)
+	lifetimes := contents.NewLifetimes(x)
+	return func(sub ids.Subgroup, v index.Version) bool {
+		if sub != ids.Namespace && (streams.IsKey(v.Key) || contents.IsLossKey(v.Key)) {
+			return contents.IsLossKey(v.Key)
 		}
+		row := budget.RowOf(lifetimes, sub, v)
 		if filter.Keeps(row) {
 			return true
 		}
 		if sub != ids.Namespace {
+			servesEarlier := row.Ino != 0 && contents.ServesEarlier(x, sub, row.Since, row.Until)
 			row.Since = 0
-			return row.Ino != 0 && contents.ServesEarlier(x, sub, since, until) && filter.Keeps(row)
+			return servesEarlier && filter.Keeps(row)
 		}
-		created, last := namespace.IsLastPermission(x, key, until)
+		created, last := namespace.IsLastPermission(x, v.Key, v.Until)
 		row.Since = created
 		return last && filter.Keeps(row)
 	}

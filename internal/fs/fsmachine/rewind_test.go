@@ -70,9 +70,7 @@ func (w *world) rewind(since hlc.Timestamp) {
 // collect deletes the rows of the shard that are invisible under the rules in names.
 func (w *world) collect(names index.Reader) {
 	visible := w.Visible(w.x, names)
-	sweep := w.x.Sweep(shard, func(key []byte, since, until hlc.Timestamp) bool {
-		return visible(shard, key, since, until)
-	})
+	sweep := w.x.Sweep(shard, func(v index.Version) bool { return visible(shard, v) })
 	rows, _ := sweep.Next(1000)
 	w.do(func(tx *index.Tx) { tx.DeleteRows(rows) })
 }

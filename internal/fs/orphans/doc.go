@@ -1,6 +1,6 @@
 // Package orphans decides when an unlinked inode, an orphan, can be deleted. The namespace lists the
 // orphans, but only the mounts know which files are open. A Mount is one mount's side of the protocol.
-// A Reaper calls its Round periodically, and deletes the contents of the files.
+// A reclaim.Reaper calls its Round periodically, and deletes the contents of the files.
 //
 //	first member                 namespace                  every mount
 //	     |-- Announce ------------->|-- announcement at T ------>|   finds the orphans that it uses

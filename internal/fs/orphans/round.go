@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 )
@@ -74,6 +75,7 @@ func (m *Mount) reap(ctx context.Context, all []Record) (gone []Record, _ error)
 			op.Absent = append(op.Absent, node)
 		}
 	}
+	since := map[ids.Ino]hlc.Timestamp{}
 	waived, err := index.ReadValue(ctx, func(ctx index.Scope) (waived []ids.Ino) {
 		waives := namespace.GetWaivers(m.cfg.Cluster.Applied(ctx, ids.Namespace), op.Members, op.Absent)
 		for _, o := range all {
@@ -81,6 +83,7 @@ func (m *Mount) reap(ctx context.Context, all []Record) (gone []Record, _ error)
 				gone = append(gone, o)
 			} else if waives.Allow(o.Ino, o.Orphan) {
 				waived = append(waived, o.Ino)
+				since[o.Ino] = o.Since
 			}
 		}
 		return waived
@@ -99,7 +102,7 @@ func (m *Mount) reap(ctx context.Context, all []Record) (gone []Record, _ error)
 			return nil, err
 		}
 		for _, ino := range res.Files {
-			gone = append(gone, Record{ino, namespace.Orphan{Gone: true}})
+			gone = append(gone, Record{ino, namespace.Orphan{Gone: true, Since: since[ino]}})
 		}
 	}
 	return gone, nil

@@ -1,13 +1,13 @@
 // Package purge carries out dfs purge for the mounts of nodes and clients. A replica of the namespace
 // finds the files that have been at a path (plan.go), asks a replica of each group which other files
-// have copies of their data (sharing.go), and submits retain.Purge. Each replica then erases the
-// data on its own; see package maintenance.
+// have copies of their data (sharing.go), deletes the rows that the files have left behind (free.go),
+// and submits retain.Purge. Each replica then erases the data on its own; see package maintenance.
 //
 // # Invariants
 //
 //	PG1  A purge covers every regular file that stored history shows at or below the path, also in a
 //	     directory before that was moved there.
-//	PG2  A purge changes no current file outside the path.
-//	PG3  A purge covers the bytes that the purged versions had in chunks, although a chunk gives its bytes
-//	     up later than its file does.
+//	PG2  A purge changes no current file outside the path, and no snapshot from after a file has left the
+//	     path. Nor does it change other history from after then, unless that is undated and the plan says so.
+//	PG3  A purge covers all data that only the purged versions have used, however late its rows are deleted.
 package purge

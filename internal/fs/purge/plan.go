@@ -97,8 +97,8 @@ func (p *plan) current() (count int) {
 }
 
 // shared returns the other paths of the plan's files, and the paths of copies. Each path goes through
-// the last names of its directories.
-func (p *plan) shared(copies map[ids.Ino]bool) []mountcall.SharedPath {
+// the last names of its directories. extended is the result of Service.free.
+func (p *plan) shared(copies map[ids.Ino]bool, extended map[ids.Ino]hlc.Gap) []mountcall.SharedPath {
 	dirs := map[ids.Ino]namespace.Entry{}
 	var entries []namespace.Entry
 	inos := slices.AppendSeq(slices.Collect(maps.Keys(p.files)), maps.Keys(copies))
@@ -123,6 +123,9 @@ func (p *plan) shared(copies map[ids.Ino]bool) []mountcall.SharedPath {
 		if stay, planned := p.files[e.Ino]; planned {
 			s.Relation = mountcall.OtherName
 			s.Keeps = s.Exists || survives[e.Ino] && e.Until > stay.until
+			if gap, ok := extended[e.Ino]; ok && s.Keeps && e.Since < gap.Before {
+				s.LosesUntil = gap.Before
+			}
 			_, moved := p.inside[entryID{e.Dir, e.Name, e.Since}] // with its directory
 			if !moved && e.Since < stay.until && e.Until > stay.since {
 				s.Relation = mountcall.HardLink
@@ -146,6 +149,17 @@ func rank(s mountcall.SharedPath) int {
 		return 1
 	}
 	return 2
+}
+
+// lastPath returns the newest path of a file.
+func (p *plan) lastPath(ino ids.Ino) string {
+	var last namespace.Entry
+	namespace.EntriesOf(p.x, ino, func(e namespace.Entry) {
+		if e.Until > last.Until {
+			last = e
+		}
+	})
+	return p.pathOf(last, map[ids.Ino]namespace.Entry{})
 }
 
 // pathOf returns the path of an entry. "?" stands for directories whose history has expired. dirs

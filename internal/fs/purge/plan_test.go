@@ -59,7 +59,11 @@ func TestPlan(t *testing.T) {
 	}
 	const shared = "[{backup/key rename true true} {dir/keys copy true true} {link hard link true true} " +
 		"{dir/tmp rename false false}]"
-	if got := fmt.Sprint(p.shared(map[ids.Ino]bool{copied: true})); got != shared {
+	var paths []any
+	for _, s := range p.shared(map[ids.Ino]bool{copied: true}, nil) {
+		paths = append(paths, fmt.Sprintf("{%s %s %v %v}", s.Path, s.Relation, s.Exists, s.Keeps))
+	}
+	if got := fmt.Sprint(paths); got != shared {
 		t.Errorf("shared paths: %s", got)
 	}
 	if tree, all := newPlan(x, "dir"), newPlan(x, "."); len(tree.files) != 4 || len(all.files) != 5 {

@@ -66,6 +66,7 @@ func (s Service) Register() {
 	originsMethod.Handle(s.Router, serveOrigins)
 	sharingMethod.Handle(s.Router, serveSharing)
 	freedMethod.Handle(s.Router, s.serveFreed)
+	undatedMethod.Handle(s.Router, serveUndated)
 }
 
 func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply mountcall.PurgeReply, err error) {
@@ -92,6 +93,17 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 		_, planned := p.files[ino]
 		return planned || retain.RulesOf(names).Purged(ino, hlc.Latest)
 	})
+	files := p.purged()
+	if q.DryRun { // the command deletes the files that are still there
+		files = slices.DeleteFunc(files, func(f retain.PurgedFile) bool { return f.Before == hlc.Latest })
+	}
+	extended, err := s.free(ctx, names, files)
+	if err == nil {
+		err = p.checkSnapshots(names, extended)
+	}
+	if err != nil {
+		return reply, err
+	}
 	reply.Files = len(p.files)
 	reply.Current = p.current()
 	size := 0
@@ -105,7 +117,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 			}
 		}
 	}
-	for _, shared := range p.shared(copies) {
+	for _, shared := range p.shared(copies, extended) {
 		size += itemBytes + len(shared.Path)
 		if size <= replyBytes {
 			reply.Shared = append(reply.Shared, shared)
@@ -118,10 +130,6 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	}
 	if !remote.Owns(r, ids.Namespace) { // the plan may be incomplete
 		return reply, errs.Moved
-	}
-	files := p.purged()
-	if err := coverChunks(ctx, s.Router, names, files); err != nil {
-		return reply, err
 	}
 	return reply, s.commit(ctx, q.PurgeRequest, files)
 }

@@ -76,6 +76,20 @@ func dataOwners(r *router.Router) ([]ids.Group, map[ids.Group][]ids.Subgroup) {
 	return groups, subs
 }
 
+// askDataOwners calls a method in each group, with the request for the group's data shards.
+func askDataOwners[Q, A any](
+	ctx context.Context, r *router.Router, m remote.Method[Q, A], request func(subs []ids.Subgroup) Q,
+) (answers []A, err error) {
+	err = remote.Retry(ctx, r, func() (err error) {
+		groups, subs := dataOwners(r)
+		answers, err = remote.Each(ctx, r, groups, func(ctx context.Context, g ids.Group) (A, error) {
+			return m.Call(ctx, r, g, request(subs[g]), subs[g]...)
+		})
+		return err
+	})
+	return answers, err
+}
+
 // paged returns all pages of the answers to each batch of questions. ask returns the page that follows
 // an answer, or the first page for the zero value.
 func paged[Q, A any](questions []Q, ask func(batch []Q, last A) ([]A, error)) (all []A, _ error) {

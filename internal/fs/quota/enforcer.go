@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/orphans"
+	"dfs/internal/fs/reclaim"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/usage"
 	"dfs/internal/index"
@@ -28,7 +28,7 @@ const (
 	reclaimPollInterval = 20 * time.Millisecond  // how often to check whether removed files have freed space
 
 	// reclaimTimeout is how long a write waits for the space of removed files.
-	reclaimTimeout = orphans.ReapTime
+	reclaimTimeout = reclaim.ReapTime
 	// reclaimBackoff is how long writes fail without waiting after a reclaimTimeout. The removed
 	// files are probably still open somewhere, and each further write would wait in vain.
 	reclaimBackoff = 10 * time.Second

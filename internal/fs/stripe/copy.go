@@ -81,7 +81,7 @@ func (w *Writer) copyRanges(
 	for _, r := range ranges {
 		open.Size += r.Len
 	}
-	opened, err := w.side().applyDurably(ctx, ids.ShardOf(op.Dst, w.router.DataShards()), open.Encode(), nil)
+	opened, err := w.side().ApplyDurably(ctx, ids.ShardOf(op.Dst, w.router.DataShards()), open.Encode(), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +97,7 @@ func (w *Writer) copyRanges(
 			to.Len += r.Len
 		}
 		fill := contents.CopyChunks{Src: op.Src, Ranges: batch, To: to, From: past}
-		if _, err := w.side().applyDurably(ctx, shard, fill.Encode(), nil); err != nil {
+		if _, err := w.side().ApplyDurably(ctx, shard, fill.Encode(), nil); err != nil {
 			return nil, err
 		}
 	}

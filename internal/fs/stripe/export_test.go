@@ -9,8 +9,6 @@ import (
 
 const ChunkUse = chunkUse
 
-var Punch = Collector.punch
-
 func (w *Writer) SetGeometry(g Geometry) { w.cfg.Geometry = g }
 
 // RefuseSuccessor pretends that the opening of a file's next chunk in a group has failed.

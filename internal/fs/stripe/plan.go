@@ -132,7 +132,7 @@ func (w *Writer) anyAccepts(groups [][]ids.Subgroup) bool {
 // accepts reports whether the group of a shard is likely to store data at once.
 func (w *Writer) accepts(sub ids.Subgroup) bool {
 	throttled, _ := w.router.Throttled(sub)
-	return !isDown(w.router, sub) && !throttled && w.router.HasDiskSpace(sub)
+	return CheckUp(w.router, sub) == nil && !throttled && w.router.HasDiskSpace(sub)
 }
 
 // A target is a group, and the shard in it that is to store the next chunk.

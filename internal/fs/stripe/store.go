@@ -8,8 +8,6 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
-	"dfs/shards"
-	"dfs/shards/router"
 )
 
 const (
@@ -21,8 +19,6 @@ const (
 	maxAttempts = 3
 	// refusalPause is how long a file gets no chunk after its home shard or its quota has refused one.
 	refusalPause = time.Second
-	// downAfter is the outage from which a group counts as down.
-	downAfter = time.Second
 )
 
 // A chunk is a chunk that a Writer has opened or is opening.
@@ -124,7 +120,7 @@ func (w *Writer) beginChunkLocked(p *Piece, to target, size int64) *chunk {
 // bytes: if a crash undid the record, nothing would ever delete those bytes (SP2).
 func (w *Writer) openChunk(home ids.Subgroup, c *chunk, op contents.OpenChunk) {
 	defer close(c.opened)
-	result, err := w.side().applyDurably(context.Background(), home, op.Encode(), nil)
+	result, err := w.side().ApplyDurably(context.Background(), home, op.Encode(), nil)
 	c.id.Opened = result.Timestamp
 	c.err = err
 }
@@ -137,61 +133,8 @@ func (w *Writer) writeChunk(p *Piece, c *chunk, off int64) error {
 		return c.err
 	}
 	op := contents.WriteChunk{Ino: p.stream.ino, Chunk: c.id, Off: off}
-	_, err := w.side().applyDurably(ctx, c.id.Shard, op.Encode(), p.data)
+	_, err := w.side().ApplyDurably(ctx, c.id.Shard, op.Encode(), p.data)
 	return err
 }
 
-func (w *Writer) side() sideLanes { return sideLanes{w.router, w.cfg.Scheduler} }
-
-func isDown(r *router.Router, sub ids.Subgroup) bool {
-	outage, err := r.Outage(sub)
-	return outage >= downAfter || err != nil
-}
-
-func errDown(sub ids.Subgroup) error {
-	return errs.New(errs.Unavailable, "the group of shard %d is down", sub)
-}
-
-// sideLanes submits the operations that no program can see, and that need not follow any other.
-type sideLanes struct {
-	router    *router.Router
-	scheduler *tasks.Scheduler
-}
-
-// apply submits an operation and waits for its success. It fails soon if the group is down. The
-// operation may take effect even after an error.
-func (s sideLanes) apply(ctx context.Context, sub ids.Subgroup, op, data []byte) (*router.Call, shards.Result, error) {
-	call, err := s.submit(ctx, sub, op, data)
-	if err != nil {
-		return nil, shards.Result{}, err
-	}
-	result, err := call.Wait(ctx)
-	if err == nil && result.Kind != errs.OK {
-		err = result.Kind
-	}
-	return call, result, err
-}
-
-func (s sideLanes) submit(ctx context.Context, sub ids.Subgroup, op, data []byte) (*router.Call, error) {
-	for !isDown(s.router, sub) {
-		limited, cancel := s.scheduler.WithTimeout(ctx, downAfter)
-		call, err := s.router.SideLane(sub).Submit(limited, sub, op, data, router.SubmitOptions{Optional: true})
-		cancel()
-		if errs.KindOf(err) != errs.Interrupted || ctx.Err() != nil {
-			return call, err
-		}
-	}
-	return nil, errDown(sub)
-}
-
-// applyDurably is like apply, and also waits until the operation is durable. It gives up after the
-// term of a chunk.
-func (s sideLanes) applyDurably(ctx context.Context, sub ids.Subgroup, op, data []byte) (shards.Result, error) {
-	ctx, cancel := s.scheduler.WithTimeout(ctx, contents.ChunkTerm)
-	defer cancel()
-	call, result, err := s.apply(ctx, sub, op, data)
-	if err != nil {
-		return result, err
-	}
-	return result, call.Sync(ctx)
-}
+func (w *Writer) side() SideLanes { return SideLanes{w.router} }

@@ -14,6 +14,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/fs/outbox"
+	"dfs/internal/fs/reclaim"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
@@ -145,8 +146,8 @@ func (w *world) inChunks(sub ids.Subgroup) (bytes int64) {
 
 func (w *world) allInChunks() int64 { return w.inChunks(1) + w.inChunks(2) + w.inChunks(3) }
 
-func (w *world) collector() stripe.Collector {
-	return stripe.Collector{Router: w.Router(1), Physical: w.Replica(group.First).Engine.Physical}
+func (w *world) collector() reclaim.Collector {
+	return reclaim.Collector{Router: w.Router(1), Physical: w.Replica(group.First).Engine.Physical}
 }
 
 // SP1, SP2: a large file is spread evenly, and its chunks are freed once they have expired.
@@ -366,7 +367,8 @@ func TestRewind(t *testing.T) {
 			lost = p
 			return false
 		})
-		_, err := stripe.Punch(w.collector(), w.Context(), []contents.FileRange{{Ino: file, ChunkRange: lost.Remote()}})
+		punch := contents.PunchChunks{Ranges: []contents.FileRange{{Ino: file, ChunkRange: lost.Remote()}}}
+		_, err := stripe.SideLanes{Router: w.Router(1)}.ApplyDurably(w.Context(), lost.Chunk.Shard, punch.Encode(), nil)
 		w.must(err)
 		if _, err := w.reader.Read(w.Context(), w.latest(), file, 2*unit, make([]byte, unit)); errs.KindOf(err) != errs.Lost {
 			w.Errorf("a read of the lost bytes returns %v", err)
@@ -382,8 +384,8 @@ func TestRewind(t *testing.T) {
 		w.want = w.want[:5*unit]
 		w.await(w.submit(contents.Truncate{Ino: file, Size: 5 * unit}))
 		var forgotten contents.ForgetRanges
-		contents.Unattached(w.latest(), file, file+1, func(r contents.FileRange) bool {
-			forgotten.Ranges = append(forgotten.Ranges, r)
+		contents.Unattached(w.latest(), file, file+1, func(u contents.UnattachedRange) bool {
+			forgotten.Ranges = append(forgotten.Ranges, u.FileRange)
 			return true
 		})
 		w.await(w.submit(forgotten))

@@ -64,7 +64,7 @@ const unknownUID = math.MaxUint32
 func NewGraph(ctx context.Context, x *index.Index, caller Caller, s Survey, parts []Part) (*Graph, error) {
 	g := &Graph{x: x, names: x.At(ids.Namespace, x.Newest(ids.Namespace)), caller: caller, nodes: map[ids.Ino]*node{}}
 	_, g.retained = retain.Retained(g.names)
-	m := newMeter(s, g.names)
+	m := newMeter(s, x, g.names)
 	g.meter = m
 	for _, table := range []func(ids.Ino) []byte{
 		func(ino ids.Ino) []byte { return namespace.DirentKey(ino, "") },
@@ -73,7 +73,7 @@ func NewGraph(ctx context.Context, x *index.Index, caller Caller, s Survey, part
 	} {
 		s.Only.superseded(ctx, x, ids.Namespace, table, func(v index.Version) {
 			ino := namespace.Owner(v.Key)
-			c, retained := m.countRow(ino, v)
+			c, retained := m.countRow(ids.Namespace, v)
 			if namespace.IsInodeKey(v.Key) {
 				g.addAttributes(g.node(ino), v)
 			} else if namespace.IsDirentKey(v.Key) && retained {
@@ -181,7 +181,7 @@ func (g *Graph) loadOutside(n *node) {
 			return
 		}
 		v := index.Version{Key: namespace.DirentKey(e.Dir, e.Name), Since: e.Since, Until: e.Until}
-		if c, retained := g.meter.classify(e.Dir, v); retained {
+		if c, retained := g.meter.classify(g.meter.rowOf(ids.Namespace, v)); retained {
 			n.former = append(n.former, link{g.node(e.Dir), e.Name, e.Since, e.Until, c.reason() == inSnapshot})
 		}
 	})

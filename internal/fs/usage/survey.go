@@ -24,8 +24,8 @@ type Survey struct {
 	Only   *Subtree       // nil for all files
 	Bytes  bool           // measure Part.Shares, which reads the current extents too
 	Before hlc.Timestamp  // versions that ended by then are old
-	// Unlinked has the time at which files lost their last link, if their contents still exist. Those
-	// count as history from then on, although they are deleted only when no mount has the file open.
+	// Unlinked has the time at which files lost their last link, if their contents still exist. The data
+	// shards learn that time only when no mount has the file open.
 	Unlinked map[ids.Ino]hlc.Timestamp
 }
 
@@ -37,11 +37,8 @@ func NewSurvey(x *index.Index, before hlc.Timestamp) Survey {
 	s := Survey{Bytes: true, Before: before, Unlinked: map[ids.Ino]hlc.Timestamp{}}
 	at := x.Newest(ids.Namespace)
 	names := x.At(ids.Namespace, at)
-	namespace.Orphans(names, 0, func(ino ids.Ino, _ namespace.Orphan) bool {
-		s.Unlinked[ino] = at
-		if inode, err := namespace.Stat(names, ino); err == nil {
-			s.Unlinked[ino] = min(at, hlc.Timestamp(inode.Ctime))
-		}
+	namespace.Orphans(names, 0, func(ino ids.Ino, o namespace.Orphan) bool {
+		s.Unlinked[ino] = cmp.Or(o.Since, at)
 		return len(s.Unlinked) < maxUnlinked
 	})
 	return s
@@ -110,17 +107,18 @@ type Store interface {
 // A meter classifies the versions in one index, and adds up their bytes.
 type meter struct {
 	Survey
-	filter *retain.Filter
-	policy retention.Retained // without the snapshots
+	lifetimes *contents.Lifetimes
+	filter    *retain.Filter
+	policy    retention.Retained // without the snapshots
 
 	spans  map[ids.Ino]Span
 	shares map[string]*Share // by holders and snapshot
 	key    []byte            // scratch
 }
 
-func newMeter(s Survey, names index.Reader) *meter {
+func newMeter(s Survey, x *index.Index, names index.Reader) *meter {
 	m := &meter{
-		Survey: s, filter: retain.RulesOf(names).Filter(),
+		Survey: s, lifetimes: contents.NewLifetimes(x), filter: retain.RulesOf(names).Filter(),
 		spans: map[ids.Ino]Span{}, shares: map[string]*Share{},
 	}
 	_, m.policy = retain.Retained(names)
@@ -132,9 +130,14 @@ func newMeter(s Survey, names index.Reader) *meter {
 	return m
 }
 
-// classify returns the claim of a superseded version, or false if it only awaits garbage collection.
-func (m *meter) classify(ino ids.Ino, v index.Version) (claim, bool) {
-	row := retain.Row{Ino: ino, Key: v.Key, Since: v.Since, Until: v.Until}
+// rowOf is budget.RowOf.
+func (m *meter) rowOf(sub ids.Subgroup, v index.Version) retain.Row {
+	return budget.RowOf(m.lifetimes, sub, v)
+}
+
+// classify returns the claim of a row that has ended, or false if it only awaits garbage collection.
+func (m *meter) classify(row retain.Row) (claim, bool) {
+	ino := row.Ino
 	var snapshot hlc.Timestamp
 	for at := range m.filter.Snapshots(row) {
 		if snapshot != 0 {
@@ -146,20 +149,23 @@ func (m *meter) classify(ino ids.Ino, v index.Version) (claim, bool) {
 	switch {
 	case !m.filter.KeepsFor(m.policy, row):
 		return newClaim(ino, inSnapshot, snapshot), snapshot != 0
-	case v.Until <= m.Before:
+	case row.Until <= m.Before:
 		return newClaim(ino, old, snapshot), true
 	}
 	return newClaim(ino, recent, snapshot), true
 }
 
 // countRow is classify, and also counts the index row of the version.
-func (m *meter) countRow(ino ids.Ino, v index.Version) (c claim, retained bool) {
-	c, retained = m.classify(ino, v)
-	span := Span{Newest: v.Until}
-	if c.reason() != inSnapshot {
-		span.Oldest = v.Until
+func (m *meter) countRow(sub ids.Subgroup, v index.Version) (c claim, retained bool) {
+	row := m.rowOf(sub, v)
+	c, retained = m.classify(row)
+	if row.Since < row.Until {
+		span := Span{Newest: row.Until}
+		if c.reason() != inSnapshot {
+			span.Oldest = row.Until
+		}
+		m.spans[row.Ino] = m.spans[row.Ino].union(span)
 	}
-	m.spans[ino] = m.spans[ino].union(span)
 	if retained && m.Bytes {
 		m.add(Share{Bytes: budget.RowCost(v), Holders: []holder{c.holder}, Snapshot: c.snapshot})
 	}
@@ -199,10 +205,10 @@ func (s Survey) Measure(ctx context.Context, x *index.Index, names index.Reader,
 }
 
 func (s Survey) measure(ctx context.Context, x *index.Index, names index.Reader, store Store, limit int) (Part, error) {
-	m := newMeter(s, names)
+	m := newMeter(s, x, names)
 	for _, sub := range s.Shards {
 		for _, table := range contentsTables {
-			s.Only.superseded(ctx, x, sub, table, func(v index.Version) { m.countRow(contents.Owner(v.Key), v) })
+			s.Only.superseded(ctx, x, sub, table, func(v index.Version) { m.countRow(sub, v) })
 		}
 	}
 	for w := (window{}); s.Bytes && w.end != math.MaxUint64 && ctx.Err() == nil; {
@@ -230,7 +236,8 @@ func (s Survey) measure(ctx context.Context, x *index.Index, names index.Reader,
 // contentsTables has the tables of a data shard whose rows belong to files, each as the function that
 // returns the first key of a file.
 var contentsTables = []func(ids.Ino) []byte{
-	contents.AttrKey, contents.FirstChunkKey, contents.FirstExtentKey, contents.FirstUnattachedKey,
+	contents.AttrKey, contents.FirstChunkKey, contents.FirstExtentKey, contents.UnlinkedKey,
+	contents.FirstUnattachedKey,
 }
 
 // A reference is the claim of an extent on a range of a log record's data.
@@ -290,37 +297,39 @@ func (m *meter) collect(ctx context.Context, x *index.Index, w *window) {
 func (m *meter) extents(
 	ctx context.Context, x *index.Index, sub ids.Subgroup, files *Subtree, fn func(contents.Extent, claim),
 ) {
-	add := func(e contents.Extent, current bool) bool {
-		c := newClaim(e.Ino, live, 0)
-		until, ended := m.Unlinked[e.Ino]
-		if !ended && !current { // its row outlives a truncation, until a purge deletes it
-			until = x.Newest(sub)
-			ended = true
-		}
-		if ended {
-			key := e.Key()
-			since, _ := x.Since(sub, key, hlc.Latest)
-			c, _ = m.classify(e.Ino, index.Version{Key: key, Since: since, Until: max(until, since+1)})
-		}
-		fn(e, c)
-		return ctx.Err() == nil
-	}
-	for _, table := range []struct {
-		firstKey func(ids.Ino) []byte
-		current  func(r index.Reader, first, end ids.Ino, fn func(contents.Extent, bool) bool)
-	}{{contents.FirstChunkKey, contents.ChunkExtents}, {contents.FirstExtentKey, contents.Extents}} {
-		files.skipScan(sub, table.firstKey, func(first, end ids.Ino, wanted func(ids.Ino) bool) {
-			table.current(x.At(sub, x.Newest(sub)), first, end, func(e contents.Extent, current bool) bool {
-				return wanted(e.Ino) && add(e, current)
+	for _, firstKey := range []func(ids.Ino) []byte{contents.FirstChunkKey, contents.FirstExtentKey} {
+		files.skipScan(sub, firstKey, func(first, end ids.Ino, wanted func(ids.Ino) bool) {
+			x.Live(sub, firstKey(first), firstKey(end), func(key, value []byte, since hlc.Timestamp) bool {
+				if ctx.Err() != nil || !wanted(contents.Owner(key)) {
+					return false
+				}
+				e, _ := contents.DecodeExtent(key, value) // a corrupt extent counts as empty
+				fn(e, m.claimOfStored(sub, index.Version{Key: key, Value: value, Since: since, Until: hlc.Latest}))
+				return true
 			})
 		})
-		files.superseded(ctx, x, sub, table.firstKey, func(v index.Version) {
-			e, _ := contents.DecodeExtent(v.Key, v.Value) // a corrupt extent counts as empty
-			if c, retained := m.classify(e.Ino, v); retained {
+		files.superseded(ctx, x, sub, firstKey, func(v index.Version) {
+			e, _ := contents.DecodeExtent(v.Key, v.Value)
+			if c, retained := m.classify(m.rowOf(sub, v)); retained {
 				fn(e, c)
 			}
 		})
 	}
+}
+
+// claimOfStored returns the claim of an extent whose row has not been deleted. The extent takes space even
+// if no moment shows it, as when a program has a removed file open.
+func (m *meter) claimOfStored(sub ids.Subgroup, v index.Version) claim {
+	row := m.rowOf(sub, v)
+	if unlinked, ok := m.Unlinked[row.Ino]; ok {
+		row.Until = min(row.Until, unlinked)
+	}
+	if row.Until == hlc.Latest {
+		return newClaim(row.Ino, live, 0)
+	}
+	row.Until = max(row.Until, row.Since+1)
+	c, _ := m.classify(row)
+	return c
 }
 
 // divide assigns each byte of one log record to the references that cover it.

@@ -154,7 +154,7 @@ func testBytesCountOnce(t *testing.T, rng *rand.Rand) {
 			return true
 		})
 	}
-	m, all := newMeter(Survey{}, w.names()), window{end: 1 << 62, limit: 1 << 20}
+	m, all := newMeter(Survey{}, w.x, w.names()), window{end: 1 << 62, limit: 1 << 20}
 	m.extents(t.Context(), w.x, shard, nil, all.add)
 	all.sort()
 	byRecord := map[uint64][]reference{}

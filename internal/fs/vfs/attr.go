@@ -290,6 +290,5 @@ func (fs *FS) truncate(ctx context.Context, f *File, h *Handle, to int64) error 
 		}
 	}
 	h.gap.Fill(to, contents.MaxSize)
-	fs.Reaper.SchedulePrune(sub)
 	return nil
 }

@@ -19,7 +19,7 @@
 //
 // An FS holds no change that it has answered. Those are in the Store's outbox, which keeps their order.
 //
-// It also has a filelocks.Table, a quota.Enforcer and an orphans.Reaper. Package state says how a
+// It also has a filelocks.Table, a quota.Enforcer and a reclaim.Reaper. Package state says how a
 // call waits.
 //
 // # Terms

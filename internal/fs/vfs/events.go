@@ -104,8 +104,6 @@ func (fs *FS) onRemoteDataOp(sub ids.Subgroup, at hlc.Timestamp, encoded []byte)
 		if op.Closes {
 			fs.onOtherClose(op.Ino)
 		}
-	case contents.Truncate, contents.Drop:
-		fs.Reaper.SchedulePrune(sub)
 	}
 }
 

@@ -9,9 +9,9 @@ import (
 
 	"dfs/internal/fs/filelocks"
 	"dfs/internal/fs/losses"
-	"dfs/internal/fs/orphans"
 	"dfs/internal/fs/outbox"
 	"dfs/internal/fs/quota"
+	"dfs/internal/fs/reclaim"
 	"dfs/internal/fs/state"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/footprint"
@@ -123,7 +123,7 @@ type FS struct {
 	Atimes  *Atimes
 	Locks   *filelocks.Table
 	Quotas  *quota.Enforcer
-	Reaper  *orphans.Reaper
+	Reaper  *reclaim.Reaper
 	Pause   *state.Pause
 	Tasks   *state.Tasks
 	Changes *ChangeCounter
@@ -190,7 +190,7 @@ func New(ctx context.Context, cfg Config) *FS {
 	fs.Placer = &Placer{store: store, singles: &fs.singles}
 	fs.Cloner = &Cloner{store: store, reads: fs.Reads, placer: fs.Placer}
 	fs.Atimes = newAtimes(store, cfg.NoAtime, cfg.StrictAtime)
-	fs.Reaper = orphans.NewReaper(orphans.ReaperConfig{
+	fs.Reaper = reclaim.NewReaper(reclaim.ReaperConfig{
 		Store: store, Leases: fs.leases, Users: fs.files, Logger: fs.log, GroupTimeout: cfg.GroupTimeout,
 		Submit: fs.ops.send, Do: fs.ops.do, Evict: cfg.Kernel.Evict,
 	})

@@ -62,7 +62,6 @@ func (fs *FS) Open(ctx *state.Caller, h *Handle, killPrivileges bool) (unchanged
 			return false, err
 		}
 		h.advanceRun(runTruncated, res.Timestamp)
-		fs.Reaper.SchedulePrune(sub)
 	}
 	if state.IsRemote(fs.store, sub) {
 		_ = fs.Reads.Subscribe(ctx, f.Ino) // on failure, the next call fails too

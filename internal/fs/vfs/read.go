@@ -32,6 +32,10 @@ func (fs *FS) Read(
 		length, err = fs.Reads.readOnce(ctx, f, off, buf, earlier)
 		return err
 	})
+	if f.Live() && state.KindOf(err) == errs.Lost {
+		// The chunks of a file without a name keep no replaced bytes, not even for a read that is under way.
+		length, err = fs.Reads.readOnce(ctx, f, off, buf, earlier)
+	}
 	f.mutableState().reads.Add(1)
 	if err == nil && length == 0 && f.Live() {
 		// If this mount was absent for long, the other mounts may have deleted the file although it

@@ -12,6 +12,7 @@ import (
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/usage"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -25,6 +26,8 @@ type Store interface {
 	Events
 	Membership
 
+	// Format returns the data format that this mount may use.
+	Format() dataformat.Format
 	// Leases returns the leases and intents of this node.
 	Leases() Leases
 	// Rights returns the rights of this node to the contents of files.

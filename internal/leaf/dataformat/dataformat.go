@@ -22,6 +22,10 @@ const (
 	// Conditions lets an operation depend on the success of earlier operations that are still in flight.
 	Conditions Format = 37
 
+	// EndTimes records when a file has stopped using data whose rows are deleted later. It came with the
+	// same release as Conditions.
+	EndTimes = Conditions
+
 	// Oldest is the oldest format in which this binary can run a node or a client.
 	Oldest = First
 

@@ -11,8 +11,8 @@
 //
 // Between its garbage collections, each replica compresses the cold part of its log (compress.go).
 //
-// The leader of each group defragments the files in its shards (defragment.go), and frees the
-// unused ranges of their chunks (chunks.go).
+// The leader of each group defragments the files in its shards (defragment.go), and deletes the
+// rows that they no longer use (reclaim.go).
 //
 // Each replica erases all dead data from its log after a purge, after retention is shortened, and
 // at least once a day (erasure.go).

@@ -38,8 +38,12 @@ type erasureScope struct {
 	reach  time.Duration // see reachOf
 }
 
+// erasureRules ends the label of an erasure that has gone by contents.Lifetimes. Earlier releases have missed the
+// data whose rows were deleted after a purged file had left its path. So their erasures count for no purge.
+const erasureRules = 1
+
 func (s erasureScope) encode() []byte {
-	return codec.AppendUvarints(nil, s.purges, s.moves, uint64(s.at), uint64(s.reach))
+	return codec.AppendUvarints(nil, s.purges, s.moves, uint64(s.at), uint64(s.reach), erasureRules)
 }
 
 // reachOf returns a number that falls when a policy is shortened.
@@ -80,6 +84,9 @@ func (w *worker) noteDefragment(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp,
 func (w *worker) lastErasure() erasureScope {
 	d := codec.NewDecoder(w.Engine.GC().LastErasure())
 	s := erasureScope{d.Uvarint(), d.Uvarint(), hlc.Timestamp(d.Uvarint()), time.Duration(d.Uvarint())}
+	if d.Len() == 0 || d.Uvarint() < erasureRules {
+		s.purges = 0
+	}
 	if !d.Done() {
 		return erasureScope{at: w.Engine.Born(), reach: reachOf(retention.Default())}
 	}

@@ -3,6 +3,7 @@ package maintenance
 import (
 	"context"
 	"reflect"
+	"sync"
 	"time"
 
 	"dfs/internal/api/control"
@@ -60,26 +61,50 @@ func (w *worker) noteGarbage(at hlc.Timestamp) {
 	}
 }
 
-// notePunch records the files that have given up ranges of chunks, for checkPunched.
-func (w *worker) notePunch(sub ids.Subgroup, _ ids.NodeID, at hlc.Timestamp, op []byte) {
-	if inner, _, ok := group.Unwrap(op); ok && sub != ids.Namespace {
-		for _, r := range contents.Punched(inner) {
-			w.punched.Store(r.Ino, at)
-		}
-	}
+// lateDeletions describes the operations since the last check that have deleted rows after their end times.
+type lateDeletions struct {
+	mu       sync.Mutex
+	earliest hlc.Timestamp // no end time is earlier
+	last     hlc.Timestamp // of the last operation; 0 if there is none
+	previous hlc.Timestamp // the earliest end time of that operation, which outlasts a check
 }
 
-// checkPunched makes a run due if a file has given up a range of a chunk after its history was erased.
+// onApply is an engine callback.
+func (d *lateDeletions) onApply(sub ids.Subgroup, _ ids.NodeID, at hlc.Timestamp, op []byte) {
+	inner, _, ok := group.Unwrap(op)
+	if !ok || sub == ids.Namespace {
+		return
+	}
+	ended, isLate := contents.EarliestEnd(inner)
+	if !isLate {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if ended == hlc.Latest { // a Drop, whose Unlinked may have come before the last check
+		ended = d.previous
+	}
+	d.previous = ended
+	if d.last == 0 || ended < d.earliest {
+		d.earliest = ended
+	}
+	d.last = at
+}
+
+// checkLateDeletions makes a run due if rows were deleted whose history may have been discarded already.
 //
-// Suppose that a large file is written and removed at once, in a directory that keeps no history. The run
-// that follows the erasure finds the file's chunks in use, because they have not expired yet. Nothing else
-// would call for another run, so the disks could stay full for a day.
-func (w *worker) checkPunched(names index.Reader) {
-	for key := range w.punched.Range {
-		at, _ := w.punched.LoadAndDelete(key)
-		if retain.HorizonOf(names, key.(ids.Ino)) == retain.Erased {
-			w.noteGarbage(at.(hlc.Timestamp))
-		}
+// Suppose that a large file is removed in a directory that keeps no history, and a program has the file open for
+// another minute. The run that follows the discarding finds the file's rows in use. Nothing else would call for
+// another run, so the disks could stay full for a day.
+func (w *worker) checkLateDeletions(names index.Reader) {
+	d := &w.lateDeletions
+	d.mu.Lock()
+	earliest := d.earliest
+	last := d.last
+	d.last = 0
+	d.mu.Unlock()
+	if last != 0 && earliest < retain.DiscardedBefore(names) {
+		w.noteGarbage(last)
 	}
 }
 
@@ -127,7 +152,7 @@ func (w *worker) roots(ctx context.Context) (current gcRoots, copied index.Reade
 		copied = rules
 		current.stamp = rules.stamp
 	}
-	w.checkPunched(names)
+	w.checkLateDeletions(names)
 	current.garbageAt = hlc.Timestamp(w.garbageAt.Load())
 	_, current.retained = retain.Retained(names)
 	current.pins = retain.ExpiredPins(names)

@@ -106,16 +106,16 @@ type Store interface {
 type worker struct {
 	*Tasks
 	Replica
-	gauge        gauge
-	eraser       eraser
-	compressor   compressor
-	activity     activity
-	reconfigured atomic.Bool   // budgets changed since the last census
-	drops        atomic.Uint64 // number of applied operations that delete a shard
-	garbageAt    atomic.Int64  // timestamp of the last operation whose garbage needs no history to expire
-	punched      sync.Map      // from ids.Ino to the timestamp of its last PunchChunks; see checkPunched
-	background   tasks.Group
-	settled      rules // see settledRules; owned by runGC
+	gauge         gauge
+	eraser        eraser
+	compressor    compressor
+	activity      activity
+	reconfigured  atomic.Bool   // budgets changed since the last census
+	drops         atomic.Uint64 // number of applied operations that delete a shard
+	garbageAt     atomic.Int64  // timestamp of the last operation whose garbage needs no history to expire
+	lateDeletions lateDeletions
+	background    tasks.Group
+	settled       rules // see settledRules; owned by runGC
 }
 
 // Attach adds a replica whose engine has not started. The caller must call run, which performs the
@@ -128,7 +128,7 @@ func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 	r.Engine.OnApply(w.applyHook(enforcements))
 	r.Engine.OnApply(w.activity.onApply)
 	r.Engine.OnApply(w.noteStreamTrim)
-	r.Engine.OnApply(w.notePunch)
+	r.Engine.OnApply(w.lateDeletions.onApply)
 	r.Engine.OnApply(w.noteDefragment)
 	w.eraser.staging = r.Engine
 	t.erasers.Store(r.ID, &w.eraser)
@@ -138,7 +138,7 @@ func (t *Tasks) Attach(r Replica) (run func(ctx context.Context)) {
 		defer t.erasers.CompareAndDelete(r.ID, &w.eraser)
 		all := []func(context.Context){
 			w.runGC, w.runRetention, w.runScopes, w.runGauge, w.runBudgets, w.runExpiry, w.runQuotas, w.runDefragmenter,
-			w.runChunkCollector, w.runChunkAudits,
+			w.runCollector, w.runChunkAudits,
 		}
 		if r.ID == group.Root { // it has no files, and there is one on each node
 			all = []func(context.Context){w.runGC, w.reportErasures}

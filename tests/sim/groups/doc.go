@@ -68,7 +68,7 @@
 // # Striping
 //
 // TestStriping gives each mount the real outbox.Outbox and package stripe with tiny chunks, and each node a
-// stripe.Collector for all shards (striping.go). The mounts write, append, truncate, punch, copy, delete and read six
+// reclaim.Collector for all shards (striping.go). The mounts write, append, truncate, punch, copy, delete and read six
 // files, between their operations on the namespace. Further faults are aimed at the steps of a chunk: the home
 // group or the chunk's group loses power, the writer is killed, fenced or paused, or the chunk expires. Groups fill
 // up. One run in eight has a disaster, and another rewinds a group. So that a chunk can expire in a short run,

@@ -10,6 +10,7 @@ import (
 
 	"dfs/internal/fs/fsstore"
 	"dfs/internal/fs/losses"
+	"dfs/internal/fs/reclaim"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/fs/vfs"
@@ -154,7 +155,7 @@ func (r slowRights) BeforeChange(ctx index.Scope, f namespace.FileRef) error {
 
 // collectChunks frees the unused ranges of chunks now and then, as a node does.
 func (k *kernel) collectChunks() {
-	collector := stripe.Collector{Router: k.router, Physical: k.physical, Scheduler: k.scheduler()}
+	collector := reclaim.Collector{Router: k.router, Physical: k.physical}
 	for {
 		k.sleep(k.y.delay(300 * time.Millisecond))
 		sub := ids.Subgroup(1 + k.y.rng.IntN(dataShards))

@@ -8,6 +8,7 @@ import (
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/outbox"
+	"dfs/internal/fs/reclaim"
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
@@ -24,7 +25,7 @@ const (
 	maxAimed               = 8        // faults of a run that are aimed at a chunk
 )
 
-// A striping gives each mount the real outbox.Outbox, stripe.Writer and stripe.Reader, and each node a stripe.Collector.
+// A striping gives each mount the real outbox.Outbox, stripe.Writer and stripe.Reader, and each node a reclaim.Collector.
 // This file has the workload and the faults, and striping_check.go and striping_order.go have the checkers.
 type striping struct {
 	*scenario
@@ -155,7 +156,7 @@ func (p *process) roomyShards() (roomy [][]ids.Subgroup) {
 
 // collect is the collector of a node. It works on all shards, so that the collectors race.
 func (y *striping) collect(p *process) {
-	collector := stripe.Collector{Router: p.router, Physical: p.physical, Scheduler: p.scheduler()}
+	collector := reclaim.Collector{Router: p.router, Physical: p.physical}
 	for {
 		alarms := y.alarms
 		p.awaitFor(y.delay(y.duration/2), func() bool { return y.alarms != alarms })

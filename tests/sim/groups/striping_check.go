@@ -286,8 +286,8 @@ func checkChunks(all shardIndexes) {
 	var known []contents.FileRange
 	for sub := ids.Subgroup(1); sub <= dataShards; sub++ {
 		state := all[sub].At(sub, hlc.Latest)
-		contents.Unattached(state, 0, math.MaxUint64, func(r contents.FileRange) bool {
-			known = append(known, r)
+		contents.Unattached(state, 0, math.MaxUint64, func(u contents.UnattachedRange) bool {
+			known = append(known, u.FileRange)
 			return true
 		})
 		contents.Extents(state, 0, math.MaxUint64, func(x contents.Extent, _ bool) bool {
@@ -345,8 +345,8 @@ func (y *striping) leftover(all shardIndexes) (err error) {
 		}
 		contents.Extents(state, 0, math.MaxUint64, found)
 		contents.ChunkExtents(state, 0, math.MaxUint64, found)
-		contents.Unattached(state, 0, math.MaxUint64, func(r contents.FileRange) bool {
-			err = cmp.Or(err, fmt.Errorf("shard %d has the unattached range %+v", sub, r))
+		contents.Unattached(state, 0, math.MaxUint64, func(u contents.UnattachedRange) bool {
+			err = cmp.Or(err, fmt.Errorf("shard %d has the unattached range %+v", sub, u.FileRange))
 			return false
 		})
 		if reserved := contents.Reserved(state, stripedQuota); reserved != 0 {

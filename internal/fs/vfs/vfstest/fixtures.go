@@ -126,9 +126,7 @@ func (s *Store) GC() {
 	for sub := range s.subgroups() {
 		s.edit(sub, func(tx *index.Tx, _ hlc.Timestamp) {
 			visible := fsmachine.Machine{}.Visible(s.Index(sub), s.Rows(ids.Namespace))
-			rows, _ := s.Index(sub).Sweep(sub, func(key []byte, since, until hlc.Timestamp) bool {
-				return visible(sub, key, since, until)
-			}).Next(1 << 20)
+			rows, _ := s.Index(sub).Sweep(sub, func(v index.Version) bool { return visible(sub, v) }).Next(1 << 20)
 			tx.DeleteRows(rows)
 		})
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
-	"dfs/internal/fs/stripe"
+	"dfs/internal/fs/reclaim"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// chunkPeriod is the pause between two searches for unused ranges of chunks.
-	chunkPeriod = time.Second
+	// collectPeriod is the pause between two searches for rows that files no longer use.
+	collectPeriod = time.Second
 	// firstAuditDelay is the time from the start of a replica to its first audit of chunks. After a
 	// rewind, the chunks of the forgotten operations have expired by then.
 	firstAuditDelay = 2 * contents.ChunkTerm
@@ -24,12 +24,12 @@ const (
 	maxAuditPause   = 24 * time.Hour
 )
 
-func (w *worker) chunkCollector() stripe.Collector {
-	return stripe.Collector{Router: w.cfg.Router, Physical: w.Engine.Physical, Scheduler: w.scheduler}
+func (w *worker) collector() reclaim.Collector {
+	return reclaim.Collector{Router: w.cfg.Router, Physical: w.Engine.Physical}
 }
 
-// collectsChunks reports whether this node looks after the chunks of the replica's shards.
-func (w *worker) collectsChunks() bool {
+// auditsChunks reports whether this node audits the chunks of the replica's shards.
+func (w *worker) auditsChunks() bool {
 	return w.IsLeader() && w.cfg.Router.Format() >= dataformat.Striping
 }
 
@@ -39,12 +39,12 @@ func (w *worker) runChunkAudits(ctx context.Context) {
 	for pause := firstAuditDelay; w.scheduler.Sleep(ctx, pause) == nil; {
 		began := w.scheduler.Instant()
 		var owned []ids.Subgroup
-		for sub := ids.Subgroup(1); int(sub) <= w.cfg.Shards && w.collectsChunks(); sub++ {
+		for sub := ids.Subgroup(1); int(sub) <= w.cfg.Shards && w.auditsChunks(); sub++ {
 			if w.State(sub) == group.Owned {
 				owned = append(owned, sub)
 			}
 		}
-		deleted, err := w.chunkCollector().Audit(ctx, owned...)
+		deleted, err := w.collector().Audit(ctx, owned...)
 		if deleted > 0 {
 			w.Logger.Info("deleted data that no file has used since a loss or a restore", "bytes", deleted)
 		}
@@ -55,25 +55,26 @@ func (w *worker) runChunkAudits(ctx context.Context) {
 	}
 }
 
-// runChunkCollector frees the unused ranges of chunks until ctx ends. It does so for the files of the
+// runCollector prunes garbage and frees the unused ranges of chunks until ctx ends. It does so for the files of the
 // shards that this node leads.
-func (w *worker) runChunkCollector(ctx context.Context) {
-	clean := map[ids.Subgroup]hlc.Timestamp{} // the newest operation when a shard was last found without ranges
-	w.scheduler.Every(ctx, chunkPeriod, func() {
-		if !w.collectsChunks() {
-			return
-		}
-		for sub := ids.Subgroup(1); int(sub) <= w.cfg.Shards && ctx.Err() == nil; sub++ {
-			newest := w.Index.Newest(sub)
-			if w.State(sub) != group.Owned || newest == clean[sub] {
+func (w *worker) runCollector(ctx context.Context) {
+	type shardState struct {
+		newest hlc.Timestamp
+		format dataformat.Format
+	}
+	clean := map[ids.Subgroup]shardState{} // when each shard was last found without work
+	w.scheduler.Every(ctx, collectPeriod, func() {
+		for sub := ids.Subgroup(1); int(sub) <= w.cfg.Shards && w.IsLeader() && ctx.Err() == nil; sub++ {
+			current := shardState{w.Index.Newest(sub), w.cfg.Router.Format()}
+			if w.State(sub) != group.Owned || current == clean[sub] {
 				continue
 			}
-			remaining, err := w.chunkCollector().Collect(ctx, sub)
+			remaining, err := w.collector().Collect(ctx, sub)
 			if err != nil {
-				w.Logger.Debug("chunks will be freed later", "shard", sub, "reason", err)
+				w.Logger.Debug("unused data will be freed later", "shard", sub, "reason", err)
 			}
 			if !remaining {
-				clean[sub] = newest
+				clean[sub] = current
 			}
 		}
 	})

@@ -1,4 +1,4 @@
-package orphans_test
+package reclaim_test
 
 import (
 	"sync"
@@ -6,7 +6,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"dfs/internal/fs/contents"
 	"dfs/internal/fs/vfs"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
@@ -88,30 +87,6 @@ func TestNodeWithoutMountFreesSpace(t *testing.T) {
 	t.Cleanup(running.Wait)
 	running.Go(func() { vfs.RunUnmounted(t.Context(), store, nil) })
 	vfstest.Eventually(t, "the file is deleted", func() bool { return !store.HasContents(ino) && len(store.Orphans()) == 0 })
-}
-
-type noMembers struct{ *vfstest.Store }
-
-func (noMembers) Members() []ids.NodeID { return nil }
-
-// A member prunes the rows that a truncation has left. The mount of a backup is no member, and must not try.
-func TestOnlyMembersPrune(t *testing.T) {
-	fs := vfstest.NewMount(t)
-	ino := fs.CreateFile("f", unix.O_RDWR).File.Ino
-	sub := fs.Cluster.DataShard(ino)
-	for i := range int64(2 * contents.StepLimit) {
-		fs.Cluster.Must(sub, contents.Write{Ino: ino, Off: 2 * i}.Encode(), []byte("x"))
-	}
-	fs.Cluster.Must(sub, contents.Truncate{Ino: ino}.Encode())
-	for _, store := range []vfs.Store{noMembers{fs.Cluster}, fs.Cluster} {
-		fs.Cluster.Drain()
-		fs.Proxy.Store = store
-		fs.Reaper.ReapAndPrune(t.Context())
-		fs.Cluster.Drain()
-		if left := contents.HasGarbage(fs.Cluster.Rows(sub)); left != (store.Members() == nil) {
-			t.Errorf("with the members %v, garbage is left: %v", store.Members(), left)
-		}
-	}
 }
 
 func must(t testing.TB, err error) {

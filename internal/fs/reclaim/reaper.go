@@ -1,4 +1,4 @@
-package orphans
+package reclaim
 
 import (
 	"cmp"
@@ -11,9 +11,12 @@ import (
 	"time"
 
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/orphans"
 	"dfs/internal/fs/state"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
@@ -22,6 +25,7 @@ import (
 // Store is what a Reaper needs of the cluster. vfs.Store documents the methods.
 type Store interface {
 	state.Replica
+	Format() dataformat.Format
 	Self() ids.NodeID
 	Members() []ids.NodeID
 	Absent() []ids.NodeID
@@ -33,7 +37,7 @@ type Store interface {
 type ReaperConfig struct {
 	Store  Store
 	Leases state.Leases
-	Users  Users
+	Users  orphans.Users
 	Logger *slog.Logger
 	// GroupTimeout is how long the Reaper waits for a group before it skips the group for one round.
 	GroupTimeout time.Duration
@@ -46,7 +50,7 @@ type ReaperConfig struct {
 	Evict func([]ids.Ino)
 }
 
-// A Reaper deletes orphans (U9 in package vfs). Its rounds drive a Mount, by which each mount waives
+// A Reaper deletes orphans (U9 in package vfs). Its rounds drive an orphans.Mount, by which each mount waives
 // the orphans that it does not use, and the first of Store.Members deletes their inodes. The first
 // member is a node, because the IDs of clients follow those of nodes. Its Reaper does the rest of
 // the work:
@@ -59,19 +63,15 @@ type ReaperConfig struct {
 // other nodes leave the deletions to the first member, so the cluster would otherwise free no space.
 //
 // A remote namespace does not report new orphans, so the reaper polls. Only the first member's poll
-// takes a round trip: the other mounts read rows that they have cached. The reaper also prunes garbage,
-// the index rows of truncated and dropped files, but only in local shards.
+// takes a round trip: the other mounts read rows that they have cached.
 type Reaper struct {
-	Mount *Mount
+	Mount *orphans.Mount
 
 	cfg   ReaperConfig
 	store Store
 
 	scheduler *tasks.Scheduler
 	wake      chan struct{}
-
-	mu     sync.Mutex
-	shards map[ids.Subgroup]struct{} // shards that may have garbage to prune
 
 	round     sync.Mutex       // held during a round, and guards the fields below
 	ranges    map[ids.Ino]bool // the records of reserved ranges that the previous round has seen
@@ -94,6 +94,8 @@ const (
 	maxParallelDrops = 16
 	// evictBatch keeps the message to the kernel small.
 	evictBatch = 256
+	// neverNamed is the time of unlinking for contents that never got an inode.
+	neverNamed hlc.Timestamp = 1
 )
 
 // ReapTime is the time within which a removed file that nobody uses is normally deleted. The reapers
@@ -104,18 +106,15 @@ const ReapTime = 5*reapMaxDelay + 2*reapPollInterval
 
 // NewReaper returns a Reaper with a new Mount.
 func NewReaper(cfg ReaperConfig) *Reaper {
-	r := &Reaper{
-		cfg: cfg, store: cfg.Store, scheduler: cfg.Store.Scheduler(),
-		wake: make(chan struct{}, 1), shards: map[ids.Subgroup]struct{}{},
-	}
-	r.Mount = New(Config{
+	r := &Reaper{cfg: cfg, store: cfg.Store, scheduler: cfg.Store.Scheduler(), wake: make(chan struct{}, 1)}
+	r.Mount = orphans.New(orphans.Config{
 		Cluster: reaperCluster{cfg.Store, &r.cfg}, Users: cfg.Users, Wake: r.Poke, Batch: reapBatch,
 		Monotonic: r.scheduler.Now,
 	})
 	return r
 }
 
-// reaperCluster implements Cluster.
+// reaperCluster implements orphans.Cluster.
 type reaperCluster struct {
 	Store
 	cfg *ReaperConfig
@@ -135,21 +134,9 @@ func (r *Reaper) Poke() {
 	tasks.Poke(r.wake)
 }
 
-// SchedulePrune schedules the deletion of a shard's garbage, unless the shard is remote.
-func (r *Reaper) SchedulePrune(sub ids.Subgroup) {
-	if state.IsRemote(r.store, sub) {
-		return
-	}
-	r.mu.Lock()
-	r.shards[sub] = struct{}{}
-	r.mu.Unlock()
-	r.Poke()
-}
-
 // Run performs rounds until ctx ends.
 func (r *Reaper) Run(ctx context.Context) {
 	ctx = state.AsBackground(ctx)
-	r.pruneLocalShards()
 	r.Poke()
 	nextPeriod := r.scheduler.Now() + reapPeriod
 	delay := reapDelay
@@ -162,7 +149,6 @@ func (r *Reaper) Run(ctx context.Context) {
 		r.scheduler.Select(ctx, wait, r.wake, nil, nil)
 		if now := r.scheduler.Now(); now >= nextPeriod {
 			nextPeriod = now + reapPeriod
-			r.pruneLocalShards()
 		}
 		if !r.awaitIdle(ctx, delay) {
 			return
@@ -181,16 +167,7 @@ func (r *Reaper) runRound(ctx context.Context) (postponed bool) {
 	if err := r.reap(ctx); err != nil && ctx.Err() == nil {
 		r.cfg.Logger.Warn("failed to delete removed files; will retry", "error", err)
 	}
-	r.pruneGarbage(ctx)
 	return r.postponed
-}
-
-// pruneLocalShards schedules the deletion of garbage that a crashed mount has left in the shards of
-// which this node has a replica.
-func (r *Reaper) pruneLocalShards() {
-	for _, sub := range state.DataShards(r.store) {
-		r.SchedulePrune(sub)
-	}
 }
 
 // awaitIdle waits until the reaper has not been poked for reapDelay, or reapMaxDelay has passed,
@@ -222,12 +199,11 @@ func (r *Reaper) reap(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var files []ids.Ino
-	var ranges []Record
+	var files, ranges []orphans.Record
 	seen := map[ids.Ino]bool{}
 	for _, o := range gone {
 		if o.Reserved == 0 {
-			files = append(files, o.Ino)
+			files = append(files, o)
 			continue
 		}
 		seen[o.Ino] = true
@@ -242,12 +218,15 @@ func (r *Reaper) reap(ctx context.Context) error {
 // dropUnused deletes contents that never got an inode. A mount that queues creations takes their
 // inode numbers from a reserved range, and stores the files' contents before their names. If the
 // mount dies in between, only the range leads to those contents.
-func (r *Reaper) dropUnused(ctx context.Context, ranges []Record) error {
-	var unused, ends []ids.Ino
+func (r *Reaper) dropUnused(ctx context.Context, ranges []orphans.Record) error {
+	var unused []orphans.Record
+	var ends []ids.Ino
 	ranges = ranges[:min(len(ranges), rangeBatch)] // the operation of forget wakes the reaper for the rest
 	err := index.Read(ctx, func(ctx index.Scope) error {
 		for _, o := range ranges {
-			unused = append(unused, o.Unused(r.store.Applied(ctx, ids.Namespace), o.Ino)...)
+			for _, ino := range o.Unused(r.store.Applied(ctx, ids.Namespace), o.Ino) {
+				unused = append(unused, orphans.Record{Ino: ino, Orphan: namespace.Orphan{Since: neverNamed}})
+			}
 			ends = append(ends, o.Ino)
 		}
 		return nil
@@ -262,7 +241,7 @@ func (r *Reaper) dropUnused(ctx context.Context, ranges []Record) error {
 }
 
 // drop deletes the contents of files whose inodes are gone, in the groups that are available.
-func (r *Reaper) drop(ctx context.Context, files []ids.Ino) error {
+func (r *Reaper) drop(ctx context.Context, files []orphans.Record) error {
 	dropped, err := r.dropContents(ctx, files)
 	return cmp.Or(r.forget(ctx, dropped), err)
 }
@@ -270,11 +249,11 @@ func (r *Reaper) drop(ctx context.Context, files []ids.Ino) error {
 // dropContents deletes the contents of files, group by group, and returns the files for which it
 // has succeeded. If a group fails, dropContents goes on with the other groups, and also returns the
 // error.
-func (r *Reaper) dropContents(ctx context.Context, files []ids.Ino) (dropped []ids.Ino, err error) {
-	shards := map[ids.Subgroup][]ids.Ino{}
-	for _, ino := range files {
-		sub := r.store.DataShard(ino)
-		shards[sub] = append(shards[sub], ino)
+func (r *Reaper) dropContents(ctx context.Context, files []orphans.Record) (dropped []ids.Ino, err error) {
+	shards := map[ids.Subgroup][]orphans.Record{}
+	for _, o := range files {
+		sub := r.store.DataShard(o.Ino)
+		shards[sub] = append(shards[sub], o)
 	}
 	for _, subs := range state.ByGroup(r.store, slices.Sorted(maps.Keys(shards))) {
 		if failure := r.dropIn(ctx, subs, shards); failure != nil {
@@ -283,8 +262,9 @@ func (r *Reaper) dropContents(ctx context.Context, files []ids.Ino) (dropped []i
 			continue
 		}
 		for _, sub := range subs {
-			dropped = append(dropped, shards[sub]...)
-			r.SchedulePrune(sub)
+			for _, o := range shards[sub] {
+				dropped = append(dropped, o.Ino)
+			}
 		}
 	}
 	return dropped, err
@@ -303,7 +283,7 @@ func (r *Reaper) forget(ctx context.Context, dropped []ids.Ino) error {
 // dropIn deletes the contents of files in some shards. That takes many small operations, so it runs
 // a bounded number concurrently: one at a time is slow, and all at once would delay other
 // operations.
-func (r *Reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.Subgroup][]ids.Ino) error {
+func (r *Reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.Subgroup][]orphans.Record) error {
 	type drop struct {
 		sub     ids.Subgroup
 		call    state.Call
@@ -313,8 +293,8 @@ func (r *Reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 	for subs := range slices.Chunk(subs, maxParallelDrops) {
 		first := len(drops)
 		for _, sub := range subs {
-			for batch := range slices.Chunk(files[sub], reapBatch) {
-				call, err := r.submit(ctx, sub, contents.Drop{Inos: batch}.Encode())
+			for _, op := range r.dropOps(files[sub]) {
+				call, err := r.submit(ctx, sub, op.Encode())
 				if err != nil {
 					return err
 				}
@@ -348,6 +328,25 @@ func (r *Reaper) dropIn(ctx context.Context, subs []ids.Subgroup, files map[ids.
 	return nil
 }
 
+// dropOps returns the operations that delete the contents of some files of one shard.
+func (r *Reaper) dropOps(files []orphans.Record) (ops []contents.Op) {
+	for batch := range slices.Chunk(files, reapBatch) {
+		var unlinked contents.Unlinked
+		var drop contents.Drop
+		for _, o := range batch {
+			drop.Inos = append(drop.Inos, o.Ino)
+			if o.Since != 0 {
+				unlinked.Files = append(unlinked.Files, contents.UnlinkedFile{Ino: o.Ino, At: o.Since})
+			}
+		}
+		if len(unlinked.Files) > 0 && r.store.Format() >= dataformat.EndTimes {
+			ops = append(ops, unlinked)
+		}
+		ops = append(ops, drop)
+	}
+	return ops
+}
+
 // submit submits an operation to a data shard. If the shard's group is unavailable, it fails after
 // a timeout and schedules another round, so that the other groups get their turn.
 func (r *Reaper) submit(ctx context.Context, sub ids.Subgroup, op []byte) (state.Call, error) {
@@ -356,50 +355,6 @@ func (r *Reaper) submit(ctx context.Context, sub ids.Subgroup, op []byte) (state
 	call, err := r.cfg.Submit(ctx, sub, op)
 	r.postponed = r.postponed || err != nil
 	return call, err
-}
-
-// pruneGarbage deletes the index rows left by large files that were truncated or dropped.
-func (r *Reaper) pruneGarbage(ctx context.Context) {
-	r.mu.Lock()
-	shards := r.shards
-	r.shards = map[ids.Subgroup]struct{}{}
-	r.mu.Unlock()
-	// The mount of a backup has local shards, but is no member and cannot change them.
-	if !slices.Contains(r.store.Members(), r.store.Self()) {
-		return
-	}
-	for _, subs := range state.ByGroup(r.store, slices.Sorted(maps.Keys(shards))) {
-		for len(subs) > 0 && r.prune(ctx, subs[0]) {
-			subs = subs[1:]
-		}
-		r.mu.Lock()
-		for _, sub := range subs {
-			r.shards[sub] = struct{}{}
-		}
-		r.mu.Unlock()
-	}
-}
-
-// prune deletes the garbage of a local shard, and reports whether it could.
-func (r *Reaper) prune(ctx context.Context, sub ids.Subgroup) bool {
-	if state.IsRemote(r.store, sub) {
-		return true
-	}
-	more, err := index.ReadValue(ctx, func(ctx index.Scope) bool {
-		return contents.HasGarbage(r.store.Applied(ctx, sub))
-	})
-	for more {
-		call, err := r.submit(ctx, sub, contents.Prune{Limit: contents.StepLimit}.Encode())
-		if err != nil {
-			return false
-		}
-		res, err := state.Await(ctx, call)
-		if err != nil || res.Kind != errs.OK {
-			return false
-		}
-		more, _ = contents.DecodeMore(res.Body)
-	}
-	return err == nil
 }
 
 // Reap does now what Run does shortly after files are removed: it waives the orphans that are not open

@@ -1,0 +1,128 @@
+package purge
+
+import (
+	"context"
+	"slices"
+
+	"dfs/internal/fs/reclaim"
+	"dfs/internal/index"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/namespace/retain"
+	"dfs/shards/group"
+	"dfs/shards/remote"
+)
+
+// freedMethod deletes the rows of the data that some files had stopped using by their Before. For each file, it
+// returns the Before that the purge needs. That is the present in place of hlc.Latest, and otherwise differs only
+// for undated history.
+const freedMethod remote.Method[freedRequest, []hlc.Timestamp] = "purge.freed"
+
+type freedRequest struct {
+	Subs  []ids.Subgroup      // the group's data shards
+	Files []retain.PurgedFile // the result is 0 for those in other shards
+	// DatedSince is the result of Service.datedSince.
+	DatedSince hlc.Timestamp `cbor:",omitempty"`
+}
+
+// free prepares the purge of the files that keep a name, and may change their Before. It returns the files that
+// lose history after their former Before.
+//
+// Such a file loses the data that it had stopped using by its Before. But garbage collection only erases rows that are
+// deleted. Suppose that a file with a secret is emptied, moved aside and purged, all within a second. The secret
+// is then still in the current rows of a garbage generation or a chunk. So free deletes those rows first (PG3).
+func (s Service) free(
+	ctx context.Context, names index.Reader, files []retain.PurgedFile,
+) (extended map[ids.Ino]hlc.Gap, _ error) {
+	var linked []*retain.PurgedFile
+	for i, f := range files {
+		if inode, _ := namespace.Stat(names, f.Ino); inode.Nlink > 0 {
+			linked = append(linked, &files[i])
+		}
+	}
+	if len(linked) == 0 {
+		return nil, nil
+	}
+	datedSince, err := s.datedSince(ctx)
+	if err != nil {
+		return nil, err
+	}
+	extended = map[ids.Ino]hlc.Gap{}
+	for batch := range slices.Chunk(linked, retain.MaxPurge) {
+		var asked []retain.PurgedFile
+		for _, f := range batch {
+			asked = append(asked, *f)
+		}
+		answers, err := askDataOwners(ctx, s.Router, freedMethod, func(subs []ids.Subgroup) freedRequest {
+			return freedRequest{subs, asked, datedSince}
+		})
+		if err != nil {
+			return nil, err
+		}
+		for i, f := range batch {
+			var needed hlc.Timestamp
+			for _, answer := range answers {
+				needed = max(needed, answer[i])
+			}
+			s.Router.Observe(needed) // a Before counts only up to the timestamp of the purge
+			if needed > f.Before {
+				extended[f.Ino] = hlc.Gap{After: f.Before - 1, Before: needed}
+			}
+			if needed > f.Before || f.Before == hlc.Latest {
+				f.Before = needed
+			}
+		}
+	}
+	return extended, nil
+}
+
+func (s Service) serveFreed(ctx context.Context, r *group.Replica, q freedRequest) ([]hlc.Timestamp, error) {
+	if err := catchUp(ctx, r, q.Subs); err != nil {
+		return nil, err
+	}
+	now := r.Engine.Progress().Time
+	collector := reclaim.Collector{Router: s.Router, Physical: r.Engine.Physical}
+	needed := make([]hlc.Timestamp, len(q.Files))
+	for i, f := range q.Files {
+		sub := ids.ShardOf(f.Ino, r.Engine.DataShards())
+		if !slices.Contains(q.Subs, sub) {
+			continue
+		}
+		if f.Before == hlc.Latest {
+			f.Before = now
+		}
+		// A write that is still on its way may get a timestamp before the file has left the path.
+		err := awaitFinal(ctx, r, sub, f.Before)
+		if err == nil {
+			err = collector.Free(ctx, f.Ino, f.Before)
+		}
+		if err == nil {
+			needed[i], err = s.coverUndated(ctx, r, f, q.DatedSince)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	// A crash must not bring any row back.
+	err := catchUp(ctx, r, q.Subs)
+	if err == nil && len(q.Subs) > 0 {
+		err = awaitFinal(ctx, r, q.Subs[0], r.Engine.Progress().Time)
+	}
+	if err == nil && !remote.Owns(r, q.Subs...) {
+		err = errs.Moved
+	}
+	return needed, err
+}
+
+// awaitFinal waits until no operation of a shard up to a timestamp can arrive or be lost.
+func awaitFinal(ctx context.Context, r *group.Replica, sub ids.Subgroup, at hlc.Timestamp) error {
+	if err := r.Engine.Observe(at); err != nil {
+		return err
+	}
+	if _, err := r.Engine.ReadAt(ctx, sub, at); errs.KindOf(err) != errs.BeforeBeginning {
+		return err
+	}
+	return nil
+}

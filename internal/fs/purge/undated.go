@@ -1,0 +1,116 @@
+package purge
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace/retain"
+	"dfs/shards/group"
+	"dfs/shards/remote"
+)
+
+// History from before dataformat.EndTimes is undated: the bytes in chunks count as ended only when they were deleted.
+// To erase such bytes, a purge must reach up to their deletion, and so takes some seconds of history from a
+// file that had left the path by then. The plan says so. If a snapshot would lose the file, the purge is refused.
+
+// freedPollPeriod is how often a replica looks whether undated data has been deleted.
+const freedPollPeriod = 250 * time.Millisecond
+
+// undatedMethod returns the latest contents.UndatedUntil of some shards.
+const undatedMethod remote.Method[[]ids.Subgroup, hlc.Timestamp] = "purge.undated"
+
+// datedSince returns a timestamp from which the history of all shards is dated, or 0 if the format has no end times.
+func (s Service) datedSince(ctx context.Context) (hlc.Timestamp, error) {
+	if s.Router.Format() < dataformat.EndTimes {
+		return 0, nil
+	}
+	answers, err := askDataOwners(ctx, s.Router, undatedMethod, func(subs []ids.Subgroup) []ids.Subgroup { return subs })
+	return slices.Max(append(answers, 1)), err
+}
+
+func serveUndated(ctx context.Context, r *group.Replica, subs []ids.Subgroup) (until hlc.Timestamp, _ error) {
+	if err := catchUp(ctx, r, subs); err != nil {
+		return 0, err
+	}
+	for _, sub := range subs {
+		until = max(until, contents.UndatedUntil(r.Index.At(sub, hlc.Latest)))
+	}
+	return until, r.Index.Err()
+}
+
+// coverUndated returns the Before that a file needs. r has the file's home shard.
+func (s Service) coverUndated(
+	ctx context.Context, r *group.Replica, f retain.PurgedFile, datedSince hlc.Timestamp,
+) (hlc.Timestamp, error) {
+	sub := ids.ShardOf(f.Ino, r.Engine.DataShards())
+	format := dataformat.EndTimes
+	if datedSince == 0 {
+		format = dataformat.Striping
+	} else if f.Before >= datedSince && !contents.HasUndated(r.Index.At(sub, f.Before), f.Ino) {
+		return f.Before, r.Index.Err()
+	}
+	for {
+		var freed hlc.Timestamp
+		var ok bool
+		err := index.Read(ctx, func(ctx index.Scope) error {
+			freed, ok = contents.FreedBy(format, r.Index, sub, f.Ino, f.Before, func(unused contents.FileRange) bool {
+				return s.hadBytes(ctx, unused)
+			})
+			return r.Index.Err()
+		})
+		switch {
+		case ok || err != nil:
+			return freed, err
+		case !remote.Owns(r, sub):
+			return 0, errs.Moved
+		}
+		if err := s.Router.Scheduler().Sleep(ctx, freedPollPeriod); err != nil {
+			return 0, err
+		}
+	}
+}
+
+// hadBytes reports whether the history of a chunk's shard has an extent in a range.
+func (s Service) hadBytes(ctx index.Scope, r contents.FileRange) (found bool) {
+	if err := s.Router.PeekLatest(ctx, r.Chunk.Shard); err != nil {
+		ctx.Fail(err)
+		return true
+	}
+	from := contents.ExtentKey(r.Ino, r.Chunk.Generation(), r.Off)
+	to := contents.ExtentKey(r.Ino, r.Chunk.Generation(), r.End())
+	s.Router.HistoryKeys(ctx, r.Chunk.Shard, from, to, func([]byte) bool {
+		found = true
+		return false
+	})
+	return found
+}
+
+// checkSnapshots fails if a snapshot shows one of some files within the time that the file would lose (PG2).
+func (p *plan) checkSnapshots(names index.Reader, extended map[ids.Ino]hlc.Gap) error {
+	if len(extended) == 0 {
+		return nil
+	}
+	files := slices.Sorted(maps.Keys(extended))
+	for _, s := range retain.AllSnapshots(names) {
+		hold, _ := retain.HoldAt(names, s.At)
+		for _, ino := range files {
+			rules := retain.RulesOf(names)
+			if !extended[ino].Contains(s.At) || !rules.InSnapshot(hold, ino) || rules.Purged(ino, s.At) {
+				continue
+			}
+			err := errs.New(errs.Busy, "the snapshot %q would lose the contents of %q, which is outside of the path: "+
+				"an earlier data format has stored them together with bytes that must be erased", s.Name, p.lastPath(ino))
+			return hint.Add(err, "copy that file out of the snapshot, and then remove the snapshot or purge the file too")
+		}
+	}
+	return nil
+}
