@@ -11,8 +11,8 @@ import (
 const (
 	tableLoss       = 'L' // sorts first, so that a move copies it before the rows that it keeps from collection
 	tableAttr       = 'a'
+	tableDating     = 'b'
 	tableChunk      = 'c'
-	tableDating     = 'd'
 	tableExtent     = 'e'
 	tableFence      = 'f'
 	tableGarbage    = 'g'

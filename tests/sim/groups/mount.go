@@ -247,6 +247,11 @@ func (w *worker) randomOperation(sub ids.Subgroup) (op, data []byte) {
 		checked = 0 // only the group of the namespace can tell, and the others must refuse
 	}
 	op, data = randomOperation(w.rng, sub, w.past, checked)
+	if w.s.striping != nil && mayOrphan(op) {
+		// The striped files have no inodes of their own. If one with the same number lost its name, the collectors
+		// would rightly keep no history of that file. TestHistories has striped files without names.
+		return w.randomOperation(sub)
+	}
 	if w.s.copies && sub != ids.Namespace && w.rng.IntN(2) == 0 {
 		op, data = largeCopy(w.rng, sub).Encode(), nil
 	}
@@ -254,6 +259,15 @@ func (w *worker) randomOperation(sub ids.Subgroup) (op, data []byte) {
 		return w.randomOperation(sub)
 	}
 	return op, data
+}
+
+// mayOrphan reports whether an operation of the namespace may take the last name of an inode.
+func mayOrphan(encoded []byte) bool {
+	switch op, _ := namespace.Decode(encoded); op.(type) {
+	case namespace.Unlink, namespace.Rmdir, namespace.Rename:
+		return true
+	}
+	return false
 }
 
 func (w *worker) submit(sub ids.Subgroup, op, data []byte, background bool) pendingCall {

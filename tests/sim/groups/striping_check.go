@@ -272,7 +272,7 @@ func (y *striping) checkRemoteExtents(all shardIndexes) {
 
 func checkStored(all shardIndexes, x contents.Extent, at hlc.Timestamp) {
 	sub := x.Chunk.Shard
-	contents.MapChunk(all[sub].At(sub, at), x.Ino, x.Remote(), func(p contents.Piece) bool {
+	contents.MapChunk(contents.HistoricalReader(all[sub], sub, at), x.Ino, x.Remote(), func(p contents.Piece) bool {
 		if p.Hole {
 			fail("GS48: SP1: at %v, file %d has %+v at offset %d, but the chunk lacks offset %d",
 				time.Duration(at-epoch), x.Ino, x.Remote(), x.FileOff, p.FileOff)

@@ -124,8 +124,8 @@ func (y *striping) notePunched(r contents.FileRange, at hlc.Timestamp) {
 
 // noteAttachments finds the ranges that an effect has attached and detached. state is the shard afterwards.
 func (y *striping) noteAttachments(e *effect, state index.Reader) {
-	contents.Extents(state, 0, math.MaxUint64, func(x contents.Extent, _ bool) bool {
-		if x.IsRemote() {
+	contents.Extents(state, 0, math.MaxUint64, func(x contents.Extent, current bool) bool {
+		if current && x.IsRemote() {
 			e.remote = append(e.remote, contents.FileRange{Ino: x.Ino, ChunkRange: x.Remote()})
 		}
 		return true
