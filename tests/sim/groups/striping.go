@@ -309,7 +309,7 @@ func (y *striping) isPlain(sub ids.Subgroup, op []byte) bool {
 	return err == nil
 }
 
-// isOnChunks reports whether package stripe has made an operation for its own purposes. y may be nil.
+// isOnChunks reports whether package stripe or package reclaim has made an operation for its own purposes. y may be nil.
 func (y *striping) isOnChunks(sub ids.Subgroup, op []byte) bool {
 	return y.isPlain(sub, op) && contents.AuthorOf(op).Node == 0
 }

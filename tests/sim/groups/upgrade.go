@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"dfs/internal/api/control"
+	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/ids"
@@ -184,7 +185,9 @@ func (m *machine) checkRelease(peer *machine) error {
 func (r recorder) Validate(f dataformat.Format, sub ids.Subgroup, op []byte) error {
 	err := r.Machine.Validate(f, sub, op)
 	if r.s.striping.isOnChunks(sub, op) {
-		r.s.upgrades.checkFormat(dataformat.Striping) // a Writer would hide a refusal
+		if contents.Validate(dataformat.First, op) != nil { // all but the Prune of a Collector
+			r.s.upgrades.checkFormat(dataformat.Striping) // a Writer would hide a refusal
+		}
 		return err
 	}
 	plain := r.s.striping.isPlain(sub, op)
