@@ -34,6 +34,9 @@
 // For example, the policy keeps one day, and /a has a snapshot from last week. At the snapshot's
 // timestamp /a/f is readable, and /b/g is not (rule 2). The root is readable only as a Path to /a.
 //
+// A row counts for the time during which its inode has used it, which may end before the row is deleted. The caller
+// of a Filter supplies that time; see Row.
+//
 // Rules.Readable applies all four rules. Some callers have a different question, and no answer to
 // these questions shows that a read of history is valid:
 //

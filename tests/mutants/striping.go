@@ -3,7 +3,7 @@ package mutants
 const (
 	stripeWriter    = "internal/fs/stripe/writer.go"
 	stripeStore     = "internal/fs/stripe/store.go"
-	stripeCollector = "internal/fs/stripe/collect.go"
+	stripeCollector = "internal/fs/reclaim/collector.go"
 	stripeReader    = "internal/fs/stripe/reader.go"
 )
 
@@ -17,23 +17,23 @@ var stripedFiles = []mutant{
 	one("punch a range before its detachment is durable", striping, stripeCollector,
 		"result, err := c.side().ApplyDurably(ctx, home,", "_, result, err := c.side().Apply(ctx, home,"),
 	one("punch ranges that were detached after the barrier", striping, stripeCollector,
-		"c.findDue(ctx, home, at, at)", "c.findDue(ctx, home, hlc.Latest, at)"),
+		"c.findDue(ctx, s, format, at, at)", "c.findDue(ctx, s, format, hlc.Latest, at)"),
 	one("attach a range after its expiry", striping, "internal/fs/contents/attach.go",
 		"if c.now > int64(a.Expires) {", "if c.now < 0 {"),
 	one("attach a copy after its expiry", striping, "internal/fs/contents/chunk_copy.go",
-		"return unattached && now <= int64(p.Chunk.Expires())", "return unattached"),
+		" && c.now <= int64(p.Chunk.Expires())", ""),
 
 	// SP2: the home shard knows of all bytes.
 	one("write to a chunk before its opening is durable", striping, stripeStore,
 		"result, err := w.side().ApplyDurably(context.Background(), home,",
 		"_, result, err := w.side().Apply(context.Background(), home,"),
 	one("write to a chunk after its expiry", striping, "internal/fs/contents/chunk.go",
-		"if f.c.now > int64(r.Chunk.Expires()) {", "if f.c.now < 0 {"),
+		"if f.c.now > int64(r.Chunk.Expires()) ||", "if f.c.now < 0 ||"),
 	one("forget a range before its deletion is durable", striping, stripeCollector,
 		"calls = append(calls, call)", "_ = call"),
 	one("an overwrite of a whole extent leaks its range", striping, "internal/fs/contents/change.go",
-		"f.c.detach(old.first(length))", ""),
-	one("an audit deletes no bytes that a rewind has orphaned", striping, "internal/fs/stripe/audit.go",
+		"f.c.detach(old.first(length), f.c.endTime())", ""),
+	one("an audit deletes no bytes that a rewind has orphaned", striping, "internal/fs/reclaim/audit.go",
 		"if err != nil || len(suspects) == 0 {", "if err != nil || len(suspects) >= 0 {"),
 
 	// OX1: the order of a mount's operations.

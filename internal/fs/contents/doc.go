@@ -22,19 +22,24 @@
 //	                        if any; Written relative to ctime, unless it equals mtime; last,
 //	                        Called, OtherCtime and Remapped relative to ctime, if 128, 64 and 32
 //	                        are added to the format
+//	'b'                     the timestamp from which the history of chunks is dated; whether the shard
+//	                        had chunks then
 //	'c' inode opened(8) offset
-//	                        extent of a chunk, as below
+//	                        extent of a chunk, as below; if it is retired, then 0 and its end time
 //	'e' inode generation offset
 //	                        extent: length, LSN, offset within the log record's data;
 //	                        origin: inode number, timestamp, offset; checksum.Sum: CRC, the margins
 //	                        before and after; for a remote extent, the chunk: shard, timestamp
-//	'g' inode generation    marks the generation's extents as garbage; the offset that Prune has
-//	                        reached, or empty
+//	'f' opened(8) inode     fence of a chunk: the offset below which it takes no more bytes
+//	'g' inode generation    marks the generation's extents as garbage; unless they are 0, the offset
+//	                        that Prune has reached, and the end time
+//	'n' inode               when the file lost its last name
 //	'q' quota               bytes charged to the quota
 //	'r' quota               bytes reserved for the quota
 //	's'                     bytes in the live extents of the shard's files, number of 'g' records;
 //	                        unless both are 0, bytes in remote extents and bytes in chunks
-//	'u' inode opened(8) end unattached range of a chunk: shard, length, quota, whether it was attached
+//	'u' inode opened(8) end unattached range of a chunk: shard, length, quota, whether it is closed;
+//	                        the end time, unless it is 0
 //
 // The format and flags are single bytes, times are signed varints, and other numbers are unsigned
 // varints. An operation is an opcode byte followed by its struct fields in declaration order, with
@@ -49,6 +54,11 @@
 // garbage, and a file that still exists starts the next generation. While HasGarbage is true, the caller
 // submits Prune operations, each of which deletes a bounded number of extents. The index
 // steps over deleted rows until it compacts them, so each Prune resumes where the last one stopped.
+//
+// # End times
+//
+// Some rows are thus deleted later than their file has stopped using their data. delete.go has the operations
+// that do so, and Lifetimes tells when each row was really in use. HistoricalReader needs no row outside of that time.
 //
 // # Sharing
 //
@@ -94,7 +104,7 @@
 //	O3  The byte counts of files, quotas and the shard equal the sums over live extents. A file's
 //	    extent count is an upper bound, and exact unless the file has been defragmented.
 //	O4  Later operations never change the result of a read at a timestamp, except that
-//	    DeclareLoss and DeclareRevival can make it fail.
+//	    DeclareLoss and DeclareRevival can make it fail, and so can the Drop of a file that had no name then.
 //	O5  A failed operation changes nothing.
 //	O6  Every record decodes. Every extent belongs to exactly one of these: its file's current generation,
 //	    a garbage generation, or a chunk. The count of garbage records is exact.
@@ -105,6 +115,8 @@
 //	    extent was cut or copied.
 //	O10 The remote extents and the unattached ranges of a file refer to disjoint ranges of its chunks. Only
 //	    OpenChunk adds to the bytes that they cover, and only ForgetRanges takes away.
+//	O11 The lifetime of a row with data ends when its file stopped using the data, whichever operation
+//	    deletes the row and however late. Only undated history is exempt (undated.go).
 //
 // Check verifies O2, O3, O6 and the first half of O10 over an entire state.
 package contents

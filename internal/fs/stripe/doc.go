@@ -5,7 +5,7 @@
 // change of the file is one operation of the home shard, so appends, truncations and history have one
 // order however the bytes are spread. Only the bytes go elsewhere: into chunks, which any shard can
 // store. A remote extent in the home shard refers to a range of a chunk. Package contents has the
-// rows and the operations, and this package has the three parties that use them.
+// rows and the operations. This package writes and reads chunks, and package reclaim frees them.
 //
 // # Writing
 //
@@ -35,12 +35,13 @@
 //
 // The home shard records each range of a chunk that no extent refers to. Such an unattached range is
 // either the part of a chunk that its writer has not used, or has been overwritten, truncated or
-// deleted. Collect deletes the range in the chunk's shard, and then the record. The deleted rows are
-// ordinary history under the file's inode number, so each replica applies retention, snapshots and
-// budgets to them without asking the home shard.
+// deleted. A reclaim.Collector deletes the range in the chunk's shard, and then the record. The deleted rows
+// are history under the file's inode number, and say when the file stopped using them. So each replica
+// applies retention, snapshots and budgets to them without asking the home shard.
 //
-// A chunk can be written and attached only for contents.ChunkTerm after its opening, by the timestamps
-// of the operations. Collect leaves a chunk alone until then. Nobody thus has to find out whether the
+// A range that has been attached cannot be attached again, so it can be freed at once. Any other range can be
+// written and attached for contents.ChunkTerm after the opening of its chunk, by the timestamps
+// of the operations. The Collector leaves such a range alone until then. Nobody thus has to find out whether the
 // writer is dead: a late WriteChunk cannot leave bytes behind, and a late write cannot attach bytes that
 // are gone. A writer that was merely slow gets errs.Expired, and stores its data again.
 //
@@ -51,11 +52,11 @@
 //
 // # Invariants
 //
-// SP1 and SP2 hold unless a group is rewound, which loses even durable operations. Collector.Audit
+// SP1 and SP2 hold unless a group is rewound, which loses even durable operations. The Collector's audit
 // then restores SP2, and Reader.Missing lists what SP1 no longer covers.
 //
-//	SP1  If a remote extent is visible at a timestamp, the chunk's shard has its bytes at that
-//	     timestamp, after any crash.
+//	SP1  If a remote extent is visible at a timestamp, a historical read of the chunk's shard finds
+//	     its bytes at that timestamp, after any crash.
 //	SP2  Each byte that a shard stores in a chunk belongs to a remote extent or to an unattached range
 //	     of the file's home shard.
 //	SP3  A byte of a chunk is written at most once.

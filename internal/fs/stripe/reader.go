@@ -233,7 +233,7 @@ func (f fileRead) readPieces(pieces []contents.RemotePiece, off int64, p []byte)
 // readChunks serves a request for ranges of one shard.
 //
 // The newest state of the shard usually has the bytes, even for a read of history, and needs no barrier.
-// If the file has replaced the bytes, the shard still had them at the timestamp of the home shard's
+// If the file has replaced the bytes, the shard's history has them at the timestamp of the home shard's
 // state (SP1).
 func (f fileRead) readChunks(request contents.Request, p []byte) error {
 	shard := request.Ranges[0].Chunk.Shard

@@ -75,6 +75,7 @@ func newRoot() *cobra.Command {
   dfs-bench scrub                    # a client during a scrub
   dfs-bench transfer                 # the state transfer to a node that was absent
   dfs-bench removal                  # removing files with 50 idle clients against one
+  dfs-bench overwrite                # the space and the purge of a striped file that is overwritten
   dfs-bench scale                    # 12 nodes against 3`,
 		PersistentPreRunE: func(*cobra.Command, []string) error { return e.addRoundTrip() },
 		SilenceErrors:     true,
@@ -87,7 +88,7 @@ func newRoot() *cobra.Command {
 	root.AddCommand(newFS(e), newFailover(e), newUpgrade(e),
 		newMulticast(e), newReplication(e), newObjects(e), newScale(e),
 		newAgeing(e), newHistory(e), newReplicate(e), newIdle(e), newScrub(e), newDisks(e), newRebuild(e),
-		newTransfer(e), newBackup(e), newRemoval(e), newCompression(e), newMember(), newLoopback())
+		newTransfer(e), newBackup(e), newRemoval(e), newOverwrite(e), newCompression(e), newMember(), newLoopback())
 	return root
 }
 
