@@ -26,10 +26,11 @@ import (
 type model struct {
 	*cluster
 	rng     *rand.Rand
-	stripes bool     // see submitWrite
-	moments []moment // ascending
-	names   int      // used so far
-	purged  []file   // entirely, but still open
+	stripes bool                    // see submitWrite
+	moments []moment                // ascending
+	names   int                     // used so far
+	purged  []file                  // entirely, but still open
+	open    []contents.UnlinkedFile // removed, and not yet deleted
 
 	batches []batch // of the stream
 	head    streams.Position
@@ -154,11 +155,58 @@ func (m *model) cloneRange(source file, at hlc.Timestamp, off, length int, name 
 }
 
 func (m *model) remove(name string) {
-	inos := []ids.Ino{m.files()[name].ino}
-	m.set(m.do(namespace.Unlink{Parent: ids.RootIno, Name: name}).Timestamp, name, file{})
-	m.do(namespace.Reap{Inos: inos})
-	m.submit(shardOf(inos[0]), contents.Drop{Inos: inos}.Encode(), nil)
-	m.do(namespace.Dropped{Inos: inos})
+	m.removeOpen(name)
+	m.closeRemoved()
+}
+
+// removeOpen removes a file that a program has open.
+func (m *model) removeOpen(name string) {
+	ino := m.files()[name].ino
+	at := m.do(namespace.Unlink{Parent: ids.RootIno, Name: name}).Timestamp
+	m.set(at, name, file{})
+	m.open = append(m.open, contents.UnlinkedFile{Ino: ino, At: at})
+}
+
+// closeRemoved deletes the files of removeOpen, as the reaper does.
+func (m *model) closeRemoved() {
+	for _, f := range m.open {
+		inos := []ids.Ino{f.Ino}
+		m.do(namespace.Reap{Inos: inos})
+		m.submit(shardOf(f.Ino), contents.Unlinked{Files: []contents.UnlinkedFile{f}}.Encode(), nil)
+		m.submit(shardOf(f.Ino), contents.Drop{Inos: inos}.Encode(), nil)
+		m.do(namespace.Dropped{Inos: inos})
+	}
+	m.open = nil
+}
+
+// empty gives a file many extents and truncates it, so that the extents stay until a collector prunes them.
+func (m *model) empty(name string) {
+	f := m.files()[name]
+	op := contents.WriteMany{Ino: f.ino}
+	data := m.random(70)
+	for i := range data {
+		op.Parts = append(op.Parts, contents.Part{Off: int64(2 * i), Len: 1})
+		f.data = overwritten(f.data, 2*i, data[i:i+1])
+	}
+	m.set(m.submitWrite(op, data).Timestamp, name, f)
+	m.truncate(name, 0)
+}
+
+// leaveRows makes a change whose rows are deleted late, or deletes such rows.
+func (m *model) leaveRows(name string) {
+	switch m.rng.IntN(5) {
+	case 0:
+		m.empty(name)
+	case 1:
+		m.removeOpen(name)
+	case 2:
+		for _, f := range m.open {
+			m.submitWrite(contents.Write{Ino: f.Ino, Off: m.rng.Int64N(2000)}, m.random(1+m.rng.IntN(1500)))
+		}
+	default:
+		m.freeChunks()
+		m.collect()
+	}
 }
 
 // thin discards all moments before now, except for snapshots.
@@ -257,6 +305,8 @@ func (m *model) change(discardOneIn int) {
 	switch n := m.rng.IntN(20); {
 	case len(m.files()) < 3 || n < 2:
 		m.write(m.create(), 0, m.random(1+m.rng.IntN(3000)))
+	case n < 4:
+		m.leaveRows(name)
 	case n < 8:
 		m.write(name, m.rng.IntN(4000), m.random(1+m.rng.IntN(1500)))
 	case n < 9:

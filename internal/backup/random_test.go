@@ -70,6 +70,7 @@ func testRandomHistory(t *testing.T, seed uint64) {
 	if m.must(err); result.At != final || len(result.Damage)+len(result.LostFiles)+result.LostHistory > 0 {
 		t.Fatalf("the result is %+v, want the moment %d and no loss", result, final)
 	}
+	restored.freeChunks()
 	restored.collect()
 	if got, want := m.checkRestored(restored, final, false), m.checkRestored(m.cluster, final, false); got != want {
 		t.Errorf("the restored cluster has %d versions, and the original %d", got, want)
@@ -99,6 +100,7 @@ func testRandomHistory(t *testing.T, seed uint64) {
 		}
 		restored, result, err := restore(t, open(m.store), at, 3)
 		if err == nil {
+			restored.freeChunks()
 			restored.collect()
 			m.checkRestored(restored, at, len(result.LostFiles) > 0)
 			for name, f := range m.filesAt(at) {

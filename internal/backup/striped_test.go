@@ -86,6 +86,55 @@ func query(r index.Reader, readData gateway.ReadData, request, p []byte) (int, e
 	return q.Serve(r, p, readData)
 }
 
+// writeToChunk is model.write through a chunk.
+func (m *model) writeToChunk(name string, off int, data []byte) {
+	f := m.files()[name]
+	r := contents.ChunkRange{Chunk: contents.Chunk{Shard: shardOf(f.ino)%dataShards + 1}, Len: int64(len(data))}
+	open := contents.OpenChunk{Ino: f.ino, Shard: r.Chunk.Shard, Size: r.Len}
+	r.Chunk.Opened = m.submit(shardOf(f.ino), open.Encode(), nil).Timestamp
+	m.submit(r.Chunk.Shard, contents.WriteChunk{Ino: f.ino, Chunk: r.Chunk}.Encode(), data)
+	op := contents.Write{Ino: f.ino, Off: int64(off), Attached: contents.Attachment{ChunkRange: r, Expires: r.Chunk.Expires()}}
+	m.set(m.submit(shardOf(f.ino), op.Encode(), nil).Timestamp, name, file{f.ino, overwritten(f.data, off, data)})
+}
+
+// BA1, O11: before a round, the cluster has collected the rows that no moment shows: an extent of a chunk that was
+// split since, and those of a removed file. Each moment of the round can still be extracted and restored. So can
+// the history of a moment at which some ranges were detached, but not yet retired.
+func TestRowsThatEndEarly(t *testing.T) {
+	simulate(t, func(t *testing.T, m *model) {
+		m.startBackup(settings)
+		m.sync(false)
+		name := m.create()
+		removed := m.create()
+		m.writeToChunk(name, 0, m.random(3000))
+		m.writeToChunk(name, 3000, m.random(1000))
+		m.write(removed, 0, m.random(100))
+		m.removeOpen(removed)
+		m.submitWrite(contents.Write{Ino: m.open[0].Ino, Off: 100}, m.random(100))
+		m.write(name, 1000, m.random(100))
+		m.write(name, 3000, m.random(1000))
+		m.write(name, 2000, m.random(100))
+		m.closeRemoved()
+		m.freeChunks()
+		m.pass(time.Second)
+		m.collect()
+		m.write(name, 0, m.random(100))
+		m.sync(false)
+		for _, moment := range m.moments[1:] {
+			if result, err := m.checkExtracted(open(m.store), moment.at); err != nil || len(result.LostFiles) > 0 {
+				t.Fatalf("the moment %d is not whole: %+v, %v", moment.at, result, err)
+			}
+			restored, result, err := restore(t, open(m.store), moment.at, 3)
+			if m.must(err); len(result.Damage)+len(result.LostFiles)+result.LostHistory > 0 {
+				t.Fatalf("restored to %d: %+v", moment.at, result)
+			}
+			restored.freeChunks()
+			restored.collect()
+			m.checkRestored(restored, moment.at, false)
+		}
+	})
+}
+
 // BA1: a mount of a backup lists the ranges that the cluster had lost with the group of their chunk.
 func TestMountListsLostRanges(t *testing.T) {
 	var m *model

@@ -182,3 +182,33 @@ func TestValues(t *testing.T) {
 func anyKey(seen func(since, until hlc.Timestamp) bool) func(Version) bool {
 	return func(v Version) bool { return seen(v.Since, v.Until) }
 }
+
+// A deletion after Sweep.Complete stays known to ChangedKeys, although the value is not retained.
+func TestSweepKeepsRecentTombstones(t *testing.T) {
+	key := []byte("k")
+	for complete, want := range map[hlc.Timestamp]bool{19: true, 20: false} {
+		x := New(NewMem(), Config{})
+		tx := x.Begin()
+		tx.Writer(1, 10).Put(key, []byte("v"))
+		tx.Writer(1, 20).Delete(key)
+		if err := tx.Commit(); err != nil {
+			t.Fatal(err)
+		}
+		s := x.Sweep(1, func(v Version) bool { return v.Value == nil })
+		s.Complete = complete
+		rows, _ := s.Next(100)
+		tx = x.Begin()
+		tx.DeleteRows(rows)
+		if err := tx.Commit(); err != nil {
+			t.Fatal(err)
+		}
+		found := false
+		x.ChangedKeys(1, nil, nil, 15, 25, func([]byte) bool {
+			found = true
+			return false
+		})
+		if _, exists := x.At(1, 15).Get(key); exists || found != want {
+			t.Errorf("with Complete at %d, the value exists: %v; the deletion is found: %v", complete, exists, found)
+		}
+	}
+}

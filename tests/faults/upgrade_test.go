@@ -2,6 +2,7 @@ package faults
 
 import (
 	"bytes"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -22,6 +23,7 @@ import (
 	"dfs/internal/node"
 	"dfs/tests/loopdisk"
 	"dfs/tests/releases"
+	"dfs/tests/residue"
 	"dfs/tests/testenv"
 )
 
@@ -233,6 +235,25 @@ func (f *fleet) shareLarge() {
 	f.growLarge(laggingClient, 1)
 }
 
+// purgeEmptied empties a file with many extents, moves it aside at once, and purges its old path with the old release.
+// It returns the secret that the file had. Release 0.2.0 leaves the secret on the disks.
+func (f *fleet) purgeEmptied() (secret string) {
+	secret = rand.Text()
+	f.shell(`cd "$1"; for i in $(seq 70); do echo "$2" | dd of=leaked bs=8k seek=$i conv=notrunc,fsync status=none; done
+		: >leaked; mv leaked emptied; sleep 3; "$0" purge --yes leaked`, f.Old, f.path(1), secret)
+	return secret
+}
+
+// awaitGone waits until no node has a secret on its disk.
+func (f *fleet) awaitGone(secret string) {
+	f.t.Helper()
+	for _, n := range f.Nodes {
+		waitFor(f.t, fmt.Sprint(n, " to complete the purge of the old release"), func() bool {
+			return len(residue.Find(f.t, n.Config.Data, secret)) == 0
+		})
+	}
+}
+
 func (f *fleet) upgrade() *control.Upgrade { return f.wholeStatus().Upgrade }
 
 // awaitUpgrade waits until node 1 has heard from all nodes since their last start, and then checks its verdict.
@@ -276,6 +297,8 @@ func TestUpgrade(t *testing.T) {
 	f.expectMode(0o777, 1, upgradedClient)
 	f.growLarge(1, 9)
 	f.shell(`"$0" snapshot create first "$1"`, f.Old, f.path(1))
+	inSnapshot := f.large
+	secret := f.purgeEmptied()
 
 	t.Log("forward")
 	f.roll(f.New, 1, 2, upgradedClient)
@@ -287,6 +310,7 @@ func TestUpgrade(t *testing.T) {
 	f.expectMode(0o777, 1, 3, upgradedClient)
 	f.cutPower()
 	f.roll(f.New, 3, 4, 5)
+	f.awaitGone(secret)
 	f.expectMode(0o777, 3)
 	f.growLarge(upgradedClient, 4)
 	f.cutPower()
@@ -319,6 +343,9 @@ func TestUpgrade(t *testing.T) {
 	f.link(laggingClient)
 	f.checkFiles(f.path(1))
 	f.checkFiles(f.path(laggingClient))
+	for _, n := range []int{1, laggingClient} {
+		checkNoise(t, f.path(n, "@snapshots/first/large"), 1, inSnapshot)
+	}
 	f.checkBackup(target, key)
 	if changes { // the old release refuses the latest moment, and names one that it can read
 		f.shell(`get() { "$0" backup get "$target" /links0 --identity "$key" --to "$to" "$@"; }

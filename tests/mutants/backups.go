@@ -9,7 +9,7 @@ const (
 var backups = []mutant{
 	// A chain has all that was retained (BS1, BS2).
 	one("garbage collection ignores a capture", "./internal/backup TestSlowRoundKeepsItsCut", "shards/group/machine.go",
-		"if c.keeps(since, until) {", "if c.keeps(since, until) && false {"),
+		"if c.keeps(v.Since, v.Until) {", "if c.keeps(v.Since, v.Until) && false {"),
 	one("a backup reads streams as they are after the cut", "./internal/backup TestSlowRoundKeepsItsCut", shipper+"run.go",
 		"r.capture.Unversioned(sub, rows)", ""),
 	one("a backup misses keys whose history was collected", "./internal/backup TestOutage", shipper+"run.go",
@@ -81,7 +81,7 @@ var backups = []mutant{
 
 	// Only the files in excluded directories lack their data (BS1).
 	one("a backup uploads excluded files", "./internal/backup TestExcludedDirectory", shipper+"selection.go",
-		"if row.Since >= s.standings[ino].Until {", "if false {"),
+		"if firstUse(row) >= s.standings[ino].Until {", "if false {"),
 	one("a backup misses a tree that leaves an excluded directory", "./internal/backup TestExcludedDirectory",
 		shipper+"scope.go", "pending = append(pending, e.Ino)", ""),
 	one("a backup takes a copy of an excluded file for uploaded", "./internal/backup TestExcludedDirectory",

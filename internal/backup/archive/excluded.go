@@ -46,7 +46,7 @@ func (im *Image) leftOut() func(version) bool {
 		if ino == 0 || v.until > im.At && includedAtEnd(ino) {
 			return false
 		}
-		return !im.isIncluded(v, points)
+		return !im.isIncluded(v, points, 0)
 	}
 }
 
@@ -69,13 +69,18 @@ func retainedPoints(names index.Reader) []hlc.Timestamp {
 // The time of the write alone would not do. Suppose that only a snapshot has kept a version until
 // the full backup. The image does not know where the file was when the version was written. The
 // file would seem to have had no name, and a real loss would pass for an exclusion.
-func (im *Image) isIncluded(v version, points []hlc.Timestamp) bool {
+//
+// An extent of a chunk also serves the moments before its row, but only those after the timestamp servedAfter count.
+func (im *Image) isIncluded(v version, points []hlc.Timestamp, servedAfter hlc.Timestamp) bool {
 	ino := contents.Owner(v.Key)
 	first := v.Since
 	until := v.until
 	if e, err := contents.DecodeExtent(v.Key, v.Value); err == nil && e.Generation.IsChunk() {
-		first = min(first, e.Stored()) // the row may be a part of an older one, which it stands for
+		first = min(first, max(e.Stored(), servedAfter+1))
 		until = cmp.Or(e.Ended, until)
+	}
+	if until <= first {
+		return false
 	}
 	last := max(first, min(until-1, im.At))
 	from, _ := slices.BinarySearch(points, first)

@@ -378,7 +378,8 @@ func (im *Image) countUnlocatedDiscarded(ctx context.Context, sub ids.Subgroup) 
 			continue
 		}
 		// The round that has uploaded a version says which moments of the version's life were still retained.
-		cut := im.cuts[im.roundOf(v.Since)]
+		round := im.roundOf(v.Since)
+		cut := im.cuts[round]
 		if streams.IsKey(v.Key) { // a stream has no history, so only a cut can need the version
 			if cut < v.until {
 				count++
@@ -388,7 +389,11 @@ func (im *Image) countUnlocatedDiscarded(ctx context.Context, sub ids.Subgroup) 
 		if points[cut] == nil {
 			points[cut] = append(retainedPoints(im.rulesAt(cut)), cut)
 		}
-		if im.isIncluded(v, points[cut]) {
+		var previous hlc.Timestamp // the moments up to here are read as of their own rounds
+		if round > 0 {
+			previous = im.cuts[round-1]
+		}
+		if im.isIncluded(v, points[cut], previous) {
 			count++
 		}
 	}

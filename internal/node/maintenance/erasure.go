@@ -80,14 +80,20 @@ func (w *worker) noteDefragment(sub ids.Subgroup, _ ids.NodeID, _ hlc.Timestamp,
 	}
 }
 
-// lastErasure returns the scope of the replica's last complete erasure.
-func (w *worker) lastErasure() erasureScope {
-	d := codec.NewDecoder(w.Engine.GC().LastErasure())
+// decodeErasureScope parses the label of an erasure.
+func decodeErasureScope(label []byte) (_ erasureScope, ok bool) {
+	d := codec.NewDecoder(label)
 	s := erasureScope{d.Uvarint(), d.Uvarint(), hlc.Timestamp(d.Uvarint()), time.Duration(d.Uvarint())}
 	if d.Len() == 0 || d.Uvarint() < erasureRules {
 		s.purges = 0
 	}
-	if !d.Done() {
+	return s, d.Done()
+}
+
+// lastErasure returns the scope of the replica's last complete erasure.
+func (w *worker) lastErasure() erasureScope {
+	s, ok := decodeErasureScope(w.Engine.GC().LastErasure())
+	if !ok {
 		return erasureScope{at: w.Engine.Born(), reach: reachOf(retention.Default())}
 	}
 	return s

@@ -57,6 +57,18 @@ func TestPurgeIsErased(t *testing.T) {
 	}
 }
 
+// MT5: an erasure of release 0.2.0 may have missed purged data, so it counts for no purge.
+func TestErasureOfEarlierRelease(t *testing.T) {
+	want := erasureScope{purges: 1, moves: 2, at: 3, reach: 4}
+	if got, ok := decodeErasureScope(want.encode()); !ok || got != want {
+		t.Errorf("the label of this release gives %+v, %v", got, ok)
+	}
+	want.purges = 0
+	if got, ok := decodeErasureScope([]byte{1, 2, 3, 4}); !ok || got != want {
+		t.Errorf("the earlier label gives %+v, %v", got, ok)
+	}
+}
+
 // MT5: a shard that arrives may bring purged data along, so its new replica withdraws its claim.
 func TestMoveAfterPurge(t *testing.T) {
 	simulate(t, func(w *world) {
