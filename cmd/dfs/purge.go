@@ -160,6 +160,8 @@ type auditReport struct {
 	Erased  []ids.NodeID `json:"erased"`
 	Pending []ids.NodeID `json:"pending"`
 	Absent  []ids.NodeID `json:"absent"` // part of Pending
+
+	Incomplete bool `json:"incomplete,omitempty"` // the purge must be run again
 }
 
 // mountedPath returns the absolute form of a path from the root of the filesystem, given that of the
@@ -206,6 +208,7 @@ func newAuditReport(m mountcall.Mount, dir string, r mountcall.PurgeRecord) audi
 	return auditReport{
 		Time: r.At.Time(), Path: mountedPath(m, dir, r.Path), Files: r.Files, UID: r.UID, Origin: r.Origin.Name(),
 		Erased: append(none, r.Erased...), Pending: append(none, r.Pending...), Absent: append(none, r.Absent...),
+		Incomplete: r.Incomplete,
 	}
 }
 
@@ -260,12 +263,12 @@ func (e *env) runPurge(
 		return nil, errs.Wrap(errs.KindOf(err), err, "the purge is incomplete, and can be repeated")
 	}
 	for deadline := time.Now().Add(flags.wait); ; time.Sleep(purgePollPeriod) {
-		records, dir, err := history.Purges(ctx, t.Mount, id)
-		if err != nil || len(records) == 0 {
+		audit, err := history.Purges(ctx, t.Mount, id)
+		if err != nil || len(audit.Records) == 0 {
 			err = errs.Wrap(errs.KindOf(err), err, "the contents are purged, and the nodes go on erasing them")
 			return nil, hint.Add(err, "to see which are done: dfs purge --list %s", hint.Quote(t.Mount.Dir))
 		}
-		r := newAuditReport(t.Mount, dir, records[0])
+		r := newAuditReport(t.Mount, audit.Dir, audit.Records[0])
 		if len(r.Pending) == len(r.Absent) || time.Now().After(deadline) {
 			return &r, nil
 		}
@@ -339,6 +342,9 @@ func (r purgeReport) resultText() string {
 }
 
 func (r auditReport) progressText() string {
+	if r.Incomplete {
+		return "incomplete: purge the path again"
+	}
 	text := "erased on " + ids.Names(r.Erased)
 	if len(r.Pending) > 0 {
 		text += "; pending on " + ids.Names(r.Pending)
@@ -350,13 +356,16 @@ func (r auditReport) progressText() string {
 }
 
 func (e *env) listPurges(ctx context.Context, m mountcall.Mount, asJSON bool) error {
-	records, dir, err := history.Purges(ctx, m, 0)
+	audit, err := history.Purges(ctx, m, 0)
 	if err != nil {
 		return err
 	}
+	if audit.Unchecked {
+		e.say("a group did not answer, so an incomplete purge may not be marked; see dfs status")
+	}
 	reports := []auditReport{}
-	for _, r := range records {
-		reports = append(reports, newAuditReport(m, dir, r))
+	for _, r := range audit.Records {
+		reports = append(reports, newAuditReport(m, audit.Dir, r))
 	}
 	if asJSON {
 		return e.printPurgeJSON(reports)

@@ -166,6 +166,17 @@ func purgedBefore(r index.Reader, ino ids.Ino) hlc.Timestamp {
 // PurgedKey returns the key of the row that exists if any version of a file has been purged.
 func PurgedKey(ino ids.Ino) []byte { return table.InoKey(table.Purged, ino, 0) }
 
+// PartlyPurged returns the files of which a purge has spared the later versions, in ascending order.
+func PartlyPurged(r index.Reader) (files []PurgedFile) {
+	r.Scan(PurgedKey(0), []byte{table.Purged + 1}, func(k, _ []byte) bool {
+		if before := hlc.Timestamp(numberAt(r, k)); before != hlc.Latest {
+			files = append(files, PurgedFile{table.KeyIno(k), before})
+		}
+		return true
+	})
+	return files
+}
+
 // ErasedOn returns the number of Purge operations whose data is not on a node; see ReportErasure.
 func ErasedOn(r index.Reader, node ids.NodeID) uint64 {
 	return max(numberAt(r, erasureKey(node)), numberAt(r, []byte{table.Erasure}))

@@ -16,8 +16,8 @@ func IsUntouched(r index.Reader) bool {
 	return HoldsChanged(r) == 0 && windowStart(r) == 0 && GetBudget(r).Trims == 0
 }
 
-// DiscardedBefore returns a timestamp from which garbage collection keeps every version of every
-// file. The exception is the extents of a deleted file whose horizon is Erased. A backup compares
+// DiscardedBefore returns a timestamp from which garbage collection keeps every version that a file
+// has used, and every deletion. The exception is a deleted file whose horizon is Erased. A backup compares
 // the result with the timestamp that it is uploading, to learn whether rows may have vanished
 // meanwhile.
 func DiscardedBefore(r index.Reader) hlc.Timestamp {

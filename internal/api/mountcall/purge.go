@@ -87,6 +87,9 @@ type PurgesReply struct {
 	Dir     string // as in PurgeReply
 	Records []PurgeRecord
 	More    bool // call again for the records after these
+
+	// Unchecked is true if PurgeRecord.Incomplete is unknown, because a group did not answer.
+	Unchecked bool `cbor:",omitempty"`
 }
 
 // A PurgeRecord is the audit record of a purge, and its progress.
@@ -101,4 +104,8 @@ type PurgeRecord struct {
 	Erased  []ids.NodeID // the nodes that have erased the data from all of their replicas
 	Pending []ids.NodeID // the other nodes of the cluster
 	Absent  []ids.NodeID // those of Pending that are unreachable
+
+	// Incomplete is true if release 0.2.0 has run the purge, and has overlooked bytes that only another purge of
+	// the path erases. It is not set in the reply to a request with an ID.
+	Incomplete bool `cbor:",omitempty"`
 }

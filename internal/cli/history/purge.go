@@ -122,14 +122,15 @@ func deletionError(parent *os.Root, name string, err error) error {
 		"make its directory writable; if either is immutable or append-only, clear that with chattr -ia")
 }
 
-// Purges returns the audit record with an ID, or all for 0, oldest first. dir is as in
-// mountcall.PurgeReply.
-func Purges(ctx context.Context, m mountcall.Mount, id uint64) (all []mountcall.PurgeRecord, dir string, _ error) {
-	for req := (mountcall.PurgesRequest{ID: id}); ; req.After = all[len(all)-1].Number {
+// Purges returns the audit record with an ID, or all for 0, in one reply.
+func Purges(ctx context.Context, m mountcall.Mount, id uint64) (all mountcall.PurgesReply, _ error) {
+	for req := (mountcall.PurgesRequest{ID: id}); ; req.After = all.Records[len(all.Records)-1].Number {
 		reply, err := mountcall.Purges.Do(ctx, m, req)
-		all = append(all, reply.Records...)
+		all.Dir = reply.Dir
+		all.Records = append(all.Records, reply.Records...)
+		all.Unchecked = all.Unchecked || reply.Unchecked
 		if err != nil || !reply.More {
-			return all, reply.Dir, err
+			return all, err
 		}
 	}
 }

@@ -77,14 +77,39 @@ func (o PunchChunks) applyUndated(c *change) (errs.Kind, []byte) {
 	return errs.OK, encodeSize(int64(finished))
 }
 
-// HasUndated reports whether a file has data that awaits deletion, and that it had stopped using before
-// dataformat.EndTimes. r is a state of the file's home shard.
-func HasUndated(r index.Reader, ino ids.Ino) (found bool) {
+// HadUndated reports whether a file had data that awaited deletion at a timestamp, and that it had stopped using
+// before dataformat.EndTimes. x has the file's home shard sub.
+func HadUndated(x *index.Index, sub ids.Subgroup, ino ids.Ino, at hlc.Timestamp) bool {
+	then := x.At(sub, at)
+	return hasUndatedRange(then, ino) || HadGarbage(then, ino, 0) || HadUndatedChunks(x, sub, ino, at)
+}
+
+// HadUndatedChunks is HadUndated for only the chunks of garbage generations. A purge of release 0.2.0 has overlooked
+// those if a budget or a keep rule had discarded the record of the generation.
+func HadUndatedChunks(x *index.Index, sub ids.Subgroup, ino ids.Ino, at hlc.Timestamp) bool {
+	detached := lastDeletion(x, sub, lastRemoteGarbage(x.At(sub, at), ino), at)
+	return detached > at && hasUndatedRange(x.At(sub, detached), ino)
+}
+
+func hasUndatedRange(r index.Reader, ino ids.Ino) (found bool) {
 	Unattached(r, ino, ino+1, func(u UnattachedRange) bool {
 		found = u.Ended == 0
 		return !found
 	})
-	return found || HadGarbage(r, ino, 0)
+	return found
+}
+
+// lastRemoteGarbage returns the key of the last remote extent in each garbage generation of a file. Prune deletes
+// the extents of a generation in order.
+func lastRemoteGarbage(r index.Reader, ino ids.Ino) [][]byte {
+	last := map[Generation][]byte{}
+	Extents(r, ino, ino+1, func(e Extent, current bool) bool {
+		if !current && e.IsRemote() {
+			last[e.Generation] = e.Key()
+		}
+		return true
+	})
+	return slices.Collect(maps.Values(last))
 }
 
 // FreedBy returns a timestamp by which the rows had been deleted of all bytes that a file did not use at the
@@ -96,15 +121,7 @@ func HasUndated(r index.Reader, ino ids.Ino) (found bool) {
 func FreedBy(
 	f dataformat.Format, x *index.Index, sub ids.Subgroup, ino ids.Ino, at hlc.Timestamp, hadBytes func(FileRange) bool,
 ) (_ hlc.Timestamp, ok bool) {
-	// Prune deletes the extents of a generation in order, and detaches the remote ones.
-	lastExtents := map[Generation][]byte{}
-	Extents(x.At(sub, at), ino, ino+1, func(e Extent, current bool) bool {
-		if !current && e.IsRemote() {
-			lastExtents[e.Generation] = e.Key()
-		}
-		return true
-	})
-	pruned := slices.Collect(maps.Values(lastExtents))
+	pruned := lastRemoteGarbage(x.At(sub, at), ino)
 	if f < dataformat.EndTimes {
 		scanGarbage(x.At(sub, at), ino, ino+1, func(g garbage) bool {
 			pruned = append(pruned, g.key())

@@ -139,3 +139,28 @@ func TestFreedByCoversGarbageForEarlierNodes(t *testing.T) {
 		}
 	}
 }
+
+// The chunks of a garbage generation are undated if their Prune was, even if a later format has come since.
+func TestHadUndatedChunks(t *testing.T) {
+	for format, want := range map[dataformat.Format]bool{dataformat.Striping: true, dataformat.EndTimes: false} {
+		h := newHarness(t)
+		h.format = format
+		const size = maxInlineDelete + 1
+		chunk := h.open(2, size, 0)
+		for off := range int64(size) {
+			h.must(Append{Ino: 2, Attached: h.store(2, chunk, off, "x")}, nil)
+		}
+		written := h.now
+		h.must(Truncate{Ino: 2}, nil)
+		emptied := h.now
+		h.must(Prune{}, nil)
+		h.format = dataformat.EndTimes
+		h.collect()
+		if got := HadUndatedChunks(h.x, shard, 2, emptied); got != want {
+			t.Errorf("in format %d, the result is %v", format, got)
+		}
+		if HadUndatedChunks(h.x, shard, 2, written) || HadUndatedChunks(h.x, shard, 2, h.now) {
+			t.Errorf("in format %d, a file without garbage has undated chunks", format)
+		}
+	}
+}

@@ -196,7 +196,7 @@ func (Machine) Visible(x *index.Index, names index.Reader) statemachine.RowFilte
 			return true
 		}
 		if sub != ids.Namespace {
-			servesEarlier := row.Ino != 0 && contents.ServesEarlier(x, sub, row.Since, row.Until)
+			servesEarlier := row.Ino != 0 && contents.ServesEarlier(x, sub, v.Since, v.Until)
 			row.Since = 0
 			return servesEarlier && filter.Keeps(row)
 		}

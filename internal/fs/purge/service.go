@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
@@ -67,6 +68,7 @@ func (s Service) Register() {
 	sharingMethod.Handle(s.Router, serveSharing)
 	freedMethod.Handle(s.Router, s.serveFreed)
 	undatedMethod.Handle(s.Router, serveUndated)
+	missedMethod.Handle(s.Router, serveMissed)
 }
 
 func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply mountcall.PurgeReply, err error) {
@@ -171,12 +173,18 @@ func (s Service) list(
 	size := 0
 	records := retain.PurgeRecords(names)
 	slices.SortFunc(records, func(a, b retain.PurgeRecord) int { return cmp.Compare(a.Number, b.Number) })
+	var incomplete map[uint64]bool
+	if q.ID == 0 && s.Router.Format() >= dataformat.EndTimes { // a caller with an ID awaits its own purge
+		incomplete, err = s.findIncomplete(ctx, r, records)
+		reply.Unchecked = err != nil
+	}
 	for _, p := range records {
 		if p.Number <= q.After || q.ID != 0 && p.ID != q.ID {
 			continue
 		}
 		out := mountcall.PurgeRecord{
 			Number: p.Number, At: p.At, Origin: p.Origin, UID: p.UID, Path: p.Path, Files: p.Total,
+			Incomplete: incomplete[p.Number],
 		}
 		size += itemBytes + len(out.Path) + 8*len(nodes)
 		if size > replyBytes {

@@ -22,8 +22,12 @@ import (
 // To erase such bytes, a purge must reach up to their deletion, and so takes some seconds of history from a
 // file that had left the path by then. The plan says so. If a snapshot would lose the file, the purge is refused.
 
-// freedPollPeriod is how often a replica looks whether undated data has been deleted.
-const freedPollPeriod = 250 * time.Millisecond
+const (
+	// freedPollPeriod is how often a replica looks whether undated data has been deleted.
+	freedPollPeriod = 250 * time.Millisecond
+	// missedTimeout is how long the list of purges waits for a group. The list must work while groups are down.
+	missedTimeout = 2 * time.Second
+)
 
 // undatedMethod returns the latest contents.UndatedUntil of some shards.
 const undatedMethod remote.Method[[]ids.Subgroup, hlc.Timestamp] = "purge.undated"
@@ -55,7 +59,7 @@ func (s Service) coverUndated(
 	format := dataformat.EndTimes
 	if datedSince == 0 {
 		format = dataformat.Striping
-	} else if f.Before >= datedSince && !contents.HasUndated(r.Index.At(sub, f.Before), f.Ino) {
+	} else if f.Before >= datedSince && !contents.HadUndated(r.Index, sub, f.Ino, f.Before) {
 		return f.Before, r.Index.Err()
 	}
 	for {
@@ -113,4 +117,43 @@ func (p *plan) checkSnapshots(names index.Reader, extended map[ids.Ino]hlc.Gap) 
 		}
 	}
 	return nil
+}
+
+// missedMethod returns those of some purged files whose purge has left undated bytes in chunks.
+const missedMethod remote.Method[freedRequest, []ids.Ino] = "purge.missed"
+
+func serveMissed(_ context.Context, r *group.Replica, q freedRequest) (missed []ids.Ino, _ error) {
+	for _, f := range q.Files {
+		sub := ids.ShardOf(f.Ino, r.Engine.DataShards())
+		if slices.Contains(q.Subs, sub) && contents.HadUndatedChunks(r.Index, sub, f.Ino, f.Before) {
+			missed = append(missed, f.Ino)
+		}
+	}
+	return missed, r.Index.Err()
+}
+
+// findIncomplete returns the numbers of the purges that must be repeated, among records in ascending order. r has
+// the namespace. The nodes complete all other purges of release 0.2.0 by themselves, but these need more history
+// erased than the user has agreed to.
+func (s Service) findIncomplete(
+	ctx context.Context, r *group.Replica, records []retain.PurgeRecord,
+) (incomplete map[uint64]bool, _ error) {
+	ctx, cancel := s.Router.Scheduler().WithTimeout(ctx, missedTimeout)
+	defer cancel()
+	incomplete = map[uint64]bool{}
+	for batch := range slices.Chunk(retain.PartlyPurged(r.Index.At(ids.Namespace, hlc.Latest)), sharingBatch) {
+		answers, err := askDataOwners(ctx, s.Router, missedMethod, func(subs []ids.Subgroup) freedRequest {
+			return freedRequest{Subs: subs, Files: batch}
+		})
+		if err != nil {
+			return nil, err
+		}
+		for _, ino := range slices.Concat(answers...) {
+			purged, _ := r.Index.Since(ids.Namespace, retain.PurgedKey(ino), hlc.Latest)
+			if i := slices.IndexFunc(records, func(p retain.PurgeRecord) bool { return p.At >= purged }); i >= 0 {
+				incomplete[records[i].Number] = true
+			}
+		}
+	}
+	return incomplete, nil
 }
