@@ -23,7 +23,7 @@ import (
 // So the restore of a single file looks for companions: files in the same directory that only make sense together with
 // it. It refuses if a companion is not what it was. No list of names is involved. Two files are companions if
 //
-//  1. one consists of pages, and the other is named after it and is not a copy of it, as shop.db.wal is;
+//  1. one consists of pages, and the other is named after it and looks like its log (logs.go), as shop.db.wal does;
 //  2. both are binary and were written in turns while they stayed open, as the log and the data of Berkeley DB are; or
 //  3. both are binary or have the same stem, and one is a log that its own program removed after it had updated the
 //     other, as LevelDB and HSQLDB do.
@@ -235,8 +235,11 @@ func (p *planner) isChangedCompanion(it *item, file *pairedFile, name string) (b
 	if err != nil {
 		return false, err
 	}
-	if isLogOf(other, file) || isLogOf(file, other) {
-		return true, nil
+	for _, pair := range [][2]*pairedFile{{other, file}, {file, other}} {
+		isLog, err := p.isLogOf(it.src.Dir, pair[0], pair[1])
+		if isLog || err != nil {
+			return isLog, err
+		}
 	}
 	binary := isBinary(file.head) && isBinary(other.head) && p.req.To == ""
 	if binary && inTurns(p.writesOf(file, it.src.at), p.writesOf(other, it.src.at)) {
@@ -244,12 +247,6 @@ func (p *planner) isChangedCompanion(it *item, file *pairedFile, name string) (b
 	}
 	related := binary || stemOf(name) == stemOf(file.name)
 	return related && (p.wasCheckpointed(it, other, file) || p.wasCheckpointed(it, file, other)), nil
-}
-
-// isLogOf is rule 1.
-func isLogOf(log, main *pairedFile) bool {
-	isCopy := len(log.head) >= magicSize && bytes.HasPrefix(main.head, log.head[:magicSize])
-	return isNamedAfter(log.name, main.name) && main.isPaged() && !isCopy
 }
 
 // A write is a change of a file's contents.

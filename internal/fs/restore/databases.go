@@ -17,7 +17,7 @@ import (
 // A database consists of several files, and locks one of them at most. This file has the rules by which a restore
 // finds that a program is using the files that it would change. A lock protects
 //
-//   - its own file, and the files that are named after it, as db-wal is;
+//   - its own file, and the files that are named after it and may be its log, as db-wal may (logs.go);
 //   - if the locked file is too small to hold a page, and so exists only to be locked: its whole directory. If the restore
 //     is of a part of that directory, the lock protects only the binary files of its owner. Otherwise the lock of a cron
 //     job would stop all restores in a home directory;

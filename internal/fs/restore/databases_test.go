@@ -80,6 +80,68 @@ func TestCompanions(t *testing.T) {
 	}
 }
 
+// logHead begins like the write-ahead log of SQLite.
+const logHead = "\x37\x7f\x06\x82\x00\x2d\xe2\x18\x00\x00\x10\x00\x00\x00\x00\x00" +
+	"saltsaltchecksum\x00\x00\x00\x02\x00\x00\x00\x02"
+
+// A file that is named after another one stops the restore of either only if it looks like a log. Each
+// command has its own process here.
+func TestLookalikes(t *testing.T) {
+	t.Parallel()
+	fill := strings.NewReplacer(
+		"LOG", logHead,
+		"TAR1", "first-member"+strings.Repeat("\x00", sectorSize-12),
+		"TAR2", "other-member"+strings.Repeat("\x00", 2*sectorSize-12),
+		"EDITED", "yet-a-member"+strings.Repeat("\x00", sectorSize-12),
+		"XZ", "\xfd7zXZ\x00"+strings.Repeat("\x00\x01", 20),
+		"CIPHER", strings.Repeat("\x00"+strings.Repeat("\xa7", 127), 4),
+		"SUM", strings.Repeat("0f", 32),
+	)
+	for name, c := range map[string]struct {
+		before, after, path, locked string
+		refused                     bool
+	}{
+		"a log":                     {"write f PAGE", "write f OTHER; write f.copy LOG", "f", "", true},
+		"a log of a removed file":   {"write f PAGE", "write f-wal LOG; rm f", "f", "", true},
+		"a log that was removed":    {"write f PAGE; write f-wal LOG", "rm f-wal; rm f", "f", "", true},
+		"a log of a locked file":    {"write f PAGE; write f-wal LOG", "rm f-wal", "f-wal", "f", true},
+		"a copy of a later version": {"write f TAR1", "write f TAR2; write f.copy TAR2; rm f", "f", "", false},
+		"a copy of the present":     {"write f TAR1", "write f.copy TAR2; write f TAR2", "f", "", false},
+		"a copy that was edited":    {"write f TAR1", "write f.copy EDITED; rm f", "f", "", false},
+		"a file after the removal":  {"write f TAR1", "rm f; write f.copy TAR2", "f", "", false},
+		"the copy itself":           {"write f TAR1; write f.copy TAR1; write f TAR2", "rm f.copy; rm f", "f.copy", "", false},
+		"a compressed copy":         {"write f TAR1", "write f.xz XZ; rm f", "f", "", false},
+		"an encrypted copy":         {"write f TAR2", "write f.gpg CIPHER; rm f", "f", "", false},
+		"a checksum":                {"write f PAGE; write f.sha256 SUM", "rm f.sha256; rm f", "f", "", false},
+		"a short note":              {"write f PAGE", "write f.copy todo; rm f", "f", "", false},
+		"a copy of a locked file":   {"write f PAGE; write f.copy PAGE", "rm f.copy", "f.copy", "f", false},
+		"a dump of a locked file":   {"write f PAGE; write f.sql SUM", "write f.sql SUMSUM", "f.sql", "f", false},
+		"a directory beside a lock": {"write f PAGE; mkdir f.d", "rm f.d", "f.d", "f", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel() // a refusal for a lock waits for lockPatience
+			w := newWorld(t)
+			process := uint32(100)
+			run := func(script string) (at hlc.Timestamp) {
+				for command := range strings.SplitSeq(script, ";") {
+					process++
+					at = w.runProgram(process, fill.Replace(command))
+				}
+				return at
+			}
+			req := request{Path: c.path, At: run(c.before)}
+			run(c.after)
+			if c.locked != "" {
+				w.lock(c.locked, false)
+			}
+			err := w.restore(0, req, nil)
+			if refused := errs.KindOf(err) == errs.Busy; refused != c.refused || !refused && err != nil {
+				t.Errorf("%v, want a refusal: %v", err, c.refused)
+			}
+		})
+	}
+}
+
 // The output that another program has removed is no log of its source.
 func TestRemovedOutputIsNoCompanion(t *testing.T) {
 	w := newWorld(t)

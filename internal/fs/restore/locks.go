@@ -29,6 +29,12 @@ const (
 	maxHeldLocks = 4096
 )
 
+// changesPath reports whether an item gives its path another file, or changes the file there.
+func (it *item) changesPath() bool { return it.isNew() || it.moved || !it.isDir() && it.update }
+
+// leavesPath reports whether the restore removes or renames an entry.
+func (e *entry) leavesPath() bool { return e.surplus() || e.item != nil && e.item.path != e.path }
+
 // sensitive returns the live entries on which a lock means that a program uses what the plan changes. openDirs
 // is the result of job.openDirs.
 func (p *plan) sensitive(openDirs map[string]bool) (found []*entry) {
@@ -38,19 +44,19 @@ func (p *plan) sensitive(openDirs map[string]bool) (found []*entry) {
 	mark := func(name string) {
 		changed[name] = true
 		for _, base := range basesOf(name) {
-			changed[base] = true
+			changed[base] = changed[base] || !p.lookalikes[name]
 		}
 		for dir := path.Dir(name); !above[dir]; dir = path.Dir(dir) {
 			above[dir] = true
 		}
 	}
 	for _, it := range p.items {
-		if it.isNew() || it.moved || !it.isDir() && it.update {
+		if it.changesPath() {
 			mark(it.path)
 		}
 	}
 	for _, e := range p.entries {
-		if e.surplus() || e.item != nil && e.item.path != e.path {
+		if e.leavesPath() {
 			mark(e.path)
 		}
 	}

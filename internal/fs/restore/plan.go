@@ -70,6 +70,9 @@ type plan struct {
 	binaries  []*entry // the live files that lose their contents and are not text
 	lastInode ids.Ino  // the newest inode before the planner read the live tree
 
+	// lookalikes has the changing paths that are named after a locked file, but are not its log.
+	lookalikes map[string]bool
+
 	// The steps, in the order in which they run.
 	asides    []rename // out of the way of earlyDirs
 	earlyDirs []*item
@@ -178,7 +181,8 @@ func (p *planner) make(src *source) error {
 	} else {
 		err = p.addTree(cur)
 	}
-	for _, step := range []func() error{p.match, p.order, p.findDatabases, p.checkRetained, p.checkLimits} {
+	steps := []func() error{p.match, p.order, p.findDatabases, p.findLookalikes, p.checkRetained, p.checkLimits}
+	for _, step := range steps {
 		if err == nil {
 			err = step()
 		}
