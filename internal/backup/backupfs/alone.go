@@ -84,6 +84,7 @@ func (noOutbox) Reserve(context.Context, *outbox.File, ids.Ino, uint32, int) (ou
 func (noOutbox) Write(context.Context, outbox.Write) (state.Call, error) { return nil, errs.ReadOnly }
 func (noOutbox) MayBuffer(ids.Ino, int) bool                             { return false }
 func (noOutbox) Pass(context.Context) error                              { return nil }
+func (noOutbox) Deliver(context.Context) error                           { return nil }
 func (noOutbox) ReportClose(ids.Ino, any)                                {}
 func (noOutbox) SendCloses(context.Context)                              {}
 

@@ -18,12 +18,12 @@ func Apply(f dataformat.Format, w index.Writer, now hlc.Timestamp, op []byte, da
 }
 
 func (c *change) apply(op []byte) (errs.Kind, []byte) {
-	o, author, err := decode(op)
+	o, t, err := decode(op)
 	if err != nil {
 		return errs.Invalid, nil
 	}
 	c.begins = Begins(op)
-	c.author = author
+	c.trailer = t
 	if a := AttachmentOf(o); a.Len > 0 {
 		return c.applyAttached(o, a)
 	}
@@ -159,6 +159,7 @@ func (o Touch) apply(c *change) (errs.Kind, []byte) {
 		if a, ok := Stat(c.w, t.Ino); ok && a.Set&AtimeSet != 0 && t.applies(a.Atime, a.Ctime) {
 			a.Atime = t.At
 			a.First = false
+			a.Returned = 0
 			c.w.Put(AttrKey(t.Ino), a.Encode())
 		}
 	}
@@ -174,6 +175,7 @@ func (o Charge) apply(c *change) (errs.Kind, []byte) {
 			c.charge(o.Quota, a.Bytes)
 			a.Quota = o.Quota
 			a.First = false
+			a.Returned = 0
 			c.w.Put(AttrKey(ino), a.Encode())
 		}
 	}

@@ -53,6 +53,7 @@ type Attr struct {
 	Written             int64      // last change of the contents; equals Mtime unless that was set later
 	Author              ids.Author // of the operation that last set Ctime
 	Called              int64      // if that was a Fill, the time of the call, which stat(2) shows instead
+	Returned            int64      // if a buffered write has made this version, see WithReturned; otherwise 0
 
 	// These times are for late writes (O8). They are 0 if there has been no such change.
 	OtherCtime int64 // last change by a mount other than Author.Node
@@ -92,6 +93,7 @@ const (
 	calledBit     = 0x80
 	otherCtimeBit = 0x40
 	remappedBit   = 0x20
+	returnedBit   = 0x10
 
 	firstBit   = 0x80 // Attr.First; these bits share a byte with the TimeMask
 	quotaBit   = 0x40 // the record includes Quota
@@ -136,7 +138,8 @@ func (a *Attr) Encode() []byte {
 	}
 	b = a.appendOptionalTime(b, calledBit, a.Called)
 	b = a.appendOptionalTime(b, otherCtimeBit, a.OtherCtime)
-	return a.appendOptionalTime(b, remappedBit, a.Remapped)
+	b = a.appendOptionalTime(b, remappedBit, a.Remapped)
+	return a.appendOptionalTime(b, returnedBit, a.Returned)
 }
 
 // appendOptionalTime adds a time to a record and sets its bit, unless the time is 0.
@@ -184,7 +187,8 @@ func DecodeAttr(b []byte) (Attr, error) {
 	a.Called = d.optionalTime(format&calledBit != 0, a.Ctime)
 	a.OtherCtime = d.optionalTime(format&otherCtimeBit != 0, a.Ctime)
 	a.Remapped = d.optionalTime(format&remappedBit != 0, a.Ctime)
-	if !d.Done() || format&^(calledBit|otherCtimeBit|remappedBit) != attrFormat || a.Set&^allSet != 0 {
+	a.Returned = d.optionalTime(format&returnedBit != 0, a.Ctime)
+	if !d.Done() || format&^(calledBit|otherCtimeBit|remappedBit|returnedBit) != attrFormat || a.Set&^allSet != 0 {
 		return Attr{}, errs.New(errs.Corrupt, "malformed attributes %x", b)
 	}
 	return a, nil

@@ -21,8 +21,8 @@ type change struct {
 	now    int64
 	data   DataRef
 	source index.Reader // the state that a Source names; see ApplyFrom
-	author ids.Author
-	begins bool // the operation was marked by Begin
+	begins bool         // the operation was marked by Begin
+	trailer
 
 	attached Chunk // if not zero, data is a range of this chunk
 	remote   int64 // the change of counters.remote that addUsage has yet to store
@@ -99,6 +99,7 @@ func (f *file) updateCtime() {
 // save stores the attributes and updates the usage counters.
 func (f *file) save() {
 	f.First = f.c.begins
+	f.Returned = f.c.returned
 	if f.Bytes == 0 {
 		f.Extents = 0
 	}

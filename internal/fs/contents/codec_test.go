@@ -268,6 +268,7 @@ func FuzzDecode(f *testing.F) {
 	for _, op := range ops {
 		f.Add(op.Encode())
 		f.Add(WithAuthor(op.Encode(), ids.Author{Node: 1, UID: 2}))
+		f.Add(WithReturned(WithAuthor(op.Encode(), ids.Author{Node: 1, UID: 2}), 3))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		op, err := Decode(b)

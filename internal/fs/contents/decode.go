@@ -1,6 +1,7 @@
 package contents
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -32,19 +33,19 @@ func Decode(b []byte) (Op, error) {
 
 // Validate fails with errs.Invalid unless b is an operation of format f.
 func Validate(f dataformat.Format, b []byte) error {
-	op, err := Decode(b)
+	op, t, err := decode(b)
 	if err != nil {
 		return err
 	}
-	return f.Allows(op)
+	return cmp.Or(f.Allows(op), f.Allows(t))
 }
 
-func decode(b []byte) (_ Op, author ids.Author, err error) {
+func decode(b []byte) (_ Op, t trailer, err error) {
 	d := decoder{Decoder: codec.NewDecoder(b)}
 	op := d.op()
 	if op != nil && code(b[0])&flagAuthor != 0 {
 		d.Require(TakesAuthor([]byte{b[0] &^ byte(flagAuthor)}))
-		author = d.author()
+		t = d.trailer(op)
 	}
 	if op == nil {
 		op, err = decodeRare(b)
@@ -52,9 +53,9 @@ func decode(b []byte) (_ Op, author ids.Author, err error) {
 		err = errMalformed
 	}
 	if err != nil {
-		return nil, ids.Author{}, errs.Wrap(errs.Invalid, err, "malformed objects operation of %d bytes", len(b))
+		return nil, trailer{}, errs.Wrap(errs.Invalid, err, "malformed objects operation of %d bytes", len(b))
 	}
-	return op, author, nil
+	return op, t, nil
 }
 
 var (

@@ -20,8 +20,8 @@
 //	'a' inode               attributes: format (1), flags, size, bytes in extents, number of
 //	                        extents, generation; ctime; mtime and atime relative to ctime; quota,
 //	                        if any; Written relative to ctime, unless it equals mtime; last,
-//	                        Called, OtherCtime and Remapped relative to ctime, if 128, 64 and 32
-//	                        are added to the format
+//	                        Called, OtherCtime, Remapped and Returned relative to ctime, if 128,
+//	                        64, 32 and 16 are added to the format
 //	'b'                     the timestamp from which the history of chunks is dated; whether the shard
 //	                        had chunks then
 //	'c' inode opened(8) offset
@@ -45,7 +45,8 @@
 // varints. An operation is an opcode byte followed by its struct fields in declaration order, with
 // length-prefixed lists. One bit of the opcode byte is set by Begin. Another indicates that a
 // Write, WriteMany, Append or Clone ends with a quota. A third, and a bit in the flags of the
-// attributes, indicate that the node and user ID of the author follow; see WithAuthor.
+// attributes, indicate that the node and user ID of the author follow; see WithAuthor. A write may
+// have a time after its author; see WithReturned.
 //
 // # Bounded work
 //

@@ -20,20 +20,16 @@ import (
 // ReplaceAloneUntil returns the AloneUntil of an encoded Write or WriteMany, and a copy of the
 // operation with t in its place.
 func ReplaceAloneUntil(encoded []byte, t hlc.Timestamp) (old hlc.Timestamp, replaced []byte) {
-	op, author, _ := decode(encoded)
+	op, _ := Decode(encoded)
 	switch op := op.(type) {
 	case Write:
 		old = op.AloneUntil
 		op.AloneUntil = t
-		replaced = op.Encode()
+		replaced = EncodeLike(op, encoded)
 	case WriteMany:
 		old = op.AloneUntil
 		op.AloneUntil = t
-		replaced = op.Encode()
-	}
-	replaced = WithAuthor(replaced, author)
-	if Begins(encoded) {
-		replaced = Begin(replaced)
+		replaced = EncodeLike(op, encoded)
 	}
 	return old, replaced
 }

@@ -101,11 +101,17 @@ func RemoteRanges(r index.Reader, ino ids.Ino, fn func(ChunkRange) bool) {
 
 // RowFor returns the value of a row for a reader of format f. To a reader that knows no chunks, a remote
 // extent looks like any other. Such a reader takes only offsets and origins from an extent, and leaves
-// the bytes to a replica. To a reader that knows no end times, a retired extent looks like any other.
+// the bytes to a replica. To a reader that knows no end times, a retired extent looks like any other, and
+// attributes lose Attr.Returned.
 func RowFor(f dataformat.Format, key, value []byte) []byte {
 	var e Extent
 	switch {
 	case f >= dataformat.EndTimes || len(value) == 0:
+	case IsAttrKey(key) && value[0]&returnedBit != 0:
+		if a, err := DecodeAttr(value); err == nil {
+			a.Returned = 0
+			return a.Encode()
+		}
 	case key[0] == tableCounter && f < dataformat.Striping:
 		n := mustCounters(value)
 		return (&counters{bytes: n.bytes, garbage: n.garbage}).encode()

@@ -131,10 +131,7 @@ func (c *check) write(q gateway.Request, op contents.Op) ([]byte, error) {
 	if err := c.checkQuota(q, op, &inode); err != nil {
 		return nil, err
 	}
-	encoded := contents.WithAuthor(charged.Encode(), contents.AuthorOf(q.Op))
-	if contents.Begins(q.Op) {
-		contents.Begin(encoded)
-	}
+	encoded := contents.EncodeLike(charged, q.Op)
 	if string(encoded) != string(q.Op) && !c.fresh { // the client may know better
 		return nil, errs.Stale
 	}

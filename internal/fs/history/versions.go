@@ -122,13 +122,14 @@ func (r *runFinder) addVersion(since hlc.Timestamp, value []byte) {
 	r.newer.value = nil
 }
 
-// onlyAtimeChanged reports whether two records differ only in the atime, the run flag and the quota
-// ID.
+// onlyAtimeChanged reports whether two records differ only in the atime, the quota ID, and the
+// fields that describe a single version.
 func onlyAtimeChanged(before, after []byte) bool {
 	b, err := contents.DecodeAttr(before)
 	a, err2 := contents.DecodeAttr(after)
 	b.Atime = a.Atime
 	b.First = a.First
+	b.Returned = a.Returned
 	b.Quota = a.Quota
 	return err == nil && err2 == nil && a == b
 }

@@ -24,8 +24,9 @@ type Config struct {
 	// Lane takes the place of the router's foreground lane in tests.
 	Lane Lane
 
-	// Leases turns write-back on. It requires Physical, the clock that gives queued calls their times.
-	Leases   *lease.Holder
+	// Leases turns write-back on. It requires Physical.
+	Leases *lease.Holder
+	// Physical, unless it is nil, gives queued calls and buffered writes their times.
 	Physical func() hlc.Timestamp
 	// StillAlone is rights.Sharer.StillAlone. It may be nil if no write has an AloneUntil.
 	StillAlone func(aloneUntil, now hlc.Timestamp) bool
@@ -302,6 +303,17 @@ func (o *Outbox) Pass(ctx context.Context) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.passLocked(ctx, o.last)
+}
+
+// Deliver returns once the present entries are delivered or have failed. It fails like Pass.
+func (o *Outbox) Deliver(ctx context.Context) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	upTo := o.last
+	if err := o.passLocked(ctx, upTo); err != nil {
+		return err
+	}
+	return o.deliverLocked(ctx, upTo, anyEntry)
 }
 
 // Sync is router.Router.Sync, and also covers the present entries. When Sync has succeeded, each of

@@ -523,3 +523,24 @@ func TestSyncCoversOpenEntry(t *testing.T) {
 		}
 	})
 }
+
+// Once the format allows it, the attributes record when a buffered write has returned. Deliver waits for the write.
+func TestWriteRecordsItsReturn(t *testing.T) {
+	inBothFormats(t, func(w *world) {
+		p := w.login(1)
+		f := w.create("f")
+		for _, buffered := range []bool{true, false} {
+			write := p.entry(f, 0, large)
+			write.Author = ids.Author{Node: w.ID}
+			write.Buffered = buffered
+			call := must(p.post(write))
+			if err := w.Outbox.Deliver(p.context()); err != nil || !call.Ready() {
+				w.T.Fatalf("the write is not delivered: %v", err)
+			}
+			a, _ := contents.Stat(must(w.Router.ReadLatest(w.Scope(), ids.ShardOf(f.ino, leasetest.Shards))), f.ino)
+			if want := buffered && w.Router.Format() >= dataformat.Conditions; (a.Returned != 0) != want {
+				w.T.Errorf("a write with Buffered %v in format %d leaves %+v", buffered, w.Router.Format(), a)
+			}
+		}
+	})
+}

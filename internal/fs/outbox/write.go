@@ -9,6 +9,7 @@ import (
 	"dfs/internal/fs/stripe"
 	"dfs/internal/index"
 	"dfs/internal/leaf/buffers"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -48,6 +49,8 @@ type Write struct {
 	// the writes that have merged, only the first gets the call. Delivered must neither block nor use
 	// the Outbox or the router.
 	Delivered func(shards.Result)
+
+	returned hlc.Timestamp // see contents.WithReturned
 }
 
 // encode returns the operation of a write.
@@ -61,7 +64,7 @@ func (w *Write) encode(closes bool) []byte {
 	default:
 		op = contents.Write{Ino: w.Ino, Off: w.Off, Quota: w.Quota, AloneUntil: w.AloneUntil, Closes: closes}.Encode()
 	}
-	op = contents.WithAuthor(op, w.Author)
+	op = contents.WithReturned(contents.WithAuthor(op, w.Author), w.returned)
 	if w.Begins {
 		return contents.Begin(op)
 	}
@@ -131,6 +134,9 @@ func (o *Outbox) add(ctx context.Context, e *entry) error {
 		if err := o.askLocked(&w.Maker); err != nil {
 			return err
 		}
+	}
+	if w.Buffered && o.cfg.Physical != nil && o.router.Format() >= dataformat.Conditions {
+		w.returned = o.cfg.Physical()
 	}
 	o.appendLocked(e)
 	o.room.bytes += e.bytes

@@ -212,6 +212,24 @@ func TestBatchesHideNoVersion(t *testing.T) {
 	})
 }
 
+// A directory records the time of a chmod, although an entry is added right afterwards.
+func TestBatchesHideNoCallTime(t *testing.T) {
+	leasetest.Run(t, func(t *testing.T, _ *routertest.Cluster, _, m *leasetest.Mount) {
+		queue(m, namespace.SetAttr{Ino: ids.RootIno, Valid: namespace.AttrMode, Mode: 0o700})
+		want := must(namespace.Stat(m.Draft(m.Scope()), ids.RootIno)).CtimeCalled
+		queueFile(m, ids.RootIno, "f")
+		drain(m)
+		found := false
+		m.Router.History(m.Scope(), 0, namespace.InodeKey(ids.RootIno), func(_ hlc.Timestamp, value []byte, _ bool) bool {
+			found = must(namespace.DecodeInode(value)).CtimeCalled == want
+			return !found
+		})
+		if !found {
+			t.Error("no version has the time of the chmod")
+		}
+	})
+}
+
 // A file that is removed just after its directory was renamed has had the new path. The removals of two processes can be
 // told apart.
 func TestBatchesHideNoPath(t *testing.T) {
@@ -595,15 +613,16 @@ func TestRmdirJoinsBatch(t *testing.T) {
 			dir := queueDir(m, ids.RootIno, "d")
 			file := queueFile(m, dir, "f")
 			drain(m)
+			queue(m, namespace.Unlink{Parent: dir, Name: "f"})
 			if chmod {
 				queue(m, namespace.SetAttr{Ino: dir, Valid: namespace.AttrMode})
 			}
-			queue(m, namespace.Unlink{Parent: dir, Name: "f"})
 			queue(m, namespace.Rmdir{Parent: ids.RootIno, Name: "d"})
 			drain(m)
 			changed := func(ino ids.Ino) int64 { return must(namespace.Stat(m.Applied(0), ino)).Ctime }
-			if joined := changed(dir) == changed(file); joined == chmod {
-				t.Errorf("with chmod %v, joined is %v", chmod, joined)
+			before := must(namespace.Stat(must(m.Router.ReadAt(m.Scope(), 0, hlc.Timestamp(changed(dir)-1))), dir))
+			if joined := changed(dir) == changed(file); joined == chmod || chmod && before.Ctime == changed(file) {
+				t.Errorf("with chmod %v, joined is %v, and the directory was %+v", chmod, joined, before)
 			}
 		})
 	}

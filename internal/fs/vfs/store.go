@@ -83,6 +83,7 @@ type Outbox interface {
 	Reserve(ctx context.Context, f *outbox.File, ino ids.Ino, process uint32, bytes int) (outbox.Reservation, error)
 	Write(context.Context, outbox.Write) (state.Call, error)
 	Pass(context.Context) error
+	Deliver(context.Context) error
 	ReportClose(ino ids.Ino, handle any)
 	SendCloses(context.Context)
 }

@@ -168,6 +168,8 @@ func (q *Queue) Joins(s *Step) bool {
 //   - The step changes an inode that the batch has changed. Of two calls of chmod, the first would
 //     leave no version. The first attributes of a new file are the exception, because tar sets them
 //     for each file.
+//   - The step changes a name in an older directory whose attributes the batch has changed. The
+//     directory would keep only the time of the later call, and package held needs the earlier time.
 //   - The step renames a directory. After "touch d/f; mv d e" in one batch, no moment would show
 //     d/f.
 //   - The last step of the batch has renamed a directory. After "mv d e; rm e/f" in one batch, no
@@ -184,7 +186,10 @@ func (q *Queue) Fits(s *Step) bool {
 	if b == nil || b.op.Format != s.Format {
 		return false
 	}
-	changed := func(at footprint.Name) bool { return b.names[at] }
+	changed := func(at footprint.Name) bool {
+		n := q.created[at.Dir]
+		return b.names[at] || b.targets[at.Dir] && (n == nil || n.batch != b)
+	}
 	if s.renamesDir() || b.renamesDir || slices.ContainsFunc(s.Added, changed) || slices.ContainsFunc(s.Removed, changed) {
 		return false
 	}
