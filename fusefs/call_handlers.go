@@ -7,8 +7,10 @@ import (
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/changes"
 	"dfs/internal/fs/command"
+	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/rpc"
+	"dfs/namespace"
 )
 
 // handlers returns the handlers of all methods, which act for the caller of c. A handler returns the last
@@ -21,6 +23,7 @@ func (cs *callServer) handlers(c *command.Call) rpc.Mux {
 	handleCall(mux, c, mountcall.Moments, changes.Moments)
 	handleCall(mux, c, mountcall.PathAt, changes.PathAt)
 	handleCall(mux, c, mountcall.Diff, changes.Diff)
+	handleCall(mux, c, mountcall.FindLag, cs.callFindLag)
 	handleCall(mux, c, mountcall.Restore, cs.callRestore)
 	handleCall(mux, c, mountcall.Watch, cs.callWatch)
 	handleCall(mux, c, mountcall.SetKeep, cs.callSetKeep)
@@ -54,6 +57,23 @@ func (cs *callServer) callRestore(c *command.Call, req mountcall.RestoreRequest)
 		return mountcall.RestoreReply{}, err
 	}
 	return cs.restorer.Restore(c, req)
+}
+
+func (cs *callServer) callFindLag(c *command.Call, req mountcall.LagRequest) (mountcall.LagReply, error) {
+	return changes.FindLag(c, func() { cs.awaitWrites(c.Ctx) }, req)
+}
+
+// awaitWrites waits until the shards have the writes that have returned on any mount. It gives up as a
+// snapshot does, and reports no failure: a reader of history must not depend on a full disk, or on a
+// group that the reader does not need.
+func (cs *callServer) awaitWrites(ctx context.Context) {
+	if cs.cfg.ReadOnly { // a read-only client may not recall the writes of all mounts
+		return
+	}
+	_ = cs.fs.Reads.SettleAll(index.NewScope(ctx))
+	ctx, cancel := context.WithTimeout(ctx, namespace.SnapshotPatience)
+	defer cancel()
+	_ = cs.cfg.Store.Outbox().Deliver(ctx)
 }
 
 func (cs *callServer) callWatch(c *command.Call, req mountcall.WatchRequest) (mountcall.WatchReply, error) {

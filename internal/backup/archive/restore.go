@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"dfs/internal/api/control"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/index"
@@ -55,6 +56,8 @@ type Result struct {
 	Bytes int64         `json:"bytes"` // of data; for Restore, with history
 
 	LeftOut []string `json:"left_out,omitempty"` // the excluded directories, which come back empty
+	// Later is for the caller to set from Image.FindLag.
+	Later *mountcall.Lag `json:"later,omitempty"`
 
 	// Damage names the objects that could not be used. The next three fields say what the damage
 	// has cost.

@@ -1,0 +1,26 @@
+// Package held finds the calls that had returned by a given time, but that history shows only later.
+//
+// A mount holds some calls after it has answered them: the changes of a burst, and buffered writes.
+// Such a call gets its timestamp when its group orders it. So a script that copies a tree and then
+// runs date(1) may note a time at which history lacks the last files.
+//
+// History cannot show those calls at the time of their return. The state at a timestamp must never
+// change once somebody has read it, and a reader cannot know what a hung mount still holds. Nor is there a
+// state to show: one operation stands for several calls, some before the time and some after it.
+// The commands therefore keep the moment exact, and name the first moment that has the calls.
+//
+// # Method
+//
+// A version of a row is late if its timestamp is after the given time, and its call is not. The rows
+// record both: namespace.Inode.CtimeCalled and BtimeCalled, and contents.Attr.Called and Returned. Each
+// call changes the inode or the attributes of its file, also a call that renames or removes the file.
+// A Search therefore examines those two rows of each file that the tree had at the given time, and of
+// each file that a late call has added.
+//
+// Only one mount at a time holds calls for a row, and that mount sends the calls in order. So the late
+// versions of a row are the first ones after the given time. A binary search finds their end, however
+// often the row has changed since.
+//
+// A Search lists each directory of the tree once, as a comparison of two moments does. Source.Changed
+// spares it the files that have not changed within MaxDelay.
+package held
