@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"dfs/internal/api/control"
+	"dfs/internal/api/mountcall"
 	"dfs/internal/backup/archive"
 	"dfs/internal/backup/format"
 	"dfs/internal/backup/store"
@@ -336,6 +337,33 @@ func (e *env) loadBackup(cmd *cobra.Command, r *backupReader, at string) (*archi
 	return r.Load(cmd.Context(), moment)
 }
 
+// findLag warns if a path lacks calls that had returned by the time in the text of --at. The rounds
+// after that time must not decide whether the files can be rescued, so a failure is a warning too.
+func (r *backupReader) findLag(ctx context.Context, im *archive.Image, at, path string) *mountcall.Lag {
+	_, notTime := history.ParseSpec(at, timefmt.Local())
+	if at == "" || notTime != nil {
+		return nil
+	}
+	lag, err := im.FindLag(ctx, path)
+	if err != nil {
+		r.Warn(errs.Wrap(errs.KindOf(err), err, "cannot tell whether %v has all calls that had returned by then", im.At))
+		return nil
+	}
+	if lag != nil {
+		r.Warn(errors.New(describe.Lag(lag)))
+	}
+	return lag
+}
+
+// checkLag fails if an extraction lacks calls for which dfs restore would refuse its time.
+func checkLag(lag *mountcall.Lag) error {
+	if lag == nil || lag.OnlyWrites {
+		return nil
+	}
+	return hint.Add(errs.New(errs.Stale, "the files lack changes that took effect later than %v", lag.Time),
+		"get them into another directory with --at %v", lag.Moment)
+}
+
 func (r *backupReader) checkIdentity(cmd *cobra.Command) error {
 	if r.Keys == nil {
 		return usageError("pass the file that age-keygen has written", "%s needs --identity", cmd.CommandPath())
@@ -359,7 +387,10 @@ command. It needs space in $TMPDIR for the backup's metadata, about 1 KiB for ea
 If an object is damaged, the command writes all the rest, names the object, and exits with 5. A file that
 had data in it gets the suffix ` + archive.DamagedSuffix + `, and has zeros there. If DIR cannot take a file or one of its
 attributes, the command also writes all the rest, names the file, and exits with 1. If the target goes away,
-the command keeps the files that are complete, names the others, and fails.`,
+the command keeps the files that are complete, names the others, and fails.
+
+If calls below PATH had returned by the given time but took effect later, the command names the first moment
+that has them. It then exits with 1, unless those calls were only writes to files that were still open.`,
 		Example: "  dfs backup get s3://bucket/prefix /home/ann --at -3d --identity key.txt --to rescued",
 		Args:    needArgs("a target", "a path"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
@@ -377,13 +408,15 @@ the command keeps the files that are complete, names the others, and fails.`,
 				return err
 			}
 			defer func() { err = errors.Join(err, im.Close()) }()
+			lag := r.findLag(cmd.Context(), im, at, args[1])
 			result, err := im.Extract(cmd.Context(), args[1], to)
 			r.bar.clear()
 			if result == nil {
 				return err
 			}
 			const help = "another moment may have them; see: dfs backup get --help"
-			return errors.Join(e.reportBackupResult(im, result, "extracted", f.asJSON, help), err)
+			result.Later = lag
+			return errors.Join(cmp.Or(e.reportBackupResult(im, result, "extracted", f.asJSON, help), checkLag(lag)), err)
 		},
 	}
 	f.addTo(cmd)

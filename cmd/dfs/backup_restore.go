@@ -92,11 +92,13 @@ func (e *env) restoreBackup(cmd *cobra.Command, args []string, f archiveFlags, a
 	if err := checkRestorable(ctx, st.Data, im.Format); err != nil {
 		return to.withState(ctx, err)
 	}
+	lag := r.findLag(ctx, im, at, "/")
 	result, err := im.Restore(ctx, to)
 	r.bar.clear()
 	if err != nil {
 		return to.withState(ctx, explainNoRoom(err, st.Restoring))
 	}
+	result.Later = lag
 	return e.reportBackupResult(im, result, "restored", f.asJSON,
 		"the cluster serves all other files, and reading these fails; see: dfs lost")
 }

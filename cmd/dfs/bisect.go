@@ -36,7 +36,8 @@ of COMMAND goes to standard error. Its exit code is read as by git bisect run:
 Both ends are tested first. A moment at which DIR cannot be read is skipped. A COMMAND like ./test.sh
 is taken from the tested directory, or from the current directory if it is not there. If moments
 next to the change were skipped or are no longer retained, the result is a range, and says so.
-The command refuses an interval in which a recovery may have lost changes.`
+The command refuses an interval in which a recovery may have lost changes. It warns if calls below
+DIR had returned by one of the two times, but took effect later.`
 
 func newBisect(e *env) *cobra.Command {
 	var good, bad string
@@ -78,6 +79,10 @@ func newBisect(e *env) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			b.later, err = e.findLags(ctx, b.target, givenTime{good, ends[0]}, givenTime{bad, ends[1]})
+			if err != nil {
+				return err
+			}
 			c, err := history.Bisect(ctx, b.target, ends[0], ends[1], func(t history.Trial) (history.Verdict, error) {
 				return b.test(ctx, t)
 			})
@@ -104,6 +109,7 @@ type bisection struct {
 	copy    bool
 	target  mountcall.Target
 	trials  []bisectTrial
+	later   []*lagJSON
 }
 
 type bisectTrial struct {
@@ -233,6 +239,7 @@ type bisectJSON struct {
 	Thinned  bool          `json:"thinned,omitempty"`
 	Events   []eventJSON   `json:"events"`
 	Tests    []bisectTrial `json:"tests"`
+	Later    []*lagJSON    `json:"later,omitempty"`
 }
 
 func (b *bisection) report(ctx context.Context, c history.Culprit, asJSON bool) error {
@@ -245,6 +252,7 @@ func (b *bisection) report(ctx context.Context, c history.Culprit, asJSON bool) 
 		return b.env.printJSON(bisectJSON{
 			LastGood: c.LastGood.String(), FirstBad: c.FirstBad.String(), Exact: c.Exact(),
 			Skipped: c.Skipped, Thinned: c.Thinned, Events: p.logJSON(ctx, c.Events, false).Events, Tests: b.trials,
+			Later: b.later,
 		})
 	}
 	b.env.print("last good  %v\nfirst bad  %v\n", c.LastGood, c.FirstBad)

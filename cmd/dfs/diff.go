@@ -36,7 +36,9 @@ listed. The entries of a renamed directory are listed only if they changed too.
 
 The comparison uses the index, and does not read unchanged files. Directories that you cannot read,
 then or now, are skipped with a warning. The exit code is 0 whether or not anything differs.
-It is 1 if the contents of a file are lost at one of the moments; such a file is marked (lost).`,
+It is 1 if the contents of a file are lost at one of the moments; such a file is marked (lost).
+
+The command warns if calls below DIR had returned by one of the times, but took effect later.`,
 		Example: `  dfs diff --from -1h /mnt/dfs/src
   dfs diff --from monday --to tuesday /mnt/dfs      # two snapshots
   dfs diff -p --from 2026-11-22T10:42 /mnt/dfs/etc
@@ -77,6 +79,10 @@ func (e *env) diff(ctx context.Context, path string, flags diffFlags) error {
 	if err != nil {
 		return timeFlagError("to", err)
 	}
+	later, err := e.findLags(ctx, target, givenTime{flags.from, from}, givenTime{flags.to, to})
+	if err != nil {
+		return err
+	}
 	result, err := history.Diff(ctx, target, from, to)
 	if err != nil {
 		return err
@@ -98,7 +104,9 @@ func (e *env) diff(ctx context.Context, path string, flags diffFlags) error {
 		e.say("skipped %s: one of the moments is not retained for it", describe.Path(p.relative(path)))
 	}
 	if flags.asJSON {
-		return cmp.Or(e.printJSON(p.diffJSON(ctx, from, to, result, flags.patch)), checkCompared(result.Changes))
+		out := p.diffJSON(ctx, from, to, result, flags.patch)
+		out.Later = later
+		return cmp.Or(e.printJSON(out), checkCompared(result.Changes))
 	}
 	for _, c := range result.Changes {
 		var fields string
@@ -146,6 +154,7 @@ type diffJSON struct {
 	Changes []changeJSON `json:"changes"`
 	Skipped []pathJSON   `json:"skipped,omitempty"`
 	Expired []pathJSON   `json:"expired,omitempty"`
+	Later   []*lagJSON   `json:"later,omitempty"`
 }
 
 type changeJSON struct {

@@ -40,6 +40,10 @@ keep what it built from the discarded versions: give --touch for sources.
 A restore is new history, and prints the command that undoes it. That command spares later work in
 other paths, and refuses to discard later work in the restored paths unless you repeat it with --discard.
 
+The last changes of a program such as cp -a reach history a little later than the program ends. If the time
+lacks such changes, the command changes nothing, and names the first moment that has them. If the time lacks
+only writes to files that were still open, the command warns and goes on.
+
 If a restore is interrupted, run it again.
 Users other than root need permission to read the old files and to write the new ones, which they own.`,
 		Example: `  dfs restore /mnt/dfs/src/main.go                    # undelete
@@ -65,7 +69,8 @@ Users other than root need permission to read the old files and to write the new
 	cmd.Flags().StringVar(&flags.undo, "undo", "", "undo the restore that has printed this `span` of time")
 	cmd.Flags().StringVar(&flags.discard, "discard", "", "with --undo, also discard the later work that has this `id`")
 	cmd.Flags().BoolVar(&flags.remove, "remove", false, "remove PATH if it did not exist at that time")
-	cmd.Flags().BoolVar(&flags.partial, "partial", false, "leave alone what is lost, unreadable or no longer retained")
+	cmd.Flags().BoolVar(&flags.partial, "partial", false,
+		"leave alone what is lost, unreadable or no longer retained, and accept a time that lacks calls")
 	cmd.Flags().BoolVar(&flags.force, "force", false, "change files even if a program has locked them")
 	cmd.Flags().BoolVar(&flags.touch, "touch", false, "give the present time to the files that change, for make")
 	cmd.Flags().BoolVarP(&flags.dryRun, "dry-run", "n", false, "list the changes without making them")
@@ -79,6 +84,11 @@ func (e *env) restore(ctx context.Context, path string, flags restoreFlags) erro
 	if err != nil {
 		return err
 	}
+	lag, err := history.CheckLag(ctx, target, o)
+	if err != nil {
+		return err
+	}
+	e.warnOfLag(lag)
 	bar := e.newProgress(inItems, flags.asJSON)
 	o.Progress = func(done, total int) { bar.set("restoring", int64(done), int64(total)) }
 	result, err := history.Restore(ctx, target, o)
@@ -87,6 +97,7 @@ func (e *env) restore(ctx context.Context, path string, flags restoreFlags) erro
 		return explainRestore(err, target, o, result)
 	}
 	report := newRestoreReport(target.Mount, result, flags.dryRun)
+	report.Later = newLagJSON(lag)
 	if flags.asJSON {
 		return e.printJSON(report)
 	}
@@ -179,6 +190,7 @@ type restoreReport struct {
 	Lost     int             `json:"lost,omitempty"` // likewise
 	Closed   int             `json:"unreadable,omitempty"`
 	Expired  []pathJSON      `json:"expired,omitempty"`
+	Later    *lagJSON        `json:"later,omitempty"`
 	Undo     string          `json:"undo,omitempty"`
 	Discard  string          `json:"discard,omitempty"` // the argument of --discard for the changes that are Later
 }

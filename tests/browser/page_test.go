@@ -183,3 +183,25 @@ func TestPage(t *testing.T) {
 		openTab(t, browser, subdirectory+"#view=cluster").contains(".figures", "1 of 4 up")
 	})
 }
+
+// The page says that a time lacks calls, and leads to the moment that has them.
+func TestLag(t *testing.T) {
+	browser := startBrowser(t)
+	c := startCluster(t)
+	// The copy is late only if the shell gets the processor within a few milliseconds.
+	at := c.shell(t, `mkdir burst; (cd burst && touch $(seq 300))
+		for try in $(seq 50); do
+			rm -rf c/mnt1/burst; cp -a burst c/mnt1; at=$EPOCHREALTIME
+			[ $(ls c/mnt1/@t=$at/burst | wc -l) = 300 ] || break
+		done
+		rm -r c/mnt1/burst; echo $at`)
+	p := openTab(t, browser, c.serve(t, "c/mnt1", 0)+"#at="+at)
+	p.contains("#lag", "took effect later")
+	p.press("button.restore", "burst")
+	p.contains("#restore-result .error", "took effect later")
+	p.press("#restore-close", "")
+	p.press("#lag a", "")
+	p.await(`document.getElementById('lag').hidden`)
+	p.press("button.restore", "burst")
+	p.contains("#restore-result", "bring back 301 paths")
+}

@@ -32,6 +32,7 @@ type restoration struct {
 	// identifies the set.
 	Later   int    `json:"later"`
 	LaterID string `json:"later_id"`
+	Lag     lag    `json:"lag"`
 }
 
 // restore restores path as of the time at, in place or as the new path to. was is the path that a file had
@@ -73,6 +74,10 @@ func (s *Server) restore(ctx context.Context, q url.Values) (any, error) {
 		}
 		o.To = to.Path
 	}
+	late, err := history.CheckLag(ctx, t, o)
+	if err != nil {
+		return nil, err
+	}
 	if !o.DryRun {
 		ctx = context.WithoutCancel(ctx) // closing the tab must not leave a tree half restored
 	}
@@ -83,6 +88,7 @@ func (s *Server) restore(ctx context.Context, q url.Values) (any, error) {
 		return nil, err
 	}
 	r := restorationOf(done)
+	r.Lag = lagOf(late)
 	if done.Undo != nil {
 		r.UndoID = rand.Text()
 		s.undos.Store(r.UndoID, *done.Undo)

@@ -66,6 +66,7 @@ func New(top mountcall.Target) (*Server, error) {
 	mux.Handle("GET /", http.FileServerFS(files))
 	mux.Handle("GET /api/info", endpoint(s.info))
 	mux.Handle("GET /api/time", endpoint(s.resolveTime))
+	mux.Handle("GET /api/lag", endpoint(s.lag))
 	mux.Handle("GET /api/activity", endpoint(s.activity))
 	mux.Handle("GET /api/snapshots", endpoint(s.snapshots))
 	mux.Handle("GET /api/files", endpoint(s.files))

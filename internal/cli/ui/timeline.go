@@ -26,6 +26,29 @@ func (s *Server) resolveTime(ctx context.Context, q url.Values) (any, error) {
 	return map[string]string{"at": mountcall.FormatTime(reply.At)}, err
 }
 
+// A lag is a mountcall.Lag.
+type lag struct {
+	Moment     string `json:"moment,omitempty"` // "" if no call took effect later
+	OnlyWrites bool   `json:"only_writes,omitempty"`
+}
+
+func lagOf(l *mountcall.Lag) lag {
+	if l == nil {
+		return lag{}
+	}
+	return lag{Moment: mountcall.FormatTime(l.Moment), OnlyWrites: l.OnlyWrites}
+}
+
+// lag tells whether calls at or below path had returned by the time at, but took effect later.
+func (s *Server) lag(ctx context.Context, q url.Values) (any, error) {
+	t, at, err := s.targetAt(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	found, err := history.FindLag(ctx, t, at)
+	return lagOf(found), err
+}
+
 // A plot counts changes in equal intervals of (From, To].
 type plot struct {
 	From   string `json:"from"`

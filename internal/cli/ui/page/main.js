@@ -1,5 +1,5 @@
 // Renders the view that the address names, and handles the keyboard.
-import {$, call, el, errorBox, href, label, state} from './lib.js';
+import {$, call, el, errorBox, href, label, lagText, state} from './lib.js';
 import {changes, deleted, files} from './directory.js';
 import {file} from './file.js';
 import {log} from './log.js';
@@ -35,6 +35,7 @@ async function render(event) {
   view.ariaBusy = 'true';
   showFrame(s);
   showSearch(s);
+  $('lag').hidden = true;
   const showDraft = draft => {
     clearTimeout(slow);
     if (!signal.aborted) replace(view, draft);
@@ -54,6 +55,15 @@ async function render(event) {
   view.ariaBusy = 'false';
   $('slow').hidden = true;
   if (s.view === 'cluster') poll = setTimeout(render, pollEvery);
+  else if (s.at) showLag(s, signal);
+}
+
+// showLag lists the whole tree, so it comes after the view and never delays that.
+async function showLag({path, at}, signal) {
+  const lag = await call('lag', {path, at}, {signal}).catch(() => ({})); // the view reports a bad time or path
+  if (!lag.moment || signal.aborted) return;
+  $('lag').replaceChildren(lagText(lag), el('a', {href: href({...state(), at: lag.moment})}, lag.moment), '.');
+  $('lag').hidden = false;
 }
 
 // replace keeps the selected version in sight, and the focus on the element with the same id or

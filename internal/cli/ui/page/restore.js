@@ -1,6 +1,6 @@
 // The dialog that restores a file or a tree, or undoes that. It shows the result of a dry run before it
 // asks, and afterwards what it has done.
-import {$, actionBadge, badge, call, count, el, errorBox, label, notice, refresh} from './lib.js';
+import {$, actionBadge, badge, call, count, el, errorBox, label, lagText, notice, refresh} from './lib.js';
 import {clock} from './time.js';
 
 // whenDeleted takes the place of a time, and asks for each deleted path as it last was.
@@ -70,7 +70,7 @@ function request(values, signal) {
 const summary = ({counts}, done) => Object.keys(verbs).filter(action => counts[action])
   .map(action => `${verbs[action][Number(done)]} ${count(counts[action], 'path')}`).join(', ');
 
-function details({counts, changes, reduced, skipped, later, split, missing, deleted_by: by, deleted_at: at}) {
+function details({counts, changes, reduced, skipped, later, lag, split, missing, deleted_by: by, deleted_at: at}) {
   const unlisted = Object.values(counts).reduce((a, b) => a + b, 0) - changes.length;
   const item = c => el('li', {}, actionBadge(c.action), ' ', c.from && `${label(c.from)} → `, label(c.path) || '.',
     c.later && [' ', badge('later work', 'warn')]);
@@ -79,6 +79,7 @@ function details({counts, changes, reduced, skipped, later, split, missing, dele
     later && notice(`This discards later work: ${count(later, 'path')} changed after the restore.`),
     el('ul', {}, changes.map(item), unlisted && el('li', {class: 'dim'}, `and ${count(unlisted, 'other')}`)),
     skipped && notice(`It leaves out ${count(skipped, 'path')} that you may not read or whose history is gone.`),
+    lag.moment && notice(lagText(lag), `${lag.moment}.`),
     missing && notice(`It leaves out ${count(missing, 'path')} deleted separately, or in use again.`),
     split && notice(`It separates ${count(split, 'file')} from hard links elsewhere.`),
     reduced && notice(`You may not give ${count(reduced, 'file')} the old owner or mode.`));

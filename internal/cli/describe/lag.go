@@ -1,0 +1,18 @@
+package describe
+
+import (
+	"fmt"
+
+	"dfs/internal/api/mountcall"
+)
+
+// Lag says that calls took effect later than a time, and names the moment that has them in the form
+// that a flag such as --at takes.
+func Lag(l *mountcall.Lag) string {
+	what := "calls"
+	if l.OnlyWrites {
+		what = "writes to open files"
+	}
+	return fmt.Sprintf("%s that had returned by %v took effect later; the first moment that has them is %v",
+		what, l.Time, l.Moment)
+}
