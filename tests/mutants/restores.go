@@ -20,7 +20,7 @@ var restores = []mutant{
 	one("a database is restored without the log that is named after it", "./internal/fs/restore TestCompanions",
 		"internal/fs/restore/companions.go", "{{other, file}, {file, other}}", "{{file, other}}"),
 	one("a similar name stops a restore", "./internal/fs/restore TestLookalikes",
-		"internal/fs/restore/logs.go", "const minLogZeros = 10", "const minLogZeros = 0"),
+		"internal/fs/restore/logs.go", "bytes.Count(head, []byte{0}) < minLogZeros", "false"),
 	one("a late call hides behind the last call of its batch", "./internal/fs/changes TestLagOfBatch",
 		"internal/fs/held/search.go", "end := max(own.last, own.next)", "end := own.last"),
 	one("a late write hides behind many later ones", "./internal/fs/changes TestLagOfWrites",

@@ -3,6 +3,7 @@ package changes
 import (
 	"cmp"
 	"slices"
+	"sync"
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
@@ -70,7 +71,7 @@ func searchLag(c *command.Call, req mountcall.LagRequest, names []string) (*moun
 		return nil, err
 	}
 	until := max(min(now, req.At+held.MaxDelay), req.At)
-	search := held.NewSearch(lagSource{c, newInodeFilter(c, req.At-1, until)}, then, req.At, until)
+	search := held.NewSearch(lagSource{c, newInodeFilter(c, req.At-1, until), new(sync.Map)}, then, req.At, until)
 	first := req.Followed
 	if first < 0 || first >= len(live) || live[first].Type != namespace.Directory {
 		first = 0
@@ -106,6 +107,7 @@ func searchLag(c *command.Call, req mountcall.LagRequest, names []string) (*moun
 type lagSource struct {
 	c       *command.Call
 	changed *inodeFilter
+	final   *sync.Map // the subgroups that are known to have all operations of the interval
 }
 
 func (s lagSource) Get(sub ids.Subgroup, key []byte, at hlc.Timestamp) ([]byte, bool) {
@@ -113,10 +115,14 @@ func (s lagSource) Get(sub ids.Subgroup, key []byte, at hlc.Timestamp) ([]byte, 
 }
 
 func (s lagSource) History(sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool) {
-	_, err := s.c.Reads.AsOf(s.c.Ctx, sub, s.changed.until) // the replica may be behind
-	if err == nil {
-		s.c.Store.History(s.c.Ctx, sub, key, fn)
+	if _, known := s.final.Load(sub); !known {
+		if _, err := s.c.Reads.AsOf(s.c.Ctx, sub, s.changed.until); err != nil {
+			s.c.Ctx.Fail(err)
+			return
+		}
+		s.final.Store(sub, true)
 	}
+	s.c.Store.History(s.c.Ctx, sub, key, fn)
 }
 
 func (s lagSource) ChangedKeys(sub ids.Subgroup, from, to []byte, after, until hlc.Timestamp, fn func([]byte) bool) {

@@ -170,7 +170,9 @@ type countingStore struct {
 	reads *atomic.Int64
 }
 
-func (s countingStore) History(ctx index.Scope, sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool) {
+func (s countingStore) History(
+	ctx index.Scope, sub ids.Subgroup, key []byte, fn func(hlc.Timestamp, []byte, bool) bool,
+) {
 	s.Store.History(ctx, sub, key, func(since hlc.Timestamp, value []byte, deleted bool) bool {
 		s.reads.Add(1)
 		return fn(since, value, deleted)

@@ -119,7 +119,8 @@ func (s *Search) descend(dir binding, own versions) error {
 	if dir.at == s.at || s.existed(dir.Ino) {
 		listed = command.ListEntries(s.then, dir.Ino)
 	}
-	subdirs := slices.DeleteFunc(slices.Clone(listed), func(e command.Entry) bool { return e.Type != namespace.Directory })
+	isFile := func(e command.Entry) bool { return e.Type != namespace.Directory }
+	subdirs := slices.DeleteFunc(slices.Clone(listed), isFile)
 	changed, err := s.source.Changed(listed)
 	if err != nil {
 		return err

@@ -305,15 +305,12 @@ func (o *Outbox) Pass(ctx context.Context) error {
 	return o.passLocked(ctx, o.last)
 }
 
-// Deliver returns once the present entries are delivered or have failed. It fails like Pass.
+// Deliver returns once the present entries are delivered or have failed. It fails only if ctx ends.
 func (o *Outbox) Deliver(ctx context.Context) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	upTo := o.last
-	if err := o.passLocked(ctx, upTo); err != nil {
-		return err
-	}
-	return o.deliverLocked(ctx, upTo, anyEntry)
+	o.writeBack.hurryLocked(o.last)
+	return o.deliverLocked(ctx, o.last, anyEntry)
 }
 
 // Sync is router.Router.Sync, and also covers the present entries. When Sync has succeeded, each of

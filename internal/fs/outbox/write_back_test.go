@@ -220,7 +220,8 @@ func TestBatchesHideNoCallTime(t *testing.T) {
 		queueFile(m, ids.RootIno, "f")
 		drain(m)
 		found := false
-		m.Router.History(m.Scope(), 0, namespace.InodeKey(ids.RootIno), func(_ hlc.Timestamp, value []byte, _ bool) bool {
+		key := namespace.InodeKey(ids.RootIno)
+		m.Router.History(m.Scope(), 0, key, func(_ hlc.Timestamp, value []byte, _ bool) bool {
 			found = must(namespace.DecodeInode(value)).CtimeCalled == want
 			return !found
 		})

@@ -109,7 +109,7 @@ func TestLookalikes(t *testing.T) {
 		"a copy of the present":     {"write f TAR1", "write f.copy TAR2; write f TAR2", "f", "", false},
 		"a copy that was edited":    {"write f TAR1", "write f.copy EDITED; rm f", "f", "", false},
 		"a file after the removal":  {"write f TAR1", "rm f; write f.copy TAR2", "f", "", false},
-		"the copy itself":           {"write f TAR1; write f.copy TAR1; write f TAR2", "rm f.copy; rm f", "f.copy", "", false},
+		"the copy itself":           {"write f TAR1; write f.1 TAR1; write f TAR2", "rm f.1; rm f", "f.1", "", false},
 		"a compressed copy":         {"write f TAR1", "write f.xz XZ; rm f", "f", "", false},
 		"an encrypted copy":         {"write f TAR2", "write f.gpg CIPHER; rm f", "f", "", false},
 		"a checksum":                {"write f PAGE; write f.sha256 SUM", "rm f.sha256; rm f", "f", "", false},
