@@ -12,7 +12,7 @@ var authorization = []mutant{
 	one("a clone may come from outside the root", "./internal/fs/guard TestOperations",
 		"internal/fs/guard/data_ops.go", "err != nil && c.confined", "err != nil && false"),
 	one("a client chooses its quota", "./internal/fs/guard TestQuota",
-		"internal/fs/guard/data_ops.go", "WithAuthor(charged.Encode(),", "WithAuthor([]contents.Op{op, charged}[0].Encode(),"),
+		"internal/fs/guard/data_ops.go", "EncodeLike(charged,", "EncodeLike([]contents.Op{op, charged}[0],"),
 	one("a remembered link is believed after its removal", "./internal/fs/guard TestOpenFiles",
 		"internal/fs/guard/reach.go", "l.dir, l.name)); ok {", "l.dir, l.name)); ok || true {"),
 	one("a confined client sees the links outside", "./internal/fs/guard TestManyLinks",
