@@ -107,6 +107,36 @@ func TestSeal(t *testing.T) {
 	recovers()
 }
 
+// A power failure may keep the padding of a Seal, and lose the header of the next segment. The log then ends
+// on the boundary, and its full segment is still the active one.
+func TestSealAfterInterruptedSeal(t *testing.T) {
+	dir := nvmtest.NewCrashableDir()
+	l := open(t, dir)
+	l.mustAppend(t, noise(1, 5000))
+	l.mustSync(t)
+	if err := l.Seal(0); err != nil {
+		t.Fatal(err)
+	}
+	onBoundary := 0
+	for seed := range uint64(50) {
+		again := open(t, dir.Crash(rand.New(rand.NewPCG(seed, 1))))
+		if again.End() == testSize {
+			onBoundary++
+		}
+		if err := again.Seal(0); err != nil {
+			t.Fatal(err)
+		}
+		again.mustSync(t)
+		if got := again.Compactable(version(1)); len(got) != 1 {
+			t.Fatalf("seed %d: the log ends at %d, and the compactable segments are %v", seed, again.End(), got)
+		}
+		again.mustAppend(t, rec(2, 10))
+	}
+	if onBoundary == 0 {
+		t.Error("no crash has left the log on the boundary")
+	}
+}
+
 // R6: the dead blocks of a live record are reclaimed, also from a compacted segment. The record
 // still verifies, and reads never return an erased block.
 func TestCompactErasesBlocks(t *testing.T) {

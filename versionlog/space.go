@@ -171,10 +171,12 @@ func (l *Log) Seal(number uint64) error {
 	durable := l.durable
 	p := &appendPlan{end: end, last: l.last, seals: true}
 	l.mu.Unlock()
-	if l.number(end) != number || l.offset(end) <= headerSize {
+	if l.Active() != number || end <= l.start(number)+headerSize {
 		return nil
 	}
-	p.writes = []segmentWrite{{number: number, off: l.offset(end)}}
+	if l.offset(end) != 0 { // a segment that is full stays the active one until the next has a header
+		p.writes = []segmentWrite{{number: number, off: l.offset(end)}}
+	}
 	if err := l.rollOver(p, durable); err != nil {
 		return err
 	}
