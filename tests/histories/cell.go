@@ -64,7 +64,8 @@ func findCells(b []byte, fn func(cell)) {
 }
 
 // A piece is a cell at one place in one file. A copy of a piece is another piece, because the cluster may
-// store it again.
+// store it again. That holds for the copy of a hole too, which may be stored as zeros. Any other hole has
+// no serial number.
 type piece struct {
 	cell   cell
 	serial uint32

@@ -369,13 +369,13 @@ func (h *History) checkQuotas() (problem string) {
 		outside := func(p string) bool { return !within(p, dir) }
 		var least, most, charged int64
 		for f, data := range h.last().data {
-			size := newAmount()
-			size.add(version{pieces: data})
-			if slices.ContainsFunc(f.paths, inside) {
-				most += size.copiedBytes(newAmount())
-			}
-			if !slices.ContainsFunc(f.paths, outside) {
-				least += size.copiedBytes(newAmount())
+			for _, p := range data {
+				if p.serial != 0 && slices.ContainsFunc(f.paths, inside) {
+					most += cellSize
+				}
+				if p.cell != 0 && !slices.ContainsFunc(f.paths, outside) {
+					least += cellSize
+				}
 			}
 		}
 		h.insist("dfs quota", func() (err error) {

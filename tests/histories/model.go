@@ -202,22 +202,22 @@ func (m *model) mayRetain(v version, now hlc.Timestamp) bool {
 type amount struct {
 	cells  map[cell]bool
 	pieces map[piece]bool
-	steps  map[int]bool // the moments that have them
-	runs   int          // of consecutive cells, when they were added
+	runs   int // of consecutive cells, when they were added
 }
 
 func newAmount() *amount {
-	return &amount{cells: map[cell]bool{}, pieces: map[piece]bool{}, steps: map[int]bool{}}
+	return &amount{cells: map[cell]bool{}, pieces: map[piece]bool{}}
 }
 
 func (a *amount) add(v version) {
-	a.steps[v.moment] = true
 	for _, run := range v.pieces.runs() {
 		before := len(a.pieces)
 		for _, p := range run {
-			if p.cell != 0 && !a.pieces[p] {
-				a.cells[p.cell] = true
+			if p.serial != 0 {
 				a.pieces[p] = true
+			}
+			if p.cell != 0 {
+				a.cells[p.cell] = true
 			}
 		}
 		a.runs += min(len(a.pieces)-before, 1)

@@ -232,10 +232,8 @@ func (h *History) fileOf(ino uint64) *file {
 func (h *History) place(f *file, c contents) contents {
 	pieces := make(contents, len(c))
 	for i, p := range c {
-		if p.cell != 0 {
-			h.lastSerial++
-			pieces[i] = piece{p.cell, h.lastSerial}
-		}
+		h.lastSerial++
+		pieces[i] = piece{p.cell, h.lastSerial}
 	}
 	h.draft.placed[f] = append(h.draft.placed[f], pieces...)
 	return pieces
