@@ -1,6 +1,7 @@
 package histories
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"path"
@@ -39,9 +40,34 @@ func (h *History) momentViews(count int) (views []view) {
 	return views
 }
 
+func (h *History) allViews() []view {
+	return append(h.snapshotViews(), h.momentViews(len(h.moments))...)
+}
+
+// CheckCopy checks that a backup has all that the cluster must retain (GS60). With keepsPurged, the backup
+// may be older than the purges.
+func (h *History) CheckCopy(r Reader, keepsPurged bool) {
+	copied := *h
+	copied.reader = r
+	copied.keepsPurged = keepsPurged
+	copied.checkViews(copied.allViews())
+}
+
+// CheckErased checks that the bytes of a backup or of a disk have nothing that was purged (GS61). It returns how
+// many other cells they have.
+func (h *History) CheckErased(where string, data []byte) (others int) {
+	findCells(data, func(c cell) {
+		if h.erased[c] {
+			h.cluster.Fatalf("GS61: the purge is reported as erased, but %s has cell %d, %s", where, c, h.describe(c))
+		}
+		others++
+	})
+	return others
+}
+
 // read returns the cells of a file.
 func (h *History) read(v View, p string) (contents, error) {
-	data, err := h.cluster.Read(v, p)
+	data, err := h.reader.Read(v, p)
 	found, ok := parseContents(data)
 	if err == nil && !ok {
 		h.cluster.Fatalf("GS60: %s in %+v has bytes that nobody has written, after %v", p, v, found)
@@ -115,7 +141,7 @@ func (h *History) checkFile(v view, p string) error {
 		return err
 	case !found.equal(want):
 		h.cluster.Fatalf("GS60: in %v, %s has %v instead of %v", v, p, found, want)
-	case v.moment < f.lost:
+	case v.moment < f.lost && !h.keepsPurged:
 		h.cluster.Fatalf("GS61: %v still shows %s, %v, which is purged", v, p, f)
 	default:
 		h.Reads++
@@ -125,7 +151,7 @@ func (h *History) checkFile(v view, p string) error {
 
 // checkDir checks the names in a directory. The name of a file may go with the file's history.
 func (h *History) checkDir(v view, dir string) error {
-	found, err := h.cluster.List(v.View, dir)
+	found, err := h.reader.List(v.View, dir)
 	if isRefusal(err) && h.mustList(v, dir) {
 		h.cluster.Fatalf("GS60: %v has lost %s: %v", v, dir, err)
 	}
@@ -192,7 +218,7 @@ func (h *History) describe(c cell) (text string) {
 
 // pollErasure searches the disks if the purges have just been reported as erased (GS61).
 func (h *History) pollErasure() {
-	if h.erasing == nil {
+	if !h.erasing {
 		return
 	}
 	erased := false
@@ -203,25 +229,20 @@ func (h *History) pollErasure() {
 	if !erased {
 		return
 	}
-	if len(h.erasing) > 0 {
-		if found := h.findStored(func(c cell) bool { return h.erasing[c] }); found != "" {
-			h.cluster.Fatalf("GS61: the purge is reported as erased, but %s", found)
-		}
+	if len(h.erased) > 0 {
+		h.cluster.Scan(func(where string, data []byte) { h.CheckErased(where, data) })
 	}
-	h.ErasedCells += len(h.erasing)
-	h.erasing = nil
+	h.ErasedCells = len(h.erased)
+	h.erasing = false
 }
-
-// patience is the time in which a cluster without faults must finish whatever it does in the background.
-const patience = 40 * time.Second
 
 func (h *History) awaitErasure() {
 	const period = 250 * time.Millisecond
-	for waited := time.Duration(0); h.erasing != nil; h.pollErasure() {
-		if h.cluster.Troubled() && waited > patience/4 {
+	for waited := time.Duration(0); h.erasing; h.pollErasure() {
+		if h.cluster.Troubled() && waited > h.cfg.Patience/4 {
 			defer h.cluster.Calm()()
 		}
-		if waited > patience {
+		if waited > h.cfg.Patience {
 			h.cluster.Fatalf("GS61: the nodes do not finish the erasure")
 		}
 		h.cluster.Wait(period)
@@ -274,7 +295,7 @@ func (h *History) auditAtRest() {
 		if problem == "" {
 			return
 		}
-		if waited > patience/2 {
+		if waited > h.cfg.Patience/2 {
 			h.cluster.Fatalf("GS62: in a quiet cluster, %s", problem)
 		}
 	}
@@ -323,7 +344,11 @@ func (h *History) inventory(now hlc.Timestamp, atRest bool) inventory {
 // mostBytes returns the most that dfs du may count as history for an amount.
 func (h *History) mostBytes(a *amount, in inventory) int64 {
 	rows := int64(a.runs+len(h.moments)) * rowAllowance
-	return a.copiedBytes(in.current) + rows + h.cluster.Rewritten() + in.repeated.copiedBytes(newAmount())
+	rewritten, known := h.cluster.Rewritten()
+	if !known {
+		rewritten = a.copiedBytes(newAmount())
+	}
+	return a.copiedBytes(in.current) + rows + rewritten + in.repeated.copiedBytes(newAmount())
 }
 
 // audit compares dfs du and the disks with the inventory, and describes the first difference.
@@ -344,19 +369,19 @@ func (h *History) audit(now hlc.Timestamp, atRest bool) (problem string) {
 		name               string
 		least, bytes, most int64
 	}{
-		{"current data", in.current.sharedBytes(none), du.Live, mostLive},
-		{"history", in.required.sharedBytes(in.current), du.History, h.mostBytes(in.allowed, in)},
-		{"snapshots", 0, du.Snapshots, h.mostBytes(in.snapshots, in)},
+		{"current data in dfs du", in.current.sharedBytes(none), du.Live, mostLive},
+		{"history in dfs du", in.required.sharedBytes(in.current), du.History, h.mostBytes(in.allowed, in)},
+		{"snapshots in dfs du", 0, du.Snapshots, h.mostBytes(in.snapshots, in)},
+		{"history in the budgets", 0, du.Budgeted, h.mostBytes(in.allowed, in)},
+		{"snapshots in the budgets", 0, du.BudgetedSnapshots, h.mostBytes(in.snapshots, in)},
 	} {
 		if column.bytes < column.least || column.bytes > column.most {
-			return fmt.Sprintf("dfs du counts %d bytes of %s instead of %d to %d",
+			return fmt.Sprintf("there are %d bytes of %s instead of %d to %d",
 				column.bytes, column.name, column.least, column.most)
 		}
 	}
 	h.insist("the purge of the decoy", func() error { return h.cluster.Purge(decoy) })
-	if h.erasing == nil {
-		h.erasing = map[cell]bool{}
-	}
+	h.erasing = true
 	h.awaitErasure()
 	return h.findStored(func(c cell) bool { return !in.allowed.cells[c] })
 }
@@ -385,6 +410,34 @@ func (h *History) checkQuotas() (problem string) {
 		if charged < least || charged > most {
 			return fmt.Sprintf("the quota of %s counts %d bytes instead of %d to %d", dir, charged, least, most)
 		}
+		if h.isWithinBudgets(dir) && h.refusesFiles(dir) {
+			return fmt.Sprintf("the quota of %s refuses new files, although its snapshots are within the budget", dir)
+		}
 	}
 	return ""
+}
+
+// isWithinBudgets reports whether all snapshots together fit into the history budget of each quota over a directory.
+func (h *History) isWithinBudgets(dir string) bool {
+	in := h.inventory(hlc.Latest, true)
+	for top, q := range h.quotas {
+		if within(dir, top) && q.History != 0 && q.History < h.mostBytes(in.snapshots, in) {
+			return false
+		}
+	}
+	return true
+}
+
+// refusesFiles reports whether a quota refuses an empty file in a directory.
+func (h *History) refusesFiles(dir string) (refuses bool) {
+	h.insist("the creation of a file", func() error {
+		p := path.Join(dir, decoy)
+		f, err := h.cluster.Open(p, true)
+		refuses = errs.KindOf(err) == errs.OverQuota
+		if err == nil {
+			err = cmp.Or(f.Close(), h.cluster.Remove(p))
+		}
+		return unless(errs.OverQuota, err)
+	})
+	return refuses
 }

@@ -35,8 +35,8 @@ type Cluster interface {
 
 	// Scan calls fn with all bytes on the disks, and also with the decompressed form of compressed bytes.
 	Scan(fn func(where string, data []byte))
-	// Rewritten returns a bound on the bytes that the defragmenter has copied.
-	Rewritten() int64
+	// Rewritten returns the bytes that the defragmenter has copied, if the cluster knows them.
+	Rewritten() (bytes int64, known bool)
 
 	Logf(format string, args ...any)
 	// Fatalf ends the run.
@@ -50,6 +50,11 @@ type Mount interface {
 	Link(from, to string) error
 	Rename(from, to string) error
 	Remove(path string) error
+	Reader
+}
+
+// A Reader shows the present and the past.
+type Reader interface {
 	// List returns the inode numbers of the regular files in a directory, by name.
 	List(v View, dir string) (map[string]uint64, error)
 	Read(v View, path string) ([]byte, error)
@@ -87,7 +92,7 @@ type Commands interface {
 	Purge(path string) error
 	// Erased reports whether all nodes are done with all purges.
 	Erased() (bool, error)
-	// Usage is dfs du of the root.
+	// Usage is dfs du of the root, and dfs retention.
 	Usage() (Usage, error)
 	// Charged returns the bytes that count against the quota of a directory.
 	Charged(dir string) (int64, error)
@@ -96,5 +101,8 @@ type Commands interface {
 // A Quota has the limits of a directory, in bytes. A History of 0 is the default, which no run reaches.
 type Quota struct{ Size, History int64 }
 
-// Usage has the columns of dfs du, in bytes.
-type Usage struct{ Live, History, Snapshots int64 }
+// Usage is the space of the whole filesystem, in bytes.
+type Usage struct {
+	Live, History, Snapshots    int64 // the columns of dfs du
+	Budgeted, BudgetedSnapshots int64 // the history in dfs retention, which counts against the budgets
+}

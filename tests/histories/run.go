@@ -12,9 +12,16 @@ import (
 
 // Config describes a history.
 type Config struct {
-	Seed   uint64
-	Steps  int           // about so many, before the final checks
-	Policy time.Duration // for how long the cluster retains every moment: 20 s to a minute, or Forever
+	Seed     uint64
+	Steps    int           // about so many, before the final checks
+	AllKinds bool          // the history has all kinds of steps, and not a random subset
+	Policy   time.Duration // for how long the cluster retains every moment: 20 s to a minute, or Forever
+	// Keeps has the durations of keep rules besides none and Forever. Cluster.Pass must be able to outlast them.
+	Keeps []time.Duration
+	// Patience is the time in which a cluster without faults must finish what it does in the background.
+	Patience time.Duration
+	// Timed makes the history check GS63, which needs a cluster whose processors are never busy.
+	Timed bool
 }
 
 // Counts says how often a history has reached some cases.
@@ -41,12 +48,16 @@ type History struct {
 	model
 	Counts
 
-	cluster Cluster
-	rng     *rand.Rand
-	draft   *moment // the state that the current step is making
-	focus   string  // the path of the latest change, at which further steps are aimed
-	held    []heldFile
-	erasing map[cell]bool // the cells of the purges that are not reported as erased yet; nil if there is none
+	cfg         Config
+	cluster     Cluster
+	reader      Reader // the cluster, except in CheckCopy
+	rng         *rand.Rand
+	draft       *moment // the state that the current step is making
+	focus       string  // the path of the latest change, at which further steps are aimed
+	held        []heldFile
+	erased      map[cell]bool // the cells of all purges
+	erasing     bool          // the latest purge is not reported as erased yet
+	keepsPurged bool          // see CheckCopy
 
 	lastCell   cell
 	lastSerial uint32
@@ -60,7 +71,7 @@ type heldFile struct {
 
 // Run makes a history on a cluster, and checks it. The cluster is left calm.
 func Run(c Cluster, cfg Config) *History {
-	h := &History{cluster: c, rng: rand.New(rand.NewPCG(cfg.Seed, 0x4157))}
+	h := &History{cfg: cfg, cluster: c, reader: c, rng: rand.New(rand.NewPCG(cfg.Seed, 0x4157))}
 	h.model = model{
 		policy: cfg.Policy, moments: []*moment{{names: map[string]*file{}, data: map[*file]contents{}}},
 		rules: map[string]time.Duration{}, shortest: map[string]time.Duration{}, quotas: map[string]Quota{},
@@ -81,7 +92,7 @@ func Run(c Cluster, cfg Config) *History {
 	h.checkViews(h.snapshotViews())
 	h.checkViews(h.momentViews(len(h.moments) / 3))
 	h.auditAtRest()
-	h.checkViews(append(h.snapshotViews(), h.momentViews(len(h.moments))...))
+	h.checkViews(h.allViews())
 	h.Steps = len(h.moments)
 	return h
 }

@@ -26,13 +26,13 @@ func (h *History) chooseSteps() []func() {
 		h.scatter, h.truncate, h.punch, h.copy, h.copy, h.link, h.remove, h.removeOpen, h.useHeld, h.replaceSecret,
 		h.snapshot, h.snapshot, h.removeSnapshot, h.setKeep, h.setQuota, h.purgeAny, h.restore, h.look,
 	} {
-		if h.oneIn(2) {
+		if h.oneIn(2) || h.cfg.AllKinds {
 			steps = append(steps, step)
 		}
 	}
 	if h.oneIn(2) {
 		h.setKeep()
-		if h.oneIn(2) {
+		if h.oneIn(2) && h.cfg.Timed {
 			steps = append(steps, h.auditOnce)
 		}
 	}
@@ -365,7 +365,7 @@ func (h *History) shorten(dir string, keep time.Duration) {
 
 func (h *History) setKeep() {
 	dir := h.dirAbove(h.anyTarget(), false)
-	keep := pick(h.rng, 0, 0, 0, 10*time.Second, 30*time.Second, Forever)
+	keep := pick(h.rng, append([]time.Duration{0, 0, 0, Forever}, h.cfg.Keeps...)...)
 	h.shorten(dir, keep)
 	h.command(fmt.Sprintf("keep %v in %s", keep, dir), func() error { return h.cluster.SetKeep(dir, keep) })
 	h.rules[dir] = keep
@@ -408,7 +408,8 @@ func (h *History) purgePath(top string) {
 	}
 	h.command("purge "+top, func() error { return h.cluster.Purge(top) })
 	_, now := h.cluster.Clocks()
-	h.erasing = h.purge(top, now)
+	h.erased = h.purge(top, now)
+	h.erasing = true
 	h.Purges++
 	if h.oneIn(3) {
 		h.awaitErasure()

@@ -18,8 +18,7 @@ import (
 	"dfs/shards/placement"
 	"dfs/shards/statemachine"
 	"dfs/tests/histories"
-	"dfs/versionlog"
-	"dfs/versionlog/record"
+	"dfs/tests/residue"
 )
 
 // A chronicle is a cluster with whole mounts and with the maintenance of real nodes, on which package histories makes
@@ -88,6 +87,7 @@ func newHistoryScenario(seed uint64) *scenario {
 	y.config = histories.Config{
 		Seed: seed, Steps: pick(s.rng, 8, 14, 20),
 		Policy: pick(s.rng, 20*time.Second, time.Minute, histories.Forever, histories.Forever),
+		Keeps:  []time.Duration{10 * time.Second, 30 * time.Second}, Patience: 40 * time.Second, Timed: true,
 	}
 	y.chooseFaults()
 	if s.rng.IntN(5) == 0 {
@@ -267,18 +267,20 @@ func (y *chronicle) runIn(p *process, fn func(*process) error) error {
 	return err
 }
 
-// Scan implements histories.Cluster. It reads all files, and the records of each log.
+// Scan implements histories.Cluster.
 func (y *chronicle) Scan(fn func(where string, data []byte)) {
 	for _, id := range y.nodes {
 		m := y.node(id)
 		for _, g := range slices.Sorted(maps.Keys(m.stores)) {
 			where := fmt.Sprintf("group %d on %s", g, name(id))
 			s := m.stores[g]
+			if s.opened != nil && s.opened.log.Saved() > 0 {
+				y.compressed = 1
+			}
 			scanFiles(s.disk, where, fn)
 			if s.staging.Log != nil {
 				scanFiles(s.staging.Log, "the staging of "+where, fn)
 			}
-			y.scanCompressed(m, g, "the compressed log of "+where, fn)
 		}
 	}
 }
@@ -295,42 +297,19 @@ func scanFiles(dir *nvmtest.CrashableDir, where string, fn func(string, []byte))
 		_, err = f.ReadAt(data, 0)
 		_ = f.Close() // nothing was written
 		fn(where, data)
+		residue.Frames(data, func(plain []byte) { fn("a compressed file of "+where, plain) })
 	}
 	if err != nil {
 		fail("GS61: cannot read the files of %s: %v", where, err)
 	}
 }
 
-// scanCompressed reads the records in the compacted segments of a log. If the replica is not running, it opens a
-// copy of the log.
-func (y *chronicle) scanCompressed(m *machine, g ids.Group, where string, fn func(string, []byte)) {
-	var log *versionlog.Log
-	var err error
-	if m.process != nil && m.process.replica(g) != nil {
-		log = m.process.replica(g).log.Log
-	} else {
-		log, err = versionlog.Open(versionlog.Config{Dir: m.stores[g].disk.Crash(nil), SegmentSize: y.segmentSize})
-	}
-	if err == nil {
-		err = log.Scan(0, func(lsn versionlog.LSN, r record.Record) error {
-			if _, compressed := log.CompressedLen(lsn); compressed {
-				y.compressed = 1
-			}
-			fn(where, r.Data())
-			return nil
-		})
-	}
-	if err != nil {
-		fail("GS61: cannot read %s: %v", where, err)
-	}
-}
-
 // Rewritten implements histories.Cluster.
-func (y *chronicle) Rewritten() (bytes int64) {
+func (y *chronicle) Rewritten() (bytes int64, known bool) {
 	for _, length := range y.rewritten {
 		bytes += length
 	}
-	return bytes
+	return bytes, true
 }
 
 // Logf implements histories.Cluster.

@@ -529,7 +529,14 @@ func (y *chronicle) Usage() (histories.Usage, error) {
 		return histories.Usage{}, err
 	}
 	top := report.Tree.Entries[0]
-	return histories.Usage{Live: top.Live, History: top.History, Snapshots: top.Snapshots}, nil
+	report, err = y.measure(usage.TopicRetention)
+	if err != nil {
+		return histories.Usage{}, err
+	}
+	return histories.Usage{
+		Live: top.Live, History: top.History, Snapshots: top.Snapshots,
+		Budgeted: report.History.Bytes, BudgetedSnapshots: report.History.Snapshots,
+	}, nil
 }
 
 // Charged implements histories.Commands.
