@@ -234,6 +234,7 @@ func (c *liveCluster) Clocks() (earliest, latest hlc.Timestamp) {
 	return now, now
 }
 
+func (c *liveCluster) Upgraded() bool        { return true }
 func (c *liveCluster) Troubled() bool        { return false }
 func (c *liveCluster) Recover()              {}
 func (c *liveCluster) Calm() (resume func()) { return func() {} }

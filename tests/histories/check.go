@@ -295,14 +295,15 @@ func (h *History) auditAtRest() {
 		if problem == "" {
 			return
 		}
+		h.cluster.Logf("not at rest yet: %s", problem)
 		if waited > h.cfg.Patience/2 {
 			h.cluster.Fatalf("GS62: in a quiet cluster, %s", problem)
 		}
 	}
 }
 
-// rowAllowance is what dfs du may count for the rows of an extent or of a step, in bytes.
-const rowAllowance = 512
+// rowAllowance is what dfs du may count for the rows of a write or of a step, in bytes.
+const rowAllowance = 1024
 
 // An inventory has the bounds of what a cluster stores.
 type inventory struct {
@@ -314,28 +315,29 @@ type inventory struct {
 }
 
 // inventory returns what the cluster stores once it has discarded the history that has expired by now. Unless
-// the cluster is at rest, it may still have the files that are removed, and what a fault has left behind.
+// the cluster is at rest, it may still have the files that are removed, what a fault has left behind, and
+// undated versions.
 func (h *History) inventory(now hlc.Timestamp, atRest bool) inventory {
 	in := inventory{newAmount(), newAmount(), newAmount(), newAmount(), newAmount()}
 	h.eachVersion(func(v version) {
 		if h.isCurrent(v) {
-			in.current.add(v)
+			in.current.add(v.pieces)
 		}
 		unfinished := v.passing && h.moments[v.moment].troubled
 		shown := !v.passing && h.inSnapshot(v.file, v.moment, ".")
-		kept := v.moment >= v.file.lost && (shown || h.mayRetain(v, now))
-		if kept || !atRest && (unfinished || !h.last().has(v.file, ".")) {
-			in.allowed.add(v)
+		kept := v.moment >= v.file.lost && (h.mayBeInSnapshot(v) || h.mayRetain(v, now))
+		if kept || !atRest && (unfinished || h.isUndated(v) || !h.last().has(v.file, ".")) {
+			in.allowed.add(v.pieces)
 			if unfinished {
-				in.repeated.add(v)
+				in.repeated.add(v.pieces)
 			}
 		}
-		if shown && kept {
-			in.snapshots.add(v)
+		if kept && h.mayBeInSnapshot(v) {
+			in.snapshots.add(v.pieces)
 		}
 		lasts := !v.passing && h.leastKeep(v.file) == Forever && h.moments[v.moment].has(v.file, ".")
 		if v.moment >= v.file.mayLose && (shown || lasts) {
-			in.required.add(v)
+			in.required.add(v.pieces)
 		}
 	})
 	return in
@@ -343,7 +345,7 @@ func (h *History) inventory(now hlc.Timestamp, atRest bool) inventory {
 
 // mostBytes returns the most that dfs du may count as history for an amount.
 func (h *History) mostBytes(a *amount, in inventory) int64 {
-	rows := int64(a.runs+len(h.moments)) * rowAllowance
+	rows := int64(h.writes+len(h.moments)) * rowAllowance
 	rewritten, known := h.cluster.Rewritten()
 	if !known {
 		rewritten = a.copiedBytes(newAmount())
@@ -418,10 +420,16 @@ func (h *History) checkQuotas() (problem string) {
 }
 
 // isWithinBudgets reports whether all snapshots together fit into the history budget of each quota over a directory.
+// The blocks that the current files have left nearly unused must fit too.
 func (h *History) isWithinBudgets(dir string) bool {
 	in := h.inventory(hlc.Latest, true)
+	const blockSize = 4 << 10
+	var fragments int64
+	for _, data := range h.last().data {
+		fragments += blockSize * int64(len(data.runs()))
+	}
 	for top, q := range h.quotas {
-		if within(dir, top) && q.History != 0 && q.History < h.mostBytes(in.snapshots, in) {
+		if within(dir, top) && q.History != 0 && q.History < max(h.mostBytes(in.snapshots, in), fragments) {
 			return false
 		}
 	}

@@ -26,6 +26,9 @@ type Cluster interface {
 	// Clocks returns the earliest time that a clock shows, and the latest that one has ever shown.
 	Clocks() (earliest, latest hlc.Timestamp)
 
+	// Upgraded reports whether the cluster uses a newer data format than release 0.2.0 does.
+	Upgraded() bool
+
 	// Troubled reports whether a recent fault may explain an error.
 	Troubled() bool
 	// Recover returns once no call that has failed can still take effect.

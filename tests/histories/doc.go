@@ -26,9 +26,12 @@
 // cell beyond what the cluster may retain. The same holds for the current data in dfs du, and for the
 // bytes of a quota. The history in dfs du may be larger than the model's by:
 //
-//   - rowAllowance for each extent and each step that the history has, because du counts rows too;
+//   - rowAllowance for each write and each step, because du counts the rows of the index too;
 //   - the bytes that the defragmenter has rewritten;
 //   - the writes of the steps that met a fault, which a mount may have stored a second time.
+//
+// Some histories begin in the data format of release 0.2.0. A snapshot may hold the versions that had ended in that
+// format before the snapshot, and GS63 does not cover them.
 //
 // # Invariants
 //

@@ -37,6 +37,7 @@ type moment struct {
 
 	placed   map[*file]contents // the pieces that the step has put into each file, or has tried to
 	troubled bool               // the step has met a fault or a refusal
+	undated  bool               // the step has begun in the data format of release 0.2.0
 }
 
 // next returns the state in which the following step begins.
@@ -188,39 +189,53 @@ func (m *model) isCurrent(v version) bool {
 	return !v.passing && v.moment == len(m.moments)-1 && m.last().has(v.file, ".")
 }
 
+// end returns the first moment after a version, or nil.
+func (m *model) end(v version) *moment {
+	switch {
+	case v.passing:
+		return m.moments[v.moment]
+	case v.moment+1 < len(m.moments):
+		return m.moments[v.moment+1]
+	}
+	return nil
+}
+
 // mayRetain reports whether the cluster may still have a version for the moments after now.
 func (m *model) mayRetain(v version, now hlc.Timestamp) bool {
-	ended := v.moment
-	if !v.passing {
-		ended++
-	}
 	keep := m.mostKeep(v.file)
-	return ended == len(m.moments) || keep == Forever || time.Duration(now-m.moments[ended].at) < keep
+	return m.end(v) == nil || keep == Forever || time.Duration(now-m.end(v).at) < keep
+}
+
+// isUndated reports whether a version has ended in the data format of release 0.2.0. That format does not record
+// when a file stopped using its bytes, so they count as used until they are deleted.
+func (m *model) isUndated(v version) bool { return m.end(v) != nil && m.end(v).undated }
+
+// mayBeInSnapshot reports whether a snapshot may hold a version.
+func (m *model) mayBeInSnapshot(v version) bool {
+	if m.isUndated(v) {
+		return slices.ContainsFunc(m.snapshots, func(s snapshot) bool { return s.moment >= v.moment })
+	}
+	return !v.passing && m.inSnapshot(v.file, v.moment, ".")
 }
 
 // An amount is a set of pieces.
 type amount struct {
 	cells  map[cell]bool
 	pieces map[piece]bool
-	runs   int // of consecutive cells, when they were added
 }
 
 func newAmount() *amount {
 	return &amount{cells: map[cell]bool{}, pieces: map[piece]bool{}}
 }
 
-func (a *amount) add(v version) {
-	for _, run := range v.pieces.runs() {
-		before := len(a.pieces)
-		for _, p := range run {
-			if p.serial != 0 {
-				a.pieces[p] = true
-			}
-			if p.cell != 0 {
-				a.cells[p.cell] = true
-			}
+func (a *amount) add(c contents) {
+	for _, p := range c {
+		if p.serial != 0 {
+			a.pieces[p] = true
 		}
-		a.runs += min(len(a.pieces)-before, 1)
+		if p.cell != 0 {
+			a.cells[p.cell] = true
+		}
 	}
 }
 

@@ -61,6 +61,7 @@ type History struct {
 
 	lastCell   cell
 	lastSerial uint32
+	writes     int // the runs of cells that the steps have placed
 }
 
 // A heldFile stays open between steps.
@@ -132,6 +133,7 @@ func (h *History) insist(what string, fn func() error) {
 func (h *History) command(what string, fn func() error) {
 	h.cluster.Logf("step %d: %s", len(h.moments), what)
 	h.draft = h.last().next()
+	h.draft.undated = !h.cluster.Upgraded()
 	h.insist(what, func() (err error) {
 		err = fn()
 		if err == nil {
@@ -147,6 +149,7 @@ func (h *History) command(what string, fn func() error) {
 func (h *History) change(what string, fn func() error, refusals ...errs.Kind) {
 	h.cluster.Logf("step %d: %s", len(h.moments), what)
 	h.draft = h.last().next()
+	h.draft.undated = !h.cluster.Upgraded()
 	h.cluster.Begin()
 	err := fn()
 	if err == nil {
@@ -241,6 +244,7 @@ func (h *History) fileOf(ino uint64) *file {
 
 // place returns new pieces with the cells of c, which the current step is about to put into a file.
 func (h *History) place(f *file, c contents) contents {
+	h.writes += len(c.runs())
 	pieces := make(contents, len(c))
 	for i, p := range c {
 		h.lastSerial++

@@ -234,6 +234,9 @@ func (y *chronicle) restless() error {
 	return y.unsettled(func(m *mount) bool { return m.connected() && y.now() >= m.pausedUntil })
 }
 
+// Upgraded implements histories.Cluster.
+func (y *chronicle) Upgraded() bool { return !y.finalizes || y.upgraded > 0 }
+
 // upgrade finalizes the upgrade of a run that has begun in the previous format.
 func (y *chronicle) upgrade() {
 	isOld := func(m *machine) bool { return m.process == nil || m.process.router.Format() != nextFormat }

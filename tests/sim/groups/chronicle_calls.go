@@ -516,7 +516,8 @@ func (y *chronicle) Erased() (erased bool, err error) {
 
 func (y *chronicle) measure(topic usage.Topic) (report usage.Report, err error) {
 	err = y.query(func(c *fscommand.Call) (err error) {
-		report, err = fscommand.Usage(c, mountcall.UsageRequest{Path: ".", Query: usage.Query{Topic: topic}})
+		q := usage.Query{Topic: topic, Depth: -1, Files: true}
+		report, err = fscommand.Usage(c, mountcall.UsageRequest{Path: ".", Query: q})
 		return err
 	})
 	return report, err
@@ -527,6 +528,11 @@ func (y *chronicle) Usage() (histories.Usage, error) {
 	report, err := y.measure(usage.TopicTree)
 	if err != nil {
 		return histories.Usage{}, err
+	}
+	for _, e := range report.Tree.Entries {
+		if e.Live+e.History > 0 {
+			y.note(0, "du of %q: %d current, %d history, %d of that in snapshots", e.Name, e.Live, e.History, e.Snapshots)
+		}
 	}
 	top := report.Tree.Entries[0]
 	report, err = y.measure(usage.TopicRetention)
