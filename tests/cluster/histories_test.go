@@ -346,16 +346,16 @@ func (c *liveCluster) Restore(p string, at hlc.Timestamp) error {
 }
 
 // Purge purges an empty file instead of a path that history does not have. The nodes then erase all the same.
-func (c *liveCluster) Purge(p string) error {
+func (c *liveCluster) Purge(p string) (hlc.Timestamp, error) {
 	out, err := runDFS("purge", "--yes", "--wait", "0s", c.at(p))
 	if err != nil && strings.Contains(out, "no regular file") {
 		c.cluster.write(1, "empty", "")
 		out, err = runDFS("purge", "--yes", "--wait", "0s", c.at("empty"))
 	}
 	if err != nil {
-		return fmt.Errorf("%w: %s", err, out)
+		return 0, fmt.Errorf("%w: %s", err, out)
 	}
-	return nil
+	return 0, nil
 }
 
 // report runs a command on the root, and decodes its JSON.

@@ -103,7 +103,8 @@ func (h *History) checkViews(views []view) {
 // mustShow reports whether a view must have the contents of a file.
 func (h *History) mustShow(v view, f *file) bool {
 	_, now := h.cluster.Clocks()
-	return v.moment >= f.mayLose && (v.Snapshot != "" || h.mustRetain(f, v.moment, now))
+	retained := h.mustRetain(f, v.moment, now) && h.moments[v.moment].at >= f.losesUntil
+	return v.moment >= f.mayLose && (v.Snapshot != "" || retained)
 }
 
 // mustShowAll reports whether moment i must have all that was at and below a path.
@@ -302,23 +303,41 @@ func (h *History) auditAtRest() {
 	}
 }
 
-// rowAllowance is what dfs du may count for the rows of a write or of a step, in bytes.
-const rowAllowance = 1024
+// What dfs du may count for the rows of the index, in bytes.
+const (
+	stepAllowance  = 512  // for each step and each write; a snapshot may keep their rows
+	writeAllowance = 2048 // more for each write, while its moment may be retained
+)
 
 // An inventory has the bounds of what a cluster stores.
 type inventory struct {
-	current   *amount
-	required  *amount // the snapshots and the moments that never expire show it
-	allowed   *amount // including the current versions
-	snapshots *amount // the part of allowed that snapshots show
-	repeated  *amount // the writes that a mount may have stored twice
+	current            *amount
+	required           *amount // the snapshots and the moments that never expire show it
+	allowed            *amount // including the current versions
+	snapshots          *amount // the part of allowed that snapshots show
+	repeated           *amount // the writes that a mount may have stored twice
+	lingering          *amount // the versions that may still count as current
+	rows, snapshotRows int64   // the allowances for the rows
 }
 
 // inventory returns what the cluster stores once it has discarded the history that has expired by now. Unless
 // the cluster is at rest, it may still have the files that are removed, what a fault has left behind, and
 // undated versions.
 func (h *History) inventory(now hlc.Timestamp, atRest bool) inventory {
-	in := inventory{newAmount(), newAmount(), newAmount(), newAmount(), newAmount()}
+	in := inventory{
+		current: newAmount(), required: newAmount(), allowed: newAmount(), snapshots: newAmount(),
+		repeated: newAmount(), lingering: newAmount(),
+	}
+	for i, m := range h.moments {
+		in.snapshotRows += stepAllowance * int64(1+m.writes)
+		for f := range m.placed {
+			if !atRest || h.mayRetain(version{file: f, moment: i, passing: true}, now) {
+				in.rows += writeAllowance * int64(m.writes)
+				break
+			}
+		}
+	}
+	in.rows += in.snapshotRows
 	h.eachVersion(func(v version) {
 		if h.isCurrent(v) {
 			in.current.add(v.pieces)
@@ -326,7 +345,11 @@ func (h *History) inventory(now hlc.Timestamp, atRest bool) inventory {
 		unfinished := v.passing && h.moments[v.moment].troubled
 		shown := !v.passing && h.inSnapshot(v.file, v.moment, ".")
 		kept := v.moment >= v.file.lost && (h.mayBeInSnapshot(v) || h.mayRetain(v, now))
-		if kept || !atRest && (unfinished || h.isUndated(v) || !h.last().has(v.file, ".")) {
+		lingers := !atRest && (unfinished || h.isUndated(v) || !h.last().has(v.file, "."))
+		if lingers {
+			in.lingering.add(v.pieces)
+		}
+		if kept || lingers {
 			in.allowed.add(v.pieces)
 			if unfinished {
 				in.repeated.add(v.pieces)
@@ -335,7 +358,8 @@ func (h *History) inventory(now hlc.Timestamp, atRest bool) inventory {
 		if kept && h.mayBeInSnapshot(v) {
 			in.snapshots.add(v.pieces)
 		}
-		lasts := !v.passing && h.leastKeep(v.file) == Forever && h.moments[v.moment].has(v.file, ".")
+		lasts := !v.passing && h.leastKeep(v.file) == Forever && h.moments[v.moment].has(v.file, ".") &&
+			h.moments[v.moment].at >= v.file.losesUntil
 		if v.moment >= v.file.mayLose && (shown || lasts) {
 			in.required.add(v.pieces)
 		}
@@ -343,14 +367,13 @@ func (h *History) inventory(now hlc.Timestamp, atRest bool) inventory {
 	return in
 }
 
-// mostBytes returns the most that dfs du may count as history for an amount.
+// mostBytes returns the most that dfs du may count as history for the data of an amount.
 func (h *History) mostBytes(a *amount, in inventory) int64 {
-	rows := int64(h.writes+len(h.moments)) * rowAllowance
 	rewritten, known := h.cluster.Rewritten()
 	if !known {
 		rewritten = a.copiedBytes(newAmount())
 	}
-	return a.copiedBytes(in.current) + rows + rewritten + in.repeated.copiedBytes(newAmount())
+	return a.copiedBytes(in.current) + rewritten + in.repeated.copiedBytes(newAmount())
 }
 
 // audit compares dfs du and the disks with the inventory, and describes the first difference.
@@ -364,25 +387,29 @@ func (h *History) audit(now hlc.Timestamp, atRest bool) (problem string) {
 	none := newAmount()
 	mostLive := in.current.copiedBytes(none)
 	if !atRest {
-		mostLive += in.allowed.copiedBytes(in.current) - h.inventory(now, true).allowed.copiedBytes(in.current)
-		mostLive += in.repeated.copiedBytes(none)
+		mostLive += in.lingering.copiedBytes(in.current) + in.repeated.copiedBytes(none)
 	}
+	mostHistory := h.mostBytes(in.allowed, in) + in.rows
+	mostSnapshots := h.mostBytes(in.snapshots, in) + in.snapshotRows
 	for _, column := range []struct {
 		name               string
 		least, bytes, most int64
 	}{
 		{"current data in dfs du", in.current.sharedBytes(none), du.Live, mostLive},
-		{"history in dfs du", in.required.sharedBytes(in.current), du.History, h.mostBytes(in.allowed, in)},
-		{"snapshots in dfs du", 0, du.Snapshots, h.mostBytes(in.snapshots, in)},
-		{"history in the budgets", 0, du.Budgeted, h.mostBytes(in.allowed, in)},
-		{"snapshots in the budgets", 0, du.BudgetedSnapshots, h.mostBytes(in.snapshots, in)},
+		{"history in dfs du", in.required.sharedBytes(in.current), du.History, mostHistory},
+		{"snapshots in dfs du", 0, du.Snapshots, mostSnapshots},
+		{"history in the budgets", 0, du.Budgeted, mostHistory},
+		{"snapshots in the budgets", 0, du.BudgetedSnapshots, mostSnapshots},
 	} {
 		if column.bytes < column.least || column.bytes > column.most {
 			return fmt.Sprintf("there are %d bytes of %s instead of %d to %d",
 				column.bytes, column.name, column.least, column.most)
 		}
 	}
-	h.insist("the purge of the decoy", func() error { return h.cluster.Purge(decoy) })
+	h.insist("the purge of the decoy", func() error {
+		_, err := h.cluster.Purge(decoy)
+		return err
+	})
 	h.erasing = true
 	h.awaitErasure()
 	return h.findStored(func(c cell) bool { return !in.allowed.cells[c] })
@@ -429,7 +456,7 @@ func (h *History) isWithinBudgets(dir string) bool {
 		fragments += blockSize * int64(len(data.runs()))
 	}
 	for top, q := range h.quotas {
-		if within(dir, top) && q.History != 0 && q.History < max(h.mostBytes(in.snapshots, in), fragments) {
+		if within(dir, top) && q.History != 0 && q.History < max(h.mostBytes(in.snapshots, in)+in.snapshotRows, fragments) {
 			return false
 		}
 	}

@@ -92,7 +92,8 @@ type Commands interface {
 	SetQuota(dir string, q Quota) error
 	Restore(path string, at hlc.Timestamp) error
 	// Purge purges a path at which no file is left. It may return before the nodes have erased the data.
-	Purge(path string) error
+	// It returns the latest LosesUntil of the plan, also if it fails later.
+	Purge(path string) (losesUntil hlc.Timestamp, _ error)
 	// Erased reports whether all nodes are done with all purges.
 	Erased() (bool, error)
 	// Usage is dfs du of the root, and dfs retention.

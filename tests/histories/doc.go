@@ -26,12 +26,14 @@
 // cell beyond what the cluster may retain. The same holds for the current data in dfs du, and for the
 // bytes of a quota. The history in dfs du may be larger than the model's by:
 //
-//   - rowAllowance for each write and each step, because du counts the rows of the index too;
+//   - for the rows of the index, 512 bytes for each step and each write, and another 2 KiB for each write
+//     whose moment may be retained;
 //   - the bytes that the defragmenter has rewritten;
 //   - the writes of the steps that met a fault, which a mount may have stored a second time.
 //
 // Some histories begin in the data format of release 0.2.0. A snapshot may hold the versions that had ended in that
-// format before the snapshot, and GS63 does not cover them.
+// format before the snapshot, and GS63 does not cover them. The purge of a file with such versions may
+// take the later history that its plan names, or be refused for the sake of a snapshot.
 //
 // # Invariants
 //

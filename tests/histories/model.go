@@ -24,6 +24,8 @@ type file struct {
 	outlived bool     // it has been open without a name
 	// A purge may have taken the versions at the moments before mayLose, and has taken those before lost.
 	mayLose, lost int
+	// The plan of a purge has said that the file loses its undated history up to here, except for snapshots.
+	losesUntil hlc.Timestamp
 }
 
 // everything is the file.lost of a file that has lost all of its contents.
@@ -36,6 +38,7 @@ type moment struct {
 	data  map[*file]contents // also of the files that are open and have no name
 
 	placed   map[*file]contents // the pieces that the step has put into each file, or has tried to
+	writes   int                // how many runs of cells that are
 	troubled bool               // the step has met a fault or a refusal
 	undated  bool               // the step has begun in the data format of release 0.2.0
 }
@@ -122,7 +125,7 @@ func (m *model) inSnapshot(f *file, i int, top string) bool {
 // A file without a name loses everything. Any other file loses its versions up to its departure from
 // the path. A purge finds the files in history, so it may miss a stay that is no longer retained. That
 // excuses nothing if the file is gone and has never been elsewhere, since no moment shows it then.
-func (m *model) purge(top string, now hlc.Timestamp) (erased map[cell]bool) {
+func (m *model) purge(top string, now, losesUntil hlc.Timestamp) (erased map[cell]bool) {
 	erased = map[cell]bool{}
 	for _, f := range m.files {
 		mayLose := 0
@@ -141,6 +144,9 @@ func (m *model) purge(top string, now hlc.Timestamp) (erased map[cell]bool) {
 			if lost > 0 || !strayed && !f.outlived {
 				lost = everything
 			}
+		}
+		if mayLose > 0 && m.hasUndated(f) {
+			f.losesUntil = max(f.losesUntil, losesUntil)
 		}
 		f.mayLose = max(f.mayLose, mayLose)
 		f.lost = max(f.lost, lost)
@@ -209,6 +215,25 @@ func (m *model) mayRetain(v version, now hlc.Timestamp) bool {
 // isUndated reports whether a version has ended in the data format of release 0.2.0. That format does not record
 // when a file stopped using its bytes, so they count as used until they are deleted.
 func (m *model) isUndated(v version) bool { return m.end(v) != nil && m.end(v).undated }
+
+// hasUndated reports whether a file has existed in that format.
+func (m *model) hasUndated(f *file) bool {
+	return slices.ContainsFunc(m.moments, func(at *moment) bool { return at.undated && at.has(f, ".") })
+}
+
+// mayRefusePurge reports whether a snapshot stands in the way of the purge of a path. That takes a file with
+// undated history that has left the path for the snapshot.
+func (m *model) mayRefusePurge(top string) bool {
+	for _, f := range m.files {
+		arrived := slices.IndexFunc(m.moments, func(at *moment) bool { return at.has(f, top) })
+		for i := arrived + 1; arrived >= 0 && i < len(m.moments); i++ {
+			if m.hasUndated(f) && m.inSnapshot(f, i, ".") && !m.moments[i].has(f, top) {
+				return true
+			}
+		}
+	}
+	return false
+}
 
 // mayBeInSnapshot reports whether a snapshot may hold a version.
 func (m *model) mayBeInSnapshot(v version) bool {

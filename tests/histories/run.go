@@ -61,7 +61,6 @@ type History struct {
 
 	lastCell   cell
 	lastSerial uint32
-	writes     int // the runs of cells that the steps have placed
 }
 
 // A heldFile stays open between steps.
@@ -244,7 +243,7 @@ func (h *History) fileOf(ino uint64) *file {
 
 // place returns new pieces with the cells of c, which the current step is about to put into a file.
 func (h *History) place(f *file, c contents) contents {
-	h.writes += len(c.runs())
+	h.draft.writes += len(c.runs())
 	pieces := make(contents, len(c))
 	for i, p := range c {
 		h.lastSerial++

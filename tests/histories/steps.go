@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 // The lengths of files and writes, in cells. With tiny chunks, a write of 32 cells is striped unless it
@@ -406,9 +407,22 @@ func (h *History) purgePath(top string) {
 			return err
 		})
 	}
-	h.command("purge "+top, func() error { return h.cluster.Purge(top) })
+	var losesUntil hlc.Timestamp
+	refused := false
+	h.command("purge "+top, func() error {
+		until, err := h.cluster.Purge(top)
+		losesUntil = max(losesUntil, until)
+		refused = errs.KindOf(err) == errs.Busy && h.mayRefusePurge(top)
+		if refused {
+			return nil
+		}
+		return err
+	})
+	if refused {
+		return
+	}
 	_, now := h.cluster.Clocks()
-	h.erased = h.purge(top, now)
+	h.erased = h.purge(top, now, losesUntil)
 	h.erasing = true
 	h.Purges++
 	if h.oneIn(3) {

@@ -491,16 +491,28 @@ func (y *chronicle) Restore(p string, at hlc.Timestamp) error {
 }
 
 // Purge implements histories.Commands.
-func (y *chronicle) Purge(p string) error {
+func (y *chronicle) Purge(p string) (losesUntil hlc.Timestamp, err error) {
 	k := y.job.mount
 	req := mountcall.PurgeRequest{Path: p, ID: y.rng.Uint64() | 1}
-	return y.query(func(c *fscommand.Call) error {
+	call := func(c *fscommand.Call, dryRun bool) error {
+		req.DryRun = dryRun
+		plan, err := fscommand.Purge(c, purge.Client{Router: k.router}, req)
+		for _, shared := range plan.Shared {
+			losesUntil = max(losesUntil, shared.LosesUntil)
+		}
+		return err
+	}
+	err = y.query(func(c *fscommand.Call) error {
+		// The command stops if history has no such path. The purge goes on, so that the nodes erase all the same.
+		if err := call(c, true); err != nil && state.KindOf(err) != errs.NotFound {
+			return err
+		}
 		if err := k.fs.BeginPurge(c.Ctx); err != nil {
 			return err
 		}
-		_, err := fscommand.Purge(c, purge.Client{Router: k.router}, req)
-		return err
+		return call(c, false)
 	})
+	return losesUntil, err
 }
 
 // Erased implements histories.Commands.
