@@ -208,7 +208,7 @@ sim: runner ## simulate whole clusters: the seeds after those of test and long u
 	$(call simulate,./tests/sim,Sim,20,$(SEEDS))
 	$(if $(SEED),,$(call simulate,./tests/sim,Sim,$(SEEDS),$(SEEDS) * 2) -with=copies)
 	$(call simulate,./tests/sim/groups,Sim,30,$(SEEDS) * 2)
-	$(call simulate,./tests/sim/groups,Mounts,30,$(SEEDS))
+	$(call simulate,./tests/sim/groups,Mounts|Histories,30,$(SEEDS))
 	$(call simulate,./tests/sim/groups,Objects|Upgrades$(if $(SEED),,|LostViews|Copies|Disks),30,$(SEEDS) / 2)
 	$(call simulate,./tests/sim/groups,Leases|Walks|Confinement|WriteBack|Jobs|Rights|Striping$(if $(SEED),,|Formation|Disasters|Images),30,$(SEEDS) / 5)
 
@@ -226,6 +226,7 @@ soak-groups: prepare
 	$(call soak_sim,./tests/sim/groups,TestFormation) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestUpgrades) -failures=100
 	$(call soak_sim,./tests/sim/groups,TestStriping) -failures=100
+	$(call soak_sim,./tests/sim/groups,TestHistories) -failures=100
 
 soak-objects: prepare
 	$(call soak_sim,./tests/sim/groups,TestObjects) -failures=100

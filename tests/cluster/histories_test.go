@@ -44,7 +44,7 @@ func TestRandomHistoryWithBackup(t *testing.T) {
 		c := start(t, "--nodes", "2", "--replicas", "1", "--clients", "1")
 		live := &liveCluster{cluster: c, TB: t, rng: rand.New(rand.NewPCG(seed, 0))}
 		live.mounts = []string{c.path(1), c.path(2), filepath.Join(c.dir, "client1")}
-		c.dfs("retention", "set", c.path(1), "--all", "forever", "--yes")
+		c.dfs("retention", "set", "--all", "forever", "--yes", "--data", c.dataDir(1))
 		run(t, c.path(1), "mkdir", histories.Dirs...)
 		b := newBackup(t, c)
 
@@ -57,7 +57,7 @@ func TestRandomHistoryWithBackup(t *testing.T) {
 		b.command("sync")
 		b.whileMounted(func(m mountReader) { h.CheckCopy(m, true) })
 		b.command("sync", "--full")
-		b.command("expire")
+		b.command("expire", "--yes")
 		cells := 0
 		b.decrypt(func(object string, data []byte) { cells += h.CheckErased(object, data) })
 		if cells == 0 {

@@ -122,22 +122,23 @@ func (b *binaries) build(t *testing.T, pkg string) string {
 
 // groupTests has the tests of tests/sim/groups, by a mutant's by field.
 var groupTests = map[string]string{
-	groups:    "TestSim",
-	objects:   "TestObjects",
-	tenants:   "TestLeases",
-	walkers:   "TestWalks",
-	confined:  "TestConfinement",
-	sharers:   "TestRights",
-	chains:    "TestWriteBack",
-	scripts:   "TestJobs",
-	reapers:   "TestOrphans",
-	disks:     "TestDisks",
-	formation: "TestFormation",
-	disasters: "TestDisasters",
-	images:    "TestImages",
-	upgrades:  "TestUpgrades",
-	striping:  "TestStriping",
-	shells:    "TestMounts",
+	groups:     "TestSim",
+	objects:    "TestObjects",
+	tenants:    "TestLeases",
+	walkers:    "TestWalks",
+	confined:   "TestConfinement",
+	sharers:    "TestRights",
+	chains:     "TestWriteBack",
+	scripts:    "TestJobs",
+	reapers:    "TestOrphans",
+	disks:      "TestDisks",
+	formation:  "TestFormation",
+	disasters:  "TestDisasters",
+	images:     "TestImages",
+	upgrades:   "TestUpgrades",
+	striping:   "TestStriping",
+	shells:     "TestMounts",
+	chronicles: "TestHistories",
 }
 
 // tests converts a mutant's by field to a package and a -run pattern.
@@ -164,7 +165,7 @@ func (b *binaries) run(t *testing.T, by string, number int, seeds, replay string
 	case groups:
 		args = append(args, "-seeds="+seeds+"0")
 	case objects, tenants, walkers, confined, sharers, chains, scripts, reapers, disks, formation, disasters, images,
-		upgrades, striping, shells:
+		upgrades, striping, shells, chronicles:
 		args = append(args, "-seeds="+seeds)
 	case copies:
 		args = append(args, "-seeds="+seeds+"0", "-with=copies", "-stop") // one seed in seven qualifies

@@ -15,7 +15,7 @@ type edit struct{ file, old, new string }
 // Values of mutant.by that select tests/sim: all seeds, or only those with state transfers; or
 // tests/sim/groups, alone, with replicated objects, with leases, with walks of paths, with confined
 // clients, with rights, with open files, with several disks, with nodes that join, with nodes and disks that are lost,
-// with striped files, or with programs on whole mounts.
+// with striped files, with programs on whole mounts, or with random histories.
 const (
 	groups     = "groups"
 	objects    = "objects"
@@ -33,6 +33,7 @@ const (
 	upgrades   = "upgrades"
 	striping   = "striping"
 	shells     = "shells"
+	chronicles = "chronicles"
 	simulation = "simulation"
 	copies     = "copies"
 )
@@ -49,7 +50,7 @@ var table = slices.Concat(
 	mounts, routing, rebalancing, severalDisks, programs, hubs, extents, sharing, restores, backups, historyCommands,
 	directoryLeases, fileRights, writeBack, outboxRules, lostCalls, worstDays, rollbacks, overheads, directRules, formatRules,
 	releasedRules, stripedFiles, kernelEdge,
-	wholeMounts,
+	wholeMounts, endTimes,
 )
 
 // engine holds the mutants that belong to none of the more specific lists.
@@ -204,6 +205,8 @@ var engine = []mutant{
 			"err != nil {\n\t\treturn err\n\t}\n\tif active != nil {\n"),
 	one("recovery does not rewrite unsynced bytes", simulation, "versionlog/open.go",
 		"for off := from; off < to; off += scanAhead {", "for off := max(from, to); off < to; off += scanAhead {"),
+	one("a segment that is full cannot be sealed", "./versionlog TestSealAfterInterruptedSeal", "versionlog/space.go",
+		"if l.Active() != number ||", "if l.number(end) != number ||"),
 	one("a torn tail is not erased", "./versionlog TestStrayByteIsErased", "versionlog/open.go",
 		"r.torn && off != 0", "r.torn && off < 0"),
 	one("a torn write is treated as repairable corruption", "./versionlog TestCrashAtEveryOperation",

@@ -14,3 +14,13 @@ func TestHistories(t *testing.T) {
 		t.Error("the runs have missed a part of the histories")
 	}
 }
+
+// GS10: the maintenance of a node and the commands depend on neither the order of a map nor the Go runtime.
+func TestSameSeedSameHistory(t *testing.T) {
+	for seed := uint64(1); seed <= 6; seed++ {
+		first, second := newHistoryScenario(seed), newHistoryScenario(seed)
+		if failed := first.run() + second.run(); failed != "" || first.trace.hash != second.trace.hash {
+			t.Errorf("GS10: seed %d gave %x, then %x; %s", seed, first.trace.hash, second.trace.hash, failed)
+		}
+	}
+}

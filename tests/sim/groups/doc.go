@@ -100,6 +100,16 @@
 //
 //	go test ./tests/sim/groups -run TestMounts -args -seeds=5000
 //
+// # Histories
+//
+// TestHistories gives 1 to 3 nodes the real maintenance.Tasks and purge.Service (maintenance.go), and each machine a whole
+// mount with the commands that restore, purge, measure space, and set rules and quotas (chronicle_calls.go). Package
+// histories makes a random history there, and checks GS60 to GS64. Meanwhile shards move, replicas change and logs are
+// compressed. Machines crash, lose power and pause, disks fill, and all clocks step (chronicle.go). A fifth of the runs begin
+// in the format of release 0.2.0, and finalize the upgrade midway. A long pause is mostly a skip of all clocks.
+//
+//	go test ./tests/sim/groups -run TestHistories -args -seeds=5000
+//
 // # Disks
 //
 // TestDisks puts the replicas on three disks of each node, and changes those (disks.go). The disk of one
@@ -134,14 +144,15 @@
 //
 // # Limits
 //
-// The simulator has its own code for what package node does to start a node, for the data directory,
-// and for the handshakes and the links of clients. Only the namespace's group discards history. Of a forced
-// recovery it runs the check and the change of the view state, but does not record the gap in history. Clients have
-// no keys. Only TestStriping and TestMounts have full groups and optional operations. The kernel of TestMounts caches
-// no page, and its programs use no locks, mappings or signals. Its purges do not run the purge.Service. Corruption,
-// timeouts of calls, and races between goroutines are not covered. Neither are the deletion of objects,
-// snapshots of several sections, and the limits of the hub's memory. Runs with objects have no losses, and
-// their clocks stay within the allowed skew.
+// The simulator has its own code for what package node does to start a node, for the data directory, and
+// for the handshakes and the links of clients. Only TestHistories runs the maintenance of a node. In the
+// other runs, only the namespace's group discards history. Of a forced recovery it runs the check and the
+// change of the view state, but does not record the gap in history. Clients have no keys. Only
+// TestStriping, TestMounts and TestHistories have full groups and optional operations. Their kernel caches
+// no page, and its programs use no locks, mappings or signals. The purges of TestMounts do not run the
+// purge.Service. Corruption, timeouts of calls, and races between goroutines are not covered. Neither are
+// the deletion of objects, snapshots of several sections, and the limits of the hub's memory. Runs with
+// objects have no losses, and their clocks stay within the allowed skew.
 //
 // # Costs
 //
