@@ -22,9 +22,9 @@ const (
 // chooseSteps picks a subset of the kinds of steps, so that histories differ in character. It may set a rule
 // or a quota from the start.
 func (h *History) chooseSteps() []func() {
-	steps := []func(){h.write, h.write, h.write, h.rewrite, h.rename}
+	steps := []func(){h.write, h.write, h.write, h.rewrite, h.rename, h.replaceSecret}
 	for _, step := range []func(){
-		h.scatter, h.truncate, h.punch, h.copy, h.copy, h.link, h.remove, h.removeOpen, h.useHeld, h.replaceSecret,
+		h.scatter, h.truncate, h.punch, h.copy, h.copy, h.link, h.remove, h.removeOpen, h.useHeld,
 		h.snapshot, h.snapshot, h.removeSnapshot, h.setKeep, h.setQuota, h.purgeAny, h.restore, h.look,
 	} {
 		if h.oneIn(2) || h.cfg.AllKinds {
@@ -315,7 +315,8 @@ func (h *History) replaceSecret() {
 	p := h.anyTarget()
 	pick(h.rng, h.scatter, h.rewrite, h.write)()
 	h.pause()
-	pick(h.rng, h.truncate, h.truncate, h.rewrite, h.punch)()
+	empty := func() { h.edit("empty", p, func(f heldFile) error { return h.resize(f, 0) }) }
+	pick(h.rng, empty, empty, h.truncate, h.rewrite, h.punch)()
 	h.pause()
 	h.move(p)
 	if h.oneIn(2) {
