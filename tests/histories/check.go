@@ -305,8 +305,8 @@ func (h *History) auditAtRest() {
 
 // What dfs du may count for the rows of the index, in bytes.
 const (
-	stepAllowance  = 512  // for each step and each write; a snapshot may keep their rows
-	writeAllowance = 2048 // more for each write, while its moment may be retained
+	stepAllowance  = 512  // for each step and each write
+	writeAllowance = 2048 // more for each write, if its moment may be retained or a snapshot follows
 )
 
 // An inventory has the bounds of what a cluster stores.
@@ -328,16 +328,7 @@ func (h *History) inventory(now hlc.Timestamp, atRest bool) inventory {
 		current: newAmount(), required: newAmount(), allowed: newAmount(), snapshots: newAmount(),
 		repeated: newAmount(), lingering: newAmount(),
 	}
-	for i, m := range h.moments {
-		in.snapshotRows += stepAllowance * int64(1+m.writes)
-		for f := range m.placed {
-			if !atRest || h.mayRetain(version{file: f, moment: i, passing: true}, now) {
-				in.rows += writeAllowance * int64(m.writes)
-				break
-			}
-		}
-	}
-	in.rows += in.snapshotRows
+	in.rows, in.snapshotRows = h.rowAllowances(now, atRest)
 	h.eachVersion(func(v version) {
 		if h.isCurrent(v) {
 			in.current.add(v.pieces)
@@ -365,6 +356,27 @@ func (h *History) inventory(now hlc.Timestamp, atRest bool) inventory {
 		}
 	})
 	return in
+}
+
+// rowAllowances returns what dfs du may count for rows: in all history, and in snapshots.
+func (h *History) rowAllowances(now hlc.Timestamp, atRest bool) (all, snapshots int64) {
+	for i, m := range h.moments {
+		retained := !atRest
+		shown := slices.ContainsFunc(h.snapshots, func(s snapshot) bool { return s.moment >= i })
+		for f := range m.placed {
+			retained = retained || h.mayRetain(version{file: f, moment: i, passing: true}, now)
+		}
+		least := stepAllowance * int64(1+m.writes)
+		all += least
+		snapshots += least
+		if retained || shown {
+			all += writeAllowance * int64(m.writes)
+		}
+		if shown {
+			snapshots += writeAllowance * int64(m.writes)
+		}
+	}
+	return all, snapshots
 }
 
 // mostBytes returns the most that dfs du may count as history for the data of an amount.

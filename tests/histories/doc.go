@@ -27,7 +27,7 @@
 // bytes of a quota. The history in dfs du may be larger than the model's by:
 //
 //   - for the rows of the index, 512 bytes for each step and each write, and another 2 KiB for each write
-//     whose moment may be retained;
+//     whose moment may be retained, or which a snapshot follows;
 //   - the bytes that the defragmenter has rewritten;
 //   - the writes of the steps that met a fault, which a mount may have stored a second time.
 //

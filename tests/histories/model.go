@@ -73,6 +73,16 @@ type model struct {
 
 func (m *model) last() *moment { return m.moments[len(m.moments)-1] }
 
+// hasBudget reports whether a quota over a directory has a history budget that a run can reach.
+func (m *model) hasBudget(dir string) bool {
+	for top, q := range m.quotas {
+		if within(dir, top) && q.History != 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // leastKeep returns for how long the cluster must keep the replaced versions of a file.
 func (m *model) leastKeep(f *file) time.Duration {
 	keep := m.policy

@@ -330,9 +330,18 @@ func (h *History) replaceSecret() {
 
 func (h *History) snapshot() {
 	s := snapshot{dir: h.dirAbove(h.focus, true), name: fmt.Sprint("s", len(h.moments)), moment: len(h.moments) - 1}
+	refused := false
 	h.command("snapshot "+s.name+" of "+s.dir, func() error {
-		return unless(errs.Exists, h.cluster.Snapshot(s.dir, s.name))
+		err := unless(errs.Exists, h.cluster.Snapshot(s.dir, s.name))
+		refused = errs.KindOf(err) == errs.OverQuota && h.hasBudget(s.dir)
+		if refused { // an earlier attempt may have succeeded
+			return unless(errs.NotFound, h.cluster.RemoveSnapshot(s.dir, s.name))
+		}
+		return err
 	})
+	if refused {
+		return
+	}
 	h.snapshots = append(h.snapshots, s)
 	h.Snapshots++
 }

@@ -37,6 +37,7 @@ type chronicle struct {
 	calm          int           // calls of Calm that have not been resumed
 	faultsLeft    int           // of the run
 	troubledUntil time.Duration // a fault may explain an error before this time
+	skippedAt     time.Duration // when the clocks have last skipped
 	latestClock   hlc.Timestamp
 	latestMoment  hlc.Timestamp
 	upgradeAt     int                     // the number of syncs after which the operator finalizes, or 0
@@ -200,6 +201,7 @@ func (y *chronicle) Pass(d time.Duration) {
 	if d > time.Second {
 		y.note(0, "%v pass at once", d-working)
 		y.skipped += d - working
+		y.skippedAt = y.now()
 	}
 }
 

@@ -104,6 +104,10 @@ func (y *chronicle) callIn(j job, fn func(job) error) error {
 	if j.k.store.Losses().Summary().Count > 0 && strings.Contains(err.Error(), "may be lost") {
 		y.excuse()
 	}
+	// An engine takes a skip for a step of its clock, and refuses the new time until it has noticed the step.
+	if state.KindOf(err) == errs.Future && y.now() < y.skippedAt+y.engine.Heartbeat {
+		y.excuse()
+	}
 	return errs.Wrap(state.KindOf(err), err, "on %s", name(j.k.id))
 }
 
