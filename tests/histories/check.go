@@ -258,12 +258,15 @@ const decoy = "decoy"
 // two seconds of grace, and the tasks that follow each take up to a second.
 const promptly = 8 * time.Second
 
-// auditOnce checks GS63, once in a history.
+// auditOnce overwrites a file below some rule and checks GS63, once in a history.
 func (h *History) auditOnce() {
-	if h.Audits > 0 || len(h.files) == 0 {
+	if h.Audits > 0 {
 		return
 	}
 	h.Audits++
+	h.focus = path.Join(pick(h.rng, sortedKeys(h.rules)...), "x")
+	h.rewrite()
+	h.rewrite()
 	defer h.cluster.Calm()()
 	began, _ := h.cluster.Clocks()
 	h.cluster.Logf("audit")
