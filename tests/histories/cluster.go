@@ -26,7 +26,7 @@ type Cluster interface {
 	// Clocks returns the earliest time that a clock shows, and the latest that one has ever shown.
 	Clocks() (earliest, latest hlc.Timestamp)
 
-	// Upgraded reports whether the cluster uses a newer data format than release 0.2.0 does.
+	// Upgraded reports whether the cluster has left the data format of release 0.2.0 behind.
 	Upgraded() bool
 
 	// Troubled reports whether a recent fault may explain an error.

@@ -111,6 +111,9 @@ func (y *chronicle) run() {
 	y.repeat(2*time.Second, y.injectFault)
 	y.Counts = histories.Run(y, y.config).Counts
 	y.compareGroups()
+	if y.upgraded > 0 && !y.Upgraded() {
+		fail("GS62: in a quiet cluster, a shard is still undated after the upgrade")
+	}
 }
 
 // chooseFaults picks the kinds of faults. A fault excuses errors, so a quarter of the runs have only moves.
@@ -236,8 +239,25 @@ func (y *chronicle) restless() error {
 	return y.unsettled(func(m *mount) bool { return m.connected() && y.now() >= m.pausedUntil })
 }
 
-// Upgraded implements histories.Cluster.
-func (y *chronicle) Upgraded() bool { return !y.finalizes || y.upgraded > 0 }
+// Upgraded implements histories.Cluster. A shard that has chunks of the earlier format stays undated after the
+// finalization, until its collector has come by.
+func (y *chronicle) Upgraded() bool {
+	if !y.finalizes {
+		return true
+	}
+	for sub := ids.Subgroup(1); sub <= dataShards && y.upgraded > 0; sub++ {
+		g := y.registry.layout.OwnerOf(sub)
+		isDated := func(id ids.NodeID) bool {
+			p := y.node(id).process
+			return p != nil && p.replica(g) != nil &&
+				contents.UndatedUntil(p.replica(g).index.At(sub, hlc.Latest)) != hlc.Latest
+		}
+		if !slices.ContainsFunc(y.replicasOf(g), isDated) {
+			return false
+		}
+	}
+	return y.upgraded > 0
+}
 
 // upgrade finalizes the upgrade of a run that has begun in the previous format.
 func (y *chronicle) upgrade() {
