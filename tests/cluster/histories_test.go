@@ -30,6 +30,7 @@ import (
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/linux/mountpoint"
+	"dfs/internal/linux/sched"
 	"dfs/tests/histories"
 	"dfs/tests/residue"
 	"dfs/tests/testenv"
@@ -228,6 +229,8 @@ func (c *liveCluster) Sync() (hlc.Timestamp, error) {
 
 func (c *liveCluster) Pass(d time.Duration) { time.Sleep(min(d, time.Second) + d/60) }
 func (c *liveCluster) Wait(d time.Duration) { time.Sleep(d) }
+
+func (c *liveCluster) Monotonic() time.Duration { return sched.SinceBoot() }
 
 func (c *liveCluster) Clocks() (earliest, latest hlc.Timestamp) {
 	now := hlc.FromTime(time.Now())

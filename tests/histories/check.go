@@ -181,7 +181,7 @@ func (h *History) checkDir(v view, dir string) error {
 func (h *History) checkRestored(top string, source *moment, complete bool) {
 	shows := func(m *moment, p string) bool {
 		f := h.draft.names[p]
-		return (f == nil) == (m.names[p] == nil) && h.draft.data[f].equal(m.data[m.names[p]])
+		return (f == nil) == (m.names[p] == nil) && h.draft.data[f].equal(m.contentsAt(p))
 	}
 	for _, p := range slices.Concat(h.draft.paths(), h.last().paths(), source.paths()) {
 		switch {
@@ -189,8 +189,8 @@ func (h *History) checkRestored(top string, source *moment, complete bool) {
 		case within(p, top) && shows(source, p):
 		case within(p, top) && !complete && (shows(h.last(), p) || h.draft.names[p] == nil):
 		default:
-			h.cluster.Fatalf("GS64: after the restore of %s, %s is %v with %v; it had %v, and the source has %v", top, p,
-				h.draft.names[p], h.draft.data[h.draft.names[p]], h.last().data[h.last().names[p]], source.data[source.names[p]])
+			h.cluster.Fatalf("GS64: after the restore of %s, %s is %v with %v; it had %v, and the source has %v",
+				top, p, h.draft.names[p], h.draft.contentsAt(p), h.last().contentsAt(p), source.contentsAt(p))
 		}
 	}
 }
@@ -268,17 +268,18 @@ func (h *History) auditOnce() {
 	h.rewrite()
 	h.rewrite()
 	defer h.cluster.Calm()()
-	began, _ := h.cluster.Clocks()
+	began := h.cluster.Monotonic()
+	now, _ := h.cluster.Clocks()
 	h.cluster.Logf("audit")
 	h.cluster.Wait(promptly / 2)
 	for {
-		now, _ := h.cluster.Clocks()
-		problem := h.audit(began+hlc.Timestamp(time.Second), false) // the clocks differ by less
+		waited := h.cluster.Monotonic() - began
+		problem := h.audit(now+hlc.Timestamp(time.Second), false) // the clocks differ by less
 		if problem == "" {
 			return
 		}
-		if time.Duration(now-began) >= promptly {
-			h.cluster.Fatalf("GS63: %v after the last change, %s", time.Duration(now-began), problem)
+		if waited >= promptly {
+			h.cluster.Fatalf("GS63: %v after the last change, %s", waited, problem)
 		}
 		h.cluster.Wait(time.Second / 2)
 	}

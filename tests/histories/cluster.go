@@ -23,7 +23,9 @@ type Cluster interface {
 	Pass(d time.Duration)
 	// Wait lets some time pass in which the cluster works.
 	Wait(d time.Duration)
-	// Clocks returns the earliest time that a clock shows, and the latest that one has ever shown.
+	// Monotonic measures the time in which the cluster works.
+	Monotonic() time.Duration
+	// Clocks returns the earliest time by which a node lets history age, and the latest that a clock has shown.
 	Clocks() (earliest, latest hlc.Timestamp)
 
 	// Upgraded reports whether the cluster has left the data format of release 0.2.0 behind.

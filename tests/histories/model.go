@@ -38,7 +38,7 @@ type moment struct {
 	data  map[*file]contents // also of the files that are open and have no name
 
 	placed   map[*file]contents // the pieces that the step has put into each file, or has tried to
-	writes   int                // how many runs of cells that are
+	writes   int                // the number of runs of cells in placed
 	troubled bool               // the step has met a fault or a refusal
 	undated  bool               // the step has begun in the data format of release 0.2.0
 }
@@ -49,6 +49,8 @@ func (m *moment) next() *moment {
 }
 
 func (m *moment) paths() []string { return slices.Sorted(maps.Keys(m.names)) }
+
+func (m *moment) contentsAt(p string) contents { return m.data[m.names[p]] }
 
 // has reports whether a file has a name at or below a path.
 func (m *moment) has(f *file, top string) bool {

@@ -186,12 +186,16 @@ func (y *chronicle) Clocks() (earliest, latest hlc.Timestamp) {
 		now := m.system()
 		if m.process != nil {
 			now = m.process.physical()
+			earliest = min(earliest, m.process.clock.Expiry()) // which lags after a power failure
 		}
 		earliest = min(earliest, now, m.system())
 		y.latestClock = max(y.latestClock, now, m.system())
 	}
 	return earliest, y.latestClock
 }
+
+// Monotonic implements histories.Cluster.
+func (y *chronicle) Monotonic() time.Duration { return y.now() }
 
 // Wait implements histories.Cluster.
 func (y *chronicle) Wait(d time.Duration) { y.runFor(d, nil) }

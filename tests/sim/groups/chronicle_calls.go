@@ -305,7 +305,7 @@ func (y *chronicle) Remove(p string) error {
 
 // inView calls fn with the inode that a path has in a view, and the view's namespace and timestamp. Like package
 // fusefs, it asks afterwards whether what fn has read is still retained.
-func (j job) inView(v histories.View, p string, need retain.Need, fn func(index.Reader, vfsFile) error) error {
+func (j job) inView(v histories.View, p string, need retain.Need, fn func(index.Reader, pastInode) error) error {
 	top, err := j.resolve(cmp.Or(v.Dir, "."))
 	if err != nil {
 		return err
@@ -333,7 +333,7 @@ func (j job) inView(v histories.View, p string, need retain.Need, fn func(index.
 		if err != nil {
 			return err
 		}
-		err = fn(names, vfsFile{node.Ino, v.At})
+		err = fn(names, pastInode{node.Ino, v.At})
 		if need == retain.Contents {
 			return past.CheckContentsRetained(ctx, node, err)
 		}
@@ -341,8 +341,8 @@ func (j job) inView(v histories.View, p string, need retain.Need, fn func(index.
 	})
 }
 
-// A vfsFile is an inode at a timestamp.
-type vfsFile struct {
+// A pastInode is an inode at a timestamp.
+type pastInode struct {
 	ino ids.Ino
 	at  hlc.Timestamp
 }
@@ -350,7 +350,7 @@ type vfsFile struct {
 // List implements histories.Mount.
 func (y *chronicle) List(v histories.View, dir string) (files map[string]uint64, err error) {
 	files = map[string]uint64{}
-	list := func(names index.Reader, dir vfsFile) error {
+	list := func(names index.Reader, dir pastInode) error {
 		namespace.List(names, dir.ino, "", func(entry string, ino ids.Ino, t namespace.Type) bool {
 			if t == namespace.Regular {
 				files[entry] = uint64(ino)
@@ -372,7 +372,7 @@ func (y *chronicle) List(v histories.View, dir string) (files map[string]uint64,
 			if err != nil {
 				return err
 			}
-			return list(names, vfsFile{ino: n.Ino})
+			return list(names, pastInode{ino: n.Ino})
 		})
 	})
 }
@@ -381,7 +381,7 @@ func (y *chronicle) List(v histories.View, dir string) (files map[string]uint64,
 func (y *chronicle) Read(v histories.View, p string) (data []byte, err error) {
 	err = y.call(func(j job) error {
 		if v != (histories.View{}) {
-			return j.inView(v, p, retain.Contents, func(_ index.Reader, f vfsFile) (err error) {
+			return j.inView(v, p, retain.Contents, func(_ index.Reader, f pastInode) (err error) {
 				data, err = j.readPast(f)
 				return err
 			})
@@ -400,7 +400,7 @@ func (y *chronicle) Read(v histories.View, p string) (data []byte, err error) {
 	return data, err
 }
 
-func (j job) readPast(f vfsFile) (data []byte, err error) {
+func (j job) readPast(f pastInode) (data []byte, err error) {
 	d := descriptor{kernelInode: &kernelInode{File: vfs.File{Ino: f.ino, At: f.at}}}
 	d.handle = j.k.fs.NewHandle(&d.File, unix.O_RDONLY)
 	err = j.request(nil, func(ctx *state.Caller) error { return j.k.fs.OpenHistorical(ctx, d.handle, f.ino) })

@@ -6,8 +6,9 @@ import "testing"
 func TestHistories(t *testing.T) {
 	total := runSeeds(t, newHistoryScenario)
 	c := total.chronicleCounts
-	t.Logf("%d seeds, %.1f simulated hours, %d moves, %d crashes, %d writes to chunks, %d upgrades, %d runs compressed: %+v",
-		total.seeds, total.simulated.Hours(), total.moves, total.crashes, total.chunkWrites, c.upgraded, c.compressed, c.Counts)
+	t.Logf("%d seeds, %.1f simulated hours, %d moves, %d crashes, %d writes to chunks, %d upgrades, "+
+		"%d runs compressed: %+v", total.seeds, total.simulated.Hours(), total.moves, total.crashes, total.chunkWrites,
+		c.upgraded, c.compressed, c.Counts)
 	rarest := min(total.crashes, total.chunkWrites, c.upgraded, c.compressed,
 		c.HalfDone, c.Snapshots, c.ErasedCells, c.Restores, c.Audits, c.RefusedReads)
 	if total.seeds >= 30 && rarest == 0 {

@@ -19,7 +19,8 @@ func (p *process) startMaintenance(host *replicas.Host) {
 		Router: p.router, Shards: dataShards, Clock: p.clock, Capacity: peers{p}.Capacity,
 		CompressionPeriod: p.c.compressEvery,
 		Stored: func() ([]ids.Group, bool) {
-			return slices.DeleteFunc(slices.Sorted(maps.Keys(p.stores)), func(g ids.Group) bool { return g == group.Root }), true
+			isRoot := func(g ids.Group) bool { return g == group.Root }
+			return slices.DeleteFunc(slices.Sorted(maps.Keys(p.stores)), isRoot), true
 		},
 	})
 	purge.Service{Router: p.router, Root: p.root.Engine, Logger: p.logger()}.Register()
