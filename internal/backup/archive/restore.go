@@ -489,7 +489,7 @@ type batch struct {
 
 // A sender submits imports in the background, those of each group in order.
 type sender struct {
-	*restore
+	restore *restore
 	ctx     context.Context // ends when an import fails
 	running *errgroup.Group
 	queues  map[ids.Group]chan control.ImportRequest
@@ -528,7 +528,7 @@ func (s *sender) addRow(b *batch, row group.Row) error {
 	if b.rowBytes < importRowBytes {
 		return nil
 	}
-	s.chain.progress("restoring the metadata", s.rows, 0)
+	s.restore.chain.progress("restoring the metadata", s.rows, 0)
 	return s.send(b)
 }
 
@@ -538,11 +538,11 @@ func (s *sender) send(b *batch) error {
 		return nil
 	}
 	step := group.Step{
-		Action: group.Import, Move: s.move, Attempt: move.ImportAttempt, Seq: s.imports[b.sub],
+		Action: group.Import, Move: s.restore.move, Attempt: move.ImportAttempt, Seq: s.restore.imports[b.sub],
 		Pieces: b.pieces, Rows: b.rows,
 	}
-	req := control.ImportRequest{Group: s.owner[b.sub], Sub: b.sub, Step: step.Encode(), Data: b.data}
-	s.imports[b.sub]++
+	req := control.ImportRequest{Group: s.restore.owner[b.sub], Sub: b.sub, Step: step.Encode(), Data: b.data}
+	s.restore.imports[b.sub]++
 	*b = batch{sub: b.sub}
 	select {
 	case s.queue(req.Group) <- req:
@@ -558,7 +558,7 @@ func (s *sender) queue(g ids.Group) chan<- control.ImportRequest {
 		s.queues[g] = queue
 		s.running.Go(func() error {
 			for req := range queue {
-				if err := s.to.Import(s.ctx, req); err != nil {
+				if err := s.restore.to.Import(s.ctx, req); err != nil {
 					return err
 				}
 			}
