@@ -45,7 +45,7 @@ func forEachStore(b *testing.B, fn func(b *testing.B, h *harness)) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		h := &harness{t: b, x: index.New(kv, index.Config{})}
+		h := &harness{t: b, x: index.New(kv, index.Config{}), format: dataformat.Current}
 		b.Cleanup(func() { h.x.Close() })
 		h.must(Init{})
 		fn(b, h)

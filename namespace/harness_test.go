@@ -20,13 +20,14 @@ import (
 
 // harness is a namespace on an in-memory index. Its clock advances by 10 per operation.
 type harness struct {
-	t   testing.TB
-	x   *index.Index
-	now hlc.Timestamp
+	t      testing.TB
+	x      *index.Index
+	now    hlc.Timestamp
+	format dataformat.Format
 }
 
 func newHarness(t testing.TB) *harness {
-	return &harness{t: t, x: index.New(index.NewMem(), index.Config{})}
+	return &harness{t: t, x: index.New(index.NewMem(), index.Config{}), format: dataformat.Current}
 }
 
 // newWithRoot returns a harness that has applied Init.
@@ -40,7 +41,7 @@ func newWithRoot(t testing.TB) *harness {
 func (h *harness) apply(op []byte) (errs.Kind, []byte) {
 	h.now += 10
 	tx := h.x.Begin()
-	kind, body := Apply(dataformat.Current, h.withinFootprint(tx.Writer(ids.Namespace, h.now), op), h.now, op)
+	kind, body := Apply(h.format, h.withinFootprint(tx.Writer(ids.Namespace, h.now), op), h.now, op)
 	if err := tx.Commit(); err != nil {
 		h.t.Fatal(err)
 	}

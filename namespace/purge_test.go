@@ -3,6 +3,7 @@ package namespace
 import (
 	"testing"
 
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -70,6 +71,26 @@ func TestReportErasure(t *testing.T) {
 		got := [3]uint64{retain.ErasedOn(h.r(), 1), retain.ErasedOn(h.r(), 2), retain.ErasedOn(h.r(), 3)}
 		if got != step.want {
 			t.Errorf("%+v: got %v", step, got)
+		}
+	}
+}
+
+// The reports from before dataformat.EndTimes do not count afterwards.
+func TestErasuresAreCountedAgain(t *testing.T) {
+	h := newWithRoot(t)
+	nodes := []ids.NodeID{1, 2}
+	h.format = dataformat.Striping
+	for _, node := range nodes {
+		h.must(retain.ReportErasure{Node: node, Purges: 3, Nodes: nodes})
+	}
+	if got := retain.ErasedOn(h.r(), 2); got != 3 {
+		t.Errorf("node 2 has erased %d purges, want 3", got)
+	}
+	h.format = dataformat.EndTimes
+	h.must(retain.ReportErasure{Node: 1, Nodes: nodes})
+	for _, node := range nodes {
+		if got := retain.ErasedOn(h.r(), node); got != 0 {
+			t.Errorf("node %d has erased %d purges, want 0", node, got)
 		}
 	}
 }

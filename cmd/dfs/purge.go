@@ -27,7 +27,8 @@ undone. Only root and the user that runs the node may run it, and it asks first.
 
 It lists other paths that share the data: hard links, earlier and later names, and copies made by cp
 or dfs restore. What exists outside PATH is not changed, so its data stays on the disks until you purge
-that path too. Names, sizes, times and extended attributes stay in history.
+that path too. But a hard link or a renamed file is the same file: its versions from before it left PATH
+are purged under all of its names. Names, sizes, times and extended attributes stay in history.
 
 It also lists likely siblings, deleted ones too: files whose names suggest that a program has copied the
 contents there, such as an editor's swap, backup and undo files. --siblings purges those as well.
@@ -299,6 +300,9 @@ func (r purgeReport) planText() string {
 	w.Flush()
 	if r.Omitted > 0 {
 		fmt.Fprintf(&b, "  and %d more\n", r.Omitted)
+	}
+	if slices.ContainsFunc(r.Shared, func(s sharedReport) bool { return s.Keeps && s.Relation != mountcall.Copy }) {
+		b.WriteString("a hard link or a renamed file loses its versions from before it left the path, also in snapshots\n")
 	}
 	if len(r.Siblings) > 0 {
 		b.WriteString("likely siblings, which --siblings purges too:\n")

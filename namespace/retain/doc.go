@@ -81,6 +81,7 @@
 //	'b'              cluster history budget, number of Trims, latest Trim cutoff
 //	'c'              number of purges that all nodes have erased
 //	'c' node(4)      number of purges that the node has erased
+//	'c' 2 [node(4)]  the same two, from dataformat.EndTimes on
 //	'e' inode        keep rule: duration, user ID, timestamp
 //	'f' at part n(8) scope of a snapshot: part 0 marks it complete, 1 is a ScopeBlock of the tree,
 //	                 2 marks n as a directory above it, and 3 is the ScopeStep in n (Child, Name)

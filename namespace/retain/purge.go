@@ -6,6 +6,7 @@ import (
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -63,6 +64,9 @@ type PurgeRecord struct {
 // A node's number can fall, because the node may receive data from a peer that has not erased it
 // yet. But once all Nodes have reached a number at the same time, no peer has such data to send,
 // and ErasedOn stays at or above that number.
+//
+// The erasures of release 0.2.0 may have missed data, so each node repeats its erasure after the upgrade. The first
+// report in dataformat.EndTimes therefore begins a new count, in which no earlier report has a part.
 type ReportErasure struct {
 	Node   ids.NodeID   `cbor:"1,keyasint,omitempty"`
 	Purges uint64       `cbor:"2,keyasint,omitempty"`
@@ -124,19 +128,35 @@ func (o Purge) apply(tx Tx) (errs.Kind, []byte) {
 }
 
 func (o ReportErasure) apply(tx Tx) (errs.Kind, []byte) {
-	everywhere := max(o.Purges, ErasedOn(tx.Before(), o.Node))
+	count := firstCount
+	if tx.Format() >= dataformat.EndTimes {
+		count = secondCount
+	}
+	everywhere := max(o.Purges, count.erasedOn(tx.Before(), o.Node))
 	for _, node := range o.Nodes {
 		if node != o.Node {
-			everywhere = min(everywhere, ErasedOn(tx.Before(), node))
+			everywhere = min(everywhere, count.erasedOn(tx.Before(), node))
 		}
 	}
-	tx.Put([]byte{table.Erasure}, binary.AppendUvarint(nil, everywhere))
-	tx.Put(erasureKey(o.Node), binary.AppendUvarint(nil, o.Purges))
+	tx.Put([]byte(count), binary.AppendUvarint(nil, everywhere))
+	tx.Put(count.key(o.Node), binary.AppendUvarint(nil, o.Purges))
 	return errs.OK, nil
 }
 
-func erasureKey(node ids.NodeID) []byte {
-	return binary.BigEndian.AppendUint32([]byte{table.Erasure}, uint32(node))
+// An erasureCount is the key of the number that all nodes have reached, and the prefix of each node's key.
+type erasureCount string
+
+const (
+	firstCount  = erasureCount(table.Erasure)
+	secondCount = firstCount + "\x02"
+)
+
+func (c erasureCount) key(node ids.NodeID) []byte {
+	return binary.BigEndian.AppendUint32([]byte(c), uint32(node))
+}
+
+func (c erasureCount) erasedOn(r index.Reader, node ids.NodeID) uint64 {
+	return max(numberAt(r, c.key(node)), numberAt(r, []byte(c)))
 }
 
 // numberAt returns the number that is stored under key, or 0.
@@ -179,7 +199,10 @@ func PartlyPurged(r index.Reader) (files []PurgedFile) {
 
 // ErasedOn returns the number of Purge operations whose data is not on a node; see ReportErasure.
 func ErasedOn(r index.Reader, node ids.NodeID) uint64 {
-	return max(numberAt(r, erasureKey(node)), numberAt(r, []byte{table.Erasure}))
+	if _, begun := r.Get([]byte(secondCount)); begun {
+		return secondCount.erasedOn(r, node)
+	}
+	return firstCount.erasedOn(r, node)
 }
 
 // PurgeRecords returns all audit records, in the order of their IDs.

@@ -56,8 +56,10 @@ func (o OpenChunk) apply(c *change) (errs.Kind, []byte) {
 
 // An Attachment gives a Write, WriteMany or Append a range of a chunk in place of the log record's
 // data. The range must be durable in the chunk's shard (SP1). The write fails with errs.Expired if its
-// timestamp is after Expires, or unless all of the range is unattached and not Closed. Before
-// dataformat.EndTimes, a range that is not unattached gives errs.IO.
+// timestamp is after Expires, and with errs.IO unless all of the range is unattached and not Closed.
+//
+// Nothing but the time may cause errs.Expired. A writer repeats such a write and all that it has sent
+// after it, and relies on the later ones to have expired too.
 type Attachment struct {
 	ChunkRange               // of at most MaxAttachment bytes
 	Expires    hlc.Timestamp // at most Chunk.Expires
@@ -131,9 +133,6 @@ func (c *change) applyAttached(write Op, a Attachment) (errs.Kind, []byte) {
 	}
 	taken := FileRange{write.Footprint().Written, a.ChunkRange}
 	if !c.isAttachable(taken) {
-		if c.format >= dataformat.EndTimes { // a purge may have closed the range, and it may be forgotten by now
-			return errs.Expired, nil
-		}
 		return errs.IO, nil
 	}
 	c.attached = a.Chunk
@@ -172,40 +171,11 @@ func (o ForgetRanges) apply(c *change) (errs.Kind, []byte) {
 	return errs.OK, nil
 }
 
-// CloseRanges closes unattached ranges, so that they can be punched before their chunks expire. A purge
-// would otherwise have to wait for that. The operation must go to the home shard of the files, and finds
-// each range by its end, which a writer does not change. Result: none.
-type CloseRanges struct {
-	Ranges []FileRange `cbor:"1,keyasint,omitempty"` // at most MaxRanges
-}
-
-// Encode implements Op.
-func (o CloseRanges) Encode() []byte { return encodeRare(codeCloseRanges, o) }
-
-func (o CloseRanges) inRange() bool { return validRanges(o.Ranges) }
-
-// Footprint implements Op.
-func (o CloseRanges) Footprint() footprint.Set { return filesOf(o.Ranges) }
-
-// Since implements dataformat.Versioned.
-func (CloseRanges) Since() dataformat.Format { return dataformat.EndTimes }
-
-func (o CloseRanges) apply(c *change) (errs.Kind, []byte) {
-	for _, r := range o.Ranges {
-		u, ok := unattachedEndingAt(c.w, r.Ino, r.Chunk, r.End())
-		if ok && !u.Closed {
-			c.reserve(u.quota, -u.Len)
-			c.putUnattached(UnattachedRange{FileRange: u.FileRange, Closed: true, Ended: u.Ended})
-		}
-	}
-	return errs.OK, nil
-}
-
 // An UnattachedRange is a range of a chunk that no extent of its file refers to.
 type UnattachedRange struct {
 	FileRange
-	// Closed says that the range has been attached before, or that CloseRanges has named it. From
-	// dataformat.EndTimes on, nothing can attach such a range.
+	// Closed says that the range has been attached before. From dataformat.EndTimes on, nothing can attach
+	// it again.
 	Closed bool
 	// Ended is when the file stopped using the range, or Chunk.Opened if the file has never used it. It is 0
 	// if that was before dataformat.EndTimes.

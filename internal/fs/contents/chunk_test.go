@@ -242,9 +242,9 @@ func TestChunkRefusals(t *testing.T) {
 		return func() (errs.Kind, []byte) { return h.clone(Clone{Src: 2, Dst: 3, Len: 100, Copies: copies}) }
 	}
 	refuses("a second write", errs.Exists, op(WriteChunk{Ino: 2, Chunk: chunk, Off: 5}, "xx"))
-	refuses("a second attachment", errs.Expired, op(Append{Ino: 2, Attached: attached}, ""))
-	refuses("the chunk of another file", errs.Expired, op(Append{Ino: 3, Attached: spare}, ""))
-	refuses("a range beyond the chunk", errs.Expired, op(Append{Ino: 2, Attached: Attachment{ChunkRange{chunk, 9, 2}, chunk.Expires()}}, ""))
+	refuses("a second attachment", errs.IO, op(Append{Ino: 2, Attached: attached}, ""))
+	refuses("the chunk of another file", errs.IO, op(Append{Ino: 3, Attached: spare}, ""))
+	refuses("a range beyond the chunk", errs.IO, op(Append{Ino: 2, Attached: Attachment{ChunkRange{chunk, 9, 2}, chunk.Expires()}}, ""))
 	refuses("an attachment with data", errs.Invalid, op(Append{Ino: 2, Attached: spare}, "def"))
 	refuses("an earlier deadline", errs.Expired, op(Append{Ino: 2, Attached: Attachment{spare.ChunkRange, h.now}}, ""))
 	refuses("a write that fails", errs.TooLarge, op(Write{Ino: 2, Off: MaxSize, Attached: spare}, ""))
@@ -258,12 +258,9 @@ func TestChunkRefusals(t *testing.T) {
 	refuses("a defragmentation", errs.Stale, op(Defragment{Ino: 2, Extents: 2, AsOf: h.now}, "abcdef"))
 
 	h.must(Truncate{Ino: 2}, nil)
-	refuses("an attachment of a detached range", errs.Expired, op(Append{Ino: 2, Attached: attached}, ""))
+	refuses("an attachment of a detached range", errs.IO, op(Append{Ino: 2, Attached: attached}, ""))
 	h.punch(PunchChunks{Ranges: []FileRange{{2, attached.ChunkRange}}})
 	refuses("a write to a punched range", errs.Expired, op(WriteChunk{Ino: 2, Chunk: chunk, Off: 1}, "x"))
-	unused := h.store(2, chunk, 7, "g")
-	h.must(CloseRanges{[]FileRange{{2, ChunkRange{chunk, 9, 1}}}}, nil)
-	refuses("an attachment of a closed range", errs.Expired, op(Append{Ino: 2, Attached: unused}, ""))
 	last := h.store(2, h.open(2, 3, 0), 0, "abc")
 	h.must(Append{Ino: 2, Attached: last}, nil)
 

@@ -47,7 +47,6 @@ var ops = []Op{
 	PunchChunks{Ranges: []FileRange{{2, someRange}}},
 	PunchChunks{Ranges: []FileRange{{2, someRange}}, Ended: []hlc.Timestamp{10}},
 	ForgetRanges{Ranges: []FileRange{{2, someRange}}},
-	CloseRanges{Ranges: []FileRange{{2, someRange}}},
 	Unlinked{Files: []UnlinkedFile{{2, 3}}},
 	Write{Ino: 2, Off: 3, Quota: 4, AloneUntil: 5, Closes: true, Attached: Attachment{someRange, 10}},
 	WriteMany{Ino: 2, Parts: []Part{{Off: 3, Len: 9}}, Attached: Attachment{someRange, 10}},

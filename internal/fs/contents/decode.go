@@ -85,8 +85,6 @@ func decodeRare(b []byte) (Op, error) {
 		return decodeFields[ForgetRanges](b[1:])
 	case codeUnlinked:
 		return decodeFields[Unlinked](b[1:])
-	case codeCloseRanges:
-		return decodeFields[CloseRanges](b[1:])
 	}
 	return nil, errUnknownCode
 }

@@ -63,7 +63,6 @@ const (
 	codeCopyChunks   code = 28
 	codeCloneChunks  code = 29 // Clone with a Source and Copies
 	codeUnlinked     code = 30
-	codeCloseRanges  code = 31
 
 	flagBegin  code = 0x80 // set by Begin
 	flagQuota  code = 0x40 // the operation ends with a quota

@@ -87,8 +87,35 @@ func HadUndated(x *index.Index, sub ids.Subgroup, ino ids.Ino, at hlc.Timestamp)
 // HadUndatedChunks is HadUndated for only the chunks of garbage generations. A purge of release 0.2.0 has overlooked
 // those if a budget or a keep rule had discarded the record of the generation.
 func HadUndatedChunks(x *index.Index, sub ids.Subgroup, ino ids.Ino, at hlc.Timestamp) bool {
-	detached := lastDeletion(x, sub, lastRemoteGarbage(x.At(sub, at), ino), at)
+	detached := lastDetachment(x, sub, ino, at)
 	return detached > at && hasUndatedRange(x.At(sub, detached), ino)
+}
+
+// lastDetachment returns when the last range was detached that may have been garbage at a timestamp. The result is
+// that timestamp if there was none, and hlc.Latest if one is still attached.
+//
+// Thinning may have deleted the extents that would tell. Suppose that a file is emptied, moved away and pruned, and
+// that a snapshot follows before the punch. Only the snapshot is retained, and it has the ranges, but not their
+// past. So an undated range of an older chunk counts unless history still has the extent that became that range.
+func lastDetachment(x *index.Index, sub ids.Subgroup, ino ids.Ino, at hlc.Timestamp) hlc.Timestamp {
+	last := lastDeletion(x, sub, lastRemoteGarbage(x.At(sub, at), ino), at)
+	suspects := map[hlc.Timestamp]bool{}
+	x.Superseded(sub, FirstUnattachedKey(ino), FirstUnattachedKey(ino+1), func(v index.Version) bool {
+		if u := mustUnattached(v.Key, v.Value); u.Closed && u.Ended == 0 && u.Chunk.Opened <= at && at < v.Since {
+			suspects[v.Since] = true
+		}
+		return true
+	})
+	if len(suspects) > 0 {
+		x.Superseded(sub, ExtentKey(ino, 0, 0), ExtentKey(ino+1, 0, 0), func(v index.Version) bool {
+			delete(suspects, v.Until)
+			return true
+		})
+	}
+	for detached := range suspects {
+		last = max(last, detached)
+	}
+	return last
 }
 
 func hasUndatedRange(r index.Reader, ino ids.Ino) (found bool) {
@@ -117,18 +144,18 @@ func lastRemoteGarbage(r index.Reader, ino ids.Ino) [][]byte {
 // still left now. x has the file's home shard sub. A purge of undated history must reach so far.
 //
 // Only the bytes in chunks count, unless f is a format whose nodes may not know Lifetimes. hadBytes reports
-// whether a range that the file had not attached has ever lost any bytes.
+// whether a range that the file had not attached has ever had any bytes.
 func FreedBy(
 	f dataformat.Format, x *index.Index, sub ids.Subgroup, ino ids.Ino, at hlc.Timestamp, hadBytes func(FileRange) bool,
 ) (_ hlc.Timestamp, ok bool) {
-	pruned := lastRemoteGarbage(x.At(sub, at), ino)
+	var pruned [][]byte
 	if f < dataformat.EndTimes {
 		scanGarbage(x.At(sub, at), ino, ino+1, func(g garbage) bool {
 			pruned = append(pruned, g.key())
 			return true
 		})
 	}
-	at = lastDeletion(x, sub, pruned, at)
+	at = max(lastDeletion(x, sub, pruned, at), lastDetachment(x, sub, ino, at))
 	if at == hlc.Latest {
 		return 0, false
 	}

@@ -164,3 +164,26 @@ func TestHadUndatedChunks(t *testing.T) {
 		}
 	}
 }
+
+// A snapshot between the Prune and the punch of undated chunks keeps their bytes, but not the extents of the file.
+func TestUndatedChunksAfterThinning(t *testing.T) {
+	h := newUndatedHarness(t)
+	const size = maxInlineDelete + 1
+	chunk := h.open(2, size, 0)
+	for off := range int64(size) {
+		h.must(Append{Ino: 2, Attached: h.store(2, chunk, off, "x")}, nil)
+	}
+	h.must(Truncate{Ino: 2}, nil)
+	departed := h.now
+	h.must(Prune{}, nil)
+	snapshot := h.now
+	h.collect()
+	punched := h.now
+	h.sweep([]hlc.Timestamp{snapshot})
+	if !HadUndatedChunks(h.x, shard, 2, departed) {
+		t.Error("the chunk in the snapshot is overlooked")
+	}
+	if at, ok := h.freedBy(departed); !ok || at != punched {
+		t.Errorf("the chunk was freed at %d, %v; want %d", at, ok, punched)
+	}
+}

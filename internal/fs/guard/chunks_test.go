@@ -54,7 +54,6 @@ func TestChunksMustBeRecorded(t *testing.T) {
 		"copying such a file":     {chunk.Shard, contents.CopyChunks{Src: secret, Ranges: hidden, To: rest}, 0, errs.Stale},
 		"an attachment with data": {shardOf(file), attach, 10, errs.Invalid},
 		"punching":                {chunk.Shard, contents.PunchChunks{Ranges: []contents.FileRange{rest}}, 0, errs.AccessDenied},
-		"closing":                 {shardOf(file), contents.CloseRanges{Ranges: []contents.FileRange{rest}}, 0, errs.AccessDenied},
 		"unlinking":               {shardOf(file), contents.Unlinked{Files: []contents.UnlinkedFile{{Ino: file, At: 1}}}, 0, errs.AccessDenied},
 		"forgetting":              {shardOf(file), contents.ForgetRanges{Ranges: []contents.FileRange{rest}}, 0, errs.AccessDenied},
 	} {

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"dfs/internal/fs/reclaim"
-	"dfs/internal/index"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -34,8 +33,9 @@ type freedRequest struct {
 // deleted. Suppose that a file with a secret is emptied, moved aside and purged, all within a second. The secret
 // is then still in the current rows of a garbage generation or a chunk. So free deletes those rows first (PG3).
 func (s Service) free(
-	ctx context.Context, names index.Reader, files []retain.PurgedFile,
+	ctx context.Context, r *group.Replica, files []retain.PurgedFile,
 ) (extended map[ids.Ino]hlc.Gap, _ error) {
+	names := r.Index.At(ids.Namespace, hlc.Latest)
 	var linked []*retain.PurgedFile
 	for i, f := range files {
 		if inode, _ := namespace.Stat(names, f.Ino); inode.Nlink > 0 {
@@ -54,6 +54,13 @@ func (s Service) free(
 		var asked []retain.PurgedFile
 		for _, f := range batch {
 			asked = append(asked, *f)
+			if datedSince != 0 {
+				continue
+			}
+			// The replica that answers may be of release 0.2.0, which deletes nothing for a purge.
+			if err := s.collector(r).Free(ctx, f.Ino, min(f.Before, r.Engine.Progress().Time)); err != nil {
+				return nil, err
+			}
 		}
 		answers, err := askDataOwners(ctx, s.Router, freedMethod, func(subs []ids.Subgroup) freedRequest {
 			return freedRequest{subs, asked, datedSince}
@@ -83,7 +90,7 @@ func (s Service) serveFreed(ctx context.Context, r *group.Replica, q freedReques
 		return nil, err
 	}
 	now := r.Engine.Progress().Time
-	collector := reclaim.Collector{Router: s.Router, Physical: r.Engine.Physical}
+	collector := s.collector(r)
 	needed := make([]hlc.Timestamp, len(q.Files))
 	for i, f := range q.Files {
 		sub := ids.ShardOf(f.Ino, r.Engine.DataShards())
@@ -114,6 +121,10 @@ func (s Service) serveFreed(ctx context.Context, r *group.Replica, q freedReques
 		err = errs.Moved
 	}
 	return needed, err
+}
+
+func (s Service) collector(r *group.Replica) reclaim.Collector {
+	return reclaim.Collector{Router: s.Router, Physical: r.Engine.Physical}
 }
 
 // awaitFinal waits until no operation of a shard up to a timestamp can arrive or be lost.

@@ -99,7 +99,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	if q.DryRun { // the command deletes the files that are still there
 		files = slices.DeleteFunc(files, func(f retain.PurgedFile) bool { return f.Before == hlc.Latest })
 	}
-	extended, err := s.free(ctx, names, files)
+	extended, err := s.free(ctx, r, files)
 	if err == nil {
 		err = p.checkSnapshots(names, extended)
 	}

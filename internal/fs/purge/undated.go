@@ -67,7 +67,7 @@ func (s Service) coverUndated(
 		var ok bool
 		err := index.Read(ctx, func(ctx index.Scope) error {
 			freed, ok = contents.FreedBy(format, r.Index, sub, f.Ino, f.Before, func(unused contents.FileRange) bool {
-				return s.hadBytes(ctx, unused)
+				return s.collector(r).HadBytes(ctx, unused)
 			})
 			return r.Index.Err()
 		})
@@ -81,21 +81,6 @@ func (s Service) coverUndated(
 			return 0, err
 		}
 	}
-}
-
-// hadBytes reports whether the history of a chunk's shard has an extent in a range.
-func (s Service) hadBytes(ctx index.Scope, r contents.FileRange) (found bool) {
-	if err := s.Router.PeekLatest(ctx, r.Chunk.Shard); err != nil {
-		ctx.Fail(err)
-		return true
-	}
-	from := contents.ExtentKey(r.Ino, r.Chunk.Generation(), r.Off)
-	to := contents.ExtentKey(r.Ino, r.Chunk.Generation(), r.End())
-	s.Router.HistoryKeys(ctx, r.Chunk.Shard, from, to, func([]byte) bool {
-		found = true
-		return false
-	})
-	return found
 }
 
 // checkSnapshots fails if a snapshot shows one of some files within the time that the file would lose (PG2).

@@ -59,8 +59,9 @@ func (c Collector) Collect(ctx context.Context, home ids.Subgroup) (remaining bo
 }
 
 // Free returns once the rows are deleted of all data that a file had stopped using by a timestamp. That includes
-// the bytes which a writer had stored in a chunk by then, and has not attached. The deletions in chunks are durable,
-// and those in the home shard need not be. The home shard must have applied its operations up to the timestamp.
+// the bytes which a writer had stored in a chunk by then, and has not attached: Free waits until the writer
+// attaches them, or the chunk expires. The deletions in chunks are durable, and those in the home shard need not be.
+// The home shard must have applied its operations up to the timestamp.
 // Free waits for groups that are down, and fails with errs.Interrupted if ctx ends first.
 func (c Collector) Free(ctx context.Context, ino ids.Ino, by hlc.Timestamp) error {
 	s := selection{home: ids.ShardOf(ino, c.Router.DataShards()), first: ino, end: ino + 1, by: by}
@@ -78,7 +79,6 @@ func (c Collector) Free(ctx context.Context, ino ids.Ino, by hlc.Timestamp) erro
 // freeSome is one step of Free.
 func (c Collector) freeSome(ctx context.Context, s selection) (done, progressed bool, _ error) {
 	var hasGarbage, hasRanges bool
-	var open []contents.FileRange
 	err := index.Read(ctx, func(ctx index.Scope) error {
 		if err := c.Router.PeekLatest(ctx, s.home); err != nil {
 			return err
@@ -87,13 +87,13 @@ func (c Collector) freeSome(ctx context.Context, s selection) (done, progressed 
 		// turns garbage into ranges, so the garbage comes first.
 		rows := c.Router.Applied(ctx, s.home)
 		hasGarbage = contents.HadGarbage(rows, s.first, s.by)
+		var open []contents.FileRange
 		s.each(rows, func(u contents.UnattachedRange) bool {
-			hasRanges = true
-			if !u.Closed {
-				open = append(open, u.FileRange)
-			}
-			return len(open) < contents.MaxRanges
+			hasRanges = u.Closed
+			open = append(open, u.FileRange)
+			return !hasRanges
 		})
+		hasRanges = hasRanges || slices.ContainsFunc(open, func(r contents.FileRange) bool { return c.HadBytes(ctx, r) })
 		return nil
 	})
 	switch {
@@ -104,12 +104,28 @@ func (c Collector) freeSome(ctx context.Context, s selection) (done, progressed 
 		return false, err == nil, err
 	case !hasRanges:
 		return true, false, nil
-	case len(open) > 0 && c.Router.Format() >= dataformat.EndTimes:
-		_, _, err = c.side().Apply(ctx, s.home, contents.CloseRanges{Ranges: open}.Encode(), nil)
-		return false, err == nil, err
 	}
 	freed, err := c.round(ctx, s)
 	return false, freed > 0, err
+}
+
+// HadBytes reports whether a chunk has or had an extent that begins in a range.
+func (c Collector) HadBytes(ctx index.Scope, r contents.FileRange) (found bool) {
+	if err := c.Router.PeekLatest(ctx, r.Chunk.Shard); err != nil {
+		ctx.Fail(err)
+		return true
+	}
+	from := contents.ExtentKey(r.Ino, r.Chunk.Generation(), r.Off)
+	to := contents.ExtentKey(r.Ino, r.Chunk.Generation(), r.End())
+	c.Router.Applied(ctx, r.Chunk.Shard).Scan(from, to, func(_, _ []byte) bool {
+		found = true
+		return false
+	})
+	c.Router.HistoryKeys(ctx, r.Chunk.Shard, from, to, func([]byte) bool {
+		found = true
+		return false
+	})
+	return found
 }
 
 // prune deletes extents of the garbage generations of a shard, and reports whether any are left.
@@ -260,23 +276,27 @@ func (c Collector) setEndTimes(
 }
 
 // unlinkedAt returns since when a file had been without a name at a timestamp, or hlc.Latest. Space must be freed
-// even while the namespace is down, so the result is then hlc.Latest unless the file has been dropped.
+// even if the namespace does not answer, so the result is then hlc.Latest unless the file has been dropped.
 func (c Collector) unlinkedAt(
 	ctx context.Context, home ids.Subgroup, ino ids.Ino, at hlc.Timestamp,
 ) (hlc.Timestamp, error) {
+	unlinked := hlc.Latest
+	if stripe.CheckUp(c.Router, ids.Namespace) == nil {
+		limited, cancel := c.Router.Scheduler().WithTimeout(ctx, groupTimeout)
+		defer cancel()
+		var since hlc.Timestamp
+		err := index.Read(limited, func(ctx index.Scope) (err error) {
+			since, err = c.orphanedAt(ctx, ino, at)
+			return err
+		})
+		if err == nil && since != 0 {
+			return since, nil
+		}
+	}
 	ctx, cancel := c.Router.Scheduler().WithTimeout(ctx, groupTimeout)
 	defer cancel()
-	unlinked := hlc.Latest
-	err := index.Read(ctx, func(ctx index.Scope) error {
-		if stripe.CheckUp(c.Router, ids.Namespace) == nil {
-			since, err := c.orphanedAt(ctx, ino, at)
-			if err != nil || since != 0 {
-				unlinked = since
-				return err
-			}
-		}
-		// The namespace forgets an orphan only after the home shard has been told.
-		var err error
+	// The namespace forgets an orphan only after the home shard has been told.
+	err := index.Read(ctx, func(ctx index.Scope) (err error) {
 		c.Router.History(ctx, home, contents.UnlinkedKey(ino), func(_ hlc.Timestamp, value []byte, deleted bool) bool {
 			if !deleted {
 				unlinked, err = contents.DecodeUnlinked(value)

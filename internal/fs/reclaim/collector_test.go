@@ -208,7 +208,6 @@ func TestNamespaceIsDown(t *testing.T) {
 func TestFree(t *testing.T) {
 	inWorld(t, dataformat.Current, func(w *world) {
 		w.write("secret")
-		abandoned := w.store("secret")
 		w.fragment()
 		emptied := w.do(w.home, contents.Truncate{Ino: w.file}, "").Timestamp
 		w.write("old")
@@ -219,15 +218,25 @@ func TestFree(t *testing.T) {
 			w.Errorf("Free has waited for %v", took)
 		}
 		w.expect(int64(len("old")+len("new")), emptied)
-		for sub, op := range map[ids.Subgroup]contents.Op{
-			w.home:  contents.Write{Ino: w.file, Attached: abandoned},
-			w.other: contents.WriteChunk{Ino: w.file, Chunk: abandoned.Chunk},
-		} {
-			data := map[ids.Subgroup]string{w.other: "secret"}[sub]
-			if result, err := w.try(sub, op, data); err != nil || result.Kind != errs.Expired {
-				w.Errorf("%T returns %v, %v", op, result.Kind, err)
-			}
+	})
+}
+
+// Free does not take stored bytes from a writer that may still attach them. The writer would repeat its write out
+// of order.
+func TestFreeWaitsForWriter(t *testing.T) {
+	inWorld(t, dataformat.Current, func(w *world) {
+		abandoned := w.store("secret")
+		slow := w.store("kept")
+		by := w.do(w.home, contents.Truncate{Ino: w.file}, "").Timestamp
+		freed := make(chan error)
+		go func() { freed <- w.Free(w.Context(), w.file, by) }()
+		time.Sleep(contents.ChunkTerm / 2)
+		w.do(w.home, contents.Write{Ino: w.file, Attached: slow}, "")
+		must(w, <-freed)
+		if w.Physical() <= abandoned.Expires {
+			w.Error("Free has not waited for the term of the chunk")
 		}
+		w.expect(int64(len("kept")), 0)
 	})
 }
 

@@ -16,7 +16,6 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/tasks"
 	"dfs/namespace"
@@ -94,8 +93,6 @@ const (
 	maxParallelDrops = 16
 	// evictBatch keeps the message to the kernel small.
 	evictBatch = 256
-	// neverNamed is the time of unlinking for contents that never got an inode.
-	neverNamed hlc.Timestamp = 1
 )
 
 // ReapTime is the time within which a removed file that nobody uses is normally deleted. The reapers
@@ -218,6 +215,8 @@ func (r *Reaper) reap(ctx context.Context) error {
 // dropUnused deletes contents that never got an inode. A mount that queues creations takes their
 // inode numbers from a reserved range, and stores the files' contents before their names. If the
 // mount dies in between, only the range leads to those contents.
+//
+// The contents get no time of unlinking. A file that has been reaped has no inode either, and snapshots may show it.
 func (r *Reaper) dropUnused(ctx context.Context, ranges []orphans.Record) error {
 	var unused []orphans.Record
 	var ends []ids.Ino
@@ -225,7 +224,7 @@ func (r *Reaper) dropUnused(ctx context.Context, ranges []orphans.Record) error 
 	err := index.Read(ctx, func(ctx index.Scope) error {
 		for _, o := range ranges {
 			for _, ino := range o.Unused(r.store.Applied(ctx, ids.Namespace), o.Ino) {
-				unused = append(unused, orphans.Record{Ino: ino, Orphan: namespace.Orphan{Since: neverNamed}})
+				unused = append(unused, orphans.Record{Ino: ino})
 			}
 			ends = append(ends, o.Ino)
 		}

@@ -10,6 +10,7 @@ import (
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/internal/leaf/retention"
@@ -68,6 +69,7 @@ type eraser struct {
 
 	defragmented sync.Map               // set of ids.Ino, filled by the event loop
 	erased       atomic.Pointer[uint64] // the number of purges that are erased; nil until it is known
+	purges       atomic.Uint64          // the number of purges that the replica knows of
 	staging      staging                // safe for concurrent use
 }
 
@@ -120,6 +122,7 @@ func (w *worker) scheduleErasure(ctx context.Context, copied index.Reader, reste
 	policy, retained := retain.Retained(names)
 	last := w.lastErasure()
 	next := erasureScope{purges: retain.Purges(names), at: w.now(), reach: reachOf(policy)}
+	e.purges.Store(next.purges)
 	if last.at == 0 && w.Engine.Serving() { // the log is empty
 		e.erased.Store(&next.purges)
 	}
@@ -191,7 +194,12 @@ func (e *eraser) endRun() {
 func (w *worker) reportErasures(ctx context.Context) {
 	var reported uint64 // if known
 	known := false
+	var format dataformat.Format
 	w.scheduler.Every(ctx, erasureReportPeriod, func() {
+		if current := w.cfg.Router.Format(); current != format { // which may begin a new count
+			format = current
+			known = false
+		}
 		isNews := func(least, most uint64, ok bool) bool {
 			return ok && (known && least != reported || !known && most > 0)
 		}
@@ -213,8 +221,8 @@ func (w *worker) reportErasures(ctx context.Context) {
 	})
 }
 
-// erasedHere returns the least and the greatest number of purges that a replica of this node
-// has erased. ok is false if one of them is not running.
+// erasedHere returns the least number of purges that a replica of this node has erased, and the greatest
+// that one knows of. ok is false if one of them is not running.
 func (w *worker) erasedHere() (least, most uint64, ok bool) {
 	groups, all := w.cfg.Stored()
 	least, most, ok = w.erasedIn(append(groups, group.Root))
@@ -234,7 +242,7 @@ func (w *worker) erasedIn(groups []ids.Group) (least, most uint64, ok bool) {
 			return 0, 0, false
 		}
 		least = min(least, *erased)
-		most = max(most, *erased)
+		most = max(most, *erased, e.(*eraser).purges.Load())
 		if e.(*eraser).staging.HasStagedData() { // which may be older than any purge
 			least = 0
 		}
