@@ -72,7 +72,8 @@ func (a *allowance) refresh(ctx context.Context, w *worker) error {
 	defer cancel()
 	var err error
 	*a, err = allowanceMethod.CallNamespace(ctx, w.cfg.Router, allowanceRequest{w.ID, w.Engine.Disks().Capacity()})
-	a.expires = w.scheduler.Instant().Add(max(defragmentPeriod, min(searchIdleFactor*w.scheduler.Since(began), maxRevisitDelay)))
+	lifetime := min(searchIdleFactor*w.scheduler.Since(began), maxRevisitDelay)
+	a.expires = w.scheduler.Instant().Add(max(defragmentPeriod, lifetime))
 	return err
 }
 

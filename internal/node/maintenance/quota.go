@@ -194,9 +194,10 @@ func (t *Tasks) chargedTo(ctx context.Context, quotas []ids.Quota) (_ map[ids.Qu
 	own := map[ids.Quota]uint64{}
 	for batch := range slices.Chunk(quotas, maxCharged) {
 		groups, subs := t.dataOwners()
-		charged, err := remote.Each(ctx, t.cfg.Router, groups, func(ctx context.Context, g ids.Group) ([]uint64, error) {
+		ask := func(ctx context.Context, g ids.Group) ([]uint64, error) {
 			return t.chargedIn(ctx, g, chargedRequest{batch, subs[g]})
-		})
+		}
+		charged, err := remote.Each(ctx, t.cfg.Router, groups, ask)
 		if err != nil {
 			return nil, false, err
 		}
