@@ -471,8 +471,9 @@ func (h *History) isWithinBudgets(dir string) bool {
 	for _, data := range h.last().data {
 		fragments += blockSize * int64(len(data.runs()))
 	}
+	needed := max(h.mostBytes(in.snapshots, in)+in.snapshotRows, fragments)
 	for top, q := range h.quotas {
-		if within(dir, top) && q.History != 0 && q.History < max(h.mostBytes(in.snapshots, in)+in.snapshotRows, fragments) {
+		if within(dir, top) && q.History != 0 && q.History < needed {
 			return false
 		}
 	}

@@ -101,14 +101,16 @@ func (y *chronicle) callIn(j job, fn func(job) error) error {
 		return nil
 	}
 	j.failed = true
-	if j.k.store.Losses().Summary().Count > 0 && strings.Contains(err.Error(), "may be lost") {
+	kind := state.KindOf(err)
+	mayReportLoss := kind == errs.IO || kind == errs.NoSpace || kind == errs.OverQuota
+	if mayReportLoss && j.k.store.Losses().Summary().Count > 0 {
 		y.excuse()
 	}
 	// An engine takes a skip for a step of its clock, and refuses the new time until it has noticed the step.
-	if state.KindOf(err) == errs.Future && y.now() < y.skippedAt+y.engine.Heartbeat {
+	if kind == errs.Future && y.now() < y.skippedAt+y.engine.Heartbeat {
 		y.excuse()
 	}
-	return errs.Wrap(state.KindOf(err), err, "on %s", name(j.k.id))
+	return errs.Wrap(kind, err, "on %s", name(j.k.id))
 }
 
 // excuse accepts the errors of the next second. A mount may report the effects of a fault long after the fault.
@@ -280,7 +282,8 @@ func (y *chronicle) Link(from, to string) error {
 		}
 		return j.inDir(to, func(dir *kernelInode, entry string) error {
 			return j.changeEntries(dir, func(ctx *state.Caller) error {
-				_, err := outcome(j.child, ctx, j.k.fs.Link(ctx, namespace.Link{Ino: n.Ino, Parent: dir.Ino, Name: entry}))
+				op := namespace.Link{Ino: n.Ino, Parent: dir.Ino, Name: entry}
+				_, err := outcome(j.child, ctx, j.k.fs.Link(ctx, op))
 				return err
 			})
 		})
@@ -457,7 +460,8 @@ func (y *chronicle) changeSnapshots(dir string, op func(ids.Ino) namespace.Op) e
 // Snapshot implements histories.Commands.
 func (y *chronicle) Snapshot(dir, name string) error {
 	return y.changeSnapshots(dir, func(dir ids.Ino) namespace.Op {
-		return retain.Snapshot{Dir: dir, Name: name, Attr: retain.SnapshotAttr{Mode: namespace.Directory.Mode() | 0o755}}
+		attr := retain.SnapshotAttr{Mode: namespace.Directory.Mode() | 0o755}
+		return retain.Snapshot{Dir: dir, Name: name, Attr: attr}
 	})
 }
 
@@ -547,7 +551,7 @@ func (y *chronicle) Usage() (histories.Usage, error) {
 	}
 	for _, e := range report.Tree.Entries {
 		if e.Live+e.History > 0 {
-			y.note(0, "du of %q: %d current, %d history, %d of that in snapshots", e.Name, e.Live, e.History, e.Snapshots)
+			y.note(0, "du of %q: %d current, %d history, %d in snapshots", e.Name, e.Live, e.History, e.Snapshots)
 		}
 	}
 	top := report.Tree.Entries[0]
