@@ -100,6 +100,9 @@ type rulesPage struct {
 
 func serveRules(ctx context.Context, r *group.Replica, q rulesRequest) (rulesPage, error) {
 	if q.At > r.Engine.Progress().Time {
+		if err := r.Engine.Observe(q.At); err != nil { // it comes from another replica, whose clock may be ahead
+			return rulesPage{}, err
+		}
 		if _, err := r.Engine.ReadAt(ctx, ids.Namespace, q.At); err != nil {
 			return rulesPage{}, err
 		}

@@ -155,3 +155,13 @@ func TestGroupLimit(t *testing.T) {
 		}
 	}
 }
+
+// A census takes its timestamp from one replica of the namespace. Another replica may serve the rules before it has
+// applied that operation, and its clock may be behind.
+func TestRulesAheadOfClock(t *testing.T) {
+	simulate(t, func(w *world) {
+		at := hlc.FromTime(time.Now().Add(50 * time.Millisecond))
+		_, err := serveRules(w.Context(), w.Replica(near), rulesRequest{At: at})
+		w.must(err)
+	})
+}
