@@ -205,7 +205,7 @@ func (w *worker) runGC(ctx context.Context) {
 		if !w.scheduleErasure(ctx, copied, began.After(last.idleUntil)) && !due {
 			before := applied
 			applied = w.Engine.AppliedBytes()
-			if applied == before && !disk.Low() && began.Sub(last.began) > idleAfter {
+			if applied == before && !disk.Low() && began.Sub(last.began) > idleAfter && len(w.settling) == 0 {
 				period = gcIdlePollPeriod
 			}
 			continue

@@ -218,20 +218,35 @@ func (c *ruleCache) refresh(ctx context.Context, at hlc.Timestamp) error {
 	return nil
 }
 
+// maxSettling bounds the copies of the rules that wait in settledRules.
+const maxSettling = int(statemachine.ShareWindow/gcPollPeriod) + 2
+
 // settledRules returns a copy of the rules by which the replica may collect garbage. The group accepts
 // a copy from history for statemachine.ShareWindow after its submitter has checked the rules, so the
 // replica must first apply all operations up to that long after they changed.
+//
+// A keep rule changes the rules every second. If the replica waited for each copy, it could collect only every few
+// seconds. So the copies wait in a queue, and the result is the last one whose time has come.
 func (w *worker) settledRules(ctx context.Context) *rules {
-	recent := w.rules.recent(ctx)
-	if recent.stamp != w.settled.stamp {
-		ctx, cancel := w.scheduler.WithTimeout(ctx, 2*statemachine.ShareWindow)
-		defer cancel()
-		end := recent.upTo + hlc.Timestamp(statemachine.ShareWindow)
-		if w.scheduler.Sleep(ctx, time.Duration(end-w.now())) == nil {
-			if _, err := w.Engine.ReadAt(ctx, 1, end); err == nil {
-				w.settled = *recent
-			}
+	newest := w.settled
+	if len(w.settling) > 0 {
+		newest = w.settling[len(w.settling)-1]
+	}
+	if recent := w.rules.recent(ctx); recent.stamp != newest.stamp && len(w.settling) < maxSettling {
+		w.settling = append(w.settling, *recent)
+	}
+	ctx, cancel := w.scheduler.WithTimeout(ctx, statemachine.ShareWindow)
+	defer cancel()
+	for len(w.settling) > 0 {
+		end := w.settling[0].upTo + hlc.Timestamp(statemachine.ShareWindow)
+		if end > w.now() {
+			break
 		}
+		if _, err := w.Engine.ReadAt(ctx, 1, end); err != nil {
+			break
+		}
+		w.settled = w.settling[0]
+		w.settling = slices.Delete(w.settling, 0, 1)
 	}
 	settled := w.settled
 	return &settled

@@ -165,3 +165,24 @@ func TestRulesAheadOfClock(t *testing.T) {
 		w.must(err)
 	})
 }
+
+// A copy of the rules counts no sooner than ShareWindow after its last change, and without a pause between two
+// copies.
+func TestRulesSettleInTurn(t *testing.T) {
+	simulate(t, func(w *world) {
+		n := w.nodes[far]
+		settler := &worker{Tasks: n.Tasks, Replica: Replica{Replica: w.Replica(far)}}
+		const step = gcPollPeriod * 3 / 4
+		const lag = int(statemachine.ShareWindow / step)
+		var policies []time.Duration
+		for i := range 3 * lag {
+			policies = append(policies, time.Duration(i+1)*time.Hour)
+			w.keepAll(policies[i])
+			w.pass(step)
+			policy, _ := retain.Retained(settler.settledRules(w.Context()))
+			if i >= lag && policy.All != policies[i-lag] {
+				w.Errorf("after change %d, the policy is %v; want %v", i, policy.All, policies[i-lag])
+			}
+		}
+	})
+}

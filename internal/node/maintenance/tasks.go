@@ -115,7 +115,8 @@ type worker struct {
 	garbageAt     atomic.Int64  // timestamp of the last operation whose garbage needs no history to expire
 	lateDeletions lateDeletions
 	background    tasks.Group
-	settled       rules // see settledRules; owned by runGC
+	settled       rules   // see settledRules; owned by runGC
+	settling      []rules // the later copies, oldest first
 }
 
 // Attach adds a replica whose engine has not started. The caller must call run, which performs the
