@@ -142,6 +142,9 @@ type sharedReport struct {
 	Keeps    bool               `json:"keeps_data"`
 	// LosesUntil is as in mountcall.SharedPath.
 	LosesUntil time.Time `json:"loses_history_until,omitzero"`
+	// Snapshots and Snapshot are as in mountcall.SharedPath.
+	Snapshots int    `json:"snapshots,omitempty"`
+	Snapshot  string `json:"snapshot,omitempty"`
 }
 
 type siblingReport struct {
@@ -187,6 +190,8 @@ func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply) purgeReport {
 	for _, s := range r.Shared {
 		path := mountedPath(t.Mount, r.Dir, s.Path)
 		shared := sharedReport{Path: path, Relation: s.Relation, Exists: s.Exists, Keeps: s.Keeps}
+		shared.Snapshots = s.Snapshots
+		shared.Snapshot = s.Snapshot
 		if s.LosesUntil != 0 {
 			shared.LosesUntil = s.LosesUntil.Time()
 		}
@@ -286,23 +291,11 @@ func (r purgeReport) planText() string {
 	}
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	for _, s := range r.Shared {
-		effect := "its history is erased too"
-		if s.Exists {
-			effect = "keeps its contents"
-		} else if s.Keeps {
-			effect = "keeps them in its history"
-		}
-		if !s.LosesUntil.IsZero() {
-			effect += ", but loses its versions before " + s.LosesUntil.Format(time.RFC3339Nano)
-		}
-		fmt.Fprintf(w, "  %s\t%s\t%s\n", describe.Path(s.Path), s.Relation, effect)
+		fmt.Fprintf(w, "  %s\t%s\t%s\n", describe.Path(s.Path), s.Relation, s.effect())
 	}
 	w.Flush()
 	if r.Omitted > 0 {
 		fmt.Fprintf(&b, "  and %d more\n", r.Omitted)
-	}
-	if slices.ContainsFunc(r.Shared, func(s sharedReport) bool { return s.Keeps && s.Relation != mountcall.Copy }) {
-		b.WriteString("a hard link or a renamed file loses its versions from before it left the path, also in snapshots\n")
 	}
 	if len(r.Siblings) > 0 {
 		b.WriteString("likely siblings, which --siblings purges too:\n")
@@ -315,6 +308,27 @@ func (r purgeReport) planText() string {
 		fmt.Fprintf(&b, "  and %d more, which take another run of the command\n", r.Unlisted)
 	}
 	return b.String() + r.Backup.text()
+}
+
+func (s sharedReport) effect() string {
+	effect := "its history is erased too"
+	if s.Exists {
+		effect = "keeps its contents"
+	} else if s.Keeps {
+		effect = "keeps them in its history"
+	}
+	if !s.LosesUntil.IsZero() {
+		effect += ", but loses its versions before " + s.LosesUntil.Format(time.RFC3339Nano)
+	} else if s.Keeps && s.Relation == mountcall.HardLink {
+		effect += ", but loses its earlier versions"
+	}
+	if s.Snapshots > 0 {
+		effect += fmt.Sprintf("; is erased from the snapshot %q", s.Snapshot)
+	}
+	if s.Snapshots > 1 {
+		effect += fmt.Sprintf(" and %d more", s.Snapshots-1)
+	}
+	return effect
 }
 
 func (s siblingReport) effect() string {
@@ -335,7 +349,8 @@ func (r purgeReport) resultText() string {
 		text += "each node erases the data on its own; to see which are done: dfs purge --list\n"
 	}
 	if i := slices.IndexFunc(r.Shared, func(s sharedReport) bool { return s.Keeps }); i >= 0 {
-		text += fmt.Sprintf("the data that other paths keep is still on the disks; purge each, as in: dfs purge %s\n",
+		text += fmt.Sprintf("the data that other paths keep is still on the disks; "+
+			"if that must go too, purge each, as in: dfs purge %s\n",
 			describe.Path(hint.Quote(r.Shared[i].Path)))
 	}
 	if r.Unlisted > 0 || slices.ContainsFunc(r.Siblings, func(s siblingReport) bool { return !s.Included }) {

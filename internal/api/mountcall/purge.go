@@ -60,6 +60,10 @@ type SharedPath struct {
 	// LosesUntil is 0, or the end of the history that the path loses although the file had left the purged path
 	// by then. Only history from an earlier data format is affected.
 	LosesUntil hlc.Timestamp `cbor:",omitempty"`
+	// Snapshots is the number of snapshots that show a purged version at this path. Snapshot is the name of one
+	// of them.
+	Snapshots int    `cbor:",omitempty"`
+	Snapshot  string `cbor:",omitempty"`
 }
 
 // Relation says how a SharedPath came by the data.

@@ -115,6 +115,7 @@ func (p *plan) shared(copies map[ids.Ino]bool, extended map[ids.Ino]hlc.Gap) []m
 	for _, e := range entries {
 		survives[e.Ino] = survives[e.Ino] || e.Until == hlc.Latest
 	}
+	snapshots := p.snapshotsByDir()
 	byPath := map[string]mountcall.SharedPath{}
 	for _, e := range entries {
 		s := mountcall.SharedPath{Path: p.pathOf(e, dirs), Exists: e.Until == hlc.Latest}
@@ -130,14 +131,64 @@ func (p *plan) shared(copies map[ids.Ino]bool, extended map[ids.Ino]hlc.Gap) []m
 			if !moved && e.Since < stay.until && e.Until > stay.since {
 				s.Relation = mountcall.HardLink
 			}
+			if survives[e.Ino] {
+				e.Until = min(e.Until, stay.until)
+			}
+			s.Snapshots, s.Snapshot = p.countSnapshots(e, snapshots, dirs)
 		}
-		if old, ok := byPath[s.Path]; !ok || rank(s) < rank(old) {
-			byPath[s.Path] = s
+		if old, ok := byPath[s.Path]; ok {
+			if rank(s) >= rank(old) {
+				s, old = old, s
+			}
+			s.Snapshots += old.Snapshots
+			s.Snapshot = cmp.Or(s.Snapshot, old.Snapshot)
 		}
+		byPath[s.Path] = s
 	}
 	return slices.SortedFunc(maps.Values(byPath), func(a, b mountcall.SharedPath) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Path, b.Path))
 	})
+}
+
+// A snapshot is the name and the hold of one.
+type snapshot struct {
+	name string
+	retain.Hold
+}
+
+func (p *plan) snapshotsByDir() map[ids.Ino][]snapshot {
+	names := p.x.At(ids.Namespace, hlc.Latest)
+	snapshots := map[ids.Ino][]snapshot{}
+	for _, s := range retain.AllSnapshots(names) {
+		hold, _ := retain.HoldAt(names, s.At)
+		snapshots[s.Dir] = append(snapshots[s.Dir], snapshot{s.Name, hold})
+	}
+	return snapshots
+}
+
+// countSnapshots returns the number of snapshots that show the contents of an entry, and the name of the newest.
+// snapshots is by directory, and dirs is as pathOf has left it for the entry.
+func (p *plan) countSnapshots(
+	e namespace.Entry, snapshots map[ids.Ino][]snapshot, dirs map[ids.Ino]namespace.Entry,
+) (count int, name string) {
+	rules := retain.RulesOf(p.x.At(ids.Namespace, hlc.Latest))
+	wasPurged := rules.Purged(e.Ino, e.Since) // which spares most files a lookup for each snapshot
+	var newest hlc.Timestamp
+	visited := map[ids.Ino]bool{} // the last entries of directories can form a cycle
+	for dir := e.Dir; !visited[dir]; dir = dirs[dir].Dir {
+		visited[dir] = true
+		for _, s := range snapshots[dir] {
+			if s.At < e.Since || s.At >= e.Until || !rules.InSnapshot(s.Hold, e.Ino) || wasPurged && rules.Purged(e.Ino, s.At) {
+				continue
+			}
+			count++
+			if s.At > newest {
+				newest = s.At
+				name = s.name
+			}
+		}
+	}
+	return count, name
 }
 
 // rank orders paths by how much they matter to the user.

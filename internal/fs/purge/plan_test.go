@@ -90,6 +90,22 @@ func TestPlan(t *testing.T) {
 		t.Errorf("siblings of another file of that name: %s", got)
 	}
 
+	// The plan names the snapshots that another path of the file loses, and no others.
+	inside := create(root, "in", namespace.Directory)
+	outside := create(root, "out", namespace.Directory)
+	linked := create(inside, "f", namespace.Regular)
+	snapshot := func(dir ids.Ino, name string) { do(retain.Snapshot{Dir: dir, Name: name}) }
+	snapshot(outside, "before")
+	do(namespace.Link{Ino: linked, Parent: outside, Name: "f"})
+	snapshot(root, "older")
+	snapshot(outside, "newer")
+	snapshot(inside, "own")
+	do(namespace.Unlink{Parent: inside, Name: "f"})
+	snapshot(outside, "after")
+	if got := newPlan(x, "in").shared(nil, nil); len(got) != 1 || got[0].Snapshots != 2 || got[0].Snapshot != "newer" {
+		t.Errorf("the other paths are %+v", got)
+	}
+
 	// The plan must say that the purge of a deleted sibling would delete the file that has its path now.
 	gone := create(root, "inbox", namespace.Directory)
 	for _, name := range []string{"pin.bak", ".pin.bak.swp"} {

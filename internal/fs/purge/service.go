@@ -120,7 +120,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 		}
 	}
 	for _, shared := range p.shared(copies, extended) {
-		size += itemBytes + len(shared.Path)
+		size += itemBytes + len(shared.Path) + len(shared.Snapshot)
 		if size <= replyBytes {
 			reply.Shared = append(reply.Shared, shared)
 		} else {

@@ -1,0 +1,103 @@
+package purge
+
+import (
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/fsmachine"
+	"dfs/internal/leaf/dataformat"
+	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/namespace/retain"
+	"dfs/shards"
+	"dfs/shards/group"
+	"dfs/shards/router"
+	"dfs/shards/router/routertest"
+)
+
+// An upgrade is a cluster of one node, which begins in the format of release 0.2.0.
+type upgrade struct {
+	*testing.T
+	Service
+	replica *group.Replica
+}
+
+func newUpgrade(t *testing.T) *upgrade {
+	cluster := routertest.New(t, routertest.Config{App: fsmachine.Machine{}, Shards: 2, Groups: 1})
+	u := &upgrade{t, Service{Router: cluster.Router(1), Logger: slog.New(slog.DiscardHandler)}, cluster.Replica(group.First)}
+	u.Register()
+	u.Router.UseFormat(dataformat.Striping)
+	u.do(ids.Namespace, namespace.Init{}, nil)
+	return u
+}
+
+func (u *upgrade) must(err error) {
+	u.Helper()
+	if err != nil {
+		u.Fatal(err)
+	}
+}
+
+func (u *upgrade) do(sub ids.Subgroup, op interface{ Encode() []byte }, data []byte) shards.Result {
+	u.Helper()
+	time.Sleep(time.Millisecond)
+	call, err := u.Router.Foreground().Submit(u.Context(), sub, op.Encode(), data, router.SubmitOptions{})
+	u.must(err)
+	result, err := call.Wait(u.Context())
+	u.must(err)
+	if result.Kind != errs.OK {
+		u.Fatalf("%+v: %v", op, result.Kind)
+	}
+	return result
+}
+
+// incomplete returns the numbers of the purges that the list calls incomplete.
+func (u *upgrade) incomplete() map[uint64]bool {
+	u.Helper()
+	records := retain.PurgeRecords(u.replica.Index.At(ids.Namespace, hlc.Latest))
+	incomplete, err := u.findIncomplete(u.Context(), u.replica, records)
+	u.must(err)
+	return incomplete
+}
+
+// PG3: a purge that has stopped short of a file's chunks is incomplete until it is repeated.
+func TestIncompletePurge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		u := newUpgrade(t)
+		create := namespace.Create{Parent: ids.RootIno, Name: "secret", Mode: namespace.Regular.Mode()}
+		created, err := namespace.DecodeCreateResult(u.do(ids.Namespace, create, nil).Body)
+		u.must(err)
+		file := created.Ino
+		home := ids.ShardOf(file, 2)
+		const size = 100 // extents, which are too many for a Truncate to delete
+		chunk := contents.Chunk{Shard: 3 - home}
+		chunk.Opened = u.do(home, contents.OpenChunk{Ino: file, Shard: chunk.Shard, Size: size}, nil).Timestamp
+		u.do(chunk.Shard, contents.WriteChunk{Ino: file, Chunk: chunk}, make([]byte, size))
+		for off := range int64(size) {
+			stored := contents.Attachment{ChunkRange: contents.ChunkRange{Chunk: chunk, Off: off, Len: 1}, Expires: chunk.Expires()}
+			u.do(home, contents.Write{Ino: file, Off: 2 * off, Attached: stored}, nil)
+		}
+		u.do(home, contents.Truncate{Ino: file}, nil)
+		aside := namespace.Rename{OldParent: ids.RootIno, OldName: "secret", NewParent: ids.RootIno, NewName: "aside"}
+		departed := u.do(ids.Namespace, aside, nil).Timestamp
+		u.must(u.collector(u.replica).Free(t.Context(), file, departed))
+		request := retain.PurgeRequest{ID: 1, Origin: 1, Path: "secret"}
+		u.must(u.commit(t.Context(), request, []retain.PurgedFile{{Ino: file, Before: departed}}))
+
+		u.Router.UseFormat(dataformat.EndTimes)
+		if got := u.incomplete(); len(got) != 1 || !got[1] {
+			t.Fatalf("the incomplete purges are %v", got)
+		}
+		request.ID++
+		_, err = u.run(t.Context(), u.replica, RunRequest{PurgeRequest: request})
+		u.must(err)
+		if got := u.incomplete(); len(got) != 0 {
+			t.Errorf("after another purge, the incomplete ones are %v", got)
+		}
+	})
+}
