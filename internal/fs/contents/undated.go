@@ -3,6 +3,7 @@ package contents
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"dfs/internal/index"
 	"dfs/internal/leaf/codec"
@@ -96,27 +97,28 @@ func HadUndatedChunks(x *index.Index, sub ids.Subgroup, ino ids.Ino, at hlc.Time
 //
 // Thinning may have deleted the extents that would tell. Suppose that a file is emptied, moved away and pruned, and
 // that a snapshot follows before the punch. Only the snapshot is retained, and it has the ranges, but not their
-// past. So an undated range of an older chunk counts unless history still has the extent that became that range.
+// past. So an undated range of an older chunk counts unless a version of the attributes shows that a write has
+// detached it. That guess reaches only pruneLag far, because it costs the file the history in between.
 func lastDetachment(x *index.Index, sub ids.Subgroup, ino ids.Ino, at hlc.Timestamp) hlc.Timestamp {
-	last := lastDeletion(x, sub, lastRemoteGarbage(x.At(sub, at), ino), at)
-	suspects := map[hlc.Timestamp]bool{}
+	var suspects []hlc.Timestamp
 	x.Superseded(sub, FirstUnattachedKey(ino), FirstUnattachedKey(ino+1), func(v index.Version) bool {
-		if u := mustUnattached(v.Key, v.Value); u.Closed && u.Ended == 0 && u.Chunk.Opened <= at && at < v.Since {
-			suspects[v.Since] = true
+		u := mustUnattached(v.Key, v.Value)
+		if u.Closed && u.Ended == 0 && u.Chunk.Opened <= at && at < v.Since && v.Since-at <= pruneLag {
+			suspects = append(suspects, v.Since)
 		}
 		return true
 	})
-	if len(suspects) > 0 {
-		x.Superseded(sub, ExtentKey(ino, 0, 0), ExtentKey(ino+1, 0, 0), func(v index.Version) bool {
-			delete(suspects, v.Until)
-			return true
-		})
-	}
-	for detached := range suspects {
-		last = max(last, detached)
+	last := lastDeletion(x, sub, lastRemoteGarbage(x.At(sub, at), ino), at)
+	for _, detached := range suspects {
+		if changed, _ := x.Since(sub, AttrKey(ino), detached); changed != detached {
+			last = max(last, detached)
+		}
 	}
 	return last
 }
+
+// pruneLag is ample time for release 0.2.0 to prune a garbage generation.
+const pruneLag = hlc.Timestamp(15 * time.Second)
 
 func hasUndatedRange(r index.Reader, ino ids.Ino) (found bool) {
 	Unattached(r, ino, ino+1, func(u UnattachedRange) bool {

@@ -151,6 +151,7 @@ func TestHadUndatedChunks(t *testing.T) {
 			h.must(Append{Ino: 2, Attached: h.store(2, chunk, off, "x")}, nil)
 		}
 		written := h.now
+		h.now += pruneLag
 		h.must(Truncate{Ino: 2}, nil)
 		emptied := h.now
 		h.must(Prune{}, nil)
@@ -185,5 +186,21 @@ func TestUndatedChunksAfterThinning(t *testing.T) {
 	}
 	if at, ok := h.freedBy(departed); !ok || at != punched {
 		t.Errorf("the chunk was freed at %d, %v; want %d", at, ok, punched)
+	}
+}
+
+// An overwrite long after a file's departure is no garbage of that time, even if thinning has hidden its cause.
+func TestLaterOverwriteAfterThinning(t *testing.T) {
+	h := newUndatedHarness(t)
+	h.must(Append{Ino: 2, Attached: h.store(2, h.open(2, 4, 0), 0, "abcd")}, nil)
+	departed := h.now
+	h.now += pruneLag
+	h.must(Write{Ino: 2}, []byte("AB"))
+	h.must(Write{Ino: 2}, []byte("ab"))
+	snapshot := h.now
+	h.collect()
+	h.sweep([]hlc.Timestamp{snapshot})
+	if at, ok := h.freedBy(departed); !ok || at != departed || HadUndatedChunks(h.x, shard, 2, departed) {
+		t.Errorf("the purge must reach %d, %v; want %d", at, ok, departed)
 	}
 }

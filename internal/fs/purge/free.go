@@ -57,7 +57,7 @@ func (s Service) free(
 			if datedSince != 0 {
 				continue
 			}
-			// The replica that answers may be of release 0.2.0, which deletes nothing for a purge.
+			// The replica that answers may be of release 0.2.0, which prunes nothing for a purge.
 			if err := s.collector(r).Free(ctx, f.Ino, min(f.Before, r.Engine.Progress().Time)); err != nil {
 				return nil, err
 			}

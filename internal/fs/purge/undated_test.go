@@ -85,7 +85,10 @@ func TestIncompletePurge(t *testing.T) {
 		u.do(home, contents.Truncate{Ino: file}, nil)
 		aside := namespace.Rename{OldParent: ids.RootIno, OldName: "secret", NewParent: ids.RootIno, NewName: "aside"}
 		departed := u.do(ids.Namespace, aside, nil).Timestamp
-		u.must(u.collector(u.replica).Free(t.Context(), file, departed))
+		for remaining := true; remaining; time.Sleep(time.Second) {
+			remaining, err = u.collector(u.replica).Collect(t.Context(), home)
+			u.must(err)
+		}
 		request := retain.PurgeRequest{ID: 1, Origin: 1, Path: "secret"}
 		u.must(u.commit(t.Context(), request, []retain.PurgedFile{{Ino: file, Before: departed}}))
 

@@ -22,6 +22,10 @@ import (
 const (
 	// roundRanges bounds the ranges that one round frees.
 	roundRanges = 16 * contents.MaxRanges
+	// Collect frees ranges once they have gatherBytes together, or one has been unused for gatherTime. No
+	// rule discards history sooner than that.
+	gatherBytes = 8 << 20
+	gatherTime  = 2 * time.Second
 	// pruneTime is how long Collect prunes one shard, before it lets the caller turn to the others.
 	pruneTime = time.Second
 	// groupTimeout bounds the wait for a group that goes down during a request.
@@ -50,7 +54,7 @@ func (c Collector) Collect(ctx context.Context, home ids.Subgroup) (remaining bo
 	for freed := roundRanges; err == nil; {
 		var due []contents.UnattachedRange
 		due, remaining, err = c.findDue(ctx, everyFile(home), c.Router.Format(), hlc.Latest, c.Physical())
-		if err != nil || len(due) == 0 || freed < roundRanges {
+		if err != nil || !isWorthRound(due, c.Physical()) || freed < roundRanges {
 			break
 		}
 		freed, err = c.round(ctx, everyFile(home))
@@ -58,10 +62,23 @@ func (c Collector) Collect(ctx context.Context, home ids.Subgroup) (remaining bo
 	return remaining || hasGarbage || err != nil, err
 }
 
+// isWorthRound reports whether to free some ranges now. A round costs syncs in several groups, which delay the
+// syncs of programs. So small overwrites are gathered for a while.
+func isWorthRound(due []contents.UnattachedRange, now hlc.Timestamp) bool {
+	var bytes int64
+	for _, u := range due {
+		bytes += u.Len
+		if bytes >= gatherBytes || time.Duration(now-u.Ended).Abs() >= gatherTime {
+			return true
+		}
+	}
+	return len(due) == roundRanges
+}
+
 // Free returns once the rows are deleted of all data that a file had stopped using by a timestamp. That includes
 // the bytes which a writer had stored in a chunk by then, and has not attached: Free waits until the writer
 // attaches them, or the chunk expires. The deletions in chunks are durable, and those in the home shard need not be.
-// The home shard must have applied its operations up to the timestamp.
+// The home shard must have applied its operations up to the timestamp. Undated ranges are left to Collect.
 // Free waits for groups that are down, and fails with errs.Interrupted if ctx ends first.
 func (c Collector) Free(ctx context.Context, ino ids.Ino, by hlc.Timestamp) error {
 	s := selection{home: ids.ShardOf(ino, c.Router.DataShards()), first: ino, end: ino + 1, by: by}
@@ -174,7 +191,8 @@ func (c Collector) beginDating(ctx context.Context, sub ids.Subgroup) error {
 	return err
 }
 
-// A selection is the unattached ranges that the files in [first, end) had stopped using by a timestamp.
+// A selection is the unattached ranges that the files in [first, end) had stopped using by a timestamp. A range
+// without an end time is only selected by hlc.Latest, because a busy file may keep adding such ranges.
 type selection struct {
 	home       ids.Subgroup
 	first, end ids.Ino
@@ -188,7 +206,8 @@ func everyFile(home ids.Subgroup) selection {
 // each calls fn for the selected ranges in a state of the home shard, until fn returns false.
 func (s selection) each(rows index.Reader, fn func(contents.UnattachedRange) bool) {
 	contents.Unattached(rows, s.first, s.end, func(u contents.UnattachedRange) bool {
-		return max(u.Ended, u.Chunk.Opened) > s.by || fn(u)
+		isSelected := s.by == hlc.Latest || u.Ended != 0 && u.Ended <= s.by
+		return !isSelected || fn(u)
 	})
 }
 

@@ -102,6 +102,7 @@ func (w *world) fragment() {
 
 func (w *world) collect() (remaining bool) {
 	w.Helper()
+	time.Sleep(2 * time.Second) // for which a Collector gathers small ranges
 	remaining, err := w.Collect(w.Context(), w.home)
 	must(w, err)
 	synctest.Wait()
@@ -203,8 +204,7 @@ func TestNamespaceIsDown(t *testing.T) {
 	})
 }
 
-// PG3: Free does not wait for the term of a chunk, even for bytes that were never attached. Their writer must
-// store them again. Free leaves what the file has replaced later.
+// PG3: Free waits for no chunk that has only attached or replaced bytes, and leaves what the file has used later.
 func TestFree(t *testing.T) {
 	inWorld(t, dataformat.Current, func(w *world) {
 		w.write("secret")
@@ -218,6 +218,21 @@ func TestFree(t *testing.T) {
 			w.Errorf("Free has waited for %v", took)
 		}
 		w.expect(int64(len("old")+len("new")), emptied)
+	})
+}
+
+// A small overwrite causes no round of its own.
+func TestSmallRangesAreGathered(t *testing.T) {
+	inWorld(t, dataformat.Current, func(w *world) {
+		w.write("old")
+		replaced := w.write("new")
+		remaining, err := w.Collect(w.Context(), w.home)
+		if err != nil || !remaining {
+			w.Errorf("Collect returns %v, %v", remaining, err)
+		}
+		w.expect(int64(len("old")+len("new")), 0)
+		w.collect()
+		w.expect(int64(len("new")), replaced)
 	})
 }
 

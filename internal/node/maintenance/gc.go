@@ -146,7 +146,9 @@ func (t *Tasks) LastGC() *control.GC { return t.lastGC.Load() }
 func (w *worker) roots(ctx context.Context) (current gcRoots, copied index.Reader) {
 	current = gcRoots{drops: w.drops.Load()}
 	names := w.Engine.Applied(ids.Namespace)
-	if !w.State(ids.Namespace).Readable() {
+	if w.State(ids.Namespace).Readable() {
+		w.settling = nil
+	} else {
 		rules := w.settledRules(ctx)
 		names = rules
 		copied = rules

@@ -235,11 +235,12 @@ func (w *worker) settledRules(ctx context.Context) *rules {
 	if recent := w.rules.recent(ctx); recent.stamp != newest.stamp && len(w.settling) < maxSettling {
 		w.settling = append(w.settling, *recent)
 	}
-	ctx, cancel := w.scheduler.WithTimeout(ctx, statemachine.ShareWindow)
+	ctx, cancel := w.scheduler.WithTimeout(ctx, 2*statemachine.ShareWindow)
 	defer cancel()
 	for len(w.settling) > 0 {
 		end := w.settling[0].upTo + hlc.Timestamp(statemachine.ShareWindow)
-		if end > w.now() {
+		// The first copy is awaited. An erasure without any rules would keep everything, and count as done.
+		if wait := time.Duration(end - w.now()); wait > 0 && (w.settled.stamp != 0 || w.scheduler.Sleep(ctx, wait) != nil) {
 			break
 		}
 		if _, err := w.Engine.ReadAt(ctx, 1, end); err != nil {

@@ -174,6 +174,7 @@ func TestRulesSettleInTurn(t *testing.T) {
 		settler := &worker{Tasks: n.Tasks, Replica: Replica{Replica: w.Replica(far)}}
 		const step = gcPollPeriod * 3 / 4
 		const lag = int(statemachine.ShareWindow / step)
+		settler.settledRules(w.Context()) // waits for the first copy
 		var policies []time.Duration
 		for i := range 3 * lag {
 			policies = append(policies, time.Duration(i+1)*time.Hour)
