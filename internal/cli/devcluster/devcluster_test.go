@@ -200,6 +200,29 @@ func TestFailedStart(t *testing.T) {
 	mustStart(t, c, 3)
 }
 
+// A start that has lost the lock waits for the winner, even if the winner has not written its PID yet.
+func TestWinnerWithoutPID(t *testing.T) {
+	node := create(t, 1).Nodes[0]
+	lock, err := control.TakeLock(node.Config.Data)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Release()
+	if err := os.Truncate(filepath.Join(node.Config.Data, control.LockName), 0); err != nil {
+		t.Fatal(err)
+	}
+	s, err := node.launch(testBinary(t), node.ConfigPath())
+	if err != nil {
+		t.Fatal(err)
+	}
+	<-s.exited
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	if err := s.await(ctx); errors.Is(err, errStart) {
+		t.Error(err)
+	}
+}
+
 func TestStartCancelled(t *testing.T) {
 	c := create(t, 2)
 	if err := os.Mkdir(c.Nodes[0].Dir+"/wait", 0o700); err != nil {

@@ -240,7 +240,8 @@ func (s *startup) await(ctx context.Context) error {
 	for {
 		select {
 		case <-exited:
-			if pid, err := control.Holder(s.node.Config.Data); pid == 0 || err != nil {
+			// Holder fails with errs.Busy if the holder has not written its PID yet.
+			if pid, err := control.Holder(s.node.Config.Data); pid == 0 && errs.KindOf(err) != errs.Busy {
 				return startFailure{s.exitError()}
 			}
 			exited = nil // a process from an earlier, killed start won the lock; wait for that one

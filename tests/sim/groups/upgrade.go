@@ -185,7 +185,7 @@ func (m *machine) checkRelease(peer *machine) error {
 func (r recorder) Validate(f dataformat.Format, sub ids.Subgroup, op []byte) error {
 	err := r.Machine.Validate(f, sub, op)
 	if r.s.striping.isOnChunks(sub, op) {
-		if contents.Validate(dataformat.First, op) != nil { // all but the Prune of a Collector
+		if needsStriping(op) {
 			r.s.upgrades.checkFormat(dataformat.Striping) // a Writer would hide a refusal
 		}
 		return err
@@ -224,13 +224,16 @@ func (e *effect) checkRules(f dataformat.Format) {
 	}
 }
 
+// needsStriping reports whether an operation on chunks is unknown to the first format, as all but Prune are.
+func needsStriping(op []byte) bool { return contents.Validate(dataformat.First, op) != nil }
+
 // checkReport checks that a mount can decode an operation that it hears of (GS45).
 func (m *mount) checkReport(sub ids.Subgroup, op []byte) {
 	if m.s.upgrades == nil || op == nil {
 		return
 	}
 	if m.s.striping.isOnChunks(sub, op) {
-		if m.installed.Newest < dataformat.Striping {
+		if needsStriping(op) && m.installed.Newest < dataformat.Striping {
 			fail("GS45: %s hears of an operation on chunks, which its release cannot decode", name(m.id))
 		}
 	} else if m.holder == nil && m.s.operation(sub, op).format > m.installed.Newest {
