@@ -22,6 +22,8 @@ var endTimes = []mutant{
 	one("a removed file ends when it is dropped", chronicles, "internal/fs/contents/lifetime.go",
 		"return min(f.ends[generation], f.unlinked)", "return f.ends[generation]"),
 
+	one("an erasure goes on with rules that lack its purge", chronicles, "internal/node/maintenance/erasure.go",
+		"if next.purges < e.scope.purges {", "if false {"),
 	one("the past of a nameless file shows holes", "./internal/fs/contents TestNamelessHistoryIsLost",
 		"internal/fs/contents/lifetime.go", "return unlinked <= r.at && r.at < dropped", "return unlinked > dropped"),
 	one("the past does not show retired extents", "./internal/fs/contents TestLifetimes",

@@ -123,6 +123,11 @@ func (w *worker) scheduleErasure(ctx context.Context, copied index.Reader, reste
 	last := w.lastErasure()
 	next := erasureScope{purges: retain.Purges(names), at: w.now(), reach: reachOf(policy)}
 	e.purges.Store(next.purges)
+	// If the namespace moves away during an erasure, the replica falls back on a copy of the rules that may lack the
+	// purge. A run by that copy would keep the purged data, and must not complete the erasure.
+	if next.purges < e.scope.purges {
+		e.active = nil
+	}
 	if last.at == 0 && w.Engine.Serving() { // the log is empty
 		e.erased.Store(&next.purges)
 	}
