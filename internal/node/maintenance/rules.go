@@ -227,28 +227,43 @@ const maxSettling = int(statemachine.ShareWindow/gcPollPeriod) + 2
 //
 // A keep rule changes the rules every second. If the replica waited for each copy, it could collect only every few
 // seconds. So the copies wait in a queue, and the result is the last one whose time has come.
+//
+// That copy supersedes the earlier ones, whether or not they have settled. Some never do: a node of a new cluster
+// may copy the rules before the first operation, and the root group refuses a read at such a time.
 func (w *worker) settledRules(ctx context.Context) *rules {
 	newest := w.settled
 	if len(w.settling) > 0 {
 		newest = w.settling[len(w.settling)-1]
 	}
-	if recent := w.rules.recent(ctx); recent.stamp != newest.stamp && len(w.settling) < maxSettling {
+	recent := w.rules.recent(ctx)
+	if recent.stamp != newest.stamp && len(w.settling) < maxSettling {
 		w.settling = append(w.settling, *recent)
 	}
-	ctx, cancel := w.scheduler.WithTimeout(ctx, 2*statemachine.ShareWindow)
-	defer cancel()
-	for len(w.settling) > 0 {
-		end := w.settling[0].upTo + hlc.Timestamp(statemachine.ShareWindow)
-		// The first copy is awaited. An erasure without any rules would keep everything, and count as done.
-		if wait := time.Duration(end - w.now()); wait > 0 && (w.settled.stamp != 0 || w.scheduler.Sleep(ctx, wait) != nil) {
+	for i, r := range slices.Backward(w.settling) {
+		if r.settlesAt() <= w.now() {
+			w.settling = slices.Delete(w.settling, 0, i)
 			break
 		}
-		if _, err := w.Engine.ReadAt(ctx, 1, end); err != nil {
-			break
-		}
+	}
+	if len(w.settling) > 0 && w.hasSettled(ctx, &w.settling[0]) {
 		w.settled = w.settling[0]
 		w.settling = slices.Delete(w.settling, 0, 1)
 	}
 	settled := w.settled
 	return &settled
+}
+
+func (r *rules) settlesAt() hlc.Timestamp { return r.upTo + hlc.Timestamp(statemachine.ShareWindow) }
+
+// hasSettled reports whether the replica has applied all operations up to r.settlesAt. It waits for that time only if
+// the replica has no rules yet. An erasure without any rules would keep everything, and count as done.
+func (w *worker) hasSettled(ctx context.Context, r *rules) bool {
+	ctx, cancel := w.scheduler.WithTimeout(ctx, 2*statemachine.ShareWindow)
+	defer cancel()
+	wait := time.Duration(r.settlesAt() - w.now())
+	if wait > 0 && (w.settled.stamp != 0 || w.scheduler.Sleep(ctx, wait) != nil) {
+		return false
+	}
+	_, err := w.Engine.ReadAt(ctx, 1, r.settlesAt())
+	return err == nil
 }

@@ -187,3 +187,23 @@ func TestRulesSettleInTurn(t *testing.T) {
 		}
 	})
 }
+
+// A copy of the rules that never settles does not hold up the later ones.
+func TestRulesThatNeverSettle(t *testing.T) {
+	simulate(t, func(w *world) {
+		settler := &worker{Tasks: w.nodes[far].Tasks, Replica: Replica{Replica: w.Replica(far)}}
+		settler.settledRules(w.Context())
+		settler.settling = []rules{{stamp: 1, upTo: settler.now() + hlc.Timestamp(time.Hour)}}
+		for i := range 2 * maxSettling {
+			want := time.Duration(i+1) * time.Hour
+			w.keepAll(want)
+			w.pass(gcPollPeriod)
+			settler.settledRules(w.Context())
+			w.pass(statemachine.ShareWindow)
+			policy, _ := retain.Retained(settler.settledRules(w.Context()))
+			if policy.All != want {
+				w.Errorf("the policy is %v; want %v", policy.All, want)
+			}
+		}
+	})
+}
