@@ -25,6 +25,10 @@ const (
 	// maxStep bounds, in bytes, both the encoded operation of a step and what the step adds to a
 	// Meter. isNear relies on this bound to keep enough room for a queue.
 	maxStep = 1024
+	// MaxCallAge is by how much the Step.Called of a client may precede its arrival at a gateway, which raises an
+	// earlier time. A client that could set a ctime far back would hide a change from the next incremental backup.
+	// An honest queue is older only after an outage.
+	MaxCallAge = time.Minute
 	// maxCallLead limits how far Step.Called may be ahead of the batch's timestamp. stat(2) shows
 	// the later of the inode's ctime and the contents' ctime. If a holder could set the former far
 	// into the future, later writes would not change the ctime that programs see.

@@ -337,22 +337,17 @@ func (e *env) loadBackup(cmd *cobra.Command, r *backupReader, at string) (*archi
 	return r.Load(cmd.Context(), moment)
 }
 
-// findLag warns if a path lacks calls that had returned by the time in the text of --at. The rounds
-// after that time must not decide whether the files can be rescued, so a failure is a warning too.
+// findLag warns if a path lacks calls that had returned by the time in the text of --at, or may lack some.
 func (r *backupReader) findLag(ctx context.Context, im *archive.Image, at, path string) *mountcall.Lag {
 	_, notTime := history.ParseSpec(at, timefmt.Local())
 	if at == "" || notTime != nil {
 		return nil
 	}
-	lag, err := im.FindLag(ctx, path)
-	if err != nil {
-		r.Warn(errs.Wrap(errs.KindOf(err), err, "cannot tell whether %v has all calls that had returned by then", im.At))
-		return nil
+	found := im.FindLag(ctx, path)
+	for _, warning := range describe.LagWarnings(found) {
+		r.Warn(errors.New(warning))
 	}
-	if lag != nil {
-		r.Warn(errors.New(describe.Lag(lag)))
-	}
-	return lag
+	return found.Lag
 }
 
 // checkLag fails if an extraction lacks calls for which dfs restore would refuse its time.

@@ -23,9 +23,9 @@ func newLagJSON(l *mountcall.Lag) *lagJSON {
 	return &lagJSON{Time: l.Time.String(), Moment: l.Moment.String(), OnlyWrites: l.OnlyWrites}
 }
 
-func (e *env) warnOfLag(l *mountcall.Lag) {
-	if l != nil {
-		e.say("warning: %s", describe.Lag(l))
+func (e *env) warnOfLag(found mountcall.LagReply) {
+	for _, warning := range describe.LagWarnings(found) {
+		e.say("warning: %s", warning)
 	}
 }
 
@@ -41,13 +41,13 @@ func (e *env) findLags(ctx context.Context, t mountcall.Target, times ...givenTi
 		if given.text == "" || given.text == "now" {
 			continue
 		}
-		lag, err := history.FindLag(ctx, t, given.at)
+		reply, err := history.FindLag(ctx, t, given.at)
 		if err != nil {
 			return nil, err
 		}
-		if lag != nil {
-			e.warnOfLag(lag)
-			found = append(found, newLagJSON(lag))
+		e.warnOfLag(reply)
+		if reply.Lag != nil {
+			found = append(found, newLagJSON(reply.Lag))
 		}
 	}
 	return found, nil

@@ -84,11 +84,11 @@ func (e *env) restore(ctx context.Context, path string, flags restoreFlags) erro
 	if err != nil {
 		return err
 	}
-	lag, err := history.CheckLag(ctx, target, o)
+	late, err := history.CheckLag(ctx, target, o)
 	if err != nil {
 		return err
 	}
-	e.warnOfLag(lag)
+	e.warnOfLag(late)
 	bar := e.newProgress(inItems, flags.asJSON)
 	o.Progress = func(done, total int) { bar.set("restoring", int64(done), int64(total)) }
 	result, err := history.Restore(ctx, target, o)
@@ -97,7 +97,7 @@ func (e *env) restore(ctx context.Context, path string, flags restoreFlags) erro
 		return explainRestore(err, target, o, result)
 	}
 	report := newRestoreReport(target.Mount, result, flags.dryRun)
-	report.Later = newLagJSON(lag)
+	report.Later = newLagJSON(late.Lag)
 	if flags.asJSON {
 		return e.printJSON(report)
 	}

@@ -36,7 +36,7 @@ import (
 	"dfs/tests/testenv"
 )
 
-// GS60 GS61 GS62 GS64: TestRandomHistoryWithBackup makes a history of package histories on two nodes and a client,
+// GS60 GS61 GS62 GS64 GS65: TestRandomHistoryWithBackup makes a history of package histories on two nodes and a client,
 // with two groups and a backup. The backup must have the retained moments too. Once it has been renewed as the
 // manual says, it must have nothing that was purged.
 func TestRandomHistoryWithBackup(t *testing.T) {
@@ -227,6 +227,8 @@ func (c *liveCluster) Sync() (hlc.Timestamp, error) {
 	return hlc.FromTime(time.Now()), withKind(err)
 }
 
+func (c *liveCluster) Note() hlc.Timestamp { return hlc.FromTime(time.Now()) }
+
 func (c *liveCluster) Pass(d time.Duration) { time.Sleep(min(d, time.Second) + d/60) }
 func (c *liveCluster) Wait(d time.Duration) { time.Sleep(d) }
 
@@ -346,6 +348,18 @@ func (c *liveCluster) Restore(p string, at hlc.Timestamp) error {
 	}
 	_, err = mountcall.Restore.Do(ctx, root.Mount, mountcall.RestoreRequest{Path: p, At: at})
 	return err
+}
+
+func (c *liveCluster) Complete(at hlc.Timestamp) (hlc.Timestamp, error) {
+	root, err := mountcall.ResolveDir(c.at("."))
+	if err != nil {
+		return 0, err
+	}
+	reply, err := history.FindLag(context.Background(), root, at)
+	if err != nil {
+		return 0, err
+	}
+	return cmp.Or(reply.Lag, &mountcall.Lag{Moment: at}).Moment, nil
 }
 
 // Purge purges an empty file instead of a path that history does not have. The nodes then erase all the same.

@@ -100,6 +100,27 @@ func (h *History) checkViews(views []view) {
 	}
 }
 
+// checkNoted checks that the time which the last step has noted, or else the moment that the commands name for
+// that time, has all calls of the step (GS65).
+func (h *History) checkNoted() {
+	var at hlc.Timestamp
+	h.insist("the search for late calls", func() (err error) {
+		at, err = h.cluster.Complete(h.noted)
+		if isRefusal(err) && !h.mustList(view{moment: len(h.moments) - 1}, ".") {
+			return nil
+		}
+		return err
+	})
+	if at == 0 {
+		return
+	}
+	if at != h.noted {
+		h.LateTimes++
+	}
+	h.cluster.Logf("GS65: the noted time %d leads to %d", h.noted, at)
+	h.checkViews([]view{{View{At: at, Dir: "."}, len(h.moments) - 1}})
+}
+
 // mustShow reports whether a view must have the contents of a file.
 func (h *History) mustShow(v view, f *file) bool {
 	_, now := h.cluster.Clocks()

@@ -19,6 +19,9 @@ type Cluster interface {
 	Begin()
 	// Sync makes the calls since Begin durable, and returns a time between them and all later calls.
 	Sync() (hlc.Timestamp, error)
+	// Note returns a time between the calls that have returned and the next Sync, as date(1) does. It waits for
+	// no call. It returns 0 if the clocks cannot give such a time.
+	Note() hlc.Timestamp
 	// Pass lets some time pass. A real cluster may shorten a long time.
 	Pass(d time.Duration)
 	// Wait lets some time pass in which the cluster works.
@@ -93,6 +96,8 @@ type Commands interface {
 	SetKeep(dir string, keep time.Duration) error
 	SetQuota(dir string, q Quota) error
 	Restore(path string, at hlc.Timestamp) error
+	// Complete returns the moment that the history commands name for a time and the root, or else that time.
+	Complete(at hlc.Timestamp) (hlc.Timestamp, error)
 	// Purge purges a path at which no file is left. It may return before the nodes have erased the data.
 	// It returns the latest LosesUntil of the plan, also if it fails later.
 	Purge(path string) (losesUntil hlc.Timestamp, _ error)

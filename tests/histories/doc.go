@@ -46,4 +46,5 @@
 //	GS62 A quiet cluster stores only what it may retain, and dfs du and the quotas agree with the model.
 //	GS63 Without faults, GS62 holds for the replaced bytes of a file within promptly after their retention.
 //	GS64 A step fails only for a reason, and a restore brings back exactly the bytes of its moment.
+//	GS65 A time that is noted after some calls has those calls, or the commands name a moment that has them.
 package histories

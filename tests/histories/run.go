@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hlc"
 )
 
 // Config describes a history.
@@ -27,7 +28,7 @@ type Config struct {
 // Counts says how often a history has reached some cases.
 type Counts struct {
 	Steps, HalfDone, Snapshots, Purges, ErasedCells, Restores, Audits int
-	Reads, RefusedReads                                               int
+	Reads, RefusedReads, LateTimes                                    int
 }
 
 // Add adds the counts of another history.
@@ -41,6 +42,7 @@ func (c *Counts) Add(other Counts) {
 	c.Audits += other.Audits
 	c.Reads += other.Reads
 	c.RefusedReads += other.RefusedReads
+	c.LateTimes += other.LateTimes
 }
 
 // A History is a model, and the run that has made it.
@@ -52,8 +54,9 @@ type History struct {
 	cluster     Cluster
 	reader      Reader // the cluster, except in CheckCopy
 	rng         *rand.Rand
-	draft       *moment // the state that the current step is making
-	focus       string  // the path of the latest change, at which further steps are aimed
+	draft       *moment       // the state that the current step is making
+	focus       string        // the path of the latest change, at which further steps are aimed
+	noted       hlc.Timestamp // see note; 0 if the step has noted no time
 	held        []heldFile
 	erased      map[cell]bool // the cells of all purges
 	erasing     bool          // the latest purge is not reported as erased yet
@@ -150,8 +153,10 @@ func (h *History) change(what string, fn func() error, refusals ...errs.Kind) {
 	h.draft = h.last().next()
 	h.draft.undated = !h.cluster.Upgraded()
 	h.cluster.Begin()
+	h.noted = 0
 	err := fn()
 	if err == nil {
+		h.note()
 		h.draft.at, err = h.cluster.Sync()
 	}
 	h.draft.troubled = err != nil || h.cluster.Troubled()
@@ -167,6 +172,16 @@ func (h *History) change(what string, fn func() error, refusals ...errs.Kind) {
 		h.recover()
 	}
 	h.commit()
+	if err == nil && h.noted != 0 && !h.draft.undated {
+		h.checkNoted()
+	}
+}
+
+// note may note the time, once the current step has made all of its changes.
+func (h *History) note() {
+	if h.noted == 0 && h.oneIn(3) {
+		h.noted = h.cluster.Note()
+	}
 }
 
 // recover makes the draft what a step that has failed has left.

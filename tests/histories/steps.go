@@ -85,7 +85,9 @@ func (h *History) edit(what, p string, fn func(heldFile) error) {
 		if err != nil {
 			return err
 		}
-		return cmp.Or(fn(f), f.Close())
+		err = fn(f)
+		h.note()
+		return cmp.Or(err, f.Close())
 	})
 }
 

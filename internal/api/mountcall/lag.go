@@ -15,6 +15,8 @@ type LagRequest struct {
 // LagReply is the reply of FindLag.
 type LagReply struct {
 	Lag *Lag // nil if the moment has all calls that the caller may learn of
+	// Doubt, unless it is "", says why the moment may lack further calls. It is a clause for the user.
+	Doubt string `cbor:",omitempty"`
 }
 
 // A Lag says that calls had returned by a time, but took effect later. Its times are in Unix nanoseconds.

@@ -46,6 +46,8 @@ type Image struct {
 	cuts     []hlc.Timestamp // the cuts of all rounds, ascending
 	packs    []string        // the names of the packs, by number
 
+	successors []*chain // the later chains that also reach At, the oldest first
+
 	spool   spool // the rows that are not in x yet; see replay.go
 	spooled int64 // the bytes of the rows in spool
 

@@ -25,6 +25,7 @@ func (a *Archive) Load(ctx context.Context, at hlc.Timestamp) (*Image, error) {
 		im, err := c.load(ctx, at)
 		if err == nil && i+1 < len(chains) {
 			im.Alternative = chains[i+1].id
+			im.successors = chains[i+1:]
 		}
 		if !isUnreadable(err) {
 			if err == nil && failure != nil {

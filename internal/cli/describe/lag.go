@@ -16,3 +16,14 @@ func Lag(l *mountcall.Lag) string {
 	return fmt.Sprintf("%s that had returned by %v took effect later; the first moment that has them is %v",
 		what, l.Time, l.Moment)
 }
+
+// LagWarnings returns a sentence for each thing that a search for late calls has to say.
+func LagWarnings(found mountcall.LagReply) (warnings []string) {
+	if found.Lag != nil {
+		warnings = append(warnings, Lag(found.Lag))
+	}
+	if found.Doubt != "" {
+		warnings = append(warnings, "cannot tell whether the given time has all calls that had returned by then: "+found.Doubt)
+	}
+	return warnings
+}

@@ -26,17 +26,20 @@ func (s *Server) resolveTime(ctx context.Context, q url.Values) (any, error) {
 	return map[string]string{"at": mountcall.FormatTime(reply.At)}, err
 }
 
-// A lag is a mountcall.Lag.
+// A lag is a mountcall.LagReply.
 type lag struct {
 	Moment     string `json:"moment,omitempty"` // "" if no call took effect later
 	OnlyWrites bool   `json:"only_writes,omitempty"`
+	Doubt      string `json:"doubt,omitempty"`
 }
 
-func lagOf(l *mountcall.Lag) lag {
-	if l == nil {
-		return lag{}
+func lagOf(found mountcall.LagReply) lag {
+	l := lag{Doubt: found.Doubt}
+	if found.Lag != nil {
+		l.Moment = mountcall.FormatTime(found.Lag.Moment)
+		l.OnlyWrites = found.Lag.OnlyWrites
 	}
-	return lag{Moment: mountcall.FormatTime(l.Moment), OnlyWrites: l.OnlyWrites}
+	return l
 }
 
 // lag tells whether calls at or below path had returned by the time at, but took effect later.

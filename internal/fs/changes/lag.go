@@ -2,6 +2,7 @@ package changes
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"sync"
 
@@ -35,13 +36,20 @@ func FindLag(c *command.Call, awaitWrites func(), req mountcall.LagRequest) (rep
 	// The wait for writes gives up on a group that is down, but the search waits for the groups that it
 	// reads. Writes may arrive once such a group is back, so a second search follows.
 	for range 2 {
-		isRecent := c.Store.Physical() < req.At+held.MaxDelay
-		if isRecent {
+		end := hlc.Latest
+		if isAnyShardDown(c) { // a replica may serve old moments even so, but not the present
+			end = req.At + held.MaxDelay
+		}
+		isPast := end < c.Store.Physical()
+		if !isPast {
 			awaitWrites()
 		}
-		stalled := isAnyShardDown(c)
-		reply.Lag, err = searchLag(c, req, names)
-		if err != nil || !isRecent || !stalled {
+		stalled := end != hlc.Latest || isAnyShardDown(c)
+		reply, err = searchLag(c, req, names, end)
+		if isPast {
+			reply.Doubt = cmp.Or(reply.Doubt, fmt.Sprintf("a group is down, so the search has ended at %v", end))
+		}
+		if err != nil || !stalled {
 			break
 		}
 	}
@@ -55,22 +63,25 @@ func isAnyShardDown(c *command.Call) bool {
 	})
 }
 
-// searchLag tries the directories on the path in the same order as command.Call.LookupAt.
-func searchLag(c *command.Call, req mountcall.LagRequest, names []string) (*mountcall.Lag, error) {
+// searchLag searches up to end or the present. It tries the directories on the path in the same order as
+// command.Call.LookupAt.
+func searchLag(
+	c *command.Call, req mountcall.LagRequest, names []string, end hlc.Timestamp,
+) (none mountcall.LagReply, _ error) {
 	now, err := c.History.Present(c.Ctx)
 	if err != nil {
-		return nil, err
+		return none, err
 	}
 	then, err := c.Reads.NamespaceAt(c.Ctx, req.At)
 	if err != nil {
-		return nil, err
+		return none, err
 	}
 	latest := c.Store.Applied(c.Ctx, ids.Namespace)
 	live, err := c.WalkLive(latest, names)
 	if err != nil {
-		return nil, err
+		return none, err
 	}
-	until := max(min(now, req.At+held.MaxDelay), req.At)
+	until := max(min(now, end), req.At)
 	search := held.NewSearch(lagSource{c, newInodeFilter(c, req.At-1, until), new(sync.Map)}, then, req.At, until)
 	first := req.Followed
 	if first < 0 || first >= len(live) || live[first].Type != namespace.Directory {
@@ -94,7 +105,7 @@ func searchLag(c *command.Call, req mountcall.LagRequest, names []string) (*moun
 		}
 		found, err := search.Path(dir, since, names[i:])
 		if err != nil {
-			return nil, err
+			return none, err
 		}
 		if found {
 			break

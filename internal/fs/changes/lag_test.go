@@ -6,11 +6,14 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/command/commandtest"
 	"dfs/internal/fs/contents"
+	"dfs/internal/fs/held"
 	"dfs/internal/fs/vfs/vfstest"
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
@@ -22,12 +25,13 @@ import (
 // A lagWorld is a tree, and a time that a user has noted.
 type lagWorld struct {
 	*vfstest.Store
-	t  *testing.T
-	at hlc.Timestamp
+	t      *testing.T
+	at     hlc.Timestamp
+	holder ids.NodeID // of the batches
 }
 
 func newLagWorld(t *testing.T) *lagWorld {
-	w := &lagWorld{Store: vfstest.NewStore(t), t: t}
+	w := &lagWorld{Store: vfstest.NewStore(t), t: t, holder: vfstest.Other}
 	w.at = w.Run(t, "mkdir d; mkdir d/sub; write d/f 1; write d/sub/g 1; mkdir other; write other/f 1")
 	return w
 }
@@ -43,7 +47,7 @@ func (w *lagWorld) called(args []string) (hlc.Timestamp, []string) {
 // batch applies commands as one batch of another mount, and returns its timestamp. The commands are
 // mkdir, touch, rm, mv and chmod, with paths.
 func (w *lagWorld) batch(script string) hlc.Timestamp {
-	holder := namespace.Holder{Node: vfstest.Other, Incarnation: 1}
+	holder := namespace.Holder{Node: w.holder, Incarnation: 1}
 	dirs := []ids.Ino{ids.RootIno}
 	for i := 0; i < len(dirs); i++ {
 		for _, e := range command.ListEntries(w.Rows(ids.Namespace), dirs[i]) {
@@ -101,11 +105,20 @@ func (w *lagWorld) append(name string, returned hlc.Timestamp) hlc.Timestamp {
 	return w.Must(w.DataShard(ino), contents.WithReturned(op, returned), []byte("x")).Timestamp
 }
 
-func (w *lagWorld) find(c *command.Call, name string, at hlc.Timestamp) mountcall.Lag {
+func (w *lagWorld) search(c *command.Call, name string, at hlc.Timestamp) mountcall.LagReply {
 	w.t.Helper()
 	reply, err := FindLag(c, func() {}, mountcall.LagRequest{Path: name, At: at})
 	if err != nil {
 		w.t.Fatal(err)
+	}
+	return reply
+}
+
+func (w *lagWorld) find(c *command.Call, name string, at hlc.Timestamp) mountcall.Lag {
+	w.t.Helper()
+	reply := w.search(c, name, at)
+	if reply.Doubt != "" {
+		w.t.Errorf("%s at %v: %s", name, at, reply.Doubt)
 	}
 	return *cmp.Or(reply.Lag, &mountcall.Lag{})
 }
@@ -247,4 +260,48 @@ func TestLagAwaitsWrites(t *testing.T) {
 	if got := w.moment(0, "d", snapshot); got != 0 {
 		t.Errorf("got %d for a snapshot", got)
 	}
+}
+
+// downStore reports an outage of all data shards, whose replicas still serve reads.
+type downStore struct{ command.Store }
+
+func (downStore) Outage(ids.Subgroup) (time.Duration, error) { return time.Minute, nil }
+
+// The search finds a call however long an outage has delayed it, or else says that it cannot tell.
+func TestLagAfterOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLagWorld(t)
+		time.Sleep(2 * time.Duration(held.MaxDelay))
+		w.batch("touch d/new")
+		want := w.append("d/f", w.at)
+		if got := w.moment(0, "d", w.at); got != want {
+			t.Errorf("got %v, want %v", got, want)
+		}
+
+		call := commandtest.Call(t, w.Store, 0)
+		call.Store = downStore{call.Store}
+		if got := w.search(call, "d", w.at); !strings.Contains(got.Doubt, "a group is down") {
+			t.Errorf("while a group is down, got %+v", got)
+		}
+	})
+}
+
+// A gateway raises the time of a client's call that is too old. The search then cannot tell.
+func TestLagOfRaisedCall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLagWorld(t)
+		noted := w.at
+		time.Sleep(2 * namespace.MaxCallAge)
+		w.at = hlc.FromTime(time.Now().Add(-namespace.MaxCallAge))
+		w.batch("touch other/new") // the time of a node's call is true
+		w.holder = ids.ClientID(1)
+		delayed := w.batch("touch d/sub/new")
+		got := w.search(commandtest.Call(t, w.Store, 0), "d", noted)
+		if got.Lag != nil || !strings.Contains(got.Doubt, delayed.String()) {
+			t.Errorf("got %+v", got)
+		}
+		if got := w.moment(0, "other", noted); got != 0 {
+			t.Errorf("got %v for another directory", got)
+		}
+	})
 }

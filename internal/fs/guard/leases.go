@@ -88,10 +88,6 @@ func (c *check) delegation() namespace.Delegation {
 	return namespace.GetDelegation(c.cfg.State.Applied(c.ctx, ids.Namespace), c.cfg.Client) // it is unversioned
 }
 
-// maxCallAge is by how much the time of a queued call may precede its arrival. A client that could set a ctime far back
-// would hide a change from the next incremental backup. An honest queue is older only after an outage, and then gets later times.
-const maxCallAge = time.Minute
-
 // batch keeps a Batch out of the log unless the client has a delegation, and returns its replacement or nil. The
 // namespace checks the steps against the delegation.
 func (c *check) batch(op namespace.Batch) ([]byte, error) {
@@ -101,7 +97,7 @@ func (c *check) batch(op namespace.Batch) ([]byte, error) {
 	if !c.delegation().IsActive() {
 		return nil, errs.New(errs.Stale, "the client has no exclusive lease")
 	}
-	earliest := c.cfg.Now().Add(-maxCallAge).UnixNano()
+	earliest := c.cfg.Now().Add(-namespace.MaxCallAge).UnixNano()
 	if !slices.ContainsFunc(op.Steps, func(s namespace.Step) bool { return s.Called < earliest }) {
 		return nil, nil
 	}

@@ -225,7 +225,7 @@ func TestBackdatedStep(t *testing.T) {
 	g, home := w.guard(false, "/home"), w.inos["/home"]
 	w.do(0, namespace.Acquire{Holder: clientHolder, Begin: true, Needed: []ids.Ino{home}}, 0)
 	w.now += hlc.Timestamp(time.Hour)
-	earliest := int64(w.now) - int64(maxCallAge)
+	earliest := int64(w.now) - int64(namespace.MaxCallAge)
 	batch := namespace.Batch{Holder: clientHolder, Steps: []namespace.Step{w.hostileStep(1, 0, home)}}
 	kind := w.submit(g, gateway.Request{Op: batch.Encode()})
 	if inode, _ := namespace.Stat(w.x.At(0, hlc.Latest), home); kind != errs.OK || inode.ChangeTime() != earliest {

@@ -22,5 +22,11 @@
 // often the row has changed since.
 //
 // A Search lists each directory of the tree once, as a comparison of two moments does. Source.Changed
-// spares it the files that have not changed within MaxDelay.
+// spares it the files that have not changed since the given time.
+//
+// # Doubt
+//
+// A gateway does not believe a client that says it has held a call for over namespace.MaxCallAge, and records a
+// later time. If such a call made the first version of a row after the given time, nobody can tell whether the call
+// had returned by then. The result says so.
 package held

@@ -1,6 +1,8 @@
 package held
 
 import (
+	"cmp"
+	"fmt"
 	"slices"
 	"time"
 
@@ -12,8 +14,8 @@ import (
 	"dfs/namespace"
 )
 
-// MaxDelay is how far beyond the given time a search should look. A mount holds a call for longer
-// only if the mount hangs or a group is down for all that time.
+// MaxDelay is far longer than a mount holds a call while all groups are up. An outage holds calls for as long
+// as it lasts.
 const MaxDelay = hlc.Timestamp(10 * time.Minute)
 
 // A Source is the history of a cluster or of a backup. It keeps the errors of its reads for its owner.
@@ -43,6 +45,7 @@ type Search struct {
 
 	visited     map[ids.Ino]bool // directories
 	names, data hlc.Timestamp    // the last late version in the namespace and in a data shard, or 0
+	raised      hlc.Timestamp    // the first version whose call may be earlier than its row says, or 0
 	isMoment    bool             // see isMomentOf
 }
 
@@ -52,14 +55,21 @@ func NewSearch(source Source, then index.Reader, at, until hlc.Timestamp) *Searc
 	return &Search{source: source, then: then, at: at, until: until, visited: map[ids.Ino]bool{}}
 }
 
-// Result returns what the search has found, or nil if no call was late. It also returns nil if the given
-// time is the timestamp of a change on the path, or the nanosecond before.
-func (s *Search) Result() *mountcall.Lag {
-	moment := max(s.names, s.data)
-	if moment == 0 || s.isMoment {
-		return nil
+// Result returns what the search has found. It is empty if the given time is the timestamp of a change on the
+// path, or the nanosecond before.
+func (s *Search) Result() (result mountcall.LagReply) {
+	if s.isMoment {
+		return result
 	}
-	return &mountcall.Lag{Time: s.at, Moment: moment, OnlyWrites: s.names == 0}
+	moment := max(s.names, s.data)
+	if moment != 0 {
+		result.Lag = &mountcall.Lag{Time: s.at, Moment: moment, OnlyWrites: s.names == 0}
+	}
+	if s.raised != 0 {
+		result.Doubt = fmt.Sprintf("an outage has delayed some calls of a client until %v, and their times are unknown",
+			s.raised)
+	}
+	return result
 }
 
 // A binding is a directory entry, and a timestamp at which the entry existed.
@@ -148,7 +158,7 @@ func (s *Search) descend(dir binding, own versions) error {
 
 // added returns the entries that late calls may have added to a directory with the given versions.
 func (s *Search) added(dir ids.Ino, own versions) []binding {
-	end := max(own.last, own.next)
+	end := max(own.last, own.next.at)
 	if end == 0 {
 		return nil
 	}
@@ -170,7 +180,7 @@ func (s *Search) added(dir ids.Ino, own versions) []binding {
 // include late calls, and the inodes tell.
 func (s *Search) bound(dir ids.Ino, name string, own versions, except ids.Ino) (found []binding) {
 	previous := except
-	for _, at := range []hlc.Timestamp{own.last, own.next} {
+	for _, at := range []hlc.Timestamp{own.last, own.next.at} {
 		if at == 0 {
 			continue
 		}
@@ -201,5 +211,8 @@ func (s *Search) existed(ino ids.Ino) bool {
 func (s *Search) add(f file) {
 	s.names = max(s.names, f.inode.last)
 	s.data = max(s.data, f.attr.last)
+	if f.inode.next.raised {
+		s.raised = min(cmp.Or(s.raised, hlc.Latest), f.inode.next.at)
+	}
 	s.isMoment = s.isMoment || f.inode.isMoment || f.attr.isMoment
 }

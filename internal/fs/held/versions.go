@@ -2,6 +2,7 @@ package held
 
 import (
 	"cmp"
+	"time"
 
 	"dfs/internal/fs/command"
 	"dfs/internal/fs/contents"
@@ -14,7 +15,7 @@ import (
 // call has made, such as a new access time.
 type versions struct {
 	last     hlc.Timestamp // of the last late version, or 0
-	next     hlc.Timestamp // of the version after the late ones, or 0
+	next     change        // of the version after the late ones, or zero
 	isMoment bool          // see Search.isMomentOf
 }
 
@@ -25,6 +26,7 @@ type file struct{ inode, attr versions }
 type change struct {
 	at     hlc.Timestamp // of the operation
 	called hlc.Timestamp // the time of the first call that the row records; 0 if the mount did not hold the call
+	raised bool          // a gateway may have raised called; see namespace.MaxCallAge
 }
 
 func changeOfInode(value []byte) change {
@@ -33,6 +35,8 @@ func changeOfInode(value []byte) change {
 	if n.Btime == n.Ctime {
 		c.called = hlc.Timestamp(n.BtimeCalled)
 	}
+	// The margin is for the clock of the gateway, which may be ahead of the group's.
+	c.raised = n.Author.Node.IsClient() && c.called != 0 && time.Duration(c.at-c.called) > namespace.MaxCallAge/2
 	return c
 }
 
@@ -85,7 +89,7 @@ func (s *Search) read(r row) (v versions) {
 		case s.isLate(c):
 			v.last = since
 		default:
-			v.next = since
+			v.next = c
 		}
 		count++
 		if count == maxListed && since > s.at {
@@ -111,7 +115,7 @@ func (s *Search) bisect(r row, high hlc.Timestamp, v *versions) {
 		if c.at <= s.at || s.isLate(c) {
 			return c, true
 		}
-		v.next = c.at
+		v.next = c
 		high = min(c.at, t) - 1
 		return c, false
 	}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/fs/changes"
 	fscommand "dfs/internal/fs/command"
 	fshistory "dfs/internal/fs/history"
 	"dfs/internal/fs/purge"
@@ -164,6 +165,19 @@ func (j job) inDir(p string, fn func(dir *kernelInode, entry string) error) erro
 		return err
 	}
 	return fn(dir, filepath.Base(p))
+}
+
+// Note implements histories.Cluster. The time is just beyond the fastest clock, and the mounts will hear of a
+// later one. Virtual time stands still during a call, and so would often equal the timestamp of a change.
+func (y *chronicle) Note() hlc.Timestamp {
+	if y.stepped {
+		return 0
+	}
+	_, latest := y.Clocks()
+	const margin = 100 // nanoseconds, for the logical part of the timestamps
+	noted := max(y.latestMoment, latest) + margin
+	y.latestMoment = noted + margin
+	return noted
 }
 
 // Sync implements histories.Cluster.
@@ -496,6 +510,18 @@ func (y *chronicle) Restore(p string, at hlc.Timestamp) error {
 		_, err := k.restorer.Restore(c, mountcall.RestoreRequest{Path: p, At: at})
 		return err
 	})
+}
+
+// Complete implements histories.Commands. The step has synced, so no mount has a write to wait for.
+func (y *chronicle) Complete(at hlc.Timestamp) (moment hlc.Timestamp, err error) {
+	err = y.query(func(c *fscommand.Call) error {
+		reply, err := changes.FindLag(c, func() {}, mountcall.LagRequest{Path: ".", At: at})
+		if err == nil {
+			moment = cmp.Or(reply.Lag, &mountcall.Lag{Moment: at}).Moment
+		}
+		return err
+	})
+	return moment, err
 }
 
 // Purge implements histories.Commands.

@@ -2,7 +2,7 @@ package groups
 
 import "testing"
 
-// GS60 GS61 GS62 GS63 GS64 MT5 PG1 PG2: TestHistories checks random histories against the model of package histories.
+// GS60 GS61 GS62 GS63 GS64 GS65 MT5 PG1 PG2: TestHistories checks random histories against the model of package histories.
 func TestHistories(t *testing.T) {
 	total := runSeeds(t, newHistoryScenario)
 	c := total.chronicleCounts
@@ -10,7 +10,7 @@ func TestHistories(t *testing.T) {
 		"%d runs compressed: %+v", total.seeds, total.simulated.Hours(), total.moves, total.crashes, total.chunkWrites,
 		c.upgraded, c.compressed, c.Counts)
 	rarest := min(total.crashes, total.chunkWrites, c.upgraded, c.compressed,
-		c.HalfDone, c.Snapshots, c.ErasedCells, c.Restores, c.Audits, c.RefusedReads)
+		c.HalfDone, c.Snapshots, c.ErasedCells, c.Restores, c.Audits, c.RefusedReads, c.LateTimes)
 	if total.seeds >= 30 && rarest == 0 {
 		t.Error("the runs have missed a part of the histories")
 	}

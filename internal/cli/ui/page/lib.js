@@ -23,6 +23,7 @@ export const notice = (...text) => el('p', {class: 'notice'}, ...text);
 // lagText says that calls took effect later than the chosen time. The moment must follow.
 export const lagText = ({only_writes: onlyWrites}) => `${onlyWrites ? 'Writes to open files' : 'Calls'} that had ` +
   'returned by this time took effect later. The first moment that has them is ';
+export const doubtText = ({doubt}) => `This time may lack calls that had returned by then: ${doubt}.`;
 export const card = (bar, ...body) => el('section', {class: 'card'}, el('div', {class: 'bar'}, bar), ...body);
 export const cell = (kind, ...children) => el('td', {class: kind}, ...children);
 

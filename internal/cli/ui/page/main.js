@@ -1,5 +1,5 @@
 // Renders the view that the address names, and handles the keyboard.
-import {$, call, el, errorBox, href, label, lagText, state} from './lib.js';
+import {$, call, doubtText, el, errorBox, href, label, lagText, state} from './lib.js';
 import {changes, deleted, files} from './directory.js';
 import {file} from './file.js';
 import {log} from './log.js';
@@ -61,8 +61,10 @@ async function render(event) {
 // showLag lists the whole tree, so it comes after the view and never delays that.
 async function showLag({path, at}, signal) {
   const lag = await call('lag', {path, at}, {signal}).catch(() => ({})); // the view reports a bad time or path
-  if (!lag.moment || signal.aborted) return;
-  $('lag').replaceChildren(lagText(lag), el('a', {href: href({...state(), at: lag.moment})}, lag.moment), '.');
+  if (!lag.moment && !lag.doubt || signal.aborted) return;
+  $('lag').replaceChildren();
+  if (lag.moment) $('lag').append(lagText(lag), el('a', {href: href({...state(), at: lag.moment})}, lag.moment), '. ');
+  if (lag.doubt) $('lag').append(doubtText(lag));
   $('lag').hidden = false;
 }
 

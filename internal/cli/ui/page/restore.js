@@ -1,6 +1,6 @@
 // The dialog that restores a file or a tree, or undoes that. It shows the result of a dry run before it
 // asks, and afterwards what it has done.
-import {$, actionBadge, badge, call, count, el, errorBox, label, lagText, notice, refresh} from './lib.js';
+import {$, actionBadge, badge, call, count, doubtText, el, errorBox, label, lagText, notice, refresh} from './lib.js';
 import {clock} from './time.js';
 
 // whenDeleted takes the place of a time, and asks for each deleted path as it last was.
@@ -80,6 +80,7 @@ function details({counts, changes, reduced, skipped, later, lag, split, missing,
     el('ul', {}, changes.map(item), unlisted && el('li', {class: 'dim'}, `and ${count(unlisted, 'other')}`)),
     skipped && notice(`It leaves out ${count(skipped, 'path')} that you may not read or whose history is gone.`),
     lag.moment && notice(lagText(lag), `${lag.moment}.`),
+    lag.doubt && notice(doubtText(lag)),
     missing && notice(`It leaves out ${count(missing, 'path')} deleted separately, or in use again.`),
     split && notice(`It separates ${count(split, 'file')} from hard links elsewhere.`),
     reduced && notice(`You may not give ${count(reduced, 'file')} the old owner or mode.`));
