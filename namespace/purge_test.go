@@ -86,6 +86,10 @@ func TestErasuresAreCountedAgain(t *testing.T) {
 	if got := retain.ErasedOn(h.r(), 2); got != 3 {
 		t.Errorf("node 2 has erased %d purges, want 3", got)
 	}
+	h.must(retain.ReportErasure{Node: 1, Nodes: nodes}) // it has begun to repeat its erasure
+	if got := retain.ErasedOn(h.r(), 1); got != 0 {
+		t.Errorf("after its upgrade, node 1 has erased %d purges, want 0", got)
+	}
 	h.format = dataformat.EndTimes
 	h.must(retain.ReportErasure{Node: 1, Nodes: nodes})
 	for _, node := range nodes {

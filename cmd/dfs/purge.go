@@ -91,8 +91,9 @@ func newPurge(e *env) *cobra.Command {
 type purgeReport struct {
 	Path     string          `json:"path"`
 	DryRun   bool            `json:"dry_run"`
-	Files    int             `json:"files"`   // that are or were at or below the path
-	Deleted  int             `json:"deleted"` // names that existed there
+	Files    int             `json:"files"`            // that are or were at or below the path
+	Deleted  int             `json:"deleted"`          // names that existed there
+	Strays   int             `json:"strays,omitempty"` // as in mountcall.PurgeReply
 	Shared   []sharedReport  `json:"shared"`
 	Siblings []siblingReport `json:"siblings"`
 	Omitted  int             `json:"shared_omitted,omitempty"`
@@ -180,8 +181,8 @@ func mountedPath(m mountcall.Mount, dir, path string) string {
 // newPurgeReport presents the plan of a purge, with absolute paths.
 func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply) purgeReport {
 	report := purgeReport{
-		Path: t.Abs(), Files: r.Files, Deleted: r.Current, Omitted: r.Omitted, Unlisted: r.OmittedSiblings,
-		Shared: []sharedReport{}, Siblings: []siblingReport{},
+		Path: t.Abs(), Files: r.Files, Deleted: r.Current, Strays: r.Strays,
+		Omitted: r.Omitted, Unlisted: r.OmittedSiblings, Shared: []sharedReport{}, Siblings: []siblingReport{},
 	}
 	for _, s := range r.Siblings {
 		path := mountedPath(t.Mount, r.Dir, s.Path)
@@ -286,6 +287,10 @@ func (r purgeReport) planText() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s: all versions of %s; %d to delete\n",
 		describe.Path(r.Path), describe.Count(r.Files, "file"), r.Deleted)
+	if r.Strays > 0 {
+		fmt.Fprintf(&b, "also %s that may have been there: deleted, and unreadable since history has lost the path\n",
+			describe.Count(r.Strays, "file"))
+	}
 	if len(r.Shared)+r.Omitted > 0 {
 		b.WriteString("other paths that share the data:\n")
 	}
@@ -379,8 +384,8 @@ func (e *env) listPurges(ctx context.Context, m mountcall.Mount, asJSON bool) er
 	if err != nil {
 		return err
 	}
-	if audit.Unchecked {
-		e.say("a group did not answer, so an incomplete purge may not be marked; see dfs status")
+	if audit.Unchecked != "" {
+		e.say("warning: a purge by an earlier release may have missed data, and not be marked: %s", audit.Unchecked)
 	}
 	reports := []auditReport{}
 	for _, r := range audit.Records {

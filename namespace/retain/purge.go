@@ -66,7 +66,8 @@ type PurgeRecord struct {
 // and ErasedOn stays at or above that number.
 //
 // The erasures of release 0.2.0 may have missed data, so each node repeats its erasure after the upgrade. The first
-// report in dataformat.EndTimes therefore begins a new count, in which no earlier report has a part.
+// report in dataformat.EndTimes therefore begins a new count, in which no earlier report has a part. Until then,
+// ErasedOn goes by a node's own report, even if all nodes have once reached a greater number.
 type ReportErasure struct {
 	Node   ids.NodeID   `cbor:"1,keyasint,omitempty"`
 	Purges uint64       `cbor:"2,keyasint,omitempty"`
@@ -202,7 +203,10 @@ func ErasedOn(r index.Reader, node ids.NodeID) uint64 {
 	if _, begun := r.Get([]byte(secondCount)); begun {
 		return secondCount.erasedOn(r, node)
 	}
-	return firstCount.erasedOn(r, node)
+	if _, reported := r.Get(firstCount.key(node)); reported {
+		return numberAt(r, firstCount.key(node))
+	}
+	return numberAt(r, []byte(firstCount))
 }
 
 // PurgeRecords returns all audit records, in the order of their IDs.

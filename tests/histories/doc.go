@@ -5,9 +5,10 @@
 // # The history
 //
 // A history is a sequence of steps on any mounts (steps.go). Some steps change files: they overwrite,
-// truncate, punch, copy, link, rename and remove them, also while the files are open. The other steps
-// are commands: snapshots, keep rules, quotas, purges and restores. The pause between two steps lasts
-// from nothing to a minute. Each step ends with a sync, whose time is a moment.
+// truncate, punch, copy, link, rename and remove them, also while the files are open, or in a burst. The
+// other steps are commands: snapshots, keep rules, quotas, purges and restores. The pause between two steps
+// lasts from nothing to a minute. Each step ends with a sync, whose time is a moment. Some steps also note
+// the time before their sync.
 //
 // A fault or a refusal may leave a step half done. The model then reads which part has happened, and
 // requires only that the step has changed no other file.

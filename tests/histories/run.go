@@ -56,6 +56,7 @@ type History struct {
 	rng         *rand.Rand
 	draft       *moment       // the state that the current step is making
 	focus       string        // the path of the latest change, at which further steps are aimed
+	prologue    func() error  // unless it is nil, makes the first calls of a change
 	noted       hlc.Timestamp // see note; 0 if the step has noted no time
 	held        []heldFile
 	erased      map[cell]bool // the cells of all purges
@@ -154,7 +155,13 @@ func (h *History) change(what string, fn func() error, refusals ...errs.Kind) {
 	h.draft.undated = !h.cluster.Upgraded()
 	h.cluster.Begin()
 	h.noted = 0
-	err := fn()
+	var err error
+	if h.prologue != nil {
+		err = h.prologue()
+	}
+	if err == nil {
+		err = fn()
+	}
 	if err == nil {
 		h.note()
 		h.draft.at, err = h.cluster.Sync()
@@ -179,7 +186,7 @@ func (h *History) change(what string, fn func() error, refusals ...errs.Kind) {
 
 // note may note the time, once the current step has made all of its changes.
 func (h *History) note() {
-	if h.noted == 0 && h.oneIn(3) {
+	if h.noted == 0 && (h.prologue != nil || h.oneIn(3)) {
 		h.noted = h.cluster.Note()
 	}
 }

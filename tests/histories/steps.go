@@ -25,7 +25,7 @@ func (h *History) chooseSteps() []func() {
 	steps := []func(){h.write, h.write, h.write, h.rewrite, h.rename, h.replaceSecret}
 	for _, step := range []func(){
 		h.scatter, h.truncate, h.punch, h.copy, h.copy, h.link, h.remove, h.removeOpen, h.useHeld,
-		h.snapshot, h.snapshot, h.removeSnapshot, h.setKeep, h.setQuota, h.purgeAny, h.restore, h.look,
+		h.snapshot, h.snapshot, h.removeSnapshot, h.setKeep, h.setQuota, h.purgeAny, h.restore, h.look, h.burst,
 	} {
 		if h.oneIn(2) || h.cfg.AllKinds {
 			steps = append(steps, step)
@@ -253,6 +253,28 @@ func (h *History) remove() {
 			return h.cluster.Remove(p)
 		})
 	}
+}
+
+// burst is a step whose calls end a burst, so that the mount may queue them.
+func (h *History) burst() {
+	p, ok := h.anyFile()
+	if !ok {
+		return
+	}
+	h.prologue = func() (err error) {
+		const pairs = 18 // a burst begins after 32 changes
+		scratch := fmt.Sprintf("%s.%d", p, len(h.moments))
+		h.draft.writes += 2 * pairs
+		for i := 0; i < pairs && err == nil; i++ {
+			err = h.cluster.Link(p, scratch)
+			if err == nil {
+				err = h.cluster.Remove(scratch)
+			}
+		}
+		return err
+	}
+	pick(h.rng, h.write, h.link, h.rename, h.remove)()
+	h.prologue = nil
 }
 
 // removeOpen removes a name of a file, and keeps the file open.

@@ -24,6 +24,12 @@ var endTimes = []mutant{
 
 	one("an erasure goes on with rules that lack its purge", chronicles, "internal/node/maintenance/erasure.go",
 		"if next.purges < e.scope.purges {", "if false {"),
+	one("a purge misses the files whose entries a budget has discarded", "./internal/fs/purge TestStrays",
+		"internal/fs/purge/strays.go", "if !p.metHorizon {", "if p.metHorizon {"),
+	one("the commands overlook a late write", chronicles, "internal/fs/held/search.go",
+		"\ts.data = max(s.data, f.attr.last)\n", ""),
+	one("the commands overlook a late name", chronicles, "internal/fs/held/search.go",
+		"\ts.names = max(s.names, f.inode.last)\n", ""),
 	one("the past of a nameless file shows holes", "./internal/fs/contents TestNamelessHistoryIsLost",
 		"internal/fs/contents/lifetime.go", "return unlinked <= r.at && r.at < dropped", "return unlinked > dropped"),
 	one("the past does not show retired extents", "./internal/fs/contents TestLifetimes",

@@ -22,7 +22,7 @@ var restores = []mutant{
 	one("a similar name stops a restore", "./internal/fs/restore TestLookalikes",
 		"internal/fs/restore/logs.go", "bytes.Count(head, []byte{0}) < minLogZeros", "false"),
 	one("a late call hides behind the last call of its batch", "./internal/fs/changes TestLagOfBatch",
-		"internal/fs/held/search.go", "end := max(own.last, own.next)", "end := own.last"),
+		"internal/fs/held/search.go", "end := max(own.last, own.next.at)", "end := own.last"),
 	one("a late write hides behind many later ones", "./internal/fs/changes TestLagOfWrites",
 		"internal/fs/held/versions.go", "if v.last == 0 {", "if false {"),
 	one("files that were written in turns are restored alone", "./internal/fs/restore TestCompanions",

@@ -40,6 +40,9 @@ type PurgeReply struct {
 	Omitted  int          // further elements of Shared, which did not fit
 
 	OmittedSiblings int // likewise
+	// Strays is the number of further files that may have been at the path. They are deleted, and nobody can read
+	// them, because their directories have lost that part of their history.
+	Strays int `cbor:",omitempty"`
 }
 
 // A Sibling is a path outside a purged one whose name suggests that a program has put a copy of a purged
@@ -92,8 +95,8 @@ type PurgesReply struct {
 	Records []PurgeRecord
 	More    bool // call again for the records after these
 
-	// Unchecked is true if PurgeRecord.Incomplete is unknown, because a group did not answer.
-	Unchecked bool `cbor:",omitempty"`
+	// Unchecked, unless it is "", says why PurgeRecord.Incomplete is unknown. It is a clause for the user.
+	Unchecked string `cbor:",omitempty"`
 }
 
 // A PurgeRecord is the audit record of a purge, and its progress.

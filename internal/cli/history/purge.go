@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -128,7 +129,7 @@ func Purges(ctx context.Context, m mountcall.Mount, id uint64) (all mountcall.Pu
 		reply, err := mountcall.Purges.Do(ctx, m, req)
 		all.Dir = reply.Dir
 		all.Records = append(all.Records, reply.Records...)
-		all.Unchecked = all.Unchecked || reply.Unchecked
+		all.Unchecked = cmp.Or(all.Unchecked, reply.Unchecked)
 		if err != nil || !reply.More {
 			return all, err
 		}

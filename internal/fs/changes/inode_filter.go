@@ -59,7 +59,7 @@ func (s *inodeFilter) load(entries []command.Entry) error {
 		}
 	}
 	found := make([][]ids.Ino, len(blocks))
-	err := state.InParallel(nil, len(blocks), func(i int) (err error) {
+	err := state.InParallel(s.c.Store.Scheduler(), len(blocks), func(i int) (err error) {
 		found[i], err = s.scan(s.c.Ctx, blocks[i])
 		return err
 	})

@@ -153,7 +153,7 @@ func (s lagSource) May(dir command.Entry, at hlc.Timestamp, want namespace.Right
 }
 
 func (s lagSource) Each(count int, fn func(int)) {
-	_ = state.InParallel(nil, count, func(i int) error { // a failed read fails the call
+	_ = state.InParallel(s.c.Store.Scheduler(), count, func(i int) error { // a failed read fails the call
 		fn(i)
 		return nil
 	})

@@ -6,7 +6,7 @@
 // # Invariants
 //
 //	PG1  A purge covers every regular file that stored history shows at or below the path, also in a
-//	     directory before that was moved there.
+//	     directory before that was moved there. It also covers the deleted files that may have been there.
 //	PG2  A purge changes no current file outside the path, and no snapshot from after a file has left the
 //	     path. Nor does it change other history from after then, unless that is undated and the plan says so.
 //	PG3  A purge covers all data that only the purged versions have used, however late its rows are deleted.

@@ -18,13 +18,13 @@ import (
 // A plan is what the namespace says about a path.
 type plan struct {
 	x      *index.Index
-	files  map[ids.Ino]stay
+	files  map[ids.Ino]hlc.Timestamp // files, and when each has last left the path
 	inside map[entryID]hlc.Timestamp // entries of those files, and until when each was within the path
 	walked map[ids.Ino]hlc.Timestamp // directories, and until when each was
-}
 
-// A stay is the time from a file's first arrival at the path to its last departure.
-type stay struct{ since, until hlc.Timestamp }
+	metHorizon bool      // a directory on the way has lost a part of its history
+	strays     []ids.Ino // see addStrays
+}
 
 type entryID struct {
 	dir   ids.Ino
@@ -36,7 +36,8 @@ type entryID struct {
 // have had it, and until when.
 func planPath(x *index.Index, relative string) (*plan, map[ids.Ino]hlc.Timestamp) {
 	p := &plan{
-		x: x, files: map[ids.Ino]stay{}, inside: map[entryID]hlc.Timestamp{}, walked: map[ids.Ino]hlc.Timestamp{},
+		x: x, files: map[ids.Ino]hlc.Timestamp{}, inside: map[entryID]hlc.Timestamp{},
+		walked: map[ids.Ino]hlc.Timestamp{},
 	}
 	dirs := map[ids.Ino]hlc.Timestamp{ids.RootIno: hlc.Latest}
 	if relative != "." {
@@ -68,21 +69,25 @@ func (p *plan) descend(dirs map[ids.Ino]hlc.Timestamp, name string, addFiles boo
 			case t == namespace.Directory:
 				subdirs[e.Ino] = max(subdirs[e.Ino], until)
 			case t == namespace.Regular && addFiles:
-				s := p.files[e.Ino]
 				id := entryID{e.Dir, e.Name, e.Since}
-				p.files[e.Ino] = stay{min(cmp.Or(s.since, e.Since), e.Since), max(s.until, until)}
+				p.files[e.Ino] = max(p.files[e.Ino], until)
 				p.inside[id] = max(p.inside[id], until)
 			}
 		})
+		p.metHorizon = p.metHorizon || retain.HorizonOf(p.x.At(ids.Namespace, hlc.Latest), dir).Before != 0
 	}
 	return subdirs
 }
 
 // purged returns the files in ascending order.
 func (p *plan) purged() (files []retain.PurgedFile) {
-	for _, ino := range slices.Sorted(maps.Keys(p.files)) {
-		files = append(files, retain.PurgedFile{Ino: ino, Before: p.files[ino].until})
+	for ino, left := range p.files {
+		files = append(files, retain.PurgedFile{Ino: ino, Before: left})
 	}
+	for _, ino := range p.strays {
+		files = append(files, retain.PurgedFile{Ino: ino}) // a deleted file loses all of its contents
+	}
+	slices.SortFunc(files, func(a, b retain.PurgedFile) int { return cmp.Compare(a.Ino, b.Ino) })
 	return files
 }
 
@@ -96,6 +101,9 @@ func (p *plan) current() (count int) {
 	return count
 }
 
+// A visit is the time for which an entry was within the path.
+type visit struct{ since, until hlc.Timestamp }
+
 // shared returns the other paths of the plan's files, and the paths of copies. Each path goes through
 // the last names of its directories. extended is the result of Service.free.
 func (p *plan) shared(copies map[ids.Ino]bool, extended map[ids.Ino]hlc.Gap) []mountcall.SharedPath {
@@ -103,38 +111,48 @@ func (p *plan) shared(copies map[ids.Ino]bool, extended map[ids.Ino]hlc.Gap) []m
 	var entries []namespace.Entry
 	inos := slices.AppendSeq(slices.Collect(maps.Keys(p.files)), maps.Keys(copies))
 	slices.Sort(inos)
+	visits := map[ids.Ino][]visit{} // of the files that have entries
 	for _, ino := range slices.Compact(inos) {
+		var within []visit
+		count := len(entries)
 		namespace.EntriesOf(p.x, ino, func(e namespace.Entry) {
-			_, planned := p.files[ino]
-			if copies[ino] || planned && p.inside[entryID{e.Dir, e.Name, e.Since}] < e.Until {
+			until := p.inside[entryID{e.Dir, e.Name, e.Since}]
+			if until != 0 {
+				within = append(within, visit{e.Since, until})
+			}
+			if copies[ino] || p.files[ino] != 0 && until < e.Until {
 				entries = append(entries, e)
 			}
 		})
+		if len(entries) > count {
+			visits[ino] = within
+		}
 	}
 	survives := map[ids.Ino]bool{}
 	for _, e := range entries {
 		survives[e.Ino] = survives[e.Ino] || e.Until == hlc.Latest
 	}
-	snapshots := p.snapshotsByDir()
+	snapshots := newSnapshotFinder(p.x)
 	byPath := map[string]mountcall.SharedPath{}
 	for _, e := range entries {
 		s := mountcall.SharedPath{Path: p.pathOf(e, dirs), Exists: e.Until == hlc.Latest}
 		s.Relation = mountcall.Copy
 		s.Keeps = true
-		if stay, planned := p.files[e.Ino]; planned {
+		if left, planned := p.files[e.Ino]; planned {
 			s.Relation = mountcall.OtherName
-			s.Keeps = s.Exists || survives[e.Ino] && e.Until > stay.until
+			s.Keeps = s.Exists || survives[e.Ino] && e.Until > left
 			if gap, ok := extended[e.Ino]; ok && s.Keeps && e.Since < gap.Before {
 				s.LosesUntil = gap.Before
 			}
 			_, moved := p.inside[entryID{e.Dir, e.Name, e.Since}] // with its directory
-			if !moved && e.Since < stay.until && e.Until > stay.since {
+			overlaps := func(v visit) bool { return e.Since < v.until && v.since < e.Until }
+			if !moved && slices.ContainsFunc(visits[e.Ino], overlaps) {
 				s.Relation = mountcall.HardLink
 			}
 			if survives[e.Ino] {
-				e.Until = min(e.Until, stay.until)
+				e.Until = min(e.Until, left)
 			}
-			s.Snapshots, s.Snapshot = p.countSnapshots(e, snapshots, dirs)
+			s.Snapshots, s.Snapshot = snapshots.count(e)
 		}
 		if old, ok := byPath[s.Path]; ok {
 			if rank(s) >= rank(old) {
@@ -148,47 +166,6 @@ func (p *plan) shared(copies map[ids.Ino]bool, extended map[ids.Ino]hlc.Gap) []m
 	return slices.SortedFunc(maps.Values(byPath), func(a, b mountcall.SharedPath) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Path, b.Path))
 	})
-}
-
-// A snapshot is the name and the hold of one.
-type snapshot struct {
-	name string
-	retain.Hold
-}
-
-func (p *plan) snapshotsByDir() map[ids.Ino][]snapshot {
-	names := p.x.At(ids.Namespace, hlc.Latest)
-	snapshots := map[ids.Ino][]snapshot{}
-	for _, s := range retain.AllSnapshots(names) {
-		hold, _ := retain.HoldAt(names, s.At)
-		snapshots[s.Dir] = append(snapshots[s.Dir], snapshot{s.Name, hold})
-	}
-	return snapshots
-}
-
-// countSnapshots returns the number of snapshots that show the contents of an entry, and the name of the newest.
-// snapshots is by directory, and dirs is as pathOf has left it for the entry.
-func (p *plan) countSnapshots(
-	e namespace.Entry, snapshots map[ids.Ino][]snapshot, dirs map[ids.Ino]namespace.Entry,
-) (count int, name string) {
-	rules := retain.RulesOf(p.x.At(ids.Namespace, hlc.Latest))
-	wasPurged := rules.Purged(e.Ino, e.Since) // which spares most files a lookup for each snapshot
-	var newest hlc.Timestamp
-	visited := map[ids.Ino]bool{} // the last entries of directories can form a cycle
-	for dir := e.Dir; !visited[dir]; dir = dirs[dir].Dir {
-		visited[dir] = true
-		for _, s := range snapshots[dir] {
-			if s.At < e.Since || s.At >= e.Until || !rules.InSnapshot(s.Hold, e.Ino) || wasPurged && rules.Purged(e.Ino, s.At) {
-				continue
-			}
-			count++
-			if s.At > newest {
-				newest = s.At
-				name = s.name
-			}
-		}
-	}
-	return count, name
 }
 
 // rank orders paths by how much they matter to the user.

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"dfs/internal/api/mountcall"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
@@ -14,32 +15,49 @@ import (
 	"dfs/namespace/retain"
 )
 
+// A tree is a namespace whose operations have the timestamps 1, 2, and so on.
+type tree struct {
+	*testing.T
+	x   *index.Index
+	now hlc.Timestamp
+}
+
+const root = ids.RootIno
+
+func newTree(t *testing.T) *tree {
+	tr := &tree{T: t, x: index.New(index.NewMem(), index.Config{})}
+	tr.do(namespace.Init{})
+	return tr
+}
+
+func (t *tree) do(op namespace.Op) hlc.Timestamp {
+	t.Helper()
+	t.now++
+	tx := t.x.Begin()
+	kind, _ := namespace.Apply(dataformat.Current, tx.Writer(ids.Namespace, t.now), t.now, op.Encode())
+	if kind != errs.OK || tx.Commit() != nil {
+		t.Fatalf("%+v: %v", op, kind)
+	}
+	return t.now
+}
+
+func (t *tree) create(dir ids.Ino, name string, typ namespace.Type) ids.Ino {
+	t.do(namespace.Create{Parent: dir, Name: name, Mode: typ.Mode()})
+	ino, _, _ := namespace.Lookup(t.x.At(ids.Namespace, t.now), dir, name)
+	return ino
+}
+
+func (t *tree) move(from ids.Ino, old string, to ids.Ino, name string) hlc.Timestamp {
+	return t.do(namespace.Rename{OldParent: from, OldName: old, NewParent: to, NewName: name})
+}
+
 // PG1, PG2: a plan follows directories into their past, and stops where they left the path.
 func TestPlan(t *testing.T) {
-	x, now := index.New(index.NewMem(), index.Config{}), hlc.Timestamp(0)
-	do := func(op namespace.Op) {
-		now++
-		tx := x.Begin()
-		kind, _ := namespace.Apply(dataformat.Current, tx.Writer(ids.Namespace, now), now, op.Encode())
-		if kind != errs.OK || tx.Commit() != nil {
-			t.Fatalf("%+v: %v", op, kind)
-		}
-	}
-	create := func(dir ids.Ino, name string, typ namespace.Type) ids.Ino {
-		do(namespace.Create{Parent: dir, Name: name, Mode: typ.Mode()})
-		ino, _, _ := namespace.Lookup(x.At(ids.Namespace, now), dir, name)
-		return ino
-	}
-	move := func(from ids.Ino, old string, to ids.Ino, name string) hlc.Timestamp {
-		do(namespace.Rename{OldParent: from, OldName: old, NewParent: to, NewName: name})
-		return now
-	}
-	const root = ids.RootIno
-	do(namespace.Init{})
+	tr := newTree(t)
+	x, do, create, move := tr.x, tr.do, tr.create, tr.move
 	first := create(root, "draft", namespace.Directory)
 	deleted := create(first, "key", namespace.Regular)
-	do(namespace.Unlink{Parent: first, Name: "key"})
-	deletedAt := now
+	deletedAt := do(namespace.Unlink{Parent: first, Name: "key"})
 	move(root, "draft", root, "dir")
 	carried := create(first, "key", namespace.Regular)
 	carriedAt := move(root, "dir", root, "backup")
@@ -106,6 +124,27 @@ func TestPlan(t *testing.T) {
 		t.Errorf("the other paths are %+v", got)
 	}
 
+	// A snapshot shows the directories that were below it, wherever those are now.
+	carrier := create(outside, "carrier", namespace.Directory)
+	do(namespace.Link{Ino: create(inside, "g", namespace.Regular), Parent: carrier, Name: "g"})
+	snapshot(outside, "with")
+	elsewhere := create(root, "elsewhere", namespace.Directory)
+	snapshot(elsewhere, "too early")
+	move(outside, "carrier", elsewhere, "carrier")
+	snapshot(outside, "too late")
+	move(root, "out", carrier, "out") // the parents of carrier now form a cycle over time
+	if got := newPlan(x, "in/g").shared(nil, nil); len(got) != 1 || got[0].Snapshots != 1 || got[0].Snapshot != "with" {
+		t.Errorf("after a move of the directory, the other paths are %+v", got)
+	}
+
+	// A file that has left the path and come back was never a hard link.
+	create(inside, "h", namespace.Regular)
+	move(inside, "h", root, "h")
+	move(root, "h", inside, "h")
+	if got := newPlan(x, "in/h").shared(nil, nil); len(got) != 1 || got[0].Relation != mountcall.OtherName {
+		t.Errorf("after a move there and back, the other paths are %+v", got)
+	}
+
 	// The plan must say that the purge of a deleted sibling would delete the file that has its path now.
 	gone := create(root, "inbox", namespace.Directory)
 	for _, name := range []string{"pin.bak", ".pin.bak.swp"} {
@@ -145,5 +184,6 @@ func TestSiblingNames(t *testing.T) {
 func newPlan(x *index.Index, path string) *plan {
 	p, dirs := planPath(x, path)
 	p.addTrees(dirs)
+	p.addStrays()
 	return p
 }

@@ -3,6 +3,7 @@ package purge
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"io/fs"
 	"log/slog"
 	"maps"
@@ -81,10 +82,10 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	p, dirs := planPath(r.Index, q.Path)
 	if !q.Sibling {
 		p.addTrees(dirs)
+		p.addStrays()
 	}
-	if len(p.files) == 0 && q.DryRun && !q.Sibling { // otherwise their history may just have expired
-		return reply, hint.Add(errs.New(errs.NotFound, "no regular file is or was at or below this path"),
-			"see dfs log --deleted DIR; contents whose history has expired are erased within a day")
+	if len(p.files)+len(p.strays) == 0 && q.DryRun && !q.Sibling { // otherwise their history may just have expired
+		return reply, s.errNoFile(ctx, r)
 	}
 	copies, err := findSharing(ctx, s.Router, slices.Sorted(maps.Keys(p.files)))
 	if err != nil {
@@ -107,6 +108,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 		return reply, err
 	}
 	reply.Files = len(p.files)
+	reply.Strays = len(p.strays)
 	reply.Current = p.current()
 	size := 0
 	if q.DryRun && !q.Sibling {
@@ -134,6 +136,20 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 		return reply, errs.Moved
 	}
 	return reply, s.commit(ctx, q.PurgeRequest, files)
+}
+
+// errNoFile returns the error for a path at which history has no file.
+func (s Service) errNoFile(ctx context.Context, r *group.Replica) error {
+	advice := "see dfs log --deleted DIR; contents whose history has expired are erased within a day"
+	name, err := s.undatedSnapshot(ctx, r)
+	if err != nil {
+		return err
+	}
+	if name != "" {
+		advice += fmt.Sprintf(", but a snapshot of an earlier data format, such as %q, keeps the bytes of a large file "+
+			"that were replaced just before it; remove such snapshots", name)
+	}
+	return hint.Add(errs.New(errs.NotFound, "no regular file is or was at or below this path"), "%s", advice)
 }
 
 // commit replicates a purge, and waits until it is durable.
@@ -174,9 +190,15 @@ func (s Service) list(
 	records := retain.PurgeRecords(names)
 	slices.SortFunc(records, func(a, b retain.PurgeRecord) int { return cmp.Compare(a.Number, b.Number) })
 	var incomplete map[uint64]bool
-	if q.ID == 0 && s.Router.Format() >= dataformat.EndTimes { // a caller with an ID awaits its own purge
+	switch {
+	case q.ID != 0 || len(records) == 0: // a caller with an ID awaits its own purge
+	case s.Router.Format() < dataformat.EndTimes:
+		reply.Unchecked = "the upgrade is not finalized; see dfs upgrade status"
+	default:
 		incomplete, err = s.findIncomplete(ctx, r, records)
-		reply.Unchecked = err != nil
+		if err != nil {
+			reply.Unchecked = "a group did not answer; see dfs status"
+		}
 	}
 	for _, p := range records {
 		if p.Number <= q.After || q.ID != 0 && p.ID != q.ID {

@@ -195,10 +195,10 @@ func (p *plan) namesByDir() map[ids.Ino]originals {
 
 // erases reports whether the plan leaves nothing readable under an entry.
 func (p *plan) erases(e namespace.Entry) bool {
-	stay, planned := p.files[e.Ino]
+	left, planned := p.files[e.Ino]
 	if !planned || e.Until == hlc.Latest {
 		return p.inside[entryID{e.Dir, e.Name, e.Since}] == hlc.Latest
 	}
 	inode, _ := namespace.Stat(p.x.At(ids.Namespace, hlc.Latest), e.Ino)
-	return e.Until <= stay.until || inode.Nlink == 0
+	return e.Until <= left || inode.Nlink == 0
 }

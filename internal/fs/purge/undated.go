@@ -1,6 +1,7 @@
 package purge
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -39,6 +40,20 @@ func (s Service) datedSince(ctx context.Context) (hlc.Timestamp, error) {
 	}
 	answers, err := askDataOwners(ctx, s.Router, undatedMethod, func(subs []ids.Subgroup) []ids.Subgroup { return subs })
 	return slices.Max(append(answers, 1)), err
+}
+
+// undatedSnapshot returns the name of a snapshot that may hold undated history, or "". r has the namespace.
+func (s Service) undatedSnapshot(ctx context.Context, r *group.Replica) (name string, _ error) {
+	snapshots := retain.AllSnapshots(r.Index.At(ids.Namespace, hlc.Latest))
+	if len(snapshots) == 0 {
+		return "", nil
+	}
+	datedSince, err := s.datedSince(ctx)
+	oldest := slices.MinFunc(snapshots, func(a, b retain.SnapshotInfo) int { return cmp.Compare(a.At, b.At) })
+	if err != nil || datedSince != 0 && oldest.At >= datedSince {
+		return "", err
+	}
+	return oldest.Name, nil
 }
 
 func serveUndated(ctx context.Context, r *group.Replica, subs []ids.Subgroup) (until hlc.Timestamp, _ error) {

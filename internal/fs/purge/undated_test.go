@@ -2,14 +2,17 @@ package purge
 
 import (
 	"log/slog"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/fsmachine"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
+	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -101,6 +104,26 @@ func TestIncompletePurge(t *testing.T) {
 		u.must(err)
 		if got := u.incomplete(); len(got) != 0 {
 			t.Errorf("after another purge, the incomplete ones are %v", got)
+		}
+	})
+}
+
+// A purge promises the erasure of expired contents only if no undated snapshot can keep them.
+func TestNoFileBesideUndatedSnapshot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		u := newUpgrade(t)
+		advice := func() string {
+			plan := RunRequest{retain.PurgeRequest{Path: "gone"}, mountcall.PurgeMode{DryRun: true}}
+			_, err := u.run(t.Context(), u.replica, plan)
+			return hint.Of(err)
+		}
+		u.do(ids.Namespace, retain.Snapshot{Dir: ids.RootIno, Name: "monday"}, nil)
+		if got := advice(); !strings.Contains(got, `"monday"`) {
+			t.Errorf("before the upgrade, the advice is %q", got)
+		}
+		u.Router.UseFormat(dataformat.EndTimes)
+		if got := advice(); strings.Contains(got, "snapshot") || got == "" {
+			t.Errorf("in a cluster that has never had a chunk, the advice is %q", got)
 		}
 	})
 }

@@ -32,10 +32,6 @@ func (fs *FS) Read(
 		length, err = fs.Reads.readOnce(ctx, f, off, buf, earlier)
 		return err
 	})
-	if f.Live() && state.KindOf(err) == errs.Lost {
-		// The chunks of a file without a name keep no replaced bytes, not even for a read that is under way.
-		length, err = fs.Reads.readOnce(ctx, f, off, buf, earlier)
-	}
 	f.mutableState().reads.Add(1)
 	if err == nil && length == 0 && f.Live() {
 		// If this mount was absent for long, the other mounts may have deleted the file although it
@@ -96,10 +92,14 @@ func (sr *FileReader) readFrom(ctx index.Scope, r index.Reader, f *File, off int
 
 // RetryOvertaken calls read, and for a live file repeats the call a few times while read fails with
 // errs.Stale. The state that read has chosen may be replaced and garbage-collected before read ends.
+//
+// RetryOvertaken also repeats the call after errs.Lost. The chunks of a file without a name keep no
+// replaced bytes, not even for a read that is under way.
 func RetryOvertaken(f *File, read func() error) (err error) {
 	for range 3 {
 		err = read()
-		if !f.Live() || state.KindOf(err) != errs.Stale {
+		kind := state.KindOf(err)
+		if !f.Live() || kind != errs.Stale && kind != errs.Lost {
 			break
 		}
 	}

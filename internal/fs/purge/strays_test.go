@@ -1,0 +1,86 @@
+package purge
+
+import (
+	"slices"
+	"testing"
+
+	"dfs/internal/index"
+	"dfs/internal/leaf/hlc"
+	"dfs/internal/leaf/ids"
+	"dfs/namespace"
+	"dfs/namespace/retain"
+)
+
+// discard gives some inodes a horizon at the present, and deletes the rows that are then not retained.
+func (t *tree) discard(inos ...ids.Ino) {
+	trim := retain.Trim{Cutoff: t.now}
+	for _, ino := range inos {
+		trim.Inodes = append(trim.Inodes, retain.InodeHorizon{Ino: ino, Horizon: retain.Horizon{Before: t.now}})
+	}
+	t.do(trim)
+	filter := retain.RulesOf(t.x.At(ids.Namespace, t.now)).Filter()
+	sweep := t.x.Sweep(ids.Namespace, func(v index.Version) bool {
+		return filter.Keeps(retain.Row{Ino: namespace.Owner(v.Key), Key: v.Key, Since: v.Since, Until: v.Until})
+	})
+	sweep.Complete = hlc.Latest
+	rows, _ := sweep.Next(1 << 20)
+	tx := t.x.Begin()
+	tx.DeleteRows(rows)
+	if err := tx.Commit(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// PG1, PG2: a plan finds the files whose directories have lost their entries, and spares what others can still read.
+func TestStrays(t *testing.T) {
+	tr := newTree(t)
+	remove := func(dir ids.Ino, name string) ids.Ino {
+		ino, typ, _ := namespace.Lookup(tr.x.At(ids.Namespace, tr.now), dir, name)
+		if typ == namespace.Directory {
+			tr.do(namespace.Rmdir{Parent: dir, Name: name})
+		} else {
+			tr.do(namespace.Unlink{Parent: dir, Name: name})
+		}
+		return ino
+	}
+	temporary := func(dir ids.Ino, name string) ids.Ino {
+		tr.create(dir, name, namespace.Regular)
+		return remove(dir, name)
+	}
+	shared := tr.create(root, "shared", namespace.Directory)
+	intact := tr.create(root, "intact", namespace.Directory)
+	secret := temporary(shared, "secret")
+	moved := tr.create(shared, "secret", namespace.Regular)
+	tr.move(shared, "secret", intact, "aside")
+
+	erased := tr.create(shared, "erased", namespace.Directory)
+	stray := temporary(erased, "secret")
+	nested := tr.create(erased, "nested", namespace.Directory)
+	nestedStray := temporary(nested, "secret")
+	remove(erased, "nested")
+	remove(shared, "erased")
+
+	visitor := tr.create(intact, "visitor", namespace.Directory)
+	readable := temporary(visitor, "f") // at its first path
+	tr.move(intact, "visitor", shared, "visitor")
+	remove(shared, "visitor")
+	tr.create(shared, "open", namespace.Regular)
+	remove(shared, "open")
+	reaped := []ids.Ino{secret, erased, stray, nested, nestedStray, visitor, readable}
+	tr.do(namespace.Reap{Inos: reaped})
+	tr.discard(shared, erased)
+
+	for path, want := range map[string][]ids.Ino{
+		"shared/secret":        {secret, stray, nestedStray},
+		"shared/erased/secret": {secret, stray, nestedStray},
+		"intact/aside":         {moved},
+	} {
+		var got []ids.Ino
+		for _, f := range newPlan(tr.x, path).purged() {
+			got = append(got, f.Ino)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("the plan for %s has %v, want %v", path, got, want)
+		}
+	}
+}
