@@ -38,6 +38,7 @@ type moment struct {
 	data  map[*file]contents // also of the files that are open and have no name
 
 	placed   map[*file]contents // the pieces that the step has put into each file, or has tried to
+	restores bool               // the step is a restore, which may move a file before it rewrites the file
 	writes   int                // the number of runs of cells in placed
 	troubled bool               // the step has met a fault or a refusal
 	undated  bool               // the step has begun in the data format of release 0.2.0
@@ -148,6 +149,8 @@ func (m *model) purge(top string, now, losesUntil hlc.Timestamp) (erased map[cel
 				if m.mustRetain(f, i, now) || m.inSnapshot(f, i, top) {
 					lost = i + 1
 				}
+			} else if moment.restores && lost == i && moment.has(f, ".") {
+				lost = max(0, i-1) // the last version at the path may have been seen elsewhere too
 			}
 		}
 		if mayLose > 0 && !m.last().has(f, ".") {

@@ -477,6 +477,7 @@ func (h *History) restore() {
 	unseen := &file{}
 	h.files = append(h.files, unseen)
 	h.change(fmt.Sprintf("restore %s to moment %d", top, i), func() error {
+		h.draft.restores = true
 		for _, p := range h.last().paths() {
 			if within(p, top) {
 				h.place(h.last().names[p], nil)
