@@ -91,15 +91,18 @@ func newPurge(e *env) *cobra.Command {
 type purgeReport struct {
 	Path     string          `json:"path"`
 	DryRun   bool            `json:"dry_run"`
-	Files    int             `json:"files"`            // that are or were at or below the path
-	Deleted  int             `json:"deleted"`          // names that existed there
-	Strays   int             `json:"strays,omitempty"` // as in mountcall.PurgeReply
+	Files    int             `json:"files"`   // that are or were at or below the path
+	Deleted  int             `json:"deleted"` // names that existed there
 	Shared   []sharedReport  `json:"shared"`
 	Siblings []siblingReport `json:"siblings"`
 	Omitted  int             `json:"shared_omitted,omitempty"`
 	Unlisted int             `json:"siblings_omitted,omitempty"`
 	Record   *auditReport    `json:"record,omitempty"`
 	Backup   *backupRemains  `json:"backup,omitempty"` // nil if the cluster has none
+
+	// Strays and OpenStrays are as in mountcall.PurgeReply.
+	Strays     int `json:"strays,omitempty"`
+	OpenStrays int `json:"open_strays,omitempty"`
 }
 
 // backupRemains describes a backup, which a purge does not change.
@@ -181,7 +184,7 @@ func mountedPath(m mountcall.Mount, dir, path string) string {
 // newPurgeReport presents the plan of a purge, with absolute paths.
 func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply) purgeReport {
 	report := purgeReport{
-		Path: t.Abs(), Files: r.Files, Deleted: r.Current, Strays: r.Strays,
+		Path: t.Abs(), Files: r.Files, Deleted: r.Current, Strays: r.Strays, OpenStrays: r.OpenStrays,
 		Omitted: r.Omitted, Unlisted: r.OmittedSiblings, Shared: []sharedReport{}, Siblings: []siblingReport{},
 	}
 	for _, s := range r.Siblings {
@@ -312,7 +315,15 @@ func (r purgeReport) planText() string {
 	if r.Unlisted > 0 {
 		fmt.Fprintf(&b, "  and %d more, which take another run of the command\n", r.Unlisted)
 	}
-	return b.String() + r.Backup.text()
+	return b.String() + r.openStraysText() + r.Backup.text()
+}
+
+func (r purgeReport) openStraysText() string {
+	if r.OpenStrays == 0 {
+		return ""
+	}
+	return fmt.Sprintf("not erased: %s that may have been there, and may still be open on some machine; "+
+		"see lsof +L1, and purge again afterwards\n", describe.Count(r.OpenStrays, "removed file"))
 }
 
 func (s sharedReport) effect() string {
@@ -362,7 +373,7 @@ func (r purgeReport) resultText() string {
 		text += fmt.Sprintf("likely siblings are still on the disks; to erase them: dfs purge --siblings %s\n",
 			describe.Path(hint.Quote(r.Path)))
 	}
-	return text + r.Backup.text()
+	return text + r.openStraysText() + r.Backup.text()
 }
 
 func (r auditReport) progressText() string {

@@ -376,7 +376,8 @@ func (h *History) inventory(now hlc.Timestamp, atRest bool) inventory {
 		}
 		lasts := !v.passing && h.leastKeep(v.file) == Forever && h.moments[v.moment].has(v.file, ".") &&
 			h.moments[v.moment].at >= v.file.losesUntil
-		if v.moment >= v.file.mayLose && (shown || lasts) {
+		countsAsLive := !atRest && h.isUndated(v)
+		if v.moment >= v.file.mayLose && (shown || lasts) && !countsAsLive {
 			in.required.add(v.pieces)
 		}
 	})

@@ -43,6 +43,8 @@ type PurgeReply struct {
 	// Strays is the number of further files that may have been at the path. They are deleted, and nobody can read
 	// them, because their directories have lost that part of their history.
 	Strays int `cbor:",omitempty"`
+	// OpenStrays is the number of such files that the purge leaves, because a program may still have them open.
+	OpenStrays int `cbor:",omitempty"`
 }
 
 // A Sibling is a path outside a purged one whose name suggests that a program has put a copy of a purged

@@ -3,6 +3,7 @@ package contents
 import (
 	"cmp"
 	"encoding/binary"
+	"math"
 	"slices"
 
 	"dfs/internal/index"
@@ -148,6 +149,27 @@ func HadGarbage(r index.Reader, ino ids.Ino, by hlc.Timestamp) (found bool) {
 		return !found
 	})
 	return found
+}
+
+// Lingering returns the files that have been dropped, but whose extents or chunks are not all deleted yet, in
+// ascending order.
+func Lingering(r index.Reader) (files []ids.Ino) {
+	// Prune turns garbage into ranges, so the garbage comes first.
+	scanGarbage(r, 0, math.MaxUint64, func(g garbage) bool {
+		files = append(files, g.ino)
+		return true
+	})
+	Unattached(r, 0, math.MaxUint64, func(u UnattachedRange) bool {
+		if u.Closed && (len(files) == 0 || files[len(files)-1] != u.Ino) {
+			files = append(files, u.Ino)
+		}
+		return true
+	})
+	slices.Sort(files)
+	return slices.DeleteFunc(slices.Compact(files), func(ino ids.Ino) bool {
+		_, exists := r.Get(AttrKey(ino))
+		return exists
+	})
 }
 
 // discard marks a generation's extents as garbage for Prune. The caller must subtract their bytes from

@@ -22,9 +22,15 @@ type plan struct {
 	inside map[entryID]hlc.Timestamp // entries of those files, and until when each was within the path
 	walked map[ids.Ino]hlc.Timestamp // directories, and until when each was
 
-	metHorizon bool      // a directory on the way has lost a part of its history
-	strays     []ids.Ino // see addStrays
+	// See strays.go.
+	parents    map[ids.Ino]hlc.Timestamp // the directories that have had the path's last name, as in walked
+	metHorizon bool                      // a directory on the way has lost a part of its history
+	strays     map[ids.Ino]bool          // the closed ones, and whether history retains each
+	open       int                       // the number of strays that may be open, and stay
 }
+
+// names returns the newest state of the namespace.
+func (p *plan) names() index.Reader { return p.x.At(ids.Namespace, hlc.Latest) }
 
 type entryID struct {
 	dir   ids.Ino
@@ -37,12 +43,13 @@ type entryID struct {
 func planPath(x *index.Index, relative string) (*plan, map[ids.Ino]hlc.Timestamp) {
 	p := &plan{
 		x: x, files: map[ids.Ino]hlc.Timestamp{}, inside: map[entryID]hlc.Timestamp{},
-		walked: map[ids.Ino]hlc.Timestamp{},
+		walked: map[ids.Ino]hlc.Timestamp{}, strays: map[ids.Ino]bool{},
 	}
 	dirs := map[ids.Ino]hlc.Timestamp{ids.RootIno: hlc.Latest}
 	if relative != "." {
 		names := strings.Split(relative, "/")
 		for i, name := range names {
+			p.parents = dirs
 			dirs = p.descend(dirs, name, i == len(names)-1)
 		}
 	}
@@ -74,7 +81,7 @@ func (p *plan) descend(dirs map[ids.Ino]hlc.Timestamp, name string, addFiles boo
 				p.inside[id] = max(p.inside[id], until)
 			}
 		})
-		p.metHorizon = p.metHorizon || retain.HorizonOf(p.x.At(ids.Namespace, hlc.Latest), dir).Before != 0
+		p.metHorizon = p.metHorizon || retain.HorizonOf(p.names(), dir).Before != 0
 	}
 	return subdirs
 }
@@ -84,7 +91,7 @@ func (p *plan) purged() (files []retain.PurgedFile) {
 	for ino, left := range p.files {
 		files = append(files, retain.PurgedFile{Ino: ino, Before: left})
 	}
-	for _, ino := range p.strays {
+	for ino := range p.strays {
 		files = append(files, retain.PurgedFile{Ino: ino}) // a deleted file loses all of its contents
 	}
 	slices.SortFunc(files, func(a, b retain.PurgedFile) int { return cmp.Compare(a.Ino, b.Ino) })

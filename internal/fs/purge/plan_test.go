@@ -184,6 +184,6 @@ func TestSiblingNames(t *testing.T) {
 func newPlan(x *index.Index, path string) *plan {
 	p, dirs := planPath(x, path)
 	p.addTrees(dirs)
-	p.addStrays()
+	p.addStoredStrays(retain.RulesOf(p.names()).Filter())
 	return p
 }

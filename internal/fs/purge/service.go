@@ -69,6 +69,7 @@ func (s Service) Register() {
 	sharingMethod.Handle(s.Router, serveSharing)
 	freedMethod.Handle(s.Router, s.serveFreed)
 	undatedMethod.Handle(s.Router, serveUndated)
+	lingeringMethod.Handle(s.Router, serveLingering)
 	missedMethod.Handle(s.Router, serveMissed)
 }
 
@@ -82,10 +83,15 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	p, dirs := planPath(r.Index, q.Path)
 	if !q.Sibling {
 		p.addTrees(dirs)
-		p.addStrays()
+		if err := s.addStrays(ctx, r, p); err != nil {
+			return reply, err
+		}
 	}
-	if len(p.files)+len(p.strays) == 0 && q.DryRun && !q.Sibling { // otherwise their history may just have expired
-		return reply, s.errNoFile(ctx, r)
+	reply.Files = len(p.files)
+	reply.Strays = p.retainedStrays()
+	reply.OpenStrays = p.open
+	if reply.Files+reply.Strays == 0 && q.DryRun && !q.Sibling { // otherwise their history may just have expired
+		return reply, s.errNoFile(ctx, r, p)
 	}
 	copies, err := findSharing(ctx, s.Router, slices.Sorted(maps.Keys(p.files)))
 	if err != nil {
@@ -107,8 +113,6 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	if err != nil {
 		return reply, err
 	}
-	reply.Files = len(p.files)
-	reply.Strays = len(p.strays)
 	reply.Current = p.current()
 	size := 0
 	if q.DryRun && !q.Sibling {
@@ -135,12 +139,16 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	if !remote.Owns(r, ids.Namespace) { // the plan may be incomplete
 		return reply, errs.Moved
 	}
+	q.Total = uint64(reply.Files + reply.Strays)
 	return reply, s.commit(ctx, q.PurgeRequest, files)
 }
 
 // errNoFile returns the error for a path at which history has no file.
-func (s Service) errNoFile(ctx context.Context, r *group.Replica) error {
+func (s Service) errNoFile(ctx context.Context, r *group.Replica, p *plan) error {
 	advice := "see dfs log --deleted DIR; contents whose history has expired are erased within a day"
+	if p.open > 0 {
+		advice += ", once no program has the file open"
+	}
 	name, err := s.undatedSnapshot(ctx, r)
 	if err != nil {
 		return err
@@ -154,7 +162,6 @@ func (s Service) errNoFile(ctx context.Context, r *group.Replica) error {
 
 // commit replicates a purge, and waits until it is durable.
 func (s Service) commit(ctx context.Context, q retain.PurgeRequest, files []retain.PurgedFile) error {
-	q.Total = uint64(len(files))
 	for from := 0; from == 0 || from < len(files); from += retain.MaxPurge {
 		op := retain.Purge{PurgeRequest: q, Files: files[from:min(from+retain.MaxPurge, len(files))]}
 		call, err := s.Router.Background().Submit(ctx, ids.Namespace, op.Encode(), nil, router.SubmitOptions{})

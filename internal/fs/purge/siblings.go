@@ -124,7 +124,7 @@ type suspect struct {
 
 // siblings returns the likely copies of the plan's files. purged is the path of the plan.
 func (p *plan) siblings(purged string) []mountcall.Sibling {
-	now := p.x.At(ids.Namespace, hlc.Latest)
+	now := p.names()
 	dirs := map[ids.Ino]namespace.Entry{}
 	found := map[string]mountcall.Sibling{}
 	for _, s := range p.suspects(purged) {
@@ -199,6 +199,6 @@ func (p *plan) erases(e namespace.Entry) bool {
 	if !planned || e.Until == hlc.Latest {
 		return p.inside[entryID{e.Dir, e.Name, e.Since}] == hlc.Latest
 	}
-	inode, _ := namespace.Stat(p.x.At(ids.Namespace, hlc.Latest), e.Ino)
+	inode, _ := namespace.Stat(p.names(), e.Ino)
 	return e.Until <= left || inode.Nlink == 0
 }

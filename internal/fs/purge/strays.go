@@ -1,29 +1,128 @@
 package purge
 
 import (
+	"context"
+	"maps"
 	"math"
 	"slices"
+	"time"
 
+	"dfs/internal/fs/contents"
+	"dfs/internal/fs/reclaim"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/namespace/retain"
+	"dfs/shards/group"
+	"dfs/shards/remote"
 )
 
-// addStrays adds the deleted files that history still stores, but to which no retained path leads (PG1). It reads
-// the past versions of all inodes, unless the directories of the plan have all of their history.
+// A plan finds files by their entries. But the bytes of a removed file can outlast its last entry in history, in two ways.
 //
-// A budget discards the history of each inode on its own, and an entry belongs to its directory. Suppose that Ann
-// removes a secret from a shared directory, and then Bob's temporary files use up his budget there. The directory loses
-// its past entries, but the secret is charged to Ann and stays on the disks. Nobody can tell any more where that file
-// was. Nobody can read the file either, so the purge harms nothing if it takes all such files.
-func (p *plan) addStrays() {
+//   - The entry expires before the file's rows are deleted. A directory without history forgets an entry in seconds, and
+//     a program may keep the file open, or the reaper may be late.
+//   - A budget discards the history of each inode on its own, and an entry belongs to its directory. Suppose that Ann
+//     removes a secret from a shared directory, and then Bob's temporary files use up his budget there. The directory
+//     loses its past entries, but the secret is charged to Ann and stays in history.
+//
+// Such a file is a stray. Nobody can tell any more whether it was at the path. But nobody can read it either, unless it
+// is open. So the purge harms nothing if it takes all strays that are closed (PG1).
+
+// addStrays adds the strays to a plan, and counts those that are open. r has the namespace.
+func (s Service) addStrays(ctx context.Context, r *group.Replica, p *plan) error {
+	filter := retain.RulesOf(p.names()).Filter()
+	// A removed file is first an orphan, then lingers, and at last has only past versions.
+	orphans := p.addOrphans(filter)
+	if err := s.awaitReaper(ctx, r, orphans); err != nil {
+		return err
+	}
+	lingering, err := s.findLingering(ctx)
+	if err != nil {
+		return err
+	}
+	for _, ino := range orphans {
+		if p.exists(ino) {
+			p.open++
+		}
+	}
+	for _, ino := range slices.Concat(orphans, lingering) {
+		if p.isStray(filter, ino) {
+			p.strays[ino] = false
+		}
+	}
+	p.addStoredStrays(filter)
+	return nil
+}
+
+// addOrphans adds the orphans whose last directory was within the path. It returns the others that have lost their
+// entries and may have been at the path.
+func (p *plan) addOrphans(filter *retain.Filter) (suspects []ids.Ino) {
+	rules := retain.RulesOf(p.names())
+	namespace.Orphans(p.names(), 0, func(ino ids.Ino, o namespace.Orphan) bool {
+		if o.Reserved != 0 || p.files[ino] != 0 || rules.Purged(ino, hlc.Latest) {
+			return true
+		}
+		inode, _ := namespace.Stat(p.names(), ino)
+		isTmpfile := hlc.Timestamp(inode.Btime) == o.Since && inode.BtimeCalled == 0 // a batch has no Tmpfile
+		left := p.walked[o.Dir]
+		switch {
+		case !o.Gone && (inode.Type() != namespace.Regular || isTmpfile):
+		case o.Since != 0 && o.Since <= left:
+			p.files[ino] = o.Since
+		case left == 0 && p.parents[o.Dir] == 0 && p.isReachable(filter, o.Dir, 0, hlc.Latest): // it was elsewhere
+		case !p.isReachable(filter, ino, 0, hlc.Latest):
+			suspects = append(suspects, ino)
+		}
+		return true
+	})
+	return suspects
+}
+
+// awaitReaper gives the reaper the time to delete those of some orphans that are not open.
+func (s Service) awaitReaper(ctx context.Context, r *group.Replica, orphans []ids.Ino) error {
+	isPending := func(ino ids.Ino) bool {
+		o, ok := namespace.GetOrphan(r.Index.At(ids.Namespace, hlc.Latest), ino)
+		isNew := time.Duration(r.Engine.Physical()-o.Since) < reclaim.ReapTime // a kernel may merely cache the file
+		return ok && !o.Gone && (len(o.KeptBy) == 0 || isNew)
+	}
+	scheduler := s.Router.Scheduler()
+	for end := scheduler.Now() + reclaim.ReapTime; scheduler.Now() < end && slices.ContainsFunc(orphans, isPending); {
+		if err := scheduler.Sleep(ctx, freedPollPeriod); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// lingeringMethod returns contents.Lingering for some shards.
+const lingeringMethod remote.Method[[]ids.Subgroup, []ids.Ino] = "purge.lingering"
+
+func (s Service) findLingering(ctx context.Context) ([]ids.Ino, error) {
+	if s.Router.Format() < dataformat.EndTimes { // a replica may be of release 0.2.0
+		return nil, nil
+	}
+	answers, err := askDataOwners(ctx, s.Router, lingeringMethod, func(subs []ids.Subgroup) []ids.Subgroup { return subs })
+	return slices.Concat(answers...), err
+}
+
+func serveLingering(ctx context.Context, r *group.Replica, subs []ids.Subgroup) (files []ids.Ino, _ error) {
+	if err := catchUp(ctx, r, subs); err != nil {
+		return nil, err
+	}
+	for _, sub := range subs {
+		files = append(files, contents.Lingering(r.Index.At(sub, hlc.Latest))...)
+	}
+	return files, r.Index.Err()
+}
+
+// addStoredStrays adds the strays that history retains. It reads the past versions of all inodes, unless the directories
+// of the plan have all of their history.
+func (p *plan) addStoredStrays(filter *retain.Filter) {
 	if !p.metHorizon {
 		return
 	}
-	rules := retain.RulesOf(p.x.At(ids.Namespace, hlc.Latest))
-	filter := rules.Filter()
 	var examined ids.Ino // the versions of an inode are adjacent
 	p.x.Superseded(ids.Namespace, namespace.InodeKey(0), namespace.InodeKey(math.MaxUint64), func(v index.Version) bool {
 		ino := namespace.Owner(v.Key)
@@ -36,18 +135,39 @@ func (p *plan) addStrays() {
 			return true
 		}
 		examined = ino
-		if p.files[ino] == 0 && !p.isReachable(filter, ino, 0, hlc.Latest) && !rules.Purged(ino, hlc.Latest) {
-			p.strays = append(p.strays, ino)
+		if p.isStray(filter, ino) {
+			p.strays[ino] = true
 		}
 		return true
 	})
 }
 
-// isReachable reports whether a reader may get to an inode at some time in [since, until). A reader can begin at any
-// inode that exists: through a name, as its working directory, or as an open file.
+// retainedStrays returns the number of strays that history retains. The others have expired, and are no news.
+func (p *plan) retainedStrays() (count int) {
+	for retained := range maps.Values(p.strays) {
+		if retained {
+			count++
+		}
+	}
+	return count
+}
+
+// isStray reports whether a regular file is a stray that is closed, and that no purge has taken yet.
+func (p *plan) isStray(filter *retain.Filter, ino ids.Ino) bool {
+	return p.files[ino] == 0 && ino <= namespace.LastInode(p.names()) && !p.exists(ino) &&
+		!p.isReachable(filter, ino, 0, hlc.Latest) && !retain.RulesOf(p.names()).Purged(ino, hlc.Latest)
+}
+
+func (p *plan) exists(ino ids.Ino) bool {
+	_, ok := p.names().Get(namespace.InodeKey(ino))
+	return ok
+}
+
+// isReachable reports whether a retained path may lead to an inode at some time in [since, until). Such a path can
+// begin at any inode that has a name now.
 func (p *plan) isReachable(filter *retain.Filter, ino ids.Ino, since, until hlc.Timestamp) bool {
-	_, exists := p.x.At(ids.Namespace, hlc.Latest).Get(namespace.InodeKey(ino))
-	if exists {
+	inode, _ := namespace.Stat(p.names(), ino)
+	if inode.Nlink > 0 {
 		return true
 	}
 	var entries []namespace.Entry

@@ -1,10 +1,14 @@
 package purge
 
 import (
+	"maps"
 	"slices"
 	"testing"
+	"testing/synctest"
 
+	"dfs/internal/fs/contents"
 	"dfs/internal/index"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
@@ -83,4 +87,62 @@ func TestStrays(t *testing.T) {
 			t.Errorf("the plan for %s has %v, want %v", path, got, want)
 		}
 	}
+}
+
+// PG1, PG2: a plan takes the orphans of its tree, although their entries have expired. An orphan beside the path may have
+// had another name, and may be open.
+func TestOrphansWithoutEntries(t *testing.T) {
+	tr := newTree(t)
+	orphanIn := func(name string) (dir, orphan ids.Ino) {
+		dir = tr.create(root, name, namespace.Directory)
+		orphan = tr.create(dir, "f", namespace.Regular)
+		tr.do(namespace.Unlink{Parent: dir, Name: "f"})
+		tr.do(namespace.Tmpfile{Parent: dir})
+		return dir, orphan
+	}
+	a, inA := orphanIn("a")
+	b, _ := orphanIn("b")
+	tr.discard(a, b)
+	for path, want := range map[string]struct{ files, suspects []ids.Ino }{
+		"a":   {files: []ids.Ino{inA}},
+		"a/f": {suspects: []ids.Ino{inA}},
+		"c":   {},
+	} {
+		p := newPlan(tr.x, path)
+		suspects := p.addOrphans(retain.RulesOf(p.names()).Filter())
+		files := slices.Collect(maps.Keys(p.files))
+		if !slices.Equal(files, want.files) || !slices.Equal(suspects, want.suspects) {
+			t.Errorf("the plan for %s has %v and the suspects %v; want %+v", path, files, suspects, want)
+		}
+	}
+}
+
+// PG3: a purge takes a file of which the namespace knows nothing any more, while the file's extents await Prune.
+func TestLingeringFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		u := newUpgrade(t)
+		u.Router.UseFormat(dataformat.EndTimes)
+		emptied := func(op namespace.Op) ids.Ino {
+			created, err := namespace.DecodeCreateResult(u.do(ids.Namespace, op, nil).Body)
+			u.must(err)
+			home := ids.ShardOf(created.Ino, 2)
+			for off := range int64(100) { // extents, which are too many to delete at once
+				u.do(home, contents.Write{Ino: created.Ino, Off: 2 * off}, []byte("x"))
+			}
+			u.do(home, contents.Truncate{Ino: created.Ino}, nil)
+			return created.Ino
+		}
+		open := emptied(namespace.Tmpfile{Parent: root})
+		gone := emptied(namespace.Tmpfile{Parent: root})
+		u.do(ids.Namespace, namespace.Reap{Inos: []ids.Ino{gone}}, nil)
+		u.do(ids.ShardOf(gone, 2), contents.Drop{Inos: []ids.Ino{gone}}, nil)
+		u.do(ids.Namespace, namespace.Dropped{Inos: []ids.Ino{gone}}, nil)
+
+		reply, err := u.run(t.Context(), u.replica, RunRequest{PurgeRequest: retain.PurgeRequest{ID: 1, Origin: 1, Path: "."}})
+		u.must(err)
+		rules := retain.RulesOf(u.replica.Index.At(ids.Namespace, hlc.Latest))
+		if !rules.Purged(gone, hlc.Latest) || rules.Purged(open, 0) || reply.Files+reply.Strays != 0 {
+			t.Errorf("purged: %v and %v, with %+v", rules.Purged(gone, hlc.Latest), rules.Purged(open, 0), reply)
+		}
+	})
 }

@@ -167,8 +167,8 @@ func (j job) inDir(p string, fn func(dir *kernelInode, entry string) error) erro
 	return fn(dir, filepath.Base(p))
 }
 
-// Note implements histories.Cluster. The time is just beyond the fastest clock, and the mounts will hear of a
-// later one. Virtual time stands still during a call, and so would often equal the timestamp of a change.
+// Note implements histories.Cluster. The time is just beyond the fastest clock, and the cluster hears of a
+// later one. Otherwise the time could be the timestamp of a change, for which the commands search nothing.
 func (y *chronicle) Note() hlc.Timestamp {
 	if y.stepped {
 		return 0
@@ -177,6 +177,11 @@ func (y *chronicle) Note() hlc.Timestamp {
 	const margin = 100 // nanoseconds, for the logical part of the timestamps
 	noted := max(y.latestMoment, latest) + margin
 	y.latestMoment = noted + margin
+	for _, m := range y.machines {
+		for i := 0; m.process != nil && i < len(m.process.replicas); i++ {
+			_ = m.process.replicas[i].Engine.Observe(y.latestMoment) // it refuses only after a skip of the clocks
+		}
+	}
 	return noted
 }
 
