@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -229,6 +230,9 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 	}
 	report := newPurgeReport(t, plan)
 	report.DryRun = flags.dryRun
+	if plan.Doubt != "" {
+		e.say("warning: %s", plan.Doubt)
+	}
 	report.Backup = findBackupRemains(askMount(ctx, t.Mount))
 	if !flags.asJSON {
 		e.print("%s", report.planText())
@@ -239,39 +243,50 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 		if err := e.confirm(ctx, flags.yes, ""); err != nil {
 			return err
 		}
-		if report.Record, err = e.runPurge(ctx, t, report, flags); err != nil {
+		if report.Record, err = e.runPurge(ctx, t, &report, flags); err != nil {
 			return err
 		}
 	}
 	if flags.asJSON {
-		return e.printPurgeJSON(report)
+		return cmp.Or(e.printPurgeJSON(report), report.checkComplete())
 	}
 	if !flags.dryRun {
 		e.print("%s", report.resultText())
 	}
-	return nil
+	return report.checkComplete()
 }
 
-// runPurge carries out a plan, and waits until only absent nodes have yet to erase the data.
+// checkComplete fails if the purge has left a file that may have been at the path.
+func (r purgeReport) checkComplete() error {
+	if r.DryRun || r.OpenStrays == 0 {
+		return nil
+	}
+	return hint.Add(errs.New(errs.Busy, "the purge may be incomplete: it has spared %s", r.openStraysText()),
+		"find such files with lsof +L1 on each machine; once they are closed, create an empty file at the path and purge that")
+}
+
+// runPurge carries out a plan, updates its strays, and waits until only absent nodes have yet to erase the data.
 func (e *env) runPurge(
-	ctx context.Context, t mountcall.Target, plan purgeReport, flags purgeFlags,
+	ctx context.Context, t mountcall.Target, plan *purgeReport, flags purgeFlags,
 ) (*auditReport, error) {
 	bar := e.newProgress(inItems, flags.asJSON)
 	deleted := int64(0)
 	defer bar.clear()
 	// Nodes erase in the order of the purges, so the record of the last one speaks for all.
 	for _, sibling := range plan.includedSiblings(t.Mount) {
-		if _, err := history.Purge(ctx, sibling, true, func() {}); err != nil {
+		if _, _, err := history.Purge(ctx, sibling, true, func() {}); err != nil {
 			return nil, errs.Wrap(errs.KindOf(err), err, "the purge is incomplete, and can be repeated")
 		}
 	}
-	id, err := history.Purge(ctx, t, false, func() {
+	id, done, err := history.Purge(ctx, t, false, func() {
 		deleted++
 		bar.set("deleting files", deleted, int64(plan.Deleted))
 	})
 	if err != nil {
 		return nil, errs.Wrap(errs.KindOf(err), err, "the purge is incomplete, and can be repeated")
 	}
+	plan.Strays = done.Strays
+	plan.OpenStrays = done.OpenStrays
 	for deadline := time.Now().Add(flags.wait); ; time.Sleep(purgePollPeriod) {
 		audit, err := history.Purges(ctx, t.Mount, id)
 		if err != nil || len(audit.Records) == 0 {
@@ -315,15 +330,14 @@ func (r purgeReport) planText() string {
 	if r.Unlisted > 0 {
 		fmt.Fprintf(&b, "  and %d more, which take another run of the command\n", r.Unlisted)
 	}
-	return b.String() + r.openStraysText() + r.Backup.text()
+	if r.OpenStrays > 0 {
+		fmt.Fprintf(&b, "not erased: %s\n", r.openStraysText())
+	}
+	return b.String() + r.Backup.text()
 }
 
 func (r purgeReport) openStraysText() string {
-	if r.OpenStrays == 0 {
-		return ""
-	}
-	return fmt.Sprintf("not erased: %s that may have been there, and may still be open on some machine; "+
-		"see lsof +L1, and purge again afterwards\n", describe.Count(r.OpenStrays, "removed file"))
+	return describe.Count(r.OpenStrays, "removed file") + " that may still be open, and may have been at the path"
 }
 
 func (s sharedReport) effect() string {
@@ -373,7 +387,7 @@ func (r purgeReport) resultText() string {
 		text += fmt.Sprintf("likely siblings are still on the disks; to erase them: dfs purge --siblings %s\n",
 			describe.Path(hint.Quote(r.Path)))
 	}
-	return text + r.openStraysText() + r.Backup.text()
+	return text + r.Backup.text()
 }
 
 func (r auditReport) progressText() string {

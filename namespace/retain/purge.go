@@ -209,6 +209,16 @@ func ErasedOn(r index.Reader, node ids.NodeID) uint64 {
 	return numberAt(r, []byte(firstCount))
 }
 
+// EarlyPurges returns the greatest number of Purge operations that a node had erased before dataformat.EndTimes.
+func EarlyPurges(r index.Reader) uint64 {
+	most := numberAt(r, []byte(firstCount))
+	r.Scan(firstCount.key(0), []byte(secondCount), func(k, _ []byte) bool {
+		most = max(most, numberAt(r, k))
+		return true
+	})
+	return most
+}
+
 // PurgeRecords returns all audit records, in the order of their IDs.
 func PurgeRecords(r index.Reader) (records []PurgeRecord) {
 	from, to := table.Range(table.Audit)

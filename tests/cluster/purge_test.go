@@ -177,3 +177,35 @@ func TestPurgeOfSiblings(t *testing.T) {
 		t.Error("the directory has changed")
 	}
 }
+
+// PG1: a directory without history forgets the name of a removed file that is still open. A purge of that name then
+// says that it may be incomplete, and a purge of the directory erases the file.
+func TestPurgeOfForgottenName(t *testing.T) {
+	c := start(t)
+	secret := rand.Text()
+	run(t, c.path(1), "mkdir", "d")
+	c.dfs("retention", "set", c.path(1, "d"), "--keep", "none", "--yes")
+	c.write(1, "d/key", secret)
+	f, err := os.Open(c.path(2, "d/key"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	run(t, c.path(1), "rm", "d/key")
+	c.poll("history has forgotten the name", func() bool {
+		out, _ := runDFS("purge", "--dry-run", c.path(1, "d/key"))
+		return strings.Contains(out, "no regular file")
+	})
+	c.write(1, "d/key", "")
+	out, err := runDFS("purge", "--yes", c.path(1, "d/key"))
+	if err == nil || !strings.Contains(out, "may be incomplete: it has spared 1 removed file") {
+		t.Errorf("got %v:\n%s", err, out)
+	}
+	if _, err := f.Read(make([]byte, 1)); err != nil {
+		t.Errorf("the file may have had another name, but: %v", err)
+	}
+	c.purge("--yes", c.path(1, "d"))
+	if count := c.nodesWith(secret); count != 0 {
+		t.Errorf("%d nodes have the secret", count)
+	}
+}

@@ -45,6 +45,8 @@ type PurgeReply struct {
 	Strays int `cbor:",omitempty"`
 	// OpenStrays is the number of such files that the purge leaves, because a program may still have them open.
 	OpenStrays int `cbor:",omitempty"`
+	// Doubt, unless it is "", says what else the purge may miss. It is a clause for the user.
+	Doubt string `cbor:",omitempty"`
 }
 
 // A Sibling is a path outside a purged one whose name suggests that a program has put a copy of a purged

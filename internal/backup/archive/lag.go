@@ -27,10 +27,10 @@ import (
 // The calls may be in rounds after those of the image, or in a later chain, so FindLag reads those rows too. If
 // it cannot, the result has a Doubt. The later rounds must not decide whether the files can be rescued.
 func (im *Image) FindLag(ctx context.Context, name string) mountcall.LagReply {
-	if im.At == im.cut || im.isThinned() {
+	if im.At == im.cut || isThinned(im) {
 		return mountcall.LagReply{}
 	}
-	reply, complete, err := im.searchLag(ctx, name)
+	reply, complete, err := searchLag(ctx, im, name)
 	for i := 0; i < len(im.successors) && !complete && err == nil; i++ {
 		var more mountcall.LagReply
 		more, complete, err = im.successors[i].searchLag(ctx, im.At, name)
@@ -45,12 +45,13 @@ func (im *Image) FindLag(ctx context.Context, name string) mountcall.LagReply {
 	return reply
 }
 
-func (im *Image) isThinned() bool {
+// isThinned reports whether the cluster had thinned the history after im.At when it uploaded that moment.
+func isThinned(im *Image) bool {
 	_, retained := retain.Retained(im.rulesAt(im.At))
 	return im.At < retained.From
 }
 
-// searchLag is Image.searchLag for the image of a moment in c.
+// searchLag is the function searchLag for the image of a moment in c.
 func (c *chain) searchLag(
 	ctx context.Context, at hlc.Timestamp, name string,
 ) (reply mountcall.LagReply, complete bool, err error) {
@@ -59,10 +60,10 @@ func (c *chain) searchLag(
 		return reply, false, err
 	}
 	defer func() { err = errors.Join(err, im.Close()) }()
-	if im.isThinned() {
+	if isThinned(im) {
 		return reply, false, errs.New(errs.Stale, "its chain ends soon afterwards, and the chain %v lacks that time", c.id)
 	}
-	return im.searchLag(ctx, name)
+	return searchLag(ctx, im, name)
 }
 
 // roundsWithLateCalls returns the rounds up to one that has all calls which had returned by a time. complete is
@@ -85,7 +86,7 @@ func (c *chain) roundsWithLateCalls(
 }
 
 // searchLag is FindLag within the chain of the image. complete is as for roundsWithLateCalls.
-func (im *Image) searchLag(ctx context.Context, name string) (reply mountcall.LagReply, complete bool, err error) {
+func searchLag(ctx context.Context, im *Image, name string) (reply mountcall.LagReply, complete bool, err error) {
 	rounds, complete, err := im.chain.roundsWithLateCalls(ctx, im.At)
 	if err != nil {
 		return reply, false, err

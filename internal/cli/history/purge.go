@@ -29,15 +29,18 @@ func PlanPurge(ctx context.Context, t mountcall.Target, withSiblings bool) (moun
 }
 
 // Purge deletes the regular files at or below a path for which PlanPurge has succeeded, and purges all
-// that have ever been there. It calls deleted after each deletion. It returns the ID for Purges. The
-// nodes erase the data afterwards. A purge that fails can be repeated. For sibling, see mountcall.PurgeMode.
-func Purge(ctx context.Context, t mountcall.Target, sibling bool, deleted func()) (id uint64, err error) {
+// that have ever been there. It calls deleted after each deletion. It returns the ID for Purges, and what
+// the purge has found, which may differ from the plan. The nodes erase the data afterwards. A purge that
+// fails can be repeated. For sibling, see mountcall.PurgeMode.
+func Purge(
+	ctx context.Context, t mountcall.Target, sibling bool, deleted func(),
+) (id uint64, done mountcall.PurgeReply, err error) {
 	if err := deleteFiles(ctx, t, sibling, deleted); err != nil {
-		return 0, err
+		return 0, done, err
 	}
 	req := mountcall.PurgeRequest{Path: t.Path, ID: rand.Uint64() | 1, PurgeMode: mountcall.PurgeMode{Sibling: sibling}}
-	_, err = mountcall.Purge.Do(ctx, t.Mount, req)
-	return req.ID, err
+	done, err = mountcall.Purge.Do(ctx, t.Mount, req)
+	return req.ID, done, err
 }
 
 // deleteFiles unlinks the regular files of a tree. It follows no symbolic link and enters no other mount,

@@ -49,7 +49,7 @@ func FindLag(c *command.Call, awaitWrites func(), req mountcall.LagRequest) (rep
 		if isPast {
 			reply.Doubt = cmp.Or(reply.Doubt, fmt.Sprintf("a group is down, so the search has ended at %v", end))
 		}
-		if err != nil || !stalled {
+		if err != nil || !stalled || isPast && isAnyShardDown(c) {
 			break
 		}
 	}

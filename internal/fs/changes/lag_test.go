@@ -290,15 +290,22 @@ func TestLagAfterOutage(t *testing.T) {
 func TestLagOfRaisedCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLagWorld(t)
-		noted := w.at
+		earlier := w.at + 10
+		time.Sleep(time.Second)
+		noted := w.Run(t, "chmod d/f 600") + 10
 		time.Sleep(2 * namespace.MaxCallAge)
 		w.at = hlc.FromTime(time.Now().Add(-namespace.MaxCallAge))
 		w.batch("touch other/new") // the time of a node's call is true
 		w.holder = ids.ClientID(1)
 		delayed := w.batch("touch d/sub/new")
+		last := w.batch("touch d/sub/newer")
 		got := w.search(commandtest.Call(t, w.Store, 0), "d", noted)
-		if got.Lag != nil || !strings.Contains(got.Doubt, delayed.String()) {
-			t.Errorf("got %+v", got)
+		if got.Lag == nil || got.Lag.Moment != last || !strings.Contains(got.Doubt, delayed.String()) {
+			t.Errorf("got %+v, %q", got.Lag, got.Doubt)
+		}
+		got = w.search(commandtest.Call(t, w.Store, 0), "d", earlier)
+		if got.Lag != nil || got.Doubt == "" {
+			t.Errorf("before another change, got %+v, %q", got.Lag, got.Doubt)
 		}
 		if got := w.moment(0, "other", noted); got != 0 {
 			t.Errorf("got %v for another directory", got)

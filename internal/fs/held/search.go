@@ -46,6 +46,8 @@ type Search struct {
 	visited     map[ids.Ino]bool // directories
 	names, data hlc.Timestamp    // the last late version in the namespace and in a data shard, or 0
 	raised      hlc.Timestamp    // the first version whose call may be earlier than its row says, or 0
+	ordinary    hlc.Timestamp    // the first other version of an inode that is not late, or 0
+	raisedUntil hlc.Timestamp    // the raised versions up to here count as late
 	isMoment    bool             // see isMomentOf
 }
 
@@ -82,6 +84,13 @@ type binding struct {
 // since, which must not precede the given time. Path reports whether the path existed at the given time,
 // or has come into being through a late call.
 func (s *Search) Path(dir command.Entry, since hlc.Timestamp, names []string) (found bool, _ error) {
+	found, err := s.walk(binding{dir, since}, names)
+	stoodStill := s.ordinary == 0 || s.ordinary > s.raised-hlc.Timestamp(raisedAge)
+	if err != nil || s.raised == 0 || s.raisedUntil != 0 || !stoodStill {
+		return found, err
+	}
+	s.raisedUntil = s.raised + hlc.Timestamp(raisedAge)
+	clear(s.visited)
 	return s.walk(binding{dir, since}, names)
 }
 
@@ -211,8 +220,11 @@ func (s *Search) existed(ino ids.Ino) bool {
 func (s *Search) add(f file) {
 	s.names = max(s.names, f.inode.last)
 	s.data = max(s.data, f.attr.last)
-	if f.inode.next.raised {
-		s.raised = min(cmp.Or(s.raised, hlc.Latest), f.inode.next.at)
+	switch next := f.inode.next; {
+	case next.raised:
+		s.raised = min(cmp.Or(s.raised, hlc.Latest), next.at)
+	case next.at != 0:
+		s.ordinary = min(cmp.Or(s.ordinary, hlc.Latest), next.at)
 	}
 	s.isMoment = s.isMoment || f.inode.isMoment || f.attr.isMoment
 }

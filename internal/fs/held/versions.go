@@ -29,14 +29,17 @@ type change struct {
 	raised bool          // a gateway may have raised called; see namespace.MaxCallAge
 }
 
+// raisedAge is the age from which the call of a client counts as raised. It has a margin for the clock of
+// the gateway, which may be ahead of the group's.
+const raisedAge = namespace.MaxCallAge / 2
+
 func changeOfInode(value []byte) change {
 	n, _ := namespace.DecodeInode(value)
 	c := change{at: hlc.Timestamp(n.Ctime), called: hlc.Timestamp(n.CtimeCalled)}
 	if n.Btime == n.Ctime {
 		c.called = hlc.Timestamp(n.BtimeCalled)
 	}
-	// The margin is for the clock of the gateway, which may be ahead of the group's.
-	c.raised = n.Author.Node.IsClient() && c.called != 0 && time.Duration(c.at-c.called) > namespace.MaxCallAge/2
+	c.raised = n.Author.Node.IsClient() && c.called != 0 && time.Duration(c.at-c.called) > raisedAge
 	return c
 }
 
@@ -64,7 +67,9 @@ func (s *Search) readFile(e command.Entry) file {
 	return f
 }
 
-func (s *Search) isLate(c change) bool { return c.called != 0 && c.called <= s.at && s.at < c.at }
+func (s *Search) isLate(c change) bool {
+	return s.at < c.at && (c.called != 0 && c.called <= s.at || c.raised && c.at <= s.raisedUntil)
+}
 
 // isMomentOf reports whether the given time is the timestamp of a change, or the nanosecond before. Such a
 // time comes from dfs and not from a clock, and means that very moment. Otherwise the moment that one

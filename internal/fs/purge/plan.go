@@ -18,6 +18,7 @@ import (
 // A plan is what the namespace says about a path.
 type plan struct {
 	x      *index.Index
+	path   string
 	files  map[ids.Ino]hlc.Timestamp // files, and when each has last left the path
 	inside map[entryID]hlc.Timestamp // entries of those files, and until when each was within the path
 	walked map[ids.Ino]hlc.Timestamp // directories, and until when each was
@@ -42,7 +43,7 @@ type entryID struct {
 // have had it, and until when.
 func planPath(x *index.Index, relative string) (*plan, map[ids.Ino]hlc.Timestamp) {
 	p := &plan{
-		x: x, files: map[ids.Ino]hlc.Timestamp{}, inside: map[entryID]hlc.Timestamp{},
+		x: x, path: relative, files: map[ids.Ino]hlc.Timestamp{}, inside: map[entryID]hlc.Timestamp{},
 		walked: map[ids.Ino]hlc.Timestamp{}, strays: map[ids.Ino]bool{},
 	}
 	dirs := map[ids.Ino]hlc.Timestamp{ids.RootIno: hlc.Latest}
@@ -108,71 +109,77 @@ func (p *plan) current() (count int) {
 	return count
 }
 
-// A visit is the time for which an entry was within the path.
-type visit struct{ since, until hlc.Timestamp }
-
 // shared returns the other paths of the plan's files, and the paths of copies. Each path goes through
-// the last names of its directories. extended is the result of Service.free.
+// the last names of its directories, or else is the path in a snapshot. extended is the result of
+// Service.free.
 func (p *plan) shared(copies map[ids.Ino]bool, extended map[ids.Ino]hlc.Gap) []mountcall.SharedPath {
 	dirs := map[ids.Ino]namespace.Entry{}
-	var entries []namespace.Entry
-	inos := slices.AppendSeq(slices.Collect(maps.Keys(p.files)), maps.Keys(copies))
-	slices.Sort(inos)
-	visits := map[ids.Ino][]visit{} // of the files that have entries
-	for _, ino := range slices.Compact(inos) {
-		var within []visit
-		count := len(entries)
-		namespace.EntriesOf(p.x, ino, func(e namespace.Entry) {
-			until := p.inside[entryID{e.Dir, e.Name, e.Since}]
-			if until != 0 {
-				within = append(within, visit{e.Since, until})
-			}
-			if copies[ino] || p.files[ino] != 0 && until < e.Until {
-				entries = append(entries, e)
-			}
-		})
-		if len(entries) > count {
-			visits[ino] = within
+	byPath := map[string]mountcall.SharedPath{}
+	add := func(e namespace.Entry, s mountcall.SharedPath) {
+		s.Path = p.pathOf(e, dirs)
+		old, ok := byPath[s.Path]
+		if !ok || rank(s) < rank(old) {
+			byPath[s.Path] = s
 		}
 	}
-	survives := map[ids.Ino]bool{}
-	for _, e := range entries {
-		survives[e.Ino] = survives[e.Ino] || e.Until == hlc.Latest
+	for _, ino := range slices.Sorted(maps.Keys(copies)) {
+		for _, e := range p.entriesOf(ino) {
+			add(e, mountcall.SharedPath{Relation: mountcall.Copy, Exists: e.Until == hlc.Latest, Keeps: true})
+		}
 	}
-	snapshots := newSnapshotFinder(p.x)
-	byPath := map[string]mountcall.SharedPath{}
-	for _, e := range entries {
-		s := mountcall.SharedPath{Path: p.pathOf(e, dirs), Exists: e.Until == hlc.Latest}
-		s.Relation = mountcall.Copy
-		s.Keeps = true
-		if left, planned := p.files[e.Ino]; planned {
-			s.Relation = mountcall.OtherName
-			s.Keeps = s.Exists || survives[e.Ino] && e.Until > left
-			if gap, ok := extended[e.Ino]; ok && s.Keeps && e.Since < gap.Before {
+	losses := newSnapshotLosses(p, dirs)
+	for _, ino := range slices.Sorted(maps.Keys(p.files)) {
+		entries := p.entriesOf(ino)
+		keptFrom := hlc.Latest
+		if slices.ContainsFunc(entries, func(e namespace.Entry) bool { return e.Until == hlc.Latest && p.leaves(e) }) {
+			keptFrom = p.files[ino]
+		}
+		for _, e := range entries {
+			losses.add(e, keptFrom)
+			if !p.leaves(e) {
+				continue
+			}
+			s := mountcall.SharedPath{Relation: p.relation(e, entries), Exists: e.Until == hlc.Latest}
+			s.Keeps = s.Exists || e.Until > keptFrom
+			gap, isExtended := extended[ino]
+			if isExtended && s.Keeps && e.Since < gap.Before {
 				s.LosesUntil = gap.Before
 			}
-			_, moved := p.inside[entryID{e.Dir, e.Name, e.Since}] // with its directory
-			overlaps := func(v visit) bool { return e.Since < v.until && v.since < e.Until }
-			if !moved && slices.ContainsFunc(visits[e.Ino], overlaps) {
-				s.Relation = mountcall.HardLink
-			}
-			if survives[e.Ino] {
-				e.Until = min(e.Until, left)
-			}
-			s.Snapshots, s.Snapshot = snapshots.count(e)
+			add(e, s)
 		}
-		if old, ok := byPath[s.Path]; ok {
-			if rank(s) >= rank(old) {
-				s, old = old, s
-			}
-			s.Snapshots += old.Snapshots
-			s.Snapshot = cmp.Or(s.Snapshot, old.Snapshot)
-		}
-		byPath[s.Path] = s
+	}
+	for name, loss := range losses.byPath {
+		s := cmp.Or(byPath[name], mountcall.SharedPath{Path: name, Relation: mountcall.OtherName})
+		s.Snapshots = loss.count
+		s.Snapshot = loss.newest.Name
+		byPath[name] = s
 	}
 	return slices.SortedFunc(maps.Values(byPath), func(a, b mountcall.SharedPath) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Path, b.Path))
 	})
+}
+
+func (p *plan) entriesOf(ino ids.Ino) (entries []namespace.Entry) {
+	namespace.EntriesOf(p.x, ino, func(e namespace.Entry) { entries = append(entries, e) })
+	return entries
+}
+
+// insideUntil returns until when an entry was within the path, or 0 if it never was.
+func (p *plan) insideUntil(e namespace.Entry) hlc.Timestamp {
+	return p.inside[entryID{e.Dir, e.Name, e.Since}]
+}
+
+// leaves reports whether an entry has ended outside of the path, or exists there.
+func (p *plan) leaves(e namespace.Entry) bool { return p.insideUntil(e) < e.Until }
+
+// relation tells how one of a file's entries is related to those within the path.
+func (p *plan) relation(e namespace.Entry, all []namespace.Entry) mountcall.Relation {
+	movedWithDir := p.insideUntil(e) != 0
+	coexists := func(other namespace.Entry) bool { return e.Since < p.insideUntil(other) && other.Since < e.Until }
+	if !movedWithDir && slices.ContainsFunc(all, coexists) {
+		return mountcall.HardLink
+	}
+	return mountcall.OtherName
 }
 
 // rank orders paths by how much they matter to the user.
@@ -188,13 +195,17 @@ func rank(s mountcall.SharedPath) int {
 
 // lastPath returns the newest path of a file.
 func (p *plan) lastPath(ino ids.Ino) string {
-	var last namespace.Entry
-	namespace.EntriesOf(p.x, ino, func(e namespace.Entry) {
+	return p.pathOf(p.lastEntry(ino), map[ids.Ino]namespace.Entry{})
+}
+
+// lastEntry returns the newest entry of an inode, which is zero if history has none.
+func (p *plan) lastEntry(ino ids.Ino) (last namespace.Entry) {
+	for _, e := range p.entriesOf(ino) {
 		if e.Until > last.Until {
 			last = e
 		}
-	})
-	return p.pathOf(last, map[ids.Ino]namespace.Entry{})
+	}
+	return last
 }
 
 // pathOf returns the path of an entry. "?" stands for directories whose history has expired. dirs
@@ -204,11 +215,7 @@ func (p *plan) pathOf(e namespace.Entry, dirs map[ids.Ino]namespace.Entry) strin
 	for steps := 0; e.Dir != ids.RootIno; steps++ {
 		last, known := dirs[e.Dir]
 		if !known {
-			namespace.EntriesOf(p.x, e.Dir, func(other namespace.Entry) {
-				if other.Until > last.Until {
-					last = other
-				}
-			})
+			last = p.lastEntry(e.Dir)
 			dirs[e.Dir] = last
 		}
 		e = last

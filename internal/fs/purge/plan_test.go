@@ -18,14 +18,15 @@ import (
 // A tree is a namespace whose operations have the timestamps 1, 2, and so on.
 type tree struct {
 	*testing.T
-	x   *index.Index
-	now hlc.Timestamp
+	x      *index.Index
+	now    hlc.Timestamp
+	format dataformat.Format
 }
 
 const root = ids.RootIno
 
 func newTree(t *testing.T) *tree {
-	tr := &tree{T: t, x: index.New(index.NewMem(), index.Config{})}
+	tr := &tree{T: t, x: index.New(index.NewMem(), index.Config{}), format: dataformat.Current}
 	tr.do(namespace.Init{})
 	return tr
 }
@@ -34,7 +35,7 @@ func (t *tree) do(op namespace.Op) hlc.Timestamp {
 	t.Helper()
 	t.now++
 	tx := t.x.Begin()
-	kind, _ := namespace.Apply(dataformat.Current, tx.Writer(ids.Namespace, t.now), t.now, op.Encode())
+	kind, _ := namespace.Apply(t.format, tx.Writer(ids.Namespace, t.now), t.now, op.Encode())
 	if kind != errs.OK || tx.Commit() != nil {
 		t.Fatalf("%+v: %v", op, kind)
 	}
@@ -133,8 +134,21 @@ func TestPlan(t *testing.T) {
 	move(outside, "carrier", elsewhere, "carrier")
 	snapshot(outside, "too late")
 	move(root, "out", carrier, "out") // the parents of carrier now form a cycle over time
-	if got := newPlan(x, "in/g").shared(nil, nil); len(got) != 1 || got[0].Snapshots != 1 || got[0].Snapshot != "with" {
-		t.Errorf("after a move of the directory, the other paths are %+v", got)
+	const inSnapshot = "[{elsewhere/carrier/g 0 } {elsewhere/carrier/out/carrier/g 1 with}]"
+	if got := describeLosses(newPlan(x, "in/g")); got != inSnapshot {
+		t.Errorf("after a move of the directory, the other paths are %s", got)
+	}
+
+	// A directory takes its files into the path, although none of them gets another entry.
+	releases := create(root, "releases", namespace.Directory)
+	create(create(releases, "v1", namespace.Directory), "f", namespace.Regular)
+	snapshot(releases, "nightly")
+	move(releases, "v1", create(root, "trash", namespace.Directory), "v1")
+	snapshot(root, "shows the path itself")
+	for _, path := range []string{"trash", "trash/v1/f"} {
+		if got := describeLosses(newPlan(x, path)); got != "[{releases/v1/f 1 nightly}]" {
+			t.Errorf("after a move into %s, the other paths are %s", path, got)
+		}
 	}
 
 	// A file that has left the path and come back was never a hard link.
@@ -184,6 +198,13 @@ func TestSiblingNames(t *testing.T) {
 func newPlan(x *index.Index, path string) *plan {
 	p, dirs := planPath(x, path)
 	p.addTrees(dirs)
-	p.addStoredStrays(retain.RulesOf(p.names()).Filter())
 	return p
+}
+
+func describeLosses(p *plan) string {
+	var paths []string
+	for _, s := range p.shared(nil, nil) {
+		paths = append(paths, fmt.Sprintf("{%s %d %s}", s.Path, s.Snapshots, s.Snapshot))
+	}
+	return fmt.Sprint(paths)
 }

@@ -90,8 +90,11 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	reply.Files = len(p.files)
 	reply.Strays = p.retainedStrays()
 	reply.OpenStrays = p.open
-	if reply.Files+reply.Strays == 0 && q.DryRun && !q.Sibling { // otherwise their history may just have expired
-		return reply, s.errNoFile(ctx, r, p)
+	if p.metHorizon && s.Router.Format() < dataformat.EndTimes {
+		reply.Doubt = "until the upgrade is finalized, a purge can miss a large file that was removed in the last minute"
+	}
+	if reply.Files == 0 && q.DryRun && !q.Sibling { // otherwise their history may just have expired
+		return reply, s.errNoFile(ctx, r)
 	}
 	copies, err := findSharing(ctx, s.Router, slices.Sorted(maps.Keys(p.files)))
 	if err != nil {
@@ -143,19 +146,18 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	return reply, s.commit(ctx, q.PurgeRequest, files)
 }
 
-// errNoFile returns the error for a path at which history has no file.
-func (s Service) errNoFile(ctx context.Context, r *group.Replica, p *plan) error {
-	advice := "see dfs log --deleted DIR; contents whose history has expired are erased within a day"
-	if p.open > 0 {
-		advice += ", once no program has the file open"
-	}
+// errNoFile returns the error for a path at which history has no file. The path may be mistyped, so the
+// purge must not succeed.
+func (s Service) errNoFile(ctx context.Context, r *group.Replica) error {
+	advice := "see dfs log --deleted DIR; if history has forgotten the file, its bytes may still be on the disks: " +
+		"to erase them, create an empty file at the path and purge that"
 	name, err := s.undatedSnapshot(ctx, r)
 	if err != nil {
 		return err
 	}
 	if name != "" {
-		advice += fmt.Sprintf(", but a snapshot of an earlier data format, such as %q, keeps the bytes of a large file "+
-			"that were replaced just before it; remove such snapshots", name)
+		advice += fmt.Sprintf("; but a snapshot of an earlier data format, such as %q, keeps the bytes of a large file "+
+			"that were replaced just before it, until you remove the snapshot", name)
 	}
 	return hint.Add(errs.New(errs.NotFound, "no regular file is or was at or below this path"), "%s", advice)
 }

@@ -197,7 +197,7 @@ func (p *plan) namesByDir() map[ids.Ino]originals {
 func (p *plan) erases(e namespace.Entry) bool {
 	left, planned := p.files[e.Ino]
 	if !planned || e.Until == hlc.Latest {
-		return p.inside[entryID{e.Dir, e.Name, e.Since}] == hlc.Latest
+		return p.insideUntil(e) == hlc.Latest
 	}
 	inode, _ := namespace.Stat(p.names(), e.Ino)
 	return e.Until <= left || inode.Nlink == 0

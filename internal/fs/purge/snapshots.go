@@ -1,74 +1,96 @@
 package purge
 
 import (
-	"dfs/internal/index"
+	"path"
+
+	"dfs/internal/api/mountcall"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
 	"dfs/namespace"
 	"dfs/namespace/retain"
 )
 
-// A snapshotFinder finds the snapshots that show an entry.
-type snapshotFinder struct {
-	x       *index.Index
-	rules   retain.Rules
-	own     map[ids.Ino][]retain.SnapshotInfo // by the directory of which they were taken
-	showing map[ids.Ino][]retain.SnapshotInfo // by a directory that they show; filled on demand
+// snapshotLosses finds the snapshots that show purged contents outside of the plan's path.
+//
+// A snapshot shows a directory where that was at the time. Suppose that releases/v1 is moved to
+// trash, and trash is purged. No file in v1 has a second name, but a snapshot of releases loses them all.
+type snapshotLosses struct {
+	byPath map[string]snapshotLoss // by the path of a file, without "@snapshots/NAME"
+
+	plan  *plan
+	dirs  map[ids.Ino]namespace.Entry // as for plan.pathOf
+	rules retain.Rules
+	own   map[ids.Ino][]retain.SnapshotInfo // by the directory of which they were taken
+	views map[ids.Ino][]view                // by directory; filled on demand
 }
 
-func newSnapshotFinder(x *index.Index) snapshotFinder {
-	names := x.At(ids.Namespace, hlc.Latest)
-	f := snapshotFinder{
-		x: x, rules: retain.RulesOf(names),
-		own: map[ids.Ino][]retain.SnapshotInfo{}, showing: map[ids.Ino][]retain.SnapshotInfo{},
-	}
-	for _, s := range retain.AllSnapshots(names) {
-		f.own[s.Dir] = append(f.own[s.Dir], s)
-	}
-	return f
+// A snapshotLoss is the snapshots that lose one path.
+type snapshotLoss struct {
+	count  int
+	newest retain.SnapshotInfo
 }
 
-// count returns the number of snapshots that show the contents of an entry, and the name of the newest.
-func (f snapshotFinder) count(e namespace.Entry) (count int, name string) {
-	if len(f.own) == 0 {
-		return 0, ""
+// A view is a snapshot, and the path at which it shows some directory.
+type view struct {
+	retain.SnapshotInfo
+	path string
+}
+
+func newSnapshotLosses(p *plan, dirs map[ids.Ino]namespace.Entry) snapshotLosses {
+	l := snapshotLosses{
+		byPath: map[string]snapshotLoss{}, plan: p, dirs: dirs, rules: retain.RulesOf(p.names()),
+		own: map[ids.Ino][]retain.SnapshotInfo{}, views: map[ids.Ino][]view{},
 	}
-	showing, known := f.showing[e.Dir]
+	for _, s := range retain.AllSnapshots(p.names()) {
+		l.own[s.Dir] = append(l.own[s.Dir], s)
+	}
+	return l
+}
+
+// add adds the snapshots that show an entry before the timestamp from which its file keeps its contents.
+func (l snapshotLosses) add(e namespace.Entry, keptFrom hlc.Timestamp) {
+	if len(l.own) == 0 {
+		return
+	}
+	views, known := l.views[e.Dir]
 	if !known {
-		showing = f.appendShowing(nil, e.Dir, 0, hlc.Latest)
-		f.showing[e.Dir] = showing
+		views = l.appendViews(nil, e.Dir, ".", 0, hlc.Latest)
+		l.views[e.Dir] = views
 	}
-	wasPurged := f.rules.Purged(e.Ino, e.Since) // which spares most files a lookup for each snapshot
-	var newest hlc.Timestamp
-	for _, s := range showing {
-		if s.At < e.Since || s.At >= e.Until || wasPurged && f.rules.Purged(e.Ino, s.At) {
+	for _, v := range views {
+		if v.At < e.Since || v.At >= min(e.Until, keptFrom) {
 			continue
 		}
-		count++
-		if s.At > newest {
-			newest = s.At
-			name = s.Name
+		name := path.Join(v.path, e.Name)
+		if mountcall.Within(name, l.plan.path) || l.rules.Purged(e.Ino, v.At) {
+			continue
 		}
+		loss := l.byPath[name]
+		loss.count++
+		if v.At > loss.newest.At {
+			loss.newest = v.SnapshotInfo
+		}
+		l.byPath[name] = loss
 	}
-	return count, name
 }
 
-// appendShowing appends the snapshots from [since, until) that show a directory. It follows each parent for the
-// time that the directory was there, because a snapshot goes on showing a directory that has moved away.
-func (f snapshotFinder) appendShowing(
-	found []retain.SnapshotInfo, dir ids.Ino, since, until hlc.Timestamp,
-) []retain.SnapshotInfo {
-	for _, s := range f.own[dir] {
-		if since <= s.At && s.At < until {
-			found = append(found, s)
+// appendViews appends the snapshots from [since, until) that show a subdirectory of dir outside of the
+// plan's path. It follows each parent of dir for the time that dir was there.
+func (l snapshotLosses) appendViews(views []view, dir ids.Ino, subdir string, since, until hlc.Timestamp) []view {
+	if len(l.own[dir]) > 0 {
+		name := l.plan.pathOf(namespace.Entry{Dir: dir, Name: subdir}, l.dirs)
+		for _, s := range l.own[dir] {
+			if since <= s.At && s.At < until && !mountcall.Within(path.Clean(name), l.plan.path) {
+				views = append(views, view{s, name})
+			}
 		}
 	}
-	namespace.EntriesOf(f.x, dir, func(e namespace.Entry) {
+	for _, e := range l.plan.entriesOf(dir) {
 		from := max(since, e.Since)
 		to := min(until, e.Until)
 		if from < to {
-			found = f.appendShowing(found, e.Dir, from, to)
+			views = l.appendViews(views, e.Dir, path.Join(e.Name, subdir), from, to)
 		}
-	})
-	return found
+	}
+	return views
 }

@@ -19,22 +19,23 @@ import (
 	"dfs/shards/remote"
 )
 
-// A plan finds files by their entries. But the bytes of a removed file can outlast its last entry in history, in two ways.
+// A plan finds files by their entries. But the bytes of a removed file can outlast its last entry in
+// history, in two ways.
 //
-//   - The entry expires before the file's rows are deleted. A directory without history forgets an entry in seconds, and
-//     a program may keep the file open, or the reaper may be late.
-//   - A budget discards the history of each inode on its own, and an entry belongs to its directory. Suppose that Ann
-//     removes a secret from a shared directory, and then Bob's temporary files use up his budget there. The directory
-//     loses its past entries, but the secret is charged to Ann and stays in history.
+//   - The entry expires before the file's rows are deleted. A directory without history forgets an
+//     entry in seconds, and a program may keep the file open, or the reaper may be late.
+//   - A budget discards the history of each inode on its own, and an entry belongs to its directory.
+//     Suppose that Ann removes a secret from a shared directory, and then Bob's temporary files use up
+//     his budget there. The directory loses its past entries, but the secret is charged to Ann and
+//     stays in history.
 //
-// Such a file is a stray. Nobody can tell any more whether it was at the path. But nobody can read it either, unless it
-// is open. So the purge harms nothing if it takes all strays that are closed (PG1).
+// Such a file is a stray. Nobody can tell any more whether it was at the path. But nobody can read it
+// either, unless it is open. So the purge harms nothing if it takes all strays that are closed (PG1).
 
 // addStrays adds the strays to a plan, and counts those that are open. r has the namespace.
 func (s Service) addStrays(ctx context.Context, r *group.Replica, p *plan) error {
-	filter := retain.RulesOf(p.names()).Filter()
 	// A removed file is first an orphan, then lingers, and at last has only past versions.
-	orphans := p.addOrphans(filter)
+	orphans := p.addOrphans()
 	if err := s.awaitReaper(ctx, r, orphans); err != nil {
 		return err
 	}
@@ -42,42 +43,78 @@ func (s Service) addStrays(ctx context.Context, r *group.Replica, p *plan) error
 	if err != nil {
 		return err
 	}
+	p.addSuspects(orphans, lingering, p.findStored())
+	return nil
+}
+
+// addSuspects adds those of some files that are strays, and counts the open ones that may have been at the path.
+func (p *plan) addSuspects(orphans, lingering, stored []ids.Ino) {
+	deleted := map[ids.Ino]bool{} // whether history retains each
 	for _, ino := range orphans {
 		if p.exists(ino) {
 			p.open++
 		}
 	}
 	for _, ino := range slices.Concat(orphans, lingering) {
-		if p.isStray(filter, ino) {
-			p.strays[ino] = false
+		if !p.exists(ino) && ino <= namespace.LastInode(p.names()) {
+			deleted[ino] = false
 		}
 	}
-	p.addStoredStrays(filter)
-	return nil
+	for _, ino := range stored {
+		deleted[ino] = true
+	}
+	// The filter must be newer than the deletions, or it could lack a snapshot that shows one of the files.
+	filter := p.newFilter()
+	pins := retain.ExpiredPins(p.names())
+	for ino, isRetained := range deleted {
+		if p.isNameless(filter, ino) && !pins.Any(ino, 0, hlc.Latest) {
+			p.strays[ino] = isRetained
+		}
+	}
+	// A pin keeps a file for a program that reads its expired history, but does not keep its entry.
+	counted := map[ids.Ino]bool{}
+	for _, pin := range pins {
+		for _, ino := range pin.Inos {
+			inode, _ := namespace.Stat(p.x.At(ids.Namespace, pin.At), ino)
+			if inode.Type() == namespace.Regular && !counted[ino] && !p.exists(ino) && p.isNameless(filter, ino) &&
+				p.mayHaveHad(filter, inode.Home, inode.Parent) {
+				counted[ino] = true
+				p.open++
+			}
+		}
+	}
 }
 
-// addOrphans adds the orphans whose last directory was within the path. It returns the others that have lost their
-// entries and may have been at the path.
-func (p *plan) addOrphans(filter *retain.Filter) (suspects []ids.Ino) {
-	rules := retain.RulesOf(p.names())
+func (p *plan) newFilter() *retain.Filter { return retain.RulesOf(p.names()).Filter() }
+
+// addOrphans adds the orphans whose last directory was within the path. It returns the others that have
+// lost their entries, unless they may be open and were elsewhere.
+func (p *plan) addOrphans() (suspects []ids.Ino) {
+	filter := p.newFilter()
 	namespace.Orphans(p.names(), 0, func(ino ids.Ino, o namespace.Orphan) bool {
-		if o.Reserved != 0 || p.files[ino] != 0 || rules.Purged(ino, hlc.Latest) {
+		if o.Reserved != 0 || p.files[ino] != 0 || retain.RulesOf(p.names()).Purged(ino, hlc.Latest) {
 			return true
 		}
 		inode, _ := namespace.Stat(p.names(), ino)
 		isTmpfile := hlc.Timestamp(inode.Btime) == o.Since && inode.BtimeCalled == 0 // a batch has no Tmpfile
-		left := p.walked[o.Dir]
 		switch {
 		case !o.Gone && (inode.Type() != namespace.Regular || isTmpfile):
-		case o.Since != 0 && o.Since <= left:
+		case o.Since != 0 && o.Since <= p.walked[o.Dir]:
 			p.files[ino] = o.Since
-		case left == 0 && p.parents[o.Dir] == 0 && p.isReachable(filter, o.Dir, 0, hlc.Latest): // it was elsewhere
-		case !p.isReachable(filter, ino, 0, hlc.Latest):
+		case p.isNameless(filter, ino) && (o.Gone || p.mayHaveHad(filter, o.Dir, inode.Home, inode.Parent)):
 			suspects = append(suspects, ino)
 		}
 		return true
 	})
 	return suspects
+}
+
+// mayHaveHad reports whether a file in any of some directories may have been at or below the path. It
+// ignores the number 0.
+func (p *plan) mayHaveHad(filter *retain.Filter, dirs ...ids.Ino) bool {
+	return slices.ContainsFunc(dirs, func(dir ids.Ino) bool {
+		return dir != 0 && (p.walked[dir] != 0 || p.parents[dir] != 0 || !p.isReachable(filter, dir, 0, hlc.Latest))
+	})
 }
 
 // awaitReaper gives the reaper the time to delete those of some orphans that are not open.
@@ -117,12 +154,19 @@ func serveLingering(ctx context.Context, r *group.Replica, subs []ids.Subgroup) 
 	return files, r.Index.Err()
 }
 
-// addStoredStrays adds the strays that history retains. It reads the past versions of all inodes, unless the directories
-// of the plan have all of their history.
-func (p *plan) addStoredStrays(filter *retain.Filter) {
+// findStored returns the files of scanStrays, unless the directories of the plan have all of their history.
+func (p *plan) findStored() []ids.Ino {
 	if !p.metHorizon {
-		return
+		return nil
 	}
+	return slices.Collect(maps.Keys(p.scanStrays()))
+}
+
+// scanStrays returns the deleted files that history retains without any entry, and for each a
+// timestamp at which the file existed. It reads the past versions of all inodes.
+func (p *plan) scanStrays() map[ids.Ino]hlc.Timestamp {
+	filter := p.newFilter()
+	found := map[ids.Ino]hlc.Timestamp{}
 	var examined ids.Ino // the versions of an inode are adjacent
 	p.x.Superseded(ids.Namespace, namespace.InodeKey(0), namespace.InodeKey(math.MaxUint64), func(v index.Version) bool {
 		ino := namespace.Owner(v.Key)
@@ -135,11 +179,12 @@ func (p *plan) addStoredStrays(filter *retain.Filter) {
 			return true
 		}
 		examined = ino
-		if p.isStray(filter, ino) {
-			p.strays[ino] = true
+		if !p.exists(ino) && p.isNameless(filter, ino) {
+			found[ino] = v.Until - 1
 		}
 		return true
 	})
+	return found
 }
 
 // retainedStrays returns the number of strays that history retains. The others have expired, and are no news.
@@ -152,10 +197,10 @@ func (p *plan) retainedStrays() (count int) {
 	return count
 }
 
-// isStray reports whether a regular file is a stray that is closed, and that no purge has taken yet.
-func (p *plan) isStray(filter *retain.Filter, ino ids.Ino) bool {
-	return p.files[ino] == 0 && ino <= namespace.LastInode(p.names()) && !p.exists(ino) &&
-		!p.isReachable(filter, ino, 0, hlc.Latest) && !retain.RulesOf(p.names()).Purged(ino, hlc.Latest)
+// isNameless reports whether no retained path leads to a file, and neither the plan nor an earlier purge has taken it.
+func (p *plan) isNameless(filter *retain.Filter, ino ids.Ino) bool {
+	return p.files[ino] == 0 && !p.isReachable(filter, ino, 0, hlc.Latest) &&
+		!retain.RulesOf(p.names()).Purged(ino, hlc.Latest)
 }
 
 func (p *plan) exists(ino ids.Ino) bool {
@@ -170,9 +215,7 @@ func (p *plan) isReachable(filter *retain.Filter, ino ids.Ino, since, until hlc.
 	if inode.Nlink > 0 {
 		return true
 	}
-	var entries []namespace.Entry
-	namespace.EntriesOf(p.x, ino, func(e namespace.Entry) { entries = append(entries, e) })
-	return slices.ContainsFunc(entries, func(e namespace.Entry) bool {
+	return slices.ContainsFunc(p.entriesOf(ino), func(e namespace.Entry) bool {
 		row := retain.Row{Ino: e.Dir, Key: namespace.DirentKey(e.Dir, e.Name), Since: e.Since, Until: e.Until}
 		from := max(since, e.Since)
 		to := min(until, e.Until)

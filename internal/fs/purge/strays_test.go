@@ -5,12 +5,14 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/namespace/retain"
 )
@@ -80,7 +82,9 @@ func TestStrays(t *testing.T) {
 		"intact/aside":         {moved},
 	} {
 		var got []ids.Ino
-		for _, f := range newPlan(tr.x, path).purged() {
+		p := newPlan(tr.x, path)
+		p.addSuspects(nil, nil, p.findStored())
+		for _, f := range p.purged() {
 			got = append(got, f.Ino)
 		}
 		if !slices.Equal(got, want) {
@@ -102,14 +106,17 @@ func TestOrphansWithoutEntries(t *testing.T) {
 	}
 	a, inA := orphanIn("a")
 	b, _ := orphanIn("b")
+	moved := tr.create(a, "moved", namespace.Regular)
+	tr.move(a, "moved", b, "moved")
+	tr.do(namespace.Unlink{Parent: b, Name: "moved"})
 	tr.discard(a, b)
 	for path, want := range map[string]struct{ files, suspects []ids.Ino }{
-		"a":   {files: []ids.Ino{inA}},
-		"a/f": {suspects: []ids.Ino{inA}},
+		"a":   {files: []ids.Ino{inA}, suspects: []ids.Ino{moved}},
+		"a/f": {suspects: []ids.Ino{inA, moved}},
 		"c":   {},
 	} {
 		p := newPlan(tr.x, path)
-		suspects := p.addOrphans(retain.RulesOf(p.names()).Filter())
+		suspects := p.addOrphans()
 		files := slices.Collect(maps.Keys(p.files))
 		if !slices.Equal(files, want.files) || !slices.Equal(suspects, want.suspects) {
 			t.Errorf("the plan for %s has %v and the suspects %v; want %+v", path, files, suspects, want)
@@ -145,4 +152,61 @@ func TestLingeringFile(t *testing.T) {
 			t.Errorf("purged: %v and %v, with %+v", rules.Purged(gone, hlc.Latest), rules.Purged(open, 0), reply)
 		}
 	})
+}
+
+// PG2: a file that only a snapshot or a pin has is no stray, even if those came after the search had begun.
+func TestReadableFilesAreNoStrays(t *testing.T) {
+	tr := newTree(t)
+	dir := tr.create(root, "d", namespace.Directory)
+	other := tr.create(root, "other", namespace.Directory)
+	pinned := tr.create(other, "pinned", namespace.Regular)
+	pinnedAt := tr.now
+	tr.do(namespace.Unlink{Parent: other, Name: "pinned"})
+	shown := tr.create(dir, "shown", namespace.Regular)
+	p := newPlan(tr.x, "secret")
+	beside := newPlan(tr.x, "other/secret")
+
+	tr.do(retain.Snapshot{Dir: dir, Name: "s"})
+	tr.do(namespace.Unlink{Parent: dir, Name: "shown"})
+	tr.do(namespace.Reap{Inos: []ids.Ino{pinned, shown}})
+	tr.do(retain.SetPolicy{Policy: retention.Policy{All: time.Minute}})
+	tr.now += hlc.Timestamp(time.Hour)
+	tr.do(retain.SetPins{Node: 1, Pins: retention.Pins{{At: pinnedAt, Inos: []ids.Ino{pinned}}}})
+	tr.do(retain.Thin{Now: tr.now})
+	tr.discard(dir)
+	for p, open := range map[*plan]int{p: 0, beside: 1} {
+		p.addSuspects(nil, []ids.Ino{shown}, []ids.Ino{pinned})
+		if len(p.strays) != 0 || p.open != open {
+			t.Errorf("the plan for %s has the strays %v and %d open ones", p.path, p.strays, p.open)
+		}
+	}
+}
+
+// A purge by release 0.2.0 is incomplete while history retains a stray that may have been at its path.
+func TestPurgeThatMissedStray(t *testing.T) {
+	tr := newTree(t)
+	tr.format = dataformat.Striping
+	dir := tr.create(root, "d", namespace.Directory)
+	secret := tr.create(dir, "secret", namespace.Regular)
+	tr.do(namespace.Unlink{Parent: dir, Name: "secret"})
+	tr.do(namespace.Reap{Inos: []ids.Ino{secret}})
+	tr.discard(dir)
+	purge := func(id uint64, path string, files ...retain.PurgedFile) {
+		tr.do(retain.Purge{PurgeRequest: retain.PurgeRequest{ID: id, Origin: 1, Path: path}, Files: files})
+		tr.do(retain.ReportErasure{Node: 1, Purges: id, Nodes: []ids.NodeID{1}})
+	}
+	missed := func() []retain.PurgeRecord {
+		return withStrays(tr.x, retain.PurgeRecords(tr.x.At(ids.Namespace, tr.now)))
+	}
+	purge(1, "d")
+	purge(2, "elsewhere")
+	tr.format = dataformat.EndTimes
+	purge(3, "d/of a later release")
+	if got := missed(); len(got) != 1 || got[0].Number != 1 {
+		t.Errorf("the incomplete purges are %+v", got)
+	}
+	purge(4, "d", retain.PurgedFile{Ino: secret})
+	if got := missed(); len(got) != 0 {
+		t.Errorf("after another purge, the incomplete ones are %+v", got)
+	}
 }

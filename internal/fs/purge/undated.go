@@ -155,5 +155,31 @@ func (s Service) findIncomplete(
 			}
 		}
 	}
+	for _, p := range withStrays(r.Index, records) {
+		incomplete[p.Number] = true
+	}
 	return incomplete, nil
+}
+
+// withStrays returns the purges from before dataformat.EndTimes that may have missed a stray which history still
+// retains. Release 0.2.0 did not look for strays.
+func withStrays(x *index.Index, records []retain.PurgeRecord) (missed []retain.PurgeRecord) {
+	names := x.At(ids.Namespace, hlc.Latest)
+	early := retain.EarlyPurges(names)
+	if early == 0 || retain.GetBudget(names).Cutoff == 0 {
+		return nil
+	}
+	all := plan{x: x}
+	oldest := slices.Min(slices.AppendSeq([]hlc.Timestamp{hlc.Latest}, maps.Values(all.scanStrays())))
+	for _, record := range records {
+		if record.Number > early || record.At < oldest {
+			continue
+		}
+		p, dirs := planPath(x, record.Path)
+		p.addTrees(dirs)
+		if p.metHorizon {
+			missed = append(missed, record)
+		}
+	}
+	return missed
 }

@@ -181,6 +181,9 @@ type expiry struct {
 	next     hlc.Timestamp         // see usage.Plan.Due
 	ended    time.Time
 	took     time.Duration
+	// tookBefore is that of the pass before. The pause follows the shorter of the two. A pass that has waited
+	// out a failure would otherwise suspend the rules for ten times as long as the failure has lasted.
+	tookBefore time.Duration
 }
 
 // due reports whether to start a pass for the current rules and readings.
@@ -191,7 +194,7 @@ func (e *expiry) due(now time.Time, current expiry) bool {
 	}
 	idle := now.Sub(e.ended)
 	switch {
-	case len(current.rules) == 0 || idle < censusIdleFactor*e.took:
+	case len(current.rules) == 0 || idle < censusIdleFactor*min(e.took, e.tookBefore):
 		return false
 	case !maps.Equal(e.rules, current.rules) || idle > maxExpiryIdle:
 		return true
@@ -224,6 +227,7 @@ func (w *worker) runExpiry(ctx context.Context) {
 			w.Logger.Debug("the retention of directories will be enforced later", "reason", err)
 			return busy
 		}
+		current.tookBefore = last.took
 		last = current
 		return busy
 	})

@@ -25,6 +25,10 @@ func TestExpiryIsDue(t *testing.T) {
 	}
 	last := state(time.Hour, 0)
 	last.ended, last.took, last.next = ended, time.Second, hlc.FromTime(ended.Add(30*time.Minute))
+	if !last.due(ended.Add(time.Second), state(0, 0)) {
+		t.Error("a single slow pass suspends the rules")
+	}
+	last.tookBefore = time.Second
 	for _, c := range []struct {
 		what    string
 		idle    time.Duration

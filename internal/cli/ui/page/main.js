@@ -40,7 +40,7 @@ async function render(event) {
     clearTimeout(slow);
     if (!signal.aborted) replace(view, draft);
   };
-  let content;
+  let content, failed = false;
   try {
     if (s.at) s.at = (await call('time', {at: s.at, path: s.path, zone, round: true}, {signal})).at;
     if (s.view !== 'cluster') showTimeline(s, event?.type === 'refresh');
@@ -48,6 +48,7 @@ async function render(event) {
   } catch (error) {
     if (!signal.aborted && s.view !== 'cluster') showTimeline(s);
     content = errorBox(error);
+    failed = true;
   }
   clearTimeout(slow);
   if (signal.aborted) return;
@@ -55,12 +56,12 @@ async function render(event) {
   view.ariaBusy = 'false';
   $('slow').hidden = true;
   if (s.view === 'cluster') poll = setTimeout(render, pollEvery);
-  else if (s.at) showLag(s, signal);
+  else if (s.at && !failed) showLag(s, signal);
 }
 
 // showLag lists the whole tree, so it comes after the view and never delays that.
 async function showLag({path, at}, signal) {
-  const lag = await call('lag', {path, at}, {signal}).catch(() => ({})); // the view reports a bad time or path
+  const lag = await call('lag', {path, at}, {signal}).catch(error => ({doubt: error.message}));
   if (!lag.moment && !lag.doubt || signal.aborted) return;
   $('lag').replaceChildren();
   if (lag.moment) $('lag').append(lagText(lag), el('a', {href: href({...state(), at: lag.moment})}, lag.moment), '. ');
