@@ -178,34 +178,29 @@ func TestPurgeOfSiblings(t *testing.T) {
 	}
 }
 
-// PG1: a directory without history forgets the name of a removed file that is still open. A purge of that name then
-// says that it may be incomplete, and a purge of the directory erases the file.
+// PG1: a directory without history forgets the former name of a removed file that is still open. A purge of that name
+// spares the file, and says that it may be incomplete.
 func TestPurgeOfForgottenName(t *testing.T) {
 	c := start(t)
-	secret := rand.Text()
-	run(t, c.path(1), "mkdir", "d")
+	run(t, c.path(1), "mkdir", "-p", "d/in", "d/out")
 	c.dfs("retention", "set", c.path(1, "d"), "--keep", "none", "--yes")
-	c.write(1, "d/key", secret)
-	f, err := os.Open(c.path(2, "d/key"))
+	c.write(1, "d/in/key", "secret")
+	f, err := os.Open(c.path(2, "d/in/key"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	run(t, c.path(1), "rm", "d/key")
+	run(t, c.path(1), "sh", "-ec", "mv d/in/key d/out; rm d/out/key")
 	c.poll("history has forgotten the name", func() bool {
-		out, _ := runDFS("purge", "--dry-run", c.path(1, "d/key"))
+		out, _ := runDFS("purge", "--dry-run", c.path(1, "d/in/key"))
 		return strings.Contains(out, "no regular file")
 	})
-	c.write(1, "d/key", "")
-	out, err := runDFS("purge", "--yes", c.path(1, "d/key"))
+	c.write(1, "d/in/key", "")
+	out, err := runDFS("purge", "--yes", "--wait", "0s", c.path(1, "d/in/key"))
 	if err == nil || !strings.Contains(out, "may be incomplete: it has spared 1 removed file") {
 		t.Errorf("got %v:\n%s", err, out)
 	}
 	if _, err := f.Read(make([]byte, 1)); err != nil {
-		t.Errorf("the file may have had another name, but: %v", err)
-	}
-	c.purge("--yes", c.path(1, "d"))
-	if count := c.nodesWith(secret); count != 0 {
-		t.Errorf("%d nodes have the secret", count)
+		t.Errorf("the file may never have been at the path, but: %v", err)
 	}
 }

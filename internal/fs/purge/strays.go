@@ -88,7 +88,7 @@ func (p *plan) addSuspects(orphans, lingering, stored []ids.Ino) {
 func (p *plan) newFilter() *retain.Filter { return retain.RulesOf(p.names()).Filter() }
 
 // addOrphans adds the orphans whose last directory was within the path. It returns the others that have
-// lost their entries, unless they may be open and were elsewhere.
+// lost an entry which may have been at the path, and the closed ones that have lost all entries.
 func (p *plan) addOrphans() (suspects []ids.Ino) {
 	filter := p.newFilter()
 	namespace.Orphans(p.names(), 0, func(ino ids.Ino, o namespace.Orphan) bool {
@@ -103,10 +103,17 @@ func (p *plan) addOrphans() (suspects []ids.Ino) {
 			p.files[ino] = o.Since
 		case p.isNameless(filter, ino) && (o.Gone || p.mayHaveHad(filter, o.Dir, inode.Home, inode.Parent)):
 			suspects = append(suspects, ino)
+		case !o.Gone && p.mayHaveHad(filter, inode.Home) && !p.hasEntryAtHome(ino, inode):
+			suspects = append(suspects, ino)
 		}
 		return true
 	})
 	return suspects
+}
+
+// hasEntryAtHome reports whether history has an entry of a file in the directory in which it was created.
+func (p *plan) hasEntryAtHome(ino ids.Ino, inode namespace.Inode) bool {
+	return slices.ContainsFunc(p.entriesOf(ino), func(e namespace.Entry) bool { return e.Dir == inode.Home })
 }
 
 // mayHaveHad reports whether a file in any of some directories may have been at or below the path. It
