@@ -262,7 +262,8 @@ func (r purgeReport) checkComplete() error {
 		return nil
 	}
 	return hint.Add(errs.New(errs.Busy, "the purge may be incomplete: it has spared %s", r.openStraysText()),
-		"find such files with lsof +L1 on each machine; once they are closed, create an empty file at the path and purge that")
+		"lsof +L1 on each machine gives the last names of such files; purge those names, "+
+			"or if history has forgotten them too, close the files and purge again")
 }
 
 // runPurge carries out a plan, updates its strays, and waits until only absent nodes have yet to erase the data.

@@ -292,7 +292,7 @@ func TestLagOfRaisedCall(t *testing.T) {
 		w := newLagWorld(t)
 		earlier := w.at + 10
 		time.Sleep(time.Second)
-		noted := w.Run(t, "chmod d/f 600") + 10
+		noted := w.Run(t, "write d/f 2") + 10
 		time.Sleep(2 * namespace.MaxCallAge)
 		w.at = hlc.FromTime(time.Now().Add(-namespace.MaxCallAge))
 		w.batch("touch other/new") // the time of a node's call is true

@@ -30,7 +30,7 @@
 // later time. If such a call made the first version of a row after the given time, nobody can tell whether the call
 // had returned by then. The result says so.
 //
-// If no name or inode on the path has changed between the given time and the end of the outage, the given time
+// If nothing on the path has changed between the given time and the end of the outage, the given time
 // may well be from the outage. The search then counts those calls as late. Otherwise a restore would remove
 // files with a mere warning, although it refuses to do so after a delay of milliseconds.
 package held

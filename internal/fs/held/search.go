@@ -18,6 +18,9 @@ import (
 // as it lasts.
 const MaxDelay = hlc.Timestamp(10 * time.Minute)
 
+// recoveryTime is the time within which the calls that one outage has held take effect.
+const recoveryTime = hlc.Timestamp(30 * time.Second)
+
 // A Source is the history of a cluster or of a backup. It keeps the errors of its reads for its owner.
 type Source interface {
 	// Get returns the value of a key at a timestamp.
@@ -46,7 +49,7 @@ type Search struct {
 	visited     map[ids.Ino]bool // directories
 	names, data hlc.Timestamp    // the last late version in the namespace and in a data shard, or 0
 	raised      hlc.Timestamp    // the first version whose call may be earlier than its row says, or 0
-	ordinary    hlc.Timestamp    // the first other version of an inode that is not late, or 0
+	ordinary    hlc.Timestamp    // the first other version that is not late, or 0
 	raisedUntil hlc.Timestamp    // the raised versions up to here count as late
 	isMoment    bool             // see isMomentOf
 }
@@ -68,8 +71,8 @@ func (s *Search) Result() (result mountcall.LagReply) {
 		result.Lag = &mountcall.Lag{Time: s.at, Moment: moment, OnlyWrites: s.names == 0}
 	}
 	if s.raised != 0 {
-		result.Doubt = fmt.Sprintf("an outage has delayed some calls of a client until %v, and their times are unknown",
-			s.raised)
+		result.Doubt = fmt.Sprintf("an outage has delayed some calls of a client until %v; "+
+			"they may be from before or after the given time", s.raised)
 	}
 	return result
 }
@@ -85,11 +88,11 @@ type binding struct {
 // or has come into being through a late call.
 func (s *Search) Path(dir command.Entry, since hlc.Timestamp, names []string) (found bool, _ error) {
 	found, err := s.walk(binding{dir, since}, names)
-	stoodStill := s.ordinary == 0 || s.ordinary > s.raised-hlc.Timestamp(raisedAge)
+	stoodStill := s.ordinary == 0 || s.ordinary > s.raised-recoveryTime
 	if err != nil || s.raised == 0 || s.raisedUntil != 0 || !stoodStill {
 		return found, err
 	}
-	s.raisedUntil = s.raised + hlc.Timestamp(raisedAge)
+	s.raisedUntil = s.raised + recoveryTime
 	clear(s.visited)
 	return s.walk(binding{dir, since}, names)
 }
@@ -220,11 +223,13 @@ func (s *Search) existed(ino ids.Ino) bool {
 func (s *Search) add(f file) {
 	s.names = max(s.names, f.inode.last)
 	s.data = max(s.data, f.attr.last)
-	switch next := f.inode.next; {
-	case next.raised:
-		s.raised = min(cmp.Or(s.raised, hlc.Latest), next.at)
-	case next.at != 0:
-		s.ordinary = min(cmp.Or(s.ordinary, hlc.Latest), next.at)
+	for _, next := range []change{f.inode.next, f.attr.next} {
+		switch {
+		case next.raised:
+			s.raised = min(cmp.Or(s.raised, hlc.Latest), next.at)
+		case next.at != 0:
+			s.ordinary = min(cmp.Or(s.ordinary, hlc.Latest), next.at)
+		}
 	}
 	s.isMoment = s.isMoment || f.inode.isMoment || f.attr.isMoment
 }

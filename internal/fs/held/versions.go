@@ -31,7 +31,7 @@ type change struct {
 
 // raisedAge is the age from which the call of a client counts as raised. It has a margin for the clock of
 // the gateway, which may be ahead of the group's.
-const raisedAge = namespace.MaxCallAge / 2
+const raisedAge = namespace.MaxCallAge - 5*time.Second
 
 func changeOfInode(value []byte) change {
 	n, _ := namespace.DecodeInode(value)

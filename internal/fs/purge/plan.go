@@ -87,6 +87,16 @@ func (p *plan) descend(dirs map[ids.Ino]hlc.Timestamp, name string, addFiles boo
 	return subdirs
 }
 
+// isVain reports whether a plan has no file, and its path may be mistyped or has never had any. The path of a
+// directory or of an earlier purge is right, and may have had files that a horizon now hides.
+func (p *plan) isVain() bool {
+	if len(p.files) > 0 {
+		return false
+	}
+	isSame := func(record retain.PurgeRecord) bool { return record.Path == p.path }
+	return !p.metHorizon || len(p.walked) == 0 && !slices.ContainsFunc(retain.PurgeRecords(p.names()), isSame)
+}
+
 // purged returns the files in ascending order.
 func (p *plan) purged() (files []retain.PurgedFile) {
 	for ino, left := range p.files {

@@ -93,7 +93,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	if p.metHorizon && s.Router.Format() < dataformat.EndTimes {
 		reply.Doubt = "until the upgrade is finalized, a purge can miss a large file that was removed in the last minute"
 	}
-	if reply.Files == 0 && q.DryRun && !q.Sibling { // otherwise their history may just have expired
+	if p.isVain() && q.DryRun && !q.Sibling { // otherwise their history may just have expired
 		return reply, s.errNoFile(ctx, r)
 	}
 	copies, err := findSharing(ctx, s.Router, slices.Sorted(maps.Keys(p.files)))
@@ -150,7 +150,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 // purge must not succeed.
 func (s Service) errNoFile(ctx context.Context, r *group.Replica) error {
 	advice := "see dfs log --deleted DIR; if history has forgotten the file, its bytes may still be on the disks: " +
-		"to erase them, create an empty file at the path and purge that"
+		"to erase them, create an empty file at or below the path, and purge again"
 	name, err := s.undatedSnapshot(ctx, r)
 	if err != nil {
 		return err

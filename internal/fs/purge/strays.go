@@ -1,6 +1,7 @@
 package purge
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"math"
@@ -13,6 +14,7 @@ import (
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/namespace/retain"
 	"dfs/shards/group"
@@ -66,23 +68,36 @@ func (p *plan) addSuspects(orphans, lingering, stored []ids.Ino) {
 	// The filter must be newer than the deletions, or it could lack a snapshot that shows one of the files.
 	filter := p.newFilter()
 	pins := retain.ExpiredPins(p.names())
-	for ino, isRetained := range deleted {
-		if p.isNameless(filter, ino) && !pins.Any(ino, 0, hlc.Latest) {
-			p.strays[ino] = isRetained
-		}
-	}
-	// A pin keeps a file for a program that reads its expired history, but does not keep its entry.
-	counted := map[ids.Ino]bool{}
+	examined := slices.Collect(maps.Keys(deleted))
 	for _, pin := range pins {
-		for _, ino := range pin.Inos {
-			inode, _ := namespace.Stat(p.x.At(ids.Namespace, pin.At), ino)
-			if inode.Type() == namespace.Regular && !counted[ino] && !p.exists(ino) && p.isNameless(filter, ino) &&
-				p.mayHaveHad(filter, inode.Home, inode.Parent) {
-				counted[ino] = true
-				p.open++
-			}
+		examined = append(examined, pin.Inos...)
+	}
+	slices.Sort(examined)
+	for _, ino := range slices.Compact(examined) {
+		if p.exists(ino) || !p.isNameless(filter, ino) {
+			continue
+		}
+		isRetained, isSuspect := deleted[ino]
+		inode, isPinned := p.pinnedInode(pins, ino)
+		switch {
+		case isSuspect && !isPinned:
+			p.strays[ino] = isRetained
+		case inode.Type() == namespace.Regular && p.mayHaveHad(filter, inode, cmp.Or(inode.Parent, inode.Home)):
+			p.open++
 		}
 	}
+}
+
+// pinnedInode returns an inode as some pin keeps it. A pin keeps a file for a program that reads its expired
+// history, but need not keep the file's entry.
+func (p *plan) pinnedInode(pins retention.Pins, ino ids.Ino) (_ namespace.Inode, ok bool) {
+	for _, pin := range pins {
+		inode, err := namespace.Stat(p.x.At(ids.Namespace, pin.At), ino)
+		if err == nil && pin.Covers(ino) {
+			return inode, true
+		}
+	}
+	return namespace.Inode{}, false
 }
 
 func (p *plan) newFilter() *retain.Filter { return retain.RulesOf(p.names()).Filter() }
@@ -101,9 +116,9 @@ func (p *plan) addOrphans() (suspects []ids.Ino) {
 		case !o.Gone && (inode.Type() != namespace.Regular || isTmpfile):
 		case o.Since != 0 && o.Since <= p.walked[o.Dir]:
 			p.files[ino] = o.Since
-		case p.isNameless(filter, ino) && (o.Gone || p.mayHaveHad(filter, o.Dir, inode.Home, inode.Parent)):
+		case p.isNameless(filter, ino) && (o.Gone || p.mayHaveHad(filter, inode, o.Dir)):
 			suspects = append(suspects, ino)
-		case !o.Gone && p.mayHaveHad(filter, inode.Home) && !p.hasEntryAtHome(ino, inode):
+		case !o.Gone && p.isNear(inode.Home) && !p.hasEntryAtHome(ino, inode):
 			suspects = append(suspects, ino)
 		}
 		return true
@@ -116,13 +131,13 @@ func (p *plan) hasEntryAtHome(ino ids.Ino, inode namespace.Inode) bool {
 	return slices.ContainsFunc(p.entriesOf(ino), func(e namespace.Entry) bool { return e.Dir == inode.Home })
 }
 
-// mayHaveHad reports whether a file in any of some directories may have been at or below the path. It
-// ignores the number 0.
-func (p *plan) mayHaveHad(filter *retain.Filter, dirs ...ids.Ino) bool {
-	return slices.ContainsFunc(dirs, func(dir ids.Ino) bool {
-		return dir != 0 && (p.walked[dir] != 0 || p.parents[dir] != 0 || !p.isReachable(filter, dir, 0, hlc.Latest))
-	})
+// mayHaveHad reports whether the path may have had a file without entries, whose last directory was dir.
+func (p *plan) mayHaveHad(filter *retain.Filter, inode namespace.Inode, dir ids.Ino) bool {
+	return p.isNear(dir) || p.isNear(inode.Home) || p.isNear(inode.Parent) || !p.isReachable(filter, dir, 0, hlc.Latest)
 }
+
+// isNear reports whether the entries of a directory can be at or below the path.
+func (p *plan) isNear(dir ids.Ino) bool { return p.walked[dir] != 0 || p.parents[dir] != 0 }
 
 // awaitReaper gives the reaper the time to delete those of some orphans that are not open.
 func (s Service) awaitReaper(ctx context.Context, r *group.Replica, orphans []ids.Ino) error {

@@ -106,14 +106,19 @@ func TestOrphansWithoutEntries(t *testing.T) {
 	}
 	a, inA := orphanIn("a")
 	b, _ := orphanIn("b")
+	stage := tr.create(b, "stage", namespace.Directory) // history will not know where that was
+	tr.create(stage, "program", namespace.Regular)
+	tr.move(stage, "program", root, "program")
+	tr.do(namespace.Rmdir{Parent: b, Name: "stage"})
+	tr.do(namespace.Unlink{Parent: root, Name: "program"})
 	moved := tr.create(a, "moved", namespace.Regular)
 	tr.move(a, "moved", b, "moved")
 	tr.do(namespace.Unlink{Parent: b, Name: "moved"})
-	tr.discard(a, b)
+	tr.discard(a, b, stage)
 	for path, want := range map[string]struct{ files, suspects []ids.Ino }{
-		"a":   {files: []ids.Ino{inA}, suspects: []ids.Ino{moved}},
-		"a/f": {suspects: []ids.Ino{inA, moved}},
-		"c":   {},
+		"a":     {files: []ids.Ino{inA}, suspects: []ids.Ino{moved}},
+		"a/f":   {suspects: []ids.Ino{inA, moved}},
+		"b/x/y": {},
 	} {
 		p := newPlan(tr.x, path)
 		suspects := p.addOrphans()
@@ -205,8 +210,32 @@ func TestPurgeThatMissedStray(t *testing.T) {
 	if got := missed(); len(got) != 1 || got[0].Number != 1 {
 		t.Errorf("the incomplete purges are %+v", got)
 	}
+	for path, want := range map[string]bool{"d": false, "d/of a later release": false, "d/mistyped": true} {
+		if got := newPlan(tr.x, path).isVain(); got != want {
+			t.Errorf("the plan for %s is vain: %v", path, got)
+		}
+	}
 	purge(4, "d", retain.PurgedFile{Ino: secret})
 	if got := missed(); len(got) != 0 {
 		t.Errorf("after another purge, the incomplete ones are %+v", got)
+	}
+}
+
+// PG1: the pin of a whole moment does not spare a stray that did not exist at that moment.
+func TestStrayBesidePinOfAll(t *testing.T) {
+	tr := newTree(t)
+	dir := tr.create(root, "d", namespace.Directory)
+	pinnedAt := tr.do(retain.SetPolicy{Policy: retention.Policy{All: time.Minute}})
+	tr.now += hlc.Timestamp(time.Hour)
+	tr.do(retain.SetPins{Node: 1, Pins: retention.Pins{{At: pinnedAt, All: true}}})
+	tr.do(retain.Thin{Now: tr.now})
+	secret := tr.create(dir, "secret", namespace.Regular)
+	tr.do(namespace.Unlink{Parent: dir, Name: "secret"})
+	tr.do(namespace.Reap{Inos: []ids.Ino{secret}})
+	tr.discard(dir)
+	p := newPlan(tr.x, "d")
+	p.addSuspects(nil, nil, p.findStored())
+	if len(retain.ExpiredPins(p.names())) != 1 || !p.strays[secret] {
+		t.Errorf("the strays are %v, beside the pins %v", p.strays, retain.ExpiredPins(p.names()))
 	}
 }
