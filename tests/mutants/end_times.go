@@ -22,8 +22,8 @@ var endTimes = []mutant{
 	one("a removed file ends when it is dropped", chronicles, "internal/fs/contents/lifetime.go",
 		"return min(f.ends[generation], f.unlinked)", "return f.ends[generation]"),
 
-	one("an erasure goes on with rules that lack its purge", chronicles, "internal/node/maintenance/erasure.go",
-		"if next.purges < e.scope.purges {", "if false {"),
+	one("an erasure goes on with rules that lack its purge", "./internal/node/maintenance TestErasureNeedsRulesWithItsPurge",
+		"internal/node/maintenance/erasure.go", "if next.purges < e.scope.purges {", "if false {"),
 	one("a purge misses the files whose entries a budget has discarded", "./internal/fs/purge TestStrays",
 		"internal/fs/purge/strays.go", "if !p.metHorizon {", "if p.metHorizon {"),
 	one("a purge misses an orphan whose entry has expired", "./internal/fs/purge TestOrphansWithoutEntries",

@@ -188,3 +188,17 @@ func TestErasureIsDue(t *testing.T) {
 		}
 	}
 }
+
+// A replica that loses the namespace during an erasure may fall back on older rules. A run by those rules keeps the
+// purged data, so it must not complete the erasure.
+func TestErasureNeedsRulesWithItsPurge(t *testing.T) {
+	simulate(t, func(w *world) {
+		collector := &worker{Tasks: w.nodes[far].Tasks, Replica: Replica{Replica: w.Replica(far)}}
+		collector.eraser.scope.purges = 1
+		collector.eraser.active = collector.Engine.GC().NewErasure(collector.eraser.scope.encode())
+		collector.scheduleErasure(w.Context(), &rules{}, false)
+		if collector.eraser.active != nil {
+			w.Error("the erasure goes on")
+		}
+	})
+}
