@@ -262,8 +262,8 @@ func (r purgeReport) checkComplete() error {
 		return nil
 	}
 	return hint.Add(errs.New(errs.Busy, "the purge may be incomplete: it has spared %s", r.openStraysText()),
-		"lsof +L1 on each machine gives the last names of such files; purge those names, "+
-			"or if history has forgotten them too, close the files and purge again")
+		"lsof +L1 on each machine lists removed files that are open, and a program may also be reading history; "+
+			"close them and purge again; a file that has moved elsewhere is found only by its later name")
 }
 
 // runPurge carries out a plan, updates its strays, and waits until only absent nodes have yet to erase the data.

@@ -29,7 +29,7 @@ var endTimes = []mutant{
 	one("a purge misses an orphan whose entry has expired", "./internal/fs/purge TestOrphansWithoutEntries",
 		"internal/fs/purge/strays.go", "\t\t\tp.files[ino] = o.Since\n", ""),
 	one("a purge takes a file that a pin keeps", "./internal/fs/purge TestReadableFilesAreNoStrays",
-		"internal/fs/purge/strays.go", "case isSuspect && !isPinned:", "case isSuspect || isPinned:"),
+		"internal/fs/purge/strays.go", "if isSuspect && !p.isPinned(pins, ino) {", "if isSuspect {"),
 	one("a purge misses a file that awaits Prune", "./internal/fs/purge TestLingeringFile",
 		"internal/fs/purge/strays.go", "slices.Concat(orphans, lingering)", "slices.Concat(orphans, lingering[:0])"),
 	one("the commands overlook a late write", chronicles, "internal/fs/held/search.go",

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"dfs/internal/api/mountcall"
+	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hint"
@@ -83,6 +84,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	p, dirs := planPath(r.Index, q.Path)
 	if !q.Sibling {
 		p.addTrees(dirs)
+		p.addUnfinished()
 		if err := s.addStrays(ctx, r, p); err != nil {
 			return reply, err
 		}
@@ -196,8 +198,7 @@ func (s Service) list(
 	names := r.Index.At(ids.Namespace, hlc.Latest)
 	nodes := s.Root.Members()
 	size := 0
-	records := retain.PurgeRecords(names)
-	slices.SortFunc(records, func(a, b retain.PurgeRecord) int { return cmp.Compare(a.Number, b.Number) })
+	records := sortedRecords(names)
 	var incomplete map[uint64]bool
 	switch {
 	case q.ID != 0 || len(records) == 0: // a caller with an ID awaits its own purge
@@ -235,4 +236,11 @@ func (s Service) list(
 		reply.Records = append(reply.Records, out)
 	}
 	return reply, r.Index.Err()
+}
+
+// sortedRecords returns the audit records in the order of their numbers.
+func sortedRecords(names index.Reader) []retain.PurgeRecord {
+	records := retain.PurgeRecords(names)
+	slices.SortFunc(records, func(a, b retain.PurgeRecord) int { return cmp.Compare(a.Number, b.Number) })
+	return records
 }

@@ -78,26 +78,38 @@ func (p *plan) addSuspects(orphans, lingering, stored []ids.Ino) {
 			continue
 		}
 		isRetained, isSuspect := deleted[ino]
-		inode, isPinned := p.pinnedInode(pins, ino)
-		switch {
-		case isSuspect && !isPinned:
+		if isSuspect && !p.isPinned(pins, ino) {
 			p.strays[ino] = isRetained
-		case inode.Type() == namespace.Regular && p.mayHaveHad(filter, inode, cmp.Or(inode.Parent, inode.Home)):
+			continue
+		}
+		mayHaveHad := func(version namespace.Inode) bool {
+			return version.Type() == namespace.Regular && p.mayHaveHad(filter, version, cmp.Or(version.Parent, version.Home))
+		}
+		if slices.ContainsFunc(p.versionsOf(ino), mayHaveHad) {
 			p.open++
 		}
 	}
 }
 
-// pinnedInode returns an inode as some pin keeps it. A pin keeps a file for a program that reads its expired
+// isPinned reports whether a pin keeps an inode. A pin keeps a file for a program that reads its expired
 // history, but need not keep the file's entry.
-func (p *plan) pinnedInode(pins retention.Pins, ino ids.Ino) (_ namespace.Inode, ok bool) {
-	for _, pin := range pins {
-		inode, err := namespace.Stat(p.x.At(ids.Namespace, pin.At), ino)
-		if err == nil && pin.Covers(ino) {
-			return inode, true
+func (p *plan) isPinned(pins retention.Pins, ino ids.Ino) bool {
+	return slices.ContainsFunc(pins, func(pin retention.Pin) bool {
+		_, existed := p.x.At(ids.Namespace, pin.At).Get(namespace.InodeKey(ino))
+		return existed && pin.Covers(ino)
+	})
+}
+
+// versionsOf returns the stored versions of an inode.
+func (p *plan) versionsOf(ino ids.Ino) (versions []namespace.Inode) {
+	p.x.History(ids.Namespace, namespace.InodeKey(ino), func(_ hlc.Timestamp, value []byte, deleted bool) bool {
+		inode, err := namespace.DecodeInode(value)
+		if !deleted && err == nil {
+			versions = append(versions, inode)
 		}
-	}
-	return namespace.Inode{}, false
+		return true
+	})
+	return versions
 }
 
 func (p *plan) newFilter() *retain.Filter { return retain.RulesOf(p.names()).Filter() }
@@ -133,7 +145,9 @@ func (p *plan) hasEntryAtHome(ino ids.Ino, inode namespace.Inode) bool {
 
 // mayHaveHad reports whether the path may have had a file without entries, whose last directory was dir.
 func (p *plan) mayHaveHad(filter *retain.Filter, inode namespace.Inode, dir ids.Ino) bool {
-	return p.isNear(dir) || p.isNear(inode.Home) || p.isNear(inode.Parent) || !p.isReachable(filter, dir, 0, hlc.Latest)
+	isLost := func(dir ids.Ino) bool { return !p.isReachable(filter, dir, 0, hlc.Latest) }
+	return p.isNear(dir) || p.isNear(inode.Home) || p.isNear(inode.Parent) ||
+		isLost(dir) || p.metHorizon && inode.Home != 0 && isLost(inode.Home)
 }
 
 // isNear reports whether the entries of a directory can be at or below the path.
@@ -230,11 +244,15 @@ func (p *plan) exists(ino ids.Ino) bool {
 	return ok
 }
 
+func (p *plan) hasName(ino ids.Ino) bool {
+	inode, _ := namespace.Stat(p.names(), ino)
+	return inode.Nlink > 0
+}
+
 // isReachable reports whether a retained path may lead to an inode at some time in [since, until). Such a path can
 // begin at any inode that has a name now.
 func (p *plan) isReachable(filter *retain.Filter, ino ids.Ino, since, until hlc.Timestamp) bool {
-	inode, _ := namespace.Stat(p.names(), ino)
-	if inode.Nlink > 0 {
+	if p.hasName(ino) {
 		return true
 	}
 	return slices.ContainsFunc(p.entriesOf(ino), func(e namespace.Entry) bool {

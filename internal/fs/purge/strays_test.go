@@ -239,3 +239,21 @@ func TestStrayBesidePinOfAll(t *testing.T) {
 		t.Errorf("the strays are %v, beside the pins %v", p.strays, retain.ExpiredPins(p.names()))
 	}
 }
+
+// PG1: an open file may have been at the path if history knows neither its entries nor where it was created.
+func TestOrphanFromLostDirectory(t *testing.T) {
+	tr := newTree(t)
+	b := tr.create(root, "b", namespace.Directory)
+	c := tr.create(root, "c", namespace.Directory)
+	stage := tr.create(b, "stage", namespace.Directory)
+	secret := tr.create(stage, "secret", namespace.Regular)
+	tr.move(stage, "secret", c, "secret")
+	tr.do(namespace.Rmdir{Parent: b, Name: "stage"})
+	tr.do(namespace.Unlink{Parent: c, Name: "secret"})
+	tr.discard(b, c, stage)
+	for path, want := range map[string][]ids.Ino{"b": {secret}, "intact": nil} {
+		if got := newPlan(tr.x, path).addOrphans(); !slices.Equal(got, want) {
+			t.Errorf("the suspects for %s are %v, want %v", path, got, want)
+		}
+	}
+}

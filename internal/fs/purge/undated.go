@@ -149,16 +149,38 @@ func (s Service) findIncomplete(
 			return nil, err
 		}
 		for _, ino := range slices.Concat(answers...) {
-			purged, _ := r.Index.Since(ids.Namespace, retain.PurgedKey(ino), hlc.Latest)
-			if i := slices.IndexFunc(records, func(p retain.PurgeRecord) bool { return p.At >= purged }); i >= 0 {
-				incomplete[records[i].Number] = true
-			}
+			incomplete[lastPurgeOf(r.Index, records, ino).Number] = true
 		}
 	}
 	for _, p := range withStrays(r.Index, records) {
 		incomplete[p.Number] = true
 	}
 	return incomplete, nil
+}
+
+// lastPurgeOf returns the record of the last purge that has taken a part of a file, or a zero one. records is in
+// ascending order.
+func lastPurgeOf(x *index.Index, records []retain.PurgeRecord, ino ids.Ino) retain.PurgeRecord {
+	purged, _ := x.Since(ids.Namespace, retain.PurgedKey(ino), hlc.Latest)
+	i := slices.IndexFunc(records, func(p retain.PurgeRecord) bool { return p.At >= purged })
+	if i < 0 {
+		return retain.PurgeRecord{}
+	}
+	return records[i]
+}
+
+// addUnfinished adds the files that an earlier purge of the path has taken in part, if history has forgotten since
+// that they were there. Otherwise nobody could repeat a purge that is incomplete.
+func (p *plan) addUnfinished() {
+	records := sortedRecords(p.names())
+	if !slices.ContainsFunc(records, func(record retain.PurgeRecord) bool { return record.Path == p.path }) {
+		return
+	}
+	for _, f := range retain.PartlyPurged(p.names()) {
+		if p.files[f.Ino] == 0 && lastPurgeOf(p.x, records, f.Ino).Path == p.path && p.hasName(f.Ino) {
+			p.files[f.Ino] = f.Before
+		}
+	}
 }
 
 // withStrays returns the purges from before dataformat.EndTimes that may have missed a stray which history still

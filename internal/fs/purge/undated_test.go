@@ -2,6 +2,7 @@ package purge
 
 import (
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -126,4 +127,21 @@ func TestNoFileBesideUndatedSnapshot(t *testing.T) {
 			t.Errorf("in a cluster that has never had a chunk, the advice is %q", got)
 		}
 	})
+}
+
+// A purge can be repeated after history has forgotten that a file was at its path.
+func TestRepeatedPurgeOfForgottenEntry(t *testing.T) {
+	tr := newTree(t)
+	dir := tr.create(root, "d", namespace.Directory)
+	file := tr.create(dir, "secret", namespace.Regular)
+	purged := []retain.PurgedFile{{Ino: file, Before: tr.move(dir, "secret", root, "aside")}}
+	tr.do(retain.Purge{PurgeRequest: retain.PurgeRequest{ID: 1, Origin: 1, Path: "d/secret"}, Files: purged})
+	tr.discard(dir)
+	for path, want := range map[string][]retain.PurgedFile{"d/secret": purged, "d/other": nil} {
+		p := newPlan(tr.x, path)
+		p.addUnfinished()
+		if !slices.Equal(p.purged(), want) {
+			t.Errorf("the plan for %s has %v, want %v", path, p.purged(), want)
+		}
+	}
 }
