@@ -69,3 +69,7 @@ cat m/file > seen & reader=$!
 for n in 1 2 3 4 5; do start_node $n; done
 wait $reader; grep two seen; touch m/later
 umount m; grep stray m/stray
+
+# Node 1 may still be probing its new mount. If the end of the script killed the node together with its watchdog, that
+# thread would wait for its own server for ever.
+kill $(jobs -p); wait
