@@ -76,6 +76,8 @@ var ops = []Op{
 	SetQuota{Dir: 1, Limits: Limits{History: retain.Unlimited}},
 	retain.Purge{PurgeRequest: retain.PurgeRequest{ID: 9, Origin: 2, UID: 1, Path: "a/key", Total: 2},
 		Files: []retain.PurgedFile{{Ino: 2, Before: 30}, {Ino: 3, Before: hlc.Latest}}},
+	retain.Purge{PurgeRequest: retain.PurgeRequest{ID: 10, Path: "a", Spared: 1},
+		Files: []retain.PurgedFile{{Ino: 2, Before: 30, Partly: true}}},
 	retain.ReportErasure{Node: 2, Purges: 7, Nodes: []ids.NodeID{1, 2}},
 	SetExcluded{Dir: 2, Excluded: true},
 	retain.SetKeep{Dir: 1, UID: 1000, Keep: retention.Forever, Remove: true},

@@ -1,6 +1,8 @@
 package namespace
 
 import (
+	"maps"
+	"slices"
 	"testing"
 
 	"dfs/internal/leaf/dataformat"
@@ -26,13 +28,12 @@ func TestPurge(t *testing.T) {
 			delete(linked, name)
 		}
 		f := retain.PurgedFile{Ino: all[max(0, len(all)-1-rng.IntN(6))],
-			Before: hlc.Timestamp(rng.Int64N(2 * int64(h.now)))}
-		h.must(retain.Purge{PurgeRequest: retain.PurgeRequest{ID: (id + 1) / 2, Path: "p"}, Files: []retain.PurgedFile{f}})
+			Before: hlc.Timestamp(rng.Int64N(2 * int64(h.now))), Partly: rng.IntN(3) == 0}
+		request := retain.PurgeRequest{ID: (id + 1) / 2, Path: "p", Spared: id % 3}
+		h.must(retain.Purge{PurgeRequest: request, Files: []retain.PurgedFile{f}})
 		before := hlc.Latest
-		for _, ino := range linked {
-			if ino == f.Ino {
-				before = min(f.Before, h.now)
-			}
+		if f.Partly || slices.Contains(slices.Collect(maps.Values(linked)), f.Ino) {
+			before = min(f.Before, h.now)
 		}
 		want[f.Ino] = max(want[f.Ino], before)
 		for _, ino := range all {
@@ -51,7 +52,7 @@ func TestPurge(t *testing.T) {
 		t.Errorf("replacing an audit record: %v", kind)
 	}
 	records := retain.PurgeRecords(h.r())
-	if len(records) != 100 || records[99].Number != 200 || retain.Purges(h.r()) != 200 {
+	if len(records) != 100 || records[99].Number != 200 || records[99].Spared != 2 || retain.Purges(h.r()) != 200 {
 		t.Errorf("200 operations with 100 IDs left %d audit records", len(records))
 	}
 }

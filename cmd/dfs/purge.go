@@ -101,9 +101,10 @@ type purgeReport struct {
 	Record   *auditReport    `json:"record,omitempty"`
 	Backup   *backupRemains  `json:"backup,omitempty"` // nil if the cluster has none
 
-	// Strays and OpenStrays are as in mountcall.PurgeReply.
-	Strays     int `json:"strays,omitempty"`
-	OpenStrays int `json:"open_strays,omitempty"`
+	// These are as in mountcall.PurgeReply.
+	Strays      int `json:"strays,omitempty"`
+	OpenStrays  int `json:"open_strays,omitempty"`
+	ShownStrays int `json:"shown_strays,omitempty"`
 }
 
 // backupRemains describes a backup, which a purge does not change.
@@ -170,7 +171,8 @@ type auditReport struct {
 	Pending []ids.NodeID `json:"pending"`
 	Absent  []ids.NodeID `json:"absent"` // part of Pending
 
-	Incomplete bool `json:"incomplete,omitempty"` // the purge must be run again
+	Spared     uint64 `json:"spared,omitempty"`     // files that may have been at the path
+	Incomplete bool   `json:"incomplete,omitempty"` // the purge must be run again
 }
 
 // mountedPath returns the absolute form of a path from the root of the filesystem, given that of the
@@ -185,7 +187,8 @@ func mountedPath(m mountcall.Mount, dir, path string) string {
 // newPurgeReport presents the plan of a purge, with absolute paths.
 func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply) purgeReport {
 	report := purgeReport{
-		Path: t.Abs(), Files: r.Files, Deleted: r.Current, Strays: r.Strays, OpenStrays: r.OpenStrays,
+		Path: t.Abs(), Files: r.Files, Deleted: r.Current,
+		Strays: r.Strays, OpenStrays: r.OpenStrays, ShownStrays: r.ShownStrays,
 		Omitted: r.Omitted, Unlisted: r.OmittedSiblings, Shared: []sharedReport{}, Siblings: []siblingReport{},
 	}
 	for _, s := range r.Siblings {
@@ -219,7 +222,7 @@ func newAuditReport(m mountcall.Mount, dir string, r mountcall.PurgeRecord) audi
 	return auditReport{
 		Time: r.At.Time(), Path: mountedPath(m, dir, r.Path), Files: r.Files, UID: r.UID, Origin: r.Origin.Name(),
 		Erased: append(none, r.Erased...), Pending: append(none, r.Pending...), Absent: append(none, r.Absent...),
-		Incomplete: r.Incomplete,
+		Spared: r.Spared, Incomplete: r.Incomplete,
 	}
 }
 
@@ -258,12 +261,20 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 
 // checkComplete fails if the purge has left a file that may have been at the path.
 func (r purgeReport) checkComplete() error {
-	if r.DryRun || r.OpenStrays == 0 {
+	if r.DryRun || r.OpenStrays+r.ShownStrays == 0 {
 		return nil
 	}
-	return hint.Add(errs.New(errs.Busy, "the purge may be incomplete: it has spared %s", r.openStraysText()),
-		"lsof +L1 on each machine lists removed files that are open, and a program may also be reading history; "+
-			"close them and purge again; a file that has moved elsewhere is found only by its later name")
+	var advice []string
+	if r.OpenStrays > 0 {
+		advice = append(advice, "lsof +L1 on each machine lists removed files that are open, and a program may also be "+
+			"reading history; close them and purge again")
+	}
+	if r.ShownStrays > 0 {
+		advice = append(advice, "dfs purge --dry-run lists the files with a lost name; if one of them was at the path, "+
+			"move it aside and purge the listed path")
+	}
+	err := errs.New(errs.Busy, "the purge may be incomplete: it has spared %s", r.sparedText())
+	return hint.Add(err, "%s", strings.Join(advice, "; "))
 }
 
 // runPurge carries out a plan, updates its strays, and waits until only absent nodes have yet to erase the data.
@@ -288,6 +299,7 @@ func (e *env) runPurge(
 	}
 	plan.Strays = done.Strays
 	plan.OpenStrays = done.OpenStrays
+	plan.ShownStrays = done.ShownStrays
 	for deadline := time.Now().Add(flags.wait); ; time.Sleep(purgePollPeriod) {
 		audit, err := history.Purges(ctx, t.Mount, id)
 		if err != nil || len(audit.Records) == 0 {
@@ -307,7 +319,7 @@ func (r purgeReport) planText() string {
 	fmt.Fprintf(&b, "%s: all versions of %s; %d to delete\n",
 		describe.Path(r.Path), describe.Count(r.Files, "file"), r.Deleted)
 	if r.Strays > 0 {
-		fmt.Fprintf(&b, "also %s that may have been there: deleted, and unreadable since history has lost the path\n",
+		fmt.Fprintf(&b, "also the unreadable versions of %s that may have been there, under names that history has lost\n",
 			describe.Count(r.Strays, "file"))
 	}
 	if len(r.Shared)+r.Omitted > 0 {
@@ -331,17 +343,27 @@ func (r purgeReport) planText() string {
 	if r.Unlisted > 0 {
 		fmt.Fprintf(&b, "  and %d more, which take another run of the command\n", r.Unlisted)
 	}
-	if r.OpenStrays > 0 {
-		fmt.Fprintf(&b, "not erased: %s\n", r.openStraysText())
+	if r.OpenStrays+r.ShownStrays > 0 {
+		fmt.Fprintf(&b, "not erased: %s\n", r.sparedText())
 	}
 	return b.String() + r.Backup.text()
 }
 
-func (r purgeReport) openStraysText() string {
-	return describe.Count(r.OpenStrays, "removed file") + " that may still be open, and may have been at the path"
+func (r purgeReport) sparedText() string {
+	var kinds []string
+	if r.OpenStrays > 0 {
+		kinds = append(kinds, describe.Count(r.OpenStrays, "removed file")+" that may still be open")
+	}
+	if r.ShownStrays > 0 {
+		kinds = append(kinds, describe.Count(r.ShownStrays, "file")+" with a lost name")
+	}
+	return strings.Join(kinds, " and ") + ", which may have been at the path"
 }
 
 func (s sharedReport) effect() string {
+	if s.Relation == mountcall.LostName {
+		return "may have been at the path; keeps its history"
+	}
 	effect := "its history is erased too"
 	if s.Exists {
 		effect = "keeps its contents"
@@ -401,6 +423,9 @@ func (r auditReport) progressText() string {
 	}
 	if len(r.Absent) > 0 {
 		text += "; absent: " + ids.Names(r.Absent)
+	}
+	if r.Spared > 0 {
+		text = fmt.Sprintf("may be incomplete: %s spared; the rest is %s", describe.Count(int(r.Spared), "file"), text)
 	}
 	return text
 }

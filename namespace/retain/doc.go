@@ -77,7 +77,8 @@
 //
 // The notation is that of package namespace.
 //
-//	'a' ID(8)        audit record of a purge: ID, origin, uid, files, path, timestamp, number
+//	'a' ID(8)        audit record of a purge: ID, origin, uid, files, path, timestamp, number,
+//	                 then the spared files unless there are none
 //	'b'              cluster history budget, number of Trims, latest Trim cutoff
 //	'c'              number of purges that all nodes have erased
 //	'c' node(4)      number of purges that the node has erased

@@ -26,7 +26,7 @@ const maxNodes = 4096
 //
 // A file without links loses all of its contents, even if it is open. A file with links loses the
 // versions before its PurgedFile.Before, but never its current contents. So the purge of a deleted
-// name does not destroy a file that still has another name.
+// name does not destroy a file that still has another name. PurgedFile.Partly treats any file as one with links.
 //
 // Operations with the same ID share one audit record, and are safe to repeat. Result: none. Errors:
 // Invalid.
@@ -42,12 +42,15 @@ type PurgeRequest struct {
 	UID    uint32     `cbor:"3,keyasint,omitempty"`
 	Path   string     `cbor:"4,keyasint,omitempty"` // relative to the root
 	Total  uint64     `cbor:"5,keyasint,omitempty"` // number of files, in all operations with this ID
+	// Spared is the number of files that may have been at the path, and that the purge has left.
+	Spared uint64 `cbor:"6,keyasint,omitempty"`
 }
 
 // A PurgedFile is a regular file, and the timestamp from which it keeps its contents if it has links.
 type PurgedFile struct {
 	Ino    ids.Ino       `cbor:"1,keyasint,omitempty"`
 	Before hlc.Timestamp `cbor:"2,keyasint,omitempty"`
+	Partly bool          `cbor:"3,keyasint,omitempty"` // the file keeps those contents even without links
 }
 
 // A PurgeRecord is the audit record of a purge. It is never deleted.
@@ -77,6 +80,14 @@ type ReportErasure struct {
 // Encode implements Op.
 func (o Purge) Encode() []byte { return opcode.Encode(opcode.Purge, o) }
 
+// Since implements dataformat.Versioned.
+func (o Purge) Since() dataformat.Format {
+	if o.Spared != 0 || slices.ContainsFunc(o.Files, func(f PurgedFile) bool { return f.Partly }) {
+		return dataformat.EndTimes
+	}
+	return dataformat.First
+}
+
 func (o Purge) inRange() bool {
 	isNegative := func(f PurgedFile) bool { return f.Before < 0 }
 	return len(o.Path) <= MaxPurgePath && len(o.Files) <= MaxPurge && !slices.ContainsFunc(o.Files, isNegative)
@@ -87,21 +98,36 @@ func (o ReportErasure) Encode() []byte { return opcode.Encode(opcode.ReportErasu
 
 func (o ReportErasure) inRange() bool { return len(o.Nodes) <= maxNodes }
 
-func (q PurgeRequest) append(b []byte) []byte {
-	return codec.AppendBytes(codec.AppendUvarints(b, q.ID, uint64(q.Origin), uint64(q.UID), q.Total), q.Path)
+func (p PurgeRecord) encode() []byte {
+	b := codec.AppendUvarints(nil, p.ID, uint64(p.Origin), uint64(p.UID), p.Total)
+	b = codec.AppendBytes(b, p.Path)
+	b = codec.AppendUvarints(b, uint64(p.At), p.Number)
+	if p.Spared != 0 {
+		b = binary.AppendUvarint(b, p.Spared)
+	}
+	return b
 }
 
-func (d *decoder) purgeRequest() PurgeRequest {
-	return PurgeRequest{
+func mustPurgeRecord(value []byte) (p PurgeRecord) {
+	d := decoder{codec.NewDecoder(value)}
+	p.PurgeRequest = PurgeRequest{
 		ID: d.Uvarint(), Origin: d.node(), UID: d.Uint32(), Total: d.Uvarint(), Path: d.String(MaxPurgePath),
 	}
+	p.At = d.timestamp()
+	p.Number = d.Uvarint()
+	if d.Len() > 0 {
+		p.Spared = d.Uvarint()
+	}
+	if !d.Done() {
+		panicf("T6: malformed audit record %x", value)
+	}
+	return p
 }
 
 func (o Purge) apply(tx Tx) (errs.Kind, []byte) {
 	auditKey := binary.BigEndian.AppendUint64([]byte{table.Audit}, o.ID)
 	if v, ok := tx.Before().Get(auditKey); ok {
-		d := decoder{codec.NewDecoder(v)}
-		if first := d.purgeRequest(); first.Origin != o.Origin || first.UID != o.UID || first.Path != o.Path {
+		if first := mustPurgeRecord(v); first.Origin != o.Origin || first.UID != o.UID || first.Path != o.Path {
 			return errs.Invalid, nil // a reused ID must not overwrite the audit record of another purge
 		}
 	}
@@ -113,7 +139,7 @@ func (o Purge) apply(tx Tx) (errs.Kind, []byte) {
 		}
 		previous = f.Ino
 		before := hlc.Latest
-		if tx.Tree().Inode(f.Ino).Linked {
+		if f.Partly || tx.Tree().Inode(f.Ino).Linked {
 			before = min(f.Before, tx.Now())
 		}
 		// The bound only advances. A lower bound would allow reads of versions whose data may
@@ -124,7 +150,7 @@ func (o Purge) apply(tx Tx) (errs.Kind, []byte) {
 	}
 	number := Purges(tx.Before()) + 1
 	tx.Put([]byte{table.Purged}, binary.AppendUvarint(nil, number))
-	tx.Put(auditKey, codec.AppendUvarints(o.PurgeRequest.append(nil), uint64(tx.Now()), number))
+	tx.Put(auditKey, PurgeRecord{o.PurgeRequest, tx.Now(), number}.encode())
 	return errs.OK, nil
 }
 
@@ -191,7 +217,7 @@ func PurgedKey(ino ids.Ino) []byte { return table.InoKey(table.Purged, ino, 0) }
 func PartlyPurged(r index.Reader) (files []PurgedFile) {
 	r.Scan(PurgedKey(0), []byte{table.Purged + 1}, func(k, _ []byte) bool {
 		if before := hlc.Timestamp(numberAt(r, k)); before != hlc.Latest {
-			files = append(files, PurgedFile{table.KeyIno(k), before})
+			files = append(files, PurgedFile{Ino: table.KeyIno(k), Before: before})
 		}
 		return true
 	})
@@ -223,11 +249,7 @@ func EarlyPurges(r index.Reader) uint64 {
 func PurgeRecords(r index.Reader) (records []PurgeRecord) {
 	from, to := table.Range(table.Audit)
 	r.Scan(from, to, func(_, v []byte) bool {
-		d := decoder{codec.NewDecoder(v)}
-		records = append(records, PurgeRecord{d.purgeRequest(), d.timestamp(), d.Uvarint()})
-		if !d.Done() {
-			panicf("T6: malformed audit record %x", v)
-		}
+		records = append(records, mustPurgeRecord(v))
 		return true
 	})
 	return records

@@ -108,6 +108,7 @@ func (r Revert) Discards(lost map[ids.Ino]bool) (ops []Op) {
 	files := r.Purged()
 	for i, f := range files {
 		files[i].Before = min(f.Before, r.At)
+		files[i].Partly = f.Before <= r.At && !r.Tree.Inode(f.Ino).Linked
 		if lost[f.Ino] {
 			files[i].Before = hlc.Latest
 		}
@@ -145,7 +146,7 @@ func (r Revert) horizons() (advanced []InodeHorizon) {
 func (r Revert) Purged() (files []PurgedFile) {
 	r.Later.Scan(PurgedKey(0), PurgedKey(r.Tree.LastInode()+1), func(k, _ []byte) bool {
 		if before := purgedBefore(r.Later, table.KeyIno(k)); before > purgedBefore(r.Then, table.KeyIno(k)) {
-			files = append(files, PurgedFile{table.KeyIno(k), before})
+			files = append(files, PurgedFile{Ino: table.KeyIno(k), Before: before})
 		}
 		return true
 	})

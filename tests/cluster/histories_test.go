@@ -363,16 +363,18 @@ func (c *liveCluster) Complete(at hlc.Timestamp) (hlc.Timestamp, error) {
 }
 
 // Purge purges an empty file instead of a path that history does not have. The nodes then erase all the same.
-func (c *liveCluster) Purge(p string) (hlc.Timestamp, error) {
+func (c *liveCluster) Purge(p string) (histories.PurgeResult, error) {
 	out, err := runDFS("purge", "--yes", "--wait", "0s", c.at(p))
-	if err != nil && strings.Contains(out, "no regular file") {
+	isUnknown := err != nil && strings.Contains(out, "no regular file")
+	if isUnknown {
 		c.cluster.write(1, "empty", "")
 		out, err = runDFS("purge", "--yes", "--wait", "0s", c.at("empty"))
 	}
-	if err != nil {
-		return 0, fmt.Errorf("%w: %s", err, out)
+	hasSpared := strings.Contains(out, "may be incomplete")
+	if err != nil && !hasSpared {
+		return histories.PurgeResult{}, fmt.Errorf("%w: %s", err, out)
 	}
-	return 0, nil
+	return histories.PurgeResult{Incomplete: isUnknown || hasSpared}, nil
 }
 
 // report runs a command on the root, and decodes its JSON.

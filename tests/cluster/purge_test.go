@@ -203,4 +203,7 @@ func TestPurgeOfForgottenName(t *testing.T) {
 	if _, err := f.Read(make([]byte, 1)); err != nil {
 		t.Errorf("the file may never have been at the path, but: %v", err)
 	}
+	if list := c.dfs("purge", "--list", c.path(2)); !strings.Contains(list, "may be incomplete: 1 file spared") {
+		t.Errorf("the audit records are:\n%s", list)
+	}
 }

@@ -99,8 +99,7 @@ type Commands interface {
 	// Complete returns the moment that the history commands name for a time and the root, or else that time.
 	Complete(at hlc.Timestamp) (hlc.Timestamp, error)
 	// Purge purges a path at which no file is left. It may return before the nodes have erased the data.
-	// It returns the latest LosesUntil of the plan, also if it fails later.
-	Purge(path string) (losesUntil hlc.Timestamp, _ error)
+	Purge(path string) (PurgeResult, error)
 	// Erased reports whether all nodes are done with all purges.
 	Erased() (bool, error)
 	// Usage is dfs du of the root, and dfs retention.
@@ -116,4 +115,10 @@ type Quota struct{ Size, History int64 }
 type Usage struct {
 	Live, History, Snapshots    int64 // the columns of dfs du
 	Budgeted, BudgetedSnapshots int64 // the history in dfs retention, which counts against the budgets
+}
+
+// A PurgeResult is what a purge says about itself.
+type PurgeResult struct {
+	LosesUntil hlc.Timestamp // the latest of the plan; valid also if the purge fails later
+	Incomplete bool          // the purge has said that it may have left data of the path
 }

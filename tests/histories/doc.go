@@ -6,9 +6,9 @@
 //
 // A history is a sequence of steps on any mounts (steps.go). Some steps change files: they overwrite,
 // truncate, punch, copy, link, rename and remove them, also while the files are open, or in a burst. The
-// other steps are commands: snapshots, keep rules, quotas, purges and restores. The pause between two steps
-// lasts from nothing to a minute. Each step ends with a sync, whose time is a moment. Some steps also note
-// the time before their sync.
+// other steps are commands: snapshots, keep rules, quotas, purges and restores. Before some purges, a budget
+// discards the entries of the directory. The pause between two steps lasts from nothing to a minute. Each
+// step ends with a sync, whose time is a moment. Some steps also note the time before their sync.
 //
 // A fault or a refusal may leave a step half done. The model then reads which part has happened, and
 // requires only that the step has changed no other file.
@@ -43,7 +43,8 @@
 //	GS60 A moment or a snapshot shows exactly the names and the bytes that it had, or refuses the read. It
 //	     refuses only what a policy, a rule, a budget or a purge may have discarded.
 //	GS61 Once a purge is reported as erased, no disk has a cell that only the purged versions had,
-//	     compressed or not. No read returns such a version.
+//	     compressed or not. No read returns such a version. That holds for what a file has had only at the path even
+//	     if history has lost the entry, unless the purge says that it may be incomplete.
 //	GS62 A quiet cluster stores only what it may retain, and dfs du and the quotas agree with the model.
 //	GS63 Without faults, GS62 holds for the replaced bytes of a file within promptly after their retention.
 //	GS64 A step fails only for a reason, and a restore brings back exactly the bytes of its moment.

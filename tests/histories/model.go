@@ -24,6 +24,8 @@ type file struct {
 	outlived bool     // it has been open without a name
 	// A purge may have taken the versions at the moments before mayLose, and has taken those before lost.
 	mayLose, lost int
+	// purgedAt has the further moments at which the file had no name outside of a path that was then purged.
+	purgedAt map[int]bool
 	// The plan of a purge has said that the file loses its undated history up to here, except for snapshots.
 	losesUntil hlc.Timestamp
 }
@@ -56,6 +58,12 @@ func (m *moment) contentsAt(p string) contents { return m.data[m.names[p]] }
 // has reports whether a file has a name at or below a path.
 func (m *moment) has(f *file, top string) bool {
 	return slices.ContainsFunc(f.paths, func(p string) bool { return m.names[p] == f && within(p, top) })
+}
+
+// hasOnly reports whether a file has names, and all of them at or below a path.
+func (m *moment) hasOnly(f *file, top string) bool {
+	isOutside := func(p string) bool { return m.names[p] == f && !within(p, top) }
+	return m.has(f, top) && !slices.ContainsFunc(f.paths, isOutside)
 }
 
 type snapshot struct {
@@ -136,9 +144,9 @@ func (m *model) inSnapshot(f *file, i int, top string) bool {
 // no disk may keep.
 //
 // A file without a name loses everything. Any other file loses its versions up to its departure from
-// the path. A purge finds the files in history, so it may miss a stay that is no longer retained. That
-// excuses nothing if the file is gone and has never been elsewhere, since no moment shows it then.
-func (m *model) purge(top string, now, losesUntil hlc.Timestamp) (erased map[cell]bool) {
+// the path. If history no longer retains that stay, the file may keep what it has had under other names. But
+// what it has had only at the path must go, unless the purge admits that it may be incomplete.
+func (m *model) purge(top string, now hlc.Timestamp, result PurgeResult) (erased map[cell]bool) {
 	erased = map[cell]bool{}
 	for _, f := range m.files {
 		mayLose := 0
@@ -161,26 +169,53 @@ func (m *model) purge(top string, now, losesUntil hlc.Timestamp) (erased map[cel
 			}
 		}
 		if mayLose > 0 && m.hasUndated(f) {
-			f.losesUntil = max(f.losesUntil, losesUntil)
+			f.losesUntil = max(f.losesUntil, result.LosesUntil)
 		}
 		f.mayLose = max(f.mayLose, mayLose)
 		f.lost = max(f.lost, lost)
+		if !result.Incomplete && !m.hasUndated(f) {
+			m.purgeStays(f, top)
+		}
 	}
 	m.eachVersion(func(v version) {
 		for _, p := range v.pieces {
-			if v.moment < v.file.lost {
+			if m.isPurged(v) {
 				erased[p.cell] = true
 			}
 		}
 	})
 	m.eachVersion(func(v version) {
 		for _, p := range v.pieces {
-			if v.moment >= v.file.lost {
+			if !m.isPurged(v) {
 				delete(erased, p.cell)
 			}
 		}
 	})
 	return erased
+}
+
+// purgeStays fills in f.purgedAt. A removed file stays where it had its last name.
+func (m *model) purgeStays(f *file, top string) {
+	inside := false
+	for i, moment := range m.moments {
+		if moment.has(f, ".") {
+			inside = moment.hasOnly(f, top)
+		}
+		if inside {
+			f.purgedAt[i] = true
+		}
+	}
+}
+
+// isPurged reports whether a purge has taken a version.
+func (m *model) isPurged(v version) bool {
+	f := v.file
+	if v.moment < f.lost {
+		return true
+	}
+	isElsewhere := func(i int) bool { return !f.purgedAt[i] && m.moments[i].has(f, ".") }
+	isRestored := m.end(v) != nil && m.end(v).restores
+	return f.purgedAt[v.moment] && !isRestored && !(v.passing && isElsewhere(v.moment-1))
 }
 
 // A version is what a file has had at a moment, or on its way to that moment.

@@ -28,7 +28,7 @@ type Config struct {
 // Counts says how often a history has reached some cases.
 type Counts struct {
 	Steps, HalfDone, Snapshots, Purges, ErasedCells, Restores, Audits int
-	Reads, RefusedReads, LateTimes                                    int
+	Reads, RefusedReads, LateTimes, IncompletePurges                  int
 }
 
 // Add adds the counts of another history.
@@ -43,6 +43,7 @@ func (c *Counts) Add(other Counts) {
 	c.Reads += other.Reads
 	c.RefusedReads += other.RefusedReads
 	c.LateTimes += other.LateTimes
+	c.IncompletePurges += other.IncompletePurges
 }
 
 // A History is a model, and the run that has made it.
@@ -258,7 +259,7 @@ func (h *History) fileOf(ino uint64) *file {
 			return f
 		}
 	}
-	f := &file{ino: ino}
+	f := &file{ino: ino, purgedAt: map[int]bool{}}
 	h.files = append(h.files, f)
 	return f
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"dfs/internal/leaf/errs"
-	"dfs/internal/leaf/hlc"
 )
 
 // The lengths of files and writes, in cells. With tiny chunks, a write of 32 cells is striped unless it
@@ -30,6 +29,9 @@ func (h *History) chooseSteps() []func() {
 		if h.oneIn(2) || h.cfg.AllKinds {
 			steps = append(steps, step)
 		}
+	}
+	if h.oneIn(6) || h.cfg.AllKinds {
+		steps = append(steps, h.forgetSecret)
 	}
 	if h.oneIn(2) {
 		h.setKeep()
@@ -352,6 +354,47 @@ func (h *History) replaceSecret() {
 	h.purgePath(pick(h.rng, p, p, path.Dir(p)))
 }
 
+// forgetSecret is like replaceSecret, but a budget discards the entries of the directory before the purge. The file
+// may have come from elsewhere, and may be removed.
+func (h *History) forgetSecret() {
+	if h.oneIn(2) {
+		h.rename()
+	}
+	p := h.anyTarget()
+	for range 2 {
+		h.edit("replace the first bytes of", p, func(f heldFile) error { return h.writeAt(f, 0, smallCells) })
+	}
+	h.pause()
+	h.move(p)
+	if h.oneIn(3) {
+		pick(h.rng, h.rename, h.remove, h.removeOpen, h.snapshot)()
+	}
+	h.limit(path.Dir(p), Quota{Size: 1 << 20, History: 24 << 10})
+	h.crowd(path.Dir(p))
+	h.purgePath(pick(h.rng, p, path.Dir(p)))
+}
+
+// crowd uses up the budget of a directory with temporary names, so that the directory may lose its
+// history while its files keep theirs.
+func (h *History) crowd(dir string) {
+	const names = 48
+	h.change("crowd "+dir, func() error {
+		h.draft.writes += 4 * names
+		for i := range names {
+			scratch := path.Join(dir, fmt.Sprintf("%d.%0200d", len(h.moments), i))
+			f, err := h.cluster.Open(scratch, true)
+			if err == nil {
+				err = cmp.Or(f.Close(), h.cluster.Remove(scratch))
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	h.cluster.Wait(5 * time.Second)
+}
+
 func (h *History) snapshot() {
 	s := snapshot{dir: h.dirAbove(h.focus, true), name: fmt.Sprint("s", len(h.moments)), moment: len(h.moments) - 1}
 	refused := false
@@ -408,7 +451,11 @@ func (h *History) setKeep() {
 
 func (h *History) setQuota() {
 	dir := h.dirAbove(h.anyTarget(), false)
-	q := Quota{Size: pick[int64](h.rng, 32<<10, 1<<20), History: pick[int64](h.rng, 0, 24<<10, 128<<10)}
+	h.limit(dir, Quota{Size: pick[int64](h.rng, 32<<10, 1<<20), History: pick[int64](h.rng, 0, 24<<10, 128<<10)})
+}
+
+// limit sets the quota of a directory. The directory keeps its budget if q has none.
+func (h *History) limit(dir string, q Quota) {
 	if q.History != 0 {
 		h.shorten(dir, 0)
 	} else {
@@ -441,11 +488,12 @@ func (h *History) purgePath(top string) {
 			return err
 		})
 	}
-	var losesUntil hlc.Timestamp
+	var result PurgeResult
 	refused := false
 	h.command("purge "+top, func() error {
-		until, err := h.cluster.Purge(top)
-		losesUntil = max(losesUntil, until)
+		attempt, err := h.cluster.Purge(top)
+		result.LosesUntil = max(result.LosesUntil, attempt.LosesUntil)
+		result.Incomplete = attempt.Incomplete
 		refused = errs.KindOf(err) == errs.Busy && h.mayRefusePurge(top)
 		if refused {
 			return nil
@@ -456,9 +504,12 @@ func (h *History) purgePath(top string) {
 		return
 	}
 	_, now := h.cluster.Clocks()
-	h.erased = h.purge(top, now, losesUntil)
+	h.erased = h.purge(top, now, result)
 	h.erasing = true
 	h.Purges++
+	if result.Incomplete {
+		h.IncompletePurges++
+	}
 	if h.oneIn(3) {
 		h.awaitErasure()
 	}

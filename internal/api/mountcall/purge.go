@@ -40,11 +40,14 @@ type PurgeReply struct {
 	Omitted  int          // further elements of Shared, which did not fit
 
 	OmittedSiblings int // likewise
-	// Strays is the number of further files that may have been at the path. They are deleted, and nobody can read
-	// them, because their directories have lost that part of their history.
+	// Strays is the number of further files that may have been at the path, under names that history has lost. The
+	// purge takes their versions from that time, which nobody can read.
 	Strays int `cbor:",omitempty"`
 	// OpenStrays is the number of such files that the purge leaves, because a program may still have them open.
 	OpenStrays int `cbor:",omitempty"`
+	// ShownStrays is the number of those that it leaves, because it would destroy history that other paths show.
+	// Shared has their paths, as LostName.
+	ShownStrays int `cbor:",omitempty"`
 	// Doubt, unless it is "", says what else the purge may miss. It is a clause for the user.
 	Doubt string `cbor:",omitempty"`
 }
@@ -81,6 +84,7 @@ const (
 	HardLink  Relation = "hard link" // the same file had both paths at once
 	OtherName Relation = "rename"    // the same file had the paths at different times
 	Copy      Relation = "copy"      // another file, which shares stored data
+	LostName  Relation = "lost name" // the file may have had the purged path, but history no longer tells
 )
 
 // Purges returns the audit records of purges, oldest first. Only an administrator may call it, on a
@@ -116,6 +120,8 @@ type PurgeRecord struct {
 	Pending []ids.NodeID // the other nodes of the cluster
 	Absent  []ids.NodeID // those of Pending that are unreachable
 
+	// Spared is the sum of OpenStrays and ShownStrays in the reply of the purge. It is 0 before data format 37.
+	Spared uint64 `cbor:",omitempty"`
 	// Incomplete is true if release 0.2.0 has run the purge, and has overlooked bytes that only another purge of
 	// the path erases. It is not set in the reply to a request with an ID.
 	Incomplete bool `cbor:",omitempty"`

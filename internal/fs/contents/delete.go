@@ -172,6 +172,21 @@ func Lingering(r index.Reader) (files []ids.Ino) {
 	})
 }
 
+// Unfreed returns the files that have rows of data which they had stopped using by a timestamp, in ascending order.
+// It leaves out undated data.
+func Unfreed(r index.Reader, by hlc.Timestamp) (files []ids.Ino) {
+	add := func(ino ids.Ino, ended hlc.Timestamp) bool {
+		if ended != 0 && ended <= by {
+			files = append(files, ino)
+		}
+		return true
+	}
+	scanGarbage(r, 0, math.MaxUint64, func(g garbage) bool { return add(g.ino, g.ended) })
+	Unattached(r, 0, math.MaxUint64, func(u UnattachedRange) bool { return add(u.Ino, u.Ended) })
+	slices.Sort(files)
+	return slices.Compact(files)
+}
+
 // discard marks a generation's extents as garbage for Prune. The caller must subtract their bytes from
 // the usage.
 func (c *change) discard(ino ids.Ino, generation Generation) {

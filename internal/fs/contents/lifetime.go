@@ -128,6 +128,19 @@ func generationEnds(x *index.Index, sub ids.Subgroup, ino ids.Ino) map[Generatio
 	return ends
 }
 
+// HadReplaced reports whether an index may have data that a file has stopped using in (after, by]. sub is the
+// file's home shard.
+func HadReplaced(x *index.Index, sub ids.Subgroup, ino ids.Ino, after, by hlc.Timestamp) bool {
+	found := HadGarbage(x.At(sub, hlc.Latest), ino, by)
+	l := Lifetimes{x: x, sub: sub}
+	x.Superseded(sub, FirstExtentKey(ino), FirstExtentKey(ino+1), func(v index.Version) bool {
+		ended := min(v.Until, l.endOf(ino, mustExtent(v.Key, v.Value).Generation, v.Since))
+		found = found || after < ended && ended <= by
+		return !found
+	})
+	return found
+}
+
 // EndOfNames returns the end time of all data of a file that has been dropped, or hlc.Latest if that is not known.
 func EndOfNames(x index.Source, sub ids.Subgroup, ino ids.Ino) hlc.Timestamp {
 	unlinked, _ := lastDrop(x, sub, ino)

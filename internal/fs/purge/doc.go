@@ -1,13 +1,19 @@
 // Package purge carries out dfs purge for the mounts of nodes and clients. A replica of the namespace
-// finds the files that have been at a path (plan.go), asks a replica of each group which other files
-// have copies of their data (sharing.go), deletes the rows that the files have left behind (free.go),
-// and submits retain.Purge. Each replica then erases the data on its own; see package maintenance.
+// finds the files that have been at a path (plan.go) or may have been (lost.go, strays.go), asks a
+// replica of each group which other files have copies of their data (sharing.go), deletes the rows that
+// the files have left behind (free.go), and submits retain.Purge. Each replica then erases the data on
+// its own; see package maintenance.
 //
 // # Invariants
 //
 //	PG1  A purge covers every regular file that stored history shows at or below the path, also in a
-//	     directory before that was moved there. It also covers the deleted files that may have been there.
+//	     directory before that was moved there. Of the files that may have been there, it covers the
+//	     versions that nobody can read.
 //	PG2  A purge changes no current file outside the path, and no snapshot from after a file has left the
 //	     path. Nor does it change other history from after then, unless that is undated and the plan says so.
+//	     If a directory has left a name and returned to it, and history has dropped both events, the directory
+//	     counts as never having left.
 //	PG3  A purge covers all data that only the purged versions have used, however late its rows are deleted.
+//	PG4  If a purge leaves versions that a lost entry may have had at the path, its reply and its audit
+//	     record say so.
 package purge

@@ -26,7 +26,7 @@ type freedRequest struct {
 	DatedSince hlc.Timestamp `cbor:",omitempty"`
 }
 
-// free prepares the purge of the files that keep a name, and may change their Before. It returns the files that
+// free prepares the purge of the files that keep a part of their history, and may change their Before. It returns the files that
 // lose history after their former Before.
 //
 // Such a file loses the data that it had stopped using by its Before. But garbage collection only erases rows that are
@@ -38,7 +38,7 @@ func (s Service) free(
 	names := r.Index.At(ids.Namespace, hlc.Latest)
 	var linked []*retain.PurgedFile
 	for i, f := range files {
-		if inode, _ := namespace.Stat(names, f.Ino); inode.Nlink > 0 {
+		if inode, _ := namespace.Stat(names, f.Ino); inode.Nlink > 0 || f.Partly {
 			linked = append(linked, &files[i])
 		}
 	}
@@ -112,15 +112,19 @@ func (s Service) serveFreed(ctx context.Context, r *group.Replica, q freedReques
 			return nil, err
 		}
 	}
-	// A crash must not bring any row back.
-	err := catchUp(ctx, r, q.Subs)
-	if err == nil && len(q.Subs) > 0 {
-		err = awaitFinal(ctx, r, q.Subs[0], r.Engine.Progress().Time)
+	return needed, awaitDeletions(ctx, r, q.Subs)
+}
+
+// awaitDeletions waits until no crash can bring back a row that has been deleted in some shards.
+func awaitDeletions(ctx context.Context, r *group.Replica, subs []ids.Subgroup) error {
+	err := catchUp(ctx, r, subs)
+	if err == nil && len(subs) > 0 {
+		err = awaitFinal(ctx, r, subs[0], r.Engine.Progress().Time)
 	}
-	if err == nil && !remote.Owns(r, q.Subs...) {
+	if err == nil && !remote.Owns(r, subs...) {
 		err = errs.Moved
 	}
-	return needed, err
+	return err
 }
 
 func (s Service) collector(r *group.Replica) reclaim.Collector {

@@ -6,6 +6,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync"
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/index"
@@ -23,11 +24,19 @@ type plan struct {
 	inside map[entryID]hlc.Timestamp // entries of those files, and until when each was within the path
 	walked map[ids.Ino]hlc.Timestamp // directories, and until when each was
 
+	snapshots func() *retain.Filter // loaded at the first call
+
+	// See lost.go.
+	lostUntil hlc.Timestamp             // up to here, a directory on the way may have lost entries
+	lost      lostEntries               // nil until addLost needs them
+	guesses   bool                      // a lost entry has any name, and one that is anywhere is on the way
+	arrived   map[ids.Ino]hlc.Timestamp // when each of files has got its first entry in inside
+
 	// See strays.go.
-	parents    map[ids.Ino]hlc.Timestamp // the directories that have had the path's last name, as in walked
-	metHorizon bool                      // a directory on the way has lost a part of its history
-	strays     map[ids.Ino]bool          // the closed ones, and whether history retains each
-	open       int                       // the number of strays that may be open, and stay
+	parents map[ids.Ino]hlc.Timestamp // the directories that have had the path's last name, as in walked
+	strays  map[ids.Ino]stray         // those that the purge takes
+	open    int                       // the number of strays that stay, because they may be open
+	shown   []ids.Ino                 // those that stay, because history shows them elsewhere
 }
 
 // names returns the newest state of the namespace.
@@ -39,28 +48,36 @@ type entryID struct {
 	since hlc.Timestamp
 }
 
-// planPath finds the files that have had a clean path from the root. It also returns the directories that
-// have had it, and until when.
-func planPath(x *index.Index, relative string) (*plan, map[ids.Ino]hlc.Timestamp) {
+func newPlan(x *index.Index, relative string) *plan {
 	p := &plan{
 		x: x, path: relative, files: map[ids.Ino]hlc.Timestamp{}, inside: map[entryID]hlc.Timestamp{},
-		walked: map[ids.Ino]hlc.Timestamp{}, strays: map[ids.Ino]bool{},
+		walked: map[ids.Ino]hlc.Timestamp{}, arrived: map[ids.Ino]hlc.Timestamp{}, strays: map[ids.Ino]stray{},
 	}
+	p.snapshots = sync.OnceValue(p.newFilter)
+	return p
+}
+
+// followPath adds the files that have had the path, which is clean and relative to the root. It returns the
+// directories that have had the path, and until when.
+func (p *plan) followPath() map[ids.Ino]hlc.Timestamp {
 	dirs := map[ids.Ino]hlc.Timestamp{ids.RootIno: hlc.Latest}
-	if relative != "." {
-		names := strings.Split(relative, "/")
+	if p.path != "." {
+		names := strings.Split(p.path, "/")
 		for i, name := range names {
 			p.parents = dirs
 			dirs = p.descend(dirs, name, i == len(names)-1)
 		}
 	}
-	return p, dirs
+	return dirs
 }
 
-// addTrees adds the files that have been below the directories from planPath (PG1).
+// addTrees adds the files that have been below the directories from followPath (PG1).
 func (p *plan) addTrees(dirs map[ids.Ino]hlc.Timestamp) {
-	for len(dirs) > 0 {
+	for {
 		maps.DeleteFunc(dirs, func(dir ids.Ino, until hlc.Timestamp) bool { return until <= p.walked[dir] })
+		if len(dirs) == 0 {
+			return
+		}
 		maps.Copy(p.walked, dirs)
 		dirs = p.descend(dirs, "", true)
 	}
@@ -70,21 +87,86 @@ func (p *plan) addTrees(dirs map[ids.Ino]hlc.Timestamp) {
 // timestamp. It returns the subdirectories in the same form, and adds the files if asked to.
 func (p *plan) descend(dirs map[ids.Ino]hlc.Timestamp, name string, addFiles bool) map[ids.Ino]hlc.Timestamp {
 	subdirs := map[ids.Ino]hlc.Timestamp{}
+	visit := func(e namespace.Entry, t namespace.Type, left hlc.Timestamp) {
+		switch until := min(e.Until, left); {
+		case e.Since >= until:
+		case t == namespace.Directory:
+			subdirs[e.Ino] = max(subdirs[e.Ino], until)
+		case t == namespace.Regular && addFiles:
+			id := entryID{e.Dir, e.Name, e.Since}
+			p.files[e.Ino] = max(p.files[e.Ino], until)
+			p.inside[id] = max(p.inside[id], until)
+			p.arrived[e.Ino] = min(cmp.Or(p.arrived[e.Ino], e.Since), e.Since)
+		}
+	}
 	for dir, left := range dirs {
 		namespace.Entries(p.x, dir, name, func(e namespace.Entry, t namespace.Type) {
-			switch until := min(e.Until, left); {
-			case e.Since >= until:
-			case t == namespace.Directory:
-				subdirs[e.Ino] = max(subdirs[e.Ino], until)
-			case t == namespace.Regular && addFiles:
-				id := entryID{e.Dir, e.Name, e.Since}
-				p.files[e.Ino] = max(p.files[e.Ino], until)
-				p.inside[id] = max(p.inside[id], until)
-			}
+			visit(e, t, min(left, p.endOf(e, t)))
 		})
-		p.metHorizon = p.metHorizon || retain.HorizonOf(p.names(), dir).Before != 0
+		p.lostUntil = max(p.lostUntil, min(left, retain.HorizonOf(p.names(), dir).Before))
+		if name == "" || p.guesses {
+			for _, e := range p.lost[dir] {
+				visit(e.Entry, e.typ, left)
+			}
+		}
+	}
+	if p.guesses {
+		for _, e := range p.lost[anywhere] {
+			visit(e.Entry, e.typ, p.lostUntil)
+		}
 	}
 	return subdirs
+}
+
+// endOf returns when an entry has ended, by the row that leads from the inode back to the entry (PG2).
+//
+// Garbage collection drops the versions of a name that no retained moment shows, and the version before those
+// then seems to last longer. Suppose that a/f is in an hourly moment, moves to b, and is in a snapshot of b, and that
+// another a/f is created afterwards. A day later, a/f seems to have lasted until that creation, and so through
+// the snapshot. The other row is not reused by other inodes.
+//
+// But a directory has one such row for all of its names in a parent. If the rows disagree, both may be late. The entry
+// then counts up to the last moment that shows it, and any later time is expired or is that of a lost entry.
+func (p *plan) endOf(e namespace.Entry, t namespace.Type) hlc.Timestamp {
+	if e.Until == hlc.Latest {
+		return e.Until
+	}
+	if t != namespace.Directory {
+		return min(e.Until, rowEnd(p.x, namespace.LinkKey(e.Ino, e.Dir, e.Name), e.Since))
+	}
+	linkEnd := rowEnd(p.x, namespace.LinkKey(e.Ino, e.Dir, ""), e.Since)
+	if linkEnd == e.Until {
+		return e.Until
+	}
+	e.Until = min(e.Until, linkEnd)
+	return shownUntil(p.names(), p.snapshots(), rowOf(e))
+}
+
+// rowEnd returns the timestamp of the first stored change of a key after a timestamp, or hlc.Latest.
+func rowEnd(x *index.Index, key []byte, after hlc.Timestamp) hlc.Timestamp {
+	end := hlc.Latest
+	x.Oldest(ids.Namespace, key, after, hlc.Latest, func(since hlc.Timestamp, _ []byte, _ bool) bool {
+		end = since
+		return false
+	})
+	return end
+}
+
+// shownUntil returns the timestamp after the last one at which history retains a row of the namespace.
+func shownUntil(names index.Reader, filter *retain.Filter, row retain.Row) hlc.Timestamp {
+	until := row.Since
+	_, retained := retain.Retained(names)
+	if at, ok := retained.Resolve(row.Until - 1); ok && at >= retain.HorizonOf(names, row.Ino).Before {
+		until = max(until, at+1)
+	}
+	for at := range filter.Snapshots(row) {
+		until = max(until, at+1)
+	}
+	return until
+}
+
+func rowOf(e namespace.Entry) retain.Row {
+	return retain.Row{Ino: e.Dir, Key: namespace.DirentKey(e.Dir, e.Name), Since: e.Since, Until: e.Until}
 }
 
 // isVain reports whether a plan has no file, and its path may be mistyped or has never had any. The path of a
@@ -94,16 +176,18 @@ func (p *plan) isVain() bool {
 		return false
 	}
 	isSame := func(record retain.PurgeRecord) bool { return record.Path == p.path }
-	return !p.metHorizon || len(p.walked) == 0 && !slices.ContainsFunc(retain.PurgeRecords(p.names()), isSame)
+	return p.lostUntil == 0 || len(p.walked) == 0 && !slices.ContainsFunc(retain.PurgeRecords(p.names()), isSame)
 }
 
 // purged returns the files in ascending order.
 func (p *plan) purged() (files []retain.PurgedFile) {
 	for ino, left := range p.files {
-		files = append(files, retain.PurgedFile{Ino: ino, Before: left})
+		files = append(files, retain.PurgedFile{Ino: ino, Before: max(left, p.strays[ino].before)})
 	}
-	for ino := range p.strays {
-		files = append(files, retain.PurgedFile{Ino: ino}) // a deleted file loses all of its contents
+	for ino, s := range p.strays {
+		if p.files[ino] == 0 {
+			files = append(files, retain.PurgedFile{Ino: ino, Before: s.before, Partly: s.before != 0})
+		}
 	}
 	slices.SortFunc(files, func(a, b retain.PurgedFile) int { return cmp.Compare(a.Ino, b.Ino) })
 	return files
@@ -133,13 +217,17 @@ func (p *plan) shared(copies map[ids.Ino]bool, extended map[ids.Ino]hlc.Gap) []m
 		}
 	}
 	for _, ino := range slices.Sorted(maps.Keys(copies)) {
-		for _, e := range p.entriesOf(ino) {
+		for _, e := range entriesOf(p.x, ino) {
 			add(e, mountcall.SharedPath{Relation: mountcall.Copy, Exists: e.Until == hlc.Latest, Keeps: true})
 		}
 	}
+	for _, ino := range p.shown {
+		e := p.lastEntry(ino)
+		add(e, mountcall.SharedPath{Relation: mountcall.LostName, Exists: e.Until == hlc.Latest, Keeps: true})
+	}
 	losses := newSnapshotLosses(p, dirs)
 	for _, ino := range slices.Sorted(maps.Keys(p.files)) {
-		entries := p.entriesOf(ino)
+		entries := entriesOf(p.x, ino)
 		keptFrom := hlc.Latest
 		if slices.ContainsFunc(entries, func(e namespace.Entry) bool { return e.Until == hlc.Latest && p.leaves(e) }) {
 			keptFrom = p.files[ino]
@@ -169,8 +257,8 @@ func (p *plan) shared(copies map[ids.Ino]bool, extended map[ids.Ino]hlc.Gap) []m
 	})
 }
 
-func (p *plan) entriesOf(ino ids.Ino) (entries []namespace.Entry) {
-	namespace.EntriesOf(p.x, ino, func(e namespace.Entry) { entries = append(entries, e) })
+func entriesOf(x *index.Index, ino ids.Ino) (entries []namespace.Entry) {
+	namespace.EntriesOf(x, ino, func(e namespace.Entry) { entries = append(entries, e) })
 	return entries
 }
 
@@ -195,12 +283,14 @@ func (p *plan) relation(e namespace.Entry, all []namespace.Entry) mountcall.Rela
 // rank orders paths by how much they matter to the user.
 func rank(s mountcall.SharedPath) int {
 	switch {
-	case s.Exists:
+	case s.Relation == mountcall.LostName:
 		return 0
-	case s.Keeps:
+	case s.Exists:
 		return 1
+	case s.Keeps:
+		return 2
 	}
-	return 2
+	return 3
 }
 
 // lastPath returns the newest path of a file.
@@ -210,7 +300,7 @@ func (p *plan) lastPath(ino ids.Ino) string {
 
 // lastEntry returns the newest entry of an inode, which is zero if history has none.
 func (p *plan) lastEntry(ino ids.Ino) (last namespace.Entry) {
-	for _, e := range p.entriesOf(ino) {
+	for _, e := range entriesOf(p.x, ino) {
 		if e.Until > last.Until {
 			last = e
 		}

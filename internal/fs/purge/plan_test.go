@@ -19,6 +19,7 @@ import (
 type tree struct {
 	*testing.T
 	x      *index.Index
+	whole  *index.Index // like x, without garbage collection
 	now    hlc.Timestamp
 	format dataformat.Format
 }
@@ -26,20 +27,31 @@ type tree struct {
 const root = ids.RootIno
 
 func newTree(t *testing.T) *tree {
-	tr := &tree{T: t, x: index.New(index.NewMem(), index.Config{}), format: dataformat.Current}
+	tr := &tree{T: t, format: dataformat.Current}
+	tr.x = index.New(index.NewMem(), index.Config{})
+	tr.whole = index.New(index.NewMem(), index.Config{})
 	tr.do(namespace.Init{})
 	return tr
 }
 
 func (t *tree) do(op namespace.Op) hlc.Timestamp {
 	t.Helper()
-	t.now++
-	tx := t.x.Begin()
-	kind, _ := namespace.Apply(t.format, tx.Writer(ids.Namespace, t.now), t.now, op.Encode())
-	if kind != errs.OK || tx.Commit() != nil {
+	if kind := t.try(op); kind != errs.OK {
 		t.Fatalf("%+v: %v", op, kind)
 	}
 	return t.now
+}
+
+func (t *tree) try(op namespace.Op) (kind errs.Kind) {
+	t.now++
+	for _, x := range []*index.Index{t.x, t.whole} {
+		tx := x.Begin()
+		kind, _ = namespace.Apply(t.format, tx.Writer(ids.Namespace, t.now), t.now, op.Encode())
+		if err := tx.Commit(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return kind
 }
 
 func (t *tree) create(dir ids.Ino, name string, typ namespace.Type) ids.Ino {
@@ -72,7 +84,7 @@ func TestPlan(t *testing.T) {
 	want := []retain.PurgedFile{
 		{Ino: deleted, Before: deletedAt}, {Ino: carried, Before: carriedAt}, {Ino: current, Before: hlc.Latest},
 	}
-	p := newPlan(x, "dir/key")
+	p := planOf(x, "dir/key")
 	if fmt.Sprint(p.purged()) != fmt.Sprint(want) || p.current() != 1 {
 		t.Errorf("the plan has %v and %d names, want %v", p.purged(), p.current(), want)
 	}
@@ -85,7 +97,7 @@ func TestPlan(t *testing.T) {
 	if got := fmt.Sprint(paths); got != shared {
 		t.Errorf("shared paths: %s", got)
 	}
-	if tree, all := newPlan(x, "dir"), newPlan(x, "."); len(tree.files) != 4 || len(all.files) != 5 {
+	if tree, all := planOf(x, "dir"), planOf(x, "."); len(tree.files) != 4 || len(all.files) != 5 {
 		t.Errorf("the tree has %d files, and the root %d", len(tree.files), len(all.files))
 	}
 
@@ -101,11 +113,11 @@ func TestPlan(t *testing.T) {
 	}
 	const siblings = "[{#!mnt!dir!key# editor's copy true false} {%mnt%dir%key.swp editor's copy true false} " +
 		"{backup/key.orig backup true false} {dir/.key.swp vim swap file false false} {dir/key~ backup true false}]"
-	if got := fmt.Sprint(newPlan(x, "dir/key").siblings("dir/key")); got != siblings {
+	if got := fmt.Sprint(planOf(x, "dir/key").siblings("dir/key")); got != siblings {
 		t.Errorf("siblings: %s", got)
 	}
 	create(root, "key", namespace.Regular)
-	if got := fmt.Sprint(newPlan(x, "key").siblings("key")); got != "[{key.bak backup true false}]" {
+	if got := fmt.Sprint(planOf(x, "key").siblings("key")); got != "[{key.bak backup true false}]" {
 		t.Errorf("siblings of another file of that name: %s", got)
 	}
 
@@ -121,7 +133,7 @@ func TestPlan(t *testing.T) {
 	snapshot(inside, "own")
 	do(namespace.Unlink{Parent: inside, Name: "f"})
 	snapshot(outside, "after")
-	if got := newPlan(x, "in").shared(nil, nil); len(got) != 1 || got[0].Snapshots != 2 || got[0].Snapshot != "newer" {
+	if got := planOf(x, "in").shared(nil, nil); len(got) != 1 || got[0].Snapshots != 2 || got[0].Snapshot != "newer" {
 		t.Errorf("the other paths are %+v", got)
 	}
 
@@ -135,7 +147,7 @@ func TestPlan(t *testing.T) {
 	snapshot(outside, "too late")
 	move(root, "out", carrier, "out") // the parents of carrier now form a cycle over time
 	const inSnapshot = "[{elsewhere/carrier/g 0 } {elsewhere/carrier/out/carrier/g 1 with}]"
-	if got := describeLosses(newPlan(x, "in/g")); got != inSnapshot {
+	if got := describeLosses(planOf(x, "in/g")); got != inSnapshot {
 		t.Errorf("after a move of the directory, the other paths are %s", got)
 	}
 
@@ -146,7 +158,7 @@ func TestPlan(t *testing.T) {
 	move(releases, "v1", create(root, "trash", namespace.Directory), "v1")
 	snapshot(root, "shows the path itself")
 	for _, path := range []string{"trash", "trash/v1/f"} {
-		if got := describeLosses(newPlan(x, path)); got != "[{releases/v1/f 1 nightly}]" {
+		if got := describeLosses(planOf(x, path)); got != "[{releases/v1/f 1 nightly}]" {
 			t.Errorf("after a move into %s, the other paths are %s", path, got)
 		}
 	}
@@ -155,7 +167,7 @@ func TestPlan(t *testing.T) {
 	create(inside, "h", namespace.Regular)
 	move(inside, "h", root, "h")
 	move(root, "h", inside, "h")
-	if got := newPlan(x, "in/h").shared(nil, nil); len(got) != 1 || got[0].Relation != mountcall.OtherName {
+	if got := planOf(x, "in/h").shared(nil, nil); len(got) != 1 || got[0].Relation != mountcall.OtherName {
 		t.Errorf("after a move there and back, the other paths are %+v", got)
 	}
 
@@ -170,7 +182,7 @@ func TestPlan(t *testing.T) {
 	do(namespace.Rmdir{Parent: root, Name: "inbox"})
 	create(create(root, "inbox", namespace.Directory), "pin.bak", namespace.Regular)
 	const reused = "[{inbox/.pin.bak.swp vim swap file false false} {inbox/pin.bak backup true false}]"
-	if got := fmt.Sprint(newPlan(x, "pin").siblings("pin")); got != reused {
+	if got := fmt.Sprint(planOf(x, "pin").siblings("pin")); got != reused {
 		t.Errorf("siblings in a directory that was replaced: %s", got)
 	}
 }
@@ -195,9 +207,10 @@ func TestSiblingNames(t *testing.T) {
 	}
 }
 
-func newPlan(x *index.Index, path string) *plan {
-	p, dirs := planPath(x, path)
-	p.addTrees(dirs)
+func planOf(x *index.Index, path string) *plan {
+	p := newPlan(x, path)
+	p.addTrees(p.followPath())
+	p.addLost()
 	return p
 }
 
@@ -207,4 +220,18 @@ func describeLosses(p *plan) string {
 		paths = append(paths, fmt.Sprintf("{%s %d %s}", s.Path, s.Snapshots, s.Snapshot))
 	}
 	return fmt.Sprint(paths)
+}
+
+// PG2: a file has left a path when it did, although thinning has dropped the later versions of that name.
+func TestDepartureAfterThinning(t *testing.T) {
+	tr := newTree(t)
+	a := tr.create(root, "a", namespace.Directory)
+	file := tr.create(a, "f", namespace.Regular)
+	tr.do(retain.Snapshot{Dir: root, Name: "before"})
+	left := tr.move(a, "f", root, "f")
+	tr.create(a, "f", namespace.Regular)
+	tr.discard(a)
+	if got := planOf(tr.x, "a/f").files[file]; got != left {
+		t.Errorf("the file has left at %d, want %d", got, left)
+	}
 }

@@ -70,7 +70,8 @@ func (s Service) Register() {
 	sharingMethod.Handle(s.Router, serveSharing)
 	freedMethod.Handle(s.Router, s.serveFreed)
 	undatedMethod.Handle(s.Router, serveUndated)
-	lingeringMethod.Handle(s.Router, serveLingering)
+	lingeringMethod.Handle(s.Router, s.serveLingering)
+	replacedMethod.Handle(s.Router, serveReplaced)
 	missedMethod.Handle(s.Router, serveMissed)
 }
 
@@ -81,18 +82,11 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	if _, err := r.Engine.ReadLatest(ctx, ids.Namespace); err != nil {
 		return reply, err
 	}
-	p, dirs := planPath(r.Index, q.Path)
-	if !q.Sibling {
-		p.addTrees(dirs)
-		p.addUnfinished()
-		if err := s.addStrays(ctx, r, p); err != nil {
-			return reply, err
-		}
+	p, err := s.plan(ctx, r, q)
+	if err != nil {
+		return reply, err
 	}
-	reply.Files = len(p.files)
-	reply.Strays = p.retainedStrays()
-	reply.OpenStrays = p.open
-	if p.metHorizon && s.Router.Format() < dataformat.EndTimes {
+	if p.lostUntil != 0 && s.Router.Format() < dataformat.EndTimes {
 		reply.Doubt = "until the upgrade is finalized, a purge can miss a large file that was removed in the last minute"
 	}
 	if p.isVain() && q.DryRun && !q.Sibling { // otherwise their history may just have expired
@@ -113,31 +107,17 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	}
 	extended, err := s.free(ctx, r, files)
 	if err == nil {
+		files = p.spareExtended(files, extended)
 		err = p.checkSnapshots(names, extended)
 	}
 	if err != nil {
 		return reply, err
 	}
-	reply.Current = p.current()
-	size := 0
+	var siblings []mountcall.Sibling
 	if q.DryRun && !q.Sibling {
-		for _, sibling := range p.siblings(q.Path) {
-			size += itemBytes + len(sibling.Path)
-			if size <= replyBytes {
-				reply.Siblings = append(reply.Siblings, sibling)
-			} else {
-				reply.OmittedSiblings++
-			}
-		}
+		siblings = p.siblings(q.Path)
 	}
-	for _, shared := range p.shared(copies, extended) {
-		size += itemBytes + len(shared.Path) + len(shared.Snapshot)
-		if size <= replyBytes {
-			reply.Shared = append(reply.Shared, shared)
-		} else {
-			reply.Omitted++
-		}
-	}
+	p.describe(&reply, siblings, p.shared(copies, extended))
 	if err := r.Index.Err(); err != nil || q.DryRun {
 		return reply, err
 	}
@@ -145,7 +125,52 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 		return reply, errs.Moved
 	}
 	q.Total = uint64(reply.Files + reply.Strays)
+	q.Spared = 0
+	if s.Router.Format() >= dataformat.EndTimes {
+		q.Spared = uint64(reply.OpenStrays + reply.ShownStrays)
+	}
 	return reply, s.commit(ctx, q.PurgeRequest, files)
+}
+
+// plan finds the files of a purge. r has the namespace.
+func (s Service) plan(ctx context.Context, r *group.Replica, q RunRequest) (*plan, error) {
+	p := newPlan(r.Index, q.Path)
+	dirs := p.followPath()
+	if q.Sibling {
+		return p, nil
+	}
+	p.addTrees(dirs)
+	p.addLost()
+	if err := s.addUnfinished(ctx, p); err != nil {
+		return nil, err
+	}
+	return p, s.addStrays(ctx, r, p, q.DryRun)
+}
+
+// describe puts the counts of a plan into a reply, and as many of its siblings and shared paths as fit.
+func (p *plan) describe(reply *mountcall.PurgeReply, siblings []mountcall.Sibling, shared []mountcall.SharedPath) {
+	reply.Files = len(p.files)
+	reply.Current = p.current()
+	reply.Strays = p.retainedStrays()
+	reply.OpenStrays = p.open
+	reply.ShownStrays = len(p.shown)
+	size := 0
+	for _, s := range siblings {
+		size += itemBytes + len(s.Path)
+		if size <= replyBytes {
+			reply.Siblings = append(reply.Siblings, s)
+		} else {
+			reply.OmittedSiblings++
+		}
+	}
+	for _, s := range shared {
+		size += itemBytes + len(s.Path) + len(s.Snapshot)
+		if size <= replyBytes {
+			reply.Shared = append(reply.Shared, s)
+		} else {
+			reply.Omitted++
+		}
+	}
 }
 
 // errNoFile returns the error for a path at which history has no file. The path may be mistyped, so the
@@ -216,7 +241,7 @@ func (s Service) list(
 		}
 		out := mountcall.PurgeRecord{
 			Number: p.Number, At: p.At, Origin: p.Origin, UID: p.UID, Path: p.Path, Files: p.Total,
-			Incomplete: incomplete[p.Number],
+			Spared: p.Spared, Incomplete: incomplete[p.Number],
 		}
 		size += itemBytes + len(out.Path) + 8*len(nodes)
 		if size > replyBytes {

@@ -135,7 +135,8 @@ func (p *plan) siblings(purged string) []mountcall.Sibling {
 	}
 	// A sibling is purged by its path, which may also have led to other things.
 	for name, s := range found {
-		own, _ := planPath(p.x, name)
+		own := newPlan(p.x, name)
+		own.followPath()
 		s.Exists = own.current() > 0
 		found[name] = s
 	}

@@ -85,7 +85,7 @@ func (l snapshotLosses) appendViews(views []view, dir ids.Ino, subdir string, si
 			}
 		}
 	}
-	for _, e := range l.plan.entriesOf(dir) {
+	for _, e := range entriesOf(l.plan.x, dir) {
 		from := max(since, e.Since)
 		to := min(until, e.Until)
 		if from < to {

@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"maps"
-	"math"
 	"slices"
 	"time"
 
 	"dfs/internal/fs/contents"
 	"dfs/internal/fs/reclaim"
-	"dfs/internal/index"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -21,36 +19,51 @@ import (
 	"dfs/shards/remote"
 )
 
-// A plan finds files by their entries. But the bytes of a removed file can outlast its last entry in
-// history, in two ways.
+// A plan finds files by their entries. But the bytes of a file can outlast the entry under which they were
+// stored, in two ways.
 //
 //   - The entry expires before the file's rows are deleted. A directory without history forgets an
 //     entry in seconds, and a program may keep the file open, or the reaper may be late.
-//   - A budget discards the history of each inode on its own, and an entry belongs to its directory.
-//     Suppose that Ann removes a secret from a shared directory, and then Bob's temporary files use up
-//     his budget there. The directory loses its past entries, but the secret is charged to Ann and
-//     stays in history.
+//   - A budget discards the entry, and leaves the file's history; see lost.go.
 //
-// Such a file is a stray. Nobody can tell any more whether it was at the path. But nobody can read it
-// either, unless it is open. So the purge harms nothing if it takes all strays that are closed (PG1).
+// Such a file is a stray. Nobody can tell any more whether it was at the path. But often nobody can read those
+// bytes either, and then the purge harms nothing if it takes them (PG1). The purge must spare a stray that is
+// open, or that history shows elsewhere from before. It then says that it may be incomplete (PG4).
 
-// addStrays adds the strays to a plan, and counts those that are open. r has the namespace.
-func (s Service) addStrays(ctx context.Context, r *group.Replica, p *plan) error {
+// A stray is what a purge takes of one.
+type stray struct {
+	before     hlc.Timestamp // the versions before this timestamp; 0 for all
+	isRetained bool          // otherwise its history has expired, and it is no news
+}
+
+// addStrays adds the strays to a plan. r has the namespace.
+func (s Service) addStrays(ctx context.Context, r *group.Replica, p *plan, dryRun bool) error {
 	// A removed file is first an orphan, then lingers, and at last has only past versions.
 	orphans := p.addOrphans()
 	if err := s.awaitReaper(ctx, r, orphans); err != nil {
 		return err
 	}
-	lingering, err := s.findLingering(ctx)
+	var forgotten hlc.Timestamp
+	if !dryRun {
+		_, retained := retain.Retained(p.names())
+		forgotten = max(p.lostUntil, retained.From)
+	}
+	lingering, err := s.findLingering(ctx, forgotten)
 	if err != nil {
 		return err
 	}
-	p.addSuspects(orphans, lingering, p.findStored())
+	stays, err := s.keepReplaced(ctx, p.guessStays())
+	if err != nil {
+		return err
+	}
+	p.addSuspects(orphans, lingering, stays)
+	p.addStays(stays, s.Router.Format() >= dataformat.EndTimes)
 	return nil
 }
 
-// addSuspects adds those of some files that are strays, and counts the open ones that may have been at the path.
-func (p *plan) addSuspects(orphans, lingering, stored []ids.Ino) {
+// addSuspects adds those of some files that are deleted and nameless, and counts the open ones that may have been at
+// the path.
+func (p *plan) addSuspects(orphans, lingering []ids.Ino, stays []stay) {
 	deleted := map[ids.Ino]bool{} // whether history retains each
 	for _, ino := range orphans {
 		if p.exists(ino) {
@@ -62,8 +75,8 @@ func (p *plan) addSuspects(orphans, lingering, stored []ids.Ino) {
 			deleted[ino] = false
 		}
 	}
-	for _, ino := range stored {
-		deleted[ino] = true
+	for _, s := range stays {
+		deleted[s.Ino] = true
 	}
 	// The filter must be newer than the deletions, or it could lack a snapshot that shows one of the files.
 	filter := p.newFilter()
@@ -78,25 +91,55 @@ func (p *plan) addSuspects(orphans, lingering, stored []ids.Ino) {
 			continue
 		}
 		isRetained, isSuspect := deleted[ino]
-		if isSuspect && !p.isPinned(pins, ino) {
-			p.strays[ino] = isRetained
+		if isSuspect && !p.isPinned(pins, ino, hlc.Latest) {
+			p.strays[ino] = stray{isRetained: isRetained}
 			continue
 		}
 		mayHaveHad := func(version namespace.Inode) bool {
 			return version.Type() == namespace.Regular && p.mayHaveHad(filter, version, cmp.Or(version.Parent, version.Home))
 		}
-		if slices.ContainsFunc(p.versionsOf(ino), mayHaveHad) {
+		if isRetained || slices.ContainsFunc(p.versionsOf(ino), mayHaveHad) {
 			p.open++
 		}
 	}
 }
 
-// isPinned reports whether a pin keeps an inode. A pin keeps a file for a program that reads its expired
-// history, but need not keep the file's entry.
-func (p *plan) isPinned(pins retention.Pins, ino ids.Ino) bool {
+// addStays takes the files of some stays up to the end of the stay, if nobody can read those versions. Without
+// canTake, it spares them all. It leaves the nameless files to addSuspects.
+func (p *plan) addStays(stays []stay, canTake bool) {
+	filter := p.newFilter()
+	pins := retain.ExpiredPins(p.names())
+	for _, s := range stays {
+		switch {
+		case p.isNameless(filter, s.Ino):
+		case canTake && !p.isReachable(filter, s.Ino, p.files[s.Ino], s.Until) && !p.isPinned(pins, s.Ino, s.Until):
+			p.strays[s.Ino] = stray{before: s.Until, isRetained: true}
+		case !s.isFar:
+			p.shown = append(p.shown, s.Ino)
+		}
+	}
+}
+
+// spareExtended spares the strays that would lose history after their stay, and removes them from the argument and
+// the result of Service.free.
+func (p *plan) spareExtended(files []retain.PurgedFile, extended map[ids.Ino]hlc.Gap) []retain.PurgedFile {
+	return slices.DeleteFunc(files, func(f retain.PurgedFile) bool {
+		if _, isExtended := extended[f.Ino]; !isExtended || !f.Partly {
+			return false
+		}
+		delete(extended, f.Ino)
+		delete(p.strays, f.Ino)
+		p.shown = append(p.shown, f.Ino)
+		return true
+	})
+}
+
+// isPinned reports whether a pin keeps an inode at a timestamp before until. A pin keeps a file for a program that
+// reads its expired history, but need not keep the file's entry.
+func (p *plan) isPinned(pins retention.Pins, ino ids.Ino, until hlc.Timestamp) bool {
 	return slices.ContainsFunc(pins, func(pin retention.Pin) bool {
 		_, existed := p.x.At(ids.Namespace, pin.At).Get(namespace.InodeKey(ino))
-		return existed && pin.Covers(ino)
+		return existed && pin.At < until && pin.Covers(ino)
 	})
 }
 
@@ -140,14 +183,14 @@ func (p *plan) addOrphans() (suspects []ids.Ino) {
 
 // hasEntryAtHome reports whether history has an entry of a file in the directory in which it was created.
 func (p *plan) hasEntryAtHome(ino ids.Ino, inode namespace.Inode) bool {
-	return slices.ContainsFunc(p.entriesOf(ino), func(e namespace.Entry) bool { return e.Dir == inode.Home })
+	return slices.ContainsFunc(entriesOf(p.x, ino), func(e namespace.Entry) bool { return e.Dir == inode.Home })
 }
 
 // mayHaveHad reports whether the path may have had a file without entries, whose last directory was dir.
 func (p *plan) mayHaveHad(filter *retain.Filter, inode namespace.Inode, dir ids.Ino) bool {
-	isLost := func(dir ids.Ino) bool { return !p.isReachable(filter, dir, 0, hlc.Latest) }
+	isLost := func(dir ids.Ino) bool { return !p.hasName(dir) && !p.isReachable(filter, dir, 0, hlc.Latest) }
 	return p.isNear(dir) || p.isNear(inode.Home) || p.isNear(inode.Parent) ||
-		isLost(dir) || p.metHorizon && inode.Home != 0 && isLost(inode.Home)
+		isLost(dir) || p.lostUntil != 0 && inode.Home != 0 && isLost(inode.Home)
 }
 
 // isNear reports whether the entries of a directory can be at or below the path.
@@ -169,64 +212,96 @@ func (s Service) awaitReaper(ctx context.Context, r *group.Replica, orphans []id
 	return nil
 }
 
-// lingeringMethod returns contents.Lingering for some shards.
-const lingeringMethod remote.Method[[]ids.Subgroup, []ids.Ino] = "purge.lingering"
+// lingeringMethod returns contents.Lingering for some shards. It also deletes the rows of all data that files had
+// stopped using by a timestamp.
+//
+// Suppose that a file with a secret is emptied and moved away in a directory without history, and Prune is late.
+// Nothing leads from the path to the file any more. But the secret has expired, so the erasure that follows
+// any purge takes the secret once its rows are deleted (PG3).
+const lingeringMethod remote.Method[lingeringRequest, []ids.Ino] = "purge.lingering"
 
-func (s Service) findLingering(ctx context.Context) ([]ids.Ino, error) {
+type lingeringRequest struct {
+	Subs []ids.Subgroup // the group's data shards
+	By   hlc.Timestamp
+}
+
+func (s Service) findLingering(ctx context.Context, freeBy hlc.Timestamp) ([]ids.Ino, error) {
 	if s.Router.Format() < dataformat.EndTimes { // a replica may be of release 0.2.0
 		return nil, nil
 	}
-	answers, err := askDataOwners(ctx, s.Router, lingeringMethod, func(subs []ids.Subgroup) []ids.Subgroup { return subs })
+	answers, err := askDataOwners(ctx, s.Router, lingeringMethod, func(subs []ids.Subgroup) lingeringRequest {
+		return lingeringRequest{subs, freeBy}
+	})
 	return slices.Concat(answers...), err
 }
 
-func serveLingering(ctx context.Context, r *group.Replica, subs []ids.Subgroup) (files []ids.Ino, _ error) {
-	if err := catchUp(ctx, r, subs); err != nil {
+func (s Service) serveLingering(ctx context.Context, r *group.Replica, q lingeringRequest) (files []ids.Ino, _ error) {
+	if err := catchUp(ctx, r, q.Subs); err != nil {
 		return nil, err
 	}
-	for _, sub := range subs {
+	var unfreed []ids.Ino
+	for _, sub := range q.Subs {
 		files = append(files, contents.Lingering(r.Index.At(sub, hlc.Latest))...)
+		unfreed = append(unfreed, contents.Unfreed(r.Index.At(sub, hlc.Latest), q.By)...)
+	}
+	if err := r.Index.Err(); err != nil || len(unfreed) == 0 {
+		return files, err
+	}
+	for _, ino := range unfreed {
+		if err := s.collector(r).Free(ctx, ino, q.By); err != nil {
+			return nil, err
+		}
+	}
+	return files, awaitDeletions(ctx, r, q.Subs)
+}
+
+// replacedMethod returns the files of those stays for which contents.HadReplaced holds.
+const replacedMethod remote.Method[replacedRequest, []ids.Ino] = "purge.replaced"
+
+type replacedRequest struct {
+	Subs  []ids.Subgroup // the group's data shards
+	Stays []stay
+}
+
+// keepReplaced drops the stays that have left nothing to erase, because the file has taken all of its data along.
+// Most lost entries are of that kind: a program has written a file under a temporary name, and renamed the file.
+func (s Service) keepReplaced(ctx context.Context, stays []stay) ([]stay, error) {
+	if s.Router.Format() < dataformat.EndTimes { // a replica may be of release 0.2.0
+		return stays, nil
+	}
+	asked := slices.DeleteFunc(slices.Clone(stays), func(st stay) bool { return st.isLast })
+	hadReplaced := map[ids.Ino]bool{}
+	for batch := range slices.Chunk(asked, retain.MaxPurge) {
+		answers, err := askDataOwners(ctx, s.Router, replacedMethod, func(subs []ids.Subgroup) replacedRequest {
+			return replacedRequest{subs, batch}
+		})
+		if err != nil {
+			return nil, err
+		}
+		for _, ino := range slices.Concat(answers...) {
+			hadReplaced[ino] = true
+		}
+	}
+	return slices.DeleteFunc(stays, func(st stay) bool { return !st.isLast && !hadReplaced[st.Ino] }), nil
+}
+
+func serveReplaced(ctx context.Context, r *group.Replica, q replacedRequest) (files []ids.Ino, _ error) {
+	if err := catchUp(ctx, r, q.Subs); err != nil {
+		return nil, err
+	}
+	for _, s := range q.Stays {
+		sub := ids.ShardOf(s.Ino, r.Engine.DataShards())
+		if slices.Contains(q.Subs, sub) && contents.HadReplaced(r.Index, sub, s.Ino, s.Since, s.Until) {
+			files = append(files, s.Ino)
+		}
 	}
 	return files, r.Index.Err()
 }
 
-// findStored returns the files of scanStrays, unless the directories of the plan have all of their history.
-func (p *plan) findStored() []ids.Ino {
-	if !p.metHorizon {
-		return nil
-	}
-	return slices.Collect(maps.Keys(p.scanStrays()))
-}
-
-// scanStrays returns the deleted files that history retains without any entry, and for each a
-// timestamp at which the file existed. It reads the past versions of all inodes.
-func (p *plan) scanStrays() map[ids.Ino]hlc.Timestamp {
-	filter := p.newFilter()
-	found := map[ids.Ino]hlc.Timestamp{}
-	var examined ids.Ino // the versions of an inode are adjacent
-	p.x.Superseded(ids.Namespace, namespace.InodeKey(0), namespace.InodeKey(math.MaxUint64), func(v index.Version) bool {
-		ino := namespace.Owner(v.Key)
-		if ino == examined {
-			return true
-		}
-		inode, _ := namespace.DecodeInode(v.Value)
-		row := retain.Row{Ino: ino, Key: v.Key, Since: v.Since, Until: v.Until}
-		if inode.Type() != namespace.Regular || inode.Nlink == 0 || !filter.Keeps(row) {
-			return true
-		}
-		examined = ino
-		if !p.exists(ino) && p.isNameless(filter, ino) {
-			found[ino] = v.Until - 1
-		}
-		return true
-	})
-	return found
-}
-
-// retainedStrays returns the number of strays that history retains. The others have expired, and are no news.
+// retainedStrays returns the number of strays that history retains, and that are not among the plan's files.
 func (p *plan) retainedStrays() (count int) {
-	for retained := range maps.Values(p.strays) {
-		if retained {
+	for ino, s := range p.strays {
+		if s.isRetained && p.files[ino] == 0 {
 			count++
 		}
 	}
@@ -235,7 +310,7 @@ func (p *plan) retainedStrays() (count int) {
 
 // isNameless reports whether no retained path leads to a file, and neither the plan nor an earlier purge has taken it.
 func (p *plan) isNameless(filter *retain.Filter, ino ids.Ino) bool {
-	return p.files[ino] == 0 && !p.isReachable(filter, ino, 0, hlc.Latest) &&
+	return p.files[ino] == 0 && !p.hasName(ino) && !p.isReachable(filter, ino, 0, hlc.Latest) &&
 		!retain.RulesOf(p.names()).Purged(ino, hlc.Latest)
 }
 
@@ -250,15 +325,16 @@ func (p *plan) hasName(ino ids.Ino) bool {
 }
 
 // isReachable reports whether a retained path may lead to an inode at some time in [since, until). Such a path can
-// begin at any inode that has a name now.
+// begin at any directory that has a name now.
 func (p *plan) isReachable(filter *retain.Filter, ino ids.Ino, since, until hlc.Timestamp) bool {
-	if p.hasName(ino) {
-		return true
-	}
-	return slices.ContainsFunc(p.entriesOf(ino), func(e namespace.Entry) bool {
-		row := retain.Row{Ino: e.Dir, Key: namespace.DirentKey(e.Dir, e.Name), Since: e.Since, Until: e.Until}
-		from := max(since, e.Since)
-		to := min(until, e.Until)
-		return from < to && filter.Keeps(row) && p.isReachable(filter, e.Dir, from, to)
+	return slices.ContainsFunc(entriesOf(p.x, ino), func(e namespace.Entry) bool {
+		part := rowOf(e)
+		part.Since = max(since, e.Since)
+		part.Until = min(until, e.Until)
+		if part.Since < part.Until && !filter.InSnapshot(part) {
+			part.Since = max(part.Since, retain.HorizonOf(p.names(), e.Dir).Stable, retain.HorizonOf(p.names(), ino).Stable)
+		}
+		return part.Since < part.Until && filter.Keeps(rowOf(e)) &&
+			(p.hasName(e.Dir) || p.isReachable(filter, e.Dir, part.Since, part.Until))
 	})
 }

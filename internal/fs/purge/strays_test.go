@@ -17,20 +17,29 @@ import (
 	"dfs/namespace/retain"
 )
 
-// discard gives some inodes a horizon at the present, and deletes the rows that are then not retained.
+// discard gives some inodes a horizon at the present.
 func (t *tree) discard(inos ...ids.Ino) {
-	trim := retain.Trim{Cutoff: t.now}
+	var horizons []retain.InodeHorizon
 	for _, ino := range inos {
-		trim.Inodes = append(trim.Inodes, retain.InodeHorizon{Ino: ino, Horizon: retain.Horizon{Before: t.now}})
+		horizons = append(horizons, retain.InodeHorizon{Ino: ino, Horizon: retain.Horizon{Before: t.now}})
 	}
-	t.do(trim)
-	filter := retain.RulesOf(t.x.At(ids.Namespace, t.now)).Filter()
-	sweep := t.x.Sweep(ids.Namespace, func(v index.Version) bool {
+	t.trim(horizons...)
+}
+
+func (t *tree) trim(horizons ...retain.InodeHorizon) {
+	t.do(retain.Trim{Cutoff: t.now, Inodes: horizons})
+	collect(t.T, t.x)
+}
+
+// collect deletes the rows of the namespace that are not retained.
+func collect(t *testing.T, x *index.Index) {
+	filter := retain.RulesOf(x.At(ids.Namespace, hlc.Latest)).Filter()
+	sweep := x.Sweep(ids.Namespace, func(v index.Version) bool {
 		return filter.Keeps(retain.Row{Ino: namespace.Owner(v.Key), Key: v.Key, Since: v.Since, Until: v.Until})
 	})
 	sweep.Complete = hlc.Latest
 	rows, _ := sweep.Next(1 << 20)
-	tx := t.x.Begin()
+	tx := x.Begin()
 	tx.DeleteRows(rows)
 	if err := tx.Commit(); err != nil {
 		t.Fatal(err)
@@ -78,12 +87,12 @@ func TestStrays(t *testing.T) {
 
 	for path, want := range map[string][]ids.Ino{
 		"shared/secret":        {secret, stray, nestedStray},
-		"shared/erased/secret": {secret, stray, nestedStray},
+		"shared/erased/secret": {stray, nestedStray},
 		"intact/aside":         {moved},
 	} {
 		var got []ids.Ino
-		p := newPlan(tr.x, path)
-		p.addSuspects(nil, nil, p.findStored())
+		p := planOf(tr.x, path)
+		p.addSuspects(nil, nil, p.guessStays())
 		for _, f := range p.purged() {
 			got = append(got, f.Ino)
 		}
@@ -114,13 +123,13 @@ func TestOrphansWithoutEntries(t *testing.T) {
 	moved := tr.create(a, "moved", namespace.Regular)
 	tr.move(a, "moved", b, "moved")
 	tr.do(namespace.Unlink{Parent: b, Name: "moved"})
-	tr.discard(a, b, stage)
+	tr.discard(a, inA, b, stage, moved)
 	for path, want := range map[string]struct{ files, suspects []ids.Ino }{
 		"a":     {files: []ids.Ino{inA}, suspects: []ids.Ino{moved}},
 		"a/f":   {suspects: []ids.Ino{inA, moved}},
 		"b/x/y": {},
 	} {
-		p := newPlan(tr.x, path)
+		p := planOf(tr.x, path)
 		suspects := p.addOrphans()
 		files := slices.Collect(maps.Keys(p.files))
 		if !slices.Equal(files, want.files) || !slices.Equal(suspects, want.suspects) {
@@ -168,8 +177,8 @@ func TestReadableFilesAreNoStrays(t *testing.T) {
 	pinnedAt := tr.now
 	tr.do(namespace.Unlink{Parent: other, Name: "pinned"})
 	shown := tr.create(dir, "shown", namespace.Regular)
-	p := newPlan(tr.x, "secret")
-	beside := newPlan(tr.x, "other/secret")
+	p := planOf(tr.x, "secret")
+	beside := planOf(tr.x, "other/secret")
 
 	tr.do(retain.Snapshot{Dir: dir, Name: "s"})
 	tr.do(namespace.Unlink{Parent: dir, Name: "shown"})
@@ -180,7 +189,7 @@ func TestReadableFilesAreNoStrays(t *testing.T) {
 	tr.do(retain.Thin{Now: tr.now})
 	tr.discard(dir)
 	for p, open := range map[*plan]int{p: 0, beside: 1} {
-		p.addSuspects(nil, []ids.Ino{shown}, []ids.Ino{pinned})
+		p.addSuspects(nil, []ids.Ino{shown, pinned}, nil)
 		if len(p.strays) != 0 || p.open != open {
 			t.Errorf("the plan for %s has the strays %v and %d open ones", p.path, p.strays, p.open)
 		}
@@ -200,18 +209,16 @@ func TestPurgeThatMissedStray(t *testing.T) {
 		tr.do(retain.Purge{PurgeRequest: retain.PurgeRequest{ID: id, Origin: 1, Path: path}, Files: files})
 		tr.do(retain.ReportErasure{Node: 1, Purges: id, Nodes: []ids.NodeID{1}})
 	}
-	missed := func() []retain.PurgeRecord {
-		return withStrays(tr.x, retain.PurgeRecords(tr.x.At(ids.Namespace, tr.now)))
-	}
+	missed := func() map[uint64][]stay { return findEarlyStays(tr.x, sortedRecords(tr.x.At(ids.Namespace, tr.now))) }
 	purge(1, "d")
 	purge(2, "elsewhere")
 	tr.format = dataformat.EndTimes
 	purge(3, "d/of a later release")
-	if got := missed(); len(got) != 1 || got[0].Number != 1 {
+	if got := missed(); len(got) != 1 || len(got[1]) != 1 {
 		t.Errorf("the incomplete purges are %+v", got)
 	}
 	for path, want := range map[string]bool{"d": false, "d/of a later release": false, "d/mistyped": true} {
-		if got := newPlan(tr.x, path).isVain(); got != want {
+		if got := planOf(tr.x, path).isVain(); got != want {
 			t.Errorf("the plan for %s is vain: %v", path, got)
 		}
 	}
@@ -233,9 +240,9 @@ func TestStrayBesidePinOfAll(t *testing.T) {
 	tr.do(namespace.Unlink{Parent: dir, Name: "secret"})
 	tr.do(namespace.Reap{Inos: []ids.Ino{secret}})
 	tr.discard(dir)
-	p := newPlan(tr.x, "d")
-	p.addSuspects(nil, nil, p.findStored())
-	if len(retain.ExpiredPins(p.names())) != 1 || !p.strays[secret] {
+	p := planOf(tr.x, "d/secret")
+	p.addSuspects(nil, nil, p.guessStays())
+	if len(retain.ExpiredPins(p.names())) != 1 || !p.strays[secret].isRetained {
 		t.Errorf("the strays are %v, beside the pins %v", p.strays, retain.ExpiredPins(p.names()))
 	}
 }
@@ -252,7 +259,7 @@ func TestOrphanFromLostDirectory(t *testing.T) {
 	tr.do(namespace.Unlink{Parent: c, Name: "secret"})
 	tr.discard(b, c, stage)
 	for path, want := range map[string][]ids.Ino{"b": {secret}, "intact": nil} {
-		if got := newPlan(tr.x, path).addOrphans(); !slices.Equal(got, want) {
+		if got := planOf(tr.x, path).addOrphans(); !slices.Equal(got, want) {
 			t.Errorf("the suspects for %s are %v, want %v", path, got, want)
 		}
 	}

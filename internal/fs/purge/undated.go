@@ -132,28 +132,45 @@ func serveMissed(_ context.Context, r *group.Replica, q freedRequest) (missed []
 	return missed, r.Index.Err()
 }
 
-// findIncomplete returns the numbers of the purges that must be repeated, among records in ascending order. r has
-// the namespace. The nodes complete all other purges of release 0.2.0 by themselves, but these need more history
-// erased than the user has agreed to.
-func (s Service) findIncomplete(
-	ctx context.Context, r *group.Replica, records []retain.PurgeRecord,
-) (incomplete map[uint64]bool, _ error) {
-	ctx, cancel := s.Router.Scheduler().WithTimeout(ctx, missedTimeout)
-	defer cancel()
-	incomplete = map[uint64]bool{}
-	for batch := range slices.Chunk(retain.PartlyPurged(r.Index.At(ids.Namespace, hlc.Latest)), sharingBatch) {
+// findMissed returns those of some purged files whose purge has left undated bytes in chunks.
+func (s Service) findMissed(ctx context.Context, files []retain.PurgedFile) (missed []ids.Ino, _ error) {
+	for batch := range slices.Chunk(files, sharingBatch) {
 		answers, err := askDataOwners(ctx, s.Router, missedMethod, func(subs []ids.Subgroup) freedRequest {
 			return freedRequest{Subs: subs, Files: batch}
 		})
 		if err != nil {
 			return nil, err
 		}
-		for _, ino := range slices.Concat(answers...) {
-			incomplete[lastPurgeOf(r.Index, records, ino).Number] = true
-		}
+		missed = append(missed, slices.Concat(answers...)...)
 	}
-	for _, p := range withStrays(r.Index, records) {
-		incomplete[p.Number] = true
+	return missed, nil
+}
+
+// findIncomplete returns the numbers of the purges that must be repeated, among records in ascending order. r has
+// the namespace. The nodes complete all other purges of release 0.2.0 by themselves, but these need more history
+// erased than the user has agreed to.
+func (s Service) findIncomplete(
+	ctx context.Context, r *group.Replica, records []retain.PurgeRecord,
+) (incomplete map[uint64]bool, _ error) {
+	suspected := findEarlyStays(r.Index, records)
+	ctx, cancel := s.Router.Scheduler().WithTimeout(ctx, missedTimeout)
+	defer cancel()
+	missed, err := s.findMissed(ctx, retain.PartlyPurged(r.Index.At(ids.Namespace, hlc.Latest)))
+	if err != nil {
+		return nil, err
+	}
+	incomplete = map[uint64]bool{}
+	for _, ino := range missed {
+		incomplete[lastPurgeOf(r.Index, records, ino).Number] = true
+	}
+	for _, number := range slices.Sorted(maps.Keys(suspected)) {
+		stays, err := s.keepReplaced(ctx, suspected[number])
+		if err != nil {
+			return nil, err
+		}
+		if len(stays) > 0 {
+			incomplete[number] = true
+		}
 	}
 	return incomplete, nil
 }
@@ -169,39 +186,52 @@ func lastPurgeOf(x *index.Index, records []retain.PurgeRecord, ino ids.Ino) reta
 	return records[i]
 }
 
-// addUnfinished adds the files that an earlier purge of the path has taken in part, if history has forgotten since
+// addUnfinished adds the files of which an earlier purge of the path has missed bytes, if history has forgotten since
 // that they were there. Otherwise nobody could repeat a purge that is incomplete.
-func (p *plan) addUnfinished() {
+func (s Service) addUnfinished(ctx context.Context, p *plan) error {
 	records := sortedRecords(p.names())
-	if !slices.ContainsFunc(records, func(record retain.PurgeRecord) bool { return record.Path == p.path }) {
-		return
+	isSame := func(record retain.PurgeRecord) bool { return record.Path == p.path }
+	if s.Router.Format() < dataformat.EndTimes || !slices.ContainsFunc(records, isSame) {
+		return nil
 	}
-	for _, f := range retain.PartlyPurged(p.names()) {
-		if p.files[f.Ino] == 0 && lastPurgeOf(p.x, records, f.Ino).Path == p.path && p.hasName(f.Ino) {
+	files := slices.DeleteFunc(retain.PartlyPurged(p.names()), func(f retain.PurgedFile) bool {
+		return p.files[f.Ino] != 0 || !isSame(lastPurgeOf(p.x, records, f.Ino)) || !p.hasName(f.Ino)
+	})
+	missed, err := s.findMissed(ctx, files)
+	for _, f := range files {
+		if slices.Contains(missed, f.Ino) {
 			p.files[f.Ino] = f.Before
 		}
 	}
+	return err
 }
 
-// withStrays returns the purges from before dataformat.EndTimes that may have missed a stray which history still
-// retains. Release 0.2.0 did not look for strays.
-func withStrays(x *index.Index, records []retain.PurgeRecord) (missed []retain.PurgeRecord) {
-	names := x.At(ids.Namespace, hlc.Latest)
-	early := retain.EarlyPurges(names)
-	if early == 0 || retain.GetBudget(names).Cutoff == 0 {
-		return nil
-	}
-	all := plan{x: x}
-	oldest := slices.Min(slices.AppendSeq([]hlc.Timestamp{hlc.Latest}, maps.Values(all.scanStrays())))
+// findEarlyStays returns the stays that the purges from before dataformat.EndTimes may have missed, by the number of
+// the purge. Release 0.2.0 did not look for lost entries. Only the last purge of a path counts, because a later one
+// has taken those stays, or has its own record of what it has spared. records is in ascending order.
+func findEarlyStays(x *index.Index, records []retain.PurgeRecord) map[uint64][]stay {
+	early := retain.EarlyPurges(x.At(ids.Namespace, hlc.Latest))
+	last := map[string]uint64{}
 	for _, record := range records {
-		if record.Number > early || record.At < oldest {
+		last[record.Path] = record.Number
+	}
+	found := map[uint64][]stay{}
+	var lost lostEntries
+	for _, record := range records {
+		if record.Number > early || record.Number != last[record.Path] {
 			continue
 		}
-		p, dirs := planPath(x, record.Path)
-		p.addTrees(dirs)
-		if p.metHorizon {
-			missed = append(missed, record)
+		p := newPlan(x, record.Path)
+		p.addTrees(p.followPath())
+		if p.lostUntil != 0 && lost == nil {
+			lost = findLostEntries(x)
+		}
+		p.lost = lost
+		for _, s := range p.guessStays() {
+			if s.Since < record.At {
+				found[record.Number] = append(found[record.Number], s)
+			}
 		}
 	}
-	return missed
+	return found
 }

@@ -2,7 +2,6 @@ package purge
 
 import (
 	"log/slog"
-	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -60,6 +59,14 @@ func (u *upgrade) do(sub ids.Subgroup, op interface{ Encode() []byte }, data []b
 	return result
 }
 
+func (u *upgrade) create(dir ids.Ino, name string, typ namespace.Type) ids.Ino {
+	u.Helper()
+	result := u.do(ids.Namespace, namespace.Create{Parent: dir, Name: name, Mode: typ.Mode()}, nil)
+	created, err := namespace.DecodeCreateResult(result.Body)
+	u.must(err)
+	return created.Ino
+}
+
 // incomplete returns the numbers of the purges that the list calls incomplete.
 func (u *upgrade) incomplete() map[uint64]bool {
 	u.Helper()
@@ -73,10 +80,7 @@ func (u *upgrade) incomplete() map[uint64]bool {
 func TestIncompletePurge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		u := newUpgrade(t)
-		create := namespace.Create{Parent: ids.RootIno, Name: "secret", Mode: namespace.Regular.Mode()}
-		created, err := namespace.DecodeCreateResult(u.do(ids.Namespace, create, nil).Body)
-		u.must(err)
-		file := created.Ino
+		file := u.create(root, "secret", namespace.Regular)
 		home := ids.ShardOf(file, 2)
 		const size = 100 // extents, which are too many for a Truncate to delete
 		chunk := contents.Chunk{Shard: 3 - home}
@@ -90,6 +94,7 @@ func TestIncompletePurge(t *testing.T) {
 		aside := namespace.Rename{OldParent: ids.RootIno, OldName: "secret", NewParent: ids.RootIno, NewName: "aside"}
 		departed := u.do(ids.Namespace, aside, nil).Timestamp
 		for remaining := true; remaining; time.Sleep(time.Second) {
+			var err error
 			remaining, err = u.collector(u.replica).Collect(t.Context(), home)
 			u.must(err)
 		}
@@ -100,8 +105,14 @@ func TestIncompletePurge(t *testing.T) {
 		if got := u.incomplete(); len(got) != 1 || !got[1] {
 			t.Fatalf("the incomplete purges are %v", got)
 		}
+		// The purge can be repeated after history has forgotten that the file was at its path.
+		now := u.replica.Engine.Progress().Time
+		horizon := retain.Horizon{Before: now, Stable: now}
+		horizons := []retain.InodeHorizon{{Ino: root, Horizon: horizon}, {Ino: file, Horizon: horizon}}
+		u.do(ids.Namespace, retain.Expire{Cutoff: now, Inodes: horizons}, nil)
+		collect(t, u.replica.Index)
 		request.ID++
-		_, err = u.run(t.Context(), u.replica, RunRequest{PurgeRequest: request})
+		_, err := u.run(t.Context(), u.replica, RunRequest{PurgeRequest: request})
 		u.must(err)
 		if got := u.incomplete(); len(got) != 0 {
 			t.Errorf("after another purge, the incomplete ones are %v", got)
@@ -127,21 +138,4 @@ func TestNoFileBesideUndatedSnapshot(t *testing.T) {
 			t.Errorf("in a cluster that has never had a chunk, the advice is %q", got)
 		}
 	})
-}
-
-// A purge can be repeated after history has forgotten that a file was at its path.
-func TestRepeatedPurgeOfForgottenEntry(t *testing.T) {
-	tr := newTree(t)
-	dir := tr.create(root, "d", namespace.Directory)
-	file := tr.create(dir, "secret", namespace.Regular)
-	purged := []retain.PurgedFile{{Ino: file, Before: tr.move(dir, "secret", root, "aside")}}
-	tr.do(retain.Purge{PurgeRequest: retain.PurgeRequest{ID: 1, Origin: 1, Path: "d/secret"}, Files: purged})
-	tr.discard(dir)
-	for path, want := range map[string][]retain.PurgedFile{"d/secret": purged, "d/other": nil} {
-		p := newPlan(tr.x, path)
-		p.addUnfinished()
-		if !slices.Equal(p.purged(), want) {
-			t.Errorf("the plan for %s has %v, want %v", path, p.purged(), want)
-		}
-	}
 }

@@ -212,8 +212,10 @@ func (y *chronicle) Pass(d time.Duration) {
 	}
 }
 
-// Troubled implements histories.Cluster.
-func (y *chronicle) Troubled() bool { return y.now() < y.troubledUntil }
+// Troubled implements histories.Cluster. One fault may fill the disks several times, for longer than troubleTime.
+func (y *chronicle) Troubled() bool {
+	return y.now() < y.troubledUntil || y.filledUntil != 0 && y.now() < y.filledUntil+time.Second
+}
 
 // Recover implements histories.Cluster. The operations of a process that has ended may be on their way until
 // its successor has reached each group.

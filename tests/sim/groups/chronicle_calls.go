@@ -530,15 +530,16 @@ func (y *chronicle) Complete(at hlc.Timestamp) (moment hlc.Timestamp, err error)
 }
 
 // Purge implements histories.Commands.
-func (y *chronicle) Purge(p string) (losesUntil hlc.Timestamp, err error) {
+func (y *chronicle) Purge(p string) (result histories.PurgeResult, err error) {
 	k := y.job.mount
 	req := mountcall.PurgeRequest{Path: p, ID: y.rng.Uint64() | 1}
 	call := func(c *fscommand.Call, dryRun bool) error {
 		req.DryRun = dryRun
 		plan, err := fscommand.Purge(c, purge.Client{Router: k.router}, req)
 		for _, shared := range plan.Shared {
-			losesUntil = max(losesUntil, shared.LosesUntil)
+			result.LosesUntil = max(result.LosesUntil, shared.LosesUntil)
 		}
+		result.Incomplete = plan.OpenStrays+plan.ShownStrays > 0
 		return err
 	}
 	err = y.query(func(c *fscommand.Call) error {
@@ -551,7 +552,7 @@ func (y *chronicle) Purge(p string) (losesUntil hlc.Timestamp, err error) {
 		}
 		return call(c, false)
 	})
-	return losesUntil, err
+	return result, err
 }
 
 // Erased implements histories.Commands.
