@@ -99,3 +99,18 @@ func TestErasuresAreCountedAgain(t *testing.T) {
 		}
 	}
 }
+
+// A copy that goes back to before a purge takes no more of a removed file than the purge did.
+func TestRevertOfPartialPurge(t *testing.T) {
+	h := newWithRoot(t)
+	file := h.create(Create{Parent: ids.RootIno, Name: "f", Mode: Regular.Mode()})
+	bound := h.now
+	h.must(Unlink{Parent: ids.RootIno, Name: "f"})
+	at := h.now
+	want := retain.PurgedFile{Ino: file, Before: bound, Partly: true}
+	h.must(retain.Purge{Files: []retain.PurgedFile{want}})
+	ops := NewRevert(h.x.At(ids.Namespace, at), h.r(), 0, at).Discards(nil)
+	if got := ops[len(ops)-1].(retain.Purge).Files; !slices.Equal(got, []retain.PurgedFile{want}) {
+		t.Errorf("the revert purges %+v", got)
+	}
+}

@@ -206,6 +206,9 @@ func (p *plan) addLost() {
 type stay struct {
 	Ino          ids.Ino
 	Since, Until hlc.Timestamp
+	// Next is the first retained timestamp from Until on. A row that has ended during the stay may seem to
+	// last up to there; see plan.endOf.
+	Next hlc.Timestamp
 
 	isLast bool // history has no later name of the file, so all of the file's data has ended here
 	isFar  bool // the stay takes a directory at the path, where history knows only files
@@ -235,6 +238,7 @@ func (p *plan) guessStays() (stays []stay) {
 			continue
 		}
 		s.Since = retained.First(max(guess.arrived[ino], p.files[ino], horizon.Before))
+		s.Next = retained.First(s.Until)
 		s.isLast = !p.hasName(ino) && !p.isReachable(filter, ino, s.Until, hlc.Latest)
 		if s.Since < s.Until || s.isLast {
 			stays = append(stays, s)

@@ -9,12 +9,14 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"dfs/internal/api/mountcall"
 	"dfs/internal/fs/contents"
 	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/namespace/retain"
 	"dfs/tests/testenv"
@@ -175,7 +177,7 @@ func TestLostEntries(t *testing.T) {
 			top := tr.anyPath(1 + hlc.Timestamp(rng.Int64N(int64(tr.now))))
 			p := planOf(tr.x, top)
 			stays := p.guessStays()
-			p.addSuspects(nil, nil, stays)
+			p.addNameless(nil, nil, stays)
 			p.addStays(stays, true)
 			fail := func(format string, args ...any) {
 				tr.log(p)
@@ -321,4 +323,26 @@ func TestPurgeFreesForgottenData(t *testing.T) {
 			t.Errorf("the secret still awaits Prune, after %+v, %v", reply, err)
 		}
 	})
+}
+
+// PG1: in thinned history, the versions of a file seem to last into the time under its next name.
+func TestLostEntryInThinnedHistory(t *testing.T) {
+	tr := newTree(t)
+	hour := hlc.Timestamp(time.Hour)
+	tr.now = 10*hour - 10
+	tr.do(retain.SetPolicy{Policy: retention.Policy{All: time.Minute, Thin: []retention.Tier{{Every: time.Hour, For: 24 * time.Hour}}}})
+	d := tr.create(root, "d", namespace.Directory)
+	file := tr.create(d, "secret", namespace.Regular)
+	tr.now = 10*hour + 10
+	tr.move(d, "secret", root, "f")
+	tr.do(namespace.SetXattr{Ino: file, Name: "user.a"})
+	tr.now = 11*hour + hour/2
+	tr.do(retain.Thin{Now: tr.now})
+	tr.discard(d)
+	p := planOf(tr.x, "d/secret")
+	stays := p.guessStays()
+	p.addStays(stays, true)
+	if len(stays) != 1 || stays[0].Since != 10*hour || stays[0].Next != 11*hour || p.strays[file].before == 0 {
+		t.Errorf("the stays are %+v, and the strays %v", stays, p.strays)
+	}
 }

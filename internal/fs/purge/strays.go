@@ -56,14 +56,14 @@ func (s Service) addStrays(ctx context.Context, r *group.Replica, p *plan, dryRu
 	if err != nil {
 		return err
 	}
-	p.addSuspects(orphans, lingering, stays)
+	p.addNameless(orphans, lingering, stays)
 	p.addStays(stays, s.Router.Format() >= dataformat.EndTimes)
 	return nil
 }
 
-// addSuspects adds those of some files that are deleted and nameless, and counts the open ones that may have been at
+// addNameless adds those of some files that are deleted and nameless, and counts the open ones that may have been at
 // the path.
-func (p *plan) addSuspects(orphans, lingering []ids.Ino, stays []stay) {
+func (p *plan) addNameless(orphans, lingering []ids.Ino, stays []stay) {
 	deleted := map[ids.Ino]bool{} // whether history retains each
 	for _, ino := range orphans {
 		if p.exists(ino) {
@@ -105,7 +105,7 @@ func (p *plan) addSuspects(orphans, lingering []ids.Ino, stays []stay) {
 }
 
 // addStays takes the files of some stays up to the end of the stay, if nobody can read those versions. Without
-// canTake, it spares them all. It leaves the nameless files to addSuspects.
+// canTake, it spares them all. It leaves the nameless files to addNameless.
 func (p *plan) addStays(stays []stay, canTake bool) {
 	filter := p.newFilter()
 	pins := retain.ExpiredPins(p.names())
@@ -291,7 +291,7 @@ func serveReplaced(ctx context.Context, r *group.Replica, q replacedRequest) (fi
 	}
 	for _, s := range q.Stays {
 		sub := ids.ShardOf(s.Ino, r.Engine.DataShards())
-		if slices.Contains(q.Subs, sub) && contents.HadReplaced(r.Index, sub, s.Ino, s.Since, s.Until) {
+		if slices.Contains(q.Subs, sub) && contents.HadReplaced(r.Index, sub, s.Ino, s.Since, s.Next) {
 			files = append(files, s.Ino)
 		}
 	}
@@ -332,7 +332,9 @@ func (p *plan) isReachable(filter *retain.Filter, ino ids.Ino, since, until hlc.
 		part.Since = max(since, e.Since)
 		part.Until = min(until, e.Until)
 		if part.Since < part.Until && !filter.InSnapshot(part) {
-			part.Since = max(part.Since, retain.HorizonOf(p.names(), e.Dir).Stable, retain.HorizonOf(p.names(), ino).Stable)
+			_, retained := retain.Retained(p.names())
+			stable := max(retain.HorizonOf(p.names(), e.Dir).Stable, retain.HorizonOf(p.names(), ino).Stable)
+			part.Since = retained.First(max(part.Since, stable))
 		}
 		return part.Since < part.Until && filter.Keeps(rowOf(e)) &&
 			(p.hasName(e.Dir) || p.isReachable(filter, e.Dir, part.Since, part.Until))

@@ -92,7 +92,7 @@ func TestStrays(t *testing.T) {
 	} {
 		var got []ids.Ino
 		p := planOf(tr.x, path)
-		p.addSuspects(nil, nil, p.guessStays())
+		p.addNameless(nil, nil, p.guessStays())
 		for _, f := range p.purged() {
 			got = append(got, f.Ino)
 		}
@@ -189,7 +189,7 @@ func TestReadableFilesAreNoStrays(t *testing.T) {
 	tr.do(retain.Thin{Now: tr.now})
 	tr.discard(dir)
 	for p, open := range map[*plan]int{p: 0, beside: 1} {
-		p.addSuspects(nil, []ids.Ino{shown, pinned}, nil)
+		p.addNameless(nil, []ids.Ino{shown, pinned}, nil)
 		if len(p.strays) != 0 || p.open != open {
 			t.Errorf("the plan for %s has the strays %v and %d open ones", p.path, p.strays, p.open)
 		}
@@ -241,7 +241,7 @@ func TestStrayBesidePinOfAll(t *testing.T) {
 	tr.do(namespace.Reap{Inos: []ids.Ino{secret}})
 	tr.discard(dir)
 	p := planOf(tr.x, "d/secret")
-	p.addSuspects(nil, nil, p.guessStays())
+	p.addNameless(nil, nil, p.guessStays())
 	if len(retain.ExpiredPins(p.names())) != 1 || !p.strays[secret].isRetained {
 		t.Errorf("the strays are %v, beside the pins %v", p.strays, retain.ExpiredPins(p.names()))
 	}

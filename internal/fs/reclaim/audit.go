@@ -50,7 +50,7 @@ func (c Collector) auditFile(ctx context.Context, ino ids.Ino, subs []ids.Subgro
 	}
 	ctx, cancel := c.Router.Scheduler().WithTimeout(ctx, auditTimeout)
 	defer cancel()
-	suspects, err := c.findStray(ctx, ino, subs, hlc.Latest, c.Physical())
+	suspects, err := c.findLeaked(ctx, ino, subs, hlc.Latest, c.Physical())
 	if err != nil || len(suspects) == 0 {
 		return 0, err
 	}
@@ -58,12 +58,12 @@ func (c Collector) auditFile(ctx context.Context, ino ids.Ino, subs []ids.Subgro
 	if err != nil {
 		return 0, err
 	}
-	stray, err := c.findStray(ctx, ino, subs, at, at)
+	leaked, err := c.findLeaked(ctx, ino, subs, at, at)
 	if err != nil {
 		return 0, err
 	}
-	ranges := make([]contents.UnattachedRange, len(stray)) // nobody knows their end times
-	for i, piece := range stray {
+	ranges := make([]contents.UnattachedRange, len(leaked)) // nobody knows their end times
+	for i, piece := range leaked {
 		ranges[i].FileRange = contents.FileRange{Ino: ino, ChunkRange: piece.ChunkRange}
 	}
 	punched, err := c.punch(ctx, ranges)
@@ -73,11 +73,11 @@ func (c Collector) auditFile(ctx context.Context, ino ids.Ino, subs []ids.Subgro
 	return deleted, err
 }
 
-// findStray returns the ranges of a file's chunks in some shards that the home shard does not know at a
+// findLeaked returns the ranges of a file's chunks in some shards that the home shard does not know at a
 // timestamp, and whose chunks expire before now.
-func (c Collector) findStray(
+func (c Collector) findLeaked(
 	ctx context.Context, ino ids.Ino, subs []ids.Subgroup, at, now hlc.Timestamp,
-) (stray []contents.RemotePiece, err error) {
+) (leaked []contents.RemotePiece, err error) {
 	var stored, known []contents.RemotePiece
 	add := func(r contents.ChunkRange) bool {
 		known = append(known, contents.RemotePiece{ChunkRange: r})
@@ -96,7 +96,7 @@ func (c Collector) findStray(
 		if at == hlc.Latest {
 			return nil
 		}
-		// An extent that garbage collection has deleted during the read would make its bytes look stray.
+		// An extent that garbage collection has deleted during the read would make its bytes look leaked.
 		if err := c.Router.PeekLatest(ctx, ids.Namespace); err != nil {
 			return err
 		}
@@ -107,6 +107,6 @@ func (c Collector) findStray(
 	})
 	stripe.SortByChunk(stored)
 	stripe.SortByChunk(known)
-	stray = stripe.Subtract(stored, known)
-	return slices.DeleteFunc(stray, func(p contents.RemotePiece) bool { return p.Chunk.Expires() >= now }), err
+	leaked = stripe.Subtract(stored, known)
+	return slices.DeleteFunc(leaked, func(p contents.RemotePiece) bool { return p.Chunk.Expires() >= now }), err
 }
