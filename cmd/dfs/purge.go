@@ -102,9 +102,10 @@ type purgeReport struct {
 	Backup   *backupRemains  `json:"backup,omitempty"` // nil if the cluster has none
 
 	// These are as in mountcall.PurgeReply.
-	Strays      int `json:"strays,omitempty"`
-	OpenStrays  int `json:"open_strays,omitempty"`
-	ShownStrays int `json:"shown_strays,omitempty"`
+	Strays      int      `json:"strays,omitempty"`
+	OpenStrays  int      `json:"open_strays,omitempty"`
+	ShownStrays int      `json:"shown_strays,omitempty"`
+	LostNames   []string `json:"lost_names,omitempty"`
 }
 
 // backupRemains describes a backup, which a purge does not change.
@@ -188,9 +189,9 @@ func mountedPath(m mountcall.Mount, dir, path string) string {
 func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply) purgeReport {
 	report := purgeReport{
 		Path: t.Abs(), Files: r.Files, Deleted: r.Current,
-		Strays: r.Strays, OpenStrays: r.OpenStrays, ShownStrays: r.ShownStrays,
 		Omitted: r.Omitted, Unlisted: r.OmittedSiblings, Shared: []sharedReport{}, Siblings: []siblingReport{},
 	}
+	report.setStrays(t.Mount, r)
 	for _, s := range r.Siblings {
 		path := mountedPath(t.Mount, r.Dir, s.Path)
 		report.Siblings = append(report.Siblings, siblingReport{path, s.Kind, s.Exists, s.Included})
@@ -206,6 +207,16 @@ func newPurgeReport(t mountcall.Target, r mountcall.PurgeReply) purgeReport {
 		report.Shared = append(report.Shared, shared)
 	}
 	return report
+}
+
+func (r *purgeReport) setStrays(m mountcall.Mount, reply mountcall.PurgeReply) {
+	r.Strays = reply.Strays
+	r.OpenStrays = reply.OpenStrays
+	r.ShownStrays = reply.ShownStrays
+	r.LostNames = nil
+	for _, name := range reply.LostNames {
+		r.LostNames = append(r.LostNames, mountedPath(m, reply.Dir, name))
+	}
 }
 
 func (r purgeReport) includedSiblings(m mountcall.Mount) (all []mountcall.Target) {
@@ -270,8 +281,8 @@ func (r purgeReport) checkComplete() error {
 			"reading history; close them and purge again")
 	}
 	if r.ShownStrays > 0 {
-		advice = append(advice, "dfs purge --dry-run lists the files with a lost name; if one of them was at the path, "+
-			"move it aside and purge the listed path")
+		advice = append(advice, "the plan lists the files with a lost name by their newest paths; "+
+			"if one of them was at the path, move it aside and purge the listed path")
 	}
 	err := errs.New(errs.Busy, "the purge may be incomplete: it has spared %s", r.sparedText())
 	return hint.Add(err, "%s", strings.Join(advice, "; "))
@@ -297,9 +308,7 @@ func (e *env) runPurge(
 	if err != nil {
 		return nil, errs.Wrap(errs.KindOf(err), err, "the purge is incomplete, and can be repeated")
 	}
-	plan.Strays = done.Strays
-	plan.OpenStrays = done.OpenStrays
-	plan.ShownStrays = done.ShownStrays
+	plan.setStrays(t.Mount, done)
 	for deadline := time.Now().Add(flags.wait); ; time.Sleep(purgePollPeriod) {
 		audit, err := history.Purges(ctx, t.Mount, id)
 		if err != nil || len(audit.Records) == 0 {
@@ -346,6 +355,12 @@ func (r purgeReport) planText() string {
 	if r.OpenStrays+r.ShownStrays > 0 {
 		fmt.Fprintf(&b, "not erased: %s\n", r.sparedText())
 	}
+	for _, name := range r.LostNames {
+		fmt.Fprintf(&b, "  %s\n", describe.Path(name))
+	}
+	if more := r.ShownStrays - len(r.LostNames); more > 0 {
+		fmt.Fprintf(&b, "  and %d more\n", more)
+	}
 	return b.String() + r.Backup.text()
 }
 
@@ -361,9 +376,6 @@ func (r purgeReport) sparedText() string {
 }
 
 func (s sharedReport) effect() string {
-	if s.Relation == mountcall.LostName {
-		return "may have been at the path; keeps its history"
-	}
 	effect := "its history is erased too"
 	if s.Exists {
 		effect = "keeps its contents"

@@ -46,8 +46,9 @@ type PurgeReply struct {
 	// OpenStrays is the number of such files that the purge leaves, because a program may still have them open.
 	OpenStrays int `cbor:",omitempty"`
 	// ShownStrays is the number of those that it leaves, because it would destroy history that other paths show.
-	// Shared has their paths, as LostName.
-	ShownStrays int `cbor:",omitempty"`
+	// LostNames has the newest paths of the first of them.
+	ShownStrays int      `cbor:",omitempty"`
+	LostNames   []string `cbor:",omitempty"`
 	// Doubt, unless it is "", says what else the purge may miss. It is a clause for the user.
 	Doubt string `cbor:",omitempty"`
 }
@@ -84,7 +85,6 @@ const (
 	HardLink  Relation = "hard link" // the same file had both paths at once
 	OtherName Relation = "rename"    // the same file had the paths at different times
 	Copy      Relation = "copy"      // another file, which shares stored data
-	LostName  Relation = "lost name" // the file may have had the purged path, but history no longer tells
 )
 
 // Purges returns the audit records of purges, oldest first. Only an administrator may call it, on a

@@ -9,11 +9,12 @@
 //	PG1  A purge covers every regular file that stored history shows at or below the path, also in a
 //	     directory before that was moved there. Of the files that may have been there, it covers the
 //	     versions that nobody can read.
-//	PG2  A purge changes no current file outside the path, and no snapshot from after a file has left the
-//	     path. Nor does it change other history from after then, unless that is undated and the plan says so.
+//	PG2  A purge changes no current file outside the path. A file that still has a name loses no snapshot from
+//	     after it has left the path, and no other history from after then, unless that is undated and the plan
+//	     says so.
 //	     If a directory has left a name and returned to it, and history has dropped both events, the directory
 //	     counts as never having left.
 //	PG3  A purge covers all data that only the purged versions have used, however late its rows are deleted.
 //	PG4  If a purge leaves versions that a lost entry may have had at the path, its reply and its audit
-//	     record say so.
+//	     record say so. For a directory that may have had the path of a file, only the reply does.
 package purge

@@ -1,10 +1,13 @@
 package purge
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
+	"dfs/internal/fs/contents"
 	"dfs/internal/fs/reclaim"
+	"dfs/internal/leaf/dataformat"
 	"dfs/internal/leaf/errs"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
@@ -26,8 +29,8 @@ type freedRequest struct {
 	DatedSince hlc.Timestamp `cbor:",omitempty"`
 }
 
-// free prepares the purge of the files that keep a part of their history, and may change their Before. It returns the files that
-// lose history after their former Before.
+// free prepares the purge of the files that keep a part of their history, and may change their Before. It returns
+// the files that lose history after their former Before.
 //
 // Such a file loses the data that it had stopped using by its Before. But garbage collection only erases rows that are
 // deleted. Suppose that a file with a secret is emptied, moved aside and purged, all within a second. The secret
@@ -36,13 +39,13 @@ func (s Service) free(
 	ctx context.Context, r *group.Replica, files []retain.PurgedFile,
 ) (extended map[ids.Ino]hlc.Gap, _ error) {
 	names := r.Index.At(ids.Namespace, hlc.Latest)
-	var linked []*retain.PurgedFile
+	var partial []*retain.PurgedFile
 	for i, f := range files {
 		if inode, _ := namespace.Stat(names, f.Ino); inode.Nlink > 0 || f.Partly {
-			linked = append(linked, &files[i])
+			partial = append(partial, &files[i])
 		}
 	}
-	if len(linked) == 0 {
+	if len(partial) == 0 {
 		return nil, nil
 	}
 	datedSince, err := s.datedSince(ctx)
@@ -50,7 +53,7 @@ func (s Service) free(
 		return nil, err
 	}
 	extended = map[ids.Ino]hlc.Gap{}
-	for batch := range slices.Chunk(linked, retain.MaxPurge) {
+	for batch := range slices.Chunk(partial, retain.MaxPurge) {
 		var asked []retain.PurgedFile
 		for _, f := range batch {
 			asked = append(asked, *f)
@@ -113,6 +116,44 @@ func (s Service) serveFreed(ctx context.Context, r *group.Replica, q freedReques
 		}
 	}
 	return needed, awaitDeletions(ctx, r, q.Subs)
+}
+
+// forgottenMethod deletes the rows of all data in some shards that files had stopped using by a timestamp.
+const forgottenMethod remote.Method[forgottenRequest, struct{}] = "purge.forgotten"
+
+type forgottenRequest struct {
+	Subs []ids.Subgroup // the group's data shards
+	By   hlc.Timestamp
+}
+
+// freeForgotten deletes the rows of the data from the time for which history may have no trace of the path.
+//
+// Suppose that a file with a secret is emptied and moved away in a directory without history, and Prune is late.
+// Nothing leads from the path to the file any more. But the secret has expired, so the erasure that follows
+// any purge takes the secret once its rows are deleted (PG3).
+func (s Service) freeForgotten(ctx context.Context, p *plan) error {
+	if s.Router.Format() < dataformat.EndTimes { // a replica may be of release 0.2.0
+		return nil
+	}
+	_, retained := retain.Retained(p.names())
+	_, err := askDataOwners(ctx, s.Router, forgottenMethod, func(subs []ids.Subgroup) forgottenRequest {
+		return forgottenRequest{subs, max(p.lostUntil, retained.From)}
+	})
+	return err
+}
+
+func (s Service) serveForgotten(ctx context.Context, r *group.Replica, q forgottenRequest) (none struct{}, _ error) {
+	if err := catchUp(ctx, r, q.Subs); err != nil {
+		return none, err
+	}
+	for _, sub := range q.Subs {
+		for _, ino := range contents.Unfreed(r.Index.At(sub, hlc.Latest), q.By) {
+			if err := s.collector(r).Free(ctx, ino, q.By); err != nil {
+				return none, err
+			}
+		}
+	}
+	return none, cmp.Or(r.Index.Err(), awaitDeletions(ctx, r, q.Subs))
 }
 
 // awaitDeletions waits until no crash can bring back a row that has been deleted in some shards.

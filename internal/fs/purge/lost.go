@@ -9,6 +9,7 @@ import (
 	"dfs/internal/index"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/internal/leaf/retention"
 	"dfs/namespace"
 	"dfs/namespace/retain"
 )
@@ -35,11 +36,12 @@ type lostEntries map[ids.Ino][]lostEntry
 
 // A lostSearch finds the lost entries.
 type lostSearch struct {
-	x      *index.Index
-	names  index.Reader
-	filter *retain.Filter
-	lost   lostEntries
-	dirs   map[ids.Ino]bool // includes all directories that may have lost their own versions
+	x        *index.Index
+	names    index.Reader
+	filter   *retain.Filter
+	retained retention.Retained
+	lost     lostEntries
+	dirs     map[ids.Ino]bool // includes all directories that may have lost their own versions
 
 	examined ids.Ino           // the versions of an inode are adjacent
 	known    []namespace.Entry // the stored entries of examined
@@ -50,6 +52,7 @@ func findLostEntries(x *index.Index) lostEntries {
 	names := x.At(ids.Namespace, hlc.Latest)
 	s := lostSearch{x: x, names: names, filter: retain.RulesOf(names).Filter(), lost: lostEntries{}}
 	s.dirs = map[ids.Ino]bool{}
+	_, s.retained = retain.Retained(names)
 	cutoff := retain.GetBudget(names).Cutoff
 	x.Superseded(ids.Namespace, namespace.InodeKey(0), namespace.InodeKey(math.MaxUint64), func(v index.Version) bool {
 		if v.Since <= cutoff {
@@ -124,7 +127,7 @@ func (s *lostSearch) entriesOf(ino ids.Ino) []namespace.Entry {
 // isExact reports whether an entry has lasted for as long as it seems. An entry that only a snapshot has kept
 // may have ended earlier; see plan.endOf.
 func (s *lostSearch) isExact(e namespace.Entry, t namespace.Type) bool {
-	return e.Until > retain.HorizonOf(s.names, e.Dir).Before ||
+	return outlastsHorizon(s.names, rowOf(e)) ||
 		t == namespace.Directory && e.Until == rowEnd(s.x, namespace.DirentKey(e.Dir, e.Name), e.Since)
 }
 
@@ -156,7 +159,9 @@ func (s *lostSearch) addBeforeHorizon(dir ids.Ino) {
 	now, _ := namespace.Stat(s.names, dir)
 	switch {
 	case then.IsDir() && then.Nlink > 0:
-		s.addSpan(dir, then.Parent, horizon.Stable, horizon.Before)
+		if s.retained.Any(horizon.Stable, horizon.Before) { // otherwise then may be an earlier version
+			s.addSpan(dir, then.Parent, horizon.Stable, horizon.Before)
+		}
 		s.addSpan(dir, anywhere, hlc.Timestamp(then.Btime), horizon.Stable)
 	case now.IsDir() && now.Nlink > 0: // the version at the horizon has expired
 		s.addSpan(dir, anywhere, hlc.Timestamp(now.Btime), horizon.Stable)
@@ -211,7 +216,9 @@ type stay struct {
 	Next hlc.Timestamp
 
 	isLast bool // history has no later name of the file, so all of the file's data has ended here
-	isFar  bool // the stay takes a directory at the path, where history knows only files
+	// isFar says that the file may only have been below the path, while history knows no directory there. The user
+	// most likely means a file, so the purge merely warns if it has to spare such a stay.
+	isFar bool
 }
 
 // guessStays returns the stays that the plan would have too if each lost entry had had the right name, and that no

@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"path"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -32,6 +31,9 @@ type thinnedTree struct {
 
 func newThinnedTree(t *testing.T, rng *rand.Rand) *thinnedTree {
 	tr := &thinnedTree{newTree(t), rng, map[hlc.Timestamp]map[string]ids.Ino{}, map[ids.Ino]bool{root: true}}
+	if rng.IntN(2) == 0 {
+		tr.do(retain.SetPolicy{Policy: retention.Policy{All: 15, Thin: []retention.Tier{{Every: 12, For: 1000}}}})
+	}
 	tr.record()
 	for range 80 {
 		tr.step()
@@ -87,6 +89,9 @@ func (t *thinnedTree) step() {
 		t.try(namespace.Unlink{Parent: from, Name: path.Base(source)})
 	case n < 16 && t.rng.IntN(4) == 0:
 		t.try(retain.Snapshot{Dir: root, Name: name})
+	case n < 17:
+		t.do(retain.Thin{Now: t.now})
+		collect(t.T, t.x)
 	default:
 		t.thin()
 	}
@@ -117,7 +122,8 @@ func (t *thinnedTree) thin() {
 
 // hasHad reports whether an inode has ever had an entry.
 func (t *thinnedTree) hasHad(ino, dir ids.Ino, name string) bool {
-	return slices.ContainsFunc(entriesOf(t.whole, ino), func(e namespace.Entry) bool { return e.Dir == dir && e.Name == name })
+	isSame := func(e namespace.Entry) bool { return e.Dir == dir && e.Name == name }
+	return slices.ContainsFunc(entriesOf(t.whole, ino), isSame)
 }
 
 // log describes the history and a plan.
@@ -130,15 +136,20 @@ func (t *thinnedTree) log(p *plan) {
 	for _, ino := range slices.Sorted(maps.Keys(t.isDir)) {
 		t.Logf("the horizon of %d is %d", ino, retain.HorizonOf(p.names(), ino))
 	}
-	t.Logf("the lost entries up to %d are %v", p.lostUntil, strings.ReplaceAll(fmt.Sprint(p.lost), "1970-01-01T00:00:00.000000", ""))
+	_, retained := retain.Retained(p.names())
+	t.Logf("history retains %d, and has lost entries up to %d", retained, p.lostUntil)
+	for _, e := range slices.Concat(slices.Collect(maps.Values(p.lost))...) {
+		t.Logf("%d was in %d from %d to %d", e.Ino, e.Dir, e.Since, e.Until)
+	}
 }
 
 // departures returns when each file has last left a path, if the file's own history has a part of that stay.
 func (t *thinnedTree) departures(top string) map[ids.Ino]hlc.Timestamp {
 	left := map[ids.Ino]hlc.Timestamp{}
+	_, retained := retain.Retained(t.x.At(ids.Namespace, t.now))
 	for at, paths := range t.paths {
 		for name, ino := range paths {
-			isKept := at >= retain.HorizonOf(t.x.At(ids.Namespace, t.now), ino).Before
+			isKept := retained.Has(at) && at >= retain.HorizonOf(t.x.At(ids.Namespace, t.now), ino).Before
 			if !t.isDir[ino] && isKept && mountcall.Within(name, top) {
 				left[ino] = max(left[ino], at+1)
 			}
@@ -220,81 +231,125 @@ func TestLostEntries(t *testing.T) {
 	}
 }
 
-// thinnedCluster returns a cluster in which d has lost these entries, but the files have kept their history:
-//
-//   - d/moved has replaced a secret, and is now e/moved.
-//   - d/visitor has done the same, after it had come from e.
-//   - d/saved has been written under a temporary name.
-func thinnedCluster(t *testing.T) (_ *upgrade, files map[string]ids.Ino) {
-	u := newUpgrade(t)
-	u.Router.UseFormat(dataformat.EndTimes)
-	d := u.create(root, "d", namespace.Directory)
-	e := u.create(root, "e", namespace.Directory)
-	files = map[string]ids.Ino{
-		"moved":   u.create(d, "moved", namespace.Regular),
-		"visitor": u.create(e, "first", namespace.Regular),
-		"saved":   u.create(d, "temporary", namespace.Regular),
+func (u *upgrade) move(from ids.Ino, old string, to ids.Ino, name string) {
+	u.do(ids.Namespace, namespace.Rename{OldParent: from, OldName: old, NewParent: to, NewName: name}, nil)
+}
+
+// leak puts a secret into a file, and empties the file.
+func (u *upgrade) leak(file ids.Ino) {
+	u.do(ids.ShardOf(file, 2), contents.Write{Ino: file}, []byte("secret"))
+	u.do(ids.ShardOf(file, 2), contents.Truncate{Ino: file}, nil)
+}
+
+// discard is tree.discard.
+func (u *upgrade) discard(inos ...ids.Ino) {
+	trim := retain.Trim{Cutoff: u.replica.Engine.Progress().Time}
+	for _, ino := range inos {
+		horizon := namespace.NextHorizon(u.replica.Index, ino, trim.Cutoff)
+		trim.Inodes = append(trim.Inodes, retain.InodeHorizon{Ino: ino, Horizon: horizon})
 	}
-	move := func(from ids.Ino, old string, to ids.Ino, name string) hlc.Timestamp {
-		return u.do(ids.Namespace, namespace.Rename{OldParent: from, OldName: old, NewParent: to, NewName: name}, nil).Timestamp
-	}
-	move(e, "first", d, "visitor")
-	for _, name := range []string{"moved", "visitor", "saved"} {
-		u.do(ids.ShardOf(files[name], 2), contents.Write{Ino: files[name]}, []byte("secret"))
-	}
-	for _, name := range []string{"moved", "visitor"} {
-		u.do(ids.ShardOf(files[name], 2), contents.Truncate{Ino: files[name]}, nil)
-		move(d, name, e, name)
-	}
-	now := move(d, "temporary", d, "saved")
-	horizon := retain.InodeHorizon{Ino: d, Horizon: namespace.NextHorizon(u.replica.Index, d, now)}
-	u.do(ids.Namespace, retain.Trim{Cutoff: now, Inodes: []retain.InodeHorizon{horizon}}, nil)
-	collect(t, u.replica.Index)
-	return u, files
+	u.do(ids.Namespace, trim, nil)
+	collect(u.T, u.replica.Index)
 }
 
 // PG1, PG2, PG4: a purge erases the secret of a file whose entry is lost, or else says which file it has spared.
 func TestPurgeOfLostEntries(t *testing.T) {
-	for _, c := range []struct {
-		path   string
-		remove bool // e/moved
-		want   string
+	// Each history has the directories d and e, and returns a file. Afterwards, d loses its past entries.
+	type history func(u *upgrade, d, e ids.Ino) ids.Ino
+	moved := func(u *upgrade, d, e ids.Ino) ids.Ino {
+		file := u.create(d, "s", namespace.Regular)
+		u.leak(file)
+		u.move(d, "s", e, "f")
+		return file
+	}
+	removed := func(u *upgrade, d, e ids.Ino) ids.Ino {
+		file := moved(u, d, e)
+		u.do(ids.Namespace, namespace.Unlink{Parent: e, Name: "f"}, nil)
+		u.do(ids.Namespace, namespace.Reap{Inos: []ids.Ino{file}}, nil)
+		return file
+	}
+	saved := func(u *upgrade, d, _ ids.Ino) ids.Ino {
+		file := u.create(d, "temporary", namespace.Regular)
+		u.do(ids.ShardOf(file, 2), contents.Write{Ino: file}, []byte("text"))
+		u.move(d, "temporary", d, "f")
+		return file
+	}
+	visitor := func(u *upgrade, d, e ids.Ino) ids.Ino {
+		file := u.create(e, "first", namespace.Regular)
+		u.move(e, "first", d, "s")
+		u.leak(file)
+		u.move(d, "s", e, "f")
+		return file
+	}
+	open := func(u *upgrade, d, e ids.Ino) ids.Ino {
+		file := visitor(u, d, e)
+		u.do(ids.Namespace, namespace.Unlink{Parent: e, Name: "f"}, nil)
+		u.discard(e)
+		return file
+	}
+	carried := func(u *upgrade, d, e ids.Ino) ids.Ino {
+		file := u.create(u.create(d, "s", namespace.Directory), "f", namespace.Regular)
+		u.leak(file)
+		u.move(d, "s", e, "sub")
+		return file
+	}
+	after := func(h history, typ namespace.Type) history {
+		return func(u *upgrade, d, e ids.Ino) ids.Ino {
+			file := h(u, d, e)
+			u.create(d, "s", typ)
+			return file
+		}
+	}
+	beside := func(u *upgrade, d, e ids.Ino) ids.Ino {
+		u.create(d, "other", namespace.Directory)
+		return carried(u, d, e)
+	}
+	for i, c := range []struct {
+		history history
+		path    string
+		want    string // what is purged of the file; what is spared, and its paths; whether there is a doubt
 	}{
-		{path: "d", want: "purged [moved saved visitor], spared 0 []"},
-		{path: "d/moved", want: "purged [moved], spared 1 [e/visitor]"},
-		{path: "d/moved", remove: true, want: "purged [moved], spared 1 [e/visitor]"},
-		{path: "e/other", want: "purged [], spared 0 []"},
+		{moved, "d", "part 0 [] false"},
+		{moved, "d/s", "part 0 [] false"},
+		{moved, "e/s", "none 0 [] false"},
+		{removed, "d", "all 0 [] false"},
+		{removed, "d/s", "part 0 [] false"},
+		{saved, "d/s", "none 0 [] false"},
+		{visitor, "d", "part 0 [] false"},
+		{visitor, "d/s", "none 1 [e/f] false"},
+		{open, "d/s", "none 1 [] false"},
+		{carried, "d", "part 0 [] false"},
+		{carried, "d/s/f", "none 1 [e/sub/f] false"},
+		{carried, "d/s/g", "none 0 [] false"},
+		{after(carried, namespace.Directory), "d/s", "none 1 [e/sub/f] false"},
+		{after(carried, namespace.Regular), "d/s", "none 0 [] true"},
+		{beside, "d/other", "none 0 [] false"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			u, files := thinnedCluster(t)
-			names := u.replica.Index.At(ids.Namespace, hlc.Latest)
-			shown := u.replica.Engine.Progress().Time
-			if c.remove {
-				e, _, _ := namespace.Lookup(names, root, "e")
-				u.do(ids.Namespace, namespace.Unlink{Parent: e, Name: "moved"}, nil)
-				u.do(ids.Namespace, namespace.Reap{Inos: []ids.Ino{files["moved"]}}, nil)
-			}
-			request := retain.PurgeRequest{ID: 1, Origin: 1, Path: c.path, Spared: 7}
-			reply, err := u.run(t.Context(), u.replica, RunRequest{PurgeRequest: request})
+			u := newUpgrade(t)
+			u.Router.UseFormat(dataformat.EndTimes)
+			d := u.create(root, "d", namespace.Directory)
+			file := c.history(u, d, u.create(root, "e", namespace.Directory))
+			u.discard(d)
+			request := RunRequest{PurgeRequest: retain.PurgeRequest{ID: 1, Origin: 1, Path: c.path, Spared: 7}}
+			request.ReadsStrays = true
+			reply, err := u.run(t.Context(), u.replica, request)
 			u.must(err)
-			var purged, listed []string
-			for _, name := range slices.Sorted(maps.Keys(files)) {
-				if retain.RulesOf(names).Purged(files[name], 1) {
-					purged = append(purged, name)
-				}
-			}
-			for _, s := range reply.Shared {
-				if s.Relation == mountcall.LostName {
-					listed = append(listed, s.Path)
-				}
+			names := u.replica.Index.At(ids.Namespace, hlc.Latest)
+			purged := "none"
+			if retain.RulesOf(names).Purged(file, hlc.Latest) {
+				purged = "all"
+			} else if retain.RulesOf(names).Purged(file, 1) {
+				purged = "part"
 			}
 			spared := retain.PurgeRecords(names)[0].Spared
-			got := fmt.Sprintf("purged %v, spared %d %v", purged, spared, listed)
-			if got != c.want || spared != uint64(reply.ShownStrays) {
-				t.Errorf("%+v: %s, with %+v", c, got, reply)
+			got := fmt.Sprintf("%s %d %v %v", purged, spared, reply.LostNames, reply.Doubt != "")
+			if got != c.want || spared != uint64(reply.OpenStrays+reply.ShownStrays) {
+				t.Errorf("case %d: got %s, want %s; the reply is %+v", i, got, c.want, reply)
 			}
-			if retain.RulesOf(names).Purged(files["moved"], shown) {
-				t.Errorf("%+v: the history of e/moved is purged", c)
+			request.ReadsStrays = false // as from release 0.2.0
+			if _, err := u.run(t.Context(), u.replica, request); (err != nil) != (spared > 0) {
+				t.Errorf("case %d: an earlier release gets %v", i, err)
 			}
 		})
 	}
@@ -312,13 +367,11 @@ func TestPurgeFreesForgottenData(t *testing.T) {
 			u.do(home, contents.Write{Ino: file, Off: 2 * off}, []byte("x"))
 		}
 		u.do(home, contents.Truncate{Ino: file}, nil)
-		now := u.do(ids.Namespace, namespace.Rename{OldParent: d, OldName: "secret", NewParent: root, NewName: "f"}, nil).Timestamp
-		horizon := retain.Horizon{Before: now, Stable: now}
-		horizons := []retain.InodeHorizon{{Ino: d, Horizon: horizon}, {Ino: file, Horizon: horizon}}
-		u.do(ids.Namespace, retain.Expire{Cutoff: now, Inodes: horizons}, nil)
-		collect(t, u.replica.Index)
+		u.move(d, "secret", root, "f")
+		u.discard(d, file)
 
-		reply, err := u.run(t.Context(), u.replica, RunRequest{PurgeRequest: retain.PurgeRequest{ID: 1, Origin: 1, Path: "d"}})
+		request := retain.PurgeRequest{ID: 1, Origin: 1, Path: "d"}
+		reply, err := u.run(t.Context(), u.replica, RunRequest{PurgeRequest: request})
 		if err != nil || reply.Files != 0 || contents.HasGarbage(u.replica.Index.At(home, hlc.Latest)) {
 			t.Errorf("the secret still awaits Prune, after %+v, %v", reply, err)
 		}
@@ -330,7 +383,7 @@ func TestLostEntryInThinnedHistory(t *testing.T) {
 	tr := newTree(t)
 	hour := hlc.Timestamp(time.Hour)
 	tr.now = 10*hour - 10
-	tr.do(retain.SetPolicy{Policy: retention.Policy{All: time.Minute, Thin: []retention.Tier{{Every: time.Hour, For: 24 * time.Hour}}}})
+	tr.do(retain.SetPolicy{Policy: retention.Calendar(time.Minute, 24*time.Hour, 0)})
 	d := tr.create(root, "d", namespace.Directory)
 	file := tr.create(d, "secret", namespace.Regular)
 	tr.now = 10*hour + 10

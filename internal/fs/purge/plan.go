@@ -37,6 +37,7 @@ type plan struct {
 	strays  map[ids.Ino]stray         // those that the purge takes
 	open    int                       // the number of strays that stay, because they may be open
 	shown   []ids.Ino                 // those that stay, because history shows them elsewhere
+	far     int                       // the number of further such strays; see stay.isFar
 }
 
 // names returns the newest state of the namespace.
@@ -100,13 +101,25 @@ func (p *plan) descend(dirs map[ids.Ino]hlc.Timestamp, name string, addFiles boo
 		}
 	}
 	for dir, left := range dirs {
+		var entries []namespace.Entry
 		namespace.Entries(p.x, dir, name, func(e namespace.Entry, t namespace.Type) {
 			visit(e, t, min(left, p.endOf(e, t)))
+			if name != "" {
+				entries = append(entries, e)
+			}
 		})
-		p.lostUntil = max(p.lostUntil, min(left, retain.HorizonOf(p.names(), dir).Before))
+		// A lost entry has ended by the horizon, and cannot have had the name while another entry had it.
+		horizon := retain.HorizonOf(p.names(), dir).Before
+		lostUntil := min(left, horizon)
+		for _, e := range entries {
+			if outlastsHorizon(p.names(), rowOf(e)) {
+				lostUntil = min(lostUntil, e.Since)
+			}
+		}
+		p.lostUntil = max(p.lostUntil, lostUntil)
 		if name == "" || p.guesses {
 			for _, e := range p.lost[dir] {
-				visit(e.Entry, e.typ, left)
+				visit(e.Entry, e.typ, lostUntil)
 			}
 		}
 	}
@@ -156,13 +169,29 @@ func rowEnd(x *index.Index, key []byte, after hlc.Timestamp) hlc.Timestamp {
 func shownUntil(names index.Reader, filter *retain.Filter, row retain.Row) hlc.Timestamp {
 	until := row.Since
 	_, retained := retain.Retained(names)
-	if at, ok := retained.Resolve(row.Until - 1); ok && at >= retain.HorizonOf(names, row.Ino).Before {
+	if at, ok := retained.Resolve(row.Until - 1); ok && outlastsHorizon(names, row) {
 		until = max(until, at+1)
 	}
 	for at := range filter.Snapshots(row) {
 		until = max(until, at+1)
 	}
+	for _, pin := range retain.ExpiredPins(names) {
+		if pin.At < row.Until && pin.Covers(row.Ino) && pin.At >= retain.HorizonOf(names, row.Ino).Before {
+			until = max(until, pin.At+1)
+		}
+	}
 	return until
+}
+
+// outlastsHorizon reports whether a row of the namespace has lasted beyond the horizon of its inode. The row may only
+// seem to, unless a retained moment has needed the inode's rows from the horizon on.
+func outlastsHorizon(names index.Reader, row retain.Row) bool {
+	horizon := retain.HorizonOf(names, row.Ino)
+	if horizon.Before == 0 {
+		return true
+	}
+	_, retained := retain.Retained(names)
+	return row.Until > horizon.Before && retained.Any(horizon.Stable, row.Until)
 }
 
 func rowOf(e namespace.Entry) retain.Row {
@@ -220,10 +249,6 @@ func (p *plan) shared(copies map[ids.Ino]bool, extended map[ids.Ino]hlc.Gap) []m
 		for _, e := range entriesOf(p.x, ino) {
 			add(e, mountcall.SharedPath{Relation: mountcall.Copy, Exists: e.Until == hlc.Latest, Keeps: true})
 		}
-	}
-	for _, ino := range p.shown {
-		e := p.lastEntry(ino)
-		add(e, mountcall.SharedPath{Relation: mountcall.LostName, Exists: e.Until == hlc.Latest, Keeps: true})
 	}
 	losses := newSnapshotLosses(p, dirs)
 	for _, ino := range slices.Sorted(maps.Keys(p.files)) {
@@ -283,14 +308,12 @@ func (p *plan) relation(e namespace.Entry, all []namespace.Entry) mountcall.Rela
 // rank orders paths by how much they matter to the user.
 func rank(s mountcall.SharedPath) int {
 	switch {
-	case s.Relation == mountcall.LostName:
-		return 0
 	case s.Exists:
-		return 1
+		return 0
 	case s.Keeps:
-		return 2
+		return 1
 	}
-	return 3
+	return 2
 }
 
 // lastPath returns the newest path of a file.

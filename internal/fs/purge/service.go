@@ -35,10 +35,16 @@ const (
 type RunRequest struct {
 	retain.PurgeRequest
 	mountcall.PurgeMode
+	// ReadsStrays says that the caller knows the fields of the reply that count spared files. Otherwise a purge that
+	// spares any ends with an error. The field needs dataformat.EndTimes.
+	ReadsStrays bool `cbor:",omitempty"`
 }
 
 // replyBytes bounds the lists in a response, in which each element takes about itemBytes and its path.
 const replyBytes, itemBytes = 512 << 10, 128
+
+// maxLostNames bounds mountcall.PurgeReply.LostNames.
+const maxLostNames = 50
 
 // A Client is the command.Purger of a node's or a client's mount.
 type Client struct{ Router *router.Router }
@@ -47,7 +53,7 @@ type Client struct{ Router *router.Router }
 func (c Client) Purge(
 	ctx context.Context, q retain.PurgeRequest, mode mountcall.PurgeMode,
 ) (mountcall.PurgeReply, error) {
-	return RunMethod.CallNamespace(ctx, c.Router, RunRequest{q, mode})
+	return RunMethod.CallNamespace(ctx, c.Router, RunRequest{q, mode, c.Router.Format() >= dataformat.EndTimes})
 }
 
 // Purges implements command.Purger.
@@ -70,7 +76,8 @@ func (s Service) Register() {
 	sharingMethod.Handle(s.Router, serveSharing)
 	freedMethod.Handle(s.Router, s.serveFreed)
 	undatedMethod.Handle(s.Router, serveUndated)
-	lingeringMethod.Handle(s.Router, s.serveLingering)
+	lingeringMethod.Handle(s.Router, serveLingering)
+	forgottenMethod.Handle(s.Router, s.serveForgotten)
 	replacedMethod.Handle(s.Router, serveReplaced)
 	missedMethod.Handle(s.Router, serveMissed)
 }
@@ -86,9 +93,7 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	if err != nil {
 		return reply, err
 	}
-	if p.lostUntil != 0 && s.Router.Format() < dataformat.EndTimes {
-		reply.Doubt = "until the upgrade is finalized, a purge can miss a large file that was removed in the last minute"
-	}
+	reply.Doubt = p.doubt(s.Router.Format())
 	if p.isVain() && q.DryRun && !q.Sibling { // otherwise their history may just have expired
 		return reply, s.errNoFile(ctx, r)
 	}
@@ -125,11 +130,17 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 		return reply, errs.Moved
 	}
 	q.Total = uint64(reply.Files + reply.Strays)
+	spared := reply.OpenStrays + reply.ShownStrays
 	q.Spared = 0
 	if s.Router.Format() >= dataformat.EndTimes {
-		q.Spared = uint64(reply.OpenStrays + reply.ShownStrays)
+		q.Spared = uint64(spared)
 	}
-	return reply, s.commit(ctx, q.PurgeRequest, files)
+	if err := s.commit(ctx, q.PurgeRequest, files); err != nil || spared == 0 || q.ReadsStrays {
+		return reply, err
+	}
+	err = errs.New(errs.Busy, "the nodes are erasing the rest, but %d of the files that may have been at the path are "+
+		"open, or have a name that history has lost", spared)
+	return reply, hint.Add(err, "dfs purge --dry-run of release 0.3.0 or later tells more")
 }
 
 // plan finds the files of a purge. r has the namespace.
@@ -144,7 +155,24 @@ func (s Service) plan(ctx context.Context, r *group.Replica, q RunRequest) (*pla
 	if err := s.addUnfinished(ctx, p); err != nil {
 		return nil, err
 	}
-	return p, s.addStrays(ctx, r, p, q.DryRun)
+	if err := s.addStrays(ctx, r, p); err != nil || q.DryRun {
+		return p, err
+	}
+	return p, s.freeForgotten(ctx, p)
+}
+
+// doubt returns the mountcall.PurgeReply.Doubt of a plan.
+func (p *plan) doubt(format dataformat.Format) string {
+	var clauses []string
+	if p.far > 0 {
+		clauses = append(clauses, "history has lost the name of a directory; if that was this path, "+
+			"create an empty directory here, and purge again")
+	}
+	if p.lostUntil != 0 && format < dataformat.EndTimes {
+		clauses = append(clauses,
+			"until the upgrade is finalized, a purge can miss a large file that was removed in the last minute")
+	}
+	return strings.Join(clauses, "; ")
 }
 
 // describe puts the counts of a plan into a reply, and as many of its siblings and shared paths as fit.
@@ -155,6 +183,11 @@ func (p *plan) describe(reply *mountcall.PurgeReply, siblings []mountcall.Siblin
 	reply.OpenStrays = p.open
 	reply.ShownStrays = len(p.shown)
 	size := 0
+	for _, ino := range p.shown[:min(len(p.shown), maxLostNames)] {
+		name := p.lastPath(ino)
+		size += len(name)
+		reply.LostNames = append(reply.LostNames, name)
+	}
 	for _, s := range siblings {
 		size += itemBytes + len(s.Path)
 		if size <= replyBytes {
@@ -177,7 +210,7 @@ func (p *plan) describe(reply *mountcall.PurgeReply, siblings []mountcall.Siblin
 // purge must not succeed.
 func (s Service) errNoFile(ctx context.Context, r *group.Replica) error {
 	advice := "see dfs log --deleted DIR; if history has forgotten the file, its bytes may still be on the disks: " +
-		"to erase them, create an empty file at or below the path, and purge again"
+		"to erase them, create an empty file or directory at the path, whichever was there, and purge again"
 	name, err := s.undatedSnapshot(ctx, r)
 	if err != nil {
 		return err

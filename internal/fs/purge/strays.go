@@ -37,22 +37,17 @@ type stray struct {
 }
 
 // addStrays adds the strays to a plan. r has the namespace.
-func (s Service) addStrays(ctx context.Context, r *group.Replica, p *plan, dryRun bool) error {
-	// A removed file is first an orphan, then lingers, and at last has only past versions.
-	orphans := p.addOrphans()
-	if err := s.awaitReaper(ctx, r, orphans); err != nil {
-		return err
-	}
-	var forgotten hlc.Timestamp
-	if !dryRun {
-		_, retained := retain.Retained(p.names())
-		forgotten = max(p.lostUntil, retained.From)
-	}
-	lingering, err := s.findLingering(ctx, forgotten)
+func (s Service) addStrays(ctx context.Context, r *group.Replica, p *plan) error {
+	stays, err := s.keepReplaced(ctx, p.guessStays())
 	if err != nil {
 		return err
 	}
-	stays, err := s.keepReplaced(ctx, p.guessStays())
+	// A removed file is first an orphan, then lingers, and at last has only past versions.
+	orphans := p.addOrphans(stays)
+	if err := s.awaitReaper(ctx, r, orphans); err != nil {
+		return err
+	}
+	lingering, err := s.findLingering(ctx)
 	if err != nil {
 		return err
 	}
@@ -114,7 +109,9 @@ func (p *plan) addStays(stays []stay, canTake bool) {
 		case p.isNameless(filter, s.Ino):
 		case canTake && !p.isReachable(filter, s.Ino, p.files[s.Ino], s.Until) && !p.isPinned(pins, s.Ino, s.Until):
 			p.strays[s.Ino] = stray{before: s.Until, isRetained: true}
-		case !s.isFar:
+		case s.isFar:
+			p.far++
+		default:
 			p.shown = append(p.shown, s.Ino)
 		}
 	}
@@ -159,8 +156,12 @@ func (p *plan) newFilter() *retain.Filter { return retain.RulesOf(p.names()).Fil
 
 // addOrphans adds the orphans whose last directory was within the path. It returns the others that have
 // lost an entry which may have been at the path, and the closed ones that have lost all entries.
-func (p *plan) addOrphans() (suspects []ids.Ino) {
+func (p *plan) addOrphans(stays []stay) (suspects []ids.Ino) {
 	filter := p.newFilter()
+	hasStay := map[ids.Ino]bool{}
+	for _, s := range stays {
+		hasStay[s.Ino] = !s.isFar
+	}
 	namespace.Orphans(p.names(), 0, func(ino ids.Ino, o namespace.Orphan) bool {
 		if o.Reserved != 0 || p.files[ino] != 0 || retain.RulesOf(p.names()).Purged(ino, hlc.Latest) {
 			return true
@@ -171,7 +172,7 @@ func (p *plan) addOrphans() (suspects []ids.Ino) {
 		case !o.Gone && (inode.Type() != namespace.Regular || isTmpfile):
 		case o.Since != 0 && o.Since <= p.walked[o.Dir]:
 			p.files[ino] = o.Since
-		case p.isNameless(filter, ino) && (o.Gone || p.mayHaveHad(filter, inode, o.Dir)):
+		case p.isNameless(filter, ino) && (o.Gone || hasStay[ino] || p.mayHaveHad(filter, inode, o.Dir)):
 			suspects = append(suspects, ino)
 		case !o.Gone && p.isNear(inode.Home) && !p.hasEntryAtHome(ino, inode):
 			suspects = append(suspects, ino)
@@ -212,47 +213,25 @@ func (s Service) awaitReaper(ctx context.Context, r *group.Replica, orphans []id
 	return nil
 }
 
-// lingeringMethod returns contents.Lingering for some shards. It also deletes the rows of all data that files had
-// stopped using by a timestamp.
-//
-// Suppose that a file with a secret is emptied and moved away in a directory without history, and Prune is late.
-// Nothing leads from the path to the file any more. But the secret has expired, so the erasure that follows
-// any purge takes the secret once its rows are deleted (PG3).
-const lingeringMethod remote.Method[lingeringRequest, []ids.Ino] = "purge.lingering"
+// lingeringMethod returns contents.Lingering for some shards.
+const lingeringMethod remote.Method[[]ids.Subgroup, []ids.Ino] = "purge.lingering"
 
-type lingeringRequest struct {
-	Subs []ids.Subgroup // the group's data shards
-	By   hlc.Timestamp
-}
-
-func (s Service) findLingering(ctx context.Context, freeBy hlc.Timestamp) ([]ids.Ino, error) {
+func (s Service) findLingering(ctx context.Context) ([]ids.Ino, error) {
 	if s.Router.Format() < dataformat.EndTimes { // a replica may be of release 0.2.0
 		return nil, nil
 	}
-	answers, err := askDataOwners(ctx, s.Router, lingeringMethod, func(subs []ids.Subgroup) lingeringRequest {
-		return lingeringRequest{subs, freeBy}
-	})
+	answers, err := askDataOwners(ctx, s.Router, lingeringMethod, func(subs []ids.Subgroup) []ids.Subgroup { return subs })
 	return slices.Concat(answers...), err
 }
 
-func (s Service) serveLingering(ctx context.Context, r *group.Replica, q lingeringRequest) (files []ids.Ino, _ error) {
-	if err := catchUp(ctx, r, q.Subs); err != nil {
+func serveLingering(ctx context.Context, r *group.Replica, subs []ids.Subgroup) (files []ids.Ino, _ error) {
+	if err := catchUp(ctx, r, subs); err != nil {
 		return nil, err
 	}
-	var unfreed []ids.Ino
-	for _, sub := range q.Subs {
+	for _, sub := range subs {
 		files = append(files, contents.Lingering(r.Index.At(sub, hlc.Latest))...)
-		unfreed = append(unfreed, contents.Unfreed(r.Index.At(sub, hlc.Latest), q.By)...)
 	}
-	if err := r.Index.Err(); err != nil || len(unfreed) == 0 {
-		return files, err
-	}
-	for _, ino := range unfreed {
-		if err := s.collector(r).Free(ctx, ino, q.By); err != nil {
-			return nil, err
-		}
-	}
-	return files, awaitDeletions(ctx, r, q.Subs)
+	return files, r.Index.Err()
 }
 
 // replacedMethod returns the files of those stays for which contents.HadReplaced holds.

@@ -130,7 +130,7 @@ func TestOrphansWithoutEntries(t *testing.T) {
 		"b/x/y": {},
 	} {
 		p := planOf(tr.x, path)
-		suspects := p.addOrphans()
+		suspects := p.addOrphans(nil)
 		files := slices.Collect(maps.Keys(p.files))
 		if !slices.Equal(files, want.files) || !slices.Equal(suspects, want.suspects) {
 			t.Errorf("the plan for %s has %v and the suspects %v; want %+v", path, files, suspects, want)
@@ -214,7 +214,7 @@ func TestPurgeThatMissedStray(t *testing.T) {
 	purge(2, "elsewhere")
 	tr.format = dataformat.EndTimes
 	purge(3, "d/of a later release")
-	if got := missed(); len(got) != 1 || len(got[1]) != 1 {
+	if got := missed(); len(got[1]) != 1 || len(got[2])+len(got[3]) != 0 {
 		t.Errorf("the incomplete purges are %+v", got)
 	}
 	for path, want := range map[string]bool{"d": false, "d/of a later release": false, "d/mistyped": true} {
@@ -223,8 +223,23 @@ func TestPurgeThatMissedStray(t *testing.T) {
 		}
 	}
 	purge(4, "d", retain.PurgedFile{Ino: secret})
-	if got := missed(); len(got) != 0 {
+	if got := missed(); len(got[1]) != 0 {
 		t.Errorf("after another purge, the incomplete ones are %+v", got)
+	}
+}
+
+// PG4: the record of a purge in the format of release 0.2.0 does not say that an open file was spared.
+func TestEarlyPurgeBesideOpenFile(t *testing.T) {
+	tr := newTree(t)
+	tr.format = dataformat.Striping
+	dir := tr.create(root, "d", namespace.Directory)
+	secret := tr.create(dir, "secret", namespace.Regular)
+	tr.do(namespace.Unlink{Parent: dir, Name: "secret"})
+	tr.discard(dir, secret)
+	tr.do(retain.Purge{PurgeRequest: retain.PurgeRequest{ID: 1, Origin: 1, Path: "d/secret"}})
+	tr.do(retain.ReportErasure{Node: 1, Purges: 1, Nodes: []ids.NodeID{1}})
+	if got := findEarlyStays(tr.x, sortedRecords(tr.x.At(ids.Namespace, tr.now))); len(got[1]) != 1 {
+		t.Errorf("the purge has missed %+v", got)
 	}
 }
 
@@ -259,7 +274,7 @@ func TestOrphanFromLostDirectory(t *testing.T) {
 	tr.do(namespace.Unlink{Parent: c, Name: "secret"})
 	tr.discard(b, c, stage)
 	for path, want := range map[string][]ids.Ino{"b": {secret}, "intact": nil} {
-		if got := planOf(tr.x, path).addOrphans(); !slices.Equal(got, want) {
+		if got := planOf(tr.x, path).addOrphans(nil); !slices.Equal(got, want) {
 			t.Errorf("the suspects for %s are %v, want %v", path, got, want)
 		}
 	}

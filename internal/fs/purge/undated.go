@@ -14,6 +14,7 @@ import (
 	"dfs/internal/leaf/hint"
 	"dfs/internal/leaf/hlc"
 	"dfs/internal/leaf/ids"
+	"dfs/namespace"
 	"dfs/namespace/retain"
 	"dfs/shards/group"
 	"dfs/shards/remote"
@@ -198,8 +199,9 @@ func (s Service) addUnfinished(ctx context.Context, p *plan) error {
 		return p.files[f.Ino] != 0 || !isSame(lastPurgeOf(p.x, records, f.Ino)) || !p.hasName(f.Ino)
 	})
 	missed, err := s.findMissed(ctx, files)
+	slices.Sort(missed)
 	for _, f := range files {
-		if slices.Contains(missed, f.Ino) {
+		if _, found := slices.BinarySearch(missed, f.Ino); found {
 			p.files[f.Ino] = f.Before
 		}
 	}
@@ -207,7 +209,8 @@ func (s Service) addUnfinished(ctx context.Context, p *plan) error {
 }
 
 // findEarlyStays returns the stays that the purges from before dataformat.EndTimes may have missed, by the number of
-// the purge. Release 0.2.0 did not look for lost entries. Only the last purge of a path counts, because a later one
+// the purge. Release 0.2.0 did not look for strays, and no record of that format says what was spared.
+// Only the last purge of a path counts, because a later one
 // has taken those stays, or has its own record of what it has spared. records is in ascending order.
 func findEarlyStays(x *index.Index, records []retain.PurgeRecord) map[uint64][]stay {
 	early := retain.EarlyPurges(x.At(ids.Namespace, hlc.Latest))
@@ -227,11 +230,16 @@ func findEarlyStays(x *index.Index, records []retain.PurgeRecord) map[uint64][]s
 			lost = findLostEntries(x)
 		}
 		p.lost = lost
-		for _, s := range p.guessStays() {
-			if s.Since < record.At {
-				found[record.Number] = append(found[record.Number], s)
+		stays := p.guessStays()
+		orphans := p.addOrphans(stays)
+		namespace.Orphans(p.names(), 0, func(ino ids.Ino, o namespace.Orphan) bool {
+			isSuspect := p.files[ino] != 0 || slices.Contains(orphans, ino)
+			if isSuspect && !o.Gone && !retain.RulesOf(p.names()).Purged(ino, hlc.Latest) {
+				stays = append(stays, stay{Ino: ino, Since: o.Since, isLast: true})
 			}
-		}
+			return true
+		})
+		found[record.Number] = slices.DeleteFunc(stays, func(s stay) bool { return s.Since >= record.At || s.isFar })
 	}
 	return found
 }

@@ -106,11 +106,7 @@ func TestIncompletePurge(t *testing.T) {
 			t.Fatalf("the incomplete purges are %v", got)
 		}
 		// The purge can be repeated after history has forgotten that the file was at its path.
-		now := u.replica.Engine.Progress().Time
-		horizon := retain.Horizon{Before: now, Stable: now}
-		horizons := []retain.InodeHorizon{{Ino: root, Horizon: horizon}, {Ino: file, Horizon: horizon}}
-		u.do(ids.Namespace, retain.Expire{Cutoff: now, Inodes: horizons}, nil)
-		collect(t, u.replica.Index)
+		u.discard(root, file)
 		request.ID++
 		_, err := u.run(t.Context(), u.replica, RunRequest{PurgeRequest: request})
 		u.must(err)
@@ -125,7 +121,7 @@ func TestNoFileBesideUndatedSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		u := newUpgrade(t)
 		advice := func() string {
-			plan := RunRequest{retain.PurgeRequest{Path: "gone"}, mountcall.PurgeMode{DryRun: true}}
+			plan := RunRequest{PurgeRequest: retain.PurgeRequest{Path: "gone"}, PurgeMode: mountcall.PurgeMode{DryRun: true}}
 			_, err := u.run(t.Context(), u.replica, plan)
 			return hint.Of(err)
 		}
