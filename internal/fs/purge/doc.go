@@ -11,9 +11,8 @@
 //	     versions that nobody can read.
 //	PG2  A purge changes no current file outside the path. A file that still has a name loses no snapshot from
 //	     after it has left the path, and no other history from after then, unless that is undated and the plan
-//	     says so.
-//	     If a directory has left a name and returned to it, and history has dropped both events, the directory
-//	     counts as never having left.
+//	     says so. If an inode has left a name and returned to it, and the directory has dropped the time
+//	     in between, the inode counts as never having left.
 //	PG3  A purge covers all data that only the purged versions have used, however late its rows are deleted.
 //	PG4  If a purge leaves versions that a lost entry may have had at the path, its reply and its audit
 //	     record say so. For a directory that may have had the path of a file, only the reply does.

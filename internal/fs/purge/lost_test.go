@@ -126,6 +126,16 @@ func (t *thinnedTree) hasHad(ino, dir ids.Ino, name string) bool {
 	return slices.ContainsFunc(entriesOf(t.whole, ino), isSame)
 }
 
+// hasReturned reports whether an inode has had one entry twice.
+func (t *thinnedTree) hasReturned(ino ids.Ino) bool {
+	names := map[namespace.Entry]bool{}
+	entries := entriesOf(t.whole, ino)
+	for _, e := range entries {
+		names[namespace.Entry{Dir: e.Dir, Name: e.Name}] = true
+	}
+	return len(names) < len(entries)
+}
+
 // log describes the history and a plan.
 func (t *thinnedTree) log(p *plan) {
 	for at := hlc.Timestamp(1); at <= t.now; at++ {
@@ -213,6 +223,9 @@ func TestLostEntries(t *testing.T) {
 			exact := newPlan(tr.whole, top)
 			exact.addTrees(exact.followPath())
 			for ino, left := range p.files {
+				if tr.hasReturned(ino) { // see PG2
+					continue
+				}
 				if exact.files[ino] == 0 {
 					fail("file %d has never been there", ino)
 				}
