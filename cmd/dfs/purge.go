@@ -448,7 +448,7 @@ func (e *env) listPurges(ctx context.Context, m mountcall.Mount, asJSON bool) er
 		return err
 	}
 	if audit.Unchecked != "" {
-		e.say("warning: a purge by an earlier release may have missed data, and not be marked: %s", audit.Unchecked)
+		e.say("warning: a purge in an earlier data format may have missed data, and not be marked: %s", audit.Unchecked)
 	}
 	reports := []auditReport{}
 	for _, r := range audit.Records {

@@ -206,4 +206,8 @@ func TestPurgeOfForgottenName(t *testing.T) {
 	if list := c.dfs("purge", "--list", c.path(2)); !strings.Contains(list, "may be incomplete: 1 file spared") {
 		t.Errorf("the audit records are:\n%s", list)
 	}
+	if err := f.Close(); err != nil {
+		t.Fatal(err)
+	}
+	c.dfs("purge", "--yes", "--wait", "0s", c.path(1, "d/in/key"))
 }

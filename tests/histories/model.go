@@ -163,8 +163,8 @@ func (m *model) purge(top string, now hlc.Timestamp, result PurgeResult) (erased
 		}
 		if mayLose > 0 && !m.last().has(f, ".") {
 			mayLose = everything
-			strayed := slices.ContainsFunc(f.paths, func(p string) bool { return !within(p, top) })
-			if lost > 0 || !strayed && !f.outlived {
+			wasElsewhere := slices.ContainsFunc(f.paths, func(p string) bool { return !within(p, top) })
+			if lost > 0 || !wasElsewhere && !f.outlived && !result.Incomplete {
 				lost = everything
 			}
 		}

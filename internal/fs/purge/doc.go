@@ -14,6 +14,6 @@
 //	     says so. If an inode has left a name and returned to it, and the directory has dropped the time
 //	     in between, the inode counts as never having left.
 //	PG3  A purge covers all data that only the purged versions have used, however late its rows are deleted.
-//	PG4  If a purge leaves versions that a lost entry may have had at the path, its reply and its audit
-//	     record say so. For a directory that may have had the path of a file, only the reply does.
+//	PG4  If a purge leaves data that a file has replaced or lost under a lost entry, and that may have been
+//	     at the path, its reply and its audit record say so.
 package purge

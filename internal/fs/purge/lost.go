@@ -216,9 +216,6 @@ type stay struct {
 	Next hlc.Timestamp
 
 	isLast bool // history has no later name of the file, so all of the file's data has ended here
-	// isFar says that the file may only have been below the path, while history knows no directory there. The user
-	// most likely means a file, so the purge merely warns if it has to spare such a stay.
-	isFar bool
 }
 
 // guessStays returns the stays that the plan would have too if each lost entry had had the right name, and that no
@@ -230,13 +227,11 @@ func (p *plan) guessStays() (stays []stay) {
 	guess := newPlan(p.x, p.path)
 	guess.lost = p.lost
 	guess.guesses = true
-	dirs := guess.followPath()
-	direct := maps.Clone(guess.files)
-	guess.addTrees(dirs)
+	guess.addTrees(guess.followPath())
 	filter := p.newFilter()
 	_, retained := retain.Retained(p.names())
 	for _, ino := range slices.Sorted(maps.Keys(guess.files)) {
-		s := stay{Ino: ino, Until: guess.files[ino], isFar: len(p.walked) == 0 && direct[ino] == 0}
+		s := stay{Ino: ino, Until: guess.files[ino]}
 		isTaken := s.Until <= p.files[ino] || p.files[ino] != 0 && !p.hasName(ino) ||
 			retain.RulesOf(p.names()).Purged(ino, s.Until-1)
 		isNew := s.Until > guess.lostUntil // the file has arrived after the plan

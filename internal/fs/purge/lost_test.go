@@ -327,7 +327,7 @@ func TestPurgeOfLostEntries(t *testing.T) {
 		{moved, "e/s", "none 0 [] false"},
 		{removed, "d", "all 0 [] false"},
 		{removed, "d/s", "part 0 [] false"},
-		{saved, "d/s", "none 0 [] false"},
+		{saved, "d/s", "none 0 [] true"},
 		{visitor, "d", "part 0 [] false"},
 		{visitor, "d/s", "none 1 [e/f] false"},
 		{open, "d/s", "none 1 [] false"},
@@ -335,7 +335,7 @@ func TestPurgeOfLostEntries(t *testing.T) {
 		{carried, "d/s/f", "none 1 [e/sub/f] false"},
 		{carried, "d/s/g", "none 0 [] false"},
 		{after(carried, namespace.Directory), "d/s", "none 1 [e/sub/f] false"},
-		{after(carried, namespace.Regular), "d/s", "none 0 [] true"},
+		{after(carried, namespace.Regular), "d/s", "none 1 [e/sub/f] false"},
 		{beside, "d/other", "none 0 [] false"},
 	} {
 		synctest.Test(t, func(t *testing.T) {

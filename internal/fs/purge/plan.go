@@ -37,7 +37,7 @@ type plan struct {
 	strays  map[ids.Ino]stray         // those that the purge takes
 	open    int                       // the number of strays that stay, because they may be open
 	shown   []ids.Ino                 // those that stay, because history shows them elsewhere
-	far     int                       // the number of further such strays; see stay.isFar
+	renamed []stay                    // those that have left nothing behind
 }
 
 // names returns the newest state of the namespace.

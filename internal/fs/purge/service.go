@@ -155,7 +155,7 @@ func (s Service) plan(ctx context.Context, r *group.Replica, q RunRequest) (*pla
 	if err := s.addUnfinished(ctx, p); err != nil {
 		return nil, err
 	}
-	if err := s.addStrays(ctx, r, p); err != nil || q.DryRun {
+	if err := s.addStrays(ctx, r, p, q.DryRun); err != nil || q.DryRun {
 		return p, err
 	}
 	return p, s.freeForgotten(ctx, p)
@@ -163,16 +163,15 @@ func (s Service) plan(ctx context.Context, r *group.Replica, q RunRequest) (*pla
 
 // doubt returns the mountcall.PurgeReply.Doubt of a plan.
 func (p *plan) doubt(format dataformat.Format) string {
-	var clauses []string
-	if p.far > 0 {
-		clauses = append(clauses, "history has lost the name of a directory; if that was this path, "+
-			"create an empty directory here, and purge again")
+	switch {
+	case p.lostUntil != 0 && format < dataformat.EndTimes:
+		return "until the upgrade is finalized, a purge can miss a large file that was removed in the last minute"
+	case len(p.renamed) > 0:
+		last := slices.MaxFunc(p.renamed, func(a, b stay) int { return cmp.Compare(a.Until, b.Until) })
+		return fmt.Sprintf("history has lost the earlier names of some files (%d, the latest is now %q); "+
+			"if one has left this path, its later name keeps the contents", len(p.renamed), p.lastPath(last.Ino))
 	}
-	if p.lostUntil != 0 && format < dataformat.EndTimes {
-		clauses = append(clauses,
-			"until the upgrade is finalized, a purge can miss a large file that was removed in the last minute")
-	}
-	return strings.Join(clauses, "; ")
+	return ""
 }
 
 // describe puts the counts of a plan into a reply, and as many of its siblings and shared paths as fit.
@@ -210,7 +209,7 @@ func (p *plan) describe(reply *mountcall.PurgeReply, siblings []mountcall.Siblin
 // purge must not succeed.
 func (s Service) errNoFile(ctx context.Context, r *group.Replica) error {
 	advice := "see dfs log --deleted DIR; if history has forgotten the file, its bytes may still be on the disks: " +
-		"to erase them, create an empty file or directory at the path, whichever was there, and purge again"
+		"to erase them, create an empty file at or below the path, and purge again"
 	name, err := s.undatedSnapshot(ctx, r)
 	if err != nil {
 		return err

@@ -37,14 +37,15 @@ type stray struct {
 }
 
 // addStrays adds the strays to a plan. r has the namespace.
-func (s Service) addStrays(ctx context.Context, r *group.Replica, p *plan) error {
-	stays, err := s.keepReplaced(ctx, p.guessStays())
+func (s Service) addStrays(ctx context.Context, r *group.Replica, p *plan, dryRun bool) error {
+	stays, renamed, err := s.splitStays(ctx, p.guessStays())
 	if err != nil {
 		return err
 	}
+	p.renamed = renamed
 	// A removed file is first an orphan, then lingers, and at last has only past versions.
 	orphans := p.addOrphans(stays)
-	if err := s.awaitReaper(ctx, r, orphans); err != nil {
+	if err := s.awaitReaper(ctx, r, orphans, dryRun); err != nil {
 		return err
 	}
 	lingering, err := s.findLingering(ctx)
@@ -109,8 +110,6 @@ func (p *plan) addStays(stays []stay, canTake bool) {
 		case p.isNameless(filter, s.Ino):
 		case canTake && !p.isReachable(filter, s.Ino, p.files[s.Ino], s.Until) && !p.isPinned(pins, s.Ino, s.Until):
 			p.strays[s.Ino] = stray{before: s.Until, isRetained: true}
-		case s.isFar:
-			p.far++
 		default:
 			p.shown = append(p.shown, s.Ino)
 		}
@@ -160,7 +159,7 @@ func (p *plan) addOrphans(stays []stay) (suspects []ids.Ino) {
 	filter := p.newFilter()
 	hasStay := map[ids.Ino]bool{}
 	for _, s := range stays {
-		hasStay[s.Ino] = !s.isFar
+		hasStay[s.Ino] = true
 	}
 	namespace.Orphans(p.names(), 0, func(ino ids.Ino, o namespace.Orphan) bool {
 		if o.Reserved != 0 || p.files[ino] != 0 || retain.RulesOf(p.names()).Purged(ino, hlc.Latest) {
@@ -197,12 +196,13 @@ func (p *plan) mayHaveHad(filter *retain.Filter, inode namespace.Inode, dir ids.
 // isNear reports whether the entries of a directory can be at or below the path.
 func (p *plan) isNear(dir ids.Ino) bool { return p.walked[dir] != 0 || p.parents[dir] != 0 }
 
-// awaitReaper gives the reaper the time to delete those of some orphans that are not open.
-func (s Service) awaitReaper(ctx context.Context, r *group.Replica, orphans []ids.Ino) error {
+// awaitReaper gives the reaper the time to delete those of some orphans that are not open. A mount
+// that has kept an orphan says only after some seconds that the file is closed. A dry run does not wait for that.
+func (s Service) awaitReaper(ctx context.Context, r *group.Replica, orphans []ids.Ino, dryRun bool) error {
 	isPending := func(ino ids.Ino) bool {
 		o, ok := namespace.GetOrphan(r.Index.At(ids.Namespace, hlc.Latest), ino)
 		isNew := time.Duration(r.Engine.Physical()-o.Since) < reclaim.ReapTime // a kernel may merely cache the file
-		return ok && !o.Gone && (len(o.KeptBy) == 0 || isNew)
+		return ok && !o.Gone && (len(o.KeptBy) == 0 || isNew || !dryRun)
 	}
 	scheduler := s.Router.Scheduler()
 	for end := scheduler.Now() + reclaim.ReapTime; scheduler.Now() < end && slices.ContainsFunc(orphans, isPending); {
@@ -242,11 +242,11 @@ type replacedRequest struct {
 	Stays []stay
 }
 
-// keepReplaced drops the stays that have left nothing to erase, because the file has taken all of its data along.
-// Most lost entries are of that kind: a program has written a file under a temporary name, and renamed the file.
-func (s Service) keepReplaced(ctx context.Context, stays []stay) ([]stay, error) {
+// splitStays separates the stays that have left data behind from those whose file has taken all of its data along.
+// Most are of the second kind: a program has written a file under a temporary name, and renamed the file.
+func (s Service) splitStays(ctx context.Context, stays []stay) (withData, renamed []stay, _ error) {
 	if s.Router.Format() < dataformat.EndTimes { // a replica may be of release 0.2.0
-		return stays, nil
+		return stays, nil, nil
 	}
 	asked := slices.DeleteFunc(slices.Clone(stays), func(st stay) bool { return st.isLast })
 	hadReplaced := map[ids.Ino]bool{}
@@ -255,13 +255,20 @@ func (s Service) keepReplaced(ctx context.Context, stays []stay) ([]stay, error)
 			return replacedRequest{subs, batch}
 		})
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		for _, ino := range slices.Concat(answers...) {
 			hadReplaced[ino] = true
 		}
 	}
-	return slices.DeleteFunc(stays, func(st stay) bool { return !st.isLast && !hadReplaced[st.Ino] }), nil
+	for _, st := range stays {
+		if st.isLast || hadReplaced[st.Ino] {
+			withData = append(withData, st)
+		} else {
+			renamed = append(renamed, st)
+		}
+	}
+	return withData, renamed, nil
 }
 
 func serveReplaced(ctx context.Context, r *group.Replica, q replacedRequest) (files []ids.Ino, _ error) {

@@ -165,7 +165,7 @@ func (s Service) findIncomplete(
 		incomplete[lastPurgeOf(r.Index, records, ino).Number] = true
 	}
 	for _, number := range slices.Sorted(maps.Keys(suspected)) {
-		stays, err := s.keepReplaced(ctx, suspected[number])
+		stays, _, err := s.splitStays(ctx, suspected[number])
 		if err != nil {
 			return nil, err
 		}
@@ -239,7 +239,7 @@ func findEarlyStays(x *index.Index, records []retain.PurgeRecord) map[uint64][]s
 			}
 			return true
 		})
-		found[record.Number] = slices.DeleteFunc(stays, func(s stay) bool { return s.Since >= record.At || s.isFar })
+		found[record.Number] = slices.DeleteFunc(stays, func(s stay) bool { return s.Since >= record.At })
 	}
 	return found
 }
