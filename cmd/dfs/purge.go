@@ -34,6 +34,10 @@ are purged under all of its names. Names, sizes, times and extended attributes s
 It also lists likely siblings, deleted ones too: files whose names suggest that a program has copied the
 contents there, such as an editor's swap, backup and undo files. --siblings purges those as well.
 
+If a rule or a budget has discarded the names of files that may have been at PATH, it erases what nobody
+can read of those. If it must spare one, because that is open or history shows it elsewhere, it purges the
+rest and exits with 1.
+
 Reading a purged version fails at once. The command then waits until the nodes have erased the data.
 A node that is down does so when it returns. --list shows the audit records, and which nodes are done.
 
@@ -106,6 +110,7 @@ type purgeReport struct {
 	OpenStrays  int      `json:"open_strays,omitempty"`
 	ShownStrays int      `json:"shown_strays,omitempty"`
 	LostNames   []string `json:"lost_names,omitempty"`
+	Doubt       string   `json:"doubt,omitempty"`
 }
 
 // backupRemains describes a backup, which a purge does not change.
@@ -213,6 +218,7 @@ func (r *purgeReport) setStrays(m mountcall.Mount, reply mountcall.PurgeReply) {
 	r.Strays = reply.Strays
 	r.OpenStrays = reply.OpenStrays
 	r.ShownStrays = reply.ShownStrays
+	r.Doubt = reply.Doubt
 	r.LostNames = nil
 	for _, name := range reply.LostNames {
 		r.LostNames = append(r.LostNames, mountedPath(m, reply.Dir, name))
@@ -247,6 +253,7 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 	if plan.Doubt != "" {
 		e.say("warning: %s", plan.Doubt)
 	}
+	planned := report.sparedList()
 	report.Backup = findBackupRemains(askMount(ctx, t.Mount))
 	if !flags.asJSON {
 		e.print("%s", report.planText())
@@ -261,8 +268,14 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 			return err
 		}
 	}
+	if report.Doubt != "" && report.Doubt != plan.Doubt {
+		e.say("warning: %s", report.Doubt)
+	}
 	if flags.asJSON {
 		return cmp.Or(e.printPurgeJSON(report), report.checkComplete())
+	}
+	if spared := report.sparedList(); spared != planned {
+		e.print("%s", spared)
 	}
 	if !flags.dryRun {
 		e.print("%s", report.resultText())
@@ -281,8 +294,8 @@ func (r purgeReport) checkComplete() error {
 			"reading history; close them and purge again")
 	}
 	if r.ShownStrays > 0 {
-		advice = append(advice, "the plan lists the files with a lost name by their newest paths; "+
-			"if one of them was at the path, move it aside and purge the listed path")
+		advice = append(advice, "if one of the files that are listed as not erased was at the path, move it aside "+
+			"and purge the listed path; if none was, nothing more is needed")
 	}
 	err := errs.New(errs.Busy, "the purge may be incomplete: it has spared %s", r.sparedText())
 	return hint.Add(err, "%s", strings.Join(advice, "; "))
@@ -352,6 +365,12 @@ func (r purgeReport) planText() string {
 	if r.Unlisted > 0 {
 		fmt.Fprintf(&b, "  and %d more, which take another run of the command\n", r.Unlisted)
 	}
+	return b.String() + r.sparedList() + r.Backup.text()
+}
+
+// sparedList is empty if the purge spares no file.
+func (r purgeReport) sparedList() string {
+	var b strings.Builder
 	if r.OpenStrays+r.ShownStrays > 0 {
 		fmt.Fprintf(&b, "not erased: %s\n", r.sparedText())
 	}
@@ -361,7 +380,7 @@ func (r purgeReport) planText() string {
 	if more := r.ShownStrays - len(r.LostNames); more > 0 {
 		fmt.Fprintf(&b, "  and %d more\n", more)
 	}
-	return b.String() + r.Backup.text()
+	return b.String()
 }
 
 func (r purgeReport) sparedText() string {

@@ -46,7 +46,7 @@ type PurgeReply struct {
 	// OpenStrays is the number of such files that the purge leaves, because a program may still have them open.
 	OpenStrays int `cbor:",omitempty"`
 	// ShownStrays is the number of those that it leaves, because it would destroy history that other paths show.
-	// LostNames has the newest paths of the first of them.
+	// LostNames has the newest paths of up to 50 of them.
 	ShownStrays int      `cbor:",omitempty"`
 	LostNames   []string `cbor:",omitempty"`
 	// Doubt, unless it is "", says what else the purge may miss. It is a clause for the user.

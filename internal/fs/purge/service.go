@@ -140,7 +140,8 @@ func (s Service) run(ctx context.Context, r *group.Replica, q RunRequest) (reply
 	}
 	err = errs.New(errs.Busy, "the nodes are erasing the rest, but %d of the files that may have been at the path are "+
 		"open, or have a name that history has lost", spared)
-	return reply, hint.Add(err, "dfs purge --dry-run of release 0.3.0 or later tells more")
+	return reply, hint.Add(err, "dfs purge --list shows which nodes are done; from release 0.3.0 on, "+
+		"dfs purge --dry-run says what is spared")
 }
 
 // plan finds the files of a purge. r has the namespace.
@@ -168,8 +169,8 @@ func (p *plan) doubt(format dataformat.Format) string {
 		return "until the upgrade is finalized, a purge can miss a large file that was removed in the last minute"
 	case len(p.renamed) > 0:
 		last := slices.MaxFunc(p.renamed, func(a, b stay) int { return cmp.Compare(a.Until, b.Until) })
-		return fmt.Sprintf("history has lost the earlier names of some files (%d, the latest is now %q); "+
-			"if one has left this path, its later name keeps the contents", len(p.renamed), p.lastPath(last.Ino))
+		return fmt.Sprintf("history has lost the earlier names of some files (%d, such as %q); "+
+			"if one has left this path, its later name keeps the contents", len(p.renamed), "dfs:/"+p.lastPath(last.Ino))
 	}
 	return ""
 }

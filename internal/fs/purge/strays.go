@@ -108,6 +108,7 @@ func (p *plan) addStays(stays []stay, canTake bool) {
 	for _, s := range stays {
 		switch {
 		case p.isNameless(filter, s.Ino):
+		case p.files[s.Ino] != 0 && !p.hasName(s.Ino): // addOrphans has taken the file
 		case canTake && !p.isReachable(filter, s.Ino, p.files[s.Ino], s.Until) && !p.isPinned(pins, s.Ino, s.Until):
 			p.strays[s.Ino] = stray{before: s.Until, isRetained: true}
 		default:

@@ -209,9 +209,9 @@ func (s Service) addUnfinished(ctx context.Context, p *plan) error {
 }
 
 // findEarlyStays returns the stays that the purges from before dataformat.EndTimes may have missed, by the number of
-// the purge. Release 0.2.0 did not look for strays, and no record of that format says what was spared.
-// Only the last purge of a path counts, because a later one
-// has taken those stays, or has its own record of what it has spared. records is in ascending order.
+// the purge. Release 0.2.0 did not look for strays, and the records of those purges do not say what was spared. Only
+// the last purge of a path counts, because a later one has taken those stays, or has its own record. records is in
+// ascending order.
 func findEarlyStays(x *index.Index, records []retain.PurgeRecord) map[uint64][]stay {
 	early := retain.EarlyPurges(x.At(ids.Namespace, hlc.Latest))
 	last := map[string]uint64{}

@@ -550,7 +550,12 @@ func (y *chronicle) Purge(p string) (result histories.PurgeResult, err error) {
 		if err := k.fs.BeginPurge(c.Ctx); err != nil {
 			return err
 		}
-		return call(c, false)
+		err := call(c, false)
+		if err != nil && strings.Contains(err.Error(), "erasing the rest") { // before the upgrade is finalized
+			result.Incomplete = true
+			return nil
+		}
+		return err
 	})
 	return result, err
 }
