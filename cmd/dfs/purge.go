@@ -275,7 +275,7 @@ func (e *env) purge(ctx context.Context, t mountcall.Target, flags purgeFlags) e
 		return cmp.Or(e.printPurgeJSON(report), report.checkComplete())
 	}
 	if spared := report.sparedList(); spared != planned {
-		e.print("%s", spared)
+		e.print("%s", cmp.Or(spared, "no file has had to be spared after all\n"))
 	}
 	if !flags.dryRun {
 		e.print("%s", report.resultText())

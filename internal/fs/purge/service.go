@@ -168,9 +168,11 @@ func (p *plan) doubt(format dataformat.Format) string {
 	case p.lostUntil != 0 && format < dataformat.EndTimes:
 		return "until the upgrade is finalized, a purge can miss a large file that was removed in the last minute"
 	case len(p.renamed) > 0:
-		last := slices.MaxFunc(p.renamed, func(a, b stay) int { return cmp.Compare(a.Until, b.Until) })
+		// A file that is still in the same directory has most likely had a temporary name.
+		hasLeft := func(s stay) bool { return !p.isNear(p.lastEntry(s.Ino).Dir) }
+		example := p.renamed[max(0, slices.IndexFunc(p.renamed, hasLeft))]
 		return fmt.Sprintf("history has lost the earlier names of some files (%d, such as %q); "+
-			"if one has left this path, its later name keeps the contents", len(p.renamed), "dfs:/"+p.lastPath(last.Ino))
+			"if one has left this path, its later name keeps the contents", len(p.renamed), "dfs:/"+p.lastPath(example.Ino))
 	}
 	return ""
 }
