@@ -551,11 +551,16 @@ func (y *chronicle) Purge(p string) (result histories.PurgeResult, err error) {
 			return err
 		}
 		err := call(c, false)
-		if err != nil && strings.Contains(err.Error(), "erasing the rest") { // before the upgrade is finalized
-			result.Incomplete = true
-			return nil
+		if errs.KindOf(err) != errs.Busy {
+			return err
 		}
-		return err
+		// Until the upgrade is finalized, a purge that spares a file fails after it has taken effect.
+		audit, failure := fscommand.Purges(c, purge.Client{Router: k.router}, mountcall.PurgesRequest{ID: req.ID})
+		if failure != nil || len(audit.Records) == 0 {
+			return cmp.Or(failure, err)
+		}
+		result.Incomplete = true
+		return nil
 	})
 	return result, err
 }
