@@ -172,10 +172,14 @@ func TestExtractGivesUpTheLargestFile(t *testing.T) {
 	})
 }
 
-// thinVolume returns a disk of 12 MiB that accepts writes to its last 3 MiB, and then fails to
-// store them.
+// thinVolume returns a disk of 18 MiB that accepts writes to its second half, and then fails to
+// store them. About 5 MiB of files fit into the first half.
+//
+// A loop device reports no error for the one request that crosses the middle; see
+// findings/loop-hides-short-write.sh. A request has up to 4 MiB, so a test must write more than
+// that beyond the middle.
 func thinVolume(t *testing.T) *loopdisk.Disk {
-	const size, stored = 12 << 20, 9 << 20
+	const size, stored = 18 << 20, 9 << 20
 	pool := mountTemp(t, "tmpfs", fmt.Sprint("size=", stored))
 	disk, err := loopdisk.New(filepath.Join(pool, "volume"), size)
 	if err != nil {
@@ -207,7 +211,7 @@ func thinVolume(t *testing.T) *loopdisk.Disk {
 func TestExtractToThinVolume(t *testing.T) {
 	disk := thinVolume(t)
 	simulate(t, func(t *testing.T, m *model) {
-		names := m.fill(44, 128<<10)
+		names := m.fill(76, 128<<10)
 		result := m.extractAll(disk.Path)
 		m.must(disk.Unmount()) // so that nothing comes from the cache
 		m.must(disk.Mount())
