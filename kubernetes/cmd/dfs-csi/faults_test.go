@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"flag"
 	"fmt"
@@ -106,7 +107,11 @@ func TestMountsOutliveTheDriver(t *testing.T) {
 	t.Log("an upgrade while the applications commit")
 	text, err := os.ReadFile(w.node.program)
 	w.node.program = w.path("newer")
-	w.must(err, os.WriteFile(w.node.program, append(text, 0), 0o755))
+	w.must(err)
+	// A child that another test forks meanwhile would have the file open for writing, and exec would fail with ETXTBSY.
+	write := exec.Command("install", "-m755", "/dev/stdin", w.node.program)
+	write.Stdin = bytes.NewReader(append(text, 0))
+	w.must(write.Run())
 	var committing sync.WaitGroup
 	stop := make(chan struct{})
 	each(func(a *application) {
