@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -90,5 +91,34 @@ func TestGrowthBesideDirectWriter(t *testing.T) {
 	k.Release(h)
 	if got := n.file().directWriters.Load(); got != 0 {
 		t.Errorf("%d direct writers are left", got)
+	}
+}
+
+// The kernel must ignore a size that overtakes an append, if a write through its cache may follow. It must still learn
+// of a new mode.
+func TestAttrsAfterAppend(t *testing.T) {
+	for _, flags := range []uint32{unix.O_RDONLY, unix.O_WRONLY} {
+		k := newFakeKernel(t)
+		n := k.fileWith("old")
+		k.open(n, flags)
+		w := vfs.Write{Off: 3, Data: []byte("line"), Append: true}
+		must(t, k.Write(k.store.Caller(t, 0), k.open(n, unix.O_WRONLY|unix.O_APPEND), w, false))
+		shift := func(d time.Duration) {
+			if at := n.file().eof.appendedAt.Load(); at != nil {
+				*at = at.Add(d)
+			}
+		}
+		shift(time.Hour) // however slow this test is
+		_, err := k.Attr(k.store.Caller(t, 0), n, &namespace.Inode{Mode: unix.S_IFREG, Ctime: 1}, ForLookup)
+		must(t, err)
+		isIgnored := n.sentSize.Load() == unknownSize
+		isAsked := n.file().remote.asked.Load() > 0
+		if want := flags == unix.O_WRONLY; isIgnored != want || isAsked != want {
+			t.Errorf("with the flags %#x, the reply is ignored: %v; a revalidation is due: %v", flags, isIgnored, isAsked)
+		}
+		shift(-2 * time.Hour)
+		if n.mayZeroWrite() {
+			t.Error("the replies are ignored long after the append")
+		}
 	}
 }

@@ -57,6 +57,10 @@ func (c *Cache) Attr(ctx *state.Caller, n *Inode, inode *namespace.Inode, purpos
 		c.pages.awaitReports(ctx, n, a.Size)
 		c.pages.noteInode(n, inode)
 	}
+	if n.mayZeroWrite() && n.file().remote.inodeCtime.Load() != inode.Ctime { // the kernel will ignore the new mode
+		c.pages.correctSize(n)
+		n.mutableFile().remote.inodeCtime.Store(inode.Ctime)
+	}
 	c.pages.beforeAttrReply(ctx, n, &a, reads)
 	if reads && n.mayShowPadding() {
 		n.mutableFile().eof.readers.add(ctx.Thread)
@@ -83,8 +87,8 @@ func (p *pageInvalidator) beforeAttrReply(ctx *state.Caller, n *Inode, a *vfs.At
 	p.protectDirectAppends(n, a.Size)
 	n.NoteSize(a.Size)
 	// This reply must not lower the kernel's size (see sizeRevalidator), nor raise the size while
-	// the kernel has a padded page (see padding.go).
-	if n.SizeMayBeStale() || !reads && n.mayShowPadding() && p.isStale(n) {
+	// the kernel has a padded page (see padding.go), nor overtake an append.
+	if n.SizeMayBeStale() || n.mayZeroWrite() || !reads && n.mayShowPadding() && p.isStale(n) {
 		p.kernel.InvalidateAttr(n.Node) // makes the kernel ignore this reply
 		n.sentSize.Store(unknownSize)
 	}

@@ -114,6 +114,7 @@ type Handle struct {
 
 	Direct         bool        // I/O bypasses the page cache
 	maps           atomic.Bool // counted in eofState.mappers
+	writesCache    bool        // counted in eofState.cachedWriters
 	writesDirectly atomic.Bool // see noteDirectWriter
 	hiddenWriter   bool        // counted in fileState.hiddenWriters
 }
@@ -208,6 +209,10 @@ func (h *Handle) count() {
 	if vfs.IsReadable(h.Flags) {
 		h.n.mutableFile().readers.Add(1)
 	}
+	h.writesCache = vfs.IsWritable(h.Flags) && h.Flags&unix.O_APPEND == 0
+	if h.writesCache {
+		h.n.mutableFile().eof.cachedWriters.Add(1)
+	}
 	if vfs.IsWritable(h.Flags) && h.Flags&unix.O_DIRECT != 0 {
 		h.noteDirectWriter()
 	}
@@ -271,6 +276,9 @@ func (c *Cache) finishOpen(h *Handle, thread uint32) {
 func (c *Cache) Release(h *Handle) {
 	if vfs.IsReadable(h.Flags) {
 		h.n.mutableFile().readers.Add(-1)
+	}
+	if h.writesCache {
+		h.n.mutableFile().eof.cachedWriters.Add(-1)
 	}
 	if h.writesDirectly.Load() {
 		h.n.mutableFile().directWriters.Add(-1)
