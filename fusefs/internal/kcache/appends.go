@@ -3,7 +3,6 @@ package kcache
 import (
 	"context"
 	"sync/atomic"
-	"time"
 
 	"dfs/internal/fs/state"
 	"dfs/internal/fs/vfs"
@@ -23,8 +22,8 @@ type eofState struct {
 	mappers   atomic.Int32 // number of handles that may back a writable mapping
 
 	// See mayZeroWrite.
-	cachedWriters atomic.Int32              // number of handles that write through the page cache
-	appendedAt    atomic.Pointer[time.Time] // when the last direct append ended, while there was such a handle
+	cachedWriters atomic.Int32 // number of handles that write through the page cache
+	directEnd     atomic.Int64 // the size that the last direct write gives the kernel; 0 once the kernel has it
 
 	// The remaining fields keep programs from reading the padding of the last page; see padding.go.
 	everRead        atomic.Bool  // a READ has gone to the page cache
@@ -92,7 +91,6 @@ func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, su
 	e := &n.mutableFile().eof
 	e.appending.Store(w.Off + 1)
 	defer e.appending.Store(0)
-	defer e.noteAppend()
 	writing.Add(1)
 	err := submit()
 	writing.Add(-1)
@@ -117,25 +115,27 @@ func (p *pageInvalidator) append(ctx context.Context, n *Inode, w *vfs.Write, su
 	return nil
 }
 
-func (e *eofState) noteAppend() {
-	if e.cachedWriters.Load() > 0 {
-		now := time.Now()
-		e.appendedAt.Store(&now)
-	}
-}
-
-// mayZeroWrite reports whether the size in a reply to GETATTR or LOOKUP could destroy the bytes of a write.
+// mayZeroWrite reports whether a reply to GETATTR or LOOKUP with a size could destroy the bytes of a write. The caller
+// must have read the size before.
 //
-// The kernel does not guard its size during a direct append. So the reply can bring the new size before the
-// appending thread has set it. Linux 6.18 then zeroes the last page after that size, without the inode's lock,
+// The kernel does not guard its size during a direct write, such as an append. So the reply can bring the new size
+// before the writing thread has set it. Linux 6.18 then zeroes the last page after that size, without the inode's lock,
 // and possibly after waiting for the page. By then the next write(2) may have filled the page, and sends the zeros
-// (fuse_change_attributes in Linux's fs/fuse). No request tells that the appending thread has set the size, so the
-// thread gets maxPreemption to do so. Meanwhile, only a revalidation can bring the kernel a new mode.
-func (n *Inode) mayZeroWrite() bool {
+// (fuse_change_attributes in Linux's fs/fuse). No request tells that the writing thread has set the size, so the
+// mount asks the kernel.
+func (p *pageInvalidator) mayZeroWrite(ctx context.Context, n *Inode, size int64) bool {
 	e := &n.file().eof
-	at := e.appendedAt.Load()
-	isRecent := e.appending.Load() > 0 || at != nil && time.Since(*at) < maxPreemption
-	return isRecent && e.cachedWriters.Load() > 0 && n.isReachable()
+	end := e.directEnd.Load()
+	if end == 0 || e.cachedWriters.Load() == 0 || !n.isReachable() {
+		return false
+	}
+	state.WillWait(ctx)
+	cached, known := p.revalidator.kernelSize(ctx, n)
+	if known && cached >= end {
+		e.directEnd.CompareAndSwap(end, 0)
+		return false
+	}
+	return !known || cached != size
 }
 
 // protectDirectAppends lets only a revalidation change the kernel's size while the file is open for

@@ -2,9 +2,10 @@ package kcache
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -94,31 +95,53 @@ func TestGrowthBesideDirectWriter(t *testing.T) {
 	}
 }
 
-// The kernel must ignore a size that overtakes an append, if a write through its cache may follow. It must still learn
-// of a new mode.
-func TestAttrsAfterAppend(t *testing.T) {
-	for _, flags := range []uint32{unix.O_RDONLY, unix.O_WRONLY} {
+// The kernel must ignore a size that overtakes a direct write, if a write through its cache may follow. It must still
+// learn of a new mode, and must take the replies again once it has the size.
+func TestAttrsAfterDirectWrite(t *testing.T) {
+	for _, c := range []struct {
+		other, writer uint32 // flags
+		kernelHas     string
+		isIgnored     bool
+	}{
+		{unix.O_WRONLY, unix.O_APPEND, "old", true},
+		{unix.O_WRONLY, unix.O_DIRECT, "old", true},
+		{unix.O_WRONLY, unix.O_APPEND, "old+new", false},
+		{unix.O_RDONLY, unix.O_APPEND, "old", false},
+	} {
 		k := newFakeKernel(t)
 		n := k.fileWith("old")
-		k.open(n, flags)
-		w := vfs.Write{Off: 3, Data: []byte("line"), Append: true}
-		must(t, k.Write(k.store.Caller(t, 0), k.open(n, unix.O_WRONLY|unix.O_APPEND), w, false))
-		shift := func(d time.Duration) {
-			if at := n.file().eof.appendedAt.Load(); at != nil {
-				*at = at.Add(d)
-			}
-		}
-		shift(time.Hour) // however slow this test is
+		k.open(n, c.other)
+		w := vfs.Write{Off: 3, Data: []byte("+new"), Append: c.writer == unix.O_APPEND}
+		must(t, k.Write(k.store.Caller(t, 0), k.open(n, unix.O_WRONLY|c.writer), w, c.writer == unix.O_DIRECT))
+		k.answerProbes(c.kernelHas)
 		_, err := k.Attr(k.store.Caller(t, 0), n, &namespace.Inode{Mode: unix.S_IFREG, Ctime: 1}, ForLookup)
 		must(t, err)
 		isIgnored := n.sentSize.Load() == unknownSize
 		isAsked := n.file().remote.asked.Load() > 0
-		if want := flags == unix.O_WRONLY; isIgnored != want || isAsked != want {
-			t.Errorf("with the flags %#x, the reply is ignored: %v; a revalidation is due: %v", flags, isIgnored, isAsked)
+		if isIgnored != c.isIgnored || isAsked != c.isIgnored {
+			t.Errorf("%+v: the reply is ignored: %v; a revalidation is due: %v", c, isIgnored, isAsked)
 		}
-		shift(-2 * time.Hour)
-		if n.mayZeroWrite() {
-			t.Error("the replies are ignored long after the append")
+		if c.kernelHas == "old+new" && n.file().eof.directEnd.Load() != 0 {
+			t.Errorf("%+v: the next reply will ask the kernel again", c)
 		}
 	}
+}
+
+// answerProbes makes sizeRevalidator.kernelSize find a file with some contents, once.
+func (k *fakeKernel) answerProbes(text string) {
+	name := filepath.Join(k.t.TempDir(), "file")
+	must(k.t, os.WriteFile(name, []byte(text), 0o600))
+	f, err := os.Open(name)
+	must(k.t, err)
+	k.pages.revalidator.start()
+	go func() {
+		defer f.Close()
+		select {
+		case r := <-k.pages.revalidator.requests:
+			k.pages.revalidator.running.Store(false)
+			r.instead(int(f.Fd()))
+			r.end(true)
+		case <-k.t.Context().Done():
+		}
+	}()
 }

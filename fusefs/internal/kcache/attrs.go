@@ -57,11 +57,15 @@ func (c *Cache) Attr(ctx *state.Caller, n *Inode, inode *namespace.Inode, purpos
 		c.pages.awaitReports(ctx, n, a.Size)
 		c.pages.noteInode(n, inode)
 	}
-	if n.mayZeroWrite() && n.file().remote.inodeCtime.Load() != inode.Ctime { // the kernel will ignore the new mode
-		c.pages.correctSize(n)
+	isEarly := c.pages.mayZeroWrite(ctx, n, a.Size)
+	if isEarly && n.file().remote.inodeCtime.Load() != inode.Ctime {
+		c.pages.correctSize(n) // or else the kernel would ignore a new mode too
 		n.mutableFile().remote.inodeCtime.Store(inode.Ctime)
 	}
 	c.pages.beforeAttrReply(ctx, n, &a, reads)
+	if isEarly {
+		c.pages.ignoreReply(n)
+	}
 	if reads && n.mayShowPadding() {
 		n.mutableFile().eof.readers.add(ctx.Thread)
 	}
@@ -87,14 +91,19 @@ func (p *pageInvalidator) beforeAttrReply(ctx *state.Caller, n *Inode, a *vfs.At
 	p.protectDirectAppends(n, a.Size)
 	n.NoteSize(a.Size)
 	// This reply must not lower the kernel's size (see sizeRevalidator), nor raise the size while
-	// the kernel has a padded page (see padding.go), nor overtake an append.
-	if n.SizeMayBeStale() || n.mayZeroWrite() || !reads && n.mayShowPadding() && p.isStale(n) {
-		p.kernel.InvalidateAttr(n.Node) // makes the kernel ignore this reply
-		n.sentSize.Store(unknownSize)
+	// the kernel has a padded page (see padding.go).
+	if n.SizeMayBeStale() || !reads && n.mayShowPadding() && p.isStale(n) {
+		p.ignoreReply(n)
 	}
 	if reads && (p.isStale(n) || n.needsNarrowing()) { // otherwise a read will send its own GETATTR
 		p.refresh(ctx, n)
 	}
+}
+
+// ignoreReply makes the kernel ignore the attributes in the replies to the requests that it has sent.
+func (p *pageInvalidator) ignoreReply(n *Inode) {
+	p.kernel.InvalidateAttr(n.Node)
+	n.sentSize.Store(unknownSize)
 }
 
 // PartialAttr returns a file's attributes without its size, for a reply that must not wait for the

@@ -118,6 +118,11 @@ func (c *Cache) Write(ctx *state.Caller, h *Handle, w vfs.Write, direct bool) (e
 		locked := &n.mutableFile().remote.locked
 		defer locked.remove(locked.add(end-1, end, true)) // the kernel unlocks all pages but the last
 	}
+	if end := w.Off + int64(len(w.Data)); !w.PageOut && (direct || h.Direct) {
+		if least, _ := n.Size.Get(); end > least || w.Append {
+			n.mutableFile().eof.directEnd.Store(end)
+		}
+	}
 	readable := n.file().readers.Load() > 0 && !w.PageOut
 	cached := readable && c.fs.Reads.MayCache(&n.File)
 	if !w.PageOut {
